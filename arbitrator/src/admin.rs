@@ -8,193 +8,215 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use tierce_api::control::Ask;
+use tierce_api::control::ControlOp;
 use tierce_api::query::ListTenants;
 use tierce_link::{CertInfo, JoinString, Role, Tenant, join};
 
 use crate::client;
-use crate::hardening::{AsOwner, default_user};
-use crate::layout::{DataDir, Held, Holder, MemberFiles, Quota, certificate_for};
-use crate::listing::{Listed, Live};
-use crate::times;
-use crate::trouble::Trouble;
+use crate::data_dir::{
+    DataDir, LockHolder, LockStatus, MemberFiles, Quota, load_arbitrator_certificate,
+};
+use crate::fault_isolation::ArbitratorError;
+use crate::hardening::{DirOwnerGuard, resolve_target_user};
+use crate::listing::{LiveStatus, TenantRow};
+use crate::time_format;
 
-/// Where a new tenant's certificate comes from.
-pub(crate) enum Source {
-    /// A join string.
-    Join(Box<JoinString>),
-    /// What is in a member's folder.
-    Member(MemberFiles),
+pub(crate) enum CertificateSource {
+    Invitation(Box<JoinString>),
+    MemberFiles(MemberFiles),
 }
 
-/// The directory, and what speaks for it.
-pub(crate) struct Admin {
-    data: DataDir,
-    held: Held,
-    _owner: AsOwner,
+/// Holds the lock of the data directory, or forwards changes to the daemon that holds it.
+pub(crate) struct TenantAdmin {
+    data_dir: DataDir,
+    lock_status: LockStatus,
+    _owner_guard: DirOwnerGuard,
 }
 
-impl Admin {
-    /// Opens the directory; makes it when `make`.
-    pub(crate) fn open(dir: &Path, make: bool) -> Result<Self, Trouble> {
-        if !make && !dir.is_dir() {
+impl TenantAdmin {
+    /// A missing directory is an error unless `create` is set.
+    pub(crate) fn open(dir: &Path, create: bool) -> Result<Self, ArbitratorError> {
+        if !create && !dir.is_dir() {
             let missing = std::io::Error::from(std::io::ErrorKind::NotFound);
-            return Err(Trouble::io("opening", dir)(missing));
+            return Err(ArbitratorError::io("opening", dir)(missing));
         }
-        let owner = default_user(None)?.map(|u| (u.uid, u.gid));
-        let data = DataDir::prepare(dir, owner)?;
-        let as_owner = AsOwner::of(data.root())?;
-        let held = data.lock()?;
-        Ok(Self { data, held, _owner: as_owner })
+        let owner = resolve_target_user(None)?.map(|u| (u.uid, u.gid));
+        let data = DataDir::open_or_create(dir, owner)?;
+        let owner_guard = DirOwnerGuard::impersonate(data.root())?;
+        let lock_status = data.try_lock()?;
+        Ok(Self { data_dir: data, lock_status, _owner_guard: owner_guard })
     }
 
-    fn daemon(&self) -> Result<Option<PathBuf>, Trouble> {
-        match &self.held {
-            Held::Ours(_) => Ok(None),
-            Held::Theirs(Holder { control: Some(socket), .. }) => Ok(Some(socket.clone())),
-            Held::Theirs(holder) => {
-                Err(Trouble::InUse { dir: self.data.root().to_owned(), pid: holder.pid })
+    fn daemon_socket(&self) -> Result<Option<PathBuf>, ArbitratorError> {
+        match &self.lock_status {
+            LockStatus::Acquired(_) => Ok(None),
+            LockStatus::HeldBy(LockHolder { control_socket: Some(socket), .. }) => {
+                Ok(Some(socket.clone()))
             }
+            LockStatus::HeldBy(holder) => Err(ArbitratorError::DataDirInUse {
+                dir: self.data_dir.root().to_owned(),
+                pid: holder.pid,
+            }),
         }
     }
 
-    /// Adds a tenant. Gives what was done, in words.
+    /// Returns the message for the operator.
     pub(crate) fn add(
         &self,
         name: &str,
-        source: &Source,
+        source: &CertificateSource,
         quota: &Quota,
-    ) -> Result<String, Trouble> {
+    ) -> Result<String, ArbitratorError> {
         Tenant::new(name)?;
-        let daemon = self.daemon()?;
-        if self.data.tenant(name).exists() {
-            return Err(Trouble::Exists(name.to_owned()));
+        let daemon = self.daemon_socket()?;
+        if self.data_dir.tenant_dir(name).exists() {
+            return Err(ArbitratorError::TenantExists(name.to_owned()));
         }
-        let staged = self.data.stage(name)?;
+        let staged = self.data_dir.stage_tenant(name)?;
         let prepared = match source {
-            Source::Member(files) => staged.take_member(files),
-            Source::Join(string) => join_as(name, string, &staged.pki()),
+            CertificateSource::MemberFiles(files) => staged.write_member_files(files),
+            CertificateSource::Invitation(invitation) => {
+                redeem_invitation(name, invitation, &staged.pki_dir())
+            }
         }
-        .and_then(|()| certificate_for(&staged.pki(), name))
-        .and_then(|info| not_ended(name, info))
-        .and_then(|info| staged.tenant().set_quota(quota).map(|()| info));
-        let info = prepared.map_err(|trouble| {
+        .and_then(|()| load_arbitrator_certificate(&staged.pki_dir(), name))
+        .and_then(|info| ensure_not_expired(name, info))
+        .and_then(|info| staged.tenant_dir().write_quota(quota).map(|()| info));
+        let info = prepared.map_err(|error| {
             // Keep a certificate that used up a join string, for the next attempt.
-            if matches!(source, Source::Join(_)) && certificate_for(&staged.pki(), name).is_ok() {
-                return trouble;
+            if matches!(source, CertificateSource::Invitation(_))
+                && load_arbitrator_certificate(&staged.pki_dir(), name).is_ok()
+            {
+                return error;
             }
             staged.discard();
-            trouble.after_removal(staged.path(), self.data.root())
+            error.replace_removed_path(staged.path(), self.data_dir.root())
         })?;
-        self.data.commit(&staged, name)?;
-        let ends = times::utc(info.not_after);
-        let added =
-            format!("tenant {name} added as {}; its certificate ends {ends}", info.identity);
+        self.data_dir.commit_tenant(&staged, name)?;
+        let expires_at = time_format::format_utc(info.not_after);
+        let added = format!(
+            "tenant {name} added as {}; its certificate expires {expires_at}",
+            info.identity
+        );
         let Some(socket) = daemon else {
             return Ok(format!(
                 "{added}; no daemon runs here yet; it serves the tenant when it starts"
             ));
         };
-        client::ask(&socket, Ask::TenantAdd { tenant: name.to_owned() })?;
+        client::call_daemon(&socket, ControlOp::TenantAdd { tenant: name.to_owned() })?;
         Ok(format!("{added}; it is served now"))
     }
 
-    /// Removes a tenant.
-    pub(crate) fn remove(&self, name: &str, purge: bool) -> Result<String, Trouble> {
+    pub(crate) fn remove(&self, name: &str, purge: bool) -> Result<String, ArbitratorError> {
         Tenant::new(name)?;
-        let Some(socket) = self.daemon()? else {
-            return Ok(removed(name, self.data.take_away(name, purge)?.as_deref()));
+        let Some(socket) = self.daemon_socket()? else {
+            return Ok(format_removal(name, self.data_dir.remove_tenant(name, purge)?.as_deref()));
         };
-        Ok(client::ask(&socket, Ask::TenantRemove { tenant: name.to_owned(), purge })?.text)
+        Ok(client::call_daemon(
+            &socket,
+            ControlOp::TenantRemove { tenant: name.to_owned(), purge },
+        )?
+        .text)
     }
 
-    /// Changes a tenant's quotas.
+    /// Returns the message for the operator. A running daemon reloads the quota immediately.
     pub(crate) fn set_quota(
         &self,
         name: &str,
         change: impl FnOnce(&mut Quota),
-    ) -> Result<String, Trouble> {
+    ) -> Result<String, ArbitratorError> {
         Tenant::new(name)?;
-        let daemon = self.daemon()?;
-        let tenant = self.data.tenant(name);
+        let daemon = self.daemon_socket()?;
+        let tenant = self.data_dir.tenant_dir(name);
         if !tenant.exists() {
-            return Err(Trouble::NoSuch(name.to_owned()));
+            return Err(ArbitratorError::TenantNotFound(name.to_owned()));
         }
-        let before = tenant.quota()?;
+        let before = tenant.read_quota()?;
         let mut quota = before;
         change(&mut quota);
         if quota == before {
             return Ok(format!("tenant {name} has these quotas already; nothing was changed"));
         }
-        tenant.set_quota(&quota)?;
+        tenant.write_quota(&quota)?;
         let Some(socket) = daemon else { return Ok(format!("tenant {name} has new quotas")) };
-        client::ask(&socket, Ask::Reload)?;
-        let anew =
-            if quota.link() == before.link() { "" } else { "; its vote begins anew with them" };
-        Ok(format!("tenant {name} has new quotas{anew}"))
+        client::call_daemon(&socket, ControlOp::Reload)?;
+        let restart_notice = if quota.link_quota() == before.link_quota() {
+            ""
+        } else {
+            "; its voter restarts to apply them"
+        };
+        Ok(format!("tenant {name} has new quotas{restart_notice}"))
     }
 
-    /// All tenants: what the daemon says, and what the files say.
-    pub(crate) fn list(&self) -> Result<Vec<Listed>, Trouble> {
-        let running =
-            self.daemon()?.map(|socket| client::ask(&socket, ListTenants {})).transpose()?;
-        let (names, _) = self.data.names()?;
+    /// Merges the files on disk with the daemon's live state, if a daemon runs.
+    pub(crate) fn list(&self) -> Result<Vec<TenantRow>, ArbitratorError> {
+        let running = self
+            .daemon_socket()?
+            .map(|socket| client::call_daemon(&socket, ListTenants {}))
+            .transpose()?;
+        let (names, _) = self.data_dir.list_tenants()?;
         let now = SystemTime::now();
-        let of = |name: &str, live| Listed::of(name, &self.data.tenant(name), live, now);
-        let mut all: Vec<Listed> = names
+        let build_row =
+            |name: &str, live| TenantRow::load(name, &self.data_dir.tenant_dir(name), live, now);
+        let mut tenants: Vec<TenantRow> = names
             .iter()
             .map(|name| {
                 let live = match &running {
-                    None => Live::NoDaemon,
-                    Some(all) => {
-                        all.iter().find(|v| v.name == *name).map_or(Live::Unknown, Live::Is)
-                    }
+                    None => LiveStatus::NoDaemon,
+                    Some(tenants) => tenants
+                        .iter()
+                        .find(|v| v.name == *name)
+                        .map_or(LiveStatus::NotLoaded, LiveStatus::Loaded),
                 };
-                of(name, live)
+                build_row(name, live)
             })
             .collect();
-        // What the daemon still serves although its folder is gone is shown, too.
-        let gone = running.iter().flatten().filter(|v| !names.contains(&v.name));
-        all.extend(gone.map(|v| of(&v.name, Live::Is(v))));
-        Ok(all)
+        // Include tenants that the daemon still serves although their directory was deleted.
+        let orphaned = running.iter().flatten().filter(|v| !names.contains(&v.name));
+        tenants.extend(orphaned.map(|v| build_row(&v.name, LiveStatus::Loaded(v))));
+        Ok(tenants)
     }
 }
 
-/// What a removal did, in words.
-pub(crate) fn removed(name: &str, kept: Option<&Path>) -> String {
-    match kept {
+/// `archive_path` is `None` after a purge.
+pub(crate) fn format_removal(name: &str, archive_path: Option<&Path>) -> String {
+    match archive_path {
         Some(path) => format!("tenant {name} removed; its data is kept in {}", path.display()),
         None => format!("tenant {name} removed; all its data here is deleted"),
     }
 }
 
 /// Refuses an expired certificate now, while an operator is watching.
-fn not_ended(name: &str, info: CertInfo) -> Result<CertInfo, Trouble> {
+fn ensure_not_expired(name: &str, info: CertInfo) -> Result<CertInfo, ArbitratorError> {
     if info.not_after <= SystemTime::now() {
-        let at = times::utc(info.not_after);
-        return Err(Trouble::CertificateEnded { tenant: name.to_owned(), at });
+        let expired_at = time_format::format_utc(info.not_after);
+        return Err(ArbitratorError::CertificateExpired { tenant: name.to_owned(), expired_at });
     }
     Ok(info)
 }
 
 /// Redeems a join string. The identity is checked before the string is spent.
-fn join_as(name: &str, string: &JoinString, pki: &Path) -> Result<(), Trouble> {
-    let identity = &string.identity;
+fn redeem_invitation(
+    name: &str,
+    invitation: &JoinString,
+    pki: &Path,
+) -> Result<(), ArbitratorError> {
+    let identity = &invitation.identity;
     if identity.tenant.as_str() != name || identity.role != Role::Arbitrator {
         let found = identity.clone();
-        return Err(Trouble::Certificate { tenant: name.to_owned(), found });
+        return Err(ArbitratorError::WrongIdentity { tenant: name.to_owned(), found });
     }
-    if certificate_for(pki, name).is_ok() {
-        return Ok(()); // an interrupted attempt has it already
+    if load_arbitrator_certificate(pki, name).is_ok() {
+        return Ok(()); // an interrupted attempt already obtained the certificate
     }
-    if string.is_expired(SystemTime::now()) {
-        return Err(Trouble::JoinExpired { identity: identity.clone() });
+    if invitation.is_expired(SystemTime::now()) {
+        return Err(ArbitratorError::InvitationExpired { identity: identity.clone() });
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(Trouble::io("starting a runtime for", pki))?;
-    let result = runtime.block_on(join::join(string, pki)).map(|_| ());
+        .map_err(ArbitratorError::io("starting a runtime for", pki))?;
+    let result = runtime.block_on(join::join(invitation, pki)).map(|_| ());
     runtime.shutdown_background();
     Ok(result?)
 }

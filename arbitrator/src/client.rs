@@ -1,21 +1,23 @@
-//! Asks the running daemon over its control socket. One request, one final answer.
+//! Blocking client for the daemon's control socket.
 
 use std::path::Path;
 
 use tierce_api::query::ControlCall;
 use tierce_rpc::{CallError, blocking};
 
+use crate::fault_isolation::ArbitratorError;
 use crate::limits::COMMAND_TIMEOUT;
-use crate::trouble::Trouble;
 
-/// Makes one call, and waits for its response.
-pub(crate) fn ask<C: ControlCall>(socket: &Path, call: C) -> Result<C::Response, Trouble> {
+pub(crate) fn call_daemon<C: ControlCall>(
+    socket: &Path,
+    call: C,
+) -> Result<C::Response, ArbitratorError> {
     blocking::call(socket, call, COMMAND_TIMEOUT).map_err(|error| match error {
-        CallError::Refused(view) => Trouble::Daemon(view),
-        error => Trouble::NoAnswer {
+        CallError::Refused(view) => ArbitratorError::DaemonRefused(view),
+        error => ArbitratorError::NoResponse {
             socket: socket.to_owned(),
-            why: error.to_string(),
-            sent: !matches!(error, CallError::NotSent(_)),
+            reason: error.to_string(),
+            request_sent: !matches!(error, CallError::NotSent(_)),
         },
     })
 }

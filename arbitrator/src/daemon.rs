@@ -20,25 +20,26 @@ use nix::unistd::{Gid, Uid, chown, geteuid};
 use tierce_link::Settings;
 use tierce_member::{Host, HostOptions};
 use tierce_rpc::{Listener, Server};
-use tierce_trace::{Options as TraceOptions, RecorderAt};
+use tierce_trace::{RecorderLocation, TraceOptions};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use crate::data_dir::{DataDir, DataDirLock, LockHolder, LockStatus, create_private_dir};
+use crate::fault_isolation::{ArbitratorError, FailureCode};
 use crate::hardening::{
-    AsOwner, HardeningStep, OwnStatus, Places, Target, become_user, default_user, deny_calls,
-    no_new_privileges, restrict_files,
+    DirOwnerGuard, HardeningStep, ProcStatus, TargetUser, WritableDirs, apply_landlock,
+    apply_seccomp, drop_privileges, resolve_target_user, set_no_new_privs,
 };
-use crate::layout::{DataDir, Held, Holder, Lock, make_dir};
 use crate::limits::{
-    BEAT, BLOCKING_THREADS, EVENT_QUEUE, LINK_END, LOCK_TRIES, LONGEST_PERIOD, LOSSES,
-    MAX_CONNECTIONS, RUNTIME_END,
+    EVENT_QUEUE_CAPACITY, HEARTBEAT_INTERVAL, LINK_SHUTDOWN_TIMEOUT, LOCK_ATTEMPTS,
+    LOCK_RETRY_INTERVAL, MAX_BLOCKING_THREADS, MAX_CONNECTIONS, MAX_LOST_RENEWALS,
+    MAX_RENEWAL_PERIOD, RUNTIME_SHUTDOWN_TIMEOUT,
 };
-use crate::shared::{Beat, Shared};
+use crate::state::{DaemonState, Heartbeat};
 use crate::stats::StatsCache;
-use crate::tenants::Tenants;
-use crate::trouble::{Code, Trouble};
+use crate::supervisor::TenantSupervisor;
 use crate::{control, http, maintenance, notify, report};
 
 /// Arguments of `run`.
@@ -62,111 +63,120 @@ pub struct RunArgs {
     pub user: Option<String>,
 }
 
-// --- starting -------------------------------------------------------------------------------
-
-/// Runs the daemon until it is told to end.
+/// Runs the daemon until SIGTERM, SIGINT or a stop request on the control socket.
 pub fn serve(args: &RunArgs) -> ExitCode {
-    match Ground::prepare(args).and_then(|ground| run(args, ground)) {
+    match StartupResources::acquire(args).and_then(|resources| run(args, resources)) {
         Ok(code) => code,
-        Err(trouble) => trouble.report(),
+        Err(error) => error.print_to_stderr(),
     }
 }
 
-/// What is had before there is any thread.
-struct Ground {
-    data: DataDir,
-    lock: Lock,
-    target: Option<Target>,
-    control: Listener,
+/// Acquired before any thread is spawned, because only later threads inherit the Landlock rules.
+struct StartupResources {
+    data_dir: DataDir,
+    lock: DataDirLock,
+    target_user: Option<TargetUser>,
+    control_listener: Listener,
     control_path: PathBuf,
-    metrics: Option<std::net::TcpListener>,
-    /// Where the recorder is, or why there is none.
-    memory: Result<PathBuf, Trouble>,
-    /// Where how far stores have come is noted.
-    marks: Option<PathBuf>,
-    status: OwnStatus,
-    steps: Vec<HardeningStep>,
+    metrics_listener: Option<std::net::TcpListener>,
+    /// An error is not fatal, and is logged once tracing has started.
+    recorder_dir: Result<PathBuf, ArbitratorError>,
+    boot_marker_dir: Option<PathBuf>,
+    proc_status: ProcStatus,
+    hardening_steps: Vec<HardeningStep>,
 }
 
-impl Ground {
-    fn prepare(args: &RunArgs) -> Result<Self, Trouble> {
-        let target = default_user(args.user.as_deref())?;
-        let owner = target.as_ref().map(|t| (t.uid, t.gid));
-        let data = DataDir::prepare(&args.data, owner)?;
-        let (user, has) = (owner.map_or(geteuid(), |o| o.0), data.owner()?.0);
-        if has != user && !user.is_root() {
+impl StartupResources {
+    fn acquire(args: &RunArgs) -> Result<Self, ArbitratorError> {
+        let target_user = resolve_target_user(args.user.as_deref())?;
+        let owner = target_user.as_ref().map(|t| (t.uid, t.gid));
+        let data = DataDir::open_or_create(&args.data, owner)?;
+        let (user, dir_owner) = (owner.map_or(geteuid(), |o| o.0), data.owner()?.0);
+        if dir_owner != user && !user.is_root() {
             let dir = data.root().to_owned();
-            return Err(Trouble::Owner { dir, owner: has.as_raw(), user: user.as_raw() });
+            return Err(ArbitratorError::WrongDirOwner {
+                dir,
+                owner: dir_owner.as_raw(),
+                user: user.as_raw(),
+            });
         }
-        let as_owner = AsOwner::of(data.root())?;
-        let mut lock = take_lock(&data)?;
-        make_dir(&data.dumps())?;
-        drop(as_owner);
+        let owner_guard = DirOwnerGuard::impersonate(data.root())?;
+        let mut lock = lock_data_dir(&data)?;
+        create_private_dir(&data.dumps_dir())?;
+        drop(owner_guard);
         let control_path = match &args.control {
-            Some(path) => std::path::absolute(path).map_err(Trouble::io("using", path))?,
+            Some(path) => std::path::absolute(path).map_err(ArbitratorError::io("using", path))?,
             None => data.root().join("control.sock"),
         };
-        let control = bind_control(&control_path, owner)?;
-        let holder = Holder { pid: Some(std::process::id()), control: Some(control_path.clone()) };
-        lock.sign(&holder).map_err(Trouble::io("writing", &data.root().join("lock")))?;
-        let metrics = args.metrics.map(bind_metrics).transpose()?;
-        let memory = memory_dir(target.as_ref());
-        let status = OwnStatus::open();
-        let mut steps = vec![no_new_privileges()];
-        let dir = memory.as_ref().ok();
+        let control = bind_control_socket(&control_path, owner)?;
+        let holder = LockHolder {
+            pid: Some(std::process::id()),
+            control_socket: Some(control_path.clone()),
+        };
+        lock.write_holder(&holder)
+            .map_err(ArbitratorError::io("writing", &data.root().join("lock")))?;
+        let metrics = args.metrics.map(bind_metrics_listener).transpose()?;
+        let recorder_dir = prepare_recorder_dir(target_user.as_ref());
+        let proc_status = ProcStatus::open();
+        let mut hardening_steps = vec![set_no_new_privs()];
+        let dir = recorder_dir.as_ref().ok();
         let volatile = dir.is_some_and(|dir| tierce_trace::is_volatile(dir));
-        let other = tierce_trace::default_volatile_dir().filter(|_| !volatile && target.is_none());
-        let marks = other.or_else(|| dir.cloned());
-        let mut places = vec![data.root().to_owned()];
-        places.extend(dir.cloned().into_iter().chain(marks.clone()));
-        // Leaving the socket's name behind would do no harm; removing it is cleaner.
-        places.extend(
+        let fallback_dir =
+            tierce_trace::default_volatile_dir().filter(|_| !volatile && target_user.is_none());
+        let boot_marker_dir = fallback_dir.or_else(|| dir.cloned());
+        let mut writable_dirs = vec![data.root().to_owned()];
+        writable_dirs.extend(dir.cloned().into_iter().chain(boot_marker_dir.clone()));
+        // Allow removing the socket file at shutdown. A stale one would be harmless, but untidy.
+        writable_dirs.extend(
             control_path
                 .parent()
                 .filter(|p| args.control.is_some() && *p != Path::new("/"))
                 .map(Path::to_owned),
         );
-        steps.push(restrict_files(&Places(places)));
+        hardening_steps.push(apply_landlock(&WritableDirs(writable_dirs)));
         Ok(Self {
-            data,
+            data_dir: data,
             lock,
-            target,
-            control,
+            target_user,
+            control_listener: control,
             control_path,
-            metrics,
-            memory,
-            marks,
-            status,
-            steps,
+            metrics_listener: metrics,
+            recorder_dir,
+            boot_marker_dir,
+            proc_status,
+            hardening_steps,
         })
     }
 }
 
-/// Commands hold the lock for moments; another daemon holds it for good.
-fn take_lock(data: &DataDir) -> Result<Lock, Trouble> {
-    let (tries, wait) = LOCK_TRIES;
-    let mut holder = Holder::default();
-    for _ in 0..tries {
-        match data.lock()? {
-            Held::Ours(lock) => return Ok(lock),
-            Held::Theirs(by) => holder = by,
+/// Retries briefly, because a tenant command holds the lock only for a moment. Another daemon would
+/// never release it.
+fn lock_data_dir(data: &DataDir) -> Result<DataDirLock, ArbitratorError> {
+    let mut holder = LockHolder::default();
+    for _ in 0..LOCK_ATTEMPTS {
+        match data.try_lock()? {
+            LockStatus::Acquired(lock) => return Ok(lock),
+            LockStatus::HeldBy(current) => holder = current,
         }
-        std::thread::sleep(wait);
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
-    Err(Trouble::InUse { dir: data.root().to_owned(), pid: holder.pid })
+    Err(ArbitratorError::DataDirInUse { dir: data.root().to_owned(), pid: holder.pid })
 }
 
-fn bind_control(path: &Path, owner: Option<(Uid, Gid)>) -> Result<Listener, Trouble> {
+fn bind_control_socket(
+    path: &Path,
+    owner: Option<(Uid, Gid)>,
+) -> Result<Listener, ArbitratorError> {
     if let Some(dir) = path.parent() {
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(dir);
-        made.map_err(Trouble::io("making", dir))?;
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        created.map_err(ArbitratorError::io("creating", dir))?;
     }
-    // Whoever owns the folder may put links into it.
-    let _owner = path.parent().map(AsOwner::of).transpose()?;
+    // Act as the directory's owner, who could have planted symlinks in it.
+    let _owner = path.parent().map(DirOwnerGuard::impersonate).transpose()?;
     // We hold the lock, so an existing socket belongs to a dead daemon, unless it answers.
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        let used = std::io::Error::from(std::io::ErrorKind::AddrInUse);
-        return Err(Trouble::io("listening at", path)(used));
+        let in_use = std::io::Error::from(std::io::ErrorKind::AddrInUse);
+        return Err(ArbitratorError::io("listening at", path)(in_use));
     }
     let bind = || {
         let listener = Listener::bind(path)?;
@@ -175,62 +185,68 @@ fn bind_control(path: &Path, owner: Option<(Uid, Gid)>) -> Result<Listener, Trou
         }
         Ok(listener)
     };
-    bind().map_err(Trouble::io("listening at", path))
+    bind().map_err(ArbitratorError::io("listening at", path))
 }
 
-fn bind_metrics(addr: SocketAddr) -> Result<std::net::TcpListener, Trouble> {
+fn bind_metrics_listener(addr: SocketAddr) -> Result<std::net::TcpListener, ArbitratorError> {
     if !addr.ip().is_loopback() {
-        return Err(Trouble::NotLocal(addr));
+        return Err(ArbitratorError::NotLoopback(addr));
     }
     let bind = || {
         let listener = std::net::TcpListener::bind(addr)?;
         listener.set_nonblocking(true)?;
         Ok(listener)
     };
-    bind().map_err(Trouble::io("serving metrics at", Path::new(&addr.to_string())))
+    bind().map_err(ArbitratorError::io("serving metrics at", Path::new(&addr.to_string())))
 }
 
 /// The recorder's directory must belong to the user that the daemon becomes.
-fn memory_dir(target: Option<&Target>) -> Result<PathBuf, Trouble> {
-    let given = std::env::var_os("RUNTIME_DIRECTORY").filter(|d| !d.is_empty());
-    let Some(target) = target else {
-        return Ok(given.map_or_else(tierce_trace::default_recorder_dir, |dir| Ok(dir.into()))?);
+fn prepare_recorder_dir(target_user: Option<&TargetUser>) -> Result<PathBuf, ArbitratorError> {
+    let runtime_dir = std::env::var_os("RUNTIME_DIRECTORY").filter(|d| !d.is_empty());
+    let Some(target_user) = target_user else {
+        return Ok(
+            runtime_dir.map_or_else(tierce_trace::default_recorder_dir, |dir| Ok(dir.into()))?
+        );
     };
-    let dir = PathBuf::from(format!("/dev/shm/tierce-{}", target.uid));
+    let dir = PathBuf::from(format!("/dev/shm/tierce-{}", target_user.uid));
     match std::fs::DirBuilder::new().mode(0o700).create(&dir) {
-        Ok(()) => chown(&dir, Some(target.uid), Some(target.gid))
-            .map_err(|e| Trouble::io("giving away", &dir)(e.into()))?,
+        Ok(()) => chown(&dir, Some(target_user.uid), Some(target_user.gid))
+            .map_err(|e| ArbitratorError::io("changing the owner of", &dir)(e.into()))?,
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {}
-        Err(e) => return Err(Trouble::io("making", &dir)(e)),
+        Err(e) => return Err(ArbitratorError::io("creating", &dir)(e)),
     }
     // Anybody could have put something there first, including a symlink.
-    let found = std::fs::symlink_metadata(&dir).map_err(Trouble::io("looking at", &dir))?;
-    if found.is_dir() && found.uid() == target.uid.as_raw() && found.mode() & 0o022 == 0 {
+    let metadata =
+        std::fs::symlink_metadata(&dir).map_err(ArbitratorError::io("inspecting", &dir))?;
+    if metadata.is_dir()
+        && metadata.uid() == target_user.uid.as_raw()
+        && metadata.mode() & 0o022 == 0
+    {
         return Ok(dir);
     }
-    let why = std::io::Error::other("it is no private directory of the daemon's user; remove it");
-    Err(Trouble::io("using", &dir)(why))
+    let error = std::io::Error::other("not a private directory of the daemon's user; remove it");
+    Err(ArbitratorError::io("using", &dir)(error))
 }
 
 /// Starts the log and the recorder. A failed recorder is only a warning, because voting matters
 /// more.
-fn start_trace(
+fn init_tracing(
     options: &TraceOptions,
-    memory: Result<PathBuf, Trouble>,
-) -> Result<tierce_trace::Guard, Trouble> {
+    recorder_dir: Result<PathBuf, ArbitratorError>,
+) -> Result<tierce_trace::TraceGuard, ArbitratorError> {
     let start = |recorder| tierce_trace::init(TraceOptions { recorder, ..options.clone() });
-    memory.and_then(|dir| Ok(start(RecorderAt::Dir(dir))?)).or_else(|why| {
-        let guard = start(RecorderAt::Off)?;
-        tracing::warn!("there is no flight recorder: {why}");
+    recorder_dir.and_then(|dir| Ok(start(RecorderLocation::Dir(dir))?)).or_else(|error| {
+        let guard = start(RecorderLocation::Off)?;
+        tracing::warn!("flight recorder disabled: {error}");
         Ok(guard)
     })
 }
 
 fn link_settings() -> Settings {
-    let mut settings = Settings::for_period(LONGEST_PERIOD, LOSSES);
+    let mut settings = Settings::for_renewal_period(MAX_RENEWAL_PERIOD, MAX_LOST_RENEWALS);
     settings.max_connections = MAX_CONNECTIONS;
-    settings.event_queue = EVENT_QUEUE;
-    settings.shutdown_wait = LINK_END;
+    settings.event_queue_capacity = EVENT_QUEUE_CAPACITY;
+    settings.shutdown_timeout = LINK_SHUTDOWN_TIMEOUT;
     settings
 }
 
@@ -239,200 +255,205 @@ fn link_settings() -> Settings {
 /// them by reason.
 const LOG_FILTER: &str = "info,tierce_member::host=error";
 
-/// The name under which this process logs and records: one machine may run several.
+/// Includes the port, because one machine may run several arbitrators.
 fn process_name(listen: Option<SocketAddr>) -> String {
     format!("arbitrator@{}", listen.map_or(0, |a| a.port()))
 }
 
-fn run(args: &RunArgs, ground: Ground) -> Result<ExitCode, Trouble> {
+fn run(args: &RunArgs, resources: StartupResources) -> Result<ExitCode, ArbitratorError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(BLOCKING_THREADS)
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
         .build()
-        .map_err(Trouble::io("starting a runtime in", &args.data))?;
+        .map_err(ArbitratorError::io("starting a runtime in", &args.data))?;
     let code = runtime.block_on(async {
-        let Ground {
-            data,
+        let StartupResources {
+            data_dir: data,
             lock,
-            target,
-            control,
+            target_user,
+            control_listener: control,
             control_path,
-            metrics,
-            memory,
-            status,
-            mut steps,
-            marks,
-        } = ground;
-        let options = HostOptions { listen: args.listen, link: link_settings(), marks };
-        let host = Host::start(options)?;
-        steps.push(become_user(target.as_ref())?);
-        let trace = TraceOptions {
-            dump_dir: Some(data.dumps()),
-            filter: std::env::var_os("TIERCE_LOG").is_none().then(|| LOG_FILTER.to_owned()),
-            ..TraceOptions::daemon(process_name(host.local_addr()))
+            metrics_listener: metrics,
+            recorder_dir,
+            proc_status,
+            mut hardening_steps,
+            boot_marker_dir,
+        } = resources;
+        let options = HostOptions {
+            listen_addr: args.listen,
+            link_settings: link_settings(),
+            boot_marker_dir,
         };
-        let _trace = start_trace(&trace, memory)?;
-        steps.push(deny_calls());
-        steps.push(status.capabilities());
-        steps.iter().for_each(HardeningStep::log);
-        let local = |what: &'static str| Trouble::io(what, &control_path);
-        let control = control::server(control).map_err(local("listening at"))?;
+        let host = Host::start(options)?;
+        hardening_steps.push(drop_privileges(target_user.as_ref())?);
+        let trace = TraceOptions {
+            dump_dir: Some(data.dumps_dir()),
+            filter: std::env::var_os("TIERCE_LOG").is_none().then(|| LOG_FILTER.to_owned()),
+            ..TraceOptions::for_daemon(process_name(host.local_addr()))
+        };
+        let _trace = init_tracing(&trace, recorder_dir)?;
+        hardening_steps.push(apply_seccomp());
+        hardening_steps.push(proc_status.check_capabilities());
+        hardening_steps.iter().for_each(HardeningStep::log);
+        let io_error = |what: &'static str| ArbitratorError::io(what, &control_path);
+        let control = control::build_server(control).map_err(io_error("listening at"))?;
         let metrics = metrics.map(TcpListener::from_std).transpose();
-        let metrics = metrics.map_err(local("serving metrics beside"))?;
-        let signals = Signals::new().map_err(local("taking signals beside"))?;
-        let shared = Arc::new(Shared {
-            tenants: Tenants::new(host, data),
+        let metrics = metrics.map_err(io_error("serving metrics for the daemon at"))?;
+        let signals =
+            Signals::new().map_err(io_error("installing signal handlers for the daemon at"))?;
+        let shared = Arc::new(DaemonState {
+            tenants: TenantSupervisor::new(host, data),
             stats: StatsCache::default(),
-            hardening: steps,
-            status,
-            beat: Beat::new(),
-            stop: Notify::new(),
+            hardening: hardening_steps,
+            proc_status,
+            heartbeat: Heartbeat::new(),
+            stop_requested: Notify::new(),
             ready: AtomicBool::new(false),
         });
-        report::answer(&shared);
-        if !tierce_link::memory::Metered::is_installed() {
-            tracing::info!("memory budgets are off: only the program tierce-arbitrator has them");
+        report::register_handler(&shared);
+        if !tierce_link::memory::MeteredAllocator::is_installed() {
+            tracing::info!("memory quotas disabled: only tierce-arbitrator supports them");
         }
         let listen = shared.tenants.host.local_addr();
-        let http_at = metrics.as_ref().and_then(|m| m.local_addr().ok());
-        let shown = |a: Option<SocketAddr>| a.map_or("none".to_owned(), |a| a.to_string());
+        let metrics_addr = metrics.as_ref().and_then(|m| m.local_addr().ok());
+        let format_addr = |a: Option<SocketAddr>| a.map_or("none".to_owned(), |a| a.to_string());
         let control_at = control_path.display();
         tracing::info!(
-            listen = shown(listen),
-            metrics = shown(http_at),
+            listen = format_addr(listen),
+            metrics = format_addr(metrics_addr),
             control = %control_at,
             "listening"
         );
         if let Some(listener) = metrics {
             tokio::spawn(http::serve(listener, shared.clone()));
         }
-        let code = live(&shared, control, signals).await;
+        let code = run_main_loop(&shared, control, signals).await;
         let _ = std::fs::remove_file(&control_path);
         drop(lock);
         Ok(code)
     });
-    // A name that is still being resolved does not keep us.
-    runtime.shutdown_timeout(RUNTIME_END);
+    // A pending DNS lookup must not delay the exit.
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     code
 }
 
-// --- living and ending ----------------------------------------------------------------------
-
 struct Signals {
-    term: Signal,
-    int: Signal,
-    hup: Signal,
+    sigterm: Signal,
+    sigint: Signal,
+    sighup: Signal,
 }
 
 impl Signals {
     fn new() -> std::io::Result<Self> {
         Ok(Self {
-            term: signal(SignalKind::terminate())?,
-            int: signal(SignalKind::interrupt())?,
-            hup: signal(SignalKind::hangup())?,
+            sigterm: signal(SignalKind::terminate())?,
+            sigint: signal(SignalKind::interrupt())?,
+            sighup: signal(SignalKind::hangup())?,
         })
     }
 
-    async fn end(&mut self) {
+    async fn wait_for_termination(&mut self) {
         tokio::select! {
-            _ = self.term.recv() => {}
-            _ = self.int.recv() => {}
+            _ = self.sigterm.recv() => {}
+            _ = self.sigint.recv() => {}
         }
     }
 }
 
-async fn live(shared: &Arc<Shared>, control: Server, mut signals: Signals) -> ExitCode {
-    let opening = tokio::spawn(open_all(shared.clone(), control));
-    let watching = tokio::spawn(watchdog(shared.clone()));
-    let mut beats = interval(BEAT);
+async fn run_main_loop(
+    shared: &Arc<DaemonState>,
+    control: Server,
+    mut signals: Signals,
+) -> ExitCode {
+    let startup = tokio::spawn(start_tenants_and_serve(shared.clone(), control));
+    let watchdog_task = tokio::spawn(feed_watchdog(shared.clone()));
+    let mut beats = interval(HEARTBEAT_INTERVAL);
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             biased;
-            _ = signals.term.recv() => break,
-            _ = signals.int.recv() => break,
-            () = shared.stop.notified() => break,
-            _ = signals.hup.recv() => {
+            _ = signals.sigterm.recv() => break,
+            _ = signals.sigint.recv() => break,
+            () = shared.stop_requested.notified() => break,
+            _ = signals.sighup.recv() => {
                 let shared = shared.clone();
                 tokio::spawn(async move {
                     if let Err(e) = shared.reload().await {
-                        tracing::error!("reload: {e}");
+                        tracing::error!("reload failed: {e}");
                     }
                 });
             }
-            _ = beats.tick() => shared.beat.turn(),
+            _ = beats.tick() => shared.heartbeat.tick(),
         }
     }
-    notify::stopping();
-    tracing::info!("ending");
+    notify::send_stopping();
+    tracing::info!("shutting down");
     shared.ready.store(false, Ordering::Relaxed);
-    opening.abort();
-    watching.abort();
+    startup.abort();
+    watchdog_task.abort();
     tokio::select! {
-        () = end(shared) => {
-            tracing::info!("ended");
+        () = shutdown(shared) => {
+            tracing::info!("arbitrator stopped");
             ExitCode::SUCCESS
         }
-        () = signals.end() => {
-            tracing::warn!("told twice: ending at once");
-            ExitCode::from(Code::Error as u8)
+        () = signals.wait_for_termination() => {
+            tracing::warn!("received a second signal; exiting immediately");
+            ExitCode::from(FailureCode::Error as u8)
         }
     }
 }
 
-/// Opens every tenant, then takes commands and looks after what runs.
-async fn open_all(shared: Arc<Shared>, control: Server) {
-    let opening = shared.tenants.read_directory();
-    tokio::pin!(opening);
-    let mut patience = interval(Duration::from_secs(5));
+/// Control requests and maintenance start only after every tenant has been tried.
+async fn start_tenants_and_serve(shared: Arc<DaemonState>, control: Server) {
+    let startup = shared.tenants.reconcile_all();
+    tokio::pin!(startup);
+    let mut progress_ticks = interval(Duration::from_secs(5));
     let read = loop {
         tokio::select! {
-            read = &mut opening => break read,
-            _ = patience.tick() => {
-                notify::still_starting("opening the tenants' stores", Duration::from_secs(15));
+            read = &mut startup => break read,
+            _ = progress_ticks.tick() => {
+                notify::extend_start_timeout("opening the tenants' \
+                     stores", Duration::from_secs(15));
             }
         }
     };
     if let Err(e) = read {
-        tracing::error!("the directory of tenants: {e}");
+        tracing::error!("cannot read the tenant directory: {e}");
     }
     shared.ready.store(true, Ordering::Relaxed);
-    notify::ready(&shared.tenants.summary());
-    tracing::info!("ready: {}", shared.tenants.summary());
-    tokio::join!(
-        control::serve(control, shared.clone()),
-        maintenance::keep(shared.tenants.clone())
-    );
+    notify::send_ready(&shared.tenants.status_line());
+    tracing::info!("ready: {}", shared.tenants.status_line());
+    tokio::join!(control::serve(control, shared.clone()), maintenance::run(shared.tenants.clone()));
 }
 
-/// Tells the service manager that we work: the main loop turns, and a member's task answers.
-async fn watchdog(shared: Arc<Shared>) {
-    let Some(within) = notify::watchdog() else { return };
-    let half = within / 2;
+/// Pings systemd's watchdog only while the main loop ticks and a sampled member task responds.
+async fn feed_watchdog(shared: Arc<DaemonState>) {
+    let Some(watchdog_timeout) = notify::watchdog_timeout() else { return };
+    let half = watchdog_timeout / 2;
     let mut ticks = interval(half);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut turn = 0;
+    let mut round = 0;
     loop {
         ticks.tick().await;
-        turn += 1;
-        let answers = match shared.tenants.some_member(turn) {
-            // A member that ended between choosing and asking is no sign of a hang.
-            Some(member) => timeout(half / 2, member.read(|_, _| ())).await.is_ok(),
+        round += 1;
+        let member_responds = match shared.tenants.pick_running_member(round) {
+            // A member that has just exited returns `None` in time, which does not count as a hang.
+            Some(member) => timeout(half / 2, member.inspect(|_, _| ())).await.is_ok(),
             None => true,
         };
-        if shared.beat.is_turning() && answers {
-            notify::alive();
+        if shared.heartbeat.is_alive() && member_responds {
+            notify::ping_watchdog();
         } else {
             tracing::error!(
-                turning = shared.beat.is_turning(),
-                answers,
-                "no sign of life is given"
+                main_loop_alive = shared.heartbeat.is_alive(),
+                responsive = member_responds,
+                "health check failed; not notifying the systemd watchdog"
             );
         }
     }
 }
 
-async fn end(shared: &Arc<Shared>) {
+async fn shutdown(shared: &Arc<DaemonState>) {
     shared.tenants.stop_all().await;
     shared.tenants.host.shutdown("the arbitrator ends").await;
 }

@@ -1,7 +1,7 @@
 //! `/metrics`, `/healthz` and `/readyz`, on a loopback address of their own.
 //!
 //! `/healthz` answers 200 while the process works, and 503 when its main loop is stuck. A tenant's
-//! trouble does not change the status; it appears in the body. `/readyz` answers 200 once every
+//! failure does not change the status; it appears in the body. `/readyz` answers 200 once every
 //! tenant in the directory has been tried, and 503 again when the shutdown begins.
 
 use std::sync::Arc;
@@ -9,49 +9,50 @@ use std::sync::Arc;
 use serde_json::json;
 use tierce_api::control::API_VERSION;
 use tierce_metrics::CONTENT_TYPE;
-use tierce_metrics::http::{self, Answer, Request};
+use tierce_metrics::http::{self, HttpResponse, Request};
 use tokio::net::TcpListener;
 
-use crate::metrics::{Scene, render};
-use crate::shared::Shared;
+use crate::metrics::{MetricsSnapshot, render};
+use crate::state::DaemonState;
 use crate::stats::Phase;
 
-/// Serves until the runtime ends.
-pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
-    let answer = move |request| answer(shared.clone(), request);
-    if let Err(error) = http::serve(listener, Vec::new(), answer).await {
-        tracing::error!(%error, "metrics and health checks are not served");
+pub(crate) async fn serve(listener: TcpListener, shared: Arc<DaemonState>) {
+    let handler = move |request| handle_request(shared.clone(), request);
+    if let Err(error) = http::serve(listener, Vec::new(), handler).await {
+        tracing::error!(%error, "cannot serve metrics and health checks");
     }
 }
 
-async fn answer(shared: Arc<Shared>, request: Request) -> Answer {
+async fn handle_request(shared: Arc<DaemonState>, request: Request) -> HttpResponse {
     match &*request.path {
-        "/metrics" => metrics(&shared).await,
-        "/healthz" => healthz(&shared).await,
-        "/readyz" if shared.is_ready() => Answer::plain(200, "ready\n"),
-        "/readyz" => Answer::plain(503, "not ready: tenants are being opened or closed\n"),
-        _ => Answer::missing(),
+        "/metrics" => handle_metrics(&shared).await,
+        "/healthz" => handle_healthz(&shared).await,
+        "/readyz" if shared.is_ready() => HttpResponse::plain_text(200, "ready\n"),
+        "/readyz" => {
+            HttpResponse::plain_text(503, "not ready: tenants are being opened or closed\n")
+        }
+        _ => HttpResponse::not_found(),
     }
 }
 
-async fn metrics(shared: &Shared) -> Answer {
-    let tenants = shared.stats.collect(&shared.tenants).await;
-    let text = render(&Scene {
+async fn handle_metrics(shared: &DaemonState) -> HttpResponse {
+    let tenants = shared.stats.get_or_refresh(&shared.tenants).await;
+    let text = render(&MetricsSnapshot {
         tenants: &tenants,
-        link: shared.tenants.host.link().counters(),
-        resident_bytes: shared.status.resident_bytes(),
+        link_counters: shared.tenants.host.link().counters(),
+        resident_bytes: shared.proc_status.resident_bytes(),
         hardening: &shared.hardening,
     });
-    Answer::ok(CONTENT_TYPE, text)
+    HttpResponse::ok(CONTENT_TYPE, text)
 }
 
-async fn healthz(shared: &Shared) -> Answer {
-    let tenants = shared.stats.collect(&shared.tenants).await;
-    let turning = shared.beat.is_turning();
+async fn handle_healthz(shared: &DaemonState) -> HttpResponse {
+    let tenants = shared.stats.get_or_refresh(&shared.tenants).await;
+    let is_alive = shared.heartbeat.is_alive();
     let count = |phase| tenants.iter().filter(|t| t.phase == phase).count();
     let body = json!({
         "apiVersion": API_VERSION,
-        "status": if turning { "ok" } else { "stuck" },
+        "status": if is_alive { "ok" } else { "stuck" },
         "ready": shared.is_ready(),
         "tenants": {
             "serving": count(Phase::Serving),
@@ -60,5 +61,9 @@ async fn healthz(shared: &Shared) -> Answer {
         },
         "hardening": shared.hardening,
     });
-    Answer::ok("application/json", format!("{body:#}\n")).code(if turning { 200 } else { 503 })
+    HttpResponse::ok("application/json", format!("{body:#}\n")).with_status(if is_alive {
+        200
+    } else {
+        503
+    })
 }

@@ -27,9 +27,9 @@
 //! - *nothing but QUIC is open to the world*: commands come over a private unix socket, metrics
 //!   are served on a loopback address.
 //!
-//! Reading order: [`cli`](Cli) (the commands), `layout` and `admin` (the directory), `daemon`
-//! (start and shutdown), `tenant` and `tenants` (tenants in service), `maintenance` (certificates,
-//! quotas, retries), `control`, `metrics`, `http`, `report` (output), `hardening`, `limits`.
+//! Reading order: `cli` (the commands), `data_dir` and `admin` (the directory), `daemon` (start and
+//! shutdown), `tenant` and `supervisor` (tenants in service), `maintenance` (certificates, quotas,
+//! retries), `control`, `metrics`, `http`, `report` (output), `hardening`, `limits`.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -38,26 +38,26 @@ mod cli;
 mod client;
 mod control;
 mod daemon;
+mod data_dir;
+mod fault_isolation;
 mod hardening;
 mod http;
-mod layout;
 mod limits;
 mod listing;
 mod maintenance;
 mod metrics;
 mod notify;
 mod report;
-mod shared;
+mod state;
 mod stats;
+mod supervisor;
 mod tenant;
-mod tenants;
-mod times;
-mod trouble;
+mod time_format;
 
-pub use cli::{Cli, OutputAs, QuotaArgs, TenantVerb, Verb, execute, run};
+pub use cli::{ArbitratorCommand, Cli, OutputFormat, QuotaArgs, TenantCommand, execute, run};
 pub use daemon::{RunArgs, serve};
-pub use layout::Quota;
-pub use trouble::{Code, Trouble};
+pub use data_dir::Quota;
+pub use fault_isolation::{ArbitratorError, FailureCode};
 
 /// The data directory of an arbitrator that a package has installed.
-pub const PACKAGE_DATA: &str = "/var/lib/tierce-arbitrator";
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/tierce-arbitrator";

@@ -1,41 +1,47 @@
-//! `tenant list`: what the daemon says, completed by what the files say.
+//! Output of `tenant list`, which combines the daemon's live state with the files on disk.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
 
 use serde::Serialize;
 use tierce_api::control::{API_VERSION, TenantView};
-use tierce_link::limits::{PLACE_BYTES, TENANT_PLACES};
+use tierce_link::limits::{QUEUE_SLOT_BYTES, TENANT_QUEUE_SLOTS};
 
-use crate::layout::{Quota, TenantDir};
-use crate::times;
+use crate::data_dir::{Quota, TenantDir};
+use crate::time_format;
 
-/// One line of the list. What only a running daemon knows is absent without one.
+/// The counters are `None` unless a running daemon has loaded the tenant.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Listed {
+pub(crate) struct TenantRow {
     name: String,
     state: String,
-    connected: Option<u32>,
+    #[serde(rename = "connected")]
+    connections: Option<u32>,
     tickets: Option<u32>,
     renewals: Option<u64>,
-    /// Connections refused because it had as many as it may.
-    refused: Option<u64>,
-    /// Datagrams dropped because they were beyond its quota.
-    over_quota: Option<u64>,
-    /// Frames that waited because they were beyond its quota.
-    delayed: Option<u64>,
-    /// Messages refused because its memory budget had no room for them.
-    over_memory: Option<u64>,
+    /// Counts only refusals due to `Quota::max_connections`.
+    #[serde(rename = "refused")]
+    connections_refused: Option<u64>,
+    /// Counts only drops due to `Quota::datagrams_per_second`.
+    #[serde(rename = "over_quota")]
+    datagrams_dropped: Option<u64>,
+    /// Counts delays due to `Quota::frames_per_second`.
+    #[serde(rename = "delayed")]
+    frames_delayed: Option<u64>,
+    /// Messages refused because they would have exceeded `Quota::memory_bytes`.
+    #[serde(rename = "over_memory")]
+    messages_over_memory: Option<u64>,
     store_bytes: u64,
     memory_bytes: Option<u64>,
-    certificate: Option<Certificate>,
+    certificate: Option<CertificateSummary>,
     quota: Option<Quota>,
-    /// The most memory for received messages that wait for the voter.
-    inbox_bytes: usize,
+    /// Bounds the received messages that are queued for the voter.
+    #[serde(rename = "inbox_bytes")]
+    max_inbox_bytes: usize,
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Certificate {
+struct CertificateSummary {
     member: String,
     not_after: String,
     days_left: f64,
@@ -45,103 +51,102 @@ struct Certificate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Validity {
-    Good,
-    /// The certificate is in the last third of its life.
-    Renew,
-    Ended,
+    #[serde(rename = "good")]
+    Valid,
+    /// The certificate is in the last third of its lifetime.
+    #[serde(rename = "renew")]
+    RenewalDue,
+    #[serde(rename = "ended")]
+    Expired,
 }
 
-/// What the daemon says of a tenant.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Live<'a> {
-    /// There is no daemon.
+pub(crate) enum LiveStatus<'a> {
     NoDaemon,
-    /// It does not know the tenant.
-    Unknown,
-    /// This.
-    Is(&'a TenantView),
+    NotLoaded,
+    Loaded(&'a TenantView),
 }
 
-impl Listed {
-    pub(crate) fn of(name: &str, dir: &TenantDir, live: Live<'_>, now: SystemTime) -> Self {
-        let certificate = dir.certificate(name).ok().map(|info| Certificate {
+impl TenantRow {
+    pub(crate) fn load(name: &str, dir: &TenantDir, live: LiveStatus<'_>, now: SystemTime) -> Self {
+        let certificate = dir.load_certificate(name).ok().map(|info| CertificateSummary {
             member: info.identity.name.to_string(),
-            not_after: times::utc(info.not_after),
-            days_left: info.left(now).as_secs_f64() / 86_400.0,
+            not_after: time_format::format_utc(info.not_after),
+            days_left: info.remaining_lifetime(now).as_secs_f64() / 86_400.0,
             state: match (info.not_after <= now, info.is_expiring(now)) {
-                (true, _) => Validity::Ended,
-                (_, true) => Validity::Renew,
-                _ => Validity::Good,
+                (true, _) => Validity::Expired,
+                (_, true) => Validity::RenewalDue,
+                _ => Validity::Valid,
             },
         });
         let (view, state) = match live {
-            Live::NoDaemon => (None, "stopped: the daemon is not running".to_owned()),
-            Live::Unknown => {
+            LiveStatus::NoDaemon => (None, "stopped: the daemon is not running".to_owned()),
+            LiveStatus::NotLoaded => {
                 (None, "stopped: the daemon has not read it yet (reload it)".to_owned())
             }
-            Live::Is(view) => (Some(view), view.state.clone()),
+            LiveStatus::Loaded(view) => (Some(view), view.state.clone()),
         };
         Self {
             name: name.to_owned(),
             state,
-            connected: view.map(|v| v.connected),
-            tickets: view.map(|v| v.tickets),
+            connections: view.map(|v| v.connection_count),
+            tickets: view.map(|v| v.ticket_count),
             renewals: view.map(|v| v.renewals),
-            refused: view.map(|v| v.refused),
-            over_quota: view.map(|v| v.over_quota),
-            delayed: view.map(|v| v.delayed),
-            over_memory: view.map(|v| v.over_memory),
+            connections_refused: view.map(|v| v.refused_connections),
+            datagrams_dropped: view.map(|v| v.datagrams_over_quota),
+            frames_delayed: view.map(|v| v.delayed_frames),
+            messages_over_memory: view.map(|v| v.messages_over_memory),
             store_bytes: dir.store_bytes(),
             memory_bytes: view.and_then(|v| v.memory_bytes),
             certificate,
-            quota: dir.quota().ok(),
-            inbox_bytes: TENANT_PLACES as usize * PLACE_BYTES,
+            quota: dir.read_quota().ok(),
+            max_inbox_bytes: TENANT_QUEUE_SLOTS as usize * QUEUE_SLOT_BYTES,
         }
     }
 
-    fn certificate_words(&self) -> String {
+    fn format_certificate(&self) -> String {
         match &self.certificate {
             None => "unreadable".to_owned(),
-            Some(c) if c.state == Validity::Ended => format!("ended {}", c.not_after),
-            Some(c) if c.state == Validity::Renew => format!("{:.1} d left: renew", c.days_left),
+            Some(c) if c.state == Validity::Expired => format!("ended {}", c.not_after),
+            Some(c) if c.state == Validity::RenewalDue => {
+                format!("{:.1} d left: renew", c.days_left)
+            }
             Some(c) => format!("{:.0} d left", c.days_left),
         }
     }
 }
 
-/// JSON of the list.
-pub(crate) fn json(tenants: &[Listed]) -> String {
+pub(crate) fn format_json(tenants: &[TenantRow]) -> String {
     let value = serde_json::json!({ "apiVersion": API_VERSION, "tenants": tenants });
     format!("{value:#}")
 }
 
-/// How much of how much.
-fn of(used: Option<u64>, budget: Option<u64>) -> String {
-    let word = |n: Option<u64>| n.map_or("-".to_owned(), |n| n.to_string());
-    format!("{}/{}", word(used), word(budget))
+/// Returns `used/budget`, with `-` for an unknown value.
+fn format_usage(used: Option<u64>, budget: Option<u64>) -> String {
+    let format_count = |n: Option<u64>| n.map_or("-".to_owned(), |n| n.to_string());
+    format!("{}/{}", format_count(used), format_count(budget))
 }
 
-/// What was held back because the tenant was beyond its quota.
-fn limited(t: &Listed) -> String {
+fn format_throttling(t: &TenantRow) -> String {
     let parts = [
-        (t.refused, "connections refused"),
-        (t.over_quota, "datagrams dropped"),
-        (t.delayed, "frames delayed"),
-        (t.over_memory, "messages refused for lack of memory"),
+        (t.connections_refused, "connections refused"),
+        (t.datagrams_dropped, "datagrams dropped"),
+        (t.frames_delayed, "frames delayed"),
+        (t.messages_over_memory, "messages refused for lack of memory"),
     ];
     let parts: Vec<String> = parts
         .iter()
-        .filter_map(|(n, what)| n.filter(|n| *n > 0).map(|n| format!("{n} {what}")))
+        .filter_map(|(n, label)| n.filter(|n| *n > 0).map(|n| format!("{n} {label}")))
         .collect();
     if parts.is_empty() { "-".to_owned() } else { parts.join(", ") }
 }
 
-/// The list as a table. Where there is a quota, it stands behind what is used of it.
-pub(crate) fn table(tenants: &[Listed]) -> String {
+/// Columns with a quota show `used/quota`.
+pub(crate) fn format_table(tenants: &[TenantRow]) -> String {
     if tenants.is_empty() {
         return "no tenants; next: tierce-arbitrator tenant add NAME --join -\n".to_owned();
     }
-    let head = [
+    let header = [
         "NAME",
         "CONNECTED",
         "TICKETS",
@@ -155,19 +160,22 @@ pub(crate) fn table(tenants: &[Listed]) -> String {
         "STATE",
     ]
     .map(str::to_owned);
-    let mut rows = vec![head];
+    let mut rows = vec![header];
     rows.extend(tenants.iter().map(|t| {
         [
             t.name.clone(),
-            of(t.connected.map(u64::from), t.quota.map(|q| q.max_connections as u64)),
-            of(t.tickets.map(u64::from), t.quota.map(|q| q.max_tickets.into())),
-            of(Some(t.store_bytes / 1024), t.quota.map(|q| q.store_bytes / 1024)),
-            of(t.memory_bytes.map(|n| n / 1024), t.quota.map(|q| q.memory_bytes as u64 / 1024)),
+            format_usage(t.connections.map(u64::from), t.quota.map(|q| q.max_connections as u64)),
+            format_usage(t.tickets.map(u64::from), t.quota.map(|q| q.max_tickets.into())),
+            format_usage(Some(t.store_bytes / 1024), t.quota.map(|q| q.store_bytes / 1024)),
+            format_usage(
+                t.memory_bytes.map(|n| n / 1024),
+                t.quota.map(|q| q.memory_bytes as u64 / 1024),
+            ),
             t.quota.map_or("-".to_owned(), |q| format!("max {}", q.datagrams_per_second)),
             t.quota.map_or("-".to_owned(), |q| format!("max {}", q.frames_per_second)),
             t.renewals.map_or("-".to_owned(), |n| n.to_string()),
-            limited(t),
-            t.certificate_words(),
+            format_throttling(t),
+            t.format_certificate(),
             t.state.clone(),
         ]
     }));
@@ -177,7 +185,7 @@ pub(crate) fn table(tenants: &[Listed]) -> String {
     let mut text = String::new();
     for row in rows {
         for (i, cell) in row.iter().enumerate() {
-            // The last column is as long as it is.
+            // The last column is not padded, to avoid trailing spaces.
             let width = if i + 1 == row.len() { 0 } else { widths[i] + 2 };
             let _ = write!(text, "{cell:<width$}");
         }

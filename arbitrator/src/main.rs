@@ -4,10 +4,10 @@
 
 use std::process::ExitCode;
 
-use tierce_link::memory::Metered;
+use tierce_link::memory::MeteredAllocator;
 
 #[global_allocator]
-static HEAP: Metered = Metered;
+static ALLOCATOR: MeteredAllocator = MeteredAllocator;
 
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();

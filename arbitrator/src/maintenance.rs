@@ -15,204 +15,207 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tierce_link::{CertInfo, CountersSnapshot, JoinError, PkiError, Refusal, Tenant};
 use tierce_member::HostError;
-use tierce_store::check_room;
+use tierce_store::check_free_space;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::member::Input;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::layout::Quota;
+use crate::data_dir::Quota;
+use crate::fault_isolation::ArbitratorError;
 use crate::limits::{
-    LOOK_AT_ONCE, LOOK_PAUSE, MAINTENANCE_EVERY, MAX_RENEWING, MEASURE_EVERY, MEMBER_ANSWER,
-    REFUSALS_EVERY, RENEW_WAIT, REVOKED_EVERY, STORE_STOP_FACTOR,
+    CRL_FETCH_INTERVAL, MAINTENANCE_INTERVAL, MAX_CERT_RENEWAL_DELAY, MAX_CONCURRENT_CA_REQUESTS,
+    MEMBER_QUERY_TIMEOUT, MIN_CERT_RENEWAL_DELAY, ROUNDS_PER_QUOTA_CHECK, ROUNDS_PER_REFUSAL_LOG,
+    SCAN_BATCH_PAUSE, SCAN_BATCH_SIZE, STORE_STOP_FACTOR,
 };
 use crate::notify;
-use crate::tenant::{Cause, Condition, Stamp, TenantState};
-use crate::tenants::Tenants;
-use crate::times;
-use crate::trouble::Trouble;
+use crate::supervisor::TenantSupervisor;
+use crate::tenant::{PkiStamp, RunState, StopCause, TenantState};
+use crate::time_format;
 
-/// What was measured of a tenant's folder.
-struct Measured {
+struct TenantScan {
     name: String,
-    files: Stamp,
+    pki_stamp: PkiStamp,
     store_bytes: Option<u64>,
-    /// Whether its disk has room, where it is to be tried again.
-    has_room: bool,
+    /// A retry is due, and the disk has enough free space for it.
+    can_retry: bool,
 }
 
-/// Looks after all tenants for as long as the process runs.
-pub(crate) async fn keep(tenants: Arc<Tenants>) {
-    let renewing = Arc::new(Semaphore::new(MAX_RENEWING));
-    let mut ticks = interval(MAINTENANCE_EVERY);
+pub(crate) async fn run(tenants: Arc<TenantSupervisor>) {
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CA_REQUESTS));
+    let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut round: u32 = 0;
-    let mut said = String::new();
+    let mut last_summary = String::new();
     let mut refused = tenants.host.link().counters();
     loop {
         ticks.tick().await;
-        look(&tenants, round.is_multiple_of(MEASURE_EVERY)).await;
-        renew_due(&tenants, &renewing);
-        revocations_due(&tenants, &renewing);
-        if round.is_multiple_of(REFUSALS_EVERY) {
-            refused = say_refused(&tenants, &refused);
+        scan_tenants(&tenants, round.is_multiple_of(ROUNDS_PER_QUOTA_CHECK)).await;
+        start_due_renewals(&tenants, &permits);
+        start_due_crl_fetches(&tenants, &permits);
+        if round.is_multiple_of(ROUNDS_PER_REFUSAL_LOG) {
+            refused = log_refusals(&tenants, &refused);
         }
         round = round.wrapping_add(1);
-        let summary = tenants.summary();
-        if summary != said {
-            notify::status(&summary);
-            said = summary;
+        let summary = tenants.status_line();
+        if summary != last_summary {
+            notify::send_status(&summary);
+            last_summary = summary;
         }
     }
 }
 
-/// Says in one line what was refused since the last time.
-fn say_refused(tenants: &Tenants, before: &CountersSnapshot) -> CountersSnapshot {
+/// Logs one line with the increase since `before`, and returns the counters for the next call.
+fn log_refusals(tenants: &TenantSupervisor, before: &CountersSnapshot) -> CountersSnapshot {
     let now = tenants.host.link().counters();
-    let grown = Refusal::ALL.into_iter().filter_map(|reason| {
-        let more = now.refused(reason).saturating_sub(before.refused(reason));
-        (more > 0).then(|| format!("{} {more}", reason.as_str()))
+    let increases = Refusal::ALL.into_iter().filter_map(|reason| {
+        let delta = now.refusal_count(reason).saturating_sub(before.refusal_count(reason));
+        (delta > 0).then(|| format!("{} {delta}", reason.as_str()))
     });
-    let grown: Vec<String> = grown.collect();
-    if !grown.is_empty() {
-        tracing::warn!("connections refused within a minute: {}", grown.join(", "));
+    let increases: Vec<String> = increases.collect();
+    if !increases.is_empty() {
+        tracing::warn!("connections refused in the last minute: {}", increases.join(", "));
     }
     now
 }
 
-/// One look at all folders; `measure`: at the stores, too.
-pub(crate) async fn look(tenants: &Arc<Tenants>, measure: bool) {
+/// Picks up changed certificates and retries stopped tenants. Store sizes are measured only if
+/// `check_quotas` is set.
+pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: bool) {
     let now = Instant::now();
     let due = |e: &TenantState| e.retry_at.is_some_and(|at| at <= now);
     let names: Vec<(String, bool)> =
-        tenants.entries().iter().map(|(name, e)| (name.clone(), due(e))).collect();
-    let data = tenants.data.clone();
-    let measuring = tokio::task::spawn_blocking(move || {
-        let of = |(name, due): (String, bool)| {
-            let dir = data.tenant(&name);
-            let store_bytes = measure.then(|| dir.store_bytes());
-            let has_room = due && check_room(&dir.store()).is_ok();
-            Measured { files: Stamp::of(&dir.pki()), store_bytes, has_room, name }
+        tenants.lock_entries().iter().map(|(name, e)| (name.clone(), due(e))).collect();
+    let data = tenants.data_dir.clone();
+    let scan_task = tokio::task::spawn_blocking(move || {
+        let scan_one = |(name, due): (String, bool)| {
+            let dir = data.tenant_dir(&name);
+            let store_bytes = check_quotas.then(|| dir.store_bytes());
+            let can_retry = due && check_free_space(&dir.store_dir()).is_ok();
+            TenantScan { pki_stamp: PkiStamp::read(&dir.pki_dir()), store_bytes, can_retry, name }
         };
-        let mut measured = Vec::with_capacity(names.len());
+        let mut scans = Vec::with_capacity(names.len());
         for (n, name) in names.into_iter().enumerate() {
-            if n % LOOK_AT_ONCE == LOOK_AT_ONCE - 1 {
-                // On one core this thread and the protocol's share it.
-                std::thread::sleep(LOOK_PAUSE);
+            if n % SCAN_BATCH_SIZE == SCAN_BATCH_SIZE - 1 {
+                // On a single core, this thread would otherwise delay the protocol thread.
+                std::thread::sleep(SCAN_BATCH_PAUSE);
             }
-            measured.push(of(name));
+            scans.push(scan_one(name));
         }
-        measured
+        scans
     });
-    let Ok(measured) = measuring.await else { return };
-    for (n, m) in measured.into_iter().enumerate() {
-        if n % LOOK_AT_ONCE == 0 {
+    let Ok(scans) = scan_task.await else { return };
+    for (n, scan) in scans.into_iter().enumerate() {
+        if n % SCAN_BATCH_SIZE == 0 {
             tokio::task::yield_now().await;
         }
-        certificate_files(tenants, &m).await;
-        if m.has_room {
-            second_chance(tenants, &m.name).await;
+        handle_pki_change(tenants, &scan).await;
+        if scan.can_retry {
+            retry_if_due(tenants, &scan.name).await;
         }
-        if measure {
-            quotas(tenants, &m).await;
+        if check_quotas {
+            enforce_quotas(tenants, &scan).await;
         }
     }
 }
 
-// --- certificates ---------------------------------------------------------------------------
-
 /// Handles changed files: reloads a running tenant, or retries one that its files had stopped.
-async fn certificate_files(tenants: &Arc<Tenants>, m: &Measured) {
-    let seen = tenants.with(&m.name, |e| {
-        let changed = e.files != m.files;
-        e.files = m.files.clone();
-        (changed, e.condition.clone())
+async fn handle_pki_change(tenants: &Arc<TenantSupervisor>, scan: &TenantScan) {
+    let observation = tenants.with_entry(&scan.name, |e| {
+        let changed = e.pki_stamp != scan.pki_stamp;
+        e.pki_stamp = scan.pki_stamp.clone();
+        (changed, e.run_state.clone())
     });
-    match seen {
-        Some((true, Condition::Serving)) => reload(tenants, &m.name).await,
-        Some((true, Condition::Stopped { cause: Cause::Files, .. })) => {
-            tenants.retry(&m.name).await;
+    match observation {
+        Some((true, RunState::Serving)) => reload_certificate(tenants, &scan.name).await,
+        Some((true, RunState::Stopped { cause: StopCause::PkiFiles, .. })) => {
+            tenants.restart_if_stopped(&scan.name).await;
         }
         _ => {}
     }
 }
 
-/// Reads the folder of a running tenant again.
-async fn reload(tenants: &Arc<Tenants>, name: &str) {
+/// If the new files are invalid, the old certificate stays in use and an alarm is raised.
+async fn reload_certificate(tenants: &Arc<TenantSupervisor>, name: &str) {
     let Ok(tenant) = Tenant::new(name) else { return };
-    let (link, dir) = (tenants.host.link().clone(), tenants.data.tenant(name));
-    let reading = move || {
-        dir.certificate(tenant.as_str())?;
-        Ok::<_, Trouble>(link.reload_tenant(&tenant).map_err(HostError::from)?)
+    let (link, dir) = (tenants.host.link().clone(), tenants.data_dir.tenant_dir(name));
+    let load = move || {
+        dir.load_certificate(tenant.as_str())?;
+        Ok::<_, ArbitratorError>(link.reload_tenant(&tenant).map_err(HostError::from)?)
     };
-    match tokio::task::spawn_blocking(reading).await {
-        Ok(Ok(info)) => taken_up(tenants, name, info),
+    match tokio::task::spawn_blocking(load).await {
+        Ok(Ok(info)) => record_new_certificate(tenants, name, info),
         Ok(Err(e)) => {
-            tracing::error!(tenant = name, "its changed certificate is not taken up: {e}");
-            tenants.alarm(name, &format!("its changed certificate is not taken up: {e}"));
+            tracing::error!(tenant = name, "cannot load the changed certificate: {e}");
+            tenants.raise_alarm(name, &format!("cannot load the changed certificate: {e}"));
         }
-        Err(e) => tracing::error!(tenant = name, "reading its certificate failed: {e}"),
+        Err(e) => tracing::error!(tenant = name, "cannot read the certificate: {e}"),
     }
 }
 
-fn taken_up(tenants: &Arc<Tenants>, name: &str, info: CertInfo) {
-    let ends = times::utc(info.not_after);
-    tracing::info!(tenant = name, ends, "certificate taken up");
-    tierce_trace::record("certificate", &[("tenant", name.into()), ("ends", ends.as_str().into())]);
-    tenants.with(name, |e| {
+fn record_new_certificate(tenants: &Arc<TenantSupervisor>, name: &str, info: CertInfo) {
+    let expires_at = time_format::format_utc(info.not_after);
+    tracing::info!(tenant = name, expires = expires_at, "certificate loaded");
+    tierce_trace::record(
+        "certificate",
+        &[("tenant", name.into()), ("ends", expires_at.as_str().into())],
+    );
+    tenants.with_entry(name, |e| {
         e.certificate = Some(info);
-        e.renew_at = None;
+        e.next_cert_renewal_at = None;
     });
 }
 
-/// Starts renewals that are due, and warns.
-fn renew_due(tenants: &Arc<Tenants>, renewing: &Arc<Semaphore>) {
+/// Also logs the approaching expiry at each attempt.
+fn start_due_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
     let (now, wall) = (Instant::now(), SystemTime::now());
     let due: Vec<(String, CertInfo)> = tenants
-        .entries()
+        .lock_entries()
         .iter_mut()
-        .filter(|(_, e)| e.member.is_some() && e.renew_at.is_none_or(|at| at <= now))
+        .filter(|(_, e)| e.member.is_some() && e.next_cert_renewal_at.is_none_or(|at| at <= now))
         .filter_map(|(name, e)| {
             let info = e.certificate.clone().filter(|c| c.is_expiring(wall))?;
-            e.renew_at = Some(now + renew_wait(info.left(wall)));
+            e.next_cert_renewal_at = Some(now + renewal_retry_delay(info.remaining_lifetime(wall)));
             Some((name.clone(), info))
         })
         .collect();
     for (name, info) in due {
-        let left = info.left(wall);
-        let ends = times::utc(info.not_after);
-        if left.is_zero() {
+        let remaining = info.remaining_lifetime(wall);
+        let expires_at = time_format::format_utc(info.not_after);
+        if remaining.is_zero() {
             tracing::error!(
                 tenant = name,
-                ends,
-                "its certificate has ended: peers refuse new connections"
+                expires = expires_at,
+                "certificate expired; peers refuse new connections"
             );
         } else {
             tracing::warn!(
                 tenant = name,
-                ends,
-                "its certificate ends in {}; renewing",
-                times::span(left)
+                expires = expires_at,
+                "certificate expires in {}; renewing",
+                time_format::format_duration(remaining)
             );
         }
-        let (tenants, renewing) = (tenants.clone(), renewing.clone());
+        let (tenants, permits) = (tenants.clone(), permits.clone());
         tokio::spawn(async move {
-            // A closed semaphore cannot be: nobody closes it.
-            let Ok(_turn) = renewing.acquire().await else { return };
-            renew(&tenants, &name).await;
+            // The semaphore is never closed.
+            let Ok(_permit) = permits.acquire().await else { return };
+            renew_certificate(&tenants, &name).await;
         });
     }
 }
 
-/// Time until the next attempt: a twentieth of what is left, within bounds.
-fn renew_wait(left: Duration) -> Duration {
-    (left / 20).clamp(RENEW_WAIT.0, RENEW_WAIT.1)
+/// Attempts become more frequent as the expiry approaches.
+fn renewal_retry_delay(remaining: Duration) -> Duration {
+    (remaining / 20).clamp(MIN_CERT_RENEWAL_DELAY, MAX_CERT_RENEWAL_DELAY)
 }
 
-/// Addresses of the tenant's sites, as the ledger has them: one of them has the authority.
-async fn addresses_of_sites(tenants: &Arc<Tenants>, name: &str) -> Vec<String> {
-    let Some(member) = tenants.with(name, |e| e.member.clone()).flatten() else { return vec![] };
-    let asked = member.read(|m, _| {
+/// Reads the addresses from the ledger. One of these sites runs the certificate authority.
+async fn site_addresses(tenants: &Arc<TenantSupervisor>, name: &str) -> Vec<String> {
+    let Some(member) = tenants.with_entry(name, |e| e.member.clone()).flatten() else {
+        return vec![];
+    };
+    let query = member.inspect(|m, _| {
         let sites = m.ledger().map(|l| l.configuration().0.clone());
         let addresses = |c: tierce_ticket::configuration::Configuration| {
             let of_sites = c.members().filter(|(_, m)| m.role == Role::Site);
@@ -220,127 +223,122 @@ async fn addresses_of_sites(tenants: &Arc<Tenants>, name: &str) -> Vec<String> {
         };
         sites.map(addresses).unwrap_or_default()
     });
-    let mut addresses = timeout(MEMBER_ANSWER, asked).await.ok().flatten().unwrap_or_default();
+    let mut addresses =
+        timeout(MEMBER_QUERY_TIMEOUT, query).await.ok().flatten().unwrap_or_default();
     addresses.truncate(tierce_link::limits::MAX_ADDRESSES);
     addresses
 }
 
-async fn renew(tenants: &Arc<Tenants>, name: &str) {
+async fn renew_certificate(tenants: &Arc<TenantSupervisor>, name: &str) {
     let Ok(tenant) = Tenant::new(name) else { return };
-    let addresses = addresses_of_sites(tenants, name).await;
+    let addresses = site_addresses(tenants, name).await;
     if addresses.is_empty() {
         tracing::warn!(
             tenant = name,
-            "no address of a site is known yet; rotate the certificate by hand"
+            "cannot renew the certificate: no site address is known; rotate it manually"
         );
         return;
     }
-    match tenants.host.link().renew_tenant(&tenant, &addresses).await {
+    match tenants.host.link().renew_certificate(&tenant, &addresses).await {
         Ok(info) => {
-            let files = Stamp::of(&tenants.data.tenant(name).pki());
-            taken_up(tenants, name, info);
-            tenants.with(name, |e| e.files = files);
+            let pki_stamp = PkiStamp::read(&tenants.data_dir.tenant_dir(name).pki_dir());
+            record_new_certificate(tenants, name, info);
+            tenants.with_entry(name, |e| e.pki_stamp = pki_stamp);
         }
-        Err(e) => tracing::warn!(tenant = name, "its certificate was not renewed: {e}"),
+        Err(e) => tracing::warn!(tenant = name, "certificate renewal failed: {e}"),
     }
 }
 
-/// Fetches the authorities' revocation lists. If one does not answer, its old list stays in force
-/// until its next turn.
-fn revocations_due(tenants: &Arc<Tenants>, asking: &Arc<Semaphore>) {
+/// If an authority does not respond, its previous revocation list stays in force until the next
+/// fetch.
+fn start_due_crl_fetches(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
     let now = Instant::now();
     let due: Vec<String> = tenants
-        .entries()
+        .lock_entries()
         .iter_mut()
-        .filter(|(_, e)| e.member.is_some() && e.revoked_at.is_none_or(|at| at <= now))
+        .filter(|(_, e)| e.member.is_some() && e.next_crl_fetch_at.is_none_or(|at| at <= now))
         .map(|(name, e)| {
-            e.revoked_at = Some(now + REVOKED_EVERY);
+            e.next_crl_fetch_at = Some(now + CRL_FETCH_INTERVAL);
             name.clone()
         })
         .collect();
     for name in due {
-        let (tenants, asking) = (tenants.clone(), asking.clone());
+        let (tenants, permits) = (tenants.clone(), permits.clone());
         tokio::spawn(async move {
-            let Ok(_turn) = asking.acquire().await else { return };
-            let addresses = addresses_of_sites(&tenants, &name).await;
+            let Ok(_permit) = permits.acquire().await else { return };
+            let addresses = site_addresses(&tenants, &name).await;
             let Ok(tenant) = Tenant::new(&name) else { return };
             if addresses.is_empty() {
                 return;
             }
             match tenants.host.link().update_revocations(&tenant, &addresses).await {
                 Ok(true) => {
-                    let files = Stamp::of(&tenants.data.tenant(&name).pki());
-                    tenants.with(&name, |e| e.files = files);
-                    tracing::info!(
-                        tenant = name,
-                        "a newer list of revoked certificates is enforced"
-                    );
+                    let pki_stamp = PkiStamp::read(&tenants.data_dir.tenant_dir(&name).pki_dir());
+                    tenants.with_entry(&name, |e| e.pki_stamp = pki_stamp);
+                    tracing::info!(tenant = name, "certificate revocation list updated");
                 }
                 Ok(false) => {}
-                Err(JoinError::Pki(e @ PkiError::Forgotten { .. })) => {
-                    tracing::error!(tenant = name, "{e}");
-                    tenants.alarm(&name, &e.to_string());
+                Err(JoinError::Pki(e @ PkiError::MissingRevocations { .. })) => {
+                    tracing::error!(tenant = name, "cannot update the revocation list: {e}");
+                    tenants.raise_alarm(&name, &e.to_string());
                 }
                 Err(e) => tracing::debug!(tenant = name, "no list of revoked certificates: {e}"),
             }
-            if tenants.host.link().is_revoked(&tenant) {
-                let member = tenants.with(&name, |e| e.member.clone()).flatten();
-                let _ = member.map(|m| m.input(Input::Revoked));
+            if tenants.host.link().is_local_certificate_revoked(&tenant) {
+                let member = tenants.with_entry(&name, |e| e.member.clone()).flatten();
+                let _ = member.map(|m| m.try_send_input(Input::CertificatesRevoked));
             }
         });
     }
 }
 
-// --- second chances -------------------------------------------------------------------------
-
 /// Reopens a tenant that a disk fault has stopped, as soon as the disk has room. This restarts its
 /// voter from the disk, with the usual consequences (R2, R4, R5c). It is not tried on a full disk,
 /// where the voter would only fail again at its next decision.
-async fn second_chance(tenants: &Arc<Tenants>, name: &str) {
-    let due = tenants.with(name, |e| e.retry_at.is_some_and(|at| at <= Instant::now()));
+async fn retry_if_due(tenants: &Arc<TenantSupervisor>, name: &str) {
+    let due = tenants.with_entry(name, |e| e.retry_at.is_some_and(|at| at <= Instant::now()));
     if due == Some(true) {
-        tracing::info!(tenant = name, "trying again");
-        tenants.retry(name).await;
+        tracing::info!(tenant = name, "restarting the stopped tenant");
+        tenants.restart_if_stopped(name).await;
     }
 }
 
-// --- quotas ---------------------------------------------------------------------------------
-
-async fn quotas(tenants: &Arc<Tenants>, m: &Measured) {
-    let Some((member, quota, before)) =
-        tenants.with(&m.name, |e| (e.member.clone(), e.quota, e.over_quota.is_some()))
+async fn enforce_quotas(tenants: &Arc<TenantSupervisor>, scan: &TenantScan) {
+    let Some((member, quota, was_over_quota)) =
+        tenants.with_entry(&scan.name, |e| (e.member.clone(), e.quota, e.quota_excess.is_some()))
     else {
         return;
     };
-    let store_bytes = m.store_bytes.unwrap_or(0);
-    tenants.with(&m.name, |e| e.store_bytes = store_bytes);
+    let store_bytes = scan.store_bytes.unwrap_or(0);
+    tenants.with_entry(&scan.name, |e| e.store_bytes = store_bytes);
     let Some(member) = member else { return };
-    let counted = member.read(|member, _| member.registry().map_or(0, |d| d.tickets().count()));
-    let tickets = timeout(MEMBER_ANSWER, counted).await.ok().flatten().unwrap_or(0);
+    let count_query =
+        member.inspect(|member, _| member.registry().map_or(0, |d| d.tickets().count()));
+    let tickets = timeout(MEMBER_QUERY_TIMEOUT, count_query).await.ok().flatten().unwrap_or(0);
     let tickets = u32::try_from(tickets).unwrap_or(u32::MAX);
-    let over = over(&quota, tickets, store_bytes);
-    tenants.with(&m.name, |e| e.over_quota.clone_from(&over));
-    let Some(over) = over else { return };
+    let excess = describe_quota_excess(&quota, tickets, store_bytes);
+    tenants.with_entry(&scan.name, |e| e.quota_excess.clone_from(&excess));
+    let Some(excess) = excess else { return };
     if store_bytes / STORE_STOP_FACTOR > quota.store_bytes {
-        let why = format!(
-            "{over}, twice what it may: its vote is withdrawn so that the disk stays everybody's; \
-             give it more (tenant quota) or remove it"
+        let reason = format!(
+            "{excess}, over twice the quota: its voter was stopped to protect the shared disk; \
+             raise the quota (tenant quota) or remove the tenant"
         );
-        tenants.stop_for(&m.name, Cause::Quota, &why).await;
-    } else if !before {
-        tracing::warn!(tenant = m.name, "over quota: {over}");
-        tenants.alarm(&m.name, &format!("over quota: {over}"));
+        tenants.stop_with_alarm(&scan.name, StopCause::Quota, &reason).await;
+    } else if !was_over_quota {
+        tracing::warn!(tenant = scan.name, "over quota: {excess}");
+        tenants.raise_alarm(&scan.name, &format!("over quota: {excess}"));
     }
 }
 
-/// What is beyond the quota, in words.
-fn over(quota: &Quota, tickets: u32, store_bytes: u64) -> Option<String> {
+/// Returns `None` if the tenant is within its quota.
+fn describe_quota_excess(quota: &Quota, tickets: u32, store_bytes: u64) -> Option<String> {
     let mut parts = Vec::new();
     if tickets > quota.max_tickets {
         parts.push(format!("{tickets} tickets of {}", quota.max_tickets));
     }
     if store_bytes > quota.store_bytes {
-        parts.push(format!("{store_bytes} bytes of store of {}", quota.store_bytes));
+        parts.push(format!("{store_bytes} bytes stored of {} allowed", quota.store_bytes));
     }
     (!parts.is_empty()).then(|| parts.join(", "))
 }
@@ -350,17 +348,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renewal_is_tried_more_often_as_the_end_comes_near() {
-        assert_eq!(renew_wait(Duration::from_hours(30 * 24)), RENEW_WAIT.1);
-        assert_eq!(renew_wait(Duration::from_mins(20)), Duration::from_mins(1));
-        assert_eq!(renew_wait(Duration::ZERO), RENEW_WAIT.0);
+    fn renewal_delay_shrinks_as_expiry_approaches() {
+        assert_eq!(renewal_retry_delay(Duration::from_hours(30 * 24)), MAX_CERT_RENEWAL_DELAY);
+        assert_eq!(renewal_retry_delay(Duration::from_mins(20)), Duration::from_mins(1));
+        assert_eq!(renewal_retry_delay(Duration::ZERO), MIN_CERT_RENEWAL_DELAY);
     }
 
     #[test]
-    fn what_is_over_quota_is_named_with_its_numbers() {
+    fn quota_excess_reports_usage_and_limit() {
         let quota = Quota { max_tickets: 10, store_bytes: 1 << 20, ..Quota::default() };
-        assert_eq!(over(&quota, 10, 1 << 20), None);
-        assert_eq!(over(&quota, 12, 0).unwrap(), "12 tickets of 10");
-        assert!(over(&quota, 12, 1 << 21).unwrap().contains(", 2097152 bytes"));
+        assert_eq!(describe_quota_excess(&quota, 10, 1 << 20), None);
+        assert_eq!(describe_quota_excess(&quota, 12, 0).unwrap(), "12 tickets of 10");
+        assert!(describe_quota_excess(&quota, 12, 1 << 21).unwrap().contains(", 2097152 bytes"));
     }
 }

@@ -1,113 +1,112 @@
 //! The daemon's Prometheus metrics. Each scrape builds them from one snapshot.
 //!
-//! Series per tenant are bounded: the first 2,000 tenants by name have their own, the others are
-//! added up under `tenant="_others"` (for the end of a certificate: the earliest). No label carries
-//! a peer's name or address: strangers choose those.
+//! The number of series is bounded: the first 2,000 tenants by name have their own, and the rest
+//! are summed under `tenant="_others"` (for certificate expiry: the earliest). No label carries a
+//! peer's name or address, because untrusted peers choose those.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tierce_link::memory::Account;
+use tierce_link::memory::MemoryAccount;
 use tierce_link::{CountersSnapshot, Refusal};
-use tierce_metrics::{Metric, Page, arbitrator as list};
+use tierce_metrics::{Metric, MetricsPage, arbitrator as list};
 
 use crate::limits::MAX_LABELLED_TENANTS;
-use crate::stats::{Phase, Seen};
+use crate::stats::{Phase, TenantSnapshot};
 
-/// The tenant label of those beyond the bound.
-const OTHERS: &str = "_others";
+/// Aggregates the tenants beyond `MAX_LABELLED_TENANTS`.
+const OVERFLOW_TENANT_LABEL: &str = "_others";
 
-/// What a scrape is made of.
-pub(crate) struct Scene<'a> {
-    pub(crate) tenants: &'a [Seen],
-    pub(crate) link: CountersSnapshot,
+pub(crate) struct MetricsSnapshot<'a> {
+    pub(crate) tenants: &'a [TenantSnapshot],
+    pub(crate) link_counters: CountersSnapshot,
     pub(crate) resident_bytes: Option<u64>,
     pub(crate) hardening: &'a [crate::hardening::HardeningStep],
 }
 
-/// The text that Prometheus reads.
-pub(crate) fn render(scene: &Scene<'_>) -> String {
-    let mut page = Page::default();
-    page.add(&list::BUILD, &[env!("CARGO_PKG_VERSION")], 1.0);
-    tenants(&mut page, scene.tenants);
-    each_tenant(&mut page, scene.tenants);
-    link(&mut page, &scene.link);
-    if let Some(bytes) = scene.resident_bytes {
-        page.add(&list::RESIDENT, &[], bytes as f64);
+/// Returns the Prometheus text exposition format.
+pub(crate) fn render(snapshot: &MetricsSnapshot<'_>) -> String {
+    let mut page = MetricsPage::default();
+    page.add_sample(&list::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
+    add_tenant_counts(&mut page, snapshot.tenants);
+    add_per_tenant_series(&mut page, snapshot.tenants);
+    add_link_counters(&mut page, &snapshot.link_counters);
+    if let Some(bytes) = snapshot.resident_bytes {
+        page.add_sample(&list::RESIDENT_BYTES, &[], bytes as f64);
     }
-    for s in scene.hardening {
-        page.flag(&list::HARDENING, &[s.step], s.applied);
+    for s in snapshot.hardening {
+        page.add_flag(&list::HARDENING, &[s.step], s.applied);
     }
-    page.text()
+    page.render()
 }
 
-fn tenants(page: &mut Page, all: &[Seen]) {
+fn add_tenant_counts(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
     for &state in Phase::ALL {
-        let count = all.iter().filter(|t| t.phase == state).count();
-        page.add(&list::TENANTS, &[state.word()], count as f64);
+        let count = tenants.iter().filter(|t| t.phase == state).count();
+        page.add_sample(&list::TENANTS, &[state.word()], count as f64);
     }
-    let expiring = all.iter().filter(|t| t.certificate_expiring).count();
-    page.add(&list::EXPIRING, &[], expiring as f64);
+    let expiring = tenants.iter().filter(|t| t.certificate_expiring).count();
+    page.add_sample(&list::CERTS_EXPIRING, &[], expiring as f64);
 }
 
-fn each_tenant(page: &mut Page, all: &[Seen]) {
-    let (own, others) = all.split_at(all.len().min(MAX_LABELLED_TENANTS));
-    let flag = |yes: bool| f64::from(u8::from(yes));
-    let mut sums = |metric: &'static Metric, of: &dyn Fn(&Seen) -> f64| {
-        for t in own {
-            page.add(metric, &[&t.name], of(t));
+fn add_per_tenant_series(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
+    let (labelled, others) = tenants.split_at(tenants.len().min(MAX_LABELLED_TENANTS));
+    let flag = |is_set: bool| f64::from(u8::from(is_set));
+    let mut add_series = |metric: &'static Metric, value_of: &dyn Fn(&TenantSnapshot) -> f64| {
+        for t in labelled {
+            page.add_sample(metric, &[&t.name], value_of(t));
         }
         if !others.is_empty() {
-            page.add(metric, &[OTHERS], others.iter().map(of).sum());
+            page.add_sample(metric, &[OVERFLOW_TENANT_LABEL], others.iter().map(value_of).sum());
         }
     };
-    sums(&list::UP, &|t| flag(t.phase == Phase::Serving));
-    sums(&list::QUORUM, &|t| flag(t.quorate));
-    sums(&list::CONNECTIONS, &|t| t.connected.into());
-    sums(&list::TICKETS, &|t| t.tickets.into());
-    sums(&list::TICKETS_UNHELD, &|t| t.unheld.into());
-    sums(&list::STORE, &|t| t.store_bytes as f64);
-    sums(&list::MEMORY, &|t| Account::of(&t.name).used() as f64);
-    sums(&list::OVER_QUOTA, &|t| flag(t.over_quota));
-    sums(&list::APPLIED, &|t| t.applied as f64);
-    sums(&list::JOURNAL_WRITE, &|t| t.stats.persist_us as f64 / 1e6);
-    sums(&list::JOURNAL_WRITES, &|t| t.stats.persists as f64);
-    sums(&list::RENEWALS_ANSWERED, &|t| t.stats.renewals_answered as f64);
-    sums(&list::OVER_QUOTA_DATAGRAMS, &|t| t.limited.datagrams_over_quota as f64);
-    sums(&list::DELAYED_FRAMES, &|t| t.limited.frames_delayed as f64);
-    sums(&list::MALFORMED, &|t| t.stats.malformed as f64);
-    sums(&list::ALARMS, &|t| t.alarms_total as f64);
-    for t in own {
-        if let Some(at) = t.certificate_ends {
-            page.add(&list::CERTIFICATE, &[&t.name], unix(at));
+    add_series(&list::TENANT_UP, &|t| flag(t.phase == Phase::Serving));
+    add_series(&list::QUORUM, &|t| flag(t.is_quorate));
+    add_series(&list::CONNECTIONS, &|t| t.connections.into());
+    add_series(&list::TICKETS, &|t| t.tickets.into());
+    add_series(&list::TICKETS_UNHELD, &|t| t.unheld_tickets.into());
+    add_series(&list::STORE_BYTES, &|t| t.store_bytes as f64);
+    add_series(&list::HEAP_BYTES, &|t| MemoryAccount::for_tenant(&t.name).used_bytes() as f64);
+    add_series(&list::OVER_QUOTA, &|t| flag(t.is_over_quota));
+    add_series(&list::APPLIED_INDEX, &|t| t.applied_index as f64);
+    add_series(&list::JOURNAL_WRITE_DURATION, &|t| t.stats.write_latency_us as f64 / 1e6);
+    add_series(&list::JOURNAL_WRITES, &|t| t.stats.journal_writes as f64);
+    add_series(&list::RENEWALS_ANSWERED, &|t| t.stats.renewals_answered as f64);
+    add_series(&list::OVER_QUOTA_DATAGRAMS, &|t| t.throttle_counters.datagrams_over_quota as f64);
+    add_series(&list::DELAYED_FRAMES, &|t| t.throttle_counters.frames_delayed as f64);
+    add_series(&list::MESSAGES_MALFORMED, &|t| t.stats.malformed_messages as f64);
+    add_series(&list::ALARMS, &|t| t.alarms_total as f64);
+    for t in labelled {
+        if let Some(at) = t.certificate_expires_at {
+            page.add_sample(&list::CERT_EXPIRY, &[&t.name], unix_seconds(at));
         }
     }
-    if let Some(first) = others.iter().filter_map(|t| t.certificate_ends).min() {
-        page.add(&list::CERTIFICATE, &[OTHERS], unix(first));
+    if let Some(first) = others.iter().filter_map(|t| t.certificate_expires_at).min() {
+        page.add_sample(&list::CERT_EXPIRY, &[OVERFLOW_TENANT_LABEL], unix_seconds(first));
     }
 }
 
-fn unix(at: SystemTime) -> f64 {
+fn unix_seconds(at: SystemTime) -> f64 {
     at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as f64
 }
 
-fn link(page: &mut Page, c: &CountersSnapshot) {
+fn add_link_counters(page: &mut MetricsPage, counters: &CountersSnapshot) {
     for (metric, count) in [
-        (&list::DATAGRAMS_IN, c.datagrams_in),
-        (&list::DATAGRAMS_OUT, c.datagrams_out),
-        (&list::BYTES_IN, c.datagram_bytes_in + c.frame_bytes_in),
-        (&list::BYTES_OUT, c.datagram_bytes_out + c.frame_bytes_out),
-        (&list::FRAMES_IN, c.frames_in),
-        (&list::FRAMES_OUT, c.frames_out),
-        (&list::LINK_OVER_QUOTA, c.datagrams_over_quota),
-        (&list::OVER_LIMIT, c.packets_over_limit),
-        (&list::QUEUE_FULL, c.datagrams_queue_full),
-        (&list::CONNECTIONS_UP, c.connections_up),
-        (&list::CONNECTIONS_DOWN, c.connections_down),
+        (&list::DATAGRAMS_IN, counters.datagrams_in),
+        (&list::DATAGRAMS_OUT, counters.datagrams_out),
+        (&list::BYTES_IN, counters.datagram_bytes_in + counters.frame_bytes_in),
+        (&list::BYTES_OUT, counters.datagram_bytes_out + counters.frame_bytes_out),
+        (&list::FRAMES_IN, counters.frames_in),
+        (&list::FRAMES_OUT, counters.frames_out),
+        (&list::LINK_OVER_QUOTA, counters.datagrams_over_quota),
+        (&list::PACKETS_OVER_LIMIT, counters.packets_over_limit),
+        (&list::QUEUE_FULL_DROPS, counters.datagrams_queue_full),
+        (&list::CONNECTIONS_UP, counters.connections_up),
+        (&list::CONNECTIONS_DOWN, counters.connections_down),
     ] {
-        page.add(metric, &[], count as f64);
+        page.add_sample(metric, &[], count as f64);
     }
     for reason in Refusal::ALL {
-        page.add(&list::REFUSALS, &[reason.as_str()], c.refused(reason) as f64);
+        page.add_sample(&list::REFUSALS, &[reason.as_str()], counters.refusal_count(reason) as f64);
     }
 }
 
@@ -116,42 +115,50 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use tierce_link::TenantCountersSnapshot;
-    use tierce_member::StatsView;
+    use tierce_member::MemberCountersSnapshot;
 
-    fn tenant(name: &str, renewals: u64, ends: u64) -> Seen {
-        Seen {
+    fn tenant_snapshot(name: &str, renewals: u64, expires_at: u64) -> TenantSnapshot {
+        TenantSnapshot {
             name: name.to_owned(),
             phase: Phase::Serving,
-            because: String::new(),
-            connected: 2,
+            phase_detail: String::new(),
+            connections: 2,
             tickets: 3,
-            unheld: 0,
-            quorate: true,
-            applied: 4,
-            stats: StatsView { renewals_answered: renewals, ..StatsView::default() },
+            unheld_tickets: 0,
+            is_quorate: true,
+            applied_index: 4,
+            stats: MemberCountersSnapshot {
+                renewals_answered: renewals,
+                ..MemberCountersSnapshot::default()
+            },
             store_bytes: 5,
-            over_quota: false,
-            stranger: None,
-            limited: TenantCountersSnapshot {
+            is_over_quota: false,
+            not_admitted_reason: None,
+            throttle_counters: TenantCountersSnapshot {
                 datagrams_over_quota: 11,
                 frames_delayed: 12,
                 ..TenantCountersSnapshot::default()
             },
-            certificate_ends: Some(UNIX_EPOCH + Duration::from_secs(ends)),
+            certificate_expires_at: Some(UNIX_EPOCH + Duration::from_secs(expires_at)),
             certificate_expiring: false,
             alarms: vec![],
             alarms_total: 0,
         }
     }
 
-    fn text_of(tenants: &[Seen]) -> String {
+    fn render_tenants(tenants: &[TenantSnapshot]) -> String {
         let link = CountersSnapshot::default();
-        render(&Scene { tenants, link, resident_bytes: Some(1024), hardening: &[] })
+        render(&MetricsSnapshot {
+            tenants,
+            link_counters: link,
+            resident_bytes: Some(1024),
+            hardening: &[],
+        })
     }
 
     #[test]
-    fn a_tenant_has_its_series_and_every_refusal_has_a_number() {
-        let text = text_of(&[tenant("acme", 7, 99)]);
+    fn render_includes_tenant_series_and_zero_refusal_counters() {
+        let text = render_tenants(&[tenant_snapshot("acme", 7, 99)]);
         for line in [
             r#"tierce_renewals_answered_total{tenant="acme"} 7"#,
             r#"tierce_tenant_datagrams_over_quota_total{tenant="acme"} 11"#,
@@ -166,11 +173,11 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_bounded_and_the_rest_is_added_up() {
-        let many: Vec<_> = (0..MAX_LABELLED_TENANTS + 3)
-            .map(|n| tenant(&format!("t{n:05}"), 1, 50_000 - n as u64))
+    fn tenants_beyond_label_limit_are_aggregated() {
+        let tenants: Vec<_> = (0..MAX_LABELLED_TENANTS + 3)
+            .map(|n| tenant_snapshot(&format!("t{n:05}"), 1, 50_000 - n as u64))
             .collect();
-        let text = text_of(&many);
+        let text = render_tenants(&tenants);
         let series =
             text.lines().filter(|l| l.starts_with("tierce_renewals_answered_total{")).count();
         assert_eq!(series, MAX_LABELLED_TENANTS + 1);

@@ -1,50 +1,47 @@
-//! What the service manager is told. Without one every call does nothing.
+//! systemd notifications (`sd_notify`). Without a service manager, every call is a no-op.
 
 use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-fn tell(states: &[NotifyState<'_>]) {
+fn send(states: &[NotifyState<'_>]) {
     if let Err(e) = sd_notify::notify(states) {
         tracing::debug!("the service manager was not told: {e}");
     }
 }
 
-/// The first pass over all tenants is done.
-pub(crate) fn ready(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+/// Sent once all tenants have been tried, at startup and after each reload.
+pub(crate) fn send_ready(status: &str) {
+    send(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
 /// One line for `systemctl status`.
-pub(crate) fn status(status: &str) {
-    tell(&[NotifyState::Status(status)]);
+pub(crate) fn send_status(status: &str) {
+    send(&[NotifyState::Status(status)]);
 }
 
-/// A reload begins; `ready` ends it.
-pub(crate) fn reloading() {
+/// Must be followed by `send_ready`.
+pub(crate) fn send_reloading() {
     match NotifyState::monotonic_usec_now() {
-        Ok(now) => tell(&[NotifyState::Reloading, now]),
+        Ok(now) => send(&[NotifyState::Reloading, now]),
         Err(e) => tracing::debug!("the service manager was not told: {e}"),
     }
 }
 
-/// The end begins.
-pub(crate) fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping: members write their last")]);
+pub(crate) fn send_stopping() {
+    send(&[NotifyState::Stopping, NotifyState::Status("stopping: flushing the journals")]);
 }
 
-/// A long start goes on: `more` time is asked for.
-pub(crate) fn still_starting(status: &str, more: Duration) {
-    let more = u32::try_from(more.as_micros()).unwrap_or(u32::MAX);
-    tell(&[NotifyState::ExtendTimeoutUsec(more), NotifyState::Status(status)]);
+pub(crate) fn extend_start_timeout(status: &str, extension: Duration) {
+    let extension = u32::try_from(extension.as_micros()).unwrap_or(u32::MAX);
+    send(&[NotifyState::ExtendTimeoutUsec(extension), NotifyState::Status(status)]);
 }
 
-/// The process works.
-pub(crate) fn alive() {
-    tell(&[NotifyState::Watchdog]);
+pub(crate) fn ping_watchdog() {
+    send(&[NotifyState::Watchdog]);
 }
 
-/// How often `alive` is expected at least; `None` without a watchdog.
-pub(crate) fn watchdog() -> Option<Duration> {
+/// Returns `None` if the unit has no watchdog.
+pub(crate) fn watchdog_timeout() -> Option<Duration> {
     sd_notify::watchdog_enabled()
 }

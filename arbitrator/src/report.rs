@@ -4,54 +4,56 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tierce_api::control::API_VERSION;
-use tierce_link::report::Teller;
-use tierce_trace::{Entry, Parcel, Redactor, Value};
+use tierce_link::report::ReportProvider;
+use tierce_trace::{Entry, Redactor, ReportArchive, Value};
 use tokio::runtime::Handle;
 
-use crate::shared::Shared;
+use crate::state::DaemonState;
 
-/// Answers from now on, as long as the daemon is there.
-pub(crate) fn answer(shared: &Arc<Shared>) {
-    let (known, runtime) = (Arc::downgrade(shared), Handle::current());
-    let teller: Teller = Arc::new(move |site| {
-        let shared = known.upgrade();
-        let told = shared.map(|shared| gather(&shared, &runtime, site.tenant.as_str()));
-        let packed = told.and_then(|parcel| parcel.pack("report").ok());
+/// The handler holds a weak reference, and returns an empty report once the daemon has shut down.
+pub(crate) fn register_handler(shared: &Arc<DaemonState>) {
+    let (weak_shared, runtime) = (Arc::downgrade(shared), Handle::current());
+    let handler: ReportProvider = Arc::new(move |site| {
+        let shared = weak_shared.upgrade();
+        let report = shared.map(|shared| collect_report(&shared, &runtime, site.tenant.as_str()));
+        let packed = report.and_then(|parcel| parcel.pack("report").ok());
         packed.unwrap_or_default()
     });
-    shared.tenants.host.link().tell_reports(teller);
+    shared.tenants.host.link().serve_reports(handler);
 }
 
-fn gather(shared: &Shared, runtime: &Handle, tenant: &str) -> Parcel {
-    let mut parcel = Parcel::default();
-    let seen = runtime.block_on(shared.stats.collect(&shared.tenants));
-    let alone = seen.len() == 1;
-    let seen = seen.iter().find(|seen| seen.name == tenant);
+fn collect_report(shared: &DaemonState, runtime: &Handle, tenant: &str) -> ReportArchive {
+    let mut parcel = ReportArchive::default();
+    let snapshot = runtime.block_on(shared.stats.get_or_refresh(&shared.tenants));
+    let is_only_tenant = snapshot.len() == 1;
+    let snapshot = snapshot.iter().find(|snapshot| snapshot.name == tenant);
     let view = json!({
         "apiVersion": API_VERSION,
         "version": env!("CARGO_PKG_VERSION"),
-        "tenant": seen.map(crate::stats::Seen::view),
-        "alarms": seen.map(|seen| &seen.alarms),
+        "tenant": snapshot.map(crate::stats::TenantSnapshot::to_view),
+        "alarms": snapshot.map(|snapshot| &snapshot.alarms),
     });
-    parcel.add("arbitrator.json", view.to_string());
+    parcel.add_file("arbitrator.json", view.to_string());
     let mut redactor = Redactor::default();
-    redactor.name(tenant);
-    if let Some(recorder) = tierce_trace::recorder() {
+    redactor.allow_name(tenant);
+    if let Some(recorder) = tierce_trace::global_recorder() {
         // Entries without a tenant are for the arbitrator's operator, unless there is only one
         // tenant.
-        let ours = |entry: &Entry| {
-            // In what a member says, it is a field of the span around it.
-            let of = entry.get("tenant").or_else(|| entry.get("member.tenant"));
-            of.and_then(Value::as_str).map_or(alone, |of| of == tenant)
+        let belongs_to_tenant = |entry: &Entry| {
+            // A member's log entries carry the tenant in their enclosing span.
+            let entry_tenant = entry.get("tenant").or_else(|| entry.get("member.tenant"));
+            entry_tenant
+                .and_then(Value::as_str)
+                .map_or(is_only_tenant, |entry_tenant| entry_tenant == tenant)
         };
-        let own = |process: &str, _: &str| process == recorder.process();
+        let is_this_process = |process: &str, _: &str| process == recorder.process_name();
         // This run and the previous one. Omit the dumps: one tenant's request must not use that
         // much of a shared machine's memory.
-        let rings = recorder.path().parent().unwrap_or(recorder.path());
-        redactor.word(&rings.display().to_string());
-        parcel.add_recordings(&[("recorder", rings)], &own, &ours);
+        let recorder_dir = recorder.path().parent().unwrap_or(recorder.path());
+        redactor.allow_word(&recorder_dir.display().to_string());
+        parcel.add_recordings(&[("recorder", recorder_dir)], &is_this_process, &belongs_to_tenant);
     }
     parcel.redact(&mut redactor);
-    parcel.remove(&redactor.sought());
+    parcel.remove_secrets(&redactor.build_redactions());
     parcel
 }

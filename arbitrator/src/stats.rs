@@ -7,21 +7,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use tierce_api::control::{AlarmView, TenantView};
-use tierce_link::memory::{Account, Metered};
+use tierce_link::memory::{MemoryAccount, MeteredAllocator};
 use tierce_link::{Tenant, TenantCountersSnapshot};
-use tierce_member::{MemberHandle, StatsView};
+use tierce_member::{MemberCountersSnapshot, MemberHandle};
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::member::{Member, Standing};
+use tierce_ticket::member::{Member, Participation};
 use tierce_ticket::registry::{Registry, Ticket};
 use tokio::time::timeout;
 
-use crate::limits::{MEMBER_ANSWER, STATS_LIFE};
-use crate::tenant::{Condition, Noted, TenantState};
-use crate::tenants::Tenants;
-use crate::times;
+use crate::limits::{MEMBER_QUERY_TIMEOUT, STATS_CACHE_TTL};
+use crate::supervisor::TenantSupervisor;
+use crate::tenant::{AlarmRecord, RunState, TenantState};
+use crate::time_format;
 
 tierce_ticket::keywords! {
-    /// Whether a tenant's member votes.
+    /// A tenant's member votes only while `Serving`.
     pub enum Phase {
         Serving = "serving",
         Waiting = "waiting",
@@ -29,221 +29,240 @@ tierce_ticket::keywords! {
     }
 }
 
-/// What is known of one tenant.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct TenantSnapshot {
     pub(crate) name: String,
     pub(crate) phase: Phase,
-    /// What there is to say beside the phase.
-    pub(crate) because: String,
-    pub(crate) connected: u32,
+    /// Displayed after the phase. Empty if there is nothing to report.
+    pub(crate) phase_detail: String,
+    pub(crate) connections: u32,
     pub(crate) tickets: u32,
-    /// Those that should have a holder and have none.
-    pub(crate) unheld: u32,
-    /// Whether the member reaches a majority.
-    pub(crate) quorate: bool,
-    pub(crate) applied: u64,
-    pub(crate) stats: StatsView,
+    /// Tickets that should have a holder but have none. Always 0 without quorum.
+    pub(crate) unheld_tickets: u32,
+    pub(crate) is_quorate: bool,
+    pub(crate) applied_index: u64,
+    pub(crate) stats: MemberCountersSnapshot,
     pub(crate) store_bytes: u64,
-    pub(crate) over_quota: bool,
-    pub(crate) stranger: Option<String>,
-    pub(crate) limited: TenantCountersSnapshot,
-    pub(crate) certificate_ends: Option<SystemTime>,
+    pub(crate) is_over_quota: bool,
+    pub(crate) not_admitted_reason: Option<String>,
+    pub(crate) throttle_counters: TenantCountersSnapshot,
+    pub(crate) certificate_expires_at: Option<SystemTime>,
     pub(crate) certificate_expiring: bool,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) alarms_total: u64,
 }
 
-impl Seen {
-    pub(crate) fn view(&self) -> TenantView {
-        let state = match self.because.as_str() {
+impl TenantSnapshot {
+    pub(crate) fn to_view(&self) -> TenantView {
+        let state = match self.phase_detail.as_str() {
             "" => self.phase.to_string(),
-            because => format!("{}: {because}", self.phase),
+            phase_detail => format!("{}: {phase_detail}", self.phase),
         };
-        let account = Account::of(&self.name);
+        let account = MemoryAccount::for_tenant(&self.name);
         TenantView {
             name: self.name.clone(),
             state,
-            connected: self.connected,
-            tickets: self.tickets,
+            connection_count: self.connections,
+            ticket_count: self.tickets,
             renewals: self.stats.renewals_answered,
-            refused: self.limited.connections_refused,
-            over_quota: self.limited.datagrams_over_quota,
-            delayed: self.limited.frames_delayed,
+            refused_connections: self.throttle_counters.connections_refused,
+            datagrams_over_quota: self.throttle_counters.datagrams_over_quota,
+            delayed_frames: self.throttle_counters.frames_delayed,
             store_bytes: self.store_bytes,
-            memory_bytes: Metered::is_installed().then(|| account.used() as u64),
-            over_memory: account.refused() as u64,
+            memory_bytes: MeteredAllocator::is_installed().then(|| account.used_bytes() as u64),
+            messages_over_memory: account.refusal_count() as u64,
         }
     }
 }
 
-/// Takes snapshots, and keeps the last one for a moment.
 #[derive(Default)]
 pub(crate) struct StatsCache {
-    last: Mutex<Option<(Instant, Arc<Vec<Seen>>)>>,
-    taking: tokio::sync::Mutex<()>,
+    cached: Mutex<Option<(Instant, Arc<Vec<TenantSnapshot>>)>>,
+    refresh_lock: tokio::sync::Mutex<()>,
 }
 
 impl StatsCache {
     /// A snapshot that is at most half a second old.
-    pub(crate) async fn collect(&self, tenants: &Tenants) -> Arc<Vec<Seen>> {
-        let _one = self.taking.lock().await;
-        let fresh = |(at, _): &&(Instant, Arc<Vec<Seen>>)| at.elapsed() < STATS_LIFE;
+    pub(crate) async fn get_or_refresh(
+        &self,
+        tenants: &TenantSupervisor,
+    ) -> Arc<Vec<TenantSnapshot>> {
+        let _guard = self.refresh_lock.lock().await;
+        let is_fresh =
+            |(at, _): &&(Instant, Arc<Vec<TenantSnapshot>>)| at.elapsed() < STATS_CACHE_TTL;
         if let Some((_, last)) =
-            self.last.lock().unwrap_or_else(PoisonError::into_inner).as_ref().filter(fresh)
+            self.cached.lock().unwrap_or_else(PoisonError::into_inner).as_ref().filter(is_fresh)
         {
             return last.clone();
         }
-        let taken = Arc::new(take(tenants).await);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = Some((Instant::now(), taken.clone()));
-        taken
+        let snapshots = Arc::new(snapshot_tenants(tenants).await);
+        let mut last = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = Some((Instant::now(), snapshots.clone()));
+        snapshots
     }
 
-    /// A snapshot of this moment: for whoever has just changed something.
-    pub(crate) async fn anew(&self, tenants: &Tenants) -> Arc<Vec<Seen>> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.collect(tenants).await
+    /// Bypasses the cache, so that an operator sees a change immediately.
+    pub(crate) async fn refresh(&self, tenants: &TenantSupervisor) -> Arc<Vec<TenantSnapshot>> {
+        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.get_or_refresh(tenants).await
     }
 }
 
-/// What a member says of itself.
-struct Said {
-    standing: Standing,
-    quorate: bool,
+struct MemberStatus {
+    standing: Participation,
+    is_quorate: bool,
     tickets: u32,
-    unheld: u32,
-    applied: u64,
+    unheld_tickets: u32,
+    applied_index: u64,
 }
 
-/// Whether it takes part, knows a leader, and reaches a majority.
-fn quorate(m: &Member) -> bool {
-    let reached = |name: &MemberName| *name == m.settings().name || m.peer_hello(name).is_some();
-    *m.standing() == Standing::TakingPart
+/// Requires a known leader in addition to a reachable majority.
+fn is_quorate(m: &Member) -> bool {
+    let is_reachable =
+        |name: &MemberName| *name == m.settings().name || m.peer_hello(name).is_some();
+    *m.participation() == Participation::Active
         && m.leader().is_some()
-        && m.ledger().is_some_and(|l| l.configuration().0.is_majority(reached))
+        && m.ledger().is_some_and(|l| l.configuration().0.is_majority(is_reachable))
 }
 
-async fn ask(member: &MemberHandle) -> Option<Said> {
-    let asked = member.read(|m, _| {
-        let count = |some: fn(&Ticket) -> bool| {
+async fn query_member(member: &MemberHandle) -> Option<MemberStatus> {
+    let query = member.inspect(|m, _| {
+        let count = |predicate: fn(&Ticket) -> bool| {
             let tickets = m.registry().into_iter().flat_map(Registry::tickets);
-            u32::try_from(tickets.filter(|t| some(t)).count()).unwrap_or(u32::MAX)
+            u32::try_from(tickets.filter(|t| predicate(t)).count()).unwrap_or(u32::MAX)
         };
-        let quorate = quorate(m);
-        Said {
-            standing: m.standing().clone(),
-            quorate,
+        let quorate = is_quorate(m);
+        MemberStatus {
+            standing: m.participation().clone(),
+            is_quorate: quorate,
             tickets: count(|_| true),
-            unheld: if quorate { count(Ticket::wants_holder) } else { 0 },
-            applied: m.registry().map_or(0, |d| d.applied().0),
+            unheld_tickets: if quorate { count(Ticket::needs_holder) } else { 0 },
+            applied_index: m.registry().map_or(0, |d| d.last_applied().0),
         }
     });
-    timeout(MEMBER_ANSWER, asked).await.ok().flatten()
+    timeout(MEMBER_QUERY_TIMEOUT, query).await.ok().flatten()
 }
 
-async fn take(tenants: &Tenants) -> Vec<Seen> {
+async fn snapshot_tenants(tenants: &TenantSupervisor) -> Vec<TenantSnapshot> {
     let mut connected = std::collections::HashMap::<String, u32>::new();
     let link = tenants.host.link();
-    for peer in link.peers() {
+    for peer in link.connected_peers() {
         *connected.entry(peer.identity.tenant.to_string()).or_default() += 1;
     }
     let now = SystemTime::now();
-    let entries: Vec<(Seen, Option<MemberHandle>)> = tenants
-        .entries()
+    let entries: Vec<(TenantSnapshot, Option<MemberHandle>)> = tenants
+        .lock_entries()
         .iter()
         .map(|(name, entry)| {
-            let up = connected.get(name).copied().unwrap_or(0);
-            (outside(name, entry, up, now), entry.member.clone())
+            let connections = connected.get(name).copied().unwrap_or(0);
+            (snapshot_from_state(name, entry, connections, now), entry.member.clone())
         })
         .collect();
-    let mut all = Vec::with_capacity(entries.len());
-    for (mut seen, member) in entries {
-        let counted = Tenant::new(&seen.name).ok().and_then(|t| link.tenant_counters(&t));
-        seen.limited = counted.unwrap_or_default();
+    let mut snapshots = Vec::with_capacity(entries.len());
+    for (mut snapshot, member) in entries {
+        let counters = Tenant::new(&snapshot.name).ok().and_then(|t| link.tenant_counters(&t));
+        snapshot.throttle_counters = counters.unwrap_or_default();
         if let Some(member) = member {
-            inside(&mut seen, ask(&member).await, now);
+            merge_member_status(&mut snapshot, query_member(&member).await, now);
         }
-        all.push(seen);
+        snapshots.push(snapshot);
     }
-    all
+    snapshots
 }
 
-/// What is known without asking the member.
-fn outside(name: &str, entry: &TenantState, connected: u32, now: SystemTime) -> Seen {
-    let (phase, because) = match &entry.condition {
-        Condition::Serving => (
+/// Ticket counts and quorum are left at zero for `merge_member_status` to fill in.
+fn snapshot_from_state(
+    name: &str,
+    entry: &TenantState,
+    connected: u32,
+    now: SystemTime,
+) -> TenantSnapshot {
+    let (phase, phase_detail) = match &entry.run_state {
+        RunState::Serving => (
             Phase::Serving,
-            entry.over_quota.clone().map_or(String::new(), |o| format!("over quota: {o}")),
+            entry.quota_excess.clone().map_or(String::new(), |o| format!("over quota: {o}")),
         ),
-        Condition::Stopped { why, held: true, .. } => {
-            (Phase::Stopped, format!("{why}; {}", crate::tenant::STILL_HELD))
+        RunState::Stopped { reason, store_locked: true, .. } => {
+            (Phase::Stopped, format!("{reason}; {}", crate::tenant::STORE_LOCKED_HINT))
         }
-        Condition::Stopped { why, .. } => (Phase::Stopped, why.clone()),
+        RunState::Stopped { reason, .. } => (Phase::Stopped, reason.clone()),
     };
-    let alarm = |n: &Noted| AlarmView { at: times::utc(n.at), text: n.text.clone() };
-    Seen {
+    let alarm = |n: &AlarmRecord| AlarmView {
+        raised_at: time_format::format_utc(n.raised_at),
+        text: n.text.clone(),
+    };
+    TenantSnapshot {
         name: name.to_owned(),
         phase,
-        because,
-        connected,
+        phase_detail,
+        connections: connected,
         tickets: 0,
-        unheld: 0,
-        quorate: false,
-        applied: 0,
-        stats: entry.stats(),
+        unheld_tickets: 0,
+        is_quorate: false,
+        applied_index: 0,
+        stats: entry.cumulative_stats(),
         store_bytes: entry.store_bytes,
-        over_quota: entry.over_quota.is_some(),
-        stranger: entry.stranger.clone(),
-        limited: TenantCountersSnapshot::default(),
-        certificate_ends: entry.certificate.as_ref().map(|c| c.not_after),
+        is_over_quota: entry.quota_excess.is_some(),
+        not_admitted_reason: entry.not_admitted_reason.clone(),
+        throttle_counters: TenantCountersSnapshot::default(),
+        certificate_expires_at: entry.certificate.as_ref().map(|c| c.not_after),
         certificate_expiring: entry.certificate.as_ref().is_some_and(|c| c.is_expiring(now)),
         alarms: entry.alarms.iter().map(alarm).collect(),
         alarms_total: entry.alarms_total,
     }
 }
 
-/// What the member itself adds.
-fn inside(seen: &mut Seen, said: Option<Said>, now: SystemTime) {
-    let Some(said) = said else {
-        seen.phase = Phase::Waiting;
-        seen.because = String::from("its member does not answer");
+/// `status` is `None` if the member did not respond in time.
+fn merge_member_status(
+    snapshot: &mut TenantSnapshot,
+    status: Option<MemberStatus>,
+    now: SystemTime,
+) {
+    let Some(status) = status else {
+        snapshot.phase = Phase::Waiting;
+        snapshot.phase_detail = String::from("its member does not answer");
         return;
     };
-    (seen.tickets, seen.applied) = (said.tickets, said.applied);
-    (seen.quorate, seen.unheld) = (said.quorate, said.unheld);
+    (snapshot.tickets, snapshot.applied_index) = (status.tickets, status.applied_index);
+    (snapshot.is_quorate, snapshot.unheld_tickets) = (status.is_quorate, status.unheld_tickets);
     let mut parts: Vec<String> = Vec::new();
-    match said.standing {
-        Standing::TakingPart => {}
-        Standing::Unformed if seen.connected == 0 => {
-            seen.phase = Phase::Waiting;
+    match status.standing {
+        Participation::Active => {}
+        Participation::NoCluster if snapshot.connections == 0 => {
+            snapshot.phase = Phase::Waiting;
             parts.push("no member has connected yet; next: start the tenant's agents".to_owned());
         }
-        Standing::Unformed | Standing::Confirming if seen.stranger.is_some() => {
-            seen.phase = Phase::Waiting;
-            parts.extend(seen.stranger.take());
+        Participation::NoCluster | Participation::ConfirmingStore
+            if snapshot.not_admitted_reason.is_some() =>
+        {
+            snapshot.phase = Phase::Waiting;
+            parts.extend(snapshot.not_admitted_reason.take());
         }
-        Standing::Unformed => {
-            seen.phase = Phase::Waiting;
+        Participation::NoCluster => {
+            snapshot.phase = Phase::Waiting;
             parts.push("the cluster is not founded yet: all planned members must be up".to_owned());
         }
-        Standing::Confirming => {
-            seen.phase = Phase::Waiting;
-            parts.push("a peer must confirm that this store is no older copy (R5c)".to_owned());
+        Participation::ConfirmingStore => {
+            snapshot.phase = Phase::Waiting;
+            parts.push("a peer must confirm that this store is not an older copy (R5c)".to_owned());
         }
-        Standing::Out(alarm) => {
-            seen.phase = Phase::Stopped;
+        Participation::OutOfService(alarm) => {
+            snapshot.phase = Phase::Stopped;
             parts.push(alarm.to_string());
         }
     }
-    if !seen.because.is_empty() {
-        parts.push(std::mem::take(&mut seen.because));
+    if !snapshot.phase_detail.is_empty() {
+        parts.push(std::mem::take(&mut snapshot.phase_detail));
     }
-    if let Some(ends) = seen.certificate_ends.filter(|_| seen.certificate_expiring) {
-        parts.push(match ends.duration_since(now) {
-            Ok(left) if !left.is_zero() => format!("certificate ends in {}", times::span(left)),
-            _ => "certificate has ended: peers refuse new connections".to_owned(),
+    if let Some(expires_at) =
+        snapshot.certificate_expires_at.filter(|_| snapshot.certificate_expiring)
+    {
+        parts.push(match expires_at.duration_since(now) {
+            Ok(remaining) if !remaining.is_zero() => {
+                format!("certificate expires in {}", time_format::format_duration(remaining))
+            }
+            _ => "certificate has expired: peers refuse new connections".to_owned(),
         });
     }
-    seen.because = parts.join("; ");
+    snapshot.phase_detail = parts.join("; ");
 }

@@ -1,4 +1,4 @@
-//! One tenant's entry: its member, its condition, its reasons.
+//! The daemon's state for one tenant: its member, stop reason, retry backoff and alarms.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -8,187 +8,201 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tierce_link::CertInfo;
 use tierce_link::pki::{CA_FILE, CERT_FILE, CRL_FILE, KEY_FILE};
-use tierce_member::{MemberHandle, StatsView};
+use tierce_member::{MemberCountersSnapshot, MemberHandle};
 
-use crate::layout::Quota;
+use crate::data_dir::Quota;
 use crate::limits::{
-    KEEP_RECORDING_EVERY, MAX_ALARMS, MAX_REASON_BYTES, RETRY_AFRESH, RETRY_FIRST, RETRY_LONGEST,
+    BACKOFF_RESET_UPTIME, INITIAL_RETRY_DELAY, MAX_ALARMS_PER_TENANT, MAX_REASON_BYTES,
+    MAX_RETRY_DELAY, MIN_DUMP_INTERVAL,
 };
 
-/// Which version of the files of a member's folder is there.
+/// File metadata by which a change in a member's PKI directory is detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stamp([Option<(u64, i64, i64, u64)>; 4]);
+pub(crate) struct PkiStamp([Option<FileStamp>; 4]);
 
-impl Stamp {
-    pub(crate) fn of(pki: &Path) -> Self {
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+    size: u64,
+}
+
+impl PkiStamp {
+    pub(crate) fn read(pki: &Path) -> Self {
         Self([CA_FILE, CERT_FILE, KEY_FILE, CRL_FILE].map(|file| {
             let m = fs::metadata(pki.join(file)).ok()?;
-            Some((m.ino(), m.mtime(), m.mtime_nsec(), m.size()))
+            Some(FileStamp {
+                inode: m.ino(),
+                mtime: m.mtime(),
+                mtime_nsec: m.mtime_nsec(),
+                size: m.size(),
+            })
         }))
     }
 }
 
-/// What an alarm leaves behind.
 #[derive(Clone, Debug)]
-pub(crate) struct Noted {
-    pub(crate) at: SystemTime,
+pub(crate) struct AlarmRecord {
+    pub(crate) raised_at: SystemTime,
     pub(crate) text: String,
 }
 
-/// Why a tenant is not served, and what could change that.
+/// Determines when a stopped tenant is retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// Its member failed, or the disk is full: tried again by itself, as soon as there is room.
+pub(crate) enum StopCause {
+    /// The member failed, or the disk is full. Retried automatically once there is free space.
     Disk,
-    /// Its certificate or folder: tried again when the files change.
-    Files,
-    /// Its store is over twice its quota: until the operator gives it more.
+    /// The certificate or key is unusable. Retried when the files change.
+    PkiFiles,
+    /// The store exceeds twice its quota. The operator has to raise the quota.
     Quota,
-    /// Anything else: until the operator asks for it.
+    /// Retried only on the operator's request.
     Other,
 }
 
-/// A tenant's condition.
 #[derive(Clone, Debug)]
-pub(crate) enum Condition {
-    /// Its member runs.
+pub(crate) enum RunState {
     Serving,
-    /// It does not, for this reason. `held`: this process still has the store open.
-    Stopped { cause: Cause, why: String, held: bool },
+    /// `store_locked` is set while this process still has the failed member's store open.
+    Stopped {
+        cause: StopCause,
+        reason: String,
+        store_locked: bool,
+    },
 }
 
-/// One tenant.
 #[derive(Debug)]
 pub(crate) struct TenantState {
     pub(crate) generation: u64,
-    pub(crate) condition: Condition,
+    pub(crate) run_state: RunState,
     pub(crate) member: Option<MemberHandle>,
     pub(crate) certificate: Option<CertInfo>,
     pub(crate) quota: Quota,
-    /// The files as they were when last read.
-    pub(crate) files: Stamp,
+    pub(crate) pki_stamp: PkiStamp,
     pub(crate) store_bytes: u64,
-    pub(crate) over_quota: Option<String>,
-    /// The cluster has said that it does not know this store, in words.
-    pub(crate) stranger: Option<String>,
-    pub(crate) alarms: VecDeque<Noted>,
+    pub(crate) quota_excess: Option<String>,
+    /// The alarm text, if the cluster has reported that it does not know this store.
+    pub(crate) not_admitted_reason: Option<String>,
+    pub(crate) alarms: VecDeque<AlarmRecord>,
     pub(crate) alarms_total: u64,
-    /// When the recording was kept last because of it.
-    recording_kept: Option<Instant>,
-    /// Counters of earlier members of this process, so that sums only grow.
-    pub(crate) before: StatsView,
+    last_dump_at: Option<Instant>,
+    /// Totals of the tenant's earlier members, so that counters stay monotonic across restarts.
+    pub(crate) previous_stats: MemberCountersSnapshot,
     pub(crate) retry_at: Option<Instant>,
-    pub(crate) retry_wait: Duration,
+    pub(crate) retry_delay: Duration,
     pub(crate) served_since: Option<Instant>,
-    pub(crate) renew_at: Option<Instant>,
-    /// When to fetch the authority's revocation list next.
-    pub(crate) revoked_at: Option<Instant>,
+    pub(crate) next_cert_renewal_at: Option<Instant>,
+    pub(crate) next_crl_fetch_at: Option<Instant>,
 }
 
 impl TenantState {
     pub(crate) fn new() -> Self {
         Self {
             generation: 0,
-            condition: Condition::Stopped {
-                cause: Cause::Other,
-                why: "starting".to_owned(),
-                held: false,
+            run_state: RunState::Stopped {
+                cause: StopCause::Other,
+                reason: "starting".to_owned(),
+                store_locked: false,
             },
             member: None,
             certificate: None,
             quota: Quota::default(),
-            files: Stamp::default(),
+            pki_stamp: PkiStamp::default(),
             store_bytes: 0,
-            over_quota: None,
-            stranger: None,
+            quota_excess: None,
+            not_admitted_reason: None,
             alarms: VecDeque::new(),
             alarms_total: 0,
-            recording_kept: None,
-            before: StatsView::default(),
+            last_dump_at: None,
+            previous_stats: MemberCountersSnapshot::default(),
             retry_at: None,
-            retry_wait: RETRY_FIRST,
+            retry_delay: INITIAL_RETRY_DELAY,
             served_since: None,
-            renew_at: None,
-            revoked_at: None,
+            next_cert_renewal_at: None,
+            next_crl_fetch_at: None,
         }
     }
 
-    /// Counters of this and earlier members.
-    pub(crate) fn stats(&self) -> StatsView {
-        let now = self.member.as_ref().map(MemberHandle::stats).unwrap_or_default();
-        let b = self.before;
-        StatsView {
-            messages_in: b.messages_in + now.messages_in,
-            messages_out: b.messages_out + now.messages_out,
-            malformed: b.malformed + now.malformed,
-            unsent: b.unsent + now.unsent,
-            renewals_answered: b.renewals_answered + now.renewals_answered,
-            persists: b.persists + now.persists,
-            persist_us: now.persist_us,
-            steps: b.steps + now.steps,
+    pub(crate) fn cumulative_stats(&self) -> MemberCountersSnapshot {
+        let current = self.member.as_ref().map(MemberHandle::stats).unwrap_or_default();
+        let previous = self.previous_stats;
+        MemberCountersSnapshot {
+            messages_in: previous.messages_in + current.messages_in,
+            messages_out: previous.messages_out + current.messages_out,
+            malformed_messages: previous.malformed_messages + current.malformed_messages,
+            send_failures: previous.send_failures + current.send_failures,
+            renewals_answered: previous.renewals_answered + current.renewals_answered,
+            journal_writes: previous.journal_writes + current.journal_writes,
+            write_latency_us: current.write_latency_us,
+            core_steps: previous.core_steps + current.core_steps,
         }
     }
 
-    /// The member is gone; what it counted stays.
-    pub(crate) fn forget_member(&mut self) -> Option<MemberHandle> {
-        self.before = self.stats();
+    /// Keeps the member's counters, and advances the generation so that its exit is not taken for a
+    /// failure.
+    pub(crate) fn take_member(&mut self) -> Option<MemberHandle> {
+        self.previous_stats = self.cumulative_stats();
         self.generation += 1;
         self.member.take()
     }
 
-    pub(crate) fn stopped(&mut self, cause: Cause, why: &str) {
-        let served = self.served_since.take().map(|since| since.elapsed());
-        if served.is_some_and(|served| served >= RETRY_AFRESH) {
-            self.retry_wait = RETRY_FIRST;
+    pub(crate) fn mark_stopped(&mut self, cause: StopCause, reason: &str) {
+        let uptime = self.served_since.take().map(|since| since.elapsed());
+        if uptime.is_some_and(|uptime| uptime >= BACKOFF_RESET_UPTIME) {
+            self.retry_delay = INITIAL_RETRY_DELAY;
         }
-        if cause == Cause::Disk {
-            self.try_later();
+        if cause == StopCause::Disk {
+            self.schedule_retry();
         } else {
             self.retry_at = None;
         }
-        self.condition = Condition::Stopped { cause, why: short(why), held: false };
+        self.run_state =
+            RunState::Stopped { cause, reason: truncate_to_line(reason), store_locked: false };
     }
 
-    fn try_later(&mut self) {
-        self.retry_at = Some(Instant::now() + self.retry_wait);
-        self.retry_wait = (self.retry_wait * 2).min(RETRY_LONGEST);
+    fn schedule_retry(&mut self) {
+        self.retry_at = Some(Instant::now() + self.retry_delay);
+        self.retry_delay = (self.retry_delay * 2).min(MAX_RETRY_DELAY);
     }
 
-    /// Notes that this process still has the store of a failed member open, and keeps the original
-    /// reason first. A slow disk releases the store after a while.
-    pub(crate) fn still_held(&mut self) {
-        if let Condition::Stopped { held, .. } = &mut self.condition {
-            *held = true;
+    /// Keeps the original stop reason and schedules a retry, because a slow disk releases the store
+    /// eventually.
+    pub(crate) fn mark_store_locked(&mut self) {
+        if let RunState::Stopped { store_locked, .. } = &mut self.run_state {
+            *store_locked = true;
         }
-        self.try_later();
+        self.schedule_retry();
     }
 
-    /// Notes an alarm, and returns whether to keep the recording. All tenants share a few
-    /// recordings, so one that raises alarms all the time must not push out those of others.
-    pub(crate) fn note(&mut self, text: &str) -> bool {
+    /// Returns `true` if the flight recorder should be dumped. Dumps are rate limited, so that one
+    /// noisy tenant cannot evict those of the others.
+    pub(crate) fn record_alarm(&mut self, text: &str) -> bool {
         self.alarms_total += 1;
-        self.alarms.push_front(Noted { at: SystemTime::now(), text: short(text) });
-        self.alarms.truncate(MAX_ALARMS);
-        let keep = self.recording_kept.is_none_or(|at| at.elapsed() >= KEEP_RECORDING_EVERY);
-        if keep {
-            self.recording_kept = Some(Instant::now());
+        self.alarms
+            .push_front(AlarmRecord { raised_at: SystemTime::now(), text: truncate_to_line(text) });
+        self.alarms.truncate(MAX_ALARMS_PER_TENANT);
+        let should_dump = self.last_dump_at.is_none_or(|at| at.elapsed() >= MIN_DUMP_INTERVAL);
+        if should_dump {
+            self.last_dump_at = Some(Instant::now());
         }
-        keep
+        should_dump
     }
 }
 
-/// What is added to the reason then.
-pub(crate) const STILL_HELD: &str =
+/// Appended to the stop reason while `store_locked` is set.
+pub(crate) const STORE_LOCKED_HINT: &str =
     "this process still holds the failed store and tries again; if this stays, restart the daemon";
 
-/// One line of bounded length.
-fn short(text: &str) -> String {
+/// Replaces control characters with spaces, and cuts at a character boundary within
+/// `MAX_REASON_BYTES`.
+fn truncate_to_line(text: &str) -> String {
     let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let cut = line
+    let boundaries = line
         .char_indices()
         .map(|(i, c)| i + c.len_utf8())
         .take_while(|end| *end <= MAX_REASON_BYTES);
-    let end = cut.last().unwrap_or(0);
+    let end = boundaries.last().unwrap_or(0);
     line[..end].to_owned()
 }
 
@@ -198,77 +212,77 @@ mod tests {
 
     #[test]
     fn reasons_are_one_line_and_bounded() {
-        assert_eq!(short("a\nb\tc"), "a b c");
+        assert_eq!(truncate_to_line("a\nb\tc"), "a b c");
         let long = "ä".repeat(MAX_REASON_BYTES);
-        assert_eq!(short(&long).len(), MAX_REASON_BYTES);
+        assert_eq!(truncate_to_line(&long).len(), MAX_REASON_BYTES);
     }
 
     #[test]
-    fn a_failing_disk_is_tried_again_ever_later_and_a_damaged_store_is_not() {
+    fn disk_fault_retries_with_backoff_and_other_causes_do_not() {
         let mut entry = TenantState::new();
-        let mut waits = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..8 {
-            waits.push(entry.retry_wait);
-            entry.stopped(Cause::Disk, "full");
+            delays.push(entry.retry_delay);
+            entry.mark_stopped(StopCause::Disk, "full");
             assert!(entry.retry_at.is_some());
         }
-        assert_eq!(waits[0], RETRY_FIRST);
-        assert!(waits.windows(2).all(|w| w[1] >= w[0]));
-        assert_eq!(entry.retry_wait, RETRY_LONGEST);
-        entry.stopped(Cause::Other, "damaged");
+        assert_eq!(delays[0], INITIAL_RETRY_DELAY);
+        assert!(delays.windows(2).all(|w| w[1] >= w[0]));
+        assert_eq!(entry.retry_delay, MAX_RETRY_DELAY);
+        entry.mark_stopped(StopCause::Other, "damaged");
         assert!(entry.retry_at.is_none());
     }
 
     #[test]
-    fn a_tenant_that_was_served_for_a_while_is_tried_again_soon() {
+    fn backoff_resets_after_sufficient_uptime() {
         let mut entry = TenantState::new();
-        (0..8).for_each(|_| entry.stopped(Cause::Disk, "full"));
+        (0..8).for_each(|_| entry.mark_stopped(StopCause::Disk, "full"));
         entry.served_since = Some(Instant::now());
-        entry.stopped(Cause::Disk, "full again at once");
-        assert_eq!(entry.retry_wait, RETRY_LONGEST);
-        entry.served_since = Instant::now().checked_sub(RETRY_AFRESH);
-        entry.stopped(Cause::Disk, "full again after a while");
-        assert_eq!(entry.retry_wait, RETRY_FIRST * 2);
-        // Attempts that fail were not served.
-        entry.stopped(Cause::Disk, "still full");
-        assert_eq!(entry.retry_wait, RETRY_FIRST * 4);
+        entry.mark_stopped(StopCause::Disk, "full again at once");
+        assert_eq!(entry.retry_delay, MAX_RETRY_DELAY);
+        entry.served_since = Instant::now().checked_sub(BACKOFF_RESET_UPTIME);
+        entry.mark_stopped(StopCause::Disk, "full again after a while");
+        assert_eq!(entry.retry_delay, INITIAL_RETRY_DELAY * 2);
+        // A failed start has no uptime, so it does not reset the backoff.
+        entry.mark_stopped(StopCause::Disk, "still full");
+        assert_eq!(entry.retry_delay, INITIAL_RETRY_DELAY * 4);
     }
 
     #[test]
-    fn a_store_that_is_still_open_here_is_tried_again() {
+    fn locked_store_schedules_retry_and_keeps_reason() {
         let mut entry = TenantState::new();
-        entry.stopped(Cause::Disk, "full");
+        entry.mark_stopped(StopCause::Disk, "full");
         for _ in 0..3 {
             entry.retry_at = None;
-            entry.still_held();
+            entry.mark_store_locked();
             assert!(entry.retry_at.is_some());
         }
         assert!(
-            matches!(entry.condition, Condition::Stopped { why, held: true, .. } if why == "full")
+            matches!(entry.run_state, RunState::Stopped { reason, store_locked: true, .. } if reason == "full")
         );
     }
 
     #[test]
-    fn a_replaced_file_is_seen_even_when_size_and_second_are_the_same() {
+    fn stamp_detects_replaced_file_with_same_size_and_second() {
         let dir = tempfile::tempdir().unwrap();
-        let put = |text: &str| {
+        let replace_cert = |text: &str| {
             let temp = dir.path().join("temp");
             fs::write(&temp, text).unwrap();
             fs::rename(&temp, dir.path().join(CERT_FILE)).unwrap();
-            Stamp::of(dir.path())
+            PkiStamp::read(dir.path())
         };
-        let first = put("aaaa");
-        assert_eq!(first, Stamp::of(dir.path()));
-        assert_ne!(first, put("bbbb"));
-        assert_ne!(Stamp::of(dir.path()), Stamp::default());
+        let first = replace_cert("aaaa");
+        assert_eq!(first, PkiStamp::read(dir.path()));
+        assert_ne!(first, replace_cert("bbbb"));
+        assert_ne!(PkiStamp::read(dir.path()), PkiStamp::default());
     }
 
     #[test]
     fn alarms_are_counted_and_only_the_newest_are_kept() {
         let mut entry = TenantState::new();
-        let kept = (0..20).filter(|n| entry.note(&format!("alarm {n}"))).count();
-        assert_eq!(kept, 1, "recordings");
-        assert_eq!(entry.alarms.len(), MAX_ALARMS);
+        let dumps = (0..20).filter(|n| entry.record_alarm(&format!("alarm {n}"))).count();
+        assert_eq!(dumps, 1, "recordings");
+        assert_eq!(entry.alarms.len(), MAX_ALARMS_PER_TENANT);
         assert_eq!(entry.alarms[0].text, "alarm 19");
         assert_eq!(entry.alarms_total, 20);
     }

@@ -1,8 +1,8 @@
-//! Arbitrators as real processes: their tenants, their troubles, and what the system sees of them.
+//! Integration tests that run the arbitrator as a real process.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod common;
+mod fault_isolation;
 mod floods;
 mod process;
-mod tenants;
-mod trouble;
+mod supervisor;

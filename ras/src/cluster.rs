@@ -9,34 +9,33 @@ use std::process::{Command, Output};
 use tierce_sys::process::Runner;
 use tokio::time::Instant;
 
-use crate::call::{Call, Code, Failure, Result};
+use crate::call::{AgentCall, Failure, OcfCode, Result};
 
 /// The exit code of `crm_ticket` if the ticket or its attribute does not exist.
-const NO_SUCH: i32 = 105;
+const CRM_EX_NOSUCH: i32 = 105;
 
-/// The term of this resource: from its parameter, or else from the ticket, if that has one.
-pub(crate) async fn term(call: &Call) -> Result<Option<u64>> {
-    const LIKE: &str = "a whole number";
-    if let Some(term) = call.one("term", LIKE)? {
+/// The `term` parameter takes precedence over the ticket's `term` attribute in the CIB.
+pub(crate) async fn resolve_term(call: &AgentCall) -> Result<Option<u64>> {
+    const EXPECTED_NUMBER: &str = "a whole number";
+    if let Some(term) = call.optional_param("term", EXPECTED_NUMBER)? {
         return Ok(Some(term));
     }
-    let Some(ticket) = call.text("ticket") else { return Ok(None) };
-    let Some(text) = attribute(call, ticket, "term").await? else { return Ok(None) };
+    let Some(ticket) = call.raw_param("ticket") else { return Ok(None) };
+    let Some(text) = query_ticket_attribute(call, ticket, "term").await? else { return Ok(None) };
     let term = text.parse().map_err(|_| {
-        Failure::error(format!(
-            "the term of ticket {ticket} in the CIB is {text:?}, not {LIKE}; nothing was done; see \
-             who writes it (crm_ticket --ticket {ticket} --query-xml)"
+        Failure::generic(format!(
+            "the term of ticket {ticket} in the CIB is {text:?}, not {EXPECTED_NUMBER}; nothing \
+             was done; see who writes it (crm_ticket --ticket {ticket} --query-xml)"
         ))
     })?;
     Ok(Some(term))
 }
 
-/// Like `term`, but fails if there is none.
-pub(crate) async fn need_term(call: &Call) -> Result<u64> {
-    if let Some(term) = term(call).await? {
+pub(crate) async fn require_term(call: &AgentCall) -> Result<u64> {
+    if let Some(term) = resolve_term(call).await? {
         return Ok(term);
     }
-    let next = match call.text("ticket") {
+    let remedy = match call.raw_param("ticket") {
         Some(ticket) => format!(
             "ticket {ticket} has no attribute \"term\"; let booth or Tierce grant it, or set one \
              that grows with every grant: crm_ticket --ticket {ticket} --set-attr term \
@@ -44,35 +43,42 @@ pub(crate) async fn need_term(call: &Call) -> Result<u64> {
         ),
         None => "set ticket (its term is read from the CIB) or term".to_owned(),
     };
-    Err(Failure::config(format!("the term of the grant is not known; nothing was done; {next}")))
+    Err(Failure::not_configured(format!(
+        "the term of the grant is not known; nothing was done; {remedy}"
+    )))
 }
 
-/// Whether the cluster says that the ticket is granted to this site.
-pub(crate) async fn granted(call: &Call, ticket: &str) -> Result<bool> {
-    Ok(attribute(call, ticket, "granted").await?.as_deref() == Some("true"))
+pub(crate) async fn is_ticket_granted(call: &AgentCall, ticket: &str) -> Result<bool> {
+    Ok(query_ticket_attribute(call, ticket, "granted").await?.as_deref() == Some("true"))
 }
 
-async fn attribute(call: &Call, ticket: &str, name: &str) -> Result<Option<String>> {
-    let words = [format!("--ticket={ticket}"), format!("--get-attr={name}")];
-    let output = run(call, "crm_ticket", &words).await?;
+async fn query_ticket_attribute(
+    call: &AgentCall,
+    ticket: &str,
+    name: &str,
+) -> Result<Option<String>> {
+    let args = [format!("--ticket={ticket}"), format!("--get-attr={name}")];
+    let output = run_cluster_tool(call, "crm_ticket", &args).await?;
     match output.status.code() {
         Some(0) => Ok(Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())),
-        Some(NO_SUCH) => Ok(None),
-        _ => Err(Failure::error(format!(
-            "{name} of ticket {ticket} cannot be read from the CIB: {}; see that the cluster runs \
-             (crm_mon -1)",
+        Some(CRM_EX_NOSUCH) => Ok(None),
+        _ => Err(Failure::generic(format!(
+            "{name} of ticket {ticket} cannot be read from the CIB: {}; check that the cluster is \
+             running (crm_mon -1)",
             String::from_utf8_lossy(&output.stderr).trim()
         ))),
     }
 }
 
-/// Sets a promotion score. The manager promotes no instance without one.
-pub(crate) async fn promotable(call: &Call, can_be: bool) {
-    let word = if can_be { "--update=10" } else { "--delete" };
-    let done = run(call, "crm_attribute", &["--promotion".to_owned(), word.to_owned()]).await;
+/// Deletes the score unless `is_eligible`. The manager promotes no instance without a score.
+pub(crate) async fn update_promotion_score(call: &AgentCall, is_eligible: bool) {
+    let option = if is_eligible { "--update=10" } else { "--delete" };
+    let result =
+        run_cluster_tool(call, "crm_attribute", &["--promotion".to_owned(), option.to_owned()])
+            .await;
     // A failure here does not affect the route. The manager may just need a constraint to promote.
-    match done {
-        Err(why) => eprintln!("no promotion score was set: {why}"),
+    match result {
+        Err(error) => eprintln!("no promotion score was set: {error}"),
         Ok(output) if !output.status.success() => {
             eprintln!("no promotion score was set: {}", String::from_utf8_lossy(&output.stderr));
         }
@@ -80,20 +86,20 @@ pub(crate) async fn promotable(call: &Call, can_be: bool) {
     }
 }
 
-async fn run(call: &Call, program: &str, words: &[String]) -> Result<Output> {
+async fn run_cluster_tool(call: &AgentCall, program: &str, args: &[String]) -> Result<Output> {
     let runner = Runner::foreground(call.deadline.saturating_duration_since(Instant::now()));
-    match runner.output(Command::new(program).args(words)).await {
+    match runner.output(Command::new(program).args(args)).await {
         Ok(output) => Ok(output),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(Failure::new(
-            Code::NotInstalled,
+            OcfCode::NotInstalled,
             format!(
-                "{program} is not installed, by which the cluster is asked; install \
+                "{program} is not installed, but is needed to query the cluster; install \
                  pacemaker-cli-utils, or set term instead of ticket"
             ),
         )),
         Err(error) if error.kind() == ErrorKind::TimedOut => {
-            Err(Failure::error(format!("{program} did not answer in time; see the cluster")))
+            Err(Failure::generic(format!("{program} did not answer in time; check the cluster")))
         }
-        Err(error) => Err(Failure::error(format!("{program}: {error}"))),
+        Err(error) => Err(Failure::generic(format!("{program}: {error}"))),
     }
 }

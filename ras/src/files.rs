@@ -1,4 +1,4 @@
-//! Files in the agents' state folder, and locks that are released when their process ends.
+//! Files in the agents' state directory, and locks that are released when their process ends.
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
@@ -9,49 +9,48 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Code, Failure, Result};
-use crate::limits::{LOOK, MAX_KEY_FILE};
+use crate::call::{Failure, OcfCode, Result};
+use crate::limits::{MAX_KEY_FILE_BYTES, POLL_INTERVAL};
 
-/// Notes something for later actions on this node.
-pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
-    folder_of(path)?;
-    std::fs::write(path, text).map_err(|error| cannot(path, &error))
+/// Creates the parent directory if necessary. The write is not atomic.
+pub(crate) fn write_state(path: &Path, text: &str) -> Result<()> {
+    create_parent_dir(path)?;
+    std::fs::write(path, text).map_err(|error| io_failure(path, &error))
 }
 
-/// Removes a note. Gone already is as good.
-pub(crate) fn remove(path: &Path) -> Result<()> {
+pub(crate) fn remove_if_exists(path: &Path) -> Result<()> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(cannot(path, &error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_failure(path, &error)),
         _ => Ok(()),
     }
 }
 
-/// A boot has emptied it.
-fn folder_of(path: &Path) -> Result<()> {
-    let folder = path.parent().unwrap_or(path);
-    std::fs::create_dir_all(folder).map_err(|error| cannot(folder, &error))
+/// The state directory may not exist after a boot.
+fn create_parent_dir(path: &Path) -> Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    std::fs::create_dir_all(dir).map_err(|error| io_failure(dir, &error))
 }
 
-pub(crate) fn cannot(path: &Path, error: &std::io::Error) -> Failure {
+pub(crate) fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
     let path = path.display();
-    Failure::error(format!("{path}: {error}; nothing was done; see that root may write there"))
+    Failure::generic(format!("{path}: {error}; nothing was done; check that root can write there"))
 }
 
 /// Takes a lock if it is free. The lock is released when the process ends.
 pub(crate) fn try_lock(path: &Path) -> Result<Option<Flock<File>>> {
-    folder_of(path)?;
+    create_parent_dir(path)?;
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let file = options.open(path).map_err(|error| cannot(path, &error))?;
+    let file = options.open(path).map_err(|error| io_failure(path, &error))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Some(lock)),
         Err((_, Errno::EAGAIN)) => Ok(None),
-        Err((_, errno)) => Err(cannot(path, &errno.into())),
+        Err((_, errno)) => Err(io_failure(path, &errno.into())),
     }
 }
 
 /// Waits for a lock until the deadline. Returns `None` if it is still held then.
-pub(crate) async fn lock(path: &Path, deadline: Instant) -> Result<Option<Flock<File>>> {
+pub(crate) async fn wait_for_lock(path: &Path, deadline: Instant) -> Result<Option<Flock<File>>> {
     loop {
         if let Some(lock) = try_lock(path)? {
             return Ok(Some(lock));
@@ -59,37 +58,37 @@ pub(crate) async fn lock(path: &Path, deadline: Instant) -> Result<Option<Flock<
         if Instant::now() >= deadline {
             return Ok(None);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether somebody holds a lock. Changes nothing, not even the file.
+/// Does not create or modify the file, so a probe may call it.
 pub(crate) fn is_locked(path: &Path) -> Result<bool> {
     let file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        file => file.map_err(|error| cannot(path, &error))?,
+        file => file.map_err(|error| io_failure(path, &error))?,
     };
     match Flock::lock(file, FlockArg::LockSharedNonblock) {
         Ok(_) => Ok(false),
         Err((_, Errno::EAGAIN)) => Ok(true),
-        Err((_, errno)) => Err(cannot(path, &errno.into())),
+        Err((_, errno)) => Err(io_failure(path, &errno.into())),
     }
 }
 
-/// Reads a key file, which only its owner may be able to read.
-pub(crate) fn secret(path: &Path) -> Result<String> {
-    let wrong = |why: &str| {
+/// Rejects a file that is accessible to anyone but its owner.
+pub(crate) fn read_key_file(path: &Path) -> Result<String> {
+    let invalid = |reason: &str| {
         Failure::new(
-            Code::NotInstalled,
-            format!("key file {}: {why}; nothing was done", path.display()),
+            OcfCode::NotInstalled,
+            format!("key file {}: {reason}; nothing was done", path.display()),
         )
     };
-    let about = std::fs::metadata(path).map_err(|error| wrong(&error.to_string()))?;
-    if about.mode() & 0o077 != 0 {
-        return Err(wrong("others may read it: chmod 600"));
+    let metadata = std::fs::metadata(path).map_err(|error| invalid(&error.to_string()))?;
+    if metadata.mode() & 0o077 != 0 {
+        return Err(invalid("others may read it: chmod 600"));
     }
-    if about.len() > MAX_KEY_FILE {
-        return Err(wrong("too long for a key"));
+    if metadata.len() > MAX_KEY_FILE_BYTES {
+        return Err(invalid("too long for a key"));
     }
-    std::fs::read_to_string(path).map_err(|error| wrong(&error.to_string()))
+    std::fs::read_to_string(path).map_err(|error| invalid(&error.to_string()))
 }

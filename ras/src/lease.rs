@@ -7,34 +7,34 @@
 
 use std::time::Duration;
 
-use crate::call::{Call, Failure, Result};
+use crate::call::{AgentCall, Failure, Result};
 use crate::cluster;
 use crate::limits::{MAX_LEASE, MIN_LEASE};
 
-/// The lease, if one is set.
-pub(crate) fn read(call: &Call) -> Result<Option<Duration>> {
-    let lease = call.time("lease")?;
+pub(crate) fn parse_param(call: &AgentCall) -> Result<Option<Duration>> {
+    let lease = call.duration_param("lease")?;
     if lease.is_some_and(|lease| !(MIN_LEASE..=MAX_LEASE).contains(&lease)) {
-        let why = "lease is outside 1s to 24h; nothing was done; three times the monitor's \
+        let reason = "lease is outside 1s to 24h; nothing was done; three times the monitor's \
                    interval is a good value";
-        return Err(Failure::config(why));
+        return Err(Failure::not_configured(reason));
     }
     Ok(lease)
 }
 
-/// Whether this monitor should extend an open lease.
-pub(crate) async fn extends(call: &Call, lease: Duration) -> Result<bool> {
-    let Some(interval) = call.interval else { return Ok(false) };
+/// False for a probe, or if the ticket is not granted here. Fails if the lease is too short for the
+/// monitor interval.
+pub(crate) async fn should_extend(call: &AgentCall, lease: Duration) -> Result<bool> {
+    let Some(interval) = call.monitor_interval else { return Ok(false) };
     // The lease must fit the ordinary monitor. Deeper monitors run less often.
-    if call.level == 0 && lease < interval * 2 {
-        return Err(Failure::config(format!(
-            "a lease of {lease:?} does not outlast a late monitor, which comes each {interval:?}; \
+    if call.check_level == 0 && lease < interval * 2 {
+        return Err(Failure::not_configured(format!(
+            "a lease of {lease:?} is too short for a monitor interval of {interval:?}; \
              it was not extended; set lease to at least twice the interval"
         )));
     }
-    match call.text("ticket") {
+    match call.raw_param("ticket") {
         // The ticket may be gone while another resource still hangs in its stop.
-        Some(ticket) => cluster::granted(call, ticket).await,
+        Some(ticket) => cluster::is_ticket_granted(call, ticket).await,
         None => Ok(true),
     }
 }

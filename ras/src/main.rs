@@ -9,7 +9,7 @@
 //! carries the term of the grant (`cluster.rs`), and a newer term overrules it. Safety never
 //! depends on a withdrawal, because a site that is cut off cannot withdraw anything.
 //!
-//! Reading order: `call` (request and reply) → `about` (meta-data and checks) → `agents`.
+//! Reading order: `call` (request and reply) → `metadata` (meta-data and checks) → `agents`.
 //!
 //! Invariants: a stop reports success only after it has verified the stop; no action outlasts its
 //! timeout; a probe changes nothing.
@@ -17,7 +17,6 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-mod about;
 mod agents;
 mod call;
 mod cluster;
@@ -25,6 +24,7 @@ mod files;
 mod keeper;
 mod lease;
 mod limits;
+mod metadata;
 mod process;
 
 use std::path::Path;
@@ -33,136 +33,143 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::about::About;
 use crate::agents::{
-    Agent, act, bgp::BgpAgent, ctdb::CtdbAgent, dns::DnsAgent, drain::DrainAgent, gate::GateAgent,
-    ospf::OspfAgent, vip::VipAgent,
+    Agent, bgp::BgpAgent, ctdb::CtdbAgent, dispatch_action, dns::DnsAgent, drain::DrainAgent,
+    gate::GateAgent, ospf::OspfAgent, vip::VipAgent,
 };
-use crate::call::{Action, Call, Code, Failure, Health, Result};
+use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::metadata::AgentMetadata;
 
-const AGENTS: [&About; 7] = [
-    GateAgent::ABOUT,
-    VipAgent::ABOUT,
-    BgpAgent::ABOUT,
-    OspfAgent::ABOUT,
-    DnsAgent::ABOUT,
-    DrainAgent::ABOUT,
-    CtdbAgent::ABOUT,
+const AGENTS: [&AgentMetadata; 7] = [
+    GateAgent::METADATA,
+    VipAgent::METADATA,
+    BgpAgent::METADATA,
+    OspfAgent::METADATA,
+    DnsAgent::METADATA,
+    DrainAgent::METADATA,
+    CtdbAgent::METADATA,
 ];
 
-/// Where cluster managers look for the agents of this provider.
-const PLACE: &str = "/usr/lib/ocf/resource.d/tierce";
+const OCF_PROVIDER_DIR: &str = "/usr/lib/ocf/resource.d/tierce";
 
 fn main() -> ExitCode {
     // Like `tierce_trace::abort_on_panic`: a keeper must not go on with half of its tasks.
-    let usual = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        usual(info);
+        default_hook(info);
         std::process::abort();
     }));
-    let mut words = std::env::args().peekable();
-    let link = words.next().unwrap_or_default();
-    let link = link.rsplit('/').next().unwrap_or_default();
-    let named = |name: &str| AGENTS.into_iter().find(|about| about.name == name);
-    let about = named(link).or_else(|| named(&words.next_if(|word| named(word).is_some())?));
-    let word = words.next();
-    if about.is_none() && word.as_deref() == Some("install") {
-        return install(&words.next().unwrap_or_else(|| PLACE.to_owned()));
+    let mut args = std::env::args().peekable();
+    let program_name = args.next().unwrap_or_default();
+    let program_name = program_name.rsplit('/').next().unwrap_or_default();
+    let find_agent = |name: &str| AGENTS.into_iter().find(|agent| agent.name == name);
+    let agent = find_agent(program_name)
+        .or_else(|| find_agent(&args.next_if(|arg| find_agent(arg).is_some())?));
+    let arg = args.next();
+    if agent.is_none() && arg.as_deref() == Some("install") {
+        return install_symlinks(&args.next().unwrap_or_else(|| OCF_PROVIDER_DIR.to_owned()));
     }
-    let (Some(about), Some(word)) = (about, word) else { return usage() };
-    let Some(action) = Action::named(&word) else {
-        let why = format!("there is no action {word:?}; nothing was done");
-        return answer(Action::Monitor, Err(Failure::new(Code::Unimplemented, why)));
+    let (Some(agent), Some(arg)) = (agent, arg) else { return print_usage() };
+    let Some(action) = Action::from_name(&arg) else {
+        let reason = format!("there is no action {arg:?}; nothing was done");
+        return report_result(Action::Monitor, Err(Failure::new(OcfCode::Unimplemented, reason)));
     };
     if action == Action::MetaData {
-        print!("{}", about.xml());
+        print!("{}", agent.to_xml());
         return ExitCode::SUCCESS;
     }
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
-        Ok(runtime) => runtime.block_on(run(&Call::read(about, environment), action)),
-        Err(error) => Err(Failure::error(format!("no runtime: {error}; nothing was done"))),
+        Ok(runtime) => {
+            runtime.block_on(run_action(&AgentCall::from_env(agent, environment), action))
+        }
+        Err(error) => Err(Failure::generic(format!(
+            "cannot start the async runtime: {error}; nothing was done"
+        ))),
     };
-    answer(action, result)
+    report_result(action, result)
 }
 
-async fn run(call: &Call, action: Action) -> Result<Health> {
+async fn run_action(call: &AgentCall, action: Action) -> Result<Health> {
     let work = async {
-        match call.about.name {
-            "gate" => act::<GateAgent>(call, action).await,
-            "vip" => act::<VipAgent>(call, action).await,
-            "bgp" => act::<BgpAgent>(call, action).await,
-            "ospf" => act::<OspfAgent>(call, action).await,
-            "ctdb" => act::<CtdbAgent>(call, action).await,
-            "drain" => act::<DrainAgent>(call, action).await,
-            _ => act::<DnsAgent>(call, action).await,
+        match call.metadata.name {
+            "gate" => dispatch_action::<GateAgent>(call, action).await,
+            "vip" => dispatch_action::<VipAgent>(call, action).await,
+            "bgp" => dispatch_action::<BgpAgent>(call, action).await,
+            "ospf" => dispatch_action::<OspfAgent>(call, action).await,
+            "ctdb" => dispatch_action::<CtdbAgent>(call, action).await,
+            "drain" => dispatch_action::<DrainAgent>(call, action).await,
+            _ => dispatch_action::<DnsAgent>(call, action).await,
         }
     };
-    if matches!(action, Action::Keep | Action::Announce) {
+    if matches!(action, Action::RunKeeper | Action::RepeatAnnouncements) {
         return work.await;
     }
     // Each step keeps its own deadline. This catches one that does not, before the manager kills us
     // without a reason.
-    let late = call.deadline + (call.deadline - Instant::now()).min(Duration::from_secs(10)) / 20;
-    timeout_at(late, work).await.unwrap_or_else(|_| {
-        Err(Failure::error(
-            "not done within its timeout; see what this node waits for, or set a longer one",
+    let hard_deadline =
+        call.deadline + (call.deadline - Instant::now()).min(Duration::from_secs(10)) / 20;
+    timeout_at(hard_deadline, work).await.unwrap_or_else(|_| {
+        Err(Failure::generic(
+            "the action timed out; check what this node is waiting for, or increase the timeout",
         ))
     })
 }
 
 /// Returns the exit code, and prints the reason where a manager expects it. Pacemaker shows the
 /// first 128 characters, and logs the rest.
-fn answer(action: Action, result: Result<Health>) -> ExitCode {
-    let (code, why) = match result {
-        Ok(Health::Promoted) => (Code::Promoted, None),
-        Ok(Health::Degraded { promoted: false, why }) => (Code::Degraded, Some(why)),
-        Ok(Health::Degraded { promoted: true, why }) => (Code::DegradedPromoted, Some(why)),
-        Ok(Health::Stopped) if action == Action::Monitor => (Code::NotRunning, None),
-        Ok(Health::Running | Health::Stopped) => (Code::Ok, None),
-        Err(failure) => (failure.code, Some(failure.why)),
+fn report_result(action: Action, result: Result<Health>) -> ExitCode {
+    let (code, reason) = match result {
+        Ok(Health::Promoted) => (OcfCode::Promoted, None),
+        Ok(Health::Degraded { promoted: false, reason }) => (OcfCode::Degraded, Some(reason)),
+        Ok(Health::Degraded { promoted: true, reason }) => {
+            (OcfCode::DegradedPromoted, Some(reason))
+        }
+        Ok(Health::Stopped) if action == Action::Monitor => (OcfCode::NotRunning, None),
+        Ok(Health::Running | Health::Stopped) => (OcfCode::Ok, None),
+        Err(failure) => (failure.code, Some(failure.reason)),
     };
-    if let Some(why) = why {
+    if let Some(reason) = reason {
         let prefix = std::env::var("OCF_EXIT_REASON_PREFIX");
         let prefix = prefix.unwrap_or_else(|_| "ocf-exit-reason:".to_owned());
-        let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
-        eprintln!("{prefix}{why}");
+        let reason = reason.split_whitespace().collect::<Vec<_>>().join(" ");
+        eprintln!("{prefix}{reason}");
     }
     ExitCode::from(code as u8)
 }
 
 /// Links this program under the agents' names, where cluster managers look for `ocf:tierce:*`.
-fn install(folder: &str) -> ExitCode {
+fn install_symlinks(dir: &str) -> ExitCode {
     let link = || {
         let program = std::env::current_exe()?;
-        std::fs::create_dir_all(folder)?;
-        AGENTS.iter().try_for_each(|about| {
+        std::fs::create_dir_all(dir)?;
+        AGENTS.iter().try_for_each(|agent| {
             // Replace an older link atomically, because a manager may be calling it.
-            tierce_sys::fs::replace_symlink(&program, &Path::new(folder).join(about.name))
+            tierce_sys::fs::replace_symlink(&program, &Path::new(dir).join(agent.name))
         })
     };
     match link() {
         Ok(()) => {
-            println!("{folder}: {}", AGENTS.map(|about| about.name).join(", "));
+            println!("{dir}: {}", AGENTS.map(|agent| agent.name).join(", "));
             ExitCode::SUCCESS
         }
         Err(error) => {
             eprintln!(
-                "{folder} cannot be written: {error}; run it as root, or name another folder"
+                "{dir} cannot be written: {error}; run it as root, or name another directory"
             );
             ExitCode::FAILURE
         }
     }
 }
 
-fn usage() -> ExitCode {
+fn print_usage() -> ExitCode {
     eprintln!("usage: tierce-ra AGENT ACTION, or a link named as an agent: AGENT ACTION");
-    eprintln!("       tierce-ra install [FOLDER]: makes the links [default: {PLACE}]");
-    for about in AGENTS {
-        eprintln!("  {:<6} {}", about.name, about.short);
+    eprintln!("       tierce-ra install [DIR]: creates the links [default: {OCF_PROVIDER_DIR}]");
+    for agent in AGENTS {
+        eprintln!("  {:<6} {}", agent.name, agent.short_description);
     }
     eprintln!("Parameters come in the environment (OCF_RESKEY_name); see AGENT meta-data.");
-    ExitCode::from(Code::Unimplemented as u8)
+    ExitCode::from(OcfCode::Unimplemented as u8)
 }

@@ -5,32 +5,32 @@ use std::process::Stdio;
 use nix::unistd::setsid;
 use tokio::process::{Child, Command};
 
-use crate::call::{Call, Failure, Result};
+use crate::call::{AgentCall, Failure, Result};
 
 /// Starts another action of this agent as a background process with the same environment. It holds
 /// none of the manager's pipes, so nobody waits for it to end.
 #[expect(clippy::disallowed_methods, reason = "the process outlives this action")]
-pub(crate) fn leave_behind(call: &Call, action: &str) -> Result<Child> {
-    let failed = |error| Failure::error(format!("a process of its own cannot be started: {error}"));
+pub(crate) fn spawn_background_action(call: &AgentCall, action: &str) -> Result<Child> {
+    let failed = |error| Failure::generic(format!("cannot start the background process: {error}"));
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
-    command.args([call.about.name, action]).current_dir("/");
+    command.args([call.metadata.name, action]).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     command.spawn().map_err(failed)
 }
 
 /// Starts a new session, so that signals to the parent's session do not reach this process.
-pub(crate) fn own_session() {
-    // It fails for the leader of a group: a process that was started by hand from a shell.
+pub(crate) fn detach_session() {
+    // `setsid` fails for a process group leader, such as a process started by hand from a shell.
     let _ = setsid();
 }
 
-/// Whether this process has the given kernel capability.
-pub(crate) fn capable(number: u32) -> bool {
+/// Checks the effective set. Assumes that the capability is present if `/proc` cannot be read.
+pub(crate) fn has_capability(capability: u32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let bits = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
-    bits.is_none_or(|bits| bits >> number & 1 == 1)
+    bits.is_none_or(|bits| bits >> capability & 1 == 1)
 }
 
-/// Raw sockets: announcements to neighbours, OSPF.
-pub(crate) const NET_RAW: u32 = 13;
+/// Needed for the raw sockets that announce an address to neighbours.
+pub(crate) const CAP_NET_RAW: u32 = 13;

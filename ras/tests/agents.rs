@@ -1,112 +1,119 @@
-//! The agents on a node of their own, called as a cluster manager calls them: with real packets, a
-//! real router and a real name server.
+//! Calls the agents as a cluster manager does, on an isolated node with real packets, a real router
+//! and a real name server.
 
 use std::time::{Duration, Instant};
 
 use tierce_tests::wait::wait_for;
 
 use crate::common::{
-    AGENTS, BIRD, DEGRADED, ERR_CONFIGURED, ERR_GENERIC, ERR_PERM, NOT_RUNNING, Node,
-    RUNNING_PROMOTED, SUCCESS, TIMEOUT, answers, client_of, name_server, served,
+    AGENTS, BGP_ROUTER_CONFIG, DEGRADED, ERR_CONFIGURED, ERR_GENERIC, ERR_PERM, NOT_RUNNING, Node,
+    RUNNING_PROMOTED, SUCCESS, WAIT_TIMEOUT, attach_client, can_ping_service, resolve_service_name,
+    start_name_server,
 };
 
-const RECURRING: (&str, &str) = ("interval", "400");
+const MONITOR_INTERVAL_PARAM: (&str, &str) = ("interval", "400");
 
 #[test]
-fn an_address_answers_only_while_its_gate_is_open_and_closes_by_itself_without_monitors() {
+fn address_responds_only_while_gate_is_open_and_lease_is_renewed() {
     let Some(node) = Node::new("gate", &["/usr/sbin/nft", "/usr/bin/ping"]) else { return };
-    let client = client_of(&node);
+    let client = attach_client(&node);
     let ip = ("ip", "192.0.2.10");
     let (gate, vip) = (
-        |a, more: &[_]| node.call("gate", a, &[&[ip], more].concat()),
-        |a| node.call("vip", a, &[ip]),
+        |a, extra: &[_]| node.call_agent("gate", a, &[&[ip], extra].concat()),
+        |a| node.call_agent("vip", a, &[ip]),
     );
-    // A probe finds nothing, and leaves nothing.
-    gate("monitor", &[]).is(NOT_RUNNING);
-    vip("monitor").is(NOT_RUNNING);
-    assert_eq!(node.sh("nft list ruleset").is(SUCCESS), "");
+    // A probe must not create any nftables rules.
+    gate("monitor", &[]).assert_code(NOT_RUNNING);
+    vip("monitor").assert_code(NOT_RUNNING);
+    assert_eq!(node.run_shell("nft list ruleset").assert_code(SUCCESS), "");
 
-    vip("start").is(SUCCESS);
-    let shown = node.sh("ip -o address show dev site0").is(SUCCESS);
+    vip("start").assert_code(SUCCESS);
+    let addresses = node.run_shell("ip -o address show dev site0").assert_code(SUCCESS);
     assert!(
-        shown.contains("192.0.2.10/24"),
-        "interface and mask of the neighbour address: {shown}"
+        addresses.contains("192.0.2.10/24"),
+        "interface and mask of the neighbour address: {addresses}"
     );
-    gate("stop", &[]).is(SUCCESS);
-    assert!(!answers(&client), "the address is set, but the gate is shut");
-    gate("start", &[]).is(SUCCESS);
-    assert!(answers(&client));
+    gate("stop", &[]).assert_code(SUCCESS);
+    assert!(!can_ping_service(&client), "the address is set, but the gate is shut");
+    gate("start", &[]).assert_code(SUCCESS);
+    assert!(can_ping_service(&client));
     for _ in 0..2 {
-        gate("monitor", &[RECURRING]).is(SUCCESS);
-        vip("monitor").is(SUCCESS);
+        gate("monitor", &[MONITOR_INTERVAL_PARAM]).assert_code(SUCCESS);
+        vip("monitor").assert_code(SUCCESS);
     }
 
-    // The same with a lease: monitors extend it, a probe does not, and then nobody does.
+    // Recurring monitors extend a lease. Probes do not, so the lease then expires.
     let lease = ("lease", "3s");
-    gate("reload-agent", &[lease]).is(SUCCESS);
+    gate("reload-agent", &[lease]).assert_code(SUCCESS);
     for _ in 0..4 {
         std::thread::sleep(Duration::from_secs(1));
-        gate("monitor", &[lease, RECURRING]).is(SUCCESS);
+        gate("monitor", &[lease, MONITOR_INTERVAL_PARAM]).assert_code(SUCCESS);
     }
-    let left = gate("monitor", &[lease, ("level", "10")]).is(SUCCESS);
-    assert!(left.contains("192.0.2.10 is open for another "), "{left}");
-    wait_for("the gate shuts without monitors", TIMEOUT, || {
-        gate("monitor", &[lease]).code == NOT_RUNNING
+    let output = gate("monitor", &[lease, ("level", "10")]).assert_code(SUCCESS);
+    assert!(output.contains("192.0.2.10 is open for another "), "{output}");
+    wait_for("the gate shuts without monitors", WAIT_TIMEOUT, || {
+        gate("monitor", &[lease]).exit_code == NOT_RUNNING
     });
-    assert!(!answers(&client));
-    gate("monitor", &[lease, RECURRING]).because(NOT_RUNNING, &["lease", "start it again"]);
-    assert!(!answers(&client), "a monitor opened what had closed");
+    assert!(!can_ping_service(&client));
+    gate("monitor", &[lease, MONITOR_INTERVAL_PARAM])
+        .assert_exit_reason(NOT_RUNNING, &["lease", "start it again"]);
+    assert!(!can_ping_service(&client), "a monitor reopened the shut gate");
 
     for _ in 0..2 {
-        vip("stop").is(SUCCESS);
-        gate("stop", &[]).is(SUCCESS);
+        vip("stop").assert_code(SUCCESS);
+        gate("stop", &[]).assert_code(SUCCESS);
     }
-    vip("monitor").is(NOT_RUNNING);
-    assert!(node.sh("ip -o address show dev site0").said.contains("192.0.2.1/24"));
+    vip("monitor").assert_code(NOT_RUNNING);
+    assert!(node.run_shell("ip -o address show dev site0").output.contains("192.0.2.1/24"));
 }
 
 #[test]
-fn what_cannot_work_is_refused_with_its_reason_and_never_makes_a_stop_fail() {
+fn invalid_parameters_fail_start_with_reason_but_not_stop() {
     let Some(node) = Node::new("refused", &["/usr/bin/setpriv"]) else { return };
-    let refused = |agent: &str, set: &[(&str, &str)], words: &[&str]| {
-        node.call(agent, "validate-all", set).because(ERR_CONFIGURED, words);
-        node.call(agent, "start", set).because(ERR_CONFIGURED, words);
-        node.call(agent, "stop", set).is(SUCCESS);
+    let assert_rejected = |agent: &str, parameters: &[(&str, &str)], fragments: &[&str]| {
+        node.call_agent(agent, "validate-all", parameters)
+            .assert_exit_reason(ERR_CONFIGURED, fragments);
+        node.call_agent(agent, "start", parameters).assert_exit_reason(ERR_CONFIGURED, fragments);
+        node.call_agent(agent, "stop", parameters).assert_code(SUCCESS);
     };
     let ip = ("ip", "192.0.2.10");
-    refused("gate", &[], &["ip is not set", "set it"]);
-    refused("gate", &[("ip", "192.0.2.300")], &["192.0.2.300", "an address such as"]);
-    refused("gate", &[ip, ("leese", "30s")], &["leese", "did you mean lease?"]);
-    refused("gate", &[ip, ("lease", "soon")], &["lease", "30s"]);
-    refused("vip", &[ip, ("cidr_netmask", "33")], &["cidr_netmask", "33"]);
-    refused("vip", &[ip, ("lvs_support", "true")], &["lvs_support"]);
+    assert_rejected("gate", &[], &["ip is not set", "set it"]);
+    assert_rejected("gate", &[("ip", "192.0.2.300")], &["192.0.2.300", "an address such as"]);
+    assert_rejected("gate", &[ip, ("leese", "30s")], &["leese", "did you mean lease?"]);
+    assert_rejected("gate", &[ip, ("lease", "soon")], &["lease", "30s"]);
+    assert_rejected("vip", &[ip, ("cidr_netmask", "33")], &["cidr_netmask", "33"]);
+    assert_rejected("vip", &[ip, ("lvs_support", "true")], &["lvs_support"]);
 
-    // A lease that cannot outlast the monitors' interval is found by the first of them.
+    // Only the first monitor can detect that the lease is too short for its interval.
     let short = [ip, ("lease", "5s"), ("interval", "10000")];
-    node.call("gate", "start", &short).is(SUCCESS);
-    node.call("gate", "monitor", &short).because(ERR_CONFIGURED, &["at least twice the interval"]);
+    node.call_agent("gate", "start", &short).assert_code(SUCCESS);
+    node.call_agent("gate", "monitor", &short)
+        .assert_exit_reason(ERR_CONFIGURED, &["at least twice the interval"]);
 
-    node.call("vip", "start", &[ip]).because(5, &["set nic"]);
-    let powerless = "setpriv --bounding-set -all --inh-caps -all";
+    node.call_agent("vip", "start", &[ip]).assert_exit_reason(5, &["set nic"]);
+    let drop_capabilities = "setpriv --bounding-set -all --inh-caps -all";
     let gate = node.path("tierce/gate").display().to_string();
-    let tried = node.sh(&format!("OCF_RESKEY_ip=192.0.2.10 {powerless} {gate} start"));
-    tried.because(ERR_PERM, &["CAP_NET_ADMIN"]);
-    node.call("gate", "dance", &[ip]).because(3, &["dance"]);
+    let result =
+        node.run_shell(&format!("OCF_RESKEY_ip=192.0.2.10 {drop_capabilities} {gate} start"));
+    result.assert_exit_reason(ERR_PERM, &["CAP_NET_ADMIN"]);
+    node.call_agent("gate", "dance", &[ip]).assert_exit_reason(3, &["dance"]);
 }
 
-/// SIGKILL to the process that keeps the sessions, and gone.
+/// Sends SIGKILL to the `bgp` keeper, and waits until it has exited.
 fn kill_keeper(node: &Node) {
     let kill = "kill -9 $pid; while kill -0 $pid 2>/dev/null; do sleep 0.01; done";
-    node.sh(&format!("read -r pid < /run/resource-agents/tierce-bgp-bgp.pid; {kill}")).is(SUCCESS);
+    node.run_shell(&format!("read -r pid < /run/resource-agents/tierce-bgp-bgp.pid; {kill}"))
+        .assert_code(SUCCESS);
 }
 
 #[test]
-fn a_router_has_the_route_with_the_terms_metric_until_its_keeper_is_gone() {
+fn bgp_route_carries_term_as_med_until_keeper_exits() {
     let Some(node) = Node::new("bgp", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else { return };
-    let config = node.write("bird.conf", BIRD);
+    let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
     let socket = node.path("bird.ctl").display().to_string();
-    let _bird = node.daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
-    let route = || node.sh(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all")).said;
+    let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    let route =
+        || node.run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all")).output;
     let common = [
         ("prefix", "192.0.2.10/32"),
         ("peer", "127.0.0.1:1790"),
@@ -116,59 +123,62 @@ fn a_router_has_the_route_with_the_terms_metric_until_its_keeper_is_gone() {
         ("source", "127.0.0.2"),
         ("communities", "65001:7"),
     ];
-    let bgp = |action: &str, more: &[_]| node.call("bgp", action, &[&common[..], more].concat());
+    let bgp =
+        |action: &str, extra: &[_]| node.call_agent("bgp", action, &[&common[..], extra].concat());
 
-    bgp("monitor", &[]).is(NOT_RUNNING);
-    bgp("start", &[]).because(ERR_CONFIGURED, &["term", "set ticket"]);
-    bgp("start", &[("term", "7")]).is(SUCCESS);
-    wait_for("BIRD has it", TIMEOUT, || route().contains("BGP.med: 4294967288"));
+    bgp("monitor", &[]).assert_code(NOT_RUNNING);
+    bgp("start", &[]).assert_exit_reason(ERR_CONFIGURED, &["term", "set ticket"]);
+    bgp("start", &[("term", "7")]).assert_code(SUCCESS);
+    wait_for("BIRD has it", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967288"));
     assert!(route().contains("(65001,7)"), "{}", route());
-    bgp("monitor", &[("level", "10")]).is(SUCCESS);
+    bgp("monitor", &[("level", "10")]).assert_code(SUCCESS);
 
-    // A planned move: the route says that it is about to go, and that it stays after all.
-    let drain = |action: &str| node.call("drain", action, &[("route", "bgp")]);
-    drain("start").is(SUCCESS);
-    wait_for("it is drained", TIMEOUT, || route().contains("(65535,0)"));
-    drain("monitor").is(SUCCESS);
-    drain("stop").is(SUCCESS);
-    wait_for("it is not drained", TIMEOUT, || !route().contains("(65535,0)"));
-    bgp("stop", &[]).is(SUCCESS);
-    wait_for("it is withdrawn", TIMEOUT, || !route().contains("BGP.med"));
+    // Draining adds the GRACEFUL_SHUTDOWN community, and stopping the drain removes it.
+    let drain = |action: &str| node.call_agent("drain", action, &[("route", "bgp")]);
+    drain("start").assert_code(SUCCESS);
+    wait_for("it is drained", WAIT_TIMEOUT, || route().contains("(65535,0)"));
+    drain("monitor").assert_code(SUCCESS);
+    drain("stop").assert_code(SUCCESS);
+    wait_for("it is not drained", WAIT_TIMEOUT, || !route().contains("(65535,0)"));
+    bgp("stop", &[]).assert_code(SUCCESS);
+    wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
 
     // A clone stands by first, and takes over with a better metric.
     let clone = ("CRM_meta_promoted_max", "1");
-    bgp("start", &[clone]).is(SUCCESS);
-    wait_for("it stands by", TIMEOUT, || route().contains("BGP.med: 4294967295"));
-    bgp("monitor", &[clone]).is(SUCCESS);
-    bgp("promote", &[clone, ("term", "8")]).is(SUCCESS);
-    bgp("monitor", &[clone]).is(RUNNING_PROMOTED);
-    wait_for("it took over", TIMEOUT, || route().contains("BGP.med: 4294967287"));
-    bgp("demote", &[clone]).is(SUCCESS);
-    wait_for("it stands by again", TIMEOUT, || route().contains("BGP.med: 4294967295"));
-    bgp("monitor", &[clone]).is(SUCCESS);
+    bgp("start", &[clone]).assert_code(SUCCESS);
+    wait_for("it stands by", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
+    bgp("monitor", &[clone]).assert_code(SUCCESS);
+    bgp("promote", &[clone, ("term", "8")]).assert_code(SUCCESS);
+    bgp("monitor", &[clone]).assert_code(RUNNING_PROMOTED);
+    wait_for("it took over", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967287"));
+    bgp("demote", &[clone]).assert_code(SUCCESS);
+    wait_for("it stands by again", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
+    bgp("monitor", &[clone]).assert_code(SUCCESS);
 
-    // The route rests on one process, and goes with it. A frozen one does not outlive a stop.
+    // The route disappears with the keeper process. A stop kills a frozen keeper.
     kill_keeper(&node);
-    wait_for("a killed speaker's route goes", TIMEOUT, || !route().contains("BGP.med"));
-    bgp("monitor", &[RECURRING]).because(NOT_RUNNING, &["no route is left"]);
-    bgp("start", &[("term", "9"), ("lease", "1s")]).is(SUCCESS);
-    wait_for("its lease ends without monitors", TIMEOUT, || {
-        bgp("monitor", &[]).code == NOT_RUNNING
+    wait_for("a killed speaker's route goes", WAIT_TIMEOUT, || !route().contains("BGP.med"));
+    bgp("monitor", &[MONITOR_INTERVAL_PARAM])
+        .assert_exit_reason(NOT_RUNNING, &["no route is left"]);
+    bgp("start", &[("term", "9"), ("lease", "1s")]).assert_code(SUCCESS);
+    wait_for("its lease ends without monitors", WAIT_TIMEOUT, || {
+        bgp("monitor", &[]).exit_code == NOT_RUNNING
     });
-    bgp("start", &[("term", "9")]).is(SUCCESS);
-    let keeper = node.sh("cat /run/resource-agents/tierce-bgp-bgp.pid").is(SUCCESS);
-    node.sh(&format!("kill -STOP {keeper}")).is(SUCCESS);
-    bgp("stop", &[("timeout", "3000")]).is(SUCCESS);
-    wait_for("a frozen speaker's route goes", TIMEOUT, || !route().contains("BGP.med"));
+    bgp("start", &[("term", "9")]).assert_code(SUCCESS);
+    let keeper = node.run_shell("cat /run/resource-agents/tierce-bgp-bgp.pid").assert_code(SUCCESS);
+    node.run_shell(&format!("kill -STOP {keeper}")).assert_code(SUCCESS);
+    bgp("stop", &[("timeout", "3000")]).assert_code(SUCCESS);
+    wait_for("a frozen speaker's route goes", WAIT_TIMEOUT, || !route().contains("BGP.med"));
     assert_eq!(node.machine.processes().len(), 1, "{:?}", node.machine.processes());
 
-    let gone = [("peer", "127.0.0.1:1791"), ("term", "9"), ("timeout", "2000")];
-    bgp("start", &gone).because(ERR_GENERIC, &["127.0.0.1", "refused"]);
-    bgp("monitor", &[]).is(NOT_RUNNING);
+    let unreachable_peer = [("peer", "127.0.0.1:1791"), ("term", "9"), ("timeout", "2000")];
+    bgp("start", &unreachable_peer).assert_exit_reason(ERR_GENERIC, &["127.0.0.1", "refused"]);
+    bgp("monitor", &[]).assert_code(NOT_RUNNING);
 }
 
-/// The node's own BIRD: what the agent asks for, and a session with the router.
-const OWN_BIRD: &str = "
+/// Has the session and the export filter, but lacks the kernel and pipe protocols that the agent
+/// requires.
+const LOCAL_BIRD_CONFIG: &str = "
 protocol device { }
 protocol bgp upstream {
     local 127.0.0.2 as 65001;
@@ -183,50 +193,53 @@ protocol bgp upstream {
 ";
 
 #[test]
-fn a_routing_daemon_that_runs_already_announces_until_the_stop_has_proved_the_end() {
+fn bird_backend_announces_route_until_stop_withdraws_it() {
     let Some(node) = Node::new("daemon", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else { return };
-    let config = node.write("router.conf", BIRD);
+    let config = node.write_file("router.conf", BGP_ROUTER_CONFIG);
     let router = node.path("router.ctl").display().to_string();
-    let _router = node.daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &router]);
-    let route = || node.sh(&format!("birdc -s {router} -r show route 192.0.2.10/32 all")).said;
+    let _router = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &router]);
+    let route =
+        || node.run_shell(&format!("birdc -s {router} -r show route 192.0.2.10/32 all")).output;
     let socket = node.path("own.ctl").display().to_string();
     let common = [("backend", "bird"), ("prefix", "192.0.2.10/32"), ("socket", &socket)];
-    let bgp = |action: &str, more: &[_]| node.call("bgp", action, &[&common[..], more].concat());
+    let bgp =
+        |action: &str, extra: &[_]| node.call_agent("bgp", action, &[&common[..], extra].concat());
     let term = ("term", "7");
 
-    bgp("start", &[term]).because(ERR_GENERIC, &["BIRD"]);
-    // Without the lines that announcing rests on: they are told.
-    let unprepared = format!("router id 10.0.0.2;\n{OWN_BIRD}");
-    let config = node.write("own.conf", &unprepared);
-    let own = node.daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
-    wait_for("BIRD answers", TIMEOUT, || {
-        node.sh(&format!("birdc -s {socket} show status")).code == 0
+    bgp("start", &[term]).assert_exit_reason(ERR_GENERIC, &["BIRD"]);
+    // `validate-all` prints the lines that the configuration lacks.
+    let unprepared = format!("router id 10.0.0.2;\n{LOCAL_BIRD_CONFIG}");
+    let config = node.write_file("own.conf", &unprepared);
+    let local_bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    wait_for("BIRD answers", WAIT_TIMEOUT, || {
+        node.run_shell(&format!("birdc -s {socket} show status")).exit_code == 0
     });
     let level = ("level", "10");
-    bgp("validate-all", &[level]).because(ERR_GENERIC, &["tierce4"]);
-    let set = common.map(|(name, value)| format!("OCF_RESKEY_{name}={value}")).join(" ");
+    bgp("validate-all", &[level]).assert_exit_reason(ERR_GENERIC, &["tierce4"]);
+    let parameters = common.map(|(name, value)| format!("OCF_RESKEY_{name}={value}")).join(" ");
     let agent = node.path("tierce/bgp").display().to_string();
-    let lines =
-        node.sh(&format!("{set} OCF_CHECK_LEVEL=10 {agent} validate-all; true")).is(SUCCESS);
+    let lines = node
+        .run_shell(&format!("{parameters} OCF_CHECK_LEVEL=10 {agent} validate-all; true"))
+        .assert_code(SUCCESS);
     assert!(lines.contains("protocol kernel tierce4_kernel"), "{lines}");
-    node.write("own.conf", &format!("{unprepared}{lines}"));
-    node.sh(&format!("birdc -s {socket} configure")).is(SUCCESS);
-    wait_for("it is ready", TIMEOUT, || bgp("validate-all", &[level]).code == SUCCESS);
+    node.write_file("own.conf", &format!("{unprepared}{lines}"));
+    node.run_shell(&format!("birdc -s {socket} configure")).assert_code(SUCCESS);
+    wait_for("it is ready", WAIT_TIMEOUT, || bgp("validate-all", &[level]).exit_code == SUCCESS);
 
-    bgp("start", &[term]).is(SUCCESS);
-    wait_for("the router has it", TIMEOUT, || route().contains("BGP.med: 4294967288"));
-    bgp("monitor", &[level, RECURRING]).is(SUCCESS);
-    // A daemon goes on when nobody looks after the route: that is no clean end.
+    bgp("start", &[term]).assert_code(SUCCESS);
+    wait_for("the router has it", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967288"));
+    bgp("monitor", &[level, MONITOR_INTERVAL_PARAM]).assert_code(SUCCESS);
+    // The daemon keeps announcing after the keeper dies, so the monitor must fail.
     kill_keeper(&node);
-    bgp("monitor", &[RECURRING]).because(ERR_GENERIC, &["still announces"]);
-    bgp("stop", &[]).is(SUCCESS);
-    wait_for("it is withdrawn", TIMEOUT, || !route().contains("BGP.med"));
-    bgp("monitor", &[]).is(NOT_RUNNING);
-    drop(own);
-    bgp("stop", &[]).is(SUCCESS);
+    bgp("monitor", &[MONITOR_INTERVAL_PARAM]).assert_exit_reason(ERR_GENERIC, &["still announces"]);
+    bgp("stop", &[]).assert_code(SUCCESS);
+    wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
+    bgp("monitor", &[]).assert_code(NOT_RUNNING);
+    drop(local_bird);
+    bgp("stop", &[]).assert_code(SUCCESS);
 }
 
-const OSPF_ROUTER: &str = r#"
+const OSPF_ROUTER_CONFIG: &str = r#"
 router id 10.0.0.254;
 protocol device { }
 protocol ospf v2 inner {
@@ -236,19 +249,21 @@ protocol ospf v2 inner {
 "#;
 
 #[test]
-fn an_ospf_router_has_the_route_while_the_agent_runs() {
+fn ospf_route_is_announced_while_agent_runs() {
     let bird = ["/usr/sbin/bird", "/usr/sbin/birdc"];
-    let needs = [bird[0], bird[1], "/usr/sbin/ocf-tester", "/usr/bin/xmllint"];
-    let (Some(node), Some(router)) = (Node::new("ospf", &needs), Node::new("router", &[])) else {
+    let programs = [bird[0], bird[1], "/usr/sbin/ocf-tester", "/usr/bin/xmllint"];
+    let (Some(node), Some(router)) = (Node::new("ospf", &programs), Node::new("router", &[]))
+    else {
         return;
     };
-    node.space.cable("site0", &router.space, "eth0").unwrap();
-    node.space.ip(&["address", "add", "198.51.100.1/24", "dev", "site0"]).unwrap();
-    router.space.ip(&["address", "add", "198.51.100.254/24", "dev", "eth0"]).unwrap();
-    let config = router.write("bird.conf", OSPF_ROUTER);
+    node.namespace.connect_veth("site0", &router.namespace, "eth0").unwrap();
+    node.namespace.run_ip(&["address", "add", "198.51.100.1/24", "dev", "site0"]).unwrap();
+    router.namespace.run_ip(&["address", "add", "198.51.100.254/24", "dev", "eth0"]).unwrap();
+    let config = router.write_file("bird.conf", OSPF_ROUTER_CONFIG);
     let socket = router.path("bird.ctl").display().to_string();
-    let _bird = router.daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
-    let route = || router.sh(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all")).said;
+    let _bird = router.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    let route =
+        || router.run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all")).output;
     let common = [
         ("prefix", "192.0.2.10/32"),
         ("interface", "site0"),
@@ -256,112 +271,123 @@ fn an_ospf_router_has_the_route_while_the_agent_runs() {
         ("hello_interval", "1s"),
         ("dead_interval", "4s"),
     ];
-    let ospf = |action: &str, more: &[_]| node.call("ospf", action, &[&common[..], more].concat());
-    let begun = Instant::now();
-    ospf("start", &[("term", "7")]).is(SUCCESS);
-    println!("a start takes {:?} with hellos each second", begun.elapsed());
-    wait_for("BIRD has it", TIMEOUT, || route().contains("OSPF.metric2: 16777207"));
-    ospf("monitor", &[("level", "10")]).is(SUCCESS);
-    ospf("stop", &[]).is(SUCCESS);
-    wait_for("it is withdrawn", TIMEOUT, || !route().contains("OSPF.metric2"));
-    ospf("monitor", &[]).is(NOT_RUNNING);
-    let words = common.map(|(name, value)| format!("-o {name}={value}")).join(" ");
-    passes_the_tester(&node, "ospf", &format!("{words} -o term=8"));
+    let ospf =
+        |action: &str, extra: &[_]| node.call_agent("ospf", action, &[&common[..], extra].concat());
+    let started_at = Instant::now();
+    ospf("start", &[("term", "7")]).assert_code(SUCCESS);
+    println!("a start takes {:?} with hellos each second", started_at.elapsed());
+    wait_for("BIRD has it", WAIT_TIMEOUT, || route().contains("OSPF.metric2: 16777207"));
+    ospf("monitor", &[("level", "10")]).assert_code(SUCCESS);
+    ospf("stop", &[]).assert_code(SUCCESS);
+    wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("OSPF.metric2"));
+    ospf("monitor", &[]).assert_code(NOT_RUNNING);
+    let options = common.map(|(name, value)| format!("-o {name}={value}")).join(" ");
+    assert_passes_ocf_tester(&node, "ospf", &format!("{options} -o term=8"));
     let other =
         [("network", "broadcast"), ("hello_interval", "2s"), ("term", "7"), ("timeout", "6000")];
-    ospf("start", &other).because(ERR_GENERIC, &["hello interval"]);
+    ospf("start", &other).assert_exit_reason(ERR_GENERIC, &["hello interval"]);
 }
 
-const NAME: [(&str, &str); 3] =
+const DNS_PARAMS: [(&str, &str); 3] =
     [("hostname", "www.demo.test"), ("zone", "demo.test"), ("server", "127.0.0.1")];
 
 #[test]
-fn a_name_follows_the_newest_term_and_is_never_emptied() {
+fn dns_name_follows_newest_term_and_survives_stop() {
     let Some(node) = Node::new("dns", &["/usr/sbin/named", "/usr/bin/dig"]) else { return };
-    let _named = name_server(&node);
-    let site = |site: &'static str, address: &'static str, action: &str, more: &[_]| {
-        let own = [("site", site), ("ip", address), ("instance", site)];
-        node.call("dns", action, &[&NAME[..], &own, more].concat())
+    let _named = start_name_server(&node);
+    let site = |site: &'static str, address: &'static str, action: &str, extra: &[_]| {
+        let site_params = [("site", site), ("ip", address), ("instance", site)];
+        node.call_agent("dns", action, &[&DNS_PARAMS[..], &site_params, extra].concat())
     };
-    let paris = |action: &str, more: &[_]| site("paris", "192.0.2.10", action, more);
-    let oslo = |action: &str, more: &[_]| site("oslo", "192.0.2.20", action, more);
+    let paris = |action: &str, extra: &[_]| site("paris", "192.0.2.10", action, extra);
+    let oslo = |action: &str, extra: &[_]| site("oslo", "192.0.2.20", action, extra);
 
-    paris("monitor", &[]).is(NOT_RUNNING);
-    paris("start", &[("term", "5")]).is(SUCCESS);
-    assert_eq!(served(&node), "192.0.2.10");
-    paris("monitor", &[("level", "10")]).is(SUCCESS);
-    paris("stop", &[]).is(SUCCESS);
-    paris("monitor", &[]).is(NOT_RUNNING);
-    assert_eq!(served(&node), "192.0.2.10", "stopping empties no name");
+    paris("monitor", &[]).assert_code(NOT_RUNNING);
+    paris("start", &[("term", "5")]).assert_code(SUCCESS);
+    assert_eq!(resolve_service_name(&node), "192.0.2.10");
+    paris("monitor", &[("level", "10")]).assert_code(SUCCESS);
+    paris("stop", &[]).assert_code(SUCCESS);
+    paris("monitor", &[]).assert_code(NOT_RUNNING);
+    assert_eq!(resolve_service_name(&node), "192.0.2.10", "a stop must keep the records");
 
-    oslo("start", &[("term", "6")]).is(SUCCESS);
-    paris("start", &[("term", "5")]).because(ERR_PERM, &["oslo", "newer term 6"]);
-    assert_eq!(served(&node), "192.0.2.20");
-    // A further authority that is behind, or not there, is a warning and no failure.
+    oslo("start", &[("term", "6")]).assert_code(SUCCESS);
+    paris("start", &[("term", "5")]).assert_exit_reason(ERR_PERM, &["oslo", "newer term 6"]);
+    assert_eq!(resolve_service_name(&node), "192.0.2.20");
+    // An unreachable secondary degrades the resource, but does not fail it.
     let dead = [("verify", "127.0.0.1:54"), ("level", "10"), ("term", "6")];
-    oslo("monitor", &dead).because(DEGRADED, &["127.0.0.1:54"]);
+    oslo("monitor", &dead).assert_exit_reason(DEGRADED, &["127.0.0.1:54"]);
 
     // Without a term, the last start wins; and the former holder's monitor finds out.
-    paris("start", &[]).is(SUCCESS);
-    assert_eq!(served(&node), "192.0.2.10");
-    paris("start", &[]).is(SUCCESS); // again here: no newer term is needed
-    let fence = node.sh("dig +short @127.0.0.1 _ticket.www.demo.test TXT").is(SUCCESS);
+    paris("start", &[]).assert_code(SUCCESS);
+    assert_eq!(resolve_service_name(&node), "192.0.2.10");
+    paris("start", &[]).assert_code(SUCCESS); // the same site reuses its term
+    let fence =
+        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_code(SUCCESS);
     assert!(fence.contains("term=7 site=paris"), "{fence}");
-    oslo("monitor", &[]).because(ERR_PERM, &["paris", "term 7"]);
+    oslo("monitor", &[]).assert_exit_reason(ERR_PERM, &["paris", "term 7"]);
 }
 
-fn passes_the_tester(node: &Node, agent: &str, words: &str) {
+fn assert_passes_ocf_tester(node: &Node, agent: &str, options: &str) {
     let path = node.path("tierce").join(agent).display().to_string();
-    let said = node.sh(&format!("ocf-tester -n {agent} {words} {path} 2>&1"));
-    assert!(said.code == 0 && said.said.contains("passed all tests"), "{agent}: {}", said.said);
+    let result = node.run_shell(&format!("ocf-tester -n {agent} {options} {path} 2>&1"));
+    assert!(
+        result.exit_code == 0 && result.output.contains("passed all tests"),
+        "{agent}: {}",
+        result.output
+    );
 }
 
 #[test]
-fn every_agent_passes_the_common_tester_and_has_valid_meta_data() {
-    let needs = ["/usr/sbin/ocf-tester", "/usr/bin/xmllint", "/usr/sbin/named", "/usr/sbin/bird"];
-    let Some(node) = Node::new("tester", &needs) else { return };
-    let _client = client_of(&node);
-    let _named = name_server(&node);
-    let config = node.write("bird.conf", BIRD);
+fn agents_pass_ocf_tester_and_have_valid_metadata() {
+    let programs =
+        ["/usr/sbin/ocf-tester", "/usr/bin/xmllint", "/usr/sbin/named", "/usr/sbin/bird"];
+    let Some(node) = Node::new("tester", &programs) else { return };
+    let _client = attach_client(&node);
+    let _named = start_name_server(&node);
+    let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
     let socket = node.path("bird.ctl").display().to_string();
-    let _bird = node.daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     let route = "-o prefix=192.0.2.10/32 -o peer=127.0.0.1:1790 -o peer_as=65000 -o local_as=65001 \
                  -o next_hop=127.0.0.2 -o source=127.0.0.2 -o term=7";
     let name = "-o hostname=www.demo.test -o zone=demo.test -o server=127.0.0.1 -o site=paris \
                 -o ip=192.0.2.10";
-    for (agent, words) in [
+    for (agent, tester_args) in [
         ("gate", "-o ip=192.0.2.10"),
         ("vip", "-o ip=192.0.2.10 -o nic=site0 -o cidr_netmask=32"),
         ("bgp", route),
         ("dns", name),
     ] {
-        passes_the_tester(&node, agent, words);
+        assert_passes_ocf_tester(&node, agent, tester_args);
     }
-    let set = route.split("-o ").filter_map(|pair| pair.trim().split_once('='));
-    node.call("bgp", "start", &set.collect::<Vec<_>>()).is(SUCCESS);
-    passes_the_tester(&node, "drain", "-o route=bgp");
+    let parameters = route.split("-o ").filter_map(|pair| pair.trim().split_once('='));
+    node.call_agent("bgp", "start", &parameters.collect::<Vec<_>>()).assert_code(SUCCESS);
+    assert_passes_ocf_tester(&node, "drain", "-o route=bgp");
     for agent in AGENTS {
-        let xml = node.call(agent, "meta-data", &[]).is(SUCCESS);
-        // How Tierce's own executor reads it.
+        let xml = node.call_agent(agent, "meta-data", &[]).assert_code(SUCCESS);
+        // Parse with the same options as Tierce's executor.
         let options = roxmltree::ParsingOptions { allow_dtd: true, ..Default::default() };
         let document = roxmltree::Document::parse_with_options(&xml, options).unwrap();
         assert_eq!(document.root_element().attribute("name"), Some(agent));
-        let told = document.descendants().filter(|node| node.has_tag_name("longdesc"));
-        let frozen = |text: &str| text.contains("When the node freezes");
-        assert_eq!(told.filter(|node| node.text().is_some_and(frozen)).count(), 1, "{agent}");
+        let descriptions = document.descendants().filter(|node| node.has_tag_name("longdesc"));
+        let mentions_freeze = |text: &str| text.contains("When the node freezes");
+        assert_eq!(
+            descriptions.filter(|node| node.text().is_some_and(mentions_freeze)).count(),
+            1,
+            "{agent}"
+        );
     }
 }
 
 #[test]
-fn ctdb_refuses_wrong_parameters_and_a_cluster_manager_without_locks() {
+fn ctdb_rejects_invalid_parameters_and_missing_lock_service() {
     let Some(node) = Node::new("ctdb", &[]) else { return };
     let socket = ("socket", "/nonexistent/ctdbd.socket");
-    node.call("ctdb", "validate-all", &[("dead_time", "5s")]).is(SUCCESS);
+    node.call_agent("ctdb", "validate-all", &[("dead_time", "5s")]).assert_code(SUCCESS);
     for wrong in [("dead_time", "1s"), ("dead_time", "2500ms"), ("smb_conf", "a"), ("lock", "a")] {
-        node.call("ctdb", "validate-all", &[wrong]).is(ERR_CONFIGURED);
+        node.call_agent("ctdb", "validate-all", &[wrong]).assert_code(ERR_CONFIGURED);
     }
     let not_installed = 5;
-    node.call("ctdb", "start", &[socket]).is(not_installed);
-    node.call("ctdb", "monitor", &[socket]).is(NOT_RUNNING);
-    node.call("ctdb", "stop", &[socket]).is(SUCCESS);
+    node.call_agent("ctdb", "start", &[socket]).assert_code(not_installed);
+    node.call_agent("ctdb", "monitor", &[socket]).assert_code(NOT_RUNNING);
+    node.call_agent("ctdb", "stop", &[socket]).assert_code(SUCCESS);
 }

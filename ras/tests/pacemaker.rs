@@ -1,17 +1,18 @@
-//! The agents under a real Pacemaker, without any daemon of Tierce: the ticket is what decides.
+//! Runs the resource agents under a real Pacemaker, driven by a ticket and without Tierce daemons.
 //!
-//! One node of Debian's corosync and pacemaker on a machine of its own, with the configuration that
-//! the agents' descriptions recommend.
+//! The cluster is one isolated node with Debian's corosync and pacemaker. It uses the configuration
+//! that the agents' metadata recommends.
 
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    ADDRESS, BIRD, Node, SUCCESS, TIMEOUT, answers, client_of, name_server, served,
+    BGP_ROUTER_CONFIG, Node, SERVICE_ADDRESS, SUCCESS, WAIT_TIMEOUT, attach_client,
+    can_ping_service, resolve_service_name, start_name_server,
 };
 use nix::sys::signal::{Signal, kill};
 use tierce_tests::wait::{Wait, wait_for};
 
-const COROSYNC: &str = "
+const COROSYNC_CONF: &str = "
 totem { version: 2; cluster_name: one; transport: udpu; crypto_cipher: none; crypto_hash: none }
 nodelist { node { ring0_addr: 127.0.0.1; nodeid: 1; name: one } }
 quorum { provider: corosync_votequorum }
@@ -83,8 +84,8 @@ const CIB: &str = r#"
 </cib>
 "#;
 
-/// Places that the cluster writes to, each fresh and this machine's own.
-const PREPARE: &str = "
+/// Mounts a private tmpfs on the directories that the cluster writes to, so the host stays clean.
+const SETUP_SCRIPT: &str = "
 set -e
 for place in /dev/shm /var/lib/corosync /var/lib/pacemaker /var/log; do mount -t tmpfs own $place; \
                        done
@@ -98,93 +99,103 @@ mount --bind $DIR/etc /etc/corosync
 mount --bind $DIR /usr/lib/ocf/resource.d
 ";
 
-struct Cluster {
+struct PacemakerCluster {
     node: Node,
-    _daemons: [tierce_rig::Proc; 2],
+    _daemons: [tierce_rig::ChildProcess; 2],
 }
 
-impl Cluster {
+impl PacemakerCluster {
     fn new(node: Node) -> Self {
         std::fs::create_dir(node.path("etc")).unwrap();
-        // Its own reader wants one setting a line.
-        let corosync = COROSYNC.replace("; ", "\n").replace("{ ", "{\n").replace(" }", "\n}");
-        node.write("etc/corosync.conf", &corosync);
-        node.write("cib.xml", CIB.trim());
-        node.sh(&format!("DIR={}\n{PREPARE}", node.path("").display())).is(SUCCESS);
-        let corosync = node.daemon("/usr/sbin/corosync", &["-f"]);
-        wait_for("corosync answers", TIMEOUT, || {
-            node.sh("corosync-cmapctl totem.version").code == 0
+        // corosync's parser requires one setting per line.
+        let corosync = COROSYNC_CONF.replace("; ", "\n").replace("{ ", "{\n").replace(" }", "\n}");
+        node.write_file("etc/corosync.conf", &corosync);
+        node.write_file("cib.xml", CIB.trim());
+        node.run_shell(&format!("DIR={}\n{SETUP_SCRIPT}", node.path("").display()))
+            .assert_code(SUCCESS);
+        let corosync = node.spawn_daemon("/usr/sbin/corosync", &["-f"]);
+        wait_for("corosync answers", WAIT_TIMEOUT, || {
+            node.run_shell("corosync-cmapctl totem.version").exit_code == 0
         });
-        let pacemaker = node.daemon("/usr/sbin/pacemakerd", &[]);
+        let pacemaker = node.spawn_daemon("/usr/sbin/pacemakerd", &[]);
         let cluster = Self { node, _daemons: [corosync, pacemaker] };
-        wait_for("the cluster is up", TIMEOUT, || cluster.shows("Online: [ one ]"));
+        wait_for("the cluster is up", WAIT_TIMEOUT, || cluster.status_contains("Online: [ one ]"));
         cluster
     }
 
-    fn shows(&self, what: &str) -> bool {
-        self.node.sh("crm_mon -1 --inactive").said.contains(what)
+    fn status_contains(&self, text: &str) -> bool {
+        self.node.run_shell("crm_mon -1 --inactive").output.contains(text)
     }
 
-    fn ticket(&self, words: &str) {
-        self.node.sh(&format!("crm_ticket --ticket shop --force {words}")).is(SUCCESS);
+    fn run_crm_ticket(&self, args: &str) {
+        self.node
+            .run_shell(&format!("crm_ticket --ticket shop --force {args}"))
+            .assert_code(SUCCESS);
     }
 
-    /// Stops or continues the daemon that runs all actions.
-    fn freeze(&self, signal: Signal) {
-        let all = self.node.machine.processes();
-        let (pid, _) = all.iter().find(|(_, name)| name == "pacemaker-execd").unwrap();
+    /// `pacemaker-execd` runs all resource actions, so SIGSTOP also suspends the monitors.
+    fn signal_execd(&self, signal: Signal) {
+        let processes = self.node.machine.processes();
+        let (pid, _) = processes.iter().find(|(_, name)| name == "pacemaker-execd").unwrap();
         kill(*pid, signal).unwrap();
     }
 }
 
 #[test]
-fn a_ticket_opens_gate_address_name_and_route_and_revoking_it_closes_them() {
-    let needs = ["/usr/sbin/pacemakerd", "/usr/sbin/corosync", "/usr/sbin/crm_ticket"];
-    let more = ["/usr/sbin/crm_mon", "/usr/sbin/named", "/usr/bin/dig", "/usr/sbin/bird"];
-    let Some(node) = Node::new("pacemaker", &[&needs[..], &more].concat()) else { return };
-    let client = client_of(&node);
-    let _named = name_server(&node);
-    let config = node.write("bird.conf", BIRD);
+fn ticket_grant_starts_endpoint_and_revoke_stops_it() {
+    let programs = ["/usr/sbin/pacemakerd", "/usr/sbin/corosync", "/usr/sbin/crm_ticket"];
+    let more_programs = ["/usr/sbin/crm_mon", "/usr/sbin/named", "/usr/bin/dig", "/usr/sbin/bird"];
+    let Some(node) = Node::new("pacemaker", &[&programs[..], &more_programs].concat()) else {
+        return;
+    };
+    let client = attach_client(&node);
+    let _named = start_name_server(&node);
+    let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
     let socket = node.path("bird.ctl").display().to_string();
-    let _bird = node.daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
-    let cluster = Cluster::new(node);
+    let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    let cluster = PacemakerCluster::new(node);
     let node = &cluster.node;
     let metric = |metric: &str| {
-        let show = format!("birdc -s {socket} -r show route {ADDRESS}/32 all");
-        node.sh(&show).said.contains(&format!("BGP.med: {metric}"))
+        let show = format!("birdc -s {socket} -r show route {SERVICE_ADDRESS}/32 all");
+        node.run_shell(&show).output.contains(&format!("BGP.med: {metric}"))
     };
-    wait_for("all was looked for and found stopped", TIMEOUT, || {
-        cluster.node.sh("crm_mon -1 --inactive").said.matches("Stopped").count() == 3
+    wait_for("all resources are probed and stopped", WAIT_TIMEOUT, || {
+        cluster.node.run_shell("crm_mon -1 --inactive").output.matches("Stopped").count() == 3
     });
-    assert!(!answers(&client) && served(node).is_empty());
-    wait_for("the route stands by, the worst of all", TIMEOUT, || metric("4294967295"));
+    assert!(!can_ping_service(&client) && resolve_service_name(node).is_empty());
+    wait_for("the standby route has the worst MED", WAIT_TIMEOUT, || metric("4294967295"));
 
-    cluster.ticket("--set-attr term --attr-value 7");
-    let begun = Instant::now();
-    cluster.ticket("--grant");
-    Wait::new("the name points here", TIMEOUT).precise().until(|| served(node) == ADDRESS);
-    println!("from the grant to the last resource's start: {:?}", begun.elapsed());
-    assert!(answers(&client));
-    wait_for("the route has the term's metric", TIMEOUT, || metric("4294967288"));
-    let fence = node.sh("dig +short @127.0.0.1 _ticket.www.demo.test TXT").is(SUCCESS);
+    cluster.run_crm_ticket("--set-attr term --attr-value 7");
+    let started_at = Instant::now();
+    cluster.run_crm_ticket("--grant");
+    Wait::new("the name points here", WAIT_TIMEOUT)
+        .with_proportional_interval()
+        .until(|| resolve_service_name(node) == SERVICE_ADDRESS);
+    println!("from the grant to the last resource's start: {:?}", started_at.elapsed());
+    assert!(can_ping_service(&client));
+    wait_for("the route has the term's metric", WAIT_TIMEOUT, || metric("4294967288"));
+    let fence =
+        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_code(SUCCESS);
     assert!(fence.contains("term=7 site=paris"), "the ticket's term counts: {fence}");
 
-    // While monitors come, the gate outlives its lease; when nobody runs them, it closes.
+    // Each monitor renews the gate's lease, so the gate closes once monitors stop running.
     std::thread::sleep(Duration::from_secs(4));
-    assert!(answers(&client), "{}", node.sh("crm_mon -1 --inactive").said);
-    cluster.freeze(Signal::SIGSTOP);
-    let begun = Instant::now();
-    Wait::new("a frozen manager's gate closes", TIMEOUT).precise().until(|| !answers(&client));
-    println!("closed {:?} after the manager froze, with a lease of 3 s", begun.elapsed());
-    cluster.freeze(Signal::SIGCONT);
-    wait_for("the manager finds it closed and starts it again", TIMEOUT, || answers(&client));
+    assert!(can_ping_service(&client), "{}", node.run_shell("crm_mon -1 --inactive").output);
+    cluster.signal_execd(Signal::SIGSTOP);
+    let started_at = Instant::now();
+    Wait::new("a frozen manager's gate closes", WAIT_TIMEOUT)
+        .with_proportional_interval()
+        .until(|| !can_ping_service(&client));
+    println!("closed {:?} after the manager froze, with a lease of 3 s", started_at.elapsed());
+    cluster.signal_execd(Signal::SIGCONT);
+    wait_for("Pacemaker restarts the closed gate", WAIT_TIMEOUT, || can_ping_service(&client));
 
-    cluster.ticket("--revoke");
-    wait_for("all is stopped", TIMEOUT, || {
-        cluster.node.sh("crm_mon -1 --inactive").said.matches("Stopped").count() == 3
+    cluster.run_crm_ticket("--revoke");
+    wait_for("all is stopped", WAIT_TIMEOUT, || {
+        cluster.node.run_shell("crm_mon -1 --inactive").output.matches("Stopped").count() == 3
     });
-    assert!(!answers(&client));
-    wait_for("the route stands by again", TIMEOUT, || metric("4294967295"));
-    assert!(!node.sh("ip -o address show dev site0").said.contains(ADDRESS));
-    assert_eq!(served(node), ADDRESS, "a name is not emptied");
+    assert!(!can_ping_service(&client));
+    wait_for("the route stands by again", WAIT_TIMEOUT, || metric("4294967295"));
+    assert!(!node.run_shell("ip -o address show dev site0").output.contains(SERVICE_ADDRESS));
+    assert_eq!(resolve_service_name(node), SERVICE_ADDRESS, "a stop must keep the DNS record");
 }

@@ -14,17 +14,16 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 pub struct Random(SplitMix64);
 
 impl Random {
-    /// Starts the sequence of `seed`. Every seed is good, zero too.
+    /// Any seed is valid, including zero.
     pub fn new(seed: u64) -> Self {
         Self(SplitMix64::seed_from_u64(seed))
     }
 
     /// Returns a different seed at each call. Print it, so that the run can be repeated.
-    pub fn any_seed() -> u64 {
+    pub fn fresh_seed() -> u64 {
         RandomState::new().hash_one(std::process::id())
     }
 
-    /// Returns the next 64 bits.
     #[inline]
     pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
@@ -47,7 +46,7 @@ impl Random {
     }
 
     /// Returns a count in `min..=max`.
-    pub fn between(&mut self, min: usize, max: usize) -> usize {
+    pub fn range_inclusive(&mut self, min: usize, max: usize) -> usize {
         min + self.index(max - min + 1)
     }
 
@@ -61,23 +60,20 @@ impl Random {
         probability > 0.0 && self.fraction() < probability
     }
 
-    /// Returns true once in `calls` calls.
+    /// Returns true with probability 1 / `calls`.
     pub fn one_in(&mut self, calls: u64) -> bool {
         self.below(calls) == 0
     }
 
-    /// Returns true in `rate` of 100 calls.
-    pub fn percent(&mut self, rate: u64) -> bool {
+    pub fn chance_percent(&mut self, rate: u64) -> bool {
         self.below(100) < rate
     }
 
-    /// Returns true in `rate` of 1,000 calls.
-    pub fn per_mille(&mut self, rate: u64) -> bool {
+    pub fn chance_per_mille(&mut self, rate: u64) -> bool {
         self.below(1_000) < rate
     }
 
-    /// Returns a duration from zero to `max`.
-    pub fn up_to(&mut self, max: Duration) -> Duration {
+    pub fn duration_up_to(&mut self, max: Duration) -> Duration {
         max.mul_f64(self.fraction())
     }
 
@@ -92,7 +88,7 @@ impl Random {
     }
 
     /// Picks from pairs of weight and item, and panics if no weight is positive.
-    pub fn weighted<T: Copy>(&mut self, items: &[(u64, T)]) -> T {
+    pub fn pick_weighted<T: Copy>(&mut self, items: &[(u64, T)]) -> T {
         let mut rest = self.below(items.iter().map(|(weight, _)| weight).sum());
         for &(weight, item) in items {
             if rest < weight {
@@ -103,8 +99,7 @@ impl Random {
         panic!("no weight is positive")
     }
 
-    /// Overwrites all of `bytes`.
-    pub fn fill(&mut self, bytes: &mut [u8]) {
+    pub fn fill_bytes(&mut self, bytes: &mut [u8]) {
         self.0.fill_bytes(bytes);
     }
 }
@@ -126,7 +121,7 @@ mod tests {
     #[test]
     fn items_are_picked_in_proportion_to_their_weights() {
         let mut random = Random::new(7);
-        let rare = (0..1_000).filter(|_| random.weighted(&[(1, true), (3, false)])).count();
+        let rare = (0..1_000).filter(|_| random.pick_weighted(&[(1, true), (3, false)])).count();
         assert!((200..300).contains(&rare), "{rare}");
     }
 }

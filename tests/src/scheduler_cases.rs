@@ -7,24 +7,24 @@ use crate::skip::require_external;
 
 /// A heading, and then one line for each case: its name, our tier of difficulty (1 to 4), and any
 /// arguments for `crm_simulate`. Tabs separate the columns.
-pub const TABLE: &str = include_str!("../scheduler-cases.tsv");
+pub const CASES_TSV: &str = include_str!("../scheduler-cases.tsv");
 
-const REMEDY: &str = "set TIERCE_SCHEDULER_CASES to the folder cts/scheduler of Pacemaker's source \
-                      (https://github.com/ClusterLabs/pacemaker, commit 0a519a6e6b)";
+const SKIP_REMEDY: &str = "set TIERCE_SCHEDULER_CASES to the folder cts/scheduler of Pacemaker's \
+     source (https://github.com/ClusterLabs/pacemaker, commit 0a519a6e6b)";
 
-/// Returns the folder that has `xml`, `exp` and `summary`, or records a skip.
-pub fn folder() -> Option<PathBuf> {
+/// Returns the directory that has `xml`, `exp` and `summary`, or records a skip.
+pub fn cases_dir() -> Option<PathBuf> {
     let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/scheduler-cases");
-    let folder = std::env::var_os("TIERCE_SCHEDULER_CASES").map_or(default, PathBuf::from);
-    require_external(folder.join("xml").is_dir(), "Pacemaker's scheduler cases", REMEDY)
-        .then_some(folder)
+    let dir = std::env::var_os("TIERCE_SCHEDULER_CASES").map_or(default, PathBuf::from);
+    require_external(dir.join("xml").is_dir(), "Pacemaker's scheduler cases", SKIP_REMEDY)
+        .then_some(dir)
 }
 
 /// Returns the sorted paths of the input CIBs, or records a skip and returns none.
-pub fn inputs() -> Vec<PathBuf> {
-    let Some(folder) = folder() else { return Vec::new() };
-    let names = TABLE.lines().skip(1).filter_map(|line| line.split('\t').next());
-    let mut paths: Vec<_> = names.map(|name| folder.join(format!("xml/{name}.xml"))).collect();
+pub fn input_paths() -> Vec<PathBuf> {
+    let Some(dir) = cases_dir() else { return Vec::new() };
+    let names = CASES_TSV.lines().skip(1).filter_map(|line| line.split('\t').next());
+    let mut paths: Vec<_> = names.map(|name| dir.join(format!("xml/{name}.xml"))).collect();
     paths.sort();
     paths
 }

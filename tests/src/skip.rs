@@ -1,28 +1,27 @@
-//! Skipping a test that lacks its rights, programs or data.
+//! Skips tests that lack privileges, programs or data.
 //!
 //! A test returns early if a check of this module fails. The check prints the skip, and appends
 //! `BINARY_ID TEST_NAME<TAB>what is missing<TAB>how to get it` to the file `$TIERCE_SKIP_LOG`.
 //!
-//! - With `TIERCE_TESTS_STRICT=1`, missing rights or programs panic. Missing third-party data is
-//!   still a skip.
-//! - With `TIERCE_TESTS_QUICK=1`, each test that needs rights or programs skips, even if it has
+//! - With `TIERCE_TESTS_STRICT=1`, missing privileges or programs panic. Missing third-party data
+//!   is still a skip.
+//! - With `TIERCE_TESTS_QUICK=1`, each test that needs privileges or programs skips, even if it has
 //!   them. This overrides strict mode.
 
 use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
-/// The remedy for a missing Debian package.
-pub const INSTALL_PACKAGES: &str = "install the packages in tests/packages.txt";
+pub const INSTALL_PACKAGES_REMEDY: &str = "install the packages in tests/packages.txt";
 
-/// Returns whether the test may use root's rights and `programs` (see [`has_programs`]).
+/// Records a skip for the first missing prerequisite.
 #[must_use]
 #[track_caller]
-pub fn may_run(programs: &[&str]) -> bool {
+pub fn has_root_and_programs(programs: &[&str]) -> bool {
     has_root() && has_programs(programs)
 }
 
-/// Returns whether the test may use root's rights, and records a skip if not.
+/// Records a skip when it returns false, which it always does in quick mode.
 #[must_use]
 #[track_caller]
 pub fn has_root() -> bool {
@@ -38,24 +37,27 @@ pub fn has_programs(programs: &[&str]) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     // Joining an absolute path ignores the directory.
     let is_installed = |name: &str| env::split_paths(&path).any(|dir| dir.join(name).exists());
-    programs.iter().all(|name| require(is_installed(name), name, INSTALL_PACKAGES))
+    programs.iter().all(|name| require(is_installed(name), name, INSTALL_PACKAGES_REMEDY))
 }
 
-/// Returns whether the test may use `what`, a right, program or feature of the machine. If not, it
+/// Returns true if the test may use `prerequisite`, a privilege, program or host feature. Otherwise
 /// records a skip with `remedy`, an instruction in the imperative.
 ///
 /// # Panics
 /// In strict mode, if `is_present` is false.
 #[must_use]
 #[track_caller]
-pub fn require(is_present: bool, what: &str, remedy: &str) -> bool {
-    if is_enabled("TIERCE_TESTS_QUICK") {
-        record(what, "run tests/run without `quick`");
+pub fn require(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
+    if is_env_flag_set("TIERCE_TESTS_QUICK") {
+        record_skip(prerequisite, "run tests/run without `quick`");
         return false;
     }
     if !is_present {
-        assert!(!is_enabled("TIERCE_TESTS_STRICT"), "this test needs {what}: {remedy}");
-        record(what, remedy);
+        assert!(
+            !is_env_flag_set("TIERCE_TESTS_STRICT"),
+            "this test needs {prerequisite}: {remedy}"
+        );
+        record_skip(prerequisite, remedy);
     }
     is_present
 }
@@ -63,19 +65,19 @@ pub fn require(is_present: bool, what: &str, remedy: &str) -> bool {
 /// Like [`require`], for a prerequisite that `tests/run` cannot install, such as third-party data.
 /// All modes treat it alike.
 #[must_use]
-pub fn require_external(is_present: bool, what: &str, remedy: &str) -> bool {
+pub fn require_external(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
     if !is_present {
-        record(what, remedy);
+        record_skip(prerequisite, remedy);
     }
     is_present
 }
 
-fn is_enabled(variable: &str) -> bool {
+fn is_env_flag_set(variable: &str) -> bool {
     env::var_os(variable).is_some_and(|value| value == "1")
 }
 
-fn record(what: &str, remedy: &str) {
-    let fields = [&test_id(), what, remedy].map(|field| field.replace(['\t', '\n'], " "));
+fn record_skip(prerequisite: &str, remedy: &str) {
+    let fields = [&test_id(), prerequisite, remedy].map(|field| field.replace(['\t', '\n'], " "));
     let line = fields.join("\t") + "\n";
     eprint!("SKIPPED: {line}");
     if let Some(path) = env::var_os("TIERCE_SKIP_LOG").filter(|path| !path.is_empty()) {

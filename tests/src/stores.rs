@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The bytes of every file below `dir`.
-pub fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn read_files_recursively(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("the directory exists") {
         let path = entry.expect("the directory is readable").path();
         if path.is_dir() {
-            files.extend(contents(&path));
+            files.extend(read_files_recursively(&path));
         } else {
             files.insert(path.clone(), fs::read(path).expect("the file is readable"));
         }
@@ -19,7 +18,7 @@ pub fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// A journal's control file in format `version`. It has only the fields that all formats share.
-pub fn control_of_version(version: u32) -> Vec<u8> {
+pub fn control_file_with_version(version: u32) -> Vec<u8> {
     let mut sector = b"TIERCEct".to_vec();
     sector.extend_from_slice(&version.to_le_bytes());
     sector.resize(500, 0x33);

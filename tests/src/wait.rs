@@ -51,7 +51,7 @@ impl<T, E: Display> Observation for Result<T, E> {
 }
 
 /// Returns `value` as `Ok` if it satisfies `predicate`, or else as `Err`, for a timeout's report.
-pub fn satisfying<T>(value: T, predicate: impl FnOnce(&T) -> bool) -> Result<T, T> {
+pub fn ok_if<T>(value: T, predicate: impl FnOnce(&T) -> bool) -> Result<T, T> {
     if predicate(&value) { Ok(value) } else { Err(value) }
 }
 
@@ -60,44 +60,51 @@ pub fn satisfying<T>(value: T, predicate: impl FnOnce(&T) -> bool) -> Result<T, 
 #[error("{0}")]
 pub struct Timeout(String);
 
-enum Pace {
+enum PollPacing {
     /// A poll may start programs, and must not starve the daemons that it waits for. So a slow poll
     /// is followed by a longer pause, of at most a tenth of the wait so far.
-    Gentle,
+    Adaptive,
     Fixed(Duration),
-    Precise,
+    Proportional,
 }
 
-/// One wait and its options. Its time runs from [`Wait::new`], and it polls at least once.
+/// A configurable wait. The timeout counts from `Wait::new`, and the condition is polled at least
+/// once.
 #[must_use]
 pub struct Wait<'a> {
-    what: &'a str,
+    description: &'a str,
     timeout: Duration,
-    started: Instant,
-    pace: Pace,
+    started_at: Instant,
+    pacing: PollPacing,
     diagnostics: Option<Box<dyn Fn() -> String + 'a>>,
 }
 
 impl<'a> Wait<'a> {
-    /// Starts a wait. `what` names the awaited state in the report.
-    pub fn new(what: &'a str, timeout: Duration) -> Self {
-        Self { what, timeout, started: Instant::now(), pace: Pace::Gentle, diagnostics: None }
+    /// `description` names the awaited state in the timeout message.
+    pub fn new(description: &'a str, timeout: Duration) -> Self {
+        Self {
+            description,
+            timeout,
+            started_at: Instant::now(),
+            pacing: PollPacing::Adaptive,
+            diagnostics: None,
+        }
     }
 
     /// Sets a fixed pause between polls, for tests that measure time or catch a brief state.
     ///
     /// The default pause is between 4 and 300 ms, depending on how long a poll takes.
-    pub fn every(self, interval: Duration) -> Self {
-        Self { pace: Pace::Fixed(interval), ..self }
+    pub fn with_interval(self, interval: Duration) -> Self {
+        Self { pacing: PollPacing::Fixed(interval), ..self }
     }
 
     /// Pauses for 2 % of the wait so far, and at least 0.3 ms, to measure times of any magnitude.
-    pub fn precise(self) -> Self {
-        Self { pace: Pace::Precise, ..self }
+    pub fn with_proportional_interval(self) -> Self {
+        Self { pacing: PollPacing::Proportional, ..self }
     }
 
     /// Adds text, usually logs, to the report. `collect` runs only after a timeout.
-    pub fn diagnostics(self, collect: impl Fn() -> String + 'a) -> Self {
+    pub fn with_diagnostics(self, collect: impl Fn() -> String + 'a) -> Self {
         Self { diagnostics: Some(Box::new(collect)), ..self }
     }
 
@@ -118,7 +125,7 @@ impl<'a> Wait<'a> {
         mut poll: impl FnMut() -> O,
     ) -> Result<O::Value, Timeout> {
         loop {
-            match self.step(Instant::now(), poll())? {
+            match self.evaluate_poll(Instant::now(), poll())? {
                 ControlFlow::Break(value) => return Ok(value),
                 ControlFlow::Continue(pause) => std::thread::sleep(pause),
             }
@@ -131,37 +138,37 @@ impl<'a> Wait<'a> {
         mut poll: impl AsyncFnMut() -> O,
     ) -> Result<O::Value, Timeout> {
         loop {
-            match self.step(Instant::now(), poll().await)? {
+            match self.evaluate_poll(Instant::now(), poll().await)? {
                 ControlFlow::Break(value) => return Ok(value),
                 ControlFlow::Continue(pause) => tokio::time::sleep(pause).await,
             }
         }
     }
 
-    fn step<O: Observation>(
+    fn evaluate_poll<O: Observation>(
         &self,
         poll_started: Instant,
         observation: O,
     ) -> Result<ControlFlow<O::Value, Duration>, Timeout> {
-        let waited = self.started.elapsed();
+        let waited = self.started_at.elapsed();
         match observation.into_result() {
             Ok(value) => Ok(ControlFlow::Break(value)),
-            Err(state) if waited >= self.timeout => Err(self.report(state)),
-            Err(_) => Ok(ControlFlow::Continue(self.pause(poll_started.elapsed(), waited))),
+            Err(state) if waited >= self.timeout => Err(self.timeout_error(state)),
+            Err(_) => Ok(ControlFlow::Continue(self.next_pause(poll_started.elapsed(), waited))),
         }
     }
 
-    fn pause(&self, poll_time: Duration, waited: Duration) -> Duration {
-        match self.pace {
-            Pace::Gentle => (poll_time * 8).min(waited / 10).clamp(MIN_PAUSE, MAX_PAUSE),
-            Pace::Fixed(interval) => interval,
-            Pace::Precise => (waited / 50).max(Duration::from_micros(300)),
+    fn next_pause(&self, poll_time: Duration, waited: Duration) -> Duration {
+        match self.pacing {
+            PollPacing::Adaptive => (poll_time * 8).min(waited / 10).clamp(MIN_PAUSE, MAX_PAUSE),
+            PollPacing::Fixed(interval) => interval,
+            PollPacing::Proportional => (waited / 50).max(Duration::from_micros(300)),
         }
     }
 
-    fn report(&self, state: Option<String>) -> Timeout {
+    fn timeout_error(&self, state: Option<String>) -> Timeout {
         let mut lines =
-            vec![format!("timed out after {:?} waiting for: {}", self.timeout, self.what)];
+            vec![format!("timed out after {:?} waiting for: {}", self.timeout, self.description)];
         lines.extend(state.map(|state| format!("last observation: {state}")));
         lines.extend(self.diagnostics.as_ref().map(|collect| collect()));
         Timeout(lines.join("\n"))
@@ -176,27 +183,27 @@ fn or_panic<T>(result: Result<T, Timeout>) -> T {
     }
 }
 
-/// Polls until the condition holds. A timeout panics with `what` and the last observation.
+/// Polls until the condition holds. A timeout panics with `description` and the last observation.
 #[track_caller]
 pub fn wait_for<O: Observation>(
-    what: &str,
+    description: &str,
     timeout: Duration,
     poll: impl FnMut() -> O,
 ) -> O::Value {
-    Wait::new(what, timeout).until(poll)
+    Wait::new(description, timeout).until(poll)
 }
 
 /// Like [`wait_for`], on a tokio runtime.
 pub async fn wait_for_async<O: Observation>(
-    what: &str,
+    description: &str,
     timeout: Duration,
     poll: impl AsyncFnMut() -> O,
 ) -> O::Value {
-    Wait::new(what, timeout).until_async(poll).await
+    Wait::new(description, timeout).until_async(poll).await
 }
 
 /// Polls until the condition holds, and returns `None` on a timeout.
-pub fn until<O: Observation>(timeout: Duration, poll: impl FnMut() -> O) -> Option<O::Value> {
+pub fn poll_until<O: Observation>(timeout: Duration, poll: impl FnMut() -> O) -> Option<O::Value> {
     Wait::new("", timeout).try_until(poll).ok()
 }
 
@@ -207,12 +214,13 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_timeout_reports_the_subject_the_last_observation_and_the_diagnostics() {
+    fn timeout_reports_description_last_observation_and_diagnostics() {
         let (started, mut polls) = (Instant::now(), 0);
-        let result = Wait::new("quorum", 20 * MS).diagnostics(|| "a log".into()).try_until(|| {
-            polls += 1;
-            satisfying(polls, |_| false)
-        });
+        let result =
+            Wait::new("quorum", 20 * MS).with_diagnostics(|| "a log".into()).try_until(|| {
+                polls += 1;
+                ok_if(polls, |_| false)
+            });
         assert!(started.elapsed() >= 20 * MS);
         assert_eq!(
             result.expect_err("a timeout").to_string(),
@@ -222,13 +230,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "waiting for: quorum")]
-    fn a_timeout_fails_the_test() {
+    fn wait_for_panics_on_timeout() {
         wait_for("quorum", MS, || false);
     }
 
     #[test]
-    fn a_wait_without_time_polls_once() {
-        assert_eq!(until(Duration::ZERO, || Some(7)), Some(7));
+    fn zero_timeout_polls_once() {
+        assert_eq!(poll_until(Duration::ZERO, || Some(7)), Some(7));
     }
 
     #[tokio::test]
@@ -241,10 +249,10 @@ mod tests {
     #[test]
     fn slow_polls_get_longer_pauses_unless_the_interval_is_fixed() {
         let wait = Wait::new("", Duration::MAX);
-        assert_eq!(wait.pause(Duration::ZERO, 9_000 * MS), MIN_PAUSE);
-        assert_eq!(wait.pause(20 * MS, 500 * MS), 50 * MS);
-        assert_eq!(wait.pause(20 * MS, 9_000 * MS), 160 * MS);
-        assert_eq!(wait.pause(900 * MS, 9_000 * MS), MAX_PAUSE);
-        assert_eq!(wait.every(MS).pause(900 * MS, 9_000 * MS), MS);
+        assert_eq!(wait.next_pause(Duration::ZERO, 9_000 * MS), MIN_PAUSE);
+        assert_eq!(wait.next_pause(20 * MS, 500 * MS), 50 * MS);
+        assert_eq!(wait.next_pause(20 * MS, 9_000 * MS), 160 * MS);
+        assert_eq!(wait.next_pause(900 * MS, 9_000 * MS), MAX_PAUSE);
+        assert_eq!(wait.with_interval(MS).next_pause(900 * MS, 9_000 * MS), MS);
     }
 }

@@ -5,18 +5,18 @@ use std::process::Command;
 
 use tierce_tests::skip::{has_programs, require_external};
 
-use crate::language::sources;
+use crate::language::read_sources;
 
-/// Loops that sleep and read the clock, but have another job than waiting: file, and that job.
-const OTHER_LOOPS: &[(&str, &str)] = &[
+/// Pairs of a file and the purpose of its loop, which looks like polling but is not.
+const EXEMPT_LOOPS: &[(&str, &str)] = &[
     ("arbitrator/link/tests/traffic.rs", "fills a queue"),
     ("ras/gate/tests/lab/mod.rs", "sends probes at a fixed rate"),
-    ("tests/bench/src/samba/duel.rs", "is a busy client"),
+    ("tests/bench/src/samba/exclusive_open.rs", "is a busy client"),
     ("tests/bench/src/samba/outage.rs", "measures the longest gap"),
 ];
 
 /// Returns the path and the test code of each Rust file outside the kit.
-fn test_code() -> Vec<(String, String)> {
+fn test_sources() -> Vec<(String, String)> {
     let extract = |(name, text): (String, String)| {
         let is_rust = Path::new(&name).extension().is_some_and(|extension| extension == "rs");
         let is_kit = name.starts_with("tests/src/") || name == file!();
@@ -25,12 +25,12 @@ fn test_code() -> Vec<(String, String)> {
         let start = if is_test { 0 } else { text.find("\nmod tests {")? };
         (is_rust && !is_kit).then(|| (name, text[start..].to_owned()))
     };
-    sources().into_iter().filter_map(extract).collect()
+    read_sources().into_iter().filter_map(extract).collect()
 }
 
-fn lines_matching(predicate: impl Fn(&str) -> bool) -> Vec<String> {
+fn test_lines_matching(predicate: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
-    for (name, code) in test_code() {
+    for (name, code) in test_sources() {
         let lines = code.lines().filter(|line| predicate(line));
         found.extend(lines.map(|line| format!("{name}: {}", line.trim())));
     }
@@ -54,17 +54,17 @@ fn count_polling_loops(code: &str) -> usize {
 #[test]
 fn no_test_has_its_own_polling_loop() {
     let mut found = Vec::new();
-    for (name, code) in test_code() {
+    for (name, code) in test_sources() {
         found.extend(std::iter::repeat_n(name, count_polling_loops(&code)));
     }
-    let allowed: Vec<_> = OTHER_LOOPS.iter().map(|(name, _)| *name).collect();
+    let allowed: Vec<_> = EXEMPT_LOOPS.iter().map(|(name, _)| *name).collect();
     assert_eq!(found, allowed, "use tierce_tests::wait");
 }
 
 #[test]
-fn no_test_has_its_own_way_to_skip() {
+fn no_test_has_its_own_skip_logic() {
     let marks = ["\"TIERCE_TESTS_STRICT", "\"TIERCE_TESTS_QUICK", "\"SKIPPED", "../shared/"];
-    let mut found = lines_matching(|line| marks.iter().any(|mark| line.contains(mark)));
+    let mut found = test_lines_matching(|line| marks.iter().any(|mark| line.contains(mark)));
     // The runner sets the modes and reports the skips.
     found.retain(|line| !line.starts_with("tests/xtask/"));
     assert!(found.is_empty(), "use tierce_tests::skip: {found:#?}");
@@ -72,7 +72,7 @@ fn no_test_has_its_own_way_to_skip() {
 
 #[test]
 fn no_test_has_its_own_random_generator() {
-    let found = lines_matching(|line| {
+    let found = test_lines_matching(|line| {
         let is_xorshift = line.contains(" ^= ") && line.contains(" >> ");
         let multiplies = line.contains("wrapping_mul(");
         is_xorshift || multiplies && (line.contains(" >> ") || line.contains("wrapping_add("))

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
-/// A word that the project has retired, and what to write instead.
-const RETIRED: &[(&str, &str)] = &[
+/// Pairs of a banned word and its replacement.
+const RETIRED_WORDS: &[(&str, &str)] = &[
     ("ballot", "Raft term"),
     ("desk", "dispatcher"),
     ("docket", "registry"),
@@ -17,35 +17,36 @@ const RETIRED: &[(&str, &str)] = &[
     ("upkeep", "maintenance"),
     ("voice", "announcer"),
 ];
-const COLUMNS: usize = 100;
+const MAX_COLUMNS: usize = 100;
 
-fn root() -> &'static Path {
+fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the root")
 }
 
-/// The tracked files that fit one of git's patterns.
-fn tracked(patterns: &[&str]) -> Vec<String> {
-    let listed = Command::new("git").arg("ls-files").args(patterns).current_dir(root()).output();
+/// `patterns` are git pathspecs.
+fn tracked_files(patterns: &[&str]) -> Vec<String> {
+    let listed =
+        Command::new("git").arg("ls-files").args(patterns).current_dir(repo_root()).output();
     let names = String::from_utf8(listed.expect("git").stdout).expect("UTF-8");
     names.lines().map(str::to_owned).collect()
 }
 
 /// The name and text of each Rust file, script and page, except for this file.
-pub(crate) fn sources() -> Vec<(String, String)> {
+pub(crate) fn read_sources() -> Vec<(String, String)> {
     let read =
-        |name: String| Some((name.clone(), std::fs::read_to_string(root().join(name)).ok()?));
-    let names = tracked(&["*.rs", "*.md", "*.sh", "*.toml", "tests/run", "deploy/lsb"]);
+        |name: String| Some((name.clone(), std::fs::read_to_string(repo_root().join(name)).ok()?));
+    let names = tracked_files(&["*.rs", "*.md", "*.sh", "*.toml", "tests/run", "deploy/lsb"]);
     let all: Vec<_> = names.into_iter().filter(|name| name != file!()).filter_map(read).collect();
     assert!(all.len() > 500, "git lists only {} files", all.len());
     all
 }
 
-fn is_page(name: &str) -> bool {
-    Path::new(name).extension().is_some_and(|end| end == "md")
+fn is_markdown(name: &str) -> bool {
+    Path::new(name).extension().is_some_and(|extension| extension == "md")
 }
 
 /// The words of a text in lower case. Names in snake case and camel case count as several words.
-fn words(text: &str) -> Vec<String> {
+fn split_words(text: &str) -> Vec<String> {
     let (mut spaced, mut after_lower) = (String::new(), false);
     for c in text.chars() {
         if c.is_uppercase() && after_lower {
@@ -57,62 +58,70 @@ fn words(text: &str) -> Vec<String> {
     spaced.split_whitespace().map(str::to_owned).collect()
 }
 
-fn retired(line: &str) -> Option<(&'static str, &'static str)> {
+fn find_retired_word(line: &str) -> Option<(&'static str, &'static str)> {
     let found = |word: &String| {
-        RETIRED.iter().find(|(old, _)| word == old || word.strip_suffix('s') == Some(*old))
+        RETIRED_WORDS.iter().find(|(old, _)| word == old || word.strip_suffix('s') == Some(*old))
     };
-    words(line).iter().find_map(found).copied()
+    split_words(line).iter().find_map(found).copied()
 }
 
 #[test]
 fn no_retired_word_is_in_code_or_pages() {
-    assert!(retired("struct OpenDoors;").is_some() && retired("org.freedesktop").is_none());
+    assert!(
+        find_retired_word("struct OpenDoors;").is_some()
+            && find_retired_word("org.freedesktop").is_none()
+    );
     let mut found = Vec::new();
-    for (name, text) in sources() {
-        // Comments in pages name the machines of a test.
+    for (name, text) in read_sources() {
+        // HTML comments in the docs contain the names of test machines.
         for line in text.lines().filter(|line| !line.starts_with("<!--")).chain([name.as_str()]) {
-            found.extend(retired(line).map(|(old, new)| format!("{name}: {old}; write {new}")));
+            found.extend(
+                find_retired_word(line).map(|(old, new)| format!("{name}: {old}; write {new}")),
+            );
         }
     }
     assert!(found.is_empty(), "{found:#?}");
 }
 
-/// Tables and the examples in pages keep their lines.
+/// Tables, code blocks in Markdown, and generated pages are exempt.
 #[test]
 fn code_and_pages_fit_into_100_columns() {
     let generated = ["docs/files.md", "docs/metrics.md"];
     let mut found = Vec::new();
-    for (name, text) in sources().iter().filter(|(name, _)| !generated.contains(&name.as_str())) {
+    for (name, text) in
+        read_sources().iter().filter(|(name, _)| !generated.contains(&name.as_str()))
+    {
         let mut in_example = false;
-        for (at, line) in text.lines().enumerate() {
-            in_example ^= is_page(name) && line.trim_start().starts_with("```");
+        for (index, line) in text.lines().enumerate() {
+            in_example ^= is_markdown(name) && line.trim_start().starts_with("```");
             let is_table = line.trim_start_matches(['/', '!', ' ']).starts_with("| ");
-            if !in_example && !is_table && line.chars().count() > COLUMNS {
-                found.push(format!("{name}:{}", at + 1));
+            if !in_example && !is_table && line.chars().count() > MAX_COLUMNS {
+                found.push(format!("{name}:{}", index + 1));
             }
         }
     }
     assert!(found.is_empty(), "{found:#?}");
 }
 
-/// A heading as the anchor of a link.
-fn anchor(heading: &str) -> String {
+fn heading_anchor(heading: &str) -> String {
     let kept = heading.trim_start_matches(['#', ' ']).chars();
     let kept = kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Every word that ends in `.rs` or `.md` is the end of a tracked path, and its anchor a heading.
+/// Each word that ends in `.rs` or `.md` must be a suffix of a tracked path, and its anchor must
+/// match a heading.
 #[test]
-fn no_reference_is_dead() {
-    let (files, sources) = (tracked(&["*.rs", "*.md"]), sources());
+fn referenced_files_and_headings_exist() {
+    let (files, sources) = (tracked_files(&["*.rs", "*.md"]), read_sources());
     let exists = |word: &str| {
         let (path, heading) = word.split_once('#').unwrap_or((word, ""));
         let path = format!("/{}", path.trim_start_matches(['.', '/']));
         let mut found = files.iter().filter(|file| format!("/{file}").ends_with(&path));
         found.any(|file| {
-            let text = || std::fs::read_to_string(root().join(file)).unwrap_or_default();
-            heading.is_empty() || text().lines().any(|l| l.starts_with('#') && anchor(l) == heading)
+            let text = || std::fs::read_to_string(repo_root().join(file)).unwrap_or_default();
+            heading.is_empty()
+                || text().lines().any(|l| l.starts_with('#') && heading_anchor(l) == heading)
         })
     };
     assert!(exists("site.md#day-by-day") && !exists("site.md#night") && !exists("ite.md"));
@@ -120,15 +129,16 @@ fn no_reference_is_dead() {
     for (name, text) in &sources {
         for line in text.lines() {
             // In code, `a.rs` may be a field or a pattern. A page of the book never is.
-            let is_prose = is_page(name) || line.trim_start().starts_with("//");
+            let is_prose = is_markdown(name) || line.trim_start().starts_with("//");
             let words = line.split(|c: char| !c.is_alphanumeric() && !"/._-#*".contains(c));
             for word in words.map(|word| word.trim_end_matches('.')) {
                 let path = word.split('#').next().unwrap_or_default();
-                let end = Path::new(path).extension().and_then(|end| end.to_str());
+                let extension =
+                    Path::new(path).extension().and_then(|extension| extension.to_str());
                 let is_ours = !path.starts_with('/') && !path.contains('*');
-                let named =
-                    matches!(end, Some("rs" | "md")) && (is_prose || path.starts_with("docs/"));
-                if named && is_ours && !exists(word) {
+                let is_reference = matches!(extension, Some("rs" | "md"))
+                    && (is_prose || path.starts_with("docs/"));
+                if is_reference && is_ours && !exists(word) {
                     dead.push(format!("{name}: {word}"));
                 }
             }

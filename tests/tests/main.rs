@@ -1,10 +1,9 @@
-//! What belongs to no single crate: the rules of the house, what is built in, and the
-//! documents as a book.
+//! Repository-wide checks of conventions, dependencies and documentation.
 
 mod book;
+mod conventions;
 mod cycles;
-mod house;
 mod kit;
 mod language;
 mod remedies;
-mod supply;
+mod supply_chain;

@@ -4,14 +4,15 @@ use std::sync::LazyLock;
 
 use regex_lite::Regex;
 
-use crate::language::sources;
+use crate::language::read_sources;
 
-/// The code before a help text. `site-agent/cli/src/remedy_tests.rs` checks the commands in these.
+/// A string that follows one of these is help text, whose commands
+/// `site-agent/cli/src/remedy_tests.rs` checks.
 const HELP_PREFIXES: &[&str] =
     &["after_help =", "override_usage =", "HELP: &str =", "EXAMPLES: &str =", "META_DATA: &str ="];
 
 /// Phrases that look like a command, but recommend none.
-const NOT_ADVICE: &[&str] = &[
+const EXEMPT_PHRASES: &[&str] = &[
     // These separate the domains of signatures and keys.
     "tierce authority 1",
     "tierce invitation ",
@@ -26,62 +27,70 @@ const NOT_ADVICE: &[&str] = &[
 ];
 
 /// Matches a string literal. Comments and characters match too, because they can contain quotes.
-static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
+static STRING_LITERAL_REGEX: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r##"(?s)//[^\n]*|'\\?"'|(r#".*?"#|\br"[^"]*"|"(?:\\.|[^"\\])*")"##;
     Regex::new(pattern).expect("a valid pattern")
 });
 
-fn names_command(literal: &str) -> bool {
+fn mentions_command(literal: &str) -> bool {
     let joined: String = literal.split("\\\n").map(str::trim_start).collect();
-    let text = NOT_ADVICE.iter().fold(joined, |text, phrase| text.replace(phrase, ""));
-    text.match_indices("tierce ").any(|(at, program)| {
-        // The provider in `ocf:tierce` and the folder `/run/tierce` have the same name.
-        !text[..at].ends_with([':', '/'])
-            && text[at + program.len()..].starts_with(|c: char| c.is_ascii_lowercase() || c == '-')
+    let text = EXEMPT_PHRASES.iter().fold(joined, |text, phrase| text.replace(phrase, ""));
+    text.match_indices("tierce ").any(|(offset, program)| {
+        // The provider in `ocf:tierce` and the directory `/run/tierce` have the same name.
+        !text[..offset].ends_with([':', '/'])
+            && text[offset + program.len()..]
+                .starts_with(|c: char| c.is_ascii_lowercase() || c == '-')
     })
 }
 
 /// Returns the string literals that name a command, except for those of help and of unit tests.
-fn untyped_commands(source: &str) -> Vec<&str> {
+fn find_hardcoded_commands(source: &str) -> Vec<&str> {
     let code = source.split("mod tests {").next().unwrap_or_default();
     if !code.contains("tierce ") {
         return Vec::new();
     }
-    let is_help = |at| HELP_PREFIXES.iter().any(|prefix| code[..at].trim_end().ends_with(prefix));
-    TOKEN
+    let is_help =
+        |offset| HELP_PREFIXES.iter().any(|prefix| code[..offset].trim_end().ends_with(prefix));
+    STRING_LITERAL_REGEX
         .captures_iter(code)
         .filter_map(|token| token.get(1))
-        .filter(|literal| names_command(literal.as_str()) && !is_help(literal.start()))
+        .filter(|literal| mentions_command(literal.as_str()) && !is_help(literal.start()))
         .map(|literal| literal.as_str())
         .collect()
 }
 
 fn is_product_code(path: &str) -> bool {
-    ["arbitrator/", "ras/", "site-agent/"].iter().any(|folder| path.starts_with(folder))
+    ["arbitrator/", "ras/", "site-agent/"].iter().any(|dir| path.starts_with(dir))
         && path.strip_suffix(".rs").is_some_and(|stem| !stem.ends_with("tests"))
         && !path.contains("/tests/")
 }
 
 #[test]
-fn product_code_spells_no_command_in_a_string() {
-    let mut untyped = Vec::new();
-    for (path, source) in sources() {
+fn product_code_has_no_hardcoded_commands() {
+    let mut hardcoded = Vec::new();
+    for (path, source) in read_sources() {
         if is_product_code(&path) {
-            untyped.extend(untyped_commands(&source).iter().map(|text| format!("{path}: {text}")));
+            hardcoded.extend(
+                find_hardcoded_commands(&source).iter().map(|text| format!("{path}: {text}")),
+            );
         }
     }
-    assert!(untyped.is_empty(), "format a `Tierce` or a `Verb` instead:\n{}", untyped.join("\n"));
+    assert!(
+        hardcoded.is_empty(),
+        "format a `Tierce` or a `Verb` instead:\n{}",
+        hardcoded.join("\n")
+    );
 }
 
 #[test]
-fn the_scan_tells_advice_from_comments_and_help() {
+fn scan_finds_commands_but_skips_comments_help_and_tests() {
     for advice in [
         r#"f('"', "see http://host/ or \"tierce status\"")"#,
         r#"f(r"\", "next:\ntierce --help")"#,
         "r#\"type \"tierce doctor\"\"#",
         "\"then: tierce \\\n    config reload\"",
     ] {
-        assert_eq!(untyped_commands(advice).len(), 1, "{advice}");
+        assert_eq!(find_hardcoded_commands(advice).len(), 1, "{advice}");
     }
     for other in [
         r#"// see "tierce status""#,
@@ -89,6 +98,6 @@ fn the_scan_tells_advice_from_comments_and_help() {
         r#""/run/tierce is missing""#,
         r#"mod tests { "tierce status" }"#,
     ] {
-        assert!(untyped_commands(other).is_empty(), "{other}");
+        assert!(find_hardcoded_commands(other).is_empty(), "{other}");
     }
 }

@@ -1,4 +1,4 @@
-//! The result of a test that also reports success. Doctor, drills and routes share this form.
+//! The result of a health check, whether it passed or failed. Shared by doctor, drills and routes.
 
 use serde::{Deserialize, Serialize};
 use tierce_remedy::Remedy;
@@ -6,13 +6,13 @@ use tierce_remedy::Remedy;
 use crate::finding::Finding;
 
 tierce_ticket::keywords! {
-    /// The kind of an [`Outcome`]. The best sorts first.
+    /// The kind of an [`CheckOutcome`]. The best sorts first.
     pub enum Grade {
         /// Nothing is wrong.
         Good = "good",
-        /// It works, but less well than it could.
+        /// The subject works, but is degraded.
         Weak = "weak",
-        /// It does not work.
+        /// The subject does not work.
         Bad = "bad",
     }
 }
@@ -23,21 +23,20 @@ tierce_ticket::keywords! {
 pub struct Check {
     /// The subject, such as "quorum". Several checks may share a name.
     pub name: String,
-    /// The result of the check.
     #[serde(flatten)]
-    pub outcome: Outcome,
+    pub outcome: CheckOutcome,
 }
 
-/// The result of a [`Check`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "grade", rename_all = "lowercase")]
-pub enum Outcome {
+pub enum CheckOutcome {
     /// The check has found no fault.
     Good {
-        /// The observation that shows it.
+        /// The observation that supports the result.
         text: String,
         /// An optional next step. It is usually empty.
-        next: Remedy,
+        #[serde(rename = "next")]
+        remedy: Remedy,
     },
     /// The check passes despite this finding.
     Weak(Finding),
@@ -46,34 +45,32 @@ pub enum Outcome {
 }
 
 impl Check {
-    /// Returns a check with this outcome.
-    pub fn new(name: &str, outcome: Outcome) -> Self {
+    pub fn new(name: &str, outcome: CheckOutcome) -> Self {
         Self { name: name.to_owned(), outcome }
     }
 
-    /// Returns a check that has found no fault.
     pub fn good(name: &str, text: impl Into<String>) -> Self {
-        Self::new(name, Outcome::Good { text: text.into(), next: Remedy::default() })
+        Self::new(name, CheckOutcome::Good { text: text.into(), remedy: Remedy::default() })
     }
 
-    /// Returns a check that passes despite a [`Finding::site`].
-    pub fn weak(name: &str, text: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self::new(name, Outcome::Weak(Finding::site(text, next)))
+    /// Returns a check that passes despite a [`Finding::site_fault`].
+    pub fn weak(name: &str, text: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
+        Self::new(name, CheckOutcome::Weak(Finding::site_fault(text, remedy)))
     }
 
-    /// Returns a check that fails with a [`Finding::site`].
-    pub fn bad(name: &str, text: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self::new(name, Outcome::Bad(Finding::site(text, next)))
+    /// Returns a check that fails with a [`Finding::site_fault`].
+    pub fn bad(name: &str, text: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
+        Self::new(name, CheckOutcome::Bad(Finding::site_fault(text, remedy)))
     }
 
-    /// Returns a good check if `condition` holds, and otherwise a bad one with the remedy `next`.
-    pub fn require(
+    /// Returns a good check if `condition` holds, and otherwise a bad one with the remedy `remedy`.
+    pub fn from_condition(
         name: &str,
         condition: bool,
         text: impl Into<String>,
-        next: impl Into<Remedy>,
+        remedy: impl Into<Remedy>,
     ) -> Self {
-        if condition { Self::good(name, text) } else { Self::bad(name, text, next) }
+        if condition { Self::good(name, text) } else { Self::bad(name, text, remedy) }
     }
 
     /// Returns one bad check for each distinct finding, or one good check with `good_text`.
@@ -84,7 +81,7 @@ impl Check {
     ) -> Vec<Self> {
         let mut checks = Vec::new();
         for finding in findings {
-            let check = Self::new(name, Outcome::Bad(finding));
+            let check = Self::new(name, CheckOutcome::Bad(finding));
             if !checks.contains(&check) {
                 checks.push(check);
             }
@@ -92,20 +89,19 @@ impl Check {
         if checks.is_empty() { vec![Self::good(name, good_text)] } else { checks }
     }
 
-    /// Returns the kind of the outcome.
     pub fn grade(&self) -> Grade {
         match self.outcome {
-            Outcome::Good { .. } => Grade::Good,
-            Outcome::Weak(_) => Grade::Weak,
-            Outcome::Bad(_) => Grade::Bad,
+            CheckOutcome::Good { .. } => Grade::Good,
+            CheckOutcome::Weak(_) => Grade::Weak,
+            CheckOutcome::Bad(_) => Grade::Bad,
         }
     }
 
     /// Returns the finding of a bad check.
     pub fn failure(&self) -> Option<&Finding> {
         match &self.outcome {
-            Outcome::Bad(finding) => Some(finding),
-            Outcome::Good { .. } | Outcome::Weak(_) => None,
+            CheckOutcome::Bad(finding) => Some(finding),
+            CheckOutcome::Good { .. } | CheckOutcome::Weak(_) => None,
         }
     }
 
@@ -117,22 +113,22 @@ impl Check {
     /// Returns the observation or the fault, without the remedy.
     pub fn text(&self) -> &str {
         match &self.outcome {
-            Outcome::Good { text, .. } => text,
-            Outcome::Weak(finding) | Outcome::Bad(finding) => &finding.text,
+            CheckOutcome::Good { text, .. } => text,
+            CheckOutcome::Weak(finding) | CheckOutcome::Bad(finding) => &finding.text,
         }
     }
 
     /// Returns the next step, which is empty if there is nothing to do.
     pub fn remedy(&self) -> &Remedy {
         match &self.outcome {
-            Outcome::Good { next, .. } => next,
-            Outcome::Weak(finding) | Outcome::Bad(finding) => &finding.next,
+            CheckOutcome::Good { remedy, .. } => remedy,
+            CheckOutcome::Weak(finding) | CheckOutcome::Bad(finding) => &finding.remedy,
         }
     }
 }
 
 /// Writes the observation, or the finding with its remedy.
-impl std::fmt::Display for Outcome {
+impl std::fmt::Display for CheckOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Good { text, .. } => f.write_str(text),
@@ -161,7 +157,7 @@ mod tests {
 
     #[test]
     fn each_distinct_finding_fails_once() {
-        let findings = ["a", "b", "a"].map(|text| Finding::site(text, Tierce::Status));
+        let findings = ["a", "b", "a"].map(|text| Finding::site_fault(text, Tierce::Status));
         let expected = ["a", "b"].map(|text| Check::bad("x", text, Tierce::Status));
         assert_eq!(Check::from_findings("x", findings, "fine"), expected);
         assert_eq!(Check::from_findings("x", None, "fine"), [Check::good("x", "fine")]);

@@ -4,7 +4,7 @@
 //! daemon answers with any number of [`Reply::Progress`] lines and one final line. Fields are only
 //! ever added, and `apiVersion` names the format. `tierce ... -o json` prints the same views.
 //!
-//! Programs decide by enums and numbers. Sentences are for people.
+//! Programs should rely on the enums and numbers. The text fields are for people.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use tierce_remedy::Remedy;
 
 pub use tierce_ticket::configuration::Role;
-pub use tierce_ticket::data::{Amount, Certainty, Loss, Rejoin, Unit};
-use tierce_ticket::data::{Data, DataOp};
-pub use tierce_ticket::entry::{LossPolicy, Mode, Proof, Regrant, SiteState};
+pub use tierce_ticket::data::{Amount, Certainty, Loss, RejoinPolicy, Unit};
+use tierce_ticket::data::{DataOp, ReplicationState};
+pub use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, RegrantCondition, SiteState};
 use tierce_ticket::ids::{CopyName, SessionId};
 pub use tierce_ticket::report::SambaReport;
 
@@ -23,378 +23,457 @@ use crate::check::Check;
 use crate::finding::Finding;
 use crate::safeguard::SafeguardView;
 pub use crate::states::{
-    CopyState, Health, HolderChange, Participation, ResourceState, StepKind, Suffrage, TicketState,
+    CopyState, Health, HolderChange, Participation, PlanStepKind, ResourceState, TicketState,
+    VotingStatus,
 };
 use crate::units::Span;
 
-/// The format's name.
 pub const API_VERSION: &str = "tierce/v1";
 /// Longest line either side accepts: a status with 16,384 tickets stays below.
 pub const MAX_LINE_BYTES: usize = 32 * 1024 * 1024;
 
-/// One request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request {
-    /// [`API_VERSION`].
+    /// Clients set this to `API_VERSION`.
     #[serde(rename = "apiVersion")]
     pub api_version: String,
-    /// What is asked.
     #[serde(flatten)]
-    pub ask: Ask,
+    pub operation: ControlOp,
 }
 
-impl From<Ask> for Request {
-    fn from(ask: Ask) -> Self {
-        Self { api_version: API_VERSION.to_owned(), ask }
+impl From<ControlOp> for Request {
+    fn from(operation: ControlOp) -> Self {
+        Self { api_version: API_VERSION.to_owned(), operation }
     }
 }
 
-/// What a client may ask. Names are checked by the daemon.
+/// An operation that a client requests. The daemon validates all names.
 ///
 /// As a call, it yields [`Done`]. The variants that yield a view are `non_exhaustive`, so other
 /// crates can build them only through their typed requests in the module `query`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case", deny_unknown_fields)]
-#[allow(missing_docs)] // the fields are the words of the command line
-pub enum Ask {
-    /// A [`StatusView`]; `linear`: as new as the ledger, else refused without a majority.
+pub enum ControlOp {
+    /// With `linear`, the read is linearizable, and is refused without a majority.
     #[non_exhaustive]
-    Status { linear: bool },
-    /// One [`TicketView`] with everything known.
+    Status {
+        linear: bool,
+    },
+    /// Returns a `TicketView` with all details.
     #[non_exhaustive]
-    Ticket { name: String },
-    /// Makes a ticket or changes its policy (fields left out keep their value or default).
-    SetTicket { name: String, policy: PolicyView },
-    /// Removes a free ticket.
-    RemoveTicket { name: String },
-    /// Grants; ends when the resources run at the site, or at the deadline.
-    Grant { name: String, to: String, wait_ms: u64 },
-    /// Revokes; ends when stopped and released.
-    Revoke { name: String, note: String, wait_ms: u64 },
-    /// A forced revoke: the voters let the lease of a holder that does not give up run out.
-    ForcedRevoke { name: String, note: String, wait_ms: u64 },
-    /// Moves; ends when the resources run at the successor.
-    Move { name: String, to: String, note: String, wait_ms: u64 },
+    Ticket {
+        name: String,
+    },
+    /// Creates a ticket or updates its policy. Omitted fields keep their value or default.
+    SetTicket {
+        name: String,
+        policy: PolicyView,
+    },
+    /// Refused while the ticket has a holder.
+    RemoveTicket {
+        name: String,
+    },
+    /// Completes when the resources run at the site, or after `wait_ms`.
+    Grant {
+        name: String,
+        to: String,
+        wait_ms: u64,
+    },
+    /// Completes when the holder has stopped the resources and released the ticket.
+    Revoke {
+        name: String,
+        note: String,
+        wait_ms: u64,
+    },
+    /// The voters let the lease expire, for a holder that does not release the ticket.
+    ForcedRevoke {
+        name: String,
+        note: String,
+        wait_ms: u64,
+    },
+    /// Completes when the resources run at the successor.
+    Move {
+        name: String,
+        to: String,
+        note: String,
+        wait_ms: u64,
+    },
     /// Like `Move`, even if the successor reports a fault or the holder would not stop a resource.
-    ForceMove { name: String, to: String, note: String, wait_ms: u64 },
-    /// Calls a handover off.
-    CancelMove { name: String, note: String },
-    /// Holds in place.
-    Hold { name: String, note: String },
-    /// Lets a site take the ticket over although that loses so much of its data. `None`: any.
-    AcceptLoss { name: String, to: String, amount: Option<Amount> },
-    /// Rewinds or reseeds this site's copy; ends when it follows the primary.
-    Rejoin { name: String, how: Rejoin },
-    /// The agent of a node asks for the [`CopyFacts`] of all tickets. The answer waits up to a
-    /// second while their situations are those in `unless`.
+    ForceMove {
+        name: String,
+        to: String,
+        note: String,
+        wait_ms: u64,
+    },
+    CancelMove {
+        name: String,
+        note: String,
+    },
+    /// Suspends automatic moves of the ticket until `Resume`.
+    Hold {
+        name: String,
+        note: String,
+    },
+    /// Allows a takeover that loses up to `amount` of the data. `None` accepts any loss.
+    AcceptLoss {
+        name: String,
+        to: String,
+        amount: Option<Amount>,
+    },
+    /// Rewinds or reseeds this site's copy. Completes when the copy follows the primary.
+    Rejoin {
+        name: String,
+        how: RejoinPolicy,
+    },
+    /// A node's agent polls the `CopyFacts` of all tickets. The response is delayed for up to a
+    /// second while their `state_hash` values equal `unless`.
     #[non_exhaustive]
-    Copies { node: String, unless: Vec<u64> },
+    Copies {
+        node: String,
+        unless: Vec<u64>,
+    },
     /// The agent of a node commits an operation on its copy, and gets that ticket's [`CopyFacts`].
     #[non_exhaustive]
-    CommitCopy { name: String, op: Box<DataOp> },
-    /// Ends a hold.
-    Resume { name: String },
+    CommitCopy {
+        name: String,
+        op: Box<DataOp>,
+    },
+    Resume {
+        name: String,
+    },
     /// A [`PlanView`] of a move, grant or revoke; changes nothing.
     #[non_exhaustive]
-    Plan { name: String, to: Option<String> },
+    Plan {
+        name: String,
+        to: Option<String>,
+    },
     /// Decisions, newest first.
     #[non_exhaustive]
-    History { name: Option<String>, limit: u32 },
+    History {
+        name: Option<String>,
+        limit: u32,
+    },
     /// Sets or removes an attribute of a site, or of a ticket at a site.
-    SetAttribute { site: String, ticket: Option<String>, name: String, value: Option<String> },
+    SetAttribute {
+        site: String,
+        ticket: Option<String>,
+        name: String,
+        value: Option<String>,
+    },
     /// Records a passed drill that began at `site`. `at` counts seconds since 1970.
-    RecordDrill { name: String, site: String, at: u64 },
+    RecordDrill {
+        name: String,
+        site: String,
+        at: u64,
+    },
     /// Records whether a failback returns the ticket to `site`.
-    RecordEvacuated { name: String, site: String, evacuated: bool },
+    RecordEvacuated {
+        name: String,
+        site: String,
+        evacuated: bool,
+    },
     /// Takes the lock of an evacuation, or releases it if there is no `note`.
-    SetEvacuationLock { site: String, id: u64, note: Option<String> },
+    SetEvacuationLock {
+        site: String,
+        id: u64,
+        note: Option<String>,
+    },
     /// Declares the state of a site.
-    DeclareSite { site: String, state: SiteState, note: String },
-    /// An operator's word that a lost site is down.
-    ConfirmDown { site: String, note: String },
+    DeclareSite {
+        site: String,
+        state: SiteState,
+        note: String,
+    },
+    /// An operator confirms that a lost site is down.
+    ConfirmDown {
+        site: String,
+        note: String,
+    },
     /// Admits a member with a new store (R5a).
-    Admit { member: String },
+    Admit {
+        member: String,
+    },
     /// Removes a voter.
-    RemoveMember { member: String },
-    /// This site makes a new certificate authority and moves all members to it.
+    RemoveMember {
+        member: String,
+    },
+    /// This site creates a new certificate authority and moves all members to it.
     NewAuthority,
-    /// This site goes on alone: all other members are gone for good. `unsigned`: also without the
-    /// authority's folder, so that the others cannot be told to stop.
-    GoAlone { unsigned: bool },
-    /// Copies the flight recorder; answers with the path.
-    Dump { reason: String },
+    /// This site continues alone, because all other members are permanently lost. `unsigned` allows
+    /// this without the authority's directory, in which case the others cannot be told to stop.
+    GoAlone {
+        unsigned: bool,
+    },
+    /// Saves a copy of the flight recorder. The response has the path.
+    Dump {
+        reason: String,
+    },
     /// The state of the alerts. `test` first queues a test event for each of them.
     #[non_exhaustive]
-    Alerts { test: bool },
-    /// Reads the configuration file again.
+    Alerts {
+        test: bool,
+    },
+    /// Rereads the configuration file.
     Reload,
-    /// Ends the daemon: gives up tickets first when `release`.
-    Stop { release: bool },
-    /// Tenants of an arbitrator.
+    /// Shuts the daemon down. With `release`, the daemon first gives up its tickets.
+    Stop {
+        release: bool,
+    },
     #[non_exhaustive]
     TenantList,
-    /// Takes in a tenant (its member directory is in the data directory already).
-    TenantAdd { tenant: String },
-    /// Ends service for a tenant; its data is kept unless `purge`.
-    TenantRemove { tenant: String, purge: bool },
+    /// The tenant's member directory must already exist in the data directory.
+    TenantAdd {
+        tenant: String,
+    },
+    /// The tenant's data is kept unless `purge` is set.
+    TenantRemove {
+        tenant: String,
+        purge: bool,
+    },
     /// This site of a pair takes the ticket without a majority; ends when the resources run.
-    ForceGrant { name: String, wait_ms: u64 },
+    ForceGrant {
+        name: String,
+        wait_ms: u64,
+    },
     /// This site stops the ticket's resources without a majority; ends when they have stopped.
-    LocalRevoke { name: String, wait_ms: u64 },
+    LocalRevoke {
+        name: String,
+        wait_ms: u64,
+    },
 }
 
-/// One line of answer.
+/// One line from the daemon. Every variant except `Progress` ends the exchange.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "kebab-case")]
 pub enum Reply {
-    /// Not final: what it waits for, and until when.
+    /// Tells the operator what the daemon is waiting for, and until when.
     Progress {
-        /// In words.
         text: String,
     },
-    /// Final: done. `text` says what was done.
-    Done(Done),
-    /// Final: a status.
+    Done(CommandSuccess),
     Status(Box<StatusView>),
-    /// Final: one ticket.
     Ticket(Box<TicketView>),
-    /// Final: a plan.
     Plan(Box<PlanView>),
-    /// Final: history.
     History {
         /// Newest first.
         decisions: Vec<DecisionView>,
     },
-    /// Final: what the agent of a node needs to manage its copies.
+    /// The state that a node's agent needs to manage its copies.
     Copies {
         /// By the name of the ticket.
         tickets: BTreeMap<String, CopyFacts>,
     },
-    /// Final: the alerts.
     Alerts {
-        /// All of them.
-        hooks: Vec<HookView>,
+        hooks: Vec<AlertHookView>,
     },
-    /// Final: tenants.
     Tenants {
-        /// All of them.
         tenants: Vec<TenantView>,
     },
-    /// Final: not done.
     Error(ErrorView),
 }
 
-/// The result of a command that has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Done {
-    /// What was done, in words.
+pub struct CommandSuccess {
+    /// Describes the result to the operator.
     pub text: String,
-    /// Term of a grant.
+    /// Set if the command granted a ticket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
     /// Ledger index of the decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// Milliseconds that it took.
     #[serde(default)]
     pub took_ms: u64,
 }
 
-/// An error in its four parts.
+/// A failed request, in the four parts that the command line prints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{error}")]
 pub struct ErrorView {
-    /// Exit code of the command (operator's list: 1, 64, 69, 75, 78, 102, 105, 106, 107, 110,
-    /// 112, 113, 124).
-    pub code: u8,
-    /// What happened.
+    /// One of the documented exit codes: 1, 64, 69, 75, 78, 102, 105, 106, 107, 110, 112, 113 or
+    /// 124.
+    #[serde(rename = "code")]
+    pub exit_code: u8,
     pub error: String,
-    /// What follows from it.
+    /// The state that the failure leaves behind.
     pub effect: String,
-    /// How to look into it.
+    /// A step that helps to diagnose the failure.
     pub inspect: Remedy,
-    /// The safer way.
-    pub safer: Remedy,
+    #[serde(rename = "safer")]
+    pub safer_alternative: Remedy,
 }
 
-/// The state of a member and of the cluster as it sees it.
+/// The state of a member, and that member's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StatusView {
-    /// [`API_VERSION`].
     #[serde(rename = "apiVersion")]
     pub api_version: String,
-    /// How the cluster is.
-    pub verdict: Health,
-    /// One sentence: verdict, reason.
+    #[serde(rename = "verdict")]
+    pub health: Health,
+    /// One sentence that combines `health` and `reason`.
     pub summary: String,
-    /// The reason alone.
     pub reason: String,
-    /// The next command.
-    pub next: Remedy,
-    /// What is wrong, worst first. The first one makes the verdict, the summary and `next`.
+    /// The recommended next step. Empty if there is nothing to do.
+    #[serde(rename = "next")]
+    pub remedy: Remedy,
+    /// Most severe first. The first finding determines `health`, `summary` and `remedy`.
     #[serde(default)]
     pub findings: Vec<Finding>,
-    /// Tenant.
     pub tenant: String,
-    /// Member that answers.
+    /// The name of the member that produced this view.
     pub member: String,
-    /// Its role.
     pub role: Role,
-    /// Whether it takes part.
-    pub standing: Participation,
+    #[serde(rename = "standing")]
+    pub participation: Participation,
     /// Leader of the ledger, if known.
     pub leader: Option<String>,
-    /// Whether this member reaches a majority.
+    /// True if this member reaches a majority of the voters.
     pub quorate: bool,
-    /// Last applied ledger index.
-    pub applied: u64,
-    /// Cluster identity.
-    pub cluster: String,
-    /// Digest of the equal part of the configuration.
-    pub digest: String,
-    /// Lease times.
+    #[serde(rename = "applied")]
+    pub applied_index: u64,
+    #[serde(rename = "cluster")]
+    pub cluster_id: String,
+    /// Covers the settings that must be equal at all sites.
+    #[serde(rename = "digest")]
+    pub config_digest: String,
+    /// The lease times by name, formatted for display.
     pub timing: BTreeMap<String, String>,
     /// Worst-case takeover, milliseconds, from the timing and the measured round trips.
     pub worst_takeover_ms: u64,
-    /// Members.
     pub members: Vec<MemberView>,
-    /// Tickets.
     pub tickets: Vec<TicketView>,
-    /// What somebody should look at, newest first.
+    /// Newest first.
     pub alarms: Vec<AlarmView>,
-    /// Days until this member's certificate ends.
-    pub certificate_days: Option<f64>,
-    /// Why this site's clock is not trusted, if the clock audit has found a fault.
+    #[serde(rename = "certificate_days")]
+    pub certificate_days_left: Option<f64>,
+    /// Set if the clock audit has found a fault in this site's clock.
     #[serde(default)]
-    pub distrusted: Option<String>,
-    /// Version of the daemon that answers.
+    #[serde(rename = "distrusted")]
+    pub clock_distrust_reason: Option<String>,
+    /// The daemon's software version.
     #[serde(default)]
     pub version: String,
-    /// The order between tickets, by name. `None`: the daemon's release has no evacuations.
+    /// By ticket name. `None` if the daemon's release does not support evacuations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub order: Option<BTreeMap<String, OrderView>>,
-    /// The evacuations that have begun and not ended.
+    #[serde(rename = "order")]
+    pub evacuation_order: Option<BTreeMap<String, EvacuationOrderView>>,
+    /// Only evacuations that are still in progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evacuations: Vec<EvacuationView>,
 }
 
 /// A ticket's place in an evacuation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderView {
-    /// Its group.
+pub struct EvacuationOrderView {
     pub group: Option<String>,
-    /// The tickets and groups that move before it.
+    /// The tickets and groups that must move before this ticket.
     pub after: BTreeSet<String>,
-    /// The length of the longest chain of tickets before it.
+    /// The length of the longest chain of tickets that move before this one.
     pub rank: u32,
 }
 
 /// The lock of an evacuation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvacuationView {
-    /// The site at which the command was typed.
+    /// The site at which the command was run.
     pub site: String,
     /// Identifies the command among those at that site.
     pub id: u64,
-    /// What the command does and since when, in words.
+    /// Describes the command and its start time to operators.
     pub text: String,
 }
 
-/// A member as seen from the one that answers.
+/// A member as observed by the responding member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MemberView {
-    /// Name.
     pub name: String,
-    /// Role.
     pub role: Role,
-    /// Member number; 0 before founding.
-    pub number: u32,
-    /// Whether it votes.
-    pub standing: Suffrage,
-    /// Whether a connection is up.
+    /// Zero until the cluster is founded.
+    #[serde(rename = "number")]
+    pub id: u32,
+    #[serde(rename = "standing")]
+    pub voting_status: VotingStatus,
     pub connected: bool,
-    /// Voters that the answering member reaches and this one does not, by its own report.
+    /// Voters that the responding member reaches, but that this member reports as unreachable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cut_from: Vec<String>,
-    /// Round trip in milliseconds.
+    #[serde(rename = "cut_from")]
+    pub unreachable_voters: Vec<String>,
     pub rtt_ms: Option<f64>,
-    /// Site only: its session, if open.
+    /// `None` for an arbitrator, or for a site without an open session.
     pub session: Option<u64>,
-    /// Site only: what an operator has declared it to be.
-    pub declared: Option<SiteState>,
-    /// Time left on its promise to this site's session, milliseconds.
+    /// Set by an operator. `None` for an arbitrator.
+    #[serde(rename = "declared")]
+    pub declared_state: Option<SiteState>,
+    /// The time left on this member's promise to the responding site's session.
     pub promise_left_ms: Option<u64>,
-    /// Why it does not promise, if so.
-    pub refused: Option<String>,
-    /// Addresses.
+    /// Set if the member refuses lease renewals.
+    #[serde(rename = "refused")]
+    pub refusal_reason: Option<String>,
     pub addresses: Vec<String>,
-    /// Whether its configuration digest equals ours; unknown for arbitrators.
+    /// Compares the member's configuration digest with the local one. `None` for arbitrators.
     pub same_config: Option<bool>,
 }
 
-/// A ticket.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TicketView {
-    /// Name.
     pub name: String,
-    /// State.
     pub state: TicketState,
-    /// Holder's site, as far as known.
+    /// The holder's site, as far as the responding member knows.
     pub site: Option<String>,
-    /// Term.
     pub term: Option<u64>,
-    /// Since when, RFC 3339 UTC.
+    /// The time of the last change, as RFC 3339 in UTC.
     pub since: String,
-    /// When the state ends by itself (lease, window, wait), in words. Empty if it does not.
+    /// Describes when the state ends by itself (lease, window or wait). Empty if it does not.
     pub until: String,
-    /// Why it is so.
-    pub because: String,
-    /// What comes next.
-    pub next: Remedy,
-    /// Policy.
+    #[serde(rename = "because")]
+    pub reason: String,
+    #[serde(rename = "next")]
+    pub remedy: Remedy,
     pub policy: PolicyView,
-    /// Layers that protect it at the member that answers: "L0 agent timer", "L1 kernel gate", ….
+    /// The protection layers at the responding member, such as "L0 agent timer" or "L1 kernel
+    /// gate".
     pub protection: Vec<String>,
-    /// Whether the guard is missing there.
+    /// True if the responding member runs without a guard.
     pub lacks_guard: bool,
-    /// What protects each resource there.
+    /// One entry for each resource at the responding member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub safeguards: Vec<SafeguardView>,
-    /// A cost of the configuration there. It does not change the verdict.
+    /// A drawback of the responding member's configuration. It does not affect the overall health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<Finding>,
-    /// Longest cut that never moves it, milliseconds.
+    /// The longest network outage that never moves the ticket.
     pub blip_budget_ms: u64,
-    /// For each site, what prevents a grant there. Empty if nothing does.
-    pub sites: BTreeMap<String, String>,
-    /// Attributes as "site/name" or "name".
+    /// By site: the obstacle to a grant there, or an empty string.
+    #[serde(rename = "sites")]
+    pub grant_blockers: BTreeMap<String, String>,
+    /// Keys have the form "site/name" or "name".
     pub attributes: BTreeMap<String, String>,
-    /// Resources at the member that answers.
+    /// Covers only the responding member.
     pub resources: Vec<ResourceView>,
-    /// Proof on which the present grant rests.
+    /// The evidence behind the current grant that no previous holder still runs the services.
     pub proof: Option<Proof>,
-    /// An operator holds it in place: it does not move by itself.
+    /// True while an operator has suspended automatic moves.
     #[serde(default)]
     pub held_in_place: bool,
-    /// The last start that each site told of.
+    /// The last start that each site has reported, by site.
     #[serde(default)]
     pub starts: BTreeMap<String, StartView>,
-    /// Routes that follow it at the member that answers.
+    /// Covers only the responding member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<RouteView>,
-    /// The copies of its data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyView>,
-    /// The last drill that moved it there and back and passed, in seconds since 1970.
+    /// The last passed drill that moved the ticket away and back, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drilled_at: Option<u64>,
     /// The milliseconds that the last planned moves took, by origin and then by destination.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub move_ms: BTreeMap<String, BTreeMap<String, u64>>,
-    /// The sites to which a failback would return it.
+    #[serde(rename = "move_ms")]
+    pub move_durations_ms: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The sites to which a failback would return the ticket.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub evacuated_from: BTreeSet<String>,
-    /// The Samba server under it, by site.
+    /// The state of the ticket's Samba server, by site.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub samba: BTreeMap<String, SambaReport>,
 }
@@ -402,236 +481,225 @@ pub struct TicketView {
 /// One site's copy of a ticket's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyView {
-    /// Its name: `SITE`, or `SITE.NODE` at a site of many nodes.
+    /// `SITE`, or `SITE.NODE` at a site with several nodes.
     pub site: String,
-    /// Its state.
     pub state: CopyState,
-    /// What the next three numbers count.
+    /// Applies to `lag`, `diverged_amount` and `loss`.
     pub unit: Unit,
-    /// How far it is behind the primary, by their last reports.
-    pub behind: Option<u64>,
-    /// What a diverged copy has that the primary lacks.
-    pub own: Option<u64>,
-    /// What a failover to it would lose now.
+    /// The distance to the primary, according to the last reports of both copies.
+    #[serde(rename = "behind")]
+    pub lag: Option<u64>,
+    /// The writes that this copy has and the primary lacks.
+    #[serde(rename = "own")]
+    pub diverged_amount: Option<u64>,
+    /// The amount that a failover to this copy would lose now.
     pub loss: Option<u64>,
-    /// How sure that loss is.
-    pub certainty: Option<Certainty>,
-    /// The state in words.
+    #[serde(rename = "certainty")]
+    pub loss_certainty: Option<Certainty>,
+    /// Explains `state` to operators.
     pub detail: String,
 }
 
 impl CopyView {
-    /// What a failover to it would lose now, if that is known.
+    /// `None` unless both the amount and its certainty are known.
     pub fn failover_loss(&self) -> Option<Loss> {
-        Some(Loss { amount: self.unit.of(self.loss?), certainty: self.certainty? })
+        Some(Loss { amount: self.unit.amount(self.loss?), certainty: self.loss_certainty? })
     }
 }
 
-/// What a site's member knows of a ticket's data. Only the site's own agents read it.
+/// A member's view of a ticket's data. Only the agents of the same site read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyFacts {
-    /// The ledger's index when this was read.
-    pub applied: u64,
+    /// The ledger index at the time of reading.
+    pub applied_index: u64,
     /// The ticket's data in the ledger.
-    pub data: Data,
-    /// The site's session.
+    pub data: ReplicationState,
     pub session: SessionId,
     /// The copies at the sites that may hold the ticket.
     pub copies: Vec<CopyName>,
-    /// Those of them whose sites have a session.
-    pub alive: Vec<CopyName>,
-    /// A planned move of the ticket is under way.
-    pub moves: bool,
+    /// The subset of `copies` whose sites have a session.
+    pub live_copies: Vec<CopyName>,
+    pub is_moving: bool,
     /// The lease time T.
     pub lease: Duration,
-    /// A hash of what makes a copy's task look at once, such as the holder and the primary.
-    pub situation: u64,
+    /// Changes when a copy's task must react at once, for example to a new holder or primary.
+    pub state_hash: u64,
 }
 
 /// A route that follows a ticket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteView {
-    /// "192.0.2.10/32".
+    /// In CIDR notation, such as "192.0.2.10/32".
     pub prefix: String,
-    /// What announces it, in words.
-    pub by: String,
-    /// Routers that are to be told of it.
+    #[serde(rename = "by")]
+    pub announcer: String,
     pub peers: Vec<RoutePeer>,
-    /// The checks of its speaker. A bad one means that a switch-over would fail.
+    /// Checks of the routing speaker. A bad one means that a switch-over would fail.
     pub checks: Vec<Check>,
 }
 
-/// A router that is to be told of a route.
+/// A router that should receive the route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutePeer {
     /// Address, router id or name of the session.
     pub name: String,
-    /// Whether the session is up.
     pub up: bool,
-    /// Metric with which the route is announced to it; none: it is not.
+    /// `None` if the route is not announced to this peer.
     pub metric: Option<u32>,
-    /// In words.
     pub state: String,
 }
 
-/// What a site told of a start that somebody had asked for.
+/// A site's report on a start that an operator requested.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartView {
-    /// Term of the grant.
     pub term: u64,
-    /// How long it took, milliseconds; none: it failed.
+    /// `None` if the start failed.
     pub took_ms: Option<u64>,
 }
 
 /// A resource at this site.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ResourceView {
-    /// Name.
     pub id: String,
-    /// Agent, as written.
+    /// The resource agent's name, as written in the configuration.
     pub agent: String,
-    /// State.
     pub state: ResourceState,
-    /// Last result in words.
-    pub last: String,
+    #[serde(rename = "last")]
+    pub last_result: String,
     /// Failures since the last success.
     pub failures: u32,
 }
 
-/// A ticket's policy in the words of the file.
+/// A ticket's policy, with the keys of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct PolicyView {
-    /// Who starts a takeover.
+    /// Decides whether a takeover is automatic or needs an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mode: Option<Mode>,
+    pub mode: Option<FailoverMode>,
     /// The proof that a grant needs after a loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub regrant: Option<Regrant>,
-    /// What happens to the services when the lease ends.
+    pub regrant: Option<RegrantCondition>,
+    /// The action on the services when the lease ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<LossPolicy>,
-    /// Sites, most wanted first.
+    /// Site names, most preferred first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub prefer: Option<Vec<String>>,
-    /// "1h".
+    #[serde(rename = "prefer")]
+    pub preferred_sites: Option<Vec<String>>,
+    /// The minimum time between two automatic moves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub one_move_per: Option<Span>,
-    /// Required attributes.
+    #[serde(rename = "one-move-per")]
+    pub min_move_interval: Option<Span>,
+    /// The attribute values that a site needs to receive the ticket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub require: Option<BTreeMap<String, String>>,
-    /// "300ms".
+    #[serde(rename = "require")]
+    pub required_attributes: Option<BTreeMap<String, String>>,
+    /// The time allowed for stopping the ticket's resources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_budget: Option<Span>,
 }
 
-/// What a move, grant or revoke would do.
+/// The dry run of a move, grant or revoke.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PlanView {
-    /// Ticket.
     pub ticket: String,
-    /// From.
+    /// `None` if the ticket has no holder.
     pub from: Option<String>,
-    /// To.
+    /// `None` for a revoke.
     pub to: Option<String>,
     /// The obstacle, if the change would be refused now.
-    pub refused: Option<Finding>,
-    /// Steps in order.
+    #[serde(rename = "refused")]
+    pub refusal: Option<Finding>,
     pub steps: Vec<PlanStep>,
-    /// Predicted outage, milliseconds.
+    /// A prediction, not a limit.
     pub outage_ms: u64,
-    /// What could be lost.
+    /// Describes the data that could be lost.
     pub loss_window: String,
-    /// What may still run at the last holder. Empty if nothing is known to.
+    /// Describes services that may still run at the last holder. Empty if none are known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub risk: String,
-    /// How to go back.
+    /// Tells the operator how to reverse the change.
     pub undo: String,
 }
 
-/// One step of a plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PlanStep {
-    /// Where.
     pub site: String,
-    /// What.
-    pub what: String,
-    /// Predicted time, milliseconds.
+    #[serde(rename = "what")]
+    pub description: String,
     pub predicted_ms: u64,
-    /// From what the prediction was made.
+    /// Explains the source of `predicted_ms` to operators.
     pub basis: String,
-    /// The same for programs.
-    pub kind: StepKind,
+    /// The machine-readable form of `description` and `basis`.
+    pub kind: PlanStepKind,
 }
 
-/// One decision of the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DecisionView {
-    /// Ledger index.
     pub index: u64,
-    /// When, RFC 3339 UTC, by the leader's wall clock.
-    pub at: String,
-    /// Ticket, if it concerns one.
+    /// RFC 3339 in UTC, by the leader's wall clock.
+    #[serde(rename = "at")]
+    pub decided_at: String,
     pub ticket: Option<String>,
-    /// What, in words.
-    pub what: String,
-    /// What it changed about holders.
-    pub holder: HolderChange,
+    #[serde(rename = "what")]
+    pub description: String,
+    #[serde(rename = "holder")]
+    pub holder_change: HolderChange,
 }
 
-/// A program that sends alerts. The counts begin when its daemon starts.
+/// A program that sends alerts. The counters count events since the daemon started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HookView {
-    /// Its name.
+pub struct AlertHookView {
     pub name: String,
-    /// Events that it has sent.
     pub sent: u64,
-    /// Events that it has failed to send, or that a full queue has dropped.
+    /// Events that failed to send, or that were dropped from a full queue.
     pub lost: u64,
-    /// Events that wait or are under way.
+    /// Events that are queued or being sent.
     pub waiting: u64,
-    /// How its last run has failed. This never repeats its output, which may have secrets.
-    pub failure: Option<String>,
-    /// The last line of its last run.
-    pub output: String,
+    /// Never includes the program's output, which may contain secrets.
+    #[serde(rename = "failure")]
+    pub last_failure: Option<String>,
+    /// Only the final line of the last run.
+    #[serde(rename = "output")]
+    pub last_output: String,
 }
 
-/// An alarm.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AlarmView {
-    /// When, RFC 3339 UTC.
-    pub at: String,
-    /// What.
+    /// RFC 3339 in UTC.
+    #[serde(rename = "at")]
+    pub raised_at: String,
     pub text: String,
 }
 
 /// A tenant of an arbitrator.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TenantView {
-    /// Name.
     pub name: String,
-    /// "serving", "waiting", "stopped", with why.
+    /// "serving", "waiting" or "stopped", with the reason.
     pub state: String,
-    /// Connections that are up.
-    pub connected: u32,
-    /// Tickets.
-    pub tickets: u32,
-    /// Renewals answered.
+    #[serde(rename = "connected")]
+    pub connection_count: u32,
+    #[serde(rename = "tickets")]
+    pub ticket_count: u32,
     pub renewals: u64,
-    /// Connections refused by its quota.
+    /// Counts only refusals due to the tenant's quota.
     #[serde(default)]
-    pub refused: u64,
-    /// Datagrams dropped by its quota.
-    pub over_quota: u64,
-    /// Frames that waited because of its quota.
+    #[serde(rename = "refused")]
+    pub refused_connections: u64,
+    #[serde(rename = "over_quota")]
+    pub datagrams_over_quota: u64,
+    /// Counts only delays due to the tenant's quota.
     #[serde(default)]
-    pub delayed: u64,
-    /// Bytes in its store.
+    #[serde(rename = "delayed")]
+    pub delayed_frames: u64,
     pub store_bytes: u64,
-    /// Bytes of heap memory that it holds; none if the daemon does not count them.
+    /// Heap memory. `None` if the daemon does not track it.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
-    /// Messages refused because its memory budget had no room for them.
+    /// Messages refused because the tenant's memory budget was exhausted.
     #[serde(default)]
-    pub over_memory: u64,
+    #[serde(rename = "over_memory")]
+    pub messages_over_memory: u64,
 }

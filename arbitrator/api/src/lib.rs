@@ -1,12 +1,12 @@
 //! The types that a daemon and its local clients share: the requests and views of the control
 //! socket ([`control`]), faults and their remedies ([`finding`], [`check`]), and the notation for
-//! durations and shares ([`units`]).
+//! durations and percentages ([`units`]).
 #![forbid(unsafe_code)]
 
 pub mod check;
 pub mod control;
+pub mod health;
 pub mod query;
-pub mod rules;
 pub mod safeguard;
 mod states;
 pub mod units;

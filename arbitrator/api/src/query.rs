@@ -1,6 +1,7 @@
 //! The requests of the control socket whose response is a view.
 //!
-//! Each of them travels as the [`Ask`] with the same fields. All other requests yield [`Done`].
+//! Each of them travels as the [`ControlOp`] with the same fields. All other requests yield
+//! [`Done`].
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,8 @@ use tierce_rpc_protocol::{Call, Outcome};
 use tierce_ticket::data::DataOp;
 
 use crate::control::{
-    Ask, CopyFacts, DecisionView, Done, ErrorView, HookView, MAX_LINE_BYTES, PlanView, Reply,
-    Request, StatusView, TenantView, TicketView,
+    AlertHookView, CommandSuccess, ControlOp, CopyFacts, DecisionView, ErrorView, MAX_LINE_BYTES,
+    PlanView, Reply, Request, StatusView, TenantView, TicketView,
 };
 
 /// Any call of the control socket.
@@ -49,14 +50,13 @@ macro_rules! queries {
         $method:ident => $wrap:expr;
     )+) => {
         $(
-            #[doc = concat!("The typed form of [`Ask::", stringify!($ask), "`].")]
+            #[doc = concat!("The typed form of `ControlOp::", stringify!($ask), "`.")]
             #[derive(Clone, Debug)]
-            #[allow(missing_docs)] // the variant describes the fields
             pub struct $name { $(pub $field: $type),* }
 
             impl From<$name> for Request {
                 fn from($name { $($field),* }: $name) -> Self {
-                    Ask::$ask { $($field),* }.into()
+                    ControlOp::$ask { $($field),* }.into()
                 }
             }
 
@@ -72,7 +72,7 @@ macro_rules! queries {
             fn unsupported() -> Self::Error;
 
             /// Carries out a request that has no method of its own.
-            fn execute(&self, ask: Ask) -> impl Future<Output = Result<Done, Self::Error>> + Send;
+            fn execute(&self, ask: ControlOp) -> impl Future<Output = Result<CommandSuccess, Self::Error>> + Send;
 
             $(
                 #[doc = concat!("Answers [`", stringify!($name), "`]. The default refuses it.")]
@@ -86,9 +86,13 @@ macro_rules! queries {
         }
 
         /// Passes a request to its method of `handler`, and wraps the response for the wire.
-        pub async fn dispatch<H: Handler>(handler: &H, ask: Ask) -> Result<Reply, H::Error> {
+        ///
+        /// # Errors
+        ///
+        /// Returns the handler's error if it refuses the request or does not support it.
+        pub async fn dispatch<H: Handler>(handler: &H, ask: ControlOp) -> Result<Reply, H::Error> {
             match ask {
-                $(Ask::$ask { $($field),* } => {
+                $(ControlOp::$ask { $($field),* } => {
                     handler.$method($name { $($field),* }).await.map($wrap)
                 })+
                 command => handler.execute(command).await.map(Reply::Done),
@@ -97,7 +101,7 @@ macro_rules! queries {
     };
 }
 
-impl_call!(Ask, Done, Reply::Done(done) => done);
+impl_call!(ControlOp, CommandSuccess, Reply::Done(done) => done);
 
 queries! {
     GetStatus = Status { linear: bool } -> StatusView,
@@ -112,7 +116,7 @@ queries! {
     GetHistory = History { name: Option<String>, limit: u32 } -> Vec<DecisionView>,
         Reply::History { decisions } => decisions,
         get_history => |decisions| Reply::History { decisions };
-    GetAlerts = Alerts { test: bool } -> Vec<HookView>,
+    GetAlerts = Alerts { test: bool } -> Vec<AlertHookView>,
         Reply::Alerts { hooks } => hooks,
         get_alerts => |hooks| Reply::Alerts { hooks };
     GetCopies = Copies { node: String, unless: Vec<u64> } -> BTreeMap<String, CopyFacts>,

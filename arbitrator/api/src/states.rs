@@ -1,83 +1,77 @@
-//! The closed sets of words on the control socket.
+//! The state enums of the control socket.
 //!
-//! A newer daemon may know more values. Each enum here reads these as its default, so that an older
-//! client still understands the rest of the answer.
+//! A newer daemon may send more values. Each enum decodes unknown values as its default, so that an
+//! older client still understands the rest of the response.
 
 use serde::{Deserialize, Serialize};
-use tierce_ticket::member::Standing;
+use tierce_ticket::member;
 
 use crate::finding::Severity;
 
 tierce_ticket::keywords! {
-    /// The verdict of a status.
+    /// The overall result of a status, set by its most severe finding.
     #[derive(Default)]
     pub enum Health {
-        /// Nothing is wrong.
         Ok = "ok",
-        /// Clients get an answer, but something is missing.
+        /// Clients are served, but there is at least one fault.
         Degraded = "degraded",
-        /// Clients get no answer from a service, or it may run at two sites.
+        /// A service is unavailable to clients, or may be running at two sites.
         Critical = "critical",
-        /// This member cannot know whether clients get an answer.
+        /// This member cannot determine whether clients are served.
         #[default]
         #[serde(other)]
         Unknown = "unknown",
     }
 
-    /// Whether the member that answers takes part in its cluster.
+    /// The responding member's state in its cluster.
     #[derive(Default)]
     pub enum Participation {
-        /// It has no cluster yet.
+        /// The member has not founded or joined a cluster yet.
         Unformed = "unformed",
-        /// It waits until its peers have confirmed its store (R5c).
+        /// The member waits for its peers to confirm its store (R5c).
         Confirming = "confirming",
-        /// It votes, and a site may hold tickets.
-        TakingPart = "taking-part",
-        /// It was removed, or its store was refused.
-        Out = "out",
-        /// The daemon does not say. An arbitrator has a member for each of its tenants.
+        /// The member votes and, if it is a site, may hold tickets.
+        Active = "taking-part",
+        /// The member was removed, or its store was refused.
+        Excluded = "out",
+        /// Not reported. An arbitrator has no single state, because it runs one member per tenant.
         #[default]
         #[serde(other)]
         Unspecified = "",
     }
 
-    /// Whether a member has a vote.
     #[derive(Default)]
-    pub enum Suffrage {
-        /// It votes.
+    pub enum VotingStatus {
         Voter = "voter",
-        /// It receives the ledger and does not vote yet.
+        /// Replicates the ledger, but does not vote yet.
         Learner = "learner",
-        /// It is in the configuration file, and the cluster is not founded yet.
+        /// Listed in the configuration file of a cluster that is not founded yet.
         Planned = "planned",
-        /// The cluster does not know its store (R5a).
+        /// The cluster does not know the member's store (R5a).
         NoVote = "no vote",
-        /// A word that this version does not know.
+        /// A value from a newer daemon.
         #[default]
         #[serde(other)]
         Unknown = "unknown",
     }
 
-    /// The state of a ticket.
     #[derive(Default)]
     pub enum TicketState {
-        /// No site holds it.
         Free = "free",
-        /// A site holds it.
         Held = "held",
-        /// It is moving to another site.
+        /// The ticket is moving to another site.
         Handover = "handover",
-        /// Its holder has not renewed its lease lately.
+        /// The holder has not renewed its lease recently.
         Suspect = "suspect",
-        /// Its holder is stopping the services.
+        /// The holder is stopping the services.
         Stopping = "stopping",
-        /// Its holder was lost, and its policy needs a proof that the holder is down.
+        /// The holder was lost, and the policy requires proof that it is down.
         WaitingProof = "waiting-proof",
         /// An operator has stopped automatic moves.
         Hold = "hold",
-        /// Its services fail at the holder, or no site may take it.
+        /// The services fail at the holder, or no site is eligible.
         Blocked = "blocked",
-        /// The member that answers reaches no majority.
+        /// The responding member reaches no majority.
         #[default]
         #[serde(other)]
         Unknown = "unknown",
@@ -86,25 +80,22 @@ tierce_ticket::keywords! {
     /// The state of a resource at one site.
     #[derive(Default)]
     pub enum ResourceState {
-        /// It is confirmed not to run.
+        /// The resource is confirmed not to run.
         Stopped = "stopped",
-        /// A start is under way.
         Starting = "starting",
-        /// It runs.
         Running = "running",
-        /// A stop is under way.
         Stopping = "stopping",
-        /// Its agent reported a failure. It may still run.
+        /// The resource agent reported a failure. The resource may still be running.
         Failed = "failed",
-        /// It has not been probed.
+        /// The resource has not been probed.
         #[default]
         #[serde(other)]
         Unknown = "unknown",
     }
 
-    /// What a step of a plan does, and how far its predicted time can be trusted.
+    /// The action of a plan step, and the reliability of its predicted time.
     #[derive(Default)]
-    pub enum StepKind {
+    pub enum PlanStepKind {
         /// The ledger takes a decision.
         Decision = "decision",
         /// The services stop. An earlier stop was measured.
@@ -115,17 +106,16 @@ tierce_ticket::keywords! {
         KnownStart = "known-start",
         /// The services start. The time is not known, and counts as zero.
         UnknownStart = "unknown-start",
-        /// A word that this version does not know.
+        /// A value from a newer daemon.
         #[default]
         #[serde(other)]
         Other = "other",
     }
 }
 
-/// What a decision changed about the holders of tickets.
+/// The effect of a decision on ticket ownership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "kebab-case")]
-#[allow(missing_docs)] // `site` is a site's name, and `term` is the term of its grant
 pub enum HolderChange {
     /// The site got the decision's ticket.
     Granted { site: String, term: u64 },
@@ -133,7 +123,6 @@ pub enum HolderChange {
     Ended { site: String, term: u64 },
     /// The site's session expired, so the site lost all its tickets.
     SiteLost { site: String },
-    /// Nothing.
     #[default]
     #[serde(other)]
     Unchanged,
@@ -149,40 +138,38 @@ impl From<Severity> for Health {
     }
 }
 
-impl From<&Standing> for Participation {
-    fn from(standing: &Standing) -> Self {
+impl From<&member::Participation> for Participation {
+    fn from(standing: &member::Participation) -> Self {
         match standing {
-            Standing::Unformed => Self::Unformed,
-            Standing::Confirming => Self::Confirming,
-            Standing::TakingPart => Self::TakingPart,
-            Standing::Out(_) => Self::Out,
+            member::Participation::NoCluster => Self::Unformed,
+            member::Participation::ConfirmingStore => Self::Confirming,
+            member::Participation::Active => Self::Active,
+            member::Participation::OutOfService(_) => Self::Excluded,
         }
     }
 }
 
 tierce_ticket::keywords! {
-    /// What a site's copy of a ticket's data is.
     #[derive(Default)]
     pub enum CopyState {
-        /// It accepts writes.
+        /// The copy accepts writes.
         Primary = "primary",
-        /// It has every acknowledged write.
+        /// The copy has every acknowledged write.
         Synchronous = "synchronous",
-        /// It may take over within `max-loss`.
+        /// A takeover by this copy would stay within `max-loss`.
         Standby = "standby",
-        /// It is too far behind to take over.
+        /// The copy is too far behind to take over.
         Lagging = "lagging",
-        /// It has writes that the primary lacks.
+        /// The copy has writes that the primary lacks.
         Diverged = "diverged",
-        /// It is being rewound or copied.
+        /// The copy is being rewound or reseeded.
         Seeding = "seeding",
-        /// Its store is replaying its log.
+        /// The data store is replaying its log.
         Starting = "starting",
-        /// Its store does not run.
+        /// The data store is not running.
         Stopped = "stopped",
-        /// It has no data.
         Empty = "empty",
-        /// Its site or its driver does not answer.
+        /// The copy's site or driver does not respond.
         #[default]
         #[serde(other)]
         Unknown = "unknown",

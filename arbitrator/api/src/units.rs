@@ -1,4 +1,4 @@
-//! Durations and shares as people write them. A duration is a number and its unit: `300ms`, `1.5s`,
+//! Parsing of durations and percentages. A duration is a number and its unit: `300ms`, `1.5s`,
 //! `10s`, `5m`, `1h`, `2d`.
 //!
 //! A bare number is refused, because `10` leaves the reader to guess the unit. A lease time that is
@@ -12,10 +12,10 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The longest duration that a file may name: a year. Anything longer is a typo.
-const MAX: Duration = Duration::from_hours(366 * 24);
+const MAX_DURATION: Duration = Duration::from_hours(366 * 24);
 
-/// Units with their nanoseconds, longest first, as they are printed.
-const UNITS: [(&str, u64); 6] = [
+/// Largest first, because `Display` picks the first unit that divides the duration.
+const NANOS_PER_UNIT: [(&str, u64); 6] = [
     ("d", 86_400_000_000_000),
     ("h", 3_600_000_000_000),
     ("m", 60_000_000_000),
@@ -28,16 +28,14 @@ const UNITS: [(&str, u64); 6] = [
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
-/// Why a text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{text}` is not a duration: {why}; write a number and a unit: 300ms, 1.5s, 10s, 5m, 1h, 2d"
+    "`{text}` is not a duration: {reason}; write a number and a unit: 300ms, 1.5s, 10s, 5m, 1h, 2d"
 )]
-pub struct SpanError {
-    /// The text, cut to a printable length.
+pub struct ParseSpanError {
+    /// The first 40 characters of the input.
     pub text: String,
-    /// The first rule that it breaks.
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 impl Span {
@@ -60,32 +58,39 @@ impl From<Span> for Duration {
 }
 
 impl FromStr for Span {
-    type Err = SpanError;
+    type Err = ParseSpanError;
 
-    fn from_str(text: &str) -> Result<Self, SpanError> {
-        let bad = |why| SpanError { text: text.chars().take(40).collect(), why };
-        let text_ = text.trim();
-        let digits = text_.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text_.len());
-        let (number, unit) = (&text_[..digits], text_[digits..].trim_start());
+    fn from_str(text: &str) -> Result<Self, ParseSpanError> {
+        let invalid = |reason| ParseSpanError { text: text.chars().take(40).collect(), reason };
+        let trimmed = text.trim();
+        let number_len =
+            trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
+        let (number, unit) = (&trimmed[..number_len], trimmed[number_len..].trim_start());
         if number.is_empty() {
-            return Err(bad("it does not begin with a number"));
+            return Err(invalid("it does not begin with a number"));
         }
-        let Some((_, nanos)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-            let none = unit.is_empty();
-            return Err(bad(if none { "the unit is missing" } else { "the unit is unknown" }));
+        let Some((_, nanos)) = NANOS_PER_UNIT.iter().find(|(name, _)| *name == unit) else {
+            let is_missing = unit.is_empty();
+            return Err(invalid(if is_missing {
+                "the unit is missing"
+            } else {
+                "the unit is unknown"
+            }));
         };
         let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-        let broken = whole.is_empty() || fraction.is_empty() || fraction.contains('.');
-        if broken || fraction.len() > 9 {
-            return Err(bad("the number is malformed"));
+        let is_malformed = whole.is_empty() || fraction.is_empty() || fraction.contains('.');
+        if is_malformed || fraction.len() > 9 {
+            return Err(invalid("the number is malformed"));
         }
-        let malformed = |_| bad("the number is malformed");
+        let malformed = |_| invalid("the number is malformed");
         let whole: u64 = whole.parse().map_err(malformed)?;
-        let part: u128 = fraction.parse().map_err(|_| bad("the number is malformed"))?;
-        let part = part * u128::from(*nanos) / 10u128.pow(fraction.len() as u32);
-        let total = u128::from(whole) * u128::from(*nanos) + part;
-        if total > MAX.as_nanos() {
-            return Err(bad("it is longer than a year"));
+        let fraction_nanos: u128 =
+            fraction.parse().map_err(|_| invalid("the number is malformed"))?;
+        let fraction_nanos =
+            fraction_nanos * u128::from(*nanos) / 10u128.pow(fraction.len() as u32);
+        let total = u128::from(whole) * u128::from(*nanos) + fraction_nanos;
+        if total > MAX_DURATION.as_nanos() {
+            return Err(invalid("it is longer than a year"));
         }
         Ok(Self(Duration::from_nanos(total as u64)))
     }
@@ -97,7 +102,7 @@ impl fmt::Display for Span {
         if nanos == 0 {
             return f.pad("0s");
         }
-        let whole = UNITS.iter().find(|(_, unit)| nanos.is_multiple_of(u128::from(*unit)));
+        let whole = NANOS_PER_UNIT.iter().find(|(_, unit)| nanos.is_multiple_of(u128::from(*unit)));
         match whole {
             Some((name, unit)) => f.pad(&format!("{}{name}", nanos / u128::from(*unit))),
             None => f.pad(&format!("{}us", nanos / 1_000)),
@@ -113,8 +118,8 @@ impl Serialize for Span {
 
 impl<'de> Deserialize<'de> for Span {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        struct Text;
-        impl Visitor<'_> for Text {
+        struct SpanVisitor;
+        impl Visitor<'_> for SpanVisitor {
             type Value = Span;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a duration in quotes, with its unit, such as \"10s\"")
@@ -123,20 +128,24 @@ impl<'de> Deserialize<'de> for Span {
                 v.parse().map_err(E::custom)
             }
         }
-        d.deserialize_str(Text)
+        d.deserialize_str(SpanVisitor)
     }
 }
 
 /// A text that is not a percentage from 0 to 100.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no share; write \"0%\" to \"100%\"")]
-pub struct ShareError(pub String);
+#[error("`{0}` is not a percentage; write \"0%\" to \"100%\"")]
+pub struct ParsePercentageError(pub String);
 
-/// A share of a whole, between 0 and 1, out of a text such as "1%" or "0.5%".
-pub fn parse_share(text: &str) -> Result<f64, ShareError> {
+/// Converts a text such as "1%" or "0.5%" to a fraction between 0 and 1.
+///
+/// # Errors
+///
+/// Fails unless the text is a number from 0 to 100, followed by `%`.
+pub fn parse_percentage(text: &str) -> Result<f64, ParsePercentageError> {
     let number = text.strip_suffix('%').and_then(|n| n.parse::<f64>().ok());
     let share = number.map(|n| n / 100.0).filter(|s| (0.0..=1.0).contains(s));
-    share.ok_or_else(|| ShareError(text.to_owned()))
+    share.ok_or_else(|| ParsePercentageError(text.to_owned()))
 }
 
 #[cfg(test)]
@@ -145,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    fn span(text: &str) -> Duration {
+    fn parse_duration(text: &str) -> Duration {
         text.parse::<Span>().expect(text).0
     }
 
@@ -161,14 +170,14 @@ mod tests {
             ("60 s", 60_000, "1m"),
             ("0s", 0, "0s"),
         ] {
-            assert_eq!(span(text), Duration::from_millis(ms), "{text}");
-            assert_eq!(Span(span(text)).to_string(), printed, "{text}");
+            assert_eq!(parse_duration(text), Duration::from_millis(ms), "{text}");
+            assert_eq!(Span(parse_duration(text)).to_string(), printed, "{text}");
         }
     }
 
     #[test]
-    fn what_leaves_the_reader_guessing_is_refused_with_the_reason() {
-        for (text, why) in [
+    fn parse_rejects_invalid_duration_with_reason() {
+        for (text, reason) in [
             ("10", "unit is missing"),
             ("", "does not begin with a number"),
             ("ten s", "does not begin"),
@@ -181,19 +190,19 @@ mod tests {
             ("400d", "longer than a year"),
         ] {
             let e = text.parse::<Span>().expect_err(text).to_string();
-            assert!(e.contains(why), "{text}: {e}");
+            assert!(e.contains(reason), "{text}: {e}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_is_printed_is_read_back_unchanged(us in 0u64..31_000_000_000_000) {
+        fn display_and_parse_round_trip(us in 0u64..31_000_000_000_000) {
             let s = Span(Duration::from_micros(us));
             prop_assert_eq!(s.to_string().parse::<Span>().unwrap(), s);
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,30}") {
+        fn parse_never_panics(text in ".{0,30}") {
             let _ = text.parse::<Span>();
         }
     }

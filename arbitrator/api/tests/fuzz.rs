@@ -1,26 +1,27 @@
-//! Hostile lines on the control socket. `docs/evidence/fuzz.md` tells how to run this for long.
+//! Fuzz test of the control socket's decoders. `docs/evidence/fuzz.md` describes long runs.
 
 use tierce_api::control::{
-    AlarmView, Ask, DecisionView, Done, ErrorView, PolicyView, Reply, Request, StatusView,
-    TenantView, TicketView,
+    AlarmView, CommandSuccess, ControlOp, DecisionView, ErrorView, PolicyView, Reply, Request,
+    StatusView, TenantView, TicketView,
 };
 use tierce_api::query::GetStatus;
 use tierce_remedy::remedy;
 use tierce_tests::fuzz;
 
-fn lines() -> Vec<Vec<u8>> {
-    let ask = |ask| serde_json::to_vec(&Request { api_version: "tierce/v1".to_owned(), ask });
+fn seed_corpus() -> Vec<Vec<u8>> {
+    let ask =
+        |ask| serde_json::to_vec(&Request { api_version: "tierce/v1".to_owned(), operation: ask });
     let name = || "web".to_owned();
     let requests = [
-        Request::from(GetStatus { linear: true }).ask,
-        Ask::Grant { name: name(), to: "paris".to_owned(), wait_ms: 1 },
-        Ask::SetTicket { name: name(), policy: PolicyView::default() },
-        Ask::SetAttribute { site: name(), ticket: None, name: name(), value: Some(name()) },
-        Ask::Reload,
+        Request::from(GetStatus { linear: true }).operation,
+        ControlOp::Grant { name: name(), to: "paris".to_owned(), wait_ms: 1 },
+        ControlOp::SetTicket { name: name(), policy: PolicyView::default() },
+        ControlOp::SetAttribute { site: name(), ticket: None, name: name(), value: Some(name()) },
+        ControlOp::Reload,
     ];
     let replies = [
         Reply::Progress { text: name() },
-        Reply::Done(Done { text: name(), term: Some(1), index: None, took_ms: 4 }),
+        Reply::Done(CommandSuccess { text: name(), term: Some(1), index: None, took_ms: 4 }),
         Reply::Status(Box::new(StatusView {
             alarms: vec![AlarmView::default()],
             tickets: vec![TicketView::default()],
@@ -29,11 +30,11 @@ fn lines() -> Vec<Vec<u8>> {
         Reply::History { decisions: vec![DecisionView::default()] },
         Reply::Tenants { tenants: vec![TenantView::default()] },
         Reply::Error(ErrorView {
-            code: 64,
+            exit_code: 64,
             error: name(),
             effect: name(),
             inspect: remedy!("web"),
-            safer: remedy!("web"),
+            safer_alternative: remedy!("web"),
         }),
     ];
     let replies = replies.iter().map(serde_json::to_vec);
@@ -41,17 +42,17 @@ fn lines() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn any_line_is_a_request_or_an_error_and_so_are_replies() {
-    let samples = lines();
+fn fuzzed_requests_and_replies_round_trip_or_fail() {
+    let samples = seed_corpus();
     bolero::check!().for_each(|bytes: &[u8]| {
-        for line in fuzz::inputs(&samples, bytes) {
+        for line in fuzz::raw_and_mutated(&samples, bytes) {
             if let Ok(request) = serde_json::from_slice::<Request>(&line) {
-                let again = serde_json::to_vec(&request).expect("JSON");
-                assert_eq!(serde_json::from_slice::<Request>(&again).expect("read"), request);
+                let reencoded = serde_json::to_vec(&request).expect("JSON");
+                assert_eq!(serde_json::from_slice::<Request>(&reencoded).expect("read"), request);
             }
             if let Ok(reply) = serde_json::from_slice::<Reply>(&line) {
-                let again = serde_json::to_vec(&reply).expect("JSON");
-                assert_eq!(serde_json::from_slice::<Reply>(&again).expect("read"), reply);
+                let reencoded = serde_json::to_vec(&reply).expect("JSON");
+                assert_eq!(serde_json::from_slice::<Reply>(&reencoded).expect("read"), reply);
             }
         }
     });

@@ -1,4 +1,4 @@
-//! The format of the control socket: its words, and hostile input.
+//! Format stability and fuzz tests of the control socket.
 
 mod control;
 mod fuzz;

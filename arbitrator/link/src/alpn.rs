@@ -2,10 +2,10 @@
 
 /// Traffic between members. The number is the version of the wire format.
 pub(crate) const MEMBER_ALPN: &[u8] = b"tierce/1";
-/// Joins, and renewals of certificates.
+/// Also used for certificate renewals and for fetching the CRL.
 pub const JOIN_ALPN: &[u8] = b"tierce-join/1";
-/// The exchange of revocation lists. Request and answer are each a list in DER, or empty.
-pub(crate) const REVOKED_ALPN: &[u8] = b"tierce-revoked/1";
+/// Request and response are each a DER-encoded CRL, or empty if the sender has none.
+pub(crate) const CRL_EXCHANGE_ALPN: &[u8] = b"tierce-revoked/1";
 pub(crate) const VERDICT_ALPN: &[u8] = b"tierce-verdict/1";
 pub(crate) const REPORT_ALPN: &[u8] = b"tierce-report/1";
 pub(crate) const LEASE_ALPN: &[u8] = b"tierce-lease/1";

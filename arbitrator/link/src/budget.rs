@@ -10,80 +10,85 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::bucket::Bucket;
 use crate::counters::{Counters, TenantCounters};
-use crate::limits::{FRAME_TOKEN_BYTES, PLACE_BYTES, TENANT_PLACES, TENANT_REPORTS, TenantQuota};
+use crate::limits::{
+    FRAME_BYTES_PER_TOKEN, MAX_CONCURRENT_TENANT_REPORTS, QUEUE_SLOT_BYTES, TENANT_QUEUE_SLOTS,
+    TenantQuota,
+};
 use crate::sync::lock;
+use crate::token_bucket::TokenBucket;
 
-/// One tenant's budget and what is counted of its use; kept for as long as the tenant is on the
-/// link.
+/// Shared by all connections of a tenant, and kept across certificate reloads.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct TenantBudget {
     pub(crate) counters: TenantCounters,
-    pub(crate) reports: Semaphore,
-    frames: Mutex<Bucket>,
-    places: Arc<Semaphore>,
+    pub(crate) report_permits: Semaphore,
+    frame_rate_limiter: Mutex<TokenBucket>,
+    queue_slots: Arc<Semaphore>,
 }
 
-/// Bytes that hold their places in the budget until their last user drops them.
-struct Placed {
+/// Keeps the tenant's queue slots reserved until the last clone of the bytes is dropped.
+struct BytesWithPermit {
     bytes: Bytes,
-    _places: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Placed {
+impl AsRef<[u8]> for BytesWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Budget {
+impl TenantBudget {
     pub(crate) fn new(quota: &TenantQuota) -> Self {
-        let frames = Bucket::new(Instant::now(), quota.frames_per_second, quota.frames_per_second);
+        let frames =
+            TokenBucket::new(Instant::now(), quota.frames_per_second, quota.frames_per_second);
         Self {
             counters: TenantCounters::default(),
-            reports: Semaphore::new(TENANT_REPORTS),
-            frames: Mutex::new(frames),
-            places: Arc::new(Semaphore::new(TENANT_PLACES as usize)),
+            report_permits: Semaphore::new(MAX_CONCURRENT_TENANT_REPORTS),
+            frame_rate_limiter: Mutex::new(frames),
+            queue_slots: Arc::new(Semaphore::new(TENANT_QUEUE_SLOTS as usize)),
         }
     }
 
-    /// Waits until the tenant may bring in this frame.
-    pub(crate) async fn admit(&self, frame: Bytes) -> Bytes {
-        let tokens = 1 + (frame.len() / FRAME_TOKEN_BYTES) as u32;
+    /// Waits for the rate limit and for queue slots. The returned bytes hold the slots until they
+    /// are dropped.
+    pub(crate) async fn admit_frame(&self, frame: Bytes) -> Bytes {
+        let tokens = 1 + (frame.len() / FRAME_BYTES_PER_TOKEN) as u32;
         let mut waited = false;
         loop {
-            let taken = lock(&self.frames).take_many(Instant::now(), tokens);
+            let taken = lock(&self.frame_rate_limiter).try_take_many(Instant::now(), tokens);
             let Err(wait) = taken else { break };
             waited = true;
             tokio::time::sleep(wait).await;
         }
-        let wanted = places_for(&frame);
-        let mut permit = self.places.clone().try_acquire_many_owned(wanted).ok();
+        let slots = slots_needed(&frame);
+        let mut permit = self.queue_slots.clone().try_acquire_many_owned(slots).ok();
         if permit.is_none() {
             waited = true;
-            permit = self.places.clone().acquire_many_owned(wanted).await.ok();
+            permit = self.queue_slots.clone().acquire_many_owned(slots).await.ok();
         }
         if waited {
-            Counters::bump(&self.counters.frames_delayed);
+            Counters::increment(&self.counters.frames_delayed);
         }
         // The semaphore is never closed.
-        permit.map_or_else(Bytes::new, |permit| placed(frame, permit))
+        permit.map_or_else(Bytes::new, |permit| attach_permit(frame, permit))
     }
 
-    /// Gives a datagram its place, if there is one.
-    pub(crate) fn place(&self, datagram: Bytes) -> Option<Bytes> {
-        let permit = self.places.clone().try_acquire_many_owned(places_for(&datagram)).ok()?;
-        Some(placed(datagram, permit))
+    /// Returns `None` instead of waiting if the tenant has too few free queue slots.
+    pub(crate) fn try_admit_datagram(&self, datagram: Bytes) -> Option<Bytes> {
+        let permit =
+            self.queue_slots.clone().try_acquire_many_owned(slots_needed(&datagram)).ok()?;
+        Some(attach_permit(datagram, permit))
     }
 }
 
-fn places_for(bytes: &Bytes) -> u32 {
-    1 + (bytes.len() / PLACE_BYTES) as u32
+fn slots_needed(bytes: &Bytes) -> u32 {
+    1 + (bytes.len() / QUEUE_SLOT_BYTES) as u32
 }
 
-fn placed(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
-    Bytes::from_owner(Placed { bytes, _places: permit })
+fn attach_permit(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
+    Bytes::from_owner(BytesWithPermit { bytes, _permit: permit })
 }
 
 #[cfg(test)]
@@ -95,31 +100,33 @@ mod tests {
     use super::*;
     use crate::limits::MAX_FRAME_BYTES;
 
-    const AT_ONCE: Duration = Duration::from_millis(200);
+    const ADMIT_TIMEOUT: Duration = Duration::from_millis(200);
 
     #[tokio::test]
-    async fn what_waits_for_a_tenant_is_bounded_and_a_dropped_frame_makes_room() {
-        let budget = Budget::new(&TenantQuota::default());
+    async fn queued_bytes_are_bounded_and_released_on_drop() {
+        let budget = TenantBudget::new(&TenantQuota::default());
         let mut held = Vec::new();
-        while let Ok(frame) = timeout(AT_ONCE, budget.admit(Bytes::from(vec![0; 1 << 20]))).await {
+        while let Ok(frame) =
+            timeout(ADMIT_TIMEOUT, budget.admit_frame(Bytes::from(vec![0; 1 << 20]))).await
+        {
             held.push(frame);
         }
-        assert_eq!(held.len(), 7, "8 MiB, less what each frame costs");
-        assert!(budget.place(Bytes::from(vec![0; 1 << 20])).is_none());
+        assert_eq!(held.len(), 7, "8 MiB minus the per-frame overhead");
+        assert!(budget.try_admit_datagram(Bytes::from(vec![0; 1 << 20])).is_none());
         held.clear();
-        let largest = budget.admit(Bytes::from(vec![7; MAX_FRAME_BYTES]));
-        assert_eq!(timeout(AT_ONCE, largest).await.unwrap().len(), MAX_FRAME_BYTES);
+        let largest = budget.admit_frame(Bytes::from(vec![7; MAX_FRAME_BYTES]));
+        assert_eq!(timeout(ADMIT_TIMEOUT, largest).await.unwrap().len(), MAX_FRAME_BYTES);
     }
 
     #[tokio::test]
-    async fn frames_beyond_the_allowance_wait_and_are_counted() {
+    async fn frames_over_rate_limit_are_delayed_and_counted() {
         let quota = TenantQuota { frames_per_second: 100, ..TenantQuota::default() };
-        let budget = Budget::new(&quota);
-        let began = Instant::now();
+        let budget = TenantBudget::new(&quota);
+        let started_at = Instant::now();
         for _ in 0..130 {
-            budget.admit(Bytes::new()).await;
+            budget.admit_frame(Bytes::new()).await;
         }
-        assert!(began.elapsed() >= Duration::from_millis(280), "{:?}", began.elapsed());
+        assert!(started_at.elapsed() >= Duration::from_millis(280), "{:?}", started_at.elapsed());
         assert!(budget.counters.snapshot().frames_delayed > 0);
     }
 }

@@ -6,14 +6,14 @@ use crate::error::Refusal;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
-        /// The live counters; relaxed, because each stands for itself.
+        /// Relaxed ordering suffices, because the counters are independent of each other.
         #[derive(Debug, Default)]
         pub(crate) struct Counters {
             $(pub(crate) $name: AtomicU64,)*
             refused: [AtomicU64; Refusal::ALL.len()],
         }
 
-        /// The counters at one moment. All of them only grow.
+        /// All counters are monotonic.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct CountersSnapshot {
             $($(#[$doc])* pub $name: u64,)*
@@ -33,67 +33,55 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Datagrams given to the daemon.
+    /// Excludes datagrams that were dropped before they reached the event queue.
     datagrams_in,
-    /// Bytes of them.
     datagram_bytes_in,
-    /// Datagrams given to the transport.
     datagrams_out,
-    /// Bytes of them.
     datagram_bytes_out,
-    /// Frames given to the daemon.
     frames_in,
-    /// Bytes of them.
+    /// Payload only, without frame headers.
     frame_bytes_in,
-    /// Frames given to the transport.
     frames_out,
-    /// Bytes of them.
+    /// Payload only, without frame headers.
     frame_bytes_out,
-    /// Datagrams dropped because their connection was beyond its allowance.
+    /// Dropped because the connection exceeded its rate limit or the tenant had no free queue slot.
     datagrams_over_quota,
-    /// Packets dropped unread because their connection brought too many.
+    /// Dropped before decryption, because their connection exceeded the packet rate limit.
     packets_over_limit,
     /// Datagrams dropped because the daemon did not take events fast enough.
     datagrams_queue_full,
     /// Frames that were queued when their connection ended.
     frames_lost,
-    /// Refused-events dropped because the daemon did not take events fast enough.
+    /// `Refused` events dropped because the event queue was nearly full.
     refusals_unreported,
-    /// Connections that came up.
     connections_up,
-    /// Connections that went down.
     connections_down,
-    /// Attempts to dial that failed.
     dials_failed,
     /// Connections dropped because the peer was silent while we sent.
     silent_drops,
-    /// Attempts that had to prove their address first.
+    /// QUIC Retry packets sent to validate a client's address under load.
     retries_demanded,
-    /// Certificates given by joins and renewals.
+    /// Includes renewals and delivered invitation set-ups.
     joins_granted,
-    /// Revocation lists given out.
     crls_served,
-    /// Joins and renewals refused.
     joins_refused,
 }
 
 impl Counters {
-    /// Adds one.
-    pub(crate) fn bump(counter: &AtomicU64) {
+    pub(crate) fn increment(counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Adds bytes.
     pub(crate) fn add(counter: &AtomicU64, amount: usize) {
         counter.fetch_add(amount as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn refuse(&self, refusal: Refusal) {
-        Self::bump(&self.refused[refusal as usize]);
+    pub(crate) fn count_refusal(&self, refusal: Refusal) {
+        Self::increment(&self.refused[refusal as usize]);
     }
 }
 
-/// What is counted for one tenant, for as long as it is on the link.
+/// Kept across certificate reloads, and reset only when the tenant is removed.
 #[derive(Debug, Default)]
 pub(crate) struct TenantCounters {
     pub(crate) connections_refused: AtomicU64,
@@ -101,14 +89,13 @@ pub(crate) struct TenantCounters {
     pub(crate) frames_delayed: AtomicU64,
 }
 
-/// A tenant's counters at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TenantCountersSnapshot {
-    /// Its connections that were refused because it had as many as it may.
+    /// Counts only refusals due to the tenant's `max_connections`.
     pub connections_refused: u64,
-    /// Its datagrams that were dropped because their connection was beyond its allowance.
+    /// Dropped because a connection exceeded its rate limit or the tenant had no free queue slot.
     pub datagrams_over_quota: u64,
-    /// Its frames that had to wait because the tenant was beyond its allowance.
+    /// Frames that waited for the tenant's rate limit or for a queue slot.
     pub frames_delayed: u64,
 }
 
@@ -123,8 +110,8 @@ impl TenantCounters {
 }
 
 impl CountersSnapshot {
-    /// How often this process refused for this reason.
-    pub fn refused(&self, refusal: Refusal) -> u64 {
+    /// Counts refusals by this process only, not by peers.
+    pub fn refusal_count(&self, refusal: Refusal) -> u64 {
         self.refused[refusal as usize]
     }
 }

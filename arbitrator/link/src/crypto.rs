@@ -2,18 +2,18 @@
 
 use std::sync::{Arc, OnceLock};
 
-use rustls::crypto::{CryptoProvider, aws_lc_rs as provider_of};
+use rustls::crypto::{CryptoProvider, aws_lc_rs as aws_lc};
 
-/// The cryptography of every handshake: hybrid post-quantum key exchange first.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// Prefers the hybrid post-quantum key exchange X25519MLKEM768.
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let make = || {
+    let build = || {
         let kx_groups = vec![
-            provider_of::kx_group::X25519MLKEM768,
-            provider_of::kx_group::X25519,
-            provider_of::kx_group::SECP256R1,
+            aws_lc::kx_group::X25519MLKEM768,
+            aws_lc::kx_group::X25519,
+            aws_lc::kx_group::SECP256R1,
         ];
-        Arc::new(CryptoProvider { kx_groups, ..provider_of::default_provider() })
+        Arc::new(CryptoProvider { kx_groups, ..aws_lc::default_provider() })
     };
-    PROVIDER.get_or_init(make).clone()
+    PROVIDER.get_or_init(build).clone()
 }

@@ -13,115 +13,99 @@ use tierce_remedy::{Diagnose, Diagnosis, Remedy, Tierce, Verb, remedy};
 
 use crate::identity::{Identity, IdentityError, Tenant};
 
-/// Why the link could not do what the daemon asked.
 #[derive(Debug, Error)]
 #[error("{}", self.diagnose())]
 pub enum LinkError {
-    /// The settings contradict each other.
-    Settings(String),
-    /// The socket could not be had.
+    InvalidSettings(String),
     Bind {
-        /// The address asked for.
         addr: std::net::SocketAddr,
-        /// What the system said.
         source: io::Error,
     },
-    /// The credentials of a tenant are unusable.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// The tenant is already served.
     TenantExists(Tenant),
-    /// The tenant is not served.
     UnknownTenant(Tenant),
-    /// A reload would change who we are.
+    /// A reload found a certificate of another member. Changing the identity requires a restart.
     IdentityChanged {
-        /// Who the link runs as.
         running: Box<Identity>,
-        /// What the folder holds.
         found: Box<Identity>,
     },
-    /// The bound on tenants is reached.
     TooManyTenants {
-        /// The bound.
         limit: usize,
     },
-    /// The peer cannot be registered.
-    Peer {
-        /// Who was to be dialled.
+    InvalidPeer {
         peer: Identity,
-        /// What is wrong with the entry.
-        why: &'static str,
+        reason: &'static str,
     },
-    /// TLS could not be set up.
     Tls(String),
 }
 
 impl Diagnose for LinkError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Settings(reason) => Diagnosis::new(format!("link settings refused: {reason}"))
-                .effect("nothing was started")
-                .remedy(remedy!("correct them and start again")),
+            Self::InvalidSettings(reason) => {
+                Diagnosis::new(format!("invalid link settings: {reason}"))
+                    .with_effect("nothing was started")
+                    .with_remedy(remedy!("correct them and start again"))
+            }
             Self::Bind { addr, source } => {
                 Diagnosis::new(format!("cannot listen on {addr}: {source}"))
-                    .effect("no member can reach this process")
-                    .remedy(remedy!("check that the address is local and the port is free"))
+                    .with_effect("no member can reach this process")
+                    .with_remedy(remedy!("check that the address is local and the port is free"))
             }
             Self::Pki(error) => error.diagnose(),
             Self::TenantExists(tenant) => {
                 Diagnosis::new(format!("tenant {tenant} is already on this link"))
-                    .effect("nothing changed")
-                    .remedy(remedy!("reload it instead"))
+                    .with_effect("nothing changed")
+                    .with_remedy(remedy!("reload it instead"))
             }
             Self::UnknownTenant(tenant) => {
                 Diagnosis::new(format!("tenant {tenant} is not on this link"))
-                    .effect("nothing changed")
-                    .remedy(remedy!("add its credentials first"))
+                    .with_effect("nothing changed")
+                    .with_remedy(remedy!("add its credentials first"))
             }
             Self::IdentityChanged { running, found } => Diagnosis::new(format!(
-                "the folder now holds a certificate of {found}, but this link runs as \
+                "the directory now holds a certificate of {found}, but this link runs as \
                      {running}"
             ))
-            .effect("the old certificate stays in use")
-            .remedy(remedy!("restart to change identity")),
+            .with_effect("the old certificate stays in use")
+            .with_remedy(remedy!("restart to change identity")),
             Self::TooManyTenants { limit } => {
-                Diagnosis::new(format!("{limit} tenants are on this link, which is its bound"))
-                    .effect("the tenant was not added")
+                Diagnosis::new(format!("this link has reached its limit of {limit} tenants"))
+                    .with_effect("the tenant was not added")
             }
-            Self::Peer { peer, why } => Diagnosis::new(format!("peer {peer} refused: {why}"))
-                .effect("it is not dialled")
-                .remedy(remedy!("correct its entry")),
+            Self::InvalidPeer { peer, reason: cause } => {
+                Diagnosis::new(format!("cannot add peer {peer}: {cause}"))
+                    .with_effect("it is not dialled")
+                    .with_remedy(remedy!("correct its entry"))
+            }
             Self::Tls(reason) => Diagnosis::new(format!("TLS could not be set up: {reason}"))
-                .effect("nothing was started")
-                .remedy(remedy!("report this as a defect")),
+                .with_effect("nothing was started")
+                .with_remedy(remedy!("report this as a defect")),
         }
     }
 }
 
-/// Why bytes were not sent. Nothing was queued.
+/// After any of these errors, nothing has been queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SendError {
     /// There is no connection to the peer now; the link is dialling if the peer is registered.
     #[error("not connected to the peer; wait for its Up event")]
     NotConnected,
-    /// The bytes do not fit a datagram on this path, or a frame.
-    #[error("{len} bytes are beyond the bound of {limit}; split the message")]
-    TooLarge {
-        /// What was asked for.
-        len: usize,
-        /// What is possible now.
-        limit: usize,
-    },
-    /// The queue to this peer is full: it reads more slowly than we write.
+    /// For a datagram, the limit depends on the current path MTU.
+    #[error("{len} bytes exceed the limit of {limit}; split the message")]
+    TooLarge { len: usize, limit: usize },
+    /// The peer reads more slowly than this process writes.
     #[error("the queue to the peer is full; drop the message or try after the next event")]
-    Full,
+    QueueFull,
 }
 
-/// Why a connection, ours or a stranger's, was refused.
+/// The reason why either side refused a connection. The discriminant determines the QUIC close
+/// code, so variants must not be reordered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Refusal {
-    /// The server name asked for is not a tenant of this socket.
+    /// The TLS server name (SNI) matches no tenant on this socket.
     UnknownTenant,
     /// The certificate does not come from the tenant's authority.
     WrongCa,
@@ -129,34 +113,32 @@ pub enum Refusal {
     Expired,
     /// The certificate is on the tenant's revocation list.
     Revoked,
-    /// The certificate is malformed, unfit for members, or its key did not sign.
+    /// The certificate is malformed or not a member's, or the handshake signature is invalid.
     BadCertificate,
-    /// The certificate is good, but it is somebody else's.
+    /// The certificate is valid, but names a different member or role than expected.
     NameMismatch,
-    /// The certificate's tenant is not the tenant that was asked for.
+    /// The client certificate and the TLS server name refer to different tenants.
     TenantMismatch,
-    /// A member protocol without a client certificate.
+    /// The client presented no certificate for a protocol that requires one.
     NoCertificate,
-    /// No application protocol in common: versions too far apart.
+    /// ALPN found no common protocol, or the requested service is not enabled.
     NoCommonVersion,
     /// The socket's or the tenant's connections are all in use.
     TooManyConnections,
-    /// More handshakes than are answered.
+    /// A limit on the handshake rate, or on concurrent handshakes or requests, was reached.
     TooManyHandshakes,
     /// The handshake did not finish in time.
     Timeout,
-    /// The peer does not speak our protocol after the handshake.
-    Garbage,
+    /// The peer sent invalid data after the TLS handshake.
+    ProtocolViolation,
     /// The two members have a better connection already.
-    Duplicate,
-    /// Joins are not served here for this tenant.
+    DuplicateConnection,
+    /// This member has neither the tenant's authority nor the requested invitation.
     JoinNotServed,
-    /// The socket is being closed.
     Shutdown,
-    /// Anything else that ended a handshake.
     Other,
-    /// Another node of the site acts for it, or will.
-    StandsBy,
+    /// The dialled node is not the active node of its site; the dialler should try another address.
+    StandbyNode,
 }
 
 impl Refusal {
@@ -174,15 +156,15 @@ impl Refusal {
         Self::TooManyConnections,
         Self::TooManyHandshakes,
         Self::Timeout,
-        Self::Garbage,
-        Self::Duplicate,
+        Self::ProtocolViolation,
+        Self::DuplicateConnection,
         Self::JoinNotServed,
         Self::Shutdown,
         Self::Other,
-        Self::StandsBy,
+        Self::StandbyNode,
     ];
 
-    /// The word for metrics and JSON.
+    /// The label used in metrics and JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::UnknownTenant => "unknown-tenant",
@@ -197,56 +179,59 @@ impl Refusal {
             Self::TooManyConnections => "too-many-connections",
             Self::TooManyHandshakes => "too-many-handshakes",
             Self::Timeout => "timeout",
-            Self::Garbage => "garbage",
-            Self::Duplicate => "duplicate",
+            Self::ProtocolViolation => "garbage",
+            Self::DuplicateConnection => "duplicate",
             Self::JoinNotServed => "join-not-served",
             Self::Shutdown => "shutdown",
             Self::Other => "other",
-            Self::StandsBy => "stands-by",
+            Self::StandbyNode => "stands-by",
         }
     }
 
-    /// The next step for whoever reads the refusal.
-    pub fn hint(self) -> Remedy {
+    pub fn remedy(self) -> Remedy {
         match self {
             Self::UnknownTenant => remedy!("add the tenant on that member, or correct the address"),
             Self::WrongCa => {
                 remedy!("join this member to the tenant's own authority ({})", Verb::Join)
             }
             Self::Expired => remedy!("check the wall clocks, then rotate the certificate"),
-            Self::Revoked => remedy!("invite the member anew if it is to come back"),
+            Self::Revoked => remedy!("invite the member again if it should rejoin"),
             Self::BadCertificate => remedy!("issue the certificate again ({})", Tierce::PkiRotate),
             Self::NameMismatch => remedy!("correct the name or the address of the peer"),
-            Self::TenantMismatch => remedy!("check which tenant's folder this member uses"),
+            Self::TenantMismatch => remedy!("check which tenant's directory this member uses"),
             Self::NoCertificate => remedy!("join the member first ({})", Verb::Join),
             Self::NoCommonVersion => remedy!("upgrade the older member"),
-            Self::TooManyConnections => remedy!("raise the quota, or find who dials so often"),
+            Self::TooManyConnections => {
+                remedy!("raise the quota, or find the client that opens so many connections")
+            }
             Self::TooManyHandshakes => {
-                remedy!("find who dials so often; members retry by themselves")
+                remedy!("find the client that connects so often; members retry automatically")
             }
             Self::Timeout => remedy!("check the path for loss of UDP packets"),
-            Self::Garbage => remedy!("check what sends to this port"),
-            Self::Duplicate => remedy!("nothing: the two members are connected"),
+            Self::ProtocolViolation => remedy!("check what sends to this port"),
+            Self::DuplicateConnection => remedy!("nothing: the two members are connected"),
             Self::JoinNotServed => remedy!("use an address of a member that serves the authority"),
-            Self::Shutdown => remedy!("nothing: members dial again by themselves"),
-            Self::Other => remedy!("see the reason that the transport gives in the trace"),
-            Self::StandsBy => remedy!("nothing: another node of its site acts, or will"),
+            Self::Shutdown => remedy!("nothing: members reconnect automatically"),
+            Self::Other => remedy!("see the transport error in the trace"),
+            Self::StandbyNode => {
+                remedy!("nothing: another node of that site is active or about to take over")
+            }
         }
     }
 
-    /// The code by which we close a connection for this reason; stable across versions.
-    pub(crate) fn code(self) -> VarInt {
+    /// The QUIC application close code. It is stable across versions.
+    pub(crate) fn close_code(self) -> VarInt {
         VarInt::from_u32(0x5400 + self as u32)
     }
 
-    fn from_code(code: VarInt) -> Option<Self> {
+    fn from_close_code(code: VarInt) -> Option<Self> {
         let index = code.into_inner().checked_sub(0x5400)?;
         Self::ALL.get(usize::try_from(index).ok()?).copied()
     }
 
     /// The refusal that a TLS alert stands for. The numbers are from RFC 8446, section 6. rustls
     /// chooses the alert for each error, and our tests pin that choice.
-    fn from_alert(alert: u64) -> Self {
+    fn from_tls_alert(alert: u64) -> Self {
         match alert {
             48 => Self::WrongCa,
             45 => Self::Expired,
@@ -263,231 +248,217 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.as_str(), self.hint())
+        write!(f, "{}; {}", self.as_str(), self.remedy())
     }
 }
 
-/// Which side said no.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusedBy {
-    /// This process.
-    Us,
-    /// The other side.
+    Local,
     Peer,
 }
 
-/// Reads what ended a handshake.
-pub(crate) fn refusal_of(error: &ConnectionError) -> (Refusal, RefusedBy) {
-    let crypto =
-        |code: u64| (0x100..0x200).contains(&code).then(|| Refusal::from_alert(code - 0x100));
+/// QUIC reports TLS alerts as error codes 0x100 to 0x1ff (RFC 9001, section 4.8).
+pub(crate) fn classify_handshake_error(error: &ConnectionError) -> (Refusal, RefusedBy) {
+    let from_crypto_code =
+        |code: u64| (0x100..0x200).contains(&code).then(|| Refusal::from_tls_alert(code - 0x100));
     match error {
         ConnectionError::TransportError(e) => {
-            (crypto(u64::from(e.code)).unwrap_or(Refusal::Other), RefusedBy::Us)
+            (from_crypto_code(u64::from(e.code)).unwrap_or(Refusal::Other), RefusedBy::Local)
         }
         ConnectionError::ConnectionClosed(c) => {
             let code = u64::from(c.error_code);
             let refusal = match code {
-                // CONNECTION_REFUSED: our own sockets say it when their connections are in use.
+                // CONNECTION_REFUSED: a Tierce endpoint sends this at its connection limit.
                 0x2 => Some(Refusal::TooManyConnections),
-                // APPLICATION_ERROR: it closed with a reason that a handshake cannot carry.
+                // APPLICATION_ERROR: replaces an application close code during the handshake.
                 0xc => Some(Refusal::Shutdown),
-                _ => crypto(code),
+                _ => from_crypto_code(code),
             };
             (refusal.unwrap_or(Refusal::Other), RefusedBy::Peer)
         }
-        // 0 is what quinn says when a connection is dropped: the dialler took another address.
+        // quinn closes a dropped connection with code 0. The dialler has chosen another address.
         ConnectionError::ApplicationClosed(c) if c.error_code.into_inner() == 0 => {
-            (Refusal::Duplicate, RefusedBy::Peer)
+            (Refusal::DuplicateConnection, RefusedBy::Peer)
         }
         ConnectionError::ApplicationClosed(c) => {
-            (Refusal::from_code(c.error_code).unwrap_or(Refusal::Other), RefusedBy::Peer)
+            (Refusal::from_close_code(c.error_code).unwrap_or(Refusal::Other), RefusedBy::Peer)
         }
-        ConnectionError::TimedOut => (Refusal::Timeout, RefusedBy::Us),
-        _ => (Refusal::Other, RefusedBy::Us),
+        ConnectionError::TimedOut => (Refusal::Timeout, RefusedBy::Local),
+        _ => (Refusal::Other, RefusedBy::Local),
     }
 }
 
-/// Why a connection that was up has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DownReason {
-    /// Nothing came from the peer although we sent; it is dialled anew at once.
-    Silent,
-    /// The idle time ran out.
-    Idle,
-    /// The peer closed it, for this reason if it is one of ours.
+    /// Sent packets got no response within `dead_after`.
+    PeerUnresponsive,
+    IdleTimeout,
+    /// Holds `None` if the close code is not one of Tierce's.
     ClosedByPeer(Option<Refusal>),
     /// The peer has restarted and does not know the connection.
     Reset,
-    /// The peer broke the protocol.
-    Garbage,
-    /// The peer's certificate was revoked.
+    ProtocolViolation,
     Revoked,
     /// The tenant or the peer was removed here.
     Removed,
-    /// This process is shutting down.
     Shutdown,
-    /// The transport gave up.
-    Transport,
+    /// Any other QUIC error, or an incoming frame exceeded the tenant's memory budget.
+    TransportError,
 }
 
 impl DownReason {
-    pub(crate) fn of(error: &ConnectionError) -> Self {
+    pub(crate) fn from_connection_error(error: &ConnectionError) -> Self {
         match error {
-            ConnectionError::TimedOut => Self::Idle,
+            ConnectionError::TimedOut => Self::IdleTimeout,
             ConnectionError::Reset => Self::Reset,
             ConnectionError::ApplicationClosed(c) => {
-                Self::ClosedByPeer(Refusal::from_code(c.error_code))
+                Self::ClosedByPeer(Refusal::from_close_code(c.error_code))
             }
             ConnectionError::ConnectionClosed(_) => Self::ClosedByPeer(None),
-            _ => Self::Transport,
+            _ => Self::TransportError,
         }
     }
 
-    /// The word for traces and JSON.
+    /// The label used in traces and JSON.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Silent => "silent",
-            Self::Idle => "idle",
+            Self::PeerUnresponsive => "silent",
+            Self::IdleTimeout => "idle",
             Self::ClosedByPeer(_) => "closed-by-peer",
             Self::Reset => "reset",
-            Self::Garbage => "garbage",
+            Self::ProtocolViolation => "garbage",
             Self::Revoked => "revoked",
             Self::Removed => "removed",
             Self::Shutdown => "shutdown",
-            Self::Transport => "transport",
+            Self::TransportError => "transport",
         }
     }
 }
 
-/// What can go wrong with certificates and their folders.
 #[derive(Debug, Error)]
 #[error("{}", self.diagnose())]
 pub enum PkiError {
-    /// A file could not be read or written.
-    File {
-        /// Which file.
+    Io {
         path: PathBuf,
-        /// What the system said.
         source: io::Error,
     },
-    /// A file does not hold what it should.
-    Damaged {
-        /// Which file.
+    InvalidFile {
         path: PathBuf,
-        /// What is wrong with it.
-        what: String,
+        reason: String,
     },
-    /// The folder holds an authority already.
     CaExists(PathBuf),
-    /// A name is not a name.
     #[error(transparent)]
-    Identity(IdentityError),
-    /// The member is not of this authority's tenant.
-    OtherTenant {
-        /// The authority's tenant.
+    InvalidIdentity(IdentityError),
+    TenantMismatch {
         tenant: Tenant,
-        /// The member.
         found: Identity,
     },
-    /// The member is of this authority's tenant, and another authority made its folder.
-    OtherAuthority {
-        /// The authority's folder.
-        ca: PathBuf,
-        /// The member's folder.
-        member: PathBuf,
+    /// The member trusts a different authority, possibly one of the same tenant.
+    AuthorityMismatch {
+        ca_dir: PathBuf,
+        member_dir: PathBuf,
     },
-    /// The authority has forgotten some of its revocations.
-    Forgotten {
-        /// The member's list.
+    /// The authority's CRL lacks entries that the member's CRL has, as after a restore from backup.
+    MissingRevocations {
+        /// The member's CRL, which stays in force.
         path: PathBuf,
-        /// So many of its certificates.
-        lost: usize,
+        missing_count: usize,
     },
     /// The name is taken by a member with the other role.
     NameTaken {
-        /// Who has the name.
-        taken: Identity,
+        owner: Identity,
     },
-    /// Nothing matches what is to be revoked.
     NothingToRevoke(String),
-    /// An invitation that cannot be written.
-    BadInvite(Diagnosis),
-    /// The certificate library refused.
+    InvalidInvitation(Diagnosis),
     Crypto {
-        /// What was being done.
-        what: &'static str,
-        /// What the library said.
-        why: String,
+        /// A gerund phrase, such as "signing a certificate".
+        operation: &'static str,
+        reason: String,
     },
 }
 
 impl Diagnose for PkiError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::File { path, source } => {
-                Diagnosis::unchanged(format!("{}: {source}", path.display()))
-                    .remedy(remedy!("check the path, its owner and the disk"))
+            Self::Io { path, source } => {
+                Diagnosis::nothing_changed(format!("{}: {source}", path.display()))
+                    .with_remedy(remedy!("check the path, its owner and the disk"))
             }
-            Self::Damaged { path, what } => Diagnosis::new(format!("{}: {what}", path.display()))
-                .effect("it is not used")
-                .remedy(remedy!("restore it from a copy or issue it again")),
-            Self::CaExists(path) => {
-                Diagnosis::new(format!("{} holds a certificate authority already", path.display()))
-                    .effect("it was not touched")
-                    .remedy(remedy!("choose another folder for the new tenant"))
-            }
-            Self::Identity(error) => error.diagnose(),
-            Self::OtherTenant { tenant, found } => {
-                Diagnosis::new(format!("{found} does not belong to tenant {tenant}"))
-                    .effect("nothing was signed")
-                    .remedy(remedy!("use its own authority"))
-            }
-            Self::OtherAuthority { ca, member } => Diagnosis::unchanged(format!(
-                "the authority in {} did not make {}",
-                ca.display(),
-                member.display()
-            ))
-            .remedy(remedy!("name the one that did: `ca` in agent.toml, or --ca")),
-            Self::Forgotten { path, lost } => Diagnosis::new(format!(
-                "the authority has forgotten {lost} of the revoked certificates in {}",
+            Self::InvalidFile { path, reason: detail } => Diagnosis::new(format!(
+                "{}: \
+                 {detail}",
                 path.display()
             ))
-            .effect("that older list stays in force")
-            .remedy(remedy!("copy the file into the authority's folder")),
-            Self::NameTaken { taken } => {
-                Diagnosis::new(format!("the name `{}` belongs to {taken} already", taken.name))
-                    .effect("nothing was signed")
-                    .remedy(remedy!("names are unique within a tenant: choose another"))
+            .with_effect("the file is not used")
+            .with_remedy(remedy!("restore it from a copy or issue it again")),
+            Self::CaExists(path) => {
+                Diagnosis::new(format!("{} holds a certificate authority already", path.display()))
+                    .with_effect("it was not touched")
+                    .with_remedy(remedy!("choose another directory for the new tenant"))
+            }
+            Self::InvalidIdentity(error) => error.diagnose(),
+            Self::TenantMismatch { tenant, found } => {
+                Diagnosis::new(format!("{found} does not belong to tenant {tenant}"))
+                    .with_effect("nothing was signed")
+                    .with_remedy(remedy!("use its own authority"))
+            }
+            Self::AuthorityMismatch { ca_dir: ca, member_dir: member } => {
+                Diagnosis::nothing_changed(format!(
+                    "the authority in {} did not issue the credentials in {}",
+                    ca.display(),
+                    member.display()
+                ))
+                .with_remedy(remedy!("specify the issuing authority: `ca` in agent.toml, or --ca"))
+            }
+            Self::MissingRevocations { path, missing_count } => Diagnosis::new(format!(
+                "the authority's revocation list lacks {missing_count} of the revoked certificates \
+                 in {}",
+                path.display()
+            ))
+            .with_effect("that older list stays in force")
+            .with_remedy(remedy!("copy the file into the authority's directory")),
+            Self::NameTaken { owner } => {
+                Diagnosis::new(format!("the name `{}` belongs to {owner} already", owner.name))
+                    .with_effect("nothing was signed")
+                    .with_remedy(remedy!("names are unique within a tenant: choose another"))
             }
             Self::NothingToRevoke(selector) => {
                 Diagnosis::new(format!("no certificate of this authority matches `{selector}`"))
-                    .effect("nothing was revoked")
-                    .remedy(remedy!("see {}", Tierce::Pki))
+                    .with_effect("nothing was revoked")
+                    .with_remedy(remedy!("see {}", Tierce::Pki))
             }
-            Self::BadInvite(reason) => {
-                reason.clone().context("invitation refused").effect("none was made")
+            Self::InvalidInvitation(reason) => {
+                reason.clone().context("invitation refused").with_effect(
+                    "no invitation was \
+                     created",
+                )
             }
-            Self::Crypto { what, why } => Diagnosis::unchanged(format!("{what}: {why}"))
-                .remedy(remedy!("report this as a defect")),
+            Self::Crypto { operation: detail, reason: cause } => {
+                Diagnosis::nothing_changed(format!("{detail}: {cause}"))
+                    .with_remedy(remedy!("report this as a defect"))
+            }
         }
     }
 }
 
 impl PkiError {
-    pub(crate) fn crypto<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
-        move |e| Self::Crypto { what, why: e.to_string() }
+    pub(crate) fn crypto_context<E: std::fmt::Display>(
+        operation: &'static str,
+    ) -> impl FnOnce(E) -> Self {
+        move |e| Self::Crypto { operation, reason: e.to_string() }
     }
 }
 
-/// Puts the file into an error of the file system.
-pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> PkiError {
+/// Returns a `map_err` adapter that attaches `path` to an I/O error.
+pub(crate) fn path_context(path: &Path) -> impl FnOnce(io::Error) -> PkiError {
     let path = PathBuf::from(path);
-    move |source| PkiError::File { path, source }
+    move |source| PkiError::Io { path, source }
 }
 
 impl From<IdentityError> for PkiError {
     fn from(error: IdentityError) -> Self {
-        Self::Identity(error)
+        Self::InvalidIdentity(error)
     }
 }
 
@@ -496,13 +467,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_survives_its_close_code_and_its_place_in_the_counters() {
+    fn refusal_close_codes_round_trip_and_match_counter_index() {
         for (index, refusal) in Refusal::ALL.into_iter().enumerate() {
             assert_eq!(refusal as usize, index);
-            assert_eq!(Refusal::from_code(refusal.code()), Some(refusal));
+            assert_eq!(Refusal::from_close_code(refusal.close_code()), Some(refusal));
         }
-        assert_eq!(Refusal::from_code(VarInt::from_u32(0)), None);
-        assert_eq!(Refusal::from_code(VarInt::from_u32(0x5400 + 18)), None);
-        assert_eq!(Refusal::from_code(VarInt::MAX), None);
+        assert_eq!(Refusal::from_close_code(VarInt::from_u32(0)), None);
+        assert_eq!(Refusal::from_close_code(VarInt::from_u32(0x5400 + 18)), None);
+        assert_eq!(Refusal::from_close_code(VarInt::MAX), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Private folders and bounded reads, for keys, certificates and revocation lists.
+//! Private directories and bounded reads, for keys, certificates and revocation lists.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read};
@@ -7,16 +7,20 @@ use std::path::Path;
 
 use crate::limits::MAX_PKI_FILE_BYTES;
 
-/// Creates a folder (and its parents) that only its owner can enter.
-pub(crate) fn private_dir(path: &Path) -> io::Result<()> {
+/// Also creates missing parents. New directories get mode 0700; existing ones are left unchanged.
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Reads a small file from an untrusted place. It must be a regular file, because a pipe could
-/// block for ever and a device has no end. A file beyond the bound is an error.
-pub fn read_small(path: &Path) -> io::Result<Vec<u8>> {
+/// Reads a file from an untrusted location, where a FIFO could block for ever and a device could be
+/// endless.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read, is not a regular file, or is larger than 16 MiB.
+pub fn read_bounded_file(path: &Path) -> io::Result<Vec<u8>> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
-    must_be_regular(&file)?;
+    ensure_regular_file(&file)?;
     let mut bytes = Vec::new();
     file.take(MAX_PKI_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_PKI_FILE_BYTES {
@@ -25,12 +29,16 @@ pub fn read_small(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Refuses pipes, devices and folders.
-pub fn must_be_regular(file: &File) -> io::Result<()> {
+/// Checks the open descriptor, so the path cannot be swapped after the check.
+///
+/// # Errors
+///
+/// Fails with `InvalidInput` for a FIFO, device or directory, and if the metadata cannot be read.
+pub fn ensure_regular_file(file: &File) -> io::Result<()> {
     if file.metadata()?.is_file() {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file"))
+    Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"))
 }
 
 #[cfg(test)]
@@ -43,8 +51,8 @@ mod tests {
         let pipe = dir.path().join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         for path in [&pipe, Path::new("/dev/zero"), dir.path()] {
-            let refused = read_small(path).unwrap_err().to_string();
-            assert!(refused.contains("no regular file"), "{}: {refused}", path.display());
+            let error = read_bounded_file(path).unwrap_err().to_string();
+            assert!(error.contains("not a regular file"), "{}: {error}", path.display());
         }
     }
 }

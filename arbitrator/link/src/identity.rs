@@ -18,54 +18,51 @@ use tierce_remedy::{Diagnose, Diagnosis, remedy};
 /// Longest label, in bytes: `[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?`.
 pub const MAX_LABEL_BYTES: usize = 32;
 
-const SCHEME: &str = "tierce://";
+const URI_SCHEME: &str = "tierce://";
 const SNI_SUFFIX: &str = ".tierce.internal";
 
-/// Why a text is not an identity, a tenant or a name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{}", self.diagnose())]
 pub enum IdentityError {
-    /// The label breaks the rule for names.
-    Label(String),
+    InvalidLabel(String),
     /// The role is neither `site` nor `arbitrator`.
-    Role(String),
+    UnknownRole(String),
     /// The URI does not have the form `tierce://TENANT/ROLE/NAME`.
-    Uri(String),
+    MalformedUri(String),
 }
 
 impl Diagnose for IdentityError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Label(text) => {
-                Diagnosis::new(format!("`{text}` is not a valid name")).remedy(remedy!(
+            Self::InvalidLabel(text) => Diagnosis::new(format!("`{text}` is not a valid name"))
+                .with_remedy(remedy!(
                     "use 1 to 32 of a-z, 0-9 and `-`, beginning and ending with a letter or \
                      digit"
-                ))
-            }
-            Self::Role(text) => Diagnosis::new(format!("`{text}` is not a role"))
-                .remedy(remedy!("use `site` or `arbitrator`")),
-            Self::Uri(text) => Diagnosis::new(format!("`{text}` is not an identity"))
-                .remedy(remedy!("expected tierce://TENANT/site|arbitrator/NAME")),
+                )),
+            Self::UnknownRole(text) => Diagnosis::new(format!("`{text}` is not a role"))
+                .with_remedy(remedy!("use `site` or `arbitrator`")),
+            Self::MalformedUri(text) => Diagnosis::new(format!("`{text}` is not an identity"))
+                .with_remedy(remedy!("expected tierce://TENANT/site|arbitrator/NAME")),
         }
     }
 }
 
-fn valid_label(text: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+fn is_valid_label(text: &str) -> bool {
+    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {
         (Some(&first), Some(&last)) => {
             bytes.len() <= MAX_LABEL_BYTES
-                && plain(first)
-                && plain(last)
-                && bytes.iter().all(|&b| plain(b) || b == b'-')
+                && is_alphanumeric(first)
+                && is_alphanumeric(last)
+                && bytes.iter().all(|&b| is_alphanumeric(b) || b == b'-')
         }
         _ => false,
     }
 }
 
-/// Shortens hostile text before it goes into an error message.
-fn quoted(text: &str) -> String {
+/// The text may come from an attacker, so its length is capped and control characters are replaced.
+fn sanitize_for_error(text: &str) -> String {
     text.chars().take(64).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
@@ -77,16 +74,19 @@ macro_rules! label {
         pub struct $type(Arc<str>);
 
         impl $type {
-            /// Validates the text and makes the label.
+            /// Validates `text` as a label.
+            ///
+            /// # Errors
+            ///
+            /// Fails unless `text` is 1 to 32 lower-case letters, digits and inner hyphens.
             pub fn new(text: &str) -> Result<Self, IdentityError> {
-                if valid_label(text) {
+                if is_valid_label(text) {
                     Ok(Self(Arc::from(text)))
                 } else {
-                    Err(IdentityError::Label(quoted(text)))
+                    Err(IdentityError::InvalidLabel(sanitize_for_error(text)))
                 }
             }
 
-            /// The label as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -136,18 +136,17 @@ label! {
 }
 
 impl Tenant {
-    /// The name that a client asks for in TLS, by which a shared socket picks the certificate.
+    /// The TLS server name by which a shared socket selects this tenant's certificate.
     pub fn sni(&self) -> String {
         format!("{}{SNI_SUFFIX}", self.0)
     }
 
-    /// Reads a tenant back from the name that a client asked for.
+    /// Accepts only the exact form `TENANT.tierce.internal`.
     pub fn from_sni(server_name: &str) -> Option<Self> {
         Self::new(server_name.strip_suffix(SNI_SUFFIX)?).ok()
     }
 }
 
-/// What a member may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -158,7 +157,6 @@ pub enum Role {
 }
 
 impl Role {
-    /// The word that stands for the role in the identity.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Site => "site",
@@ -179,31 +177,31 @@ impl FromStr for Role {
         match text {
             "site" => Ok(Self::Site),
             "arbitrator" => Ok(Self::Arbitrator),
-            other => Err(IdentityError::Role(quoted(other))),
+            other => Err(IdentityError::UnknownRole(sanitize_for_error(other))),
         }
     }
 }
 
-/// Who a member is.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
-    /// The tenant that the member belongs to.
     pub tenant: Tenant,
-    /// What it may do.
     pub role: Role,
-    /// Its name within the tenant.
     pub name: Name,
 }
 
 impl Identity {
-    /// Validates the parts and makes the identity.
+    /// Builds an identity from unvalidated names.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `tenant` or `name` is not a valid label.
     pub fn new(tenant: &str, role: Role, name: &str) -> Result<Self, IdentityError> {
         Ok(Self { tenant: Tenant::new(tenant)?, role, name: Name::new(name)? })
     }
 
-    /// The identity as it stands in the certificate.
-    pub fn uri(&self) -> String {
-        format!("{SCHEME}{}/{}/{}", self.tenant, self.role, self.name)
+    /// The form used in the certificate's subject alternative name: `tierce://TENANT/ROLE/NAME`.
+    pub fn to_uri(&self) -> String {
+        format!("{URI_SCHEME}{}/{}/{}", self.tenant, self.role, self.name)
     }
 }
 
@@ -216,12 +214,12 @@ impl fmt::Display for Identity {
 impl FromStr for Identity {
     type Err = IdentityError;
     fn from_str(uri: &str) -> Result<Self, IdentityError> {
-        let bad = || IdentityError::Uri(quoted(uri));
-        let mut parts = uri.strip_prefix(SCHEME).ok_or_else(bad)?.split('/');
+        let malformed = || IdentityError::MalformedUri(sanitize_for_error(uri));
+        let mut parts = uri.strip_prefix(URI_SCHEME).ok_or_else(malformed)?.split('/');
         let (Some(tenant), Some(role), Some(name), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            return Err(bad());
+            return Err(malformed());
         };
         Self::new(tenant, role.parse()?, name)
     }
@@ -233,7 +231,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn names_are_narrow() {
+    fn name_accepts_only_short_lowercase_labels() {
         let longest = "a".repeat(32);
         for good in ["a", "0", "ab", "a-b", "berlin-1", longest.as_str()] {
             assert!(Name::new(good).is_ok(), "{good}");
@@ -245,10 +243,10 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_survives_its_uri_and_nothing_else_passes() {
+    fn identity_uri_round_trips_and_malformed_uris_are_rejected() {
         let id = Identity::new("acme", Role::Site, "berlin").unwrap();
-        assert_eq!(id.uri(), "tierce://acme/site/berlin");
-        assert_eq!(id.uri().parse::<Identity>().unwrap(), id);
+        assert_eq!(id.to_uri(), "tierce://acme/site/berlin");
+        assert_eq!(id.to_uri().parse::<Identity>().unwrap(), id);
         for bad in [
             "tierce://acme/site/berlin/",
             "tierce://acme/site",
@@ -263,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_name_names_the_tenant_only_in_its_exact_form() {
+    fn from_sni_accepts_only_exact_server_name() {
         let tenant = Tenant::new("acme").unwrap();
         assert_eq!(Tenant::from_sni(&tenant.sni()), Some(tenant));
         for bad in ["acme", "acme.tierce.internal.", "x.acme.tierce.internal", ".tierce.internal"] {
@@ -275,7 +273,7 @@ mod tests {
         #[test]
         fn any_text_is_refused_or_round_trips(text in ".{0,80}") {
             if let Ok(id) = text.parse::<Identity>() {
-                prop_assert_eq!(id.uri(), text);
+                prop_assert_eq!(id.to_uri(), text);
             }
         }
     }

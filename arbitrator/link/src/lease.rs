@@ -1,9 +1,9 @@
-//! The connection on which the nodes of a site keep asking the acting node what they may run, and
-//! until when.
+//! The connection on which the nodes of a site poll its active node for the leases that they may
+//! use.
 //!
-//! Several machines may have a site's certificate. One of them is the site's member, and the others
-//! follow it. Questions and answers are opaque here. Only machines with the site's own certificate
-//! are accepted.
+//! Several machines may have a site's certificate. One of them runs the site's member, and the
+//! others follow it. Requests and responses are opaque here. Only machines with the site's own
+//! certificate are accepted.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,81 +12,107 @@ use tokio::time::timeout;
 
 use crate::alpn::LEASE_ALPN;
 use crate::error::Refusal;
-use crate::exchange::{AskError, AskErrorAt, Asker, Line, Protocol};
 use crate::identity::Identity;
-use crate::limits::{LEASE_TIMEOUT, MAX_LEASE_BYTES};
+use crate::limits::{LEASE_QUERY_TIMEOUT, MAX_LEASE_MESSAGE_BYTES};
 use crate::pki::PkiError;
-
-pub(crate) const LEASE: Protocol = Protocol {
-    alpn: LEASE_ALPN,
-    largest: MAX_LEASE_BYTES,
-    connect: LEASE_TIMEOUT,
-    wait: LEASE_TIMEOUT,
+use crate::request_client::{
+    AddressedRequestError, ProtocolSpec, RequestClient, RequestConnection, RequestError,
 };
 
-/// Makes the answer to a question, at once.
-pub type Lessor = Arc<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
+pub(crate) const LEASE_PROTOCOL: ProtocolSpec = ProtocolSpec {
+    alpn: LEASE_ALPN,
+    max_response_bytes: MAX_LEASE_MESSAGE_BYTES,
+    connect_timeout: LEASE_QUERY_TIMEOUT,
+    request_timeout: LEASE_QUERY_TIMEOUT,
+};
 
-/// Asks the site's member, on a connection that stays.
+/// Maps a request to its response. It runs on the async runtime, so it must not block.
+pub type LeaseQueryHandler = Arc<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
+
+/// Keeps its connection to the site's active node open between queries.
 #[derive(Debug)]
-pub struct Follower {
-    asker: Asker,
+pub struct LeaseClient {
+    client: RequestClient,
     addresses: Vec<String>,
-    line: Option<Line>,
+    conn: Option<RequestConnection>,
 }
 
-impl Follower {
-    /// `dir`: the folder of the site's certificate. `addresses`: where its member is, `host:port`;
-    /// they are tried in turn.
-    pub fn open(dir: &Path, addresses: Vec<String>) -> Result<Self, PkiError> {
-        Ok(Self { asker: Asker::open(dir)?, addresses, line: None })
+impl LeaseClient {
+    /// `addresses` are the `host:port` candidates for the site's active node, tried in order.
+    /// Nothing is connected until the first query.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the site's credentials cannot be loaded from `pki_dir`.
+    pub fn new(pki_dir: &Path, addresses: Vec<String>) -> Result<Self, PkiError> {
+        Ok(Self { client: RequestClient::from_pki_dir(pki_dir)?, addresses, conn: None })
     }
 
-    /// Asks once. After an error, the next question goes to the next address.
-    pub async fn ask(&mut self, question: &[u8]) -> Result<Vec<u8>, AskErrorAt> {
+    /// Makes a single attempt. After an error, the next query goes to the next address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is unreachable, refuses the connection, or does not respond in time.
+    pub async fn query(&mut self, request: &[u8]) -> Result<Vec<u8>, AddressedRequestError> {
         let address = self.addresses.first().cloned().unwrap_or_default();
-        if self.line.is_none() {
-            match self.asker.connect(&LEASE, self.asker.identity(), &address).await {
-                Ok(line) => self.line = Some(line),
-                Err(why) => return Err(self.failed(why)),
+        if self.conn.is_none() {
+            match self.client.connect(&LEASE_PROTOCOL, self.client.local_identity(), &address).await
+            {
+                Ok(conn) => self.conn = Some(conn),
+                Err(error) => return Err(self.rotate_address_after_error(error)),
             }
         }
-        let Some(line) = &self.line else {
-            return Err(self.failed(AskError::unreachable("there is no connection")));
+        let Some(conn) = &self.conn else {
+            return Err(self
+                .rotate_address_after_error(RequestError::unreachable("there is no connection")));
         };
-        let why = match timeout(LEASE.wait, line.ask(question, LEASE.largest)).await {
-            Ok(Some(answer)) => return Ok(answer),
-            Ok(None) => match self.line.take() {
-                Some(line) => line.end().await,
+        let error = match timeout(
+            LEASE_PROTOCOL.request_timeout,
+            conn.request(request, LEASE_PROTOCOL.max_response_bytes),
+        )
+        .await
+        {
+            Ok(Some(response)) => return Ok(response),
+            Ok(None) => match self.conn.take() {
+                Some(conn) => conn.close().await,
                 None => None,
             },
             Err(_) => None,
         };
-        self.line = None;
-        Err(self.failed(why.unwrap_or_else(|| AskError::unreachable("no answer in time"))))
+        self.conn = None;
+        Err(self.rotate_address_after_error(
+            error.unwrap_or_else(|| RequestError::unreachable("no answer in time")),
+        ))
     }
 
-    fn failed(&mut self, why: AskError) -> AskErrorAt {
+    fn rotate_address_after_error(&mut self, error: RequestError) -> AddressedRequestError {
         let address = self.addresses.first().cloned().unwrap_or_default();
         let next = 1.min(self.addresses.len());
         self.addresses.rotate_left(next);
-        AskErrorAt { address, why }
+        AddressedRequestError { address, error }
     }
 }
 
-/// Serves a node until it ends the connection, or says nothing for too long.
-pub(crate) async fn serve(conn: quinn::Connection, node: &Identity, lessor: Lessor) {
-    tracing::debug!(site = %node, at = %conn.remote_address(), "a node follows");
-    while let Some(()) = answer(&conn, &lessor).await {}
-    conn.close(Refusal::Garbage.code(), b"a node that follows asks questions, each on a stream");
+/// Returns when the connection closes, or when a query fails or times out.
+pub(crate) async fn serve_connection(
+    conn: quinn::Connection,
+    node: &Identity,
+    handler: LeaseQueryHandler,
+) {
+    tracing::debug!(site = %node, at = %conn.remote_address(), "follower node connected");
+    while let Some(()) = serve_next_query(&conn, &handler).await {}
+    conn.close(
+        Refusal::ProtocolViolation.close_code(),
+        b"a node that follows asks questions, each on a stream",
+    );
 }
 
-async fn answer(conn: &quinn::Connection, lessor: &Lessor) -> Option<()> {
+async fn serve_next_query(conn: &quinn::Connection, handler: &LeaseQueryHandler) -> Option<()> {
     let (mut send, mut recv) = conn.accept_bi().await.ok()?;
-    let answering = async {
-        let question = recv.read_to_end(MAX_LEASE_BYTES).await.ok()?;
-        send.write_all(&lessor(&question)).await.ok()?;
+    let responding = async {
+        let request = recv.read_to_end(MAX_LEASE_MESSAGE_BYTES).await.ok()?;
+        send.write_all(&handler(&request)).await.ok()?;
         send.finish().ok()
     };
-    timeout(LEASE_TIMEOUT, answering).await.ok()?
+    timeout(LEASE_QUERY_TIMEOUT, responding).await.ok()?
 }

@@ -9,10 +9,10 @@
 //! failing. A late promise is useless too. So a dead connection must be replaced within one or two
 //! renewal periods, regardless of the transport's own retransmission.
 //!
-//! Reading order: [`identity`] (who a member is), [`pki`] (certificates), [`join`] (becoming a
-//! member), `tls` (handshakes), [`link`] (connections), [`verdict`] (which half of a site
-//! continues), [`report`] (members' reports), [`lease`] (questions from a site's other nodes),
-//! [`limits`] (every bound).
+//! Reading order: [`identity`] (member names), [`pki`] (certificates), [`join`] (enrolment), `tls`
+//! (handshakes), [`link`] (connections), [`verdict`] (tie-breaking for a split site), [`report`]
+//! (diagnostic reports), [`lease`] (lease queries from a site's other nodes), [`limits`] (all
+//! limits).
 //!
 //! Invariants:
 //! - *one tenant*: both ends of a connection have certificates from the same authority;
@@ -24,12 +24,10 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod alpn;
-mod bucket;
 mod budget;
 mod counters;
 mod crypto;
 mod error;
-mod exchange;
 mod files;
 pub mod frame;
 pub mod identity;
@@ -41,16 +39,18 @@ pub mod memory;
 pub mod pki;
 pub mod relay;
 pub mod report;
+mod request_client;
 mod sync;
 mod tls;
+mod token_bucket;
 pub mod verdict;
 
 pub use counters::{CountersSnapshot, TenantCountersSnapshot};
 pub use error::{DownReason, LinkError, Refusal, RefusedBy, SendError};
-pub use exchange::{AskError, AskErrorAt};
-pub use files::{must_be_regular, read_small};
+pub use files::{ensure_regular_file, read_bounded_file};
 pub use identity::{Identity, IdentityError, Name, Role, Tenant};
 pub use join::{JoinError, JoinRefusal, JoinString};
 pub use limits::{Settings, TenantQuota};
 pub use link::{ConnId, Link, LinkEvent, PeerSpec, PeerStatus};
 pub use pki::{Ca, CertInfo, PkiError};
+pub use request_client::{AddressedRequestError, RequestError};

@@ -4,8 +4,8 @@
 //! estimate. The allocator stores in front of each block which tenant's work requested it. That
 //! tenant is credited when the block is freed, on any thread.
 //!
-//! An allocation never fails because of a budget. The tenant's tasks look at their account
-//! between their steps. In a program without the [`Metered`] allocator all accounts stay at zero.
+//! An allocation never fails because of a budget. The tenant's tasks check their account between
+//! steps. In a program without `MeteredAllocator`, all accounts stay at zero.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -17,119 +17,126 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::sync::lock;
 
-/// What one tenant holds, and what it may hold.
 #[derive(Debug)]
-pub struct Account {
-    used: AtomicUsize,
-    budget: AtomicUsize,
-    refused: AtomicUsize,
+pub struct MemoryAccount {
+    used_bytes: AtomicUsize,
+    budget_bytes: AtomicUsize,
+    refusal_count: AtomicUsize,
 }
 
-type Owner = Option<&'static Account>;
+type BlockOwner = Option<&'static MemoryAccount>;
 
 thread_local! {
-    // It has no destructor and no lazy initialization, so the allocator can use it.
-    static CURRENT: Cell<Owner> = const { Cell::new(None) };
+    // The allocator may use this thread-local, because it has no destructor and no lazy
+    // initialization.
+    static CURRENT_ACCOUNT: Cell<BlockOwner> = const { Cell::new(None) };
 }
 
-impl Account {
-    /// The account of a tenant. It is never freed, because blocks can outlive their tenant.
-    pub fn of(tenant: &str) -> &'static Self {
-        static ALL: Mutex<BTreeMap<String, &'static Account>> = Mutex::new(BTreeMap::new());
-        let new = Self { used: 0.into(), budget: usize::MAX.into(), refused: 0.into() };
-        lock(&ALL).entry(tenant.to_owned()).or_insert_with(|| Box::leak(Box::new(new)))
+impl MemoryAccount {
+    /// Creates the account on first use. It is never freed, because blocks can outlive their
+    /// tenant.
+    pub fn for_tenant(tenant: &str) -> &'static Self {
+        static ACCOUNTS: Mutex<BTreeMap<String, &'static MemoryAccount>> =
+            Mutex::new(BTreeMap::new());
+        let new =
+            Self { used_bytes: 0.into(), budget_bytes: usize::MAX.into(), refusal_count: 0.into() };
+        lock(&ACCOUNTS).entry(tenant.to_owned()).or_insert_with(|| Box::leak(Box::new(new)))
     }
 
-    /// Bytes that the tenant holds now.
-    pub fn used(&self) -> usize {
-        self.used.load(Relaxed)
+    /// Includes the estimated allocator overhead.
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Relaxed)
     }
 
-    /// Bytes that it may hold. A new account has no limit.
-    pub fn budget(&self) -> usize {
-        self.budget.load(Relaxed)
+    /// `usize::MAX_DURATION` until a budget is set.
+    pub fn budget_bytes(&self) -> usize {
+        self.budget_bytes.load(Relaxed)
     }
 
     /// Changes the budget, with effect from the tenant's next step.
     pub fn set_budget(&self, bytes: usize) {
-        self.budget.store(bytes, Relaxed);
+        self.budget_bytes.store(bytes, Relaxed);
     }
 
-    /// Whether the tenant holds more than its budget.
-    pub fn is_exceeded(&self) -> bool {
-        self.used() > self.budget()
+    pub fn is_over_budget(&self) -> bool {
+        self.used_bytes() > self.budget_bytes()
     }
 
-    /// Whether the budget has room for input that needs `more` bytes. A refusal is counted.
-    pub fn admit(&self, more: usize) -> bool {
-        let fits = self.used().saturating_add(more) <= self.budget();
-        self.refused.fetch_add(usize::from(!fits), Relaxed);
+    /// Returns false, and counts a refusal, if `bytes` more would exceed the budget. Nothing is
+    /// reserved.
+    pub fn check_room_for(&self, bytes: usize) -> bool {
+        let fits = self.used_bytes().saturating_add(bytes) <= self.budget_bytes();
+        self.refusal_count.fetch_add(usize::from(!fits), Relaxed);
         fits
     }
 
-    /// How often [`Self::admit`] has refused.
-    pub fn refused(&self) -> usize {
-        self.refused.load(Relaxed)
+    pub fn refusal_count(&self) -> usize {
+        self.refusal_count.load(Relaxed)
     }
 
-    /// Runs `work` and charges its allocations to this account.
-    pub fn charge<T>(&'static self, work: impl FnOnce() -> T) -> T {
-        struct Restore(Owner);
-        impl Drop for Restore {
+    /// Covers only the allocations that `work` makes on the calling thread.
+    pub fn charge_allocations<T>(&'static self, work: impl FnOnce() -> T) -> T {
+        struct RestoreOwnerOnDrop(BlockOwner);
+        impl Drop for RestoreOwnerOnDrop {
             fn drop(&mut self) {
-                CURRENT.set(self.0);
+                CURRENT_ACCOUNT.set(self.0);
             }
         }
-        let _also_after_a_panic = Restore(CURRENT.replace(Some(self)));
+        let _restore = RestoreOwnerOnDrop(CURRENT_ACCOUNT.replace(Some(self)));
         work()
     }
 
-    /// The same for a task.
+    /// Charges the allocations of every poll, on whichever thread runs it.
     pub fn charge_task<F: Future>(&'static self, task: F) -> impl Future<Output = F::Output> {
         let mut task = Box::pin(task);
-        poll_fn(move |cx| self.charge(|| task.as_mut().poll(cx)))
+        poll_fn(move |cx| self.charge_allocations(|| task.as_mut().poll(cx)))
     }
 }
 
-/// The system's allocator with accounts. Make it the `#[global_allocator]`.
+/// Wraps the system allocator. Accounts work only if this is the `#[global_allocator]`.
 #[derive(Debug)]
-pub struct Metered;
+pub struct MeteredAllocator;
 
-impl Metered {
-    /// Whether it is the allocator of this program.
+impl MeteredAllocator {
     pub fn is_installed() -> bool {
-        let probe = Account::of("");
-        let _block = probe.charge(|| std::hint::black_box(Box::new(0_u8)));
-        probe.used() > 0
+        let probe = MemoryAccount::for_tenant("");
+        let _block = probe.charge_allocations(|| std::hint::black_box(Box::new(0_u8)));
+        probe.used_bytes() > 0
     }
 }
 
 /// The layout of a block with its owner in front, and the offset of the caller's part.
-fn with_owner(layout: Layout) -> Option<(Layout, usize)> {
-    Layout::new::<Owner>().extend(layout).ok()
+fn layout_with_header(layout: Layout) -> Option<(Layout, usize)> {
+    Layout::new::<BlockOwner>().extend(layout).ok()
 }
 
-/// What a block takes from the system. glibc adds a word and rounds up.
-fn cost(block: Layout) -> usize {
+/// Models glibc's malloc: one word of overhead, 16-byte granularity and a minimum of 32 bytes.
+fn estimate_heap_bytes(block: Layout) -> usize {
     (block.size() + 8).next_multiple_of(16).max(32)
 }
 
-/// Gets a block from the system with `get`, and notes its owner.
+/// Charges the block to `owner`, and returns a pointer past the header.
 ///
 /// # Safety
-/// `get` returns null, or a block of the layout that it is given.
-unsafe fn take(layout: Layout, owner: Owner, get: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
-    let Some((whole, offset)) = with_owner(layout) else { return std::ptr::null_mut() };
-    let block = get(whole);
+/// `allocate` returns null, or a block of the layout that it is given.
+unsafe fn alloc_with_header(
+    layout: Layout,
+    owner: BlockOwner,
+    allocate: impl FnOnce(Layout) -> *mut u8,
+) -> *mut u8 {
+    let Some((block_layout, offset)) = layout_with_header(layout) else {
+        return std::ptr::null_mut();
+    };
+    let block = allocate(block_layout);
     if block.is_null() {
         return block;
     }
     if let Some(account) = owner {
-        account.used.fetch_add(cost(whole), Relaxed);
+        account.used_bytes.fetch_add(estimate_heap_bytes(block_layout), Relaxed);
     }
     // SAFETY: the block has room for an owner at its start, and for the caller's part at `offset`.
     unsafe {
-        block.cast::<Owner>().write_unaligned(owner);
+        block.cast::<BlockOwner>().write_unaligned(owner);
         block.add(offset)
     }
 }
@@ -137,54 +144,63 @@ unsafe fn take(layout: Layout, owner: Owner, get: impl FnOnce(Layout) -> *mut u8
 /// The start, layout and owner of a block.
 ///
 /// # Safety
-/// [`take`] has returned `at` for this layout, and the block is not freed.
-unsafe fn find(at: *mut u8, layout: Layout) -> (*mut u8, Layout, Owner) {
+/// [`alloc_with_header`] has returned `ptr` for this layout, and the block is not freed.
+unsafe fn read_block_header(ptr: *mut u8, layout: Layout) -> (*mut u8, Layout, BlockOwner) {
     // SAFETY: `take` has computed the same offset, and has written the owner there.
     unsafe {
-        let (whole, offset) = with_owner(layout).unwrap_unchecked();
-        let block = at.sub(offset);
-        (block, whole, block.cast::<Owner>().read_unaligned())
+        let (block_layout, offset) = layout_with_header(layout).unwrap_unchecked();
+        let block = ptr.sub(offset);
+        (block, block_layout, block.cast::<BlockOwner>().read_unaligned())
     }
 }
 
-fn credit(owner: Owner, block: Layout) {
+fn credit_owner(owner: BlockOwner, block: Layout) {
     if let Some(account) = owner {
-        account.used.fetch_sub(cost(block), Relaxed);
+        account.used_bytes.fetch_sub(estimate_heap_bytes(block), Relaxed);
     }
 }
 
 // SAFETY: each block comes from the system and goes back with the same, extended layout. Nothing
 // here allocates or unwinds.
-unsafe impl GlobalAlloc for Metered {
+unsafe impl GlobalAlloc for MeteredAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the extended layout is never empty.
-        unsafe { take(layout, CURRENT.get(), |whole| System.alloc(whole)) }
+        unsafe {
+            alloc_with_header(layout, CURRENT_ACCOUNT.get(), |block_layout| {
+                System.alloc(block_layout)
+            })
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the extended layout is never empty.
-        unsafe { take(layout, CURRENT.get(), |whole| System.alloc_zeroed(whole)) }
-    }
-
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller has the block from this allocator, with this layout.
         unsafe {
-            let (block, whole, owner) = find(at, layout);
-            credit(owner, whole);
-            System.dealloc(block, whole);
+            alloc_with_header(layout, CURRENT_ACCOUNT.get(), |block_layout| {
+                System.alloc_zeroed(block_layout)
+            })
         }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the same, and the caller promises a valid size. The offset stays, because it
-        // depends on the alignment alone.
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        // SAFETY: the caller has the block from this allocator, with this layout.
         unsafe {
-            let (block, old, owner) = find(at, layout);
-            let wanted = Layout::from_size_align_unchecked(size, layout.align());
-            let payer = CURRENT.get().or(owner);
-            let moved = take(wanted, payer, |new| System.realloc(block, old, new.size()));
+            let (block, block_layout, owner) = read_block_header(ptr, layout);
+            credit_owner(owner, block_layout);
+            System.dealloc(block, block_layout);
+        }
+    }
+
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller has the block from this allocator, with this layout, and promises a
+        // valid size. The offset stays the same, because it depends on the alignment alone.
+        unsafe {
+            let (block, old, owner) = read_block_header(ptr, layout);
+            let new_layout = Layout::from_size_align_unchecked(size, layout.align());
+            let payer = CURRENT_ACCOUNT.get().or(owner);
+            let moved =
+                alloc_with_header(new_layout, payer, |new| System.realloc(block, old, new.size()));
             if !moved.is_null() {
-                credit(owner, old);
+                credit_owner(owner, old);
             }
             moved
         }
@@ -196,23 +212,26 @@ mod tests {
     use super::*;
 
     #[global_allocator]
-    static HEAP: Metered = Metered;
+    static ALLOCATOR: MeteredAllocator = MeteredAllocator;
 
     #[test]
-    fn a_block_is_charged_until_any_thread_frees_it() {
-        assert!(Metered::is_installed());
-        let (ours, theirs) = (Account::of("ours"), Account::of("theirs"));
+    fn block_is_charged_until_freed_on_any_thread() {
+        assert!(MeteredAllocator::is_installed());
+        let (ours, theirs) =
+            (MemoryAccount::for_tenant("ours"), MemoryAccount::for_tenant("theirs"));
         ours.set_budget(1 << 20);
-        let mut bytes = ours.charge(|| vec![7_u8; 1_000]);
-        assert!(ours.used() >= 1_000 && ours.admit(0) && !ours.admit(1 << 20));
+        let mut bytes = ours.charge_allocations(|| vec![7_u8; 1_000]);
+        assert!(
+            ours.used_bytes() >= 1_000 && ours.check_room_for(0) && !ours.check_room_for(1 << 20)
+        );
         bytes.resize(2 << 20, 7);
-        assert!(ours.is_exceeded() && bytes.iter().all(|byte| *byte == 7));
-        std::thread::spawn(|| theirs.charge(|| drop(bytes))).join().unwrap();
-        assert_eq!((ours.used(), theirs.used()), (0, 0));
+        assert!(ours.is_over_budget() && bytes.iter().all(|byte| *byte == 7));
+        std::thread::spawn(|| theirs.charge_allocations(|| drop(bytes))).join().unwrap();
+        assert_eq!((ours.used_bytes(), theirs.used_bytes()), (0, 0));
     }
 
     #[test]
-    fn blocks_keep_their_alignment_and_their_zeros() {
+    fn allocator_preserves_alignment_and_zeroing() {
         #[derive(Clone)]
         #[repr(align(4096))]
         struct Page(u8);
@@ -223,9 +242,10 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_that_panics_does_not_pay_for_the_next_one() {
-        let account = Account::of("broken");
-        std::panic::catch_unwind(|| account.charge(|| panic!("an invariant"))).unwrap_err();
-        assert!(CURRENT.get().is_none());
+    fn panic_restores_current_account() {
+        let account = MemoryAccount::for_tenant("broken");
+        std::panic::catch_unwind(|| account.charge_allocations(|| panic!("an invariant")))
+            .unwrap_err();
+        assert!(CURRENT_ACCOUNT.get().is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Connects the other nodes of a site to the control socket of the agent that acts for it.
+//! Connects the other nodes of a site to the control socket of the site's active agent.
 //!
 //! Only a machine with the site's own certificate gets through. Such a machine could act for the
 //! site itself, so it gains no right. The bytes are opaque here.
@@ -13,79 +13,96 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::alpn::RELAY_ALPN;
-use crate::exchange::{AskError, AskErrorAt, Asker, Line, Protocol};
 use crate::limits::RELAY_TIMEOUT;
 use crate::pki::PkiError;
+use crate::request_client::{
+    AddressedRequestError, ProtocolSpec, RequestClient, RequestConnection, RequestError,
+};
 
-pub(crate) const RELAY: Protocol =
-    Protocol { alpn: RELAY_ALPN, largest: 0, connect: RELAY_TIMEOUT, wait: RELAY_TIMEOUT };
+pub(crate) const RELAY_PROTOCOL: ProtocolSpec = ProtocolSpec {
+    alpn: RELAY_ALPN,
+    max_response_bytes: 0,
+    connect_timeout: RELAY_TIMEOUT,
+    request_timeout: RELAY_TIMEOUT,
+};
 
-/// Why there is no connection to the agent that acts.
 #[derive(Debug, Error)]
 pub enum RelayError {
-    /// The site's certificate cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// No agent acts at any of the addresses.
+    /// Holds one error for each address that was tried.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
-    NobodyActs(Vec<AskErrorAt>),
+    NoActiveAgent(Vec<AddressedRequestError>),
 }
 
-/// A connection to the agent that acts. It ends when it is dropped.
+/// Dropping this value closes the connection to the active agent.
 #[derive(Debug)]
-pub struct Relay {
+pub struct RelayConnection {
     send: quinn::SendStream,
     recv: quinn::RecvStream,
     address: String,
-    _line: Line,
+    _conn: RequestConnection,
 }
 
-impl Relay {
-    /// Tries all addresses of the site at once. `dir` is the folder of the site's certificate.
-    pub async fn open(dir: &Path, addresses: &[String]) -> Result<Self, RelayError> {
-        let asker = Arc::new(Asker::open(dir)?);
-        let mut tries = JoinSet::new();
+impl RelayConnection {
+    /// Tries all addresses of the site concurrently, and keeps the first that has an active agent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the site's credentials cannot be loaded, or no active agent responds.
+    pub async fn connect(pki_dir: &Path, addresses: &[String]) -> Result<Self, RelayError> {
+        let client = Arc::new(RequestClient::from_pki_dir(pki_dir)?);
+        let mut attempts = JoinSet::new();
         for address in addresses {
-            let (asker, address) = (asker.clone(), address.clone());
-            tries.spawn(async move {
-                Self::at(&asker, &address).await.map_err(|why| AskErrorAt { address, why })
+            let (client, address) = (client.clone(), address.clone());
+            attempts.spawn(async move {
+                Self::connect_to_address(&client, &address)
+                    .await
+                    .map_err(|error| AddressedRequestError { address, error })
             });
         }
-        let mut reasons = Vec::new();
-        while let Some(Ok(tried)) = tries.join_next().await {
-            match tried {
+        let mut errors = Vec::new();
+        while let Some(Ok(result)) = attempts.join_next().await {
+            match result {
                 Ok(relay) => return Ok(relay),
-                Err(why) => reasons.push(why),
+                Err(error) => errors.push(error),
             }
         }
-        reasons.sort_by_key(ToString::to_string);
-        Err(RelayError::NobodyActs(reasons))
+        errors.sort_by_key(ToString::to_string);
+        Err(RelayError::NoActiveAgent(errors))
     }
 
-    /// One byte each way shows who acts, so that a command goes to one agent only.
-    async fn at(asker: &Asker, address: &str) -> Result<Self, AskError> {
-        let line = asker.connect(&RELAY, asker.identity(), address).await?;
-        let greeted = async {
-            let (mut send, mut recv) = line.stream().await?;
+    /// Exchanges one byte to confirm that the agent is active, so that a command is sent to one
+    /// agent only.
+    async fn connect_to_address(
+        client: &RequestClient,
+        address: &str,
+    ) -> Result<Self, RequestError> {
+        let conn = client.connect(&RELAY_PROTOCOL, client.local_identity(), address).await?;
+        let handshake = async {
+            let (mut send, mut recv) = conn.open_stream().await?;
             send.write_u8(0).await.ok()?;
             recv.read_u8().await.ok()?;
             Some((send, recv))
         };
-        let (send, recv) = timeout(RELAY.wait, greeted)
+        let (send, recv) = timeout(RELAY_PROTOCOL.request_timeout, handshake)
             .await
             .ok()
             .flatten()
-            .ok_or(AskError::Answer("does not act"))?;
-        Ok(Self { send, recv, address: address.to_owned(), _line: line })
+            .ok_or(RequestError::InvalidResponse("not the active agent"))?;
+        Ok(Self { send, recv, address: address.to_owned(), _conn: conn })
     }
 
-    /// The address of the agent that acts.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Sends a request, and returns the stream of replies.
-    pub async fn ask(
+    /// Returns the raw stream of replies; the caller does the framing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream or the connection is closed.
+    pub async fn send_request(
         &mut self,
         request: &[u8],
     ) -> std::io::Result<impl AsyncRead + Unpin + use<'_>> {
@@ -94,10 +111,13 @@ impl Relay {
     }
 }
 
-/// Copies both ways until the node has hung up.
-pub(crate) async fn serve(conn: quinn::Connection, socket: &Path) -> std::io::Result<()> {
-    let (mut send, mut recv) = timeout(RELAY.wait, conn.accept_bi()).await??;
-    timeout(RELAY.wait, recv.read_u8()).await??;
+/// Copies bytes between the QUIC stream and the Unix socket until the node disconnects.
+pub(crate) async fn serve_connection(
+    conn: quinn::Connection,
+    socket: &Path,
+) -> std::io::Result<()> {
+    let (mut send, mut recv) = timeout(RELAY_PROTOCOL.request_timeout, conn.accept_bi()).await??;
+    timeout(RELAY_PROTOCOL.request_timeout, recv.read_u8()).await??;
     let mut local = UnixStream::connect(socket).await?;
     send.write_u8(0).await?;
     copy_bidirectional(&mut join(recv, send), &mut local).await.map(drop)

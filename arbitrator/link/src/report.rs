@@ -1,8 +1,8 @@
 //! Serves a member's report to a site of its tenant, for `tierce report`.
 //!
-//! The request is empty. The member's process builds the answer ([`Teller`]), which is opaque here.
-//! Sites may ask every member. An arbitrator may ask nobody, because it is often a third party's
-//! machine and must not see into the sites.
+//! The request is empty. A `ReportProvider` builds the response, which is opaque here. Sites may
+//! query every member. An arbitrator may query none, because it is often a third party's machine
+//! and must not see into the sites.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,54 +11,78 @@ use tokio::time::timeout;
 
 use crate::alpn::REPORT_ALPN;
 use crate::error::Refusal;
-use crate::exchange::{AskError, Asker, Protocol};
 use crate::identity::{Identity, Name, Role};
-use crate::limits::{MAX_REPORT_BYTES, REPORT_CONNECT, REPORT_TIMEOUT, VERDICT_TIMEOUT};
+use crate::limits::{MAX_REPORT_BYTES, REPORT_CONNECT_TIMEOUT, REPORT_TIMEOUT, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
+use crate::request_client::{ProtocolSpec, RequestClient, RequestError};
 
-pub(crate) const REPORT: Protocol = Protocol {
+pub(crate) const REPORT_PROTOCOL: ProtocolSpec = ProtocolSpec {
     alpn: REPORT_ALPN,
-    largest: MAX_REPORT_BYTES,
-    connect: REPORT_CONNECT,
-    wait: REPORT_TIMEOUT,
+    max_response_bytes: MAX_REPORT_BYTES,
+    connect_timeout: REPORT_CONNECT_TIMEOUT,
+    request_timeout: REPORT_TIMEOUT,
 };
 
-/// Makes the answer for the site that asks. It may take its time, and block.
-pub type Teller = Arc<dyn Fn(&Identity) -> Vec<u8> + Send + Sync>;
+/// Builds the report for the requesting site. It runs on a blocking thread, so it may do slow I/O.
+pub type ReportProvider = Arc<dyn Fn(&Identity) -> Vec<u8> + Send + Sync>;
 
-/// Asks the members of a tenant what they can tell.
 #[derive(Debug)]
-pub struct Reporter(Asker);
+pub struct ReportClient(RequestClient);
 
-impl Reporter {
-    /// `dir`: the folder of the certificate of the site that asks.
-    pub fn open(dir: &Path) -> Result<Self, PkiError> {
-        Asker::open(dir).map(Self)
+impl ReportClient {
+    /// `dir` must hold a site's credentials, because members refuse reports to arbitrators.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the credentials cannot be loaded.
+    pub fn from_pki_dir(dir: &Path) -> Result<Self, PkiError> {
+        RequestClient::from_pki_dir(dir).map(Self)
     }
 
-    /// Asks the member of that role and name at an address, `host:port`.
-    pub async fn ask(&self, role: Role, name: &Name, address: &str) -> Result<Vec<u8>, AskError> {
-        let tenant = self.0.identity().tenant.clone();
-        let whom = Identity { tenant, role, name: name.clone() };
-        self.0.ask(&REPORT, &whom, address, Vec::new).await
+    /// The server at `address` (`host:port`) must authenticate with this role and name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member is unreachable, either side refuses the connection, or the report is
+    /// late, incomplete or too large.
+    pub async fn fetch_report(
+        &self,
+        role: Role,
+        name: &Name,
+        address: &str,
+    ) -> Result<Vec<u8>, RequestError> {
+        let tenant = self.0.local_identity().tenant.clone();
+        let peer = Identity { tenant, role, name: name.clone() };
+        self.0.request(&REPORT_PROTOCOL, &peer, address, Vec::new).await
     }
 }
 
-/// Serves one connection of a site whose certificate the handshake has checked.
-pub(crate) async fn serve(conn: quinn::Connection, site: Identity, teller: Teller) {
-    let told = timeout(REPORT_TIMEOUT, tell(&conn, site, teller)).await;
-    if let Ok(Some(())) = told {
-        // The client closes when it has the answer.
+/// The caller must have authenticated the client as `site`.
+pub(crate) async fn serve_connection(
+    conn: quinn::Connection,
+    site: Identity,
+    provider: ReportProvider,
+) {
+    let sent = timeout(REPORT_TIMEOUT, send_report(&conn, site, provider)).await;
+    if let Ok(Some(())) = sent {
+        // Closing first could discard the response, so wait for the client to close.
         let _ = timeout(VERDICT_TIMEOUT, conn.closed()).await;
     }
-    conn.close(Refusal::Garbage.code(), b"a connection for a report carries one question");
+    conn.close(
+        Refusal::ProtocolViolation.close_code(),
+        b"a connection for a report carries one question",
+    );
 }
 
-async fn tell(conn: &quinn::Connection, site: Identity, teller: Teller) -> Option<()> {
+async fn send_report(
+    conn: &quinn::Connection,
+    site: Identity,
+    provider: ReportProvider,
+) -> Option<()> {
     let (mut send, mut recv) = conn.accept_bi().await.ok()?;
     recv.read_to_end(0).await.ok()?;
-    tracing::info!(%site, "asks for a report");
-    let answer = tokio::task::spawn_blocking(move || teller(&site)).await.ok()?;
-    send.write_all(&answer).await.ok()?;
+    tracing::info!(%site, "report requested");
+    let report = tokio::task::spawn_blocking(move || provider(&site)).await.ok()?;
+    send.write_all(&report).await.ok()?;
     send.finish().ok()
 }

@@ -28,76 +28,83 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::alpn::{JOIN_ALPN, LEASE_ALPN, RELAY_ALPN, REPORT_ALPN, REVOKED_ALPN, VERDICT_ALPN};
-use crate::budget::Budget;
-use crate::crypto::provider;
+use crate::alpn::{
+    CRL_EXCHANGE_ALPN, JOIN_ALPN, LEASE_ALPN, RELAY_ALPN, REPORT_ALPN, VERDICT_ALPN,
+};
+use crate::budget::TenantBudget;
+use crate::crypto::crypto_provider;
 use crate::error::{LinkError, Refusal};
 use crate::identity::{Identity, Tenant};
 use crate::limits::TenantQuota;
-use crate::pki::{CertInfo, Crl, Fingerprint, MemberDir, PkiError, identity_of};
-use crate::sync::{lock, read, write};
+use crate::pki::{CertInfo, Crl, Fingerprint, MemberCredentials, PkiError, parse_identity};
+use crate::sync::{lock, read_lock, write_lock};
 
 // --- one tenant -----------------------------------------------------------------------------
 
-/// What one tenant's handshakes need, made anew whenever its folder is read.
+/// Immutable; a reload replaces the whole value.
 #[derive(Debug)]
 pub(crate) struct TenantTls {
-    pub(crate) info: CertInfo,
-    pub(crate) dir: PathBuf,
+    pub(crate) local_cert: CertInfo,
+    pub(crate) pki_dir: PathBuf,
     pub(crate) quota: TenantQuota,
     /// Kept across reloads.
-    pub(crate) budget: Arc<Budget>,
+    pub(crate) budget: Arc<TenantBudget>,
     member_key: Arc<CertifiedKey>,
-    /// With the authority's certificate behind ours: a joiner knows only its fingerprint.
-    join_key: Arc<CertifiedKey>,
-    clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<WebPkiServerVerifier>,
+    /// Includes the CA certificate, because a joining client knows only its fingerprint.
+    key_with_ca_chain: Arc<CertifiedKey>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
     pub(crate) ca: CertificateDer<'static>,
     pub(crate) crl: Option<Crl>,
 }
 
 impl TenantTls {
     pub(crate) fn load(dir: &Path, quota: TenantQuota) -> Result<Self, PkiError> {
-        Self::load_with(dir, quota, Arc::new(Budget::new(&quota)))
+        Self::load_with_budget(dir, quota, Arc::new(TenantBudget::new(&quota)))
     }
 
-    /// The same tenant as its folder has it now.
+    /// Reads the credentials from disk again, and keeps the quota and the budget.
     pub(crate) fn reload(&self) -> Result<Self, PkiError> {
-        Self::load_with(&self.dir, self.quota, self.budget.clone())
+        Self::load_with_budget(&self.pki_dir, self.quota, self.budget.clone())
     }
 
-    fn load_with(dir: &Path, quota: TenantQuota, budget: Arc<Budget>) -> Result<Self, PkiError> {
-        let member = MemberDir::load(dir)?;
-        let damaged = |what: &'static str| PkiError::Damaged {
+    fn load_with_budget(
+        dir: &Path,
+        quota: TenantQuota,
+        budget: Arc<TenantBudget>,
+    ) -> Result<Self, PkiError> {
+        let member = MemberCredentials::load(dir)?;
+        let invalid_ca = |reason: &'static str| PkiError::InvalidFile {
             path: dir.join(crate::pki::CA_FILE),
-            what: what.into(),
+            reason: reason.into(),
         };
         let mut roots = RootCertStore::empty();
-        roots.add(member.ca.clone()).map_err(|_| damaged("not an authority's certificate"))?;
+        roots.add(member.ca.clone()).map_err(|_| invalid_ca("not an authority's certificate"))?;
         let roots = Arc::new(roots);
         let crls: Vec<_> = member.crl.iter().map(|crl| crl.der.clone()).collect();
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
-            .with_crls(crls.clone())
-            .only_check_end_entity_revocation()
-            .build()
-            .map_err(|_| damaged("unusable for checking clients"))?;
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider())
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), crypto_provider())
+                .with_crls(crls.clone())
+                .only_check_end_entity_revocation()
+                .build()
+                .map_err(|_| invalid_ca("unusable for checking clients"))?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, crypto_provider())
             .with_crls(crls)
             .only_check_end_entity_revocation()
             .build()
-            .map_err(|_| damaged("unusable for checking servers"))?;
+            .map_err(|_| invalid_ca("unusable for checking servers"))?;
         let mut chain = member.key.cert.clone();
         chain.push(member.ca.clone());
         let join_key = Arc::new(CertifiedKey::new(chain, member.key.key.clone()));
         Ok(Self {
-            info: member.info,
-            dir: dir.into(),
+            local_cert: member.info,
+            pki_dir: dir.into(),
             quota,
             budget,
             member_key: member.key,
-            join_key,
-            clients,
-            servers,
+            key_with_ca_chain: join_key,
+            client_verifier,
+            server_verifier,
             ca: member.ca,
             crl: member.crl,
         })
@@ -107,15 +114,16 @@ impl TenantTls {
         self.crl.as_ref().is_some_and(|crl| crl.revokes(info))
     }
 
-    /// Refuses what `webpki` lets pass: a certificate that is revoked by its member's name.
-    fn check_not_retired(&self, der: &[u8]) -> Result<(), TlsError> {
-        let retired =
+    /// `webpki` matches only serial numbers, so it misses revocations by member name.
+    fn ensure_not_revoked_by_name(&self, der: &[u8]) -> Result<(), TlsError> {
+        let is_revoked =
             self.crl.is_some() && CertInfo::from_der(der).is_some_and(|c| self.revokes(&c));
-        if retired { Err(CertificateError::Revoked.into()) } else { Ok(()) }
+        if is_revoked { Err(CertificateError::Revoked.into()) } else { Ok(()) }
     }
 }
 
-/// The tenants of a socket. Handshakes read it; adding and reloading write it.
+/// Shared with the TLS callbacks, so that tenants can change without rebuilding the server
+/// configuration.
 #[derive(Debug, Default)]
 pub(crate) struct TenantTable {
     tenants: RwLock<HashMap<Tenant, Arc<TenantTls>>>,
@@ -123,39 +131,39 @@ pub(crate) struct TenantTable {
 
 impl TenantTable {
     pub(crate) fn get(&self, tenant: &Tenant) -> Option<Arc<TenantTls>> {
-        read(&self.tenants).get(tenant).cloned()
+        read_lock(&self.tenants).get(tenant).cloned()
     }
 
     pub(crate) fn insert(&self, tls: Arc<TenantTls>) {
-        write(&self.tenants).insert(tls.info.identity.tenant.clone(), tls);
+        write_lock(&self.tenants).insert(tls.local_cert.identity.tenant.clone(), tls);
     }
 
     pub(crate) fn remove(&self, tenant: &Tenant) -> Option<Arc<TenantTls>> {
-        write(&self.tenants).remove(tenant)
+        write_lock(&self.tenants).remove(tenant)
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<TenantTls>> {
-        read(&self.tenants).values().cloned().collect()
+        read_lock(&self.tenants).values().cloned().collect()
     }
 }
 
 // --- server side ----------------------------------------------------------------------------
 
-/// The TLS side of accepting, for all tenants.
+/// One configuration serves all tenants. The auxiliary protocols are offered after `alpns`.
 pub(crate) fn server_config(
     table: &Arc<TenantTable>,
     alpns: &[Vec<u8>],
 ) -> Result<rustls::ServerConfig, LinkError> {
-    let verifier = TenantClients { table: table.clone() };
-    let mut config = rustls::ServerConfig::builder_with_provider(provider())
+    let verifier = TenantClientVerifier { table: table.clone() };
+    let mut config = rustls::ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| LinkError::Tls(e.to_string()))?
         .with_client_cert_verifier(Arc::new(verifier))
-        .with_cert_resolver(Arc::new(BySni { table: table.clone() }));
+        .with_cert_resolver(Arc::new(SniCertResolver { table: table.clone() }));
     config.alpn_protocols = alpns
         .iter()
         .cloned()
-        .chain([JOIN_ALPN, REVOKED_ALPN].map(Vec::from))
+        .chain([JOIN_ALPN, CRL_EXCHANGE_ALPN].map(Vec::from))
         .chain([VERDICT_ALPN, REPORT_ALPN, LEASE_ALPN, RELAY_ALPN].map(Vec::from))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -165,32 +173,32 @@ pub(crate) fn server_config(
 }
 
 #[derive(Debug)]
-struct BySni {
+struct SniCertResolver {
     table: Arc<TenantTable>,
 }
 
-impl ResolvesServerCert for BySni {
+impl ResolvesServerCert for SniCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let tls = self.table.get(&Tenant::from_sni(hello.server_name()?)?)?;
-        let joins = hello
+        let needs_ca_chain = hello
             .alpn()
-            .is_some_and(|mut offered| offered.any(|p| p == JOIN_ALPN || p == REVOKED_ALPN));
-        Some(if joins { tls.join_key.clone() } else { tls.member_key.clone() })
+            .is_some_and(|mut offered| offered.any(|p| p == JOIN_ALPN || p == CRL_EXCHANGE_ALPN));
+        Some(if needs_ca_chain { tls.key_with_ca_chain.clone() } else { tls.member_key.clone() })
     }
 }
 
 #[derive(Debug)]
-struct TenantClients {
+struct TenantClientVerifier {
     table: Arc<TenantTable>,
 }
 
-impl ClientCertVerifier for TenantClients {
+impl ClientCertVerifier for TenantClientVerifier {
     /// A joining member has no certificate yet; member protocols demand one after the handshake.
     fn client_auth_mandatory(&self) -> bool {
         false
     }
 
-    /// Empty: the list of authorities would tell a stranger who is here.
+    /// Empty, because a list of authorities would reveal the tenants to unauthenticated clients.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -201,11 +209,13 @@ impl ClientCertVerifier for TenantClients {
         _intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, TlsError> {
-        let identity = identity_of(end_entity).ok_or(CertificateError::BadEncoding)?;
+        let identity = parse_identity(end_entity).ok_or(CertificateError::BadEncoding)?;
         let tls = self.table.get(&identity.tenant).ok_or(CertificateError::UnknownIssuer)?;
-        let verified =
-            tls.clients.verify_client_cert(end_entity, &[], now).map_err(other_authority)?;
-        tls.check_not_retired(end_entity)?;
+        let verified = tls
+            .client_verifier
+            .verify_client_cert(end_entity, &[], now)
+            .map_err(map_bad_signature_to_unknown_issuer)?;
+        tls.ensure_not_revoked_by_name(end_entity)?;
         Ok(verified)
     }
 
@@ -215,7 +225,7 @@ impl ClientCertVerifier for TenantClients {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, TlsError> {
-        Err(no_tls12())
+        Err(tls12_unsupported_error())
     }
 
     fn verify_tls13_signature(
@@ -228,13 +238,13 @@ impl ClientCertVerifier for TenantClients {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
 /// All authorities of a tenant have the same name, so a certificate from another of them looks like
 /// a bad signature. This reports the real cause to both sides.
-fn other_authority(error: TlsError) -> TlsError {
+fn map_bad_signature_to_unknown_issuer(error: TlsError) -> TlsError {
     match error {
         TlsError::InvalidCertificate(CertificateError::BadSignature) => {
             CertificateError::UnknownIssuer.into()
@@ -243,8 +253,8 @@ fn other_authority(error: TlsError) -> TlsError {
     }
 }
 
-fn no_tls12() -> TlsError {
-    TlsError::General("TLS 1.2 is not spoken here".into())
+fn tls12_unsupported_error() -> TlsError {
+    TlsError::General("TLS 1.2 is not supported".into())
 }
 
 fn verify_signature(
@@ -252,22 +262,22 @@ fn verify_signature(
     cert: &CertificateDer<'_>,
     dss: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, TlsError> {
-    verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+    verify_tls13_signature(message, cert, dss, &crypto_provider().signature_verification_algorithms)
 }
 
 // --- client side ----------------------------------------------------------------------------
 
-/// Why our own check of the server failed. The dialler needs this, because quinn's error has only
-/// an alert number.
+/// Records why the local verification of the server failed. The dialler needs this, because quinn's
+/// error has only an alert number.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Verdict(Arc<Mutex<Option<Refusal>>>);
+pub(crate) struct VerifyFailureSlot(Arc<Mutex<Option<Refusal>>>);
 
-impl Verdict {
+impl VerifyFailureSlot {
     pub(crate) fn get(&self) -> Option<Refusal> {
         *lock(&self.0)
     }
 
-    fn note(&self, error: TlsError) -> TlsError {
+    fn record_error(&self, error: TlsError) -> TlsError {
         let refusal = match &error {
             TlsError::InvalidCertificate(e) => match e {
                 CertificateError::Expired
@@ -287,42 +297,45 @@ impl Verdict {
     }
 }
 
-/// How the server's chain is checked.
 #[derive(Debug)]
-pub(crate) enum Trust {
-    /// By the tenant's authority; and if a peer is named, it must be that one.
-    Tenant { tls: Arc<TenantTls>, peer: Option<Identity> },
-    /// By an authority of which only the fingerprint is known: it must be in the chain.
-    Pinned { tenant: Tenant, ca: Fingerprint },
+pub(crate) enum ServerTrust {
+    /// With `peer` set, the server must have exactly that identity; otherwise any member of the
+    /// tenant is accepted.
+    TenantCa { tls: Arc<TenantTls>, peer: Option<Identity> },
+    /// The server's chain must contain the CA certificate with this fingerprint. Revocation is not
+    /// checked.
+    PinnedCa { tenant: Tenant, ca: Fingerprint },
 }
 
-/// The TLS side of dialling.
+/// If server verification fails, the returned slot holds the reason after the handshake.
 pub(crate) fn client_config(
-    trust: Trust,
-    show: Option<&TenantTls>,
+    trust: ServerTrust,
+    client_credentials: Option<&TenantTls>,
     alpns: Vec<Vec<u8>>,
-) -> Result<(rustls::ClientConfig, Verdict), LinkError> {
-    let verdict = Verdict::default();
-    let verifier = PeerCheck { trust, verdict: verdict.clone() };
-    let builder = rustls::ClientConfig::builder_with_provider(provider())
+) -> Result<(rustls::ClientConfig, VerifyFailureSlot), LinkError> {
+    let failure = VerifyFailureSlot::default();
+    let verifier = ServerVerifier { trust, failure: failure.clone() };
+    let builder = rustls::ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| LinkError::Tls(e.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match show {
-        Some(tls) => builder.with_client_cert_resolver(Arc::new(Show(tls.member_key.clone()))),
+    let mut config = match client_credentials {
+        Some(tls) => {
+            builder.with_client_cert_resolver(Arc::new(FixedClientCert(tls.member_key.clone())))
+        }
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = alpns;
     config.resumption = rustls::client::Resumption::disabled();
     config.enable_early_data = false;
-    Ok((config, verdict))
+    Ok((config, failure))
 }
 
 #[derive(Debug)]
-struct Show(Arc<CertifiedKey>);
+struct FixedClientCert(Arc<CertifiedKey>);
 
-impl rustls::client::ResolvesClientCert for Show {
+impl rustls::client::ResolvesClientCert for FixedClientCert {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.clone())
     }
@@ -333,13 +346,13 @@ impl rustls::client::ResolvesClientCert for Show {
 }
 
 #[derive(Debug)]
-struct PeerCheck {
-    trust: Trust,
-    verdict: Verdict,
+struct ServerVerifier {
+    trust: ServerTrust,
+    failure: VerifyFailureSlot,
 }
 
-impl PeerCheck {
-    fn check(
+impl ServerVerifier {
+    fn verify_chain_and_identity(
         &self,
         end_entity: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
@@ -347,39 +360,45 @@ impl PeerCheck {
         now: UnixTime,
     ) -> Result<(), TlsError> {
         let (tenant, peer) = match &self.trust {
-            Trust::Tenant { tls, peer } => {
-                tls.servers.verify_server_cert(end_entity, &[], server_name, &[], now)?;
-                tls.check_not_retired(end_entity)?;
-                (&tls.info.identity.tenant, peer.as_ref())
+            ServerTrust::TenantCa { tls, peer } => {
+                tls.server_verifier.verify_server_cert(end_entity, &[], server_name, &[], now)?;
+                tls.ensure_not_revoked_by_name(end_entity)?;
+                (&tls.local_cert.identity.tenant, peer.as_ref())
             }
-            Trust::Pinned { tenant, ca } => {
-                pinned(*ca, chain)?.verify_server_cert(end_entity, &[], server_name, &[], now)?;
+            ServerTrust::PinnedCa { tenant, ca } => {
+                pinned_ca_verifier(*ca, chain)?.verify_server_cert(
+                    end_entity,
+                    &[],
+                    server_name,
+                    &[],
+                    now,
+                )?;
                 (tenant, None)
             }
         };
-        let shown = identity_of(end_entity).ok_or(CertificateError::BadEncoding)?;
-        if shown.tenant != *tenant || peer.is_some_and(|expected| *expected != shown) {
+        let presented = parse_identity(end_entity).ok_or(CertificateError::BadEncoding)?;
+        if presented.tenant != *tenant || peer.is_some_and(|expected| *expected != presented) {
             return Err(CertificateError::NotValidForName.into());
         }
         Ok(())
     }
 }
 
-/// A verifier that trusts the one certificate of the chain that has the fingerprint.
-fn pinned(
+/// Fails with `UnknownIssuer` if no certificate in `chain` has the fingerprint `ca`.
+fn pinned_ca_verifier(
     ca: Fingerprint,
     chain: &[CertificateDer<'_>],
 ) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
-    let found = chain.iter().find(|der| Fingerprint::of(der) == ca);
+    let found = chain.iter().find(|der| Fingerprint::compute(der) == ca);
     let root = found.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned();
     let mut roots = RootCertStore::empty();
     roots.add(root)?;
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider())
         .build()
         .map_err(|e| TlsError::General(e.to_string()))
 }
 
-impl ServerCertVerifier for PeerCheck {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -388,9 +407,9 @@ impl ServerCertVerifier for PeerCheck {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
-        self.check(end_entity, intermediates, server_name, now)
+        self.verify_chain_and_identity(end_entity, intermediates, server_name, now)
             .map(|()| ServerCertVerified::assertion())
-            .map_err(|e| self.verdict.note(other_authority(e)))
+            .map_err(|e| self.failure.record_error(map_bad_signature_to_unknown_issuer(e)))
     }
 
     fn verify_tls12_signature(
@@ -399,7 +418,7 @@ impl ServerCertVerifier for PeerCheck {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, TlsError> {
-        Err(no_tls12())
+        Err(tls12_unsupported_error())
     }
 
     fn verify_tls13_signature(
@@ -412,6 +431,6 @@ impl ServerCertVerifier for PeerCheck {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

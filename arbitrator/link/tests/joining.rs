@@ -1,47 +1,53 @@
-//! Join strings: they work once, in time, for the one who was invited, at the right authority.
+//! Tests joins and renewals. A join string works once, before it expires, for the invited identity,
+//! and only at the pinned authority.
 
 use std::time::Duration;
 
 use crate::common::*;
-use tierce_link::join::{JOIN_ALPN, fetch_crl, join, renew};
-use tierce_link::pki::{Fingerprint, InviteState, Revoke};
+use tierce_link::join::{JOIN_ALPN, fetch_crl, join, renew_certificate};
+use tierce_link::pki::{Fingerprint, InviteState, RevocationTarget};
 use tierce_link::{Ca, JoinError, JoinRefusal, JoinString, LinkEvent, Refusal, Role};
 use tokio::time::sleep;
 
-const TTL: Duration = Duration::from_mins(10);
+const INVITATION_TTL: Duration = Duration::from_mins(10);
 
-/// An arbitrator that serves its tenant's joins.
-fn serving(world: &World) -> Node {
-    let arb = world.arbitrator("arb");
-    arb.link.serve_joins(Ca::open(&world.ca_dir()).unwrap()).unwrap();
+fn start_join_server(fixture: &TenantFixture) -> TestMember {
+    let arb = fixture.start_arbitrator("arb");
+    arb.link.serve_joins(Ca::open(&fixture.ca_dir()).unwrap()).unwrap();
     arb
 }
 
-fn invite(world: &World, who: &str, at: &[String], ttl: Duration) -> JoinString {
-    let invitation = world.ca.invite(Role::Site, &name(who), at, ttl).unwrap();
-    // As an operator would carry it.
+fn create_join_string(
+    fixture: &TenantFixture,
+    site_name: &str,
+    addresses: &[String],
+    ttl: Duration,
+) -> JoinString {
+    let invitation =
+        fixture.ca.invite(Role::Site, &member_name(site_name), addresses, ttl).unwrap();
+    // Round-trip through the text form, which is what an operator copies.
     invitation.to_string().parse().unwrap()
 }
 
 #[tokio::test]
-async fn a_join_string_makes_a_member_once() {
-    let world = World::new("acme");
-    let mut arb = serving(&world);
-    let at = [arb.addr().to_string()];
-    let invitation = invite(&world, "north", &at, TTL);
-    let info = join(&invitation, &world.path("north")).await.unwrap();
+async fn join_succeeds_once_and_replay_is_refused() {
+    let fixture = TenantFixture::new("acme");
+    let mut arb = start_join_server(&fixture);
+    let addresses = [arb.addr().to_string()];
+    let invitation = create_join_string(&fixture, "north", &addresses, INVITATION_TTL);
+    let info = join(&invitation, &fixture.member_dir("north")).await.unwrap();
     assert_eq!(info.identity, invitation.identity);
-    let mut site = Node::start(&world.path("north"), fast());
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
-    arb.until_up(&site.id).await;
+    let mut site = TestMember::start(&fixture.member_dir("north"), test_settings());
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
+    arb.wait_for_up(&site.identity).await;
 
-    let replayed = join(&invitation, &world.path("thief")).await.unwrap_err();
-    assert!(matches!(replayed, JoinError::Refused(JoinRefusal::Used)), "{replayed}");
-    assert!(!world.path("thief").join("cert.pem").exists());
-    let occupied = join(&invitation, &world.path("north")).await.unwrap_err();
-    assert!(matches!(occupied, JoinError::Occupied(_)), "{occupied}");
-    let listing = world.ca.list().unwrap();
+    let replayed = join(&invitation, &fixture.member_dir("thief")).await.unwrap_err();
+    assert!(matches!(replayed, JoinError::Refused(JoinRefusal::AlreadyUsed)), "{replayed}");
+    assert!(!fixture.member_dir("thief").join("cert.pem").exists());
+    let occupied = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
+    assert!(matches!(occupied, JoinError::AlreadyJoined(_)), "{occupied}");
+    let listing = fixture.ca.inventory().unwrap();
     assert_eq!(listing.invites.len(), 1);
     assert_eq!(listing.invites[0].state, InviteState::Used);
     assert_eq!(arb.link.counters().joins_granted, 1);
@@ -49,12 +55,18 @@ async fn a_join_string_makes_a_member_once() {
 }
 
 #[tokio::test]
-async fn a_join_survives_a_connection_that_dies_after_its_handshake() {
+async fn join_retries_when_connection_dies_after_handshake() {
     const LONG_HEADER: u8 = 0x80; // RFC 9000, section 17.2
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let (relay, server) = (tokio::net::UdpSocket::bind(loopback()).await.unwrap(), arb.addr());
-    let invitation = invite(&world, "north", &[relay.local_addr().unwrap().to_string()], TTL);
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let (relay, server) =
+        (tokio::net::UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap(), arb.addr());
+    let invitation = create_join_string(
+        &fixture,
+        "north",
+        &[relay.local_addr().unwrap().to_string()],
+        INVITATION_TTL,
+    );
     tokio::spawn(async move {
         let (mut buffer, mut clients, mut handshake_sent) = (vec![0; 65_536], Vec::new(), false);
         while let Ok((len, source)) = relay.recv_from(&mut buffer).await {
@@ -71,161 +83,186 @@ async fn a_join_survives_a_connection_that_dies_after_its_handshake() {
             }
         }
     });
-    join(&invitation, &world.path("north")).await.unwrap();
+    join(&invitation, &fixture.member_dir("north")).await.unwrap();
 }
 
 #[tokio::test]
-async fn of_many_who_use_one_string_at_once_one_becomes_a_member() {
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let invitation = invite(&world, "north", &[arb.addr().to_string()], TTL);
-    let mut tries = tokio::task::JoinSet::new();
+async fn concurrent_joins_with_one_string_issue_one_certificate() {
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let invitation =
+        create_join_string(&fixture, "north", &[arb.addr().to_string()], INVITATION_TTL);
+    let mut attempts = tokio::task::JoinSet::new();
     for i in 0..6 {
-        let (invitation, dir) = (invitation.clone(), world.path(&format!("try-{i}")));
-        tries.spawn(async move { join(&invitation, &dir).await });
+        let (invitation, dir) = (invitation.clone(), fixture.member_dir(&format!("try-{i}")));
+        attempts.spawn(async move { join(&invitation, &dir).await });
     }
-    let results = tries.join_all().await;
+    let results = attempts.join_all().await;
     assert_eq!(results.iter().filter(|r| r.is_ok()).count(), 1, "{results:?}");
-    let issued = world.ca.list().unwrap().certificates;
-    assert_eq!(issued.iter().filter(|c| c.identity.name == name("north")).count(), 1);
+    let issued = fixture.ca.inventory().unwrap().certificates;
+    assert_eq!(issued.iter().filter(|c| c.identity.name == member_name("north")).count(), 1);
 }
 
 #[tokio::test]
-async fn an_expired_string_is_refused_by_the_authority() {
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let invitation = invite(&world, "north", &[arb.addr().to_string()], Duration::from_secs(1));
+async fn expired_join_string_is_refused() {
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let invitation =
+        create_join_string(&fixture, "north", &[arb.addr().to_string()], Duration::from_secs(1));
     sleep(Duration::from_millis(2_100)).await;
-    let error = join(&invitation, &world.path("north")).await.unwrap_err();
+    let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused(JoinRefusal::Expired)), "{error}");
-    assert_eq!(world.ca.list().unwrap().invites[0].state, InviteState::Expired);
+    assert_eq!(fixture.ca.inventory().unwrap().invites[0].state, InviteState::Expired);
 }
 
 #[tokio::test]
-async fn the_secret_is_not_sent_to_another_authority() {
-    let (world, other) = (World::new("acme"), World::new("acme"));
-    let arb = serving(&other);
-    let invitation = invite(&world, "north", &[arb.addr().to_string()], TTL);
-    let error = join(&invitation, &world.path("north")).await.unwrap_err();
+async fn secret_is_not_sent_to_wrong_authority() {
+    let (fixture, other) = (TenantFixture::new("acme"), TenantFixture::new("acme"));
+    let arb = start_join_server(&other);
+    let invitation =
+        create_join_string(&fixture, "north", &[arb.addr().to_string()], INVITATION_TTL);
+    let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
     assert!(matches!(error, JoinError::WrongCa { .. }), "{error}");
-    let mut forged = invite(&other, "north", &[arb.addr().to_string()], TTL);
-    forged.ca = Fingerprint([1; 32]);
-    let error = join(&forged, &world.path("north")).await.unwrap_err();
+    let mut forged = create_join_string(&other, "north", &[arb.addr().to_string()], INVITATION_TTL);
+    forged.ca_fingerprint = Fingerprint([1; 32]);
+    let error = join(&forged, &fixture.member_dir("north")).await.unwrap_err();
     assert!(matches!(error, JoinError::WrongCa { .. }), "{error}");
     assert_eq!(arb.link.counters().joins_refused, 0, "no request was ever made");
 }
 
 #[tokio::test]
-async fn a_string_serves_only_the_one_who_was_invited_and_only_if_it_is_genuine() {
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let invitation = invite(&world, "north", &[arb.addr().to_string()], TTL);
+async fn join_with_wrong_name_or_unknown_secret_is_refused() {
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let invitation =
+        create_join_string(&fixture, "north", &[arb.addr().to_string()], INVITATION_TTL);
     let mut renamed = invitation.clone();
-    renamed.identity.name = name("south");
-    let error = join(&renamed, &world.path("south")).await.unwrap_err();
+    renamed.identity.name = member_name("south");
+    let error = join(&renamed, &fixture.member_dir("south")).await.unwrap_err();
     assert!(
         matches!(&error, JoinError::Refused(JoinRefusal::WrongName { invited })
-            if invited.name == name("north")),
+            if invited.name == member_name("north")),
         "{error}"
     );
-    // The same authority, a secret that it never gave.
-    let elsewhere = World::new("acme");
-    let mut invented = invite(&elsewhere, "north", &[arb.addr().to_string()], TTL);
-    invented.ca = invitation.ca;
-    let error = join(&invented, &world.path("north")).await.unwrap_err();
+    // Pin the right authority, but present a secret that it never issued.
+    let elsewhere = TenantFixture::new("acme");
+    let mut invented =
+        create_join_string(&elsewhere, "north", &[arb.addr().to_string()], INVITATION_TTL);
+    invented.ca_fingerprint = invitation.ca_fingerprint;
+    let error = join(&invented, &fixture.member_dir("north")).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused(JoinRefusal::UnknownSecret)), "{error}");
-    // Neither has spent the invitation.
-    join(&invitation, &world.path("north")).await.unwrap();
+    // The failed attempts must not have consumed the invitation.
+    join(&invitation, &fixture.member_dir("north")).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_address_where_nobody_serves_joins_is_named_and_the_next_is_tried() {
-    let world = World::new("acme");
-    let idle = Node::start(&world.member(Role::Site, "idle"), fast());
-    let invitation = invite(&world, "north", &[idle.addr().to_string()], TTL);
-    let error = join(&invitation, &world.path("north")).await.unwrap_err();
-    assert!(matches!(error, JoinError::Link { refusal: Refusal::JoinNotServed, .. }), "{error}");
-    let arb = serving(&world);
-    let at = [idle.addr().to_string(), arb.addr().to_string()];
-    let invitation = invite(&world, "north", &at, TTL);
-    join(&invitation, &world.path("north")).await.unwrap();
+async fn join_skips_address_that_does_not_serve_joins() {
+    let fixture = TenantFixture::new("acme");
+    let idle = TestMember::start(&fixture.issue_credentials(Role::Site, "idle"), test_settings());
+    let invitation =
+        create_join_string(&fixture, "north", &[idle.addr().to_string()], INVITATION_TTL);
+    let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
+    assert!(
+        matches!(error, JoinError::HandshakeRefused { refusal: Refusal::JoinNotServed, .. }),
+        "{error}"
+    );
+    let arb = start_join_server(&fixture);
+    let addresses = [idle.addr().to_string(), arb.addr().to_string()];
+    let invitation = create_join_string(&fixture, "north", &addresses, INVITATION_TTL);
+    join(&invitation, &fixture.member_dir("north")).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_member_renews_over_the_network_while_it_runs() {
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let at = [arb.addr().to_string()];
-    let mut site = world.site("north");
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
-    let before = site.link.tenants()[0].clone();
-    let after = site.link.renew_tenant(&world.tenant, &at).await.unwrap();
+async fn renewal_keeps_existing_connection_open() {
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let addresses = [arb.addr().to_string()];
+    let mut site = fixture.start_site("north");
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
+    let before = site.link.local_certificates()[0].clone();
+    let after = site.link.renew_certificate(&fixture.tenant, &addresses).await.unwrap();
     assert_eq!(after.identity, before.identity);
     assert_ne!(after.serial, before.serial);
-    assert_eq!(site.link.tenants()[0].serial, after.serial);
+    assert_eq!(site.link.local_certificates()[0].serial, after.serial);
     sleep(Duration::from_millis(300)).await;
-    assert!(!site.drain().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
-    // The new pair works for a new connection.
-    site.link.remove_peer(&world.tenant, &arb.id.name);
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
+    assert!(!site.drain_events().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
+    // Reconnect to prove that the new key and certificate work.
+    site.link.remove_peer(&fixture.tenant, &arb.identity.name);
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
 }
 
 #[tokio::test]
-async fn a_revoked_member_cannot_renew_and_others_fetch_the_list() {
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let at = [arb.addr().to_string()];
-    let (bad, good) = (world.member(Role::Site, "bad"), world.member(Role::Site, "good"));
-    assert!(!fetch_crl(&good, &at).await.unwrap(), "nothing is revoked yet");
-    world.ca.revoke(&Revoke::Member(name("bad"))).unwrap();
-    // The server has not loaded the list, but its authority remembers.
-    let error = renew(&bad, &at).await.unwrap_err();
+async fn revoked_member_cannot_renew_and_others_fetch_crl() {
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let addresses = [arb.addr().to_string()];
+    let (bad, good) = (
+        fixture.issue_credentials(Role::Site, "bad"),
+        fixture.issue_credentials(Role::Site, "good"),
+    );
+    assert!(!fetch_crl(&good, &addresses).await.unwrap(), "nothing is revoked yet");
+    fixture.ca.revoke(&RevocationTarget::Member(member_name("bad"))).unwrap();
+    // The server has not loaded the CRL, but the authority's ledger has the revocation.
+    let error = renew_certificate(&bad, &addresses).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused(JoinRefusal::Revoked)), "{error}");
-    assert!(fetch_crl(&good, &at).await.unwrap());
-    assert!(!fetch_crl(&good, &at).await.unwrap(), "it has the newest");
-    // A list from before a later revocation does not come back.
+    assert!(fetch_crl(&good, &addresses).await.unwrap());
+    assert!(!fetch_crl(&good, &addresses).await.unwrap(), "the CRL is already current");
+    // A renewal must not roll the member's CRL back.
     let older = std::fs::read(good.join("crl.pem")).unwrap();
-    world.member(Role::Site, "worse");
-    world.ca.revoke(&Revoke::Member(name("worse"))).unwrap();
-    assert!(fetch_crl(&good, &at).await.unwrap());
+    fixture.issue_credentials(Role::Site, "worse");
+    fixture.ca.revoke(&RevocationTarget::Member(member_name("worse"))).unwrap();
+    assert!(fetch_crl(&good, &addresses).await.unwrap());
     let newer = std::fs::read(good.join("crl.pem")).unwrap();
     assert_ne!(older, newer);
-    renew(&good, &at).await.unwrap();
+    renew_certificate(&good, &addresses).await.unwrap();
     assert_eq!(std::fs::read(good.join("crl.pem")).unwrap(), newer);
 }
 
 #[tokio::test]
-async fn nobody_at_the_address_is_said_with_what_was_tried() {
-    let world = World::new("acme");
-    let silent = tokio::net::UdpSocket::bind(loopback()).await.unwrap();
-    let at = [silent.local_addr().unwrap().to_string()];
-    let invitation = invite(&world, "north", &at, TTL);
-    let error = join(&invitation, &world.path("north")).await.unwrap_err();
+async fn unreachable_error_lists_attempted_address() {
+    let fixture = TenantFixture::new("acme");
+    let silent = tokio::net::UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap();
+    let addresses = [silent.local_addr().unwrap().to_string()];
+    let invitation = create_join_string(&fixture, "north", &addresses, INVITATION_TTL);
+    let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
     match error {
-        JoinError::Unreachable { tried } => assert!(tried.contains(&at[0]), "{tried}"),
+        JoinError::Unreachable { failed_attempts } => {
+            assert!(failed_attempts.contains(&addresses[0]), "{failed_attempts}")
+        }
         other => panic!("{other}"),
     }
 }
 
 #[tokio::test]
-async fn who_says_nothing_keeps_nobody_from_joining_or_renewing() {
-    let world = World::new("acme");
-    let arb = serving(&world);
-    let at = [arb.addr().to_string()];
-    let member = world.member(Role::Site, "south");
+async fn idle_connections_do_not_block_joins_or_renewals() {
+    let fixture = TenantFixture::new("acme");
+    let arb = start_join_server(&fixture);
+    let addresses = [arb.addr().to_string()];
+    let member = fixture.issue_credentials(Role::Site, "south");
     let mut silent = Vec::new();
-    for shows in [None, Some(member.as_path())] {
+    for client_cert_dir in [None, Some(member.as_path())] {
         for _ in 0..20 {
-            let (endpoint, conn) =
-                stranger(arb.addr(), &world.tenant.sni(), &member, shows, JOIN_ALPN).await;
+            let (endpoint, conn) = connect_raw_client(
+                arb.addr(),
+                &fixture.tenant.sni(),
+                &member,
+                client_cert_dir,
+                JOIN_ALPN,
+            )
+            .await;
             silent.push((endpoint, conn.unwrap()));
         }
     }
-    let began = std::time::Instant::now();
-    join(&invite(&world, "north", &at, TTL), &world.path("north")).await.unwrap();
-    renew(&member, &at).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    let started_at = std::time::Instant::now();
+    join(
+        &create_join_string(&fixture, "north", &addresses, INVITATION_TTL),
+        &fixture.member_dir("north"),
+    )
+    .await
+    .unwrap();
+    renew_certificate(&member, &addresses).await.unwrap();
+    assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
     assert!(silent.iter().all(|(_, conn)| conn.close_reason().is_none()));
 }

@@ -1,40 +1,46 @@
-//! Nodes of a site ask the one whose agent acts for it, and nobody else may.
+//! Tests that only the nodes of a site can query its active agent for leases.
 
 use std::sync::Arc;
 
 use crate::common::*;
 use tierce_link::Role;
-use tierce_link::lease::Follower;
+use tierce_link::lease::LeaseClient;
 
 #[tokio::test]
-async fn only_machines_with_the_sites_own_certificate_are_told_of_its_leases() {
-    let world = World::new("acme");
-    let dir = world.member(Role::Site, "rome");
-    let rome = Node::start(&dir, fast());
-    rome.link.lease_to_nodes(Arc::new(|question| [question, b"!".as_slice()].concat()));
-    let free = std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap();
-    let addresses = vec![free.to_string(), rome.addr().to_string()];
+async fn lease_queries_require_the_sites_own_certificate() {
+    let fixture = TenantFixture::new("acme");
+    let dir = fixture.issue_credentials(Role::Site, "rome");
+    let rome = TestMember::start(&dir, test_settings());
+    rome.link.serve_lease_queries(Arc::new(|request| [request, b"!".as_slice()].concat()));
+    let unused_addr =
+        std::net::UdpSocket::bind(ephemeral_loopback_addr()).unwrap().local_addr().unwrap();
+    let addresses = vec![unused_addr.to_string(), rome.addr().to_string()];
 
-    let mut node = Follower::open(&dir, addresses.clone()).unwrap();
+    let mut node = LeaseClient::new(&dir, addresses.clone()).unwrap();
     assert!(
-        node.ask(b"a").await.unwrap_err().to_string().contains(&free.to_string()),
-        "nobody is there"
+        node.query(b"a").await.unwrap_err().to_string().contains(&unused_addr.to_string()),
+        "the error must name the unreachable address"
     );
-    for question in [&b"b"[..], b"c"] {
-        assert_eq!(node.ask(question).await.unwrap(), [question, b"!"].concat());
+    for request in [&b"b"[..], b"c"] {
+        assert_eq!(node.query(request).await.unwrap(), [request, b"!"].concat());
     }
-    // An idle connection stays.
-    tokio::time::sleep(fast().idle_timeout * 2).await;
-    assert_eq!(node.ask(b"d").await.unwrap(), b"d!");
+    // Keep-alives must hold the connection open beyond the idle timeout.
+    tokio::time::sleep(test_settings().idle_timeout * 2).await;
+    assert_eq!(node.query(b"d").await.unwrap(), b"d!");
 
     for (role, name) in [(Role::Site, "paris"), (Role::Arbitrator, "zurich")] {
-        let dir = world.member(role, name);
-        let mut other = Follower::open(&dir, vec![rome.addr().to_string()]).unwrap();
-        let why = other.ask(b"until when?").await.unwrap_err().to_string();
-        assert!(why.contains("name-mismatch"), "{why}");
+        let dir = fixture.issue_credentials(role, name);
+        let mut other = LeaseClient::new(&dir, vec![rome.addr().to_string()]).unwrap();
+        let error = other.query(b"until when?").await.unwrap_err().to_string();
+        assert!(error.contains("name-mismatch"), "{error}");
     }
-    let others = World::new("acme");
-    let mut stranger =
-        Follower::open(&others.member(Role::Site, "rome"), vec![rome.addr().to_string()]).unwrap();
-    assert!(stranger.ask(b"until when?").await.unwrap_err().to_string().contains("wrong-ca"));
+    let foreign_ca = TenantFixture::new("acme");
+    let mut foreign_client = LeaseClient::new(
+        &foreign_ca.issue_credentials(Role::Site, "rome"),
+        vec![rome.addr().to_string()],
+    )
+    .unwrap();
+    assert!(
+        foreign_client.query(b"until when?").await.unwrap_err().to_string().contains("wrong-ca")
+    );
 }

@@ -1,5 +1,5 @@
-//! Links between real members over loopback: who is let in, what arrives,
-//! and who cannot disturb it.
+//! Integration tests of links over loopback: authentication, delivery, and isolation from hostile
+//! peers.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod common;

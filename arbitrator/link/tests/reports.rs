@@ -1,118 +1,154 @@
-//! A site asks the members of its tenant what they can tell.
+//! Tests access to reports and to the control relay, including on standby nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::*;
-use tierce_link::report::{Reporter, Teller};
+use tierce_link::report::{ReportClient, ReportProvider};
 use tierce_link::{Link, LinkEvent, Role};
 
-/// Long enough for a connection to be idle meanwhile, and long.
-fn teller(text: &'static str) -> Teller {
+/// The delay exceeds the idle timeout, and the 3 MiB response exceeds the flow control window.
+fn slow_report_provider(text: &'static str) -> ReportProvider {
     Arc::new(move |site| {
         std::thread::sleep(Duration::from_millis(1_500));
-        let mut answer = format!("{text} to {}: ", site.name).into_bytes();
-        answer.resize(3 << 20, b'.');
-        answer
+        let mut report = format!("{text} to {}: ", site.name).into_bytes();
+        report.resize(3 << 20, b'.');
+        report
     })
 }
 
 #[tokio::test]
-async fn a_site_hears_every_member_of_its_tenant_and_an_arbitrator_hears_nobody() {
-    let world = World::new("acme");
-    let (rome, zurich) = (world.site("rome"), world.arbitrator("zurich"));
-    let paris = Reporter::open(&world.member(Role::Site, "paris")).unwrap();
-    let at = |node: &Node| node.addr().to_string();
-    let ask = async |role, who: &str, at: String| paris.ask(role, &name(who), &at).await;
+async fn only_sites_of_the_tenant_can_fetch_reports() {
+    let fixture = TenantFixture::new("acme");
+    let (rome, zurich) = (fixture.start_site("rome"), fixture.start_arbitrator("zurich"));
+    let paris =
+        ReportClient::from_pki_dir(&fixture.issue_credentials(Role::Site, "paris")).unwrap();
+    let address = |node: &TestMember| node.addr().to_string();
+    let fetch = async |role, peer_name: &str, address: String| {
+        paris.fetch_report(role, &member_name(peer_name), &address).await
+    };
 
-    // Nobody has said yet what is to be told.
-    let why = ask(Role::Site, "rome", at(&rome)).await.unwrap_err().to_string();
-    assert!(why.contains("no-common-version"), "{why}");
-    rome.link.tell_reports(teller("rome"));
-    zurich.link.tell_reports(teller("zurich"));
-    for (role, who, node) in [(Role::Site, "rome", &rome), (Role::Arbitrator, "zurich", &zurich)] {
-        let told = ask(role, who, at(node)).await.unwrap();
-        assert!(told.starts_with(format!("{who} to paris: ").as_bytes()));
-        assert_eq!(told.len(), 3 << 20);
+    // No report provider is registered yet.
+    let error = fetch(Role::Site, "rome", address(&rome)).await.unwrap_err().to_string();
+    assert!(error.contains("no-common-version"), "{error}");
+    rome.link.serve_reports(slow_report_provider("rome"));
+    zurich.link.serve_reports(slow_report_provider("zurich"));
+    for (role, peer_name, node) in
+        [(Role::Site, "rome", &rome), (Role::Arbitrator, "zurich", &zurich)]
+    {
+        let report = fetch(role, peer_name, address(node)).await.unwrap();
+        assert!(report.starts_with(format!("{peer_name} to paris: ").as_bytes()));
+        assert_eq!(report.len(), 3 << 20);
     }
-    let why = ask(Role::Site, "bern", at(&rome)).await.unwrap_err().to_string();
-    assert!(why.contains("name-mismatch"), "{why}");
+    let error = fetch(Role::Site, "bern", address(&rome)).await.unwrap_err().to_string();
+    assert!(error.contains("name-mismatch"), "{error}");
 
-    let third = Reporter::open(&world.path("zurich")).unwrap();
-    let why = third.ask(Role::Site, &name("rome"), &at(&rome)).await.unwrap_err().to_string();
-    assert!(why.contains("name-mismatch"), "{why}");
-    let stranger = World::new("acme");
-    let stranger = Reporter::open(&stranger.member(Role::Site, "paris")).unwrap();
-    let why = stranger.ask(Role::Site, &name("rome"), &at(&rome)).await.unwrap_err().to_string();
-    assert!(why.contains("wrong-ca"), "{why}");
+    let arbitrator_client = ReportClient::from_pki_dir(&fixture.member_dir("zurich")).unwrap();
+    let error = arbitrator_client
+        .fetch_report(Role::Site, &member_name("rome"), &address(&rome))
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("name-mismatch"), "{error}");
+    let foreign = TenantFixture::new("acme");
+    let foreign =
+        ReportClient::from_pki_dir(&foreign.issue_credentials(Role::Site, "paris")).unwrap();
+    let error = foreign
+        .fetch_report(Role::Site, &member_name("rome"), &address(&rome))
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("wrong-ca"), "{error}");
 }
 
-/// A site has two nodes: one stands by, the other acts. Whoever dials both finds the second, and
-/// may ask the first.
+/// A peer that dials both nodes of a site must connect to the active one.
 #[tokio::test]
-async fn a_node_that_stands_by_tells_its_part_and_is_no_member() {
-    let world = World::new("acme");
-    let dir = world.member(Role::Site, "rome");
-    let standing_by = Link::stand_by(loopback(), &dir, teller("n2")).unwrap();
-    let idle = standing_by.local_addr().unwrap();
-    let mut paris = world.site("paris");
-    let rome = world.id(Role::Site, "rome");
-    // The first address answers first, and must not win.
-    let acts = std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap();
-    paris.dial(&rome, &[idle, acts]);
+async fn standby_node_serves_reports_but_refuses_member_connections() {
+    let fixture = TenantFixture::new("acme");
+    let dir = fixture.issue_credentials(Role::Site, "rome");
+    let standby_link =
+        Link::bind_standby(ephemeral_loopback_addr(), &dir, slow_report_provider("n2")).unwrap();
+    let standby = standby_link.local_addr().unwrap();
+    let mut paris = fixture.start_site("paris");
+    let rome = fixture.identity(Role::Site, "rome");
+    // The standby node responds first, but must not win the dial race.
+    let active_addr =
+        std::net::UdpSocket::bind(ephemeral_loopback_addr()).unwrap().local_addr().unwrap();
+    paris.dial(&rome, &[standby, active_addr]);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(paris.link.peers().is_empty());
-    let acting = Node::start_at(&dir, fast(), acts);
-    let up = paris.until("Up", |e| match e {
+    assert!(paris.link.connected_peers().is_empty());
+    let active = TestMember::start_at(&dir, test_settings(), active_addr);
+    let up = paris.wait_for_event("Up", |e| match e {
         LinkEvent::Up { remote, .. } => Some(remote),
         LinkEvent::Refused { reason, .. } => panic!("refused: {reason}"),
         _ => None,
     });
-    assert_eq!(up.await, acts);
+    assert_eq!(up.await, active_addr);
 
-    // Also the site itself asks its other nodes.
-    let reporter = Reporter::open(&dir).unwrap();
-    let told = reporter.ask(Role::Site, &name("rome"), &idle.to_string()).await.unwrap();
-    assert!(told.starts_with(b"n2 to rome: "));
-    drop((acting, standing_by));
+    // A site may also fetch reports from its own nodes.
+    let reporter = ReportClient::from_pki_dir(&dir).unwrap();
+    let report = reporter
+        .fetch_report(Role::Site, &member_name("rome"), &standby.to_string())
+        .await
+        .unwrap();
+    assert!(report.starts_with(b"n2 to rome: "));
+    drop((active, standby_link));
 }
 
 #[tokio::test]
-async fn only_a_node_of_the_same_site_reaches_the_control_socket_of_the_agent_that_acts() {
-    use tierce_link::relay::Relay;
+async fn relay_connects_only_same_site_nodes_to_active_agent() {
+    use tierce_link::relay::RelayConnection;
     use tokio::io::AsyncReadExt as _;
 
-    let world = World::new("acme");
-    let (rome, socket) = (world.site("rome"), world.path("control"));
+    let fixture = TenantFixture::new("acme");
+    let (rome, socket) = (fixture.start_site("rome"), fixture.member_dir("control"));
     let echo = tokio::net::UnixListener::bind(&socket).unwrap();
     tokio::spawn(async move {
         let (mut from, mut to) = echo.accept().await.unwrap().0.into_split();
         tokio::io::copy(&mut from, &mut to).await
     });
-    rome.link.relay_to(&socket);
-    let idle = Link::stand_by(loopback(), &world.path("rome"), teller("n2")).unwrap();
-    let at = [idle.local_addr().unwrap().to_string(), rome.addr().to_string()];
-    assert!(Relay::open(&world.path("rome"), &at[..1]).await.is_err());
-    assert!(Relay::open(&world.member(Role::Site, "paris"), &at).await.is_err());
-    let mut relay = Relay::open(&world.path("rome"), &at).await.unwrap();
-    assert_eq!(relay.ask(b"?").await.unwrap().read_u8().await.unwrap(), b'?');
+    rome.link.serve_control_relay(&socket);
+    let standby = Link::bind_standby(
+        ephemeral_loopback_addr(),
+        &fixture.member_dir("rome"),
+        slow_report_provider("n2"),
+    )
+    .unwrap();
+    let addresses = [standby.local_addr().unwrap().to_string(), rome.addr().to_string()];
+    assert!(RelayConnection::connect(&fixture.member_dir("rome"), &addresses[..1]).await.is_err());
+    assert!(
+        RelayConnection::connect(&fixture.issue_credentials(Role::Site, "paris"), &addresses)
+            .await
+            .is_err()
+    );
+    let mut relay =
+        RelayConnection::connect(&fixture.member_dir("rome"), &addresses).await.unwrap();
+    assert_eq!(relay.send_request(b"?").await.unwrap().read_u8().await.unwrap(), b'?');
 }
 
 #[tokio::test]
-async fn a_removed_site_gets_no_report_verdict_or_certificate_until_it_is_back() {
-    let world = World::new("acme");
-    let (zurich, paris) = (world.arbitrator("zurich"), world.site("paris"));
-    zurich.link.tell_reports(Arc::new(|_| Vec::new()));
-    zurich.link.serve_joins(tierce_link::Ca::open(&world.path("ca")).unwrap()).unwrap();
-    let (dir, at) = (world.path("paris"), vec![zurich.addr().to_string()]);
-    for (removed, served) in [(vec![name("paris")], false), (vec![name("rome")], true)] {
-        zurich.link.set_removed(&world.tenant, removed);
-        let report =
-            Reporter::open(&dir).unwrap().ask(Role::Arbitrator, &name("zurich"), &at[0]).await;
-        let arbiter = tierce_link::verdict::Arbiter::open(&dir, name("zurich"), at.clone());
-        let verdict = arbiter.unwrap().ask("1.8", || true).await;
-        let renewal = paris.link.renew_tenant(&world.tenant, &at).await;
+async fn removed_site_gets_no_report_verdict_or_renewal_until_readmitted() {
+    let fixture = TenantFixture::new("acme");
+    let (zurich, paris) = (fixture.start_arbitrator("zurich"), fixture.start_site("paris"));
+    zurich.link.serve_reports(Arc::new(|_| Vec::new()));
+    zurich.link.serve_joins(tierce_link::Ca::open(&fixture.member_dir("ca")).unwrap()).unwrap();
+    let (dir, addresses) = (fixture.member_dir("paris"), vec![zurich.addr().to_string()]);
+    for (removed, served) in
+        [(vec![member_name("paris")], false), (vec![member_name("rome")], true)]
+    {
+        zurich.link.set_removed_members(&fixture.tenant, removed);
+        let report = ReportClient::from_pki_dir(&dir)
+            .unwrap()
+            .fetch_report(Role::Arbitrator, &member_name("zurich"), &addresses[0])
+            .await;
+        let verdict_client = tierce_link::verdict::VerdictClient::new(
+            &dir,
+            member_name("zurich"),
+            addresses.clone(),
+        );
+        let verdict = verdict_client.unwrap().request_verdict("1.8", || true).await;
+        let renewal = paris.link.renew_certificate(&fixture.tenant, &addresses).await;
         assert_eq!([report.is_ok(), verdict.is_ok(), renewal.is_ok()], [served; 3]);
-        paris.link.update_revocations(&world.tenant, &at).await.unwrap();
+        paris.link.update_revocations(&fixture.tenant, &addresses).await.unwrap();
     }
 }

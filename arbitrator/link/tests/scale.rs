@@ -1,4 +1,5 @@
-//! What 2,000 connections cost an arbitrator. Not part of every run: it takes minutes and measures.
+//! Measures an arbitrator's memory and CPU use with 2,000 connections. Ignored by default, because
+//! it takes minutes.
 //!
 //! `cargo nextest run --release -p tierce-link --run-ignored all -E 'test(two_thousand)'
 //! --no-capture`. The arbitrator is this process; the sites are a second one (this test binary
@@ -14,16 +15,19 @@ use bytes::Bytes;
 use tierce_link::{
     Ca, DownReason, Identity, Link, LinkEvent, PeerSpec, Role, Settings, Tenant, TenantQuota,
 };
-use tierce_tests::wait::{Wait, satisfying};
+use tierce_tests::wait::{Wait, ok_if};
 use tokio::time::sleep;
 
-const TENANTS: usize = 1_000;
-const DIR: &str = "TIERCE_LINK_SCALE_DIR";
-const ADDR: &str = "TIERCE_LINK_SCALE_ADDR";
+const TENANT_COUNT: usize = 1_000;
+const PKI_DIR_ENV: &str = "TIERCE_LINK_SCALE_DIR";
+const ARBITRATOR_ADDR_ENV: &str = "TIERCE_LINK_SCALE_ADDR";
 
-fn settings() -> Settings {
-    // Two renewals per second, k = 6: what the figure in the specification is about.
-    Settings { event_queue: 8_192, ..Settings::for_period(Duration::from_millis(500), 6) }
+fn scale_settings() -> Settings {
+    // The specification's figure assumes two renewals per second and k = 6.
+    Settings {
+        event_queue_capacity: 8_192,
+        ..Settings::for_renewal_period(Duration::from_millis(500), 6)
+    }
 }
 
 fn rss_kib() -> u64 {
@@ -41,37 +45,38 @@ fn cpu_ms() -> u64 {
     (fields[0] + fields[1]) * 10
 }
 
-fn tenant(i: usize) -> String {
+fn tenant_name(i: usize) -> String {
     format!("tenant-{i}")
 }
 
-/// Ends the second process however the test ends.
-struct Sites(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Sites {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The second process: two sites of each tenant, which renew twice a second for ever.
-async fn be_the_sites(dir: &Path, addr: &str) {
+/// Runs in the child process and never returns. Two sites per tenant each send about two datagrams
+/// per second.
+async fn run_sites(dir: &Path, addr: &str) {
     let mut links = Vec::new();
     for site in ["north", "south"] {
-        let (link, mut events) = Link::bind(loopback(), settings()).unwrap();
+        let (link, mut events) = Link::bind(ephemeral_loopback_addr(), scale_settings()).unwrap();
         tokio::spawn(async move { while events.recv().await.is_some() {} });
-        for i in 0..TENANTS {
-            let member = dir.join(tenant(i)).join(site);
+        for i in 0..TENANT_COUNT {
+            let member = dir.join(tenant_name(i)).join(site);
             link.add_tenant(&member, TenantQuota::default()).unwrap();
-            let identity = Identity::new(&tenant(i), Role::Arbitrator, "arb").unwrap();
+            let identity = Identity::new(&tenant_name(i), Role::Arbitrator, "arb").unwrap();
             link.add_peer(PeerSpec { identity, addresses: vec![addr.into()] }).unwrap();
             sleep(Duration::from_millis(4)).await;
         }
         links.push(link);
     }
-    let arb = name("arb");
-    let tenants: Vec<_> = (0..TENANTS).map(|i| Tenant::new(&tenant(i)).unwrap()).collect();
+    let arb = member_name("arb");
+    let tenants: Vec<_> =
+        (0..TENANT_COUNT).map(|i| Tenant::new(&tenant_name(i)).unwrap()).collect();
     loop {
         for chunk in tenants.chunks(20) {
             for link in &links {
@@ -87,75 +92,74 @@ async fn be_the_sites(dir: &Path, addr: &str) {
 #[tokio::test]
 #[ignore = "measures; takes minutes"]
 async fn two_thousand_connections_fit_into_three_hundred_megabytes() {
-    if let (Ok(dir), Ok(addr)) = (std::env::var(DIR), std::env::var(ADDR)) {
-        return be_the_sites(Path::new(&dir), &addr).await;
+    if let (Ok(dir), Ok(addr)) = (std::env::var(PKI_DIR_ENV), std::env::var(ARBITRATOR_ADDR_ENV)) {
+        return run_sites(Path::new(&dir), &addr).await;
     }
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-    for i in 0..TENANTS {
-        let home = dir.path().join(tenant(i));
-        let ca = Ca::init(&home.join("ca"), &Tenant::new(&tenant(i)).unwrap()).unwrap();
-        ca.issue_to(Role::Arbitrator, &name("arb"), &home.join("arb")).unwrap();
-        ca.issue_to(Role::Site, &name("north"), &home.join("north")).unwrap();
-        ca.issue_to(Role::Site, &name("south"), &home.join("south")).unwrap();
+    for i in 0..TENANT_COUNT {
+        let tenant_dir = dir.path().join(tenant_name(i));
+        let ca = Ca::init(&tenant_dir.join("ca"), &Tenant::new(&tenant_name(i)).unwrap()).unwrap();
+        ca.issue_to_dir(Role::Arbitrator, &member_name("arb"), &tenant_dir.join("arb")).unwrap();
+        ca.issue_to_dir(Role::Site, &member_name("north"), &tenant_dir.join("north")).unwrap();
+        ca.issue_to_dir(Role::Site, &member_name("south"), &tenant_dir.join("south")).unwrap();
     }
-    let link = arbitrator(dir.path(), loopback());
+    let link = start_echo_arbitrator(dir.path(), ephemeral_loopback_addr());
     let addr = link.local_addr().unwrap();
-    let empty = rss_kib();
+    let idle_rss = rss_kib();
     let sites = Command::new(std::env::current_exe().unwrap())
         .args([
             "--ignored",
             "--exact",
             "scale::two_thousand_connections_fit_into_three_hundred_megabytes",
         ])
-        .env(DIR, dir.path())
-        .env(ADDR, addr.to_string())
+        .env(PKI_DIR_ENV, dir.path())
+        .env(ARBITRATOR_ADDR_ENV, addr.to_string())
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let _sites = Sites(sites);
-    let took = until_all_up(&link).await;
-    eprintln!("{} connections after {took:?}, dialled one after the other", 2 * TENANTS);
+    let _sites = KillOnDrop(sites);
+    let elapsed = wait_for_all_peers(&link).await;
+    eprintln!("{} connections after {elapsed:?}, dialled one after the other", 2 * TENANT_COUNT);
     sleep(Duration::from_secs(5)).await;
-    let (before, cpu, then) = (link.counters(), cpu_ms(), Instant::now());
+    let (before, cpu, started_at) = (link.counters(), cpu_ms(), Instant::now());
     sleep(Duration::from_secs(20)).await;
-    let (after, cpu, span) = (link.counters(), cpu_ms() - cpu, then.elapsed());
-    let full = rss_kib();
+    let (after, cpu, span) = (link.counters(), cpu_ms() - cpu, started_at.elapsed());
+    let loaded_rss = rss_kib();
     let rate = (after.datagrams_in - before.datagrams_in) as f64 / span.as_secs_f64();
     eprintln!(
         "rss {} MiB with tenants only, {} MiB with {} connections; \
          {rate:.0} datagrams/s answered at {:.1} % of a core",
-        empty / 1024,
-        full / 1024,
-        2 * TENANTS,
+        idle_rss / 1024,
+        loaded_rss / 1024,
+        2 * TENANT_COUNT,
         cpu as f64 / span.as_millis() as f64 * 100.0,
     );
     assert_eq!(after.connections_down, before.connections_down);
     assert!(rate > 3_000.0, "{rate} datagrams/s came through");
-    assert!(full < 300 * 1024, "{full} KiB");
-    // The arbitrator goes and comes back: everybody dials at once.
+    assert!(loaded_rss < 300 * 1024, "{loaded_rss} KiB");
+    // After a restart of the arbitrator, all sites redial at once.
     link.shutdown("restart").await;
     drop(link);
     sleep(Duration::from_secs(3)).await;
-    let link = arbitrator(dir.path(), addr);
-    let took = until_all_up(&link).await;
-    eprintln!("all back {took:?} after a restart; {:?}", link.counters());
+    let link = start_echo_arbitrator(dir.path(), addr);
+    let elapsed = wait_for_all_peers(&link).await;
+    eprintln!("all back {elapsed:?} after a restart; {:?}", link.counters());
     eprintln!("rss {} MiB", rss_kib() / 1024);
 }
 
-/// Serves all tenants and answers every datagram.
-fn arbitrator(dir: &Path, addr: SocketAddr) -> Link {
-    let (link, mut events) = Link::bind(addr, settings()).unwrap();
-    for i in 0..TENANTS {
-        link.add_tenant(&dir.join(tenant(i)).join("arb"), TenantQuota::default()).unwrap();
+fn start_echo_arbitrator(dir: &Path, addr: SocketAddr) -> Link {
+    let (link, mut events) = Link::bind(addr, scale_settings()).unwrap();
+    for i in 0..TENANT_COUNT {
+        link.add_tenant(&dir.join(tenant_name(i)).join("arb"), TenantQuota::default()).unwrap();
     }
-    let answering = link.clone();
+    let echo_link = link.clone();
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
             match event {
                 LinkEvent::Datagram { peer, bytes } => {
-                    let _ = answering.send_datagram(&peer.tenant, &peer.name, bytes);
+                    let _ = echo_link.send_datagram(&peer.tenant, &peer.name, bytes);
                 }
-                // Lets go of the handle, and with it of the port.
+                // Drop this task's handle, so that the port is released.
                 LinkEvent::Down { reason: DownReason::Shutdown, .. } => break,
                 _ => {}
             }
@@ -164,11 +168,11 @@ fn arbitrator(dir: &Path, addr: SocketAddr) -> Link {
     link
 }
 
-async fn until_all_up(link: &Link) -> Duration {
+async fn wait_for_all_peers(link: &Link) -> Duration {
     let start = Instant::now();
     Wait::new("all peers are up", Duration::from_mins(4))
-        .every(Duration::from_millis(100))
-        .until_async(async || satisfying(link.peers().len(), |up| *up >= 2 * TENANTS))
+        .with_interval(Duration::from_millis(100))
+        .until_async(async || ok_if(link.connected_peers().len(), |up| *up >= 2 * TENANT_COUNT))
         .await;
     start.elapsed()
 }

@@ -1,4 +1,4 @@
-//! Members of one tenant on real QUIC over loopback: bytes, order, bounds, and coming back.
+//! Tests delivery, ordering, limits and reconnection between the members of one tenant.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ use tierce_tests::wait::wait_for_async;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
-fn frame_from(event: LinkEvent) -> Option<(String, Bytes)> {
+fn extract_frame(event: LinkEvent) -> Option<(String, Bytes)> {
     match event {
         LinkEvent::Frame { peer, bytes } => Some((peer.name.to_string(), bytes)),
         _ => None,
     }
 }
 
-fn datagram_from(event: LinkEvent) -> Option<(String, Bytes)> {
+fn extract_datagram(event: LinkEvent) -> Option<(String, Bytes)> {
     match event {
         LinkEvent::Datagram { peer, bytes } => Some((peer.name.to_string(), bytes)),
         _ => None,
@@ -26,120 +26,132 @@ fn datagram_from(event: LinkEvent) -> Option<(String, Bytes)> {
 
 #[tokio::test]
 async fn two_sites_and_an_arbitrator_exchange_datagrams_and_frames() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("arb");
-    let (north, south) = (world.site("north"), world.site("south"));
-    north.dial(&arb.id, &[arb.addr()]);
-    south.dial(&arb.id, &[arb.addr()]);
-    // One of the two: when dials cross, what was sent on the connection that goes may be lost.
-    north.dial(&south.id, &[south.addr()]);
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    let (north, south) = (fixture.start_site("north"), fixture.start_site("south"));
+    north.dial(&arb.identity, &[arb.addr()]);
+    south.dial(&arb.identity, &[arb.addr()]);
+    // Only one site dials, because crossed dials may lose data on the superseded connection.
+    north.dial(&south.identity, &[south.addr()]);
     let mut nodes = [arb, north, south];
-    wait_for_async("everybody sees two peers", SOON, async || {
-        nodes.iter().all(|n| n.link.peers().len() == 2)
+    wait_for_async("everybody sees two peers", EVENT_TIMEOUT, async || {
+        nodes.iter().all(|n| n.link.connected_peers().len() == 2)
     })
     .await;
     for from in &nodes {
         for to in &nodes {
-            if from.id != to.id {
-                let (tenant, to) = (&to.id.tenant, &to.id.name);
-                let say = |what: &str| Bytes::from(format!("{what} {}", from.id.name));
-                from.link.send_datagram(tenant, to, say("datagram of")).unwrap();
+            if from.identity != to.identity {
+                let (tenant, to) = (&to.identity.tenant, &to.identity.name);
+                let payload =
+                    |prefix: &str| Bytes::from(format!("{prefix} {}", from.identity.name));
+                from.link.send_datagram(tenant, to, payload("datagram of")).unwrap();
                 for i in 0..50 {
-                    from.link.send_frame(tenant, to, say(&format!("frame {i} of"))).unwrap();
+                    from.link.send_frame(tenant, to, payload(&format!("frame {i} of"))).unwrap();
                 }
             }
         }
     }
     for node in &mut nodes {
-        let me = node.id.name.to_string();
+        let local_name = node.identity.name.to_string();
         let mut frames: BTreeMap<String, Vec<Bytes>> = BTreeMap::new();
         let mut datagrams = Vec::new();
         while datagrams.len() < 2 || frames.values().map(Vec::len).sum::<usize>() < 100 {
-            let event = node.until("traffic", Some).await;
-            if let Some((peer, bytes)) = datagram_from(event.clone()) {
+            let event = node.wait_for_event("traffic", Some).await;
+            if let Some((peer, bytes)) = extract_datagram(event.clone()) {
                 assert_eq!(bytes, format!("datagram of {peer}"));
                 datagrams.push(peer);
-            } else if let Some((peer, bytes)) = frame_from(event) {
+            } else if let Some((peer, bytes)) = extract_frame(event) {
                 frames.entry(peer).or_default().push(bytes);
             }
         }
-        for (peer, got) in frames {
-            let want: Vec<_> = (0..50).map(|i| format!("frame {i} of {peer}")).collect();
-            assert_eq!(got, want, "frames of {peer} at {me}");
+        for (peer, received) in frames {
+            let expected: Vec<_> = (0..50).map(|i| format!("frame {i} of {peer}")).collect();
+            assert_eq!(received, expected, "frames of {peer} at {local_name}");
         }
         let counters = node.link.counters();
         assert_eq!((counters.datagrams_in, counters.frames_in), (2, 100));
         assert_eq!((counters.datagrams_out, counters.frames_out), (2, 100));
-        let (tenant, peer) = (&node.id.tenant, &node.link.peers()[0].identity.name.clone());
+        let (tenant, peer) =
+            (&node.identity.tenant, &node.link.connected_peers()[0].identity.name.clone());
         let rtt = node.link.rtt(tenant, peer).unwrap();
         assert!(rtt > Duration::ZERO && rtt < Duration::from_secs(1), "{rtt:?}");
     }
 }
 
 #[tokio::test]
-async fn peers_agree_on_a_common_version_or_are_told_that_there_is_none() {
-    let world = World::new("acme");
-    let mut arb = world.arbitrator("arb");
-    let with = |alpn: &[u8]| Settings { alpns: vec![alpn.to_vec()], ..fast() };
-    let seen = |e| match e {
+async fn peers_negotiate_common_version_or_both_report_refusal() {
+    let fixture = TenantFixture::new("acme");
+    let mut arb = fixture.start_arbitrator("arb");
+    let settings_with = |alpn: &[u8]| Settings { alpns: vec![alpn.to_vec()], ..test_settings() };
+    let up_alpn = |e| match e {
         LinkEvent::Up { alpn, .. } => Some(alpn),
         _ => None,
     };
     let alpns = vec![b"tierce/2".to_vec(), b"tierce/1".to_vec()];
-    let mut new = Node::start(&world.member(Role::Site, "new"), Settings { alpns, ..fast() });
-    new.dial(&arb.id, &[arb.addr()]);
-    assert_eq!(new.until("Up", seen).await, "tierce/1");
-    assert_eq!(arb.until("Up", seen).await, "tierce/1");
-    let mut stray = Node::start(&world.member(Role::Site, "stray"), with(b"tierce/9"));
-    stray.dial(&arb.id, &[arb.addr()]);
-    stray.until_refused(Refusal::NoCommonVersion, tierce_link::RefusedBy::Peer).await;
-    arb.until_refused(Refusal::NoCommonVersion, tierce_link::RefusedBy::Us).await;
+    let mut new = TestMember::start(
+        &fixture.issue_credentials(Role::Site, "new"),
+        Settings { alpns, ..test_settings() },
+    );
+    new.dial(&arb.identity, &[arb.addr()]);
+    assert_eq!(new.wait_for_event("Up", up_alpn).await, "tierce/1");
+    assert_eq!(arb.wait_for_event("Up", up_alpn).await, "tierce/1");
+    let mut incompatible = TestMember::start(
+        &fixture.issue_credentials(Role::Site, "stray"),
+        settings_with(b"tierce/9"),
+    );
+    incompatible.dial(&arb.identity, &[arb.addr()]);
+    incompatible.wait_for_refusal(Refusal::NoCommonVersion, tierce_link::RefusedBy::Peer).await;
+    arb.wait_for_refusal(Refusal::NoCommonVersion, tierce_link::RefusedBy::Local).await;
 }
 
 #[tokio::test]
-async fn two_sites_that_dial_each_other_at_once_settle_on_one_connection_and_never_flap() {
+async fn simultaneous_dials_settle_on_one_connection_without_flapping() {
     for round in 0..12 {
-        let world = World::new("acme");
-        let (mut a, mut b) = (world.site("a"), world.site("b"));
-        a.dial(&b.id, &[b.addr()]);
-        b.dial(&a.id, &[a.addr()]);
-        a.until_up(&b.id).await;
-        b.until_up(&a.id).await;
+        let fixture = TenantFixture::new("acme");
+        let (mut a, mut b) = (fixture.start_site("a"), fixture.start_site("b"));
+        a.dial(&b.identity, &[b.addr()]);
+        b.dial(&a.identity, &[a.addr()]);
+        a.wait_for_up(&b.identity).await;
+        b.wait_for_up(&a.identity).await;
         sleep(Duration::from_millis(700)).await;
         for node in [&mut a, &mut b] {
-            let events = node.drain();
+            let events = node.drain_events();
             assert!(
                 !events.iter().any(|e| matches!(e, LinkEvent::Down { .. })),
                 "round {round}, {}: {events:?}",
-                node.id
+                node.identity
             );
-            assert_eq!(node.link.peers().len(), 1);
+            assert_eq!(node.link.connected_peers().len(), 1);
         }
-        // The same one at both ends: what one sends on it, the other takes from it.
-        let (peer_a, peer_b) = (&a.link.peers()[0], &b.link.peers()[0]);
+        // Traffic in both directions shows that both ends kept the same connection.
+        let (peer_a, peer_b) = (&a.link.connected_peers()[0], &b.link.connected_peers()[0]);
         assert_eq!(peer_a.remote, b.addr());
         assert_eq!(peer_b.remote, a.addr());
-        a.link.send_frame(&b.id.tenant, &b.id.name, Bytes::from_static(b"to b")).unwrap();
-        b.link.send_frame(&a.id.tenant, &a.id.name, Bytes::from_static(b"to a")).unwrap();
-        assert_eq!(b.until("frame", frame_from).await.1, "to b");
-        assert_eq!(a.until("frame", frame_from).await.1, "to a");
-        let ups = |n: &Node| n.link.counters().connections_up;
+        a.link
+            .send_frame(&b.identity.tenant, &b.identity.name, Bytes::from_static(b"to b"))
+            .unwrap();
+        b.link
+            .send_frame(&a.identity.tenant, &a.identity.name, Bytes::from_static(b"to a"))
+            .unwrap();
+        assert_eq!(b.wait_for_event("frame", extract_frame).await.1, "to b");
+        assert_eq!(a.wait_for_event("frame", extract_frame).await.1, "to a");
+        let ups = |n: &TestMember| n.link.counters().connections_up;
         assert!(ups(&a) <= 2 && ups(&b) <= 2, "round {round}: {} and {}", ups(&a), ups(&b));
     }
 }
 
 #[tokio::test]
-async fn large_frames_pass_and_larger_than_the_bound_are_refused_at_the_sender() {
-    let world = World::new("acme");
-    let mut arb = world.arbitrator("arb");
-    let mut site = world.site("north");
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
-    let (tenant, to) = (arb.id.tenant.clone(), arb.id.name.clone());
+async fn sender_accepts_messages_up_to_size_limit_only() {
+    let fixture = TenantFixture::new("acme");
+    let mut arb = fixture.start_arbitrator("arb");
+    let mut site = fixture.start_site("north");
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
+    let (tenant, to) = (arb.identity.tenant.clone(), arb.identity.name.clone());
     for size in [0, 1, 1 << 20, 4 << 20] {
         let frame: Bytes = (0..size).map(|i| (i % 251) as u8).collect();
         site.link.send_frame(&tenant, &to, frame.clone()).unwrap();
-        assert!(arb.until("frame", frame_from).await.1 == frame, "{size} bytes differ");
+        assert!(arb.wait_for_event("frame", extract_frame).await.1 == frame, "{size} bytes differ");
     }
     let too_large = Bytes::from(vec![0; 5 << 20]);
     assert_eq!(
@@ -148,39 +160,42 @@ async fn large_frames_pass_and_larger_than_the_bound_are_refused_at_the_sender()
     );
     let datagram = Bytes::from(vec![1; 1_100]);
     site.link.send_datagram(&tenant, &to, datagram.clone()).unwrap();
-    assert_eq!(arb.until("datagram", datagram_from).await.1, datagram);
+    assert_eq!(arb.wait_for_event("datagram", extract_datagram).await.1, datagram);
     assert!(matches!(
         site.link.send_datagram(&tenant, &to, Bytes::from(vec![1; 9_000])),
         Err(SendError::TooLarge { len: 9_000, .. })
     ));
-    let nobody = name("nobody");
-    assert_eq!(site.link.send_frame(&tenant, &nobody, Bytes::new()), Err(SendError::NotConnected));
+    let unknown_peer = member_name("nobody");
     assert_eq!(
-        site.link.send_datagram(&tenant, &nobody, Bytes::new()),
+        site.link.send_frame(&tenant, &unknown_peer, Bytes::new()),
+        Err(SendError::NotConnected)
+    );
+    assert_eq!(
+        site.link.send_datagram(&tenant, &unknown_peer, Bytes::new()),
         Err(SendError::NotConnected)
     );
 }
 
 #[tokio::test]
-async fn a_reader_that_does_not_read_makes_the_sender_wait_and_loses_no_frame() {
-    let world = World::new("acme");
-    let mut arb = world.arbitrator("arb");
-    let mut site = world.site("north");
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
-    arb.until_up(&site.id).await;
+async fn stalled_reader_causes_backpressure_without_frame_loss() {
+    let fixture = TenantFixture::new("acme");
+    let mut arb = fixture.start_arbitrator("arb");
+    let mut site = fixture.start_site("north");
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
+    arb.wait_for_up(&site.identity).await;
     let mut accepted = 0u32;
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + EVENT_TIMEOUT;
     loop {
         let frame = Bytes::from([&accepted.to_be_bytes()[..], &[7; 8_000]].concat());
-        match site.link.send_frame(&arb.id.tenant, &arb.id.name, frame) {
+        match site.link.send_frame(&arb.identity.tenant, &arb.identity.name, frame) {
             Ok(()) => accepted += 1,
-            // Full twice, some time apart: the reader is full too, not only the writer's queue.
-            Err(SendError::Full) => {
+            // If the queue is still full after a pause, the receiver's buffers are full too.
+            Err(SendError::QueueFull) => {
                 sleep(Duration::from_millis(300)).await;
-                let one = Bytes::from_static(&[0; 4]);
-                match site.link.send_frame(&arb.id.tenant, &arb.id.name, one) {
-                    Err(SendError::Full) => break,
+                let probe = Bytes::from_static(&[0; 4]);
+                match site.link.send_frame(&arb.identity.tenant, &arb.identity.name, probe) {
+                    Err(SendError::QueueFull) => break,
                     sent => {
                         sent.unwrap();
                         accepted += 1;
@@ -189,34 +204,34 @@ async fn a_reader_that_does_not_read_makes_the_sender_wait_and_loses_no_frame() 
             }
             Err(e) => panic!("{e}"),
         }
-        assert!(Instant::now() < deadline, "the sender was never told to wait");
+        assert!(Instant::now() < deadline, "the send queue never filled up");
     }
-    // The connection lives although nobody reads: keep-alives are the transport's.
-    assert_eq!(site.link.peers().len(), 1);
-    let mut got = 0;
-    while got < accepted {
-        arb.until("frame", frame_from).await;
-        got += 1;
+    // The connection survives a stalled reader, because QUIC handles the keep-alives.
+    assert_eq!(site.link.connected_peers().len(), 1);
+    let mut received = 0;
+    while received < accepted {
+        arb.wait_for_event("frame", extract_frame).await;
+        received += 1;
     }
     assert_eq!(site.link.counters().frames_lost, 0);
 }
 
 #[tokio::test]
-async fn a_flood_of_datagrams_is_cut_to_the_allowance_and_counted() {
-    let world = World::new("acme");
-    let (link, events) = Link::bind(loopback(), fast()).unwrap();
+async fn datagrams_over_quota_are_dropped_and_counted() {
+    let fixture = TenantFixture::new("acme");
+    let (link, events) = Link::bind(ephemeral_loopback_addr(), test_settings()).unwrap();
     let quota =
         TenantQuota { datagrams_per_second: 100, datagram_burst: 20, ..TenantQuota::default() };
-    let info = link.add_tenant(&world.member(Role::Arbitrator, "arb"), quota).unwrap();
-    let mut arb = Node { link, events, id: info.identity };
-    let mut site = world.site("north");
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
-    arb.until_up(&site.id).await;
+    let info = link.add_tenant(&fixture.issue_credentials(Role::Arbitrator, "arb"), quota).unwrap();
+    let mut arb = TestMember { link, events, identity: info.identity };
+    let mut site = fixture.start_site("north");
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
+    arb.wait_for_up(&site.identity).await;
     for _ in 0..100 {
         for _ in 0..10 {
             let bytes = Bytes::from_static(&[0; 100]);
-            site.link.send_datagram(&arb.id.tenant, &arb.id.name, bytes).unwrap();
+            site.link.send_datagram(&arb.identity.tenant, &arb.identity.name, bytes).unwrap();
         }
         sleep(Duration::from_millis(5)).await;
     }
@@ -224,151 +239,161 @@ async fn a_flood_of_datagrams_is_cut_to_the_allowance_and_counted() {
     let counters = arb.link.counters();
     assert!(counters.datagrams_over_quota > 500, "{counters:?}");
     assert!((20..500).contains(&counters.datagrams_in), "{counters:?}");
-    assert_eq!(arb.link.peers().len(), 1, "the connection is not punished");
-    // By tenant, too, and for as long as the tenant is there.
-    arb.link.reload_tenant(&world.tenant).unwrap();
-    let of_tenant = arb.link.tenant_counters(&world.tenant).unwrap();
-    assert_eq!(of_tenant.datagrams_over_quota, counters.datagrams_over_quota);
-    assert_eq!(arb.link.tenant_counters(&World::new("other").tenant), None);
+    assert_eq!(arb.link.connected_peers().len(), 1, "the connection must stay open");
+    // The per-tenant counters must survive a reload.
+    arb.link.reload_tenant(&fixture.tenant).unwrap();
+    let tenant_counters = arb.link.tenant_counters(&fixture.tenant).unwrap();
+    assert_eq!(tenant_counters.datagrams_over_quota, counters.datagrams_over_quota);
+    assert_eq!(arb.link.tenant_counters(&TenantFixture::new("other").tenant), None);
 }
 
 #[tokio::test]
-async fn a_cut_is_noticed_without_the_idle_time_and_healed_within_a_second() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("arb");
-    let wire = Wire::to(arb.addr()).await;
-    let mut settings = fast();
+async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    let proxy = UdpProxy::spawn(arb.addr()).await;
+    let mut settings = test_settings();
     settings.idle_timeout = Duration::from_secs(30);
-    let mut site = Node::start(&world.member(Role::Site, "north"), settings.clone());
-    site.dial(&arb.id, &[wire.addr]);
-    site.until_up(&arb.id).await;
-    wire.cut();
+    let mut site =
+        TestMember::start(&fixture.issue_credentials(Role::Site, "north"), settings.clone());
+    site.dial(&arb.identity, &[proxy.addr]);
+    site.wait_for_up(&arb.identity).await;
+    proxy.block_traffic();
     let start = Instant::now();
     let reason = site
-        .until("Down", |e| match e {
+        .wait_for_event("Down", |e| match e {
             LinkEvent::Down { reason, .. } => Some(reason),
             _ => None,
         })
         .await;
     let noticed = start.elapsed();
-    assert_eq!(reason, DownReason::Silent);
-    let bound = settings.keep_alive + settings.dead_after + Duration::from_millis(400);
+    assert_eq!(reason, DownReason::PeerUnresponsive);
+    let bound = settings.keep_alive_interval + settings.dead_after + Duration::from_millis(400);
     assert!(noticed < bound, "noticed after {noticed:?}");
     // Long enough for quinn's own back-off to have grown to seconds.
     sleep(Duration::from_secs(3)).await;
-    wire.heal();
+    proxy.restore_traffic();
     let start = Instant::now();
-    site.until_up(&arb.id).await;
+    site.wait_for_up(&arb.identity).await;
     let healed = start.elapsed();
     assert!(healed < Duration::from_secs(1), "healed after {healed:?}");
     eprintln!("cut noticed after {noticed:?}, healed after {healed:?}");
 }
 
 #[tokio::test]
-async fn who_only_accepts_notices_that_nobody_answers_him_any_more() {
-    let world = World::new("acme");
-    let patient = Settings { idle_timeout: Duration::from_secs(30), ..fast() };
-    let mut arb = Node::start(&world.member(Role::Arbitrator, "arb"), patient.clone());
-    let wire = Wire::to(arb.addr()).await;
-    let site = Node::start(&world.member(Role::Site, "north"), patient.clone());
-    site.dial(&arb.id, &[wire.addr]);
-    arb.until_up(&site.id).await;
-    // It has sent nothing that owes an answer, so it waits for none.
-    sleep(patient.dead_after * 2).await;
-    assert!(!arb.drain().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
-    wire.cut();
+async fn accepting_side_detects_unresponsive_peer() {
+    let fixture = TenantFixture::new("acme");
+    let long_timeouts = Settings { idle_timeout: Duration::from_secs(30), ..test_settings() };
+    let mut arb = TestMember::start(
+        &fixture.issue_credentials(Role::Arbitrator, "arb"),
+        long_timeouts.clone(),
+    );
+    let proxy = UdpProxy::spawn(arb.addr()).await;
+    let site =
+        TestMember::start(&fixture.issue_credentials(Role::Site, "north"), long_timeouts.clone());
+    site.dial(&arb.identity, &[proxy.addr]);
+    arb.wait_for_up(&site.identity).await;
+    // The arbitrator has sent nothing that needs an acknowledgement, so no timeout is running.
+    sleep(long_timeouts.dead_after * 2).await;
+    assert!(!arb.drain_events().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
+    proxy.block_traffic();
     let start = Instant::now();
-    let (tenant, name) = (site.id.tenant.clone(), site.id.name.clone());
-    // A keep-alive that came just before the cut passes for the answer to the first one.
+    let (tenant, name) = (site.identity.tenant.clone(), site.identity.name.clone());
+    // Send twice, because a keep-alive received just before the partition may count as the response
+    // to the first datagram.
     for _ in 0..2 {
         let _ = arb.link.send_datagram(&tenant, &name, Bytes::from_static(b"anybody?"));
-        sleep(patient.dead_after / 2).await;
+        sleep(long_timeouts.dead_after / 2).await;
     }
     let reason = arb
-        .until("Down", |e| match e {
+        .wait_for_event("Down", |e| match e {
             LinkEvent::Down { reason, .. } => Some(reason),
             _ => None,
         })
         .await;
-    assert_eq!(reason, DownReason::Silent);
-    // Long before the connection would be idle for too long; how soon, a busy machine says.
-    assert!(start.elapsed() < patient.idle_timeout / 3, "noticed after {:?}", start.elapsed());
+    assert_eq!(reason, DownReason::PeerUnresponsive);
+    // The bound is loose, for busy machines, but still well below the idle timeout.
+    assert!(
+        start.elapsed() < long_timeouts.idle_timeout / 3,
+        "noticed after {:?}",
+        start.elapsed()
+    );
 }
 
 #[tokio::test]
-async fn a_peer_that_is_killed_and_restarts_on_its_port_is_back_within_a_second() {
-    let world = World::new("acme");
-    let dir = world.member(Role::Arbitrator, "arb");
-    let arb = Victim::start(&dir, loopback());
-    let (id, addr) = (arb.id.clone(), arb.addr());
-    let mut site = world.site("north");
+async fn killed_peer_reconnects_within_a_second_of_restart() {
+    let fixture = TenantFixture::new("acme");
+    let dir = fixture.issue_credentials(Role::Arbitrator, "arb");
+    let arb = KillableMember::start(&dir, ephemeral_loopback_addr());
+    let (id, addr) = (arb.identity.clone(), arb.addr());
+    let mut site = fixture.start_site("north");
     site.dial(&id, &[addr]);
-    site.until_up(&id).await;
+    site.wait_for_up(&id).await;
     arb.kill();
-    site.until("Down", |e| matches!(e, LinkEvent::Down { .. }).then_some(())).await;
+    site.wait_for_event("Down", |e| matches!(e, LinkEvent::Down { .. }).then_some(())).await;
     // Long enough for every back-off to have grown to its bound.
     sleep(Duration::from_millis(2_300)).await;
-    let arb = Victim::start(&dir, addr);
+    let arb = KillableMember::start(&dir, addr);
     let start = Instant::now();
-    site.until_up(&id).await;
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(1), "back after {took:?}");
-    assert_eq!(arb.link.peers().len(), 1);
-    eprintln!("restarted peer was back after {took:?}");
+    site.wait_for_up(&id).await;
+    let elapsed = start.elapsed();
+    assert!(elapsed < Duration::from_secs(1), "back after {elapsed:?}");
+    assert_eq!(arb.link.connected_peers().len(), 1);
+    eprintln!("restarted peer was back after {elapsed:?}");
     arb.kill();
 }
 
 #[tokio::test]
-async fn a_restart_quicker_than_any_timeout_replaces_the_old_connection() {
-    let world = World::new("acme");
-    let dir = world.member(Role::Site, "south");
-    let mut north = world.site("north");
-    let south = Victim::start(&dir, loopback());
-    let (id, addr) = (south.id.clone(), south.addr());
+async fn fast_restart_replaces_stale_connection() {
+    let fixture = TenantFixture::new("acme");
+    let dir = fixture.issue_credentials(Role::Site, "south");
+    let mut north = fixture.start_site("north");
+    let south = KillableMember::start(&dir, ephemeral_loopback_addr());
+    let (id, addr) = (south.identity.clone(), south.addr());
     north.dial(&id, &[addr]);
-    south.dial(&north.id, north.addr());
-    north.until_up(&id).await;
+    south.dial(&north.identity, north.addr());
+    north.wait_for_up(&id).await;
     south.kill();
-    // North still believes in the connection that it dialled itself, which is the preferred one.
-    assert_eq!(north.link.peers().len(), 1);
-    let mut south = Node::start_at(&dir, fast(), addr);
-    south.dial(&north.id, &[north.addr()]);
+    // North still holds the stale connection that it dialled, which would normally be preferred.
+    assert_eq!(north.link.connected_peers().len(), 1);
+    let mut south = TestMember::start_at(&dir, test_settings(), addr);
+    south.dial(&north.identity, &[north.addr()]);
     let start = Instant::now();
-    south.until_up(&north.id).await;
+    south.wait_for_up(&north.identity).await;
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
-    // And it stays.
+    // The new connection must survive the old one's timeout.
     sleep(Duration::from_millis(800)).await;
-    assert_eq!(north.link.peers().len(), 1);
-    north.drain();
-    south.link.send_frame(&id.tenant, &north.id.name, Bytes::from_static(b"hi")).unwrap();
-    assert_eq!(north.until("frame", frame_from).await.1, "hi");
+    assert_eq!(north.link.connected_peers().len(), 1);
+    north.drain_events();
+    south.link.send_frame(&id.tenant, &north.identity.name, Bytes::from_static(b"hi")).unwrap();
+    assert_eq!(north.wait_for_event("frame", extract_frame).await.1, "hi");
 }
 
 #[tokio::test]
-async fn a_dead_first_address_does_not_hide_a_live_second() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("arb");
-    // Bound, so that nobody else answers there, and silent.
-    let dead = UdpSocket::bind(loopback()).await.unwrap();
-    let mut site = world.site("north");
+async fn dial_falls_back_to_second_address() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    // Bind the port without reading it, so that no other test can respond there.
+    let dead = UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap();
+    let mut site = fixture.start_site("north");
     let start = Instant::now();
-    site.dial(&arb.id, &[dead.local_addr().unwrap(), arb.addr()]);
-    site.until_up(&arb.id).await;
+    site.dial(&arb.identity, &[dead.local_addr().unwrap(), arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
-    let status = &site.link.peers()[0];
+    let status = &site.link.connected_peers()[0];
     assert_eq!(status.remote, arb.addr());
 }
 
 #[tokio::test]
-async fn a_peer_that_is_shutting_down_is_not_said_to_have_too_many_connections() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("arb");
-    let mut site = world.site("north");
-    site.dial(&arb.id, &[arb.addr()]);
-    site.until_up(&arb.id).await;
+async fn shutdown_is_not_reported_as_too_many_connections() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    let mut site = fixture.start_site("north");
+    site.dial(&arb.identity, &[arb.addr()]);
+    site.wait_for_up(&arb.identity).await;
     let (link, addr) = (arb.link.clone(), arb.addr());
-    let ending = tokio::spawn(async move { link.shutdown("maintenance").await });
-    site.until("Down", |e| match e {
+    let shutdown = tokio::spawn(async move { link.shutdown("maintenance").await });
+    site.wait_for_event("Down", |e| match e {
         LinkEvent::Down { reason, .. } => {
             assert_eq!(reason, DownReason::ClosedByPeer(Some(Refusal::Shutdown)));
             Some(())
@@ -376,59 +401,69 @@ async fn a_peer_that_is_shutting_down_is_not_said_to_have_too_many_connections()
         _ => None,
     })
     .await;
-    ending.await.unwrap();
-    // The endpoint is there as long as its handle; the site dials it all that time.
+    shutdown.await.unwrap();
+    // The closed endpoint keeps its port while a handle exists, and the site keeps dialling it.
     sleep(Duration::from_secs(2)).await;
-    for event in site.drain() {
+    for event in site.drain_events() {
         if let LinkEvent::Refused { reason, .. } = event {
             assert!(matches!(reason, Refusal::Timeout | Refusal::Shutdown), "{reason:?}");
         }
     }
-    // Who has the port next is found.
+    // The site must connect to the next process that binds the port.
     drop(arb);
-    wait_for_async("the port is free", SOON, async || std::net::UdpSocket::bind(addr).is_ok())
-        .await;
-    let mut next = Node::start_at(&world.path("arb"), fast(), addr);
-    next.until_up(&site.id).await;
+    wait_for_async("the port is free", EVENT_TIMEOUT, async || {
+        std::net::UdpSocket::bind(addr).is_ok()
+    })
+    .await;
+    let mut next = TestMember::start_at(&fixture.member_dir("arb"), test_settings(), addr);
+    next.wait_for_up(&site.identity).await;
 }
 
 #[tokio::test]
-async fn a_clean_shutdown_is_heard_at_once_and_a_removed_peer_is_left_alone() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("arb");
-    let (mut north, mut south) = (world.site("north"), world.site("south"));
-    north.dial(&arb.id, &[arb.addr()]);
-    south.dial(&arb.id, &[arb.addr()]);
-    north.until_up(&arb.id).await;
-    south.until_up(&arb.id).await;
+async fn shutdown_notifies_peers_and_removed_peer_is_not_redialled() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    let (mut north, mut south) = (fixture.start_site("north"), fixture.start_site("south"));
+    north.dial(&arb.identity, &[arb.addr()]);
+    south.dial(&arb.identity, &[arb.addr()]);
+    north.wait_for_up(&arb.identity).await;
+    south.wait_for_up(&arb.identity).await;
     let down = |e| match e {
         LinkEvent::Down { reason, .. } => Some(reason),
         _ => None,
     };
-    south.link.remove_peer(&arb.id.tenant, &arb.id.name);
-    assert_eq!(south.until("Down", down).await, DownReason::Removed);
+    south.link.remove_peer(&arb.identity.tenant, &arb.identity.name);
+    assert_eq!(south.wait_for_event("Down", down).await, DownReason::Removed);
     let start = Instant::now();
     arb.link.shutdown("maintenance").await;
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(2), "{took:?}");
-    assert_eq!(north.until("Down", down).await, DownReason::ClosedByPeer(Some(Refusal::Shutdown)));
+    let elapsed = start.elapsed();
+    assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
+    assert_eq!(
+        north.wait_for_event("Down", down).await,
+        DownReason::ClosedByPeer(Some(Refusal::Shutdown))
+    );
     assert!(timeout(Duration::from_millis(300), south.events.recv()).await.is_err());
 }
 
 #[tokio::test]
-async fn a_dial_that_began_before_a_revocation_does_not_connect() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("arb");
-    let wire = Wire::to(arb.addr()).await;
-    wire.cut();
-    let patient = Settings { dial_timeout: Duration::from_secs(8), ..fast() };
-    let mut site = Node::start(&world.member(Role::Site, "north"), patient);
-    site.dial(&arb.id, &[wire.addr]);
+async fn dial_started_before_revocation_is_refused() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("arb");
+    let proxy = UdpProxy::spawn(arb.addr()).await;
+    proxy.block_traffic();
+    let long_timeouts = Settings { dial_timeout: Duration::from_secs(8), ..test_settings() };
+    let mut site =
+        TestMember::start(&fixture.issue_credentials(Role::Site, "north"), long_timeouts);
+    site.dial(&arb.identity, &[proxy.addr]);
     sleep(Duration::from_millis(50)).await;
-    world.ca.revoke(&tierce_link::pki::Revoke::Member(arb.id.name.clone())).unwrap();
-    std::fs::copy(world.ca_dir().join("crl.pem"), world.path("north").join("crl.pem")).unwrap();
-    site.link.reload_tenant(&world.tenant).unwrap();
-    wire.heal();
-    site.until_refused(tierce_link::Refusal::Revoked, tierce_link::RefusedBy::Us).await;
-    assert!(site.link.peers().is_empty());
+    fixture
+        .ca
+        .revoke(&tierce_link::pki::RevocationTarget::Member(arb.identity.name.clone()))
+        .unwrap();
+    std::fs::copy(fixture.ca_dir().join("crl.pem"), fixture.member_dir("north").join("crl.pem"))
+        .unwrap();
+    site.link.reload_tenant(&fixture.tenant).unwrap();
+    proxy.restore_traffic();
+    site.wait_for_refusal(tierce_link::Refusal::Revoked, tierce_link::RefusedBy::Local).await;
+    assert!(site.link.connected_peers().is_empty());
 }

@@ -1,34 +1,48 @@
-//! An arbitrator decides which half of a site goes on.
+//! Tests the arbitrator's tie-break between the two halves of a split site.
 
 use crate::common::*;
 use tierce_link::Role;
-use tierce_link::verdict::{Arbiter, LEASE, Verdict};
+use tierce_link::verdict::{VERDICT_LEASE, Verdict, VerdictClient};
 use tokio::time::sleep;
 
 #[tokio::test]
-async fn of_two_halves_one_goes_on_and_only_the_tenants_arbitrator_says_which() {
-    let world = World::new("acme");
-    let arb = world.arbitrator("zurich");
-    let dir = world.member(Role::Site, "paris");
-    let at = |node: &Node| vec!["127.0.0.1:9".to_owned(), node.addr().to_string()];
-    let arbiter = |node: &Node| Arbiter::open(&dir, name("zurich"), at(node)).unwrap();
-    let (mut one, mut two) = (arbiter(&arb), arbiter(&arb));
+async fn only_named_arbitrator_grants_and_to_one_ring_at_a_time() {
+    let fixture = TenantFixture::new("acme");
+    let arb = fixture.start_arbitrator("zurich");
+    let dir = fixture.issue_credentials(Role::Site, "paris");
+    let addresses = |node: &TestMember| vec!["127.0.0.1:9".to_owned(), node.addr().to_string()];
+    let client_for = |node: &TestMember| {
+        VerdictClient::new(&dir, member_name("zurich"), addresses(node)).unwrap()
+    };
+    let (mut first_half, mut second_half) = (client_for(&arb), client_for(&arb));
 
-    // It has just begun; one that has its verdict goes on.
-    assert!(matches!(one.ask("1.8", || false).await.unwrap(), Verdict::No(_)));
-    assert_eq!(one.ask("1.8", || true).await.unwrap(), Verdict::Yes(LEASE));
-    let Verdict::No(wait) = two.ask("3.8", || false).await.unwrap() else {
-        panic!("both halves go on");
+    // A freshly started arbitrator grants only renewals.
+    assert!(matches!(
+        first_half.request_verdict("1.8", || false).await.unwrap(),
+        Verdict::Denied(_)
+    ));
+    assert_eq!(
+        first_half.request_verdict("1.8", || true).await.unwrap(),
+        Verdict::Granted(VERDICT_LEASE)
+    );
+    let Verdict::Denied(wait) = second_half.request_verdict("3.8", || false).await.unwrap() else {
+        panic!("both halves were granted");
     };
     sleep(wait).await;
-    assert_eq!(two.ask("3.8", || false).await.unwrap(), Verdict::Yes(LEASE));
-    assert!(matches!(one.ask("1.8", || true).await.unwrap(), Verdict::No(_)));
+    assert_eq!(
+        second_half.request_verdict("3.8", || false).await.unwrap(),
+        Verdict::Granted(VERDICT_LEASE)
+    );
+    assert!(matches!(
+        first_half.request_verdict("1.8", || true).await.unwrap(),
+        Verdict::Denied(_)
+    ));
 
-    // A site decides nothing, under whatever name it is asked; nor does another arbitrator.
-    let rome = world.site("rome");
-    let why = arbiter(&rome).ask("1.8", || true).await.unwrap_err().to_string();
-    assert!(why.contains("gave no verdict"), "{why}");
-    let other = world.arbitrator("bern");
-    let why = arbiter(&other).ask("1.8", || true).await.unwrap_err().to_string();
-    assert!(why.contains("name-mismatch") || why.contains("somebody else"), "{why}");
+    // Neither a site nor a different arbitrator can give a verdict.
+    let rome = fixture.start_site("rome");
+    let error = client_for(&rome).request_verdict("1.8", || true).await.unwrap_err().to_string();
+    assert!(error.contains("gave no verdict"), "{error}");
+    let other = fixture.start_arbitrator("bern");
+    let error = client_for(&other).request_verdict("1.8", || true).await.unwrap_err().to_string();
+    assert!(error.contains("name-mismatch") || error.contains("somebody else"), "{error}");
 }

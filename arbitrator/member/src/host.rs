@@ -1,4 +1,4 @@
-//! One process: socket, journal thread, and the members in it.
+//! Hosts the members of one process, which share a socket and a journal thread.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tierce_link::memory::Account;
+use tierce_link::memory::MemoryAccount;
 use tierce_link::pki::KEY_FILE;
 use tierce_link::{
     Identity, Link, LinkError, LinkEvent, Name, PeerStatus, Refusal, RefusedBy, Role as LinkRole,
@@ -14,11 +14,11 @@ use tierce_link::{
 };
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{
-    Completion, OwnedRecord, Owner, Recovered, Store, StoreError, StoreKey, StoreUuid, Writer,
-    check_room, secret,
+    Completion, OwnedRecord, Owner, RecoveredState, Store, StoreError, StoreKey, StoreUuid, Writer,
+    check_free_space, secret,
 };
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::{Age, Durable, Inconsistent, Record};
+use tierce_ticket::durable::{DurableState, InconsistentJournal, MemberRecord, StoreAge};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, StoreId};
 use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings};
 use tierce_ticket::time::HolderTime;
@@ -27,31 +27,29 @@ use tracing::Instrument as _;
 
 use crate::boot_marker::BootMarker;
 use crate::clocks;
-use crate::journal::{Journal, SiteJournal, Written};
+use crate::journal::{Journal, JournalCompletions, SiteJournal};
 use crate::key::SigningKey;
-use crate::task::{self, MemberEvent, MemberHandle, Task, TaskInput};
+use crate::task::{self, MemberEvent, MemberHandle, MemberTask, TaskInput};
 
-/// Submissions that may wait for the journal thread, all members together. The queue's memory is
-/// taken at once, 56 bytes for each.
-const JOURNAL_QUEUE: usize = 16_384;
-/// The same when there is one member: its outstanding writes, and its pulses.
-const JOURNAL_QUEUE_OF_ONE: usize = task::MAX_OUTSTANDING_WRITES + 64;
-/// Inputs that may wait for one member.
-const INPUT_QUEUE: usize = 2_048;
-/// Completions that may wait for one member: its outstanding writes are fewer (see `task`).
-const COMPLETION_QUEUE: usize = 2 * task::MAX_OUTSTANDING_WRITES;
-/// Kind of the journal records of this crate: postcard of `tierce_ticket::durable::Record`.
+/// Shared by all members. The memory is allocated up front, 56 bytes per entry.
+const JOURNAL_QUEUE_CAPACITY: usize = 16_384;
+/// Room for one member's outstanding writes, plus its probe writes.
+const SINGLE_MEMBER_JOURNAL_CAPACITY: usize = task::MAX_OUTSTANDING_WRITES + 64;
+const INPUT_QUEUE_CAPACITY: usize = 2_048;
+/// Exceeds the limit on a member's outstanding writes, so that no completion is dropped.
+const COMPLETION_QUEUE_CAPACITY: usize = 2 * task::MAX_OUTSTANDING_WRITES;
+/// Marks journal records whose payload is a postcard-encoded
+/// `tierce_ticket::durable::MemberRecord`.
 pub(crate) const RECORD_KIND: u8 = 1;
 
-/// A refused connection is logged again after this long.
-const REFUSAL_AGAIN: Duration = Duration::from_mins(5);
-/// The most refused connections that we remember, so that strangers cannot fill the memory.
-const REFUSALS_KNOWN: usize = 256;
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(5);
+/// Keeps unauthenticated clients from exhausting memory. At the limit, the table is cleared.
+const MAX_TRACKED_REFUSALS: usize = 256;
 
-/// Returns the effect of [`HostError::OlderStore`], and its remedy.
-pub fn older_store_advice() -> (&'static str, Remedy) {
+/// Returns the effect of [`HostError::StoreRolledBack`], and its remedy.
+pub fn store_rollback_advice() -> (&'static str, Remedy) {
     (
-        "votes and promises would be forgotten, so this store is no voter any more (R5a)",
+        "votes and promises would be forgotten, so this store can no longer vote (R5a)",
         remedy!(
             "move it away, start with an empty one and have the member re-admitted: {}",
             Tierce::SitesAdmit(&"NAME")
@@ -59,270 +57,294 @@ pub fn older_store_advice() -> (&'static str, Remedy) {
     )
 }
 
-/// What a process is told.
 #[derive(Clone, Debug)]
 pub struct HostOptions {
-    /// Where QUIC listens.
-    pub listen: SocketAddr,
-    /// Settings of the link.
-    pub link: Settings,
+    pub listen_addr: SocketAddr,
+    pub link_settings: Settings,
     /// The directory for boot markers (R5c). A reboot must empty it, and no backup may contain it.
     /// Without one, a member that restarts waits for the confirmation of all others.
-    pub marks: Option<PathBuf>,
+    pub boot_marker_dir: Option<PathBuf>,
 }
 
-/// Where a member is reached, before the ledger says so.
+/// A peer's addresses from local configuration, which are available before the ledger is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// Its name.
     pub name: MemberName,
-    /// Its role.
     pub role: Role,
-    /// `host:port`, best first.
+    /// `host:port`, in order of preference.
     pub addresses: Vec<String>,
 }
 
-/// What a member is told.
 #[derive(Clone, Debug)]
 pub struct MemberOptions {
-    /// Tenant.
     pub tenant: String,
-    /// Own name.
     pub name: MemberName,
-    /// Own role.
     pub role: Role,
-    /// Directory of its store, where it has one of its own; made when missing.
+    /// Created if missing. Unused for a member with a site journal.
     pub store_dir: PathBuf,
-    /// Directory of its certificate.
+    /// The certificate in this directory must match `tenant`, `role` and `name`.
     pub pki_dir: PathBuf,
     /// The digest of the settings that all sites must share. It is zero at arbitrators.
-    pub digest: [u8; 16],
-    /// How the cluster begins; arbitrators have none.
-    pub plan: Option<FoundingPlan>,
-    /// The peers to dial until the ledger has newer addresses. Arbitrators dial nobody.
+    pub settings_digest: [u8; 16],
+    /// `None` at arbitrators, which never found a cluster.
+    pub founding_plan: Option<FoundingPlan>,
+    /// Tried before the addresses in the ledger. Arbitrators never dial.
     pub peers: Vec<PeerAddress>,
-    /// What the tenant may use of the socket.
     pub quota: TenantQuota,
 }
 
-/// Why a process or a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The link.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The store.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The store is intact, but its records do not form a valid member.
     #[error(transparent)]
-    Inconsistent(#[from] Inconsistent),
-    /// Names.
+    InconsistentRecords(#[from] InconsistentJournal),
     #[error("{0}")]
-    Name(String),
-    /// The certificate is another member's.
+    InvalidName(String),
     #[error(
         "the certificate in {dir} is {found}; this member is {expected}; give it its own \
          certificate ({})",
         Verb::Join
     )]
-    Certificate {
-        /// Directory.
-        dir: PathBuf,
-        /// What it says.
-        found: String,
-        /// What is needed.
-        expected: String,
-    },
-    /// Others may read the member's key.
+    CertificateMismatch { dir: PathBuf, found: String, expected: String },
+    /// Other users can read the member's private key.
     #[error("{0}; nothing was started")]
-    Secret(std::io::Error),
-    /// The store is an older copy: this machine has written more to it since it was booted.
+    InsecureKeyFile(std::io::Error),
+    /// The boot marker shows writes that the store lacks, as after a restore from backup.
     #[error(
-        "the store in {dir} is an older copy: it ends with record {has}, and this machine has \
-         written record {written} to it since it was booted"
+        "the store in {dir} is an older copy: it ends with record {store_seq}, and this \
+         machine has written record {marker_seq} to it since it was booted"
     )]
-    OlderStore {
-        /// Directory.
-        dir: PathBuf,
-        /// Its last record.
-        has: u64,
-        /// The last record that was written.
-        written: u64,
-    },
-    /// The member is there already.
+    StoreRolledBack { dir: PathBuf, store_seq: u64, marker_seq: u64 },
     #[error("tenant {0} has a member in this process already; remove it first")]
-    Twice(String),
-    /// The system.
-    #[error("{what}: {source}; nothing was started")]
-    Io {
-        /// What was tried.
-        what: String,
-        /// Why it failed.
-        source: std::io::Error,
-    },
+    DuplicateTenant(String),
+    #[error("{operation}: {source}; nothing was started")]
+    Io { operation: String, source: std::io::Error },
 }
 
 type Routes<K, V> = Arc<Mutex<HashMap<K, mpsc::Sender<V>>>>;
 
-fn held<T>(m: &Mutex<T>) -> MutexGuard<'_, T> {
-    m.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One process; see the module. Clones are handles of the same.
+/// Clones share the same link, journal thread and members.
 #[derive(Clone)]
 pub struct Host {
     link: Link,
-    writer: Arc<Writer>,
-    inputs: Routes<String, TaskInput>,
-    completions: Routes<StoreKey, Completion>,
-    marks: Option<PathBuf>,
+    journal_writer: Arc<Writer>,
+    input_routes: Routes<String, TaskInput>,
+    completion_routes: Routes<StoreKey, Completion>,
+    boot_marker_dir: Option<PathBuf>,
 }
 
 impl Host {
     /// Opens the socket and starts the journal thread. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the link cannot be bound or the journal thread cannot be spawned.
     pub fn start(options: HostOptions) -> Result<Self, HostError> {
-        Self::start_with(options, JOURNAL_QUEUE)
+        Self::start_with_capacity(options, JOURNAL_QUEUE_CAPACITY)
     }
 
-    /// The same for a process that will have one member.
-    pub fn start_for_one(options: HostOptions) -> Result<Self, HostError> {
-        Self::start_with(options, JOURNAL_QUEUE_OF_ONE)
+    /// Like `start`, but saves memory with a journal queue that is sized for one member.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the link cannot be bound or the journal thread cannot be spawned.
+    pub fn start_single_member(options: HostOptions) -> Result<Self, HostError> {
+        Self::start_with_capacity(options, SINGLE_MEMBER_JOURNAL_CAPACITY)
     }
 
-    fn start_with(options: HostOptions, journal_queue: usize) -> Result<Self, HostError> {
-        let (link, events) = Link::bind(options.listen, options.link)?;
+    fn start_with_capacity(options: HostOptions, journal_queue: usize) -> Result<Self, HostError> {
+        let (link, events) = Link::bind(options.listen_addr, options.link_settings)?;
         let completions: Routes<StoreKey, Completion> = Arc::default();
         let routes = completions.clone();
-        let writer = Writer::spawn(journal_queue, move |c: Completion| {
-            if let Some(to) = held(&routes).get(&c.store)
-                && to.try_send(c).is_err()
+        let writer = Writer::spawn(journal_queue, move |completion: Completion| {
+            if let Some(sender) = lock(&routes).get(&completion.store)
+                && sender.try_send(completion).is_err()
             {
-                tracing::error!("a journal completion found no room; its member stops");
+                tracing::error!("stopping a member: its queue of journal completions is full");
             }
         })
         .map_err(|source| HostError::Io {
-            what: "starting the journal thread".to_owned(),
+            operation: "starting the journal thread".to_owned(),
             source,
         })?;
         let inputs: Routes<String, TaskInput> = Arc::default();
-        tokio::spawn(route(events, inputs.clone()));
-        Ok(Self { link, writer: Arc::new(writer), inputs, completions, marks: options.marks })
+        tokio::spawn(route_link_events(events, inputs.clone()));
+        Ok(Self {
+            link,
+            journal_writer: Arc::new(writer),
+            input_routes: inputs,
+            completion_routes: completions,
+            boot_marker_dir: options.boot_marker_dir,
+        })
     }
 
-    /// The address that was bound.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.link.local_addr()
     }
 
-    /// The link, for certificates, joins, counters and round trips.
     pub fn link(&self) -> &Link {
         &self.link
     }
 
-    /// Peers that are connected, of one tenant.
-    pub fn peers(&self, tenant: &str) -> Vec<PeerStatus> {
-        let mut all = self.link.peers();
-        all.retain(|p| p.identity.tenant.as_str() == tenant);
-        all
+    pub fn connected_peers(&self, tenant: &str) -> Vec<PeerStatus> {
+        let mut peers = self.link.connected_peers();
+        peers.retain(|p| p.identity.tenant.as_str() == tenant);
+        peers
     }
 
-    /// Starts a member: opens (or makes) its store, shows its certificate, begins to dial. Refused
-    /// where there is no room for its next decisions ([`StoreError::NoRoom`]).
+    /// Opens or creates the member's store, registers its credentials, and spawns its task.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant already has a member here, a name or the credentials are invalid, or the
+    /// store cannot be opened, is inconsistent, was rolled back or lacks disk space.
     pub fn add_member(
         &self,
         options: MemberOptions,
     ) -> Result<(MemberHandle, mpsc::Receiver<MemberEvent>), HostError> {
-        let identity = self.identity(&options)?;
+        let identity = self.validate_new_identity(&options)?;
         let (store, recovered) = open_store(&options)?;
-        let mark = self.marks.as_ref().and_then(|dir| BootMarker::open(dir, recovered.store_id));
-        let seen = mark.as_ref().and_then(|m| m.seen);
-        let (has, written) = (recovered.last_seq.0, seen.unwrap_or(0));
-        if written > has {
-            return Err(HostError::OlderStore { dir: options.store_dir, has, written });
+        let marker =
+            self.boot_marker_dir.as_ref().and_then(|dir| BootMarker::open(dir, recovered.store_id));
+        let marked_seq = marker.as_ref().and_then(|value| value.seq_at_open);
+        let (store_seq, marker_seq) = (recovered.last_seq.0, marked_seq.unwrap_or(0));
+        if marker_seq > store_seq {
+            return Err(HostError::StoreRolledBack {
+                dir: options.store_dir,
+                store_seq,
+                marker_seq,
+            });
         }
-        let age = Age { opened: recovered.incarnation, written: has };
-        let found = Found { store: recovered.store_id.0, age, continued: seen.is_some() };
-        let member = make_member(&options, found, &recovered.records)?;
-        self.show(&options, &identity)?;
-        let (completed, completions) = mpsc::channel(COMPLETION_QUEUE);
-        // The lock is held across registering, so that no completion finds no route.
-        let mut routes = held(&self.completions);
-        let key = self.writer.register(store);
-        routes.insert(key, completed);
+        let age = StoreAge { open_count: recovered.incarnation, record_count: store_seq };
+        let journal_info = JournalInfo {
+            store_id: recovered.store_id.0,
+            age,
+            is_known_complete: marked_seq.is_some(),
+        };
+        let member = restore_member(&options, journal_info, &recovered.records)?;
+        self.register_credentials(&options, &identity)?;
+        let (completion_tx, completions) = mpsc::channel(COMPLETION_QUEUE_CAPACITY);
+        // Hold the lock while registering, so that the route exists before the first completion
+        // arrives.
+        let mut routes = lock(&self.completion_routes);
+        let key = self.journal_writer.register(store);
+        routes.insert(key, completion_tx);
         drop(routes);
-        let journal = Journal::Disk { writer: self.writer.clone(), key, mark };
-        Ok(self.begin(&options, member, identity, journal, Written::Disk(completions)))
+        let journal =
+            Journal::Disk { writer: self.journal_writer.clone(), key, boot_marker: marker };
+        Ok(self.spawn_member_task(
+            &options,
+            member,
+            identity,
+            journal,
+            JournalCompletions::Disk(completions),
+        ))
     }
 
-    /// The same for a member whose journal is kept by the nodes of its site. It answers nobody
-    /// until it is told for how long it may ([`tierce_ticket::member::Input::Until`], R19).
-    pub fn add_member_of_site(
+    /// Starts a member whose journal is replicated among the nodes of its site. It responds to no
+    /// peer until it receives a deadline through [`tierce_ticket::member::Input::ActiveUntil`]
+    /// (R19).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant already has a member here, a name or the credentials are invalid, or the
+    /// records are inconsistent.
+    pub fn add_member_with_site_journal(
         &self,
         options: &MemberOptions,
         journal: SiteJournal,
     ) -> Result<(MemberHandle, mpsc::Receiver<MemberEvent>), HostError> {
-        let identity = self.identity(options)?;
-        let SiteJournal { store, age, whole, records, writes, written } = journal;
-        let (mut member, key) =
-            make_member(options, Found { store, age, continued: whole }, &records)?;
-        member.step(clocks::now(), Input::Until(HolderTime::default()));
-        self.show(options, &identity)?;
-        let journal = Journal::Site { writes, confirmed: false };
-        Ok(self.begin(options, (member, key), identity, journal, Written::Site(written)))
+        let identity = self.validate_new_identity(options)?;
+        let SiteJournal {
+            store_id: store,
+            age,
+            is_known_complete: is_complete,
+            records,
+            requests: writes,
+            acks,
+        } = journal;
+        let (mut member, key) = restore_member(
+            options,
+            JournalInfo { store_id: store, age, is_known_complete: is_complete },
+            &records,
+        )?;
+        member.step(clocks::now(), Input::ActiveUntil(HolderTime::default()));
+        self.register_credentials(options, &identity)?;
+        let journal = Journal::Site { requests: writes, is_marked_complete: false };
+        Ok(self.spawn_member_task(
+            options,
+            (member, key),
+            identity,
+            journal,
+            JournalCompletions::Site(acks),
+        ))
     }
 
-    fn identity(&self, options: &MemberOptions) -> Result<Identity, HostError> {
+    fn validate_new_identity(&self, options: &MemberOptions) -> Result<Identity, HostError> {
         let role = match options.role {
             Role::Site => LinkRole::Site,
             Role::Arbitrator => LinkRole::Arbitrator,
         };
-        if held(&self.inputs).contains_key(&options.tenant) {
-            return Err(HostError::Twice(options.tenant.clone()));
+        if lock(&self.input_routes).contains_key(&options.tenant) {
+            return Err(HostError::DuplicateTenant(options.tenant.clone()));
         }
         Identity::new(&options.tenant, role, options.name.as_str())
-            .map_err(|e| HostError::Name(e.to_string()))
+            .map_err(|e| HostError::InvalidName(e.to_string()))
     }
 
-    /// Shows the member's certificate, which must be its own.
-    fn show(&self, options: &MemberOptions, identity: &Identity) -> Result<(), HostError> {
-        // If the folder has no key, the link reports that.
-        if let Err(e) = secret::check(&options.pki_dir.join(KEY_FILE))
+    /// Adds the tenant to the link. Fails if the key is readable by others or the certificate is
+    /// not for `identity`.
+    fn register_credentials(
+        &self,
+        options: &MemberOptions,
+        identity: &Identity,
+    ) -> Result<(), HostError> {
+        // Other errors, such as a missing key, are reported by `add_tenant`.
+        if let Err(e) = secret::check_permissions(&options.pki_dir.join(KEY_FILE))
             && e.kind() == std::io::ErrorKind::PermissionDenied
         {
-            return Err(HostError::Secret(e));
+            return Err(HostError::InsecureKeyFile(e));
         }
-        let shown = self.link.add_tenant(&options.pki_dir, options.quota)?;
-        if shown.identity != *identity {
+        let certificate = self.link.add_tenant(&options.pki_dir, options.quota)?;
+        if certificate.identity != *identity {
             let _ = self.link.remove_tenant(&identity.tenant);
-            return Err(HostError::Certificate {
+            return Err(HostError::CertificateMismatch {
                 dir: options.pki_dir.clone(),
-                found: shown.identity.uri(),
-                expected: identity.uri(),
+                found: certificate.identity.to_uri(),
+                expected: identity.to_uri(),
             });
         }
         Ok(())
     }
 
-    fn begin(
+    fn spawn_member_task(
         &self,
         options: &MemberOptions,
         member: (Member, Arc<SigningKey>),
         identity: Identity,
         journal: Journal,
-        written: Written,
+        completions: JournalCompletions,
     ) -> (MemberHandle, mpsc::Receiver<MemberEvent>) {
-        let (input, inputs) = mpsc::channel(INPUT_QUEUE);
-        held(&self.inputs).insert(options.tenant.clone(), input.clone());
+        let (input, inputs) = mpsc::channel(INPUT_QUEUE_CAPACITY);
+        lock(&self.input_routes).insert(options.tenant.clone(), input.clone());
         let disk = if let Journal::Disk { writer, key, .. } = &journal {
             Some((writer.clone(), *key))
         } else {
             None
         };
-        let alone = options.role == Role::Site;
+        let is_sole_member = options.role == Role::Site;
         let (task, events, stats) =
-            Task::new(member, identity, self.link.clone(), journal, &options.peers);
-        let (inputs_route, completions_route) = (self.inputs.clone(), self.completions.clone());
+            MemberTask::new(member, identity, self.link.clone(), journal, &options.peers);
+        let (inputs_route, completions_route) =
+            (self.input_routes.clone(), self.completion_routes.clone());
         let (tenant, link) = (options.tenant.clone(), self.link.clone());
         // An arbitrator has many members, so each log line must name its tenant.
         let span = match options.role {
@@ -330,31 +352,33 @@ impl Host {
             Role::Site => tracing::Span::none(),
         };
         let running = async move {
-            let (identity, events) = (task.identity().clone(), task.events());
-            let running = Box::pin(task.run(inputs, written));
-            if alone {
+            let (identity, events) = (task.identity().clone(), task.event_sender());
+            let running = Box::pin(task.run(inputs, completions));
+            if is_sole_member {
                 running.await;
-            } else if let Err(broken) = tierce_trace::contain_task(running).await {
-                // A stopped voter is a safe one,
-                // and the other tenants' members share nothing with it.
-                let why = format!("a broken invariant: {broken}");
-                let _ = events.send(MemberEvent::Fatal(why)).await;
-                // The store's lock is given up, so that the tenant can be started again.
+            } else if let Err(panic) = tierce_trace::contain_task_panic(running).await {
+                // Only this tenant stops. A stopped voter is safe, and other tenants share no state
+                // with it.
+                let reason = format!("a broken invariant: {panic}");
+                let _ = events.send(MemberEvent::Fatal(reason)).await;
+                // Release the store's lock, so that the tenant can be restarted.
                 if let Some((writer, key)) = &disk {
-                    let _ = writer.submit_close(*key, task::CLOSE);
+                    let _ = writer.submit_close(*key, task::CLOSE_WRITE_ID);
                 }
             }
-            held(&inputs_route).remove(&tenant);
+            lock(&inputs_route).remove(&tenant);
             if let Some((_, key)) = disk {
-                held(&completions_route).remove(&key);
+                lock(&completions_route).remove(&key);
             }
             let _ = link.remove_tenant(&identity.tenant);
         };
-        tokio::spawn(Account::of(&options.tenant).charge_task(running.instrument(span)));
+        tokio::spawn(
+            MemoryAccount::for_tenant(&options.tenant).charge_task(running.instrument(span)),
+        );
         (MemberHandle::new(input, stats), events)
     }
 
-    /// Closes connections and waits, within a bound, until peers know.
+    /// Waits a bounded time for the peers to be notified. The member tasks are not stopped.
     pub async fn shutdown(&self, reason: &str) {
         self.link.shutdown(reason).await;
     }
@@ -362,8 +386,11 @@ impl Host {
 
 /// Routes the link's events to their members. If a queue is full, the message is dropped. The
 /// protocol tolerates the loss of any message.
-async fn route(mut events: mpsc::Receiver<LinkEvent>, inputs: Routes<String, TaskInput>) {
-    let mut refusals = Refusals::default();
+async fn route_link_events(
+    mut events: mpsc::Receiver<LinkEvent>,
+    inputs: Routes<String, TaskInput>,
+) {
+    let mut throttle = RefusalLogThrottle::default();
     while let Some(event) = events.recv().await {
         let tenant = match &event {
             LinkEvent::Up { peer, .. }
@@ -371,16 +398,19 @@ async fn route(mut events: mpsc::Receiver<LinkEvent>, inputs: Routes<String, Tas
             | LinkEvent::Datagram { peer, .. }
             | LinkEvent::Frame { peer, .. } => peer.tenant.as_str().to_owned(),
             LinkEvent::Refused { remote, peer, reason, by } => {
-                let (peer_uri, word) = (peer.as_ref().map(Identity::uri), reason.as_str());
-                let place = remote.map(|remote| remote.ip().to_string());
-                let who = peer_uri.clone().or(place).unwrap_or_default();
-                if refusals.is_news(who, *reason, Instant::now()) {
+                let (peer_uri, label) = (peer.as_ref().map(Identity::to_uri), reason.as_str());
+                let remote_ip = remote.map(|remote| remote.ip().to_string());
+                let source = peer_uri.clone().or(remote_ip).unwrap_or_default();
+                if throttle.should_log(source, *reason, Instant::now()) {
                     tracing::warn!(
-                        ?remote, peer = ?peer_uri, ?by,
-                        "connection refused: {word}; {}", reason.hint()
+                        remote = remote.map(tracing::field::display),
+                        peer = peer_uri,
+                        by_peer = matches!(by, tierce_link::RefusedBy::Peer),
+                        "connection refused: {label}; {}",
+                        reason.remedy()
                     );
                 } else {
-                    tracing::debug!(?remote, peer = ?peer_uri, ?by, "connection refused: {word}");
+                    tracing::debug!(?remote, peer = ?peer_uri, ?by, "connection refused: {label}");
                 }
                 match peer {
                     Some(peer) if (*reason, *by) == (Refusal::Revoked, RefusedBy::Peer) => {
@@ -390,104 +420,106 @@ async fn route(mut events: mpsc::Receiver<LinkEvent>, inputs: Routes<String, Tas
                 }
             }
         };
-        let to = held(&inputs).get(&tenant).cloned();
-        let Some(to) = to else { continue };
+        let sender = lock(&inputs).get(&tenant).cloned();
+        let Some(sender) = sender else { continue };
         let changes_peers = matches!(event, LinkEvent::Up { .. } | LinkEvent::Down { .. });
         let input = TaskInput::Link(event);
         if changes_peers {
-            // These must not be lost; the member takes them within one step.
-            let _ = to.send(input).await;
-        } else if to.try_send(input).is_err() {
+            // `Up` and `Down` must not be lost. The member frees a queue slot within one step.
+            let _ = sender.send(input).await;
+        } else if sender.try_send(input).is_err() {
             tracing::debug!(tenant, "a message found no room");
         }
     }
 }
 
-/// The refused connections that were logged. A member that is down is dialled twice a second,
-/// perhaps for days, so the log mentions it only now and then.
+/// A member that is down is dialled twice a second, perhaps for days, so repeated refusals are
+/// logged only at intervals.
 #[derive(Debug, Default)]
-struct Refusals(HashMap<(String, Refusal), Instant>);
+struct RefusalLogThrottle(HashMap<(String, Refusal), Instant>);
 
-impl Refusals {
-    fn is_news(&mut self, who: String, reason: Refusal, now: Instant) -> bool {
-        // Others ask every member for the authority until they find it.
+impl RefusalLogThrottle {
+    fn should_log(&mut self, source: String, reason: Refusal, now: Instant) -> bool {
+        // This refusal is routine: peers try every member until they find the authority.
         if reason == Refusal::JoinNotServed {
             return false;
         }
-        if self.0.len() >= REFUSALS_KNOWN {
+        if self.0.len() >= MAX_TRACKED_REFUSALS {
             self.0.clear();
         }
-        let known = self.0.get(&(who.clone(), reason));
-        let news = known.is_none_or(|at| now.duration_since(*at) >= REFUSAL_AGAIN);
-        if news {
-            self.0.insert((who, reason), now);
+        let last_logged = self.0.get(&(source.clone(), reason));
+        let is_due = last_logged.is_none_or(|at| now.duration_since(*at) >= REFUSAL_LOG_INTERVAL);
+        if is_due {
+            self.0.insert((source, reason), now);
         }
-        news
+        is_due
     }
 }
 
-fn open_store(options: &MemberOptions) -> Result<(Store, Recovered), HostError> {
+fn open_store(options: &MemberOptions) -> Result<(Store, RecoveredState), HostError> {
     let owner = Owner { tenant: options.tenant.clone(), member: options.name.to_string() };
     let dir = &options.store_dir;
-    check_room(dir)?;
+    check_free_space(dir)?;
     Ok(Store::open_or_create(dir, &owner)?)
 }
 
-fn random() -> Result<[u8; 16], HostError> {
-    StoreUuid::random()
-        .map(|id| id.0)
-        .map_err(|source| HostError::Io { what: "drawing a random number".to_owned(), source })
+fn random_id() -> Result<[u8; 16], HostError> {
+    StoreUuid::random().map(|id| id.0).map_err(|source| HostError::Io {
+        operation: "generating a random number".to_owned(),
+        source,
+    })
 }
 
-/// What is known of a journal.
 #[derive(Clone, Copy)]
-struct Found {
-    store: [u8; 16],
-    age: Age,
-    continued: bool,
+struct JournalInfo {
+    store_id: [u8; 16],
+    age: StoreAge,
+    is_known_complete: bool,
 }
 
-fn make_member(
+fn restore_member(
     options: &MemberOptions,
-    found: Found,
+    journal_info: JournalInfo,
     records: &[OwnedRecord],
 ) -> Result<(Member, Arc<SigningKey>), HostError> {
-    let mut durable = Durable::default();
+    let mut durable = DurableState::default();
     let mut secret = None;
-    for r in records {
-        let unreadable = || Inconsistent(format!("a record of kind {} is unreadable", r.kind));
-        if r.kind != RECORD_KIND {
+    for stored in records {
+        let unreadable =
+            || InconsistentJournal(format!("a record of kind {} is unreadable", stored.kind));
+        if stored.kind != RECORD_KIND {
             return Err(unreadable().into());
         }
-        let (record, rest) = postcard::take_from_bytes(&r.payload).map_err(|_| unreadable())?;
-        if record == Record::SigningKey {
+        let (record, rest) =
+            postcard::take_from_bytes(&stored.payload).map_err(|_| unreadable())?;
+        if record == MemberRecord::SigningKey {
             secret = Some(rest.try_into().map_err(|_| unreadable())?);
         }
         durable.replay(record)?;
     }
-    let boot = random()?;
+    let incarnation = random_id()?;
     let mut seed = [0; 8];
-    seed.copy_from_slice(&boot[..8]);
+    seed.copy_from_slice(&incarnation[..8]);
     let settings = MemberSettings {
         name: options.name.clone(),
         role: options.role,
-        store: StoreId(found.store),
-        age: found.age,
-        continued: found.continued,
-        boot: Incarnation(boot),
+        store: StoreId(journal_info.store_id),
+        store_age: journal_info.age,
+        store_known_intact: journal_info.is_known_complete,
+        incarnation: Incarnation(incarnation),
         seed: u64::from_le_bytes(seed),
-        digest: options.digest,
-        plan: options.plan.clone(),
-        new_cluster: ClusterId(random()?),
+        config_digest: options.settings_digest,
+        founding_plan: options.founding_plan.clone(),
+        new_cluster_id: ClusterId(random_id()?),
     };
-    let key = SigningKey::new(secret)
-        .map(Arc::new)
-        .map_err(|source| HostError::Io { what: "making the signing key".to_owned(), source })?;
+    let key = SigningKey::new(secret).map(Arc::new).map_err(|source| HostError::Io {
+        operation: "creating the signing key".to_owned(),
+        source,
+    })?;
     let member = Member::new(settings, key.clone(), durable, clocks::now())?;
     Ok((member, key))
 }
 
-/// Identity of a peer on the link.
 pub(crate) fn peer_identity(tenant: &Tenant, role: Role, name: &MemberName) -> Option<Identity> {
     let role = match role {
         Role::Site => LinkRole::Site,
@@ -501,17 +533,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_told_once_in_a_while_and_strangers_fill_no_memory() {
-        let (mut refusals, now) = (Refusals::default(), Instant::now());
-        let mut is_news = |who: &str, reason, at| refusals.is_news(who.to_owned(), reason, at);
-        assert!(is_news("rome", Refusal::Timeout, now));
-        assert!(!is_news("rome", Refusal::Timeout, now));
-        assert!(is_news("rome", Refusal::Revoked, now), "another reason is news");
-        assert!(is_news("rome", Refusal::Timeout, now + REFUSAL_AGAIN));
-        assert!(!is_news("oslo", Refusal::JoinNotServed, now));
+    fn refusal_log_is_throttled_and_its_table_is_bounded() {
+        let (mut throttle, now) = (RefusalLogThrottle::default(), Instant::now());
+        let mut should_log =
+            |source: &str, reason, at| throttle.should_log(source.to_owned(), reason, at);
+        assert!(should_log("rome", Refusal::Timeout, now));
+        assert!(!should_log("rome", Refusal::Timeout, now));
+        assert!(should_log("rome", Refusal::Revoked, now), "a different reason must be logged");
+        assert!(should_log("rome", Refusal::Timeout, now + REFUSAL_LOG_INTERVAL));
+        assert!(!should_log("oslo", Refusal::JoinNotServed, now));
         for n in 0..10_000 {
-            is_news(&n.to_string(), Refusal::Timeout, now);
+            should_log(&n.to_string(), Refusal::Timeout, now);
         }
-        assert!(refusals.0.len() <= REFUSALS_KNOWN);
+        assert!(throttle.0.len() <= MAX_TRACKED_REFUSALS);
     }
 }

@@ -1,9 +1,10 @@
-//! Where a member's records go: into a folder of this machine, or to the nodes of its site.
+//! The two backends of a member's journal: a local store, or replication among the nodes of its
+//! site.
 
 use std::sync::Arc;
 
-use tierce_store::{Completion, OwnedRecord, StoreKey, SubmitError, What, Writer};
-use tierce_ticket::durable::Age;
+use tierce_store::{Completion, OwnedRecord, StoreKey, SubmitError, WriteKind, Writer};
+use tierce_ticket::durable::StoreAge;
 use tokio::sync::mpsc;
 
 use crate::boot_marker::BootMarker;
@@ -11,89 +12,89 @@ use crate::boot_marker::BootMarker;
 /// A journal that the nodes of a site keep together, so that the member can run on any of them.
 #[derive(Debug)]
 pub struct SiteJournal {
-    /// Its identity.
-    pub store: [u8; 16],
-    /// How far it has come, this opening included.
-    pub age: Age,
-    /// Whether it is certain that nothing is missing (R5c).
-    pub whole: bool,
-    /// The last checkpoint, and what has followed.
+    pub store_id: [u8; 16],
+    /// The count of openings includes the current one.
+    pub age: StoreAge,
+    /// True only if a rollback is ruled out (R5c).
+    pub is_known_complete: bool,
+    /// The last checkpoint, followed by all later records.
     pub records: Vec<OwnedRecord>,
-    /// Where writes go.
-    pub writes: mpsc::Sender<ToSite>,
-    /// What has become of them, in their order.
-    pub written: mpsc::Receiver<SiteWritten>,
+    pub requests: mpsc::Sender<SiteJournalRequest>,
+    /// Acknowledgements arrive in the order of the writes.
+    pub acks: mpsc::Receiver<SiteWriteAck>,
 }
 
-/// What a member says to the nodes of its site.
 #[derive(Debug)]
-pub enum ToSite {
-    /// Store these records, and report when all nodes have them. An empty write is only a test.
+pub enum SiteJournalRequest {
+    /// Must be acknowledged once all nodes have the records. A write without records is a health
+    /// probe.
     Write {
-        /// Its number.
-        number: u64,
-        /// The records say all that those before them have said.
-        checkpoint: bool,
-        /// The records.
+        /// Echoed in the acknowledgement.
+        write_id: u64,
+        /// If true, these records supersede all earlier ones.
+        is_checkpoint: bool,
         records: Vec<OwnedRecord>,
     },
     /// The other members have confirmed that nothing is missing.
-    Whole,
+    MarkComplete,
 }
 
-/// A write that cannot be lost any more.
+/// Sent only once the write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SiteWritten {
-    /// Its number.
-    pub number: u64,
-    /// The journal's last record with it.
-    pub last: u64,
+pub struct SiteWriteAck {
+    pub write_id: u64,
+    /// The sequence number of the journal's last record after this write.
+    pub last_seq: u64,
 }
 
-/// The number of test writes. Real writes count from one.
-const PULSE: u64 = 0;
+/// Real writes are numbered from one, so this ID never collides with them.
+const PROBE_WRITE_ID: u64 = 0;
 
-/// The end of a journal that the member's task holds.
 pub(crate) enum Journal {
-    Disk { writer: Arc<Writer>, key: StoreKey, mark: Option<BootMarker> },
-    Site { writes: mpsc::Sender<ToSite>, confirmed: bool },
+    Disk { writer: Arc<Writer>, key: StoreKey, boot_marker: Option<BootMarker> },
+    Site { requests: mpsc::Sender<SiteJournalRequest>, is_marked_complete: bool },
 }
 
-/// What has become of writes.
-pub(crate) enum Written {
+pub(crate) enum JournalCompletions {
     Disk(mpsc::Receiver<Completion>),
-    Site(mpsc::Receiver<SiteWritten>),
+    Site(mpsc::Receiver<SiteWriteAck>),
 }
 
-/// One of them.
-pub(crate) enum Done {
+pub(crate) enum JournalCompletion {
     Write {
-        number: u64,
-        last: u64,
+        write_id: u64,
+        last_seq: u64,
     },
-    Pulse,
+    Probe,
     Closed,
-    /// What happened, what follows, what to do.
+    /// Holds a message for the operator, with cause, effect and remedy.
     Failed(String),
 }
 
-impl Written {
-    /// The next one; nothing: nobody keeps the journal any more.
-    pub(crate) async fn next(&mut self) -> Option<Done> {
+impl JournalCompletions {
+    /// Returns `None` once the journal's backend has gone away.
+    pub(crate) async fn recv(&mut self) -> Option<JournalCompletion> {
         Some(match self {
-            Self::Site(written) => match written.recv().await? {
-                SiteWritten { number: PULSE, .. } => Done::Pulse,
-                SiteWritten { number, last } => Done::Write { number, last },
+            Self::Site(acks) => match acks.recv().await? {
+                SiteWriteAck { write_id: PROBE_WRITE_ID, .. } => JournalCompletion::Probe,
+                SiteWriteAck { write_id, last_seq } => {
+                    JournalCompletion::Write { write_id, last_seq }
+                }
             },
             Self::Disk(completions) => {
-                let done = completions.recv().await?;
-                match (done.what, done.result) {
-                    (What::Close, _) => Done::Closed,
-                    (_, Err(e)) => {
-                        Done::Failed(format!("{e}; {}; next: {}", e.effect(), e.next_step()))
-                    }
-                    (What::Pulse, Ok(_)) => Done::Pulse,
-                    (_, Ok(last)) => Done::Write { number: done.batch_id, last: last.0 },
+                let completion = completions.recv().await?;
+                match (completion.kind, completion.result) {
+                    (WriteKind::Close, _) => JournalCompletion::Closed,
+                    (_, Err(e)) => JournalCompletion::Failed(format!(
+                        "{e}; {}; next: {}",
+                        e.effect(),
+                        e.next_step()
+                    )),
+                    (WriteKind::Pulse, Ok(_)) => JournalCompletion::Probe,
+                    (_, Ok(last_seq)) => JournalCompletion::Write {
+                        write_id: completion.batch_id,
+                        last_seq: last_seq.0,
+                    },
                 }
             }
         })
@@ -101,26 +102,26 @@ impl Written {
 }
 
 impl Journal {
-    pub(crate) fn write(
+    pub(crate) fn submit_write(
         &self,
-        number: u64,
-        checkpoint: bool,
+        write_id: u64,
+        is_checkpoint: bool,
         records: Vec<OwnedRecord>,
     ) -> Result<(), SubmitError> {
         match self {
-            Self::Disk { writer, key, .. } if checkpoint => {
-                writer.submit_checkpoint(*key, number, records)
+            Self::Disk { writer, key, .. } if is_checkpoint => {
+                writer.submit_checkpoint(*key, write_id, records)
             }
-            Self::Disk { writer, key, .. } => writer.submit(*key, number, records),
-            Self::Site { writes, .. } => {
-                let write = ToSite::Write { number, checkpoint, records };
-                writes.try_send(write).map_err(|refused| {
-                    let full = matches!(refused, mpsc::error::TrySendError::Full(_));
-                    let records = match refused.into_inner() {
-                        ToSite::Write { records, .. } => records,
-                        ToSite::Whole => Vec::new(),
+            Self::Disk { writer, key, .. } => writer.submit_append(*key, write_id, records),
+            Self::Site { requests, .. } => {
+                let write = SiteJournalRequest::Write { write_id, is_checkpoint, records };
+                requests.try_send(write).map_err(|error| {
+                    let is_full = matches!(error, mpsc::error::TrySendError::Full(_));
+                    let records = match error.into_inner() {
+                        SiteJournalRequest::Write { records, .. } => records,
+                        SiteJournalRequest::MarkComplete => Vec::new(),
                     };
-                    if full {
+                    if is_full {
                         SubmitError::QueueFull(records)
                     } else {
                         SubmitError::Stopped(records)
@@ -130,35 +131,38 @@ impl Journal {
         }
     }
 
-    /// Asks for the proof that durable writes are taken.
-    pub(crate) fn pulse(&self) -> Result<(), SubmitError> {
+    /// A completed probe proves that the journal still accepts durable writes (R15).
+    pub(crate) fn submit_probe(&self) -> Result<(), SubmitError> {
         match self {
-            Self::Disk { writer, key, .. } => writer.submit_pulse(*key, PULSE),
-            Self::Site { .. } => self.write(PULSE, false, Vec::new()),
+            Self::Disk { writer, key, .. } => writer.submit_pulse(*key, PROBE_WRITE_ID),
+            Self::Site { .. } => self.submit_write(PROBE_WRITE_ID, false, Vec::new()),
         }
     }
 
-    /// Gives the journal up after the last write; whether [`Done::Closed`] follows.
-    pub(crate) fn close(&self, number: u64) -> bool {
+    /// Closes the store after the pending writes. Returns true if a `Closed` completion will
+    /// follow.
+    pub(crate) fn submit_close(&self, write_id: u64) -> bool {
         match self {
-            Self::Disk { writer, key, .. } => writer.submit_close(*key, number).is_ok(),
+            Self::Disk { writer, key, .. } => writer.submit_close(*key, write_id).is_ok(),
             Self::Site { .. } => false,
         }
     }
 
-    /// Updates the boot marker, before any message reveals the new age. The member takes part, so
-    /// its store is complete.
-    pub(crate) fn note(&mut self, records: u64) {
+    /// Updates the boot marker, or marks a site journal complete. Call it before any message
+    /// reveals the new age, and only while the member participates, which proves its store
+    /// complete.
+    pub(crate) fn record_durable_seq(&mut self, seq: u64) {
         match self {
-            Self::Disk { mark, .. } => {
-                if let Some(Err(e)) = mark.as_mut().map(|mark| mark.note(records)) {
-                    tracing::warn!("how far the store has come is noted no more: {e}");
-                    *mark = None;
+            Self::Disk { boot_marker: marker, .. } => {
+                if let Some(Err(e)) = marker.as_mut().map(|marker| marker.record_durable_seq(seq)) {
+                    tracing::warn!("cannot update the boot marker: {e}");
+                    *marker = None;
                 }
             }
-            Self::Site { writes, confirmed } => {
-                if !*confirmed {
-                    *confirmed = writes.try_send(ToSite::Whole).is_ok();
+            Self::Site { requests, is_marked_complete } => {
+                if !*is_marked_complete {
+                    *is_marked_complete =
+                        requests.try_send(SiteJournalRequest::MarkComplete).is_ok();
                 }
             }
         }

@@ -7,58 +7,62 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use tierce_ticket::signature::{PublicKey, Scheme, Signature};
+use tierce_ticket::signature::{PublicKey, Signature, SignatureScheme};
 
-/// The Ed25519 key pair of one store.
 pub struct SigningKey {
-    secret: [u8; 32],
-    pair: Ed25519KeyPair,
-    public: PublicKey,
-    checked: AtomicBool,
+    seed: [u8; 32],
+    key_pair: Ed25519KeyPair,
+    public_key: PublicKey,
+    has_verified: AtomicBool,
 }
 
 impl SigningKey {
-    /// Makes the pair from a stored seed, or from a random one. Fails without a source of entropy.
-    pub fn new(stored: Option<[u8; 32]>) -> io::Result<Self> {
-        let mut secret = stored.unwrap_or_default();
-        if stored.is_none() {
-            aws_lc_rs::rand::fill(&mut secret).map_err(io::Error::other)?;
+    /// Derives the key pair from `stored_seed`, or from a random seed if there is none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no entropy is available, or if the cryptographic library rejects the seed.
+    pub fn new(stored_seed: Option<[u8; 32]>) -> io::Result<Self> {
+        let mut seed = stored_seed.unwrap_or_default();
+        if stored_seed.is_none() {
+            aws_lc_rs::rand::fill(&mut seed).map_err(io::Error::other)?;
         }
-        let pair = Ed25519KeyPair::from_seed_unchecked(&secret).map_err(io::Error::other)?;
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(io::Error::other)?;
         let public = PublicKey(pair.public_key().as_ref().try_into().map_err(io::Error::other)?);
-        Ok(Self { secret, pair, public, checked: AtomicBool::new(false) })
+        Ok(Self { seed, key_pair: pair, public_key: public, has_verified: AtomicBool::new(false) })
     }
 
-    /// Whether a signature was checked since the last call.
-    pub(crate) fn take_checked(&self) -> bool {
-        self.checked.swap(false, Ordering::Relaxed)
+    /// Returns true if `verify` ran since the last call. The task then yields, because verification
+    /// is expensive.
+    pub(crate) fn take_verified_flag(&self) -> bool {
+        self.has_verified.swap(false, Ordering::Relaxed)
     }
 
-    /// For the journal only.
-    pub(crate) fn secret(&self) -> &[u8; 32] {
-        &self.secret
+    /// The seed must be written only to the journal.
+    pub(crate) fn private_seed(&self) -> &[u8; 32] {
+        &self.seed
     }
 }
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.public.fmt(f)
+        self.public_key.fmt(f)
     }
 }
 
-impl Scheme for SigningKey {
+impl SignatureScheme for SigningKey {
     fn public_key(&self) -> PublicKey {
-        self.public
+        self.public_key
     }
 
     fn sign(&self, bytes: &[u8]) -> Signature {
         let mut signature = Signature::default();
-        signature.0.as_flattened_mut().copy_from_slice(self.pair.sign(bytes).as_ref());
+        signature.0.as_flattened_mut().copy_from_slice(self.key_pair.sign(bytes).as_ref());
         signature
     }
 
     fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
-        self.checked.store(true, Ordering::Relaxed);
+        self.has_verified.store(true, Ordering::Relaxed);
         UnparsedPublicKey::new(&ED25519, &key.0).verify(bytes, signature.0.as_flattened()).is_ok()
     }
 }
@@ -67,29 +71,29 @@ impl Scheme for SigningKey {
 mod tests {
     use tierce_store::OwnedRecord;
     use tierce_ticket::ids::{ClusterId, MemberId, SessionId};
-    use tierce_ticket::signature::{Signed, Statement};
+    use tierce_ticket::signature::{SignedStatement, Statement};
 
     use super::*;
 
     #[test]
-    fn a_signature_binds_key_cluster_signer_and_statement() {
+    fn signature_binds_key_cluster_signer_and_statement() {
         let (key, other) = (SigningKey::new(None).unwrap(), SigningKey::new(None).unwrap());
         let (cluster, close) = (ClusterId([1; 16]), |n| Statement::Close(SessionId(n)));
-        let restarted = SigningKey::new(Some(key.secret)).unwrap();
-        let signed = Signed::new(&restarted, cluster, MemberId(1), close(3));
-        let valid = |s: &Signed| s.is_valid(&other, cluster, &key.public);
-        assert!(valid(&signed));
-        assert!(!valid(&Signed::new(&other, cluster, MemberId(1), close(3))));
-        assert!(!valid(&Signed::new(&key, ClusterId([2; 16]), MemberId(1), close(3))));
-        assert!(!valid(&Signed { by: MemberId(2), ..signed.clone() }));
-        assert!(!valid(&Signed { statement: close(4), ..signed }));
+        let restarted = SigningKey::new(Some(key.seed)).unwrap();
+        let signed = SignedStatement::new(&restarted, cluster, MemberId(1), close(3));
+        let is_valid = |s: &SignedStatement| s.is_valid(&other, cluster, &key.public_key);
+        assert!(is_valid(&signed));
+        assert!(!is_valid(&SignedStatement::new(&other, cluster, MemberId(1), close(3))));
+        assert!(!is_valid(&SignedStatement::new(&key, ClusterId([2; 16]), MemberId(1), close(3))));
+        assert!(!is_valid(&SignedStatement { signer: MemberId(2), ..signed.clone() }));
+        assert!(!is_valid(&SignedStatement { statement: close(4), ..signed }));
     }
 
     #[test]
-    fn a_private_key_is_never_printed() {
+    fn debug_output_omits_private_key() {
         let key = SigningKey::new(Some([201; 32])).unwrap();
-        assert_eq!(format!("{key:?}"), format!("{:?}", key.public));
-        let record = OwnedRecord { kind: 1, payload: key.secret.to_vec() };
+        assert_eq!(format!("{key:?}"), format!("{:?}", key.public_key));
+        let record = OwnedRecord { kind: 1, payload: key.seed.to_vec() };
         assert!(!format!("{record:?}").contains("201"));
     }
 }

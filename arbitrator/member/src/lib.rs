@@ -11,9 +11,9 @@
 //! - A failed write ends the member for good (R6).
 //! - The clocks are read again for every step. A timer only wakes the task.
 //!
-//! This crate decides nothing about tickets, and never waits. If a queue is full, it drops
-//! messages, which may be lost. It ends the member if the queue holds orders or writes, which may
-//! not.
+//! This crate decides nothing about tickets, and never waits. If a queue is full, protocol messages
+//! are dropped, because the protocol tolerates their loss. Holder commands and journal writes must
+//! not be lost, so an overflow of those stops the member.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -25,9 +25,11 @@ mod key;
 mod task;
 
 pub use clocks::now;
-pub use host::{Host, HostError, HostOptions, MemberOptions, PeerAddress, older_store_advice};
-pub use journal::{SiteJournal, SiteWritten, ToSite};
+pub use host::{Host, HostError, HostOptions, MemberOptions, PeerAddress, store_rollback_advice};
+pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
 pub use task::authority::{AuthorityError, AuthorityRefusal, AuthorityStep};
-pub use task::links::Links;
-pub use task::{Busy, MemberEvent, MemberHandle, Stats, StatsView};
+pub use task::links::PeerLinks;
+pub use task::{
+    MemberCounters, MemberCountersSnapshot, MemberEvent, MemberHandle, MemberUnavailable,
+};

@@ -1,8 +1,8 @@
 //! One member's task. It owns the core, passes inputs to it, and carries out its effects.
 
 pub(crate) mod authority;
+mod event_loop;
 pub(crate) mod links;
-mod run;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,169 +15,151 @@ use tierce_remedy::remedy;
 use tierce_store::{OwnedRecord, SubmitError};
 use tierce_ticket::command::{Command, Outcome, Refusal, RefusalCode};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::Record;
-use tierce_ticket::holder::{Able, Order};
+use tierce_ticket::durable::MemberRecord;
+use tierce_ticket::holder::{HealthSignal, HolderCommand};
 use tierce_ticket::ids::{LogIndex, MemberName, PersistId, RequestId, SessionId};
 use tierce_ticket::ledger::Ledger;
 use tierce_ticket::limits::MAX_ADDRESSES;
-use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
+use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Lane, Message};
-use tierce_ticket::registry::Event;
-use tierce_ticket::time::Now;
+use tierce_ticket::registry::RegistryEvent;
+use tierce_ticket::time::ClockReadings;
 use tierce_wire::Channel;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant as Timer;
 
 use crate::clocks;
 use crate::host::{PeerAddress, RECORD_KIND, peer_identity};
-use crate::journal::{Done, Journal};
+use crate::journal::{Journal, JournalCompletion};
 use crate::key::SigningKey;
 
-/// The most outstanding writes of one member. More means that the disk cannot keep up.
+/// Per member. A larger backlog means that the disk cannot keep up.
 pub(crate) const MAX_OUTSTANDING_WRITES: usize = 1_024;
-/// Events that may wait for the process: two for each of 16,384 tickets, and room.
-const EVENT_QUEUE: usize = 40_960;
-/// Messages held back for a write.
-const MAX_HELD_MESSAGES: usize = 8_192;
-/// Without any deadline the task looks around this often.
-const IDLE: Duration = Duration::from_hours(1);
-/// The longest wait for another leader at the end: some round trips and writes.
-const HAND_OVER: Duration = Duration::from_millis(500);
-/// The write that closes the store.
-pub(crate) const CLOSE: u64 = u64::MAX;
+/// Two events for each of 16,384 tickets, plus headroom.
+const EVENT_QUEUE_CAPACITY: usize = 40_960;
+/// Limits the messages that wait for a journal write. Further ones are dropped.
+const MAX_DEFERRED_MESSAGES: usize = 8_192;
+const MAX_IDLE_SLEEP: Duration = Duration::from_hours(1);
+/// Bounds the wait for a new leader at shutdown. A transfer takes a few round trips and writes.
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const CLOSE_WRITE_ID: u64 = u64::MAX;
 
-/// What a member tells its process.
+/// Events are dropped if the receiver falls behind, except that losing a `HolderCommand` stops the
+/// member.
 #[derive(Debug)]
 pub enum MemberEvent {
-    /// An order of the holder.
-    Order(Order),
-    /// An entry was applied.
-    Decided {
-        /// Its index.
+    /// The process must carry this command out for the local ticket holder.
+    HolderCommand(HolderCommand),
+    EntryApplied {
         index: LogIndex,
-        /// The leader's wall clock then.
+        /// The leader's wall clock for this entry, in Unix milliseconds.
         wall_ms: u64,
-        /// What it did.
-        events: Vec<Event>,
+        events: Vec<RegistryEvent>,
     },
-    /// Somebody should look.
+    /// A condition that needs an operator's attention. The task has already logged it.
     Alarm(Alarm),
-    /// Who leads.
-    Leader(Option<MemberName>),
+    /// `None` while no leader is known.
+    LeaderChanged(Option<MemberName>),
     /// Voters, addresses or lease times changed.
     Reconfigured,
-    /// Another member says that our certificate is revoked. Ask the authority.
-    SaidToBeRevoked,
+    /// A peer claims that the local certificate is revoked. The receiver should confirm this with
+    /// the authority.
+    RevocationReported,
     /// The registry was replaced by a snapshot.
     RegistryReplaced,
-    /// Switch all machines of a site off,
-    /// and bring the proof (`Input::DeviceProof`) for these sessions.
-    SwitchOff {
-        /// Which site.
+    /// The receiver must power off all machines of the site, and report the proof with
+    /// [`Input::PowerOffConfirmed`].
+    FenceSite {
         site: MemberName,
-        /// Sessions that are over when none of its machines has power.
+        /// The sessions that end once all machines of the site are powered off.
         sessions: BTreeSet<SessionId>,
     },
-    /// A peer is connected.
     PeerUp {
-        /// Its name.
         name: MemberName,
-        /// Round trip of the handshake.
+        /// Measured during the handshake.
         rtt: Duration,
     },
-    /// A peer is gone.
     PeerDown {
-        /// Its name.
         name: MemberName,
-        /// Why.
-        why: String,
+        reason: String,
     },
     /// The member has stopped for good (R6): go into the safe state and end the process.
     Fatal(String),
 }
 
-type Look = Box<dyn FnOnce(&Member, Now) + Send>;
+type InspectFn = Box<dyn FnOnce(&Member, ClockReadings) + Send>;
 
-/// What a member's task hears.
 pub(crate) enum TaskInput {
     Link(LinkEvent),
     Core(Input),
-    Addresses(Vec<PeerAddress>),
+    SetPeerAddresses(Vec<PeerAddress>),
     Command(Command, oneshot::Sender<Outcome>),
-    Look(Look),
+    Inspect(InspectFn),
     Authority(authority::AuthorityInput),
-    Links(oneshot::Sender<links::Links>),
+    QueryLinks(oneshot::Sender<links::PeerLinks>),
     Shutdown(oneshot::Sender<()>),
 }
 
-/// The member's queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the member's queue is full or it has ended; nothing was taken in; try again or look at its \
-     alarms"
+    "the member's queue is full or the member has stopped; the input was not accepted; try again \
+     or check the member's alarms"
 )]
-pub struct Busy;
+pub struct MemberUnavailable;
 
-/// Counters of one member.
 #[derive(Debug, Default)]
-pub struct Stats {
+pub struct MemberCounters {
     messages_in: AtomicU64,
     messages_out: AtomicU64,
-    malformed: AtomicU64,
-    unsent: AtomicU64,
+    malformed_messages: AtomicU64,
+    send_failures: AtomicU64,
     renewals_answered: AtomicU64,
-    persists: AtomicU64,
-    persist_us: AtomicU64,
-    steps: AtomicU64,
+    journal_writes: AtomicU64,
+    write_latency_us: AtomicU64,
+    core_steps: AtomicU64,
 }
 
-/// The counters as read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StatsView {
-    /// Messages taken in.
+pub struct MemberCountersSnapshot {
     pub messages_in: u64,
-    /// Messages sent.
     pub messages_out: u64,
-    /// Messages that were none.
-    pub malformed: u64,
-    /// Messages that could not be sent.
-    pub unsent: u64,
-    /// Renewals of others that were answered.
+    /// Counts received messages that could not be decoded.
+    pub malformed_messages: u64,
+    /// Excludes messages that were skipped because the peer was known to be disconnected.
+    pub send_failures: u64,
+    /// Counted when a peer's renewal request arrives.
     pub renewals_answered: u64,
-    /// Journal writes.
-    pub persists: u64,
-    /// Smoothed time of a journal write, microseconds.
-    pub persist_us: u64,
-    /// Steps of the core.
-    pub steps: u64,
+    pub journal_writes: u64,
+    /// An exponentially weighted moving average, with a weight of 1/8 for each new write.
+    pub write_latency_us: u64,
+    pub core_steps: u64,
 }
 
-impl Stats {
-    fn bump(counter: &AtomicU64) {
+impl MemberCounters {
+    fn increment(counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The counters now.
-    pub fn view(&self) -> StatsView {
+    pub fn snapshot(&self) -> MemberCountersSnapshot {
         let read = |c: &AtomicU64| c.load(Ordering::Relaxed);
-        StatsView {
+        MemberCountersSnapshot {
             messages_in: read(&self.messages_in),
             messages_out: read(&self.messages_out),
-            malformed: read(&self.malformed),
-            unsent: read(&self.unsent),
+            malformed_messages: read(&self.malformed_messages),
+            send_failures: read(&self.send_failures),
             renewals_answered: read(&self.renewals_answered),
-            persists: read(&self.persists),
-            persist_us: read(&self.persist_us),
-            steps: read(&self.steps),
+            journal_writes: read(&self.journal_writes),
+            write_latency_us: read(&self.write_latency_us),
+            core_steps: read(&self.core_steps),
         }
     }
 }
 
-/// Talks to a member. Clones talk to the same.
+/// All clones address the same member task.
 #[derive(Clone, Debug)]
 pub struct MemberHandle {
-    input: mpsc::Sender<TaskInput>,
-    stats: Arc<Stats>,
+    input_tx: mpsc::Sender<TaskInput>,
+    stats: Arc<MemberCounters>,
 }
 
 impl std::fmt::Debug for TaskInput {
@@ -185,148 +167,171 @@ impl std::fmt::Debug for TaskInput {
         f.write_str(match self {
             TaskInput::Link(_) => "Link",
             TaskInput::Core(_) => "Core",
-            TaskInput::Addresses(_) => "Addresses",
+            TaskInput::SetPeerAddresses(_) => "SetPeerAddresses",
             TaskInput::Command(..) => "Command",
             TaskInput::Authority(_) => "Authority",
-            TaskInput::Links(_) => "Links",
-            TaskInput::Look(_) => "Look",
+            TaskInput::QueryLinks(_) => "QueryLinks",
+            TaskInput::Inspect(_) => "Inspect",
             TaskInput::Shutdown(_) => "Shutdown",
         })
     }
 }
 
 impl MemberHandle {
-    pub(crate) fn new(input: mpsc::Sender<TaskInput>, stats: Arc<Stats>) -> Self {
-        Self { input, stats }
+    pub(crate) fn new(input: mpsc::Sender<TaskInput>, stats: Arc<MemberCounters>) -> Self {
+        Self { input_tx: input, stats }
     }
 
-    /// Gives a command and waits for its outcome (bounded by the protocol).
-    pub async fn command(&self, command: Command) -> Outcome {
-        let ended = || Outcome::Unknown { why: "the member has ended".to_owned() };
+    /// The protocol bounds the wait. The outcome is `Unknown` if the member stops after the command
+    /// was queued.
+    pub async fn execute_command(&self, command: Command) -> Outcome {
+        let unknown_outcome = || Outcome::Unknown { reason: "the member has ended".to_owned() };
         let (reply, outcome) = oneshot::channel();
-        if self.input.send(TaskInput::Command(command, reply)).await.is_err() {
+        if self.input_tx.send(TaskInput::Command(command, reply)).await.is_err() {
             return Outcome::Refused(Refusal {
                 code: RefusalCode::NoQuorum,
-                what: "the member has ended".to_owned(),
-                next: remedy!("look at its log"),
+                reason: "the member has ended".to_owned(),
+                remedy: remedy!("look at its log"),
             });
         }
-        outcome.await.unwrap_or_else(|_| ended())
+        outcome.await.unwrap_or_else(|_| unknown_outcome())
     }
 
-    /// Reads the member's state. `None` if it has ended. This call waits, although the member never
-    /// does. So spawn it if you call it from the task that receives the member's events.
-    pub async fn read<R: Send + 'static>(
+    /// Runs the closure inside the member's task, and returns `None` if the member has stopped. The
+    /// member never waits for its event receiver, so the task that drains the events should spawn
+    /// this call instead of awaiting it.
+    pub async fn inspect<R: Send + 'static>(
         &self,
-        look: impl FnOnce(&Member, Now) -> R + Send + 'static,
+        inspect: impl FnOnce(&Member, ClockReadings) -> R + Send + 'static,
     ) -> Option<R> {
         let (reply, result) = oneshot::channel();
-        let look: Look = Box::new(move |member, now| {
-            let _ = reply.send(look(member, now));
+        let inspect: InspectFn = Box::new(move |member, now| {
+            let _ = reply.send(inspect(member, now));
         });
-        self.input.send(TaskInput::Look(look)).await.ok()?;
+        self.input_tx.send(TaskInput::Inspect(inspect)).await.ok()?;
         result.await.ok()
     }
 
-    /// Gives an input without waiting.
-    pub fn input(&self, input: Input) -> Result<(), Busy> {
-        self.input.try_send(TaskInput::Core(input)).map_err(|_| Busy)
+    /// Queues an input for the protocol core without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input queue is full or the member has stopped.
+    pub fn try_send_input(&self, input: Input) -> Result<(), MemberUnavailable> {
+        self.input_tx.try_send(TaskInput::Core(input)).map_err(|_| MemberUnavailable)
     }
 
     /// Passes on the peers' addresses after the configuration file was reloaded.
-    pub fn addresses(&self, peers: Vec<PeerAddress>) -> Result<(), Busy> {
-        self.input.try_send(TaskInput::Addresses(peers)).map_err(|_| Busy)
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input queue is full or the member has stopped.
+    pub fn set_peer_addresses(&self, peers: Vec<PeerAddress>) -> Result<(), MemberUnavailable> {
+        self.input_tx.try_send(TaskInput::SetPeerAddresses(peers)).map_err(|_| MemberUnavailable)
     }
 
-    /// The counters.
-    pub fn stats(&self) -> StatsView {
-        self.stats.view()
+    pub fn stats(&self) -> MemberCountersSnapshot {
+        self.stats.snapshot()
     }
 
     /// Ends the member's task after its last write. Its leases expire by themselves. A leader first
     /// transfers leadership, so that the others need not wait for an election.
     pub async fn shutdown(&self) {
-        let hands_over = |m: &Member, _| m.ledger().is_some_and(Ledger::hands_over);
-        if self.input(Input::HandOver).is_ok() {
-            let until = Instant::now() + HAND_OVER;
-            while self.read(hands_over).await == Some(true) && Instant::now() < until {
-                tokio::time::sleep(HAND_OVER / 100).await;
+        let is_transferring =
+            |m: &Member, _| m.ledger().is_some_and(Ledger::is_transferring_leadership);
+        if self.try_send_input(Input::TransferLeadership).is_ok() {
+            let deadline = Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT;
+            while self.inspect(is_transferring).await == Some(true) && Instant::now() < deadline {
+                tokio::time::sleep(LEADERSHIP_TRANSFER_TIMEOUT / 100).await;
             }
         }
-        let (done, ended) = oneshot::channel();
-        if self.input.send(TaskInput::Shutdown(done)).await.is_ok() {
-            let _ = ended.await;
+        let (done_tx, done_rx) = oneshot::channel();
+        if self.input_tx.send(TaskInput::Shutdown(done_tx)).await.is_ok() {
+            let _ = done_rx.await;
         }
     }
 }
 
-/// A write that found no room in the journal's queue.
-struct Unsubmitted {
+struct InFlightWrite {
     id: u64,
-    checkpoint: bool,
+    submitted_at: Instant,
+}
+
+/// Must not be sent until `required_write` is durable.
+struct DeferredMessage {
+    required_write: PersistId,
+    to: MemberName,
+    lane: Lane,
+    envelope: Envelope,
+}
+
+/// Waits in the task until the journal's own queue has room.
+struct QueuedWrite {
+    id: u64,
+    is_checkpoint: bool,
     records: Vec<OwnedRecord>,
 }
 
-pub(crate) struct Task {
+pub(crate) struct MemberTask {
     member: Member,
-    key: Arc<SigningKey>,
+    signing_key: Arc<SigningKey>,
     identity: Identity,
     link: Link,
     journal: Journal,
     events: mpsc::Sender<MemberEvent>,
-    stats: Arc<Stats>,
-    connected: BTreeSet<MemberName>,
-    links: links::Links,
-    /// The addresses in our own file. They are tried first, because the ledger may be outdated.
-    in_file: Vec<PeerAddress>,
-    dialled: BTreeMap<MemberName, Vec<String>>,
-    requests: HashMap<RequestId, oneshot::Sender<Outcome>>,
-    next_request: RequestId,
-    acked: PersistId,
-    submitted: VecDeque<(u64, Instant)>,
-    unsubmitted: VecDeque<Unsubmitted>,
-    held: VecDeque<(PersistId, MemberName, Lane, Envelope)>,
-    pulse_out: bool,
-    next_pulse: Option<Timer>,
-    fatal: Option<String>,
-    authority: authority::AuthorityMove,
+    stats: Arc<MemberCounters>,
+    connected_peers: BTreeSet<MemberName>,
+    reported_links: links::PeerLinks,
+    /// These addresses are tried first, because those in the ledger may be outdated.
+    configured_peers: Vec<PeerAddress>,
+    dialled_addresses: BTreeMap<MemberName, Vec<String>>,
+    pending_requests: HashMap<RequestId, oneshot::Sender<Outcome>>,
+    next_request_id: RequestId,
+    last_acked_write: PersistId,
+    writes_in_flight: VecDeque<InFlightWrite>,
+    queued_writes: VecDeque<QueuedWrite>,
+    deferred_messages: VecDeque<DeferredMessage>,
+    is_probe_in_flight: bool,
+    next_probe_at: Option<Timer>,
+    fatal_error: Option<String>,
+    authority_change: authority::AuthorityMigration,
 }
 
-impl Task {
+impl MemberTask {
     pub(crate) fn new(
         (member, key): (Member, Arc<SigningKey>),
         identity: Identity,
         link: Link,
         journal: Journal,
         peers: &[PeerAddress],
-    ) -> (Self, mpsc::Receiver<MemberEvent>, Arc<Stats>) {
-        let (events, receiver) = mpsc::channel(EVENT_QUEUE);
-        let stats = Arc::new(Stats::default());
-        let site = identity.role == LinkRole::Site;
+    ) -> (Self, mpsc::Receiver<MemberEvent>, Arc<MemberCounters>) {
+        let (events, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        let stats = Arc::new(MemberCounters::default());
+        let is_site = identity.role == LinkRole::Site;
         let mut task = Self {
             member,
-            key,
+            signing_key: key,
             identity,
             link,
             journal,
             events,
             stats: stats.clone(),
-            connected: BTreeSet::new(),
-            links: BTreeMap::new(),
-            in_file: Vec::new(),
-            dialled: BTreeMap::new(),
-            requests: HashMap::new(),
-            next_request: RequestId(1),
-            acked: PersistId(0),
-            submitted: VecDeque::new(),
-            unsubmitted: VecDeque::new(),
-            held: VecDeque::new(),
-            pulse_out: false,
-            next_pulse: site.then(Timer::now),
-            fatal: None,
-            authority: authority::AuthorityMove::default(),
+            connected_peers: BTreeSet::new(),
+            reported_links: BTreeMap::new(),
+            configured_peers: Vec::new(),
+            dialled_addresses: BTreeMap::new(),
+            pending_requests: HashMap::new(),
+            next_request_id: RequestId(1),
+            last_acked_write: PersistId(0),
+            writes_in_flight: VecDeque::new(),
+            queued_writes: VecDeque::new(),
+            deferred_messages: VecDeque::new(),
+            is_probe_in_flight: false,
+            next_probe_at: is_site.then(Timer::now),
+            fatal_error: None,
+            authority_change: authority::AuthorityMigration::default(),
         };
-        task.read_addresses(peers.to_vec());
+        task.set_configured_peers(peers.to_vec());
         (task, receiver, stats)
     }
 
@@ -334,302 +339,339 @@ impl Task {
         &self.identity
     }
 
-    /// Where its process hears of it.
-    pub(crate) fn events(&self) -> mpsc::Sender<MemberEvent> {
+    pub(crate) fn event_sender(&self) -> mpsc::Sender<MemberEvent> {
         self.events.clone()
     }
 
-    fn step(&mut self, input: Input) {
-        Stats::bump(&self.stats.steps);
+    fn step_core(&mut self, input: Input) {
+        MemberCounters::increment(&self.stats.core_steps);
         self.member.step(clocks::now(), input);
-        self.note();
+        self.update_boot_marker();
     }
 
-    /// Updates the boot marker, before any message reveals the new age. It skips a store that is
-    /// not confirmed yet, because that may be an older copy.
-    fn note(&mut self) {
-        if *self.member.standing() == Standing::TakingPart {
-            self.journal.note(self.member.durable_records());
+    /// Must run before any message reveals the new age. An unconfirmed store is skipped, because it
+    /// may have been rolled back.
+    fn update_boot_marker(&mut self) {
+        if *self.member.participation() == Participation::Active {
+            self.journal.record_durable_seq(self.member.durable_records());
         }
     }
 
-    // ----- in ----------------------------------------------------------------------------
+    // ----- inputs ------------------------------------------------------------------------
 
-    fn input(&mut self, input: TaskInput) {
+    fn handle_input(&mut self, input: TaskInput) {
         match input {
-            TaskInput::Link(event) => self.link_event(event),
-            TaskInput::Core(input) => self.step(input),
-            TaskInput::Addresses(peers) => self.read_addresses(peers),
+            TaskInput::Link(event) => self.handle_link_event(event),
+            TaskInput::Core(input) => self.step_core(input),
+            TaskInput::SetPeerAddresses(peers) => self.set_configured_peers(peers),
             TaskInput::Command(command, reply) => {
-                let request = self.next_request;
-                self.next_request = RequestId(request.0 + 1);
-                self.requests.insert(request, reply);
-                self.step(Input::Command { request, command });
+                let request = self.next_request_id;
+                self.next_request_id = RequestId(request.0 + 1);
+                self.pending_requests.insert(request, reply);
+                self.step_core(Input::Command { request, command });
             }
-            TaskInput::Look(look) => look(&self.member, clocks::now()),
-            TaskInput::Authority(input) => _ = self.authority_input(input),
-            TaskInput::Links(reply) => drop(reply.send(self.links.clone())),
+            TaskInput::Inspect(inspect) => inspect(&self.member, clocks::now()),
+            TaskInput::Authority(input) => _ = self.handle_authority_input(input),
+            TaskInput::QueryLinks(reply) => drop(reply.send(self.reported_links.clone())),
             TaskInput::Shutdown(_) => {}
         }
     }
 
-    fn link_event(&mut self, event: LinkEvent) {
+    fn handle_link_event(&mut self, event: LinkEvent) {
         match event {
             LinkEvent::Up { peer, rtt, alpn, .. } => {
-                let Some(name) = name_of(&peer) else { return };
-                self.connected.insert(name.clone());
+                let Some(name) = peer_member_name(&peer) else { return };
+                self.connected_peers.insert(name.clone());
                 let version = String::from_utf8_lossy(&alpn);
-                tracing::info!(peer = %name, ?rtt, %version, "connected");
-                self.tell(MemberEvent::PeerUp { name: name.clone(), rtt });
-                self.step(Input::PeerUp(name));
+                tracing::info!(
+                    peer = %name,
+                    rtt_ms = rtt.as_millis() as u64,
+                    %version,
+                    "connected"
+                );
+                self.emit_event(MemberEvent::PeerUp { name: name.clone(), rtt });
+                self.step_core(Input::PeerUp(name));
                 self.report_links();
             }
             LinkEvent::Down { peer, reason, .. } => {
-                let Some(name) = name_of(&peer) else { return };
-                self.connected.remove(&name);
-                self.links.remove(&name);
+                let Some(name) = peer_member_name(&peer) else { return };
+                self.connected_peers.remove(&name);
+                self.reported_links.remove(&name);
                 self.report_links();
-                let why = reason.as_str().to_owned();
-                tracing::info!(peer = %name, why, "connection lost");
-                self.tell(MemberEvent::PeerDown { name: name.clone(), why });
-                self.step(Input::PeerDown(name));
+                let reason_text = reason.as_str().to_owned();
+                tracing::warn!(peer = %name, reason = reason_text, "connection lost");
+                self.emit_event(MemberEvent::PeerDown { name: name.clone(), reason: reason_text });
+                self.step_core(Input::PeerDown(name));
             }
             LinkEvent::Datagram { peer, bytes } | LinkEvent::Frame { peer, bytes } => {
-                self.message(&peer, &bytes);
+                self.dispatch_message(&peer, &bytes);
             }
             LinkEvent::Refused { .. } => {
                 self.stop_if_revoked();
-                self.tell(MemberEvent::SaidToBeRevoked);
+                self.emit_event(MemberEvent::RevocationReported);
             }
         }
     }
 
     fn stop_if_revoked(&mut self) {
-        if self.link.is_revoked(&self.identity.tenant) {
-            self.step(Input::Revoked);
+        if self.link.is_local_certificate_revoked(&self.identity.tenant) {
+            self.step_core(Input::CertificatesRevoked);
         }
     }
 
-    fn message(&mut self, peer: &Identity, bytes: &Bytes) {
-        let Some(from) = name_of(peer) else { return };
+    fn dispatch_message(&mut self, peer: &Identity, bytes: &Bytes) {
+        let Some(from) = peer_member_name(peer) else { return };
         let accepted = match tierce_wire::split_frame(bytes) {
-            Ok((Channel::Links, body)) => self.links_frame(&from, body),
-            Ok((Channel::Authority, body)) => self.authority_frame(&from, body),
-            Ok((Channel::Protocol, _)) | Err(_) => return self.protocol_frame(peer, from, bytes),
+            Ok((Channel::Links, body)) => self.handle_links_frame(&from, body),
+            Ok((Channel::Authority, body)) => self.handle_authority_frame(&from, body),
+            Ok((Channel::Protocol, _)) | Err(_) => {
+                return self.handle_protocol_frame(peer, from, bytes);
+            }
         };
         if accepted.is_none() {
-            Stats::bump(&self.stats.malformed);
+            MemberCounters::increment(&self.stats.malformed_messages);
         }
     }
 
-    fn protocol_frame(&mut self, peer: &Identity, from: MemberName, bytes: &[u8]) {
+    fn handle_protocol_frame(&mut self, peer: &Identity, from: MemberName, bytes: &[u8]) {
         let decoded = match tierce_wire::decode(bytes) {
             Ok(d) => d,
             Err(e) => {
-                // A peer that sends one may send thousands. Count each, but log fewer and fewer.
-                let before = self.stats.malformed.fetch_add(1, Ordering::Relaxed);
+                // A faulty peer may send thousands of malformed messages, so log only at powers of
+                // two.
+                let before = self.stats.malformed_messages.fetch_add(1, Ordering::Relaxed);
                 if (before + 1).is_power_of_two() {
-                    tracing::warn!(peer = %from, malformed = before + 1, "{e}");
+                    tracing::warn!(
+                        peer = %from,
+                        malformed = before + 1,
+                        "dropped a malformed message: {e}"
+                    );
                 }
                 return;
             }
         };
         tierce_trace::hlc_observe_from(decoded.hlc, from.as_str());
-        Stats::bump(&self.stats.messages_in);
-        if let Message::Hello(h) = &decoded.envelope.message {
-            let certified = match peer.role {
+        MemberCounters::increment(&self.stats.messages_in);
+        if let Message::Hello(hello) = &decoded.envelope.message {
+            let certified_role = match peer.role {
                 LinkRole::Site => Role::Site,
                 LinkRole::Arbitrator => Role::Arbitrator,
             };
-            if h.role != certified {
+            if hello.role != certified_role {
                 tracing::warn!(
                     peer = %from,
-                    "says it is a {}, its certificate says {certified}",
-                    h.role
+                    "peer claims the role {}, but its certificate has the role {certified_role}",
+                    hello.role
                 );
                 return;
             }
         }
         if matches!(decoded.envelope.message, Message::Renew(_)) {
-            Stats::bump(&self.stats.renewals_answered);
+            MemberCounters::increment(&self.stats.renewals_answered);
         }
-        if self.has_room_for(&decoded.envelope.message) {
-            self.step(Input::Received { from, envelope: decoded.envelope });
+        if self.has_memory_for(&decoded.envelope.message) {
+            self.step_core(Input::Received { from, envelope: decoded.envelope });
         }
     }
 
-    fn completed(&mut self, done: Done) {
-        if let Done::Failed(why) = done {
-            self.fatal = Some(why);
+    fn handle_journal_completion(&mut self, completion: JournalCompletion) {
+        if let JournalCompletion::Failed(reason) = completion {
+            self.fatal_error = Some(reason);
             return;
         }
-        self.step(Input::Able(Able::Journal));
-        match done {
-            Done::Write { number, last } => self.acknowledge(number, last),
-            _ => self.pulse_out = false,
+        self.step_core(Input::Healthy(HealthSignal::Journal));
+        match completion {
+            JournalCompletion::Write { write_id, last_seq } => {
+                self.handle_write_ack(write_id, last_seq);
+            }
+            _ => self.is_probe_in_flight = false,
         }
     }
 
-    fn acknowledge(&mut self, id: u64, last: u64) {
-        while let Some((first, at)) = self.submitted.front().copied() {
-            if first > id {
+    fn handle_write_ack(&mut self, id: u64, last_seq: u64) {
+        while let Some(&InFlightWrite { id: oldest_id, submitted_at }) =
+            self.writes_in_flight.front()
+        {
+            if oldest_id > id {
                 break;
             }
-            self.submitted.pop_front();
-            Stats::bump(&self.stats.persists);
-            let us = u64::try_from(at.elapsed().as_micros()).unwrap_or(u64::MAX);
-            let old = self.stats.persist_us.load(Ordering::Relaxed);
-            let smooth = if old == 0 { us } else { (old * 7 + us) / 8 };
-            self.stats.persist_us.store(smooth, Ordering::Relaxed);
+            self.writes_in_flight.pop_front();
+            MemberCounters::increment(&self.stats.journal_writes);
+            let elapsed_us = u64::try_from(submitted_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+            let old = self.stats.write_latency_us.load(Ordering::Relaxed);
+            let smoothed = if old == 0 { elapsed_us } else { (old * 7 + elapsed_us) / 8 };
+            self.stats.write_latency_us.store(smoothed, Ordering::Relaxed);
         }
-        self.acked = PersistId(id);
-        self.step(Input::Persisted(PersistId(id)));
-        if self.member.durable_records() != last {
+        self.last_acked_write = PersistId(id);
+        self.step_core(Input::Persisted(PersistId(id)));
+        if self.member.durable_records() != last_seq {
             let counted = self.member.durable_records();
-            self.fatal = Some(format!("the journal is at record {last}, its member at {counted}"));
+            self.fatal_error = Some(format!(
+                "the journal ends at record {last_seq}, but the member expected {counted}"
+            ));
             return;
         }
-        while let Some((after, ..)) = self.held.front() {
-            if *after > self.acked {
+        while let Some(oldest) = self.deferred_messages.front() {
+            if oldest.required_write > self.last_acked_write {
                 break;
             }
-            if let Some((_, to, lane, envelope)) = self.held.pop_front() {
-                self.send(&to, lane, &envelope);
+            if let Some(DeferredMessage { to, lane, envelope, .. }) =
+                self.deferred_messages.pop_front()
+            {
+                self.send_message(&to, lane, &envelope);
             }
         }
-        self.submit_waiting();
+        self.submit_queued_writes();
     }
 
     /// R15: proves every renewal period that the disk takes durable writes.
-    fn pulse(&mut self) {
-        let Some(due) = self.next_pulse else { return };
+    fn probe_journal_if_due(&mut self) {
+        let Some(due) = self.next_probe_at else { return };
         if Timer::now() < due {
             return;
         }
-        let configuration = self.member.ledger().map(|l| l.configuration().0.timing.renew_every);
-        let every = configuration.unwrap_or(Duration::from_secs(1));
-        self.next_pulse = Some(Timer::now() + every);
-        if !self.pulse_out {
-            match self.journal.pulse() {
-                Ok(()) => self.pulse_out = true,
-                Err(e) => tracing::warn!("{e}"),
+        let renewal_interval =
+            self.member.ledger().map(|l| l.configuration().0.timing.renew_interval);
+        let interval = renewal_interval.unwrap_or(Duration::from_secs(1));
+        self.next_probe_at = Some(Timer::now() + interval);
+        if !self.is_probe_in_flight {
+            match self.journal.submit_probe() {
+                Ok(()) => self.is_probe_in_flight = true,
+                Err(e) => tracing::warn!("cannot queue a test write to the disk: {e}"),
             }
         }
     }
 
-    // ----- out ---------------------------------------------------------------------------
+    // ----- effects -----------------------------------------------------------------------
 
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         while let Some(effect) = self.member.poll_effect() {
             match effect {
-                Effect::Persist { id, records } => self.persist(id, false, &records),
-                Effect::Checkpoint { id, records } => self.persist(id, true, &records),
-                Effect::Send { to, lane, envelope, after } => match after {
-                    Some(after) if after > self.acked => {
-                        if self.held.len() < MAX_HELD_MESSAGES {
-                            self.held.push_back((after, to, lane, envelope));
+                Effect::Persist { id, records } => self.persist_records(id, false, &records),
+                Effect::Checkpoint { id, records } => self.persist_records(id, true, &records),
+                Effect::Send { to, lane, envelope, after_persist: after } => match after {
+                    Some(after) if after > self.last_acked_write => {
+                        if self.deferred_messages.len() < MAX_DEFERRED_MESSAGES {
+                            self.deferred_messages.push_back(DeferredMessage {
+                                required_write: after,
+                                to,
+                                lane,
+                                envelope,
+                            });
                         }
                     }
-                    _ => self.send(&to, lane, &envelope),
+                    _ => self.send_message(&to, lane, &envelope),
                 },
-                Effect::Order(order) => self.tell(MemberEvent::Order(order)),
-                Effect::Outcome { request, outcome } => {
-                    if let Some(reply) = self.requests.remove(&request) {
+                Effect::HolderCommand(order) => self.emit_event(MemberEvent::HolderCommand(order)),
+                Effect::CommandFinished { request, outcome } => {
+                    if let Some(reply) = self.pending_requests.remove(&request) {
                         let _ = reply.send(outcome);
                     }
                 }
-                Effect::Decided { index, wall_ms, events } => {
-                    if events.iter().any(|e| matches!(e, Event::ConfigurationChanged { .. })) {
-                        self.bar_removed();
+                Effect::EntryApplied { index, wall_ms, events } => {
+                    if events
+                        .iter()
+                        .any(|e| matches!(e, RegistryEvent::ConfigurationChanged { .. }))
+                    {
+                        self.block_removed_members();
                     }
-                    self.tell(MemberEvent::Decided { index, wall_ms, events });
+                    self.emit_event(MemberEvent::EntryApplied { index, wall_ms, events });
                 }
                 Effect::RegistryReplaced => {
-                    self.bar_removed();
-                    self.tell(MemberEvent::RegistryReplaced);
+                    self.block_removed_members();
+                    self.emit_event(MemberEvent::RegistryReplaced);
                 }
                 Effect::Reconfigured => {
-                    self.dial_members();
+                    self.dial_ledger_members();
                     self.report_links();
-                    self.tell(MemberEvent::Reconfigured);
+                    self.emit_event(MemberEvent::Reconfigured);
                 }
-                Effect::Leader(leader) => {
-                    tracing::info!(leader = ?leader, "leader");
-                    self.tell(MemberEvent::Leader(leader));
+                Effect::LeaderChanged(leader) => {
+                    tracing::info!(
+                        leader = leader.as_ref().map_or("none", MemberName::as_str),
+                        "ledger leader changed"
+                    );
+                    self.emit_event(MemberEvent::LeaderChanged(leader));
                 }
-                Effect::SwitchOff { site, sessions } => {
-                    self.tell(MemberEvent::SwitchOff { site, sessions });
+                Effect::PowerOffSite { site, sessions } => {
+                    self.emit_event(MemberEvent::FenceSite { site, sessions });
                 }
                 Effect::Alarm(alarm) => {
                     tracing::warn!("{alarm}");
-                    self.tell(MemberEvent::Alarm(alarm));
+                    self.emit_event(MemberEvent::Alarm(alarm));
                 }
             }
         }
     }
 
-    fn bar_removed(&self) {
+    fn block_removed_members(&self) {
         let Some(registry) = self.member.registry() else { return };
         let names = registry.former_members().filter_map(|name| Name::new(name.as_str()).ok());
-        self.link.set_removed(&self.identity.tenant, names.collect());
+        self.link.set_removed_members(&self.identity.tenant, names.collect());
     }
 
-    fn tell(&mut self, event: MemberEvent) {
-        let order = matches!(event, MemberEvent::Order(_));
-        if self.events.try_send(event).is_err() && order {
-            self.fatal = Some("the process does not take its orders".to_owned());
+    fn emit_event(&mut self, event: MemberEvent) {
+        let is_holder_command = matches!(event, MemberEvent::HolderCommand(_));
+        if self.events.try_send(event).is_err() && is_holder_command {
+            self.fatal_error = Some(
+                "a holder command was lost because the event queue is full or closed".to_owned(),
+            );
         }
     }
 
-    fn persist(&mut self, id: PersistId, checkpoint: bool, records: &[Record]) {
-        let encode = |r: &Record| {
-            let mut payload = postcard::to_stdvec(r)?;
-            if *r == Record::SigningKey {
-                payload.extend(self.key.secret());
+    fn persist_records(&mut self, id: PersistId, is_checkpoint: bool, records: &[MemberRecord]) {
+        let encode = |record: &MemberRecord| {
+            let mut payload = postcard::to_stdvec(record)?;
+            if *record == MemberRecord::SigningKey {
+                payload.extend(self.signing_key.private_seed());
             }
             Ok::<_, postcard::Error>(OwnedRecord { kind: RECORD_KIND, payload })
         };
         match records.iter().map(encode).collect::<Result<Vec<_>, _>>() {
             Ok(records) => {
-                self.unsubmitted.push_back(Unsubmitted { id: id.0, checkpoint, records });
-                self.submit_waiting();
+                self.queued_writes.push_back(QueuedWrite { id: id.0, is_checkpoint, records });
+                self.submit_queued_writes();
             }
-            Err(e) => self.fatal = Some(format!("a record cannot be encoded: {e}")),
+            Err(e) => self.fatal_error = Some(format!("a record cannot be encoded: {e}")),
         }
     }
 
-    fn submit_waiting(&mut self) {
-        while let Some(w) = self.unsubmitted.pop_front() {
-            let Unsubmitted { id, checkpoint, records } = w;
-            let result = if self.submitted.len() >= MAX_OUTSTANDING_WRITES {
+    fn submit_queued_writes(&mut self) {
+        while let Some(write) = self.queued_writes.pop_front() {
+            let QueuedWrite { id, is_checkpoint, records } = write;
+            let result = if self.writes_in_flight.len() >= MAX_OUTSTANDING_WRITES {
                 Err(SubmitError::QueueFull(records))
             } else {
-                self.journal.write(id, checkpoint, records)
+                self.journal.submit_write(id, is_checkpoint, records)
             };
             match result {
-                Ok(()) => self.submitted.push_back((id, Instant::now())),
+                Ok(()) => {
+                    self.writes_in_flight
+                        .push_back(InFlightWrite { id, submitted_at: Instant::now() });
+                }
                 Err(SubmitError::QueueFull(records)) => {
-                    self.unsubmitted.push_front(Unsubmitted { id, checkpoint, records });
-                    if self.unsubmitted.len() > MAX_OUTSTANDING_WRITES {
-                        self.fatal = Some("the disk does not keep up with the journal".to_owned());
+                    self.queued_writes.push_front(QueuedWrite { id, is_checkpoint, records });
+                    if self.queued_writes.len() > MAX_OUTSTANDING_WRITES {
+                        self.fatal_error =
+                            Some("the disk does not keep up with the journal".to_owned());
                     }
                     return;
                 }
                 Err(e @ SubmitError::Stopped(_)) => {
-                    self.fatal = Some(e.to_string());
+                    self.fatal_error = Some(e.to_string());
                     return;
                 }
             }
         }
     }
 
-    fn send(&mut self, to: &MemberName, lane: Lane, envelope: &Envelope) {
-        let (true, Ok(name)) = (self.connected.contains(to), Name::new(to.as_str())) else {
+    fn send_message(&mut self, to: &MemberName, lane: Lane, envelope: &Envelope) {
+        let (true, Ok(name)) = (self.connected_peers.contains(to), Name::new(to.as_str())) else {
             return; // not connected: the protocol sends again
         };
         let bytes = match tierce_wire::encode(tierce_trace::hlc_now(), envelope) {
             Ok(bytes) => Bytes::from(bytes),
-            Err(e) => return tracing::error!(peer = %to, "{e}"),
+            Err(e) => return tracing::error!(peer = %to, "cannot encode a message: {e}"),
         };
         let tenant = &self.identity.tenant;
         let sent = match lane {
@@ -641,22 +683,26 @@ impl Task {
             },
             Lane::Stream => self.link.send_frame(tenant, &name, bytes),
         };
-        Stats::bump(if sent.is_ok() { &self.stats.messages_out } else { &self.stats.unsent });
+        MemberCounters::increment(if sent.is_ok() {
+            &self.stats.messages_out
+        } else {
+            &self.stats.send_failures
+        });
     }
 
     // ----- dialling ----------------------------------------------------------------------
 
-    /// Dials the addresses in our own file and those in the ledger.
-    fn read_addresses(&mut self, peers: Vec<PeerAddress>) {
-        self.in_file = peers;
-        for p in self.in_file.clone() {
-            self.dial(&p.name, p.role, &[]);
+    /// Also updates the dialled addresses of all peers, including those in the ledger.
+    fn set_configured_peers(&mut self, peers: Vec<PeerAddress>) {
+        self.configured_peers = peers;
+        for peer in self.configured_peers.clone() {
+            self.dial_peer(&peer.name, peer.role, &[]);
         }
-        self.dial_members();
+        self.dial_ledger_members();
     }
 
-    /// Dials whom the newest configuration names. Arbitrators dial nobody.
-    fn dial_members(&mut self) {
+    /// Uses the ledger's newest configuration. Does nothing on an arbitrator.
+    fn dial_ledger_members(&mut self) {
         let Some(ledger) = self.member.ledger() else { return };
         let members: Vec<(MemberName, Role, Vec<String>)> = ledger
             .configuration()
@@ -665,37 +711,45 @@ impl Task {
             .map(|(_, m)| (m.name.clone(), m.role, m.addresses.clone()))
             .collect();
         for (name, role, addresses) in members {
-            self.dial(&name, role, &addresses);
+            self.dial_peer(&name, role, &addresses);
         }
     }
 
-    /// `known`: where the ledger has it.
-    fn dial(&mut self, name: &MemberName, role: Role, known: &[String]) {
-        let in_file = self.in_file.iter().filter(|p| p.name == *name).flat_map(|p| &p.addresses);
-        let mut addresses: Vec<String> = in_file.cloned().collect();
-        for address in known {
+    /// `known_addresses` come from the ledger, and are tried after the configured ones.
+    fn dial_peer(&mut self, name: &MemberName, role: Role, known_addresses: &[String]) {
+        let configured = self
+            .configured_peers
+            .iter()
+            .filter(|peer| peer.name == *name)
+            .flat_map(|peer| &peer.addresses);
+        let mut addresses: Vec<String> = configured.cloned().collect();
+        for address in known_addresses {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
         }
         addresses.truncate(MAX_ADDRESSES);
-        let ourselves = name.as_str() == self.identity.name.as_str();
-        if self.identity.role == LinkRole::Arbitrator || ourselves || addresses.is_empty() {
+        let is_local = name.as_str() == self.identity.name.as_str();
+        if self.identity.role == LinkRole::Arbitrator || is_local || addresses.is_empty() {
             return;
         }
-        if self.dialled.get(name).is_some_and(|known| *known == addresses) {
+        if self
+            .dialled_addresses
+            .get(name)
+            .is_some_and(|known_addresses| *known_addresses == addresses)
+        {
             return;
         }
         let Some(identity) = peer_identity(&self.identity.tenant, role, name) else { return };
         match self.link.add_peer(PeerSpec { identity, addresses: addresses.clone() }) {
             Ok(()) => {
-                self.dialled.insert(name.clone(), addresses);
+                self.dialled_addresses.insert(name.clone(), addresses);
             }
-            Err(e) => tracing::error!(peer = %name, "{e}"),
+            Err(e) => tracing::error!(peer = %name, "cannot add the peer: {e}"),
         }
     }
 }
 
-fn name_of(peer: &Identity) -> Option<MemberName> {
+fn peer_member_name(peer: &Identity) -> Option<MemberName> {
     peer.name.as_str().parse().ok()
 }

@@ -14,69 +14,69 @@ use tierce_member::{
 use tierce_tests::wait::{Wait, wait_for_async};
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{LossPolicy, Mode, Policy, Regrant};
-use tierce_ticket::holder::{Able, Holder, Order};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand};
 use tierce_ticket::ids::{MemberName, TicketName};
-use tierce_ticket::member::{Alarm, FoundingPlan, Input, Member, PlannedMember, Standing};
+use tierce_ticket::member::{Alarm, FoundingPlan, Input, Member, Participation, PlannedMember};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::timing::Profile;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-const NAMES: [(&str, Role); 3] =
+const MEMBERS: [(&str, Role); 3] =
     [("paris", Role::Site), ("london", Role::Site), ("third", Role::Arbitrator)];
 
-fn name(s: &str) -> MemberName {
+fn member_name(s: &str) -> MemberName {
     s.parse().expect("a good name")
 }
-fn web() -> TicketName {
+fn web_ticket() -> TicketName {
     "web".parse().expect("a good name")
 }
 
-/// One process' worth of a member.
-struct Seat {
+struct RunningMember {
     host: Host,
     member: MemberHandle,
 }
 
-struct Lab {
+struct TestCluster {
     dir: TempDir,
-    ports: Vec<SocketAddr>,
-    /// What the machine remembers until it is booted again.
-    memory: TempDir,
+    addresses: Vec<SocketAddr>,
+    /// On tmpfs, like the state that a real machine loses at reboot.
+    boot_marker_dir: TempDir,
 }
 
-impl Lab {
+impl TestCluster {
     fn new() -> Self {
         let dir = TempDir::new().expect("a directory");
         let tenant = Tenant::new("acme").expect("a tenant");
         let ca = Ca::init(&dir.path().join("ca"), &tenant).expect("an authority");
-        for (n, role) in NAMES {
+        for (n, role) in MEMBERS {
             let role = if role == Role::Site { LinkRole::Site } else { LinkRole::Arbitrator };
-            let n_ = Name::new(n).expect("a name");
-            ca.issue_to(role, &n_, &dir.path().join(n).join("pki")).expect("a certificate");
+            let link_name = Name::new(n).expect("a name");
+            ca.issue_to_dir(role, &link_name, &dir.path().join(n).join("pki"))
+                .expect("a certificate");
         }
-        let free = || {
+        let free_address = || {
             let s = UdpSocket::bind("127.0.0.1:0").expect("a port");
             s.local_addr().expect("an address")
         };
         let memory = TempDir::new_in("/dev/shm").expect("a tmpfs");
-        Self { dir, ports: (0..3).map(|_| free()).collect(), memory }
+        Self { dir, addresses: (0..3).map(|_| free_address()).collect(), boot_marker_dir: memory }
     }
 
-    fn start(&self, i: usize) -> Seat {
-        self.try_start(i, tierce_wire::VERSION).expect("a member")
+    fn start_member(&self, i: usize) -> RunningMember {
+        self.try_start_member(i, tierce_wire::VERSION).expect("a member")
     }
 
-    fn try_start(&self, i: usize, version: u8) -> Result<Seat, HostError> {
-        let (n, role) = NAMES[i];
+    fn try_start_member(&self, i: usize, version: u8) -> Result<RunningMember, HostError> {
+        let (n, role) = MEMBERS[i];
         let timing = Profile::MetroFast.timing();
         let planned = |(i, (n, role)): (usize, &(&str, Role))| PlannedMember {
-            name: name(n),
+            name: member_name(n),
             role: *role,
-            addresses: vec![self.ports[i].to_string()],
+            addresses: vec![self.addresses[i].to_string()],
         };
-        let members: Vec<PlannedMember> = NAMES.iter().enumerate().map(planned).collect();
+        let members: Vec<PlannedMember> = MEMBERS.iter().enumerate().map(planned).collect();
         let peers = members
             .iter()
             .map(|m| PeerAddress {
@@ -85,135 +85,160 @@ impl Lab {
                 addresses: m.addresses.clone(),
             })
             .collect();
-        let mut link = Settings::for_period(timing.renew_every, timing.losses);
+        let mut link = Settings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
         let alpns = |version: u8| vec![format!("tierce/{version}").into_bytes()];
         assert_eq!(link.alpns, alpns(tierce_wire::VERSION), "link and wire name the same version");
         link.alpns = alpns(version);
-        let marks = Some(self.memory.path().join(n));
-        let options = HostOptions { listen: self.ports[i], link, marks };
+        let marks = Some(self.boot_marker_dir.path().join(n));
+        let options = HostOptions {
+            listen_addr: self.addresses[i],
+            link_settings: link,
+            boot_marker_dir: marks,
+        };
         let host = Host::start(options).expect("a socket");
         let home: &Path = &self.dir.path().join(n);
         let site = role == Role::Site;
         let (member, events) = host.add_member(MemberOptions {
             tenant: "acme".to_owned(),
-            name: name(n),
+            name: member_name(n),
             role,
             store_dir: home.join("store"),
             pki_dir: home.join("pki"),
-            digest: if site { [7; 16] } else { [0; 16] },
-            plan: site.then_some(FoundingPlan { members, timing }),
+            settings_digest: if site { [7; 16] } else { [0; 16] },
+            founding_plan: site.then_some(FoundingPlan { members, timing }),
             peers: if site { peers } else { vec![] },
             quota: TenantQuota::default(),
         })?;
-        tokio::spawn(node(member.clone(), events, timing.renew_every));
-        Ok(Seat { host, member })
+        tokio::spawn(run_stub_runner(member.clone(), events, timing.renew_interval));
+        Ok(RunningMember { host, member })
     }
 }
 
-/// A node without resources: everything stops at once.
-async fn node(member: MemberHandle, mut events: mpsc::Receiver<MemberEvent>, every: Duration) {
-    let mut alive = tokio::time::interval(every);
-    let mut told = None;
+/// Simulates a node without resources, which confirms every stop immediately.
+async fn run_stub_runner(
+    member: MemberHandle,
+    mut events: mpsc::Receiver<MemberEvent>,
+    interval: Duration,
+) {
+    let mut ticks = tokio::time::interval(interval);
+    let mut reported_session = None;
     loop {
         tokio::select! {
             event = events.recv() => match event {
-                Some(MemberEvent::Order(Order::Stop { ticket, term, .. })) => {
-                    let _ = member.input(Input::Stopped { ticket, term });
+                Some(MemberEvent::HolderCommand(HolderCommand::Stop { ticket, term, .. })) => {
+                    let _ = member.try_send_input(Input::Stopped { ticket, term });
                 }
                 Some(_) => {}
                 None => return,
             },
-            _ = alive.tick() => {
-                let _ = member.input(Input::Able(Able::Runner));
+            _ = ticks.tick() => {
+                let _ = member.try_send_input(Input::Healthy(HealthSignal::Runner));
                 let session =
-                    member.read(|m, _| m.holder().and_then(Holder::session)).await.flatten();
-                if session.is_some() && session != told {
-                    told = session;
+                    member.inspect(|m, _| m.holder().and_then(Holder::session)).await.flatten();
+                if session.is_some() && session != reported_session {
+                    reported_session = session;
                     let report = Readiness {
                         session: session.unwrap_or_default(),
                         ..Readiness::default()
                     };
-                    let _ = member.input(Input::Readiness(report));
+                    let _ = member.try_send_input(Input::Readiness(report));
                 }
             }
         }
     }
 }
 
-async fn until(what: &str, seat: &Seat, done: impl Fn(&Member) -> bool + Send + Clone + 'static) {
-    wait_for_async(what, Duration::from_secs(20), async || {
-        let done = done.clone();
-        seat.member.read(move |m, _| done(m)).await == Some(true)
+async fn wait_for_member(
+    description: &str,
+    running: &RunningMember,
+    condition: impl Fn(&Member) -> bool + Send + Clone + 'static,
+) {
+    wait_for_async(description, Duration::from_secs(20), async || {
+        let condition = condition.clone();
+        running.member.inspect(move |m, _| condition(m)).await == Some(true)
     })
     .await;
 }
 
-fn holder(m: &Member) -> Option<String> {
-    let t = m.registry()?.ticket_named(&web())?;
-    t.holder().map(|(_, site, _)| site.to_string())
+fn web_ticket_holder(m: &Member) -> Option<String> {
+    let t = m.registry()?.ticket_by_name(&web_ticket())?;
+    t.holder().map(|grant| grant.site.to_string())
 }
 
-fn in_service(m: &Member) -> bool {
-    *m.standing() == Standing::TakingPart && m.holder().is_none_or(|h| h.session().is_some())
+fn is_in_service(m: &Member) -> bool {
+    *m.participation() == Participation::Active && m.holder().is_none_or(|h| h.session().is_some())
 }
 
-async fn make_ticket(seat: &Seat) {
+async fn create_web_ticket(running: &RunningMember) {
     let policy = Policy {
-        mode: Mode::Auto,
-        regrant: Regrant::Lapse,
-        loss: LossPolicy::Stop,
-        prefer: vec![],
-        one_move_per: Duration::ZERO,
-        require: [].into(),
+        mode: FailoverMode::Auto,
+        regrant: RegrantCondition::Lapse,
+        on_loss: LossPolicy::Stop,
+        preferred_sites: vec![],
+        min_move_interval: Duration::ZERO,
+        required_attributes: [].into(),
         stop_budget: Profile::MetroFast.timing().stop_budget,
     };
-    let made = seat.member.command(Command::SetTicket { name: web(), policy }).await;
-    assert!(matches!(made, Outcome::Done { .. }), "{made:?}");
+    let outcome =
+        running.member.execute_command(Command::SetTicket { name: web_ticket(), policy }).await;
+    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
 }
 
 #[tokio::test]
-async fn a_ticket_is_granted_moved_and_taken_over_and_survives_restarts() {
-    let lab = Lab::new();
-    let mut seats = Vec::new();
+async fn ticket_is_granted_moved_taken_over_and_survives_restart() {
+    let cluster = TestCluster::new();
+    let mut members = Vec::new();
     for i in 0..3 {
-        seats.push(lab.start(i));
+        members.push(cluster.start_member(i));
     }
-    for s in &seats {
-        until("service", s, in_service).await;
+    for s in &members {
+        wait_for_member("service", s, is_in_service).await;
     }
-    make_ticket(&seats[1]).await;
-    sleep(Duration::from_millis(300)).await; // readiness is told once a session is there
-    let granted = seats[0].member.command(Command::Grant { name: web(), to: name("paris") }).await;
+    create_web_ticket(&members[1]).await;
+    sleep(Duration::from_millis(300)).await; // readiness is reported once a session exists
+    let granted = members[0]
+        .member
+        .execute_command(Command::Grant { name: web_ticket(), to: member_name("paris") })
+        .await;
     assert!(matches!(granted, Outcome::Done { term: Some(_), .. }), "{granted:?}");
 
-    let begun = Instant::now();
-    let to = name("london");
-    let moved =
-        seats[0].member.command(Command::Move { name: web(), to, note: String::new() }).await;
+    let started_at = Instant::now();
+    let to = member_name("london");
+    let moved = members[0]
+        .member
+        .execute_command(Command::Move { name: web_ticket(), to, note: String::new() })
+        .await;
     assert!(matches!(moved, Outcome::Done { .. }), "{moved:?}");
-    until("the move", &seats[1], |m| holder(m).as_deref() == Some("london")).await;
-    println!("planned move: {:?}", begun.elapsed());
+    wait_for_member("the move", &members[1], |m| web_ticket_holder(m).as_deref() == Some("london"))
+        .await;
+    println!("planned move: {:?}", started_at.elapsed());
 
-    let london = seats.remove(1);
-    let cut = Instant::now();
+    let london = members.remove(1);
+    let stopped_at = Instant::now();
     london.member.shutdown().await;
     london.host.shutdown("test").await;
     drop(london);
-    until("the takeover", &seats[0], |m| holder(m).as_deref() == Some("paris")).await;
-    println!("takeover: {:?} after the end of the process", cut.elapsed());
+    wait_for_member("the takeover", &members[0], |m| {
+        web_ticket_holder(m).as_deref() == Some("paris")
+    })
+    .await;
+    println!("takeover: {:?} after the end of the process", stopped_at.elapsed());
     assert!(
-        cut.elapsed() > Duration::from_millis(500),
+        stopped_at.elapsed() > Duration::from_millis(500),
         "nobody takes over before the promises end"
     );
 
-    let london = lab.start(1);
-    until("london's return", &london, in_service).await;
-    until("london's registry", &london, |m| holder(m).as_deref() == Some("paris")).await;
-    let read = london.member.command(Command::Read).await;
+    let london = cluster.start_member(1);
+    wait_for_member("london's return", &london, is_in_service).await;
+    wait_for_member("london's registry", &london, |m| {
+        web_ticket_holder(m).as_deref() == Some("paris")
+    })
+    .await;
+    let read = london.member.execute_command(Command::Read).await;
     assert!(matches!(read, Outcome::Done { .. }), "{read:?}");
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("a store") {
         let entry = entry.expect("a file");
@@ -221,140 +246,151 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A backup of a voter's store that was made while it ran, put back (R5c): found by the machine
-/// itself as long as it was not booted, and by the other voters after that.
+/// R5c: the boot marker detects a restored backup until the machine reboots. After that, the other
+/// voters detect it.
 #[tokio::test]
-async fn a_store_put_back_from_a_backup_is_refused_by_its_machine_and_by_the_others() {
-    let lab = Lab::new();
-    let mut seats: Vec<Seat> = (0..3).map(|i| lab.start(i)).collect();
-    for s in &seats {
-        until("service", s, in_service).await;
+async fn restored_store_is_refused_by_boot_marker_and_by_peers() {
+    let cluster = TestCluster::new();
+    let mut members: Vec<RunningMember> = (0..3).map(|i| cluster.start_member(i)).collect();
+    for s in &members {
+        wait_for_member("service", s, is_in_service).await;
     }
-    let (store, backup) = (lab.dir.path().join("third/store"), lab.dir.path().join("backup"));
-    copy(&store, &backup);
-    make_ticket(&seats[0]).await;
-    until("the ticket", &seats[2], |m| {
-        m.registry().is_some_and(|d| d.ticket_named(&web()).is_some())
+    let (store, backup) =
+        (cluster.dir.path().join("third/store"), cluster.dir.path().join("backup"));
+    copy_dir(&store, &backup);
+    create_web_ticket(&members[0]).await;
+    wait_for_member("the ticket", &members[2], |m| {
+        m.registry().is_some_and(|d| d.ticket_by_name(&web_ticket()).is_some())
     })
     .await;
-    sleep(Duration::from_millis(300)).await; // the others write down how far it has come
-    let third = seats.remove(2);
+    sleep(Duration::from_millis(300)).await; // the peers persist its progress
+    let third = members.remove(2);
     third.member.shutdown().await;
     third.host.shutdown("test").await;
     drop(third);
-    sleep(Duration::from_millis(500)).await; // its socket is closed by then
-    copy(&backup, &store);
-    let refused = lab.try_start(2, tierce_wire::VERSION).err().expect("its machine knows better");
-    assert!(matches!(refused, HostError::OlderStore { .. }), "{refused}");
-    sleep(Duration::from_millis(500)).await; // its socket is closed by then
+    sleep(Duration::from_millis(500)).await; // wait for the socket to close
+    copy_dir(&backup, &store);
+    let refused =
+        cluster.try_start_member(2, tierce_wire::VERSION).err().expect("the boot marker is newer");
+    assert!(matches!(refused, HostError::StoreRolledBack { .. }), "{refused}");
+    sleep(Duration::from_millis(500)).await; // wait for the socket to close
 
-    copy(&backup, &store);
-    std::fs::remove_dir_all(lab.memory.path().join("third")).expect("booted");
-    let third = lab.start(2);
-    let out = |m: &Member| matches!(m.standing(), Standing::Out(Alarm::OlderStore { .. }));
-    until("the others' refusal", &third, out).await;
+    copy_dir(&backup, &store);
+    std::fs::remove_dir_all(cluster.boot_marker_dir.path().join("third")).expect("booted");
+    let third = cluster.start_member(2);
+    let is_excluded = |m: &Member| {
+        matches!(m.participation(), Participation::OutOfService(Alarm::StoreRolledBack { .. }))
+    };
+    wait_for_member("the others' refusal", &third, is_excluded).await;
 }
 
 /// The founder may use a key as soon as it has the hello, so a restart must not change that key.
 #[tokio::test]
-async fn a_key_survives_a_restart_before_the_founding() {
-    let lab = Lab::new();
-    let (paris, london) = (lab.start(0), lab.start(1));
-    let announced = |m: &Member| m.peer_hello(&name("london")).map(|hello| hello.key);
-    until("london's hello", &paris, move |m| announced(m).is_some()).await;
-    let key = paris.member.read(move |m, _| announced(m)).await.flatten();
+async fn signing_key_survives_restart_before_founding() {
+    let cluster = TestCluster::new();
+    let (paris, london) = (cluster.start_member(0), cluster.start_member(1));
+    let announced = |m: &Member| m.peer_hello(&member_name("london")).map(|hello| hello.key);
+    wait_for_member("london's hello", &paris, move |m| announced(m).is_some()).await;
+    let key = paris.member.inspect(move |m, _| announced(m)).await.flatten();
     london.member.shutdown().await;
     london.host.shutdown("test").await;
     drop(london);
     wait_for_async("its port is free", Duration::from_secs(20), async || {
-        UdpSocket::bind(lab.ports[1]).is_ok()
+        UdpSocket::bind(cluster.addresses[1]).is_ok()
     })
     .await;
 
-    let seats = [paris, lab.start(1), lab.start(2)];
-    for seat in &seats {
-        until("service", seat, in_service).await;
-        assert_eq!(seat.member.stats().malformed, 0);
+    let members = [paris, cluster.start_member(1), cluster.start_member(2)];
+    for running in &members {
+        wait_for_member("service", running, is_in_service).await;
+        assert_eq!(running.member.stats().malformed_messages, 0);
     }
-    let in_ledger = |m: &Member, _| Some(m.registry()?.key_of(m.identity()?.1)?.key);
-    assert_eq!(seats[1].member.read(in_ledger).await.flatten(), key);
+    let in_ledger = |m: &Member, _| Some(m.registry()?.member_key(m.identity()?.1)?.key);
+    assert_eq!(members[1].member.inspect(in_ledger).await.flatten(), key);
 }
 
 #[tokio::test]
-async fn signing_keys_outlive_the_authority_and_only_their_owner_reads_them() {
-    let mut lab = Lab::new();
-    let segments = |lab: &Lab| -> Vec<_> {
-        let files = std::fs::read_dir(lab.dir.path().join("paris/store")).unwrap();
+async fn signing_keys_survive_ca_change_and_stay_private() {
+    let mut cluster = TestCluster::new();
+    let segments = |cluster: &TestCluster| -> Vec<_> {
+        let files = std::fs::read_dir(cluster.dir.path().join("paris/store")).unwrap();
         files
             .map(|f| f.unwrap().path())
             .filter(|p| p.file_name().unwrap().to_string_lossy().contains("seg"))
             .collect()
     };
     for _ in 0..2 {
-        let seats = [0, 1, 2].map(|i| lab.start(i));
-        // The second time, a site gets its session only with the key of the first time.
-        for s in &seats {
-            until("signed service", s, in_service).await;
+        let members = [0, 1, 2].map(|i| cluster.start_member(i));
+        // In the second round, a site gets a session only if it kept its key from the first round.
+        for s in &members {
+            wait_for_member("signed service", s, is_in_service).await;
         }
-        for s in &seats {
+        for s in &members {
             s.member.shutdown().await;
             s.host.shutdown("a new authority").await;
         }
-        assert!(!segments(&lab).is_empty());
-        for file in segments(&lab) {
+        assert!(!segments(&cluster).is_empty());
+        for file in segments(&cluster) {
             assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
             std::fs::set_permissions(file, Permissions::from_mode(0o644)).unwrap();
         }
-        let next = Lab::new();
-        for (n, _) in NAMES {
-            let store = |lab: &Lab| lab.dir.path().join(n).join("store");
-            std::fs::rename(store(&lab), store(&next)).unwrap();
+        let next = TestCluster::new();
+        for (n, _) in MEMBERS {
+            let store = |cluster: &TestCluster| cluster.dir.path().join(n).join("store");
+            std::fs::rename(store(&cluster), store(&next)).unwrap();
         }
-        lab = next;
+        cluster = next;
     }
 }
 
-/// A release too far away is told so, and disturbs nobody.
 #[tokio::test]
-async fn a_member_of_an_unknown_release_is_refused_by_name_on_both_sides() {
-    let lab = Lab::new();
-    let stray = lab.try_start(0, 9).expect("a member");
-    let known = [lab.start(1), lab.start(2)];
-    let counted = |s: &Seat| s.host.link().counters().refused(Refusal::NoCommonVersion);
+async fn incompatible_protocol_version_is_refused_on_both_sides() {
+    let cluster = TestCluster::new();
+    let incompatible = cluster.try_start_member(0, 9).expect("a member");
+    let compatible = [cluster.start_member(1), cluster.start_member(2)];
+    let refusal_count =
+        |s: &RunningMember| s.host.link().counters().refusal_count(Refusal::NoCommonVersion);
     // London dials paris and is refused there; paris dials both and is refused by both.
     Wait::new("all count a refusal", Duration::from_secs(20))
-        .diagnostics(|| format!("{} {}", counted(&stray), counted(&known[0])))
-        .until_async(async || counted(&stray) > 0 && known.iter().all(|s| counted(s) > 0))
+        .with_diagnostics(|| {
+            format!("{} {}", refusal_count(&incompatible), refusal_count(&compatible[0]))
+        })
+        .until_async(async || {
+            refusal_count(&incompatible) > 0 && compatible.iter().all(|s| refusal_count(s) > 0)
+        })
         .await;
-    assert!(stray.host.peers("acme").is_empty());
-    assert!(Refusal::NoCommonVersion.hint().contains("upgrade the older member"));
-    until_connected(&known[0], "third").await;
-    // Founding needs all of them (docs/decisions/0002), so nothing was decided without the stray.
-    let standing = known[0].member.read(|m, _| m.standing().clone()).await;
-    assert_eq!(standing, Some(Standing::Unformed));
+    assert!(incompatible.host.connected_peers("acme").is_empty());
+    assert!(Refusal::NoCommonVersion.remedy().contains("upgrade the older member"));
+    wait_for_peer(&compatible[0], "third").await;
+    // Founding needs all planned members (docs/decisions/0002), so the cluster stays unformed.
+    let standing = compatible[0].member.inspect(|m, _| m.participation().clone()).await;
+    assert_eq!(standing, Some(Participation::NoCluster));
 }
 
-async fn until_connected(seat: &Seat, peer: &str) {
+async fn wait_for_peer(running: &RunningMember, peer: &str) {
     wait_for_async(&format!("{peer} is connected"), Duration::from_secs(20), async || {
-        seat.host.peers("acme").iter().any(|p| p.identity.name.as_str() == peer)
+        running.host.connected_peers("acme").iter().any(|p| p.identity.name.as_str() == peer)
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_invariant_ends_one_tenants_member_and_no_other() {
-    let (dir, ports) = (TempDir::new().expect("a directory"), Lab::new().ports);
-    let host =
-        Host::start(HostOptions { listen: ports[2], link: Settings::default(), marks: None })
-            .expect("a socket");
+async fn panic_stops_only_affected_tenant() {
+    let (dir, ports) = (TempDir::new().expect("a directory"), TestCluster::new().addresses);
+    let host = Host::start(HostOptions {
+        listen_addr: ports[2],
+        link_settings: Settings::default(),
+        boot_marker_dir: None,
+    })
+    .expect("a socket");
     let options = |tenant: &str| MemberOptions {
         tenant: tenant.to_owned(),
-        name: name("third"),
+        name: member_name("third"),
         role: Role::Arbitrator,
         store_dir: dir.path().join(tenant).join("store"),
         pki_dir: dir.path().join(tenant).join("pki"),
-        digest: [0; 16],
-        plan: None,
+        settings_digest: [0; 16],
+        founding_plan: None,
         peers: vec![],
         quota: TenantQuota::default(),
     };
@@ -362,22 +398,23 @@ async fn a_broken_invariant_ends_one_tenants_member_and_no_other() {
         let named = Tenant::new(tenant).expect("a tenant");
         let ca = Ca::init(&dir.path().join(tenant).join("ca"), &named).expect("an authority");
         let third = Name::new("third").expect("a name");
-        ca.issue_to(LinkRole::Arbitrator, &third, &options(tenant).pki_dir).expect("a certificate");
+        ca.issue_to_dir(LinkRole::Arbitrator, &third, &options(tenant).pki_dir)
+            .expect("a certificate");
     }
-    let (acme, mut told) = host.add_member(options("acme")).expect("a member");
-    let (other, _told) = host.add_member(options("other")).expect("a member");
+    let (acme, mut events) = host.add_member(options("acme")).expect("a member");
+    let (other, _events) = host.add_member(options("other")).expect("a member");
 
-    let look = acme.read(|_, _| -> () { panic!("two holders of ticket web") });
-    assert_eq!(look.await, None);
-    let mut why = None;
-    while let Some(event) = told.recv().await {
+    let panicking_read = acme.inspect(|_, _| -> () { panic!("two holders of ticket web") });
+    assert_eq!(panicking_read.await, None);
+    let mut reason = None;
+    while let Some(event) = events.recv().await {
         if let MemberEvent::Fatal(text) = event {
-            why = Some(text);
+            reason = Some(text);
         }
     }
-    assert_eq!(why.as_deref(), Some("a broken invariant: two holders of ticket web"));
-    assert!(other.read(|_, _| ()).await.is_some(), "the other tenant's member goes on");
-    // Its store and its place are free again.
+    assert_eq!(reason.as_deref(), Some("a broken invariant: two holders of ticket web"));
+    assert!(other.inspect(|_, _| ()).await.is_some(), "the other tenant's member goes on");
+    // A restart succeeds only once the store lock and the tenant's slot have been released.
     wait_for_async("the member starts again", Duration::from_secs(10), async || {
         host.add_member(options("acme"))
     })

@@ -14,8 +14,8 @@ use landlock::{
 
 use super::HardeningStep;
 
-/// Read only; what is missing on a system is left out.
-const READ: &[&str] = &[
+/// Paths that do not exist on this system are skipped.
+const READ_ONLY_PATHS: &[&str] = &[
     "/etc/hosts",
     "/etc/host.conf",
     "/etc/resolv.conf",
@@ -30,37 +30,37 @@ const READ: &[&str] = &[
     "/proc/sys/kernel/random",
 ];
 
-/// Directories that are read and written.
 #[derive(Debug)]
-pub(crate) struct Places(pub(crate) Vec<PathBuf>);
+pub(crate) struct WritableDirs(pub(crate) Vec<PathBuf>);
 
-/// Restricts this thread and all that it starts.
-pub(crate) fn restrict_files(places: &Places) -> HardeningStep {
+/// Affects only the calling thread and the threads that it spawns later.
+pub(crate) fn apply_landlock(writable_dirs: &WritableDirs) -> HardeningStep {
     const NAME: &str = "landlock";
     // The newest rights that this code was written for; an older kernel enforces what it knows.
     let abi = ABI::V5;
-    let without_programs = AccessFs::from_all(abi) & !AccessFs::Execute;
-    let files = AccessFs::ReadFile | AccessFs::ReadDir;
+    let all_but_execute = AccessFs::from_all(abi) & !AccessFs::Execute;
+    let read_access = AccessFs::ReadFile | AccessFs::ReadDir;
     let restricted = Ruleset::default()
         .handle_access(AccessFs::from_all(abi))
         .and_then(|r| r.handle_access(AccessNet::BindTcp | AccessNet::ConnectTcp))
         .and_then(Ruleset::create)
-        .and_then(|r| r.add_rules(path_beneath_rules(READ, files)))
-        .and_then(|r| r.add_rules(path_beneath_rules(&places.0, without_programs)))
+        .and_then(|r| r.add_rules(path_beneath_rules(READ_ONLY_PATHS, read_access)))
+        .and_then(|r| r.add_rules(path_beneath_rules(&writable_dirs.0, all_but_execute)))
         .and_then(landlock::RulesetCreated::restrict_self);
-    let reach: Vec<_> = places.0.iter().map(|p| p.display().to_string()).collect();
-    let reach = reach.join(", ");
+    let dir_list: Vec<_> = writable_dirs.0.iter().map(|p| p.display().to_string()).collect();
+    let dir_list = dir_list.join(", ");
     match restricted.map(|status| status.ruleset) {
-        Ok(RulesetStatus::FullyEnforced) => {
-            HardeningStep::applied(NAME, format!("writes only below {reach}; opens no TCP socket"))
-        }
+        Ok(RulesetStatus::FullyEnforced) => HardeningStep::applied(
+            NAME,
+            format!("writes only below {dir_list}; opens no TCP socket"),
+        ),
         Ok(RulesetStatus::PartiallyEnforced) => HardeningStep::applied(
             NAME,
-            format!("writes only below {reach}, as far as this kernel knows how"),
+            format!("writes only below {dir_list}, as far as this kernel supports it"),
         ),
         Ok(RulesetStatus::NotEnforced) => {
-            HardeningStep::missing(NAME, "this kernel does not have it")
+            HardeningStep::unavailable(NAME, "not supported by this kernel")
         }
-        Err(e) => HardeningStep::missing(NAME, e.to_string()),
+        Err(e) => HardeningStep::unavailable(NAME, e.to_string()),
     }
 }

@@ -20,19 +20,17 @@ use std::os::unix::fs::FileExt as _;
 
 use serde::Serialize;
 
-pub(crate) use landlock::{Places, restrict_files};
-pub(crate) use owner::AsOwner;
-pub(crate) use seccomp::deny_calls;
-pub(crate) use user::{Target, become_user, default_user, no_new_privileges};
+pub(crate) use landlock::{WritableDirs, apply_landlock};
+pub(crate) use owner::DirOwnerGuard;
+pub(crate) use seccomp::apply_seccomp;
+pub(crate) use user::{TargetUser, drop_privileges, resolve_target_user, set_no_new_privs};
 
-/// One step and what came of it.
+/// The outcome of one step, as shown in the log, the metrics and `/healthz`.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct HardeningStep {
-    /// Which step.
     pub(crate) step: &'static str,
-    /// Whether it holds in full.
     pub(crate) applied: bool,
-    /// What holds, or why not.
+    /// Describes the restriction in force, or the reason why the step was not applied.
     pub(crate) detail: String,
 }
 
@@ -41,11 +39,10 @@ impl HardeningStep {
         Self { step, applied: true, detail: detail.into() }
     }
 
-    pub(crate) fn missing(step: &'static str, detail: impl Into<String>) -> Self {
+    pub(crate) fn unavailable(step: &'static str, detail: impl Into<String>) -> Self {
         Self { step, applied: false, detail: detail.into() }
     }
 
-    /// Says it in the log.
     pub(crate) fn log(&self) {
         if self.applied {
             tracing::info!(step = self.step, "hardening applied: {}", self.detail);
@@ -55,16 +52,17 @@ impl HardeningStep {
     }
 }
 
-/// `/proc/self/status`, opened while it still can be; it is made anew for each reading.
+/// `/proc/self/status`, opened before Landlock forbids that. The kernel regenerates the content on
+/// each read.
 #[derive(Debug)]
-pub(crate) struct OwnStatus(Option<File>);
+pub(crate) struct ProcStatus(Option<File>);
 
-impl OwnStatus {
+impl ProcStatus {
     pub(crate) fn open() -> Self {
         Self(File::open("/proc/self/status").ok())
     }
 
-    fn field(&self, name: &str) -> Option<String> {
+    fn read_field(&self, name: &str) -> Option<String> {
         let mut bytes = [0; 8_192];
         let n = self.0.as_ref()?.read_at(&mut bytes, 0).ok()?;
         let text = String::from_utf8_lossy(bytes.get(..n)?);
@@ -72,17 +70,23 @@ impl OwnStatus {
         Some(line.trim().to_owned())
     }
 
-    /// Resident memory in bytes.
     pub(crate) fn resident_bytes(&self) -> Option<u64> {
-        self.field("VmRSS")?.strip_suffix(" kB")?.trim().parse::<u64>().ok().map(|kb| kb * 1024)
+        self.read_field("VmRSS")?
+            .strip_suffix(" kB")?
+            .trim()
+            .parse::<u64>()
+            .ok()
+            .map(|kb| kb * 1024)
     }
 
-    /// Whether the process is without capabilities.
-    pub(crate) fn capabilities(&self) -> HardeningStep {
-        match self.field("CapEff").and_then(|hex| u64::from_str_radix(&hex, 16).ok()) {
+    /// The step counts as applied only if the effective capability set is empty.
+    pub(crate) fn check_capabilities(&self) -> HardeningStep {
+        match self.read_field("CapEff").and_then(|hex| u64::from_str_radix(&hex, 16).ok()) {
             Some(0) => HardeningStep::applied("capabilities", "none"),
-            Some(set) => HardeningStep::missing("capabilities", format!("effective set {set:#x}")),
-            None => HardeningStep::missing("capabilities", "the kernel does not say"),
+            Some(set) => {
+                HardeningStep::unavailable("capabilities", format!("effective set {set:#x}"))
+            }
+            None => HardeningStep::unavailable("capabilities", "CapEff is unreadable"),
         }
     }
 }
@@ -92,13 +96,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_memory_and_capabilities_are_read_again_and_again() {
-        let status = OwnStatus::open();
+    fn proc_status_returns_fresh_values_on_each_read() {
+        let status = ProcStatus::open();
         let first = status.resident_bytes().unwrap();
         assert!(first > 100_000);
-        // Hidden from the optimiser, or it would not be written at all.
+        // `black_box` keeps the optimiser from removing the allocation.
         let ballast = std::hint::black_box(vec![1u8; 32 << 20]);
         assert!(status.resident_bytes().unwrap() > first + (16 << 20), "{}", ballast.len());
-        assert!(!status.capabilities().detail.contains("does not say"));
+        assert!(!status.check_capabilities().detail.contains("unreadable"));
     }
 }

@@ -1,4 +1,4 @@
-//! Working in a folder as the user to whom it belongs.
+//! Temporarily switches root's effective user to the owner of a directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,39 +6,49 @@ use std::path::Path;
 
 use nix::unistd::{Gid, Uid, User, getegid, geteuid, getgroups, setegid, seteuid, setgroups};
 
-use crate::trouble::Trouble;
+use crate::fault_isolation::ArbitratorError;
 
-/// The group of a user whom the system does not know: `nogroup`, which owns nothing.
+/// Fallback for a uid without a passwd entry: `nogroup` owns no files.
 const NO_GROUP: Gid = Gid::from_raw(65_534);
 
-/// While this exists, root acts as the owner of a folder. That user may have planted anything
-/// there, such as links to root's files. Those links then give no more access than the user has.
+/// While the guard lives, root acts as the directory's owner. Symlinks that this user has planted
+/// there then give no more access than the user already has.
 #[must_use]
-pub(crate) struct AsOwner(Option<(Gid, Vec<Gid>)>);
+pub(crate) struct DirOwnerGuard(Option<SavedGroups>);
 
-impl AsOwner {
-    /// Changes nothing if the process is not root, or if root owns the folder.
-    pub(crate) fn of(dir: &Path) -> Result<Self, Trouble> {
-        let meta = fs::metadata(dir).map_err(Trouble::io("looking at", dir))?;
+struct SavedGroups {
+    gid: Gid,
+    groups: Vec<Gid>,
+}
+
+impl DirOwnerGuard {
+    /// Changes nothing if the process is not root, or if root owns the directory.
+    pub(crate) fn impersonate(dir: &Path) -> Result<Self, ArbitratorError> {
+        let meta = fs::metadata(dir).map_err(ArbitratorError::io("inspecting", dir))?;
         let uid = Uid::from_raw(meta.uid());
         if !geteuid().is_root() || uid.is_root() {
             return Ok(Self(None));
         }
-        let refused = |e: nix::Error| Trouble::User { user: uid.to_string(), why: e.to_string() };
-        // Use the user's group. The folder's group may be root's, with rights that the owner lacks.
-        let gid = User::from_uid(uid).map_err(refused)?.map_or(NO_GROUP, |user| user.gid);
-        // From here on, a step that fails undoes those before it.
-        let changed = Self(Some((getegid(), getgroups().map_err(refused)?)));
-        setgroups(&[]).map_err(refused)?;
-        setegid(gid).map_err(refused)?;
-        seteuid(uid).map_err(refused)?;
-        Ok(changed)
+        let user_error = |e: nix::Error| ArbitratorError::SwitchUser {
+            user: uid.to_string(),
+            reason: e.to_string(),
+        };
+        // Use the user's group. The directory's group may be root's, with rights that the owner
+        // lacks.
+        let gid = User::from_uid(uid).map_err(user_error)?.map_or(NO_GROUP, |user| user.gid);
+        // Create the guard first, so that its `Drop` undoes a partial switch.
+        let guard =
+            Self(Some(SavedGroups { gid: getegid(), groups: getgroups().map_err(user_error)? }));
+        setgroups(&[]).map_err(user_error)?;
+        setegid(gid).map_err(user_error)?;
+        seteuid(uid).map_err(user_error)?;
+        Ok(guard)
     }
 }
 
-impl Drop for AsOwner {
+impl Drop for DirOwnerGuard {
     fn drop(&mut self) {
-        if let Some((gid, groups)) = &self.0 {
+        if let Some(SavedGroups { gid, groups }) = &self.0 {
             // If one of these fails, we only have fewer rights than before, which is harmless.
             let _ = seteuid(Uid::from_raw(0)).and_then(|()| setegid(*gid));
             let _ = setgroups(groups);

@@ -1,4 +1,4 @@
-//! Which system calls the process may no longer make.
+//! The seccomp filter.
 //!
 //! This is a deny-list that returns EPERM. An allow-list would have to follow every change of the C
 //! library, and its first omission would kill a voter in production. The list denies the calls that
@@ -11,7 +11,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_fi
 
 use super::HardeningStep;
 
-const DENIED: &[libc::c_long] = &[
+const DENIED_SYSCALLS: &[libc::c_long] = &[
     // programs
     libc::SYS_execve,
     libc::SYS_execveat,
@@ -65,21 +65,22 @@ const DENIED: &[libc::c_long] = &[
     libc::SYS_adjtimex,
 ];
 
-/// Denies them in all threads. Needs `no_new_privs`.
-pub(crate) fn deny_calls() -> HardeningStep {
+/// Applies to all threads. Requires `no_new_privs`.
+pub(crate) fn apply_seccomp() -> HardeningStep {
     const NAME: &str = "seccomp";
-    match program().and_then(|p| apply_filter_all_threads(&p)) {
-        Ok(()) => {
-            HardeningStep::applied(NAME, format!("{} system calls answer EPERM", DENIED.len()))
-        }
-        Err(why) => HardeningStep::missing(NAME, why.to_string()),
+    match compile_filter().and_then(|p| apply_filter_all_threads(&p)) {
+        Ok(()) => HardeningStep::applied(
+            NAME,
+            format!("{} system calls return EPERM", DENIED_SYSCALLS.len()),
+        ),
+        Err(error) => HardeningStep::unavailable(NAME, error.to_string()),
     }
 }
 
-fn program() -> Result<BpfProgram, seccompiler::Error> {
+fn compile_filter() -> Result<BpfProgram, seccompiler::Error> {
     let arch: TargetArch = std::env::consts::ARCH.try_into()?;
-    // Without conditions: the call itself.
-    let rules: BTreeMap<i64, _> = DENIED.iter().map(|&call| (call, vec![])).collect();
+    // An empty rule list matches the system call regardless of its arguments.
+    let rules: BTreeMap<i64, _> = DENIED_SYSCALLS.iter().map(|&call| (call, vec![])).collect();
     let eperm = SeccompAction::Errno(libc::EPERM.unsigned_abs());
     SeccompFilter::new(rules, SeccompAction::Allow, eperm, arch)
         .and_then(TryInto::try_into)
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filter_compiles_for_this_machine() {
-        assert!(!program().unwrap().is_empty());
+    fn filter_compiles_for_host_architecture() {
+        assert!(!compile_filter().unwrap().is_empty());
     }
 }

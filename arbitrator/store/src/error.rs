@@ -1,164 +1,104 @@
-//! What can go wrong, what it means, and what to do next.
+//! Store errors, each with its effect on the voter and the operator's next step.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::ids::Owner;
-use crate::limits::{FORMAT_VERSION, ROOM_BYTES};
+use crate::limits::{FORMAT_VERSION, MIN_FREE_BYTES};
 
-/// Why a store refuses. `Display` says what happened; [`StoreError::effect`] and
-/// [`StoreError::next_step`] say the rest. Cloneable, because one failed group commit is the
-/// answer to several batches.
+/// `Clone`, because one failed group commit completes several batches with the same error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    /// There is no store here.
     #[error("{dir} holds no store", dir = .dir.display())]
-    Empty {
-        /// Where one was expected.
-        dir: PathBuf,
-    },
-    /// A new store needs an empty directory.
+    NotFound { dir: PathBuf },
     #[error("{dir} is not empty, so no store is created in it", dir = .dir.display())]
-    NotEmpty {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// The store is another voter's.
+    DirNotEmpty { dir: PathBuf },
     #[error("the store belongs to {found}, not to {expected}")]
-    Foreign {
-        /// Who asked.
-        expected: Owner,
-        /// Whose it is.
-        found: Owner,
-    },
-    /// Another release wrote the store, in a format that this one does not read.
+    WrongOwner { expected: Owner, found: Owner },
     #[error("the store has format {found}, and this release reads only format {FORMAT_VERSION}")]
-    UnknownFormat {
-        /// The version in its control file.
-        found: u32,
-    },
+    UnknownFormat { found: u32 },
     /// The store has damage that no crash of a healthy disk can cause.
-    #[error("{file} is damaged at byte {offset}: {what}", file = .file.display())]
-    Damaged {
-        /// Which file.
-        file: PathBuf,
-        /// Where in it.
-        offset: u64,
-        /// What was found.
-        what: String,
-    },
-    /// Another process has it open.
+    #[error("{file} is damaged at byte {offset}: {reason}", file = .file.display())]
+    Damaged { file: PathBuf, offset: u64, reason: String },
     #[error(
         "the store is in use{}",
         .pid.map_or(String::new(), |pid| format!(" by process {pid}"))
     )]
     Locked {
-        /// Which process, if it left its number.
+        /// Read from the pulse file. `None` if that file has no valid block.
         pid: Option<u32>,
     },
-    /// The disk or the quota is full.
-    #[error("no space left while {doing} {file}", file = .file.display())]
-    Full {
-        /// The step that failed.
-        doing: &'static str,
-        /// Which file.
-        file: PathBuf,
-    },
-    /// There is too little room to begin: the next decision would stop the voter again.
-    #[error("no space left in {dir}: {} KiB are free, and {} KiB are needed to begin",
-            .free >> 10, ROOM_BYTES >> 10, dir = .dir.display())]
-    NoRoom {
-        /// Where.
-        dir: PathBuf,
-        /// Bytes that are free there.
-        free: u64,
-    },
-    /// The system refused a read, a write or a sync.
-    #[error("{doing} {file} failed: {source}", file = .file.display())]
-    Io {
-        /// The step that failed.
-        doing: &'static str,
-        /// Which file.
-        file: PathBuf,
-        /// What the system said.
-        source: Arc<io::Error>,
-    },
-    /// An earlier failure; nothing is tried again.
+    /// A write failed with `ENOSPC`, `EDQUOT` or `EFBIG`.
+    #[error("no space left while {operation} {file}", file = .file.display())]
+    Full { operation: &'static str, file: PathBuf },
+    /// Reported before opening, because the next decision would stop the voter again.
+    #[error("no space left in {dir}: {} KiB are free, and {} KiB are needed to start",
+            .free_bytes >> 10, MIN_FREE_BYTES >> 10, dir = .dir.display())]
+    InsufficientSpace { dir: PathBuf, free_bytes: u64 },
+    #[error("{operation} {file} failed: {source}", file = .file.display())]
+    Io { operation: &'static str, file: PathBuf, source: Arc<io::Error> },
+    /// After a failed write or sync the kernel may have dropped data, so nothing is retried.
     #[error("the store stopped after an earlier failure: {cause}")]
-    Poisoned {
-        /// The first failure, in words.
-        cause: Arc<str>,
-    },
-    /// The request breaks a bound; nothing was written and the store goes on.
-    #[error("{what} of {size} is over the bound of {limit}")]
-    TooLarge {
-        /// What is too large.
-        what: &'static str,
-        /// Its size.
-        size: u64,
-        /// The bound.
-        limit: u64,
-    },
-    /// The name cannot be written into a control file.
-    #[error("a name is not usable: {what}")]
-    BadName {
-        /// What is wrong with it.
-        what: &'static str,
-    },
+    Poisoned { cause: Arc<str> },
+    /// Nothing was written, and the store remains usable.
+    #[error("{subject} of {size} bytes exceeds the limit of {limit}")]
+    TooLarge { subject: &'static str, size: u64, limit: u64 },
+    #[error("invalid tenant or member name: {reason}")]
+    InvalidName { reason: &'static str },
 }
 
 impl StoreError {
-    /// What this means for the voter.
     pub fn effect(&self) -> &'static str {
         match self {
-            StoreError::Empty { .. } => "there is no voter here: nothing is promised or voted",
-            StoreError::NotEmpty { .. } => "nothing was created and nothing was changed",
-            StoreError::Foreign { .. } => "it is not this voter's truth: this voter does not run",
+            StoreError::NotFound { .. } => "this member cannot vote without a store",
+            StoreError::DirNotEmpty { .. } => "nothing was created and nothing was changed",
+            StoreError::WrongOwner { .. } => "this voter does not start with another voter's state",
             StoreError::UnknownFormat { .. } => {
                 "nothing was changed; this release does not run on it"
             }
             StoreError::Damaged { .. } => {
-                "acknowledged decisions may be gone: this store is no voter any more (R5a)"
+                "acknowledged decisions may be lost: this store can no longer vote (R5a)"
             }
             StoreError::Locked { .. } => "nothing was changed; the other process keeps the store",
             StoreError::Full { .. } | StoreError::Io { .. } | StoreError::Poisoned { .. } => {
-                "what was not acknowledged may be lost; the voter must stop (R6)"
+                "unacknowledged writes may be lost; the voter must stop (R6)"
             }
-            StoreError::NoRoom { .. } => {
-                "nothing was changed; the voter does not begin, and what it has answered is safe"
+            StoreError::InsufficientSpace { .. } => {
+                "nothing was changed; the voter does not start, and acknowledged data is safe"
             }
-            StoreError::TooLarge { .. } | StoreError::BadName { .. } => {
-                "nothing was written; the store goes on"
+            StoreError::TooLarge { .. } | StoreError::InvalidName { .. } => {
+                "nothing was written; the store remains usable"
             }
         }
     }
 
-    /// What to do about it.
     pub fn next_step(&self) -> &'static str {
         match self {
-            StoreError::Empty { .. } => "create the store, or have the member re-admitted",
-            StoreError::NotEmpty { .. } => "name another directory, or look at what is in this one",
-            StoreError::Foreign { .. } => "check tenant, member name and data directory",
+            StoreError::NotFound { .. } => "create the store, or have the member re-admitted",
+            StoreError::DirNotEmpty { .. } => {
+                "choose another directory, or inspect the contents of this one"
+            }
+            StoreError::WrongOwner { .. } => "check tenant, member name and data directory",
             StoreError::UnknownFormat { .. } => "run the release that wrote it",
             StoreError::Damaged { .. } => {
-                "keep the directory for a look, check the disk, re-admit the member"
+                "keep the directory for analysis, check the disk, re-admit the member"
             }
-            StoreError::Locked { .. } => "stop the other process, or leave it to its work",
-            StoreError::Full { .. } | StoreError::NoRoom { .. } => {
-                "free space: it begins again by itself, and what was answered is safe"
+            StoreError::Locked { .. } => "stop the other process, or leave it running",
+            StoreError::Full { .. } | StoreError::InsufficientSpace { .. } => {
+                "free space: the voter restarts automatically, and acknowledged data is safe"
             }
             StoreError::Io { .. } | StoreError::Poisoned { .. } => {
                 "read the kernel log for this disk, then start again"
             }
-            StoreError::TooLarge { .. } => "make it smaller, or checkpoint first",
-            StoreError::BadName { .. } => "choose a shorter name without control characters",
+            StoreError::TooLarge { .. } => "reduce the size, or write a checkpoint first",
+            StoreError::InvalidName { .. } => "choose a shorter name without control characters",
         }
     }
 
     /// True if the process must stop (R6). Otherwise it could answer from state that is not on
     /// disk.
-    pub fn must_stop(&self) -> bool {
-        !matches!(self, StoreError::TooLarge { .. } | StoreError::BadName { .. })
+    pub fn is_fatal(&self) -> bool {
+        !matches!(self, StoreError::TooLarge { .. } | StoreError::InvalidName { .. })
     }
 }

@@ -8,13 +8,17 @@ use std::fmt;
 pub struct StoreUuid(pub [u8; 16]);
 
 impl StoreUuid {
-    /// A new identity from the kernel's random numbers.
+    /// Uses the kernel's random number generator.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `getrandom` fails or returns too few bytes.
     #[allow(unsafe_code)]
     pub fn random() -> std::io::Result<StoreUuid> {
         let mut bytes = [0_u8; 16];
         // SAFETY: the pointer and the length describe `bytes`, which lives until after the call.
-        let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-        if usize::try_from(got) != Ok(bytes.len()) {
+        let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
+        if usize::try_from(filled) != Ok(bytes.len()) {
             return Err(std::io::Error::last_os_error());
         }
         Ok(StoreUuid(bytes))
@@ -36,9 +40,7 @@ impl fmt::Debug for StoreUuid {
 /// The owner of a store. A store refuses to open for another owner.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Owner {
-    /// The tenant.
     pub tenant: String,
-    /// The voter within the tenant.
     pub member: String,
 }
 
@@ -48,13 +50,12 @@ impl fmt::Display for Owner {
     }
 }
 
-/// Position of a record in the life of a store; the first is 1, there are no gaps.
+/// A record's sequence number. Starts at 1 and has no gaps, even across segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Seq(pub u64);
 
 impl Seq {
-    /// The position `count` records later.
-    pub(crate) fn plus(self, count: u64) -> Seq {
+    pub(crate) fn saturating_add(self, count: u64) -> Seq {
         Seq(self.0.saturating_add(count))
     }
 }
@@ -70,7 +71,7 @@ impl fmt::Display for Seq {
 pub(crate) struct SegmentNo(pub(crate) u64);
 
 impl SegmentNo {
-    pub(crate) fn following(self) -> SegmentNo {
+    pub(crate) fn successor(self) -> SegmentNo {
         SegmentNo(self.0.saturating_add(1))
     }
 }

@@ -1,6 +1,6 @@
 //! The durable state of one voter.
 //!
-//! # What
+//! # Overview
 //! A [`Store`] is a directory that belongs to one voter of one tenant. It keeps opaque records,
 //! each with a kind and some bytes. [`Writer`] is a thread that owns many stores and commits their
 //! batches in groups.
@@ -31,11 +31,11 @@
 //! - **no-shared-block**: each batch starts in a new block. The block of an acknowledged batch is
 //!   never written again, so a torn write cannot damage it.
 //!
-//! # What it assumes
+//! # Assumptions
 //! A 512-byte sector is written completely or not at all, and data is on disk when `fdatasync`
 //! returns. Each sector has a checksum, so a torn sector is detected, and the store is refused.
 //!
-//! # What it cannot see
+//! # Limitations
 //! A directory that was restored from a backup or a VM snapshot passes every local test. So the
 //! *incarnation* durably counts every opening, and peers are told. A peer that has seen a higher
 //! incarnation of this store id, or the same one twice, knows that this is an older copy. It must
@@ -60,10 +60,10 @@ mod sync;
 mod writer;
 
 pub use control::check_format;
-pub use disk::check_room;
+pub use disk::check_free_space;
 pub use error::StoreError;
 pub use ids::{Owner, Seq, StoreUuid};
 pub use record::{OwnedRecord, RecordRef};
-pub use replay::{Replay, Retained};
-pub use store::{Recovered, Retention, Store};
-pub use writer::{Completion, StoreKey, SubmitError, What, Writer};
+pub use replay::{Replay, RetainedRecord};
+pub use store::{RecoveredState, Retention, Store};
+pub use writer::{Completion, StoreKey, SubmitError, WriteKind, Writer};

@@ -1,15 +1,16 @@
-//! Every bound of this crate, in one place, with where its number comes from.
+//! Size limits and constants of the on-disk format.
 
 /// Version of everything on disk, including the callers' records. Any other version is refused.
 pub const FORMAT_VERSION: u32 = 3;
 
-/// The unit that a disk writes whole or not at all: the smallest sector in use.
+/// The smallest sector size in use. Disks are assumed to write this unit atomically.
 pub const SECTOR_BYTES: usize = 512;
 
 /// Bytes of a sector that carry data; the rest is its tag (8) and its checksum (4).
 pub const SECTOR_DATA_BYTES: usize = SECTOR_BYTES - 12;
 
-/// Page of the kernel and physical sector of current disks: batches never share one.
+/// The kernel's page size and the physical sector size of current disks. Batches never share a
+/// block.
 pub const BLOCK_BYTES: u64 = 4096;
 
 /// Segments are sized in multiples of this, so that any other size is a truncation.
@@ -20,15 +21,15 @@ pub const SEGMENT_GROWTH_MAX_BYTES: u64 = 1024 * 1024;
 
 /// The free space that a store needs to open: its largest growth, and as much again for other
 /// files. A snapshot that needs more stops the member again, which is safe.
-pub const ROOM_BYTES: u64 = 2 * SEGMENT_GROWTH_MAX_BYTES;
+pub const MIN_FREE_BYTES: u64 = 2 * SEGMENT_GROWTH_MAX_BYTES;
 
 /// A segment larger than this needs a checkpoint first: bounds recovery to about a second.
 pub const SEGMENT_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
-/// One record; a snapshot of 10,000 tickets is about 2 MiB, so this is eight of those.
+/// About eight times the size of a snapshot of 10,000 tickets (2 MiB).
 pub const RECORD_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// One batch with its headers: bounds the buffer of a write and of a recovery.
+/// Includes record headers. Bounds the buffers for writing and recovery.
 pub const BATCH_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Default bound on all segments together, the live one included.
@@ -43,5 +44,5 @@ pub const NAME_MAX_BYTES: usize = 200;
 /// Commands that the writer takes from its queue at once.
 pub const GROUP_MAX_COMMANDS: usize = 1024;
 
-/// Payload bytes that the writer merges into one write: beyond this, waiting costs more than syncs.
+/// Caps a group commit. Beyond this size, the added latency outweighs the saved syncs.
 pub const GROUP_MAX_BYTES: usize = 4 * 1024 * 1024;

@@ -12,136 +12,153 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, write_zeros};
+use crate::disk::{
+    FieldReader, FieldWriter, damage_error, io_error, read_up_to, sync_and_drop_cache, write_zeros,
+};
 use crate::error::StoreError;
 use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, SECTOR_BYTES};
-use crate::secret::lock_file;
-use crate::sector::{Seal, Sector};
+use crate::secret::open_lock_file;
+use crate::sector::{Sector, SectorCodec};
 
-pub(crate) const NAME: &str = "pulse";
-const DOMAIN: [u8; 8] = *b"pulse\0\0\0";
+pub(crate) const FILE_NAME: &str = "pulse";
+const SEAL_DOMAIN: [u8; 8] = *b"pulse\0\0\0";
 
-/// What was acknowledged when the pulse was written.
+/// The state that had been acknowledged when the pulse was written. Recovery must reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Floor {
+pub(crate) struct AckWatermark {
     pub(crate) incarnation: u64,
-    pub(crate) live: SegmentNo,
+    pub(crate) live_segment: SegmentNo,
     pub(crate) seq: Seq,
 }
 
-/// The open, locked pulse file.
+/// Holds the store's exclusive lock until dropped.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct PulseFile {
     file: File,
     path: PathBuf,
-    turn: u64,
+    revision: u64,
 }
 
-struct Beat {
-    turn: u64,
-    store: StoreUuid,
-    floor: Floor,
+struct PulseRecord {
+    revision: u64,
+    store_id: StoreUuid,
+    watermark: AckWatermark,
     pid: u32,
 }
 
-impl Pulse {
-    /// Creates and locks the file, with no pulse in it yet.
-    pub(crate) fn create(dir: &Path) -> Result<Pulse, StoreError> {
-        let path = dir.join(NAME);
-        let file = lock_file(&path).map_err(|e| failed("creating", &path, e))?;
-        lock(&file, &path)?;
+impl PulseFile {
+    /// Creates and locks the file. Both slots are zero until the first `write_watermark`.
+    pub(crate) fn create(dir: &Path) -> Result<PulseFile, StoreError> {
+        let path = dir.join(FILE_NAME);
+        let file = open_lock_file(&path).map_err(|e| io_error("creating", &path, e))?;
+        try_lock(&file, &path)?;
         write_zeros(&file, &path, 0, 2 * BLOCK_BYTES)?;
-        file.sync_all().map_err(|e| failed("syncing", &path, e))?;
-        Ok(Pulse { file, path, turn: 0 })
+        file.sync_all().map_err(|e| io_error("syncing", &path, e))?;
+        Ok(PulseFile { file, path, revision: 0 })
     }
 
-    /// Opens and locks the file, whatever is in it.
-    pub(crate) fn open(dir: &Path) -> Result<Pulse, StoreError> {
-        let path = dir.join(NAME);
+    /// Locks the file without validating its content.
+    pub(crate) fn open(dir: &Path) -> Result<PulseFile, StoreError> {
+        let path = dir.join(FILE_NAME);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Ok(file) => file,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                return Err(damaged(&path, 0, "it is missing"));
+                return Err(damage_error(&path, 0, "it is missing"));
             }
-            Err(e) => return Err(failed("opening", &path, e)),
+            Err(e) => return Err(io_error("opening", &path, e)),
         };
-        lock(&file, &path)?;
-        Ok(Pulse { file, path, turn: 0 })
+        try_lock(&file, &path)?;
+        Ok(PulseFile { file, path, revision: 0 })
     }
 
-    /// Reads the newest floor and takes its turn up.
-    pub(crate) fn read(&mut self, store: &StoreUuid) -> Result<Floor, StoreError> {
-        settle(&self.file, &self.path)?;
-        let beats = beats(&self.file).map_err(|e| failed("reading", &self.path, e))?;
-        let newest = beats.into_iter().flatten().max_by_key(|beat| beat.turn);
-        let Some(beat) = newest else {
-            return Err(damaged(&self.path, 0, "neither of its blocks is whole"));
+    /// Also adopts the newest slot's revision, so that the next write goes to the other slot.
+    pub(crate) fn read_watermark(
+        &mut self,
+        store_id: &StoreUuid,
+    ) -> Result<AckWatermark, StoreError> {
+        sync_and_drop_cache(&self.file, &self.path)?;
+        let slots = read_slots(&self.file).map_err(|e| io_error("reading", &self.path, e))?;
+        let newest = slots.into_iter().flatten().max_by_key(|record| record.revision);
+        let Some(record) = newest else {
+            return Err(damage_error(&self.path, 0, "neither of its blocks is intact"));
         };
-        if beat.store != *store {
-            let what = format!("it belongs to store {}, not to {store}", beat.store);
-            return Err(damaged(&self.path, 0, what));
+        if record.store_id != *store_id {
+            let reason = format!("it belongs to store {}, not to {store_id}", record.store_id);
+            return Err(damage_error(&self.path, 0, reason));
         }
-        self.turn = beat.turn;
-        Ok(beat.floor)
+        self.revision = record.revision;
+        Ok(record.watermark)
     }
 
-    /// Writes a floor into the older block, durably.
-    pub(crate) fn beat(&mut self, store: &StoreUuid, floor: Floor) -> Result<(), StoreError> {
-        self.turn += 1;
-        let fields = Packer::default()
-            .bytes(&store.0)
-            .u64(floor.incarnation)
-            .u64(floor.live.0)
-            .u64(floor.seq.0)
-            .u32(std::process::id());
-        let slot = self.turn % 2;
-        let sector = Seal::new(DOMAIN, None, slot).single(0, self.turn, &fields.0);
+    /// Overwrites the older slot and syncs, so that a torn write leaves the newer slot intact.
+    pub(crate) fn write_watermark(
+        &mut self,
+        store_id: &StoreUuid,
+        watermark: AckWatermark,
+    ) -> Result<(), StoreError> {
+        self.revision += 1;
+        let fields = FieldWriter::default()
+            .put_bytes(&store_id.0)
+            .put_u64(watermark.incarnation)
+            .put_u64(watermark.live_segment.0)
+            .put_u64(watermark.seq.0)
+            .put_u32(std::process::id());
+        let slot = self.revision % 2;
+        let sector =
+            SectorCodec::new(SEAL_DOMAIN, None, slot).encode_sector(0, self.revision, &fields.0);
         self.file
             .write_all_at(&sector, slot * BLOCK_BYTES)
-            .map_err(|e| failed("writing", &self.path, e))?;
-        self.file.sync_data().map_err(|e| failed("syncing", &self.path, e))
+            .map_err(|e| io_error("writing", &self.path, e))?;
+        self.file.sync_data().map_err(|e| io_error("syncing", &self.path, e))
     }
 }
 
-fn lock(file: &File, path: &Path) -> Result<(), StoreError> {
+fn try_lock(file: &File, path: &Path) -> Result<(), StoreError> {
     match file.try_lock() {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
-            let beats = beats(file).unwrap_or([None, None]);
-            let newest = beats.into_iter().flatten().max_by_key(|beat| beat.turn);
-            Err(StoreError::Locked { pid: newest.map(|beat| beat.pid) })
+            let slots = read_slots(file).unwrap_or([None, None]);
+            let newest = slots.into_iter().flatten().max_by_key(|record| record.revision);
+            Err(StoreError::Locked { pid: newest.map(|record| record.pid) })
         }
-        Err(TryLockError::Error(e)) => Err(failed("locking", path, e)),
+        Err(TryLockError::Error(e)) => Err(io_error("locking", path, e)),
     }
 }
 
-fn beats(file: &File) -> io::Result<[Option<Beat>; 2]> {
-    let mut found = [None, None];
-    for (slot, found) in (0..).zip(&mut found) {
+fn read_slots(file: &File) -> io::Result<[Option<PulseRecord>; 2]> {
+    let mut records = [None, None];
+    for (slot, records) in (0..).zip(&mut records) {
         let mut sector = [0; SECTOR_BYTES];
         match read_up_to(file, &mut sector, slot * BLOCK_BYTES) {
-            Ok(SECTOR_BYTES) => *found = decode(slot, &sector),
+            Ok(SECTOR_BYTES) => *records = decode(slot, &sector),
             Ok(_) => {}
             // An unreadable block loses only one of the two copies.
             Err(e) if e.raw_os_error() == Some(libc::EIO) => {}
             Err(e) => return Err(e),
         }
     }
-    Ok(found)
+    Ok(records)
 }
 
-fn decode(slot: u64, sector: &[u8; SECTOR_BYTES]) -> Option<Beat> {
-    let Sector::Sealed { tag: turn, data } = Seal::new(DOMAIN, None, slot).read(0, sector) else {
+fn decode(slot: u64, sector: &[u8; SECTOR_BYTES]) -> Option<PulseRecord> {
+    let Sector::Sealed { tag: revision, data } =
+        SectorCodec::new(SEAL_DOMAIN, None, slot).decode(0, sector)
+    else {
         return None;
     };
-    let mut fields = Unpacker(data);
-    let store = StoreUuid(fields.array()?);
-    let incarnation = fields.u64()?;
-    let live = SegmentNo(fields.u64()?);
-    let seq = Seq(fields.u64()?);
-    let pid = fields.u32()?;
-    Some(Beat { turn, store, floor: Floor { incarnation, live, seq }, pid })
+    let mut fields = FieldReader(data);
+    let store_id = StoreUuid(fields.read_array()?);
+    let incarnation = fields.read_u64()?;
+    let live_segment = SegmentNo(fields.read_u64()?);
+    let seq = Seq(fields.read_u64()?);
+    let pid = fields.read_u32()?;
+    Some(PulseRecord {
+        revision,
+        store_id,
+        watermark: AckWatermark { incarnation, live_segment, seq },
+        pid,
+    })
 }
 
 #[cfg(test)]
@@ -149,33 +166,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_whole_block_wins_and_the_file_never_grows() {
+    fn newest_valid_slot_wins_and_file_size_is_constant() {
         let dir = tempfile::tempdir().unwrap();
         let id = StoreUuid([1; 16]);
-        let floor = |n| Floor { incarnation: n, live: SegmentNo(1), seq: Seq(n * 10) };
-        let mut pulse = Pulse::create(dir.path()).unwrap();
+        let watermark =
+            |n| AckWatermark { incarnation: n, live_segment: SegmentNo(1), seq: Seq(n * 10) };
+        let mut pulse = PulseFile::create(dir.path()).unwrap();
         for n in 1..=5 {
-            pulse.beat(&id, floor(n)).unwrap();
-            assert_eq!(pulse.read(&id).unwrap(), floor(n));
+            pulse.write_watermark(&id, watermark(n)).unwrap();
+            assert_eq!(pulse.read_watermark(&id).unwrap(), watermark(n));
         }
-        let path = dir.path().join(NAME);
+        let path = dir.path().join(FILE_NAME);
         assert_eq!(std::fs::metadata(&path).unwrap().len(), 2 * BLOCK_BYTES);
 
-        // Turn 5 stands in block 1: tear it, and turn 4 is what remains.
+        // Revision 5 is in slot 1, so corrupting that slot falls back to revision 4.
         pulse.file.write_all_at(&[0xFF; 9], BLOCK_BYTES + 30).unwrap();
-        assert_eq!(pulse.read(&id).unwrap(), floor(4));
+        assert_eq!(pulse.read_watermark(&id).unwrap(), watermark(4));
         pulse.file.write_all_at(&[0xFF; 9], 30).unwrap();
-        assert!(matches!(pulse.read(&id), Err(StoreError::Damaged { .. })));
+        assert!(matches!(pulse.read_watermark(&id), Err(StoreError::Damaged { .. })));
     }
 
     #[test]
-    fn a_second_opener_is_told_who_holds_the_lock() {
+    fn second_open_reports_lock_holder_pid() {
         let dir = tempfile::tempdir().unwrap();
-        let mut pulse = Pulse::create(dir.path()).unwrap();
-        let floor = Floor { incarnation: 1, live: SegmentNo(1), seq: Seq(0) };
-        pulse.beat(&StoreUuid([1; 16]), floor).unwrap();
-        let refused = Pulse::open(dir.path());
-        let me = std::process::id();
-        assert!(matches!(refused, Err(StoreError::Locked { pid: Some(pid) }) if pid == me));
+        let mut pulse = PulseFile::create(dir.path()).unwrap();
+        let watermark = AckWatermark { incarnation: 1, live_segment: SegmentNo(1), seq: Seq(0) };
+        pulse.write_watermark(&StoreUuid([1; 16]), watermark).unwrap();
+        let result = PulseFile::open(dir.path());
+        let local_pid = std::process::id();
+        assert!(matches!(result, Err(StoreError::Locked { pid: Some(pid) }) if pid == local_pid));
     }
 }

@@ -6,84 +6,85 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-use crate::disk::damaged;
+use crate::disk::damage_error;
 use crate::error::StoreError;
 use crate::ids::{SegmentNo, Seq, StoreUuid};
-use crate::record::{OwnedRecord, Stored};
-use crate::segment::{Reader, ScanStep, path_of};
+use crate::record::{OwnedRecord, StoredRecord};
+use crate::segment::{ScanStep, SegmentReader, segment_path};
 
-/// A record with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Retained {
-    /// Its number.
+pub struct RetainedRecord {
     pub seq: Seq,
-    /// True when it is part of a checkpoint: it repeats what earlier records led to.
-    pub checkpoint: bool,
-    /// The record.
+    /// A checkpoint record restates the result of earlier records.
+    pub is_checkpoint: bool,
     pub record: OwnedRecord,
 }
 
-impl From<Stored> for Retained {
-    fn from(stored: Stored) -> Retained {
-        let Stored { seq, checkpoint, record } = stored;
-        Retained { seq, checkpoint, record }
+impl From<StoredRecord> for RetainedRecord {
+    fn from(stored: StoredRecord) -> RetainedRecord {
+        let StoredRecord { seq, is_checkpoint, record } = stored;
+        RetainedRecord { seq, is_checkpoint, record }
     }
 }
 
 /// Iterator over the retained records; ends at the first error.
 pub struct Replay {
     pub(crate) dir: PathBuf,
-    pub(crate) store: StoreUuid,
-    /// Segments still to be read, ascending; the last one is live.
-    pub(crate) segments: VecDeque<SegmentNo>,
-    /// The first record that is not there yet.
-    pub(crate) until: Seq,
-    pub(crate) current: Option<(SegmentNo, Reader)>,
-    pub(crate) ready: VecDeque<Retained>,
-    /// What the next segment must begin with.
-    pub(crate) expected: Option<Seq>,
+    pub(crate) store_id: StoreUuid,
+    /// In ascending order, ending with the live segment.
+    pub(crate) remaining_segments: VecDeque<SegmentNo>,
+    /// Exclusive: one past the store's last record when the replay was created.
+    pub(crate) end_seq: Seq,
+    pub(crate) current_segment: Option<(SegmentNo, SegmentReader)>,
+    pub(crate) buffered_records: VecDeque<RetainedRecord>,
+    /// `None` until the first segment has been read to its end.
+    pub(crate) expected_first_seq: Option<Seq>,
 }
 
 impl Replay {
-    fn fetch(&mut self) -> Result<Option<Retained>, StoreError> {
+    fn read_next(&mut self) -> Result<Option<RetainedRecord>, StoreError> {
         loop {
-            if let Some(record) = self.ready.pop_front() {
+            if let Some(record) = self.buffered_records.pop_front() {
                 return Ok(Some(record));
             }
-            let Some((number, reader)) = &mut self.current else {
-                let Some(number) = self.segments.pop_front() else { return Ok(None) };
-                let (header, reader) = Reader::open(&self.dir, number, &self.store)?;
-                self.check_start(number, header.first)?;
-                self.current = Some((number, reader));
+            let Some((number, reader)) = &mut self.current_segment else {
+                let Some(number) = self.remaining_segments.pop_front() else { return Ok(None) };
+                let (header, reader) = SegmentReader::open(&self.dir, number, &self.store_id)?;
+                self.check_continuity(number, header.first_seq)?;
+                self.current_segment = Some((number, reader));
                 continue;
             };
-            match reader.step()? {
+            match reader.read_batch()? {
                 ScanStep::Batch(records) => {
-                    self.ready.extend(records.into_iter().map(Retained::from));
+                    self.buffered_records.extend(records.into_iter().map(RetainedRecord::from));
                 }
                 ScanStep::End(tail) => {
                     let (number, next) = (*number, reader.next_seq());
-                    let path = path_of(&self.dir, number);
-                    if tail.torn > 0 {
-                        return Err(damaged(&path, tail.end, "a batch is not whole"));
+                    let path = segment_path(&self.dir, number);
+                    if tail.torn_bytes > 0 {
+                        return Err(damage_error(
+                            &path,
+                            tail.append_offset,
+                            "a batch is incomplete",
+                        ));
                     }
-                    if self.segments.is_empty() && next != self.until {
-                        let what =
-                            format!("it ends before record {next}, not before {}", self.until);
-                        return Err(damaged(&path, tail.end, what));
+                    if self.remaining_segments.is_empty() && next != self.end_seq {
+                        let reason =
+                            format!("it ends before record {next}, not before {}", self.end_seq);
+                        return Err(damage_error(&path, tail.append_offset, reason));
                     }
-                    self.expected = Some(next);
-                    self.current = None;
+                    self.expected_first_seq = Some(next);
+                    self.current_segment = None;
                 }
             }
         }
     }
 
-    fn check_start(&self, number: SegmentNo, first: Seq) -> Result<(), StoreError> {
-        match self.expected {
-            Some(expected) if expected != first => {
-                let what = format!("it begins with record {first}, {expected} belongs here");
-                Err(damaged(&path_of(&self.dir, number), 0, what))
+    fn check_continuity(&self, number: SegmentNo, first_seq: Seq) -> Result<(), StoreError> {
+        match self.expected_first_seq {
+            Some(expected) if expected != first_seq => {
+                let reason = format!("it begins with record {first_seq}, expected {expected}");
+                Err(damage_error(&segment_path(&self.dir, number), 0, reason))
             }
             _ => Ok(()),
         }
@@ -91,13 +92,13 @@ impl Replay {
 }
 
 impl Iterator for Replay {
-    type Item = Result<Retained, StoreError>;
+    type Item = Result<RetainedRecord, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let next = self.fetch();
+        let next = self.read_next();
         if next.is_err() {
-            self.segments.clear();
-            self.current = None;
+            self.remaining_segments.clear();
+            self.current_segment = None;
         }
         next.transpose()
     }

@@ -7,11 +7,11 @@
 //!
 //! - zero: it was never written.
 //! - sealed: it was written completely.
-//! - bad: no crash of a healthy disk causes this.
+//! - corrupt: no crash of a healthy disk causes this.
 //!
 //! Without the seal, a flipped bit in the last acknowledged batch would look like the torn end of
 //! an unacknowledged one, and recovery would truncate it. The checksum also covers the store, the
-//! segment and the position, so a misplaced sector counts as bad.
+//! segment and the position, so a misplaced sector counts as corrupt.
 //!
 //! Layout: 500 bytes data, 8 bytes tag, 4 bytes CRC32C, little-endian. The tag is never 0, so a
 //! sealed sector is never all zero.
@@ -19,35 +19,34 @@
 use crate::ids::StoreUuid;
 use crate::limits::{BLOCK_BYTES, SECTOR_BYTES, SECTOR_DATA_BYTES};
 
-const TAG_AT: usize = SECTOR_DATA_BYTES;
-const CRC_AT: usize = SECTOR_DATA_BYTES + 8;
+const TAG_OFFSET: usize = SECTOR_DATA_BYTES;
+const CRC_OFFSET: usize = SECTOR_DATA_BYTES + 8;
 
-/// Sectors of a block.
 pub(crate) const SECTORS_PER_BLOCK: u64 = BLOCK_BYTES / SECTOR_BYTES as u64;
 
-static UNWRITTEN: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
+static ZERO_SECTOR: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
 
-/// What a sector turned out to be.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Sector<'a> {
     /// Never written.
     Zero,
-    /// Written whole.
+    /// Written completely: the checksum matches.
     Sealed { tag: u64, data: &'a [u8] },
-    /// Neither.
-    Bad,
+    /// Not zero, and the checksum or the tag is invalid.
+    Corrupt,
 }
 
-/// The seal for one kind of sector in one place: a checksum that is seeded with that place.
+/// Seals and verifies sectors with a CRC seeded by their location, so that a misplaced sector is
+/// detected.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seal(u32);
+pub(crate) struct SectorCodec(u32);
 
-impl Seal {
-    /// `domain` keeps kinds of files apart, `store` stores, `part` segments.
-    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreUuid>, part: u64) -> Seal {
+impl SectorCodec {
+    /// `domain` identifies the file type, and `part` the segment number or pulse slot.
+    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreUuid>, part: u64) -> SectorCodec {
         let crc = crc32c::crc32c(&domain);
         let crc = crc32c::crc32c_append(crc, store.map_or(&[0; 16], |id| &id.0));
-        Seal(crc32c::crc32c_append(crc, &part.to_le_bytes()))
+        SectorCodec(crc32c::crc32c_append(crc, &part.to_le_bytes()))
     }
 
     fn crc(self, position: u64, covered: &[u8]) -> u32 {
@@ -55,46 +54,44 @@ impl Seal {
     }
 
     /// Seals `data` (at most 500 bytes) into `sector`, which must be zero.
-    pub(crate) fn write(self, position: u64, tag: u64, data: &[u8], sector: &mut [u8]) {
+    pub(crate) fn encode_into(self, position: u64, tag: u64, data: &[u8], sector: &mut [u8]) {
         assert!(tag != 0, "a sealed sector must not be all zero");
         assert!(data.len() <= SECTOR_DATA_BYTES && sector.len() == SECTOR_BYTES);
         sector[..data.len()].copy_from_slice(data);
-        sector[TAG_AT..CRC_AT].copy_from_slice(&tag.to_le_bytes());
-        let crc = self.crc(position, &sector[..CRC_AT]);
-        sector[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+        sector[TAG_OFFSET..CRC_OFFSET].copy_from_slice(&tag.to_le_bytes());
+        let crc = self.crc(position, &sector[..CRC_OFFSET]);
+        sector[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Says what a sector is.
-    pub(crate) fn read(self, position: u64, sector: &[u8; SECTOR_BYTES]) -> Sector<'_> {
-        if *sector == UNWRITTEN {
+    pub(crate) fn decode(self, position: u64, sector: &[u8; SECTOR_BYTES]) -> Sector<'_> {
+        if *sector == ZERO_SECTOR {
             return Sector::Zero;
         }
-        let (covered, crc) = sector.split_at(CRC_AT);
-        let (data, tag) = covered.split_at(TAG_AT);
+        let (covered, crc) = sector.split_at(CRC_OFFSET);
+        let (data, tag) = covered.split_at(TAG_OFFSET);
         let tag = tag.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
         if crc != self.crc(position, covered).to_le_bytes() || tag == 0 {
-            return Sector::Bad;
+            return Sector::Corrupt;
         }
         Sector::Sealed { tag, data }
     }
 
-    /// One sealed sector, alone in a file or a block.
-    pub(crate) fn single(self, position: u64, tag: u64, data: &[u8]) -> [u8; SECTOR_BYTES] {
+    pub(crate) fn encode_sector(self, position: u64, tag: u64, data: &[u8]) -> [u8; SECTOR_BYTES] {
         let mut sector = [0; SECTOR_BYTES];
-        self.write(position, tag, data, &mut sector);
+        self.encode_into(position, tag, data, &mut sector);
         sector
     }
 
     /// Seals a batch into as many blocks as it needs; the rest of the last block stays zero.
-    pub(crate) fn blocks(self, first_position: u64, tag: u64, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode_blocks(self, first_position: u64, tag: u64, bytes: &[u8]) -> Vec<u8> {
         let sectors = bytes.len().div_ceil(SECTOR_DATA_BYTES);
         let size = (sectors * SECTOR_BYTES).next_multiple_of(BLOCK_BYTES as usize);
         let mut sealed = vec![0; size];
-        let places = sealed.chunks_exact_mut(SECTOR_BYTES);
-        for ((position, data), place) in
-            (first_position..).zip(bytes.chunks(SECTOR_DATA_BYTES)).zip(places)
+        let slots = sealed.chunks_exact_mut(SECTOR_BYTES);
+        for ((position, data), slot) in
+            (first_position..).zip(bytes.chunks(SECTOR_DATA_BYTES)).zip(slots)
         {
-            self.write(position, tag, data, place);
+            self.encode_into(position, tag, data, slot);
         }
         sealed
     }
@@ -104,51 +101,53 @@ impl Seal {
 mod tests {
     use super::*;
 
-    fn seal() -> Seal {
-        Seal::new(*b"unittest", Some(&StoreUuid([7; 16])), 3)
+    fn test_codec() -> SectorCodec {
+        SectorCodec::new(*b"unittest", Some(&StoreUuid([7; 16])), 3)
     }
 
     #[test]
-    fn a_sealed_sector_gives_back_its_data_and_tag() {
-        let sector = seal().single(9, 42, b"hello");
-        let Sector::Sealed { tag, data } = seal().read(9, &sector) else { panic!("not sealed") };
+    fn sector_round_trips_data_and_tag() {
+        let sector = test_codec().encode_sector(9, 42, b"hello");
+        let Sector::Sealed { tag, data } = test_codec().decode(9, &sector) else {
+            panic!("not sealed")
+        };
         assert_eq!((tag, &data[..5]), (42, &b"hello"[..]));
         assert!(data[5..].iter().all(|byte| *byte == 0));
     }
 
     #[test]
-    fn every_flipped_bit_makes_a_sector_bad() {
-        let sector = seal().single(9, 42, b"hello");
+    fn any_flipped_bit_is_detected() {
+        let sector = test_codec().encode_sector(9, 42, b"hello");
         for bit in 0..SECTOR_BYTES * 8 {
             let mut flipped = sector;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(seal().read(9, &flipped), Sector::Bad, "bit {bit}");
+            assert_eq!(test_codec().decode(9, &flipped), Sector::Corrupt, "bit {bit}");
         }
     }
 
     #[test]
-    fn a_sector_is_bad_in_another_place_segment_store_or_kind_of_file() {
-        let sector = seal().single(9, 42, b"hello");
-        assert_eq!(seal().read(10, &sector), Sector::Bad);
+    fn misplaced_sector_is_corrupt() {
+        let sector = test_codec().encode_sector(9, 42, b"hello");
+        assert_eq!(test_codec().decode(10, &sector), Sector::Corrupt);
         for other in [
-            Seal::new(*b"unittest", Some(&StoreUuid([7; 16])), 4),
-            Seal::new(*b"unittest", Some(&StoreUuid([8; 16])), 3),
-            Seal::new(*b"unittesT", Some(&StoreUuid([7; 16])), 3),
+            SectorCodec::new(*b"unittest", Some(&StoreUuid([7; 16])), 4),
+            SectorCodec::new(*b"unittest", Some(&StoreUuid([8; 16])), 3),
+            SectorCodec::new(*b"unittesT", Some(&StoreUuid([7; 16])), 3),
         ] {
-            assert_eq!(other.read(9, &sector), Sector::Bad);
+            assert_eq!(other.decode(9, &sector), Sector::Corrupt);
         }
     }
 
     #[test]
-    fn data_of_zeros_is_still_told_from_space_that_was_never_written() {
-        let blocks = seal().blocks(8, 1, &[0; 1200]);
+    fn zero_payload_differs_from_unwritten_sector() {
+        let blocks = test_codec().encode_blocks(8, 1, &[0; 1200]);
         assert_eq!(blocks.len() as u64, BLOCK_BYTES);
         let sector = |n: usize| -> [u8; SECTOR_BYTES] {
             blocks[n * SECTOR_BYTES..(n + 1) * SECTOR_BYTES].try_into().unwrap()
         };
         for n in 0..3 {
-            assert!(matches!(seal().read(8 + n as u64, &sector(n)), Sector::Sealed { .. }));
+            assert!(matches!(test_codec().decode(8 + n as u64, &sector(n)), Sector::Sealed { .. }));
         }
-        assert_eq!(seal().read(11, &sector(3)), Sector::Zero);
+        assert_eq!(test_codec().decode(11, &sector(3)), Sector::Zero);
     }
 }

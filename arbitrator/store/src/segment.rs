@@ -14,37 +14,39 @@ use std::io::{BufReader, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Packer, Unpacker, damaged, failed, read_up_to, settle, sync_dir, write_zeros};
+use crate::disk::{
+    FieldReader, FieldWriter, damage_error, io_error, read_up_to, sync_and_drop_cache, sync_dir,
+    write_zeros,
+};
 use crate::error::StoreError;
 use crate::ids::{SegmentNo, Seq, StoreUuid};
 use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, SECTOR_BYTES, SEGMENT_ALIGN_BYTES};
-use crate::record::{BatchDecoder, Stored};
-use crate::sector::{SECTORS_PER_BLOCK, Seal, Sector};
+use crate::record::{BatchDecoder, StoredRecord};
+use crate::sector::{SECTORS_PER_BLOCK, Sector, SectorCodec};
 
 const MAGIC: &[u8; 8] = b"TIERCEsg";
 const HEADER_DOMAIN: [u8; 8] = *b"segment\0";
 const BATCH_DOMAIN: [u8; 8] = *b"batch\0\0\0";
-const PREFIX: &str = "segment-";
+const FILE_NAME_PREFIX: &str = "segment-";
 
-/// Where a segment belongs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(crate) store: StoreUuid,
+pub(crate) struct SegmentHeader {
+    pub(crate) store_id: StoreUuid,
     pub(crate) number: SegmentNo,
-    pub(crate) first: Seq,
+    pub(crate) first_seq: Seq,
 }
 
-pub(crate) fn path_of(dir: &Path, number: SegmentNo) -> PathBuf {
-    dir.join(format!("{PREFIX}{:012}", number.0))
+pub(crate) fn segment_path(dir: &Path, number: SegmentNo) -> PathBuf {
+    dir.join(format!("{FILE_NAME_PREFIX}{:012}", number.0))
 }
 
 /// Numbers of the segments in a directory, ascending.
 pub(crate) fn list(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
-    let read = |e| failed("listing", dir, e);
+    let list_error = |e| io_error("listing", dir, e);
     let mut numbers = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(read)? {
-        let name = entry.map_err(read)?.file_name();
-        let digits = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
+    for entry in std::fs::read_dir(dir).map_err(list_error)? {
+        let name = entry.map_err(list_error)?.file_name();
+        let digits = name.to_str().and_then(|name| name.strip_prefix(FILE_NAME_PREFIX));
         let digits = digits.filter(|d| d.len() >= 12 && d.bytes().all(|b| b.is_ascii_digit()));
         numbers.extend(digits.and_then(|d| d.parse().ok()).map(SegmentNo));
     }
@@ -52,278 +54,294 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
     Ok(numbers)
 }
 
-/// The seal of the batches of one segment.
-pub(crate) fn batch_seal(store: &StoreUuid, number: SegmentNo) -> Seal {
-    Seal::new(BATCH_DOMAIN, Some(store), number.0)
+pub(crate) fn batch_codec(store_id: &StoreUuid, number: SegmentNo) -> SectorCodec {
+    SectorCodec::new(BATCH_DOMAIN, Some(store_id), number.0)
 }
 
-/// Seals a batch for its place in a segment.
-pub(crate) fn seal_batch(seal: Seal, offset: u64, first: Seq, bytes: &[u8]) -> Vec<u8> {
+/// `offset` is in bytes. It enters the checksums, so the result is valid only at that position.
+pub(crate) fn seal_batch(codec: SectorCodec, offset: u64, first_seq: Seq, bytes: &[u8]) -> Vec<u8> {
     assert!(offset.is_multiple_of(BLOCK_BYTES) && offset > 0, "a batch starts in its own block");
-    seal.blocks(offset / SECTOR_BYTES as u64, first.0, bytes)
+    codec.encode_blocks(offset / SECTOR_BYTES as u64, first_seq.0, bytes)
 }
 
-/// A segment that has just been made, durable with its directory entry.
-pub(crate) struct Fresh {
+/// Both the file and its directory entry have been synced.
+pub(crate) struct NewSegment {
     pub(crate) file: File,
     pub(crate) path: PathBuf,
-    pub(crate) end: u64,
-    pub(crate) size: u64,
+    pub(crate) append_offset: u64,
+    pub(crate) file_size: u64,
 }
 
-/// Makes a segment that begins with `checkpoint` (an encoded batch, or nothing).
-pub(crate) fn create(dir: &Path, header: &Header, checkpoint: &[u8]) -> Result<Fresh, StoreError> {
-    let path = path_of(dir, header.number);
-    let fields = Packer::default()
-        .bytes(MAGIC)
-        .u32(FORMAT_VERSION)
-        .bytes(&header.store.0)
-        .u64(header.number.0)
-        .u64(header.first.0);
-    let head = Seal::new(HEADER_DOMAIN, None, 0).single(0, header.number.0, &fields.0);
-    let seal = batch_seal(&header.store, header.number);
-    let batch = seal_batch(seal, BLOCK_BYTES, header.first, checkpoint);
+/// `checkpoint` is an encoded batch, or empty for a store's first segment.
+pub(crate) fn create(
+    dir: &Path,
+    header: &SegmentHeader,
+    checkpoint: &[u8],
+) -> Result<NewSegment, StoreError> {
+    let path = segment_path(dir, header.number);
+    let fields = FieldWriter::default()
+        .put_bytes(MAGIC)
+        .put_u32(FORMAT_VERSION)
+        .put_bytes(&header.store_id.0)
+        .put_u64(header.number.0)
+        .put_u64(header.first_seq.0);
+    let header_sector =
+        SectorCodec::new(HEADER_DOMAIN, None, 0).encode_sector(0, header.number.0, &fields.0);
+    let codec = batch_codec(&header.store_id, header.number);
+    let batch = seal_batch(codec, BLOCK_BYTES, header.first_seq, checkpoint);
     let end = BLOCK_BYTES + batch.len() as u64;
-    // Room for what follows, so that the first appends only overwrite.
+    // Preallocate, so that the first appends need not grow the file.
     let size = (end + SEGMENT_ALIGN_BYTES / 2).next_multiple_of(SEGMENT_ALIGN_BYTES);
 
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
-    let file = file.map_err(|e| failed("creating", &path, e))?;
+    let file = file.map_err(|e| io_error("creating", &path, e))?;
     grow(&file, &path, 0, size)?;
-    file.write_all_at(&head, 0).map_err(|e| failed("writing", &path, e))?;
-    file.write_all_at(&batch, BLOCK_BYTES).map_err(|e| failed("writing", &path, e))?;
-    file.sync_all().map_err(|e| failed("syncing", &path, e))?;
+    file.write_all_at(&header_sector, 0).map_err(|e| io_error("writing", &path, e))?;
+    file.write_all_at(&batch, BLOCK_BYTES).map_err(|e| io_error("writing", &path, e))?;
+    file.sync_all().map_err(|e| io_error("syncing", &path, e))?;
     sync_dir(dir)?;
-    Ok(Fresh { file, path, end, size })
+    Ok(NewSegment { file, path, append_offset: end, file_size: size })
 }
 
 /// Extends a segment with zeros. The length is set first, in one step. So even after a crash the
 /// size is a multiple of the alignment, and any other size means truncation.
 pub(crate) fn grow(file: &File, path: &Path, from: u64, to: u64) -> Result<(), StoreError> {
     assert!(to.is_multiple_of(SEGMENT_ALIGN_BYTES) && to >= from);
-    file.set_len(to).map_err(|e| failed("growing", path, e))?;
+    file.set_len(to).map_err(|e| io_error("growing", path, e))?;
     write_zeros(file, path, from, to)
 }
 
-/// Opens a segment and checks its header and size.
+pub(crate) struct OpenSegment {
+    pub(crate) header: SegmentHeader,
+    pub(crate) file: File,
+    pub(crate) size: u64,
+}
+
+/// Validates the header and the file size, but not the batches.
 pub(crate) fn open(
     dir: &Path,
     number: SegmentNo,
-    store: &StoreUuid,
-) -> Result<(Header, File, u64), StoreError> {
-    let path = path_of(dir, number);
+    store_id: &StoreUuid,
+) -> Result<OpenSegment, StoreError> {
+    let path = segment_path(dir, number);
     let mut options = OpenOptions::new();
     let file = match options.read(true).write(true).open(&path) {
         Ok(file) => file,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            return Err(damaged(&path, 0, "it is missing"));
+            return Err(damage_error(&path, 0, "it is missing"));
         }
-        Err(e) => return Err(failed("opening", &path, e)),
+        Err(e) => return Err(io_error("opening", &path, e)),
     };
-    let about = file.metadata().map_err(|e| failed("looking at", &path, e))?;
+    let metadata = file.metadata().map_err(|e| io_error("inspecting", &path, e))?;
     // Records may hold a private key, and a copied or restored file may have lost its mode.
-    if about.permissions().mode() & 0o077 != 0 {
+    if metadata.permissions().mode() & 0o077 != 0 {
         let private = file.set_permissions(Permissions::from_mode(0o600));
-        private.map_err(|e| failed("setting mode 0600 on", &path, e))?;
+        private.map_err(|e| io_error("setting mode 0600 on", &path, e))?;
     }
-    let size = about.len();
+    let size = metadata.len();
     if size == 0 || !size.is_multiple_of(SEGMENT_ALIGN_BYTES) {
-        return Err(damaged(&path, size, "it is cut off: no segment ends here"));
+        return Err(damage_error(&path, size, "it is truncated: invalid segment size"));
     }
     let mut sector = [0; SECTOR_BYTES];
     match read_up_to(&file, &mut sector, 0) {
         Ok(SECTOR_BYTES) => {}
-        Ok(_) => return Err(damaged(&path, 0, "its header is cut off")),
-        Err(e) => return Err(failed("reading", &path, e)),
+        Ok(_) => return Err(damage_error(&path, 0, "its header is truncated")),
+        Err(e) => return Err(io_error("reading", &path, e)),
     }
-    let Sector::Sealed { data, .. } = Seal::new(HEADER_DOMAIN, None, 0).read(0, &sector) else {
-        return Err(damaged(&path, 0, "its header is not whole"));
+    let Sector::Sealed { data, .. } = SectorCodec::new(HEADER_DOMAIN, None, 0).decode(0, &sector)
+    else {
+        return Err(damage_error(&path, 0, "its header is corrupt"));
     };
     let Some((version, header)) = decode_header(data) else {
-        return Err(damaged(&path, 0, "its header is not one of a segment"));
+        return Err(damage_error(&path, 0, "it has no segment header"));
     };
     if version != FORMAT_VERSION {
-        return Err(damaged(&path, 0, format!("it has format {version}, unlike the store")));
+        return Err(damage_error(&path, 0, format!("it has format {version}, unlike the store")));
     }
-    if header.store != *store || header.number != number {
-        let what = format!("it is segment {} of store {}", header.number, header.store);
-        return Err(damaged(&path, 0, format!("{what}, but stands for {number} of {store}")));
+    if header.store_id != *store_id || header.number != number {
+        let reason = format!("it is segment {} of store {}", header.number, header.store_id);
+        return Err(damage_error(
+            &path,
+            0,
+            format!("{reason}, expected segment {number} of {store_id}"),
+        ));
     }
-    Ok((header, file, size))
+    Ok(OpenSegment { header, file, size })
 }
 
-fn decode_header(data: &[u8]) -> Option<(u32, Header)> {
-    let mut fields = Unpacker(data);
-    if fields.bytes(8)? != MAGIC {
+fn decode_header(data: &[u8]) -> Option<(u32, SegmentHeader)> {
+    let mut fields = FieldReader(data);
+    if fields.read_bytes(8)? != MAGIC {
         return None;
     }
-    let version = fields.u32()?;
-    let store = StoreUuid(fields.array()?);
-    let number = SegmentNo(fields.u64()?);
-    let first = Seq(fields.u64()?);
-    Some((version, Header { store, number, first }))
+    let version = fields.read_u32()?;
+    let store_id = StoreUuid(fields.read_array()?);
+    let number = SegmentNo(fields.read_u64()?);
+    let first_seq = Seq(fields.read_u64()?);
+    Some((version, SegmentHeader { store_id, number, first_seq }))
 }
 
-/// The end of a segment, as it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tail {
-    /// Where the next batch goes.
-    pub(crate) end: u64,
-    /// Bytes from there to the end of what a torn batch left.
-    pub(crate) torn: u64,
+    pub(crate) append_offset: u64,
+    /// The extent of a partially written batch after `append_offset`. Zero for a clean end.
+    pub(crate) torn_bytes: u64,
 }
 
-/// What comes next in a segment.
 #[derive(Debug)]
 pub(crate) enum ScanStep {
-    Batch(Vec<Stored>),
+    Batch(Vec<StoredRecord>),
     End(Tail),
 }
 
-/// Reads a segment from its header on, once, in order.
-pub(crate) struct Reader {
+pub(crate) struct SegmentReader {
     file: BufReader<File>,
     path: PathBuf,
-    seal: Seal,
-    position: u64,
-    sectors: u64,
-    next: Seq,
-    /// Where the batch after the last whole one begins.
-    end: u64,
+    codec: SectorCodec,
+    next_sector: u64,
+    sector_count: u64,
+    next_seq: Seq,
+    /// The byte offset at which the batch being read starts.
+    batch_offset: u64,
 }
 
-/// A sector without its borrow.
-enum Found {
+/// Like `Sector`, but does not borrow the buffer. `Data` carries the tag.
+enum SectorKind {
     Zero,
     Data(u64),
-    Bad,
+    Corrupt,
     EndOfFile,
 }
 
-impl Reader {
+impl SegmentReader {
     pub(crate) fn open(
         dir: &Path,
         number: SegmentNo,
-        store: &StoreUuid,
-    ) -> Result<(Header, Reader), StoreError> {
-        let (header, file, size) = open(dir, number, store)?;
-        let path = path_of(dir, number);
-        settle(&file, &path)?;
-        let reader = Reader {
+        store_id: &StoreUuid,
+    ) -> Result<(SegmentHeader, SegmentReader), StoreError> {
+        let OpenSegment { header, file, size } = open(dir, number, store_id)?;
+        let path = segment_path(dir, number);
+        sync_and_drop_cache(&file, &path)?;
+        let reader = SegmentReader {
             file: BufReader::with_capacity(SEGMENT_ALIGN_BYTES as usize, file),
-            seal: batch_seal(store, number),
-            position: 0,
-            sectors: size / SECTOR_BYTES as u64,
-            next: header.first,
-            end: BLOCK_BYTES,
+            codec: batch_codec(store_id, number),
+            next_sector: 0,
+            sector_count: size / SECTOR_BYTES as u64,
+            next_seq: header.first_seq,
+            batch_offset: BLOCK_BYTES,
             path,
         };
-        Ok((header, reader.after_header()?))
+        Ok((header, reader.skip_header_block()?))
     }
 
     /// Skips the header sector; the rest of its block must be zero.
-    fn after_header(mut self) -> Result<Reader, StoreError> {
+    fn skip_header_block(mut self) -> Result<SegmentReader, StoreError> {
         let mut sector = [0; SECTOR_BYTES];
-        self.raw(&mut sector)?;
+        self.read_raw_sector(&mut sector)?;
         self.expect_zeros_to_block_end()?;
         Ok(self)
     }
 
-    /// The number of the record that would come next.
     pub(crate) fn next_seq(&self) -> Seq {
-        self.next
+        self.next_seq
     }
 
-    /// The next batch, or the end.
-    pub(crate) fn step(&mut self) -> Result<ScanStep, StoreError> {
-        self.end = self.position * SECTOR_BYTES as u64;
-        let mut decoder = BatchDecoder::new(self.next);
+    pub(crate) fn read_batch(&mut self) -> Result<ScanStep, StoreError> {
+        self.batch_offset = self.next_sector * SECTOR_BYTES as u64;
+        let mut decoder = BatchDecoder::new(self.next_seq);
         let mut data = [0; SECTOR_BYTES];
         loop {
-            match self.sector(&mut data)? {
-                Found::Data(tag) if tag == self.next.0 => {}
-                Found::Data(tag) => return Err(self.gap(tag)),
-                Found::Zero => return self.tail(1).map(ScanStep::End),
-                Found::EndOfFile => return self.tail(0).map(ScanStep::End),
-                Found::Bad => return Err(self.bad()),
+            match self.read_sector(&mut data)? {
+                SectorKind::Data(tag) if tag == self.next_seq.0 => {}
+                SectorKind::Data(tag) => return Err(self.sequence_gap_error(tag)),
+                SectorKind::Zero => return self.scan_tail(1).map(ScanStep::End),
+                SectorKind::EndOfFile => return self.scan_tail(0).map(ScanStep::End),
+                SectorKind::Corrupt => return Err(self.corrupt_sector_error()),
             }
             let sealed = &data[..crate::limits::SECTOR_DATA_BYTES];
-            if decoder.push(sealed).map_err(|what| self.here(what))? {
+            if decoder.push(sealed).map_err(|reason| self.damage_at_last_sector(reason))? {
                 break;
             }
         }
         self.expect_zeros_to_block_end()?;
         let records = decoder.into_records();
-        self.next = self.next.plus(records.len() as u64);
+        self.next_seq = self.next_seq.saturating_add(records.len() as u64);
         Ok(ScanStep::Batch(records))
     }
 
     /// Everything from here on must be zero or belong to the one batch that was in flight.
     /// `zeros` is the number of zero sectors that were just read.
-    fn tail(&mut self, zeros: u64) -> Result<Tail, StoreError> {
-        let mut written = self.position - zeros;
+    fn scan_tail(&mut self, zeros: u64) -> Result<Tail, StoreError> {
+        let mut written = self.next_sector - zeros;
         let mut data = [0; SECTOR_BYTES];
-        let mut holes = zeros > 0;
+        let mut has_holes = zeros > 0;
         loop {
-            match self.sector(&mut data)? {
-                Found::Zero => holes = true,
-                Found::Data(tag) if tag == self.next.0 => written = self.position,
-                Found::Data(tag) => return Err(self.gap(tag)),
-                Found::Bad => return Err(self.bad()),
-                Found::EndOfFile => break,
+            match self.read_sector(&mut data)? {
+                SectorKind::Zero => has_holes = true,
+                SectorKind::Data(tag) if tag == self.next_seq.0 => written = self.next_sector,
+                SectorKind::Data(tag) => return Err(self.sequence_gap_error(tag)),
+                SectorKind::Corrupt => return Err(self.corrupt_sector_error()),
+                SectorKind::EndOfFile => break,
             }
         }
-        let torn = (written * SECTOR_BYTES as u64).saturating_sub(self.end);
+        let torn_bytes = (written * SECTOR_BYTES as u64).saturating_sub(self.batch_offset);
         // Space is allocated before a batch is written, so a batch never runs past the end of the
         // file.
-        if torn > 0 && !holes {
-            return Err(damaged(&self.path, self.end, "a batch is cut off by the end of the file"));
+        if torn_bytes > 0 && !has_holes {
+            return Err(damage_error(
+                &self.path,
+                self.batch_offset,
+                "a batch is cut off by the end of the file",
+            ));
         }
-        Ok(Tail { end: self.end, torn })
+        Ok(Tail { append_offset: self.batch_offset, torn_bytes })
     }
 
     fn expect_zeros_to_block_end(&mut self) -> Result<(), StoreError> {
         let mut data = [0; SECTOR_BYTES];
-        while !self.position.is_multiple_of(SECTORS_PER_BLOCK) {
-            match self.sector(&mut data)? {
-                Found::Zero => {}
-                Found::Bad => return Err(self.bad()),
-                _ => return Err(self.here("something follows a whole batch in its block")),
+        while !self.next_sector.is_multiple_of(SECTORS_PER_BLOCK) {
+            match self.read_sector(&mut data)? {
+                SectorKind::Zero => {}
+                SectorKind::Corrupt => return Err(self.corrupt_sector_error()),
+                _ => {
+                    return Err(
+                        self.damage_at_last_sector("unexpected data in the padding of a block")
+                    );
+                }
             }
         }
         Ok(())
     }
 
-    fn sector(&mut self, data: &mut [u8; SECTOR_BYTES]) -> Result<Found, StoreError> {
-        if self.position == self.sectors {
-            return Ok(Found::EndOfFile);
+    fn read_sector(&mut self, data: &mut [u8; SECTOR_BYTES]) -> Result<SectorKind, StoreError> {
+        if self.next_sector == self.sector_count {
+            return Ok(SectorKind::EndOfFile);
         }
-        let position = self.position;
-        self.raw(data)?;
-        Ok(match self.seal.read(position, data) {
-            Sector::Zero => Found::Zero,
-            Sector::Sealed { tag, .. } => Found::Data(tag),
-            Sector::Bad => Found::Bad,
+        let position = self.next_sector;
+        self.read_raw_sector(data)?;
+        Ok(match self.codec.decode(position, data) {
+            Sector::Zero => SectorKind::Zero,
+            Sector::Sealed { tag, .. } => SectorKind::Data(tag),
+            Sector::Corrupt => SectorKind::Corrupt,
         })
     }
 
-    fn raw(&mut self, data: &mut [u8; SECTOR_BYTES]) -> Result<(), StoreError> {
-        self.file.read_exact(data).map_err(|e| failed("reading", &self.path, e))?;
-        self.position += 1;
+    fn read_raw_sector(&mut self, data: &mut [u8; SECTOR_BYTES]) -> Result<(), StoreError> {
+        self.file.read_exact(data).map_err(|e| io_error("reading", &self.path, e))?;
+        self.next_sector += 1;
         Ok(())
     }
 
-    /// Damage at the sector that was read last.
-    fn here(&self, what: impl Into<String>) -> StoreError {
-        damaged(&self.path, (self.position - 1) * SECTOR_BYTES as u64, what)
+    fn damage_at_last_sector(&self, reason: impl Into<String>) -> StoreError {
+        damage_error(&self.path, (self.next_sector - 1) * SECTOR_BYTES as u64, reason)
     }
 
-    fn bad(&self) -> StoreError {
-        self.here("a sector is neither whole nor unwritten")
+    fn corrupt_sector_error(&self) -> StoreError {
+        self.damage_at_last_sector("sector checksum mismatch")
     }
 
-    fn gap(&self, tag: u64) -> StoreError {
-        self.here(format!("record {tag} stands where record {} belongs", self.next))
+    fn sequence_gap_error(&self, tag: u64) -> StoreError {
+        self.damage_at_last_sector(format!("found record {tag}, expected record {}", self.next_seq))
     }
 }

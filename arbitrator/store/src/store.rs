@@ -17,25 +17,23 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::control::{self, Control};
-use crate::disk::{damaged, failed, sync_dir, write_zeros};
+use crate::control::{self, ControlRecord};
+use crate::disk::{damage_error, io_error, sync_dir, write_zeros};
 use crate::error::StoreError;
 use crate::ids::{Owner, SegmentNo, Seq, StoreUuid};
 use crate::limits;
-use crate::pulse::{Floor, Pulse};
+use crate::pulse::{AckWatermark, PulseFile};
 use crate::record::{OwnedRecord, RecordRef, encode_batch};
 use crate::replay::Replay;
-use crate::segment::{self, Fresh, Header, Reader, ScanStep};
+use crate::segment::{self, NewSegment, OpenSegment, ScanStep, SegmentHeader, SegmentReader};
 
-const CREATING: &str = "creating";
+const CREATION_MARKER: &str = "creating";
 
-/// How much of the past is kept for audit, the live segment included. The live segment always
-/// stays, whatever its size.
+/// Limits the segments kept for audits. The live segment counts towards the limits, but is never
+/// deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Bytes of all segments together.
     pub max_bytes: u64,
-    /// Number of segments.
     pub max_segments: usize,
 }
 
@@ -45,21 +43,19 @@ impl Default for Retention {
     }
 }
 
-/// What opening a store brought back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
-    /// Identity of the store.
+pub struct RecoveredState {
     pub store_id: StoreUuid,
-    /// How often it was opened, including this time. It is durable. Peers are told, because only
-    /// they can recognize an older copy: its number repeats or goes back.
+    /// The durable count of opens, including this one. It is sent to the peers, which recognize a
+    /// restored copy by a repeated or lower value.
     pub incarnation: u64,
-    /// Records of the last checkpoint, then all that followed.
+    /// The last checkpoint, followed by all later records.
     pub records: Vec<OwnedRecord>,
-    /// How many of `records` are the checkpoint.
-    pub checkpoint_records: usize,
-    /// Number of the last record, or 0.
+    /// The number of leading `records` that form the checkpoint.
+    pub checkpoint_len: usize,
+    /// Zero if the store has no records.
     pub last_seq: Seq,
-    /// Bytes of an unacknowledged batch that were cut off.
+    /// The size of the partially written, unacknowledged batch that recovery discarded.
     pub torn_tail_bytes: u64,
 }
 
@@ -67,190 +63,254 @@ pub struct Recovered {
 #[derive(Debug)]
 pub struct Store {
     dir: PathBuf,
-    control: Control,
-    pulse: Pulse,
-    live: Live,
-    /// Segments with their sizes, oldest first; the last one is live.
-    segments: VecDeque<(SegmentNo, u64)>,
-    next: Seq,
+    control: ControlRecord,
+    pulse_file: PulseFile,
+    live: LiveSegment,
+    /// Oldest first, ending with the live segment.
+    segments: VecDeque<RetainedSegment>,
+    next_seq: Seq,
     retention: Retention,
-    poison: Option<Arc<str>>,
+    poison_cause: Option<Arc<str>>,
 }
 
-/// The segment that takes appends.
 #[derive(Debug)]
-struct Live {
-    file: File,
-    path: PathBuf,
-    end: u64,
+struct RetainedSegment {
+    number: SegmentNo,
     size: u64,
 }
 
-impl From<Fresh> for Live {
-    fn from(fresh: Fresh) -> Live {
-        Live { file: fresh.file, path: fresh.path, end: fresh.end, size: fresh.size }
+#[derive(Debug)]
+struct LiveSegment {
+    file: File,
+    path: PathBuf,
+    append_offset: u64,
+    file_size: u64,
+}
+
+impl From<NewSegment> for LiveSegment {
+    fn from(created: NewSegment) -> LiveSegment {
+        LiveSegment {
+            file: created.file,
+            path: created.path,
+            append_offset: created.append_offset,
+            file_size: created.file_size,
+        }
     }
 }
 
-// --- creation and opening ---------------------------------------------------------------------
-
 impl Store {
-    /// Creates a store in `dir`, which must not exist or be empty. Counts as its first opening.
+    /// Creates a store with incarnation 1. `dir` must be missing, empty, or left by an interrupted
+    /// creation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `dir` has other content or is locked, if a name in `owner` is invalid, or on an I/O
+    /// error.
     pub fn create(dir: &Path, owner: &Owner) -> Result<Store, StoreError> {
-        Store::create_with(dir, owner, Retention::default())
+        Store::create_with_retention(dir, owner, Retention::default())
     }
 
-    /// [`Store::create`] with another bound on the past.
-    pub fn create_with(
+    /// The retention limits are not persisted, and apply only until the store is closed.
+    ///
+    /// # Errors
+    ///
+    /// Fails under the same conditions as `create`.
+    pub fn create_with_retention(
         dir: &Path,
         owner: &Owner,
         retention: Retention,
     ) -> Result<Store, StoreError> {
-        control::check_name(&owner.tenant)?;
-        control::check_name(&owner.member)?;
+        control::validate_name(&owner.tenant)?;
+        control::validate_name(&owner.member)?;
         control::check_format(dir)?;
-        std::fs::create_dir_all(dir).map_err(|e| failed("creating", dir, e))?;
+        std::fs::create_dir_all(dir).map_err(|e| io_error("creating", dir, e))?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_dir(parent)?;
         }
-        let mark = dir.join(CREATING);
-        if is_empty(dir)? {
-            File::create_new(&mark).map_err(|e| failed("creating", &mark, e))?;
+        let marker = dir.join(CREATION_MARKER);
+        if is_dir_empty(dir)? {
+            File::create_new(&marker).map_err(|e| io_error("creating", &marker, e))?;
             sync_dir(dir)?;
-        } else if !mark.exists() {
-            return Err(StoreError::NotEmpty { dir: dir.to_path_buf() });
+        } else if !marker.exists() {
+            return Err(StoreError::DirNotEmpty { dir: dir.to_path_buf() });
         }
 
         // Take the lock before removing anything that an unfinished attempt has left.
-        let mut pulse = Pulse::create(dir)?;
+        let mut pulse = PulseFile::create(dir)?;
         for number in segment::list(dir)? {
-            remove(&segment::path_of(dir, number))?;
+            remove_if_exists(&segment::segment_path(dir, number))?;
         }
-        let store = StoreUuid::random().map_err(|e| failed("drawing an identity for", dir, e))?;
+        let store =
+            StoreUuid::random().map_err(|e| io_error("generating a store id for", dir, e))?;
         let number = SegmentNo(1);
-        let header = Header { store, number, first: Seq(1) };
-        let fresh = segment::create(dir, &header, &[])?;
-        let mut control = Control {
-            turn: 0,
-            store,
+        let header = SegmentHeader { store_id: store, number, first_seq: Seq(1) };
+        let created = segment::create(dir, &header, &[])?;
+        let mut control = ControlRecord {
+            revision: 0,
+            store_id: store,
             owner: owner.clone(),
             incarnation: 1,
-            live: number,
-            oldest: number,
-            floor: Seq(0),
+            live_segment: number,
+            oldest_segment: number,
+            acked_seq: Seq(0),
         };
-        pulse.beat(&store, Floor { incarnation: 1, live: number, seq: Seq(0) })?;
-        control::create_both(dir)?;
-        control::write_both(dir, &mut control)?;
+        pulse.write_watermark(
+            &store,
+            AckWatermark { incarnation: 1, live_segment: number, seq: Seq(0) },
+        )?;
+        control::create_files(dir)?;
+        control::write_next_revision(dir, &mut control)?;
         sync_dir(dir)?;
-        remove(&mark)?;
+        remove_if_exists(&marker)?;
         sync_dir(dir)?;
-        let segments = VecDeque::from([(number, fresh.size)]);
-        let live = Live::from(fresh);
+        let segments = VecDeque::from([RetainedSegment { number, size: created.file_size }]);
+        let live = LiveSegment::from(created);
         let dir = dir.to_path_buf();
-        Ok(Store { dir, control, pulse, live, segments, next: Seq(1), retention, poison: None })
+        Ok(Store {
+            dir,
+            control,
+            pulse_file: pulse,
+            live,
+            segments,
+            next_seq: Seq(1),
+            retention,
+            poison_cause: None,
+        })
     }
 
-    /// Opens the store of `owner` in `dir` and recovers it, or says why it is refused.
-    pub fn open(dir: &Path, owner: &Owner) -> Result<(Store, Recovered), StoreError> {
-        Store::open_with(dir, owner, Retention::default())
+    /// Recovers the records and durably increments the incarnation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is missing, locked or damaged, has another owner or format, or on an I/O
+    /// error.
+    pub fn open(dir: &Path, owner: &Owner) -> Result<(Store, RecoveredState), StoreError> {
+        Store::open_with_retention(dir, owner, Retention::default())
     }
 
     /// Opens the store in `dir`. Creates it first if `dir` is missing or empty, or if a crash
     /// interrupted its creation.
-    pub fn open_or_create(dir: &Path, owner: &Owner) -> Result<(Store, Recovered), StoreError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of `open` and `create`.
+    pub fn open_or_create(
+        dir: &Path,
+        owner: &Owner,
+    ) -> Result<(Store, RecoveredState), StoreError> {
         match Store::open(dir, owner) {
-            Err(StoreError::Empty { .. }) => drop(Store::create(dir, owner)?),
+            Err(StoreError::NotFound { .. }) => drop(Store::create(dir, owner)?),
             opened => return opened,
         }
         Store::open(dir, owner)
     }
 
-    /// [`Store::open`] with another bound on the past.
-    pub fn open_with(
+    /// The retention limits take effect at the next checkpoint.
+    ///
+    /// # Errors
+    ///
+    /// Fails under the same conditions as `open`.
+    pub fn open_with_retention(
         dir: &Path,
         owner: &Owner,
         retention: Retention,
-    ) -> Result<(Store, Recovered), StoreError> {
+    ) -> Result<(Store, RecoveredState), StoreError> {
         control::check_format(dir)?;
-        if !dir.exists() || is_empty(dir)? || dir.join(CREATING).exists() {
-            return Err(StoreError::Empty { dir: dir.to_path_buf() });
+        if !dir.exists() || is_dir_empty(dir)? || dir.join(CREATION_MARKER).exists() {
+            return Err(StoreError::NotFound { dir: dir.to_path_buf() });
         }
-        let mut pulse = Pulse::open(dir)?;
+        let mut pulse = PulseFile::open(dir)?;
         let mut control = control::read_newest(dir)?;
         if control.owner != *owner {
-            return Err(StoreError::Foreign { expected: owner.clone(), found: control.owner });
+            return Err(StoreError::WrongOwner { expected: owner.clone(), found: control.owner });
         }
-        let floor = pulse.read(&control.store)?;
-        check_floor(dir, &control, floor)?;
-        let segments = take_stock(dir, &control)?;
-        let recovery = recover_live(dir, &control, floor.seq.max(control.floor))?;
-        let reached = recovery.next;
+        let watermark = pulse.read_watermark(&control.store_id)?;
+        check_control_not_stale(dir, &control, watermark)?;
+        let segments = reconcile_segments(dir, &control)?;
+        let recovery = recover_live_segment(dir, &control, watermark.seq.max(control.acked_seq))?;
+        let next_seq = recovery.next_seq;
 
         control.incarnation += 1;
-        control.floor = Seq(reached.0 - 1);
-        control::write_both(dir, &mut control)?;
-        let floor =
-            Floor { incarnation: control.incarnation, live: control.live, seq: control.floor };
-        pulse.beat(&control.store, floor)?;
-        let recovered = Recovered {
-            store_id: control.store,
+        control.acked_seq = Seq(next_seq.0 - 1);
+        control::write_next_revision(dir, &mut control)?;
+        let watermark = AckWatermark {
+            incarnation: control.incarnation,
+            live_segment: control.live_segment,
+            seq: control.acked_seq,
+        };
+        pulse.write_watermark(&control.store_id, watermark)?;
+        let recovered = RecoveredState {
+            store_id: control.store_id,
             incarnation: control.incarnation,
             records: recovery.records,
-            checkpoint_records: recovery.checkpoint_records,
-            last_seq: control.floor,
-            torn_tail_bytes: recovery.torn,
+            checkpoint_len: recovery.checkpoint_len,
+            last_seq: control.acked_seq,
+            torn_tail_bytes: recovery.torn_bytes,
         };
         let store = Store {
             dir: dir.to_path_buf(),
             control,
-            pulse,
+            pulse_file: pulse,
             live: recovery.live,
             segments,
-            next: reached,
+            next_seq,
             retention,
-            poison: None,
+            poison_cause: None,
         };
         Ok((store, recovered))
     }
 }
 
-fn is_empty(dir: &Path) -> Result<bool, StoreError> {
-    let mut entries = std::fs::read_dir(dir).map_err(|e| failed("listing", dir, e))?;
+fn is_dir_empty(dir: &Path) -> Result<bool, StoreError> {
+    let mut entries = std::fs::read_dir(dir).map_err(|e| io_error("listing", dir, e))?;
     Ok(entries.next().is_none())
 }
 
-fn remove(path: &Path) -> Result<(), StoreError> {
+fn remove_if_exists(path: &Path) -> Result<(), StoreError> {
     match std::fs::remove_file(path) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("deleting", path, e)),
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(io_error("deleting", path, e)),
         _ => Ok(()),
     }
 }
 
 /// The pulse is written after the control files, so it never runs ahead of them.
-fn check_floor(dir: &Path, control: &Control, floor: Floor) -> Result<(), StoreError> {
-    if floor.incarnation > control.incarnation || floor.live > control.live {
-        let what = format!(
-            "it says opening {} and segment {}, but the pulse has seen opening {} and segment {}",
-            control.incarnation, control.live, floor.incarnation, floor.live
+fn check_control_not_stale(
+    dir: &Path,
+    control: &ControlRecord,
+    watermark: AckWatermark,
+) -> Result<(), StoreError> {
+    if watermark.incarnation > control.incarnation || watermark.live_segment > control.live_segment
+    {
+        let reason = format!(
+            "it has incarnation {} and segment {}, but the pulse file has incarnation {} and \
+             segment {}",
+            control.incarnation,
+            control.live_segment,
+            watermark.incarnation,
+            watermark.live_segment
         );
-        return Err(damaged(&dir.join(control::NAMES[0]), 0, what));
+        return Err(damage_error(&dir.join(control::FILE_NAMES[0]), 0, reason));
     }
     Ok(())
 }
 
-/// Removes what interrupted checkpoints left, and checks that every retained segment is there.
-fn take_stock(dir: &Path, control: &Control) -> Result<VecDeque<(SegmentNo, u64)>, StoreError> {
+/// Deletes the leftovers of interrupted checkpoints, and verifies that every retained segment
+/// exists.
+fn reconcile_segments(
+    dir: &Path,
+    control: &ControlRecord,
+) -> Result<VecDeque<RetainedSegment>, StoreError> {
     let mut leftovers = false;
     for number in segment::list(dir)? {
-        let path = segment::path_of(dir, number);
-        if number > control.live.following() {
-            let what = format!("no crash leaves it: segment {} is live", control.live);
-            return Err(damaged(&path, 0, what));
+        let path = segment::segment_path(dir, number);
+        if number > control.live_segment.successor() {
+            let reason =
+                format!("unexpected segment: the live segment is {}", control.live_segment);
+            return Err(damage_error(&path, 0, reason));
         }
-        if number < control.oldest || number > control.live {
+        if number < control.oldest_segment || number > control.live_segment {
             tracing::info!(segment = number.0, "removing what an interrupted checkpoint left");
-            remove(&path)?;
+            remove_if_exists(&path)?;
             leftovers = true;
         }
     }
@@ -259,235 +319,259 @@ fn take_stock(dir: &Path, control: &Control) -> Result<VecDeque<(SegmentNo, u64)
     }
     let mut segments = VecDeque::new();
     let mut previous = Seq(0);
-    for number in (control.oldest.0..=control.live.0).map(SegmentNo) {
-        let (header, _, size) = segment::open(dir, number, &control.store)?;
-        if header.first < previous {
-            let what = format!("it begins with record {}, before its predecessor", header.first);
-            return Err(damaged(&segment::path_of(dir, number), 0, what));
+    for number in (control.oldest_segment.0..=control.live_segment.0).map(SegmentNo) {
+        let OpenSegment { header, size, .. } = segment::open(dir, number, &control.store_id)?;
+        if header.first_seq < previous {
+            let reason =
+                format!("it begins with record {}, before its predecessor", header.first_seq);
+            return Err(damage_error(&segment::segment_path(dir, number), 0, reason));
         }
-        previous = header.first;
-        segments.push_back((number, size));
+        previous = header.first_seq;
+        segments.push_back(RetainedSegment { number, size });
     }
     Ok(segments)
 }
 
-struct Recovery {
-    live: Live,
-    next: Seq,
+struct RecoveredSegment {
+    live: LiveSegment,
+    next_seq: Seq,
     records: Vec<OwnedRecord>,
-    checkpoint_records: usize,
-    torn: u64,
+    checkpoint_len: usize,
+    torn_bytes: u64,
 }
 
-/// Reads the live segment, checks that it reaches what is known to be acknowledged, and zeroes a
-/// torn end, durably.
-fn recover_live(dir: &Path, control: &Control, acknowledged: Seq) -> Result<Recovery, StoreError> {
-    let (_, mut reader) = Reader::open(dir, control.live, &control.store)?;
+/// Fails if the segment ends before the `acknowledged` record. Otherwise durably zeroes a torn
+/// tail.
+fn recover_live_segment(
+    dir: &Path,
+    control: &ControlRecord,
+    acknowledged: Seq,
+) -> Result<RecoveredSegment, StoreError> {
+    let (_, mut reader) = SegmentReader::open(dir, control.live_segment, &control.store_id)?;
     let mut records = Vec::new();
-    let mut checkpoint_records = 0;
+    let mut checkpoint_len = 0;
     let tail = loop {
-        match reader.step()? {
+        match reader.read_batch()? {
             ScanStep::Batch(batch) => {
-                checkpoint_records += batch.iter().filter(|stored| stored.checkpoint).count();
+                checkpoint_len += batch.iter().filter(|stored| stored.is_checkpoint).count();
                 records.extend(batch.into_iter().map(|stored| stored.record));
             }
             ScanStep::End(tail) => break tail,
         }
     };
-    let (_, file, size) = segment::open(dir, control.live, &control.store)?;
-    let path = segment::path_of(dir, control.live);
+    let OpenSegment { file, size, .. } =
+        segment::open(dir, control.live_segment, &control.store_id)?;
+    let path = segment::segment_path(dir, control.live_segment);
     // Refuse before repairing: a store that lost acknowledged records stays as it was found.
-    let reached = reader.next_seq();
-    if reached <= acknowledged {
-        let what = format!("it ends before record {reached}, but {acknowledged} was there");
-        return Err(damaged(&path, tail.end, what));
+    let next_seq = reader.next_seq();
+    if next_seq <= acknowledged {
+        let reason =
+            format!("it ends before record {next_seq}, but record {acknowledged} was acknowledged");
+        return Err(damage_error(&path, tail.append_offset, reason));
     }
-    if tail.torn > 0 {
+    if tail.torn_bytes > 0 {
         tracing::warn!(
             file = %path.display(),
-            bytes = tail.torn,
+            bytes = tail.torn_bytes,
             "cutting an unacknowledged batch"
         );
-        let to = (tail.end + tail.torn).next_multiple_of(limits::BLOCK_BYTES);
-        write_zeros(&file, &path, tail.end, to)?;
-        file.sync_all().map_err(|e| failed("syncing", &path, e))?;
+        let to = (tail.append_offset + tail.torn_bytes).next_multiple_of(limits::BLOCK_BYTES);
+        write_zeros(&file, &path, tail.append_offset, to)?;
+        file.sync_all().map_err(|e| io_error("syncing", &path, e))?;
     }
-    Ok(Recovery {
-        live: Live { file, path, end: tail.end, size },
-        next: reached,
+    Ok(RecoveredSegment {
+        live: LiveSegment { file, path, append_offset: tail.append_offset, file_size: size },
+        next_seq,
         records,
-        checkpoint_records,
-        torn: tail.torn,
+        checkpoint_len,
+        torn_bytes: tail.torn_bytes,
     })
 }
 
-// --- use ----------------------------------------------------------------------------------------
-
 impl Store {
-    /// Identity of the store.
     #[cfg(test)]
     pub(crate) fn store_id(&self) -> StoreUuid {
-        self.control.store
+        self.control.store_id
     }
 
-    /// Number of the last record, or 0.
+    /// Returns zero if the store has no records.
     pub fn last_seq(&self) -> Seq {
-        Seq(self.next.0 - 1)
+        Seq(self.next_seq.0 - 1)
     }
 
-    /// Bytes of all retained segments.
     fn retained_bytes(&self) -> u64 {
-        self.segments.iter().map(|(_, size)| size).sum()
+        self.segments.iter().map(|retained| retained.size).sum()
     }
 
-    /// Stores records as one batch: all of them or none. When it returns they are on the disk.
-    /// Returns the number of the last record. No records: nothing is done.
+    /// Appends the records atomically, and returns the last sequence number once they are durable.
+    /// An empty batch writes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TooLarge` if a record, the batch or the live segment would exceed its limit. An I/O
+    /// error poisons the store, and all later calls return `Poisoned`.
     pub fn append(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
-        self.guarded(|store| store.append_batch(records))
+        self.run_or_poison(|store| store.append_batch(records))
     }
 
     /// Starts a new segment with records that contain everything that recovery needs. They are on
     /// disk when it returns. Earlier segments are kept for audits, within the retention limit.
     /// Returns the number of the last record.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TooLarge` if a record or the batch exceeds its limit. An I/O error poisons the
+    /// store, and all later calls return `Poisoned`.
     pub fn checkpoint(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
-        self.guarded(|store| store.begin_segment(records))
+        self.run_or_poison(|store| store.rotate_segment(records))
     }
 
-    /// Proves that the disk still takes durable writes, without growing anything.
-    pub fn pulse(&mut self) -> Result<(), StoreError> {
-        self.guarded(Store::beat)
+    /// Verifies that the disk still accepts durable writes, without using more space.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is poisoned, or if the write or sync fails, which poisons it.
+    pub fn write_pulse(&mut self) -> Result<(), StoreError> {
+        self.run_or_poison(Store::write_watermark)
     }
 
-    /// All retained records, oldest first, checkpoints included (and marked).
+    /// Iterates oldest first, and includes checkpoint records.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is poisoned. Read errors are reported by the iterator.
     pub fn replay_retained(&self) -> Result<Replay, StoreError> {
         self.check_poison()?;
         Ok(Replay {
             dir: self.dir.clone(),
-            store: self.control.store,
-            segments: self.segments.iter().map(|(number, _)| *number).collect(),
-            until: self.next,
-            current: None,
-            ready: VecDeque::new(),
-            expected: None,
+            store_id: self.control.store_id,
+            remaining_segments: self.segments.iter().map(|retained| retained.number).collect(),
+            end_seq: self.next_seq,
+            current_segment: None,
+            buffered_records: VecDeque::new(),
+            expected_first_seq: None,
         })
     }
 
     fn check_poison(&self) -> Result<(), StoreError> {
-        match &self.poison {
+        match &self.poison_cause {
             Some(cause) => Err(StoreError::Poisoned { cause: Arc::clone(cause) }),
             None => Ok(()),
         }
     }
 
-    /// Runs one change. A failure that may have lost data poisons the store for good.
-    fn guarded<T>(
+    /// A failure of `change` that may have lost data poisons the store permanently.
+    fn run_or_poison<T>(
         &mut self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         self.check_poison()?;
         let result = change(self);
         if let Err(error) = &result
-            && error.must_stop()
+            && error.is_fatal()
         {
-            self.poison = Some(Arc::from(error.to_string()));
+            self.poison_cause = Some(Arc::from(error.to_string()));
         }
         result
     }
 
-    fn beat(&mut self) -> Result<(), StoreError> {
-        let floor = Floor {
+    fn write_watermark(&mut self) -> Result<(), StoreError> {
+        let watermark = AckWatermark {
             incarnation: self.control.incarnation,
-            live: self.control.live,
+            live_segment: self.control.live_segment,
             seq: self.last_seq(),
         };
-        self.pulse.beat(&self.control.store, floor)
+        self.pulse_file.write_watermark(&self.control.store_id, watermark)
     }
 
     fn append_batch(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
         if records.is_empty() {
             return Ok(self.last_seq());
         }
-        let bytes = encode_batch(self.next, records, false)?;
-        let seal = segment::batch_seal(&self.control.store, self.control.live);
-        let sealed = segment::seal_batch(seal, self.live.end, self.next, &bytes);
-        let end = self.live.end + sealed.len() as u64;
+        let bytes = encode_batch(self.next_seq, records, false)?;
+        let codec = segment::batch_codec(&self.control.store_id, self.control.live_segment);
+        let sealed = segment::seal_batch(codec, self.live.append_offset, self.next_seq, &bytes);
+        let end = self.live.append_offset + sealed.len() as u64;
         if end > limits::SEGMENT_MAX_BYTES {
-            let (what, limit) = ("the live segment", limits::SEGMENT_MAX_BYTES);
-            return Err(StoreError::TooLarge { what, size: end, limit });
+            let (reason, limit) = ("the live segment", limits::SEGMENT_MAX_BYTES);
+            return Err(StoreError::TooLarge { subject: reason, size: end, limit });
         }
-        self.make_room(end)?;
+        self.preallocate(end)?;
 
         let live = &mut self.live;
         live.file
-            .write_all_at(&sealed, live.end)
-            .map_err(|e| failed("appending to", &live.path, e))?;
-        live.file.sync_data().map_err(|e| failed("syncing", &live.path, e))?;
-        live.end = end;
-        self.next = self.next.plus(records.len() as u64);
+            .write_all_at(&sealed, live.append_offset)
+            .map_err(|e| io_error("appending to", &live.path, e))?;
+        live.file.sync_data().map_err(|e| io_error("syncing", &live.path, e))?;
+        live.append_offset = end;
+        self.next_seq = self.next_seq.saturating_add(records.len() as u64);
         Ok(self.last_seq())
     }
 
-    /// Space up to `end`, zeroed and durable before anything is written into it.
-    fn make_room(&mut self, end: u64) -> Result<(), StoreError> {
+    /// New space is zeroed and synced before use, because recovery takes only zero sectors for
+    /// unwritten.
+    fn preallocate(&mut self, end: u64) -> Result<(), StoreError> {
         let live = &mut self.live;
-        if end <= live.size {
+        if end <= live.file_size {
             return Ok(());
         }
-        let step =
-            (live.size / 4).clamp(limits::SEGMENT_ALIGN_BYTES, limits::SEGMENT_GROWTH_MAX_BYTES);
+        let step = (live.file_size / 4)
+            .clamp(limits::SEGMENT_ALIGN_BYTES, limits::SEGMENT_GROWTH_MAX_BYTES);
         let size = (end + step).next_multiple_of(limits::SEGMENT_ALIGN_BYTES);
-        segment::grow(&live.file, &live.path, live.size, size)?;
-        live.file.sync_all().map_err(|e| failed("syncing", &live.path, e))?;
-        live.size = size;
-        if let Some((_, known)) = self.segments.back_mut() {
-            *known = size;
+        segment::grow(&live.file, &live.path, live.file_size, size)?;
+        live.file.sync_all().map_err(|e| io_error("syncing", &live.path, e))?;
+        live.file_size = size;
+        if let Some(newest) = self.segments.back_mut() {
+            newest.size = size;
         }
         Ok(())
     }
 
-    fn begin_segment(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
-        let bytes = encode_batch(self.next, records, true)?;
-        let header = Header {
-            store: self.control.store,
-            number: self.control.live.following(),
-            first: self.next,
+    fn rotate_segment(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
+        let bytes = encode_batch(self.next_seq, records, true)?;
+        let header = SegmentHeader {
+            store_id: self.control.store_id,
+            number: self.control.live_segment.successor(),
+            first_seq: self.next_seq,
         };
-        let fresh = segment::create(&self.dir, &header, &bytes)?;
-        let next = self.next.plus(records.len() as u64);
-        self.segments.push_back((header.number, fresh.size));
-        let doomed = self.beyond_retention();
+        let created = segment::create(&self.dir, &header, &bytes)?;
+        let next = self.next_seq.saturating_add(records.len() as u64);
+        self.segments.push_back(RetainedSegment { number: header.number, size: created.file_size });
+        let excess = self.excess_segment_count();
 
         let mut control = self.control.clone();
-        control.live = header.number;
-        control.floor = Seq(next.0 - 1);
-        control.oldest = self.segments.get(doomed).map_or(header.number, |(number, _)| *number);
-        control::write_both(&self.dir, &mut control)?;
+        control.live_segment = header.number;
+        control.acked_seq = Seq(next.0 - 1);
+        control.oldest_segment =
+            self.segments.get(excess).map_or(header.number, |retained| retained.number);
+        control::write_next_revision(&self.dir, &mut control)?;
         self.control = control;
-        self.live = Live::from(fresh);
-        self.next = next;
-        // From now on control files that name an earlier segment are an older copy.
-        self.beat()?;
+        self.live = LiveSegment::from(created);
+        self.next_seq = next;
+        // With the new watermark, control files that name an earlier segment are detected as stale.
+        self.write_watermark()?;
 
-        for (number, _) in self.segments.drain(..doomed) {
-            remove(&segment::path_of(&self.dir, number))?;
+        for RetainedSegment { number, .. } in self.segments.drain(..excess) {
+            remove_if_exists(&segment::segment_path(&self.dir, number))?;
         }
-        if doomed > 0 {
+        if excess > 0 {
             sync_dir(&self.dir)?;
         }
         Ok(self.last_seq())
     }
 
-    /// How many of the oldest segments must go. The live one stays.
-    fn beyond_retention(&self) -> usize {
+    /// Counts the oldest segments that exceed the retention limits. Never includes the live
+    /// segment.
+    fn excess_segment_count(&self) -> usize {
         let (mut count, mut bytes) = (self.segments.len(), self.retained_bytes());
-        let mut doomed = 0;
-        for (_, size) in &self.segments {
+        let mut excess = 0;
+        for RetainedSegment { size, .. } in &self.segments {
             let fits = count <= self.retention.max_segments && bytes <= self.retention.max_bytes;
             if fits || count == 1 {
                 break;
             }
-            (count, bytes, doomed) = (count - 1, bytes - size, doomed + 1);
+            (count, bytes, excess) = (count - 1, bytes - size, excess + 1);
         }
-        doomed
+        excess
     }
 }

@@ -1,6 +1,6 @@
 //! The synchronization primitives of the writer and its callers. Programs and the tests under
 //! `tests/` use std's. This crate's unit tests use shuttle's, which try many thread interleavings
-//! (`writer/orders.rs`).
+//! (`writer/interleaving_tests.rs`).
 
 #[cfg(not(test))]
 pub(crate) use std::sync::{

@@ -19,141 +19,154 @@ use std::sync::{Arc, PoisonError};
 use crate::error::StoreError;
 use crate::ids::Seq;
 use crate::limits::{BATCH_MAX_BYTES, GROUP_MAX_BYTES, GROUP_MAX_COMMANDS};
-use crate::record::{OwnedRecord, RecordRef, batch_bytes};
+use crate::record::{OwnedRecord, RecordRef, checked_batch_size};
 use crate::store::Store;
 use crate::sync::{AtomicU64, Builder, JoinHandle, Mutex, MutexGuard};
 use crate::sync::{Receiver, SyncSender, sync_channel};
 
-/// Names a store within one writer.
+/// Valid only for the `Writer` that issued it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StoreKey(u64);
 
-/// What a completion is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
-    /// Records were appended.
+pub enum WriteKind {
     Append,
-    /// A checkpoint was made.
     Checkpoint,
-    /// The disk took a durable write.
+    /// A test write that verifies that the disk still works.
     Pulse,
-    /// The store was closed.
     Close,
 }
 
-/// What became of a submission.
+/// Passed to the writer's callback exactly once for each accepted submission.
 #[derive(Clone, Debug)]
 pub struct Completion {
-    /// Which store.
     pub store: StoreKey,
-    /// The number that the caller gave.
+    /// Chosen by the caller and returned unchanged.
     pub batch_id: u64,
-    /// What it was.
-    pub what: What,
-    /// The number of its last record, durable; or why not.
+    pub kind: WriteKind,
+    /// On success, the sequence number of the submission's last record, which is now durable.
     pub result: Result<Seq, StoreError>,
 }
 
-/// Why a submission was not taken; the records come back.
+/// Returns the rejected records to the caller.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// The queue is full, because the disk cannot keep up.
-    #[error("the journal's queue is full; nothing was taken, so wait for completions")]
+    /// The disk cannot keep up.
+    #[error("the journal's queue is full; nothing was queued, so wait for completions")]
     QueueFull(Vec<OwnedRecord>),
-    /// The thread has ended.
-    #[error("the journal's thread has ended; nothing was taken, so stop the process")]
+    #[error("the journal's thread has exited; nothing was queued, so stop the process")]
     Stopped(Vec<OwnedRecord>),
 }
 
 /// The handle to the thread. Dropping it drains the queue and waits for the thread.
 #[derive(Debug)]
 pub struct Writer {
-    queue: Option<SyncSender<Command>>,
-    arrivals: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
+    queue: Option<SyncSender<WriteCommand>>,
+    new_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
     next_key: AtomicU64,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Command {
+struct WriteCommand {
     store: StoreKey,
     batch_id: u64,
-    what: What,
+    kind: WriteKind,
     records: Vec<OwnedRecord>,
 }
 
 impl Writer {
-    /// Starts the thread. `queue_bound` submissions may wait; `on_done` is called on the thread,
-    /// once per submission, and must not block: while it does, nothing is written.
+    /// `on_completion` runs on the writer thread once per submission. It must not block, because
+    /// that would stall all stores.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread cannot be spawned.
     pub fn spawn(
-        queue_bound: usize,
-        on_done: impl FnMut(Completion) + Send + 'static,
+        queue_capacity: usize,
+        on_completion: impl FnMut(Completion) + Send + 'static,
     ) -> std::io::Result<Writer> {
-        let (queue, commands) = sync_channel(queue_bound.max(1));
-        let arrivals = Arc::default();
+        let (queue, commands) = sync_channel(queue_capacity.max(1));
+        let new_stores = Arc::default();
         let worker = Worker {
             stores: BTreeMap::new(),
-            arrivals: Arc::clone(&arrivals),
-            on_done: Box::new(on_done),
+            new_stores: Arc::clone(&new_stores),
+            on_completion: Box::new(on_completion),
         };
         let thread = Builder::new()
             .name("tierce-journal".to_owned())
             .spawn(move || worker.run(&commands))?;
         let next_key = AtomicU64::new(1);
-        Ok(Writer { queue: Some(queue), arrivals, next_key, thread: Some(thread) })
+        Ok(Writer { queue: Some(queue), new_stores, next_key, thread: Some(thread) })
     }
 
-    /// Hands a store over to the thread.
+    /// Bypasses the queue, so registration succeeds even when the queue is full.
     pub fn register(&self, store: Store) -> StoreKey {
         let key = StoreKey(self.next_key.fetch_add(1, Ordering::Relaxed));
-        held(&self.arrivals).insert(key, store);
+        lock_ignoring_poison(&self.new_stores).insert(key, store);
         key
     }
 
-    /// Appends records as one batch.
-    pub fn submit(
+    /// Queues the records as one atomic batch, without blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue is full or the writer thread has exited.
+    pub fn submit_append(
         &self,
         store: StoreKey,
         batch_id: u64,
         records: Vec<OwnedRecord>,
     ) -> Result<(), SubmitError> {
-        self.send(Command { store, batch_id, what: What::Append, records })
+        self.enqueue(WriteCommand { store, batch_id, kind: WriteKind::Append, records })
     }
 
-    /// Makes a checkpoint of these records.
+    /// Queues a checkpoint. The records must contain all the state that recovery needs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue is full or the writer thread has exited.
     pub fn submit_checkpoint(
         &self,
         store: StoreKey,
         batch_id: u64,
         records: Vec<OwnedRecord>,
     ) -> Result<(), SubmitError> {
-        self.send(Command { store, batch_id, what: What::Checkpoint, records })
+        self.enqueue(WriteCommand { store, batch_id, kind: WriteKind::Checkpoint, records })
     }
 
-    /// Asks for the proof that the disk still takes durable writes.
+    /// Queues a test write that verifies that the disk still accepts durable writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue is full or the writer thread has exited.
     pub fn submit_pulse(&self, store: StoreKey, batch_id: u64) -> Result<(), SubmitError> {
-        self.send(Command { store, batch_id, what: What::Pulse, records: Vec::new() })
+        self.enqueue(WriteCommand { store, batch_id, kind: WriteKind::Pulse, records: Vec::new() })
     }
 
     /// Closes a store after everything that was submitted to it; its lock is free on completion.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue is full or the writer thread has exited.
     pub fn submit_close(&self, store: StoreKey, batch_id: u64) -> Result<(), SubmitError> {
-        self.send(Command { store, batch_id, what: What::Close, records: Vec::new() })
+        self.enqueue(WriteCommand { store, batch_id, kind: WriteKind::Close, records: Vec::new() })
     }
 
     /// Commits and completes everything that was submitted, closes all stores and ends the thread.
     pub fn shutdown(mut self) {
-        self.finish();
+        self.close_and_join();
     }
 
-    fn send(&self, command: Command) -> Result<(), SubmitError> {
+    fn enqueue(&self, command: WriteCommand) -> Result<(), SubmitError> {
         let Some(queue) = &self.queue else { return Err(SubmitError::Stopped(command.records)) };
-        queue.try_send(command).map_err(|refused| match refused {
+        queue.try_send(command).map_err(|error| match error {
             TrySendError::Full(command) => SubmitError::QueueFull(command.records),
             TrySendError::Disconnected(command) => SubmitError::Stopped(command.records),
         })
     }
 
-    fn finish(&mut self) {
+    fn close_and_join(&mut self) {
         self.queue = None;
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -165,92 +178,95 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.finish();
+        self.close_and_join();
     }
 }
 
-fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // A panic elsewhere cannot leave the map half changed, because we only insert and remove.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Worker {
     stores: BTreeMap<StoreKey, Store>,
-    arrivals: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
-    on_done: Box<dyn FnMut(Completion) + Send>,
+    new_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
+    on_completion: Box<dyn FnMut(Completion) + Send>,
 }
 
 impl Worker {
-    fn run(mut self, commands: &Receiver<Command>) {
+    fn run(mut self, commands: &Receiver<WriteCommand>) {
         while let Ok(first) = commands.recv() {
-            let mut groups: BTreeMap<StoreKey, VecDeque<Command>> = BTreeMap::new();
+            let mut groups: BTreeMap<StoreKey, VecDeque<WriteCommand>> = BTreeMap::new();
             groups.entry(first.store).or_default().push_back(first);
             for command in commands.try_iter().take(GROUP_MAX_COMMANDS - 1) {
                 groups.entry(command.store).or_default().push_back(command);
             }
             for (key, mut group) in groups {
                 while !group.is_empty() {
-                    self.one_write(key, &mut group);
+                    self.commit_next_group(key, &mut group);
                 }
             }
         }
     }
 
-    /// Takes the longest run of commands that one write can serve, and serves it.
-    fn one_write(&mut self, key: StoreKey, group: &mut VecDeque<Command>) {
-        let run = run_length(group);
-        let commands: Vec<Command> = group.drain(..run).collect();
-        let Some(what) = commands.first().map(|command| command.what) else { return };
-        let records = commands.iter().flat_map(|c| &c.records).map(OwnedRecord::borrowed);
+    /// Removes the leading commands that can share one write, executes them and reports each
+    /// completion.
+    fn commit_next_group(&mut self, key: StoreKey, group: &mut VecDeque<WriteCommand>) {
+        let count = mergeable_prefix_len(group);
+        let commands: Vec<WriteCommand> = group.drain(..count).collect();
+        let Some(kind) = commands.first().map(|command| command.kind) else { return };
+        let records = commands.iter().flat_map(|c| &c.records).map(OwnedRecord::as_record_ref);
         let records: Vec<RecordRef<'_>> = records.collect();
 
-        let result = match (self.store(key), what) {
+        let result = match (self.store_mut(key), kind) {
             (None, _) => Err(StoreError::Poisoned { cause: Arc::from("it is closed") }),
-            (Some(_), What::Close) => Ok(self.close(key)),
-            (Some(store), What::Append) => store.append(&records),
-            (Some(store), What::Checkpoint) => store.checkpoint(&records),
-            (Some(store), What::Pulse) => store.pulse().map(|()| store.last_seq()),
+            (Some(_), WriteKind::Close) => Ok(self.close_store(key)),
+            (Some(store), WriteKind::Append) => store.append(&records),
+            (Some(store), WriteKind::Checkpoint) => store.checkpoint(&records),
+            (Some(store), WriteKind::Pulse) => store.write_pulse().map(|()| store.last_seq()),
         };
 
         // Each later record in this write took one sequence number.
-        let mut behind = records.len() as u64;
+        let mut later_records = records.len() as u64;
         drop(records);
         for command in commands {
-            behind -= command.records.len() as u64;
-            let result = result.clone().map(|last| Seq(last.0 - behind));
-            let Command { store, batch_id, what, .. } = command;
-            (self.on_done)(Completion { store, batch_id, what, result });
+            later_records -= command.records.len() as u64;
+            let result = result.clone().map(|last| Seq(last.0 - later_records));
+            let WriteCommand { store, batch_id, kind, .. } = command;
+            (self.on_completion)(Completion { store, batch_id, kind, result });
         }
     }
 
-    fn store(&mut self, key: StoreKey) -> Option<&mut Store> {
+    fn store_mut(&mut self, key: StoreKey) -> Option<&mut Store> {
         if !self.stores.contains_key(&key) {
-            let arrived = held(&self.arrivals).remove(&key)?;
-            self.stores.insert(key, arrived);
+            let registered = lock_ignoring_poison(&self.new_stores).remove(&key)?;
+            self.stores.insert(key, registered);
         }
         self.stores.get_mut(&key)
     }
 
-    fn close(&mut self, key: StoreKey) -> Seq {
+    fn close_store(&mut self, key: StoreKey) -> Seq {
         let closed = self.stores.remove(&key);
         closed.map_or(Seq(0), |store| store.last_seq())
     }
 }
 
-/// How many commands at the front can share one write: appends up to a limit, or pulses. An
-/// oversized batch is written alone, so that its error does not affect others.
-fn run_length(group: &VecDeque<Command>) -> usize {
+/// Consecutive pulses merge, and so do appends up to `GROUP_MAX_BYTES`. An oversized batch is
+/// written alone, so that its error does not affect others.
+fn mergeable_prefix_len(group: &VecDeque<WriteCommand>) -> usize {
     let Some(first) = group.front() else { return 0 };
-    match first.what {
-        What::Checkpoint | What::Close => 1,
-        What::Pulse => group.iter().take_while(|command| command.what == What::Pulse).count(),
-        What::Append => {
+    match first.kind {
+        WriteKind::Checkpoint | WriteKind::Close => 1,
+        WriteKind::Pulse => {
+            group.iter().take_while(|command| command.kind == WriteKind::Pulse).count()
+        }
+        WriteKind::Append => {
             let mut total = 0_usize;
-            let fits = |command: &&Command| {
-                let refs: Vec<_> = command.records.iter().map(OwnedRecord::borrowed).collect();
-                let size = batch_bytes(&refs).unwrap_or(BATCH_MAX_BYTES);
+            let fits = |command: &&WriteCommand| {
+                let refs: Vec<_> = command.records.iter().map(OwnedRecord::as_record_ref).collect();
+                let size = checked_batch_size(&refs).unwrap_or(BATCH_MAX_BYTES);
                 total = total.saturating_add(size);
-                command.what == What::Append && total <= GROUP_MAX_BYTES
+                command.kind == WriteKind::Append && total <= GROUP_MAX_BYTES
             };
             group.iter().take_while(fits).count().max(1)
         }
@@ -258,4 +274,4 @@ fn run_length(group: &VecDeque<Command>) -> usize {
 }
 
 #[cfg(test)]
-mod orders;
+mod interleaving_tests;

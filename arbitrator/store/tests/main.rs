@@ -6,9 +6,9 @@
 
 mod common;
 mod full_disk;
-mod killed;
-mod measured;
+mod latency;
 mod power_cut;
-mod refused;
-mod torn;
+mod sigkill;
+mod torn_writes;
+mod validation;
 mod writer;

@@ -6,90 +6,94 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    Disk, Worker, check_recovered, check_replay, child_dir, owner, rng_for, run_child, say,
+    ChildProcess, LoopDisk, check_recovered, check_replay, child_dir, report_to_parent,
+    run_child_workload, seeded_rng, test_owner,
 };
 use tierce_store::Store;
 use tierce_tests::skip::has_root;
 
-const CUTS: u64 = 30;
+const POWER_CUT_ROUNDS: u64 = 30;
 
 #[test]
-fn nothing_acknowledged_is_lost_when_the_power_fails() {
+fn power_cut_loses_no_acknowledged_record() {
     if let Some(dir) = child_dir() {
-        run_child(&dir);
+        run_child_workload(&dir);
     }
     if !has_root() {
         return;
     }
-    let test = "power_cut::nothing_acknowledged_is_lost_when_the_power_fails";
-    let mut rng = rng_for(test);
-    let disk = Disk::new(256);
-    let dir = disk.path().join("store");
-    drop(Store::create(&dir, &owner()).unwrap());
-    let (mut known, mut incarnation, mut torn, mut working) = (0, 1, 0, 0);
-    let began = Instant::now();
+    let test = "power_cut::power_cut_loses_no_acknowledged_record";
+    let mut rng = seeded_rng(test);
+    let disk = LoopDisk::new(256);
+    let dir = disk.mount_point().join("store");
+    drop(Store::create(&dir, &test_owner()).unwrap());
+    let (mut last_acked, mut incarnation, mut torn_tails, mut active_rounds) = (0, 1, 0, 0);
+    let started_at = Instant::now();
 
-    for cut in 0..CUTS {
-        let mut worker = Worker::start(test, &dir);
+    for cut in 0..POWER_CUT_ROUNDS {
+        let mut child = ChildProcess::start(test, &dir);
         if rng.below(6) > 0 {
-            worker.wait_for("open");
+            child.wait_for_line("open");
         }
         std::thread::sleep(Duration::from_micros(rng.below(150_000)));
-        disk.cut();
-        let said = worker.kill();
-        working += u64::from(said.acknowledged > 0);
-        known = known.max(said.acknowledged);
+        disk.cut_power();
+        let report = child.kill();
+        active_rounds += u64::from(report.last_acked_item > 0);
+        last_acked = last_acked.max(report.last_acked_item);
         disk.unmount();
         disk.mount();
 
-        let (store, recovered) = Store::open(&dir, &owner()).unwrap();
+        let (store, recovered) = Store::open(&dir, &test_owner()).unwrap();
         let last = check_recovered(&recovered.records);
-        assert!(last >= known, "cut {cut}: {known} was acknowledged, {last} is there");
-        let opened = said.opened.unwrap_or(incarnation);
+        assert!(last >= last_acked, "cut {cut}: {last_acked} was acknowledged, {last} is there");
+        let opened = report.incarnation.unwrap_or(incarnation);
         assert!(opened >= incarnation && recovered.incarnation > opened, "cut {cut}");
         check_replay(&store, last);
-        (known, incarnation) = (last, recovered.incarnation);
-        torn += u64::from(recovered.torn_tail_bytes > 0);
+        (last_acked, incarnation) = (last, recovered.incarnation);
+        torn_tails += u64::from(recovered.torn_tail_bytes > 0);
     }
     println!(
-        "{CUTS} power cuts, {working} of them at work, in {:.1} s: {known} items, {torn} torn \
-         ends, incarnation {incarnation}, 0 lost",
-        began.elapsed().as_secs_f64()
+        "{POWER_CUT_ROUNDS} power cuts, {active_rounds} of them at work, in {:.1} s: {last_acked} \
+         items, {torn_tails} torn ends, incarnation {incarnation}, 0 lost",
+        started_at.elapsed().as_secs_f64()
     );
-    assert!(working > CUTS / 2, "too few cuts hit a working child");
+    assert!(active_rounds > POWER_CUT_ROUNDS / 2, "too few cuts hit a working child");
 }
 
 #[test]
-fn a_journal_that_forgets_to_sync_is_caught_by_a_power_cut() {
+fn simulated_power_cut_loses_unsynced_writes() {
     if let Some(file) = child_dir() {
         append_without_sync(&file);
     }
     if !has_root() {
         return;
     }
-    let test = "power_cut::a_journal_that_forgets_to_sync_is_caught_by_a_power_cut";
-    let disk = Disk::new(64);
-    let file = disk.path().join("journal");
-    let mut worker = Worker::start(test, &file);
-    worker.wait_for("ack");
+    let test = "power_cut::simulated_power_cut_loses_unsynced_writes";
+    let disk = LoopDisk::new(64);
+    let file = disk.mount_point().join("journal");
+    let mut child = ChildProcess::start(test, &file);
+    child.wait_for_line("ack");
     std::thread::sleep(Duration::from_millis(50));
-    disk.cut();
-    let said = worker.kill();
+    disk.cut_power();
+    let report = child.kill();
     disk.unmount();
     disk.mount();
-    let kept = std::fs::metadata(&file).map_or(0, |meta| meta.len() / 8);
-    assert!(said.acknowledged > 0);
-    assert!(kept < said.acknowledged, "the cut lost nothing: it proves nothing about the store");
+    let surviving = std::fs::metadata(&file).map_or(0, |meta| meta.len() / 8);
+    assert!(report.last_acked_item > 0);
+    assert!(
+        surviving < report.last_acked_item,
+        "the cut lost nothing: it proves nothing about the store"
+    );
 }
 
-/// The mutant.
+/// A deliberately broken journal, which shows that the simulated power cut detects a missing sync.
 fn append_without_sync(file: &Path) -> ! {
     let mut journal = std::fs::File::create(file).unwrap();
     for number in 1_u64.. {
         if journal.write_all(&number.to_le_bytes()).is_err() {
             break;
         }
-        say(&format!("ack {number}"));
+        report_to_parent(&format!("ack {number}"));
         std::thread::sleep(Duration::from_micros(200));
     }
     std::process::exit(3);

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::{Age, Durable};
-use tierce_ticket::entry::{LossPolicy, Mode, Policy, Regrant};
-use tierce_ticket::holder::{Able, Holder, Order};
+use tierce_ticket::durable::{DurableState, StoreAge};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RequestId, StoreId, TicketName};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings, PlannedMember};
 use tierce_ticket::message::Readiness;
-use tierce_ticket::registry::Event;
-use tierce_ticket::signature::Simulated;
-use tierce_ticket::time::{HolderTime, Now, VoterTime};
+use tierce_ticket::registry::RegistryEvent;
+use tierce_ticket::signature::SimulatedScheme;
+use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 use tierce_ticket::timing::Profile;
 
 const VOTERS: [(&str, Role); 3] =
@@ -29,26 +29,29 @@ const VOTERS: [(&str, Role); 3] =
 const PROFILE: Profile = Profile::MetroFast;
 
 fn main() {
-    let (paris, rome) = (name("paris"), name("rome"));
+    let (paris, rome) = (member_name("paris"), member_name("rome"));
     let web: TicketName = "web".parse().expect("a valid name");
     let mut driver = Driver::default();
 
     println!("Two sites and an arbitrator found a cluster.");
     for (number, (voter, role)) in (1..).zip(VOTERS) {
-        driver.start(new_member(number, name(voter), role));
+        driver.add_member(new_member(number, member_name(voter), role));
     }
     driver.run_for(2_000);
 
     println!("\nAn operator creates the ticket web and grants it to paris.");
-    driver.command(&paris, Command::SetTicket { name: web.clone(), policy: automatic_failover() });
-    driver.command(&paris, Command::Grant { name: web, to: paris.clone() });
+    driver.submit_command(
+        &paris,
+        Command::SetTicket { name: web.clone(), policy: auto_failover_policy() },
+    );
+    driver.submit_command(&paris, Command::Grant { name: web, to: paris.clone() });
     driver.run_for(1_000);
 
-    println!("\nAt {} ms, the network cuts paris off. Nobody is told.", driver.ms);
-    driver.cut_off = Some(paris.clone());
+    println!("\nAt {} ms, the network cuts paris off. Nobody is told.", driver.now_ms);
+    driver.isolated = Some(paris.clone());
     driver.run_for(3_000);
 
-    let (stopped, started) = (driver.stopped[&paris], driver.started[&rome]);
+    let (stopped, started) = (driver.stopped_at_ms[&paris], driver.started_at_ms[&rome]);
     assert!(stopped < started, "two sites ran the service at once");
     println!("\nThe service stopped in paris {} ms before it started in rome.", started - stopped);
 }
@@ -56,33 +59,32 @@ fn main() {
 /// Everything around the cores: clock, network, disks and services.
 #[derive(Default)]
 struct Driver {
-    /// The virtual time in milliseconds.
-    ms: u64,
+    now_ms: u64,
     members: BTreeMap<MemberName, Member>,
     /// Inputs that arrive in the next millisecond, in this order.
-    pending: Vec<(MemberName, Input)>,
+    pending_inputs: Vec<(MemberName, Input)>,
     /// The network drops all messages from and to this member.
-    cut_off: Option<MemberName>,
+    isolated: Option<MemberName>,
     /// When each site started the service, and when it stopped it.
-    started: BTreeMap<MemberName, u64>,
-    stopped: BTreeMap<MemberName, u64>,
+    started_at_ms: BTreeMap<MemberName, u64>,
+    stopped_at_ms: BTreeMap<MemberName, u64>,
 }
 
 impl Driver {
     /// The main loop. Each millisecond, inputs go in and effects come out.
     fn run_for(&mut self, ms: u64) {
         for _ in 0..ms {
-            self.ms += 1;
-            let now = clocks(self.ms);
-            for (to, input) in std::mem::take(&mut self.pending) {
+            self.now_ms += 1;
+            let now = clocks_at(self.now_ms);
+            for (to, input) in std::mem::take(&mut self.pending_inputs) {
                 self.members.get_mut(&to).expect("a member").step(now, input);
             }
             let mut effects = Vec::new();
             for (name, member) in &mut self.members {
-                if member.poll_deadline(now).after(now) == Some(Duration::ZERO) {
+                if member.poll_deadline(now).time_until_next(now) == Some(Duration::ZERO) {
                     member.step(now, Input::Tick);
                 }
-                if self.ms.is_multiple_of(100) {
+                if self.now_ms.is_multiple_of(100) {
                     report_health(member, now);
                 }
                 while let Some(effect) = member.poll_effect() {
@@ -90,42 +92,45 @@ impl Driver {
                 }
             }
             for (name, effect) in effects {
-                self.carry_out(name, effect);
+                self.execute_effect(name, effect);
             }
         }
     }
 
-    /// Does what the member `me` asks for. Each result goes back in as an input.
-    fn carry_out(&mut self, me: MemberName, effect: Effect) {
-        let say = |what: &str| println!("{:>6} ms  {me:<10}  {what}", self.ms);
+    /// The result of each effect returns to the member as an input.
+    fn execute_effect(&mut self, member: MemberName, effect: Effect) {
+        let log = |message: &str| println!("{:>6} ms  {member:<10}  {message}", self.now_ms);
         match effect {
             // Nobody restarts here, so the disk keeps nothing and finishes each write at once.
             Effect::Persist { id, .. } | Effect::Checkpoint { id, .. } => {
-                self.pending.push((me, Input::Persisted(id)));
+                self.pending_inputs.push((member, Input::Persisted(id)));
             }
             // With a real disk, the message must wait until the write `after` is durable.
             Effect::Send { to, envelope, .. } => {
-                let lost = self.cut_off.as_ref().is_some_and(|cut| *cut == me || *cut == to);
+                let lost = self.isolated.as_ref().is_some_and(|cut| *cut == member || *cut == to);
                 if !lost {
-                    self.pending.push((to, Input::Received { from: me, envelope }));
+                    self.pending_inputs.push((to, Input::Received { from: member, envelope }));
                 }
             }
-            Effect::Order(Order::Run { term, .. }) => {
-                say(&format!("starts the service under term {term}"));
-                self.started.insert(me, self.ms);
+            Effect::HolderCommand(HolderCommand::Run { term, .. }) => {
+                log(&format!("starts the service under term {term}"));
+                self.started_at_ms.insert(member, self.now_ms);
             }
             // This service stops at once. A real one has until `by`; then the guard steps in.
-            Effect::Order(Order::Stop { ticket, term, why, .. }) => {
-                say(&format!("stops the service: {why:?}"));
-                self.stopped.insert(me.clone(), self.ms);
-                self.pending.push((me, Input::Stopped { ticket, term }));
+            Effect::HolderCommand(HolderCommand::Stop { ticket, term, reason, .. }) => {
+                log(&format!("stops the service: {reason:?}"));
+                self.stopped_at_ms.insert(member.clone(), self.now_ms);
+                self.pending_inputs.push((member, Input::Stopped { ticket, term }));
             }
-            Effect::Leader(Some(leader)) if leader == me => say("leads the ledger"),
+            Effect::LeaderChanged(Some(leader)) if leader == member => log("leads the ledger"),
             // Every member applies the same decisions, so one of them is enough to print.
-            Effect::Decided { events, .. } if me.as_str() == "arbitrator" => {
-                events.iter().filter_map(describe).for_each(|news| say(&format!("learns: {news}")));
+            Effect::EntryApplied { events, .. } if member.as_str() == "arbitrator" => {
+                events
+                    .iter()
+                    .filter_map(describe_event)
+                    .for_each(|description| log(&format!("learns: {description}")));
             }
-            Effect::Outcome { outcome, .. } => {
+            Effect::CommandFinished { outcome, .. } => {
                 assert!(matches!(outcome, Outcome::Done { .. }), "a command failed: {outcome:?}");
             }
             // The rest is for the guard, fence devices, alerts and logs.
@@ -134,83 +139,91 @@ impl Driver {
     }
 
     /// Adds a member and connects it to the others.
-    fn start(&mut self, member: Member) {
-        let new = member.settings().name.clone();
+    fn add_member(&mut self, member: Member) {
+        let joiner = member.settings().name.clone();
         for peer in self.members.keys() {
-            self.pending.push((new.clone(), Input::PeerUp(peer.clone())));
-            self.pending.push((peer.clone(), Input::PeerUp(new.clone())));
+            self.pending_inputs.push((joiner.clone(), Input::PeerUp(peer.clone())));
+            self.pending_inputs.push((peer.clone(), Input::PeerUp(joiner.clone())));
         }
-        self.members.insert(new, member);
+        self.members.insert(joiner, member);
     }
 
     /// Gives an operator's command to a member, and leaves the cluster time to decide it.
-    fn command(&mut self, at: &MemberName, command: Command) {
-        self.pending.push((at.clone(), Input::Command { request: RequestId(self.ms), command }));
+    fn submit_command(&mut self, member: &MemberName, command: Command) {
+        self.pending_inputs
+            .push((member.clone(), Input::Command { request: RequestId(self.now_ms), command }));
         self.run_for(100);
     }
 }
 
 /// A site keeps a lease only while its disk and its service runner work (R15). It gets a ticket
 /// only after it has reported that it is ready.
-fn report_health(member: &mut Member, now: Now) {
-    member.step(now, Input::Able(Able::Journal));
-    member.step(now, Input::Able(Able::Runner));
+fn report_health(member: &mut Member, now: ClockReadings) {
+    member.step(now, Input::Healthy(HealthSignal::Journal));
+    member.step(now, Input::Healthy(HealthSignal::Runner));
     if let Some(session) = member.holder().and_then(Holder::session) {
         member.step(now, Input::Readiness(Readiness { session, ..Readiness::default() }));
     }
 }
 
-fn describe(event: &Event) -> Option<String> {
+fn describe_event(event: &RegistryEvent) -> Option<String> {
     match event {
-        Event::SessionOpened { site, .. } => Some(format!("{site} has opened a session")),
-        Event::SessionExpired { site, .. } => Some(format!("the session of {site} has expired")),
-        Event::Granted { site, .. } => Some(format!("the ticket is granted to {site}")),
+        RegistryEvent::SessionOpened { site, .. } => Some(format!("{site} has opened a session")),
+        RegistryEvent::SessionExpired { site, .. } => {
+            Some(format!("the session of {site} has expired"))
+        }
+        RegistryEvent::Granted { site, .. } => Some(format!("the ticket is granted to {site}")),
         _ => None,
     }
 }
 
 /// A member with an empty disk. `number` stands in for all that a daemon draws at random.
-fn new_member(number: u8, me: MemberName, role: Role) -> Member {
-    let planned = |(voter, role)| PlannedMember { name: name(voter), role, addresses: vec![] };
+fn new_member(number: u8, member: MemberName, role: Role) -> Member {
+    let planned =
+        |(voter, role)| PlannedMember { name: member_name(voter), role, addresses: vec![] };
     let plan = FoundingPlan { members: VOTERS.map(planned).into(), timing: PROFILE.timing() };
     let store = StoreId([number; 16]);
     let settings = MemberSettings {
-        name: me,
+        name: member,
         role,
         store,
-        age: Age { opened: 1, written: 0 },
-        continued: false,
-        boot: Incarnation([number; 16]),
+        store_age: StoreAge { open_count: 1, record_count: 0 },
+        store_known_intact: false,
+        incarnation: Incarnation([number; 16]),
         seed: number.into(),
         // Only sites have a configuration file. The arbitrator learns the plan from them.
-        digest: if role == Role::Site { [1; 16] } else { [0; 16] },
-        plan: (role == Role::Site).then_some(plan),
-        new_cluster: ClusterId([number; 16]),
+        config_digest: if role == Role::Site { [1; 16] } else { [0; 16] },
+        founding_plan: (role == Role::Site).then_some(plan),
+        new_cluster_id: ClusterId([number; 16]),
     };
-    Member::new(settings, Arc::new(Simulated(store)), Durable::default(), clocks(0))
+    Member::new(settings, Arc::new(SimulatedScheme(store)), DurableState::default(), clocks_at(0))
         .expect("an empty disk is consistent")
 }
 
 /// When the holder's lease has run out, the leader grants the ticket to another site.
-fn automatic_failover() -> Policy {
+fn auto_failover_policy() -> Policy {
     Policy {
-        mode: Mode::Auto,
-        regrant: Regrant::Lapse,
-        loss: LossPolicy::Stop,
-        prefer: vec![],
-        one_move_per: Duration::ZERO,
-        require: BTreeMap::new(),
+        mode: FailoverMode::Auto,
+        regrant: RegrantCondition::Lapse,
+        on_loss: LossPolicy::Stop,
+        preferred_sites: vec![],
+        min_move_interval: Duration::ZERO,
+        required_attributes: BTreeMap::new(),
         stop_budget: PROFILE.timing().stop_budget,
     }
 }
 
 /// All clocks agree here. In tests/proof/sim they drift.
-fn clocks(ms: u64) -> Now {
+fn clocks_at(ms: u64) -> ClockReadings {
     let ns = ms * 1_000_000;
-    Now { voter: VoterTime::from_nanos(ns), holder: HolderTime::from_nanos(ns), wall_ms: ms }
+    ClockReadings {
+        voter: VoterTime::from_nanos(ns),
+        holder: HolderTime::from_nanos(ns),
+        wall_ms: ms,
+    }
 }
 
-fn name(text: &str) -> MemberName {
+fn member_name(text: &str) -> MemberName {
     text.parse().expect("a valid name")
 }
 

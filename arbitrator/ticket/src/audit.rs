@@ -16,52 +16,49 @@ use crate::ids::MemberId;
 use crate::rules;
 
 use crate::time::{HolderTime, VoterTime};
-use crate::timing::{Timing, show};
+use crate::timing::{Timing, format_exact_duration};
 
-/// One finding about one voter's clock.
+/// A voter's clock ran faster or slower, relative to the holder's, than the drift bound ρ allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockDeviation {
-    /// Which voter.
     pub voter: MemberId,
-    /// How far its clock exceeded the bound, in microseconds. Positive: ahead. Negative: behind.
+    /// Distance beyond the drift bound: positive if the voter's clock is ahead, negative if behind.
     pub excess_us: i64,
-    /// Over which time on the holder's clock.
-    pub over: Duration,
+    /// The time between the two compared samples, on the holder's clock.
+    pub interval: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Base {
-    sent: HolderTime,
-    received: HolderTime,
-    clock: VoterTime,
+struct ClockSample {
+    sent_at: HolderTime,
+    received_at: HolderTime,
+    voter_time: VoterTime,
 }
 
-/// The audit of one holder.
 #[derive(Clone, Debug)]
 pub struct ClockAudit {
     timing: Timing,
-    base: BTreeMap<MemberId, Base>,
-    ahead: BTreeMap<MemberId, Duration>,
+    baselines: BTreeMap<MemberId, ClockSample>,
+    voters_ahead_by: BTreeMap<MemberId, Duration>,
 }
 
 impl ClockAudit {
-    /// An audit without samples.
     pub fn new(timing: Timing) -> Self {
-        Self { timing, base: BTreeMap::new(), ahead: BTreeMap::new() }
+        Self { timing, baselines: BTreeMap::new(), voters_ahead_by: BTreeMap::new() }
     }
 
-    /// New lease times.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
     }
 
-    /// The window for comparing rates. It is long enough to tell ρ from the round-trip time.
-    fn window(&self) -> Duration {
+    /// Long enough to distinguish a drift of ρ from variation in the round-trip time.
+    fn comparison_window(&self) -> Duration {
         self.timing.promise * 10
     }
 
-    /// Records one answer. Returns a finding if the voter's clock is beyond the bound.
-    pub fn sample(
+    /// Compares the clock reading in a renewal response with the voter's baseline sample. Returns
+    /// the deviation if it exceeds the drift bound.
+    pub fn record_sample(
         &mut self,
         voter: MemberId,
         sent: HolderTime,
@@ -69,59 +66,59 @@ impl ClockAudit {
         clock: VoterTime,
     ) -> Option<ClockDeviation> {
         if clock == VoterTime::UNKNOWN {
-            return None; // an older voter: no audit of it
+            return None; // The response has no clock reading to compare.
         }
-        let now = Base { sent, received, clock };
-        let Some(base) = self.base.get(&voter).copied() else {
-            self.base.insert(voter, now);
+        let sample = ClockSample { sent_at: sent, received_at: received, voter_time: clock };
+        let Some(baseline) = self.baselines.get(&voter).copied() else {
+            self.baselines.insert(voter, sample);
             return None;
         };
-        if clock < base.clock {
+        if clock < baseline.voter_time {
             // The voter's machine has rebooted, so its clock started again.
-            self.base.insert(voter, now);
+            self.baselines.insert(voter, sample);
             return None;
         }
-        let theirs = clock.since(base.clock);
-        let least = sent.since(base.received);
-        let most = received.since(base.sent);
-        if most >= self.window() {
-            self.base.insert(voter, now);
+        let voter_elapsed = clock.since(baseline.voter_time);
+        let min_elapsed = sent.since(baseline.received_at);
+        let max_elapsed = received.since(baseline.sent_at);
+        if max_elapsed >= self.comparison_window() {
+            self.baselines.insert(voter, sample);
         }
         let slack = self.timing.slack;
-        // The most that a correct voter's clock can show for `most`, and the least for `least`.
-        let limit_fast = self.stretch(most) + slack;
-        let limit_slow = self.timing.shrink(least).saturating_sub(slack);
-        let excess = if theirs > limit_fast {
-            self.ahead.insert(voter, theirs.saturating_sub(most));
-            theirs.saturating_sub(limit_fast).as_micros() as i64
-        } else if theirs < limit_slow {
-            -(limit_slow.saturating_sub(theirs).as_micros() as i64)
+        // The range by which a correct voter's clock can have advanced.
+        let limit_fast = self.add_max_drift(max_elapsed) + slack;
+        let limit_slow = self.timing.discount_drift(min_elapsed).saturating_sub(slack);
+        let excess = if voter_elapsed > limit_fast {
+            self.voters_ahead_by.insert(voter, voter_elapsed.saturating_sub(max_elapsed));
+            voter_elapsed.saturating_sub(limit_fast).as_micros() as i64
+        } else if voter_elapsed < limit_slow {
+            -(limit_slow.saturating_sub(voter_elapsed).as_micros() as i64)
         } else {
             return None;
         };
-        self.base.insert(voter, now);
-        Some(ClockDeviation { voter, excess_us: excess, over: most })
+        self.baselines.insert(voter, sample);
+        Some(ClockDeviation { voter, excess_us: excess, interval: max_elapsed })
     }
 
-    fn stretch(&self, d: Duration) -> Duration {
+    fn add_max_drift(&self, duration: Duration) -> Duration {
         let rho = u128::from(self.timing.rho_ppm);
-        let us = d.as_micros() * (1_000_000 + rho) / (1_000_000 - rho).max(1);
+        let us = duration.as_micros() * (1_000_000 + rho) / (1_000_000 - rho).max(1);
         Duration::from_micros(us as u64)
     }
 
     /// Returns a reason to distrust this node's clock if a majority of the voters has run ahead of
     /// it beyond the bound. If only one voter is ahead, that voter is at fault. A clock that is
     /// behind ours only makes the promises of its voter last longer.
-    pub fn verdict(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
-        if !rules::clock_audit_distrusts(voters, self.ahead.keys()) {
+    pub fn distrust_reason(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
+        if !rules::clock_audit_distrusts_local_clock(voters, self.voters_ahead_by.keys()) {
             return None;
         }
-        let by = self.ahead.values().min().copied().unwrap_or_default();
+        let min_lead = self.voters_ahead_by.values().min().copied().unwrap_or_default();
         Some(format!(
-            "this node's clock is not to be trusted: the clocks of {} voters went ahead of it \
-             by {} or more; it was paused, or it is slow beyond rho",
-            self.ahead.len(),
-            show(Duration::from_millis(by.as_millis() as u64))
+            "this node's clock is not to be trusted: the clocks of {} voters went ahead of it by \
+             {} or more; the node was paused, or its clock drifts by more than rho",
+            self.voters_ahead_by.len(),
+            format_exact_duration(Duration::from_millis(min_lead.as_millis() as u64))
         ))
     }
 }
@@ -131,10 +128,10 @@ mod tests {
     use super::*;
     use crate::timing::Profile;
 
-    fn at(ms: u64) -> HolderTime {
+    fn holder_time(ms: u64) -> HolderTime {
         HolderTime::from_nanos(ms * 1_000_000)
     }
-    fn clock(ms: u64) -> VoterTime {
+    fn voter_time(ms: u64) -> VoterTime {
         VoterTime::from_nanos(ms * 1_000_000)
     }
     fn voters() -> BTreeSet<MemberId> {
@@ -142,42 +139,60 @@ mod tests {
     }
 
     #[test]
-    fn clocks_within_the_bound_are_never_accused() {
-        let mut a = ClockAudit::new(Profile::MetroFast.timing());
+    fn drift_within_bound_reports_no_deviation() {
+        let mut audit = ClockAudit::new(Profile::MetroFast.timing());
         for i in 0..1000u64 {
             // 1 % fast, round trip jittering from 1 to 40 ms.
             let (sent, rtt) = (i * 130, 1 + i * 7 % 40);
-            let f = a.sample(
+            let deviation = audit.record_sample(
                 MemberId(1),
-                at(sent),
-                at(sent + rtt),
-                clock(1 + (sent + rtt / 2) * 101 / 100),
+                holder_time(sent),
+                holder_time(sent + rtt),
+                voter_time(1 + (sent + rtt / 2) * 101 / 100),
             );
-            assert_eq!(f, None, "at {i}");
+            assert_eq!(deviation, None, "at {i}");
         }
     }
 
     #[test]
-    fn a_pause_seen_by_one_voter_is_a_finding_and_by_a_majority_a_verdict() {
-        let mut a = ClockAudit::new(Profile::MetroFast.timing());
+    fn local_clock_is_distrusted_only_if_majority_is_ahead() {
+        let mut audit = ClockAudit::new(Profile::MetroFast.timing());
         for v in 1..=2 {
-            assert_eq!(a.sample(MemberId(v), at(0), at(2), clock(1)), None);
+            assert_eq!(
+                audit.record_sample(MemberId(v), holder_time(0), holder_time(2), voter_time(1)),
+                None
+            );
         }
-        let f = a.sample(MemberId(1), at(130), at(132), clock(1 + 130 + 700));
-        assert!(f.is_some_and(|f| f.excess_us > 600_000));
-        assert_eq!(a.verdict(&voters()), None);
-        a.sample(MemberId(2), at(130), at(132), clock(1 + 130 + 700));
-        assert!(a.verdict(&voters()).is_some_and(|w| w.contains("paused")));
+        let deviation = audit.record_sample(
+            MemberId(1),
+            holder_time(130),
+            holder_time(132),
+            voter_time(1 + 130 + 700),
+        );
+        assert!(deviation.is_some_and(|deviation| deviation.excess_us > 600_000));
+        assert_eq!(audit.distrust_reason(&voters()), None);
+        audit.record_sample(
+            MemberId(2),
+            holder_time(130),
+            holder_time(132),
+            voter_time(1 + 130 + 700),
+        );
+        assert!(audit.distrust_reason(&voters()).is_some_and(|w| w.contains("paused")));
     }
 
     #[test]
-    fn a_slow_voter_is_named_and_our_clock_stays_trusted() {
-        let mut a = ClockAudit::new(Profile::MetroFast.timing());
+    fn slow_voters_are_reported_without_distrusting_local_clock() {
+        let mut audit = ClockAudit::new(Profile::MetroFast.timing());
         for v in 1..=3 {
-            a.sample(MemberId(v), at(0), at(2), clock(1));
-            let f = a.sample(MemberId(v), at(5000), at(5002), clock(4001));
-            assert!(f.is_some_and(|f| f.excess_us < 0));
+            audit.record_sample(MemberId(v), holder_time(0), holder_time(2), voter_time(1));
+            let deviation = audit.record_sample(
+                MemberId(v),
+                holder_time(5000),
+                holder_time(5002),
+                voter_time(4001),
+            );
+            assert!(deviation.is_some_and(|deviation| deviation.excess_us < 0));
         }
-        assert_eq!(a.verdict(&voters()), None);
+        assert_eq!(audit.distrust_reason(&voters()), None);
     }
 }

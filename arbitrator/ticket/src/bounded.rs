@@ -16,60 +16,80 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::entry::Entry;
-use crate::limits::{LONGEST, MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MOST_LOSSES};
+use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_DURATION, MAX_LOSSES};
 use crate::timing::Timing;
 
-/// A duration of at most [`LONGEST`].
-pub(crate) fn duration<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error> {
-    let duration = Duration::deserialize(d)?;
-    if duration <= LONGEST { Ok(duration) } else { Err(D::Error::custom("a duration of years")) }
+/// Rejects a duration longer than `MAX_DURATION`.
+pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let duration = Duration::deserialize(deserializer)?;
+    if duration <= MAX_DURATION {
+        Ok(duration)
+    } else {
+        Err(D::Error::custom("duration is too long"))
+    }
 }
 
-/// A rate error of a clock.
-pub(crate) fn ppm<'de, D: Deserializer<'de>>(d: D) -> Result<u32, D::Error> {
-    let ppm = u32::deserialize(d)?;
-    if ppm <= Timing::MAX_RHO_PPM { Ok(ppm) } else { Err(D::Error::custom("no such clock")) }
+/// Rejects a clock drift bound above `Timing::MAX_RHO_PPM`.
+pub(crate) fn ppm<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    let ppm = u32::deserialize(deserializer)?;
+    if ppm <= Timing::MAX_RHO_PPM {
+        Ok(ppm)
+    } else {
+        Err(D::Error::custom("clock drift is too large"))
+    }
 }
 
-/// A number of losses.
-pub(crate) fn losses<'de, D: Deserializer<'de>>(d: D) -> Result<u32, D::Error> {
-    let losses = u32::deserialize(d)?;
-    if losses <= MOST_LOSSES { Ok(losses) } else { Err(D::Error::custom("too many losses")) }
+/// Rejects a number of tolerated packet losses above `MAX_LOSSES`.
+pub(crate) fn losses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    let losses = u32::deserialize(deserializer)?;
+    if losses <= MAX_LOSSES { Ok(losses) } else { Err(D::Error::custom("too many losses")) }
 }
 
-/// The largest initial capacity, whatever length a list claims. The list grows as items arrive.
-const FIRST_ROOM: usize = 64;
+/// The length prefix of a list is untrusted, so it must not decide the size of an allocation.
+const MAX_INITIAL_CAPACITY: usize = 64;
 
-/// A list of at most `MAX` items.
-pub(crate) fn list<'de, D, T, const MAX: usize>(d: D) -> Result<Vec<T>, D::Error>
+/// Fails as soon as the list claims or has more than `MAX` items.
+pub(crate) fn list<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    let one = |_: &T| 1;
-    d.deserialize_seq(Bounded { items: MAX, weight: MAX, weigh: one, of: PhantomData })
+    let unit_weight = |_: &T| 1;
+    deserializer.deserialize_seq(BoundedListVisitor {
+        max_items: MAX,
+        max_weight: MAX,
+        item_weight: unit_weight,
+        item_type: PhantomData,
+    })
 }
 
 /// The entries of one append. The total number of their operations is bounded.
-pub(crate) fn entries<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<Entry>, D::Error> {
+pub(crate) fn entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
     // The largest batch may come with others that are empty.
     let (items, weight) = (MAX_APPEND_ENTRIES, MAX_BATCH_OPS + MAX_APPEND_ENTRIES);
-    d.deserialize_seq(Bounded { items, weight, weigh: Entry::weight, of: PhantomData })
+    deserializer.deserialize_seq(BoundedListVisitor {
+        max_items: items,
+        max_weight: weight,
+        item_weight: Entry::weight,
+        item_type: PhantomData,
+    })
 }
 
-/// A map of at most `MAX` entries.
-pub(crate) fn map<'de, D, K, V, const MAX: usize>(d: D) -> Result<BTreeMap<K, V>, D::Error>
+/// Fails as soon as the map has more than `MAX` entries.
+pub(crate) fn map<'de, D, K, V, const MAX: usize>(
+    deserializer: D,
+) -> Result<BTreeMap<K, V>, D::Error>
 where
     D: Deserializer<'de>,
     K: Deserialize<'de> + Ord,
     V: Deserialize<'de>,
 {
-    d.deserialize_map(BoundedMap::<K, V, MAX>(BTreeMap::new()))
+    deserializer.deserialize_map(BoundedMapVisitor::<K, V, MAX>(BTreeMap::new()))
 }
 
-struct BoundedMap<K, V, const MAX: usize>(BTreeMap<K, V>);
+struct BoundedMapVisitor<K, V, const MAX: usize>(BTreeMap<K, V>);
 
-impl<'de, K, V, const MAX: usize> Visitor<'de> for BoundedMap<K, V, MAX>
+impl<'de, K, V, const MAX: usize> Visitor<'de> for BoundedMapVisitor<K, V, MAX>
 where
     K: Deserialize<'de> + Ord,
     V: Deserialize<'de>,
@@ -91,34 +111,34 @@ where
     }
 }
 
-struct Bounded<T, W> {
-    items: usize,
-    weight: usize,
-    weigh: W,
-    of: PhantomData<T>,
+struct BoundedListVisitor<T, W> {
+    max_items: usize,
+    max_weight: usize,
+    item_weight: W,
+    item_type: PhantomData<T>,
 }
 
-impl<'de, T: Deserialize<'de>, W: Fn(&T) -> usize> Visitor<'de> for Bounded<T, W> {
+impl<'de, T: Deserialize<'de>, W: Fn(&T) -> usize> Visitor<'de> for BoundedListVisitor<T, W> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {} items", self.items)
+        write!(f, "at most {} items", self.max_items)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<T>, A::Error> {
         let claimed = items.size_hint().unwrap_or(0);
-        if claimed > self.items {
+        if claimed > self.max_items {
             return Err(A::Error::invalid_length(claimed, &self));
         }
-        let mut read = Vec::with_capacity(claimed.min(FIRST_ROOM));
+        let mut values = Vec::with_capacity(claimed.min(MAX_INITIAL_CAPACITY));
         let mut weight = 0_usize;
         while let Some(item) = items.next_element()? {
-            weight = weight.saturating_add((self.weigh)(&item));
-            if read.len() == self.items || weight > self.weight {
-                return Err(A::Error::invalid_length(read.len() + 1, &self));
+            weight = weight.saturating_add((self.item_weight)(&item));
+            if values.len() == self.max_items || weight > self.max_weight {
+                return Err(A::Error::invalid_length(values.len() + 1, &self));
             }
-            read.push(item);
+            values.push(item);
         }
-        Ok(read)
+        Ok(values)
     }
 }

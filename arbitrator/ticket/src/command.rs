@@ -9,37 +9,71 @@ use crate::entry::{Note, Policy, Proof, Scope, SiteState};
 use crate::ids::{AttributeName, LogIndex, MemberName, StoreId, Term, TicketId, TicketName};
 use crate::limits::{MAX_ADDRESSES, MAX_STATEMENTS};
 use crate::report::{SiteUpdate, TicketUpdate};
-use crate::signature::Signed;
+use crate::signature::SignedStatement;
 use crate::timing::Timing;
 
-/// A command. Each is decided by one ledger entry at most.
+/// A request to change or read the registry. At most one ledger entry decides each command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)] // fields repeat those of the operations
 pub enum Command {
-    /// Makes a ticket or changes its policy.
-    SetTicket { name: TicketName, policy: Policy },
-    /// Removes a free ticket.
-    RemoveTicket { name: TicketName },
+    /// Creates the ticket, or replaces the policy of an existing one.
+    SetTicket {
+        name: TicketName,
+        policy: Policy,
+    },
+    /// Refused while a site holds the ticket.
+    RemoveTicket {
+        name: TicketName,
+    },
     /// Grants a free ticket to a site.
-    Grant { name: TicketName, to: MemberName },
+    Grant {
+        name: TicketName,
+        to: MemberName,
+    },
     /// Asks the holder to stop and give the ticket up.
-    Revoke { name: TicketName, note: Note },
-    /// Takes the ticket from a holder that lives but does not give it up. This needs a majority.
-    ForcedRevoke { name: TicketName, note: Note },
-    /// Hands the ticket over to another site.
-    Move { name: TicketName, to: MemberName, note: Note },
-    /// Calls a handover off.
-    CancelMove { name: TicketName, note: Note },
-    /// No automatic move until `Resume`.
-    Hold { name: TicketName, note: Note },
-    /// Ends a hold.
-    Resume { name: TicketName },
-    /// Sets or removes an attribute.
-    SetAttribute { scope: AttributeScope, name: AttributeName, value: Option<String> },
-    /// Declares what a site is.
-    DeclareSite { site: MemberName, state: SiteState, note: Note },
+    Revoke {
+        name: TicketName,
+        note: Note,
+    },
+    /// Lets the lease of a live holder expire if it does not release the ticket. Needs a majority.
+    ForcedRevoke {
+        name: TicketName,
+        note: Note,
+    },
+    /// The holder stops the service and releases the ticket, which is then granted to `to`.
+    Move {
+        name: TicketName,
+        to: MemberName,
+        note: Note,
+    },
+    CancelMove {
+        name: TicketName,
+        note: Note,
+    },
+    /// Suspends automatic moves until `Resume`.
+    Hold {
+        name: TicketName,
+        note: Note,
+    },
+    Resume {
+        name: TicketName,
+    },
+    /// A `value` of `None` removes the attribute.
+    SetAttribute {
+        scope: AttributeScope,
+        name: AttributeName,
+        value: Option<String>,
+    },
+    DeclareSite {
+        site: MemberName,
+        state: SiteState,
+        note: Note,
+    },
     /// An operator or a device confirms that the nodes of an ended session are down.
-    ConfirmDown { site: MemberName, proof: Proof, note: Note },
+    ConfirmDown {
+        site: MemberName,
+        proof: Proof,
+        note: Note,
+    },
     /// Admits a member that lost its store, or a new one (R5a, R11).
     Admit {
         name: MemberName,
@@ -49,114 +83,142 @@ pub enum Command {
         addresses: Vec<String>,
     },
     /// Removes a voter (R11).
-    Remove { name: MemberName },
-    /// Changes the lease times.
+    Remove {
+        name: MemberName,
+    },
     SetTiming(Timing),
     /// A read (ReadIndex). It is answered when this member's registry has caught up with the ledger
     /// as of the request.
     Read,
-    /// This site goes on alone: an operator says that all other members are gone for good.
-    /// Never sent.
-    GoAlone,
-    /// What a site asks for with its signature (R21). The note belongs to a proof of power-off.
+    /// Disaster recovery: an operator declares all other members permanently lost, and this site
+    /// becomes the only voter. Handled locally and never forwarded.
+    RecoverAlone,
+    /// Statements that a site has signed (R21). `note` describes a proof of power-off.
     Signed {
         #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_STATEMENTS>")]
-        statements: Vec<Signed>,
+        statements: Vec<SignedStatement>,
         note: Note,
     },
-    /// This site of a pair takes a ticket without the other one. Never sent.
-    ForceGrant { name: TicketName },
-    /// This site stops a ticket's services now, and revokes it when it can. Never sent.
-    LocalRevoke { name: TicketName },
+    /// Grants the ticket to this site of a pair without the other site. Never forwarded.
+    ForceGrant {
+        name: TicketName,
+    },
+    /// Stops the ticket's services here now, and revokes it once a majority is reachable. Never
+    /// forwarded.
+    LocalRevoke {
+        name: TicketName,
+    },
     /// A decision on the ticket's data (D1 to D8).
-    Data { name: TicketName, op: Box<DataOp> },
-    /// Changes the record of a site.
-    RecordSite { site: MemberName, update: Box<SiteUpdate> },
-    /// Changes the record of a ticket at a site.
-    RecordTicket { name: TicketName, site: MemberName, update: Box<TicketUpdate> },
+    Data {
+        name: TicketName,
+        op: Box<DataOp>,
+    },
+    RecordSite {
+        site: MemberName,
+        update: Box<SiteUpdate>,
+    },
+    RecordTicket {
+        name: TicketName,
+        site: MemberName,
+        update: Box<TicketUpdate>,
+    },
     /// A holder's own move, which applies only to `term` and overrides no other handover. With
     /// `force`, it is the forced revoke of the handover to `to` that is under way.
-    HandOver { name: TicketName, term: Term, to: MemberName, force: bool, note: Note },
+    HandOver {
+        name: TicketName,
+        term: Term,
+        to: MemberName,
+        force: bool,
+        note: Note,
+    },
 }
 
 impl Command {
-    /// Returns a [`Command::RecordTicket`].
     pub fn record_ticket(name: &TicketName, site: &MemberName, update: TicketUpdate) -> Self {
         Self::RecordTicket { name: name.clone(), site: site.clone(), update: Box::new(update) }
     }
 }
 
-/// Scope of an attribute, by names.
+/// Like `Scope`, but identifies the ticket by name instead of by id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttributeScope {
-    /// A site as a whole.
     Site(MemberName),
-    /// A ticket at a site.
     TicketAt(TicketName, MemberName),
 }
 
 impl AttributeScope {
-    /// With the ticket's number, once it is known.
-    pub(crate) fn resolve(&self, id: impl Fn(&TicketName) -> Option<TicketId>) -> Option<Scope> {
+    /// Returns `None` if the scope names an unknown ticket.
+    pub(crate) fn resolve(
+        &self,
+        lookup_ticket: impl Fn(&TicketName) -> Option<TicketId>,
+    ) -> Option<Scope> {
         match self {
             AttributeScope::Site(s) => Some(Scope::Site(s.clone())),
-            AttributeScope::TicketAt(t, s) => id(t).map(|t| Scope::TicketAt(t, s.clone())),
+            AttributeScope::TicketAt(t, s) => {
+                lookup_ticket(t).map(|t| Scope::TicketAt(t, s.clone()))
+            }
         }
     }
 }
 
-/// What became of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// Decided at this index. A grant also returns its term. A move, revoke or forced revoke has
     /// only begun; the registry shows when it ends.
     Done {
-        /// Ledger index of the decision (for reads: as new as this).
+        /// The entry that decided the command. For a read, the registry is at least this recent.
         index: LogIndex,
-        /// Term of a grant.
         term: Option<Term>,
     },
-    /// Not done, and nothing has changed.
+    /// The command had no effect.
     Refused(Refusal),
-    /// It may or may not be decided: the leader was lost, or the wait ended.
-    Unknown {
-        /// Why.
-        why: String,
-    },
+    /// The leader was lost or the command timed out, so it may or may not take effect.
+    Unknown { reason: String },
 }
 
-/// Why a command was refused.
+impl core::fmt::Display for Outcome {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Done { .. } => f.write_str("committed"),
+            Self::Refused(refusal) => write!(f, "refused: {refusal}"),
+            Self::Unknown { reason: why } => write!(f, "result unknown: {why}"),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{what}; next: {next}")]
+#[error("{reason}; next: {remedy}")]
 pub struct Refusal {
-    /// Which kind.
     pub code: RefusalCode,
-    /// What stands against it.
-    pub what: String,
-    /// What to do.
-    pub next: Remedy,
+    pub reason: String,
+    pub remedy: Remedy,
 }
 
-/// Kinds of refusals; exit codes follow from them.
+/// Determines the exit code of the command line tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RefusalCode {
-    /// No leader, so no majority.
+    /// No leader is known, so no majority is reachable.
     NoQuorum,
     /// No such ticket, site or session.
-    NoSuch,
-    /// Not in this state.
-    NotNow,
-    /// Would be unsafe.
+    #[serde(rename = "no-such")]
+    NotFound,
+    /// The current state of the ticket, site or cluster does not allow the command.
+    #[serde(rename = "not-now")]
+    WrongState,
     Unsafe,
     /// Malformed or out of bounds.
     Invalid,
-    /// A bound of the member is reached; later it may work.
+    /// The member has reached a capacity limit. A retry may succeed.
     Busy,
 }
 
 impl Refusal {
-    pub(crate) fn new(code: RefusalCode, what: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self { code, what: what.into(), next: next.into() }
+    pub(crate) fn new(
+        code: RefusalCode,
+        reason: impl Into<String>,
+        remedy: impl Into<Remedy>,
+    ) -> Self {
+        Self { code, reason: reason.into(), remedy: remedy.into() }
     }
 }

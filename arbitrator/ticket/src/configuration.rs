@@ -7,59 +7,57 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterId, Generation, MemberId, MemberName, StoreId};
 use crate::limits;
 use crate::quorum;
-use crate::signature::{PublicKey, Scheme as _, Simulated};
+use crate::signature::{PublicKey, SignatureScheme as _, SimulatedScheme};
 use crate::timing::Timing;
 
 crate::keywords! {
-    /// What a member may do.
     #[derive(Default)]
     pub enum Role {
         /// Votes, and may hold tickets.
         #[default]
         Site = "site",
-        /// Votes, and never holds.
+        /// Votes, but never holds a ticket.
         Arbitrator = "arbitrator",
     }
 }
 
-/// One member as the ledger knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// Name, the same as in its certificate.
+    /// Must match the name in the member's certificate.
     pub name: MemberName,
-    /// Site or arbitrator.
     pub role: Role,
-    /// The store that this member number stands for (R5a).
+    /// A member id is bound to one store for its lifetime (R5a).
     pub store: StoreId,
-    /// Where it is reached, `host:port`, best first; empty for one that only dials.
+    /// `host:port`, in order of preference. Empty for a member that only connects outwards.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_ADDRESSES }>")]
     pub addresses: Vec<String>,
 }
 
-/// A configuration: voters, learners and the timing that all of them keep.
+/// The cluster's members and the lease timing that all of them use.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Configuration {
     /// Identity of the cluster; never changes.
     pub cluster: ClusterId,
     /// Prefix of all terms; grows only by disaster recovery.
     pub generation: Generation,
-    /// Those whose promises and votes count.
+    /// Members whose promises and votes count towards a majority.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
     pub voters: BTreeMap<MemberId, MemberInfo>,
-    /// Those that receive the ledger and do not count yet.
+    /// Members that receive the ledger but do not count towards a majority yet.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_LEARNERS }>")]
     pub learners: BTreeMap<MemberId, MemberInfo>,
-    /// The number that the next admitted member gets; numbers are never used again.
-    pub next_member: MemberId,
-    /// Lease times; the inequalities hold for them.
+    /// Only grows, so that an id is never reused.
+    pub next_member_id: MemberId,
+    /// Satisfies the inequalities I1 to I5.
     pub timing: Timing,
-    /// SHA-256 (first 16 bytes) of the part of the members' files that must be equal.
+    /// The first 16 bytes of a SHA-256 over the settings that must be equal in all configuration
+    /// files.
     pub digest: [u8; 16],
 }
 
 /// The content of entry 1: the first voters, and the keys that verify their signatures (R21).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Founding {
+pub struct FoundingConfiguration {
     /// The first configuration. It has no learners.
     pub configuration: Configuration,
     /// One public key for each voter.
@@ -67,57 +65,53 @@ pub struct Founding {
     pub keys: BTreeMap<MemberId, PublicKey>,
 }
 
-impl Founding {
-    /// Whether a cluster can begin with this entry.
+impl FoundingConfiguration {
     pub fn is_valid(&self) -> bool {
         let Self { configuration, keys } = self;
-        configuration.check().is_ok()
-            && configuration.timing.check().is_ok()
+        configuration.validate().is_ok()
+            && configuration.timing.validate().is_ok()
             && configuration.learners.is_empty()
             && configuration.cluster != ClusterId::default()
             && keys.keys().eq(configuration.voters.keys())
     }
 }
 
-/// Why a configuration or a change of it was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum ConfigurationError {
-    /// More than one voter differs.
     #[error("voters change one at a time (R11); this change touches {0}")]
-    MoreThanOne(usize),
-    /// Too many or too few voters.
+    MultipleVoterChanges(usize),
     #[error("{0} voters; allowed are 1 to {max}", max = limits::MAX_VOTERS)]
-    VoterCount(usize),
-    /// Two members of the same name or number.
+    InvalidVoterCount(usize),
     #[error("member {0} appears twice")]
-    Twice(MemberName),
-    /// Not known.
+    DuplicateMember(MemberName),
     #[error("there is no member {0}")]
     NoSuchMember(MemberName),
-    /// Identity of the cluster or a used number would change.
+    /// The change alters something immutable, such as the cluster id, or exceeds a limit.
     #[error("a change may not alter {0}")]
-    Fixed(String),
+    ForbiddenChange(String),
 }
 
 impl Configuration {
-    /// Gives each voter the insecure [`Simulated`] key of its store, for models and tests.
-    pub fn with_simulated_keys(self) -> Founding {
-        let keys = self.voters.iter().map(|(id, info)| (*id, Simulated(info.store).public_key()));
-        Founding { keys: keys.collect(), configuration: self }
+    /// Gives each voter the insecure [`SimulatedScheme`] key of its store, for models and tests.
+    pub fn with_simulated_keys(self) -> FoundingConfiguration {
+        let keys =
+            self.voters.iter().map(|(id, info)| (*id, SimulatedScheme(info.store).public_key()));
+        FoundingConfiguration { keys: keys.collect(), configuration: self }
     }
 
     /// The member that `next` removes for good. Such an entry skips one member number. The first
     /// step of an admission with a new store also drops a member, but skips no number.
-    pub(crate) fn removed_by(&self, next: &Self) -> Option<&MemberName> {
+    pub(crate) fn member_removed_by(&self, next: &Self) -> Option<&MemberName> {
         let skips = next.generation == self.generation
-            && next.next_member > self.next_member
-            && next.member(self.next_member).is_none();
-        self.members().map(|(_, m)| &m.name).find(|name| skips && next.id_of(name).is_none())
+            && next.next_member_id > self.next_member_id
+            && next.member(self.next_member_id).is_none();
+        self.members()
+            .map(|(_, member)| &member.name)
+            .find(|name| skips && next.member_id(name).is_none())
     }
 
-    /// Numbers of the voters.
     pub fn voter_ids(&self) -> BTreeSet<MemberId> {
-        // `collect` would sort a copy of them first, and each step of a member asks several times.
+        // `collect` would first sort a temporary copy, and this runs several times in each step.
         let mut ids = BTreeSet::new();
         ids.extend(self.voters.keys());
         ids
@@ -125,78 +119,92 @@ impl Configuration {
 
     /// All members, voters first.
     pub fn members(&self) -> impl Iterator<Item = (MemberId, &MemberInfo)> {
-        self.voters.iter().chain(&self.learners).map(|(id, m)| (*id, m))
+        self.voters.iter().chain(&self.learners).map(|(id, member)| (*id, member))
     }
 
-    /// The member of this number.
     pub fn member(&self, id: MemberId) -> Option<&MemberInfo> {
         self.voters.get(&id).or_else(|| self.learners.get(&id))
     }
 
-    /// The number of the member of this name.
-    pub fn id_of(&self, name: &MemberName) -> Option<MemberId> {
-        self.members().find(|(_, m)| m.name == *name).map(|(id, _)| id)
+    pub fn member_id(&self, name: &MemberName) -> Option<MemberId> {
+        self.members().find(|(_, member)| member.name == *name).map(|(id, _)| id)
     }
 
-    /// Whether the voters that are `reached` are a majority.
-    pub fn is_majority(&self, reached: impl Fn(&MemberName) -> bool) -> bool {
-        let reached = self.voters.iter().filter(|(_, m)| reached(&m.name)).map(|(id, _)| id);
-        quorum::has_majority(&self.voter_ids(), reached)
+    pub fn is_majority(&self, reachable: impl Fn(&MemberName) -> bool) -> bool {
+        let reachable =
+            self.voters.iter().filter(|(_, member)| reachable(&member.name)).map(|(id, _)| id);
+        quorum::has_majority(&self.voter_ids(), reachable)
     }
 
-    /// Whether `id` votes.
     pub fn is_voter(&self, id: MemberId) -> bool {
         self.voters.contains_key(&id)
     }
 
-    /// Checks that hold for every configuration by itself.
-    pub fn check(&self) -> Result<(), ConfigurationError> {
+    /// Checks the rules that do not depend on the previous configuration.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are no voters, too many voters or learners, a duplicate name, an unassigned
+    /// member id, or addresses beyond their limits.
+    pub fn validate(&self) -> Result<(), ConfigurationError> {
         if self.voters.is_empty() || self.voters.len() > limits::MAX_VOTERS {
-            return Err(ConfigurationError::VoterCount(self.voters.len()));
+            return Err(ConfigurationError::InvalidVoterCount(self.voters.len()));
         }
         if self.learners.len() > limits::MAX_LEARNERS {
-            return Err(ConfigurationError::Fixed("the bound on learners".to_owned()));
+            return Err(ConfigurationError::ForbiddenChange(
+                "the limit on the number of learners".to_owned(),
+            ));
         }
         let mut names = BTreeSet::new();
-        for (id, m) in self.members() {
-            if !names.insert(&m.name) {
-                return Err(ConfigurationError::Twice(m.name.clone()));
+        for (id, member) in self.members() {
+            if !names.insert(&member.name) {
+                return Err(ConfigurationError::DuplicateMember(member.name.clone()));
             }
-            if id >= self.next_member || id == MemberId(0) {
-                return Err(ConfigurationError::Fixed(format!("the order of numbers ({id})")));
+            if id >= self.next_member_id || id == MemberId(0) {
+                return Err(ConfigurationError::ForbiddenChange(format!(
+                    "the sequence of member numbers ({id})"
+                )));
             }
-            let long = |a: &String| a.is_empty() || a.len() > limits::ADDRESS_BYTES;
-            if m.addresses.len() > limits::MAX_ADDRESSES || m.addresses.iter().any(long) {
-                return Err(ConfigurationError::Fixed(format!(
-                    "bounds of addresses of {}",
-                    m.name
+            let is_invalid = |a: &String| a.is_empty() || a.len() > limits::MAX_ADDRESS_BYTES;
+            if member.addresses.len() > limits::MAX_ADDRESSES
+                || member.addresses.iter().any(is_invalid)
+            {
+                return Err(ConfigurationError::ForbiddenChange(format!(
+                    "the limits on the addresses of {}",
+                    member.name
                 )));
             }
         }
         Ok(())
     }
 
-    /// R11: whether `next` may follow this configuration.
-    pub fn check_successor(&self, next: &Self) -> Result<(), ConfigurationError> {
-        next.check()?;
-        let fixed = |what: &str| Err(ConfigurationError::Fixed(what.to_owned()));
+    /// Checks that `next` may directly follow this configuration (R11).
+    ///
+    /// # Errors
+    ///
+    /// Fails if `next` is invalid, changes more than one voter, changes the cluster id or
+    /// generation, or reuses a member id.
+    pub fn validate_successor(&self, next: &Self) -> Result<(), ConfigurationError> {
+        next.validate()?;
+        let forbidden =
+            |subject: &str| Err(ConfigurationError::ForbiddenChange(subject.to_owned()));
         if self.cluster != next.cluster {
-            return fixed("the cluster's identity");
+            return forbidden("the cluster's identity");
         }
         if self.generation != next.generation {
-            return fixed("the generation (that is disaster recovery)");
+            return forbidden("the generation (that is disaster recovery)");
         }
-        if next.next_member < self.next_member {
-            return fixed("the next member number");
+        if next.next_member_id < self.next_member_id {
+            return forbidden("the next member number");
         }
         let (old, new) = (self.voter_ids(), next.voter_ids());
         let touched = old.symmetric_difference(&new).count();
         if touched > 1 {
-            return Err(ConfigurationError::MoreThanOne(touched));
+            return Err(ConfigurationError::MultipleVoterChanges(touched));
         }
-        for (id, m) in next.members() {
-            if id < self.next_member && self.member(id).is_none_or(|o| o.store != m.store) {
-                return fixed("the store behind a member number (R5a)");
+        for (id, member) in next.members() {
+            if id < self.next_member_id && self.member(id).is_none_or(|o| o.store != member.store) {
+                return forbidden("the store behind a member number (R5a)");
             }
         }
         Ok(())

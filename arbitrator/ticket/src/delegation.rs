@@ -1,9 +1,9 @@
-//! Delegation within a site (R16): the other nodes ask for the time that is left.
+//! Delegation within a site (R16): the other nodes request the remaining lease time.
 //!
-//! A node asks the coordinator. It scales the answer by (1−ρ)/(1+ρ) and counts on its own clock
-//! from the moment when it *sent* the question. So its time ends before the coordinator's, whatever
-//! the network did in between. The coordinator never pushes time, so a message that waited in a
-//! queue cannot extend a lease.
+//! A node scales the coordinator's response by (1−ρ)/(1+ρ) and counts on its own clock from the
+//! moment when it *sent* the request. So its time ends before the coordinator's, whatever the
+//! network delay. The coordinator never pushes time, so a message that waited in a queue cannot
+//! extend a lease.
 
 use std::time::Duration;
 
@@ -14,70 +14,66 @@ use crate::rules;
 use crate::time::HolderTime;
 use crate::timing::Timing;
 
-/// A node's question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pull {
-    /// Number of the question at that node.
+pub struct DelegationRequest {
+    /// Matches a response to its request. Counted by the requesting node.
     pub seq: u64,
-    /// Which ticket.
     pub ticket: TicketId,
 }
 
-/// The coordinator's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remaining {
-    /// The question.
+pub struct DelegationResponse {
+    /// Echoes the request's sequence number.
     pub seq: u64,
     /// Term under which dependents may run.
     pub term: Term,
-    /// Time left until the ticket's deadline D, by the coordinator's clock; zero: none.
-    pub left: Duration,
+    /// Time until the ticket's deadline D, on the coordinator's clock. Zero if there is no lease.
+    pub remaining: Duration,
 }
 
-/// One ticket's time as a node counts it.
+/// One ticket's lease, measured on the clock of a node that is not the coordinator.
 #[derive(Clone, Debug, Default)]
-pub struct Delegated {
-    asked: Option<(u64, HolderTime)>,
+pub struct DelegatedLease {
+    pending_request: Option<(u64, HolderTime)>,
     next_seq: u64,
-    granted: Option<(Term, HolderTime)>,
+    latest_grant: Option<(Term, HolderTime)>,
 }
 
-impl Delegated {
-    /// Starts a new question. An answer to an older one no longer counts.
-    pub fn ask(&mut self, now: HolderTime, ticket: TicketId) -> Pull {
+impl DelegatedLease {
+    /// Responses to earlier requests are ignored from now on.
+    pub fn start_request(&mut self, now: HolderTime, ticket: TicketId) -> DelegationRequest {
         self.next_seq += 1;
-        self.asked = Some((self.next_seq, now));
-        Pull { seq: self.next_seq, ticket }
+        self.pending_request = Some((self.next_seq, now));
+        DelegationRequest { seq: self.next_seq, ticket }
     }
 
-    /// Records the answer to the open question, and ignores any other.
-    pub fn answer(&mut self, timing: &Timing, answer: Remaining) {
-        let Some((seq, sent)) = self.asked else { return };
-        if seq != answer.seq || answer.left.is_zero() {
+    /// Ignores a response that does not match the pending request or grants no time.
+    pub fn handle_response(&mut self, timing: &Timing, response: DelegationResponse) {
+        let Some((seq, sent_at)) = self.pending_request else { return };
+        if seq != response.seq || response.remaining.is_zero() {
             return;
         }
-        self.asked = None;
-        self.extend(sent, answer.term, answer.left, timing.rho_ppm);
+        self.pending_request = None;
+        self.extend(sent_at, response.term, response.remaining, timing.rho_ppm);
     }
 
-    /// Records an answer, for a caller that matches answers to questions itself. `sent` is when
-    /// the node sent that question, and `left` is the coordinator's time until D.
+    /// For callers that match responses to requests themselves. `sent_at` is when the node sent the
+    /// request, and `remaining` is the coordinator's time until D.
     ///
-    /// An older term never replaces a newer one. An answer never shortens the time that an earlier
-    /// answer of the same term gave.
-    pub fn extend(&mut self, sent: HolderTime, term: Term, left: Duration, rho_ppm: u32) {
-        let until = sent + rules::r16_time_left(left, rho_ppm);
-        self.granted = self.granted.max(Some((term, until)));
+    /// An older term never replaces a newer one, and the deadline of a term never moves back.
+    pub fn extend(&mut self, sent_at: HolderTime, term: Term, remaining: Duration, rho_ppm: u32) {
+        let deadline = sent_at + rules::r16_delegated_lease_time(remaining, rho_ppm);
+        self.latest_grant = self.latest_grant.max(Some((term, deadline)));
     }
 
     /// The newest term and its deadline D, even if D has passed.
-    pub fn granted(&self) -> Option<(Term, HolderTime)> {
-        self.granted
+    pub fn latest_grant(&self) -> Option<(Term, HolderTime)> {
+        self.latest_grant
     }
 
-    /// Term and deadline D as this node may count them, if any time is left.
-    pub fn deadline(&self, now: HolderTime) -> Option<(Term, HolderTime)> {
-        self.granted.filter(|(_, until)| now < *until)
+    /// Returns the term and its deadline D, or `None` once D has passed.
+    pub fn unexpired_grant(&self, now: HolderTime) -> Option<(Term, HolderTime)> {
+        self.latest_grant.filter(|(_, deadline)| now < *deadline)
     }
 }
 
@@ -86,38 +82,51 @@ mod tests {
     use super::*;
     use crate::timing::Profile;
 
-    fn at(ms: u64) -> HolderTime {
+    fn holder_time(ms: u64) -> HolderTime {
         HolderTime::from_nanos(ms * 1_000_000)
     }
 
     #[test]
-    fn a_late_answer_brings_no_time_with_it() {
+    fn delayed_response_does_not_extend_deadline() {
         let timing = Profile::MetroFast.timing();
-        let mut d = Delegated::default();
-        let pull = d.ask(at(0), TicketId(1));
-        // The coordinator had 500 ms left when it answered; the answer lay 400 ms in a queue.
-        d.answer(
+        let mut lease = DelegatedLease::default();
+        let request = lease.start_request(holder_time(0), TicketId(1));
+        // The coordinator had 500 ms remaining, and its response was queued for 400 ms.
+        lease.handle_response(
             &timing,
-            Remaining { seq: pull.seq, term: Term(7), left: Duration::from_millis(500) },
+            DelegationResponse {
+                seq: request.seq,
+                term: Term(7),
+                remaining: Duration::from_millis(500),
+            },
         );
-        let (term, until) = d.deadline(at(400)).expect("time is left");
+        let (term, deadline) = lease.unexpired_grant(holder_time(400)).expect("time is left");
         assert_eq!(term, Term(7));
-        assert!(until < at(500), "{until:?}");
-        assert!(d.deadline(at(500)).is_none());
+        assert!(deadline < holder_time(500), "{deadline:?}");
+        assert!(lease.unexpired_grant(holder_time(500)).is_none());
     }
 
     #[test]
-    fn an_answer_to_an_older_question_or_of_an_older_term_counts_for_nothing() {
+    fn response_with_stale_sequence_or_term_is_ignored() {
         let timing = Profile::MetroFast.timing();
-        let mut d = Delegated::default();
-        let old = d.ask(at(0), TicketId(1));
-        let new = d.ask(at(100), TicketId(1));
+        let mut lease = DelegatedLease::default();
+        let old = lease.start_request(holder_time(0), TicketId(1));
+        let new = lease.start_request(holder_time(100), TicketId(1));
         let second = Duration::from_secs(1);
-        d.answer(&timing, Remaining { seq: old.seq, term: Term(7), left: second });
-        assert!(d.deadline(at(101)).is_none());
-        d.answer(&timing, Remaining { seq: new.seq, term: Term(8), left: second });
-        let late = d.ask(at(200), TicketId(1));
-        d.answer(&timing, Remaining { seq: late.seq, term: Term(7), left: second });
-        assert_eq!(d.deadline(at(201)).map(|(t, _)| t), Some(Term(8)));
+        lease.handle_response(
+            &timing,
+            DelegationResponse { seq: old.seq, term: Term(7), remaining: second },
+        );
+        assert!(lease.unexpired_grant(holder_time(101)).is_none());
+        lease.handle_response(
+            &timing,
+            DelegationResponse { seq: new.seq, term: Term(8), remaining: second },
+        );
+        let late = lease.start_request(holder_time(200), TicketId(1));
+        lease.handle_response(
+            &timing,
+            DelegationResponse { seq: late.seq, term: Term(7), remaining: second },
+        );
+        assert_eq!(lease.unexpired_grant(holder_time(201)).map(|(t, _)| t), Some(Term(8)));
     }
 }

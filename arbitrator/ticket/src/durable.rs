@@ -1,4 +1,4 @@
-//! What a member must never forget, as records of its journal.
+//! A member's persistent state, and the journal records that rebuild it.
 //!
 //! A restart deliberately forgets the rest (promises, leases, readiness). The quarantine of R4
 //! makes up for that.
@@ -11,22 +11,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::{FenceTarget, FenceVote};
 use crate::ids::{ClusterId, Incarnation, MemberId, StoreId};
-use crate::ledger::{LedgerDurable, LedgerRecord};
+use crate::ledger::{DurableLedger, LedgerRecord};
 
-/// One record of the journal.
 #[allow(clippy::large_enum_variant)] // few are alive at a time, and all pass through once
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Record {
+pub enum MemberRecord {
     /// The first record of a store and of each checkpoint. The driver appends the private key.
     SigningKey,
-    /// The member has a place in a cluster.
+    /// Written when the member founds or joins a cluster.
     Identity {
-        /// Which cluster.
         cluster: ClusterId,
-        /// Its number there.
-        me: MemberId,
+        member_id: MemberId,
     },
-    /// Ledger state.
     Ledger(LedgerRecord),
     /// A fence vote (R2, R3). It is durable before it is sent.
     Fence(FenceVote),
@@ -34,82 +30,80 @@ pub enum Record {
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
     /// The last known age of another member's store (R5b). If the record names this member's own
     /// store, then that store is an older copy of one with this age, and is no longer used.
-    Seen {
-        /// Whose.
+    ObservedStore {
         store: StoreId,
-        /// How far.
-        age: Age,
-        /// Which start it belonged to.
-        boot: Incarnation,
+        age: StoreAge,
+        /// The process that reported this age.
+        incarnation: Incarnation,
     },
 }
 
 /// How far a store has advanced (R5b). The age only grows. A store that comes back with a smaller
 /// age is an older copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Age {
-    /// How often it was opened.
-    pub opened: u64,
-    /// How many records were written to it, durably; 0: not told.
-    pub written: u64,
+pub struct StoreAge {
+    pub open_count: u64,
+    /// Counts durable records only. 0 means not reported.
+    pub record_count: u64,
 }
 
-impl Age {
-    /// Whether a store of this age can have the age `later` at a later opening.
-    pub fn may_become(self, later: Age) -> bool {
-        self.opened < later.opened && (later.written == 0 || self.written <= later.written)
+impl StoreAge {
+    /// Returns false if a store that reopens with the age `later` must have been rolled back.
+    pub fn can_precede(self, later: StoreAge) -> bool {
+        self.open_count < later.open_count
+            && (later.record_count == 0 || self.record_count <= later.record_count)
     }
 }
 
-impl fmt::Display for Age {
+impl fmt::Display for StoreAge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "opening {}, record {}", self.opened, self.written)
+        write!(f, "opening {}, record {}", self.open_count, self.record_count)
     }
 }
 
-/// Why a member cannot start from a journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the journal's records do not fit together: {0}; this store must be re-admitted (R5a)")]
-pub struct Inconsistent(pub String);
+#[error("the journal's records are inconsistent: {0}; this store must be re-admitted (R5a)")]
+pub struct InconsistentJournal(pub String);
 
 /// Everything durable, rebuilt from the records in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Durable {
-    /// Whether the journal has the private key.
+pub struct DurableState {
     pub has_signing_key: bool,
-    /// Cluster and number, once there is one.
+    /// `None` until the member has founded or joined a cluster.
     pub identity: Option<(ClusterId, MemberId)>,
-    /// The ledger.
-    pub ledger: LedgerDurable,
-    /// Fence votes given.
-    pub fences: BTreeMap<FenceTarget, FenceVote>,
+    pub ledger: DurableLedger,
+    pub fence_votes: BTreeMap<FenceTarget, FenceVote>,
     /// Largest T ever promised.
     pub max_promise: Duration,
-    /// The age of each other store, and the start that reported it. It includes this member's own
-    /// store if that is known to be an older copy.
-    pub seen: BTreeMap<StoreId, (Age, Incarnation)>,
+    /// The age of each peer's store, and the incarnation that reported it. Includes the local store
+    /// only if that is known to have been rolled back.
+    pub observed_stores: BTreeMap<StoreId, (StoreAge, Incarnation)>,
 }
 
-impl Durable {
-    /// Takes in the next record.
-    pub fn replay(&mut self, record: Record) -> Result<(), Inconsistent> {
+impl DurableState {
+    /// Applies the next record of the journal.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record names a second identity or breaks an invariant of the ledger.
+    pub fn replay(&mut self, record: MemberRecord) -> Result<(), InconsistentJournal> {
         match record {
-            Record::SigningKey => self.has_signing_key = true,
-            Record::Identity { cluster, me } => {
-                if self.identity.is_some_and(|i| i != (cluster, me)) {
-                    return Err(Inconsistent("two identities".to_owned()));
+            MemberRecord::SigningKey => self.has_signing_key = true,
+            MemberRecord::Identity { cluster, member_id } => {
+                if self.identity.is_some_and(|i| i != (cluster, member_id)) {
+                    return Err(InconsistentJournal("two identities".to_owned()));
                 }
-                self.identity = Some((cluster, me));
+                self.identity = Some((cluster, member_id));
             }
-            Record::Ledger(r) => {
-                self.ledger.replay(r).map_err(|e| Inconsistent(e.to_string()))?;
+            MemberRecord::Ledger(r) => {
+                self.ledger.replay(r).map_err(|e| InconsistentJournal(e.to_string()))?;
             }
-            Record::Fence(vote) => {
-                self.fences.insert(vote.target, vote);
+            MemberRecord::Fence(vote) => {
+                self.fence_votes.insert(vote.target, vote);
             }
-            Record::MaxPromise(t) => self.max_promise = self.max_promise.max(t),
-            Record::Seen { store, age, boot } => {
-                self.seen.insert(store, (age, boot));
+            MemberRecord::MaxPromise(t) => self.max_promise = self.max_promise.max(t),
+            MemberRecord::ObservedStore { store, age, incarnation } => {
+                self.observed_stores.insert(store, (age, incarnation));
             }
         }
         Ok(())

@@ -11,46 +11,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::data::Unfit;
-use crate::entry::{Entry, FenceTarget, FenceVote, Mode, Note, Op, Payload, Proof, SiteState};
+use crate::data::PromotionBlocker;
+use crate::entry::{
+    Entry, FailoverMode, FenceTarget, FenceVote, Note, Op, Payload, Proof, SiteState,
+};
 use crate::ids::{AttributeName, LogIndex, MemberId, MemberName, RaftTerm, SessionId, TicketId};
 use crate::limits;
 use crate::message::Readiness;
 use crate::promise::Promises;
 use crate::quorum;
-use crate::registry::{FreeBecause, Hold, Holding, Registry, SecondCopy, Ticket};
-use crate::remote_fencing::waits_for_device;
+use crate::registry::{FreeReason, Hold, OverlapRisk, Ownership, Registry, Ticket};
+use crate::remote_fencing::awaits_device_proof;
 use crate::rules;
-use crate::signature::{Signed, Statement};
-use crate::time::{VoterTime, earlier};
+use crate::signature::{SignedStatement, Statement};
+use crate::time::{VoterTime, earliest};
 use crate::timing::Timing;
 
-/// What the failover controller wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proposal {
-    /// Ask a voter for its vote.
-    Ask {
-        /// Whom.
+pub enum FailoverAction {
+    RequestFenceVote {
         voter: MemberId,
-        /// About what.
         target: FenceTarget,
-        /// With a device's proof of power-off.
-        device_proof: bool,
+        /// A fence device has confirmed the power-off, so the voter need not wait for its promise
+        /// to end.
+        has_device_proof: bool,
     },
-    /// Give this member's own vote: it completes a majority.
-    VoteHere {
-        /// On what.
+    /// Emitted only when the local vote completes a majority.
+    CastLocalVote {
         target: FenceTarget,
-        /// With a device's proof of power-off.
-        device_proof: bool,
+        has_device_proof: bool,
     },
-    /// Append a batch.
-    Decide(Vec<Op>),
+    AppendBatch(Vec<Op>),
 }
 
-/// Why a ticket is not granted to a site now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the messages document the variants
 pub enum NotEligible {
     #[error("there is no cluster yet")]
     NoCluster,
@@ -59,40 +53,40 @@ pub enum NotEligible {
     #[error("the ticket's policy does not name it")]
     NotInPolicy,
     #[error(transparent)]
-    SecondCopy(SecondCopy),
+    SecondCopy(OverlapRisk),
     #[error("it is declared {0}: {note}", note = .1.to_lowercase())]
-    Declared(SiteState, Note),
+    DeclaredUnavailable(SiteState, Note),
     #[error("it has no session")]
     NoSession,
-    #[error("it has not renewed its promises lately")]
-    Silent,
+    #[error("it has not renewed its lease recently")]
+    NotRenewing,
     #[error(
-        "attribute {name} is {}, required is {want:?}",
+        "attribute {name} is {}, but must be {want:?}",
         have.as_ref().map_or("not set".to_owned(), |have| format!("{have:?}"))
     )]
-    Attribute { name: AttributeName, have: Option<String>, want: String },
+    AttributeMismatch { name: AttributeName, have: Option<String>, want: String },
     #[error("it has not reported its readiness")]
     NoReport,
     /// The reason that the site itself gave.
     #[error("{0}")]
     NotReady(String),
     #[error(transparent)]
-    Data(Unfit),
+    CopyNotPromotable(PromotionBlocker),
 }
 
 #[derive(Clone, Debug, Default)]
-struct Suspicion {
+struct FenceVoteTally {
     votes: BTreeMap<MemberId, FenceVote>,
-    signed: BTreeMap<MemberId, Signed>,
-    asked: Option<VoterTime>,
+    signed_votes: BTreeMap<MemberId, SignedStatement>,
+    requested_at: Option<VoterTime>,
 }
 
-/// All that a grant depends on: the registry, the sites' reports, and who is alive.
+/// Identifies the state that grants depend on, so that unchanged state is not evaluated again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Looked {
-    applied: LogIndex,
-    reports: u64,
-    alive: Vec<SessionId>,
+struct GrantInputs {
+    applied_index: LogIndex,
+    readiness_revision: u64,
+    live_sessions: Vec<SessionId>,
 }
 
 /// The one-move windows. The leader times each on its own clock, from when it first saw the window.
@@ -100,105 +94,99 @@ struct Looked {
 /// their end: after a site is lost, every ticket has one for an hour, and the leader checks them
 /// hundreds of times a second.
 #[derive(Debug, Default)]
-struct Windows {
-    as_of: Option<LogIndex>,
-    begun: BTreeMap<TicketId, (LogIndex, VoterTime)>,
-    ends: BTreeSet<(VoterTime, TicketId)>,
+struct MoveWindows {
+    refreshed_at_index: Option<LogIndex>,
+    starts: BTreeMap<TicketId, (LogIndex, VoterTime)>,
+    expiries: BTreeSet<(VoterTime, TicketId)>,
 }
 
-impl Windows {
+impl MoveWindows {
     fn refresh(&mut self, now: VoterTime, registry: &Registry) {
-        if self.as_of.replace(registry.applied()) == Some(registry.applied()) {
+        if self.refreshed_at_index.replace(registry.last_applied()) == Some(registry.last_applied())
+        {
             return;
         }
-        let known = std::mem::take(&mut self.begun);
-        self.ends.clear();
-        for t in registry.watched() {
-            let Some(Hold::OneMove { since }) = t.hold else { continue };
-            let begun = known.get(&t.id).filter(|(index, _)| *index == since);
-            let begun = begun.map_or(now, |(_, begun)| *begun);
-            self.begun.insert(t.id, (since, begun));
-            self.ends.insert((begun + t.policy.one_move_per, t.id));
+        let known = std::mem::take(&mut self.starts);
+        self.expiries.clear();
+        for ticket in registry.watched_tickets() {
+            let Some(Hold::OneMoveWindow { move_index: since }) = ticket.hold else { continue };
+            let started_at = known.get(&ticket.id).filter(|(index, _)| *index == since);
+            let started_at = started_at.map_or(now, |(_, started_at)| *started_at);
+            self.starts.insert(ticket.id, (since, started_at));
+            self.expiries.insert((started_at + ticket.policy.min_move_interval, ticket.id));
         }
     }
 
-    fn over(&self, now: VoterTime) -> Vec<TicketId> {
-        self.ends.iter().take_while(|(end, _)| *end <= now).map(|(_, id)| *id).collect()
+    fn expired_tickets(&self, now: VoterTime) -> Vec<TicketId> {
+        self.expiries.iter().take_while(|(end, _)| *end <= now).map(|(_, id)| *id).collect()
     }
 
-    fn next(&self) -> Option<VoterTime> {
-        self.ends.first().map(|(end, _)| *end)
+    fn next_expiry(&self) -> Option<VoterTime> {
+        self.expiries.first().map(|(end, _)| *end)
     }
 }
 
-/// The failover controller; see the module.
 #[derive(Debug, Default)]
 pub struct FailoverController {
-    suspicions: BTreeMap<FenceTarget, Suspicion>,
+    tallies: BTreeMap<FenceTarget, FenceVoteTally>,
     /// Each proof is signed by the site whose device gave it.
-    device_proofs: BTreeMap<SessionId, Signed>,
+    device_proofs: BTreeMap<SessionId, SignedStatement>,
     readiness: BTreeMap<MemberName, Readiness>,
-    /// Grows with each report.
-    reports: u64,
-    undecided: Option<LogIndex>,
-    windows: Windows,
+    /// Incremented whenever a site's readiness changes.
+    readiness_revision: u64,
+    pending_batch: Option<LogIndex>,
+    move_windows: MoveWindows,
     /// The inputs of the last attempt that granted nothing. No grant is possible until they change.
-    in_vain: Option<Looked>,
-    lead: Option<(RaftTerm, VoterTime)>,
-    proposals: Vec<Proposal>,
+    last_unproductive_inputs: Option<GrantInputs>,
+    leadership: Option<(RaftTerm, VoterTime)>,
+    actions: Vec<FailoverAction>,
 }
 
-/// What the failover controller looks at.
-pub struct Scene<'a> {
-    /// This voter.
-    pub me: MemberId,
-    /// Its clock.
+pub struct FailoverContext<'a> {
+    pub local_id: MemberId,
     pub now: VoterTime,
-    /// The wall clock, for entries that are applied as a trial.
+    /// Timestamps the entry that `preview_registry` applies.
     pub wall_ms: u64,
     /// The newest configuration's voters (R8).
     pub voters: &'a BTreeSet<MemberId>,
-    /// Lease times.
     pub timing: &'a Timing,
-    /// The registry as applied.
     pub registry: &'a Registry,
-    /// This voter's promises.
     pub promises: &'a Promises,
-    /// Votes of this member that are durable.
-    pub own_durable: &'a BTreeSet<FenceTarget>,
+    /// The targets whose local fence vote has reached the journal.
+    pub durable_votes: &'a BTreeSet<FenceTarget>,
 }
 
 impl FailoverController {
-    /// Leadership began (with this Raft term) or ended.
-    pub fn lead(&mut self, now: VoterTime, raft_term: Option<RaftTerm>) {
-        self.suspicions.clear();
-        self.undecided = None;
-        self.windows = Windows::default();
-        self.in_vain = None;
-        self.lead = raft_term.map(|b| (b, now));
+    /// Discards the state of the previous leadership. `None` means that this member does not lead.
+    pub fn set_leadership(&mut self, now: VoterTime, raft_term: Option<RaftTerm>) {
+        self.tallies.clear();
+        self.pending_batch = None;
+        self.move_windows = MoveWindows::default();
+        self.last_unproductive_inputs = None;
+        self.leadership = raft_term.map(|b| (b, now));
     }
 
-    /// A site's report; kept by every member so that a new leader knows.
-    pub fn readiness(&mut self, site: MemberName, mut report: Readiness) {
+    /// Followers keep the reports too, so that a new leader can grant at once.
+    pub fn record_readiness(&mut self, site: MemberName, mut report: Readiness) {
         report.tickets.sort_by_key(|(id, _)| *id);
         if self.readiness.get(&site) == Some(&report) {
             return;
         }
-        self.reports += 1;
+        self.readiness_revision += 1;
         self.readiness.insert(site, report);
     }
 
-    /// The report of a site, if it is of its present session.
-    pub fn readiness_of(&self, site: &MemberName) -> Option<&Readiness> {
+    /// The site's latest report, which may belong to an earlier session.
+    pub fn site_readiness(&self, site: &MemberName) -> Option<&Readiness> {
         self.readiness.get(site)
     }
 
     /// A fence device has confirmed power-off of every node of the session.
-    fn device_proof(&mut self, session: SessionId, proof: Signed) {
+    fn record_device_proof(&mut self, session: SessionId, proof: SignedStatement) {
         if !self.device_proofs.contains_key(&session)
-            && let Some(s) = self.suspicions.get_mut(&FenceTarget::Session(session))
+            && let Some(tally) = self.tallies.get_mut(&FenceTarget::Session(session))
         {
-            s.asked = None; // voters that were asked without the proof are waiting for their timers
+            tally.requested_at = None; // voters that were asked without the proof are waiting for their timers
         }
         self.device_proofs.insert(session, proof);
         if self.device_proofs.len() > limits::MAX_PENDING_FENCES {
@@ -206,136 +194,159 @@ impl FailoverController {
         }
     }
 
-    /// A voter's answer to `Ask`.
-    pub fn reply(&mut self, from: MemberId, vote: FenceVote) {
+    pub fn record_vote(&mut self, from: MemberId, vote: FenceVote) {
         if vote.voter == from
-            && let Some(s) = self.suspicions.get_mut(&vote.target)
+            && let Some(tally) = self.tallies.get_mut(&vote.target)
         {
-            s.votes.insert(from, vote);
+            tally.votes.insert(from, vote);
         }
     }
 
     /// Keeps a verified vote or proof of power-off for the entry that will rest on it (R21).
-    pub fn keep(&mut self, signed: Signed, registry: &Registry) {
+    pub fn record_signed_evidence(&mut self, signed: SignedStatement, registry: &Registry) {
         match signed.statement {
             Statement::Vote(vote) => {
-                if let Some(s) = self.suspicions.get_mut(&vote.target) {
-                    s.signed.insert(signed.by, signed);
+                if let Some(tally) = self.tallies.get_mut(&vote.target) {
+                    tally.signed_votes.insert(signed.signer, signed);
                 }
             }
-            Statement::Down { session, .. } if registry.may_attest(signed.by) => {
-                self.device_proof(session, signed);
+            Statement::ConfirmDown { session, .. } if registry.may_attest(signed.signer) => {
+                self.record_device_proof(session, signed);
             }
             _ => {}
         }
     }
 
-    pub(crate) fn signed_vote(&self, vote: &FenceVote) -> Option<&Signed> {
-        self.suspicions.get(&vote.target)?.signed.get(&vote.voter)
+    pub(crate) fn signed_vote(&self, vote: &FenceVote) -> Option<&SignedStatement> {
+        self.tallies.get(&vote.target)?.signed_votes.get(&vote.voter)
     }
 
-    pub(crate) fn signed_proof(&self, target: FenceTarget) -> Option<&Signed> {
+    pub(crate) fn signed_proof(&self, target: FenceTarget) -> Option<&SignedStatement> {
         let FenceTarget::Session(session) = target else { return None };
         self.device_proofs.get(&session)
     }
 
-    /// A batch was appended at `index`: no other is tried until it is applied.
-    pub fn decided(&mut self, index: LogIndex) {
-        self.undecided = Some(index);
+    /// No further batch is built until the entry at `index` has been applied.
+    pub fn on_batch_appended(&mut self, index: LogIndex) {
+        self.pending_batch = Some(index);
     }
 
-    /// Next proposal.
-    pub fn poll(&mut self) -> Option<Proposal> {
-        if self.proposals.is_empty() { None } else { Some(self.proposals.remove(0)) }
+    pub fn poll_action(&mut self) -> Option<FailoverAction> {
+        if self.actions.is_empty() { None } else { Some(self.actions.remove(0)) }
     }
 
-    /// Sessions and tickets under suspicion, for status.
-    pub fn suspects(&self) -> impl Iterator<Item = FenceTarget> + '_ {
-        self.suspicions.keys().copied()
+    /// The sessions and tickets for which fence votes are being collected.
+    pub fn fence_targets(&self) -> impl Iterator<Item = FenceTarget> + '_ {
+        self.tallies.keys().copied()
     }
 
-    /// Checks sessions and tickets, and queues proposals. Does nothing unless this member leads.
-    pub fn tick(&mut self, scene: &Scene<'_>) {
-        if self.lead.is_none() {
+    /// Checks sessions and tickets, and queues actions. Does nothing unless this member leads.
+    pub fn tick(&mut self, context: &FailoverContext<'_>) {
+        if self.leadership.is_none() {
             return;
         }
-        if self.undecided.is_some_and(|i| scene.registry.applied() >= i) {
-            self.undecided = None;
+        if self.pending_batch.is_some_and(|i| context.registry.last_applied() >= i) {
+            self.pending_batch = None;
         }
-        self.suspect(scene);
-        let ready = self.gather(scene);
-        if self.undecided.is_some() {
+        self.update_fence_targets(context);
+        let ready = self.collect_votes(context);
+        if self.pending_batch.is_some() {
             return;
         }
-        let ops = self.decide(scene, ready);
+        let ops = self.build_batch(context, ready);
         if !ops.is_empty() {
-            self.proposals.push(Proposal::Decide(ops));
+            self.actions.push(FailoverAction::AppendBatch(ops));
         }
     }
 
-    /// Which sessions and tickets are to be fenced.
-    fn suspect(&mut self, scene: &Scene<'_>) {
+    /// Targets sessions that are about to expire or are proven off, and tickets under a forced
+    /// revoke.
+    fn update_fence_targets(&mut self, context: &FailoverContext<'_>) {
         self.device_proofs.retain(|session, signed| {
-            scene.registry.session(*session).is_some() && scene.registry.may_attest(signed.by)
+            context.registry.session(*session).is_some()
+                && context.registry.may_attest(signed.signer)
         });
         let mut targets = BTreeSet::new();
-        for (session, _) in scene.registry.open_sessions() {
+        for (session, _) in context.registry.open_sessions() {
             // Ask a little early. A voter keeps the request until its own timer has run out.
-            let left = scene.promises.free_at(FenceTarget::Session(session)).since(scene.now);
-            let silent = left <= scene.timing.promise / 4 && scene.registry.may_expire(session);
+            let remaining = context
+                .promises
+                .earliest_fence_time(FenceTarget::Session(session))
+                .since(context.now);
+            let silent =
+                remaining <= context.timing.promise / 4 && context.registry.may_expire(session);
             if silent || self.device_proofs.contains_key(&session) {
                 targets.insert(FenceTarget::Session(session));
             }
-            for (ticket, term) in scene.registry.forced_revokes(session) {
+            for (ticket, term) in context.registry.forced_revokes(session) {
                 targets.insert(FenceTarget::Ticket(ticket, term));
             }
         }
-        self.suspicions.retain(|t, _| targets.contains(t));
+        self.tallies.retain(|t, _| targets.contains(t));
         for t in targets {
-            self.suspicions.entry(t).or_default();
+            self.tallies.entry(t).or_default();
         }
     }
 
     /// Asks for votes; returns the targets whose votes are complete and durable.
-    fn gather(&mut self, scene: &Scene<'_>) -> Vec<(FenceTarget, Vec<FenceVote>)> {
+    fn collect_votes(
+        &mut self,
+        context: &FailoverContext<'_>,
+    ) -> Vec<(FenceTarget, Vec<FenceVote>)> {
         let mut ready = Vec::new();
-        let again = scene.timing.promise / 4;
-        for (target, s) in &mut self.suspicions {
-            let device_proof =
+        let retry_interval = context.timing.promise / 4;
+        for (target, s) in &mut self.tallies {
+            let has_device_proof =
                 matches!(target, FenceTarget::Session(s) if self.device_proofs.contains_key(s));
-            if let Some(own) = scene.promises.vote_on(*target)
-                && scene.own_durable.contains(target)
+            if let Some(local_vote) = context.promises.vote_on(*target)
+                && context.durable_votes.contains(target)
             {
-                s.votes.insert(scene.me, own);
+                s.votes.insert(context.local_id, local_vote);
             }
-            if rules::r8_enough_votes(scene.voters, s.votes.keys()) {
+            if rules::r8_has_enough_votes(context.voters, s.votes.keys()) {
                 ready.push((*target, s.votes.values().copied().collect()));
                 continue;
             }
-            if s.asked.is_none_or(|t| scene.now.since(t) >= again) {
-                s.asked = Some(scene.now);
-                let others =
-                    scene.voters.iter().filter(|v| **v != scene.me && !s.votes.contains_key(v));
-                let ask = |v: &MemberId| Proposal::Ask { voter: *v, target: *target, device_proof };
-                self.proposals.extend(others.map(ask));
+            if s.requested_at.is_none_or(|t| context.now.since(t) >= retry_interval) {
+                s.requested_at = Some(context.now);
+                let others = context
+                    .voters
+                    .iter()
+                    .filter(|v| **v != context.local_id && !s.votes.contains_key(v));
+                let request = |v: &MemberId| FailoverAction::RequestFenceVote {
+                    voter: *v,
+                    target: *target,
+                    has_device_proof,
+                };
+                self.actions.extend(others.map(request));
             }
-            let with_me = s.votes.keys().chain([&scene.me]);
-            if scene.promises.vote_on(*target).is_none()
-                && quorum::has_majority(scene.voters, with_me)
-                && scene.promises.may_fence(scene.now, *target, device_proof, scene.registry)
+            let with_local_vote = s.votes.keys().chain([&context.local_id]);
+            if context.promises.vote_on(*target).is_none()
+                && quorum::has_majority(context.voters, with_local_vote)
+                && context.promises.may_fence(
+                    context.now,
+                    *target,
+                    has_device_proof,
+                    context.registry,
+                )
             {
-                self.proposals.push(Proposal::VoteHere { target: *target, device_proof });
+                self.actions
+                    .push(FailoverAction::CastLocalVote { target: *target, has_device_proof });
             }
         }
         ready
     }
 
-    /// R10: all that can be decided now, as one batch.
-    fn decide(&mut self, scene: &Scene<'_>, ready: Vec<(FenceTarget, Vec<FenceVote>)>) -> Vec<Op> {
+    /// Combines expiries and the grants that they allow into one batch (R10).
+    fn build_batch(
+        &mut self,
+        context: &FailoverContext<'_>,
+        ready: Vec<(FenceTarget, Vec<FenceVote>)>,
+    ) -> Vec<Op> {
         // If no site's vote proves the power-off, the signed proof goes into the same entry.
         let unproven = ready.iter().filter(|(target, votes)| {
             self.signed_proof(*target).is_some()
-                && !votes.iter().any(|v| scene.registry.proves_power_off(v))
+                && !votes.iter().any(|v| context.registry.proves_power_off(v))
         });
         let unproven: Vec<FenceTarget> = unproven.map(|(target, _)| *target).collect();
         let mut ops: Vec<Op> = ready
@@ -345,137 +356,165 @@ impl FailoverController {
                 FenceTarget::Ticket(ticket, term) => Op::ExpireTicket { ticket, term, votes },
             })
             .collect();
-        let down = |session: &SessionId| Op::ConfirmDown {
+        let confirm_down = |session: &SessionId| Op::ConfirmDown {
             session: *session,
             proof: Proof::Fenced,
-            note: "a fence device saw all its machines without power".to_owned(),
+            note: "a fence device confirmed that all its machines are off".to_owned(),
         };
         let ended = self.device_proofs.keys().filter(|s| {
-            unproven.contains(&FenceTarget::Session(**s)) || waits_for_device(scene.registry, **s)
+            unproven.contains(&FenceTarget::Session(**s))
+                || awaits_device_proof(context.registry, **s)
         });
-        ops.extend(ended.map(down));
-        self.windows.refresh(scene.now, scene.registry);
-        ops.extend(self.windows.over(scene.now).into_iter().map(|ticket| Op::Resume { ticket }));
-        match try_out(scene, &ops) {
-            Some(after) => rules::r10_add_grants(&mut ops, || self.takeovers(scene, &after)),
-            None => ops = self.takeovers_if_news(scene),
+        ops.extend(ended.map(confirm_down));
+        self.move_windows.refresh(context.now, context.registry);
+        ops.extend(
+            self.move_windows
+                .expired_tickets(context.now)
+                .into_iter()
+                .map(|ticket| Op::Resume { ticket }),
+        );
+        match preview_registry(context, &ops) {
+            Some(after) => rules::r10_add_grants(&mut ops, || self.plan_takeovers(context, &after)),
+            None => ops = self.plan_takeovers_if_changed(context),
         }
         ops
     }
 
     /// Checks tickets without an eligible site again only after something has changed.
-    fn takeovers_if_news(&mut self, scene: &Scene<'_>) -> Vec<Op> {
-        let sessions = scene.registry.open_sessions().map(|(id, _)| id);
-        let looked = Some(Looked {
-            applied: scene.registry.applied(),
-            reports: self.reports,
-            alive: sessions.filter(|id| scene.promises.lives(scene.now, *id)).collect(),
+    fn plan_takeovers_if_changed(&mut self, context: &FailoverContext<'_>) -> Vec<Op> {
+        let sessions = context.registry.open_sessions().map(|(id, _)| id);
+        let inputs = Some(GrantInputs {
+            applied_index: context.registry.last_applied(),
+            readiness_revision: self.readiness_revision,
+            live_sessions: sessions
+                .filter(|id| context.promises.has_active_promise(context.now, *id))
+                .collect(),
         });
-        if self.in_vain == looked {
+        if self.last_unproductive_inputs == inputs {
             return Vec::new();
         }
-        let ops = self.takeovers(scene, scene.registry);
-        self.in_vain = looked.filter(|_| ops.is_empty());
+        let ops = self.plan_takeovers(context, context.registry);
+        self.last_unproductive_inputs = inputs.filter(|_| ops.is_empty());
         ops
     }
 
-    fn takeovers(&self, scene: &Scene<'_>, registry: &Registry) -> Vec<Op> {
+    fn plan_takeovers(&self, context: &FailoverContext<'_>, registry: &Registry) -> Vec<Op> {
         let sites = registry.site_names();
         let mut ops = Vec::new();
-        for t in registry.watched() {
-            let Holding::Free { wanted: true, because, successor } = &t.holding else { continue };
-            if t.proof_missing().is_some() {
+        for ticket in registry.watched_tickets() {
+            let Ownership::Free { needs_holder: true, reason: because, successor } =
+                &ticket.ownership
+            else {
+                continue;
+            };
+            if ticket.missing_proof().is_some() {
                 continue;
             }
             // An operator's choice overrides mode, preference and hold.
-            let named = successor.as_ref().and_then(|s| self.eligible(scene, registry, t, s).ok());
-            if let Some(session) = named {
-                ops.push(Op::Grant { ticket: t.id, to: session, automatic: false });
+            let successor_session = successor
+                .as_ref()
+                .and_then(|s| self.check_eligibility(context, registry, ticket, s).ok());
+            if let Some(session) = successor_session {
+                ops.push(Op::Grant { ticket: ticket.id, to: session, automatic: false });
                 continue;
             }
-            if t.policy.mode == Mode::Manual {
-                // Its site's agent was restarted. Nobody has revoked it,
-                // so it stays with that site.
-                if let (FreeBecause::Released { by }, None) = (because, successor)
-                    && let Ok(session) = self.eligible(scene, registry, t, by)
-                    && session.0 > t.last_term.index().0
+            if ticket.policy.mode == FailoverMode::Manual {
+                // The site released the ticket only because its agent restarted, so it gets the
+                // ticket back.
+                if let (FreeReason::Released { by }, None) = (because, successor)
+                    && let Ok(session) = self.check_eligibility(context, registry, ticket, by)
+                    && session.0 > ticket.last_term.index().0
                 {
-                    ops.push(Op::Grant { ticket: t.id, to: session, automatic: false });
+                    ops.push(Op::Grant { ticket: ticket.id, to: session, automatic: false });
                 }
                 continue;
             }
-            let home = match because {
-                FreeBecause::Lost { site, .. } | FreeBecause::Released { by: site } => Some(site),
-                FreeBecause::New => None,
+            let previous_site = match because {
+                FreeReason::Lost { site, .. } | FreeReason::Released { by: site } => Some(site),
+                FreeReason::NeverGranted => None,
             };
             // Returning to the previous site is not a move. Under an operator's hold, the ticket
             // can only return. In a one-move window, it goes elsewhere only if that site is not
             // eligible.
-            let mut candidates: Vec<&MemberName> = match t.hold {
-                Some(_) => home.into_iter().collect(),
+            let mut candidates: Vec<&MemberName> = match ticket.hold {
+                Some(_) => previous_site.into_iter().collect(),
                 None => Vec::new(),
             };
-            if !matches!(t.hold, Some(Hold::Operator(_))) {
-                candidates.extend(t.ranked_sites(&sites));
+            if !matches!(ticket.hold, Some(Hold::Operator(_))) {
+                candidates.extend(ticket.ranked_sites(&sites));
             }
             // The least loss comes before any preference.
-            let loss = |site| t.loss_at(site, &sites).ok().flatten().map(|loss| loss.amount.count);
+            let loss = |site| {
+                ticket
+                    .takeover_loss_at_site(site, &sites)
+                    .ok()
+                    .flatten()
+                    .map(|loss| loss.amount.count)
+            };
             candidates.sort_by_key(|site| loss(site).unwrap_or(u64::MAX));
-            let best = candidates
-                .into_iter()
-                .find_map(|s| self.eligible(scene, registry, t, s).ok().map(|id| (s, id)));
+            let best = candidates.into_iter().find_map(|s| {
+                self.check_eligibility(context, registry, ticket, s).ok().map(|id| (s, id))
+            });
             let Some((site, session)) = best else { continue };
-            if t.policy.mode == Mode::Auto {
-                ops.push(Op::Grant { ticket: t.id, to: session, automatic: true });
-            } else if t.proposed.as_ref().is_none_or(|(to, _)| to != site) {
-                let note = format!("mode {}", t.policy.mode);
-                ops.push(Op::Propose { ticket: t.id, to: site.clone(), note });
+            if ticket.policy.mode == FailoverMode::Auto {
+                ops.push(Op::Grant { ticket: ticket.id, to: session, automatic: true });
+            } else if ticket.proposed_grant.as_ref().is_none_or(|proposal| proposal.to != *site) {
+                let note = format!("mode {}", ticket.policy.mode);
+                ops.push(Op::ProposeTakeover { ticket: ticket.id, to: site.clone(), note });
             }
         }
         ops
     }
 
-    /// The session to which the ticket may be granted at `site`, or why it may not.
-    pub fn eligible(
+    /// Returns the session at `site` to which the ticket may be granted.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first obstacle among the ticket's policy and the site's declared state, session,
+    /// attributes, readiness and copy of the data.
+    pub fn check_eligibility(
         &self,
-        scene: &Scene<'_>,
+        context: &FailoverContext<'_>,
         registry: &Registry,
         ticket: &Ticket,
         site: &MemberName,
     ) -> Result<SessionId, NotEligible> {
-        if !ticket.policy.prefer.is_empty() && !ticket.policy.prefer.contains(site) {
+        if !ticket.policy.preferred_sites.is_empty()
+            && !ticket.policy.preferred_sites.contains(site)
+        {
             return Err(NotEligible::NotInPolicy);
         }
-        if let Some(why) = registry.second_copy(ticket, site) {
-            return Err(NotEligible::SecondCopy(why));
+        if let Some(reason) = registry.overlap_risk(ticket, site) {
+            return Err(NotEligible::SecondCopy(reason));
         }
         if let Some(s) = registry.site(site)
             && s.state != SiteState::Normal
         {
-            return Err(NotEligible::Declared(s.state, s.note.clone()));
+            return Err(NotEligible::DeclaredUnavailable(s.state, s.note.clone()));
         }
-        let session = registry.session_of(site).ok_or(NotEligible::NoSession)?;
-        if !scene.promises.lives(scene.now, session) {
-            return Err(NotEligible::Silent);
+        let session = registry.newest_open_session(site).ok_or(NotEligible::NoSession)?;
+        if !context.promises.has_active_promise(context.now, session) {
+            return Err(NotEligible::NotRenewing);
         }
-        for (name, want) in &ticket.policy.require {
+        for (name, want) in &ticket.policy.required_attributes {
             let at_ticket = ticket.attributes.get(&(site.clone(), name.clone()));
             let at_site = registry.site(site).and_then(|s| s.attributes.get(name));
             let have = at_ticket.or(at_site);
             if have != Some(want) {
                 let (name, have, want) = (name.clone(), have.cloned(), want.clone());
-                return Err(NotEligible::Attribute { name, have, want });
+                return Err(NotEligible::AttributeMismatch { name, have, want });
             }
         }
-        self.ready(ticket, site, session)?;
+        self.check_readiness(ticket, site, session)?;
         if ticket.data.is_some() {
-            ticket.check_copy(site, session, &registry.site_names()).map_err(NotEligible::Data)?;
+            ticket
+                .check_copy_eligible(site, session, &registry.site_names())
+                .map_err(NotEligible::CopyNotPromotable)?;
         }
         Ok(session)
     }
 
-    /// Checks the gates that the site has reported.
-    fn ready(
+    fn check_readiness(
         &self,
         ticket: &Ticket,
         site: &MemberName,
@@ -483,56 +522,56 @@ impl FailoverController {
     ) -> Result<(), NotEligible> {
         let report = self.readiness.get(site).filter(|r| r.session == session);
         let report = report.ok_or(NotEligible::NoReport)?;
-        if let Some(why) = &report.not_ready {
-            return Err(NotEligible::NotReady(why.clone()));
+        if let Some(reason) = &report.not_ready_reason {
+            return Err(NotEligible::NotReady(reason.clone()));
         }
-        let own = report.tickets.binary_search_by_key(&ticket.id, |(id, _)| *id);
-        let own = own.ok().map(|at| &report.tickets[at].1);
-        if let Some(why) = own.and_then(|r| r.blocked.as_ref()) {
-            return Err(NotEligible::NotReady(why.clone()));
+        let ticket_report = report.tickets.binary_search_by_key(&ticket.id, |(id, _)| *id);
+        let ticket_report = ticket_report.ok().map(|index| &report.tickets[index].1);
+        if let Some(reason) = ticket_report.and_then(|r| r.blocked_reason.as_ref()) {
+            return Err(NotEligible::NotReady(reason.clone()));
         }
         Ok(())
     }
 
-    /// When `tick` should look again.
-    pub fn deadline(&self, scene: &Scene<'_>) -> Option<VoterTime> {
-        self.lead?;
-        let again = scene.timing.promise / 4;
+    /// Returns `None` unless this member leads and has a timer running.
+    pub fn next_tick_at(&self, context: &FailoverContext<'_>) -> Option<VoterTime> {
+        self.leadership?;
+        let retry_interval = context.timing.promise / 4;
         let mut next: Option<VoterTime> = None;
-        for (session, _) in scene.registry.open_sessions() {
-            let free = scene.promises.free_at(FenceTarget::Session(session));
-            let early = free.minus(again);
-            if early > scene.now {
-                next = earlier(next, Some(early));
-            } else if scene.registry.may_expire(session) {
-                next = earlier(next, Some(free));
+        for (session, _) in context.registry.open_sessions() {
+            let free = context.promises.earliest_fence_time(FenceTarget::Session(session));
+            let early = free.minus(retry_interval);
+            if early > context.now {
+                next = earliest(next, Some(early));
+            } else if context.registry.may_expire(session) {
+                next = earliest(next, Some(free));
             }
         }
-        for (target, s) in &self.suspicions {
-            next = earlier(next, s.asked.map(|t| t + again));
-            let free = scene.promises.free_at(*target);
-            if free > scene.now {
-                next = earlier(next, Some(free));
+        for (target, tally) in &self.tallies {
+            next = earliest(next, tally.requested_at.map(|t| t + retry_interval));
+            let free = context.promises.earliest_fence_time(*target);
+            if free > context.now {
+                next = earliest(next, Some(free));
             }
         }
-        next = earlier(next, self.windows.next());
+        next = earliest(next, self.move_windows.next_expiry());
         // Never return a deadline in the past, because nothing might clear it. Check again soon.
-        next.map(|t| t.max(scene.now + Duration::from_millis(1)))
+        next.map(|t| t.max(context.now + Duration::from_millis(1)))
     }
 }
 
 /// The registry as it would be after `ops`; `None` when there are none.
-fn try_out(scene: &Scene<'_>, ops: &[Op]) -> Option<Registry> {
+fn preview_registry(context: &FailoverContext<'_>, ops: &[Op]) -> Option<Registry> {
     if ops.is_empty() {
         return None;
     }
     let entry = Entry {
-        index: scene.registry.applied().next(),
+        index: context.registry.last_applied().next(),
         raft_term: RaftTerm(0),
-        wall_ms: scene.wall_ms,
+        wall_ms: context.wall_ms,
         payload: Payload::Batch(ops.to_vec()),
     };
-    Some(scene.registry.after(&entry))
+    Some(context.registry.preview_entry(&entry))
 }
 
 #[cfg(test)]

@@ -1,24 +1,23 @@
-//! What is wrong with a cluster. Status, doctor, screens,
-//! metrics and alerts all show this one list.
+//! Problems found in a cluster. Status, doctor, screens, metrics and alerts all show the same list.
 
 use serde::{Deserialize, Serialize};
 use tierce_remedy::Remedy;
 
 crate::keywords! {
-    /// How bad a finding is. The worst sorts first.
+    /// Sorts worst first.
     pub enum Severity {
         /// Clients get no answer from a service, or it may run at two sites.
         Critical = "critical",
         /// This member cannot know whether clients get an answer.
         Unknown = "unknown",
-        /// Clients get an answer, but something is missing.
+        /// The service is available, but the cluster has a fault.
         Degraded = "degraded",
     }
 }
 
 crate::keywords! {
-    /// The kind of a finding. Among findings of one severity, the more urgent kind sorts first.
-    /// The ledger stores its position, so a new kind changes the format.
+    /// Among findings of one severity, the more urgent cause sorts first. The ledger stores the
+    /// variant's index, so adding one changes the format.
     pub enum Cause {
         /// A resource does not stop.
         StopFailed = "stop-failed",
@@ -30,7 +29,6 @@ crate::keywords! {
         NoProof = "no-proof",
         /// The ticket has lost its holder.
         NoHolder = "no-holder",
-        /// The service did not start.
         StartFailed = "start-failed",
         /// The holder does not run the service, or a part of it.
         NotRunning = "not-running",
@@ -38,7 +36,6 @@ crate::keywords! {
         Unreachable = "unreachable",
         /// The service's name may still point to another site.
         NameNotWritten = "name-not-written",
-        /// The service is starting.
         Starting = "starting",
         /// The holder is stopping the service to give the ticket up.
         Moving = "moving",
@@ -63,19 +60,17 @@ crate::keywords! {
     }
 }
 
-/// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Finding {
-    /// How bad it is.
     pub severity: Severity,
-    /// Its kind.
     pub cause: Cause,
-    /// The ticket, if it concerns only one.
+    /// `None` unless the finding concerns exactly one ticket.
     pub ticket: Option<String>,
-    /// What is wrong, in one sentence.
+    /// One sentence that describes the problem.
     pub text: String,
-    /// What to do. If a command helps, the text ends with it.
-    pub next: Remedy,
+    /// Advice for the operator, ending with a command if one helps.
+    #[serde(rename = "next")]
+    pub remedy: Remedy,
 }
 
 impl Finding {
@@ -84,24 +79,24 @@ impl Finding {
         severity: Severity,
         cause: Cause,
         text: impl Into<String>,
-        next: impl Into<Remedy>,
+        remedy: impl Into<Remedy>,
     ) -> Self {
-        Self { severity, cause, ticket: None, text: text.into(), next: next.into() }
+        Self { severity, cause, ticket: None, text: text.into(), remedy: remedy.into() }
     }
 
     /// Returns a fault of a site that leaves the cluster degraded.
-    pub fn site(text: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self::new(Severity::Degraded, Cause::Site, text, next)
+    pub fn site_fault(text: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
+        Self::new(Severity::Degraded, Cause::Site, text, remedy)
     }
 
-    /// Returns the reason why a service does not run at the site that holds its ticket.
-    pub fn not_running(text: impl Into<String>, next: impl Into<Remedy>) -> Self {
-        Self::new(Severity::Critical, Cause::NotRunning, text, next)
+    /// Returns a critical finding for a service that does not run at its holder.
+    pub fn not_running(text: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
+        Self::new(Severity::Critical, Cause::NotRunning, text, remedy)
     }
 }
 
 impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}; next: {}", self.text, self.next)
+        write!(f, "{}; next: {}", self.text, self.remedy)
     }
 }

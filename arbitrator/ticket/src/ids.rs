@@ -12,19 +12,18 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::limits;
 
-/// Why a name was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{kind} name {name:?} is refused: {why}; allowed: 1 to {max} of {allowed}")]
+#[error("{kind} name {name:?} is refused: {reason}; allowed: 1 to {max} of {allowed}")]
 pub struct NameError {
     /// "member", "copy", "ticket" or "attribute".
     pub kind: &'static str,
     /// The name as given, cut to a printable length.
     pub name: String,
-    /// The first rule that it breaks.
-    pub why: &'static str,
+    /// The first rule that the name breaks.
+    pub reason: &'static str,
     /// Longest allowed length in bytes.
     pub max: usize,
-    /// The allowed characters in words.
+    /// A description of the allowed characters.
     pub allowed: &'static str,
 }
 
@@ -36,7 +35,6 @@ macro_rules! name_type {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// The name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -46,19 +44,19 @@ macro_rules! name_type {
             type Err = NameError;
             fn from_str(s: &str) -> Result<Self, NameError> {
                 let check: fn(&str) -> Option<&'static str> = $check;
-                let why = if s.is_empty() {
+                let reason = if s.is_empty() {
                     Some("it is empty")
                 } else if s.len() > $max {
                     Some("it is too long")
                 } else {
                     check(s)
                 };
-                match why {
+                match reason {
                     None => Ok(Self(Arc::from(s))),
-                    Some(why) => Err(NameError {
+                    Some(reason) => Err(NameError {
                         kind: $kind,
                         name: s.chars().take(80).collect(),
-                        why,
+                        reason,
                         max: $max,
                         allowed: $allowed,
                     }),
@@ -104,7 +102,7 @@ name_type!(
     /// that it can stand in certificates and records.
     MemberName,
     "member",
-    limits::MEMBER_NAME_BYTES,
+    limits::MAX_MEMBER_NAME_BYTES,
     "a-z, 0-9 and - (not first or last)",
     |s| {
         if !s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-') {
@@ -121,7 +119,7 @@ name_type!(
     /// The name of a copy of a ticket's data. It is `SITE`, or `SITE.NODE` at a site of many nodes.
     CopyName,
     "copy",
-    limits::COPY_NAME_BYTES,
+    limits::MAX_COPY_NAME_BYTES,
     "A-Z, a-z, 0-9 and - _ . (SITE or SITE.NODE)",
     |s| {
         let (site, node) = s.split_once('.').unwrap_or((s, "none"));
@@ -137,17 +135,15 @@ name_type!(
 );
 
 impl CopyName {
-    /// The name of its site.
     pub fn site(&self) -> &str {
         self.0.split_once('.').map_or(&self.0, |(site, _)| site)
     }
 
-    /// The name of its node. `None`: the site is one machine.
+    /// Returns `None` if the site is a single machine.
     pub fn node(&self) -> Option<&str> {
         self.0.split_once('.').map(|(_, node)| node)
     }
 
-    /// Whether the copy is at this site.
     pub fn is_at(&self, site: &MemberName) -> bool {
         self.site() == site.as_str()
     }
@@ -163,7 +159,7 @@ name_type!(
     /// A ticket's name, unique within its tenant. booth's names are all valid here.
     TicketName,
     "ticket",
-    limits::TICKET_NAME_BYTES,
+    limits::MAX_TICKET_NAME_BYTES,
     "A-Z, a-z, 0-9 and - _ . / (a letter or digit first)",
     |s| {
         if !s.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'/')) {
@@ -180,7 +176,7 @@ name_type!(
     /// The name of an attribute of a ticket or of a site.
     AttributeName,
     "attribute",
-    limits::ATTRIBUTE_NAME_BYTES,
+    limits::MAX_ATTRIBUTE_NAME_BYTES,
     "A-Z, a-z, 0-9 and - _ .",
     |s| {
         if s.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.')) {
@@ -195,7 +191,7 @@ macro_rules! number_type {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         number_type!($(#[$doc])* $name($inner) up to <$inner>::MAX);
     };
-    ($(#[$doc:meta])* $name:ident($inner:ty) up to $most:expr) => {
+    ($(#[$doc:meta])* $name:ident($inner:ty) up to $max:expr) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub struct $name(pub $inner);
@@ -204,9 +200,9 @@ macro_rules! number_type {
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
                 let number = <$inner>::deserialize(d)?;
-                let most: $inner = $most;
-                if number > most {
-                    return Err(D::Error::custom("a number beyond its bound"));
+                let max: $inner = $max;
+                if number > max {
+                    return Err(D::Error::custom("number is out of range"));
                 }
                 Ok(Self(number))
             }
@@ -227,38 +223,37 @@ macro_rules! number_type {
 }
 
 number_type!(
-    /// A voter as the ledger knows it: one store of one member. A member that lost its store comes
-    /// back under a new number (R5a), so a number never stands for two stores. 0 is nobody.
-    MemberId(u32) up to limits::LAST_NUMBER
+    /// Identifies one store of one member. A member that lost its store returns under a new id
+    /// (R5a), so an id never stands for two stores. 0 is never assigned.
+    MemberId(u32) up to limits::MAX_ID
 );
 number_type!(
     /// A position in the ledger, from 1. 0 is "before the first entry".
-    LogIndex(u64) up to limits::LAST_INDEX
+    LogIndex(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
     /// An election number of the ledger (what Raft calls term; *term* is the fencing token here).
-    RaftTerm(u64) up to limits::LAST_INDEX
+    RaftTerm(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
     /// One incarnation of a site's agent as holder: the index of the entry that opened it.
-    SessionId(u64) up to limits::LAST_INDEX
+    SessionId(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
     /// A ticket's short number. The ledger assigns it when the ticket is created and never reuses
     /// it.
-    TicketId(u32) up to limits::LAST_NUMBER
+    TicketId(u32) up to limits::MAX_ID
 );
 number_type!(
-    /// Which configuration: the index of the entry that brought it.
-    ConfigIndex(u64) up to limits::LAST_INDEX
+    /// Identifies a configuration by the index of the entry that introduced it.
+    ConfigIndex(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
-    /// How often the cluster was founded again from older data (disaster recovery). It prefixes
-    /// terms.
+    /// The upper part of a term. A disaster recovery or a forced grant raises it.
     Generation(u16)
 );
 number_type!(
-    /// One command of a client, unique at the member that took it in.
+    /// Identifies a client's command. Unique only at the member that accepted the command.
     RequestId(u64)
 );
 number_type!(
@@ -271,12 +266,11 @@ number_type!(
 );
 
 impl LogIndex {
-    /// The index after this one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
-    /// The index before this one; 0 stays 0.
+    /// Saturates at 0.
     #[must_use]
     pub fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -289,7 +283,6 @@ impl LogIndex {
 pub struct Term(pub u64);
 
 impl Term {
-    /// Bits of the index part.
     pub const INDEX_BITS: u32 = 48;
 
     /// The term of a grant at `index`.
@@ -301,11 +294,9 @@ impl Term {
         assert!(index.0 < 1 << Self::INDEX_BITS, "ledger index beyond 48 bits");
         Self(u64::from(generation.0) << Self::INDEX_BITS | index.0)
     }
-    /// The ledger index of the grant.
     pub fn index(self) -> LogIndex {
         LogIndex(self.0 & ((1 << Self::INDEX_BITS) - 1))
     }
-    /// The generation of the cluster that granted.
     pub fn generation(self) -> Generation {
         Generation((self.0 >> Self::INDEX_BITS) as u16)
     }
@@ -323,7 +314,7 @@ impl fmt::Debug for Term {
     }
 }
 
-/// Random identity of a store, made with it.
+/// Chosen at random when the store is created.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreId(pub [u8; 16]);
 
@@ -331,7 +322,7 @@ pub struct StoreId(pub [u8; 16]);
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// Random number of one start of an agent; tells its session from any earlier one.
+/// Chosen at random at each start of an agent, to distinguish its session from earlier ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub [u8; 16]);
 
@@ -359,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_term_orders_by_generation_before_index() {
+    fn term_orders_by_generation_before_index() {
         let old = Term::new(Generation(1), LogIndex(900));
         let new = Term::new(Generation(2), LogIndex(3));
         assert!(new > old);
@@ -367,17 +358,17 @@ mod tests {
     }
 
     #[test]
-    fn numbers_from_outside_leave_room_to_count_on() {
+    fn deserialize_rejects_ids_near_overflow() {
         let read = |n: u64| postcard::from_bytes::<LogIndex>(&postcard::to_stdvec(&n).unwrap());
-        assert_eq!(read(limits::LAST_INDEX), Ok(LogIndex(limits::LAST_INDEX)));
-        let _ = Term::new(Generation(1), LogIndex(limits::LAST_INDEX).next());
-        assert!(read(limits::LAST_INDEX + 1).is_err() && read(u64::MAX).is_err());
+        assert_eq!(read(limits::MAX_LOG_INDEX), Ok(LogIndex(limits::MAX_LOG_INDEX)));
+        let _ = Term::new(Generation(1), LogIndex(limits::MAX_LOG_INDEX).next());
+        assert!(read(limits::MAX_LOG_INDEX + 1).is_err() && read(u64::MAX).is_err());
         let member = postcard::to_stdvec(&u32::MAX).unwrap();
         assert!(postcard::from_bytes::<MemberId>(&member).is_err());
     }
 
     #[test]
-    fn names_are_checked_where_they_enter() {
+    fn parse_rejects_invalid_names() {
         assert!("paris".parse::<MemberName>().is_ok());
         for bad in ["", "-a", "a-", "A", "a b", "a.b", &"x".repeat(33)] {
             assert!(bad.parse::<MemberName>().is_err(), "{bad:?} was accepted");

@@ -1,12 +1,10 @@
-//! Enums whose values people and programs know by one word each.
+//! Enums whose variants are parsed, displayed and serialized as one keyword each.
 
 /// A word that names no value of a [`keywords!`](crate::keywords) enum.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{word:?} is none of {}", allowed.join(", "))]
 pub struct UnknownKeyword {
-    /// The word as given.
     pub word: String,
-    /// All words of the enum.
     pub allowed: &'static [&'static str],
 }
 
@@ -24,12 +22,12 @@ macro_rules! keywords {
         pub enum $name { $($(#[$inner])* #[serde(rename = $word)] $value,)+ }
 
         impl $name {
-            /// The words of all values.
+            /// The keywords, in declaration order.
             pub const WORDS: &[&str] = &[$($word),+];
-            /// All values.
+            /// The variants, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$value),+];
 
-            /// Its word in JSON, in metrics and on the command line.
+            /// The keyword used in JSON, in metrics and on the command line.
             pub fn word(self) -> &'static str {
                 match self { $(Self::$value => $word,)+ }
             }

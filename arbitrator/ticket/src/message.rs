@@ -1,7 +1,7 @@
 //! The messages between members. The wire crate handles their encoding.
 //!
 //! The sender's name comes from its certificate, never from the message. The receiver checks `from`
-//! against that name. It refuses a message from another cluster, or with another member's number,
+//! against that name. It refuses a message from another cluster, or with another member's ID,
 //! before it changes any state.
 
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Outcome};
-use crate::configuration::{Founding, Role};
-use crate::durable::Age;
+use crate::configuration::{FoundingConfiguration, Role};
+use crate::durable::StoreAge;
 use crate::entry::FenceTarget;
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, MemberId, RenewalSeq, RequestId, SessionId, StoreId, Term,
@@ -18,194 +18,165 @@ use crate::ids::{
 };
 use crate::ledger::{LedgerMessage, Snapshot};
 use crate::limits;
-use crate::signature::{PublicKey, Signed};
+use crate::signature::{PublicKey, SignedStatement};
 use crate::time::VoterTime;
 
-/// One message, with its sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The sender's cluster; all zero before it has one.
+    /// All zero until the sender has joined a cluster.
     pub cluster: ClusterId,
-    /// The sender's number there; 0 before it has one.
+    /// Zero until the sender has been admitted.
     pub from: MemberId,
-    /// The age of the sender's store when it sends this (R5b). It includes the opening as well as
-    /// the records on disk, because the message may arrive late. All zero if not reported.
-    pub age: Age,
-    /// What it says.
+    /// The age of the sender's store at the time of sending (R5b). It includes the open count as
+    /// well as the number of records on disk, because the message may arrive late. All zero if not
+    /// reported.
+    pub age: StoreAge,
     pub message: Message,
 }
 
-/// How a message travels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// May be lost: renewals and their answers.
+    /// Unreliable delivery, used for renewals and their responses.
     Datagram,
-    /// In order, once, while the connection lives.
+    /// Ordered delivery without duplicates, for as long as the connection lasts.
     Stream,
 }
 
-/// All messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// First on every connection, and again when something in it has changed.
+    /// Sent first on every connection, and again whenever its content changes.
     Hello(Hello),
-    /// The founder brings the founding entry.
-    Founding(Founding),
-    /// The leader admits a member that was not in the cluster (R5a):
-    /// its number and a state to begin with.
+    /// Sent by the founder to distribute the first entry of a new cluster's ledger.
+    Founding(FoundingConfiguration),
+    /// Sent by the leader to a new member, with the member's ID and initial state (R5a).
     Admitted {
-        /// The receiver's number.
-        you: MemberId,
-        /// State to begin with.
+        assigned_id: MemberId,
         snapshot: Snapshot,
     },
-    /// Ledger traffic.
     Ledger(LedgerMessage),
-    /// A session renews its promises.
-    Renew(Renew),
-    /// A voter answers.
-    Answer(Answer),
+    Renew(RenewRequest),
+    RenewResponse(RenewResponse),
     /// The leader asks for a fence vote (R2).
     FenceRequest {
-        /// What to fence.
         target: FenceTarget,
     },
-    /// A voter cannot vote yet. Its vote follows as [`Message::Signed`].
+    /// The voter's timers do not allow a fence vote yet. The vote follows as `Message::Signed`.
     FencePending {
-        /// The target of the request.
         target: FenceTarget,
-        /// The time left on the voter's timers.
         #[serde(deserialize_with = "crate::bounded::duration")]
-        wait: Duration,
+        remaining: Duration,
     },
-    /// A command on its way to the leader.
+    /// A command that a member forwards to the leader.
     Command {
-        /// Number at the member that took it in.
+        /// Assigned by the member at which the command was submitted.
         request: RequestId,
-        /// The command.
         command: Command,
     },
-    /// What became of it.
-    CommandDone {
-        /// The same number.
+    CommandResult {
+        /// Echoed from `Message::Command`.
         request: RequestId,
-        /// The outcome.
         outcome: Outcome,
     },
-    /// A site's readiness to hold tickets; replaces the one before.
+    /// Replaces the sender's previous readiness report.
     Readiness(Readiness),
-    /// An admitted member's public key, until the ledger has it (R21).
+    /// An admitted member sends its public key until the ledger has recorded it (R21).
     Key(PublicKey),
     /// A fence vote, or a proof of power-off, which also asks for a vote.
-    Signed(Signed),
+    Signed(SignedStatement),
 }
 
-/// Who speaks, with which store and which file.
+/// The handshake, which identifies the sender's role, store and configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Site or arbitrator.
     pub role: Role,
-    /// Identity of the sender's store.
     pub store: StoreId,
-    /// The public key of that store. The founder copies it into the founding entry (R21).
+    /// The public key of the sender's store. The founder copies it into the founding entry (R21).
     pub key: PublicKey,
-    /// How often that store was opened: a store that comes back with less is an older copy (R5b).
-    pub opened: u64,
-    /// Which start of the process.
-    pub boot: Incarnation,
-    /// Digest of the part of the sender's file that must be equal; zero for arbitrators.
-    pub digest: [u8; 16],
-    /// Newest configuration that it knows to be final.
+    /// A store that reappears with a lower count has been rolled back (R5b).
+    pub store_open_count: u64,
+    pub incarnation: Incarnation,
+    /// Covers the settings that must be equal at all sites. Zero for arbitrators.
+    pub config_digest: [u8; 16],
+    /// The newest configuration that the sender knows to be committed.
     pub config_index: ConfigIndex,
     /// The sender's wall clock in milliseconds since 1970, to warn operators of skew.
     pub wall_ms: u64,
-    /// Set if this hello answers the receiver's hello. It names the start of the receiver that sent
-    /// that hello, because an answer from before a restart says nothing about the current start.
-    pub reply: Option<(Incarnation, HelloReply)>,
+    /// Set if this message responds to the receiver's `Hello`. It names the incarnation that sent
+    /// that `Hello`, because a response from before a restart says nothing about the current
+    /// incarnation.
+    pub reply: Option<(Incarnation, StoreVerdict)>,
 }
 
-/// What a member says to another's hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HelloReply {
-    /// The cluster knows its store, and this member has seen no newer copy.
+pub enum StoreVerdict {
+    /// The store belongs to the cluster, and the responder has seen no newer copy of it.
     Known,
-    /// This member has seen a greater age, so the store is an older copy or a second one (R5c).
-    Older {
-        /// How far.
-        seen: Age,
-    },
-    /// Its store is none of the cluster's: it must be admitted (R5a).
-    Stranger,
+    /// The responder has seen a greater age, so the store was rolled back or cloned (R5c).
+    Outdated { newest_age: StoreAge },
+    /// The store does not belong to the cluster, so its member must be admitted first (R5a).
+    Unknown,
 }
 
-/// A renewal: one for all tickets of the session.
+/// One renewal covers all tickets of the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Renew {
-    /// Which session.
+pub struct RenewRequest {
     pub session: SessionId,
-    /// Number of this renewal.
     pub seq: RenewalSeq,
 }
 
-/// The answer to a renewal (R1).
+/// A voter's promise or refusal (R1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    /// Which session.
+pub struct RenewResponse {
     pub session: SessionId,
-    /// Which renewal.
+    /// Echoed from the request, so that the holder can count the lease from the time of sending
+    /// (R12).
     pub seq: RenewalSeq,
-    /// The voter's clock when it answered, for the clock audit.
-    pub clock: VoterTime,
-    /// Promise or refusal.
-    pub verdict: Verdict,
+    /// Input to the holder's clock audit.
+    pub voter_time: VoterTime,
+    pub verdict: RenewVerdict,
 }
 
-/// What a voter says to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    /// R1: promised for `promise` from receipt.
+pub enum RenewVerdict {
+    /// The voter will not fence the session for `promise`, counted from receipt of the renewal
+    /// (R1).
     Promised {
-        /// T.
+        /// T in docs/protocol.md.
         #[serde(deserialize_with = "crate::bounded::duration")]
         promise: Duration,
         /// Newest configuration in the voter's log.
         config_index: ConfigIndex,
-        /// Tickets of this session that this answer does not extend.
-        #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_REVOKING }>")]
+        /// The session's tickets that the promise does not cover, because of a forced revoke.
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_FORCED_REVOKES }>")]
         revoking: Vec<(TicketId, Term)>,
     },
-    /// No promise.
-    Refused(Refused),
+    Refused(RenewRefusal),
 }
 
-/// Why a voter makes no promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refused {
-    /// It has not seen the session opened; it may be behind.
+pub enum RenewRefusal {
+    /// The voter has not applied the opening of the session. Its log may be behind.
     UnknownSession,
-    /// It has fenced the session (R3).
+    /// The voter has voted to fence the session (R3).
     Fenced,
-    /// The session has ended.
-    Ended,
-    /// It may not promise yet: its store is not confirmed, or a durable write is due first.
+    SessionEnded,
+    /// The voter's store is not confirmed yet, or a durable write must complete first.
     NotReady,
 }
 
-/// Whether a site could run tickets now.
+/// A site's report on its ability to take tickets over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
-    /// The session that would hold.
+    /// The session that would receive the grants.
     pub session: SessionId,
-    /// Why the site as a whole is not ready, if so.
-    pub not_ready: Option<String>,
-    /// Tickets with a finding of their own; all others are ready.
+    /// Applies to all tickets of the site.
+    pub not_ready_reason: Option<String>,
+    /// Tickets that are not listed are ready.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_TICKETS }>")]
     pub tickets: Vec<(TicketId, TicketReadiness)>,
 }
 
-/// One ticket's readiness at a site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketReadiness {
-    /// A gate's refusal, in words.
-    pub blocked: Option<String>,
+    pub blocked_reason: Option<String>,
 }

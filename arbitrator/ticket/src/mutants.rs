@@ -5,45 +5,42 @@
 //! Without the feature `mutants`, [`is_active`] is false at compile time, so no installed program
 //! contains a mutant. The switch is global, because each mutant is tested in its own process.
 
-/// Whether this build has mutants.
 pub const ENABLED: bool = cfg!(feature = "mutants");
 
 /// Defines a crate's mutants: the type `Bug`, and the functions `activate` and `is_active`.
 #[macro_export]
 macro_rules! bugs {
     ($($(#[doc = $doc:literal])+ $name:ident = $word:literal breaks $rule:literal;)+) => {
-        /// The bug of one mutant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Bug { $($(#[doc = $doc])+ $name,)+ }
 
         impl Bug {
-            /// All of them, in the order of the rules.
+            /// Ordered by rule.
             pub const ALL: &[Bug] = &[$(Bug::$name,)+];
 
-            /// Its name on the command line.
-            pub fn word(self) -> &'static str {
+            /// Selects the mutant on the command line.
+            pub fn name(self) -> &'static str {
                 match self { $(Bug::$name => $word,)+ }
             }
-            /// The rule or inequality that it breaks.
+            /// The rule or inequality that the mutant breaks, such as `R3`.
             pub fn rule(self) -> &'static str {
                 match self { $(Bug::$name => $rule,)+ }
             }
-            /// What it does.
-            pub fn words(self) -> &'static str {
+            /// The variant's doc comment, for the table in docs/safety.md.
+            pub fn description(self) -> &'static str {
                 match self { $(Bug::$name => concat!($($doc),+).trim_ascii(),)+ }
             }
         }
 
-        /// The number of the active bug plus one, or zero.
+        /// The discriminant of the active bug plus one, or zero if no bug is active.
         static ACTIVE: ::std::sync::atomic::AtomicU8 = ::std::sync::atomic::AtomicU8::new(0);
 
-        /// Switches this bug on, and the previous one off. It needs the feature `mutants`.
+        /// Replaces the active bug. Has no effect without the feature `mutants`.
         pub fn activate(bug: Option<Bug>) {
             ACTIVE.store(bug.map_or(0, |bug| bug as u8 + 1), ::std::sync::atomic::Ordering::SeqCst);
         }
 
-        /// Whether this bug is switched on.
         #[inline]
         #[must_use]
         pub fn is_active(bug: Bug) -> bool {
@@ -56,45 +53,45 @@ macro_rules! bugs {
 bugs! {
     /// A voter answers a renewal and does not set its timer.
     PromiseNotKept = "promise-not-kept" breaks "R1";
-    /// A voter promises a T that is larger than any that is durable.
+    /// A voter promises a larger T than the one on its disk.
     PromisedBeforeDurable = "promised-before-durable" breaks "R1";
     /// A voter votes while its timer still runs.
     VotesEarly = "votes-early" breaks "R2";
-    /// A vote leaves before it is durable.
-    VoteHeardFirst = "vote-heard-first" breaks "R2";
+    /// A fence vote is sent before it is durable.
+    VoteSentBeforeDurable = "vote-heard-first" breaks "R2";
     /// A voter promises a session that it has voted to fence.
     PromiseAfterVote = "promise-after-vote" breaks "R3";
-    /// A vote is written down without the registry under which it was given.
+    /// A fence vote is persisted without the commit index at which it was cast.
     VoteWithoutRegistry = "vote-without-registry" breaks "R3";
     /// A restarted voter votes at once.
     NoQuarantine = "no-quarantine" breaks "R4";
-    /// An older copy of a store takes part.
+    /// A member participates although its store was rolled back.
     OlderStoreTakesPart = "older-store-takes-part" breaks "R5c";
-    /// A store that was admitted over a standing connection is not looked after until the next one.
-    AdmittedUnseen = "admitted-unseen" breaks "R5b";
-    /// A copy that was found out does not know it any more after its next start.
-    FoundOutForgotten = "found-out-forgotten" breaks "R5d";
-    /// What a member said before its store was lost counts against the store that came after it.
-    LateWordsCount = "late-words-count" breaks "R5b";
-    /// What comes over a connection before a hello did is acted on.
-    HeardWithoutHello = "heard-without-hello" breaks "R5b";
+    /// A store that was admitted over an open connection is not tracked until it reconnects.
+    AdmittedStoreUntracked = "admitted-unseen" breaks "R5b";
+    /// A detected rollback is not persisted, so the member forgets it on restart.
+    RollbackForgotten = "found-out-forgotten" breaks "R5d";
+    /// A delayed message from a lost store counts toward the age of its replacement.
+    StaleStoreAgeCounts = "late-words-count" breaks "R5b";
+    /// Messages that arrive before the sender's hello are processed.
+    AcceptedWithoutHello = "heard-without-hello" breaks "R5b";
     /// A failed write counts as done.
     WriteErrorIgnored = "write-error-ignored" breaks "R6";
-    /// A member votes for each who asks, in the same Raft term.
+    /// A member votes for several candidates in one Raft term.
     TwoVotesInARaftTerm = "two-votes-in-a-raft-term" breaks "R7";
     /// A candidate whose log lacks committed entries is voted for.
     ShortLogElected = "short-log-elected" breaks "R7";
-    /// An entry of an older Raft term becomes final by being counted.
+    /// An entry of an older Raft term is committed by counting replicas.
     OlderRaftTermCounted = "older-raft-term-counted" breaks "R7";
-    /// What the leader alone has is final.
+    /// The leader commits entries that no follower has.
     LeaderAloneCommits = "leader-alone-commits" breaks "R7";
-    /// Entries are taken although those before them differ.
+    /// A follower appends entries although the preceding entry does not match.
     GapAppended = "gap-appended" breaks "R7";
     /// A leader answers a read without asking whether it still leads.
     ReadAtOnce = "read-at-once" breaks "R7";
-    /// A leader that hears nobody goes on leading.
-    DeafLeaderStays = "deaf-leader-stays" breaks "R7";
-    /// Whoever hears no leader opens a Raft term without asking first.
+    /// A leader that has lost contact with the majority does not step down.
+    IsolatedLeaderStays = "deaf-leader-stays" breaks "R7";
+    /// A member starts an election without winning the pre-vote.
     NoPreVote = "no-pre-vote" breaks "R7";
     /// A majority of the founders is enough for the first leader.
     FoundedByAMajority = "founded-by-a-majority" breaks "R7";
@@ -104,50 +101,50 @@ bugs! {
     GrantedWhileHeld = "granted-while-held" breaks "R9";
     /// A session's expiry is decided first, the grants that follow from it afterwards.
     ExpiryAlone = "expiry-alone" breaks "R10";
-    /// Voters change again at once.
+    /// A change of voters does not wait for T after the previous change.
     VotersChangeAtOnce = "voters-change-at-once" breaks "R11";
     /// Voters change again before the last change is committed.
     TwoChangesOpen = "two-changes-open" breaks "R11";
-    /// A lease counts from when its answer came, not from when it was asked for.
+    /// A lease counts from receipt of the response, not from sending the renewal.
     CountedFromReceipt = "counted-from-receipt" breaks "R12";
     /// The lease of one voter is enough.
     OneAnswerIsEnough = "one-answer-is-enough" breaks "R12";
-    /// Leases are counted over the voters that the holder knows, whatever answers say.
+    /// The holder counts leases over its old voters although responses name a newer configuration.
     NewerVotersIgnored = "newer-voters-ignored" breaks "R12";
-    /// A configuration that was overtaken before it was final is waited for, for good.
+    /// The holder waits forever for a configuration that was overwritten before its commit.
     OvertakenAwaited = "overtaken-awaited" breaks "R12";
-    /// What was revoked by force is named no more once that is final, though its site may not know.
+    /// Responses stop listing a completed forced revoke, although its site may not know of it.
     RevokeForgotten = "revoke-forgotten" breaks "R3";
-    /// What is being revoked by force is started again while the site's own log does not show it.
+    /// A site restarts a ticket during a forced revoke that its own log does not show yet.
     StartedDuringRevoke = "started-during-revoke" breaks "R13";
-    /// A site runs what it is only named as the successor for.
-    RunsWhenNamed = "runs-when-named" breaks "R13";
-    /// A site runs on when its lease ends.
-    RunsOn = "runs-on" breaks "R14";
-    /// The guard is told of a later deadline.
+    /// The successor in a handover starts the services before it has the grant.
+    SuccessorRunsEarly = "runs-when-named" breaks "R13";
+    /// A site keeps its services running after its lease ends.
+    RunsPastLease = "runs-on" breaks "R14";
+    /// The guard receives a later deadline than the holder's.
     GuardToldLate = "guard-told-late" breaks "R14";
-    /// A node renews although it cannot stop things.
-    RenewsUnable = "renews-unable" breaks "R15";
+    /// A node renews although it cannot stop its services.
+    RenewsWhileUnableToStop = "renews-unable" breaks "R15";
     /// The time left at the coordinator counts in full on a node's own clock.
     DelegatedUnscaled = "delegated-unscaled" breaks "R16";
-    /// A ticket is released when it is told to stop, not when it has stopped.
+    /// A ticket is released before its services have stopped.
     ReleasedRunning = "released-running" breaks "R17";
-    /// A term whose release was asked for runs again when the handover is called off.
+    /// Cancelling a handover restarts the services although their release was already requested.
     ReleasedRunsAgain = "released-runs-again" breaks "R17";
-    /// The runner is told another term than the granted one.
-    OtherTermTold = "other-term-told" breaks "R18";
+    /// The runner receives a term that differs from the granted one.
+    RunsWithWrongTerm = "other-term-told" breaks "R18";
     /// A member that has moved to another node of its site goes on answering on the first one.
     AnswersTwice = "answers-twice" breaks "R19";
     /// One site renews the session of another.
     SpeaksForOthers = "speaks-for-others" breaks "R20";
-    /// A member that was removed is heard as one that nobody knows yet.
-    RemovedIsHeard = "removed-is-heard" breaks "R20";
-    /// Anybody with a certificate can lead under a number that is not in use yet.
-    UnknownIsHeard = "unknown-is-heard" breaks "R20";
+    /// Messages from a removed member are treated as those of a new member.
+    RemovedSenderAccepted = "removed-is-heard" breaks "R20";
+    /// Any peer with a certificate can lead under an unassigned member ID.
+    UnknownSenderAccepted = "unknown-is-heard" breaks "R20";
     /// A removed member is believed when it says that another one was removed.
-    RemovedJudges = "removed-judges" breaks "R20";
-    /// A member is believed when it says how far another's store has come.
-    SightedForOthers = "sighted-for-others" breaks "R20";
+    RemovedMemberTrusted = "removed-judges" breaks "R20";
+    /// A member may report the age of another member's store.
+    ReportsForeignStoreAge = "sighted-for-others" breaks "R20";
     /// A release counts without its holder's signature.
     UnsignedRelease = "unsigned-release" breaks "R21";
     /// A session is closed without its owner's signature.
@@ -198,15 +195,15 @@ bugs! {
     DivergedPromoted = "diverged-promoted" breaks "D8";
     /// Answers do not name tickets that are being revoked by force.
     ForcedRevokeNotNamed = "forced-revoke-not-named" breaks "forced revoke";
-    /// A ticket being revoked by force is fenced without waiting T from when it was named.
+    /// A voter fences a ticket without waiting for T after the start of its forced revoke.
     ForcedRevokeAtOnce = "forced-revoke-at-once" breaks "forced revoke";
     /// A session that supersedes another does not count as promised from its opening.
     OpeningNotPromised = "opening-not-promised" breaks "supersession";
-    /// A lapse is proof enough where the policy asks for a device's.
+    /// An expired lease suffices although the policy requires proof from a fence device.
     LapseIsProof = "lapse-is-proof" breaks "fence proof";
     /// The clock audit finds nothing.
     AuditBlind = "audit-blind" breaks "clock audit";
-    /// The holder takes T as its own time, not scaled by the clocks' bound.
+    /// The holder does not shorten T by the bound on clock drift.
     HolderTimeUnscaled = "holder-time-unscaled" breaks "I1";
     /// A configuration in which stopping does not fit into the lease is accepted.
     StopDoesNotFit = "stop-does-not-fit" breaks "I2";

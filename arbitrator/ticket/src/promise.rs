@@ -1,4 +1,4 @@
-//! Promises: what a voter owes to sessions, and when it may vote to fence them (R1 to R4).
+//! A voter's promises to sessions, and the conditions for its fence votes (R1 to R4).
 //!
 //! A promise is a timer on the voter's own clock. It starts when a renewal *arrives*, and only this
 //! voter reads it. Promises are volatile. After a restart, the voter treats every session as
@@ -11,115 +11,121 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::registry::Ticket;
 use crate::entry::{FenceTarget, FenceVote, Proof};
 use crate::ids::{ConfigIndex, MemberId, SessionId, Term, TicketId};
 use crate::limits;
-use crate::message::{Answer, Refused, Renew, Verdict};
+use crate::message::{RenewRefusal, RenewRequest, RenewResponse, RenewVerdict};
 use crate::registry::{Registry, SessionState};
 use crate::rules;
-use crate::time::{VoterTime, earlier};
+use crate::time::{VoterTime, earliest};
 
 /// A fence request that waits for this voter's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Pending {
+struct PendingFenceRequest {
     target: FenceTarget,
-    asked_by: MemberId,
-    device_proof: bool,
+    requester: MemberId,
+    has_device_proof: bool,
 }
 
-/// The voter's half; see the module.
+/// The voter's side of the lease protocol.
 #[derive(Clone, Debug)]
 pub struct Promises {
-    me: MemberId,
-    started: VoterTime,
+    local_id: MemberId,
+    started_at: VoterTime,
     max_promise: Duration,
-    until: BTreeMap<SessionId, VoterTime>,
-    fences: BTreeMap<FenceTarget, FenceVote>,
-    named_since: BTreeMap<(TicketId, Term), VoterTime>,
-    pending: Vec<Pending>,
+    promise_deadlines: BTreeMap<SessionId, VoterTime>,
+    fence_votes: BTreeMap<FenceTarget, FenceVote>,
+    revoke_started_at: BTreeMap<(TicketId, Term), VoterTime>,
+    pending_requests: Vec<PendingFenceRequest>,
 }
 
 impl Promises {
-    /// Creates a voter that starts now, from its durable state.
+    /// `max_promise` and `fence_votes` come from the durable state. The quarantine runs from
+    /// `started_at` (R4).
     pub fn new(
-        me: MemberId,
-        started: VoterTime,
+        local_id: MemberId,
+        started_at: VoterTime,
         max_promise: Duration,
-        fences: BTreeMap<FenceTarget, FenceVote>,
+        fence_votes: BTreeMap<FenceTarget, FenceVote>,
     ) -> Self {
         Self {
-            me,
-            started,
+            local_id,
+            started_at,
             max_promise,
-            until: BTreeMap::new(),
-            fences,
-            named_since: BTreeMap::new(),
-            pending: Vec::new(),
+            promise_deadlines: BTreeMap::new(),
+            fence_votes,
+            revoke_started_at: BTreeMap::new(),
+            pending_requests: Vec::new(),
         }
     }
 
-    /// R1: answers a renewal. The caller has checked that the voter may speak at all.
-    pub fn renew(
+    /// Promises or refuses (R1). The caller must have checked that this voter may participate.
+    pub fn handle_renewal(
         &mut self,
         now: VoterTime,
-        renew: Renew,
+        request: RenewRequest,
         registry: &Registry,
         config_index: ConfigIndex,
         promise: Duration,
-    ) -> Answer {
-        let verdict = self.verdict(now, renew.session, registry, config_index, promise);
-        Answer { session: renew.session, seq: renew.seq, clock: now, verdict }
+    ) -> RenewResponse {
+        let verdict = self.promise_or_refuse(now, request.session, registry, config_index, promise);
+        RenewResponse { session: request.session, seq: request.seq, voter_time: now, verdict }
     }
 
-    fn verdict(
+    fn promise_or_refuse(
         &mut self,
         now: VoterTime,
         session: SessionId,
         registry: &Registry,
         config_index: ConfigIndex,
         promise: Duration,
-    ) -> Verdict {
-        let fenced = self.fences.contains_key(&FenceTarget::Session(session));
+    ) -> RenewVerdict {
+        let fenced = self.fence_votes.contains_key(&FenceTarget::Session(session));
         if rules::r3_refuses_renewal(fenced) {
-            return Verdict::Refused(Refused::Fenced); // R3
+            return RenewVerdict::Refused(RenewRefusal::Fenced); // R3
         }
         match registry.session(session).map(|s| s.state) {
             Some(SessionState::Open) => {}
-            Some(_) => return Verdict::Refused(Refused::Ended),
+            Some(_) => return RenewVerdict::Refused(RenewRefusal::SessionEnded),
             // Session numbers are ledger indexes. A missing session at or below the applied index
             // has ended. One above it is not known here yet.
-            None if session.0 <= registry.applied().0 => return Verdict::Refused(Refused::Ended),
-            None => return Verdict::Refused(Refused::UnknownSession),
+            None if session.0 <= registry.last_applied().0 => {
+                return RenewVerdict::Refused(RenewRefusal::SessionEnded);
+            }
+            None => return RenewVerdict::Refused(RenewRefusal::UnknownSession),
         }
         if !rules::r1_may_promise(promise, self.max_promise) {
-            return Verdict::Refused(Refused::NotReady); // R1: the largest T is durable first
+            return RenewVerdict::Refused(RenewRefusal::NotReady); // R1: the largest T is durable first
         }
-        let until = self.until.entry(session).or_default();
-        *until = rules::r1_timer(*until, now, promise);
-        self.pending.retain(|p| p.target != FenceTarget::Session(session));
-        let revoking = rules::forced_revoke_named(registry.not_extended(session));
+        let deadline = self.promise_deadlines.entry(session).or_default();
+        *deadline = rules::r1_promise_deadline(*deadline, now, promise);
+        self.pending_requests.retain(|request| request.target != FenceTarget::Session(session));
+        let revoking = rules::forced_revoke_exclusions(registry.unrenewable_grants(session));
         assert!(
-            !rules::r3_refuses_renewal(self.fences.contains_key(&FenceTarget::Session(session))),
+            !rules::r3_refuses_renewal(
+                self.fence_votes.contains_key(&FenceTarget::Session(session))
+            ),
             "never_promise_fenced (R3)"
         );
-        Verdict::Promised { promise, config_index, revoking }
+        RenewVerdict::Promised { promise, config_index, revoking }
     }
 
-    /// A session was opened: it counts as promised from here on, so that nobody is fenced between
-    /// its opening and its first renewal.
-    pub fn session_opened(&mut self, now: VoterTime, session: SessionId, promise: Duration) {
-        if let Some(until) = rules::supersession_timer(now, promise.max(self.max_promise)) {
-            self.until.insert(session, until);
+    /// Treats the new session as promised, so that it cannot be fenced before its first renewal.
+    pub fn on_session_opened(&mut self, now: VoterTime, session: SessionId, promise: Duration) {
+        if let Some(deadline) =
+            rules::supersession_promise_deadline(now, promise.max(self.max_promise))
+        {
+            self.promise_deadlines.insert(session, deadline);
         }
     }
 
-    /// From here on every answer names the ticket.
-    pub fn forced_revoke_begun(&mut self, now: VoterTime, ticket: TicketId, term: Term) {
-        self.named_since.entry((ticket, term)).or_insert(now);
+    /// Starts the ticket's timer. Repeated calls do not restart it.
+    pub fn on_forced_revoke_started(&mut self, now: VoterTime, ticket: TicketId, term: Term) {
+        self.revoke_started_at.entry((ticket, term)).or_insert(now);
     }
 
-    /// A larger T has become durable.
-    pub fn max_promise_durable(&mut self, promise: Duration) {
+    pub fn on_max_promise_persisted(&mut self, promise: Duration) {
         self.max_promise = self.max_promise.max(promise);
     }
 
@@ -128,54 +134,56 @@ impl Promises {
         self.max_promise
     }
 
-    /// R2, R4: when this voter's timers allow a vote on `target`.
-    pub fn free_at(&self, target: FenceTarget) -> VoterTime {
-        let quarantine = rules::r4_quarantine(self.started, self.max_promise);
+    /// The end of the target's timer (R2) or of the quarantine (R4), whichever is later.
+    pub fn earliest_fence_time(&self, target: FenceTarget) -> VoterTime {
+        let quarantine = rules::r4_quarantine_end(self.started_at, self.max_promise);
         let timer = match target {
-            FenceTarget::Session(s) => self.until.get(&s).copied(),
+            FenceTarget::Session(s) => self.promise_deadlines.get(&s).copied(),
             FenceTarget::Ticket(id, term) => {
-                let named = self.named_since.get(&(id, term)).copied().unwrap_or(self.started);
-                rules::forced_revoke_timer(named, self.max_promise)
+                let revoke_started_at =
+                    self.revoke_started_at.get(&(id, term)).copied().unwrap_or(self.started_at);
+                rules::forced_revoke_deadline(revoke_started_at, self.max_promise)
             }
         };
-        rules::r2_may_vote_at(quarantine, timer)
+        rules::r2_earliest_vote_time(quarantine, timer)
     }
 
-    /// Whether a promise to the session still runs here: it is alive as far as this voter knows.
-    pub fn lives(&self, now: VoterTime, session: SessionId) -> bool {
-        self.until.get(&session).is_some_and(|t| *t > now)
-            && !self.fences.contains_key(&FenceTarget::Session(session))
+    /// False once this voter has fenced the session, even if the timer still runs.
+    pub fn has_active_promise(&self, now: VoterTime, session: SessionId) -> bool {
+        self.promise_deadlines.get(&session).is_some_and(|t| *t > now)
+            && !self.fence_votes.contains_key(&FenceTarget::Session(session))
     }
 
-    /// Time left on the promise to a session.
-    pub fn remaining(&self, now: VoterTime, session: SessionId) -> Duration {
-        self.until.get(&session).map_or(Duration::ZERO, |t| t.since(now))
+    /// Zero for an unknown session.
+    pub fn remaining_promise(&self, now: VoterTime, session: SessionId) -> Duration {
+        self.promise_deadlines.get(&session).map_or(Duration::ZERO, |t| t.since(now))
     }
 
-    /// The vote on `target`, if it was given.
     pub fn vote_on(&self, target: FenceTarget) -> Option<FenceVote> {
-        self.fences.get(&target).copied()
+        self.fence_votes.get(&target).copied()
     }
 
-    /// Whether a vote on `target` may be given now. Tickets are revoked by force only while the
-    /// registry says so: a voter that is behind may still be extending them.
+    /// A device's proof replaces the timer of a session only. A ticket can be fenced only while the
+    /// registry shows its forced revoke, because a voter that is behind may still be extending it.
     pub fn may_fence(
         &self,
         now: VoterTime,
         target: FenceTarget,
-        device_proof: bool,
+        has_device_proof: bool,
         registry: &Registry,
     ) -> bool {
         match target {
             FenceTarget::Session(s) => {
-                let open = registry.session(s).is_some_and(|s| s.state == SessionState::Open);
-                open && (device_proof || self.free_at(target) <= now)
+                let is_open = registry.session(s).is_some_and(|s| s.state == SessionState::Open);
+                is_open && (has_device_proof || self.earliest_fence_time(target) <= now)
             }
             FenceTarget::Ticket(id, term) => {
-                let back = registry.ticket(id).and_then(|t| t.holder()).is_some_and(|(s, _, t)| {
-                    t == term && registry.forced_revokes(s).contains(&(id, term))
-                });
-                back && self.free_at(target) <= now
+                let is_revoking =
+                    registry.ticket(id).and_then(Ticket::holder).is_some_and(|grant| {
+                        grant.term == term
+                            && registry.forced_revokes(grant.session).contains(&(id, term))
+                    });
+                is_revoking && self.earliest_fence_time(target) <= now
             }
         }
     }
@@ -183,63 +191,83 @@ impl Promises {
     /// R2: casts a vote. The caller must make it durable before sending it.
     ///
     /// # Panics
-    /// When the timers do not allow it (`fence_only_after_timer`): callers ask `may_fence` first.
-    pub fn fence(
+    /// Panics unless `may_fence` is true (`fence_only_after_timer`).
+    pub fn cast_fence_vote(
         &mut self,
         now: VoterTime,
         target: FenceTarget,
-        device_proof: bool,
+        has_device_proof: bool,
         registry: &Registry,
     ) -> FenceVote {
-        assert!(self.may_fence(now, target, device_proof, registry), "fence_only_after_timer (R2)");
-        let lapsed = self.free_at(target) <= now;
+        assert!(
+            self.may_fence(now, target, has_device_proof, registry),
+            "fence_only_after_timer (R2)"
+        );
+        let lapsed = self.earliest_fence_time(target) <= now;
         let basis = if lapsed { Proof::Lapsed } else { Proof::Fenced };
-        let vote = FenceVote { voter: self.me, target, basis };
-        self.fences.insert(target, vote);
+        let vote = FenceVote { voter: self.local_id, target, basis };
+        self.fence_votes.insert(target, vote);
         vote
     }
 
-    /// Keeps a request until the timers allow it; a renewal in between drops it.
-    pub fn remember_request(
+    /// Queues a request until the timers allow the vote. A renewal in between drops the request.
+    pub fn defer_fence_request(
         &mut self,
         target: FenceTarget,
-        asked_by: MemberId,
-        device_proof: bool,
+        requester: MemberId,
+        has_device_proof: bool,
     ) {
-        let p = Pending { target, asked_by, device_proof };
-        if !self.pending.contains(&p) && self.pending.len() < limits::MAX_PENDING_FENCES {
-            self.pending.push(p);
+        let request = PendingFenceRequest { target, requester, has_device_proof };
+        if !self.pending_requests.contains(&request)
+            && self.pending_requests.len() < limits::MAX_PENDING_FENCES
+        {
+            self.pending_requests.push(request);
         }
     }
 
-    /// Requests whose time has come, with the votes to make durable and send.
-    pub fn due(&mut self, now: VoterTime, registry: &Registry) -> Vec<(MemberId, FenceVote)> {
-        let pending = std::mem::take(&mut self.pending);
+    /// Returns each requester with its vote. The caller must make the votes durable before sending
+    /// them.
+    pub fn cast_due_votes(
+        &mut self,
+        now: VoterTime,
+        registry: &Registry,
+    ) -> Vec<(MemberId, FenceVote)> {
+        let pending = std::mem::take(&mut self.pending_requests);
         let mut due = Vec::new();
-        for p in pending {
-            if let Some(vote) = self.vote_on(p.target) {
-                due.push((p.asked_by, vote));
-            } else if self.may_fence(now, p.target, p.device_proof, registry) {
-                due.push((p.asked_by, self.fence(now, p.target, p.device_proof, registry)));
-            } else if self.free_at(p.target) > now {
-                self.pending.push(p);
+        for request in pending {
+            if let Some(vote) = self.vote_on(request.target) {
+                due.push((request.requester, vote));
+            } else if self.may_fence(now, request.target, request.has_device_proof, registry) {
+                due.push((
+                    request.requester,
+                    self.cast_fence_vote(now, request.target, request.has_device_proof, registry),
+                ));
+            } else if self.earliest_fence_time(request.target) > now {
+                self.pending_requests.push(request);
             }
         }
         due
     }
 
-    /// When `due` will next return a vote.
-    pub fn deadline(&self) -> Option<VoterTime> {
-        self.pending.iter().fold(None, |d, p| earlier(d, Some(self.free_at(p.target))))
+    /// `None` if no fence request is pending.
+    pub fn next_vote_at(&self) -> Option<VoterTime> {
+        self.pending_requests
+            .iter()
+            .fold(None, |d, request| earliest(d, Some(self.earliest_fence_time(request.target))))
     }
 
-    /// Handles a snapshot. Its new sessions and forced revokes count as first seen now.
-    pub fn registry_replaced(&mut self, now: VoterTime, registry: &Registry, promise: Duration) {
+    /// Starts timers from `now` for the sessions and forced revokes that are new in the snapshot.
+    pub fn on_snapshot_installed(
+        &mut self,
+        now: VoterTime,
+        registry: &Registry,
+        promise: Duration,
+    ) {
         for (session, _) in registry.open_sessions() {
-            let until = now + promise.max(self.max_promise);
-            self.until.entry(session).or_insert(until);
+            let deadline = now + promise.max(self.max_promise);
+            self.promise_deadlines.entry(session).or_insert(deadline);
             for (ticket, term) in registry.forced_revokes(session) {
-                self.forced_revoke_begun(now, ticket, term);
+                self.on_forced_revoke_started(now, ticket, term);
             }
         }
     }
@@ -248,25 +276,28 @@ impl Promises {
     /// a snapshot. A restart begins from the snapshot, so the voter must keep its vote on any
     /// session that is still open there (R3), however long ago that session ended.
     pub fn prune(&mut self, registry: &Registry) {
-        let open = |s: SessionId| {
-            s.0 > registry.applied().0
+        let is_open = |s: SessionId| {
+            s.0 > registry.last_applied().0
                 || registry.session(s).is_some_and(|s| s.state == SessionState::Open)
         };
-        let held = |id: TicketId, term: Term| {
-            term.index() > registry.applied()
-                || registry.ticket(id).and_then(|t| t.holder()).is_some_and(|h| h.2 == term)
+        let is_held = |id: TicketId, term: Term| {
+            term.index() > registry.last_applied()
+                || registry
+                    .ticket(id)
+                    .and_then(Ticket::holder)
+                    .is_some_and(|grant| grant.term == term)
         };
-        self.until.retain(|s, _| open(*s));
-        self.named_since.retain(|(id, term), _| held(*id, *term));
-        self.fences.retain(|t, _| match t {
-            FenceTarget::Session(s) => open(*s),
-            FenceTarget::Ticket(id, term) => held(*id, *term),
+        self.promise_deadlines.retain(|s, _| is_open(*s));
+        self.revoke_started_at.retain(|(id, term), _| is_held(*id, *term));
+        self.fence_votes.retain(|t, _| match t {
+            FenceTarget::Session(s) => is_open(*s),
+            FenceTarget::Ticket(id, term) => is_held(*id, *term),
         });
     }
 
     /// All votes that must stay durable.
     pub fn votes(&self) -> impl Iterator<Item = FenceVote> + '_ {
-        self.fences.values().copied()
+        self.fence_votes.values().copied()
     }
 }
 

@@ -1,253 +1,295 @@
-//! Remote fencing: when a member switches off the machines of a site that a majority cannot hear.
+//! Remote fencing: decides when a member powers off a site that a majority cannot reach.
 //!
 //! A device's proof of power-off replaces a voter's timer (R2). It also replaces an operator's
-//! confirmation if a ticket's policy requires more than a lapse. This module decides when to order
-//! the power-off. It also makes sure that the proof reaches whichever member leads by then.
+//! confirmation if a ticket's policy requires more than a lapse. This module also makes sure that
+//! the proof reaches whichever member leads by then.
 //!
-//! Safety depends on the proof, not on when the order is given. The timing only protects a site
-//! that still serves, because a member that cannot hear a site may itself be cut off. So the order
-//! is given in two cases:
+//! Safety depends on the proof, not on the time of the power-off. The timing only protects a site
+//! that still serves, because a member that cannot reach a site may itself be cut off. So a
+//! power-off is requested in two cases:
 //! - The ledger has expired the site's session, and a ticket waits for proof.
-//! - Early fencing is configured, and a majority of voters has heard nothing for so long that the
-//!   site has begun to stop by itself (R14).
+//! - Early fencing is configured, and a majority of voters has received no renewal for so long that
+//!   the site has started to stop by itself (R14).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{FenceTarget, Mode, Regrant};
-use crate::failover::Scene;
+use crate::entry::{FailoverMode, FenceTarget, RegrantCondition};
+use crate::failover::FailoverContext;
 use crate::ids::{MemberId, MemberName, SessionId};
-use crate::limits::SWITCH_OFF_AGAIN;
+use crate::limits::POWER_OFF_RETRY_DELAY;
 use crate::quorum;
-use crate::registry::{FreeBecause, Holding, Registry, Ticket};
-use crate::time::{VoterTime, earlier};
+use crate::registry::{FreeReason, Ownership, Registry, Ticket};
+use crate::time::{VoterTime, earliest};
 use crate::timing::Timing;
 
-/// When a site's machines are to be switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SwitchOff {
-    /// When a ticket waits for the proof that they are down.
-    ForProof,
-    /// As soon as the site cannot go on: tickets move before their promises have run out.
+pub enum PowerOffPolicy {
+    /// Powers the site off only if a ticket waits for proof that the site is down.
+    WhenProofNeeded,
+    /// Powers the site off as soon as it must stop, so tickets move before the promises expire.
     Early,
 }
 
-/// What is to be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proposal {
-    /// Ask a voter how long it has heard nothing, or tell it of a proof.
-    Ask {
-        /// Whom.
+pub enum RemoteFencingAction {
+    /// Queries a voter's timer for the session, or delivers a proof of power-off.
+    SendFenceRequest {
         voter: MemberId,
-        /// About which session.
         session: SessionId,
-        /// All nodes of that session are without power.
-        device_proof: bool,
+        /// All nodes of the session were confirmed to be off.
+        has_device_proof: bool,
     },
-    /// Switch a site's machines off, all of them, and bring the proof for these sessions.
-    SwitchOff {
-        /// Which site.
+    /// Powers off all machines of the site.
+    PowerOff {
         site: MemberName,
-        /// What the proof is for.
+        /// The sessions that the resulting proof covers.
         sessions: BTreeSet<SessionId>,
     },
 }
 
 #[derive(Debug, Default)]
-struct About {
+struct SiteMonitor {
     session: SessionId,
-    /// The other voters that do not hear it either, and when they said so.
-    deaf: BTreeMap<MemberId, VoterTime>,
-    asked: Option<VoterTime>,
-    ordered: Option<VoterTime>,
+    /// The other voters that also miss the session's renewals, with the time of each report.
+    silence_reports: BTreeMap<MemberId, VoterTime>,
+    queried_at: Option<VoterTime>,
+    power_off_requested_at: Option<VoterTime>,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub struct RemoteFencing {
-    switches: BTreeMap<MemberName, SwitchOff>,
-    about: BTreeMap<MemberName, About>,
-    /// Sessions whose nodes were seen without power, and when the others were told.
-    proven: BTreeMap<SessionId, Option<VoterTime>>,
+    policies: BTreeMap<MemberName, PowerOffPolicy>,
+    monitors: BTreeMap<MemberName, SiteMonitor>,
+    /// The sessions whose nodes were confirmed to be off. The value is `None` until the proof is
+    /// first sent.
+    proof_sent_at: BTreeMap<SessionId, Option<VoterTime>>,
 }
 
 impl RemoteFencing {
-    /// Sites whose machines this member can switch off.
-    pub fn switches(&mut self, switches: BTreeMap<MemberName, SwitchOff>) {
-        self.about.retain(|site, _| switches.contains_key(site));
-        self.switches = switches;
+    /// The keys are the sites that this member can power off.
+    pub fn set_policies(&mut self, policies: BTreeMap<MemberName, PowerOffPolicy>) {
+        self.monitors.retain(|site, _| policies.contains_key(site));
+        self.policies = policies;
     }
 
-    /// All nodes of a session were seen without power.
-    pub fn proven(&mut self, session: SessionId) {
-        self.proven.insert(session, None);
+    /// Records that all nodes of the session are off. The next `tick` sends the proof to the other
+    /// voters.
+    pub fn record_power_off(&mut self, session: SessionId) {
+        self.proof_sent_at.insert(session, None);
     }
 
-    /// Records a voter's answer about a session. `left` is the time left on its timer.
-    pub fn reply(
+    /// `remaining` is the time left on that voter's timer.
+    pub fn handle_fence_response(
         &mut self,
         now: VoterTime,
         from: MemberId,
         target: FenceTarget,
-        left: Duration,
+        remaining: Duration,
         timing: &Timing,
     ) {
-        let about = self.about.values_mut().find(|a| FenceTarget::Session(a.session) == target);
-        if let Some(about) = about {
-            if left <= lost_at(timing) {
-                about.deaf.insert(from, now);
+        let monitor =
+            self.monitors.values_mut().find(|a| FenceTarget::Session(a.session) == target);
+        if let Some(monitor) = monitor {
+            if remaining <= remaining_promise_at_stop(timing) {
+                monitor.silence_reports.insert(from, now);
             } else {
-                about.deaf.remove(&from);
+                monitor.silence_reports.remove(&from);
             }
         }
     }
 
-    /// Checks each site, and returns what to do.
-    pub fn tick(&mut self, scene: &Scene<'_>) -> Vec<Proposal> {
-        let mut proposals = Vec::new();
-        self.tell_proofs(scene, &mut proposals);
+    /// Returns the proofs, queries and power-offs that are due.
+    pub fn tick(&mut self, context: &FailoverContext<'_>) -> Vec<RemoteFencingAction> {
+        let mut actions = Vec::new();
+        self.resend_proofs(context, &mut actions);
         let sites: Vec<_> =
-            self.switches.iter().map(|(site, when)| (site.clone(), *when)).collect();
-        for (site, when) in sites {
-            let Some((session, sessions)) = subject(scene.registry, &site, when) else {
-                self.about.remove(&site);
+            self.policies.iter().map(|(site, policy)| (site.clone(), *policy)).collect();
+        for (site, policy) in sites {
+            let Some(PowerOffTarget { session, sessions }) =
+                find_power_off_target(context.registry, &site, policy)
+            else {
+                self.monitors.remove(&site);
                 continue;
             };
-            let about = self.about.entry(site.clone()).or_default();
-            if about.session != session {
-                *about = About { session, ordered: about.ordered, ..About::default() };
+            let monitor = self.monitors.entry(site.clone()).or_default();
+            if monitor.session != session {
+                *monitor = SiteMonitor {
+                    session,
+                    power_off_requested_at: monitor.power_off_requested_at,
+                    ..SiteMonitor::default()
+                };
             }
-            let lately = about.ordered.is_some_and(|at| scene.now < at + SWITCH_OFF_AGAIN);
-            if lately || sessions.iter().all(|s| self.proven.contains_key(s)) {
+            let recently_requested = monitor
+                .power_off_requested_at
+                .is_some_and(|at| context.now < at + POWER_OFF_RETRY_DELAY);
+            if recently_requested || sessions.iter().all(|s| self.proof_sent_at.contains_key(s)) {
                 continue;
             }
-            let ended = scene.registry.session_of(&site).is_none();
-            if ended || about.no_majority_hears(scene, &mut proposals) {
-                about.ordered = Some(scene.now);
-                proposals.push(Proposal::SwitchOff { site, sessions });
+            let ended = context.registry.newest_open_session(&site).is_none();
+            if ended || monitor.poll_majority_silence(context, &mut actions) {
+                monitor.power_off_requested_at = Some(context.now);
+                actions.push(RemoteFencingAction::PowerOff { site, sessions });
             }
         }
-        proposals
+        actions
     }
 
     /// Resends each proof until it has taken effect. A message may be lost, or the leader may be
     /// new.
-    fn tell_proofs(&mut self, scene: &Scene<'_>, proposals: &mut Vec<Proposal>) {
-        let again = scene.timing.promise / 4;
-        self.proven.retain(|session, _| {
-            let open = scene.registry.open_sessions().any(|(id, _)| id == *session);
-            open || waits_for_device(scene.registry, *session)
+    fn resend_proofs(
+        &mut self,
+        context: &FailoverContext<'_>,
+        actions: &mut Vec<RemoteFencingAction>,
+    ) {
+        let retry_interval = context.timing.promise / 4;
+        self.proof_sent_at.retain(|session, _| {
+            let open = context.registry.open_sessions().any(|(id, _)| id == *session);
+            open || awaits_device_proof(context.registry, *session)
         });
-        for (session, told) in &mut self.proven {
-            if told.is_none_or(|at| scene.now.since(at) >= again) {
-                *told = Some(scene.now);
-                let others = scene.voters.iter().filter(|v| **v != scene.me);
-                proposals.extend(others.map(|voter| Proposal::Ask {
+        for (session, sent_at) in &mut self.proof_sent_at {
+            if sent_at.is_none_or(|at| context.now.since(at) >= retry_interval) {
+                *sent_at = Some(context.now);
+                let others = context.voters.iter().filter(|v| **v != context.local_id);
+                actions.extend(others.map(|voter| RemoteFencingAction::SendFenceRequest {
                     voter: *voter,
                     session: *session,
-                    device_proof: true,
+                    has_device_proof: true,
                 }));
             }
         }
     }
 
-    /// When `tick` has something to do next.
-    pub fn deadline(&self, scene: &Scene<'_>) -> Option<VoterTime> {
-        let again = scene.timing.promise / 4;
+    /// At least 1 ms after the current time. `None` if no site or proof needs attention.
+    pub fn next_tick_at(&self, context: &FailoverContext<'_>) -> Option<VoterTime> {
+        let retry_interval = context.timing.promise / 4;
         let mut next = None;
-        for told in self.proven.values() {
-            next = earlier(next, Some(told.map_or(scene.now, |at| at + again)));
+        for sent_at in self.proof_sent_at.values() {
+            next = earliest(next, Some(sent_at.map_or(context.now, |at| at + retry_interval)));
         }
-        for (site, when) in &self.switches {
-            let Some((session, sessions)) = subject(scene.registry, site, *when) else { continue };
-            if sessions.iter().all(|s| self.proven.contains_key(s)) {
+        for (site, policy) in &self.policies {
+            let Some(PowerOffTarget { session, sessions }) =
+                find_power_off_target(context.registry, site, *policy)
+            else {
+                continue;
+            };
+            if sessions.iter().all(|s| self.proof_sent_at.contains_key(s)) {
                 continue;
             }
-            let about = self.about.get(site).filter(|a| a.session == session);
-            let ordered = about.and_then(|a| a.ordered).map(|at| at + SWITCH_OFF_AGAIN);
-            let asked = about.and_then(|a| a.asked).map(|at| at + again);
-            let free = scene.promises.free_at(FenceTarget::Session(session));
-            let silent = Some(free.minus(lost_at(scene.timing))).filter(|at| *at > scene.now);
-            let due = ordered.filter(|at| *at > scene.now).or(silent).or(asked);
-            next = earlier(next, Some(due.unwrap_or(scene.now)));
+            let monitor = self.monitors.get(site).filter(|a| a.session == session);
+            let retry_at =
+                monitor.and_then(|a| a.power_off_requested_at).map(|at| at + POWER_OFF_RETRY_DELAY);
+            let query_at = monitor.and_then(|a| a.queried_at).map(|at| at + retry_interval);
+            let promise_end = context.promises.earliest_fence_time(FenceTarget::Session(session));
+            let stop_at = Some(promise_end.minus(remaining_promise_at_stop(context.timing)))
+                .filter(|at| *at > context.now);
+            let due = retry_at.filter(|at| *at > context.now).or(stop_at).or(query_at);
+            next = earliest(next, Some(due.unwrap_or(context.now)));
         }
-        next.map(|at| at.max(scene.now + Duration::from_millis(1)))
+        next.map(|at| at.max(context.now + Duration::from_millis(1)))
     }
 }
 
-impl About {
-    /// Whether a majority has not heard the site for so long that it stops. If that is not known
-    /// yet, asks the other voters.
-    fn no_majority_hears(&mut self, scene: &Scene<'_>, proposals: &mut Vec<Proposal>) -> bool {
-        let left = scene.promises.free_at(FenceTarget::Session(self.session)).since(scene.now);
-        if left > lost_at(scene.timing) {
-            self.deaf.clear();
-            self.asked = None;
+impl SiteMonitor {
+    /// Returns true if a majority has missed the site's renewals for so long that the site is
+    /// stopping. Queries the other voters while that is unknown.
+    fn poll_majority_silence(
+        &mut self,
+        context: &FailoverContext<'_>,
+        actions: &mut Vec<RemoteFencingAction>,
+    ) -> bool {
+        let remaining = context
+            .promises
+            .earliest_fence_time(FenceTarget::Session(self.session))
+            .since(context.now);
+        if remaining > remaining_promise_at_stop(context.timing) {
+            self.silence_reports.clear();
+            self.queried_at = None;
             return false;
         }
-        let again = scene.timing.promise / 4;
-        self.deaf.retain(|_, said| scene.now.since(*said) < 2 * again);
-        if quorum::has_majority(scene.voters, self.deaf.keys().chain([&scene.me])) {
+        let retry_interval = context.timing.promise / 4;
+        self.silence_reports
+            .retain(|_, reported_at| context.now.since(*reported_at) < 2 * retry_interval);
+        if quorum::has_majority(
+            context.voters,
+            self.silence_reports.keys().chain([&context.local_id]),
+        ) {
             return true;
         }
-        if self.asked.is_none_or(|at| scene.now.since(at) >= again) {
-            self.asked = Some(scene.now);
-            let others = scene.voters.iter().filter(|v| **v != scene.me);
-            proposals.extend(others.map(|voter| Proposal::Ask {
+        if self.queried_at.is_none_or(|at| context.now.since(at) >= retry_interval) {
+            self.queried_at = Some(context.now);
+            let others = context.voters.iter().filter(|v| **v != context.local_id);
+            actions.extend(others.map(|voter| RemoteFencingAction::SendFenceRequest {
                 voter: *voter,
                 session: self.session,
-                device_proof: false,
+                has_device_proof: false,
             }));
         }
         false
     }
 }
 
-/// What is left of a promise when the site that it was given to begins to stop: T − (H − W − B).
-fn lost_at(timing: &Timing) -> Duration {
-    let serves = timing.holder_time().saturating_sub(timing.watchdog_stretched());
+/// The time left on a promise when its site starts to stop the services: T − (H − W − B).
+fn remaining_promise_at_stop(timing: &Timing) -> Duration {
+    let serves = timing.usable_lease().saturating_sub(timing.watchdog_with_drift());
     timing.promise.saturating_sub(serves.saturating_sub(timing.stop_budget))
 }
 
-/// The session that must be silent, and all sessions of the site that need a proof.
-fn subject(
+struct PowerOffTarget {
+    /// The site's newest session, which must have stopped renewing.
+    session: SessionId,
+    /// All sessions of the site that need a proof. Never empty.
+    sessions: BTreeSet<SessionId>,
+}
+
+fn find_power_off_target(
     registry: &Registry,
     site: &MemberName,
-    when: SwitchOff,
-) -> Option<(SessionId, BTreeSet<SessionId>)> {
-    let waiting = registry.watched().filter_map(waits_for_proof).filter(|(_, lost)| *lost == site);
+    policy: PowerOffPolicy,
+) -> Option<PowerOffTarget> {
+    let waiting = registry
+        .watched_tickets()
+        .filter_map(unfenced_former_holder)
+        .filter(|(_, lost)| *lost == site);
     let mut sessions: BTreeSet<SessionId> = waiting.map(|(session, _)| session).collect();
-    let open = registry.session_of(site);
-    let moves = |session| {
-        registry.held_by(session).any(|t| t.policy.mode == Mode::Auto && t.hold.is_none())
+    let open = registry.newest_open_session(site);
+    let has_movable_ticket = |session| {
+        registry
+            .tickets_held_by(session)
+            .any(|t| t.policy.mode == FailoverMode::Auto && t.hold.is_none())
     };
-    if when == SwitchOff::Early {
-        sessions.extend(open.filter(|session| moves(*session)));
+    if policy == PowerOffPolicy::Early {
+        sessions.extend(open.filter(|session| has_movable_ticket(*session)));
     }
     let newest = open.or_else(|| sessions.last().copied())?;
-    (!sessions.is_empty()).then_some((newest, sessions))
+    (!sessions.is_empty()).then_some(PowerOffTarget { session: newest, sessions })
 }
 
-/// Whether a device's proof would still change something, as far as this member hears.
-pub(crate) fn wants_proof(scene: &Scene<'_>, session: SessionId) -> bool {
-    let left = scene.promises.free_at(FenceTarget::Session(session)).since(scene.now);
-    let open = scene.registry.open_sessions().any(|(id, _)| id == session);
-    (open && left <= lost_at(scene.timing)) || waits_for_device(scene.registry, session)
+/// Returns true if a proof of power-off would still have an effect, judging by the local timers.
+pub(crate) fn needs_device_proof(context: &FailoverContext<'_>, session: SessionId) -> bool {
+    let remaining =
+        context.promises.earliest_fence_time(FenceTarget::Session(session)).since(context.now);
+    let open = context.registry.open_sessions().any(|(id, _)| id == session);
+    (open && remaining <= remaining_promise_at_stop(context.timing))
+        || awaits_device_proof(context.registry, session)
 }
 
-/// Whether this session has ended, and a ticket that it lost waits for a device's proof.
-pub(crate) fn waits_for_device(registry: &Registry, session: SessionId) -> bool {
+/// Returns true if the session has ended and one of its lost tickets is blocked until a device's
+/// proof arrives.
+pub(crate) fn awaits_device_proof(registry: &Registry, session: SessionId) -> bool {
     registry.open_sessions().all(|(id, _)| id != session)
-        && registry.watched().any(|t| waits_for_proof(t).is_some_and(|(lost, _)| lost == session))
+        && registry
+            .watched_tickets()
+            .any(|t| unfenced_former_holder(t).is_some_and(|(lost, _)| lost == session))
 }
 
-/// The session and site that must be proven down before anybody has this ticket.
-fn waits_for_proof(ticket: &Ticket) -> Option<(SessionId, &MemberName)> {
-    match &ticket.holding {
-        Holding::Free { because: FreeBecause::Lost { session, site, .. }, .. }
-            if ticket.proof_missing() == Some(Regrant::Fenced) =>
+/// The session and site that a device must prove down before the ticket can be granted again.
+fn unfenced_former_holder(ticket: &Ticket) -> Option<(SessionId, &MemberName)> {
+    match &ticket.ownership {
+        Ownership::Free { reason: FreeReason::Lost { session, site, .. }, .. }
+            if ticket.missing_proof() == Some(RegrantCondition::Fenced) =>
         {
             Some((*session, site))
         }

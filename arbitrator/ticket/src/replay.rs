@@ -10,113 +10,100 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::durable::{Durable, Inconsistent, Record};
+use crate::durable::{DurableState, InconsistentJournal, MemberRecord};
 use crate::ids::MemberName;
 use crate::member::{Effect, Input, Member, MemberSettings};
-use crate::signature::Simulated;
-use crate::time::Now;
+use crate::signature::SimulatedScheme;
+use crate::time::ClockReadings;
 
-/// One thing that happened to one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
-    /// When, nanoseconds on the recorder's clock; only for people.
+pub struct RecordedEvent {
+    /// Nanoseconds on the recorder's clock, for display only.
     pub at_ns: u64,
-    /// To whom.
     pub member: MemberName,
-    /// What its clocks showed.
-    pub now: Now,
-    /// What.
-    pub what: What,
-    /// Fingerprint of the effects that it had.
-    pub effects: u64,
+    pub now: ClockReadings,
+    pub kind: RecordedEventKind,
+    /// Computed by `fingerprint`.
+    pub effects_fingerprint: u64,
 }
 
-/// What can happen to a member.
 #[allow(clippy::large_enum_variant)] // most are inputs
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum What {
-    /// Its process starts.
+pub enum RecordedEventKind {
     Start {
-        /// What it is told of itself.
         settings: MemberSettings,
-        /// What its journal holds.
-        records: Vec<Record>,
+        /// The contents of the member's journal.
+        records: Vec<MemberRecord>,
     },
-    /// It is told something.
     Input(Input),
-    /// Its process ends.
-    End,
+    Exit,
 }
 
-/// Members as they are after some events.
+/// Rebuilds the state of each member from recorded events.
 #[derive(Debug, Default)]
-pub struct Stage {
+pub struct Replayer {
     members: BTreeMap<MemberName, Member>,
 }
 
-/// Why an event cannot be played.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PlayError {
+pub enum ReplayError {
     /// The member cannot start from the event's journal.
-    #[error("{member} cannot start: {why}; the rest of the recording was not played")]
-    Start {
-        /// Which member.
-        member: MemberName,
-        /// Why.
-        why: Inconsistent,
-    },
+    #[error("{member} cannot start: {reason}; the rest of the recording was not played")]
+    Start { member: MemberName, reason: InconsistentJournal },
     /// The event is an input for a member that was not started.
-    #[error("{0} is told something before it starts; the recording lacks its beginning")]
+    #[error("{0} receives an input before it starts; the recording lacks its beginning")]
     NotStarted(MemberName),
 }
 
-/// What an event did.
 #[derive(Clone, Debug)]
-pub struct Played {
-    /// Its effects, in order.
+pub struct ReplayOutcome {
     pub effects: Vec<Effect>,
-    /// Whether they are the recorded ones.
-    pub as_recorded: bool,
+    pub matches_recording: bool,
 }
 
-impl Stage {
-    /// Plays the next event.
-    pub fn play(&mut self, event: &Event) -> Result<Played, PlayError> {
-        match &event.what {
-            What::Start { settings, records } => {
-                let failed = |why| PlayError::Start { member: event.member.clone(), why };
-                let mut durable = Durable::default();
-                for r in records {
-                    durable.replay(r.clone()).map_err(failed)?;
+impl Replayer {
+    /// Applies the next event of the recording and collects its effects.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a starting member's journal is inconsistent, or if an input is for a member that is
+    /// not running.
+    pub fn replay_event(&mut self, event: &RecordedEvent) -> Result<ReplayOutcome, ReplayError> {
+        match &event.kind {
+            RecordedEventKind::Start { settings, records } => {
+                let start_error =
+                    |reason| ReplayError::Start { member: event.member.clone(), reason };
+                let mut durable = DurableState::default();
+                for record in records {
+                    durable.replay(record.clone()).map_err(start_error)?;
                 }
-                let scheme = Arc::new(Simulated(settings.store));
-                let member =
-                    Member::new(settings.clone(), scheme, durable, event.now).map_err(failed)?;
+                let scheme = Arc::new(SimulatedScheme(settings.store));
+                let member = Member::new(settings.clone(), scheme, durable, event.now)
+                    .map_err(start_error)?;
                 self.members.insert(event.member.clone(), member);
             }
-            What::Input(input) => {
+            RecordedEventKind::Input(input) => {
                 let member = self.members.get_mut(&event.member);
-                let member = member.ok_or_else(|| PlayError::NotStarted(event.member.clone()))?;
+                let member = member.ok_or_else(|| ReplayError::NotStarted(event.member.clone()))?;
                 member.step(event.now, input.clone());
             }
-            What::End => {
+            RecordedEventKind::Exit => {
                 self.members.remove(&event.member);
             }
         }
         let member = self.members.get_mut(&event.member);
         let effects: Vec<Effect> =
             member.map(|m| std::iter::from_fn(|| m.poll_effect()).collect()).unwrap_or_default();
-        let as_recorded = fingerprint(&effects) == event.effects;
-        Ok(Played { effects, as_recorded })
+        let as_recorded = fingerprint(&effects) == event.effects_fingerprint;
+        Ok(ReplayOutcome { effects, matches_recording: as_recorded })
     }
 
-    /// A member as it is now; `None` while it does not run.
+    /// `None` while the member is not running.
     pub fn member(&self, name: &MemberName) -> Option<&Member> {
         self.members.get(name)
     }
 
-    /// All that run, by name.
-    pub fn members(&self) -> impl Iterator<Item = (&MemberName, &Member)> {
+    pub fn running_members(&self) -> impl Iterator<Item = (&MemberName, &Member)> {
         self.members.iter()
     }
 }
@@ -125,8 +112,8 @@ impl Stage {
 /// versions apart.
 pub fn fingerprint(effects: &[Effect]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    for e in effects {
-        for byte in format!("{e:?}\n").into_bytes() {
+    for effect in effects {
+        for byte in format!("{effect:?}\n").into_bytes() {
             hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }

@@ -1,4 +1,4 @@
-//! What the ledger records about sites, beside its decisions (decision 0052).
+//! Site reports that the ledger stores alongside its decisions (decision 0052).
 //!
 //! Only a site knows whether its service runs, so it reports that here, and status is the same at
 //! every site. Drills and evacuations keep their state here too. The failover controller reads
@@ -14,30 +14,28 @@ use crate::entry::Note;
 use crate::finding::{Cause, Finding};
 use crate::ids::{MemberName, Term, TicketName};
 use crate::limits::{
-    LONGEST, MAX_REPORTED_NAMES, MAX_SAMBA_DIGESTS, MAX_SITE_FINDINGS, NOTE_BYTES,
-    TICKET_NAME_BYTES,
+    MAX_DURATION, MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SAMBA_DIGESTS, MAX_SITE_FINDINGS,
+    MAX_TICKET_NAME_BYTES,
 };
 
 /// A site's report on itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SiteReport {
-    /// The faults of the site as a whole, worst first. Each remedy is typed at that site. A text
+    /// The faults of the site as a whole, worst first. Each remedy must be run at that site. A text
     /// must not change while its fault lasts, because the ledger records each change.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_SITE_FINDINGS>")]
     pub findings: Vec<Finding>,
     /// The tickets under which the site runs something.
-    pub serves: NameList<TicketName>,
-    /// The sites that it can switch off.
-    pub fences: NameList<MemberName>,
-    /// The tickets whose resources its cluster would not stop.
-    pub unmanaged: NameList<TicketName>,
+    pub served_tickets: NameList<TicketName>,
+    pub fenceable_sites: NameList<MemberName>,
+    /// The tickets whose resources the site's cluster would not stop.
+    pub unmanaged_tickets: NameList<TicketName>,
 }
 
 /// A list of at most [`MAX_REPORTED_NAMES`] names. Build it with `collect`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: Deserialize<'de>"))]
 pub enum NameList<T> {
-    /// These are all names.
     Complete(
         #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_REPORTED_NAMES>")] Vec<T>,
     ),
@@ -69,7 +67,6 @@ impl<T> FromIterator<T> for NameList<T> {
     }
 }
 
-/// A change to the record of a site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SiteUpdate {
     /// Replaces the site's report.
@@ -92,20 +89,19 @@ pub struct TicketRecord {
     pub fault: Option<Fault>,
     /// The Samba server that runs under the ticket.
     pub samba: Option<SambaReport>,
-    /// Both sites of a pair have had the ticket during a cut, and this one gave way.
+    /// Both sites of a pair held the ticket during a partition, and this site yielded.
     pub diverged: bool,
     /// An evacuation took the ticket from this site, and a failback returns it.
     pub evacuated: bool,
     /// The last passed drill that began at this site, in seconds since 1970.
     pub drilled_at: Option<u64>,
     /// The milliseconds that the last planned move from this site took, by destination.
-    pub move_ms: BTreeMap<MemberName, u64>,
+    pub move_durations_ms: BTreeMap<MemberName, u64>,
 }
 
 /// Sets one field of a [`TicketRecord`]. The fields have different writers, so no update replaces
 /// the whole record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)] // the fields of the record document the variants
 pub enum TicketUpdate {
     Start(Option<StartReport>),
     Fault(Option<Fault>),
@@ -122,7 +118,6 @@ pub enum TicketUpdate {
 /// and may be waiting. So a takeover of 10,000 tickets writes nothing extra.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StartReport {
-    /// The term of the grant.
     pub term: Term,
     /// The duration of the start, or its failure.
     pub result: Result<Duration, StartFailure>,
@@ -136,17 +131,16 @@ pub struct StartFailure(Note);
 impl StartReport {
     /// Reports a failure. A long reason is cut to fit the ledger.
     pub fn failed(term: Term, reason: &str) -> Self {
-        Self { term, result: Err(StartFailure(truncated(reason))) }
+        Self { term, result: Err(StartFailure(truncate_note(reason))) }
     }
 }
 
-/// The worst thing that is wrong with one ticket at one site. Each reader makes a [`Finding`] of
-/// it, because the severity and the remedy depend on the other sites.
+/// The most severe problem of one ticket at one site. Each reader derives its own `Finding`,
+/// because the severity and the remedy depend on the other sites.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fault {
-    /// The encoded form of [`Fault::term`].
+    /// `NO_GRANT_TERM` at a standby.
     term: Term,
-    /// The kind of the resulting finding.
     pub cause: Cause,
     /// The details, for operators.
     #[serde(rename = "why")]
@@ -157,7 +151,7 @@ pub struct Fault {
 }
 
 /// No grant has this term.
-const NO_GRANT: Term = Term(0);
+const NO_GRANT_TERM: Term = Term(0);
 
 impl Fault {
     /// Returns a fault without a remedy of its own.
@@ -166,21 +160,21 @@ impl Fault {
     }
 
     /// Returns the fault of a site that could not take the ticket over.
-    pub fn standby(reason: String) -> Self {
-        Self::new(NO_GRANT, Cause::StandbyUnfit, reason)
+    pub fn standby_unfit(reason: String) -> Self {
+        Self::new(NO_GRANT_TERM, Cause::StandbyUnfit, reason)
     }
 
-    /// Returns the term of the grant that it belongs to, or `None` at a standby.
+    /// Returns the term of the affected grant, or `None` at a standby.
     pub fn term(&self) -> Option<Term> {
-        (self.term != NO_GRANT).then_some(self.term)
+        (self.term != NO_GRANT_TERM).then_some(self.term)
     }
 
     /// Returns the fault of a site that holds the ticket and runs nothing.
-    pub fn idle(term: Term, Finding { text, next, .. }: Finding) -> Self {
+    pub fn not_running(term: Term, Finding { text, remedy: next, .. }: Finding) -> Self {
         Self { term, cause: Cause::NotRunning, reason: text, remedy: Some(next) }
     }
 
-    /// Returns true if the service runs and clients do not find it.
+    /// Returns true if the service runs but clients cannot reach it.
     pub fn cuts_off_clients(&self) -> bool {
         matches!(self.cause, Cause::Unreachable | Cause::NameNotWritten)
     }
@@ -189,7 +183,7 @@ impl Fault {
     #[must_use]
     pub fn for_ledger(&self, redact: impl FnOnce(&str) -> String) -> Self {
         let remedy = self.remedy.as_ref().map(bounded_remedy);
-        Self { reason: truncated(&redact(&self.reason)), remedy, ..*self }
+        Self { reason: truncate_note(&redact(&self.reason)), remedy, ..*self }
     }
 }
 
@@ -197,8 +191,8 @@ impl Finding {
     /// Returns a copy for the ledger: `redact` removes the secrets, and long texts are cut.
     #[must_use]
     pub fn for_ledger(&self, redact: impl FnOnce(&str) -> String) -> Self {
-        let next = bounded_remedy(&self.next);
-        Self { text: truncated(&redact(&self.text)), next, ..self.clone() }
+        let next = bounded_remedy(&self.remedy);
+        Self { text: truncate_note(&redact(&self.text)), remedy: next, ..self.clone() }
     }
 }
 
@@ -217,46 +211,58 @@ pub enum SambaReport {
 impl SambaReport {
     /// Reports unreadable files. A long reason is cut to fit the ledger.
     pub fn unreadable(reason: &str) -> Self {
-        Self::Unreadable(truncated(reason))
+        Self::Unreadable(truncate_note(reason))
     }
 }
 
-fn truncated(text: &str) -> Note {
-    text[..text.floor_char_boundary(NOTE_BYTES)].to_owned()
+fn truncate_note(text: &str) -> Note {
+    text[..text.floor_char_boundary(MAX_NOTE_BYTES)].to_owned()
 }
 
-/// A cut command could name another object. The site's own status shows a long remedy in full.
+/// Replaces a long remedy with `tierce status`, which shows it in full at the site. Truncating a
+/// command could make it name another object.
 fn bounded_remedy(remedy: &Remedy) -> Remedy {
-    if fits(remedy) { remedy.clone() } else { Tierce::Status.into() }
+    if fits_in_note(remedy) { remedy.clone() } else { Tierce::Status.into() }
 }
 
-fn fits(text: &str) -> bool {
-    text.len() <= NOTE_BYTES
+fn fits_in_note(text: &str) -> bool {
+    text.len() <= MAX_NOTE_BYTES
 }
 
 impl SiteUpdate {
     /// Returns true if all texts and lists keep to [`crate::limits`].
     pub fn is_within_bounds(&self) -> bool {
         match self {
-            Self::Report(SiteReport { findings, serves, fences, unmanaged }) => {
+            Self::Report(SiteReport {
+                findings,
+                served_tickets: serves,
+                fenceable_sites: fences,
+                unmanaged_tickets: unmanaged,
+            }) => {
                 let finding_fits = |finding: &Finding| {
                     let ticket = finding.ticket.as_deref().unwrap_or_default();
-                    fits(&finding.text) && fits(&finding.next) && ticket.len() <= TICKET_NAME_BYTES
+                    fits_in_note(&finding.text)
+                        && fits_in_note(&finding.remedy)
+                        && ticket.len() <= MAX_TICKET_NAME_BYTES
                 };
                 findings.len() <= MAX_SITE_FINDINGS
                     && findings.iter().all(finding_fits)
                     && serves.len().max(fences.len()).max(unmanaged.len()) <= MAX_REPORTED_NAMES
             }
-            Self::EvacuationLock { note, .. } => note.as_deref().is_none_or(fits),
+            Self::EvacuationLock { note, .. } => note.as_deref().is_none_or(fits_in_note),
         }
     }
 
-    /// The number of plain operations that take as much memory. It counts against the log's bounds.
-    pub(crate) fn weight(&self) -> usize {
+    /// The update's size in memory, in units of one plain operation. It counts against the log's
+    /// limits.
+    pub(crate) fn memory_weight(&self) -> usize {
         match self {
-            Self::Report(SiteReport { findings, serves, fences, unmanaged }) => {
-                1 + 2 * findings.len() + serves.len() + fences.len() + unmanaged.len()
-            }
+            Self::Report(SiteReport {
+                findings,
+                served_tickets: serves,
+                fenceable_sites: fences,
+                unmanaged_tickets: unmanaged,
+            }) => 1 + 2 * findings.len() + serves.len() + fences.len() + unmanaged.len(),
             Self::EvacuationLock { .. } => 1,
         }
     }
@@ -266,12 +272,12 @@ impl TicketUpdate {
     /// Returns true if all texts, lists and durations keep to [`crate::limits`].
     pub fn is_within_bounds(&self) -> bool {
         match self {
-            Self::Start(Some(StartReport { result: Ok(took), .. })) => *took <= LONGEST,
+            Self::Start(Some(StartReport { result: Ok(took), .. })) => *took <= MAX_DURATION,
             Self::Start(Some(StartReport { result: Err(StartFailure(reason)), .. }))
-            | Self::Samba(Some(SambaReport::Unreadable(reason))) => fits(reason),
-            Self::Samba(Some(SambaReport::Digests(all))) => all.len() <= MAX_SAMBA_DIGESTS,
+            | Self::Samba(Some(SambaReport::Unreadable(reason))) => fits_in_note(reason),
+            Self::Samba(Some(SambaReport::Digests(digests))) => digests.len() <= MAX_SAMBA_DIGESTS,
             Self::Fault(Some(fault)) => {
-                fits(&fault.reason) && fault.remedy.as_deref().is_none_or(fits)
+                fits_in_note(&fault.reason) && fault.remedy.as_deref().is_none_or(fits_in_note)
             }
             Self::Start(None)
             | Self::Fault(None)
@@ -290,21 +296,26 @@ mod tests {
 
     use super::*;
 
-    fn report(findings: Vec<Finding>, serves: NameList<TicketName>) -> SiteUpdate {
+    fn report_update(findings: Vec<Finding>, serves: NameList<TicketName>) -> SiteUpdate {
         let (fences, unmanaged) = (NameList::Complete(Vec::new()), NameList::TooLong);
-        SiteUpdate::Report(SiteReport { findings, serves, fences, unmanaged })
+        SiteUpdate::Report(SiteReport {
+            findings,
+            served_tickets: serves,
+            fenceable_sites: fences,
+            unmanaged_tickets: unmanaged,
+        })
     }
 
     #[test]
-    fn a_long_text_is_cut_to_fit_and_keeps_its_remedy() {
+    fn long_text_is_truncated_for_ledger() {
         let long = "ü".repeat(300);
-        let finding = Finding::site(&long, Tierce::Doctor);
-        let cut = finding.for_ledger(str::to_owned);
-        assert_eq!(cut.next, finding.next);
-        assert!(report(vec![cut], NameList::TooLong).is_within_bounds());
-        assert!(!report(vec![finding], NameList::TooLong).is_within_bounds());
+        let finding = Finding::site_fault(&long, Tierce::Doctor);
+        let bounded = finding.for_ledger(str::to_owned);
+        assert_eq!(bounded.remedy, finding.remedy);
+        assert!(report_update(vec![bounded], NameList::TooLong).is_within_bounds());
+        assert!(!report_update(vec![finding], NameList::TooLong).is_within_bounds());
 
-        let fault = Fault::idle(Term(7), Finding::site(&long, remedy!("{long}")));
+        let fault = Fault::not_running(Term(7), Finding::site_fault(&long, remedy!("{long}")));
         assert_eq!(fault.for_ledger(str::to_owned).remedy, Some(Tierce::Status.into()));
         assert!(TicketUpdate::Fault(Some(fault.for_ledger(str::to_owned))).is_within_bounds());
         assert!(!TicketUpdate::Fault(Some(fault)).is_within_bounds());
@@ -313,13 +324,13 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_is_too_long_is_unknown_and_is_never_decoded() {
+    fn oversized_name_list_is_unknown_and_fails_to_decode() {
         let web: TicketName = "web".parse().unwrap();
         for (count, known) in [(MAX_REPORTED_NAMES, true), (MAX_REPORTED_NAMES + 1, false)] {
             let names = vec![web.clone(); count];
             let list: NameList<_> = names.iter().cloned().collect();
             assert_eq!(list.contains(&web), known.then_some(true));
-            let update = report(Vec::new(), NameList::Complete(names));
+            let update = report_update(Vec::new(), NameList::Complete(names));
             assert_eq!(update.is_within_bounds(), known);
             let bytes = postcard::to_stdvec(&update).unwrap();
             assert_eq!(postcard::from_bytes(&bytes).ok(), known.then_some(update));
@@ -328,11 +339,11 @@ mod tests {
 
     /// These bytes are part of the wire format and of the journal's.
     #[test]
-    fn golden_bytes() {
-        let finding = Finding::site("a", remedy!("b"));
-        let fault = TicketUpdate::Fault(Some(Fault::idle(Term(7), finding.clone())));
+    fn encoding_matches_golden_bytes() {
+        let finding = Finding::site_fault("a", remedy!("b"));
+        let fault = TicketUpdate::Fault(Some(Fault::not_running(Term(7), finding.clone())));
         assert_eq!(postcard::to_stdvec(&fault).unwrap(), [1, 1, 7, 6, 1, b'a', 1, 1, b'b']);
-        let site = postcard::to_stdvec(&report(vec![finding], NameList::TooLong)).unwrap();
+        let site = postcard::to_stdvec(&report_update(vec![finding], NameList::TooLong)).unwrap();
         assert_eq!(site, [0, 1, 2, 19, 0, 1, b'a', 1, b'b', 1, 0, 0, 1]);
     }
 }

@@ -1,6 +1,7 @@
-//! Signed statements: what a member says in a form that a leader cannot forge (R21).
+//! Statements that members sign so that a leader cannot forge them (R21).
 //!
-//! The core has no cryptography and never sees a private key. The driver supplies a [`Scheme`].
+//! The core has no cryptography and never sees a private key. The driver supplies a
+//! [`SignatureScheme`].
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use crate::entry::{FenceVote, Proof};
 use crate::ids::{
     ClusterId, Incarnation, MemberId, MemberName, SessionId, StoreId, Term, TicketId,
 };
-use crate::limits::MAX_RELEASES;
+use crate::limits::MAX_RELEASES_PER_SIGNATURE;
 
 /// The public key of one store.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,87 +35,91 @@ impl fmt::Debug for Signature {
 }
 
 /// A signature scheme with one member's private key. All methods are pure functions.
-pub trait Scheme: fmt::Debug + Send + Sync {
-    /// This member's public key.
+pub trait SignatureScheme: fmt::Debug + Send + Sync {
     fn public_key(&self) -> PublicKey;
-    /// Signs with this member's private key.
     fn sign(&self, bytes: &[u8]) -> Signature;
-    /// Whether the owner of `key` signed these bytes.
     fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool;
 }
 
-/// A public key and its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberKey {
-    /// The owner's number.
     pub member: MemberId,
-    /// The name in its certificate.
+    /// Taken from the owner's certificate.
     pub name: MemberName,
-    /// The role in its certificate.
+    /// Taken from the owner's certificate.
     pub role: Role,
-    /// The key.
     pub key: PublicKey,
 }
 
-/// What a member signs. Each statement names a session, term or member number. The ledger never
+/// A claim that a member signs. Each statement names a session, term or member ID. The ledger never
 /// reuses these, so a statement cannot be replayed.
-#[allow(missing_docs)] // the fields repeat those of the operations
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Statement {
-    /// The signer opens a session. `after` is the last session that it opened.
-    Open { incarnation: Incarnation, supersedes: Option<SessionId>, after: Option<SessionId> },
+    /// The signer opens a session. `previous` is the last session that it opened.
+    Open {
+        incarnation: Incarnation,
+        supersedes: Option<SessionId>,
+        previous: Option<SessionId>,
+    },
     /// The signer closes its session.
     Close(SessionId),
     /// The signer has stopped these tickets and releases them.
     Release {
         session: SessionId,
-        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_RELEASES>")]
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_RELEASES_PER_SIGNATURE>")]
         tickets: Vec<(TicketId, Term)>,
     },
-    /// The signer's fence vote, with its basis.
     Vote(FenceVote),
     /// A fence device or an operator at the signer's site confirms that a session's nodes are down.
-    Down { session: SessionId, proof: Proof },
+    ConfirmDown {
+        session: SessionId,
+        proof: Proof,
+    },
     /// The signer received this key directly from its owner.
     Vouch(MemberKey),
 }
 
 impl Statement {
-    fn bytes(&self, cluster: ClusterId, by: MemberId) -> Vec<u8> {
-        postcard::to_stdvec(&("tierce statement 1", cluster, by, self))
+    fn bytes_to_sign(&self, cluster: ClusterId, signer: MemberId) -> Vec<u8> {
+        postcard::to_stdvec(&("tierce statement 1", cluster, signer, self))
             .expect("a statement has only plain data")
     }
 }
 
-/// A statement with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Signed {
-    /// The signer.
-    pub by: MemberId,
-    /// What it says.
+pub struct SignedStatement {
+    pub signer: MemberId,
     pub statement: Statement,
     /// Covers the cluster, the signer and the statement.
     pub signature: Signature,
 }
 
-impl Signed {
-    /// Signs a statement as member `by` of this cluster.
+impl SignedStatement {
     pub fn new(
-        scheme: &dyn Scheme,
+        scheme: &dyn SignatureScheme,
         cluster: ClusterId,
-        by: MemberId,
+        signer: MemberId,
         statement: Statement,
     ) -> Self {
-        Self { by, signature: scheme.sign(&statement.bytes(cluster, by)), statement }
+        Self {
+            signer,
+            signature: scheme.sign(&statement.bytes_to_sign(cluster, signer)),
+            statement,
+        }
     }
 
-    /// Whether the owner of `key` signed it for this cluster.
-    pub fn is_valid(&self, scheme: &dyn Scheme, cluster: ClusterId, key: &PublicKey) -> bool {
-        scheme.verify(key, &self.statement.bytes(cluster, self.by), &self.signature)
+    /// A signature that was made for another cluster is invalid.
+    pub fn is_valid(
+        &self,
+        scheme: &dyn SignatureScheme,
+        cluster: ClusterId,
+        key: &PublicKey,
+    ) -> bool {
+        scheme.verify(key, &self.statement.bytes_to_sign(cluster, self.signer), &self.signature)
     }
 
-    /// Its size in memory, counted in operations.
-    pub(crate) fn weight(&self) -> usize {
+    /// The size in memory, in units of one plain operation.
+    pub(crate) fn memory_weight(&self) -> usize {
         match &self.statement {
             Statement::Release { tickets, .. } => 2 + tickets.len() / 4,
             _ => 2,
@@ -125,9 +130,9 @@ impl Signed {
 /// A checksum in place of a signature, for the simulator and the replay of its recordings. It is
 /// fast and **not secure**: anybody can compute it. No daemon accepts it.
 #[derive(Clone, Copy, Debug)]
-pub struct Simulated(pub StoreId);
+pub struct SimulatedScheme(pub StoreId);
 
-impl Simulated {
+impl SimulatedScheme {
     fn checksum(key: &PublicKey, bytes: &[u8]) -> Signature {
         let fnv = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let hash = key.0.iter().chain(bytes).fold(0xcbf2_9ce4_8422_2325, fnv);
@@ -137,7 +142,7 @@ impl Simulated {
     }
 }
 
-impl Scheme for Simulated {
+impl SignatureScheme for SimulatedScheme {
     fn public_key(&self) -> PublicKey {
         PublicKey(std::array::from_fn(|i| self.0.0[i % 16]))
     }

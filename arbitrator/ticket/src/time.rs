@@ -18,29 +18,27 @@ macro_rules! instant_type {
         pub struct $name(u64);
 
         impl $name {
-            /// From nanoseconds of the clock.
             pub const fn from_nanos(ns: u64) -> Self {
                 Self(ns)
             }
-            /// Nanoseconds of the clock.
             pub const fn as_nanos(self) -> u64 {
                 self.0
             }
-            /// Time since `earlier`; zero when that lies ahead.
+            /// Saturates at zero if `earlier` is later than `self`.
             pub fn since(self, earlier: Self) -> Duration {
                 Duration::from_nanos(self.0.saturating_sub(earlier.0))
             }
-            /// This instant less `d`; the clock's zero when that lies before it.
+            /// Saturates at the clock's zero.
             #[must_use]
             pub fn minus(self, d: Duration) -> Self {
-                Self(self.0.saturating_sub(nanos(d)))
+                Self(self.0.saturating_sub(saturating_nanos(d)))
             }
         }
 
         impl Add<Duration> for $name {
             type Output = Self;
             fn add(self, d: Duration) -> Self {
-                Self(self.0.saturating_add(nanos(d)))
+                Self(self.0.saturating_add(saturating_nanos(d)))
             }
         }
 
@@ -73,33 +71,31 @@ impl VoterTime {
     pub const UNKNOWN: Self = Self(0);
 }
 
-fn nanos(d: Duration) -> u64 {
+fn saturating_nanos(d: Duration) -> u64 {
     u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// The clocks as read for one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Now {
+pub struct ClockReadings {
     /// `CLOCK_MONOTONIC`.
     pub voter: VoterTime,
     /// `CLOCK_BOOTTIME`.
     pub holder: HolderTime,
-    /// Wall-clock milliseconds since 1970, for people; nothing is decided by it.
+    /// Milliseconds since 1970, for display only. No decision depends on it.
     pub wall_ms: u64,
 }
 
-/// When a core wants to be woken; either clock may come first.
+/// The next timer of a core on each clock. Either may expire first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wake {
-    /// Next deadline on the voter's clock.
+pub struct WakeDeadlines {
     pub voter: Option<VoterTime>,
-    /// Next deadline on the holder's clock.
     pub holder: Option<HolderTime>,
 }
 
-impl Wake {
-    /// Time from `now` to the earlier of the two; `None`: nothing to wait for.
-    pub fn after(&self, now: Now) -> Option<Duration> {
+impl WakeDeadlines {
+    /// `None` if neither deadline is set.
+    pub fn time_until_next(&self, now: ClockReadings) -> Option<Duration> {
         let v = self.voter.map(|t| t.since(now.voter));
         let h = self.holder.map(|t| t.since(now.holder));
         match (v, h) {
@@ -109,8 +105,8 @@ impl Wake {
     }
 }
 
-/// The earlier of two optional instants.
-pub(crate) fn earlier<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
+/// Unlike `Option::min`, treats `None` as "no deadline".
+pub(crate) fn earliest<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),

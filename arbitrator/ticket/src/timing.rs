@@ -15,7 +15,7 @@ use crate::rules;
 /// Lease times of a cluster. All durations are real durations, whole microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timing {
-    /// T: for how long a voter promises, from receipt, on its own clock.
+    /// T: the duration of a promise, counted on the voter's clock from receipt of the renewal.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub promise: Duration,
     /// W: time that the node guard needs for its last resort, within the holder's lease.
@@ -26,46 +26,44 @@ pub struct Timing {
     pub stop_budget: Duration,
     /// P: how often a session renews.
     #[serde(deserialize_with = "crate::bounded::duration")]
-    pub renew_every: Duration,
+    pub renew_interval: Duration,
     /// ρ in parts per million: the most by which any clock runs faster or slower than real time.
     #[serde(deserialize_with = "crate::bounded::ppm")]
     pub rho_ppm: u32,
     /// g: granularity of timers and slack of the holder.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub slack: Duration,
-    /// Time that a woken process may take until it runs, within the stop budget's end.
+    /// The scheduling latency that I2 allows a woken process at the end of the stop budget.
     #[serde(deserialize_with = "crate::bounded::duration")]
-    pub wake_up: Duration,
+    pub wake_up_latency: Duration,
     /// Longest round trip between a site and a voter that still counts as working.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub rtt_max: Duration,
     /// k: renewals that may be lost in a row without effect.
     #[serde(deserialize_with = "crate::bounded::losses")]
-    pub losses: u32,
+    pub tolerated_losses: u32,
     /// Longest time from the loss of the ledger's leader to the next campaign.
     #[serde(deserialize_with = "crate::bounded::duration")]
-    pub election: Duration,
+    pub election_timeout: Duration,
 }
 
-/// One inequality that does not hold, in words and numbers.
+/// A violated inequality, with its formulas and values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("{rule}: {words}: {left} = {left_value} is not {relation} {right} = {right_value}; {hint}")]
-pub struct Unsafe {
+#[error(
+    "{rule}: {purpose}: {left_formula} = {left_value} is not {relation} {right_formula} = \
+     {right_value}; {hint}"
+)]
+pub struct TimingViolation {
     /// "I1" to "I5", or the bound of a single value.
     pub rule: String,
-    /// What the rule protects.
-    pub words: String,
-    /// Left side, as a formula.
-    pub left: String,
-    /// Left side, as a number.
+    pub purpose: String,
+    pub left_formula: String,
     pub left_value: String,
-    /// "at most", "below".
+    /// Either "at most" or "below".
     pub relation: String,
-    /// Right side, as a formula.
-    pub right: String,
-    /// Right side, as a number.
+    pub right_formula: String,
     pub right_value: String,
-    /// What to change.
+    /// Tells the operator which setting to change.
     pub hint: String,
 }
 
@@ -79,7 +77,7 @@ pub enum Profile {
     Lan,
     /// T = 20 s: wide area, 20 to 200 ms.
     Wan,
-    /// T = 60 s: paused guests, bad lines.
+    /// T = 60 s: virtual machines that may be paused, or unreliable links.
     Cautious,
 }
 
@@ -88,8 +86,8 @@ impl Profile {
     pub const ALL: [Profile; 4] =
         [Profile::MetroFast, Profile::Lan, Profile::Wan, Profile::Cautious];
 
-    /// The word that an operator writes.
-    pub fn word(self) -> &'static str {
+    /// The profile's name in the configuration file.
+    pub fn as_str(self) -> &'static str {
         match self {
             Profile::MetroFast => "metro-fast",
             Profile::Lan => "lan",
@@ -102,17 +100,17 @@ impl Profile {
     /// resort, a third for stopping, and the rest for the blip budget.
     pub fn timing(self) -> Timing {
         let ms = Duration::from_millis;
-        let base = |promise, watchdog, stop_budget, renew_every, rtt_max, election| Timing {
+        let base = |promise, watchdog, stop_budget, renew_interval, rtt_max, election| Timing {
             promise: ms(promise),
             watchdog: ms(watchdog),
             stop_budget: ms(stop_budget),
-            renew_every: ms(renew_every),
+            renew_interval: ms(renew_interval),
             rho_ppm: 10_000,
             slack: ms(20),
-            wake_up: ms(20),
+            wake_up_latency: ms(20),
             rtt_max: ms(rtt_max),
-            losses: 3,
-            election: ms(election),
+            tolerated_losses: 3,
+            election_timeout: ms(election),
         };
         match self {
             Profile::MetroFast => base(1_000, 150, 350, 130, 50, 400),
@@ -125,12 +123,12 @@ impl Profile {
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.word())
+        f.pad(self.as_str())
     }
 }
 
 /// Formats a duration in the largest unit that gives a whole number.
-pub fn show(d: Duration) -> String {
+pub fn format_exact_duration(d: Duration) -> String {
     let us = d.as_micros();
     match us {
         0 => "0 s".to_owned(),
@@ -143,7 +141,7 @@ pub fn show(d: Duration) -> String {
 const MILLION: u128 = 1_000_000;
 
 impl Timing {
-    /// Longest T: a quarantine of more than ten minutes after each restart helps nobody.
+    /// The upper bound on T, which is also the length of the quarantine after each restart.
     pub const MAX_PROMISE: Duration = Duration::from_mins(10);
     /// Smallest g (I1): timer granularity of a busy host, measured 4 to 15 ms.
     pub const MIN_SLACK: Duration = Duration::from_millis(20);
@@ -151,28 +149,28 @@ impl Timing {
     pub const MAX_RHO_PPM: u32 = 100_000;
 
     /// H for a promise of this length: the bound of I1, rounded down to the microsecond.
-    pub fn holder_time_of(&self, promise: Duration) -> Duration {
+    pub fn usable_lease_for(&self, promise: Duration) -> Duration {
         rules::i1_holder_time(promise, self)
     }
 
     /// H: how long after *sending* a renewal the holder may rely on its answer.
-    pub fn holder_time(&self) -> Duration {
-        self.holder_time_of(self.promise)
+    pub fn usable_lease(&self) -> Duration {
+        self.usable_lease_for(self.promise)
     }
 
     /// A duration measured on one clock, made safe for another: × (1−ρ)/(1+ρ) (R16, I1).
-    pub fn shrink(&self, d: Duration) -> Duration {
-        Self::shrink_by(self.rho_ppm, d)
+    pub fn discount_drift(&self, d: Duration) -> Duration {
+        Self::discount_drift_ppm(self.rho_ppm, d)
     }
 
-    pub(crate) fn shrink_by(rho_ppm: u32, d: Duration) -> Duration {
+    pub(crate) fn discount_drift_ppm(rho_ppm: u32, d: Duration) -> Duration {
         let rho = u128::from(rho_ppm);
         let us = d.as_micros() * MILLION.saturating_sub(rho) / (MILLION + rho);
         Duration::from_micros(us as u64)
     }
 
     /// W stretched for a watchdog whose clock is slow: W (1+ρ), rounded up.
-    pub fn watchdog_stretched(&self) -> Duration {
+    pub fn watchdog_with_drift(&self) -> Duration {
         let us =
             (self.watchdog.as_micros() * (MILLION + u128::from(self.rho_ppm))).div_ceil(MILLION);
         Duration::from_micros(us as u64)
@@ -180,54 +178,58 @@ impl Timing {
 
     /// How long a network outage may last without affecting a ticket with this `stop_budget`. It is
     /// the right side of I3, less one renewal period for the worst phase.
-    pub fn blip_budget(&self, stop_budget: Duration) -> Duration {
-        self.holder_time()
+    pub fn max_tolerated_outage(&self, stop_budget: Duration) -> Duration {
+        self.usable_lease()
             .saturating_sub(self.watchdog)
             .saturating_sub(stop_budget)
-            .saturating_sub(self.renew_every)
+            .saturating_sub(self.renew_interval)
             .saturating_sub(self.rtt_max)
     }
 
     /// Worst-case time from a crash to the grant elsewhere: T + 2 RTT + 2 fsync (φ = 0), with
     /// `rtt` and `fsync` as measured.
-    pub fn worst_takeover(&self, rtt: Duration, fsync: Duration) -> Duration {
+    pub fn worst_case_takeover(&self, rtt: Duration, fsync: Duration) -> Duration {
         self.promise + 2 * rtt + 2 * fsync
     }
 
-    /// Checks I1 to I5 and single bounds; all findings, worst first.
-    pub fn check(&self) -> Result<(), Vec<Unsafe>> {
-        let mut found = Vec::new();
-        let mut must = |ok: bool,
-                        rule: &str,
-                        words: &str,
-                        left: (&str, Duration),
-                        relation: &str,
-                        right: (&str, Duration),
-                        hint: &str| {
+    /// Checks the inequalities I1 to I5 and the bounds of single values.
+    ///
+    /// # Errors
+    ///
+    /// Returns all violations, most severe first.
+    pub fn validate(&self) -> Result<(), Vec<TimingViolation>> {
+        let mut violations = Vec::new();
+        let mut require = |ok: bool,
+                           rule: &str,
+                           purpose: &str,
+                           left: (&str, Duration),
+                           relation: &str,
+                           right: (&str, Duration),
+                           hint: &str| {
             if !ok {
-                found.push(Unsafe {
+                violations.push(TimingViolation {
                     rule: rule.to_owned(),
-                    words: words.to_owned(),
-                    left: left.0.to_owned(),
-                    left_value: show(left.1),
+                    purpose: purpose.to_owned(),
+                    left_formula: left.0.to_owned(),
+                    left_value: format_exact_duration(left.1),
                     relation: relation.to_owned(),
-                    right: right.0.to_owned(),
-                    right_value: show(right.1),
+                    right_formula: right.0.to_owned(),
+                    right_value: format_exact_duration(right.1),
                     hint: hint.to_owned(),
                 });
             }
         };
         let ppm = |n: u32| Duration::from_micros(u64::from(n));
-        must(
+        require(
             self.rho_ppm <= Self::MAX_RHO_PPM,
             "bound",
-            "a clock may be wrong only by a little",
+            "the allowed clock drift is limited",
             ("rho (as µs per s)", ppm(self.rho_ppm)),
             "at most",
             ("10 %", ppm(Self::MAX_RHO_PPM)),
-            "repair the clock, do not allow for it",
+            "repair the clock instead of raising rho",
         );
-        must(
+        require(
             self.promise <= Self::MAX_PROMISE,
             "bound",
             "a voter waits T after each restart",
@@ -236,7 +238,7 @@ impl Timing {
             ("ten minutes", Self::MAX_PROMISE),
             "choose a smaller T",
         );
-        must(
+        require(
             self.slack >= Self::MIN_SLACK,
             "I1",
             "the holder ends before any voter does",
@@ -245,65 +247,65 @@ impl Timing {
             ("g", self.slack),
             "raise the slack",
         );
-        let h = self.holder_time();
-        let end = self.stop_budget + self.watchdog_stretched() + self.wake_up;
-        must(
-            rules::i2_stop_fits(end, h),
+        let usable_lease = self.usable_lease();
+        let stop_time = self.stop_budget + self.watchdog_with_drift() + self.wake_up_latency;
+        require(
+            rules::i2_stop_fits(stop_time, usable_lease),
             "I2",
             "dependents are stopped, or the node reset, before the lease ends",
-            ("B + W(1+ρ) + wake-up", end),
+            ("B + W(1+ρ) + wake-up", stop_time),
             "at most",
-            ("H = T(1−ρ)/(1+ρ) − g", h),
+            ("H = T(1−ρ)/(1+ρ) − g", usable_lease),
             "raise the promise time T, or lower the stop budget B",
         );
-        let need = self.renew_every * self.losses + self.rtt_max;
-        let budget = h.saturating_sub(self.watchdog).saturating_sub(self.stop_budget);
-        must(
-            rules::i3_losses_fit(need, budget),
+        let loss_time = self.renew_interval * self.tolerated_losses + self.rtt_max;
+        let budget = usable_lease.saturating_sub(self.watchdog).saturating_sub(self.stop_budget);
+        require(
+            rules::i3_losses_fit(loss_time, budget),
             "I3",
             "lost renewals in a row do not stop anything",
-            ("k·P + RTT_max", need),
+            ("k·P + RTT_max", loss_time),
             "at most",
             ("H − W − B", budget),
             "raise T, or renew more often (smaller P)",
         );
-        must(
-            self.losses >= 3,
+        require(
+            self.tolerated_losses >= 3,
             "I3",
             "at least three losses are tolerated",
             ("3", Duration::from_secs(3)),
             "at most",
-            ("k", Duration::from_secs(self.losses.into())),
+            ("k", Duration::from_secs(self.tolerated_losses.into())),
             "set losses to 3 or more",
         );
-        must(
-            !self.renew_every.is_zero(),
+        require(
+            !self.renew_interval.is_zero(),
             "I3",
             "renewals have a period",
             ("0", Duration::ZERO),
             "below",
-            ("P", self.renew_every),
+            ("P", self.renew_interval),
             "set a renewal period",
         );
-        must(
+        require(
             rules::i5_election_fits(self),
             "I5",
             "the ledger has a leader again before a dead session's promises end",
-            ("election + 2 RTT_max", self.election + 2 * self.rtt_max),
+            ("election + 2 RTT_max", self.election_timeout + 2 * self.rtt_max),
             "below",
             ("T", self.promise),
             "lower the election time, or raise T",
         );
-        must(
-            self.election > 2 * self.rtt_max,
+        require(
+            self.election_timeout > 2 * self.rtt_max,
             "I5",
             "an election outlasts a round trip",
             ("2 RTT_max", 2 * self.rtt_max),
             "below",
-            ("election", self.election),
+            ("election", self.election_timeout),
             "raise the election time",
         );
-        if found.is_empty() { Ok(()) } else { Err(found) }
+        if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 }
 
@@ -314,36 +316,36 @@ mod tests {
     #[test]
     fn every_profile_is_safe() {
         for p in Profile::ALL {
-            assert_eq!(p.timing().check(), Ok(()), "{p}");
+            assert_eq!(p.timing().validate(), Ok(()), "{p}");
         }
     }
 
     #[test]
-    fn each_inequality_names_itself_and_its_numbers() {
+    fn validate_reports_each_violated_rule() {
         let good = Profile::MetroFast.timing();
         let ms = Duration::from_millis;
         let cases = [
             ("I1", Timing { slack: ms(5), ..good }),
             ("I2", Timing { stop_budget: ms(900), ..good }),
-            ("I3", Timing { renew_every: ms(400), ..good }),
-            ("I3", Timing { losses: 1, ..good }),
-            ("I5", Timing { election: ms(950), ..good }),
+            ("I3", Timing { renew_interval: ms(400), ..good }),
+            ("I3", Timing { tolerated_losses: 1, ..good }),
+            ("I5", Timing { election_timeout: ms(950), ..good }),
             ("bound", Timing { rho_ppm: 200_000, ..good }),
         ];
         for (rule, t) in cases {
-            let found = t.check().expect_err(rule);
-            assert!(found.iter().any(|u| u.rule == rule), "{rule}: {found:?}");
-            assert!(found.iter().all(|u| u.to_string().contains("is not")), "{found:?}");
+            let violations = t.validate().expect_err(rule);
+            assert!(violations.iter().any(|u| u.rule == rule), "{rule}: {violations:?}");
+            assert!(violations.iter().all(|u| u.to_string().contains("is not")), "{violations:?}");
         }
     }
 
     #[test]
-    fn the_holder_ends_before_the_voter_at_the_worst_clock_rates() {
+    fn lease_ends_before_promise_at_worst_clock_drift() {
         // Holder's clock slow by ρ (it measures less than passes), voter's fast by ρ.
         for p in Profile::ALL {
             let t = p.timing();
             let rho = f64::from(t.rho_ppm) / 1e6;
-            let holder_real = t.holder_time().as_secs_f64() / (1.0 - rho);
+            let holder_real = t.usable_lease().as_secs_f64() / (1.0 - rho);
             let voter_real = t.promise.as_secs_f64() / (1.0 + rho);
             assert!(holder_real < voter_real, "{p}: {holder_real} >= {voter_real}");
         }

@@ -1,7 +1,7 @@
-//! Random schedules over three to five ledgers and those that join: messages are lost, doubled,
-//! reordered and delayed, journals are synced late, processes crash and lose what was not synced,
-//! networks part, members come and go. The oracle of the rig looks after every event. Then
-//! everything is healed, and a decision must be made within a bounded time.
+//! Random schedules for three to five initial ledgers. Messages are dropped, duplicated, reordered
+//! and delayed, journals sync late, processes crash, the network partitions, and the membership
+//! changes. The oracle checks every event. Finally all faults are healed, and an entry must commit
+//! within a bounded time.
 //!
 //! A failing schedule is shrunk, printed, and kept in `ledger_schedule.proptest-regressions`; from
 //! then on `cargo test -p tierce-ticket --test tests` replays it first. `PROPTEST_CASES`
@@ -16,24 +16,23 @@ use proptest::test_runner::{FileFailurePersistence, RngAlgorithm, TestRng, TestR
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::ids::{LogIndex, MemberId};
 
-use crate::ledger_rig::{Cluster, ELECTION, info};
+use crate::ledger_rig::{Cluster, ELECTION_TIMEOUT_RANGE, member_info};
 
-/// Virtual time in which a healed cluster must make a decision: many elections long.
-const LIVELY_WITHIN: Duration = Duration::from_secs(10);
-/// Events of a schedule, on average.
-const EVENTS: usize = 400;
+/// Virtual time within which a healed cluster must commit an entry. It allows for many elections.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
+const MEAN_SCHEDULE_LEN: usize = 400;
 
-/// One event. Numbers pick among what is there, so that every number always means something.
+/// Indexes are taken modulo the number of nodes or messages, so every value is valid.
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Advance(u64),
     Deliver {
-        place: usize,
+        index: usize,
         count: usize,
     },
     DeliverAll,
     Drop(usize),
-    Double(usize),
+    Duplicate(usize),
     Sync {
         node: usize,
         records: usize,
@@ -45,27 +44,26 @@ enum Act {
     },
     Start(usize),
     Propose {
-        anywhere: Option<usize>,
+        node_override: Option<usize>,
     },
     Read {
-        anywhere: Option<usize>,
+        node_override: Option<usize>,
     },
-    Change(Change, usize),
+    Reconfigure(ConfigChange, usize),
     Compact(usize),
     Checkpoint(usize),
-    /// Compacts, begins a fresh journal and restarts: the log's tail is gone,
-    /// laggards need snapshots.
-    Forget(usize),
-    /// Some time without new faults; what is cut or down stays so.
+    /// Discards the log's tail, so that lagging followers need a snapshot.
+    CompactAndRestart(usize),
+    /// Runs for this many milliseconds without new faults. Existing faults persist.
     Run(u64),
-    Cut(u32),
+    Partition(u32),
     CutOneWay(usize, usize),
     Heal,
-    Transfer(usize),
+    TransferLeadership(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Change {
+enum ConfigChange {
     AddVoter,
     AddLearner,
     Promote,
@@ -73,249 +71,256 @@ enum Change {
     Digest,
 }
 
-fn act() -> impl Strategy<Value = Act> {
-    let anywhere = || prop_oneof![4 => Just(None), 1 => (0usize..8).prop_map(Some)];
+fn action_strategy() -> impl Strategy<Value = Action> {
+    let node_override = || prop_oneof![4 => Just(None), 1 => (0usize..8).prop_map(Some)];
     let change = prop_oneof![
-        1 => Just(Change::AddVoter),
-        1 => Just(Change::AddLearner),
-        2 => Just(Change::Promote),
-        2 => Just(Change::Remove),
-        1 => Just(Change::Digest)
+        1 => Just(ConfigChange::AddVoter),
+        1 => Just(ConfigChange::AddLearner),
+        2 => Just(ConfigChange::Promote),
+        2 => Just(ConfigChange::Remove),
+        1 => Just(ConfigChange::Digest)
     ];
     prop_oneof![
-        20 => (1u64..60).prop_map(Act::Advance),
-        30 => (any::<usize>(), 1usize..12).prop_map(|(place, count)| Act::Deliver { place, count }),
-        8 => Just(Act::DeliverAll),
-        4 => any::<usize>().prop_map(Act::Drop),
-        3 => any::<usize>().prop_map(Act::Double),
-        12 => (0usize..8, 1usize..4).prop_map(|(node, records)| Act::Sync { node, records }),
-        10 => Just(Act::SyncAll),
-        2 => (0usize..8, 0usize..4).prop_map(|(node, keep)| Act::Crash { node, keep }),
-        3 => (0usize..8).prop_map(Act::Start),
-        8 => anywhere().prop_map(|anywhere| Act::Propose { anywhere }),
-        4 => anywhere().prop_map(|anywhere| Act::Read { anywhere }),
-        4 => (change, 0usize..8).prop_map(|(c, which)| Act::Change(c, which)),
-        2 => (0usize..8).prop_map(Act::Compact),
-        1 => (0usize..8).prop_map(Act::Checkpoint),
-        2 => (0usize..8).prop_map(Act::Forget),
-        8 => (5u64..250).prop_map(Act::Run),
-        1 => any::<u32>().prop_map(Act::Cut),
-        1 => (0usize..8, 0usize..8).prop_map(|(a, b)| Act::CutOneWay(a, b)),
-        3 => Just(Act::Heal),
-        1 => (0usize..8).prop_map(Act::Transfer),
+        20 => (1u64..60).prop_map(Action::Advance),
+        30 => (any::<usize>(), 1usize..12).prop_map(|(index, count)| Action::Deliver { index, count }),
+        8 => Just(Action::DeliverAll),
+        4 => any::<usize>().prop_map(Action::Drop),
+        3 => any::<usize>().prop_map(Action::Duplicate),
+        12 => (0usize..8, 1usize..4).prop_map(|(node, records)| Action::Sync { node, records }),
+        10 => Just(Action::SyncAll),
+        2 => (0usize..8, 0usize..4).prop_map(|(node, keep)| Action::Crash { node, keep }),
+        3 => (0usize..8).prop_map(Action::Start),
+        8 => node_override().prop_map(|node_override| Action::Propose { node_override }),
+        4 => node_override().prop_map(|node_override| Action::Read { node_override }),
+        4 => (change, 0usize..8).prop_map(|(kind, voter_index)| Action::Reconfigure(kind, voter_index)),
+        2 => (0usize..8).prop_map(Action::Compact),
+        1 => (0usize..8).prop_map(Action::Checkpoint),
+        2 => (0usize..8).prop_map(Action::CompactAndRestart),
+        8 => (5u64..250).prop_map(Action::Run),
+        1 => any::<u32>().prop_map(Action::Partition),
+        1 => (0usize..8, 0usize..8).prop_map(|(a, b)| Action::CutOneWay(a, b)),
+        3 => Just(Action::Heal),
+        1 => (0usize..8).prop_map(Action::TransferLeadership),
     ]
 }
 
-/// How often each thing really happened, over all cases: a run that exercised nothing is no proof.
-static COUNTED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
+/// Summed over all cases, to verify that the schedules exercise every kind of event.
+static EVENT_COUNTS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
-fn count(what: &'static str, times: usize) {
-    let mut counted = COUNTED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    *counted.entry(what).or_default() += times as u64;
+fn count_event(label: &'static str, times: usize) {
+    let mut counts = EVENT_COUNTS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    *counts.entry(label).or_default() += times as u64;
 }
 
-fn pick(c: &Cluster, node: usize) -> MemberId {
-    let ids = c.ids();
+fn pick_member(cluster: &Cluster, node: usize) -> MemberId {
+    let ids = cluster.member_ids();
     ids[node % ids.len()]
 }
 
-fn edit(change: Change, which: usize, next: &mut Configuration) {
-    let id = next.next_member;
-    let room = next.members().count() < 6;
+fn apply_config_change(change: ConfigChange, voter_index: usize, next: &mut Configuration) {
+    let id = next.next_member_id;
+    let has_room = next.members().count() < 6;
     match change {
-        Change::AddVoter if room => {
-            next.voters.insert(id, info(id));
-            next.next_member = MemberId(id.0 + 1);
+        ConfigChange::AddVoter if has_room => {
+            next.voters.insert(id, member_info(id));
+            next.next_member_id = MemberId(id.0 + 1);
         }
-        Change::AddLearner if room => {
-            next.learners.insert(id, info(id));
-            next.next_member = MemberId(id.0 + 1);
+        ConfigChange::AddLearner if has_room => {
+            next.learners.insert(id, member_info(id));
+            next.next_member_id = MemberId(id.0 + 1);
         }
-        Change::Promote => next.voters.extend(next.learners.pop_first()),
-        Change::Remove => {
-            let id = next.voters.keys().nth(which % next.voters.len()).copied();
+        ConfigChange::Promote => next.voters.extend(next.learners.pop_first()),
+        ConfigChange::Remove => {
+            let id = next.voters.keys().nth(voter_index % next.voters.len()).copied();
             next.voters.retain(|v, _| Some(*v) != id);
         }
-        Change::AddVoter | Change::AddLearner | Change::Digest => {
+        ConfigChange::AddVoter | ConfigChange::AddLearner | ConfigChange::Digest => {
             next.digest[0] = next.digest[0].wrapping_add(1);
         }
     }
 }
 
-fn perform(c: &mut Cluster, act: &Act, step: usize) {
-    match *act {
-        Act::Advance(ms) => c.advance(Duration::from_millis(ms)),
-        Act::Deliver { place, count: n } => {
-            for _ in 0..n.min(c.wire.len()) {
-                let place = place % c.wire.len();
-                count("reordered", usize::from(place > 0));
-                c.deliver(place);
+fn apply_action(cluster: &mut Cluster, action: &Action, step: usize) {
+    match *action {
+        Action::Advance(ms) => cluster.advance(Duration::from_millis(ms)),
+        Action::Deliver { index, count: n } => {
+            for _ in 0..n.min(cluster.in_flight.len()) {
+                let index = index % cluster.in_flight.len();
+                count_event("reordered", usize::from(index > 0));
+                cluster.deliver(index);
             }
         }
-        Act::DeliverAll => (0..c.wire.len()).for_each(|_| c.deliver(0)),
-        Act::Drop(place) if !c.wire.is_empty() => {
-            c.wire.remove(place % c.wire.len());
-            count("dropped", 1);
+        Action::DeliverAll => (0..cluster.in_flight.len()).for_each(|_| cluster.deliver(0)),
+        Action::Drop(index) if !cluster.in_flight.is_empty() => {
+            cluster.in_flight.remove(index % cluster.in_flight.len());
+            count_event("dropped", 1);
         }
-        Act::Double(place) if !c.wire.is_empty() => {
-            let envelope = c.wire[place % c.wire.len()].clone();
-            c.wire.push(envelope);
-            count("doubled", 1);
+        Action::Duplicate(index) if !cluster.in_flight.is_empty() => {
+            let envelope = cluster.in_flight[index % cluster.in_flight.len()].clone();
+            cluster.in_flight.push(envelope);
+            count_event("doubled", 1);
         }
-        Act::Drop(_) | Act::Double(_) => {}
-        Act::Sync { node, records } => c.sync(pick(c, node), records),
-        Act::SyncAll => c.sync_all(),
-        Act::Crash { node, keep } => {
-            let id = pick(c, node);
-            count("crashed", usize::from(c.up(id)));
-            c.crash(id, keep);
+        Action::Drop(_) | Action::Duplicate(_) => {}
+        Action::Sync { node, records } => cluster.sync(pick_member(cluster, node), records),
+        Action::SyncAll => cluster.sync_all(),
+        Action::Crash { node, keep } => {
+            let id = pick_member(cluster, node);
+            count_event("crashed", usize::from(cluster.is_up(id)));
+            cluster.crash(id, keep);
         }
-        Act::Start(node) => c.start(pick(c, node)),
-        Act::Propose { anywhere } => {
-            let id = anywhere.map(|n| pick(c, n)).or(c.leader());
-            let taken = id.and_then(|id| c.propose(id)).is_some();
-            count("proposed", usize::from(taken));
+        Action::Start(node) => cluster.start(pick_member(cluster, node)),
+        Action::Propose { node_override } => {
+            let id = node_override.map(|n| pick_member(cluster, n)).or(cluster.leader());
+            let accepted = id.and_then(|id| cluster.propose(id)).is_some();
+            count_event("proposed", usize::from(accepted));
         }
-        Act::Read { anywhere } => {
-            let id = anywhere.map(|n| pick(c, n)).or(c.leader());
-            let asked = id.is_some_and(|id| c.read(id, step as u64));
-            count("reads asked", usize::from(asked));
+        Action::Read { node_override } => {
+            let id = node_override.map(|n| pick_member(cluster, n)).or(cluster.leader());
+            let started = id.is_some_and(|id| cluster.start_read(id, step as u64));
+            count_event("reads asked", usize::from(started));
         }
-        Act::Change(change, which) => {
-            if let Some(id) = c.leader() {
-                let taken = c.change(id, |next| edit(change, which, next)).is_ok();
-                let what = match change {
-                    Change::AddVoter => "voter added",
-                    Change::AddLearner => "learner added",
-                    Change::Promote => "learner promoted",
-                    Change::Remove => "voter removed",
-                    Change::Digest => "other change",
+        Action::Reconfigure(change, voter_index) => {
+            if let Some(id) = cluster.leader() {
+                let accepted = cluster
+                    .propose_configuration(id, |next| {
+                        apply_config_change(change, voter_index, next)
+                    })
+                    .is_ok();
+                let label = match change {
+                    ConfigChange::AddVoter => "voter added",
+                    ConfigChange::AddLearner => "learner added",
+                    ConfigChange::Promote => "learner promoted",
+                    ConfigChange::Remove => "voter removed",
+                    ConfigChange::Digest => "other change",
                 };
-                count(what, usize::from(taken));
+                count_event(label, usize::from(accepted));
             }
         }
-        Act::Compact(node) => c.compact(pick(c, node)),
-        Act::Checkpoint(node) => c.checkpoint(pick(c, node)),
-        Act::Forget(node) => {
-            let id = pick(c, node);
-            c.compact(id);
-            c.checkpoint(id);
-            c.crash(id, 0);
-            c.start(id);
+        Action::Compact(node) => cluster.compact(pick_member(cluster, node)),
+        Action::Checkpoint(node) => cluster.checkpoint(pick_member(cluster, node)),
+        Action::CompactAndRestart(node) => {
+            let id = pick_member(cluster, node);
+            cluster.compact(id);
+            cluster.checkpoint(id);
+            cluster.crash(id, 0);
+            cluster.start(id);
         }
-        Act::Run(ms) => c.run(Duration::from_millis(ms)),
-        Act::Cut(mask) => {
-            let (a, b) = c.ids().into_iter().partition::<Vec<_>, _>(|m| mask >> m.0 & 1 == 1);
-            c.cut_between(&a, &b);
-            count("cut", 1);
+        Action::Run(ms) => cluster.run_for(Duration::from_millis(ms)),
+        Action::Partition(mask) => {
+            let (a, b) =
+                cluster.member_ids().into_iter().partition::<Vec<_>, _>(|m| mask >> m.0 & 1 == 1);
+            cluster.partition(&a, &b);
+            count_event("cut", 1);
         }
-        Act::CutOneWay(a, b) => c.cut_one_way(pick(c, a), pick(c, b)),
-        Act::Heal => c.heal(),
-        Act::Transfer(node) => {
-            let to = pick(c, node);
-            if let Some(id) = c.leader() {
-                c.at(id, |l, now| l.transfer_to(now, to));
-                count("transfer asked", 1);
+        Action::CutOneWay(a, b) => {
+            cluster.cut_one_way(pick_member(cluster, a), pick_member(cluster, b))
+        }
+        Action::Heal => cluster.heal(),
+        Action::TransferLeadership(node) => {
+            let to = pick_member(cluster, node);
+            if let Some(id) = cluster.leader() {
+                cluster.with_ledger(id, |l, now| l.transfer_leadership(now, to));
+                count_event("transfer asked", 1);
             }
         }
     }
 }
 
-/// Everything is healed: a decision is made and reaches every member within a bounded time.
-fn must_be_lively(c: &mut Cluster) {
-    c.heal();
-    c.ids().into_iter().for_each(|id| c.start(id));
-    let begin = c.now;
+/// A new entry must commit at every member within `LIVENESS_TIMEOUT`.
+fn heal_and_assert_progress(cluster: &mut Cluster) {
+    cluster.heal();
+    cluster.member_ids().into_iter().for_each(|id| cluster.start(id));
+    let started_at = cluster.now;
     let mut goal: Option<LogIndex> = None;
-    while c.now - begin < LIVELY_WITHIN {
-        c.run(Duration::from_millis(20));
-        let Some(leader) = c.leader() else { continue };
+    while cluster.now - started_at < LIVENESS_TIMEOUT {
+        cluster.run_for(Duration::from_millis(20));
+        let Some(leader) = cluster.leader() else { continue };
         let goal = match goal {
-            // What a leader had proposed may have gone with its Raft term.
-            Some(goal) if c.ledger(leader).last_index() >= goal => goal,
-            _ => match c.propose(leader) {
+            // A proposal may be lost when the leader changes.
+            Some(goal) if cluster.ledger(leader).last_index() >= goal => goal,
+            _ => match cluster.propose(leader) {
                 Some(index) => *goal.insert(index),
                 None => continue,
             },
         };
-        let members = c.ledger(leader).committed_configuration().0.members();
+        let members = cluster.ledger(leader).committed_configuration().0.members();
         let members: Vec<_> = members.map(|(m, _)| m).collect();
-        if members.iter().all(|m| c.ledger(*m).commit() >= goal) {
+        if members.iter().all(|m| cluster.ledger(*m).commit_index() >= goal) {
             return;
         }
     }
-    let show = c.nodes.keys().map(|id| {
-        let l = c.ledger(*id);
+    let states = cluster.nodes.keys().map(|id| {
+        let l = cluster.ledger(*id);
         let voters: Vec<_> = l.configuration().0.voters.keys().map(|v| v.0).collect();
         format!(
             "\n  {id}: {:?} Raft term {} leader {:?} commit {} last {} voters {voters:?}",
             l.role(),
             l.raft_term(),
             l.leader(),
-            l.commit(),
+            l.commit_index(),
             l.last_index()
         )
     });
     panic!(
-        "no decision within {LIVELY_WITHIN:?} after all was healed:{}",
-        show.collect::<String>()
+        "no decision within {LIVENESS_TIMEOUT:?} after all was healed:{}",
+        states.collect::<String>()
     );
 }
 
-fn play(c: &mut Cluster, warm: bool, acts: &[Act]) {
+fn run_schedule(cluster: &mut Cluster, warm: bool, acts: &[Action]) {
     if warm {
-        c.run(ELECTION.1 * 10);
-        assert!(c.leader().is_some(), "a cluster without faults founds itself");
+        cluster.run_for(ELECTION_TIMEOUT_RANGE.1 * 10);
+        assert!(cluster.leader().is_some(), "a cluster without faults founds itself");
     }
-    for (step, act) in acts.iter().enumerate() {
-        perform(c, act, step);
-        c.trace.clear();
+    for (step, action) in acts.iter().enumerate() {
+        apply_action(cluster, action, step);
+        cluster.trace.clear();
     }
-    count("snapshots installed", c.oracle.installed);
-    count("entries truncated", c.oracle.truncated);
-    count("elections", c.oracle.elections());
-    count("final entries", c.oracle.final_entries());
-    count("reads answered", c.nodes.values().map(|n| n.reads_ready.len()).sum());
-    must_be_lively(c);
+    count_event("snapshots installed", cluster.oracle.snapshots_installed);
+    count_event("entries truncated", cluster.oracle.log_truncations);
+    count_event("elections", cluster.oracle.election_count());
+    count_event("final entries", cluster.oracle.committed_count());
+    count_event("reads answered", cluster.nodes.values().map(|n| n.completed_reads.len()).sum());
+    heal_and_assert_progress(cluster);
 }
 
-fn cases() -> u32 {
+fn case_count() -> u32 {
     std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(300)
 }
 
-fn schedule() -> impl Strategy<Value = (u32, u64, bool, Vec<Act>)> {
-    let acts = prop::collection::vec(act(), 0..=2 * EVENTS);
+fn schedule_strategy() -> impl Strategy<Value = (u32, u64, bool, Vec<Action>)> {
+    let acts = prop::collection::vec(action_strategy(), 0..=2 * MEAN_SCHEDULE_LEN);
     (3u32..=5, any::<u64>(), prop::bool::weighted(0.8), acts)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: cases(),
+        cases: case_count(),
         failure_persistence: Some(Box::new(FileFailurePersistence::WithSource(
             "proptest-regressions",
         ))),
         ..ProptestConfig::default()
     })]
-    fn schedules((voters, seed, warm, acts) in schedule()) {
-        play(&mut Cluster::new(voters, seed), warm, &acts);
+    fn schedules((voters, seed, warm, acts) in schedule_strategy()) {
+        run_schedule(&mut Cluster::new(voters, seed), warm, &acts);
     }
 }
 
 #[test]
 fn no_schedule_breaks_an_invariant_or_leaves_the_cluster_stuck() {
     schedules();
-    let counted = COUNTED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    println!("{counted:#?}");
-    if cases() >= 100 {
-        let idle: Vec<_> = counted.iter().filter(|(_, n)| **n < 20).collect();
-        assert!(idle.is_empty(), "hardly ever happened: {idle:?}");
-        assert!(counted.len() >= 18, "some kinds of event never happened: {counted:?}");
+    let counts = EVENT_COUNTS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    println!("{counts:#?}");
+    if case_count() >= 100 {
+        let rare: Vec<_> = counts.iter().filter(|(_, n)| **n < 20).collect();
+        assert!(rare.is_empty(), "hardly ever happened: {rare:?}");
+        assert!(counts.len() >= 18, "some kinds of event never happened: {counts:?}");
     }
 }
 
-/// The canary: with a driver that breaks the contract the oracle must find something.
+/// Tests the oracle itself, with a driver that breaks the persistence contract.
 #[test]
-fn a_driver_that_sends_before_it_writes_is_caught() {
+fn oracle_detects_send_before_sync() {
     let config = ProptestConfig {
         cases: 400,
         max_shrink_iters: 0,
@@ -323,12 +328,14 @@ fn a_driver_that_sends_before_it_writes_is_caught() {
         ..ProptestConfig::default()
     };
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-    let found =
-        TestRunner::new_with_rng(config, rng).run(&schedule(), |(voters, seed, warm, acts)| {
-            let mut c = Cluster::new(voters, seed);
-            c.sends_before_it_writes = true;
-            play(&mut c, warm, &acts);
+    let result = TestRunner::new_with_rng(config, rng).run(
+        &schedule_strategy(),
+        |(voters, seed, warm, acts)| {
+            let mut cluster = Cluster::new(voters, seed);
+            cluster.sends_before_sync = true;
+            run_schedule(&mut cluster, warm, &acts);
             Ok(())
-        });
-    assert!(found.is_err(), "the oracle is blind");
+        },
+    );
+    assert!(result.is_err(), "the oracle missed the faulty driver");
 }

@@ -1,4 +1,4 @@
-//! Clusters of ledgers on virtual time: recorded stories, and random schedules.
+//! Clusters of ledgers on virtual time: scripted scenarios, and random schedules.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod ledger_rig;

@@ -4,6 +4,6 @@
 pub mod codec;
 
 pub use codec::{
-    Channel, Decoded, MAX_MESSAGE_BYTES, VERSION, WireError, decode, encode, encode_frame,
+    Channel, DecodedMessage, MAX_MESSAGE_BYTES, VERSION, WireError, decode, encode, encode_frame,
     split_frame,
 };

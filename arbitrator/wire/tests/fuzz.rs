@@ -1,47 +1,47 @@
-//! Hostile input: messages between members.
+//! Fuzz tests of the message decoder.
 //!
-//! As tests these run for a moment each; `docs/evidence/fuzz.md` tells how to run them for long.
+//! Each runs only briefly as a test. `docs/evidence/fuzz.md` describes long runs.
 
-use crate::common::{envelope, samples};
+use crate::common::{sample_messages, wrap_in_envelope};
 use tierce_tests::fuzz;
-use tierce_tests::memory::peak;
-use tierce_ticket::durable::Age;
+use tierce_tests::memory::measure_peak_heap;
+use tierce_ticket::durable::StoreAge;
 use tierce_ticket::entry::{Entry, Op, Payload, SiteState};
 use tierce_ticket::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, RaftTerm, SessionId, StoreId, TicketId,
 };
-use tierce_ticket::ledger::{Append, LedgerMessage, Round};
+use tierce_ticket::ledger::{AppendEntries, LedgerMessage, ReadRound};
 use tierce_ticket::message::{Envelope, Hello, Message, Readiness, TicketReadiness};
 use tierce_wire::{MAX_MESSAGE_BYTES, decode, encode};
 
-/// What a message may take in memory while it is decoded, beside a fixed share: a name of one
-/// letter is two bytes on the wire, and two counts, a pointer and a place in a growing list here.
-const MEMORY_PER_BYTE: usize = 64;
-const MEMORY_FIXED: usize = 64 << 10;
+/// The decoder's memory allowance. A one-letter name takes two bytes on the wire, but two reference
+/// counts, a pointer and a slot in a growing list in memory.
+const MAX_MEMORY_PER_INPUT_BYTE: usize = 64;
+const MEMORY_OVERHEAD_BYTES: usize = 64 << 10;
 
-fn entry(index: u64, ops: Vec<Op>) -> Entry {
+fn batch_entry(index: u64, ops: Vec<Op>) -> Entry {
     let payload = Payload::Batch(ops);
     Entry { index: LogIndex(index), raft_term: RaftTerm(1), wall_ms: 1, payload }
 }
 
-fn append(entries: Vec<Entry>) -> Message {
-    Message::Ledger(LedgerMessage::Append(Append {
+fn append_message(entries: Vec<Entry>) -> Message {
+    Message::Ledger(LedgerMessage::Append(AppendEntries {
         raft_term: RaftTerm(1),
         prev_index: LogIndex(0),
         prev_raft_term: RaftTerm(0),
         entries,
-        commit: LogIndex(1),
-        round: Round(1),
+        commit_index: LogIndex(1),
+        round: ReadRound(1),
     }))
 }
 
-fn readiness(tickets: Vec<(TicketId, TicketReadiness)>) -> Message {
-    Message::Readiness(Readiness { session: SessionId(4), not_ready: None, tickets })
+fn readiness_message(tickets: Vec<(TicketId, TicketReadiness)>) -> Message {
+    Message::Readiness(Readiness { session: SessionId(4), not_ready_reason: None, tickets })
 }
 
-/// All messages of the golden tests, and those with lists in lists.
-fn messages() -> Vec<Vec<u8>> {
-    let mut all = samples();
+/// The sample messages, plus messages with nested lists.
+fn seed_corpus() -> Vec<Vec<u8>> {
+    let mut all = sample_messages();
     let site = || "paris".parse().expect("a name");
     let ops = vec![
         Op::OpenSession { site: site(), incarnation: Incarnation::default(), supersedes: None },
@@ -49,69 +49,74 @@ fn messages() -> Vec<Vec<u8>> {
         Op::Expire { session: SessionId(4), votes: vec![] },
         Op::DeclareSite { site: site(), state: SiteState::default(), note: "a note".to_owned() },
     ];
-    all.push(append(vec![entry(1, ops.clone()), entry(2, ops)]));
+    all.push(append_message(vec![batch_entry(1, ops.clone()), batch_entry(2, ops)]));
     all.push(Message::Hello(Hello {
         role: tierce_ticket::configuration::Role::Site,
         store: StoreId([1; 16]),
         key: tierce_ticket::signature::PublicKey([5; 32]),
-        opened: 3,
-        boot: Incarnation::default(),
-        digest: [2; 16],
+        store_open_count: 3,
+        incarnation: Incarnation::default(),
+        config_digest: [2; 16],
         config_index: ConfigIndex::default(),
         wall_ms: 1,
         reply: None,
     }));
-    let blocked = TicketReadiness { blocked: Some("no disk".to_owned()) };
-    all.push(readiness(vec![(TicketId(1), blocked)]));
-    all.into_iter().map(|m| encode(7, &envelope(m)).expect("encodes")).collect()
+    let blocked = TicketReadiness { blocked_reason: Some("no disk".to_owned()) };
+    all.push(readiness_message(vec![(TicketId(1), blocked)]));
+    all.into_iter().map(|m| encode(7, &wrap_in_envelope(m)).expect("encodes")).collect()
 }
 
 #[test]
-fn any_bytes_are_a_message_or_an_error() {
-    let samples = messages();
+fn fuzzed_input_decodes_in_bounded_memory_and_round_trips() {
+    let samples = seed_corpus();
     bolero::check!().for_each(|bytes: &[u8]| {
-        for input in fuzz::inputs(&samples, bytes) {
-            let (decoded, held) = peak(|| decode(&input));
-            let allowed = MEMORY_PER_BYTE * input.len() + MEMORY_FIXED;
-            assert!(held <= allowed, "{held} bytes held for {} bytes", input.len());
+        for input in fuzz::raw_and_mutated(&samples, bytes) {
+            let (decoded, peak_bytes) = measure_peak_heap(|| decode(&input));
+            let allowed = MAX_MEMORY_PER_INPUT_BYTE * input.len() + MEMORY_OVERHEAD_BYTES;
+            assert!(peak_bytes <= allowed, "{peak_bytes} bytes held for {} bytes", input.len());
             let Ok(decoded) = decoded else { continue };
-            let again = encode(decoded.hlc, &decoded.envelope);
-            let again = again.expect("what decodes encodes");
-            assert_eq!(decode(&again).as_ref(), Ok(&decoded));
+            let reencoded = encode(decoded.hlc, &decoded.envelope);
+            let reencoded = reencoded.expect("what decodes encodes");
+            assert_eq!(decode(&reencoded).as_ref(), Ok(&decoded));
         }
     });
 }
 
-/// The worst that a member can send: as many of the smallest things as a frame takes.
+/// The worst case for memory is a frame filled with the smallest possible items.
 #[test]
-fn a_message_of_very_many_small_operations_takes_no_more_memory_than_an_honest_one() {
-    let many = 1_000_000;
-    let ops = vec![Op::CloseSession { session: SessionId(1) }; many];
-    let short = |n: usize| -> Vec<Entry> {
-        (0..n as u64).map(|i| entry(i, vec![Op::CloseSession { session: SessionId(1) }])).collect()
+fn huge_lists_are_rejected_in_bounded_memory() {
+    let count = 1_000_000;
+    let ops = vec![Op::CloseSession { session: SessionId(1) }; count];
+    let small_entries = |n: usize| -> Vec<Entry> {
+        (0..n as u64)
+            .map(|i| batch_entry(i, vec![Op::CloseSession { session: SessionId(1) }]))
+            .collect()
     };
     let (role, store) =
         (tierce_ticket::configuration::Role::Site, tierce_ticket::ids::StoreId([1; 16]));
-    let (name, addresses) = ("a".parse().unwrap(), vec![String::new(); 4 * many]);
+    let (name, addresses) = ("a".parse().unwrap(), vec![String::new(); 4 * count]);
     let command = tierce_ticket::command::Command::Admit { name, role, store, addresses };
-    for (what, message) in [
+    for (case, message) in [
         ("addresses", Message::Command { request: tierce_ticket::ids::RequestId(1), command }),
-        ("one batch", append(vec![entry(1, ops.clone())])),
-        ("many batches", append((0..60).map(|i| entry(i, ops[..30_000].to_vec())).collect())),
-        ("many entries", append(short(many / 4))),
-        ("readiness", readiness(vec![(TicketId(1), TicketReadiness::default()); many])),
+        ("one batch", append_message(vec![batch_entry(1, ops.clone())])),
+        (
+            "many batches",
+            append_message((0..60).map(|i| batch_entry(i, ops[..30_000].to_vec())).collect()),
+        ),
+        ("many entries", append_message(small_entries(count / 4))),
+        ("readiness", readiness_message(vec![(TicketId(1), TicketReadiness::default()); count])),
     ] {
         let envelope = Envelope {
             cluster: ClusterId([1; 16]),
             from: MemberId(1),
-            age: Age { opened: 2, written: 5 },
+            age: StoreAge { open_count: 2, record_count: 5 },
             message,
         };
         let bytes = encode(1, &envelope).expect("it fits a frame");
-        assert!(bytes.len() > 1_000_000 && bytes.len() <= MAX_MESSAGE_BYTES, "{what}");
-        let (decoded, held) = peak(|| decode(&bytes));
-        eprintln!("{what}: {} bytes, {held} held", bytes.len());
-        assert!(decoded.is_err(), "{what} was taken");
-        assert!(held < 32 << 20, "{what}: {held} bytes held for {} bytes", bytes.len());
+        assert!(bytes.len() > 1_000_000 && bytes.len() <= MAX_MESSAGE_BYTES, "{case}");
+        let (decoded, peak_bytes) = measure_peak_heap(|| decode(&bytes));
+        eprintln!("{case}: {} bytes, {peak_bytes} held", bytes.len());
+        assert!(decoded.is_err(), "{case} was accepted");
+        assert!(peak_bytes < 32 << 20, "{case}: {peak_bytes} bytes held for {} bytes", bytes.len());
     }
 }

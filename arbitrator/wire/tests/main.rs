@@ -4,8 +4,8 @@ mod common;
 mod fuzz;
 mod wire;
 
-use tierce_tests::memory::Counting;
+use tierce_tests::memory::CountingAllocator;
 
-/// For the tests that bound what a decoder takes.
+/// Lets the tests measure the decoder's peak memory.
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;

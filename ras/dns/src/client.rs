@@ -7,60 +7,66 @@ use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::{DnsTerm, Nonce, SiteName};
-use crate::key::Key;
-use crate::prepared::{Applied, Prepared};
+use crate::key::TsigKey;
 use crate::settings::{Primary, Settings};
+use crate::update::{AppliedUpdate, PreparedUpdate};
 
 /// One site's update of a name. The fence record and the addresses are written atomically.
 #[derive(Debug, Clone)]
 pub struct FencedUpdate {
-    /// The zone's primary.
+    /// Must be the zone's primary name server.
     pub server: SocketAddr,
     /// The zone, for example `example.org.`
     pub zone: Name,
-    /// The service's name within the zone.
+    /// Must be inside `zone`.
     pub name: Name,
     /// The service's addresses at this site. There must be at least one.
     pub addrs: Vec<IpAddr>,
     /// Time to live of the written records, seconds.
     pub ttl: u32,
-    /// DnsTerm of the grant.
+    /// The term of the ticket's grant, used as the fencing token.
     pub term: DnsTerm,
-    /// This site.
     pub site: SiteName,
-    /// Mark of this update; see [`Nonce::random`].
+    /// Must be unique to this update. See `Nonce::random`.
     pub nonce: Nonce,
-    /// Key that signs requests and proves answers.
-    pub tsig: Option<Key>,
+    /// Signs requests and authenticates responses. `None` sends unsigned updates.
+    pub tsig: Option<TsigKey>,
 }
 
 impl Nonce {
     /// A fresh random nonce from the kernel. A library's generator takes a few hundred milliseconds
     /// to start, and a failover would have to wait for that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel's random number generator is unavailable.
     pub fn random() -> Result<Self, DnsError> {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes).map_err(|_| DnsError::Invalid {
-            what: "the system gives no random numbers for a nonce".into(),
+        getrandom::fill(&mut bytes).map_err(|_| DnsError::InvalidInput {
+            reason: "cannot get random bytes for a nonce".into(),
         })?;
         Ok(Self(bytes))
     }
 }
 
 impl FencedUpdate {
-    /// Applies the update before `deadline`, or returns the reason why it could not.
+    /// Connects, reads the fence record and writes the update, all before `deadline`.
     ///
-    /// After [`DnsError::Ambiguous`], it is safe to repeat the call, with the same or another
-    /// nonce.
-    pub async fn apply(&self, deadline: Instant) -> Result<Applied, DnsError> {
-        let mut prepared = Prepared::new(Settings {
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid, the fence record forbids the write, or the server refuses
+    /// it or does not respond. After `OutcomeUnknown` it is safe to repeat the call, with the same
+    /// or another nonce.
+    pub async fn apply(&self, deadline: Instant) -> Result<AppliedUpdate, DnsError> {
+        let mut prepared = PreparedUpdate::new(Settings {
             primary: Primary::server(self.server, self.tsig.clone()),
-            verify: Vec::new(),
+            verify_servers: Vec::new(),
             zone: self.zone.clone(),
             name: self.name.clone(),
             addrs: self.addrs.clone(),
             ttl: self.ttl,
             site: self.site.clone(),
         })?;
-        prepared.write_marked(self.term, self.nonce, deadline).await
+        prepared.write_with_nonce(self.term, self.nonce, deadline).await
     }
 }

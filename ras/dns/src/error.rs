@@ -7,12 +7,9 @@ use tierce_remedy::{Diagnose, Diagnosis, remedy};
 
 use crate::fence::{DnsTerm, SiteName};
 
-/// Who receives a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Peer {
-    /// A name server.
     Server(SocketAddr),
-    /// The API of Route 53.
     Route53,
 }
 
@@ -31,150 +28,112 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// Errors of this crate. Each says what happened, its effect, and the next step.
+/// Each message states the cause, the effect and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum DnsError {
-    /// A newer term is already in the fence: this site is no longer the holder.
+    /// The fence record has a newer term, so this site is no longer the holder.
     Superseded {
-        /// DnsTerm found in the fence.
         term: DnsTerm,
-        /// Site that wrote it.
         site: SiteName,
     },
     /// The same term was written by another site. A term has one holder, so this is an alarm.
-    TermTaken {
-        /// The contested term.
+    TermConflict {
         term: DnsTerm,
-        /// Site that wrote it first.
+        /// The site that wrote the term first.
         site: SiteName,
     },
-    /// The fence name holds something that is not a fence of this version.
+    /// The TXT data at the fence name is not a valid version 1 fence record.
     FenceUnreadable {
         /// Owner name of the record.
         name: String,
-        /// What is wrong with it.
-        why: String,
+        reason: String,
     },
-    /// The update may or may not have been carried out.
-    Ambiguous {
-        /// Who was asked.
+    /// The response was lost and reading back failed, so the update may or may not have been
+    /// applied.
+    OutcomeUnknown {
         server: Peer,
     },
-    /// Attempts ran out while other writers kept winning; nothing of ours was written.
+    /// Every attempt lost the race against another writer. Nothing was written.
     Contended {
-        /// Attempts made.
         attempts: u8,
     },
     /// The name server could not be reached; nothing was sent.
     Unreachable {
-        /// Who was asked.
         server: Peer,
-        /// The system's words.
-        why: String,
+        reason: String,
     },
-    /// Nothing usable came back in time.
-    NoAnswer {
-        /// Who was asked.
+    /// No usable response arrived before the deadline.
+    NoResponse {
         server: Peer,
     },
-    /// The name server answered with something that is not an answer to the question.
-    BadAnswer {
-        /// Name server asked.
+    /// The response is malformed, not authoritative, or does not match the query.
+    InvalidResponse {
         server: SocketAddr,
-        /// What is wrong with it.
-        why: String,
+        reason: String,
     },
-    /// The name server refused the operation.
     Refused {
-        /// Name server asked.
         server: SocketAddr,
-        /// Its response code.
         code: ResponseCode,
     },
-    /// The name server is no authority for the zone.
+    /// The name server is not authoritative for the zone.
     ZoneMissing {
-        /// Name server asked.
         server: SocketAddr,
-        /// The zone.
         zone: String,
-        /// Its response code.
         code: ResponseCode,
     },
     /// The name server serves the zone, but is not its primary.
     NotPrimary {
-        /// Name server asked.
         server: SocketAddr,
-        /// The zone.
         zone: String,
-        /// Whom its SOA names.
+        /// The MNAME of the zone's SOA record.
         primary: String,
     },
     /// The name server serves the zone, and its policy refuses this writer or this name.
     NotPermitted {
-        /// Name server asked.
         server: SocketAddr,
-        /// The service's name.
         name: String,
-        /// Its response code.
         code: ResponseCode,
     },
-    /// Over TCP there is room for every answer.
+    /// The TC bit was set on a TCP response, which should never need truncation.
     Truncated {
-        /// Name server asked.
         server: SocketAddr,
     },
-    /// An authority still serves something older.
-    Behind {
-        /// Name server asked.
+    /// An authoritative server has not received the latest update yet.
+    ServerLagging {
         server: SocketAddr,
-        /// What it serves.
-        serves: String,
+        served: String,
     },
-    /// The name server did not accept our signature.
-    Signature {
-        /// Name server asked.
+    /// The server's TSIG verification of the request failed.
+    SignatureRejected {
         server: SocketAddr,
-        /// Which of the three faults it named.
         fault: TsigFault,
     },
-    /// The answer's own signature is missing or wrong.
-    AnswerUnsigned {
-        /// Name server asked.
+    /// The response's TSIG signature is missing or invalid.
+    UnauthenticatedResponse {
         server: SocketAddr,
-        /// What is wrong with the signature.
-        why: String,
+        reason: String,
     },
-    /// Route 53 refused the request.
     Route53 {
-        /// Its error code.
         code: String,
-        /// The first line of its explanation.
+        /// Only the first line of the API's error message.
         message: String,
     },
-    /// EC2's metadata service gave no key.
-    NoRole {
-        /// What went wrong.
-        why: String,
+    /// The EC2 metadata service returned no key for an instance role.
+    NoInstanceCredentials {
+        reason: String,
     },
     /// The name has a record that an update must not replace.
-    ForeignRecord {
-        /// The service's name.
+    ConflictingRecord {
         name: String,
-        /// What kind of record it has.
-        what: &'static str,
+        description: &'static str,
     },
-    /// The request itself makes no sense.
-    Invalid {
-        /// What is wrong.
-        what: String,
+    InvalidInput {
+        reason: String,
     },
-    /// A key file cannot be used.
     KeyFile {
-        /// The file.
         path: String,
-        /// What is wrong with it.
-        why: String,
+        reason: String,
     },
 }
 
@@ -184,56 +143,56 @@ impl Diagnose for DnsError {
             Self::Superseded { term, site } => Diagnosis::new(format!(
                 "the name is already held by {site} with the newer term {term}"
             ))
-            .effect("nothing was written")
-            .remedy(remedy!("stop serving and ask the ledger who holds the ticket")),
-            Self::TermTaken { term, site } => Diagnosis::new(format!(
+            .with_effect("nothing was written")
+            .with_remedy(remedy!("stop serving and ask the ledger who holds the ticket")),
+            Self::TermConflict { term, site } => Diagnosis::new(format!(
                 "term {term} of this name was already written by {site}"
             ))
-            .effect("nothing was written")
-            .remedy(remedy!(
+            .with_effect("nothing was written")
+            .with_remedy(remedy!(
                 "two sites claim one term: stop serving and compare both sites' ticket state"
             )),
-            Self::FenceUnreadable { name, why } => {
-                Diagnosis::new(format!("the fence record {name} is not readable ({why})"))
-                    .effect("nothing was written")
-                    .remedy(remedy!("look at it with `dig TXT {name}` and repair it by hand"))
+            Self::FenceUnreadable { name, reason } => {
+                Diagnosis::new(format!("the fence record {name} is not readable ({reason})"))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("look at it with `dig TXT {name}` and repair it by hand"))
             }
-            Self::Ambiguous { server } => Diagnosis::new(format!(
+            Self::OutcomeUnknown { server } => Diagnosis::new(format!(
                 "the answer of {server} to an update was lost and could not be read back \
                      before the deadline"
             ))
-            .effect("the record may be old or new")
-            .remedy(remedy!("repeat the same update, which is safe")),
+            .with_effect("the record may be old or new")
+            .with_remedy(remedy!("repeat the same update, which is safe")),
             Self::Contended { attempts } => {
                 Diagnosis::new(format!("other writers won {attempts} times in a row"))
-                    .effect("nothing was written")
-                    .remedy(remedy!("see who writes the name besides the sites"))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("find out what else updates the name"))
             }
-            Self::Unreachable { server, why } => {
-                Diagnosis::new(format!("{server} cannot be reached ({why})"))
-                    .effect("nothing was written")
-                    .remedy(remedy!("check the path and repeat"))
+            Self::Unreachable { server, reason } => {
+                Diagnosis::new(format!("{server} cannot be reached ({reason})"))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("check the network path and retry"))
             }
-            Self::NoAnswer { server } => {
+            Self::NoResponse { server } => {
                 Diagnosis::new(format!("{server} gave no answer before the deadline"))
-                    .effect("nothing is known")
-                    .remedy(remedy!("repeat"))
+                    .with_effect("the state of the record is unknown")
+                    .with_remedy(remedy!("retry"))
             }
-            Self::BadAnswer { server, why } => {
-                Diagnosis::new(format!("{server} sent a wrong answer ({why})"))
-                    .effect("it was ignored")
-                    .remedy(remedy!("check what listens there"))
+            Self::InvalidResponse { server, reason } => {
+                Diagnosis::new(format!("{server} sent an invalid response ({reason})"))
+                    .with_effect("it was ignored")
+                    .with_remedy(remedy!("check what listens there"))
             }
             Self::Refused { server, code } => {
                 Diagnosis::new(format!("{server} refused with {code}"))
-                    .effect("nothing was written")
-                    .remedy(remedy!("{}", next_step(*code)))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("{}", rcode_remedy(*code)))
             }
             Self::ZoneMissing { server, zone, code } => {
                 Diagnosis::new(format!("{server} does not serve the zone {zone} ({code})"))
-                    .effect("nothing was written")
-                    .remedy(remedy!(
-                        "compare the zone's name, and see that it is loaded there: dig SOA {zone} \
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!(
+                        "check the zone's name, and that it is loaded there: dig SOA {zone} \
                      @{}",
                         server.ip()
                     ))
@@ -242,15 +201,15 @@ impl Diagnose for DnsError {
                 "{server} takes no updates for {zone}: the zone names {primary} as its \
                      primary"
             ))
-            .effect("nothing was written")
-            .remedy(remedy!(
+            .with_effect("nothing was written")
+            .with_remedy(remedy!(
                 "use that server, or, where {server} is the primary and hidden, allow this \
                      site's key to write there"
             )),
             Self::NotPermitted { server, name, code } => {
                 Diagnosis::new(format!("{server} does not let this site write {name} ({code})"))
-                    .effect("nothing was written")
-                    .remedy(remedy!(
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!(
                         "allow its key to change A and AAAA of the name and TXT of _ticket.{name} \
                      (BIND: update-policy, Knot: acl, PowerDNS: TSIG-ALLOW-DNSUPDATE)"
                     ))
@@ -258,50 +217,52 @@ impl Diagnose for DnsError {
             Self::Truncated { server } => Diagnosis::new(format!(
                 "the answer of {server} was cut short although it came over TCP"
             ))
-            .effect("it was not used")
-            .remedy(remedy!(
+            .with_effect("it was not used")
+            .with_remedy(remedy!(
                 "look for a proxy in between, or a limit on answers in the server's settings"
             )),
-            Self::Behind { server, serves } => {
-                Diagnosis::new(format!("{server} still serves {serves}"))
-                    .effect("clients that ask it go there")
-                    .remedy(remedy!(
-                        "see that the primary notifies it (BIND: also-notify, notify-delay 0) and \
+            Self::ServerLagging { server, served } => Diagnosis::new(format!(
+                "{server} still serves {served}"
+            ))
+            .with_effect("clients of this server get the old addresses")
+            .with_remedy(remedy!(
+                "check that the primary notifies it (BIND: also-notify, notify-delay 0) and \
                      lets it transfer the zone"
-                    ))
-            }
-            Self::Signature { server, fault } => {
+            )),
+            Self::SignatureRejected { server, fault } => {
                 Diagnosis::new(format!("{server} did not accept the signature: {fault}"))
-                    .effect("nothing was written")
-                    .remedy(remedy!("{}", fault.next_step()))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("{}", fault.remedy_text()))
             }
-            Self::AnswerUnsigned { server, why } => {
-                Diagnosis::new(format!("the answer of {server} is not signed with the key ({why})"))
-                    .effect("it was not trusted and the record may be old or new")
-                    .remedy(remedy!("check the key on both ends and repeat"))
-            }
+            Self::UnauthenticatedResponse { server, reason } => Diagnosis::new(format!(
+                "the answer of {server} is not signed with the key ({reason})"
+            ))
+            .with_effect("it was not trusted and the record may be old or new")
+            .with_remedy(remedy!("check the key on both ends and repeat")),
             Self::Route53 { code, message } => {
                 Diagnosis::new(format!("Route 53 refused with {code} ({message})"))
-                    .effect("nothing was written")
-                    .remedy(remedy!("{}", aws_step(code)))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("{}", route53_remedy(code)))
             }
-            Self::NoRole { why } => Diagnosis::new(format!(
-                "this machine got no key from EC2's metadata service ({why})"
+            Self::NoInstanceCredentials { reason } => Diagnosis::new(format!(
+                "this machine got no key from EC2's metadata service ({reason})"
             ))
-            .effect("nothing was sent")
-            .remedy(remedy!(
+            .with_effect("nothing was sent")
+            .with_remedy(remedy!(
                 "attach a role to the instance, or name an AWS credentials file in key-file"
             )),
-            Self::ForeignRecord { name, what } => Diagnosis::new(format!("{name} has {what}"))
-                .effect("nothing was written")
-                .remedy(remedy!("remove that record, or choose another name")),
-            Self::Invalid { what } => Diagnosis::new(what)
-                .effect("nothing was sent")
-                .remedy(remedy!("correct the configuration")),
-            Self::KeyFile { path, why } => {
-                Diagnosis::new(format!("the key file {path} is refused ({why})"))
-                    .effect("nothing was sent")
-                    .remedy(remedy!("correct the file"))
+            Self::ConflictingRecord { name, description } => {
+                Diagnosis::new(format!("{name} has {description}"))
+                    .with_effect("nothing was written")
+                    .with_remedy(remedy!("remove that record, or choose another name"))
+            }
+            Self::InvalidInput { reason: description } => Diagnosis::new(description)
+                .with_effect("nothing was sent")
+                .with_remedy(remedy!("correct the configuration")),
+            Self::KeyFile { path, reason } => {
+                Diagnosis::new(format!("the key file {path} is refused ({reason})"))
+                    .with_effect("nothing was sent")
+                    .with_remedy(remedy!("correct the file"))
             }
         }
     }
@@ -315,9 +276,9 @@ pub enum TsigFault {
     /// BADSIG: the key's secret differs.
     WrongSecret,
     /// BADTIME: the clocks differ by more than the fudge.
-    ClockOutOfFudge,
+    ClockSkew,
     /// A refusal without a reason, as PowerDNS gives it.
-    Unsaid,
+    Unspecified,
     /// Any other TSIG error code.
     Other,
 }
@@ -327,29 +288,29 @@ impl std::fmt::Display for TsigFault {
         f.write_str(match self {
             Self::UnknownKey => "it does not know the key (BADKEY)",
             Self::WrongSecret => "the secret differs (BADSIG)",
-            Self::ClockOutOfFudge => "the clocks differ too much (BADTIME)",
-            Self::Unsaid => "it does not say why",
+            Self::ClockSkew => "the clocks differ too much (BADTIME)",
+            Self::Unspecified => "no reason given",
             Self::Other => "an unusual TSIG error",
         })
     }
 }
 
 impl TsigFault {
-    fn next_step(self) -> &'static str {
+    fn remedy_text(self) -> &'static str {
         match self {
             Self::UnknownKey => {
                 "compare the key's name and algorithm on both ends; Knot says so too when no acl \
                  of the zone has the key"
             }
             Self::WrongSecret => "compare the key's secret on both ends",
-            Self::ClockOutOfFudge => "set both clocks (chronyc tracking) and repeat",
-            Self::Unsaid => "compare the key's name, algorithm and secret, then both clocks",
+            Self::ClockSkew => "set both clocks (chronyc tracking) and repeat",
+            Self::Unspecified => "compare the key's name, algorithm and secret, then both clocks",
             Self::Other => "look into the name server's log",
         }
     }
 }
 
-fn next_step(code: ResponseCode) -> &'static str {
+fn rcode_remedy(code: ResponseCode) -> &'static str {
     match code {
         ResponseCode::Refused => "allow this site to update the zone (allow-update, key)",
         ResponseCode::NotAuth => "ask the zone's primary, or check the zone's name",
@@ -360,7 +321,7 @@ fn next_step(code: ResponseCode) -> &'static str {
     }
 }
 
-fn aws_step(code: &str) -> &'static str {
+fn route53_remedy(code: &str) -> &'static str {
     match code {
         "AccessDenied" => {
             "allow route53:ListResourceRecordSets and route53:ChangeResourceRecordSets for the zone"

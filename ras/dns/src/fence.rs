@@ -9,8 +9,8 @@
 //! Invariants:
 //! - The parser never panics, and accepts exactly what the printer produces. Each record has one
 //!   spelling, so comparing bytes compares values.
-//! - [`decide`] never lets an older term replace a newer one, or one site replace another within
-//!   the same term.
+//! - [`decide_write`] never lets an older term replace a newer one, or one site replace another
+//!   within the same term.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -19,9 +19,9 @@ use std::str::FromStr;
 use hickory_proto::rr::Name;
 
 use crate::error::DnsError;
-use crate::limits::{MAX_FENCE_TEXT, MAX_SITE_NAME};
+use crate::limits::{MAX_FENCE_TEXT_BYTES, MAX_SITE_NAME_BYTES};
 
-/// A ticket's fencing token: strictly growing, one holder each.
+/// A ticket's fencing token. Terms increase strictly, and each has one holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DnsTerm(pub u64);
 
@@ -37,15 +37,19 @@ impl From<u64> for DnsTerm {
     }
 }
 
-/// A site's name as it stands in a fence: 1 to 63 letters, digits, `-`, `_` or `.`.
+/// Consists of 1 to 63 ASCII letters, digits, `-`, `_` or `.`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SiteName(String);
 
 impl SiteName {
-    /// Checks and wraps a name.
+    /// Validates `name` for use in a fence record.
+    ///
+    /// # Errors
+    ///
+    /// Returns `BadSite` if the name is empty, too long, or contains other characters.
     pub fn new(name: impl Into<String>) -> Result<Self, FenceError> {
         let name = name.into();
-        let fits = (1..=MAX_SITE_NAME).contains(&name.len());
+        let fits = (1..=MAX_SITE_NAME_BYTES).contains(&name.len());
         if fits && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
             Ok(Self(name))
         } else {
@@ -53,7 +57,6 @@ impl SiteName {
         }
     }
 
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -82,36 +85,30 @@ impl fmt::Display for Nonce {
     }
 }
 
-/// One fence record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceRecord {
-    /// The writer's term.
     pub term: DnsTerm,
-    /// The writer's site.
     pub site: SiteName,
-    /// The writer's mark.
+    /// Lets a writer recognize its own update after a lost response.
     pub nonce: Nonce,
 }
 
-/// Why a text is not a fence record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FenceError {
     /// Longer than a DNS character-string.
-    #[error("longer than {MAX_FENCE_TEXT} octets")]
+    #[error("longer than {MAX_FENCE_TEXT_BYTES} octets")]
     TooLong,
-    /// Not `v=1 term=… site=… nonce=…` in this order with single spaces.
+    /// The fields must be in this order and separated by single spaces.
     #[error("not of the form `v=1 term=… site=… nonce=…`")]
-    BadForm,
-    /// Another version of the text; a newer program wrote it.
-    #[error("of another version than 1")]
-    OtherVersion,
-    /// DnsTerm is not a decimal number without sign and leading zeros.
+    InvalidFormat,
+    /// A newer release wrote the record.
+    #[error("unsupported version, expected 1")]
+    UnsupportedVersion,
+    /// The term must be decimal, without a sign or leading zeros.
     #[error("term is not a plain number")]
     BadTerm,
-    /// Site is not 1 to 63 of the allowed characters.
-    #[error("site must be 1 to {MAX_SITE_NAME} letters, digits, '-', '_' or '.'")]
+    #[error("site must be 1 to {MAX_SITE_NAME_BYTES} letters, digits, '-', '_' or '.'")]
     BadSite,
-    /// Nonce is not 32 lower-case hexadecimal digits.
     #[error("nonce is not 32 lower-case hexadecimal digits")]
     BadNonce,
 }
@@ -126,7 +123,7 @@ impl FromStr for FenceRecord {
     type Err = FenceError;
 
     fn from_str(text: &str) -> Result<Self, FenceError> {
-        if text.len() > MAX_FENCE_TEXT {
+        if text.len() > MAX_FENCE_TEXT_BYTES {
             return Err(FenceError::TooLong);
         }
         let mut parts = text.split(' ');
@@ -134,14 +131,14 @@ impl FromStr for FenceRecord {
             let (name, value) = parts.next()?.split_once('=')?;
             (name == key).then_some(value)
         };
-        if field("v").ok_or(FenceError::BadForm)? != "1" {
-            return Err(FenceError::OtherVersion);
+        if field("v").ok_or(FenceError::InvalidFormat)? != "1" {
+            return Err(FenceError::UnsupportedVersion);
         }
-        let term = parse_term(field("term").ok_or(FenceError::BadForm)?)?;
-        let site = SiteName::new(field("site").ok_or(FenceError::BadForm)?)?;
-        let nonce = parse_nonce(field("nonce").ok_or(FenceError::BadForm)?)?;
+        let term = parse_term(field("term").ok_or(FenceError::InvalidFormat)?)?;
+        let site = SiteName::new(field("site").ok_or(FenceError::InvalidFormat)?)?;
+        let nonce = parse_nonce(field("nonce").ok_or(FenceError::InvalidFormat)?)?;
         if parts.next().is_some() {
-            return Err(FenceError::BadForm);
+            return Err(FenceError::InvalidFormat);
         }
         Ok(Self { term, site, nonce })
     }
@@ -173,42 +170,45 @@ fn parse_nonce(text: &str) -> Result<Nonce, FenceError> {
 }
 
 /// The owner name of a name's fence: `_ticket.<name>`.
+///
+/// # Errors
+///
+/// Fails if the extra label makes the name too long for DNS.
 pub fn fence_name(name: &Name) -> Result<Name, DnsError> {
-    name.prepend_label("_ticket").map_err(|_| DnsError::Invalid {
-        what: format!("the name {name} is too long to carry a fence record"),
+    name.prepend_label("_ticket").map_err(|_| DnsError::InvalidInput {
+        reason: format!("the name {name} is too long to carry a fence record"),
     })
 }
 
-/// What a writer should do, given the fence record that it found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
-    /// Write, provided that the fence is still what was read (or still absent).
+pub enum WriteDecision {
+    /// Write, on the condition that the fence record has not changed since it was read.
     Write,
-    /// Our own message is already in place.
-    AlreadyMine,
-    /// A newer term is there.
+    /// The record has this update's nonce, so an earlier attempt succeeded.
+    AlreadyApplied,
+    /// The current record has a newer term.
     Superseded,
     /// Another site wrote with our term.
-    TermTaken,
+    TermConflict,
 }
 
 /// The result of one compare-and-set.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Swap {
+pub(crate) enum SwapOutcome {
     Written,
     RaceLost,
-    AnswerLost,
+    ResponseLost,
 }
 
 /// A newer term wins. Within a term, the first site wins. That site may write again, because an
 /// agent that has restarted does not know its old nonce.
-pub fn decide(found: Option<&FenceRecord>, mine: &FenceRecord) -> Decision {
-    let Some(found) = found else { return Decision::Write };
-    match found.term.cmp(&mine.term) {
-        Ordering::Greater => Decision::Superseded,
-        Ordering::Equal if found.site != mine.site => Decision::TermTaken,
-        Ordering::Equal if found.nonce == mine.nonce => Decision::AlreadyMine,
-        Ordering::Less | Ordering::Equal => Decision::Write,
+pub fn decide_write(current: Option<&FenceRecord>, proposed: &FenceRecord) -> WriteDecision {
+    let Some(current) = current else { return WriteDecision::Write };
+    match current.term.cmp(&proposed.term) {
+        Ordering::Greater => WriteDecision::Superseded,
+        Ordering::Equal if current.site != proposed.site => WriteDecision::TermConflict,
+        Ordering::Equal if current.nonce == proposed.nonce => WriteDecision::AlreadyApplied,
+        Ordering::Less | Ordering::Equal => WriteDecision::Write,
     }
 }
 
@@ -216,27 +216,31 @@ pub fn decide(found: Option<&FenceRecord>, mine: &FenceRecord) -> Decision {
 mod tests {
     use super::*;
 
-    fn fence(term: u64, site: &str, mark: u8) -> FenceRecord {
+    fn fence_record(term: u64, site: &str, nonce_byte: u8) -> FenceRecord {
         FenceRecord {
             term: DnsTerm(term),
             site: SiteName::new(site).unwrap(),
-            nonce: Nonce([mark; 16]),
+            nonce: Nonce([nonce_byte; 16]),
         }
     }
 
     #[test]
-    fn a_printed_fence_is_read_back_as_the_same_record() {
-        for record in [fence(0, "a", 0), fence(u64::MAX, "berlin-2.eu", 0xfe), fence(7, "x_y", 9)] {
+    fn fence_record_round_trips_through_text() {
+        for record in [
+            fence_record(0, "a", 0),
+            fence_record(u64::MAX, "berlin-2.eu", 0xfe),
+            fence_record(7, "x_y", 9),
+        ] {
             assert_eq!(record.to_string().parse(), Ok(record));
         }
     }
 
     #[test]
-    fn every_other_text_is_refused_with_its_reason() {
+    fn parse_rejects_malformed_text_with_specific_error() {
         let nonce = "0123456789abcdef0123456789abcdef";
         let cases = [
-            (String::new(), FenceError::BadForm),
-            (format!("v=2 term=1 site=a nonce={nonce}"), FenceError::OtherVersion),
+            (String::new(), FenceError::InvalidFormat),
+            (format!("v=2 term=1 site=a nonce={nonce}"), FenceError::UnsupportedVersion),
             (format!("v=1 term=01 site=a nonce={nonce}"), FenceError::BadTerm),
             (format!("v=1 term=+1 site=a nonce={nonce}"), FenceError::BadTerm),
             (format!("v=1 term= site=a nonce={nonce}"), FenceError::BadTerm),
@@ -245,24 +249,33 @@ mod tests {
             (format!("v=1 term=1 site=a/b nonce={nonce}"), FenceError::BadSite),
             (format!("v=1 term=1 site=a nonce={}", nonce.to_uppercase()), FenceError::BadNonce),
             (format!("v=1 term=1 site=a nonce={}", &nonce[1..]), FenceError::BadNonce),
-            (format!("v=1  term=1 site=a nonce={nonce}"), FenceError::BadForm),
-            (format!("v=1 site=a term=1 nonce={nonce}"), FenceError::BadForm),
-            (format!("v=1 term=1 site=a nonce={nonce} more=1"), FenceError::BadForm),
+            (format!("v=1  term=1 site=a nonce={nonce}"), FenceError::InvalidFormat),
+            (format!("v=1 site=a term=1 nonce={nonce}"), FenceError::InvalidFormat),
+            (format!("v=1 term=1 site=a nonce={nonce} more=1"), FenceError::InvalidFormat),
             ("v".repeat(256), FenceError::TooLong),
         ];
-        for (text, why) in cases {
-            assert_eq!(text.parse::<FenceRecord>(), Err(why), "{text}");
+        for (text, expected) in cases {
+            assert_eq!(text.parse::<FenceRecord>(), Err(expected), "{text}");
         }
     }
 
     #[test]
-    fn the_newer_term_wins_and_a_term_belongs_to_the_site_that_came_first() {
-        let mine = fence(5, "a", 1);
-        assert_eq!(decide(None, &mine), Decision::Write);
-        assert_eq!(decide(Some(&fence(4, "b", 2)), &mine), Decision::Write);
-        assert_eq!(decide(Some(&fence(5, "a", 2)), &mine), Decision::Write);
-        assert_eq!(decide(Some(&fence(5, "a", 1)), &mine), Decision::AlreadyMine);
-        assert_eq!(decide(Some(&fence(5, "b", 1)), &mine), Decision::TermTaken);
-        assert_eq!(decide(Some(&fence(6, "a", 1)), &mine), Decision::Superseded);
+    fn newer_term_wins_and_first_site_keeps_equal_term() {
+        let proposed = fence_record(5, "a", 1);
+        assert_eq!(decide_write(None, &proposed), WriteDecision::Write);
+        assert_eq!(decide_write(Some(&fence_record(4, "b", 2)), &proposed), WriteDecision::Write);
+        assert_eq!(decide_write(Some(&fence_record(5, "a", 2)), &proposed), WriteDecision::Write);
+        assert_eq!(
+            decide_write(Some(&fence_record(5, "a", 1)), &proposed),
+            WriteDecision::AlreadyApplied
+        );
+        assert_eq!(
+            decide_write(Some(&fence_record(5, "b", 1)), &proposed),
+            WriteDecision::TermConflict
+        );
+        assert_eq!(
+            decide_write(Some(&fence_record(6, "a", 1)), &proposed),
+            WriteDecision::Superseded
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Where a zone at Amazon Route 53 is, and who may change it.
+//! Settings and credentials for a hosted zone at Amazon Route 53.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -6,12 +6,11 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use crate::error::DnsError;
-use crate::key_file::read_secret;
+use crate::key_file::read_secret_file;
 
-/// A zone at Route 53.
 #[derive(Debug, Clone)]
 pub struct HostedZone {
-    /// Its id, such as `Z0123456789ABC`.
+    /// For example `Z0123456789ABC`, without the `/hostedzone/` prefix.
     pub id: String,
     /// The API: `https://HOST` or `https://HOST:PORT`.
     pub endpoint: String,
@@ -19,14 +18,11 @@ pub struct HostedZone {
     pub region: String,
     /// The certificate authorities to trust. `None` means those of the system.
     pub ca_file: Option<PathBuf>,
-    /// Who signs requests.
     pub credentials: Credentials,
 }
 
-/// Where the key for requests comes from.
 #[derive(Debug, Clone)]
 pub enum Credentials {
-    /// A fixed key.
     Key(AccessKey),
     /// The role of this EC2 instance, from the metadata service (version 2) at this URL.
     InstanceRole(String),
@@ -37,11 +33,11 @@ pub enum Credentials {
 pub struct AccessKey {
     pub(crate) id: String,
     pub(crate) secret: String,
-    pub(crate) token: Option<String>,
+    pub(crate) session_token: Option<String>,
 }
 
 impl HostedZone {
-    /// The zone with this id in the commercial AWS regions, changed with the instance's role.
+    /// Defaults to the commercial AWS partition and the credentials of the EC2 instance role.
     pub fn new(id: &str) -> Self {
         Self {
             id: id.trim_start_matches("/hostedzone/").to_owned(),
@@ -52,47 +48,51 @@ impl HostedZone {
         }
     }
 
-    pub(crate) fn host(&self) -> &str {
+    pub(crate) fn endpoint_host(&self) -> &str {
         self.endpoint.strip_prefix("https://").unwrap_or_default()
     }
 
-    /// What passes this check needs no escaping in a URL or in XML.
-    pub(crate) fn check(&self, name: &str) -> Result<(), DnsError> {
-        let usual = Self::new("");
-        let what = if !is_plain(&self.id, "") {
+    /// Validated values need no escaping in a URL or in XML.
+    pub(crate) fn validate(&self, name: &str) -> Result<(), DnsError> {
+        let defaults = Self::new("");
+        let reason = if !is_alphanumeric_or(&self.id, "") {
             format!("{:?} is not the id of a hosted zone, such as Z0123456789ABC", self.id)
-        } else if !is_host(self.host()) {
+        } else if !is_valid_host_port(self.endpoint_host()) {
             format!("the endpoint {:?} is not https://HOST or https://HOST:PORT", self.endpoint)
-        } else if !is_plain(&self.region, "-") {
+        } else if !is_alphanumeric_or(&self.region, "-") {
             format!("{:?} is not a region, such as us-east-1", self.region)
-        } else if self.endpoint == usual.endpoint && self.region != usual.region {
-            format!("{} needs the region {}, wherever the site is", usual.endpoint, usual.region)
-        } else if !is_plain(name, "-._") {
+        } else if self.endpoint == defaults.endpoint && self.region != defaults.region {
+            format!(
+                "{} needs the region {}, wherever the site is",
+                defaults.endpoint, defaults.region
+            )
+        } else if !is_alphanumeric_or(name, "-._") {
             format!("{name} may have only letters, digits, '-' and '_' at Route 53")
         } else {
             return Ok(());
         };
-        Err(DnsError::Invalid { what })
+        Err(DnsError::InvalidInput { reason })
     }
 }
 
-/// Whether it is `HOST` or `HOST:PORT`. An IPv6 address stands in brackets.
-fn is_host(text: &str) -> bool {
+/// Accepts `HOST` or `HOST:PORT`. An IPv6 address must be in brackets.
+fn is_valid_host_port(text: &str) -> bool {
     let with_port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
     let (host, port) = with_port.unwrap_or((text, "443"));
     let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let fits = address.map_or(is_plain(host, "-."), |address| address.parse::<Ipv6Addr>().is_ok());
-    fits && is_plain(port, "") && port.parse::<NonZeroU16>().is_ok()
+    let is_valid_host = address
+        .map_or(is_alphanumeric_or(host, "-."), |address| address.parse::<Ipv6Addr>().is_ok());
+    is_valid_host && is_alphanumeric_or(port, "") && port.parse::<NonZeroU16>().is_ok()
 }
 
-fn is_plain(text: &str, also: &str) -> bool {
-    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || also.contains(c))
+fn is_alphanumeric_or(text: &str, extra_chars: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
 }
 
 /// A defect of a credentials file. It never quotes the file, which has a secret.
 #[derive(Debug, thiserror::Error)]
 enum CredentialsError {
-    #[error("line {0} is no part of an AWS access key")]
+    #[error("line {0} is not part of an AWS access key")]
     UnknownLine(usize),
     #[error("line {0} begins a second profile or key")]
     Duplicate(usize),
@@ -101,19 +101,24 @@ enum CredentialsError {
 }
 
 impl AccessKey {
-    /// Reads an AWS credentials file with one profile. Only its owner may be able to read it.
+    /// Reads an AWS credentials file.
+    ///
+    /// # Errors
+    ///
+    /// Returns `KeyFile` if the file is unreadable, is accessible to other users, or does not
+    /// contain exactly one valid key.
     pub fn from_file(path: &Path) -> Result<Self, DnsError> {
-        let fault = |error: CredentialsError| DnsError::KeyFile {
+        let key_file_error = |error: CredentialsError| DnsError::KeyFile {
             path: path.display().to_string(),
-            why: error.to_string(),
+            reason: error.to_string(),
         };
-        Self::from_text(&read_secret(path)?).map_err(fault)
+        Self::parse(&read_secret_file(path)?).map_err(key_file_error)
     }
 
-    fn from_text(text: &str) -> Result<Self, CredentialsError> {
+    fn parse(text: &str) -> Result<Self, CredentialsError> {
         let (mut profile, mut id, mut secret, mut token) = (None, None, None, None);
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            let (place, value) = match line.split_once('=').map(|(k, v)| (k.trim(), v.trim())) {
+            let (slot, value) = match line.split_once('=').map(|(k, v)| (k.trim(), v.trim())) {
                 _ if line.is_empty() || line.starts_with(['#', ';']) => continue,
                 None if line.starts_with('[') => (&mut profile, line),
                 Some(("aws_access_key_id", value)) => (&mut id, value),
@@ -121,7 +126,7 @@ impl AccessKey {
                 Some(("aws_session_token", value)) => (&mut token, value),
                 _ => return Err(CredentialsError::UnknownLine(number)),
             };
-            if place.replace(value).is_some() {
+            if slot.replace(value).is_some() {
                 return Err(CredentialsError::Duplicate(number));
             }
         }
@@ -129,9 +134,13 @@ impl AccessKey {
     }
 
     pub(crate) fn new(id: Option<&str>, secret: Option<&str>, token: Option<&str>) -> Option<Self> {
-        let fit = [id, secret, token].into_iter().flatten().all(|text| is_plain(text, "+/=-_."));
-        let key = Self { id: id?.into(), secret: secret?.into(), token: token.map(Into::into) };
-        fit.then_some(key)
+        let is_valid = [id, secret, token]
+            .into_iter()
+            .flatten()
+            .all(|text| is_alphanumeric_or(text, "+/=-_."));
+        let key =
+            Self { id: id?.into(), secret: secret?.into(), session_token: token.map(Into::into) };
+        is_valid.then_some(key)
     }
 }
 
@@ -146,26 +155,28 @@ mod tests {
     use super::{AccessKey, HostedZone};
 
     #[test]
-    fn an_endpoint_that_could_never_work_is_refused() {
+    fn validate_rejects_bad_endpoint_or_region() {
         let zone = || HostedZone::new("Z1");
-        let at = |host| HostedZone { endpoint: format!("https://{host}"), ..zone() }.check("a.b.");
+        let validate_endpoint =
+            |host| HostedZone { endpoint: format!("https://{host}"), ..zone() }.validate("a.b.");
         for good in ["a.b", "a.b:8443", "[::1]", "[::1]:443"] {
-            at(good).expect(good);
+            validate_endpoint(good).expect(good);
         }
         for bad in ["", "a:99999", "a:0", "a:", ":1", "::1", "[a]", "a:+1", "a/b"] {
-            at(bad).expect_err(bad);
+            validate_endpoint(bad).expect_err(bad);
         }
-        assert!(HostedZone { region: "eu-west-3".to_owned(), ..zone() }.check("a.b.").is_err());
+        assert!(HostedZone { region: "eu-west-3".to_owned(), ..zone() }.validate("a.b.").is_err());
     }
 
     #[test]
-    fn a_file_has_exactly_one_key_and_no_message_shows_it() {
+    fn credentials_file_needs_one_key_and_never_leaks_secret() {
         let good = "# ours\n[default]\naws_access_key_id = AKID\naws_secret_access_key=hush\n";
-        assert!(!format!("{:?}", AccessKey::from_text(good).expect("a key")).contains("hush"));
-        for more in ["[other]", "role_arn = hush", "hush", "aws_access_key_id = B"] {
-            let why = AccessKey::from_text(&format!("{good}{more}")).expect_err(more).to_string();
-            assert!(why.contains("line 5") && !why.contains("hush"), "{why}");
+        assert!(!format!("{:?}", AccessKey::parse(good).expect("a key")).contains("hush"));
+        for extra_line in ["[other]", "role_arn = hush", "hush", "aws_access_key_id = B"] {
+            let message =
+                AccessKey::parse(&format!("{good}{extra_line}")).expect_err(extra_line).to_string();
+            assert!(message.contains("line 5") && !message.contains("hush"), "{message}");
         }
-        assert!(AccessKey::from_text("aws_access_key_id = AKID").is_err());
+        assert!(AccessKey::parse("aws_access_key_id = AKID").is_err());
     }
 }

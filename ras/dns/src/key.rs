@@ -9,21 +9,25 @@ use hickory_proto::rr::{Name, TSigner};
 use crate::error::DnsError;
 use crate::limits::TSIG_FUDGE_SECS;
 
-/// A shared secret with its name. Printing it shows the name only.
+/// The `Debug` output omits the secret.
 #[derive(Clone)]
-pub struct Key {
+pub struct TsigKey {
     signer: TSigner,
 }
 
-impl Key {
-    /// A key from its name and raw secret.
+impl TsigKey {
+    /// The name is lowercased and made fully qualified.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `name` is not a DNS name or `secret` is shorter than 128 bits.
     pub fn new(name: &str, secret: &[u8]) -> Result<Self, DnsError> {
         let mut name = Name::from_ascii(name)
-            .map_err(|_| DnsError::Invalid { what: format!("{name} is not a key name") })?;
+            .map_err(|_| DnsError::InvalidInput { reason: format!("{name} is not a key name") })?;
         name.set_fqdn(true);
         if secret.len() < 16 {
             // RFC 8945 section 7 wants at least as many bits as the MAC; 128 is the floor here.
-            return Err(DnsError::Invalid { what: format!("key {name} is under 128 bits") });
+            return Err(DnsError::InvalidInput { reason: format!("key {name} is under 128 bits") });
         }
         let signer = TSigner::new(
             secret.to_vec(),
@@ -31,30 +35,32 @@ impl Key {
             name.to_lowercase(),
             TSIG_FUDGE_SECS,
         )
-        .map_err(|error| DnsError::Invalid { what: format!("key {name}: {error}") })?;
+        .map_err(|error| DnsError::InvalidInput { reason: format!("key {name}: {error}") })?;
         Ok(Self { signer })
     }
 
-    /// A key from its name and base64 secret, as key files hold it.
+    /// Ignores whitespace around `secret`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `secret` is not base64, or under the conditions of `new`.
     pub fn from_base64(name: &str, secret: &str) -> Result<Self, DnsError> {
-        let raw = BASE64.decode(secret.trim().as_bytes()).map_err(|_| DnsError::Invalid {
-            what: format!("the secret of key {name} is not base64"),
+        let raw = BASE64.decode(secret.trim().as_bytes()).map_err(|_| DnsError::InvalidInput {
+            reason: format!("the secret of key {name} is not base64"),
         })?;
         Self::new(name, &raw)
     }
 
-    /// The key's name.
     pub fn name(&self) -> &Name {
         self.signer.signer_name()
     }
 
-    /// Returns the signer, which signs and verifies messages with this key.
     pub fn signer(&self) -> &TSigner {
         &self.signer
     }
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for TsigKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Key").field("name", &self.name().to_string()).finish_non_exhaustive()
     }

@@ -10,8 +10,8 @@
 //! stale update, whatever the writer believes.
 //!
 //! - [`fence`] (core): the text of the fence record, and the rule that the newer term wins.
-//! - [`prepared`]: [`Prepared`] reads, decides, does a compare-and-set, and reads back if in doubt.
-//!   Only the last round trip happens after the grant. [`client`] does the same in one call.
+//! - [`update`]: [`PreparedUpdate`] reads, decides, does a compare-and-set, and reads back if in
+//!   doubt. Only the last round trip happens after the grant. [`client`] does the same in one call.
 //! - [`Primary`]: the compare-and-set goes to a name server, or to the API of Route 53.
 //! - [`propagation`]: what each name server serves after an update, and when clients follow.
 //! - [`mod@preflight`]: tests all of this before a failover needs it.
@@ -35,7 +35,6 @@ pub mod key_file;
 pub mod limits;
 mod message;
 pub mod preflight;
-pub mod prepared;
 pub mod probe;
 pub mod propagation;
 mod refusal;
@@ -43,6 +42,7 @@ mod rfc2136;
 mod route53;
 mod settings;
 mod transport;
+pub mod update;
 
 pub use client::FencedUpdate;
 pub use error::{DnsError, Peer};
@@ -50,9 +50,11 @@ pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName};
 pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use hosted_zone::{AccessKey, Credentials, HostedZone};
-pub use key::Key;
+pub use key::TsigKey;
 pub use preflight::{CheckResult, Severity, preflight};
-pub use prepared::{Applied, Prepared, look_at_primary};
-pub use probe::{Answer, query, resolve};
-pub use propagation::{Served, Sight, client_bound, look, verify};
-pub use settings::{NameServer, Primary, Settings, canonical};
+pub use probe::{QueryResponse, query, resolve};
+pub use propagation::{
+    PropagationResult, ServedRecords, format_client_delay, query_server, verify_propagation,
+};
+pub use settings::{NameServer, Primary, Settings, canonical_name};
+pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

@@ -1,4 +1,4 @@
-//! The messages of a fenced update, and the meaning of the answers.
+//! Builds the RFC 2136 messages of a fenced update, and parses the fence record from responses.
 
 use std::net::IpAddr;
 
@@ -9,28 +9,28 @@ use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::FenceRecord;
-use crate::settings::{Names, Settings};
-use crate::transport::{Failed, Stream};
+use crate::settings::{Settings, UpdateNames};
+use crate::transport::{DnsConnection, ExchangeError};
 
-/// The fence as found: its exact data (for the prerequisite) and its meaning.
+/// Keeps the raw record, because the update's prerequisite must repeat it exactly.
 #[derive(Debug, Clone)]
-pub(crate) struct FoundFence {
-    pub(crate) set: Record,
-    pub(crate) record: FenceRecord,
+pub(crate) struct ObservedFence {
+    pub(crate) raw: Record,
+    pub(crate) parsed: FenceRecord,
 }
 
-/// One question over the connection.
-pub(crate) async fn ask(
-    stream: &mut Stream,
+/// A refusal is returned as a response with its code, not as an error.
+pub(crate) async fn send_query(
+    stream: &mut DnsConnection,
     name: &Name,
-    kind: RecordType,
-    until: Instant,
-) -> Result<Message, Failed> {
+    record_type: RecordType,
+    deadline: Instant,
+) -> Result<Message, ExchangeError> {
     let mut request = Message::query();
-    request.add_query(Query::query(name.clone(), kind));
-    match stream.exchange(request, until).await {
+    request.add_query(Query::query(name.clone(), record_type));
+    match stream.exchange(request, deadline).await {
         // An unsigned refusal has no data that could be forged.
-        Err(Failed::Answer(DnsError::Refused { code, .. })) => {
+        Err(ExchangeError::Failed(DnsError::Refused { code, .. })) => {
             Ok(Message::error_msg(0, OpCode::Query, code))
         }
         other => other,
@@ -39,17 +39,17 @@ pub(crate) async fn ask(
 
 /// Reads the fence record from an authoritative server. A cache may say "absent" for too long.
 pub(crate) async fn read_fence(
-    stream: &mut Stream,
-    names: &Names,
-    until: Instant,
-) -> Result<Option<FoundFence>, Failed> {
-    let server = stream.server();
-    let answer = ask(stream, &names.fence, RecordType::TXT, until).await?;
-    let refused = match answer.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain if answer.authoritative => None,
-        ResponseCode::NoError | ResponseCode::NXDomain => Some(DnsError::BadAnswer {
+    stream: &mut DnsConnection,
+    names: &UpdateNames,
+    deadline: Instant,
+) -> Result<Option<ObservedFence>, ExchangeError> {
+    let server = stream.server_addr();
+    let response = send_query(stream, &names.fence, RecordType::TXT, deadline).await?;
+    let refused = match response.response_code {
+        ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => None,
+        ResponseCode::NoError | ResponseCode::NXDomain => Some(DnsError::InvalidResponse {
             server,
-            why: format!("not from an authority of {}: a resolver?", names.zone),
+            reason: format!("not authoritative for {}: is it a resolver?", names.zone),
         }),
         code @ (ResponseCode::Refused | ResponseCode::NotAuth) => {
             Some(DnsError::ZoneMissing { server, zone: names.zone.to_string(), code })
@@ -57,57 +57,66 @@ pub(crate) async fn read_fence(
         code => Some(DnsError::Refused { server, code }),
     };
     match refused {
-        Some(error) => Err(Failed::Answer(error)),
-        None => fence_in(&names.fence, &answer.answers).map_err(Failed::Answer),
+        Some(error) => Err(ExchangeError::Failed(error)),
+        None => extract_fence(&names.fence, &response.answers).map_err(ExchangeError::Failed),
     }
 }
 
-/// The fence among the records of an answer.
-pub(crate) fn fence_in(name: &Name, answer: &[Record]) -> Result<Option<FoundFence>, DnsError> {
-    let ours = |record: &&Record| record.name == *name && record.record_type() == RecordType::TXT;
-    let mut records = answer.iter().filter(ours);
+/// Returns `None` if `name` has no TXT record, and fails unless it has exactly one valid fence
+/// record.
+pub(crate) fn extract_fence(
+    name: &Name,
+    answers: &[Record],
+) -> Result<Option<ObservedFence>, DnsError> {
+    let is_fence =
+        |record: &&Record| record.name == *name && record.record_type() == RecordType::TXT;
+    let mut records = answers.iter().filter(is_fence);
     let Some(first) = records.next() else { return Ok(None) };
-    let unreadable = |why: String| DnsError::FenceUnreadable { name: name.to_string(), why };
+    let unreadable = |reason: String| DnsError::FenceUnreadable { name: name.to_string(), reason };
     if records.next().is_some() {
         return Err(unreadable("more than one record".into()));
     }
     let RData::TXT(txt) = &first.data else { return Err(unreadable("empty".into())) };
     let [text] = &*txt.txt_data else { return Err(unreadable("several strings".into())) };
     let text = std::str::from_utf8(text).map_err(|_| unreadable("not text".into()))?;
-    let record = text.parse().map_err(|why| unreadable(format!("{why}: {text:?}")))?;
-    Ok(Some(FoundFence { set: first.clone(), record }))
+    let record = text.parse().map_err(|reason| unreadable(format!("{reason}: {text:?}")))?;
+    Ok(Some(ObservedFence { raw: first.clone(), parsed: record }))
 }
 
-/// An update of the zone without content.
-pub(crate) fn update_of(zone: &Name) -> Message {
+pub(crate) fn empty_update(zone: &Name) -> Message {
     let mut message = Message::new(Message::query().id, MessageType::Query, OpCode::Update);
     message.add_query(Query::query(zone.clone(), RecordType::SOA));
     message
 }
 
-/// RFC 2136 section 2.4: a set is exactly this, or does not exist.
-pub(crate) fn require(message: &mut Message, name: &Name, kind: RecordType, set: &[Record]) {
-    if set.is_empty() {
-        message.add_answer(bare(name, kind, DNSClass::NONE));
+/// Requires the RRset to equal `rrset`, or not to exist if `rrset` is empty (RFC 2136 section 2.4).
+pub(crate) fn add_prerequisite(
+    message: &mut Message,
+    name: &Name,
+    record_type: RecordType,
+    rrset: &[Record],
+) {
+    if rrset.is_empty() {
+        message.add_answer(empty_record(name, record_type, DNSClass::NONE));
     }
-    for record in set {
+    for record in rrset {
         message.add_answer(Record::from_rdata(name.clone(), 0, record.data.clone()));
     }
 }
 
-/// The update without the new fence record: the prerequisite and the new addresses.
-pub(crate) fn without_fence(
+/// Contains everything except the new fence record, so it can be built before the term is known.
+pub(crate) fn build_update_template(
     settings: &Settings,
-    names: &Names,
-    found: Option<&FoundFence>,
+    names: &UpdateNames,
+    observed: Option<&ObservedFence>,
 ) -> Message {
-    let mut message = update_of(&names.zone);
-    let set = found.map_or(&[][..], |found| std::slice::from_ref(&found.set));
-    require(&mut message, &names.fence, RecordType::TXT, set);
+    let mut message = empty_update(&names.zone);
+    let rrset = observed.map_or(&[][..], |observed| std::slice::from_ref(&observed.raw));
+    add_prerequisite(&mut message, &names.fence, RecordType::TXT, rrset);
     // Section 2.5.2, delete an RRset; section 2.5.1, add to an RRset.
-    message.add_authority(bare(&names.fence, RecordType::TXT, DNSClass::ANY));
-    message.add_authority(bare(&names.name, RecordType::A, DNSClass::ANY));
-    message.add_authority(bare(&names.name, RecordType::AAAA, DNSClass::ANY));
+    message.add_authority(empty_record(&names.fence, RecordType::TXT, DNSClass::ANY));
+    message.add_authority(empty_record(&names.name, RecordType::A, DNSClass::ANY));
+    message.add_authority(empty_record(&names.name, RecordType::AAAA, DNSClass::ANY));
     for addr in &settings.addrs {
         let data = match addr {
             IpAddr::V4(v4) => RData::A(A(*v4)),
@@ -118,15 +127,15 @@ pub(crate) fn without_fence(
     message
 }
 
-/// The new fence, which completes the message.
-pub(crate) fn fence_set(names: &Names, ttl: u32, fence: &FenceRecord) -> Record {
+/// Completes a message from `build_update_template`.
+pub(crate) fn fence_txt_record(names: &UpdateNames, ttl: u32, fence: &FenceRecord) -> Record {
     let text = RData::TXT(TXT::new(vec![fence.to_string()]));
     Record::from_rdata(names.fence.clone(), ttl, text)
 }
 
 /// A record without data, as RFC 2136 uses it for "this set" in prerequisites and deletions.
-pub(crate) fn bare(name: &Name, kind: RecordType, class: DNSClass) -> Record {
-    let mut record = Record::update0(name.clone(), 0, kind);
+pub(crate) fn empty_record(name: &Name, record_type: RecordType, class: DNSClass) -> Record {
+    let mut record = Record::update0(name.clone(), 0, record_type);
     record.dns_class = class;
     record
 }

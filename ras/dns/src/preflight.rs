@@ -17,27 +17,24 @@ use tierce_remedy::{Diagnose, Diagnosis};
 use tokio::time::Instant;
 
 use crate::error::{DnsError, Peer, TsigFault};
-use crate::fence::Swap;
+use crate::fence::SwapOutcome;
 use crate::hosted_zone::{Credentials, HostedZone};
-use crate::limits::{CLOCK_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
-use crate::message::{ask, bare, read_fence, require, update_of};
-use crate::probe::addresses_in;
-use crate::propagation::{Served, client_bound, look};
-use crate::refusal::{After, after_update, explain, soa_in};
+use crate::limits::{CLOCK_SKEW_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
+use crate::message::{add_prerequisite, empty_record, empty_update, read_fence, send_query};
+use crate::probe::extract_addresses;
+use crate::propagation::{ServedRecords, format_client_delay, query_server};
+use crate::refusal::{UpdateFailure, classify_update_failure, diagnose_refusal, extract_soa};
 use crate::route53;
-use crate::settings::{NameServer, Names, Primary, Settings};
-use crate::transport::{Failed, Stream};
+use crate::settings::{NameServer, Primary, Settings, UpdateNames};
+use crate::transport::{DnsConnection, ExchangeError};
 
-/// How much a finding matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// The name cannot be written.
+    /// A failover would fail to update the name safely.
     Error,
-    /// It can, and it costs something.
+    /// Updates can succeed, but with a risk or a delay.
     Warning,
-    /// Good to know.
     Info,
-    /// As it should be.
     Ok,
 }
 
@@ -52,171 +49,204 @@ impl fmt::Display for Severity {
     }
 }
 
-/// What one check found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckResult {
-    /// Which: settings, reach, key, clock, zone, owner, write, ttl, authority.
-    pub check: &'static str,
-    /// How much it matters.
+    /// One of `settings`, `reach`, `key`, `clock`, `zone`, `owner`, `write`, `ttl` and `authority`.
+    pub check_name: &'static str,
     pub severity: Severity,
-    /// What is so.
-    pub what: String,
-    /// What follows; empty when nothing does.
+    pub message: String,
+    /// Empty if the finding has no consequence.
     pub effect: String,
-    /// What to do; empty when nothing is to be done.
-    pub next: String,
+    /// Empty if no action is needed.
+    pub remedy: String,
 }
 
 impl CheckResult {
     fn new(
-        check: &'static str,
+        check_name: &'static str,
         severity: Severity,
-        what: impl Into<String>,
+        message: impl Into<String>,
         effect: impl Into<String>,
-        next: impl Into<String>,
+        remedy: impl Into<String>,
     ) -> Self {
-        Self { check, severity, what: what.into(), effect: effect.into(), next: next.into() }
+        Self {
+            check_name,
+            severity,
+            message: message.into(),
+            effect: effect.into(),
+            remedy: remedy.into(),
+        }
     }
 
-    fn ok(check: &'static str, what: impl Into<String>) -> Self {
-        Self::new(check, Severity::Ok, what, "", "")
+    fn ok(check_name: &'static str, message: impl Into<String>) -> Self {
+        Self::new(check_name, Severity::Ok, message, "", "")
     }
 
-    fn of(check: &'static str, severity: Severity, error: &DnsError) -> Self {
+    fn from_error(check_name: &'static str, severity: Severity, error: &DnsError) -> Self {
         let Diagnosis { cause, effect, remedy } = error.diagnose();
-        Self::new(check, severity, cause, effect.unwrap_or_default(), remedy.unwrap_or_default())
+        Self::new(
+            check_name,
+            severity,
+            cause,
+            effect.unwrap_or_default(),
+            remedy.unwrap_or_default(),
+        )
     }
 }
 
 /// Runs all checks on a name before it has to be written. As far as possible, one failed check does
 /// not hide the results of the others.
-pub async fn preflight(settings: &Settings, until: Instant) -> Vec<CheckResult> {
-    let names = match settings.names() {
+pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResult> {
+    let names = match settings.validated_names() {
         Ok(names) => names,
-        Err(error) => return vec![CheckResult::of("settings", Severity::Error, &error)],
+        Err(error) => return vec![CheckResult::from_error("settings", Severity::Error, &error)],
     };
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     let checked = match &settings.primary {
-        Primary::Server(server) => primary(server, settings, &names, until, &mut found).await,
-        Primary::Route53(zone) => hosted(zone, settings, &names, until, &mut found).await,
+        Primary::Server(server) => {
+            check_name_server(server, settings, &names, deadline, &mut results).await
+        }
+        Primary::Route53(zone) => {
+            check_hosted_zone(zone, settings, &names, deadline, &mut results).await
+        }
     };
     let served = match checked {
         Ok(served) => Some(served),
         Err(finding) => {
-            found.push(finding);
+            results.push(finding);
             None
         }
     };
-    authorities(settings, served.as_ref(), until, &mut found).await;
-    found
+    check_secondaries(settings, served.as_ref(), deadline, &mut results).await;
+    results
 }
 
 /// Checks the primary, step by step. `Err` means that no further step can be tried.
-async fn primary(
+async fn check_name_server(
     primary: &NameServer,
     settings: &Settings,
-    names: &Names,
-    until: Instant,
-    found: &mut Vec<CheckResult>,
-) -> Result<Served, CheckResult> {
+    names: &UpdateNames,
+    deadline: Instant,
+    results: &mut Vec<CheckResult>,
+) -> Result<ServedRecords, CheckResult> {
     let server = primary.address;
-    let error = |check| move |error: DnsError| CheckResult::of(check, Severity::Error, &error);
-    let opened = Stream::open(server, primary.tsig.clone(), until).await;
-    let mut stream = opened.map_err(error("reach"))?;
-    let answer = match ask(&mut stream, &names.zone, RecordType::SOA, until).await {
-        Ok(answer) => answer,
-        Err(Failed::Lost) => {
-            return Err(error("reach")(DnsError::NoAnswer { server: server.into() }));
-        }
-        Err(Failed::Answer(refused)) => return Err(signature(primary, &refused, stream.ahead())),
+    let error = |check_name| {
+        move |error: DnsError| CheckResult::from_error(check_name, Severity::Error, &error)
     };
-    found.push(CheckResult::ok("reach", format!("{server} answers over TCP")));
-    found.push(key(primary));
-    found.extend(stream.ahead().map(clock));
-    let Some((soa_ttl, soa)) = soa_in(&names.zone, &answer) else {
-        let (zone, code) = (names.zone.to_string(), answer.response_code);
+    let opened = DnsConnection::connect(server, primary.tsig_key.clone(), deadline).await;
+    let mut stream = opened.map_err(error("reach"))?;
+    let response = match send_query(&mut stream, &names.zone, RecordType::SOA, deadline).await {
+        Ok(response) => response,
+        Err(ExchangeError::ResponseLost) => {
+            return Err(error("reach")(DnsError::NoResponse { server: server.into() }));
+        }
+        Err(ExchangeError::Failed(refused)) => {
+            return Err(diagnose_rejected_query(primary, &refused, stream.clock_skew_secs()));
+        }
+    };
+    results.push(CheckResult::ok("reach", format!("{server} answers over TCP")));
+    results.push(check_key(primary));
+    results.extend(stream.clock_skew_secs().map(check_clock_skew));
+    let Some((soa_ttl, soa)) = extract_soa(&names.zone, &response) else {
+        let (zone, code) = (names.zone.to_string(), response.response_code);
         return Err(error("zone")(DnsError::ZoneMissing { server, zone, code }));
     };
-    found.push(CheckResult::ok("zone", format!("{} is there, serial {}", names.zone, soa.serial)));
+    results
+        .push(CheckResult::ok("zone", format!("{} is there, serial {}", names.zone, soa.serial)));
 
-    let sets = Sets::read(&mut stream, names, until).await.map_err(|failed| match failed {
-        Failed::Lost => error("reach")(DnsError::NoAnswer { server: server.into() }),
-        Failed::Answer(refused) => error("owner")(refused),
-    })?;
-    found.push(owner(names, &sets.served));
-    found.push(write(&mut stream, names, &sets, until).await);
-    // RFC 2308 section 5.
-    found.extend(ttl(settings, &sets.served, soa_ttl.min(soa.minimum)));
+    let sets =
+        RecordSets::read(&mut stream, names, deadline).await.map_err(|failed| match failed {
+            ExchangeError::ResponseLost => {
+                error("reach")(DnsError::NoResponse { server: server.into() })
+            }
+            ExchangeError::Failed(refused) => error("owner")(refused),
+        })?;
+    results.push(check_owner(names, &sets.served));
+    results.push(check_write_access(&mut stream, names, &sets, deadline).await);
+    // The negative caching TTL is the lower of the SOA's TTL and MINIMUM (RFC 2308 section 5).
+    results.extend(check_ttl(settings, &sets.served, soa_ttl.min(soa.minimum)));
     Ok(sets.served)
 }
 
-/// The same for a zone at Route 53.
-async fn hosted(
+/// Returns `Err` for a failure that prevents the remaining Route 53 checks.
+async fn check_hosted_zone(
     zone: &HostedZone,
     settings: &Settings,
-    names: &Names,
-    until: Instant,
-    found: &mut Vec<CheckResult>,
-) -> Result<Served, CheckResult> {
-    let failed = |step, failed: Failed| {
-        let error = failed.at(Peer::Route53);
-        let check = match &error {
-            DnsError::Unreachable { .. } | DnsError::NoAnswer { .. } => "reach",
+    names: &UpdateNames,
+    deadline: Instant,
+    results: &mut Vec<CheckResult>,
+) -> Result<ServedRecords, CheckResult> {
+    let failed = |step, failed: ExchangeError| {
+        let error = failed.into_query_error(Peer::Route53);
+        let check_name = match &error {
+            DnsError::Unreachable { .. } | DnsError::NoResponse { .. } => "reach",
             DnsError::Route53 { code, .. } if code == "NoSuchHostedZone" => "zone",
-            DnsError::Invalid { .. } => "settings",
+            DnsError::InvalidInput { .. } => "settings",
             _ => step,
         };
-        CheckResult::of(check, Severity::Error, &error)
+        CheckResult::from_error(check_name, Severity::Error, &error)
     };
     let mut session = route53::Session::new(zone.clone());
-    let negative = session.negative_ttl(names, until).await.map_err(|e| failed("key", e))?;
-    found.push(CheckResult::ok("reach", format!("{} answers", zone.endpoint)));
+    let negative_ttl =
+        session.query_negative_ttl(names, deadline).await.map_err(|e| failed("key", e))?;
+    results.push(CheckResult::ok("reach", format!("{} answers", zone.endpoint)));
     let signer = match &zone.credentials {
         Credentials::Key(key) => &key.id,
         Credentials::InstanceRole(_) => "the role of this instance",
     };
-    found.push(CheckResult::ok("key", format!("{signer} is known there")));
-    let Some(negative) = negative else {
-        let what = format!("the hosted zone {} is not {}", zone.id, names.zone);
-        let next = "compare zone and hosted-zone with: aws route53 list-hosted-zones";
-        return Err(CheckResult::new("zone", Severity::Error, what, "nothing was written", next));
+    results.push(CheckResult::ok("key", format!("{signer} is known there")));
+    let Some(negative_ttl) = negative_ttl else {
+        let message = format!("the hosted zone {} is not {}", zone.id, names.zone);
+        let remedy = "compare zone and hosted-zone with: aws route53 list-hosted-zones";
+        return Err(CheckResult::new(
+            "zone",
+            Severity::Error,
+            message,
+            "nothing was written",
+            remedy,
+        ));
     };
-    found.push(CheckResult::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
-    let served = session.read(names, until).await.map_err(|e| failed("owner", e))?;
-    found.push(owner(names, &served));
-    found.push(match session.try_stale(settings, names, until).await {
-        Ok(Swap::RaceLost) => {
+    results.push(CheckResult::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
+    let served = session.read_records(names, deadline).await.map_err(|e| failed("owner", e))?;
+    results.push(check_owner(names, &served));
+    results.push(match session.probe_stale_update(settings, names, deadline).await {
+        Ok(SwapOutcome::RaceLost) => {
             CheckResult::ok("write", "the key may write, and a stale update fails")
         }
-        Ok(Swap::Written) => CheckResult::new(
+        Ok(SwapOutcome::Written) => CheckResult::new(
             "write",
             Severity::Error,
             format!("{} accepted a stale update", zone.endpoint),
             "a site that was cut off could write its old address back",
             "use Route 53 itself, or delegate the zone: docs/delegation.md",
         ),
-        Ok(Swap::AnswerLost) => failed("write", Failed::Lost),
-        Err(error) => failed("write", Failed::Answer(error)),
+        Ok(SwapOutcome::ResponseLost) => failed("write", ExchangeError::ResponseLost),
+        Err(error) => failed("write", ExchangeError::Failed(error)),
     });
-    found.extend(ttl(settings, &served, negative));
+    results.extend(check_ttl(settings, &served, negative_ttl));
     Ok(served)
 }
 
-fn signature(primary: &NameServer, error: &DnsError, ahead: Option<i64>) -> CheckResult {
-    let check = match error {
-        DnsError::Signature { fault: TsigFault::ClockOutOfFudge, .. } => "clock",
-        DnsError::Signature { .. } | DnsError::AnswerUnsigned { .. } => "key",
+fn diagnose_rejected_query(
+    primary: &NameServer,
+    error: &DnsError,
+    skew_secs: Option<i64>,
+) -> CheckResult {
+    let check_name = match error {
+        DnsError::SignatureRejected { fault: TsigFault::ClockSkew, .. } => "clock",
+        DnsError::SignatureRejected { .. } | DnsError::UnauthenticatedResponse { .. } => "key",
         _ => "reach",
     };
-    let mut finding = CheckResult::of(check, Severity::Error, error);
-    if let (true, Some(ahead)) = (check == "clock", ahead) {
-        finding.what = format!("the clock of {} is {}", primary.address, apart(ahead));
+    let mut finding = CheckResult::from_error(check_name, Severity::Error, error);
+    if let (true, Some(skew_secs)) = (check_name == "clock", skew_secs) {
+        finding.message =
+            format!("the clock of {} is {}", primary.address, format_clock_skew(skew_secs));
     }
     finding
 }
 
-fn key(primary: &NameServer) -> CheckResult {
-    match &primary.tsig {
+fn check_key(primary: &NameServer) -> CheckResult {
+    match &primary.tsig_key {
         Some(key) => CheckResult::ok("key", format!("{} is known there", key.name())),
         None if primary.address.ip().is_loopback() => {
             CheckResult::new("key", Severity::Info, "no key; the server is on this machine", "", "")
@@ -231,67 +261,74 @@ fn key(primary: &NameServer) -> CheckResult {
     }
 }
 
-fn clock(ahead: i64) -> CheckResult {
-    if ahead.unsigned_abs() <= CLOCK_WARN_SECS {
-        return CheckResult::ok("clock", format!("the server's clock is {}", apart(ahead)));
+fn check_clock_skew(skew_secs: i64) -> CheckResult {
+    if skew_secs.unsigned_abs() <= CLOCK_SKEW_WARN_SECS {
+        return CheckResult::ok(
+            "clock",
+            format!("the server's clock is {}", format_clock_skew(skew_secs)),
+        );
     }
     CheckResult::new(
         "clock",
         Severity::Warning,
-        format!("the server's clock is {}", apart(ahead)),
-        format!("from {TSIG_FUDGE_SECS} s on every update is refused"),
+        format!("the server's clock is {}", format_clock_skew(skew_secs)),
+        format!("all updates are refused once the skew reaches {TSIG_FUDGE_SECS} s"),
         "set both clocks: chronyc tracking",
     )
 }
 
-fn apart(ahead: i64) -> String {
-    match ahead {
+fn format_clock_skew(skew_secs: i64) -> String {
+    match skew_secs {
         -1..=1 => "right within a second".to_owned(),
-        ahead if ahead > 0 => format!("{ahead} s ahead of this one"),
+        skew_secs if skew_secs > 0 => format!("{skew_secs} s ahead of this one"),
         behind => format!("{} s behind this one", behind.unsigned_abs()),
     }
 }
 
-/// The three sets that a write replaces, as they are.
-struct Sets {
+/// The current content of the three RRsets that an update replaces.
+struct RecordSets {
     fence: Vec<Record>,
     v4: Vec<Record>,
     v6: Vec<Record>,
-    served: Served,
+    served: ServedRecords,
 }
 
-impl Sets {
-    async fn read(stream: &mut Stream, names: &Names, until: Instant) -> Result<Self, Failed> {
-        let fence = read_fence(stream, names, until).await?;
+impl RecordSets {
+    async fn read(
+        stream: &mut DnsConnection,
+        names: &UpdateNames,
+        deadline: Instant,
+    ) -> Result<Self, ExchangeError> {
+        let fence = read_fence(stream, names, deadline).await?;
         let mut sets = Vec::new();
-        for kind in [RecordType::A, RecordType::AAAA] {
-            let answer = ask(stream, &names.name, kind, until).await?;
-            let own = |r: &Record| r.name == names.name && r.record_type() == kind;
-            sets.push(answer.answers.into_iter().filter(own).collect::<Vec<_>>());
+        for record_type in [RecordType::A, RecordType::AAAA] {
+            let response = send_query(stream, &names.name, record_type, deadline).await?;
+            let is_match = |r: &Record| r.name == names.name && r.record_type() == record_type;
+            sets.push(response.answers.into_iter().filter(is_match).collect::<Vec<_>>());
         }
         let (v6, v4) = (sets.pop().unwrap_or_default(), sets.pop().unwrap_or_default());
-        let mut addresses: Vec<_> = addresses_in(&v4).chain(addresses_in(&v6)).collect();
+        let mut addresses: Vec<_> = extract_addresses(&v4).chain(extract_addresses(&v6)).collect();
         addresses.sort_unstable();
-        let served = Served {
-            fence: fence.as_ref().map(|fence| fence.record.clone()),
+        let served = ServedRecords {
+            fence: fence.as_ref().map(|fence| fence.parsed.clone()),
             addresses,
             ttl: v4.iter().chain(&v6).map(|record| record.ttl).max(),
         };
-        Ok(Self { fence: fence.into_iter().map(|fence| fence.set).collect(), v4, v6, served })
+        Ok(Self { fence: fence.into_iter().map(|fence| fence.raw).collect(), v4, v6, served })
     }
 
     /// An update that changes nothing: it requires the sets as they were read, and rewrites them.
-    fn unchanged(&self, names: &Names) -> Message {
-        let mut message = update_of(&names.zone);
+    fn noop_update(&self, names: &UpdateNames) -> Message {
+        let mut message = empty_update(&names.zone);
         let sets = [
             (&names.fence, RecordType::TXT, &self.fence),
             (&names.name, RecordType::A, &self.v4),
             (&names.name, RecordType::AAAA, &self.v6),
         ];
-        for (name, kind, set) in sets {
-            require(&mut message, name, kind, set);
+        for (name, record_type, set) in sets {
+            add_prerequisite(&mut message, name, record_type, set);
             if set.is_empty() {
-                message.add_authority(bare(name, kind, DNSClass::ANY));
+                message.add_authority(empty_record(name, record_type, DNSClass::ANY));
             }
             for record in set {
                 message.add_authority(record.clone());
@@ -301,7 +338,7 @@ impl Sets {
     }
 }
 
-fn owner(names: &Names, served: &Served) -> CheckResult {
+fn check_owner(names: &UpdateNames, served: &ServedRecords) -> CheckResult {
     match &served.fence {
         Some(_) => CheckResult::ok("owner", format!("{}: {served}", names.name)),
         None if served.addresses.is_empty() => CheckResult::new(
@@ -316,20 +353,27 @@ fn owner(names: &Names, served: &Served) -> CheckResult {
             Severity::Warning,
             format!("{} exists without a fence: {served}", names.name),
             "the first start replaces these addresses",
-            "see that nothing else writes the name",
+            "make sure that nothing else writes the name",
         ),
     }
 }
 
-async fn write(stream: &mut Stream, names: &Names, sets: &Sets, until: Instant) -> CheckResult {
-    let code = match stream.exchange(sets.unchanged(names), until).await {
-        Ok(answer) => answer.response_code,
-        Err(failed) => match after_update(failed) {
-            After::Refused(code) => code,
-            After::Error(error) => return CheckResult::of("write", Severity::Error, &error),
-            After::Doubt => {
-                let error = DnsError::NoAnswer { server: stream.server().into() };
-                return CheckResult::of("write", Severity::Error, &error);
+async fn check_write_access(
+    stream: &mut DnsConnection,
+    names: &UpdateNames,
+    sets: &RecordSets,
+    deadline: Instant,
+) -> CheckResult {
+    let code = match stream.exchange(sets.noop_update(names), deadline).await {
+        Ok(response) => response.response_code,
+        Err(failed) => match classify_update_failure(failed) {
+            UpdateFailure::Refused(code) => code,
+            UpdateFailure::Error(error) => {
+                return CheckResult::from_error("write", Severity::Error, &error);
+            }
+            UpdateFailure::OutcomeUnknown => {
+                let error = DnsError::NoResponse { server: stream.server_addr().into() };
+                return CheckResult::from_error("write", Severity::Error, &error);
             }
         },
     };
@@ -340,57 +384,57 @@ async fn write(stream: &mut Stream, names: &Names, sets: &Sets, until: Instant) 
         ResponseCode::NXRRSet | ResponseCode::YXRRSet => CheckResult::new(
             "write",
             Severity::Warning,
-            "somebody else wrote the name at this moment",
-            "whether this site may write it was not seen",
+            "another writer changed the name during the test",
+            "this site's write permission was not verified",
             "repeat the test",
         ),
         code => {
-            let error = explain(stream, names, code, until).await;
-            CheckResult::of("write", Severity::Error, &error)
+            let error = diagnose_refusal(stream, names, code, deadline).await;
+            CheckResult::from_error("write", Severity::Error, &error)
         }
     }
 }
 
 /// Checks how late clients follow, and how long they cache the absence of a name.
-fn ttl(settings: &Settings, served: &Served, negative: u32) -> Vec<CheckResult> {
-    let bound = client_bound(settings.ttl, settings.primary.propagation());
+fn check_ttl(settings: &Settings, served: &ServedRecords, negative_ttl: u32) -> Vec<CheckResult> {
+    let bound = format_client_delay(settings.ttl, settings.primary.propagation_delay());
     let bound = format!("clients follow a switch within {bound}");
-    let mut found = vec![if settings.ttl > TTL_WARN_SECS {
+    let mut results = vec![if settings.ttl > TTL_WARN_SECS {
         let effect = "until then they go to the old address";
         CheckResult::new("ttl", Severity::Warning, bound, effect, "lower ttl: 5 is usual")
     } else {
         CheckResult::ok("ttl", bound)
     }];
-    if served.addresses.is_empty() && negative > settings.ttl {
-        found.push(CheckResult::new(
+    if served.addresses.is_empty() && negative_ttl > settings.ttl {
+        results.push(CheckResult::new(
             "ttl",
             Severity::Warning,
-            format!("that a name does not exist is remembered for {negative} s (SOA minimum)"),
-            "who asks before the first start finds the service that much later",
+            format!("resolvers cache the name's absence for {negative_ttl} s (SOA minimum)"),
+            "clients that query before the first start find the service that much later",
             format!("lower the SOA's minimum to {}, or start the service once", settings.ttl),
         ));
     }
-    found
+    results
 }
 
-/// Each further authority beside the primary.
-async fn authorities(
+/// Compares each server in `settings.verify` with the primary, if the primary could be read.
+async fn check_secondaries(
     settings: &Settings,
-    primary: Option<&Served>,
-    until: Instant,
-    found: &mut Vec<CheckResult>,
+    primary: Option<&ServedRecords>,
+    deadline: Instant,
+    results: &mut Vec<CheckResult>,
 ) {
-    for &server in &settings.verify {
-        let finding = match look(server, settings, until).await {
-            Err(error) => CheckResult::of("authority", Severity::Warning, &error),
-            Ok(served) if primary.is_none_or(|primary| served.same(primary)) => {
+    for &server in &settings.verify_servers {
+        let finding = match query_server(server, settings, deadline).await {
+            Err(error) => CheckResult::from_error("authority", Severity::Warning, &error),
+            Ok(served) if primary.is_none_or(|primary| served.eq_ignoring_ttl(primary)) => {
                 CheckResult::ok("authority", format!("{server} serves {served}"))
             }
             Ok(served) => {
-                let error = DnsError::Behind { server, serves: served.to_string() };
-                CheckResult::of("authority", Severity::Warning, &error)
+                let error = DnsError::ServerLagging { server, served: served.to_string() };
+                CheckResult::from_error("authority", Severity::Warning, &error)
             }
         };
-        found.push(finding);
+        results.push(finding);
     }
 }

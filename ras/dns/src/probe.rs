@@ -17,32 +17,31 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::DnsError;
-use crate::limits::{MAX_FORGED_ANSWERS, MAX_UDP_ANSWER, UDP_BUFFER};
-use crate::transport::{Failed, Stream};
+use crate::limits::{MAX_MISMATCHED_RESPONSES, MAX_UDP_RESPONSE_BYTES, UDP_BUFFER_BYTES};
+use crate::transport::{DnsConnection, ExchangeError};
 
-/// An answer that passed the checks.
+/// A response that has passed the anti-spoofing checks.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct QueryResponse {
     /// The response code; [`ResponseCode::NXDomain`] is an answer, not an error.
     pub code: ResponseCode,
-    /// Whether the server claims authority for the name (AA).
+    /// The AA bit of the header.
     pub authoritative: bool,
     /// Records of the answer section.
     pub records: Vec<Record>,
-    /// Whether the answer had to be fetched over TCP.
+    /// Set if the UDP response was truncated and the query was repeated over TCP.
     pub over_tcp: bool,
-    /// Time from the question to the answer.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
-impl Answer {
-    /// The addresses in the answer, in the order given.
+impl QueryResponse {
+    /// Returns the A and AAAA data in the server's order.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        addresses_in(&self.records).collect()
+        extract_addresses(&self.records).collect()
     }
 
-    /// The texts in the answer; strings of one record are joined.
-    pub fn texts(&self) -> Vec<String> {
+    /// The character-strings of each record are concatenated.
+    pub fn txt_values(&self) -> Vec<String> {
         let text = |record: &Record| match &record.data {
             RData::TXT(txt) => Some(String::from_utf8_lossy(&txt.txt_data.concat()).into_owned()),
             _ => None,
@@ -51,8 +50,7 @@ impl Answer {
     }
 }
 
-/// The addresses among records.
-pub(crate) fn addresses_in(records: &[Record]) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn extract_addresses(records: &[Record]) -> impl Iterator<Item = IpAddr> {
     records.iter().filter_map(|record| match &record.data {
         RData::A(a) => Some(IpAddr::V4(a.0)),
         RData::AAAA(aaaa) => Some(IpAddr::V6(aaaa.0)),
@@ -60,121 +58,134 @@ pub(crate) fn addresses_in(records: &[Record]) -> impl Iterator<Item = IpAddr> {
     })
 }
 
-/// Asks `server` once for `name`; over UDP, and over TCP when the answer was cut.
+/// Sends one non-recursive query over UDP, and falls back to TCP if the response is truncated.
+///
+/// # Errors
+///
+/// Fails if the server is unreachable or sends no matching response before `deadline`.
 pub async fn query(
     server: SocketAddr,
     name: &Name,
-    kind: RecordType,
+    record_type: RecordType,
     deadline: Instant,
-) -> Result<Answer, DnsError> {
-    question(server, name, kind, false, deadline).await
+) -> Result<QueryResponse, DnsError> {
+    run_query(server, name, record_type, false, deadline).await
 }
 
-/// The same with recursion, as clients query a resolver.
+/// Like `query`, but sets the RD bit, as the client of a resolver does.
+///
+/// # Errors
+///
+/// Fails if the server is unreachable or sends no matching response before `deadline`.
 pub async fn resolve(
     server: SocketAddr,
     name: &Name,
-    kind: RecordType,
+    record_type: RecordType,
     deadline: Instant,
-) -> Result<Answer, DnsError> {
-    question(server, name, kind, true, deadline).await
+) -> Result<QueryResponse, DnsError> {
+    run_query(server, name, record_type, true, deadline).await
 }
 
-async fn question(
+async fn run_query(
     server: SocketAddr,
     name: &Name,
-    kind: RecordType,
+    record_type: RecordType,
     recursive: bool,
     deadline: Instant,
-) -> Result<Answer, DnsError> {
+) -> Result<QueryResponse, DnsError> {
     let started = Instant::now();
-    let mut asked = name.clone();
-    asked.set_fqdn(true);
-    asked.randomize_label_case();
+    let mut query_name = name.clone();
+    query_name.set_fqdn(true);
+    query_name.randomize_label_case();
     let mut request = Message::query();
     request.metadata.recursion_desired = recursive;
-    request.add_query(Query::query(asked, kind));
+    request.add_query(Query::query(query_name, record_type));
     let mut edns = Edns::new();
-    edns.set_max_payload(MAX_UDP_ANSWER);
+    edns.set_max_payload(MAX_UDP_RESPONSE_BYTES);
     request.set_edns(edns);
 
-    let mut answer = ask_udp(server, &request, deadline).await?;
-    let over_tcp = answer.truncation;
+    let mut response = exchange_udp(server, &request, deadline).await?;
+    let over_tcp = response.truncation;
     if over_tcp {
-        answer = ask_tcp(server, &request, deadline).await?;
+        response = exchange_tcp(server, &request, deadline).await?;
     }
-    Ok(Answer {
-        code: answer.response_code,
-        authoritative: answer.authoritative,
-        records: answer.answers,
+    Ok(QueryResponse {
+        code: response.response_code,
+        authoritative: response.authoritative,
+        records: response.answers,
         over_tcp,
-        took: started.elapsed(),
+        elapsed: started.elapsed(),
     })
 }
 
-async fn ask_udp(
+async fn exchange_udp(
     server: SocketAddr,
     request: &Message,
     deadline: Instant,
 ) -> Result<Message, DnsError> {
     let unreachable = |error: std::io::Error| DnsError::Unreachable {
         server: server.into(),
-        why: error.to_string(),
+        reason: error.to_string(),
     };
-    let any: IpAddr = match server {
+    let bind_ip: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0)).await.map_err(unreachable)?;
+    let socket = UdpSocket::bind((bind_ip, 0)).await.map_err(unreachable)?;
     socket.connect(server).await.map_err(unreachable)?;
-    let bytes = request.to_vec().map_err(|error| DnsError::Invalid {
-        what: format!("the question cannot be encoded ({error})"),
+    let bytes = request.to_vec().map_err(|error| DnsError::InvalidInput {
+        reason: format!("the query cannot be encoded ({error})"),
     })?;
     socket.send(&bytes).await.map_err(unreachable)?;
-    let mut buffer = vec![0; UDP_BUFFER];
-    for _ in 0..MAX_FORGED_ANSWERS {
+    let mut buffer = vec![0; UDP_BUFFER_BYTES];
+    for _ in 0..MAX_MISMATCHED_RESPONSES {
         let received = timeout_at(deadline, socket.recv(&mut buffer))
             .await
-            .map_err(|_| DnsError::NoAnswer { server: server.into() })?
+            .map_err(|_| DnsError::NoResponse { server: server.into() })?
             .map_err(unreachable)?;
-        if let Ok(answer) = Message::from_vec(&buffer[..received])
-            && answers(&answer, request)
+        if let Ok(response) = Message::from_vec(&buffer[..received])
+            && is_response_to(&response, request)
         {
-            return Ok(answer);
+            return Ok(response);
         }
     }
-    Err(DnsError::BadAnswer { server, why: "a flood of answers to other questions".into() })
+    Err(DnsError::InvalidResponse {
+        server,
+        reason: "a flood of answers to other questions".into(),
+    })
 }
 
-async fn ask_tcp(
+async fn exchange_tcp(
     server: SocketAddr,
     request: &Message,
     deadline: Instant,
 ) -> Result<Message, DnsError> {
-    let mut stream = Stream::open(server, None, deadline).await?;
-    let answer = match stream.exchange(request.clone(), deadline).await {
-        Ok(answer) => answer,
-        Err(Failed::Lost) => return Err(DnsError::NoAnswer { server: server.into() }),
-        Err(Failed::Answer(error)) => return Err(error),
+    let mut stream = DnsConnection::connect(server, None, deadline).await?;
+    let response = match stream.exchange(request.clone(), deadline).await {
+        Ok(response) => response,
+        Err(ExchangeError::ResponseLost) => {
+            return Err(DnsError::NoResponse { server: server.into() });
+        }
+        Err(ExchangeError::Failed(error)) => return Err(error),
     };
-    if answers(&answer, request) {
-        Ok(answer)
+    if is_response_to(&response, request) {
+        Ok(response)
     } else {
-        Err(DnsError::BadAnswer { server, why: "an answer to another question".into() })
+        Err(DnsError::InvalidResponse { server, reason: "an answer to another question".into() })
     }
 }
 
-fn answers(answer: &Message, request: &Message) -> bool {
-    let same_question = match (answer.queries.as_slice(), request.queries.as_slice()) {
-        ([theirs], [ours]) => {
-            theirs.name().eq_case(ours.name())
-                && theirs.query_type() == ours.query_type()
-                && theirs.query_class() == ours.query_class()
+fn is_response_to(response: &Message, request: &Message) -> bool {
+    let same_question = match (response.queries.as_slice(), request.queries.as_slice()) {
+        ([received], [sent]) => {
+            received.name().eq_case(sent.name())
+                && received.query_type() == sent.query_type()
+                && received.query_class() == sent.query_class()
         }
         _ => false,
     };
     same_question
-        && answer.id == request.id
-        && answer.op_code == request.op_code
-        && answer.message_type == MessageType::Response
+        && response.id == request.id
+        && response.op_code == request.op_code
+        && response.message_type == MessageType::Response
 }

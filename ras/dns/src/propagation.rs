@@ -1,4 +1,4 @@
-//! How far an update has spread: what each name server serves, and how late clients may follow.
+//! Tracks the propagation of an update to the name servers, and estimates the delay for clients.
 //!
 //! The primary's answer only says that the primary has the name. Clients also ask secondaries,
 //! which learn it by NOTIFY and a zone transfer. That takes milliseconds to seconds, depending on
@@ -15,160 +15,168 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
 use crate::fence::{DnsTerm, FenceRecord};
-use crate::limits::{ASK_TIMEOUT, VERIFY_PAUSE, VERIFY_PAUSE_MAX};
-use crate::message::fence_in;
-use crate::probe::{Answer, query};
-use crate::settings::{Names, Settings};
+use crate::limits::{INITIAL_VERIFY_DELAY, MAX_VERIFY_DELAY, QUERY_TIMEOUT};
+use crate::message::extract_fence;
+use crate::probe::{QueryResponse, query};
+use crate::settings::{Settings, UpdateNames};
 
 /// A cache between the name servers and a client that keeps an address longer than its TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Floor {
-    /// Who.
-    pub who: &'static str,
-    /// For how long at least, seconds.
+pub struct MinCacheTime {
+    pub client_kind: &'static str,
     pub secs: u32,
 }
 
-/// The known floors, lowest first.
-pub const FLOORS: [Floor; 3] = [
-    Floor { who: "Java programs", secs: 30 },
-    Floor { who: "browsers", secs: 60 },
-    // The most that BIND allows; unbound's cache-min-ttl and dnsmasq's may be higher still.
-    Floor { who: "resolvers with a least cache time", secs: 90 },
+/// Sorted in ascending order.
+pub const MIN_CACHE_TIMES: [MinCacheTime; 3] = [
+    MinCacheTime { client_kind: "Java programs", secs: 30 },
+    MinCacheTime { client_kind: "browsers", secs: 60 },
+    // BIND's upper limit. unbound's `cache-min-ttl` and dnsmasq's equivalent may be higher.
+    MinCacheTime { client_kind: "resolvers with a minimum TTL", secs: 90 },
 ];
 
-/// What one authority serves for a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Served {
-    /// The fence, if there is one.
+pub struct ServedRecords {
     pub fence: Option<FenceRecord>,
-    /// The name's addresses, sorted.
+    /// Sorted, so that the results of two servers can be compared.
     pub addresses: Vec<IpAddr>,
-    /// Their TTL, seconds.
+    /// The highest TTL of the address records, in seconds. `None` without addresses.
     pub ttl: Option<u32>,
 }
 
-/// One authority after a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sight {
-    /// The authority.
+pub struct PropagationResult {
     pub server: SocketAddr,
-    /// Time until it served fence and addresses, or until it was given up.
-    pub took: Duration,
-    /// Why it was given up, if so.
+    /// The time until the server served the update, or until polling gave up.
+    pub elapsed: Duration,
+    /// On failure, the error of the last poll.
     pub outcome: Result<(), DnsError>,
 }
 
-/// Asks one authority for fence and addresses.
-pub async fn look(
+/// Queries an authoritative server for the fence record and the addresses.
+///
+/// # Errors
+///
+/// Fails if the names or the fence record are invalid, or if the server gives no authoritative
+/// response in time.
+pub async fn query_server(
     server: SocketAddr,
     settings: &Settings,
-    until: Instant,
-) -> Result<Served, DnsError> {
-    look_for(server, &settings.names()?, until).await
+    deadline: Instant,
+) -> Result<ServedRecords, DnsError> {
+    query_records(server, &settings.validated_names()?, deadline).await
 }
 
-async fn look_for(server: SocketAddr, names: &Names, until: Instant) -> Result<Served, DnsError> {
-    let until = until.min(Instant::now() + ASK_TIMEOUT);
-    let checked = |answer: Answer| match answer.code {
-        ResponseCode::NoError | ResponseCode::NXDomain if answer.authoritative => Ok(answer),
+async fn query_records(
+    server: SocketAddr,
+    names: &UpdateNames,
+    deadline: Instant,
+) -> Result<ServedRecords, DnsError> {
+    let deadline = deadline.min(Instant::now() + QUERY_TIMEOUT);
+    let require_authoritative = |response: QueryResponse| match response.code {
+        ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => Ok(response),
         code => Err(DnsError::ZoneMissing { server, zone: names.zone.to_string(), code }),
     };
     let (fence, v4, v6) = tokio::try_join!(
-        query(server, &names.fence, RecordType::TXT, until),
-        query(server, &names.name, RecordType::A, until),
-        query(server, &names.name, RecordType::AAAA, until),
+        query(server, &names.fence, RecordType::TXT, deadline),
+        query(server, &names.name, RecordType::A, deadline),
+        query(server, &names.name, RecordType::AAAA, deadline),
     )?;
-    let (fence, v4, v6) = (checked(fence)?, checked(v4)?, checked(v6)?);
+    let (fence, v4, v6) =
+        (require_authoritative(fence)?, require_authoritative(v4)?, require_authoritative(v6)?);
     let mut addresses = [v4.addresses(), v6.addresses()].concat();
     addresses.sort_unstable();
-    Ok(Served {
-        fence: fence_in(&names.fence, &fence.records)?.map(|found| found.record),
+    Ok(ServedRecords {
+        fence: extract_fence(&names.fence, &fence.records)?.map(|found| found.parsed),
         addresses,
         ttl: v4.records.iter().chain(&v6.records).map(|record| record.ttl).max(),
     })
 }
 
-/// Polls each further name server in the settings until it serves the update with this term. They
-/// are polled in parallel. The results are in the order of the settings.
-pub async fn verify(settings: &Settings, term: DnsTerm, until: Instant) -> Vec<Sight> {
-    let names = match settings.names() {
+/// Polls all servers in `settings.verify` concurrently until they serve the update with `term`. The
+/// results are in the same order.
+pub async fn verify_propagation(
+    settings: &Settings,
+    term: DnsTerm,
+    deadline: Instant,
+) -> Vec<PropagationResult> {
+    let names = match settings.validated_names() {
         Ok(names) => names,
         Err(error) => {
-            let sight = |server: &SocketAddr| Sight {
+            let result = |server: &SocketAddr| PropagationResult {
                 server: *server,
-                took: Duration::ZERO,
+                elapsed: Duration::ZERO,
                 outcome: Err(error.clone()),
             };
-            return settings.verify.iter().map(sight).collect();
+            return settings.verify_servers.iter().map(result).collect();
         }
     };
     let mut addresses = settings.addrs.clone();
     addresses.sort_unstable();
     addresses.dedup();
     let mut tasks = JoinSet::new();
-    for (index, &server) in settings.verify.iter().enumerate() {
+    for (index, &server) in settings.verify_servers.iter().enumerate() {
         let (names, addresses, site) = (names.clone(), addresses.clone(), settings.site.clone());
         tasks.spawn(async move {
-            let begun = Instant::now();
-            let wanted = |served: &Served| {
+            let started_at = Instant::now();
+            let is_expected = |served: &ServedRecords| {
                 let fence = served.fence.as_ref();
                 fence.is_some_and(|fence| fence.term == term && fence.site == site)
                     && served.addresses == addresses
             };
-            let outcome = follow(server, &names, term, wanted, until).await;
-            (index, Sight { server, took: begun.elapsed(), outcome })
+            let outcome = poll_until_served(server, &names, term, is_expected, deadline).await;
+            (index, PropagationResult { server, elapsed: started_at.elapsed(), outcome })
         });
     }
-    let mut sights = tasks.join_all().await;
-    sights.sort_by_key(|(index, _)| *index);
-    sights.into_iter().map(|(_, sight)| sight).collect()
+    let mut results = tasks.join_all().await;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Polls one name server. The error is the last reason why it did not match.
-async fn follow(
+/// Backs off exponentially. Returns the last error at the deadline, or `Superseded` on seeing a
+/// newer term.
+async fn poll_until_served(
     server: SocketAddr,
-    names: &Names,
+    names: &UpdateNames,
     term: DnsTerm,
-    wanted: impl Fn(&Served) -> bool,
-    until: Instant,
+    is_expected: impl Fn(&ServedRecords) -> bool,
+    deadline: Instant,
 ) -> Result<(), DnsError> {
-    let mut pause = VERIFY_PAUSE;
+    let mut delay = INITIAL_VERIFY_DELAY;
     loop {
-        let fault = match look_for(server, names, until).await {
-            Ok(served) if wanted(&served) => return Ok(()),
-            Ok(Served { fence: Some(fence), .. }) if fence.term > term => {
+        let last_error = match query_records(server, names, deadline).await {
+            Ok(served) if is_expected(&served) => return Ok(()),
+            Ok(ServedRecords { fence: Some(fence), .. }) if fence.term > term => {
                 return Err(DnsError::Superseded { term: fence.term, site: fence.site });
             }
-            Ok(served) => DnsError::Behind { server, serves: served.to_string() },
+            Ok(served) => DnsError::ServerLagging { server, served: served.to_string() },
             Err(error) => error,
         };
-        let next = Instant::now() + pause;
-        if next >= until {
-            return Err(fault);
+        let next = Instant::now() + delay;
+        if next >= deadline {
+            return Err(last_error);
         }
         sleep_until(next).await;
-        pause = (pause * 2).min(VERIFY_PAUSE_MAX);
+        delay = (delay * 2).min(MAX_VERIFY_DELAY);
     }
 }
 
-impl std::fmt::Display for Sight {
+impl std::fmt::Display for PropagationResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.outcome {
-            Ok(()) => write!(f, "{} after {} ms", self.server, self.took.as_millis()),
-            Err(why) => write!(f, "not seen at {} ({why})", self.server),
+            Ok(()) => write!(f, "{} after {} ms", self.server, self.elapsed.as_millis()),
+            Err(error) => write!(f, "not seen at {} ({error})", self.server),
         }
     }
 }
 
-impl Served {
-    /// Whether two authorities send clients to the same place; their TTLs may differ.
-    pub fn same(&self, other: &Self) -> bool {
+impl ServedRecords {
+    pub fn eq_ignoring_ttl(&self, other: &Self) -> bool {
         self.fence == other.fence && self.addresses == other.addresses
     }
 }
 
-impl std::fmt::Display for Served {
+impl std::fmt::Display for ServedRecords {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.fence {
             Some(fence) => write!(f, "term {} of {}", fence.term, fence.site)?,
@@ -182,29 +190,33 @@ impl std::fmt::Display for Served {
     }
 }
 
-/// When clients follow a switch of records with this TTL: "5 s; Java programs 30 s; …".
-/// The times include the primary's [`propagation`](crate::Primary::propagation).
-pub fn client_bound(ttl: u32, propagation: Duration) -> String {
-    let late = propagation.as_secs();
-    let total = |secs: u32| late + u64::from(secs);
-    let first = match late {
+/// Returns a text such as "5 s; Java programs 30 s; …". Each time includes `propagation`.
+pub fn format_client_delay(ttl: u32, propagation: Duration) -> String {
+    let propagation_secs = propagation.as_secs();
+    let total = |secs: u32| propagation_secs + u64::from(secs);
+    let first = match propagation_secs {
         0 => format!("{ttl} s"),
-        _ => format!("{} s, if the provider spreads it in the usual {late} s", total(ttl)),
+        _ => format!(
+            "{} s, if the provider spreads it in the usual {propagation_secs} s",
+            total(ttl)
+        ),
     };
-    let above = FLOORS.iter().filter(|floor| floor.secs > ttl);
-    above.fold(first, |text, floor| format!("{text}; {} {} s", floor.who, total(floor.secs)))
+    let longer_caches = MIN_CACHE_TIMES.iter().filter(|cache| cache.secs > ttl);
+    longer_caches
+        .fold(first, |text, cache| format!("{text}; {} {} s", cache.client_kind, total(cache.secs)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, client_bound};
+    use super::{Duration, format_client_delay};
 
     #[test]
-    fn the_bound_names_only_floors_above_the_ttl() {
+    fn client_delay_lists_only_cache_times_above_ttl() {
         assert!(
-            client_bound(5, Duration::ZERO).starts_with("5 s; Java programs 30 s; browsers 60 s; ")
+            format_client_delay(5, Duration::ZERO)
+                .starts_with("5 s; Java programs 30 s; browsers 60 s; ")
         );
-        assert!(client_bound(60, Duration::ZERO).starts_with("60 s; resolvers"));
-        assert_eq!(client_bound(300, Duration::ZERO), "300 s");
+        assert!(format_client_delay(60, Duration::ZERO).starts_with("60 s; resolvers"));
+        assert_eq!(format_client_delay(300, Duration::ZERO), "300 s");
     }
 }

@@ -11,80 +11,83 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::time::Instant;
 
 use crate::error::{DnsError, TsigFault};
-use crate::message::ask;
-use crate::probe::addresses_in;
-use crate::settings::Names;
-use crate::transport::{Failed, Stream};
+use crate::message::send_query;
+use crate::probe::extract_addresses;
+use crate::settings::UpdateNames;
+use crate::transport::{DnsConnection, ExchangeError};
 
-/// What a failed exchange says about the update that was in it.
-pub(crate) enum After {
-    /// Nothing: it may have been carried out.
-    Doubt,
-    /// It was refused.
+pub(crate) enum UpdateFailure {
+    /// The server may have applied the update.
+    OutcomeUnknown,
+    /// The code is ambiguous until `diagnose_refusal` has examined it.
     Refused(ResponseCode),
-    /// The answer is known, and an error of its own.
+    /// Needs no further diagnosis.
     Error(DnsError),
 }
 
-/// Sorts the failure of an exchange that carried an update.
-pub(crate) fn after_update(failed: Failed) -> After {
-    match failed {
+pub(crate) fn classify_update_failure(failure: ExchangeError) -> UpdateFailure {
+    match failure {
         // An invalid answer says as little about the update as a lost one.
-        Failed::Lost | Failed::Answer(DnsError::BadAnswer { .. } | DnsError::Truncated { .. }) => {
-            After::Doubt
+        ExchangeError::ResponseLost
+        | ExchangeError::Failed(DnsError::InvalidResponse { .. } | DnsError::Truncated { .. }) => {
+            UpdateFailure::OutcomeUnknown
         }
         // The key worked for the previous query, so this is about permission.
-        Failed::Answer(DnsError::Signature {
-            fault: TsigFault::UnknownKey | TsigFault::Unsaid,
+        ExchangeError::Failed(DnsError::SignatureRejected {
+            fault: TsigFault::UnknownKey | TsigFault::Unspecified,
             ..
-        }) => After::Refused(ResponseCode::NotAuth),
-        Failed::Answer(DnsError::Refused { code, .. }) => After::Refused(code),
-        Failed::Answer(error) => After::Error(error),
+        }) => UpdateFailure::Refused(ResponseCode::NotAuth),
+        ExchangeError::Failed(DnsError::Refused { code, .. }) => UpdateFailure::Refused(code),
+        ExchangeError::Failed(error) => UpdateFailure::Error(error),
     }
 }
 
-/// Finds the reason for a refusal, and returns it as an error.
-pub(crate) async fn explain(
-    stream: &mut Stream,
-    names: &Names,
+/// Falls back to `NotPermitted` if the SOA query reveals no other cause.
+pub(crate) async fn diagnose_refusal(
+    stream: &mut DnsConnection,
+    names: &UpdateNames,
     code: ResponseCode,
-    until: Instant,
+    deadline: Instant,
 ) -> DnsError {
-    let server = stream.server();
+    let server = stream.server_addr();
     if !matches!(code, ResponseCode::Refused | ResponseCode::NotAuth) {
         return DnsError::Refused { server, code };
     }
     let forbidden = DnsError::NotPermitted { server, name: names.name.to_string(), code };
-    let soa = match ask(stream, &names.zone, RecordType::SOA, until).await {
-        Ok(answer) => soa_in(&names.zone, &answer),
+    let soa = match send_query(stream, &names.zone, RecordType::SOA, deadline).await {
+        Ok(response) => extract_soa(&names.zone, &response),
         // The key has changed since the fence was read.
-        Err(Failed::Answer(error @ DnsError::Signature { .. })) => return error,
+        Err(ExchangeError::Failed(error @ DnsError::SignatureRejected { .. })) => return error,
         Err(_) => return forbidden,
     };
     let zone = names.zone.to_string();
     let Some((_, soa)) = soa else { return DnsError::ZoneMissing { server, zone, code } };
-    if is_elsewhere(stream, &soa.mname, until).await {
+    if is_primary_elsewhere(stream, &soa.mname, deadline).await {
         return DnsError::NotPrimary { server, zone, primary: soa.mname.to_string() };
     }
     forbidden
 }
 
-/// The zone's SOA and its TTL, if the answer is from an authority of this very zone.
-pub(crate) fn soa_in(zone: &Name, answer: &Message) -> Option<(u32, SOA)> {
-    let record = answer.answers.iter().find(|record| record.name == *zone)?;
+/// Returns the TTL and the data, but only from an authoritative response for exactly `zone`.
+pub(crate) fn extract_soa(zone: &Name, response: &Message) -> Option<(u32, SOA)> {
+    let record = response.answers.iter().find(|record| record.name == *zone)?;
     match &record.data {
-        RData::SOA(soa) if answer.authoritative => Some((record.ttl, soa.clone())),
+        RData::SOA(soa) if response.authoritative => Some((record.ttl, soa.clone())),
         _ => None,
     }
 }
 
-/// Whether the server knows addresses of the zone's primary, and none is its own.
-async fn is_elsewhere(stream: &mut Stream, primary: &Name, until: Instant) -> bool {
-    let mut known = Vec::new();
-    for kind in [RecordType::A, RecordType::AAAA] {
-        if let Ok(answer) = ask(stream, primary, kind, until).await {
-            known.extend(addresses_in(&answer.answers));
+/// Returns `false` if the server knows no address of `primary`.
+async fn is_primary_elsewhere(
+    stream: &mut DnsConnection,
+    primary: &Name,
+    deadline: Instant,
+) -> bool {
+    let mut addresses = Vec::new();
+    for record_type in [RecordType::A, RecordType::AAAA] {
+        if let Ok(response) = send_query(stream, primary, record_type, deadline).await {
+            addresses.extend(extract_addresses(&response.answers));
         }
     }
-    !known.is_empty() && !known.contains(&stream.server().ip())
+    !addresses.is_empty() && !addresses.contains(&stream.server_addr().ip())
 }

@@ -4,69 +4,77 @@ use hickory_proto::op::{Message, ResponseCode};
 use tokio::time::Instant;
 
 use crate::error::DnsError;
-use crate::fence::{FenceRecord, Swap};
-use crate::message::{fence_set, read_fence, without_fence};
-use crate::refusal::{After, after_update, explain};
-use crate::settings::{NameServer, Names, Settings};
-use crate::transport::{Failed, Stream};
+use crate::fence::{FenceRecord, SwapOutcome};
+use crate::message::{build_update_template, fence_txt_record, read_fence};
+use crate::refusal::{UpdateFailure, classify_update_failure, diagnose_refusal};
+use crate::settings::{NameServer, Settings, UpdateNames};
+use crate::transport::{DnsConnection, ExchangeError};
 
 #[derive(Debug)]
 pub(crate) struct Session {
     server: NameServer,
     /// Taken out for each exchange, and put back after the answer. So a cancelled call leaves no
     /// connection with half an answer in it.
-    stream: Option<Stream>,
-    /// The update for the fence record of the last read.
-    message: Option<Message>,
+    stream: Option<DnsConnection>,
+    /// Has the fence record from the last read as its prerequisite.
+    update_template: Option<Message>,
 }
 
 impl Session {
     pub(crate) fn new(server: NameServer) -> Self {
-        Self { server, stream: None, message: None }
+        Self { server, stream: None, update_template: None }
     }
 
-    pub(crate) async fn read(
+    pub(crate) async fn read_and_prepare(
         &mut self,
         settings: &Settings,
-        names: &Names,
-        until: Instant,
-    ) -> Result<Option<FenceRecord>, Failed> {
-        let mut stream = self.take_stream(until).await.map_err(Failed::Answer)?;
-        let found = read_fence(&mut stream, names, until).await?;
+        names: &UpdateNames,
+        deadline: Instant,
+    ) -> Result<Option<FenceRecord>, ExchangeError> {
+        let mut stream = self.take_or_open_stream(deadline).await.map_err(ExchangeError::Failed)?;
+        let observed = read_fence(&mut stream, names, deadline).await?;
         self.stream = Some(stream);
-        self.message = Some(without_fence(settings, names, found.as_ref()));
-        Ok(found.map(|found| found.record))
+        self.update_template = Some(build_update_template(settings, names, observed.as_ref()));
+        Ok(observed.map(|observed| observed.parsed))
     }
 
     /// Writes the name if its fence record is still that of the last read.
-    pub(crate) async fn swap(
+    pub(crate) async fn compare_and_swap(
         &mut self,
         settings: &Settings,
-        names: &Names,
+        names: &UpdateNames,
         fence: &FenceRecord,
-        until: Instant,
-    ) -> Result<Swap, DnsError> {
-        let Some(mut message) = self.message.take() else { return Ok(Swap::RaceLost) };
-        let mut stream = self.take_stream(until).await?;
-        message.add_authority(fence_set(names, settings.ttl, fence));
-        let swap = match stream.exchange(message, until).await.map_err(after_update) {
-            Ok(answer) => match answer.response_code {
-                ResponseCode::NoError => Swap::Written,
-                ResponseCode::NXRRSet | ResponseCode::YXRRSet => Swap::RaceLost,
-                code => return Err(explain(&mut stream, names, code, until).await),
-            },
-            Err(After::Doubt) => return Ok(Swap::AnswerLost),
-            Err(After::Refused(code)) => return Err(explain(&mut stream, names, code, until).await),
-            Err(After::Error(error)) => return Err(error),
+        deadline: Instant,
+    ) -> Result<SwapOutcome, DnsError> {
+        let Some(mut message) = self.update_template.take() else {
+            return Ok(SwapOutcome::RaceLost);
         };
+        let mut stream = self.take_or_open_stream(deadline).await?;
+        message.add_authority(fence_txt_record(names, settings.ttl, fence));
+        let outcome =
+            match stream.exchange(message, deadline).await.map_err(classify_update_failure) {
+                Ok(response) => match response.response_code {
+                    ResponseCode::NoError => SwapOutcome::Written,
+                    ResponseCode::NXRRSet | ResponseCode::YXRRSet => SwapOutcome::RaceLost,
+                    code => return Err(diagnose_refusal(&mut stream, names, code, deadline).await),
+                },
+                Err(UpdateFailure::OutcomeUnknown) => return Ok(SwapOutcome::ResponseLost),
+                Err(UpdateFailure::Refused(code)) => {
+                    return Err(diagnose_refusal(&mut stream, names, code, deadline).await);
+                }
+                Err(UpdateFailure::Error(error)) => return Err(error),
+            };
         self.stream = Some(stream);
-        Ok(swap)
+        Ok(outcome)
     }
 
-    async fn take_stream(&mut self, until: Instant) -> Result<Stream, DnsError> {
-        match self.stream.take().filter(Stream::is_open) {
+    async fn take_or_open_stream(&mut self, deadline: Instant) -> Result<DnsConnection, DnsError> {
+        match self.stream.take().filter(DnsConnection::is_reusable) {
             Some(stream) => Ok(stream),
-            None => Stream::open(self.server.address, self.server.tsig.clone(), until).await,
+            None => {
+                DnsConnection::connect(self.server.address, self.server.tsig_key.clone(), deadline)
+                    .await
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
 //! One TCP connection to a name server. Each exchange has a deadline, and is signed if there is a
 //! key.
 //!
-//! Errors distinguish *not sent* from *sent, but the answer was lost*. Only in the first case can a
-//! caller be sure that nothing was written.
+//! Errors distinguish *not sent* from *sent, but the response was lost*. Only in the first case can
+//! a caller be sure that nothing was written.
 
 use std::net::SocketAddr;
 
@@ -15,82 +15,80 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{DnsError, Peer, TsigFault};
-use crate::key::Key;
+use crate::key::TsigKey;
 use crate::limits::EXCHANGE_TIMEOUT;
 
-/// Seconds since 1970, for TSIG only.
+/// Only TSIG may use this wall-clock time.
 pub(crate) fn unix_secs() -> u64 {
     unix_time().as_secs()
 }
 
-/// How an exchange failed.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum ExchangeError {
     /// The connection broke or the time ran out after sending began.
-    Lost,
-    /// A refusal or an unusable answer.
-    Answer(DnsError),
+    ResponseLost,
+    /// The request could not be sent or was refused, or the response was unusable.
+    Failed(DnsError),
 }
 
 #[derive(Debug)]
-pub(crate) struct Stream {
+pub(crate) struct DnsConnection {
     server: SocketAddr,
     tcp: TcpStream,
-    key: Option<Key>,
-    /// How far the server's clock is ahead of ours, seconds, as its last signature told.
-    ahead: Option<i64>,
+    tsig_key: Option<TsigKey>,
+    /// Positive if the server's clock is ahead of ours. Taken from its last TSIG record.
+    clock_skew_secs: Option<i64>,
 }
 
-impl Failed {
-    /// The error of a request that only reads.
-    pub(crate) fn at(self, server: Peer) -> DnsError {
+impl ExchangeError {
+    /// For read-only requests, where a lost response leaves no doubt about the zone's content.
+    pub(crate) fn into_query_error(self, server: Peer) -> DnsError {
         match self {
-            Self::Lost => DnsError::NoAnswer { server },
-            Self::Answer(error) => error,
+            Self::ResponseLost => DnsError::NoResponse { server },
+            Self::Failed(error) => error,
         }
     }
 }
 
-impl Stream {
-    pub(crate) async fn open(
+impl DnsConnection {
+    pub(crate) async fn connect(
         server: SocketAddr,
-        key: Option<Key>,
+        key: Option<TsigKey>,
         deadline: Instant,
     ) -> Result<Self, DnsError> {
-        let unreachable = |why: String| DnsError::Unreachable { server: server.into(), why };
-        let by = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
-        let tcp = timeout_at(by, TcpStream::connect(server))
+        let unreachable = |reason: String| DnsError::Unreachable { server: server.into(), reason };
+        let exchange_deadline = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
+        let tcp = timeout_at(exchange_deadline, TcpStream::connect(server))
             .await
-            .map_err(|_| unreachable("no connection in time".into()))?
+            .map_err(|_| unreachable("connection timed out".into()))?
             .map_err(|error| unreachable(error.to_string()))?;
-        // One small request per round trip: waiting for more to send only costs time.
+        // Each round trip carries one small request, so Nagle's algorithm would only add latency.
         tcp.set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
-        Ok(Self { server, tcp, key, ahead: None })
+        Ok(Self { server, tcp, tsig_key: key, clock_skew_secs: None })
     }
 
-    pub(crate) fn server(&self) -> SocketAddr {
+    pub(crate) fn server_addr(&self) -> SocketAddr {
         self.server
     }
 
-    pub(crate) fn ahead(&self) -> Option<i64> {
-        self.ahead
+    pub(crate) fn clock_skew_secs(&self) -> Option<i64> {
+        self.clock_skew_secs
     }
 
-    /// Whether the connection can carry another exchange, as far as this side knows.
-    pub(crate) fn is_open(&self) -> bool {
-        // Anything that can be read now, the end included, is not an answer to the next question.
-        let nothing = self.tcp.try_read(&mut [0]);
-        nothing.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    pub(crate) fn is_reusable(&self) -> bool {
+        // No request is outstanding, so pending data or EOF makes the connection unusable.
+        let read_result = self.tcp.try_read(&mut [0]);
+        read_result.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
-    /// Sends one request and reads its answer.
+    /// Signs and sends `request`, then reads and authenticates the response.
     pub(crate) async fn exchange(
         &mut self,
         mut request: Message,
         deadline: Instant,
-    ) -> Result<Message, Failed> {
-        let invalid = |what: String| Failed::Answer(DnsError::Invalid { what });
-        if let Some(key) = &self.key {
+    ) -> Result<Message, ExchangeError> {
+        let invalid = |what: String| ExchangeError::Failed(DnsError::InvalidInput { reason: what });
+        if let Some(key) = &self.tsig_key {
             request
                 .finalize(key.signer(), unix_secs())
                 .map_err(|error| invalid(format!("the request cannot be signed ({error})")))?;
@@ -99,83 +97,90 @@ impl Stream {
             .to_vec()
             .map_err(|error| invalid(format!("the request cannot be encoded ({error})")))?;
         let length = u16::try_from(bytes.len())
-            .map_err(|_| invalid("the request is longer than a DNS message".into()))?;
+            .map_err(|_| invalid("the request exceeds the maximum DNS message size".into()))?;
         let mut framed = length.to_be_bytes().to_vec();
         framed.extend_from_slice(&bytes);
 
-        let by = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
-        let Ok(Ok(answer)) = timeout_at(by, self.send_and_read(&framed)).await else {
-            return Err(Failed::Lost);
+        let exchange_deadline = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
+        let Ok(Ok(response)) = timeout_at(exchange_deadline, self.exchange_frame(&framed)).await
+        else {
+            return Err(ExchangeError::ResponseLost);
         };
-        let (answer, ahead) = read_answer(self.server, self.key.as_ref(), &request, &answer);
-        self.ahead = ahead.or(self.ahead);
-        answer.map_err(Failed::Answer)
+        let (response, skew_secs) =
+            parse_response(self.server, self.tsig_key.as_ref(), &request, &response);
+        self.clock_skew_secs = skew_secs.or(self.clock_skew_secs);
+        response.map_err(ExchangeError::Failed)
     }
 
-    async fn send_and_read(&mut self, framed: &[u8]) -> std::io::Result<Vec<u8>> {
+    async fn exchange_frame(&mut self, framed: &[u8]) -> std::io::Result<Vec<u8>> {
         self.tcp.write_all(framed).await?;
         let length = self.tcp.read_u16().await?;
-        let mut answer = vec![0; usize::from(length)];
-        self.tcp.read_exact(&mut answer).await?;
-        Ok(answer)
+        let mut response = vec![0; usize::from(length)];
+        self.tcp.read_exact(&mut response).await?;
+        Ok(response)
     }
 }
 
-/// The answer in these bytes, if it is one to this request; and how far the server's clock is ahead
-/// as its signature tells, also where that is the reason for a refusal.
-fn read_answer(
+/// Decodes `bytes` and checks that they are the authentic response to `request`.
+///
+/// Also returns the server's clock skew in seconds, even if the skew has caused a refusal.
+fn parse_response(
     server: SocketAddr,
-    key: Option<&Key>,
+    key: Option<&TsigKey>,
     request: &Message,
     bytes: &[u8],
 ) -> (Result<Message, DnsError>, Option<i64>) {
-    let bad = |why: &str| (Err(DnsError::BadAnswer { server, why: why.into() }), None);
-    let Ok(answer) = Message::from_vec(bytes) else { return bad("not a DNS message") };
-    if answer.id != request.id
-        || answer.message_type != MessageType::Response
-        || answer.op_code != request.op_code
+    let bad_response =
+        |reason: &str| (Err(DnsError::InvalidResponse { server, reason: reason.into() }), None);
+    let Ok(response) = Message::from_vec(bytes) else { return bad_response("not a DNS message") };
+    if response.id != request.id
+        || response.message_type != MessageType::Response
+        || response.op_code != request.op_code
     {
-        return bad("an answer to another request");
+        return bad_response("the response does not match the request");
     }
-    if answer.truncation {
+    if response.truncation {
         return (Err(DnsError::Truncated { server }), None);
     }
-    let ahead = answer.signature().and_then(|tsig| ahead(&tsig.data));
-    if let (Some(key), Some(sent)) = (key, request.signature())
-        && let Err(error) = check_signature(server, key, &sent.data.mac, &answer, bytes)
+    let skew_secs = response.signature().and_then(|tsig| clock_skew_from_tsig(&tsig.data));
+    if let (Some(key), Some(request_tsig)) = (key, request.signature())
+        && let Err(error) = verify_signature(server, key, &request_tsig.data.mac, &response, bytes)
     {
-        return (Err(error), ahead);
+        return (Err(error), skew_secs);
     }
-    (Ok(answer), ahead)
+    (Ok(response), skew_secs)
 }
 
-/// The server's clock less ours. A refusal for time carries the server's in six octets (RFC 8945
-/// section 5.2.3), beside our own time; every other signature carries the server's.
-fn ahead(tsig: &TSIG) -> Option<i64> {
-    let theirs = match &tsig.error {
+/// Returns the server's time minus ours, in seconds. A BADTIME response echoes our time, and has
+/// the server's in the six octets of Other Data (RFC 8945 section 5.2.3).
+fn clock_skew_from_tsig(tsig: &TSIG) -> Option<i64> {
+    let server_time = match &tsig.error {
         None => tsig.time,
         Some(TsigError::BadTime) if tsig.other.len() == 6 => {
             tsig.other.iter().fold(0, |time, octet| time << 8 | u64::from(*octet))
         }
         Some(_) => return None,
     };
-    i64::try_from(theirs).ok()?.checked_sub_unsigned(unix_secs())
+    i64::try_from(server_time).ok()?.checked_sub_unsigned(unix_secs())
 }
 
-/// RFC 8945 section 5.3: the answer is bound to the request through the request's MAC.
-fn check_signature(
+/// RFC 8945 section 5.3: the request's MAC binds the response to the request.
+fn verify_signature(
     server: SocketAddr,
-    key: &Key,
+    key: &TsigKey,
     request_mac: &[u8],
-    answer: &Message,
+    response: &Message,
     bytes: &[u8],
 ) -> Result<(), DnsError> {
-    let unsigned = |why: &str| DnsError::AnswerUnsigned { server, why: why.into() };
-    let Some(tsig) = answer.signature() else {
-        return Err(match answer.response_code {
+    let unsigned =
+        |reason: &str| DnsError::UnauthenticatedResponse { server, reason: reason.into() };
+    let Some(tsig) = response.signature() else {
+        return Err(match response.response_code {
             // PowerDNS refuses a signature with a bare NOTAUTH, whatever is wrong with it.
-            ResponseCode::NotAuth => DnsError::Signature { server, fault: TsigFault::Unsaid },
-            // A bare REFUSED is about the zone: which key would be good for none?
+            ResponseCode::NotAuth => {
+                DnsError::SignatureRejected { server, fault: TsigFault::Unspecified }
+            }
+            // An unsigned REFUSED indicates a problem with the zone, not with the key.
             code @ ResponseCode::Refused => DnsError::Refused { server, code },
             _ => unsigned("no signature"),
         });
@@ -186,15 +191,15 @@ fn check_signature(
         None => None,
         Some(TsigError::BadKey) => Some(TsigFault::UnknownKey),
         Some(TsigError::BadSig) => Some(TsigFault::WrongSecret),
-        Some(TsigError::BadTime) => Some(TsigFault::ClockOutOfFudge),
+        Some(TsigError::BadTime) => Some(TsigFault::ClockSkew),
         Some(_) => Some(TsigFault::Other),
     };
     if let Some(fault) = fault {
-        return Err(DnsError::Signature { server, fault });
+        return Err(DnsError::SignatureRejected { server, fault });
     }
-    // The library subtracts the fudge from the time: guard it against a hostile pair.
+    // hickory subtracts the fudge from the time, which hostile values would underflow.
     if tsig.time < u64::from(tsig.fudge) {
-        return Err(unsigned("its time is impossible"));
+        return Err(unsigned("invalid signature time"));
     }
     let (_, _, window) = key
         .signer()
@@ -204,7 +209,7 @@ fn check_signature(
     if window.contains(&now) || window.end == now {
         Ok(())
     } else {
-        Err(unsigned("signed at another time"))
+        Err(unsigned("signature time outside the allowed window"))
     }
 }
 
@@ -217,11 +222,10 @@ mod tests {
 
     use super::*;
 
-    /// What comes back is believed only if the key's owner sent it, however it was changed.
     #[test]
-    fn no_damaged_answer_passes_for_a_signed_one() {
+    fn tampered_response_fails_signature_verification() {
         let name = |text| Name::from_ascii(text).unwrap();
-        let key = Key::new("site.", &[7; 32]).unwrap();
+        let key = TsigKey::new("site.", &[7; 32]).unwrap();
         let addr = SocketAddr::from(([127, 0, 0, 1], 53));
         let mut request = Message::query();
         request.add_query(Query::query(name("ns.demo.test."), RecordType::SOA));
@@ -235,15 +239,15 @@ mod tests {
             TSigResponseContext::new(request.id, unix_secs(), key.signer().clone(), mac, None);
         let signature = context.sign(&response.to_vec().unwrap()).unwrap();
         response.set_signature(signature);
-        let good = response.to_vec().unwrap();
-        let (expected, ahead) = read_answer(addr, Some(&key), &request, &good);
+        let signed_bytes = response.to_vec().unwrap();
+        let (expected, skew_secs) = parse_response(addr, Some(&key), &request, &signed_bytes);
         let expected = expected.unwrap();
-        assert!(ahead.is_some_and(|ahead| ahead.abs() < 5));
+        assert!(skew_secs.is_some_and(|skew_secs| skew_secs.abs() < 5));
         bolero::check!().for_each(|bytes: &[u8]| {
-            for input in fuzz::inputs(std::slice::from_ref(&good), bytes) {
-                if let (Ok(answer), _) = read_answer(addr, Some(&key), &request, &input) {
-                    assert_eq!(answer.response_code, expected.response_code);
-                    assert_eq!(answer.authorities, expected.authorities);
+            for input in fuzz::raw_and_mutated(std::slice::from_ref(&signed_bytes), bytes) {
+                if let (Ok(parsed), _) = parse_response(addr, Some(&key), &request, &input) {
+                    assert_eq!(parsed.response_code, expected.response_code);
+                    assert_eq!(parsed.authorities, expected.authorities);
                 }
             }
         });

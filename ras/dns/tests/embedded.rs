@@ -8,27 +8,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::{
-    address_of, addresses_at, claim, fence_at, name, race, signed, site_name, soon,
+    dns_name, query_addresses, query_fence, race_four_sites, site_address, site_name,
+    test_deadline, unsigned_update, with_tsig_key,
 };
-use tierce_dns::{DnsError, DnsTerm, FenceRecord, Key, RData, Record, RecordType, query};
+use tierce_dns::{DnsError, DnsTerm, FenceRecord, RData, Record, RecordType, TsigKey, query};
 use tierce_servers::BindError;
-use tierce_servers::dns::{Authority, AuthorityHandle};
+use tierce_servers::dns::{EmbeddedNameServer, NameServerHandle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-fn loopback() -> SocketAddr {
+fn loopback_addr() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
-async fn authority() -> AuthorityHandle {
-    let authority = Authority::bind(loopback(), &name("demo.test."), &[]).await.unwrap();
+async fn spawn_authority() -> NameServerHandle {
+    let authority =
+        EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &[]).await.unwrap();
     let handle = authority.handle();
     tokio::spawn(authority.serve(std::future::pending()));
     handle
 }
 
-fn fence_in(records: &[Record]) -> Option<FenceRecord> {
+fn find_fence(records: &[Record]) -> Option<FenceRecord> {
     records.iter().find_map(|record| match &record.data {
         RData::TXT(txt) => Some(String::from_utf8_lossy(&txt.txt_data[0]).parse().unwrap()),
         _ => None,
@@ -36,77 +38,85 @@ fn fence_in(records: &[Record]) -> Option<FenceRecord> {
 }
 
 #[tokio::test]
-async fn the_first_holder_creates_fence_and_addresses_and_the_next_replaces_both() {
-    let authority = authority().await;
+async fn first_update_creates_fence_and_addresses_and_next_replaces_them() {
+    let authority = spawn_authority().await;
     let server = authority.local_addr();
-    let first = claim(server, 0, 7).apply(soon()).await.unwrap();
-    assert_eq!((first.prior, first.attempts, first.read_back), (None, 1, false));
-
-    let mut next = claim(server, 1, 8);
-    next.addrs.push("2001:db8::1".parse().unwrap());
-    let applied = next.apply(soon()).await.unwrap();
+    let first = unsigned_update(server, 0, 7).apply(test_deadline()).await.unwrap();
     assert_eq!(
-        applied.prior.map(|fence| (fence.term, fence.site)),
+        (first.previous_fence, first.attempts, first.confirmed_by_read_back),
+        (None, 1, false)
+    );
+
+    let mut next = unsigned_update(server, 1, 8);
+    next.addrs.push("2001:db8::1".parse().unwrap());
+    let applied = next.apply(test_deadline()).await.unwrap();
+    assert_eq!(
+        applied.previous_fence.map(|fence| (fence.term, fence.site)),
         Some((DnsTerm(7), site_name(0)))
     );
-    assert_eq!(addresses_at(server).await, [address_of(1)]);
-    let six = query(server, &name("WWW.demo.test."), RecordType::AAAA, soon()).await.unwrap();
-    assert_eq!(six.addresses(), ["2001:db8::1".parse::<IpAddr>().unwrap()]);
-    assert_eq!(authority.stats().updates, 2);
+    assert_eq!(query_addresses(server).await, [site_address(1)]);
+    let ipv6_response =
+        query(server, &dns_name("WWW.demo.test."), RecordType::AAAA, test_deadline())
+            .await
+            .unwrap();
+    assert_eq!(ipv6_response.addresses(), ["2001:db8::1".parse::<IpAddr>().unwrap()]);
+    assert_eq!(authority.stats().updates_applied, 2);
 }
 
 #[tokio::test]
-async fn a_site_that_was_cut_off_cannot_write_over_the_newer_holder() {
-    let authority = authority().await;
+async fn update_with_stale_or_taken_term_is_refused() {
+    let authority = spawn_authority().await;
     let server = authority.local_addr();
-    claim(server, 1, 8).apply(soon()).await.unwrap();
-    let late = claim(server, 0, 7).apply(soon()).await;
-    assert_eq!(late, Err(DnsError::Superseded { term: DnsTerm(8), site: site_name(1) }));
-    let twin = claim(server, 0, 8).apply(soon()).await;
-    assert_eq!(twin, Err(DnsError::TermTaken { term: DnsTerm(8), site: site_name(1) }));
-    assert_eq!(addresses_at(server).await, [address_of(1)]);
+    unsigned_update(server, 1, 8).apply(test_deadline()).await.unwrap();
+    let stale = unsigned_update(server, 0, 7).apply(test_deadline()).await;
+    assert_eq!(stale, Err(DnsError::Superseded { term: DnsTerm(8), site: site_name(1) }));
+    let same_term = unsigned_update(server, 0, 8).apply(test_deadline()).await;
+    assert_eq!(same_term, Err(DnsError::TermConflict { term: DnsTerm(8), site: site_name(1) }));
+    assert_eq!(query_addresses(server).await, [site_address(1)]);
 }
 
 #[tokio::test]
-async fn the_holder_itself_may_write_again_and_a_repeated_update_is_recognised() {
-    let authority = authority().await;
+async fn holder_may_rewrite_and_repeated_update_is_read_back() {
+    let authority = spawn_authority().await;
     let server = authority.local_addr();
-    let update = claim(server, 0, 7);
-    update.apply(soon()).await.unwrap();
-    assert!(update.apply(soon()).await.unwrap().read_back);
-    assert!(!claim(server, 0, 7).apply(soon()).await.unwrap().read_back);
+    let update = unsigned_update(server, 0, 7);
+    update.apply(test_deadline()).await.unwrap();
+    assert!(update.apply(test_deadline()).await.unwrap().confirmed_by_read_back);
+    assert!(
+        !unsigned_update(server, 0, 7).apply(test_deadline()).await.unwrap().confirmed_by_read_back
+    );
 }
 
 #[tokio::test]
-async fn a_name_is_never_emptied_and_nonsense_is_refused_before_anything_is_sent() {
-    let server = authority().await.local_addr();
-    let mut empty = claim(server, 0, 1);
+async fn update_without_address_or_outside_zone_is_invalid() {
+    let server = spawn_authority().await.local_addr();
+    let mut empty = unsigned_update(server, 0, 1);
     empty.addrs.clear();
-    assert!(matches!(empty.apply(soon()).await, Err(DnsError::Invalid { .. })));
-    let mut outside = claim(server, 0, 1);
-    outside.name = name("www.example.org.");
-    assert!(matches!(outside.apply(soon()).await, Err(DnsError::Invalid { .. })));
+    assert!(matches!(empty.apply(test_deadline()).await, Err(DnsError::InvalidInput { .. })));
+    let mut outside = unsigned_update(server, 0, 1);
+    outside.name = dns_name("www.example.org.");
+    assert!(matches!(outside.apply(test_deadline()).await, Err(DnsError::InvalidInput { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_a_thousand_four_way_races_each_term_has_one_winner_and_stale_never_wins() {
-    let authority = authority().await;
+async fn races_have_one_winner_per_term_and_newest_term_prevails() {
+    let authority = spawn_authority().await;
     let server = authority.local_addr();
 
-    // A watcher looks at the zone all the time: the fence's term may only grow.
+    // Poll the zone throughout the races: the fence's term must never decrease.
     let done = Arc::new(AtomicBool::new(false));
     let watcher = std::thread::spawn({
         let (done, authority) = (Arc::clone(&done), authority.clone());
         move || {
-            let (mut newest, mut seen) = (DnsTerm(0), HashSet::new());
+            let (mut newest, mut observed_terms) = (DnsTerm(0), HashSet::new());
             while !done.load(Ordering::Relaxed) {
-                let Some(fence) = fence_in(&authority.snapshot()) else { continue };
+                let Some(fence) = find_fence(&authority.zone_records()) else { continue };
                 assert!(fence.term >= newest, "{} came after {newest}", fence.term);
                 newest = fence.term;
-                seen.insert(fence.term);
+                observed_terms.insert(fence.term);
                 std::thread::sleep(Duration::from_micros(200));
             }
-            seen.len()
+            observed_terms.len()
         }
     });
 
@@ -114,27 +124,28 @@ async fn in_a_thousand_four_way_races_each_term_has_one_winner_and_stale_never_w
     for round in 0..1_000_u64 {
         let base = 1 + round * 4;
         let terms = match round % 3 {
-            0 => [base; 4],                            // two sites claim one term: an alarm
+            0 => [base; 4],                            // all sites claim the same term
             1 => [base, base + 1, base + 2, base + 3], // stale sites race the newest
             _ => [base + 1, base, base + 1, base],     // both at once
         };
-        let winners = race(server, terms, None).await;
+        let winners = race_four_sites(server, terms, None).await;
         overtaken += usize::from(winners.len() > 1);
     }
     done.store(true, Ordering::Relaxed);
     let terms_seen = watcher.join().unwrap();
     let stats = authority.stats();
     println!("{stats:?}, {terms_seen} terms seen by the watcher, {overtaken} rounds overtaken");
-    // The races must have been races: the server refused lost ones, and old terms were replaced.
+    // Confirm real contention: the server refused some updates, and newer terms replaced older
+    // ones.
     assert!(stats.updates_refused > 100, "hardly any race was lost at the server: {stats:?}");
     assert!(overtaken > 10, "no newer term ever replaced an older one within a round");
 }
 
 #[tokio::test]
-async fn an_answer_lost_on_the_way_is_read_back_and_known_by_its_nonce() {
-    let authority = authority().await;
-    // A relay that passes the question and the update on, but cuts the update's answer off.
-    let relay = TcpListener::bind(loopback()).await.unwrap();
+async fn update_with_lost_response_is_confirmed_by_nonce() {
+    let authority = spawn_authority().await;
+    // The relay forwards everything except the response to the first update.
+    let relay = TcpListener::bind(loopback_addr()).await.unwrap();
     let relay_addr = relay.local_addr().unwrap();
     let upstream = authority.local_addr();
     tokio::spawn(async move {
@@ -147,33 +158,33 @@ async fn an_answer_lost_on_the_way_is_read_back_and_known_by_its_nonce() {
                 server.write_all(&length.to_be_bytes()).await.unwrap();
                 server.write_all(&request).await.unwrap();
                 let length = server.read_u16().await.unwrap();
-                let mut answer = vec![0; usize::from(length)];
-                server.read_exact(&mut answer).await.unwrap();
+                let mut response = vec![0; usize::from(length)];
+                server.read_exact(&mut response).await.unwrap();
                 let is_update = (request[2] >> 3) & 0x0f == 5;
                 if connection == 0 && is_update {
-                    break; // Both connections close with the answer in hand.
+                    break; // Closes both connections without forwarding the response.
                 }
                 client.write_all(&length.to_be_bytes()).await.unwrap();
-                client.write_all(&answer).await.unwrap();
+                client.write_all(&response).await.unwrap();
             }
         }
     });
-    let applied = claim(relay_addr, 0, 5).apply(soon()).await.unwrap();
-    assert!(applied.read_back);
+    let applied = unsigned_update(relay_addr, 0, 5).apply(test_deadline()).await.unwrap();
+    assert!(applied.confirmed_by_read_back);
     assert_eq!(applied.attempts, 2);
-    assert_eq!(authority.stats().updates, 1);
+    assert_eq!(authority.stats().updates_applied, 1);
 }
 
 #[tokio::test]
-async fn an_update_whose_fate_is_unknown_is_called_ambiguous_and_not_failed() {
-    let authority = authority().await;
-    let front = TcpListener::bind(loopback()).await.unwrap();
-    let addr = front.local_addr().unwrap();
+async fn update_with_unknown_outcome_is_ambiguous() {
+    let authority = spawn_authority().await;
+    let relay = TcpListener::bind(loopback_addr()).await.unwrap();
+    let addr = relay.local_addr().unwrap();
     let upstream = authority.local_addr();
-    // The server vanishes for good after taking the update.
+    // The server becomes permanently unreachable after receiving the update.
     tokio::spawn(async move {
-        let (mut client, _) = front.accept().await.unwrap();
-        drop(front);
+        let (mut client, _) = relay.accept().await.unwrap();
+        drop(relay);
         let mut server = TcpStream::connect(upstream).await.unwrap();
         let length = client.read_u16().await.unwrap();
         let mut request = vec![0; usize::from(length)];
@@ -181,99 +192,110 @@ async fn an_update_whose_fate_is_unknown_is_called_ambiguous_and_not_failed() {
         server.write_all(&length.to_be_bytes()).await.unwrap();
         server.write_all(&request).await.unwrap();
         let length = server.read_u16().await.unwrap();
-        let mut answer = vec![0; usize::from(length)];
-        server.read_exact(&mut answer).await.unwrap();
+        let mut response = vec![0; usize::from(length)];
+        server.read_exact(&mut response).await.unwrap();
         client.write_all(&length.to_be_bytes()).await.unwrap();
-        client.write_all(&answer).await.unwrap();
+        client.write_all(&response).await.unwrap();
         let length = client.read_u16().await.unwrap();
         client.read_exact(&mut vec![0; usize::from(length)]).await.unwrap();
     });
-    // Its return is waited for, as long as the caller allows.
-    let outcome = claim(addr, 0, 5).apply(Instant::now() + Duration::from_secs(1)).await;
-    assert_eq!(outcome, Err(DnsError::Ambiguous { server: addr.into() }));
+    // The client retries until the deadline, so keep the deadline short.
+    let outcome = unsigned_update(addr, 0, 5).apply(Instant::now() + Duration::from_secs(1)).await;
+    assert_eq!(outcome, Err(DnsError::OutcomeUnknown { server: addr.into() }));
 }
 
 #[tokio::test]
-async fn an_unreachable_or_silent_server_is_reported_within_the_deadline() {
-    let dead = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
-    let outcome = claim(dead, 0, 1).apply(soon()).await;
+async fn unreachable_or_silent_server_fails_within_deadline() {
+    let closed_addr = TcpListener::bind(loopback_addr()).await.unwrap().local_addr().unwrap();
+    let outcome = unsigned_update(closed_addr, 0, 1).apply(test_deadline()).await;
     assert!(matches!(outcome, Err(DnsError::Unreachable { .. })), "{outcome:?}");
 
-    let silent = TcpListener::bind(loopback()).await.unwrap();
-    let begun = Instant::now();
-    let update = claim(silent.local_addr().unwrap(), 0, 1);
-    let outcome = update.apply(begun + Duration::from_millis(300)).await;
-    assert!(matches!(outcome, Err(DnsError::NoAnswer { .. })), "{outcome:?}");
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    let silent = TcpListener::bind(loopback_addr()).await.unwrap();
+    let started_at = Instant::now();
+    let update = unsigned_update(silent.local_addr().unwrap(), 0, 1);
+    let outcome = update.apply(started_at + Duration::from_millis(300)).await;
+    assert!(matches!(outcome, Err(DnsError::NoResponse { .. })), "{outcome:?}");
+    assert!(started_at.elapsed() < Duration::from_secs(5));
 }
 
 #[tokio::test]
-async fn a_fence_written_by_hand_or_by_a_newer_version_is_never_overwritten() {
+async fn unparsable_fence_is_never_overwritten() {
     let records = vec![Record::from_rdata(
-        name("_ticket.www.demo.test."),
+        dns_name("_ticket.www.demo.test."),
         1,
-        RData::TXT(tierce_dns_txt("v=2 something=else")),
+        RData::TXT(txt_rdata("v=2 something=else")),
     )];
-    let authority = Authority::bind(loopback(), &name("demo.test."), &records).await.unwrap();
+    let authority =
+        EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &records).await.unwrap();
     let handle = authority.handle();
     tokio::spawn(authority.serve(std::future::pending()));
-    let before = handle.snapshot();
-    let outcome = claim(handle.local_addr(), 0, u64::MAX).apply(soon()).await;
+    let before = handle.zone_records();
+    let outcome = unsigned_update(handle.local_addr(), 0, u64::MAX).apply(test_deadline()).await;
     assert!(matches!(outcome, Err(DnsError::FenceUnreadable { .. })), "{outcome:?}");
-    assert_eq!(handle.snapshot(), before);
+    assert_eq!(handle.zone_records(), before);
 }
 
-fn tierce_dns_txt(text: &str) -> hickory_proto::rr::rdata::TXT {
+fn txt_rdata(text: &str) -> hickory_proto::rr::rdata::TXT {
     hickory_proto::rr::rdata::TXT::new(vec![text.into()])
 }
 
 #[tokio::test]
-async fn without_a_key_the_authority_binds_to_loopback_only() {
+async fn authority_without_key_binds_only_to_loopback() {
     let any = SocketAddr::from(([0, 0, 0, 0], 0));
-    let outcome = Authority::bind(any, &name("demo.test."), &[]).await;
+    let outcome = EmbeddedNameServer::bind(any, &dns_name("demo.test."), &[]).await;
     assert!(matches!(outcome, Err(BindError::NotLoopback(_))));
 }
 
 #[tokio::test]
-async fn with_a_key_unsigned_and_wrongly_signed_updates_are_refused_by_name() {
-    let key = Key::new("site.", &[7; 32]).unwrap();
-    let authority =
-        Authority::bind_signed(loopback(), &name("demo.test."), &[], key.clone()).await.unwrap();
+async fn authority_with_key_refuses_unsigned_and_badly_signed_updates() {
+    let key = TsigKey::new("site.", &[7; 32]).unwrap();
+    let authority = EmbeddedNameServer::bind_with_tsig(
+        loopback_addr(),
+        &dns_name("demo.test."),
+        &[],
+        key.clone(),
+    )
+    .await
+    .unwrap();
     let server = authority.local_addr();
     tokio::spawn(authority.serve(std::future::pending()));
 
-    let unsigned = claim(server, 0, 1).apply(soon()).await;
+    let unsigned = unsigned_update(server, 0, 1).apply(test_deadline()).await;
     assert!(matches!(unsigned, Err(DnsError::NotPermitted { .. })), "{unsigned:?}");
-    let wrong = Key::new("site.", &[8; 32]).unwrap();
-    let outcome = signed(claim(server, 0, 1), &wrong).apply(soon()).await;
+    let wrong = TsigKey::new("site.", &[8; 32]).unwrap();
+    let outcome = with_tsig_key(unsigned_update(server, 0, 1), &wrong).apply(test_deadline()).await;
     let fault = tierce_dns::error::TsigFault::WrongSecret;
-    assert_eq!(outcome, Err(DnsError::Signature { server, fault }));
-    signed(claim(server, 0, 1), &key).apply(soon()).await.unwrap();
-    assert_eq!(fence_at(server).await.unwrap().term, DnsTerm(1));
+    assert_eq!(outcome, Err(DnsError::SignatureRejected { server, fault }));
+    with_tsig_key(unsigned_update(server, 0, 1), &key).apply(test_deadline()).await.unwrap();
+    assert_eq!(query_fence(server).await.unwrap().term, DnsTerm(1));
 }
 
 #[tokio::test]
-async fn an_answer_too_long_for_udp_is_fetched_over_tcp() {
+async fn truncated_udp_response_is_retried_over_tcp() {
     let records: Vec<Record> = (0..100)
         .map(|i| {
             Record::from_rdata(
-                name("many.demo.test."),
+                dns_name("many.demo.test."),
                 1,
-                RData::TXT(tierce_dns_txt(&format!("text number {i} with some length"))),
+                RData::TXT(txt_rdata(&format!("text number {i} with some length"))),
             )
         })
         .collect();
-    let authority = Authority::bind(loopback(), &name("demo.test."), &records).await.unwrap();
+    let authority =
+        EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &records).await.unwrap();
     let server = authority.local_addr();
     tokio::spawn(authority.serve(std::future::pending()));
-    let answer = query(server, &name("many.demo.test."), RecordType::TXT, soon()).await.unwrap();
-    assert!(answer.over_tcp);
-    assert_eq!(answer.texts().len(), 100);
+    let response = query(server, &dns_name("many.demo.test."), RecordType::TXT, test_deadline())
+        .await
+        .unwrap();
+    assert!(response.over_tcp);
+    assert_eq!(response.txt_values().len(), 100);
 }
 
 #[tokio::test]
-async fn serving_ends_when_it_is_told_to() {
-    let authority = Authority::bind(loopback(), &name("demo.test."), &[]).await.unwrap();
+async fn authority_stops_on_shutdown_signal() {
+    let authority =
+        EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &[]).await.unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let task = tokio::spawn(authority.serve(async move {
         let _ = stopped.await;
@@ -282,10 +304,9 @@ async fn serving_ends_when_it_is_told_to() {
     tokio::time::timeout(Duration::from_secs(5), task).await.unwrap().unwrap();
 }
 
-/// Damaged requests over real sockets: the authority goes on answering.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_over_udp_and_tcp_leaves_the_authority_answering() {
-    let authority = authority().await;
+async fn authority_survives_garbage_over_udp_and_tcp() {
+    let authority = spawn_authority().await;
     let server = authority.local_addr();
     tokio::task::spawn_blocking(move || {
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -293,15 +314,15 @@ async fn garbage_over_udp_and_tcp_leaves_the_authority_answering() {
             let junk: Vec<u8> = (0..length).map(|i| (i * 31 + length * 7) as u8).collect();
             udp.send_to(&junk, server).unwrap();
         }
-        for cut in [0_usize, 1, 2, 5, 11, 12, 40] {
+        for junk_len in [0_usize, 1, 2, 5, 11, 12, 40] {
             let mut tcp = std::net::TcpStream::connect(server).unwrap();
-            tcp.write_all(&u16::try_from(cut).unwrap().to_be_bytes()).unwrap();
-            tcp.write_all(&vec![0x2a; cut]).unwrap();
+            tcp.write_all(&u16::try_from(junk_len).unwrap().to_be_bytes()).unwrap();
+            tcp.write_all(&vec![0x2a; junk_len]).unwrap();
             tcp.shutdown(std::net::Shutdown::Write).unwrap();
             let _ = tcp.read_to_end(&mut Vec::new());
         }
     })
     .await
     .unwrap();
-    claim(server, 0, 1).apply(soon()).await.unwrap();
+    unsigned_update(server, 0, 1).apply(test_deadline()).await.unwrap();
 }

@@ -3,6 +3,6 @@
 
 mod common;
 mod embedded;
-mod hostile;
+mod fuzzing;
 mod real;
 mod route53;

@@ -1,6 +1,6 @@
 //! Deadlines on `CLOCK_BOOTTIME`, and the jump between the clocks that a suspend causes.
 
-use crate::limits::CLOCK_JUMP;
+use crate::limits::CLOCK_JUMP_THRESHOLD;
 use std::time::Duration;
 use tierce_sys::clock::{boottime, monotonic};
 
@@ -9,13 +9,12 @@ use tierce_sys::clock::{boottime, monotonic};
 pub struct Deadline(pub u64);
 
 impl Deadline {
-    /// So long from now.
     #[must_use]
-    pub fn after(span: Duration) -> Self {
-        Self(u64::try_from(boottime().saturating_add(span).as_nanos()).unwrap_or(u64::MAX))
+    pub fn after(duration: Duration) -> Self {
+        Self(u64::try_from(boottime().saturating_add(duration).as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// What is left now, rounded down to whole milliseconds; zero when it has passed.
+    /// Rounds down to whole milliseconds. Returns zero once the deadline has passed.
     #[must_use]
     pub fn remaining(self) -> Duration {
         let nanos = self.0.saturating_sub(boottime().as_nanos() as u64);
@@ -25,36 +24,37 @@ impl Deadline {
 
 /// Tracks how far `CLOCK_BOOTTIME` is ahead of `CLOCK_MONOTONIC`: the time spent suspended.
 #[derive(Debug)]
-pub(crate) struct JumpDetector {
-    offset: Option<u64>,
+pub(crate) struct SuspendDetector {
+    baseline_offset_ns: Option<u64>,
 }
 
-impl JumpDetector {
+impl SuspendDetector {
     pub(crate) fn new() -> Self {
-        Self { offset: offset() }
+        Self { baseline_offset_ns: read_clock_offset_ns() }
     }
 
-    /// By how much the clocks jumped since the last call, if they did.
-    pub(crate) fn jumped(&mut self) -> Option<Duration> {
-        let now = offset()?;
-        self.judge(now)
+    /// Reports each jump once, and then takes the new offset as the baseline.
+    pub(crate) fn detect_jump(&mut self) -> Option<Duration> {
+        let offset_ns = read_clock_offset_ns()?;
+        self.compare_to_baseline(offset_ns)
     }
 
-    fn judge(&mut self, now: u64) -> Option<Duration> {
-        let before = self.offset.unwrap_or(now);
-        let by = Duration::from_nanos(now.abs_diff(before));
-        if by > CLOCK_JUMP {
-            self.offset = Some(now);
-            return Some(by);
+    fn compare_to_baseline(&mut self, offset_ns: u64) -> Option<Duration> {
+        let baseline = self.baseline_offset_ns.unwrap_or(offset_ns);
+        let jump = Duration::from_nanos(offset_ns.abs_diff(baseline));
+        if jump > CLOCK_JUMP_THRESHOLD {
+            self.baseline_offset_ns = Some(offset_ns);
+            return Some(jump);
         }
-        // Small steps are not absorbed: they add up until they count as a jump.
-        self.offset = Some(before);
+        // Keep the baseline, so that small steps accumulate until they count as a jump.
+        self.baseline_offset_ns = Some(baseline);
         None
     }
 }
 
-/// Reads both clocks close together. `None` if this thread was delayed on every attempt.
-fn offset() -> Option<u64> {
+/// Returns `CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`, or `None` if this thread was delayed between
+/// the readings on every attempt.
+fn read_clock_offset_ns() -> Option<u64> {
     for _ in 0..5 {
         let first = monotonic().as_nanos() as u64;
         let boot = boottime().as_nanos() as u64;
@@ -71,21 +71,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_rounded_down_and_never_negative() {
-        let left = Deadline::after(Duration::from_millis(500)).remaining();
-        assert!(left < Duration::from_millis(500) && left > Duration::from_millis(300), "{left:?}");
-        assert_eq!(left.subsec_nanos() % 1_000_000, 0);
+    fn remaining_time_rounds_down_and_saturates_at_zero() {
+        let remaining = Deadline::after(Duration::from_millis(500)).remaining();
+        assert!(
+            remaining < Duration::from_millis(500) && remaining > Duration::from_millis(300),
+            "{remaining:?}"
+        );
+        assert_eq!(remaining.subsec_nanos() % 1_000_000, 0);
         assert_eq!(Deadline(1).remaining(), Duration::ZERO);
     }
 
     #[test]
-    fn a_sleep_is_seen_once_and_slow_steps_add_up() {
+    fn small_clock_steps_accumulate_and_jump_is_reported_once() {
         let ms = 1_000_000;
-        let mut detector = JumpDetector { offset: Some(1000 * ms) };
-        assert_eq!(detector.judge(1000 * ms), None);
-        assert_eq!(detector.judge(1030 * ms), None);
-        assert_eq!(detector.judge(1060 * ms), Some(Duration::from_millis(60)));
-        assert_eq!(detector.judge(1060 * ms), None);
-        assert_eq!(JumpDetector::new().jumped(), None, "no sleep in a test");
+        let mut detector = SuspendDetector { baseline_offset_ns: Some(1000 * ms) };
+        assert_eq!(detector.compare_to_baseline(1000 * ms), None);
+        assert_eq!(detector.compare_to_baseline(1030 * ms), None);
+        assert_eq!(detector.compare_to_baseline(1060 * ms), Some(Duration::from_millis(60)));
+        assert_eq!(detector.compare_to_baseline(1060 * ms), None);
+        assert_eq!(SuspendDetector::new().detect_jump(), None, "the machine was not suspended");
     }
 }

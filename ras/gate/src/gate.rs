@@ -2,12 +2,14 @@
 
 pub(crate) mod repair;
 
-use crate::clock::{Deadline, JumpDetector};
-use crate::intent::Intents;
-use crate::limits::{MAX_ADDRESSES, MAX_ELEMENTS, MAX_OPEN, MIN_OPEN, UNTIL_SHUT};
-use crate::nl::{Family, Socket};
+use crate::clock::{Deadline, SuspendDetector};
+use crate::intent::IntentStore;
+use crate::limits::{INDEFINITE_TIMEOUT, MAX_ADDRESSES, MAX_ELEMENTS, MAX_LEASE, MIN_LEASE};
+use crate::netlink::{NetlinkFamily, NetlinkSocket};
 use crate::ruleset::{
-    Batch, Op, PROBE, Table, ask, elements_in, marker, refused_set, rule_count, set_in, set_name,
+    Batch, BatchSeqs, NftOperation, SELF_TEST_SET, TableFamily, build_dump_request,
+    expected_rule_count, guarded_set_name, marker_set_name, open_set_name, parse_elements,
+    parse_set_name, refused_set_name,
 };
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
@@ -16,91 +18,77 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use thiserror::Error;
 
-/// Why the gate could not do as asked, and what that leaves unprotected.
+/// Each message states the failure and its effect on the protection of the service addresses.
 #[derive(Debug, Error)]
 pub enum GateError {
-    /// Not allowed to change the rules of this network namespace.
     #[error(
         "not permitted to set nftables rules: the service address is not gated by the kernel \
          (layer L1 is missing); run with CAP_NET_ADMIN"
     )]
     NotPermitted,
-    /// The kernel has no nf_tables.
     #[error(
         "this kernel has no nf_tables ({0}): the service address is not gated by the kernel \
-         (layer L1 is missing); load nf_tables or rely on the guard and say so in status"
+         (layer L1 is missing); load nf_tables or rely on the guard alone"
     )]
     Unsupported(Errno),
-    /// The table was removed or changed by somebody else.
+    /// Another program has removed or changed the table.
     #[error(
         "table inet tierce is gone or damaged: service addresses are NOT gated now; find what \
          flushed the rules (nft flush ruleset, a firewall reload), then open the gate again"
     )]
-    TableGone,
-    /// The lease has too little time left to open the gate.
-    #[error("only {0:?} left of the lease: not opened; a kernel timeout cannot be that short")]
-    TooLate(Duration),
-    /// The lease reaches too far to be one.
-    #[error("a lease of {0:?} is not believable: not opened")]
-    TooLong(Duration),
+    TableMissing,
+    #[error("gate not opened: only {0:?} left of the lease, less than the minimum kernel timeout")]
+    LeaseTooShort(Duration),
+    #[error("gate not opened: a lease of {0:?} exceeds the maximum")]
+    LeaseTooLong(Duration),
     /// The machine was suspended, and so were the kernel's timeouts.
     #[error(
-        "the clocks jumped by {0:?} (the machine slept): every address was shut; renew only after \
-         the lease has been confirmed anew"
+        "the clocks jumped by {0:?} (the machine was suspended): every address was shut; renew \
+         only after the lease has been confirmed again"
     )]
     ClockJumped(Duration),
-    /// An address that was not given to `protect`.
     #[error("{0} is not guarded: protect it first")]
     NotGuarded(IpAddr),
-    /// More addresses than one node may have.
-    #[error("{MAX_ADDRESSES} addresses are guarded already: {0} is not")]
-    TooMany(IpAddr),
-    /// Another failure of the kernel.
-    #[error("nf_tables, {step}: {errno}; open addresses shut when their time is up")]
-    Kernel {
-        /// Which step.
-        step: &'static str,
-        /// What the kernel said.
-        errno: Errno,
-    },
+    #[error("cannot guard {0}: the limit of {MAX_ADDRESSES} addresses is reached")]
+    TooManyAddresses(IpAddr),
+    #[error("nf_tables, {operation}: {errno}; open addresses shut when their leases expire")]
+    Kernel { operation: &'static str, errno: Errno },
 }
 
-fn at(step: &'static str) -> impl Fn(Errno) -> GateError {
+fn errno_mapper(operation: &'static str) -> impl Fn(Errno) -> GateError {
     move |errno| match errno {
         Errno::EPERM | Errno::EACCES => GateError::NotPermitted,
         Errno::EOPNOTSUPP | Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT => {
             GateError::Unsupported(errno)
         }
-        errno => GateError::Kernel { step, errno },
+        errno => GateError::Kernel { operation, errno },
     }
 }
 
-/// What is gated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Scope {
+pub enum TrafficScope {
     /// Incoming, forwarded and outgoing traffic, translated or not. This also drops forwarded
     /// traffic to a guarded address, so do not use it on a node that routes to the other holder.
     #[default]
-    Everything,
+    All,
     /// Only traffic that this host receives or sends. Forwarded traffic passes.
     HostOnly,
 }
 
-/// How an open address is renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Renewal {
-    /// As the self-test finds.
+pub enum RenewalMethod {
+    /// Updates in place if the self-test shows that the kernel supports it, and replaces otherwise.
     #[default]
     Auto,
     /// One message: the kernel moves the expiry of the element (Linux 6.12 and later).
-    Update,
+    UpdateInPlace,
     /// For older kernels: delete and add in one transaction. This leaves no gap either.
     Replace,
 }
 
-/// What a client of a shut address gets.
+/// The treatment of packets that clients send to a shut address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum WhenShut {
+pub enum ShutPolicy {
     /// No reply. The client retries, and the next holder answers.
     #[default]
     Drop,
@@ -109,530 +97,629 @@ pub enum WhenShut {
     Reject,
 }
 
-/// Choices for [`Gate::open`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Options {
-    /// What is gated.
-    pub scope: Scope,
-    /// How addresses are renewed.
-    pub renewal: Renewal,
+pub struct GateOptions {
+    pub scope: TrafficScope,
+    pub renewal: RenewalMethod,
 }
 
-/// What [`Gate::self_test`] found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SelfTest {
+pub struct SelfTestReport {
     /// The kernel moves the expiry of an existing element.
-    pub update_in_place: bool,
-    /// ARP is gated as well.
-    pub arp: bool,
-    /// Every rule stands.
-    pub rules: bool,
+    pub can_update_in_place: bool,
+    pub gates_arp: bool,
+    pub rules_intact: bool,
 }
 
-/// One guarded address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guarded {
-    /// Which.
+pub struct GuardedAddress {
     pub address: IpAddr,
-    /// How long it stays open if nobody renews it, as the kernel says; `None`: shut.
+    /// The time until the kernel shuts the address, or `None` if the address is shut.
     pub remaining: Option<Duration>,
 }
 
-/// What [`Gate::look`] found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
-    /// Every rule stands.
-    pub rules: bool,
-    /// The guarded addresses.
-    pub addresses: Vec<Guarded>,
+pub struct GateStatus {
+    pub rules_intact: bool,
+    pub addresses: Vec<GuardedAddress>,
 }
 
-/// The gate of the network namespace in which it was opened.
+/// A handle to the gate of the network namespace in which the handle was created.
 #[derive(Debug)]
 pub struct Gate {
-    socket: Socket,
-    scope: Scope,
-    arp: bool,
-    update: bool,
-    /// The guarded addresses. True if an element was added and has not been removed.
-    addresses: BTreeMap<IpAddr, bool>,
-    clocks: JumpDetector,
-    intents: Option<Intents>,
+    socket: NetlinkSocket,
+    scope: TrafficScope,
+    gates_arp: bool,
+    updates_in_place: bool,
+    /// Has an entry for each guarded address. An entry stays true if its element expires in the
+    /// kernel.
+    is_open_by_address: BTreeMap<IpAddr, bool>,
+    suspend_detector: SuspendDetector,
+    intents: Option<IntentStore>,
 }
 
 impl Gate {
     /// Creates the table, or adopts one that an earlier process left. Its guarded addresses stay
     /// guarded, and its open ones stay open until they expire.
-    pub fn open(options: Options) -> Result<Self, GateError> {
-        Self::set_up(Self::connect(options.scope, None)?, options.renewal)
+    ///
+    /// # Errors
+    ///
+    /// Fails without `CAP_NET_ADMIN` or nf_tables, if an adopted table lacks rules, or if a netlink
+    /// request fails.
+    pub fn install(options: GateOptions) -> Result<Self, GateError> {
+        Self::initialize(Self::connect(options.scope, None)?, options.renewal)
     }
 
-    /// The same with default options. Each change is recorded in `intents`, so that any process can
-    /// repair the gate. A change that finds the tables missing repairs them first.
-    pub fn open_recorded(intents: Intents) -> Result<Self, GateError> {
-        let mut gate = Self::connect(Scope::default(), Some(intents))?;
-        // The set-up reports a lasting error, or replaces the table that has caused it.
+    /// Like `install` with default options, but records each change in `intents`, so that any
+    /// process can repair the gate. A change that finds the tables missing repairs them first.
+    ///
+    /// # Errors
+    ///
+    /// Fails without `CAP_NET_ADMIN` or nf_tables, or if the tables cannot be set up.
+    pub fn install_with_intents(intents: IntentStore) -> Result<Self, GateError> {
+        let mut gate = Self::connect(TrafficScope::default(), Some(intents))?;
+        // `initialize` either reports a persistent error or replaces the table that caused it.
         let _ = gate.repair();
-        Self::set_up(gate, Renewal::Auto)
+        Self::initialize(gate, RenewalMethod::Auto)
     }
 
-    fn set_up(mut gate: Self, renewal: Renewal) -> Result<Self, GateError> {
-        gate.lay_out(Table::Inet)?;
-        gate.arp = match gate.lay_out(Table::Arp) {
+    fn initialize(mut gate: Self, renewal: RenewalMethod) -> Result<Self, GateError> {
+        gate.ensure_table(TableFamily::Inet)?;
+        gate.gates_arp = match gate.ensure_table(TableFamily::Arp) {
             Ok(()) => true,
-            Err(GateError::Unsupported(_) | GateError::TableGone) => false,
+            Err(GateError::Unsupported(_) | GateError::TableMissing) => false,
             Err(other) => return Err(other),
         };
-        for guarded in gate.state()? {
-            gate.addresses.insert(guarded.address, guarded.remaining.is_some());
+        for guarded in gate.list_guarded()? {
+            gate.is_open_by_address.insert(guarded.address, guarded.remaining.is_some());
         }
-        let found = gate.self_test()?;
-        if !found.rules {
-            return Err(GateError::TableGone);
+        let report = gate.self_test()?;
+        if !report.rules_intact {
+            return Err(GateError::TableMissing);
         }
-        gate.update = match renewal {
-            Renewal::Auto => found.update_in_place,
-            Renewal::Update => true,
-            Renewal::Replace => false,
+        gate.updates_in_place = match renewal {
+            RenewalMethod::Auto => report.can_update_in_place,
+            RenewalMethod::UpdateInPlace => true,
+            RenewalMethod::Replace => false,
         };
         Ok(gate)
     }
 
     /// Reads the gate's state from the kernel. It changes nothing and runs no self-test. Returns
     /// `None` if no gate was ever set up.
-    pub fn look() -> Result<Option<Standing>, GateError> {
-        let mut gate = Self::connect(Scope::default(), None)?;
-        let sets = gate.sets(Table::Inet)?;
-        let laid_out = |scope: &Scope| sets.iter().any(|name| name == marker(Table::Inet, *scope));
-        let scope = [Scope::Everything, Scope::HostOnly].into_iter().find(laid_out);
+    ///
+    /// # Errors
+    ///
+    /// Fails without `CAP_NET_ADMIN` or nf_tables, or if a table cannot be read.
+    pub fn read_status() -> Result<Option<GateStatus>, GateError> {
+        let mut gate = Self::connect(TrafficScope::default(), None)?;
+        let sets = gate.list_sets(TableFamily::Inet)?;
+        let is_installed = |scope: &TrafficScope| {
+            sets.iter().any(|name| name == marker_set_name(TableFamily::Inet, *scope))
+        };
+        let scope = [TrafficScope::All, TrafficScope::HostOnly].into_iter().find(is_installed);
         let Some(scope) = scope else { return Ok(None) };
         gate.scope = scope;
         // A kernel that cannot gate ARP has no such table. If the table exists, it must be
         // complete.
-        gate.arp = gate.sets(Table::Arp).is_ok_and(|sets| !sets.is_empty());
-        Ok(Some(Standing { rules: gate.rules_stand()?, addresses: gate.state()? }))
+        gate.gates_arp = gate.list_sets(TableFamily::Arp).is_ok_and(|sets| !sets.is_empty());
+        Ok(Some(GateStatus {
+            rules_intact: gate.are_rules_intact()?,
+            addresses: gate.list_guarded()?,
+        }))
     }
 
-    fn connect(scope: Scope, intents: Option<Intents>) -> Result<Self, GateError> {
+    fn connect(scope: TrafficScope, intents: Option<IntentStore>) -> Result<Self, GateError> {
         Ok(Self {
-            socket: Socket::open(Family::Netfilter).map_err(at("socket"))?,
+            socket: NetlinkSocket::open(NetlinkFamily::Netfilter)
+                .map_err(errno_mapper("socket"))?,
             scope,
-            arp: true,
-            update: false,
-            addresses: BTreeMap::new(),
-            clocks: JumpDetector::new(),
+            gates_arp: true,
+            updates_in_place: false,
+            is_open_by_address: BTreeMap::new(),
+            suspend_detector: SuspendDetector::new(),
             intents,
         })
     }
 
-    /// Puts an address under guard: shut until renewed.
+    /// Starts gating `address`, which stays shut until it is renewed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `MAX_ADDRESSES` addresses are guarded already, if a table is missing and cannot be
+    /// repaired, or if the kernel rejects the change.
     pub fn protect(&mut self, address: IpAddr) -> Result<(), GateError> {
-        if !self.addresses.contains_key(&address) {
-            if self.addresses.len() >= MAX_ADDRESSES {
-                return Err(GateError::TooMany(address));
+        if !self.is_open_by_address.contains_key(&address) {
+            if self.is_open_by_address.len() >= MAX_ADDRESSES {
+                return Err(GateError::TooManyAddresses(address));
             }
-            self.with_repair(|gate| gate.add_guarded(address))?;
-            self.addresses.insert(address, false);
+            self.retry_after_repair(|gate| gate.add_to_guarded_set(address))?;
+            self.is_open_by_address.insert(address, false);
         }
-        self.record(&[address], |_| {});
+        self.update_intents(&[address], |_| {});
         Ok(())
     }
 
-    fn add_guarded(&mut self, address: IpAddr) -> Result<(), GateError> {
-        self.everywhere("protect", |batch, table| {
-            if belongs(table, address) {
-                batch.add(table, set_name(false, address.is_ipv6()), &[address], None);
+    fn add_to_guarded_set(&mut self, address: IpAddr) -> Result<(), GateError> {
+        self.commit_to_all_tables("protect", |batch, table| {
+            if table_supports_address(table, address) {
+                batch.add_elements(table, guarded_set_name(address.is_ipv6()), &[address], None);
             }
         })
     }
 
-    /// Sets what clients get while the address is shut. The default, also in a new table, is no
-    /// reply.
-    pub fn when_shut(&mut self, address: IpAddr, what: WhenShut) -> Result<(), GateError> {
-        if !self.addresses.contains_key(&address) {
+    /// The default policy, also in a newly created table, is `ShutPolicy::Drop`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `address` is not guarded or the kernel rejects the change.
+    pub fn set_shut_policy(
+        &mut self,
+        address: IpAddr,
+        policy: ShutPolicy,
+    ) -> Result<(), GateError> {
+        if !self.is_open_by_address.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
         }
-        let set = refused_set(address.is_ipv6());
-        if what == WhenShut::Reject {
-            self.with_repair(|gate| {
-                gate.one("refuse", |batch| batch.add(Table::Inet, set, &[address], None))
+        let set = refused_set_name(address.is_ipv6());
+        if policy == ShutPolicy::Reject {
+            self.retry_after_repair(|gate| {
+                gate.commit_batch("set the reject policy", |batch| {
+                    batch.add_elements(TableFamily::Inet, set, &[address], None);
+                })
             })?;
-            self.record(&[address], |intent| intent.rejects = true);
+            self.update_intents(&[address], |intent| intent.rejects_when_shut = true);
             return Ok(());
         }
-        let has_changed = self.record(&[address], |intent| intent.rejects = false);
-        self.delete_from(Table::Inet, set, address, has_changed)
+        let has_changed =
+            self.update_intents(&[address], |intent| intent.rejects_when_shut = false);
+        self.delete_from_table(TableFamily::Inet, set, address, has_changed)
     }
 
     /// Stops guarding the address. Its traffic then passes, whoever holds the ticket.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel rejects a deletion.
     pub fn unprotect(&mut self, address: IpAddr) -> Result<(), GateError> {
-        if !self.addresses.contains_key(&address) {
+        if !self.is_open_by_address.contains_key(&address) {
             return Ok(());
         }
         self.shut(address)?;
-        self.when_shut(address, WhenShut::Drop)?;
+        self.set_shut_policy(address, ShutPolicy::Drop)?;
         if let Some(intents) = &self.intents {
             intents.remove(address);
         }
-        self.delete_element(set_name(false, address.is_ipv6()), address, self.intents.is_some())?;
-        self.addresses.remove(&address);
+        self.delete_from_all_tables(
+            guarded_set_name(address.is_ipv6()),
+            address,
+            self.intents.is_some(),
+        )?;
+        self.is_open_by_address.remove(&address);
         Ok(())
     }
 
     /// Opens an address, or keeps it open, until the deadline of the lease.
+    ///
+    /// # Errors
+    ///
+    /// Fails under the same conditions as `renew_many`.
     pub fn renew(&mut self, address: IpAddr, deadline: Deadline) -> Result<(), GateError> {
         self.renew_many(&[address], deadline)
     }
 
-    /// Opens or keeps open several addresses in one transaction: the common path of a renewal.
+    /// Opens several addresses, or keeps them open, with one transaction per `MAX_ELEMENTS`
+    /// addresses.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the remaining lease is too short or too long, an address is not guarded, or the
+    /// kernel rejects the change. After a suspend, shuts all addresses and returns `ClockJumped`.
     pub fn renew_many(
         &mut self,
         addresses: &[IpAddr],
         deadline: Deadline,
     ) -> Result<(), GateError> {
-        if let Some(jump) = self.clocks.jumped() {
-            self.shut_all()?; // jump-shuts: first shut, then ask
+        if let Some(jump) = self.suspend_detector.detect_jump() {
+            self.shut_all()?; // Invariant `jump-shuts`.
             return Err(GateError::ClockJumped(jump));
         }
-        let left = deadline.remaining();
-        if left < MIN_OPEN {
-            return Err(GateError::TooLate(left));
+        let remaining = deadline.remaining();
+        if remaining < MIN_LEASE {
+            return Err(GateError::LeaseTooShort(remaining));
         }
-        if left > MAX_OPEN {
-            return Err(GateError::TooLong(left));
+        if remaining > MAX_LEASE {
+            return Err(GateError::LeaseTooLong(remaining));
         }
-        self.renew_all(addresses, deadline)
+        self.open_until(addresses, deadline)
     }
 
-    /// Opens addresses until they are shut explicitly; the kernel does not shut them. This is for
-    /// holders without a lease, which somebody else stops when the ticket goes.
+    /// Opens addresses without a lease deadline. This is for holders that another component stops
+    /// when the ticket is lost.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an address is not guarded or the kernel rejects the change.
     pub fn open_until_shut(&mut self, addresses: &[IpAddr]) -> Result<(), GateError> {
-        self.renew_all(addresses, Deadline::after(UNTIL_SHUT))
+        self.open_until(addresses, Deadline::after(INDEFINITE_TIMEOUT))
     }
 
-    fn renew_all(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
-        let missing = addresses.iter().find(|address| !self.addresses.contains_key(address));
+    fn open_until(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
+        let missing =
+            addresses.iter().find(|address| !self.is_open_by_address.contains_key(address));
         if let Some(missing) = missing {
             return Err(GateError::NotGuarded(*missing));
         }
-        // An intent never allows more than the kernel is known to allow.
-        self.record(addresses, |intent| intent.open_until = intent.open_until.min(deadline));
+        // Shorten the intents before the kernel's timeouts, and extend them afterwards, so that an
+        // intent never allows more than the kernel does.
+        self.update_intents(addresses, |intent| {
+            intent.open_until = intent.open_until.min(deadline);
+        });
         for chunk in addresses.chunks(MAX_ELEMENTS) {
             match self.renew_chunk(chunk, deadline) {
-                Err(GateError::TableGone) => {
+                Err(GateError::TableMissing) => {
                     self.repair()?;
                     self.renew_chunk(chunk, deadline)?;
-                    // The repair has missed an address whose intent could not be written.
-                    chunk.iter().try_for_each(|address| self.add_guarded(*address))?;
+                    // The repair skips any address whose intent could not be written.
+                    chunk.iter().try_for_each(|address| self.add_to_guarded_set(*address))?;
                 }
                 result => result?,
             }
         }
-        self.record(addresses, |intent| intent.open_until = deadline);
+        self.update_intents(addresses, |intent| intent.open_until = deadline);
         Ok(())
     }
 
     fn renew_chunk(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
-        let known = |address: &IpAddr| self.addresses.get(address) == Some(&true);
-        let replace = !self.update && addresses.iter().any(known);
-        let result = self.add_open(addresses, deadline, replace);
+        let is_open = |address: &IpAddr| self.is_open_by_address.get(address) == Some(&true);
+        let replace = !self.updates_in_place && addresses.iter().any(is_open);
+        let result = self.add_to_open_set(addresses, deadline, replace);
         let result = match result {
             // An element that we wanted to replace has expired, so there is nothing to delete.
-            Err(GateError::TableGone) if replace => {
+            Err(GateError::TableMissing) if replace => {
                 for address in addresses {
-                    self.delete_element(set_name(true, address.is_ipv6()), *address, false)?;
-                    self.addresses.insert(*address, false);
+                    self.delete_from_all_tables(open_set_name(address.is_ipv6()), *address, false)?;
+                    self.is_open_by_address.insert(*address, false);
                 }
-                self.add_open(addresses, deadline, false)
+                self.add_to_open_set(addresses, deadline, false)
             }
             other => other,
         };
         result?;
         for address in addresses {
-            self.addresses.insert(*address, true);
+            self.is_open_by_address.insert(*address, true);
         }
         Ok(())
     }
 
-    fn add_open(
+    fn add_to_open_set(
         &mut self,
         addresses: &[IpAddr],
         deadline: Deadline,
         replace: bool,
     ) -> Result<(), GateError> {
-        // never-longer: read last, rounded down.
-        let left = deadline.remaining();
-        if left < MIN_OPEN {
-            return Err(GateError::TooLate(left));
+        // Invariant `never-longer`: read the clock as late as possible, and round down.
+        let remaining = deadline.remaining();
+        if remaining < MIN_LEASE {
+            return Err(GateError::LeaseTooShort(remaining));
         }
         let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = addresses.iter().partition(|a| a.is_ipv4());
-        let held = |list: &[IpAddr]| -> Vec<IpAddr> {
-            let held = |a: &&IpAddr| replace && self.addresses.get(a) == Some(&true);
-            list.iter().filter(held).copied().collect()
+        let to_replace = |family_addresses: &[IpAddr]| -> Vec<IpAddr> {
+            let to_replace = |a: &&IpAddr| replace && self.is_open_by_address.get(a) == Some(&true);
+            family_addresses.iter().filter(to_replace).copied().collect()
         };
-        let work = [(false, held(&v4), v4), (true, held(&v6), v6)];
-        self.everywhere("renew", |batch, table| {
-            for (is_v6, old, list) in &work {
-                if list.is_empty() || (*is_v6 && table == Table::Arp) {
+        let families = [(false, to_replace(&v4), v4), (true, to_replace(&v6), v6)];
+        self.commit_to_all_tables("renew", |batch, table| {
+            for (is_v6, old, family_addresses) in &families {
+                if family_addresses.is_empty() || (*is_v6 && table == TableFamily::Arp) {
                     continue;
                 }
-                let set = set_name(true, *is_v6);
+                let set = open_set_name(*is_v6);
                 if !old.is_empty() {
-                    batch.delete(table, set, old);
+                    batch.delete_elements(table, set, old);
                 }
-                batch.add(table, set, list, Some(left));
+                batch.add_elements(table, set, family_addresses, Some(remaining));
             }
         })
     }
 
-    /// Shuts an address now. It is no error if it is already shut.
+    /// Blocks the address's traffic immediately. Succeeds if the address is already shut.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `address` is not guarded or the kernel rejects the deletion.
     pub fn shut(&mut self, address: IpAddr) -> Result<(), GateError> {
-        if !self.addresses.contains_key(&address) {
+        if !self.is_open_by_address.contains_key(&address) {
             return Err(GateError::NotGuarded(address));
         }
-        let has_changed = self.record(&[address], |intent| intent.open_until = Deadline(0));
-        self.delete_element(set_name(true, address.is_ipv6()), address, has_changed)?;
-        self.addresses.insert(address, false);
+        let has_changed = self.update_intents(&[address], |intent| intent.open_until = Deadline(0));
+        self.delete_from_all_tables(open_set_name(address.is_ipv6()), address, has_changed)?;
+        self.is_open_by_address.insert(address, false);
         Ok(())
     }
 
     /// One batch per table: an element that has expired in one must not keep the other open.
-    fn delete_element(
+    fn delete_from_all_tables(
         &mut self,
         set: &str,
         address: IpAddr,
-        was_intended: bool,
+        may_race_repair: bool,
     ) -> Result<(), GateError> {
-        let mut tables = self.tables().into_iter().filter(|table| belongs(*table, address));
-        tables.try_for_each(|table| self.delete_from(table, set, address, was_intended))
+        let mut tables = self
+            .active_tables()
+            .into_iter()
+            .filter(|table| table_supports_address(*table, address));
+        tables.try_for_each(|table| self.delete_from_table(table, set, address, may_race_repair))
     }
 
-    /// `was_intended`: a repair that has read the old intent may be about to add the element.
-    fn delete_from(
+    /// Set `may_race_repair` if a repair that has read the old intent may be about to add the
+    /// element.
+    fn delete_from_table(
         &mut self,
-        table: Table,
+        table: TableFamily,
         set: &str,
         address: IpAddr,
-        was_intended: bool,
+        may_race_repair: bool,
     ) -> Result<(), GateError> {
-        match self.transaction(|batch| batch.delete(table, set, &[address])) {
-            Err(Errno::ENOENT) if was_intended => {
+        match self.send_batch(|batch| batch.delete_elements(table, set, &[address])) {
+            Err(Errno::ENOENT) if may_race_repair => {
                 self.advance_generation()?;
-                self.delete_from(table, set, address, false)
+                self.delete_from_table(table, set, address, false)
             }
             Ok(()) | Err(Errno::ENOENT) => Ok(()),
-            Err(errno) => Err(at("shut")(errno)),
+            Err(errno) => Err(errno_mapper("shut")(errno)),
         }
     }
 
-    /// Shuts every guarded address now; tries all, and returns the first failure.
+    /// Shuts every guarded address, and continues after a failure.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error from `shut`.
     pub fn shut_all(&mut self) -> Result<(), GateError> {
-        let all: Vec<IpAddr> = self.addresses.keys().copied().collect();
+        let addresses: Vec<IpAddr> = self.is_open_by_address.keys().copied().collect();
         let mut result = Ok(());
-        for address in all {
-            let one = self.shut(address);
-            result = result.and(one);
+        for address in addresses {
+            let shut_result = self.shut(address);
+            result = result.and(shut_result);
         }
         result
     }
 
-    /// Every guarded address, with the remaining time that the kernel reports.
-    pub fn state(&mut self) -> Result<Vec<Guarded>, GateError> {
-        let mut found = BTreeMap::new();
+    /// Reads the addresses and their remaining times from the kernel.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table is missing or cannot be read.
+    pub fn list_guarded(&mut self) -> Result<Vec<GuardedAddress>, GateError> {
+        let mut remaining_by_address = BTreeMap::new();
         for v6 in [false, true] {
-            for (address, _) in self.elements(Table::Inet, set_name(false, v6))? {
-                found.insert(address, None);
+            for (address, _) in self.list_elements(TableFamily::Inet, guarded_set_name(v6))? {
+                remaining_by_address.insert(address, None);
             }
-            for (address, left) in self.elements(Table::Inet, set_name(true, v6))? {
-                if let Some(entry) = found.get_mut(&address) {
-                    *entry = left;
+            for (address, expires_in) in self.list_elements(TableFamily::Inet, open_set_name(v6))? {
+                if let Some(entry) = remaining_by_address.get_mut(&address) {
+                    *entry = expires_in;
                 }
             }
         }
-        Ok(found.into_iter().map(|(address, remaining)| Guarded { address, remaining }).collect())
+        Ok(remaining_by_address
+            .into_iter()
+            .map(|(address, remaining)| GuardedAddress { address, remaining })
+            .collect())
     }
 
-    /// Checks that every rule is in place, and uses a test set to see how the kernel renews.
-    pub fn self_test(&mut self) -> Result<SelfTest, GateError> {
-        let rules = self.rules_stand()?;
+    /// Checks that all rules exist, and uses a scratch set to detect support for in-place updates.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a table is missing or a netlink request fails.
+    pub fn self_test(&mut self) -> Result<SelfTestReport, GateError> {
+        let rules = self.are_rules_intact()?;
         let probe = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)); // documentation range, RFC 5737
         let (long, short) = (Duration::from_mins(1), Duration::from_secs(30));
-        for left in [long, short] {
-            self.one("self-test", |batch| {
-                batch.add(Table::Inet, PROBE, &[probe], Some(left));
+        for remaining in [long, short] {
+            self.commit_batch("self-test", |batch| {
+                batch.add_elements(TableFamily::Inet, SELF_TEST_SET, &[probe], Some(remaining));
             })?;
         }
-        let left = self.elements(Table::Inet, PROBE)?.into_iter().find(|e| e.0 == probe);
-        let update_in_place =
-            left.is_some_and(|(_, left)| left.is_some_and(|left| left <= short && left > MIN_OPEN));
-        self.one("self-test", |batch| batch.delete(Table::Inet, PROBE, &[probe]))?;
-        Ok(SelfTest { update_in_place, arp: self.arp, rules })
+        let remaining = self
+            .list_elements(TableFamily::Inet, SELF_TEST_SET)?
+            .into_iter()
+            .find(|e| e.0 == probe);
+        let update_in_place = remaining.is_some_and(|(_, remaining)| {
+            remaining.is_some_and(|remaining| remaining <= short && remaining > MIN_LEASE)
+        });
+        self.commit_batch("self-test", |batch| {
+            batch.delete_elements(TableFamily::Inet, SELF_TEST_SET, &[probe]);
+        })?;
+        Ok(SelfTestReport {
+            can_update_in_place: update_in_place,
+            gates_arp: self.gates_arp,
+            rules_intact: rules,
+        })
     }
 
     /// Removes the tables: nothing is guarded any more. Dropping the gate does not do this.
-    pub fn remove(mut self) -> Result<(), GateError> {
-        for table in self.tables() {
-            self.one("remove", |batch| batch.delete_table(table))?;
+    ///
+    /// # Errors
+    ///
+    /// Fails if a table is missing or the kernel rejects the deletion.
+    pub fn uninstall(mut self) -> Result<(), GateError> {
+        for table in self.active_tables() {
+            self.commit_batch("remove", |batch| batch.delete_table(table))?;
         }
         Ok(())
     }
 
-    // ---- messages -----------------------------------------------------------------------------
-
-    fn tables(&self) -> Vec<Table> {
-        if self.arp { vec![Table::Inet, Table::Arp] } else { vec![Table::Inet] }
+    fn active_tables(&self) -> Vec<TableFamily> {
+        if self.gates_arp {
+            vec![TableFamily::Inet, TableFamily::Arp]
+        } else {
+            vec![TableFamily::Inet]
+        }
     }
 
     /// Creates a table. An existing one is kept if it has the same layout, and replaced otherwise.
-    fn lay_out(&mut self, table: Table) -> Result<(), GateError> {
-        let sets = self.sets(table)?;
-        if sets.iter().any(|name| name == marker(table, self.scope)) {
+    fn ensure_table(&mut self, table: TableFamily) -> Result<(), GateError> {
+        let sets = self.list_sets(table)?;
+        if sets.iter().any(|name| name == marker_set_name(table, self.scope)) {
             return Ok(());
         }
         let mut guarded = Vec::new();
         for v6 in [false, true] {
-            let name = set_name(false, v6);
+            let name = guarded_set_name(v6);
             if sets.iter().any(|set| set == name) {
-                guarded.push((name, self.elements(table, name)?));
+                guarded.push((name, self.list_elements(table, name)?));
             }
         }
         let scope = self.scope;
-        self.one("set up", |batch| {
+        self.commit_batch("set up", |batch| {
             if !sets.is_empty() {
                 batch.delete_table(table);
             }
-            batch.create(table, scope);
+            batch.create_table(table, scope);
             for (set, elements) in &guarded {
                 let addresses: Vec<IpAddr> = elements.iter().map(|element| element.0).collect();
                 for chunk in addresses.chunks(MAX_ELEMENTS) {
-                    batch.add(table, set, chunk, None);
+                    batch.add_elements(table, set, chunk, None);
                 }
             }
         })
     }
 
-    /// One transaction over all tables.
-    fn everywhere(
+    /// Calls `fill` once per table, and commits all operations as one transaction.
+    fn commit_to_all_tables(
         &mut self,
-        step: &'static str,
-        mut fill: impl FnMut(&mut Batch<'_>, Table),
+        operation: &'static str,
+        mut fill: impl FnMut(&mut Batch<'_>, TableFamily),
     ) -> Result<(), GateError> {
-        let tables = self.tables();
-        let result = self.transaction(|batch| {
+        let tables = self.active_tables();
+        let result = self.send_batch(|batch| {
             for table in tables {
                 fill(batch, table);
             }
         });
-        result.map_err(|errno| gone_or(step, errno))
+        result.map_err(|errno| table_error_from_errno(operation, errno))
     }
 
-    /// One transaction in one table.
-    fn one(
+    fn commit_batch(
         &mut self,
-        step: &'static str,
+        operation: &'static str,
         fill: impl FnOnce(&mut Batch<'_>),
     ) -> Result<(), GateError> {
-        self.transaction(fill).map_err(|errno| gone_or(step, errno))
+        self.send_batch(fill).map_err(|errno| table_error_from_errno(operation, errno))
     }
 
-    fn transaction(&mut self, fill: impl FnOnce(&mut Batch<'_>)) -> Result<(), Errno> {
+    fn send_batch(&mut self, fill: impl FnOnce(&mut Batch<'_>)) -> Result<(), Errno> {
         let seq = self.socket.next_seq();
-        let mut batch = Batch::begin(&mut self.socket.out, seq);
+        let mut batch = Batch::begin(&mut self.socket.requests, seq);
         fill(&mut batch);
-        let (outer, first, last) = batch.end();
-        self.socket.used_up_to(last.wrapping_add(1));
-        if last == outer {
-            return Ok(()); // nothing to do
+        let BatchSeqs { envelope, first_op, last_op } = batch.finish();
+        self.socket.set_last_seq(last_op.wrapping_add(1));
+        if last_op == envelope {
+            return Ok(()); // The batch is empty.
         }
-        self.socket.transact(outer, first, last)
+        self.socket.send_and_await_acks(envelope, first_op, last_op)
     }
 
-    /// Names of the sets of a table; none where there is no table.
-    fn sets(&mut self, table: Table) -> Result<Vec<String>, GateError> {
+    /// Returns an empty list if the table does not exist.
+    fn list_sets(&mut self, table: TableFamily) -> Result<Vec<String>, GateError> {
         let mut names = Vec::new();
         let seq = self.socket.next_seq();
-        ask(&mut self.socket.out, seq, Op::GetSet, table, None);
+        build_dump_request(&mut self.socket.requests, seq, NftOperation::GetSet, table, None);
         let result = self.socket.dump(seq, |message| {
-            names.extend(set_in(message.body).map(str::to_owned));
+            names.extend(parse_set_name(message.body).map(str::to_owned));
         });
         match result {
             Ok(()) | Err(Errno::ENOENT) => Ok(names),
-            Err(errno) => Err(at("look at the table")(errno)),
+            Err(errno) => Err(errno_mapper("list the sets")(errno)),
         }
     }
 
-    fn elements(
+    fn list_elements(
         &mut self,
-        table: Table,
+        table: TableFamily,
         set: &str,
     ) -> Result<Vec<(IpAddr, Option<Duration>)>, GateError> {
-        let mut found = Vec::new();
+        let mut elements = Vec::new();
         let seq = self.socket.next_seq();
-        ask(&mut self.socket.out, seq, Op::GetElements, table, Some(set));
-        let result = self.socket.dump(seq, |message| found.extend(elements_in(message.body)));
-        result.map_err(|errno| gone_or("read a set", errno))?;
-        Ok(found)
+        build_dump_request(
+            &mut self.socket.requests,
+            seq,
+            NftOperation::GetElements,
+            table,
+            Some(set),
+        );
+        let result = self.socket.dump(seq, |message| elements.extend(parse_elements(message.body)));
+        result.map_err(|errno| table_error_from_errno("read a set", errno))?;
+        Ok(elements)
     }
 
-    fn rules_stand(&mut self) -> Result<bool, GateError> {
-        Ok(self.has_rules(Table::Inet)? && (!self.arp || self.has_rules(Table::Arp)?))
+    fn are_rules_intact(&mut self) -> Result<bool, GateError> {
+        Ok(self.has_all_rules(TableFamily::Inet)?
+            && (!self.gates_arp || self.has_all_rules(TableFamily::Arp)?))
     }
 
-    fn has_rules(&mut self, table: Table) -> Result<bool, GateError> {
+    fn has_all_rules(&mut self, table: TableFamily) -> Result<bool, GateError> {
         let mut count = 0;
         let seq = self.socket.next_seq();
-        ask(&mut self.socket.out, seq, Op::GetRule, table, None);
+        build_dump_request(&mut self.socket.requests, seq, NftOperation::GetRule, table, None);
         let result = self.socket.dump(seq, |_| count += 1);
-        result.map_err(|errno| gone_or("read the rules", errno))?;
-        Ok(count == rule_count(table, self.scope))
+        result.map_err(|errno| table_error_from_errno("read the rules", errno))?;
+        Ok(count == expected_rule_count(table, self.scope))
     }
 }
 
 /// ARP carries IPv4 only.
-fn belongs(table: Table, address: IpAddr) -> bool {
-    table == Table::Inet || address.is_ipv4()
+fn table_supports_address(table: TableFamily, address: IpAddr) -> bool {
+    table == TableFamily::Inet || address.is_ipv4()
 }
 
-/// The request names only our own objects. So if one is missing, somebody has removed it.
-fn gone_or(step: &'static str, errno: Errno) -> GateError {
-    if errno == Errno::ENOENT { GateError::TableGone } else { at(step)(errno) }
+/// Requests refer only to the gate's objects, so `ENOENT` means that another program removed one.
+fn table_error_from_errno(operation: &'static str, errno: Errno) -> GateError {
+    if errno == Errno::ENOENT { GateError::TableMissing } else { errno_mapper(operation)(errno) }
 }
 
-/// What came of [`try_out`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Trial {
-    /// What the kernel can do.
-    pub found: SelfTest,
-    /// How long after the end of its lease an address was shut, by the kernel alone.
-    pub late: Duration,
+pub struct ExpiryTestReport {
+    pub self_test: SelfTestReport,
+    /// The time from the end of the lease until the kernel shut the address.
+    pub shut_delay: Duration,
 }
 
-/// Tests a whole lease in a separate network namespace, without touching this host's network. This
-/// shows in advance that this kernel shuts the gate.
-pub fn try_out() -> Result<Trial, GateError> {
+/// Lets a short lease expire in a temporary network namespace, to prove that this kernel shuts the
+/// gate. The host's network is not affected.
+///
+/// # Errors
+///
+/// Fails if the thread or the namespace cannot be created, or if a gate operation fails.
+pub fn test_expiry() -> Result<ExpiryTestReport, GateError> {
     const LEASE: Duration = Duration::from_millis(100);
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const MAX_SHUT_DELAY: Duration = Duration::from_secs(1);
     let trial = || {
-        unshare(CloneFlags::CLONE_NEWNET).map_err(at("a network to try it in"))?;
-        let mut gate = Gate::open(Options::default())?;
-        let found = gate.self_test()?;
+        unshare(CloneFlags::CLONE_NEWNET)
+            .map_err(errno_mapper("create a test network namespace"))?;
+        let mut gate = Gate::install(GateOptions::default())?;
+        let self_test = gate.self_test()?;
         let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
         gate.protect(address)?;
-        let end = Deadline::after(LEASE);
-        gate.renew(address, end)?;
+        let deadline = Deadline::after(LEASE);
+        gate.renew(address, deadline)?;
         loop {
-            let open = gate.state()?.iter().any(|guarded| guarded.remaining.is_some());
-            let late =
-                Duration::from_nanos(Deadline::after(Duration::ZERO).0.saturating_sub(end.0));
-            if !open || late > PATIENCE {
-                return Ok(Trial { found, late });
+            let is_open = gate.list_guarded()?.iter().any(|guarded| guarded.remaining.is_some());
+            let shut_delay =
+                Duration::from_nanos(Deadline::after(Duration::ZERO).0.saturating_sub(deadline.0));
+            if !is_open || shut_delay > MAX_SHUT_DELAY {
+                return Ok(ExpiryTestReport { self_test, shut_delay });
             }
             std::thread::sleep(Duration::from_millis(1));
         }
     };
     // The namespace belongs to a thread, and ends with it.
     let thread = std::thread::Builder::new().name("gate-trial".to_owned()).spawn(trial);
-    let thread =
-        thread.map_err(|e| at("a thread")(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;
-    thread.join().unwrap_or(Err(GateError::TableGone))
+    let thread = thread.map_err(|e| {
+        errno_mapper("spawn the test thread")(Errno::from_raw(e.raw_os_error().unwrap_or(0)))
+    })?;
+    thread.join().unwrap_or(Err(GateError::TableMissing))
 }

@@ -9,84 +9,86 @@ use tierce_sys::fs::AtomicWrite;
 
 use crate::clock::Deadline;
 
-const REPAIRED: &str = ".repaired";
+const REPAIRED_SUFFIX: &str = ".repaired";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Intent {
     pub(crate) open_until: Deadline,
-    pub(crate) rejects: bool,
+    pub(crate) rejects_when_shut: bool,
 }
 
 /// A directory with one file for each guarded address: `BOOT_ID DEADLINE_NS REJECTS`.
 #[derive(Clone, Debug)]
-pub struct Intents {
+pub struct IntentStore {
     directory: PathBuf,
     boot_id: String,
 }
 
-impl Intents {
-    /// Names the directory `tierce-gate` below `runtime_dir`. The first address creates it.
+impl IntentStore {
+    /// Uses the directory `tierce-gate` below `runtime_dir`, which is created on the first write.
     pub fn new(runtime_dir: &Path) -> Self {
         let boot_id = tierce_sys::boot_id().unwrap_or_default();
         Self { directory: runtime_dir.join("tierce-gate"), boot_id }
     }
 
-    /// Ends the repairs of an address. It does not change the kernel's rules.
+    /// Excludes `address` from future repairs. The kernel's rules are not changed.
     pub fn remove(&self, address: IpAddr) {
-        let _ = fs::remove_file(self.path(address, ""));
+        let _ = fs::remove_file(self.file_path(address, ""));
     }
 
-    pub(crate) fn all(&self) -> BTreeMap<IpAddr, Intent> {
-        self.list("").filter_map(|address| Some((address, self.get(address)?))).collect()
+    pub(crate) fn read_all(&self) -> BTreeMap<IpAddr, Intent> {
+        self.list_addresses("").filter_map(|address| Some((address, self.read(address)?))).collect()
     }
 
     /// Returns whether the intent has changed.
     pub(crate) fn update(&self, address: IpAddr, change: impl Fn(&mut Intent)) -> bool {
-        let previous = self.get(address);
+        let previous = self.read(address);
         let mut intent = previous.unwrap_or_default();
         change(&mut intent);
         if previous == Some(intent) {
             return false;
         }
-        // A stale intent could reopen the gate, whereas a missing one only costs its repair.
+        // A stale intent could reopen the gate, whereas a missing one only prevents a repair.
         if self.write(address, intent).is_err() {
             self.remove(address);
         }
         true
     }
 
-    /// Any process may repair the gate. The marker lets the daemon report that.
+    /// Leaves a marker file, so that the daemon can report repairs that other processes have made.
     pub(crate) fn mark_repaired(&self, address: IpAddr) {
-        let _ = fs::write(self.path(address, REPAIRED), "");
+        let _ = fs::write(self.file_path(address, REPAIRED_SUFFIX), "");
     }
 
     /// Returns the addresses that any process has repaired since the last call.
     pub fn take_repaired(&self) -> Vec<IpAddr> {
-        let take = |address: &IpAddr| fs::remove_file(self.path(*address, REPAIRED)).is_ok();
-        self.list(REPAIRED).filter(take).collect()
+        let take =
+            |address: &IpAddr| fs::remove_file(self.file_path(*address, REPAIRED_SUFFIX)).is_ok();
+        self.list_addresses(REPAIRED_SUFFIX).filter(take).collect()
     }
 
-    fn get(&self, address: IpAddr) -> Option<Intent> {
-        let text = fs::read_to_string(self.path(address, "")).ok()?;
+    fn read(&self, address: IpAddr) -> Option<Intent> {
+        let text = fs::read_to_string(self.file_path(address, "")).ok()?;
         let (deadline, rejects) = text.strip_prefix(&self.boot_id)?.trim().split_once(' ')?;
         Some(Intent {
             open_until: Deadline(deadline.parse().ok()?),
-            rejects: rejects.parse().ok()?,
+            rejects_when_shut: rejects.parse().ok()?,
         })
     }
 
     fn write(&self, address: IpAddr, intent: Intent) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        let text = format!("{} {} {}\n", self.boot_id, intent.open_until.0, intent.rejects);
-        AtomicWrite::volatile().write(&self.path(address, ""), text)
+        let text =
+            format!("{} {} {}\n", self.boot_id, intent.open_until.0, intent.rejects_when_shut);
+        AtomicWrite::volatile().write(&self.file_path(address, ""), text)
     }
 
-    fn list(&self, suffix: &'static str) -> impl Iterator<Item = IpAddr> {
+    fn list_addresses(&self, suffix: &'static str) -> impl Iterator<Item = IpAddr> {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         entries.filter_map(move |e| e.file_name().to_str()?.strip_suffix(suffix)?.parse().ok())
     }
 
-    fn path(&self, address: IpAddr, suffix: &str) -> PathBuf {
+    fn file_path(&self, address: IpAddr, suffix: &str) -> PathBuf {
         self.directory.join(format!("{address}{suffix}"))
     }
 }

@@ -1,16 +1,17 @@
 //! The kernel gate: an nftables set element whose timeout is the lease (layer L1).
 //!
 //! Routes, caches and neighbour tables can point to a former holder for a long time. So the
-//! holder's own kernel has the last word. Traffic to and from a service address passes only while
+//! holder's own kernel enforces the lease. Traffic to and from a service address passes only while
 //! the address is in an nftables set, and the kernel removes it when the lease ends. The gate
 //! therefore closes by itself if the agent is killed, frozen or starved.
 //!
 //! - [`Gate`]: protect, renew, shut and query. A renewal takes two system calls and no fork.
-//! - [`forget_flows`]: deletes the tracked connections of an address whose gate has closed.
+//! - [`flush_conntrack`]: deletes the tracked connections of an address whose gate has closed.
 //! - [`vip`]: puts the service address on an interface, with a lifetime in the kernel. It also
 //!   announces a move (gratuitous ARP, unsolicited neighbour advertisement).
-//! - [`fuse`]: has the kernel kill a frozen server, which still has requests from before.
-//! - [`nl`]: the few netlink messages that we need, encoded by hand.
+//! - [`dead_man_switch`]: has the kernel kill a frozen server before it executes requests received
+//!   earlier.
+//! - [`netlink`]: the few netlink messages that we need, encoded by hand.
 //!
 //! Invariants:
 //! - `fail-shut`: a protected address is shut unless it is renewed. The table outlives the process.
@@ -20,30 +21,31 @@
 //!   suspended, and so were the kernel's timeouts. Everything is then shut before any renewal.
 //!
 //! The gate cannot keep another tool from deleting the table (`nft flush ruleset`). A
-//! [`Repairer`] restores it from the [`Intents`] that [`Gate::open_recorded`] keeps.
+//! [`Repairer`] restores it from the [`IntentStore`] that [`Gate::install_with_intents`] keeps.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 #[forbid(unsafe_code)]
 mod clock;
 #[forbid(unsafe_code)]
-mod flows;
-pub mod fuse;
+mod conntrack;
+pub mod dead_man_switch;
 #[forbid(unsafe_code)]
 mod gate;
 #[forbid(unsafe_code)]
 mod intent;
 pub mod limits;
 #[forbid(unsafe_code)]
-pub mod nl;
+pub mod netlink;
 #[forbid(unsafe_code)]
 mod ruleset;
 pub mod vip;
 
 pub use clock::Deadline;
-pub use flows::forget_flows;
+pub use conntrack::flush_conntrack;
 pub use gate::{
-    Gate, GateError, Guarded, Options, Renewal, Scope, SelfTest, Standing, Trial, WhenShut,
+    ExpiryTestReport, Gate, GateError, GateOptions, GateStatus, GuardedAddress, RenewalMethod,
+    SelfTestReport, ShutPolicy, TrafficScope,
 };
-pub use gate::{repair::Repairer, try_out};
-pub use intent::Intents;
+pub use gate::{repair::Repairer, test_expiry};
+pub use intent::IntentStore;

@@ -16,24 +16,24 @@
 //! them. So a translated flow is gated by the address on the wire. Attribute numbers are those of
 //! `linux/netfilter/nf_tables.h`.
 
-use crate::gate::Scope;
-use crate::nl::{ACK, CREATE, DUMP, Messages, REQUEST, attr, attrs};
+use crate::gate::TrafficScope;
+use crate::netlink::{
+    MessageBuilder, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, find_attr, parse_attrs,
+};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-/// Name of the tables.
-pub(crate) const TABLE: &str = "tierce";
-/// A set that exists to be tried out.
-pub(crate) const PROBE: &str = "probe";
+pub(crate) const TABLE_NAME: &str = "tierce";
+pub(crate) const SELF_TEST_SET: &str = "probe";
 
-const SUBSYSTEM: u16 = 10 << 8;
+const NFTABLES_SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-/// Requests, by their number within the subsystem.
+/// The values are the kernel's `NFT_MSG_*` numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
-pub(crate) enum Op {
+pub(crate) enum NftOperation {
     NewTable = 0,
     DelTable = 2,
     NewChain = 3,
@@ -48,203 +48,236 @@ pub(crate) enum Op {
     GetGeneration = 16,
 }
 
-/// Which table.
+/// The gate has one table per family. The values are the kernel's `NFPROTO_*` numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Table {
+pub(crate) enum TableFamily {
     Inet = 1,
     Arp = 3,
 }
 
-/// Which end of a packet is looked at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum AddressField {
     Source,
     Destination,
 }
 
-/// The set that holds guarded or open addresses of this family.
-pub(crate) fn set_name(open: bool, v6: bool) -> &'static str {
-    match (open, v6) {
-        (false, false) => "guarded4",
-        (false, true) => "guarded6",
-        (true, false) => "open4",
-        (true, true) => "open6",
-    }
+pub(crate) fn guarded_set_name(v6: bool) -> &'static str {
+    if v6 { "guarded6" } else { "guarded4" }
+}
+
+pub(crate) fn open_set_name(v6: bool) -> &'static str {
+    if v6 { "open6" } else { "open4" }
 }
 
 /// The set of addresses whose clients get a rejection while they are shut.
-pub(crate) fn refused_set(v6: bool) -> &'static str {
+pub(crate) fn refused_set_name(v6: bool) -> &'static str {
     if v6 { "refused6" } else { "refused4" }
 }
 
 /// The name of the set whose presence shows that this layout is completely installed.
-pub(crate) fn marker(table: Table, scope: Scope) -> &'static str {
+pub(crate) fn marker_set_name(table: TableFamily, scope: TrafficScope) -> &'static str {
     match (table, scope) {
-        (Table::Inet, Scope::Everything) => "layout2-everything",
-        (Table::Inet, Scope::HostOnly) => "layout2-host",
-        (Table::Arp, _) => "layout3",
+        (TableFamily::Inet, TrafficScope::All) => "layout2-everything",
+        (TableFamily::Inet, TrafficScope::HostOnly) => "layout2-host",
+        (TableFamily::Arp, _) => "layout3",
     }
 }
 
-/// Writes batches and counts their operations.
+/// The sequence numbers of a batch. In an empty batch, `last_op` equals `envelope`.
+pub(crate) struct BatchSeqs {
+    pub(crate) envelope: u32,
+    pub(crate) first_op: u32,
+    pub(crate) last_op: u32,
+}
+
+/// Builds an nf_tables transaction, which the kernel applies atomically.
 pub(crate) struct Batch<'a> {
-    out: &'a mut Messages,
-    /// The sequence number of the envelope. The operations have the following numbers.
-    pub(crate) outer: u32,
-    /// Of the last operation so far.
-    pub(crate) last: u32,
+    builder: &'a mut MessageBuilder,
+    /// The operations are numbered consecutively after this number.
+    pub(crate) envelope_seq: u32,
+    pub(crate) last_seq: u32,
 }
 
 impl<'a> Batch<'a> {
-    pub(crate) fn begin(out: &'a mut Messages, seq: u32) -> Self {
+    pub(crate) fn begin(out: &'a mut MessageBuilder, seq: u32) -> Self {
         out.clear();
-        out.begin(BATCH_BEGIN, REQUEST, seq, &[0, 0, 0, 10]);
-        Self { out, outer: seq, last: seq }
+        out.start_message(BATCH_BEGIN, NLM_F_REQUEST, seq, &[0, 0, 0, 10]);
+        Self { builder: out, envelope_seq: seq, last_seq: seq }
     }
 
-    /// Makes the batch fail with `ERESTART` in any other generation. It precedes the operations.
+    /// Makes the batch fail with `ERESTART` in any other generation. Call it before adding
+    /// operations.
     pub(crate) fn require_generation(&mut self, generation: u32) {
-        self.out.be32(1, generation);
+        self.builder.put_be32(1, generation);
     }
 
-    /// Ends the batch; returns the sequence numbers of envelope, first and last operation.
-    pub(crate) fn end(self) -> (u32, u32, u32) {
-        let end = self.last.wrapping_add(1);
-        self.out.begin(BATCH_END, REQUEST, end, &[0, 0, 0, 10]);
-        (self.outer, self.outer.wrapping_add(1), self.last)
+    pub(crate) fn finish(self) -> BatchSeqs {
+        let end_seq = self.last_seq.wrapping_add(1);
+        self.builder.start_message(BATCH_END, NLM_F_REQUEST, end_seq, &[0, 0, 0, 10]);
+        BatchSeqs {
+            envelope: self.envelope_seq,
+            first_op: self.envelope_seq.wrapping_add(1),
+            last_op: self.last_seq,
+        }
     }
 
-    fn op(&mut self, op: Op, flags: u16, table: Table) {
-        self.last = self.last.wrapping_add(1);
-        let head = [table as u8, 0, 0, 0];
-        self.out.begin(SUBSYSTEM | op as u16, REQUEST | ACK | flags, self.last, &head);
+    fn start_operation(&mut self, op: NftOperation, flags: u16, table: TableFamily) {
+        self.last_seq = self.last_seq.wrapping_add(1);
+        let header = [table as u8, 0, 0, 0];
+        self.builder.start_message(
+            NFTABLES_SUBSYSTEM | op as u16,
+            NLM_F_REQUEST | NLM_F_ACK | flags,
+            self.last_seq,
+            &header,
+        );
     }
 
-    pub(crate) fn delete_table(&mut self, table: Table) {
-        self.op(Op::DelTable, 0, table);
-        self.out.text(1, TABLE);
+    pub(crate) fn delete_table(&mut self, table: TableFamily) {
+        self.start_operation(NftOperation::DelTable, 0, table);
+        self.builder.put_str(1, TABLE_NAME);
     }
 
-    /// Creates everything in one table. It replaces existing rules, and keeps existing elements.
-    pub(crate) fn create(&mut self, table: Table, scope: Scope) {
-        self.op(Op::NewTable, CREATE, table);
-        self.out.text(1, TABLE);
-        self.op(Op::DelRule, 0, table);
-        self.out.text(1, TABLE);
-        let families: &[bool] = if table == Table::Inet { &[false, true] } else { &[false] };
+    /// Also creates the sets, chains and rules. Existing rules are replaced, and existing elements
+    /// are kept.
+    pub(crate) fn create_table(&mut self, table: TableFamily, scope: TrafficScope) {
+        self.start_operation(NftOperation::NewTable, NLM_F_CREATE, table);
+        self.builder.put_str(1, TABLE_NAME);
+        self.start_operation(NftOperation::DelRule, 0, table);
+        self.builder.put_str(1, TABLE_NAME);
+        let families: &[bool] = if table == TableFamily::Inet { &[false, true] } else { &[false] };
         let mut id = 0;
         for v6 in families {
-            for open in [false, true] {
+            for (name, has_timeout) in [(guarded_set_name(*v6), false), (open_set_name(*v6), true)]
+            {
                 id += 1;
-                self.set(table, set_name(open, *v6), id, *v6, open);
+                self.add_set(table, name, id, *v6, has_timeout);
             }
-            if table == Table::Inet {
+            if table == TableFamily::Inet {
                 id += 1;
-                self.set(table, refused_set(*v6), id, *v6, false);
+                self.add_set(table, refused_set_name(*v6), id, *v6, false);
             }
         }
-        if table == Table::Inet {
-            self.set(table, PROBE, id + 1, false, true);
+        if table == TableFamily::Inet {
+            self.add_set(table, SELF_TEST_SET, id + 1, false, true);
         }
-        for (name, hook, priority, end) in chains(table, scope) {
-            self.chain(table, name, *hook, *priority);
+        for ChainSpec { name, hook, priority, matched_field } in chain_specs(table, scope) {
+            self.add_chain(table, name, *hook, *priority);
             for v6 in families {
-                for fate in fates(table, *end) {
-                    self.rule(table, name, *v6, *end, *fate);
+                for action in chain_actions(table, *matched_field) {
+                    self.add_rule(table, name, *v6, *matched_field, *action);
                 }
             }
         }
-        self.set(table, marker(table, scope), id + 2, false, false);
+        self.add_set(table, marker_set_name(table, scope), id + 2, false, false);
     }
 
-    fn set(&mut self, table: Table, name: &str, id: u32, v6: bool, timeout: bool) {
-        let (key_type, len) = if v6 { (8, 16) } else { (7, 4) }; // as the nft tool shows them
-        self.op(Op::NewSet, CREATE, table);
-        self.out.text(1, TABLE);
-        self.out.text(2, name);
-        self.out.be32(3, if timeout { 0x10 } else { 0 });
-        self.out.be32(4, key_type);
-        self.out.be32(5, len);
-        self.out.be32(10, id);
-        if timeout {
-            // An element added by hand without a timeout must not stay for ever either.
-            self.out.be64(11, 1000);
+    fn add_set(&mut self, table: TableFamily, name: &str, id: u32, v6: bool, has_timeout: bool) {
+        let (key_type, len) = if v6 { (8, 16) } else { (7, 4) }; // nft's ipv6_addr, ipv4_addr
+        self.start_operation(NftOperation::NewSet, NLM_F_CREATE, table);
+        self.builder.put_str(1, TABLE_NAME);
+        self.builder.put_str(2, name);
+        self.builder.put_be32(3, if has_timeout { 0x10 } else { 0 });
+        self.builder.put_be32(4, key_type);
+        self.builder.put_be32(5, len);
+        self.builder.put_be32(10, id);
+        if has_timeout {
+            // A default timeout of 1 s, so that an element added by hand expires too.
+            self.builder.put_be64(11, 1000);
         }
     }
 
-    fn chain(&mut self, table: Table, name: &str, hook: u32, priority: i32) {
-        self.op(Op::NewChain, CREATE, table);
-        self.out.text(1, TABLE);
-        self.out.text(3, name);
-        self.out.nest(4, |out| {
-            out.be32(1, hook);
-            out.attr(2, &priority.to_be_bytes());
+    fn add_chain(&mut self, table: TableFamily, name: &str, hook: u32, priority: i32) {
+        self.start_operation(NftOperation::NewChain, NLM_F_CREATE, table);
+        self.builder.put_str(1, TABLE_NAME);
+        self.builder.put_str(3, name);
+        self.builder.put_nested(4, |out| {
+            out.put_be32(1, hook);
+            out.put_attr(2, &priority.to_be_bytes());
         });
-        self.out.be32(5, 1); // accept: only what the rules name is dropped
-        self.out.text(7, "filter");
+        self.builder.put_be32(5, 1); // policy accept: only the rules drop packets
+        self.builder.put_str(7, "filter");
     }
 
-    /// `A @guarded A != @open counter drop`, or what comes before it, for one family.
-    fn rule(&mut self, table: Table, chain: &str, v6: bool, end: End, fate: Fate) {
-        self.op(Op::NewRule, CREATE | 0x800, table); // 0x800: append
-        self.out.text(1, TABLE);
-        self.out.text(2, chain);
-        self.out.nest(4, |out| {
-            if table == Table::Inet {
-                meta(out, 15); // nfproto
-                compare(out, EQUAL, if v6 { 10 } else { 2 });
+    /// Appends `A @guarded A != @open counter drop` for one IP family. Other actions match
+    /// `@refused` instead of `@guarded`.
+    fn add_rule(
+        &mut self,
+        table: TableFamily,
+        chain: &str,
+        v6: bool,
+        field: AddressField,
+        action: RuleAction,
+    ) {
+        self.start_operation(NftOperation::NewRule, NLM_F_CREATE | 0x800, table); // 0x800: append
+        self.builder.put_str(1, TABLE_NAME);
+        self.builder.put_str(2, chain);
+        self.builder.put_nested(4, |out| {
+            if table == TableFamily::Inet {
+                put_meta_load(out, 15); // nfproto
+                put_comparison(out, NFT_CMP_EQ, if v6 { 10 } else { 2 });
             }
-            let (offset, len) = field(table, v6, end);
-            payload(out, NETWORK, offset, len);
-            let first = if fate == Fate::Drop { set_name(false, v6) } else { refused_set(v6) };
-            for (set, inverted) in [(first, 0), (set_name(true, v6), 1)] {
-                expression(out, "lookup", |out| {
-                    out.text(1, set);
-                    out.be32(2, 1);
-                    out.be32(5, inverted);
+            let (offset, len) = address_offset_and_len(table, v6, field);
+            put_payload_load(out, NFT_PAYLOAD_NETWORK_HEADER, offset, len);
+            let match_set = if action == RuleAction::Drop {
+                guarded_set_name(v6)
+            } else {
+                refused_set_name(v6)
+            };
+            for (set, inverted) in [(match_set, 0), (open_set_name(v6), 1)] {
+                put_expression(out, "lookup", |out| {
+                    out.put_str(1, set);
+                    out.put_be32(2, 1);
+                    out.put_be32(5, inverted);
                 });
             }
-            fate.write(out, v6);
+            action.encode(out, v6);
         });
     }
 
-    /// Adds or renews elements; `timeout` for sets that have one.
-    pub(crate) fn add(
+    /// Also renews existing elements. `timeout` is only valid for sets with the timeout flag.
+    pub(crate) fn add_elements(
         &mut self,
-        table: Table,
+        table: TableFamily,
         set: &str,
         addresses: &[IpAddr],
         timeout: Option<Duration>,
     ) {
-        self.elements(Op::NewElements, CREATE, table, set, addresses, timeout);
+        self.put_element_operation(
+            NftOperation::NewElements,
+            NLM_F_CREATE,
+            table,
+            set,
+            addresses,
+            timeout,
+        );
     }
 
-    pub(crate) fn delete(&mut self, table: Table, set: &str, addresses: &[IpAddr]) {
-        self.elements(Op::DelElements, 0, table, set, addresses, None);
+    pub(crate) fn delete_elements(&mut self, table: TableFamily, set: &str, addresses: &[IpAddr]) {
+        self.put_element_operation(NftOperation::DelElements, 0, table, set, addresses, None);
     }
 
-    fn elements(
+    fn put_element_operation(
         &mut self,
-        op: Op,
+        op: NftOperation,
         flags: u16,
-        table: Table,
+        table: TableFamily,
         set: &str,
         addresses: &[IpAddr],
         timeout: Option<Duration>,
     ) {
-        self.op(op, flags, table);
-        self.out.text(1, TABLE);
-        self.out.text(2, set);
-        self.out.nest(3, |out| {
+        self.start_operation(op, flags, table);
+        self.builder.put_str(1, TABLE_NAME);
+        self.builder.put_str(2, set);
+        self.builder.put_nested(3, |out| {
             for address in addresses {
-                out.nest(1, |out| {
-                    out.nest(1, |out| key(out, *address));
+                out.put_nested(1, |out| {
+                    out.put_nested(1, |out| put_element_key(out, *address));
                     if let Some(timeout) = timeout {
                         let ms = timeout.as_millis() as u64;
-                        assert!(ms > 0, "a timeout of zero would be one without end");
-                        out.be64(4, ms);
-                        out.be64(5, ms);
+                        assert!(ms > 0, "a timeout of zero would never expire");
+                        out.put_be64(4, ms);
+                        out.put_be64(5, ms);
                     }
                 });
             }
@@ -253,211 +286,260 @@ impl<'a> Batch<'a> {
 }
 
 /// Changes the ruleset's generation and nothing else, also while the gate's tables are missing.
-pub(crate) fn touch(batch: &mut Batch<'_>) {
-    for (op, flags) in [(Op::NewTable, CREATE), (Op::DelTable, 0)] {
-        batch.op(op, flags, Table::Inet);
-        batch.out.text(1, "tierce-touch");
+pub(crate) fn bump_generation(batch: &mut Batch<'_>) {
+    for (op, flags) in [(NftOperation::NewTable, NLM_F_CREATE), (NftOperation::DelTable, 0)] {
+        batch.start_operation(op, flags, TableFamily::Inet);
+        batch.builder.put_str(1, "tierce-touch");
     }
 }
 
-fn key(out: &mut Messages, address: IpAddr) {
+fn put_element_key(out: &mut MessageBuilder, address: IpAddr) {
     match address {
-        IpAddr::V4(address) => out.attr(1, &address.octets()),
-        IpAddr::V6(address) => out.attr(1, &address.octets()),
+        IpAddr::V4(address) => out.put_attr(1, &address.octets()),
+        IpAddr::V6(address) => out.put_attr(1, &address.octets()),
     }
 }
 
-fn expression(out: &mut Messages, name: &str, fill: impl FnOnce(&mut Messages)) {
-    out.nest(1, |out| {
-        out.text(1, name);
-        out.nest(2, fill);
+fn put_expression(out: &mut MessageBuilder, name: &str, fill: impl FnOnce(&mut MessageBuilder)) {
+    out.put_nested(1, |out| {
+        out.put_str(1, name);
+        out.put_nested(2, fill);
     });
 }
 
-// ---- expressions ------------------------------------------------------------------------------
+const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
+const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
+const NFT_CMP_EQ: u32 = 0;
+const NFT_CMP_NEQ: u32 = 1;
+const IPPROTO_TCP: u8 = 6;
 
-/// Headers that a payload is taken from.
-const NETWORK: u32 = 1;
-const TRANSPORT: u32 = 2;
-/// Comparisons.
-const EQUAL: u32 = 0;
-const DIFFERENT: u32 = 1;
-const TCP: u8 = 6;
-
-fn meta(out: &mut Messages, key: u32) {
-    expression(out, "meta", |out| {
-        out.be32(1, 1);
-        out.be32(2, key);
+fn put_meta_load(out: &mut MessageBuilder, key: u32) {
+    put_expression(out, "meta", |out| {
+        out.put_be32(1, 1);
+        out.put_be32(2, key);
     });
 }
 
-fn payload(out: &mut Messages, header: u32, offset: u32, len: u32) {
-    expression(out, "payload", |out| {
-        out.be32(1, 1);
-        out.be32(2, header);
-        out.be32(3, offset);
-        out.be32(4, len);
+fn put_payload_load(out: &mut MessageBuilder, header: u32, offset: u32, len: u32) {
+    put_expression(out, "payload", |out| {
+        out.put_be32(1, 1);
+        out.put_be32(2, header);
+        out.put_be32(3, offset);
+        out.put_be32(4, len);
     });
 }
 
-fn compare(out: &mut Messages, how: u32, value: u8) {
-    expression(out, "cmp", |out| {
-        out.be32(1, 1);
-        out.be32(2, how);
-        out.nest(3, |out| out.attr(1, &[value]));
+fn put_comparison(out: &mut MessageBuilder, operator: u32, value: u8) {
+    put_expression(out, "cmp", |out| {
+        out.put_be32(1, 1);
+        out.put_be32(2, operator);
+        out.put_nested(3, |out| out.put_attr(1, &[value]));
     });
 }
 
-fn verdict(out: &mut Messages, code: u32) {
-    expression(out, "counter", |_| {});
-    expression(out, "immediate", |out| {
-        out.be32(1, 0); // the verdict
-        out.nest(2, |out| out.nest(2, |out| out.be32(1, code)));
+fn put_counted_verdict(out: &mut MessageBuilder, code: u32) {
+    put_expression(out, "counter", |_| {});
+    put_expression(out, "immediate", |out| {
+        out.put_be32(1, 0); // NFT_REG_VERDICT
+        out.put_nested(2, |out| out.put_nested(2, |out| out.put_be32(1, code)));
     });
 }
 
-/// What becomes of a packet of a shut address.
+/// The action that a rule applies to packets from or to a shut address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum RuleAction {
     Drop,
-    /// A TCP reset to who sent it.
-    Reset,
+    RejectWithReset,
     /// An ICMP error, "administratively prohibited", goes to the sender.
-    Prohibited,
-    /// A TCP reset passes: it carries nothing of the service.
-    LetReset,
-    /// So does an ICMP "destination unreachable".
-    LetUnreachable,
+    RejectWithIcmp,
+    /// An outgoing TCP reset may pass, because it carries no service data.
+    AcceptReset,
+    /// An outgoing ICMP "destination unreachable" may pass, so that a rejection reaches the client.
+    AcceptUnreachable,
 }
 
-impl Fate {
-    fn write(self, out: &mut Messages, v6: bool) {
+impl RuleAction {
+    fn encode(self, out: &mut MessageBuilder, v6: bool) {
         match self {
-            Self::Drop => verdict(out, 0),
-            Self::Reset => {
-                meta(out, 16); // l4proto
-                compare(out, EQUAL, TCP);
-                expression(out, "counter", |_| {});
-                expression(out, "reject", |out| out.be32(1, 1));
+            Self::Drop => put_counted_verdict(out, 0),
+            Self::RejectWithReset => {
+                put_meta_load(out, 16); // l4proto
+                put_comparison(out, NFT_CMP_EQ, IPPROTO_TCP);
+                put_expression(out, "counter", |_| {});
+                put_expression(out, "reject", |out| out.put_be32(1, 1));
             }
-            Self::Prohibited => {
-                expression(out, "counter", |_| {});
-                expression(out, "reject", |out| {
-                    out.be32(1, 2); // of the packet's own family
-                    out.attr(2, &[3]);
+            Self::RejectWithIcmp => {
+                put_expression(out, "counter", |_| {});
+                put_expression(out, "reject", |out| {
+                    out.put_be32(1, 2); // ICMP or ICMPv6, to match the packet
+                    out.put_attr(2, &[3]);
                 });
             }
-            Self::LetReset => {
-                meta(out, 16);
-                compare(out, EQUAL, TCP);
-                payload(out, TRANSPORT, 13, 1); // the flags
-                expression(out, "bitwise", |out| {
-                    out.be32(1, 1);
-                    out.be32(2, 1);
-                    out.be32(3, 1);
-                    out.nest(4, |out| out.attr(1, &[4])); // RST
-                    out.nest(5, |out| out.attr(1, &[0]));
+            Self::AcceptReset => {
+                put_meta_load(out, 16);
+                put_comparison(out, NFT_CMP_EQ, IPPROTO_TCP);
+                put_payload_load(out, NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1); // TCP flags
+                put_expression(out, "bitwise", |out| {
+                    out.put_be32(1, 1);
+                    out.put_be32(2, 1);
+                    out.put_be32(3, 1);
+                    out.put_nested(4, |out| out.put_attr(1, &[4])); // RST
+                    out.put_nested(5, |out| out.put_attr(1, &[0]));
                 });
-                compare(out, DIFFERENT, 0);
-                verdict(out, 1);
+                put_comparison(out, NFT_CMP_NEQ, 0);
+                put_counted_verdict(out, 1);
             }
-            Self::LetUnreachable => {
-                meta(out, 16);
-                compare(out, EQUAL, if v6 { 58 } else { 1 });
-                payload(out, TRANSPORT, 0, 1); // the type
-                compare(out, EQUAL, if v6 { 1 } else { 3 });
-                verdict(out, 1);
+            Self::AcceptUnreachable => {
+                put_meta_load(out, 16);
+                put_comparison(out, NFT_CMP_EQ, if v6 { 58 } else { 1 });
+                put_payload_load(out, NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1); // ICMP type
+                put_comparison(out, NFT_CMP_EQ, if v6 { 1 } else { 3 });
+                put_counted_verdict(out, 1);
             }
         }
     }
 }
 
-/// The rules of a chain, in their order.
-fn fates(table: Table, end: End) -> &'static [Fate] {
-    match (table, end) {
-        (Table::Arp, _) => &[Fate::Drop],
-        (Table::Inet, End::Destination) => &[Fate::Reset, Fate::Prohibited, Fate::Drop],
-        (Table::Inet, End::Source) => &[Fate::LetReset, Fate::LetUnreachable, Fate::Drop],
+/// Returns one action per rule, in evaluation order.
+fn chain_actions(table: TableFamily, field: AddressField) -> &'static [RuleAction] {
+    match (table, field) {
+        (TableFamily::Arp, _) => &[RuleAction::Drop],
+        (TableFamily::Inet, AddressField::Destination) => {
+            &[RuleAction::RejectWithReset, RuleAction::RejectWithIcmp, RuleAction::Drop]
+        }
+        (TableFamily::Inet, AddressField::Source) => {
+            &[RuleAction::AcceptReset, RuleAction::AcceptUnreachable, RuleAction::Drop]
+        }
     }
 }
 
-type Chain = (&'static str, u32, i32, End);
+struct ChainSpec {
+    name: &'static str,
+    /// An `NF_INET_*` or `NF_ARP_*` hook number, depending on the table.
+    hook: u32,
+    priority: i32,
+    matched_field: AddressField,
+}
 
-fn chains(table: Table, scope: Scope) -> &'static [Chain] {
+fn chain_specs(table: TableFamily, scope: TrafficScope) -> &'static [ChainSpec] {
     match (table, scope) {
-        // Incoming and forwarded packets before translation, outgoing ones before and after it.
-        (Table::Inet, Scope::Everything) => &[
-            ("prerouting", 0, -300, End::Destination),
-            ("output", 3, -300, End::Source),
-            ("postrouting", 4, 300, End::Source),
+        // Filter incoming and forwarded packets before NAT, and outgoing ones before and after it.
+        (TableFamily::Inet, TrafficScope::All) => &[
+            ChainSpec {
+                name: "prerouting",
+                hook: 0,
+                priority: -300,
+                matched_field: AddressField::Destination,
+            },
+            ChainSpec {
+                name: "output",
+                hook: 3,
+                priority: -300,
+                matched_field: AddressField::Source,
+            },
+            ChainSpec {
+                name: "postrouting",
+                hook: 4,
+                priority: 300,
+                matched_field: AddressField::Source,
+            },
         ],
-        (Table::Inet, Scope::HostOnly) => {
-            &[("input", 1, -300, End::Destination), ("output", 3, -300, End::Source)]
-        }
-        // ARP may come in: a standby must hear the gratuitous ARP of the new holder.
-        (Table::Arp, _) => &[("output", 1, -300, End::Source)],
+        (TableFamily::Inet, TrafficScope::HostOnly) => &[
+            ChainSpec {
+                name: "input",
+                hook: 1,
+                priority: -300,
+                matched_field: AddressField::Destination,
+            },
+            ChainSpec {
+                name: "output",
+                hook: 3,
+                priority: -300,
+                matched_field: AddressField::Source,
+            },
+        ],
+        // Incoming ARP passes, because a standby must receive the new holder's gratuitous ARP.
+        (TableFamily::Arp, _) => &[ChainSpec {
+            name: "output",
+            hook: 1,
+            priority: -300,
+            matched_field: AddressField::Source,
+        }],
     }
 }
 
-/// Offset and length of an address in its header.
-fn field(table: Table, v6: bool, end: End) -> (u32, u32) {
-    match (table, v6, end) {
-        (Table::Inet, false, End::Source) => (12, 4),
-        (Table::Inet, false, End::Destination) => (16, 4),
-        (Table::Inet, true, End::Source) => (8, 16),
-        (Table::Inet, true, End::Destination) => (24, 16),
-        (Table::Arp, _, End::Source) => (14, 4), // sender address of Ethernet and IPv4
-        (Table::Arp, _, End::Destination) => (24, 4),
+fn address_offset_and_len(table: TableFamily, v6: bool, field: AddressField) -> (u32, u32) {
+    match (table, v6, field) {
+        (TableFamily::Inet, false, AddressField::Source) => (12, 4),
+        (TableFamily::Inet, false, AddressField::Destination) => (16, 4),
+        (TableFamily::Inet, true, AddressField::Source) => (8, 16),
+        (TableFamily::Inet, true, AddressField::Destination) => (24, 16),
+        (TableFamily::Arp, _, AddressField::Source) => (14, 4), // sender address of Ethernet and IPv4
+        (TableFamily::Arp, _, AddressField::Destination) => (24, 4),
     }
 }
 
-/// How many rules a complete table has.
-pub(crate) fn rule_count(table: Table, scope: Scope) -> usize {
-    let families = if table == Table::Inet { 2 } else { 1 };
-    chains(table, scope).iter().map(|chain| fates(table, chain.3).len() * families).sum()
+pub(crate) fn expected_rule_count(table: TableFamily, scope: TrafficScope) -> usize {
+    let families = if table == TableFamily::Inet { 2 } else { 1 };
+    chain_specs(table, scope)
+        .iter()
+        .map(|chain| chain_actions(table, chain.matched_field).len() * families)
+        .sum()
 }
 
-// ---- asking -----------------------------------------------------------------------------------
-
-/// Writes a request for everything of a kind in one table, or in one set of it.
-pub(crate) fn ask(out: &mut Messages, seq: u32, op: Op, table: Table, set: Option<&str>) {
+/// Replaces the contents of `out`. With `set`, the dump is restricted to that set.
+pub(crate) fn build_dump_request(
+    out: &mut MessageBuilder,
+    seq: u32,
+    op: NftOperation,
+    table: TableFamily,
+    set: Option<&str>,
+) {
     out.clear();
-    out.begin(SUBSYSTEM | op as u16, REQUEST | DUMP, seq, &[table as u8, 0, 0, 0]);
-    out.text(1, TABLE);
+    out.start_message(
+        NFTABLES_SUBSYSTEM | op as u16,
+        NLM_F_REQUEST | NLM_F_DUMP,
+        seq,
+        &[table as u8, 0, 0, 0],
+    );
+    out.put_str(1, TABLE_NAME);
     if let Some(set) = set {
-        out.text(2, set);
+        out.put_str(2, set);
     }
 }
 
-/// Writes a request for the ruleset's generation, which each transaction advances.
-pub(crate) fn ask_generation(out: &mut Messages, seq: u32) {
+/// The generation is a counter that the kernel increments with each transaction.
+pub(crate) fn build_generation_request(out: &mut MessageBuilder, seq: u32) {
     out.clear();
-    out.begin(SUBSYSTEM | Op::GetGeneration as u16, REQUEST | ACK, seq, &[0; 4]);
+    out.start_message(
+        NFTABLES_SUBSYSTEM | NftOperation::GetGeneration as u16,
+        NLM_F_REQUEST | NLM_F_ACK,
+        seq,
+        &[0; 4],
+    );
 }
 
-/// The number in an answer to [`Op::GetGeneration`].
-pub(crate) fn generation_in(body: &[u8]) -> Option<u32> {
-    Some(u32::from_be_bytes(attr(body.get(4..)?, 1)?.try_into().ok()?))
+pub(crate) fn parse_generation(body: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(find_attr(body.get(4..)?, 1)?.try_into().ok()?))
 }
 
-/// The name in an answer to [`Op::GetSet`].
-pub(crate) fn set_in(body: &[u8]) -> Option<&str> {
-    let name = attr(body.get(4..)?, 2)?;
+pub(crate) fn parse_set_name(body: &[u8]) -> Option<&str> {
+    let name = find_attr(body.get(4..)?, 2)?;
     std::str::from_utf8(name.strip_suffix(&[0])?).ok()
 }
 
-/// Addresses in an answer to [`Op::GetElements`], each with the time until it expires.
-pub(crate) fn elements_in(body: &[u8]) -> impl Iterator<Item = (IpAddr, Option<Duration>)> + '_ {
-    let list = body.get(4..).and_then(|body| attr(body, 3)).unwrap_or(&[]);
-    attrs(list).filter_map(|(_, element)| {
-        let key = attr(attr(element, 1)?, 1)?;
+/// Yields each address with the time until it expires.
+pub(crate) fn parse_elements(body: &[u8]) -> impl Iterator<Item = (IpAddr, Option<Duration>)> + '_ {
+    let list = body.get(4..).and_then(|body| find_attr(body, 3)).unwrap_or(&[]);
+    parse_attrs(list).filter_map(|(_, element)| {
+        let key = find_attr(find_attr(element, 1)?, 1)?;
         let address = match key.len() {
             4 => IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(key).ok()?)),
             16 => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(key).ok()?)),
             _ => return None,
         };
-        let left =
-            attr(element, 5).and_then(|left| Some(u64::from_be_bytes(left.try_into().ok()?)));
-        Some((address, left.map(Duration::from_millis)))
+        let remaining_ms = find_attr(element, 5)
+            .and_then(|remaining_ms| Some(u64::from_be_bytes(remaining_ms.try_into().ok()?)));
+        Some((address, remaining_ms.map(Duration::from_millis)))
     })
 }

@@ -4,10 +4,13 @@
 //! counts in whole seconds and ends late, for IPv4 by up to a third of a second. So it is rounded
 //! up, and safety relies on the gate: the address may linger, but its traffic does not pass.
 //!
-//! The caller sends the announcements at [`ANNOUNCE_AT`] after opening; nothing here waits. They go
-//! through a packet socket and bypass the gate, so send them only while the gate is open.
+//! The caller sends the announcements at [`ANNOUNCE_SCHEDULE`] after opening; nothing here waits.
+//! They go through a packet socket and bypass the gate, so send them only while the gate is open.
 
-use crate::nl::{ACK, CREATE, DUMP, Family, REPLACE, REQUEST, Socket, attr};
+use crate::netlink::{
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkFamily,
+    NetlinkSocket, find_attr,
+};
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use std::collections::BTreeSet;
@@ -16,8 +19,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use thiserror::Error;
 
-/// When to announce, counted from the opening. The first may be lost, and switches may be slow.
-pub const ANNOUNCE_AT: [Duration; 4] = [
+/// Delays from the opening of the gate. Announcements are repeated, because the first may be lost
+/// and switches may be slow.
+pub const ANNOUNCE_SCHEDULE: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(100),
     Duration::from_millis(1100),
@@ -33,129 +37,159 @@ const IFA_F_PERMANENT: u8 = 0x80;
 const RT_SCOPE_LINK: u8 = 253;
 const ARPHRD_ETHER: u16 = 1;
 const IFF_RUNNING: u32 = 0x40;
-/// No duplicate address detection: the ticket says who has the address, and it must work at once.
+/// Skips duplicate address detection: the ticket determines the owner, and the address must work
+/// immediately.
 const IFA_F_NODAD: u32 = 0x02;
-/// No route to a whole network just because of a service address.
+/// Keeps the kernel from adding a route for the service address's whole prefix.
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 
-/// Why an address could not be set or announced.
 #[derive(Debug, Error)]
 pub enum VipError {
-    /// Not allowed in this network namespace.
     #[error(
         "not permitted to change addresses or send announcements; run with CAP_NET_ADMIN and \
          CAP_NET_RAW"
     )]
     NotPermitted,
-    /// No such interface.
     #[error("no interface {0:?}: the service address is not set; check the name with ip link")]
     NoInterface(String),
-    /// Another failure of the kernel.
-    #[error("{step}: {errno}")]
-    Kernel {
-        /// Which step.
-        step: &'static str,
-        /// What the kernel said.
-        errno: Errno,
-    },
+    #[error("{operation}: {errno}")]
+    Kernel { operation: &'static str, errno: Errno },
 }
 
-fn at(step: &'static str) -> impl Fn(Errno) -> VipError {
+fn errno_mapper(operation: &'static str) -> impl Fn(Errno) -> VipError {
     move |errno| match errno {
         Errno::EPERM | Errno::EACCES => VipError::NotPermitted,
-        errno => VipError::Kernel { step, errno },
+        errno => VipError::Kernel { operation, errno },
     }
 }
 
-/// An interface.
+/// A network interface, as of the time of the lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     index: u32,
     mac: Option<[u8; 6]>,
-    up: bool,
+    is_up: bool,
 }
 
 impl Link {
-    /// Whether it is enabled and has a carrier.
+    /// Returns true if the interface is enabled and has a carrier.
     pub fn is_up(&self) -> bool {
-        self.up
+        self.is_up
     }
 }
 
 /// Sets and removes service addresses in the current network namespace.
 #[derive(Debug)]
-pub struct Vip {
-    route: Socket,
-    packet: Option<OwnedFd>,
+pub struct VipManager {
+    route_socket: NetlinkSocket,
+    packet_socket: Option<OwnedFd>,
 }
 
-impl Vip {
+impl VipManager {
     /// Opens the sockets in advance, so that a failover does not have to.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the netlink socket cannot be opened. A missing packet socket is reported by
+    /// `announce`.
     pub fn open() -> Result<Self, VipError> {
-        let route = Socket::open(Family::Route).map_err(at("netlink socket"))?;
+        let route_socket =
+            NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let packet = socket(AddressFamily::Packet, SockType::Raw, flags, None).ok();
-        Ok(Self { route, packet })
+        let packet_socket = socket(AddressFamily::Packet, SockType::Raw, flags, None).ok();
+        Ok(Self { route_socket, packet_socket })
     }
 
     /// Looks an interface up by name.
-    pub fn link(&mut self, name: &str) -> Result<Link, VipError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the interface does not exist or the netlink request fails.
+    pub fn find_link(&mut self, name: &str) -> Result<Link, VipError> {
         let missing = || VipError::NoInterface(name.to_owned());
         if name.is_empty() || name.len() > 15 || name.contains('\0') {
             return Err(missing());
         }
-        let seq = self.route.next_seq();
-        self.route.out.clear();
-        self.route.out.begin(RTM_GETLINK, REQUEST | ACK, seq, &[0; 16]);
-        self.route.out.text(3, name); // IFLA_IFNAME
-        let mut found = None;
-        let result = self.route.dump(seq, |message| {
-            let Some(head) = message.body.first_chunk::<16>() else { return };
+        let seq = self.route_socket.next_seq();
+        self.route_socket.requests.clear();
+        self.route_socket.requests.start_message(
+            RTM_GETLINK,
+            NLM_F_REQUEST | NLM_F_ACK,
+            seq,
+            &[0; 16],
+        );
+        self.route_socket.requests.put_str(3, name); // IFLA_IFNAME
+        let mut link = None;
+        let result = self.route_socket.dump(seq, |message| {
+            let Some(header) = message.body.first_chunk::<16>() else { return };
             if message.kind != RTM_NEWLINK {
                 return;
             }
-            let kind = u16::from_ne_bytes([head[2], head[3]]);
-            let index = u32::from_ne_bytes([head[4], head[5], head[6], head[7]]);
-            let mac = attr(&message.body[16..], 1).and_then(|mac| mac.try_into().ok());
-            let up = u32::from_ne_bytes([head[8], head[9], head[10], head[11]]) & IFF_RUNNING != 0;
-            found = Some(Link { index, mac: mac.filter(|_| kind == ARPHRD_ETHER), up });
+            let kind = u16::from_ne_bytes([header[2], header[3]]);
+            let index = u32::from_ne_bytes([header[4], header[5], header[6], header[7]]);
+            let mac = find_attr(&message.body[16..], 1).and_then(|mac| mac.try_into().ok());
+            let is_up = u32::from_ne_bytes([header[8], header[9], header[10], header[11]])
+                & IFF_RUNNING
+                != 0;
+            link = Some(Link { index, mac: mac.filter(|_| kind == ARPHRD_ETHER), is_up });
         });
         match result {
-            Ok(()) => found.ok_or_else(missing),
+            Ok(()) => link.ok_or_else(missing),
             Err(Errno::ENODEV) => Err(missing()),
-            Err(errno) => Err(at("look up the interface")(errno)),
+            Err(errno) => Err(errno_mapper("look up the interface")(errno)),
         }
     }
 
-    /// Sets an address, or gives it a new lifetime: whole seconds, rounded up.
-    pub fn add(
+    /// Adds the address or renews its lifetime, which is rounded up to whole seconds.
+    ///
+    /// # Errors
+    ///
+    /// Fails without `CAP_NET_ADMIN`, or if the kernel rejects the request.
+    pub fn add_address(
         &mut self,
         link: Link,
         address: IpAddr,
-        prefix: u8,
+        prefix_len: u8,
         lifetime: Duration,
     ) -> Result<(), VipError> {
-        let seconds = lifetime.as_millis().div_ceil(1000).clamp(1, u128::from(u32::MAX - 1)) as u32;
-        self.address(RTM_NEWADDR, CREATE | REPLACE, link, address, prefix, Some(seconds))
-            .map_err(at("set the address"))
+        let lifetime_secs =
+            lifetime.as_millis().div_ceil(1000).clamp(1, u128::from(u32::MAX - 1)) as u32;
+        self.send_address_request(
+            RTM_NEWADDR,
+            NLM_F_CREATE | NLM_F_REPLACE,
+            link,
+            address,
+            prefix_len,
+            Some(lifetime_secs),
+        )
+        .map_err(errno_mapper("set the address"))
     }
 
-    /// Removes an address. Gone already is as good.
-    pub fn delete(&mut self, link: Link, address: IpAddr, prefix: u8) -> Result<(), VipError> {
-        match self.address(RTM_DELADDR, 0, link, address, prefix, None) {
+    /// Removes the address. Succeeds if the address is already absent.
+    ///
+    /// # Errors
+    ///
+    /// Fails without `CAP_NET_ADMIN`, or if the kernel rejects the request.
+    pub fn delete_address(
+        &mut self,
+        link: Link,
+        address: IpAddr,
+        prefix_len: u8,
+    ) -> Result<(), VipError> {
+        match self.send_address_request(RTM_DELADDR, 0, link, address, prefix_len, None) {
             Ok(()) | Err(Errno::EADDRNOTAVAIL) => Ok(()),
-            Err(errno) => Err(at("remove the address")(errno)),
+            Err(errno) => Err(errno_mapper("remove the address")(errno)),
         }
     }
 
-    fn address(
+    fn send_address_request(
         &mut self,
         kind: u16,
         flags: u16,
         link: Link,
         address: IpAddr,
-        prefix: u8,
-        seconds: Option<u32>,
+        prefix_len: u8,
+        lifetime_secs: Option<u32>,
     ) -> Result<(), Errno> {
         let v4;
         let v6;
@@ -169,63 +203,72 @@ impl Vip {
                 (10, &v6)
             }
         };
-        let seq = self.route.next_seq();
-        let out = &mut self.route.out;
-        let mut head = [family, prefix, 0, 0, 0, 0, 0, 0];
-        head[4..].copy_from_slice(&link.index.to_ne_bytes());
+        let seq = self.route_socket.next_seq();
+        let out = &mut self.route_socket.requests;
+        let mut header = [family, prefix_len, 0, 0, 0, 0, 0, 0];
+        header[4..].copy_from_slice(&link.index.to_ne_bytes());
         out.clear();
-        out.begin(kind, REQUEST | ACK | flags, seq, &head);
-        out.attr(1, bytes); // IFA_ADDRESS
-        out.attr(2, bytes); // IFA_LOCAL
-        if let Some(seconds) = seconds {
-            let mut times = [0u8; 16]; // preferred, valid, two stamps that the kernel fills
-            times[..4].copy_from_slice(&seconds.to_ne_bytes());
-            times[4..8].copy_from_slice(&seconds.to_ne_bytes());
-            out.attr(6, &times); // IFA_CACHEINFO
-            out.attr(8, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes()); // IFA_FLAGS
+        out.start_message(kind, NLM_F_REQUEST | NLM_F_ACK | flags, seq, &header);
+        out.put_attr(1, bytes); // IFA_ADDRESS
+        out.put_attr(2, bytes); // IFA_LOCAL
+        if let Some(lifetime_secs) = lifetime_secs {
+            let mut cache_info = [0u8; 16]; // preferred, valid, two stamps that the kernel fills
+            cache_info[..4].copy_from_slice(&lifetime_secs.to_ne_bytes());
+            cache_info[4..8].copy_from_slice(&lifetime_secs.to_ne_bytes());
+            out.put_attr(6, &cache_info); // IFA_CACHEINFO
+            out.put_attr(8, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes()); // IFA_FLAGS
         }
-        // There is no envelope. The number before ours belongs to no pending request.
-        self.route.transact(seq.wrapping_sub(1), seq, seq)
+        // rtnetlink has no batch envelope, so pass a sequence number that no pending request uses.
+        self.route_socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
     }
 
     /// Tells all neighbours on the link where the address is now. For IPv4 it sends a gratuitous
     /// ARP request and reply, because some hosts accept only one of them. For IPv6 it sends an
     /// unsolicited neighbour advertisement.
+    ///
+    /// # Errors
+    ///
+    /// Fails without `CAP_NET_RAW`, or if a frame cannot be sent.
     pub fn announce(&self, link: Link, address: IpAddr) -> Result<(), VipError> {
-        let Some(mac) = link.mac else { return Ok(()) }; // nobody to tell
-        let Some(fd) = &self.packet else { return Err(VipError::NotPermitted) };
-        let send = |frame: &[u8]| send_frame(fd, link, frame).map_err(at("announce"));
+        let Some(mac) = link.mac else { return Ok(()) }; // not an Ethernet link
+        let Some(fd) = &self.packet_socket else { return Err(VipError::NotPermitted) };
+        let send = |frame: &[u8]| send_frame(fd, link, frame).map_err(errno_mapper("announce"));
         match address {
             IpAddr::V4(address) => {
-                send(&gratuitous_arp(mac, address, 1))?;
-                send(&gratuitous_arp(mac, address, 2))
+                send(&build_gratuitous_arp(mac, address, 1))?;
+                send(&build_gratuitous_arp(mac, address, 2))
             }
-            IpAddr::V6(address) => send(&neighbour_advertisement(mac, address)),
+            IpAddr::V6(address) => send(&build_neighbour_advertisement(mac, address)),
         }
     }
 }
 
 /// The addresses of this network namespace that have no lifetime, except the link-local ones.
+///
+/// # Errors
+///
+/// Fails if the netlink socket cannot be opened or the dump fails.
 pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
-    let mut route = Socket::open(Family::Route).map_err(at("netlink socket"))?;
+    let mut route =
+        NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
     let (seq, mut addresses) = (route.next_seq(), BTreeSet::new());
-    route.out.begin(RTM_GETADDR, REQUEST | DUMP, seq, &[0; 8]);
+    route.requests.start_message(RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, seq, &[0; 8]);
     let result = route.dump(seq, |message| {
         if let Some(([_, _, flags, scope, ..], attributes)) = message.body.split_first_chunk::<8>()
             && flags & IFA_F_PERMANENT != 0
             && *scope != RT_SCOPE_LINK
             // IFA_LOCAL, or else IFA_ADDRESS
-            && let Some(bytes) = attr(attributes, 2).or_else(|| attr(attributes, 1))
+            && let Some(bytes) = find_attr(attributes, 2).or_else(|| find_attr(attributes, 1))
         {
             addresses.extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
             addresses.extend(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
         }
     });
-    result.map(|()| addresses).map_err(at("list the addresses"))
+    result.map(|()| addresses).map_err(errno_mapper("list the addresses"))
 }
 
 /// RFC 5227 section 3: sender and target are the announced address.
-fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 42] {
+fn build_gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 42] {
     let mut frame = [0u8; 42];
     frame[..6].fill(0xff);
     frame[6..12].copy_from_slice(&mac);
@@ -238,7 +281,7 @@ fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 42] {
 }
 
 /// RFC 4861 section 7.2.6: unsolicited, override, to all nodes, with the link-layer address.
-fn neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
+fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     let mut frame = [0u8; 86];
     frame[..6].copy_from_slice(&[0x33, 0x33, 0, 0, 0, 1]);
@@ -297,17 +340,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announcement_carries_address_and_hardware_address_where_they_belong() {
+    fn gratuitous_arp_has_ip_and_mac_at_correct_offsets() {
         let mac = [2, 0, 0, 0, 0, 9];
-        let arp = gratuitous_arp(mac, Ipv4Addr::new(192, 0, 2, 7), 1);
+        let arp = build_gratuitous_arp(mac, Ipv4Addr::new(192, 0, 2, 7), 1);
         assert_eq!(&arp[28..32], &[192, 0, 2, 7]);
         assert_eq!(&arp[38..42], &[192, 0, 2, 7]);
         assert_eq!(&arp[22..28], &mac);
     }
 
     #[test]
-    fn the_checksum_of_an_advertisement_verifies() {
-        let frame = neighbour_advertisement([2, 0, 0, 0, 0, 9], "2001:db8::7".parse().unwrap());
+    fn neighbour_advertisement_has_valid_checksum() {
+        let frame =
+            build_neighbour_advertisement([2, 0, 0, 0, 0, 9], "2001:db8::7".parse().unwrap());
         assert_eq!(checksum(&frame[22..54], &frame[54..86], 58), 0);
         assert_ne!(&frame[56..58], &[0, 0]);
     }

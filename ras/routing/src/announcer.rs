@@ -1,11 +1,11 @@
 //! The running sessions of one backend.
 
-use tierce_bgp::{BgpTerm, IpNet, Speakers};
+use tierce_bgp::{BgpTerm, IpNet, SpeakerGroup};
 use tierce_ospf::{OspfTerm, Speaker, SpeakerHandle};
 use tokio::time::Instant;
 
-use crate::backend::{Advertisement, AnnounceError, Backend, DaemonConfig, ipv4};
-use crate::connection::Connection;
+use crate::backend::{Advertisement, AnnounceError, Backend, DaemonConfig, require_ipv4};
+use crate::connection::LazyConnection;
 use crate::reconciler::Reconciler;
 use crate::status::RouteStatus;
 
@@ -14,8 +14,9 @@ use crate::status::RouteStatus;
 /// Our own speakers accept a change at once, but a daemon can hang or fail. So a caller chooses one
 /// of two pairs of methods, and does not mix them:
 ///
-/// - [`Self::request`] and [`Self::status`] never wait, so they are safe on the lease's path. A
-///   task retries until the daemon obeys, and restores routes that it loses.
+/// - [`Self::request_advertisement`] and [`Self::status`] never wait, so they are safe on the
+///   lease's path. A task retries until the daemon accepts the change, and restores routes that it
+///   loses.
 /// - [`Self::apply`] and [`Self::probe`] wait for the daemon until a deadline. Nothing is retried
 ///   afterwards, so an action that has reported a failure is not repeated by surprise.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub struct Announcer(Driver);
 
 #[derive(Debug)]
 enum Driver {
-    Bgp(Speakers),
+    Bgp(SpeakerGroup),
     Ospf(Box<SpeakerHandle>),
     Daemon(Box<DaemonDriver>),
 }
@@ -31,48 +32,64 @@ enum Driver {
 #[derive(Debug)]
 struct DaemonDriver {
     config: DaemonConfig,
-    connection: Connection,
+    connection: LazyConnection,
     reconciler: Reconciler,
 }
 
 impl Announcer {
-    /// Starts the backend on the current runtime, without waiting for any peer or daemon. It fails
-    /// if one of our speakers has invalid settings or lacks a permission.
+    /// Starts the backend on the current runtime, without waiting for any peer or daemon.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a built-in speaker has invalid settings, lacks a permission, or cannot find its
+    /// interface.
     pub fn spawn(backend: Backend) -> Result<Self, AnnounceError> {
         Ok(Self(match backend {
-            Backend::Bgp(configs) => Driver::Bgp(Speakers::spawn(configs)?),
+            Backend::Bgp(configs) => Driver::Bgp(SpeakerGroup::spawn(configs)?),
             Backend::Ospf(config) => Driver::Ospf(Box::new(Speaker::spawn(config)?)),
             Backend::Daemon(config) => Driver::Daemon(Box::new(DaemonDriver {
-                connection: Connection::new(config.daemon.clone()),
+                connection: LazyConnection::new(config.daemon.clone()),
                 reconciler: Reconciler::spawn(config.daemon.clone()),
                 config,
             })),
         }))
     }
 
-    /// Works like [`Self::spawn`], but also fails if a daemon is not reachable by `deadline`.
+    /// Works like [`Self::spawn`], but also connects to the routing daemon, if the backend is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `spawn`, or if the daemon is not reachable by `deadline`.
     pub async fn connect(backend: Backend, deadline: Instant) -> Result<Self, AnnounceError> {
         let mut announcer = Self::spawn(backend)?;
         if let Driver::Daemon(daemon) = &mut announcer.0 {
-            daemon.connection.router(deadline).await?;
+            daemon.connection.get_or_connect(deadline).await?;
         }
         Ok(announcer)
     }
 
     /// Takes responsibility for a prefix without changing it. If an earlier process has left its
     /// route in a daemon, and no request follows within a minute, the route is withdrawn.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the built-in OSPF speaker is given an IPv6 prefix.
     pub fn adopt(&self, prefix: IpNet) -> Result<(), AnnounceError> {
         match &self.0 {
             Driver::Bgp(_) => {}
-            Driver::Ospf(_) => return ipv4(prefix).map(drop),
+            Driver::Ospf(_) => return require_ipv4(prefix).map(drop),
             Driver::Daemon(daemon) => daemon.reconciler.adopt(prefix),
         }
         Ok(())
     }
 
-    /// Changes a prefix in place, without waiting. It fails if the backend cannot express the
-    /// advertisement, or if a speaker's queue is full. A daemon's errors appear in the status.
-    pub fn request(
+    /// Changes a prefix in place, without waiting. A daemon's errors appear in the status.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backend cannot express the advertisement, or if a speaker has stopped or its
+    /// queue is full.
+    pub fn request_advertisement(
         &self,
         prefix: IpNet,
         advertisement: Advertisement,
@@ -80,16 +97,18 @@ impl Announcer {
         use Advertisement::{Draining, Holder, Standby, Withdrawn};
         match (&self.0, advertisement) {
             (Driver::Bgp(speakers), Withdrawn) => speakers.withdraw(prefix)?,
-            (Driver::Bgp(speakers), Standby) => speakers.standby(prefix)?,
+            (Driver::Bgp(speakers), Standby) => speakers.announce_standby(prefix)?,
             (Driver::Bgp(speakers), Holder(term)) => speakers.announce(prefix, BgpTerm(term))?,
             (Driver::Bgp(speakers), Draining(_)) => speakers.drain(prefix)?,
-            (Driver::Ospf(speaker), Withdrawn) => speaker.withdraw(ipv4(prefix)?)?,
+            (Driver::Ospf(speaker), Withdrawn) => speaker.withdraw(require_ipv4(prefix)?)?,
             (Driver::Ospf(speaker), Holder(term)) => {
-                speaker.announce(ipv4(prefix)?, OspfTerm(term))?;
+                speaker.announce(require_ipv4(prefix)?, OspfTerm(term))?;
             }
             (Driver::Ospf(_), Standby | Draining(_)) => return Err(AnnounceError::NeedsBgp),
             (Driver::Daemon(daemon), _) => {
-                daemon.reconciler.set(prefix, daemon.config.route(prefix, advertisement)?);
+                daemon
+                    .reconciler
+                    .set_route(prefix, daemon.config.build_route(prefix, advertisement)?);
             }
         }
         Ok(())
@@ -98,14 +117,20 @@ impl Announcer {
     /// Returns the last known state of a prefix. A daemon is checked every ten seconds.
     pub fn status(&self, prefix: IpNet) -> RouteStatus {
         match &self.0 {
-            Driver::Bgp(speakers) => RouteStatus::of_bgp(speakers.status(), prefix),
-            Driver::Ospf(speaker) => RouteStatus::of_ospf(&speaker.status().borrow(), prefix),
+            Driver::Bgp(speakers) => RouteStatus::from_bgp(speakers.status_by_peer(), prefix),
+            Driver::Ospf(speaker) => {
+                RouteStatus::from_ospf(&speaker.watch_status().borrow(), prefix)
+            }
             Driver::Daemon(daemon) => daemon.reconciler.status(prefix),
         }
     }
 
-    /// Changes prefixes in place, and waits until a daemon has confirmed that. After an error,
-    /// some of the prefixes may have changed.
+    /// Changes prefixes in place, and waits until a daemon has confirmed the change.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `request_advertisement`, or if a daemon refuses the change or misses `deadline`.
+    /// Some of the prefixes may have changed by then.
     pub async fn apply(
         &mut self,
         prefixes: &[IpNet],
@@ -113,24 +138,35 @@ impl Announcer {
         deadline: Instant,
     ) -> Result<(), AnnounceError> {
         let Driver::Daemon(daemon) = &mut self.0 else {
-            return prefixes.iter().try_for_each(|prefix| self.request(*prefix, advertisement));
+            return prefixes
+                .iter()
+                .try_for_each(|prefix| self.request_advertisement(*prefix, advertisement));
         };
         let mut routes = Vec::new();
         for prefix in prefixes {
-            routes.push((*prefix, daemon.config.route(*prefix, advertisement)?));
+            routes.push((*prefix, daemon.config.build_route(*prefix, advertisement)?));
         }
-        Ok(daemon.connection.update(&routes, deadline).await?)
+        Ok(daemon.connection.apply_routes(&routes, deadline).await?)
     }
 
-    /// Returns the present state of a prefix. It fails if a daemon does not answer by `deadline`.
+    /// Unlike `status`, queries a daemon instead of returning its cached state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a daemon is unreachable or gives no valid response by `deadline`.
     pub async fn probe(
         &mut self,
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<RouteStatus, AnnounceError> {
         let Driver::Daemon(daemon) = &mut self.0 else { return Ok(self.status(prefix)) };
-        let proof = daemon.connection.router(deadline).await?.proof(prefix, deadline).await?;
-        Ok(RouteStatus::of_daemon(proof, &[]))
+        let report = daemon
+            .connection
+            .get_or_connect(deadline)
+            .await?
+            .query_exports(prefix, deadline)
+            .await?;
+        Ok(RouteStatus::from_daemon(report, &[]))
     }
 
     /// Closes our own sessions, which removes their routes. BGP peers log `reason`. A daemon keeps

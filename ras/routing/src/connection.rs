@@ -4,17 +4,20 @@ use tierce_routing_daemons::{Daemon, IpNet, Route, Router, RouterError};
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct LazyConnection {
     daemon: Daemon,
     router: Option<Router>,
 }
 
-impl Connection {
+impl LazyConnection {
     pub(crate) fn new(daemon: Daemon) -> Self {
         Self { daemon, router: None }
     }
 
-    pub(crate) async fn router(&mut self, deadline: Instant) -> Result<&mut Router, RouterError> {
+    pub(crate) async fn get_or_connect(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<&mut Router, RouterError> {
         let router = match self.router.take() {
             Some(router) => router,
             None => Router::open(self.daemon.clone(), deadline).await?,
@@ -23,16 +26,16 @@ impl Connection {
     }
 
     /// Announces each prefix with its route, or withdraws it if it has none.
-    pub(crate) async fn update(
+    pub(crate) async fn apply_routes(
         &mut self,
         routes: &[(IpNet, Option<Route>)],
         deadline: Instant,
     ) -> Result<(), RouterError> {
         // A daemon that is down would otherwise learn these routes again when it starts.
         for (prefix, _) in routes.iter().filter(|(_, route)| route.is_none()) {
-            self.daemon.forget(*prefix)?;
+            self.daemon.remove_kernel_route(*prefix)?;
         }
-        let router = self.router(deadline).await?;
+        let router = self.get_or_connect(deadline).await?;
         for (prefix, route) in routes {
             match route {
                 Some(route) => router.announce(route, deadline).await?,

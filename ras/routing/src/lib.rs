@@ -23,5 +23,5 @@ mod tests;
 pub use announcer::Announcer;
 pub use backend::{Advertisement, AnnounceError, Backend, DaemonConfig};
 pub use preflight::preflight;
-pub use status::{Diagnostic, Peer, RouteStatus, Session, Subject};
+pub use status::{Diagnostic, Peer, RouteStatus, SessionState, Subject};
 pub use tierce_routing_daemons::{Grade, IpNet};

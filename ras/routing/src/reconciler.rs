@@ -11,27 +11,27 @@ use tierce_routing_daemons::{Daemon, Grade, IpNet, Route, RouterError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::connection::Connection;
+use crate::connection::LazyConnection;
 use crate::status::{Diagnostic, RouteStatus};
 
 /// Daemons answer within milliseconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The wait between an update and its check. FRR batches for 60 ms.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Must exceed the 60 ms for which FRR batches updates.
+const POST_UPDATE_CHECK_DELAY: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A restarted agent has its tickets back within this time.
-const ADOPTION_TIME: Duration = Duration::from_mins(1);
+const ADOPTION_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Target {
+enum DesiredRoute {
     /// A route that an earlier process has left may stay until this time.
     Unclaimed(Instant),
     /// `None` withdraws the prefix.
     Route(Option<Route>),
 }
 
-type Targets = BTreeMap<IpNet, Target>;
+type DesiredRoutes = BTreeMap<IpNet, DesiredRoute>;
 
 #[derive(Clone, Debug, Default)]
 struct Observation {
@@ -39,22 +39,22 @@ struct Observation {
     routes: BTreeMap<IpNet, RouteStatus>,
 }
 
-/// The handle of the task, which ends with it. The task connects only when it has a prefix.
+/// Dropping this handle ends the task. The task connects only once it has a prefix.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
-    targets: watch::Sender<Targets>,
+    targets: watch::Sender<DesiredRoutes>,
     observation: watch::Receiver<Observation>,
 }
 
 impl Reconciler {
     pub(crate) fn spawn(daemon: Daemon) -> Self {
-        let (targets, changes) = watch::channel(Targets::new());
+        let (targets, changes) = watch::channel(DesiredRoutes::new());
         let (publisher, observation) = watch::channel(Observation::default());
-        let task = Task {
-            connection: Connection::new(daemon),
+        let task = ReconcilerTask {
+            connection: LazyConnection::new(daemon),
             applied: BTreeMap::new(),
             observation: Observation::default(),
-            next_check: Instant::now(),
+            next_check_at: Instant::now(),
         };
         tokio::spawn(task.run(changes, publisher));
         Self { targets, observation }
@@ -63,14 +63,17 @@ impl Reconciler {
     pub(crate) fn adopt(&self, prefix: IpNet) {
         self.targets.send_if_modified(|targets| {
             let is_new = !targets.contains_key(&prefix);
-            targets.entry(prefix).or_insert(Target::Unclaimed(Instant::now() + ADOPTION_TIME));
+            targets
+                .entry(prefix)
+                .or_insert(DesiredRoute::Unclaimed(Instant::now() + ADOPTION_TIMEOUT));
             is_new
         });
     }
 
-    pub(crate) fn set(&self, prefix: IpNet, route: Option<Route>) {
-        let target = Target::Route(route);
-        self.targets.send_if_modified(|all| all.insert(prefix, target.clone()) != Some(target));
+    pub(crate) fn set_route(&self, prefix: IpNet, route: Option<Route>) {
+        let target = DesiredRoute::Route(route);
+        self.targets
+            .send_if_modified(|targets| targets.insert(prefix, target.clone()) != Some(target));
     }
 
     pub(crate) fn status(&self, prefix: IpNet) -> RouteStatus {
@@ -83,36 +86,36 @@ impl Reconciler {
     }
 }
 
-struct Task {
-    connection: Connection,
+struct ReconcilerTask {
+    connection: LazyConnection,
     /// The routes and withdrawals that the daemon has confirmed.
     applied: BTreeMap<IpNet, Option<Route>>,
     observation: Observation,
-    next_check: Instant,
+    next_check_at: Instant,
 }
 
-impl Task {
+impl ReconcilerTask {
     async fn run(
         mut self,
-        mut changes: watch::Receiver<Targets>,
+        mut changes: watch::Receiver<DesiredRoutes>,
         publisher: watch::Sender<Observation>,
     ) {
         loop {
             let targets = changes.borrow_and_update().clone();
-            let mut result = self.apply(&targets, &changes).await;
+            let mut result = self.apply_targets(&targets, &changes).await;
             // A check occupies the same connection for a while, so a change goes first.
             if result.is_ok()
                 && !targets.is_empty()
-                && Instant::now() >= self.next_check
+                && Instant::now() >= self.next_check_at
                 && !changes.has_changed().unwrap_or(true)
             {
-                result = self.check(&targets).await;
-                self.next_check = Instant::now() + CHECK_INTERVAL;
+                result = self.verify_routes(&targets).await;
+                self.next_check_at = Instant::now() + CHECK_INTERVAL;
             }
             let wake_at = if result.is_ok() {
-                self.next_work(&targets)
+                self.next_wakeup(&targets)
             } else {
-                Instant::now() + RETRY_PAUSE
+                Instant::now() + RETRY_INTERVAL
             };
             self.observation.error = result.err();
             publisher.send_replace(self.observation.clone());
@@ -125,26 +128,30 @@ impl Task {
         }
     }
 
-    fn next_work(&self, targets: &Targets) -> Instant {
+    fn next_wakeup(&self, targets: &DesiredRoutes) -> Instant {
         let due = targets.iter().filter_map(|(prefix, target)| match target {
-            Target::Unclaimed(until) => (!self.applied.contains_key(prefix)).then_some(*until),
-            Target::Route(route) => (self.applied.get(prefix) != Some(route)).then(Instant::now),
+            DesiredRoute::Unclaimed(expires_at) => {
+                (!self.applied.contains_key(prefix)).then_some(*expires_at)
+            }
+            DesiredRoute::Route(route) => {
+                (self.applied.get(prefix) != Some(route)).then(Instant::now)
+            }
         });
-        due.fold(self.next_check, Instant::min)
+        due.fold(self.next_check_at, Instant::min)
     }
 
     /// Tries each prefix, so that a refused one does not block the others. Returns the first error.
-    async fn apply(
+    async fn apply_targets(
         &mut self,
-        targets: &Targets,
-        changes: &watch::Receiver<Targets>,
+        targets: &DesiredRoutes,
+        changes: &watch::Receiver<DesiredRoutes>,
     ) -> Result<(), RouterError> {
         let mut result = Ok(());
         for (prefix, target) in targets {
             let route = match target {
-                Target::Unclaimed(until) if *until > Instant::now() => continue,
-                Target::Unclaimed(_) => None,
-                Target::Route(route) => route.clone(),
+                DesiredRoute::Unclaimed(expires_at) if *expires_at > Instant::now() => continue,
+                DesiredRoute::Unclaimed(_) => None,
+                DesiredRoute::Route(route) => route.clone(),
             };
             if self.applied.get(prefix) == Some(&route) {
                 continue;
@@ -152,7 +159,8 @@ impl Task {
             // An interrupted update leaves the state unknown, so the next target is always sent.
             self.applied.remove(prefix);
             let deadline = Instant::now() + REQUEST_TIMEOUT;
-            if let Err(error) = self.connection.update(&[(*prefix, route.clone())], deadline).await
+            if let Err(error) =
+                self.connection.apply_routes(&[(*prefix, route.clone())], deadline).await
             {
                 result = result.and(Err(error));
                 // The failure may have taken seconds, and outdated targets must not be sent.
@@ -162,26 +170,26 @@ impl Task {
                 continue;
             }
             self.applied.insert(*prefix, route);
-            self.next_check = Instant::now() + SETTLE_TIME;
+            self.next_check_at = Instant::now() + POST_UPDATE_CHECK_DELAY;
         }
         result
     }
 
-    async fn check(&mut self, targets: &Targets) -> Result<(), RouterError> {
+    async fn verify_routes(&mut self, targets: &DesiredRoutes) -> Result<(), RouterError> {
         for (prefix, target) in targets {
             let deadline = Instant::now() + REQUEST_TIMEOUT;
-            let router = self.connection.router(deadline).await?;
-            let proof = router.proof(*prefix, deadline).await?;
+            let router = self.connection.get_or_connect(deadline).await?;
+            let report = router.query_exports(*prefix, deadline).await?;
             let findings = router.preflight(*prefix, deadline).await?;
             // A withdrawal is not repeated: the prefix may have another owner by now.
-            if let Target::Route(Some(route)) = target
-                && proof.up() > 0
-                && proof.told(route.metric) == 0
+            if let DesiredRoute::Route(Some(route)) = target
+                && report.count_peers_up() > 0
+                && report.count_peers_with_metric(route.metric) == 0
             {
                 // The daemon has restarted, or somebody has changed the route.
                 self.applied.remove(prefix);
             }
-            self.observation.routes.insert(*prefix, RouteStatus::of_daemon(proof, &findings));
+            self.observation.routes.insert(*prefix, RouteStatus::from_daemon(report, &findings));
         }
         Ok(())
     }

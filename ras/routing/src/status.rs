@@ -3,56 +3,51 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use tierce_bgp::{Down, IpNet, Role, State};
-use tierce_ospf::{NeighbourState, Spread};
-use tierce_routing_daemons::{Assessment, Check, Grade, Proof};
+use tierce_bgp::{DownReason, IpNet, Role, State};
+use tierce_ospf::{FloodState, NeighbourState};
+use tierce_routing_daemons::{Assessment, Check, ExportReport, Grade};
 
-use crate::backend::{Advertisement, Backend, ipv4};
+use crate::backend::{Advertisement, Backend, require_ipv4};
 
 /// The state of one prefix at all peers.
 #[derive(Clone, Debug, Default)]
 pub struct RouteStatus {
     /// All known peers, including those that are down.
     pub peers: Vec<Peer>,
-    /// The results of the backend's checks.
     pub diagnostics: Vec<Diagnostic>,
 }
 
-/// A router, and what it has been sent for one prefix.
+/// A neighbouring router, as seen for one prefix.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Its address and port, its router id, or a daemon's name for the session.
+    /// An address and port, a router id, or a daemon's name for the session.
     pub name: String,
-    /// The state of the session with it.
-    pub session: Session,
-    /// The metric that it has been sent, or `None` if it has no route.
+    pub session: SessionState,
+    /// `None` if the prefix is not advertised to this peer.
     pub metric: Option<u32>,
 }
 
-/// The state of a session. Its `Display` form is for operators.
+/// The `Display` form is shown to operators.
 #[derive(Clone, Debug)]
-pub enum Session {
+pub enum SessionState {
     /// The first attempt has not ended yet.
     Connecting,
     /// The session is down. Only our BGP speaker knows the reason.
-    Down(Option<Down>),
+    Down(Option<DownReason>),
     /// The session works. Only our BGP speaker knows the role that it has sent.
     Up(Option<Role>),
     /// A neighbour of our OSPF speaker.
     Ospf {
-        /// The state of the adjacency.
         state: NeighbourState,
-        /// Whether the neighbours have acknowledged the prefix's current LSA.
+        /// True once all adjacent neighbours have acknowledged the prefix's current LSA.
         acknowledged: bool,
     },
 }
 
-/// The result of one check.
 #[derive(Clone, Debug)]
 pub struct Diagnostic {
     /// `Bad` means that a switch-over would fail.
     pub grade: Grade,
-    /// The part that was checked.
     pub subject: Subject,
     /// A description for operators, with the next step if there is one.
     pub text: String,
@@ -74,23 +69,27 @@ impl Diagnostic {
         Self { grade, subject: Subject::Backend, text: text.to_string() }
     }
 
-    pub(crate) fn of_peer(peer: SocketAddr, grade: Grade, text: impl fmt::Display) -> Self {
+    pub(crate) fn for_peer(peer: SocketAddr, grade: Grade, text: impl fmt::Display) -> Self {
         Self { subject: Subject::Peer(peer.to_string()), ..Self::new(grade, text) }
     }
 }
 
 impl Peer {
-    /// Returns whether the session can carry routes.
+    /// An OSPF neighbour counts as up only in state Full.
     pub fn is_up(&self) -> bool {
-        matches!(self.session, Session::Up(_) | Session::Ospf { state: NeighbourState::Full, .. })
+        matches!(
+            self.session,
+            SessionState::Up(_) | SessionState::Ospf { state: NeighbourState::Full, .. }
+        )
     }
 
     /// Returns false for another host on an OSPF link, which learns from the designated router.
     pub fn exchanges_routes(&self) -> bool {
-        !matches!(self.session, Session::Ospf { state: NeighbourState::TwoWay, .. })
+        !matches!(self.session, SessionState::Ospf { state: NeighbourState::TwoWay, .. })
     }
 
-    /// Returns whether it has the route of `expected`, with the metric that `backend` gives it.
+    /// Compares the role and metric sent to this peer with those that `backend` derives from
+    /// `expected`. Always false for `Withdrawn`.
     pub fn has_route(&self, backend: &Backend, prefix: IpNet, expected: Advertisement) -> bool {
         let role = match expected {
             Advertisement::Withdrawn => return false,
@@ -99,15 +98,17 @@ impl Peer {
             Advertisement::Draining(_) => Role::Draining,
         };
         let delivered = match self.session {
-            Session::Up(sent) => sent.is_none_or(|sent| sent == role),
-            Session::Ospf { acknowledged, .. } => acknowledged && self.is_up(),
-            Session::Connecting | Session::Down(_) => false,
+            SessionState::Up(sent) => sent.is_none_or(|sent| sent == role),
+            SessionState::Ospf { acknowledged, .. } => acknowledged && self.is_up(),
+            SessionState::Connecting | SessionState::Down(_) => false,
         };
-        delivered && self.metric.is_some() && self.metric == backend.metric(prefix, expected)
+        delivered
+            && self.metric.is_some()
+            && self.metric == backend.expected_metric(prefix, expected)
     }
 }
 
-impl fmt::Display for Session {
+impl fmt::Display for SessionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Connecting => f.write_str("connecting"),
@@ -121,19 +122,19 @@ impl fmt::Display for Session {
 }
 
 impl RouteStatus {
-    pub(crate) fn of_bgp(
+    pub(crate) fn from_bgp(
         speakers: Vec<(SocketAddr, tierce_bgp::SpeakerStatus)>,
         prefix: IpNet,
     ) -> Self {
         let mut status = Self::default();
         for (peer, speaker) in speakers {
-            let problems = speaker.findings.iter().filter(|finding| finding.is_trouble());
-            status.diagnostics.extend(problems.map(|p| Diagnostic::of_peer(peer, Grade::Weak, p)));
+            let problems = speaker.anomalies.iter().filter(|finding| finding.is_problem());
+            status.diagnostics.extend(problems.map(|p| Diagnostic::for_peer(peer, Grade::Weak, p)));
             let offer = speaker.advertised.get(&prefix);
-            let session = match (speaker.state, speaker.last_down) {
-                (State::Established, _) => Session::Up(offer.map(|offer| offer.role)),
-                (_, None) => Session::Connecting,
-                (_, reason) => Session::Down(reason),
+            let session = match (speaker.state, speaker.last_down_reason) {
+                (State::Established, _) => SessionState::Up(offer.map(|offer| offer.role)),
+                (_, None) => SessionState::Connecting,
+                (_, reason) => SessionState::Down(reason),
             };
             let metric = offer.map(|offer| offer.med.0);
             status.peers.push(Peer { name: peer.to_string(), session, metric });
@@ -141,35 +142,36 @@ impl RouteStatus {
         status
     }
 
-    pub(crate) fn of_ospf(speaker: &tierce_ospf::SpeakerStatus, prefix: IpNet) -> Self {
-        let errors = speaker.trouble.iter().map(|error| Diagnostic::new(Grade::Bad, error));
-        let warnings = speaker.findings.iter().map(|finding| Diagnostic::new(Grade::Weak, finding));
+    pub(crate) fn from_ospf(speaker: &tierce_ospf::SpeakerStatus, prefix: IpNet) -> Self {
+        let errors = speaker.link_error.iter().map(|error| Diagnostic::new(Grade::Bad, error));
+        let warnings =
+            speaker.anomalies.iter().map(|finding| Diagnostic::new(Grade::Weak, finding));
         let mut diagnostics: Vec<_> = errors.chain(warnings).collect();
-        if speaker.neighbours.is_empty() && speaker.trouble.is_none() {
+        if speaker.neighbours.is_empty() && speaker.link_error.is_none() {
             diagnostics.push(Diagnostic::new(Grade::Bad, "no OSPF neighbour answers"));
         }
-        let route = ipv4(prefix).ok().and_then(|prefix| speaker.announced.get(&prefix));
-        let acknowledged = route.is_some_and(|route| route.spread == Spread::Acknowledged);
+        let route = require_ipv4(prefix).ok().and_then(|prefix| speaker.announced.get(&prefix));
+        let acknowledged = route.is_some_and(|route| route.flood_state == FloodState::Acknowledged);
         let peers = speaker.neighbours.iter().map(|(id, neighbour)| Peer {
             name: id.to_string(),
-            session: Session::Ospf { state: neighbour.state, acknowledged },
+            session: SessionState::Ospf { state: neighbour.state, acknowledged },
             metric: route.filter(|_| neighbour.state == NeighbourState::Full).map(|r| r.metric.0),
         });
         Self { peers: peers.collect(), diagnostics }
     }
 
-    pub(crate) fn of_daemon(proof: Proof, findings: &[Assessment]) -> Self {
-        let peers = proof.peers.into_iter().map(|peer| Peer {
+    pub(crate) fn from_daemon(report: ExportReport, findings: &[Assessment]) -> Self {
+        let peers = report.peers.into_iter().map(|peer| Peer {
             name: peer.name,
-            session: if peer.up { Session::Up(None) } else { Session::Down(None) },
-            metric: peer.metric,
+            session: if peer.is_up { SessionState::Up(None) } else { SessionState::Down(None) },
+            metric: peer.advertised_metric,
         });
         let diagnostics = findings.iter().map(|finding| Diagnostic {
             grade: finding.grade,
             subject: Subject::Daemon(finding.check),
             text: match finding.grade {
-                Grade::Good => finding.what.clone(),
-                Grade::Weak | Grade::Bad => format!("{}; {}", finding.what, finding.next),
+                Grade::Good => finding.message.clone(),
+                Grade::Weak | Grade::Bad => format!("{}; {}", finding.message, finding.remedy),
             },
         });
         Self { peers: peers.collect(), diagnostics: diagnostics.collect() }

@@ -1,10 +1,10 @@
-//! The announcer with the embedded collector, and with a daemon that is down.
+//! Tests the announcer against the embedded BGP collector, and against a daemon that is down.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tierce_bgp::{Asn, SpeakerConfig};
-use tierce_routing_daemons::{Daemon, Frr, RouterError, Speaks};
+use tierce_routing_daemons::{Daemon, FrrSettings, RouterError, RoutingProtocol};
 use tierce_servers::bgp::{Collector, CollectorConfig};
 use tierce_tests::wait::wait_for_async;
 use tokio::time::Instant;
@@ -14,14 +14,18 @@ use crate::{AnnounceError, Announcer, Backend, DaemonConfig, Grade, IpNet};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn prefix() -> IpNet {
+fn service_prefix() -> IpNet {
     "192.0.2.10/32".parse().unwrap()
 }
 
-fn absent_daemon(speaks: Speaks) -> DaemonConfig {
+fn unreachable_daemon_config(protocol: RoutingProtocol) -> DaemonConfig {
     DaemonConfig {
-        daemon: Daemon::Frr(Frr { sockets: "/nonexistent".into(), speaks, ..Frr::default() }),
-        speaks,
+        daemon: Daemon::Frr(FrrSettings {
+            socket_dir: "/nonexistent".into(),
+            protocol,
+            ..FrrSettings::default()
+        }),
+        protocol,
         base_term: 5,
         next_hops: vec!["2001:db8::1".parse().unwrap(), "10.0.0.1".parse().unwrap()],
         communities: vec![7],
@@ -29,7 +33,7 @@ fn absent_daemon(speaks: Speaks) -> DaemonConfig {
 }
 
 #[tokio::test]
-async fn a_peer_has_exactly_the_advertisement_that_was_requested() {
+async fn peer_receives_exactly_the_requested_advertisement() {
     let router = CollectorConfig::loopback(Asn(65_000), TIMEOUT);
     let router = Collector::bind(router).await.unwrap().spawn();
     let id = Ipv4Addr::new(10, 0, 0, 1);
@@ -37,43 +41,50 @@ async fn a_peer_has_exactly_the_advertisement_that_was_requested() {
     config.next_hop_v4 = Some(id);
     let backend = Backend::Bgp(vec![config]);
     let announcer = Announcer::spawn(backend.clone()).unwrap();
-    let has =
-        |expected| announcer.status(prefix()).peers[0].has_route(&backend, prefix(), expected);
+    let peer_has_route = |expected| {
+        announcer.status(service_prefix()).peers[0].has_route(&backend, service_prefix(), expected)
+    };
     let steps = [Standby, Holder(7), Draining(7), Holder(8), Withdrawn];
     for step in steps {
-        announcer.request(prefix(), step).unwrap();
+        announcer.request_advertisement(service_prefix(), step).unwrap();
         wait_for_async("the router's table", TIMEOUT, async || {
-            router.best(&prefix()).map(|route| route.med.0) == backend.metric(prefix(), step)
-                && steps.iter().all(|other| has(*other) == (*other == step && step != Withdrawn))
+            router.best_route(&service_prefix()).map(|route| route.med.0)
+                == backend.expected_metric(service_prefix(), step)
+                && steps
+                    .iter()
+                    .all(|other| peer_has_route(*other) == (*other == step && step != Withdrawn))
         })
         .await;
     }
 }
 
 #[tokio::test]
-async fn an_absent_daemon_fails_a_waiting_caller_and_shows_in_the_status_of_the_other() {
-    let spawn = || Announcer::spawn(Backend::Daemon(absent_daemon(Speaks::Bgp))).unwrap();
+async fn unreachable_daemon_fails_apply_and_appears_in_status() {
+    let spawn = || {
+        Announcer::spawn(Backend::Daemon(unreachable_daemon_config(RoutingProtocol::Bgp))).unwrap()
+    };
     for step in [Holder(7), Withdrawn] {
-        let result = spawn().apply(&[prefix()], step, Instant::now() + TIMEOUT).await;
+        let result = spawn().apply(&[service_prefix()], step, Instant::now() + TIMEOUT).await;
         assert!(matches!(result, Err(AnnounceError::Daemon(RouterError::Unreachable { .. }))));
     }
     let announcer = spawn();
-    announcer.request(prefix(), Holder(7)).unwrap();
+    announcer.request_advertisement(service_prefix(), Holder(7)).unwrap();
     wait_for_async("the error", TIMEOUT, async || {
-        announcer.status(prefix()).diagnostics.iter().any(|d| d.grade == Grade::Bad)
+        announcer.status(service_prefix()).diagnostics.iter().any(|d| d.grade == Grade::Bad)
     })
     .await;
 }
 
 #[test]
-fn a_daemon_gets_only_routes_that_its_protocol_can_express() {
-    let bgp = absent_daemon(Speaks::Bgp);
-    let route = bgp.route(prefix(), Draining(7)).unwrap().unwrap();
+fn daemon_route_is_built_only_if_protocol_can_express_it() {
+    let bgp = unreachable_daemon_config(RoutingProtocol::Bgp);
+    let route = bgp.build_route(service_prefix(), Draining(7)).unwrap().unwrap();
     assert_eq!((route.metric, route.next_hop), (u32::MAX - 2, Some(bgp.next_hops[1])));
     assert_eq!(route.communities, [7, 0xffff_0000]);
-    assert!(bgp.route(prefix(), Holder(4)).is_err(), "the term is below the base");
+    assert!(bgp.build_route(service_prefix(), Holder(4)).is_err(), "the term is below the base");
     for step in [Standby, Draining(7)] {
-        let result = absent_daemon(Speaks::Ospf).route(prefix(), step);
+        let result =
+            unreachable_daemon_config(RoutingProtocol::Ospf).build_route(service_prefix(), step);
         assert!(matches!(result, Err(AnnounceError::NeedsBgp)));
     }
 }

@@ -5,64 +5,67 @@ use std::path::Path;
 use std::str::FromStr;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BgpTerm, GracefulRestartPolicy, IpNet, Key, MedBase, Signature, SpeakerConfig,
+    Asn, BfdConfig, BgpTerm, GracefulRestartPolicy, IpNet, MedBase, SpeakerConfig, TcpAuth,
+    TcpAuthKey,
 };
 use tierce_routing::{AnnounceError, Backend, DaemonConfig, Grade, Subject, preflight};
-use tierce_routing_daemons::Speaks;
+use tierce_routing_daemons::RoutingProtocol;
 
 use super::Agent;
-use super::route::{self, KERNEL_TABLE, PROTOCOLS, Routes, SOCKET};
-use crate::about::{About, LEASE, Parameter, TERM, TICKET, action, monitor};
-use crate::call::{Action, Call, Code, Failure, Health, Result};
-use crate::keeper::{Command, Keeper, Role};
-use crate::limits::MAX_PEERS;
+use super::route::{
+    self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
+};
+use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::keeper::{Command, KeeperClient, Role};
+use crate::limits::MAX_BGP_PEERS;
+use crate::metadata::{
+    AgentMetadata, LEASE_PARAMETER, Parameter, TERM_PARAMETER, TICKET_PARAMETER, action_spec,
+    monitor_spec,
+};
 use crate::{cluster, files};
 
-/// What it says about itself.
-pub(crate) const ABOUT: About = About {
+pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "bgp",
-    short: "Announces a service's prefix to routers, the newest grant first",
-    long: "\
+    short_description: "Announces a service's prefix to routers, the newest grant first",
+    long_description: "\
 Keeps BGP sessions with up to eight routers and announces the service's prefixes to them. The \
-           metric (MED) is made from the term of the grant, so that routers prefer the newest one \
-           by themselves: a stale route of a site that was cut off is overruled within \
-           milliseconds and does not have to be withdrawn. No routing daemon is needed; where one \
-           runs, the parameter backend announces through it. All sites announce with the same AS \
-           number, or the routers compare the metrics of different ones (always-compare-med).
+metric (MED) is derived from the term of the grant, so routers prefer the newest grant. The stale \
+route of a site that was cut off is overruled within milliseconds, without being withdrawn. No \
+routing daemon is needed; to announce through an existing one, set backend. All sites must use the \
+same AS number, unless the routers compare MEDs across ASes (always-compare-med).
 
-Use it as the last member of the group that the ticket governs. As a promotable clone it announces \
-everywhere beforehand: an instance that is not promoted announces a route that loses against every \
-other, and taking over means a better metric.
+Use it as the last member of the group that the ticket governs. As a promotable clone, it \
+announces at all sites in advance: unpromoted instances use the worst metric, and promotion \
+improves it.
 
-When the node freezes, its routers drop the route after hold_time, or within a second with bfd. \
-           When only the cluster manager is frozen or dead, the parameter lease ends the sessions \
-           so long after the last monitor. The death of the speaker's process withdraws the route \
-           at once; for that no router may have graceful restart in force for the prefix, and one \
-           that offers it gets no session.",
+When the node freezes, its routers drop the route after hold_time, or within a second with bfd. If \
+only the cluster manager is frozen or dead, the sessions close when the lease from the last \
+monitor expires. If the speaker's process dies, the route is withdrawn at once. Graceful restart \
+would prevent that, so sessions with routers that offer it are refused.",
     parameters: &[
         Parameter::new(
             "prefix",
             "Prefixes to announce",
-            "For example 192.0.2.10/32 2001:db8::10/128, apart by spaces.",
+            "For example 192.0.2.10/32 2001:db8::10/128, separated by spaces.",
         )
         .required(),
         Parameter::new(
             "backend",
-            "Who speaks BGP",
+            "BGP implementation",
             "native: this agent, with the routers in peer. bird, frr, gobgp or exabgp: the daemon \
              that this node runs already, with its own sessions; peer, peer_as, local_as, \
-             router_id, source, hold_time, prepend, bfd and md5_keyfile are its business then. \
+             router_id, source, hold_time, prepend, bfd and md5_keyfile are then ignored. \
              validate-all with OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
         )
-        .default("native"),
+        .with_default("native"),
         Parameter::new(
             "peer",
             "Routers",
-            "Addresses of one to eight routers, with a port where it is not 179.",
+            "Addresses of one to eight routers, with a port if it is not 179.",
         ),
-        Parameter::new("peer_as", "AS number of the routers", "The same for all of them.")
+        Parameter::new("peer_as", "AS number of the routers", "The same for all routers.")
             .integer(),
-        Parameter::new("local_as", "AS number of this site", "What the routers expect from us.")
+        Parameter::new("local_as", "AS number of this site", "Must match the routers' remote AS.")
             .integer(),
         Parameter::new(
             "next_hop",
@@ -74,29 +77,34 @@ When the node freezes, its routers drop the route after hold_time, or within a s
             "BGP identifier",
             "An IPv4 address that no other speaker uses. Without it, the IPv4 next_hop.",
         ),
-        Parameter::new("source", "Source address", "Where a router insists on one."),
+        Parameter::new("source", "Source address", "Needed if a router expects a specific one."),
         Parameter::new(
             "hold_time",
             "Hold time",
-            "A router drops the route of a silent node after so long; at least 3s.",
+            "A router drops the route of a silent node after this time; at least 3s.",
         )
-        .default("9s"),
+        .with_default("9s"),
         Parameter::new(
             "base_term",
             "Term with the worst metric",
-            "The same at all sites, and not above the ticket's present term. Room for four billion \
-             grants begins there.",
+            "The same at all sites, and not above the ticket's present term. Four billion terms \
+             fit above it.",
         )
         .integer()
-        .default("0"),
+        .with_default("0"),
         Parameter::new(
             "communities",
             "Communities of the route",
-            "For example 65001:7 65001:80, apart by spaces.",
+            "For example 65001:7 65001:80, separated by spaces.",
         ),
-        Parameter::new("prepend", "Longer path", "Additional copies of our AS number in the path.")
-            .integer()
-            .default("0"),
+        Parameter::new(
+            "prepend",
+            "AS path prepending",
+            "Additional copies of our AS number in the \
+             path.",
+        )
+        .integer()
+        .with_default("0"),
         Parameter::new(
             "bfd",
             "Bidirectional forwarding detection",
@@ -104,11 +112,11 @@ When the node freezes, its routers drop the route after hold_time, or within a s
              They must have BFD configured for this neighbour.",
         )
         .boolean()
-        .default("no"),
+        .with_default("no"),
         Parameter::new(
             "md5_keyfile",
             "File with the key for TCP MD5",
-            "The key is its first line. The file is the same on all nodes and for its owner alone.",
+            "The key is its first line. The file must be the same on all nodes, with mode 600.",
         ),
         Parameter::new(
             "min_peers",
@@ -116,42 +124,41 @@ When the node freezes, its routers drop the route after hold_time, or within a s
             "With fewer the resource has failed; with fewer than all of them it is degraded.",
         )
         .integer()
-        .default("1")
+        .with_default("1")
         .reloadable(),
-        SOCKET,
-        PROTOCOLS,
-        KERNEL_TABLE,
-        LEASE,
-        TERM,
-        TICKET,
+        SOCKET_PARAMETER,
+        PROTOCOLS_PARAMETER,
+        KERNEL_TABLE_PARAMETER,
+        LEASE_PARAMETER,
+        TERM_PARAMETER,
+        TICKET_PARAMETER,
     ],
     actions: &[
-        action("start", 30),
-        action("stop", 20),
-        action("promote", 30),
-        action("demote", 20),
-        monitor(10, 0, None),
-        monitor(11, 0, Some("Promoted")),
-        monitor(60, 10, None),
-        monitor(61, 10, Some("Promoted")),
-        action("reload-agent", 20),
-        action("validate-all", 30),
-        action("meta-data", 5),
+        action_spec("start", 30),
+        action_spec("stop", 20),
+        action_spec("promote", 30),
+        action_spec("demote", 20),
+        monitor_spec(10, 0, None),
+        monitor_spec(11, 0, Some("Promoted")),
+        monitor_spec(60, 10, None),
+        monitor_spec(61, 10, Some("Promoted")),
+        action_spec("reload-agent", 20),
+        action_spec("validate-all", 30),
+        action_spec("meta-data", 5),
     ],
 };
 
-const ADDRESS: &str = "an address";
-const NUMBER: &str = "a whole number";
+const EXPECTED_ADDRESS: &str = "an address";
+const EXPECTED_NUMBER: &str = "a whole number";
 
-/// Settings of one resource.
 pub(crate) struct BgpAgent {
-    routes: Routes,
+    routes: RouteResource,
 }
 
-/// A router's address, whose port may be left out.
-struct Router(SocketAddr);
+/// The port defaults to 179.
+struct PeerAddress(SocketAddr);
 
-impl FromStr for Router {
+impl FromStr for PeerAddress {
     type Err = std::net::AddrParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -159,7 +166,7 @@ impl FromStr for Router {
     }
 }
 
-/// A community as people write it.
+/// Parsed from the usual notation, such as `65001:7`.
 struct Community(u32);
 
 impl FromStr for Community {
@@ -172,94 +179,96 @@ impl FromStr for Community {
 }
 
 impl Agent for BgpAgent {
-    const ABOUT: &About = &ABOUT;
+    const METADATA: &AgentMetadata = &METADATA;
 
-    fn read(call: &Call) -> Result<Self> {
-        let prefixes: Vec<IpNet> = call.list("prefix", "a prefix such as 192.0.2.10/32")?;
+    fn from_parameters(call: &AgentCall) -> Result<Self> {
+        let prefixes: Vec<IpNet> = call.list_param("prefix", "a prefix such as 192.0.2.10/32")?;
         if prefixes.is_empty() {
-            return Err(call.missing("prefix"));
+            return Err(call.missing_param_error("prefix"));
         }
-        let backend = match route::daemon(call, Speaks::Bgp)? {
+        let backend = match route::parse_daemon_settings(call, RoutingProtocol::Bgp)? {
             Some(daemon) => Backend::Daemon(DaemonConfig {
                 daemon,
-                speaks: Speaks::Bgp,
-                base_term: call.need("base_term", NUMBER)?,
-                next_hops: call.list("next_hop", ADDRESS)?,
-                communities: communities(call)?,
+                protocol: RoutingProtocol::Bgp,
+                base_term: call.required_param("base_term", EXPECTED_NUMBER)?,
+                next_hops: call.list_param("next_hop", EXPECTED_ADDRESS)?,
+                communities: parse_communities(call)?,
             }),
-            None => Backend::Bgp(routers(call)?),
+            None => Backend::Bgp(parse_speaker_configs(call)?),
         };
-        let least = call.need("min_peers", "a number of routers")?;
-        Ok(Self { routes: Routes::new(call, backend, prefixes, least)? })
+        let min_peers = call.required_param("min_peers", "a number of routers")?;
+        Ok(Self { routes: RouteResource::new(call, backend, prefixes, min_peers)? })
     }
 
-    async fn start(&self, call: &Call) -> Result<Health> {
-        let keeper = Keeper::own(call);
-        // An instance that stands by needs no term yet.
-        let command = if call.promotable {
+    async fn start(&self, call: &AgentCall) -> Result<Health> {
+        let keeper = KeeperClient::for_current_resource(call);
+        // An unpromoted instance needs no term yet.
+        let command = if call.is_promotable {
             Command::StandBy
         } else {
-            Command::Serve { term: cluster::need_term(call).await?, promoted: false }
+            Command::Serve { term: cluster::require_term(call).await?, promoted: false }
         };
-        if call.promotable
-            && keeper.lives()?
+        if call.is_promotable
+            && keeper.is_running()?
             && keeper.send(Command::Status).await?.role != Role::Idle
         {
-            return Ok(Health::Running); // perhaps promoted, which a second start does not undo
+            return Ok(Health::Running); // a repeated start must not demote the instance
         }
         self.routes.start(call, command).await?;
-        if call.promotable {
-            cluster::promotable(call, true).await;
+        if call.is_promotable {
+            cluster::update_promotion_score(call, true).await;
         }
         Ok(Health::Running)
     }
 
     /// After a successful stop, none of our routes is left. The sessions have ended with the
     /// process, and we never open one to a router that would keep the route (graceful restart).
-    async fn stop(&self, call: &Call) -> Result<()> {
+    async fn stop(&self, call: &AgentCall) -> Result<()> {
         self.routes.stop(call).await?;
-        if call.promotable {
-            cluster::promotable(call, false).await;
+        if call.is_promotable {
+            cluster::update_promotion_score(call, false).await;
         }
         Ok(())
     }
 
-    async fn monitor(&self, call: &Call) -> Result<Health> {
+    async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         self.routes.monitor(call).await
     }
 
-    async fn ready(&self, call: &Call) -> Result<()> {
-        if Keeper::own(call).lives()? {
-            return Ok(()); // it proves by itself what a second session would disturb
+    async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
+        if KeeperClient::for_current_resource(call).is_running()? {
+            return Ok(()); // a test session would disturb the running one
         }
         if let Backend::Daemon(config) = &self.routes.backend {
             return self.routes.check_daemon(call, &config.daemon).await;
         }
-        let backend = signed(&self.routes.backend, call)?;
+        let backend = backend_with_key(&self.routes.backend, call)?;
         let status = preflight(&backend, self.routes.prefixes[0], call.deadline).await?;
         let Some(problem) = status.diagnostics.into_iter().find(|d| d.grade != Grade::Good) else {
             return Ok(());
         };
-        Err(Failure::error(match problem.subject {
+        Err(Failure::generic(match problem.subject {
             Subject::Peer(peer) => format!("{peer}: {}", problem.text),
             _ => problem.text,
         }))
     }
 
-    async fn reload(&self, call: &Call) -> Result<()> {
-        Keeper::own(call).extend(self.routes.demand.lease).await
+    async fn reload(&self, call: &AgentCall) -> Result<()> {
+        KeeperClient::for_current_resource(call).renew_lease(self.routes.requirements.lease).await
     }
 
-    async fn promote(&self, call: &Call) -> Result<()> {
-        let command = Command::Serve { term: cluster::need_term(call).await?, promoted: true };
-        Keeper::own(call).bring_about(command, self.routes.demand).await
+    async fn promote(&self, call: &AgentCall) -> Result<()> {
+        let command = Command::Serve { term: cluster::require_term(call).await?, promoted: true };
+        KeeperClient::for_current_resource(call)
+            .change_role(command, self.routes.requirements)
+            .await
     }
 
-    async fn demote(&self, call: &Call) -> Result<()> {
-        let keeper = Keeper::own(call);
-        if !keeper.lives()? {
+    async fn demote(&self, call: &AgentCall) -> Result<()> {
+        let keeper = KeeperClient::for_current_resource(call);
+        if !keeper.is_running()? {
             return Err(Failure::new(
-                Code::NotRunning,
+                OcfCode::NotRunning,
                 "the speaker does not run; no route is left",
             ));
         }
@@ -267,49 +276,50 @@ impl Agent for BgpAgent {
         keeper.send(Command::StandBy).await.map(drop)
     }
 
-    async fn stay(&self, call: &Call, _: Action) -> Result<()> {
-        self.routes.keep(call, signed(&self.routes.backend, call)).await
+    async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
+        self.routes.run_keeper(call, backend_with_key(&self.routes.backend, call)).await
     }
 }
 
-/// The settings, with the key from this node's key file if one is configured.
-fn signed(backend: &Backend, call: &Call) -> Result<Backend> {
-    let (Backend::Bgp(configs), Some(file)) = (backend, call.text("md5_keyfile")) else {
+/// Returns `backend` unchanged unless it is native and `md5_keyfile` is set.
+fn backend_with_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
+    let (Backend::Bgp(configs), Some(file)) = (backend, call.raw_param("md5_keyfile")) else {
         return Ok(backend.clone());
     };
-    let text = files::secret(Path::new(file))?;
+    let text = files::read_key_file(Path::new(file))?;
     let secret = text.lines().next().unwrap_or_default().trim();
-    let key = Key::new(secret).map_err(AnnounceError::from)?;
-    let signature = Some(Signature::Md5(key));
-    let sign = |c: &SpeakerConfig| SpeakerConfig { signature: signature.clone(), ..c.clone() };
+    let key = TcpAuthKey::new(secret).map_err(AnnounceError::from)?;
+    let signature = Some(TcpAuth::Md5(key));
+    let sign = |c: &SpeakerConfig| SpeakerConfig { tcp_auth: signature.clone(), ..c.clone() };
     Ok(Backend::Bgp(configs.iter().map(sign).collect()))
 }
 
-/// Settings for sessions of our own.
-fn routers(call: &Call) -> Result<Vec<SpeakerConfig>> {
-    let peers: Vec<Router> = call.list("peer", "an address such as 198.51.100.254")?;
-    let Some(first) = peers.first() else { return Err(call.missing("peer")) };
-    if peers.len() > MAX_PEERS {
-        return Err(Failure::config(format!("more than {MAX_PEERS} routers; shorten peer")));
+fn parse_speaker_configs(call: &AgentCall) -> Result<Vec<SpeakerConfig>> {
+    let peers: Vec<PeerAddress> = call.list_param("peer", "an address such as 198.51.100.254")?;
+    let Some(first) = peers.first() else { return Err(call.missing_param_error("peer")) };
+    if peers.len() > MAX_BGP_PEERS {
+        return Err(Failure::not_configured(format!(
+            "more than {MAX_BGP_PEERS} routers; shorten peer"
+        )));
     }
-    let common = common(call, first.0)?;
-    let router = |peer: Router| SpeakerConfig {
+    let common = parse_shared_config(call, first.0)?;
+    let config_for_peer = |peer: PeerAddress| SpeakerConfig {
         peer: peer.0,
         bfd: common.bfd.as_ref().map(|_| BfdConfig::new(peer.0.ip())),
         ..common.clone()
     };
-    Ok(peers.into_iter().map(router).collect())
+    Ok(peers.into_iter().map(config_for_peer).collect())
 }
 
-fn communities(call: &Call) -> Result<Vec<u32>> {
-    let all: Vec<Community> = call.list("communities", "a community such as 65001:7")?;
-    Ok(all.into_iter().map(|community| community.0).collect())
+fn parse_communities(call: &AgentCall) -> Result<Vec<u32>> {
+    let parsed: Vec<Community> = call.list_param("communities", "a community such as 65001:7")?;
+    Ok(parsed.into_iter().map(|community| community.0).collect())
 }
 
-/// What is the same for all routers.
-fn common(call: &Call, peer: SocketAddr) -> Result<SpeakerConfig> {
-    const AS: &str = "an AS number";
-    let hops: Vec<IpAddr> = call.list("next_hop", ADDRESS)?;
+/// The result serves as the template for all peers.
+fn parse_shared_config(call: &AgentCall, peer: SocketAddr) -> Result<SpeakerConfig> {
+    const EXPECTED_ASN: &str = "an AS number";
+    let hops: Vec<IpAddr> = call.list_param("next_hop", EXPECTED_ADDRESS)?;
     let v4: Option<Ipv4Addr> = hops.iter().find_map(|hop| match hop {
         IpAddr::V4(hop) => Some(*hop),
         IpAddr::V6(_) => None,
@@ -318,17 +328,20 @@ fn common(call: &Call, peer: SocketAddr) -> Result<SpeakerConfig> {
         IpAddr::V6(hop) => Some(*hop),
         IpAddr::V4(_) => None,
     });
-    let id = call.one("router_id", "an IPv4 address")?.or(v4);
-    let id = id.ok_or_else(|| call.missing("router_id"))?;
-    let (peer_as, local_as) = (call.need("peer_as", AS)?, call.need("local_as", AS)?);
+    let id = call.optional_param("router_id", "an IPv4 address")?.or(v4);
+    let id = id.ok_or_else(|| call.missing_param_error("router_id"))?;
+    let (peer_as, local_as) = (
+        call.required_param("peer_as", EXPECTED_ASN)?,
+        call.required_param("local_as", EXPECTED_ASN)?,
+    );
     let mut config = SpeakerConfig::new(peer, Asn(peer_as), Asn(local_as), id);
     (config.next_hop_v4, config.next_hop_v6) = (v4, v6);
-    config.local_addr = call.one("source", ADDRESS)?;
-    config.hold_time = call.time("hold_time")?.unwrap_or(config.hold_time);
-    config.med_base = MedBase(BgpTerm(call.need("base_term", NUMBER)?));
-    config.communities = communities(call)?;
-    config.prepend = call.need("prepend", "a small number")?;
-    config.bfd = call.flag("bfd")?.then(|| BfdConfig::new(peer.ip()));
+    config.local_addr = call.optional_param("source", EXPECTED_ADDRESS)?;
+    config.hold_time = call.duration_param("hold_time")?.unwrap_or(config.hold_time);
+    config.med_base = MedBase(BgpTerm(call.required_param("base_term", EXPECTED_NUMBER)?));
+    config.communities = parse_communities(call)?;
+    config.as_prepend_count = call.required_param("prepend", "a small number")?;
+    config.bfd = call.bool_param("bfd")?.then(|| BfdConfig::new(peer.ip()));
     config.graceful_restart = GracefulRestartPolicy::Refuse;
     Ok(config)
 }

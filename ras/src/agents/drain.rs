@@ -1,20 +1,19 @@
 //! `ocf:tierce:drain`: warns routers of a planned move before it happens.
 
 use super::Agent;
-use crate::about::{About, Parameter, action, monitor};
-use crate::call::{Call, Code, Failure, Health, Result};
-use crate::keeper::{Command, Keeper};
+use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
+use crate::keeper::{Command, KeeperClient};
+use crate::metadata::{AgentMetadata, Parameter, action_spec, monitor_spec};
 
-/// What it says about itself.
-pub(crate) const ABOUT: About = About {
+pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "drain",
-    short: "Tells routers that a route is about to go",
-    long: "\
+    short_description: "Tells routers that a route will soon be withdrawn",
+    long_description: "\
 While this runs, the route of an ocf:tierce:bgp resource on the same node carries the community \
            GRACEFUL_SHUTDOWN (RFC 8326): routers that honour it leave this site as soon as \
-           another one announces the prefix, and not before, so that nothing is lost between.
+           another one announces the prefix, and not before, so that no traffic is lost.
 
-Keep it stopped (target-role=Stopped), colocated with the route and ordered behind it. Start it \
+Keep it stopped (target-role=Stopped), colocated with the route and ordered after it. Start it \
            some seconds before a planned move; it ends with the route. It is useful only where \
            both sites may serve for a moment, or where the next site already stands by.
 
@@ -27,63 +26,62 @@ resource keeps.",
     )
     .required()],
     actions: &[
-        action("start", 20),
-        action("stop", 20),
-        monitor(30, 0, None),
-        action("validate-all", 20),
-        action("meta-data", 5),
+        action_spec("start", 20),
+        action_spec("stop", 20),
+        monitor_spec(30, 0, None),
+        action_spec("validate-all", 20),
+        action_spec("meta-data", 5),
     ],
 };
 
-/// Settings of one resource.
 pub(crate) struct DrainAgent {
-    route: String,
+    bgp_resource: String,
 }
 
 impl DrainAgent {
-    fn keeper<'a>(&self, call: &'a Call) -> Keeper<'a> {
-        Keeper::of(call, super::bgp::ABOUT.name, &self.route)
+    fn bgp_keeper<'a>(&self, call: &'a AgentCall) -> KeeperClient<'a> {
+        KeeperClient::for_resource(call, super::bgp::METADATA.name, &self.bgp_resource)
     }
 
-    fn missing(&self) -> Failure {
-        let route = &self.route;
-        let why =
+    fn not_announcing_error(&self) -> Failure {
+        let route = &self.bgp_resource;
+        let reason =
             format!("{route} does not announce on this node; nothing was done; start it first");
-        Failure::new(Code::Error, why)
+        Failure::new(OcfCode::GenericError, reason)
     }
 }
 
 impl Agent for DrainAgent {
-    const ABOUT: &About = &ABOUT;
+    const METADATA: &AgentMetadata = &METADATA;
 
-    fn read(call: &Call) -> Result<Self> {
-        Ok(Self { route: call.need("route", "a resource's name")? })
+    fn from_parameters(call: &AgentCall) -> Result<Self> {
+        Ok(Self { bgp_resource: call.required_param("route", "a resource's name")? })
     }
 
-    async fn start(&self, call: &Call) -> Result<Health> {
-        if !self.keeper(call).lives()? {
-            return Err(self.missing());
+    async fn start(&self, call: &AgentCall) -> Result<Health> {
+        if !self.bgp_keeper(call).is_running()? {
+            return Err(self.not_announcing_error());
         }
-        self.keeper(call).send(Command::Drain(true)).await?;
+        self.bgp_keeper(call).send(Command::SetDraining(true)).await?;
         Ok(Health::Running)
     }
 
-    async fn stop(&self, call: &Call) -> Result<()> {
-        let keeper = self.keeper(call);
+    async fn stop(&self, call: &AgentCall) -> Result<()> {
+        let keeper = self.bgp_keeper(call);
         // If nothing is drained, there is nothing to undo.
-        if keeper.lives()? && keeper.send(Command::Status).await?.draining {
-            keeper.send(Command::Drain(false)).await?;
+        if keeper.is_running()? && keeper.send(Command::Status).await?.is_draining {
+            keeper.send(Command::SetDraining(false)).await?;
         }
         Ok(())
     }
 
-    async fn monitor(&self, call: &Call) -> Result<Health> {
-        let keeper = self.keeper(call);
-        let drained = keeper.lives()? && keeper.send(Command::Status).await?.draining;
+    async fn monitor(&self, call: &AgentCall) -> Result<Health> {
+        let keeper = self.bgp_keeper(call);
+        let drained = keeper.is_running()? && keeper.send(Command::Status).await?.is_draining;
         Ok(if drained { Health::Running } else { Health::Stopped })
     }
 
-    async fn ready(&self, call: &Call) -> Result<()> {
-        if self.keeper(call).lives()? { Ok(()) } else { Err(self.missing()) }
+    async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
+        if self.bgp_keeper(call).is_running()? { Ok(()) } else { Err(self.not_announcing_error()) }
     }
 }

@@ -3,18 +3,21 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tierce_gate::{Deadline, Gate, GateError, Intents, Repairer, Standing, WhenShut, forget_flows};
+use tierce_gate::{
+    Deadline, Gate, GateError, GateStatus, IntentStore, Repairer, ShutPolicy, flush_conntrack,
+};
 
 use super::Agent;
-use crate::about::{About, LEASE, Parameter, TICKET, action, monitor};
-use crate::call::{Call, Code, Failure, Health, Result};
+use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
+use crate::metadata::{
+    AgentMetadata, LEASE_PARAMETER, Parameter, TICKET_PARAMETER, action_spec, monitor_spec,
+};
 use crate::{files, lease};
 
-/// What it says about itself.
-pub(crate) const ABOUT: About = About {
+pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "gate",
-    short: "Lets a service address answer only where its ticket is held",
-    long: "\
+    short_description: "Lets a service address answer only where its ticket is held",
+    long_description: "\
 The gate is a rule in the kernel (nftables, table \"tierce\"): packets to and from the service's \
 addresses pass while this resource runs, and are dropped while it does not. Routes, DNS caches and \
 neighbour tables elsewhere may point at a former site for a long time; with the gate that does no \
@@ -22,186 +25,190 @@ harm, because the former site does not answer.
 
 Use it as the first member of the group that holds the service's address, with an rsc_ticket \
 constraint on the group: it opens before everything else and closes last. A node guards an address \
-from the first start or stop of this resource on; where the address is set for good (on a loopback \
-interface, say), let the resource be started and stopped there once after each boot.
+from the first start or stop of this resource on; where the address is set permanently (on a \
+loopback interface, say), let the resource be started and stopped there once after each boot.
 
-When the node freezes: with the parameter lease the kernel closes the gate by itself, so long \
-           after the last monitor. Without lease it stays open until the node is fenced. A paused \
-           virtual machine finds the rest of the lease still there when it goes on; fencing has \
-           to cover that.",
+When the node freezes: if lease is set, the kernel closes the gate when the lease from the last \
+monitor expires. Without lease, the gate stays open until the node is fenced. A paused virtual \
+machine resumes with the rest of its lease intact, so fencing has to cover that case.",
     parameters: &[
         Parameter::new(
             "ip",
             "Service addresses",
-            "IPv4 and IPv6 addresses of the service, apart by spaces.",
+            "IPv4 and IPv6 addresses of the service, separated by spaces.",
         )
         .required(),
         Parameter::new(
             "reject",
-            "Tell clients that it is shut",
-            "While it is shut, clients get a TCP reset or an ICMP error instead of nothing: they \
-             fail at once and can try another address. A packet that strays here on a stale route \
-             ends its connection then.",
+            "Reject packets instead of dropping them",
+            "While the gate is shut, clients get a TCP reset or an ICMP error instead of \
+             nothing: they fail at once and can try another address. A packet that strays here on \
+             a stale route ends its connection then.",
         )
         .boolean()
-        .default("false"),
-        LEASE,
-        TICKET,
+        .with_default("false"),
+        LEASE_PARAMETER,
+        TICKET_PARAMETER,
     ],
     actions: &[
-        action("start", 20),
-        action("stop", 20),
-        monitor(10, 0, None),
-        monitor(60, 10, None),
-        action("reload-agent", 20),
-        action("validate-all", 20),
-        action("meta-data", 5),
+        action_spec("start", 20),
+        action_spec("stop", 20),
+        monitor_spec(10, 0, None),
+        monitor_spec(60, 10, None),
+        action_spec("reload-agent", 20),
+        action_spec("validate-all", 20),
+        action_spec("meta-data", 5),
     ],
 };
 
-/// Settings of one resource.
 pub(crate) struct GateAgent {
     addresses: Vec<IpAddr>,
-    when_shut: WhenShut,
+    when_shut: ShutPolicy,
     lease: Option<Duration>,
 }
 
 impl Agent for GateAgent {
-    const ABOUT: &About = &ABOUT;
+    const METADATA: &AgentMetadata = &METADATA;
 
-    fn read(call: &Call) -> Result<Self> {
-        let addresses: Vec<IpAddr> = call.list("ip", "an address such as 192.0.2.10")?;
+    fn from_parameters(call: &AgentCall) -> Result<Self> {
+        let addresses: Vec<IpAddr> = call.list_param("ip", "an address such as 192.0.2.10")?;
         if addresses.is_empty() {
-            return Err(call.missing("ip"));
+            return Err(call.missing_param_error("ip"));
         }
-        if let Some(wrong) = addresses.iter().find(|a| a.is_unspecified() || a.is_multicast()) {
-            return Err(Failure::config(format!("{wrong} is no service address; correct ip")));
+        if let Some(invalid) = addresses.iter().find(|a| a.is_unspecified() || a.is_multicast()) {
+            return Err(Failure::not_configured(format!(
+                "{invalid} is not a valid service address; correct ip"
+            )));
         }
-        let when_shut = if call.flag("reject")? { WhenShut::Reject } else { WhenShut::Drop };
-        Ok(Self { addresses, when_shut, lease: lease::read(call)? })
+        let when_shut =
+            if call.bool_param("reject")? { ShutPolicy::Reject } else { ShutPolicy::Drop };
+        Ok(Self { addresses, when_shut, lease: lease::parse_param(call)? })
     }
 
-    async fn start(&self, call: &Call) -> Result<Health> {
-        self.with_gate(call, |gate| self.open(gate)).await?;
+    async fn start(&self, call: &AgentCall) -> Result<Health> {
+        self.with_gate(call, |gate| self.open_addresses(gate)).await?;
         Ok(Health::Running)
     }
 
-    async fn stop(&self, call: &Call) -> Result<()> {
+    async fn stop(&self, call: &AgentCall) -> Result<()> {
         let shut = self.with_gate(call, |gate| {
             self.addresses.iter().try_for_each(|address| gate.shut(*address))?;
-            self.addresses.iter().try_for_each(|address| forget_flows(*address).map(drop))
+            self.addresses.iter().try_for_each(|address| flush_conntrack(*address).map(drop))
         });
         match shut.await {
             // If the kernel does not support the gate, none was ever opened.
-            Err(Failure { code: Code::NotInstalled, .. }) => Ok(()),
+            Err(Failure { code: OcfCode::NotInstalled, .. }) => Ok(()),
             other => other,
         }
     }
 
-    async fn monitor(&self, call: &Call) -> Result<Health> {
+    async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         // A reload of the firewall is no reason to restart the service. A probe changes nothing.
-        if call.interval.is_some() {
-            Repairer::new(Intents::new(&call.dir)).repair()?;
+        if call.monitor_interval.is_some() {
+            Repairer::new(IntentStore::new(&call.state_dir)).repair()?;
         }
-        let standing = Gate::look()?;
-        let Some(standing) = standing else {
-            return match call.interval {
+        let status = Gate::read_status()?;
+        let Some(status) = status else {
+            return match call.monitor_interval {
                 None => Ok(Health::Stopped),
-                Some(_) => Err(GateError::TableGone.into()),
+                Some(_) => Err(GateError::TableMissing.into()),
             };
         };
-        let open = self.addresses.iter().filter(|a| left(&standing, **a).is_some()).count();
-        if open == 0 {
-            return match call.interval {
+        let open_count =
+            self.addresses.iter().filter(|a| remaining_open_time(&status, **a).is_some()).count();
+        if open_count == 0 {
+            return match call.monitor_interval {
                 None => Ok(Health::Stopped),
                 Some(_) => Err(Failure::new(
-                    Code::NotRunning,
-                    "shut: its lease ended without a monitor, or somebody shut it; start it again",
+                    OcfCode::NotRunning,
+                    "the gate is shut: its lease expired, or somebody shut it; start it again",
                 )),
             };
         }
-        if !standing.rules {
-            return Err(GateError::TableGone.into());
+        if !status.rules_intact {
+            return Err(GateError::TableMissing.into());
         }
-        if open < self.addresses.len() {
-            let shut = self.addresses.iter().find(|a| left(&standing, **a).is_none());
+        if open_count < self.addresses.len() {
+            let shut = self.addresses.iter().find(|a| remaining_open_time(&status, **a).is_none());
             let shut = shut.map(ToString::to_string).unwrap_or_default();
-            return Err(Failure::error(format!(
+            return Err(Failure::generic(format!(
                 "{shut} is shut while others are open; start it again"
             )));
         }
         if let Some(lease) = self.lease
-            && lease::extends(call, lease).await?
+            && lease::should_extend(call, lease).await?
         {
             self.with_gate(call, |gate| gate.renew_many(&self.addresses, Deadline::after(lease)))
                 .await?;
         }
-        if call.level >= 10 {
-            self.tell_time_left()?;
+        if call.check_level >= 10 {
+            self.print_remaining_time()?;
         }
         Ok(Health::Running)
     }
 
-    async fn ready(&self, _: &Call) -> Result<()> {
-        Gate::look().map(drop).map_err(Failure::from)
+    async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
+        Gate::read_status().map(drop).map_err(Failure::from)
     }
 
-    async fn reload(&self, call: &Call) -> Result<()> {
-        self.with_gate(call, |gate| self.open(gate)).await
+    async fn reload(&self, call: &AgentCall) -> Result<()> {
+        self.with_gate(call, |gate| self.open_addresses(gate)).await
     }
 }
 
 impl GateAgent {
-    fn open(&self, gate: &mut Gate) -> Result<(), GateError> {
+    fn open_addresses(&self, gate: &mut Gate) -> Result<(), GateError> {
         match self.lease {
             Some(lease) => gate.renew_many(&self.addresses, Deadline::after(lease)),
             None => gate.open_until_shut(&self.addresses),
         }
     }
 
-    /// Works on the gate, with all addresses guarded. Only one process does so at a time, because
-    /// the setup and the self-test take several steps.
+    /// Protects all addresses before it calls `work`. Holds a file lock, because the gate's setup
+    /// and self-test take several steps.
     async fn with_gate(
         &self,
-        call: &Call,
+        call: &AgentCall,
         work: impl FnOnce(&mut Gate) -> Result<(), GateError>,
     ) -> Result<()> {
-        let path = call.dir.join("tierce-gate.lock");
-        let lock = files::lock(&path, call.deadline).await?;
-        let busy = || Failure::error("another process works on the gate; nothing was done; repeat");
+        let path = call.state_dir.join("tierce-gate.lock");
+        let lock = files::wait_for_lock(&path, call.deadline).await?;
+        let busy =
+            || Failure::generic("another process holds the gate lock; nothing was done; retry");
         let _lock = lock.ok_or_else(busy)?;
-        let mut gate = Gate::open_recorded(Intents::new(&call.dir))?;
+        let mut gate = Gate::install_with_intents(IntentStore::new(&call.state_dir))?;
         for address in &self.addresses {
             gate.protect(*address)?;
-            gate.when_shut(*address, self.when_shut)?;
+            gate.set_shut_policy(*address, self.when_shut)?;
         }
         work(&mut gate).map_err(Failure::from)
     }
 
-    fn tell_time_left(&self) -> Result<()> {
-        let standing = Gate::look()?;
+    fn print_remaining_time(&self) -> Result<()> {
+        let status = Gate::read_status()?;
         for address in &self.addresses {
-            let how = match standing.as_ref().and_then(|standing| left(standing, *address)) {
-                Some(_) if self.lease.is_none() => "open until it is stopped".to_owned(),
-                Some(left) => format!("open for another {left:?} without a monitor"),
-                None => "shut".to_owned(),
-            };
-            println!("{address} is {how}");
+            let state =
+                match status.as_ref().and_then(|status| remaining_open_time(status, *address)) {
+                    Some(_) if self.lease.is_none() => "open until it is stopped".to_owned(),
+                    Some(remaining) => format!("open for another {remaining:?} without a monitor"),
+                    None => "shut".to_owned(),
+                };
+            println!("{address} is {state}");
         }
         Ok(())
     }
 }
 
-fn left(standing: &Standing, address: IpAddr) -> Option<Duration> {
-    standing.addresses.iter().find(|guarded| guarded.address == address)?.remaining
+fn remaining_open_time(status: &GateStatus, address: IpAddr) -> Option<Duration> {
+    status.addresses.iter().find(|guarded| guarded.address == address)?.remaining
 }
 
 impl From<GateError> for Failure {
     fn from(error: GateError) -> Self {
         let code = match error {
-            GateError::NotPermitted => Code::NotAllowed,
-            GateError::Unsupported(_) => Code::NotInstalled,
-            _ => Code::Error,
+            GateError::NotPermitted => OcfCode::PermissionDenied,
+            GateError::Unsupported(_) => OcfCode::NotInstalled,
+            _ => OcfCode::GenericError,
         };
         Self::new(code, error.to_string())
     }

@@ -13,61 +13,63 @@ pub(crate) mod ospf;
 mod route;
 pub(crate) mod vip;
 
-use crate::about::About;
-use crate::call::{Action, Call, Code, Failure, Health, Result};
+use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::metadata::AgentMetadata;
 
-/// One agent, made from the parameters of a call.
+/// An OCF resource agent. A new value is built from the parameters of each invocation.
 pub(crate) trait Agent: Sized {
-    /// Its description.
-    const ABOUT: &About;
+    const METADATA: &AgentMetadata;
 
     /// Parses the parameters, without checking anything on this node.
-    fn read(call: &Call) -> Result<Self>;
+    fn from_parameters(call: &AgentCall) -> Result<Self>;
 
-    async fn start(&self, call: &Call) -> Result<Health>;
-    async fn stop(&self, call: &Call) -> Result<()>;
-    async fn monitor(&self, call: &Call) -> Result<Health>;
+    async fn start(&self, call: &AgentCall) -> Result<Health>;
+    async fn stop(&self, call: &AgentCall) -> Result<()>;
+    async fn monitor(&self, call: &AgentCall) -> Result<Health>;
 
-    /// Whether this node has what it takes.
-    async fn ready(&self, call: &Call) -> Result<()>;
+    /// Checks that this node can run the resource. `validate-all` calls it above check level 0.
+    async fn check_prerequisites(&self, call: &AgentCall) -> Result<()>;
 
-    /// Takes changed parameters over while it runs.
-    async fn reload(&self, _: &Call) -> Result<()> {
-        Err(unimplemented("reload-agent"))
+    /// Applies changed parameters to the running resource (`reload-agent`).
+    async fn reload(&self, _: &AgentCall) -> Result<()> {
+        Err(unsupported_action("reload-agent"))
     }
 
-    async fn promote(&self, _: &Call) -> Result<()> {
-        Err(unimplemented("promote"))
+    async fn promote(&self, _: &AgentCall) -> Result<()> {
+        Err(unsupported_action("promote"))
     }
 
-    async fn demote(&self, _: &Call) -> Result<()> {
-        Err(unimplemented("demote"))
+    async fn demote(&self, _: &AgentCall) -> Result<()> {
+        Err(unsupported_action("demote"))
     }
 
-    /// The work of the background process that `start` leaves behind.
-    async fn stay(&self, _: &Call, _: Action) -> Result<()> {
-        Err(unimplemented("that"))
+    /// The entry point of the background process that `start` spawns.
+    async fn run_background(&self, _: &AgentCall, _: Action) -> Result<()> {
+        Err(unsupported_action("that"))
     }
 }
 
-fn unimplemented(what: &str) -> Failure {
-    Failure::new(Code::Unimplemented, format!("this agent has no action {what}; nothing was done"))
+fn unsupported_action(action: &str) -> Failure {
+    Failure::new(
+        OcfCode::Unimplemented,
+        format!("this agent has no action {action}; nothing was done"),
+    )
 }
 
-/// Carries out one call.
-pub(crate) async fn act<A: Agent>(call: &Call, action: Action) -> Result<Health> {
+/// Only `start` and `validate-all` reject unknown parameters.
+pub(crate) async fn dispatch_action<A: Agent>(call: &AgentCall, action: Action) -> Result<Health> {
     let strict = matches!(action, Action::Start | Action::ValidateAll);
-    let agent = match A::read(call)
-        .and_then(|a| if strict { A::ABOUT.check(call).map(|()| a) } else { Ok(a) })
-    {
+    let agent = match A::from_parameters(call).and_then(|a| {
+        if strict { A::METADATA.validate_parameters(call).map(|()| a) } else { Ok(a) }
+    }) {
         Ok(agent) => agent,
-        Err(why) if action == Action::Stop => {
+        Err(error) if action == Action::Stop => {
             // A start refuses these parameters too, so nothing can be running with them. A failed
             // stop would get the node fenced, which is too much for a typing error.
-            eprintln!("nothing can have been started with these parameters: {why}");
+            eprintln!("nothing can have been started with these parameters: {error}");
             return Ok(Health::Stopped);
         }
-        Err(why) => return Err(why),
+        Err(error) => return Err(error),
     };
     match action {
         Action::Start => return agent.start(call).await,
@@ -77,11 +79,13 @@ pub(crate) async fn act<A: Agent>(call: &Call, action: Action) -> Result<Health>
         Action::Demote => agent.demote(call).await?,
         Action::ReloadAgent => agent.reload(call).await?,
         // Level 0 checks only the parameters, because it may run on another machine.
-        Action::ValidateAll if call.level == 0 => {}
-        Action::ValidateAll => agent.ready(call).await?,
-        Action::Notify => return Err(unimplemented("notify")),
+        Action::ValidateAll if call.check_level == 0 => {}
+        Action::ValidateAll => agent.check_prerequisites(call).await?,
+        Action::Notify => return Err(unsupported_action("notify")),
         Action::MetaData => {}
-        Action::Keep | Action::Announce => agent.stay(call, action).await?,
+        Action::RunKeeper | Action::RepeatAnnouncements => {
+            agent.run_background(call, action).await?;
+        }
     }
     Ok(Health::Running)
 }

@@ -4,234 +4,240 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use tierce_ospf::{
-    Algorithm, AreaKind, Ipv4Net, Key, Method, NetworkKind, OspfConfig, OspfTerm, Speaker,
+    Algorithm, AnnounceMethod, AreaKind, Ipv4Net, Key, NetworkKind, OspfConfig, OspfTerm, Speaker,
 };
 use tierce_routing::{AnnounceError, Backend, DaemonConfig};
-use tierce_routing_daemons::{IpNet, Speaks};
+use tierce_routing_daemons::{IpNet, RoutingProtocol};
 
 use super::Agent;
-use super::route::{self, KERNEL_TABLE, PROTOCOLS, Routes, SOCKET};
-use crate::about::{About, LEASE, Parameter, TERM, TICKET, action, monitor};
-use crate::call::{Action, Call, Code, Failure, Health, Result};
-use crate::keeper::{Command, Keeper};
+use super::route::{
+    self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
+};
+use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::keeper::{Command, KeeperClient};
+use crate::metadata::{
+    AgentMetadata, LEASE_PARAMETER, Parameter, TERM_PARAMETER, TICKET_PARAMETER, action_spec,
+    monitor_spec,
+};
 use crate::{cluster, files};
 
-/// What it says about itself.
-pub(crate) const ABOUT: About = About {
+pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "ospf",
-    short: "Announces a service's prefix in an OSPF area, the newest grant first",
-    long: "\
-Joins the OSPF area of an interface as a host that passes nothing on, and announces the \
-service's IPv4 \
-prefixes there, with a metric that is made from the term of the grant. Routers prefer the \
-newest one \
-by themselves: a stale route of a site that was cut off is overruled as soon as the new one \
-is heard. \
-Without backend, \
-no routing daemon is needed, and none that speaks OSPF may run on the same interface.
+    short_description: "Announces a service's prefix in an OSPF area, the newest grant first",
+    long_description: "\
+Joins the OSPF area of an interface as a host that carries no transit traffic, and announces the \
+service's IPv4 prefixes there. The metric is derived from the term of the grant, so routers prefer \
+the newest grant. The stale route of a site that was cut off is overruled as soon as the new route \
+arrives. With the native backend, no routing daemon is needed, and no other OSPF speaker may \
+run on the same interface.
 
 Use it as the last member of the group that the ticket governs, with the same method and base_term \
-           at all sites.
+at all sites.
 
-When the node freezes, its routers drop the route after dead_interval. When only the cluster \
-           manager is frozen or dead, the parameter lease takes the route back so long after the \
-           last monitor.",
+When the node freezes, its routers drop the route after dead_interval. If only the cluster manager \
+is frozen or dead, the route is withdrawn when the lease from the last monitor expires.",
     parameters: &[
         Parameter::new(
             "prefix",
             "Prefixes to announce",
-            "IPv4 prefixes such as 192.0.2.10/32, apart by spaces.",
+            "IPv4 prefixes such as 192.0.2.10/32, separated by spaces.",
         )
         .required(),
         Parameter::new(
             "backend",
-            "Who speaks OSPF",
+            "OSPF implementation",
             "native: this agent, on interface. bird or frr: the daemon that this node runs \
-             already; everything about the link is its business then. validate-all with \
+             already; the link parameters are then ignored. validate-all with \
              OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
         )
-        .default("native"),
+        .with_default("native"),
         Parameter::new("interface", "Network interface", "The link towards the routers."),
         Parameter::new(
             "router_id",
             "OSPF identifier",
             "An IPv4 address that no other router or host of the whole routing domain uses.",
         ),
-        Parameter::new("area", "Area of the link", "In the form 0.0.0.1.").default("0.0.0.0"),
+        Parameter::new("area", "Area of the link", "In the form 0.0.0.1.").with_default("0.0.0.0"),
         Parameter::new(
             "network",
-            "Kind of the link",
-            "point-to-point or broadcast, as the routers have it.",
+            "OSPF network type",
+            "point-to-point or broadcast; must match the routers.",
         )
-        .default("point-to-point"),
-        Parameter::new("hello_interval", "Hello interval", "As the routers have it.")
-            .default("10s"),
+        .with_default("point-to-point"),
+        Parameter::new("hello_interval", "Hello interval", "Must match the routers.")
+            .with_default("10s"),
         Parameter::new(
             "dead_interval",
             "Dead interval",
-            "As the routers have it; they drop the route of a silent node after so long.",
+            "Must match the routers. They drop the route of a silent node after this time.",
         )
-        .default("40s"),
+        .with_default("40s"),
         Parameter::new(
             "method",
             "How prefixes are announced",
             "external: as external routes of type 2, which every normal area takes. stub: as stub \
-             links of this host, for stub areas; there 65 grants above base_term have a metric.",
+             links of this host, for stub areas; only 65 terms fit above base_term.",
         )
-        .default("external"),
-        Parameter::new("tag", "Route tag", "Of external routes, for the routers' filters.")
+        .with_default("external"),
+        Parameter::new("tag", "Route tag", "Tag of external routes, for the routers' filters.")
             .integer()
-            .default("0"),
+            .with_default("0"),
         Parameter::new(
             "base_term",
             "Term with the worst metric",
             "The same at all sites, and not above the ticket's present term.",
         )
         .integer()
-        .default("0"),
+        .with_default("0"),
         Parameter::new(
             "keyfile",
             "File with the link's key",
-            "One line: number, md5 or hmac-sha-256, key. The file is for its owner alone: mode \
+            "One line: key id, md5 or hmac-sha-256, secret. The file must have mode \
              600.",
         ),
-        SOCKET,
-        PROTOCOLS,
-        KERNEL_TABLE,
-        LEASE,
-        TERM,
-        TICKET,
+        SOCKET_PARAMETER,
+        PROTOCOLS_PARAMETER,
+        KERNEL_TABLE_PARAMETER,
+        LEASE_PARAMETER,
+        TERM_PARAMETER,
+        TICKET_PARAMETER,
     ],
     actions: &[
-        action("start", 60),
-        action("stop", 20),
-        monitor(10, 0, None),
-        monitor(60, 10, None),
-        action("reload-agent", 20),
-        action("validate-all", 20),
-        action("meta-data", 5),
+        action_spec("start", 60),
+        action_spec("stop", 20),
+        monitor_spec(10, 0, None),
+        monitor_spec(60, 10, None),
+        action_spec("reload-agent", 20),
+        action_spec("validate-all", 20),
+        action_spec("meta-data", 5),
     ],
 };
 
-const NUMBER: &str = "a whole number";
+const EXPECTED_NUMBER: &str = "a whole number";
 
 /// The metric step of one term on a stub link. It must exceed the path cost between two sites.
-const STUB_STEP: u16 = 1_000;
+const STUB_METRIC_STEP: u16 = 1_000;
 
-/// Settings of one resource.
 pub(crate) struct OspfAgent {
-    routes: Routes,
+    routes: RouteResource,
 }
 
 impl Agent for OspfAgent {
-    const ABOUT: &About = &ABOUT;
+    const METADATA: &AgentMetadata = &METADATA;
 
-    fn read(call: &Call) -> Result<Self> {
-        let prefixes: Vec<Ipv4Net> = call.list("prefix", "an IPv4 prefix such as 192.0.2.10/32")?;
+    fn from_parameters(call: &AgentCall) -> Result<Self> {
+        let prefixes: Vec<Ipv4Net> =
+            call.list_param("prefix", "an IPv4 prefix such as 192.0.2.10/32")?;
         if prefixes.is_empty() {
-            return Err(call.missing("prefix"));
+            return Err(call.missing_param_error("prefix"));
         }
-        let backend = match route::daemon(call, Speaks::Ospf)? {
+        let backend = match route::parse_daemon_settings(call, RoutingProtocol::Ospf)? {
             Some(daemon) => Backend::Daemon(DaemonConfig {
                 daemon,
-                speaks: Speaks::Ospf,
-                base_term: call.need("base_term", NUMBER)?,
+                protocol: RoutingProtocol::Ospf,
+                base_term: call.required_param("base_term", EXPECTED_NUMBER)?,
                 next_hops: Vec::new(),
                 communities: Vec::new(),
             }),
-            None => Backend::Ospf(link(call)?),
+            None => Backend::Ospf(parse_speaker_config(call)?),
         };
         let prefixes = prefixes.into_iter().map(IpNet::V4).collect();
-        Ok(Self { routes: Routes::new(call, backend, prefixes, 1)? })
+        Ok(Self { routes: RouteResource::new(call, backend, prefixes, 1)? })
     }
 
-    async fn start(&self, call: &Call) -> Result<Health> {
-        let command = Command::Serve { term: cluster::need_term(call).await?, promoted: false };
+    async fn start(&self, call: &AgentCall) -> Result<Health> {
+        let command = Command::Serve { term: cluster::require_term(call).await?, promoted: false };
         self.routes.start(call, command).await?;
         Ok(Health::Running)
     }
 
     /// After a successful stop, this node announces nothing. No router keeps the route, because
     /// this speaker never asks for a graceful restart (RFC 3623).
-    async fn stop(&self, call: &Call) -> Result<()> {
+    async fn stop(&self, call: &AgentCall) -> Result<()> {
         self.routes.stop(call).await
     }
 
-    async fn monitor(&self, call: &Call) -> Result<Health> {
+    async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         self.routes.monitor(call).await
     }
 
-    async fn ready(&self, call: &Call) -> Result<()> {
+    async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
         if let Backend::Daemon(config) = &self.routes.backend {
             return self.routes.check_daemon(call, &config.daemon).await;
         }
         // An adjacency can take longer than this action, so only the socket is tested.
-        if !Keeper::own(call).lives()?
-            && let Backend::Ospf(config) = signed(&self.routes.backend, call)?
+        if !KeeperClient::for_current_resource(call).is_running()?
+            && let Backend::Ospf(config) = backend_with_key(&self.routes.backend, call)?
         {
             Speaker::spawn(config).map_err(AnnounceError::from)?.kill();
         }
         Ok(())
     }
 
-    async fn reload(&self, call: &Call) -> Result<()> {
-        Keeper::own(call).extend(self.routes.demand.lease).await
+    async fn reload(&self, call: &AgentCall) -> Result<()> {
+        KeeperClient::for_current_resource(call).renew_lease(self.routes.requirements.lease).await
     }
 
-    async fn stay(&self, call: &Call, _: Action) -> Result<()> {
-        self.routes.keep(call, signed(&self.routes.backend, call)).await
+    async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
+        self.routes.run_keeper(call, backend_with_key(&self.routes.backend, call)).await
     }
 }
 
-/// Settings for a speaker of our own.
-fn link(call: &Call) -> Result<OspfConfig> {
-    let interface: String = call.need("interface", "an interface")?;
-    let id: Ipv4Addr = call.need("router_id", "an IPv4 address")?;
+fn parse_speaker_config(call: &AgentCall) -> Result<OspfConfig> {
+    let interface: String = call.required_param("interface", "an interface")?;
+    let id: Ipv4Addr = call.required_param("router_id", "an IPv4 address")?;
     let mut config = OspfConfig::new(&interface, id);
-    config.area = call.need("area", "an area such as 0.0.0.1")?;
-    let words = |name: &str| call.text(name).unwrap_or_default();
+    config.area = call.required_param("area", "an area such as 0.0.0.1")?;
+    let value_of = |name: &str| call.raw_param(name).unwrap_or_default();
     let unknown = |name: &str, known: &str| {
-        Failure::config(format!("{name}={:?} is neither {known}; nothing was done", words(name)))
+        Failure::not_configured(format!(
+            "{name}={:?} is neither {known}; nothing was done",
+            value_of(name)
+        ))
     };
-    config.network = match words("network") {
+    config.network_kind = match value_of("network") {
         "point-to-point" => NetworkKind::PointToPoint,
         "broadcast" => NetworkKind::Broadcast,
         _ => return Err(unknown("network", "point-to-point nor broadcast")),
     };
-    (config.method, config.area_kind) = match words("method") {
-        "external" => (Method::External { tag: call.need("tag", NUMBER)? }, AreaKind::Normal),
+    (config.method, config.area_kind) = match value_of("method") {
+        "external" => (
+            AnnounceMethod::External { tag: call.required_param("tag", EXPECTED_NUMBER)? },
+            AreaKind::Normal,
+        ),
         "stub" if config.area.is_unspecified() => {
-            (Method::StubLink { step: STUB_STEP }, AreaKind::Normal)
+            (AnnounceMethod::StubLink { step: STUB_METRIC_STEP }, AreaKind::Normal)
         }
-        "stub" => (Method::StubLink { step: STUB_STEP }, AreaKind::Stub),
+        "stub" => (AnnounceMethod::StubLink { step: STUB_METRIC_STEP }, AreaKind::Stub),
         _ => return Err(unknown("method", "external nor stub")),
     };
-    config.hello_interval = call.time("hello_interval")?.unwrap_or(config.hello_interval);
-    config.dead_interval = call.time("dead_interval")?.unwrap_or(config.dead_interval);
-    config.base = OspfTerm(call.need("base_term", NUMBER)?);
+    config.hello_interval = call.duration_param("hello_interval")?.unwrap_or(config.hello_interval);
+    config.dead_interval = call.duration_param("dead_interval")?.unwrap_or(config.dead_interval);
+    config.base_term = OspfTerm(call.required_param("base_term", EXPECTED_NUMBER)?);
     Ok(config)
 }
 
-/// The settings, with the key from this node's key file if one is configured.
-fn signed(backend: &Backend, call: &Call) -> Result<Backend> {
-    let (Backend::Ospf(config), Some(file)) = (backend, call.text("keyfile")) else {
+/// Returns `backend` unchanged unless it is native and `keyfile` is set.
+fn backend_with_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
+    let (Backend::Ospf(config), Some(file)) = (backend, call.raw_param("keyfile")) else {
         return Ok(backend.clone());
     };
-    let text = files::secret(Path::new(file))?;
-    let key = key(&text).ok_or_else(|| {
-        let why = "has no line such as \"1 md5 SECRET\"; the secret has at most 16 octets, or 32";
-        Failure::new(Code::NotInstalled, format!("key file {file} {why}; nothing was done"))
+    let text = files::read_key_file(Path::new(file))?;
+    let key = parse_key(&text).ok_or_else(|| {
+        let reason = "has no line such as \"1 md5 SECRET\"; the secret has at most 16 octets (32 \
+             for hmac-sha-256)";
+        Failure::new(OcfCode::NotInstalled, format!("key file {file} {reason}; nothing was done"))
     })?;
-    Ok(Backend::Ospf(OspfConfig { keys: vec![key], ..config.clone() }))
+    Ok(Backend::Ospf(OspfConfig { auth_keys: vec![key], ..config.clone() }))
 }
 
-fn key(text: &str) -> Option<Key> {
-    let mut words = text.lines().next()?.split_whitespace();
-    let id = words.next()?.parse().ok()?;
-    let algorithm = match words.next()? {
+fn parse_key(text: &str) -> Option<Key> {
+    let mut fields = text.lines().next()?.split_whitespace();
+    let id = fields.next()?.parse().ok()?;
+    let algorithm = match fields.next()? {
         "md5" => Algorithm::Md5,
         "hmac-sha-256" => Algorithm::HmacSha256,
         _ => return None,
     };
-    Key::new(id, algorithm, words.next()?.as_bytes())
+    Key::new(id, algorithm, fields.next()?.as_bytes())
 }

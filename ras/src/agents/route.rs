@@ -13,98 +13,103 @@ use tierce_ospf::OspfError;
 use tierce_routing::{
     Advertisement, AnnounceError, Announcer, Backend, Grade, IpNet, Subject, preflight,
 };
-use tierce_routing_daemons::{Bird, Check, Daemon, ExaBgp, Frr, GoBgp, RouterError, Speaks};
+use tierce_routing_daemons::{
+    BirdSettings, Check, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, RouterError,
+    RoutingProtocol,
+};
 
-use crate::about::Parameter;
-use crate::call::{Call, Code, Failure, Health, Result};
-use crate::keeper::{Command, Demand, Keeper, keep};
-use crate::limits::DAEMON_ANSWER;
+use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
+use crate::keeper::{Command, KeeperClient, SessionRequirements, run_keeper};
+use crate::limits::DAEMON_REQUEST_TIMEOUT;
+use crate::metadata::Parameter;
 use crate::{files, lease};
 
-/// Noted while a route may outlive its daemon.
-const OUTLIVES: &str = "outlives its daemon";
+/// Stays in the `route` state file until preflight has ruled out graceful restart.
+const MAY_OUTLIVE_DAEMON_MARKER: &str = "outlives its daemon";
 
-/// Where the daemon listens.
-pub(crate) const SOCKET: Parameter = Parameter::new(
+pub(crate) const SOCKET_PARAMETER: Parameter = Parameter::new(
     "socket",
     "Where the routing daemon listens",
-    "Only with a backend other than native, and where it differs from the usual: BIRD's control \
-     socket (/run/bird/bird.ctl), the folder of FRR's sockets (/run/frr), GoBGP's address \
+    "Only with a backend other than native, and if it differs from the default: BIRD's control \
+     socket (/run/bird/bird.ctl), the directory of FRR's sockets (/run/frr), GoBGP's address \
      (http://127.0.0.1:50051), ExaBGP's pipes without .in and .out (/run/exabgp/exabgp).",
 );
 
-/// BIRD's protocols.
-pub(crate) const PROTOCOLS: Parameter = Parameter::new(
+pub(crate) const PROTOCOLS_PARAMETER: Parameter = Parameter::new(
     "protocols",
     "Names of BIRD's protocols",
-    "Only with backend=bird: those towards the neighbours, apart by spaces. Without them, all.",
+    "Only with backend=bird: the protocols that face the neighbours, separated by spaces. \
+     Default: all.",
 );
 
-/// BIRD's kernel table.
-pub(crate) const KERNEL_TABLE: Parameter = Parameter::new(
+pub(crate) const KERNEL_TABLE_PARAMETER: Parameter = Parameter::new(
     "kernel_table",
     "Kernel table for BIRD",
     "Only with backend=bird: a table that holds nothing else, from which BIRD learns the route.",
 )
 .integer()
-.default("7411");
+.with_default("7411");
 
-/// The daemon that the parameter `backend` names; none for `native`.
-pub(crate) fn daemon(call: &Call, speaks: Speaks) -> Result<Option<Daemon>> {
-    let name = call.text("backend").unwrap_or_default();
-    let socket = call.text("socket");
-    let ospf = speaks == Speaks::Ospf;
+/// Returns `None` for `backend=native`.
+pub(crate) fn parse_daemon_settings(
+    call: &AgentCall,
+    protocol: RoutingProtocol,
+) -> Result<Option<Daemon>> {
+    let name = call.raw_param("backend").unwrap_or_default();
+    let socket = call.raw_param("socket");
+    let is_ospf = protocol == RoutingProtocol::Ospf;
     Ok(Some(match name {
         "native" => return Ok(None),
         "bird" => {
-            let usual = Bird::default();
-            let socket = socket.map_or(usual.socket, Into::into);
-            let protocols = call.list("protocols", "a name")?;
-            let kernel_table = call.need("kernel_table", "a number")?;
-            Daemon::Bird(Bird { socket, speaks, protocols, kernel_table })
+            let defaults = BirdSettings::default();
+            let socket = socket.map_or(defaults.socket, Into::into);
+            let protocols = call.list_param("protocols", "a name")?;
+            let kernel_table = call.required_param("kernel_table", "a number")?;
+            Daemon::Bird(BirdSettings { socket, protocol, protocol_names: protocols, kernel_table })
         }
         "frr" => {
-            let usual = Frr::default();
-            Daemon::Frr(Frr {
-                sockets: socket.map_or(usual.sockets, Into::into),
-                speaks,
-                ..Frr::default()
+            let defaults = FrrSettings::default();
+            Daemon::Frr(FrrSettings {
+                socket_dir: socket.map_or(defaults.socket_dir, Into::into),
+                protocol,
+                ..FrrSettings::default()
             })
         }
-        "gobgp" if !ospf => {
-            Daemon::GoBgp(GoBgp { api: socket.map_or(GoBgp::default().api, Into::into) })
-        }
-        "exabgp" if !ospf => {
-            Daemon::ExaBgp(ExaBgp { pipes: socket.map_or(ExaBgp::default().pipes, Into::into) })
-        }
+        "gobgp" if !is_ospf => Daemon::GoBgp(GoBgpSettings {
+            api_url: socket.map_or(GoBgpSettings::default().api_url, Into::into),
+        }),
+        "exabgp" if !is_ospf => Daemon::ExaBgp(ExaBgpSettings {
+            pipe_path_prefix: socket.map_or(ExaBgpSettings::default().pipe_path_prefix, Into::into),
+        }),
         _ => {
             let known =
-                if ospf { "native, bird or frr" } else { "native, bird, frr, gobgp or exabgp" };
-            let why = format!("backend={name:?} is none of {known}; nothing was done; correct it");
-            return Err(Failure::config(why));
+                if is_ospf { "native, bird or frr" } else { "native, bird, frr, gobgp or exabgp" };
+            let reason =
+                format!("backend={name:?} is not one of {known}; nothing was done; correct it");
+            return Err(Failure::not_configured(reason));
         }
     }))
 }
 
-/// The prefixes of one resource, and the way in which they go out.
-pub(crate) struct Routes {
-    /// It has no keys, because a stop must work without the key file.
+/// The settings and actions that `BgpAgent` and `OspfAgent` share.
+pub(crate) struct RouteResource {
+    /// Excludes the authentication keys, because a stop must work without the key file.
     pub(crate) backend: Backend,
     pub(crate) prefixes: Vec<IpNet>,
-    pub(crate) demand: Demand,
+    pub(crate) requirements: SessionRequirements,
 }
 
-impl Routes {
+impl RouteResource {
     /// Validates the settings. At least `min_peers` routers must have each prefix.
     pub(crate) fn new(
-        call: &Call,
+        call: &AgentCall,
         backend: Backend,
         prefixes: Vec<IpNet>,
         min_peers: usize,
     ) -> Result<Self> {
-        prefixes.iter().try_for_each(|prefix| backend.check(*prefix))?;
-        let demand = Demand { least: min_peers, lease: lease::read(call)? };
-        Ok(Self { backend, prefixes, demand })
+        prefixes.iter().try_for_each(|prefix| backend.validate(*prefix))?;
+        let requirements = SessionRequirements { min_peers, lease: lease::parse_param(call)? };
+        Ok(Self { backend, prefixes, requirements })
     }
 
     fn uses_daemon(&self) -> bool {
@@ -113,58 +118,63 @@ impl Routes {
 
     /// Starts in the given role. Records for the stop whether a daemon's neighbours may keep the
     /// route after the daemon ends.
-    pub(crate) async fn start(&self, call: &Call, command: Command) -> Result<()> {
-        Keeper::own(call).begin(command, self.demand).await?;
+    pub(crate) async fn start(&self, call: &AgentCall, command: Command) -> Result<()> {
+        KeeperClient::for_current_resource(call).start_in_role(command, self.requirements).await?;
         if self.uses_daemon() {
             let status = preflight(&self.backend, self.prefixes[0], call.deadline).await?;
             let restart = Subject::Daemon(Check::GracefulRestart);
             if status.diagnostics.iter().all(|d| d.subject != restart || d.grade == Grade::Good) {
-                files::write(&call.file("route"), "")?;
+                files::write_state(&call.state_file("route"), "")?;
             }
         }
         Ok(())
     }
 
-    /// Runs the keeper. `signed` is the backend with its keys; `start` reports its error.
-    pub(crate) async fn keep(&self, call: &Call, signed: Result<Backend>) -> Result<()> {
+    /// An error in `keyed_backend` is passed on to the waiting `start` action.
+    pub(crate) async fn run_keeper(
+        &self,
+        call: &AgentCall,
+        keyed_backend: Result<Backend>,
+    ) -> Result<()> {
         let open = async {
-            let announcer = Announcer::connect(signed?, call.deadline).await?;
+            let announcer = Announcer::connect(keyed_backend?, call.deadline).await?;
             if self.uses_daemon() {
-                files::write(&call.file("route"), OUTLIVES)?; // until something else is known
+                files::write_state(&call.state_file("route"), MAY_OUTLIVE_DAEMON_MARKER)?; // `start` clears this after preflight
             }
             Ok(announcer)
         };
-        keep(call, &self.backend, &self.prefixes, open).await
+        run_keeper(call, &self.backend, &self.prefixes, open).await
     }
 
     /// Checks that a daemon can announce the routes, and prints what its configuration lacks.
-    pub(crate) async fn check_daemon(&self, call: &Call, daemon: &Daemon) -> Result<()> {
+    pub(crate) async fn check_daemon(&self, call: &AgentCall, daemon: &Daemon) -> Result<()> {
         for prefix in &self.prefixes {
             let status = preflight(&self.backend, *prefix, call.deadline).await?;
             if let Some(bad) = status.diagnostics.into_iter().find(|d| d.grade == Grade::Bad) {
                 if bad.subject == Subject::Daemon(Check::Configuration) {
-                    println!("{}", daemon.needed_config(*prefix));
+                    println!("{}", daemon.required_config(*prefix));
                 }
-                return Err(Failure::error(bad.text));
+                return Err(Failure::generic(bad.text));
             }
         }
         Ok(())
     }
 
-    pub(crate) async fn monitor(&self, call: &Call) -> Result<Health> {
-        let keeper = Keeper::own(call);
-        if !self.uses_daemon() || keeper.lives()? {
-            return keeper.health(self.demand).await;
+    pub(crate) async fn monitor(&self, call: &AgentCall) -> Result<Health> {
+        let keeper = KeeperClient::for_current_resource(call);
+        if !self.uses_daemon() || keeper.is_running()? {
+            return keeper.monitor(self.requirements).await;
         }
-        let deadline = call.within(DAEMON_ANSWER);
+        let deadline = call.deadline_within(DAEMON_REQUEST_TIMEOUT);
         let Ok(mut announcer) = Announcer::connect(self.backend.clone(), deadline).await else {
             return Ok(Health::Stopped);
         };
         for prefix in &self.prefixes {
             let status = announcer.probe(*prefix, deadline).await?;
             if status.peers.iter().any(|peer| peer.metric.is_some()) {
-                return Err(Failure::error(format!(
-                    "{} still announces {prefix}, and nobody looks after it; stop this resource",
+                return Err(Failure::generic(format!(
+                    "{} still announces {prefix}, but its keeper process is gone; stop this \
+                     resource",
                     self.backend.label()
                 )));
             }
@@ -173,21 +183,21 @@ impl Routes {
     }
 
     /// Ends the keeper, and withdraws the routes from a daemon, whoever has announced them.
-    pub(crate) async fn stop(&self, call: &Call) -> Result<()> {
-        Keeper::own(call).end().await?;
+    pub(crate) async fn stop(&self, call: &AgentCall) -> Result<()> {
+        KeeperClient::for_current_resource(call).stop().await?;
         if !self.uses_daemon() {
             return Ok(());
         }
-        let note = call.file("route");
+        let state_file = call.state_file("route");
         let mut announcer = Announcer::spawn(self.backend.clone())?;
         match announcer.apply(&self.prefixes, Advertisement::Withdrawn, call.deadline).await {
             Err(AnnounceError::Daemon(RouterError::Unreachable { daemon, .. })) => {
-                let may_outlive = match std::fs::read_to_string(&note) {
-                    Ok(text) => text == OUTLIVES,
+                let may_outlive = match std::fs::read_to_string(&state_file) {
+                    Ok(text) => text == MAY_OUTLIVE_DAEMON_MARKER,
                     Err(error) => error.kind() != std::io::ErrorKind::NotFound,
                 };
                 if may_outlive {
-                    return Err(Failure::error(format!(
+                    return Err(Failure::generic(format!(
                         "{daemon} is gone, and neighbours may keep its route over a restart; this \
                          node has to be fenced"
                     )));
@@ -195,27 +205,31 @@ impl Routes {
             }
             result => result?,
         }
-        files::remove(&note)
+        files::remove_if_exists(&state_file)
     }
 }
 
 impl From<AnnounceError> for Failure {
     fn from(error: AnnounceError) -> Self {
         let code = match &error {
-            AnnounceError::Bgp(BgpError::Ended | BgpError::Busy) => Code::Error,
+            AnnounceError::Bgp(BgpError::SpeakerStopped | BgpError::CommandQueueFull) => {
+                OcfCode::GenericError
+            }
             AnnounceError::Bgp(_) | AnnounceError::NeedsIpv4(_) | AnnounceError::NeedsBgp => {
-                Code::NotConfigured
+                OcfCode::NotConfigured
             }
             AnnounceError::Ospf(error) => match error {
-                OspfError::NotPermitted => Code::NotAllowed,
-                OspfError::Invalid { .. } | OspfError::BadPrefix { .. } => Code::NotConfigured,
-                _ => Code::Error,
+                OspfError::NotPermitted => OcfCode::PermissionDenied,
+                OspfError::Invalid { .. } | OspfError::BadPrefix { .. } => OcfCode::NotConfigured,
+                _ => OcfCode::GenericError,
             },
             AnnounceError::Daemon(error) => match error {
-                RouterError::Denied { .. } => Code::NotAllowed,
-                RouterError::Missing { .. } | RouterError::Unsupported { .. } => Code::NotInstalled,
-                RouterError::Invalid { .. } => Code::NotConfigured,
-                _ => Code::Error,
+                RouterError::PermissionDenied { .. } => OcfCode::PermissionDenied,
+                RouterError::MissingConfig { .. } | RouterError::Unsupported { .. } => {
+                    OcfCode::NotInstalled
+                }
+                RouterError::Invalid { .. } => OcfCode::NotConfigured,
+                _ => OcfCode::GenericError,
             },
         };
         Self::new(code, error.to_string())

@@ -6,29 +6,30 @@ use std::time::Duration;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
-use tierce_gate::vip::{ANNOUNCE_AT, Vip, VipError};
+use tierce_gate::vip::{ANNOUNCE_SCHEDULE, VipError, VipManager};
 use tokio::time::{Instant, sleep_until};
 
 use super::Agent;
-use crate::about::{About, LEASE, Parameter, TICKET, action, monitor};
-use crate::call::{Action, Call, Code, Failure, Health, Result};
+use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
 use crate::lease;
-use crate::process::{NET_RAW, capable, leave_behind, own_session};
+use crate::metadata::{
+    AgentMetadata, LEASE_PARAMETER, Parameter, TICKET_PARAMETER, action_spec, monitor_spec,
+};
+use crate::process::{CAP_NET_RAW, detach_session, has_capability, spawn_background_action};
 
 /// The lifetime of an address that stays until it is removed.
-const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
+const INFINITE_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// What it says about itself.
-pub(crate) const ABOUT: About = About {
+pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "vip",
-    short: "Service address that goes away by itself",
-    long: "\
+    short_description: "Service address that expires automatically",
+    long_description: "\
 Sets an IPv4 or IPv6 address on an interface and tells the neighbours, four times within two \
 seconds, because some switches are slow and some packets are lost. The parameters that it shares \
 with ocf:heartbeat:IPaddr2 mean the same.
 
-Use it behind ocf:tierce:gate in the same group. There is no search for duplicates: the ticket \
-           says who has the address, and it must work at once.
+Use it after ocf:tierce:gate in the same group. There is no duplicate address detection: the \
+ticket says who has the address, and it must work at once.
 
 When the node freezes: with the parameter lease the kernel removes the address by itself, at most \
 half a second after the lease that follows the last monitor. Without lease it stays until the node \
@@ -45,126 +46,137 @@ is fenced.",
             "cidr_netmask",
             "Network mask",
             "Length of the network's prefix, or an IPv4 mask. Without it, that of the interface's \
-             other address in the same network, else the address stands alone (32 or 128).",
+             other address in the same network, or else a host prefix (32 or 128).",
         ),
-        LEASE,
-        TICKET,
+        LEASE_PARAMETER,
+        TICKET_PARAMETER,
     ],
     actions: &[
-        action("start", 20),
-        action("stop", 20),
-        monitor(10, 0, None),
-        monitor(60, 10, None),
-        action("reload-agent", 20),
-        action("validate-all", 20),
-        action("meta-data", 5),
+        action_spec("start", 20),
+        action_spec("stop", 20),
+        monitor_spec(10, 0, None),
+        monitor_spec(60, 10, None),
+        action_spec("reload-agent", 20),
+        action_spec("validate-all", 20),
+        action_spec("meta-data", 5),
     ],
 };
 
-/// Settings of one resource.
 pub(crate) struct VipAgent {
     address: IpAddr,
     nic: Option<String>,
-    prefix: Option<u8>,
+    prefix_len: Option<u8>,
     lease: Option<Duration>,
 }
 
-/// An interface with a network on it.
 #[derive(Debug)]
-struct VipPlace {
+struct AddressAssignment {
     nic: String,
     address: IpAddr,
-    prefix: u8,
+    prefix_len: u8,
     flags: InterfaceFlags,
 }
 
 impl Agent for VipAgent {
-    const ABOUT: &About = &ABOUT;
+    const METADATA: &AgentMetadata = &METADATA;
 
-    fn read(call: &Call) -> Result<Self> {
-        let address: IpAddr = call.need("ip", "an address such as 192.0.2.10")?;
-        let prefix = call.text("cidr_netmask").map(|text| {
-            let wrong =
-                || Failure::config(format!("cidr_netmask={text:?} is no mask for {address}"));
-            mask(text).filter(|prefix| *prefix <= width(address)).ok_or_else(wrong)
+    fn from_parameters(call: &AgentCall) -> Result<Self> {
+        let address: IpAddr = call.required_param("ip", "an address such as 192.0.2.10")?;
+        let prefix_len = call.raw_param("cidr_netmask").map(|text| {
+            let invalid = || {
+                Failure::not_configured(format!(
+                    "cidr_netmask={text:?} is not a valid mask for {address}"
+                ))
+            };
+            parse_netmask(text)
+                .filter(|prefix_len| *prefix_len <= address_bit_len(address))
+                .ok_or_else(invalid)
         });
-        let nic = call.text("nic").map(str::to_owned);
-        Ok(Self { address, nic, prefix: prefix.transpose()?, lease: lease::read(call)? })
+        let nic = call.raw_param("nic").map(str::to_owned);
+        Ok(Self {
+            address,
+            nic,
+            prefix_len: prefix_len.transpose()?,
+            lease: lease::parse_param(call)?,
+        })
     }
 
-    async fn start(&self, call: &Call) -> Result<Health> {
-        let (nic, prefix) = self.target()?;
-        let mut vip = self.set(&nic, prefix)?;
-        if let Err(error) = self.announce(&mut vip, &nic) {
+    async fn start(&self, call: &AgentCall) -> Result<Health> {
+        let (nic, prefix_len) = self.resolve_nic_and_prefix()?;
+        let mut vip = self.assign_address(&nic, prefix_len)?;
+        if let Err(error) = self.announce_address(&mut vip, &nic) {
             // The address works. Neighbours that still know the old holder will find out later.
-            eprintln!("{} is set, but its neighbours were not told: {error}", self.address);
+            eprintln!("{} is set, but its neighbours were not notified: {error}", self.address);
             return Ok(Health::Running);
         }
-        leave_behind(call, "announce")?;
+        spawn_background_action(call, "announce")?;
         Ok(Health::Running)
     }
 
-    async fn stop(&self, _: &Call) -> Result<()> {
-        let places = self.places()?;
-        if places.is_empty() {
+    async fn stop(&self, _: &AgentCall) -> Result<()> {
+        let assignments = self.current_assignments()?;
+        if assignments.is_empty() {
             return Ok(());
         }
-        let mut vip = Vip::open()?;
-        for place in places {
-            let link = match vip.link(&place.nic) {
-                Err(VipError::NoInterface(_)) => continue, // gone meanwhile, the address with it
+        let mut vip = VipManager::open()?;
+        for assignment in assignments {
+            let link = match vip.find_link(&assignment.nic) {
+                Err(VipError::NoInterface(_)) => continue, // the address vanished with its interface
                 link => link?,
             };
-            vip.delete(link, self.address, place.prefix)?;
+            vip.delete_address(link, self.address, assignment.prefix_len)?;
         }
         Ok(())
     }
 
-    async fn monitor(&self, call: &Call) -> Result<Health> {
-        let places = self.places()?;
-        let Some(place) = places.first() else { return Ok(Health::Stopped) };
+    async fn monitor(&self, call: &AgentCall) -> Result<Health> {
+        let assignments = self.current_assignments()?;
+        let Some(assignment) = assignments.first() else { return Ok(Health::Stopped) };
         if let Some(lease) = self.lease
-            && lease::extends(call, lease).await?
+            && lease::should_extend(call, lease).await?
         {
-            self.set(&place.nic, place.prefix)?;
+            self.assign_address(&assignment.nic, assignment.prefix_len)?;
         }
-        if call.level >= 10 {
-            if !place.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING) {
-                let why =
-                    format!("{} has no link; clients get no answer; see its cable", place.nic);
-                return Err(Failure::error(why));
+        if call.check_level >= 10 {
+            if !assignment.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING) {
+                let reason = format!(
+                    "{} has no link; clients get no answer; check its cable",
+                    assignment.nic
+                );
+                return Err(Failure::generic(reason));
             }
-            if !capable(NET_RAW) {
-                let why = "neighbours cannot be told of a move: CAP_NET_RAW is missing".to_owned();
-                return Ok(Health::Degraded { promoted: false, why });
+            if !has_capability(CAP_NET_RAW) {
+                let reason =
+                    "neighbours cannot be told of a move: CAP_NET_RAW is missing".to_owned();
+                return Ok(Health::Degraded { promoted: false, reason });
             }
         }
         Ok(Health::Running)
     }
 
-    async fn ready(&self, _: &Call) -> Result<()> {
-        let (nic, _) = self.target()?;
-        Vip::open().and_then(|mut vip| vip.link(&nic))?;
-        if capable(NET_RAW) { Ok(()) } else { Err(VipError::NotPermitted.into()) }
+    async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
+        let (nic, _) = self.resolve_nic_and_prefix()?;
+        VipManager::open().and_then(|mut vip| vip.find_link(&nic))?;
+        if has_capability(CAP_NET_RAW) { Ok(()) } else { Err(VipError::NotPermitted.into()) }
     }
 
-    async fn reload(&self, _: &Call) -> Result<()> {
-        let (nic, prefix) = self.target()?;
-        self.set(&nic, prefix).map(drop)
+    async fn reload(&self, _: &AgentCall) -> Result<()> {
+        let (nic, prefix_len) = self.resolve_nic_and_prefix()?;
+        self.assign_address(&nic, prefix_len).map(drop)
     }
 
     /// Repeats the announcements, as long as the address is still here.
-    async fn stay(&self, _: &Call, _: Action) -> Result<()> {
-        own_session();
-        let begun = Instant::now();
-        let (nic, _) = self.target()?;
-        let mut vip = Vip::open()?;
-        for after in ANNOUNCE_AT.into_iter().skip(1) {
-            sleep_until(begun + after).await;
-            if self.places()?.is_empty() {
+    async fn run_background(&self, _: &AgentCall, _: Action) -> Result<()> {
+        detach_session();
+        let started_at = Instant::now();
+        let (nic, _) = self.resolve_nic_and_prefix()?;
+        let mut vip = VipManager::open()?;
+        for delay in ANNOUNCE_SCHEDULE.into_iter().skip(1) {
+            sleep_until(started_at + delay).await;
+            if self.current_assignments()?.is_empty() {
                 return Ok(());
             }
-            self.announce(&mut vip, &nic)?;
+            self.announce_address(&mut vip, &nic)?;
         }
         Ok(())
     }
@@ -172,111 +184,116 @@ impl Agent for VipAgent {
 
 impl VipAgent {
     /// Adds the address, or renews its lifetime.
-    fn set(&self, nic: &str, prefix: u8) -> Result<Vip> {
-        let mut vip = Vip::open()?;
-        let link = vip.link(nic)?;
-        let lifetime = self.lease.unwrap_or(FOR_EVER);
-        vip.add(link, self.address, prefix, lifetime)?;
+    fn assign_address(&self, nic: &str, prefix_len: u8) -> Result<VipManager> {
+        let mut vip = VipManager::open()?;
+        let link = vip.find_link(nic)?;
+        let lifetime = self.lease.unwrap_or(INFINITE_LIFETIME);
+        vip.add_address(link, self.address, prefix_len, lifetime)?;
         Ok(vip)
     }
 
-    fn announce(&self, vip: &mut Vip, nic: &str) -> Result<(), VipError> {
-        let link = vip.link(nic)?;
+    fn announce_address(&self, vip: &mut VipManager, nic: &str) -> Result<(), VipError> {
+        let link = vip.find_link(nic)?;
         vip.announce(link, self.address)
     }
 
     /// The interfaces that have the address now. Loopback counts only if it was asked for, because
     /// nodes behind a load balancer always have the address there.
-    fn places(&self) -> Result<Vec<VipPlace>> {
-        let here = |place: &VipPlace| match &self.nic {
-            Some(nic) => place.nic == *nic,
-            None => !place.flags.contains(InterfaceFlags::IFF_LOOPBACK),
+    fn current_assignments(&self) -> Result<Vec<AddressAssignment>> {
+        let matches_nic = |assignment: &AddressAssignment| match &self.nic {
+            Some(nic) => assignment.nic == *nic,
+            None => !assignment.flags.contains(InterfaceFlags::IFF_LOOPBACK),
         };
-        Ok(networks()?.into_iter().filter(|p| p.address == self.address && here(p)).collect())
+        Ok(list_assignments()?
+            .into_iter()
+            .filter(|p| p.address == self.address && matches_nic(p))
+            .collect())
     }
 
-    /// Where it is to stand.
-    fn target(&self) -> Result<(String, u8)> {
-        let same = |place: &VipPlace| {
-            place.address != self.address
-                && self.nic.as_ref().is_none_or(|nic| *nic == place.nic)
-                && network(place.address, place.prefix) == network(self.address, place.prefix)
+    /// Values that are not configured come from another local address in the same network.
+    fn resolve_nic_and_prefix(&self) -> Result<(String, u8)> {
+        let is_same_network = |assignment: &AddressAssignment| {
+            assignment.address != self.address
+                && self.nic.as_ref().is_none_or(|nic| *nic == assignment.nic)
+                && network_id(assignment.address, assignment.prefix_len)
+                    == network_id(self.address, assignment.prefix_len)
         };
-        let found = networks()?.into_iter().find(same);
-        let prefix = self.prefix.or(found.as_ref().map(|place| place.prefix));
-        let nic = self.nic.clone().or(found.map(|place| place.nic)).ok_or_else(|| {
+        let found = list_assignments()?.into_iter().find(is_same_network);
+        let prefix_len = self.prefix_len.or(found.as_ref().map(|assignment| assignment.prefix_len));
+        let nic = self.nic.clone().or(found.map(|assignment| assignment.nic)).ok_or_else(|| {
             Failure::new(
-                Code::NotInstalled,
+                OcfCode::NotInstalled,
                 format!(
                     "no interface of this node is in the network of {}; nothing was done; set nic",
                     self.address
                 ),
             )
         })?;
-        Ok((nic, prefix.unwrap_or(width(self.address))))
+        Ok((nic, prefix_len.unwrap_or(address_bit_len(self.address))))
     }
 }
 
-/// All addresses of this node with their networks.
-fn networks() -> Result<Vec<VipPlace>> {
-    let all = getifaddrs().map_err(|errno| {
-        Failure::error(format!(
+fn list_assignments() -> Result<Vec<AddressAssignment>> {
+    let entries = getifaddrs().map_err(|errno| {
+        Failure::generic(format!(
             "the addresses of this node cannot be read: {errno}; nothing was done"
         ))
     })?;
-    let place = |entry: nix::ifaddrs::InterfaceAddress| {
-        Some(VipPlace {
-            address: ip(entry.address.as_ref()?)?,
-            prefix: ones(ip(entry.netmask.as_ref()?)?),
+    let assignment = |entry: nix::ifaddrs::InterfaceAddress| {
+        Some(AddressAssignment {
+            address: sockaddr_to_ip(entry.address.as_ref()?)?,
+            prefix_len: netmask_prefix_len(sockaddr_to_ip(entry.netmask.as_ref()?)?),
             nic: entry.interface_name,
             flags: entry.flags,
         })
     };
-    Ok(all.filter_map(place).collect())
+    Ok(entries.filter_map(assignment).collect())
 }
 
-fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
+fn sockaddr_to_ip(address: &SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
     v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))
 }
 
-fn width(address: IpAddr) -> u8 {
+fn address_bit_len(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
-fn bits(address: IpAddr) -> u128 {
+fn address_to_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()),
         IpAddr::V6(address) => address.to_bits(),
     }
 }
 
-fn ones(mask: IpAddr) -> u8 {
-    bits(mask).count_ones() as u8
+fn netmask_prefix_len(mask: IpAddr) -> u8 {
+    address_to_bits(mask).count_ones() as u8
 }
 
 /// The family and leading bits of an address. A prefix of length 0 does not count as a network.
-fn network(address: IpAddr, prefix: u8) -> Option<(u8, u128)> {
-    let width = width(address);
-    (1..=width).contains(&prefix).then(|| (width, bits(address) >> (width - prefix)))
+fn network_id(address: IpAddr, prefix_len: u8) -> Option<(u8, u128)> {
+    let width = address_bit_len(address);
+    (1..=width)
+        .contains(&prefix_len)
+        .then(|| (width, address_to_bits(address) >> (width - prefix_len)))
 }
 
 /// Parses a mask, given as a number of bits or as a dotted quad.
-fn mask(text: &str) -> Option<u8> {
-    if let Ok(prefix) = text.parse() {
-        return Some(prefix);
+fn parse_netmask(text: &str) -> Option<u8> {
+    if let Ok(prefix_len) = text.parse() {
+        return Some(prefix_len);
     }
     let mask: std::net::Ipv4Addr = text.parse().ok()?;
-    let prefix = mask.to_bits().leading_ones();
-    (prefix == mask.to_bits().count_ones()).then_some(prefix as u8)
+    let prefix_len = mask.to_bits().leading_ones();
+    (prefix_len == mask.to_bits().count_ones()).then_some(prefix_len as u8)
 }
 
 impl From<VipError> for Failure {
     fn from(error: VipError) -> Self {
         let code = match error {
-            VipError::NotPermitted => Code::NotAllowed,
-            VipError::NoInterface(_) => Code::NotInstalled,
-            VipError::Kernel { .. } => Code::Error,
+            VipError::NotPermitted => OcfCode::PermissionDenied,
+            VipError::NoInterface(_) => OcfCode::NotInstalled,
+            VipError::Kernel { .. } => OcfCode::GenericError,
         };
         Self::new(code, error.to_string())
     }
@@ -287,20 +304,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn masks_are_read_in_both_ways_and_only_whole_ones() {
+    fn parse_netmask_accepts_length_or_contiguous_dotted_quad() {
         let cases =
             [("24", Some(24)), ("255.255.255.0", Some(24)), ("255.0.255.0", None), ("x", None)];
-        for (text, wanted) in cases {
-            assert_eq!(mask(text), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(parse_netmask(text), expected, "{text}");
         }
     }
 
     #[test]
-    fn an_address_belongs_to_a_network_of_its_own_family_alone() {
-        let of = |text: &str, prefix| network(text.parse().unwrap(), prefix);
-        assert_eq!(of("192.0.2.1", 24), of("192.0.2.200", 24));
-        assert_ne!(of("192.0.2.1", 24), of("192.0.3.1", 24));
-        assert_ne!(of("0.0.0.1", 32), of("::1", 32));
-        assert_eq!(of("2001:db8::1", 64), of("2001:db8::ffff", 64));
+    fn network_id_depends_on_prefix_and_address_family() {
+        let id = |text: &str, prefix_len| network_id(text.parse().unwrap(), prefix_len);
+        assert_eq!(id("192.0.2.1", 24), id("192.0.2.200", 24));
+        assert_ne!(id("192.0.2.1", 24), id("192.0.3.1", 24));
+        assert_ne!(id("0.0.0.1", 32), id("::1", 32));
+        assert_eq!(id("2001:db8::1", 64), id("2001:db8::ffff", 64));
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! start ─► keeper ─► Idle ─ Serve ─► Serving, Promoted ◄─► Standby
-//!                     End, SIGTERM, lease over ─► sessions closed with a word, process gone
+//!                     Shutdown, SIGTERM, lease expiry ─► sessions closed with a reason, exit
 //! ```
 //! A lock shows whether the keeper is alive. A pid file would not do: the kernel releases a lock
 //! when its process ends, but it reuses pids.
@@ -24,183 +24,180 @@ use tierce_rpc::{CallError, protocol};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub(crate) use resource::Demand;
-pub(crate) use serve::keep;
+pub(crate) use resource::SessionRequirements;
+pub(crate) use serve::run_keeper;
 
-use crate::call::{Call, Failure, Result};
+use crate::call::{AgentCall, Failure, Result};
 use crate::files;
-use crate::limits::{LOOK, MAX_MESSAGE_BYTES, ONE_QUESTION};
-use crate::process::leave_behind;
+use crate::limits::{KEEPER_REQUEST_TIMEOUT, MAX_MESSAGE_BYTES, POLL_INTERVAL};
+use crate::process::spawn_background_action;
 
-/// What a keeper is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Announce as the holder of this term.
-    Serve { term: u64, promoted: bool },
-    /// Announce so that it loses against every holder.
+    Serve {
+        term: u64,
+        promoted: bool,
+    },
+    /// Announce with the worst metric, so that every holder's route wins.
     StandBy,
     /// Warn routers that the route is about to go, or cancel the warning.
-    Drain(bool),
+    SetDraining(bool),
     /// Exit after this many milliseconds, unless this is repeated. `None`: never.
-    Lease(Option<u64>),
-    /// Say how things are.
+    SetLease(Option<u64>),
     Status,
-    /// End, in an orderly way.
-    End,
+    Shutdown,
 }
 
-/// What this site is for the prefixes.
+/// The role in which the keeper announces its prefixes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Role {
-    /// Sessions are kept, nothing was asked for yet.
+    /// The sessions are open, but nothing is announced yet.
     #[default]
     Idle,
-    /// It serves.
+    /// Announces as the holder.
     Serving,
-    /// The same, for a clone with one promoted instance.
+    /// Announces as the holder, for the promoted instance of a clone.
     Promoted,
-    /// It is ready to take over.
+    /// Announces with the worst metric, ready to take over.
     Standby,
 }
 
-/// A router, or another neighbour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Neighbour {
+pub(crate) struct NeighbourStatus {
     pub(crate) name: String,
-    /// The session works.
-    pub(crate) up: bool,
+    pub(crate) is_up: bool,
     /// The neighbour has been sent every prefix, as the role requires.
-    pub(crate) told: bool,
-    /// What is wrong, as far as known.
-    pub(crate) why: String,
+    pub(crate) has_routes: bool,
+    /// Known problems of the session, or empty.
+    pub(crate) diagnosis: String,
 }
 
-/// A keeper's answer.
+/// The response to every successful command.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct KeeperStatus {
     pub(crate) role: Role,
-    pub(crate) draining: bool,
-    pub(crate) neighbours: Vec<Neighbour>,
+    pub(crate) is_draining: bool,
+    pub(crate) neighbours: Vec<NeighbourStatus>,
 }
 
-/// The reason why a keeper did not carry a command out.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum Refusal {
-    #[error("this site does not serve; nothing is to drain")]
+pub(crate) enum CommandError {
+    #[error("this site is not serving, so there is nothing to drain")]
     NotServing,
-    /// The announcer has failed with this message.
     #[error("{0}")]
-    Announcement(String),
+    AnnounceFailed(String),
 }
 
 protocol! {
-    pub(crate) enum Request: error = Refusal, max_reply_bytes = MAX_MESSAGE_BYTES;
-    Command => Report,
+    pub(crate) enum Request: error = CommandError, max_reply_bytes = MAX_MESSAGE_BYTES;
+    Command => KeeperStatus,
 }
 
-/// The keeper of a resource on this node, whether it runs or not.
-pub(crate) struct Keeper<'a> {
-    call: &'a Call,
-    lock: PathBuf,
-    socket: PathBuf,
+/// Controls the keeper process of a local resource. The process need not be running.
+pub(crate) struct KeeperClient<'a> {
+    call: &'a AgentCall,
+    lock_path: PathBuf,
+    socket_path: PathBuf,
 }
 
-impl<'a> Keeper<'a> {
-    /// That of the resource called for.
-    pub(crate) fn own(call: &'a Call) -> Self {
-        Self::of(call, call.about.name, &call.instance)
+impl<'a> KeeperClient<'a> {
+    pub(crate) fn for_current_resource(call: &'a AgentCall) -> Self {
+        Self::for_resource(call, call.metadata.name, &call.resource_name)
     }
 
-    pub(crate) fn of(call: &'a Call, agent: &str, instance: &str) -> Self {
-        let file = |what| call.file_of(agent, instance, what);
-        Self { call, lock: file("pid"), socket: file("sock") }
+    pub(crate) fn for_resource(call: &'a AgentCall, agent: &str, instance: &str) -> Self {
+        let file = |extension| call.state_file_for(agent, instance, extension);
+        Self { call, lock_path: file("pid"), socket_path: file("sock") }
     }
 
-    /// Whether its process lives.
-    pub(crate) fn lives(&self) -> Result<bool> {
-        files::is_locked(&self.lock)
+    pub(crate) fn is_running(&self) -> Result<bool> {
+        files::is_locked(&self.lock_path)
     }
 
-    /// Starts the keeper unless it is running, and waits until it answers.
-    pub(crate) async fn start(&self) -> Result<()> {
-        if self.lives()? {
+    /// Waits until a newly spawned keeper has reported that it is ready.
+    pub(crate) async fn ensure_running(&self) -> Result<()> {
+        if self.is_running()? {
             return Ok(());
         }
-        let mut child = leave_behind(self.call, "keep")?;
-        let mut word = String::new();
+        let mut child = spawn_background_action(self.call, "keep")?;
+        let mut first_line = String::new();
         if let Some(stdout) = child.stdout.take() {
             let mut lines = BufReader::new(stdout.take(MAX_MESSAGE_BYTES as u64));
             // Whatever has arrived by then is checked below, even if it is not a whole line.
-            let _ = timeout_at(self.call.deadline, lines.read_line(&mut word)).await;
+            let _ = timeout_at(self.call.deadline, lines.read_line(&mut first_line)).await;
         }
-        match word.trim() {
+        match first_line.trim() {
             "ready" => Ok(()),
-            "" => Err(Failure::error(
-                "the keeper did not start in time; nothing is announced; repeat",
+            "" => Err(Failure::generic(
+                "the keeper did not start in time; nothing is announced; retry",
             )),
-            why => Err(Failure::error(why)),
+            reason => Err(Failure::generic(reason)),
         }
     }
 
     /// Sends one command, and returns the keeper's state after it.
-    pub(crate) async fn send(&self, command: Command) -> Result<Report> {
+    pub(crate) async fn send(&self, command: Command) -> Result<KeeperStatus> {
         // Another client's request may come first.
-        let timeout = self.call.within(ONE_QUESTION * 2) - Instant::now();
-        tierce_rpc::call(&self.socket, command, timeout).await.map_err(|error| {
-            Failure::error(match error {
+        let timeout = self.call.deadline_within(KEEPER_REQUEST_TIMEOUT * 2) - Instant::now();
+        tierce_rpc::call(&self.socket_path, command, timeout).await.map_err(|error| {
+            Failure::generic(match error {
                 CallError::Refused(refusal) => refusal.to_string(),
                 error => format!("the keeper of the sessions does not answer: {error}"),
             })
         })
     }
 
-    /// Polls until the answer is the wanted one, or until there is just enough time left to end the
-    /// keeper again. Returns the last answer.
-    pub(crate) async fn wait(&self, wanted: impl Fn(&Report) -> bool) -> Result<Report> {
-        let by = Instant::now() + (self.call.deadline - Instant::now()) * 3 / 4;
+    /// Gives up after three quarters of the remaining time, so that the caller can still stop the
+    /// keeper. Returns the last status in either case.
+    pub(crate) async fn wait_for_status(
+        &self,
+        predicate: impl Fn(&KeeperStatus) -> bool,
+    ) -> Result<KeeperStatus> {
+        let deadline = Instant::now() + (self.call.deadline - Instant::now()) * 3 / 4;
         loop {
-            let told = self.send(Command::Status).await?;
-            if wanted(&told) || Instant::now() >= by {
-                return Ok(told);
+            let report = self.send(Command::Status).await?;
+            if predicate(&report) || Instant::now() >= deadline {
+                return Ok(report);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Ends the keeper and verifies it. It asks first, so that routers get a reason, and then
-    /// kills.
-    pub(crate) async fn end(&self) -> Result<()> {
-        if !self.lives()? {
+    /// Requests a shutdown first, so that routers get a reason, and falls back to SIGKILL. Succeeds
+    /// only once the process has exited.
+    pub(crate) async fn stop(&self) -> Result<()> {
+        if !self.is_running()? {
             return Ok(());
         }
-        let half = Instant::now() + (self.call.deadline - Instant::now()) / 2;
-        let asked = timeout_at(half, self.send(Command::End)).await; // a frozen one says nothing
-        if matches!(asked, Ok(Ok(_))) && self.gone(half).await? {
+        let graceful_deadline = Instant::now() + (self.call.deadline - Instant::now()) / 2;
+        let response = timeout_at(graceful_deadline, self.send(Command::Shutdown)).await; // the keeper may be frozen
+        if matches!(response, Ok(Ok(_))) && self.wait_for_exit(graceful_deadline).await? {
             return Ok(());
         }
         // The pid is the keeper's for as long as the lock is held.
         let pid =
-            std::fs::read_to_string(&self.lock).ok().and_then(|text| text.trim().parse().ok());
+            std::fs::read_to_string(&self.lock_path).ok().and_then(|text| text.trim().parse().ok());
         if let Some(pid) = pid.filter(|pid| *pid > 1)
-            && self.lives()?
+            && self.is_running()?
         {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
-        if self.gone(self.call.deadline).await? {
+        if self.wait_for_exit(self.call.deadline).await? {
             return Ok(());
         }
-        Err(Failure::error(
+        Err(Failure::generic(
             "the process that keeps the sessions does not end; the route may still be announced; \
              this node has to be fenced",
         ))
     }
 
-    async fn gone(&self, by: Instant) -> Result<bool> {
-        while self.lives()? {
-            if Instant::now() >= by {
+    async fn wait_for_exit(&self, deadline: Instant) -> Result<bool> {
+        while self.is_running()? {
+            if Instant::now() >= deadline {
                 return Ok(false);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(true)
     }

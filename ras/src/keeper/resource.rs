@@ -1,94 +1,116 @@
-//! What the agents with routing sessions share: changing to a role, and monitoring it.
+//! Role changes and health checks for the agents that keep routing sessions.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Command, Keeper, Neighbour, Report, Role};
-use crate::call::{Code, Failure, Health, Result};
+use super::{Command, KeeperClient, KeeperStatus, NeighbourStatus, Role};
+use crate::call::{Failure, Health, OcfCode, Result};
 use crate::lease;
 
-/// What a resource demands of its sessions.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Demand {
-    /// Neighbours that must have the route.
-    pub(crate) least: usize,
+pub(crate) struct SessionRequirements {
+    /// The number of neighbours that must have the route.
+    pub(crate) min_peers: usize,
     /// The keeper exits this long after the last monitor.
     pub(crate) lease: Option<Duration>,
 }
 
-impl Keeper<'_> {
-    /// Starts the keeper in a role. If that fails, it ends the keeper, which could otherwise
-    /// announce the route later by surprise.
-    pub(crate) async fn begin(&self, command: Command, demand: Demand) -> Result<()> {
-        self.start().await?;
-        let done = self.bring_about(command, demand).await;
-        if done.is_err() {
-            self.end().await?;
+impl KeeperClient<'_> {
+    /// Stops the keeper on failure, because it could otherwise announce the route after the start
+    /// was reported as failed.
+    pub(crate) async fn start_in_role(
+        &self,
+        command: Command,
+        requirements: SessionRequirements,
+    ) -> Result<()> {
+        self.ensure_running().await?;
+        let result = self.change_role(command, requirements).await;
+        if result.is_err() {
+            self.stop().await?;
         }
-        done
+        result
     }
 
-    /// Asks for a role, and waits until enough neighbours know of it.
-    pub(crate) async fn bring_about(&self, command: Command, demand: Demand) -> Result<()> {
+    /// Waits until `min_peers` neighbours have the route in the new role.
+    pub(crate) async fn change_role(
+        &self,
+        command: Command,
+        requirements: SessionRequirements,
+    ) -> Result<()> {
         // Sessions may take longer than a lease to come up, and monitors only start after that.
-        let left = self.call.deadline - Instant::now();
-        self.extend(demand.lease.map(|lease| lease + left)).await?;
+        let remaining = self.call.deadline - Instant::now();
+        self.renew_lease(requirements.lease.map(|lease| lease + remaining)).await?;
         self.send(command).await?;
-        let least = demand.least.max(1);
-        let enough = |told: &Report| told.neighbours.iter().filter(|n| n.told).count() >= least;
-        judge(&self.wait(enough).await?, least, 10)?;
-        self.extend(demand.lease).await
+        let min_peers = requirements.min_peers.max(1);
+        let enough = |status: &KeeperStatus| {
+            status.neighbours.iter().filter(|n| n.has_routes).count() >= min_peers
+        };
+        evaluate_health(&self.wait_for_status(enough).await?, min_peers, 10)?;
+        self.renew_lease(requirements.lease).await
     }
 
-    /// What a monitor says.
-    pub(crate) async fn health(&self, demand: Demand) -> Result<Health> {
-        if !self.lives()? {
-            return match self.call.interval {
+    /// A recurring monitor also renews the lease.
+    pub(crate) async fn monitor(&self, requirements: SessionRequirements) -> Result<Health> {
+        if !self.is_running()? {
+            return match self.call.monitor_interval {
                 None => Ok(Health::Stopped),
                 Some(_) => Err(Failure::new(
-                    Code::NotRunning,
-                    "the speaker has ended: killed, or without monitors; no route is left; start \
-                     it again",
+                    OcfCode::NotRunning,
+                    "the speaker has ended: it was killed, or its lease expired; no route is left; \
+                     start it again",
                 )),
             };
         }
-        if let Some(lease) = demand.lease
-            && lease::extends(self.call, lease).await?
+        if let Some(lease) = requirements.lease
+            && lease::should_extend(self.call, lease).await?
         {
-            self.extend(Some(lease)).await?;
+            self.renew_lease(Some(lease)).await?;
         }
-        judge(&self.send(Command::Status).await?, demand.least, self.call.level)
+        evaluate_health(
+            &self.send(Command::Status).await?,
+            requirements.min_peers,
+            self.call.check_level,
+        )
     }
 
-    /// Extends the keeper's life by its lease; without one it lives until it is ended.
-    pub(crate) async fn extend(&self, lease: Option<Duration>) -> Result<()> {
+    /// With `None`, the keeper runs until it is stopped.
+    pub(crate) async fn renew_lease(&self, lease: Option<Duration>) -> Result<()> {
         let ms = lease.map(|lease| lease.as_millis() as u64);
-        self.send(Command::Lease(ms)).await.map(drop)
+        self.send(Command::SetLease(ms)).await.map(drop)
     }
 }
 
-/// Interprets an answer, given that at least `least` neighbours must have the route.
-fn judge(told: &Report, least: usize, level: u32) -> Result<Health> {
-    let promoted = told.role == Role::Promoted;
-    let good = |n: &&Neighbour| if level >= 10 { n.up && n.told } else { n.up };
-    let (all, fine) = (told.neighbours.len(), told.neighbours.iter().filter(good).count());
-    let bad: Vec<String> = told
+/// Below check level 10, an established session counts as healthy even without the route.
+fn evaluate_health(status: &KeeperStatus, min_peers: usize, check_level: u32) -> Result<Health> {
+    let promoted = status.role == Role::Promoted;
+    let is_healthy =
+        |n: &&NeighbourStatus| if check_level >= 10 { n.is_up && n.has_routes } else { n.is_up };
+    let (total, healthy) =
+        (status.neighbours.len(), status.neighbours.iter().filter(is_healthy).count());
+    let problems: Vec<String> = status
         .neighbours
         .iter()
-        .filter(|n| !good(n))
-        .map(|n| format!("{}: {}", n.name, if n.why.is_empty() { "not told yet" } else { &n.why }))
+        .filter(|n| !is_healthy(n))
+        .map(|n| {
+            format!(
+                "{}: {}",
+                n.name,
+                if n.diagnosis.is_empty() { "route not sent yet" } else { &n.diagnosis }
+            )
+        })
         .collect();
-    let why = format!("{fine} of {all} neighbours have the route ({})", bad.join("; "));
-    if fine < least.min(all).max(1) {
-        let code = if promoted { Code::FailedPromoted } else { Code::Error };
+    let reason =
+        format!("{healthy} of {total} neighbours have the route ({})", problems.join("; "));
+    if healthy < min_peers.min(total).max(1) {
+        let code = if promoted { OcfCode::FailedPromoted } else { OcfCode::GenericError };
         return Err(Failure::new(
             code,
-            format!("{why}; clients may not get here; see these sessions"),
+            format!("{reason}; clients may not reach this site; check these sessions"),
         ));
     }
-    Ok(match (bad.is_empty(), promoted) {
-        (false, promoted) => Health::Degraded { promoted, why },
+    Ok(match (problems.is_empty(), promoted) {
+        (false, promoted) => Health::Degraded { promoted, reason },
         (true, true) => Health::Promoted,
         (true, false) => Health::Running,
     })
@@ -98,33 +120,46 @@ fn judge(told: &Report, least: usize, level: u32) -> Result<Health> {
 mod tests {
     use super::*;
 
-    fn told(role: Role, neighbours: &[(bool, bool)]) -> Report {
-        let one = |(up, told): &(bool, bool)| Neighbour {
+    fn build_status(role: Role, neighbours: &[(bool, bool)]) -> KeeperStatus {
+        let neighbour = |(up, has_routes): &(bool, bool)| NeighbourStatus {
             name: "r".to_owned(),
-            up: *up,
-            told: *told,
-            why: String::new(),
+            is_up: *up,
+            has_routes: *has_routes,
+            diagnosis: String::new(),
         };
-        Report { role, neighbours: neighbours.iter().map(one).collect(), ..Report::default() }
+        KeeperStatus {
+            role,
+            neighbours: neighbours.iter().map(neighbour).collect(),
+            ..KeeperStatus::default()
+        }
     }
 
     #[test]
-    fn some_neighbours_down_is_a_warning_and_too_few_a_failure() {
+    fn down_neighbour_degrades_and_too_few_neighbours_fail() {
         let degraded = |health| matches!(health, Ok(Health::Degraded { promoted: true, .. }));
-        let both = [(true, true), (true, true)];
-        let one = [(true, true), (false, false)];
-        assert_eq!(judge(&told(Role::Serving, &both), 1, 0), Ok(Health::Running));
-        assert_eq!(judge(&told(Role::Promoted, &both), 2, 10), Ok(Health::Promoted));
-        assert!(degraded(judge(&told(Role::Promoted, &one), 1, 0)));
-        let failed = judge(&told(Role::Promoted, &one), 2, 0).unwrap_err();
-        assert_eq!(failed.code, Code::FailedPromoted);
-        assert!(judge(&told(Role::Serving, &[]), 0, 0).is_err(), "nobody to tell is no success");
+        let both_up = [(true, true), (true, true)];
+        let one_down = [(true, true), (false, false)];
+        assert_eq!(
+            evaluate_health(&build_status(Role::Serving, &both_up), 1, 0),
+            Ok(Health::Running)
+        );
+        assert_eq!(
+            evaluate_health(&build_status(Role::Promoted, &both_up), 2, 10),
+            Ok(Health::Promoted)
+        );
+        assert!(degraded(evaluate_health(&build_status(Role::Promoted, &one_down), 1, 0)));
+        let failed = evaluate_health(&build_status(Role::Promoted, &one_down), 2, 0).unwrap_err();
+        assert_eq!(failed.code, OcfCode::FailedPromoted);
+        assert!(
+            evaluate_health(&build_status(Role::Serving, &[]), 0, 0).is_err(),
+            "no neighbours must be a failure"
+        );
     }
 
     #[test]
-    fn a_session_without_the_route_is_found_by_the_deeper_look_alone() {
-        let silent = told(Role::Serving, &[(true, false)]);
-        assert_eq!(judge(&silent, 1, 0), Ok(Health::Running));
-        assert!(judge(&silent, 1, 10).is_err());
+    fn missing_route_is_detected_only_at_check_level_10() {
+        let without_route = build_status(Role::Serving, &[(true, false)]);
+        assert_eq!(evaluate_health(&without_route, 1, 0), Ok(Health::Running));
+        assert!(evaluate_health(&without_route, 1, 10).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! A node to call agents on: a machine of its own, with the agents installed under their names.
+//! Test fixture: an isolated machine with the agents installed under their names.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
@@ -7,17 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_rig::net::Namespace;
-use tierce_rig::{Machine, Proc, Programs, RigError};
-use tierce_tests::skip::may_run;
+use tierce_rig::{ChildProcess, Machine, Programs, RigError};
+use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::wait_for;
 
 pub const AGENTS: [&str; 7] = ["gate", "vip", "bgp", "ospf", "dns", "drain", "ctdb"];
 
-/// The service's address.
-pub const ADDRESS: &str = "192.0.2.10";
+pub const SERVICE_ADDRESS: &str = "192.0.2.10";
 
 /// A router that waits for a speaker at 127.0.0.2.
-pub const BIRD: &str = r"
+pub const BGP_ROUTER_CONFIG: &str = r"
 router id 10.0.0.254;
 protocol device { }
 protocol direct { ipv4; }
@@ -39,29 +38,28 @@ pub const RUNNING_PROMOTED: i32 = 8;
 pub const DEGRADED: i32 = 190;
 
 pub struct Node {
-    // Dropped first, and every process of the node with it.
+    // Declared first, so that the node's processes are killed before the other fields are dropped.
     pub machine: Machine,
-    pub space: Arc<Namespace>,
+    pub namespace: Arc<Namespace>,
     dir: tempfile::TempDir,
 }
 
-/// How an action ended.
 #[derive(Debug)]
-pub struct Ended {
-    pub code: i32,
+pub struct CommandResult {
+    pub exit_code: i32,
     /// Standard output of a success, standard error of anything else.
-    pub said: String,
+    pub output: String,
 }
 
 impl Node {
-    /// `None` where the test cannot run, and may be left out.
+    /// Returns `None` if this machine cannot run the test and skipping is allowed.
     pub fn new(name: &str, programs: &[&str]) -> Option<Self> {
-        may_run(programs).then(|| Self::made(name))
+        has_root_and_programs(programs).then(|| Self::build(name))
     }
 
-    fn made(name: &str) -> Self {
+    fn build(name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        // Testers look at an agent as user nobody.
+        // `ocf-tester` also runs the agent as user nobody.
         std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let agents = dir.path().join("tierce");
         std::fs::create_dir(&agents).unwrap();
@@ -69,26 +67,31 @@ impl Node {
         for agent in AGENTS {
             symlink("tierce-ra", agents.join(agent)).unwrap();
         }
-        let tool = Programs::folder().unwrap().path("tierce-rig-tool").unwrap();
-        let space = Arc::new(Namespace::new().unwrap());
-        let machine = Machine::new(name, &tool, &space).unwrap();
-        Self { machine, space, dir }
+        let tool = Programs::locate().unwrap().path("tierce-rig-tool").unwrap();
+        let namespace = Arc::new(Namespace::new().unwrap());
+        let machine = Machine::new(name, &tool, &namespace).unwrap();
+        Self { machine, namespace, dir }
     }
 
     pub fn path(&self, file: &str) -> PathBuf {
         self.dir.path().join(file)
     }
 
-    pub fn write(&self, file: &str, text: &str) -> String {
+    pub fn write_file(&self, file: &str, text: &str) -> String {
         std::fs::write(self.path(file), text).unwrap();
         self.path(file).display().to_string()
     }
 
     /// Calls an agent as a manager does; the resource is named like its agent.
-    pub fn call(&self, agent: &str, action: &str, set: &[(&str, &str)]) -> Ended {
+    pub fn call_agent(
+        &self,
+        agent: &str,
+        action: &str,
+        parameters: &[(&str, &str)],
+    ) -> CommandResult {
         let mut command = Command::new(self.path("tierce").join(agent));
         command.arg(action).env("OCF_RESOURCE_INSTANCE", agent).env("OCF_ROOT", "/usr/lib/ocf");
-        for (name, value) in set {
+        for (name, value) in parameters {
             match *name {
                 "instance" => command.env("OCF_RESOURCE_INSTANCE", value),
                 "interval" => command.env("OCF_RESKEY_CRM_meta_interval", value),
@@ -97,67 +100,73 @@ impl Node {
                 name => command.env(format!("OCF_RESKEY_{name}"), value),
             };
         }
-        self.end_of(command)
+        self.run_command(command)
     }
 
-    /// Runs a line of a shell on the node.
-    pub fn sh(&self, line: &str) -> Ended {
+    pub fn run_shell(&self, line: &str) -> CommandResult {
         let mut command = Command::new("sh");
         command.args(["-c", line]);
-        self.end_of(command)
+        self.run_command(command)
     }
 
-    fn end_of(&self, command: Command) -> Ended {
+    fn run_command(&self, command: Command) -> CommandResult {
         match self.machine.run(command) {
-            Ok(out) => Ended { code: 0, said: String::from_utf8_lossy(&out.stdout).into_owned() },
-            Err(RigError::Program { code, said, .. }) => Ended { code: code.unwrap_or(-1), said },
+            Ok(out) => CommandResult {
+                exit_code: 0,
+                output: String::from_utf8_lossy(&out.stdout).into_owned(),
+            },
+            Err(RigError::ProgramFailed { exit_code: code, stderr: output, .. }) => {
+                CommandResult { exit_code: code.unwrap_or(-1), output }
+            }
             Err(other) => panic!("{other}"),
         }
     }
 
-    /// A daemon that lives as long as the node or the handle.
-    pub fn daemon(&self, program: &str, words: &[&str]) -> Proc {
+    /// The daemon is killed when the node or the returned handle is dropped.
+    pub fn spawn_daemon(&self, program: &str, args: &[&str]) -> ChildProcess {
         let mut command = Command::new(program);
-        command.args(words);
-        self.machine.start(program, command, &self.path("log")).unwrap()
+        command.args(args);
+        self.machine.start_process(program, command, &self.path("log")).unwrap()
     }
 }
 
-impl Ended {
+impl CommandResult {
     #[track_caller]
-    pub fn is(self, code: i32) -> String {
-        assert_eq!(self.code, code, "{}", self.said);
-        self.said
+    pub fn assert_code(self, code: i32) -> String {
+        assert_eq!(self.exit_code, code, "{}", self.output);
+        self.output
     }
 
-    /// The code, and a reason with all these words in it.
+    /// The exit code must equal `code`, and the reason must contain all `fragments`.
     #[track_caller]
-    pub fn because(self, code: i32, words: &[&str]) {
-        let said = self.is(code);
-        assert!(said.contains("ocf-exit-reason:"), "{said}");
-        assert!(words.iter().all(|word| said.contains(word)), "{words:?} in {said}");
+    pub fn assert_exit_reason(self, code: i32, fragments: &[&str]) {
+        let output = self.assert_code(code);
+        assert!(output.contains("ocf-exit-reason:"), "{output}");
+        assert!(
+            fragments.iter().all(|fragment| output.contains(fragment)),
+            "{fragments:?} in {output}"
+        );
     }
 }
 
-/// Whether the service's address answers a client on the same link.
-pub fn answers(client: &Namespace) -> bool {
+pub fn can_ping_service(client: &Namespace) -> bool {
     let mut ping = Command::new("ping");
-    ping.args(["-c", "1", "-W", "1", ADDRESS]).stdout(Stdio::null());
-    client.place(&mut ping).unwrap();
+    ping.args(["-c", "1", "-W", "1", SERVICE_ADDRESS]).stdout(Stdio::null());
+    client.enter_on_spawn(&mut ping).unwrap();
     ping.status().unwrap().success()
 }
 
-/// A client on the same link as the node.
-pub fn client_of(node: &Node) -> Namespace {
+/// Connects a new namespace to the node's interface `site0`, in 192.0.2.0/24.
+pub fn attach_client(node: &Node) -> Namespace {
     let client = Namespace::new().unwrap();
-    node.space.cable("site0", &client, "client0").unwrap();
-    node.space.ip(&["address", "add", "192.0.2.1/24", "dev", "site0"]).unwrap();
-    client.ip(&["address", "add", "192.0.2.2/24", "dev", "client0"]).unwrap();
+    node.namespace.connect_veth("site0", &client, "client0").unwrap();
+    node.namespace.run_ip(&["address", "add", "192.0.2.1/24", "dev", "site0"]).unwrap();
+    client.run_ip(&["address", "add", "192.0.2.2/24", "dev", "client0"]).unwrap();
     client
 }
 
 /// The primary of the zone demo.test; it takes updates from this host.
-pub fn name_server(node: &Node) -> Proc {
+pub fn start_name_server(node: &Node) -> ChildProcess {
     let dir = node.path("").display().to_string();
     let config = format!(
         r#"
@@ -170,19 +179,17 @@ controls {{ }};
 zone "demo.test" {{ type primary; file "demo.zone"; allow-update {{ 127.0.0.1; }}; }};
 "#
     );
-    let config = node.write("named.conf", &config);
+    let config = node.write_file("named.conf", &config);
     let zone = "$TTL 1\n@ SOA ns hostmaster 1 60 60 3600 1\n@ NS ns\nns A 127.0.0.1\n";
-    node.write("demo.zone", zone);
-    let named = node.daemon("/usr/sbin/named", &["-g", "-n", "1", "-c", &config]);
-    let ask = "dig +short +tries=1 +time=1 @127.0.0.1 demo.test SOA";
-    wait_for("named answers", TIMEOUT, || node.sh(ask).said.contains("hostmaster"));
+    node.write_file("demo.zone", zone);
+    let named = node.spawn_daemon("/usr/sbin/named", &["-g", "-n", "1", "-c", &config]);
+    let query = "dig +short +tries=1 +time=1 @127.0.0.1 demo.test SOA";
+    wait_for("named answers", WAIT_TIMEOUT, || node.run_shell(query).output.contains("hostmaster"));
     named
 }
 
-/// What the name server says of the service's name.
-pub fn served(node: &Node) -> String {
-    node.sh("dig +short @127.0.0.1 www.demo.test A").is(SUCCESS).trim().to_owned()
+pub fn resolve_service_name(node: &Node) -> String {
+    node.run_shell("dig +short @127.0.0.1 www.demo.test A").assert_code(SUCCESS).trim().to_owned()
 }
 
-/// The timeout of a wait.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,61 +10,60 @@ use clap::Args;
 use serde_json::{Value, json};
 use tierce_config::explain_timing;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::timing::{Profile, Timing, Unsafe, show};
+use tierce_ticket::timing::{Profile, Timing, TimingViolation, format_exact_duration};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::span;
-use crate::table::{Cell, Paint, Table};
+use crate::format::format_duration;
+use crate::table::{Cell, Table, Tone};
 
-/// Round trips vary: so many times the jitter above the mean still counts as working. For a normal
-/// spread fewer than one in 30,000 is slower, and three in a row must be.
-const JITTERS: u32 = 4;
-/// Nobody measures more than this between sites on one planet.
-const MAX_MS: u64 = 60_000;
+/// A round trip up to this many standard deviations above the mean counts as healthy. With a normal
+/// distribution, fewer than one in 30,000 is slower, and a failure takes three in a row.
+const JITTER_MULTIPLIER: u32 = 4;
+/// Bounds `--rtt` and `--jitter`, far above any terrestrial link.
+const MAX_RTT_MS: u64 = 60_000;
 
 /// The measured round trip.
 #[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct LeaseArgs {
+pub(crate) struct AdviseArgs {
     /// The mean round-trip time between members, in milliseconds.
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=MAX_MS))]
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=MAX_RTT_MS))]
     rtt: u64,
     /// The standard deviation of the round-trip time, in milliseconds.
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=MAX_MS))]
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=MAX_RTT_MS))]
     jitter: u64,
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: &LeaseArgs) -> Result<Exit, Failure> {
-    let needed = needed(args);
-    let rows: Vec<(Profile, Result<Timing, Misfit>)> =
-        Profile::ALL.into_iter().map(|p| (p, fit(p, needed))).collect();
+pub(crate) fn run(ctx: &CliContext, args: &AdviseArgs) -> Result<Exit, Failure> {
+    let max_rtt = worst_case_rtt(args);
+    let rows: Vec<(Profile, Result<Timing, ProfileMismatch>)> =
+        Profile::ALL.into_iter().map(|p| (p, check_profile(p, max_rtt))).collect();
     let best = rows.iter().find_map(|(p, fit)| Some((*p, fit.as_ref().ok()?)));
-    if ctx.out.is_json() {
+    if ctx.out.is_machine_readable() {
         let profiles: Vec<Value> = rows
             .iter()
             .map(|(p, fit)| {
                 let t = p.timing();
-                let why = fit.as_ref().err().map(ToString::to_string);
-                json!({ "profile": p.word(), "fits": fit.is_ok(), "why": why,
+                let reason = fit.as_ref().err().map(ToString::to_string);
+                json!({ "profile": p.as_str(), "fits": fit.is_ok(), "why": reason,
                         "promiseMs": t.promise.as_millis() as u64,
-                        "blipBudgetMs": t.blip_budget(t.stop_budget).as_millis() as u64 })
+                        "blipBudgetMs": t.max_tolerated_outage(t.stop_budget).as_millis() as u64 })
             })
             .collect();
-        ctx.out.json(&json!({
-            "slowestRoundTripMs": needed.as_millis() as u64, "profiles": profiles,
-            "advice": best.map(|(p, _)| p.word()),
+        ctx.out.print_serialized(&json!({
+            "slowestRoundTripMs": max_rtt.as_millis() as u64, "profiles": profiles,
+            "advice": best.map(|(p, _)| p.as_str()),
         }))?;
     } else {
-        ctx.out.text(&text(needed, &rows, best, ctx.out.colour()))?;
+        ctx.out.print(&format_advice(max_rtt, &rows, best, ctx.out.uses_colour()))?;
     }
     if best.is_some() {
         return Ok(Exit::Ok);
     }
     Err(Failure::new(
-        codes::NOT_NOW,
-        format!("no profile fits round trips of up to {}", span(needed)),
+        codes::INVALID_STATE,
+        format!("no profile fits round trips of up to {}", format_duration(max_rtt)),
         "with any of them a slow network would look like a dead site",
         remedy!("the paths between the sites: ping, mtr"),
         remedy!(
@@ -75,31 +74,31 @@ pub(crate) fn run(ctx: &Ctx, args: &LeaseArgs) -> Result<Exit, Failure> {
 }
 
 /// The slowest round trip that still counts as working.
-fn needed(args: &LeaseArgs) -> Duration {
-    Duration::from_millis(args.rtt + u64::from(JITTERS) * args.jitter)
+fn worst_case_rtt(args: &AdviseArgs) -> Duration {
+    Duration::from_millis(args.rtt + u64::from(JITTER_MULTIPLIER) * args.jitter)
 }
 
-/// Why a profile does not suit the network.
 #[derive(Debug, thiserror::Error)]
-enum Misfit {
-    #[error("round trips of up to {} exceed its RTT_max = {}", show(*.needed), show(*.limit))]
-    TooSlow { needed: Duration, limit: Duration },
+enum ProfileMismatch {
+    #[error("round trips of up to {} exceed its RTT_max = \
+         {}", format_exact_duration(*.max_rtt), format_exact_duration(*.limit))]
+    RttTooHigh { needed: Duration, limit: Duration },
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Unsafe(Vec<Unsafe>),
+    Unsafe(Vec<TimingViolation>),
 }
 
-/// The profile with that round trip, if it holds.
-fn fit(profile: Profile, needed: Duration) -> Result<Timing, Misfit> {
+/// Returns the timing of `profile` if it is safe and tolerates round trips of `max_rtt`.
+fn check_profile(profile: Profile, max_rtt: Duration) -> Result<Timing, ProfileMismatch> {
     let timing = profile.timing();
-    if needed > timing.rtt_max {
-        return Err(Misfit::TooSlow { needed, limit: timing.rtt_max });
+    if max_rtt > timing.rtt_max {
+        return Err(ProfileMismatch::RttTooHigh { needed: max_rtt, limit: timing.rtt_max });
     }
-    timing.check().map(|()| timing).map_err(Misfit::Unsafe)
+    timing.validate().map(|()| timing).map_err(ProfileMismatch::Unsafe)
 }
 
-fn text(
-    needed: Duration,
-    rows: &[(Profile, Result<Timing, Misfit>)],
+fn format_advice(
+    max_rtt: Duration,
+    rows: &[(Profile, Result<Timing, ProfileMismatch>)],
     best: Option<(Profile, &Timing)>,
     colour: bool,
 ) -> String {
@@ -108,30 +107,29 @@ fn text(
         None => "advice: none of the profiles".to_owned(),
     };
     let mut out = format!(
-        "{advice}; round trips of up to {} (mean and {JITTERS} times the jitter) must count as \
-         working\n\n",
-        span(needed)
+        "{advice}; round trips of up to {} (mean and {JITTER_MULTIPLIER} times the jitter) must \
+         count as working\n\n",
+        format_duration(max_rtt)
     );
-    let mut table =
-        Table::new(&["PROFILE", "FITS", "T", "CUT THAT MOVES NOTHING", "TAKEOVER", "WHY NOT"]);
+    let mut table = Table::new(&["PROFILE", "FITS", "T", "TOLERATED CUT", "TAKEOVER", "WHY NOT"]);
     for (p, fit) in rows {
         let t = p.timing();
         let fits = match fit {
-            Ok(_) => Cell::painted("yes", Paint::Good),
-            Err(_) => Cell::painted("no", Paint::Bad),
+            Ok(_) => Cell::with_tone("yes", Tone::Good),
+            Err(_) => Cell::with_tone("no", Tone::Bad),
         };
         let (blip, worst) =
-            (t.blip_budget(t.stop_budget), t.worst_takeover(needed, Duration::ZERO));
-        table.row(vec![
-            p.word().into(),
+            (t.max_tolerated_outage(t.stop_budget), t.worst_case_takeover(max_rtt, Duration::ZERO));
+        table.push_row(vec![
+            p.as_str().into(),
             fits,
-            show(t.promise).into(),
-            format!("below {}", span(blip)).into(),
-            format!("within {}", span(worst)).into(),
+            format_exact_duration(t.promise).into(),
+            format!("below {}", format_duration(blip)).into(),
+            format!("within {}", format_duration(worst)).into(),
             fit.as_ref().err().map(ToString::to_string).unwrap_or_default().into(),
         ]);
     }
-    out.push_str(&table.text(colour));
+    out.push_str(&table.render(colour));
     if let Some((p, timing)) = best {
         let _ = write!(out, "\nprofile {p}:\n{}", explain_timing(timing));
     }
@@ -142,17 +140,17 @@ fn text(
 mod tests {
     use super::*;
 
-    fn best(rtt: u64, jitter: u64) -> Option<Profile> {
-        let needed = needed(&LeaseArgs { rtt, jitter });
-        Profile::ALL.into_iter().find(|p| fit(*p, needed).is_ok())
+    fn advised_profile(rtt: u64, jitter: u64) -> Option<Profile> {
+        let max_rtt = worst_case_rtt(&AdviseArgs { rtt, jitter });
+        Profile::ALL.into_iter().find(|p| check_profile(*p, max_rtt).is_ok())
     }
 
     #[test]
-    fn the_fastest_profile_that_bears_the_network_is_advised() {
-        assert_eq!(best(2, 1), Some(Profile::MetroFast));
-        assert_eq!(best(40, 10), Some(Profile::Lan));
-        assert_eq!(best(200, 50), Some(Profile::Wan));
-        assert_eq!(best(900, 200), Some(Profile::Cautious));
-        assert_eq!(best(5_000, 0), None);
+    fn advises_fastest_profile_that_tolerates_rtt() {
+        assert_eq!(advised_profile(2, 1), Some(Profile::MetroFast));
+        assert_eq!(advised_profile(40, 10), Some(Profile::Lan));
+        assert_eq!(advised_profile(200, 50), Some(Profile::Wan));
+        assert_eq!(advised_profile(900, 200), Some(Profile::Cautious));
+        assert_eq!(advised_profile(5_000, 0), None);
     }
 }

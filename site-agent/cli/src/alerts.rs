@@ -4,17 +4,17 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tierce_api::control::HookView;
+use tierce_api::control::AlertHookView;
 use tierce_api::query::GetAlerts;
 use tierce_remedy::Tierce;
 
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::table::{Cell, Paint, Table};
-use crate::{Ctx, local, node};
+use crate::table::{Cell, Table, Tone};
+use crate::{CliContext, local, node};
 
-/// How long a test waits without `--timeout`. It covers all attempts of a hook that hangs.
-const PATIENCE: Duration = Duration::from_mins(2);
+/// Applies without `--timeout`. Long enough for all attempts of a hook that hangs.
+const DEFAULT_TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Without a command, `tierce alerts` lists the alerts.
 #[derive(Clone, Debug, Args)]
@@ -30,67 +30,85 @@ enum AlertsCommand {
     Test,
 }
 
-pub(crate) fn run(ctx: &Ctx, args: &AlertsArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: &AlertsArgs) -> Result<Exit, Failure> {
     let test = matches!(args.command, Some(AlertsCommand::Test));
-    let (begun, mut all, mut shown) = (Instant::now(), look(ctx, test)?, String::new());
-    while test && begun.elapsed() < ctx.globals.timeout.unwrap_or(PATIENCE) {
-        let busy = all.iter().flatten().filter(|hook| hook.waiting > 0);
-        let named = |hook: &HookView| match &hook.failure {
-            Some(how) => format!("{} (its last run has failed: {how})", hook.name),
+    let (started_at, mut alerts, mut last_printed) =
+        (Instant::now(), query_hooks(ctx, test)?, String::new());
+    while test && started_at.elapsed() < ctx.globals.timeout.unwrap_or(DEFAULT_TEST_TIMEOUT) {
+        let busy = alerts.hooks().filter(|hook| hook.waiting > 0);
+        let describe = |hook: &AlertHookView| match &hook.last_failure {
+            Some(error) => format!("{} (its last run has failed: {error})", hook.name),
             None => hook.name.clone(),
         };
-        let busy = busy.map(named).collect::<Vec<_>>().join(", ");
+        let busy = busy.map(describe).collect::<Vec<_>>().join(", ");
         if busy.is_empty() {
             break;
         }
-        if busy != shown {
-            eprintln!("waiting for {}", crate::format::plain(&busy));
-            shown = busy;
+        if busy != last_printed {
+            eprintln!("waiting for {}", crate::format::escape_controls(&busy));
+            last_printed = busy;
         }
         std::thread::sleep(Duration::from_millis(200));
-        all = look(ctx, false)?;
+        alerts = query_hooks(ctx, false)?;
     }
-    let hooks = || all.iter().flatten();
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "alerts": all[0], "cibAlerts": all[1] }))?;
+    let hooks = || alerts.hooks();
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(
+            &json!({ "alerts": alerts.agent_hooks, "cibAlerts": alerts.cib_hooks }),
+        )?;
     } else if hooks().count() == 0 {
-        ctx.out.line(&format!(
+        ctx.out.print_line(&format!(
             "this site has no alerts; add [[alert]] to agent.toml, then: {}",
             Tierce::ConfigReload
         ))?;
     } else {
-        ctx.out.text(&table(&all).text(ctx.out.colour()))?;
+        ctx.out.print(&hook_table(&alerts).render(ctx.out.uses_colour()))?;
     }
     Ok(match () {
         () if !test => Exit::Ok,
-        () if hooks().count() == 0 => Exit::Unwell(codes::NO_SUCH),
-        () if hooks().any(|hook| hook.failure.is_some()) => Exit::Unwell(codes::ERROR),
-        () if hooks().any(|hook| hook.waiting > 0) => Exit::Unwell(codes::TIMEOUT),
+        () if hooks().count() == 0 => Exit::Unhealthy(codes::NOT_FOUND),
+        () if hooks().any(|hook| hook.last_failure.is_some()) => Exit::Unhealthy(codes::ERROR),
+        () if hooks().any(|hook| hook.waiting > 0) => Exit::Unhealthy(codes::TIMEOUT),
         () => Exit::Ok,
     })
 }
 
-/// The hooks of the agent, and those of the node.
-fn look(ctx: &Ctx, test: bool) -> Result<[Vec<HookView>; 2], Failure> {
-    let hooks = local::client(ctx).look(GetAlerts { test })?;
-    let socket = node::socket(ctx);
-    let of_node = socket.exists().then(|| tierce_cluster::control::alerts(&socket, test));
-    Ok([hooks, of_node.transpose().map_err(|e| node::failed(&e))?.unwrap_or_default()])
+struct AlertHooks {
+    /// The `[[alert]]` entries of agent.toml.
+    agent_hooks: Vec<AlertHookView>,
+    /// Empty on a machine without a node process.
+    cib_hooks: Vec<AlertHookView>,
 }
 
-fn table(all: &[Vec<HookView>; 2]) -> Table {
+impl AlertHooks {
+    fn hooks(&self) -> impl Iterator<Item = &AlertHookView> {
+        self.agent_hooks.iter().chain(&self.cib_hooks)
+    }
+}
+
+/// With `test`, the daemons also send a test event through every hook.
+fn query_hooks(ctx: &CliContext, test: bool) -> Result<AlertHooks, Failure> {
+    let hooks = local::client(ctx).query(GetAlerts { test })?;
+    let socket = node::socket_path(ctx);
+    let cib_hooks =
+        socket.exists().then(|| tierce_cluster::control::query_alert_agents(&socket, test));
+    let cib_hooks = cib_hooks.transpose().map_err(|e| node::control_failure(&e))?;
+    Ok(AlertHooks { agent_hooks: hooks, cib_hooks: cib_hooks.unwrap_or_default() })
+}
+
+fn hook_table(alerts: &AlertHooks) -> Table {
     let mut table = Table::new(&["ALERT", "IN", "SENT", "LOST", "WAITING", "STATE", "OUTPUT"]);
-    for (place, hooks) in ["agent.toml", "CIB"].into_iter().zip(all) {
+    for (origin, hooks) in [("agent.toml", &alerts.agent_hooks), ("CIB", &alerts.cib_hooks)] {
         for hook in hooks {
-            let mut row: Vec<Cell> = vec![(&hook.name).into(), place.to_owned().into()];
+            let mut row: Vec<Cell> = vec![(&hook.name).into(), origin.to_owned().into()];
             row.extend([hook.sent, hook.lost, hook.waiting].map(|n| Cell::from(n.to_string())));
-            row.push(match &hook.failure {
-                Some(how) => Cell::painted(&format!("fails: {how}"), Paint::Bad),
+            row.push(match &hook.last_failure {
+                Some(error) => Cell::with_tone(&format!("fails: {error}"), Tone::Bad),
                 None if hook.sent == 0 => "untried".to_owned().into(),
-                None => Cell::painted("works", Paint::Good),
+                None => Cell::with_tone("works", Tone::Good),
             });
-            row.push((&hook.output).into());
-            table.row(row);
+            row.push((&hook.last_output).into());
+            table.push_row(row);
         }
     }
     table

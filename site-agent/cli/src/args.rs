@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use tierce_output::args::Globals;
+use tierce_output::args::GlobalOptions;
 use tierce_output::lab::DemoArgs;
 
 use crate::{
@@ -24,12 +24,11 @@ use crate::{
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) globals: Globals,
+    pub(crate) globals: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// What the command can do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Shows whether the services run. If one does not, it says why and what to type next.
@@ -85,10 +84,10 @@ pub(crate) enum Command {
     Demo(DemoArgs),
     /// Runs a test network of real routers, name servers and sites on this machine.
     #[command(disable_help_flag = true)]
-    Lab(Rest),
+    Lab(PassthroughArgs),
     /// Takes the options of Pacemaker's `crm_simulate`.
     #[command(hide = true, disable_help_flag = true)]
-    CrmSimulate(Rest),
+    CrmSimulate(PassthroughArgs),
     /// Prints the completion script for a shell.
     #[command(hide = true)]
     Completion {
@@ -98,7 +97,7 @@ pub(crate) enum Command {
     /// Prints the manual page, or writes all of them.
     #[command(hide = true)]
     Man {
-        /// Write one page per command into this folder.
+        /// Write one page per command into this directory.
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
@@ -115,7 +114,7 @@ pub(crate) enum CibCommand {
 
 /// Arguments that are passed on to another program.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Rest {
+pub(crate) struct PassthroughArgs {
     /// The arguments of that program. --help lists them.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     pub(crate) args: Vec<OsString>,
@@ -132,8 +131,8 @@ mod tests {
     use super::*;
     use crate::failure::Failure;
 
-    /// What the agent recommends to operators, and more.
-    const LINES: &[&str] = &[
+    /// Includes the commands that the agent recommends to operators.
+    const SAMPLE_COMMAND_LINES: &[&str] = &[
         "tierce status",
         "tierce status -w",
         "tierce doctor --config /etc/tierce/agent.toml",
@@ -183,31 +182,31 @@ mod tests {
         "tierce lab template",
     ];
 
-    fn usage(line: &str) -> Failure {
-        let words: Vec<&str> = line.split(' ').collect();
-        let e = Cli::try_parse_from(&words).expect_err("it was accepted");
-        Failure::usage::<Cli>(&e, &words)
+    fn usage_failure(line: &str) -> Failure {
+        let argv: Vec<&str> = line.split(' ').collect();
+        let e = Cli::try_parse_from(&argv).expect_err("the command line should be rejected");
+        Failure::from_clap_error::<Cli>(&e, &argv)
     }
 
     #[test]
-    fn the_words_do_not_contradict_each_other() {
+    fn clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn every_command_that_the_agent_recommends_can_be_read() {
-        for line in LINES {
-            let read = Cli::try_parse_from(line.split(' '));
-            assert!(read.is_ok(), "{line}: {}", read.unwrap_err());
+    fn sample_command_lines_parse() {
+        for line in SAMPLE_COMMAND_LINES {
+            let parsed = Cli::try_parse_from(line.split(' '));
+            assert!(parsed.is_ok(), "{line}: {}", parsed.unwrap_err());
         }
     }
 
     /// A flag with one of these names would reverse or replace its command.
     #[test]
-    fn no_flag_is_a_verb_and_no_command_has_a_second_name() {
+    fn flags_are_not_verbs_and_commands_have_no_aliases() {
         const VERBS: &str = "apply back cancel clear delete diff dump history list off on power-on \
                              remove replay run setup test undo unset upgrade";
-        let mut pending = Vec::from(crate::shell::other_programs());
+        let mut pending = Vec::from(crate::shell::companion_commands());
         pending.push(Cli::command());
         while let Some(command) = pending.pop() {
             assert_eq!(command.get_all_aliases().next(), None, "{command}");
@@ -218,67 +217,66 @@ mod tests {
         }
     }
 
-    /// Commands in a page's code blocks, each with its words.
-    fn shown(page: &str) -> Vec<Vec<String>> {
+    /// Returns the `tierce*` commands in the shell blocks of `page`, split into arguments.
+    fn commands_in_markdown(page: &str) -> Vec<Vec<String>> {
         let mut blocks = String::new();
-        let mut inside = false;
+        let mut in_shell_block = false;
         for line in page.lines() {
             match line.strip_prefix("```") {
-                Some(kind) => inside = !inside && matches!(kind, "" | "sh"),
-                None if inside => blocks = blocks + line + "\n",
+                Some(kind) => in_shell_block = !in_shell_block && matches!(kind, "" | "sh"),
+                None if in_shell_block => blocks = blocks + line + "\n",
                 None => {}
             }
         }
         let mut commands = Vec::new();
         for line in blocks.replace("\\\n", " ").lines() {
-            let words = shlex::split(&line.replace("; ", " ; ")).unwrap_or_default();
-            let ends =
+            let argv = shlex::split(&line.replace("; ", " ; ")).unwrap_or_default();
+            let is_separator =
                 |w: &String| matches!(w.as_str(), ";" | "|" | "&&" | "||" | ">" | ">>" | "<");
-            commands.extend(words.split(ends).map(<[String]>::to_vec));
+            commands.extend(argv.split(is_separator).map(<[String]>::to_vec));
         }
-        commands.retain(|words| words.first().is_some_and(|w| w.starts_with("tierce")));
+        commands.retain(|argv| argv.first().is_some_and(|w| w.starts_with("tierce")));
         commands
     }
 
     #[test]
-    fn every_command_that_a_page_shows_can_be_read() {
+    fn documented_command_lines_parse() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let book = std::fs::read_dir(root.join("docs")).unwrap().map(|e| e.unwrap().path());
+        let docs = std::fs::read_dir(root.join("docs")).unwrap().map(|e| e.unwrap().path());
         let pages =
-            book.chain([root.join("README.md")]).filter(|p| p.extension() == Some("md".as_ref()));
-        let mut read = 0;
+            docs.chain([root.join("README.md")]).filter(|p| p.extension() == Some("md".as_ref()));
+        let mut parsed_count = 0;
         for page in pages {
-            for words in shown(&std::fs::read_to_string(&page).unwrap()) {
-                let others = crate::shell::other_programs().into_iter();
+            for argv in commands_in_markdown(&std::fs::read_to_string(&page).unwrap()) {
+                let others = crate::shell::companion_commands().into_iter();
                 let mut programs = others.chain([Cli::command()]);
-                // `tierce lab` hands its words on.
-                let mut words = words;
-                if words.starts_with(&["tierce", "lab"].map(str::to_owned)) {
-                    words[0] += "-lab";
+                // `tierce lab` forwards its arguments to `tierce-lab`.
+                let mut argv = argv;
+                if argv.starts_with(&["tierce", "lab"].map(str::to_owned)) {
+                    argv[0] += "-lab";
                 }
-                let Some(program) = programs.find(|p| p.get_name() == words[0]) else { continue };
-                if let Err(e) = program.try_get_matches_from(&words) {
-                    panic!("{}: {words:?}: {e}", page.display());
+                let Some(program) = programs.find(|p| p.get_name() == argv[0]) else { continue };
+                if let Err(e) = program.try_get_matches_from(&argv) {
+                    panic!("{}: {argv:?}: {e}", page.display());
                 }
-                read += 1;
+                parsed_count += 1;
             }
         }
-        assert!(read > 60, "{read} commands were found");
+        assert!(parsed_count > 60, "{parsed_count} commands were found");
     }
 
-    /// Whatever is typed: a command, or an error with its four parts. Words are separated by line
-    /// feeds, so that an argument may have spaces in it or be empty.
+    /// Arguments are separated by line feeds, so that they may be empty or contain spaces.
     #[test]
-    fn any_words_are_a_command_or_an_error_with_four_parts() {
+    fn fuzzed_args_parse_or_yield_four_part_error() {
         let lines: Vec<Vec<u8>> =
-            LINES.iter().map(|line| line.replace(' ', "\n").into_bytes()).collect();
+            SAMPLE_COMMAND_LINES.iter().map(|line| line.replace(' ', "\n").into_bytes()).collect();
         bolero::check!().for_each(|bytes: &[u8]| {
-            for line in fuzz::inputs(&lines, bytes) {
-                let words: Vec<&OsStr> =
+            for line in fuzz::raw_and_mutated(&lines, bytes) {
+                let argv: Vec<&OsStr> =
                     line.split(|b| *b == b'\n').map(OsStr::from_bytes).collect();
-                let Err(e) = Cli::try_parse_from(&words) else { continue };
+                let Err(e) = Cli::try_parse_from(&argv) else { continue };
                 if e.use_stderr() {
-                    let text = Failure::usage::<Cli>(&e, &words).text();
+                    let text = Failure::from_clap_error::<Cli>(&e, &argv).to_text();
                     let parts: Vec<&str> =
                         text.lines().filter_map(|l| Some(l.split_once(": ")?.0)).collect();
                     assert_eq!(parts, ["error", "effect", "inspect", "safer"], "{text}");
@@ -290,45 +288,48 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_command_is_usage_and_names_the_word_that_was_meant() {
-        let f = usage("tierce statsu");
-        assert_eq!(f.view.code, crate::codes::USAGE);
-        assert!(f.view.error.contains("statsu"), "{f:?}");
-        assert!(f.view.safer.contains("'status'"), "{f:?}");
-        assert_eq!(f.view.inspect, "tierce --help");
-        let f = usage("tierce tickets grnat web");
-        assert!(f.view.safer.contains("'grant'"), "{f:?}");
-        assert_eq!(f.view.inspect, "tierce tickets --help");
+    fn misspelt_command_suggests_correction() {
+        let failure = usage_failure("tierce statsu");
+        assert_eq!(failure.view.exit_code, crate::codes::USAGE);
+        assert!(failure.view.error.contains("statsu"), "{failure:?}");
+        assert!(failure.view.safer_alternative.contains("'status'"), "{failure:?}");
+        assert_eq!(failure.view.inspect, "tierce --help");
+        let failure = usage_failure("tierce tickets grnat web");
+        assert!(failure.view.safer_alternative.contains("'grant'"), "{failure:?}");
+        assert_eq!(failure.view.inspect, "tierce tickets --help");
     }
 
     #[test]
-    fn a_misspelt_flag_and_a_missing_argument_are_usage_with_the_way_to_write_it() {
-        let f = usage("tierce tickets grant web --too rome");
-        assert_eq!(f.view.code, crate::codes::USAGE);
-        assert!(f.view.safer.contains("'--to'"), "{f:?}");
-        let f = usage("tierce tickets grant web");
-        assert!(f.view.error.contains("--to <SITE>"), "{f:?}");
-        assert!(f.view.safer.starts_with("tierce tickets grant"), "{f:?}");
-        assert_eq!(f.view.inspect, "tierce tickets grant --help");
+    fn misspelt_flag_or_missing_argument_shows_correct_usage() {
+        let failure = usage_failure("tierce tickets grant web --too rome");
+        assert_eq!(failure.view.exit_code, crate::codes::USAGE);
+        assert!(failure.view.safer_alternative.contains("'--to'"), "{failure:?}");
+        let failure = usage_failure("tierce tickets grant web");
+        assert!(failure.view.error.contains("--to <SITE>"), "{failure:?}");
+        assert!(failure.view.safer_alternative.starts_with("tierce tickets grant"), "{failure:?}");
+        assert_eq!(failure.view.inspect, "tierce tickets grant --help");
     }
 
     #[test]
-    fn a_refused_value_names_the_help_of_its_own_command_and_how_it_is_written() {
+    fn invalid_value_points_to_subcommand_help_and_usage() {
         for (line, command) in [
             ("tierce config import booth --profile fast", "tierce config import booth"),
             ("tierce tickets move web --to rome --timeout 5", "tierce tickets move"),
             ("tierce invite rome --ca ca --role boss", "tierce invite"),
         ] {
-            let f = usage(line);
-            assert_eq!(*f.view.inspect, format!("{command} --help"));
-            assert!(f.view.safer.starts_with(&format!("{command} ")), "{f:?}");
+            let failure = usage_failure(line);
+            assert_eq!(*failure.view.inspect, format!("{command} --help"));
+            assert!(
+                failure.view.safer_alternative.starts_with(&format!("{command} ")),
+                "{failure:?}"
+            );
         }
     }
 
     #[test]
-    fn a_line_without_a_command_is_usage() {
-        let f = usage("tierce config");
-        assert_eq!(f.view.code, crate::codes::USAGE);
-        assert!(!f.view.error.is_empty(), "{f:?}");
+    fn missing_subcommand_is_usage_error() {
+        let failure = usage_failure("tierce config");
+        assert_eq!(failure.view.exit_code, crate::codes::USAGE);
+        assert!(!failure.view.error.is_empty(), "{failure:?}");
     }
 }

@@ -6,35 +6,37 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tierce_api::control::{Ask, Role};
-use tierce_config::{Config, ConfigError, Diagnostic, Level, check, check_keys, explain_timing};
+use tierce_api::control::{ControlOp, Role};
+use tierce_config::{
+    Config, ConfigError, Diagnostic, DiagnosticLevel, check, check_referenced_files, explain_timing,
+};
 use tierce_remedy::{Tierce, remedy};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::advise;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::escape_controls;
 use crate::import;
 use crate::local;
-use crate::local::usual_config;
-use crate::protection::{check_protection, require_choice};
-use crate::table::{Paint, Table};
-use crate::tickets::change;
+use crate::local::default_config_path;
+use crate::protection::{check_protection, fail_on_protection_error};
+use crate::table::{Table, Tone};
+use crate::tickets::submit_change;
 
 /// The commands for agent.toml.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Checks agent.toml for mistakes, and shows the longest takeover time.
-    Check(File),
+    Check(ConfigFileArgs),
     /// Prints agent.toml with its defaults filled in.
     ///
     /// The output has the file's passwords and webhook keys. To share it, use `tierce report`.
-    Show(File),
+    Show(ConfigFileArgs),
     /// Prints the digest of the settings that must be the same at all sites.
-    Digest(File),
+    Digest(ConfigFileArgs),
     /// Compares the file's digest with those of the running agent and the other sites.
-    Diff(File),
+    Diff(ConfigFileArgs),
     /// Makes the daemons on this machine read agent.toml again.
     Reload,
     /// Converts a booth, corosync, sbd or Pacemaker configuration, and reports on each setting.
@@ -44,7 +46,7 @@ pub(crate) enum ConfigCommand {
     #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
     Export(ExportCommand),
     /// Recommends lease times for the round-trip time that you have measured.
-    Advise(advise::LeaseArgs),
+    Advise(advise::AdviseArgs),
 }
 
 /// The formats of `config export`.
@@ -53,16 +55,16 @@ pub(crate) enum ExportCommand {
     /// Prints the settings as a booth.conf, to go back to booth.
     Booth {
         #[command(flatten)]
-        file: File,
+        file: ConfigFileArgs,
         /// Write the booth.conf to this file, which must not exist yet.
         #[arg(long, value_name = "PATH")]
         to: Option<PathBuf>,
     },
 }
 
-/// Which file.
+/// Selects the configuration file.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct File {
+pub(crate) struct ConfigFileArgs {
     /// The configuration file [default: /etc/tierce/agent.toml].
     #[arg(value_name = "PATH", conflicts_with = "config")]
     path: Option<PathBuf>,
@@ -71,87 +73,95 @@ pub(crate) struct File {
     config: Option<PathBuf>,
 }
 
-impl File {
+impl ConfigFileArgs {
     fn path(&self) -> PathBuf {
-        self.path.clone().or(self.config.clone()).unwrap_or_else(usual_config)
+        self.path.clone().or(self.config.clone()).unwrap_or_else(default_config_path)
     }
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: ConfigCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, command: ConfigCommand) -> Result<Exit, Failure> {
     match command {
         ConfigCommand::Check(file) => check_file(ctx, &file.path()),
-        ConfigCommand::Show(file) => show(ctx, &file.path()),
-        ConfigCommand::Digest(file) => digest(ctx, &file.path()),
-        ConfigCommand::Diff(file) => diff(ctx, &file.path()),
+        ConfigCommand::Show(file) => print_config(ctx, &file.path()),
+        ConfigCommand::Digest(file) => print_digest(ctx, &file.path()),
+        ConfigCommand::Diff(file) => compare_digests(ctx, &file.path()),
         ConfigCommand::Export(ExportCommand::Booth { file, to }) => {
-            import::export(ctx, &load(&file.path())?, to.as_deref())
+            import::export(ctx, &load_config(&file.path())?, to.as_deref())
         }
-        ConfigCommand::Reload => change(ctx, &local::client(ctx), Ask::Reload, Duration::ZERO),
+        ConfigCommand::Reload => {
+            submit_change(ctx, &local::client(ctx), ControlOp::Reload, Duration::ZERO)
+        }
         ConfigCommand::Import(command) => import::import(ctx, &command),
         ConfigCommand::Advise(args) => advise::run(ctx, &args),
     }
 }
 
-pub(crate) fn load(path: &Path) -> Result<Config, Failure> {
-    Config::load(path).map_err(|e| refused(path, &e))
+pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
+    Config::load(path).map_err(|e| load_failure(path, &e))
 }
 
-fn refused(path: &Path, e: &ConfigError) -> Failure {
-    let (code, what) = match e {
+fn load_failure(path: &Path, e: &ConfigError) -> Failure {
+    let (code, message) = match e {
         ConfigError::Read { source, .. } => {
             (codes::CONFIG, format!("{} cannot be read: {source}", path.display()))
         }
-        ConfigError::Syntax { line, column, what, .. } => {
-            (codes::CONFIG, format!("{}: line {line}, column {column}: {what}", path.display()))
+        ConfigError::Syntax { line, column, message, .. } => {
+            (codes::CONFIG, format!("{}: line {line}, column {column}: {message}", path.display()))
         }
-        ConfigError::Unsound { findings, .. } => {
-            let errors = findings.iter().filter(|f| f.level == Level::Error).count();
-            (codes::CONFIG, format!("{}: {errors} error{} found", path.display(), plural(errors)))
+        ConfigError::Invalid { diagnostics: findings, .. } => {
+            let errors = findings.iter().filter(|f| f.level == DiagnosticLevel::Error).count();
+            (
+                codes::CONFIG,
+                format!("{}: {errors} error{} found", path.display(), plural_suffix(errors)),
+            )
         }
     };
     Failure::new(
         code,
-        what,
-        "no agent starts or reloads with this file; one that runs keeps what it has",
+        message,
+        "no agent starts or reloads with this file; a running agent keeps its current \
+         configuration",
         Tierce::ConfigCheckFile(&path.display()),
         remedy!("correct the file, then: systemctl reload-or-restart tierce-agent"),
     )
 }
 
-/// The file is sound, and what it names is not.
-fn no_start(path: &Path) -> Failure {
+/// For a valid file that refers to unusable keys or certificates.
+fn invalid_keys_failure(path: &Path) -> Failure {
     Failure::new(
         codes::CONFIG,
-        "the agent would not start again with the keys and certificates that are there",
-        "one that runs goes on",
+        "the agent would not start again with the current keys and certificates",
+        "a running agent is not affected",
         Tierce::ConfigCheckFile(&path.display()),
         remedy!("do what each finding says, then check again"),
     )
 }
 
-fn plural(n: usize) -> &'static str {
+fn plural_suffix(n: usize) -> &'static str {
     if n == 1 { "" } else { "s" }
 }
 
 // ----- check ---------------------------------------------------------------------------------
 
-fn check_file(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
-    let (found, config, failure) = match Config::load(path) {
+fn check_file(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
+    let (diagnostics, config, failure) = match Config::load(path) {
         Ok(config) => {
-            let mut found = check(&config);
-            found.extend(check_keys(&config, path));
-            let failure = found.iter().any(|f| f.level == Level::Error).then(|| no_start(path));
-            found.extend(check_protection(&config));
-            let failure = failure.or_else(|| require_choice(&found).err());
-            found.sort_by_key(|f| f.level);
-            (found, Some(config), failure)
+            let mut diagnostics = check_config(&config);
+            diagnostics.extend(check_referenced_files(&config, path));
+            let failure = diagnostics
+                .iter()
+                .any(|f| f.level == DiagnosticLevel::Error)
+                .then(|| invalid_keys_failure(path));
+            diagnostics.extend(check_protection(&config));
+            let failure = failure.or_else(|| fail_on_protection_error(&diagnostics).err());
+            diagnostics.sort_by_key(|f| f.level);
+            (diagnostics, Some(config), failure)
         }
         Err(e) => {
-            let failure = refused(path, &e);
+            let failure = load_failure(path, &e);
             match e {
-                ConfigError::Unsound { findings, .. } => {
-                    // Well formed, so its times can be explained all the same.
+                ConfigError::Invalid { diagnostics: findings, .. } => {
+                    // The file is well formed, so its timing can still be explained.
                     let text = std::fs::read_to_string(path).unwrap_or_default();
                     let config = Config::parse_lenient(&text, path).ok();
                     (findings, config.map(|(config, _)| config), Some(failure))
@@ -161,43 +171,46 @@ fn check_file(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
         }
     };
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let lines: Vec<Option<usize>> =
-        found.iter().map(|f| f.line.or_else(|| line_of(&text, &f.place))).collect();
-    if ctx.out.is_json() {
-        // On failure the findings go with the error: stdout carries one document.
-        let view = check_json(path, &found, &lines, config.as_ref(), failure.as_ref());
-        ctx.out.json(&view)?;
+    let lines: Vec<Option<usize>> = diagnostics
+        .iter()
+        .map(|f| f.line.or_else(|| find_line_number(&text, &f.location)))
+        .collect();
+    if ctx.out.is_machine_readable() {
+        // Embed the error in the report, so that stdout carries a single JSON document.
+        let view = check_report_json(path, &diagnostics, &lines, config.as_ref(), failure.as_ref());
+        ctx.out.print_serialized(&view)?;
     } else {
-        let shown = check_text(path, &found, &lines, config.as_ref(), ctx.out.colour());
-        ctx.out.text(&shown)?;
+        let report =
+            format_check_report(path, &diagnostics, &lines, config.as_ref(), ctx.out.uses_colour());
+        ctx.out.print(&report)?;
     }
     match failure {
         None => Ok(Exit::Ok),
-        Some(failure) if ctx.out.is_json() => {
-            eprint!("{}", failure.text());
-            Ok(Exit::Unwell(failure.view.code))
+        Some(failure) if ctx.out.is_machine_readable() => {
+            eprint!("{}", failure.to_text());
+            Ok(Exit::Unhealthy(failure.view.exit_code))
         }
         Some(failure) => Err(failure),
     }
 }
 
-fn check_json(
+fn check_report_json(
     path: &Path,
-    found: &[Diagnostic],
+    diagnostics: &[Diagnostic],
     lines: &[Option<usize>],
     config: Option<&Config>,
     failure: Option<&Failure>,
 ) -> Value {
-    let findings: Vec<Value> = found
+    let findings: Vec<Value> = diagnostics
         .iter()
         .zip(lines)
         .map(|(f, line)| {
             json!({
                 "level": f.level,
                 "line": line,
-                "where": f.place,
-                "what": f.what,
-                "next": f.next,
+                "where": f.location,
+                "what": f.message,
+                "next": f.hint,
             })
         })
         .collect();
@@ -206,62 +219,68 @@ fn check_json(
         "sound": failure.is_none(),
         "findings": findings,
         "timing": config.map(|c| explain_timing(&c.timing())),
-        "digest": config.filter(|_| failure.is_none()).map(|c| hex(&c.digest())),
+        "digest": config.filter(|_| failure.is_none()).map(|c| encode_hex(&c.digest())),
         "error": failure.map(|f| &*f.view),
     })
 }
 
-fn check_text(
+fn format_check_report(
     path: &Path,
-    found: &[Diagnostic],
+    diagnostics: &[Diagnostic],
     lines: &[Option<usize>],
     config: Option<&Config>,
     colour: bool,
 ) -> String {
     let mut out = String::new();
-    for (f, line) in found.iter().zip(lines) {
-        let at =
+    for (f, line) in diagnostics.iter().zip(lines) {
+        let location =
             line.map_or_else(|| path.display().to_string(), |l| format!("{}:{l}", path.display()));
         let paint = match f.level {
-            Level::Error => Paint::Bad,
-            Level::Warning => Paint::Warn,
-            Level::Info => Paint::Plain,
+            DiagnosticLevel::Error => Tone::Bad,
+            DiagnosticLevel::Warning => Tone::Warn,
+            DiagnosticLevel::Info => Tone::Plain,
         };
-        let level = paint.put(&f.level.to_string(), colour);
-        let rest = plain(&format!("{}: {}; {}", f.place, f.what, f.next));
-        let _ = writeln!(out, "{at}: {level}: {rest}");
+        let level = paint.colourize(&f.level.to_string(), colour);
+        let rest = escape_controls(&format!("{}: {}; {}", f.location, f.message, f.hint));
+        let _ = writeln!(out, "{location}: {level}: {rest}");
     }
-    if !found.is_empty() {
+    if !diagnostics.is_empty() {
         out.push('\n');
     }
     if let Some(config) = config {
         let _ = writeln!(out, "{}", explain_timing(&config.timing()));
     }
-    let count = |level| found.iter().filter(|f| f.level == level).count();
-    let (errors, warnings) = (count(Level::Error), count(Level::Warning));
-    let _ = write!(out, "{errors} error{}, {warnings} warning{}", plural(errors), plural(warnings));
+    let count = |level| diagnostics.iter().filter(|f| f.level == level).count();
+    let (errors, warnings) = (count(DiagnosticLevel::Error), count(DiagnosticLevel::Warning));
+    let _ = write!(
+        out,
+        "{errors} error{}, {warnings} warning{}",
+        plural_suffix(errors),
+        plural_suffix(warnings)
+    );
     match config.filter(|_| errors == 0) {
         Some(config) => {
-            let _ = writeln!(out, "; digest {}", hex(&config.digest()));
+            let _ = writeln!(out, "; digest {}", encode_hex(&config.digest()));
         }
         None => out.push('\n'),
     }
     out
 }
 
-/// The line of a finding's place: a key, `[table] key`, `[[table]] NAME`, and after a comma a key
-/// or `resource ID` below it. None where the file does not say it (a default).
-pub(crate) fn line_of(text: &str, place: &str) -> Option<usize> {
+/// Returns the 1-based line of a diagnostic's `place`, or `None` if the file leaves that setting at
+/// its default. A place is a key, `[table] key` or `[[table]] NAME`, optionally followed by a comma
+/// and a nested key or `resource ID`.
+pub(crate) fn find_line_number(text: &str, place: &str) -> Option<usize> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let mut parts = place.split(", ");
     let first = parts.next()?;
-    let (mut at, mut end) = match first.split_once("]] ") {
+    let (mut index, mut end) = match first.split_once("]] ") {
         Some((kind, name)) => {
             let header = format!("{kind}]]");
             let starts = lines.iter().enumerate().filter(|(_, l)| **l == header).map(|(n, _)| n);
-            let found = starts.map(|n| (n, section_end(&lines, n, &header)));
-            found.into_iter().find(|&(from, to)| {
-                lines[from..to].iter().any(|l| value_of(l, "name") == Some(name))
+            let sections = starts.map(|n| (n, section_end(&lines, n, &header)));
+            sections.into_iter().find(|&(from, to)| {
+                lines[from..to].iter().any(|l| string_value(l, "name") == Some(name))
             })?
         }
         None if first.starts_with('[') => {
@@ -269,114 +288,117 @@ pub(crate) fn line_of(text: &str, place: &str) -> Option<usize> {
             let header = if key.is_empty() { header.to_owned() } else { format!("{header}]") };
             if let Some(from) = lines.iter().position(|l| *l == header) {
                 let to = section_end(&lines, from, &header);
-                let inner = (from..to).find(|&n| !key.is_empty() && is_key(lines[n], key));
+                let inner = (from..to).find(|&n| !key.is_empty() && assigns_key(lines[n], key));
                 (inner.unwrap_or(from), to)
             } else {
-                // `guard = { last-resort = … }` at the top.
+                // Fall back to an inline table, such as `guard = { last-resort = … }`.
                 let bare = header.trim_matches(|c| c == '[' || c == ']');
-                (lines.iter().position(|l| is_key(l, bare))?, lines.len())
+                (lines.iter().position(|l| assigns_key(l, bare))?, lines.len())
             }
         }
         None => {
             let key = first.split('.').next().unwrap_or(first);
             let header = format!("[{key}]");
-            (lines.iter().position(|l| is_key(l, key) || *l == header)?, lines.len())
+            (lines.iter().position(|l| assigns_key(l, key) || *l == header)?, lines.len())
         }
     };
     for part in parts {
         let inner = match part.strip_prefix("resource ") {
-            Some(id) => (at..end).find(|&n| value_of(lines[n], "id") == Some(id)),
-            None => (at..end).find(|&n| is_key(lines[n], part)),
+            Some(id) => (index..end).find(|&n| string_value(lines[n], "id") == Some(id)),
+            None => (index..end).find(|&n| assigns_key(lines[n], part)),
         };
         let Some(inner) = inner else { break };
-        at = inner;
-        end = end.max(at);
+        index = inner;
+        end = end.max(index);
     }
-    Some(at + 1)
+    Some(index + 1)
 }
 
-/// Where a table ends: at the next header that is not below it.
+/// Returns the index of the next header that is not a subtable of `header`, or the line count.
 fn section_end(lines: &[&str], from: usize, header: &str) -> usize {
-    let below = format!("{}.", header.trim_end_matches(']'));
+    let subtable_prefix = format!("{}.", header.trim_end_matches(']'));
     let next = lines.iter().enumerate().skip(from + 1).find(|(_, l)| {
-        l.starts_with('[') && l.ends_with(']') && !l.contains('"') && !l.starts_with(&below)
+        l.starts_with('[')
+            && l.ends_with(']')
+            && !l.contains('"')
+            && !l.starts_with(&subtable_prefix)
     });
     next.map_or(lines.len(), |(n, _)| n)
 }
 
-fn is_key(line: &str, key: &str) -> bool {
+fn assigns_key(line: &str, key: &str) -> bool {
     line.strip_prefix(key).is_some_and(|rest| rest.trim_start().starts_with('='))
 }
 
-fn value_of<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+fn string_value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     let rest = line.strip_prefix(key)?.trim_start().strip_prefix('=')?.trim_start();
     rest.strip_prefix('"')?.split('"').next()
 }
 
 // ----- show, digest, diff --------------------------------------------------------------------
 
-fn show(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
-    let config = load(path)?.as_written();
-    if ctx.out.is_json() {
-        ctx.out.json(&config)?;
+fn print_config(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
+    let config = load_config(path)?.with_configured_last_resort();
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&config)?;
         return Ok(Exit::Ok);
     }
     let text = toml::to_string(&config).map_err(|e| {
         Failure::new(
             codes::ERROR,
-            format!("it cannot be written as TOML: {e}"),
+            format!("the configuration cannot be written as TOML: {e}"),
             "nothing was shown",
             remedy!("the same command with -o json"),
             remedy!("report this as a defect"),
         )
     })?;
-    ctx.out.text(&text)?;
+    ctx.out.print(&text)?;
     Ok(Exit::Ok)
 }
 
-fn digest(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
-    let digest = hex(&load(path)?.digest());
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "path": path, "digest": digest }))?;
+fn print_digest(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
+    let digest = encode_hex(&load_config(path)?.digest());
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "path": path, "digest": digest }))?;
     } else {
-        ctx.out.line(&digest)?;
+        ctx.out.print_line(&digest)?;
     }
     Ok(Exit::Ok)
 }
 
-fn diff(ctx: &Ctx, path: &Path) -> Result<Exit, Failure> {
-    let file = hex(&load(path)?.digest());
-    let status = local::client(ctx).status(false)?;
-    let differ: Vec<&str> = status
+fn compare_digests(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
+    let file = encode_hex(&load_config(path)?.digest());
+    let status = local::client(ctx).fetch_status(false)?;
+    let differing_members: Vec<&str> = status
         .members
         .iter()
         .filter(|m| m.same_config == Some(false))
         .map(|m| m.name.as_str())
         .collect();
-    let same = file == status.digest && differ.is_empty();
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({
-            "file": file, "daemon": status.digest, "member": status.member,
-            "membersThatDiffer": differ, "same": same,
+    let same = file == status.config_digest && differing_members.is_empty();
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({
+            "file": file, "daemon": status.config_digest, "member": status.member,
+            "membersThatDiffer": differing_members, "same": same,
         }))?;
     } else {
         let mut table = Table::new(&["WHAT", "DIGEST", "AGAINST THE DAEMON"]);
-        let word = |same: bool| if same { "same" } else { "DIFFERS" };
-        let known = |m: &tierce_api::control::MemberView| m.same_config.map(word);
+        let label = |same: bool| if same { "same" } else { "DIFFERS" };
+        let known = |m: &tierce_api::control::MemberView| m.same_config.map(label);
         let daemon = format!("daemon of {}", status.member);
-        table.row(vec![daemon.into(), (&status.digest).into(), "".into()]);
-        let against = word(file == status.digest);
-        table.row(vec![path.display().to_string().into(), file.into(), against.into()]);
+        table.push_row(vec![daemon.into(), (&status.config_digest).into(), "".into()]);
+        let against = label(file == status.config_digest);
+        table.push_row(vec![path.display().to_string().into(), file.into(), against.into()]);
         for m in status.members.iter().filter(|m| m.name != status.member && m.role == Role::Site) {
-            let word = known(m).unwrap_or("unknown");
-            table.row(vec![format!("daemon of {}", m.name).into(), "".into(), word.into()]);
+            let label = known(m).unwrap_or("unknown");
+            table.push_row(vec![format!("daemon of {}", m.name).into(), "".into(), label.into()]);
         }
-        ctx.out.text(&table.text(ctx.out.colour()))?;
+        ctx.out.print(&table.render(ctx.out.uses_colour()))?;
     }
-    Ok(if same { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
+    Ok(if same { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn encode_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut out, b| {
         let _ = write!(out, "{b:02x}");
         out
@@ -387,7 +409,7 @@ fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "tenant = \"shop\"
+    const SAMPLE_CONFIG: &str = "tenant = \"shop\"
 profile = \"fast\"
 guard = { last-resort = \"off\" }
 
@@ -415,7 +437,7 @@ mode = \"manual\"
 ";
 
     #[test]
-    fn a_finding_finds_its_line() {
+    fn diagnostic_place_resolves_to_line_number() {
         for (place, line) in [
             ("profile", Some(2)),
             ("timing", Some(5)),
@@ -431,7 +453,7 @@ mode = \"manual\"
             ("[[ticket]] none", None),
             ("listen", None),
         ] {
-            assert_eq!(line_of(TEXT, place), line, "{place}");
+            assert_eq!(find_line_number(SAMPLE_CONFIG, place), line, "{place}");
         }
     }
 }

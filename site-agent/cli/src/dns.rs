@@ -13,20 +13,20 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
-    CheckResult, DnsError, Peer, Served, Settings, Severity, client_bound, look, look_at_primary,
-    preflight,
+    CheckResult, DnsError, Peer, ServedRecords, Settings, Severity, format_client_delay, preflight,
+    query_primary, query_server,
 };
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tokio::time::Instant;
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::limits::NAME_SERVERS;
-use crate::local::usual_config;
-use crate::table::{Cell, Paint, Table};
+use crate::format::escape_controls;
+use crate::limits::DEFAULT_DNS_TIMEOUT;
+use crate::local::default_config_path;
+use crate::table::{Cell, Table, Tone};
 
 /// Without a command, `tierce dns` shows all names.
 #[derive(Clone, Debug, Args)]
@@ -38,15 +38,15 @@ pub(crate) struct DnsArgs {
 #[derive(Clone, Debug, Subcommand)]
 enum DnsCommand {
     /// Shows which site each DNS name points to. This is the default.
-    Show(Selection),
+    Show(NameSelection),
     /// Tests everything that a failover needs from the name servers, including an update. Changes
     /// no record.
-    Test(Selection),
+    Test(NameSelection),
 }
 
 /// The names to query: those in agent.toml, or one that the options describe.
 #[derive(Clone, Debug, Default, Args)]
-struct Selection {
+struct NameSelection {
     /// The ticket [default: all tickets with a DNS name].
     #[arg(conflicts_with = "server")]
     ticket: Option<String>,
@@ -70,40 +70,39 @@ struct Selection {
     verify: Vec<SocketAddr>,
 }
 
-/// A name with the ticket it follows; without a file it stands for itself.
-pub(crate) struct Named {
+/// The DNS settings of one ticket. For a name given with `--name`, `ticket` holds that name.
+pub(crate) struct TicketDnsName {
     pub(crate) ticket: String,
     pub(crate) settings: Settings,
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: DnsArgs) -> Result<Exit, Failure> {
-    let command = args.command.unwrap_or_else(|| DnsCommand::Show(Selection::default()));
+pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
+    let command = args.command.unwrap_or_else(|| DnsCommand::Show(NameSelection::default()));
     let (DnsCommand::Show(selection) | DnsCommand::Test(selection)) = &command;
-    let names = selection.names()?;
+    let names = selection.load_names()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
-        let what = format!("the system gives no timers or sockets: {e}");
+        let message = format!("cannot start the async runtime: {e}");
         Failure::new(
             codes::ERROR,
-            what,
-            "nothing was asked",
+            message,
+            "no name server was queried",
             remedy!("ulimit -n"),
-            remedy!("free some and repeat"),
+            remedy!("free some file descriptors and try again"),
         )
     })?;
-    let patience = ctx.globals.timeout.unwrap_or(NAME_SERVERS);
+    let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_DNS_TIMEOUT);
     if matches!(command, DnsCommand::Test(_)) {
-        return test(ctx, &names, |settings| {
-            runtime.block_on(preflight(settings, Instant::now() + patience))
+        return run_preflight_checks(ctx, &names, |settings| {
+            runtime.block_on(preflight(settings, Instant::now() + timeout))
         });
     }
-    let seen = names.iter().map(|n| runtime.block_on(everywhere(&n.settings, patience)));
-    show(ctx, &names, &seen.collect::<Vec<_>>())
+    let responses = names.iter().map(|n| runtime.block_on(query_authorities(&n.settings, timeout)));
+    print_records(ctx, &names, &responses.collect::<Vec<_>>())
 }
 
-impl Selection {
-    fn names(&self) -> Result<Vec<Named>, Failure> {
+impl NameSelection {
+    fn load_names(&self) -> Result<Vec<TicketDnsName>, Failure> {
         if let (Some(server), Some(zone), Some(name)) = (self.server, &self.zone, &self.name) {
             let dns = DnsConfig {
                 server: Some(server),
@@ -115,25 +114,25 @@ impl Selection {
                 key_file: self.key_file.clone(),
                 verify: self.verify.clone(),
             };
-            // Nothing is written under this site's name.
-            return Ok(vec![Named::new(name, &dns, "test")?]);
+            // The site name is a placeholder, and is never written to a record.
+            return Ok(vec![TicketDnsName::new(name, &dns, "test")?]);
         }
-        let path = &self.config.clone().unwrap_or_else(usual_config);
-        let config = load(path)?;
-        let wanted = |name: &str| self.ticket.as_deref().is_none_or(|ticket| ticket == name);
-        let found = config.tickets.iter().filter(|t| wanted(&t.name));
-        let names: Result<Vec<Named>, Failure> = found
+        let path = &self.config.clone().unwrap_or_else(default_config_path);
+        let config = load_config(path)?;
+        let is_selected = |name: &str| self.ticket.as_deref().is_none_or(|ticket| ticket == name);
+        let tickets = config.tickets.iter().filter(|t| is_selected(&t.name));
+        let names: Result<Vec<TicketDnsName>, Failure> = tickets
             .filter_map(|t| Some((&t.name, t.dns.as_deref()?)))
-            .map(|(ticket, dns)| Named::new(ticket, dns, &config.site))
+            .map(|(ticket, dns)| TicketDnsName::new(ticket, dns, &config.site))
             .collect();
         match names? {
-            none if none.is_empty() => Err(self.nothing(path, &config)),
+            none if none.is_empty() => Err(self.no_names_failure(path, &config)),
             names => Ok(names),
         }
     }
 
-    fn nothing(&self, path: &Path, config: &Config) -> Failure {
-        let what = match &self.ticket {
+    fn no_names_failure(&self, path: &Path, config: &Config) -> Failure {
+        let message = match &self.ticket {
             Some(name) if config.tickets.iter().all(|t| t.name != *name) => {
                 format!("{} has no ticket {name:?}", path.display())
             }
@@ -141,8 +140,8 @@ impl Selection {
             None => format!("no ticket in {} has a [ticket.dns]", path.display()),
         };
         Failure::new(
-            codes::NO_SUCH,
-            what,
+            codes::NOT_FOUND,
+            message,
             "no name server was asked",
             Tierce::ConfigShowFile(&path.display()),
             remedy!("add [ticket.dns], or describe the name: --server, --zone, --name, --key-file"),
@@ -150,76 +149,83 @@ impl Selection {
     }
 }
 
-impl Named {
-    /// Reads its key.
+impl TicketDnsName {
+    /// Fails if the settings are invalid or the key file cannot be read.
     pub(crate) fn new(ticket: &str, dns: &DnsConfig, site: &str) -> Result<Self, Failure> {
         let inspect = remedy!("{}; ls -l on the file", Tierce::ConfigCheck);
         let settings = dns
-            .settings(site)
-            .map_err(|e| Failure::diagnosed(codes::CONFIG, e.diagnose(), inspect))?;
+            .load_settings(site)
+            .map_err(|e| Failure::from_diagnosis(codes::CONFIG, e.diagnose(), inspect))?;
         Ok(Self { ticket: ticket.to_owned(), settings })
     }
 }
 
 // ----- test ----------------------------------------------------------------------------------
 
-fn test(
-    ctx: &Ctx,
-    names: &[Named],
-    ask: impl Fn(&Settings) -> Vec<CheckResult>,
+fn run_preflight_checks(
+    ctx: &CliContext,
+    names: &[TicketDnsName],
+    run_checks: impl Fn(&Settings) -> Vec<CheckResult>,
 ) -> Result<Exit, Failure> {
-    let found: Vec<Vec<CheckResult>> = names.iter().map(|name| ask(&name.settings)).collect();
-    if ctx.out.is_json() {
-        let tickets: Vec<Value> = names.iter().zip(&found).map(|(n, f)| test_json(n, f)).collect();
-        let writable = found.iter().flatten().all(|f| f.severity != Severity::Error);
-        ctx.out.json(&json!({ "writable": writable, "names": tickets }))?;
+    let results: Vec<Vec<CheckResult>> =
+        names.iter().map(|name| run_checks(&name.settings)).collect();
+    if ctx.out.is_machine_readable() {
+        let tickets: Vec<Value> =
+            names.iter().zip(&results).map(|(n, f)| preflight_to_json(n, f)).collect();
+        let writable = results.iter().flatten().all(|f| f.severity != Severity::Error);
+        ctx.out.print_serialized(&json!({ "writable": writable, "names": tickets }))?;
     } else {
-        let parts = names.iter().zip(&found).map(|(n, f)| test_text(n, f, ctx.out.colour()));
-        ctx.out.text(&parts.collect::<Vec<_>>().join("\n"))?;
+        let parts =
+            names.iter().zip(&results).map(|(n, f)| format_preflight(n, f, ctx.out.uses_colour()));
+        ctx.out.print(&parts.collect::<Vec<_>>().join("\n"))?;
     }
-    Ok(verdict(&found))
+    Ok(preflight_exit_code(&results))
 }
 
-/// 0: every name can be written. 69: what stands against it is only that servers do not answer.
-fn verdict(found: &[Vec<CheckResult>]) -> Exit {
-    let mut errors = found.iter().flatten().filter(|f| f.severity == Severity::Error).peekable();
+/// Returns 0 if every name is writable, 69 if the only errors are unreachable servers, and 1
+/// otherwise.
+fn preflight_exit_code(results: &[Vec<CheckResult>]) -> Exit {
+    let mut errors = results.iter().flatten().filter(|f| f.severity == Severity::Error).peekable();
     if errors.peek().is_none() {
         return Exit::Ok;
     }
-    let away = errors.all(|finding| finding.check == "reach");
-    Exit::Unwell(if away { codes::UNAVAILABLE } else { codes::ERROR })
+    let is_unreachable = errors.all(|finding| finding.check_name == "reach");
+    Exit::Unhealthy(if is_unreachable { codes::UNAVAILABLE } else { codes::ERROR })
 }
 
-fn test_json(name: &Named, found: &[CheckResult]) -> Value {
-    let findings: Vec<Value> = found
+fn preflight_to_json(name: &TicketDnsName, results: &[CheckResult]) -> Value {
+    let findings: Vec<Value> = results
         .iter()
         .map(|f| {
-            json!({ "check": f.check, "severity": f.severity.to_string(), "what": f.what,
-                    "effect": f.effect, "next": f.next })
+            json!({ "check": f.check_name, "severity": f.severity.to_string(), "what": f.message,
+                    "effect": f.effect, "next": f.remedy })
         })
         .collect();
     json!({ "ticket": name.ticket, "name": name.settings.name.to_string(),
             "server": name.settings.primary.peer().to_string(), "findings": findings })
 }
 
-fn test_text(name: &Named, found: &[CheckResult], colour: bool) -> String {
+fn format_preflight(name: &TicketDnsName, results: &[CheckResult], colour: bool) -> String {
     let subject = format!("{} ({})", name.ticket, name.settings.name);
-    let error = found.iter().find(|f| f.severity == Severity::Error);
+    let error = results.iter().find(|f| f.severity == Severity::Error);
     let mut out = match error {
         None => format!("{subject}: a switch can write this name\n\n"),
-        Some(f) => format!("{subject}: a switch can NOT write this name: {}\n\n", plain(&f.what)),
+        Some(f) => format!(
+            "{subject}: a switch can NOT write this name: {}\n\n",
+            escape_controls(&f.message)
+        ),
     };
     let mut table = Table::new(&["CHECK", "RESULT", "FOUND"]);
-    for f in found {
-        let result = Cell::painted(&f.severity.to_string(), paint(f.severity));
-        table.row(vec![f.check.into(), result, (&f.what).into()]);
+    for f in results {
+        let result = Cell::with_tone(&f.severity.to_string(), severity_tone(f.severity));
+        table.push_row(vec![f.check_name.into(), result, (&f.message).into()]);
     }
-    out.push_str(&table.text(colour));
-    for f in found.iter().filter(|f| !f.effect.is_empty() || !f.next.is_empty()) {
-        let level = paint(f.severity).put(&f.severity.to_string(), colour);
-        let rest = [f.effect.as_str(), f.next.as_str()].map(plain);
+    out.push_str(&table.render(colour));
+    for f in results.iter().filter(|f| !f.effect.is_empty() || !f.remedy.is_empty()) {
+        let level = severity_tone(f.severity).colourize(&f.severity.to_string(), colour);
+        let rest = [f.effect.as_str(), f.remedy.as_str()].map(escape_controls);
         let rest: Vec<&str> = rest.iter().map(String::as_str).filter(|t| !t.is_empty()).collect();
-        let _ = write!(out, "\n{level}: {}: {}", f.check, rest.join("; "));
+        let _ = write!(out, "\n{level}: {}: {}", f.check_name, rest.join("; "));
     }
     if !out.ends_with('\n') {
         out.push('\n');
@@ -227,70 +233,81 @@ fn test_text(name: &Named, found: &[CheckResult], colour: bool) -> String {
     out
 }
 
-fn paint(severity: Severity) -> Paint {
+fn severity_tone(severity: Severity) -> Tone {
     match severity {
-        Severity::Ok => Paint::Good,
-        Severity::Info => Paint::Plain,
-        Severity::Warning => Paint::Warn,
-        Severity::Error => Paint::Bad,
+        Severity::Ok => Tone::Good,
+        Severity::Info => Tone::Plain,
+        Severity::Warning => Tone::Warn,
+        Severity::Error => Tone::Bad,
     }
 }
 
 // ----- show ----------------------------------------------------------------------------------
 
-/// What each authority said.
-pub(crate) type Seen = Vec<(Peer, Result<Served, DnsError>)>;
+/// One entry per authoritative server, the primary first.
+pub(crate) type AuthorityResponses = Vec<(Peer, Result<ServedRecords, DnsError>)>;
 
-/// The primary first, then the further authorities.
-pub(crate) async fn everywhere(settings: &Settings, patience: Duration) -> Seen {
-    let until = Instant::now() + patience;
-    let mut seen = vec![(settings.primary.peer(), look_at_primary(settings, until).await)];
-    for &server in &settings.verify {
-        seen.push((server.into(), look(server, settings, until).await));
+/// Queries the primary and then the `verify` servers. All queries share one deadline.
+pub(crate) async fn query_authorities(
+    settings: &Settings,
+    timeout: Duration,
+) -> AuthorityResponses {
+    let deadline = Instant::now() + timeout;
+    let mut responses = vec![(settings.primary.peer(), query_primary(settings, deadline).await)];
+    for &server in &settings.verify_servers {
+        responses.push((server.into(), query_server(server, settings, deadline).await));
     }
-    seen
+    responses
 }
 
-fn show(ctx: &Ctx, names: &[Named], seen: &[Seen]) -> Result<Exit, Failure> {
-    if ctx.out.is_json() {
-        let all: Vec<Value> = names.iter().zip(seen).map(|(n, s)| show_json(n, s)).collect();
-        ctx.out.json(&json!({ "names": all }))?;
+fn print_records(
+    ctx: &CliContext,
+    names: &[TicketDnsName],
+    responses: &[AuthorityResponses],
+) -> Result<Exit, Failure> {
+    if ctx.out.is_machine_readable() {
+        let all: Vec<Value> =
+            names.iter().zip(responses).map(|(n, s)| records_to_json(n, s)).collect();
+        ctx.out.print_serialized(&json!({ "names": all }))?;
     } else {
         let head = ["TICKET", "NAME", "AUTHORITY", "SITE", "TERM", "ADDRESSES", "TTL", "STATE"];
         let mut table = Table::new(&head);
-        for (name, seen) in names.iter().zip(seen) {
-            let primary = seen.first().and_then(|(_, served)| served.as_ref().ok());
-            for (server, served) in seen {
-                table.row(row(name, *server, served, primary));
+        for (name, responses) in names.iter().zip(responses) {
+            let primary = responses.first().and_then(|(_, served)| served.as_ref().ok());
+            for (server, served) in responses {
+                table.push_row(authority_row(name, *server, served, primary));
             }
         }
-        let mut text = table.text(ctx.out.colour());
+        let mut text = table.render(ctx.out.uses_colour());
         for name in names {
-            let bound = client_bound(name.settings.ttl, name.settings.primary.propagation());
+            let bound =
+                format_client_delay(name.settings.ttl, name.settings.primary.propagation_delay());
             let _ = write!(text, "\n{}: clients follow a switch within {bound}", name.ticket);
         }
-        ctx.out.line(&text)?;
+        ctx.out.print_line(&text)?;
     }
-    // Without the primary nobody knows who holds the name.
-    let primaries = seen.iter().filter_map(|seen| seen.first()?.1.as_ref().err());
-    let away = |e: &DnsError| matches!(e, DnsError::Unreachable { .. } | DnsError::NoAnswer { .. });
-    let codes = primaries.map(|e| if away(e) { codes::UNAVAILABLE } else { codes::ERROR });
-    // What answers and is wrong is worse than what does not answer.
-    Ok(codes.min().map_or(Exit::Ok, Exit::Unwell))
+    // Only the primary's errors affect the exit code: without it, the name's holder is unknown.
+    let primaries = responses.iter().filter_map(|responses| responses.first()?.1.as_ref().err());
+    let is_unreachable =
+        |e: &DnsError| matches!(e, DnsError::Unreachable { .. } | DnsError::NoResponse { .. });
+    let codes =
+        primaries.map(|e| if is_unreachable(e) { codes::UNAVAILABLE } else { codes::ERROR });
+    // A bad response (1) takes precedence over no response (69).
+    Ok(codes.min().map_or(Exit::Ok, Exit::Unhealthy))
 }
 
-fn row(
-    name: &Named,
+fn authority_row(
+    name: &TicketDnsName,
     server: Peer,
-    served: &Result<Served, DnsError>,
-    primary: Option<&Served>,
+    served: &Result<ServedRecords, DnsError>,
+    primary: Option<&ServedRecords>,
 ) -> Vec<Cell> {
     let mut row: Vec<Cell> = vec![
         (&name.ticket).into(),
         name.settings.name.to_string().into(),
         server.to_string().into(),
     ];
-    let (state, paint) = standing(served, primary);
+    let (state, paint) = sync_status(served, primary);
     let served = served.as_ref().ok();
     let fence = served.and_then(|served| served.fence.as_ref());
     let addresses = served.map(|served| served.addresses.iter().map(ToString::to_string));
@@ -298,26 +315,26 @@ fn row(
     row.push(fence.map(|fence| fence.term).into());
     row.push(addresses.map(|all| all.collect::<Vec<_>>().join(" ")).into());
     row.push(served.and_then(|served| served.ttl).into());
-    row.push(Cell::painted(&state, paint));
+    row.push(Cell::with_tone(&state, paint));
     row
 }
 
-/// How an authority is beside the primary, in words.
-pub(crate) fn standing(
-    served: &Result<Served, DnsError>,
-    primary: Option<&Served>,
-) -> (String, Paint) {
+/// Compares a server's records with the primary's, and returns the label and colour to display.
+pub(crate) fn sync_status(
+    served: &Result<ServedRecords, DnsError>,
+    primary: Option<&ServedRecords>,
+) -> (String, Tone) {
     let (text, paint) = match (served, primary) {
-        (Ok(served), Some(primary)) if !served.same(primary) => ("BEHIND", Paint::Warn),
-        (Ok(Served { fence: None, .. }), _) => ("no holder yet", Paint::Plain),
-        (Ok(_), _) => ("in step", Paint::Good),
-        (Err(error), _) => return (error.to_string(), Paint::Bad),
+        (Ok(served), Some(primary)) if !served.eq_ignoring_ttl(primary) => ("BEHIND", Tone::Warn),
+        (Ok(ServedRecords { fence: None, .. }), _) => ("no holder yet", Tone::Plain),
+        (Ok(_), _) => ("in sync", Tone::Good),
+        (Err(error), _) => return (error.to_string(), Tone::Bad),
     };
     (text.to_owned(), paint)
 }
 
-fn show_json(name: &Named, seen: &Seen) -> Value {
-    let authorities: Vec<Value> = seen
+fn records_to_json(name: &TicketDnsName, responses: &AuthorityResponses) -> Value {
+    let authorities: Vec<Value> = responses
         .iter()
         .map(|(server, served)| match served {
             Ok(served) => json!({

@@ -1,25 +1,25 @@
-//! The operator's command: looks at the cluster, changes it, and makes its certificates.
+//! The `tierce` command: inspects and changes the cluster, and issues its certificates.
 //!
-//! An operator at three in the morning reads one sentence and types one command. So every answer
-//! begins with what matters, every error has four parts (what happened, what follows, how to look
-//! into it, the safer way), and the exit code tells a script the truth: a grant that is decided but
-//! not running yet, or whose outcome nobody knows, is never 0.
+//! The output is written for an operator in an incident. The most important fact comes first, and
+//! every error has four parts: what happened, its effect, how to inspect it, and a safer way.
+//! Scripts can rely on the exit code: it is never 0 for a grant that is decided but not yet
+//! running, or whose outcome is unknown.
 //!
-//! The command decides nothing about tickets. It asks a daemon over its control socket
-//! (`tierce_api::control`) and shows the answer; certificates, files and recordings it handles
-//! itself, because that must work where no daemon runs.
+//! The command takes no decisions about tickets. It sends requests to a daemon's control socket
+//! (`tierce_api::control`) and prints the response. Certificates, files and recordings are handled
+//! locally, because that must work without a daemon.
 //!
-//! Data is on stdout, messages are on stderr; with `-o json` errors are data too.
+//! Data goes to stdout and messages to stderr. With `-o json`, errors are also printed as data.
 //!
 //! | module | what it does |
 //! |---|---|
 //! | `args` | the top level of the command line |
 //! | `local`, `node` | the agent and the node process of this machine |
 //! | `setup` | `init`, `invite` and `join`: from empty machines to a cluster |
-//! | `status`, `doctor`, `tickets`, `sites` | what the agent is asked |
+//! | `status`, `doctor`, `tickets`, `sites` | requests to the agent |
 //! | `evacuate` | many moves in their order, with one plan and one report |
 //! | `nodes`, `cluster`, `resource` | the nodes of a site, and what runs on them |
-//! | `alerts` | the programs that are told of changes |
+//! | `alerts` | the programs that are notified of changes |
 //! | `compat` | Pacemaker's programs on such a site, for pcs and crmsh |
 //! | `fence` | tests and recordings of fence devices, and past fencings |
 //! | `sbd` | the shared disks over which nodes fence each other |
@@ -27,31 +27,31 @@
 //! | `cib`, `plan`, `simulate` | CIBs, and what the scheduler would do with them |
 //! | `pki` | the authority and certificates |
 //! | `dns`, `route` | names and routes that follow tickets |
-//! | `trace`, `report` | what has happened |
+//! | `trace`, `report` | past events |
 //! | `drill` | rehearsals of a failover |
 //! | `board`, `top`, `web` | one model of the cluster, drawn in a terminal or as a page |
 //! | `programs` | the daemons and `tierce-lab`, which are programs of their own |
 //! | `shell` | completions, manual pages and docs/commands.md |
-//! | `approve` | questions before a change |
-//! | `limits` | every bound |
+//! | `approve` | confirmation prompts before a change |
+//! | `limits` | timeouts and size limits |
 //!
-//! How answers, errors and evidence look is in `tierce_output`, which `tierce-lab` shares.
+//! Output, errors and drill evidence are formatted by `tierce_output`, which `tierce-lab` shares.
 //!
 //! Invariants:
-//! - exit code 0 only after a final `Done` or a shown answer; an error's code is never 0;
+//! - exit code 0 only after a final `Done` or a printed response; an error's code is never 0;
 //! - nothing that comes from a daemon or a file reaches the terminal with control characters in it.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod advise;
 mod alerts;
-mod approve;
 mod args;
-mod board;
 mod cib;
 mod cluster;
 mod compat;
 mod config;
+mod confirm;
+mod dashboard;
 mod dns;
 mod doctor;
 mod drill;
@@ -90,51 +90,51 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 use tierce_remedy::{Tierce, remedy};
 
-// Under these names in all modules: they are what `tierce-lab` uses, too.
-pub(crate) use tierce_output::{Ctx, client, codes, evidence, failure, format, out, table};
+// These modules live in `tierce_output` because `tierce-lab` uses them too.
+pub(crate) use tierce_output::{CliContext, client, codes, evidence, failure, format, out, table};
 
 use crate::args::{CibCommand, Cli, Command};
 use crate::codes::Exit;
 use crate::failure::Failure;
 use crate::out::Format;
 
-/// Reads a command line (its first word is the program's name) and does what it says.
+/// Parses and executes a command line. The first element of `args` is the program name.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args: Vec<OsString> = args.into_iter().collect();
-    if args.first().is_some_and(|name| name == drill::rehearse::PROGRAM) {
+    if args.first().is_some_and(|name| name == drill::rehearse::TRIAL_PROGRAM_NAME) {
         return drill::rehearse::main();
     }
     if args.first().is_some_and(|name| Path::new(name).ends_with("crm_simulate")) {
         args.insert(1, "crm-simulate".into());
     }
-    let words = args.get(1..).unwrap_or_default();
-    if let [first, name, rest @ ..] = words
-        && first == compat::WORD
+    let operands = args.get(1..).unwrap_or_default();
+    if let [first, name, rest @ ..] = operands
+        && first == compat::SUBCOMMAND
     {
         return compat::run(&name.to_string_lossy(), rest);
     }
-    let cli: Cli = match tierce_output::parse(&args) {
+    let cli: Cli = match tierce_output::parse_command_line(&args) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
-    let ctx = Ctx::new(cli.globals);
+    let ctx = CliContext::new(cli.globals);
     let is_report = matches!(&cli.command, Command::Drill(args) if args.is_report());
     if matches!(ctx.out.format(), Format::Junit | Format::Html) && !is_report {
-        return ctx.out.fail(&Failure::new(
+        return ctx.out.report_failure(&Failure::new(
             codes::USAGE,
-            "junit and html are forms of drill reports only",
+            "the junit and html formats are for drill reports only",
             "nothing was done",
             Tierce::DrillReportHelp,
-            remedy!("-o table or -o json; a drill's --report DIR writes all forms"),
+            remedy!("-o table or -o json; a drill's --report DIR writes all formats"),
         ));
     }
     match dispatch(&ctx, cli.command, &args) {
         Ok(exit) => exit.into(),
-        Err(failure) => ctx.out.fail(&failure),
+        Err(failure) => ctx.out.report_failure(&failure),
     }
 }
 
-fn dispatch(ctx: &Ctx, command: Command, args: &[OsString]) -> Result<Exit, Failure> {
+fn dispatch(ctx: &CliContext, command: Command, args: &[OsString]) -> Result<Exit, Failure> {
     match command {
         Command::Status(args) => status::run(ctx, &args),
         Command::Doctor(args) => doctor::run(ctx, &args),
@@ -160,9 +160,11 @@ fn dispatch(ctx: &Ctx, command: Command, args: &[OsString]) -> Result<Exit, Fail
         Command::Trace(args) => trace::run(ctx, args),
         Command::Report(args) => report::run(ctx, &args),
         Command::Drill(args) => drill::run(ctx, args),
-        Command::Demo(_) | Command::Lab(_) => Err(programs::exec(programs::LAB, &args[1..])),
+        Command::Demo(_) | Command::Lab(_) => {
+            Err(programs::exec(programs::LAB_PROGRAM, &args[1..]))
+        }
         Command::CrmSimulate(rest) => simulate::run(ctx, rest.args),
-        Command::Completion { shell } => shell::completion(ctx, Cli::command(), shell),
-        Command::Man { dir } => shell::man(ctx, Cli::command(), dir.as_deref()),
+        Command::Completion { shell } => shell::print_completion(ctx, Cli::command(), shell),
+        Command::Man { dir } => shell::generate_man_pages(ctx, Cli::command(), dir.as_deref()),
     }
 }

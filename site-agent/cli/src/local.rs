@@ -1,51 +1,54 @@
-//! The agent of this machine: where its file is, and where it listens.
+//! Locates the configuration file and the control socket of this machine's agent.
 
 use std::path::{Path, PathBuf};
 
 use tierce_config::Config;
-use tierce_output::client::{CONFIG_VARIABLE, Client, DEFAULT_SOCKET};
+use tierce_output::client::{CONFIG_ENV_VAR, Client, DEFAULT_SOCKET};
 use tierce_remedy::{Remedy, remedy};
 
-use crate::Ctx;
+use crate::CliContext;
 
-/// The file of an agent that a package has installed.
-pub(crate) const DEFAULT_CONFIG: &str = "/etc/tierce/agent.toml";
+/// The path that the distribution packages use.
+pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/tierce/agent.toml";
 
-/// The daemon that a command asks: the one that was named, else this machine's.
-pub(crate) fn client(ctx: &Ctx) -> Client {
-    Client::new(ctx, ctx.globals.socket.clone().unwrap_or_else(usual_socket))
+/// Targets `--socket` if given, and otherwise this machine's daemon.
+pub(crate) fn client(ctx: &CliContext) -> Client {
+    Client::new(ctx, ctx.globals.socket.clone().unwrap_or_else(default_socket_path))
 }
 
-/// The agent's file where none is named. On the machines of a lab the variable is set.
-pub(crate) fn usual_config() -> PathBuf {
-    std::env::var_os(CONFIG_VARIABLE).map_or_else(|| DEFAULT_CONFIG.into(), PathBuf::from)
+/// The environment variable `CONFIG_VARIABLE` overrides the path. Lab machines set it.
+pub(crate) fn default_config_path() -> PathBuf {
+    std::env::var_os(CONFIG_ENV_VAR).map_or_else(|| DEFAULT_CONFIG_PATH.into(), PathBuf::from)
 }
 
-fn usual_socket() -> PathBuf {
-    let usual = Path::new(DEFAULT_SOCKET);
-    if usual.exists() {
-        return usual.to_owned();
+fn default_socket_path() -> PathBuf {
+    let standard = Path::new(DEFAULT_SOCKET);
+    if standard.exists() {
+        return standard.to_owned();
     }
-    let arbitrator = Path::new(tierce_arbitrator::PACKAGE_DATA).join("control.sock");
-    match Config::load(&usual_config()) {
-        Ok(config) => config.control_path(),
-        Err(_) if !usual_config().exists() && arbitrator.with_file_name("tenants").exists() => {
+    let arbitrator = Path::new(tierce_arbitrator::DEFAULT_DATA_DIR).join("control.sock");
+    match Config::load(&default_config_path()) {
+        Ok(config) => config.control_socket(),
+        Err(_)
+            if !default_config_path().exists() && arbitrator.with_file_name("tenants").exists() =>
+        {
             arbitrator
         }
-        Err(_) => usual.to_owned(),
+        Err(_) => standard.to_owned(),
     }
 }
 
-/// What to say of gates that this machine's agent will never open, and what to do.
-pub(crate) fn foreign_gates(config: &Config) -> Option<(String, Remedy)> {
-    let all: Vec<_> = tierce_agent::foreign_gates(config).iter().map(ToString::to_string).collect();
-    let what = format!(
+/// Reports kernel gates on addresses that no ticket has, because the agent will never open them.
+pub(crate) fn foreign_gates_warning(config: &Config) -> Option<(String, Remedy)> {
+    let addresses: Vec<_> =
+        tierce_agent::stale_gate_addresses(config).iter().map(ToString::to_string).collect();
+    let message = format!(
         "the kernel's gate blocks {} here, and no ticket in agent.toml has that address",
-        all.join(", ")
+        addresses.join(", ")
     );
-    let next = remedy!(
+    let hint = remedy!(
         "unless an ocf:tierce resource uses it: nft delete table inet tierce; \
                 nft delete table arp tierce"
     );
-    (!all.is_empty()).then_some((what, next))
+    (!addresses.is_empty()).then_some((message, hint))
 }

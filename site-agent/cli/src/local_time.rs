@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tierce_cib::time::Moment;
 
-/// Now. A clock before 1970, or beyond what a calendar can say, is nothing to decide by.
+/// Returns `None` if the clock is before 1970 or beyond the calendar's range.
 pub(crate) fn now() -> Option<Moment> {
     let now = Timestamp::try_from(SystemTime::now()).ok()?;
     let seconds = Some(now.as_second()).filter(|seconds| *seconds >= 0)?;
@@ -32,8 +32,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn now_is_after_this_was_written() {
+    fn now_returns_plausible_time() {
         let now = now().expect("the clock works");
-        assert!(now.epoch() > 1_700_000_000);
+        assert!(now.epoch_seconds() > 1_700_000_000);
     }
 }

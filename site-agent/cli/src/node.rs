@@ -1,51 +1,57 @@
-//! The node process of this machine: where it listens, and how its answers become ours.
+//! Client helpers for this machine's node process: socket lookup, CIB access and error conversion.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tierce_cib::xml::Document;
-use tierce_cluster::commands::call;
-use tierce_cluster::control::{ControlError, USUAL_SOCKET, call_node};
+use tierce_cluster::commands::run_by_name;
+use tierce_cluster::control::{ControlError, DEFAULT_CONTROL_SOCKET, call_node};
 use tierce_cluster::request::GetCib;
-use tierce_cluster::settings::File;
-use tierce_config::{Config, NODE_SOCKET, SiteKind};
+use tierce_cluster::settings::NodeSettings;
+use tierce_config::{Config, NODE_SOCKET_NAME, SiteKind};
 use tierce_remedy::{Diagnose, Tierce, remedy};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::local::usual_config;
+use crate::format::escape_controls;
+use crate::local::default_config_path;
 
 fn site_kind() -> SiteKind {
-    Config::load(&usual_config()).map_or(SiteKind::Standalone, |config| config.site_kind())
+    Config::load(&default_config_path()).map_or(SiteKind::Standalone, |config| config.site_kind())
 }
 
-/// Whether agent.toml makes this machine one of Tierce's own nodes.
+/// True if agent.toml makes this machine a node of Tierce's own cluster manager.
 pub(crate) fn is_configured() -> bool {
     matches!(site_kind(), SiteKind::Nodes(_))
 }
 
-/// The node's socket. It lies beside the agent's, so `--socket` selects both.
-pub(crate) fn socket(ctx: &Ctx) -> PathBuf {
-    let beside = ctx.globals.socket.as_ref().map(|agent| agent.with_file_name(NODE_SOCKET));
-    ctx.globals.node_socket.clone().or(beside).unwrap_or_else(|| match site_kind() {
+/// By default the node's socket is in the same directory as the agent's, so `--socket` selects
+/// both.
+pub(crate) fn socket_path(ctx: &CliContext) -> PathBuf {
+    let sibling = ctx.globals.socket.as_ref().map(|agent| agent.with_file_name(NODE_SOCKET_NAME));
+    ctx.globals.node_socket.clone().or(sibling).unwrap_or_else(|| match site_kind() {
         SiteKind::Nodes(socket) => socket,
-        _ => USUAL_SOCKET.into(),
+        _ => DEFAULT_CONTROL_SOCKET.into(),
     })
 }
 
-/// The same, for a command that needs Tierce's own nodes. `instead` is Pacemaker's command.
-pub(crate) fn own(ctx: &Ctx, instead: &str) -> Result<PathBuf, Failure> {
-    let socket = socket(ctx);
+/// Fails at a single-machine site or a Pacemaker site. At the latter, the error suggests
+/// `pacemaker_command`.
+pub(crate) fn require_node_socket(
+    ctx: &CliContext,
+    pacemaker_command: &str,
+) -> Result<PathBuf, Failure> {
+    let socket = socket_path(ctx);
     if socket.exists() {
         return Ok(socket);
     }
-    let (what, inspect, next) = match Config::load(&usual_config()).map(|c| c.site_kind()) {
+    let (message, inspect, hint) = match Config::load(&default_config_path()).map(|c| c.site_kind())
+    {
         Ok(SiteKind::Pacemaker { .. }) => (
             "Pacemaker runs the nodes of this site",
             remedy!("crm_mon -1, or pcs status"),
-            remedy!("{instead}"),
+            remedy!("{pacemaker_command}"),
         ),
         Ok(SiteKind::Standalone) => (
             "this site is a single machine",
@@ -54,35 +60,34 @@ pub(crate) fn own(ctx: &Ctx, instead: &str) -> Result<PathBuf, Failure> {
         ),
         _ => return Ok(socket),
     };
-    let what = format!("this command is for Tierce's own nodes, and {what}");
-    Err(Failure::new(codes::NO_SUCH, what, "nothing was done", inspect, next))
+    let message = format!("this command is for Tierce's own nodes, and {message}");
+    Err(Failure::new(codes::NOT_FOUND, message, "nothing was done", inspect, hint))
 }
 
-/// The settings of this machine's node. Without a node, agents run as on a machine of no cluster.
-pub(crate) fn settings() -> File {
-    let path = usual_config();
+/// Falls back to single-node settings named after the host if agent.toml configures no node.
+pub(crate) fn load_settings() -> NodeSettings {
+    let path = default_config_path();
     if let Some(settings) = Config::load(&path).ok().and_then(|config| config.node_settings()) {
         return settings;
     }
     let name = nix::unistd::gethostname().unwrap_or_else(|_| "here".into());
-    File::alone(&name.to_string_lossy())
+    NodeSettings::standalone(&name.to_string_lossy())
 }
 
-/// The CIB as the node has it now.
-pub(crate) fn cib(socket: &Path) -> Result<Document, Failure> {
-    let text = call_node(socket, GetCib).map_err(|e| failed(&e))?;
-    Document::parse(text).map_err(|e| refused(&e.to_string()))
+pub(crate) fn fetch_cib(socket: &Path) -> Result<Document, Failure> {
+    let text = call_node(socket, GetCib).map_err(|e| control_failure(&e))?;
+    Document::parse(text).map_err(|e| refusal_failure(&e.to_string()))
 }
 
-/// The same, if it has this node.
-pub(crate) fn cib_with(socket: &Path, node: &str) -> Result<Document, Failure> {
-    let doc = cib(socket)?;
+/// If `node` is not in the CIB, the error lists the known nodes.
+pub(crate) fn fetch_cib_requiring_node(socket: &Path, node: &str) -> Result<Document, Failure> {
+    let doc = fetch_cib(socket)?;
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     let nodes = nodes.into_iter().flat_map(|nodes| nodes.children_named("node"));
     let names: Vec<&str> = nodes.filter_map(|node| node.attr("uname")).collect();
     if !names.contains(&node) {
         return Err(Failure::new(
-            codes::NO_SUCH,
+            codes::NOT_FOUND,
             format!("there is no node {node}"),
             "nothing was changed",
             Tierce::Nodes,
@@ -93,36 +98,39 @@ pub(crate) fn cib_with(socket: &Path, node: &str) -> Result<Document, Failure> {
 }
 
 /// Runs one of Pacemaker's commands against the node, and returns what it prints.
-pub(crate) fn tool(socket: &Path, name: &str, words: &[&str]) -> Result<String, Failure> {
-    let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-    call(name, &words, socket).map_err(|why| refused(&why))
+pub(crate) fn run_pacemaker_command(
+    socket: &Path,
+    name: &str,
+    args: &[&str],
+) -> Result<String, Failure> {
+    let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+    run_by_name(name, &args, socket).map_err(|reason| refusal_failure(&reason))
 }
 
-/// Says what was done.
-pub(crate) fn done(ctx: &Ctx, text: &str) -> Result<Exit, Failure> {
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "done": text }))?;
+/// With `--json`, prints `{"done": text}`.
+pub(crate) fn print_success(ctx: &CliContext, text: &str) -> Result<Exit, Failure> {
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "done": text }))?;
     } else {
-        ctx.out.line(&plain(text))?;
+        ctx.out.print_line(&escape_controls(text))?;
     }
     Ok(Exit::Ok)
 }
 
-/// The node did not answer, or it refused.
-pub(crate) fn failed(e: &ControlError) -> Failure {
+pub(crate) fn control_failure(e: &ControlError) -> Failure {
     let code = match e {
-        ControlError::Nobody { .. } | ControlError::TimedOut(_) => codes::NOT_CONNECTED,
-        ControlError::Refused(_) | ControlError::AgentRunning => codes::ERROR,
+        ControlError::Unreachable { .. } | ControlError::TimedOut(_) => codes::NOT_CONNECTED,
+        ControlError::Refused(_) | ControlError::AgentAlreadyRunning => codes::ERROR,
     };
-    Failure::diagnosed(code, e.diagnose(), remedy!("journalctl -u tierce-agent"))
+    Failure::from_diagnosis(code, e.diagnose(), remedy!("journalctl -u tierce-agent"))
 }
 
-/// A change of the CIB was refused.
-pub(crate) fn refused(why: &(impl ToString + ?Sized)) -> Failure {
-    let why = plain(&why.to_string());
+/// For rejected requests: the failure states that nothing was changed.
+pub(crate) fn refusal_failure(reason: &(impl ToString + ?Sized)) -> Failure {
+    let reason = escape_controls(&reason.to_string());
     Failure::new(
         codes::ERROR,
-        why,
+        reason,
         "nothing was changed",
         Tierce::Cluster,
         remedy!("see the reason"),

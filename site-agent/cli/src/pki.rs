@@ -12,12 +12,14 @@ use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
-use tierce_api::control::Ask;
-use tierce_api::rules::CERTIFICATE_MARGIN;
+use tierce_api::control::ControlOp;
+use tierce_api::health::CERTIFICATE_EXPIRY_MARGIN;
 use tierce_config::Config;
 use tierce_link::join;
 use tierce_link::limits::MAX_ADDRESSES;
-use tierce_link::pki::{InviteState, IssuedInfo, KEY_FILE, MemberDir, Revoke, Serial};
+use tierce_link::pki::{
+    InviteState, IssuedCertInfo, KEY_FILE, MemberCredentials, RevocationTarget, Serial,
+};
 use tierce_link::{
     Ca, CertInfo, IdentityError, JoinError, JoinRefusal, Name, PkiError, Role, Tenant,
 };
@@ -25,17 +27,17 @@ use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_store::secret;
 use tierce_sys::fs::AtomicWrite;
 
-use crate::Ctx;
-use crate::approve;
+use crate::CliContext;
 use crate::codes::{self, Exit};
+use crate::confirm;
 use crate::failure::Failure;
-use crate::format::{moment, utc};
-use crate::local::{self, usual_config};
-use crate::node::done;
-use crate::table::{Cell, Paint, Table};
-use crate::tickets::small;
+use crate::format::{format_time_with_age, format_utc};
+use crate::local::{self, default_config_path};
+use crate::node::print_success;
+use crate::table::{Cell, Table, Tone};
+use crate::tickets::confirm_and_submit;
 
-/// What is done with certificates.
+/// Arguments of `tierce pki`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PkiArgs {
     #[command(subcommand)]
@@ -104,7 +106,7 @@ enum PkiCommand {
     },
 }
 
-/// What to replace, and how to reach the authority.
+/// Arguments of `tierce pki rotate`.
 #[derive(Clone, Debug, Args)]
 struct RotateArgs {
     /// Renew with the authority in this local folder.
@@ -121,87 +123,101 @@ struct RotateArgs {
     addresses: Vec<String>,
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: PkiArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
     match (args.command, args.ca, args.dir) {
-        (None, Some(ca), _) => list(ctx, &ca),
-        (None, _, Some(dir)) => own(ctx, &dir),
+        (None, Some(ca), _) => list_issued(ctx, &ca),
+        (None, _, Some(dir)) => show_member_certificate(ctx, &dir),
         (None, ..) => {
-            let config = of_this_site("")?;
-            config.ca.as_ref().map_or_else(|| own(ctx, &config.pki_dir()), |ca| list(ctx, ca))
+            let config = load_local_config("")?;
+            config.ca_dir.as_ref().map_or_else(
+                || show_member_certificate(ctx, &config.pki_dir()),
+                |ca| list_issued(ctx, ca),
+            )
         }
-        (Some(PkiCommand::Init { tenant, dir }), None, None) => init(ctx, &tenant, &dir),
+        (Some(PkiCommand::Init { tenant, dir }), None, None) => init_ca(ctx, &tenant, &dir),
         (Some(PkiCommand::Issue { name, ca, role, dir, force }), None, None) => {
-            issue(ctx, &ca, role, &name, &dir, force)
+            issue_certificate(ctx, &ca, role, &name, &dir, force)
         }
         (Some(PkiCommand::NewAuthority), None, None) => {
-            let what = "All certificates and invitations of the old authority stop working. Go on?";
-            small(ctx, &local::client(ctx), what, Ask::NewAuthority)
+            let message =
+                "All certificates and invitations of the old authority stop working. Go on?";
+            confirm_and_submit(ctx, &local::client(ctx), message, ControlOp::NewAuthority)
         }
         (Some(PkiCommand::NewRingKey { file }), None, None) => {
-            make_ring_key(&file)?;
-            let next = "copy it to every node with scp -p, and add it to `keys` in [cluster]";
-            done(ctx, &format!("{} has a new key, which is not in use yet; {next}", file.display()))
+            create_ring_key(&file)?;
+            let hint = "copy it to every node with scp -p, and add it to `keys` in [cluster]";
+            print_success(
+                ctx,
+                &format!("{} has a new key, which is not in use yet; {hint}", file.display()),
+            )
         }
         (Some(PkiCommand::Rotate(args)), None, None) => rotate(ctx, &args),
         (Some(PkiCommand::Revoke { ca, serial, name: member }), None, None) => {
             let ca = match ca {
                 Some(ca) => ca,
-                None => of_this_site(" revoke")?.ca.ok_or_else(|| {
-                    let next =
+                None => load_local_config(" revoke")?.ca_dir.ok_or_else(|| {
+                    let hint =
                         remedy!("type it on the machine that has it, or name its folder with --ca");
-                    let what = "this machine has no authority";
-                    Failure::new(codes::NOT_NOW, what, "nothing was revoked", Tierce::Pki, next)
+                    let message = "this machine has no authority";
+                    Failure::new(
+                        codes::INVALID_STATE,
+                        message,
+                        "nothing was revoked",
+                        Tierce::Pki,
+                        hint,
+                    )
                 })?,
             };
             revoke(ctx, &ca, serial.as_deref(), member.as_deref())
         }
-        (Some(_), ..) => Err(Failure::misplaced(Tierce::Pki, "a folder")),
+        (Some(_), ..) => Err(Failure::misplaced_option(Tierce::Pki, "a folder")),
     }
 }
 
-/// Makes a key for a site's ring, in a new file that others may not read.
-pub(crate) fn make_ring_key(to: &Path) -> Result<(), Failure> {
+/// Writes 32 random bytes to a file that only its owner can read. Fails if the file exists.
+pub(crate) fn create_ring_key(to: &Path) -> Result<(), Failure> {
     let mut key = [0; 32];
-    let made = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut key));
-    let folder = |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    let made = made.and_then(|()| to.parent().map_or(Ok(()), folder));
-    made.and_then(|()| AtomicWrite::durable().create_new().write(to, key.as_slice())).map_err(|e| {
-        let exists = e.kind() == std::io::ErrorKind::AlreadyExists;
-        Failure::new(
-            if exists { codes::NOT_NOW } else { codes::ERROR },
-            format!("no key was made in {}: {e}", to.display()),
-            "nothing was changed",
-            remedy!("ls -l {}", to.display()),
-            remedy!("name a new file in a folder that you may write"),
-        )
-    })
+    let result = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut key));
+    let dir = |dir| DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    let result = result.and_then(|()| to.parent().map_or(Ok(()), dir));
+    result.and_then(|()| AtomicWrite::durable().create_new().write(to, key.as_slice())).map_err(
+        |e| {
+            let exists = e.kind() == std::io::ErrorKind::AlreadyExists;
+            Failure::new(
+                if exists { codes::INVALID_STATE } else { codes::ERROR },
+                format!("cannot create the key {}: {e}", to.display()),
+                "nothing was changed",
+                remedy!("ls -l {}", to.display()),
+                remedy!("name a new file in a folder that you may write"),
+            )
+        },
+    )
 }
 
-/// Makes a member's folder with key and certificate.
-fn issue(
-    ctx: &Ctx,
+fn issue_certificate(
+    ctx: &CliContext,
     ca: &Path,
     role: Role,
     member: &str,
     dir: &Path,
     force: bool,
 ) -> Result<Exit, Failure> {
-    let name = name(member)?;
+    let name = parse_member_name(member)?;
     if !force && dir.join(KEY_FILE).exists() {
-        return Err(occupied(dir));
+        return Err(key_exists_error(dir));
     }
-    let info = open(ca)?.issue_to(role, &name, dir).map_err(|e| failed(&e))?;
-    certificate(ctx, &info, dir, "made")
+    let info = open_ca(ca)?.issue_to_dir(role, &name, dir).map_err(|e| pki_failure(&e))?;
+    print_certificate(ctx, &info, dir, "made")
 }
 
-/// The agent's file, where the command names no folder.
-fn of_this_site(command: &str) -> Result<Config, Failure> {
-    let path = usual_config();
+/// Used when no option names a directory. `command` is the subcommand for the help hint, with a
+/// leading space.
+fn load_local_config(command: &str) -> Result<Config, Failure> {
+    let path = default_config_path();
     Config::load(&path).map_err(|_| {
         Failure::new(
             codes::USAGE,
-            format!("no folder is named, and {} says none", path.display()),
+            format!("no directory was given, and {} cannot be loaded", path.display()),
             "nothing was done",
             remedy!("{}{command} --help", Tierce::Pki),
             remedy!("--ca with the authority's folder, or --dir with a member's"),
@@ -209,76 +225,82 @@ fn of_this_site(command: &str) -> Result<Config, Failure> {
     })
 }
 
-fn occupied(dir: &Path) -> Failure {
-    let at = dir.display();
+fn key_exists_error(dir: &Path) -> Failure {
+    let dir_name = dir.display();
     Failure::new(
-        codes::NOT_NOW,
-        format!("{at} has a member's key already"),
+        codes::INVALID_STATE,
+        format!("{dir_name} has a member's key already"),
         "nothing was changed",
-        Tierce::PkiDir(&at),
+        Tierce::PkiDir(&dir_name),
         remedy!("choose another folder; --force replaces the key and its certificate"),
     )
 }
 
-// ----- the authority -------------------------------------------------------------------------
-
-pub(crate) fn open(dir: &Path) -> Result<Ca, Failure> {
+pub(crate) fn open_ca(dir: &Path) -> Result<Ca, Failure> {
     let path = dir.join("ca-key.pem");
-    secret::check(&path).map_err(|source| failed(&PkiError::File { path, source }))?;
-    Ca::open(dir).map_err(|e| failed(&e))
+    secret::check_permissions(&path)
+        .map_err(|source| pki_failure(&PkiError::Io { path, source }))?;
+    Ca::open(dir).map_err(|e| pki_failure(&e))
 }
 
-fn init(ctx: &Ctx, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
-    let tenant = Tenant::new(tenant).map_err(|e| identity(&e))?;
-    let ca = Ca::init(dir, &tenant).map_err(|e| failed(&e))?;
+fn init_ca(ctx: &CliContext, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
+    let tenant = Tenant::new(tenant).map_err(|e| identity_failure(&e))?;
+    let ca = Ca::init(dir, &tenant).map_err(|e| pki_failure(&e))?;
     let fingerprint = ca.fingerprint().to_string();
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "tenant": tenant, "dir": dir, "fingerprint": fingerprint }))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(
+            &json!({ "tenant": tenant, "dir": dir, "fingerprint": fingerprint }),
+        )?;
     } else {
-        ctx.out.line(&format!("authority of tenant {tenant} made in {}", dir.display()))?;
-        ctx.out.line(&format!("fingerprint {fingerprint}"))?;
-        eprintln!("keep that folder private and copy it to a safe place: it makes members");
-        let at = dir.display();
-        eprintln!("next: {}", Tierce::PkiIssue(&"NAME", &at, &"site", &"DIR"));
+        ctx.out.print_line(&format!("authority of tenant {tenant} made in {}", dir.display()))?;
+        ctx.out.print_line(&format!("fingerprint {fingerprint}"))?;
+        eprintln!(
+            "keep that folder private and copy it to a safe place: it can certify new members"
+        );
+        let dir_name = dir.display();
+        eprintln!("next: {}", Tierce::PkiIssue(&"NAME", &dir_name, &"site", &"DIR"));
     }
     Ok(Exit::Ok)
 }
 
-/// Prints a join string, which brings a certificate and nothing else.
-pub(crate) fn invite(
-    ctx: &Ctx,
+/// This invitation yields only a certificate, without a configuration.
+pub(crate) fn print_new_invitation(
+    ctx: &CliContext,
     ca: &Path,
     role: Role,
     member: &str,
     addresses: &[String],
     ttl: Duration,
 ) -> Result<Exit, Failure> {
-    let string = open(ca)?.invite(role, &name(member)?, addresses, ttl).map_err(|e| failed(&e))?;
-    let expires = utc(string.expires);
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({
-            "joinString": string.to_string(),
-            "identity": string.identity.uri(),
-            "addresses": string.addresses,
-            "ca": string.ca.to_string(),
+    let invitation = open_ca(ca)?
+        .invite(role, &parse_member_name(member)?, addresses, ttl)
+        .map_err(|e| pki_failure(&e))?;
+    let expires = format_utc(invitation.expires_at);
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({
+            "joinString": invitation.to_string(),
+            "identity": invitation.identity.to_uri(),
+            "addresses": invitation.addresses,
+            "ca": invitation.ca_fingerprint.to_string(),
             "expires": expires,
         }))?;
     } else {
-        eprintln!("invitation of {}; it works once, until {expires}:", string.identity);
-        ctx.out.line(&string.to_string())?;
+        eprintln!("invitation of {}; it works once, until {expires}:", invitation.identity);
+        ctx.out.print_line(&invitation.to_string())?;
         eprintln!("next, at the new member: {}, and paste it", Tierce::JoinFromStdin(&"DIR"));
     }
     Ok(Exit::Ok)
 }
 
-fn list(ctx: &Ctx, dir: &Path) -> Result<Exit, Failure> {
-    let ca = open(dir)?;
-    let listing = ca.list().map_err(|e| failed(&e))?;
+fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
+    let ca = open_ca(dir)?;
+    let listing = ca.inventory().map_err(|e| pki_failure(&e))?;
     let now = SystemTime::now();
-    let in_use = newest(&listing.certificates);
-    let state =
-        |c: &IssuedInfo| state_of(c, in_use.get(&c.identity.uri()) == Some(&&c.serial), now);
-    let word = |s: InviteState| match s {
+    let in_use = current_serials(&listing.certificates);
+    let state = |c: &IssuedCertInfo| {
+        certificate_state(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now)
+    };
+    let label = |s: InviteState| match s {
         InviteState::Open => "open",
         InviteState::Used => "used",
         InviteState::Expired => "expired",
@@ -287,127 +309,143 @@ fn list(ctx: &Ctx, dir: &Path) -> Result<Exit, Failure> {
         .certificates
         .iter()
         .filter(|c| matches!(state(c).0, "ending" | "ended"))
-        .map(|c| format!("the certificate of {} ends {}", c.identity, moment(c.not_after, now)))
+        .map(|c| {
+            format!(
+                "the certificate of {} ends {}",
+                c.identity,
+                format_time_with_age(c.not_after, now)
+            )
+        })
         .collect();
-    if ctx.out.is_json() {
+    if ctx.out.is_machine_readable() {
         let certificates: Vec<Value> = listing
             .certificates
             .iter()
             .map(|c| {
-                json!({ "identity": c.identity.uri(), "serial": c.serial.to_string(),
-                        "ends": utc(c.not_after), "state": state(c).0, "revoked": c.revoked })
+                json!({ "identity": c.identity.to_uri(), "serial": c.serial.to_string(),
+                        "ends": format_utc(c.not_after), "state": state(c).0, "revoked": c.is_revoked })
             })
             .collect();
         let invites: Vec<Value> = listing
             .invites
             .iter()
             .map(|i| {
-                json!({ "identity": i.identity.uri(), "expires": utc(i.expires),
-                        "state": word(i.state) })
+                json!({ "identity": i.identity.to_uri(), "expires": format_utc(i.expires_at),
+                        "state": label(i.state) })
             })
             .collect();
-        ctx.out.json(&json!({
+        ctx.out.print_serialized(&json!({
             "tenant": ca.tenant(), "fingerprint": ca.fingerprint().to_string(),
             "certificates": certificates, "invitations": invites, "warnings": warnings,
         }))?;
         return Ok(Exit::Ok);
     }
-    let colour = ctx.out.colour();
+    let colour = ctx.out.uses_colour();
     let mut text = format!("tenant {}, authority {}\n", ca.tenant(), ca.fingerprint());
     let mut table = Table::new(&["MEMBER", "ROLE", "STATE", "ENDS", "SERIAL"]);
     for c in &listing.certificates {
-        let (word, paint) = state(c);
+        let (label, paint) = state(c);
         let (name, role) = (c.identity.name.as_str(), c.identity.role.as_str());
-        let (state, ends) = (Cell::painted(word, paint), moment(c.not_after, now));
-        table.row(vec![name.into(), role.into(), state, ends.into(), c.serial.to_string().into()]);
+        let (state, ends) = (Cell::with_tone(label, paint), format_time_with_age(c.not_after, now));
+        table.push_row(vec![
+            name.into(),
+            role.into(),
+            state,
+            ends.into(),
+            c.serial.to_string().into(),
+        ]);
     }
     let mut invites = Table::new(&["INVITED", "ROLE", "STATE", "EXPIRES"]);
     for i in &listing.invites {
         let (name, role) = (i.identity.name.as_str(), i.identity.role.as_str());
-        let expires = moment(i.expires, now);
-        invites.row(vec![name.into(), role.into(), word(i.state).into(), expires.into()]);
+        let expires = format_time_with_age(i.expires_at, now);
+        invites.push_row(vec![name.into(), role.into(), label(i.state).into(), expires.into()]);
     }
     for table in [table, invites] {
-        let shown = table.text(colour);
-        if !shown.is_empty() {
+        let rendered = table.render(colour);
+        if !rendered.is_empty() {
             text.push('\n');
-            text.push_str(&shown);
+            text.push_str(&rendered);
         }
     }
-    ctx.out.text(&text)?;
+    ctx.out.print(&text)?;
     for warning in warnings {
         eprintln!("warning: {warning}; {}", Tierce::PkiRotate);
     }
     Ok(Exit::Ok)
 }
 
-/// The certificate of each member that counts: the last one that was not taken back.
-fn newest(certificates: &[IssuedInfo]) -> BTreeMap<String, &Serial> {
-    let live = certificates.iter().filter(|c| !c.revoked);
-    live.map(|c| (c.identity.uri(), &c.serial)).collect()
+/// Maps each identity URI to the serial of its most recent unrevoked certificate.
+fn current_serials(certificates: &[IssuedCertInfo]) -> BTreeMap<String, &Serial> {
+    let live = certificates.iter().filter(|c| !c.is_revoked);
+    live.map(|c| (c.identity.to_uri(), &c.serial)).collect()
 }
 
-fn state_of(c: &IssuedInfo, in_use: bool, now: SystemTime) -> (&'static str, Paint) {
-    let left = c.not_after.duration_since(now).unwrap_or_default();
-    match (c.revoked, in_use, left) {
-        (true, ..) => ("revoked", Paint::Plain),
-        (_, false, _) => ("replaced", Paint::Plain),
-        (_, true, Duration::ZERO) => ("ended", Paint::Bad),
-        (_, true, left) if left < CERTIFICATE_MARGIN => ("ending", Paint::Warn),
-        _ => ("good", Paint::Good),
+fn certificate_state(c: &IssuedCertInfo, in_use: bool, now: SystemTime) -> (&'static str, Tone) {
+    let remaining = c.not_after.duration_since(now).unwrap_or_default();
+    match (c.is_revoked, in_use, remaining) {
+        (true, ..) => ("revoked", Tone::Plain),
+        (_, false, _) => ("replaced", Tone::Plain),
+        (_, true, Duration::ZERO) => ("ended", Tone::Bad),
+        (_, true, remaining) if remaining < CERTIFICATE_EXPIRY_MARGIN => ("ending", Tone::Warn),
+        _ => ("good", Tone::Good),
     }
 }
 
 fn revoke(
-    ctx: &Ctx,
+    ctx: &CliContext,
     dir: &Path,
     serial: Option<&str>,
     member: Option<&str>,
 ) -> Result<Exit, Failure> {
-    let ca = open(dir)?;
-    let (what, text) = match (serial, member) {
+    let ca = open_ca(dir)?;
+    let (target, text) = match (serial, member) {
         (Some(serial), _) => {
             let parsed = serial.parse::<Serial>().map_err(|e| {
-                Failure::diagnosed(codes::USAGE, e.diagnose(), Tierce::PkiCa(&"DIR"))
+                Failure::from_diagnosis(codes::USAGE, e.diagnose(), Tierce::PkiCa(&"DIR"))
             })?;
-            (Revoke::Serial(parsed), format!("certificate {serial}"))
+            (RevocationTarget::Serial(parsed), format!("certificate {serial}"))
         }
-        (None, Some(member)) => {
-            (Revoke::Member(name(member)?), format!("every certificate of {member}"))
-        }
+        (None, Some(member)) => (
+            RevocationTarget::Member(parse_member_name(member)?),
+            format!("every certificate of {member}"),
+        ),
         (None, None) => {
             return Err(Failure::new(
                 codes::USAGE,
-                "it is not said which certificate",
-                "nothing was taken back",
+                "no certificate was specified",
+                "nothing was revoked",
                 Tierce::PkiCa(&"DIR"),
                 remedy!("--serial with its number, or --name for all of a member"),
             ));
         }
     };
-    approve::ordinary(ctx, &format!("{text} of tenant {} is taken back. Go on?", ca.tenant()))?;
-    let count = ca.revoke(&what).map_err(|e| failed(&e))?;
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "revoked": count }))?;
+    confirm::confirm_change(
+        ctx,
+        &format!("{text} of tenant {} will be revoked. Go on?", ca.tenant()),
+    )?;
+    let count = ca.revoke(&target).map_err(|e| pki_failure(&e))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "revoked": count }))?;
     } else {
-        ctx.out.line(&format!("{text} taken back ({count})"))?;
+        ctx.out.print_line(&format!("{text} revoked ({count})"))?;
         eprintln!("sites enforce it within 10 minutes, arbitrators within an hour");
     }
     Ok(Exit::Ok)
 }
 
-// ----- members -------------------------------------------------------------------------------
-
-fn rotate(ctx: &Ctx, args: &RotateArgs) -> Result<Exit, Failure> {
+fn rotate(ctx: &CliContext, args: &RotateArgs) -> Result<Exit, Failure> {
     let (info, dir) = match (&args.ca, &args.member_dir, &args.dir) {
-        (Some(ca), Some(member), _) => (open(ca)?.rotate(member).map_err(|e| failed(&e))?, member),
+        (Some(ca), Some(member), _) => {
+            (open_ca(ca)?.rotate_member_credentials(member).map_err(|e| pki_failure(&e))?, member)
+        }
         (_, _, Some(dir)) => {
-            let renewed = block_on(join::renew(dir, &args.addresses))?;
-            (renewed.map_err(|e| joining(&e))?, dir)
+            let renewed = block_on(join::renew_certificate(dir, &args.addresses))?;
+            (renewed.map_err(|e| join_failure(&e))?, dir)
         }
         _ => {
-            let config = of_this_site(" rotate")?;
-            let (ca, dir) = (config.ca.clone(), config.pki_dir());
+            let config = load_local_config(" rotate")?;
+            let (ca, dir) = (config.ca_dir.clone(), config.pki_dir());
             let others = config.members.iter().filter(|m| m.name != config.site);
             let addresses = others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect();
             let (member_dir, dir) =
@@ -415,99 +453,102 @@ fn rotate(ctx: &Ctx, args: &RotateArgs) -> Result<Exit, Failure> {
             return rotate(ctx, &RotateArgs { ca, member_dir, dir, addresses });
         }
     };
-    certificate(ctx, &info, dir, "renewed")
+    print_certificate(ctx, &info, dir, "renewed")
 }
 
-fn own(ctx: &Ctx, dir: &Path) -> Result<Exit, Failure> {
-    let info = MemberDir::load(dir).map_err(|e| failed(&e))?.info;
-    certificate(ctx, &info, dir, "found")
+fn show_member_certificate(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
+    let info = MemberCredentials::load(dir).map_err(|e| pki_failure(&e))?.info;
+    print_certificate(ctx, &info, dir, "found")
 }
 
-pub(crate) fn certificate(
-    ctx: &Ctx,
+pub(crate) fn print_certificate(
+    ctx: &CliContext,
     info: &CertInfo,
     dir: &Path,
     verb: &str,
 ) -> Result<Exit, Failure> {
     let now = SystemTime::now();
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({
-            "identity": info.identity.uri(), "dir": dir, "serial": info.serial.to_string(),
-            "begins": utc(info.not_before), "ends": utc(info.not_after),
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({
+            "identity": info.identity.to_uri(), "dir": dir, "serial": info.serial.to_string(),
+            "begins": format_utc(info.not_before), "ends": format_utc(info.not_after),
             "fingerprint": info.fingerprint.to_string(), "ending": info.is_expiring(now),
         }))?;
     } else {
-        let ends = moment(info.not_after, now);
-        let (who, at) = (&info.identity, dir.display());
-        ctx.out.line(&format!("certificate of {who} {verb} in {at}; it ends {ends}"))?;
+        let ends = format_time_with_age(info.not_after, now);
+        let (identity, dir_name) = (&info.identity, dir.display());
+        ctx.out.print_line(&format!(
+            "certificate of {identity} {verb} in {dir_name}; it ends {ends}"
+        ))?;
     }
     if info.is_expiring(now) {
-        eprintln!("warning: it ends {}; {}", moment(info.not_after, now), Tierce::PkiRotate);
+        eprintln!(
+            "warning: it ends {}; {}",
+            format_time_with_age(info.not_after, now),
+            Tierce::PkiRotate
+        );
     }
     Ok(Exit::Ok)
 }
 
-pub(crate) fn block_on<F: Future>(work: F) -> Result<F::Output, Failure> {
+pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
         Failure::new(
             codes::ERROR,
-            format!("no socket can be used: {e}"),
-            "nothing was asked and nothing was changed",
+            format!("cannot start the async runtime: {e}"),
+            "no request was sent and nothing was changed",
             remedy!("ulimit -n"),
             remedy!("raise the limit, then try again"),
         )
     })?;
-    let output = runtime.block_on(work);
-    // A name that is still being looked up does not keep the command.
+    let output = runtime.block_on(future);
+    // Do not wait for a DNS lookup that is still pending.
     runtime.shutdown_background();
     Ok(output)
 }
 
-// ----- errors --------------------------------------------------------------------------------
-
-pub(crate) fn name(text: &str) -> Result<Name, Failure> {
-    Name::new(text).map_err(|e| identity(&e))
+pub(crate) fn parse_member_name(text: &str) -> Result<Name, Failure> {
+    Name::new(text).map_err(|e| identity_failure(&e))
 }
 
-pub(crate) fn identity(e: &IdentityError) -> Failure {
-    Failure::diagnosed(codes::USAGE, e.diagnose(), Tierce::PkiHelp)
+pub(crate) fn identity_failure(e: &IdentityError) -> Failure {
+    Failure::from_diagnosis(codes::USAGE, e.diagnose(), Tierce::PkiHelp)
 }
 
-pub(crate) fn failed(e: &PkiError) -> Failure {
+pub(crate) fn pki_failure(e: &PkiError) -> Failure {
     let code = match e {
-        PkiError::Identity(_) | PkiError::BadInvite(_) => codes::USAGE,
-        PkiError::NothingToRevoke(_) => codes::NO_SUCH,
-        PkiError::Damaged { .. } => codes::CONFIG,
-        PkiError::File { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-            codes::NO_SUCH
+        PkiError::InvalidIdentity(_) | PkiError::InvalidInvitation(_) => codes::USAGE,
+        PkiError::NothingToRevoke(_) => codes::NOT_FOUND,
+        PkiError::InvalidFile { .. } => codes::CONFIG,
+        PkiError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
+            codes::NOT_FOUND
         }
         _ => codes::ERROR,
     };
-    Failure::diagnosed(code, e.diagnose(), remedy!("{}; ls -l the folder", Tierce::Pki))
+    Failure::from_diagnosis(code, e.diagnose(), remedy!("{}; ls -l the folder", Tierce::Pki))
 }
 
-pub(crate) fn joining(e: &JoinError) -> Failure {
+pub(crate) fn join_failure(e: &JoinError) -> Failure {
     let code = match e {
-        JoinError::Pki(e) => return failed(e),
+        JoinError::Pki(e) => return pki_failure(e),
         JoinError::Unreachable { .. } | JoinError::Refused(JoinRefusal::Internal) => {
             codes::UNAVAILABLE
         }
-        JoinError::Addresses(_) => codes::USAGE,
+        JoinError::InvalidAddresses(_) => codes::USAGE,
         JoinError::Refused(JoinRefusal::Expired) => codes::EXPIRED,
-        JoinError::Refused(JoinRefusal::UnknownSecret) => codes::NO_SUCH,
+        JoinError::Refused(JoinRefusal::UnknownSecret) => codes::NOT_FOUND,
         _ => codes::ERROR,
     };
     let inspect = remedy!("{}, at the authority", Tierce::PkiCa(&"DIR"));
     let diagnosis = match e {
-        // Nobody but this side can say what a refusal changed here.
-        JoinError::Refused(_) => e.diagnose().effect("nothing was changed here"),
+        // The authority's refusal cannot describe the effect on this machine, so add it here.
+        JoinError::Refused(_) => e.diagnose().with_effect("nothing was changed here"),
         _ => e.diagnose(),
     };
-    Failure::diagnosed(code, diagnosis, inspect)
+    Failure::from_diagnosis(code, diagnosis, inspect)
 }
 
-/// The role that a member's certificate states.
 pub(crate) fn certificate_role(member: &tierce_config::MemberConfig) -> Role {
     match member.role {
         tierce_ticket::configuration::Role::Site => Role::Site,
@@ -524,35 +565,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_certificate_in_use_is_warned_about() {
+    fn only_current_certificate_is_flagged_as_expiring() {
         let now = UNIX_EPOCH + Duration::from_hours(1_000_000);
-        let made = |serial: &str, days: u64, revoked: bool| IssuedInfo {
+        let issued = |serial: &str, days: u64, revoked: bool| IssuedCertInfo {
             identity: Identity::new("shop", Role::Site, "paris").unwrap(),
             serial: serial.parse().unwrap(),
             not_after: now + Duration::from_hours(days * 24),
-            revoked,
+            is_revoked: revoked,
         };
-        let all = [made("01", 5, false), made("02", 10, false), made("03", 80, true)];
-        let in_use = newest(&all);
+        let all = [issued("01", 5, false), issued("02", 10, false), issued("03", 80, true)];
+        let in_use = current_serials(&all);
         let states: Vec<&str> = all
             .iter()
-            .map(|c| state_of(c, in_use.get(&c.identity.uri()) == Some(&&c.serial), now).0)
+            .map(|c| {
+                certificate_state(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now).0
+            })
             .collect();
         assert_eq!(states, ["replaced", "ending", "revoked"]);
-        assert_eq!(state_of(&made("04", 80, false), true, now).0, "good");
-        assert_eq!(state_of(&made("05", 0, false), true, now).0, "ended");
+        assert_eq!(certificate_state(&issued("04", 80, false), true, now).0, "good");
+        assert_eq!(certificate_state(&issued("05", 0, false), true, now).0, "ended");
     }
 
     #[test]
-    fn each_refusal_of_a_join_has_its_exit_code() {
-        let code = |r: JoinRefusal| joining(&JoinError::Refused(r)).view.code;
+    fn join_refusals_map_to_exit_codes() {
+        let code = |r: JoinRefusal| join_failure(&JoinError::Refused(r)).view.exit_code;
         assert_eq!(code(JoinRefusal::Expired), codes::EXPIRED);
-        assert_eq!(code(JoinRefusal::UnknownSecret), codes::NO_SUCH);
-        assert_eq!(code(JoinRefusal::Used), codes::ERROR);
-        let used = joining(&JoinError::Refused(JoinRefusal::Used)).view;
+        assert_eq!(code(JoinRefusal::UnknownSecret), codes::NOT_FOUND);
+        assert_eq!(code(JoinRefusal::AlreadyUsed), codes::ERROR);
+        let used = join_failure(&JoinError::Refused(JoinRefusal::AlreadyUsed)).view;
         assert_eq!(used.effect, "nothing was changed here");
-        assert!(used.safer.contains("revoke that member"), "{used:?}");
-        let e = JoinError::Unreachable { tried: "a:1: no answer in time".to_owned() };
-        assert_eq!(joining(&e).view.code, codes::UNAVAILABLE);
+        assert!(used.safer_alternative.contains("revoke that member"), "{used:?}");
+        let e = JoinError::Unreachable { failed_attempts: "a:1: no answer in time".to_owned() };
+        assert_eq!(join_failure(&e).view.exit_code, codes::UNAVAILABLE);
     }
 }

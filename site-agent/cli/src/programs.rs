@@ -1,7 +1,7 @@
-//! The other programs of Tierce, which are installed beside this one.
+//! Finds and runs the other Tierce programs, which are installed beside this one.
 //!
-//! `tierce` carries no daemon and no test rig. `tierce demo`, `tierce lab` and the hidden words
-//! `agent`, `arbitrator` and `guard` start the program of that name.
+//! `tierce` contains no daemon and no test rig. `tierce demo`, `tierce lab` and the hidden
+//! subcommands `agent`, `arbitrator` and `guard` start the corresponding program.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -10,61 +10,61 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tierce_output::program::Program;
+use tierce_output::lab_run::LabRunSpec;
 use tierce_remedy::remedy;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::codes;
 use crate::failure::Failure;
 
-pub(crate) const LAB: &str = "tierce-lab";
+pub(crate) const LAB_PROGRAM: &str = "tierce-lab";
 
 /// Replaces this process with a program. Returns only if that fails.
-pub(crate) fn exec(name: &str, words: &[OsString]) -> Failure {
-    match path(name) {
-        Ok(path) => failed(name, &Command::new(path).args(words).exec()),
+pub(crate) fn exec(name: &str, args: &[OsString]) -> Failure {
+    match find_program(name) {
+        Ok(path) => spawn_failure(name, &Command::new(path).args(args).exec()),
         Err(failure) => failure,
     }
 }
 
 /// Runs a drill in `tierce-lab`, and returns its exit code.
 #[expect(clippy::disallowed_methods, reason = "the program uses the operator's terminal")]
-pub(crate) fn drill(program: &Program) -> Result<u8, Failure> {
-    let failed = |e: &dyn std::fmt::Display| failed(LAB, e);
-    let mut command = tokio::process::Command::new(path(LAB)?);
+pub(crate) fn run_lab_drill(program: &LabRunSpec) -> Result<u8, Failure> {
+    let failed = |e: &dyn std::fmt::Display| spawn_failure(LAB_PROGRAM, e);
+    let mut command = tokio::process::Command::new(find_program(LAB_PROGRAM)?);
     command.arg("drill").arg(serde_json::to_string(program).map_err(|e| failed(&e))?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| failed(&e))?.block_on(async {
-        // It ends in order when it is told so, and says how it ended: this process waits for that.
-        let told = |kind| signal(kind).map_err(|e| failed(&e));
-        let mut interrupt = told(SignalKind::interrupt())?;
-        let mut terminate = told(SignalKind::terminate())?;
-        let mut hangup = told(SignalKind::hangup())?;
+        // Forward signals and keep waiting, so that the child can clean up and report its result.
+        let listen = |kind| signal(kind).map_err(|e| failed(&e));
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let mut terminate = listen(SignalKind::terminate())?;
+        let mut hangup = listen(SignalKind::hangup())?;
         let mut child = command.spawn().map_err(|e| failed(&e))?;
         let pid = child.id().map(|id| Pid::from_raw(id.cast_signed()));
         loop {
-            let passed_on = tokio::select! {
-                ended = child.wait() => {
-                    let code = ended.map_err(|e| failed(&e))?.code();
+            let forwarded = tokio::select! {
+                status = child.wait() => {
+                    let code = status.map_err(|e| failed(&e))?.code();
                     return Ok(code.and_then(|c| u8::try_from(c).ok()).unwrap_or(codes::ERROR));
                 }
                 _ = interrupt.recv() => Signal::SIGINT,
                 _ = terminate.recv() => Signal::SIGTERM,
                 _ = hangup.recv() => Signal::SIGHUP,
             };
-            let _ = pid.map(|pid| kill(pid, passed_on));
+            let _ = pid.map(|pid| kill(pid, forwarded));
         }
     })
 }
 
-/// Where a program is.
-pub(crate) fn path(name: &str) -> Result<PathBuf, Failure> {
-    let own = std::env::current_exe().map_err(|e| failed(name, &e))?;
-    let path = own.with_file_name(name);
+/// Searches only the directory of the current executable, not `PATH`.
+pub(crate) fn find_program(name: &str) -> Result<PathBuf, Failure> {
+    let current_exe = std::env::current_exe().map_err(|e| spawn_failure(name, &e))?;
+    let path = current_exe.with_file_name(name);
     if path.is_file() {
         return Ok(path);
     }
-    let package = if name == LAB { LAB } else { "tierce" };
+    let package = if name == LAB_PROGRAM { LAB_PROGRAM } else { "tierce" };
     Err(Failure::new(
         codes::UNAVAILABLE,
         format!("{} is missing", path.display()),
@@ -74,7 +74,7 @@ pub(crate) fn path(name: &str) -> Result<PathBuf, Failure> {
     ))
 }
 
-pub(crate) fn failed(name: &str, e: &dyn std::fmt::Display) -> Failure {
+pub(crate) fn spawn_failure(name: &str, e: &dyn std::fmt::Display) -> Failure {
     Failure::new(
         codes::ERROR,
         format!("{name} cannot be run: {e}"),

@@ -8,10 +8,10 @@ use tierce_remedy::{Tierce, Verb};
 use crate::args::Cli;
 
 #[test]
-fn every_typed_command_parses() {
+fn every_suggested_command_parses() {
     for command in Tierce::EXAMPLES {
         let line = command.to_string();
-        let words = line.split(' ').map(|word| match word {
+        let args = line.split(' ').map(|word| match word {
             "agent" => "ocf:tierce:ctdb",
             "amount" => "any",
             "duration" => "5s",
@@ -22,14 +22,14 @@ fn every_typed_command_parses() {
             "xpath" => "/cib",
             word => word,
         });
-        if let Err(error) = Cli::try_parse_from(words) {
+        if let Err(error) = Cli::try_parse_from(args) {
             assert!(!error.use_stderr(), "{line}: {error}");
         }
     }
 }
 
 #[test]
-fn every_typed_verb_exists() {
+fn every_suggested_subcommand_exists() {
     let root = Cli::command();
     for verb in Verb::ALL {
         let line = verb.to_string();
@@ -40,9 +40,9 @@ fn every_typed_verb_exists() {
 
 /// Returns the first word that the grammar lacks. `text` follows the program's name, and may omit
 /// arguments or go on as a sentence.
-fn unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
-    /// These words go on with a sentence where a subcommand could stand.
-    const PROSE: &[&str] = &["commands", "has", "shows"];
+fn find_unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
+    /// Ordinary words that follow a command name in a sentence, and are not subcommands.
+    const PROSE_WORDS: &[&str] = &["commands", "has", "shows"];
     let text = text.split(['"', '`', ';', ',', '(', ')', '\\', '<', '|']).next()?;
     let text = text.split("  ").next()?.split(". ").next()?;
     let (mut command, mut in_path) = (root, true);
@@ -63,7 +63,7 @@ fn unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
             let is_name = word.starts_with(|c: char| c.is_ascii_lowercase())
                 && word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
             let takes_value = command.get_positionals().next().is_some();
-            return (is_name && !takes_value && !PROSE.contains(&word)).then_some(word);
+            return (is_name && !takes_value && !PROSE_WORDS.contains(&word)).then_some(word);
         }
     }
     None
@@ -71,17 +71,18 @@ fn unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
 
 #[test]
 fn help_and_prose_name_only_commands_and_options_that_exist() {
-    /// Three strings separate the domains of signatures and keys. The program handles the fourth
+    /// The first three are domain separators of signatures and keys. The program handles the fourth
     /// before it parses its arguments.
-    const EXEMPT: &[&str] = &["authority ", "invitation ", "statement ", "pacemaker-compat "];
+    const EXEMPT_PREFIXES: &[&str] =
+        &["authority ", "invitation ", "statement ", "pacemaker-compat "];
     let mut grammar = Cli::command();
     grammar.build();
-    assert_eq!(unknown_word(&grammar, "tickets grnat web"), Some("grnat"));
-    assert_eq!(unknown_word(&grammar, "tickets grant {name} --too rome"), Some("--too"));
+    assert_eq!(find_unknown_word(&grammar, "tickets grnat web"), Some("grnat"));
+    assert_eq!(find_unknown_word(&grammar, "tickets grant {name} --too rome"), Some("--too"));
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut pending = vec![root.join("arbitrator"), root.join("site-agent")];
-    let (mut mentions, mut wrong) = (0, Vec::new());
+    let (mut mentions, mut errors) = (0, Vec::new());
     while let Some(path) = pending.pop() {
         if path.file_stem().unwrap().to_string_lossy().ends_with("tests") {
             continue;
@@ -93,18 +94,20 @@ fn help_and_prose_name_only_commands_and_options_that_exist() {
             let product = source.split("mod tests {").next().unwrap();
             let joined: String = product.split("\\\n").map(str::trim_start).collect();
             for line in joined.lines() {
-                for (at, program) in line.match_indices("tierce ") {
-                    let text = &line[at + program.len()..];
-                    let begins_word = at == 0 || line[..at].ends_with([' ', '"', '`', '(', '>']);
-                    if begins_word && !EXEMPT.iter().any(|exempt| text.starts_with(exempt)) {
+                for (offset, program) in line.match_indices("tierce ") {
+                    let text = &line[offset + program.len()..];
+                    let begins_word =
+                        offset == 0 || line[..offset].ends_with([' ', '"', '`', '(', '>']);
+                    if begins_word && !EXEMPT_PREFIXES.iter().any(|exempt| text.starts_with(exempt))
+                    {
                         mentions += 1;
                         let describe = |word| format!("{}: {word}: {line}", path.display());
-                        wrong.extend(unknown_word(&grammar, text).map(describe));
+                        errors.extend(find_unknown_word(&grammar, text).map(describe));
                     }
                 }
             }
         }
     }
     assert!(mentions > 100, "only {mentions} commands were found");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }

@@ -16,24 +16,24 @@ use std::time::{Instant, SystemTime};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tierce_agent::report::gather;
+use tierce_agent::report::collect;
 use tierce_config::Config;
 use tierce_link::Name;
-use tierce_link::report::Reporter;
+use tierce_link::report::ReportClient;
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
-use tierce_trace::{Parcel, merge, render};
+use tierce_trace::{ReportArchive, format_entries, merge};
 use tokio::task::JoinSet;
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::format::{ms, plain, utc};
-use crate::limits::REPORT_RECORDS;
-use crate::local::usual_config;
-use crate::table::{Cell, Paint, Table};
+use crate::format::{escape_controls, format_millis, format_utc};
+use crate::limits::MAX_REPORT_RECORDS;
+use crate::local::default_config_path;
+use crate::table::{Cell, Table, Tone};
 
-/// Who is asked, and where it goes.
+/// Arguments of `tierce report`.
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "The report keeps only what is known to be harmless. [removed 1], [removed 2] and \
@@ -49,91 +49,97 @@ pub(crate) struct ReportArgs {
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     /// Collect from this machine only.
-    #[arg(long)]
-    here: bool,
+    #[arg(long = "here")]
+    local_only: bool,
 }
 
-/// What became of one question.
+/// The outcome of collecting from one address of a member.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Told {
+struct CollectionStatus {
     member: String,
-    /// Where it was asked; none: this machine, by no address that the file has.
+    /// `None` if no address was queried, as for this machine when no configured address reached it.
     address: Option<String>,
-    /// Its folder in the report; none: it did not answer.
+    /// The member's directory in the archive. `None` if the collection failed.
     folder: Option<String>,
     took_ms: u64,
-    /// Why there is no answer.
     error: Option<String>,
 }
 
-/// Makes it.
-pub(crate) fn run(ctx: &Ctx, args: &ReportArgs) -> Result<Exit, Failure> {
-    let path = args.config.clone().unwrap_or_else(usual_config);
-    let config = load(&path)?;
-    let time = utc(SystemTime::now()).replace([' ', ':'], "-");
+pub(crate) fn run(ctx: &CliContext, args: &ReportArgs) -> Result<Exit, Failure> {
+    let path = args.config.clone().unwrap_or_else(default_config_path);
+    let config = load_config(&path)?;
+    let time = format_utc(SystemTime::now()).replace([' ', ':'], "-");
     let name = format!("tierce-report-{}-{time}", config.tenant);
     let to = args.to.clone().unwrap_or_else(|| format!("{name}.tar.gz").into());
-    let mut file = create(&to)?;
+    let mut file = create_archive_file(&to)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| failed(&format!("no runtime: {e}"), remedy!("ulimit -a")))?;
-    let (mut report, told) = runtime.block_on(collect(&config, args.here));
-    report.add("README.txt", readme(&name, &told));
-    report.add("timeline.txt", timeline(&report));
+    let runtime = runtime.map_err(|e| {
+        report_failure(&format!("cannot start the async runtime: {e}"), remedy!("ulimit -a"))
+    })?;
+    let (mut report, statuses) = runtime.block_on(collect_from_members(&config, args.local_only));
+    report.add_file("README.txt", format_readme(&name, &statuses));
+    report.add_file("timeline.txt", format_timeline(&report));
     let packed = report.pack(&name).and_then(|packed| file.write_all(&packed).map(|()| packed));
     let packed = packed.map_err(|e| {
         let _ = std::fs::remove_file(&to);
-        failed(&format!("{} cannot be written: {e}", to.display()), remedy!("df"))
+        report_failure(&format!("{} cannot be written: {e}", to.display()), remedy!("df"))
     })?;
-    if ctx.out.is_json() {
-        let view = json!({ "file": to, "bytes": packed.len(), "members": told });
-        ctx.out.json(&view)?;
+    if ctx.out.is_machine_readable() {
+        let view = json!({ "file": to, "bytes": packed.len(), "members": statuses });
+        ctx.out.print_serialized(&view)?;
     } else {
-        ctx.out.text(&text(&to, packed.len(), &told, ctx.out.colour()))?;
+        ctx.out.print(&format_summary(&to, packed.len(), &statuses, ctx.out.uses_colour()))?;
     }
     Ok(Exit::Ok)
 }
 
-fn failed(what: &str, inspect: Remedy) -> Failure {
+fn report_failure(message: &str, inspect: Remedy) -> Failure {
     Failure::new(
         codes::ERROR,
-        what,
+        message,
         "there is no report",
         inspect,
         remedy!("name another place with --to"),
     )
 }
 
-/// Nobody else may read it, and nothing that is there is lost.
-fn create(to: &Path) -> Result<std::fs::File, Failure> {
-    let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to);
-    made.map_err(|e| {
-        failed(&format!("{} cannot be made: {e}", to.display()), remedy!("ls -ld the folder"))
+/// Uses mode 0600, and never overwrites an existing file.
+fn create_archive_file(to: &Path) -> Result<std::fs::File, Failure> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to);
+    file.map_err(|e| {
+        report_failure(
+            &format!("{} cannot be created: {e}", to.display()),
+            remedy!("ls -ld the folder"),
+        )
     })
 }
 
-/// Asks everybody at once.
-async fn collect(config: &Config, here: bool) -> (Parcel, Vec<Told>) {
-    let begun = Instant::now();
-    let took = move || u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let mut asked = JoinSet::new();
-    let (of, site) = (config.clone(), config.site.clone());
-    let known = Arc::new(OnceLock::new());
-    let secrets = known.clone();
-    asked.spawn(async move {
-        let gathered = tokio::task::spawn_blocking(move || gather(&of)).await;
-        let (parcel, sought) = gathered.unwrap_or_default();
-        let _ = secrets.set(sought.unnumbered());
-        (site, None, Ok(parcel), took())
+/// Gathers this machine's files and queries every address of every member, all concurrently.
+async fn collect_from_members(
+    config: &Config,
+    local_only: bool,
+) -> (ReportArchive, Vec<CollectionStatus>) {
+    let started_at = Instant::now();
+    let elapsed_ms = move || u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let mut tasks = JoinSet::new();
+    let (local_config, site) = (config.clone(), config.site.clone());
+    let local_secrets = Arc::new(OnceLock::new());
+    let secrets = local_secrets.clone();
+    tasks.spawn(async move {
+        let gathered = tokio::task::spawn_blocking(move || collect(&local_config)).await;
+        let (parcel, found_secrets) = gathered.unwrap_or_default();
+        let _ = secrets.set(found_secrets.without_numbers());
+        MemberResponse { member: site, address: None, result: Ok(parcel), took_ms: elapsed_ms() }
     });
-    let mut told = Vec::new();
-    let mut refused = |member: &str, why: String| {
-        let (member, error) = (member.to_owned(), Some(why));
-        told.push(Told { member, address: None, folder: None, took_ms: 0, error });
+    let mut statuses = Vec::new();
+    let mut record_error = |member: &str, reason: String| {
+        let (member, error) = (member.to_owned(), Some(reason));
+        statuses.push(CollectionStatus { member, address: None, folder: None, took_ms: 0, error });
     };
-    match Reporter::open(&config.pki_dir()) {
-        _ if here => {}
-        Err(e) => refused("the others", e.to_string()),
+    match ReportClient::from_pki_dir(&config.pki_dir()) {
+        _ if local_only => {}
+        Err(e) => record_error("the others", e.to_string()),
         Ok(reporter) => {
             let reporter = Arc::new(reporter);
             for member in &config.members {
@@ -141,119 +147,150 @@ async fn collect(config: &Config, here: bool) -> (Parcel, Vec<Told>) {
                 let name = match Name::new(&member.name) {
                     Ok(name) => name,
                     Err(e) => {
-                        refused(&member.name, e.to_string());
+                        record_error(&member.name, e.to_string());
                         continue;
                     }
                 };
                 for address in member.addresses.clone() {
                     let (reporter, name) = (reporter.clone(), name.clone());
-                    asked.spawn(async move {
-                        let answer = reporter.ask(role, &name, &address).await;
-                        let answer = answer.map_err(CollectError::Request);
-                        // Beside this thread, which has to keep the other connections alive.
-                        let unpack = |a: Vec<u8>| Parcel::unpack(&a).map_err(CollectError::Unpack);
-                        let unpacked = tokio::task::spawn_blocking(move || answer.and_then(unpack));
+                    tasks.spawn(async move {
+                        let response = reporter.fetch_report(role, &name, &address).await;
+                        let response = response.map_err(CollectError::Request);
+                        // Unpack on a blocking thread, because this one must keep the other
+                        // connections alive.
+                        let unpack =
+                            |a: Vec<u8>| ReportArchive::unpack(&a).map_err(CollectError::Unpack);
+                        let unpacked =
+                            tokio::task::spawn_blocking(move || response.and_then(unpack));
                         let unpacked = unpacked.await.unwrap_or_else(|e| Err(e.into()));
-                        (name.to_string(), Some(address), unpacked, took())
+                        MemberResponse {
+                            member: name.to_string(),
+                            address: Some(address),
+                            result: unpacked,
+                            took_ms: elapsed_ms(),
+                        }
                     });
                 }
             }
         }
     }
-    let mut answers = Vec::new();
-    while let Some(answer) = asked.join_next().await {
-        let Ok(answer) = answer else { continue };
-        let (member, address, unpacked, took_ms) = &answer;
-        let at = address.as_deref().unwrap_or("this machine");
-        let how = unpacked.as_ref().map_or_else(|e| plain(&e.to_string()), |_| "told".to_owned());
-        eprintln!("{member} ({at}): {how} after {}", ms(*took_ms));
-        answers.push(answer);
+    let mut responses = Vec::new();
+    while let Some(response) = tasks.join_next().await {
+        let Ok(response) = response else { continue };
+        let MemberResponse { member, address, result: unpacked, took_ms } = &response;
+        let location = address.as_deref().unwrap_or("this machine");
+        let outcome = unpacked
+            .as_ref()
+            .map_or_else(|e| escape_controls(&e.to_string()), |_| "collected".to_owned());
+        eprintln!("{member} ({location}): {outcome} after {}", format_millis(*took_ms));
+        responses.push(response);
     }
-    // A secret of this site may stand in a log of another, which does not know it.
-    if let Some(secrets) = known.get() {
-        let others = answers.iter_mut().filter(|(_, address, ..)| address.is_some());
-        others.filter_map(|(_, _, parcel, _)| parcel.as_mut().ok()).for_each(|p| p.remove(secrets));
+    // Another member's log may contain a secret of this site, which that member cannot recognize.
+    if let Some(secrets) = local_secrets.get() {
+        let others = responses.iter_mut().filter(|r| r.address.is_some());
+        others.filter_map(|r| r.result.as_mut().ok()).for_each(|p| p.remove_secrets(secrets));
     }
-    // This machine first: it answers by its address, too, and what it told by itself is whole.
-    answers.sort_by(|a, b| (a.1.is_some(), &a.0, &a.1).cmp(&(b.1.is_some(), &b.0, &b.1)));
-    let (report, mut sorted) = sort(config, answers);
-    told.append(&mut sorted);
-    (report, told)
+    // This machine also responds over the network. Sort the locally gathered copy first, because
+    // that one is complete.
+    responses.sort_by_key(|r| (r.address.is_some(), r.member.clone(), r.address.clone()));
+    let (report, mut sorted) = merge_responses(config, responses);
+    statuses.append(&mut sorted);
+    (report, statuses)
 }
 
 /// A member's part of the report is missing.
 #[derive(Debug, thiserror::Error)]
 enum CollectError {
     #[error(transparent)]
-    Request(#[from] tierce_link::AskError),
+    Request(#[from] tierce_link::RequestError),
     #[error(transparent)]
     Unpack(#[from] tierce_trace::Error),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
 
-type Answer = (String, Option<String>, Result<Parcel, CollectError>, u64);
+struct MemberResponse {
+    member: String,
+    /// `None` for the files gathered directly on this machine.
+    address: Option<String>,
+    result: Result<ReportArchive, CollectError>,
+    took_ms: u64,
+}
 
-/// Each machine once, in a folder with its member's name,
-/// and its address where the member has several.
-fn sort(config: &Config, answers: Vec<Answer>) -> (Parcel, Vec<Told>) {
-    let (mut report, mut told, mut seen) = (Parcel::default(), Vec::new(), BTreeSet::new());
-    let own = answers.first().and_then(|(.., parcel, _)| parcel.as_ref().ok()).and_then(machine);
-    let own_address = answers.iter().skip(1).find_map(|(_, address, parcel, _)| {
-        let same =
-            parcel.as_ref().ok().and_then(machine).is_some_and(|id| own.as_ref() == Some(&id));
-        address.clone().filter(|_| same)
-    });
-    for (member, address, parcel, took_ms) in answers {
-        let address = address.or_else(|| own_address.clone());
+/// Keeps the first response of each machine. Its directory is named after the member, plus the
+/// address if the member has several.
+fn merge_responses(
+    config: &Config,
+    responses: Vec<MemberResponse>,
+) -> (ReportArchive, Vec<CollectionStatus>) {
+    let (mut report, mut statuses, mut seen_machines) =
+        (ReportArchive::default(), Vec::new(), BTreeSet::new());
+    let local_id = responses.first().and_then(|r| r.result.as_ref().ok()).and_then(machine_id);
+    let local_address =
+        responses.iter().skip(1).find_map(|MemberResponse { address, result: parcel, .. }| {
+            let same = parcel
+                .as_ref()
+                .ok()
+                .and_then(machine_id)
+                .is_some_and(|id| local_id.as_ref() == Some(&id));
+            address.clone().filter(|_| same)
+        });
+    for MemberResponse { member, address, result: parcel, took_ms } in responses {
+        let address = address.or_else(|| local_address.clone());
         let parcel = match parcel {
             Ok(parcel) => parcel,
-            Err(why) => {
-                told.push(Told {
+            Err(reason) => {
+                statuses.push(CollectionStatus {
                     member,
                     address,
                     folder: None,
                     took_ms,
-                    error: Some(why.to_string()),
+                    error: Some(reason.to_string()),
                 });
                 continue;
             }
         };
-        if machine(&parcel).is_some_and(|id| !seen.insert(id)) {
+        if machine_id(&parcel).is_some_and(|id| !seen_machines.insert(id)) {
             continue;
         }
         let several = config.members.iter().any(|m| m.name == member && m.addresses.len() > 1);
-        let folder = match &address {
+        let dir = match &address {
             Some(address) if several => format!("{member}-{address}").replace(['/', '[', ']'], ""),
             _ => member.clone(),
         };
-        report.add_all(&folder, parcel);
-        told.push(Told { member, address, folder: Some(folder), took_ms, error: None });
+        report.add_archive(&dir, parcel);
+        statuses.push(CollectionStatus {
+            member,
+            address,
+            folder: Some(dir),
+            took_ms,
+            error: None,
+        });
     }
-    (report, told)
+    (report, statuses)
 }
 
-/// Which machine made it, if it says so.
-fn machine(parcel: &Parcel) -> Option<String> {
+/// Read from `machine.json`. Detects one machine that responds at several addresses.
+fn machine_id(parcel: &ReportArchive) -> Option<String> {
     let view: Value = serde_json::from_slice(parcel.get("machine.json")?).ok()?;
     Some(view["id"].as_str()?.to_owned())
 }
 
-/// The last records of all recordings, causes before effects.
-fn timeline(report: &Parcel) -> String {
-    let (recordings, unread) = report.recordings();
+/// Renders the last `MAX_REPORT_RECORDS` records of all recordings in causal order.
+fn format_timeline(report: &ReportArchive) -> String {
+    let (recordings, read_errors) = report.parse_recordings();
     let merged = merge(&recordings);
     let mut text = String::new();
-    for why in unread {
-        let _ = writeln!(text, "# {why}");
+    for reason in read_errors {
+        let _ = writeln!(text, "# {reason}");
     }
-    text + &render(&merged[merged.len().saturating_sub(REPORT_RECORDS)..])
+    text + &format_entries(&merged[merged.len().saturating_sub(MAX_REPORT_RECORDS)..])
 }
 
-fn readme(name: &str, told: &[Told]) -> String {
+fn format_readme(name: &str, statuses: &[CollectionStatus]) -> String {
     let mut text = format!(
         "{name}, made by tierce {}\n\n\
-         timeline.txt        the last {REPORT_RECORDS} records of all members, causes before \
+         timeline.txt        the last {MAX_REPORT_RECORDS} records of all members, causes before \
          effects\n\
          MEMBER/status.json  what that member knows of the cluster\n\
          MEMBER/agent.toml   its file, without secrets\n\
@@ -268,39 +305,39 @@ fn readme(name: &str, told: &[Told]) -> String {
         explain = Verb::CibExplain,
         trace = Tierce::TraceShow(&"THE-WHOLE-REPORT.tar.gz"),
     );
-    for one in told {
-        let at = one.address.as_deref().unwrap_or("the machine where it was made");
-        let what = match (&one.folder, &one.error) {
-            (Some(folder), _) => format!("in {folder}"),
-            (None, why) => format!("MISSING: {}", why.as_deref().unwrap_or("no answer")),
+    for status in statuses {
+        let location = status.address.as_deref().unwrap_or("the machine where it was made");
+        let message = match (&status.folder, &status.error) {
+            (Some(dir), _) => format!("in {dir}"),
+            (None, reason) => format!("MISSING: {}", reason.as_deref().unwrap_or("no answer")),
         };
-        let _ = writeln!(text, "{} ({at}): {}", one.member, plain(&what));
+        let _ = writeln!(text, "{} ({location}): {}", status.member, escape_controls(&message));
     }
     text
 }
 
-fn text(to: &Path, bytes: usize, told: &[Told], colour: bool) -> String {
-    let missing = told.iter().filter(|one| one.folder.is_none()).count();
+fn format_summary(to: &Path, bytes: usize, statuses: &[CollectionStatus], colour: bool) -> String {
+    let missing = statuses.iter().filter(|status| status.folder.is_none()).count();
     let mut text = format!(
         "{}: {} KiB from {} of {}\n\n",
         to.display(),
         bytes.div_ceil(1024),
-        told.len() - missing,
-        told.len()
+        statuses.len() - missing,
+        statuses.len()
     );
-    let mut table = Table::new(&["MEMBER", "ADDRESS", "TOLD", "FOLDER"]);
-    for one in told {
-        table.row(vec![
-            Cell::from(&one.member),
-            Cell::from(one.address.clone()),
-            match &one.error {
-                None => Cell::painted("yes", Paint::Good),
-                Some(why) => Cell::painted(&format!("no: {why}"), Paint::Bad),
+    let mut table = Table::new(&["MEMBER", "ADDRESS", "COLLECTED", "FOLDER"]);
+    for status in statuses {
+        table.push_row(vec![
+            Cell::from(&status.member),
+            Cell::from(status.address.clone()),
+            match &status.error {
+                None => Cell::with_tone("yes", Tone::Good),
+                Some(reason) => Cell::with_tone(&format!("no: {reason}"), Tone::Bad),
             },
-            Cell::from(one.folder.clone()),
+            Cell::from(status.folder.clone()),
         ]);
     }
-    text += &table.text(colour);
+    text += &table.render(colour);
     let file = to.display();
     let _ = writeln!(text, "\nRead it with: {}, or tar xf {file}", Tierce::TraceShow(&file));
     text

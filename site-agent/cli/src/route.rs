@@ -16,15 +16,15 @@ use tierce_api::control::RouteView;
 use tierce_config::{Config, RouteConfig};
 use tierce_remedy::{Diagnosis, Tierce, remedy};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::limits::ROUTERS;
+use crate::format::escape_controls;
+use crate::limits::DEFAULT_ROUTER_TIMEOUT;
 use crate::local;
-use crate::local::usual_config;
-use crate::table::{Cell, Paint, Table};
+use crate::local::default_config_path;
+use crate::table::{Cell, Table, Tone};
 
 /// Without a command, `tierce route` shows all routes.
 #[derive(Clone, Debug, Args)]
@@ -41,14 +41,14 @@ enum RouteCommand {
         ticket: Option<String>,
     },
     /// Tests everything that a failover needs from the routers. Announces no route.
-    Test(Selection),
+    Test(RouteSelection),
     /// Prints the lines to add to the configuration of this site's routing daemon.
-    Setup(Selection),
+    Setup(RouteSelection),
 }
 
 /// Routes in agent.toml.
 #[derive(Clone, Debug, Args)]
-struct Selection {
+struct RouteSelection {
     /// The ticket [default: all tickets with a route].
     ticket: Option<String>,
     /// The configuration file [default: /etc/tierce/agent.toml].
@@ -56,166 +56,170 @@ struct Selection {
     config: Option<PathBuf>,
 }
 
-/// A ticket's route as somebody saw it.
-struct Seen {
+struct TicketRoute {
     ticket: String,
     route: RouteView,
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: RouteArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: RouteArgs) -> Result<Exit, Failure> {
     let ticket = match args.command {
-        Some(RouteCommand::Test(selection)) => return test(ctx, &selection),
-        Some(RouteCommand::Setup(selection)) => return setup(ctx, &selection),
+        Some(RouteCommand::Test(selection)) => return test_routes(ctx, &selection),
+        Some(RouteCommand::Setup(selection)) => return print_router_config(ctx, &selection),
         Some(RouteCommand::Show { ticket }) => ticket,
         None => None,
     };
-    let seen = of_the_agent(ctx, ticket.as_deref())?;
-    if seen.is_empty() {
-        return Err(nothing(ticket.as_deref(), "the running agent"));
+    let observed = query_agent_routes(ctx, ticket.as_deref())?;
+    if observed.is_empty() {
+        return Err(no_routes_error(ticket.as_deref(), "the running agent"));
     }
-    show(ctx, &seen)?;
+    print_routes(ctx, &observed)?;
     Ok(Exit::Ok)
 }
 
-fn of_the_agent(ctx: &Ctx, wanted: Option<&str>) -> Result<Vec<Seen>, Failure> {
-    let status = local::client(ctx).status(false)?;
+fn query_agent_routes(ctx: &CliContext, wanted: Option<&str>) -> Result<Vec<TicketRoute>, Failure> {
+    let status = local::client(ctx).fetch_status(false)?;
     let tickets = status.tickets.into_iter().filter(|t| wanted.is_none_or(|name| name == t.name));
     let routes = tickets.flat_map(|t| {
         let ticket = t.name;
-        t.routes.into_iter().map(move |route| Seen { ticket: ticket.clone(), route })
+        t.routes.into_iter().map(move |route| TicketRoute { ticket: ticket.clone(), route })
     });
     Ok(routes.collect())
 }
 
-fn nothing(ticket: Option<&str>, place: &str) -> Failure {
-    let which = ticket.map_or("no ticket".to_owned(), |name| format!("no ticket {name:?}"));
+fn no_routes_error(ticket: Option<&str>, source: &str) -> Failure {
+    let subject = ticket.map_or("no ticket".to_owned(), |name| format!("no ticket {name:?}"));
     Failure::new(
-        codes::NO_SUCH,
-        format!("{which} with a route is known to {place}"),
+        codes::NOT_FOUND,
+        format!("{subject} with a route is known to {source}"),
         "no router was asked",
         Tierce::ConfigShow,
         remedy!("add [ticket.bgp], [ticket.ospf] or [ticket.router]"),
     )
 }
 
-impl Selection {
-    fn routes(&self) -> Result<Vec<(String, RouteConfig)>, Failure> {
-        let path = self.config.clone().unwrap_or_else(usual_config);
-        let config: Config = load(&path)?;
+impl RouteSelection {
+    fn load_routes(&self) -> Result<Vec<(String, RouteConfig)>, Failure> {
+        let path = self.config.clone().unwrap_or_else(default_config_path);
+        let config: Config = load_config(&path)?;
         let wanted = |name: &str| self.ticket.as_deref().is_none_or(|ticket| ticket == name);
         let tickets = config.tickets.iter().filter(|t| wanted(&t.name));
         let routes: Vec<_> = tickets
             .flat_map(|t| t.routes().into_iter().map(|route| (t.name.clone(), route)))
             .collect();
         if routes.is_empty() {
-            return Err(nothing(self.ticket.as_deref(), &path.display().to_string()));
+            return Err(no_routes_error(self.ticket.as_deref(), &path.display().to_string()));
         }
         Ok(routes)
     }
 }
 
-// ----- test ----------------------------------------------------------------------------------
-
-fn test(ctx: &Ctx, which: &Selection) -> Result<Exit, Failure> {
-    // A file that is named is meant, whatever runs.
-    let asked = if which.config.is_none() {
-        of_the_agent(ctx, which.ticket.as_deref()).ok().filter(|seen| !seen.is_empty())
+fn test_routes(ctx: &CliContext, selection: &RouteSelection) -> Result<Exit, Failure> {
+    // An explicit `--config` is tested directly, even if an agent is running.
+    let from_agent = if selection.config.is_none() {
+        query_agent_routes(ctx, selection.ticket.as_deref())
+            .ok()
+            .filter(|observed| !observed.is_empty())
     } else {
         None
     };
-    let mut seen = match asked {
-        Some(seen) => seen,
-        None => by_itself(ctx, which)?,
+    let mut observed = match from_agent {
+        Some(observed) => observed,
+        None => probe_routers_directly(ctx, selection)?,
     };
-    let kernel = routes::kernel_lease();
-    for one in &mut seen {
-        one.route.checks.push(kernel.clone());
+    let kernel = routes::check_gate_expiry();
+    for entry in &mut observed {
+        entry.route.checks.push(kernel.clone());
     }
-    show(ctx, &seen)?;
-    Ok(if seen.iter().all(|s| would_work(&s.route)) {
+    print_routes(ctx, &observed)?;
+    Ok(if observed.iter().all(|s| can_announce(&s.route)) {
         Exit::Ok
     } else {
-        Exit::Unwell(codes::ERROR)
+        Exit::Unhealthy(codes::ERROR)
     })
 }
 
-fn by_itself(ctx: &Ctx, which: &Selection) -> Result<Vec<Seen>, Failure> {
-    let routes = which.routes()?;
+fn probe_routers_directly(
+    ctx: &CliContext,
+    selection: &RouteSelection,
+) -> Result<Vec<TicketRoute>, Failure> {
+    let routes = selection.load_routes()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
-        let what = format!("the system gives no timers or sockets: {e}");
+        let message = format!("cannot start the async runtime: {e}");
         Failure::new(
             codes::ERROR,
-            what,
+            message,
             "nothing was asked",
             remedy!("ulimit -n"),
-            remedy!("free some and repeat"),
+            remedy!("raise the limit, then try again"),
         )
     })?;
-    let patience = ctx.globals.timeout.unwrap_or(ROUTERS);
-    let look = |(ticket, route): (String, RouteConfig)| {
-        let route = runtime.block_on(routes::look_before(&route, patience));
-        Seen { ticket, route }
+    let timeout = ctx.globals.timeout.unwrap_or(DEFAULT_ROUTER_TIMEOUT);
+    let probe = |(ticket, route): (String, RouteConfig)| {
+        let route = runtime.block_on(routes::preflight_route(&route, timeout));
+        TicketRoute { ticket, route }
     };
-    Ok(routes.into_iter().map(look).collect())
+    Ok(routes.into_iter().map(probe).collect())
 }
 
-/// Somebody hears it, and nothing that was found stands against it.
-fn would_work(route: &RouteView) -> bool {
+/// Requires at least one peer that is up, and no failed check.
+fn can_announce(route: &RouteView) -> bool {
     route.peers.iter().any(|peer| peer.up) && route.checks.iter().all(Check::passed)
 }
 
-// ----- output --------------------------------------------------------------------------------
-
-fn show(ctx: &Ctx, seen: &[Seen]) -> Result<(), Failure> {
-    if ctx.out.is_json() {
-        let routes: Vec<Value> = seen
+fn print_routes(ctx: &CliContext, observed: &[TicketRoute]) -> Result<(), Failure> {
+    if ctx.out.is_machine_readable() {
+        let routes: Vec<Value> = observed
             .iter()
-            .map(|s| json!({ "ticket": s.ticket, "works": would_work(&s.route), "route": s.route }))
+            .map(|s| json!({ "ticket": s.ticket, "works": can_announce(&s.route), "route": s.route }))
             .collect();
-        return ctx.out.json(&json!({ "routes": routes }));
+        return ctx.out.print_serialized(&json!({ "routes": routes }));
     }
     let mut table = Table::new(&["TICKET", "PREFIX", "BY", "ROUTER", "METRIC", "STATE"]);
-    for Seen { ticket, route } in seen {
-        let head = || [ticket.as_str(), &route.prefix, &route.by].map(Cell::from);
+    for TicketRoute { ticket, route } in observed {
+        let head = || [ticket.as_str(), &route.prefix, &route.announcer].map(Cell::from);
         for peer in &route.peers {
-            let paint = if peer.up { Paint::Good } else { Paint::Bad };
+            let paint = if peer.up { Tone::Good } else { Tone::Bad };
             let mut row: Vec<Cell> = head().into();
             row.push((&peer.name).into());
             row.push(peer.metric.into());
-            row.push(Cell::painted(&peer.state, paint));
-            table.row(row);
+            row.push(Cell::with_tone(&peer.state, paint));
+            table.push_row(row);
         }
         if route.peers.is_empty() {
             let mut row: Vec<Cell> = head().into();
-            row.extend([Cell::from(""), Cell::from(""), Cell::painted("no router", Paint::Bad)]);
-            table.row(row);
+            row.extend([Cell::from(""), Cell::from(""), Cell::with_tone("no router", Tone::Bad)]);
+            table.push_row(row);
         }
     }
-    let mut text = table.text(ctx.out.colour());
-    for Seen { ticket, route } in seen {
+    let mut text = table.render(ctx.out.uses_colour());
+    for TicketRoute { ticket, route } in observed {
         for check in route.checks.iter().filter(|check| check.grade() != Grade::Good) {
-            let grade = Paint::of_grade(check.grade()).put(check.grade().word(), ctx.out.colour());
-            let finding = plain(&check.outcome.to_string());
-            let _ = write!(text, "\n{grade}: {ticket}, {}: {finding}", route.by);
+            let grade = Tone::from_grade(check.grade())
+                .colourize(check.grade().word(), ctx.out.uses_colour());
+            let finding = escape_controls(&check.outcome.to_string());
+            let _ = write!(text, "\n{grade}: {ticket}, {}: {finding}", route.announcer);
         }
     }
-    ctx.out.line(&text)
+    ctx.out.print_line(&text)
 }
 
-fn setup(ctx: &Ctx, which: &Selection) -> Result<Exit, Failure> {
+fn print_router_config(ctx: &CliContext, selection: &RouteSelection) -> Result<Exit, Failure> {
     let mut text = String::new();
-    for (ticket, route) in which.routes()? {
-        let Some(lines) = routes::needed_config(&route) else { continue };
-        let lines = lines.map_err(|why| {
-            Failure::diagnosed(codes::CONFIG, Diagnosis::new(why.to_string()), Tierce::ConfigCheck)
+    for (ticket, route) in selection.load_routes()? {
+        let Some(lines) = routes::required_daemon_config(&route) else { continue };
+        let lines = lines.map_err(|error| {
+            Failure::from_diagnosis(
+                codes::CONFIG,
+                Diagnosis::new(error.to_string()),
+                Tierce::ConfigCheck,
+            )
         })?;
         let _ = writeln!(text, "# ticket {ticket}\n{}", lines.trim_end());
     }
     if text.is_empty() {
         text.push_str("# no routing daemon is named: the agent announces by itself\n");
     }
-    ctx.out.text(&text)?;
+    ctx.out.print(&text)?;
     Ok(Exit::Ok)
 }

@@ -8,24 +8,24 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_config::Config;
-use tierce_output::args::duration;
+use tierce_output::args::parse_duration;
 use tierce_remedy::{Tierce, remedy};
-use tierce_sbd::admin::{self, Content, Entry, Listing};
-use tierce_sbd::core::format::{Name, State};
-use tierce_sbd::core::times::{SHORTEST_WATCHDOG, Times};
-use tierce_sbd::core::{MAX_DISKS, to_read, to_send};
+use tierce_sbd::admin::{self, DiskContent, DiskListing, SlotStatus};
+use tierce_sbd::core::format::{SlotName, WatchdogState};
+use tierce_sbd::core::timeouts::{MIN_WATCHDOG_TIMEOUT, SbdTimeouts};
+use tierce_sbd::core::{MAX_DISKS, read_quorum, write_quorum};
 use tierce_sbd::{Disk, DiskError};
 
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::format::{plain, span};
-use crate::limits::SBD_DISK;
-use crate::local::usual_config;
-use crate::table::{Cell, Paint, Table};
-use crate::{Ctx, approve};
+use crate::format::{escape_controls, format_duration};
+use crate::limits::SBD_DISK_TIMEOUT;
+use crate::local::default_config_path;
+use crate::table::{Cell, Table, Tone};
+use crate::{CliContext, confirm};
 
-/// Which disks, and what to do with them.
+/// Arguments of `tierce sbd`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SbdArgs {
     /// A shared disk. May be repeated [default: those of the table `sbd` in agent.toml].
@@ -43,7 +43,7 @@ enum SbdCommand {
     /// Writes an SBD header and empty slots. Asks first if a disk is not empty.
     Create {
         /// The watchdog's timeout, in whole seconds [default: that of agent.toml, or 5s].
-        #[arg(long, value_name = "TIME", value_parser = duration)]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         watchdog: Option<Duration>,
     },
     /// Lists the nodes on the disks, with their receivers and messages. This is the default.
@@ -62,175 +62,222 @@ enum SbdCommand {
     },
 }
 
-const UNCHANGED: &str = "nothing was changed";
+const NOTHING_CHANGED: &str = "nothing was changed";
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: &SbdArgs) -> Result<Exit, Failure> {
-    // The parser keeps only the values on one side of the subcommand.
-    let named = std::env::args_os().filter(|word| word.as_encoded_bytes().starts_with(b"--disk"));
-    if named.count() > args.disk.len() {
-        let (what, next) =
-            ("--disk stands before and after the command", remedy!("name all disks after it"));
-        return Err(Failure::new(codes::USAGE, what, UNCHANGED, Tierce::SbdHelp, next));
+pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
+    // clap silently keeps only the `--disk` values on one side of the subcommand.
+    let disk_flags =
+        std::env::args_os().filter(|arg| arg.as_encoded_bytes().starts_with(b"--disk"));
+    if disk_flags.count() > args.disk.len() {
+        let (message, hint) = (
+            "--disk appears both before and after the command",
+            remedy!("name all disks after it"),
+        );
+        return Err(Failure::new(codes::USAGE, message, NOTHING_CHANGED, Tierce::SbdHelp, hint));
     }
-    let path = args.config.clone().unwrap_or_else(usual_config);
+    let path = args.config.clone().unwrap_or_else(default_config_path);
     let needed = args.disk.is_empty() || args.config.is_some();
-    let config = if needed { Some(load(&path)?) } else { load(&path).ok() };
-    let own = config.as_ref().and_then(|config| config.sbd.as_ref());
-    let disks = match own {
+    let config = if needed { Some(load_config(&path)?) } else { load_config(&path).ok() };
+    let sbd_config = config.as_ref().and_then(|config| config.sbd.as_ref());
+    let disks = match sbd_config {
         _ if !args.disk.is_empty() => args.disk.clone(),
         Some(sbd) => sbd.disks.clone(),
         None => {
-            let what = format!("{} has no [sbd]", path.display());
-            let next = remedy!("name a disk with --disk, or add [sbd]: docs/sbd.md");
-            return Err(Failure::new(codes::NO_SUCH, what, UNCHANGED, Tierce::ConfigShow, next));
+            let message = format!("{} has no [sbd]", path.display());
+            let hint = remedy!("name a disk with --disk, or add [sbd]: docs/sbd.md");
+            return Err(Failure::new(
+                codes::NOT_FOUND,
+                message,
+                NOTHING_CHANGED,
+                Tierce::ConfigShow,
+                hint,
+            ));
         }
     };
-    let session = Session { ctx, disks, times: config.as_ref().and_then(times) };
+    let session = SbdContext { ctx, disks, times: config.as_ref().and_then(configured_times) };
     match args.command.clone().unwrap_or(SbdCommand::List) {
-        SbdCommand::Show => session.show(),
+        SbdCommand::Show => session.show_headers(),
         _ if !(1..=MAX_DISKS).contains(&session.disks.len()) => {
-            let what = format!("this needs one to three disks, and has {}", session.disks.len());
-            Err(Failure::new(codes::USAGE, what, UNCHANGED, Tierce::SbdShow, remedy!("use --disk")))
+            let message = format!("this needs one to three disks, and has {}", session.disks.len());
+            Err(Failure::new(
+                codes::USAGE,
+                message,
+                NOTHING_CHANGED,
+                Tierce::SbdShow,
+                remedy!("use --disk"),
+            ))
         }
-        SbdCommand::Create { watchdog } => session.create(watchdog),
-        SbdCommand::List => session.list(),
+        SbdCommand::Create { watchdog } => session.initialize_disks(watchdog),
+        SbdCommand::List => session.list_slots(),
         SbdCommand::Ping { node } => {
             let host = nix::unistd::gethostname().unwrap_or_default();
-            let (node, from) = (name(&node)?, name(&host.to_string_lossy()).or(name("tierce"))?);
-            session.tell(move |disk| {
+            let (node, from) = (
+                parse_node_name(&node)?,
+                parse_node_name(&host.to_string_lossy()).or(parse_node_name("tierce"))?,
+            );
+            session.run_and_print(move |disk| {
                 let took = admin::ping(disk, node, from)?;
                 Ok(format!("{node} has answered after {} ms", took.as_millis()))
             })
         }
         SbdCommand::Clear { node } => {
-            let node = name(&node)?;
-            approve::ordinary(ctx, &format!("Remove the message for {node}, even a pill?"))?;
-            session.tell(move |disk| {
-                Ok(admin::clear(disk, node)?.map_or(format!("{node} has no message"), |old| {
-                    format!("removed \"{}\" from {}", old.command.word(), old.from)
-                }))
+            let node = parse_node_name(&node)?;
+            confirm::confirm_change(ctx, &format!("Remove the message for {node}, even a pill?"))?;
+            session.run_and_print(move |disk| {
+                Ok(admin::clear_mailbox(disk, node)?
+                    .map_or(format!("{node} has no message"), |old| {
+                        format!("removed \"{}\" from {}", old.command.as_str(), old.from)
+                    }))
             })
         }
     }
 }
 
-/// The times of a node with this file, if it runs SBD.
-pub(crate) fn times(config: &Config) -> Option<Times> {
-    let node = config.node_settings().filter(|node| node.guard.sbd.is_some())?;
-    Some(Times::new(node.guard.margin(), node.timing().bound()))
+/// `None` unless the configuration describes a node that runs SBD.
+pub(crate) fn configured_times(config: &Config) -> Option<SbdTimeouts> {
+    let node = config.node_settings().filter(|node| node.guard.sbd_disks.is_some())?;
+    Some(SbdTimeouts::new(node.guard.margin(), node.ring_timing().vote_binding()))
 }
 
-fn name(text: &str) -> Result<Name, Failure> {
-    Name::new(text).ok_or_else(|| {
-        let what = format!("{text:?} is no name of a node");
-        Failure::new(codes::USAGE, what, UNCHANGED, Tierce::SbdList, remedy!("use 1 to 63 octets"))
+fn parse_node_name(text: &str) -> Result<SlotName, Failure> {
+    SlotName::new(text).ok_or_else(|| {
+        let message = format!("{text:?} is not a valid node name");
+        Failure::new(
+            codes::USAGE,
+            message,
+            NOTHING_CHANGED,
+            Tierce::SbdList,
+            remedy!("use 1 to 63 octets"),
+        )
     })
 }
 
-fn report(error: &DiskError) {
-    eprintln!("error: {}", plain(&error.to_string()));
+fn print_disk_error(error: &DiskError) {
+    eprintln!("error: {}", escape_controls(&error.to_string()));
 }
 
-fn failed(error: &DiskError, follows: &str) -> Failure {
-    let next = remedy!("remove that cause, and repeat as root");
+fn disk_failure(error: &DiskError, effect: &str) -> Failure {
+    let hint = remedy!("remove that cause, and repeat as root");
     Failure::new(
         codes::UNAVAILABLE,
         error.to_string(),
-        follows,
+        effect,
         remedy!("{}; lsblk", Tierce::SbdList),
-        next,
+        hint,
     )
 }
 
-struct Session<'a> {
-    ctx: &'a Ctx,
+struct SbdContext<'a> {
+    ctx: &'a CliContext,
     disks: Vec<PathBuf>,
-    times: Option<Times>,
+    times: Option<SbdTimeouts>,
 }
 
-impl Session<'_> {
-    fn on_each<T: Send + 'static>(
+impl SbdContext<'_> {
+    fn run_on_each_disk<T: Send + 'static>(
         &self,
-        work: impl Fn(&mut Disk) -> Result<T, DiskError> + Clone + Send + 'static,
+        operation: impl Fn(&mut Disk) -> Result<T, DiskError> + Clone + Send + 'static,
     ) -> Vec<Result<T, DiskError>> {
-        admin::on_each(&self.disks, self.ctx.globals.timeout.unwrap_or(SBD_DISK), work)
+        admin::run_on_each_disk(
+            &self.disks,
+            self.ctx.globals.timeout.unwrap_or(SBD_DISK_TIMEOUT),
+            operation,
+        )
     }
 
-    /// Prints the view, and each disk's error. An error on some disks makes the result "degraded".
-    fn end<T>(
+    /// Exits as degraded if some disks failed, and returns an error if all did.
+    fn print_results<T>(
         &self,
-        all: &[Result<T, DiskError>],
+        results: &[Result<T, DiskError>],
         text: &str,
         view: Value,
     ) -> Result<Exit, Failure> {
-        let errors: Vec<&DiskError> = all.iter().filter_map(|one| one.as_ref().err()).collect();
-        if errors.len() == all.len()
+        let errors: Vec<&DiskError> =
+            results.iter().filter_map(|result| result.as_ref().err()).collect();
+        if errors.len() == results.len()
             && let Some((last, others)) = errors.split_last()
         {
-            others.iter().copied().for_each(report);
-            return Err(failed(last, "no disk has answered as it should"));
+            others.iter().copied().for_each(print_disk_error);
+            return Err(disk_failure(last, "the command failed on every disk"));
         }
-        if self.ctx.out.is_json() {
+        if self.ctx.out.is_machine_readable() {
             let errors: Vec<_> =
-                errors.iter().map(|e| json!({ "disk": e.path, "error": e.why })).collect();
+                errors.iter().map(|e| json!({ "disk": e.path, "error": e.reason })).collect();
             let mut view = view;
             view["errors"] = errors.into();
-            self.ctx.out.json(&view)?;
+            self.ctx.out.print_serialized(&view)?;
         } else {
-            self.ctx.out.text(text)?;
-            errors.iter().copied().for_each(report);
+            self.ctx.out.print(text)?;
+            errors.iter().copied().for_each(print_disk_error);
         }
-        Ok(if errors.is_empty() { Exit::Ok } else { Exit::Unwell(codes::DEGRADED) })
+        Ok(if errors.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::DEGRADED) })
     }
 
-    /// Does something on each disk that ends in one sentence.
-    fn tell(
+    /// `operation` returns the line to print for its disk.
+    fn run_and_print(
         &self,
-        work: impl Fn(&mut Disk) -> Result<String, DiskError> + Clone + Send + 'static,
+        operation: impl Fn(&mut Disk) -> Result<String, DiskError> + Clone + Send + 'static,
     ) -> Result<Exit, Failure> {
-        let all = self.on_each(work);
-        let done = || self.disks.iter().zip(&all).filter_map(|(d, r)| Some((d, r.as_ref().ok()?)));
-        let lines = done().map(|(disk, said)| plain(&format!("{}: {said}", disk.display())) + "\n");
+        let results = self.run_on_each_disk(operation);
+        let done =
+            || self.disks.iter().zip(&results).filter_map(|(d, r)| Some((d, r.as_ref().ok()?)));
+        let lines = done().map(|(disk, message)| {
+            escape_controls(&format!("{}: {message}", disk.display())) + "\n"
+        });
         let view: Vec<_> =
-            done().map(|(disk, said)| json!({ "disk": disk, "result": said })).collect();
-        self.end(&all, &lines.collect::<String>(), json!({ "disks": view }))
+            done().map(|(disk, message)| json!({ "disk": disk, "result": message })).collect();
+        self.print_results(&results, &lines.collect::<String>(), json!({ "disks": view }))
     }
 
-    fn create(&self, watchdog: Option<Duration>) -> Result<Exit, Failure> {
-        let usual = self.times.map_or(Duration::from_secs(5), |times| times.watchdog);
-        let watchdog = watchdog.unwrap_or(usual);
+    fn initialize_disks(&self, watchdog: Option<Duration>) -> Result<Exit, Failure> {
+        let default_timeout = self.times.map_or(Duration::from_secs(5), |times| times.watchdog);
+        let watchdog = watchdog.unwrap_or(default_timeout);
         if watchdog.subsec_nanos() != 0
-            || !(SHORTEST_WATCHDOG..=Duration::from_hours(1)).contains(&watchdog)
+            || !(MIN_WATCHDOG_TIMEOUT..=Duration::from_hours(1)).contains(&watchdog)
         {
-            let (what, next) =
-                ("the watchdog's timeout is 3 to 3600 whole seconds", remedy!("use 5s"));
-            return Err(Failure::new(codes::USAGE, what, UNCHANGED, Tierce::SbdShow, next));
+            let (message, hint) =
+                ("the watchdog's timeout must be 3 to 3600 whole seconds", remedy!("use 5s"));
+            return Err(Failure::new(
+                codes::USAGE,
+                message,
+                NOTHING_CHANGED,
+                Tierce::SbdShow,
+                hint,
+            ));
         }
-        for (at, disk) in self.disks.iter().enumerate() {
-            if let Some(other) = self.disks[..at].iter().find(|other| admin::is_same(other, disk)) {
-                let what = format!("{} and {} are the same disk", other.display(), disk.display());
+        for (index, disk) in self.disks.iter().enumerate() {
+            if let Some(other) =
+                self.disks[..index].iter().find(|other| admin::is_same_device(other, disk))
+            {
+                let message =
+                    format!("{} and {} are the same disk", other.display(), disk.display());
                 return Err(Failure::new(
                     codes::USAGE,
-                    what,
-                    UNCHANGED,
+                    message,
+                    NOTHING_CHANGED,
                     remedy!("lsblk"),
                     remedy!("name it once"),
                 ));
             }
         }
-        // Look at all disks first, so that a refusal leaves them all as they are.
-        for (disk, content) in self.disks.iter().zip(self.on_each(admin::content)) {
-            let has = match content.map_err(|error| failed(&error, UNCHANGED))? {
-                Content::Empty => continue,
-                Content::Other(what) => what.to_owned(),
-                Content::Sbd(slots) => {
-                    if let Some(running) = slots.iter().find(|entry| entry.beats) {
+        // Inspect all disks before writing to any, so that a refusal leaves them unchanged.
+        for (disk, content) in self.disks.iter().zip(self.run_on_each_disk(admin::probe_content)) {
+            let existing = match content.map_err(|error| disk_failure(&error, NOTHING_CHANGED))? {
+                DiskContent::Empty => continue,
+                DiskContent::Other(message) => message.to_owned(),
+                DiskContent::Sbd(slots) => {
+                    if let Some(running) = slots.iter().find(|entry| entry.is_alive) {
                         let node = running.slot.name;
-                        let what = format!("{node} runs SBD on {}", disk.display());
-                        let next = remedy!("stop tierce-agent on {node} first");
-                        let look = Tierce::SbdList;
-                        return Err(Failure::new(codes::NOT_NOW, what, UNCHANGED, look, next));
+                        let message = format!("{node} runs SBD on {}", disk.display());
+                        let hint = remedy!("stop tierce-agent on {node} first");
+                        let inspect = Tierce::SbdList;
+                        return Err(Failure::new(
+                            codes::INVALID_STATE,
+                            message,
+                            NOTHING_CHANGED,
+                            inspect,
+                            hint,
+                        ));
                     }
                     let names =
                         slots.iter().map(|entry| format!(", a slot of {}", entry.slot.name));
@@ -238,75 +285,87 @@ impl Session<'_> {
                 }
             };
             let disk = disk.display().to_string();
-            approve::grave(self.ctx, &format!("{disk} has {has}; that will be destroyed"), &disk)?;
+            confirm::confirm_by_name(
+                self.ctx,
+                &format!("{disk} has {existing}; that will be destroyed"),
+                &disk,
+            )?;
         }
-        self.tell(move |disk| {
-            let header = admin::create(disk, watchdog)?;
+        self.run_and_print(move |disk| {
+            let header = admin::initialize_disk(disk, watchdog)?;
             Ok(format!(
                 "created, with a watchdog of {} and the UUID {}",
-                span(watchdog),
+                format_duration(watchdog),
                 header.uuid
             ))
         })
     }
 
-    fn listings(&self) -> Vec<Result<Listing, DiskError>> {
-        self.on_each(admin::list)
+    fn read_listings(&self) -> Vec<Result<DiskListing, DiskError>> {
+        self.run_on_each_disk(admin::list_slots)
     }
 
-    fn list(&self) -> Result<Exit, Failure> {
-        let all = self.listings();
+    fn list_slots(&self) -> Result<Exit, Failure> {
+        let results = self.read_listings();
         let mut table = Table::new(&["NODE", "DISK", "SLOT", "RECEIVER", "WATCHDOG", "MESSAGE"]);
         let mut view = Vec::new();
-        for (disk, listing) in self.disks.iter().zip(&all) {
+        for (disk, listing) in self.disks.iter().zip(&results) {
             for entry in listing.iter().flat_map(|listing| &listing.slots) {
-                let (node, (receiver, paint)) = (entry.slot.name.to_string(), receiver(entry));
-                let watchdog = entry.slot.beat.filter(|beat| beat.state != State::Starting);
+                let (node, (receiver, paint)) =
+                    (entry.slot.name.to_string(), receiver_state(entry));
+                let watchdog =
+                    entry.slot.heartbeat.filter(|beat| beat.state != WatchdogState::Starting);
                 let kind = |hardware| if hardware { "hardware" } else { "software or virtual" };
-                let shown =
-                    watchdog.map(|w| format!("{}, {}", span(w.times.watchdog), kind(w.hardware)));
-                let message = entry.message.map(|m| (m.command.word(), m.from.to_string()));
-                let said = message.as_ref().map(|(what, from)| format!("{what} from {from}"));
-                table.row(vec![
+                let watchdog_text = watchdog.map(|w| {
+                    format!(
+                        "{}, {}",
+                        format_duration(w.timeouts.watchdog),
+                        kind(w.has_hardware_watchdog)
+                    )
+                });
+                let message = entry.message.map(|m| (m.command.as_str(), m.from.to_string()));
+                let message_text =
+                    message.as_ref().map(|(command, from)| format!("{command} from {from}"));
+                table.push_row(vec![
                     (&node).into(),
                     disk.display().to_string().into(),
                     entry.index.to_string().into(),
-                    Cell::painted(receiver, paint),
-                    shown.unwrap_or("-".to_owned()).into(),
-                    said.unwrap_or("-".to_owned()).into(),
+                    Cell::with_tone(receiver, paint),
+                    watchdog_text.unwrap_or("-".to_owned()).into(),
+                    message_text.unwrap_or("-".to_owned()).into(),
                 ]);
                 view.push(json!({
                     "node": node, "disk": disk, "slot": entry.index, "receiver": receiver,
-                    "boot": entry.slot.beat.map(|beat| beat.boot.to_string()),
-                    "watchdogMs": watchdog.map(|beat| beat.times.watchdog.as_millis() as u64),
-                    "hardware": watchdog.map(|beat| beat.hardware),
-                    "message": message.map(|(what, from)| json!({ "command": what, "from": from })),
+                    "boot": entry.slot.heartbeat.map(|beat| beat.boot_id.to_string()),
+                    "watchdogMs": watchdog.map(|beat| beat.timeouts.watchdog.as_millis() as u64),
+                    "hardware": watchdog.map(|beat| beat.has_hardware_watchdog),
+                    "message": message.map(|(command, from)| json!({ "command": command, "from": from })),
                 }));
             }
         }
         let empty = "no node has a slot yet; a node takes one when it starts\n".to_owned();
-        let text = if view.is_empty() { empty } else { table.text(self.ctx.out.colour()) };
-        self.end(&all, &text, json!({ "slots": view }))
+        let text = if view.is_empty() { empty } else { table.render(self.ctx.out.uses_colour()) };
+        self.print_results(&results, &text, json!({ "slots": view }))
     }
 
-    fn show(&self) -> Result<Exit, Failure> {
-        let all = self.listings();
+    fn show_headers(&self) -> Result<Exit, Failure> {
+        let results = self.read_listings();
         let mut table = Table::new(&["DISK", "UUID", "SECTOR", "SLOTS", "WATCHDOG", "MSGWAIT"]);
         let mut disks = Vec::new();
-        for (disk, listing) in self.disks.iter().zip(&all) {
-            let Ok(Listing { header, slots }) = listing else { continue };
-            table.row(vec![
+        for (disk, listing) in self.disks.iter().zip(&results) {
+            let Ok(DiskListing { header, slots }) = listing else { continue };
+            table.push_row(vec![
                 disk.display().to_string().into(),
                 header.uuid.to_string().into(),
                 header.sector_size.to_string().into(),
-                format!("{} of {}", slots.len(), header.slots).into(),
-                span(header.watchdog).into(),
-                span(header.msgwait).into(),
+                format!("{} of {}", slots.len(), header.slot_count).into(),
+                format_duration(header.watchdog_timeout).into(),
+                format_duration(header.msgwait).into(),
             ]);
             disks.push(json!({
                 "disk": disk, "uuid": header.uuid.to_string(), "sectorSize": header.sector_size,
-                "slots": header.slots, "slotsInUse": slots.len(),
-                "watchdogMs": header.watchdog.as_millis() as u64,
+                "slots": header.slot_count, "slotsInUse": slots.len(),
+                "watchdogMs": header.watchdog_timeout.as_millis() as u64,
                 "msgwaitMs": header.msgwait.as_millis() as u64,
             }));
         }
@@ -314,34 +373,42 @@ impl Session<'_> {
         let mut lines = vec![if count == 0 {
             "diskless: a node resets itself when it has no quorum".to_owned()
         } else {
-            let (read, send) = (to_read(count), to_send(count));
-            let table = table.text(self.ctx.out.colour());
+            let (read, send) = (read_quorum(count), write_quorum(count));
+            let table = table.render(self.ctx.out.uses_colour());
             format!("{table}a node must read {read} of {count} disks, and a pill must reach {send}")
         }];
         if let Some(times) = self.times {
             let seconds = |time: Duration| format!("{:.1} s", time.as_secs_f32());
             lines.push(format!("this node's watchdog fires after {}", seconds(times.watchdog)));
             if count > 0 {
-                lines.push(format!("proof if it answers the pill: {}", seconds(times.answered())));
+                lines.push(format!(
+                    "proof if it answers the pill: {}",
+                    seconds(times.acknowledged_wait())
+                ));
             }
-            lines.push(format!("proof if it is silent: {}", seconds(times.silent())));
+            lines.push(format!("proof if it is silent: {}", seconds(times.silent_wait())));
         }
         let times = self.times.map(|times| {
             let [watchdog, answered, silent] =
-                [times.watchdog, times.answered(), times.silent()].map(|t| t.as_millis() as u64);
+                [times.watchdog, times.acknowledged_wait(), times.silent_wait()]
+                    .map(|t| t.as_millis() as u64);
             json!({ "watchdogMs": watchdog, "answeredMs": answered, "silentMs": silent })
         });
-        self.end(&all, &(lines.join("\n") + "\n"), json!({ "disks": disks, "times": times }))
+        self.print_results(
+            &results,
+            &(lines.join("\n") + "\n"),
+            json!({ "disks": disks, "times": times }),
+        )
     }
 }
 
-/// What a slot says about its node's receiver.
-fn receiver(entry: &Entry) -> (&'static str, Paint) {
-    match entry.slot.beat.map(|beat| beat.state) {
-        None => ("unknown", Paint::Plain),
-        Some(State::Armed) if entry.beats => ("running", Paint::Good),
-        Some(State::Armed) => ("silent", Paint::Bad),
-        Some(State::Ending) => ("reset", Paint::Bad),
-        Some(state) => (state.word(), Paint::Plain),
+/// An armed receiver whose heartbeat does not advance is shown as "silent".
+fn receiver_state(entry: &SlotStatus) -> (&'static str, Tone) {
+    match entry.slot.heartbeat.map(|beat| beat.state) {
+        None => ("unknown", Tone::Plain),
+        Some(WatchdogState::Armed) if entry.is_alive => ("running", Tone::Good),
+        Some(WatchdogState::Armed) => ("silent", Tone::Bad),
+        Some(WatchdogState::Resetting) => ("reset", Tone::Bad),
+        Some(state) => (state.as_str(), Tone::Plain),
     }
 }

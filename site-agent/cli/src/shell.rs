@@ -7,25 +7,33 @@ use clap_complete::Shell;
 use tierce_output::lab::LabCommand;
 use tierce_remedy::remedy;
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 
-/// Prints the completion of a shell.
-pub(crate) fn completion(ctx: &Ctx, mut command: Command, shell: Shell) -> Result<Exit, Failure> {
+pub(crate) fn print_completion(
+    ctx: &CliContext,
+    mut command: Command,
+    shell: Shell,
+) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "tierce", &mut script);
-    ctx.out.text(&String::from_utf8_lossy(&script))?;
+    ctx.out.print(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Ok)
 }
 
-/// Prints the page of the command, or writes the pages of all commands.
-pub(crate) fn man(ctx: &Ctx, command: Command, dir: Option<&Path>) -> Result<Exit, Failure> {
+/// Without `dir`, prints only the top-level page. With `dir`, writes the pages of all programs and
+/// subcommands.
+pub(crate) fn generate_man_pages(
+    ctx: &CliContext,
+    command: Command,
+    dir: Option<&Path>,
+) -> Result<Exit, Failure> {
     let failed = |e: std::io::Error| {
-        let place = dir.map_or_else(|| "stdout".to_owned(), |d| d.display().to_string());
+        let destination = dir.map_or_else(|| "stdout".to_owned(), |d| d.display().to_string());
         Failure::new(
             codes::ERROR,
-            format!("manual pages cannot be written to {place}: {e}"),
+            format!("manual pages cannot be written to {destination}: {e}"),
             "some pages may be missing",
             remedy!("ls -ld the folder; df"),
             remedy!("name a folder that exists and may be written"),
@@ -35,35 +43,35 @@ pub(crate) fn man(ctx: &Ctx, command: Command, dir: Option<&Path>) -> Result<Exi
         None => {
             let mut page = Vec::new();
             clap_mangen::Man::new(command).render(&mut page).map_err(failed)?;
-            ctx.out.text(&String::from_utf8_lossy(&page))?;
+            ctx.out.print(&String::from_utf8_lossy(&page))?;
         }
         Some(dir) => {
             std::fs::create_dir_all(dir).map_err(failed)?;
-            let [agent, arbitrator, lab] = other_programs();
+            let [agent, arbitrator, lab] = companion_commands();
             for (program, section) in [(command, "1"), (lab, "1"), (agent, "8"), (arbitrator, "8")]
             {
-                pages(program, section, dir).map_err(failed)?;
+                write_man_pages(program, section, dir).map_err(failed)?;
             }
-            ctx.out.line(&format!("manual pages written to {}", dir.display()))?;
+            ctx.out.print_line(&format!("manual pages written to {}", dir.display()))?;
         }
     }
     Ok(Exit::Ok)
 }
 
-/// The command lines of the programs that have manual pages of their own.
-pub(crate) fn other_programs() -> [Command; 3] {
+/// The clap definitions of the agent, the arbitrator and the lab, in that order.
+pub(crate) fn companion_commands() -> [Command; 3] {
     let about = "Runs a network of real routers, name servers and sites on this machine";
     let lab = LabCommand::augment_subcommands(Command::new("lab")).about(about);
     let lab = Command::new("tierce-lab").about(about).subcommand(lab);
     [tierce_agent::Cli::command(), tierce_arbitrator::Cli::command(), lab]
 }
 
-/// The pages of a command and of all below it.
-fn pages(command: Command, section: &str, dir: &Path) -> std::io::Result<()> {
+/// Recurses into all subcommands that are not hidden.
+fn write_man_pages(command: Command, section: &str, dir: &Path) -> std::io::Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
-    for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
-        pages(below.clone(), section, dir)?;
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        write_man_pages(subcommand.clone(), section, dir)?;
     }
     clap_mangen::Man::new(command).section(section).generate_to(dir).map(drop)
 }
@@ -76,7 +84,7 @@ mod tests {
     use super::*;
     use crate::args::Cli;
 
-    const PLACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
+    const COMMANDS_DOC_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
 
     const PREFACE: &str = "\
 # Commands and exit codes
@@ -88,60 +96,60 @@ Two commands serve the installation: `tierce completion SHELL` and `tierce man`.
 
 ";
 
-    /// Exit codes with their meaning, as the code has them.
-    fn codes(out: &mut String) {
+    /// Takes each code's meaning from its one-line doc comment in `codes.rs`.
+    fn write_exit_code_table(out: &mut String) {
         out.push_str("| exit code | |\n|---|---|\n| 0 | Done, or shown |\n");
         let mut about = "";
         for line in include_str!("../output/src/codes.rs").lines() {
-            if let Some(words) = line.strip_prefix("/// ") {
-                about = words;
+            if let Some(doc) = line.strip_prefix("/// ") {
+                about = doc;
             } else if let Some((_, code)) = line.split_once(": u8 = ") {
                 let _ = writeln!(out, "| {} | {about} |", code.trim_end_matches(';'));
             }
         }
     }
 
-    /// The commands below one that have an entry of their own.
-    /// A flattened help shows its forms itself.
-    fn below(command: &Command) -> impl Iterator<Item = &Command> {
+    /// A command with flattened help already shows its subcommands, so they get no section.
+    fn documented_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
         command
             .get_subcommands()
-            .filter(|below| !below.is_hide_set() && !command.is_flatten_help_set())
+            .filter(|subcommand| !subcommand.is_hide_set() && !command.is_flatten_help_set())
     }
 
-    /// What each command says of itself; options that all of them have are said once.
-    fn describe(out: &mut String, command: &Command, above: &str) {
-        let name = format!("{above}{}", command.get_name());
-        let top = above.is_empty();
-        let shown = command.clone().disable_help_flag(!top).term_width(100).bin_name(&name);
-        let shown = shown.mut_args(|arg| {
-            if top {
+    /// Recurses into subcommands. Global options appear only in the top-level section.
+    fn write_command_help(out: &mut String, command: &Command, prefix: &str) {
+        let name = format!("{prefix}{}", command.get_name());
+        let is_root = prefix.is_empty();
+        let help_command =
+            command.clone().disable_help_flag(!is_root).term_width(100).bin_name(&name);
+        let help_command = help_command.mut_args(|arg| {
+            if is_root {
                 arg
             } else {
                 let global = arg.is_global_set();
                 arg.hide(global)
             }
         });
-        let text = shown.clone().render_long_help().to_string();
+        let text = help_command.clone().render_long_help().to_string();
         let text: Vec<&str> = text.lines().map(str::trim_end).collect();
         let _ = writeln!(out, "\n## {name}\n\n```text\n{}\n```", text.join("\n").trim_end());
-        for below in below(command) {
-            describe(out, below, &format!("{name} "));
+        for subcommand in documented_subcommands(command) {
+            write_command_help(out, subcommand, &format!("{name} "));
         }
     }
 
     #[test]
-    fn the_page_of_commands_says_what_they_say() {
+    fn commands_doc_matches_generated_help() {
         let mut page = PREFACE.to_owned();
-        codes(&mut page);
+        write_exit_code_table(&mut page);
         let mut command = Cli::command().disable_help_subcommand(true);
         command.build();
-        describe(&mut page, &command, "");
+        write_command_help(&mut page, &command, "");
         if std::env::var_os("TIERCE_WRITE").is_some() {
-            return std::fs::write(Path::new(PLACE), page).unwrap();
+            return std::fs::write(Path::new(COMMANDS_DOC_PATH), page).unwrap();
         }
         let hint =
             "docs/commands.md is out of date; run: TIERCE_WRITE=1 cargo test -p tierce --lib";
-        assert!(std::fs::read_to_string(PLACE).unwrap_or_default() == page, "{hint}");
+        assert!(std::fs::read_to_string(COMMANDS_DOC_PATH).unwrap_or_default() == page, "{hint}");
     }
 }

@@ -10,39 +10,39 @@ use tierce_cib::schema::{Problem, Schema, Severity};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
-use tierce_scheduler::simulate::{self, Outcome, Request, Usage};
+use tierce_scheduler::simulate::{self, SimulationOutput, SimulationRequest, UsageError};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::cib;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::local_time;
 
-/// Runs a simulation.
-pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
-    let words = args.into_iter().map(|w| w.to_string_lossy().into_owned());
-    let request = match Request::parse(words) {
+pub(crate) fn run(ctx: &CliContext, args: Vec<OsString>) -> Result<Exit, Failure> {
+    let argv = args.into_iter().map(|w| w.to_string_lossy().into_owned());
+    let request = match SimulationRequest::parse(argv) {
         Ok(request) => request,
-        Err(Usage::Help) => {
-            ctx.out.line(&Usage::Help.to_string())?;
+        Err(UsageError::HelpRequested) => {
+            ctx.out.print_line(&UsageError::HelpRequested.to_string())?;
             return Ok(Exit::Ok);
         }
         Err(usage) => {
-            return Err(Failure::diagnosed(
+            return Err(Failure::from_diagnosis(
                 codes::USAGE,
                 usage.diagnose(),
                 remedy!("crm_simulate --help"),
             ));
         }
     };
-    let refused = |input: &str, e: Diagnosis| {
-        Failure::diagnosed(codes::CONFIG, e.context(input), Tierce::CibVerifyFile(&"FILE"))
+    let invalid_cib = |input: &str, e: Diagnosis| {
+        Failure::from_diagnosis(codes::CONFIG, e.context(input), Tierce::CibVerifyFile(&"FILE"))
     };
-    let (doc, input) = match request.input.as_deref() {
+    let (doc, input) = match request.cib_file.as_deref() {
         Some(input) => {
-            let text = cib::file::read(Path::new(input)).map_err(|e| file_failure(input, &e))?;
-            let doc =
-                Document::parse(text).map_err(|e| refused(input, Diagnosis::new(e.to_string())))?;
+            let text =
+                cib::file::read_text(Path::new(input)).map_err(|e| file_failure(input, &e))?;
+            let doc = Document::parse(text)
+                .map_err(|e| invalid_cib(input, Diagnosis::new(e.to_string())))?;
             (doc, input.to_owned())
         }
         None if request.in_place => {
@@ -54,10 +54,10 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
                 remedy!("--save-output FILE keeps the result elsewhere"),
             ));
         }
-        None => cib::of_this_node(ctx)?,
+        None => cib::load_from_env_or_node(ctx)?,
     };
     let input = input.as_str();
-    if request.in_place && cib::file::is_packed(Path::new(input)) {
+    if request.in_place && cib::file::is_compressed(Path::new(input)) {
         return Err(Failure::new(
             codes::USAGE,
             format!("{input} is packed, and --in-place writes text"),
@@ -66,18 +66,18 @@ pub(crate) fn run(ctx: &Ctx, args: Vec<OsString>) -> Result<Exit, Failure> {
             remedy!("--save-output FILE keeps the result elsewhere"),
         ));
     }
-    valid(input, &doc)?;
-    let outcome = simulate::run_document(doc, &request, clock()?)
-        .map_err(|e| refused(input, e.diagnose()))?;
-    write_all(&request, input, &outcome)?;
-    ctx.out.text(&outcome.text)?;
-    Ok(if outcome.failed { Exit::Unwell(codes::ERROR) } else { Exit::Ok })
+    validate_schema(input, &doc)?;
+    let outcome = simulate::run_document(doc, &request, current_time()?)
+        .map_err(|e| invalid_cib(input, e.diagnose()))?;
+    write_output_files(&request, input, &outcome)?;
+    ctx.out.print(&outcome.stdout)?;
+    Ok(if outcome.failed { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
 }
 
 /// The wall clock, in local time.
-pub(crate) fn clock() -> Result<Moment, Failure> {
+pub(crate) fn current_time() -> Result<Moment, Failure> {
     local_time::now().ok_or_else(|| {
-        let error = "the system's clock shows no date";
+        let error = "the system clock is out of range";
         Failure::new(
             codes::ERROR,
             error,
@@ -88,15 +88,15 @@ pub(crate) fn clock() -> Result<Moment, Failure> {
     })
 }
 
-/// What its own schema does not allow is not simulated: it would be read as something else.
-pub(crate) fn valid(input: &str, doc: &Document) -> Result<(), Failure> {
-    // A schema that is unknown here says nothing.
-    let Ok(schema) = Schema::declared(doc) else { return Ok(()) };
-    let wrong: Vec<Problem> =
-        schema.check(doc).into_iter().filter(|p| p.severity == Severity::Error).collect();
-    let Some(first) = wrong.first() else { return Ok(()) };
+/// Rejects a CIB that violates its declared schema, because the scheduler would misread it.
+pub(crate) fn validate_schema(input: &str, doc: &Document) -> Result<(), Failure> {
+    // A CIB with an unknown schema cannot be checked, and is accepted.
+    let Ok(schema) = Schema::from_document(doc) else { return Ok(()) };
+    let errors: Vec<Problem> =
+        schema.validate(doc).into_iter().filter(|p| p.severity == Severity::Error).collect();
+    let Some(first) = errors.first() else { return Ok(()) };
     let more =
-        if wrong.len() > 1 { format!(", and {} more", wrong.len() - 1) } else { String::new() };
+        if errors.len() > 1 { format!(", and {} more", errors.len() - 1) } else { String::new() };
     Err(Failure::new(
         codes::CONFIG,
         format!("{input} is not valid by {schema}: {first}{more}"),
@@ -106,14 +106,18 @@ pub(crate) fn valid(input: &str, doc: &Document) -> Result<(), Failure> {
     ))
 }
 
-fn write_all(request: &Request, input: &str, outcome: &Outcome) -> Result<(), Failure> {
+fn write_output_files(
+    request: &SimulationRequest,
+    input: &str,
+    outcome: &SimulationOutput,
+) -> Result<(), Failure> {
     let in_place = (request.in_place && input != "-").then(|| input.to_owned());
     for (path, text) in [
-        (&request.graph_file, &outcome.graph),
-        (&request.dot_file, &outcome.dot),
-        (&request.input_file, &outcome.input),
-        (&request.output_file, &outcome.output),
-        (&in_place, &outcome.output),
+        (&request.graph_file, &outcome.graph_xml),
+        (&request.dot_file, &outcome.graph_dot),
+        (&request.save_input_file, &outcome.input_cib),
+        (&request.save_output_file, &outcome.output_cib),
+        (&in_place, &outcome.output_cib),
     ] {
         if let Some(path) = path {
             std::fs::write(path, text).map_err(|e| file_failure(path, &e))?;
@@ -124,7 +128,7 @@ fn write_all(request: &Request, input: &str, outcome: &Outcome) -> Result<(), Fa
 
 fn file_failure(path: &str, error: &std::io::Error) -> Failure {
     Failure::new(
-        codes::NO_SUCH,
+        codes::NOT_FOUND,
         format!("{path}: {error}"),
         "nothing was simulated",
         remedy!("ls -l {path}"),

@@ -3,29 +3,29 @@
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde_json::json;
 use std::time::Duration;
-use tierce_api::control::{Ask, Role, SiteState, StatusView};
-use tierce_output::args::pair;
+use tierce_api::control::{ControlOp, Role, SiteState, StatusView};
+use tierce_output::args::parse_name_value;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-use crate::Ctx;
-use crate::approve;
+use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
+use crate::confirm;
 use crate::evacuate::{self, EvacuateArgs};
 use crate::failure::Failure;
 use crate::local;
 use crate::status;
 use crate::table::Table;
-use crate::tickets::{change, small};
+use crate::tickets::{confirm_and_submit, submit_change};
 
-/// What is done with sites.
+/// Arguments of `tierce sites`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SitesArgs {
     #[command(subcommand)]
     command: Option<SitesCommand>,
     /// List only this member, with the tickets that it holds.
     #[arg(long = "name", value_name = "NAME")]
-    only: Option<String>,
+    member_filter: Option<String>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -84,7 +84,7 @@ enum SitesCommand {
 
 /// The states that an operator can declare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Declared {
+pub(crate) enum SiteStateArg {
     /// The site is down for planned work, and gets no new tickets.
     Outage,
     /// The site is lost, and gets no new tickets.
@@ -95,18 +95,18 @@ pub(crate) enum Declared {
     Clear,
 }
 
-impl Declared {
-    fn state(self) -> SiteState {
+impl SiteStateArg {
+    fn to_site_state(self) -> SiteState {
         match self {
-            Declared::Outage => SiteState::Outage,
-            Declared::Disaster => SiteState::Disaster,
-            Declared::Disconnect => SiteState::Disconnect,
-            Declared::Clear => SiteState::Normal,
+            SiteStateArg::Outage => SiteState::Outage,
+            SiteStateArg::Disaster => SiteState::Disaster,
+            SiteStateArg::Disconnect => SiteState::Disconnect,
+            SiteStateArg::Clear => SiteState::Normal,
         }
     }
 }
 
-/// One setting of a site.
+/// Arguments of `tierce sites set`.
 #[derive(Clone, Debug, Args)]
 #[command(
     group(ArgGroup::new("what").required(true).args(["state", "attribute"]))
@@ -116,36 +116,37 @@ struct SetArgs {
     site: String,
     /// Declare the state of the site. This does not move the tickets that it holds.
     #[arg(long, value_enum)]
-    state: Option<Declared>,
+    state: Option<SiteStateArg>,
     /// The reason for the new state, which is kept in the history.
     #[arg(long, value_name = "TEXT", default_value = "", conflicts_with = "attribute")]
     note: String,
     /// Set an attribute. A ticket can require an attribute of its holder.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     attribute: Option<(String, String)>,
     /// Set the attribute for this ticket only.
     #[arg(long, value_name = "TICKET", conflicts_with = "state")]
     ticket: Option<String>,
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: SitesArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: SitesArgs) -> Result<Exit, Failure> {
     let client = local::client(ctx);
-    let Some(command) = args.command else { return list(ctx, &client, args.only.as_deref()) };
-    if args.only.is_some() {
-        return Err(Failure::misplaced(Tierce::Sites, "--name"));
+    let Some(command) = args.command else {
+        return list_members(ctx, &client, args.member_filter.as_deref());
+    };
+    if args.member_filter.is_some() {
+        return Err(Failure::misplaced_option(Tierce::Sites, "--name"));
     }
     match command {
         SitesCommand::Set(SetArgs { site, state: Some(state), note, .. }) => {
-            let state = state.state();
-            let what = format!("{site} is declared: {state}");
+            let state = state.to_site_state();
+            let prompt = format!("{site} is declared: {state}");
             if state == SiteState::Disaster {
-                approve::grave(ctx, &what, &site)?;
+                confirm::confirm_by_name(ctx, &prompt, &site)?;
             } else {
-                approve::ordinary(ctx, &format!("{what}. Go on?"))?;
+                confirm::confirm_change(ctx, &format!("{prompt}. Go on?"))?;
             }
-            let ask = Ask::DeclareSite { site, state, note };
-            change(ctx, &client, ask, Duration::ZERO)
+            let request = ControlOp::DeclareSite { site, state, note };
+            submit_change(ctx, &client, request, Duration::ZERO)
         }
         SitesCommand::Set(SetArgs { site, attribute, ticket, .. }) => {
             let (name, value) = attribute.expect("clap requires a state or an attribute");
@@ -157,22 +158,22 @@ pub(crate) fn run(ctx: &Ctx, args: SitesArgs) -> Result<Exit, Failure> {
         SitesCommand::Evacuate { args, to } => evacuate::evacuate(ctx, &client, args, to),
         SitesCommand::Failback(args) => evacuate::failback(ctx, &client, args),
         SitesCommand::ConfirmOff { site, note } => {
-            let what = format!(
+            let prompt = format!(
                 "{site} will count as off, and its tickets start elsewhere. If it still runs, they \
                  run twice"
             );
-            approve::grave(ctx, &what, &site)?;
-            change(ctx, &client, Ask::ConfirmDown { site, note }, Duration::ZERO)
+            confirm::confirm_by_name(ctx, &prompt, &site)?;
+            submit_change(ctx, &client, ControlOp::ConfirmDown { site, note }, Duration::ZERO)
         }
         SitesCommand::Admit { name } => {
-            let what = format!("{name} is admitted with an empty store and votes again. Go on?");
-            small(ctx, &client, &what, Ask::Admit { member: name })
+            let prompt = format!("{name} is admitted with an empty store and votes again. Go on?");
+            confirm_and_submit(ctx, &client, &prompt, ControlOp::Admit { member: name })
         }
         SitesCommand::Remove { name, force } => {
-            may_go(&client.status_of_site()?, &name, force)?;
-            let what = format!("{name} loses its vote for good, and must join anew to come back");
-            approve::grave(ctx, &what, &name)?;
-            change(ctx, &client, Ask::RemoveMember { member: name }, Duration::ZERO)
+            ensure_removable(&client.fetch_site_status()?, &name, force)?;
+            let prompt = format!("{name} loses its vote for good, and must join anew to come back");
+            confirm::confirm_by_name(ctx, &prompt, &name)?;
+            submit_change(ctx, &client, ControlOp::RemoveMember { member: name }, Duration::ZERO)
         }
         SitesCommand::GoAlone { without_authority } => go_alone(ctx, &client, without_authority),
     }
@@ -180,72 +181,78 @@ pub(crate) fn run(ctx: &Ctx, args: SitesArgs) -> Result<Exit, Failure> {
 
 /// Sets an attribute, or removes it if there is no value.
 fn set_attribute(
-    ctx: &Ctx,
+    ctx: &CliContext,
     client: &Client,
     site: String,
     ticket: Option<String>,
     name: String,
     value: Option<String>,
 ) -> Result<Exit, Failure> {
-    let of = ticket.as_deref().map_or_else(|| site.clone(), |t| format!("{t} at {site}"));
-    let what = match &value {
-        Some(value) => format!("Attribute {name} of {of} becomes {value:?}. Go on?"),
-        None => format!("Attribute {name} of {of} is removed. Go on?"),
+    let scope = ticket.as_deref().map_or_else(|| site.clone(), |t| format!("{t} at {site}"));
+    let prompt = match &value {
+        Some(value) => format!("Attribute {name} of {scope} becomes {value:?}. Go on?"),
+        None => format!("Attribute {name} of {scope} is removed. Go on?"),
     };
-    small(ctx, client, &what, Ask::SetAttribute { site, ticket, name, value })
+    confirm_and_submit(ctx, client, &prompt, ControlOp::SetAttribute { site, ticket, name, value })
 }
 
-/// Refuses to remove the last site, and one whose services would stop.
-fn may_go(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
-    let refused = |what: String, next: Remedy| {
-        Err(Failure::new(codes::UNSAFE, what, "nothing has changed", Tierce::Sites, next))
+/// The last site can never be removed. A reachable site that holds tickets needs `force`.
+fn ensure_removable(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
+    let refused = |message: String, hint: Remedy| {
+        Err(Failure::new(codes::UNSAFE, message, "nothing has changed", Tierce::Sites, hint))
     };
     let sites: Vec<_> = status.members.iter().filter(|m| m.role == Role::Site).collect();
     if let [last] = sites[..]
         && last.name == name
     {
-        let next = remedy!("admit another site first; to end the cluster, stop its daemons");
-        return refused(format!("{name} is the last site"), next);
+        let hint = remedy!("admit another site first; to end the cluster, stop its daemons");
+        return refused(format!("{name} is the last site"), hint);
     }
-    let serves = sites.iter().any(|m| m.name == name && (m.connected || m.name == status.member));
+    let is_serving =
+        sites.iter().any(|m| m.name == name && (m.connected || m.name == status.member));
     let held = status.tickets.iter().filter(|t| t.site.as_deref() == Some(name));
     let held: Vec<&str> = held.map(|t| t.name.as_str()).collect();
-    if !held.is_empty() && serves && !force {
-        let next = remedy!("{}; or remove it with --force", Tierce::SitesEvacuate(&name));
-        let what = format!("{name} holds {}: what runs there would stop", held.join(", "));
-        return refused(what, next);
+    if !held.is_empty() && is_serving && !force {
+        let hint = remedy!("{}; or remove it with --force", Tierce::SitesEvacuate(&name));
+        let message = format!("{name} holds {}: what runs there would stop", held.join(", "));
+        return refused(message, hint);
     }
     Ok(())
 }
 
-fn go_alone(ctx: &Ctx, client: &Client, unsigned: bool) -> Result<Exit, Failure> {
-    let status = client.status_of_site()?;
-    let me = &status.member;
-    let others = status.members.iter().map(|m| m.name.as_str()).filter(|n| n != me);
+fn go_alone(ctx: &CliContext, client: &Client, unsigned: bool) -> Result<Exit, Failure> {
+    let status = client.fetch_site_status()?;
+    let local_site = &status.member;
+    let others = status.members.iter().map(|m| m.name.as_str()).filter(|n| n != local_site);
     let others = others.collect::<Vec<_>>().join(", ");
     let unsigned_risk = "Without the authority, an old member forgets at each restart that it was \
                          given up,\nand it does not tell the others.";
     let risk = format!(
         "Risk: if a majority of the old members ({others}) returns while it is cut off from\n\
-         {me}, the services run at two sites. No protocol can prevent that. Exclude it first:\n\
+         {local_site}, the services run at two sites. No protocol can prevent that. Exclude it \
+         first:\n\
          - keep the power of their machines off, or\n\
          - switch them off with their fence devices, or\n\
          - wipe their disks.\n{}",
         if unsigned { unsigned_risk } else { "" }
     );
-    let what = format!("{me} will decide alone, and {others} lose their votes for good");
-    approve::risky(ctx, &risk, &what, me)?;
-    change(ctx, client, Ask::GoAlone { unsigned }, Duration::ZERO)
+    let prompt = format!("{local_site} will decide alone, and {others} lose their votes for good");
+    confirm::warn_and_confirm_by_name(ctx, &risk, &prompt, local_site)?;
+    submit_change(ctx, client, ControlOp::GoAlone { unsigned }, Duration::ZERO)
 }
 
-fn list(ctx: &Ctx, client: &Client, only: Option<&str>) -> Result<Exit, Failure> {
-    let mut status = client.status_of_site()?;
-    if let Some(name) = only {
+fn list_members(
+    ctx: &CliContext,
+    client: &Client,
+    member_filter: Option<&str>,
+) -> Result<Exit, Failure> {
+    let mut status = client.fetch_site_status()?;
+    if let Some(name) = member_filter {
         status.members.retain(|m| m.name == name);
         status.tickets.retain(|t| t.site.as_deref() == Some(name));
         if status.members.is_empty() {
             return Err(Failure::new(
-                codes::NO_SUCH,
+                codes::NOT_FOUND,
                 format!("there is no member {name}"),
                 "nothing was changed",
                 Tierce::Sites,
@@ -253,25 +260,25 @@ fn list(ctx: &Ctx, client: &Client, only: Option<&str>) -> Result<Exit, Failure>
             ));
         }
     }
-    if ctx.out.is_json() {
-        let view = match only {
+    if ctx.out.is_machine_readable() {
+        let view = match member_filter {
             None => json!({ "members": status.members }),
             Some(_) => json!({ "members": status.members, "tickets": status.tickets }),
         };
-        ctx.out.json(&view)?;
+        ctx.out.print_serialized(&view)?;
         return Ok(Exit::Ok);
     }
-    let wide = ctx.out.is_wide() || only.is_some();
-    let mut text = status::members(&status.members, wide).text(ctx.out.colour());
-    if only.is_some() {
+    let wide = ctx.out.is_wide() || member_filter.is_some();
+    let mut text = status::members_table(&status.members, wide).render(ctx.out.uses_colour());
+    if member_filter.is_some() {
         let mut table = Table::new(&["HOLDS", "STATE", "TERM"]);
         for t in &status.tickets {
-            table.row(vec![(&t.name).into(), t.state.word().into(), t.term.into()]);
+            table.push_row(vec![(&t.name).into(), t.state.word().into(), t.term.into()]);
         }
         text.push('\n');
-        text.push_str(&table.text(ctx.out.colour()));
+        text.push_str(&table.render(ctx.out.uses_colour()));
     }
-    ctx.out.text(&text)?;
+    ctx.out.print(&text)?;
     Ok(Exit::Ok)
 }
 
@@ -282,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_site_stays_and_who_serves_goes_only_with_force() {
+    fn removal_rejects_last_site_and_needs_force_for_holder() {
         let member = |name: &str, role: &str, connected| MemberView {
             name: name.to_owned(),
             role: role.parse().unwrap(),
@@ -301,13 +308,16 @@ mod tests {
             tickets: vec![web],
             ..StatusView::default()
         };
-        assert!(may_go(&status, "rome", false).is_err());
-        assert!(may_go(&status, "rome", true).is_ok());
-        assert!(may_go(&status, "paris", false).is_ok());
+        assert!(ensure_removable(&status, "rome", false).is_err());
+        assert!(ensure_removable(&status, "rome", true).is_ok());
+        assert!(ensure_removable(&status, "paris", false).is_ok());
         status.members[1].connected = false;
-        assert!(may_go(&status, "rome", false).is_ok(), "it is gone, and serves nobody");
+        assert!(
+            ensure_removable(&status, "rome", false).is_ok(),
+            "a disconnected site needs no force"
+        );
         status.members.remove(1);
-        assert!(may_go(&status, "paris", true).is_err());
-        assert!(may_go(&status, "zurich", false).is_ok());
+        assert!(ensure_removable(&status, "paris", true).is_err());
+        assert!(ensure_removable(&status, "zurich", false).is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! `tierce status`: one sentence first, then members, tickets, what protects them, alarms.
+//! `tierce status`: prints the verdict, followed by members, tickets, protection and alarms.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,14 +9,14 @@ use clap::Args;
 use tierce_api::control::{CopyState, CopyView, Health, MemberView, Role, StatusView, TicketView};
 use tierce_api::finding::Finding;
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::{ms, plain, when};
-use crate::limits::WATCH_EVERY;
+use crate::format::{escape_controls, format_millis, format_rfc3339_with_age};
+use crate::limits::WATCH_INTERVAL;
 use crate::local;
-use crate::table::{Cell, Paint, Table};
+use crate::table::{Cell, Table, Tone};
 
 /// The options of `status`.
 #[derive(Clone, Debug, Args)]
@@ -28,129 +28,136 @@ pub(crate) struct StatusArgs {
     #[arg(short, long, conflicts_with = "check")]
     watch: bool,
     /// Confirm with a majority that the answer is up to date. Fails without a majority.
-    #[arg(long)]
-    linear: bool,
+    #[arg(long = "linear")]
+    linearizable: bool,
 }
 
-/// Does what `status` was told.
-pub(crate) fn run(ctx: &Ctx, args: &StatusArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: &StatusArgs) -> Result<Exit, Failure> {
     let client = local::client(ctx);
     if args.watch {
-        return watch(ctx, &client, args.linear);
+        return watch_status(ctx, &client, args.linearizable);
     }
-    let status = client.status(args.linear)?;
-    if ctx.out.is_json() {
-        ctx.out.json(&status)?;
+    let status = client.fetch_status(args.linearizable)?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&status)?;
     } else if args.check {
-        ctx.out.text(&head(&status, ctx.out.colour()))?;
+        ctx.out.print(&format_verdict(&status, ctx.out.uses_colour()))?;
     } else {
-        ctx.out.text(&text(&status, ctx, SystemTime::now()))?;
+        ctx.out.print(&format_status(&status, ctx, SystemTime::now()))?;
     }
-    Ok(if args.check { check(&status) } else { Exit::Ok })
+    Ok(if args.check { exit_for_verdict(&status) } else { Exit::Ok })
 }
 
-/// The exit code of a verdict.
-pub(crate) fn check(status: &StatusView) -> Exit {
-    match status.verdict {
+pub(crate) fn exit_for_verdict(status: &StatusView) -> Exit {
+    match status.health {
         Health::Ok => Exit::Ok,
-        Health::Degraded => Exit::Unwell(codes::DEGRADED),
-        Health::Critical => Exit::Unwell(codes::ERROR),
-        Health::Unknown => Exit::Unwell(codes::OUTCOME_UNKNOWN),
+        Health::Degraded => Exit::Unhealthy(codes::DEGRADED),
+        Health::Critical => Exit::Unhealthy(codes::ERROR),
+        Health::Unknown => Exit::Unhealthy(codes::OUTCOME_UNKNOWN),
     }
 }
 
-/// Until somebody ends it. A daemon that is away is part of what is watched.
-fn watch(ctx: &Ctx, client: &Client, linear: bool) -> Result<Exit, Failure> {
+/// Runs until interrupted. An unreachable daemon is shown as an error, and polling continues.
+fn watch_status(ctx: &CliContext, client: &Client, linearizable: bool) -> Result<Exit, Failure> {
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[J" } else { "" };
     loop {
-        match client.status(linear) {
-            Ok(status) if ctx.out.is_json() => ctx.out.json_line(&status)?,
+        match client.fetch_status(linearizable) {
+            Ok(status) if ctx.out.is_machine_readable() => ctx.out.print_stream_item(&status)?,
             Ok(status) => {
-                let text = text(&status, ctx, SystemTime::now());
-                ctx.out.text(&format!("{clear}{text}\n"))?;
+                let text = format_status(&status, ctx, SystemTime::now());
+                ctx.out.print(&format!("{clear}{text}\n"))?;
             }
-            Err(failure) if ctx.out.is_json() => ctx.out.json_line(&*failure.view)?,
-            Err(failure) => ctx.out.text(&format!("{clear}{}\n", failure.text()))?,
+            Err(failure) if ctx.out.is_machine_readable() => {
+                ctx.out.print_stream_item(&*failure.view)?
+            }
+            Err(failure) => ctx.out.print(&format!("{clear}{}\n", failure.to_text()))?,
         }
-        std::thread::sleep(WATCH_EVERY);
+        std::thread::sleep(WATCH_INTERVAL);
     }
 }
 
-// ----- the text ------------------------------------------------------------------------------
-
-fn head(s: &StatusView, colour: bool) -> String {
-    let verdict = Paint::of_verdict(s.verdict).put(s.verdict.word(), colour);
-    let next = if s.next.is_empty() { "nothing to do" } else { &s.next };
-    format!("{verdict}: {}\nnext: {}\n", plain(&s.reason), plain(next))
+fn format_verdict(view: &StatusView, colour: bool) -> String {
+    let verdict = Tone::from_health(view.health).colourize(view.health.word(), colour);
+    let next = if view.remedy.is_empty() { "nothing to do" } else { &view.remedy };
+    format!("{verdict}: {}\nnext: {}\n", escape_controls(&view.reason), escape_controls(next))
 }
 
-fn text(s: &StatusView, ctx: &Ctx, now: SystemTime) -> String {
-    let (colour, wide) = (ctx.out.colour(), ctx.out.is_wide());
-    let mut out = head(s, colour);
-    let _ = writeln!(out, "\n{}", about(s));
+fn format_status(view: &StatusView, ctx: &CliContext, now: SystemTime) -> String {
+    let (colour, wide) = (ctx.out.uses_colour(), ctx.out.is_wide());
+    let mut out = format_verdict(view, colour);
+    let _ = writeln!(out, "\n{}", format_cluster_summary(view));
     let mut section = |title: &str, body: &str| {
         if !body.is_empty() {
             let _ = write!(out, "\n{title}\n{body}");
         }
     };
-    section("ALSO WRONG", &findings(s.findings.get(1..).unwrap_or_default(), colour));
-    section("WARNINGS", &warnings(&s.tickets));
-    section("MEMBERS", &members(&s.members, wide).text(colour));
-    section("TICKETS", &tickets(&s.tickets, wide, now).text(colour));
-    section("COPIES", &copies(&s.tickets).text(colour));
-    section("PROTECTION HERE", &protection(&s.tickets));
+    section("OTHER PROBLEMS", &format_findings(view.findings.get(1..).unwrap_or_default(), colour));
+    section("WARNINGS", &format_warnings(&view.tickets));
+    section("MEMBERS", &members_table(&view.members, wide).render(colour));
+    section("TICKETS", &tickets_table(&view.tickets, wide, now).render(colour));
+    section("COPIES", &copies_table(&view.tickets).render(colour));
+    section("PROTECTION HERE", &format_protection(&view.tickets));
     let mut alarms = Table::new(&["AT", "WHAT"]);
-    for a in &s.alarms {
-        alarms.row(vec![when(&a.at, now).into(), (&a.text).into()]);
+    for a in &view.alarms {
+        alarms.push_row(vec![format_rfc3339_with_age(&a.raised_at, now).into(), (&a.text).into()]);
     }
-    section("ALARMS", &alarms.text(colour));
-    if wide && !s.timing.is_empty() {
-        let times: Vec<String> = s.timing.iter().map(|(k, v)| format!("{k} {v}")).collect();
-        let _ = write!(out, "\nLEASE TIMES\n{}\n", plain(&times.join(", ")));
+    section("ALARMS", &alarms.render(colour));
+    if wide && !view.timing.is_empty() {
+        let times: Vec<String> = view.timing.iter().map(|(k, v)| format!("{k} {v}")).collect();
+        let _ = write!(out, "\nLEASE TIMES\n{}\n", escape_controls(&times.join(", ")));
     }
     out
 }
 
-fn findings(findings: &[Finding], colour: bool) -> String {
+fn format_findings(findings: &[Finding], colour: bool) -> String {
     findings.iter().fold(String::new(), |mut out, f| {
-        let word = Paint::of_verdict(f.severity.into()).put(f.severity.word(), colour);
-        let _ = writeln!(out, "{word}: {}\n  next: {}", plain(&f.text), plain(&f.next));
+        let label = Tone::from_health(f.severity.into()).colourize(f.severity.word(), colour);
+        let _ = writeln!(
+            out,
+            "{label}: {}\n  next: {}",
+            escape_controls(&f.text),
+            escape_controls(&f.remedy)
+        );
         out
     })
 }
 
-fn warnings(tickets: &[TicketView]) -> String {
+fn format_warnings(tickets: &[TicketView]) -> String {
     tickets.iter().filter_map(|t| t.warning.as_ref()).fold(String::new(), |mut out, warning| {
-        let _ = writeln!(out, "{}\n  next: {}", plain(&warning.text), plain(&warning.next));
+        let _ = writeln!(
+            out,
+            "{}\n  next: {}",
+            escape_controls(&warning.text),
+            escape_controls(&warning.remedy)
+        );
         out
     })
 }
 
-fn about(s: &StatusView) -> String {
+fn format_cluster_summary(view: &StatusView) -> String {
     let mut parts = Vec::new();
-    if !s.tenant.is_empty() {
-        parts.push(format!("tenant {}", s.tenant));
+    if !view.tenant.is_empty() {
+        parts.push(format!("tenant {}", view.tenant));
     }
-    if !s.member.is_empty() {
-        parts.push(format!("answered by {} ({}, {})", s.member, s.role, s.standing));
-        let leader = s.leader.as_deref().unwrap_or("unknown");
+    if !view.member.is_empty() {
+        parts.push(format!("answered by {} ({}, {})", view.member, view.role, view.participation));
+        let leader = view.leader.as_deref().unwrap_or("unknown");
         parts.push(format!("leader {leader}"));
-        parts.push(if s.quorate { "majority reached" } else { "NO majority" }.to_owned());
-        parts.push(match s.members.len() {
+        parts.push(if view.quorate { "majority reached" } else { "NO majority" }.to_owned());
+        parts.push(match view.members.len() {
             1 | 2 => "no automatic takeover".to_owned(),
-            _ => format!("takeover within {} at worst", ms(s.worst_takeover_ms)),
+            _ => format!("takeover within {} at worst", format_millis(view.worst_takeover_ms)),
         });
-    } else if s.role == Role::Arbitrator {
-        parts.push(format!("answered by an {}", s.role));
+    } else if view.role == Role::Arbitrator {
+        parts.push(format!("answered by an {}", view.role));
     }
-    if let Some(days) = s.certificate_days {
+    if let Some(days) = view.certificate_days_left {
         parts.push(format!("certificate ends in {:.0} days", days.floor()));
     }
-    plain(&parts.join("; "))
+    escape_controls(&parts.join("; "))
 }
 
-/// The members' table.
-pub(crate) fn members(members: &[MemberView], wide: bool) -> Table {
+pub(crate) fn members_table(members: &[MemberView], wide: bool) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "ROLE",
@@ -166,63 +173,62 @@ pub(crate) fn members(members: &[MemberView], wide: bool) -> Table {
     ]);
     for m in members {
         let link = if m.connected {
-            Cell::painted("up", Paint::Good)
+            Cell::with_tone("up", Tone::Good)
         } else {
-            Cell::painted("down", Paint::Bad)
+            Cell::with_tone("down", Tone::Bad)
         };
         let same = m.same_config.map(|same| if same { "same" } else { "DIFFERS" });
-        let paint = if m.same_config == Some(false) { Paint::Warn } else { Paint::Plain };
+        let paint = if m.same_config == Some(false) { Tone::Warn } else { Tone::Plain };
         let addresses = if wide { m.addresses.join(" ") } else { String::new() };
-        table.row(vec![
+        table.push_row(vec![
             (&m.name).into(),
             m.role.word().into(),
-            m.standing.word().into(),
+            m.voting_status.word().into(),
             link,
             m.rtt_ms.map(|rtt| format!("{rtt:.1} ms")).into(),
             m.session.into(),
-            m.declared.as_ref().into(),
-            m.promise_left_ms.map(ms).into(),
-            Cell::painted(same.unwrap_or_default(), paint),
-            m.refused.as_ref().into(),
+            m.declared_state.as_ref().into(),
+            m.promise_left_ms.map(format_millis).into(),
+            Cell::with_tone(same.unwrap_or_default(), paint),
+            m.refusal_reason.as_ref().into(),
             addresses.into(),
         ]);
     }
     table
 }
 
-/// The tickets' table.
-pub(crate) fn tickets(tickets: &[TicketView], wide: bool, now: SystemTime) -> Table {
+pub(crate) fn tickets_table(tickets: &[TicketView], wide: bool, now: SystemTime) -> Table {
     let mut table = Table::new(&[
         "TICKET", "STATE", "SITE", "TERM", "MODE", "BLIP", "PROOF", "SINCE", "UNTIL", "BECAUSE",
         "NEXT",
     ]);
     for t in tickets {
         let only_wide = |cell: Cell| if wide { cell } else { "".into() };
-        table.row(vec![
+        table.push_row(vec![
             (&t.name).into(),
-            Cell::painted(t.state.word(), Paint::of_state(t.state)),
+            Cell::with_tone(t.state.word(), Tone::from_ticket_state(t.state)),
             t.site.as_ref().into(),
             t.term.into(),
             only_wide(t.policy.mode.as_ref().into()),
-            only_wide(ms(t.blip_budget_ms).into()),
+            only_wide(format_millis(t.blip_budget_ms).into()),
             only_wide(t.proof.as_ref().into()),
-            when(&t.since, now).into(),
+            format_rfc3339_with_age(&t.since, now).into(),
             (&t.until).into(),
-            (&t.because).into(),
-            (&*t.next).into(),
+            (&t.reason).into(),
+            (&*t.remedy).into(),
         ]);
     }
     table
 }
 
-/// The copies of the tickets' data.
-pub(crate) fn copies(tickets: &[TicketView]) -> Table {
+/// One row per ticket and site that has a copy of its data.
+pub(crate) fn copies_table(tickets: &[TicketView]) -> Table {
     let mut table = Table::new(&["TICKET", "COPY AT", "STATE", "A FAILOVER LOSES", "DETAIL"]);
     for (t, copy) in tickets.iter().flat_map(|t| t.copies.iter().map(move |copy| (t, copy))) {
-        table.row(vec![
+        table.push_row(vec![
             (&t.name).into(),
             (&copy.site).into(),
-            Cell::painted(copy.state.word(), copy_paint(copy.state)),
+            Cell::with_tone(copy.state.word(), copy_paint(copy.state)),
             copy.failover_loss().into(),
             (&copy.detail).into(),
         ]);
@@ -230,33 +236,32 @@ pub(crate) fn copies(tickets: &[TicketView]) -> Table {
     table
 }
 
-/// How good a copy's state is.
-pub(crate) fn copy_paint(state: CopyState) -> Paint {
+pub(crate) fn copy_paint(state: CopyState) -> Tone {
     match state {
-        CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Paint::Good,
-        CopyState::Diverged => Paint::Bad,
-        _ => Paint::Warn,
+        CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Tone::Good,
+        CopyState::Diverged => Tone::Bad,
+        _ => Tone::Warn,
     }
 }
 
-/// What follows a copy's state where there are no columns.
-pub(crate) fn copy_words(copy: &CopyView) -> String {
+/// The DETAIL and loss columns of `copies_table` on one line, for views without columns.
+pub(crate) fn format_copy_detail(copy: &CopyView) -> String {
     let loss = copy.failover_loss().map(|loss| format!("; a failover loses {loss}"));
     format!("{}{}", copy.detail, loss.unwrap_or_default())
 }
 
-/// Layers that protect the tickets here; tickets with the same ones share a line.
-fn protection(tickets: &[TicketView]) -> String {
+/// Lists the protection layers on this machine. Tickets with the same layers share a line.
+fn format_protection(tickets: &[TicketView]) -> String {
     let mut by_layers: BTreeMap<&[String], Vec<&str>> = BTreeMap::new();
     for t in tickets {
         by_layers.entry(&t.protection).or_default().push(&t.name);
     }
-    let all = by_layers.len() == 1 && tickets.len() > 1;
+    let is_uniform = by_layers.len() == 1 && tickets.len() > 1;
     let mut out = String::new();
     for (layers, names) in by_layers {
-        let names = if all { "all tickets".to_owned() } else { names.join(", ") };
+        let names = if is_uniform { "all tickets".to_owned() } else { names.join(", ") };
         let layers = if layers.is_empty() { "none here".to_owned() } else { layers.join(", ") };
-        let _ = writeln!(out, "{}: {}", plain(&names), plain(&layers));
+        let _ = writeln!(out, "{}: {}", escape_controls(&names), escape_controls(&layers));
     }
     out
 }
@@ -267,43 +272,52 @@ mod tests {
 
     use super::*;
 
-    fn status(verdict: Health, reason: &str) -> StatusView {
+    fn status_with_verdict(verdict: Health, reason: &str) -> StatusView {
         StatusView {
-            verdict,
+            health: verdict,
             reason: reason.to_owned(),
-            next: Tierce::Sites.into(),
+            remedy: Tierce::Sites.into(),
             ..StatusView::default()
         }
     }
 
     #[test]
-    fn the_sentence_names_the_verdict_once() {
-        let s = status(Health::Degraded, "rome cannot be reached");
-        assert_eq!(head(&s, false), "degraded: rome cannot be reached\nnext: tierce sites\n");
-        let s = status(Health::Ok, "serving 3 tenants");
-        assert!(head(&s, false).starts_with("ok: serving 3 tenants\n"));
-        assert!(head(&s, true).starts_with("\x1b[32mok\x1b[0m: "));
+    fn verdict_line_shows_health_reason_and_next_step() {
+        let view = status_with_verdict(Health::Degraded, "rome cannot be reached");
+        assert_eq!(
+            format_verdict(&view, false),
+            "degraded: rome cannot be reached\nnext: tierce sites\n"
+        );
+        let view = status_with_verdict(Health::Ok, "serving 3 tenants");
+        assert!(format_verdict(&view, false).starts_with("ok: serving 3 tenants\n"));
+        assert!(format_verdict(&view, true).starts_with("\x1b[32mok\x1b[0m: "));
     }
 
     #[test]
-    fn only_ok_checks_as_well() {
-        assert!(matches!(check(&status(Health::Ok, "")), Exit::Ok));
-        assert!(matches!(check(&status(Health::Critical, "")), Exit::Unwell(codes::ERROR)));
-        assert!(matches!(check(&status(Health::Degraded, "")), Exit::Unwell(codes::DEGRADED)));
-        let unknown = check(&status(Health::Unknown, ""));
-        assert!(matches!(unknown, Exit::Unwell(codes::OUTCOME_UNKNOWN)));
+    fn only_ok_verdict_exits_with_success() {
+        assert!(matches!(exit_for_verdict(&status_with_verdict(Health::Ok, "")), Exit::Ok));
+        assert!(matches!(
+            exit_for_verdict(&status_with_verdict(Health::Critical, "")),
+            Exit::Unhealthy(codes::ERROR)
+        ));
+        assert!(matches!(
+            exit_for_verdict(&status_with_verdict(Health::Degraded, "")),
+            Exit::Unhealthy(codes::DEGRADED)
+        ));
+        let unknown = exit_for_verdict(&status_with_verdict(Health::Unknown, ""));
+        assert!(matches!(unknown, Exit::Unhealthy(codes::OUTCOME_UNKNOWN)));
     }
 
     #[test]
-    fn equal_protection_is_said_once() {
+    fn tickets_with_same_protection_share_a_line() {
         let ticket = |name: &str, layers: &[&str]| TicketView {
             name: name.to_owned(),
             protection: layers.iter().map(|l| (*l).to_owned()).collect(),
             ..TicketView::default()
         };
         let same = [ticket("a", &["L0 agent timer"]), ticket("b", &["L0 agent timer"])];
-        assert_eq!(protection(&same), "all tickets: L0 agent timer\n");
+        assert_eq!(format_protection(&same), "all tickets: L0 agent timer\n");
         let differ = [ticket("a", &["L0"]), ticket("b", &[]), ticket("c", &["L0"])];
-        assert_eq!(protection(&differ), "b: none here\na, c: L0\n");
+        assert_eq!(format_protection(&differ), "b: none here\na, c: L0\n");
     }
 }

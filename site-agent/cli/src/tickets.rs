@@ -6,47 +6,48 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tierce_agent::limits::REJOIN_LONGEST;
+use tierce_agent::limits::REJOIN_TIMEOUT;
 use tierce_api::control::{
-    Ask, Done, LossPolicy, Mode, PolicyView, Proof, Regrant, Reply, ResourceState, Role, TicketView,
+    CommandSuccess, ControlOp, FailoverMode, LossPolicy, PolicyView, Proof, RegrantCondition,
+    Reply, ResourceState, Role, TicketView,
 };
 use tierce_api::query::{GetHistory, GetTicket};
 use tierce_api::units::Span;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::data::{Amount, ParseAmountError, Rejoin};
+use tierce_ticket::data::{Amount, ParseAmountError, RejoinPolicy};
 
-use crate::Ctx;
-use crate::approve;
+use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
+use crate::confirm;
 use crate::failure::Failure;
-use crate::format::{ms, plain, when};
-use crate::limits::{HISTORY, MOVE_WAIT};
+use crate::format::{escape_controls, format_millis, format_rfc3339_with_age};
+use crate::limits::{DEFAULT_HISTORY_ENTRIES, DEFAULT_MOVE_TIMEOUT};
 use crate::local;
 use crate::status;
-use crate::table::{Cell, Paint, Table};
-use tierce_output::args::{duration, pair};
+use crate::table::{Cell, Table, Tone};
+use tierce_output::args::{parse_duration, parse_name_value};
 
 /// How long to wait for the end of a change.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WaitArgs {
     /// How long to wait for the result. After this time the command exits with 124, and the change
     /// continues [default: 15m].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
 }
 
 impl WaitArgs {
-    fn limit(&self) -> Duration {
-        self.wait.unwrap_or(MOVE_WAIT)
+    fn timeout(&self) -> Duration {
+        self.wait.unwrap_or(DEFAULT_MOVE_TIMEOUT)
     }
 
-    fn ms(&self) -> u64 {
-        u64::try_from(self.limit().as_millis()).unwrap_or(u64::MAX)
+    fn timeout_ms(&self) -> u64 {
+        u64::try_from(self.timeout().as_millis()).unwrap_or(u64::MAX)
     }
 }
 
-/// What is done with tickets.
+/// Arguments of `tierce tickets`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TicketsArgs {
     #[command(subcommand)]
@@ -65,7 +66,7 @@ enum TicketsCommand {
         /// The ticket [default: all tickets].
         ticket: Option<String>,
         /// Show at most this many decisions.
-        #[arg(long, value_name = "N", default_value_t = HISTORY)]
+        #[arg(long, value_name = "N", default_value_t = DEFAULT_HISTORY_ENTRIES)]
         limit: u32,
     },
     /// Grants a free ticket to a site, and waits until its resources run there.
@@ -86,9 +87,9 @@ enum TicketsCommand {
         force: bool,
         /// Grant the ticket although the site's copy lacks up to this much of the data, such as
         /// 12MiB or 300tx. `any` also accepts a loss that nobody can count.
-        #[arg(long, value_name = "AMOUNT", value_parser = loss)]
+        #[arg(long, value_name = "AMOUNT", value_parser = parse_accepted_loss)]
         #[arg(conflicts_with_all = ["plan", "force"])]
-        accept_loss: Option<Accepted>,
+        accept_loss: Option<AcceptedLoss>,
     },
     /// Takes a ticket from its holder, and waits until its resources have stopped.
     Revoke {
@@ -180,11 +181,11 @@ pub(crate) struct SetArgs {
     /// would have done. confirm: Tierce proposes a site, and an operator grants the ticket. auto:
     /// Tierce.
     #[arg(long, value_name = "WORD")]
-    mode: Option<Mode>,
+    mode: Option<FailoverMode>,
     /// What a takeover waits for. lapse: the end of the old holder's lease. fenced: proof from a
     /// fence device or an operator that the old holder is off. operator: proof from an operator.
     #[arg(long, value_name = "WORD")]
-    regrant: Option<Regrant>,
+    regrant: Option<RegrantCondition>,
     /// What the holder does when it loses the lease: stop, fence or freeze. With stop and fence, it
     /// stops the service. With freeze, the service keeps running; this needs the mode manual.
     #[arg(long, value_name = "WORD")]
@@ -198,7 +199,7 @@ pub(crate) struct SetArgs {
     one_move_per: Option<Span>,
     /// An attribute that a site needs to get the ticket. May be repeated. Replaces all earlier
     /// requirements.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     require: Option<Vec<(String, String)>>,
     /// The time within which the ticket's resources must stop.
     #[arg(long, value_name = "DURATION")]
@@ -206,14 +207,14 @@ pub(crate) struct SetArgs {
 }
 
 impl SetArgs {
-    fn policy(&self) -> PolicyView {
+    fn to_policy(&self) -> PolicyView {
         PolicyView {
             mode: self.mode,
             regrant: self.regrant,
             loss: self.loss_policy,
-            prefer: self.prefer.clone(),
-            one_move_per: self.one_move_per,
-            require: self.require.clone().map(BTreeMap::from_iter),
+            preferred_sites: self.prefer.clone(),
+            min_move_interval: self.one_move_per,
+            required_attributes: self.require.clone().map(BTreeMap::from_iter),
             stop_budget: self.stop_budget,
         }
     }
@@ -221,114 +222,143 @@ impl SetArgs {
 
 /// The value of `--accept-loss`. Without an amount, any loss is accepted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Accepted(Option<Amount>);
+pub(crate) struct AcceptedLoss(Option<Amount>);
 
-fn loss(text: &str) -> Result<Accepted, ParseAmountError> {
-    Ok(Accepted(if text == "any" { None } else { Some(text.parse()?) }))
+fn parse_accepted_loss(text: &str) -> Result<AcceptedLoss, ParseAmountError> {
+    Ok(AcceptedLoss(if text == "any" { None } else { Some(text.parse()?) }))
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: TicketsArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: TicketsArgs) -> Result<Exit, Failure> {
     use TicketsCommand as T;
     let client = local::client(ctx);
-    let Some(command) = args.command else { return list(ctx, &client) };
+    let Some(command) = args.command else { return list_tickets(ctx, &client) };
     match command {
-        T::Show { ticket } => show(ctx, &client, ticket),
-        T::History { ticket, limit } => history(ctx, &client, ticket, limit),
+        T::Show { ticket } => show_ticket(ctx, &client, ticket),
+        T::History { ticket, limit } => show_history(ctx, &client, ticket, limit),
         T::Grant { ticket, to, plan: true, .. } | T::Move { ticket, to, plan: true, .. } => {
             show_plan(ctx, &client, &ticket, Some(&to))
         }
         T::Revoke { ticket, plan: true, .. } => show_plan(ctx, &client, &ticket, None),
         T::Grant { ticket, to, wait, force: true, .. } => {
-            approve_force(ctx, &client, &ticket, &to)?;
-            change(ctx, &client, Ask::ForceGrant { name: ticket, wait_ms: wait.ms() }, wait.limit())
+            confirm_forced_grant(ctx, &client, &ticket, &to)?;
+            submit_change(
+                ctx,
+                &client,
+                ControlOp::ForceGrant { name: ticket, wait_ms: wait.timeout_ms() },
+                wait.timeout(),
+            )
         }
         T::Revoke { ticket, wait, force: true, .. } => {
-            approve::ordinary(
+            confirm::confirm_change(
                 ctx,
                 &format!("The resources of {ticket} stop at this site. Go on?"),
             )?;
-            change(
+            submit_change(
                 ctx,
                 &client,
-                Ask::LocalRevoke { name: ticket, wait_ms: wait.ms() },
-                wait.limit(),
+                ControlOp::LocalRevoke { name: ticket, wait_ms: wait.timeout_ms() },
+                wait.timeout(),
             )
         }
-        T::Grant { ticket, to, wait, accept_loss: Some(Accepted(amount)), .. } => {
-            let what = format!("{to} takes {ticket} over, and loses the writes that it lacks");
-            approve::grave(ctx, &what, &to)?;
-            client.look(Ask::AcceptLoss { name: ticket.clone(), to: to.clone(), amount })?;
-            change(ctx, &client, Ask::Grant { name: ticket, to, wait_ms: wait.ms() }, wait.limit())
+        T::Grant { ticket, to, wait, accept_loss: Some(AcceptedLoss(amount)), .. } => {
+            let prompt = format!("{to} takes {ticket} over, and loses the writes that it lacks");
+            confirm::confirm_by_name(ctx, &prompt, &to)?;
+            client.query(ControlOp::AcceptLoss { name: ticket.clone(), to: to.clone(), amount })?;
+            submit_change(
+                ctx,
+                &client,
+                ControlOp::Grant { name: ticket, to, wait_ms: wait.timeout_ms() },
+                wait.timeout(),
+            )
         }
         T::Grant { ticket, to, wait, .. } => {
-            approve::planned(ctx, &client, &ticket, Some(&to))?;
-            let ask = Ask::Grant { name: ticket, to, wait_ms: wait.ms() };
-            change(ctx, &client, ask, wait.limit())
+            confirm::confirm_plan(ctx, &client, &ticket, Some(&to))?;
+            let request = ControlOp::Grant { name: ticket, to, wait_ms: wait.timeout_ms() };
+            submit_change(ctx, &client, request, wait.timeout())
         }
         T::Move { ticket, to, note, wait, force, .. } => {
-            approve::planned(ctx, &client, &ticket, Some(&to))?;
-            let (name, wait_ms) = (ticket, wait.ms());
-            let ask = if force {
-                Ask::ForceMove { name, to, note, wait_ms }
+            confirm::confirm_plan(ctx, &client, &ticket, Some(&to))?;
+            let (name, wait_ms) = (ticket, wait.timeout_ms());
+            let request = if force {
+                ControlOp::ForceMove { name, to, note, wait_ms }
             } else {
-                Ask::Move { name, to, note, wait_ms }
+                ControlOp::Move { name, to, note, wait_ms }
             };
-            change(ctx, &client, ask, wait.limit())
+            submit_change(ctx, &client, request, wait.timeout())
         }
         T::Revoke { ticket, note, wait, expire: false, .. } => {
-            approve::planned(ctx, &client, &ticket, None)?;
-            let ask = Ask::Revoke { name: ticket, note, wait_ms: wait.ms() };
-            change(ctx, &client, ask, wait.limit())
+            confirm::confirm_plan(ctx, &client, &ticket, None)?;
+            let request = ControlOp::Revoke { name: ticket, note, wait_ms: wait.timeout_ms() };
+            submit_change(ctx, &client, request, wait.timeout())
         }
         T::Revoke { ticket, note, wait, .. } => {
-            let what = format!(
+            let prompt = format!(
                 "Ticket {ticket} is revoked by force: the voters let its lease run out, and its \
-                 resources stop by then, however they are. Go on?"
+                 resources stop by then, by force if necessary. Go on?"
             );
-            approve::ordinary(ctx, &what)?;
-            let ask = Ask::ForcedRevoke { name: ticket, note, wait_ms: wait.ms() };
-            change(ctx, &client, ask, wait.limit())
+            confirm::confirm_change(ctx, &prompt)?;
+            let request =
+                ControlOp::ForcedRevoke { name: ticket, note, wait_ms: wait.timeout_ms() };
+            submit_change(ctx, &client, request, wait.timeout())
         }
         T::CancelMove { ticket, note } => {
-            let what =
-                format!("The handover of {ticket} is called off; its holder keeps it. Go on?");
-            small(ctx, &client, &what, Ask::CancelMove { name: ticket, note })
+            let prompt =
+                format!("The handover of {ticket} will be cancelled; its holder keeps it. Go on?");
+            confirm_and_submit(ctx, &client, &prompt, ControlOp::CancelMove { name: ticket, note })
         }
         T::Hold { ticket, note } => {
-            let what = format!("{ticket} does not move by itself any more, until resumed. Go on?");
-            small(ctx, &client, &what, Ask::Hold { name: ticket, note })
+            let prompt =
+                format!("{ticket} will not move automatically until it is resumed. Go on?");
+            confirm_and_submit(ctx, &client, &prompt, ControlOp::Hold { name: ticket, note })
         }
-        T::Rewind { ticket } => rejoin(ctx, &client, ticket, Rejoin::Rewind),
-        T::Reseed { ticket } => rejoin(ctx, &client, ticket, Rejoin::Reseed),
+        T::Rewind { ticket } => rejoin_copy(ctx, &client, ticket, RejoinPolicy::Rewind),
+        T::Reseed { ticket } => rejoin_copy(ctx, &client, ticket, RejoinPolicy::Reseed),
         T::Resume { ticket } => {
-            let what =
+            let prompt =
                 format!("This clears the hold, failed starts and warnings of {ticket}. Go on?");
-            small(ctx, &client, &what, Ask::Resume { name: ticket })
+            confirm_and_submit(ctx, &client, &prompt, ControlOp::Resume { name: ticket })
         }
         T::Set(args) => {
-            let what = format!("The policy of {} is set at all sites. Go on?", args.ticket);
-            let policy = args.policy();
-            small(ctx, &client, &what, Ask::SetTicket { name: args.ticket, policy })
+            let prompt = format!("The policy of {} is set at all sites. Go on?", args.ticket);
+            let policy = args.to_policy();
+            confirm_and_submit(
+                ctx,
+                &client,
+                &prompt,
+                ControlOp::SetTicket { name: args.ticket, policy },
+            )
         }
         T::Remove { ticket } => {
-            let what = format!("Ticket {ticket} is removed with its history of terms. Go on?");
-            small(ctx, &client, &what, Ask::RemoveTicket { name: ticket })
+            let prompt = format!("Ticket {ticket} is removed with its history of terms. Go on?");
+            confirm_and_submit(ctx, &client, &prompt, ControlOp::RemoveTicket { name: ticket })
         }
     }
 }
 
-fn rejoin(ctx: &Ctx, client: &Client, name: String, how: Rejoin) -> Result<Exit, Failure> {
-    approve::ordinary(ctx, &format!("This site's copy of {name} is saved and replaced. Go on?"))?;
-    change(ctx, client, Ask::Rejoin { name, how }, REJOIN_LONGEST)
+fn rejoin_copy(
+    ctx: &CliContext,
+    client: &Client,
+    name: String,
+    method: RejoinPolicy,
+) -> Result<Exit, Failure> {
+    confirm::confirm_change(
+        ctx,
+        &format!("This site's copy of {name} is saved and replaced. Go on?"),
+    )?;
+    submit_change(ctx, client, ControlOp::Rejoin { name, how: method }, REJOIN_TIMEOUT)
 }
 
-/// Says what a forced grant risks, and asks.
-fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(), Failure> {
-    let status = client.status_of_site()?;
+/// Fails unless this machine belongs to `to`. Warns of split brain before it prompts.
+fn confirm_forced_grant(
+    ctx: &CliContext,
+    client: &Client,
+    ticket: &str,
+    to: &str,
+) -> Result<(), Failure> {
+    let status = client.fetch_site_status()?;
     if status.member != to {
         return Err(Failure::new(
-            codes::NOT_NOW,
+            codes::INVALID_STATE,
             format!("this is {}, and a site can force a ticket only to itself", status.member),
             "nothing has changed",
             Tierce::Sites,
@@ -344,156 +374,184 @@ fn approve_force(ctx: &Ctx, client: &Client, ticket: &str, to: &str) -> Result<(
          check gates or required attributes.",
         Tierce::TicketsRevokeForce(&ticket)
     );
-    approve::risky(ctx, &risk, &format!("{to} will take {ticket} without a majority"), to)
+    confirm::warn_and_confirm_by_name(
+        ctx,
+        &risk,
+        &format!("{to} will take {ticket} without a majority"),
+        to,
+    )
 }
 
-/// A change that is done as soon as it is decided.
-pub(crate) fn small(ctx: &Ctx, client: &Client, what: &str, ask: Ask) -> Result<Exit, Failure> {
-    approve::ordinary(ctx, what)?;
-    change(ctx, client, ask, Duration::ZERO)
-}
-
-/// Asks for a change, and says what was done.
-pub(crate) fn change(
-    ctx: &Ctx,
+/// For changes that are complete once committed, so there is no stop or start to wait for.
+pub(crate) fn confirm_and_submit(
+    ctx: &CliContext,
     client: &Client,
-    ask: Ask,
+    prompt: &str,
+    request: ControlOp,
+) -> Result<Exit, Failure> {
+    confirm::confirm_change(ctx, prompt)?;
+    submit_change(ctx, client, request, Duration::ZERO)
+}
+
+/// Waits up to `wait` for the change to take effect, then prints the result.
+pub(crate) fn submit_change(
+    ctx: &CliContext,
+    client: &Client,
+    request: ControlOp,
     wait: Duration,
 ) -> Result<Exit, Failure> {
-    let done = client.change(ask, wait)?;
-    if ctx.out.is_json() {
-        ctx.out.json(&Reply::Done(done))?;
+    let done = client.request_change(request, wait)?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&Reply::Done(done))?;
     } else {
-        let Done { text, term, index, took_ms } = &done;
+        let CommandSuccess { text, term, index, took_ms } = &done;
         let term = term.map(|t| format!("term {t}, "));
         let index = index.map(|i| format!("decision {i}, "));
         let (term, index) = (term.unwrap_or_default(), index.unwrap_or_default());
-        ctx.out.line(&format!("{} ({term}{index}took {})", plain(text), ms(*took_ms)))?;
+        ctx.out.print_line(&format!(
+            "{} ({term}{index}took {})",
+            escape_controls(text),
+            format_millis(*took_ms)
+        ))?;
     }
     Ok(Exit::Ok)
 }
 
-// ----- looking -------------------------------------------------------------------------------
-
-fn list(ctx: &Ctx, client: &Client) -> Result<Exit, Failure> {
-    let status = client.status_of_site()?;
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "tickets": status.tickets }))?;
+fn list_tickets(ctx: &CliContext, client: &Client) -> Result<Exit, Failure> {
+    let status = client.fetch_site_status()?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "tickets": status.tickets }))?;
     } else {
-        let table = status::tickets(&status.tickets, ctx.out.is_wide(), SystemTime::now());
-        ctx.out.text(&table.text(ctx.out.colour()))?;
+        let table = status::tickets_table(&status.tickets, ctx.out.is_wide(), SystemTime::now());
+        ctx.out.print(&table.render(ctx.out.uses_colour()))?;
     }
     Ok(Exit::Ok)
 }
 
-fn show(ctx: &Ctx, client: &Client, ticket: String) -> Result<Exit, Failure> {
-    let ticket = client.look(GetTicket { name: ticket })?;
-    if ctx.out.is_json() {
-        ctx.out.json(&ticket)?;
+fn show_ticket(ctx: &CliContext, client: &Client, ticket: String) -> Result<Exit, Failure> {
+    let ticket = client.query(GetTicket { name: ticket })?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&ticket)?;
     } else {
-        ctx.out.text(&ticket_text(&ticket, ctx.out.colour(), SystemTime::now()))?;
+        ctx.out.print(&format_ticket(&ticket, ctx.out.uses_colour(), SystemTime::now()))?;
     }
     Ok(Exit::Ok)
 }
 
-fn show_plan(ctx: &Ctx, client: &Client, ticket: &str, to: Option<&str>) -> Result<Exit, Failure> {
-    let plan = approve::plan(client, ticket, to)?;
-    if ctx.out.is_json() {
-        ctx.out.json(&plan)?;
+fn show_plan(
+    ctx: &CliContext,
+    client: &Client,
+    ticket: &str,
+    to: Option<&str>,
+) -> Result<Exit, Failure> {
+    let plan = confirm::fetch_plan(client, ticket, to)?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&plan)?;
     } else {
-        ctx.out.text(&approve::plan_text(&plan, ctx.out.colour()))?;
+        ctx.out.print(&confirm::format_plan(&plan, ctx.out.uses_colour()))?;
     }
     Ok(Exit::Ok)
 }
 
-fn history(ctx: &Ctx, client: &Client, name: Option<String>, limit: u32) -> Result<Exit, Failure> {
-    let decisions = client.look(GetHistory { name, limit })?;
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "decisions": decisions }))?;
+fn show_history(
+    ctx: &CliContext,
+    client: &Client,
+    name: Option<String>,
+    limit: u32,
+) -> Result<Exit, Failure> {
+    let decisions = client.query(GetHistory { name, limit })?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "decisions": decisions }))?;
         return Ok(Exit::Ok);
     }
     let now = SystemTime::now();
     let mut table = Table::new(&["DECISION", "AT", "TICKET", "WHAT"]);
     for d in &decisions {
-        let at = when(&d.at, now);
-        table.row(vec![
+        let at = format_rfc3339_with_age(&d.decided_at, now);
+        table.push_row(vec![
             d.index.to_string().into(),
             at.into(),
             d.ticket.as_ref().into(),
-            (&d.what).into(),
+            (&d.description).into(),
         ]);
     }
-    ctx.out.text(&table.text(ctx.out.colour()))?;
+    ctx.out.print(&table.render(ctx.out.uses_colour()))?;
     Ok(Exit::Ok)
 }
 
-/// Everything known of a ticket, as text.
-pub(crate) fn ticket_text(t: &TicketView, colour: bool, now: SystemTime) -> String {
+/// The detail view of `tickets show` and `top`. Empty fields and tables are omitted.
+pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> String {
     let mut out = String::new();
-    let mut say = |word: &str, value: &str| {
+    let mut write_field = |label: &str, value: &str| {
         if !value.is_empty() {
-            let _ = writeln!(out, "{word:<12} {}", plain(value));
+            let _ = writeln!(out, "{label:<12} {}", escape_controls(value));
         }
     };
-    say("ticket", &t.name);
-    say("state", t.state.word());
-    say("site", t.site.as_deref().unwrap_or("none"));
-    say("term", &t.term.map(|t| t.to_string()).unwrap_or_default());
-    say("proof", t.proof.map_or("", Proof::word));
-    say("since", &when(&t.since, now));
-    say("until", &t.until);
-    say("because", &t.because);
-    say("next", &t.next);
-    say("blip budget", &format!("a cut below {} never moves it", ms(t.blip_budget_ms)));
-    say("protection", &t.protection.join(", "));
-    say("warning", &t.warning.as_ref().map(ToString::to_string).unwrap_or_default());
-    let p = &t.policy;
+    write_field("ticket", &t.name);
+    write_field("state", t.state.word());
+    write_field("site", t.site.as_deref().unwrap_or("none"));
+    write_field("term", &t.term.map(|t| t.to_string()).unwrap_or_default());
+    write_field("proof", t.proof.map_or("", Proof::word));
+    write_field("since", &format_rfc3339_with_age(&t.since, now));
+    write_field("until", &t.until);
+    write_field("because", &t.reason);
+    write_field("next", &t.remedy);
+    write_field(
+        "blip budget",
+        &format!("a cut below {} never moves it", format_millis(t.blip_budget_ms)),
+    );
+    write_field("protection", &t.protection.join(", "));
+    write_field("warning", &t.warning.as_ref().map(ToString::to_string).unwrap_or_default());
+    let policy = &t.policy;
 
     let duration = |span: Option<Span>| span.map(|span| span.to_string()).unwrap_or_default();
-    say("mode", p.mode.map_or("", Mode::word));
-    say("regrant", p.regrant.map_or("", Regrant::word));
-    say("loss-policy", p.loss.map_or("", LossPolicy::word));
-    say("prefer", &p.prefer.as_ref().map(|s| s.join(", ")).unwrap_or_default());
-    say("one-move-per", &duration(p.one_move_per));
+    write_field("mode", policy.mode.map_or("", FailoverMode::word));
+    write_field("regrant", policy.regrant.map_or("", RegrantCondition::word));
+    write_field("loss-policy", policy.loss.map_or("", LossPolicy::word));
+    write_field(
+        "prefer",
+        &policy.preferred_sites.as_ref().map(|s| s.join(", ")).unwrap_or_default(),
+    );
+    write_field("one-move-per", &duration(policy.min_move_interval));
     let pairs = |m: &BTreeMap<String, String>| {
         m.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(", ")
     };
-    say("require", &p.require.as_ref().map(pairs).unwrap_or_default());
-    say("stop-budget", &duration(p.stop_budget));
-    say("attributes", &pairs(&t.attributes));
-    let mut sites = Table::new(&["SITE", "AGAINST A GRANT"]);
-    for (site, why) in &t.sites {
-        let why = match why.as_str() {
-            "" => Cell::painted("nothing", Paint::Good),
-            why => Cell::painted(why, Paint::Warn),
+    write_field("require", &policy.required_attributes.as_ref().map(pairs).unwrap_or_default());
+    write_field("stop-budget", &duration(policy.stop_budget));
+    write_field("attributes", &pairs(&t.attributes));
+    let mut sites = Table::new(&["SITE", "GRANT BLOCKED BY"]);
+    for (site, obstacle) in &t.grant_blockers {
+        let obstacle = match obstacle.as_str() {
+            "" => Cell::with_tone("nothing", Tone::Good),
+            obstacle => Cell::with_tone(obstacle, Tone::Warn),
         };
-        sites.row(vec![site.into(), why]);
+        sites.push_row(vec![site.into(), obstacle]);
     }
     let mut resources = Table::new(&["RESOURCE", "AGENT", "STATE", "FAILURES", "LAST"]);
     for r in &t.resources {
         let paint = match r.state {
-            ResourceState::Running => Paint::Good,
-            ResourceState::Failed | ResourceState::Unknown => Paint::Bad,
-            _ => Paint::Plain,
+            ResourceState::Running => Tone::Good,
+            ResourceState::Failed | ResourceState::Unknown => Tone::Bad,
+            _ => Tone::Plain,
         };
         let failures = (r.failures > 0).then_some(r.failures);
-        let state = Cell::painted(r.state.word(), paint);
-        resources.row(vec![
+        let state = Cell::with_tone(r.state.word(), paint);
+        resources.push_row(vec![
             (&r.id).into(),
             (&r.agent).into(),
             state,
             failures.into(),
-            (&r.last).into(),
+            (&r.last_result).into(),
         ]);
     }
     let mut safeguards = Table::new(&["RESOURCE", "PROTECTED BY", "CONTAINMENT"]);
     for view in &t.safeguards {
-        let paint = if view.safeguard.is_enforced() { Paint::Good } else { Paint::Warn };
-        let safeguard = Cell::painted(view.safeguard.description(), paint);
-        safeguards.row(vec![(&view.resource).into(), safeguard, (&view.containment).into()]);
+        let paint = if view.safeguard.is_enforced() { Tone::Good } else { Tone::Warn };
+        let safeguard = Cell::with_tone(view.safeguard.description(), paint);
+        safeguards.push_row(vec![(&view.resource).into(), safeguard, (&view.containment).into()]);
     }
-    for table in [sites, status::copies(std::slice::from_ref(t)), resources, safeguards] {
-        let text = table.text(colour);
+    for table in [sites, status::copies_table(std::slice::from_ref(t)), resources, safeguards] {
+        let text = table.render(colour);
         if !text.is_empty() {
             let _ = write!(out, "\n{text}");
         }

@@ -1,67 +1,78 @@
-//! The `[[alert]]` tables: their checks, and the hooks that follow from them.
+//! Validates the `[[alert]]` tables and converts them to hooks.
 
 use std::collections::BTreeSet;
 
-use tierce_hooks::{Hook, MAX_HOOKS, RunAs, TIMEOUT};
+use tierce_hooks::{DEFAULT_HOOK_TIMEOUT, Hook, MAX_HOOKS, RunAs};
 
-use crate::check::Checker;
+use crate::check::ConfigChecker;
 use crate::types::{AlertConfig, Config};
 use crate::values::AlertKind;
 
-/// How often a hook gets an event that it fails to send.
-const ATTEMPTS: u32 = 3;
+const MAX_DELIVERY_ATTEMPTS: u32 = 3;
 
 impl AlertConfig {
-    /// The hook that runs this alert's program.
-    pub fn hook(&self) -> Hook {
+    pub fn to_hook(&self) -> Hook {
         let recipient = self.recipient.clone().map(|to| ("TIERCE_ALERT_RECIPIENT".to_owned(), to));
         Hook {
             name: self.name.clone(),
-            program: self.program.clone(),
-            variables: self.params.clone().into_iter().chain(recipient).collect(),
-            timeout: self.timeout.map_or(TIMEOUT, |span| span.0),
-            attempts: ATTEMPTS,
-            user: self.user.clone().map_or(RunAs::Daemon, RunAs::User),
+            argv: self.program.clone(),
+            env: self.params.clone().into_iter().chain(recipient).collect(),
+            timeout: self.timeout.map_or(DEFAULT_HOOK_TIMEOUT, |span| span.0),
+            max_attempts: MAX_DELIVERY_ATTEMPTS,
+            run_as: self.user.clone().map_or(RunAs::Daemon, RunAs::User),
         }
     }
 
-    /// Whether `on` selects this kind of event.
-    pub fn wants(&self, kind: AlertKind) -> bool {
-        self.on.as_ref().is_none_or(|on| on.contains(&kind))
+    /// An alert without an `on` list receives every kind of event.
+    pub fn is_subscribed_to(&self, kind: AlertKind) -> bool {
+        self.event_kinds.as_ref().is_none_or(|on| on.contains(&kind))
     }
 }
 
-impl Checker {
-    pub(crate) fn alerts(&mut self, config: &Config) {
+impl ConfigChecker {
+    pub(crate) fn check_alerts(&mut self, config: &Config) {
         if config.alerts.len() > MAX_HOOKS {
-            self.error("alert", format!("there are more than {MAX_HOOKS}"), "merge some");
+            self.report_error(
+                "alert",
+                format!("there are more than {MAX_HOOKS} alerts"),
+                "merge some",
+            );
         }
-        let is_word = |word: &str, more: &str| {
-            !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
+        let is_identifier = |word: &str, extra_chars: &str| {
+            !word.is_empty()
+                && word.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
         };
         let mut names = BTreeSet::new();
         for alert in &config.alerts {
-            let place = &format!("[[alert]] {}", alert.name);
-            if !is_word(&alert.name, "-_") || !names.insert(&alert.name) {
-                let next = "give each alert its own name of letters, digits, - and _";
-                self.error(place, "the name is invalid, or used twice", next);
+            let location = &format!("[[alert]] {}", alert.name);
+            if !is_identifier(&alert.name, "-_") || !names.insert(&alert.name) {
+                let hint = "give each alert its own name of letters, digits, - and _";
+                self.report_error(location, "the name is invalid, or used twice", hint);
             }
             if !alert.program.first().is_some_and(|path| path.starts_with('/')) {
-                let next = "for example: program = [\"/usr/share/tierce/alerts/syslog\"]";
-                self.error(place, "`program` does not begin with an absolute path", next);
+                let hint = "for example: program = [\"/usr/share/tierce/alerts/syslog\"]";
+                self.report_error(location, "`program` does not begin with an absolute path", hint);
             }
-            if alert.on.as_ref().is_some_and(Vec::is_empty) {
-                self.error(place, "`on` selects no event", "leave it out to get all events");
+            if alert.event_kinds.as_ref().is_some_and(Vec::is_empty) {
+                self.report_error(
+                    location,
+                    "`on` selects no event",
+                    "leave it out to get all events",
+                );
             }
             if alert.recipient.as_ref().is_some_and(|to| to.contains(char::is_control)) {
-                self.error(place, "`recipient` has a control character", "write it in one line");
+                self.report_error(
+                    location,
+                    "`recipient` has a control character",
+                    "write it in one line",
+                );
             }
             if alert.timeout.is_some_and(|span| span.0.is_zero()) {
-                self.error(place, "the timeout is zero", "leave it out to get 30s");
+                self.report_error(location, "the timeout is zero", "leave it out to get 30s");
             }
-            for name in alert.params.keys().filter(|name| !is_word(name, "_")) {
-                let what = format!("{name:?} is no name for an environment variable");
-                self.error(place, what, "use letters, digits and _ in `params`");
+            for name in alert.params.keys().filter(|name| !is_identifier(name, "_")) {
+                let message = format!("{name:?} is not a valid name for an environment variable");
+                self.report_error(location, message, "use letters, digits and _ in `params`");
             }
         }
     }
@@ -69,11 +80,11 @@ impl Checker {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Config, SOUND};
+    use crate::{Config, VALID_TOML};
 
     #[test]
-    fn an_alert_that_could_never_run_is_refused() {
-        for (keys, words) in [
+    fn invalid_alerts_are_rejected() {
+        for (keys, expected) in [
             ("program = ['mail']", "absolute path"),
             ("program = ['/x']\non = ['tickets']", "did you mean `ticket`?"),
             ("program = ['/x']\nrecipient = 'a\tb'", "control character"),
@@ -82,16 +93,19 @@ mod tests {
             ("program = ['/x']\nparams = { 'a=b' = '' }", "environment variable"),
             ("program = ['/x']\n[[alert]]\nname = 'a'\nprogram = ['/x']", "twice"),
         ] {
-            let text = format!("{SOUND}[[alert]]\nname = 'a'\n{keys}");
-            let said = Config::parse(&text, "x".as_ref()).unwrap_err().to_string();
-            assert!(said.contains(words), "{keys}: {said}");
+            let text = format!("{VALID_TOML}[[alert]]\nname = 'a'\n{keys}");
+            let message = Config::parse(&text, "x".as_ref()).unwrap_err().to_string();
+            assert!(message.contains(expected), "{keys}: {message}");
         }
     }
 
     #[test]
-    fn every_block_of_the_page_is_read() {
+    fn alerts_doc_examples_parse() {
         let blocks = include_str!("../../../docs/alerts.md").split("```toml\n").skip(1);
-        let all: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
-        assert_eq!(Config::parse(&format!("{SOUND}{all}"), "x".as_ref()).unwrap().alerts.len(), 3);
+        let examples: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
+        assert_eq!(
+            Config::parse(&format!("{VALID_TOML}{examples}"), "x".as_ref()).unwrap().alerts.len(),
+            3
+        );
     }
 }

@@ -1,9 +1,8 @@
-//! Checks a file without running it.
+//! Semantic validation of the configuration.
 //!
-//! An *error* means that the file contradicts itself or is unsafe, and keeps the agent from
-//! starting. A *warning* names the cost of a setting that is allowed. An *info* states an
-//! assumption. Every finding gives its place in the file and the next step. All findings are
-//! reported at once.
+//! An *error* means that the file is contradictory or unsafe, and prevents the agent from starting.
+//! A *warning* names the drawback of a permitted setting. An *info* states an assumption. Each
+//! diagnostic has a location and a suggested fix, and all are reported at once.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,49 +14,47 @@ use tierce_remedy::Tierce;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::limits;
-use tierce_ticket::timing::{Timing, show};
+use tierce_ticket::timing::{Timing, format_exact_duration};
 
 use crate::derive::DEFAULT_PROFILE;
-use crate::faults::address_fault;
 use crate::types::{ClusterConfig, Config, SiteKind};
+use crate::value_syntax::address_syntax_error;
 
-/// How much a finding matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
-    /// The file is refused.
+pub enum DiagnosticLevel {
+    /// The agent refuses to load the file.
     Error,
-    /// Allowed, and it costs something.
+    /// The setting is permitted, but has a drawback.
     Warning,
-    /// Good to know.
+    /// States a default or an assumption.
     Info,
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for DiagnosticLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Level::Error => "error",
-            Level::Warning => "warning",
-            Level::Info => "info",
+            DiagnosticLevel::Error => "error",
+            DiagnosticLevel::Warning => "warning",
+            DiagnosticLevel::Info => "info",
         })
     }
 }
 
-/// One finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnostic {
-    /// How much it matters.
-    pub level: Level,
-    /// What, with its effect.
-    pub what: String,
-    /// Where in the file: a key, or a table with its name.
+    pub level: DiagnosticLevel,
+    /// The problem and its consequence.
+    #[serde(rename = "what")]
+    pub message: String,
+    /// A key, or a table with its name, such as `[[ticket]] web`.
     #[serde(rename = "where")]
-    pub place: String,
-    /// The line, from 1, if the parser found the mistake. Other findings have only a place.
+    pub location: String,
+    /// One-based. Set only for mistakes that the parser found.
     #[serde(skip)]
     pub line: Option<usize>,
-    /// What to do.
-    pub next: String,
+    #[serde(rename = "next")]
+    pub hint: String,
 }
 
 impl fmt::Display for Diagnostic {
@@ -66,220 +63,277 @@ impl fmt::Display for Diagnostic {
         if let Some(line) = self.line {
             write!(f, "line {line}, ")?;
         }
-        write!(f, "{}: {}; {}", self.place, self.what, self.next)
+        write!(f, "{}: {}; {}", self.location, self.message, self.hint)
     }
 }
 
-/// Checks a file; errors first, then in the order of the file.
-pub fn check(config: &Config) -> Vec<Diagnostic> {
-    let mut c =
-        Checker { found: Vec::new(), timing: config.timing(), cluster: config.cluster.is_some() };
-    c.names(config);
-    c.members(config);
-    c.nodes(config);
-    c.own_node(config);
-    c.times(config);
-    c.sockets(config);
-    c.guard(config);
-    c.sbd(config);
-    c.dump(config);
-    c.fences(config);
-    c.alerts(config);
-    c.tickets(config);
-    c.root(config);
-    c.found.sort_by_key(|f| f.level);
-    c.found
+/// Returns all diagnostics, sorted by level with errors first.
+pub fn check_config(config: &Config) -> Vec<Diagnostic> {
+    let mut checker = ConfigChecker {
+        diagnostics: Vec::new(),
+        timing: config.timing(),
+        is_multi_node: config.cluster.is_some(),
+    };
+    checker.check_tenant_and_site_names(config);
+    checker.check_members(config);
+    checker.check_nodes(config);
+    checker.check_local_node(config);
+    checker.check_timing(config);
+    checker.check_sockets(config);
+    checker.check_guard(config);
+    checker.check_sbd(config);
+    checker.check_dump(config);
+    checker.check_fences(config);
+    checker.check_alerts(config);
+    checker.check_tickets(config);
+    checker.check_root_ticket(config);
+    checker.diagnostics.sort_by_key(|f| f.level);
+    checker.diagnostics
 }
 
-pub(crate) struct Checker {
-    found: Vec<Diagnostic>,
+pub(crate) struct ConfigChecker {
+    diagnostics: Vec<Diagnostic>,
     pub(crate) timing: Timing,
-    /// The site has many nodes.
-    pub(crate) cluster: bool,
+    pub(crate) is_multi_node: bool,
 }
 
-impl Checker {
-    pub(crate) fn say(
+impl ConfigChecker {
+    pub(crate) fn report(
         &mut self,
-        level: Level,
-        place: impl Into<String>,
-        what: impl Into<String>,
-        next: impl Into<String>,
+        level: DiagnosticLevel,
+        location: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
     ) {
-        let (place, what, next) = (place.into(), what.into(), next.into());
-        self.found.push(Diagnostic { level, what, place, line: None, next });
+        let (location, message, hint) = (location.into(), message.into(), hint.into());
+        self.diagnostics.push(Diagnostic { level, message, location, line: None, hint });
     }
 
-    pub(crate) fn error(&mut self, place: &str, what: impl Into<String>, next: impl Into<String>) {
-        self.say(Level::Error, place, what, next);
+    pub(crate) fn report_error(
+        &mut self,
+        location: &str,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) {
+        self.report(DiagnosticLevel::Error, location, message, hint);
     }
 
-    pub(crate) fn warn(&mut self, place: &str, what: impl Into<String>, next: impl Into<String>) {
-        self.say(Level::Warning, place, what, next);
+    pub(crate) fn report_warning(
+        &mut self,
+        location: &str,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) {
+        self.report(DiagnosticLevel::Warning, location, message, hint);
     }
 
-    // ----- the cluster ---------------------------------------------------------------------
-
-    fn names(&mut self, c: &Config) {
-        for (key, value) in [("tenant", &c.tenant), ("site", &c.site)] {
+    fn check_tenant_and_site_names(&mut self, config: &Config) {
+        for (key, value) in [("tenant", &config.tenant), ("site", &config.site)] {
             // Both become DNS labels in certificates, so one rule serves both.
             if let Err(e) = value.parse::<MemberName>() {
-                self.error(
+                self.report_error(
                     key,
-                    format!("{value:?} is refused: {}", e.why),
+                    format!("{value:?} is invalid: {}", e.why),
                     format!("use {}", e.allowed),
                 );
             }
         }
     }
 
-    fn members(&mut self, c: &Config) {
-        let mut seen = BTreeSet::new();
+    fn check_members(&mut self, config: &Config) {
+        let mut names = BTreeSet::new();
         let mut addresses = BTreeSet::new();
-        for m in &c.members {
-            let place = format!("[[member]] {}", m.name);
-            if let Err(e) = m.name.parse::<MemberName>() {
-                self.error(
-                    &place,
-                    format!("the name is refused: {}", e.why),
+        for member in &config.members {
+            let location = format!("[[member]] {}", member.name);
+            if let Err(e) = member.name.parse::<MemberName>() {
+                self.report_error(
+                    &location,
+                    format!("the name is invalid: {}", e.why),
                     format!("use {}", e.allowed),
                 );
             }
-            if !seen.insert(&m.name) {
-                self.error(&place, "the name appears twice", "names are unique in a tenant");
+            if !names.insert(&member.name) {
+                self.report_error(
+                    &location,
+                    "the name appears twice",
+                    "names are unique in a tenant",
+                );
             }
-            if m.addresses.len() > limits::MAX_ADDRESSES {
-                let most = limits::MAX_ADDRESSES;
-                self.error(&place, "too many addresses", format!("name {most} at the most"));
+            if member.addresses.len() > limits::MAX_ADDRESSES {
+                let max = limits::MAX_ADDRESSES;
+                self.report_error(&location, "too many addresses", format!("list at most {max}"));
             }
-            if m.addresses.is_empty() && m.name != c.site {
-                self.warn(
-                    &place,
-                    "it has no address: nobody can dial it, it must dial all others",
+            if member.addresses.is_empty() && member.name != config.site {
+                self.report_warning(
+                    &location,
+                    "the member has no address, so it can only make outgoing connections",
                     "add its address",
                 );
             }
-            for a in &m.addresses {
-                if let Some(why) = address_fault(a) {
-                    let next = "write host:port or [IPv6]:port";
-                    self.error(&place, format!("the address {a:?} {why}"), next);
-                } else if !addresses.insert(a.clone()) {
-                    self.error(
-                        &place,
-                        format!("the address {a} appears twice"),
-                        "each is one member's",
+            for address in &member.addresses {
+                if let Some(reason) = address_syntax_error(address) {
+                    let hint = "write host:port or [IPv6]:port";
+                    self.report_error(&location, format!("the address {address:?} {reason}"), hint);
+                } else if !addresses.insert(address.clone()) {
+                    self.report_error(
+                        &location,
+                        format!("the address {address} appears twice"),
+                        "give each member its own address",
                     );
                 }
             }
         }
-        match c.members.iter().find(|m| m.name == c.site) {
+        match config.members.iter().find(|member| member.name == config.site) {
             None => {
-                let next = format!("add a [[member]] with name = \"{}\"", c.site);
-                self.error("site", format!("`{}` is not among the members", c.site), next);
+                let hint = format!("add a [[member]] with name = \"{}\"", config.site);
+                self.report_error(
+                    "site",
+                    format!("`{}` is not among the members", config.site),
+                    hint,
+                );
             }
-            Some(m) if m.role == Role::Arbitrator => {
-                let next = "an arbitrator is run by tierce-arbitrator";
-                self.error("site", format!("`{}` is an arbitrator, not a site", c.site), next);
+            Some(member) if member.role == Role::Arbitrator => {
+                let hint = "an arbitrator is run by tierce-arbitrator";
+                self.report_error(
+                    "site",
+                    format!("`{}` is an arbitrator, not a site", config.site),
+                    hint,
+                );
             }
             Some(_) => {}
         }
-        self.voters(c);
+        self.check_voter_count(config);
     }
 
-    fn nodes(&mut self, c: &Config) {
-        let mut names: BTreeSet<&str> = c.members.iter().map(|m| m.name.as_str()).collect();
-        for member in &c.members {
-            let place = format!("[[member]] {}, nodes", member.name);
+    fn check_nodes(&mut self, config: &Config) {
+        let mut names: BTreeSet<&str> = config.members.iter().map(|m| m.name.as_str()).collect();
+        for member in &config.members {
+            let location = format!("[[member]] {}, nodes", member.name);
             if !member.nodes.is_empty() && member.role == Role::Arbitrator {
-                self.error(&place, "an arbitrator has no nodes", "give it `addresses`");
+                self.report_error(&location, "an arbitrator has no nodes", "give it `addresses`");
             }
             let mut ids = BTreeSet::new();
             for node in &member.nodes {
                 let name = &node.name;
-                if name.is_empty() || !name.chars().all(|c| c.is_ascii_graphic()) {
-                    self.error(&place, format!("the name {name:?} is refused"), "use a host name");
+                if name.is_empty() || !name.chars().all(|ch| ch.is_ascii_graphic()) {
+                    self.report_error(
+                        &location,
+                        format!("the name {name:?} is invalid"),
+                        "use a host name",
+                    );
                 } else if !names.insert(name) {
-                    let next = "give each member and each node a name of its own";
-                    self.error(&place, format!("the name {name} appears twice"), next);
+                    let hint = "give each member and each node a name of its own";
+                    self.report_error(&location, format!("the name {name} appears twice"), hint);
                 }
                 if !ids.insert(node.id) {
-                    let what = format!("{name} and another node have the same name or id");
-                    self.error(&place, what, "give each node of a site its own id");
+                    let message = format!("{name} and another node have the same name or id");
+                    self.report_error(&location, message, "give each node of a site its own id");
                 }
                 if node.addresses.is_empty() {
-                    self.error(&place, format!("{name} has no address"), "write IP or IP:PORT");
+                    self.report_error(
+                        &location,
+                        format!("{name} has no address"),
+                        "write IP or IP:PORT",
+                    );
                 }
             }
         }
     }
 
-    /// The keys that only a site with `nodes` has.
-    fn own_node(&mut self, c: &Config) {
-        let names: Vec<&str> = c.own_nodes().iter().map(|node| node.name.as_str()).collect();
-        let cluster = c.cluster.clone().unwrap_or_default();
+    /// Validates `node` and the `[cluster]` keys that apply only to a site with `nodes`.
+    fn check_local_node(&mut self, config: &Config) {
+        let names: Vec<&str> =
+            config.local_site_nodes().iter().map(|node| node.name.as_str()).collect();
+        let cluster = config.cluster.clone().unwrap_or_default();
         if names.is_empty() {
-            let what = format!("the [[member]] {} lists no nodes", c.site);
-            let next = "add `nodes` there, or delete this key";
-            let ClusterConfig { manager, follows, socket, .. } = cluster.clone();
-            if cluster != (ClusterConfig { manager, follows, socket, ..ClusterConfig::default() }) {
-                self.error("[cluster]", format!("it has keys for nodes, but {what}"), next);
+            let message = format!("the [[member]] {} lists no nodes", config.site);
+            let hint = "add `nodes` there, or delete this key";
+            let ClusterConfig { manager, is_follower: follows, socket, .. } = cluster.clone();
+            if cluster
+                != (ClusterConfig {
+                    manager,
+                    is_follower: follows,
+                    socket,
+                    ..ClusterConfig::default()
+                })
+            {
+                self.report_error(
+                    "[cluster]",
+                    format!("it has keys for nodes, but {message}"),
+                    hint,
+                );
             }
-            if c.node.is_some() {
-                self.error("node", what, next);
+            if config.node.is_some() {
+                self.report_error("node", message, hint);
             }
             return;
         }
-        if c.node.as_deref().is_none_or(|node| !names.contains(&node)) {
-            let next =
+        if config.node.as_deref().is_none_or(|node| !names.contains(&node)) {
+            let hint =
                 format!("write node = \"NAME\" at the top, with one of {}", names.join(", "));
-            self.error("node", "the file does not say which node this machine is", next);
+            self.report_error("node", "the file does not say which node this machine is", hint);
         }
-        if matches!(c.site_kind(), SiteKind::Pacemaker { .. }) {
-            let next = "list the addresses of its machines in `addresses`, and delete `nodes`";
-            self.error("[cluster] manager", "Pacemaker has its own list of nodes", next);
+        if matches!(config.site_kind(), SiteKind::Pacemaker { .. }) {
+            let hint = "list the addresses of its machines in `addresses`, and delete `nodes`";
+            self.report_error("[cluster] manager", "Pacemaker has its own list of nodes", hint);
         }
         if let Some(name) = &cluster.arbitrator
-            && !c.members.iter().any(|m| m.name == *name && m.role == Role::Arbitrator)
+            && !config
+                .members
+                .iter()
+                .any(|member| member.name == *name && member.role == Role::Arbitrator)
         {
-            let next = "name a [[member]] whose role is arbitrator";
-            self.error("[cluster] arbitrator", format!("{name} is no arbitrator"), next);
+            let hint = "name a [[member]] whose role is arbitrator";
+            self.report_error("[cluster] arbitrator", format!("{name} is not an arbitrator"), hint);
         }
-        if cluster.metrics.is_some_and(|at| !at.ip().is_loopback() || Some(at) == c.metrics) {
-            let next = "use 127.0.0.1 or [::1], with a port of its own";
-            self.error("[cluster] metrics", "the address is not local, or it is the agent's", next);
+        if cluster.metrics_address.is_some_and(|address| {
+            !address.ip().is_loopback() || Some(address) == config.metrics_address
+        }) {
+            let hint = "use 127.0.0.1 or [::1], with a port of its own";
+            self.report_error(
+                "[cluster] metrics",
+                "the address is not local, or it is the agent's",
+                hint,
+            );
         }
-        // A dead node is known after 1.5 token timeouts. Only then does another agent renew.
-        let blip = self.timing.blip_budget(self.timing.stop_budget);
-        let unrenewed = cluster.token_ms.map(|ms| std::time::Duration::from_millis(ms) * 3 / 2);
-        if let Some(unrenewed) = unrenewed.filter(|unrenewed| *unrenewed > blip) {
-            let what = format!(
+        // A dead node is detected after 1.5 token timeouts. Only then does another agent renew.
+        let blip_budget = self.timing.max_tolerated_outage(self.timing.stop_budget);
+        let renewal_gap = cluster.token_ms.map(|ms| std::time::Duration::from_millis(ms) * 3 / 2);
+        if let Some(renewal_gap) = renewal_gap.filter(|renewal_gap| *renewal_gap > blip_budget) {
+            let message = format!(
                 "the loss of one node can move the tickets to another site: it is noticed after \
                  {}, and a lease survives only {} without renewal",
-                show(unrenewed),
-                show(blip)
+                format_exact_duration(renewal_gap),
+                format_exact_duration(blip_budget)
             );
-            self.warn("[cluster] token-ms", what, "lower it, or choose a slower profile");
+            self.report_warning(
+                "[cluster] token-ms",
+                message,
+                "lower it, or choose a slower profile",
+            );
         }
-        // Keys are no part of the file: `check_keys` looks at them.
-        let ring = c.node_settings().filter(|_| self.found.iter().all(|f| f.level != Level::Error));
-        if let Some(Err(why)) = ring.map(|ring| ring.check_without_keys()) {
-            let place = format!("[[member]] {}, nodes", c.site);
-            self.error(&place, why.to_string(), "correct the nodes or [cluster]");
+        // Key files are validated separately, by `check_referenced_files`.
+        let ring = config
+            .node_settings()
+            .filter(|_| self.diagnostics.iter().all(|f| f.level != DiagnosticLevel::Error));
+        if let Some(Err(reason)) = ring.map(|ring| ring.validate_without_keys()) {
+            let location = format!("[[member]] {}, nodes", config.site);
+            self.report_error(&location, reason.to_string(), "correct the nodes or [cluster]");
         }
     }
 
-    fn voters(&mut self, c: &Config) {
-        let (n, place) = (c.members.len(), "[[member]]");
-        let sites = c.members.iter().filter(|m| m.role == Role::Site).count();
-        match n {
+    fn check_voter_count(&mut self, config: &Config) {
+        let (voters, location) = (config.members.len(), "[[member]]");
+        let sites = config.members.iter().filter(|member| member.role == Role::Site).count();
+        match voters {
             0 => {}
-            1 => self.warn(
-                place,
+            1 => self.report_warning(
+                location,
                 "one voter: nothing can take over when this member is lost",
                 "add a second site and an arbitrator",
             ),
-            2 if c.is_pair() => self.warn(
-                place,
+            2 if config.is_two_site_pair() => self.report_warning(
+                location,
                 format!(
                     "two voters and no arbitrator: nothing fails over by itself when a site is \
                      lost; a person must run {}",
@@ -287,106 +341,138 @@ impl Checker {
                 ),
                 "read docs/two-sites.md, or add an arbitrator at a third place",
             ),
-            2 => self.warn(
-                place,
+            2 => self.report_warning(
+                location,
                 "two voters: when either is lost or cut off, no ticket can move and, once its \
                  lease ends, none can be held",
                 "add an arbitrator at a third place",
             ),
-            _ if n > limits::MAX_VOTERS => {
-                let most = limits::MAX_VOTERS;
-                self.error(place, format!("{n} voters"), format!("{most} at the most"));
+            _ if voters > limits::MAX_VOTERS => {
+                let max = limits::MAX_VOTERS;
+                self.report_error(
+                    location,
+                    format!("{voters} voters"),
+                    format!("the limit is {max}"),
+                );
             }
-            _ if n.is_multiple_of(2) => self.warn(
-                place,
+            _ if voters.is_multiple_of(2) => self.report_warning(
+                location,
                 format!(
-                    "{n} voters are an even count: they survive the loss of {} members, as {} \
+                    "{voters} voters are an even count: they survive the loss of {} members, as {} \
                      would",
-                    (n - 1) / 2,
-                    n - 1
+                    (voters - 1) / 2,
+                    voters - 1
                 ),
                 "add one voter, or leave one out",
             ),
             _ => {}
         }
-        if n > 1 && sites < 2 {
-            self.warn(place, "there is one site: tickets have nowhere to go", "add a second site");
+        if voters > 1 && sites < 2 {
+            self.report_warning(
+                location,
+                "there is only one site, so tickets cannot fail over",
+                "add a second site",
+            );
         }
     }
 
-    fn times(&mut self, c: &Config) {
-        if c.profile.is_none() {
-            let what = format!(
-                "none is named: {DEFAULT_PROFILE} (T = {}) is taken",
-                show(self.timing.promise)
+    fn check_timing(&mut self, config: &Config) {
+        if config.profile.is_none() {
+            let message = format!(
+                "not set, so the default {DEFAULT_PROFILE} (T = {}) applies",
+                format_exact_duration(self.timing.promise)
             );
-            self.say(Level::Info, "profile", what, "name one: metro-fast, lan, wan, cautious");
+            self.report(
+                DiagnosticLevel::Info,
+                "profile",
+                message,
+                "choose one of metro-fast, lan, wan, cautious",
+            );
         }
         let timing = self.timing;
-        let enough = (timing.promise.as_secs() + 1..=600)
-            .find(|s| Timing { promise: Duration::from_secs(*s), ..timing }.check().is_ok())
+        let promise_hint = (timing.promise.as_secs() + 1..=600)
+            .find(|s| Timing { promise: Duration::from_secs(*s), ..timing }.validate().is_ok())
             .map_or(String::new(), |s| format!("; promise = \"{s}s\" in [timing] is enough"));
-        for u in timing.check().err().unwrap_or_default() {
-            let what = format!(
+        for violation in timing.validate().err().unwrap_or_default() {
+            let message = format!(
                 "{}: {}: {} = {} is not {} {} = {}",
-                u.rule, u.words, u.left, u.left_value, u.relation, u.right, u.right_value
+                violation.rule,
+                violation.purpose,
+                violation.left_formula,
+                violation.left_value,
+                violation.relation,
+                violation.right_formula,
+                violation.right_value
             );
-            self.error("timing", what, format!("{}{enough}", u.hint));
+            self.report_error("timing", message, format!("{}{promise_hint}", violation.hint));
         }
         // R16 shortens the lease of a site's other nodes. It must still outlast one late renewal.
-        let stop = timing.watchdog_stretched() + timing.stop_budget;
-        let needed = stop + timing.renew_every * 2 + timing.rtt_max;
-        if c.cluster.is_some()
-            && timing.check().is_ok()
-            && timing.shrink(timing.holder_time()) < needed
+        let stop = timing.watchdog_with_drift() + timing.stop_budget;
+        let needed = stop + timing.renew_interval * 2 + timing.rtt_max;
+        if config.cluster.is_some()
+            && timing.validate().is_ok()
+            && timing.discount_drift(timing.usable_lease()) < needed
         {
-            let what = "after the allowance for clock drift, the nodes' lease is too short";
-            self.error("timing", what, "raise promise, or lower rho-ppm");
+            let message = "after the allowance for clock drift, the nodes' lease is too short";
+            self.report_error("timing", message, "raise promise, or lower rho-ppm");
         }
     }
 
-    fn sockets(&mut self, c: &Config) {
-        if c.listen.port() == 0 {
-            self.error("listen", "port 0 is another one after each start", "name a port");
+    fn check_sockets(&mut self, config: &Config) {
+        if config.listen.port() == 0 {
+            self.report_error(
+                "listen",
+                "port 0 selects a different port at each start",
+                "set a fixed port",
+            );
         }
-        if let Some(m) = c.metrics
-            && !m.ip().is_loopback()
+        if let Some(address) = config.metrics_address
+            && !address.ip().is_loopback()
         {
-            self.error(
+            self.report_error(
                 "metrics",
-                format!("{m} is not a local address: metrics and health have no authentication"),
+                format!(
+                    "{address} is not a local address: metrics and health have no authentication"
+                ),
                 "use 127.0.0.1 or [::1] and let a local collector read them",
             );
         }
-        if c.metrics.is_some_and(|m| m == c.listen) {
-            self.error("metrics", "it is the address of `listen` too", "give it a port of its own");
+        if config.metrics_address.is_some_and(|address| address == config.listen) {
+            self.report_error(
+                "metrics",
+                "`listen` uses the same address",
+                "give it a port of its own",
+            );
         }
-        // The kernel's bound for the name of a unix socket.
-        for (key, path) in [("control", c.control_path()), ("guard.socket", c.guard_socket())] {
+        // `sun_path` holds 108 bytes, including the terminating NUL.
+        for (key, path) in
+            [("control", config.control_socket()), ("guard.socket", config.guard_socket())]
+        {
             if path.as_os_str().len() > 107 {
-                let next = "choose a shorter path, under /run for example";
-                self.error(key, "a socket's path has 107 bytes at the most", next);
+                let hint = "choose a shorter path, under /run for example";
+                self.report_error(key, "the socket path is longer than 107 bytes", hint);
             }
         }
     }
 
-    fn guard(&mut self, c: &Config) {
-        let place = "[guard] last-resort";
-        if matches!(c.site_kind(), SiteKind::Pacemaker { .. }) && c.guard.mode() == GuardMode::KILL
+    fn check_guard(&mut self, config: &Config) {
+        let location = "[guard] last-resort";
+        if matches!(config.site_kind(), SiteKind::Pacemaker { .. })
+            && config.guard.mode() == GuardMode::KILL
         {
-            self.warn(
-                place,
+            self.report_warning(
+                location,
                 "kill does not reach Pacemaker's resources, except for contained units: a stop \
-                 that hangs goes on beyond the lease",
+                 that hangs can outlast the lease",
                 "use watchdog or sysrq",
             );
         }
-        // Tierce's own nodes have theirs.
-        if !c.guard.is_on() && !matches!(c.site_kind(), SiteKind::Nodes(_)) {
-            self.warn(
-                place,
-                "there is no guard: when the agent is killed or frozen, what it runs goes on \
-                 beyond the lease",
+        // At a site with `nodes`, the node process runs the guard.
+        if !config.guard.is_enabled() && !matches!(config.site_kind(), SiteKind::Nodes(_)) {
+            self.report_warning(
+                location,
+                "there is no guard: when the agent is killed or frozen, its services keep running \
+                 after the lease expires",
                 "use watchdog or sysrq",
             );
         }
@@ -398,22 +484,26 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::SOUND;
-    use crate::tests::{changed, error, sound};
+    use crate::VALID_TOML;
+    use crate::tests::{config_with_edit, parse_error_with_edit, valid_config};
 
-    fn levels(c: &Config, level: Level) -> Vec<String> {
-        check(c).into_iter().filter(|f| f.level == level).map(|f| f.to_string()).collect()
+    fn messages_at_level(config: &Config, level: DiagnosticLevel) -> Vec<String> {
+        check_config(config)
+            .into_iter()
+            .filter(|f| f.level == level)
+            .map(|f| f.to_string())
+            .collect()
     }
 
     #[test]
-    fn the_sound_file_has_no_finding() {
-        assert_eq!(check(&sound()), []);
+    fn valid_config_has_no_diagnostics() {
+        assert_eq!(check_config(&valid_config()), []);
     }
 
     #[test]
-    fn each_fault_is_an_error_that_names_it() {
+    fn each_invalid_setting_yields_specific_error() {
         let member = "addresses = [\"zurich.example:7801\"]\n";
-        for (from, to, word) in [
+        for (from, to, expected) in [
             ("tenant = \"shop\"", "tenant = \"a shop\"", "tenant"),
             ("site = \"paris\"", "site = \"lyon\"", "not among the members"),
             ("site = \"paris\"", "site = \"zurich\"", "is an arbitrator"),
@@ -428,7 +518,7 @@ mod tests {
             (
                 "profile = \"metro-fast\"",
                 "guard = { last-resort = \"reboot\" }",
-                "none of the words",
+                "not a valid value",
             ),
             ("mode = \"auto\"", "mode = \"automatic\"", "did you mean `auto`"),
             ("mode = \"auto\"", "mode = \"auto\"\nloss-policy = \"freeze\"", "manual"),
@@ -442,83 +532,84 @@ mod tests {
                 "clock drift",
             ),
             ("stop-budget = \"300ms\"", "stop-budget = \"2s\"", "B = 350ms"),
-            ("stop-budget = \"300ms\"", "require = { \"a b\" = \"1\" }", "is refused"),
+            ("stop-budget = \"300ms\"", "require = { \"a b\" = \"1\" }", "is invalid"),
             ("ocf:heartbeat:Dummy", "ocf:Dummy", "wrong number of parts"),
             ("ocf:heartbeat:Dummy", "ocf:..:Dummy", "leave its directory"),
             ("ocf:heartbeat:Dummy", "lsb:../../bin/sh", "leave its directory"),
-            ("ocf:heartbeat:Dummy", "upstart:x", "no known class"),
-            ("id = \"dummy\"", "id = \"\"", "is refused"),
+            ("ocf:heartbeat:Dummy", "upstart:x", "unknown class"),
+            ("id = \"dummy\"", "id = \"\"", "is invalid"),
             (member, "addresses = [\"z:0\"]\n", "no port from 1"),
         ] {
-            let errors = error(from, to);
-            assert!(errors.contains(word), "{to}: {errors}");
+            let errors = parse_error_with_edit(from, to);
+            assert!(errors.contains(expected), "{to}: {errors}");
         }
     }
 
     #[test]
-    fn a_name_outside_its_zone_is_an_error_and_a_key_that_others_may_read_a_warning() {
+    fn dns_name_outside_zone_is_error_and_insecure_key_is_warning() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("site.key");
         std::fs::write(&key, "key site { algorithm hmac-sha256; secret \"\"; };").unwrap();
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
-        let with = |name: &str, more: &str| {
+        let dns_config = |name: &str, extra_toml: &str| {
             let dns = format!(
-                "{SOUND}\n[ticket.dns]\nserver = \"192.0.2.53:53\"\nzone = \"example.net\"\n\
-                 name = \"{name}\"\naddresses = [\"192.0.2.10\"]\n{more}"
+                "{VALID_TOML}\n[ticket.dns]\nserver = \"192.0.2.53:53\"\nzone = \"example.net\"\n\
+                 name = \"{name}\"\naddresses = [\"192.0.2.10\"]\n{extra_toml}"
             );
             toml::from_str::<Config>(&dns).unwrap()
         };
-        let errors = levels(&with("web.example.org", ""), Level::Error);
+        let errors = messages_at_level(&dns_config("web.example.org", ""), DiagnosticLevel::Error);
         assert!(errors.iter().any(|e| e.contains("not a name within")), "{errors:?}");
         let file = format!("key-file = {key:?}\n");
-        for (more, word) in [(file.as_str(), "lets others use it"), ("", "not signed")] {
-            let c = with("web.example.net", more);
-            let warnings = levels(&c, Level::Warning);
-            assert!(warnings.iter().any(|w| w.contains(word)), "{more}: {warnings:?}");
-            assert_eq!(levels(&c, Level::Error), [] as [&str; 0]);
+        for (extra_toml, expected) in [(file.as_str(), "lets others use it"), ("", "not signed")] {
+            let config = dns_config("web.example.net", extra_toml);
+            let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
+            assert!(warnings.iter().any(|w| w.contains(expected)), "{extra_toml}: {warnings:?}");
+            assert_eq!(messages_at_level(&config, DiagnosticLevel::Error), [] as [&str; 0]);
         }
     }
 
     #[test]
-    fn doubles_of_tickets_and_resources_are_errors() {
-        let two = format!("{SOUND}\n{}", &SOUND[SOUND.find("[[ticket]]").unwrap()..]);
-        let c: Config = toml::from_str(&two).unwrap();
-        let errors = levels(&c, Level::Error);
+    fn duplicate_tickets_and_resources_are_errors() {
+        let duplicated =
+            format!("{VALID_TOML}\n{}", &VALID_TOML[VALID_TOML.find("[[ticket]]").unwrap()..]);
+        let config: Config = toml::from_str(&duplicated).unwrap();
+        let errors = messages_at_level(&config, DiagnosticLevel::Error);
         assert!(errors.iter().any(|e| e.contains("[[ticket]] web: the name appears twice")));
         assert!(errors.iter().any(|e| e.contains("resource dummy: the id appears twice")));
     }
 
     #[test]
-    fn what_is_allowed_and_costs_something_is_a_warning_with_its_effect() {
+    fn risky_settings_yield_warnings_but_no_errors() {
         let zurich = "[[member]]\nname = \"zurich\"\nrole = \"arbitrator\"\n\
             addresses = [\"zurich.example:7801\"]\n";
         let fourth = format!(
             "{zurich}\n[[member]]\nname = \"oslo\"\nrole = \"site\"\naddresses = [\"o:1\"]\n"
         );
-        for (from, to, word) in [
+        for (from, to, expected) in [
             (zurich, "", "two voters"),
             (zurich, "", "never fails over"),
             (zurich, fourth.as_str(), "even count"),
             ("\"ocf:heartbeat:Dummy\"", "'systemd:web'\nmonitor-interval = '0s'", "has no monitor"),
             ("contained = true", "stop-timeout = \"20s\"", "dummy may take 20s"),
-            ("prefer =", "accept-uncontained = ['dumy']\nprefer =", "`dumy` is no resource"),
-            ("mode = \"auto\"", "loss-policy = \"freeze\"", "go on without a ticket"),
-            ("prefer = [\"paris\", \"rome\"]", "prefer = [\"rome\"]", "nowhere to go"),
+            ("prefer =", "accept-uncontained = ['dumy']\nprefer =", "`dumy` is not a resource"),
+            ("mode = \"auto\"", "loss-policy = \"freeze\"", "keep running without a ticket"),
+            ("prefer = [\"paris\", \"rome\"]", "prefer = [\"rome\"]", "cannot fail over"),
             (
                 "profile = \"metro-fast\"",
                 "profile = \"metro-fast\"\nguard = { last-resort = \"off\" }",
                 "no guard",
             ),
         ] {
-            let c = changed(from, to);
-            let warnings = levels(&c, Level::Warning);
-            assert!(warnings.iter().any(|e| e.contains(word)), "{to}: {warnings:?}");
-            assert_eq!(levels(&c, Level::Error), [] as [&str; 0], "{to}");
+            let config = config_with_edit(from, to);
+            let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
+            assert!(warnings.iter().any(|e| e.contains(expected)), "{to}: {warnings:?}");
+            assert_eq!(messages_at_level(&config, DiagnosticLevel::Error), [] as [&str; 0], "{to}");
         }
     }
 
     #[test]
-    fn a_token_timeout_that_outlasts_the_lease_is_a_warning() {
+    fn token_timeout_exceeding_blip_budget_warns() {
         for (ms, warns) in [(600, false), (20_000, true)] {
             let text = format!(
                 "tenant = 't'\nsite = 's'\nnode = 'n'\nprofile = 'lan'\ncluster.token-ms = {ms}\n\
@@ -526,16 +617,16 @@ mod tests {
                  nodes = [{{ name = 'n', id = 1, addresses = ['10.0.0.1'] }}]"
             );
             let mut config: Config = toml::from_str(&text).unwrap();
-            config.complete();
-            let warnings = levels(&config, Level::Warning);
+            config.apply_defaults();
+            let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
             assert_eq!(warnings.iter().any(|w| w.contains("loss of one node")), warns, "{ms}");
         }
     }
 
     #[test]
-    fn what_was_taken_for_granted_is_said() {
-        let c = changed("profile = \"metro-fast\"\n", "");
-        let infos = levels(&c, Level::Info);
+    fn default_profile_is_reported_as_info() {
+        let config = config_with_edit("profile = \"metro-fast\"\n", "");
+        let infos = messages_at_level(&config, DiagnosticLevel::Info);
         assert!(infos.iter().any(|e| e.contains("wan") && e.contains("20 s")), "{infos:?}");
     }
 }

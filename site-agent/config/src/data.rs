@@ -1,35 +1,36 @@
-//! The table `[ticket.data]`: its values, and what is wrong with it.
+//! Accessors and validation for the `[ticket.data]` table.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::data::{MaxLoss, Unit, WhenAlone};
+use tierce_ticket::data::{MaxLoss, NoStandbyPolicy, Unit};
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::limits::MAX_SITE_COPIES;
-use tierce_ticket::timing::show;
+use tierce_ticket::timing::format_exact_duration;
 
-use crate::drivers::{DataDriver, Shipped, Waits};
-use crate::limits::{DEMOTE_TIMEOUT, LOSS_TIME_LONGEST, LOSS_TIME_MARGIN};
+use crate::drivers::{BuiltinDriver, DataDriver, SyncCommitSupport};
+use crate::limits::{DEFAULT_DEMOTE_TIMEOUT, LOSS_TIME_MARGIN, MAX_LOSS_TIME};
 use crate::types::{Config, DataConfig, MemberConfig, TicketConfig};
 use crate::values::LossLimit;
 
-/// Reads `sites`. In TOML, the key `paris.n1` makes a table for `paris`.
-pub(crate) fn copies<'de, D: Deserializer<'de>>(
-    from: D,
+/// Flattens `sites` to `SITE` and `SITE.NODE` keys, because TOML parses `paris.n1` as a nested
+/// table.
+pub(crate) fn deserialize_copies<'de, D: Deserializer<'de>>(
+    deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "write SITE = \"ADDRESS\" or SITE.NODE = \"ADDRESS\"")]
-    enum Site {
-        Machine(String),
-        Nodes(BTreeMap<String, String>),
+    enum SiteAddresses {
+        SingleMachine(String),
+        PerNode(BTreeMap<String, String>),
     }
     let mut all = Vec::new();
-    for (site, value) in BTreeMap::<String, Site>::deserialize(from)? {
+    for (site, value) in BTreeMap::<String, SiteAddresses>::deserialize(deserializer)? {
         match value {
-            Site::Machine(address) => all.push((site, address)),
-            Site::Nodes(nodes) => {
+            SiteAddresses::SingleMachine(address) => all.push((site, address)),
+            SiteAddresses::PerNode(nodes) => {
                 all.extend(nodes.into_iter().map(|(node, at)| (format!("{site}.{node}"), at)));
             }
         }
@@ -39,139 +40,146 @@ pub(crate) fn copies<'de, D: Deserializer<'de>>(
 }
 
 impl DataConfig {
-    /// The copies that the file names at a site. This machine's own site may go without a name.
-    pub fn copies_at(&self, c: &Config, site: &str) -> Vec<CopyName> {
+    /// Returns the copies configured at `site`. A standalone local site has an implicit copy.
+    pub fn copies_at_site(&self, config: &Config, site: &str) -> Vec<CopyName> {
         let named = self.sites.keys().filter_map(|key| key.parse::<CopyName>().ok());
-        let mut all: Vec<_> = named.filter(|copy| copy.site() == site).collect();
-        if all.is_empty() && site == c.site && c.cluster.is_none() {
-            all.extend(site.parse());
+        let mut copies: Vec<_> = named.filter(|copy| copy.site() == site).collect();
+        if copies.is_empty() && site == config.site && config.cluster.is_none() {
+            copies.extend(site.parse());
         }
-        all
+        copies
     }
 
-    /// The copy on this machine. `None`: this node has none.
-    pub fn own_copy(&self, c: &Config) -> Option<CopyName> {
-        let node = c.node.as_deref().filter(|_| c.cluster.is_some());
-        self.copies_at(c, &c.site).into_iter().find(|copy| copy.node() == node)
+    /// Returns `None` on a node that holds no copy.
+    pub fn local_copy(&self, config: &Config) -> Option<CopyName> {
+        let node = config.node.as_deref().filter(|_| config.cluster.is_some());
+        self.copies_at_site(config, &config.site).into_iter().find(|copy| copy.node() == node)
     }
 
-    /// The driver, unless it is the user's own.
-    pub fn shipped(&self) -> Option<&'static Shipped> {
+    /// Returns `None` for a custom driver.
+    pub fn builtin_driver(&self) -> Option<&'static BuiltinDriver> {
         match self.driver {
-            DataDriver::Shipped(_, driver) => Some(driver),
+            DataDriver::Builtin(_, driver) => Some(driver),
             DataDriver::Custom(_) => None,
         }
     }
 
-    /// The time for a planned demotion.
     pub fn demote_timeout(&self) -> Duration {
-        self.stop_timeout.map_or(DEMOTE_TIMEOUT, Duration::from)
+        self.stop_timeout.map_or(DEFAULT_DEMOTE_TIMEOUT, Duration::from)
     }
 
-    /// What the driver's offsets count.
-    fn unit(&self) -> Unit {
-        self.shipped().map_or(self.unit.unwrap_or_default(), |driver| driver.unit)
+    /// The unit of the driver's log offsets. The `unit` key applies only to custom drivers.
+    fn offset_unit(&self) -> Unit {
+        self.builtin_driver().map_or(self.unit.unwrap_or_default(), |driver| driver.offset_unit)
     }
 
-    /// The limit as the ledger takes it.
+    /// Combines `max-loss` with the driver's unit, in the form that the ledger stores.
     pub fn max_loss(&self) -> MaxLoss {
         match self.max_loss {
-            LossLimit::Zero => MaxLoss::Log(self.unit().of(0)),
+            LossLimit::Zero => MaxLoss::Log(self.offset_unit().amount(0)),
             LossLimit::Amount(amount) => MaxLoss::Log(amount),
-            LossLimit::Time(time) => MaxLoss::Time(time.0, self.unit()),
+            LossLimit::Time(time) => MaxLoss::Time(time.0, self.offset_unit()),
         }
     }
 
-    /// The part that says which store this is. It must not change under a running primary.
-    pub fn store(&self) -> impl PartialEq {
-        (&self.driver, &self.params, self.unit())
+    /// The settings that identify the data store. They must not change while a primary runs.
+    pub fn store_identity(&self) -> impl PartialEq {
+        (&self.driver, &self.params, self.offset_unit())
     }
 
-    /// The errors: for each, the key, what is wrong, and what to do.
-    pub(crate) fn errors(&self, c: &Config, t: &TicketConfig) -> Vec<(&str, String, String)> {
-        let mut all = Vec::new();
-        let mut error = |key, what: &str, next: &str| all.push((key, what.into(), next.into()));
+    /// Calls `error` with the key, the message and the hint of each mistake.
+    pub(crate) fn validate(
+        &self,
+        config: &Config,
+        ticket: &TicketConfig,
+        mut error: impl FnMut(&'static str, &str, &str),
+    ) {
         self.check_driver(&mut error);
-        self.check_loss(c, t, &mut error);
-        self.check_copies(c, t, &mut error);
-        if c.cluster.is_some() && c.own_nodes().is_empty() {
-            let what = "[ticket.data] needs Tierce's own nodes, listed in this site's `nodes`";
-            error("driver", what, "with Pacemaker, use a promotable clone with an rsc_ticket");
+        self.check_max_loss(config, ticket, &mut error);
+        self.check_copies(config, ticket, &mut error);
+        if config.cluster.is_some() && config.local_site_nodes().is_empty() {
+            let message = "[ticket.data] needs Tierce's own nodes, listed in this site's `nodes`";
+            error("driver", message, "with Pacemaker, use a promotable clone with an rsc_ticket");
         }
         if self.demote_timeout().is_zero() {
-            error("stop-timeout", "no demotion can succeed in no time", "raise or remove it");
+            error(
+                "stop-timeout",
+                "the timeout is zero, so every demotion would fail",
+                "raise or remove it",
+            );
         }
-        if t.freezes() {
-            let what = "with loss policy freeze, a primary would accept writes without the ticket";
-            error("driver", what, "remove loss-policy");
+        if ticket.has_freeze_policy() {
+            let message =
+                "with loss policy freeze, a primary would accept writes without the ticket";
+            error("driver", message, "remove loss-policy");
         }
-        all
     }
 
     fn check_copies(
         &self,
-        c: &Config,
-        t: &TicketConfig,
+        config: &Config,
+        ticket: &TicketConfig,
         error: &mut impl FnMut(&'static str, &str, &str),
     ) {
         for (key, address) in &self.sites {
             if address.trim().is_empty() {
-                error("sites", &format!("the address of {key} is empty"), "write it");
-            } else if let Some((other, _)) = self.sites.iter().find(|c| c.0 < key && c.1 == address)
+                error("sites", &format!("the address of {key} is empty"), "set the address");
+            } else if let Some((other, _)) =
+                self.sites.iter().find(|(k, v)| *k < key && *v == address)
             {
-                let what = format!("{other} and {key} have the same address");
-                error("sites", &what, "give each copy the address of its own machine");
+                let message = format!("{other} and {key} have the same address");
+                error("sites", &message, "give each copy the address of its own machine");
             }
             let copy = match key.parse::<CopyName>() {
                 Ok(copy) => copy,
-                Err(why) => {
-                    error("sites", &why.to_string(), "correct it");
+                Err(reason) => {
+                    error("sites", &reason.to_string(), "correct it");
                     continue;
                 }
             };
             let Some(site) =
-                c.members.iter().find(|m| m.role == Role::Site && m.name == copy.site())
+                config.members.iter().find(|m| m.role == Role::Site && m.name == copy.site())
             else {
                 error("sites", &format!("`{}` is not a site", copy.site()), "correct it");
                 continue;
             };
             match (copy.node(), site.nodes.first()) {
                 (None, Some(first)) => {
-                    let next = format!("name each node with a copy, such as {key}.{}", first.name);
-                    error("sites", &format!("{key} has many nodes"), &next);
+                    let hint = format!("name each node with a copy, such as {key}.{}", first.name);
+                    error("sites", &format!("{key} is a multi-node site"), &hint);
                 }
                 (Some(node), _) if site.nodes.iter().all(|known| known.name != node) => {
-                    let what = format!("`{node}` is not among the `nodes` of {}", site.name);
-                    error("sites", &what, "correct it");
+                    let message = format!("`{node}` is not among the `nodes` of {}", site.name);
+                    error("sites", &message, "correct it");
                 }
                 _ => {}
             }
         }
-        for MemberConfig { name, .. } in holders(c, t) {
-            let count = self.copies_at(c, name).len();
+        for MemberConfig { name, .. } in eligible_sites(config, ticket) {
+            let count = self.copies_at_site(config, name).len();
             if count == 0 {
-                let next = "add it, or name the sites that have a copy in `prefer`";
-                error("sites", &format!("the address of the copy at {name} is missing"), next);
+                let hint = "add it, or name the sites that have a copy in `prefer`";
+                error("sites", &format!("the address of the copy at {name} is missing"), hint);
             } else if count > MAX_SITE_COPIES {
-                let next = format!("name at most {MAX_SITE_COPIES} of its nodes");
-                error("sites", &format!("{name} has {count} copies"), &next);
+                let hint = format!("name at most {MAX_SITE_COPIES} of its nodes");
+                error("sites", &format!("{name} has {count} copies"), &hint);
             }
         }
     }
 
     fn check_driver(&self, error: &mut impl FnMut(&'static str, &str, &str)) {
-        if let Some(driver) = self.shipped() {
-            for (name, example) in driver.required {
+        if let Some(driver) = self.builtin_driver() {
+            for (name, example) in driver.required_params {
                 if !self.params.get(*name).is_some_and(|path| path.starts_with('/')) {
-                    let next = format!("write params = {{ {name} = \"{example}\" }}");
-                    error("params", &format!("`{name}` must be an absolute path"), &next);
+                    let hint = format!("write params = {{ {name} = \"{example}\" }}");
+                    error("params", &format!("`{name}` must be an absolute path"), &hint);
                 }
             }
-            let required = driver.required.iter().map(|(name, _)| name);
-            let known: Vec<&str> = required.chain(driver.optional).copied().collect();
+            let required = driver.required_params.iter().map(|(name, _)| name);
+            let known: Vec<&str> = required.chain(driver.optional_params).copied().collect();
             for name in self.params.keys().filter(|name| !known.contains(&name.as_str())) {
-                let next = format!("its parameters are: {}", known.join(", "));
-                error("params", &format!("the driver has no parameter `{name}`"), &next);
+                let hint = format!("its parameters are: {}", known.join(", "));
+                error("params", &format!("the driver has no parameter `{name}`"), &hint);
             }
             if self.unit.is_some() {
                 error("unit", "only your own driver needs a unit", "remove it");
@@ -179,56 +187,72 @@ impl DataConfig {
         }
     }
 
-    fn check_loss(
+    fn check_max_loss(
         &self,
-        c: &Config,
-        t: &TicketConfig,
+        config: &Config,
+        ticket: &TicketConfig,
         error: &mut impl FnMut(&'static str, &str, &str),
     ) {
-        let waits = self.shipped().map_or(Waits::ForAll, |driver| driver.waits);
-        let copies: usize = holders(c, t).map(|site| self.copies_at(c, &site.name).len()).sum();
-        let example = if self.unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
-        let least = c.timing().promise + LOSS_TIME_MARGIN;
+        let sync_support = self
+            .builtin_driver()
+            .map_or(SyncCommitSupport::AnyStandbys, |driver| driver.sync_support);
+        let copies: usize = eligible_sites(config, ticket)
+            .map(|site| self.copies_at_site(config, &site.name).len())
+            .sum();
+        let example = if self.offset_unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
+        let min_time = config.timing().promise + LOSS_TIME_MARGIN;
         match self.max_loss() {
-            loss if loss.unit() != self.unit() => {
-                let what = format!("this driver counts {}, not {}", self.unit(), loss.unit());
-                error("max-loss", &what, &format!("write \"{example}\", \"1m\" or \"0\""));
+            loss if loss.unit() != self.offset_unit() => {
+                let message =
+                    format!("this driver counts {}, not {}", self.offset_unit(), loss.unit());
+                error("max-loss", &message, &format!("write \"{example}\", \"1m\" or \"0\""));
             }
-            MaxLoss::Time(time, _) if time < least => {
-                let what = "a primary that is cut off writes until its lease ends, which is longer";
-                error("max-loss", what, &format!("write at least {}, or \"0\"", show(least)));
+            MaxLoss::Time(time, _) if time < min_time => {
+                let message =
+                    "a primary that is cut off writes until its lease ends, which is longer";
+                error(
+                    "max-loss",
+                    message,
+                    &format!("write at least {}, or \"0\"", format_exact_duration(min_time)),
+                );
             }
-            MaxLoss::Time(time, _) if time > LOSS_TIME_LONGEST => {
-                let next = format!("write at most {}", show(LOSS_TIME_LONGEST));
-                error("max-loss", "the time is too long", &next);
+            MaxLoss::Time(time, _) if time > MAX_LOSS_TIME => {
+                let hint = format!("write at most {}", format_exact_duration(MAX_LOSS_TIME));
+                error("max-loss", "the time is too long", &hint);
             }
-            loss if loss.is_zero() && waits == Waits::Never => {
-                let what = format!("the driver {} cannot promise to lose nothing", self.driver);
-                error("max-loss", &what, &format!("write \"{example}\", or a time"));
+            loss if loss.is_zero() && sync_support == SyncCommitSupport::Unsupported => {
+                let message = format!("the driver {} cannot promise to lose nothing", self.driver);
+                error("max-loss", &message, &format!("write \"{example}\", or a time"));
             }
-            loss if loss.is_zero() && waits == Waits::ForOne && copies > 2 => {
-                let what = format!("the driver {} can wait for only one standby", self.driver);
-                error("max-loss", &what, "keep only two copies, or allow a loss");
+            loss if loss.is_zero()
+                && sync_support == SyncCommitSupport::SingleStandby
+                && copies > 2 =>
+            {
+                let message = format!("the driver {} can wait for only one standby", self.driver);
+                error("max-loss", &message, "keep only two copies, or allow a loss");
             }
             _ => {}
         }
         match self.when_alone {
-            WhenAlone::Wait if !self.max_loss().is_zero() => {
+            NoStandbyPolicy::Wait if !self.max_loss().is_zero() => {
                 error("when-alone", "only a synchronous primary waits", "set max-loss = \"0\"");
             }
-            WhenAlone::Wait if waits == Waits::ForOne => {
-                let what = "this store's commits could wait for ever after the standby is back";
-                error("when-alone", what, "remove it");
+            NoStandbyPolicy::Wait if sync_support == SyncCommitSupport::SingleStandby => {
+                let message = "this store's commits could wait for ever after the standby is back";
+                error("when-alone", message, "remove it");
             }
             _ => {}
         }
     }
 }
 
-/// The sites that may hold the ticket.
-fn holders<'a>(c: &'a Config, t: &'a TicketConfig) -> impl Iterator<Item = &'a MemberConfig> {
-    let sites = c.members.iter().filter(|m| m.role == Role::Site);
-    sites.filter(|site| t.prefer.is_empty() || t.prefer.contains(&site.name))
+/// The sites in `prefer`, or all sites if that list is empty.
+fn eligible_sites<'a>(
+    config: &'a Config,
+    ticket: &'a TicketConfig,
+) -> impl Iterator<Item = &'a MemberConfig> {
+    let sites = config.members.iter().filter(|m| m.role == Role::Site);
+    sites.filter(|site| ticket.prefer.is_empty() || ticket.prefer.contains(&site.name))
 }
 
 #[cfg(test)]
@@ -237,8 +261,8 @@ mod tests {
 
     use super::*;
 
-    /// The limit that a file gives, or its error. The profile's lease is one second.
-    fn max_loss(table: &str) -> Result<String, String> {
+    /// Returns the formatted limit, or the error message. The profile's lease is one second.
+    fn parse_max_loss(table: &str) -> Result<String, String> {
         let member =
             |name, n| format!("{{ name = '{name}', role = 'site', addresses = ['10.0.0.{n}:1'] }}");
         let text = format!(
@@ -252,8 +276,8 @@ mod tests {
     }
 
     #[test]
-    fn a_site_of_many_nodes_names_the_nodes_that_have_a_copy() {
-        let own_copy = |driver: &str, sites: &str| {
+    fn multi_node_site_must_list_copies_per_node() {
+        let local_copy = |driver: &str, sites: &str| {
             let node = |n| format!("{{ name = 'n{n}', id = {n}, addresses = ['10.0.0.{n}'] }}");
             let text = format!(
                 "tenant = 't'\nsite = 'a'\nnode = 'n1'\n\
@@ -264,12 +288,15 @@ mod tests {
                 (1..=5).map(node).collect::<Vec<_>>().join(", ")
             );
             let path = Path::new("/agent.toml");
-            let c = Config::parse(&text, path).map_err(|e| e.to_string())?;
-            let again = Config::parse(&toml::to_string(&c).unwrap(), path).unwrap();
-            assert_eq!(again.tickets, c.tickets);
-            Ok::<_, String>(format!("{:?}", c.tickets[0].data.as_ref().unwrap().own_copy(&c)))
+            let config = Config::parse(&text, path).map_err(|e| e.to_string())?;
+            let round_tripped = Config::parse(&toml::to_string(&config).unwrap(), path).unwrap();
+            assert_eq!(round_tripped.tickets, config.tickets);
+            Ok::<_, String>(format!(
+                "{:?}",
+                config.tickets[0].data.as_ref().unwrap().local_copy(&config)
+            ))
         };
-        for (driver, sites, said) in [
+        for (driver, sites, expected) in [
             ("postgresql", "a.n1 = 'x', 'a.n2' = 'y'", "Some(a.n1)"),
             ("postgresql", "a.n2 = 'x'", "None"),
             ("postgresql", "", "the copy at a is missing"),
@@ -283,22 +310,22 @@ mod tests {
             ("postgresql", "a = { n1 = '1', n2 = '2', n3 = '3', n4 = '4', n5 = '5' }", "at most 4"),
             ("mariadb", "a.n1 = 'x', a.n2 = 'y'", "only one standby"),
         ] {
-            let (Ok(got) | Err(got)) = own_copy(driver, sites);
-            assert!(got.contains(said), "{sites}: {got}");
+            let (Ok(actual) | Err(actual)) = local_copy(driver, sites);
+            assert!(actual.contains(expected), "{sites}: {actual}");
         }
     }
 
     #[test]
     fn max_loss_must_fit_the_driver_and_the_lease() {
-        let counting = "driver = '/own', unit = 'transactions'";
+        let custom_driver = "driver = '/own', unit = 'transactions'";
         let postgresql = "driver = 'postgresql', params.directory = '/pg'";
-        for (driver, limit, said) in [
+        for (driver, limit, expected) in [
             (postgresql, "0", Ok("nothing")),
             (postgresql, "16MiB", Ok("16MiB")),
             (postgresql, "5s", Ok("of writes")),
-            (counting, "12tx", Ok("12 transactions")),
+            (custom_driver, "12tx", Ok("12 transactions")),
             (postgresql, "12tx", Err("counts bytes, not transactions")),
-            (counting, "1MiB", Err("counts transactions, not bytes")),
+            (custom_driver, "1MiB", Err("counts transactions, not bytes")),
             (postgresql, "4s", Err("write at least 5")),
             (postgresql, "0s", Err("write at least 5")),
             (postgresql, "2h", Err("too long")),
@@ -309,9 +336,9 @@ mod tests {
             ("driver = 'oracle'", "0", Err("there is no driver")),
             ("driver = '/own', unit = 'rows'", "0", Err("transactions")),
         ] {
-            match (max_loss(&format!("{driver}, max-loss = '{limit}'")), said) {
+            match (parse_max_loss(&format!("{driver}, max-loss = '{limit}'")), expected) {
                 (Ok(text), Ok(part)) | (Err(text), Err(part)) if text.contains(part) => {}
-                (got, _) => panic!("{driver}, {limit}: {got:?}"),
+                (actual, _) => panic!("{driver}, {limit}: {actual:?}"),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Derives from the file the values that the rest of the agent uses.
+//! Values derived from the configuration: timing, founding plan, policies, digest and paths.
 //!
 //! The *digest* covers exactly what must be equal at all sites: the tenant, the effective lease
 //! times, the members, and the tickets' names and policies. Members compare it in their hello, so
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tierce_cluster::control::USUAL_SOCKET;
+use tierce_cluster::control::DEFAULT_CONTROL_SOCKET;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Policy};
 use tierce_ticket::ids::{AttributeName, MemberName, TicketName};
@@ -22,21 +22,19 @@ use crate::values::Manager;
 
 /// The default profile: wide area, which is slow but safe.
 pub(crate) const DEFAULT_PROFILE: Profile = Profile::Wan;
-/// Default of one-move-per.
-const ONE_MOVE_PER: Duration = Duration::from_hours(1);
+const DEFAULT_MOVE_COOLDOWN: Duration = Duration::from_hours(1);
 
 impl TicketConfig {
-    /// Whether an address, a route or a name follows the ticket.
+    /// Returns true if an address, a route or a DNS name follows the ticket.
     pub fn has_endpoint(&self) -> bool {
         self.address.is_some() || self.dns.is_some() || !self.routes().is_empty()
     }
 
-    /// Whether its services keep running when the lease ends.
-    pub fn freezes(&self) -> bool {
+    /// With this policy, the ticket's services keep running after the lease expires.
+    pub fn has_freeze_policy(&self) -> bool {
         self.loss_policy == LossPolicy::Freeze
     }
 
-    /// The ticket's policy as the protocol's type.
     pub fn policy(&self, timing: &Timing) -> Policy {
         let attribute = |(k, v): (&String, &String)| {
             k.parse::<AttributeName>().ok().map(|name| (name, v.clone()))
@@ -44,53 +42,61 @@ impl TicketConfig {
         Policy {
             mode: self.mode,
             regrant: self.regrant,
-            loss: self.loss_policy,
-            prefer: self.prefer.iter().filter_map(|s| s.parse::<MemberName>().ok()).collect(),
-            one_move_per: self.one_move_per.map_or(ONE_MOVE_PER, Duration::from),
-            require: self.require.iter().filter_map(attribute).collect::<BTreeMap<_, _>>(),
+            on_loss: self.loss_policy,
+            preferred_sites: self
+                .prefer
+                .iter()
+                .filter_map(|s| s.parse::<MemberName>().ok())
+                .collect(),
+            min_move_interval: self.move_cooldown.map_or(DEFAULT_MOVE_COOLDOWN, Duration::from),
+            required_attributes: self
+                .require
+                .iter()
+                .filter_map(attribute)
+                .collect::<BTreeMap<_, _>>(),
             stop_budget: self.stop_budget.map_or(timing.stop_budget, Duration::from),
         }
     }
 }
 
 impl Config {
-    /// Whether the members are two sites without an arbitrator.
-    pub fn is_pair(&self) -> bool {
-        self.members.len() == 2 && self.members.iter().all(|m| m.role == Role::Site)
+    /// Returns true for exactly two sites without an arbitrator.
+    pub fn is_two_site_pair(&self) -> bool {
+        self.members.len() == 2 && self.members.iter().all(|member| member.role == Role::Site)
     }
 
-    /// Whether there are tickets, and all have loss policy freeze.
-    pub fn all_freeze(&self) -> bool {
-        !self.tickets.is_empty() && self.tickets.iter().all(TicketConfig::freezes)
+    /// Returns false if there are no tickets.
+    pub fn all_tickets_freeze(&self) -> bool {
+        !self.tickets.is_empty() && self.tickets.iter().all(TicketConfig::has_freeze_policy)
     }
 
-    /// Lease times: those of the profile with what the file says otherwise.
+    /// Returns the profile's lease times with the `[timing]` overrides applied.
     pub fn timing(&self) -> Timing {
         let base = self.profile.unwrap_or(DEFAULT_PROFILE).timing();
-        let t = &self.timing;
-        let span = |s: Option<crate::Span>, d: Duration| s.map_or(d, Duration::from);
+        let overrides = &self.timing;
+        let or_default = |s: Option<crate::Span>, d: Duration| s.map_or(d, Duration::from);
         Timing {
-            promise: span(t.promise, base.promise),
-            watchdog: span(t.watchdog, base.watchdog),
-            stop_budget: span(t.stop_budget, base.stop_budget),
-            renew_every: span(t.renew_every, base.renew_every),
-            rho_ppm: t.rho_ppm.unwrap_or(base.rho_ppm),
-            slack: span(t.slack, base.slack),
-            wake_up: span(t.wake_up, base.wake_up),
-            rtt_max: span(t.rtt_max, base.rtt_max),
-            losses: t.losses.unwrap_or(base.losses),
-            election: span(t.election, base.election),
+            promise: or_default(overrides.promise, base.promise),
+            watchdog: or_default(overrides.watchdog, base.watchdog),
+            stop_budget: or_default(overrides.stop_budget, base.stop_budget),
+            renew_interval: or_default(overrides.renew_interval, base.renew_interval),
+            rho_ppm: overrides.rho_ppm.unwrap_or(base.rho_ppm),
+            slack: or_default(overrides.slack, base.slack),
+            wake_up_latency: or_default(overrides.wake_up_latency, base.wake_up_latency),
+            rtt_max: or_default(overrides.rtt_max, base.rtt_max),
+            tolerated_losses: overrides.max_lost_renewals.unwrap_or(base.tolerated_losses),
+            election_timeout: or_default(overrides.election_timeout, base.election_timeout),
         }
     }
 
-    /// How the cluster begins. Members are ordered by name, so that all sites plan the same.
-    pub fn plan(&self) -> FoundingPlan {
+    /// Members are sorted by name, so that all sites compute the same plan.
+    pub fn founding_plan(&self) -> FoundingPlan {
         let mut members: Vec<PlannedMember> = self
             .members
             .iter()
-            .filter_map(|m| {
-                let name = m.name.parse().ok()?;
-                Some(PlannedMember { name, role: m.role, addresses: m.addresses.clone() })
+            .filter_map(|member| {
+                let name = member.name.parse().ok()?;
+                Some(PlannedMember { name, role: member.role, addresses: member.addresses.clone() })
             })
             .collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -98,93 +104,95 @@ impl Config {
     }
 
     /// All tickets with their policies, in the order of the file.
-    pub fn policies(&self) -> Vec<(TicketName, Policy)> {
+    pub fn ticket_policies(&self) -> Vec<(TicketName, Policy)> {
         let timing = self.timing();
         let policy =
             |t: &TicketConfig| t.name.parse::<TicketName>().ok().map(|n| (n, t.policy(&timing)));
         self.tickets.iter().filter_map(policy).collect()
     }
 
-    /// The ticket of this name.
     pub fn ticket(&self, name: &str) -> Option<&TicketConfig> {
         self.tickets.iter().find(|t| t.name == name)
     }
 
-    /// SHA-256, first 16 bytes, over what must be equal at all sites.
+    /// The first 16 bytes of a SHA-256 over the settings that must be equal at all sites.
     pub fn digest(&self) -> [u8; 16] {
-        let mut c = Canonical::default();
-        c.text("tierce/config/1").text(&self.tenant);
+        let mut hasher = CanonicalHasher::default();
+        hasher.write_str("tierce/config/1").write_str(&self.tenant);
         let timing = self.timing();
-        for d in [
+        for duration in [
             timing.promise,
             timing.watchdog,
             timing.stop_budget,
-            timing.renew_every,
+            timing.renew_interval,
             timing.slack,
-            timing.wake_up,
+            timing.wake_up_latency,
             timing.rtt_max,
-            timing.election,
+            timing.election_timeout,
         ] {
-            c.number(d.as_nanos() as u64);
+            hasher.write_u64(duration.as_nanos() as u64);
         }
-        c.number(timing.rho_ppm.into()).number(timing.losses.into());
-        let plan = self.plan();
-        c.number(plan.members.len() as u64);
-        for m in &plan.members {
-            c.text(m.name.as_str()).text(&m.role.to_string());
-            c.number(m.addresses.len() as u64);
-            for a in &m.addresses {
-                c.text(a);
+        hasher.write_u64(timing.rho_ppm.into()).write_u64(timing.tolerated_losses.into());
+        let plan = self.founding_plan();
+        hasher.write_u64(plan.members.len() as u64);
+        for member in &plan.members {
+            hasher.write_str(member.name.as_str()).write_str(&member.role.to_string());
+            hasher.write_u64(member.addresses.len() as u64);
+            for a in &member.addresses {
+                hasher.write_str(a);
             }
         }
-        let mut policies = self.policies();
+        let mut policies = self.ticket_policies();
         policies.sort_by(|a, b| a.0.cmp(&b.0));
-        c.number(policies.len() as u64);
-        for (name, p) in &policies {
-            c.text(name.as_str()).policy(p);
+        hasher.write_u64(policies.len() as u64);
+        for (name, policy) in &policies {
+            hasher.write_str(name.as_str()).write_policy(policy);
         }
         let data = self.tickets.iter().filter_map(|t| Some((&t.name, t.data.as_ref()?.max_loss())));
         for (name, max_loss) in data.collect::<BTreeMap<_, _>>() {
-            c.text(name).text(&format!("{max_loss:?}"));
+            hasher.write_str(name).write_str(&format!("{max_loss:?}"));
         }
-        for (name, order) in self.order() {
-            c.text(&name).text(&order.group.unwrap_or_default()).number(order.after.len() as u64);
-            for first in &order.after {
-                c.text(first);
+        for (name, order) in self.ticket_order() {
+            hasher
+                .write_str(&name)
+                .write_str(&order.group.unwrap_or_default())
+                .write_u64(order.after.len() as u64);
+            for predecessor in &order.after {
+                hasher.write_str(predecessor);
             }
         }
-        c.finish()
+        hasher.finish()
     }
 }
 
-/// The canonical form for hashing. Each text is prefixed by its length, so it is unambiguous.
+/// Prefixes each string with its length, so that the hashed encoding is unambiguous.
 #[derive(Default)]
-struct Canonical(Sha256);
+struct CanonicalHasher(Sha256);
 
-impl Canonical {
-    fn number(&mut self, n: u64) -> &mut Self {
+impl CanonicalHasher {
+    fn write_u64(&mut self, n: u64) -> &mut Self {
         self.0.update(n.to_be_bytes());
         self
     }
 
-    fn text(&mut self, text: &str) -> &mut Self {
-        self.number(text.len() as u64);
+    fn write_str(&mut self, text: &str) -> &mut Self {
+        self.write_u64(text.len() as u64);
         self.0.update(text.as_bytes());
         self
     }
 
-    fn policy(&mut self, p: &Policy) {
-        self.text(&format!("{:?} {:?} {:?}", p.mode, p.regrant, p.loss));
-        self.number(p.prefer.len() as u64);
-        for site in &p.prefer {
-            self.text(site.as_str());
+    fn write_policy(&mut self, policy: &Policy) {
+        self.write_str(&format!("{:?} {:?} {:?}", policy.mode, policy.regrant, policy.on_loss));
+        self.write_u64(policy.preferred_sites.len() as u64);
+        for site in &policy.preferred_sites {
+            self.write_str(site.as_str());
         }
-        self.number(p.one_move_per.as_nanos() as u64);
-        self.number(p.require.len() as u64);
-        for (name, value) in &p.require {
-            self.text(name.as_str()).text(value);
+        self.write_u64(policy.min_move_interval.as_nanos() as u64);
+        self.write_u64(policy.required_attributes.len() as u64);
+        for (name, value) in &policy.required_attributes {
+            self.write_str(name.as_str()).write_str(value);
         }
-        self.number(p.stop_budget.as_nanos() as u64);
+        self.write_u64(policy.stop_budget.as_nanos() as u64);
     }
 
     fn finish(self) -> [u8; 16] {
@@ -195,45 +203,48 @@ impl Canonical {
     }
 }
 
-// ----- paths ---------------------------------------------------------------------------------
-
 impl Config {
-    /// Relative paths become relative to the file's directory: a daemon's own is `/`.
+    /// Resolves relative paths against the config file's directory, because a daemon runs in `/`.
     pub(crate) fn resolve_paths(&mut self, file: &Path) {
         let base = file.parent().unwrap_or(Path::new("")).to_path_buf();
-        let fix = |p: &mut PathBuf| {
-            if p.is_relative() {
-                *p = base.join(&*p);
+        let resolve = |path: &mut PathBuf| {
+            if path.is_relative() {
+                *path = base.join(&*path);
             }
         };
-        fix(&mut self.data);
-        for p in [
+        resolve(&mut self.data);
+        for path in [
             &mut self.pki,
-            &mut self.ca,
+            &mut self.ca_dir,
             &mut self.control,
-            &mut self.recorder,
+            &mut self.recorder_dir,
             &mut self.guard.socket,
         ] {
-            p.iter_mut().for_each(fix);
+            path.iter_mut().for_each(resolve);
         }
         if let Some(cluster) = &mut self.cluster {
-            let own = [&mut cluster.socket, &mut cluster.folder, &mut cluster.fence_agents];
-            own.into_iter().flatten().chain(cluster.keys.iter_mut().flatten()).for_each(fix);
+            let cluster_paths =
+                [&mut cluster.socket, &mut cluster.cib_dir, &mut cluster.fence_agent_dir];
+            cluster_paths
+                .into_iter()
+                .flatten()
+                .chain(cluster.key_files.iter_mut().flatten())
+                .for_each(resolve);
         }
     }
 
-    /// Where `tierce init` puts the authority.
-    pub fn first_authority(&self) -> PathBuf {
+    /// The directory in which `tierce init` creates the certificate authority.
+    pub fn initial_ca_dir(&self) -> PathBuf {
         self.data.join("tenant-ca")
     }
 
-    /// The folder with the encrypted set-ups of the invitations that this machine has made.
-    pub fn invitations(&self) -> PathBuf {
+    /// Holds the encrypted set-up data of the invitations that this machine has issued.
+    pub fn invitations_dir(&self) -> PathBuf {
         self.data.join("invitations")
     }
 
-    /// Where `tierce pki new-authority` puts the authority.
-    pub fn own_authority(&self) -> PathBuf {
+    /// The directory in which `tierce pki new-authority` creates the certificate authority.
+    pub fn replacement_ca_dir(&self) -> PathBuf {
         self.data.join("authority")
     }
 
@@ -242,24 +253,24 @@ impl Config {
         self.pki.clone().unwrap_or_else(|| self.data.join("pki"))
     }
 
-    /// The kind of this site.
     pub fn site_kind(&self) -> SiteKind {
         let Some(cluster) = &self.cluster else { return SiteKind::Standalone };
         match cluster.manager {
-            Manager::Tierce => {
-                SiteKind::Nodes(cluster.socket.clone().unwrap_or_else(|| USUAL_SOCKET.into()))
+            Manager::Tierce => SiteKind::Nodes(
+                cluster.socket.clone().unwrap_or_else(|| DEFAULT_CONTROL_SOCKET.into()),
+            ),
+            Manager::Pacemaker => {
+                SiteKind::Pacemaker { is_follower: cluster.is_follower == Some(true) }
             }
-            Manager::Pacemaker => SiteKind::Pacemaker { follows: cluster.follows == Some(true) },
         }
     }
 
-    /// The control socket.
-    pub fn control_path(&self) -> PathBuf {
+    pub fn control_socket(&self) -> PathBuf {
         self.control.clone().unwrap_or_else(|| self.data.join("control.sock"))
     }
 
-    /// The directory for all that a stop reads or writes. It is in `/run`, so that no stop waits
-    /// for a disk. Without root, it is in the data directory.
+    /// Holds every file that a stop reads or writes. Located in `/run`, so that no stop waits for a
+    /// disk; unprivileged agents use the data directory instead.
     pub fn runtime_dir(&self) -> PathBuf {
         if nix::unistd::geteuid().is_root() {
             format!("/run/tierce/{}-{}", self.tenant, self.site).into()
@@ -268,7 +279,6 @@ impl Config {
         }
     }
 
-    /// The guard's socket.
     pub fn guard_socket(&self) -> PathBuf {
         self.guard.socket.clone().unwrap_or_else(|| self.data.join("guard.sock"))
     }
@@ -276,47 +286,58 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
-    use tierce_ticket::entry::{Mode, Regrant};
+    use tierce_ticket::entry::{FailoverMode, RegrantCondition};
 
     use super::*;
-    use crate::SOUND;
-    use crate::tests::{changed, sound};
+    use crate::VALID_TOML;
+    use crate::tests::{config_with_edit, valid_config};
 
     #[test]
-    fn what_the_file_says_replaces_the_profile_and_the_rest_stays() {
-        let c = changed(
+    fn timing_overrides_replace_only_given_profile_values() {
+        let config = config_with_edit(
             "profile = \"metro-fast\"\n",
             "profile = \"lan\"\ntiming = { promise = \"8s\", losses = 4 }\n",
         );
         let lan = Profile::Lan.timing();
-        let expected = Timing { promise: Duration::from_secs(8), losses: 4, ..lan };
-        assert_eq!(c.timing(), expected);
-        let none = changed("profile = \"metro-fast\"\n", "");
+        let expected = Timing { promise: Duration::from_secs(8), tolerated_losses: 4, ..lan };
+        assert_eq!(config.timing(), expected);
+        let none = config_with_edit("profile = \"metro-fast\"\n", "");
         assert_eq!(none.timing(), Profile::Wan.timing());
     }
 
     #[test]
-    fn policies_carry_the_words_of_the_file_and_the_defaults() {
-        let c = sound();
-        let (name, p) = &c.policies()[0];
+    fn policies_combine_configured_values_and_defaults() {
+        let config = valid_config();
+        let (name, policy) = &config.ticket_policies()[0];
         assert_eq!(name.as_str(), "web");
-        assert_eq!((p.mode, p.regrant, p.loss), (Mode::Auto, Regrant::Lapse, LossPolicy::Stop));
-        assert_eq!(p.stop_budget, Duration::from_millis(300));
-        assert_eq!(p.one_move_per, ONE_MOVE_PER);
-        assert_eq!(p.prefer.iter().map(MemberName::as_str).collect::<Vec<_>>(), ["paris", "rome"]);
-        let bare = changed("stop-budget = \"300ms\"\n", "");
-        assert_eq!(bare.policies()[0].1.stop_budget, Duration::from_millis(350));
+        assert_eq!(
+            (policy.mode, policy.regrant, policy.on_loss),
+            (FailoverMode::Auto, RegrantCondition::Lapse, LossPolicy::Stop)
+        );
+        assert_eq!(policy.stop_budget, Duration::from_millis(300));
+        assert_eq!(policy.min_move_interval, DEFAULT_MOVE_COOLDOWN);
+        assert_eq!(
+            policy.preferred_sites.iter().map(MemberName::as_str).collect::<Vec<_>>(),
+            ["paris", "rome"]
+        );
+        let bare = config_with_edit("stop-budget = \"300ms\"\n", "");
+        assert_eq!(bare.ticket_policies()[0].1.stop_budget, Duration::from_millis(350));
     }
 
     #[test]
-    fn the_plan_is_the_same_at_all_sites() {
-        let names: Vec<_> = sound().plan().members.iter().map(|m| m.name.to_string()).collect();
+    fn founding_plan_lists_members_by_name() {
+        let names: Vec<_> = valid_config()
+            .founding_plan()
+            .members
+            .iter()
+            .map(|member| member.name.to_string())
+            .collect();
         assert_eq!(names, ["paris", "rome", "zurich"]);
     }
 
     #[test]
-    fn the_digest_covers_what_must_be_equal() {
-        let d = sound().digest();
+    fn digest_changes_with_cluster_wide_settings() {
+        let baseline = valid_config().digest();
         for (from, to) in [
             ("tenant = \"shop\"", "tenant = \"shoq\""),
             ("profile = \"metro-fast\"", "profile = \"lan\""),
@@ -328,13 +349,17 @@ mod tests {
             ("stop-budget = \"300ms\"", "stop-budget = \"301ms\""),
             ("name = \"web\"", "name = \"wob\""),
         ] {
-            assert_ne!(changed(from, to).digest(), d, "{to} did not change the digest");
+            assert_ne!(
+                config_with_edit(from, to).digest(),
+                baseline,
+                "{to} did not change the digest"
+            );
         }
     }
 
     #[test]
-    fn the_digest_leaves_out_what_is_each_sites_own() {
-        let d = sound().digest();
+    fn digest_ignores_local_settings_defaults_and_order() {
+        let baseline = valid_config().digest();
         for (from, to) in [
             ("site = \"paris\"", "site = \"rome\""),
             ("data = \"/var/lib/tierce\"", "data = \"/srv\""),
@@ -343,22 +368,23 @@ mod tests {
             ("profile = \"metro-fast\"", "profile = \"metro-fast\"\ntiming = { promise = \"1s\" }"),
             ("mode = \"auto\"", "mode = \"auto\"\none-move-per = \"60m\""),
         ] {
-            assert_eq!(changed(from, to).digest(), d, "{to} changed the digest");
+            assert_eq!(config_with_edit(from, to).digest(), baseline, "{to} changed the digest");
         }
         let member = "[[member]]\nname = \"rome\"\nrole = \"site\"\naddresses = \
                       [\"rome.example:7800\", \"[2001:db8::1]:7800\"]\n\n";
-        assert!(SOUND.contains(member));
-        let moved = SOUND.replace(member, "").replace("[[ticket]]", &format!("{member}[[ticket]]"));
+        assert!(VALID_TOML.contains(member));
+        let moved =
+            VALID_TOML.replace(member, "").replace("[[ticket]]", &format!("{member}[[ticket]]"));
         let moved = Config::parse(&moved, Path::new("x.toml")).unwrap();
-        assert_eq!(moved.digest(), d, "the order of members changed the digest");
+        assert_eq!(moved.digest(), baseline, "the order of members changed the digest");
     }
 
     #[test]
     fn relative_paths_are_relative_to_the_file() {
-        let text = SOUND.replace("\"/var/lib/tierce\"", "\"state\"");
-        let c = Config::parse(&text, Path::new("/etc/tierce/a.toml")).unwrap();
-        assert_eq!(c.data, Path::new("/etc/tierce/state"));
-        assert_eq!(c.control_path(), Path::new("/etc/tierce/state/control.sock"));
-        assert_eq!(c.pki_dir(), Path::new("/etc/tierce/state/pki"));
+        let text = VALID_TOML.replace("\"/var/lib/tierce\"", "\"state\"");
+        let config = Config::parse(&text, Path::new("/etc/tierce/a.toml")).unwrap();
+        assert_eq!(config.data, Path::new("/etc/tierce/state"));
+        assert_eq!(config.control_socket(), Path::new("/etc/tierce/state/control.sock"));
+        assert_eq!(config.pki_dir(), Path::new("/etc/tierce/state/pki"));
     }
 }

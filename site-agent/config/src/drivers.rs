@@ -5,20 +5,20 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tierce_ticket::data::Unit;
 
-/// The key `driver`.
+/// The value of `driver` in `[ticket.data]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDriver {
-    /// A built-in driver, with the name by which the file chose it.
-    Shipped(&'static str, &'static Shipped),
+    /// Carries the configured name, because one driver can have several aliases.
+    Builtin(&'static str, &'static BuiltinDriver),
     /// The absolute path of the user's own driver.
     Custom(String),
 }
 
 impl DataDriver {
-    /// The name or the path, as the file has it.
+    /// Returns the name or path as written in the config file.
     pub fn as_str(&self) -> &str {
         match self {
-            Self::Shipped(name, _) => name,
+            Self::Builtin(name, _) => name,
             Self::Custom(path) => path,
         }
     }
@@ -42,11 +42,11 @@ impl<'de> Deserialize<'de> for DataDriver {
         if text.starts_with('/') {
             return Ok(Self::Custom(text));
         }
-        let shipped = SHIPPED
+        let builtins = BUILTIN_DRIVERS
             .iter()
-            .flat_map(|driver| driver.names.iter().map(move |name| Self::Shipped(name, driver)));
-        shipped.clone().find(|driver| driver.as_str() == text).ok_or_else(|| {
-            let names = shipped.map(|driver| driver.to_string()).collect::<Vec<_>>().join(", ");
+            .flat_map(|driver| driver.names.iter().map(move |name| Self::Builtin(name, driver)));
+        builtins.clone().find(|driver| driver.as_str() == text).ok_or_else(|| {
+            let names = builtins.map(|driver| driver.to_string()).collect::<Vec<_>>().join(", ");
             de::Error::custom(format!(
                 "there is no driver `{text}`; write {names}, or the absolute path of your own"
             ))
@@ -54,46 +54,40 @@ impl<'de> Deserialize<'de> for DataDriver {
     }
 }
 
-/// Whom a store's commits can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Waits {
-    /// Nobody.
-    Never,
-    /// One standby, and only while that stays connected.
-    ForOne,
-    /// Any set of standbys.
-    ForAll,
+pub(crate) enum SyncCommitSupport {
+    Unsupported,
+    /// Commits can wait for one standby, and only while it stays connected.
+    SingleStandby,
+    AnyStandbys,
 }
 
-/// A shipped driver.
 #[derive(PartialEq, Eq)]
-pub struct Shipped {
-    /// The values of `driver` that choose it.
+pub struct BuiltinDriver {
+    /// The values of `driver` that select this driver.
     pub(crate) names: &'static [&'static str],
-    /// The script, for bash.
+    /// Bash source code.
     pub script: &'static str,
-    /// What its offsets count.
-    pub(crate) unit: Unit,
-    /// How far it can keep the promise of `max-loss = "0"`.
-    pub(crate) waits: Waits,
-    /// Whether it has the action `snapshot`.
-    pub snapshots: bool,
-    /// Whether only one copy of a site follows another site. The others follow that copy.
-    pub cascades: bool,
-    /// The parameters that must be absolute paths, each with an example.
-    pub(crate) required: &'static [(&'static str, &'static str)],
-    /// Its other parameters.
-    pub(crate) optional: &'static [&'static str],
+    pub(crate) offset_unit: Unit,
+    /// Determines whether the driver can honour `max-loss = "0"`.
+    pub(crate) sync_support: SyncCommitSupport,
+    pub supports_snapshot: bool,
+    /// If true, only one copy per site replicates from another site, and the others replicate from
+    /// that copy.
+    pub cascades_replication: bool,
+    /// Name and example value of each parameter that must be set to an absolute path.
+    pub(crate) required_params: &'static [(&'static str, &'static str)],
+    pub(crate) optional_params: &'static [&'static str],
 }
 
-impl fmt::Debug for Shipped {
+impl fmt::Debug for BuiltinDriver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The script would flood a log.
-        f.debug_struct("Shipped").field("names", &self.names).finish_non_exhaustive()
+        f.debug_struct("BuiltinDriver").field("names", &self.names).finish_non_exhaustive()
     }
 }
 
-/// Joins a driver's files into one script, with what all drivers use before them.
+/// Concatenates `lib/common.sh` and the given files into one script.
 macro_rules! script {
     ($($name:literal),+) => {
         concat!(
@@ -103,45 +97,45 @@ macro_rules! script {
     };
 }
 
-static SHIPPED: &[Shipped] = &[
-    Shipped {
+static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
+    BuiltinDriver {
         names: &["postgresql"],
         script: script!("lib/postgres", "postgresql"),
-        unit: Unit::Bytes,
-        waits: Waits::ForAll,
-        snapshots: true,
-        cascades: false,
-        required: &[("directory", "/var/lib/postgresql/15/main")],
-        optional: &["user", "log", "config-file", "programs", "wal-keep-size"],
+        offset_unit: Unit::Bytes,
+        sync_support: SyncCommitSupport::AnyStandbys,
+        supports_snapshot: true,
+        cascades_replication: false,
+        required_params: &[("directory", "/var/lib/postgresql/15/main")],
+        optional_params: &["user", "log", "config-file", "programs", "wal-keep-size"],
     },
-    Shipped {
+    BuiltinDriver {
         names: &["patroni"],
         script: script!("lib/postgres", "patroni"),
-        unit: Unit::Bytes,
-        waits: Waits::ForAll,
-        snapshots: false,
-        cascades: true,
-        required: &[("directory", "/var/lib/postgresql/15/main")],
-        optional: &["config-file", "url", "curl-config", "user", "programs"],
+        offset_unit: Unit::Bytes,
+        sync_support: SyncCommitSupport::AnyStandbys,
+        supports_snapshot: false,
+        cascades_replication: true,
+        required_params: &[("directory", "/var/lib/postgresql/15/main")],
+        optional_params: &["config-file", "url", "curl-config", "user", "programs"],
     },
-    Shipped {
+    BuiltinDriver {
         names: &["mariadb"],
         script: script!("mariadb"),
-        unit: Unit::Transactions,
-        waits: Waits::ForOne,
-        snapshots: true,
-        cascades: false,
-        required: &[("directory", "/var/lib/mysql")],
-        optional: &["socket", "credentials", "config-file", "master-options", "user", "log"],
+        offset_unit: Unit::Transactions,
+        sync_support: SyncCommitSupport::SingleStandby,
+        supports_snapshot: true,
+        cascades_replication: false,
+        required_params: &[("directory", "/var/lib/mysql")],
+        optional_params: &["socket", "credentials", "config-file", "master-options", "user", "log"],
     },
-    Shipped {
+    BuiltinDriver {
         names: &["valkey", "redis"],
         script: script!("valkey"),
-        unit: Unit::Bytes,
-        waits: Waits::Never,
-        snapshots: true,
-        cascades: false,
-        required: &[("password-file", "/etc/tierce/redis.password")],
-        optional: &["directory", "config-file", "port", "user", "programs"],
+        offset_unit: Unit::Bytes,
+        sync_support: SyncCommitSupport::Unsupported,
+        supports_snapshot: true,
+        cascades_replication: false,
+        required_params: &[("password-file", "/etc/tierce/redis.password")],
+        optional_params: &["directory", "config-file", "port", "user", "programs"],
     },
 ];

@@ -1,4 +1,5 @@
-//! `[[fence]]` as fence devices: how this site switches another one's machines off.
+//! Validates the fencing settings, and converts `[[fence]]` tables into the devices that power off
+//! another site's machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,43 +8,46 @@ use tierce_fencing::{Device, FencingError, Level, Target};
 use tierce_guard_client::GuardMode;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::remote_fencing::SwitchOff;
+use tierce_ticket::remote_fencing::PowerOffPolicy;
 
-use crate::check::{Checker, Level as Severity};
-use crate::limits::SWITCH_OFF_WITHIN;
-use crate::place::nearest;
+use crate::check::{ConfigChecker, DiagnosticLevel as Severity};
+use crate::error_context::closest_match;
+use crate::limits::MIN_SITE_FENCE_TIMEOUT;
 use crate::types::{Config, FenceConfig};
 
-/// Agents that by default wait longer for a machine to stop than a device may take by default.
+/// Fence agents whose default wait for a power-off exceeds the default device timeout.
 const SLOW_AGENTS: [&str; 3] = ["fence_aws", "fence_azure_arm", "fence_gce"];
 
 impl FenceConfig {
-    /// All machines of the site.
-    pub fn machines(&self) -> BTreeSet<String> {
+    pub fn machine_names(&self) -> BTreeSet<String> {
         self.devices.iter().map(|device| device.machine.clone()).collect()
     }
 
-    /// The time for switching one machine. The levels get equal shares of it. A share is twice the
-    /// longest timeout, because a level also lists the plugs and checks the result.
-    pub fn within(&self) -> Duration {
-        let (devices, _) = self.layout().unwrap_or_default();
+    /// The timeout for powering one machine on or off. Each level gets an equal share of twice the
+    /// longest device timeout, because it also lists the plugs and verifies the result.
+    pub fn power_timeout(&self) -> Duration {
+        let (devices, _) = self.build_topology().unwrap_or_default();
         let longest = devices.iter().filter_map(Device::longest_timeout).max().unwrap_or_default();
         let levels: BTreeSet<u8> = self.devices.iter().map(|d| d.level.unwrap_or(1)).collect();
-        SWITCH_OFF_WITHIN.max(longest * 2 * levels.len() as u32)
+        MIN_SITE_FENCE_TIMEOUT.max(longest * 2 * levels.len() as u32)
     }
 
-    /// The devices, and which of them go together: all of one level must say that the machine is
-    /// off.
-    pub fn layout(&self) -> Result<(Vec<Device>, Vec<Level>), FencingError> {
+    /// Builds the devices and groups them into levels. All devices of a level must confirm the
+    /// power-off.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a device has an invalid agent name or parameter.
+    pub fn build_topology(&self) -> Result<(Vec<Device>, Vec<Level>), FencingError> {
         let mut levels: BTreeMap<(&str, u8), Vec<String>> = BTreeMap::new();
         let mut devices = Vec::new();
         for (n, device) in (1..).zip(&self.devices) {
             let name = format!("{} {} {n}", self.site, device.machine);
-            // As a parameter of its own a plug's name needs no backslashes.
+            // Passing the plug as a separate parameter avoids escaping its name.
             let plug = device.plug.iter().map(|plug| ("plug", plug.clone()));
             let hosts = plug.chain([("pcmk_host_list", device.machine.clone())]);
-            let own = device.params.iter().map(|(name, value)| (name.as_str(), value.clone()));
-            devices.push(Device::new(&name, &device.agent, own.chain(hosts))?);
+            let params = device.params.iter().map(|(name, value)| (name.as_str(), value.clone()));
+            devices.push(Device::new(&name, &device.agent, params.chain(hosts))?);
             let level = (device.machine.as_str(), device.level.unwrap_or(1));
             levels.entry(level).or_default().push(name);
         }
@@ -57,101 +61,121 @@ impl FenceConfig {
 }
 
 impl Config {
-    /// Sites whose machines can be switched off from here, and when that is to be done.
-    pub fn switches(&self) -> BTreeMap<MemberName, SwitchOff> {
-        let one = |f: &FenceConfig| Some((f.site.parse().ok()?, f.when));
-        self.fences.iter().filter_map(one).collect()
+    /// Maps each site that this one can fence to the condition for fencing it.
+    pub fn fencing_triggers(&self) -> BTreeMap<MemberName, PowerOffPolicy> {
+        let entry = |f: &FenceConfig| Some((f.site.parse().ok()?, f.when));
+        self.fences.iter().filter_map(entry).collect()
     }
 }
 
-impl Checker {
-    /// What keeps the nodes of this site from fencing themselves.
-    pub(crate) fn sbd(&mut self, c: &Config) {
-        if c.sbd.is_none() {
+impl ConfigChecker {
+    pub(crate) fn check_sbd(&mut self, config: &Config) {
+        if config.sbd.is_none() {
             return;
         }
-        let Some(mut node) = c.node_settings() else {
-            let next = "remove it; the nodes of a Pacemaker cluster run sbd themselves";
-            return self.error("[sbd]", "it needs a site with `nodes`", next);
+        let Some(mut node) = config.node_settings() else {
+            let hint = "remove it; the nodes of a Pacemaker cluster run sbd themselves";
+            return self.report_error("[sbd]", "it needs a site with `nodes`", hint);
         };
-        if let Some(mode @ GuardMode::On(_)) = &c.guard.last_resort {
+        if let Some(mode @ GuardMode::On(_)) = &config.guard.last_resort {
             node.guard.last_resort.clone_from(mode);
         }
         let mut slots = BTreeSet::new();
-        for name in node.nodes.iter().map(|one| &one.name) {
+        for name in node.nodes.iter().map(|peer| &peer.name) {
             if !slots.insert(name.to_ascii_lowercase()) {
-                let what = format!("`{name}` would share a slot, because SBD ignores case");
-                self.error("[sbd]", what, "rename that node");
+                let message = format!("`{name}` would share a slot, because SBD ignores case");
+                self.report_error("[sbd]", message, "rename that node");
             }
         }
         if node.guard.margin() != self.timing.watchdog {
-            self.error("[sbd]", "`guard-margin-ms` differs from `watchdog`", "remove that key");
-        } else if let Err(what) = node.sbd_options() {
-            self.error(
+            self.report_error(
                 "[sbd]",
-                what.to_string(),
+                "`guard-margin-ms` differs from `watchdog`",
+                "remove that key",
+            );
+        } else if let Err(message) = node.sbd_guard_args() {
+            self.report_error(
+                "[sbd]",
+                message.to_string(),
                 "see docs/sbd.md; the timeout is `watchdog` in [timing]",
             );
         }
     }
 
-    /// What is wrong with the announcement of crashes.
-    pub(crate) fn dump(&mut self, c: &Config) {
-        let Some(dump) = c.node_settings().and_then(|node| node.dump) else { return };
-        if dump.loader.first().is_none_or(String::is_empty) {
-            let next = "remove that key, or name the command that reloads the crash kernel";
-            self.error("[cluster.dump]", "`loader` names no program", next);
+    pub(crate) fn check_dump(&mut self, config: &Config) {
+        let Some(dump) = config.node_settings().and_then(|node| node.dump) else { return };
+        if dump.reload_command.first().is_none_or(String::is_empty) {
+            let hint = "remove that key, or name the command that reloads the crash kernel";
+            self.report_error("[cluster.dump]", "`loader` names no program", hint);
         }
         for (key, ms) in [("grace-ms", dump.grace_ms), ("timeout-ms", dump.timeout_ms)] {
             if ms < 1_000 {
-                let what = format!("`{key}` is less than a second, so no dump would survive");
-                self.error("[cluster.dump]", what, "give the time in milliseconds");
+                let message = format!("`{key}` is less than a second, so no dump would survive");
+                self.report_error("[cluster.dump]", message, "give the time in milliseconds");
             }
         }
     }
 
-    /// What is wrong with the devices of other sites.
-    pub(crate) fn fences(&mut self, c: &Config) {
-        let others = c.members.iter().filter(|m| m.role == Role::Site && m.name != c.site);
+    pub(crate) fn check_fences(&mut self, config: &Config) {
+        let others =
+            config.members.iter().filter(|m| m.role == Role::Site && m.name != config.site);
         let others: Vec<&str> = others.map(|m| m.name.as_str()).collect();
-        let mut seen = BTreeSet::new();
-        for f in &c.fences {
-            let place = format!("[[fence]] {}", f.site);
-            if f.site == c.site {
-                let next = "name another one: this site's own nodes are fenced by its cluster";
-                self.error(&place, "it is this site itself", next);
-            } else if !others.contains(&f.site.as_str()) {
-                let next = match nearest(&f.site, &others) {
-                    Some(meant) => format!("did you mean `{meant}`?"),
+        let mut fenced_sites = BTreeSet::new();
+        for fence in &config.fences {
+            let location = format!("[[fence]] {}", fence.site);
+            if fence.site == config.site {
+                let hint = "name another site: this site's own nodes are fenced by its cluster";
+                self.report_error(&location, "a site cannot fence itself", hint);
+            } else if !others.contains(&fence.site.as_str()) {
+                let hint = match closest_match(&fence.site, &others) {
+                    Some(suggestion) => format!("did you mean `{suggestion}`?"),
                     None => format!("the others are: {}", others.join(", ")),
                 };
-                self.error(&place, format!("`{}` is no other site", f.site), next);
+                self.report_error(
+                    &location,
+                    format!("`{}` is not one of the other sites", fence.site),
+                    hint,
+                );
             }
-            if !seen.insert(&f.site) {
-                self.error(&place, "the site appears twice", "put all its devices into one");
+            if !fenced_sites.insert(&fence.site) {
+                self.report_error(
+                    &location,
+                    "the site appears twice",
+                    "put all its devices into one table",
+                );
             }
-            for d in f.devices.iter().filter(|d| !d.params.contains_key("pcmk_off_timeout")) {
-                if SLOW_AGENTS.contains(&d.agent.trim_start_matches("stonith:")) {
-                    let what = format!("{} may need over a minute for {}", d.agent, d.machine);
-                    self.warn(&place, what, "set pcmk_off_timeout in its params: docs/clouds.md");
+            for device in fence
+                .devices
+                .iter()
+                .filter(|device| !device.params.contains_key("pcmk_off_timeout"))
+            {
+                if SLOW_AGENTS.contains(&device.agent.trim_start_matches("stonith:")) {
+                    let message =
+                        format!("{} may need over a minute for {}", device.agent, device.machine);
+                    self.report_warning(
+                        &location,
+                        message,
+                        "set pcmk_off_timeout in its params: docs/clouds.md",
+                    );
                 }
             }
-            match f.layout() {
-                _ if f.devices.is_empty() => {
-                    let next = "add a [[fence.device]] for each of its machines";
-                    self.error(&place, "it has no device", next);
+            match fence.build_topology() {
+                _ if fence.devices.is_empty() => {
+                    let hint = "add a [[fence.device]] for each of its machines";
+                    self.report_error(&location, "it has no device", hint);
                 }
                 Ok((devices, _)) if devices.iter().any(Device::is_sbd) => {
-                    let what = "SBD cannot prove that a paused machine stays down";
-                    self.error(&place, what, "use a device that switches the power");
+                    let message = "SBD cannot prove that a paused machine stays down";
+                    self.report_error(&location, message, "use a device that switches the power");
                 }
                 Ok(_) => {
-                    let machines = f.machines().into_iter().collect::<Vec<_>>().join(", ");
-                    let what = format!("{machines} count as all machines of {}", f.site);
-                    let next = "a machine that is missing here goes on when these are off";
-                    self.say(Severity::Info, &place, what, next);
+                    let machines = fence.machine_names().into_iter().collect::<Vec<_>>().join(", ");
+                    let message = format!("{machines} count as all machines of {}", fence.site);
+                    let hint =
+                        "a machine that is not listed here keeps running when the site is fenced";
+                    self.report(Severity::Info, &location, message, hint);
                 }
-                Err(e) => self.error(&place, e.to_string(), "see the agent's own help"),
+                Err(e) => self.report_error(&location, e.to_string(), "see the agent's own help"),
             }
         }
     }
@@ -162,9 +186,9 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::{SOUND, check, read_toml};
+    use crate::{VALID_TOML, check, parse_toml};
 
-    const FENCE: &str = r#"
+    const FENCE_TOML: &str = r#"
 [[fence]]
 site = "rome"
 when = "early"
@@ -187,51 +211,59 @@ plug = "3"
 params = { ip = "10.9.0.10" }
 "#;
 
-    fn read(from: &str, to: &str) -> Config {
-        assert!(FENCE.contains(from));
-        let text = format!("{SOUND}{}", FENCE.replacen(from, to, 1));
-        read_toml(&text, Path::new("x.toml")).expect("well formed")
+    fn fence_config_with_edit(from: &str, to: &str) -> Config {
+        assert!(FENCE_TOML.contains(from));
+        let text = format!("{VALID_TOML}{}", FENCE_TOML.replacen(from, to, 1));
+        parse_toml(&text, Path::new("x.toml")).expect("well formed")
     }
 
     #[test]
-    fn two_power_supplies_of_a_machine_go_off_together() {
-        let config = read("", "");
-        assert!(check(&config).iter().all(|found| found.level != Severity::Error));
-        let (devices, levels) = config.fences[0].layout().expect("sound");
+    fn devices_of_one_machine_share_a_level() {
+        let config = fence_config_with_edit("", "");
+        assert!(check_config(&config).iter().all(|diagnostic| diagnostic.level != Severity::Error));
+        let (devices, levels) = config.fences[0].build_topology().expect("sound");
         assert_eq!(devices.len(), 3);
         let sizes: Vec<_> = levels.iter().map(|level| level.devices.len()).collect();
         assert_eq!(sizes, [1, 2]);
-        assert_eq!(config.switches().into_values().collect::<Vec<_>>(), [SwitchOff::Early]);
-        let named = read("plug = \"3\"", "plug = \"web: 1\"");
-        assert!(named.fences[0].layout().is_ok(), "an outlet's name as the device has it");
+        assert_eq!(
+            config.fencing_triggers().into_values().collect::<Vec<_>>(),
+            [PowerOffPolicy::Early]
+        );
+        let named = fence_config_with_edit("plug = \"3\"", "plug = \"web: 1\"");
+        assert!(named.fences[0].build_topology().is_ok(), "a plug name needs no escaping");
     }
 
     #[test]
-    fn a_slow_device_gets_the_time_that_it_asks_for_at_every_level() {
-        let azure = |rest| read("tierce_ipmi\"\nparams = {", &format!("azure_arm\"\n{rest}"));
+    fn power_timeout_scales_with_device_timeout_and_levels() {
+        let azure = |rest| {
+            fence_config_with_edit("tierce_ipmi\"\nparams = {", &format!("azure_arm\"\n{rest}"))
+        };
         for (rest, secs, warns) in [
             ("params = {", 60, true),
             ("params = { pcmk_off_timeout = '180s',", 360, false),
             ("level = 2\nparams = { pcmk_off_timeout = '180s',", 720, false),
         ] {
             let config = azure(rest);
-            assert_eq!(config.fences[0].within().as_secs(), secs);
-            assert_eq!(check(&config).iter().any(|f| f.next.contains("pcmk_off_timeout")), warns);
+            assert_eq!(config.fences[0].power_timeout().as_secs(), secs);
+            assert_eq!(
+                check_config(&config).iter().any(|f| f.hint.contains("pcmk_off_timeout")),
+                warns
+            );
         }
     }
 
     #[test]
-    fn what_would_switch_off_the_wrong_site_or_nothing_is_refused() {
-        for (from, to, word) in [
-            ("\"rome\"", "\"paris\"", "this site itself"),
-            ("\"rome\"", "\"zurich\"", "is no other site"),
+    fn invalid_fence_site_trigger_or_agent_is_rejected() {
+        for (from, to, expected) in [
+            ("\"rome\"", "\"paris\"", "cannot fence itself"),
+            ("\"rome\"", "\"zurich\"", "is not one of the other sites"),
             ("\"rome\"", "\"rom\"", "did you mean `rome`?"),
             ("\"early\"", "\"erly\"", "did you mean `early`?"),
             ("fence_tierce_ipmi", "ipmi", "names no fence agent"),
         ] {
-            let file = format!("{SOUND}{}", FENCE.replacen(from, to, 1));
+            let file = format!("{VALID_TOML}{}", FENCE_TOML.replacen(from, to, 1));
             let text = Config::parse(&file, Path::new("x.toml")).expect_err(to).to_string();
-            assert!(text.contains(word), "{to}: {text}");
+            assert!(text.contains(expected), "{to}: {text}");
         }
     }
 }

@@ -1,54 +1,54 @@
-//! Reads and checks the agent's file, and derives the values that the rest of the agent uses.
+//! Parses and validates `agent.toml`, and derives the values that the rest of the agent uses.
 //!
-//! A mistake in the file must never make a service misbehave. So an unknown key is an error, which
-//! gives its line and the word that was probably meant. A file that contradicts itself or breaks an
-//! inequality is refused, with all findings at once.
+//! A configuration mistake must never make a service misbehave. An unknown key is therefore an
+//! error, reported with its line and a spelling suggestion. A file that contradicts itself or
+//! violates a timing inequality is rejected, with all diagnostics at once.
 //!
-//! The data flows from text → [`types`] (`parse`) → findings (`check`) → derived values (`derive`):
-//! timing, founding plan, policies and digest. `change` says what a reload may change.
+//! The text is parsed into [`types`] and validated by `check`. `derive` then computes the timing,
+//! founding plan, policies and digest. `reload` defines which changes a running agent accepts.
 //!
-//! Invariant: a [`Config`] that [`Config::load`] or [`Config::parse`] returned has no finding of
-//! level error.
+//! Invariant: a [`Config`] returned by [`Config::load`] or [`Config::parse`] has no error-level
+//! diagnostic.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod alerts;
-mod change;
 mod check;
 mod data;
 mod derive;
+mod dns;
 mod drivers;
+mod error_context;
 mod explain;
-mod faults;
 mod fences;
-mod invited;
-mod keys;
+mod invitee;
 pub mod limits;
-mod names;
 mod nodes;
 mod order;
-mod place;
 mod protection;
-mod root;
+mod referenced_files;
+mod reload;
+mod root_ticket;
 pub mod speakers;
 mod tickets;
 pub mod types;
+mod value_syntax;
 mod values;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-pub use check::{Diagnostic, Level, check};
-pub use drivers::{DataDriver, Shipped};
+pub use check::{Diagnostic, DiagnosticLevel, check_config};
+pub use drivers::{BuiltinDriver, DataDriver};
+use error_context::UnknownName;
+pub use error_context::closest_match;
 pub use explain::explain_timing;
-pub use invited::InvitedFile;
-pub use keys::check_keys;
-pub use nodes::{NODE_SOCKET, node_keys};
-use place::Unknown;
-pub use place::nearest;
-pub use root::ROOT_DATA;
+pub use invitee::InviteeConfig;
+pub use nodes::{NODE_SOCKET_NAME, format_node_settings};
+pub use referenced_files::check_referenced_files;
+pub use root_ticket::INITRAMFS_DATA_DIR;
 use serde::de::DeserializeOwned;
-pub use tierce_api::units::{Span, SpanError};
+pub use tierce_api::units::{ParseSpanError, Span};
 pub use tierce_guard_client::GuardMode;
 use tierce_sys::fs::AtomicWrite;
 pub use types::{
@@ -59,253 +59,284 @@ pub use types::{
 };
 pub use values::{AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
 
-/// Largest file that is read: 16,384 tickets with their resources stay below.
+/// Large enough for 16,384 tickets with their resources.
 pub const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The most misspelt words that one check reports. Each costs another pass over the file.
+/// Bounds the misspelt values that one check reports, because each costs another parse of the file.
 const MAX_CORRECTIONS: usize = 16;
 
-/// Why a file does not become a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It could not be read.
     #[error("{}: {source}; nothing was changed; check the path and its owner", path.display())]
-    Read {
-        /// Which file.
-        path: PathBuf,
-        /// What the system said.
-        source: std::io::Error,
-    },
-    /// It is no TOML, or has a key or value that is not known.
-    #[error("{}: line {line}, column {column}: {what}", path.display())]
+    Read { path: PathBuf, source: std::io::Error },
+    /// The file is not valid TOML, or has an unknown key or value.
+    #[error("{}: line {line}, column {column}: {message}", path.display())]
     Syntax {
-        /// Which file.
         path: PathBuf,
-        /// Line, from 1.
+        /// One-based.
         line: usize,
-        /// Column, from 1.
+        /// One-based, in characters.
         column: usize,
-        /// What is wrong, and what was probably meant.
-        what: String,
+        /// Includes a spelling suggestion where one exists.
+        message: String,
     },
-    /// It is well formed and contradicts itself or breaks a rule.
-    #[error("{}: {}", path.display(), list(findings))]
-    Unsound {
-        /// Which file.
+    /// The file parses, but fails semantic validation.
+    #[error("{}: {}", path.display(), format_errors(diagnostics))]
+    Invalid {
         path: PathBuf,
-        /// Everything found, errors first.
-        findings: Vec<Diagnostic>,
+        /// Diagnostics of all levels, errors first.
+        diagnostics: Vec<Diagnostic>,
     },
 }
 
-fn list(findings: &[Diagnostic]) -> String {
-    let errors: Vec<String> =
-        findings.iter().filter(|f| f.level == Level::Error).map(ToString::to_string).collect();
+fn format_errors(diagnostics: &[Diagnostic]) -> String {
+    let errors: Vec<String> = diagnostics
+        .iter()
+        .filter(|f| f.level == DiagnosticLevel::Error)
+        .map(ToString::to_string)
+        .collect();
     errors.join("\n")
 }
 
 impl Config {
-    /// Reads a file. Relative paths in it are relative to the file's own directory.
+    /// Loads and validates a config file. Relative paths are resolved against its directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ConfigError::Read` if the file is unreadable or too large, and otherwise fails like
+    /// `parse`.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::parse(&read_text(path)?, path)
+        Self::parse(&read_config_text(path)?, path)
     }
 
-    /// The same from a text; `path` names the file in errors and is the base of relative paths.
+    /// Parses and validates `text`. `path` appears in errors and is the base of relative paths.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ConfigError::Syntax` if `text` cannot be deserialized, and `ConfigError::Invalid`
+    /// if validation finds an error.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
-        let (mut config, mut findings) = Self::parse_lenient(text, path)?;
-        config.complete();
-        findings.extend(check(&config));
-        if findings.iter().any(|f| f.level == Level::Error) {
-            return Err(ConfigError::Unsound { path: path.to_owned(), findings });
+        let (mut config, mut diagnostics) = Self::parse_lenient(text, path)?;
+        config.apply_defaults();
+        diagnostics.extend(check_config(&config));
+        if diagnostics.iter().any(|f| f.level == DiagnosticLevel::Error) {
+            return Err(ConfigError::Invalid { path: path.to_owned(), diagnostics });
         }
         config.resolve_paths(path);
-        if config.ca.is_none() {
-            let made = [config.own_authority(), config.first_authority()];
-            config.ca = made.into_iter().find(|dir| dir.is_dir());
+        if config.ca_dir.is_none() {
+            let candidates = [config.replacement_ca_dir(), config.initial_ca_dir()];
+            config.ca_dir = candidates.into_iter().find(|dir| dir.is_dir());
         }
-        // The nodes have their own guards. A guard for a standby agent would give back the ticket
-        // that the acting agent holds.
+        // Each node runs its own guard. A guard for a standby agent would release the ticket that
+        // the active agent holds.
         if matches!(config.site_kind(), SiteKind::Nodes(_)) {
-            config.guard.of_node = config.guard.last_resort.replace(GuardMode::Off);
+            config.guard.node_last_resort = config.guard.last_resort.replace(GuardMode::Off);
         }
         Ok(config)
     }
 
-    /// Parses a text without semantic checks. Each misspelt word becomes a finding of level error,
-    /// and an allowed word takes its place, so that the caller can report all other mistakes too.
-    /// The result is only good for diagnostics; [`Self::parse`] refuses such a file.
+    /// Parses `text` without semantic checks. Each misspelt enum value is reported as an error and
+    /// replaced by a valid one, so that the caller can report all other mistakes too. Use the
+    /// result only for diagnostics; [`Self::parse`] rejects such a file.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ConfigError::Syntax` for any other parse error, or for too many misspelt values.
     pub fn parse_lenient(text: &str, path: &Path) -> Result<(Self, Vec<Diagnostic>), ConfigError> {
-        let (mut text, mut findings) = (text.to_owned(), Vec::new());
+        let (mut text, mut diagnostics) = (text.to_owned(), Vec::new());
         loop {
             let error = match toml::from_str(&text) {
-                Ok(config) => return Ok((config, findings)),
+                Ok(config) => return Ok((config, diagnostics)),
                 Err(error) => error,
             };
-            let correction =
-                correct_word(&text, &error).filter(|_| findings.len() < MAX_CORRECTIONS);
-            let (corrected, finding) =
+            let correction = correct_misspelt_value(&text, &error)
+                .filter(|_| diagnostics.len() < MAX_CORRECTIONS);
+            let (corrected, diagnostic) =
                 correction.ok_or_else(|| syntax_error(&text, path, &error))?;
             text = corrected;
-            findings.push(finding);
+            diagnostics.push(diagnostic);
         }
     }
 
-    /// Service addresses in the settings that were in use before ([`Self::keep`]),
-    /// and not in these.
-    pub fn addresses_before(&self) -> Vec<IpAddr> {
-        let Ok(before) = Self::load(&self.runtime_dir().join(IN_USE)) else { return Vec::new() };
-        let all = |config: &Self| {
+    /// Returns the service addresses that the copy saved by `save_in_use_copy` has and `self`
+    /// lacks.
+    pub fn removed_addresses(&self) -> Vec<IpAddr> {
+        let Ok(previous) = Self::load(&self.runtime_dir().join(IN_USE_FILE_NAME)) else {
+            return Vec::new();
+        };
+        let service_addresses = |config: &Self| {
             let addresses = config.tickets.iter().filter_map(|ticket| ticket.address.as_ref());
             addresses.map(|address| address.ip).collect::<Vec<_>>()
         };
-        let now = all(self);
-        all(&before).into_iter().filter(|address| !now.contains(address)).collect()
+        let current = service_addresses(self);
+        service_addresses(&previous)
+            .into_iter()
+            .filter(|address| !current.contains(address))
+            .collect()
     }
 
     /// Writes the settings in use to the runtime directory, and returns the path. The program that
     /// stops services when the agent cannot needs them, and the original may be broken by then.
-    pub fn keep(&self) -> std::io::Result<PathBuf> {
-        let mut kept = self.clone();
-        kept.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
-        let text = toml::to_string(&kept).map_err(std::io::Error::other)?;
-        let path = kept.runtime_dir().join(IN_USE);
+    ///
+    /// # Errors
+    ///
+    /// Fails if the working directory is unavailable, or the copy cannot be serialized or written.
+    pub fn save_in_use_copy(&self) -> std::io::Result<PathBuf> {
+        let mut resolved = self.clone();
+        resolved.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
+        let text = toml::to_string(&resolved).map_err(std::io::Error::other)?;
+        let path = resolved.runtime_dir().join(IN_USE_FILE_NAME);
         AtomicWrite::volatile().write(&path, &text)?;
         // The keeper of a root ticket falls back on this copy if the original is broken.
-        if kept.root_ticket().is_some() {
-            AtomicWrite::durable().write(&kept.data.join(IN_USE), &text)?;
+        if resolved.root_ticket().is_some() {
+            AtomicWrite::durable().write(&resolved.data.join(IN_USE_FILE_NAME), &text)?;
         }
         Ok(path)
     }
 }
 
-/// The name of the file with the settings in use.
-pub const IN_USE: &str = "in-use.toml";
+pub const IN_USE_FILE_NAME: &str = "in-use.toml";
 
-/// The text of a file, within [`MAX_FILE_BYTES`].
-pub fn read_text(path: &Path) -> Result<String, ConfigError> {
-    let read = |source| ConfigError::Read { path: path.to_owned(), source };
-    let size = std::fs::metadata(path).map_err(read)?.len();
+/// Reads a config file without parsing it.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable, is not UTF-8, or exceeds [`MAX_FILE_BYTES`].
+pub fn read_config_text(path: &Path) -> Result<String, ConfigError> {
+    let read_error = |source| ConfigError::Read { path: path.to_owned(), source };
+    let size = std::fs::metadata(path).map_err(read_error)?.len();
     if size > MAX_FILE_BYTES {
-        let what = format!("it has {size} bytes, the most is {MAX_FILE_BYTES}");
-        return Err(read(std::io::Error::new(std::io::ErrorKind::InvalidData, what)));
+        let message = format!("the file has {size} bytes, but the limit is {MAX_FILE_BYTES}");
+        return Err(read_error(std::io::Error::new(std::io::ErrorKind::InvalidData, message)));
     }
-    std::fs::read_to_string(path).map_err(read)
+    std::fs::read_to_string(path).map_err(read_error)
 }
 
-/// Parses TOML without semantic checks. An error gives the line and the word that was probably
-/// meant. `path` names the file in errors.
-pub fn read_toml<T: DeserializeOwned>(text: &str, path: &Path) -> Result<T, ConfigError> {
+/// Parses TOML without semantic checks. `path` is used only in errors.
+///
+/// # Errors
+///
+/// Returns `ConfigError::Syntax`, with the position and a spelling suggestion, if `text` does not
+/// deserialize into `T`.
+pub fn parse_toml<T: DeserializeOwned>(text: &str, path: &Path) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| syntax_error(text, path, &error))
 }
 
 fn syntax_error(text: &str, path: &Path, error: &toml::de::Error) -> ConfigError {
-    let place = place::place_of(text, error.span().map_or(text.len(), |span| span.start));
-    let table = place::table_above(text, place.line + 1);
-    let within = table.map_or_else(|| "at the top".to_owned(), |table| format!("in {table}"));
+    let position =
+        error_context::position_at_offset(text, error.span().map_or(text.len(), |span| span.start));
+    let table = error_context::table_header_above(text, position.line + 1);
+    let location = table.map_or_else(|| "at the top".to_owned(), |table| format!("in {table}"));
     let message = error.message();
-    let what = if let Some(key) = Unknown::key(message) {
-        format!("unknown key `{}` {within}; {}", key.written, key.hint())
-    } else if let Some(word) = Unknown::word(message) {
-        format!("unknown word `{}` {within}; {}", word.written, word.hint())
+    let description = if let Some(key) = UnknownName::from_field_error(message) {
+        format!("unknown key `{}` {location}; {}", key.input, key.hint())
+    } else if let Some(word) = UnknownName::from_variant_error(message) {
+        format!("unknown value `{}` {location}; {}", word.input, word.hint())
     } else {
-        format!("{message} {within}")
+        format!("{message} {location}")
     };
-    ConfigError::Syntax { path: path.to_owned(), line: place.line, column: place.column, what }
+    ConfigError::Syntax {
+        path: path.to_owned(),
+        line: position.line,
+        column: position.column,
+        message: description,
+    }
 }
 
-/// If `error` is about a misspelt word, returns `text` with an allowed word, and the finding.
-fn correct_word(text: &str, error: &toml::de::Error) -> Option<(String, Diagnostic)> {
-    let (word, span) = (Unknown::word(error.message())?, error.span()?);
+/// If `error` is an unknown enum value, returns `text` with a valid value substituted, and a
+/// diagnostic.
+fn correct_misspelt_value(text: &str, error: &toml::de::Error) -> Option<(String, Diagnostic)> {
+    let (word, span) = (UnknownName::from_variant_error(error.message())?, error.span()?);
     let (before, after) = (text.get(..span.start)?, text.get(span.end..)?);
-    let substitute = nearest(word.written, &word.allowed).or(word.allowed.first().copied())?;
-    let finding = Diagnostic {
-        level: Level::Error,
-        what: format!("`{}` is none of the words that go here", word.written),
-        place: place::last_key(before)?.to_owned(),
-        line: Some(place::place_of(text, span.start).line),
-        next: word.hint(),
+    let substitute = closest_match(word.input, &word.allowed).or(word.allowed.first().copied())?;
+    let diagnostic = Diagnostic {
+        level: DiagnosticLevel::Error,
+        message: format!("`{}` is not a valid value", word.input),
+        location: error_context::last_assigned_key(before)?.to_owned(),
+        line: Some(error_context::position_at_offset(text, span.start).line),
+        hint: word.hint(),
     };
-    Some((format!("{before}{substitute:?}{after}"), finding))
+    Some((format!("{before}{substitute:?}{after}"), diagnostic))
 }
 
-/// A sound file of three members and one ticket.
+/// Has three members and one ticket, and produces no diagnostics.
 #[cfg(test)]
-pub(crate) const SOUND: &str = include_str!("../tests/sound.toml");
+pub(crate) const VALID_TOML: &str = include_str!("../tests/sound.toml");
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use tierce_tests::fuzz;
 
-    pub(crate) fn sound() -> Config {
-        Config::parse(SOUND, Path::new("/etc/tierce/agent.toml")).expect("the sound file is sound")
+    pub(crate) fn valid_config() -> Config {
+        Config::parse(VALID_TOML, Path::new("/etc/tierce/agent.toml"))
+            .expect("the fixture is valid")
     }
 
-    /// The sound file with one piece replaced, read without the checks.
-    pub(crate) fn changed(from: &str, to: &str) -> Config {
-        assert!(SOUND.contains(from), "the sound file has no {from:?}");
-        read_toml(&SOUND.replacen(from, to, 1), Path::new("x.toml")).expect("well formed")
+    /// Replaces the first `from` in `VALID_TOML`, and parses the result without validation.
+    pub(crate) fn config_with_edit(from: &str, to: &str) -> Config {
+        assert!(VALID_TOML.contains(from), "the fixture has no {from:?}");
+        parse_toml(&VALID_TOML.replacen(from, to, 1), Path::new("x.toml")).expect("well formed")
     }
 
-    pub(crate) fn error(from: &str, to: &str) -> String {
-        assert!(SOUND.contains(from));
-        let text = SOUND.replacen(from, to, 1);
+    pub(crate) fn parse_error_with_edit(from: &str, to: &str) -> String {
+        assert!(VALID_TOML.contains(from));
+        let text = VALID_TOML.replacen(from, to, 1);
         Config::parse(&text, Path::new("x.toml")).expect_err("it was accepted").to_string()
     }
 
     #[test]
-    fn a_misspelt_key_names_its_line_its_table_and_the_word_that_was_meant() {
-        let e = error("prefer =", "prefered =");
+    fn misspelt_key_error_has_line_table_and_suggestion() {
+        let e = parse_error_with_edit("prefer =", "prefered =");
         assert!(e.contains("line 25, column 1"), "{e}");
         assert!(e.contains("unknown key `prefered` in [[ticket]]; did you mean `prefer`?"), "{e}");
-        let e = error("params =", "parms =");
+        let e = parse_error_with_edit("params =", "parms =");
         assert!(e.contains("in [[ticket.resource]]; did you mean `params`?"), "{e}");
-        let e = error("tenant =", "tennant =");
+        let e = parse_error_with_edit("tenant =", "tennant =");
         assert!(e.contains("line 1, column 1: unknown key `tennant` at the top"), "{e}");
         assert!(e.contains("did you mean `tenant`?"), "{e}");
-        let e = error("prefer =", "zzz =");
+        let e = parse_error_with_edit("prefer =", "zzz =");
         assert!(e.contains("allowed: ") && e.contains("one-move-per"), "{e}");
     }
 
     #[test]
-    fn an_agent_among_nodes_has_no_guard_whatever_its_file_says() {
-        let guard = |more: &str| {
-            let text = SOUND.replacen("profile", &format!("{more}\nprofile"), 1);
+    fn agent_guard_is_forced_off_at_multi_node_site() {
+        let guard = |extra_toml: &str| {
+            let text = VALID_TOML.replacen("profile", &format!("{extra_toml}\nprofile"), 1);
             Config::parse(&text, Path::new("x.toml")).expect("sound").guard.last_resort
         };
         let kill = "guard = { last-resort = \"kill\" }";
         assert_eq!(guard(kill), Some(GuardMode::KILL));
-        let nodes = SOUND[..SOUND.find("[[ticket.resource]]").expect("a resource")].replacen(
-            "profile",
-            &format!("{kill}\ncluster = {{}}\nprofile"),
-            1,
-        );
+        let nodes = VALID_TOML[..VALID_TOML.find("[[ticket.resource]]").expect("a resource")]
+            .replacen("profile", &format!("{kill}\ncluster = {{}}\nprofile"), 1);
         let config = Config::parse(&nodes, Path::new("x.toml")).expect("sound");
         assert_eq!(config.guard.last_resort, Some(GuardMode::Off));
-        assert!(!check(&config).iter().any(|found| found.place.contains("guard")));
+        assert!(
+            !check_config(&config).iter().any(|diagnostic| diagnostic.location.contains("guard"))
+        );
     }
 
     #[test]
-    fn a_value_of_the_wrong_kind_names_its_place() {
-        let e = error("\"300ms\"", "300");
+    fn wrong_value_type_error_has_position() {
+        let e = parse_error_with_edit("\"300ms\"", "300");
         assert!(e.contains("line 26, column 15") && e.contains("such as \"10s\""), "{e}");
-        let e = error("\"300ms\"", "\"300\"");
+        let e = parse_error_with_edit("\"300ms\"", "\"300\"");
         assert!(e.contains("line 26") && e.contains("the unit is missing"), "{e}");
-        let e = error("\"0.0.0.0:7800\"", "\"7800\"");
+        let e = parse_error_with_edit("\"0.0.0.0:7800\"", "\"7800\"");
         assert!(e.contains("line 4"), "{e}");
     }
 
     #[test]
-    fn broken_toml_and_missing_keys_say_where() {
-        let e = error("mode = \"auto\"", "mode = \"auto");
+    fn invalid_toml_and_missing_key_errors_locate_the_mistake() {
+        let e = parse_error_with_edit("mode = \"auto\"", "mode = \"auto");
         assert!(e.contains("line 24"), "{e}");
-        let e = error("site = \"paris\"\n", "");
+        let e = parse_error_with_edit("site = \"paris\"\n", "");
         assert!(e.contains("missing field `site`"), "{e}");
     }
 
     #[test]
-    fn every_unsound_point_is_listed_at_once() {
-        let text = SOUND
+    fn all_validation_errors_are_reported_together() {
+        let text = VALID_TOML
             .replace("profile = \"metro-fast\"", "profile = \"fast\"\nmetrics = \"0.0.0.0:9\"")
             .replace("site = \"paris\"", "site = \"Paris\"");
         let e = Config::parse(&text, Path::new("x.toml")).expect_err("accepted").to_string();
@@ -315,31 +346,41 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn each_misspelt_word_is_refused_with_its_line_and_key() {
-        let e = error("mode = \"auto\"", "mode = 'atuo'\naddress = { ip = '::1', gate = 'zzz' }");
+    fn misspelt_values_are_rejected_with_line_and_key() {
+        let e = parse_error_with_edit(
+            "mode = \"auto\"",
+            "mode = 'atuo'\naddress = { ip = '::1', gate = 'zzz' }",
+        );
         assert!(e.contains("line 24, mode: `atuo`") && e.contains("did you mean `auto`?"), "{e}");
         assert!(e.contains("line 25, gate: `zzz`") && e.contains("allowed: required, "), "{e}");
     }
 
     #[test]
-    fn a_missing_file_is_an_error_with_its_path() {
+    fn missing_file_error_includes_path() {
         let e = Config::load(Path::new("/nonexistent/agent.toml")).expect_err("read").to_string();
         assert!(e.contains("/nonexistent/agent.toml"), "{e}");
     }
 
-    /// Whatever somebody saved as the file: an answer, and an error that says where and what.
     #[test]
-    fn any_text_is_a_configuration_or_an_error_that_says_what() {
-        let files = [SOUND, nodes::NODES, &everything()].map(|file| file.as_bytes().to_vec());
+    fn fuzzed_input_round_trips_or_fails_with_message() {
+        let files = [VALID_TOML, nodes::MULTI_NODE_TOML, &toml_with_optional_tables()]
+            .map(|file| file.as_bytes().to_vec());
         bolero::check!().for_each(|bytes: &[u8]| {
-            for text in fuzz::inputs(&files, bytes) {
+            for text in fuzz::raw_and_mutated(&files, bytes) {
                 let text = String::from_utf8_lossy(&text);
                 match Config::parse(&text, Path::new("/etc/tierce/agent.toml")) {
                     Ok(config) => {
-                        assert!(check(&config).iter().all(|f| f.level != Level::Error));
-                        let again = toml::to_string(&config).expect("what was read can be written");
-                        let again = Config::parse(&again, Path::new("/etc/tierce/agent.toml"));
-                        assert_eq!(again.expect("and read").digest(), config.digest());
+                        assert!(
+                            check_config(&config).iter().all(|f| f.level != DiagnosticLevel::Error)
+                        );
+                        let round_tripped =
+                            toml::to_string(&config).expect("a parsed config serializes");
+                        let round_tripped =
+                            Config::parse(&round_tripped, Path::new("/etc/tierce/agent.toml"));
+                        assert_eq!(
+                            round_tripped.expect("a serialized config parses").digest(),
+                            config.digest()
+                        );
                     }
                     Err(e) => assert!(!e.to_string().is_empty()),
                 }
@@ -348,24 +389,25 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_file_with_every_kind_of_table_is_read() {
-        Config::parse(&everything(), Path::new("x.toml")).expect("all of it is sound");
+    fn config_with_optional_tables_parses() {
+        Config::parse(&toml_with_optional_tables(), Path::new("x.toml"))
+            .expect("the fixture is valid");
     }
 
     #[test]
-    fn every_block_of_the_page_on_switch_over_is_read() {
+    fn switchover_doc_examples_parse() {
         let page = include_str!("../../../docs/switchover.md");
         let blocks: Vec<&str> =
             page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
         assert!(blocks.len() >= 5);
         for block in blocks {
-            let read = Config::parse(&format!("{SOUND}\n{block}"), Path::new("x.toml"));
-            assert!(read.is_ok(), "{block}: {}", read.unwrap_err());
+            let result = Config::parse(&format!("{VALID_TOML}\n{block}"), Path::new("x.toml"));
+            assert!(result.is_ok(), "{block}: {}", result.unwrap_err());
         }
     }
 
-    fn everything() -> String {
-        let more = r#"
+    fn toml_with_optional_tables() -> String {
+        let extra_toml = r#"
 [[ticket.gate]]
 handler = ["/bin/true"]
 timeout = "1s"
@@ -435,6 +477,6 @@ spawn = true
 promise = "1s"
 losses = 3
 "#;
-        format!("{SOUND}{more}")
+        format!("{VALID_TOML}{extra_toml}")
     }
 }

@@ -1,84 +1,97 @@
-//! Derives from the file what [`tierce_executor::protection`] judges.
+//! Derives the inputs of [`tierce_executor::protection`] from the configuration.
 
 use std::time::Duration;
 
-use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, PRIMARY, Resource, expected_containment, is_unit};
-use tierce_executor::protection::{ACCEPT_ALL, Assessment, ProtectionPolicy, needs_stop_action};
+use tierce_executor::containment::{Containment, UncontainedReason};
+use tierce_executor::inventory::{
+    DATA_STORE_RESOURCE_ID, Inventory, Resource, expected_containment, is_systemd_unit,
+};
+use tierce_executor::protection::{
+    ACCEPT_ALL, ProtectionAssessment, ProtectionPolicy, needs_stop_action,
+};
 
-use crate::check::Checker;
+use crate::check::ConfigChecker;
 use crate::{Config, DataDriver, ResourceConfig, Span, TicketConfig};
 
 impl Config {
-    /// The file's choices for a ticket. The ledger's mode and regrant may differ from them.
+    /// Uses the configured `mode` and `regrant`, which may differ from the values in the ledger.
     pub fn protection_policy(&self, ticket: &TicketConfig) -> ProtectionPolicy {
         ProtectionPolicy {
             ticket: ticket.name.clone(),
             mode: ticket.mode,
             regrant: ticket.regrant,
-            resets: self.last_resort().resets_machine(),
-            accepted: ticket.accept_uncontained.clone(),
+            has_reset_last_resort: self.last_resort().resets_machine(),
+            accepted_uncontained: ticket.accept_uncontained.clone(),
             stop_budget: ticket.stop_budget.unwrap_or(Span(self.timing().stop_budget)),
         }
     }
 
-    /// The [`Self::protection_policy`] of each ticket.
     pub fn protection_policies(&self) -> Vec<ProtectionPolicy> {
         self.tickets.iter().map(|ticket| self.protection_policy(ticket)).collect()
     }
 
-    /// Judges the resources that the file lists under a ticket. A cluster's are in its CIB.
-    pub fn assess(&self, ticket: &TicketConfig) -> Assessment {
-        let expected =
+    /// Covers only the resources in the config file. Those of a multi-node site are in its CIB.
+    pub fn assess_protection(&self, ticket: &TicketConfig) -> ProtectionAssessment {
+        let classify =
             |r: &ResourceConfig| Resource::new(&r.id, expected_containment(&r.agent, r.contained));
-        let inventory = ticket.inventory(ticket.resources.iter().map(expected));
-        Assessment { policy: self.protection_policy(ticket), inventory }
+        let inventory = ticket.build_inventory(ticket.resources.iter().map(classify));
+        ProtectionAssessment { policy: self.protection_policy(ticket), inventory }
     }
 }
 
 impl TicketConfig {
     /// Completes classified `resources` with the ticket's data, loss policy and stop timeouts.
-    pub fn inventory(&self, resources: impl Iterator<Item = Resource>) -> Inventory {
+    pub fn build_inventory(&self, resources: impl Iterator<Item = Resource>) -> Inventory {
         let primary = self.data.iter().map(|data| match data.driver {
-            DataDriver::Shipped(..) => Containment::SelfProtected,
-            DataDriver::Custom(_) => Containment::Uncontained(Reason::Promotion),
+            DataDriver::Builtin(..) => Containment::SelfProtected,
+            DataDriver::Custom(_) => Containment::Uncontained(UncontainedReason::PromotionOnly),
         });
-        let primary = primary.map(|containment| Resource::new(PRIMARY, containment));
+        let primary = primary.map(|containment| Resource::new(DATA_STORE_RESOURCE_ID, containment));
         let mut resources: Vec<_> = primary.chain(resources).collect();
-        if self.freezes() {
+        if self.has_freeze_policy() {
             for resource in &mut resources {
-                resource.containment = Containment::Uncontained(Reason::FreezePolicy);
+                resource.containment = Containment::Uncontained(UncontainedReason::FreezePolicy);
             }
         }
         let timeouts = resources.iter().filter(|r| needs_stop_action(r)).filter_map(|resource| {
             Some(self.resources.iter().find(|r| r.id == resource.id)?.stop_timeout?.0)
         });
         let is_unmonitored = |r: &&ResourceConfig| {
-            r.monitor_interval == Some(Span(Duration::ZERO)) && is_unit(&r.agent)
+            r.monitor_interval == Some(Span(Duration::ZERO)) && is_systemd_unit(&r.agent)
         };
         let unmonitored_units =
             self.resources.iter().filter(is_unmonitored).map(|r| r.id.clone()).collect();
         Inventory {
             lacks_bpf: false,
             unmonitored_units,
-            stop_chain: timeouts.fold(Duration::ZERO, Duration::saturating_add),
+            stop_chain_duration: timeouts.fold(Duration::ZERO, Duration::saturating_add),
             resources,
         }
     }
 }
 
-impl Checker {
-    /// A missing choice is no error here, because a restarted agent must still load its file.
-    pub(crate) fn protection(&mut self, config: &Config, ticket: &TicketConfig, place: &str) {
-        let assessment = config.assess(ticket);
-        if let Some(finding) = assessment.warning() {
-            self.warn(place, finding.text, finding.next);
+impl ConfigChecker {
+    /// Only warns of unaccepted risks, because a restarted agent must still be able to load its
+    /// file.
+    pub(crate) fn check_protection(
+        &mut self,
+        config: &Config,
+        ticket: &TicketConfig,
+        location: &str,
+    ) {
+        let assessment = config.assess_protection(ticket);
+        if let Some(finding) = assessment.most_severe_warning() {
+            self.report_warning(location, finding.text, finding.remedy);
         }
         for name in &ticket.accept_uncontained {
             let is_known = assessment.inventory.resources.iter().any(|r| r.id == *name);
-            if !is_known && name != ACCEPT_ALL && !self.cluster {
-                let what = format!("`{name}` is no resource of this ticket");
-                self.warn(&format!("{place}, accept-uncontained"), what, "correct or remove it");
+            if !is_known && name != ACCEPT_ALL && !self.is_multi_node {
+                let message = format!("`{name}` is not a resource of this ticket");
+                self.report_warning(
+                    &format!("{location}, accept-uncontained"),
+                    message,
+                    "correct or remove it",
+                );
             }
         }
     }

@@ -1,8 +1,8 @@
-//! The agent's file as types. Unknown keys are refused where the file is read (`lib.rs`).
+//! The schema of `agent.toml`. The doc comments of the structs generate docs/files.md.
 //!
-//! Durations are written with units ("300ms", "10s", "1h"). What must be equal at all sites
-//! (tenant, timing, members, tickets' names and policies) goes into the digest;
-//! the rest is each site's own.
+//! Durations are written with units ("300ms", "10s", "1h"). The settings that must be equal at all
+//! sites (tenant, timing, members, ticket names and policies) go into the digest; the rest are
+//! local.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,23 +11,23 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tierce_api::units::Span;
 use tierce_bgp::IpNet;
-use tierce_gate::WhenShut;
+use tierce_gate::ShutPolicy;
 use tierce_guard_client::GuardMode;
 use tierce_ospf::NetworkKind;
-use tierce_routing_daemons::Speaks;
+use tierce_routing_daemons::RoutingProtocol;
 use tierce_ticket::configuration::Role;
-use tierce_ticket::data::{Rejoin, Unit, WhenAlone};
-use tierce_ticket::entry::{LossPolicy, Mode, Regrant};
-use tierce_ticket::remote_fencing::SwitchOff;
+use tierce_ticket::data::{NoStandbyPolicy, RejoinPolicy, Unit};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition};
+use tierce_ticket::remote_fencing::PowerOffPolicy;
 use tierce_ticket::timing::Profile;
 
 use crate::drivers::DataDriver;
 use crate::values::{self, AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
 
-/// UDP port between members, where the file names none.
+/// The default UDP port for traffic between members.
 pub const MEMBER_PORT: u16 = 9930;
 
-/// The whole file.
+/// The contents of `agent.toml`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Config {
@@ -44,35 +44,34 @@ pub struct Config {
     pub pki: Option<PathBuf>,
     /// The directory of the certificate authority. Only one machine may have it. Default: the one
     /// that `tierce init` or `tierce pki new-authority` created in `data`.
-    pub ca: Option<PathBuf>,
+    #[serde(rename = "ca")]
+    pub ca_dir: Option<PathBuf>,
     /// The UDP address for connections from other members. Default: 0.0.0.0:9930.
-    #[serde(default = "all_addresses")]
+    #[serde(default = "default_listen_address")]
     pub listen: SocketAddr,
     /// The control socket. Default: `/run/tierce/control.sock`, or `data`/control.sock if `data` is
     /// set.
     pub control: Option<PathBuf>,
     /// The loopback address on which the agent serves metrics and health checks. Default: none.
-    pub metrics: Option<SocketAddr>,
+    #[serde(rename = "metrics")]
+    pub metrics_address: Option<SocketAddr>,
     /// The lease times: "metro-fast", "lan", "wan" or "cautious".
     pub profile: Option<Profile>,
     /// Lease times that differ from the profile.
     #[serde(default)]
     pub timing: TimingConfig,
-    /// All members.
     #[serde(rename = "member")]
     pub members: Vec<MemberConfig>,
-    /// Tickets.
     #[serde(default, rename = "ticket")]
     pub tickets: Vec<TicketConfig>,
     /// Fence devices of other sites.
     #[serde(default, rename = "fence")]
     pub fences: Vec<FenceConfig>,
-    /// Programs that are told of changes.
+    /// Programs that are notified of events.
     #[serde(default, rename = "alert", skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<AlertConfig>,
     /// Settings of a site with many nodes. Its resources are in the CIB of those nodes.
     pub cluster: Option<ClusterConfig>,
-    /// The node guard.
     #[serde(default)]
     pub guard: GuardConfig,
     /// Lets the nodes of this site fence themselves with a watchdog: docs/sbd.md.
@@ -81,10 +80,11 @@ pub struct Config {
     pub ocf_root: Option<PathBuf>,
     /// The directory for the flight recorder, preferably on a tmpfs. Default: the first usable of
     /// `/run/tierce`, `$XDG_RUNTIME_DIR/tierce` and `/dev/shm/tierce-UID`.
-    pub recorder: Option<PathBuf>,
+    #[serde(rename = "recorder")]
+    pub recorder_dir: Option<PathBuf>,
 }
 
-fn all_addresses() -> SocketAddr {
+fn default_listen_address() -> SocketAddr {
     (Ipv4Addr::UNSPECIFIED, MEMBER_PORT).into()
 }
 
@@ -99,7 +99,8 @@ pub struct AlertConfig {
     /// Where the program sends the alert, such as a mail address or a URL.
     pub recipient: Option<String>,
     /// The kinds of events: "ticket", "site", "data", "fencing", "status". Default: all.
-    pub on: Option<Vec<AlertKind>>,
+    #[serde(rename = "on")]
+    pub event_kinds: Option<Vec<AlertKind>>,
     /// Further environment variables for the program.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
@@ -121,19 +122,23 @@ pub struct TimingConfig {
     /// The time within which the resources of a ticket must stop (B).
     pub stop_budget: Option<Span>,
     /// How often a site renews its lease (P).
-    pub renew_every: Option<Span>,
+    #[serde(rename = "renew-every")]
+    pub renew_interval: Option<Span>,
     /// The largest clock drift, in parts per million (ρ). Default: 10000.
     pub rho_ppm: Option<u32>,
     /// The margin for timers that fire late (g).
     pub slack: Option<Span>,
     /// The longest delay before a woken process runs.
-    pub wake_up: Option<Span>,
+    #[serde(rename = "wake-up")]
+    pub wake_up_latency: Option<Span>,
     /// The longest round trip to a voter on a healthy link.
     pub rtt_max: Option<Span>,
     /// How many renewals in a row can be lost without any effect (k).
-    pub losses: Option<u32>,
+    #[serde(rename = "losses")]
+    pub max_lost_renewals: Option<u32>,
     /// The longest time from the loss of the ledger's leader to the next election.
-    pub election: Option<Span>,
+    #[serde(rename = "election")]
+    pub election_timeout: Option<Span>,
 }
 
 /// A site or an arbitrator. List all members, including this site.
@@ -163,7 +168,7 @@ pub struct NodeConfig {
     pub id: u32,
     /// One IP address for each ring network, in the same order for all nodes. The default port
     /// is 5411.
-    #[serde(deserialize_with = "values::ring_addresses")]
+    #[serde(deserialize_with = "values::deserialize_ring_addresses")]
     pub addresses: Vec<SocketAddr>,
     /// The node's votes in the site's quorum. Default: 1.
     pub votes: Option<u32>,
@@ -178,8 +183,8 @@ pub struct FenceConfig {
     /// When to fence it. "proof" (default): when a ticket with `regrant = "fenced"` needs the
     /// proof. "early": as soon as no majority hears the site and it must have begun to stop its
     /// services.
-    #[serde(default = "values::for_proof", with = "values::SwitchOffDef")]
-    pub when: SwitchOff,
+    #[serde(default = "values::default_fence_trigger", with = "values::SwitchOffDef")]
+    pub when: PowerOffPolicy,
     /// The devices of all its machines. A machine that is missing here keeps running.
     #[serde(default, rename = "device")]
     pub devices: Vec<FenceDeviceConfig>,
@@ -214,12 +219,12 @@ pub struct TicketConfig {
     /// records what it would have done. "confirm": Tierce proposes a site, and an operator grants
     /// the ticket. "auto": Tierce.
     #[serde(default)]
-    pub mode: Mode,
+    pub mode: FailoverMode,
     /// What a takeover waits for. "lapse" (default): the end of the old holder's lease. "fenced":
     /// proof from a fence device or an operator that the old holder is off. "operator": proof from
     /// an operator.
     #[serde(default)]
-    pub regrant: Regrant,
+    pub regrant: RegrantCondition,
     /// What the holder does when it loses the lease. "stop" (default): it stops the service.
     /// "fence": the same, but the guard must be on. "freeze": the service keeps running; this needs
     /// `mode = "manual"`. At a site with a `[cluster]`, the `rsc_ticket` constraint chooses between
@@ -231,7 +236,8 @@ pub struct TicketConfig {
     pub prefer: Vec<String>,
     /// For this long after an automatic move, the ticket stays with its new site if that site can
     /// run the service, even if another site is preferred. Default: 1h.
-    pub one_move_per: Option<Span>,
+    #[serde(rename = "one-move-per")]
+    pub move_cooldown: Option<Span>,
     /// The attributes that a site needs to get the ticket.
     #[serde(default)]
     pub require: BTreeMap<String, String>,
@@ -286,11 +292,11 @@ pub struct DataConfig {
     /// What a primary with `max-loss = "0"` does without a standby. "go-on" (default): it
     /// acknowledges writes alone, and has no automatic failover meanwhile. "wait": commits wait.
     #[serde(default)]
-    pub when_alone: WhenAlone,
+    pub when_alone: NoStandbyPolicy,
     /// What happens to a copy that has diverged. "ask" (default): nothing. "rewind": its own writes
     /// are saved and undone. "reseed": it is saved, and copied from the primary again.
     #[serde(default)]
-    pub rejoin: Rejoin,
+    pub rejoin: RejoinPolicy,
     /// How long the replay of the log and the promotion may take. Default: 1m.
     pub start_timeout: Option<Span>,
     /// How long a planned demotion may take while the site renews its lease. Default: 20s.
@@ -300,7 +306,7 @@ pub struct DataConfig {
     pub params: BTreeMap<String, String>,
     /// For each other site, how the driver reaches its copy. PostgreSQL takes a connection string.
     /// A site of many nodes has a key `SITE.NODE` for each node with a copy, also in its own files.
-    #[serde(default, deserialize_with = "crate::data::copies")]
+    #[serde(default, deserialize_with = "crate::data::deserialize_copies")]
     pub sites: BTreeMap<String, String>,
 }
 
@@ -327,7 +333,8 @@ pub struct ResourceConfig {
     pub monitor_interval: Option<Span>,
     /// How many times the site restarts a failed resource before it gives the ticket up.
     /// Default: 3.
-    pub restarts: Option<u32>,
+    #[serde(rename = "restarts")]
+    pub max_restarts: Option<u32>,
     /// Whether the end of its processes ends all its effects. That is false for a mount or an
     /// address. Default: Tierce assumes it of an ordinary service unit.
     pub contained: Option<bool>,
@@ -352,7 +359,8 @@ pub struct AddressConfig {
     /// The IP address.
     pub ip: IpAddr,
     /// The prefix length. Default: 32 for IPv4, and 128 for IPv6.
-    pub prefix: Option<u8>,
+    #[serde(rename = "prefix")]
+    pub prefix_len: Option<u8>,
     /// The interface to add the address to. Without this key, Tierce only controls the gate, and
     /// something else must add the address.
     pub interface: Option<String>,
@@ -363,7 +371,7 @@ pub struct AddressConfig {
     /// What happens to packets while the gate is closed. "drop" (default): they get no answer.
     /// "reject": they get a TCP reset or an ICMP error.
     #[serde(default, with = "values::WhenShutDef")]
-    pub when_shut: WhenShut,
+    pub when_shut: ShutPolicy,
 }
 
 /// DNS records that follow the ticket.
@@ -415,7 +423,7 @@ pub struct BgpConfig {
     /// The router id of this site.
     pub router_id: Ipv4Addr,
     /// The prefix to announce, such as 192.0.2.10/32.
-    #[serde(deserialize_with = "values::prefix")]
+    #[serde(deserialize_with = "values::deserialize_prefix")]
     pub prefix: IpNet,
     /// The next hop of the route.
     pub next_hop: IpAddr,
@@ -426,7 +434,8 @@ pub struct BgpConfig {
     pub hold_time: Option<Span>,
     /// Also announce the route while another site holds the ticket, with the worst metric. A
     /// takeover then only improves the metric and opens the gate. Default: false.
-    pub standby: Option<bool>,
+    #[serde(rename = "standby")]
+    pub announce_on_standby: Option<bool>,
     /// The routers to announce the route to, one to eight.
     #[serde(default, rename = "peer")]
     pub peers: Vec<BgpPeerConfig>,
@@ -440,14 +449,15 @@ pub struct BgpPeerConfig {
     pub address: SocketAddr,
     /// The AS number of the router.
     #[serde(rename = "as")]
-    pub number: u32,
+    pub remote_as: u32,
     /// The file with the TCP MD5 password. Other users must not be able to read it.
     pub key_file: Option<PathBuf>,
     /// Accept packets only from the same link (GTSM, RFC 5082). Turn it on at the router, too.
     /// Default: false.
     pub ttl_security: Option<bool>,
     /// The interval between BFD packets. Three missed packets end the session. Default: no BFD.
-    pub bfd: Option<Span>,
+    #[serde(rename = "bfd")]
+    pub bfd_interval: Option<Span>,
     /// Use multihop BFD (RFC 5883) over at most this many hops, from 1 to 254. With `ttl-security`,
     /// FRR needs it even on the same link. Default: single-hop BFD.
     pub bfd_multihop: Option<u8>,
@@ -462,12 +472,12 @@ pub struct OspfConfig {
     /// The router id of this site. It must be unique in the routing domain.
     pub router_id: Ipv4Addr,
     /// The prefix to announce, such as 192.0.2.10/32.
-    #[serde(deserialize_with = "values::prefix")]
+    #[serde(deserialize_with = "values::deserialize_prefix")]
     pub prefix: IpNet,
     /// The OSPF area. Default: 0.0.0.0.
     pub area: Option<Ipv4Addr>,
     /// The network type: "point-to-point" (default) or "broadcast". It must match the routers'.
-    #[serde(default = "values::point_to_point", with = "values::NetworkKindDef")]
+    #[serde(default = "values::default_network_kind", with = "values::NetworkKindDef")]
     pub network: NetworkKind,
     /// The hello interval. It must match the routers'. Default: 10s.
     pub hello_interval: Option<Span>,
@@ -491,11 +501,11 @@ pub struct RouterConfig {
     /// "bird", "frr", "gobgp" or "exabgp".
     pub daemon: RoutingDaemon,
     /// The prefix to announce, such as 192.0.2.10/32.
-    #[serde(deserialize_with = "values::prefix")]
+    #[serde(deserialize_with = "values::deserialize_prefix")]
     pub prefix: IpNet,
     /// The routing protocol: "bgp" (default) or "ospf".
-    #[serde(default = "values::bgp", with = "values::SpeaksDef")]
-    pub speaks: Speaks,
+    #[serde(default = "values::default_routing_protocol", with = "values::SpeaksDef")]
+    pub speaks: RoutingProtocol,
     /// How to reach the daemon: BIRD's control socket, FRR's socket directory, the address of
     /// `GoBGP`'s API, or the path of `ExaBGP`'s pipes without the suffix. Default: the daemon's own
     /// default.
@@ -518,16 +528,15 @@ pub struct RouterConfig {
 /// One way in which a ticket's prefix is announced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RouteConfig {
-    /// By the agent itself, over BGP.
+    /// The agent's built-in BGP speaker announces the prefix.
     Bgp(BgpConfig),
-    /// By the agent itself, over OSPF.
+    /// The agent's built-in OSPF speaker announces the prefix.
     Ospf(OspfConfig),
-    /// By a routing daemon.
+    /// An external routing daemon announces the prefix.
     Router(RouterConfig),
 }
 
 impl TicketConfig {
-    /// All ways in which its routes go out.
     pub fn routes(&self) -> Vec<RouteConfig> {
         let bgp = self.bgp.as_deref().into_iter().cloned().map(RouteConfig::Bgp);
         let ospf = self.ospf.as_deref().into_iter().cloned().map(RouteConfig::Ospf);
@@ -546,15 +555,19 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "values::is_default")]
     pub manager: Manager,
     /// With "pacemaker": set it to true on every node except the one whose agent acts for the site.
-    pub follows: Option<bool>,
+    #[serde(rename = "follows")]
+    pub is_follower: Option<bool>,
     /// The internal socket of the node process. Default: site.sock in the directory of `control`.
     pub socket: Option<PathBuf>,
     /// The directory in which the node keeps its CIB. Default: `data`/site.
-    pub folder: Option<PathBuf>,
+    #[serde(rename = "folder")]
+    pub cib_dir: Option<PathBuf>,
     /// The files with the keys of the ring, newest last. Default: `data`/site.key.
-    pub keys: Option<Vec<PathBuf>>,
+    #[serde(rename = "keys")]
+    pub key_files: Option<Vec<PathBuf>>,
     /// The loopback address on which the node process serves its metrics. Default: none.
-    pub metrics: Option<SocketAddr>,
+    #[serde(rename = "metrics")]
+    pub metrics_address: Option<SocketAddr>,
     /// The token timeout in milliseconds. If the token is missing for this long, the nodes form a
     /// new ring. Default: 600.
     pub token_ms: Option<u64>,
@@ -568,11 +581,11 @@ pub struct ClusterConfig {
     /// The name of an arbitrator that decides which of two equal halves continues.
     pub arbitrator: Option<String>,
     /// The directory of the `fence_*` agents. Default: `/usr/sbin`.
-    pub fence_agents: Option<PathBuf>,
+    #[serde(rename = "fence-agents")]
+    pub fence_agent_dir: Option<PathBuf>,
     /// The node's guard applies its last resort this many milliseconds before the lease ends.
     /// Default: 1000, or the watchdog's timeout with SBD.
     pub guard_margin_ms: Option<u64>,
-    /// Crash dumps.
     pub dump: Option<DumpConfig>,
 }
 
@@ -615,7 +628,7 @@ pub enum SiteKind {
     /// Pacemaker, which the agent drives through its commands.
     Pacemaker {
         /// The agent of another node acts for the site.
-        follows: bool,
+        is_follower: bool,
     },
 }
 
@@ -638,7 +651,7 @@ pub struct GuardConfig {
     pub program: Option<Vec<String>>,
     /// The configured last resort at a site with `nodes`. There the node process runs the guard.
     #[serde(skip)]
-    pub(crate) of_node: Option<GuardMode>,
+    pub(crate) node_last_resort: Option<GuardMode>,
 }
 
 impl GuardConfig {
@@ -647,8 +660,8 @@ impl GuardConfig {
         self.last_resort.clone().unwrap_or(GuardMode::KILL)
     }
 
-    /// Whether the agent has a guard of its own.
-    pub fn is_on(&self) -> bool {
+    /// False at a site with `nodes`, where the node process runs the guard.
+    pub fn is_enabled(&self) -> bool {
         self.last_resort != Some(GuardMode::Off)
     }
 }

@@ -1,4 +1,4 @@
-//! The single values of the file, and their text forms.
+//! Scalar value types of `agent.toml`, with their serde helpers.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,31 +6,29 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tierce_api::units::Span;
 use tierce_bgp::IpNet;
-use tierce_gate::WhenShut;
+use tierce_gate::ShutPolicy;
 use tierce_ospf::NetworkKind;
-use tierce_routing_daemons::Speaks;
+use tierce_routing_daemons::RoutingProtocol;
 use tierce_ticket::data::Amount;
-use tierce_ticket::remote_fencing::SwitchOff;
+use tierce_ticket::remote_fencing::PowerOffPolicy;
 
-/// UDP port of a site's ring, where an address names none.
-const RING_PORT: u16 = 5411;
+const DEFAULT_RING_PORT: u16 = 5411;
 
 tierce_ticket::keywords! {
-    /// What an event is about. The key `on` selects by it.
+    /// The event categories that an alert's `on` key can select.
     pub enum AlertKind {
-        /// A ticket has changed.
         Ticket = "ticket",
-        /// A site has come or gone.
+        /// A site became reachable or unreachable.
         Site = "site",
         /// A copy of data has changed its state.
         Data = "data",
-        /// A node or a site was fenced, or that has failed.
+        /// The fencing of a node or a site succeeded or failed.
         Fencing = "fencing",
-        /// A finding of `tierce status` has come or gone.
+        /// A finding of `tierce status` appeared or cleared.
         Status = "status",
     }
 
-    /// Whether a service address uses the kernel's gate.
+    /// Controls the use of the nftables gate for a service address.
     #[derive(Default)]
     pub enum GateMode {
         /// The service does not start without the gate.
@@ -38,7 +36,6 @@ tierce_ticket::keywords! {
         /// The address uses the gate if the kernel has one.
         #[default]
         Preferred = "preferred",
-        /// The address never uses the gate.
         Off = "off",
     }
 
@@ -108,20 +105,23 @@ impl<'de> Deserialize<'de> for LossLimit {
     }
 }
 
-pub(crate) fn prefix<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpNet, D::Error> {
+pub(crate) fn deserialize_prefix<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<IpNet, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let invalid = |_| D::Error::custom(format!("{text:?} is no prefix such as 192.0.2.10/32"));
+    let invalid = |_| D::Error::custom(format!("{text:?} is not a prefix such as 192.0.2.10/32"));
     text.parse().map_err(invalid)
 }
 
-pub(crate) fn ring_addresses<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_ring_addresses<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<SocketAddr>, D::Error> {
     let parse = |text: &String| {
-        let with_default_port = |_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, RING_PORT));
+        let with_default_port =
+            |_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DEFAULT_RING_PORT));
         text.parse().or_else(with_default_port).map_err(|_| {
-            let hint = "the ring does not look names up; write IP or IP:PORT";
-            D::Error::custom(format!("{text:?} is no IP address, and {hint}"))
+            let hint = "the ring does not resolve host names; write IP or IP:PORT";
+            D::Error::custom(format!("{text:?} is not an IP address, and {hint}"))
         })
     };
     Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect()
@@ -131,22 +131,22 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-// The file's words and defaults for enums of other crates.
+// Serde definitions and defaults for enums of other crates.
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "SwitchOff", rename_all = "kebab-case")]
+#[serde(remote = "PowerOffPolicy", rename_all = "kebab-case")]
 pub(crate) enum SwitchOffDef {
     #[serde(rename = "proof")]
-    ForProof,
+    WhenProofNeeded,
     Early,
 }
 
-pub(crate) fn for_proof() -> SwitchOff {
-    SwitchOff::ForProof
+pub(crate) fn default_fence_trigger() -> PowerOffPolicy {
+    PowerOffPolicy::WhenProofNeeded
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "WhenShut", rename_all = "kebab-case")]
+#[serde(remote = "ShutPolicy", rename_all = "kebab-case")]
 pub(crate) enum WhenShutDef {
     Drop,
     Reject,
@@ -159,19 +159,19 @@ pub(crate) enum NetworkKindDef {
     Broadcast,
 }
 
-pub(crate) fn point_to_point() -> NetworkKind {
+pub(crate) fn default_network_kind() -> NetworkKind {
     NetworkKind::PointToPoint
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Speaks", rename_all = "kebab-case")]
+#[serde(remote = "RoutingProtocol", rename_all = "kebab-case")]
 pub(crate) enum SpeaksDef {
     Bgp,
     Ospf,
 }
 
-pub(crate) fn bgp() -> Speaks {
-    Speaks::Bgp
+pub(crate) fn default_routing_protocol() -> RoutingProtocol {
+    RoutingProtocol::Bgp
 }
 
 #[cfg(test)]
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_written_as_they_were_read() {
+    fn loss_limit_and_guard_mode_round_trip() {
         for text in ["0", "16MiB", "16777217B", "12tx", "30s"] {
             let limit = LossLimit::deserialize(Value::from(text)).unwrap();
             assert_eq!(Value::try_from(limit).unwrap().as_str(), Some(text));

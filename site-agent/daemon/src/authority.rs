@@ -1,4 +1,4 @@
-//! What this site does for the tenant's certificate authority: joins and revocations.
+//! Serves joins and enforces revocations for the tenant's certificate authority.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use tierce_member::{AuthorityRefusal, Host, MemberHandle};
 use tierce_remedy::Tierce;
 use tierce_store::secret;
 
-use crate::format::about;
+use crate::format::format_duration;
 
-/// Why this member's certificate or its revocation list was not updated.
+/// A failure to update this member's certificate or revocation list.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
     #[error(transparent)]
@@ -25,84 +25,90 @@ pub(crate) enum CertificateError {
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
     #[error(
-        "the certificate ends in {} and was not renewed: {cause}; next: {}",
-        about(*.left), Tierce::PkiRotate
+        "the certificate expires in {} and was not renewed: {cause}; next: {}",
+        format_duration(*.remaining), Tierce::PkiRotate
     )]
-    NotRenewed { left: Duration, cause: Box<Self> },
+    NotRenewed { remaining: Duration, cause: Box<Self> },
 }
 
-/// The one site that has the authority's folder serves joins and renewals for the others.
+/// The site that has the authority's directory serves joins and renewals for the others.
 ///
-/// That site follows no other authority. Nor does a site of many nodes: its other nodes would keep
-/// their old certificates.
-pub(crate) fn serve_joins(host: &Host, member: &MemberHandle, config: &Config, has_nodes: bool) {
+/// That site refuses a change of authority. So does a multi-node site, because its other nodes
+/// would keep their old certificates.
+pub(crate) fn configure_authority(
+    host: &Host,
+    member: &MemberHandle,
+    config: &Config,
+    has_nodes: bool,
+) {
     if has_nodes {
-        let _ = member.keep_authority(AuthorityRefusal::SeveralNodes);
-    } else if config.ca.is_some() {
-        let _ = member.keep_authority(AuthorityRefusal::HasAuthority);
+        let _ = member.refuse_authority_offers(AuthorityRefusal::SeveralNodes);
+    } else if config.ca_dir.is_some() {
+        let _ = member.refuse_authority_offers(AuthorityRefusal::HasAuthority);
     }
-    serve_newcomers(host.link(), config);
+    serve_invitations_and_joins(host.link(), config);
 }
 
 /// Deletes the invitations of machines that the file no longer lists. They contain keys.
-pub(crate) fn withdraw_invitations(config: &Config) {
+pub(crate) fn withdraw_stale_invitations(config: &Config) {
     let nodes = config.members.iter().flat_map(|member| &member.nodes).map(|node| &*node.name);
     let listed: Vec<&str> = config.members.iter().map(|m| &*m.name).chain(nodes).collect();
-    if let Err(e) = tierce_link::join::Invitation::keep_only(&config.invitations(), &listed) {
-        tracing::error!("the invitation of a removed machine still works: {e}");
+    if let Err(e) =
+        tierce_link::join::Invitation::retain_machines(&config.invitations_dir(), &listed)
+    {
+        tracing::error!("cannot withdraw the invitation of a removed machine: {e}");
     }
 }
 
 /// Serves this machine's invitations, and joins and renewals if it has the authority.
-pub(crate) fn serve_newcomers(link: &Link, config: &Config) {
-    withdraw_invitations(config);
-    link.serve_invitations(&config.invitations());
-    let Some(dir) = &config.ca else { return };
-    let closed = secret::check(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
-    let served = closed.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
+pub(crate) fn serve_invitations_and_joins(link: &Link, config: &Config) {
+    withdraw_stale_invitations(config);
+    link.serve_invitations(&config.invitations_dir());
+    let Some(dir) = &config.ca_dir else { return };
+    let key_check = secret::check_permissions(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
+    let served = key_check.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
     let served = served.and_then(|ca| link.serve_joins(ca).map_err(|e| e.to_string()));
     if let Err(e) = served {
-        tracing::warn!("joins are not served here: {e}");
+        tracing::warn!("cannot serve join requests: {e}");
     }
 }
 
 /// Fetches and enforces the authority's revocation list. The old list stays in force while the
 /// authority does not answer. An error needs an operator: it will not clear by itself.
-pub(crate) async fn take_up_revocations(
+pub(crate) async fn update_revocation_list(
     link: &Link,
     config: &Config,
 ) -> Result<(), CertificateError> {
-    let tenant = tenant(config)?;
-    let newer = if let Some(dir) = config.ca.clone() {
+    let tenant = parse_tenant(config)?;
+    let is_newer = if let Some(dir) = config.ca_dir.clone() {
         let pki = config.pki_dir();
-        let newer =
+        let is_newer =
             tokio::task::spawn_blocking(move || Ca::open(&dir)?.publish_crl(&pki)).await??;
-        if newer {
+        if is_newer {
             link.reload_tenant(&tenant)?;
         }
-        newer
+        is_newer
     } else {
-        match link.update_revocations(&tenant, &others(config)).await {
-            Ok(newer) => newer,
-            Err(JoinError::Pki(e @ PkiError::Forgotten { .. })) => return Err(e.into()),
-            Err(why) => {
-                tracing::debug!("no list of revoked certificates: {why}");
+        match link.update_revocations(&tenant, &other_member_addresses(config)).await {
+            Ok(is_newer) => is_newer,
+            Err(JoinError::Pki(e @ PkiError::MissingRevocations { .. })) => return Err(e.into()),
+            Err(error) => {
+                tracing::debug!("no list of revoked certificates: {error}");
                 false
             }
         }
     };
-    if newer {
-        tracing::info!("a newer list of revoked certificates is enforced");
+    if is_newer {
+        tracing::info!("certificate revocation list updated");
     }
     Ok(())
 }
 
-/// Where the other members are reached.
-pub(crate) fn others(config: &Config) -> Vec<String> {
+pub(crate) fn other_member_addresses(config: &Config) -> Vec<String> {
     let others = config.members.iter().filter(|m| m.name != config.site);
     others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect()
 }
 
-pub(crate) fn tenant(config: &Config) -> Result<tierce_link::Tenant, IdentityError> {
+pub(crate) fn parse_tenant(config: &Config) -> Result<tierce_link::Tenant, IdentityError> {
     tierce_link::Tenant::new(&config.tenant)
 }

@@ -3,12 +3,12 @@
 use tierce_sys::clock::{boottime, unix_time};
 use tierce_ticket::time::HolderTime;
 
-/// `CLOCK_BOOTTIME`: it counts through suspend.
+/// Reads `CLOCK_BOOTTIME`, which keeps counting during suspend.
 pub(crate) fn now() -> HolderTime {
     HolderTime::from_nanos(boottime().as_nanos() as u64)
 }
 
-/// Wall-clock seconds since 1970 of an instant; for people and for booth's environment only.
-pub(crate) fn wall_seconds(at: HolderTime) -> u64 {
+/// Only for display and for booth's environment variables, never for lease decisions.
+pub(crate) fn to_unix_seconds(at: HolderTime) -> u64 {
     (unix_time() + at.since(now())).as_secs()
 }

@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_sys::process::{Keep, Runner, Termination};
+use tierce_sys::process::{CaptureLimit, Runner, Termination};
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits::{MAX_HANDLER_OUTPUT, MAX_HANDLER_PARTS};
+use crate::limits::{MAX_HANDLER_OUTPUT_BYTES, MAX_HANDLER_PROGRAMS};
 
-/// Why a program has not succeeded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
     #[error("cannot be run: {0}")]
@@ -23,12 +22,11 @@ pub(crate) enum ProgramError {
     #[error("was interrupted")]
     Interrupted,
     #[error("ended with {status}")]
-    Silent { status: String },
+    FailedWithoutOutput { status: String },
     #[error("{last_line} ({status})")]
     Failed { last_line: String, status: String },
 }
 
-/// Why a handler does not consent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandlerError {
     #[error("no program is named")]
@@ -38,62 +36,68 @@ pub(crate) enum HandlerError {
     #[error("{0}: {1}")]
     Unreadable(PathBuf, std::io::Error),
     #[error("{0} has no program in it")]
-    EmptyFolder(PathBuf),
+    EmptyDir(PathBuf),
     #[error("{0} was still running after {1:?}")]
     Timeout(PathBuf, Duration),
     #[error("{0}: {1}")]
     Failed(PathBuf, ProgramError),
 }
 
-/// Runs it and returns its output, or the reason why it failed. As in booth, a folder stands for
-/// all programs in it, in the order of their names.
-pub(crate) async fn run(
-    words: Vec<String>,
+/// As in booth, a directory stands for all executables in it, in name order. They share `timeout`,
+/// and the output of the last one is returned.
+pub(crate) async fn run_handler(
+    argv: Vec<String>,
     env: BTreeMap<String, String>,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<String, HandlerError> {
-    let deadline = Instant::now() + time;
-    let Some((program, arguments)) = words.split_first() else {
+    let deadline = Instant::now() + timeout;
+    let Some((program, arguments)) = argv.split_first() else {
         return Err(HandlerError::NoProgram);
     };
-    let mut printed = String::new();
-    for program in programs(Path::new(program))? {
-        printed = match timeout_at(deadline, one(Command::new(&program), arguments, &env)).await {
-            Ok(ended) => ended.map_err(|why| HandlerError::Failed(program.clone(), why))?,
+    let mut output = String::new();
+    for program in list_programs(Path::new(program))? {
+        output = match timeout_at(deadline, run_program(Command::new(&program), arguments, &env))
+            .await
+        {
+            Ok(result) => result.map_err(|error| HandlerError::Failed(program.clone(), error))?,
             Err(_) => {
-                return Err(HandlerError::Timeout(program.clone(), time));
+                return Err(HandlerError::Timeout(program.clone(), timeout));
             }
         };
     }
-    Ok(printed)
+    Ok(output)
 }
 
-fn programs(path: &Path) -> Result<Vec<PathBuf>, HandlerError> {
+fn list_programs(path: &Path) -> Result<Vec<PathBuf>, HandlerError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let entries =
         std::fs::read_dir(path).map_err(|e| HandlerError::Unreadable(path.to_owned(), e))?;
-    let runnable = |path: &PathBuf| {
+    let is_executable = |path: &PathBuf| {
         path.metadata().is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
     };
-    let mut found: Vec<PathBuf> =
-        entries.flatten().map(|e| e.path()).filter(runnable).take(MAX_HANDLER_PARTS).collect();
+    let mut found: Vec<PathBuf> = entries
+        .flatten()
+        .map(|e| e.path())
+        .filter(is_executable)
+        .take(MAX_HANDLER_PROGRAMS)
+        .collect();
     found.sort();
     if found.is_empty() {
-        return Err(HandlerError::EmptyFolder(path.to_owned()));
+        return Err(HandlerError::EmptyDir(path.to_owned()));
     }
     Ok(found)
 }
 
 /// Runs one program without a time limit. Dropping the future kills it.
-pub(crate) async fn one(
+pub(crate) async fn run_program(
     mut command: Command,
     arguments: &[String],
     env: &BTreeMap<String, String>,
 ) -> Result<String, ProgramError> {
     command.args(arguments).env_clear().envs(env);
-    let head = Keep::Head(MAX_HANDLER_OUTPUT);
+    let head = CaptureLimit::Head(MAX_HANDLER_OUTPUT_BYTES);
     let runner = Runner { stdout: head, stderr: head, ..Runner::new(Duration::MAX) };
     let completion = runner.run(&mut command).await.map_err(ProgramError::Spawn)?;
     let Termination::Exited(status) = completion.termination else {
@@ -107,7 +111,7 @@ pub(crate) async fn one(
     let last = text.trim().lines().last().unwrap_or_default().to_owned();
     let code = status.code().map_or("a signal".to_owned(), |c| c.to_string());
     Err(if last.is_empty() {
-        ProgramError::Silent { status: code }
+        ProgramError::FailedWithoutOutput { status: code }
     } else {
         ProgramError::Failed { last_line: last, status: code }
     })

@@ -1,17 +1,18 @@
 //! Decides whether a holder that cannot serve hands its ticket to another site. It does no I/O.
 //!
-//! A hand-over is an ordinary move, so it ends with a confirmed stop and a release. If that stop
+//! A handover is an ordinary move, so it ends with a confirmed stop and a release. If that stop
 //! fails, the holder revokes its own ticket by force, but only where the end of the lease is
-//! certain to end the service. `agent::failed` collects the facts and carries the decision out.
+//! certain to stop the service. `agent::start_failure` collects the inputs and executes the
+//! decision.
 
 use std::time::{Duration, Instant};
 
-use tierce_ticket::entry::Regrant;
+use tierce_ticket::entry::RegrantCondition;
 use tierce_ticket::ids::{MemberName, Term};
 
-use crate::limits::{HANDOVER_BACKOFF, HANDOVER_MEMORY, MAX_HANDOVER_BACKOFF};
+use crate::limits::{HANDOVER_BACKOFF, HANDOVER_BACKOFF_RESET_AFTER, MAX_HANDOVER_BACKOFF};
 
-/// Why a site cannot serve a ticket.
+/// The reason that a site cannot serve a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HandoverCause {
     #[error("its resources did not start")]
@@ -25,19 +26,18 @@ pub(crate) enum HandoverCause {
     StopFailed,
 }
 
-/// What a site has reported about a ticket. The best sorts first.
+/// A site's suitability for a ticket, according to its reports. The best sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fitness {
     Fit,
     /// The service failed there the last time. Only another start can show a repair.
     FailedBefore,
-    /// It has a fault now.
+    /// The site currently reports a fault.
     Unfit,
 }
 
-/// The facts for one decision.
 #[derive(Clone, Debug)]
-pub(crate) struct Situation {
+pub(crate) struct HandoverInputs {
     pub(crate) cause: HandoverCause,
     /// The sites that the mode, holds, outages and `max-loss` allow, the most preferred first.
     /// During a hand-over, this is at most its successor.
@@ -50,144 +50,154 @@ pub(crate) struct Situation {
     pub(crate) is_backing_off: bool,
     /// This site has asked for the hand-over that is under way.
     pub(crate) is_own_handover: bool,
-    pub(crate) regrant: Regrant,
+    pub(crate) regrant: RegrantCondition,
     /// Each resource is contained, or the guard resets the machine.
-    pub(crate) ends_with_lease: bool,
+    pub(crate) stops_on_lease_expiry: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum HandoverDecision {
     Stay,
     Move(MemberName),
     /// Ends the hand-over to this site without a confirmed stop.
     ForcedRevoke(MemberName),
 }
 
-pub(crate) fn decide(situation: &Situation) -> Decision {
-    let best = situation.candidates.iter().min_by_key(|(_, fitness)| *fitness);
-    let Some((site, fitness)) = best.filter(|_| !situation.in_maintenance) else {
-        return Decision::Stay;
+pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
+    let best = inputs.candidates.iter().min_by_key(|(_, fitness)| *fitness);
+    let Some((site, fitness)) = best.filter(|_| !inputs.in_maintenance) else {
+        return HandoverDecision::Stay;
     };
-    let may_force = situation.is_own_handover
-        && situation.is_automatic
-        && situation.regrant == Regrant::Lapse
-        && situation.ends_with_lease;
-    match (situation.cause, fitness) {
+    let may_force = inputs.is_own_handover
+        && inputs.is_automatic
+        && inputs.regrant == RegrantCondition::Lapse
+        && inputs.stops_on_lease_expiry;
+    match (inputs.cause, fitness) {
         (HandoverCause::StopFailed, Fitness::Fit) if may_force => {
-            Decision::ForcedRevoke(site.clone())
+            HandoverDecision::ForcedRevoke(site.clone())
         }
         // A service without clients still runs, and answers right after the repair.
         (HandoverCause::Unreachable, Fitness::FailedBefore)
         | (HandoverCause::StopFailed, _)
-        | (_, Fitness::Unfit) => Decision::Stay,
-        (_, Fitness::FailedBefore) if situation.is_backing_off => Decision::Stay,
-        _ => Decision::Move(site.clone()),
+        | (_, Fitness::Unfit) => HandoverDecision::Stay,
+        (_, Fitness::FailedBefore) if inputs.is_backing_off => HandoverDecision::Stay,
+        _ => HandoverDecision::Move(site.clone()),
     }
 }
 
 /// The last hand-over that this site has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HandoverRecord {
-    /// The term that it ends. `None` if it was called off.
+    /// The term that the handover ends. `None` if the handover was cancelled.
     pub(crate) term: Option<Term>,
-    at: Instant,
+    backoff_started_at: Instant,
     backoff: Duration,
 }
 
 impl HandoverRecord {
-    /// A hand-over soon after the `previous` one shows that the latter has not helped.
+    /// Doubles the backoff if `previous` is recent, because that handover has not helped.
     pub(crate) fn new(previous: Option<Self>, term: Term, now: Instant) -> Self {
-        let recent = previous.filter(|previous| now < previous.at + HANDOVER_MEMORY);
+        let recent = previous
+            .filter(|previous| now < previous.backoff_started_at + HANDOVER_BACKOFF_RESET_AFTER);
         let backoff = recent.map_or(HANDOVER_BACKOFF, |previous| previous.backoff * 2);
-        Self { term: Some(term), at: now, backoff: backoff.min(MAX_HANDOVER_BACKOFF) }
+        Self {
+            term: Some(term),
+            backoff_started_at: now,
+            backoff: backoff.min(MAX_HANDOVER_BACKOFF),
+        }
     }
 
     /// Restarts the wait when the ticket comes back. Otherwise the waits of two sites would run
     /// side by side, and every second move would follow at once.
     pub(crate) fn restart_backoff(&mut self, now: Instant) {
-        if now < self.at + HANDOVER_MEMORY {
-            self.at = now;
+        if now < self.backoff_started_at + HANDOVER_BACKOFF_RESET_AFTER {
+            self.backoff_started_at = now;
         }
     }
 
-    /// Whether it is too early to try a site where the service has failed before.
+    /// While true, the ticket does not move to a site where the service has failed before.
     pub(crate) fn is_backing_off(&self, now: Instant) -> bool {
-        now < self.at + self.backoff
+        now < self.backoff_started_at + self.backoff
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Decision::{ForcedRevoke, Move, Stay};
     use super::Fitness::{FailedBefore, Fit, Unfit};
     use super::HandoverCause::{CrashLoop, StartFailed, StopFailed, Unreachable};
+    use super::HandoverDecision::{ForcedRevoke, Move, Stay};
     use super::*;
 
-    fn site(index: usize) -> MemberName {
+    fn site_name(index: usize) -> MemberName {
         ["rome", "oslo"][index].parse().unwrap()
     }
 
-    fn situation(cause: HandoverCause, sites: &[Fitness]) -> Situation {
-        Situation {
+    fn inputs_for(cause: HandoverCause, sites: &[Fitness]) -> HandoverInputs {
+        HandoverInputs {
             cause,
-            candidates: sites.iter().enumerate().map(|(n, fitness)| (site(n), *fitness)).collect(),
+            candidates: sites
+                .iter()
+                .enumerate()
+                .map(|(n, fitness)| (site_name(n), *fitness))
+                .collect(),
             is_automatic: true,
             in_maintenance: false,
             is_backing_off: false,
             is_own_handover: cause == StopFailed,
-            regrant: Regrant::Lapse,
-            ends_with_lease: true,
+            regrant: RegrantCondition::Lapse,
+            stops_on_lease_expiry: true,
         }
     }
 
     #[test]
-    fn a_ticket_goes_to_the_fittest_site_or_stays() {
+    fn ticket_moves_to_fittest_site_or_stays() {
         for (cause, sites, is_backing_off, expected) in [
-            (CrashLoop, &[Fit, Fit][..], false, Move(site(0))),
-            (CrashLoop, &[FailedBefore, Fit], true, Move(site(1))),
-            (CrashLoop, &[Unfit, FailedBefore], false, Move(site(1))),
+            (CrashLoop, &[Fit, Fit][..], false, Move(site_name(0))),
+            (CrashLoop, &[FailedBefore, Fit], true, Move(site_name(1))),
+            (CrashLoop, &[Unfit, FailedBefore], false, Move(site_name(1))),
             (CrashLoop, &[FailedBefore], true, Stay),
             (CrashLoop, &[], false, Stay),
             (StartFailed, &[Unfit], false, Stay),
-            (StartFailed, &[FailedBefore], false, Move(site(0))),
-            (Unreachable, &[Fit], false, Move(site(0))),
+            (StartFailed, &[FailedBefore], false, Move(site_name(0))),
+            (Unreachable, &[Fit], false, Move(site_name(0))),
             (Unreachable, &[FailedBefore], false, Stay),
-            (StopFailed, &[Fit], true, ForcedRevoke(site(0))),
+            (StopFailed, &[Fit], true, ForcedRevoke(site_name(0))),
             (StopFailed, &[FailedBefore], false, Stay),
             (StopFailed, &[], false, Stay),
         ] {
-            let situation = Situation { is_backing_off, ..situation(cause, sites) };
-            assert_eq!(decide(&situation), expected, "{situation:?}");
-            assert_eq!(decide(&Situation { in_maintenance: true, ..situation }), Stay);
+            let inputs = HandoverInputs { is_backing_off, ..inputs_for(cause, sites) };
+            assert_eq!(decide_handover(&inputs), expected, "{inputs:?}");
+            assert_eq!(decide_handover(&HandoverInputs { in_maintenance: true, ..inputs }), Stay);
         }
     }
 
     #[test]
-    fn a_forced_revoke_needs_each_of_its_conditions() {
-        let base = || situation(StopFailed, &[Fit]);
-        for situation in [
-            Situation { is_own_handover: false, ..base() },
-            Situation { is_automatic: false, ..base() },
-            Situation { regrant: Regrant::Fenced, ..base() },
-            Situation { regrant: Regrant::Operator, ..base() },
-            Situation { ends_with_lease: false, ..base() },
+    fn forced_revoke_requires_all_conditions() {
+        let base = || inputs_for(StopFailed, &[Fit]);
+        for inputs in [
+            HandoverInputs { is_own_handover: false, ..base() },
+            HandoverInputs { is_automatic: false, ..base() },
+            HandoverInputs { regrant: RegrantCondition::Fenced, ..base() },
+            HandoverInputs { regrant: RegrantCondition::Operator, ..base() },
+            HandoverInputs { stops_on_lease_expiry: false, ..base() },
         ] {
-            assert_eq!(decide(&situation), Stay, "{situation:?}");
+            assert_eq!(decide_handover(&inputs), Stay, "{inputs:?}");
         }
     }
 
     #[test]
-    fn the_backoff_counts_from_an_early_return_of_the_ticket() {
-        for (absence, waits) in [(HANDOVER_BACKOFF, true), (HANDOVER_MEMORY, false)] {
+    fn early_return_of_ticket_restarts_backoff() {
+        for (absence, expected) in [(HANDOVER_BACKOFF, true), (HANDOVER_BACKOFF_RESET_AFTER, false)]
+        {
             let now = Instant::now();
             let mut record = HandoverRecord::new(None, Term(1), now);
             record.restart_backoff(now + absence);
-            assert_eq!(record.is_backing_off(now + absence), waits);
+            assert_eq!(record.is_backing_off(now + absence), expected);
         }
     }
 
     #[test]
-    fn the_backoff_doubles_until_the_service_has_been_stable() {
+    fn backoff_doubles_and_resets_after_stable_period() {
         let (mut now, mut last) = (Instant::now(), None);
         for seconds in [20, 40, 80, 160, 320, 600, 600] {
             let record = *last.insert(HandoverRecord::new(last, Term(1), now));
@@ -195,7 +205,7 @@ mod tests {
             now += Duration::from_secs(seconds);
             assert!(!record.is_backing_off(now));
         }
-        let later = HandoverRecord::new(last, Term(1), now + HANDOVER_MEMORY);
+        let later = HandoverRecord::new(last, Term(1), now + HANDOVER_BACKOFF_RESET_AFTER);
         assert_eq!(later.backoff, HANDOVER_BACKOFF);
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps glibc's allocator from holding memory that the agent no longer uses.
 
-use crate::limits::{LARGE_BLOCK_BYTES, MAX_HEAPS, TRIM_EVERY};
+use crate::limits::{HEAP_TRIM_INTERVAL, MAX_MALLOC_ARENAS, MMAP_THRESHOLD_BYTES};
 
 /// Tunes the allocator for this process. With 1,000 tickets, that saves 7 of 33 MB.
 ///
@@ -10,12 +10,12 @@ use crate::limits::{LARGE_BLOCK_BYTES, MAX_HEAPS, TRIM_EVERY};
 /// one thread does nearly all the work, so the dozen others do not need a heap each.
 #[cfg(target_env = "gnu")]
 pub(crate) fn configure() {
-    for (what, value) in
-        [(libc::M_MMAP_THRESHOLD, LARGE_BLOCK_BYTES), (libc::M_ARENA_MAX, MAX_HEAPS)]
+    for (parameter, value) in
+        [(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES), (libc::M_ARENA_MAX, MAX_MALLOC_ARENAS)]
     {
         // SAFETY: mallopt only sets a number of the allocator; no thread has been started yet.
-        let set = unsafe { libc::mallopt(what, value) };
-        debug_assert_eq!(set, 1, "glibc takes these");
+        let status = unsafe { libc::mallopt(parameter, value) };
+        debug_assert_eq!(status, 1, "mallopt rejected a parameter");
     }
 }
 
@@ -24,9 +24,9 @@ pub(crate) fn configure() {}
 
 /// Returns free pages to the system, for as long as the agent runs. Reading a large file or
 /// granting many tickets leaves holes in the heap, and glibc itself frees only its end.
-pub(crate) async fn trim() {
+pub(crate) async fn trim_periodically() {
     loop {
-        tokio::time::sleep(TRIM_EVERY).await;
+        tokio::time::sleep(HEAP_TRIM_INTERVAL).await;
         #[cfg(target_env = "gnu")]
         // SAFETY: malloc_trim touches only free blocks, under the allocator's own locks.
         unsafe {

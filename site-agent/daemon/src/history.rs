@@ -19,17 +19,14 @@ use tierce_api::control::{DecisionView, HolderChange};
 use tierce_history::{Index, IndexError};
 use tierce_ticket::data::{ANY_LOSS, DataEvent};
 use tierce_ticket::ids::LogIndex;
-use tierce_ticket::registry::{Change, Event, Registry};
+use tierce_ticket::registry::{Registry, RegistryEvent, TicketChange};
 
-use crate::format::utc;
-use crate::limits::{HISTORY_QUEUE, HISTORY_SYNC};
+use crate::format::format_utc;
+use crate::limits::{HISTORY_QUEUE_CAPACITY, HISTORY_SYNC_INTERVAL};
 
-/// Rows of one page when history is searched for one ticket.
-const PAGE: usize = 512;
-/// Pages searched at the most.
-const PAGES: usize = 64;
+const ROWS_PER_PAGE: usize = 512;
+const MAX_PAGES_SEARCHED: usize = 64;
 
-/// Why the history cannot be opened, read or written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HistoryError {
     #[error("the history is unusable: {0}")]
@@ -42,154 +39,165 @@ pub(crate) enum HistoryError {
     Closed,
 }
 
-/// One stored decision. It has no sentence: [`Row::view`] makes that when somebody reads it.
+/// One stored decision. Its text is generated when it is read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Row {
     wall_ms: u64,
     /// The ticket's name at that time. The registry forgets the names of removed tickets.
     ticket: Option<String>,
-    source: Source,
+    source: RowSource,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Source {
+enum RowSource {
     /// This member applied the entry.
-    Entry(Event),
+    Entry(RegistryEvent),
     /// This member missed the entry, and found the change in a snapshot.
-    Snapshot(Change),
+    Snapshot(TicketChange),
     /// The reconciler has repaired something here. No entry and no other member has this row.
     Repair(String),
 }
 
 impl Row {
-    fn view(self, index: u64) -> Option<DecisionView> {
-        let (what, holder) = match &self.source {
-            Source::Entry(event) => (words(event, |_| String::new())?.1, holder_change(event)),
-            Source::Snapshot(change) => remembered(change),
-            Source::Repair(what) => (what.clone(), HolderChange::Unchanged),
+    fn into_view(self, index: u64) -> Option<DecisionView> {
+        let (text, holder) = match &self.source {
+            RowSource::Entry(event) => {
+                (describe_event(event, |_| String::new())?.1, holder_change(event))
+            }
+            RowSource::Snapshot(change) => describe_snapshot_change(change),
+            RowSource::Repair(text) => (text.clone(), HolderChange::Unchanged),
         };
-        Some(DecisionView { index, at: utc(self.wall_ms), ticket: self.ticket, what, holder })
+        Some(DecisionView {
+            index,
+            decided_at: format_utc(self.wall_ms),
+            ticket: self.ticket,
+            description: text,
+            holder_change: holder,
+        })
     }
 }
 
-enum Job {
-    Rows { index: u64, rows: Vec<Row> },
-    Append(Row),
+enum WriterCommand {
+    InsertEntry { index: u64, rows: Vec<Row> },
+    AppendRow(Row),
     Close,
 }
 
-/// The history; see the module.
 pub(crate) struct History {
     index: Mutex<Option<Arc<Index>>>,
-    jobs: mpsc::SyncSender<Job>,
-    thread: Mutex<Option<JoinHandle<()>>>,
-    mark: AtomicU64,
-    lost: AtomicU64,
+    writer_tx: mpsc::SyncSender<WriterCommand>,
+    writer_thread: Mutex<Option<JoinHandle<()>>>,
+    last_recorded_index: AtomicU64,
+    dropped_writes: AtomicU64,
 }
 
-fn taken<T>(m: &Mutex<T>) -> MutexGuard<'_, T> {
-    m.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl History {
     /// Opens the index in `dir` and starts its thread.
     pub(crate) fn open(dir: &Path) -> Result<Self, HistoryError> {
         let opened = Index::open(dir)?;
-        if let Some(aside) = &opened.set_aside {
+        if let Some(aside) = &opened.quarantine_path {
             let aside = aside.display();
-            tracing::warn!(%aside, "a damaged index was set aside; history begins anew");
+            tracing::debug!(%aside, "starting a new history");
         }
         let index = Arc::new(opened.index);
-        let mark = index.applied_mark()?;
-        let (jobs, queue) = mpsc::sync_channel(HISTORY_QUEUE);
-        let of = index.clone();
+        let mark = index.last_applied_index()?;
+        let (writer_tx, queue) = mpsc::sync_channel(HISTORY_QUEUE_CAPACITY);
+        let writer_index = index.clone();
         let thread = std::thread::Builder::new()
             .name("history".to_owned())
-            .spawn(move || work(&of, &queue))
+            .spawn(move || run_writer(&writer_index, &queue))
             .map_err(HistoryError::Thread)?;
         Ok(Self {
             index: Mutex::new(Some(index)),
-            jobs,
-            thread: Mutex::new(Some(thread)),
-            mark: AtomicU64::new(mark),
-            lost: AtomicU64::new(0),
+            writer_tx,
+            writer_thread: Mutex::new(Some(thread)),
+            last_recorded_index: AtomicU64::new(mark),
+            dropped_writes: AtomicU64::new(0),
         })
     }
 
-    /// Whether this entry is newer than everything seen before, also before a restart.
+    /// Returns true if the entry is newer than all recorded ones, including those before a restart.
     pub(crate) fn is_new(&self, index: LogIndex) -> bool {
-        index.0 > self.mark.load(Ordering::Relaxed)
+        index.0 > self.last_recorded_index.load(Ordering::Relaxed)
     }
 
-    /// Notes what an entry did.
-    pub(crate) fn decided(&self, index: LogIndex, rows: Vec<Row>) {
-        self.mark.fetch_max(index.0, Ordering::Relaxed);
-        if self.jobs.try_send(Job::Rows { index: index.0, rows }).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+    /// Never blocks. The rows are dropped if the writer's queue is full.
+    pub(crate) fn record_entry(&self, index: LogIndex, rows: Vec<Row>) {
+        self.last_recorded_index.fetch_max(index.0, Ordering::Relaxed);
+        if self.writer_tx.try_send(WriterCommand::InsertEntry { index: index.0, rows }).is_err() {
+            self.dropped_writes.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Notes a repair at this site, after the newest entry.
-    pub(crate) fn repaired(&self, event: tierce_cluster::repairs::RepairEvent) {
+    /// The row is placed after the newest ledger entry.
+    pub(crate) fn record_repair(&self, event: tierce_cluster::repairs::RepairEvent) {
         let row = Row {
-            wall_ms: event.wall_ms,
+            wall_ms: event.unix_ms,
             ticket: event.ticket,
-            source: Source::Repair(event.text),
+            source: RowSource::Repair(event.description),
         };
-        if self.jobs.try_send(Job::Append(row)).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+        if self.writer_tx.try_send(WriterCommand::AppendRow(row)).is_err() {
+            self.dropped_writes.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// The registry was replaced by a snapshot: what it remembers of each ticket is taken over.
-    pub(crate) fn registry_replaced(&self, registry: &Registry) {
-        let since = self.mark.load(Ordering::Relaxed);
+    /// Recovers missed entries from the per-ticket history in a registry snapshot.
+    pub(crate) fn backfill_from_snapshot(&self, registry: &Registry) {
+        let since = self.last_recorded_index.load(Ordering::Relaxed);
         let mut rows: BTreeMap<u64, Vec<Row>> = BTreeMap::new();
         for t in registry.tickets() {
-            for d in t.history.iter().filter(|d| d.index.0 > since) {
-                let (ticket, source) = (Some(t.name.to_string()), Source::Snapshot(d.what.clone()));
-                rows.entry(d.index.0).or_default().push(Row { wall_ms: d.wall_ms, ticket, source });
+            for decision in t.history.iter().filter(|decision| decision.index.0 > since) {
+                let (ticket, source) =
+                    (Some(t.name.to_string()), RowSource::Snapshot(decision.change.clone()));
+                rows.entry(decision.index.0).or_default().push(Row {
+                    wall_ms: decision.wall_ms,
+                    ticket,
+                    source,
+                });
             }
         }
         for (index, rows) in rows {
-            self.decided(LogIndex(index), rows);
+            self.record_entry(LogIndex(index), rows);
         }
-        self.decided(registry.applied(), Vec::new());
+        self.record_entry(registry.last_applied(), Vec::new());
     }
 
-    /// The number of rows that were dropped because the queue was full.
-    pub(crate) fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+    /// Counts the writes that were dropped because the queue was full.
+    pub(crate) fn dropped_writes(&self) -> u64 {
+        self.dropped_writes.load(Ordering::Relaxed)
     }
 
-    /// Reads decisions, newest first. It touches the disk: call it off the agent's own thread.
-    pub(crate) fn reader(&self) -> Reader {
-        Reader { index: taken(&self.index).clone() }
+    /// The reader blocks on the disk, so do not use it on the agent's main thread.
+    pub(crate) fn reader(&self) -> HistoryReader {
+        HistoryReader { index: lock_ignoring_poison(&self.index).clone() }
     }
 
-    /// Writes what waits and closes. Blocks for as long as the disk takes.
+    /// Flushes pending rows and closes the index. Blocks on the disk.
     pub(crate) fn close(&self) {
-        let _ = self.jobs.send(Job::Close);
-        if let Some(thread) = taken(&self.thread).take() {
+        let _ = self.writer_tx.send(WriterCommand::Close);
+        if let Some(thread) = lock_ignoring_poison(&self.writer_thread).take() {
             let _ = thread.join();
         }
-        let index = taken(&self.index).take().and_then(Arc::into_inner);
+        let index = lock_ignoring_poison(&self.index).take().and_then(Arc::into_inner);
         match index.map(Index::close) {
             Some(Ok(())) => {}
-            Some(Err(e)) => tracing::warn!("the history was not closed in order: {e}"),
+            Some(Err(e)) => tracing::warn!("cannot close the history: {e}"),
             None => tracing::debug!("the history is still read from; it is rebuilt if need be"),
         }
     }
 }
 
-/// Reads history on another thread.
-pub(crate) struct Reader {
+pub(crate) struct HistoryReader {
     index: Option<Arc<Index>>,
 }
 
-impl Reader {
-    /// Decisions, newest first.
-    pub(crate) fn newest(
+impl HistoryReader {
+    /// Searches at most `MAX_PAGES_SEARCHED` pages, so a filter by ticket may miss old decisions.
+    pub(crate) fn newest_decisions(
         &self,
         ticket: Option<&str>,
         limit: usize,
@@ -197,14 +205,16 @@ impl Reader {
         let Some(index) = &self.index else { return Err(HistoryError::Closed) };
         let mut found = Vec::new();
         let mut before = None;
-        for _ in 0..PAGES {
-            let page = index.newest(before, PAGE)?;
+        for _ in 0..MAX_PAGES_SEARCHED {
+            let page = index.newest_rows(before, ROWS_PER_PAGE)?;
             let Some((last, _)) = page.last() else { break };
             before = Some(*last);
             let rows = page.iter().filter_map(|(key, row)| {
-                serde_json::from_slice::<Row>(row).ok()?.view(key.log_index)
+                serde_json::from_slice::<Row>(row).ok()?.into_view(key.log_index)
             });
-            found.extend(rows.filter(|d| ticket.is_none() || d.ticket.as_deref() == ticket));
+            found.extend(
+                rows.filter(|decision| ticket.is_none() || decision.ticket.as_deref() == ticket),
+            );
             if found.len() >= limit {
                 break;
             }
@@ -214,179 +224,194 @@ impl Reader {
     }
 }
 
-fn work(index: &Index, queue: &mpsc::Receiver<Job>) {
-    let mut synced = Instant::now();
+fn run_writer(index: &Index, queue: &mpsc::Receiver<WriterCommand>) {
+    let mut synced_at = Instant::now();
     let mut dirty = false;
     loop {
-        match queue.recv_timeout(HISTORY_SYNC) {
-            Ok(Job::Rows { index: at, rows }) => {
+        match queue.recv_timeout(HISTORY_SYNC_INTERVAL) {
+            Ok(WriterCommand::InsertEntry { index: log_index, rows }) => {
                 dirty = true;
-                if let Err(e) = write(index, at, &rows) {
-                    tracing::warn!("a row of history is lost: {e}");
+                if let Err(e) = write_entry(index, log_index, &rows) {
+                    tracing::warn!("cannot write a history entry: {e}");
                 }
             }
-            Ok(Job::Append(row)) => {
+            Ok(WriterCommand::AppendRow(row)) => {
                 dirty = true;
-                if let Err(e) = append(index, &row) {
-                    tracing::warn!("a row of history is lost: {e}");
+                if let Err(e) = append_unless_duplicate(index, &row) {
+                    tracing::warn!("cannot write a history entry: {e}");
                 }
             }
             Err(mpsc::RecvTimeoutError::Timeout) => {}
-            Ok(Job::Close) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
+            Ok(WriterCommand::Close) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
-        if dirty && synced.elapsed() >= HISTORY_SYNC {
-            (synced, dirty) = (Instant::now(), false);
+        if dirty && synced_at.elapsed() >= HISTORY_SYNC_INTERVAL {
+            (synced_at, dirty) = (Instant::now(), false);
             if let Err(e) = index.sync() {
-                tracing::warn!("the history is not durable: {e}");
+                tracing::warn!("cannot sync the history to disk: {e}");
             }
         }
     }
 }
 
-fn append(index: &Index, row: &Row) -> Result<(), HistoryError> {
+fn append_unless_duplicate(index: &Index, row: &Row) -> Result<(), HistoryError> {
     let row = serde_json::to_vec(row)?;
     // The nodes report their newest repairs to each agent that starts.
-    if index.newest(None, PAGE)?.iter().all(|(_, known)| *known != row) {
-        index.append(&row)?;
+    if index.newest_rows(None, ROWS_PER_PAGE)?.iter().all(|(_, known)| *known != row) {
+        index.append_row(&row)?;
     }
     Ok(())
 }
 
-fn write(index: &Index, at: u64, rows: &[Row]) -> Result<(), HistoryError> {
+fn write_entry(index: &Index, log_index: u64, rows: &[Row]) -> Result<(), HistoryError> {
     let rows = rows.iter().map(serde_json::to_vec).collect::<Result<Vec<_>, _>>()?;
-    Ok(index.apply(at, &rows)?)
+    Ok(index.insert_entry(log_index, &rows)?)
 }
 
-/// The events of an entry that the history shows. `name`: a ticket's name by its number.
-pub(crate) fn rows(
+/// Skips bookkeeping events. `name` resolves a ticket id.
+pub(crate) fn rows_for_events(
     wall_ms: u64,
-    events: &[Event],
+    events: &[RegistryEvent],
     name: impl Fn(tierce_ticket::ids::TicketId) -> String,
 ) -> Vec<Row> {
-    let row = |event: &Event| {
-        let (ticket, _) = words(event, &name)?;
-        Some(Row { wall_ms, ticket, source: Source::Entry(event.clone()) })
+    let row = |event: &RegistryEvent| {
+        let (ticket, _) = describe_event(event, &name)?;
+        Some(Row { wall_ms, ticket, source: RowSource::Entry(event.clone()) })
     };
     events.iter().filter_map(row).collect()
 }
 
-fn holder_change(event: &Event) -> HolderChange {
+fn holder_change(event: &RegistryEvent) -> HolderChange {
     match event {
-        Event::Granted { site, term, .. } => {
+        RegistryEvent::Granted { site, term, .. } => {
             HolderChange::Granted { site: site.to_string(), term: term.0 }
         }
-        Event::Released { site, term, .. } | Event::TicketLost { site, term, .. } => {
+        RegistryEvent::Released { site, term, .. }
+        | RegistryEvent::TicketLost { site, term, .. } => {
             HolderChange::Ended { site: site.to_string(), term: term.0 }
         }
-        Event::SessionExpired { site, .. } => HolderChange::SiteLost { site: site.to_string() },
+        RegistryEvent::SessionExpired { site, .. } => {
+            HolderChange::SiteLost { site: site.to_string() }
+        }
         _ => HolderChange::Unchanged,
     }
 }
 
-/// A line of the history in a snapshot: its words, and what it changed about the holder.
-fn remembered(change: &Change) -> (String, HolderChange) {
-    let what = match change {
-        Change::Granted { site, term, proof } => {
+fn describe_snapshot_change(change: &TicketChange) -> (String, HolderChange) {
+    let text = match change {
+        TicketChange::Granted { site, term, proof } => {
             let holder = HolderChange::Granted { site: site.to_string(), term: term.0 };
             return (format!("granted to {site}, term {term}, proof {proof}"), holder);
         }
-        Change::Released { site, term } => {
+        TicketChange::Released { site, term } => {
             let holder = HolderChange::Ended { site: site.to_string(), term: term.0 };
             return (format!("released by {site}, term {term}"), holder);
         }
-        Change::Created => "created".to_owned(),
-        Change::PolicyChanged => "policy changed".to_owned(),
-        Change::Lost { site, proof } => format!("lost by {site}, proof {proof}"),
-        Change::ConfirmedDown { proof, note } => {
+        TicketChange::Created => "created".to_owned(),
+        TicketChange::PolicyChanged => "policy changed".to_owned(),
+        TicketChange::Lost { site, proof } => format!("lost by {site}, proof {proof}"),
+        TicketChange::ConfirmedDown { proof, note } => {
             format!("the old holder is down, proof {proof}: {note}")
         }
-        Change::HandoverBegun { from, to: Some(to), note } => {
+        TicketChange::HandoverStarted { from, to: Some(to), note } => {
             format!("handover from {from} to {to} begun: {note}")
         }
-        Change::HandoverBegun { from, to: None, note } => {
+        TicketChange::HandoverStarted { from, to: None, note } => {
             format!("revoke from {from} begun: {note}")
         }
-        Change::HandoverCancelled(note) => format!("handover called off: {note}"),
-        Change::ForcedRevokeBegun(note) => format!("forced revoke begun: {note}"),
-        Change::HeldInPlace(note) => format!("held in place: {note}"),
-        Change::Resumed => "may move again".to_owned(),
-        Change::Proposed { to, note } => format!("proposed: grant to {to}: {note}"),
-        Change::ForcedGrant(site) => format!("{site} forces a grant without a majority"),
-        Change::NewTerm(term) => format!("stays in place under term {term}"),
+        TicketChange::HandoverCancelled(note) => format!("handover cancelled: {note}"),
+        TicketChange::ForcedRevokeStarted(note) => format!("forced revoke begun: {note}"),
+        TicketChange::HeldInPlace(note) => format!("held in place: {note}"),
+        TicketChange::Resumed => "may move again".to_owned(),
+        TicketChange::Proposed { to, note } => format!("proposed: grant to {to}: {note}"),
+        TicketChange::ForcedGrant(site) => format!("{site} forces a grant without a majority"),
+        TicketChange::NewTerm(term) => format!("stays in place under term {term}"),
     };
-    (what, HolderChange::Unchanged)
+    (text, HolderChange::Unchanged)
 }
 
-pub(crate) fn words(
-    event: &Event,
+/// Returns the ticket name, if any, and the text. Returns `None` for bookkeeping events.
+pub(crate) fn describe_event(
+    event: &RegistryEvent,
     name: impl Fn(tierce_ticket::ids::TicketId) -> String,
 ) -> Option<(Option<String>, String)> {
-    let of = |id: &tierce_ticket::ids::TicketId| Some(name(*id));
+    let ticket_name = |id: &tierce_ticket::ids::TicketId| Some(name(*id));
     Some(match event {
-        Event::ConfigurationChanged { index } => (None, format!("configuration {index} in force")),
-        Event::MemberRemoved { name } => (None, format!("{name} was removed")),
-        Event::SessionOpened { session, site, supersedes } => {
+        RegistryEvent::ConfigurationChanged { index } => {
+            (None, format!("configuration {index} in force"))
+        }
+        RegistryEvent::MemberRemoved { name } => (None, format!("{name} was removed")),
+        RegistryEvent::SessionOpened { session, site, supersedes } => {
             let from = supersedes.map(|s| format!(", takes over session {s}")).unwrap_or_default();
             (None, format!("{site} opened session {session}{from}"))
         }
-        Event::SessionClosed { session, site } => {
+        RegistryEvent::SessionClosed { session, site } => {
             (None, format!("{site} closed session {session}"))
         }
-        Event::SessionExpired { session, site, proof, tickets } => (
+        RegistryEvent::SessionExpired { session, site, proof, lost_tickets: tickets } => (
             None,
             format!("session {session} of {site} expired, proof {proof}; {tickets} tickets lost"),
         ),
-        Event::Granted { ticket, site, term, proof, automatic, .. } => {
-            let how = if *automatic { " by itself" } else { "" };
-            (of(ticket), format!("granted to {site}{how}, term {term}, proof {proof}"))
+        RegistryEvent::Granted { ticket, site, term, proof, automatic, .. } => {
+            let suffix = if *automatic { " automatically" } else { "" };
+            (ticket_name(ticket), format!("granted to {site}{suffix}, term {term}, proof {proof}"))
         }
-        Event::Released { ticket, site, term } => {
-            (of(ticket), format!("released by {site}, term {term}"))
+        RegistryEvent::Released { ticket, site, term } => {
+            (ticket_name(ticket), format!("released by {site}, term {term}"))
         }
-        Event::HandoverBegun { ticket, from, to, .. } => {
+        RegistryEvent::HandoverStarted { ticket, from, to, .. } => {
             let to = to.as_ref().map_or("nobody (revoke)".to_owned(), ToString::to_string);
-            (of(ticket), format!("handover from {from} to {to} begun"))
+            (ticket_name(ticket), format!("handover from {from} to {to} begun"))
         }
-        Event::HandoverCancelled { ticket, note, .. } => {
-            (of(ticket), format!("handover called off: {note}"))
+        RegistryEvent::HandoverCancelled { ticket, note, .. } => {
+            (ticket_name(ticket), format!("handover cancelled: {note}"))
         }
-        Event::ForcedRevokeBegun { ticket, term } => {
-            (of(ticket), format!("forced revoke begun, term {term}"))
+        RegistryEvent::ForcedRevokeStarted { ticket, term } => {
+            (ticket_name(ticket), format!("forced revoke begun, term {term}"))
         }
-        Event::TicketLost { ticket, site, term, proof } => {
-            (of(ticket), format!("taken back from {site}, term {term}, proof {proof}"))
+        RegistryEvent::TicketLost { ticket, site, term, proof } => {
+            (ticket_name(ticket), format!("taken back from {site}, term {term}, proof {proof}"))
         }
-        Event::ProofImproved { session, proof } => {
+        RegistryEvent::ProofImproved { session, proof } => {
             (None, format!("the holder of session {session} is down, proof {proof}"))
         }
-        Event::TicketSet { ticket } => (of(ticket), "made, or its policy changed".to_owned()),
-        Event::TicketRemoved { name, .. } => (Some(name.to_string()), "removed".to_owned()),
-        Event::HoldChanged { ticket } => {
-            (of(ticket), "held in place, or free to move again".to_owned())
+        RegistryEvent::TicketSet { ticket } => {
+            (ticket_name(ticket), "ticket created or policy updated".to_owned())
         }
-        Event::Proposed { ticket, to, mode } => {
-            (of(ticket), format!("proposed: grant to {to} (mode {mode})"))
+        RegistryEvent::TicketRemoved { name, .. } => (Some(name.to_string()), "removed".to_owned()),
+        RegistryEvent::HoldChanged { ticket } => {
+            (ticket_name(ticket), "hold set or cleared".to_owned())
         }
-        Event::SiteDeclared { site, state } => (None, format!("{site} declared {state}")),
-        Event::KeyAdded { member } => (None, format!("{member} has a signing key")),
-        Event::Forged { what, .. } => (None, format!("refused as forged: {what}")),
-        Event::Data { ticket, what } => (of(ticket), data_words(what)?),
-        Event::AttributeSet { .. }
-        | Event::Recorded { .. }
-        | Event::StartCleared { .. }
-        | Event::Skipped { .. } => return None,
+        RegistryEvent::Proposed { ticket, to, mode } => {
+            (ticket_name(ticket), format!("proposed: grant to {to} (mode {mode})"))
+        }
+        RegistryEvent::SiteDeclared { site, state } => (None, format!("{site} declared {state}")),
+        RegistryEvent::KeyAdded { member } => (None, format!("{member} has a signing key")),
+        RegistryEvent::Forged { forgery: detail, .. } => {
+            (None, format!("refused as forged: {detail}"))
+        }
+        RegistryEvent::Data { ticket, event: detail } => {
+            (ticket_name(ticket), describe_data_event(detail)?)
+        }
+        RegistryEvent::AttributeSet { .. }
+        | RegistryEvent::RecordUpdated { .. }
+        | RegistryEvent::StartCleared { .. }
+        | RegistryEvent::Skipped { .. } => return None,
     })
 }
 
-fn data_words(what: &DataEvent) -> Option<String> {
-    Some(match what {
+fn describe_data_event(event: &DataEvent) -> Option<String> {
+    Some(match event {
         DataEvent::Reported => return None,
-        DataEvent::Configured { max_loss: Some(most) } => format!("a failover may lose {most}"),
-        DataEvent::Configured { max_loss: None } => "it has no data any more".to_owned(),
-        DataEvent::Diverged { copy, own: Some(own) } => {
-            format!("the copy at {copy} has diverged: the primary lacks {own}")
+        DataEvent::Configured { max_loss: Some(max_loss) } => {
+            format!("a failover may lose {max_loss}")
         }
-        DataEvent::Diverged { copy, own: None } => format!("the copy at {copy} has diverged"),
+        DataEvent::Configured { max_loss: None } => "data settings removed".to_owned(),
+        DataEvent::Diverged { copy, extra_writes: Some(amount_lost) } => {
+            format!("the copy at {copy} has diverged: the primary lacks {amount_lost}")
+        }
+        DataEvent::Diverged { copy, extra_writes: None } => {
+            format!("the copy at {copy} has diverged")
+        }
         DataEvent::Rejoined { copy, note } => format!("the copy at {copy} was {note}"),
         DataEvent::Promoted { fork, loss } => {
             let loss = loss.map_or("an unknown amount".to_owned(), |loss| loss.to_string());
@@ -408,23 +433,27 @@ fn data_words(what: &DataEvent) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn row(wall_ms: u64, ticket: &str) -> Row {
-        Row { wall_ms, ticket: Some(ticket.to_owned()), source: Source::Snapshot(Change::Created) }
+    fn created_row(wall_ms: u64, ticket: &str) -> Row {
+        Row {
+            wall_ms,
+            ticket: Some(ticket.to_owned()),
+            source: RowSource::Snapshot(TicketChange::Created),
+        }
     }
 
     #[test]
-    fn rows_tell_who_got_and_lost_a_ticket() {
+    fn stored_rows_report_holder_changes() {
         use tierce_ticket::entry::Proof;
         use tierce_ticket::ids::{SessionId, Term, TicketId};
         let (ticket, session, term, proof) = (TicketId(1), SessionId(4), Term(9), Proof::Lapsed);
         let site = || "rome".parse().unwrap();
         let events = [
-            Event::Granted { ticket, session, site: site(), term, proof, automatic: true },
-            Event::ForcedRevokeBegun { ticket, term },
-            Event::TicketLost { ticket, site: site(), term, proof },
-            Event::SessionExpired { session, site: site(), proof, tickets: 0 },
+            RegistryEvent::Granted { ticket, session, site: site(), term, proof, automatic: true },
+            RegistryEvent::ForcedRevokeStarted { ticket, term },
+            RegistryEvent::TicketLost { ticket, site: site(), term, proof },
+            RegistryEvent::SessionExpired { session, site: site(), proof, lost_tickets: 0 },
         ];
-        let rows = rows(1, &events, |_| "web".to_owned());
+        let rows = rows_for_events(1, &events, |_| "web".to_owned());
         let site = || "rome".to_owned();
         let expected = [
             HolderChange::Granted { site: site(), term: 9 },
@@ -433,27 +462,42 @@ mod tests {
             HolderChange::SiteLost { site: site() },
         ];
         let stored: Vec<Row> = serde_json::from_slice(&serde_json::to_vec(&rows).unwrap()).unwrap();
-        let holders: Vec<_> = stored.into_iter().map(|row| row.view(9).unwrap().holder).collect();
+        let holders: Vec<_> =
+            stored.into_iter().map(|row| row.into_view(9).unwrap().holder_change).collect();
         assert_eq!(holders, expected);
     }
 
     #[test]
-    fn history_is_newest_first_by_ticket_and_outlives_the_process() {
+    fn history_survives_reopen_and_filters_by_ticket_newest_first() {
         let dir = tempfile::tempdir().unwrap();
-        let h = History::open(dir.path()).unwrap();
+        let history = History::open(dir.path()).unwrap();
         for i in 1..=20 {
-            assert!(h.is_new(LogIndex(i)));
-            h.decided(LogIndex(i), vec![row(i, if i % 2 == 0 { "web" } else { "db" })]);
+            assert!(history.is_new(LogIndex(i)));
+            history.record_entry(
+                LogIndex(i),
+                vec![created_row(i, if i % 2 == 0 { "web" } else { "db" })],
+            );
         }
-        h.close();
-        let h = History::open(dir.path()).unwrap();
-        assert!(!h.is_new(LogIndex(20)) && h.is_new(LogIndex(21)));
-        let all: Vec<u64> = h.reader().newest(None, 3).unwrap().iter().map(|d| d.index).collect();
+        history.close();
+        let history = History::open(dir.path()).unwrap();
+        assert!(!history.is_new(LogIndex(20)) && history.is_new(LogIndex(21)));
+        let all: Vec<u64> = history
+            .reader()
+            .newest_decisions(None, 3)
+            .unwrap()
+            .iter()
+            .map(|decision| decision.index)
+            .collect();
         assert_eq!(all, [20, 19, 18]);
-        let db: Vec<u64> =
-            h.reader().newest(Some("db"), 2).unwrap().iter().map(|d| d.index).collect();
+        let db: Vec<u64> = history
+            .reader()
+            .newest_decisions(Some("db"), 2)
+            .unwrap()
+            .iter()
+            .map(|decision| decision.index)
+            .collect();
         assert_eq!(db, [19, 17]);
-        assert_eq!(h.lost(), 0);
-        h.close();
+        assert_eq!(history.dropped_writes(), 0);
+        history.close();
     }
 }

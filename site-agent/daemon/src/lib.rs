@@ -13,33 +13,32 @@
 //! | `data` | the data driver, and the resource agent [`primary`] |
 //! | `handler`, `processes` | runs third-party programs, and finds the processes of a ticket |
 //! | `agent` | the main loop between member and runner |
-//! | [`runner`] | everything that happens on this node because of orders |
+//! | [`runner`] | starts and stops resources on this node, as the holder commands |
 //! | [`routes`] | announces the routes of tickets through built-in speakers or a running daemon |
-//! | `facts`, `view` | what the member knows, and what an operator reads of it |
-//! | `copy_facts` | what the task of a copy needs to know from the member |
+//! | `snapshot`, `view` | a snapshot of the member's state, and its presentation to operators |
+//! | `copy_facts` | the ledger state that the task of a data copy needs |
 //! | `control` | the control socket |
-//! | `alerts` | the events that the file's hooks get |
-//! | `history` | decisions, kept for questions |
-//! | `health` | what is wrong at this site, in the form in which the other sites read it |
+//! | `alerts` | sends events to the configured alert hooks |
+//! | `history` | stores ledger decisions for queries |
+//! | `health` | this site's faults, as published to the other sites |
 //! | `authority` | joins and revocations |
 //! | `metrics` | Prometheus and health |
-//! | [`report`] | what this machine can tell of what happened |
-//! | `limits` | every bound |
+//! | [`report`] | collects this machine's part of a diagnostic report |
+//! | `limits` | timeouts, intervals and size limits |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
-mod abilities;
 mod agent;
 mod alerts;
 mod authority;
 mod backend;
+mod capabilities;
 mod cli;
 mod clock;
 mod control;
 mod copy_facts;
 mod data;
 mod early;
-mod facts;
 mod format;
 mod handler;
 mod handover;
@@ -54,14 +53,15 @@ pub mod routes;
 pub mod runner;
 pub mod samba;
 mod shared;
+mod snapshot;
 mod stores;
 mod view;
 
 pub use cli::{AgentArgs, AgentCommand, Cli, run};
 pub use data::primary;
-pub use health::{foreign_gates, missing_here};
+pub use health::{describe_missing_prerequisites, stale_gate_addresses};
 pub use stores::find_unknown_format;
 
 /// A valid agent.toml with three members and one ticket.
 #[cfg(test)]
-const SOUND: &str = include_str!("../../config/tests/sound.toml");
+const VALID_CONFIG: &str = include_str!("../../config/tests/sound.toml");

@@ -1,4 +1,5 @@
-//! The agent as a program of its own.
+//! The `tierce-agent` binary. When invoked under the name of the `ocf:tierce:primary` resource
+//! agent, it acts as that agent instead.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -10,9 +11,9 @@ use tierce_agent::primary;
 
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
-    let mut words = std::env::args_os();
-    if words.next().is_some_and(|program| Path::new(&program).ends_with(primary::NAME)) {
-        return primary::run(&words.next().unwrap_or_default().to_string_lossy());
+    let mut args = std::env::args_os();
+    if args.next().is_some_and(|program| Path::new(&program).ends_with(primary::AGENT_TYPE)) {
+        return primary::run(&args.next().unwrap_or_default().to_string_lossy());
     }
     tierce_agent::run(tierce_agent::Cli::parse().args)
 }

@@ -1,19 +1,19 @@
-//! Prometheus metrics and health, on a local address of their own.
+//! Serves Prometheus metrics and health checks on a separate local address.
 //!
 //! Each scrape computes all values from one read of the agent's state, so no counter is kept twice.
 //! A scrape never delays the protocol. The member's task copies a bounded number of tickets,
 //! another thread builds the text, and a second scrape within a second gets the same text.
 //!
-//! `/healthz` says that the process works. `/readyz` says that this member reaches a majority and
-//! could hold tickets, so a deployment can wait for it.
+//! `/healthz` reports liveness. `/readyz` reports that this member has quorum and could hold
+//! tickets, so a deployment can wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_api::control::{CopyState, Health, ResourceState, TicketState, TicketView};
-use tierce_metrics::http::{self, Answer, Request};
-use tierce_metrics::{CONTENT_TYPE, Page, agent as list};
+use tierce_metrics::http::{self, HttpResponse, Request};
+use tierce_metrics::{CONTENT_TYPE, MetricsPage, agent as list};
 use tierce_sys::clock::unix_time;
 use tierce_ticket::data::Unit;
 use tierce_ticket::member::Member;
@@ -21,256 +21,304 @@ use tierce_ticket::registry::{Registry, Ticket};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
-use crate::facts::{Eligibility, Facts, eligibility};
-use crate::limits::{MAX_FINDINGS, MAX_LABELLED_TICKETS, SCRAPE_LIFE};
-use crate::shared::Shared;
-use crate::view::Scene;
-use crate::view::findings::needs_a_look;
-use crate::view::status::verdict;
+use crate::limits::{MAX_FINDINGS, MAX_LABELLED_TICKETS, SCRAPE_CACHE_TTL};
+use crate::shared::AgentContext;
+use crate::snapshot::{EligibilityScope, MemberSnapshot, evaluate_eligibility};
+use crate::view::AgentSnapshot;
+use crate::view::findings::may_have_findings;
+use crate::view::status::overall_health;
 
-struct Served {
-    shared: Arc<Shared>,
-    last: Mutex<Option<(Instant, String)>>,
+struct CachedScrape {
+    rendered_at: Instant,
+    text: String,
 }
 
-/// Serves until the runtime ends.
-pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
-    let served = Arc::new(Served { shared, last: Mutex::new(None) });
-    let answer = move |request: Request| {
-        let served = served.clone();
+struct MetricsServer {
+    shared: Arc<AgentContext>,
+    cache: Mutex<Option<CachedScrape>>,
+}
+
+/// Serves `/metrics`, `/healthz` and `/readyz` until the runtime shuts down.
+pub(crate) async fn serve(listener: TcpListener, shared: Arc<AgentContext>) {
+    let server = Arc::new(MetricsServer { shared, cache: Mutex::new(None) });
+    let handler = move |request: Request| {
+        let server = server.clone();
         async move {
             match &*request.path {
-                "/metrics" => metrics(&served).await,
-                "/healthz" => health(&served).await,
-                "/readyz" => ready(&served).await,
-                _ => Answer::missing(),
+                "/metrics" => handle_metrics(&server).await,
+                "/healthz" => handle_healthz(&server).await,
+                "/readyz" => handle_readyz(&server).await,
+                _ => HttpResponse::not_found(),
             }
         }
     };
-    if let Err(error) = http::serve(listener, Vec::new(), answer).await {
-        tracing::error!(%error, "metrics and health checks are not served");
+    if let Err(error) = http::serve(listener, Vec::new(), handler).await {
+        tracing::error!(%error, "cannot serve metrics and health checks");
     }
 }
 
-/// The same for an agent that stands by: another node of its site has the answers.
-pub(crate) async fn stand_by(listener: TcpListener, tenant: String, site: String) {
-    let mut page = Page::of(&[&tenant, &site]);
-    page.add(&list::BUILD, &[env!("CARGO_PKG_VERSION")], 1.0);
-    page.flag(&list::ACTING, &[], false);
-    let page = page.text();
-    let answer = move |request: Request| {
-        let said = match &*request.path {
-            "/metrics" => Answer::ok(CONTENT_TYPE, &*page),
-            "/healthz" => Answer::plain(200, "ok\n"),
-            "/readyz" => {
-                Answer::plain(503, "this agent stands by: another node acts for its site\n")
-            }
-            _ => Answer::missing(),
+/// Serves the endpoints while another node acts for this site. A standby agent is healthy but never
+/// ready, and has no ticket metrics.
+pub(crate) async fn serve_standby(listener: TcpListener, tenant: String, site: String) {
+    let mut page = MetricsPage::with_common_labels(&[&tenant, &site]);
+    page.add_sample(&list::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_flag(&list::AGENT_ACTIVE, &[], false);
+    let page = page.render();
+    let handler = move |request: Request| {
+        let response = match &*request.path {
+            "/metrics" => HttpResponse::ok(CONTENT_TYPE, &*page),
+            "/healthz" => HttpResponse::plain_text(200, "ok\n"),
+            "/readyz" => HttpResponse::plain_text(
+                503,
+                "this agent is on standby: another node acts for its site\n",
+            ),
+            _ => HttpResponse::not_found(),
         };
-        std::future::ready(said)
+        std::future::ready(response)
     };
-    if let Err(error) = http::serve(listener, Vec::new(), answer).await {
-        tracing::error!(%error, "metrics and health checks are not served");
+    if let Err(error) = http::serve(listener, Vec::new(), handler).await {
+        tracing::error!(%error, "cannot serve metrics and health checks");
     }
 }
 
-async fn health(served: &Served) -> Answer {
-    match served.shared.member.read(|_, _| ()).await {
-        Some(()) => Answer::plain(200, "ok\n"),
-        None => Answer::plain(503, "the member has ended\n"),
+async fn handle_healthz(server: &MetricsServer) -> HttpResponse {
+    match server.shared.member.inspect(|_, _| ()).await {
+        Some(()) => HttpResponse::plain_text(200, "ok\n"),
+        None => HttpResponse::plain_text(503, "the member task has stopped\n"),
     }
 }
 
-async fn ready(served: &Served) -> Answer {
-    let Some(scene) = Scene::look(&served.shared, Eligibility::None).await else {
-        return Answer::plain(503, "the member has ended\n");
+async fn handle_readyz(server: &MetricsServer) -> HttpResponse {
+    let Some(snapshot) = AgentSnapshot::capture(&server.shared, EligibilityScope::None).await
+    else {
+        return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
-    if !scene.facts.quorate() {
-        let why = format!("no majority is reached: {}\n", scene.facts.why_not_quorate());
-        return Answer::plain(503, why);
+    if !snapshot.facts.is_quorate() {
+        let reason = format!("no majority is reached: {}\n", snapshot.facts.no_quorum_reason());
+        return HttpResponse::plain_text(503, reason);
     }
-    if scene.facts.session.is_none() {
-        return Answer::plain(503, "no session is open\n");
+    if snapshot.facts.session.is_none() {
+        return HttpResponse::plain_text(503, "no session is open\n");
     }
-    Answer::plain(200, "ready\n")
+    HttpResponse::plain_text(200, "ready\n")
 }
 
-async fn metrics(served: &Served) -> Answer {
-    let mut last = served.last.lock().await;
-    if let Some((at, text)) = &*last
-        && at.elapsed() < SCRAPE_LIFE
+async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
+    let mut last = server.cache.lock().await;
+    if let Some(CachedScrape { rendered_at, text }) = &*last
+        && rendered_at.elapsed() < SCRAPE_CACHE_TTL
     {
-        return Answer::ok(CONTENT_TYPE, &**text);
+        return HttpResponse::ok(CONTENT_TYPE, &**text);
     }
-    let shared = served.shared.clone();
-    let read = shared.member.read(|m, now| {
-        let eligible = eligibility(m, now, &Eligibility::All);
-        (Facts { eligible, ..Facts::beside_tickets(m, now) }, Tickets::gather(m))
+    let shared = server.shared.clone();
+    let read = shared.member.inspect(|m, now| {
+        let eligible = evaluate_eligibility(m, now, &EligibilityScope::All);
+        (
+            MemberSnapshot {
+                eligibility: eligible,
+                ..MemberSnapshot::capture_without_tickets(m, now)
+            },
+            TicketSnapshot::from_member(m),
+        )
     });
     let Some((facts, tickets)) = read.await else {
-        return Answer::plain(503, "the member has ended\n");
+        return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
-    let scene = Scene::around(&shared, facts).await;
-    let made = tokio::task::spawn_blocking(move || {
-        let mut page = Page::of(&[&scene.config.tenant, &scene.config.site]);
-        cluster(&mut page, &scene, &tickets);
-        members(&mut page, &scene);
-        counts(&mut page, &shared);
-        page.text()
+    let snapshot = AgentSnapshot::capture_with_facts(&shared, facts).await;
+    let rendering = tokio::task::spawn_blocking(move || {
+        let mut page =
+            MetricsPage::with_common_labels(&[&snapshot.config.tenant, &snapshot.config.site]);
+        add_cluster_metrics(&mut page, &snapshot, &tickets);
+        add_member_metrics(&mut page, &snapshot);
+        add_counters(&mut page, &shared);
+        page.render()
     });
-    let Ok(text) = made.await else { return Answer::plain(500, "no text was made\n") };
-    *last = Some((Instant::now(), text.clone()));
-    Answer::ok(CONTENT_TYPE, text)
+    let Ok(text) = rendering.await else {
+        return HttpResponse::plain_text(500, "cannot render the metrics\n");
+    };
+    *last = Some(CachedScrape { rendered_at: Instant::now(), text: text.clone() });
+    HttpResponse::ok(CONTENT_TYPE, text)
 }
 
-/// What is told of the registry.
-struct Tickets {
-    /// Those with series of their own.
-    own: Vec<Ticket>,
-    /// Those of the rest that may change the verdict.
-    troubled: Vec<Ticket>,
-    all: usize,
-    unheld: usize,
-    applied: u64,
+/// A bounded copy of the registry's tickets, so that rendering can run outside the member's task.
+struct TicketSnapshot {
+    /// The first `MAX_LABELLED_TICKETS` tickets, which each get their own time series.
+    labelled: Vec<Ticket>,
+    /// Further tickets that may have findings. They get no series, but affect the verdict.
+    with_findings: Vec<Ticket>,
+    total_count: usize,
+    unheld_count: usize,
+    applied_index: u64,
 }
 
-impl Tickets {
-    /// Runs on the member's task.
-    fn gather(member: &Member) -> Self {
+impl TicketSnapshot {
+    /// Runs on the member's task, so the number of cloned tickets is bounded.
+    fn from_member(member: &Member) -> Self {
         let all = || member.registry().into_iter().flat_map(Registry::tickets);
-        let troubled = all().skip(MAX_LABELLED_TICKETS).filter(|t| needs_a_look(t));
+        let troubled = all().skip(MAX_LABELLED_TICKETS).filter(|ticket| may_have_findings(ticket));
         Self {
-            troubled: troubled.take(MAX_LABELLED_TICKETS).cloned().collect(),
-            own: all().take(MAX_LABELLED_TICKETS).cloned().collect(),
-            all: all().count(),
-            unheld: all().filter(|t| t.wants_holder()).count(),
-            applied: member.registry().map_or(0, |d| d.applied().0),
+            with_findings: troubled.take(MAX_LABELLED_TICKETS).cloned().collect(),
+            labelled: all().take(MAX_LABELLED_TICKETS).cloned().collect(),
+            total_count: all().count(),
+            unheld_count: all().filter(|ticket| ticket.needs_holder()).count(),
+            applied_index: member.registry().map_or(0, |d| d.last_applied().0),
         }
     }
 }
 
-/// What the member knows of the cluster and its tickets.
-fn cluster(page: &mut Page, scene: &Scene, tickets: &Tickets) {
-    let facts = &scene.facts;
-    page.add(&list::BUILD, &[env!("CARGO_PKG_VERSION")], 1.0);
-    page.flag(&list::ACTING, &[], true);
-    page.flag(&list::QUORUM, &[], facts.quorate());
-    page.flag(&list::LEADER, &[], facts.leads);
-    page.add(&list::WORST_RTO, &[], scene.worst_takeover().as_secs_f64());
-    let timing = facts.timing().unwrap_or_else(|| scene.config.timing());
-    page.add(&list::LEASE, &[], timing.holder_time().as_secs_f64());
-    if let Some(left) = scene.local.certificate_left {
+fn add_cluster_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot, tickets: &TicketSnapshot) {
+    let facts = &snapshot.facts;
+    page.add_sample(&list::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_flag(&list::AGENT_ACTIVE, &[], true);
+    page.add_flag(&list::QUORUM, &[], facts.is_quorate());
+    page.add_flag(&list::LEADER, &[], facts.is_leader);
+    page.add_sample(&list::WORST_CASE_RTO, &[], snapshot.worst_takeover_time().as_secs_f64());
+    let timing = facts.timing().unwrap_or_else(|| snapshot.config.timing());
+    page.add_sample(&list::LEASE_DURATION, &[], timing.usable_lease().as_secs_f64());
+    if let Some(remaining) = snapshot.local.certificate_remaining {
         let now = unix_time();
-        page.add(&list::CERTIFICATE, &[], (now + left).as_secs() as f64);
+        page.add_sample(&list::CERT_EXPIRY, &[], (now + remaining).as_secs() as f64);
     }
-    if scene.config.guard.is_on() {
-        page.flag(&list::GUARD, &[], scene.local.runner.no_guard.is_none());
+    if snapshot.config.guard.is_enabled() {
+        page.add_flag(&list::GUARD_UP, &[], snapshot.local.runner.guard_error.is_none());
     }
-    for (kind, count) in &scene.local.runner.repairs {
-        page.add(&list::REPAIRS, &[kind], *count as f64);
+    for (kind, count) in &snapshot.local.runner.repair_counts {
+        page.add_sample(&list::REPAIRS, &[kind], *count as f64);
     }
-    page.add(&list::FENCE_VOTES, &[], facts.fence_votes as f64);
-    page.add(&list::APPLIED, &[], tickets.applied as f64);
-    page.add(&list::TICKETS, &[], tickets.all as f64);
-    if facts.quorate() {
-        page.add(&list::TICKETS_UNHELD, &[], tickets.unheld as f64);
+    page.add_sample(&list::FENCE_VOTES, &[], facts.fence_votes_cast as f64);
+    page.add_sample(&list::APPLIED_INDEX, &[], tickets.applied_index as f64);
+    page.add_sample(&list::TICKETS, &[], tickets.total_count as f64);
+    if facts.is_quorate() {
+        page.add_sample(&list::TICKETS_UNHELD, &[], tickets.unheld_count as f64);
     }
-    let views: Vec<TicketView> = tickets.own.iter().map(|t| scene.ticket_view(t)).collect();
-    let findings = scene.findings(&tickets.own.iter().chain(&tickets.troubled).collect::<Vec<_>>());
-    page.one_of(&list::VERDICT, &[], Health::WORDS, verdict(&findings).word());
+    let views: Vec<TicketView> =
+        tickets.labelled.iter().map(|ticket| snapshot.ticket_view(ticket)).collect();
+    let findings = snapshot
+        .findings(&tickets.labelled.iter().chain(&tickets.with_findings).collect::<Vec<_>>());
+    page.add_state_set(&list::VERDICT, &[], Health::WORDS, overall_health(&findings).word());
     let mut counts = BTreeMap::new();
     for f in findings.iter().take(MAX_FINDINGS) {
         let labels = [f.severity.word(), f.cause.word(), f.ticket.as_deref().unwrap_or_default()];
         *counts.entry(labels).or_insert(0.0) += 1.0;
     }
     for (labels, count) in counts {
-        page.add(&list::FINDINGS, &labels, count);
+        page.add_sample(&list::FINDINGS, &labels, count);
     }
-    for (t, view) in tickets.own.iter().zip(&views) {
-        ticket(page, scene, t, view);
+    for (ticket, view) in tickets.labelled.iter().zip(&views) {
+        add_ticket_metrics(page, snapshot, ticket, view);
     }
 }
 
-fn ticket(page: &mut Page, scene: &Scene, t: &Ticket, view: &TicketView) {
+fn add_ticket_metrics(
+    page: &mut MetricsPage,
+    snapshot: &AgentSnapshot,
+    ticket: &Ticket,
+    view: &TicketView,
+) {
     let name = view.name.as_str();
-    let here = view.site.as_deref() == Some(scene.facts.me.as_str());
-    page.flag(&list::TICKET_HELD, &[name], here);
-    if scene.facts.quorate() {
-        page.flag(&list::TICKET_UNHELD, &[name], t.wants_holder());
+    let is_held_here = view.site.as_deref() == Some(snapshot.facts.local_name.as_str());
+    page.add_flag(&list::TICKET_HELD, &[name], is_held_here);
+    if snapshot.facts.is_quorate() {
+        page.add_flag(&list::TICKET_UNHELD, &[name], ticket.needs_holder());
     }
-    page.add(&list::TICKET_TERM, &[name], view.term.unwrap_or(0) as f64);
-    page.one_of(&list::TICKET_STATE, &[name], TicketState::WORDS, view.state.word());
-    if here {
-        let left = scene.facts.deadline.map(|d| d.since(scene.facts.now.holder));
-        page.add(&list::TICKET_LEASE, &[name], left.unwrap_or_default().as_secs_f64());
+    page.add_sample(&list::TICKET_TERM, &[name], view.term.unwrap_or(0) as f64);
+    page.add_state_set(&list::TICKET_STATE, &[name], TicketState::WORDS, view.state.word());
+    if is_held_here {
+        let remaining = snapshot.facts.lease_deadline.map(|d| d.since(snapshot.facts.now.holder));
+        page.add_sample(
+            &list::LEASE_REMAINING,
+            &[name],
+            remaining.unwrap_or_default().as_secs_f64(),
+        );
     }
 
-    page.add(&list::TICKET_DRILLED, &[name], t.drilled_at().unwrap_or(0) as f64);
-    let measured = scene.local.measured.get(&t.id).copied().unwrap_or_default();
-    for (phase, took) in [("start", measured.start), ("stop", measured.stop)] {
-        if let Some(took) = took {
-            page.add(&list::PHASE, &[name, phase], took.as_secs_f64());
+    page.add_sample(
+        &list::LAST_DRILL_SUCCESS,
+        &[name],
+        ticket.last_drill_time().unwrap_or(0) as f64,
+    );
+    let measured = snapshot.local.action_stats.get(&ticket.id).copied().unwrap_or_default();
+    for (phase, duration) in
+        [("start", measured.last_start_duration), ("stop", measured.last_stop_duration)]
+    {
+        if let Some(duration) = duration {
+            page.add_sample(&list::PHASE_DURATION, &[name, phase], duration.as_secs_f64());
         }
     }
     for copy in &view.copies {
-        page.one_of(&list::COPY_STATE, &[name, &copy.site], CopyState::WORDS, copy.state.word());
+        page.add_state_set(
+            &list::COPY_STATE,
+            &[name, &copy.site],
+            CopyState::WORDS,
+            copy.state.word(),
+        );
         if let Some(loss) = copy.loss {
             let metric = match copy.unit {
                 Unit::Bytes => &list::COPY_LOSS_BYTES,
                 Unit::Transactions => &list::COPY_LOSS_TRANSACTIONS,
             };
-            page.add(metric, &[name, &copy.site], loss as f64);
+            page.add_sample(metric, &[name, &copy.site], loss as f64);
         }
     }
-    let Some(run) = scene.local.runner.tickets.get(name) else { return };
+    let Some(run) = snapshot.local.runner.tickets.get(name) else { return };
     for resource in &run.resources {
-        page.flag(&list::RESOURCE, &[name, &resource.id], resource.state == ResourceState::Running);
+        page.add_flag(
+            &list::RESOURCE_RUNNING,
+            &[name, &resource.id],
+            resource.state == ResourceState::Running,
+        );
     }
     for route in &run.routes {
         for router in &route.peers {
-            let told = router.up && router.metric.is_some();
-            page.flag(&list::ROUTE, &[name, &route.prefix, &router.name], told);
+            let is_announced = router.up && router.metric.is_some();
+            page.add_flag(
+                &list::ROUTE_ANNOUNCED,
+                &[name, &route.prefix, &router.name],
+                is_announced,
+            );
         }
     }
-    for (server, matches) in &run.names {
-        page.flag(&list::DNS, &[name, &server.to_string()], *matches);
+    for (server, matches) in &run.dns_in_sync {
+        page.add_flag(&list::DNS_MATCH, &[name, &server.to_string()], *matches);
     }
 }
 
-fn members(page: &mut Page, scene: &Scene) {
-    for m in scene.members() {
+fn add_member_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot) {
+    for m in snapshot.member_views() {
         let member = m.name.as_str();
-        page.flag(&list::MEMBER, &[member], m.connected);
+        page.add_flag(&list::MEMBER_CONNECTED, &[member], m.connected);
         if let Some(ms) = m.rtt_ms {
-            page.add(&list::LINK_RTT, &[member], ms / 1_000.0);
+            page.add_sample(&list::LINK_RTT, &[member], ms / 1_000.0);
         }
-        let Some(voter) = m.name.parse().ok().and_then(|n| scene.facts.voter(&n)) else { continue };
+        let Some(voter) = m.name.parse().ok().and_then(|n| snapshot.facts.voter(&n)) else {
+            continue;
+        };
         let renewals = voter.renewals;
-        page.add(&list::RENEWALS_SENT, &[member], renewals.sent as f64);
-        page.add(&list::RENEWALS, &[member, "promised"], renewals.promised as f64);
-        page.add(&list::RENEWALS, &[member, "refused"], renewals.refused as f64);
-        if let Some(took) = voter.rtt {
-            page.add(&list::RENEWAL_DURATION, &[member], took.as_secs_f64());
+        page.add_sample(&list::RENEWALS_SENT, &[member], renewals.sent as f64);
+        page.add_sample(&list::RENEWALS, &[member, "promised"], renewals.promised as f64);
+        page.add_sample(&list::RENEWALS, &[member, "refused"], renewals.refused as f64);
+        if let Some(duration) = voter.rtt {
+            page.add_sample(&list::RENEWAL_DURATION, &[member], duration.as_secs_f64());
         }
     }
 }
 
-fn counts(page: &mut Page, shared: &Shared) {
+fn add_counters(page: &mut MetricsPage, shared: &AgentContext) {
     let stats = shared.member.stats();
-    page.add(&list::JOURNAL_WRITE, &[], stats.persist_us as f64 / 1e6);
+    page.add_sample(&list::JOURNAL_WRITE_DURATION, &[], stats.write_latency_us as f64 / 1e6);
     let state = shared.state();
     for (metric, count) in [
         (&list::MESSAGES_IN, stats.messages_in),
         (&list::MESSAGES_OUT, stats.messages_out),
-        (&list::MESSAGES_MALFORMED, stats.malformed),
+        (&list::MESSAGES_MALFORMED, stats.malformed_messages),
         (&list::RENEWALS_ANSWERED, stats.renewals_answered),
-        (&list::JOURNAL_WRITES, stats.persists),
-        (&list::STARTS, state.started),
+        (&list::JOURNAL_WRITES, stats.journal_writes),
+        (&list::STARTS, state.start_count),
         (&list::START_FAILURES, state.start_failures),
         (&list::STOP_FAILURES, state.stop_failures),
         (&list::LEASE_LOSSES, state.lease_losses),
-        (&list::HISTORY_LOST, shared.history.lost()),
+        (&list::HISTORY_ROWS_LOST, shared.history.dropped_writes()),
     ] {
-        page.add(metric, &[], count as f64);
+        page.add_sample(metric, &[], count as f64);
     }
 }

@@ -1,4 +1,4 @@
-//! Which processes belong to a ticket at this site (R18).
+//! Finds the processes that belong to a ticket at this site (R18).
 //!
 //! This is for stores and resources that have no cgroup. Their processes inherit the ticket's tag
 //! (`tierce_executor::tag`) and its marks in the environment. Either one identifies a process, even
@@ -10,32 +10,33 @@ use std::fs;
 use tierce_config::Config;
 use tierce_executor::Settings;
 pub(crate) use tierce_executor::tag::Process;
-use tierce_executor::tag::{self, Tag, pids};
+use tierce_executor::tag::{self, Tag, list_pids};
 
-/// Set in the environment of what a search must skip: handlers, and stores in their cgroups.
-pub(crate) const HANDLER_MARK: &str = "TIERCE_HANDLER";
+/// The environment variable that excludes a process from scans. Handlers have it, and so do stores
+/// that run in a cgroup.
+pub(crate) const HANDLER_ENV_VAR: &str = "TIERCE_HANDLER";
 
-/// The owner of processes. Several clusters, such as a lab, may have agents on one machine and use
-/// the same names for sites and tickets.
+/// Identifies the agent that owns a process. The tenant is needed because several clusters, such as
+/// a lab, may share a machine and use the same site and ticket names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct ProcessOwner {
     pub(crate) tenant: String,
     pub(crate) site: String,
 }
 
-impl Owner {
-    pub(crate) fn of(config: &Config) -> Self {
+impl ProcessOwner {
+    pub(crate) fn from_config(config: &Config) -> Self {
         Self { tenant: config.tenant.clone(), site: config.site.clone() }
     }
 
-    /// What is in the environment of all that runs under a ticket.
-    pub(crate) fn marks(&self, ticket: &str) -> BTreeMap<String, String> {
-        let marks = [
+    /// Returns the environment variables that mark a process as running under `ticket`.
+    pub(crate) fn ticket_env(&self, ticket: &str) -> BTreeMap<String, String> {
+        let variables = [
             ("TIERCE_TENANT", &*self.tenant),
             ("TIERCE_SITE", &self.site),
             ("TIERCE_TICKET", ticket),
         ];
-        marks.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
+        variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
     }
 }
 
@@ -46,49 +47,49 @@ pub fn executor_settings(config: &Config) -> Settings {
     if let Some(root) = &config.ocf_root {
         settings.ocf_root.clone_from(root);
     }
-    settings.rsctmp = config.runtime_dir();
+    settings.agent_state_dir = config.runtime_dir();
     // A killed stop must be over before the last resort is due.
-    settings.term_grace = settings.term_grace.min(config.timing().watchdog / 3);
+    settings.sigterm_grace = settings.sigterm_grace.min(config.timing().watchdog / 3);
     settings
 }
 
-/// All processes of these tickets. It blocks for some milliseconds.
-pub(crate) fn of_tickets(
+/// Scans `/proc` for the processes of the named tickets. Blocks for a few milliseconds.
+pub(crate) fn find_by_ticket(
     config: &Config,
     names: &BTreeSet<String>,
 ) -> BTreeMap<String, Vec<Process>> {
     if names.is_empty() {
         return BTreeMap::new();
     }
-    let (owner, settings) = (Owner::of(config), executor_settings(config));
-    let tags: BTreeMap<Tag, &String> = names.iter().map(|n| (settings.tag(n), n)).collect();
-    let node = config.node_settings().map(|node| node.folder.display().to_string());
-    tag::find(|pid| {
-        let tag = Tag::of(pid);
+    let (owner, settings) = (ProcessOwner::from_config(config), executor_settings(config));
+    let tags: BTreeMap<Tag, &String> = names.iter().map(|n| (settings.process_tag(n), n)).collect();
+    let node = config.node_settings().map(|node| node.state_dir.display().to_string());
+    tag::collect_processes_by_key(|pid| {
+        let tag = Tag::from_pid(pid);
         // Two agents on one machine can have the same names, but never the same tags.
         let is_ours = |ticket: &String| {
             let node_tag = node.as_ref().map(|node| Tag::new(node, ticket));
             names.contains(ticket) && (tag.is_none() || tag == node_tag)
         };
         let tagged = tag.and_then(|tag| tags.get(&tag).copied().cloned());
-        tagged.or_else(|| ticket_of(&owner, pid).filter(is_ours))
+        tagged.or_else(|| read_ticket_from_env(&owner, pid).filter(is_ours))
     })
 }
 
-/// Their groups, as many as the guard takes.
-pub(crate) fn groups(processes: &[Process]) -> Vec<i32> {
-    tag::groups(processes, tierce_guard::limits::MAX_GROUPS)
+/// Returns the process group ids, limited to the number that the guard accepts.
+pub(crate) fn group_ids(processes: &[Process]) -> Vec<i32> {
+    tag::prioritized_pgids(processes, tierce_guard::limits::MAX_PROCESS_GROUPS)
 }
 
-/// Process groups of actions under way that would bring one of these resources up,
-/// whoever has begun them.
-pub(crate) fn starts_of(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
-    let starts = |pid: &i32| {
-        let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let last = words.split(|b| *b == 0).rfind(|word| !word.is_empty()).unwrap_or_default();
-        [&b"start"[..], b"promote", b"migrate_from"].contains(&last)
+/// Returns the process groups of running `start`, `promote` and `migrate_from` actions on
+/// `resources`, regardless of which program launched them.
+pub(crate) fn find_start_action_groups(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
+    let is_start_action = |pid: &i32| {
+        let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let last_arg = cmdline.split(|b| *b == 0).rfind(|arg| !arg.is_empty()).unwrap_or_default();
+        [&b"start"[..], b"promote", b"migrate_from"].contains(&last_arg)
     };
-    let of_them = |pid: &i32| {
+    let matches_resource = |pid: &i32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let mut variables = environment.split(|b| *b == 0);
         variables.find_map(|v| v.strip_prefix(b"OCF_RESOURCE_INSTANCE=")).is_some_and(|name| {
@@ -96,43 +97,45 @@ pub(crate) fn starts_of(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
             resources.contains(&*name) || resources.contains(name.split(':').next().unwrap_or(""))
         })
     };
-    let found = tag::find(|pid| (starts(&pid) && of_them(&pid)).then_some(()));
-    found.values().flatten().map(|process| process.group).collect()
+    let found = tag::collect_processes_by_key(|pid| {
+        (is_start_action(&pid) && matches_resource(&pid)).then_some(())
+    });
+    found.values().flatten().map(|process| process.pgid).collect()
 }
 
-/// Whether a data driver has marked this process as a store that keeps its data in memory.
-pub(crate) fn keeps_data(pid: i32) -> bool {
+/// Data drivers mark such stores with `TIERCE_IN_MEMORY=1`. An unreadable environment gives false.
+pub(crate) fn is_in_memory_store(pid: i32) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     environment.split(|b| *b == 0).any(|variable| variable == b"TIERCE_IN_MEMORY=1")
 }
 
-/// Whether a trusted user has a process with this name, which the kernel cuts to 15 bytes. It is
-/// also true if `/proc` is unreadable, or hides the processes of other users.
-pub(crate) fn may_exist(name: &str, is_trusted: impl Fn(u32) -> bool) -> bool {
-    let name_of = |pid: i32| fs::read_to_string(format!("/proc/{pid}/comm"));
-    name_of(1).is_err()
-        || pids().any(|pid| {
-            name_of(pid).is_ok_and(|found| found.trim_end() == name)
+/// Returns true if a trusted user has a process called `name`, which the kernel truncates to 15
+/// bytes. Also returns true if `/proc` is unreadable or hides other users' processes.
+pub(crate) fn may_be_running(name: &str, is_trusted: impl Fn(u32) -> bool) -> bool {
+    let read_name = |pid: i32| fs::read_to_string(format!("/proc/{pid}/comm"));
+    read_name(1).is_err()
+        || list_pids().any(|pid| {
+            read_name(pid).is_ok_and(|found| found.trim_end() == name)
                 && real_uid(pid).is_some_and(&is_trusted)
         })
 }
 
-/// Unlike the effective user, a setuid program does not change this one.
+/// Reads the real UID, which a setuid program does not change, unlike the effective UID.
 fn real_uid(pid: i32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     ids.split_whitespace().next()?.parse().ok()
 }
 
-fn ticket_of(owner: &Owner, pid: i32) -> Option<String> {
+fn read_ticket_from_env(owner: &ProcessOwner, pid: i32) -> Option<String> {
     let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
     let value = |name: &str| {
         let mut variables = environment.split(|b| *b == 0);
         variables.find_map(|variable| variable.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     };
-    let ours = value("TIERCE_SITE") == Some(owner.site.as_bytes())
+    let is_ours = value("TIERCE_SITE") == Some(owner.site.as_bytes())
         && value("TIERCE_TENANT") == Some(owner.tenant.as_bytes());
-    let ticket = value("TIERCE_TICKET").filter(|_| ours && value(HANDLER_MARK).is_none())?;
+    let ticket = value("TIERCE_TICKET").filter(|_| is_ours && value(HANDLER_ENV_VAR).is_none())?;
     Some(String::from_utf8_lossy(ticket).into_owned())
 }
 
@@ -142,42 +145,47 @@ mod tests {
     use std::os::unix::process::CommandExt;
     use std::process::Command;
 
-    use tierce_tests::wait::until;
+    use tierce_tests::wait::poll_until;
 
     #[test]
-    fn the_name_of_a_process_counts_only_if_its_user_is_trusted() {
+    fn process_name_matches_only_for_trusted_user() {
         let name = fs::read_to_string("/proc/self/comm").unwrap();
-        assert!(may_exist(name.trim_end(), |uid| uid == nix::unistd::getuid().as_raw()));
-        assert!(!may_exist(name.trim_end(), |_| false));
+        assert!(may_be_running(name.trim_end(), |uid| uid == nix::unistd::getuid().as_raw()));
+        assert!(!may_be_running(name.trim_end(), |_| false));
     }
 
     #[test]
-    fn a_process_is_found_by_the_ticket_in_its_environment() {
-        let owner = |tenant: &str, site: &str| Owner { tenant: tenant.into(), site: site.into() };
-        let spawn = |owner: Owner, ticket: &str, mark: Option<&str>| {
+    fn scan_finds_only_own_processes_by_ticket_env() {
+        let owner =
+            |tenant: &str, site: &str| ProcessOwner { tenant: tenant.into(), site: site.into() };
+        let spawn = |owner: ProcessOwner, ticket: &str, mark: Option<&str>| {
             let mut command = Command::new("sleep");
-            command.arg("60").env_clear().envs(owner.marks(ticket));
+            command.arg("60").env_clear().envs(owner.ticket_env(ticket));
             command.process_group(0).envs(mark.map(|mark| (mark, "1")));
             command.spawn().unwrap()
         };
-        let mut namesake = Command::new("sleep");
-        namesake.arg("60").process_group(0).envs(owner("acme", "here").marks("processes/test"));
-        Tag::new("another agent", "processes/test").give(&mut namesake);
+        let mut foreign_command = Command::new("sleep");
+        foreign_command
+            .arg("60")
+            .process_group(0)
+            .envs(owner("acme", "here").ticket_env("processes/test"));
+        Tag::new("another agent", "processes/test").apply_to_command(&mut foreign_command);
         let mut children = [
             spawn(owner("acme", "here"), "processes/test", None),
             spawn(owner("acme", "here"), "processes/test2", None),
             spawn(owner("acme", "elsewhere"), "processes/test", None),
             spawn(owner("other", "here"), "processes/test", None),
-            spawn(owner("acme", "here"), "processes/test", Some(HANDLER_MARK)),
-            namesake.spawn().unwrap(),
+            spawn(owner("acme", "here"), "processes/test", Some(HANDLER_ENV_VAR)),
+            foreign_command.spawn().unwrap(),
         ];
         let names = BTreeSet::from(["processes/test".to_owned()]);
         let pid = children[0].id().cast_signed();
-        let sound = Config::parse(crate::SOUND, std::path::Path::new("x.toml")).unwrap();
-        let config = Config { tenant: "acme".into(), site: "here".into(), ..sound };
+        let base_config =
+            Config::parse(crate::VALID_CONFIG, std::path::Path::new("x.toml")).unwrap();
+        let config = Config { tenant: "acme".into(), site: "here".into(), ..base_config };
         let mut found = BTreeMap::new();
-        until(std::time::Duration::from_secs(20), || {
-            found = of_tickets(&config, &names); // the child may not have reached its exec yet
+        poll_until(std::time::Duration::from_secs(20), || {
+            found = find_by_ticket(&config, &names); // the child may not have reached its exec yet
             found.values().any(|list| list.iter().any(|p| p.pid == pid))
         });
         for child in &mut children {
@@ -185,7 +193,7 @@ mod tests {
             child.wait().unwrap();
         }
         let expected =
-            Process { pid, group: pid, orphan: false, uid: nix::unistd::geteuid().as_raw() };
+            Process { pid, pgid: pid, is_orphan: false, uid: nix::unistd::geteuid().as_raw() };
         assert_eq!(found.get("processes/test"), Some(&vec![expected]));
         assert_eq!(found.len(), 1);
     }

@@ -1,10 +1,10 @@
 //! Collects this machine's part of `tierce report`, whether the command runs here or at another
 //! site.
 //!
-//! A report contains no secrets: it shows only what is known to be harmless ([`Redactor`]).
-//! Configurations are redacted by the meaning of their keys (`shown`), and everything else as text.
+//! A report contains no secrets, because `Redactor` keeps only values that are known to be
+//! harmless. Configurations are redacted key by key (`redact`), and everything else as text.
 
-mod shown;
+mod redact;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -16,15 +16,15 @@ use tierce_api::query::GetStatus;
 use tierce_config::Config;
 use tierce_rpc::{CallError, blocking};
 use tierce_sys::clock::{boottime, unix_time};
-use tierce_sys::process::{Keep, Runner};
-use tierce_trace::{Parcel, Redactions, Redactor};
+use tierce_sys::process::{CaptureLimit, Runner};
+use tierce_trace::{Redactions, Redactor, ReportArchive};
 
 use crate::backend;
-use crate::format::utc;
-use crate::limits::{REPORT_ASKS, REPORT_TEXT_BYTES};
+use crate::format::format_utc;
+use crate::limits::{MAX_REPORT_OUTPUT_BYTES, REPORT_QUERY_TIMEOUT};
 
-/// What the system is asked, and the file for its answer.
-const SYSTEM: &[(&str, &[&str])] = &[
+/// Pairs of a file name in the report and the command whose output fills that file.
+const DIAGNOSTIC_COMMANDS: &[(&str, &[&str])] = &[
     (
         "log.txt",
         &["journalctl", "--no-pager", "-o", "short-iso-precise", "-n", "20000", "-u", "tierce*"],
@@ -46,36 +46,39 @@ const SYSTEM: &[(&str, &[&str])] = &[
     ("processes.txt", &["ps", "-eo", "pid,ppid,stat,etime,rss,wchan:20,comm"]),
 ];
 
-/// Collects the report. It takes as long as the slowest query, a few seconds at most. A missing
-/// part says why. Also returns what was redacted, to look for in the reports of other machines.
-pub fn gather(config: &Config) -> (Parcel, Redactions) {
-    let mut parcel = Parcel::default();
-    parcel.add("status.json", told(&config.control_path()));
-    let answers = std::thread::scope(|scope| {
-        let asked = SYSTEM.iter().map(|(name, words)| (*name, scope.spawn(|| said(words))));
-        let asked: Vec<_> = asked.collect();
-        asked.into_iter().map(|(name, answer)| (name, answer.join())).collect::<Vec<_>>()
+/// Collects the report, which takes a few seconds at most. A part that cannot be collected contains
+/// the error instead. Also returns the redactions, so that the caller can remove the same secrets
+/// from other machines' reports.
+pub fn collect(config: &Config) -> (ReportArchive, Redactions) {
+    let mut parcel = ReportArchive::default();
+    parcel.add_file("status.json", fetch_status_json(&config.control_socket()));
+    let outputs = std::thread::scope(|scope| {
+        let threads = DIAGNOSTIC_COMMANDS
+            .iter()
+            .map(|(name, argv)| (*name, scope.spawn(|| capture_output(argv))));
+        let threads: Vec<_> = threads.collect();
+        threads.into_iter().map(|(name, output)| (name, output.join())).collect::<Vec<_>>()
     });
-    for (name, answer) in answers {
-        parcel.add(name, answer.unwrap_or_default());
+    for (name, output) in outputs {
+        parcel.add_file(name, output.unwrap_or_default());
     }
-    let cib = backend::select(config).add_diagnostics(&mut parcel, said);
-    let usual = tierce_trace::default_recorder_dir().ok();
-    recordings(&mut parcel, config, usual.as_deref());
-    without_secrets(parcel, config, cib.as_deref())
+    let cib = backend::select_backend(config).add_diagnostics(&mut parcel, capture_output);
+    let default_dir = tierce_trace::default_recorder_dir().ok();
+    add_recordings(&mut parcel, config, default_dir.as_deref());
+    add_configs_and_redact(parcel, config, cib.as_deref())
 }
 
-/// Knows the names and the secrets in the agent's file.
-pub(crate) fn redactor(config: &Config) -> Redactor {
+/// Returns a redactor that has learned the harmless names and the secrets in `config`.
+pub(crate) fn build_redactor(config: &Config) -> Redactor {
     let mut redactor = Redactor::default();
-    shown::file(config, &mut redactor);
+    redact::redact_config(config, &mut redactor);
     let copies = config.tickets.iter().flat_map(|t| &t.data).flat_map(|data| data.sites.keys());
-    copies.for_each(|copy| redactor.name(copy));
+    copies.for_each(|copy| redactor.allow_name(copy));
     redactor
 }
 
-/// Redacts a fault for other sites. It keeps the units that the text's own advice names, which
-/// would look like secrets if they have a digit.
+/// Redacts a fault message before other sites receive it. Keeps the systemd unit names in suggested
+/// commands, which would look like secrets if they contain a digit.
 pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
     let words: Vec<_> = text.split([' ', ';']).collect();
     for window in words.windows(3) {
@@ -85,71 +88,70 @@ pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
             _ => continue,
         };
         if tierce_executor::unit_name(unit) == *unit {
-            redactor.word(unit);
+            redactor.allow_word(unit);
         }
     }
-    redactor.text(text)
+    redactor.redact_text(text)
 }
 
-/// The parcel with the configurations, and with no secret.
-fn without_secrets(
-    mut parcel: Parcel,
+fn add_configs_and_redact(
+    mut parcel: ReportArchive,
     config: &Config,
     cib: Option<&[u8]>,
-) -> (Parcel, Redactions) {
+) -> (ReportArchive, Redactions) {
     let mut redactor = Redactor::default();
     let interfaces = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
-    interfaces.for_each(|one| redactor.name(&one.file_name().to_string_lossy()));
-    let machine = machine(config);
-    for known in ["host", "kernel", "id"] {
-        redactor.name(machine[known].as_str().unwrap_or_default());
+    interfaces.for_each(|interface| redactor.allow_name(&interface.file_name().to_string_lossy()));
+    let machine = machine_info(config);
+    for key in ["host", "kernel", "id"] {
+        redactor.allow_name(machine[key].as_str().unwrap_or_default());
     }
-    if let Ok(place) = tierce_trace::default_recorder_dir() {
-        redactor.word(&place.display().to_string());
+    if let Ok(dir) = tierce_trace::default_recorder_dir() {
+        redactor.allow_word(&dir.display().to_string());
     }
     // Learn the secrets from the configurations before redacting the logs.
-    let file = shown::file(config, &mut redactor);
-    let cib = cib.map(|text| shown::cib(&String::from_utf8_lossy(text), &mut redactor));
+    let file = redact::redact_config(config, &mut redactor);
+    let cib = cib.map(|text| redact::redact_cib(&String::from_utf8_lossy(text), &mut redactor));
     parcel.redact(&mut redactor);
-    parcel.add("machine.json", machine.to_string());
-    parcel.add("agent.toml", file);
+    parcel.add_file("machine.json", machine.to_string());
+    parcel.add_file("agent.toml", file);
     if let Some(cib) = cib {
-        parcel.add("cib.xml", cib);
+        parcel.add_file("cib.xml", cib);
     }
-    let sought = redactor.sought();
-    parcel.remove(&sought);
-    (parcel, sought)
+    let redactions = redactor.build_redactions();
+    parcel.remove_secrets(&redactions);
+    (parcel, redactions)
 }
 
-/// Adds the recordings of this cluster only; the machine may have others. `usual` is the default
-/// folder for recordings, which daemons such as the site's node use.
-fn recordings(parcel: &mut Parcel, config: &Config, usual: Option<&Path>) {
-    let mut folders = vec![("dumps", config.data.join("dumps"))];
-    for place in config.recorder.as_deref().into_iter().chain(usual) {
-        folders.extend([("recorder", place.to_owned()), ("dumps", place.join("dumps"))]);
+/// Adds the recordings of this cluster only; the machine may have others. Daemons such as the
+/// site's node record to `default_dir`.
+fn add_recordings(parcel: &mut ReportArchive, config: &Config, default_dir: Option<&Path>) {
+    let mut dirs = vec![("dumps", config.data.join("dumps"))];
+    for dir in config.recorder_dir.as_deref().into_iter().chain(default_dir) {
+        dirs.extend([("recorder", dir.to_owned()), ("dumps", dir.join("dumps"))]);
     }
-    let folders: Vec<_> = folders.iter().map(|(name, place)| (*name, place.as_path())).collect();
-    let node = backend::select(config).recorder_owner().unwrap_or_default();
+    let dirs: Vec<_> = dirs.iter().map(|(name, dir)| (*name, dir.as_path())).collect();
+    let node = backend::select_backend(config).recorder_owner().unwrap_or_default();
     let agent = format!("agent@{}", config.site);
-    let ours = |process: &str, owner: &str| match owner {
-        // A daemon that an upgrade has not restarted yet.
+    let is_ours = |process: &str, owner: &str| match owner {
+        // A recording without an owner comes from a daemon that has not restarted since an upgrade.
         "" => process == agent || !node.is_empty() && process.starts_with("site@"),
         owner if process.starts_with("site@") => owner == node,
         owner => owner == config.tenant,
     };
-    parcel.add_recordings(&folders, &ours, &|_| true);
+    parcel.add_recordings(&dirs, &is_ours, &|_| true);
 }
 
-/// The same, packed for whoever asks over the link.
-pub(crate) fn packed(config: &Config) -> Vec<u8> {
-    gather(config).0.pack("report").unwrap_or_else(|e| {
-        tracing::warn!("there is no report: {e}");
+/// Collects and packs the report for a remote requester. Returns no bytes if packing fails.
+pub(crate) fn collect_archive(config: &Config) -> Vec<u8> {
+    collect(config).0.pack("report").unwrap_or_else(|e| {
+        tracing::warn!("cannot create the report: {e}");
         Vec::new()
     })
 }
 
-/// Which machine it is. `id` is the same whoever asks, and by whatever address.
-fn machine(config: &Config) -> serde_json::Value {
+/// Describes this machine. `id` does not depend on the requester or on the address that was used.
+fn machine_info(config: &Config) -> serde_json::Value {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     let data = std::fs::metadata(&config.data).map(|m| format!("{:x}-{:x}", m.dev(), m.ino()));
     let boot = tierce_sys::boot_id().unwrap_or_default();
@@ -161,14 +163,14 @@ fn machine(config: &Config) -> serde_json::Value {
         "host": read("/proc/sys/kernel/hostname"),
         "kernel": read("/proc/sys/kernel/osrelease"),
         "version": env!("CARGO_PKG_VERSION"),
-        "at": utc(u64::try_from(now.as_millis()).unwrap_or_default()),
+        "at": format_utc(u64::try_from(now.as_millis()).unwrap_or_default()),
         "upSeconds": boottime().as_millis() as f64 / 1e3,
     })
 }
 
-/// What the agent says of the cluster, as `tierce status -o json` has it.
-fn told(socket: &Path) -> Vec<u8> {
-    let encoded = match blocking::call(socket, GetStatus { linear: false }, REPORT_ASKS) {
+/// Returns the agent's status in the format of `tierce status -o json`, or the error as JSON.
+fn fetch_status_json(socket: &Path) -> Vec<u8> {
+    let encoded = match blocking::call(socket, GetStatus { linear: false }, REPORT_QUERY_TIMEOUT) {
         Ok(status) => serde_json::to_vec(&Reply::Status(Box::new(status))),
         Err(CallError::Refused(error)) => serde_json::to_vec(&Reply::Error(error)),
         Err(error) => serde_json::to_vec(&json!({ "error": error.to_string() })),
@@ -176,19 +178,23 @@ fn told(socket: &Path) -> Vec<u8> {
     encoded.unwrap_or_default()
 }
 
-/// A command's output, including errors, within limits of time and size.
-fn said(words: &[&str]) -> Vec<u8> {
-    // The end of a log is worth more than its beginning.
-    let runner = Runner { stdout: Keep::Tail(REPORT_TEXT_BYTES), ..Runner::new(REPORT_ASKS) };
-    let mut answer = format!("$ {}\n", words.join(" ")).into_bytes();
-    match runner.blocking_run(Command::new(words[0]).args(&words[1..])) {
+/// Runs a command with time and size limits. Returns the command line, followed by stdout and
+/// stderr or by the error.
+fn capture_output(argv: &[&str]) -> Vec<u8> {
+    // Keep the tail, because the newest log lines are the most useful.
+    let runner = Runner {
+        stdout: CaptureLimit::Tail(MAX_REPORT_OUTPUT_BYTES),
+        ..Runner::new(REPORT_QUERY_TIMEOUT)
+    };
+    let mut transcript = format!("$ {}\n", argv.join(" ")).into_bytes();
+    match runner.blocking_run(Command::new(argv[0]).args(&argv[1..])) {
         Ok(output) => {
-            answer.extend(output.stdout.bytes);
-            answer.extend(output.stderr.bytes);
+            transcript.extend(output.stdout.bytes);
+            transcript.extend(output.stderr.bytes);
         }
-        Err(e) => answer.extend(e.to_string().into_bytes()),
+        Err(e) => transcript.extend(e.to_string().into_bytes()),
     }
-    answer
+    transcript
 }
 
 #[cfg(test)]
@@ -196,10 +202,10 @@ mod tests {
     use tierce_trace::{Recorder, RecorderOptions};
 
     use super::*;
-    use crate::SOUND;
+    use crate::VALID_CONFIG;
 
     #[test]
-    fn other_members_read_the_units_in_advice() {
+    fn redact_fault_keeps_unit_names_in_suggested_commands() {
         let redact = |text| redact_fault(&mut Redactor::default(), text);
         for advice in [
             "systemctl stop session-c1.scope; or: rm /run/tierce/scopes/my_2dapp.service",
@@ -213,26 +219,26 @@ mod tests {
     }
 
     #[test]
-    fn other_members_read_why_a_start_failed_and_no_password() {
+    fn redacted_start_failure_keeps_reason_and_drops_passwords() {
         let resource = "[[ticket.resource]]\nid = \"db\"\nagent = \"ocf:heartbeat:pgsql\"\n\
                         params = { password = \"hunter2\" }\n";
-        let text = format!("{SOUND}{resource}");
+        let text = format!("{VALID_CONFIG}{resource}");
         let config = Config::parse(&text, Path::new("agent.toml")).unwrap();
-        let said = "db: start failed (exit 1: cannot log in to postgres://svc:s3cr3tpw@db/shop)";
-        let mut redactor = redactor(&config);
-        let told = redactor.text(said);
+        let message = "db: start failed (exit 1: cannot log in to postgres://svc:s3cr3tpw@db/shop)";
+        let mut redactor = build_redactor(&config);
+        let redacted = redactor.redact_text(message);
         assert!(
-            told.starts_with("db: start failed (exit 1: cannot log in to postgres://"),
-            "{told}"
+            redacted.starts_with("db: start failed (exit 1: cannot log in to postgres://"),
+            "{redacted}"
         );
-        assert!(!told.contains("s3cr3tpw"), "{told}");
-        assert!(!redactor.text("login with hunter2 failed").contains("hunter2"));
+        assert!(!redacted.contains("s3cr3tpw"), "{redacted}");
+        assert!(!redactor.redact_text("login with hunter2 failed").contains("hunter2"));
         let plain = "web: start failed (exit 5: the service did not answer within 20s)";
-        assert_eq!(redactor.text(plain), plain);
+        assert_eq!(redactor.redact_text(plain), plain);
     }
 
-    /// What operators write into the agent's file; `§` and a number is a secret.
-    const FILE: &str = concat!(
+    /// In all templates, `§N` is a placeholder that `insert_secrets` replaces with secret number N.
+    const CONFIG_TEMPLATE: &str = concat!(
         r#"
 [[ticket.resource]]
 id = "db"
@@ -256,8 +262,7 @@ params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecim
 "#,
     );
 
-    /// The same for a CIB.
-    const CIB: &str = concat!(
+    const CIB_TEMPLATE: &str = concat!(
         r#"<?xml version="1.0"?><!-- was §17 --><cib epoch="7" validate-with="pacemaker-3.9">"#,
         r#"<!-- old password §18 --><configuration>
 <crm_config/><nodes><node id="1" uname="n1"><instance_attributes id="na">"#,
@@ -282,8 +287,9 @@ params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecim
         "</node_state></status></cib>",
     );
 
-    /// The same for logs. The last lines have secrets that only the configurations tell.
-    const LOG: &str = concat!(
+    /// Some secrets in this log are recognizable only because they also appear in the
+    /// configurations.
+    const LOG_TEMPLATE: &str = concat!(
         r#"2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: {"level":"WARN","#,
         r#""fields":{"message":"db: start failed","said":"cannot log in with password '§30'"}}
 2026-12-24T07:58:26.123456+0000 n1 tierce-agent[1234]: GET "#,
@@ -301,8 +307,9 @@ params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecim
 ",
     );
 
-    /// Three kinds of secrets by turns: all letters, a password, a key.
-    fn planted(text: &str) -> String {
+    /// Replaces each `§N` with a unique secret. The shapes alternate between plain letters, a
+    /// password and a base64 key.
+    fn insert_secrets(text: &str) -> String {
         let kinds = ["geheimnis", "Pa55+w0rd/", "c2VjcmV0LWtleQ"];
         let letters =
             |n: usize| n.to_string().bytes().map(|b| char::from(b + 49)).collect::<String>();
@@ -312,7 +319,7 @@ params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecim
     }
 
     #[test]
-    fn a_password_is_removed_from_the_wrong_line_and_where_it_is_a_common_word() {
+    fn misplaced_and_common_word_passwords_are_redacted() {
         let resource = concat!(
             r#"
 [[ticket.resource]]
@@ -322,8 +329,9 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
             r#"token = "web", secret = "42", username = "db_admin", ipport = "5432" }
 "#,
         );
-        let config = Config::parse(&format!("{SOUND}{resource}"), Path::new("x.toml")).unwrap();
-        let file = shown::file(&config, &mut Redactor::default());
+        let config =
+            Config::parse(&format!("{VALID_CONFIG}{resource}"), Path::new("x.toml")).unwrap();
+        let file = redact::redact_config(&config, &mut Redactor::default());
         for secret in ["toor", "AKIA", "Tr0ub", "pass = \"paris", "token = \"web", "\"42\""] {
             assert!(!file.contains(secret), "{secret}: {file}");
         }
@@ -332,39 +340,40 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
     }
 
     #[test]
-    fn of_forty_secrets_none_is_in_a_report_and_what_helps_is() {
+    fn report_drops_all_secrets_and_keeps_diagnostics() {
         let dir = tempfile::tempdir().unwrap();
-        let text = SOUND.to_owned() + &planted(FILE);
+        let text = VALID_CONFIG.to_owned() + &insert_secrets(CONFIG_TEMPLATE);
         let mut config = Config::parse(&text, Path::new("x.toml")).unwrap();
-        config.recorder = Some(dir.path().into());
+        config.recorder_dir = Some(dir.path().into());
         for (process, owner) in [("agent@paris", "shop"), ("agent@oslo", "another")] {
             let options = RecorderOptions::new(process, dir.path());
             let recorder =
                 Recorder::create(RecorderOptions { owner: owner.into(), ..options }).unwrap();
-            let said = planted("connect to ldap://cn=adm:§39@ldap.example failed");
-            let params = planted(r#"{"ip": "10.0.0.9", "secret": "§40", "passwd": "§1"}"#);
+            let message = insert_secrets("connect to ldap://cn=adm:§39@ldap.example failed");
+            let params = insert_secrets(r#"{"ip": "10.0.0.9", "secret": "§40", "passwd": "§1"}"#);
             let fields =
-                [("ticket", "web".into()), ("term", 8_u64.into()), ("said", (&said).into())];
+                [("ticket", "web".into()), ("term", 8_u64.into()), ("said", (&message).into())];
             recorder.record("alarm", &[&fields[..], &[("params", (&params).into())]].concat());
         }
-        let mut parcel = Parcel::default();
-        parcel.add("log.txt", planted(LOG));
-        parcel.add("status.json", r#"{"member":"paris","tickets":[{"name":"web","term":8}]}"#);
-        recordings(&mut parcel, &config, None);
-        let (parcel, _) = without_secrets(parcel, &config, Some(planted(CIB).as_bytes()));
+        let mut parcel = ReportArchive::default();
+        parcel.add_file("log.txt", insert_secrets(LOG_TEMPLATE));
+        parcel.add_file("status.json", r#"{"member":"paris","tickets":[{"name":"web","term":8}]}"#);
+        add_recordings(&mut parcel, &config, None);
+        let (parcel, _) =
+            add_configs_and_redact(parcel, &config, Some(insert_secrets(CIB_TEMPLATE).as_bytes()));
 
-        let (recordings, _) = parcel.recordings();
+        let (recordings, _) = parcel.parse_recordings();
         assert_eq!(recordings.iter().map(|r| &*r.process).collect::<Vec<_>>(), ["agent@paris"]);
         let mut texts: Vec<_> =
             parcel.files().map(|(_, text)| String::from_utf8_lossy(text).into_owned()).collect();
-        let secrets: Vec<_> = (1..=40).map(|n| planted(&format!("§{n}"))).collect();
+        let secrets: Vec<_> = (1..=40).map(|n| insert_secrets(&format!("§{n}"))).collect();
         let found: Vec<_> =
             secrets.iter().filter(|s| texts.iter().any(|t| t.contains(*s))).collect();
         assert!(found.is_empty(), "{found:?} in {texts:#?}");
 
-        texts.push(tierce_trace::render(&recordings[0].entries));
+        texts.push(tierce_trace::format_entries(&recordings[0].entries));
         let all = texts.join("\n");
-        for helps in [
+        for expected in [
             "agent = \"ocf:heartbeat:pgsql\"",
             "ip = \"10.0.0.9\"",
             "start-timeout = \"25s\"",
@@ -383,7 +392,7 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
             "ticket=web term=8",
             "\"name\":\"web\"",
         ] {
-            assert!(all.contains(helps), "{helps} is not in {all}");
+            assert!(all.contains(expected), "{expected} is not in {all}");
         }
         let passwd =
             all.lines().find_map(|line| line.strip_prefix("passwd = ")).unwrap().trim_matches('"');
@@ -391,13 +400,17 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
     }
 
     #[test]
-    fn what_cannot_be_had_says_why() {
+    fn unavailable_report_parts_contain_the_error() {
         let mut redactor = Redactor::default();
-        let config = Config::parse(SOUND, Path::new("/etc/tierce/agent.toml")).unwrap();
-        assert!(shown::file(&config, &mut redactor).contains("tenant = "));
-        assert!(String::from_utf8(told(Path::new("/nonexistent"))).unwrap().contains("error"));
-        let answer = String::from_utf8(said(&["no-such-program"])).unwrap();
-        assert!(answer.contains("no-such-program") && answer.lines().count() > 1, "{answer}");
-        assert!(shown::cib("not reached", &mut redactor).contains("no CIB"));
+        let config = Config::parse(VALID_CONFIG, Path::new("/etc/tierce/agent.toml")).unwrap();
+        assert!(redact::redact_config(&config, &mut redactor).contains("tenant = "));
+        assert!(
+            String::from_utf8(fetch_status_json(Path::new("/nonexistent")))
+                .unwrap()
+                .contains("error")
+        );
+        let output = String::from_utf8(capture_output(&["no-such-program"])).unwrap();
+        assert!(output.contains("no-such-program") && output.lines().count() > 1, "{output}");
+        assert!(redact::redact_cib("not reached", &mut redactor).contains("invalid CIB"));
     }
 }

@@ -1,6 +1,6 @@
 //! The state that the main loop, the control socket and the metrics share.
 //!
-//! The main loop writes, the others read and wait for changes. Nothing here decides anything.
+//! The main loop writes the state. The others read it and wait for changes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -13,109 +13,104 @@ use tierce_config::Config;
 use tierce_member::{Host, MemberHandle};
 use tierce_remedy::Tierce;
 use tierce_ticket::ids::{MemberName, SessionId, Term, TicketId};
-use tierce_ticket::limits::NOTE_BYTES;
+use tierce_ticket::limits::MAX_NOTE_BYTES;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{Fault, StartReport};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::backend::ReloadError;
-use crate::format::utc;
+use crate::format::format_utc;
 use crate::handover::{HandoverCause, HandoverRecord};
-use crate::health::Missing;
+use crate::health::MissingPrerequisites;
 use crate::history::History;
 use crate::limits::MAX_ALARMS;
 use crate::runner::RunnerHandle;
 
-/// What a client asks of the main loop.
+/// A request that a client of the control socket sends to the main loop.
 #[derive(Debug)]
 pub(crate) enum LoopRequest {
-    /// Reads the file again.
-    Reload(oneshot::Sender<Result<String, ReloadError>>),
-    /// Ends the agent.
-    Stop {
-        /// Gives up tickets first.
-        release: bool,
-        /// Answered when the end begins.
+    ReloadConfig(oneshot::Sender<Result<String, ReloadError>>),
+    Shutdown {
+        /// Release the held tickets before exiting.
+        release_tickets: bool,
+        /// Signalled when the shutdown begins, not when it completes.
         reply: oneshot::Sender<()>,
     },
 }
 
-/// Why a ticket is blocked at this site.
+/// A failure that makes this site ineligible for a ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Blocked {
-    /// Under which term it happened.
+pub(crate) struct TicketFailure {
     pub(crate) term: Term,
     pub(crate) cause: HandoverCause,
-    /// The reason, without secrets.
-    pub(crate) why: String,
-    /// When a failed start is tried again; none: a stop has failed.
+    /// Already redacted, because other members receive it.
+    pub(crate) reason: String,
+    /// The time of the next start attempt. `None` after a failed stop.
     pub(crate) retry_at: Option<Instant>,
-    /// When a hand-over was last considered.
-    pub(crate) offered: Option<Instant>,
+    pub(crate) handover_considered_at: Option<Instant>,
 }
 
-impl Blocked {
-    /// Whether something may still run.
-    pub(crate) fn stop_failed(&self) -> bool {
+impl TicketFailure {
+    /// After a failed stop, a resource may still be running.
+    pub(crate) fn is_stop_failure(&self) -> bool {
         self.cause == HandoverCause::StopFailed
     }
 }
 
 /// A service that has started here, and that clients could not reach yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Unreached {
+pub(crate) struct UnreachableService {
     pub(crate) term: Term,
-    pub(crate) started: Instant,
-    /// The site from which the ticket was moved here.
-    pub(crate) from: Option<MemberName>,
+    pub(crate) started_at: Instant,
+    pub(crate) moved_from: Option<MemberName>,
 }
 
-/// How long starts and stops of a ticket took here the last time.
+/// Measurements of a ticket's starts and stops at this site, which plans use to predict an outage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Measured {
-    pub(crate) start: Option<Duration>,
-    pub(crate) stop: Option<Duration>,
-    /// Starts that failed since the last one that worked.
+pub(crate) struct ActionStats {
+    pub(crate) last_start_duration: Option<Duration>,
+    pub(crate) last_stop_duration: Option<Duration>,
+    /// Reset by a successful start.
     pub(crate) failed_starts: u32,
 }
 
-/// What changes while the agent runs.
 #[derive(Debug, Default)]
-pub(crate) struct State {
-    /// When the agent of each node last asked about its copies.
-    pub(crate) nodes_heard: BTreeMap<String, Instant>,
+pub(crate) struct AgentState {
+    /// The time at which each node's agent last sent a request about its copies.
+    pub(crate) node_last_seen: BTreeMap<String, Instant>,
     pub(crate) alarms: VecDeque<AlarmView>,
-    pub(crate) names: BTreeMap<TicketId, String>,
-    /// Some of them came with an event, and the runner has not heard of them.
-    names_untold: bool,
-    pub(crate) blocked: BTreeMap<TicketId, Blocked>,
-    pub(crate) measured: BTreeMap<TicketId, Measured>,
+    pub(crate) ticket_names: BTreeMap<TicketId, String>,
+    /// An event has added an entry to `ticket_names` that the runner has not received yet.
+    has_unsent_names: bool,
+    pub(crate) ticket_failures: BTreeMap<TicketId, TicketFailure>,
+    pub(crate) action_stats: BTreeMap<TicketId, ActionStats>,
     pub(crate) handovers: BTreeMap<TicketId, HandoverRecord>,
-    pub(crate) unreached: BTreeMap<TicketId, Unreached>,
-    /// What became of the newest grant to this site.
-    pub(crate) told: BTreeMap<TicketId, StartReport>,
-    /// The names of the nodes and resources of the site's cluster, which are no secrets.
-    pub(crate) cluster_names: Vec<String>,
-    pub(crate) disk_full: bool,
-    /// What the machine lacks, by ticket.
-    pub(crate) missing: BTreeMap<String, Missing>,
-    /// Fence devices that do not work, by the site that they switch off.
-    pub(crate) devices: BTreeMap<String, Vec<Finding>>,
+    pub(crate) unreachable_services: BTreeMap<TicketId, UnreachableService>,
+    /// The result of the start after each ticket's latest grant to this site.
+    pub(crate) start_reports: BTreeMap<TicketId, StartReport>,
+    /// Node and resource names, which redaction must keep.
+    pub(crate) cluster_object_names: Vec<String>,
+    pub(crate) is_disk_full: bool,
+    /// Keyed by ticket name.
+    pub(crate) missing_prerequisites: BTreeMap<String, MissingPrerequisites>,
+    /// Keyed by the site that the faulty devices should fence.
+    pub(crate) fence_device_findings: BTreeMap<String, Vec<Finding>>,
     pub(crate) readiness: Option<Readiness>,
     pub(crate) session: Option<SessionId>,
-    pub(crate) leaving: bool,
-    pub(crate) started: u64,
+    pub(crate) is_leaving: bool,
+    pub(crate) start_count: u64,
     pub(crate) start_failures: u64,
     pub(crate) stop_failures: u64,
     pub(crate) lease_losses: u64,
 }
 
-/// The file as it is in force, whether the agent acts or stands by.
+/// The current configuration, which a reload replaces. It is shared between the agent's active and
+/// standby phases.
 #[derive(Clone)]
-pub(crate) struct InForce(Arc<Mutex<Arc<Config>>>);
+pub(crate) struct SharedConfig(Arc<Mutex<Arc<Config>>>);
 
-impl InForce {
+impl SharedConfig {
     pub(crate) fn new(config: Config) -> Self {
         Self(Arc::new(Mutex::new(Arc::new(config))))
     }
@@ -129,29 +124,28 @@ impl InForce {
     }
 }
 
-/// The parts of a running agent; see the module.
-pub(crate) struct Shared {
-    config: InForce,
+/// The handles and state that all tasks of an active agent share.
+pub(crate) struct AgentContext {
+    config: SharedConfig,
     pub(crate) config_path: PathBuf,
-    pub(crate) name: MemberName,
+    pub(crate) member_name: MemberName,
     pub(crate) host: Host,
     pub(crate) member: MemberHandle,
     pub(crate) runner: RunnerHandle,
     pub(crate) history: History,
-    pub(crate) hooks: tierce_hooks::Hooks,
-    /// When this agent began to act for its site.
-    pub(crate) begun: Instant,
-    pub(crate) requests: mpsc::Sender<LoopRequest>,
-    pub(crate) changed: watch::Sender<u64>,
+    pub(crate) hooks: tierce_hooks::HookDispatcher,
+    pub(crate) active_since: Instant,
+    pub(crate) loop_requests: mpsc::Sender<LoopRequest>,
+    pub(crate) change_counter: watch::Sender<u64>,
     /// Wakes the task that publishes this site's faults.
     pub(crate) health_changed: Notify,
-    state: Mutex<State>,
+    state: Mutex<AgentState>,
 }
 
-impl Shared {
-    #[allow(clippy::too_many_arguments)] // the parts of an agent, each once
+impl AgentContext {
+    #[allow(clippy::too_many_arguments)] // one argument per component
     pub(crate) fn new(
-        config: InForce,
+        config: SharedConfig,
         config_path: PathBuf,
         name: MemberName,
         host: Host,
@@ -163,21 +157,20 @@ impl Shared {
         Self {
             config,
             config_path,
-            name,
+            member_name: name,
             host,
             member,
             runner,
             history,
-            hooks: tierce_hooks::Hooks::default(),
-            begun: Instant::now(),
-            requests,
-            changed: watch::Sender::new(0),
+            hooks: tierce_hooks::HookDispatcher::default(),
+            active_since: Instant::now(),
+            loop_requests: requests,
+            change_counter: watch::Sender::new(0),
             health_changed: Notify::new(),
             state: Mutex::default(),
         }
     }
 
-    /// The file as it is in force.
     pub(crate) fn config(&self) -> Arc<Config> {
         self.config.get()
     }
@@ -186,126 +179,130 @@ impl Shared {
         self.config.set(config);
     }
 
-    /// The state; held for as long as a copy takes, never across a wait.
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    /// Locks the state. Hold the guard only to copy values, and never across an `await`.
+    pub(crate) fn state(&self) -> MutexGuard<'_, AgentState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whoever waits looks again.
-    pub(crate) fn tell_changed(&self) {
-        self.changed.send_modify(|n| *n += 1);
+    /// Wakes all tasks that wait for a state change.
+    pub(crate) fn notify_changed(&self) {
+        self.change_counter.send_modify(|n| *n += 1);
     }
 
-    /// Somebody should look.
-    pub(crate) fn alarm(&self, text: impl Into<String>) {
+    /// Logs an alarm and shows it in the status. Repeating the newest alarm only updates its time.
+    pub(crate) fn raise_alarm(&self, text: impl Into<String>) {
         let text = text.into();
-        tracing::warn!(alarm = %text, "alarm");
-        let at = utc(tierce_member::now().wall_ms);
+        tracing::warn!("{text}");
+        self.record_alarm(text);
+    }
+
+    /// Raises an alarm whose cause is already in the log.
+    pub(crate) fn record_alarm(&self, text: String) {
+        let at = format_utc(tierce_member::now().wall_ms);
         let mut state = self.state();
         if state.alarms.front().is_some_and(|a| a.text == text) {
             state.alarms.pop_front();
         }
-        state.alarms.push_front(AlarmView { at, text });
+        state.alarms.push_front(AlarmView { raised_at: at, text });
         state.alarms.truncate(MAX_ALARMS);
         drop(state);
-        self.tell_changed();
+        self.notify_changed();
     }
 
-    /// Name of a ticket as last seen; its number when it was never seen.
+    /// Falls back to the ticket's number if its name is unknown.
     pub(crate) fn ticket_name(&self, id: TicketId) -> String {
-        self.state().names.get(&id).cloned().unwrap_or_else(|| format!("number {id}"))
+        self.state().ticket_names.get(&id).cloned().unwrap_or_else(|| format!("number {id}"))
     }
 
-    /// What is wrong with a ticket on this machine now.
-    pub(crate) async fn fault(&self, ticket: &str) -> Option<Fault> {
-        let run = self.runner.view_of(ticket).await?;
-        crate::health::fault_of(&run, self.state().missing.get(ticket))
+    pub(crate) async fn local_fault(&self, ticket: &str) -> Option<Fault> {
+        let status = self.runner.ticket_status(ticket).await?;
+        crate::health::local_ticket_fault(&status, self.state().missing_prerequisites.get(ticket))
     }
 
-    /// Takes over the names in the registry; true when they changed.
-    pub(crate) fn learn_names(&self, names: BTreeMap<TicketId, String>) -> bool {
+    /// Returns true if the runner needs the new list.
+    pub(crate) fn replace_ticket_names(&self, names: BTreeMap<TicketId, String>) -> bool {
         let mut state = self.state();
-        let changed = std::mem::take(&mut state.names_untold) || state.names != names;
+        let changed = std::mem::take(&mut state.has_unsent_names) || state.ticket_names != names;
         if changed {
-            state.names = names;
+            state.ticket_names = names;
         }
         changed
     }
 
-    /// Records one name as soon as an event needs it. The runner must still be told, because
-    /// without the ticket's number it could never report a handler's refusal.
-    pub(crate) fn learn_name(&self, ticket: TicketId, name: String) {
+    /// Records one name as soon as an event needs it. The runner must still receive the name,
+    /// because without the ticket's id it could never report a handler's refusal.
+    pub(crate) fn insert_ticket_name(&self, ticket: TicketId, name: String) {
         let mut state = self.state();
-        state.names_untold |= state.names.insert(ticket, name).is_none();
+        state.has_unsent_names |= state.ticket_names.insert(ticket, name).is_none();
     }
 
-    /// The member's readiness with what this agent knows of failed starts and stops.
+    /// Combines the runner's readiness with this agent's failed starts and stops. Returns `None`
+    /// before the runner's first report.
     pub(crate) fn merged_readiness(&self) -> Option<Readiness> {
         self.state().merged_readiness()
     }
 }
 
-impl State {
+impl AgentState {
     fn merged_readiness(&self) -> Option<Readiness> {
         let mut merged = self.readiness.clone()?;
-        if self.leaving {
-            merged.not_ready = Some("the site's agent is leaving".to_owned());
+        if self.is_leaving {
+            merged.not_ready_reason = Some("the site's agent is leaving".to_owned());
         }
-        for (id, blocked) in &self.blocked {
-            let cause = format!("{}: ", blocked.cause);
-            let why = if blocked.stop_failed() {
-                note(&cause, &blocked.why, "")
+        for (id, failure) in &self.ticket_failures {
+            let cause = format!("{}: ", failure.cause);
+            let reason = if failure.is_stop_failure() {
+                format_bounded_note(&cause, &failure.reason, "")
             } else {
-                let name = self.names.get(id).map_or("TICKET", String::as_str);
+                let name = self.ticket_names.get(id).map_or("TICKET", String::as_str);
                 let next = format!("; once repaired: {}", Tierce::TicketsResume(&name));
-                note(&cause, &blocked.why, &next)
+                format_bounded_note(&cause, &failure.reason, &next)
             };
             match merged.tickets.iter_mut().find(|(t, _)| t == id) {
-                Some((_, own)) => own.blocked = Some(why),
+                Some((_, entry)) => entry.blocked_reason = Some(reason),
                 None => {
-                    merged.tickets.push((*id, TicketReadiness { blocked: Some(why) }));
+                    merged.tickets.push((*id, TicketReadiness { blocked_reason: Some(reason) }));
                 }
             }
         }
-        // Other members drop a whole report for one reason that is too long.
-        let reasons = merged.tickets.iter_mut().filter_map(|(_, t)| t.blocked.as_mut());
-        for why in reasons.chain(&mut merged.not_ready) {
-            why.truncate(why.floor_char_boundary(NOTE_BYTES));
+        // Other members drop the whole report if any reason exceeds the length limit.
+        let reasons = merged.tickets.iter_mut().filter_map(|(_, t)| t.blocked_reason.as_mut());
+        for reason in reasons.chain(&mut merged.not_ready_reason) {
+            reason.truncate(reason.floor_char_boundary(MAX_NOTE_BYTES));
         }
         Some(merged)
     }
 }
 
-/// Builds a note that fits the bound of other members, by shortening the reason.
-pub(crate) fn note(before: &str, why: &str, after: &str) -> String {
-    let room = NOTE_BYTES.saturating_sub(before.len() + after.len());
-    format!("{before}{}{after}", &why[..why.floor_char_boundary(room)])
+/// Truncates `reason` so that the whole note fits the length limit that other members enforce.
+pub(crate) fn format_bounded_note(prefix: &str, reason: &str, suffix: &str) -> String {
+    let max_len = MAX_NOTE_BYTES.saturating_sub(prefix.len() + suffix.len());
+    format!("{prefix}{}{suffix}", &reason[..reason.floor_char_boundary(max_len)])
 }
 
-/// Names of all tickets.
-pub(crate) fn names_of(registry: &Registry) -> BTreeMap<TicketId, String> {
+pub(crate) fn collect_ticket_names(registry: &Registry) -> BTreeMap<TicketId, String> {
     registry.tickets().map(|t| (t.id, t.name.to_string())).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use tierce_ticket::durable::Age;
+    use tierce_ticket::durable::StoreAge;
     use tierce_ticket::ids::{ClusterId, MemberId};
     use tierce_ticket::message::{Envelope, Message};
 
     use super::*;
 
     #[test]
-    fn a_report_with_a_long_reason_is_one_that_others_accept() {
-        let blocked = Some("ü".repeat(400));
-        let tickets = vec![(TicketId(1), TicketReadiness { blocked })];
+    fn readiness_with_long_reasons_still_decodes() {
+        let failure = Some("ü".repeat(400));
+        let tickets = vec![(TicketId(1), TicketReadiness { blocked_reason: failure })];
         let readiness =
-            Readiness { not_ready: Some("x".repeat(400)), tickets, ..Readiness::default() };
-        let state = State { readiness: Some(readiness), ..State::default() };
+            Readiness { not_ready_reason: Some("x".repeat(400)), tickets, ..Readiness::default() };
+        let state = AgentState { readiness: Some(readiness), ..AgentState::default() };
         let envelope = Envelope {
             cluster: ClusterId::default(),
             from: MemberId(1),
-            age: Age::default(),
+            age: StoreAge::default(),
             message: Message::Readiness(state.merged_readiness().unwrap()),
         };
         let sent = tierce_wire::encode(0, &envelope).unwrap();
@@ -313,9 +310,9 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_leaves_room_for_what_to_type() {
-        let said = note("it failed: ", &"ü".repeat(300), "; next: tierce status");
-        assert!(said.len() <= NOTE_BYTES && said.ends_with("ü; next: tierce status"), "{said}");
-        assert_eq!(note("it failed: ", "no disk", ""), "it failed: no disk");
+    fn bounded_note_truncates_reason_and_keeps_suffix() {
+        let text = format_bounded_note("it failed: ", &"ü".repeat(300), "; next: tierce status");
+        assert!(text.len() <= MAX_NOTE_BYTES && text.ends_with("ü; next: tierce status"), "{text}");
+        assert_eq!(format_bounded_note("it failed: ", "no disk", ""), "it failed: no disk");
     }
 }

@@ -1,4 +1,5 @@
-//! Recognizes the stores of another release, for the agent's start and for `tierce doctor`.
+//! Detects stores that were written in another release's format, at startup and for `tierce
+//! doctor`.
 
 use std::path::{Path, PathBuf};
 
@@ -20,18 +21,24 @@ pub(crate) fn history_dir(config: &Config) -> PathBuf {
 /// format. It changes nothing and takes no lock. `None` does not prove that they are usable: only
 /// opening them reports other errors.
 pub fn find_unknown_format(config: &Config) -> Option<Finding> {
-    unknown_store(&store_dir(config))
-        .or_else(|| unknown_store(&config.node_settings()?.folder.join(JOURNAL_DIR)))
-        .or_else(|| unknown_history(&history_dir(config)))
+    check_store_format(&store_dir(config))
+        .or_else(|| check_store_format(&config.node_settings()?.state_dir.join(JOURNAL_DIR)))
+        .or_else(|| check_history_format(&history_dir(config)))
 }
 
-fn unknown_store(dir: &Path) -> Option<Finding> {
+fn check_store_format(dir: &Path) -> Option<Finding> {
     let Err(error @ StoreError::UnknownFormat { .. }) = check_format(dir) else { return None };
-    Some(Finding::site(format!("{}: {error}", dir.display()), remedy!("{}", error.next_step())))
+    Some(Finding::site_fault(
+        format!("{}: {error}", dir.display()),
+        remedy!("{}", error.next_step()),
+    ))
 }
 
-fn unknown_history(dir: &Path) -> Option<Finding> {
-    let version = tierce_history::unknown_format(dir).ok()??;
+fn check_history_format(dir: &Path) -> Option<Finding> {
+    let version = tierce_history::find_unknown_format(dir).ok()??;
     let text = format!("{}: the history has the unknown format {version}", dir.display());
-    Some(Finding::site(text, remedy!("run the release that wrote it, or move that directory away")))
+    Some(Finding::site_fault(
+        text,
+        remedy!("run the release that wrote it, or move that directory away"),
+    ))
 }

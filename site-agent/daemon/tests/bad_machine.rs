@@ -1,31 +1,33 @@
-//! What is wrong with the machine under an agent, as real processes: its clocks and its disk. A
-//! clock that is stepped decides nothing, one that runs wrong stops its own site, and a disk that
-//! takes no more stops the voter and all that runs behind it. (The list with its tests is in
-//! docs/specification.md.)
+//! Tests agent processes on a machine with a faulty clock, disk or firewall. A wall clock step has
+//! no effect, a drifting clock stops its own site, and a full disk stops the voter and its
+//! services. docs/specification.md lists the faults and their tests.
 //!
-//! Clocks are set by libfaketime, which stands between a process and the system's clocks.
+//! The tests manipulate clocks by preloading libfaketime.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::agent::asking::{SOON, grant, holder, move_to, must, quorate, text, ticket, until};
-use crate::agent::cluster::{Cluster, SITES, may_run};
+use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
+use crate::agent::requests::{
+    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_formed, move_request, str_field,
+    ticket_holder, wait_for_status,
+};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tierce_tests::skip::{INSTALL_PACKAGES, require};
+use tierce_tests::skip::{INSTALL_PACKAGES_REMEDY, require};
 use tierce_tests::wait::Wait;
 
-/// The library, where the package puts it; or says why the test cannot run.
-fn faketime() -> Option<PathBuf> {
-    let places = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|e| e.path());
-    let library = places.map(|p| p.join("faketime/libfaketimeMT.so.1")).find(|p| p.is_file());
-    require(library.is_some(), "libfaketime", INSTALL_PACKAGES).then_some(library?)
+/// Reports the test as skipped if the library is not installed.
+fn find_libfaketime() -> Option<PathBuf> {
+    let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|e| e.path());
+    let library = dirs.map(|p| p.join("faketime/libfaketimeMT.so.1")).find(|p| p.is_file());
+    require(library.is_some(), "libfaketime", INSTALL_PACKAGES_REMEDY).then_some(library?)
 }
 
-/// Another wall clock, as a file says; the clocks that count are the system's.
-fn wall_by(library: &Path, file: &Path) -> Vec<(&'static str, String)> {
+/// Offsets the wall clock by the value in `file`. The monotonic clocks stay real.
+fn fake_wall_clock_env(library: &Path, file: &Path) -> Vec<(&'static str, String)> {
     vec![
         ("LD_PRELOAD", library.display().to_string()),
         ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
@@ -34,15 +36,15 @@ fn wall_by(library: &Path, file: &Path) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Steps the wall clock of whoever reads this file.
-fn set(clock: &Path, offset: &str) {
+/// Replaces the file atomically, because libfaketime may read it at any time.
+fn set_wall_clock_offset(clock: &Path, offset: &str) {
     let new = clock.with_extension("new");
     fs::write(&new, format!("{offset}\n")).expect("written");
     fs::rename(new, clock).expect("set");
 }
 
-/// All clocks run at this rate.
-fn all_at(library: &Path, rate: &str) -> Vec<(&'static str, String)> {
+/// Scales all clocks, including the monotonic ones.
+fn clock_rate_env(library: &Path, rate: &str) -> Vec<(&'static str, String)> {
     vec![
         ("LD_PRELOAD", library.display().to_string()),
         ("FAKETIME", format!("+0 x{rate}")),
@@ -50,157 +52,174 @@ fn all_at(library: &Path, rate: &str) -> Vec<(&'static str, String)> {
     ]
 }
 
-fn alarms(status: &Value) -> Vec<String> {
-    let all = status["alarms"].as_array().cloned().unwrap_or_default();
-    all.iter().map(|a| text(a, "text").to_owned()).collect()
+fn alarm_texts(status: &Value) -> Vec<String> {
+    let entries = status["alarms"].as_array().cloned().unwrap_or_default();
+    entries.iter().map(|a| str_field(a, "text").to_owned()).collect()
 }
 
-fn status(cluster: &Cluster, site: &str) -> Value {
-    cluster.ask(site, &json!({"ask": "status", "linear": false}))
+fn fetch_status(cluster: &AgentCluster, site: &str) -> Value {
+    cluster.request(site, &json!({"ask": "status", "linear": false}))
 }
 
-/// T = 6 s: a busy machine, and a library between the agent and its clocks, lose no lease.
-fn unhurried(text: &str) -> String {
+/// With T = 6 s, neither a busy machine nor the overhead of libfaketime costs a lease.
+fn with_lan_profile(text: &str) -> String {
     text.replace("metro-fast", "lan")
 }
 
 // --- clocks ---------------------------------------------------------------------------------
 
 #[test]
-fn a_wall_clock_that_is_stepped_by_an_hour_moves_nothing_and_keeps_nobody_out() {
-    let Some(library) = faketime().filter(|_| may_run()) else { return };
+fn wall_clock_step_affects_neither_lease_nor_handshakes() {
+    let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
     let [paris, rome] = SITES;
-    let mut cluster = Cluster::new(|_, text| unhurried(&text));
+    let mut cluster = AgentCluster::new(|_, text| with_lan_profile(&text));
     let clock = cluster.path("clock");
-    set(&clock, "+0");
-    let env = wall_by(&library, &clock);
-    cluster.start_with(paris, &env);
-    cluster.start(rome);
+    set_wall_clock_offset(&clock, "+0");
+    let env = fake_wall_clock_env(&library, &clock);
+    cluster.start_agent_with_env(paris, &env);
+    cluster.start_agent(rome);
     for site in SITES {
-        until(&cluster, site, "the cluster", quorate);
+        wait_for_status(&cluster, site, "the cluster", is_formed);
     }
-    let done = must(&cluster, rome, &grant(paris, 20_000), "done");
+    let done = expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
     let term = &done["term"];
     for offset in ["+3600", "-3600"] {
-        set(&clock, offset);
-        // More than a lease time: what counts by the wall would have run out.
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_secs(8) {
-            assert!(cluster.runs_at(paris), "{offset}: it was stopped\n{}", cluster.logs());
+        set_wall_clock_offset(&clock, offset);
+        // Wait longer than a lease, so that any timer based on the wall clock would expire.
+        let started_at = Instant::now();
+        while started_at.elapsed() < Duration::from_secs(8) {
+            assert!(
+                cluster.resource_runs_at(paris),
+                "{offset}: it was stopped\n{}",
+                cluster.log_tails()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
-        let seen = ticket(&cluster, rome);
-        assert_eq!((text(&seen, "site"), &seen["term"]), (paris, term), "{offset}: {seen:#}");
-        // New handshakes: certificates are backdated by more than an hour.
-        assert_eq!(cluster.terminate(rome), Some(0), "{}", cluster.logs());
-        cluster.start(rome);
-        until(&cluster, rome, "rome is let in again", quorate);
-        // A note for whoever reads two logs side by side, and nothing else.
-        let noted = until(&cluster, rome, "a note", |s| !alarms(s).is_empty());
-        for alarm in alarms(&noted) {
+        let view = fetch_ticket(&cluster, rome);
+        assert_eq!((str_field(&view, "site"), &view["term"]), (paris, term), "{offset}: {view:#}");
+        // Force new handshakes. They succeed because certificates are backdated by more than an
+        // hour.
+        assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
+        cluster.start_agent(rome);
+        wait_for_status(&cluster, rome, "rome is let in again", is_formed);
+        // The only effect is an alarm about the skew, which helps in comparing the sites' logs.
+        let with_alarms = wait_for_status(&cluster, rome, "a note", |s| !alarm_texts(s).is_empty());
+        for alarm in alarm_texts(&with_alarms) {
             assert!(alarm.contains("the wall clock of paris differs by"), "{offset}: {alarm}");
         }
     }
-    let all = alarms(&status(&cluster, paris));
-    assert!(all.iter().all(|a| a.contains("the wall clock of rome differs by")), "{all:?}");
-    assert!(cluster.runs_at(paris) && !cluster.log(paris).contains("the guard stops"));
+    let entries = alarm_texts(&fetch_status(&cluster, paris));
+    assert!(entries.iter().all(|a| a.contains("the wall clock of rome differs by")), "{entries:?}");
+    assert!(
+        cluster.resource_runs_at(paris) && !cluster.read_log(paris).contains("the guard stops")
+    );
 }
 
 #[test]
-fn a_holder_whose_clocks_run_slow_beyond_rho_finds_out_and_stops_before_another_site_runs() {
-    let Some(library) = faketime().filter(|_| may_run()) else { return };
+fn holder_with_slow_clock_stops_before_takeover() {
+    let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
     let [paris, rome] = SITES;
-    let mut cluster = Cluster::new(|_, text| text);
-    // 2.5 % where 1 % is allowed: it stands out of the slack after some four seconds.
-    cluster.start_with(paris, &all_at(&library, "0.975"));
-    cluster.start(rome);
-    until(&cluster, rome, "the cluster", quorate);
-    must(&cluster, rome, &grant(paris, 20_000), "done");
-    let found = until(&cluster, paris, "it finds out", |s| {
-        alarms(s).iter().any(|a| a.contains("this node's clock is not to be trusted"))
+    let mut cluster = AgentCluster::new(|_, text| text);
+    // A drift of 2.5 % exceeds the allowed 1 % plus the slack after about four seconds.
+    cluster.start_agent_with_env(paris, &clock_rate_env(&library, "0.975"));
+    cluster.start_agent(rome);
+    wait_for_status(&cluster, rome, "the cluster", is_formed);
+    expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
+    let with_alarms = wait_for_status(&cluster, paris, "the clock alarm", |s| {
+        alarm_texts(s).iter().any(|a| a.contains("this node's clock is not to be trusted"))
     });
-    let all = alarms(&found).join("\n");
-    for words in [
+    let entries = alarm_texts(&with_alarms).join("\n");
+    for expected in [
         "the clocks of 2 voters went ahead of it",
         "everything is stopped and no lease is renewed",
         "the clock of rome differs by",
         "the clock of zurich differs by",
     ] {
-        assert!(all.contains(words), "{words} is not in {all}");
+        assert!(entries.contains(expected), "{expected} is not in {entries}");
     }
-    // `until` looks at every turn that the resource never runs at both sites.
-    until(&cluster, rome, "it runs elsewhere", |s| {
-        holder(s) == Some(rome) && cluster.runs_at(rome)
+    // `wait_for_status` asserts on every poll that the sites do not overlap.
+    wait_for_status(&cluster, rome, "it runs elsewhere", |s| {
+        ticket_holder(s) == Some(rome) && cluster.resource_runs_at(rome)
     });
-    assert!(!cluster.runs_at(paris));
-    // Restarted with a good clock, it is trusted again.
-    assert_eq!(cluster.terminate(paris), Some(0), "{}", cluster.logs());
-    cluster.start(paris);
-    until(&cluster, paris, "paris is back", quorate);
-    must(&cluster, rome, &move_to(paris), "done");
-    assert!(cluster.runs_at(paris));
+    assert!(!cluster.resource_runs_at(paris));
+    // A restart with a correct clock makes paris eligible again.
+    assert_eq!(cluster.terminate_agent(paris), Some(0), "{}", cluster.log_tails());
+    cluster.start_agent(paris);
+    wait_for_status(&cluster, paris, "paris is back", is_formed);
+    expect_reply(&cluster, rome, &move_request(paris), "done");
+    assert!(cluster.resource_runs_at(paris));
 }
 
 #[test]
-fn a_voter_whose_clocks_run_fast_beyond_rho_is_named_and_moves_nothing() {
-    let Some(library) = faketime().filter(|_| may_run()) else { return };
+fn voter_with_fast_clock_raises_alarm_and_moves_no_ticket() {
+    let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
     let [paris, rome] = SITES;
-    let mut cluster = Cluster::new(|_, text| unhurried(&text));
-    cluster.start(paris);
-    cluster.start_with(rome, &all_at(&library, "1.05"));
-    until(&cluster, paris, "the cluster", quorate);
-    let done = must(&cluster, paris, &grant(paris, 20_000), "done");
-    let named = "the clock of rome differs by";
-    until(&cluster, paris, "it is named", |s| alarms(s).iter().any(|a| a.contains(named)));
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(4) {
-        assert!(cluster.runs_at(paris) && !cluster.runs_at(rome), "{}", cluster.logs());
+    let mut cluster = AgentCluster::new(|_, text| with_lan_profile(&text));
+    cluster.start_agent(paris);
+    cluster.start_agent_with_env(rome, &clock_rate_env(&library, "1.05"));
+    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    let done = expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    let expected = "the clock of rome differs by";
+    wait_for_status(&cluster, paris, "it is named", |s| {
+        alarm_texts(s).iter().any(|a| a.contains(expected))
+    });
+    let started_at = Instant::now();
+    while started_at.elapsed() < Duration::from_secs(4) {
+        assert!(
+            cluster.resource_runs_at(paris) && !cluster.resource_runs_at(rome),
+            "{}",
+            cluster.log_tails()
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
-    let seen = ticket(&cluster, paris);
-    assert_eq!((text(&seen, "site"), &seen["term"]), (paris, &done["term"]), "{seen:#}");
-    // One voter that is wrong is that voter's fault: nobody distrusts himself for it.
+    let view = fetch_ticket(&cluster, paris);
+    assert_eq!((str_field(&view, "site"), &view["term"]), (paris, &done["term"]), "{view:#}");
+    // Disagreement with a single voter must not make any site distrust its own clock.
     for site in SITES {
-        let all = alarms(&status(&cluster, site)).join("\n");
-        assert!(!all.contains("is not to be trusted"), "{site}: {all}");
-        assert!(!all.contains("the clock of zurich differs by") || site == rome, "{site}: {all}");
+        let entries = alarm_texts(&fetch_status(&cluster, site)).join("\n");
+        assert!(!entries.contains("is not to be trusted"), "{site}: {entries}");
+        assert!(
+            !entries.contains("the clock of zurich differs by") || site == rome,
+            "{site}: {entries}"
+        );
     }
 }
 
 // --- the disk -------------------------------------------------------------------------------
 
-/// Namespaces of this thread's own, for network and mounts; what it spawns is in them too.
-fn own_namespaces() {
+/// Moves this thread, and every process that it spawns, into new network and mount namespaces.
+fn unshare_namespaces() {
     use nix::mount::{MsFlags, mount};
     use nix::sched::{CloneFlags, unshare};
-    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("root may");
+    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("root can unshare");
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("root may");
+    mount(None::<&str>, "/", None::<&str>, private, None::<&str>).expect("root can mount");
     let up = Command::new("ip").args(["link", "set", "lo", "up"]).status();
-    assert!(up.is_ok_and(|s| s.success()), "ip is there");
+    assert!(up.is_ok_and(|s| s.success()), "cannot bring lo up");
 }
 
-fn output(words: &[&str]) -> String {
-    let out = Command::new(words[0]).args(&words[1..]).output().expect("it runs");
+fn capture_stdout(argv: &[&str]) -> String {
+    let out = Command::new(argv[0]).args(&argv[1..]).output().expect("it runs");
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// Whether the service address is there, and the kernel lets traffic to it.
-fn open_to_the_world() -> (bool, bool) {
-    let rules = output(&["nft", "list", "table", "inet", "tierce"]);
-    let address = output(&["ip", "-4", "addr", "show", "dev", "lo"]).contains("192.0.2.10/32");
+/// Returns (the address is assigned, the gate is open).
+fn address_and_gate_state() -> (bool, bool) {
+    let rules = capture_stdout(&["nft", "list", "table", "inet", "tierce"]);
+    let address =
+        capture_stdout(&["ip", "-4", "addr", "show", "dev", "lo"]).contains("192.0.2.10/32");
     (address, rules.contains("192.0.2.10 timeout") || rules.contains("192.0.2.10 expires"))
 }
 
 #[test]
-fn a_full_disk_ends_the_voter_behind_a_shut_gate_with_a_recording_and_its_code() {
+fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     use std::io::Write as _;
-    if !may_run() {
+    if !has_prerequisites() {
         return;
     }
-    own_namespaces();
+    unshare_namespaces();
     let [paris, rome] = SITES;
-    let mut cluster = Cluster::new(|site, text| match site {
+    let mut cluster = AgentCluster::new(|site, text| match site {
         "rome" => {
             text + "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"lo\"\n\
                 gate = \"required\"\n"
@@ -218,180 +237,196 @@ fn a_full_disk_ends_the_voter_behind_a_shut_gate_with_a_recording_and_its_code()
     )
     .expect("mounted");
     for site in SITES {
-        cluster.start(site);
+        cluster.start_agent(site);
     }
-    until(&cluster, paris, "the cluster", quorate);
-    must(&cluster, paris, &grant(rome, 20_000), "done");
-    assert!(cluster.runs_at(rome));
-    assert_eq!(open_to_the_world(), (true, true));
+    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    expect_reply(&cluster, paris, &grant_request(rome, 20_000), "done");
+    assert!(cluster.resource_runs_at(rome));
+    assert_eq!(address_and_gate_state(), (true, true));
 
     let mut filler = fs::File::create(store.join("filler")).expect("made");
     while filler.write_all(&[0x5a; 4_096]).is_ok() {}
-    // Decisions go on, and each must be in rome's journal before rome says so.
-    let by = Instant::now() + SOON * 3;
+    // Force journal writes: rome must persist each decision before acknowledging it.
+    let deadline = Instant::now() + WAIT_TIMEOUT * 3;
     let padding = "x".repeat(200);
     let mut n = 0;
-    while cluster.lives(rome) {
-        assert!(Instant::now() < by, "it goes on without a disk\n{}", cluster.logs());
+    while cluster.agent_is_alive(rome) {
+        assert!(
+            Instant::now() < deadline,
+            "the agent survives a full disk\n{}",
+            cluster.log_tails()
+        );
         n += 1;
-        let set = json!({
+        let request = json!({
             "ask": "set-attribute", "site": rome, "ticket": null,
             "name": format!("a{}", n % 40), "value": format!("{padding}{n}"),
         });
-        let _ = cluster.ask(paris, &set);
-        cluster.never_both();
+        let _ = cluster.request(paris, &request);
+        cluster.assert_no_overlap();
     }
-    let (address, gate) = open_to_the_world();
-    assert_eq!((address, gate), (false, false), "after its end\n{}", cluster.logs());
-    assert!(!cluster.runs_at(rome), "it still runs\n{}", cluster.logs());
-    assert_eq!(cluster.ended(rome), Some(1), "{}", cluster.logs());
-    let log = cluster.log(rome);
-    for words in [
-        "the member stops (R6): no space left",
-        "free space: it begins again by itself",
-        "the member cannot go on",
-        "what runs here is stopped",
+    let (address, gate) = address_and_gate_state();
+    assert_eq!((address, gate), (false, false), "after its end\n{}", cluster.log_tails());
+    assert!(!cluster.resource_runs_at(rome), "it still runs\n{}", cluster.log_tails());
+    assert_eq!(cluster.wait_for_exit(rome), Some(1), "{}", cluster.log_tails());
+    let log = cluster.read_log(rome);
+    for expected in [
+        "member stopped voting: no space left",
+        "free space: the voter restarts automatically",
+        "stopping all resources after a fatal error",
     ] {
-        assert!(log.contains(words), "{words:?} was not said\n{log}");
+        assert!(log.contains(expected), "{expected:?} was not logged\n{log}");
     }
     let dumps = fs::read_dir(cluster.path("rome/dumps")).expect("dumps").flatten();
     let names: Vec<_> = dumps.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
     assert!(names.iter().any(|n| n.contains("fatal")), "{names:?}");
-    until(&cluster, paris, "it runs elsewhere", |s| holder(s) == Some(paris));
-    until(&cluster, paris, "it runs elsewhere", |_| cluster.runs_at(paris));
+    wait_for_status(&cluster, paris, "it runs elsewhere", |s| ticket_holder(s) == Some(paris));
+    wait_for_status(&cluster, paris, "it runs elsewhere", |_| cluster.resource_runs_at(paris));
 
-    // Started again, as its service manager does, it waits, says for what, and can be told to end.
-    // With room it goes on from what it had answered.
+    // After a restart the agent waits for disk space, reports that, and still obeys SIGTERM. Once
+    // space is free, it resumes from its acknowledged state.
     for starts in 1..=2 {
-        cluster.start(rome);
-        Wait::new("the log names the lack of space", SOON)
-            .every(Duration::from_millis(50))
-            .diagnostics(|| cluster.logs())
-            .until(|| cluster.log(rome).matches("KiB are needed to begin").count() >= starts);
-        assert!(cluster.lives(rome), "it does not wait\n{}", cluster.logs());
-        let said = must(&cluster, rome, &json!({"ask": "status", "linear": false}), "error");
-        assert!(said["code"] == 112 && said.to_string().contains("waits for disk space"), "{said}");
+        cluster.start_agent(rome);
+        Wait::new("the log names the lack of space", WAIT_TIMEOUT)
+            .with_interval(Duration::from_millis(50))
+            .with_diagnostics(|| cluster.log_tails())
+            .until(|| cluster.read_log(rome).matches("KiB are needed to start").count() >= starts);
+        assert!(cluster.agent_is_alive(rome), "it does not wait\n{}", cluster.log_tails());
+        let reply =
+            expect_reply(&cluster, rome, &json!({"ask": "status", "linear": false}), "error");
+        assert!(
+            reply["code"] == 112 && reply.to_string().contains("waits for disk space"),
+            "{reply}"
+        );
         if starts == 1 {
-            assert_eq!(cluster.terminate(rome), Some(0), "{}", cluster.logs());
+            assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
         }
     }
     drop(filler);
     fs::remove_file(store.join("filler")).expect("removed");
-    until(&cluster, paris, "rome has begun", |_| cluster.log(rome).contains("there is room again"));
-    until(&cluster, rome, "rome is back", quorate);
-    assert_eq!(status(&cluster, rome)["standing"], "taking-part");
+    wait_for_status(&cluster, paris, "rome has begun", |_| {
+        cluster.read_log(rome).contains("space is available")
+    });
+    wait_for_status(&cluster, rome, "rome is back", is_formed);
+    assert_eq!(fetch_status(&cluster, rome)["standing"], "taking-part");
 }
 
 #[test]
-fn a_grant_to_a_site_whose_interface_is_down_fails_and_the_ticket_goes_on() {
-    if !may_run() {
+fn grant_fails_over_when_target_interface_is_down() {
+    if !has_prerequisites() {
         return;
     }
-    own_namespaces();
+    unshare_namespaces();
     let add =
         std::process::Command::new("ip").args(["link", "add", "dark", "type", "veth"]).status();
     assert!(add.expect("ip runs").success());
     let address = "[ticket.address]\nip = \"192.0.2.10\"\ninterface = \"dark\"\n";
-    let mut cluster = Cluster::new(|site, text| if site == "rome" { text + address } else { text });
+    let mut cluster =
+        AgentCluster::new(|site, text| if site == "rome" { text + address } else { text });
     for site in SITES {
-        cluster.start(site);
+        cluster.start_agent(site);
     }
-    until(&cluster, "rome", "the cluster", quorate);
-    let said = must(&cluster, "rome", &grant("rome", 25_000), "error");
-    assert!(said["code"] == 1 && said.to_string().contains("dark is down"), "{said}");
-    until(&cluster, "paris", "the other site serves", |s| {
-        holder(s) == Some("paris") && cluster.runs_at("paris")
+    wait_for_status(&cluster, "rome", "the cluster", is_formed);
+    let reply = expect_reply(&cluster, "rome", &grant_request("rome", 25_000), "error");
+    assert!(reply["code"] == 1 && reply.to_string().contains("dark is down"), "{reply}");
+    wait_for_status(&cluster, "paris", "the other site serves", |s| {
+        ticket_holder(s) == Some("paris") && cluster.resource_runs_at("paris")
     });
 }
 
 /// Freezes the disk with the holder's data and log, until the other site has taken over.
-fn freeze_holders_disk(agent_is_frozen: bool) {
-    if !may_run() || !tierce_rig::may_run(&["/sbin/mkfs.ext4"]) {
+fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
+    if !has_prerequisites() || !tierce_rig::has_root_and_programs(&["/sbin/mkfs.ext4"]) {
         return;
     }
-    own_namespaces();
+    unshare_namespaces();
     let [paris, rome] = SITES;
     // The flight recorder is in /run by default, and not on that disk.
-    let mut cluster = Cluster::new(|_, text| unhurried(&text).replace("/recorder", ".recorder"));
+    let mut cluster =
+        AgentCluster::new(|_, text| with_lan_profile(&text).replace("/recorder", ".recorder"));
     let [data, original] = [paris, "original"].map(|name| cluster.path(name));
     fs::rename(&data, &original).expect("renamed");
     let disk = tierce_rig::Disk::new(&data).expect("a disk");
     Command::new("cp").arg("-aT").args([&original, &data]).status().expect("cp runs");
     std::os::unix::fs::symlink(data.join("log"), cluster.path("paris.log")).expect("a link");
     for site in SITES {
-        cluster.start(site);
+        cluster.start_agent(site);
     }
-    until(&cluster, rome, "the cluster", quorate);
-    must(&cluster, rome, &grant(paris, 20_000), "done");
+    wait_for_status(&cluster, rome, "the cluster", is_formed);
+    expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
 
     if agent_is_frozen {
-        cluster.signal(paris, Signal::SIGSTOP);
+        cluster.signal_agent(paris, Signal::SIGSTOP);
     }
-    disk.hang().expect("frozen");
-    Wait::new("the takeover", Duration::from_mins(1)).diagnostics(|| cluster.logs()).until(|| {
-        cluster.never_both();
-        cluster.runs_at(rome)
-    });
-    assert!(!cluster.runs_at(paris));
-    assert_eq!(cluster.last_resort_of(paris), None);
+    disk.freeze().expect("frozen");
+    Wait::new("the takeover", Duration::from_mins(1))
+        .with_diagnostics(|| cluster.log_tails())
+        .until(|| {
+            cluster.assert_no_overlap();
+            cluster.resource_runs_at(rome)
+        });
+    assert!(!cluster.resource_runs_at(paris));
+    assert_eq!(cluster.recorded_last_resort(paris), None);
     if !agent_is_frozen {
-        assert!(status(&cluster, paris)["member"] == paris, "the agent still answers");
+        assert!(fetch_status(&cluster, paris)["member"] == paris, "the agent still answers");
     }
-    disk.go_on();
+    disk.thaw();
     drop(cluster);
 }
 
 #[test]
 fn the_agent_stops_its_service_while_its_disk_is_frozen() {
-    freeze_holders_disk(false);
+    assert_takeover_with_frozen_disk(false);
 }
 
 #[test]
 fn the_guard_stops_the_service_while_agent_and_disk_are_frozen() {
-    freeze_holders_disk(true);
+    assert_takeover_with_frozen_disk(true);
 }
 
 // --- the firewall ---------------------------------------------------------------------------
 
 #[test]
 fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
-    if !may_run() {
+    if !has_prerequisites() {
         return;
     }
-    own_namespaces();
+    unshare_namespaces();
     let [paris, rome] = SITES;
-    let mut cluster = Cluster::new(|site, text| match site {
+    let mut cluster = AgentCluster::new(|site, text| match site {
         "rome" => {
             format!("metrics = \"127.0.0.1:9931\"\n{text}[ticket.address]\nip = \"192.0.2.10\"\n")
         }
         _ => text,
     });
     for site in SITES {
-        cluster.start(site);
+        cluster.start_agent(site);
     }
-    until(&cluster, paris, "the cluster", quorate);
-    must(&cluster, paris, &grant(paris, 20_000), "done");
-    let is_guarded = || output(&["nft", "list set inet tierce guarded4"]).contains("192.0.2.10");
+    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    let is_guarded =
+        || capture_stdout(&["nft", "list set inet tierce guarded4"]).contains("192.0.2.10");
 
-    output(&["nft", "flush ruleset"]);
+    capture_stdout(&["nft", "flush ruleset"]);
     Wait::new("the gate", Duration::from_secs(1)).until(is_guarded);
-    assert_eq!(open_to_the_world(), (false, false));
+    assert_eq!(address_and_gate_state(), (false, false));
     let history = json!({"ask": "history", "name": "web", "limit": 9});
-    Wait::new("history and log", SOON).diagnostics(|| cluster.logs()).until(|| {
-        let reports = [cluster.ask(rome, &history).to_string(), cluster.log(rome)];
-        reports.iter().all(|report| report.contains("the gate of 192.0.2.10 was removed"))
-    });
-    let metrics = crate::agent::cluster::http(([127, 0, 0, 1], 9931).into(), "/metrics");
+    Wait::new("history and log", WAIT_TIMEOUT).with_diagnostics(|| cluster.log_tails()).until(
+        || {
+            let reports = [cluster.request(rome, &history).to_string(), cluster.read_log(rome)];
+            reports.iter().all(|report| report.contains("the gate of 192.0.2.10 was removed"))
+        },
+    );
+    let metrics = crate::agent::cluster::http_get(([127, 0, 0, 1], 9931).into(), "/metrics");
     assert!(metrics.contains("kind=\"gate\"} 1"), "{metrics}");
 
-    // A set of another type has the name that the gate needs.
-    output(&[
+    // Block the repair with a set that has the gate's name but another type.
+    capture_stdout(&[
         "nft",
         "flush ruleset; add table inet tierce; add set inet tierce open4 { type mark; }",
     ]);
     let has_finding = |status: &Value| status.to_string().contains("a gate cannot be restored");
-    until(&cluster, paris, "the finding", has_finding);
-    output(&["nft", "delete table inet tierce"]);
-    until(&cluster, paris, "the end of the finding", |status| !has_finding(status));
+    wait_for_status(&cluster, paris, "the finding", has_finding);
+    capture_stdout(&["nft", "delete table inet tierce"]);
+    wait_for_status(&cluster, paris, "the end of the finding", |status| !has_finding(status));
     assert!(is_guarded());
 }

@@ -1,4 +1,4 @@
-//! Agents as real processes, and their runner with real resources, also on bad days.
+//! Integration tests of agent processes and of the runner, with real resources and injected faults.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod agent;

@@ -1,89 +1,104 @@
-//! An automatic ticket needs a choice for its uncontained resources (C5).
+//! Tests that a ticket with uncontained resources fails over automatically only if the operator has
+//! chosen a safeguard or accepted the risk (C5).
 
 use serde_json::json;
 
-use crate::agent::asking::{formed, grant, holder, move_to, must, text, ticket, until};
-use crate::agent::cluster::{SITES, may_run};
+use crate::agent::cluster::{SITES, has_prerequisites};
+use crate::agent::requests::{
+    expect_reply, fetch_ticket, grant_request, move_request, start_cluster, str_field,
+    ticket_holder, wait_for_status,
+};
 
-const ACCEPTED: &str = r#"accept-uncontained = ["*"]"#;
-const NO_CHOICE: &str = "accept-uncontained = []";
+const ACCEPT_ALL_UNCONTAINED: &str = r#"accept-uncontained = ["*"]"#;
+const ACCEPT_NO_UNCONTAINED: &str = "accept-uncontained = []";
 
 /// Replaces the last resort `record`, which counts as a reset.
-fn without_reset(file: &str) -> String {
+fn with_kill_last_resort(file: &str) -> String {
     let (before, rest) = file.split_once("\"record:").unwrap();
     format!("{before}\"kill\"{}", rest.split_once('"').unwrap().1)
 }
 
 #[test]
-fn a_missing_choice_refuses_a_reload_and_a_move_but_stops_nothing() {
-    if !may_run() {
+fn unaccepted_risk_refuses_reload_and_move_but_stops_nothing() {
+    if !has_prerequisites() {
         return;
     }
     let [paris, rome] = SITES;
-    let mut cluster = formed(|_, file| without_reset(&file).replace("metro-fast", "wan"));
-    must(&cluster, paris, &grant(paris, 20_000), "done");
+    let mut cluster =
+        start_cluster(|_, file| with_kill_last_resort(&file).replace("metro-fast", "wan"));
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     let state = cluster.path("paris.state");
     let start_time = || std::fs::metadata(&state).unwrap().modified().unwrap();
     let started = start_time();
     for site in SITES {
-        cluster.edit(site, ACCEPTED, NO_CHOICE);
-        let refusal = must(&cluster, site, &json!({"ask": "reload"}), "error");
-        assert!(text(&refusal, "error").contains(r#"accept-uncontained = ["dummy"]"#), "{refusal}");
-        cluster.kill(site);
-        cluster.start(site);
+        cluster.replace_in_config(site, ACCEPT_ALL_UNCONTAINED, ACCEPT_NO_UNCONTAINED);
+        let refusal = expect_reply(&cluster, site, &json!({"ask": "reload"}), "error");
+        assert!(
+            str_field(&refusal, "error").contains(r#"accept-uncontained = ["dummy"]"#),
+            "{refusal}"
+        );
+        cluster.kill_agent(site);
+        cluster.start_agent(site);
         for observer in SITES {
-            until(&cluster, observer, "the finding and the refusal", |status| {
-                status["findings"].to_string().contains(&format!("{site}: it takes no new grant"))
-                    && text(&status["tickets"][0]["sites"], site).contains("accept-uncontained")
-                    && holder(status) == Some(paris)
+            wait_for_status(&cluster, observer, "the finding and the refusal", |status| {
+                status["findings"].to_string().contains(&format!("{site}: it refuses new grants"))
+                    && str_field(&status["tickets"][0]["sites"], site)
+                        .contains("accept-uncontained")
+                    && ticket_holder(status) == Some(paris)
             });
         }
     }
-    must(&cluster, paris, &move_to(rome), "error");
+    expect_reply(&cluster, paris, &move_request(rome), "error");
     for site in SITES {
-        cluster.edit(site, NO_CHOICE, ACCEPTED);
-        must(&cluster, site, &json!({"ask": "reload"}), "done");
+        cluster.replace_in_config(site, ACCEPT_NO_UNCONTAINED, ACCEPT_ALL_UNCONTAINED);
+        expect_reply(&cluster, site, &json!({"ask": "reload"}), "done");
     }
-    until(&cluster, paris, "the verdict ok", |status| status["verdict"] == "ok");
+    wait_for_status(&cluster, paris, "the verdict ok", |status| status["verdict"] == "ok");
     assert_eq!(start_time(), started);
 }
 
 #[test]
-fn a_grant_waits_for_a_copy_that_another_site_has_found_running() {
-    if !may_run() {
+fn grant_waits_until_stray_resource_at_other_site_stops() {
+    if !has_prerequisites() {
         return;
     }
     let [paris, rome] = SITES;
-    let mut cluster = formed(|_, file| file.replace("metro-fast", "wan"));
-    cluster.kill(rome);
+    let mut cluster = start_cluster(|_, file| file.replace("metro-fast", "wan"));
+    cluster.kill_agent(rome);
     let state = cluster.path("rome.state");
     std::fs::write(&state, "").unwrap();
-    cluster.start(rome);
-    until(&cluster, paris, "the finding", |status| {
+    cluster.start_agent(rome);
+    wait_for_status(&cluster, paris, "the finding", |status| {
         status["findings"].to_string().contains("web may run at rome without the ticket")
     });
-    must(&cluster, paris, &grant(paris, 30_000), "done");
+    expect_reply(&cluster, paris, &grant_request(paris, 30_000), "done");
     assert!(!state.exists());
 }
 
 #[test]
-fn a_manual_ticket_cannot_become_automatic_and_its_grant_names_what_may_run() {
-    if !may_run() {
+fn uncontained_manual_ticket_refuses_auto_mode_and_warns_on_grant() {
+    if !has_prerequisites() {
         return;
     }
     let [paris, rome] = SITES;
-    let mut cluster = formed(|_, file| {
-        without_reset(&file).replace(ACCEPTED, NO_CHOICE).replace("\"auto\"", "\"manual\"")
+    let mut cluster = start_cluster(|_, file| {
+        with_kill_last_resort(&file)
+            .replace(ACCEPT_ALL_UNCONTAINED, ACCEPT_NO_UNCONTAINED)
+            .replace("\"auto\"", "\"manual\"")
     });
     let set_auto = json!({"ask": "set-ticket", "name": "web", "policy": {"mode": "auto"}});
-    assert!(must(&cluster, paris, &set_auto, "error").to_string().contains("accept-uncontained"));
-    assert_eq!(ticket(&cluster, rome)["safeguards"][0]["safeguard"], "operator");
-    must(&cluster, paris, &grant(paris, 20_000), "done");
-    cluster.kill(paris);
-    until(&cluster, rome, "the lapse", |status| {
+    assert!(
+        expect_reply(&cluster, paris, &set_auto, "error")
+            .to_string()
+            .contains("accept-uncontained")
+    );
+    assert_eq!(fetch_ticket(&cluster, rome)["safeguards"][0]["safeguard"], "operator");
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    cluster.kill_agent(paris);
+    wait_for_status(&cluster, rome, "the lapse", |status| {
         let ticket = &status["tickets"][0];
-        text(ticket, "because").contains("paris lost it") && ticket["sites"][rome] == ""
+        str_field(ticket, "because").contains("paris lost it") && ticket["sites"][rome] == ""
     });
-    let done = must(&cluster, rome, &grant(rome, 20_000), "done");
-    assert!(text(&done, "text").contains("dummy may still run at paris"), "{done}");
+    let done = expect_reply(&cluster, rome, &grant_request(rome, 20_000), "done");
+    assert!(str_field(&done, "text").contains("dummy may still run at paris"), "{done}");
 }

@@ -5,14 +5,17 @@ use std::cell::RefCell;
 use serde_json::{Value, json};
 use tierce_config::Config;
 
-use crate::agent::asking::{formed, grant, move_to, must, quorate, revoke, text, until};
-use crate::agent::cluster::{Cluster, SITES, may_run};
+use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
+use crate::agent::requests::{
+    expect_reply, grant_request, is_formed, move_request, revoke_request, start_cluster, str_field,
+    wait_for_status,
+};
 
-const AUTO: &str = "mode = \"auto\"";
-const FREEZE: &str = "loss-policy = \"freeze\"";
+const AUTO_MODE_LINE: &str = "mode = \"auto\"";
+const FREEZE_POLICY_LINE: &str = "loss-policy = \"freeze\"";
 
 /// A new value for each key of the file. Changes that a reload accepts stay in the file.
-const FILE_CHANGES: &[&str] = &[
+const TOP_LEVEL_CHANGES: &[&str] = &[
     "tenant = 'other'",
     "site = 'rome'",
     "node = 'n1'",
@@ -37,7 +40,7 @@ const FILE_CHANGES: &[&str] = &[
     "ticket = [{ name = 'web', gate = [{ handler = ['/bin/true'] }] }, { name = 'db' }]",
 ];
 
-/// The same for each key of a ticket.
+/// A new value for each key of `[[ticket]]`. The test fails if a key is missing here.
 const TICKET_CHANGES: &[&str] = &[
     "resource = [{ id = 'other', agent = 'ocf:heartbeat:Dummy' }]",
     "loss-policy = 'freeze'",
@@ -64,44 +67,45 @@ const TICKET_CHANGES: &[&str] = &[
 ];
 
 #[test]
-fn a_reload_equals_a_restart_or_names_the_key() {
-    if !may_run() {
+fn reload_matches_restart_or_error_names_the_key() {
+    if !has_prerequisites() {
         return;
     }
     let [paris, _] = SITES;
-    let mut cluster = Cluster::new(|_, text| text);
+    let mut cluster = AgentCluster::new(|_, text| text);
     let path = cluster.path("paris.toml");
     let config = serde_json::to_value(Config::load(&path).unwrap()).unwrap();
-    for (table, changes) in [(&config, FILE_CHANGES), (&config["ticket"][0], TICKET_CHANGES)] {
+    for (table, changes) in [(&config, TOP_LEVEL_CHANGES), (&config["ticket"][0], TICKET_CHANGES)] {
         for key in table.as_object().unwrap().keys() {
             assert!(changes.iter().any(|c| c.starts_with(&format!("{key} ="))), "add {key}");
         }
     }
-    let env = [("TIERCE_LOG", "info,tierce_agent::runner::service=trace".to_owned())];
-    cluster.start_with(paris, &env);
+    let env = [("TIERCE_LOG", "info,tierce_agent::runner::event_loop=trace".to_owned())];
+    cluster.start_agent_with_env(paris, &env);
     let mut ignored = Vec::new();
-    for change in FILE_CHANGES.iter().chain(TICKET_CHANGES) {
-        settings_in_force(&cluster);
+    for change in TOP_LEVEL_CHANGES.iter().chain(TICKET_CHANGES) {
+        fetch_active_settings(&cluster);
         let original = std::fs::read_to_string(&path).unwrap();
         let mut file: toml::Value = toml::from_str(&original).unwrap();
-        let table = if FILE_CHANGES.contains(change) { &mut file } else { &mut file["ticket"][0] };
+        let table =
+            if TOP_LEVEL_CHANGES.contains(change) { &mut file } else { &mut file["ticket"][0] };
         table.as_table_mut().unwrap().extend(toml::from_str::<toml::Table>(change).unwrap());
         std::fs::write(&path, toml::to_string(&file).unwrap()).unwrap();
         let (key, _) = change.split_once(' ').unwrap();
         let reply = reload(&cluster, paris);
         if reply["reply"] == "error" {
             println!("{change}: {}", reply["error"]);
-            if !text(&reply, "error").contains(key) {
+            if !str_field(&reply, "error").contains(key) {
                 ignored.push(key);
             }
             std::fs::write(&path, original).unwrap();
             continue;
         }
-        let reloaded = settings_in_force(&cluster);
-        cluster.kill(paris);
+        let reloaded = fetch_active_settings(&cluster);
+        cluster.kill_agent(paris);
         std::fs::write(cluster.path("paris.log"), "").unwrap();
-        cluster.start_with(paris, &env);
-        if settings_in_force(&cluster) != reloaded {
+        cluster.start_agent_with_env(paris, &env);
+        if fetch_active_settings(&cluster) != reloaded {
             ignored.push(key);
         }
     }
@@ -109,66 +113,76 @@ fn a_reload_equals_a_restart_or_names_the_key() {
 }
 
 /// The runner's fingerprint, the digest of the shared keys, and the number of alerts at paris.
-fn settings_in_force(cluster: &Cluster) -> (String, Value, usize) {
-    // A status needs an answer of the runner, so the runner has logged its settings by then.
-    let status = until(cluster, "paris", "an answer", |s| s["reply"] == "status");
-    let log = cluster.log("paris");
+fn fetch_active_settings(cluster: &AgentCluster) -> (String, Value, usize) {
+    // A status needs a response from the runner, so the runner has logged its settings by then.
+    let status = wait_for_status(cluster, "paris", "an answer", |s| s["reply"] == "status");
+    let log = cluster.read_log("paris");
     let fingerprint = log.rsplit_once("fingerprint ").expect("a fingerprint").1[..16].to_owned();
-    let alerts = must(cluster, "paris", &json!({"ask": "alerts", "test": false}), "alerts");
+    let alerts = expect_reply(cluster, "paris", &json!({"ask": "alerts", "test": false}), "alerts");
     (fingerprint, status["digest"].clone(), alerts["hooks"].as_array().unwrap().len())
 }
 
 /// Reloads, and tries again while the first probes of a new agent are under way.
-fn reload(cluster: &Cluster, site: &str) -> Value {
+fn reload(cluster: &AgentCluster, site: &str) -> Value {
     let reply = RefCell::new(Value::Null);
-    until(cluster, site, "the end of the probes", |_| {
-        reply.replace(cluster.ask(site, &json!({"ask": "reload"})));
-        !text(&reply.borrow(), "error").contains("is being probed")
+    wait_for_status(cluster, site, "the end of the probes", |_| {
+        reply.replace(cluster.request(site, &json!({"ask": "reload"})));
+        !str_field(&reply.borrow(), "error").contains("is being probed")
     });
     reply.into_inner()
 }
 
 #[test]
 fn the_guard_stops_a_ticket_that_a_reload_has_changed_from_freeze_to_stop() {
-    if !may_run() {
+    if !has_prerequisites() {
         return;
     }
     let [paris, rome] = SITES;
-    let mut cluster = formed(|_, text| text.replace("metro-fast", "lan").replace(AUTO, FREEZE));
-    must(&cluster, paris, &grant(paris, 20_000), "done");
+    let mut cluster = start_cluster(|_, text| {
+        text.replace("metro-fast", "lan").replace(AUTO_MODE_LINE, FREEZE_POLICY_LINE)
+    });
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     for site in SITES {
-        cluster.edit(site, FREEZE, AUTO);
+        cluster.replace_in_config(site, FREEZE_POLICY_LINE, AUTO_MODE_LINE);
         let refused = reload(&cluster, site);
-        assert!(text(&refused, "error").contains("loss-policy"), "{refused}");
+        assert!(str_field(&refused, "error").contains("loss-policy"), "{refused}");
     }
-    must(&cluster, paris, &revoke(), "done");
+    expect_reply(&cluster, paris, &revoke_request(), "done");
     for site in SITES {
         assert_eq!(reload(&cluster, site)["reply"], "done");
-        until(&cluster, rome, "the new policy", |s| s["tickets"][0]["policy"]["mode"] == "auto");
+        wait_for_status(&cluster, rome, "the new policy", |s| {
+            s["tickets"][0]["policy"]["mode"] == "auto"
+        });
     }
-    must(&cluster, paris, &grant(paris, 20_000), "done");
-    cluster.kill(paris);
-    until(&cluster, rome, "the takeover", |_| cluster.runs_at(rome));
-    cluster.never_both();
+    expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
+    cluster.kill_agent(paris);
+    wait_for_status(&cluster, rome, "the takeover", |_| cluster.resource_runs_at(rome));
+    cluster.assert_no_overlap();
 }
 
 #[test]
-fn a_site_starts_nothing_while_only_its_file_says_freeze() {
-    if !may_run() {
+fn site_starts_nothing_while_its_freeze_policy_differs_from_ledger() {
+    if !has_prerequisites() {
         return;
     }
     let [paris, rome] = SITES;
     let manual = "mode = \"manual\"";
-    let mut cluster = formed(|_, text| text.replace("metro-fast", "lan").replace(AUTO, manual));
-    cluster.terminate(rome);
-    cluster.edit(rome, manual, FREEZE);
-    cluster.start(rome);
-    until(&cluster, rome, "rome is back", |s| quorate(s) && s["tickets"][0]["sites"][rome] == "");
-    let refused = must(&cluster, rome, &grant(rome, 20_000), "error");
-    assert!(refused.to_string().contains("loss-policy") && !cluster.runs_at(rome), "{refused}");
+    let mut cluster =
+        start_cluster(|_, text| text.replace("metro-fast", "lan").replace(AUTO_MODE_LINE, manual));
+    cluster.terminate_agent(rome);
+    cluster.replace_in_config(rome, manual, FREEZE_POLICY_LINE);
+    cluster.start_agent(rome);
+    wait_for_status(&cluster, rome, "rome is back", |s| {
+        is_formed(s) && s["tickets"][0]["sites"][rome] == ""
+    });
+    let refused = expect_reply(&cluster, rome, &grant_request(rome, 20_000), "error");
+    assert!(
+        refused.to_string().contains("loss-policy") && !cluster.resource_runs_at(rome),
+        "{refused}"
+    );
 
-    cluster.edit(rome, FREEZE, manual);
+    cluster.replace_in_config(rome, FREEZE_POLICY_LINE, manual);
     assert_eq!(reload(&cluster, rome)["reply"], "done");
-    until(&cluster, rome, "the start", |_| cluster.runs_at(rome));
-    must(&cluster, rome, &move_to(paris), "done");
+    wait_for_status(&cluster, rome, "the start", |_| cluster.resource_runs_at(rome));
+    expect_reply(&cluster, rome, &move_request(paris), "done");
 }

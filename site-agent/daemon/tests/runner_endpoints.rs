@@ -1,162 +1,174 @@
-//! The endpoints: kernel gate and address in a network namespace of the test's own, DNS and BGP
-//! with the embedded authority and collector on loopback.
+//! Tests of a ticket's endpoints. The kernel gate and the address use a private network namespace;
+//! DNS and BGP use the embedded servers on loopback.
 
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::runner::rig::{self, LONG, RunnerPlace, runtime};
-use tierce_agent::runner::{RunPhase, RunnerEvent, TicketRun};
+use crate::runner::rig::{self, RunnerFixture, WAIT_TIMEOUT, build_runtime};
+use tierce_agent::runner::{LocalTicketStatus, RunPhase, RunnerEvent};
 use tierce_bgp::{Asn, IpNet};
 use tierce_dns::{FencedUpdate, Name, Nonce, RecordType, SiteName, query};
 use tierce_servers::bgp::{Collector, CollectorConfig};
-use tierce_servers::dns::Authority;
-use tierce_tests::skip::{has_programs, has_root, may_run};
+use tierce_servers::dns::EmbeddedNameServer;
+use tierce_tests::skip::{has_programs, has_root, has_root_and_programs};
 use tierce_tests::wait::wait_for_async;
 use tierce_ticket::holder::StopReason;
 use tokio::time::Instant as TokioInstant;
 
-const ADDRESS: &str = "[[ticket]]\nname = \"web\"\n[ticket.address]\nip = \"192.0.2.10\"\n\
+const ADDRESS_TICKET_TOML: &str = "[[ticket]]\nname = \"web\"\n[ticket.address]\nip \
+     = \"192.0.2.10\"\n\
                        interface = \"lo\"\ngate = \"required\"\n";
 
-fn output(words: &[&str]) -> String {
-    let out = Command::new(words[0]).args(&words[1..]).output().unwrap();
+fn command_stdout(args: &[&str]) -> String {
+    let out = Command::new(args[0]).args(&args[1..]).output().unwrap();
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// A namespace of this thread's own; what it spawns is in it too.
-fn own_network() {
+/// Affects only the calling thread and the processes that it spawns.
+fn enter_network_namespace() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
 }
 
-fn has_address() -> bool {
-    output(&["ip", "-4", "addr", "show", "dev", "lo"]).contains("192.0.2.10/32")
+fn has_service_address() -> bool {
+    command_stdout(&["ip", "-4", "addr", "show", "dev", "lo"]).contains("192.0.2.10/32")
 }
 
-fn gate_open() -> bool {
-    let rules = output(&["nft", "list", "table", "inet", "tierce"]);
+fn is_gate_open() -> bool {
+    let rules = command_stdout(&["nft", "list", "table", "inet", "tierce"]);
     rules.contains("192.0.2.10 timeout") || rules.contains("192.0.2.10 expires")
 }
 
 #[test]
-fn the_address_opens_with_the_ticket_and_the_kernel_shuts_it_when_the_agent_is_frozen() {
+fn address_follows_ticket_and_expires_when_agent_is_frozen() {
     if !has_root() {
         return;
     }
-    own_network();
-    let place = RunnerPlace::new("off", ADDRESS); // so that the kernel is the only one left
-    runtime().block_on(async {
-        let mut site = place.start();
-        site.run(7);
-        site.started(7).await;
-        assert!(has_address() && gate_open(), "{}", output(&["nft", "list", "ruleset"]));
-        let run = site.view_until("running", |r| r.phase == RunPhase::Running).await;
+    enter_network_namespace();
+    let fixture = RunnerFixture::new("off", ADDRESS_TICKET_TOML); // Only the kernel enforces the lease.
+    build_runtime().block_on(async {
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        assert!(
+            has_service_address() && is_gate_open(),
+            "{}",
+            command_stdout(&["nft", "list", "ruleset"])
+        );
+        let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
         let layers =
             ["L0 agent timer", "L1 kernel gate", "L1 address lifetime", "no L2 guard: it is off"];
-        assert_eq!(run.protection, layers);
+        assert_eq!(run.protection_lines, layers);
 
-        site.stop(7, StopReason::Handover);
-        site.stopped(7).await;
-        assert!(!has_address() && !gate_open());
+        site.stop_ticket(7, StopReason::Handover);
+        site.wait_until_stopped(7).await;
+        assert!(!has_service_address() && !is_gate_open());
 
-        site.run(8);
-        site.started(8).await;
-        site.lease();
-        let deadline = rig::now() + Duration::from_millis(2_920);
+        site.start_ticket(8);
+        site.wait_until_started(8).await;
+        site.renew_lease();
+        let deadline = rig::holder_now() + Duration::from_millis(2_920);
         tokio::time::sleep(Duration::from_millis(100)).await;
-        // From here on the agent is frozen: this thread is all that it has.
+        // Blocking the runtime's only thread freezes the agent.
         std::thread::sleep(Duration::from_secs(2));
-        assert!(gate_open() && has_address(), "the lease runs");
-        while rig::now() < deadline {
+        assert!(is_gate_open() && has_service_address(), "the lease is still valid");
+        while rig::holder_now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
-        assert!(!gate_open(), "shut at the deadline: {}", output(&["nft", "list", "ruleset"]));
-        std::thread::sleep(Duration::from_millis(1_500)); // the kernel counts addresses in seconds
-        assert!(!has_address());
+        assert!(
+            !is_gate_open(),
+            "shut at the deadline: {}",
+            command_stdout(&["nft", "list", "ruleset"])
+        );
+        std::thread::sleep(Duration::from_millis(1_500)); // Address lifetimes are whole seconds.
+        assert!(!has_service_address());
     });
 }
 
 #[test]
-fn renewals_keep_the_address_open_and_the_guard_stops_it_when_the_agent_is_gone() {
+fn renewals_keep_address_up_and_guard_removes_it_after_agent_exit() {
     if !has_root() {
         return;
     }
-    own_network();
-    let place = RunnerPlace::new("record", ADDRESS);
-    let first = runtime();
+    enter_network_namespace();
+    let fixture = RunnerFixture::new("record", ADDRESS_TICKET_TOML);
+    let first = build_runtime();
     first.block_on(async {
-        let mut site = place.start();
-        site.keep_lease();
-        site.run(7);
-        site.started(7).await;
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_secs(4) {
-            assert!(gate_open() && has_address(), "after {:?}", begun.elapsed());
+        let mut site = fixture.start_runner();
+        site.spawn_lease_renewal();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        let started_at = Instant::now();
+        while started_at.elapsed() < Duration::from_secs(4) {
+            assert!(is_gate_open() && has_service_address(), "after {:?}", started_at.elapsed());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
     drop(first);
-    runtime().block_on(wait_for_async("the guard's stop", LONG, async || {
-        !gate_open() && !has_address()
+    build_runtime().block_on(wait_for_async("the guard's stop", WAIT_TIMEOUT, async || {
+        !is_gate_open() && !has_service_address()
     }));
-    runtime().block_on(wait_for_async("its word", LONG, async || {
-        place.guard_events().contains("stopped ticket=4")
+    build_runtime().block_on(wait_for_async("the guard's stop event", WAIT_TIMEOUT, async || {
+        fixture.read_guard_events().contains("stopped ticket=4")
     }));
-    assert_eq!(place.text("record"), "");
+    assert_eq!(fixture.read_file("record"), "");
 }
 
-/// Somebody else brings the address up from now on, a resource perhaps.
+/// Something else, such as a resource, may manage the address afterwards.
 #[test]
-fn an_address_that_left_the_file_is_not_guarded_any_more() {
+fn address_removed_from_config_is_no_longer_gated() {
     if !has_root() {
         return;
     }
-    own_network();
-    let place = RunnerPlace::new("off", ADDRESS);
-    let guarded = || output(&["nft", "list", "table", "inet", "tierce"]).contains("192.0.2.10");
-    let first = runtime();
+    enter_network_namespace();
+    let fixture = RunnerFixture::new("off", ADDRESS_TICKET_TOML);
+    let is_gated =
+        || command_stdout(&["nft", "list", "table", "inet", "tierce"]).contains("192.0.2.10");
+    let first = build_runtime();
     first.block_on(async {
-        let mut site = place.start();
-        site.run(7);
-        site.started(7).await;
-        site.stop(7, StopReason::Handover);
-        site.stopped(7).await;
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        site.stop_ticket(7, StopReason::Handover);
+        site.wait_until_stopped(7).await;
     });
     drop(first);
-    assert!(guarded());
-    place.write(&rig::dummies(&["a"]));
-    runtime().block_on(async {
-        let _site = place.start();
-        wait_for_async("the end of the guard", LONG, async || !guarded()).await;
+    assert!(is_gated());
+    fixture.write_config(&rig::dummy_ticket_toml(&["a"]));
+    build_runtime().block_on(async {
+        let _site = fixture.start_runner();
+        wait_for_async("removal of the gate", WAIT_TIMEOUT, async || !is_gated()).await;
     });
 }
 
 #[test]
-fn a_required_gate_without_permission_refuses_and_a_preferred_one_says_so() {
+fn missing_net_admin_fails_required_gate_and_degrades_preferred_gate() {
     if !has_root() {
         return;
     }
-    own_network();
-    // Without CAP_NET_ADMIN in this namespace: the capability leaves this thread only.
+    enter_network_namespace();
+    // Capabilities are per thread, so other tests keep CAP_NET_ADMIN.
     drop_net_admin();
-    let gate_only = ADDRESS.replace("interface = \"lo\"\n", "");
-    let place = RunnerPlace::new("off", &gate_only);
-    runtime().block_on(async {
-        let mut site = place.start();
-        site.run(7);
-        let event = site.until("no", |e| matches!(e, RunnerEvent::StartFailed { .. })).await;
-        let RunnerEvent::StartFailed { why, .. } = event else { unreachable!("asked for") };
-        assert!(why.contains("required") && why.contains("CAP_NET_ADMIN"), "{why}");
+    let gate_only = ADDRESS_TICKET_TOML.replace("interface = \"lo\"\n", "");
+    let fixture = RunnerFixture::new("off", &gate_only);
+    build_runtime().block_on(async {
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        let event = site
+            .wait_for_event("the failed start", |e| matches!(e, RunnerEvent::StartFailed { .. }))
+            .await;
+        let RunnerEvent::StartFailed { reason, .. } = event else { unreachable!("matched above") };
+        assert!(reason.contains("required") && reason.contains("CAP_NET_ADMIN"), "{reason}");
     });
-    let place = RunnerPlace::new("off", &gate_only.replace("required", "preferred"));
-    runtime().block_on(async {
-        let mut site = place.start();
-        site.run(7);
-        site.started(7).await;
-        let run = site.view_until("running", |r| r.phase == RunPhase::Running).await;
+    let fixture = RunnerFixture::new("off", &gate_only.replace("required", "preferred"));
+    build_runtime().block_on(async {
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
         assert!(
-            run.protection.iter().any(|l| l.starts_with("no L1 kernel gate: not permitted")),
+            run.protection_lines.iter().any(|l| l.starts_with("no L1 kernel gate: not permitted")),
             "{run:?}"
         );
     });
@@ -164,11 +176,11 @@ fn a_required_gate_without_permission_refuses_and_a_preferred_one_says_so() {
 
 fn drop_net_admin() {
     #[repr(C)]
-    struct Header {
+    struct CapabilityHeader {
         version: u32,
         pid: i32,
     }
-    let mut header = Header { version: 0x2008_0522, pid: 0 }; // _LINUX_CAPABILITY_VERSION_3
+    let mut header = CapabilityHeader { version: 0x2008_0522, pid: 0 }; // _LINUX_CAPABILITY_VERSION_3
     let mut sets = [[0u32; 3]; 2]; // effective, permitted, inheritable, twice 32 bits
     // SAFETY: header and sets have the layout of version 3 and live through both calls.
     unsafe {
@@ -178,20 +190,21 @@ fn drop_net_admin() {
     }
 }
 
-fn name(text: &str) -> Name {
+fn dns_name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
 }
 
-fn soon() -> TokioInstant {
+fn query_deadline() -> TokioInstant {
     TokioInstant::now() + Duration::from_secs(20)
 }
 
-async fn addresses(server: SocketAddr) -> Vec<IpAddr> {
-    let answer = query(server, &name("www.demo.test."), RecordType::A, soon()).await.unwrap();
-    answer.addresses()
+async fn resolve_service_name(server: SocketAddr) -> Vec<IpAddr> {
+    let response =
+        query(server, &dns_name("www.demo.test."), RecordType::A, query_deadline()).await.unwrap();
+    response.addresses()
 }
 
-fn dns_and_bgp(dns: SocketAddr, bgp: SocketAddr) -> String {
+fn dns_and_bgp_ticket_toml(dns: SocketAddr, bgp: SocketAddr) -> String {
     format!(
         "[[ticket]]\nname = \"web\"\n\
          [ticket.dns]\nserver = \"{dns}\"\nzone = \"demo.test\"\nname = \"www.demo.test\"\n\
@@ -203,37 +216,43 @@ fn dns_and_bgp(dns: SocketAddr, bgp: SocketAddr) -> String {
 }
 
 #[test]
-fn route_and_names_follow_the_ticket_and_a_name_is_never_emptied() {
-    runtime().block_on(async {
-        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let authority = Authority::bind(any, &name("demo.test."), &[]).await.unwrap();
+fn route_and_dns_follow_ticket_and_stale_term_fails_start() {
+    build_runtime().block_on(async {
+        let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let authority =
+            EmbeddedNameServer::bind(any_port, &dns_name("demo.test."), &[]).await.unwrap();
         let config = CollectorConfig::loopback(Asn(65_000), Duration::from_secs(9));
         let collector = Collector::bind(config).await.unwrap().spawn();
         let server = authority.local_addr();
         tokio::spawn(authority.serve(std::future::pending()));
-        let place = RunnerPlace::new("off", &dns_and_bgp(server, collector.local_addr()));
+        let fixture =
+            RunnerFixture::new("off", &dns_and_bgp_ticket_toml(server, collector.local_addr()));
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
 
-        let mut site = place.start();
-        wait_for_async("the session", LONG, async || !collector.peers().is_empty()).await;
-        let begun = Instant::now();
-        site.run(7);
-        site.started(7).await;
-        println!("started in {:?}", begun.elapsed());
-        assert_eq!(addresses(server).await, ["192.0.2.10".parse::<IpAddr>().unwrap()]);
-        wait_for_async("the route", LONG, async || collector.best(&prefix).is_some()).await;
-        assert_eq!(collector.best(&prefix).unwrap().med.0, u32::MAX - 7);
+        let mut site = fixture.start_runner();
+        wait_for_async("the session", WAIT_TIMEOUT, async || !collector.peers().is_empty()).await;
+        let started_at = Instant::now();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        println!("started in {:?}", started_at.elapsed());
+        assert_eq!(resolve_service_name(server).await, ["192.0.2.10".parse::<IpAddr>().unwrap()]);
+        wait_for_async("the route", WAIT_TIMEOUT, async || collector.best_route(&prefix).is_some())
+            .await;
+        assert_eq!(collector.best_route(&prefix).unwrap().med.0, u32::MAX - 7);
 
-        site.stop(7, StopReason::Handover);
-        site.stopped(7).await;
-        wait_for_async("the withdrawal", LONG, async || collector.best(&prefix).is_none()).await;
-        assert_eq!(addresses(server).await.len(), 1, "records stay until the next holder's");
+        site.stop_ticket(7, StopReason::Handover);
+        site.wait_until_stopped(7).await;
+        wait_for_async("the withdrawal", WAIT_TIMEOUT, async || {
+            collector.best_route(&prefix).is_none()
+        })
+        .await;
+        assert_eq!(resolve_service_name(server).await.len(), 1, "a stop leaves the DNS records");
 
-        // A newer holder has written meanwhile: what we hold is stale, and nothing is served.
+        // A holder with a newer term updates the name, so a start with term 8 must fail.
         let newer = FencedUpdate {
             server,
-            zone: name("demo.test."),
-            name: name("www.demo.test."),
+            zone: dns_name("demo.test."),
+            name: dns_name("www.demo.test."),
             addrs: vec!["192.0.2.20".parse().unwrap()],
             ttl: 1,
             term: tierce_dns::DnsTerm(9),
@@ -241,102 +260,113 @@ fn route_and_names_follow_the_ticket_and_a_name_is_never_emptied() {
             nonce: Nonce::random().unwrap(),
             tsig: None,
         };
-        newer.apply(soon()).await.unwrap();
-        site.run(8);
-        let event = site.until("no", |e| matches!(e, RunnerEvent::StartFailed { .. })).await;
-        let RunnerEvent::StartFailed { why, .. } = event else { unreachable!("asked for") };
-        assert!(why.contains("newer term 9"), "{why}");
-        assert_eq!(addresses(server).await, ["192.0.2.20".parse::<IpAddr>().unwrap()]);
+        newer.apply(query_deadline()).await.unwrap();
+        site.start_ticket(8);
+        let event = site
+            .wait_for_event("the failed start", |e| matches!(e, RunnerEvent::StartFailed { .. }))
+            .await;
+        let RunnerEvent::StartFailed { reason, .. } = event else { unreachable!("matched above") };
+        assert!(reason.contains("newer term 9"), "{reason}");
+        assert_eq!(resolve_service_name(server).await, ["192.0.2.20".parse::<IpAddr>().unwrap()]);
     });
 }
 
 #[test]
-fn a_name_server_that_is_away_does_not_keep_the_service_down_and_is_tried_again() {
-    runtime().block_on(async {
-        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let first = Authority::bind(any, &name("demo.test."), &[]).await.unwrap();
+fn unreachable_dns_server_does_not_block_start_and_is_retried() {
+    build_runtime().block_on(async {
+        let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        let first = EmbeddedNameServer::bind(any_port, &dns_name("demo.test."), &[]).await.unwrap();
         let server = first.local_addr();
         drop(first);
-        let ticket = dns_and_bgp(server, "127.0.0.1:9".parse().unwrap());
-        let place = RunnerPlace::new("off", ticket.split("[ticket.bgp]").next().unwrap());
-        let mut site = place.start();
-        site.run(7);
-        site.started(7).await;
+        let ticket = dns_and_bgp_ticket_toml(server, "127.0.0.1:9".parse().unwrap());
+        let fixture = RunnerFixture::new("off", ticket.split("[ticket.bgp]").next().unwrap());
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
         let run = site
-            .view_until("the trouble", |r| {
-                r.protection.iter().any(|l| l.starts_with("no L4 (DNS)"))
+            .wait_for_ticket_view("the DNS error", |r| {
+                r.protection_lines.iter().any(|l| l.starts_with("no L4 (DNS)"))
             })
             .await;
         assert_eq!(run.phase, RunPhase::Running);
-        let authority = Authority::bind(server, &name("demo.test."), &[]).await.unwrap();
+        let authority =
+            EmbeddedNameServer::bind(server, &dns_name("demo.test."), &[]).await.unwrap();
         tokio::spawn(authority.serve(std::future::pending()));
-        site.view_until("no trouble", |r| !r.protection.iter().any(|l| l.starts_with("no L4")))
-            .await;
-        assert_eq!(addresses(server).await.len(), 1);
+        site.wait_for_ticket_view("DNS recovery", |r| {
+            !r.protection_lines.iter().any(|l| l.starts_with("no L4"))
+        })
+        .await;
+        assert_eq!(resolve_service_name(server).await.len(), 1);
     });
 }
 
 #[test]
-fn a_key_file_that_vanishes_between_two_attempts_is_reported_and_read_again() {
-    const KEY: &str = "key site { algorithm hmac-sha256; secret \"c2VjcmV0LXNlY3JldC1zZWNy\"; };";
-    runtime().block_on(async {
-        let (any, zone) = ("127.0.0.1:0".parse().unwrap(), name("demo.test."));
-        let server = Authority::bind(any, &zone, &[]).await.unwrap().local_addr();
+fn emptied_dns_key_file_is_reported_and_reread() {
+    const TSIG_KEY: &str =
+        "key site { algorithm hmac-sha256; secret \"c2VjcmV0LXNlY3JldC1zZWNy\"; };";
+    build_runtime().block_on(async {
+        let (any_port, zone) = ("127.0.0.1:0".parse().unwrap(), dns_name("demo.test."));
+        let server = EmbeddedNameServer::bind(any_port, &zone, &[]).await.unwrap().local_addr();
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, KEY).unwrap();
-        let ticket = dns_and_bgp(server, any);
+        std::fs::write(&file, TSIG_KEY).unwrap();
+        let ticket = dns_and_bgp_ticket_toml(server, any_port);
         let ticket = ticket.split("[ticket.bgp]").next().unwrap();
         let ticket = format!("{ticket}key-file = '{}'\n", file.path().display());
-        let place = RunnerPlace::new("off", &ticket);
-        let mut site = place.start();
-        site.run(7);
-        site.started(7).await;
+        let fixture = RunnerFixture::new("off", &ticket);
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
         std::fs::write(&file, "").unwrap();
-        let about_the_key = |why: &String| why.contains("the key file");
-        site.view_until("the reason", |r| r.name_error.as_ref().is_some_and(about_the_key)).await;
-        std::fs::write(&file, KEY).unwrap();
-        let key = tierce_dns::Key::from_text(KEY).unwrap();
-        let authority = Authority::bind_signed(server, &zone, &[], key).await.unwrap();
+        let is_key_error = |reason: &String| reason.contains("the key file");
+        site.wait_for_ticket_view("the reason", |r| r.dns_error.as_ref().is_some_and(is_key_error))
+            .await;
+        std::fs::write(&file, TSIG_KEY).unwrap();
+        let key = tierce_dns::TsigKey::parse(TSIG_KEY).unwrap();
+        let authority = EmbeddedNameServer::bind_with_tsig(server, &zone, &[], key).await.unwrap();
         tokio::spawn(authority.serve(std::future::pending()));
-        site.view_until("the update", |r| r.name_error.is_none()).await;
+        site.wait_for_ticket_view("the update", |r| r.dns_error.is_none()).await;
     });
 }
 
 #[test]
-fn a_name_at_route53_follows_the_ticket_after_throttling_and_a_stale_term_stops_the_service() {
-    if !has_programs(&tierce_tests::route53::Double::PROGRAMS) {
+fn route53_update_survives_throttling_and_stale_term_stops_service() {
+    if !has_programs(&tierce_tests::route53::FakeRoute53::REQUIRED_PROGRAMS) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let mut aws = tierce_tests::route53::Double::start(dir.path());
-    runtime().block_on(async {
-        let place = RunnerPlace::new("off", &aws.ticket());
-        let mut site = place.start();
-        aws.ask(&format!("faults{}", " Throttling".repeat(99)));
-        site.run(7);
-        site.started(7).await;
-        site.view_until("the trouble", |r| r.name_error.is_some()).await;
-        aws.ask("faults");
-        site.view_until("the update", |r| r.name_error.is_none()).await;
-        assert_eq!(aws.ask("get www.demo.test. A"), "192.0.2.10");
-        let fence = aws.ask("get _ticket.www.demo.test. TXT");
+    let mut aws = tierce_tests::route53::FakeRoute53::start(dir.path());
+    build_runtime().block_on(async {
+        let fixture = RunnerFixture::new("off", &aws.ticket_config());
+        let mut site = fixture.start_runner();
+        aws.send_command(&format!("faults{}", " Throttling".repeat(99)));
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        site.wait_for_ticket_view("the DNS error", |r| r.dns_error.is_some()).await;
+        aws.send_command("faults");
+        site.wait_for_ticket_view("the update", |r| r.dns_error.is_none()).await;
+        assert_eq!(aws.send_command("get www.demo.test. A"), "192.0.2.10");
+        let fence = aws.send_command("get _ticket.www.demo.test. TXT");
         assert!(fence.contains("term=7 "), "{fence}");
-        site.stop(7, StopReason::Handover);
-        site.stopped(7).await;
+        site.stop_ticket(7, StopReason::Handover);
+        site.wait_until_stopped(7).await;
 
         let newer = fence.replace("term=7", "term=9");
-        aws.ask(&format!("put _ticket.www.demo.test. TXT {newer}"));
-        site.run(8);
-        site.until("the refusal", |e| format!("{e:?}").contains("newer term 9")).await;
-        site.view_until("the stop", |r| r.phase != RunPhase::Running).await;
-        assert_eq!(aws.ask("get _ticket.www.demo.test. TXT"), newer);
+        aws.send_command(&format!("put _ticket.www.demo.test. TXT {newer}"));
+        site.start_ticket(8);
+        site.wait_for_event("the refusal", |e| format!("{e:?}").contains("newer term 9")).await;
+        site.wait_for_ticket_view("the stop", |r| r.phase != RunPhase::Running).await;
+        assert_eq!(aws.send_command("get _ticket.www.demo.test. TXT"), newer);
     });
 }
 
-/// BIRD with the lines that it is said to need, and one neighbour.
-fn bird(place: &RunnerPlace, needed: &str, edge: SocketAddr) -> std::process::Child {
+/// Starts BIRD with the snippet that the agent requires, and with `edge` as its only neighbour.
+fn spawn_bird(
+    fixture: &RunnerFixture,
+    required_config: &str,
+    edge: SocketAddr,
+) -> std::process::Child {
     let config = format!(
-        "router id 10.0.0.1;\nprotocol device {{}}\n{needed}\n\
+        "router id 10.0.0.1;\nprotocol device {{}}\n{required_config}\n\
          protocol bgp edge {{\n local 127.0.0.2 as 65001; neighbor 127.0.0.1 port {} as 65000;\n \
          multihop; graceful restart off; connect delay time 1; connect retry time 1;\n \
          error wait time 1, 1;\n \
@@ -345,74 +375,76 @@ fn bird(place: &RunnerPlace, needed: &str, edge: SocketAddr) -> std::process::Ch
          }}\n",
         edge.port()
     );
-    std::fs::write(place.path("bird.conf"), config).unwrap();
-    let file = |name: &str| place.path(name).display().to_string();
-    let words = ["-f", "-c", &file("bird.conf"), "-s", &file("bird.ctl"), "-P", &file("bird.pid")];
-    Command::new("/usr/sbin/bird").args(words).spawn().unwrap()
+    std::fs::write(fixture.path("bird.conf"), config).unwrap();
+    let file = |name: &str| fixture.path(name).display().to_string();
+    let args = ["-f", "-c", &file("bird.conf"), "-s", &file("bird.ctl"), "-P", &file("bird.pid")];
+    Command::new("/usr/sbin/bird").args(args).spawn().unwrap()
 }
 
 #[test]
-fn a_route_goes_out_through_the_sites_own_daemon_and_is_told_again_to_one_that_was_restarted() {
-    if !may_run(&["/usr/sbin/bird"]) {
+fn bird_announces_route_and_reannounces_after_restart() {
+    if !has_root_and_programs(&["/usr/sbin/bird"]) {
         return;
     }
-    own_network();
+    enter_network_namespace();
     let router = "[ticket.router]\ndaemon = \"bird\"\nprefix = \"192.0.2.10/32\"\n\
                   socket = \"DIR/bird.ctl\"\nbase-term = 5\n";
-    let place = RunnerPlace::new("off", &format!("[[ticket]]\nname = \"web\"\n{router}"));
-    let route = place.config().tickets[0].routes().remove(0);
-    let needed = tierce_agent::routes::needed_config(&route).unwrap().unwrap();
-    runtime().block_on(async {
+    let fixture = RunnerFixture::new("off", &format!("[[ticket]]\nname = \"web\"\n{router}"));
+    let route = fixture.load_config().tickets[0].routes().remove(0);
+    let required_config = tierce_agent::routes::required_daemon_config(&route).unwrap().unwrap();
+    build_runtime().block_on(async {
         let config = CollectorConfig::loopback(Asn(65_000), Duration::from_secs(9));
         let collector = Collector::bind(config).await.unwrap().spawn();
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
-        let metric = || collector.best(&prefix).map(|route| route.med.0);
-        let mut daemon = bird(&place, &needed, collector.local_addr());
-        wait_for_async("the session", LONG, async || !collector.peers().is_empty()).await;
+        let metric = || collector.best_route(&prefix).map(|route| route.med.0);
+        let mut daemon = spawn_bird(&fixture, &required_config, collector.local_addr());
+        wait_for_async("the session", WAIT_TIMEOUT, async || !collector.peers().is_empty()).await;
 
-        let mut site = place.start();
-        site.run(7);
-        site.started(7).await;
-        wait_for_async("the route", LONG, async || metric() == Some(u32::MAX - 2)).await;
-        let told = |r: &TicketRun| {
+        let mut site = fixture.start_runner();
+        site.start_ticket(7);
+        site.wait_until_started(7).await;
+        wait_for_async("the route", WAIT_TIMEOUT, async || metric() == Some(u32::MAX - 2)).await;
+        let is_advertised = |r: &LocalTicketStatus| {
             r.routes.iter().flat_map(|route| &route.peers).any(|peer| peer.metric.is_some())
         };
-        site.view_until("what the neighbour was told", told).await;
+        site.wait_for_ticket_view("the advertised metric", is_advertised).await;
 
         daemon.kill().unwrap();
         daemon.wait().unwrap();
-        wait_for_async("silence", LONG, async || metric().is_none()).await;
-        let mut daemon = bird(&place, &needed, collector.local_addr());
-        wait_for_async("the route again", LONG, async || metric() == Some(u32::MAX - 2)).await;
+        wait_for_async("loss of the route", WAIT_TIMEOUT, async || metric().is_none()).await;
+        let mut daemon = spawn_bird(&fixture, &required_config, collector.local_addr());
+        wait_for_async("the route again", WAIT_TIMEOUT, async || metric() == Some(u32::MAX - 2))
+            .await;
 
-        site.stop(7, StopReason::Handover);
-        site.stopped(7).await;
-        wait_for_async("the withdrawal", LONG, async || metric().is_none()).await;
+        site.stop_ticket(7, StopReason::Handover);
+        site.wait_until_stopped(7).await;
+        wait_for_async("the withdrawal", WAIT_TIMEOUT, async || metric().is_none()).await;
 
-        // A daemon that is down meanwhile must not learn the route again when it starts.
-        let kernel = || {
+        // If BIRD is down during the stop, it must not relearn the route when it restarts.
+        let has_kernel_route = || {
             let list =
                 Command::new("ip").args(["route", "show", "table", "7411"]).output().unwrap();
             String::from_utf8_lossy(&list.stdout).contains("192.0.2.10")
         };
-        site.run(8);
-        site.started(8).await;
-        wait_for_async("the route in the kernel", LONG, async || kernel()).await;
+        site.start_ticket(8);
+        site.wait_until_started(8).await;
+        wait_for_async("the route in the kernel", WAIT_TIMEOUT, async || has_kernel_route()).await;
         daemon.kill().unwrap();
         daemon.wait().unwrap();
-        site.stop(8, StopReason::Handover);
-        site.stopped(8).await;
-        wait_for_async("nothing to learn", LONG, async || !kernel()).await;
+        site.stop_ticket(8, StopReason::Handover);
+        site.wait_until_stopped(8).await;
+        wait_for_async("removal of the kernel route", WAIT_TIMEOUT, async || !has_kernel_route())
+            .await;
     });
 }
 
 #[test]
-fn a_change_of_routers_ends_the_old_session_and_a_standbys_route_with_it() {
+fn peer_change_closes_old_session_and_withdraws_standby_route() {
     if !has_root() {
         return;
     }
-    own_network(); // the gate stands in it
-    runtime().block_on(async {
+    enter_network_namespace(); // Keeps the gate's rules off the host.
+    build_runtime().block_on(async {
         let config = || CollectorConfig::loopback(Asn(65_000), Duration::from_secs(9));
         let first = Collector::bind(config()).await.unwrap().spawn();
         let second = Collector::bind(config()).await.unwrap().spawn();
@@ -425,15 +457,21 @@ fn a_change_of_routers_ends_the_old_session_and_a_standbys_route_with_it() {
             )
         };
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
-        let place = RunnerPlace::new("off", &ticket(first.local_addr()));
-        let site = place.start();
-        wait_for_async("the standby's route", LONG, async || first.best(&prefix).is_some()).await;
+        let fixture = RunnerFixture::new("off", &ticket(first.local_addr()));
+        let site = fixture.start_runner();
+        wait_for_async("the standby's route", WAIT_TIMEOUT, async || {
+            first.best_route(&prefix).is_some()
+        })
+        .await;
 
-        place.write(&ticket(second.local_addr()));
-        site.runner.reconfigure(place.config().tickets, place.config().timing());
-        wait_for_async("the new router's route", LONG, async || second.best(&prefix).is_some())
+        fixture.write_config(&ticket(second.local_addr()));
+        site.runner.reconfigure(fixture.load_config().tickets, fixture.load_config().timing());
+        wait_for_async("the new router's route", WAIT_TIMEOUT, async || {
+            second.best_route(&prefix).is_some()
+        })
+        .await;
+        wait_for_async("the old session to close", WAIT_TIMEOUT, async || first.peers().is_empty())
             .await;
-        wait_for_async("the old router's peace", LONG, async || first.peers().is_empty()).await;
-        assert!(first.best(&prefix).is_none());
+        assert!(first.best_route(&prefix).is_none());
     });
 }

@@ -4,50 +4,49 @@ use std::time::Duration;
 
 use crate::mutants::{Bug, is_active};
 
-/// The instants at which a ticket's resources end, unless a renewal comes first.
+/// The times at which a ticket's resources are stopped and cut off, unless the lease is renewed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// The term of the grant.
     pub term: u64,
-    /// D − W − B: the stops begin, and nothing may start.
+    /// D − W − B: resources are stopped from this time on, and none may start.
     pub stop_at: Duration,
-    /// D − W: the egress rule drops all packets.
-    pub cut_at: Duration,
-    /// The ticket also covers something that is no member, such as a store or the root file
+    /// D − W: the egress rule drops all packets from this time on.
+    pub egress_cutoff_at: Duration,
+    /// The ticket also covers something outside the registry, such as a store or the root file
     /// system. Empty cgroups then do not prove its stop.
-    pub has_non_members: bool,
+    pub has_unenrolled_dependents: bool,
 }
 
 impl Lease {
-    /// A lease without end, for resources that must outlast the loss of their ticket.
+    /// For resources that must keep running after the loss of their ticket.
     pub fn endless(term: u64) -> Self {
         let never = Duration::from_nanos(u64::MAX);
-        Self { term, stop_at: never, cut_at: never, has_non_members: true }
+        Self { term, stop_at: never, egress_cutoff_at: never, has_unenrolled_dependents: true }
     }
 
-    /// The [`kill_time`] of this lease.
     pub fn kill_at(&self) -> Duration {
-        kill_time(self.stop_at, self.cut_at)
+        cgroup_kill_time(self.stop_at, self.egress_cutoff_at)
     }
 
-    /// Whether the stop of all members is the stop of everything under `term` (C3).
-    pub fn ends_with_members(&self, term: u64) -> bool {
-        self.term == term && !self.has_non_members && !is_active(Bug::ResetDespiteProof)
+    /// Returns `true` if stopping all registry members stops everything that runs under `term`
+    /// (C3).
+    pub fn covers_only_members(&self, term: u64) -> bool {
+        self.term == term && !self.has_unenrolled_dependents && !is_active(Bug::ResetDespiteProof)
     }
 }
 
-/// The middle of the stop budget. The cgroups are killed then, and other stops get the rest (C4).
-pub fn kill_time(stop_at: Duration, cut_at: Duration) -> Duration {
+/// Cgroups are killed halfway through the stop budget, which leaves the rest for other stops (C4).
+pub fn cgroup_kill_time(stop_at: Duration, cutoff_at: Duration) -> Duration {
     if is_active(Bug::KillsLate) {
-        cut_at
+        cutoff_at
     } else if is_active(Bug::KillsEarly) {
         stop_at
     } else {
-        stop_at + cut_at.saturating_sub(stop_at) / 2
+        stop_at + cutoff_at.saturating_sub(stop_at) / 2
     }
 }
 
-/// Whether a resource may start at `now` (C6). `lease` is `None` if it is missing or unreadable.
+/// Fails closed (C6): a missing or unreadable lease, passed as `None`, forbids the start.
 pub fn permits_start(lease: Option<Lease>, now: Duration) -> bool {
     match lease {
         Some(lease) => now < lease.stop_at || is_active(Bug::StartIgnoresClock),

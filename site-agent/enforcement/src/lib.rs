@@ -1,6 +1,6 @@
-//! The decisions that keep a machine's resources within their lease, without clock or I/O.
+//! Pure decision logic that keeps a machine's resources within their lease, without clock or I/O.
 //!
-//! Agent, executor and guard call them, and so does the simulator.
+//! The agent, the executor, the guard and the simulator all share this code.
 //!
 //! - [`runner`]: the next action for a ticket's resources, and its timeout.
 //! - [`lease`]: when a cgroup is killed (C4), and until when a resource may start (C6).

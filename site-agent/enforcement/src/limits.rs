@@ -1,24 +1,25 @@
-//! Every bound of this crate, with its reason.
+//! Timeouts and retry intervals for the resources of a ticket.
 
 use std::time::Duration;
 
-/// Default time for a planned stop. It exceeds systemd's default of 90 s, so systemd acts first.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(100);
-/// A unit with a longer `TimeoutStopSec` gets that time and this margin by default.
+/// Applies to planned stops. Exceeds systemd's default of 90 s, so that systemd times out first.
+pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
+/// Added to a unit's `TimeoutStopSec` to derive the default stop timeout.
 pub const UNIT_STOP_MARGIN: Duration = Duration::from_secs(10);
-/// The greatest such default. It stands for `TimeoutStopSec=infinity`.
+/// Caps the derived timeout of a unit with `TimeoutStopSec=infinity`.
 pub const MAX_UNIT_STOP_TIMEOUT: Duration = Duration::from_hours(1);
-/// A resource that was well for this long has its failures forgiven.
-pub const FORGIVE_AFTER: Duration = Duration::from_mins(10);
-/// A result of a probe is good for a start within this time.
-pub const PROBE_FRESH: Duration = Duration::from_secs(10);
-/// A standby probes a resource at its monitor interval, but not more often than this.
-pub const STANDBY_PROBE: Duration = Duration::from_secs(2);
-/// A failed stop is repeated after this long, until the last resort is due.
-pub const STOP_RETRY: Duration = Duration::from_millis(200);
-/// And after that, for as long as it fails.
-pub const STOP_RETRY_LATE: Duration = Duration::from_secs(5);
-/// A late retry gets as long as the stop has taken so far, up to this.
+/// A running resource's restart count is reset this long after its last failure.
+pub const FAILURE_EXPIRY: Duration = Duration::from_mins(10);
+/// An older probe is repeated before a start.
+pub const MAX_PROBE_AGE: Duration = Duration::from_secs(10);
+/// A standby probes at the resource's monitor interval, but never more often than this.
+pub const MIN_STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Applies until the last resort is due.
+pub const STOP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Applies once the last resort is due, for as long as the stop keeps failing.
+pub const OVERDUE_STOP_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A late retry's timeout equals the time that the stop has taken so far, up to this limit.
 pub const MAX_STOP_RETRY_TIMEOUT: Duration = Duration::from_mins(10);
-/// A stop gets at least this long, however little is left: less would only kill it half way.
-pub const MIN_STOP: Duration = Duration::from_millis(50);
+/// Applies even if less budget remains, because a shorter timeout would only abort the stop
+/// halfway.
+pub const MIN_STOP_TIMEOUT: Duration = Duration::from_millis(50);

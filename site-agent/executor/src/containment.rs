@@ -1,112 +1,113 @@
-//! Decides whether the end of a resource's cgroup is the end of all its effects. It does no I/O.
+//! Classifies whether killing a resource's cgroup ends all its effects. Performs no I/O.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{AgentName, Class};
+use crate::spec::{AgentClass, AgentName};
 
-/// What ends a resource if its stop action does not.
+/// Determines how a resource can be terminated if its stop action fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Containment {
-    /// Its cgroup, as the operator has declared.
+    /// The operator has declared that killing the cgroup is sufficient.
     Declared,
-    /// Its cgroup: it is a service unit, and Tierce has seen nothing leave it.
+    /// A service unit for which Tierce has observed no effects outside the cgroup.
     Assumed,
     /// One of Tierce's own agents, which has its own protection and gets no cgroup.
     SelfProtected,
-    /// Only a reset or a fence device.
-    Uncontained(Reason),
+    /// Only a reset or a fence device can terminate the resource.
+    Uncontained(UncontainedReason),
 }
 
 impl Containment {
-    /// Whether an empty cgroup proves that the resource has stopped.
+    /// Only for a contained resource does an empty cgroup prove the stop.
     pub fn is_contained(self) -> bool {
         matches!(self, Self::Declared | Self::Assumed)
     }
 
-    /// Whether an automatic ticket needs a reset, fencing or the operator's acceptance for it.
-    pub fn needs_choice(self) -> bool {
+    /// Under an automatic ticket, such a resource needs a reset, fencing or the operator's
+    /// acceptance.
+    pub fn needs_safeguard(self) -> bool {
         matches!(self, Self::Uncontained(_))
     }
 }
 
-/// The reason why a resource is not contained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Reason {
-    /// The operator has declared that it is not.
+pub enum UncontainedReason {
+    /// The configuration has `contained = false`.
     Declared,
     /// Tierce cannot know what an OCF agent or an init script does.
     Undeclared,
     /// The machine has no usable cgroup v2, or Tierce is not root.
     NoCgroups,
-    /// Pacemaker starts it.
-    Foreign,
-    /// It was found running outside its cgroup.
+    StartedByPacemaker,
+    /// The resource was found running outside its cgroup.
     Adopted,
-    /// The kernel has refused the rule that drops its packets after the lease.
-    NoRule,
-    /// The ticket covers only its promotion, so its processes outlive the lease.
-    Promotion,
-    /// Its loss policy is freeze, so no guard ends it.
+    /// The kernel has refused the egress rule, so packets could leave after the lease.
+    NoEgressRule,
+    /// The ticket covers only the promotion, so the processes outlive the lease.
+    PromotionOnly,
+    /// With the loss policy `freeze`, no guard terminates the resource.
     FreezePolicy,
-    /// Its unit has effects outside the cgroup.
-    Unit(Escape),
+    /// The systemd unit has effects outside its cgroup.
+    #[serde(rename = "unit")]
+    UnitEscape(CgroupEscape),
 }
 
 /// A sign that a unit has effects outside its cgroup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Escape {
-    /// It is a mount or another type of unit whose effect is no process.
+pub enum CgroupEscape {
+    /// A mount, or another unit type whose effect is not a process.
     NotAService,
-    /// It is active without a process.
+    /// The unit is active without a process.
     NoMainProcess,
-    /// One of its processes is a client of a container or VM manager.
+    /// A process of the unit is a client of a container or VM manager.
     ManagerClient,
-    /// One of its processes has opened a login session.
+    /// A process of the unit has opened a login session.
     LoginSession,
-    /// A session of `su` has appeared with its start. It may be an administrator's.
+    /// An `su` session appeared while the unit started, possibly an administrator's.
     NewSession,
-    /// A mount has appeared with its start.
+    /// A mount appeared while the unit started.
     Mount,
-    /// An address has appeared with its start.
+    /// An IP address appeared while the unit started.
     Address,
 }
 
-/// What is known of a resource on one machine. The default is a program without any obstacle.
+/// Facts about a resource on one machine. The default describes a script without any obstacle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Observation {
-    /// What keeps the kernel from ending the resource. No declaration overrides it.
-    pub obstacle: Option<Reason>,
-    /// systemd runs it as a unit.
+pub struct ContainmentObservation {
+    /// Makes the resource uncontained, even if the operator has declared otherwise.
+    pub obstacle: Option<UncontainedReason>,
     pub is_unit: bool,
-    /// What speaks against the assumption that the unit is contained.
-    pub escape: Option<Escape>,
+    /// Refutes the assumption that a unit is contained. A declaration overrides this evidence.
+    pub escape: Option<CgroupEscape>,
 }
 
-/// Classifies a resource. `declared` is the operator's `contained`.
-pub fn classify(
+/// `declared` is the resource's `contained` setting.
+pub fn classify_containment(
     agent: &AgentName,
     declared: Option<bool>,
-    observation: &Observation,
+    observation: &ContainmentObservation,
 ) -> Containment {
     let reason = match (declared, *observation) {
         _ if is_self_protected(agent) => return Containment::SelfProtected,
-        (Some(false), _) => Reason::Declared,
-        (_, Observation { obstacle: Some(reason), .. }) => reason,
+        (Some(false), _) => UncontainedReason::Declared,
+        (_, ContainmentObservation { obstacle: Some(reason), .. }) => reason,
         (Some(true), _) => return Containment::Declared,
-        (None, Observation { is_unit: false, .. }) => Reason::Undeclared,
-        (None, Observation { escape: Some(escape), .. }) => Reason::Unit(escape),
+        (None, ContainmentObservation { is_unit: false, .. }) => UncontainedReason::Undeclared,
+        (None, ContainmentObservation { escape: Some(escape), .. }) => {
+            UncontainedReason::UnitEscape(escape)
+        }
         (None, _) => return Containment::Assumed,
     };
     Containment::Uncontained(reason)
 }
 
 pub(crate) fn is_self_protected(agent: &AgentName) -> bool {
-    matches!(&agent.class, Class::Ocf { provider } if provider == "tierce")
+    matches!(&agent.class, AgentClass::Ocf { provider } if provider == "tierce")
 }
 
 impl fmt::Display for Containment {
@@ -120,31 +121,31 @@ impl fmt::Display for Containment {
     }
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for UncontainedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Declared => "the configuration says so",
+            Self::Declared => "it is configured as uncontained",
             Self::Undeclared => "its script may have effects other than processes",
             Self::NoCgroups => "Tierce cannot use cgroup v2 on this machine",
-            Self::Foreign => "Pacemaker starts it",
+            Self::StartedByPacemaker => "Pacemaker starts it",
             Self::Adopted => "it was found running outside its cgroup",
-            Self::NoRule => "the kernel cannot drop its packets after the lease",
-            Self::Promotion => "the ticket covers only its promotion",
+            Self::NoEgressRule => "the kernel cannot drop its packets after the lease",
+            Self::PromotionOnly => "the ticket covers only its promotion",
             Self::FreezePolicy => "its loss policy is freeze",
-            Self::Unit(escape) => return escape.fmt(f),
+            Self::UnitEscape(escape) => return escape.fmt(f),
         })
     }
 }
 
-impl fmt::Display for Escape {
+impl fmt::Display for CgroupEscape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotAService => "its unit is not a service",
             Self::NoMainProcess => "its unit has no main process",
             Self::ManagerClient => "it uses a container or VM manager",
             Self::LoginSession | Self::NewSession => "it opens a login session",
-            Self::Mount => "a mount appeared with its start",
-            Self::Address => "an address appeared with its start",
+            Self::Mount => "a mount appeared when it started",
+            Self::Address => "an address appeared when it started",
         })
     }
 }
@@ -155,22 +156,30 @@ mod tests {
     use Containment::{Assumed, Declared, SelfProtected, Uncontained};
 
     #[test]
-    fn a_declaration_overrides_an_assumption_but_no_obstacle() {
-        let program = Observation::default();
-        let unit = Observation { is_unit: true, ..program };
-        let mounts = Observation { escape: Some(Escape::Mount), ..unit };
-        let adopted = Observation { obstacle: Some(Reason::Adopted), ..unit };
+    fn declaration_overrides_escape_but_not_obstacle() {
+        let program = ContainmentObservation::default();
+        let unit = ContainmentObservation { is_unit: true, ..program };
+        let mounts = ContainmentObservation { escape: Some(CgroupEscape::Mount), ..unit };
+        let adopted = ContainmentObservation { obstacle: Some(UncontainedReason::Adopted), ..unit };
         for (agent, declared, observation, expected) in [
             ("ocf:tierce:vip", Some(true), adopted, SelfProtected),
-            ("ocf:heartbeat:nginx", None, program, Uncontained(Reason::Undeclared)),
+            ("ocf:heartbeat:nginx", None, program, Uncontained(UncontainedReason::Undeclared)),
             ("ocf:heartbeat:nginx", Some(true), program, Declared),
             ("systemd:web", None, unit, Assumed),
-            ("systemd:web", Some(false), unit, Uncontained(Reason::Declared)),
-            ("systemd:web", None, mounts, Uncontained(Reason::Unit(Escape::Mount))),
+            ("systemd:web", Some(false), unit, Uncontained(UncontainedReason::Declared)),
+            (
+                "systemd:web",
+                None,
+                mounts,
+                Uncontained(UncontainedReason::UnitEscape(CgroupEscape::Mount)),
+            ),
             ("systemd:web", Some(true), mounts, Declared),
-            ("systemd:web", Some(true), adopted, Uncontained(Reason::Adopted)),
+            ("systemd:web", Some(true), adopted, Uncontained(UncontainedReason::Adopted)),
         ] {
-            assert_eq!(classify(&agent.parse().unwrap(), declared, &observation), expected);
+            assert_eq!(
+                classify_containment(&agent.parse().unwrap(), declared, &observation),
+                expected
+            );
         }
     }
 }

@@ -18,20 +18,17 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::limits::EMERGENCY_RETRY;
+use crate::limits::EMERGENCY_STOP_RETRY_INTERVAL;
 use crate::record::{ResourceRecord, UnreadableRecord};
-use crate::{Action, Context, Error, Executor, Outcome, ResourceSpec, Status};
+use crate::{Action, ActionContext, Error, Executor, Outcome, ResourceSpec, Status};
 
-/// The reason why one resource does not count as stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum StopFailure {
-    /// The stop of this resource has failed or timed out.
     #[error("{0}: {1}")]
     Stop(String, Box<Outcome>),
-    /// The probe of this resource has not confirmed its stop.
     #[error("{0}: monitor: {1}")]
     Probe(String, Box<Outcome>),
-    /// The record of this resource names no usable agent.
+    /// The record has an invalid resource id or agent name.
     #[error("{0}: {1}")]
     InvalidRecord(String, Box<Error>),
     /// A record cannot be read, and may belong to the ticket.
@@ -39,20 +36,20 @@ pub enum StopFailure {
     UnreadableRecord(UnreadableRecord),
 }
 
-/// The failures of an emergency stop. The list is never empty.
+/// Always holds at least one failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
-pub struct MayStillRun(pub Vec<StopFailure>);
+pub struct UnconfirmedStopError(pub Vec<StopFailure>);
 
 #[derive(Debug)]
-enum Progress {
+enum StopProgress {
     Failed(StopFailure),
     AwaitsProbe,
     Proven,
 }
 
 #[derive(Debug)]
-struct Target {
+struct StopTarget {
     record: ResourceRecord,
     spec: ResourceSpec,
 }
@@ -65,8 +62,8 @@ pub struct EmergencyStop<'a> {
     deadline: Instant,
     probe_budget: Option<Duration>,
     env: BTreeMap<String, String>,
-    targets: Vec<(Target, Progress)>,
-    /// No retry can mend these.
+    targets: Vec<(StopTarget, StopProgress)>,
+    /// Permanent failures, which are never retried.
     bad_records: Vec<StopFailure>,
 }
 
@@ -89,18 +86,18 @@ impl<'a> EmergencyStop<'a> {
         Self { probe_budget: Some(budget), ..self }
     }
 
-    /// Tries once to stop a resource. Each of its actions has the record's `stop_timeout`.
+    /// Makes one attempt. Each action uses the record's `stop_timeout`.
     pub async fn stop(&mut self, record: ResourceRecord) {
         self.stop_all(vec![record], self.deadline).await;
     }
 
-    /// The same for several resources, in their order. Units wait for their turn only until
-    /// `ordered_until`, and idle ones not at all, so one slow stop does not starve the others.
+    /// Makes one attempt per resource, in order. Units wait for their predecessors only until
+    /// `ordered_until`, and idle units not at all, so one slow stop does not starve the others.
     pub async fn stop_all(&mut self, records: Vec<ResourceRecord>, ordered_until: Instant) {
         let mut targets = Vec::new();
         for record in records {
-            match record.spec() {
-                Ok(spec) => targets.push(Target { record, spec }),
+            match record.to_spec() {
+                Ok(spec) => targets.push(StopTarget { record, spec }),
                 Err(e) => self.bad_records.push(StopFailure::InvalidRecord(record.id, e.into())),
             }
         }
@@ -109,24 +106,26 @@ impl<'a> EmergencyStop<'a> {
         for (index, target) in targets.into_iter().enumerate() {
             stops.push(async move {
                 let mut receiver = finished.subscribe();
-                let turn = async {
-                    drop(receiver.wait_for(|all| !all[..index].contains(&false)).await);
+                let predecessors = async {
+                    drop(receiver.wait_for(|done| !done[..index].contains(&false)).await);
                 };
                 let (is_unit, is_active) =
-                    (this.executor.is_unit(&target.record), target.record.active);
+                    (this.executor.is_systemd_unit(&target.record), target.record.active);
                 if !is_unit {
-                    turn.await;
+                    predecessors.await;
                 } else if is_active {
-                    let _ = timeout_at(ordered_until, turn).await;
+                    let _ = timeout_at(ordered_until, predecessors).await;
                 }
-                // Pacemaker lists all that it could start. A unit's stop also ends its permit.
-                let may_be_idle = this.executor.settings().is_foreign && !is_active && !is_unit;
-                let progress = if may_be_idle && this.probe(&target).await.is_ok() {
-                    Progress::AwaitsProbe // Pacemaker may not have lost its permission yet
+                // With Pacemaker, every startable resource has a record. Even an idle unit needs
+                // its stop, which revokes its permit.
+                let may_be_idle =
+                    this.executor.settings().is_pacemaker_managed && !is_active && !is_unit;
+                let progress = if may_be_idle && this.probe_stopped(&target).await.is_ok() {
+                    StopProgress::AwaitsProbe // Pacemaker may not have lost its permission yet
                 } else {
-                    this.attempt(&target).await
+                    this.attempt_stop(&target).await
                 };
-                finished.send_modify(|all| all[index] = true);
+                finished.send_modify(|done| done[index] = true);
                 (target, progress)
             });
         }
@@ -134,106 +133,125 @@ impl<'a> EmergencyStop<'a> {
         self.targets.extend(results);
     }
 
-    /// Repeats the failed stops, and probes the resources. `Ok` proves that none of them runs, or
-    /// holds the role that needs the ticket.
-    pub async fn confirm(mut self) -> Result<(), MayStillRun> {
+    /// Retries failed stops and probes the resources. `Ok` proves that none is running or holds the
+    /// role that needs the ticket.
+    ///
+    /// # Errors
+    ///
+    /// Lists each resource that is not confirmed stopped by the deadline, and each unusable record.
+    pub async fn confirm(mut self) -> Result<(), UnconfirmedStopError> {
         let mut targets = std::mem::take(&mut self.targets);
         loop {
             for (target, progress) in &mut targets {
-                if matches!(progress, Progress::Failed(_)) {
-                    *progress = self.attempt(target).await;
+                if matches!(progress, StopProgress::Failed(_)) {
+                    *progress = self.attempt_stop(target).await;
                 }
             }
-            // Pacemaker lists many idle scripts, whose probes in a row would exceed the budget.
-            let batch_size = if self.executor.settings().is_foreign { usize::MAX } else { 1 };
+            // With Pacemaker, many idle scripts have records, and sequential probes would exceed
+            // the budget.
+            let batch_size =
+                if self.executor.settings().is_pacemaker_managed { usize::MAX } else { 1 };
             for batch in targets.chunks_mut(batch_size) {
-                let (began, mut probes, this) = (Instant::now(), Vec::new(), &self);
+                let (started_at, mut probes, this) = (Instant::now(), Vec::new(), &self);
                 for (target, progress) in batch {
-                    if matches!(progress, Progress::AwaitsProbe) {
-                        probes.push(async move { *progress = this.verify(target).await });
+                    if matches!(progress, StopProgress::AwaitsProbe) {
+                        probes.push(async move { *progress = this.verify_stopped(target).await });
                     }
                 }
                 join_all(probes).await;
-                self.probe_budget =
-                    self.probe_budget.map(|left| left.saturating_sub(began.elapsed()));
+                self.probe_budget = self
+                    .probe_budget
+                    .map(|remaining| remaining.saturating_sub(started_at.elapsed()));
             }
-            if targets.iter().all(|(_, progress)| matches!(progress, Progress::Proven))
-                || Instant::now() + EMERGENCY_RETRY > self.deadline
+            if targets.iter().all(|(_, progress)| matches!(progress, StopProgress::Proven))
+                || Instant::now() + EMERGENCY_STOP_RETRY_INTERVAL > self.deadline
             {
                 break;
             }
-            sleep(EMERGENCY_RETRY).await;
+            sleep(EMERGENCY_STOP_RETRY_INTERVAL).await;
         }
         let failures = targets.into_iter().filter_map(|(_, progress)| match progress {
-            Progress::Failed(failure) => Some(failure),
+            StopProgress::Failed(failure) => Some(failure),
             _ => None,
         });
         let failures: Vec<_> = failures.chain(self.bad_records).collect();
-        if failures.is_empty() { Ok(()) } else { Err(MayStillRun(failures)) }
+        if failures.is_empty() { Ok(()) } else { Err(UnconfirmedStopError(failures)) }
     }
 
-    async fn attempt(&self, target: &Target) -> Progress {
-        let Target { record, spec } = target;
+    async fn attempt_stop(&self, target: &StopTarget) -> StopProgress {
+        let StopTarget { record, spec } = target;
         if record.active {
-            tracing::warn!(resource = spec.id, "its manager has not stopped it in time");
+            tracing::warn!(
+                resource = spec.id,
+                "resource not stopped in time; running an emergency stop"
+            );
         }
         // Many agents fail to demote an instance that is not promoted. Pacemaker stops it, too.
-        if self.demotes(target) && self.run(spec, Action::Demote).await.is_ok() {
-            return Progress::AwaitsProbe;
+        if self.should_demote(target) && self.run_action(spec, Action::Demote).await.is_ok() {
+            return StopProgress::AwaitsProbe;
         }
-        let outcome = self.run(spec, Action::Stop).await;
+        let outcome = self.run_action(spec, Action::Stop).await;
         match outcome.status {
-            Status::Ok if outcome.killed => Progress::Proven,
-            // This stop has read the units' states, and has ended their permit.
-            Status::Ok if self.executor.settings().is_foreign && self.executor.is_unit(record) => {
-                Progress::Proven
+            Status::Ok if outcome.stopped_by_kill => StopProgress::Proven,
+            // The stop has already checked the units' states and revoked their permit.
+            Status::Ok
+                if self.executor.settings().is_pacemaker_managed
+                    && self.executor.is_systemd_unit(record) =>
+            {
+                StopProgress::Proven
             }
-            Status::Ok | Status::NotRunning => Progress::AwaitsProbe,
+            Status::Ok | Status::NotRunning => StopProgress::AwaitsProbe,
             _ if !record.active && self.executor.is_unusable(spec, &outcome) => {
-                Progress::AwaitsProbe
+                StopProgress::AwaitsProbe
             }
-            _ => Progress::Failed(StopFailure::Stop(spec.id.clone(), outcome.into())),
+            _ => StopProgress::Failed(StopFailure::Stop(spec.id.clone(), outcome.into())),
         }
     }
 
-    /// A demotion calls the cluster manager, so it needs one that is not the frozen process.
-    fn demotes(&self, target: &Target) -> bool {
-        target.record.promoted && self.executor.settings().is_foreign
+    /// A demotion calls the cluster manager, so it only works if that manager is not the frozen
+    /// process.
+    fn should_demote(&self, target: &StopTarget) -> bool {
+        target.record.promoted && self.executor.settings().is_pacemaker_managed
     }
 
-    async fn verify(&self, target: &Target) -> Progress {
-        let Err(failure) = self.probe(target).await else { return Progress::Proven };
+    async fn verify_stopped(&self, target: &StopTarget) -> StopProgress {
+        let Err(failure) = self.probe_stopped(target).await else { return StopProgress::Proven };
         // The stop has removed the record, and the next attempt needs it.
-        if let Err(error) = self.executor.records().assign(&target.record) {
+        if let Err(error) = self.executor.records().assign_tickets(&target.record) {
             tracing::error!(%error, "cannot record that a resource still runs");
         }
-        Progress::Failed(failure)
+        StopProgress::Failed(failure)
     }
 
-    async fn probe(&self, target: &Target) -> Result<(), StopFailure> {
+    async fn probe_stopped(&self, target: &StopTarget) -> Result<(), StopFailure> {
         let mut spec = target.spec.clone();
-        // These describe the recorded action, and would hide from the agent that this is a probe.
+        // These parameters describe the recorded action, and would hide from the agent that this is
+        // a probe.
         spec.params.retain(|name, _| !matches!(&**name, "CRM_meta_interval" | "CRM_meta_name"));
         let limit = self.probe_budget.unwrap_or(spec.timeouts.stop);
         if self.probe_budget == Some(Duration::ZERO) {
             return Ok(());
         }
         // Killing a probe can take seconds. The executor does that in the background.
-        let outcome = timeout(limit, self.run(&spec, Action::Monitor)).await;
+        let outcome = timeout(limit, self.run_action(&spec, Action::Monitor)).await;
         let outcome = outcome.unwrap_or_else(|_| Outcome::timed_out(limit));
         let is_stopped = match outcome.status {
             Status::NotRunning => true,
-            Status::Ok => self.demotes(target),
+            Status::Ok => self.should_demote(target),
             status if self.probe_budget.is_some() => !status.is_running(),
             _ => self.executor.is_unusable(&spec, &outcome),
         };
         if is_stopped { Ok(()) } else { Err(StopFailure::Probe(spec.id, outcome.into())) }
     }
 
-    async fn run(&self, spec: &ResourceSpec, action: Action) -> Outcome {
+    async fn run_action(&self, spec: &ResourceSpec, action: Action) -> Outcome {
         let (env, probe) = (self.env.clone(), action == Action::Monitor);
-        let context =
-            Context { env, probe, timeout: Some(spec.timeouts.stop), ..Context::default() };
+        let context = ActionContext {
+            env,
+            is_probe: probe,
+            timeout: Some(spec.timeouts.stop),
+            ..ActionContext::default()
+        };
         self.executor.run(spec, action, &context).await
     }
 }

@@ -1,15 +1,15 @@
-//! Decides which action runs when.
+//! Queues and runs resource actions.
 //!
-//! Each resource runs one action at a time, in the order of the requests. At most `max_parallel`
-//! actions run in total. Stops are exempt, because a site that must be down by a deadline cannot
-//! wait for the monitors of other resources. For the same reason, a stop interrupts an action that
-//! only queries its resource.
+//! Each resource runs one action at a time, in the order of the requests. At most
+//! `max_parallel_actions` actions run in total. Stops are exempt, because a site that must be down
+//! by a deadline cannot wait for the monitors of other resources. For the same reason, a stop
+//! interrupts an action that only queries its resource.
 
 mod confine;
-mod foreign;
+mod pacemaker_units;
 mod stop;
 
-pub use confine::Admission;
+pub use confine::CgroupPlacement;
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -17,65 +17,64 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::FutureExt as _;
-use tierce_containment::{Entrance, Registry};
-use tierce_sys::process::{Keep, ProcessGroup, Runner};
+use tierce_containment::{CgroupProcsFile, Registry};
+use tierce_sys::process::{CaptureLimit, ProcessGroup, Runner};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 
+use crate::action_recorder::{ActionRecorder, StartedResource};
 use crate::containment::Containment;
 use crate::limits::{
-    KILL_WAIT, MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, MAX_UNIT_TIMEOUT, UNIT_POLL,
+    MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, MAX_UNIT_TIMEOUT, SIGKILL_TIMEOUT, UNIT_POLL_INTERVAL,
     UNIT_TIMEOUT_MARGIN,
 };
-use crate::membership::Membership;
+use crate::membership::RegistryMembership;
 use crate::metadata::Metadata;
-use crate::orphan::{Mark, Orphan};
+use crate::orphan::{ActionMarker, OrphanedAction};
 use crate::outcome::{Outcome, Status};
-use crate::pending_stop::PendingStop;
+use crate::pending_stop::PendingStopMarker;
 use crate::process;
-use crate::ran::{Ran, Started};
-use crate::record::{Records, ResourceRecord, UnreadableRecord};
+use crate::record::{ResourceRecord, ResourceRecordStore, UnreadableRecord};
 use crate::settings::Settings;
-use crate::spec::{Action, Class, Context, ResourceSpec};
+use crate::spec::{Action, ActionContext, AgentClass, ResourceSpec};
 use crate::systemd::{ManagedUnit, Systemd, UnitAction, UnitReport};
 use crate::{Error, Result, command};
 
-/// Runs actions. Clones share turns and limits.
+/// Clones share the per-resource queues and the concurrency limit.
 #[derive(Clone)]
 pub struct Executor(Arc<Inner>);
 
 struct Inner {
     settings: Settings,
-    permits: Semaphore,
-    turns: Mutex<HashMap<String, Arc<Turn>>>,
-    described: Mutex<HashMap<String, Described>>,
-    /// Of the process before this one.
-    orphans: Mutex<Vec<Orphan>>,
+    concurrency_permits: Semaphore,
+    queues: Mutex<HashMap<String, Arc<ResourceQueue>>>,
+    metadata_cache: Mutex<HashMap<String, MetadataCacheEntry>>,
+    /// Actions that the previous process left running.
+    orphans: Mutex<Vec<OrphanedAction>>,
     systemd: Systemd,
 }
 
-/// What an agent once said about itself.
-struct Described {
-    /// When its file was written.
-    written: Option<SystemTime>,
-    said: Arc<OnceCell<Arc<Metadata>>>,
+struct MetadataCacheEntry {
+    /// The entry is discarded when the agent's file gets a different modification time.
+    agent_mtime: Option<SystemTime>,
+    metadata: Arc<OnceCell<Arc<Metadata>>>,
 }
 
-/// One resource's queue.
-struct Turn {
-    busy: AsyncMutex<()>,
-    interrupts: watch::Sender<Interrupts>,
+struct ResourceQueue {
+    action_lock: AsyncMutex<()>,
+    interrupts: watch::Sender<InterruptCounts>,
 }
 
-/// A place in the queue of a resource, and what had been told to it before.
-struct ExecutorSlot {
-    turn: Arc<Turn>,
-    interrupts: watch::Receiver<Interrupts>,
-    seen: Interrupts,
+/// One action's handle on its resource's queue. Only interrupts issued after enqueueing affect the
+/// action.
+struct QueueEntry {
+    queue: Arc<ResourceQueue>,
+    interrupts: watch::Receiver<InterruptCounts>,
+    interrupts_at_enqueue: InterruptCounts,
 }
 
-/// How often actions of a resource were told to end.
+/// A change of a counter interrupts the resource's queued and running actions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Interrupts {
+struct InterruptCounts {
     cancels: u64,
     stops: u64,
 }
@@ -87,106 +86,124 @@ impl std::fmt::Debug for Executor {
 }
 
 impl Executor {
-    /// Makes the folder for the agents' state, too.
+    /// Also creates the state directory of the resource agents.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid or the directory cannot be created.
     pub fn new(settings: Settings) -> Result<Self> {
-        settings.check()?;
-        std::fs::create_dir_all(&settings.rsctmp)
-            .map_err(|source| Error::Directory { path: settings.rsctmp.clone(), source })?;
+        settings.validate()?;
+        std::fs::create_dir_all(&settings.agent_state_dir).map_err(|source| Error::CreateDir {
+            path: settings.agent_state_dir.clone(),
+            source,
+        })?;
         Ok(Self(Arc::new(Inner {
-            permits: Semaphore::new(settings.max_parallel),
-            turns: Mutex::new(HashMap::new()),
-            described: Mutex::new(HashMap::new()),
+            concurrency_permits: Semaphore::new(settings.max_parallel_actions),
+            queues: Mutex::new(HashMap::new()),
+            metadata_cache: Mutex::new(HashMap::new()),
             orphans: Mutex::default(),
             systemd: Systemd::new(settings.bus.clone()),
             settings,
         })))
     }
 
-    /// The same for a node's process after a restart. Actions that the previous process left behind
-    /// end before anything else touches their resources. They get their timeout, but at most
-    /// `patience`. Interrupting an action that waits for one also ends that one.
-    pub fn resume(settings: Settings, patience: Duration) -> Result<Self> {
-        let orphans = Orphan::all(&settings.rsctmp, &settings.node, patience);
+    /// Like `new`, for a restarted daemon. Each action that the previous process left running
+    /// blocks its resource until it ends, for at most its timeout or `max_wait`. Interrupting an
+    /// action that waits for such an orphan also kills the orphan.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid or the state directory cannot be created.
+    pub fn resume_after_restart(settings: Settings, max_wait: Duration) -> Result<Self> {
+        let orphans =
+            OrphanedAction::load_all(&settings.agent_state_dir, &settings.node_name, max_wait);
         let executor = Self::new(settings)?;
         *executor.0.orphans.lock().unwrap_or_else(PoisonError::into_inner) = orphans;
         Ok(executor)
     }
 
-    /// The settings it was made with.
     pub fn settings(&self) -> &Settings {
         &self.0.settings
     }
 
-    /// Runs an action when its turn comes, in a task of its own. The timeout begins with the
-    /// launch. Dropping the future ends the action like `cancel`; the resource's next action waits
-    /// until it has ended.
-    pub async fn run(&self, spec: &ResourceSpec, action: Action, context: &Context) -> Outcome {
-        if let Err(e) = spec.check().and_then(|()| context.check()) {
-            return Outcome::told(Status::NotConfigured, e.to_string());
+    /// Queues an action and runs it in a separate task. The timeout excludes the time in the queue.
+    /// Dropping the future cancels the action, and the resource's next action waits until it has
+    /// ended.
+    pub async fn run(
+        &self,
+        spec: &ResourceSpec,
+        action: Action,
+        context: &ActionContext,
+    ) -> Outcome {
+        if let Err(e) = spec.validate().and_then(|()| context.validate()) {
+            return Outcome::with_reason(Status::NotConfigured, e.to_string());
         }
-        // Dropped together with this future, which the task sees.
-        let (_asker, asker_gone) = oneshot::channel::<()>();
+        // The sender is dropped with this future, which cancels the task's action.
+        let (_caller, caller_gone) = oneshot::channel::<()>();
         let (this, spec, context) = (self.clone(), spec.clone(), context.clone());
-        // Take the place in the queue now, not when the task first runs.
-        let place = this.queue(&spec.id, action);
+        // Enqueue now rather than when the task first runs, so that no interrupt is missed.
+        let entry = this.enqueue(&spec.id, action);
         let task = tokio::spawn(async move {
-            let outcome = this.run_in_turn(&place, asker_gone, &spec, action, &context).await;
-            drop(place);
-            this.forget_idle(&spec.id);
-            tell(&spec, action, &outcome);
+            let outcome = this.run_queued(&entry, caller_gone, &spec, action, &context).await;
+            drop(entry);
+            this.remove_queue_if_idle(&spec.id);
+            log_outcome(&spec, action, &outcome);
             outcome
         });
-        // The task fails only with the runtime, or by a defect of ours: the resource's state is
-        // then unknown, which is what an error means.
-        task.await.unwrap_or_else(|e| Outcome::told(Status::Error, format!("not run: {e}")))
+        // The task fails only on runtime shutdown or a panic. The resource's state is then unknown,
+        // which `Error` expresses.
+        task.await.unwrap_or_else(|e| Outcome::with_reason(Status::Error, format!("not run: {e}")))
     }
 
-    /// Whether it has run since this node booted, and has not been seen to stop.
-    pub fn has_run(&self, resource: &str) -> bool {
-        Ran::look(&self.0.settings, resource).before
+    /// Returns `true` if the resource has run since boot and has not been observed stopped.
+    pub fn may_be_running(&self, resource: &str) -> bool {
+        ActionRecorder::load(&self.0.settings, resource).was_active
     }
 
-    /// The records of what may run here.
-    pub fn records(&self) -> Records {
-        Records::new(&self.0.settings)
+    pub fn records(&self) -> ResourceRecordStore {
+        ResourceRecordStore::new(&self.0.settings)
     }
 
-    /// Whether the `outcome` of a probe or a stop shows that the resource cannot be running: its
-    /// agent lacks a program or a parameter, and it has not run since the boot.
+    /// Returns `true` if the `outcome` of a probe or stop shows that the resource cannot be
+    /// running: its agent lacks a program or a parameter, and the resource has not run since boot.
     pub fn is_unusable(&self, spec: &ResourceSpec, outcome: &Outcome) -> bool {
         match outcome.status {
             _ if outcome.cancelled => false,
             Status::NotInstalled => true, // a resource that has run gets `Error` instead
-            Status::NotConfigured => !self.has_run(&spec.id),
+            Status::NotConfigured => !self.may_be_running(&spec.id),
             _ => false,
         }
     }
 
-    /// What has run here since this node booted, and was not seen to have ended.
-    /// An unreadable record may belong to any ticket.
-    pub fn started(&self) -> (Vec<Started>, Vec<UnreadableRecord>) {
-        Ran::all(&self.0.settings)
+    /// Lists the resources that have run since boot and were not observed stopped. An unreadable
+    /// record may belong to any ticket.
+    pub fn list_started_resources(&self) -> (Vec<StartedResource>, Vec<UnreadableRecord>) {
+        ActionRecorder::list_started(&self.0.settings)
     }
 
-    /// What ends the resource if its stop action does not.
     pub fn containment(&self, spec: &ResourceSpec) -> Containment {
-        Membership::new(&self.0.settings, spec).containment()
+        RegistryMembership::new(&self.0.settings, spec).containment()
     }
 
-    /// Puts a resource that runs already under the tickets of `record`. It is not contained unless
-    /// it was started in a cgroup. After an error, the guard may not know the resource.
-    pub fn adopt(&self, record: &ResourceRecord) -> Result<()> {
-        let spec = record.spec()?;
-        let membership = Membership::new(&self.0.settings, &spec);
+    /// Puts an already running resource under the tickets of `record`. The resource is contained
+    /// only if it was started in a cgroup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is invalid or the registry cannot be updated. The guard may then be
+    /// unaware of the resource.
+    pub fn adopt_resource(&self, record: &ResourceRecord) -> Result<()> {
+        let spec = record.to_spec()?;
+        let membership = RegistryMembership::new(&self.0.settings, &spec);
         match record.promoted {
-            _ if !membership.is_eligible() => Ok(()),
+            _ if !membership.can_enroll() => Ok(()),
             true => Ok(membership.set_promotion_tickets(&record.tickets)?),
             false => Ok(membership.set_tickets(&record.tickets)?),
         }
     }
 
-    /// Whether the guard, too, counts this running resource as contained. A unit that is still
-    /// starting is not.
+    /// Reads the guard's view from the registry, where a unit that is still starting is not yet
+    /// contained.
     pub fn is_contained(&self, resource: &str) -> bool {
         Registry::new(&self.0.settings.owner).is_contained(resource)
     }
@@ -194,143 +211,163 @@ impl Executor {
     /// The total `TimeoutStopSec` of the resource's units; `infinity` is many centuries. `None`
     /// for a program, and before the first action on a unit.
     pub fn unit_stop_timeout(&self, spec: &ResourceSpec) -> Option<Duration> {
-        self.0.systemd.timeouts().get(&self.settings().unit(&spec.agent)?).map(|all| all.stop)
+        self.0
+            .systemd
+            .timeouts()
+            .get(&self.settings().agent_unit_name(&spec.agent)?)
+            .map(|timeouts| timeouts.stop)
     }
 
-    /// A timeout for a unit's start or stop that lets systemd's own come first. `None` as above.
+    /// Exceeds the unit's own start or stop timeout, so that systemd times out first. Returns
+    /// `None` for a script, and before the first action on a unit.
     pub fn unit_action_timeout(&self, spec: &ResourceSpec, action: Action) -> Option<Duration> {
-        let timeouts = *self.0.systemd.timeouts().get(&self.settings().unit(&spec.agent)?)?;
-        let own = if action == Action::Start { timeouts.start } else { timeouts.stop };
-        Some((own + UNIT_TIMEOUT_MARGIN).min(MAX_UNIT_TIMEOUT))
+        let timeouts =
+            *self.0.systemd.timeouts().get(&self.settings().agent_unit_name(&spec.agent)?)?;
+        let unit_timeout = if action == Action::Start { timeouts.start } else { timeouts.stop };
+        Some((unit_timeout + UNIT_TIMEOUT_MARGIN).min(MAX_UNIT_TIMEOUT))
     }
 
-    /// Ends whatever runs or waits for this resource; the outcomes say so.
-    pub fn cancel(&self, resource: &str) {
-        let turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(turn) = turns.get(resource) {
-            turn.interrupts.send_modify(|i| i.cancels += 1);
+    /// Cancels both running and queued actions. Their outcomes are marked as cancelled.
+    pub fn cancel_actions(&self, resource: &str) {
+        let queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(queue) = queues.get(resource) {
+            queue.interrupts.send_modify(|i| i.cancels += 1);
         }
     }
 
-    /// Makes the units of `resources` unable to start without their tickets, and repairs that. A
-    /// unit that has left the list is given back once it has stopped, so the list must be complete.
+    /// Installs or repairs the drop-ins that keep the units from starting without their tickets. A
+    /// unit that has left the list is released once it has stopped, so the list must be complete.
     ///
     /// A call usually reads one small file for each unit. A change can take seconds.
     pub async fn reconcile_units(&self, resources: &[ManagedUnit]) -> UnitReport {
         Box::pin(self.0.systemd.reconcile(&self.0.settings, resources)).await
     }
 
-    /// What the agent says about itself. For OCF agents only.
-    pub async fn metadata(&self, spec: &ResourceSpec) -> Result<Metadata> {
-        let refuse = |why: String| Error::Metadata { agent: spec.agent.to_string(), why };
-        let outcome = self.run(spec, Action::MetaData, &Context::default()).await;
+    /// Runs the `meta-data` action, which only OCF agents support.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the action fails or its output cannot be parsed.
+    pub async fn fetch_metadata(&self, spec: &ResourceSpec) -> Result<Metadata> {
+        let metadata_error =
+            |error: String| Error::Metadata { agent: spec.agent.to_string(), reason: error };
+        let outcome = self.run(spec, Action::MetaData, &ActionContext::default()).await;
         if !outcome.is_ok() {
-            return Err(refuse(outcome.to_string()));
+            return Err(metadata_error(outcome.to_string()));
         }
-        Metadata::parse(&outcome.stdout).map_err(|e| refuse(e.to_string()))
+        Metadata::parse(&outcome.stdout).map_err(|e| metadata_error(e.to_string()))
     }
 
-    /// The same, cached for as long as the agent's file is unchanged. `None` if it gives none.
-    pub async fn described(&self, spec: &ResourceSpec) -> Option<Arc<Metadata>> {
-        let Class::Ocf { provider } = &spec.agent.class else { return None };
+    /// The cache is valid while the agent's file is unchanged. Returns `None` for a non-OCF agent
+    /// or on error.
+    pub async fn cached_metadata(&self, spec: &ResourceSpec) -> Option<Arc<Metadata>> {
+        let AgentClass::Ocf { provider } = &spec.agent.class else { return None };
         let kind = &spec.agent.agent_type;
         let path = self.0.settings.ocf_root.join("resource.d").join(provider).join(kind);
-        let written = std::fs::metadata(path).and_then(|file| file.modified()).ok();
-        let said = {
-            let mut known = self.0.described.lock().unwrap_or_else(PoisonError::into_inner);
-            let new = || Described { written, said: Arc::default() };
-            let entry = known.entry(spec.agent.to_string()).or_insert_with(new);
-            if entry.written != written {
+        let agent_mtime = std::fs::metadata(path).and_then(|file| file.modified()).ok();
+        let cell = {
+            let mut cache = self.0.metadata_cache.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = || MetadataCacheEntry { agent_mtime, metadata: Arc::default() };
+            let entry = cache.entry(spec.agent.to_string()).or_insert_with(new);
+            if entry.agent_mtime != agent_mtime {
                 *entry = new();
             }
-            entry.said.clone()
+            entry.metadata.clone()
         };
         // Use a separate queue, so that this does not wait for the resource's actions.
-        let apart = ResourceSpec { id: format!("meta-data-of-{kind}"), ..spec.clone() };
-        let ask = async || self.metadata(&apart).await.map(Arc::new);
-        said.get_or_try_init(ask).await.ok().cloned()
+        let metadata_spec = ResourceSpec { id: format!("meta-data-of-{kind}"), ..spec.clone() };
+        let fetch = async || self.fetch_metadata(&metadata_spec).await.map(Arc::new);
+        cell.get_or_try_init(fetch).await.ok().cloned()
     }
 
-    fn queue(&self, resource: &str, action: Action) -> ExecutorSlot {
-        let turn = self.turn(resource);
+    fn enqueue(&self, resource: &str, action: Action) -> QueueEntry {
+        let queue = self.get_or_create_queue(resource);
         if action == Action::Stop {
-            turn.interrupts.send_modify(|i| i.stops += 1);
+            queue.interrupts.send_modify(|i| i.stops += 1);
         }
-        let mut interrupts = turn.interrupts.subscribe();
-        let seen = *interrupts.borrow_and_update();
-        ExecutorSlot { turn, interrupts, seen }
+        let mut interrupts = queue.interrupts.subscribe();
+        let baseline = *interrupts.borrow_and_update();
+        QueueEntry { queue, interrupts, interrupts_at_enqueue: baseline }
     }
 
-    async fn run_in_turn(
+    async fn run_queued(
         &self,
-        place: &ExecutorSlot,
-        asker_gone: oneshot::Receiver<()>,
+        entry: &QueueEntry,
+        caller_gone: oneshot::Receiver<()>,
         spec: &ResourceSpec,
         action: Action,
-        context: &Context,
+        context: &ActionContext,
     ) -> Outcome {
-        let turn = &place.turn;
-        let mut interrupts = place.interrupts.clone();
-        let seen = place.seen;
-        let over = move |i: &Interrupts| {
-            i.cancels != seen.cancels || (action.only_asks() && i.stops != seen.stops)
+        let queue = &entry.queue;
+        let mut interrupts = entry.interrupts.clone();
+        let baseline = entry.interrupts_at_enqueue;
+        let is_interrupted = move |i: &InterruptCounts| {
+            i.cancels != baseline.cancels || (action.is_read_only() && i.stops != baseline.stops)
         };
         let interrupted = async move {
             tokio::select! {
-                _ = interrupts.wait_for(over) => {}
-                _ = asker_gone => {}
+                _ = interrupts.wait_for(is_interrupted) => {}
+                _ = caller_gone => {}
             }
         };
-        // The steps of an action wait for it in turn, also after it has completed.
+        // Fused, because later steps of the action may poll the future after it has completed.
         let mut interrupted = std::pin::pin!(interrupted.fuse());
         let inner = &self.0;
-        let my_turn = async {
-            let turn = turn.busy.lock().await;
+        let acquire = async {
+            let queue = queue.action_lock.lock().await;
             let permit = match action {
                 Action::Stop => None,
-                _ => inner.permits.acquire().await.ok(),
+                _ => inner.concurrency_permits.acquire().await.ok(),
             };
-            (turn, permit)
+            (queue, permit)
         };
         tokio::select! {
             biased;
             () = &mut interrupted => Outcome::cancelled(),
-            _held = my_turn => self.execute(spec, action, context, interrupted).await,
+            _held = acquire => self.run_and_record(spec, action, context, interrupted).await,
         }
     }
 
-    async fn execute(
+    async fn run_and_record(
         &self,
         spec: &ResourceSpec,
         action: Action,
-        context: &Context,
+        context: &ActionContext,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Outcome {
         let settings = &self.0.settings;
-        while let Some(orphan) = self.orphan_of(&spec.id) {
-            if orphan.ends(settings.term_grace, &mut interrupted).await {
+        while let Some(orphan) = self.take_orphan(&spec.id) {
+            if orphan.wait_or_kill(settings.sigterm_grace, &mut interrupted).await {
                 return Outcome::cancelled();
             }
         }
-        let ran = Ran::look(settings, &spec.id);
-        let recorded = ran.begin(spec, action, context);
-        if context.by_hand {
-            // It may be about something else than what was started.
+        let recorder = ActionRecorder::load(settings, &spec.id);
+        let recorded = recorder.before_action(spec, action, context);
+        if context.is_manual {
+            // The operator's parameters may describe a different instance than the recorded one.
             return self.run_agent(spec, action, context, interrupted).await;
         }
         // Without its record, a running resource could later count as stopped.
         if let Err(error) = recorded {
             let reason = format!("cannot record the start: {error}; make its directory writable");
-            return Outcome::told(Status::Error, reason);
+            return Outcome::with_reason(Status::Error, reason);
         }
-        let told = ran.told(settings, spec, action, context.probe);
-        let pending_stop = PendingStop::begin(settings, &spec.id, action, ran.before);
-        let run = self.run_confined(&told, action, context, ran.before, interrupted.as_mut());
+        let effective_spec = recorder.effective_spec(settings, spec, action, context.is_probe);
+        let pending_stop =
+            PendingStopMarker::before_action(settings, &spec.id, action, recorder.was_active);
+        let run = self.run_confined(
+            &effective_spec,
+            action,
+            context,
+            recorder.was_active,
+            interrupted.as_mut(),
+        );
         let outcome = Box::pin(run).await;
-        let outcome = ran.end(spec, action, context, pending_stop.finish(outcome));
+        let outcome =
+            recorder.after_action(spec, action, context, pending_stop.after_action(outcome));
         tokio::select! {
             biased;
-            result = Box::pin(self.review(&told, action, context, &outcome)) => {
+            result = Box::pin(self.sync_membership(&effective_spec, action, context, &outcome)) => {
                 if let Err(error) = result {
                     tracing::warn!(resource = spec.id, %error, "cannot update the guard's entry");
                 }
@@ -344,20 +381,20 @@ impl Executor {
         &self,
         spec: &ResourceSpec,
         action: Action,
-        context: &Context,
+        context: &ActionContext,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Outcome {
         let settings = &self.0.settings;
-        let timeout = context.timeout.unwrap_or_else(|| spec.timeout(action));
-        let Some(unit) = settings.unit(&spec.agent) else {
-            return run_program(settings, spec, action, context, timeout, interrupted).await;
+        let timeout = context.timeout.unwrap_or_else(|| spec.timeout_for(action));
+        let Some(unit) = settings.agent_unit_name(&spec.agent) else {
+            return run_script(settings, spec, action, context, timeout, interrupted).await;
         };
         let containment = self.containment(spec);
         let request = UnitAction { settings, unit: &unit, action, context, containment };
-        let outcome = self.0.systemd.run(request, timeout, interrupted.as_mut()).await;
+        let outcome = self.0.systemd.run_action(request, timeout, interrupted.as_mut()).await;
         if settings.wraps_init_script(&spec.agent, &unit) {
             let timeout = timeout.saturating_sub(outcome.duration);
-            return verify_with_script(
+            return verify_with_init_script(
                 settings,
                 spec,
                 (action, outcome),
@@ -370,77 +407,86 @@ impl Executor {
         outcome
     }
 
-    fn orphan_of(&self, resource: &str) -> Option<Orphan> {
+    fn take_orphan(&self, resource: &str) -> Option<OrphanedAction> {
         let mut orphans = self.0.orphans.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = orphans.iter().position(|orphan| orphan.resource == resource)?;
-        Some(orphans.swap_remove(place))
+        let index = orphans.iter().position(|orphan| orphan.resource == resource)?;
+        Some(orphans.swap_remove(index))
     }
 
-    fn turn(&self, resource: &str) -> Arc<Turn> {
-        let mut turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        let fresh = || {
-            Arc::new(Turn {
-                busy: AsyncMutex::new(()),
-                interrupts: watch::Sender::new(Interrupts::default()),
+    fn get_or_create_queue(&self, resource: &str) -> Arc<ResourceQueue> {
+        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let new_queue = || {
+            Arc::new(ResourceQueue {
+                action_lock: AsyncMutex::new(()),
+                interrupts: watch::Sender::new(InterruptCounts::default()),
             })
         };
-        turns.entry(resource.to_owned()).or_insert_with(fresh).clone()
+        queues.entry(resource.to_owned()).or_insert_with(new_queue).clone()
     }
 
-    /// Queues of resources that nobody runs or waits for need no memory.
-    fn forget_idle(&self, resource: &str) {
-        let mut turns = self.0.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        if turns.get(resource).is_some_and(|t| Arc::strong_count(t) == 1) {
-            turns.remove(resource);
+    /// Keeps the map from growing with resources that have no running or queued action.
+    fn remove_queue_if_idle(&self, resource: &str) {
+        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        if queues.get(resource).is_some_and(|t| Arc::strong_count(t) == 1) {
+            queues.remove(resource);
         }
     }
 }
 
-async fn run_program(
+async fn run_script(
     settings: &Settings,
     spec: &ResourceSpec,
     action: Action,
-    context: &Context,
+    context: &ActionContext,
     timeout: Duration,
     interrupted: Pin<&mut impl Future<Output = ()>>,
 ) -> Outcome {
-    run_program_in(None, settings, spec, action, context, timeout, interrupted).await
+    run_script_in_cgroup(None, settings, spec, action, context, timeout, interrupted).await
 }
 
-async fn run_program_in(
-    cgroup: Option<Entrance>,
+async fn run_script_in_cgroup(
+    cgroup: Option<CgroupProcsFile>,
     settings: &Settings,
     spec: &ResourceSpec,
     action: Action,
-    context: &Context,
+    context: &ActionContext,
     timeout: Duration,
     interrupted: Pin<&mut impl Future<Output = ()>>,
 ) -> Outcome {
-    let (mut command, read_code) = match command::build(settings, spec, action, context, cgroup) {
-        Ok(built) => built,
-        Err(outcome) => return *outcome,
-    };
-    let describes = action == Action::MetaData;
-    let tail = Keep::Tail(if describes { MAX_METADATA_BYTES } else { MAX_OUTPUT_BYTES });
+    let (mut command, map_exit_code) =
+        match command::build_action_command(settings, spec, action, context, cgroup) {
+            Ok(built) => built,
+            Err(outcome) => return *outcome,
+        };
+    let is_metadata = action == Action::MetaData;
+    let tail = CaptureLimit::Tail(if is_metadata { MAX_METADATA_BYTES } else { MAX_OUTPUT_BYTES });
     let runner = Runner {
-        term_grace: Some(settings.term_grace),
-        kill_wait: KILL_WAIT,
+        term_grace: Some(settings.sigterm_grace),
+        kill_wait: SIGKILL_TIMEOUT,
         group: ProcessGroup::Session,
-        kill_leftovers: action.only_asks(),
+        kill_leftovers: action.is_read_only(),
         stdout: tail,
         stderr: tail,
         ..Runner::new(timeout)
     };
-    let _mark = (!action.only_asks()).then(|| {
-        let whose = (settings.node.as_str(), spec.id.as_str());
-        Mark::on(&mut command, &settings.rsctmp, whose, timeout)
-            .inspect_err(|why| tracing::warn!(%why, "an action leaves no mark of itself"))
+    let _marker = (!action.is_read_only()).then(|| {
+        ActionMarker::create(
+            &mut command,
+            &settings.agent_state_dir,
+            &settings.node_name,
+            &spec.id,
+            timeout,
+        )
+        .inspect_err(|error| tracing::warn!(reason = %error, "cannot record the running action"))
     });
-    process::run(command, runner, read_code, interrupted).await
+    process::run_cancellable(command, runner, map_exit_code, interrupted).await
 }
 
-/// The settings and the context with which an init script does not ask systemd.
-fn bypass_unit(settings: &Settings, context: &Context) -> (Settings, Context) {
+/// Returns settings and a context under which an init script runs directly, without systemd.
+fn without_systemd_redirect(
+    settings: &Settings,
+    context: &ActionContext,
+) -> (Settings, ActionContext) {
     let mut context = context.clone();
     context.env.insert("SYSTEMCTL_SKIP_REDIRECT".to_owned(), "true".to_owned());
     (Settings { runtime_unit_dir: None, ..settings.clone() }, context)
@@ -448,11 +494,11 @@ fn bypass_unit(settings: &Settings, context: &Context) -> (Settings, Context) {
 
 /// Checks the outcome of a generated unit with its script's `status`. Such a unit stays active
 /// after a crash, and inactive if somebody has run the script directly.
-async fn verify_with_script(
+async fn verify_with_init_script(
     settings: &Settings,
     spec: &ResourceSpec,
     (action, unit_outcome): (Action, Outcome),
-    context: &Context,
+    context: &ActionContext,
     timeout: Duration,
     mut interrupted: Pin<&mut impl Future<Output = ()>>,
 ) -> Outcome {
@@ -461,31 +507,25 @@ async fn verify_with_script(
         (Action::Monitor, Status::NotRunning) | (Action::Stop, Status::Ok) => Status::NotRunning,
         _ => return unit_outcome,
     };
-    let (direct, context) = bypass_unit(settings, context);
+    let (direct, context) = without_systemd_redirect(settings, context);
     let (started, mut has_stopped) = (Instant::now(), false);
     let remaining = || timeout.saturating_sub(started.elapsed());
     loop {
-        let status = run_program(
-            &direct,
-            spec,
-            Action::Monitor,
-            &context,
-            remaining(),
-            interrupted.as_mut(),
-        )
-        .await;
+        let status =
+            run_script(&direct, spec, Action::Monitor, &context, remaining(), interrupted.as_mut())
+                .await;
         if status.cancelled || status.timed_out {
             return status;
         } else if status.status == expected {
             return unit_outcome;
-        } else if action == Action::Monitor || remaining() < UNIT_POLL {
+        } else if action == Action::Monitor || remaining() < UNIT_POLL_INTERVAL {
             let reason = format!("{}, but its script's status is: {status}", unit_outcome.reason);
-            return Outcome::told(Status::Error, reason);
+            return Outcome::with_reason(Status::Error, reason);
         } else if std::mem::replace(&mut has_stopped, true) {
-            tokio::time::sleep(UNIT_POLL).await;
+            tokio::time::sleep(UNIT_POLL_INTERVAL).await;
         } else {
             let stop =
-                run_program(&direct, spec, action, &context, remaining(), interrupted.as_mut())
+                run_script(&direct, spec, action, &context, remaining(), interrupted.as_mut())
                     .await;
             if !stop.is_ok() {
                 return stop;
@@ -494,7 +534,7 @@ async fn verify_with_script(
     }
 }
 
-fn tell(spec: &ResourceSpec, action: Action, outcome: &Outcome) {
+fn log_outcome(spec: &ResourceSpec, action: Action, outcome: &Outcome) {
     tracing::debug!(
         resource = %spec.id,
         agent = %spec.agent,

@@ -4,55 +4,63 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::containment::{Containment, Escape, Observation, Reason, classify};
+use crate::containment::{
+    CgroupEscape, Containment, ContainmentObservation, UncontainedReason, classify_containment,
+};
 use crate::{AgentName, Settings};
 
-/// The suffixes of the units whose effect is no process.
-const PASSIVE_UNITS: [&str; 3] = [".mount", ".automount", ".swap"];
+/// These unit types have an effect that is not a process, so a cgroup cannot contain them.
+const NON_PROCESS_UNIT_SUFFIXES: [&str; 3] = [".mount", ".automount", ".swap"];
 
 /// The id under which an [`Inventory`] lists the store of a data driver.
-pub const PRIMARY: &str = "primary";
+pub const DATA_STORE_RESOURCE_ID: &str = "primary";
 
-/// All that ends with one ticket at one site.
+/// Everything that must stop when one site loses one ticket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// The resources that have an agent. Groups and clones have no entries.
     pub resources: Vec<Resource>,
     /// The sum of the configured stop timeouts along the longest chain of uncontained resources.
-    pub stop_chain: Duration,
+    pub stop_chain_duration: Duration,
     /// The ids of the systemd units that have no recurring monitor.
     pub unmonitored_units: Vec<String>,
     /// A machine of the site contains its resources without the egress rule (C7).
     pub lacks_bpf: bool,
 }
 
-/// One resource of an [`Inventory`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
-    /// Its id.
     pub id: String,
     /// In a CIB: the id of its outermost group or clone, or its own. `None` in agent.toml.
-    pub top_level: Option<String>,
-    /// What is known of it.
+    pub top_level_id: Option<String>,
     pub containment: Containment,
-    /// The state of a machine makes it uncontained, and not its configuration or its unit file.
-    pub is_circumstantial: bool,
+    /// Uncontained only because of a machine's current state, not because of the configuration or
+    /// unit file.
+    pub is_uncontained_by_machine_state: bool,
 }
 
 impl Resource {
-    /// Returns a resource of agent.toml.
+    /// For a resource from agent.toml, which belongs to no group or clone.
     pub fn new(id: &str, containment: Containment) -> Self {
-        Self { id: id.to_owned(), top_level: None, containment, is_circumstantial: false }
+        Self {
+            id: id.to_owned(),
+            top_level_id: None,
+            containment,
+            is_uncontained_by_machine_state: false,
+        }
     }
 
-    /// Adds what an executor has observed. That can only make the resource uncontained.
-    pub fn observe(&mut self, observed: Containment) {
+    /// An observation can only downgrade a resource from contained to uncontained.
+    pub fn apply_observation(&mut self, observed: Containment) {
         let Containment::Uncontained(reason) = observed else { return };
         if self.containment.is_contained() {
             self.containment = observed;
-            self.is_circumstantial = match reason {
-                Reason::Unit(escape) => {
-                    matches!(escape, Escape::Mount | Escape::Address | Escape::NewSession)
+            self.is_uncontained_by_machine_state = match reason {
+                UncontainedReason::UnitEscape(escape) => {
+                    matches!(
+                        escape,
+                        CgroupEscape::Mount | CgroupEscape::Address | CgroupEscape::NewSession
+                    )
                 }
                 _ => true,
             };
@@ -60,30 +68,35 @@ impl Resource {
     }
 }
 
-/// Whether systemd runs this agent on this machine.
-pub fn is_unit(agent: &str) -> bool {
-    agent.parse::<AgentName>().is_ok_and(|agent| Settings::new("").unit(&agent).is_some())
+pub fn is_systemd_unit(agent: &str) -> bool {
+    agent
+        .parse::<AgentName>()
+        .is_ok_and(|agent| Settings::new("").agent_unit_name(&agent).is_some())
 }
 
-/// Whether Pacemaker starts this agent through systemd. It runs an init script itself.
-pub fn is_foreign_unit(agent: &str) -> bool {
-    let settings = Settings { is_foreign: true, ..Settings::new("") };
-    agent.parse::<AgentName>().is_ok_and(|agent| settings.unit(&agent).is_some())
+/// Unlike Tierce, Pacemaker runs init scripts directly, so they do not count as units here.
+pub fn is_unit_under_pacemaker(agent: &str) -> bool {
+    let settings = Settings { is_pacemaker_managed: true, ..Settings::new("") };
+    agent.parse::<AgentName>().is_ok_and(|agent| settings.agent_unit_name(&agent).is_some())
 }
 
-/// Classifies a resource before its first probe, for a machine with cgroups. It asks no daemon, and
-/// only checks whether systemd runs the agent. An invalid agent name counts as undeclared.
+/// Classifies a resource before its first probe, assuming that cgroups work. Contacts no daemon. An
+/// invalid agent name counts as undeclared.
 pub fn expected_containment(agent: &str, declared: Option<bool>) -> Containment {
     let Ok(agent) = agent.parse::<AgentName>() else {
-        return Containment::Uncontained(Reason::Undeclared);
+        return Containment::Uncontained(UncontainedReason::Undeclared);
     };
     let settings = Settings::new("");
-    let unit = settings.unit(&agent);
+    let unit = settings.agent_unit_name(&agent);
     let escape = unit.as_deref().and_then(|unit| {
-        if PASSIVE_UNITS.iter().any(|suffix| unit.ends_with(suffix)) {
-            return Some(Escape::NotAService);
+        if NON_PROCESS_UNIT_SUFFIXES.iter().any(|suffix| unit.ends_with(suffix)) {
+            return Some(CgroupEscape::NotAService);
         }
-        settings.wraps_init_script(&agent, unit).then_some(Escape::NoMainProcess)
+        settings.wraps_init_script(&agent, unit).then_some(CgroupEscape::NoMainProcess)
     });
-    classify(&agent, declared, &Observation { obstacle: None, is_unit: unit.is_some(), escape })
+    classify_containment(
+        &agent,
+        declared,
+        &ContainmentObservation { obstacle: None, is_unit: unit.is_some(), escape },
+    )
 }

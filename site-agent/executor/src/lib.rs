@@ -1,6 +1,6 @@
 //! Runs resource actions: OCF, LSB, systemd, service.
 //!
-//! A resource agent is somebody else's program. It may hang, flood its output, leave children
+//! A resource agent is a third-party program. It may hang, flood its output, leave children
 //! behind, start a daemon that holds its pipes, or not exist. Whatever it does, the caller gets one
 //! [`Outcome`] in bounded time. A site that must stop before its lease ends cannot wait for a
 //! script. This prevents three failures: a stop that waits for ever on a pipe, a killed script
@@ -18,7 +18,8 @@
 //! * Once a stop has begun, no monitor says "not running" until a stop has succeeded.
 //!
 //! If this process dies, its actions keep running, because one may be in the middle of a stop. The
-//! next process waits for them before it touches their resources ([`Executor::resume`]).
+//! next process waits for them before it touches their resources
+//! ([`Executor::resume_after_restart`]).
 //!
 //! Data flow: [`ResourceSpec`] → [`Executor::run`] (queues, limits) → `command` (program and
 //! environment) → `process` (run, watch, kill, capture) or `systemd` (D-Bus) → [`Outcome`].
@@ -32,35 +33,36 @@ pub mod limits;
 pub mod protection;
 pub mod tag;
 
+mod action_log;
+mod action_recorder;
 mod command;
 mod error;
 mod executor;
+mod file_lock;
 mod membership;
 mod metadata;
 mod orphan;
 mod outcome;
 mod pending_stop;
 mod process;
-mod ran;
 pub mod record;
 mod settings;
 mod spec;
 mod systemd;
-mod turn;
 
+pub use action_log::ActionLogEntry;
+pub use action_recorder::StartedResource;
 pub use error::Error;
-pub use executor::{Admission, Executor};
-pub use metadata::{ActionDefaults, Metadata, MetadataError, Parameter, Reload};
+pub use executor::{CgroupPlacement, Executor};
+pub use file_lock::lock_with_timeout;
+pub use metadata::{ActionDefaults, Metadata, MetadataError, Parameter, ReloadSupport};
 pub use outcome::{Outcome, Status};
 pub use process::run_program;
-pub use ran::Started;
-pub use settings::{Bus, Settings};
-pub use spec::{Action, AgentName, Class, Context, ResourceSpec, Timeouts};
+pub use settings::{Settings, SystemdBus};
+pub use spec::{Action, ActionContext, AgentClass, AgentName, ResourceSpec, Timeouts};
 pub use systemd::{
     ManagedUnit, UnitError, UnitRepair, UnitReport, release_units, revoke_expired_permits,
     unit_name,
 };
-pub use turn::turn;
 
-/// Result of this crate's operations.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -21,131 +21,145 @@ use nix::sys::signal::{Signal, killpg};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, read, write};
 use tierce_sys::clock::boottime;
-use tierce_sys::process::pidfd;
+use tierce_sys::process::open_pidfd;
 use tokio::time::{sleep, timeout};
 
-use crate::limits::KILL_WAIT;
+use crate::limits::SIGKILL_TIMEOUT;
 
-/// Beneath the folder for the agents' state, which a reboot empties.
-const FOLDER: &str = "tierce-under-way";
-/// `/proc/PID/stat` is shorter.
-const STAT_BYTES: usize = 1 << 10;
+/// Relative to `HA_RSCTMP`, which a reboot empties.
+const MARKER_DIR: &str = "tierce-under-way";
+/// Large enough for any `/proc/PID/stat`.
+const MAX_STAT_BYTES: usize = 1 << 10;
 
-/// The mark of an action under way; gone with it.
-pub(crate) struct Mark(PathBuf);
+/// The marker file of a running action. Dropping this value removes the file.
+pub(crate) struct ActionMarker(PathBuf);
 
-impl Mark {
-    /// Prepares a marker for this command's program. `within` is the time that it may take.
-    pub(crate) fn on(
+impl ActionMarker {
+    /// Creates the file, and makes the child append its process identity before `exec`.
+    pub(crate) fn create(
         command: &mut Command,
-        folder: &Path,
-        (node, resource): (&str, &str),
-        within: Duration,
+        dir: &Path,
+        node: &str,
+        resource: &str,
+        action_timeout: Duration,
     ) -> io::Result<Self> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let folder = folder.join(FOLDER);
-        fs::create_dir_all(&folder)?;
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let mark = Self(folder.join(format!("{}-{next}", std::process::id())));
-        let mut file = File::create(&mark.0)?;
-        writeln!(file, "{}\t{resource}\t{node}", boottime().saturating_add(within).as_millis())?;
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let dir = dir.join(MARKER_DIR);
+        fs::create_dir_all(&dir)?;
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let marker = Self(dir.join(format!("{}-{id}", std::process::id())));
+        let mut file = File::create(&marker.0)?;
+        writeln!(
+            file,
+            "{}\t{resource}\t{node}",
+            boottime().saturating_add(action_timeout).as_millis()
+        )?;
         // SAFETY: runs in the child between fork and exec; these are plain system calls that
         // neither allocate nor take locks, and the file is owned by the closure.
         unsafe {
             command.pre_exec(move || {
-                // It runs even without a marker, because a stop must not fail on a full disk.
-                let _ = complete(&file);
+                // The action runs even without a marker, because a stop must not fail on a full
+                // disk.
+                let _ = append_process_stat(&file);
                 Ok(())
             });
         }
-        Ok(mark)
+        Ok(marker)
     }
 }
 
-/// Writes who the calling process is.
-fn complete(mark: &File) -> nix::Result<usize> {
-    let mut stat = [0; STAT_BYTES];
+/// Runs between `fork` and `exec`, so it must not allocate.
+fn append_process_stat(marker: &File) -> nix::Result<usize> {
+    let mut stat = [0; MAX_STAT_BYTES];
     let proc = open(c"/proc/self/stat", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
     let length = read(&proc, &mut stat)?;
-    write(mark, &stat[..length])
+    write(marker, &stat[..length])
 }
 
-impl Drop for Mark {
+impl Drop for ActionMarker {
     fn drop(&mut self) {
         // If the file stays, it names a process that has ended, and readers notice that.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// An action that another process began and that may still run.
+/// An action that another process started and that may still run.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Orphan {
+pub(crate) struct OrphanedAction {
     pub(crate) resource: String,
     pid: Pid,
-    /// In clock ticks since boot, as `proc_pid_stat(5)` has it.
-    began: u64,
-    /// Since boot.
-    until: Duration,
+    /// Clock ticks since boot; see `proc_pid_stat(5)`.
+    start_ticks: u64,
+    /// On `CLOCK_BOOTTIME`.
+    deadline: Duration,
 }
 
-impl Orphan {
-    /// All orphans of this node with a marker in the folder. Each may run for `patience` at most.
-    /// Markers without a process are removed.
-    pub(crate) fn all(folder: &Path, node: &str, patience: Duration) -> Vec<Self> {
-        let Ok(marks) = fs::read_dir(folder.join(FOLDER)) else { return Vec::new() };
-        let (mut all, most) = (Vec::new(), boottime().saturating_add(patience));
-        for path in marks.flatten().map(|entry| entry.path()) {
-            let mark = fs::read_to_string(&path).unwrap_or_default();
-            match Self::read(&mark) {
+impl OrphanedAction {
+    /// Caps each orphan's remaining time at `max_wait`, and removes markers whose process is gone.
+    pub(crate) fn load_all(dir: &Path, node: &str, max_wait: Duration) -> Vec<Self> {
+        let Ok(markers) = fs::read_dir(dir.join(MARKER_DIR)) else { return Vec::new() };
+        let (mut orphans, max_deadline) = (Vec::new(), boottime().saturating_add(max_wait));
+        for path in markers.flatten().map(|entry| entry.path()) {
+            let marker = fs::read_to_string(&path).unwrap_or_default();
+            match Self::parse_marker(&marker) {
                 Some((_, other)) if other != node => {}
-                Some((orphan, _)) if orphan.runs() => {
-                    all.push(Self { until: orphan.until.min(most), ..orphan });
+                Some((orphan, _)) if orphan.is_running() => {
+                    orphans.push(Self { deadline: orphan.deadline.min(max_deadline), ..orphan });
                 }
                 _ => drop(fs::remove_file(&path)),
             }
         }
-        all
+        orphans
     }
 
-    /// What a mark says, and of which node.
-    fn read(mark: &str) -> Option<(Self, &str)> {
-        let (ours, stat) = mark.split_once('\n')?;
-        let mut ours = ours.splitn(3, '\t');
-        let until = Duration::from_millis(ours.next()?.parse().ok()?);
-        let (resource, node) = (ours.next()?.to_owned(), ours.next()?);
+    /// Also returns the name of the node that started the action.
+    fn parse_marker(marker: &str) -> Option<(Self, &str)> {
+        let (header, stat) = marker.split_once('\n')?;
+        let mut header = header.splitn(3, '\t');
+        let deadline = Duration::from_millis(header.next()?.parse().ok()?);
+        let (resource, node) = (header.next()?.to_owned(), header.next()?);
         let pid = stat.split(' ').next()?.parse().ok().filter(|pid| *pid > 1)?;
-        let orphan = Self { resource, pid: Pid::from_raw(pid), began: began(stat)?, until };
+        let orphan = Self {
+            resource,
+            pid: Pid::from_raw(pid),
+            start_ticks: parse_start_ticks(stat)?,
+            deadline,
+        };
         Some((orphan, node))
     }
 
-    fn runs(&self) -> bool {
+    fn is_running(&self) -> bool {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        began(&stat) == Some(self.began)
+        parse_start_ticks(&stat) == Some(self.start_ticks)
     }
 
-    /// Waits for it to end. At its timeout, or when `cancel` resolves, it is killed as its own
-    /// parent would have done. Returns whether it was cancelled.
-    pub(crate) async fn ends(self, grace: Duration, cancel: impl Future<Output = ()>) -> bool {
-        // This order ensures that the pid still belongs to the right process.
-        let Ok(exit) = pidfd(self.pid) else { return false };
-        if !self.runs() {
+    /// Kills the action at its deadline or when `cancel` completes, as its parent would have.
+    /// Returns whether the wait was cancelled.
+    pub(crate) async fn wait_or_kill(
+        self,
+        grace: Duration,
+        cancel: impl Future<Output = ()>,
+    ) -> bool {
+        // Open the pidfd before checking the start time, so that the pid cannot be reused in
+        // between.
+        let Ok(exit) = open_pidfd(self.pid) else { return false };
+        if !self.is_running() {
             return false;
         }
         tracing::warn!(
             resource = %self.resource,
             pid = self.pid.as_raw(),
-            "an action of the process before this one still runs; nothing else is done with the \
-             resource until it ends"
+            "waiting for an action that began before the daemon restarted"
         );
         let cancelled = tokio::select! {
             _ = exit.readable() => return false,
-            () = sleep(self.until.saturating_sub(boottime())) => false,
+            () = sleep(self.deadline.saturating_sub(boottime())) => false,
             () = cancel => true,
         };
-        for (signal, patience) in [(Signal::SIGTERM, grace), (Signal::SIGKILL, KILL_WAIT)] {
-            // ESRCH: it has just ended.
+        for (signal, max_wait) in [(Signal::SIGTERM, grace), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
+            // `ESRCH` only means that the process has just exited.
             let _ = killpg(self.pid, signal);
-            if timeout(patience, exit.readable()).await.is_ok() {
+            if timeout(max_wait, exit.readable()).await.is_ok() {
                 break;
             }
         }
@@ -155,45 +169,49 @@ impl Orphan {
 
 /// The start time in this `/proc/PID/stat`, which is the 22nd field. `None` for a zombie. The
 /// second field is the name, which may contain blanks and parentheses.
-fn began(stat: &str) -> Option<u64> {
-    let (_, behind) = stat.rsplit_once(") ")?;
-    let lives = !behind.starts_with(['Z', 'X']);
-    behind.split(' ').nth(19)?.trim().parse().ok().filter(|_| lives)
+fn parse_start_ticks(stat: &str) -> Option<u64> {
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let is_alive = !fields.starts_with(['Z', 'X']);
+    fields.split(' ').nth(19)?.trim().parse().ok().filter(|_| is_alive)
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)] // a test may
+#[allow(clippy::unwrap_used)] // test code
 mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_names_a_process_and_not_its_number_alone() {
+    fn marker_identifies_process_by_pid_and_start_time() {
         let stat = fs::read_to_string("/proc/self/stat").unwrap();
-        let mark = format!("90\tdb:0\tnode 1\n{stat}");
-        let (orphan, node) = Orphan::read(&mark).unwrap();
+        let marker = format!("90\tdb:0\tnode 1\n{stat}");
+        let (orphan, node) = OrphanedAction::parse_marker(&marker).unwrap();
         assert_eq!((orphan.resource.as_str(), node), ("db:0", "node 1"));
-        assert_eq!(orphan.until, Duration::from_millis(90));
-        assert!(orphan.runs());
-        let another = Orphan { began: orphan.began + 1, ..orphan };
-        assert!(!another.runs(), "its number was given to another process since");
+        assert_eq!(orphan.deadline, Duration::from_millis(90));
+        assert!(orphan.is_running());
+        let reused = OrphanedAction { start_ticks: orphan.start_ticks + 1, ..orphan };
+        assert!(!reused.is_running(), "a reused pid must not match");
     }
 
     #[test]
-    fn a_name_with_blanks_and_parentheses_hides_nothing() {
+    fn stat_parser_handles_spaces_and_parentheses_in_name() {
         let fields = (4..=25).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
-        assert_eq!(began(&format!("7 (a) b (c) S {fields}\n")), Some(22));
-        assert_eq!(began(&format!("7 (a) b (c) Z {fields}\n")), None, "it has ended");
+        assert_eq!(parse_start_ticks(&format!("7 (a) b (c) S {fields}\n")), Some(22));
+        assert_eq!(
+            parse_start_ticks(&format!("7 (a) b (c) Z {fields}\n")),
+            None,
+            "a zombie is not running"
+        );
     }
 
     #[test]
-    fn a_mark_that_nobody_completed_is_no_orphan_and_goes() {
-        let folder = tempfile::tempdir().unwrap();
-        let marks = folder.path().join(FOLDER);
-        fs::create_dir_all(&marks).unwrap();
+    fn incomplete_markers_are_ignored_and_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let markers = dir.path().join(MARKER_DIR);
+        fs::create_dir_all(&markers).unwrap();
         for (name, text) in [("1-0", "90\tdb\tnode1\n"), ("1-1", ""), ("1-2", "x\ty\n1 (init) S")] {
-            fs::write(marks.join(name), text).unwrap();
+            fs::write(markers.join(name), text).unwrap();
         }
-        assert_eq!(Orphan::all(folder.path(), "node1", Duration::MAX), []);
-        assert_eq!(fs::read_dir(marks).unwrap().count(), 0);
+        assert_eq!(OrphanedAction::load_all(dir.path(), "node1", Duration::MAX), []);
+        assert_eq!(fs::read_dir(markers).unwrap().count(), 0);
     }
 }

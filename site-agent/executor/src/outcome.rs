@@ -3,45 +3,44 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::limits::MAX_EXIT_REASON;
+use crate::limits::MAX_EXIT_REASON_CHARS;
 
 use serde::Serialize;
 
-/// The result of an action in the words of the OCF resource agent API 1.1. Scripts and units of
-/// other families are mapped to it.
+/// An exit status of the OCF resource agent API 1.1. Results of init scripts and systemd units are
+/// mapped to these values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Status {
-    /// 0: done, or running.
+    /// `OCF_SUCCESS` (0). For a monitor, the resource is running.
     Ok,
-    /// 1: failed; also every code without a meaning of its own.
+    /// `OCF_ERR_GENERIC` (1), and every unknown exit code.
     Error,
-    /// 2: the parameters make no sense.
+    /// `OCF_ERR_ARGS` (2).
     BadArguments,
-    /// 3: the agent does not know the action.
+    /// `OCF_ERR_UNIMPLEMENTED` (3): the agent does not support the action.
     Unimplemented,
-    /// 4: not allowed.
+    /// `OCF_ERR_PERM` (4).
     InsufficientPermissions,
-    /// 5: the agent, or what it manages, is not installed on this node. A resource that has run
-    /// since the node booted may still be running, so its probe or stop gives `Error` instead.
+    /// `OCF_ERR_INSTALLED` (5): the agent or its software is missing on this node. A resource that
+    /// has run since boot may still be running, so its probe or stop yields `Error` instead.
     NotInstalled,
-    /// 6: the configuration is wrong on every node.
+    /// `OCF_ERR_CONFIGURED` (6): the configuration is invalid on every node.
     NotConfigured,
-    /// 7: cleanly stopped.
+    /// `OCF_NOT_RUNNING` (7): the resource is cleanly stopped.
     NotRunning,
-    /// 8: running, promoted.
+    /// `OCF_RUNNING_PROMOTED` (8).
     RunningPromoted,
-    /// 9: promoted and failed.
+    /// `OCF_FAILED_PROMOTED` (9).
     FailedPromoted,
-    /// 190: running, but not as well as it should.
+    /// `OCF_DEGRADED` (190). The resource still counts as running.
     Degraded,
-    /// 191: as 190, promoted.
+    /// `OCF_DEGRADED_PROMOTED` (191). The resource still counts as running.
     DegradedPromoted,
 }
 
 impl Status {
-    /// By the exit code of an OCF agent.
-    pub const fn from_ocf(code: i32) -> Self {
+    pub const fn from_ocf_code(code: i32) -> Self {
         match code {
             0 => Self::Ok,
             2 => Self::BadArguments,
@@ -58,8 +57,8 @@ impl Status {
         }
     }
 
-    /// By the exit code of an init script's `status` (LSB 3.1, "Init Script Actions"): 1 and 2
-    /// are "dead, and left a file behind", which is not running all the same.
+    /// See LSB 3.1, "Init Script Actions". Codes 1 and 2 mean dead with a stale pid or lock file,
+    /// which also counts as not running.
     pub const fn from_lsb_status(code: i32) -> Self {
         match code {
             0 => Self::Ok,
@@ -68,16 +67,15 @@ impl Status {
         }
     }
 
-    /// By the exit code of an init script's other actions: LSB and OCF agree from 0 to 7.
+    /// For actions other than `status`. LSB and OCF agree on the codes 0 to 7.
     pub const fn from_lsb_action(code: i32) -> Self {
         match code {
-            0..=7 => Self::from_ocf(code),
+            0..=7 => Self::from_ocf_code(code),
             _ => Self::Error,
         }
     }
 
-    /// The OCF code.
-    pub const fn code(self) -> i32 {
+    pub const fn ocf_code(self) -> i32 {
         match self {
             Self::Ok => 0,
             Self::Error => 1,
@@ -94,7 +92,7 @@ impl Status {
         }
     }
 
-    /// As a monitor's answer: the resource runs (well enough).
+    /// Only meaningful for the result of a monitor.
     pub const fn is_running(self) -> bool {
         matches!(self, Self::Ok | Self::RunningPromoted | Self::Degraded | Self::DegradedPromoted)
     }
@@ -119,52 +117,51 @@ impl fmt::Display for Status {
     }
 }
 
-/// What became of an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The result. It is `Error` after a timeout or a cancellation, because the resource's state is
-    /// then unknown, whatever the agent reported.
+    /// Always `Error` after a timeout or cancellation, because the resource's state is then
+    /// unknown, whatever the agent reported.
     pub status: Status,
-    /// Ended because its time was up.
     pub timed_out: bool,
-    /// Ended because somebody asked for it, or because a stop had precedence.
+    /// The caller has cancelled the action, or a stop has preempted it.
     pub cancelled: bool,
-    /// Processes remained that did not die of SIGKILL within `limits::KILL_WAIT`.
+    /// A process outlived SIGKILL by more than `SIGKILL_TIMEOUT`.
     pub unkillable: bool,
     /// The stop action has not succeeded, but the empty cgroup of a contained resource proves the
     /// stop.
-    pub killed: bool,
-    /// Exit code of the agent, if it ran and exited.
+    pub stopped_by_kill: bool,
+    /// `None` if the agent never ran or was killed by a signal.
     pub exit_code: Option<i32>,
-    /// Signal that ended the agent, if one did.
+    /// The signal that terminated the agent.
     pub signal: Option<i32>,
-    /// From the launch to the end; waiting for a turn is not counted.
+    /// Excludes the time spent in the queue.
     pub duration: Duration,
-    /// End of what it wrote to stdout, at most `limits::MAX_OUTPUT_BYTES`.
+    /// Truncated to the last `MAX_OUTPUT_BYTES`, except for `meta-data`.
     pub stdout: String,
-    /// End of what it wrote to stderr, likewise.
+    /// Truncated like `stdout`.
     pub stderr: String,
-    /// A process that it started still had its output open when it ended. Nobody reads that now.
-    pub output_held: bool,
-    /// One sentence where the result is not the agent's own; empty otherwise.
+    /// A child of the agent still held the output pipes when the agent exited. Its further output
+    /// is not read.
+    pub output_left_open: bool,
+    /// Explains a status that the executor has determined. Empty if the status is the agent's own.
     pub reason: String,
 }
 
 impl Outcome {
-    /// A result that did not come from an agent's exit code.
-    pub(crate) fn told(status: Status, reason: impl Into<String>) -> Self {
+    /// Leaves the exit code, the output and the duration empty.
+    pub(crate) fn with_reason(status: Status, reason: impl Into<String>) -> Self {
         Self {
             status,
             timed_out: false,
             cancelled: false,
             unkillable: false,
-            killed: false,
+            stopped_by_kill: false,
             exit_code: None,
             signal: None,
             duration: Duration::ZERO,
             stdout: String::new(),
             stderr: String::new(),
-            output_held: false,
+            output_left_open: false,
             reason: reason.into(),
         }
     }
@@ -172,50 +169,52 @@ impl Outcome {
     pub(crate) fn timed_out(timeout: Duration) -> Self {
         Self {
             timed_out: true,
-            ..Self::told(Status::Error, format!("not finished after {timeout:?}"))
+            ..Self::with_reason(Status::Error, format!("not finished after {timeout:?}"))
         }
     }
 
     pub(crate) fn cancelled() -> Self {
-        Self { cancelled: true, ..Self::told(Status::Error, "cancelled") }
+        Self { cancelled: true, ..Self::with_reason(Status::Error, "cancelled") }
     }
 
-    /// The action did what it should, or the resource runs.
     pub fn is_ok(&self) -> bool {
         self.status == Status::Ok
     }
 }
 
 impl Outcome {
-    fn agents_reason(&self) -> Option<&str> {
+    fn agent_exit_reason(&self) -> Option<&str> {
         self.stderr.lines().rev().find_map(|line| line.strip_prefix("ocf-exit-reason:"))
     }
 
-    /// Why it did not succeed, for the CIB. That is [`Self::reason`], or else the agent's own
-    /// reason, without control characters and cut to `limits::MAX_EXIT_REASON`. It may be empty.
+    /// Returns the failure text for the CIB: `reason`, or else the agent's exit reason, sanitized
+    /// and truncated to `MAX_EXIT_REASON_CHARS`. May be empty.
     pub fn exit_reason(&self) -> String {
-        match self.agents_reason().filter(|_| self.reason.is_empty() && !self.is_ok()) {
-            Some(said) => said.chars().filter(|c| is_printable(*c)).take(MAX_EXIT_REASON).collect(),
+        match self.agent_exit_reason().filter(|_| self.reason.is_empty() && !self.is_ok()) {
+            Some(message) => {
+                message.chars().filter(|c| is_printable(*c)).take(MAX_EXIT_REASON_CHARS).collect()
+            }
             None => self.reason.clone(),
         }
     }
 
-    /// The status and its reason. Without the duration, the same fault always reads the same.
+    /// Omits the duration, so that the same fault always yields the same text.
     pub fn summary(&self) -> String {
         let lines = || self.stderr.lines().rev();
-        let said = self.agents_reason();
+        let message = self.agent_exit_reason();
         // Init scripts write their errors to the standard output.
-        let printed = || self.stdout.lines().last().filter(|_| self.status == Status::Error);
-        match (self.signal, said.or_else(|| lines().next()).or_else(printed)) {
+        let last_stdout_line =
+            || self.stdout.lines().last().filter(|_| self.status == Status::Error);
+        match (self.signal, message.or_else(|| lines().next()).or_else(last_stdout_line)) {
             _ if !self.reason.is_empty() => format!("{}: {}", self.status, self.reason),
             (Some(signal), _) => format!("{}: killed by signal {signal}", self.status),
-            (None, Some(said)) => format!("{}: {said}", self.status),
+            (None, Some(message)) => format!("{}: {message}", self.status),
             (None, None) => self.status.to_string(),
         }
     }
 }
 
-/// XML cannot hold the others.
+/// The CIB is XML, which cannot represent most control characters, U+FFFE or U+FFFF.
 fn is_printable(c: char) -> bool {
     !c.is_control() && !matches!(c, '\u{fffe}' | '\u{ffff}')
 }
@@ -231,29 +230,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_means_itself_and_unknown_ones_are_errors() {
+    fn ocf_codes_round_trip_and_unknown_codes_map_to_error() {
         for code in (0..=9).chain([190, 191]) {
-            assert_eq!(Status::from_ocf(code).code(), code);
+            assert_eq!(Status::from_ocf_code(code).ocf_code(), code);
         }
         for code in [10, 127, 189, 192, 255, -1] {
-            assert_eq!(Status::from_ocf(code), Status::Error);
+            assert_eq!(Status::from_ocf_code(code), Status::Error);
         }
     }
 
     #[test]
-    fn the_exit_reason_is_the_agents_last_one_and_fits_into_a_cib() {
+    fn exit_reason_is_last_reported_one_sanitized_and_truncated() {
         let reason = |status, stderr: &str| {
-            Outcome { stderr: stderr.to_owned(), ..Outcome::told(status, "") }.exit_reason()
+            Outcome { stderr: stderr.to_owned(), ..Outcome::with_reason(status, "") }.exit_reason()
         };
-        let two = "ocf-exit-reason:first\nocf-exit-reason:no\u{1b} disk\nnoise\n";
-        assert_eq!(reason(Status::Error, two), "no disk");
-        assert_eq!(reason(Status::Ok, two) + &reason(Status::Error, "noise"), "");
+        let two_reasons = "ocf-exit-reason:first\nocf-exit-reason:no\u{1b} disk\nnoise\n";
+        assert_eq!(reason(Status::Error, two_reasons), "no disk");
+        assert_eq!(reason(Status::Ok, two_reasons) + &reason(Status::Error, "noise"), "");
         let long = format!("ocf-exit-reason:{}", "x".repeat(5_000));
-        assert_eq!(reason(Status::Error, &long).len(), MAX_EXIT_REASON);
+        assert_eq!(reason(Status::Error, &long).len(), MAX_EXIT_REASON_CHARS);
     }
 
     #[test]
-    fn an_init_script_that_says_dead_is_not_running() {
+    fn lsb_dead_status_maps_to_not_running() {
         assert_eq!(Status::from_lsb_status(0), Status::Ok);
         for code in 1..=3 {
             assert_eq!(Status::from_lsb_status(code), Status::NotRunning);

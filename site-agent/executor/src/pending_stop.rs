@@ -1,4 +1,4 @@
-//! Remembers a stop that has begun and has not succeeded.
+//! Tracks stops that have started but not succeeded.
 //!
 //! Many agents report "not running" while their service is still shutting down. So such a monitor
 //! counts as failed until a stop succeeds. The marker is a file, because the guard's stop command
@@ -7,48 +7,51 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use tierce_enforcement::stop::trusts_probe;
+use tierce_enforcement::stop::is_probe_trustworthy;
 
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::Action;
 
-/// Beneath the folder for the agents' state. A marker that survives a reboot costs one more stop.
-const FOLDER: &str = "tierce-stopping";
+/// Relative to `HA_RSCTMP`. A marker that survives a reboot only costs one extra stop.
+const MARKER_DIR: &str = "tierce-stopping";
 
-/// The marker of one resource, during one action.
-pub(crate) struct PendingStop {
+pub(crate) struct PendingStopMarker {
     path: PathBuf,
     action: Action,
-    has_run: bool,
+    may_be_running: bool,
 }
 
-impl PendingStop {
+impl PendingStopMarker {
     /// Sets the marker before the stop of a resource that has run, in case this process dies.
-    pub(crate) fn begin(
+    pub(crate) fn before_action(
         settings: &Settings,
         resource: &str,
         action: Action,
-        has_run: bool,
+        may_be_running: bool,
     ) -> Self {
-        let folder = settings.rsctmp.join(FOLDER).join(settings.node.replace('/', "%"));
-        let marker = Self { path: folder.join(resource), action, has_run };
-        if action == Action::Stop && has_run {
+        let dir =
+            settings.agent_state_dir.join(MARKER_DIR).join(settings.node_name.replace('/', "%"));
+        let marker = Self { path: dir.join(resource), action, may_be_running };
+        if action == Action::Stop && may_be_running {
             marker.set();
         }
         marker
     }
 
     /// Updates the marker, and turns an unconfirmed "not running" into an error.
-    pub(crate) fn finish(self, mut outcome: Outcome) -> Outcome {
+    pub(crate) fn after_action(self, mut outcome: Outcome) -> Outcome {
         match (self.action, outcome.status) {
             (Action::Stop, Status::Ok | Status::NotRunning) | (Action::Start, Status::Ok) => {
                 self.clear();
             }
             (Action::Stop, Status::NotInstalled | Status::NotConfigured) => {}
-            // Otherwise `begin` has set it, and another process's successful stop may clear it.
-            (Action::Stop, _) if !self.has_run => self.set(),
-            (Action::Monitor, Status::NotRunning) if !trusts_probe(self.path.try_exists().ok()) => {
+            // For a resource that has run, `before_action` has set the marker, and a successful
+            // stop in another process may have cleared it since.
+            (Action::Stop, _) if !self.may_be_running => self.set(),
+            (Action::Monitor, Status::NotRunning)
+                if !is_probe_trustworthy(self.path.try_exists().ok()) =>
+            {
                 outcome.status = Status::Error;
                 "its last stop has not succeeded, so it may still run"
                     .clone_into(&mut outcome.reason);
@@ -59,8 +62,8 @@ impl PendingStop {
     }
 
     fn set(&self) {
-        let folder = self.path.parent().map_or(Ok(()), fs::create_dir_all);
-        if let Err(error) = folder.and_then(|()| fs::write(&self.path, "")) {
+        let created = self.path.parent().map_or(Ok(()), fs::create_dir_all);
+        if let Err(error) = created.and_then(|()| fs::write(&self.path, "")) {
             tracing::warn!(%error, path = %self.path.display(), "cannot record a pending stop");
         }
     }

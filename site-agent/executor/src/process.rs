@@ -1,45 +1,48 @@
-//! Runs a program, and translates its end into an [`Outcome`].
+//! Runs a program, and translates its exit into an [`Outcome`].
 
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tierce_sys::process::{Completion, Interruption, Keep, Runner, Termination};
+use tierce_sys::process::{CaptureLimit, Completion, Interruption, Runner, Termination};
 
-use crate::command::LEASE_EXPIRED;
-use crate::limits::{MAX_OUTPUT_BYTES, TERM_GRACE};
+use crate::command::LEASE_EXPIRED_ERRNO;
+use crate::limits::{MAX_OUTPUT_BYTES, SIGTERM_GRACE_PERIOD};
 use crate::outcome::{Outcome, Status};
 
-/// Runs `command`, and interrupts it when `cancel` completes.
-pub(crate) async fn run(
+pub(crate) async fn run_cancellable(
     mut command: Command,
     runner: Runner<'_>,
-    read_code: fn(i32) -> Status,
+    map_exit_code: fn(i32) -> Status,
     cancel: impl Future<Output = ()>,
 ) -> Outcome {
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut outcome = match runner.run_until(&mut command, cancel).await {
-        Ok(completion) => completed(&completion, runner.timeout, read_code),
-        Err(e) => not_launched(&command, &e),
+        Ok(completion) => completion_to_outcome(&completion, runner.timeout, map_exit_code),
+        Err(e) => spawn_error_to_outcome(&command, &e),
     };
-    outcome.duration = started.elapsed();
+    outcome.duration = started_at.elapsed();
     outcome
 }
 
-/// Runs a program that is no resource agent, within the same bounds. What it leaves behind when
-/// it exits may go on, such as the delivery of a mail.
+/// Runs a program other than a resource agent, with the same output limits. Processes that it
+/// leaves behind, such as a mail delivery, keep running.
 pub async fn run_program(command: Command, timeout: Duration) -> Outcome {
-    let (term_grace, tail) = (Some(TERM_GRACE), Keep::Tail(MAX_OUTPUT_BYTES));
+    let (term_grace, tail) = (Some(SIGTERM_GRACE_PERIOD), CaptureLimit::Tail(MAX_OUTPUT_BYTES));
     let runner = Runner { term_grace, stdout: tail, stderr: tail, ..Runner::new(timeout) };
-    let read_code = |code| if code == 0 { Status::Ok } else { Status::Error };
-    run(command, runner, read_code, std::future::pending()).await
+    let map_exit_code = |code| if code == 0 { Status::Ok } else { Status::Error };
+    run_cancellable(command, runner, map_exit_code, std::future::pending()).await
 }
 
-fn completed(completion: &Completion, timeout: Duration, read_code: fn(i32) -> Status) -> Outcome {
+fn completion_to_outcome(
+    completion: &Completion,
+    timeout: Duration,
+    map_exit_code: fn(i32) -> Status,
+) -> Outcome {
     let (mut outcome, exit) = match completion.termination {
         Termination::Exited(exit) => {
-            (Outcome::told(exit.code().map_or(Status::Error, read_code), ""), Some(exit))
+            (Outcome::with_reason(exit.code().map_or(Status::Error, map_exit_code), ""), Some(exit))
         }
         // The exit code of a program that we killed says nothing about the resource.
         Termination::Interrupted(Interruption::TimedOut, exit) => {
@@ -51,21 +54,21 @@ fn completed(completion: &Completion, timeout: Duration, read_code: fn(i32) -> S
         (outcome.exit_code, outcome.signal) = (exit.code(), exit.signal());
     } else {
         outcome.unkillable = true;
-        outcome.reason.push_str("; it does not die of SIGKILL");
+        outcome.reason.push_str("; the process survives SIGKILL");
     }
-    outcome.output_held = completion.output_held;
+    outcome.output_left_open = completion.pipes_still_open;
     (outcome.stdout, outcome.stderr) = (completion.stdout.text(), completion.stderr.text());
     outcome
 }
 
-fn not_launched(command: &Command, error: &io::Error) -> Outcome {
-    if error.raw_os_error() == Some(LEASE_EXPIRED) {
-        return Outcome::told(Status::Error, "the lease of its ticket is over");
+fn spawn_error_to_outcome(command: &Command, error: &io::Error) -> Outcome {
+    if error.raw_os_error() == Some(LEASE_EXPIRED_ERRNO) {
+        return Outcome::with_reason(Status::Error, "the ticket's lease has expired");
     }
     let status = match error.kind() {
         io::ErrorKind::NotFound => Status::NotInstalled,
         io::ErrorKind::PermissionDenied => Status::InsufficientPermissions,
         _ => Status::Error,
     };
-    Outcome::told(status, format!("cannot run {}: {error}", command.get_program().display()))
+    Outcome::with_reason(status, format!("cannot run {}: {error}", command.get_program().display()))
 }

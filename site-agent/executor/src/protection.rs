@@ -1,17 +1,19 @@
-//! Decides what keeps each resource of a ticket from outlasting its lease (C5). It does no I/O.
+//! Determines the safeguard that keeps each resource from outlasting its lease (C5). Performs no
+//! I/O.
 //!
-//! Every check of a file, a CIB or a running site builds an [`Assessment`], so they all agree.
+//! Every check of a file, a CIB or a running site builds an [`ProtectionAssessment`], so they all
+//! agree.
 
 use serde::{Deserialize, Serialize};
-use tierce_api::control::{Mode, Regrant};
+use tierce_api::control::{FailoverMode, RegrantCondition};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_api::safeguard::{Safeguard, SafeguardView};
 use tierce_api::units::Span;
-use tierce_cib::views::ties::CONTAINED;
+use tierce_cib::views::ticket_deps::CONTAINED_META_ATTRIBUTE;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-use crate::containment::{Containment, Escape, Reason};
-use crate::inventory::{Inventory, PRIMARY, Resource};
+use crate::containment::{CgroupEscape, Containment, UncontainedReason};
+use crate::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
 
 /// The entry of `accept-uncontained` that stands for all resources.
 pub const ACCEPT_ALL: &str = "*";
@@ -20,96 +22,104 @@ pub const ACCEPT_ALL: &str = "*";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct ProtectionPolicy {
-    /// The name of the ticket.
     pub ticket: String,
-    /// Who starts a takeover.
-    pub mode: Mode,
-    /// What a takeover waits for.
-    pub regrant: Regrant,
+    /// Outside automatic mode, the operator's decision counts as a safeguard.
+    pub mode: FailoverMode,
+    /// Any value other than a plain lease expiry counts as protection by fencing.
+    pub regrant: RegrantCondition,
     /// The guard's last resort resets the machine.
-    pub resets: bool,
-    /// The ticket's `accept-uncontained`.
-    pub accepted: Vec<String>,
+    #[serde(rename = "resets")]
+    pub has_reset_last_resort: bool,
+    /// Ids of resources, groups or clones, or `*`.
+    #[serde(rename = "accepted")]
+    pub accepted_uncontained: Vec<String>,
     /// The time for all stops at the end of a lease.
     pub stop_budget: Span,
 }
 
-/// A ticket's resources under a policy.
+/// Evaluates a ticket's resources against the operator's protection policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Assessment {
-    /// The operator's choices.
+pub struct ProtectionAssessment {
     pub policy: ProtectionPolicy,
-    /// The resources.
     pub inventory: Inventory,
 }
 
-impl Assessment {
-    fn safeguard(&self, resource: &Resource) -> Safeguard {
+impl ProtectionAssessment {
+    fn safeguard_for(&self, resource: &Resource) -> Safeguard {
         let policy = &self.policy;
-        let names_it = |name: &String| {
-            name == ACCEPT_ALL || *name == resource.id || resource.top_level.as_ref() == Some(name)
+        let matches_resource = |name: &String| {
+            name == ACCEPT_ALL
+                || *name == resource.id
+                || resource.top_level_id.as_ref() == Some(name)
         };
         match resource.containment {
             Containment::Declared | Containment::Assumed => Safeguard::Cgroup,
-            Containment::SelfProtected => Safeguard::Agent,
-            Containment::Uncontained(reason) if policy.resets && reason != Reason::FreezePolicy => {
+            Containment::SelfProtected => Safeguard::BuiltinAgent,
+            Containment::Uncontained(reason)
+                if policy.has_reset_last_resort && reason != UncontainedReason::FreezePolicy =>
+            {
                 Safeguard::Reset
             }
-            _ if policy.regrant != Regrant::Lapse => Safeguard::Fencing,
-            _ if policy.accepted.iter().any(names_it) => Safeguard::Accepted,
-            _ if policy.mode != Mode::Auto => Safeguard::Operator,
+            _ if policy.regrant != RegrantCondition::Lapse => Safeguard::Fencing,
+            _ if policy.accepted_uncontained.iter().any(matches_resource) => {
+                Safeguard::RiskAccepted
+            }
+            _ if policy.mode != FailoverMode::Auto => Safeguard::ManualTakeover,
             Containment::Uncontained(_) => Safeguard::Missing,
         }
     }
 
-    /// What protects each resource.
     pub fn safeguards(&self) -> Vec<SafeguardView> {
         let view = |resource: &Resource| SafeguardView {
             resource: resource.id.clone(),
-            safeguard: self.safeguard(resource),
+            safeguard: self.safeguard_for(resource),
             containment: resource.containment.to_string()
-                + if self.lacks_rule(resource) { ", without the egress rule" } else { "" },
+                + if self.lacks_egress_rule(resource) { ", without the egress rule" } else { "" },
         };
         self.inventory.resources.iter().map(view).collect()
     }
 
-    fn unprotected(&self) -> impl Iterator<Item = &Resource> {
+    fn unprotected_resources(&self) -> impl Iterator<Item = &Resource> {
         let resources = self.inventory.resources.iter();
-        resources.filter(|resource| self.safeguard(resource) == Safeguard::Missing)
+        resources.filter(|resource| self.safeguard_for(resource) == Safeguard::Missing)
     }
 
-    /// Reports the resources for which the operator has yet to choose, with the lines to write.
-    pub fn missing_choice(&self) -> Option<Finding> {
-        let Resource { id, containment, .. } = self.unprotected().next()?;
-        let (ticket, names) = (&self.policy.ticket, join_ids(self.unprotected()));
+    /// The finding's remedy lists the configuration lines that would add a safeguard.
+    pub fn missing_safeguard_finding(&self) -> Option<Finding> {
+        let Resource { id, containment, .. } = self.unprotected_resources().next()?;
+        let (ticket, names) = (&self.policy.ticket, join_ids(self.unprotected_resources()));
         let text = format!(
             "{names} may outlast the lease of the automatic ticket {ticket} ({id} is {containment})"
         );
-        let mut next = self.choices();
-        if *containment == Containment::Uncontained(Reason::Adopted) {
+        let mut remedy = self.safeguard_remedy();
+        if *containment == Containment::Uncontained(UncontainedReason::Adopted) {
             let revoke = Tierce::TicketsRevoke(&ticket);
-            next = remedy!("let Tierce start it: {revoke}, then grant it again; or, {next}");
+            remedy = remedy!("let Tierce start it: {revoke}, then grant it again; or, {remedy}");
         }
-        Some(self.finding(text, next))
+        Some(self.config_finding(text, remedy))
     }
 
-    /// The reason for refusing a change from `old`. A gap that exists already blocks no change.
+    /// Returns a finding only if a resource is newly unprotected, so that an existing gap blocks no
+    /// change.
     pub fn regression_from(&self, old: &Self) -> Option<Finding> {
-        let is_new = |resource: &Resource| old.unprotected().all(|known| known.id != resource.id);
-        self.missing_choice().filter(|_| self.unprotected().any(is_new))
+        let is_new =
+            |resource: &Resource| old.unprotected_resources().all(|known| known.id != resource.id);
+        self.missing_safeguard_finding().filter(|_| self.unprotected_resources().any(is_new))
     }
 
-    /// Why the site must not get the ticket. The text is short, because other members bound it.
+    /// Returns why the site must not get the ticket. The text is short, because other members limit
+    /// its length.
     pub fn grant_refusal(&self) -> Option<String> {
         // The state of a machine can change without notice, so it must not prevent a takeover.
-        let refuses = self.unprotected().any(|resource| !resource.is_circumstantial);
-        refuses.then(|| format!("a resource is not contained; {}", self.choices()))
+        let refuses =
+            self.unprotected_resources().any(|resource| !resource.is_uncontained_by_machine_state);
+        refuses.then(|| format!("a resource is not contained; {}", self.safeguard_remedy()))
     }
 
-    fn choices(&self) -> Remedy {
-        let mut accepted: Vec<_> = self.policy.accepted.iter().collect();
-        accepted.extend(self.unprotected().map(|resource| &resource.id));
-        let reset = if self.unprotected().any(is_frozen) {
+    fn safeguard_remedy(&self) -> Remedy {
+        let mut accepted: Vec<_> = self.policy.accepted_uncontained.iter().collect();
+        accepted.extend(self.unprotected_resources().map(|resource| &resource.id));
+        let reset = if self.unprotected_resources().any(has_freeze_policy) {
             ""
         } else {
             "last-resort = \"watchdog\" into [guard], or "
@@ -117,91 +127,106 @@ impl Assessment {
         let may_declare = |resource: &&Resource| {
             matches!(
                 resource.containment,
-                Containment::Uncontained(Reason::Undeclared | Reason::Unit(Escape::NoMainProcess))
+                Containment::Uncontained(
+                    UncontainedReason::Undeclared
+                        | UncontainedReason::UnitEscape(CgroupEscape::NoMainProcess)
+                )
             )
         };
-        let declaration = match self.unprotected().find(may_declare).map(|r| &r.top_level) {
-            Some(Some(_)) => format!("; for a plain daemon, the meta attribute {CONTAINED}=true"),
-            Some(None) => "; for a plain daemon, contained = true".to_owned(),
-            None => String::new(),
-        };
+        let declaration =
+            match self.unprotected_resources().find(may_declare).map(|r| &r.top_level_id) {
+                Some(Some(_)) => format!(
+                    "; for a plain daemon, the meta attribute {CONTAINED_META_ATTRIBUTE}=true"
+                ),
+                Some(None) => "; for a plain daemon, contained = true".to_owned(),
+                None => String::new(),
+            };
         remedy!(
             "in agent.toml, write {reset}regrant = \"fenced\" or accept-uncontained = {accepted:?} \
              into the ticket{declaration}"
         )
     }
 
-    /// The worst weakness that needs no choice. No other one hides a missing egress rule.
-    pub fn warning(&self) -> Option<Finding> {
-        match (self.slow_stops(), self.missing_rule()) {
-            (Some(slow), Some(rule)) => Some(self.finding(
+    /// Returns the most serious weakness other than a missing safeguard. A missing egress rule is
+    /// always included.
+    pub fn most_severe_warning(&self) -> Option<Finding> {
+        match (self.slow_stop_finding(), self.missing_egress_rule_finding()) {
+            (Some(slow), Some(rule)) => Some(self.config_finding(
                 format!("{}; {}", slow.text, rule.text),
-                remedy!("{}; {}", slow.next, rule.next),
+                remedy!("{}; {}", slow.remedy, rule.remedy),
             )),
-            (slow, rule) => slow.or(rule).or_else(|| self.missing_monitor()),
+            (slow, rule) => slow.or(rule).or_else(|| self.missing_monitor_finding()),
         }
     }
 
-    fn lacks_rule(&self, resource: &Resource) -> bool {
-        let is_store = resource.id == PRIMARY && resource.containment == Containment::SelfProtected;
+    fn lacks_egress_rule(&self, resource: &Resource) -> bool {
+        let is_store = resource.id == DATA_STORE_RESOURCE_ID
+            && resource.containment == Containment::SelfProtected;
         self.inventory.lacks_bpf && (resource.containment.is_contained() || is_store)
     }
 
-    fn missing_rule(&self) -> Option<Finding> {
-        let names = join_ids(self.inventory.resources.iter().filter(|r| self.lacks_rule(r)));
-        (!names.is_empty() && self.policy.regrant == Regrant::Lapse).then(|| {
+    fn missing_egress_rule_finding(&self) -> Option<Finding> {
+        let names = join_ids(self.inventory.resources.iter().filter(|r| self.lacks_egress_rule(r)));
+        (!names.is_empty() && self.policy.regrant == RegrantCondition::Lapse).then(|| {
             let text = format!(
                 "Tierce may not call bpf here, so {names} can still send after the lease if agent \
                  and guard both hang"
             );
-            self.finding(text, missing_bpf_remedy())
+            self.config_finding(text, missing_bpf_remedy())
         })
     }
 
     /// Tierce turns a unit's `Restart=` off, so only a monitor brings it back.
-    fn missing_monitor(&self) -> Option<Finding> {
+    fn missing_monitor_finding(&self) -> Option<Finding> {
         let id = self.inventory.unmonitored_units.first()?;
         let text = format!("{id} has no monitor, so nothing restarts its unit after a crash");
-        Some(self.finding(text, remedy!("give it a monitor with an interval")))
+        Some(self.config_finding(text, remedy!("give it a monitor with an interval")))
     }
 
     /// Warns if the stops of the uncontained resources may take longer than the stop budget.
-    fn slow_stops(&self) -> Option<Finding> {
-        let ProtectionPolicy { ticket, stop_budget, resets, regrant, .. } = &self.policy;
-        let chain = Span(self.inventory.stop_chain);
+    fn slow_stop_finding(&self) -> Option<Finding> {
+        let ProtectionPolicy {
+            ticket, stop_budget, has_reset_last_resort: resets, regrant, ..
+        } = &self.policy;
+        let chain = Span(self.inventory.stop_chain_duration);
         if chain.0 <= stop_budget.0 {
             return None;
         }
         let names = join_ids(self.inventory.resources.iter().filter(|r| needs_stop_action(r)));
         let effect = match (resets, regrant) {
             (true, _) => "resets the machine at the end of a lease",
-            (false, Regrant::Lapse) => "overlaps with the next site after the end of a lease",
+            (false, RegrantCondition::Lapse) => {
+                "overlaps with the next site after the end of a lease"
+            }
             (false, _) => "outlasts the lease, until the site is switched off",
         };
         let text = format!(
             "the stop of {names} may take {chain}, but the stop budget of {ticket} is \
              {stop_budget}: a slower stop {effect}"
         );
-        let next = remedy!("lower the stop timeouts to what is needed, or choose a slower profile");
-        Some(self.finding(text, next))
+        let remedy =
+            remedy!("lower the stop timeouts to what is needed, or choose a slower profile");
+        Some(self.config_finding(text, remedy))
     }
 
-    /// Names what may still run at `site` after a lapse, if it is set up like this one.
-    pub fn risk_after_lapse(&self, site: &str) -> Option<String> {
+    /// Names the resources that may still run at `site` after its lease expired, assuming that it
+    /// is configured like this site.
+    pub fn describe_overlap_risk(&self, site: &str) -> Option<String> {
         let resources = self.inventory.resources.iter();
-        let names = join_ids(resources.filter(|resource| !self.safeguard(resource).is_enforced()));
+        let names =
+            join_ids(resources.filter(|resource| !self.safeguard_for(resource).is_enforced()));
         (!names.is_empty()).then(|| {
             format!("{names} may still run at {site}, which has confirmed no stop; check it there")
         })
     }
 
-    fn finding(&self, text: String, next: Remedy) -> Finding {
-        let finding = Finding::new(Severity::Degraded, Cause::Config, text, next);
+    fn config_finding(&self, text: String, remedy: Remedy) -> Finding {
+        let finding = Finding::new(Severity::Degraded, Cause::Config, text, remedy);
         Finding { ticket: Some(self.policy.ticket.clone()), ..finding }
     }
 }
 
-/// What excludes an overlap on a machine that forbids `bpf`.
+/// Lists the ways to rule out an overlap on a machine that forbids `bpf`.
 pub fn missing_bpf_remedy() -> Remedy {
     remedy!(
         "allow bpf (--system-call-filter=bpf for systemd-nspawn), or write regrant = \"fenced\" \
@@ -209,13 +234,13 @@ pub fn missing_bpf_remedy() -> Remedy {
     )
 }
 
-/// Whether the resource counts in [`Inventory::stop_chain`].
+/// Only such resources count towards the inventory's `stop_chain_duration`.
 pub fn needs_stop_action(resource: &Resource) -> bool {
-    resource.containment.needs_choice() && !is_frozen(resource)
+    resource.containment.needs_safeguard() && !has_freeze_policy(resource)
 }
 
-fn is_frozen(resource: &Resource) -> bool {
-    resource.containment == Containment::Uncontained(Reason::FreezePolicy)
+fn has_freeze_policy(resource: &Resource) -> bool {
+    resource.containment == Containment::Uncontained(UncontainedReason::FreezePolicy)
 }
 
 fn join_ids<'a>(resources: impl Iterator<Item = &'a Resource>) -> String {
@@ -226,43 +251,59 @@ fn join_ids<'a>(resources: impl Iterator<Item = &'a Resource>) -> String {
 mod tests {
     use super::*;
 
-    const SCRIPT: Containment = Containment::Uncontained(Reason::Undeclared);
+    const UNDECLARED_SCRIPT: Containment = Containment::Uncontained(UncontainedReason::Undeclared);
 
-    fn automatic(containment: Containment) -> Assessment {
-        let mut assessment = Assessment::default();
-        assessment.policy.mode = Mode::Auto;
+    fn auto_mode_assessment(containment: Containment) -> ProtectionAssessment {
+        let mut assessment = ProtectionAssessment::default();
+        assessment.policy.mode = FailoverMode::Auto;
         assessment.inventory.resources.push(Resource::new("fs", containment));
         assessment
     }
 
     #[test]
-    fn each_choice_suffices_but_only_some_exclude_an_overlap() {
-        let base = || automatic(SCRIPT).policy;
-        let accept = |name: &str| ProtectionPolicy { accepted: vec![name.to_owned()], ..base() };
+    fn any_safeguard_suffices_but_only_reset_and_fencing_prevent_overlap() {
+        let base = || auto_mode_assessment(UNDECLARED_SCRIPT).policy;
+        let accept =
+            |name: &str| ProtectionPolicy { accepted_uncontained: vec![name.to_owned()], ..base() };
         for (policy, expected, is_risky) in [
-            (ProtectionPolicy { resets: true, ..base() }, Safeguard::Reset, false),
-            (ProtectionPolicy { regrant: Regrant::Fenced, ..base() }, Safeguard::Fencing, false),
-            (ProtectionPolicy { mode: Mode::Confirm, ..base() }, Safeguard::Operator, true),
-            (accept("fs"), Safeguard::Accepted, true),
-            (accept("*"), Safeguard::Accepted, true),
+            (ProtectionPolicy { has_reset_last_resort: true, ..base() }, Safeguard::Reset, false),
+            (
+                ProtectionPolicy { regrant: RegrantCondition::Fenced, ..base() },
+                Safeguard::Fencing,
+                false,
+            ),
+            (
+                ProtectionPolicy { mode: FailoverMode::Confirm, ..base() },
+                Safeguard::ManualTakeover,
+                true,
+            ),
+            (accept("fs"), Safeguard::RiskAccepted, true),
+            (accept("*"), Safeguard::RiskAccepted, true),
             (accept("ip"), Safeguard::Missing, true),
         ] {
-            let assessment = Assessment { policy, ..automatic(SCRIPT) };
+            let assessment =
+                ProtectionAssessment { policy, ..auto_mode_assessment(UNDECLARED_SCRIPT) };
             assert_eq!(assessment.safeguards()[0].safeguard, expected);
-            assert_eq!(assessment.risk_after_lapse("paris").is_some(), is_risky);
+            assert_eq!(assessment.describe_overlap_risk("paris").is_some(), is_risky);
             let line = r#"accept-uncontained = ["ip", "fs"]"#;
-            let has_line = assessment.missing_choice().map(|finding| finding.next.contains(line));
+            let has_line =
+                assessment.missing_safeguard_finding().map(|finding| finding.remedy.contains(line));
             assert_eq!(has_line, (expected == Safeguard::Missing).then_some(true));
         }
     }
 
     #[test]
-    fn a_discovery_is_a_finding_and_blocks_neither_grants_nor_other_changes() {
-        for reason in [Reason::NoCgroups, Reason::Adopted, Reason::Unit(Escape::Mount)] {
-            for (expected, refuses) in [(Containment::Assumed, false), (SCRIPT, true)] {
-                let mut assessment = automatic(expected);
-                assessment.inventory.resources[0].observe(Containment::Uncontained(reason));
-                assert!(assessment.missing_choice().is_some());
+    fn runtime_loss_of_containment_warns_without_blocking_grants() {
+        for reason in [
+            UncontainedReason::NoCgroups,
+            UncontainedReason::Adopted,
+            UncontainedReason::UnitEscape(CgroupEscape::Mount),
+        ] {
+            for (expected, refuses) in [(Containment::Assumed, false), (UNDECLARED_SCRIPT, true)] {
+                let mut assessment = auto_mode_assessment(expected);
+                assessment.inventory.resources[0]
+                    .apply_observation(Containment::Uncontained(reason));
+                assert!(assessment.missing_safeguard_finding().is_some());
                 assert_eq!(assessment.grant_refusal().is_some(), refuses);
                 assert_eq!(assessment.regression_from(&assessment), None);
             }
@@ -270,22 +311,26 @@ mod tests {
     }
 
     #[test]
-    fn a_store_without_bpf_gets_a_warning_that_a_slow_stop_does_not_hide() {
-        let mut assessment = automatic(Containment::SelfProtected);
+    fn missing_bpf_warning_is_combined_with_slow_stop_warning() {
+        let mut assessment = auto_mode_assessment(Containment::SelfProtected);
         assessment.inventory.lacks_bpf = true;
-        assert_eq!(assessment.warning(), None);
-        assessment.inventory.resources.push(Resource::new(PRIMARY, Containment::SelfProtected));
-        assessment.inventory.stop_chain = std::time::Duration::from_secs(9);
-        let Finding { text, next, .. } = assessment.warning().unwrap();
+        assert_eq!(assessment.most_severe_warning(), None);
+        assessment
+            .inventory
+            .resources
+            .push(Resource::new(DATA_STORE_RESOURCE_ID, Containment::SelfProtected));
+        assessment.inventory.stop_chain_duration = std::time::Duration::from_secs(9);
+        let Finding { text, remedy, .. } = assessment.most_severe_warning().unwrap();
         assert!(text.contains("primary can still send") && text.contains("stop budget"), "{text}");
-        assert!(next.contains(r#"regrant = "fenced""#));
+        assert!(remedy.contains(r#"regrant = "fenced""#));
         assert_eq!(assessment.grant_refusal(), None);
     }
 
     #[test]
-    fn a_reset_does_not_cover_a_frozen_resource() {
-        let mut assessment = automatic(Containment::Uncontained(Reason::FreezePolicy));
-        assessment.policy.resets = true;
-        assert!(!assessment.missing_choice().unwrap().next.contains("last-resort"));
+    fn reset_does_not_protect_resource_with_freeze_policy() {
+        let mut assessment =
+            auto_mode_assessment(Containment::Uncontained(UncontainedReason::FreezePolicy));
+        assessment.policy.has_reset_last_resort = true;
+        assert!(!assessment.missing_safeguard_finding().unwrap().remedy.contains("last-resort"));
     }
 }

@@ -1,8 +1,9 @@
-//! The record of what may run on this machine, at every kind of site (C8).
+//! On-disk records of the resources that may be running on this machine, at every kind of site
+//! (C8).
 //!
-//! It has one file for each resource, and one for each promotion under a ticket. The executor
-//! writes it before a start. A cluster writes it earlier, and keeps its tickets up to date.
-//! An unreadable file never means "nothing runs".
+//! There is one file per resource, and one per promotion under a ticket. The executor writes the
+//! file before a start. A cluster writes it earlier, and keeps its tickets up to date. An
+//! unreadable file never means "not running".
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,11 +17,12 @@ use tierce_sys::fs::AtomicWrite;
 use crate::settings::Settings;
 use crate::spec::ResourceSpec;
 
-/// Beneath the folder for the agents' state.
-const FOLDER: &str = "tierce-records";
+/// Relative to `HA_RSCTMP`.
+const RECORD_DIR: &str = "tierce-records";
 
-/// Processes share no lock, because a frozen one would block the emergency stop with it.
-static UPDATES: Mutex<()> = Mutex::new(());
+/// The lock is per process, because a frozen process that held a shared lock would block the
+/// emergency stop.
+static UPDATE_LOCK: Mutex<()> = Mutex::new(());
 
 /// A resource that may run on this machine, with all that another process needs to stop it. It is
 /// written as JSON before the resource may start.
@@ -32,22 +34,20 @@ pub struct ResourceRecord {
     pub agent: String,
     /// The parameters of the start. They may contain passwords.
     pub params: BTreeMap<String, String>,
-    /// The tickets that it runs under.
     pub tickets: Vec<String>,
-    /// The tickets cover its promotion, not its start.
+    /// The tickets cover the resource's promotion, not its start.
     pub promoted: bool,
-    /// It was started or seen running. Otherwise it has crashed, or its cluster may start it.
+    /// The resource was started or observed running. If `false`, it has crashed, or its cluster may
+    /// start it.
     pub active: bool,
     /// In a cluster, the resource with the highest number stops first.
-    pub sequence: u64,
-    /// The time for one stop action.
+    pub start_sequence: u64,
     pub stop_timeout: Duration,
     /// See [`ResourceSpec::contained`].
     pub contained: Option<bool>,
 }
 
 impl ResourceRecord {
-    /// The record of a start of `spec` under `tickets`.
     pub fn new(spec: &ResourceSpec, tickets: Vec<String>) -> Self {
         Self {
             id: spec.id.clone(),
@@ -56,19 +56,22 @@ impl ResourceRecord {
             tickets,
             promoted: false,
             active: true,
-            sequence: 0,
+            start_sequence: 0,
             stop_timeout: spec.timeouts.stop,
             contained: spec.contained,
         }
     }
 
-    /// Whether it must end with this ticket.
     pub fn has_ticket(&self, ticket: &str) -> bool {
-        self.tickets.iter().any(|own| own == ticket)
+        self.tickets.iter().any(|name| name == ticket)
     }
 
-    /// The resource as it was started. Fails if its id or its agent's name is invalid.
-    pub fn spec(&self) -> crate::Result<ResourceSpec> {
+    /// Rebuilds the specification with which the resource was started.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the resource id or the agent name is invalid.
+    pub fn to_spec(&self) -> crate::Result<ResourceSpec> {
         let mut spec = ResourceSpec::new(&self.id, &self.agent)?;
         spec.params.clone_from(&self.params);
         spec.timeouts.stop = self.stop_timeout;
@@ -77,7 +80,7 @@ impl ResourceRecord {
     }
 }
 
-/// A record of what runs on this machine cannot be read, so its resource may run.
+/// The resource of an unreadable record must be assumed to be running.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "cannot read {path}: {reason}; its resource may still run; stop that by hand, then delete \
@@ -86,44 +89,51 @@ impl ResourceRecord {
 pub struct UnreadableRecord {
     /// The record, or its directory.
     pub path: PathBuf,
-    /// The error of the system or of the parser.
     pub reason: String,
 }
 
 impl UnreadableRecord {
-    /// Wraps an error of reading or parsing `path`.
     pub(crate) fn new(path: &Path, reason: impl std::fmt::Display) -> Self {
         Self { path: path.to_owned(), reason: reason.to_string() }
     }
 }
 
-/// The records of one executor. They end with a reboot.
+/// The records of one executor. Records from an earlier boot are ignored.
 #[derive(Clone, Debug)]
-pub struct Records {
+pub struct ResourceRecordStore {
     directory: PathBuf,
 }
 
-impl Records {
-    /// It touches no file.
+impl ResourceRecordStore {
+    /// Performs no I/O: the first write creates the directory.
     pub fn new(settings: &Settings) -> Self {
-        Self { directory: settings.rsctmp.join(FOLDER).join(settings.node.replace('/', "%")) }
+        Self {
+            directory: settings
+                .agent_state_dir
+                .join(RECORD_DIR)
+                .join(settings.node_name.replace('/', "%")),
+        }
     }
 
-    /// The file of a resource, or of its promotion. No id has a letter after a colon.
+    /// The suffix `:promoted` cannot collide, because no resource id has a letter after a colon.
     pub fn path(&self, id: &str, promoted: bool) -> PathBuf {
         self.directory.join(format!("{id}{}", if promoted { ":promoted" } else { "" }))
     }
 
-    /// The record of a resource, or of its promotion.
+    /// Returns `None` if there is no record from the current boot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file exists but cannot be read or parsed.
     pub fn get(
         &self,
         id: &str,
         promoted: bool,
     ) -> Result<Option<ResourceRecord>, UnreadableRecord> {
-        read(&self.path(id, promoted))
+        read_record(&self.path(id, promoted))
     }
 
-    /// Whether the resource or its promotion may run under a ticket.
+    /// Also checks the promotion record. An unreadable record counts as being under a ticket.
     pub fn is_under_ticket(&self, id: &str) -> bool {
         [true, false].into_iter().any(|promoted| match self.get(id, promoted) {
             Ok(record) => record.is_some_and(|record| !record.tickets.is_empty()),
@@ -131,7 +141,7 @@ impl Records {
         })
     }
 
-    /// All records in the order of their stops. An unreadable one may belong to any ticket.
+    /// Returns the records in stop order. An unreadable record may belong to any ticket.
     pub fn list(&self) -> (Vec<ResourceRecord>, Vec<UnreadableRecord>) {
         let (mut records, mut errors) = (Vec::<ResourceRecord>::new(), Vec::new());
         let listing =
@@ -142,41 +152,52 @@ impl Records {
             }
             Vec::new()
         });
-        // The other files are being written.
+        // Names that end in `~` are temporary files of writes in progress.
         for entry in entries.iter().filter(|e| !e.file_name().as_encoded_bytes().ends_with(b"~")) {
-            match read(&entry.path()) {
+            match read_record(&entry.path()) {
                 Ok(record) => records.extend(record),
                 Err(e) => errors.push(e),
             }
         }
-        records.sort_by_key(|record| std::cmp::Reverse(record.sequence));
+        records.sort_by_key(|record| std::cmp::Reverse(record.start_sequence));
         (records, errors)
     }
 
     /// Replaces a record atomically.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or the file cannot be written.
     pub fn insert(&self, record: &ResourceRecord) -> io::Result<()> {
         self.update(&record.id, record.promoted, |_| Some(record.clone()))
     }
 
-    /// Puts a resource under the tickets of `record`. One that runs keeps the parameters of its
-    /// start, and an existing record keeps its `active`.
-    pub fn assign(&self, record: &ResourceRecord) -> io::Result<()> {
+    /// Puts a resource under the tickets of `record`. A running resource keeps the parameters of
+    /// its start, and an existing record keeps its `active` flag.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or the file cannot be written.
+    pub fn assign_tickets(&self, record: &ResourceRecord) -> io::Result<()> {
         self.update(&record.id, record.promoted, |old| {
             let new = record.clone();
             Some(match old {
-                Some(old) if old.active => {
-                    ResourceRecord { tickets: new.tickets, sequence: new.sequence, ..old }
-                }
+                Some(old) if old.active => ResourceRecord {
+                    tickets: new.tickets,
+                    start_sequence: new.start_sequence,
+                    ..old
+                },
                 Some(_) => ResourceRecord { active: false, ..new },
                 None => new,
             })
         })
     }
 
-    /// Removes a record, also an unreadable one. One that stays costs only another stop.
+    /// Also removes an unreadable record. Errors are only logged, because a leftover just costs
+    /// another stop.
     pub fn remove(&self, id: &str, promoted: bool) {
         if let Err(error) = self.update(id, promoted, |_| None) {
-            tracing::warn!(%error, "cannot record that a resource has ended");
+            tracing::warn!(%error, "cannot record that a resource has stopped");
         }
     }
 
@@ -188,8 +209,8 @@ impl Records {
         promoted: bool,
         change: impl FnOnce(Option<ResourceRecord>) -> Option<ResourceRecord>,
     ) -> io::Result<()> {
-        let (_lock, path) = (UPDATES.lock(), self.path(id, promoted));
-        let old = read(&path);
+        let (_lock, path) = (UPDATE_LOCK.lock(), self.path(id, promoted));
+        let old = read_record(&path);
         let new = change(old.clone().ok().flatten())
             .filter(|new| !new.tickets.is_empty() || new.active && !promoted);
         let result = match &new {
@@ -206,13 +227,13 @@ impl Records {
 }
 
 /// Returns `None` if there is no record of this boot.
-fn read(path: &Path) -> Result<Option<ResourceRecord>, UnreadableRecord> {
+fn read_record(path: &Path) -> Result<Option<ResourceRecord>, UnreadableRecord> {
     let text = match fs::read_to_string(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result.map_err(|e| UnreadableRecord::new(path, e))?,
     };
     let (boot, json) = text.split_once('\n').unwrap_or_default();
-    // The folder may survive a reboot. An id that is missing or cut short does not prove one.
+    // The directory may survive a reboot. A missing or truncated boot id does not prove a reboot.
     let current = tierce_sys::boot_id().unwrap_or_default();
     if boot.len() == current.len() && boot != current {
         return Ok(None);

@@ -1,111 +1,111 @@
-//! Where agents are and how they are run on this node.
+//! Locations of resource agents, and the settings for running them on this node.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::limits::{DEFAULT_PARALLEL, MAX_PARALLEL, TERM_GRACE};
-use crate::spec::{AgentName, Class};
+use crate::limits::{DEFAULT_PARALLEL_ACTIONS, MAX_PARALLEL_ACTIONS, SIGTERM_GRACE_PERIOD};
+use crate::spec::{AgentClass, AgentName};
 use crate::systemd::unit_name;
 use crate::tag::Tag;
 use crate::{Error, Result};
 
-/// How systemd is reached.
+/// The D-Bus on which systemd is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Bus {
-    /// The system bus.
+pub enum SystemdBus {
     System,
-    /// A bus at this D-Bus address: labs and tests.
+    /// A custom D-Bus address, for labs and tests.
     Address(String),
 }
 
-/// The executor's settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// This node's name, which agents are told.
-    pub node: String,
-    /// Tells this executor's processes from those of another one on the same machine.
+    /// Passed to agents as `OCF_RESKEY_CRM_meta_on_node`.
+    pub node_name: String,
+    /// Distinguishes this executor's processes from those of another one on the same machine.
     pub owner: String,
-    /// Where OCF agents are; usually `/usr/lib/ocf`.
+    /// Usually `/usr/lib/ocf`.
     pub ocf_root: PathBuf,
-    /// Where init scripts are.
-    pub lsb_dir: PathBuf,
-    /// Where agents keep their state until reboot (`HA_RSCTMP`): on tmpfs, one per node. Two
-    /// nodes on one machine (a lab) must not share it.
-    pub rsctmp: PathBuf,
+    pub init_script_dir: PathBuf,
+    /// `HA_RSCTMP`, where agents keep state until reboot. Should be on tmpfs, and must not be
+    /// shared by two nodes on one machine.
+    pub agent_state_dir: PathBuf,
     /// The agents' `PATH`.
-    pub path: String,
-    /// Actions at once, beside stops.
-    pub max_parallel: usize,
-    /// Between TERM and KILL.
-    pub term_grace: Duration,
-    /// Network namespace in which agents run (such as `/run/netns/paris`); ours when none.
-    pub enter_netns: Option<PathBuf>,
-    /// How systemd is reached.
-    pub bus: Bus,
-    /// systemd's folder of runtime units, which exists only if systemd has booted the machine.
-    /// Init scripts then run as their units, and each unit gets a drop-in. `None` turns both off.
+    pub search_path: String,
+    /// Stops do not count towards the limit.
+    pub max_parallel_actions: usize,
+    /// The time between SIGTERM and SIGKILL.
+    pub sigterm_grace: Duration,
+    /// For example `/run/netns/paris`. With `None`, agents run in the executor's network namespace.
+    pub netns_path: Option<PathBuf>,
+    pub bus: SystemdBus,
+    /// systemd's runtime unit directory, which exists only if systemd has booted the machine. Init
+    /// scripts then run as their units, and each unit gets a drop-in. `None` disables both.
     pub runtime_unit_dir: Option<PathBuf>,
     /// Pacemaker starts the resources. The executor only confines their units, and stops them.
-    pub is_foreign: bool,
+    pub is_pacemaker_managed: bool,
 }
 
 impl Settings {
-    /// The usual places of a Linux system.
+    /// Uses the standard paths of a Linux system.
     pub fn new(node: impl Into<String>) -> Self {
         let node = node.into();
         Self {
             owner: node.clone(),
-            node,
+            node_name: node,
             ocf_root: "/usr/lib/ocf".into(),
-            lsb_dir: "/etc/init.d".into(),
-            rsctmp: "/run/resource-agents".into(),
-            path: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into(),
-            max_parallel: DEFAULT_PARALLEL,
-            term_grace: TERM_GRACE,
-            enter_netns: None,
-            bus: Bus::System,
+            init_script_dir: "/etc/init.d".into(),
+            agent_state_dir: "/run/resource-agents".into(),
+            search_path: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into(),
+            max_parallel_actions: DEFAULT_PARALLEL_ACTIONS,
+            sigterm_grace: SIGTERM_GRACE_PERIOD,
+            netns_path: None,
+            bus: SystemdBus::System,
             runtime_unit_dir: Some("/run/systemd/system".into()),
-            is_foreign: false,
+            is_pacemaker_managed: false,
         }
     }
 
     /// The tag of the actions that have this ticket in `TIERCE_TICKET`.
-    pub fn tag(&self, ticket: &str) -> Tag {
+    pub fn process_tag(&self, ticket: &str) -> Tag {
         Tag::new(&self.owner, ticket)
     }
 
-    /// The file that an agent is; none: systemd is asked to run the unit.
-    pub fn program(&self, agent: &AgentName) -> Option<PathBuf> {
+    /// Returns `None` for an agent that is started as a systemd unit or service.
+    pub fn agent_path(&self, agent: &AgentName) -> Option<PathBuf> {
         match &agent.class {
-            Class::Ocf { provider } => {
-                let folder = self.ocf_root.join("resource.d").join(provider);
-                Some(folder.join(&agent.agent_type))
+            AgentClass::Ocf { provider } => {
+                let dir = self.ocf_root.join("resource.d").join(provider);
+                Some(dir.join(&agent.agent_type))
             }
-            Class::Lsb if self.unit(agent).is_none() => Some(self.lsb_dir.join(&agent.agent_type)),
-            Class::Lsb | Class::Systemd | Class::Service => None,
+            AgentClass::Lsb if self.agent_unit_name(agent).is_none() => {
+                Some(self.init_script_dir.join(&agent.agent_type))
+            }
+            AgentClass::Lsb | AgentClass::Systemd | AgentClass::Service => None,
         }
     }
 
-    /// The full name of the unit that an agent stands for. `None` if the executor runs a program.
-    pub(crate) fn unit(&self, agent: &AgentName) -> Option<String> {
+    /// Returns `None` if the executor runs the agent as a program.
+    pub(crate) fn agent_unit_name(&self, agent: &AgentName) -> Option<String> {
         let name = agent.agent_type.as_str();
         match agent.class {
-            Class::Ocf { .. } => None,
-            Class::Systemd => Some(unit_name(name)),
-            Class::Service if !self.lsb_dir.join(name).is_file() => Some(unit_name(name)),
-            Class::Lsb | Class::Service if self.is_foreign => None,
+            AgentClass::Ocf { .. } => None,
+            AgentClass::Systemd => Some(unit_name(name)),
+            AgentClass::Service if !self.init_script_dir.join(name).is_file() => {
+                Some(unit_name(name))
+            }
+            AgentClass::Lsb | AgentClass::Service if self.is_pacemaker_managed => None,
             // The script would ask systemd, and report a deactivating unit as stopped.
-            Class::Lsb | Class::Service => self
+            AgentClass::Lsb | AgentClass::Service => self
                 .drop_in_dir()
                 .map(|_| format!("{}.service", name.strip_suffix(".sh").unwrap_or(name))),
         }
     }
 
-    /// Whether systemd has generated this agent's `unit` from its init script.
+    /// Returns `true` if systemd has generated `unit` from the agent's init script.
     pub(crate) fn wraps_init_script(&self, agent: &AgentName, unit: &str) -> bool {
         let is_generated = |dir: &Path| dir.with_file_name("generator.late").join(unit).is_file();
-        matches!(agent.class, Class::Lsb | Class::Service)
-            && self.lsb_dir.join(&agent.agent_type).is_file()
+        matches!(agent.class, AgentClass::Lsb | AgentClass::Service)
+            && self.init_script_dir.join(&agent.agent_type).is_file()
             && self.drop_in_dir().is_some_and(is_generated)
     }
 
@@ -114,19 +114,19 @@ impl Settings {
         self.runtime_unit_dir.as_deref().filter(|dir| dir.is_dir())
     }
 
-    pub(crate) fn check(&self) -> Result<()> {
-        if !(1..=MAX_PARALLEL).contains(&self.max_parallel) {
-            return Err(Error::Setting {
-                what: "parallel actions",
-                found: self.max_parallel.to_string(),
-                allowed: format!("1 to {MAX_PARALLEL}"),
+    pub(crate) fn validate(&self) -> Result<()> {
+        if !(1..=MAX_PARALLEL_ACTIONS).contains(&self.max_parallel_actions) {
+            return Err(Error::InvalidSetting {
+                setting: "parallel actions",
+                found: self.max_parallel_actions.to_string(),
+                allowed: format!("1 to {MAX_PARALLEL_ACTIONS}"),
             });
         }
-        if self.node.is_empty() || self.node.contains('\0') {
-            return Err(Error::Setting {
-                what: "node name",
-                found: format!("{:?}", self.node),
-                allowed: "a name".to_owned(),
+        if self.node_name.is_empty() || self.node_name.contains('\0') {
+            return Err(Error::InvalidSetting {
+                setting: "node name",
+                found: format!("{:?}", self.node_name),
+                allowed: "a non-empty name without NUL".to_owned(),
             });
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What to run: the agent, its parameters and the action.
+//! Resource specifications, agent names and actions, and their validation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,31 +7,28 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::limits::{DEFAULT_TIMEOUT, MAX_NAME_BYTES, MAX_PARAMETERS};
+use crate::limits::{DEFAULT_ACTION_TIMEOUT, MAX_NAME_BYTES, MAX_PARAMETERS};
 use crate::{Error, Result};
 
-/// The family of a resource agent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Class {
-    /// Open Cluster Framework agent of that provider.
+pub enum AgentClass {
+    /// An Open Cluster Framework agent.
     Ocf {
-        /// The folder beneath `resource.d`.
+        /// The subdirectory of `resource.d`.
         provider: String,
     },
-    /// Init script. Under systemd it stands for its unit.
+    /// An init script. Under systemd, its unit is used instead.
     Lsb,
-    /// Systemd unit.
     Systemd,
-    /// Init script of that name if there is one, else systemd unit.
+    /// The init script of that name if one exists, otherwise the systemd unit.
     Service,
 }
 
 /// An agent's full name, as in `ocf:heartbeat:IPaddr2`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AgentName {
-    /// The family.
-    pub class: Class,
-    /// The agent, script or unit.
+    pub class: AgentClass,
+    /// The last component of the name, such as `IPaddr2`.
     pub agent_type: String,
 }
 
@@ -39,20 +36,20 @@ impl FromStr for AgentName {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let refuse = || Error::AgentName { found: text.to_owned() };
-        let (class, rest) = text.split_once(':').ok_or_else(refuse)?;
+        let invalid = || Error::InvalidAgentName { found: text.to_owned() };
+        let (class, rest) = text.split_once(':').ok_or_else(invalid)?;
         let (class, agent_type) = match class {
             "ocf" => {
-                let (provider, agent_type) = rest.split_once(':').ok_or_else(refuse)?;
-                check_file_name("provider", provider)?;
-                (Class::Ocf { provider: provider.to_owned() }, agent_type)
+                let (provider, agent_type) = rest.split_once(':').ok_or_else(invalid)?;
+                validate_file_name("provider", provider)?;
+                (AgentClass::Ocf { provider: provider.to_owned() }, agent_type)
             }
-            "lsb" => (Class::Lsb, rest),
-            "systemd" => (Class::Systemd, rest),
-            "service" => (Class::Service, rest),
-            _ => return Err(refuse()),
+            "lsb" => (AgentClass::Lsb, rest),
+            "systemd" => (AgentClass::Systemd, rest),
+            "service" => (AgentClass::Service, rest),
+            _ => return Err(invalid()),
         };
-        check_file_name("agent", agent_type)?;
+        validate_file_name("agent", agent_type)?;
         Ok(Self { class, agent_type: agent_type.to_owned() })
     }
 }
@@ -60,52 +57,53 @@ impl FromStr for AgentName {
 impl fmt::Display for AgentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.class {
-            Class::Ocf { provider } => write!(f, "ocf:{provider}:{}", self.agent_type),
-            Class::Lsb => write!(f, "lsb:{}", self.agent_type),
-            Class::Systemd => write!(f, "systemd:{}", self.agent_type),
-            Class::Service => write!(f, "service:{}", self.agent_type),
+            AgentClass::Ocf { provider } => write!(f, "ocf:{provider}:{}", self.agent_type),
+            AgentClass::Lsb => write!(f, "lsb:{}", self.agent_type),
+            AgentClass::Systemd => write!(f, "systemd:{}", self.agent_type),
+            AgentClass::Service => write!(f, "service:{}", self.agent_type),
         }
     }
 }
 
-/// Longest time each action may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
-    /// Of a start.
     pub start: Duration,
-    /// Of a stop.
     pub stop: Duration,
-    /// Of a monitor, and of everything else.
+    /// Also applies to all other actions except start and stop.
     pub monitor: Duration,
 }
 
 impl Default for Timeouts {
     fn default() -> Self {
-        Self { start: DEFAULT_TIMEOUT, stop: DEFAULT_TIMEOUT, monitor: DEFAULT_TIMEOUT }
+        Self {
+            start: DEFAULT_ACTION_TIMEOUT,
+            stop: DEFAULT_ACTION_TIMEOUT,
+            monitor: DEFAULT_ACTION_TIMEOUT,
+        }
     }
 }
 
-/// A resource as the executor needs to know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceSpec {
     /// The resource's id, unique on this node.
     pub id: String,
-    /// Its agent.
     pub agent: AgentName,
     /// Parameters for the agent (OCF only).
     pub params: BTreeMap<String, String>,
-    /// Longest time each action may take.
     pub timeouts: Timeouts,
-    /// Time between two recurring monitors.
     pub monitor_interval: Duration,
-    /// The operator's declaration that the end of its processes is the end of all its effects.
+    /// The operator's declaration of whether killing the resource's processes ends all its effects.
     pub contained: Option<bool>,
 }
 
 impl ResourceSpec {
     /// A resource without parameters and with the default timeouts.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `id` or `agent` is not a valid name.
     pub fn new(id: impl Into<String>, agent: &str) -> Result<Self> {
-        let this = Self {
+        let spec = Self {
             id: id.into(),
             agent: agent.parse()?,
             params: BTreeMap::new(),
@@ -113,39 +111,44 @@ impl ResourceSpec {
             monitor_interval: Duration::from_secs(10),
             contained: None,
         };
-        this.check()?;
-        Ok(this)
+        spec.validate()?;
+        Ok(spec)
     }
 
-    /// The same with one more parameter.
     #[must_use]
     pub fn with_param(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.params.insert(name.into(), value.into());
         self
     }
 
-    /// Whether all names can be used in a path and in an environment. `run` checks it, too.
-    pub fn check(&self) -> Result<()> {
+    /// Checks that all names are safe in paths and environment variables. The executor repeats the
+    /// check before each action.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an invalid name, on a NUL in a value, or with more than `MAX_PARAMETERS`
+    /// parameters.
+    pub fn validate(&self) -> Result<()> {
         // Clone instances are named "id:0".
-        check_name("resource id", &self.id, &[':'])?;
-        check_file_name("agent", &self.agent.agent_type)?;
-        if let Class::Ocf { provider } = &self.agent.class {
-            check_file_name("provider", provider)?;
+        validate_name("resource id", &self.id, &[':'])?;
+        validate_file_name("agent", &self.agent.agent_type)?;
+        if let AgentClass::Ocf { provider } = &self.agent.class {
+            validate_file_name("provider", provider)?;
         }
         if self.params.len() > MAX_PARAMETERS {
-            return Err(Error::Setting {
-                what: "number of parameters",
+            return Err(Error::InvalidSetting {
+                setting: "number of parameters",
                 found: self.params.len().to_string(),
                 allowed: format!("up to {MAX_PARAMETERS}"),
             });
         }
         for (name, value) in &self.params {
-            check_variable("parameter", name, value)?;
+            validate_env_var("parameter", name, value)?;
         }
         Ok(())
     }
 
-    pub(crate) fn timeout(&self, action: Action) -> Duration {
+    pub(crate) fn timeout_for(&self, action: Action) -> Duration {
         match action {
             Action::Start => self.timeouts.start,
             Action::Stop => self.timeouts.stop,
@@ -154,39 +157,31 @@ impl ResourceSpec {
     }
 }
 
-/// What an agent is asked to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Bring the resource up.
     Start,
-    /// Bring it down.
     Stop,
-    /// Say whether it runs.
     Monitor,
-    /// Make the running resource the promoted one.
     Promote,
-    /// Make it an ordinary one again.
     Demote,
-    /// Hear of what happens to other instances.
+    /// Informs a clone instance about actions on the other instances.
     Notify,
-    /// Hand it over to another node while it runs.
+    /// The source node's half of a live migration.
     MigrateTo,
-    /// Take it over from another node while it runs.
+    /// The target node's half of a live migration.
     MigrateFrom,
-    /// Take changed parameters in while it runs.
+    /// Applies changed parameters without a restart (`reload-agent`).
     Reload,
-    /// The same, of agents older than OCF 1.1.
-    ReloadOld,
-    /// Say whether the parameters make sense.
+    /// The `reload` action of agents older than OCF 1.1.
+    LegacyReload,
     ValidateAll,
-    /// Describe the agent.
     MetaData,
 }
 
 impl Action {
-    /// The word agents know it by.
-    pub const fn word(self) -> &'static str {
+    /// Returns the argument that is passed to the agent.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Stop => "stop",
@@ -197,80 +192,80 @@ impl Action {
             Self::MigrateTo => "migrate_to",
             Self::MigrateFrom => "migrate_from",
             Self::Reload => "reload-agent",
-            Self::ReloadOld => "reload",
+            Self::LegacyReload => "reload",
             Self::ValidateAll => "validate-all",
             Self::MetaData => "meta-data",
         }
     }
 
-    /// Whether it only queries. Such an action starts nothing, and a stop may interrupt it.
-    pub const fn only_asks(self) -> bool {
+    /// A read-only action starts nothing, so a stop may interrupt it.
+    pub const fn is_read_only(self) -> bool {
         matches!(self, Self::Monitor | Self::ValidateAll | Self::MetaData)
     }
 
     /// Many agents restart their daemon for a change of its role or its parameters.
     pub(crate) const fn may_leave_daemon(self) -> bool {
-        !self.only_asks() && !matches!(self, Self::Stop | Self::MigrateTo)
+        !self.is_read_only() && !matches!(self, Self::Stop | Self::MigrateTo)
     }
 }
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-/// What belongs to one run of an action rather than to the resource.
+/// Options for a single invocation of an action.
 #[derive(Debug, Clone, Default)]
-pub struct Context {
-    /// Further environment, such as `TIERCE_TICKET` and `TIERCE_TERM`.
+pub struct ActionContext {
+    /// Additional variables, such as `TIERCE_TICKET` and `TIERCE_TERM`.
     pub env: BTreeMap<String, String>,
-    /// The tickets that cover a start or a promotion, or what a probe finds running. A start
-    /// without any gets no cgroup.
+    /// The tickets that cover a start, a promotion, or a resource that a probe finds running. A
+    /// start without tickets gets no cgroup.
     pub tickets: Vec<String>,
     /// Depth of a monitor (`OCF_CHECK_LEVEL`).
     pub check_level: Option<u32>,
-    /// The monitor is a probe: asked before anything was started here.
-    pub probe: bool,
-    /// Instead of the resource's own timeout.
+    /// A probe is a one-off monitor, which the agent sees with interval zero.
+    pub is_probe: bool,
+    /// Overrides the resource's timeout.
     pub timeout: Option<Duration>,
-    /// An operator has given the parameters. They override those of the start.
-    pub by_hand: bool,
+    /// An operator has supplied the parameters, which override those recorded at the start.
+    pub is_manual: bool,
 }
 
-impl Context {
-    pub(crate) fn check(&self) -> Result<()> {
-        self.env.iter().try_for_each(|(name, value)| check_variable("variable", name, value))
+impl ActionContext {
+    pub(crate) fn validate(&self) -> Result<()> {
+        self.env.iter().try_for_each(|(name, value)| validate_env_var("variable", name, value))
     }
 }
 
-/// Names become parts of paths and environments: nothing that could leave the folder.
-fn check_file_name(what: &'static str, name: &str) -> Result<()> {
-    check_name(what, name, &[])
+/// Names become path components, so they must not be able to escape the directory.
+fn validate_file_name(kind: &'static str, name: &str) -> Result<()> {
+    validate_name(kind, name, &[])
 }
 
-fn check_name(what: &'static str, name: &str, also_allowed: &[char]) -> Result<()> {
-    let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '@' | '\\');
-    let all_safe = name.chars().all(|c| safe(c) || also_allowed.contains(&c));
+fn validate_name(kind: &'static str, name: &str, also_allowed: &[char]) -> Result<()> {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '@' | '\\');
+    let all_safe = name.chars().all(|c| is_safe(c) || also_allowed.contains(&c));
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.starts_with('.') || !all_safe {
-        return Err(Error::Name {
-            what,
+        return Err(Error::InvalidName {
+            kind,
             found: name.to_owned(),
-            hint: "use letters, digits and . _ - @, no dot first",
+            hint: "use letters, digits and . _ - @, without a leading dot",
         });
     }
     Ok(())
 }
 
-fn check_variable(what: &'static str, name: &str, value: &str) -> Result<()> {
-    let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(safe) {
+fn validate_env_var(kind: &'static str, name: &str, value: &str) -> Result<()> {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(is_safe) {
         let hint = "use letters, digits and . _ -";
-        return Err(Error::Name { what, found: name.to_owned(), hint });
+        return Err(Error::InvalidName { kind, found: name.to_owned(), hint });
     }
     if value.contains('\0') {
         let hint = "its value may not contain a zero byte";
-        return Err(Error::Name { what, found: name.to_owned(), hint });
+        return Err(Error::InvalidName { kind, found: name.to_owned(), hint });
     }
     Ok(())
 }
@@ -280,16 +275,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agent_names_are_read_and_printed_alike() {
+    fn agent_names_round_trip() {
         for name in ["ocf:heartbeat:Dummy", "lsb:foo", "systemd:foo@1.service", "service:foo"] {
             assert_eq!(name.parse::<AgentName>().unwrap().to_string(), name);
         }
         let dummy: AgentName = "ocf:heartbeat:Dummy".parse().unwrap();
-        assert_eq!(dummy.class, Class::Ocf { provider: "heartbeat".into() });
+        assert_eq!(dummy.class, AgentClass::Ocf { provider: "heartbeat".into() });
     }
 
     #[test]
-    fn names_that_would_leave_the_folder_or_mean_nothing_are_refused() {
+    fn malformed_and_path_traversing_names_are_rejected() {
         for name in [
             "",
             "Dummy",
@@ -305,12 +300,12 @@ mod tests {
             "stonith:x",
             "lsb:x:y",
         ] {
-            assert!(name.parse::<AgentName>().is_err(), "{name:?} was taken");
+            assert!(name.parse::<AgentName>().is_err(), "{name:?} was accepted");
         }
         assert!(ResourceSpec::new("a/b", "lsb:x").is_err());
         let spec = ResourceSpec::new("web:0", "lsb:x").unwrap();
-        assert!(spec.clone().with_param("ip=", "x").check().is_err());
-        assert!(spec.clone().with_param("ip", "a\0b").check().is_err());
-        assert!(spec.with_param("ip", "a b=c\n").check().is_ok());
+        assert!(spec.clone().with_param("ip=", "x").validate().is_err());
+        assert!(spec.clone().with_param("ip", "a\0b").validate().is_err());
+        assert!(spec.with_param("ip", "a b=c\n").validate().is_ok());
     }
 }

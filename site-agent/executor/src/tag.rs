@@ -1,9 +1,10 @@
-//! Finds those processes of a ticket that no cgroup is known to hold: the keepers of Tierce's own
-//! agents, daemons of uncontained scripts, which may leave through `su`, and all without a cgroup.
+//! Finds the processes of a ticket that are not in a known cgroup: the background processes of
+//! Tierce's own agents, the daemons of uncontained scripts (which may leave through `su`), and
+//! resources without a cgroup.
 //!
-//! The environment does not show them all: nginx, Redis and PostgreSQL overwrite it with their
-//! process title. So their actions carry a number in its soft `RLIMIT_LOCKS`.
-//! Children inherit that limit, and Linux has ignored it since 2.4.25.
+//! An environment variable would not work, because nginx, Redis and PostgreSQL overwrite the
+//! environment with their process title. Each action therefore carries a tag in its soft
+//! `RLIMIT_LOCKS`. Children inherit that limit, and Linux has ignored it since 2.4.25.
 //!
 //! The tag does not reach what another process starts for an action, such as a systemd unit. It is
 //! lost where `pam_limits` resets the limits, as `su -` does.
@@ -16,39 +17,43 @@ use std::os::unix::process::CommandExt as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tierce_containment::Registry;
 
+use crate::action_recorder::ActionRecorder;
 use crate::containment::is_self_protected;
-use crate::limits::MAX_PROCESSES;
-use crate::ran::Ran;
+use crate::limits::MAX_SCANNED_PROCESSES;
 use crate::settings::Settings;
 
-/// Tierce's own agents that leave no process. The store behind `primary` is a member itself.
+/// Tierce's own agents that leave no process behind. The store that `primary` wraps has its own
+/// entry in the containment registry.
 const AGENTS_WITHOUT_DAEMON: [&str; 4] = ["dns", "gate", "primary", "vip"];
 
-/// Whether a resource of this ticket may have processes that only a search finds.
-pub fn is_needed(settings: &Settings, ticket: &str) -> bool {
-    let (started, unreadable) = Ran::all(settings);
+/// Returns `true` if a resource of the ticket may have processes that only a scan of /proc finds.
+pub fn needs_process_scan(settings: &Settings, ticket: &str) -> bool {
+    let (started, unreadable) = ActionRecorder::list_started(settings);
     let registry = Registry::new(&settings.owner);
-    let Ok(mut members) = registry.members() else { return true };
-    let (without_daemon, started): (Vec<_>, Vec<_>) = started.into_iter().partition(|one| {
-        let agent = &one.spec.agent;
+    let Ok(mut members) = registry.load_members() else { return true };
+    let (without_daemon, started): (Vec<_>, Vec<_>) = started.into_iter().partition(|resource| {
+        let agent = &resource.spec.agent;
         is_self_protected(agent) && AGENTS_WITHOUT_DAEMON.contains(&&*agent.agent_type)
     });
-    members.retain(|member| without_daemon.iter().all(|one| one.spec.id != member.resource));
-    let mut programs = started.iter().filter(|one| {
-        one.ticket.as_deref() == Some(ticket) && settings.unit(&one.spec.agent).is_none()
+    members
+        .retain(|member| without_daemon.iter().all(|resource| resource.spec.id != member.resource));
+    let mut programs = started.iter().filter(|resource| {
+        resource.ticket.as_deref() == Some(ticket)
+            && settings.agent_unit_name(&resource.spec.agent).is_none()
     });
     !Registry::is_available()
         || !unreadable.is_empty()
         || members.iter().any(|m| m.cgroup.is_none() && m.tickets.iter().any(|t| t == ticket))
-        || programs.any(|one| !registry.is_contained(&one.spec.id))
+        || programs.any(|resource| !registry.is_contained(&resource.spec.id))
 }
 
-/// The number that the processes of one ticket carry. [`crate::Settings::tag`] makes it.
+/// The `RLIMIT_LOCKS` value that marks the processes of one ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tag(u64);
 
 impl Tag {
-    /// A hash (FNV-1a). It must be the same in every release, because services outlive an upgrade.
+    /// Hashes with FNV-1a. The result must be the same in every release, because services outlive
+    /// an upgrade.
     pub fn new(owner: &str, ticket: &str) -> Self {
         let bytes = owner.bytes().chain([0]).chain(ticket.bytes());
         let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -57,82 +62,81 @@ impl Tag {
         Self(hash >> 2 | 1 << 62)
     }
 
-    /// Tags the calling process, unless its hard limit is lower. It does not allocate.
-    pub(crate) fn set(self) {
+    /// Has no effect if the hard limit is lower than the tag. Does not allocate, so it is safe
+    /// between `fork` and `exec`.
+    pub(crate) fn apply_to_current_process(self) {
         if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_LOCKS) {
             let _ = setrlimit(Resource::RLIMIT_LOCKS, self.0, hard);
         }
     }
 
-    /// Gives the tag to the program that this command starts.
-    pub fn give(self, command: &mut std::process::Command) {
-        // SAFETY: `set` makes two system calls, and neither allocates nor locks.
+    pub fn apply_to_command(self, command: &mut std::process::Command) {
+        // SAFETY: the closure makes two system calls, and neither allocates nor locks.
         unsafe {
             command.pre_exec(move || {
-                self.set();
+                self.apply_to_current_process();
                 Ok(())
             });
         }
     }
 
-    /// The tag of a process, if it has one.
-    pub fn of(pid: i32) -> Option<Self> {
+    /// Returns `None` if the process is untagged or gone.
+    pub fn from_pid(pid: i32) -> Option<Self> {
         let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
         let line = limits.lines().find_map(|line| line.strip_prefix("Max file locks"))?;
         line.split_whitespace().next()?.parse::<u64>().ok().filter(|n| n >> 62 == 1).map(Self)
     }
 }
 
-/// A process of a ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its number.
     pub pid: i32,
-    /// Its process group.
-    pub group: i32,
-    /// Its parent is gone: it is a daemon, and no action under way.
-    pub orphan: bool,
-    /// Its user.
+    pub pgid: i32,
+    /// The parent is PID 1, so the process is a daemon and not a running action.
+    pub is_orphan: bool,
     pub uid: u32,
 }
 
-/// The numbers of all processes.
-pub fn pids() -> impl Iterator<Item = i32> {
+/// Yields at most `MAX_PROCESSES` entries.
+pub fn list_pids() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pid = |entry: fs::DirEntry| entry.file_name().to_str()?.parse().ok();
-    entries.filter_map(pid).take(MAX_PROCESSES)
+    entries.filter_map(pid).take(MAX_SCANNED_PROCESSES)
 }
 
-/// The processes to which `key` gives a key, but for the caller's own group. It blocks for some
+/// Skips processes for which `key` returns `None`, and the caller's process group. Blocks for some
 /// milliseconds.
-pub fn find<K: Ord>(key: impl Fn(i32) -> Option<K>) -> BTreeMap<K, Vec<Process>> {
-    let (mut found, own) = (BTreeMap::<K, Vec<_>>::new(), nix::unistd::getpgrp().as_raw());
-    for (key, process) in pids().filter_map(|pid| Some((key(pid)?, process(pid)?))) {
-        if process.group > 1 && process.group != own {
-            found.entry(key).or_default().push(process);
+pub fn collect_processes_by_key<K: Ord>(
+    key: impl Fn(i32) -> Option<K>,
+) -> BTreeMap<K, Vec<Process>> {
+    let (mut processes, caller_pgid) =
+        (BTreeMap::<K, Vec<_>>::new(), nix::unistd::getpgrp().as_raw());
+    for (key, process) in list_pids().filter_map(|pid| Some((key(pid)?, read_process(pid)?))) {
+        if process.pgid > 1 && process.pgid != caller_pgid {
+            processes.entry(key).or_default().push(process);
         }
     }
-    found
+    processes
 }
 
-fn process(pid: i32) -> Option<Process> {
+fn read_process(pid: i32) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, after) = stat.rsplit_once(')')?; // the name may hold anything
-    let mut fields = after.split_whitespace().skip(1);
-    let (orphan, group) = (fields.next()? == "1", fields.next()?.parse().ok()?);
-    Some(Process { pid, group, orphan, uid: fs::metadata(format!("/proc/{pid}")).ok()?.uid() })
+    let (_, after_name) = stat.rsplit_once(')')?; // the process name may contain ')' and spaces
+    let mut fields = after_name.split_whitespace().skip(1);
+    let (is_orphan, pgid) = (fields.next()? == "1", fields.next()?.parse().ok()?);
+    Some(Process { pid, pgid, is_orphan, uid: fs::metadata(format!("/proc/{pid}")).ok()?.uid() })
 }
 
-/// At most so many of their groups. Daemons come first. Any user can copy a tag, so the users
-/// that can log in come last.
-pub fn groups(processes: &[Process], most: usize) -> Vec<i32> {
+/// Returns up to `max_groups` distinct process groups, daemons first. Login users come last,
+/// because any user can copy a tag.
+pub fn prioritized_pgids(processes: &[Process], max_groups: usize) -> Vec<i32> {
     const FIRST_LOGIN_UID: u32 = 1_000;
     let mut sorted: Vec<_> = processes.iter().collect();
-    sorted.sort_by_key(|p| (p.uid >= FIRST_LOGIN_UID, !p.orphan));
+    sorted.sort_by_key(|p| (p.uid >= FIRST_LOGIN_UID, !p.is_orphan));
     let mut groups = Vec::new();
     for process in sorted {
-        if groups.len() < most && !groups.contains(&process.group) {
-            groups.push(process.group);
+        if groups.len() < max_groups && !groups.contains(&process.pgid) {
+            groups.push(process.pgid);
         }
     }
     groups
@@ -144,9 +148,12 @@ mod tests {
 
     #[test]
     fn daemons_come_first_and_login_users_last() {
-        let process = |group, orphan, uid| Process { pid: group, group, orphan, uid };
-        let list = [(5, true, 1_000), (10, false, 0), (20, true, 33), (20, false, 33)]
+        let process = |pgid, is_orphan, uid| Process { pid: pgid, pgid, is_orphan, uid };
+        let processes = [(5, true, 1_000), (10, false, 0), (20, true, 33), (20, false, 33)]
             .map(|(g, o, u)| process(g, o, u));
-        assert_eq!((groups(&list, 8), groups(&list, 1)), (vec![20, 10, 5], vec![20]));
+        assert_eq!(
+            (prioritized_pgids(&processes, 8), prioritized_pgids(&processes, 1)),
+            (vec![20, 10, 5], vec![20])
+        );
     }
 }

@@ -6,38 +6,41 @@ use std::time::Duration;
 
 use tierce_executor::emergency::{EmergencyStop, StopFailure};
 use tierce_executor::record::ResourceRecord;
-use tierce_executor::{Action, Context, Executor, Settings};
+use tierce_executor::{Action, ActionContext, Executor, Settings};
 use tokio::time::Instant;
 
-use crate::common::{Node, TIMEOUT, node};
+use crate::common::{TestNode, WAIT_TIMEOUT, test_node};
 
 #[derive(Clone, Copy, Debug)]
-enum Site {
+enum SiteKind {
     Agent,
     Node { probe_budget: Duration },
     Pacemaker,
 }
 
-const NODE: Site = Site::Node { probe_budget: TIMEOUT };
-const SITES: [Site; 3] = [Site::Agent, NODE, Site::Pacemaker];
+const NODE_SITE: SiteKind = SiteKind::Node { probe_budget: WAIT_TIMEOUT };
+const SITE_KINDS: [SiteKind; 3] = [SiteKind::Agent, NODE_SITE, SiteKind::Pacemaker];
 
-/// A resource that logs its actions. Without a match in the shell's `cases`, it stops properly.
-fn resource(node: &Node, id: &str, cases: &str) -> ResourceRecord {
+/// The resource stops cleanly unless a shell `case` branch in `cases` overrides that.
+fn logging_resource(node: &TestNode, id: &str, cases: &str) -> ResourceRecord {
     let script = format!("cd $dir; echo $1-{id} >>log; case $1 in {cases} monitor) exit 7;; esac");
-    ResourceRecord::new(&node.agent(id, &script), Vec::new())
+    ResourceRecord::new(&node.install_agent(id, &script), Vec::new())
 }
 
-fn log(node: &Node) -> String {
+fn read_action_log(node: &TestNode) -> String {
     fs::read_to_string(node.path("log")).unwrap().trim().replace('\n', " ")
 }
 
-async fn stop_all(node: &Node, kind: Site, records: &[ResourceRecord]) -> Vec<StopFailure> {
-    let (_, unreadable) = node.executor.started();
-    let is_foreign = matches!(kind, Site::Pacemaker);
-    let executor =
-        Executor::new(Settings { is_foreign, ..node.executor.settings().clone() }).unwrap();
+async fn stop_all(node: &TestNode, kind: SiteKind, records: &[ResourceRecord]) -> Vec<StopFailure> {
+    let (_, unreadable) = node.executor.list_started_resources();
+    let is_foreign = matches!(kind, SiteKind::Pacemaker);
+    let executor = Executor::new(Settings {
+        is_pacemaker_managed: is_foreign,
+        ..node.executor.settings().clone()
+    })
+    .unwrap();
     let mut stop = EmergencyStop::new(&executor, Instant::now(), BTreeMap::new(), unreadable);
-    if let Site::Node { probe_budget } = kind {
+    if let SiteKind::Node { probe_budget } = kind {
         stop = stop.with_probe_budget(probe_budget);
     }
     for record in records {
@@ -48,98 +51,106 @@ async fn stop_all(node: &Node, kind: Site, records: &[ResourceRecord]) -> Vec<St
 
 #[tokio::test]
 async fn resources_stop_in_the_given_order_and_are_probed() {
-    for kind in SITES {
-        let node = node();
-        let records = ["b", "a"].map(|id| resource(&node, id, ""));
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let records = ["b", "a"].map(|id| logging_resource(&node, id, ""));
         assert!(stop_all(&node, kind, &records).await.is_empty());
-        assert_eq!(log(&node), "stop-b stop-a monitor-b monitor-a");
+        assert_eq!(read_action_log(&node), "stop-b stop-a monitor-b monitor-a");
     }
 }
 
 #[tokio::test]
-async fn a_failed_stop_is_not_excused_by_a_probe_and_spares_no_other_resource() {
-    for kind in SITES {
-        let node = node();
-        let records = [resource(&node, "b", "stop) exit 1;;"), resource(&node, "a", "")];
+async fn failed_stop_is_reported_and_other_resources_still_stop() {
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let records =
+            [logging_resource(&node, "b", "stop) exit 1;;"), logging_resource(&node, "a", "")];
         let failures = stop_all(&node, kind, &records).await;
         assert!(matches!(&failures[..], [StopFailure::Stop(id, _)] if id == "b"), "{failures:?}");
-        assert!(log(&node).starts_with("stop-b stop-a"));
+        assert!(read_action_log(&node).starts_with("stop-b stop-a"));
     }
 }
 
 #[tokio::test]
-async fn a_running_resource_refutes_its_successful_stop() {
-    for kind in SITES {
-        let node = node();
-        let liar = resource(&node, "a", "monitor) exit 0;;");
-        assert_eq!(stop_all(&node, kind, &[liar]).await.len(), 1, "{kind:?}");
+async fn stop_fails_if_probe_finds_resource_running() {
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let still_running = logging_resource(&node, "a", "monitor) exit 0;;");
+        assert_eq!(stop_all(&node, kind, &[still_running]).await.len(), 1, "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn a_failed_probe_leaves_a_stop_valid_only_on_a_node() {
-    for kind in SITES {
-        let node = node();
-        let failures = stop_all(&node, kind, &[resource(&node, "a", "monitor) exit 1;;")]).await;
-        assert_eq!(failures.is_empty(), matches!(kind, Site::Node { .. }), "{kind:?}");
+async fn failed_probe_is_tolerated_only_on_cluster_node() {
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let failures =
+            stop_all(&node, kind, &[logging_resource(&node, "a", "monitor) exit 1;;")]).await;
+        assert_eq!(failures.is_empty(), matches!(kind, SiteKind::Node { .. }), "{kind:?}");
     }
 }
 
 #[tokio::test]
 async fn hanging_probes_on_a_node_share_one_budget() {
-    let node = node();
-    let records = ["b", "a"].map(|id| resource(&node, id, "monitor) sleep 60;;"));
-    let kind = Site::Node { probe_budget: Duration::from_millis(100) };
+    let node = test_node();
+    let records = ["b", "a"].map(|id| logging_resource(&node, id, "monitor) sleep 60;;"));
+    let kind = SiteKind::Node { probe_budget: Duration::from_millis(100) };
     assert!(stop_all(&node, kind, &records).await.is_empty());
-    assert!("stop-b stop-a monitor-b".starts_with(&log(&node)), "{}", log(&node));
+    assert!(
+        "stop-b stop-a monitor-b".starts_with(&read_action_log(&node)),
+        "{}",
+        read_action_log(&node)
+    );
 }
 
 #[tokio::test]
-async fn a_probe_that_ignores_sigterm_delays_no_stop_on_a_node() {
-    let node = node();
+async fn probe_ignoring_sigterm_does_not_delay_stop_on_node() {
+    let node = test_node();
     let term_grace = Duration::from_mins(1);
     let executor =
-        Executor::new(Settings { term_grace, ..node.executor.settings().clone() }).unwrap();
+        Executor::new(Settings { sigterm_grace: term_grace, ..node.executor.settings().clone() })
+            .unwrap();
     let mut stop = EmergencyStop::new(&executor, Instant::now(), BTreeMap::new(), Vec::new())
         .with_probe_budget(Duration::from_millis(500));
-    let record = resource(&node, "a", "monitor) trap '' TERM; sleep 60;;");
-    let began = Instant::now();
+    let record = logging_resource(&node, "a", "monitor) trap '' TERM; sleep 60;;");
+    let started_at = Instant::now();
     stop.stop(record).await;
     stop.confirm().await.unwrap();
-    assert!(began.elapsed() < term_grace / 2);
+    assert!(started_at.elapsed() < term_grace / 2);
 }
 
 #[tokio::test]
-async fn a_bad_record_prevents_the_confirmation_but_no_stop() {
-    for kind in SITES {
-        let node = node();
-        let folder = node.path("rsctmp/tierce-records/node1");
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("c"), "{").unwrap();
-        let invalid = ResourceRecord { agent: "upstart:b".into(), ..resource(&node, "b", "") };
-        let failures = stop_all(&node, kind, &[invalid, resource(&node, "a", "")]).await;
+async fn bad_record_fails_confirmation_but_other_resources_stop() {
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let dir = node.path("rsctmp/tierce-records/node1");
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("c"), "{").unwrap();
+        let invalid =
+            ResourceRecord { agent: "upstart:b".into(), ..logging_resource(&node, "b", "") };
+        let failures = stop_all(&node, kind, &[invalid, logging_resource(&node, "a", "")]).await;
         assert!(matches!(
             failures[..],
             [StopFailure::UnreadableRecord(_), StopFailure::InvalidRecord(..)]
         ));
-        assert_eq!(log(&node), "stop-a monitor-a");
+        assert_eq!(read_action_log(&node), "stop-a monitor-a");
     }
 }
 
 #[tokio::test]
-async fn a_stop_that_must_wait_for_another_is_repeated() {
-    for kind in SITES {
-        let node = node();
-        let mount = resource(&node, "mount", "stop) test -e unused;;");
-        let user = resource(&node, "user", "stop) touch unused;;");
+async fn stop_blocked_by_another_resource_is_retried() {
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let mount = logging_resource(&node, "mount", "stop) test -e unused;;");
+        let user = logging_resource(&node, "user", "stop) touch unused;;");
         assert!(stop_all(&node, kind, &[mount, user]).await.is_empty(), "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn a_start_that_overtakes_the_stop_is_found() {
-    let node = node();
-    let record = resource(&node, "a", "monitor) test -e up || exit 7;;");
+async fn confirmation_detects_start_after_stop() {
+    let node = test_node();
+    let record = logging_resource(&node, "a", "monitor) test -e up || exit 7;;");
     let mut stop = EmergencyStop::new(&node.executor, Instant::now(), BTreeMap::new(), vec![]);
     stop.stop(record).await;
     fs::write(node.path("up"), "").unwrap();
@@ -147,20 +158,22 @@ async fn a_start_that_overtakes_the_stop_is_found() {
 }
 
 #[tokio::test]
-async fn missing_software_proves_a_stop_only_of_what_has_never_run() {
-    let node = node();
-    let active = [resource(&node, "a", "stop|monitor) exit 5;;")];
+async fn not_installed_counts_as_stopped_only_if_never_started() {
+    let node = test_node();
+    let active = [logging_resource(&node, "a", "stop|monitor) exit 5;;")];
     let inactive = [ResourceRecord { active: false, ..active[0].clone() }];
-    for kind in SITES {
+    for kind in SITE_KINDS {
         assert!(stop_all(&node, kind, &inactive).await.is_empty());
         assert_eq!(stop_all(&node, kind, &active).await.len(), 1);
     }
-    node.executor.run(&active[0].spec().unwrap(), Action::Start, &Context::default()).await;
-    assert_eq!(stop_all(&node, Site::Agent, &inactive).await.len(), 1);
+    node.executor
+        .run(&active[0].to_spec().unwrap(), Action::Start, &ActionContext::default())
+        .await;
+    assert_eq!(stop_all(&node, SiteKind::Agent, &inactive).await.len(), 1);
 }
 
 #[tokio::test]
-async fn pacemakers_promotions_are_demoted_and_its_inactive_resources_are_probed_first() {
+async fn pacemaker_site_demotes_promoted_and_probes_inactive_first() {
     let runs_until_stopped = "monitor) test ! -e down || exit 7;; stop) touch down;;";
     for (promoted, active, cases, expected) in [
         (true, true, runs_until_stopped, "demote-a monitor-a"),
@@ -168,47 +181,48 @@ async fn pacemakers_promotions_are_demoted_and_its_inactive_resources_are_probed
         (false, false, "", "monitor-a monitor-a"),
         (false, false, runs_until_stopped, "monitor-a stop-a monitor-a"),
     ] {
-        let node = node();
-        let record = ResourceRecord { promoted, active, ..resource(&node, "a", cases) };
-        assert!(stop_all(&node, Site::Pacemaker, &[record]).await.is_empty());
-        assert_eq!(log(&node), expected);
+        let node = test_node();
+        let record = ResourceRecord { promoted, active, ..logging_resource(&node, "a", cases) };
+        assert!(stop_all(&node, SiteKind::Pacemaker, &[record]).await.is_empty());
+        assert_eq!(read_action_log(&node), expected);
     }
 }
 
 #[tokio::test]
-async fn a_resource_that_stays_promoted_is_not_confirmed() {
-    for kind in SITES {
-        let node = node();
-        let record = ResourceRecord { promoted: true, ..resource(&node, "a", "monitor) exit 8;;") };
+async fn confirmation_fails_if_resource_stays_promoted() {
+    for kind in SITE_KINDS {
+        let node = test_node();
+        let record =
+            ResourceRecord { promoted: true, ..logging_resource(&node, "a", "monitor) exit 8;;") };
         assert_eq!(stop_all(&node, kind, &[record]).await.len(), 1, "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn only_a_stop_that_no_probe_refutes_ends_a_record_under_a_ticket() {
-    let node = node();
+async fn ticket_record_is_removed_only_after_confirmed_stop() {
+    let node = test_node();
     let records = node.executor.records();
-    let mut record = resource(&node, "a", "monitor) test -e up || exit 7;;");
+    let mut record = logging_resource(&node, "a", "monitor) test -e up || exit 7;;");
     record.tickets.push("web".to_owned());
     for promoted in [false, true] {
-        records.assign(&ResourceRecord { promoted, ..record.clone() }).unwrap();
+        records.assign_tickets(&ResourceRecord { promoted, ..record.clone() }).unwrap();
     }
-    let probe = Context { probe: true, ..Context::default() };
-    node.executor.run(&record.spec().unwrap(), Action::Monitor, &probe).await;
-    assert!(!node.executor.has_run("a") && records.list().0.len() == 2);
+    let probe = ActionContext { is_probe: true, ..ActionContext::default() };
+    node.executor.run(&record.to_spec().unwrap(), Action::Monitor, &probe).await;
+    assert!(!node.executor.may_be_running("a") && records.list().0.len() == 2);
     fs::write(node.path("up"), "").unwrap();
-    assert_eq!(stop_all(&node, NODE, &[record]).await.len(), 1);
+    assert_eq!(stop_all(&node, NODE_SITE, &[record]).await.len(), 1);
     assert!(records.is_under_ticket("a"));
     fs::remove_file(node.path("up")).unwrap();
-    assert!(stop_all(&node, NODE, &records.list().0).await.is_empty());
+    assert!(stop_all(&node, NODE_SITE, &records.list().0).await.is_empty());
     assert_eq!(records.list().0, []);
 }
 
 #[tokio::test]
-async fn an_idle_script_that_pacemaker_starts_after_its_first_probe_is_found() {
-    let node = node();
-    let record = resource(&node, "a", "monitor) test -e up || { touch up; exit 7; };;");
+async fn confirmation_detects_pacemaker_start_after_first_probe() {
+    let node = test_node();
+    let record = logging_resource(&node, "a", "monitor) test -e up || { touch up; exit 7; };;");
     let failures =
-        stop_all(&node, Site::Pacemaker, &[ResourceRecord { active: false, ..record }]).await;
+        stop_all(&node, SiteKind::Pacemaker, &[ResourceRecord { active: false, ..record }]).await;
     assert!(matches!(failures[..], [StopFailure::Probe(..)]), "{failures:?}");
 }

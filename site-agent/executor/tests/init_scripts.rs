@@ -1,9 +1,9 @@
-//! Init scripts: a stateful one, and the codes scripts use.
+//! Tests the lifecycle and the exit codes of LSB init scripts.
 
-use crate::common::{node, settings};
-use tierce_executor::{Action, Context, Executor, ResourceSpec, Status};
+use crate::common::{test_node, test_settings};
+use tierce_executor::{Action, ActionContext, Executor, ResourceSpec, Status};
 
-const STATEFUL: &str = r#"
+const STATEFUL_SCRIPT: &str = r#"
 echo "$1" >> $dir/calls
 case $1 in
     start) touch $dir/up ;;
@@ -15,9 +15,9 @@ exit 0
 "#;
 
 #[tokio::test]
-async fn a_stateful_script_lives_and_dies() {
-    let node = node();
-    node.init_script("stateful", STATEFUL);
+async fn init_script_starts_and_stops_idempotently() {
+    let node = test_node();
+    node.install_init_script("stateful", STATEFUL_SCRIPT);
     for class in ["lsb", "service"] {
         let spec = ResourceSpec::new("s", &format!("{class}:stateful")).unwrap();
         for (action, status) in [
@@ -29,7 +29,7 @@ async fn a_stateful_script_lives_and_dies() {
             (Action::Stop, Status::Ok),
             (Action::Monitor, Status::NotRunning),
         ] {
-            let outcome = node.executor.run(&spec, action, &Context::default()).await;
+            let outcome = node.executor.run(&spec, action, &ActionContext::default()).await;
             assert_eq!(outcome.status, status, "{class} {action}: {outcome:?}");
         }
     }
@@ -38,9 +38,9 @@ async fn a_stateful_script_lives_and_dies() {
 }
 
 #[tokio::test]
-async fn the_codes_of_status_and_of_actions_are_told_apart() {
-    let node = node();
-    node.init_script("codes", "exit $CODE");
+async fn status_and_action_exit_codes_map_differently() {
+    let node = test_node();
+    node.install_init_script("codes", "exit $CODE");
     let spec = ResourceSpec::new("c", "lsb:codes").unwrap();
     for (action, code, status) in [
         (Action::Monitor, 1, Status::NotRunning),
@@ -53,7 +53,7 @@ async fn the_codes_of_status_and_of_actions_are_told_apart() {
         (Action::Stop, 6, Status::NotConfigured),
         (Action::Stop, 150, Status::Error),
     ] {
-        let mut context = Context::default();
+        let mut context = ActionContext::default();
         context.env.insert("CODE".into(), code.to_string());
         let outcome = node.executor.run(&spec, action, &context).await;
         assert_eq!(outcome.status, status, "{action} with {code}: {outcome:?}");
@@ -61,32 +61,35 @@ async fn the_codes_of_status_and_of_actions_are_told_apart() {
 }
 
 #[tokio::test]
-async fn what_init_scripts_do_not_have_is_unimplemented() {
-    let node = node();
-    node.init_script("plain", "exit 0");
+async fn ocf_actions_are_unimplemented_and_missing_script_not_installed() {
+    let node = test_node();
+    node.install_init_script("plain", "exit 0");
     let spec = ResourceSpec::new("p", "lsb:plain").unwrap();
     for action in [Action::MetaData, Action::ValidateAll] {
-        let outcome = node.executor.run(&spec, action, &Context::default()).await;
+        let outcome = node.executor.run(&spec, action, &ActionContext::default()).await;
         assert_eq!(outcome.status, Status::Unimplemented, "{outcome:?}");
     }
     let missing = ResourceSpec::new("m", "lsb:missing").unwrap();
-    let outcome = node.executor.run(&missing, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&missing, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::NotInstalled);
 }
 
 #[tokio::test]
-async fn after_a_failed_stop_no_process_believes_a_probe_until_a_stop_succeeds() {
-    let node = node();
-    node.init_script("slow", "case $1 in status) exit 3;; stop) test -e $dir/ended;; esac");
+async fn probe_fails_after_failed_stop_until_stop_succeeds() {
+    let node = test_node();
+    node.install_init_script("slow", "case $1 in status) exit 3;; stop) test -e $dir/ended;; esac");
     let spec = ResourceSpec::new("s", "lsb:slow").unwrap();
     let run = async |action| {
-        let restarted = Executor::new(settings(node.dir.path())).unwrap();
-        restarted.run(&spec, action, &Context { probe: true, ..Context::default() }).await.status
+        let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
+        restarted
+            .run(&spec, action, &ActionContext { is_probe: true, ..ActionContext::default() })
+            .await
+            .status
     };
     assert_eq!(run(Action::Start).await, Status::Ok);
     assert_eq!(run(Action::Stop).await, Status::Error);
     assert_eq!(run(Action::Monitor).await, Status::Error);
-    assert!(node.executor.has_run("s"));
+    assert!(node.executor.may_be_running("s"));
     std::fs::write(node.path("ended"), "").unwrap();
     assert_eq!(run(Action::Stop).await, Status::Ok);
     assert_eq!(run(Action::Monitor).await, Status::NotRunning);

@@ -1,4 +1,4 @@
-//! Agents, scripts and units as real processes, well-behaved or not.
+//! Integration tests that run agents, init scripts and units through the executor.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod cgroups;

@@ -1,20 +1,23 @@
-//! Agents that hang, flood, fork, hold on, or are not there.
+//! Tests with agents that hang, flood their output, fork, keep pipes open, or are missing.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
-use crate::common::{self, TIMEOUT, alive, node, node_with, settings, within, zombies};
-use tierce_executor::{Action, Context, Executor, ResourceSpec, Settings, Status, limits};
+use crate::common::{
+    self, WAIT_TIMEOUT, context_with_timeout, is_alive, test_node, test_node_with, test_settings,
+    zombie_children,
+};
+use tierce_executor::{Action, ActionContext, Executor, ResourceSpec, Settings, Status, limits};
 use tierce_tests::wait::{Wait, wait_for_async};
 
-const SHORT: Duration = Duration::from_millis(400);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[tokio::test]
-async fn the_environment_is_made_and_not_inherited() {
-    let node = node();
-    let spec = node.agent("Env", "env; exit 0").with_param("ip", "192.0.2.7 with spaces");
-    let mut context = Context { check_level: Some(10), ..Context::default() };
+async fn agent_gets_ocf_environment_and_inherits_nothing() {
+    let node = test_node();
+    let spec = node.install_agent("Env", "env; exit 0").with_param("ip", "192.0.2.7 with spaces");
+    let mut context = ActionContext { check_level: Some(10), ..ActionContext::default() };
     context.env.insert("TIERCE_TICKET".into(), "web".into());
     context.env.insert("TIERCE_TERM".into(), "7".into());
     let outcome = node.executor.run(&spec, Action::Monitor, &context).await;
@@ -39,16 +42,16 @@ async fn the_environment_is_made_and_not_inherited() {
         assert!(env.contains(&expected), "{expected} is not among {env:#?}");
     }
     assert!(!env.iter().any(|v| v.starts_with("CARGO")), "inherited: {env:#?}");
-    let probe = Context { probe: true, ..Context::default() };
+    let probe = ActionContext { is_probe: true, ..ActionContext::default() };
     let outcome = node.executor.run(&spec, Action::Monitor, &probe).await;
     assert!(outcome.stdout.contains("OCF_RESKEY_CRM_meta_interval=0\n"));
 }
 
 #[tokio::test]
-async fn every_exit_code_has_its_meaning_and_a_crash_is_an_error() {
-    let node = node();
-    let spec =
-        node.agent("Code", "[ $OCF_RESKEY_code = kill ] && kill -9 $$; exit $OCF_RESKEY_code");
+async fn exit_codes_map_to_status_and_signal_is_error() {
+    let node = test_node();
+    let spec = node
+        .install_agent("Code", "[ $OCF_RESKEY_code = kill ] && kill -9 $$; exit $OCF_RESKEY_code");
     for (code, status) in [
         (0, Status::Ok),
         (1, Status::Error),
@@ -60,94 +63,100 @@ async fn every_exit_code_has_its_meaning_and_a_crash_is_an_error() {
         (42, Status::Error),
     ] {
         let spec = spec.clone().with_param("code", code.to_string());
-        let outcome = node.executor.run(&spec, Action::Monitor, &Context::default()).await;
+        let outcome = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
         assert_eq!((outcome.status, outcome.exit_code), (status, Some(code)));
     }
     let spec = spec.with_param("code", "kill");
-    let outcome = node.executor.run(&spec, Action::Monitor, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
     assert_eq!((outcome.status, outcome.signal, outcome.exit_code), (Status::Error, Some(9), None));
 }
 
 #[tokio::test]
-async fn a_hanging_agent_that_ignores_term_dies_with_its_whole_group_within_the_bound() {
-    let node = node();
-    let spec = node.agent(
+async fn timeout_kills_process_group_that_ignores_sigterm() {
+    let node = test_node();
+    let spec = node.install_agent(
         "Hang",
         "trap '' TERM\necho $$ >> $dir/pids\n\
          for i in 1 2 3; do\n  (trap '' TERM; while :; do sleep \
          1; done) & echo $! >> $dir/pids\ndone\necho waiting >&2\nwhile :; do sleep 1; done",
     );
     let start = Instant::now();
-    let outcome = node.executor.run(&spec, Action::Start, &within(SHORT)).await;
+    let outcome =
+        node.executor.run(&spec, Action::Start, &context_with_timeout(SHORT_TIMEOUT)).await;
     assert!(outcome.timed_out && !outcome.unkillable, "{outcome:?}");
     assert_eq!((outcome.status, outcome.signal), (Status::Error, Some(9)));
-    assert!(start.elapsed() < SHORT + limits::TERM_GRACE + Duration::from_secs(5), "{outcome}");
+    assert!(
+        start.elapsed() < SHORT_TIMEOUT + limits::SIGTERM_GRACE_PERIOD + Duration::from_secs(5),
+        "{outcome}"
+    );
     assert_eq!(outcome.stderr, "waiting\n");
-    let pids = node.pids("pids");
+    let pids = node.read_pids("pids");
     assert_eq!(pids.len(), 4);
     for pid in pids {
-        wait_for_async("the whole group is gone", TIMEOUT, async || !alive(pid)).await;
+        wait_for_async("the whole group is gone", WAIT_TIMEOUT, async || !is_alive(pid)).await;
     }
-    assert_eq!(zombies(), [] as [i32; 0]);
+    assert_eq!(zombie_children(), [] as [i32; 0]);
 }
 
 #[tokio::test]
-async fn a_leader_that_obeys_term_does_not_save_its_children_that_ignore_it() {
-    let node = node();
-    let spec = node.agent(
+async fn timeout_kills_children_after_leader_exits_on_sigterm() {
+    let node = test_node();
+    let spec = node.install_agent(
         "Parent",
         "(trap '' TERM; while :; do sleep 1; done) & echo $! > $dir/pids\n\
          trap 'exit 0' TERM\nwhile :; do sleep 0.05; done",
     );
-    let outcome = node.executor.run(&spec, Action::Stop, &within(SHORT)).await;
+    let outcome =
+        node.executor.run(&spec, Action::Stop, &context_with_timeout(SHORT_TIMEOUT)).await;
     assert!(outcome.timed_out, "{outcome:?}");
     assert_eq!(outcome.status, Status::Error, "exit 0 after TERM is no success");
-    let child = node.pids("pids")[0];
-    wait_for_async("the child is gone", TIMEOUT, async || !alive(child)).await;
+    let child = node.read_pids("pids")[0];
+    wait_for_async("the child is gone", WAIT_TIMEOUT, async || !is_alive(child)).await;
 }
 
 #[tokio::test]
-async fn a_daemon_that_holds_stdout_delays_nothing_and_lives_on() {
-    let node = node();
-    let spec = node.agent(
+async fn daemon_holding_stdout_survives_and_does_not_delay_start() {
+    let node = test_node();
+    let spec = node.install_agent(
         "Daemon",
         "case $1 in start) setsid sleep 600 & echo $! > $dir/pids; echo started;; esac; exit 0",
     );
     let start = Instant::now();
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert!(start.elapsed() < Duration::from_secs(5), "{outcome:?}");
     assert_eq!((outcome.status, outcome.stdout.as_str()), (Status::Ok, "started\n"));
-    assert!(outcome.output_held);
-    let pid = node.pids("pids")[0];
-    assert!(alive(pid), "what a start started must not be killed");
+    assert!(outcome.output_left_open);
+    let pid = node.read_pids("pids")[0];
+    assert!(is_alive(pid), "a started daemon must not be killed");
     let pid = nix::unistd::Pid::from_raw(pid);
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
 }
 
 #[tokio::test]
-async fn a_child_in_the_agents_own_group_survives_a_start_but_not_a_monitor() {
-    let node = node();
-    let spec = node.agent("Left", "sleep 600 & echo $! > $dir/pids; exit 0");
-    assert!(node.executor.run(&spec, Action::Monitor, &Context::default()).await.is_ok());
-    let left = node.pids("pids")[0];
-    wait_for_async("a monitor leaves nothing behind", TIMEOUT, async || !alive(left)).await;
-    assert!(node.executor.run(&spec, Action::Start, &Context::default()).await.is_ok());
-    let left = node.pids("pids")[0];
-    assert!(alive(left));
-    let left = nix::unistd::Pid::from_raw(left);
-    nix::sys::signal::kill(left, nix::sys::signal::Signal::SIGKILL).unwrap();
+async fn background_child_survives_start_but_not_monitor() {
+    let node = test_node();
+    let spec = node.install_agent("Left", "sleep 600 & echo $! > $dir/pids; exit 0");
+    assert!(node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await.is_ok());
+    let child = node.read_pids("pids")[0];
+    wait_for_async("a monitor leaves nothing behind", WAIT_TIMEOUT, async || !is_alive(child))
+        .await;
+    assert!(node.executor.run(&spec, Action::Start, &ActionContext::default()).await.is_ok());
+    let child = node.read_pids("pids")[0];
+    assert!(is_alive(child));
+    let child = nix::unistd::Pid::from_raw(child);
+    nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL).unwrap();
 }
 
 #[tokio::test]
-async fn a_flood_of_output_neither_blocks_the_agent_nor_fills_the_memory() {
-    let node = node();
-    let spec = node.agent(
+async fn large_output_is_truncated_without_blocking_agent() {
+    let node = test_node();
+    let spec = node.install_agent(
         "Flood",
         "head -c 30000000 /dev/zero | tr '\\0' x; echo; head -c 30000000 /dev/zero | tr \
          '\\0' y >&2\n\
          echo last words; echo last error >&2; exit 0",
     );
-    let outcome = node.executor.run(&spec, Action::Monitor, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Ok, "{:?}", outcome.reason);
     for (text, end) in [(&outcome.stdout, "x\nlast words\n"), (&outcome.stderr, "ylast error\n")] {
         assert_eq!(text.len(), limits::MAX_OUTPUT_BYTES);
@@ -156,126 +165,135 @@ async fn a_flood_of_output_neither_blocks_the_agent_nor_fills_the_memory() {
 }
 
 #[tokio::test]
-async fn an_endless_flood_still_ends_at_its_timeout() {
-    let node = node();
-    let spec = node.agent("Yes", "exec yes");
-    let outcome = node.executor.run(&spec, Action::Monitor, &within(SHORT)).await;
+async fn agent_with_endless_output_times_out() {
+    let node = test_node();
+    let spec = node.install_agent("Yes", "exec yes");
+    let outcome =
+        node.executor.run(&spec, Action::Monitor, &context_with_timeout(SHORT_TIMEOUT)).await;
     assert!(outcome.timed_out);
     assert!(outcome.duration < Duration::from_secs(5), "{:?}", outcome.duration);
     assert!(outcome.stdout.len() <= limits::MAX_OUTPUT_BYTES);
 }
 
 #[tokio::test]
-async fn what_is_missing_or_not_executable_says_so() {
-    let node = node();
+async fn missing_or_unexecutable_agent_reports_matching_status() {
+    let node = test_node();
     let missing = ResourceSpec::new("m", "ocf:test:Missing").unwrap();
-    let outcome = node.executor.run(&missing, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&missing, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::NotInstalled, "{outcome}");
     assert!(outcome.reason.contains("resource.d/test/Missing"), "{outcome}");
 
-    let spec = node.agent("Locked", "exit 0");
+    let spec = node.install_agent("Locked", "exit 0");
     let path = node.path("ocf/resource.d/test/Locked");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::InsufficientPermissions, "{outcome}");
 
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(&path, "#!/no/such/interpreter\n").unwrap();
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::NotInstalled, "{outcome}");
 
     fs::write(&path, b"\x00\x01 not a program").unwrap();
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Error, "{outcome}");
 
     let bad = spec.with_param("a=b", "c");
-    let outcome = node.executor.run(&bad, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&bad, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::NotConfigured, "{outcome}");
-    assert_eq!(zombies(), [] as [i32; 0]);
+    assert_eq!(zombie_children(), [] as [i32; 0]);
 }
 
-/// Otherwise the old address would stay, and the new one be found to be gone.
+/// With the new parameters, the old address would stay up while the probe reported the resource as
+/// stopped.
 #[tokio::test]
-async fn what_was_started_is_asked_for_and_stopped_with_the_parameters_of_its_start() {
-    let node = node();
+async fn probe_and_stop_use_parameters_of_last_start() {
+    let node = test_node();
     let up = "up=$dir/up-$OCF_RESKEY_ip";
     let script = format!(
         "{up}\n[ $1 = start ] && touch $up\n[ $1 = stop ] && rm -f $up\n\
          [ $1 = monitor ] && [ ! -e $up ] && exit 7\nexit 0"
     );
-    let before = node.agent("Address", &script).with_param("ip", "1");
-    let after = before.clone().with_param("ip", "2");
-    let ask = async |executor: &Executor, spec: &ResourceSpec, action| {
-        executor.run(spec, action, &Context { probe: true, ..Context::default() }).await.status
+    let old_spec = node.install_agent("Address", &script).with_param("ip", "1");
+    let new_spec = old_spec.clone().with_param("ip", "2");
+    let run_action = async |executor: &Executor, spec: &ResourceSpec, action| {
+        executor
+            .run(spec, action, &ActionContext { is_probe: true, ..ActionContext::default() })
+            .await
+            .status
     };
-    assert_eq!(ask(&node.executor, &before, Action::Start).await, Status::Ok);
-    let next = Executor::new(settings(node.dir.path())).unwrap();
-    assert_eq!(ask(&next, &after, Action::Monitor).await, Status::Ok);
-    let by_hand = Context { by_hand: true, probe: true, ..Context::default() };
-    let asked = next.run(&after, Action::Monitor, &by_hand).await;
-    assert_eq!(asked.status, Status::NotRunning, "a person asks for another one");
-    // So does a monitor that comes again, with what the configuration has now.
-    let again = next.run(&after, Action::Monitor, &Context::default()).await;
-    assert_eq!(again.status, Status::NotRunning);
+    assert_eq!(run_action(&node.executor, &old_spec, Action::Start).await, Status::Ok);
+    let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
+    assert_eq!(run_action(&restarted, &new_spec, Action::Monitor).await, Status::Ok);
+    let by_hand = ActionContext { is_manual: true, is_probe: true, ..ActionContext::default() };
+    let manual_probe = restarted.run(&new_spec, Action::Monitor, &by_hand).await;
+    assert_eq!(manual_probe.status, Status::NotRunning, "a manual probe uses the new parameters");
+    // A recurring monitor also uses the current parameters.
+    let recurring_monitor =
+        restarted.run(&new_spec, Action::Monitor, &ActionContext::default()).await;
+    assert_eq!(recurring_monitor.status, Status::NotRunning);
 
-    assert_eq!(ask(&next, &after, Action::Stop).await, Status::Ok);
+    assert_eq!(run_action(&restarted, &new_spec, Action::Stop).await, Status::Ok);
     assert!(!node.path("up-1").exists());
-    assert_eq!(ask(&next, &after, Action::Start).await, Status::Ok);
-    assert_eq!(ask(&next, &after, Action::Monitor).await, Status::Ok);
+    assert_eq!(run_action(&restarted, &new_spec, Action::Start).await, Status::Ok);
+    assert_eq!(run_action(&restarted, &new_spec, Action::Monitor).await, Status::Ok);
     assert!(node.path("up-2").exists());
 }
 
-/// A mount or an address outlives the package whose program has brought it up.
+/// A mount or an address persists after the agent that created it is uninstalled.
 #[tokio::test]
-async fn not_installed_proves_nothing_of_what_has_run() {
-    let node = node();
+async fn missing_agent_is_error_if_resource_has_run() {
+    let node = test_node();
     let script = "[ $1 = start ] && touch $dir/up\n[ $1 = stop ] && rm -f $dir/up\n\
                   [ $1 = monitor ] && [ ! -e $dir/up ] && exit 7\nexit 0";
-    let spec = node.agent("Mount", script);
-    let gone = || fs::remove_file(node.path("ocf/resource.d/test/Mount")).unwrap();
-    let ask = async |executor: &Executor, action| {
-        executor.run(&spec, action, &Context { probe: true, ..Context::default() }).await
+    let spec = node.install_agent("Mount", script);
+    let uninstall_agent = || fs::remove_file(node.path("ocf/resource.d/test/Mount")).unwrap();
+    let run_action = async |executor: &Executor, action| {
+        executor
+            .run(&spec, action, &ActionContext { is_probe: true, ..ActionContext::default() })
+            .await
     };
     let first = &node.executor;
-    assert_eq!(ask(first, Action::Start).await.status, Status::Ok);
-    gone();
-    // The next process knows it, too, and so does whoever stops things for one that hangs.
-    let next = Executor::new(settings(node.dir.path())).unwrap();
-    for executor in [first, &next] {
+    assert_eq!(run_action(first, Action::Start).await.status, Status::Ok);
+    uninstall_agent();
+    // The record is shared with a restarted executor, and with one that stops resources for a hung
+    // process.
+    let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
+    for executor in [first, &restarted] {
         for action in [Action::Stop, Action::Monitor] {
-            let outcome = ask(executor, action).await;
+            let outcome = run_action(executor, action).await;
             assert_eq!(outcome.status, Status::Error, "{action}: {outcome}");
             assert!(outcome.reason.contains("may still"), "{outcome}");
         }
     }
 
-    node.agent("Mount", script);
-    assert_eq!(ask(&next, Action::Stop).await.status, Status::Ok);
-    gone();
-    assert_eq!(ask(first, Action::Monitor).await.status, Status::NotInstalled);
+    node.install_agent("Mount", script);
+    assert_eq!(run_action(&restarted, Action::Stop).await.status, Status::Ok);
+    uninstall_agent();
+    assert_eq!(run_action(first, Action::Monitor).await.status, Status::NotInstalled);
     // A start that found no program has started nothing.
-    assert_eq!(ask(first, Action::Start).await.status, Status::NotInstalled);
-    assert_eq!(ask(first, Action::Monitor).await.status, Status::NotInstalled);
+    assert_eq!(run_action(first, Action::Start).await.status, Status::NotInstalled);
+    assert_eq!(run_action(first, Action::Monitor).await.status, Status::NotInstalled);
 
-    // Somebody else has started it, and it was only seen.
-    node.agent("Mount", script);
+    // The resource was started externally, and only a monitor has seen it running.
+    node.install_agent("Mount", script);
     fs::write(node.path("up"), "").unwrap();
-    assert_eq!(ask(first, Action::Monitor).await.status, Status::Ok);
-    gone();
-    assert_eq!(ask(&next, Action::Monitor).await.status, Status::Error);
+    assert_eq!(run_action(first, Action::Monitor).await.status, Status::Ok);
+    uninstall_agent();
+    assert_eq!(run_action(&restarted, Action::Monitor).await.status, Status::Error);
 }
 
 #[tokio::test]
-async fn actions_of_one_resource_never_overlap_and_keep_their_order() {
-    let node = node();
-    let spec = node.agent(
+async fn actions_of_one_resource_run_serially_in_order() {
+    let node = test_node();
+    let spec = node.install_agent(
         "Order",
         "mkdir $dir/lock || { echo overlap >> $dir/log; exit 1; }\nsleep 0.05\n\
          echo $OCF_RESKEY_n >> $dir/log; rmdir $dir/lock",
     );
     let runs = (0..8).map(|n| {
         let (executor, spec) = (node.executor.clone(), spec.clone().with_param("n", n.to_string()));
-        async move { executor.run(&spec, Action::Start, &Context::default()).await }
+        async move { executor.run(&spec, Action::Start, &ActionContext::default()).await }
     });
     let outcomes = futures::future::join_all(runs).await;
     assert!(outcomes.iter().all(tierce_executor::Outcome::is_ok), "{outcomes:?}");
@@ -284,116 +302,133 @@ async fn actions_of_one_resource_never_overlap_and_keep_their_order() {
 }
 
 #[tokio::test]
-async fn no_more_than_the_limit_run_at_once_but_a_stop_does_not_wait() {
-    let node = node_with(|s| s.max_parallel = 2);
+async fn parallel_limit_applies_to_starts_but_not_stops() {
+    let node = test_node_with(|s| s.max_parallel_actions = 2);
     let script = "[ $1 = stop ] && exit 0\nmkdir -p $dir/now; touch $dir/now/$$\n\
                   ls $dir/now | wc -l >> $dir/counts; sleep 0.4; rm $dir/now/$$";
-    let specs: Vec<ResourceSpec> = (0..6).map(|n| node.agent(&format!("P{n}"), script)).collect();
-    let context = Context::default();
+    let specs: Vec<ResourceSpec> =
+        (0..6).map(|n| node.install_agent(&format!("P{n}"), script)).collect();
+    let context = ActionContext::default();
     let starts = specs.iter().map(|s| node.executor.run(s, Action::Start, &context));
     let stop = async {
-        let other = node.agent("Other", script);
+        let other = node.install_agent("Other", script);
         tokio::time::sleep(Duration::from_millis(100)).await;
-        node.executor.run(&other, Action::Stop, &Context::default()).await;
-        node.pids("counts").len()
+        node.executor.run(&other, Action::Stop, &ActionContext::default()).await;
+        node.read_pids("counts").len()
     };
     let (outcomes, started_when_stopped) =
         futures::future::join(futures::future::join_all(starts), stop).await;
     assert!(outcomes.iter().all(tierce_executor::Outcome::is_ok), "{outcomes:?}");
-    let counts = node.pids("counts");
+    let counts = node.read_pids("counts");
     assert_eq!(counts.len(), 6);
     assert!(counts.iter().all(|n| *n <= 2), "{counts:?}");
     assert!(started_when_stopped < 6, "the stop waited for all the starts");
 }
 
 #[tokio::test]
-async fn a_stop_interrupts_a_hanging_monitor_and_those_that_wait() {
-    let node = node();
-    let spec = node.agent("Mon", "[ $1 = stop ] && exit 0; touch $dir/monitoring; sleep 600");
+async fn stop_cancels_running_and_queued_monitors() {
+    let node = test_node();
+    let spec =
+        node.install_agent("Mon", "[ $1 = stop ] && exit 0; touch $dir/monitoring; sleep 600");
     let monitor = || {
         let (executor, spec) = (node.executor.clone(), spec.clone());
-        async move { executor.run(&spec, Action::Monitor, &Context::default()).await }
+        async move { executor.run(&spec, Action::Monitor, &ActionContext::default()).await }
     };
     let monitors = tokio::spawn(futures::future::join(monitor(), monitor()));
-    wait_for_async("the monitor runs", TIMEOUT, async || node.path("monitoring").exists()).await;
+    wait_for_async("the monitor runs", WAIT_TIMEOUT, async || node.path("monitoring").exists())
+        .await;
     let start = Instant::now();
-    let stopped = node.executor.run(&spec, Action::Stop, &Context::default()).await;
+    let stopped = node.executor.run(&spec, Action::Stop, &ActionContext::default()).await;
     assert!(stopped.is_ok(), "{stopped}");
     assert!(start.elapsed() < Duration::from_secs(5));
-    let (one, two) = monitors.await.unwrap();
-    assert!(one.cancelled && two.cancelled, "{one:?} {two:?}");
-    assert_ne!(one.status, Status::NotRunning, "an interrupted monitor knows nothing");
+    let (first, second) = monitors.await.unwrap();
+    assert!(first.cancelled && second.cancelled, "{first:?} {second:?}");
+    assert_ne!(first.status, Status::NotRunning, "a cancelled monitor must not report a stop");
 }
 
 #[tokio::test]
-async fn cancelling_ends_a_start_and_the_next_action_comes_after_its_end() {
-    let node = node();
-    let spec = node.agent(
+async fn next_action_waits_for_cancelled_start_to_exit() {
+    let node = test_node();
+    let spec = node.install_agent(
         "Slow",
         "[ $1 = stop ] && exit 0\necho $$ > $dir/pids\ntrap 'sleep 0.3; exit 1' TERM\n\
          while :; do sleep 0.05; done",
     );
     let start = {
         let (executor, spec) = (node.executor.clone(), spec.clone());
-        tokio::spawn(async move { executor.run(&spec, Action::Start, &Context::default()).await })
+        tokio::spawn(
+            async move { executor.run(&spec, Action::Start, &ActionContext::default()).await },
+        )
     };
-    wait_for_async("it runs", TIMEOUT, async || !node.pids("pids").is_empty()).await;
-    node.executor.cancel("slow");
-    let stopped = node.executor.run(&spec, Action::Stop, &Context::default()).await;
-    assert!(stopped.is_ok(), "what comes after a cancel is not cancelled: {stopped}");
-    assert!(!alive(node.pids("pids")[0]), "the stop began while the start was still running");
+    wait_for_async("the agent runs", WAIT_TIMEOUT, async || !node.read_pids("pids").is_empty())
+        .await;
+    node.executor.cancel_actions("slow");
+    let stopped = node.executor.run(&spec, Action::Stop, &ActionContext::default()).await;
+    assert!(stopped.is_ok(), "a cancel must not affect later actions: {stopped}");
+    assert!(
+        !is_alive(node.read_pids("pids")[0]),
+        "the stop began while the start was still running"
+    );
     assert!(start.await.unwrap().cancelled);
 }
 
 #[tokio::test]
-async fn dropping_the_future_ends_the_action_and_the_next_one_waits_for_that() {
-    let node = node();
-    let spec = node.agent("Drop", "[ $1 = stop ] && exit 0; echo $$ > $dir/pids; sleep 600");
+async fn dropping_future_kills_action_before_next_one_runs() {
+    let node = test_node();
+    let spec =
+        node.install_agent("Drop", "[ $1 = stop ] && exit 0; echo $$ > $dir/pids; sleep 600");
     {
-        let context = Context::default();
+        let context = ActionContext::default();
         let run = node.executor.run(&spec, Action::Start, &context);
         tokio::select! {
-            _ = run => panic!("it cannot end"),
-            () = wait_for_async("it runs", TIMEOUT, async || !node.pids("pids").is_empty()) => {}
+            _ = run => panic!("the start returned early"),
+            () = wait_for_async("agent runs", WAIT_TIMEOUT, async || !node.read_pids("pids").is_empty()) => {}
         }
     }
-    assert!(node.executor.run(&spec, Action::Stop, &Context::default()).await.is_ok());
-    assert_eq!(common::state(node.pids("pids")[0]), None, "neither alive nor a zombie");
+    assert!(node.executor.run(&spec, Action::Stop, &ActionContext::default()).await.is_ok());
+    assert_eq!(
+        common::process_state(node.read_pids("pids")[0]),
+        None,
+        "neither alive nor a zombie"
+    );
 }
 
 #[test]
-fn a_runtime_that_ends_leaves_neither_the_agent_nor_a_zombie() {
-    let node = node();
-    let spec = node.agent("Gone", "echo $$ > $dir/pids; sleep 600");
+fn runtime_shutdown_kills_and_reaps_agent() {
+    let node = test_node();
+    let spec = node.install_agent("Gone", "echo $$ > $dir/pids; sleep 600");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (executor, spec) = (node.executor.clone(), spec.clone());
-        tokio::spawn(async move { executor.run(&spec, Action::Start, &Context::default()).await });
-        wait_for_async("it runs", TIMEOUT, async || !node.pids("pids").is_empty()).await;
+        tokio::spawn(
+            async move { executor.run(&spec, Action::Start, &ActionContext::default()).await },
+        );
+        wait_for_async("the agent runs", WAIT_TIMEOUT, async || !node.read_pids("pids").is_empty())
+            .await;
     });
     drop(runtime);
-    let pid = node.pids("pids")[0];
+    let pid = node.read_pids("pids")[0];
     Wait::new("the process is reaped", Duration::from_secs(10))
-        .diagnostics(|| format!("{:?}", common::state(pid)))
-        .until(|| !alive(pid) && zombies().is_empty());
+        .with_diagnostics(|| format!("{:?}", common::process_state(pid)))
+        .until(|| !is_alive(pid) && zombie_children().is_empty());
 }
 
 #[test]
 fn settings_out_of_bounds_are_refused() {
-    for limit in [0, limits::MAX_PARALLEL + 1] {
+    for limit in [0, limits::MAX_PARALLEL_ACTIONS + 1] {
         let mut settings = Settings::new("node1");
-        settings.max_parallel = limit;
+        settings.max_parallel_actions = limit;
         assert!(Executor::new(settings).is_err());
     }
     assert!(Executor::new(Settings::new("")).is_err());
 }
 
 #[tokio::test]
-async fn a_start_that_cannot_be_recorded_does_not_run() {
-    let node = node();
-    let spec = node.agent("Touch", "touch $HA_RSCTMP/started");
+async fn start_is_refused_if_record_cannot_be_written() {
+    let node = test_node();
+    let spec = node.install_agent("Touch", "touch $HA_RSCTMP/started");
     std::fs::write(node.path("rsctmp/tierce-records"), "not a directory").unwrap();
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert!(outcome.reason.starts_with("cannot record the start"), "{outcome}");
     assert!(!outcome.is_ok() && !node.path("rsctmp/started").exists());
 }

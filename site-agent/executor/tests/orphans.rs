@@ -1,89 +1,101 @@
-//! A process that is killed while an agent works for it, and the next one.
+//! Tests how a restarted executor handles an action whose previous executor was killed.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::{Node, TIMEOUT, alive, node, settings, within};
-use tierce_executor::{Action, Context, Executor, ResourceSpec, Status};
+use crate::common::{
+    TestNode, WAIT_TIMEOUT, context_with_timeout, is_alive, test_node, test_settings,
+};
+use tierce_executor::{Action, ActionContext, Executor, ResourceSpec, Status};
 use tierce_tests::wait::wait_for_async;
 
-/// Says to a second run of this program where its agents are, and how long a start may take.
-const FOLDER: &str = "TIERCE_TEST_FOLDER";
-const MILLIS: &str = "TIERCE_TEST_MILLIS";
+/// These variables pass the node's directory and the start timeout to the child process.
+const DIR_ENV_VAR: &str = "TIERCE_TEST_FOLDER";
+const TIMEOUT_MS_ENV_VAR: &str = "TIERCE_TEST_MILLIS";
 
-/// The process that will be killed. Alone, this is no test.
+/// The entry point of the child process that the other tests kill. Does nothing when run directly.
 #[tokio::test]
-async fn begins_a_start() {
-    let Some(dir) = std::env::var_os(FOLDER) else { return };
-    let executor = Executor::new(settings(Path::new(&dir))).unwrap();
-    let time = Duration::from_millis(std::env::var(MILLIS).unwrap().parse().unwrap());
-    executor.run(&slow(), Action::Start, &within(time)).await;
+async fn child_process_runs_start() {
+    let Some(dir) = std::env::var_os(DIR_ENV_VAR) else { return };
+    let executor = Executor::new(test_settings(Path::new(&dir))).unwrap();
+    let timeout =
+        Duration::from_millis(std::env::var(TIMEOUT_MS_ENV_VAR).unwrap().parse().unwrap());
+    executor.run(&slow_spec(), Action::Start, &context_with_timeout(timeout)).await;
     panic!("nobody has killed this process");
 }
 
-fn slow() -> ResourceSpec {
+fn slow_spec() -> ResourceSpec {
     ResourceSpec::new("slow", "ocf:test:Slow").unwrap()
 }
 
-/// A node whose process was killed in the middle of a start that takes as long as `start` says, and
-/// its next process.
-async fn killed_in_a_start(start: &str, time: Duration) -> (Node, Executor) {
-    let node = node();
+/// Kills a child executor while its agent runs `start_script`. Returns the node and a resumed
+/// executor.
+async fn kill_executor_during_start(start_script: &str, timeout: Duration) -> (TestNode, Executor) {
+    let node = test_node();
     let monitor = "[ -e $dir/up ] && exit 0\nexit 7";
-    node.agent(
+    node.install_agent(
         "Slow",
-        &format!("[ $1 = monitor ] && {{\n{monitor}\n}}\necho $$ > $dir/pid\n{start}"),
+        &format!("[ $1 = monitor ] && {{\n{monitor}\n}}\necho $$ > $dir/pid\n{start_script}"),
     );
-    let mut first = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "orphans::begins_a_start", "--nocapture"])
-        .env(FOLDER, node.dir.path())
-        .env(MILLIS, time.as_millis().to_string())
+    let mut child = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "orphans::child_process_runs_start", "--nocapture"])
+        .env(DIR_ENV_VAR, node.dir.path())
+        .env(TIMEOUT_MS_ENV_VAR, timeout.as_millis().to_string())
         .spawn()
         .unwrap();
-    wait_for_async("the start begins", TIMEOUT, async || !node.pids("pid").is_empty()).await;
-    first.kill().unwrap();
-    first.wait().unwrap();
-    let next = Executor::resume(settings(node.dir.path()), Duration::MAX).unwrap();
-    (node, next)
+    wait_for_async("the start begins", WAIT_TIMEOUT, async || !node.read_pids("pid").is_empty())
+        .await;
+    child.kill().unwrap();
+    child.wait().unwrap();
+    let restarted =
+        Executor::resume_after_restart(test_settings(node.dir.path()), Duration::MAX).unwrap();
+    (node, restarted)
 }
 
-fn marks(node: &Node) -> usize {
+fn count_action_markers(node: &TestNode) -> usize {
     node.path("rsctmp/tierce-under-way").read_dir().unwrap().count()
 }
 
 #[tokio::test]
-async fn the_next_process_does_not_ask_before_a_start_has_ended() {
-    let (node, next) = killed_in_a_start("sleep 1; touch $dir/up", Duration::from_mins(1)).await;
-    let probe = Context { probe: true, ..Context::default() };
-    let outcome = next.run(&slow(), Action::Monitor, &probe).await;
-    assert_eq!(outcome.status, Status::Ok, "asked too early, it is started elsewhere as well");
-    // Its mark is of no use any more.
-    Executor::resume(settings(node.dir.path()), Duration::MAX).unwrap();
-    assert_eq!(marks(&node), 0);
+async fn probe_waits_for_orphaned_start() {
+    let (node, restarted) =
+        kill_executor_during_start("sleep 1; touch $dir/up", Duration::from_mins(1)).await;
+    let probe = ActionContext { is_probe: true, ..ActionContext::default() };
+    let outcome = restarted.run(&slow_spec(), Action::Monitor, &probe).await;
+    assert_eq!(outcome.status, Status::Ok, "an early probe would allow a second start elsewhere");
+    // Resuming removes the marker of the finished action.
+    Executor::resume_after_restart(test_settings(node.dir.path()), Duration::MAX).unwrap();
+    assert_eq!(count_action_markers(&node), 0);
 }
 
 #[tokio::test]
-async fn a_start_ends_at_its_time_although_its_process_is_gone() {
-    let (node, next) = killed_in_a_start("while :; do sleep 1; done", Duration::from_secs(2)).await;
-    let [pid] = node.pids("pid")[..] else { panic!("one start") };
-    let asked = Instant::now();
-    let outcome = next.run(&slow(), Action::Monitor, &Context::default()).await;
+async fn orphaned_start_is_killed_at_its_timeout() {
+    let (node, restarted) =
+        kill_executor_during_start("while :; do sleep 1; done", Duration::from_secs(2)).await;
+    let [pid] = node.read_pids("pid")[..] else { panic!("one start") };
+    let started_at = Instant::now();
+    let outcome = restarted.run(&slow_spec(), Action::Monitor, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::NotRunning);
-    assert!(!alive(pid) && asked.elapsed() < Duration::from_secs(20), "{:?}", asked.elapsed());
+    assert!(
+        !is_alive(pid) && started_at.elapsed() < Duration::from_secs(20),
+        "{:?}",
+        started_at.elapsed()
+    );
 }
 
 #[tokio::test]
-async fn who_cancels_does_not_wait_for_it() {
-    let (node, next) = killed_in_a_start("while :; do sleep 1; done", Duration::from_mins(5)).await;
-    let [pid] = node.pids("pid")[..] else { panic!("one start") };
-    let asking = tokio::spawn({
-        let next = next.clone();
-        async move { next.run(&slow(), Action::Stop, &Context::default()).await }
+async fn cancel_kills_orphaned_start() {
+    let (node, restarted) =
+        kill_executor_during_start("while :; do sleep 1; done", Duration::from_mins(5)).await;
+    let [pid] = node.read_pids("pid")[..] else { panic!("one start") };
+    let stop_task = tokio::spawn({
+        let restarted = restarted.clone();
+        async move { restarted.run(&slow_spec(), Action::Stop, &ActionContext::default()).await }
     });
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!(alive(pid) && !asking.is_finished());
-    next.cancel("slow");
-    assert!(asking.await.unwrap().cancelled);
-    assert!(!alive(pid));
+    assert!(is_alive(pid) && !stop_task.is_finished());
+    restarted.cancel_actions("slow");
+    assert!(stop_task.await.unwrap().cancelled);
+    assert!(!is_alive(pid));
 }

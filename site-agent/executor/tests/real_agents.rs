@@ -3,57 +3,59 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::common::{Node, alive, node_with, real_agents, within, zombies};
-use tierce_executor::{Action, Context, ResourceSpec, Status};
+use crate::common::{
+    TestNode, context_with_timeout, has_real_agents, is_alive, test_node_with, zombie_children,
+};
+use tierce_executor::{Action, ActionContext, ResourceSpec, Status};
 use tierce_tests::skip::has_root;
 
-fn debian_node() -> Node {
-    node_with(|s| s.ocf_root = "/usr/lib/ocf".into())
+fn debian_node() -> TestNode {
+    test_node_with(|s| s.ocf_root = "/usr/lib/ocf".into())
 }
 
-async fn status(node: &Node, spec: &ResourceSpec, action: Action) -> Status {
-    let outcome = node.executor.run(spec, action, &Context::default()).await;
+async fn run_action(node: &TestNode, spec: &ResourceSpec, action: Action) -> Status {
+    let outcome = node.executor.run(spec, action, &ActionContext::default()).await;
     eprintln!("{} {action}: {outcome}", spec.id);
     outcome.status
 }
 
-async fn full_life(node: &Node, spec: &ResourceSpec) {
-    assert_eq!(status(node, spec, Action::ValidateAll).await, Status::Ok);
+async fn assert_lifecycle(node: &TestNode, spec: &ResourceSpec) {
+    assert_eq!(run_action(node, spec, Action::ValidateAll).await, Status::Ok);
     for _ in 0..2 {
-        assert_eq!(status(node, spec, Action::Monitor).await, Status::NotRunning);
-        assert_eq!(status(node, spec, Action::Stop).await, Status::Ok);
-        assert_eq!(status(node, spec, Action::Start).await, Status::Ok);
-        assert_eq!(status(node, spec, Action::Start).await, Status::Ok);
-        assert_eq!(status(node, spec, Action::Monitor).await, Status::Ok);
-        assert_eq!(status(node, spec, Action::Stop).await, Status::Ok);
+        assert_eq!(run_action(node, spec, Action::Monitor).await, Status::NotRunning);
+        assert_eq!(run_action(node, spec, Action::Stop).await, Status::Ok);
+        assert_eq!(run_action(node, spec, Action::Start).await, Status::Ok);
+        assert_eq!(run_action(node, spec, Action::Start).await, Status::Ok);
+        assert_eq!(run_action(node, spec, Action::Monitor).await, Status::Ok);
+        assert_eq!(run_action(node, spec, Action::Stop).await, Status::Ok);
     }
-    assert_eq!(status(node, spec, Action::Monitor).await, Status::NotRunning);
-    assert_eq!(zombies(), [] as [i32; 0]);
+    assert_eq!(run_action(node, spec, Action::Monitor).await, Status::NotRunning);
+    assert_eq!(zombie_children(), [] as [i32; 0]);
 }
 
 #[tokio::test]
-async fn dummy_lives_and_dies() {
-    if !real_agents() {
+async fn dummy_agent_starts_and_stops() {
+    if !has_real_agents() {
         return;
     }
-    full_life(&debian_node(), &ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap()).await;
+    assert_lifecycle(&debian_node(), &ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap()).await;
 }
 
 #[tokio::test]
-async fn two_nodes_on_one_machine_do_not_see_each_others_dummy() {
-    if !real_agents() {
+async fn nodes_on_one_machine_have_separate_dummy_state() {
+    if !has_real_agents() {
         return;
     }
-    let (one, two) = (debian_node(), debian_node());
+    let (first, second) = (debian_node(), debian_node());
     let spec = ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap();
-    assert_eq!(status(&one, &spec, Action::Start).await, Status::Ok);
-    assert_eq!(status(&one, &spec, Action::Monitor).await, Status::Ok);
-    assert_eq!(status(&two, &spec, Action::Monitor).await, Status::NotRunning);
+    assert_eq!(run_action(&first, &spec, Action::Start).await, Status::Ok);
+    assert_eq!(run_action(&first, &spec, Action::Monitor).await, Status::Ok);
+    assert_eq!(run_action(&second, &spec, Action::Monitor).await, Status::NotRunning);
 }
 
 #[tokio::test]
-async fn delay_lives_and_dies_and_is_ended_when_it_takes_too_long() {
-    if !real_agents() {
+async fn delay_agent_starts_stops_and_is_killed_on_timeout() {
+    if !has_real_agents() {
         return;
     }
     let node = debian_node();
@@ -64,61 +66,75 @@ async fn delay_lives_and_dies_and_is_ended_when_it_takes_too_long() {
             .with_param("stopdelay", "0")
             .with_param("mondelay", "0")
     };
-    full_life(&node, &delay("1")).await;
-    let outcome =
-        node.executor.run(&delay("600"), Action::Start, &within(Duration::from_secs(1))).await;
+    assert_lifecycle(&node, &delay("1")).await;
+    let outcome = node
+        .executor
+        .run(&delay("600"), Action::Start, &context_with_timeout(Duration::from_secs(1)))
+        .await;
     assert!(outcome.timed_out, "{outcome:?}");
     assert_eq!(outcome.status, Status::Error);
     assert!(outcome.duration < Duration::from_secs(10), "{outcome}");
-    assert!(!any_process_with("OCF_RESKEY_startdelay=600"), "its sleep goes on");
+    assert!(!any_process_has_env("OCF_RESKEY_startdelay=600"), "the agent's child survived");
 }
 
-fn any_process_with(variable: &str) -> bool {
+fn any_process_has_env(variable: &str) -> bool {
     std::fs::read_dir("/proc").unwrap().filter_map(Result::ok).any(|e| {
         let environment = std::fs::read(e.path().join("environ")).unwrap_or_default();
         let pid = e.file_name().to_str().and_then(|n| n.parse().ok());
-        pid.is_some_and(alive) && environment.split(|b| *b == 0).any(|v| v == variable.as_bytes())
+        pid.is_some_and(is_alive)
+            && environment.split(|b| *b == 0).any(|v| v == variable.as_bytes())
     })
 }
 
 #[tokio::test]
-async fn metadata_of_real_agents_is_read_whole() {
-    if !real_agents() {
+async fn real_agent_metadata_is_not_truncated() {
+    if !has_real_agents() {
         return;
     }
     let node = debian_node();
     let dummy = ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap();
-    let metadata = node.executor.metadata(&dummy).await.unwrap();
+    let metadata = node.executor.fetch_metadata(&dummy).await.unwrap();
     assert_eq!(metadata.name, "Dummy");
     let start = metadata.actions.iter().find(|action| action.name == "start").unwrap();
     assert_eq!(start.timeout, Some(Duration::from_secs(20)));
     let address = ResourceSpec::new("ip", "ocf:heartbeat:IPaddr2").unwrap();
-    let metadata = node.executor.metadata(&address).await.unwrap();
+    let metadata = node.executor.fetch_metadata(&address).await.unwrap();
     assert!(metadata.parameters.iter().any(|p| p.name == "ip" && p.required));
     assert!(metadata.parameters.len() > 15, "longer than the usual limit of output");
     let start = metadata.actions.iter().find(|action| action.name == "start").unwrap();
     assert_eq!(start.timeout, Some(Duration::from_secs(20)));
-    let none = ResourceSpec::new("x", "ocf:heartbeat:NoSuchThing").unwrap();
-    let error = node.executor.metadata(&none).await.unwrap_err().to_string();
+    let missing = ResourceSpec::new("x", "ocf:heartbeat:NoSuchThing").unwrap();
+    let error = node.executor.fetch_metadata(&missing).await.unwrap_err().to_string();
     assert!(error.contains("ocf:heartbeat:NoSuchThing"), "{error}");
 }
 
 /// A network namespace with one interface; removed when dropped.
-struct Namespace(String);
+struct NetworkNamespace(String);
 
-impl Namespace {
+impl NetworkNamespace {
     fn new() -> Self {
-        let this = Self(format!("tierce-exec-{}", std::process::id()));
-        this.ip(&["netns", "add", &this.0]);
-        this.ip(&["-n", &this.0, "link", "add", "site0", "type", "veth", "peer", "name", "peer0"]);
+        let namespace = Self(format!("tierce-exec-{}", std::process::id()));
+        namespace.run_ip(&["netns", "add", &namespace.0]);
+        namespace.run_ip(&[
+            "-n",
+            &namespace.0,
+            "link",
+            "add",
+            "site0",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "peer0",
+        ]);
         for link in ["lo", "site0", "peer0"] {
-            this.ip(&["-n", &this.0, "link", "set", link, "up"]);
+            namespace.run_ip(&["-n", &namespace.0, "link", "set", link, "up"]);
         }
-        this.ip(&["-n", &this.0, "address", "add", "192.0.2.1/24", "dev", "site0"]);
-        this
+        namespace.run_ip(&["-n", &namespace.0, "address", "add", "192.0.2.1/24", "dev", "site0"]);
+        namespace
     }
 
-    fn ip(&self, args: &[&str]) -> String {
+    fn run_ip(&self, args: &[&str]) -> String {
         let out = Command::new("ip").args(args).output().unwrap();
         let error = String::from_utf8_lossy(&out.stderr);
         assert!(out.status.success(), "ip {args:?} for {}: {error}", self.0);
@@ -126,11 +142,11 @@ impl Namespace {
     }
 
     fn addresses(&self) -> String {
-        self.ip(&["-n", &self.0, "-o", "-4", "address", "show"])
+        self.run_ip(&["-n", &self.0, "-o", "-4", "address", "show"])
     }
 }
 
-impl Drop for Namespace {
+impl Drop for NetworkNamespace {
     fn drop(&mut self) {
         let _ = Command::new("ip").args(["netns", "del", &self.0]).status();
     }
@@ -138,16 +154,16 @@ impl Drop for Namespace {
 
 #[tokio::test]
 async fn ipaddr2_moves_an_address_inside_a_network_namespace() {
-    if !real_agents() {
+    if !has_real_agents() {
         return;
     }
     if !has_root() {
         return;
     }
-    let namespace = Namespace::new();
-    let node = node_with(|s| {
+    let namespace = NetworkNamespace::new();
+    let node = test_node_with(|s| {
         s.ocf_root = "/usr/lib/ocf".into();
-        s.enter_netns = Some(format!("/run/netns/{}", namespace.0).into());
+        s.netns_path = Some(format!("/run/netns/{}", namespace.0).into());
     });
     let spec = ResourceSpec::new("vip", "ocf:heartbeat:IPaddr2")
         .unwrap()
@@ -155,21 +171,24 @@ async fn ipaddr2_moves_an_address_inside_a_network_namespace() {
         .with_param("nic", "site0")
         .with_param("cidr_netmask", "24")
         .with_param("arp_count", "1");
-    assert_eq!(status(&node, &spec, Action::Start).await, Status::Ok);
+    assert_eq!(run_action(&node, &spec, Action::Start).await, Status::Ok);
     assert!(namespace.addresses().contains("192.0.2.77/24"), "{}", namespace.addresses());
-    let ours = Command::new("ip").args(["-o", "-4", "address", "show"]).output().unwrap();
-    let ours = String::from_utf8_lossy(&ours.stdout).into_owned();
-    assert!(!ours.contains("192.0.2.77"), "it must not appear outside: {ours}");
-    assert_eq!(status(&node, &spec, Action::Stop).await, Status::Ok);
+    let host_addresses = Command::new("ip").args(["-o", "-4", "address", "show"]).output().unwrap();
+    let host_addresses = String::from_utf8_lossy(&host_addresses.stdout).into_owned();
+    assert!(
+        !host_addresses.contains("192.0.2.77"),
+        "the address leaked out of the namespace: {host_addresses}"
+    );
+    assert_eq!(run_action(&node, &spec, Action::Stop).await, Status::Ok);
     assert!(!namespace.addresses().contains("192.0.2.77"));
-    full_life(&node, &spec).await;
+    assert_lifecycle(&node, &spec).await;
 }
 
 #[tokio::test]
-async fn a_namespace_that_is_not_there_is_an_error_and_nothing_runs() {
-    let node = node_with(|s| s.enter_netns = Some("/run/netns/tierce-no-such".into()));
-    let spec = node.agent("Touch", "touch $dir/ran");
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+async fn missing_namespace_fails_without_running_agent() {
+    let node = test_node_with(|s| s.netns_path = Some("/run/netns/tierce-no-such".into()));
+    let spec = node.install_agent("Touch", "touch $dir/ran");
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Error);
     assert!(outcome.reason.contains("tierce-no-such"), "{outcome}");
     assert!(!node.path("ran").exists());

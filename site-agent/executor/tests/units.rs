@@ -1,5 +1,5 @@
-//! Units, through a D-Bus of the test's own on which a small service speaks systemd's interface.
-//! tests/machines has the real systemd.
+//! Tests unit actions against a fake systemd on a private D-Bus. tests/machines covers the real
+//! systemd.
 #![allow(clippy::needless_pass_by_value)] // the D-Bus macro hands emitters over by value
 
 use std::collections::HashMap;
@@ -8,20 +8,22 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::{self, Node, node_with, within};
-use tierce_executor::{Action, Bus, Context, Executor, ResourceSpec, Settings, Status};
+use crate::common::{self, TestNode, context_with_timeout, test_node_with};
+use tierce_executor::{
+    Action, ActionContext, Executor, ResourceSpec, Settings, Status, SystemdBus,
+};
 use tierce_tests::skip::has_programs;
 use tierce_tests::wait::wait_for_async;
 use zbus::object_server::SignalEmitter;
 use zbus::{Connection, ObjectServer, OwnedObjectPath, fdo, interface};
 
-/// A message bus; ended by its process id when dropped.
-struct Daemon {
+/// A private `dbus-daemon`, killed on drop.
+struct BusDaemon {
     process: Child,
     address: String,
 }
 
-impl Daemon {
+impl BusDaemon {
     async fn start(dir: &Path) -> Option<Self> {
         if !has_programs(&["dbus-daemon"]) {
             return None;
@@ -41,22 +43,22 @@ impl Daemon {
             .spawn()
             .unwrap();
         let listens = || std::os::unix::net::UnixStream::connect(&socket).is_ok();
-        wait_for_async("the bus listens", common::TIMEOUT, async || listens()).await;
+        wait_for_async("the bus listens", common::WAIT_TIMEOUT, async || listens()).await;
         Some(Self { process, address })
     }
 }
 
-impl Drop for Daemon {
+impl Drop for BusDaemon {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-const AGENT: &str = "tierce-agent.service";
-const TARGET: &str = "tierce-resources.target";
+const AGENT_UNIT: &str = "tierce-agent.service";
+const RESOURCES_TARGET: &str = "tierce-resources.target";
 /// The ID of the job that a queued job waits for.
-const BLOCKING_JOB: u32 = 8_000;
+const BLOCKING_JOB_ID: u32 = 8_000;
 
 type JobInfo = (u32, String, String, String, OwnedObjectPath, OwnedObjectPath);
 type ExecStatus = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
@@ -64,36 +66,36 @@ type ExecStatus = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32)
 #[derive(Clone, Default)]
 struct UnitState {
     before: Vec<String>,
-    parts: Vec<String>,
+    consists_of: Vec<String>,
     triggered_by: Vec<String>,
     on_failure: Vec<String>,
-    processes: Vec<u32>,
-    /// The state that a stop leads to, if it is not "inactive".
-    stops_as: Option<&'static str>,
+    pids: Vec<u32>,
+    /// Defaults to "inactive".
+    state_after_stop: Option<&'static str>,
     stop_exit_code: i32,
     remain_after_exit: bool,
-    /// Its stop job waits for a job of this unit.
+    /// The unit whose job blocks this unit's stop job.
     blocked_by: Option<&'static str>,
-    load: &'static str,
-    active: &'static str,
-    /// What a start leads to: job result, then state.
-    start: (&'static str, &'static str),
+    load_state: &'static str,
+    active_state: &'static str,
+    /// The job result and the final state of a start.
+    start_outcome: (&'static str, &'static str),
 }
 
-type Units = Arc<Mutex<HashMap<String, UnitState>>>;
+type SharedUnitStates = Arc<Mutex<HashMap<String, UnitState>>>;
 
 #[derive(Default)]
 struct Manager {
     unit_dir: PathBuf,
-    units: Units,
-    subscribed: bool,
-    jobs: u32,
+    units: SharedUnitStates,
+    is_subscribed: bool,
+    last_job_id: u32,
 }
 
 #[derive(Clone)]
 struct Unit {
     name: String,
-    units: Units,
+    units: SharedUnitStates,
 }
 
 #[interface(name = "org.freedesktop.systemd1.Unit")]
@@ -104,15 +106,15 @@ impl Unit {
     }
     #[zbus(property)]
     fn active_state(&self) -> String {
-        self.units.lock().unwrap()[&self.name].active.to_owned()
+        self.units.lock().unwrap()[&self.name].active_state.to_owned()
     }
     #[zbus(property)]
     fn load_state(&self) -> String {
-        self.units.lock().unwrap()[&self.name].load.to_owned()
+        self.units.lock().unwrap()[&self.name].load_state.to_owned()
     }
     #[zbus(property)]
     fn consists_of(&self) -> Vec<String> {
-        self.units.lock().unwrap()[&self.name].parts.clone()
+        self.units.lock().unwrap()[&self.name].consists_of.clone()
     }
     #[zbus(property)]
     fn triggered_by(&self) -> Vec<String> {
@@ -156,7 +158,7 @@ impl Service {
 #[interface(name = "org.freedesktop.systemd1.Manager")]
 impl Manager {
     fn subscribe(&mut self) {
-        self.subscribed = true;
+        self.is_subscribed = true;
     }
 
     fn reload(&self) {
@@ -170,18 +172,18 @@ impl Manager {
 
     fn get_unit_processes(&self, name: &str) -> Vec<(String, u32, String)> {
         let units = self.units.lock().unwrap();
-        units[name].processes.iter().map(|pid| (String::new(), *pid, String::new())).collect()
+        units[name].pids.iter().map(|pid| (String::new(), *pid, String::new())).collect()
     }
 
     fn get_job_before(&self, id: u32) -> Vec<JobInfo> {
         let root = || OwnedObjectPath::try_from("/").unwrap();
         let job = |unit: &str| {
-            (BLOCKING_JOB, unit.into(), "stop".into(), "running".into(), root(), root())
+            (BLOCKING_JOB_ID, unit.into(), "stop".into(), "running".into(), root(), root())
         };
         let units = self.units.lock().unwrap();
         units
             .values()
-            .filter(|_| id != BLOCKING_JOB)
+            .filter(|_| id != BLOCKING_JOB_ID)
             .filter_map(|u| u.blocked_by)
             .map(job)
             .collect()
@@ -193,9 +195,9 @@ impl Manager {
         #[zbus(object_server)] server: &ObjectServer,
     ) -> fdo::Result<OwnedObjectPath> {
         self.units.lock().unwrap().entry(name.to_owned()).or_insert(UnitState {
-            load: "not-found",
-            active: "inactive",
-            start: ("done", "active"),
+            load_state: "not-found",
+            active_state: "inactive",
+            start_outcome: ("done", "active"),
             ..UnitState::default()
         });
         let escaped: String =
@@ -215,8 +217,8 @@ impl Manager {
         #[zbus(connection)] connection: &Connection,
         #[zbus(signal_emitter)] emitter: SignalEmitter<'_>,
     ) -> fdo::Result<OwnedObjectPath> {
-        let (result, state) = self.units.lock().unwrap()[name].start;
-        self.job(name, mode, result, state, connection, &emitter)
+        let (result, state) = self.units.lock().unwrap()[name].start_outcome;
+        self.simulate_job(name, mode, result, state, connection, &emitter)
     }
 
     fn stop_unit(
@@ -228,7 +230,14 @@ impl Manager {
     ) -> fdo::Result<OwnedObjectPath> {
         let unit = self.units.lock().unwrap()[name].clone();
         let result = if unit.blocked_by.is_some() && mode == "replace" { "never" } else { "done" };
-        self.job(name, mode, result, unit.stops_as.unwrap_or("inactive"), connection, &emitter)
+        self.simulate_job(
+            name,
+            mode,
+            result,
+            unit.state_after_stop.unwrap_or("inactive"),
+            connection,
+            &emitter,
+        )
     }
 
     #[zbus(signal)]
@@ -242,9 +251,9 @@ impl Manager {
 }
 
 impl Manager {
-    /// The unit passes through an intermediate state; the job's end is told afterwards, after one
-    /// of another job. Result "never" means that it never ends.
-    fn job(
+    /// Puts the unit into a transitional state, then signals the end of an unrelated job followed
+    /// by this one. With the result "never", the job does not finish.
+    fn simulate_job(
         &mut self,
         name: &str,
         mode: &str,
@@ -253,53 +262,58 @@ impl Manager {
         connection: &Connection,
         emitter: &SignalEmitter<'_>,
     ) -> fdo::Result<OwnedObjectPath> {
-        assert!(self.subscribed);
+        assert!(self.is_subscribed);
         match mode {
-            "replace" => self.jobs += 1,
+            "replace" => self.last_job_id += 1,
             _ => assert_eq!(mode, "ignore-dependencies", "it merges with the queued job"),
         }
-        let id = self.jobs;
+        let id = self.last_job_id;
         let path = |id: u32| {
             OwnedObjectPath::try_from(format!("/org/freedesktop/systemd1/job/{id}"))
                 .map_err(|e| fdo::Error::Failed(e.to_string()))
         };
         let (job, other) = (path(id)?, path(9_000 + id)?);
-        self.set(name, if state == "active" { "activating" } else { "deactivating" });
+        self.set_active_state(name, if state == "active" { "activating" } else { "deactivating" });
         if result != "never" {
             let (units, name) = (self.units.clone(), name.to_owned());
-            let (connection, at, told) =
+            let (connection, emitter_path, finished_job) =
                 (connection.clone(), emitter.path().to_owned(), job.clone());
             tokio::spawn(async move {
-                let emitter = SignalEmitter::new(&connection, at).unwrap();
+                let emitter = SignalEmitter::new(&connection, emitter_path).unwrap();
                 Self::job_removed(&emitter, 9_000 + id, other, "x", "failed").await.unwrap();
                 tokio::time::sleep(Duration::from_millis(150)).await;
-                Self::job_removed(&emitter, id, told, &name, result).await.unwrap();
+                Self::job_removed(&emitter, id, finished_job, &name, result).await.unwrap();
                 // The state may follow the job's end a little later.
                 tokio::time::sleep(Duration::from_millis(150)).await;
-                units.lock().unwrap().get_mut(&name).unwrap().active = state;
+                units.lock().unwrap().get_mut(&name).unwrap().active_state = state;
             });
         }
         Ok(job)
     }
 
-    fn set(&self, name: &str, active: &'static str) {
-        self.units.lock().unwrap().get_mut(name).unwrap().active = active;
+    fn set_active_state(&self, name: &str, active: &'static str) {
+        self.units.lock().unwrap().get_mut(name).unwrap().active_state = active;
     }
 }
 
-struct Rig {
-    _bus: Daemon,
+struct SystemdFixture {
+    _bus: BusDaemon,
     _service: Connection,
     _dir: tempfile::TempDir,
-    units: Units,
-    node: Node,
+    units: SharedUnitStates,
+    node: TestNode,
 }
 
-async fn rig() -> Option<Rig> {
+async fn start_fake_systemd() -> Option<SystemdFixture> {
     let dir = tempfile::tempdir().unwrap();
-    let bus = Daemon::start(dir.path()).await?;
-    let unit = |load, active, start| UnitState { load, active, start, ..UnitState::default() };
-    let units: Units = Arc::new(Mutex::new(HashMap::from([
+    let bus = BusDaemon::start(dir.path()).await?;
+    let unit = |load_state, active_state, start_outcome| UnitState {
+        load_state,
+        active_state,
+        start_outcome,
+        ..UnitState::default()
+    };
+    let units: SharedUnitStates = Arc::new(Mutex::new(HashMap::from([
         ("web.service".to_owned(), unit("loaded", "inactive", ("done", "active"))),
         ("php8.4-fpm.service".to_owned(), unit("loaded", "inactive", ("done", "active"))),
         ("srv.mount".to_owned(), unit("loaded", "inactive", ("done", "active"))),
@@ -308,7 +322,7 @@ async fn rig() -> Option<Rig> {
         ("stuck.service".to_owned(), unit("loaded", "inactive", ("never", "active"))),
         ("masked.service".to_owned(), unit("masked", "inactive", ("done", "active"))),
     ])));
-    let node = node_with(|s| s.bus = Bus::Address(bus.address.clone()));
+    let node = test_node_with(|s| s.bus = SystemdBus::Address(bus.address.clone()));
     let manager =
         Manager { units: units.clone(), unit_dir: node.path("units"), ..Manager::default() };
     let service = zbus::connection::Builder::address(bus.address.as_str())
@@ -317,21 +331,26 @@ async fn rig() -> Option<Rig> {
         .build()
         .await
         .unwrap();
-    Some(Rig { _bus: bus, _service: service, _dir: dir, units, node })
+    Some(SystemdFixture { _bus: bus, _service: service, _dir: dir, units, node })
 }
 
-impl Rig {
-    fn boot_with_systemd(&self) {
+impl SystemdFixture {
+    /// The executor takes this directory as the sign that the machine runs systemd.
+    fn create_runtime_unit_dir(&self) {
         std::fs::create_dir(self.node.path("units")).unwrap();
     }
 
-    fn web<T>(&self, access: impl FnOnce(&mut UnitState) -> T) -> T {
+    fn with_web_unit<T>(&self, access: impl FnOnce(&mut UnitState) -> T) -> T {
         access(self.units.lock().unwrap().get_mut("web.service").unwrap())
     }
 
-    async fn run(&self, agent: &str, action: Action) -> Status {
+    async fn run_action(&self, agent: &str, action: Action) -> Status {
         let spec = ResourceSpec::new("u", agent).unwrap();
-        let outcome = self.node.executor.run(&spec, action, &within(Duration::from_secs(10))).await;
+        let outcome = self
+            .node
+            .executor
+            .run(&spec, action, &context_with_timeout(Duration::from_secs(10)))
+            .await;
         eprintln!("{agent} {action}: {outcome}");
         assert!(!outcome.timed_out);
         outcome.status
@@ -339,89 +358,90 @@ impl Rig {
 }
 
 #[tokio::test]
-async fn a_unit_lives_and_dies() {
-    let Some(rig) = rig().await else { return };
+async fn unit_starts_and_stops() {
+    let Some(fixture) = start_fake_systemd().await else { return };
     for agent in ["systemd:web", "systemd:web.service", "service:web"] {
-        assert_eq!(rig.run(agent, Action::ValidateAll).await, Status::Ok);
-        assert_eq!(rig.run(agent, Action::Monitor).await, Status::NotRunning);
-        assert_eq!(rig.run(agent, Action::Start).await, Status::Ok);
-        assert_eq!(rig.run(agent, Action::Monitor).await, Status::Ok);
-        assert_eq!(rig.run(agent, Action::Stop).await, Status::Ok);
-        assert_eq!(rig.run(agent, Action::Stop).await, Status::Ok);
-        assert_eq!(rig.run(agent, Action::Monitor).await, Status::NotRunning);
+        assert_eq!(fixture.run_action(agent, Action::ValidateAll).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Monitor).await, Status::NotRunning);
+        assert_eq!(fixture.run_action(agent, Action::Start).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Monitor).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Stop).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Stop).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Monitor).await, Status::NotRunning);
     }
-    rig.units.lock().unwrap().get_mut("web.service").unwrap().active = "reloading";
-    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Ok);
+    fixture.units.lock().unwrap().get_mut("web.service").unwrap().active_state = "reloading";
+    assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Ok);
 }
 
 #[tokio::test]
-async fn a_failure_marker_counts_only_where_tierce_starts_the_unit() {
-    let Some(mut rig) = rig().await else { return };
+async fn failure_marker_is_ignored_under_foreign_manager() {
+    let Some(mut fixture) = start_fake_systemd().await else { return };
     let [socket, marker] = ["web.socket", "tierce-failed@web.service.target"].map(str::to_owned);
-    let active = UnitState { load: "loaded", active: "active", ..UnitState::default() };
+    let active = UnitState { load_state: "loaded", active_state: "active", ..UnitState::default() };
     let (triggered_by, on_failure) = (vec![socket.clone()], vec![marker.clone()]);
-    rig.web(|web| *web = UnitState { triggered_by, on_failure, ..active.clone() });
-    rig.units.lock().unwrap().extend([(socket, active.clone()), (marker, active)]);
-    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Error);
-    let settings = Settings { is_foreign: true, ..rig.node.executor.settings().clone() };
-    rig.node.executor = Executor::new(settings).unwrap();
-    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Ok);
+    fixture.with_web_unit(|web| *web = UnitState { triggered_by, on_failure, ..active.clone() });
+    fixture.units.lock().unwrap().extend([(socket, active.clone()), (marker, active)]);
+    assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
+    let settings =
+        Settings { is_pacemaker_managed: true, ..fixture.node.executor.settings().clone() };
+    fixture.node.executor = Executor::new(settings).unwrap();
+    assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Ok);
 }
 
 #[tokio::test]
-async fn a_service_is_the_init_script_where_there_is_one() {
-    let Some(rig) = rig().await else { return };
-    rig.node.init_script("web", "exit 3");
-    assert_eq!(rig.run("service:web", Action::Start).await, Status::Unimplemented);
-    assert_eq!(rig.run("systemd:web", Action::Start).await, Status::Ok);
+async fn service_class_prefers_init_script() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    fixture.node.install_init_script("web", "exit 3");
+    assert_eq!(fixture.run_action("service:web", Action::Start).await, Status::Unimplemented);
+    assert_eq!(fixture.run_action("systemd:web", Action::Start).await, Status::Ok);
 }
 
 #[tokio::test]
-async fn a_start_fails_when_its_job_fails_or_the_service_ends_at_once() {
-    let Some(rig) = rig().await else { return };
-    assert_eq!(rig.run("systemd:broken", Action::Start).await, Status::Error);
-    assert_eq!(rig.run("systemd:broken", Action::Monitor).await, Status::NotRunning);
-    assert_eq!(rig.run("systemd:fleeting", Action::Start).await, Status::Error);
+async fn start_fails_if_job_fails_or_service_exits_immediately() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    assert_eq!(fixture.run_action("systemd:broken", Action::Start).await, Status::Error);
+    assert_eq!(fixture.run_action("systemd:broken", Action::Monitor).await, Status::NotRunning);
+    assert_eq!(fixture.run_action("systemd:fleeting", Action::Start).await, Status::Error);
 }
 
 #[tokio::test]
-async fn a_unit_that_is_missing_or_masked_is_not_installed_and_counts_as_stopped() {
-    let Some(rig) = rig().await else { return };
+async fn missing_or_masked_unit_is_not_installed_but_stops() {
+    let Some(fixture) = start_fake_systemd().await else { return };
     for agent in ["systemd:nosuch", "systemd:masked"] {
-        assert_eq!(rig.run(agent, Action::Start).await, Status::NotInstalled);
-        assert_eq!(rig.run(agent, Action::Monitor).await, Status::NotInstalled);
-        assert_eq!(rig.run(agent, Action::Stop).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Start).await, Status::NotInstalled);
+        assert_eq!(fixture.run_action(agent, Action::Monitor).await, Status::NotInstalled);
+        assert_eq!(fixture.run_action(agent, Action::Stop).await, Status::Ok);
     }
 }
 
 #[tokio::test]
-async fn a_job_that_never_ends_is_left_at_the_timeout_and_at_a_cancel() {
-    let Some(rig) = rig().await else { return };
+async fn stuck_job_is_abandoned_on_timeout_or_cancel() {
+    let Some(fixture) = start_fake_systemd().await else { return };
     let spec = ResourceSpec::new("u", "systemd:stuck").unwrap();
     let start = Instant::now();
-    let short = within(Duration::from_millis(400));
-    let outcome = rig.node.executor.run(&spec, Action::Start, &short).await;
+    let short = context_with_timeout(Duration::from_millis(400));
+    let outcome = fixture.node.executor.run(&spec, Action::Start, &short).await;
     assert!(outcome.timed_out && outcome.status == Status::Error, "{outcome:?}");
     assert!(start.elapsed() < Duration::from_secs(5));
-    let (context, cancel) = (Context::default(), async {
+    let (context, cancel) = (ActionContext::default(), async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        rig.node.executor.cancel("u");
+        fixture.node.executor.cancel_actions("u");
     });
-    let run = rig.node.executor.run(&spec, Action::Start, &context);
+    let run = fixture.node.executor.run(&spec, Action::Start, &context);
     let (outcome, ()) = futures::future::join(run, cancel).await;
     assert!(outcome.cancelled, "{outcome:?}");
 }
 
 #[tokio::test]
-async fn a_bus_that_is_not_there_is_an_error_and_one_that_comes_later_is_found() {
+async fn missing_bus_is_error_and_later_action_connects() {
     let dir = tempfile::tempdir().unwrap();
     let address = format!("unix:path={}/bus", dir.path().display());
-    let node = node_with(|s| s.bus = Bus::Address(address.clone()));
+    let node = test_node_with(|s| s.bus = SystemdBus::Address(address.clone()));
     let spec = ResourceSpec::new("u", "systemd:web").unwrap();
-    let outcome = node.executor.run(&spec, Action::Monitor, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Error, "unknown is not \"not running\": {outcome}");
-    let Some(_bus) = Daemon::start(dir.path()).await else { return };
-    let units: Units = Arc::new(Mutex::new(HashMap::new()));
+    let Some(_bus) = BusDaemon::start(dir.path()).await else { return };
+    let units: SharedUnitStates = Arc::new(Mutex::new(HashMap::new()));
     let manager = Manager { units, ..Manager::default() };
     let _service = zbus::connection::Builder::address(address.as_str())
         .serve_at("/org/freedesktop/systemd1", manager)
@@ -429,14 +449,16 @@ async fn a_bus_that_is_not_there_is_an_error_and_one_that_comes_later_is_found()
         .build()
         .await
         .unwrap();
-    let outcome = node.executor.run(&spec, Action::Start, &Context::default()).await;
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::NotInstalled, "{outcome}");
 }
 
 #[tokio::test]
-async fn a_stop_waits_for_a_bus_that_it_has_never_reached() {
-    let Some(rig) = rig().await else { return };
-    let Bus::Address(address) = &rig.node.executor.settings().bus else { unreachable!() };
+async fn stop_retries_initial_bus_connection() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    let SystemdBus::Address(address) = &fixture.node.executor.settings().bus else {
+        unreachable!()
+    };
     let socket = address.trim_start_matches("unix:path=").split(',').next().unwrap();
     let hidden = format!("{socket}.hidden");
     std::fs::rename(socket, &hidden).unwrap();
@@ -444,91 +466,104 @@ async fn a_stop_waits_for_a_bus_that_it_has_never_reached() {
         tokio::time::sleep(Duration::from_millis(300)).await;
         std::fs::rename(&hidden, socket).unwrap();
     };
-    let (status, ()) = tokio::join!(rig.run("systemd:web", Action::Stop), restore);
+    let (status, ()) = tokio::join!(fixture.run_action("systemd:web", Action::Stop), restore);
     assert_eq!(status, Status::Ok);
 }
 
 #[tokio::test]
 async fn only_a_unit_type_counts_as_a_suffix() {
-    let Some(rig) = rig().await else { return };
-    assert_eq!(rig.run("systemd:php8.4-fpm", Action::Start).await, Status::Ok);
-    assert_eq!(rig.run("systemd:srv.mount", Action::Start).await, Status::Ok);
+    let Some(fixture) = start_fake_systemd().await else { return };
+    assert_eq!(fixture.run_action("systemd:php8.4-fpm", Action::Start).await, Status::Ok);
+    assert_eq!(fixture.run_action("systemd:srv.mount", Action::Start).await, Status::Ok);
 }
 
 #[tokio::test]
-async fn under_systemd_an_init_script_is_its_unit_and_deactivating_is_not_stopped() {
-    let Some(rig) = rig().await else { return };
-    rig.boot_with_systemd();
-    rig.node.init_script("web", "[ $1 != status ] || exit 3");
+async fn init_script_runs_as_unit_and_deactivating_is_not_stopped() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    fixture.create_runtime_unit_dir();
+    fixture.node.install_init_script("web", "[ $1 != status ] || exit 3");
     for agent in ["lsb:web", "lsb:web.sh", "service:web"] {
-        assert_eq!(rig.run(agent, Action::Start).await, Status::Ok);
-        assert_eq!(rig.web(|unit| unit.active), "active");
-        assert!(rig.node.executor.has_run("u"));
-        rig.web(|unit| unit.active = "deactivating");
+        assert_eq!(fixture.run_action(agent, Action::Start).await, Status::Ok);
+        assert_eq!(fixture.with_web_unit(|unit| unit.active_state), "active");
+        assert!(fixture.node.executor.may_be_running("u"));
+        fixture.with_web_unit(|unit| unit.active_state = "deactivating");
         let (spec, short) = (ResourceSpec::new("u", agent).unwrap(), Duration::from_millis(300));
-        let outcome = rig.node.executor.run(&spec, Action::Monitor, &within(short)).await;
+        let outcome =
+            fixture.node.executor.run(&spec, Action::Monitor, &context_with_timeout(short)).await;
         assert_eq!(outcome.status, Status::Error);
-        assert_eq!(rig.run(agent, Action::Stop).await, Status::Ok);
+        assert_eq!(fixture.run_action(agent, Action::Stop).await, Status::Ok);
     }
 }
 
 #[tokio::test]
-async fn a_failed_unit_is_stopped_only_if_nothing_of_it_can_remain() {
-    let Some(rig) = rig().await else { return };
-    rig.web(|unit| (unit.stops_as, unit.processes) = (Some("failed"), vec![42]));
-    assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Error);
-    rig.web(|unit| (unit.processes, unit.stop_exit_code) = (Vec::new(), 1));
-    assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Ok);
+async fn failed_unit_counts_as_stopped_only_without_leftovers() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    fixture.with_web_unit(|unit| (unit.state_after_stop, unit.pids) = (Some("failed"), vec![42]));
+    assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Error);
+    fixture.with_web_unit(|unit| (unit.pids, unit.stop_exit_code) = (Vec::new(), 1));
+    assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
 
-    rig.web(|unit| unit.remain_after_exit = true);
-    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Error);
-    assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Error);
-    rig.web(|unit| unit.stops_as = None); // systemctl reset-failed
-    assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Ok);
+    fixture.with_web_unit(|unit| unit.remain_after_exit = true);
+    assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
+    assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Error);
+    fixture.with_web_unit(|unit| unit.state_after_stop = None); // systemctl reset-failed
+    assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
 }
 
 #[tokio::test]
-async fn an_inactive_unit_with_processes_or_a_failed_part_has_not_stopped() {
-    let Some(rig) = rig().await else { return };
-    rig.web(|unit| unit.processes = vec![42]);
-    assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Error);
-    rig.web(|unit| unit.stops_as = Some("failed"));
-    rig.units.lock().unwrap().get_mut("srv.mount").unwrap().parts = vec!["web.service".to_owned()];
-    assert_eq!(rig.run("systemd:srv.mount", Action::Stop).await, Status::Error);
-    rig.web(|unit| unit.processes.clear());
-    assert_eq!(rig.run("systemd:srv.mount", Action::Stop).await, Status::Ok);
+async fn leftover_processes_in_unit_or_part_are_errors() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    fixture.with_web_unit(|unit| unit.pids = vec![42]);
+    assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
+    fixture.with_web_unit(|unit| unit.state_after_stop = Some("failed"));
+    fixture.units.lock().unwrap().get_mut("srv.mount").unwrap().consists_of =
+        vec!["web.service".to_owned()];
+    assert_eq!(fixture.run_action("systemd:srv.mount", Action::Stop).await, Status::Error);
+    fixture.with_web_unit(|unit| unit.pids.clear());
+    assert_eq!(fixture.run_action("systemd:srv.mount", Action::Stop).await, Status::Ok);
 }
 
 #[tokio::test]
-async fn a_probe_orders_the_unit_before_the_agent_so_that_a_start_needs_no_reload() {
-    let Some(rig) = rig().await else { return };
-    rig.boot_with_systemd();
+async fn probe_installs_ordering_so_start_needs_no_reload() {
+    let Some(fixture) = start_fake_systemd().await else { return };
+    fixture.create_runtime_unit_dir();
     let spec = ResourceSpec::new("u", "systemd:web").unwrap();
-    let probe = Context { probe: true, ..Context::default() };
-    rig.node.executor.run(&spec, Action::Monitor, &probe).await;
-    assert_eq!(rig.web(|unit| unit.before.clone()), [TARGET]);
-    assert_eq!(rig.run("systemd:web", Action::Start).await, Status::Ok);
-    assert_eq!(rig.web(|unit| unit.before.clone()), [TARGET], "each reload adds an entry");
+    let probe = ActionContext { is_probe: true, ..ActionContext::default() };
+    fixture.node.executor.run(&spec, Action::Monitor, &probe).await;
+    assert_eq!(fixture.with_web_unit(|unit| unit.before.clone()), [RESOURCES_TARGET]);
+    assert_eq!(fixture.run_action("systemd:web", Action::Start).await, Status::Ok);
+    assert_eq!(
+        fixture.with_web_unit(|unit| unit.before.clone()),
+        [RESOURCES_TARGET],
+        "each reload adds an entry"
+    );
 }
 
 #[tokio::test]
-async fn a_stop_job_overtakes_the_job_of_the_agent_but_no_other() {
-    let Some(rig) = rig().await else { return };
+async fn stop_job_bypasses_only_agent_job() {
+    let Some(fixture) = start_fake_systemd().await else { return };
     let (spec, short) = (ResourceSpec::new("u", "systemd:web").unwrap(), Duration::from_secs(1));
-    rig.web(|unit| unit.blocked_by = Some("worker.service"));
-    assert!(rig.node.executor.run(&spec, Action::Stop, &within(short)).await.timed_out);
-    rig.web(|unit| unit.blocked_by = Some(AGENT));
-    assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Ok);
+    fixture.with_web_unit(|unit| unit.blocked_by = Some("worker.service"));
+    assert!(
+        fixture
+            .node
+            .executor
+            .run(&spec, Action::Stop, &context_with_timeout(short))
+            .await
+            .timed_out
+    );
+    fixture.with_web_unit(|unit| unit.blocked_by = Some(AGENT_UNIT));
+    assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
 }
 
 #[tokio::test]
 async fn masking_or_removing_a_unit_does_not_hide_its_processes() {
-    let Some(rig) = rig().await else { return };
+    let Some(fixture) = start_fake_systemd().await else { return };
     for load in ["masked", "not-found"] {
-        rig.web(|unit| (unit.load, unit.processes) = (load, vec![42]));
-        assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Error);
-        assert_eq!(rig.run("systemd:web", Action::Monitor).await, Status::Error);
-        rig.web(|unit| unit.processes.clear());
-        assert_eq!(rig.run("systemd:web", Action::Stop).await, Status::Ok);
+        fixture.with_web_unit(|unit| (unit.load_state, unit.pids) = (load, vec![42]));
+        assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Error);
+        assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
+        fixture.with_web_unit(|unit| unit.pids.clear());
+        assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
     }
 }

@@ -1,4 +1,4 @@
-//! What a node promises about its crash kernel, and what has been heard from that kernel.
+//! The kdump parameters that a node publishes, and the announcements of its crash kernel.
 //!
 //! `core/job/dump.rs` turns this into a proof. For operators: docs/crash-dumps.md.
 
@@ -6,137 +6,155 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use tierce_kdump::{MAX_DATAGRAM, Message, PublicKey, Stage};
+use tierce_kdump::{CrashAnnouncement, DumpStage, MAX_DATAGRAM_BYTES, PublicKey};
 use tokio::net::UdpSocket;
 
 use crate::members::{Member, Members};
 
-/// The promise of a boot whose crash kernel will announce itself.
+/// Published by a boot whose crash kernel will announce itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dump {
+pub struct KdumpParameters {
     /// Only this boot's crash kernel has the private key.
-    pub key: PublicKey,
+    pub public_key: PublicKey,
     /// How long a fencing waits for the first announcement.
-    pub grace: Duration,
-    /// How long the crash kernel must have run before its word is a proof. Until then, writes that
-    /// the old kernel has handed to a storage adapter may still arrive.
-    pub drain: Duration,
+    pub grace_period: Duration,
+    /// The crash kernel's minimum uptime for a proof. Until then, writes that the old kernel handed
+    /// to a storage adapter may still arrive.
+    pub drain_time: Duration,
     /// How long a dump may make no progress before the power is cut.
-    pub timeout: Duration,
+    pub stall_timeout: Duration,
     /// A silent node gets a non-maskable interrupt, which crashes it.
-    pub nmi: bool,
+    pub send_nmi: bool,
 }
 
-impl Dump {
-    /// The longest time for which it can delay a fencing's first "off".
-    pub fn longest_wait(&self) -> Duration {
-        if self.nmi { self.grace * 2 } else { self.grace }
+impl KdumpParameters {
+    /// An NMI adds a second grace period before the first "off".
+    pub fn max_fencing_delay(&self) -> Duration {
+        if self.send_nmi { self.grace_period * 2 } else { self.grace_period }
     }
 
-    /// Reads what [`fmt::Display`] writes, from the words of a boot.
-    pub(crate) fn read(words: &BTreeMap<&str, &str>) -> Option<Self> {
-        let time = |name| Some(Duration::from_millis(words.get(name)?.parse::<u32>().ok()?.into()));
+    /// The inverse of `Display`. Returns `None` if a field is missing or malformed.
+    pub(crate) fn from_fields(fields: &BTreeMap<&str, &str>) -> Option<Self> {
+        let duration =
+            |name| Some(Duration::from_millis(fields.get(name)?.parse::<u32>().ok()?.into()));
         Some(Self {
-            key: words.get("dump-key")?.parse().ok()?,
-            grace: time("dump-grace-ms")?,
-            drain: time("dump-drain-ms")?,
-            timeout: time("dump-timeout-ms")?,
-            nmi: words.get("dump-nmi")?.parse().ok()?,
+            public_key: fields.get("dump-key")?.parse().ok()?,
+            grace_period: duration("dump-grace-ms")?,
+            drain_time: duration("dump-drain-ms")?,
+            stall_timeout: duration("dump-timeout-ms")?,
+            send_nmi: fields.get("dump-nmi")?.parse().ok()?,
         })
     }
 }
 
-impl fmt::Display for Dump {
+impl fmt::Display for KdumpParameters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [grace, drain, timeout] = [self.grace, self.drain, self.timeout].map(|t| t.as_millis());
-        write!(f, "dump-key={} dump-grace-ms={grace} dump-drain-ms={drain} ", self.key)?;
-        write!(f, "dump-timeout-ms={timeout} dump-nmi={}", self.nmi)
+        let [grace, drain, timeout] =
+            [self.grace_period, self.drain_time, self.stall_timeout].map(|t| t.as_millis());
+        write!(f, "dump-key={} dump-grace-ms={grace} dump-drain-ms={drain} ", self.public_key)?;
+        write!(f, "dump-timeout-ms={timeout} dump-nmi={}", self.send_nmi)
     }
 }
 
-/// What a crash kernel has announced. Every figure only grows, so a replay changes nothing.
+/// The merged announcements of a crash kernel. Every value only grows, so a replayed datagram
+/// changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Crash {
-    boot: String,
-    pub(crate) dump: Dump,
-    /// [`Member::joins`] at the first announcement.
-    joins: u32,
+pub struct CrashState {
+    boot_id: String,
+    pub(crate) kdump: KdumpParameters,
+    /// [`Member::join_count`] at the first announcement.
+    join_count: u32,
     pub(crate) uptime: Duration,
     written: u64,
-    /// When it was first heard, or `written` last grew.
-    progress: Instant,
-    ended: bool,
+    /// The time of the first announcement, or of the last one in which `written` grew.
+    last_progress_at: Instant,
+    has_dump_ended: bool,
 }
 
-impl Crash {
-    /// From when on the machine may lose its power.
-    pub(crate) fn over_at(&self) -> Instant {
-        if self.ended { self.progress } else { self.progress + self.dump.timeout }
+impl CrashState {
+    /// Power may be cut once the dump has ended, or has stalled for `stall_timeout`.
+    pub(crate) fn power_off_at(&self) -> Instant {
+        if self.has_dump_ended {
+            self.last_progress_at
+        } else {
+            self.last_progress_at + self.kdump.stall_timeout
+        }
     }
 }
 
 impl Member {
-    /// The promise of the boot that the ring knows.
-    pub fn dump(&self) -> Option<Dump> {
-        self.boot.as_ref()?.dump
+    pub fn kdump(&self) -> Option<KdumpParameters> {
+        self.boot.as_ref()?.kdump
     }
 
-    /// The crash of the boot that the ring knows, if the node has stayed away since.
-    pub(crate) fn crashed(&self) -> Option<&Crash> {
+    /// Returns the crash only if it belongs to the node's published boot, and the node is lost and
+    /// has not rejoined since.
+    pub(crate) fn current_crash(&self) -> Option<&CrashState> {
         let (crash, boot) = (self.crash.as_ref()?, self.boot.as_ref()?);
-        let its = crash.boot == boot.id && Some(crash.dump) == boot.dump;
-        (its && crash.joins == self.joins && self.lost.is_some()).then_some(crash)
+        let is_same_boot = crash.boot_id == boot.id && Some(crash.kdump) == boot.kdump;
+        (is_same_boot && crash.join_count == self.join_count && self.lost_since.is_some())
+            .then_some(crash)
     }
 
-    /// The promise of this boot. The ring forgets a fenced node's boot while its dump goes on.
-    fn dump_of(&self, id: &str) -> Option<Dump> {
-        let known = self.boot.as_ref().filter(|boot| boot.id == id).and_then(|boot| boot.dump);
-        known.or_else(|| Some(self.crash.as_ref().filter(|crash| crash.boot == id)?.dump))
+    /// Falls back to the crash state, because the ring forgets a fenced node's boot while the dump
+    /// is still running.
+    fn kdump_for_boot(&self, id: &str) -> Option<KdumpParameters> {
+        let known = self.boot.as_ref().filter(|boot| boot.id == id).and_then(|boot| boot.kdump);
+        known.or_else(|| Some(self.crash.as_ref().filter(|crash| crash.boot_id == id)?.kdump))
     }
 
-    fn note(&mut self, now: Instant, message: &Message<'_>, dump: Dump) {
-        self.crash.take_if(|crash| crash.boot != message.boot || crash.dump != dump);
+    fn record_announcement(
+        &mut self,
+        now: Instant,
+        message: &CrashAnnouncement<'_>,
+        kdump: KdumpParameters,
+    ) {
+        self.crash.take_if(|crash| crash.boot_id != message.boot_id || crash.kdump != kdump);
         let crash = self.crash.get_or_insert_with(|| {
-            tracing::warn!(node = message.node, "the node has crashed, and its crash kernel runs");
-            Crash {
-                boot: message.boot.to_owned(),
-                dump,
-                joins: self.joins,
+            tracing::warn!(node = message.node, "node crashed and is running its crash kernel");
+            CrashState {
+                boot_id: message.boot_id.to_owned(),
+                kdump,
+                join_count: self.join_count,
                 uptime: Duration::ZERO,
                 written: 0,
-                progress: now,
-                ended: false,
+                last_progress_at: now,
+                has_dump_ended: false,
             }
         });
         crash.uptime = crash.uptime.max(message.uptime);
-        crash.ended |= message.stage == Stage::Ended;
-        if message.written > crash.written {
-            (crash.written, crash.progress) = (message.written, now);
+        crash.has_dump_ended |= message.stage == DumpStage::Ended;
+        if message.bytes_written > crash.written {
+            (crash.written, crash.last_progress_at) = (message.bytes_written, now);
         }
     }
 }
 
 impl Members {
-    /// Notes a datagram if a known boot's crash kernel has signed it. Returns whether it has.
-    pub fn hear(&self, now: Instant, datagram: &[u8]) -> bool {
-        let mut promised = None;
-        let message = Message::verify(datagram, |node, boot| {
-            promised = self.get(node).dump_of(boot);
-            promised.map(|dump| dump.key)
+    /// Returns `false` and ignores the datagram unless the crash kernel of a known boot has signed
+    /// it.
+    pub fn handle_announcement(&self, now: Instant, datagram: &[u8]) -> bool {
+        let mut published = None;
+        let message = CrashAnnouncement::verify(datagram, |node, boot| {
+            published = self.get(node).kdump_for_boot(boot);
+            published.map(|kdump| kdump.public_key)
         });
-        let Some((message, dump)) = message.zip(promised) else { return false };
-        self.change(message.node, |member| member.note(now, &message, dump));
+        let Some((message, kdump)) = message.zip(published) else { return false };
+        self.update(message.node, |member| member.record_announcement(now, &message, kdump));
         true
     }
 
-    /// Notes all announcements that reach this socket. It never returns.
-    pub async fn listen(self, socket: UdpSocket) {
-        let mut datagram = [0; MAX_DATAGRAM];
+    /// Never returns. Receive errors are ignored.
+    pub async fn receive_announcements(self, socket: UdpSocket) {
+        let mut datagram = [0; MAX_DATAGRAM_BYTES];
         loop {
             if let Ok(length) = socket.recv(&mut datagram).await {
-                self.hear(tokio::time::Instant::now().into_std(), &datagram[..length]);
+                self.handle_announcement(
+                    tokio::time::Instant::now().into_std(),
+                    &datagram[..length],
+                );
             }
-            // Checking a signature takes time, and a flood must not keep the node from its work.
+            // Signature checks are slow, and a flood must not starve other tasks.
             tokio::task::yield_now().await;
         }
     }

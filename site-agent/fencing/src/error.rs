@@ -7,87 +7,70 @@ use tierce_remedy::{Diagnose, Diagnosis, remedy};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum FencingError {
-    /// The agent's name cannot be read.
-    Agent {
-        /// The device.
+    InvalidAgent {
         device: String,
-        /// The name as given.
-        found: String,
+        agent: String,
     },
-    /// A parameter makes no sense or would be dangerous.
-    Parameter {
-        /// The device.
+    /// A parameter is malformed or unsafe.
+    InvalidParameter {
         device: String,
-        /// The parameter.
         name: String,
-        /// What is wrong.
-        why: String,
-        /// What to write instead.
-        next: String,
+        reason: String,
+        remedy: String,
     },
-    /// A level of the topology makes no sense.
-    Level {
-        /// Its number.
+    InvalidLevel {
         level: u8,
-        /// Node or pattern.
+        /// A node name or a pattern.
         target: String,
-        /// What is wrong.
-        why: String,
+        reason: String,
     },
-    /// Something was given twice, or too much of it.
-    Configuration {
-        /// What is wrong.
-        what: String,
+    /// A device name is duplicated, or there are too many devices.
+    InvalidConfiguration {
+        reason: String,
     },
-    /// A confirmation that is not accepted.
-    Confirmation {
-        /// The node.
+    ConfirmationRefused {
         node: String,
-        /// What is wrong.
-        why: String,
-        /// What to do.
-        next: &'static str,
+        reason: String,
+        remedy: &'static str,
     },
-    /// There is no such device.
     NoSuchDevice(String),
-    /// The fencer has ended.
-    Ended,
+    FencerStopped,
 }
 
 impl Diagnose for FencingError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Agent { device, found } => {
-                Diagnosis::new(format!("device {device}: {found:?} names no fence agent"))
-                    .effect("the device is not used")
-                    .remedy(remedy!("write stonith:fence_NAME or stonith:external/NAME"))
+            Self::InvalidAgent { device, agent } => {
+                Diagnosis::new(format!("device {device}: {agent:?} names no fence agent"))
+                    .with_effect("the device is not used")
+                    .with_remedy(remedy!("write stonith:fence_NAME or stonith:external/NAME"))
             }
-            Self::Parameter { device, name, why, next } => {
-                Diagnosis::new(format!("device {device}: {name}: {why}"))
-                    .effect("the device is not used")
-                    .remedy(remedy!("{next}"))
+            Self::InvalidParameter { device, name, reason, remedy } => {
+                Diagnosis::new(format!("device {device}: {name}: {reason}"))
+                    .with_effect("the device is not used")
+                    .with_remedy(remedy!("{remedy}"))
             }
-            Self::Level { level, target, why } => {
-                Diagnosis::new(format!("fencing level {level} of {target}: {why}"))
-                    .effect("no device is used")
-                    .remedy(remedy!("correct the topology"))
+            Self::InvalidLevel { level, target, reason } => {
+                Diagnosis::new(format!("fencing level {level} of {target}: {reason}"))
+                    .with_effect("no device is used")
+                    .with_remedy(remedy!("correct the topology"))
             }
-            Self::Configuration { what } => Diagnosis::new(what)
-                .effect("nothing is used")
-                .remedy(remedy!("correct the configuration")),
-            Self::Confirmation { node, why, next } => {
-                Diagnosis::new(format!("not confirmed: {why}"))
-                    .effect(format!("{node} counts as before"))
-                    .remedy(remedy!("{next}"))
+            Self::InvalidConfiguration { reason: problem } => Diagnosis::new(problem)
+                .with_effect("no device is used")
+                .with_remedy(remedy!("correct the configuration")),
+            Self::ConfirmationRefused { node, reason, remedy } => {
+                Diagnosis::new(format!("not confirmed: {reason}"))
+                    .with_effect(format!("the state of {node} is unchanged"))
+                    .with_remedy(remedy!("{remedy}"))
             }
             Self::NoSuchDevice(device) => {
                 Diagnosis::new(format!("there is no fence device {device}"))
-                    .effect("nothing was done")
-                    .remedy(remedy!("see the list of devices"))
+                    .with_effect("nothing was done")
+                    .with_remedy(remedy!("see the list of devices"))
             }
-            Self::Ended => Diagnosis::new("fencing has ended with its process")
-                .effect("nothing was done")
-                .remedy(remedy!("start it again")),
+            Self::FencerStopped => Diagnosis::new("the fencer has stopped")
+                .with_effect("nothing was done")
+                .with_remedy(remedy!("start it again")),
         }
     }
 }

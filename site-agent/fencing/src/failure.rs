@@ -1,43 +1,40 @@
-//! Why a device could not be used, grouped by what the operator has to do next.
+//! Device failures, classified by the operator's remedy.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::MAX_SAID;
+use crate::limits::MAX_MESSAGE_CHARS;
 
 /// The kind of a failure. Shipped agents use the same exit code for every failure, so the kind is
 /// read from their output. If that does not help, it is [`FailureKind::NoReading`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureKind {
-    /// User, password or key are not accepted.
+    /// The device rejected the user, password or key.
     Credentials,
-    /// The device's certificate is not one that can be trusted.
     Untrusted,
-    /// Nobody answers at the address.
     Unreachable,
     /// The device does not have this plug, or not for this node.
     NoSuchPlug,
-    /// The device understood and does not want to.
+    /// The device rejected a valid command, for example for lack of privilege.
     Refused,
-    /// No answer in time.
     TimedOut,
-    /// The order was accepted, and the power did not change.
+    /// The device accepted the command, but the power did not change.
     VerifyFailed,
-    /// The agent could not read the power state and does not say why.
+    /// The agent could not read the power state, or failed with an unrecognized message.
     NoReading,
-    /// The agent says "off", but it also says that of running machines, or cannot check at all.
+    /// The agent reports "off", but also does so for running machines, or cannot check at all.
     Unproven,
-    /// A heuristic says that this node should not fence anybody.
+    /// A heuristic such as `fence_heuristics_ping` forbids the local node to fence.
     HeldBack,
-    /// The agent has no such action.
+    /// The agent lacks the action, or rejects a parameter.
     Unsupported,
     /// The agent, or a program that it needs, is not on this node.
     NotInstalled,
-    /// The answer makes no sense.
+    /// The agent crashed, or its response is malformed.
     Broken,
-    /// Something more urgent needed the device.
+    /// The command was cancelled, for example because a fencing needed the device.
     Interrupted,
 }
 
@@ -59,8 +56,8 @@ impl FailureKind {
         Self::Interrupted,
     ];
 
-    /// One word for people, logs and metrics.
-    pub const fn word(self) -> &'static str {
+    /// The label in messages, logs and metrics.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Credentials => "credentials",
             Self::Untrusted => "untrusted",
@@ -79,33 +76,31 @@ impl FailureKind {
         }
     }
 
-    /// The kind with this word.
-    pub fn of_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.word() == word)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
 
-    /// What to do about it.
-    pub const fn next_step(self) -> &'static str {
+    pub const fn remedy(self) -> &'static str {
         match self {
             Self::Credentials => "check the address, user and password in the device's parameters",
-            Self::Untrusted => "name a file with the device's certificate or its authority's",
-            Self::Unreachable => "look at the device's address, cable and power",
+            Self::Untrusted => "configure a file with the certificate of the device or its CA",
+            Self::Unreachable => "check the device's address, cable and power",
             Self::NoSuchPlug => "correct pcmk_host_map, or name the nodes in pcmk_host_list",
             Self::Refused => "give the device's user the right to switch power",
             Self::TimedOut => "see whether the device hangs, and restart it if so",
-            Self::VerifyFailed => "see which outlet really feeds the node",
+            Self::VerifyFailed => "check which outlet really feeds the node",
             Self::NoReading => "run the agent by hand with action=status and verbose=1",
-            Self::Unproven => "look at the machine, or add a device that can tell",
-            Self::HeldBack => "look at this node's own network: it may be the one that is cut off",
-            Self::Unsupported => "use a device that can do this beside it",
+            Self::Unproven => "check the machine, or add a device that reports the power state",
+            Self::HeldBack => "check this node's own network: it may be the one that is cut off",
+            Self::Unsupported => "add a device that supports this action",
             Self::NotInstalled => "install the package that has the agent",
-            Self::Broken => "see which version of the agent runs; run it by hand",
-            Self::Interrupted => "nothing; it is repeated",
+            Self::Broken => "check the agent's version, and run it by hand",
+            Self::Interrupted => "no action needed; it is retried",
         }
     }
 
-    /// Whether it is pointless to retry, or to check if the command worked anyway.
-    pub(crate) const fn is_final(self) -> bool {
+    /// After a permanent failure, neither a retry nor a status check is attempted.
+    pub(crate) const fn is_permanent(self) -> bool {
         matches!(
             self,
             Self::Credentials
@@ -117,25 +112,23 @@ impl FailureKind {
     }
 }
 
-/// One failure of one device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Failure {
-    /// Its kind.
     pub kind: FailureKind,
-    /// What the device, its agent or the system said; without secrets.
-    pub said: String,
+    /// Comes from the device, the agent or the operating system. Secrets are masked.
+    pub message: String,
 }
 
 impl Failure {
-    /// A failure. A long message is truncated.
-    pub fn new(kind: FailureKind, said: impl AsRef<str>) -> Self {
-        Self { kind, said: said.as_ref().trim().chars().take(MAX_SAID).collect() }
+    /// Trims the message and truncates it to `MAX_MESSAGE_CHARS`.
+    pub fn new(kind: FailureKind, message: impl AsRef<str>) -> Self {
+        Self { kind, message: message.as_ref().trim().chars().take(MAX_MESSAGE_CHARS).collect() }
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}; {}", self.kind.word(), self.said, self.kind.next_step())
+        write!(f, "{}: {}; {}", self.kind.as_str(), self.message, self.kind.remedy())
     }
 }
 
@@ -144,10 +137,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_found_by_its_own_word() {
+    fn every_kind_round_trips_through_its_name() {
         for kind in FailureKind::ALL {
-            assert_eq!(FailureKind::of_word(kind.word()), Some(kind));
+            assert_eq!(FailureKind::from_name(kind.as_str()), Some(kind));
         }
-        assert_eq!(FailureKind::of_word("ok"), None);
+        assert_eq!(FailureKind::from_name("ok"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The driver. It carries out the core's effects, and takes requests from people and programs.
+//! The `Fencer` handle, and the driver task that applies the core's effects.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::future::poll_fn;
@@ -12,172 +12,198 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-use crate::agents::{Folders, carry_out};
+use crate::Action;
+use crate::agents::{AgentDirs, execute_command};
 use crate::core::dispatcher::{Confirmation, Dispatcher};
-use crate::core::{Answer, Effect, FenceStep, Id};
-use crate::description::Description;
+use crate::core::{DeviceResponse, Effect, FenceStep, OperationId};
 use crate::device::Device;
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
-use crate::io::World;
-use crate::limits::{MAX_HISTORY, MAX_REQUESTS, MAX_STEPS};
+use crate::io::IoMode;
+use crate::limits::{MAX_HISTORY_RECORDS, MAX_PENDING_REQUESTS, PROGRESS_CHANNEL_CAPACITY};
 use crate::members::{Member, Members};
-use crate::request::{Request, Verb};
-use crate::topology::{Layout, Level, Plan};
-use crate::verdict::{Outcome, Proof, Record, Verdict, Why};
+use crate::metadata::AgentMetadata;
+use crate::request::{AgentAction, Request};
+use crate::topology::{FencingPlan, Level, Topology};
+use crate::verdict::{FencingRecord, Outcome, Proof, UnknownReason, Verdict};
 
-/// What is the same for all devices.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The node on which this runs: some devices only obey the node itself.
-    pub node: String,
-    /// Where agents are.
-    pub folders: Folders,
-    /// Where orders go.
-    pub world: World,
-    /// What the ring knows of the nodes. Empty outside a ring.
+    /// Some devices unfence a node only if the agent runs on that node.
+    pub local_node: String,
+    pub agent_dirs: AgentDirs,
+    pub io_mode: IoMode,
+    /// The ring's view of the nodes. Empty outside a ring.
     pub members: Members,
 }
 
-/// Switches nodes off, and says what proves it. Clones share one fencer. When the last is dropped,
-/// the fencer finishes its running work, so a node that was switched off gets its power back.
+/// A handle to the fencing task, shared by all clones. After the last clone is dropped, running
+/// jobs still finish, so a rebooted node gets its power back.
 #[derive(Clone, Debug)]
 pub struct Fencer {
-    asks: mpsc::Sender<Ask>,
-    layout: Arc<Layout>,
-    history: Arc<Mutex<VecDeque<Record>>>,
+    requests: mpsc::Sender<DriverRequest>,
+    topology: Arc<Topology>,
+    history: Arc<Mutex<VecDeque<FencingRecord>>>,
 }
 
-type Told = Result<Answer, FencingError>;
+type QueryResult = Result<DeviceResponse, FencingError>;
 
 #[derive(Debug)]
-enum Ask {
+enum DriverRequest {
     Fence(Request, oneshot::Sender<Outcome>, Option<mpsc::Sender<FenceStep>>),
-    Question(String, Verb, oneshot::Sender<Told>),
+    Query(String, AgentAction, oneshot::Sender<QueryResult>),
     Confirm(Confirmation, oneshot::Sender<Result<Proof, FencingError>>),
 }
 
 impl Fencer {
-    /// Checks devices and topology, and starts. Agents are asked at once what they can do, so that
-    /// no fencing has to wait for that. Needs a tokio runtime.
+    /// Spawns the driver on the current tokio runtime. Agent metadata is fetched at once, so that
+    /// no fencing has to wait for it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a device name is duplicated, there are too many devices, or a level is invalid.
     pub fn new(
         settings: Settings,
         devices: Vec<Device>,
         topology: Vec<Level>,
     ) -> Result<Self, FencingError> {
-        let layout = Arc::new(Layout::new(devices, topology)?);
+        let layout = Arc::new(Topology::new(devices, topology)?);
         let now = unix_time();
-        let random = now.as_nanos() as u64 ^ u64::from(std::process::id());
-        let dispatcher = Dispatcher::new(Arc::clone(&layout), &settings.node, random);
-        let (asks, queue) = mpsc::channel(MAX_REQUESTS);
+        let seed = now.as_nanos() as u64 ^ u64::from(std::process::id());
+        let dispatcher = Dispatcher::new(Arc::clone(&layout), &settings.local_node, seed);
+        let (requests, queue) = mpsc::channel(MAX_PENDING_REQUESTS);
         let history = Arc::new(Mutex::new(VecDeque::new()));
         let driver = Driver {
             dispatcher,
             members: settings.members.subscribe(),
             settings: Arc::new(settings),
             history: Arc::clone(&history),
-            running: JoinSet::new(),
-            orders: HashMap::new(),
-            stops: BTreeMap::new(),
-            outcomes: BTreeMap::new(),
-            steps: BTreeMap::new(),
-            told: BTreeMap::new(),
-            left: false,
+            command_tasks: JoinSet::new(),
+            command_by_task: HashMap::new(),
+            cancel_senders: BTreeMap::new(),
+            outcome_senders: BTreeMap::new(),
+            progress_senders: BTreeMap::new(),
+            query_senders: BTreeMap::new(),
+            is_closed: false,
         };
         tokio::spawn(driver.run(queue));
-        Ok(Self { asks, layout, history })
+        Ok(Self { requests, topology: layout, history })
     }
 
     /// Fences a node, or checks its power state. Returns within the request's timeout. After a
     /// reboot, the power comes back later. A fencing that has started continues if this future is
     /// dropped.
     pub async fn fence(&self, request: Request) -> Outcome {
-        self.ask(request, None).await
+        self.request_fencing(request, None).await
     }
 
-    /// The same, but also reports each step. Steps that nobody reads are lost, but the outcome is
-    /// not.
-    pub async fn fence_and_tell(
+    /// Like `fence`, but also sends progress to `steps`. Steps are dropped while that channel is
+    /// full.
+    pub async fn fence_with_progress(
         &self,
         request: Request,
         steps: mpsc::Sender<FenceStep>,
     ) -> Outcome {
-        self.ask(request, Some(steps)).await
+        self.request_fencing(request, Some(steps)).await
     }
 
-    async fn ask(&self, request: Request, steps: Option<mpsc::Sender<FenceStep>>) -> Outcome {
-        let ended = Outcome {
+    async fn request_fencing(
+        &self,
+        request: Request,
+        steps: Option<mpsc::Sender<FenceStep>>,
+    ) -> Outcome {
+        let stopped = Outcome {
             node: request.node.clone(),
             action: request.action,
-            verdict: Verdict::Unknown(Why::Ended),
-            tries: Vec::new(),
-            took_ms: 0,
+            verdict: Verdict::Unknown(UnknownReason::FencerStopped),
+            attempts: Vec::new(),
+            duration_ms: 0,
         };
-        let (tell, outcome) = oneshot::channel();
-        match self.asks.send(Ask::Fence(request, tell, steps)).await {
-            Ok(()) => outcome.await.unwrap_or(ended),
-            Err(_) => ended,
+        let (reply_tx, outcome) = oneshot::channel();
+        match self.requests.send(DriverRequest::Fence(request, reply_tx, steps)).await {
+            Ok(()) => outcome.await.unwrap_or(stopped),
+            Err(_) => stopped,
         }
     }
 
-    async fn question(
+    async fn query_device(
         &self,
         device: &str,
-        verb: Verb,
-    ) -> Result<Result<Answer, Failure>, FencingError> {
-        let (tell, told) = oneshot::channel();
-        let ask = Ask::Question(device.to_owned(), verb, tell);
-        self.asks.send(ask).await.map_err(|_| FencingError::Ended)?;
-        Ok(match told.await.map_err(|_| FencingError::Ended)?? {
-            Answer::Failed(failure) => Err(failure),
-            answer => Ok(answer),
+        action: AgentAction,
+    ) -> Result<Result<DeviceResponse, Failure>, FencingError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let request = DriverRequest::Query(device.to_owned(), action, reply_tx);
+        self.requests.send(request).await.map_err(|_| FencingError::FencerStopped)?;
+        Ok(match reply_rx.await.map_err(|_| FencingError::FencerStopped)?? {
+            DeviceResponse::Failed(failure) => Err(failure),
+            response => Ok(response),
         })
     }
 
-    /// Whether a device is healthy. A fencing can interrupt this check, and the result then says
-    /// so.
+    /// Checks the device's health. A fencing may preempt the check, which then yields an
+    /// `Interrupted` failure.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the device is unknown or the fencer has stopped. The inner error is the device's
+    /// failure.
     pub async fn monitor(&self, device: &str) -> Result<Result<(), Failure>, FencingError> {
-        Ok(self.question(device, Verb::Monitor).await?.map(|_| ()))
+        Ok(self.query_device(device, AgentAction::Monitor).await?.map(|_| ()))
     }
 
-    /// The plugs of a device and their names; nothing when it has none to list.
-    pub async fn list(
+    /// Returns the device's plugs and their aliases, or `None` if it has no plugs to list.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the device is unknown or the fencer has stopped. The inner error is the device's
+    /// failure.
+    pub async fn list_plugs(
         &self,
         device: &str,
     ) -> Result<Result<Option<BTreeSet<String>>, Failure>, FencingError> {
-        Ok(self.question(device, Verb::List).await?.map(|answer| match answer {
-            Answer::Plugs(Some(plugs)) => Some(BTreeSet::clone(&plugs)),
+        Ok(self.query_device(device, AgentAction::List).await?.map(|response| match response {
+            DeviceResponse::PlugList(Some(plugs)) => Some(BTreeSet::clone(&plugs)),
             _ => None,
         }))
     }
 
-    /// What a device's agent says about itself.
-    pub async fn describe(
+    /// Runs the agent's `metadata` action, without contacting the device.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the device is unknown or the fencer has stopped. The inner error is the agent's
+    /// failure.
+    pub async fn fetch_metadata(
         &self,
         device: &str,
-    ) -> Result<Result<Description, Failure>, FencingError> {
-        let answer = self.question(device, Verb::Describe).await?;
-        Ok(answer.and_then(|answer| match answer {
-            Answer::Described(description) => Ok(Description::clone(&description)),
-            _ => Err(Failure::new(FailureKind::Broken, "the agent answered something else")),
+    ) -> Result<Result<AgentMetadata, Failure>, FencingError> {
+        let response = self.query_device(device, AgentAction::Metadata).await?;
+        Ok(response.and_then(|response| match response {
+            DeviceResponse::Metadata(metadata) => Ok(AgentMetadata::clone(&metadata)),
+            _ => Err(Failure::new(FailureKind::Broken, "unexpected response from the agent")),
         }))
     }
 
-    /// An operator confirms that a node is off. That is the proof for every request that waits.
-    pub async fn confirm(&self, said: Confirmation) -> Result<Proof, FencingError> {
-        let (tell, told) = oneshot::channel();
-        let ask = Ask::Confirm(said, tell);
-        self.asks.send(ask).await.map_err(|_| FencingError::Ended)?;
-        told.await.map_err(|_| FencingError::Ended)?
+    /// Accepts an operator's confirmation as the proof for the node's pending off and reboot
+    /// requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the operator or the note is blank, if a device recently reported power and
+    /// `ignore_power_state` is not set, or if the fencer has stopped.
+    pub async fn confirm(&self, confirmation: Confirmation) -> Result<Proof, FencingError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let request = DriverRequest::Confirm(confirmation, reply_tx);
+        self.requests.send(request).await.map_err(|_| FencingError::FencerStopped)?;
+        reply_rx.await.map_err(|_| FencingError::FencerStopped)?
     }
 
-    /// What a fencing of this node will do.
-    pub fn plan(&self, node: &str) -> Plan {
-        self.layout.plan(node)
+    pub fn plan(&self, node: &str) -> FencingPlan {
+        self.topology.plan(node)
     }
 
-    /// Fencings that are over, the newest last.
-    pub fn history(&self) -> Vec<Record> {
+    /// Returns up to `MAX_HISTORY_RECORDS` finished fencings, oldest first.
+    pub fn history(&self) -> Vec<FencingRecord> {
         let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         history.iter().cloned().collect()
     }
@@ -187,171 +213,191 @@ struct Driver {
     dispatcher: Dispatcher,
     members: watch::Receiver<BTreeMap<String, Member>>,
     settings: Arc<Settings>,
-    history: Arc<Mutex<VecDeque<Record>>>,
-    running: JoinSet<Answer>,
-    orders: HashMap<task::Id, Id>,
-    stops: BTreeMap<Id, oneshot::Sender<()>>,
-    outcomes: BTreeMap<Id, oneshot::Sender<Outcome>>,
-    steps: BTreeMap<Id, mpsc::Sender<FenceStep>>,
-    told: BTreeMap<Id, oneshot::Sender<Told>>,
-    /// Nobody will ask any more.
-    left: bool,
+    history: Arc<Mutex<VecDeque<FencingRecord>>>,
+    command_tasks: JoinSet<DeviceResponse>,
+    command_by_task: HashMap<task::Id, OperationId>,
+    cancel_senders: BTreeMap<OperationId, oneshot::Sender<()>>,
+    outcome_senders: BTreeMap<OperationId, oneshot::Sender<Outcome>>,
+    progress_senders: BTreeMap<OperationId, mpsc::Sender<FenceStep>>,
+    query_senders: BTreeMap<OperationId, oneshot::Sender<QueryResult>>,
+    /// Every `Fencer` handle has been dropped.
+    is_closed: bool,
 }
 
-/// What woke the driver.
-enum Event {
-    Asked(Option<Ask>),
-    Answered(Id, Answer),
-    Members,
-    Time,
+enum DriverEvent {
+    Request(Option<DriverRequest>),
+    Response(OperationId, DeviceResponse),
+    MembersChanged,
+    Timeout,
 }
 
 impl Driver {
-    async fn run(mut self, mut queue: mpsc::Receiver<Ask>) {
-        self.describe_all();
+    async fn run(mut self, mut queue: mpsc::Receiver<DriverRequest>) {
+        self.prefetch_metadata();
         self.members.mark_changed();
         loop {
-            self.carry_out();
-            if self.left && self.dispatcher.is_idle() {
+            self.apply_effects();
+            if self.is_closed && self.dispatcher.is_idle() {
                 return;
             }
-            match self.next(&mut queue).await {
-                Event::Asked(None) => self.left = true,
-                Event::Asked(Some(ask)) => self.asked(ask),
-                Event::Answered(id, answer) => {
-                    self.stops.remove(&id);
-                    self.dispatcher.answered(now(), id, answer);
+            match self.next_event(&mut queue).await {
+                DriverEvent::Request(None) => self.is_closed = true,
+                DriverEvent::Request(Some(request)) => self.handle_request(request),
+                DriverEvent::Response(id, response) => {
+                    self.cancel_senders.remove(&id);
+                    self.dispatcher.handle_response(now(), id, response);
                 }
-                Event::Members => self.dispatcher.see(now(), self.settings.members.all()),
-                Event::Time => self.dispatcher.tick(now()),
+                DriverEvent::MembersChanged => {
+                    self.dispatcher.update_members(now(), self.settings.members.snapshot());
+                }
+                DriverEvent::Timeout => self.dispatcher.tick(now()),
             }
         }
     }
 
-    async fn next(&mut self, queue: &mut mpsc::Receiver<Ask>) -> Event {
-        let deadline = self.dispatcher.deadline().map(Instant::from);
-        let far = Instant::now() + Duration::from_hours(1);
-        let mut timer = std::pin::pin!(sleep_until(deadline.unwrap_or(far)));
-        let (running, orders, left) = (&mut self.running, &mut self.orders, self.left);
+    async fn next_event(&mut self, queue: &mut mpsc::Receiver<DriverRequest>) -> DriverEvent {
+        let deadline = self.dispatcher.next_deadline().map(Instant::from);
+        let far_future = Instant::now() + Duration::from_hours(1);
+        let mut timer = std::pin::pin!(sleep_until(deadline.unwrap_or(far_future)));
+        let (running, command_by_task, is_closed) =
+            (&mut self.command_tasks, &mut self.command_by_task, self.is_closed);
         let mut changed = std::pin::pin!(self.members.changed());
         poll_fn(|cx| {
-            // No decision may rest on an older table of members than the ring has.
+            // Membership changes come first, so that no decision is based on a stale member table.
             if changed.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Event::Members);
+                return Poll::Ready(DriverEvent::MembersChanged);
             }
-            // Agents' answers come next, because one may be the proof that somebody waits for.
-            while let Poll::Ready(Some(ended)) = running.poll_join_next_with_id(cx) {
-                // A task fails only with the runtime, or by a defect of ours.
-                let (task, answer) = ended.unwrap_or_else(|e| {
+            // Responses come before new requests, because a response may complete a proof.
+            while let Poll::Ready(Some(joined)) = running.poll_join_next_with_id(cx) {
+                // A task fails only if it panics or the runtime shuts down.
+                let (task, response) = joined.unwrap_or_else(|e| {
                     let failure = Failure::new(FailureKind::Broken, e.to_string());
-                    (e.id(), Answer::Failed(failure))
+                    (e.id(), DeviceResponse::Failed(failure))
                 });
-                if let Some(id) = orders.remove(&task) {
-                    return Poll::Ready(Event::Answered(id, answer));
+                if let Some(id) = command_by_task.remove(&task) {
+                    return Poll::Ready(DriverEvent::Response(id, response));
                 }
             }
-            if !left && let Poll::Ready(ask) = queue.poll_recv(cx) {
-                return Poll::Ready(Event::Asked(ask));
+            if !is_closed && let Poll::Ready(request) = queue.poll_recv(cx) {
+                return Poll::Ready(DriverEvent::Request(request));
             }
-            Pin::new(&mut timer).poll(cx).map(|()| Event::Time)
+            Pin::new(&mut timer).poll(cx).map(|()| DriverEvent::Timeout)
         })
         .await
     }
 
-    /// One question for each agent, to any of its devices.
-    fn describe_all(&mut self) {
+    /// Queries each distinct agent once, through the first device that uses it.
+    fn prefetch_metadata(&mut self) {
         let mut agents = BTreeMap::new();
         for device in self.dispatcher.devices() {
             agents.entry(device.agent().clone()).or_insert_with(|| device.name().to_owned());
         }
         for device in agents.into_values() {
-            // The device is one of the dispatcher's own.
-            let _ = self.dispatcher.question(now(), &device, Verb::Describe);
+            // Cannot fail, because the device name comes from the dispatcher.
+            let _ = self.dispatcher.query_device(now(), &device, AgentAction::Metadata);
         }
     }
 
-    fn asked(&mut self, ask: Ask) {
-        match ask {
-            Ask::Fence(request, tell, steps) => {
-                tracing::info!(node = %request.node, action = %request.action,
-                    reason = %request.reason, "fencing is asked for");
-                let id = self.dispatcher.ask(now(), request);
-                self.outcomes.insert(id, tell);
+    fn handle_request(&mut self, message: DriverRequest) {
+        match message {
+            DriverRequest::Fence(request, reply_tx, steps) => {
+                tracing::info!(
+                    node = %request.node,
+                    action = %request.action,
+                    reason = %request.reason,
+                    "fencing requested"
+                );
+                let id = self.dispatcher.submit(now(), request);
+                self.outcome_senders.insert(id, reply_tx);
                 if let Some(steps) = steps {
-                    self.steps.insert(id, steps);
+                    self.progress_senders.insert(id, steps);
                 }
             }
-            Ask::Question(device, verb, tell) => {
-                match self.dispatcher.question(now(), &device, verb) {
-                    Ok(id) => drop(self.told.insert(id, tell)),
-                    Err(e) => drop(tell.send(Err(e))),
+            DriverRequest::Query(device, action, reply_tx) => {
+                match self.dispatcher.query_device(now(), &device, action) {
+                    Ok(id) => drop(self.query_senders.insert(id, reply_tx)),
+                    Err(e) => drop(reply_tx.send(Err(e))),
                 }
             }
-            Ask::Confirm(said, tell) => drop(tell.send(self.dispatcher.confirm(now(), &said))),
+            DriverRequest::Confirm(confirmation, reply_tx) => {
+                drop(reply_tx.send(self.dispatcher.confirm(now(), &confirmation)));
+            }
         }
     }
 
-    fn carry_out(&mut self) {
-        while let Some(effect) = self.dispatcher.poll() {
+    fn apply_effects(&mut self) {
+        while let Some(effect) = self.dispatcher.poll_effect() {
             match effect {
-                Effect::Run(order) => {
+                Effect::RunCommand(command) => {
                     let (stop, stopped) = oneshot::channel();
-                    self.stops.insert(order.id, stop);
+                    self.cancel_senders.insert(command.id, stop);
                     let settings = Arc::clone(&self.settings);
-                    let id = order.id;
-                    let task = self.running.spawn(async move {
+                    let id = command.id;
+                    let task = self.command_tasks.spawn(async move {
                         let stop = async { drop(stopped.await) };
-                        carry_out(&settings, &order, stop).await
+                        execute_command(&settings, &command, stop).await
                     });
-                    self.orders.insert(task.id(), id);
+                    self.command_by_task.insert(task.id(), id);
                 }
-                Effect::Stop(id) => {
-                    if let Some(stop) = self.stops.remove(&id) {
+                Effect::CancelCommand(id) => {
+                    if let Some(stop) = self.cancel_senders.remove(&id) {
                         let _ = stop.send(());
                     }
                 }
-                Effect::Step(id, step) => {
-                    if let Some(steps) = self.steps.get(&id) {
+                Effect::ReportProgress(id, step) => {
+                    if let Some(steps) = self.progress_senders.get(&id) {
                         let _ = steps.try_send(step);
                     }
                 }
-                Effect::Verdict(id, outcome) => {
-                    self.steps.remove(&id);
-                    if let Some(tell) = self.outcomes.remove(&id) {
-                        let _ = tell.send(outcome);
+                Effect::ReportOutcome(id, outcome) => {
+                    self.progress_senders.remove(&id);
+                    if let Some(reply_tx) = self.outcome_senders.remove(&id) {
+                        let _ = reply_tx.send(outcome);
                     }
                 }
-                Effect::Told(id, answer) => {
-                    if let Some(tell) = self.told.remove(&id) {
-                        let _ = tell.send(Ok(answer));
+                Effect::RespondToQuery(id, response) => {
+                    if let Some(reply_tx) = self.query_senders.remove(&id) {
+                        let _ = reply_tx.send(Ok(response));
                     }
                 }
-                Effect::Over(record) => self.remember(record),
+                Effect::AppendHistory(record) => self.append_history(record),
             }
         }
     }
 
-    fn remember(&self, mut record: Record) {
+    fn append_history(&self, mut record: FencingRecord) {
         let now = unix_time();
         record.ended_at = now.as_secs();
-        if record.outcome.verdict.proof().is_some() {
-            tracing::info!(reason = %record.reason, "{}", record.outcome);
-        } else {
-            tracing::warn!(reason = %record.reason, "{}", record.outcome);
-        }
+        log_result(&record);
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        if history.len() == MAX_HISTORY {
+        if history.len() == MAX_HISTORY_RECORDS {
             history.pop_front();
         }
         history.push_back(record);
     }
 }
 
-/// A channel for the steps of one request.
-pub fn steps() -> (mpsc::Sender<FenceStep>, mpsc::Receiver<FenceStep>) {
-    mpsc::channel(MAX_STEPS)
+pub fn progress_channel() -> (mpsc::Sender<FenceStep>, mpsc::Receiver<FenceStep>) {
+    mpsc::channel(PROGRESS_CHANNEL_CAPACITY)
 }
 
 fn now() -> std::time::Instant {
     Instant::now().into_std()
+}
+
+fn log_result(record: &FencingRecord) {
+    let FencingRecord { outcome, reason, .. } = record;
+    let (node, duration_ms) = (&outcome.node, outcome.duration_ms);
+    match (outcome.action, &outcome.verdict) {
+        (Action::Off | Action::Reboot, Verdict::Dead(_)) => {
+            tracing::warn!(node, duration_ms, reason, result = %outcome, "node fenced");
+        }
+        (Action::Off | Action::Reboot, _) => {
+            tracing::error!(node, duration_ms, reason, result = %outcome, "fencing failed");
+        }
+        _ if outcome.attempts.iter().any(|attempt| attempt.result.is_err()) => {
+            tracing::warn!(node, duration_ms, reason, result = %outcome, "fence device failed");
+        }
+        _ => tracing::info!(node, duration_ms, reason, result = %outcome, "fence action completed"),
+    }
 }

@@ -1,118 +1,122 @@
 //! Maps nodes to plugs: `pcmk_host_map` and related parameters, as Pacemaker reads them.
 //!
-//! | in the text | what Pacemaker makes of it |
+//! | in the text | meaning in Pacemaker |
 //! |---|---|
 //! | `;` or a blank | the next node begins |
-//! | `:` or `=` | the node's name ends; at a second one the name begins anew behind the first |
-//! | `\` | the next character is one of the plug's own; in a node's name the backslash stays |
+//! | `:` or `=` | the node's name ends; with a second one, the name is the text between the two |
+//! | `\` | the next character is a literal part of the plug; in a node's name the backslash stays |
 //! | `\\` | nothing: both are dropped |
-//! | `,` in a plug | nothing: the agent makes several plugs of it, with a backslash or without |
-//! | `"` and `'` | nothing; the agent takes `"` away from both ends of a plug |
-//! | a node that comes twice | the last one counts |
+//! | `,` in a plug | nothing: the agent splits the value into plugs, even after a backslash |
+//! | `"` and `'` | nothing; the agent strips `"` from both ends of a plug |
+//! | a repeated node | the last one counts |
 //!
 //! Some of these cases would switch off the wrong machine, or only one of a node's two power
 //! supplies. So we either read a text as Pacemaker does, or refuse it and show how to write it.
 
 use std::collections::BTreeMap;
 
-/// Why a host list or a host map is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HostsError {
-    #[error("{0:?} is no node:plug; a blank in a plug's name is written \"\\ \"")]
+    #[error("{0:?} is not of the form node:plug; a space in a plug name is written \"\\ \"")]
     MissingSeparator(String),
     #[error("{0:?} has more than one : or =; in a plug's name they are \\: and \\=")]
     ExtraSeparator(String),
-    #[error("{0:?}: agents part plugs at a comma with a backslash, too")]
+    #[error("{0:?}: agents split plugs at a comma even if it is escaped")]
     EscapedComma(String),
-    #[error("{0:?}: no plug's name can have a backslash here")]
+    #[error("{0:?}: a plug name cannot contain a backslash")]
     BackslashInPlug(String),
-    #[error("{0} is there twice; write all its plugs behind one name")]
+    #[error("{0} appears twice; list all its plugs in one entry")]
     DuplicateNode(String),
-    #[error("there is nothing behind the last backslash")]
+    #[error("the value ends with a backslash")]
     TrailingBackslash,
-    #[error("{0:?} is no node's name")]
+    #[error("{0:?} is not a valid node name")]
     InvalidNode(String),
     #[error(
-        "{plug:?} in {text:?} is no plug; write it without quotes and without blanks around it"
+        "{plug:?} in {text:?} is not a valid plug; write it without quotes or surrounding spaces"
     )]
     InvalidPlug { plug: String, text: String },
 }
 
-/// Which plugs are which node's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Hosts {
-    /// By node, in lower case: node names do not differ by case alone.
-    plugs: BTreeMap<String, Vec<String>>,
-    /// The device's own list decides.
-    pub(crate) listed: bool,
+pub(crate) struct HostMap {
+    /// Keys are in lower case, because node names are case-insensitive.
+    plugs_by_node: BTreeMap<String, Vec<String>>,
+    /// The device's `list` output decides which nodes it can fence
+    /// (`pcmk_host_check=dynamic-list`).
+    pub(crate) uses_dynamic_list: bool,
 }
 
-impl Hosts {
-    /// Nodes of a list have the plug of their own name, unless the map says otherwise.
-    pub(crate) fn add_list(&mut self, text: &str) -> Result<(), HostsError> {
-        for node in text.split(is_gap).flat_map(|part| part.split(',')).filter(|n| !n.is_empty()) {
-            check_node(node)?;
-            self.plugs.entry(node.to_lowercase()).or_insert_with(|| vec![node.to_owned()]);
+impl HostMap {
+    /// A listed node gets the plug with its own name, unless it is already mapped.
+    pub(crate) fn add_host_list(&mut self, text: &str) -> Result<(), HostsError> {
+        for node in text
+            .split(is_entry_separator)
+            .flat_map(|entry| entry.split(','))
+            .filter(|n| !n.is_empty())
+        {
+            validate_node_name(node)?;
+            self.plugs_by_node.entry(node.to_lowercase()).or_insert_with(|| vec![node.to_owned()]);
         }
         Ok(())
     }
 
-    /// `separator` is what the agent sees between two plugs.
-    pub(crate) fn add_map(&mut self, text: &str, separator: &str) -> Result<(), HostsError> {
-        for (node, value) in map(text)? {
-            self.plugs.insert(node, plugs(&value, separator)?);
+    /// `separator` is the agent's `plug_separator`.
+    pub(crate) fn add_host_map(&mut self, text: &str, separator: &str) -> Result<(), HostsError> {
+        for (node, value) in parse_node_map(text)? {
+            self.plugs_by_node.insert(node, parse_plugs(&value, separator)?);
         }
         Ok(())
     }
 
-    /// The only node, and what it has.
-    pub(crate) fn only(&mut self) -> Option<&mut Vec<String>> {
-        let mut nodes = self.plugs.values_mut();
+    /// Returns `None` unless exactly one node is mapped.
+    pub(crate) fn sole_node_plugs_mut(&mut self) -> Option<&mut Vec<String>> {
+        let mut nodes = self.plugs_by_node.values_mut();
         nodes.next().filter(|_| nodes.next().is_none())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.plugs.is_empty()
+        self.plugs_by_node.is_empty()
     }
 
-    pub(crate) fn plugs_of(&self, node: &str) -> Vec<String> {
-        match self.plugs.get(&node.to_lowercase()) {
+    pub(crate) fn plugs_for(&self, node: &str) -> Vec<String> {
+        match self.plugs_by_node.get(&node.to_lowercase()) {
             Some(plugs) => plugs.clone(),
-            None if self.listed => vec![node.to_owned()],
+            None if self.uses_dynamic_list => vec![node.to_owned()],
             None => Vec::new(),
         }
     }
 }
 
-fn is_gap(c: char) -> bool {
+fn is_entry_separator(c: char) -> bool {
     c == ';' || c.is_ascii_whitespace()
 }
 
-/// The nodes in lower case, each with its value: plugs or times.
-pub(crate) fn map(text: &str) -> Result<BTreeMap<String, String>, HostsError> {
+/// Parses `node:value` entries, whose values are plugs or delays. Node names are lowercased.
+pub(crate) fn parse_node_map(text: &str) -> Result<BTreeMap<String, String>, HostsError> {
     let mut map = BTreeMap::new();
-    for part in parts(text)? {
-        let marks = part.iter().enumerate().filter(|(_, one)| matches!(one, Mark::Bare(':' | '=')));
-        let marks: Vec<usize> = marks.map(|(at, _)| at).collect();
-        let shown: String = part.iter().map(|one| one.shown()).collect();
-        let [at] = marks[..] else {
-            return Err(if marks.is_empty() {
-                HostsError::MissingSeparator(shown)
+    for entry in split_entries(text)? {
+        let separators =
+            entry.iter().enumerate().filter(|(_, c)| matches!(c, MapChar::Unescaped(':' | '=')));
+        let separators: Vec<usize> = separators.map(|(index, _)| index).collect();
+        let source: String = entry.iter().map(|c| c.to_source_text()).collect();
+        let [index] = separators[..] else {
+            return Err(if separators.is_empty() {
+                HostsError::MissingSeparator(source)
             } else {
-                HostsError::ExtraSeparator(shown)
+                HostsError::ExtraSeparator(source)
             });
         };
-        let node: String = part[..at].iter().map(|one| one.shown()).collect();
-        check_node(&node)?;
-        let value: String = part[at + 1..].iter().map(|one| one.plain()).collect();
-        if part[at + 1..].contains(&Mark::Own(',')) {
-            return Err(HostsError::EscapedComma(shown));
+        let node: String = entry[..index].iter().map(|c| c.to_source_text()).collect();
+        validate_node_name(&node)?;
+        let value: String = entry[index + 1..].iter().map(|c| c.to_char()).collect();
+        if entry[index + 1..].contains(&MapChar::Escaped(',')) {
+            return Err(HostsError::EscapedComma(source));
         }
-        if part[at + 1..].contains(&Mark::Own('\\')) {
-            return Err(HostsError::BackslashInPlug(shown));
+        if entry[index + 1..].contains(&MapChar::Escaped('\\')) {
+            return Err(HostsError::BackslashInPlug(source));
         }
         match map.insert(node.to_lowercase(), value.clone()) {
-            Some(before) if before != value => {
+            Some(previous) if previous != value => {
                 return Err(HostsError::DuplicateNode(node));
             }
             _ => {}
@@ -121,64 +125,63 @@ pub(crate) fn map(text: &str) -> Result<BTreeMap<String, String>, HostsError> {
     Ok(map)
 }
 
-/// A character, and whether it was escaped with a backslash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mark {
-    Bare(char),
-    Own(char),
+enum MapChar {
+    Unescaped(char),
+    Escaped(char),
 }
 
-impl Mark {
-    fn plain(self) -> char {
-        let (Self::Bare(c) | Self::Own(c)) = self;
+impl MapChar {
+    fn to_char(self) -> char {
+        let (Self::Unescaped(c) | Self::Escaped(c)) = self;
         c
     }
 
-    fn shown(self) -> String {
+    fn to_source_text(self) -> String {
         match self {
-            Self::Bare(c) => c.to_string(),
-            Self::Own(c) => format!("\\{c}"),
+            Self::Unescaped(c) => c.to_string(),
+            Self::Escaped(c) => format!("\\{c}"),
         }
     }
 }
 
-fn parts(text: &str) -> Result<Vec<Vec<Mark>>, HostsError> {
-    let mut parts = vec![Vec::new()];
+fn split_entries(text: &str) -> Result<Vec<Vec<MapChar>>, HostsError> {
+    let mut entries = vec![Vec::new()];
     let mut rest = text.chars();
     while let Some(c) = rest.next() {
-        let mark = match c {
-            '\\' => Mark::Own(rest.next().ok_or(HostsError::TrailingBackslash)?),
-            _ if is_gap(c) => {
-                parts.push(Vec::new());
+        let parsed = match c {
+            '\\' => MapChar::Escaped(rest.next().ok_or(HostsError::TrailingBackslash)?),
+            _ if is_entry_separator(c) => {
+                entries.push(Vec::new());
                 continue;
             }
-            _ => Mark::Bare(c),
+            _ => MapChar::Unescaped(c),
         };
-        parts.last_mut().expect("one is there from the start").push(mark);
+        entries.last_mut().expect("the list starts with one entry").push(parsed);
     }
-    parts.retain(|part| !part.is_empty());
-    Ok(parts)
+    entries.retain(|entry| !entry.is_empty());
+    Ok(entries)
 }
 
-fn check_node(node: &str) -> Result<(), HostsError> {
-    let fits = |c: char| c.is_alphanumeric() || "_-.".contains(c);
-    if !node.is_empty() && node.chars().all(fits) {
+fn validate_node_name(node: &str) -> Result<(), HostsError> {
+    let is_valid = |c: char| c.is_alphanumeric() || "_-.".contains(c);
+    if !node.is_empty() && node.chars().all(is_valid) {
         return Ok(());
     }
     Err(HostsError::InvalidNode(node.to_owned()))
 }
 
-/// "2,3" are two power supplies of one node.
-pub(crate) fn plugs(text: &str, separator: &str) -> Result<Vec<String>, HostsError> {
-    let whole = |plug: &str| {
+/// A node has several plugs, such as "2,3", if it has several power supplies.
+pub(crate) fn parse_plugs(text: &str, separator: &str) -> Result<Vec<String>, HostsError> {
+    let is_valid = |plug: &str| {
         // An agent strips trailing blanks and surrounding quotes from each value. The rest could be
         // the name of another machine.
-        let quote = |c: Option<char>| matches!(c, Some('"' | '\''));
+        let is_quote = |c: Option<char>| matches!(c, Some('"' | '\''));
         let bare = plug.trim() == plug && !plug.contains(char::is_control);
-        !plug.is_empty() && bare && !quote(plug.chars().next()) && !quote(plug.chars().last())
+        !plug.is_empty() && bare && !is_quote(plug.chars().next()) && !is_quote(plug.chars().last())
     };
     let plugs: Vec<String> = text.split(separator).map(str::to_owned).collect();
-    match plugs.iter().find(|plug| !whole(plug)) {
+    match plugs.iter().find(|plug| !is_valid(plug)) {
         None => Ok(plugs),
         Some(plug) => Err(HostsError::InvalidPlug { plug: plug.clone(), text: text.to_owned() }),
     }
@@ -188,11 +191,11 @@ pub(crate) fn plugs(text: &str, separator: &str) -> Result<Vec<String>, HostsErr
 mod tests {
     use super::*;
 
-    /// Nodes with their plugs.
-    type Plugs = &'static [(&'static str, &'static [&'static str])];
+    type PlugsByNode = &'static [(&'static str, &'static [&'static str])];
 
-    /// Maps as people write them; a reading is what Pacemaker and the agents make of them together.
-    const MAPS: &[(&str, Option<Plugs>)] = &[
+    /// Each map with the plugs that Pacemaker and the agents derive from it. `None` if it must be
+    /// rejected.
+    const HOST_MAP_CASES: &[(&str, Option<PlugsByNode>)] = &[
         ("n1:1", Some(&[("n1", &["1"])])),
         ("n1:1;N2:2,3", Some(&[("n1", &["1"]), ("n2", &["2", "3"])])),
         ("n1=1 n2=2\tn3:3", Some(&[("n1", &["1"]), ("n2", &["2"]), ("n3", &["3"])])),
@@ -230,38 +233,38 @@ mod tests {
     ];
 
     #[test]
-    fn a_map_is_read_as_pacemaker_reads_it_or_refused() {
-        for (text, expected) in MAPS {
-            let mut hosts = Hosts::default();
-            let read = hosts.add_map(text, ",");
+    fn host_map_parses_like_pacemaker_or_is_rejected() {
+        for (text, expected) in HOST_MAP_CASES {
+            let mut hosts = HostMap::default();
+            let result = hosts.add_host_map(text, ",");
             let Some(expected) = expected else {
-                assert!(read.is_err(), "{text:?} was read as {hosts:?}");
+                assert!(result.is_err(), "{text:?} was read as {hosts:?}");
                 continue;
             };
-            assert_eq!(read, Ok(()), "{text:?}");
-            let own = |(node, plugs): &(&str, &[&str])| {
+            assert_eq!(result, Ok(()), "{text:?}");
+            let to_owned = |(node, plugs): &(&str, &[&str])| {
                 ((*node).to_owned(), plugs.iter().map(|plug| (*plug).to_owned()).collect())
             };
-            assert_eq!(hosts.plugs, expected.iter().map(own).collect(), "{text:?}");
+            assert_eq!(hosts.plugs_by_node, expected.iter().map(to_owned).collect(), "{text:?}");
         }
     }
 
     #[test]
-    fn plugs_are_parted_where_the_agent_parts_them() {
-        let mut hosts = Hosts::default();
-        hosts.add_map(r"n1:web,1|web,2", "|").unwrap();
-        assert_eq!(hosts.plugs_of("n1"), ["web,1", "web,2"]);
+    fn plugs_split_at_configured_separator() {
+        let mut hosts = HostMap::default();
+        hosts.add_host_map(r"n1:web,1|web,2", "|").unwrap();
+        assert_eq!(hosts.plugs_for("n1"), ["web,1", "web,2"]);
     }
 
     #[test]
-    fn a_list_has_names_of_nodes_and_a_map_knows_better() {
-        let mut hosts = Hosts::default();
-        hosts.add_map("n1:1", ",").unwrap();
-        hosts.add_list("N1, n2;n3\nn4").unwrap();
-        let plugs: Vec<_> = ["n1", "n2", "n3", "n4", "n5"].map(|n| hosts.plugs_of(n)).into();
+    fn host_map_takes_precedence_over_host_list() {
+        let mut hosts = HostMap::default();
+        hosts.add_host_map("n1:1", ",").unwrap();
+        hosts.add_host_list("N1, n2;n3\nn4").unwrap();
+        let plugs: Vec<_> = ["n1", "n2", "n3", "n4", "n5"].map(|n| hosts.plugs_for(n)).into();
         assert_eq!(plugs, [vec!["1"], vec!["n2"], vec!["n3"], vec!["n4"], vec![]]);
-        for wrong in ["n1:1 n2:2", "\"n1 n2\"", r"n\ 1"] {
-            assert!(Hosts::default().add_list(wrong).is_err(), "{wrong}");
+        for invalid in ["n1:1 n2:2", "\"n1 n2\"", r"n\ 1"] {
+            assert!(HostMap::default().add_host_list(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Switches nodes off, and says what proves that they are off.
+//! Fences nodes and reports the evidence that they have stopped.
 //!
 //! A node that has gone silent may still write. A node that takes over its resources must know that
 //! it does not. "The fence agent returned 0" is not enough. Shipped agents return 0 for a plug that
@@ -8,23 +8,23 @@
 //! lets resources start elsewhere.
 //!
 //! Data flow: [`Request`] → `core::dispatcher` (queueing, merging, confirmations) → `core::job`
-//! (levels and their time) → `core::work` (command, status check, does the plug exist) →
-//! `core::slots` (a device's capacity) → `agents` (the protocols of both families) → `io` (programs
-//! and datagrams: live or recorded). The answers travel back the same way, and end in an
-//! [`Outcome`] and a [`Record`].
+//! (levels and their timeouts) → `core::outlet_task` (command, status check, plug check) →
+//! `core::queue` (per-device concurrency) → `agents` (both agent protocols) → `io` (processes,
+//! optionally recorded). Responses travel back the same way and end in an [`Outcome`] and a
+//! `FencingRecord`.
 //!
 //! Invariants:
-//! * *LOOKED*: a proof needs a status check of each outlet, after its last command. Only
-//!   [`sbd`] proves otherwise: it waits until the node's own watchdog must have fired.
-//! * *A PLUG THAT EXISTS*: if a device can list its plugs, "off" counts only for a listed plug.
-//! * *WHO CAN KNOW*: "off" counts only if the agent can tell it from "suspended", or has switched
-//!   the machine off itself. Where we know the device's own word for "off", it must say that.
-//! * *BOUNDED*: a request has its verdict in time, whatever devices and agents do. A device that
-//!   hangs leaves the next level its share of the time.
-//! * *PROOF FIRST*: the verdict of a reboot does not wait for the power to come back.
-//! * *THE DUMP FIRST*: a node that has proved its own crash keeps its power until its dump ends.
-//! * *ONE AT A TIME*: two fencings of one node never overlap.
-//! * No secret appears in an argument, a log or an error.
+//! - *VERIFIED*: a proof needs a status check of each outlet after its last command. The exception
+//!   is [`sbd`], which waits until the node's watchdog must have fired.
+//! - *PLUG EXISTS*: if a device can list its plugs, "off" counts only for a listed plug.
+//! - *UNAMBIGUOUS*: "off" counts only if the agent distinguishes it from "suspended", or has
+//!   switched the machine off itself. If the device's raw "off" state is known, it must match too.
+//! - *BOUNDED*: a request gets its verdict by its deadline, whatever devices and agents do. A hung
+//!   device cannot use up the next level's share of the timeout.
+//! - *PROOF FIRST*: the verdict of a reboot does not wait for power to be restored.
+//! - *DUMP FIRST*: a node that has proved its own crash keeps its power until the dump ends.
+//! - *ONE AT A TIME*: two fencings of one node never overlap.
+//! - No secret appears in an argument, a log or an error.
 //!
 //! For operators: docs/fencing.md.
 
@@ -33,7 +33,6 @@
 
 mod agents;
 mod core;
-mod description;
 mod device;
 mod dump;
 mod error;
@@ -44,31 +43,33 @@ mod io;
 pub mod ipmi;
 pub mod limits;
 mod members;
+mod metadata;
+mod parameter;
 mod program;
 pub mod record;
 pub mod redfish;
+mod reliability;
 mod request;
 pub mod sbd;
-mod text;
 mod topology;
 mod validate;
 mod verdict;
-mod worth;
 
-pub use agents::Folders;
+pub use agents::AgentDirs;
 pub use core::FenceStep;
 pub use core::dispatcher::Confirmation;
-pub use description::{Description, STATUS_AFTER};
 pub use device::{Agent, Device};
-pub use dump::{Crash, Dump};
+pub use dump::{CrashState, KdumpParameters};
 pub use error::FencingError;
 pub use failure::{Failure, FailureKind};
-pub use fencer::{Fencer, Settings, steps};
-pub use io::{Asked, Cassette, CassetteError, Recorder, World, cassette};
-pub use members::{Boot, Member, Members, Watchdog};
-pub use request::{Action, Delay, Request, Verb};
-pub use topology::{Level, Plan, Target, plans};
-pub use validate::validate;
+pub use fencer::{Fencer, Settings, progress_channel};
+pub use io::{Cassette, CassetteError, CassetteKey, IoMode, Recorder, cassette};
+pub use members::{BootInfo, Member, Members, Watchdog};
+pub use metadata::{AgentMetadata, STATUS_AFTER_PARAMETER};
+pub use request::{Action, AgentAction, Delay, Request};
+pub use topology::{FencingPlan, Level, Target, plan_fencings};
+pub use validate::validate_device;
 pub use verdict::{
-    Outcome, PowerBack, Proof, Record, Reset, ResetEvidence, Seen, Try, Verdict, Why,
+    DeviceAttempt, FencingRecord, Observation, Outcome, PowerRestoration, Proof, ResetEvidence,
+    ResetProof, UnknownReason, Verdict,
 };

@@ -1,7 +1,7 @@
-//! What the site's ring knows of its nodes.
+//! The ring's view of the site's nodes, shared with the fencer.
 //!
-//! A power device needs none of it. Other proofs say that one *boot* of a node has ended. They need
-//! to know which boot ran the node's resources, and what that boot has promised.
+//! Power devices do not need it. SBD and kdump prove that one *boot* of a node has ended, so they
+//! need to know which boot ran the node's resources, and its watchdog and kdump parameters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::dump::{Crash, Dump};
+use crate::dump::{CrashState, KdumpParameters};
 
-/// What a node says about its present boot. Its text is a list of `name=value` words.
+/// Published by each node about its current boot, as space-separated `name=value` fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Boot {
+pub struct BootInfo {
     /// The kernel's `boot_id`.
     pub id: String,
-    /// What its crash kernel will do, if that has a key.
-    pub dump: Option<Dump>,
+    /// `None` if the crash kernel has no signing key.
+    pub kdump: Option<KdumpParameters>,
     /// The watchdog with which the node fences itself, if it runs SBD.
     pub watchdog: Option<Watchdog>,
 }
@@ -27,23 +27,26 @@ pub struct Boot {
 /// The watchdog of a node that runs SBD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watchdog {
-    /// It fires this long after the last pet.
+    /// The watchdog fires this long after the last pet.
     pub timeout: Duration,
-    /// The node may still pet it for this long after it has lost its quorum and its disks.
+    /// The node may keep petting the watchdog for this long after it has lost its quorum and its
+    /// disks.
     pub grace: Duration,
-    /// How many shared disks the node reads. 0: diskless.
-    pub disks: u8,
-    /// It is a hardware watchdog of a physical machine.
-    pub hardware: bool,
+    /// 0 for diskless SBD.
+    pub disk_count: u8,
+    /// False for a software watchdog, and for any watchdog of a virtual machine.
+    pub is_hardware: bool,
 }
 
-impl fmt::Display for Boot {
+impl fmt::Display for BootInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "id={}", self.id)?;
-        if let Some(dump) = self.dump {
-            write!(f, " {dump}")?;
+        if let Some(kdump) = self.kdump {
+            write!(f, " {kdump}")?;
         }
-        if let Some(Watchdog { timeout, grace, disks, hardware }) = self.watchdog {
+        if let Some(Watchdog { timeout, grace, disk_count: disks, is_hardware: hardware }) =
+            self.watchdog
+        {
             let (timeout, grace) = (timeout.as_millis(), grace.as_millis());
             write!(f, " watchdog-ms={timeout} grace-ms={grace} disks={disks} hardware={hardware}")?;
         }
@@ -51,47 +54,47 @@ impl fmt::Display for Boot {
     }
 }
 
-impl FromStr for Boot {
+impl FromStr for BootInfo {
     type Err = ();
 
-    /// Ignores the words of later releases. A promise that cannot be read counts as not given.
+    /// Unknown fields from later releases are ignored. Incomplete watchdog or kdump fields yield
+    /// `None` for that part.
     fn from_str(text: &str) -> Result<Self, ()> {
-        let words: BTreeMap<_, _> = text.split(' ').filter_map(|w| w.split_once('=')).collect();
-        let time = |name| Some(Duration::from_millis(words.get(name)?.parse::<u32>().ok()?.into()));
+        let fields: BTreeMap<_, _> = text.split(' ').filter_map(|w| w.split_once('=')).collect();
+        let duration =
+            |name| Some(Duration::from_millis(fields.get(name)?.parse::<u32>().ok()?.into()));
         let watchdog = || {
             Some(Watchdog {
-                timeout: time("watchdog-ms")?,
-                grace: time("grace-ms")?,
-                disks: words.get("disks")?.parse().ok()?,
-                hardware: words.get("hardware")?.parse().ok()?,
+                timeout: duration("watchdog-ms")?,
+                grace: duration("grace-ms")?,
+                disk_count: fields.get("disks")?.parse().ok()?,
+                is_hardware: fields.get("hardware")?.parse().ok()?,
             })
         };
-        let id = (*words.get("id").ok_or(())?).to_owned();
-        Ok(Self { id, dump: Dump::read(&words), watchdog: watchdog() })
+        let id = (*fields.get("id").ok_or(())?).to_owned();
+        Ok(Self { id, kdump: KdumpParameters::from_fields(&fields), watchdog: watchdog() })
     }
 }
 
-/// One node of the site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// What it has said since it last joined. `None` after it has left or was fenced.
-    pub boot: Option<Boot>,
-    /// It is in the ring of this node.
-    pub present: bool,
-    /// The SBD disks on which this node has seen it write, up to its loss from the ring.
-    pub writes: BTreeSet<String>,
-    /// Since when this node has been in quorate rings without it, with no interruption.
-    pub lost: Option<Instant>,
-    /// How often it has joined. A proof for one boot is void once the node has joined again.
-    pub joins: u32,
-    /// What a crash kernel of this node has last announced.
-    pub crash: Option<Crash>,
-    /// The fencer asks the node with this boot to reset itself.
-    pub reset: Option<String>,
+    /// Published since the node last joined. `None` after it has left or was fenced.
+    pub boot: Option<BootInfo>,
+    pub is_in_ring: bool,
+    /// The SBD disks on which the local node observed this member's writes until the ring lost it.
+    pub written_disks: BTreeSet<String>,
+    /// The start of the uninterrupted period in which the local node has been quorate without this
+    /// member.
+    pub lost_since: Option<Instant>,
+    /// A proof for one boot is void once this count has changed.
+    pub join_count: u32,
+    pub crash: Option<CrashState>,
+    /// Set by the fencer to the ID of a boot that is asked to reset itself (diskless SBD).
+    pub boot_to_reset: Option<String>,
 }
 
 impl Member {
-    /// The watchdog of its last boot, if that ran SBD.
+    /// `None` if the node's boot is unknown or runs no SBD.
     pub fn watchdog(&self) -> Option<Watchdog> {
         self.boot.as_ref()?.watchdog
     }
@@ -102,25 +105,23 @@ impl Member {
 pub struct Members(Arc<watch::Sender<BTreeMap<String, Member>>>);
 
 impl Members {
-    /// What is known of a node now.
+    /// Returns the default for an unknown node.
     pub fn get(&self, node: &str) -> Member {
         self.0.borrow().get(node).cloned().unwrap_or_default()
     }
 
-    /// What is known of all nodes now.
-    pub(crate) fn all(&self) -> BTreeMap<String, Member> {
+    pub(crate) fn snapshot(&self) -> BTreeMap<String, Member> {
         self.0.borrow().clone()
     }
 
-    /// Reports every later change.
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, Member>> {
         self.0.subscribe()
     }
 
-    /// Changes what is known of a node.
-    pub fn change(&self, node: &str, change: impl FnOnce(&mut Member)) {
-        self.0.send_if_modified(|all| {
-            let member = all.entry(node.to_owned()).or_default();
+    /// Inserts the node if it is unknown. Subscribers wake only if its entry has changed.
+    pub fn update(&self, node: &str, change: impl FnOnce(&mut Member)) {
+        self.0.send_if_modified(|members| {
+            let member = members.entry(node.to_owned()).or_default();
             let before = member.clone();
             change(member);
             *member != before
@@ -128,9 +129,10 @@ impl Members {
     }
 
     /// Returns as soon as the node differs from `known`.
-    pub async fn changed(&self, node: &str, known: &Member) {
-        let differs = |all: &BTreeMap<String, Member>| all.get(node).is_some_and(|m| m != known);
-        // The wait fails only without a sender, and this is one.
+    pub async fn wait_for_change(&self, node: &str, known: &Member) {
+        let differs =
+            |members: &BTreeMap<String, Member>| members.get(node).is_some_and(|m| m != known);
+        // Waiting fails only if the sender is dropped, and `self` owns the sender.
         drop(self.0.subscribe().wait_for(differs).await);
     }
 }
@@ -140,14 +142,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_boot_is_read_back_and_half_a_promise_is_none() {
+    fn boot_info_round_trips_and_ignores_incomplete_watchdog() {
         let (timeout, grace) = (Duration::from_secs(5), Duration::from_millis(1300));
-        let watchdog = Some(Watchdog { timeout, grace, disks: 3, hardware: true });
-        let key = tierce_kdump::SecretKey([1; 32]).public();
-        let dump = Some(Dump { key, grace, drain: timeout, timeout: grace * 9, nmi: true });
-        let boot = Boot { id: "4f".to_owned(), dump, watchdog };
+        let watchdog = Some(Watchdog { timeout, grace, disk_count: 3, is_hardware: true });
+        let key = tierce_kdump::SecretKey([1; 32]).public_key();
+        let kdump = Some(KdumpParameters {
+            public_key: key,
+            grace_period: grace,
+            drain_time: timeout,
+            stall_timeout: grace * 9,
+            send_nmi: true,
+        });
+        let boot = BootInfo { id: "4f".to_owned(), kdump, watchdog };
         assert_eq!(format!("{boot} later=1").parse(), Ok(boot));
-        assert_eq!("id=4f watchdog-ms=5000".parse::<Boot>().unwrap().watchdog, None);
-        assert_eq!("".parse::<Boot>(), Err(()));
+        assert_eq!("id=4f watchdog-ms=5000".parse::<BootInfo>().unwrap().watchdog, None);
+        assert_eq!("".parse::<BootInfo>(), Err(()));
     }
 }

@@ -7,189 +7,234 @@ use std::io::{IsTerminal as _, Read as _};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use tierce_cib::values::exact_duration;
+use tierce_cib::values::parse_exact_duration;
 use tierce_sys::process::Runner;
 
-use crate::description::STATUS_AFTER;
 use crate::failure::{Failure, FailureKind};
 use crate::io::Recorder;
-use crate::limits::MAX_OPTIONS;
+use crate::limits::MAX_STDIN_BYTES;
+use crate::metadata::STATUS_AFTER_PARAMETER;
 
-/// A parameter: name, type, default, what it is for.
-pub(crate) type Parameter = (&'static str, &'static str, &'static str, &'static str);
+#[derive(Clone, Copy)]
+pub(crate) struct Parameter {
+    name: &'static str,
+    /// `string`, `integer`, `second` or `boolean`, as in the agent's metadata.
+    content_type: &'static str,
+    default: &'static str,
+    help: &'static str,
+}
 
-/// Parameters that all agents for BMCs have.
-pub(crate) const COMMON: &[Parameter] = &[
-    ("action", "string", "reboot", "What to do"),
-    ("ip", "string", "", "Address or name of the BMC"),
-    ("username", "string", "", "User of the BMC"),
-    ("password", "string", "", "Its password"),
-    ("password_script", "string", "", "Program that prints the password"),
-    ("guid", "string", "", "GUID of the machine; another one is not touched"),
-    ("login_timeout", "second", "5", "How long the BMC may leave a question unanswered"),
-    ("power_timeout", "second", "20", "How long the power may take to change"),
-    ("delay", "second", "0", "Wait before the power is taken away"),
-    (STATUS_AFTER, "boolean", "0", "Print the power state that was read after the order"),
-    ("record_file", "string", "", "Keep what the BMC answers in this file, without secrets"),
+impl Parameter {
+    pub(crate) const fn new(
+        name: &'static str,
+        content_type: &'static str,
+        default: &'static str,
+        help: &'static str,
+    ) -> Self {
+        Self { name, content_type, default, help }
+    }
+}
+
+pub(crate) const BMC_PARAMETERS: &[Parameter] = &[
+    Parameter::new("action", "string", "reboot", "Fencing action"),
+    Parameter::new("ip", "string", "", "Address or name of the BMC"),
+    Parameter::new("username", "string", "", "User of the BMC"),
+    Parameter::new("password", "string", "", "Password of the BMC user"),
+    Parameter::new("password_script", "string", "", "Program that prints the password"),
+    Parameter::new("guid", "string", "", "Expected GUID; any other machine is refused"),
+    Parameter::new("login_timeout", "second", "5", "Timeout for each request to the BMC"),
+    Parameter::new("power_timeout", "second", "20", "How long the power may take to change"),
+    Parameter::new("delay", "second", "0", "Delay before the power is cut"),
+    Parameter::new(
+        STATUS_AFTER_PARAMETER,
+        "boolean",
+        "0",
+        "Print the power state that was read after the command",
+    ),
+    Parameter::new(
+        "record_file",
+        "string",
+        "",
+        "Record the BMC's responses in this file, without secrets",
+    ),
 ];
 
-/// When an agent for BMCs succeeds.
-pub(crate) const SUCCESS: &str = "It succeeds only when the power was seen to have changed";
+pub(crate) const BMC_SUCCESS_CONDITION: &str =
+    "It succeeds only when the power was seen to have changed";
 
-/// The actions of an agent for BMCs.
-pub(crate) const ACTIONS: &[&str] =
+pub(crate) const BMC_ACTIONS: &[&str] =
     &["on", "off", "reboot", "diag", "status", "monitor", "metadata", "validate-all"];
 
-/// An agent.
-pub(crate) struct Program {
+/// The static definition of one of Tierce's own fence agents.
+pub(crate) struct AgentProgram {
     pub(crate) name: &'static str,
-    pub(crate) about: &'static str,
-    pub(crate) success: &'static str,
+    pub(crate) short_description: &'static str,
+    pub(crate) success_condition: &'static str,
     pub(crate) actions: &'static [&'static str],
-    /// The parameters that it shares with others.
-    pub(crate) shared: &'static [Parameter],
+    pub(crate) shared_parameters: &'static [Parameter],
     pub(crate) parameters: &'static [Parameter],
 }
 
-/// What shall become of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// Only a look.
-    Look,
-    /// Off, at once.
+pub enum PowerCommand {
+    Status,
+    /// Cuts the power without a graceful shutdown.
     Off,
-    /// On.
     On,
     /// A non-maskable interrupt. The power stays as it is.
-    Interrupt,
+    Nmi,
 }
 
-/// Whether a machine has power, as checked after a command.
+/// True if the machine had power when it was checked after the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Powered(pub bool);
 
-/// Options as given, under their present names.
+/// Option values, keyed by canonical parameter name.
 pub(crate) struct Options {
-    program: &'static Program,
-    given: BTreeMap<String, String>,
+    program: &'static AgentProgram,
+    values: BTreeMap<String, String>,
 }
 
-pub(crate) fn wrong(said: impl AsRef<str>) -> Failure {
-    Failure::new(FailureKind::Unsupported, said)
+pub(crate) fn usage_failure(message: impl AsRef<str>) -> Failure {
+    Failure::new(FailureKind::Unsupported, message)
 }
 
-impl Program {
-    fn parameter(&self, name: &str) -> Option<&'static Parameter> {
-        self.shared.iter().chain(self.parameters).find(|(known, ..)| *known == name)
+impl AgentProgram {
+    fn find_parameter(&self, name: &str) -> Option<&'static Parameter> {
+        self.shared_parameters
+            .iter()
+            .chain(self.parameters)
+            .find(|parameter| parameter.name == name)
     }
 
-    /// The program of an agent for BMCs, given the way to make somebody who obeys.
-    pub(crate) fn main<O>(&'static self, open: impl Fn(&Options) -> Result<O, Failure>) -> ExitCode
+    /// `open` builds the function that sends commands to the BMC. It also runs for `validate-all`.
+    pub(crate) fn run_bmc_agent<O>(
+        &'static self,
+        open: impl Fn(&Options) -> Result<O, Failure>,
+    ) -> ExitCode
     where
-        O: FnMut(Order, &Recorder) -> Result<Powered, Failure>,
+        O: FnMut(PowerCommand, &Recorder) -> Result<Powered, Failure>,
     {
         self.run(|options| {
             if options.get("ip").is_empty() {
-                return Err(wrong("ip is missing: the address of the BMC"));
+                return Err(usage_failure("ip is missing: the address of the BMC"));
             }
-            let mut obey = open(options)?;
+            let mut execute = open(options)?;
             if options.get("action") == "validate-all" {
                 return Ok(0);
             }
             let recorder = Recorder::new();
-            let code = act(options, |order| obey(order, &recorder));
+            let code = run_bmc_action(options, |command| execute(command, &recorder));
             let file = options.get("record_file");
             if !file.is_empty() {
-                let kept = std::fs::write(file, recorder.cassette().text());
-                kept.map_err(|e| Failure::new(FailureKind::Broken, format!("{file}: {e}")))?;
+                let written = std::fs::write(file, recorder.cassette().to_json());
+                written.map_err(|e| Failure::new(FailureKind::Broken, format!("{file}: {e}")))?;
             }
             code
         })
     }
 
-    /// The program of any agent. `act` does each action but `metadata`, and returns the exit code.
-    pub(crate) fn run(&'static self, act: impl Fn(&Options) -> Result<u8, Failure>) -> ExitCode {
+    /// `handle_action` runs every action but `metadata`, and returns the exit code.
+    pub(crate) fn run(
+        &'static self,
+        handle_action: impl Fn(&Options) -> Result<u8, Failure>,
+    ) -> ExitCode {
         let mut arguments = std::env::args_os().skip(1).peekable();
-        let is_typed = arguments.peek().is_none() && std::io::stdin().is_terminal();
-        if is_typed || arguments.any(|word| word == "-h" || word == "--help") {
-            print!("{}", self.help());
-            return ExitCode::from(u8::from(is_typed));
+        let is_interactive = arguments.peek().is_none() && std::io::stdin().is_terminal();
+        if is_interactive || arguments.any(|argument| argument == "-h" || argument == "--help") {
+            print!("{}", self.format_help());
+            return ExitCode::from(u8::from(is_interactive));
         }
-        let done = self.read().and_then(|options| match options.get("action") {
+        let result = self.read_options().and_then(|options| match options.get("action") {
             "metadata" => {
-                print!("{}", self.metadata());
+                print!("{}", self.metadata_xml());
                 Ok(0)
             }
-            action if self.actions.contains(&action) => act(&options.checked()?),
-            action => Err(wrong(format!("there is no action {action}"))),
+            action if self.actions.contains(&action) => handle_action(&options.validate()?),
+            action => Err(usage_failure(format!("there is no action {action}"))),
         });
-        match done {
+        match result {
             Ok(code) => ExitCode::from(code),
-            Err(f) => {
-                eprintln!("ERROR: [{}] {}; {}", f.kind.word(), f.said, f.kind.next_step());
+            Err(failure) => {
+                eprintln!(
+                    "ERROR: [{}] {}; {}",
+                    failure.kind.as_str(),
+                    failure.message,
+                    failure.kind.remedy()
+                );
                 ExitCode::FAILURE
             }
         }
     }
 
-    fn read(&'static self) -> Result<Options, Failure> {
+    fn read_options(&'static self) -> Result<Options, Failure> {
         let arguments: Vec<String> = std::env::args().skip(1).collect();
         if !arguments.is_empty() {
-            return self.of_arguments(&arguments);
+            return self.parse_arguments(&arguments);
         }
         let mut text = String::new();
-        let input = std::io::stdin().take(MAX_OPTIONS).read_to_string(&mut text);
-        input.map_err(|e| wrong(format!("options on stdin: {e}")))?;
-        Ok(self.of_lines(&text))
+        let input = std::io::stdin().take(MAX_STDIN_BYTES).read_to_string(&mut text);
+        input.map_err(|e| usage_failure(format!("options on stdin: {e}")))?;
+        Ok(self.parse_lines(&text))
     }
 
     /// If a name repeats, the last one counts. Unknown names from later versions are ignored.
-    pub(crate) fn of_lines(&'static self, text: &str) -> Options {
+    pub(crate) fn parse_lines(&'static self, text: &str) -> Options {
         let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
         let pairs = lines.filter_map(|line| line.split_once('='));
-        let given = pairs.map(|(name, value)| (named(name), unquoted(value))).collect();
-        Options { program: self, given }
+        let values = pairs
+            .map(|(name, value)| (canonical_parameter_name(name), strip_quotes(value)))
+            .collect();
+        Options { program: self, values }
     }
 
-    pub(crate) fn of_arguments(&'static self, arguments: &[String]) -> Result<Options, Failure> {
-        let mut given = BTreeMap::new();
+    pub(crate) fn parse_arguments(&'static self, arguments: &[String]) -> Result<Options, Failure> {
+        let mut values = BTreeMap::new();
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let (name, value) = match argument.strip_prefix("--").map(|a| a.split_once('=')) {
                 Some(Some((name, value))) => (name, value.to_owned()),
                 None if argument == "-o" => ("action", rest.next().cloned().unwrap_or_default()),
-                _ => return Err(wrong(format!("{argument}: write --name=value, or -o ACTION"))),
+                _ => {
+                    return Err(usage_failure(format!(
+                        "{argument}: write --name=value, or -o ACTION"
+                    )));
+                }
             };
-            if self.parameter(&named(name)).is_none() {
-                return Err(wrong(format!("there is no option {name}; see --help")));
+            if self.find_parameter(&canonical_parameter_name(name)).is_none() {
+                return Err(usage_failure(format!("there is no option {name}; see --help")));
             }
-            given.insert(named(name), value);
+            values.insert(canonical_parameter_name(name), value);
         }
-        Ok(Options { program: self, given })
+        Ok(Options { program: self, values })
     }
 
-    fn help(&self) -> String {
-        let Self { name, about, success, .. } = self;
+    fn format_help(&self) -> String {
+        let Self { name, short_description: about, success_condition: success, .. } = self;
         let mut out = format!(
             "{about}.\n{success}.\n\nUsage: {name} -o ACTION [--NAME=VALUE]..\n\
              Without arguments, it reads lines NAME=VALUE from its input.\n\nActions: {}\n\n",
             self.actions.join(", ")
         );
-        for (name, _, default, about) in self.shared.iter().chain(self.parameters) {
-            let _ = writeln!(out, "  {:<24} {about}", format!("--{name}={default}"));
+        for Parameter { name, default, help, .. } in
+            self.shared_parameters.iter().chain(self.parameters)
+        {
+            let _ = writeln!(out, "  {:<24} {help}", format!("--{name}={default}"));
         }
         out
     }
 
-    /// As the FenceAgentAPI's schema wants it.
-    pub(crate) fn metadata(&self) -> String {
-        let Self { name, about, success, .. } = self;
+    /// The output conforms to `metadata.rng` of the FenceAgentAPI.
+    pub(crate) fn metadata_xml(&self) -> String {
+        let Self { name, short_description: about, success_condition: success, .. } = self;
         let mut out = format!(
             "<?xml version=\"1.0\" ?>\n<resource-agent name=\"{name}\" shortdesc=\"{about}\">\n\
              <longdesc>{about}. {success}.</longdesc>\n\
              <vendor-url></vendor-url>\n<parameters>\n"
         );
-        for (name, kind, default, about) in self.shared.iter().chain(self.parameters) {
+        for Parameter { name, content_type, default, help } in
+            self.shared_parameters.iter().chain(self.parameters)
+        {
             let required = u8::from(matches!(*name, "action" | "ip"));
             let default =
                 if default.is_empty() { String::new() } else { format!(" default=\"{default}\"") };
@@ -198,8 +243,8 @@ impl Program {
                 out,
                 "\t<parameter name=\"{name}\" unique=\"0\" required=\"{required}\">\n\
                  \t\t<getopt mixed=\"--{name}=[{name}]\"/>\n\
-                 \t\t<content type=\"{kind}\"{default}/>\n\
-                 \t\t<shortdesc lang=\"en\">{about}</shortdesc>\n\t</parameter>\n"
+                 \t\t<content type=\"{content_type}\"{default}/>\n\
+                 \t\t<shortdesc lang=\"en\">{help}</shortdesc>\n\t</parameter>\n"
             );
         }
         out.push_str("</parameters>\n<actions>\n");
@@ -214,15 +259,17 @@ impl Program {
 
 impl Options {
     /// Refuses a value that does not have the type of its parameter.
-    pub(crate) fn checked(self) -> Result<Self, Failure> {
-        for &(name, kind, ..) in self.program.shared.iter().chain(self.program.parameters) {
+    pub(crate) fn validate(self) -> Result<Self, Failure> {
+        for &Parameter { name, content_type, .. } in
+            self.program.shared_parameters.iter().chain(self.program.parameters)
+        {
             let is_unset = matches!(&*self.get(name).to_lowercase(), "0" | "no" | "off" | "false");
-            match (name, kind) {
+            match (name, content_type) {
                 ("ipport", _) => drop(self.port()?),
                 ("guid", _) => drop(self.guid()?),
-                (_, "second") => drop(self.time(name)?),
-                (_, "boolean") if !self.is_set(name) && !is_unset => {
-                    return Err(wrong(format!("{name} takes 1 or 0")));
+                (_, "second") => drop(self.duration(name)?),
+                (_, "boolean") if !self.is_enabled(name) && !is_unset => {
+                    return Err(usage_failure(format!("{name} takes 1 or 0")));
                 }
                 _ => {}
             }
@@ -231,16 +278,17 @@ impl Options {
     }
 
     pub(crate) fn get(&self, name: &str) -> &str {
-        let default = self.program.parameter(name).map_or("", |parameter| parameter.2);
-        self.given.get(name).filter(|value| !value.is_empty()).map_or(default, String::as_str)
+        let default = self.program.find_parameter(name).map_or("", |parameter| parameter.default);
+        self.values.get(name).filter(|value| !value.is_empty()).map_or(default, String::as_str)
     }
 
-    pub(crate) fn is_set(&self, name: &str) -> bool {
+    pub(crate) fn is_enabled(&self, name: &str) -> bool {
         matches!(&*self.get(name).to_lowercase(), "1" | "yes" | "on" | "true")
     }
 
-    pub(crate) fn time(&self, name: &str) -> Result<Duration, Failure> {
-        exact_duration(self.get(name)).ok_or_else(|| wrong(format!("{name} is no time")))
+    pub(crate) fn duration(&self, name: &str) -> Result<Duration, Failure> {
+        parse_exact_duration(self.get(name))
+            .ok_or_else(|| usage_failure(format!("{name} is not a valid duration")))
     }
 
     pub(crate) fn port(&self) -> Result<u16, Failure> {
@@ -248,25 +296,29 @@ impl Options {
         port.parse()
             .ok()
             .filter(|port| *port != 0)
-            .ok_or_else(|| wrong(format!("ipport {port} is no port")))
+            .ok_or_else(|| usage_failure(format!("ipport {port} is not a valid port")))
     }
 
-    /// The number by which the machine is known, as 32 digits.
+    /// Normalized to 32 lower-case hexadecimal digits.
     pub(crate) fn guid(&self) -> Result<Option<String>, Failure> {
         let guid = self.get("guid").replace('-', "").to_lowercase();
         if guid.is_empty() {
             return Ok(None);
         }
-        let fits = guid.len() == 32 && guid.chars().all(|c| c.is_ascii_hexdigit());
-        if fits { Ok(Some(guid)) } else { Err(wrong("guid has 32 hexadecimal digits")) }
+        let is_valid = guid.len() == 32 && guid.chars().all(|c| c.is_ascii_hexdigit());
+        if is_valid {
+            Ok(Some(guid))
+        } else {
+            Err(usage_failure("guid must have 32 hexadecimal digits"))
+        }
     }
 
-    pub(crate) fn password(&self) -> Result<String, Failure> {
+    pub(crate) fn resolve_password(&self) -> Result<String, Failure> {
         let script = self.get("password_script");
         if script.is_empty() {
             return Ok(self.get("password").to_owned());
         }
-        let failed = |said: String| Failure::new(FailureKind::Credentials, said);
+        let failed = |message: String| Failure::new(FailureKind::Credentials, message);
         // The fencer's timeout ends this agent together with the script.
         let out = Runner::foreground(Duration::MAX).blocking_output(&mut Command::new(script));
         let out = out.map_err(|e| failed(format!("{script}: {e}")))?;
@@ -277,8 +329,8 @@ impl Options {
     }
 }
 
-/// Both ways of writing a name, and the older names.
-pub(crate) fn named(name: &str) -> String {
+/// Replaces dashes with underscores, and deprecated names with current ones.
+pub(crate) fn canonical_parameter_name(name: &str) -> String {
     let name = name.trim().replace('-', "_");
     match name.as_str() {
         "ipaddr" => "ip".to_owned(),
@@ -289,47 +341,50 @@ pub(crate) fn named(name: &str) -> String {
     }
 }
 
-fn unquoted(value: &str) -> String {
+fn strip_quotes(value: &str) -> String {
     let inner = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
     inner.unwrap_or(value).to_owned()
 }
 
-/// The exit code.
-fn act(
+/// Returns the exit code: 2 if `status` finds the power off, otherwise 0.
+fn run_bmc_action(
     options: &Options,
-    mut obey: impl FnMut(Order) -> Result<Powered, Failure>,
+    mut execute: impl FnMut(PowerCommand) -> Result<Powered, Failure>,
 ) -> Result<u8, Failure> {
     let action = options.get("action");
     if matches!(action, "off" | "reboot") {
-        std::thread::sleep(options.time("delay")?);
+        std::thread::sleep(options.duration("delay")?);
     }
     match action {
         "status" => {
-            let Powered(on) = obey(Order::Look)?;
+            let Powered(on) = execute(PowerCommand::Status)?;
             println!("Status: {}", if on { "ON" } else { "OFF" });
             return Ok(if on { 0 } else { 2 });
         }
-        "monitor" => drop(obey(Order::Look)?),
+        "monitor" => drop(execute(PowerCommand::Status)?),
         "diag" => {
-            obey(Order::Interrupt)?;
+            execute(PowerCommand::Nmi)?;
             println!("Success: Sent NMI");
         }
         "on" => {
-            obey(Order::On)?;
+            execute(PowerCommand::On)?;
             println!("Success: Powered ON");
         }
         "off" => {
-            obey(Order::Off)?;
+            execute(PowerCommand::Off)?;
             println!("Success: Powered OFF");
-            if options.is_set(STATUS_AFTER) {
+            if options.is_enabled(STATUS_AFTER_PARAMETER) {
                 println!("Status: OFF");
             }
         }
         _ => {
-            obey(Order::Off)?;
+            execute(PowerCommand::Off)?;
             // The machine was off, which is the point of a reboot. A failure now is only reported.
-            if let Err(failure) = obey(Order::On) {
-                eprintln!("WARNING: it was off and does not get its power back: {}", failure.said);
+            if let Err(failure) = execute(PowerCommand::On) {
+                eprintln!(
+                    "WARNING: the machine was switched off, but could not be switched on again: {}",
+                    failure.message
+                );
             }
             println!("Success: Rebooted");
         }
@@ -342,40 +397,41 @@ mod tests {
     use tierce_tests::skip::has_programs;
 
     use super::*;
-    use crate::description::Description;
+    use crate::metadata::AgentMetadata;
 
-    static PROGRAM: Program = Program {
+    static PROGRAM: AgentProgram = AgentProgram {
         name: "fence_x",
-        about: "An agent",
-        success: SUCCESS,
-        actions: ACTIONS,
-        shared: COMMON,
-        parameters: &[("ipport", "integer", "7", "Port")],
+        short_description: "An agent",
+        success_condition: BMC_SUCCESS_CONDITION,
+        actions: BMC_ACTIONS,
+        shared_parameters: BMC_PARAMETERS,
+        parameters: &[Parameter::new("ipport", "integer", "7", "Port")],
     };
 
     #[test]
-    fn options_are_read_as_other_agents_read_them() {
+    fn options_parse_like_shipped_agents() {
         let text = "# a comment\nipaddr=a\nip=\"b\"\n passwd=x=y \n\
             new_one=1\naction=off\nlogin-timeout=3\n";
-        let options = PROGRAM.of_lines(text);
+        let options = PROGRAM.parse_lines(text);
         assert_eq!((options.get("ip"), options.get("password")), ("b", "x=y "));
         assert_eq!((options.get("action"), options.port()), ("off", Ok(7)));
-        assert_eq!(options.time("login_timeout").unwrap(), Duration::from_secs(3));
-        let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        let options = PROGRAM.of_arguments(&words("-o status --ip=c --guid=1")).ok().unwrap();
+        assert_eq!(options.duration("login_timeout").unwrap(), Duration::from_secs(3));
+        let split_args = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let options =
+            PROGRAM.parse_arguments(&split_args("-o status --ip=c --guid=1")).ok().unwrap();
         assert_eq!((options.get("action"), options.get("ip")), ("status", "c"));
-        assert!(options.guid().is_err(), "a GUID that is none");
-        for wrong in ["status", "--what=1", "-x", "--ip"] {
-            assert!(PROGRAM.of_arguments(&words(wrong)).is_err(), "{wrong}");
+        assert!(options.guid().is_err(), "invalid GUID");
+        for invalid in ["status", "--what=1", "-x", "--ip"] {
+            assert!(PROGRAM.parse_arguments(&split_args(invalid)).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn the_description_fits_the_schema_and_says_that_they_look() {
-        let description = Description::of_fence_agent(&PROGRAM.metadata()).unwrap();
-        assert!(description.status_after && !description.cuts_off);
+    fn metadata_matches_schema_and_declares_status_after() {
+        let metadata = AgentMetadata::parse_fence_agent(&PROGRAM.metadata_xml()).unwrap();
+        assert!(metadata.supports_status_after && !metadata.is_fabric);
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), PROGRAM.metadata()).unwrap();
+        std::fs::write(file.path(), PROGRAM.metadata_xml()).unwrap();
         let schema = "/usr/share/cluster/relaxng/metadata.rng";
         if has_programs(&["xmllint", schema]) {
             let mut xmllint = Command::new("xmllint");

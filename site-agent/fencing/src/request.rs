@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// What shall become of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Off, and it stays off.
+    /// Switches the node off and leaves it off.
     Off,
-    /// Off, and on again once it was seen off. The answer does not wait for the power to return.
+    /// Switches the node off, verifies that, and switches it on. The outcome does not wait for the
+    /// power to return.
     Reboot,
-    /// On.
     On,
-    /// Lets a joining node back in, at each device that cuts nodes off from storage.
+    /// Restores a joining node's access on each fabric device.
     Unfence,
-    /// Nothing; only a look.
+    /// Only reads the power state.
     Status,
 }
 
@@ -36,50 +35,43 @@ impl fmt::Display for Action {
 /// The delay before the first command, so that one of two nodes that fence each other wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// What the devices say, and this much more (`priority-fencing-delay`).
-    Plus(Duration),
-    /// None at all: the node is known not to fight back.
+    /// The devices' configured delay plus this much (`priority-fencing-delay`).
+    ConfiguredPlus(Duration),
+    /// Skips the devices' delay too. For a target that cannot fence the local node.
     None,
 }
 
-/// A request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The node.
     pub node: String,
-    /// What shall become of it.
     pub action: Action,
-    /// Why, for people and the history.
+    /// Free text for logs and the history.
     pub reason: String,
-    /// Time until the verdict, delays included.
-    pub within: Duration,
-    /// Before the first order.
+    /// The time limit for the verdict, including delays.
+    pub timeout: Duration,
     pub delay: Delay,
 }
 
 impl Request {
-    /// A request with the devices' own delays.
-    pub fn new(node: &str, action: Action, reason: &str, within: Duration) -> Self {
+    /// The request uses the devices' configured delays.
+    pub fn new(node: &str, action: Action, reason: &str, timeout: Duration) -> Self {
         let (node, reason) = (node.to_owned(), reason.to_owned());
-        Self { node, action, reason, within, delay: Delay::Plus(Duration::ZERO) }
+        Self { node, action, reason, timeout, delay: Delay::ConfiguredPlus(Duration::ZERO) }
     }
 }
 
-/// The commands for an agent. Each family has its own names for them.
+/// The actions of an agent. Fence agents and heartbeat plug-ins name them differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verb {
-    /// Say what you can.
-    Describe,
-    /// Is the device well?
+pub enum AgentAction {
+    Metadata,
+    /// Checks the health of the device itself.
     Monitor,
-    /// Which plugs are there?
+    /// Lists the device's plugs.
     List,
-    /// Has this plug power?
+    /// Reads the power state of one plug.
     Status,
-    /// Switch it off.
     Off,
-    /// Switch it on.
     On,
     /// Off and on in one command, without a check. Only for devices that cannot report the power.
     Reboot,
@@ -87,9 +79,9 @@ pub enum Verb {
     Diag,
 }
 
-impl Verb {
+impl AgentAction {
     pub(crate) const ALL: [Self; 8] = [
-        Self::Describe,
+        Self::Metadata,
         Self::Monitor,
         Self::List,
         Self::Status,
@@ -99,10 +91,10 @@ impl Verb {
         Self::Diag,
     ];
 
-    /// The word of the FenceAgentAPI.
-    pub const fn word(self) -> &'static str {
+    /// The action's name in the FenceAgentAPI.
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Describe => "metadata",
+            Self::Metadata => "metadata",
             Self::Monitor => "monitor",
             Self::List => "list",
             Self::Status => "status",
@@ -113,14 +105,13 @@ impl Verb {
         }
     }
 
-    /// Whether it can take power away.
-    pub(crate) const fn cuts(self) -> bool {
+    pub(crate) const fn cuts_power(self) -> bool {
         matches!(self, Self::Off | Self::Reboot)
     }
 }
 
-impl fmt::Display for Verb {
+impl fmt::Display for AgentAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }

@@ -1,4 +1,4 @@
-//! Which devices are used for which node, in which order.
+//! The fencing topology: the devices that fence each node, and their order.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,49 +9,45 @@ use regex_lite::Regex;
 
 use crate::device::{Device, Outlet};
 use crate::error::FencingError;
-use crate::limits::{MAX_DEVICES, MAX_LEVEL, MAX_NAME};
-use crate::worth::Worth;
+use crate::limits::{MAX_DEVICES, MAX_LEVEL, MAX_NAME_LEN};
+use crate::reliability::OffReliability;
 
 /// The nodes to which a level applies. The code that reads the cluster's configuration converts
 /// levels by node attribute into levels by node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// This node.
     Node(String),
-    /// Every node whose whole name fits this regular expression and that has no levels of its own.
+    /// Every node that has no levels of its own and whose whole name matches this regular
+    /// expression.
     Pattern(String),
 }
 
-/// One level of a fencing topology. All its devices must succeed; the next level has its turn only
-/// when they have not.
+/// One level of a fencing topology. All of its devices must succeed, or the next level is tried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Level {
-    /// For whom.
     pub target: Target,
-    /// 1 to 9, lower first.
+    /// From 1 to 9. Lower levels are tried first.
     pub index: u8,
-    /// Names of devices.
     pub devices: Vec<String>,
 }
 
-/// What a fencing of a node will do, as far as it is known beforehand.
+/// A preview of a node's fencing, derived from the configuration alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    /// Devices and their plugs, level by level. Empty: nobody can fence this node.
+pub struct FencingPlan {
+    /// The (device, plug) pairs of each level. Empty if no device can fence the node.
     pub levels: Vec<Vec<(String, String)>>,
-    /// Whether some level has a device that can know whether the node is off.
-    pub proves: bool,
-    /// The first order waits at least and at most so long.
-    pub delay: (Duration, Duration),
+    /// False if the levels contain only gates and auxiliary agents.
+    pub can_prove: bool,
+    pub min_delay: Duration,
+    pub max_delay: Duration,
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for FencingPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.levels.is_empty() {
             return f.write_str("no device can fence this node; configure one");
         }
-        let (least, most) = self.delay;
-        write!(f, "after {} to {} ms", least.as_millis(), most.as_millis())?;
+        write!(f, "after {} to {} ms", self.min_delay.as_millis(), self.max_delay.as_millis())?;
         for (index, level) in (1..).zip(&self.levels) {
             write!(f, "{} ", if index == 1 { ":" } else { "; if that fails:" })?;
             let outlets = level.iter().map(|(device, plug)| format!("{device} plug {plug}"));
@@ -61,85 +57,91 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Devices and topology, checked.
 #[derive(Debug, Default)]
-pub(crate) struct Layout {
+pub(crate) struct Topology {
     devices: Vec<Arc<Device>>,
-    nodes: BTreeMap<String, Levels>,
-    patterns: Vec<Pattern>,
+    levels_by_node: BTreeMap<String, DevicesByLevel>,
+    patterns: Vec<PatternLevels>,
 }
 
-/// Devices by level.
-type Levels = BTreeMap<u8, Vec<Arc<Device>>>;
+type DevicesByLevel = BTreeMap<u8, Vec<Arc<Device>>>;
 
 #[derive(Debug)]
-struct Pattern {
-    text: String,
-    whole: Regex,
-    levels: Levels,
+struct PatternLevels {
+    pattern: String,
+    anchored_regex: Regex,
+    levels: DevicesByLevel,
 }
 
-/// What a fencing of each of these nodes would do. No device is asked.
-pub fn plans(
+/// Returns one plan per node, without contacting any device.
+///
+/// # Errors
+///
+/// Fails if a device name is duplicated, there are too many devices, or a level is invalid.
+pub fn plan_fencings(
     devices: Vec<Device>,
     levels: Vec<Level>,
     nodes: &[&str],
-) -> Result<Vec<Plan>, FencingError> {
-    let layout = Layout::new(devices, levels)?;
-    Ok(nodes.iter().map(|node| layout.plan(node)).collect())
+) -> Result<Vec<FencingPlan>, FencingError> {
+    let topology = Topology::new(devices, levels)?;
+    Ok(nodes.iter().map(|node| topology.plan(node)).collect())
 }
 
-impl Layout {
+impl Topology {
     pub(crate) fn new(devices: Vec<Device>, levels: Vec<Level>) -> Result<Self, FencingError> {
-        let wrong = |what: String| Err(FencingError::Configuration { what });
+        let error = |reason: String| Err(FencingError::InvalidConfiguration { reason });
         if devices.len() > MAX_DEVICES {
-            return wrong(format!("more than {MAX_DEVICES} fence devices"));
+            return error(format!("more than {MAX_DEVICES} fence devices"));
         }
-        let mut layout = Self::default();
+        let mut topology = Self::default();
         for device in devices {
-            if layout.device(device.name()).is_some() {
-                return wrong(format!("there are two fence devices {}", device.name()));
+            if topology.device(device.name()).is_some() {
+                return error(format!("there are two fence devices named {}", device.name()));
             }
-            layout.devices.push(Arc::new(device));
+            topology.devices.push(Arc::new(device));
         }
         for level in levels {
-            layout.add(&level)?;
+            topology.add_level(&level)?;
         }
-        Ok(layout)
+        Ok(topology)
     }
 
-    fn add(&mut self, level: &Level) -> Result<(), FencingError> {
+    fn add_level(&mut self, level: &Level) -> Result<(), FencingError> {
         let (Target::Node(target) | Target::Pattern(target)) = &level.target;
-        let wrong = |why: String| {
-            let target = target.chars().take(MAX_NAME).collect();
-            FencingError::Level { level: level.index, target, why }
+        let error = |reason: String| {
+            let target = target.chars().take(MAX_NAME_LEN).collect();
+            FencingError::InvalidLevel { level: level.index, target, reason }
         };
         if !(1..=MAX_LEVEL).contains(&level.index) {
-            return Err(wrong(format!("levels are 1 to {MAX_LEVEL}")));
+            return Err(error(format!("levels are 1 to {MAX_LEVEL}")));
         }
         let find = |name: &String| {
-            self.device(name).cloned().ok_or_else(|| wrong(format!("there is no device {name}")))
+            self.device(name).cloned().ok_or_else(|| error(format!("there is no device {name}")))
         };
         let devices: Vec<_> = level.devices.iter().map(find).collect::<Result<_, _>>()?;
         if devices.is_empty() {
-            return Err(wrong("it has no device".to_owned()));
+            return Err(error("it has no device".to_owned()));
         }
         let levels = match &level.target {
-            Target::Node(node) => self.nodes.entry(node.to_lowercase()).or_default(),
+            Target::Node(node) => self.levels_by_node.entry(node.to_lowercase()).or_default(),
             Target::Pattern(text) => {
-                let known = self.patterns.iter().position(|pattern| pattern.text == *text);
-                let at = known.unwrap_or(self.patterns.len());
+                let known = self.patterns.iter().position(|pattern| pattern.pattern == *text);
+                let index = known.unwrap_or(self.patterns.len());
                 if known.is_none() {
-                    let whole = Regex::new(&format!("^(?:{text})$"));
-                    let whole = whole.map_err(|e| wrong(e.to_string()))?;
+                    let anchored_regex = Regex::new(&format!("^(?:{text})$"));
+                    let anchored_regex = anchored_regex.map_err(|e| error(e.to_string()))?;
                     let text = text.clone();
-                    self.patterns.push(Pattern { text, whole, levels: Levels::new() });
+                    self.patterns.push(PatternLevels {
+                        pattern: text,
+                        anchored_regex,
+                        levels: DevicesByLevel::new(),
+                    });
                 }
-                &mut self.patterns[at].levels
+                &mut self.patterns[index].levels
             }
         };
         if levels.insert(level.index, devices).is_some() {
-            return Err(wrong("it is there twice".to_owned()));
+            return Err(error("it is defined twice".to_owned()));
         }
         Ok(())
     }
@@ -154,45 +156,49 @@ impl Layout {
 
     /// The outlets to switch for a node, level by level. Without a topology, each device is its own
     /// level, and those that list the node by name come first. SBD comes last.
-    pub(crate) fn levels(&self, node: &str) -> Vec<Vec<Outlet>> {
-        let by_pattern = || self.patterns.iter().find(|pattern| pattern.whole.is_match(node));
-        let levels = self.nodes.get(&node.to_lowercase());
+    pub(crate) fn levels_for(&self, node: &str) -> Vec<Vec<Outlet>> {
+        let by_pattern =
+            || self.patterns.iter().find(|pattern| pattern.anchored_regex.is_match(node));
+        let levels = self.levels_by_node.get(&node.to_lowercase());
         if let Some(levels) = levels.or_else(|| by_pattern().map(|pattern| &pattern.levels)) {
-            let of_level = |devices: &Vec<Arc<Device>>| {
-                let outlets: Vec<_> = devices.iter().map(|device| device.outlets(node)).collect();
+            let level_outlets = |devices: &Vec<Arc<Device>>| {
+                let outlets: Vec<_> =
+                    devices.iter().map(|device| device.outlets_for(node)).collect();
                 // A device that does not cover this node makes the level incomplete, and the node
                 // might keep running.
-                let whole = outlets.iter().all(|outlets| !outlets.is_empty());
-                whole.then(|| outlets.concat())
+                let is_complete = outlets.iter().all(|outlets| !outlets.is_empty());
+                is_complete.then(|| outlets.concat())
             };
-            return levels.values().filter_map(of_level).collect();
+            return levels.values().filter_map(level_outlets).collect();
         }
-        let mut levels = self.devices.iter().map(|device| device.outlets(node)).collect::<Vec<_>>();
+        let mut levels =
+            self.devices.iter().map(|device| device.outlets_for(node)).collect::<Vec<_>>();
         // A gate applies only to a level in which it is configured.
-        let gate = |outlet: &Outlet| outlet.device.worth == Worth::Gate;
-        levels.retain(|outlets| outlets.first().is_some_and(|first| !gate(first)));
-        levels.sort_by_key(|outlets| (outlets[0].device.is_sbd(), !outlets[0].assigned));
+        let is_gate = |outlet: &Outlet| outlet.device.reliability == OffReliability::Gate;
+        levels.retain(|outlets| outlets.first().is_some_and(|first| !is_gate(first)));
+        levels.sort_by_key(|outlets| (outlets[0].device.is_sbd(), !outlets[0].is_assigned));
         levels
     }
 
-    /// What a fencing of this node will do.
-    pub(crate) fn plan(&self, node: &str) -> Plan {
-        let levels = self.levels(node);
+    pub(crate) fn plan(&self, node: &str) -> FencingPlan {
+        let levels = self.levels_for(node);
         let first = levels.first().into_iter().flatten();
-        let delays = first.map(|outlet| outlet.device.delay(node));
+        let delays = first.map(|outlet| outlet.device.delay_range(node));
         let longest =
             |a: (Duration, Duration), b: (Duration, Duration)| (a.0.max(b.0), a.1.max(b.1));
         let named = |outlet: &Outlet| (outlet.device.name.to_string(), outlet.plug.clone());
-        Plan {
-            delay: delays.fold((Duration::ZERO, Duration::ZERO), longest),
-            proves: levels.iter().flatten().any(|outlet| outlet.device.worth.proves()),
+        let (min_delay, max_delay) = delays.fold((Duration::ZERO, Duration::ZERO), longest);
+        FencingPlan {
+            min_delay,
+            max_delay,
+            can_prove: levels.iter().flatten().any(|outlet| outlet.device.reliability.can_prove()),
             levels: levels.iter().map(|level| level.iter().map(named).collect()).collect(),
         }
     }
 
-    /// All outlets of a node. Any of them may have to unfence it when it joins.
-    pub(crate) fn every_outlet(&self, node: &str) -> Vec<Outlet> {
-        self.devices.iter().flat_map(|device| device.outlets(node)).collect()
+    /// Ignores the levels, because any device may have to unfence a joining node.
+    pub(crate) fn all_outlets_for(&self, node: &str) -> Vec<Outlet> {
+        self.devices.iter().flat_map(|device| device.outlets_for(node)).collect()
     }
 }
 
@@ -200,83 +206,102 @@ impl Layout {
 mod tests {
     use super::*;
 
-    fn device(name: &str, nodes: &str) -> Device {
+    fn device_for_nodes(name: &str, nodes: &str) -> Device {
         Device::new(name, "fence_x", [("pcmk_host_list", nodes)]).unwrap()
     }
 
-    fn level(target: Target, index: u8, devices: &[&str]) -> Level {
+    fn new_level(target: Target, index: u8, devices: &[&str]) -> Level {
         Level { target, index, devices: devices.iter().map(|d| (*d).to_owned()).collect() }
     }
 
-    fn node(name: &str) -> Target {
+    fn node_target(name: &str) -> Target {
         Target::Node(name.to_owned())
     }
 
-    fn names(layout: &Layout, node: &str) -> Vec<Vec<String>> {
+    fn device_names_by_level(topology: &Topology, node: &str) -> Vec<Vec<String>> {
         let names = |level: Vec<Outlet>| level.iter().map(|o| o.device.name.to_string()).collect();
-        layout.levels(node).into_iter().map(names).collect()
+        topology.levels_for(node).into_iter().map(names).collect()
     }
 
     #[test]
-    fn levels_come_in_their_order_a_nodes_own_before_those_of_a_pattern() {
-        let devices = vec![device("a", "n1 n2"), device("b", "n1 n2"), device("c", "n1 n2")];
+    fn levels_are_sorted_and_node_levels_override_patterns() {
+        let devices = vec![
+            device_for_nodes("a", "n1 n2"),
+            device_for_nodes("b", "n1 n2"),
+            device_for_nodes("c", "n1 n2"),
+        ];
         let pattern = Target::Pattern("n[0-9]+".to_owned());
         let levels = vec![
-            level(node("n1"), 2, &["c"]),
-            level(node("n1"), 1, &["a", "b"]),
-            level(pattern.clone(), 1, &["b"]),
+            new_level(node_target("n1"), 2, &["c"]),
+            new_level(node_target("n1"), 1, &["a", "b"]),
+            new_level(pattern.clone(), 1, &["b"]),
         ];
-        let layout = Layout::new(devices, levels).unwrap();
-        assert_eq!(names(&layout, "N1"), [vec!["a", "b"], vec!["c"]]);
-        assert_eq!(names(&layout, "n2"), [["b"]]);
-        assert_eq!(names(&layout, "xn2"), [["a"; 0]; 0], "a pattern fits the whole name");
+        let topology = Topology::new(devices, levels).unwrap();
+        assert_eq!(device_names_by_level(&topology, "N1"), [vec!["a", "b"], vec!["c"]]);
+        assert_eq!(device_names_by_level(&topology, "n2"), [["b"]]);
+        assert_eq!(
+            device_names_by_level(&topology, "xn2"),
+            [["a"; 0]; 0],
+            "a pattern must match the whole name"
+        );
     }
 
     #[test]
-    fn without_topology_every_device_that_has_the_node_is_a_level() {
+    fn without_topology_each_matching_device_is_a_level() {
         let none: [(&str, &str); 0] = [];
         let listed = Device::new("listed", "fence_x", none).unwrap();
-        let devices = vec![listed, device("a", "n2"), device("b", "n1")];
-        let layout = Layout::new(devices, Vec::new()).unwrap();
-        assert_eq!(names(&layout, "n1"), [["b"], ["listed"]]);
+        let devices = vec![listed, device_for_nodes("a", "n2"), device_for_nodes("b", "n1")];
+        let topology = Topology::new(devices, Vec::new()).unwrap();
+        assert_eq!(device_names_by_level(&topology, "n1"), [["b"], ["listed"]]);
     }
 
     #[test]
-    fn what_a_fencing_will_do_can_be_read_beforehand() {
+    fn plan_displays_delay_and_levels() {
         let slow = [("pcmk_host_map", "n1:1,2"), ("pcmk_delay_base", "1"), ("pcmk_delay_max", "5")];
-        let devices = vec![Device::new("pdu", "fence_x", slow).unwrap(), device("bmc", "n1")];
-        let layout = Layout::new(devices, Vec::new()).unwrap();
+        let devices =
+            vec![Device::new("pdu", "fence_x", slow).unwrap(), device_for_nodes("bmc", "n1")];
+        let topology = Topology::new(devices, Vec::new()).unwrap();
         assert_eq!(
-            layout.plan("n1").to_string(),
+            topology.plan("n1").to_string(),
             "after 1000 to 5000 ms: pdu plug 1 and pdu plug 2; if that fails: bmc plug n1"
         );
-        assert!(layout.plan("n2").to_string().contains("configure one"));
+        assert!(topology.plan("n2").to_string().contains("configure one"));
     }
 
     #[test]
-    fn a_level_with_a_device_that_is_not_for_the_node_is_left_out() {
-        let devices = vec![device("a", "n1"), device("b", "n2")];
-        let levels = vec![level(node("n1"), 1, &["a", "b"]), level(node("n1"), 2, &["a"])];
-        let layout = Layout::new(devices, levels).unwrap();
-        assert_eq!(names(&layout, "n1"), [["a"]]);
+    fn level_is_skipped_if_a_device_does_not_cover_the_node() {
+        let devices = vec![device_for_nodes("a", "n1"), device_for_nodes("b", "n2")];
+        let levels = vec![
+            new_level(node_target("n1"), 1, &["a", "b"]),
+            new_level(node_target("n1"), 2, &["a"]),
+        ];
+        let topology = Topology::new(devices, levels).unwrap();
+        assert_eq!(device_names_by_level(&topology, "n1"), [["a"]]);
     }
 
     #[test]
-    fn levels_that_make_no_sense_are_refused() {
-        for wrong in [
-            level(node("n1"), 0, &["a"]),
-            level(node("n1"), 10, &["a"]),
-            level(node("n1"), 1, &["b"]),
-            level(node("n1"), 1, &[]),
-            level(Target::Pattern("(".to_owned()), 1, &["a"]),
+    fn invalid_and_duplicate_levels_are_rejected() {
+        for invalid in [
+            new_level(node_target("n1"), 0, &["a"]),
+            new_level(node_target("n1"), 10, &["a"]),
+            new_level(node_target("n1"), 1, &["b"]),
+            new_level(node_target("n1"), 1, &[]),
+            new_level(Target::Pattern("(".to_owned()), 1, &["a"]),
         ] {
             assert!(
-                Layout::new(vec![device("a", "n1")], vec![wrong.clone()]).is_err(),
-                "{wrong:?}"
+                Topology::new(vec![device_for_nodes("a", "n1")], vec![invalid.clone()]).is_err(),
+                "{invalid:?}"
             );
         }
-        let twice = vec![level(node("n1"), 1, &["a"]), level(node("N1"), 1, &["a"])];
-        assert!(Layout::new(vec![device("a", "n1")], twice).is_err());
-        assert!(Layout::new(vec![device("a", "n1"), device("a", "n2")], Vec::new()).is_err());
+        let twice =
+            vec![new_level(node_target("n1"), 1, &["a"]), new_level(node_target("N1"), 1, &["a"])];
+        assert!(Topology::new(vec![device_for_nodes("a", "n1")], twice).is_err());
+        assert!(
+            Topology::new(
+                vec![device_for_nodes("a", "n1"), device_for_nodes("a", "n2")],
+                Vec::new()
+            )
+            .is_err()
+        );
     }
 }

@@ -1,18 +1,21 @@
-//! Finds wrong parameters of our own agents before a fencing does.
+//! Validates the parameters of Tierce's own agents before a fencing depends on them.
 
 use crate::device::Device;
 use crate::failure::Failure;
 use crate::{ipmi, redfish, sbd};
 
-/// Whether the agent would accept the parameters of this device. It runs no program, and passes
-/// every agent that is not one of Tierce's.
-pub fn validate(device: &Device) -> Result<(), Failure> {
+/// Runs no program. Devices with third-party agents always pass.
+///
+/// # Errors
+///
+/// Fails if a value does not have its parameter's type, or the list of SBD disks is invalid.
+pub fn validate_device(device: &Device) -> Result<(), Failure> {
     let lines = device.parameters.iter().flat_map(|(name, value)| [name, "=", value, "\n"]);
     let lines: String = lines.collect();
     match device.agent.to_string().as_str() {
-        "fence_tierce_ipmi" => ipmi::agent::check(&lines),
-        "fence_tierce_redfish" => redfish::agent::check(&lines),
-        sbd::AGENT => sbd::check(&lines),
+        "fence_tierce_ipmi" => ipmi::agent::validate_parameters(&lines),
+        "fence_tierce_redfish" => redfish::agent::validate_parameters(&lines),
+        sbd::AGENT_PATH => sbd::validate_parameters(&lines),
         _ => Ok(()),
     }
 }
@@ -22,18 +25,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_of_the_wrong_type_is_refused_by_its_name() {
+    fn invalid_value_is_rejected_with_parameter_name() {
         for (agent, name, good, bad) in [
-            (sbd::AGENT, "assume_watchdog", "True", "maybe"),
-            (sbd::AGENT, "devices", "/dev/a,/dev/b", "sdb"),
-            (sbd::AGENT, "devices", "", "/dev/a,/dev/a"),
+            (sbd::AGENT_PATH, "assume_watchdog", "True", "maybe"),
+            (sbd::AGENT_PATH, "devices", "/dev/a,/dev/b", "sdb"),
+            (sbd::AGENT_PATH, "devices", "", "/dev/a,/dev/a"),
             ("fence_tierce_ipmi", "power_timeout", "20s", "soon"),
             ("fence_tierce_ipmi", "ipport", "623", "0"),
             ("fence_tierce_redfish", "ipport", "8443", "70000"),
         ] {
-            let with = |value| validate(&Device::new("d", agent, [(name, value)]).unwrap());
-            assert_eq!(with(good), Ok(()));
-            assert!(with(bad).unwrap_err().said.contains(name), "{name}={bad}");
+            let validate_value =
+                |value| validate_device(&Device::new("d", agent, [(name, value)]).unwrap());
+            assert_eq!(validate_value(good), Ok(()));
+            assert!(validate_value(bad).unwrap_err().message.contains(name), "{name}={bad}");
         }
     }
 }

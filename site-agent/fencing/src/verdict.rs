@@ -6,23 +6,21 @@ use serde::Serialize;
 use tierce_remedy::Tierce;
 
 use crate::failure::Failure;
-use crate::request::{Action, Verb};
+use crate::request::{Action, AgentAction};
 
-/// What is known of a node after a request. There is no fourth value: whatever is not proven and
-/// not seen is unknown.
+/// The state of a node after a request. Anything that is neither proven dead nor observed alive is
+/// unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// It has stopped. Only this verdict lets its resources start elsewhere.
+    /// Only this verdict allows the node's resources to start elsewhere.
     Dead(Proof),
-    /// It has power, according to the last device that was asked.
-    Alive(Seen),
-    /// Neither is known.
-    Unknown(Why),
+    /// The last device that responded reported that the node has power.
+    Alive(Observation),
+    Unknown(UnknownReason),
 }
 
 impl Verdict {
-    /// The proof, if there is one.
     pub fn proof(&self) -> Option<&Proof> {
         match self {
             Self::Dead(proof) => Some(proof),
@@ -31,88 +29,77 @@ impl Verdict {
     }
 }
 
-/// Why a node counts as dead. Other crates can read a proof and cannot make one.
+/// The evidence that a node is dead. The variants are `non_exhaustive`, so other crates cannot
+/// construct a proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Proof {
-    /// Every outlet that feeds it was seen without power, after the request was made.
+    /// Every outlet that feeds the node was observed off after the request was made.
     #[non_exhaustive]
-    PowerOff {
-        /// What was seen.
-        seen: Vec<Seen>,
-    },
-    /// It was seen to be cut off from shared storage or the network. It may still run and hold an
-    /// address. That protects its data, but is not enough to move a ticket.
+    PowerOff { observations: Vec<Observation> },
+    /// The node is cut off from shared storage or the network, but may still run and hold an
+    /// address. That protects the data, but is not enough to move a ticket.
     #[non_exhaustive]
-    CutOff {
-        /// What was seen.
-        seen: Vec<Seen>,
-    },
+    CutOff { observations: Vec<Observation> },
     /// The node has reset itself through SBD. It may be booting again.
     #[non_exhaustive]
-    SelfReset {
-        /// How that is known.
-        reset: Reset,
-        /// Which device knows it, and since when.
-        seen: Seen,
-    },
-    /// Its crash kernel has signed that the boot which the ring knew has ended. It still has power.
+    SelfReset { reset: ResetProof, observation: Observation },
+    /// The node's crash kernel has signed an announcement that the published boot has ended. The
+    /// node still has power.
     #[non_exhaustive]
     Crashed {
         /// The `boot_id` of the kernel that has crashed.
-        boot: String,
-        /// When that was known, in milliseconds after the request.
-        after_ms: u64,
+        boot_id: String,
+        /// Measured from the request.
+        elapsed_ms: u64,
     },
-    /// A person has looked, and says so.
+    /// An operator has confirmed that the node is off.
     #[non_exhaustive]
-    Confirmed {
-        /// Who.
-        by: String,
-        /// How this person knows.
-        note: String,
-    },
+    Confirmed { operator: String, note: String },
 }
 
 impl Proof {
-    /// Whether the machine itself has stopped, and not only its access to the data.
-    pub fn stops_everything(&self) -> bool {
+    /// False for fabric fencing, which only removes the machine's access to the data.
+    pub fn is_machine_stopped(&self) -> bool {
         !matches!(self, Self::CutOff { .. })
     }
 }
 
 impl fmt::Display for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (word, seen) = match self {
-            Self::PowerOff { seen } => ("without power", seen),
-            Self::CutOff { seen } => ("cut off", seen),
-            Self::SelfReset { reset, seen } => return write!(f, "{reset}: {seen}"),
-            Self::Crashed { boot, after_ms } => {
-                return write!(f, "crashed: boot {boot} is writing its dump ({after_ms} ms)");
+        let (label, observed) = match self {
+            Self::PowerOff { observations: observed } => ("without power", observed),
+            Self::CutOff { observations: observed } => ("cut off", observed),
+            Self::SelfReset { reset, observation: observed } => {
+                return write!(f, "{reset}: {observed}");
             }
-            Self::Confirmed { by, note } => return write!(f, "confirmed by {by}: {note}"),
+            Self::Crashed { boot_id, elapsed_ms } => {
+                return write!(f, "crashed: boot {boot_id} is writing its dump ({elapsed_ms} ms)");
+            }
+            Self::Confirmed { operator, note } => {
+                return write!(f, "confirmed by {operator}: {note}");
+            }
         };
-        f.write_str(word)?;
-        for (at, one) in seen.iter().enumerate() {
-            write!(f, "{}{one}", if at == 0 { ": " } else { ", " })?;
+        f.write_str(label)?;
+        for (index, observation) in observed.iter().enumerate() {
+            write!(f, "{}{observation}", if index == 0 { ": " } else { ", " })?;
         }
         Ok(())
     }
 }
 
-/// How it is known that a node has reset itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ResetEvidence {
-    /// It has answered the pill.
+    /// The node acknowledged the pill.
     Answered,
-    /// Its watchdog was armed, and the pill lay in its mailbox.
+    /// The node's watchdog was armed, and the pill stayed in its mailbox.
     Silent,
-    /// A later boot of it uses the disks.
+    /// A later boot of the node uses the disks.
     Rebooted,
-    /// It runs sbd, and the pill lay in its mailbox for `msgwait`.
+    /// The node runs ClusterLabs sbd, and the pill stayed in its mailbox for `msgwait`.
     Msgwait,
-    /// Its watchdog was armed, it has no disks, and it was outside the quorate ring.
+    /// The node is diskless, had an armed watchdog, and was outside the quorate ring.
     Isolated,
 }
 
@@ -120,7 +107,7 @@ impl ResetEvidence {
     pub(crate) const ALL: [Self; 5] =
         [Self::Answered, Self::Silent, Self::Rebooted, Self::Msgwait, Self::Isolated];
 
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Answered => "answered",
             Self::Silent => "silent",
@@ -131,16 +118,14 @@ impl ResetEvidence {
     }
 }
 
-/// A reset through SBD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Reset {
-    /// How it is known.
+pub struct ResetProof {
     pub evidence: ResetEvidence,
-    /// The timeout of the node's watchdog. 0 if it is not known.
-    pub watchdog_ms: u64,
+    /// 0 if unknown.
+    pub watchdog_timeout_ms: u64,
 }
 
-impl fmt::Display for Reset {
+impl fmt::Display for ResetProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let since = match self.evidence {
             ResetEvidence::Rebooted => return f.write_str("it has booted again since"),
@@ -148,62 +133,56 @@ impl fmt::Display for Reset {
             ResetEvidence::Silent | ResetEvidence::Msgwait => "the pill was sent",
             ResetEvidence::Isolated => "it lost its quorum",
         };
-        write!(f, "its watchdog of {} s has run out since {since}", self.watchdog_ms / 1000)
+        write!(f, "its watchdog of {} s has run out since {since}", self.watchdog_timeout_ms / 1000)
     }
 }
 
-/// What a device said about one of its plugs.
+/// The source and time of a reported power state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Seen {
-    /// The device.
+pub struct Observation {
     pub device: String,
-    /// The plug.
     pub plug: String,
-    /// When, in milliseconds after the request.
-    pub after_ms: u64,
+    /// Measured from the request.
+    pub elapsed_ms: u64,
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for Observation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} plug {} ({} ms)", self.device, self.plug, self.after_ms)
+        write!(f, "{} plug {} ({} ms)", self.device, self.plug, self.elapsed_ms)
     }
 }
 
-/// Why nothing is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Why {
+pub enum UnknownReason {
     /// No device is configured for the node.
     NoDevice,
-    /// Every device failed; each with its reason in the tries.
-    Failed,
-    /// Devices said "done" or "off", and none can know it.
+    /// Every level failed. `Outcome::attempts` has the reasons.
+    DevicesFailed,
+    /// Devices reported success or "off", but none of them reliably.
     Unproven,
-    /// The time for the request was over.
-    OutOfTime,
-    /// The node rejoined, or this one lost its quorum, during the wait for a crash kernel.
+    TimedOut,
+    /// The node rejoined, or the local node lost quorum, during the wait for a crash kernel.
     RingChanged,
-    /// Too many requests at once.
-    Busy,
-    /// The fencer ended.
-    Ended,
+    TooManyRequests,
+    FencerStopped,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoDevice => {
                 "no device can switch it; configure one, or look at the machine and confirm by hand"
             }
-            Self::Failed => {
+            Self::DevicesFailed => {
                 "every device failed; repair one, or look at the machine and confirm by hand"
             }
             Self::Unproven => {
-                "a device says that it is off and cannot know it; look at the machine and confirm \
-                 by hand, or add a device that tells the power state"
+                "a device reports it as off but cannot prove that; look at the machine and confirm \
+                 by hand, or add a device that reports the power state"
             }
-            Self::OutOfTime => {
-                "no proof in the time given; repeat, or look at the machine and confirm by hand"
+            Self::TimedOut => {
+                "no proof before the timeout; try again, or look at the machine and confirm by hand"
             }
             Self::RingChanged => {
                 return write!(
@@ -212,50 +191,43 @@ impl fmt::Display for Why {
                     Tierce::Nodes
                 );
             }
-            Self::Busy => "too many requests at once; repeat",
-            Self::Ended => "fencing ended meanwhile; start it and repeat",
+            Self::TooManyRequests => "too many requests at once; try again",
+            Self::FencerStopped => "the fencer stopped during the request; start it and try again",
         })
     }
 }
 
-/// One order to one device, and what became of it.
+/// One command to one device, with its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Try {
-    /// The device.
+pub struct DeviceAttempt {
     pub device: String,
-    /// The plug.
     pub plug: String,
-    /// What was asked for.
-    pub verb: Verb,
-    /// When it ended, in milliseconds after the request.
-    pub after_ms: u64,
-    /// "done", "on", "off", "off already", "described", "listed".
-    pub said: Result<&'static str, Failure>,
+    pub action: AgentAction,
+    /// From the request to the device's response.
+    pub elapsed_ms: u64,
+    /// On success, one of "done", "reset", "on", "off", "off already", "described" and "listed".
+    pub result: Result<&'static str, Failure>,
 }
 
-impl fmt::Display for Try {
+impl fmt::Display for DeviceAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ms: {} plug {}: {}: ", self.after_ms, self.device, self.plug, self.verb)?;
-        match &self.said {
-            Ok(said) => f.write_str(said),
+        write!(f, "{} ms: {} plug {}: {}: ", self.elapsed_ms, self.device, self.plug, self.action)?;
+        match &self.result {
+            Ok(message) => f.write_str(message),
             Err(failure) => failure.fmt(f),
         }
     }
 }
 
-/// The answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outcome {
-    /// The node.
     pub node: String,
-    /// What was asked for.
     pub action: Action,
-    /// What is known now.
     pub verdict: Verdict,
-    /// What was tried so far, in order.
-    pub tries: Vec<Try>,
-    /// Milliseconds from the request to the verdict.
-    pub took_ms: u64,
+    /// In order of completion, at most `MAX_RECORDED_ATTEMPTS`.
+    pub attempts: Vec<DeviceAttempt>,
+    /// From the request to the verdict.
+    pub duration_ms: u64,
 }
 
 impl fmt::Display for Outcome {
@@ -263,33 +235,28 @@ impl fmt::Display for Outcome {
         write!(f, "{} of {}: ", self.action, self.node)?;
         match &self.verdict {
             Verdict::Dead(proof) => write!(f, "dead, {proof}"),
-            Verdict::Alive(seen) => write!(f, "has power, says {seen}"),
-            Verdict::Unknown(why) => write!(f, "unknown: {why}"),
+            Verdict::Alive(observation) => write!(f, "has power, says {observation}"),
+            Verdict::Unknown(reason) => write!(f, "unknown: {reason}"),
         }
     }
 }
 
-/// Whether a node got its power back after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum PowerBack {
-    /// Nobody asked for it.
-    NotAsked,
-    /// It has.
-    Done,
-    /// It has not: the node stays down until somebody switches it on.
+pub enum PowerRestoration {
+    /// The fencing did not try to switch the node on again.
+    NotRequested,
+    Restored,
+    /// The node stays down until an operator switches it on.
     Failed,
 }
 
-/// A fencing that is over, for the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Record {
-    /// Result; its tries include those after the verdict.
+pub struct FencingRecord {
+    /// Also includes the attempts after the verdict.
     pub outcome: Outcome,
-    /// Why it was asked for.
     pub reason: String,
-    /// What became of the power afterwards.
-    pub power_back: PowerBack,
-    /// When it was over, in seconds since 1970.
+    pub power_restoration: PowerRestoration,
+    /// Unix time in seconds.
     pub ended_at: u64,
 }

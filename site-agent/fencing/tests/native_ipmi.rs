@@ -1,18 +1,23 @@
-//! `fence_tierce_ipmi` on the same BMC as Debian's agent: what it does, what it says, how fast.
+//! Tests the behaviour, errors and speed of `fence_tierce_ipmi` against OpenIPMI's BMC simulator.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::{Node, PASSWORD, inside, may_run, may_run_ipmi, network, timed};
-use tierce_fencing::ipmi::{Order, Powered, Privilege, Suite, Target, Udp, obey};
+use crate::common::{
+    BmcNode, PASSWORD, block_on_in_namespace, has_root_and_programs, management_network,
+    may_run_ipmi, timed,
+};
+use tierce_fencing::ipmi::{
+    CipherSuite, PowerCommand, Powered, Privilege, Target, UdpNetwork, execute,
+};
 use tierce_fencing::{
-    Action, Cassette, Device, FailureKind, Fencer, Folders, Outcome, PowerBack, Recorder, Request,
-    Settings, Verdict,
+    Action, AgentDirs, Cassette, Device, FailureKind, Fencer, Outcome, PowerRestoration, Recorder,
+    Request, Settings, Verdict,
 };
 use tierce_rig::net::Namespace;
 
-fn native(name: &str, more: &[(&str, &str)]) -> Device {
+fn native_device(name: &str, overrides: &[(&str, &str)]) -> Device {
     let mut parameters = vec![
         ("ip", "127.0.0.1"),
         ("username", "ipmiusr"),
@@ -20,51 +25,52 @@ fn native(name: &str, more: &[(&str, &str)]) -> Device {
         ("pcmk_host_list", "n1"),
         ("login_timeout", "1"),
     ];
-    parameters.extend(more);
+    parameters.extend(overrides);
     Device::new(name, "fence_tierce_ipmi", parameters).unwrap()
 }
 
-fn fencer(devices: Vec<Device>) -> Fencer {
+fn native_fencer(devices: Vec<Device>) -> Fencer {
     let program = Path::new(env!("CARGO_BIN_EXE_fence_tierce_ipmi"));
-    let folders = Folders { fence: program.parent().unwrap().into(), ..Folders::default() };
-    let settings = Settings { node: "here".to_owned(), folders, ..Settings::default() };
+    let dirs = AgentDirs { fence_agents: program.parent().unwrap().into(), ..AgentDirs::default() };
+    let settings =
+        Settings { local_node: "here".to_owned(), agent_dirs: dirs, ..Settings::default() };
     Fencer::new(settings, devices, vec![]).unwrap()
 }
 
-async fn fence(fencer: &Fencer, action: Action) -> Outcome {
+async fn fence_node(fencer: &Fencer, action: Action) -> Outcome {
     fencer.fence(Request::new("n1", action, "a test", Duration::from_secs(20))).await
 }
 
 #[test]
-fn it_ends_a_machine_and_says_so_in_one_order() {
+fn off_is_proven_in_one_agent_run() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
-    inside(&network, async {
-        let fencer = fencer(vec![native("bmc", &[])]);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
+    block_on_in_namespace(&network, async {
+        let fencer = native_fencer(vec![native_device("bmc", &[])]);
         fencer.monitor("bmc").await.unwrap().unwrap();
-        let (took, outcome) = timed(fence(&fencer, Action::Off)).await;
-        eprintln!("off in {took:?}");
-        assert!(outcome.verdict.proof().unwrap().stops_everything(), "{outcome:#?}");
-        assert_eq!(outcome.tries.len(), 1, "no look of ours was needed: {outcome:#?}");
-        assert_eq!((node.is_on(), node.working()), (false, 0));
-        let outcome = fence(&fencer, Action::Reboot).await;
+        let (elapsed, outcome) = timed(fence_node(&fencer, Action::Off)).await;
+        eprintln!("off in {elapsed:?}");
+        assert!(outcome.verdict.proof().unwrap().is_machine_stopped(), "{outcome:#?}");
+        assert_eq!(outcome.attempts.len(), 1, "expected no separate status check: {outcome:#?}");
+        assert_eq!((node.is_on(), node.process_count()), (false, 0));
+        let outcome = fence_node(&fencer, Action::Reboot).await;
         assert!(outcome.verdict.proof().is_some(), "off already: {outcome:#?}");
-        let looked = fence(&fencer, Action::Status).await;
-        assert!(matches!(looked.verdict, Verdict::Alive(_)), "{looked:#?}");
-        assert_eq!(fencer.history()[1].power_back, PowerBack::Done);
+        let status = fence_node(&fencer, Action::Status).await;
+        assert!(matches!(status.verdict, Verdict::Alive(_)), "{status:#?}");
+        assert_eq!(fencer.history()[1].power_restoration, PowerRestoration::Restored);
     });
 }
 
 #[test]
-fn every_failure_has_its_own_name() {
+fn each_misconfiguration_yields_its_failure_kind() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
     let guid = "a123456789abcdefa123456789ab026f";
     let cases: [(&[(&str, &str)], FailureKind); 6] = [
         (&[("password", "wrong-one")], FailureKind::Credentials),
@@ -74,26 +80,29 @@ fn every_failure_has_its_own_name() {
         (&[("guid", "00000000000000000000000000000000")], FailureKind::NoSuchPlug),
         (&[("cipher", "2")], FailureKind::Unsupported),
     ];
-    inside(&network, async {
-        for (more, expected) in cases {
-            let outcome = fence(&fencer(vec![native("bmc", more)]), Action::Off).await;
-            let first = outcome.tries.iter().find_map(|t| t.said.as_ref().err()).unwrap();
-            assert_eq!(first.kind, expected, "{more:?}: {outcome:#?}");
+    block_on_in_namespace(&network, async {
+        for (overrides, expected) in cases {
+            let outcome =
+                fence_node(&native_fencer(vec![native_device("bmc", overrides)]), Action::Off)
+                    .await;
+            let first = outcome.attempts.iter().find_map(|t| t.result.as_ref().err()).unwrap();
+            assert_eq!(first.kind, expected, "{overrides:?}: {outcome:#?}");
             assert!(outcome.verdict.proof().is_none(), "{outcome:#?}");
         }
         assert!(node.is_on());
-        node.bmc.lie(true);
-        let liar = native("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")]);
-        let outcome = fence(&fencer(vec![liar]), Action::Off).await;
+        node.bmc.set_ignore_commands(true);
+        let liar = native_device("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")]);
+        let outcome = fence_node(&native_fencer(vec![liar]), Action::Off).await;
         assert!(matches!(outcome.verdict, Verdict::Alive(_)), "{outcome:#?}");
-        node.bmc.lie(false);
-        let outcome = fence(&fencer(vec![native("bmc", &[("guid", guid)])]), Action::Off).await;
+        node.bmc.set_ignore_commands(false);
+        let outcome =
+            fence_node(&native_fencer(vec![native_device("bmc", &[("guid", guid)])]), Action::Off)
+                .await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     });
 }
 
-/// Seconds of one call of an agent.
-fn call(network: &Namespace, program: &Path, input: &str) -> f64 {
+fn measure_agent_seconds(network: &Namespace, program: &Path, input: &str) -> f64 {
     let mut command = Command::new("sh");
     command.args([
         "-c",
@@ -101,90 +110,98 @@ fn call(network: &Namespace, program: &Path, input: &str) -> f64 {
         program.to_str().unwrap(),
         input,
     ]);
-    network.place(&mut command).unwrap();
-    let begun = Instant::now();
+    network.enter_on_spawn(&mut command).unwrap();
+    let started_at = Instant::now();
     let code = command.status().unwrap().code();
     assert!(matches!(code, Some(0 | 2)), "{} {input}: {code:?}", program.display());
-    begun.elapsed().as_secs_f64()
+    started_at.elapsed().as_secs_f64()
 }
 
-/// The bar of this agent's existence.
+/// The native agent is only worth having if it is much faster: at least three times.
 #[test]
-fn it_is_faster_than_the_shipped_agent_on_the_same_bmc() {
+fn native_agent_is_faster_than_fence_ipmilan() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
-    let ours = PathBuf::from(env!("CARGO_BIN_EXE_fence_tierce_ipmi"));
-    let theirs = PathBuf::from("/usr/sbin/fence_ipmilan");
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
+    let native = PathBuf::from(env!("CARGO_BIN_EXE_fence_tierce_ipmi"));
+    let shipped = PathBuf::from("/usr/sbin/fence_ipmilan");
     let account =
         format!("ip=127.0.0.1\\nusername=ipmiusr\\npassword={PASSWORD}\\nlanplus=1\\ncipher=3\\n");
     let mut off = [Vec::new(), Vec::new()];
     let mut status = [Vec::new(), Vec::new()];
-    // Theirs takes its seconds; once is enough for a difference of this size.
-    for (at, (program, rounds)) in [(&ours, 3), (&theirs, 1)].into_iter().enumerate() {
+    // `fence_ipmilan` takes seconds, and one round is enough for a difference of this size.
+    for (index, (program, rounds)) in [(&native, 3), (&shipped, 1)].into_iter().enumerate() {
         for _ in 0..rounds {
-            status[at].push(call(&network, program, &format!("{account}action=status\\n")));
-            off[at].push(call(&network, program, &format!("{account}action=off\\n")));
+            status[index].push(measure_agent_seconds(
+                &network,
+                program,
+                &format!("{account}action=status\\n"),
+            ));
+            off[index].push(measure_agent_seconds(
+                &network,
+                program,
+                &format!("{account}action=off\\n"),
+            ));
             assert!(!node.is_on());
-            call(&network, &ours, &format!("{account}action=on\\n"));
+            measure_agent_seconds(&network, &native, &format!("{account}action=on\\n"));
         }
     }
-    for (what, times) in [("status", &mut status), ("off", &mut off)] {
+    for (action, times) in [("status", &mut status), ("off", &mut off)] {
         for times in times.iter_mut() {
             times.sort_by(f64::total_cmp);
         }
-        let [ours, theirs] = [times[0][1], times[1][0]];
-        eprintln!("{what}: {:.1} ms, fence_ipmilan {:.1} ms", ours * 1e3, theirs * 1e3);
-        assert!(ours * 3.0 < theirs, "{what}: {ours} s against {theirs} s");
+        let [native, shipped] = [times[0][1], times[1][0]];
+        eprintln!("{action}: {:.1} ms, fence_ipmilan {:.1} ms", native * 1e3, shipped * 1e3);
+        assert!(native * 3.0 < shipped, "{action}: {native} s against {shipped} s");
     }
 }
 
-/// With `TIERCE_KEEP_CASSETTES=1` it also writes the recordings that unit tests play.
+/// With `TIERCE_KEEP_CASSETTES=1`, this test also rewrites the cassettes that the replay tests use.
 #[test]
-fn what_a_bmc_does_can_be_recorded_without_any_secret() {
+fn bmc_recording_contains_no_secrets() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
     let target = Target {
         user: "ipmiusr".to_owned(),
         password: PASSWORD.to_owned(),
         privilege: Privilege::Operator,
-        suites: vec![Suite::Sha1],
-        guid: None,
-        answer_time: Duration::from_secs(5),
-        power_time: Duration::from_secs(1),
+        suites: vec![CipherSuite::Sha1],
+        expected_guid: None,
+        response_timeout: Duration::from_secs(5),
+        power_timeout: Duration::from_secs(1),
     };
     for (name, lies) in [("ipmi-obeys", false), ("ipmi-lies", true)] {
-        node.bmc.lie(lies);
+        node.bmc.set_ignore_commands(lies);
         let recorder = Recorder::new();
-        let obeys = |order| {
-            let give = || {
-                let mut bmc = Udp::open("127.0.0.1", 623).unwrap();
-                obey(&mut bmc, &target, order, [7; 32], Some(&recorder))
+        let run_command = |command| {
+            let send = || {
+                let mut bmc = UdpNetwork::connect("127.0.0.1", 623).unwrap();
+                execute(&mut bmc, &target, command, [7; 32], Some(&recorder))
             };
-            network.with(give).unwrap()
+            network.run_inside(send).unwrap()
         };
-        assert_eq!(obeys(Order::Look), Ok(Powered(true)));
-        assert_eq!(obeys(Order::Off).is_ok(), !lies);
-        assert_eq!(obeys(Order::Look), Ok(Powered(lies)));
-        assert_eq!(obeys(Order::On), Ok(Powered(true)));
-        let text = recorder.cassette().text();
-        assert_eq!(Cassette::read(&text).unwrap(), recorder.cassette());
+        assert_eq!(run_command(PowerCommand::Status), Ok(Powered(true)));
+        assert_eq!(run_command(PowerCommand::Off).is_ok(), !lies);
+        assert_eq!(run_command(PowerCommand::Status), Ok(Powered(lies)));
+        assert_eq!(run_command(PowerCommand::On), Ok(Powered(true)));
+        let text = recorder.cassette().to_json();
+        assert_eq!(Cassette::from_json(&text).unwrap(), recorder.cassette());
         assert!(!text.contains(PASSWORD) && !text.contains("ipmiusr"), "{text}");
         if std::env::var_os("TIERCE_KEEP_CASSETTES").is_some() {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassettes");
-            std::fs::write(folder.join(name).with_extension("json"), text + "\n").unwrap();
+            let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassettes");
+            std::fs::write(dir.join(name).with_extension("json"), text + "\n").unwrap();
         }
     }
 }
 
-/// Pacemaker's own fencer, alone, with our agent among the installed ones; nothing of it is seen
-/// outside of its mounts.
-const PACEMAKER: &str = r#"
+/// Runs a stand-alone pacemaker-fenced with the native agent added to `/usr/sbin`. Private mounts
+/// keep the host unchanged.
+const PACEMAKER_FENCE_SCRIPT: &str = r#"
 set -e
 cd "$1"
 mount --make-rprivate /
@@ -207,21 +224,21 @@ stonith_admin --fence n1
 "#;
 
 #[test]
-fn pacemaker_fences_with_it_as_with_any_other_agent() {
+fn pacemaker_fences_with_native_agent() {
     let fencer = "/usr/lib/pacemaker/pacemaker-fenced";
-    if !may_run_ipmi() || !may_run(&[fencer, "/usr/sbin/stonith_admin"]) {
+    if !may_run_ipmi() || !has_root_and_programs(&[fencer, "/usr/sbin/stonith_admin"]) {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
     let dir = tempfile::tempdir().unwrap();
-    // Everything that it starts ends with its first process.
+    // The PID namespace ends all processes when the script exits.
     let mut command = Command::new("unshare");
     command.args(["--mount", "--pid", "--fork", "--kill-child", "timeout", "40"]);
-    command.args(["sh", "-c", PACEMAKER, "sh"]).arg(dir.path());
+    command.args(["sh", "-c", PACEMAKER_FENCE_SCRIPT, "sh"]).arg(dir.path());
     command.args([env!("CARGO_BIN_EXE_fence_tierce_ipmi"), PASSWORD]);
-    network.place(&mut command).unwrap();
+    network.enter_on_spawn(&mut command).unwrap();
     let out = command.output().unwrap();
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    assert_eq!((node.is_on(), node.working()), (false, 0));
+    assert_eq!((node.is_on(), node.process_count()), (false, 0));
 }

@@ -4,131 +4,134 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::{
-    self, Node, fencer, fencer_in, inside, level, may_run, may_run_ipmi, network, timed,
+    self, BmcNode, block_on_in_namespace, fencer_with_io_mode, has_root_and_programs, live_fencer,
+    management_network, may_run_ipmi, node_level, timed,
 };
 use tierce_fencing::{
-    Action, Confirmation, Device, FailureKind, FenceStep, Outcome, PowerBack, Recorder, Request,
-    Verdict, Why, World,
+    Action, Confirmation, Device, FailureKind, FenceStep, IoMode, Outcome, PowerRestoration,
+    Recorder, Request, UnknownReason, Verdict,
 };
 
-fn request(action: Action, seconds: u64) -> Request {
+fn request_with_timeout(action: Action, seconds: u64) -> Request {
     Request::new("n1", action, "a test", Duration::from_secs(seconds))
 }
 
-fn kinds(outcome: &Outcome) -> Vec<FailureKind> {
-    outcome.tries.iter().filter_map(|t| t.said.as_ref().err()).map(|f| f.kind).collect()
+fn failure_kinds(outcome: &Outcome) -> Vec<FailureKind> {
+    outcome.attempts.iter().filter_map(|t| t.result.as_ref().err()).map(|f| f.kind).collect()
 }
 
 #[test]
-fn fence_ipmilan_ends_a_machine_and_everything_on_it_and_a_reboot_starts_it_anew() {
+fn ipmilan_off_ends_all_processes_and_reboot_restarts_them() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
-    assert!(node.working() >= 2);
-    let devices = vec![node.ipmilan("bmc", &[])];
-    inside(&network, async {
-        let fencer = fencer(devices, vec![]);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
+    assert!(node.process_count() >= 2);
+    let devices = vec![node.ipmilan_device("bmc", &[])];
+    block_on_in_namespace(&network, async {
+        let fencer = live_fencer(devices, vec![]);
         fencer.monitor("bmc").await.unwrap().unwrap();
-        let (took, outcome) = timed(fencer.fence(request(Action::Off, 60))).await;
-        eprintln!("off in {took:?}: {outcome}");
-        assert!(outcome.verdict.proof().unwrap().stops_everything(), "{outcome:#?}");
-        assert_eq!((node.is_on(), node.working()), (false, 0));
+        let (elapsed, outcome) = timed(fencer.fence(request_with_timeout(Action::Off, 60))).await;
+        eprintln!("off in {elapsed:?}: {outcome}");
+        assert!(outcome.verdict.proof().unwrap().is_machine_stopped(), "{outcome:#?}");
+        assert_eq!((node.is_on(), node.process_count()), (false, 0));
 
-        let outcome = fencer.fence(request(Action::Reboot, 60)).await;
+        let outcome = fencer.fence(request_with_timeout(Action::Reboot, 60)).await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
-        let looked = fencer.fence(request(Action::Status, 60)).await;
-        assert!(matches!(looked.verdict, Verdict::Alive(_)), "{looked:#?}");
-        assert!(node.working() >= 2);
-        assert_eq!(fencer.history()[1].power_back, PowerBack::Done);
+        let status = fencer.fence(request_with_timeout(Action::Status, 60)).await;
+        assert!(matches!(status.verdict, Verdict::Alive(_)), "{status:#?}");
+        assert!(node.process_count() >= 2);
+        assert_eq!(fencer.history()[1].power_restoration, PowerRestoration::Restored);
     });
 }
 
 #[test]
-fn a_wrong_password_a_hanging_bmc_and_one_that_lies_never_prove_anything() {
+fn wrong_password_hung_bmc_and_lying_bmc_yield_no_proof() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
-    let wrong = vec![node.ipmilan("bmc", &[("password", "wrong-one")])];
-    let right = vec![node.ipmilan("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")])];
-    inside(&network, async {
-        let outcome = fencer(wrong, vec![]).fence(request(Action::Off, 30)).await;
-        assert_eq!(outcome.verdict, Verdict::Unknown(Why::Failed), "{outcome:#?}");
-        assert!(kinds(&outcome).contains(&FailureKind::NoReading), "{outcome:#?}");
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
+    let wrong = vec![node.ipmilan_device("bmc", &[("password", "wrong-one")])];
+    let right =
+        vec![node.ipmilan_device("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")])];
+    block_on_in_namespace(&network, async {
+        let outcome = live_fencer(wrong, vec![]).fence(request_with_timeout(Action::Off, 30)).await;
+        assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::DevicesFailed), "{outcome:#?}");
+        assert!(failure_kinds(&outcome).contains(&FailureKind::NoReading), "{outcome:#?}");
         assert!(!format!("{outcome:?}").contains("wrong-one"));
 
-        let fencer = fencer(right, vec![]);
-        node.bmc.lie(true);
-        let outcome = fencer.fence(request(Action::Off, 30)).await;
+        let fencer = live_fencer(right, vec![]);
+        node.bmc.set_ignore_commands(true);
+        let outcome = fencer.fence(request_with_timeout(Action::Off, 30)).await;
         assert!(matches!(outcome.verdict, Verdict::Alive(_)), "{outcome:#?}");
-        assert!(kinds(&outcome).contains(&FailureKind::VerifyFailed), "{outcome:#?}");
-        let said = |ignore_power_state| Confirmation {
+        assert!(failure_kinds(&outcome).contains(&FailureKind::VerifyFailed), "{outcome:#?}");
+        let confirmation = |ignore_power_state| Confirmation {
             node: "n1".to_owned(),
-            by: "ana".to_owned(),
+            operator: "ana".to_owned(),
             note: "pulled the plug".to_owned(),
             ignore_power_state,
         };
-        assert!(fencer.confirm(said(false)).await.is_err(), "the BMC sees power");
+        assert!(fencer.confirm(confirmation(false)).await.is_err(), "the BMC sees power");
 
-        node.bmc.lie(false);
-        node.bmc.hang(true).unwrap();
-        let (took, outcome) = timed(fencer.fence(request(Action::Off, 3))).await;
+        node.bmc.set_ignore_commands(false);
+        node.bmc.set_hung(true).unwrap();
+        let (elapsed, outcome) = timed(fencer.fence(request_with_timeout(Action::Off, 3))).await;
         assert!(matches!(outcome.verdict, Verdict::Unknown(_)), "{outcome:#?}");
-        assert!(took < Duration::from_secs(6), "{took:?}");
+        assert!(elapsed < Duration::from_secs(6), "{elapsed:?}");
         assert!(node.is_on());
         assert_eq!(
-            fencer.confirm(said(true)).await.unwrap().to_string(),
+            fencer.confirm(confirmation(true)).await.unwrap().to_string(),
             "confirmed by ana: pulled the plug"
         );
     });
 }
 
 #[test]
-fn the_second_level_has_its_turn_when_the_first_hangs() {
+fn second_level_runs_when_first_hangs() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
     let dead = [
         ("ipport", "999"),
         ("pcmk_off_timeout", "1s"),
         ("pcmk_off_retries", "1"),
         ("pcmk_status_timeout", "1s"),
     ];
-    let devices = vec![node.ipmilan("dead", &dead), node.ipmilan("bmc", &[])];
-    let levels = vec![level("n1", 1, &["dead"]), level("n1", 2, &["bmc"])];
-    inside(&network, async {
-        let (tell, mut steps) = tierce_fencing::steps();
-        let fencer = fencer(devices, levels);
-        let outcome = fencer.fence_and_tell(request(Action::Off, 20), tell).await;
+    let devices = vec![node.ipmilan_device("dead", &dead), node.ipmilan_device("bmc", &[])];
+    let levels = vec![node_level("n1", 1, &["dead"]), node_level("n1", 2, &["bmc"])];
+    block_on_in_namespace(&network, async {
+        let (progress_tx, mut steps) = tierce_fencing::progress_channel();
+        let fencer = live_fencer(devices, levels);
+        let outcome =
+            fencer.fence_with_progress(request_with_timeout(Action::Off, 20), progress_tx).await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
-        assert_eq!(node.working(), 0);
-        let mut seen = Vec::new();
+        assert_eq!(node.process_count(), 0);
+        let mut received = Vec::new();
         while let Some(step) = steps.recv().await {
-            seen.push(step);
+            received.push(step);
         }
-        assert!(seen.contains(&FenceStep::Level { index: 2, of: 2 }), "{seen:#?}");
+        assert!(received.contains(&FenceStep::Level { index: 2, total: 2 }), "{received:#?}");
     });
 }
 
-/// With SNMP v2c a row that does not exist is "not on", and so "Already OFF" to this agent.
+/// With SNMP v2c, `fence_ifmib` reports a missing row as "Already OFF", because it is not "on".
 #[test]
-fn a_plug_that_an_snmp_device_does_not_have_is_off_to_the_agent_and_nothing_to_us() {
-    if !may_run(&["/usr/sbin/snmpd", "/usr/bin/snmpget", "/usr/sbin/fence_ifmib"]) {
+fn nonexistent_snmp_plug_yields_no_proof() {
+    if !has_root_and_programs(&["/usr/sbin/snmpd", "/usr/bin/snmpget", "/usr/sbin/fence_ifmib"]) {
         return;
     }
-    let network = network();
+    let network = management_network();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("snmpd.conf"), "rwcommunity private\n").unwrap();
     let mut snmpd = std::process::Command::new("setpriv");
     snmpd.args(["--pdeathsig", "KILL", "snmpd", "-f", "-C", "-Ln", "-c", "snmpd.conf"]);
     snmpd.args(["-p", "pid", "-I", "ifTable,ifXTable,system_mib,sysORTable", "udp:127.0.0.1:161"]);
     snmpd.current_dir(dir.path());
-    network.place(&mut snmpd).unwrap();
+    network.enter_on_spawn(&mut snmpd).unwrap();
     let mut snmpd = snmpd.spawn().unwrap();
     let device = |plug: &str| {
         let map = format!("n1:{plug}");
@@ -136,130 +139,144 @@ fn a_plug_that_an_snmp_device_does_not_have_is_off_to_the_agent_and_nothing_to_u
             [("ip", "127.0.0.1"), ("community", "private"), ("pcmk_host_map", map.as_str())];
         Device::new(&format!("switch-{plug}"), "fence_ifmib", parameters).unwrap()
     };
-    inside(&network, async {
-        let fencer = fencer(vec![device("lo"), device("99")], vec![level("n1", 1, &["switch-99"])]);
-        let mut listed = fencer.list("switch-lo").await.unwrap();
+    block_on_in_namespace(&network, async {
+        let fencer = live_fencer(
+            vec![device("lo"), device("99")],
+            vec![node_level("n1", 1, &["switch-99"])],
+        );
+        let mut listed = fencer.list_plugs("switch-lo").await.unwrap();
         for _ in 0..20 {
             if matches!(&listed, Ok(Some(plugs)) if plugs.contains("lo")) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
-            listed = fencer.list("switch-lo").await.unwrap();
+            listed = fencer.list_plugs("switch-lo").await.unwrap();
         }
         assert!(listed.unwrap().unwrap().contains("lo"));
-        let outcome = fencer.fence(request(Action::Off, 30)).await;
-        let said: Vec<_> = outcome.tries.iter().map(ToString::to_string).collect();
-        assert!(said.iter().any(|s| s.ends_with("off already")), "the agent is wrong: {said:#?}");
-        assert_eq!(outcome.verdict, Verdict::Unknown(Why::Unproven), "{said:#?}");
+        let outcome = fencer.fence(request_with_timeout(Action::Off, 30)).await;
+        let attempts: Vec<_> = outcome.attempts.iter().map(ToString::to_string).collect();
+        assert!(
+            attempts.iter().any(|s| s.ends_with("off already")),
+            "the agent is wrong: {attempts:#?}"
+        );
+        assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::Unproven), "{attempts:#?}");
     });
     snmpd.kill().unwrap();
     snmpd.wait().unwrap();
 }
 
 #[test]
-fn a_heartbeat_plug_in_switches_and_another_device_proves_it() {
-    if !may_run_ipmi() || !may_run(&["/usr/lib/stonith/plugins/external/ipmi"]) {
+fn heartbeat_plugin_needs_second_device_for_proof() {
+    if !may_run_ipmi() || !has_root_and_programs(&["/usr/lib/stonith/plugins/external/ipmi"]) {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
     let parameters = [
         ("hostname", "n1"),
         ("ipaddr", "127.0.0.1"),
         ("userid", "ipmiusr"),
         ("passwd", common::PASSWORD),
-        // With "lanplus" the plug-in names no cipher suite, and ipmitool tries ten seconds for one.
+        // With "lanplus" the plug-in names no cipher suite, and ipmitool spends ten seconds probing
+        // for one.
         ("interface", "lan"),
     ];
     let plug_in = || Device::new("old", "stonith:external/ipmi", parameters).unwrap();
-    let bmc = node.ipmilan("bmc", &[]);
-    inside(&network, async {
-        let alone = fencer(vec![plug_in()], vec![]);
+    let bmc = node.ipmilan_device("bmc", &[]);
+    block_on_in_namespace(&network, async {
+        let alone = live_fencer(vec![plug_in()], vec![]);
         alone.monitor("old").await.unwrap().unwrap();
-        let outcome = alone.fence(request(Action::Off, 30)).await;
-        assert_eq!(outcome.verdict, Verdict::Unknown(Why::Unproven), "{outcome:#?}");
+        let outcome = alone.fence(request_with_timeout(Action::Off, 30)).await;
+        assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::Unproven), "{outcome:#?}");
         assert!(!node.is_on(), "it did switch it off");
 
-        let levels = vec![level("n1", 1, &["old"]), level("n1", 2, &["bmc"])];
-        let both = fencer(vec![plug_in(), bmc], levels);
-        let outcome = both.fence(request(Action::Off, 30)).await;
+        let levels = vec![node_level("n1", 1, &["old"]), node_level("n1", 2, &["bmc"])];
+        let both = live_fencer(vec![plug_in(), bmc], levels);
+        let outcome = both.fence(request_with_timeout(Action::Off, 30)).await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     });
 }
 
-/// Debian's `fence_heuristics_ping` succeeds when this node has a network, and knows no other.
+/// Debian's `fence_heuristics_ping` only tests the local node's connectivity.
 #[test]
-fn a_gate_that_does_not_open_keeps_its_level_from_the_machine() {
-    if !may_run_ipmi() || !may_run(&["/usr/sbin/fence_heuristics_ping", "/bin/ping"]) {
+fn failed_ping_gate_blocks_its_level() {
+    if !may_run_ipmi() || !has_root_and_programs(&["/usr/sbin/fence_heuristics_ping", "/bin/ping"])
+    {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
     let fencer = |target| {
         let once = [("ping_count", "1"), ("ping_good_count", "1"), ("pcmk_off_retries", "1")];
         let parameters = once.into_iter().chain([("ping_targets", target)]);
         let gate = Device::new("gate", "fence_heuristics_ping", parameters).unwrap();
-        fencer(vec![node.ipmilan("bmc", &[]), gate], vec![level("n1", 1, &["bmc", "gate"])])
+        live_fencer(
+            vec![node.ipmilan_device("bmc", &[]), gate],
+            vec![node_level("n1", 1, &["bmc", "gate"])],
+        )
     };
-    inside(&network, async {
-        let outcome = fencer("192.0.2.1").fence(request(Action::Off, 30)).await;
-        assert_eq!(outcome.verdict, Verdict::Unknown(Why::Failed), "{outcome:#?}");
-        assert_eq!(kinds(&outcome), [FailureKind::HeldBack]);
+    block_on_in_namespace(&network, async {
+        let outcome = fencer("192.0.2.1").fence(request_with_timeout(Action::Off, 30)).await;
+        assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::DevicesFailed), "{outcome:#?}");
+        assert_eq!(failure_kinds(&outcome), [FailureKind::HeldBack]);
         assert!(node.is_on());
-        let outcome = fencer("127.0.0.1").fence(request(Action::Off, 30)).await;
+        let outcome = fencer("127.0.0.1").fence(request_with_timeout(Action::Off, 30)).await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
         assert!(!node.is_on());
     });
 }
 
-/// A description without its sentences: they are its author's, and nobody reads them here.
-fn without_prose(text: &str) -> String {
+/// Removes the prose from recorded metadata. It belongs to the agent's authors, and no test needs
+/// it.
+fn strip_descriptions(text: &str) -> String {
     let mut text = text.to_owned();
-    for (begin, end) in [
+    for (start, end) in [
         ("<longdesc>", "</longdesc>"),
         ("<shortdesc lang=\\\"en\\\">", "</shortdesc>"),
         ("shortdesc=\\\"", "\\\""),
     ] {
-        let mut parts = text.split(begin);
+        let mut parts = text.split(start);
         let mut kept = parts.next().unwrap().to_owned();
         for part in parts {
             let (_, rest) = part.split_once(end).unwrap();
-            kept.extend([begin, end, rest]);
+            kept.extend([start, end, rest]);
         }
         text = kept;
     }
     text
 }
 
-/// With `TIERCE_KEEP_CASSETTES=1` it also writes the recordings that unit tests play.
+/// With `TIERCE_KEEP_CASSETTES=1`, this test also rewrites the cassettes that unit tests replay.
 #[test]
-fn what_a_shipped_agent_answers_can_be_recorded_and_played() {
+fn shipped_agent_can_be_recorded_and_replayed() {
     if !may_run_ipmi() {
         return;
     }
-    let network = network();
-    let node = Node::new("n1", &network);
-    let bmc = || vec![node.ipmilan("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")])];
+    let network = management_network();
+    let node = BmcNode::new("n1", &network);
+    let bmc =
+        || vec![node.ipmilan_device("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")])];
     for (name, lies) in [("ipmilan-lies", true), ("ipmilan-obeys", false)] {
-        node.bmc.lie(lies);
+        node.bmc.set_ignore_commands(lies);
         let recorder = Recorder::new();
-        inside(&network, async {
-            let live = fencer_in(World::Recorded(recorder.clone()), bmc(), vec![]);
-            let alive = live.fence(request(Action::Status, 30)).await;
+        block_on_in_namespace(&network, async {
+            let live = fencer_with_io_mode(IoMode::Recording(recorder.clone()), bmc(), vec![]);
+            let alive = live.fence(request_with_timeout(Action::Status, 30)).await;
             assert!(matches!(alive.verdict, Verdict::Alive(_)), "{alive:#?}");
-            let really = live.fence(request(Action::Off, 30)).await;
-            assert_eq!(really.verdict.proof().is_some(), !lies, "{really:#?}");
+            let outcome = live.fence(request_with_timeout(Action::Off, 30)).await;
+            assert_eq!(outcome.verdict.proof().is_some(), !lies, "{outcome:#?}");
         });
-        let text = recorder.cassette().text();
+        let text = recorder.cassette().to_json();
         // Unit tests replay the whole fencing, on virtual time.
-        let status =
-            tierce_replay::Player::new(&text, []).run("bmc status n1", false).expect(&text);
-        assert_eq!((status.exit, status.stdout.trim()), (Some(0), "Status: ON"));
+        let status = tierce_replay::CassettePlayer::new(&text, [])
+            .replay_program("bmc status n1", false)
+            .expect(&text);
+        assert_eq!((status.exit_code, status.stdout.trim()), (Some(0), "Status: ON"));
         assert!(!text.contains(common::PASSWORD), "{text}");
         if std::env::var_os("TIERCE_KEEP_CASSETTES").is_some() {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassettes");
-            let text = without_prose(&text) + "\n";
-            std::fs::write(folder.join(name).with_extension("json"), text).unwrap();
+            let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassettes");
+            let text = strip_descriptions(&text) + "\n";
+            std::fs::write(dir.join(name).with_extension("json"), text).unwrap();
         }
     }
 }

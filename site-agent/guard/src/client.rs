@@ -1,15 +1,15 @@
-//! The agent's end of the socket. It never blocks, so any event loop can use it through [`AsFd`].
+//! Non-blocking client for the guard's socket, usable in any event loop through `AsFd`.
 //!
-//! The caller must reconnect by itself. A restarted guard has forgotten everything. So after every
-//! connect, the caller sends `hello`, then a stop command per ticket, then `arm`. It lets
-//! dependents run only after the guard has acknowledged these.
+//! The caller is responsible for reconnecting. The guard may have restarted, so after every connect
+//! the caller sends `Hello`, a stop command per ticket, and then `Arm`. Dependents may run only
+//! once the guard has acknowledged these requests.
 //!
-//! A full socket is an error, and the client does not wait. A guard that does not read may be
-//! frozen, and the agent should know that at once.
+//! A full socket is reported as an error instead of blocking: a guard that does not read may be
+//! frozen, and the agent must know that at once.
 
 use crate::core::{Lease, Term, Ticket};
-use crate::limits::{MAX_BATCH, MAX_PACKET};
-use crate::wire::{ArmEntry, Frame, Reply, Ring, Role, WireError};
+use crate::limits::{MAX_BATCH_ENTRIES, MAX_PACKET_BYTES};
+use crate::wire::{ArmEntry, ClientRole, Frame, Reply, SbdRingReport, WireError};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
@@ -21,31 +21,28 @@ use std::time::Duration;
 use thiserror::Error;
 use tierce_containment::TicketDirectory;
 
-/// Why the guard was not reached. The node is unguarded until the error is resolved.
+/// The node must be considered unguarded until the error is resolved.
 #[derive(Debug, Error)]
 pub enum ClientError {
-    /// No guard listens there, or it does not let this user in.
+    /// No guard is listening, or this user lacks permission.
     #[error("no guard at the socket ({0}): the node is unguarded; start tierce-guard")]
     Connect(Errno),
-    /// The connection ended: the guard stopped, or another agent has taken over.
+    /// The guard has exited, or another agent has taken over.
     #[error("the guard closed the connection: reconnect and register every ticket again")]
     Closed,
-    /// The guard does not read its socket.
     #[error("the guard does not read its socket: it is stopped or starved")]
-    Full,
-    /// Another failure of the socket.
+    SendBufferFull,
     #[error("guard socket: {0}")]
     Socket(Errno),
-    /// A message that cannot be sent or was not understood.
     #[error(transparent)]
     Wire(#[from] WireError),
 }
 
-/// A connection to the guard.
+/// Each request method returns the sequence number that the guard's reply will carry.
 #[derive(Debug)]
 pub struct GuardClient {
     fd: OwnedFd,
-    seq: u32,
+    last_seq: u32,
 }
 
 impl AsFd for GuardClient {
@@ -55,106 +52,163 @@ impl AsFd for GuardClient {
 }
 
 impl GuardClient {
-    /// Connects; sends nothing yet.
+    /// Connects without sending `Hello`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Connect` if no guard listens at `path` or access is denied.
     pub fn connect(path: &Path) -> Result<Self, ClientError> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)
             .map_err(ClientError::Connect)?;
         let address = UnixAddr::new(path).map_err(ClientError::Connect)?;
         connect(fd.as_raw_fd(), &address).map_err(ClientError::Connect)?;
-        Ok(Self { fd, seq: 0 })
+        Ok(Self { fd, last_seq: 0 })
     }
 
-    /// Sends this client's role and W. Like all requests, it returns the sequence number that the
-    /// answer will carry.
-    pub fn hello(&mut self, role: Role, margin: Duration) -> Result<u32, ClientError> {
+    /// Must be the first request. `margin` is the watchdog margin W.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn send_hello(&mut self, role: ClientRole, margin: Duration) -> Result<u32, ClientError> {
         let margin_ms = u32::try_from(margin.as_millis()).unwrap_or(u32::MAX);
-        self.request(|seq| Ok(Frame::hello(seq, role, margin_ms)))
+        self.send_request(|seq| Ok(Frame::encode_hello(seq, role, margin_ms)))
     }
 
     /// Registers the command that stops a ticket's dependents: an absolute path and arguments. The
     /// guard sets `TIERCE_TICKET_ID` and `TIERCE_TERM` in its environment. Exit status 0 means that
     /// the dependents have stopped.
-    pub fn set_stop(&mut self, ticket: Ticket, words: &[&[u8]]) -> Result<u32, ClientError> {
-        self.request(|seq| Frame::set_stop(seq, ticket, words))
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command is too long, is not absolute or contains NUL, or if the socket is
+    /// closed or full.
+    pub fn set_stop_command(&mut self, ticket: Ticket, argv: &[&[u8]]) -> Result<u32, ClientError> {
+        self.send_request(|seq| Frame::encode_set_stop_command(seq, ticket, argv))
     }
 
     /// Registers the process groups of a ticket's dependents for the last resort `kill`.
-    pub fn set_groups(&mut self, ticket: Ticket, groups: &[i32]) -> Result<u32, ClientError> {
-        self.request(|seq| Frame::set_groups(seq, ticket, groups))
+    ///
+    /// # Errors
+    ///
+    /// Fails with more than `MAX_PROCESS_GROUPS` groups, or if the socket is closed or full.
+    pub fn set_process_groups(
+        &mut self,
+        ticket: Ticket,
+        groups: &[i32],
+    ) -> Result<u32, ClientError> {
+        self.send_request(|seq| Frame::encode_set_process_groups(seq, ticket, groups))
     }
 
-    /// Registers the list of a ticket's cgroups. Its stop command must come first.
-    pub fn set_directory(
+    /// Registers the directory that lists a ticket's cgroups. The stop command must be registered
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn set_ticket_dir(
         &mut self,
         ticket: Ticket,
         directory: Option<TicketDirectory>,
     ) -> Result<u32, ClientError> {
-        self.request(|seq| Ok(Frame::set_directory(seq, ticket, directory)))
+        self.send_request(|seq| Ok(Frame::encode_set_ticket_dir(seq, ticket, directory)))
     }
 
-    /// Guards tickets. Sends one packet per [`MAX_BATCH`]; returns the last sequence number.
+    /// Sends one packet per `MAX_BATCH_ENTRIES` tickets, and returns the last sequence number.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or full. Earlier batches may have been sent.
     pub fn arm(&mut self, entries: &[ArmEntry]) -> Result<u32, ClientError> {
-        for chunk in entries.chunks(MAX_BATCH) {
-            self.request(|seq| Frame::arm(seq, chunk))?;
+        for chunk in entries.chunks(MAX_BATCH_ENTRIES) {
+            self.send_request(|seq| Frame::encode_arm(seq, chunk))?;
         }
-        Ok(self.seq)
+        Ok(self.last_seq)
     }
 
-    /// Extends everything that is armed: the common path, one small packet per renewal.
-    pub fn arm_all(&mut self, lease: Lease) -> Result<u32, ClientError> {
-        self.request(|seq| Ok(Frame::arm_all(seq, lease)))
+    /// Extends all armed, unpinned tickets with a single packet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn renew_all(&mut self, lease: Lease) -> Result<u32, ClientError> {
+        self.send_request(|seq| Ok(Frame::encode_renew_all(seq, lease)))
     }
 
-    /// Says that a ticket is being revoked by force: renewals no longer extend it.
-    pub fn pin(&mut self, ticket: Ticket, term: Term) -> Result<u32, ClientError> {
-        self.request(|seq| Ok(Frame::pin(seq, ticket, term)))
+    /// Excludes a ticket from further renewals, for a forced revoke.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn pin_lease(&mut self, ticket: Ticket, term: Term) -> Result<u32, ClientError> {
+        self.send_request(|seq| Ok(Frame::encode_pin_lease(seq, ticket, term)))
     }
 
     /// Confirms that the dependents have stopped. Returns the last sequence number.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or full. Earlier batches may have been sent.
     pub fn disarm(&mut self, entries: &[(Ticket, Term)]) -> Result<u32, ClientError> {
-        for chunk in entries.chunks(MAX_BATCH) {
-            self.request(|seq| Frame::disarm(seq, chunk))?;
+        for chunk in entries.chunks(MAX_BATCH_ENTRIES) {
+            self.send_request(|seq| Frame::encode_disarm(seq, chunk))?;
         }
-        Ok(self.seq)
+        Ok(self.last_seq)
     }
 
-    /// Tells a guard with SBD about the node's ring.
-    pub fn ring(&mut self, ring: Ring) -> Result<u32, ClientError> {
-        self.request(|seq| Ok(Frame::ring(seq, ring)))
+    /// Only a guard that runs SBD accepts this request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn report_ring(&mut self, ring: SbdRingReport) -> Result<u32, ClientError> {
+        self.send_request(|seq| Ok(Frame::encode_ring_report(seq, ring)))
     }
 
-    /// Asks for totals and protection.
-    pub fn status(&mut self) -> Result<u32, ClientError> {
-        self.request(|seq| Ok(Frame::status(seq)))
+    /// The guard responds with `Reply::Status`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn request_status(&mut self) -> Result<u32, ClientError> {
+        self.send_request(|seq| Ok(Frame::encode_status_request(seq)))
     }
 
-    /// Asks for the tickets from this one on.
-    pub fn list(&mut self, from: Ticket) -> Result<u32, ClientError> {
-        self.request(|seq| Ok(Frame::list(seq, from)))
+    /// Requests one page of tickets in ascending order, starting at `from`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket is closed or its send buffer is full.
+    pub fn request_ticket_list(&mut self, from: Ticket) -> Result<u32, ClientError> {
+        self.send_request(|seq| Ok(Frame::encode_list_request(seq, from)))
     }
 
-    fn request(
+    fn send_request(
         &mut self,
         build: impl FnOnce(u32) -> Result<Frame, WireError>,
     ) -> Result<u32, ClientError> {
-        let seq = if self.seq == u32::MAX { 1 } else { self.seq + 1 }; // 0 marks events
+        let seq = if self.last_seq == u32::MAX { 1 } else { self.last_seq + 1 }; // 0 marks events
         let frame = build(seq)?;
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        match send(self.fd.as_raw_fd(), frame.bytes(), flags) {
+        match send(self.fd.as_raw_fd(), frame.as_bytes(), flags) {
             Ok(_) => {
-                self.seq = seq;
+                self.last_seq = seq;
                 Ok(seq)
             }
-            Err(Errno::EAGAIN | Errno::ENOBUFS) => Err(ClientError::Full),
+            Err(Errno::EAGAIN | Errno::ENOBUFS) => Err(ClientError::SendBufferFull),
             Err(Errno::EPIPE | Errno::ECONNRESET | Errno::ENOTCONN) => Err(ClientError::Closed),
             Err(other) => Err(ClientError::Socket(other)),
         }
     }
 
-    /// The next answer or event; `None` when there is none now.
-    pub fn recv(&mut self) -> Result<Option<Reply>, ClientError> {
-        let mut buffer = [0u8; MAX_PACKET];
+    /// Returns `None` if no reply or event is pending.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection is closed or the packet is invalid.
+    pub fn try_recv(&mut self) -> Result<Option<Reply>, ClientError> {
+        let mut buffer = [0u8; MAX_PACKET_BYTES];
         match recv(self.fd.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
             Ok(0) | Err(Errno::ECONNRESET) => Err(ClientError::Closed),
             Ok(len) => Ok(Some(Reply::decode(&buffer[..len])?)),
@@ -163,13 +217,16 @@ impl GuardClient {
         }
     }
 
-    /// Waits at most this long for the next answer or event. For start-up code and tools; an event
-    /// loop waits for readability itself.
-    pub fn wait(&mut self, at_most: Duration) -> Result<Option<Reply>, ClientError> {
+    /// Blocks the thread, so this is for start-up code and tools. Returns `None` on timeout.
+    ///
+    /// # Errors
+    ///
+    /// Fails if polling fails, the connection is closed, or the packet is invalid.
+    pub fn recv_timeout(&mut self, max_wait: Duration) -> Result<Option<Reply>, ClientError> {
         let mut fds = [PollFd::new(self.fd.as_fd(), PollFlags::POLLIN)];
-        let timeout = PollTimeout::try_from(at_most).unwrap_or(PollTimeout::MAX);
+        let timeout = PollTimeout::try_from(max_wait).unwrap_or(PollTimeout::MAX);
         match poll(&mut fds, timeout) {
-            Ok(_) | Err(Errno::EINTR) => self.recv(),
+            Ok(_) | Err(Errno::EINTR) => self.try_recv(),
             Err(other) => Err(ClientError::Socket(other)),
         }
     }

@@ -1,6 +1,6 @@
 //! The event loop. It connects the core to sockets, signals and one timer.
 //!
-//! Each turn handles finished commands, new connections and packets, and only then checks the
+//! Each iteration handles finished commands, new connections and packets, and only then checks the
 //! deadlines. So a renewal that waits in the socket prevents a stop. The timer is absolute and uses
 //! `CLOCK_BOOTTIME`. It only wakes the loop; every decision reads the clock again. Nothing
 //! allocates after [`Daemon::open`] (tests/no_alloc.rs checks that).
@@ -8,19 +8,22 @@
 mod expiry;
 mod inherit;
 
-use crate::core::{BootTime, Effect, Guard, Input, Report, Slot, Term, Ticket, Verdict};
-use crate::last_resort::{Group, LastResort, LastResortError};
-use crate::limits::{MAX_CLIENTS, MAX_GROUPS, MAX_PACKET, MAX_PACKETS_PER_TURN};
+use crate::core::{BootTime, Effect, Guard, Input, InputOutcome, Report, Slot, Term, Ticket};
+use crate::last_resort::{LastResort, LastResortError, ProcessGroup};
+use crate::limits::{MAX_CLIENTS, MAX_PACKET_BYTES, MAX_PACKETS_PER_POLL, MAX_PROCESS_GROUPS};
 use crate::log::Log;
-use crate::opening::{
-    go_realtime, lock_first, open_events, open_signals, open_socket, resident_kib, sys_err,
-    take_lock,
-};
 use crate::options::Options;
-use crate::sbd::{self, Sbd};
-use crate::stopper::Stopper;
-use crate::sys::{self, boot_now};
-use crate::wire::{Ack, Code, EventKind, Frame, Listed, Request, Ring, Role, SbdStatus, Status};
+use crate::sbd::{self, SbdMonitor};
+use crate::startup::{
+    acquire_instance_lock, bind_listener, lock_initial_memory, open_event_file, open_signalfd,
+    resident_kib, syscall_error, try_enable_realtime,
+};
+use crate::stop_runner::StopRunner;
+use crate::sys::{self, boottime_now};
+use crate::wire::{
+    Ack, AckCode, ClientRole, EventKind, Frame, Request, SbdRingReport, SbdStatus, Status,
+    TicketListEntry,
+};
 use nix::errno::Errno;
 use nix::fcntl::Flock;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -35,105 +38,92 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use thiserror::Error;
-use tierce_sbd::core::format::{Command, State};
-use tierce_sbd::core::keeper::Cause;
+use tierce_sbd::core::format::{MailboxCommand, WatchdogState};
+use tierce_sbd::core::watchdog::SelfFenceCause;
 
-/// Why the guard could not start or go on. In every case the node is unguarded.
+/// A fatal error at start or in the event loop. This process then no longer guards the node.
 #[derive(Debug, Error)]
 pub enum GuardError {
     /// Another guard holds the lock beside the socket.
-    #[error("another guard serves {0:?}: the node is guarded by that one; nothing was changed")]
-    Taken(PathBuf),
-    /// A file or socket could not be made.
-    #[error("{path:?}: {source}; the node is unguarded; check directory and rights")]
-    Path {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// The last resort cannot be used.
+    #[error(
+        "another guard is already listening on {0:?} and guards this node; nothing was changed"
+    )]
+    AlreadyRunning(PathBuf),
+    #[error("{path:?}: {source}; the node is unguarded; check the directory and its permissions")]
+    File { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
-    Resort(#[from] LastResortError),
-    /// Too few disks work for SBD. The text names each with its fault.
+    LastResort(#[from] LastResortError),
+    /// The text lists each faulty disk with its fault.
     #[error("too few SBD disks work, so the watchdog was not started: {0}")]
-    Disks(String),
-    /// A guard with SBD has died in this boot.
+    TooFewSbdDisks(String),
     #[error(
         "a guard with SBD has died in this boot ({0:?}); other nodes rely on its watchdog, which \
          now resets this machine; if that does not happen, reboot it"
     )]
-    Succession(PathBuf),
-    /// `--lock-memory` was asked for and refused by the system.
+    PreviousSbdGuardDied(PathBuf),
+    /// Only fatal with `--lock-memory`.
     #[error(
-        "memory cannot be locked ({0}): the guard could stall on a full machine; raise \
+        "memory cannot be locked ({0}): the guard could stall under memory pressure; raise \
          RLIMIT_MEMLOCK or run as root, or start without --lock-memory"
     )]
-    Lock(Errno),
-    /// The thread that writes lines could not be started.
-    #[error("no thread for the log: {0}; the node is unguarded; check the limit of processes")]
-    Log(std::io::Error),
-    /// A system call failed.
-    #[error("{what}: {errno}; the node is unguarded")]
-    System {
-        /// Which step.
-        what: &'static str,
-        /// Why.
-        errno: Errno,
-    },
+    MemoryLock(Errno),
+    #[error("cannot start the log thread: {0}; the node is unguarded; check the process limit")]
+    LogThread(std::io::Error),
+    #[error("{operation}: {errno}; the node is unguarded")]
+    Syscall { operation: &'static str, errno: Errno },
 }
 
 struct Client {
     fd: OwnedFd,
-    role: Option<Role>,
-    born: u64,
+    role: Option<ClientRole>,
+    accept_order: u64,
 }
 
-/// What a turn says about going on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
-    /// Go on.
+pub enum LoopControl {
     Continue,
-    /// Ended in order.
-    End,
+    Exit,
 }
 
-/// Places in the poll array: the listener first, clients from 1.
-const TIMER: usize = MAX_CLIENTS + 1;
-const SIGNALS: usize = MAX_CLIENTS + 2;
-const DISKS: usize = MAX_CLIENTS + 3;
+/// The poll array holds the listener at index 0, then the clients, then these descriptors.
+const TIMER_POLL_INDEX: usize = MAX_CLIENTS + 1;
+const SIGNAL_POLL_INDEX: usize = MAX_CLIENTS + 2;
+const SBD_POLL_INDEX: usize = MAX_CLIENTS + 3;
 
-/// Everything the loop owns, laid out at start.
+/// All state is allocated at start, so that the event loop never needs the allocator.
 pub struct Daemon {
     guard: Guard,
-    stopper: Stopper,
-    resort: Box<dyn LastResort>,
-    /// The timeout of the watchdog. With SBD, a recording has one too.
-    watchdog: Option<Duration>,
-    sbd: Option<Sbd>,
-    /// Grows within its capacity as slots are assigned. It has no capacity unless groups are used.
-    groups: Vec<[Option<Group>; MAX_GROUPS]>,
+    stop_runner: StopRunner,
+    last_resort: Box<dyn LastResort>,
+    /// With SBD, this is also set for the `record` last resort.
+    watchdog_timeout: Option<Duration>,
+    sbd: Option<SbdMonitor>,
+    /// Indexed by slot, and never grows beyond its initial capacity, which is zero unless the last
+    /// resort is `kill`.
+    process_groups: Vec<[Option<ProcessGroup>; MAX_PROCESS_GROUPS]>,
     listener: OwnedFd,
     clients: [Option<Client>; MAX_CLIENTS],
-    born: u64,
+    accepted_count: u64,
     timer: TimerFd,
     signals: SignalFd,
     log: Log,
     margin_ms: u32,
-    locked: bool,
-    realtime: bool,
-    dropped: u64,
-    force: bool,
-    socket: PathBuf,
+    is_memory_locked: bool,
+    is_realtime: bool,
+    dropped_packets: u64,
+    may_exit_while_guarding: bool,
+    socket_path: PathBuf,
     _lock: Flock<File>,
 }
 
-/// Runs the binary until it is told to end. It starts its own session, so that signals to its
-/// parent's process group or terminal do not reach it.
+/// Runs the guard until shutdown, in a new session, so that signals to the parent's process group
+/// or terminal do not reach it.
 pub fn run(options: &Options) -> ExitCode {
-    let _ = setsid(); // fails only where this already leads a group: as good
+    let _ = setsid(); // fails only for a process group leader, which is good enough
     let result = Daemon::open(options).and_then(|mut daemon| {
-        while daemon.turn(None).inspect_err(|_| daemon.release())? == Turn::Continue {}
+        while daemon.run_once(None).inspect_err(|_| daemon.disable_watchdog_if_idle())?
+            == LoopControl::Continue
+        {}
         Ok(())
     });
     match result {
@@ -141,8 +131,8 @@ pub fn run(options: &Options) -> ExitCode {
         Err(error) => {
             eprintln!("error: {error}");
             match error {
-                GuardError::Taken(_) => ExitCode::from(69),
-                GuardError::Resort(_) | GuardError::Disks(_) => ExitCode::from(78),
+                GuardError::AlreadyRunning(_) => ExitCode::from(69),
+                GuardError::LastResort(_) | GuardError::TooFewSbdDisks(_) => ExitCode::from(78),
                 _ => ExitCode::FAILURE,
             }
         }
@@ -150,130 +140,154 @@ pub fn run(options: &Options) -> ExitCode {
 }
 
 impl Daemon {
-    /// Takes the lock, opens everything, allocates the tables, locks memory and logs its
-    /// protection.
+    /// Takes the instance lock, opens all descriptors, allocates the tables and locks memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another guard is running, if a guard with SBD has died since boot, or if the
+    /// socket, the log, the last resort, the SBD disks or required memory locking cannot be set up.
     pub fn open(options: &Options) -> Result<Self, GuardError> {
-        Self::with_resort(options, || options.last_resort.open(options.watchdog_timeout))
+        Self::with_last_resort(options, || options.last_resort.open(options.watchdog_timeout))
     }
 
     /// A watchdog device starts when it is opened, and resets even a healthy node if nobody pets
     /// it. So it is opened last, and an earlier failure does not reset the node.
-    fn with_resort(
+    fn with_last_resort(
         options: &Options,
         open: impl FnOnce() -> Result<Box<dyn LastResort>, LastResortError>,
     ) -> Result<Self, GuardError> {
-        let lock = take_lock(&options.socket)?;
-        sbd::refuse_succession(options)?;
-        let events = open_events(options.events.as_deref())?;
-        let mut log = Log::new(events).map_err(GuardError::Log)?;
-        let locked = lock_first(options, &mut log)?;
-        let signals = open_signals()?;
-        let sbd = options.sbd.as_ref().map(|sbd| Sbd::start(options, sbd)).transpose()?;
-        let listener = open_socket(&options.socket)?;
+        let lock = acquire_instance_lock(&options.socket)?;
+        sbd::ensure_no_crashed_predecessor(options)?;
+        let events = open_event_file(options.event_file.as_deref())?;
+        let mut log = Log::new(events).map_err(GuardError::LogThread)?;
+        let locked = lock_initial_memory(options, &mut log)?;
+        let signals = open_signalfd()?;
+        let sbd = options.sbd.as_ref().map(|sbd| SbdMonitor::start(options, sbd)).transpose()?;
+        let listener = bind_listener(&options.socket)?;
         let timer_flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
-        let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, timer_flags).map_err(sys_err("timer"))?;
-        let realtime = options.realtime && go_realtime(&mut log);
-        let stopper = Stopper::new(options.max_tickets);
-        let mut resort = open().inspect_err(|_| drop(std::fs::remove_file(&options.socket)))?;
+        let timer =
+            TimerFd::new(ClockId::CLOCK_BOOTTIME, timer_flags).map_err(syscall_error("timer"))?;
+        let realtime = options.realtime && try_enable_realtime(&mut log);
+        let stop_runner = StopRunner::new(options.max_tickets);
+        let mut last_resort =
+            open().inspect_err(|_| drop(std::fs::remove_file(&options.socket)))?;
         if let Some(sbd) = &sbd {
-            sbd.arm(resort.is_hardware()).inspect_err(|_| resort.release())?;
+            sbd.arm(last_resort.is_hardware()).inspect_err(|_| last_resort.disable_watchdog())?;
         }
-        let watchdog = resort.timeout().or(sbd.as_ref().map(|_| options.watchdog_timeout));
-        let kills = resort.number() == 3;
+        let watchdog =
+            last_resort.watchdog_timeout().or(sbd.as_ref().map(|_| options.watchdog_timeout));
+        let uses_process_groups = last_resort.wire_code() == 3;
         let mut daemon = Self {
             guard: Guard::new(options.max_tickets, watchdog),
-            watchdog,
+            watchdog_timeout: watchdog,
             sbd,
-            stopper,
-            groups: Vec::with_capacity(if kills { options.max_tickets } else { 0 }),
-            resort,
+            stop_runner,
+            process_groups: Vec::with_capacity(if uses_process_groups {
+                options.max_tickets
+            } else {
+                0
+            }),
+            last_resort,
             listener,
             clients: [const { None }; MAX_CLIENTS],
-            born: 0,
+            accepted_count: 0,
             timer,
             signals,
             log,
             margin_ms: 0,
-            locked,
-            realtime,
-            dropped: 0,
-            force: options.force,
-            socket: options.socket.clone(),
+            is_memory_locked: locked,
+            is_realtime: realtime,
+            dropped_packets: 0,
+            may_exit_while_guarding: options.force,
+            socket_path: options.socket.clone(),
             _lock: lock,
         };
         if locked && let Err(errno) = sys::lock_memory(true) {
-            daemon.locked = false;
-            daemon.log.say(format_args!("memory: tables not locked ({errno})"));
+            daemon.is_memory_locked = false;
+            daemon.log.warn_on_stderr(format_args!("memory: tables not locked ({errno})"));
         }
-        daemon.say_start();
+        daemon.log_startup();
         daemon.inherit_tickets();
         Ok(daemon)
     }
 
-    fn say_start(&mut self) {
-        let (name, locked, realtime) = (self.resort.name(), self.locked, self.realtime);
+    fn log_startup(&mut self) {
+        let (name, locked, realtime) =
+            (self.last_resort.name(), self.is_memory_locked, self.is_realtime);
         let kib = resident_kib();
-        self.log.event(format_args!(
+        self.log.write_event(format_args!(
             "start pid={} last-resort={name} locked={locked} realtime={realtime} rss={kib}KiB",
             std::process::id()
         ));
     }
 
-    /// One turn: waits at most this long (`None`: until something happens), then acts.
-    pub fn turn(&mut self, at_most: Option<Duration>) -> Result<Turn, GuardError> {
-        self.set_timer()?; // before the first wait, too: a watchdog wants its pets from the start
-        let ready = self.wait(at_most)?;
-        let asked_to_end = self.take_signals()?;
-        while let Some(ended) = self.stopper.reap() {
-            let (ticket, term, ok) = (ended.ticket, ended.term, ended.ok);
-            self.step(Input::StopDone { ticket, term, ok });
+    /// Waits up to `max_wait` (`None`: indefinitely) for events, and handles them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if setting the timer, polling or reading signals fails.
+    pub fn run_once(&mut self, max_wait: Option<Duration>) -> Result<LoopControl, GuardError> {
+        self.set_timer()?; // also before the first wait: the watchdog is already running
+        let ready = self.wait_for_events(max_wait)?;
+        let exit_signalled = self.poll_exit_signal()?;
+        while let Some(exited) = self.stop_runner.reap() {
+            let (ticket, term, succeeded) = (exited.ticket, exited.term, exited.succeeded);
+            self.handle_input(Input::StopCommandExited { ticket, term, succeeded });
         }
         if ready & 1 != 0 {
-            self.accept();
+            self.accept_client();
         }
-        for place in 0..MAX_CLIENTS {
-            if ready & (2 << place) != 0 {
-                self.read_client(place);
+        for client_index in 0..MAX_CLIENTS {
+            if ready & (2 << client_index) != 0 {
+                self.read_client_packets(client_index);
             }
         }
-        self.step(Input::Tick);
-        let exit = self.turn_of_sbd();
-        let may_end = (asked_to_end || exit) && self.may_end();
-        if self.sbd.as_ref().map_or(may_end, |sbd| sbd.keeper().is_closed()) {
-            self.end();
-            return Ok(Turn::End);
+        self.handle_input(Input::Tick);
+        let exit = self.poll_sbd();
+        let may_exit = (exit_signalled || exit) && self.try_begin_shutdown();
+        if self.sbd.as_ref().map_or(may_exit, |sbd| sbd.lock_state().can_disarm()) {
+            self.shut_down();
+            return Ok(LoopControl::Exit);
         }
-        Ok(Turn::Continue)
+        Ok(LoopControl::Continue)
     }
 
-    /// Ends the machine if SBD says so. Returns whether a message asks the guard to exit.
-    fn turn_of_sbd(&mut self) -> bool {
+    /// Fences this machine if SBD requires it. Returns whether an SBD message asks the guard to
+    /// exit.
+    fn poll_sbd(&mut self) -> bool {
         let Some(sbd) = &mut self.sbd else { return false };
-        if let Some(cause) = sbd.turn(&mut self.log) {
-            let (log, mut how) = (&mut self.log, Command::Reset);
+        if let Some(cause) = sbd.poll_fence_cause(&mut self.log) {
+            let (log, mut action) = (&mut self.log, MailboxCommand::Reset);
             match cause {
-                Cause::Pill(command, from) => {
-                    log.event(format_args!("sbd {}: a pill from {from}", command.word()));
-                    how = command;
+                SelfFenceCause::Pill(command, from) => {
+                    log.error(
+                        "fenced through SBD",
+                        format_args!("sbd {}: a pill from {from}", command.as_str()),
+                    );
+                    action = command;
                 }
-                Cause::Asked => log.event(format_args!("sbd reset: the ring asks for it")),
-                Cause::Alone => log.event(format_args!("sbd reset: no disks and no quorum")),
+                SelfFenceCause::RingRequest => {
+                    log.error("self-fencing", format_args!("sbd reset: the ring asks for it"));
+                }
+                SelfFenceCause::DisksAndQuorumLost => {
+                    log.error("self-fencing", format_args!("sbd reset: no disks and no quorum"));
+                }
             }
-            self.resort.end(how);
+            self.last_resort.self_fence(action);
         }
-        sbd.keeper().take_exit()
+        sbd.lock_state().take_exit_request()
     }
 
-    // ---- waiting ------------------------------------------------------------------------------
-
-    /// Bit 0: a connection waits; bit 1 + n: client n is readable.
-    fn wait(&mut self, at_most: Option<Duration>) -> Result<u32, GuardError> {
-        let mut all: [PollFd<'_>; DISKS + 1] = std::array::from_fn(|place| {
-            let fd = match place {
+    /// Returns a bit mask: bit 0 for a pending connection, bit 1 + n if client n is readable.
+    fn wait_for_events(&mut self, max_wait: Option<Duration>) -> Result<u32, GuardError> {
+        let mut poll_fds: [PollFd<'_>; SBD_POLL_INDEX + 1] = std::array::from_fn(|index| {
+            let fd = match index {
                 0 => self.listener.as_fd(),
-                TIMER => self.timer.as_fd(),
-                SIGNALS => self.signals.as_fd(),
-                DISKS => self.sbd.as_ref().map_or(self.timer.as_fd(), Sbd::news),
+                TIMER_POLL_INDEX => self.timer.as_fd(),
+                SIGNAL_POLL_INDEX => self.signals.as_fd(),
+                SBD_POLL_INDEX => {
+                    self.sbd.as_ref().map_or(self.timer.as_fd(), SbdMonitor::wakeup_fd)
+                }
                 client => match &self.clients[client - 1] {
                     Some(client) => client.fd.as_fd(),
                     None => return PollFd::new(self.listener.as_fd(), PollFlags::empty()),
@@ -281,364 +295,420 @@ impl Daemon {
             };
             PollFd::new(fd, PollFlags::POLLIN)
         });
-        let timeout = at_most.map_or(PollTimeout::NONE, |span| {
-            PollTimeout::try_from(span).unwrap_or(PollTimeout::MAX)
+        let timeout = max_wait.map_or(PollTimeout::NONE, |duration| {
+            PollTimeout::try_from(duration).unwrap_or(PollTimeout::MAX)
         });
-        match poll(&mut all, timeout) {
+        match poll(&mut poll_fds, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
-            Err(errno) => return Err(sys_err("poll")(errno)),
+            Err(errno) => return Err(syscall_error("poll")(errno)),
         }
         let mut ready = 0;
-        for (bit, fd) in all.iter().take(1 + MAX_CLIENTS).enumerate() {
+        for (bit, fd) in poll_fds.iter().take(1 + MAX_CLIENTS).enumerate() {
             ready |= u32::from(fd.any().unwrap_or(true)) << bit;
         }
         Ok(ready)
     }
 
     fn set_timer(&mut self) -> Result<(), GuardError> {
-        let sbd = self.sbd.as_ref().and_then(Sbd::deadline);
-        let at =
-            self.guard.poll_deadline().min(sbd.map_or(BootTime::NEVER, |at| BootTime(0).after(at)));
-        let result = if at == BootTime::NEVER {
+        let sbd = self.sbd.as_ref().and_then(SbdMonitor::poll_deadline);
+        let wake_at = self
+            .guard
+            .poll_deadline()
+            .min(sbd.map_or(BootTime::NEVER, |wake_at| BootTime(0).saturating_add(wake_at)));
+        let result = if wake_at == BootTime::NEVER {
             self.timer.unset()
         } else {
-            let nanos = at.0.max(1); // 0 would disarm the timer
+            let nanos = wake_at.0.max(1); // 0 would disarm the timer
             let spec = TimeSpec::new(
                 (nanos / 1_000_000_000).cast_signed(),
                 (nanos % 1_000_000_000).cast_signed(),
             );
             self.timer.set(Expiration::OneShot(spec), TimerSetTimeFlags::TFD_TIMER_ABSTIME)
         };
-        result.map_err(sys_err("timer"))
+        result.map_err(syscall_error("timer"))
     }
 
-    fn take_signals(&mut self) -> Result<bool, GuardError> {
-        let mut end = false;
-        while let Some(info) = self.signals.read_signal().map_err(sys_err("signals"))? {
+    fn poll_exit_signal(&mut self) -> Result<bool, GuardError> {
+        let mut should_exit = false;
+        while let Some(info) = self.signals.read_signal().map_err(syscall_error("signals"))? {
             let number = info.ssi_signo.cast_signed();
-            end |= number == libc::SIGTERM || number == libc::SIGINT;
+            should_exit |= number == libc::SIGTERM || number == libc::SIGINT;
         }
-        Ok(end)
+        Ok(should_exit)
     }
 
-    // ---- clients ------------------------------------------------------------------------------
-
-    fn accept(&mut self) {
+    fn accept_client(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) else { return };
-        let fd = sys::owned(fd);
+        let fd = sys::adopt_fd(fd);
         let allowed = getsockopt(&fd, sockopt::PeerCredentials)
             .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == getuid().as_raw());
         if !allowed {
-            self.dropped += 1;
-            self.log.say(format_args!("a client of another user was refused"));
+            self.dropped_packets += 1;
+            self.log.warn_on_stderr(format_args!("refused a connection from another user"));
             return;
         }
-        let place = self.free_place();
-        self.born += 1;
-        self.clients[place] = Some(Client { fd, role: None, born: self.born });
+        let client_index = self.choose_client_slot();
+        self.accepted_count += 1;
+        self.clients[client_index] =
+            Some(Client { fd, role: None, accept_order: self.accepted_count });
     }
 
     /// Finds a free client slot. If all are taken, evicts the oldest client that is not the agent.
-    fn free_place(&mut self) -> usize {
+    fn choose_client_slot(&mut self) -> usize {
         let rank = |client: &Option<Client>| match client {
             None => (0, 0),
-            Some(client) => (1 + u8::from(client.role == Some(Role::Agent)), client.born),
+            Some(client) => {
+                (1 + u8::from(client.role == Some(ClientRole::Agent)), client.accept_order)
+            }
         };
         let places = 0..MAX_CLIENTS;
-        places.min_by_key(|place| rank(&self.clients[*place])).unwrap_or(0)
+        places.min_by_key(|client_index| rank(&self.clients[*client_index])).unwrap_or(0)
     }
 
-    fn read_client(&mut self, place: usize) {
-        let mut packet = [0u8; MAX_PACKET];
-        for _ in 0..MAX_PACKETS_PER_TURN {
-            let Some(client) = &self.clients[place] else { return };
+    fn read_client_packets(&mut self, client_index: usize) {
+        let mut packet = [0u8; MAX_PACKET_BYTES];
+        for _ in 0..MAX_PACKETS_PER_POLL {
+            let Some(client) = &self.clients[client_index] else { return };
             let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_TRUNC;
             match recv(client.fd.as_raw_fd(), &mut packet, flags) {
-                Ok(0) => return self.close(place),
-                // A longer packet than the buffer reads as an empty one, which is refused.
-                Ok(len) => self.packet_from(place, packet.get(..len).unwrap_or(&[])),
+                Ok(0) => return self.close_client(client_index),
+                // An oversized packet is passed on as empty, so that decoding rejects it.
+                Ok(len) => self.handle_packet(client_index, packet.get(..len).unwrap_or(&[])),
                 Err(Errno::EAGAIN | Errno::EINTR) => return,
-                Err(_) => return self.close(place),
+                Err(_) => return self.close_client(client_index),
             }
         }
     }
 
-    fn close(&mut self, place: usize) {
-        let Some(client) = self.clients[place].take() else { return };
-        if client.role == Some(Role::Agent) {
-            self.step(Input::AgentGone);
+    fn close_client(&mut self, client_index: usize) {
+        let Some(client) = self.clients[client_index].take() else { return };
+        if client.role == Some(ClientRole::Agent) {
+            self.handle_input(Input::AgentDisconnected);
         }
     }
 
-    fn packet_from(&mut self, place: usize, packet: &[u8]) {
+    fn handle_packet(&mut self, client_index: usize, packet: &[u8]) {
         let (seq, request) = match Request::decode(packet) {
             Ok(decoded) => decoded,
             Err(error) => {
-                self.dropped += 1;
-                if self.dropped.is_power_of_two() {
-                    let count = self.dropped; // a flood of garbage must not flood the log
-                    self.log.say(format_args!("dropped a packet ({error}); {count} so far"));
+                self.dropped_packets += 1;
+                if self.dropped_packets.is_power_of_two() {
+                    let count = self.dropped_packets; // a flood of garbage must not flood the log
+                    self.log
+                        .warn_on_stderr(format_args!("dropped a packet ({error}); {count} so far"));
                 }
                 return;
             }
         };
         match request {
             Request::Status => {
-                let status = self.status(seq);
-                self.send(place, &Frame::status_reply(&status));
+                let status = self.build_status(seq);
+                self.send_frame(client_index, &Frame::encode_status_reply(&status));
             }
-            Request::List(from) => {
-                let entries = self.guard.list(from).map(|(slot, lease)| listed(slot, lease));
-                let frame = Frame::list_reply(seq, entries);
-                self.send(place, &frame);
+            Request::ListTickets(from) => {
+                let entries =
+                    self.guard.list_tickets(from).map(|(slot, lease)| ticket_status(slot, lease));
+                let frame = Frame::encode_list_reply(seq, entries);
+                self.send_frame(client_index, &frame);
             }
             other => {
-                let (code, index) = self.obey(place, other);
+                let (code, index) = self.handle_request(client_index, other);
                 let counts = self.guard.counts();
                 let (armed, stopping) = (counts.armed, counts.stopping);
-                self.send(place, &Frame::ack(Ack { seq, code, index, armed, stopping }));
+                self.send_frame(
+                    client_index,
+                    &Frame::encode_ack(Ack {
+                        seq,
+                        code,
+                        rejected_index: index,
+                        armed_count: armed,
+                        stopping_count: stopping,
+                    }),
+                );
             }
         }
     }
 
-    fn obey(&mut self, place: usize, request: Request<'_>) -> (Code, u16) {
+    fn handle_request(&mut self, client_index: usize, request: Request<'_>) -> (AckCode, u16) {
         if let Request::Hello { role, margin_ms } = request {
-            return (self.hello(place, role, margin_ms), 0);
+            return (self.handle_hello(client_index, role, margin_ms), 0);
         }
-        let role = self.clients[place].as_ref().and_then(|client| client.role);
-        if role != Some(Role::Agent) {
-            self.dropped += 1;
-            return (Code::NotAllowed, 0);
+        let role = self.clients[client_index].as_ref().and_then(|client| client.role);
+        if role != Some(ClientRole::Agent) {
+            self.dropped_packets += 1;
+            return (AckCode::NotAllowed, 0);
         }
-        let state = self.sbd.as_ref().map(|sbd| sbd.keeper().beat(sbd::now()).state);
+        let state = self.sbd.as_ref().map(|sbd| sbd.lock_state().heartbeat(sbd::now()).state);
         let code = match request {
-            Request::Arm(_) if state == Some(State::Clean) => Code::Busy,
-            Request::Ring(ring) => self.ring(ring),
+            Request::Arm(_) if state == Some(WatchdogState::Stopped) => AckCode::Busy,
+            Request::ReportRing(ring) => self.handle_ring_report(ring),
             Request::Arm(entries) => {
-                return self.each(entries.iter().map(|entry| Input::Arm {
+                return self.handle_batch(entries.iter().map(|entry| Input::Arm {
                     ticket: entry.ticket,
                     term: entry.term,
                     lease: entry.lease,
                 }));
             }
             Request::Disarm(entries) => {
-                return self
-                    .each(entries.iter().map(|(ticket, term)| Input::Disarm { ticket, term }));
+                return self.handle_batch(
+                    entries.iter().map(|(ticket, term)| Input::Disarm { ticket, term }),
+                );
             }
-            Request::ArmAll(lease) => self.step(Input::ArmAll { lease }).into(),
-            Request::Pin(ticket, term) => self.step(Input::Pin { ticket, term }).into(),
-            Request::SetStop { ticket, words } => self.set_stop(ticket, words),
-            Request::SetDirectory(ticket, directory) => {
-                self.guard.set_directory(ticket, directory).into()
+            Request::RenewAll(lease) => self.handle_input(Input::RenewAll { lease }).into(),
+            Request::PinLease(ticket, term) => {
+                self.handle_input(Input::PinLease { ticket, term }).into()
             }
-            Request::SetGroups { ticket, groups } => self.set_groups(ticket, groups.iter()),
-            Request::Hello { .. } | Request::Status | Request::List(_) => Code::NotAllowed,
+            Request::SetStopCommand { ticket, argv } => self.set_stop_command(ticket, argv),
+            Request::SetTicketDir(ticket, directory) => {
+                self.guard.set_ticket_dir(ticket, directory).into()
+            }
+            Request::SetProcessGroups { ticket, groups } => {
+                self.set_process_groups(ticket, groups.iter())
+            }
+            Request::Hello { .. } | Request::Status | Request::ListTickets(_) => {
+                AckCode::NotAllowed
+            }
         };
         (code, 0)
     }
 
-    fn ring(&mut self, ring: Ring) -> Code {
-        let Some(sbd) = &self.sbd else { return Code::NotAllowed };
-        let (mut keeper, now) = (sbd.keeper(), sbd::now());
+    fn handle_ring_report(&mut self, ring: SbdRingReport) -> AckCode {
+        let Some(sbd) = &self.sbd else { return AckCode::NotAllowed };
+        let (mut keeper, now) = (sbd.lock_state(), sbd::now());
         match ring {
-            Ring::Quorate(at) => {
-                if !keeper.quorate(Duration::from_nanos(at.0).min(now)) {
-                    return Code::Busy;
+            SbdRingReport::Quorate(wake_at) => {
+                if !keeper.record_quorum(Duration::from_nanos(wake_at.0).min(now)) {
+                    return AckCode::Busy;
                 }
             }
-            Ring::Left => keeper.left(),
-            Ring::Reset => keeper.doom(now, Cause::Asked),
+            SbdRingReport::Left => keeper.mark_left_ring(),
+            SbdRingReport::ResetRequested => {
+                keeper.schedule_reset(now, SelfFenceCause::RingRequest);
+            }
         }
-        Code::Done
+        AckCode::Accepted
     }
 
-    /// Passes all entries to the core. The answer names the first one that was not accepted.
-    fn each(&mut self, inputs: impl Iterator<Item = Input>) -> (Code, u16) {
-        let mut first = (Code::Done, 0);
+    /// Applies every input. Returns the code and index of the first one that was not accepted.
+    fn handle_batch(&mut self, inputs: impl Iterator<Item = Input>) -> (AckCode, u16) {
+        let mut first_rejection = (AckCode::Accepted, 0);
         for (index, input) in inputs.enumerate() {
-            let verdict = self.step(input);
+            let outcome = self.handle_input(input);
             // A command that hangs for ever must not keep a later lease from being armed.
-            if let (Input::Arm { ticket, lease, .. }, Verdict::Stopping) = (input, verdict)
-                && boot_now() < lease.stop_at
+            if let (Input::Arm { ticket, lease, .. }, InputOutcome::StopInProgress) =
+                (input, outcome)
+                && boottime_now() < lease.stop_at
             {
-                self.stopper.kill_overdue(ticket);
+                self.stop_runner.kill_overdue(ticket);
             }
-            if verdict != Verdict::Done && first.0 == Code::Done {
-                first = (verdict.into(), index as u16);
+            if outcome != InputOutcome::Accepted && first_rejection.0 == AckCode::Accepted {
+                first_rejection = (outcome.into(), index as u16);
             }
         }
-        first
+        first_rejection
     }
 
-    fn hello(&mut self, place: usize, role: Role, margin_ms: u32) -> Code {
-        if role == Role::Agent {
-            if !self.guard.set_margin(Duration::from_millis(u64::from(margin_ms))) {
-                return Code::MarginTooShort;
+    fn handle_hello(&mut self, client_index: usize, role: ClientRole, margin_ms: u32) -> AckCode {
+        if role == ClientRole::Agent {
+            if !self.guard.set_watchdog_margin(Duration::from_millis(u64::from(margin_ms))) {
+                return AckCode::MarginTooShort;
             }
             self.margin_ms = margin_ms;
             for other in 0..MAX_CLIENTS {
                 let older = self.clients[other].as_ref();
-                if other != place && older.is_some_and(|c| c.role == Some(Role::Agent)) {
-                    self.close(other); // the newest agent is the agent
+                if other != client_index && older.is_some_and(|c| c.role == Some(ClientRole::Agent))
+                {
+                    self.close_client(other); // a new agent replaces the previous one
                 }
             }
         }
-        if let Some(client) = &mut self.clients[place] {
+        if let Some(client) = &mut self.clients[client_index] {
             client.role = Some(role);
         }
-        if role == Role::Agent {
-            self.step(Input::AgentBack);
+        if role == ClientRole::Agent {
+            self.handle_input(Input::AgentConnected);
         }
-        Code::Done
+        AckCode::Accepted
     }
 
-    fn set_stop(&mut self, ticket: Ticket, words: &[u8]) -> Code {
-        let Some((slot, fresh)) = self.guard.admit(ticket) else { return Code::Full };
-        if fresh && let Some(groups) = self.groups.get_mut(slot.index()) {
-            *groups = [None; MAX_GROUPS];
-        } else if fresh && self.groups.len() < self.groups.capacity() {
-            assert_eq!(self.groups.len(), slot.index(), "places are given out in order");
-            self.groups.push([None; MAX_GROUPS]);
-        }
-        self.stopper.set(slot, words);
-        Code::Done
-    }
-
-    fn set_groups(&mut self, ticket: Ticket, ids: impl Iterator<Item = i32>) -> Code {
-        let Some(slot) = self.guard.slot_of(ticket) else { return Code::NoStopCommand };
-        let Some(groups) = self.groups.get_mut(slot.index()) else { return Code::NoGroups };
-        *groups = [None; MAX_GROUPS];
-        for (place, id) in groups.iter_mut().zip(ids) {
-            *place = Group::look_up(id);
-        }
-        Code::Done
-    }
-
-    /// Never waits: an agent that does not read misses the packet.
-    fn send(&mut self, place: usize, frame: &Frame) {
-        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        if let Some(client) = &self.clients[place] {
-            let _ = send(client.fd.as_raw_fd(), frame.bytes(), flags);
-        }
-    }
-
-    fn tell_agent(&mut self, kind: EventKind, ticket: Ticket, term: Term) {
-        let is_agent = |client: &Option<Client>| {
-            client.as_ref().is_some_and(|client| client.role == Some(Role::Agent))
+    fn set_stop_command(&mut self, ticket: Ticket, argv: &[u8]) -> AckCode {
+        let Some((slot, is_new)) = self.guard.allocate_slot(ticket) else {
+            return AckCode::TableFull;
         };
-        if let Some(place) = self.clients.iter().position(is_agent) {
-            self.send(place, &Frame::event(kind, ticket, term));
+        if is_new && let Some(groups) = self.process_groups.get_mut(slot.index()) {
+            *groups = [None; MAX_PROCESS_GROUPS];
+        } else if is_new && self.process_groups.len() < self.process_groups.capacity() {
+            assert_eq!(self.process_groups.len(), slot.index(), "slots are assigned in order");
+            self.process_groups.push([None; MAX_PROCESS_GROUPS]);
+        }
+        self.stop_runner.set_command(slot, argv);
+        AckCode::Accepted
+    }
+
+    fn set_process_groups(&mut self, ticket: Ticket, ids: impl Iterator<Item = i32>) -> AckCode {
+        let Some(slot) = self.guard.find_slot(ticket) else { return AckCode::NoStopCommand };
+        let Some(groups) = self.process_groups.get_mut(slot.index()) else {
+            return AckCode::ProcessGroupsUnsupported;
+        };
+        *groups = [None; MAX_PROCESS_GROUPS];
+        for (group, id) in groups.iter_mut().zip(ids) {
+            *group = ProcessGroup::from_pgid(id);
+        }
+        AckCode::Accepted
+    }
+
+    /// Never blocks: the packet is dropped if the client's buffer is full.
+    fn send_frame(&mut self, client_index: usize, frame: &Frame) {
+        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
+        if let Some(client) = &self.clients[client_index] {
+            let _ = send(client.fd.as_raw_fd(), frame.as_bytes(), flags);
         }
     }
 
-    fn status(&self, seq: u32) -> Status {
+    fn notify_agent(&mut self, kind: EventKind, ticket: Ticket, term: Term) {
+        let is_agent = |client: &Option<Client>| {
+            client.as_ref().is_some_and(|client| client.role == Some(ClientRole::Agent))
+        };
+        if let Some(client_index) = self.clients.iter().position(is_agent) {
+            self.send_frame(client_index, &Frame::encode_event(kind, ticket, term));
+        }
+    }
+
+    fn build_status(&self, seq: u32) -> Status {
         let counts = self.guard.counts();
-        let beat = self.sbd.as_ref().map(|sbd| sbd.keeper().beat(sbd::now()));
+        let beat = self.sbd.as_ref().map(|sbd| sbd.lock_state().heartbeat(sbd::now()));
         Status {
             seq,
             pid: std::process::id(),
-            armed: counts.armed,
-            stopping: counts.stopping,
-            reset: counts.reset,
+            armed_count: counts.armed,
+            stopping_count: counts.stopping,
+            reset_count: counts.reset,
             margin_ms: self.margin_ms,
-            watchdog_ms: self.watchdog.map_or(0, |t| t.as_millis() as u32),
-            sbd: beat.map(|beat| SbdStatus { disks: beat.disks, hardware: beat.hardware }),
-            last_resort: self.resort.number(),
-            locked: self.locked,
-            realtime: self.realtime,
-            soonest: self.guard.soonest(),
-            dropped: self.dropped,
+            watchdog_timeout_ms: self.watchdog_timeout.map_or(0, |t| t.as_millis() as u32),
+            sbd: beat.map(|beat| SbdStatus {
+                disk_count: beat.disk_count,
+                has_hardware_watchdog: beat.has_hardware_watchdog,
+            }),
+            last_resort_code: self.last_resort.wire_code(),
+            is_memory_locked: self.is_memory_locked,
+            is_realtime: self.is_realtime,
+            earliest_due: self.guard.earliest_due(),
+            dropped_packets: self.dropped_packets,
         }
     }
 
-    // ---- effects ------------------------------------------------------------------------------
-
-    fn step(&mut self, input: Input) -> Verdict {
-        let verdict = self.guard.step(boot_now(), input);
+    fn handle_input(&mut self, input: Input) -> InputOutcome {
+        let outcome = self.guard.handle_input(boottime_now(), input);
         while let Some(effect) = self.guard.poll_effect() {
             match effect {
                 Effect::PetWatchdog => {
-                    let mut keeper = self.sbd.as_ref().map(Sbd::keeper);
-                    if keeper.as_mut().is_none_or(|keeper| keeper.pet(sbd::now())) {
-                        self.resort.pet();
+                    let mut keeper = self.sbd.as_ref().map(SbdMonitor::lock_state);
+                    if keeper.as_mut().is_none_or(|keeper| keeper.authorize_pet(sbd::now())) {
+                        self.last_resort.pet();
                     }
                 }
-                Effect::RunStop { ticket, term } => self.run_stop(ticket, term),
-                Effect::Kill(ticket) => self.kill_contained(ticket),
-                Effect::Reset { ticket, term, reason } => self.end_lease(ticket, term, reason),
-                Effect::Report(report) => self.report(report),
+                Effect::RunStopCommand { ticket, term } => self.run_stop_command(ticket, term),
+                Effect::KillContainedCgroups(ticket) => self.kill_contained(ticket),
+                Effect::Reset { ticket, term, reason } => {
+                    self.handle_lease_expiry(ticket, term, reason);
+                }
+                Effect::Report(report) => self.handle_report(report),
             }
         }
-        verdict
+        outcome
     }
 
-    fn run_stop(&mut self, ticket: Ticket, term: Term) {
-        self.log.event(format_args!("stop ticket={} term={}", ticket.0, term.0));
-        self.tell_agent(EventKind::StopBegun, ticket, term);
-        let slot = self.guard.slot_of(ticket);
-        let run = slot.map_or(Err(Errno::ENOENT), |slot| self.stopper.run(slot, ticket, term));
-        if let Err(errno) = run {
-            self.log.say(format_args!("ticket={} stop command not run: {errno}", ticket.0));
-            self.guard.step(boot_now(), Input::StopDone { ticket, term, ok: false });
+    fn run_stop_command(&mut self, ticket: Ticket, term: Term) {
+        self.log.warn(
+            "the agent has neither renewed the lease nor stopped the service; stopping it",
+            format_args!("stop ticket={} term={}", ticket.0, term.0),
+        );
+        self.notify_agent(EventKind::StopStarted, ticket, term);
+        let slot = self.guard.find_slot(ticket);
+        let result = slot
+            .map_or(Err(Errno::ENOENT), |slot| self.stop_runner.spawn_command(slot, ticket, term));
+        if let Err(errno) = result {
+            self.log
+                .warn_on_stderr(format_args!("ticket={} stop command not run: {errno}", ticket.0));
+            self.guard.handle_input(
+                boottime_now(),
+                Input::StopCommandExited { ticket, term, succeeded: false },
+            );
         }
     }
 
-    fn report(&mut self, report: Report) {
+    fn handle_report(&mut self, report: Report) {
         match report {
             Report::Stopped { ticket, term } => {
-                self.log.event(format_args!("stopped ticket={} term={}", ticket.0, term.0));
-                self.tell_agent(EventKind::Stopped, ticket, term);
+                self.log.warn(
+                    "service stopped",
+                    format_args!("stopped ticket={} term={}", ticket.0, term.0),
+                );
+                self.notify_agent(EventKind::Stopped, ticket, term);
             }
             Report::StopFailed { ticket, term } => {
-                self.log.event(format_args!("stop-failed ticket={} term={}", ticket.0, term.0));
-                self.tell_agent(EventKind::StopFailed, ticket, term);
+                self.log.error(
+                    "stop command failed",
+                    format_args!("stop-failed ticket={} term={}", ticket.0, term.0),
+                );
+                self.notify_agent(EventKind::StopFailed, ticket, term);
             }
-            Report::AgentGone { guarded } => {
-                self.log.event(format_args!("agent-gone guarded={guarded}"));
+            Report::AgentDisconnected { guarded_count: 0 } => {
+                self.log.write_event(format_args!("agent-gone guarded=0"));
             }
-            Report::AgentBack { guarded } => {
-                self.log.event(format_args!("agent-back guarded={guarded}"));
+            Report::AgentDisconnected { guarded_count } => {
+                self.log
+                    .warn("agent disconnected", format_args!("agent-gone guarded={guarded_count}"));
+            }
+            Report::AgentConnected { guarded_count } => {
+                self.log.write_event(format_args!("agent-back guarded={guarded_count}"));
             }
         }
     }
 
-    // ---- ending -------------------------------------------------------------------------------
-
-    fn may_end(&mut self) -> bool {
-        let guarded = self.guard.guarded();
-        if guarded == 0 || self.force {
+    fn try_begin_shutdown(&mut self) -> bool {
+        let guarded_count = self.guard.guarded_count();
+        if guarded_count == 0 || self.may_exit_while_guarding {
             let Some(sbd) = &self.sbd else { return true };
-            let closes = sbd.keeper().close();
-            if !closes {
-                self.log.event(format_args!("end-refused: the node is in a ring that uses SBD"));
+            let may_close = sbd.lock_state().try_start_shutdown();
+            if !may_close {
+                self.log.warn(
+                    "refusing to exit",
+                    format_args!("end-refused: the node is in a ring that uses SBD"),
+                );
             }
-            return closes;
+            return may_close;
         }
-        self.log.event(format_args!(
-            "end-refused guarded={guarded}: stop the agent first, or start the guard with --force"
-        ));
+        self.log.warn(
+            "refusing to exit",
+            format_args!(
+                "end-refused guarded={guarded_count}: stop the agent first, or start the \
+                 guard with --force"
+            ),
+        );
         false
     }
 
-    /// Stops the watchdog device along with the guard, but only if it protects nothing.
-    fn release(&mut self) {
-        let closed = self.sbd.as_ref().is_none_or(|sbd| sbd.keeper().is_closed());
-        if self.guard.guarded() == 0 && self.guard.counts().reset == 0 && closed {
-            self.resort.release();
-            self.sbd.iter().for_each(Sbd::released);
+    /// The watchdog keeps running while a ticket is guarded, a reset is pending, or SBD is still
+    /// active.
+    fn disable_watchdog_if_idle(&mut self) {
+        let closed = self.sbd.as_ref().is_none_or(|sbd| sbd.lock_state().can_disarm());
+        if self.guard.guarded_count() == 0 && self.guard.counts().reset == 0 && closed {
+            self.last_resort.disable_watchdog();
+            self.sbd.iter().for_each(SbdMonitor::remove_armed_marker);
         }
     }
 
-    fn end(&mut self) {
-        self.release();
-        let _ = std::fs::remove_file(&self.socket);
-        self.log.event(format_args!("end guarded={}", self.guard.guarded()));
+    fn shut_down(&mut self) {
+        self.disable_watchdog_if_idle();
+        let _ = std::fs::remove_file(&self.socket_path);
+        self.log.write_event(format_args!("end guarded={}", self.guard.guarded_count()));
     }
 }
 
-fn listed(slot: &Slot, lease: crate::core::Lease) -> Listed {
-    Listed { ticket: slot.ticket, term: slot.term, lease, phase: slot.phase.number() }
+fn ticket_status(slot: &Slot, lease: crate::core::Lease) -> TicketListEntry {
+    TicketListEntry { ticket: slot.ticket, term: slot.term, lease, phase: slot.phase.wire_code() }
 }
 
 #[cfg(test)]

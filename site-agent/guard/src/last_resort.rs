@@ -1,6 +1,6 @@
-//! The last resort: what happens when dependents are not known to be stopped at D − W.
+//! The last resort, taken when dependents are not confirmed stopped at D − W.
 //!
-//! It is chosen by name, never by default, because two of the four reset the machine:
+//! There is no default, because two of the four choices reset the machine:
 //!
 //! - `watchdog[:DEV]` resets the node at once through sysrq if it can, and otherwise lets the
 //!   hardware fire. The hardware also fires if the guard stops petting it. This covers a hung stop,
@@ -12,8 +12,8 @@
 //!   processes in uninterruptible sleep, groups that were never registered, or a frozen guard.
 //! - `record:FILE` only appends a line to the file. It is for tests and protects against nothing.
 
-use crate::core::{Reason, Term, Ticket};
-use crate::limits::MAX_GROUPS;
+use crate::core::{ResetReason, Term, Ticket};
+use crate::limits::MAX_PROCESS_GROUPS;
 use crate::sys;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -22,58 +22,45 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 use thiserror::Error;
-use tierce_sbd::core::format::Command;
+use tierce_sbd::core::format::MailboxCommand;
 
 const WATCHDOG_DEVICE: &str = "/dev/watchdog";
 const SYSRQ_TRIGGER: &str = "/proc/sysrq-trigger";
 
-/// Why a last resort cannot be used.
 #[derive(Debug, Error)]
 pub enum LastResortError {
-    /// The name is none of ours.
     #[error(
         "unknown last resort {0:?}: choose watchdog[:DEVICE], sysrq[:FILE], kill or record:FILE; \
          watchdog and sysrq reset this machine when a stop hangs"
     )]
-    Unknown(String),
-    /// The device or file cannot be opened.
+    UnknownName(String),
     #[error(
         "last resort {name}: {path:?}: {source}; the node cannot be reset this way; check the \
-         device and the rights, or choose another last resort knowingly"
+         device and its permissions, or choose another last resort"
     )]
-    Open {
-        /// Which.
-        name: &'static str,
-        /// What was opened.
-        path: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// The watchdog takes no timeout, or another one than asked for.
+    Open { name: &'static str, path: PathBuf, source: std::io::Error },
+    /// The driver does not support setting a timeout, or has chosen a different one.
     #[error(
-        "watchdog {path:?}: timeout of {asked} s not accepted ({got}); choose --watchdog-timeout \
-         from what the driver supports and W at least as long"
+        "watchdog {path:?}: timeout of {requested_secs} s not accepted ({driver_response}); choose \
+         a --watchdog-timeout that the driver supports, and a `watchdog` in [timing] that is at \
+         least as long"
     )]
-    Timeout {
-        /// The device.
+    TimeoutRejected {
         path: PathBuf,
-        /// Seconds asked for.
-        asked: i32,
-        /// What came back.
-        got: String,
+        requested_secs: i32,
+        /// The ioctl's error, or the timeout that the driver has chosen instead.
+        driver_response: String,
     },
 }
 
-/// A last resort by name.
+/// The parsed value of `--last-resort`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LastResortSpec {
-    /// A watchdog device.
     Watchdog(PathBuf),
-    /// The kernel's sysrq trigger.
     Sysrq(PathBuf),
-    /// Kill registered process groups.
+    /// Kills the registered process groups and leaves the machine running.
     Kill,
-    /// Write a line.
+    /// Only appends a line to the file. For tests.
     Record(PathBuf),
 }
 
@@ -90,7 +77,7 @@ impl FromStr for LastResortSpec {
             ("sysrq", path) => Ok(Self::Sysrq(path.unwrap_or(SYSRQ_TRIGGER.into()))),
             ("kill", None) => Ok(Self::Kill),
             ("record", Some(path)) if !path.as_os_str().is_empty() => Ok(Self::Record(path)),
-            _ => Err(LastResortError::Unknown(text.to_owned())),
+            _ => Err(LastResortError::UnknownName(text.to_owned())),
         }
     }
 }
@@ -110,7 +97,6 @@ impl std::fmt::Display for LastResortSpec {
 }
 
 impl LastResortSpec {
-    /// The machine's default watchdog device.
     pub fn default_watchdog() -> Self {
         Self::Watchdog(WATCHDOG_DEVICE.into())
     }
@@ -125,114 +111,115 @@ impl LastResortSpec {
         }
     }
 
-    /// Opens it. `timeout` is that of the watchdog device, whole seconds.
+    /// Opening a watchdog device starts its timer. `timeout` is truncated to whole seconds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the device or file cannot be opened, or the watchdog rejects the timeout.
     pub fn open(&self, timeout: Duration) -> Result<Box<dyn LastResort>, LastResortError> {
         Ok(match self {
             Self::Watchdog(path) => Box::new(WatchdogDevice::open(path, timeout)?),
             Self::Sysrq(path) => {
-                let file = open("sysrq", path, OpenOptions::new().write(true))?;
+                let file = open_file("sysrq", path, OpenOptions::new().write(true))?;
                 Box::new(Sysrq { file })
             }
-            Self::Kill => Box::new(KillGroup),
+            Self::Kill => Box::new(ProcessGroupKiller),
             Self::Record(path) => {
-                let file = open("record", path, OpenOptions::new().append(true).create(true))?;
-                Box::new(Recording { file })
+                let file = open_file("record", path, OpenOptions::new().append(true).create(true))?;
+                Box::new(ResetRecorder { file })
             }
         })
     }
 }
 
-fn open(name: &'static str, path: &Path, how: &OpenOptions) -> Result<File, LastResortError> {
-    how.open(path).map_err(|source| LastResortError::Open { name, path: path.into(), source })
+fn open_file(
+    name: &'static str,
+    path: &Path,
+    options: &OpenOptions,
+) -> Result<File, LastResortError> {
+    options.open(path).map_err(|source| LastResortError::Open { name, path: path.into(), source })
 }
 
-/// A process group. The start time of its leader tells it from a group that reuses the number.
+/// The leader's start time distinguishes the group from a later one that reuses the id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Group {
+pub struct ProcessGroup {
     id: i32,
-    started: u64,
+    leader_start_time: u64,
 }
 
-impl Group {
-    /// A group as it is now. Numbers below 2 name no group that could be meant.
-    pub fn look_up(id: i32) -> Option<Self> {
-        (id > 1).then(|| Self { id, started: start_time(id).unwrap_or(0) })
+impl ProcessGroup {
+    /// Returns `None` for ids below 2, which `killpg` would not treat as an ordinary group.
+    pub fn from_pgid(id: i32) -> Option<Self> {
+        (id > 1).then(|| Self { id, leader_start_time: read_process_start_time(id).unwrap_or(0) })
     }
 
     /// True unless another process now has the leader's ID. A group without a leader still reserves
     /// that ID, so a missing leader does not indicate reuse.
-    fn is_same(self) -> bool {
-        start_time(self.id).is_none_or(|started| started == self.started)
+    fn is_not_reused(self) -> bool {
+        read_process_start_time(self.id).is_none_or(|started| started == self.leader_start_time)
     }
 }
 
 /// Field 22 of `/proc/PID/stat`, read without allocating.
-fn start_time(pid: i32) -> Option<u64> {
+fn read_process_start_time(pid: i32) -> Option<u64> {
     let mut path = [0u8; 32];
-    let rest = {
-        let mut room = &mut path[..];
-        write!(room, "/proc/{pid}/stat").ok()?;
-        room.len()
+    let unused = {
+        let mut cursor = &mut path[..];
+        write!(cursor, "/proc/{pid}/stat").ok()?;
+        cursor.len()
     };
-    let path = std::str::from_utf8(&path[..32 - rest]).ok()?;
+    let path = std::str::from_utf8(&path[..32 - unused]).ok()?;
     let mut bytes = [0u8; 1024];
     let len = File::open(path).ok()?.read(&mut bytes).ok()?;
-    let after = bytes[..len].iter().rposition(|byte| *byte == b')')? + 2;
-    let text = std::str::from_utf8(bytes.get(after..len)?).ok()?;
+    let fields_start = bytes[..len].iter().rposition(|byte| *byte == b')')? + 2;
+    let text = std::str::from_utf8(bytes.get(fields_start..len)?).ok()?;
     text.split(' ').nth(19)?.parse().ok()
 }
 
-/// What is to be ended, and why.
 #[derive(Debug)]
-pub struct Order<'a> {
-    /// Whose dependents are not known stopped.
+pub struct ResetRequest<'a> {
     pub ticket: Ticket,
-    /// Under which grant.
     pub term: Term,
-    /// Why.
-    pub reason: Reason,
-    /// Registered process groups; unused places are `None`.
-    pub groups: &'a [Option<Group>; MAX_GROUPS],
+    pub reason: ResetReason,
+    /// Unused entries are `None`.
+    pub process_groups: &'a [Option<ProcessGroup>; MAX_PROCESS_GROUPS],
 }
 
-/// What came of a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ResetOutcome {
     /// The node goes down within the watchdog's timeout at the latest.
-    NodeGoesDown,
-    /// So many process groups were killed; the node lives on.
+    NodeResetting,
+    /// Holds the number of killed process groups. The node keeps running.
     Killed(u32),
-    /// A line was written, nothing else.
     Recorded,
-    /// It failed: nothing on this node enforces the deadline any more.
+    /// Nothing on this node enforces the deadline any more.
     Failed,
 }
 
-/// The last resort. Implementations allocate nothing after they were opened.
+/// Implementations must not allocate once they are open.
 pub trait LastResort {
-    /// The name by which it was chosen.
+    /// The name as given to `--last-resort`.
     fn name(&self) -> &'static str;
-    /// Its number in status packets.
-    fn number(&self) -> u8;
+    fn wire_code(&self) -> u8;
     /// How long after the last pet the hardware fires. `None` without hardware.
-    fn timeout(&self) -> Option<Duration> {
+    fn watchdog_timeout(&self) -> Option<Duration> {
         None
     }
-    /// Whether it fires even if the kernel hangs, and cannot be paused with the machine.
+    /// Returns `true` if the watchdog fires even when the kernel hangs, and cannot be paused with
+    /// the machine.
     fn is_hardware(&self) -> bool {
         false
     }
-    /// Ends the machine for SBD. Without sysrq, a watchdog does that later.
-    fn end(&mut self, _how: Command) {}
-    /// Tells the watchdog that the node is healthy.
+    /// Resets, powers off or crashes the machine for SBD. Without sysrq, the watchdog resets it
+    /// later.
+    fn self_fence(&mut self, _command: MailboxCommand) {}
     fn pet(&mut self) {}
-    /// Carries out the last resort now.
-    fn reset(&mut self, order: &Order<'_>) -> Outcome;
-    /// Called when the guard ends cleanly and guards nothing.
-    fn release(&mut self) {}
+    fn reset(&mut self, request: &ResetRequest<'_>) -> ResetOutcome;
+    /// Called when the guard exits cleanly and guards nothing.
+    fn disable_watchdog(&mut self) {}
 }
 
-/// A watchdog device, held open from start to orderly end.
+/// Held open from start until a clean exit.
 struct WatchdogDevice {
     file: File,
     sysrq: Option<File>,
@@ -241,20 +228,24 @@ struct WatchdogDevice {
 
 impl WatchdogDevice {
     fn open(path: &Path, timeout: Duration) -> Result<Self, LastResortError> {
-        let asked = i32::try_from(timeout.as_secs()).unwrap_or(i32::MAX).max(1);
-        let mut file = open("watchdog", path, OpenOptions::new().write(true))?;
-        let set = sys::watchdog_timeout(file.as_raw_fd(), asked);
-        if set != Ok(asked) {
+        let requested_secs = i32::try_from(timeout.as_secs()).unwrap_or(i32::MAX).max(1);
+        let mut file = open_file("watchdog", path, OpenOptions::new().write(true))?;
+        let result = sys::set_watchdog_timeout(file.as_raw_fd(), requested_secs);
+        if result != Ok(requested_secs) {
             // Opening started the watchdog. The magic close keeps it from resetting the node.
             let _ = file.write_all(b"V");
-            let got = match set {
-                Ok(seconds) => format!("the driver made {seconds} s of it"),
+            let driver_response = match result {
+                Ok(seconds) => format!("the driver set {seconds} s instead"),
                 Err(error) => error.to_string(),
             };
-            return Err(LastResortError::Timeout { path: path.into(), asked, got });
+            return Err(LastResortError::TimeoutRejected {
+                path: path.into(),
+                requested_secs,
+                driver_response,
+            });
         }
         let sysrq = OpenOptions::new().write(true).open("/proc/sysrq-trigger").ok();
-        Ok(Self { file, sysrq, timeout: Duration::from_secs(asked as u64) })
+        Ok(Self { file, sysrq, timeout: Duration::from_secs(requested_secs as u64) })
     }
 }
 
@@ -263,22 +254,22 @@ impl LastResort for WatchdogDevice {
         "watchdog"
     }
 
-    fn number(&self) -> u8 {
+    fn wire_code(&self) -> u8 {
         1
     }
 
-    fn timeout(&self) -> Option<Duration> {
+    fn watchdog_timeout(&self) -> Option<Duration> {
         Some(self.timeout)
     }
 
     fn is_hardware(&self) -> bool {
-        sys::is_software_watchdog(self.file.as_raw_fd()) == Ok(false) && !is_guest()
+        sys::is_software_watchdog(self.file.as_raw_fd()) == Ok(false) && !is_virtual_machine()
     }
 
-    fn end(&mut self, how: Command) {
-        let key = match how {
-            Command::Off => b"o",
-            Command::Crashdump => b"c",
+    fn self_fence(&mut self, command: MailboxCommand) {
+        let key = match command {
+            MailboxCommand::Off => b"o",
+            MailboxCommand::Crashdump => b"c",
             _ => b"b",
         };
         if let Some(sysrq) = &mut self.sysrq {
@@ -287,35 +278,34 @@ impl LastResort for WatchdogDevice {
     }
 
     fn pet(&mut self) {
-        let _ = self.file.write_all(b"1"); // a failing pet leads to a reset: the safe side
+        let _ = self.file.write_all(b"1"); // fail-safe: a missed pet causes a reset
     }
 
-    fn reset(&mut self, _order: &Order<'_>) -> Outcome {
+    fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
         // Reset at once if the kernel can. In any case the hardware fires, as petting has stopped.
         if let Some(sysrq) = &mut self.sysrq {
             let _ = sysrq.write_all(b"b");
         }
-        Outcome::NodeGoesDown
+        ResetOutcome::NodeResetting
     }
 
-    fn release(&mut self) {
+    fn disable_watchdog(&mut self) {
         let _ = self.file.write_all(b"V");
     }
 }
 
-/// Whether a hypervisor runs this machine. x86 has a flag for it; other platforms have these files.
-fn is_guest() -> bool {
+/// x86 reports a hypervisor with a CPU flag. Other platforms need the DMI strings or marker files.
+fn is_virtual_machine() -> bool {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let makers = ["QEMU", "KVM", "VMware", "Virtual", "Amazon EC2", "Google", "OpenStack", "Xen"];
+    let vendors = ["QEMU", "KVM", "VMware", "Virtual", "Amazon EC2", "Google", "OpenStack", "Xen"];
     let dmi = read("/sys/class/dmi/id/sys_vendor") + &read("/sys/class/dmi/id/product_name");
     read("/proc/cpuinfo").split_whitespace().any(|flag| flag == "hypervisor")
-        || makers.iter().any(|maker| dmi.contains(maker))
+        || vendors.iter().any(|vendor| dmi.contains(vendor))
         || ["/sys/hypervisor/type", "/proc/device-tree/hypervisor", "/proc/sysinfo"]
             .iter()
             .any(|path| Path::new(path).exists())
 }
 
-/// The kernel's immediate reset.
 struct Sysrq {
     file: File,
 }
@@ -325,70 +315,73 @@ impl LastResort for Sysrq {
         "sysrq"
     }
 
-    fn number(&self) -> u8 {
+    fn wire_code(&self) -> u8 {
         2
     }
 
-    fn reset(&mut self, _order: &Order<'_>) -> Outcome {
+    fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
         match self.file.write_all(b"b") {
-            Ok(()) => Outcome::NodeGoesDown,
-            Err(_) => Outcome::Failed,
+            Ok(()) => ResetOutcome::NodeResetting,
+            Err(_) => ResetOutcome::Failed,
         }
     }
 }
 
-/// SIGKILL to what was registered.
-struct KillGroup;
+struct ProcessGroupKiller;
 
-impl LastResort for KillGroup {
+impl LastResort for ProcessGroupKiller {
     fn name(&self) -> &'static str {
         "kill"
     }
 
-    fn number(&self) -> u8 {
+    fn wire_code(&self) -> u8 {
         3
     }
 
-    fn reset(&mut self, order: &Order<'_>) -> Outcome {
+    fn reset(&mut self, request: &ResetRequest<'_>) -> ResetOutcome {
         let mut killed = 0;
-        for group in order.groups.iter().flatten().filter(|group| group.is_same()) {
-            killed += u32::from(sys::kill_group(group.id, libc::SIGKILL).is_ok());
+        for group in request.process_groups.iter().flatten().filter(|group| group.is_not_reused()) {
+            killed += u32::from(sys::signal_process_group(group.id, libc::SIGKILL).is_ok());
         }
-        Outcome::Killed(killed)
+        ResetOutcome::Killed(killed)
     }
 }
 
-/// Writes what it would have done.
-struct Recording {
+/// Logs each reset to a file instead of performing it. For tests.
+struct ResetRecorder {
     file: File,
 }
 
-impl LastResort for Recording {
+impl LastResort for ResetRecorder {
     fn name(&self) -> &'static str {
         "record"
     }
 
-    fn number(&self) -> u8 {
+    fn wire_code(&self) -> u8 {
         4
     }
 
-    fn end(&mut self, how: Command) {
-        let _ = writeln!(self.file, "{} {}", sys::boot_now().0, how.word());
+    fn self_fence(&mut self, command: MailboxCommand) {
+        let _ = writeln!(self.file, "{} {}", sys::boottime_now().0, command.as_str());
     }
 
-    fn reset(&mut self, order: &Order<'_>) -> Outcome {
-        let now = crate::sys::boot_now().0;
-        let Order { ticket, term, reason, .. } = order;
+    fn reset(&mut self, request: &ResetRequest<'_>) -> ResetOutcome {
+        let now = crate::sys::boottime_now().0;
+        let ResetRequest { ticket, term, reason, .. } = request;
         let mut line = [0u8; 128];
-        let rest = {
-            let mut room = &mut line[..];
-            let word = reason.word();
-            let _ = writeln!(room, "{now} reset ticket={} term={} reason={word}", ticket.0, term.0);
-            room.len()
+        let unused = {
+            let mut cursor = &mut line[..];
+            let reason_name = reason.as_str();
+            let _ = writeln!(
+                cursor,
+                "{now} reset ticket={} term={} reason={reason_name}",
+                ticket.0, term.0
+            );
+            cursor.len()
         };
-        match self.file.write_all(&line[..128 - rest]) {
-            Ok(()) => Outcome::Recorded,
-            Err(_) => Outcome::Failed,
+        match self.file.write_all(&line[..128 - unused]) {
+            Ok(()) => ResetOutcome::Recorded,
+            Err(_) => ResetOutcome::Failed,
         }
     }
 }
@@ -398,36 +391,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_last_resort_is_chosen_by_name_and_never_guessed() {
+    fn parse_accepts_only_known_last_resorts() {
         assert_eq!("kill".parse::<LastResortSpec>().unwrap(), LastResortSpec::Kill);
         let device = LastResortSpec::Watchdog("/dev/watchdog1".into());
         assert_eq!("watchdog:/dev/watchdog1".parse::<LastResortSpec>().unwrap(), device);
         let file = LastResortSpec::Record("/tmp/a:b".into());
         assert_eq!("record:/tmp/a:b".parse::<LastResortSpec>().unwrap(), file);
-        for wrong in ["", "reboot", "record", "record:", "kill:now"] {
-            assert!(wrong.parse::<LastResortSpec>().is_err(), "{wrong:?}");
+        for invalid in ["", "reboot", "record", "record:", "kill:now"] {
+            assert!(invalid.parse::<LastResortSpec>().is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn what_is_missing_or_no_watchdog_is_refused_with_its_path() {
+    fn open_rejects_missing_file_and_non_watchdog_device() {
         let second = Duration::from_secs(1);
         let missing = LastResortSpec::Sysrq("/nonexistent/sysrq".into());
         let text = missing.open(second).err().expect("refused").to_string();
         assert!(text.contains("/nonexistent/sysrq"), "{text}");
         let file = tempfile::NamedTempFile::new().unwrap();
         let plain = LastResortSpec::Watchdog(file.path().into());
-        assert!(matches!(plain.open(second), Err(LastResortError::Timeout { .. })));
-        assert_eq!(std::fs::read(file.path()).unwrap(), b"V", "closed in order");
+        assert!(matches!(plain.open(second), Err(LastResortError::TimeoutRejected { .. })));
+        assert_eq!(std::fs::read(file.path()).unwrap(), b"V", "the magic close was written");
     }
 
     #[test]
-    fn a_reused_process_number_is_not_taken_for_the_registered_group() {
-        let own = std::process::id().cast_signed();
-        let group = Group::look_up(own).unwrap();
-        assert!(group.started > 0 && group.is_same());
-        assert!(!Group { started: group.started + 1, ..group }.is_same());
-        assert_eq!(Group::look_up(1), None);
-        assert_eq!(Group::look_up(-5), None);
+    fn process_group_detects_id_reuse() {
+        let pid = std::process::id().cast_signed();
+        let group = ProcessGroup::from_pgid(pid).unwrap();
+        assert!(group.leader_start_time > 0 && group.is_not_reused());
+        assert!(
+            !ProcessGroup { leader_start_time: group.leader_start_time + 1, ..group }
+                .is_not_reused()
+        );
+        assert_eq!(ProcessGroup::from_pgid(1), None);
+        assert_eq!(ProcessGroup::from_pgid(-5), None);
     }
 }

@@ -5,12 +5,13 @@
 //! is deliberately small and needs only a socket and a clock. It has no async runtime, locks its
 //! memory, allocates nothing after the start, and uses real-time scheduling where permitted.
 //!
-//! - [`core`]: what to do when, as a state machine without clock or I/O (rules R13, R14).
-//! - [`wire`], [`client`]: the protocol between agent and guard, and the agent's end.
-//! - [`stopper`]: runs stop commands without allocating, several at a time.
-//! - [`last_resort`]: the last resort: watchdog device, sysrq, kill, or a recording for tests.
-//! - `sbd`: with SBD, the node also resets itself when its disks or its ring say so.
-//! - [`daemon`]: the loop; [`options`]: the command line.
+//! - `core`: the deadline state machine, without clock or I/O (rules R13, R14).
+//! - `wire`, `client`: the protocol between agent and guard, and its client.
+//! - `stop_runner`: runs stop commands in parallel, without allocating.
+//! - `last_resort`: watchdog device, sysrq, kill, or a recording for tests.
+//! - `sbd`: resets the node when its SBD disks or its ring require it.
+//! - `daemon`: the event loop.
+//! - `options`: the command line.
 //!
 //! Behaviour that may surprise an operator:
 //! - If the agent is gone, the guard stops nothing before `stop_at`. The agent may restart in time.
@@ -19,8 +20,9 @@
 //!   running, and resets the node.
 //! - A guard that was itself delayed past D − W first reads the renewals that wait in its socket.
 //!   It resets the node only if none of them helps.
-//! - It takes no last resort if all resources of the ticket are contained, and have no process.
-//! - A new guard takes over the tickets whose lease is on tmpfs. The agent registers all again.
+//! - The last resort is skipped if all resources of the ticket are contained and have no process.
+//! - A restarted guard inherits the tickets whose lease is on tmpfs. The agent still registers all
+//!   tickets again.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -34,12 +36,12 @@ pub mod last_resort;
 pub mod limits;
 mod log;
 #[forbid(unsafe_code)]
-mod opening;
-#[forbid(unsafe_code)]
 pub mod options;
 #[forbid(unsafe_code)]
 mod sbd;
-pub mod stopper;
+#[forbid(unsafe_code)]
+mod startup;
+pub mod stop_runner;
 mod sys;
 #[forbid(unsafe_code)]
 pub mod wire;
@@ -49,5 +51,8 @@ pub use core::{BootTime, Lease, Term, Ticket};
 pub use daemon::{Daemon, GuardError, run};
 pub use last_resort::LastResortSpec;
 pub use options::{Options, main_with_args};
-pub use sys::boot_now;
-pub use wire::{Ack, ArmEntry, Code, EventKind, Listed, Reply, Ring, Role, SbdStatus, Status};
+pub use sys::boottime_now;
+pub use wire::{
+    Ack, AckCode, ArmEntry, ClientRole, EventKind, Reply, SbdRingReport, SbdStatus, Status,
+    TicketListEntry,
+};

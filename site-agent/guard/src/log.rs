@@ -6,7 +6,7 @@
 //! to a dedicated thread. The guard counts the lines that do not fit into the pipe, and reports
 //! that number when there is room again.
 
-use crate::sys::boot_now;
+use crate::sys::boottime_now;
 use nix::fcntl::OFlag;
 use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::unistd::pipe2;
@@ -16,95 +16,141 @@ use std::io::{Read as _, Write as _};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-const LINE: usize = 320;
-/// Before each line in the pipe: where it goes, and its length.
-const HEAD: usize = 3;
-const TO_PEOPLE: u8 = 0;
-const TO_EVENTS: u8 = 1;
-/// The thread that writes needs little, and all of it is locked.
-const STACK: usize = 64 * 1024;
-/// How long a clean end waits for the last lines.
-const LAST_LINES: Duration = Duration::from_millis(200);
+const MAX_LINE_BYTES: usize = 320;
+/// Each line in the pipe is preceded by its target (`u8`) and length (`u16`).
+const HEADER_BYTES: usize = 3;
+const TARGET_STDERR: u8 = 0;
+const TARGET_EVENT_FILE: u8 = 1;
+/// Kept small, because the whole stack is locked in memory.
+const WRITER_STACK_BYTES: usize = 64 * 1024;
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
-struct Line {
-    bytes: [u8; LINE],
+/// The numbers are those of syslog(3).
+#[derive(Clone, Copy)]
+enum Priority {
+    Error = 3,
+    Warning = 4,
+    Info = 6,
+}
+
+struct LineBuffer {
+    bytes: [u8; MAX_LINE_BYTES],
     len: usize,
 }
 
-impl Write for Line {
+impl Write for LineBuffer {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
-        let room = LINE - 1 - self.len; // one byte is kept for the end of line
-        let take = text.len().min(room);
+        let available = MAX_LINE_BYTES - 1 - self.len; // one byte is reserved for the newline
+        let take = text.len().min(available);
         self.bytes[self.len..self.len + take].copy_from_slice(&text.as_bytes()[..take]);
         self.len += take;
         Ok(())
     }
 }
 
-/// Where lines go.
 #[derive(Debug)]
 pub(crate) struct Log {
     pipe: Option<File>,
-    written: Receiver<()>,
-    lost: u64,
+    writer_done: Receiver<()>,
+    dropped_lines: u64,
+    is_journal: bool,
 }
 
 impl Log {
     /// Starts the writer thread. Call it before locking memory and enabling real-time scheduling.
     pub(crate) fn new(events: Option<File>) -> std::io::Result<Self> {
-        let (from, to) = pipe2(OFlag::O_CLOEXEC)?;
+        let (read_end, write_end) = pipe2(OFlag::O_CLOEXEC)?;
         let flags = nix::fcntl::FcntlArg::F_SETFL(OFlag::O_NONBLOCK);
-        nix::fcntl::fcntl(&to, flags)?;
-        // Signals are for the guard itself.
+        nix::fcntl::fcntl(&write_end, flags)?;
+        // The writer inherits a fully blocked mask, so that all signals go to the event loop.
         let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
-        let (done, written) = channel();
-        let writer = std::thread::Builder::new().name("log".to_owned()).stack_size(STACK);
-        let started = writer.spawn(move || {
-            write_all(File::from(from), events);
+        let (done, writer_done) = channel();
+        let writer =
+            std::thread::Builder::new().name("log".to_owned()).stack_size(WRITER_STACK_BYTES);
+        let spawned = writer.spawn(move || {
+            run_writer(File::from(read_end), events);
             let _ = done.send(());
         });
         mask.thread_set_mask()?;
-        started?;
-        Ok(Self { pipe: Some(File::from(to)), written, lost: 0 })
+        spawned?;
+        let is_journal = tierce_sys::journald::is_stderr_connected();
+        Ok(Self { pipe: Some(File::from(write_end)), writer_done, dropped_lines: 0, is_journal })
     }
 
-    /// A line for people, stamped with the guard's own clock.
-    pub(crate) fn say(&mut self, text: Arguments<'_>) {
-        self.write(text, false);
+    /// Logs a warning that the event file does not get.
+    pub(crate) fn warn_on_stderr(&mut self, text: Arguments<'_>) {
+        self.write_line(Priority::Warning, text, None);
     }
 
-    /// A line for people and for the event file.
-    pub(crate) fn event(&mut self, text: Arguments<'_>) {
-        self.write(text, true);
+    /// Writes to both standard error and the event file.
+    pub(crate) fn write_event(&mut self, text: Arguments<'_>) {
+        self.write_line(Priority::Info, text, Some(text));
     }
 
-    fn write(&mut self, text: Arguments<'_>, event: bool) {
-        let lost = self.lost;
-        if lost > 0 && self.put(format_args!("{lost} lines were lost"), true) {
-            self.lost = 0;
+    /// Logs an intervention. Programs parse the event file, so it gets `event` without `message`.
+    pub(crate) fn warn(&mut self, message: &str, event_text: Arguments<'_>) {
+        self.write_line(
+            Priority::Warning,
+            format_args!("{message} ({event_text})"),
+            Some(event_text),
+        );
+    }
+
+    /// Like [`Self::warn`], for a failure or a last resort.
+    pub(crate) fn error(&mut self, message: &str, event_text: Arguments<'_>) {
+        self.write_line(
+            Priority::Error,
+            format_args!("{message} ({event_text})"),
+            Some(event_text),
+        );
+    }
+
+    fn write_line(
+        &mut self,
+        priority: Priority,
+        text: Arguments<'_>,
+        event_text: Option<Arguments<'_>>,
+    ) {
+        let lost = self.dropped_lines;
+        let notice = format_args!("{lost} lines were lost");
+        if lost > 0 && self.try_enqueue(Priority::Warning, notice, Some(notice)) {
+            self.dropped_lines = 0;
         }
-        if !self.put(text, event) {
-            self.lost += 1;
+        if !self.try_enqueue(priority, text, event_text) {
+            self.dropped_lines += 1;
         }
     }
 
     /// Returns whether the line fit into the pipe. A write below `PIPE_BUF` is atomic (pipe(7)).
-    fn put(&mut self, text: Arguments<'_>, event: bool) -> bool {
-        let now = boot_now().0;
+    fn try_enqueue(
+        &mut self,
+        priority: Priority,
+        text: Arguments<'_>,
+        event_text: Option<Arguments<'_>>,
+    ) -> bool {
+        let now = boottime_now().0;
         let (seconds, nanos) = (now / 1_000_000_000, now % 1_000_000_000);
-        let mut line = Line { bytes: [0; LINE], len: 0 };
-        // Writing into a line cannot fail: it cuts what does not fit.
-        let _ = write!(line, "{seconds}.{nanos:09} tierce-guard: ");
+        let mut line = LineBuffer { bytes: [0; MAX_LINE_BYTES], len: 0 };
+        // `LineBuffer` truncates instead of failing.
+        let _ = if self.is_journal {
+            write!(line, "<{}>tierce-guard: ", priority as u8)
+        } else {
+            write!(line, "{seconds}.{nanos:09} tierce-guard: ")
+        };
         let _ = line.write_fmt(text);
         line.bytes[line.len] = b'\n';
-        let mut frames = [0; 2 * (HEAD + LINE)];
-        let mut len = frame(&mut frames, TO_PEOPLE, &line.bytes[..=line.len]);
-        if event {
-            let mut short = Line { bytes: [0; LINE], len: 0 };
-            let _ = write!(short, "{now} ");
-            let _ = short.write_fmt(text);
-            short.bytes[short.len] = b'\n';
-            len += frame(&mut frames[len..], TO_EVENTS, &short.bytes[..=short.len]);
+        let mut frames = [0; 2 * (HEADER_BYTES + MAX_LINE_BYTES)];
+        let mut len = encode_frame(&mut frames, TARGET_STDERR, &line.bytes[..=line.len]);
+        if let Some(event_text) = event_text {
+            let mut event_line = LineBuffer { bytes: [0; MAX_LINE_BYTES], len: 0 };
+            let _ = write!(event_line, "{now} ");
+            let _ = event_line.write_fmt(event_text);
+            event_line.bytes[event_line.len] = b'\n';
+            len += encode_frame(
+                &mut frames[len..],
+                TARGET_EVENT_FILE,
+                &event_line.bytes[..=event_line.len],
+            );
         }
         self.pipe.as_mut().is_some_and(|p| matches!(p.write(&frames[..len]), Ok(n) if n == len))
     }
@@ -114,28 +160,28 @@ impl Log {
 impl Drop for Log {
     fn drop(&mut self) {
         self.pipe = None;
-        let _ = self.written.recv_timeout(LAST_LINES);
+        let _ = self.writer_done.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
-fn frame(into: &mut [u8], to: u8, line: &[u8]) -> usize {
+fn encode_frame(buffer: &mut [u8], target: u8, line: &[u8]) -> usize {
     let [low, high] = u16::try_from(line.len()).unwrap_or(0).to_le_bytes();
-    into[..HEAD].copy_from_slice(&[to, low, high]);
-    into[HEAD..HEAD + line.len()].copy_from_slice(line);
-    HEAD + line.len()
+    buffer[..HEADER_BYTES].copy_from_slice(&[target, low, high]);
+    buffer[HEADER_BYTES..HEADER_BYTES + line.len()].copy_from_slice(line);
+    HEADER_BYTES + line.len()
 }
 
 /// Copies lines from the pipe to their outputs, however slow those are, until the pipe is closed.
-fn write_all(mut from: File, mut events: Option<File>) {
-    let (mut head, mut line) = ([0; HEAD], [0; LINE]);
-    while from.read_exact(&mut head).is_ok() {
-        let len = usize::from(u16::from_le_bytes([head[1], head[2]])).min(LINE);
-        if from.read_exact(&mut line[..len]).is_err() {
+fn run_writer(mut read_end: File, mut events: Option<File>) {
+    let (mut header, mut line) = ([0; HEADER_BYTES], [0; MAX_LINE_BYTES]);
+    while read_end.read_exact(&mut header).is_ok() {
+        let len = usize::from(u16::from_le_bytes([header[1], header[2]])).min(MAX_LINE_BYTES);
+        if read_end.read_exact(&mut line[..len]).is_err() {
             return;
         }
-        let _ = match (head[0], &mut events) {
-            (TO_EVENTS, Some(file)) => file.write_all(&line[..len]),
-            (TO_EVENTS, None) => Ok(()),
+        let _ = match (header[0], &mut events) {
+            (TARGET_EVENT_FILE, Some(file)) => file.write_all(&line[..len]),
+            (TARGET_EVENT_FILE, None) => Ok(()),
             _ => std::io::stderr().write_all(&line[..len]),
         };
     }
@@ -148,37 +194,39 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn a_place_that_does_not_take_lines_holds_nobody_up() {
-        // A full pipe that nobody reads stands for a disk that hangs.
+    fn blocked_output_drops_lines_without_blocking() {
+        // A full pipe that nobody reads simulates a hung disk.
         let (unread, full): (OwnedFd, OwnedFd) = pipe2(OFlag::O_CLOEXEC).expect("a pipe");
         let mut full = File::from(full);
         let size = nix::fcntl::fcntl(&full, nix::fcntl::FcntlArg::F_GETPIPE_SZ).expect("a size");
         full.write_all(&vec![0; usize::try_from(size).expect("a size")]).expect("room");
         let mut log = Log::new(Some(full)).expect("a thread");
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for n in 0..5_000 {
-            log.event(format_args!("stop ticket={n} of a long night, in which nothing is written"));
+            log.write_event(format_args!(
+                "stop ticket={n} with some padding that helps to fill the pipe"
+            ));
         }
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
-        assert!(log.lost > 0, "the log's own pipe has no room for 5,000 lines");
+        assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
+        assert!(log.dropped_lines > 0, "the log's own pipe has no room for 5,000 lines");
         drop(unread);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         drop(log);
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
     }
 
     #[test]
-    fn lines_come_out_in_order_when_it_ends() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn drop_flushes_lines_in_order() {
+        let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("events");
         let mut log = Log::new(Some(File::create(&path).expect("a file"))).expect("a thread");
-        log.event(format_args!("stop ticket=1"));
-        log.say(format_args!("for people only"));
-        log.event(format_args!("{}", "x".repeat(1_000)));
+        log.warn("stopping", format_args!("stop ticket=1"));
+        log.warn_on_stderr(format_args!("stderr only"));
+        log.write_event(format_args!("{}", "x".repeat(1_000)));
         drop(log);
         let text = std::fs::read_to_string(path).expect("it was written");
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 2, "{text}");
-        assert!(lines[0].ends_with(" stop ticket=1") && lines[1].len() < LINE, "{text}");
+        assert!(lines[0].ends_with(" stop ticket=1") && lines[1].len() < MAX_LINE_BYTES, "{text}");
     }
 }

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     // Abort on any panic, like `tierce_trace::abort_on_panic`, which the guard does not depend on.
-    let usual = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        usual(info);
+        default_hook(info);
         std::process::abort();
     }));
     tierce_guard::main_with_args(std::env::args_os().skip(1))

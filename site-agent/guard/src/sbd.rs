@@ -1,14 +1,14 @@
-//! The receiver of SBD: one thread for each shared disk, and the keeper that they share.
+//! SBD in the guard: one polling thread per shared disk, and the state that they share.
 //!
-//! A read may hang for minutes, so the guard's own loop never touches a disk. A thread holds the
-//! keeper's lock only between two transfers. The loop pets the watchdog under that lock. So no pet
-//! can follow an answer to a pill.
+//! A read may hang for minutes, so the event loop never touches a disk. A thread holds the state's
+//! lock only between transfers. The loop pets the watchdog under that lock, so no pet can follow
+//! the acknowledgement of a poison pill.
 
 use crate::daemon::GuardError;
 use crate::log::Log;
-use crate::opening::{path_err, sys_err};
 use crate::options::{Options, SbdOptions};
-use crate::sys::{self, boot_now};
+use crate::startup::{file_error, syscall_error};
+use crate::sys::{self, boottime_now};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
@@ -17,175 +17,206 @@ use std::thread::Thread;
 use std::time::Duration;
 use tierce_sbd::Disk;
 use tierce_sbd::core::MAX_DISKS;
-use tierce_sbd::core::format::{Fault, Id, State};
-use tierce_sbd::core::keeper::{Cause, Keeper};
-use tierce_sbd::core::receiver::Receiver;
-use tierce_sbd::core::times::{LOOP, POLL, Times};
+use tierce_sbd::core::format::{DiskFault, Uuid, WatchdogState};
+use tierce_sbd::core::receiver::MailboxReceiver;
+use tierce_sbd::core::timeouts::{RECEIVER_POLL_INTERVAL, SENDER_POLL_INTERVAL, SbdTimeouts};
+use tierce_sbd::core::watchdog::{SelfFenceCause, WatchdogPolicy};
 
-/// How long the start waits for the disks. A node that has to claim a slot needs 2 s or more.
-const START: Duration = Duration::from_secs(10);
-const STACK: usize = 128 * 1024;
+/// A node that has to claim a slot needs 2 s or more.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+const THREAD_STACK_BYTES: usize = 128 * 1024;
 
 pub(crate) fn now() -> Duration {
-    Duration::from_nanos(boot_now().0)
+    Duration::from_nanos(boottime_now().0)
 }
 
-fn boot_id() -> Result<Id, GuardError> {
+fn boot_id() -> Result<Uuid, GuardError> {
     let path = Path::new(tierce_sys::BOOT_ID_PATH);
-    let text = tierce_sys::boot_id().map_err(path_err(path))?;
-    text.parse().map_err(|e| path_err(path)(std::io::Error::other(e)))
+    let text = tierce_sys::boot_id().map_err(file_error(path))?;
+    text.parse().map_err(|e| file_error(path)(std::io::Error::other(e)))
 }
 
-/// This file names the boot for as long as a guard with SBD has not ended in order.
-fn marker(options: &Options) -> PathBuf {
+/// The file holds the boot id from the time SBD is armed until the guard exits cleanly.
+fn armed_marker_path(options: &Options) -> PathBuf {
     options.socket.with_extension("armed")
 }
 
-/// Other nodes count on the watchdog of a guard that has died. Opening it again would pet it.
-pub(crate) fn refuse_succession(options: &Options) -> Result<(), GuardError> {
-    let marker = marker(options);
-    match std::fs::read_to_string(&marker).map(|text| text.parse::<Id>()) {
-        Ok(Ok(boot)) if boot == boot_id()? => Err(GuardError::Succession(marker)),
+/// Other nodes rely on the watchdog of a crashed guard to fire. Reopening the device would pet it.
+pub(crate) fn ensure_no_crashed_predecessor(options: &Options) -> Result<(), GuardError> {
+    let marker = armed_marker_path(options);
+    match std::fs::read_to_string(&marker).map(|text| text.parse::<Uuid>()) {
+        Ok(Ok(boot)) if boot == boot_id()? => Err(GuardError::PreviousSbdGuardDied(marker)),
         _ => Ok(()),
     }
 }
 
-struct Shared {
-    keeper: Mutex<Keeper>,
+struct SharedState {
+    state: Mutex<WatchdogPolicy>,
     /// Wakes the guard's loop.
-    news: EventFd,
+    wakeup: EventFd,
 }
 
-impl Shared {
-    fn keeper(&self) -> MutexGuard<'_, Keeper> {
-        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
+impl SharedState {
+    fn lock_state(&self) -> MutexGuard<'_, WatchdogPolicy> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-pub(crate) struct Sbd {
-    shared: Arc<Shared>,
-    /// Each disk with its thread, and the fault that the log has shown last.
-    disks: Vec<(PathBuf, Thread, Option<Fault>)>,
-    marker: PathBuf,
-    boot: Id,
-    /// The state that the threads were last woken for.
-    told: State,
-    /// The last resort has been taken.
-    taken: bool,
+struct DiskWorker {
+    path: PathBuf,
+    thread: Thread,
+    last_logged_fault: Option<DiskFault>,
 }
 
-impl Sbd {
+pub(crate) struct SbdMonitor {
+    shared: Arc<SharedState>,
+    disks: Vec<DiskWorker>,
+    armed_marker: PathBuf,
+    boot_id: Uuid,
+    /// The state that the threads were last woken for.
+    notified_state: WatchdogState,
+    has_self_fenced: bool,
+}
+
+impl SbdMonitor {
     /// Starts the threads, and waits until enough disks have a slot for this node. Call it after
     /// the signals are blocked, so that the threads do not take them.
     pub(crate) fn start(options: &Options, sbd: &SbdOptions) -> Result<Self, GuardError> {
-        let (times, boot) = (Times::new(options.watchdog_timeout, sbd.ring), boot_id()?);
-        let keeper = Mutex::new(Keeper::new(times, sbd.disks.len(), !sbd.ring.is_zero()));
-        let news = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC);
-        let shared = Arc::new(Shared { keeper, news: news.map_err(sys_err("eventfd"))? });
+        let (times, boot) =
+            (SbdTimeouts::new(options.watchdog_timeout, sbd.max_quorum_lag), boot_id()?);
+        let keeper =
+            Mutex::new(WatchdogPolicy::new(times, sbd.disks.len(), !sbd.max_quorum_lag.is_zero()));
+        let wakeup = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC);
+        let shared = Arc::new(SharedState {
+            state: keeper,
+            wakeup: wakeup.map_err(syscall_error("eventfd"))?,
+        });
         let mut disks = Vec::new();
-        for (at, path) in sbd.disks.iter().enumerate() {
-            let (disk, receiver) = (Disk::new(path), Receiver::new(sbd.node, sbd.site, boot));
+        for (disk_index, path) in sbd.disks.iter().enumerate() {
+            let (disk, receiver) =
+                (Disk::new(path), MailboxReceiver::new(sbd.node, sbd.site, boot));
             let (shared, realtime) = (Arc::clone(&shared), options.realtime);
-            let thread = std::thread::Builder::new().name("disk".to_owned()).stack_size(STACK);
-            let started = thread.spawn(move || {
+            let thread =
+                std::thread::Builder::new().name("disk".to_owned()).stack_size(THREAD_STACK_BYTES);
+            let spawned = thread.spawn(move || {
                 if realtime {
-                    let _ = sys::realtime(); // the guard has reported a refusal already
+                    let _ = sys::enable_realtime_scheduling(); // the guard has reported a refusal already
                 }
-                receive(&shared, at, disk, receiver, times);
+                run_disk_loop(&shared, disk_index, disk, receiver, times);
             });
-            disks.push((path.clone(), started.map_err(path_err(path))?.thread().clone(), None));
+            let thread = spawned.map_err(file_error(path))?.thread().clone();
+            disks.push(DiskWorker { path: path.clone(), thread, last_logged_fault: None });
         }
-        let until = now() + START;
-        while !shared.keeper().may_arm(now()) {
-            if now() >= until {
-                let keeper = shared.keeper();
-                let fault = |(at, path): (usize, &PathBuf)| {
-                    Some(format!("{}: {}", path.display(), keeper.fault(at)?))
+        let deadline = now() + STARTUP_TIMEOUT;
+        while !shared.lock_state().can_arm(now()) {
+            if now() >= deadline {
+                let keeper = shared.lock_state();
+                let fault = |(disk_index, path): (usize, &PathBuf)| {
+                    Some(format!("{}: {}", path.display(), keeper.disk_fault(disk_index)?))
                 };
                 let faults: Vec<_> = sbd.disks.iter().enumerate().filter_map(fault).collect();
-                return Err(GuardError::Disks(faults.join("; ")));
+                return Err(GuardError::TooFewSbdDisks(faults.join("; ")));
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(SENDER_POLL_INTERVAL);
         }
-        let (marker, told) = (marker(options), State::Starting);
-        Ok(Self { shared, disks, marker, boot, told, taken: false })
+        let (marker, notified_state) = (armed_marker_path(options), WatchdogState::Starting);
+        Ok(Self {
+            shared,
+            disks,
+            armed_marker: marker,
+            boot_id: boot,
+            notified_state,
+            has_self_fenced: false,
+        })
     }
 
-    /// The watchdog runs now.
+    /// Must be called once the watchdog is running.
     pub(crate) fn arm(&self, hardware: bool) -> Result<(), GuardError> {
-        std::fs::write(&self.marker, self.boot.to_string()).map_err(path_err(&self.marker))?;
-        self.keeper().arm(now(), hardware);
+        std::fs::write(&self.armed_marker, self.boot_id.to_string())
+            .map_err(file_error(&self.armed_marker))?;
+        self.lock_state().mark_armed(now(), hardware);
         Ok(())
     }
 
-    pub(crate) fn keeper(&self) -> MutexGuard<'_, Keeper> {
-        self.shared.keeper()
+    pub(crate) fn lock_state(&self) -> MutexGuard<'_, WatchdogPolicy> {
+        self.shared.lock_state()
     }
 
-    /// Readable when a thread has news for the loop.
-    pub(crate) fn news(&self) -> BorrowedFd<'_> {
-        self.shared.news.as_fd()
+    /// Becomes readable when a disk thread needs the event loop to run.
+    pub(crate) fn wakeup_fd(&self) -> BorrowedFd<'_> {
+        self.shared.wakeup.as_fd()
     }
 
-    /// When [`Self::turn`] is due at the latest. `None`: only on news.
-    pub(crate) fn deadline(&self) -> Option<Duration> {
-        let keeper = self.keeper();
-        (keeper.is_relied_on() && !self.taken).then(|| keeper.deadline())
+    /// Returns `None` if the next poll can wait for a wakeup from a disk thread.
+    pub(crate) fn poll_deadline(&self) -> Option<Duration> {
+        let keeper = self.lock_state();
+        (keeper.is_relied_on() && !self.has_self_fenced).then(|| keeper.reset_deadline())
     }
 
-    /// Logs what has changed, and has a new state written at once. Returns why the node must end
-    /// now, but only once.
-    pub(crate) fn turn(&mut self, log: &mut Log) -> Option<Cause> {
-        let _ = self.shared.news.read();
-        let mut keeper = self.shared.keeper();
-        let due = keeper.due(now()).filter(|_| !self.taken);
-        let state = keeper.beat(now()).state;
-        let faults: [_; MAX_DISKS] = std::array::from_fn(|at| keeper.fault(at));
+    /// Returns the reason to self-fence, at most once. Also logs changed disk faults, and wakes the
+    /// threads to write a new state immediately.
+    pub(crate) fn poll_fence_cause(&mut self, log: &mut Log) -> Option<SelfFenceCause> {
+        let _ = self.shared.wakeup.read();
+        let mut keeper = self.shared.lock_state();
+        let fence_cause = keeper.poll_reset(now()).filter(|_| !self.has_self_fenced);
+        let state = keeper.heartbeat(now()).state;
+        let faults: [_; MAX_DISKS] =
+            std::array::from_fn(|disk_index| keeper.disk_fault(disk_index));
         drop(keeper);
-        self.taken |= due.is_some();
-        let is_new = std::mem::replace(&mut self.told, state) != state;
-        for ((path, thread, shown), fault) in self.disks.iter_mut().zip(faults) {
-            if is_new {
+        self.has_self_fenced |= fence_cause.is_some();
+        let has_changed = std::mem::replace(&mut self.notified_state, state) != state;
+        for (worker, fault) in self.disks.iter_mut().zip(faults) {
+            let DiskWorker { path, thread, last_logged_fault } = worker;
+            if has_changed {
                 thread.unpark();
             }
-            if state == State::Armed && std::mem::replace(shown, fault) != fault {
+            if state == WatchdogState::Armed && std::mem::replace(last_logged_fault, fault) != fault
+            {
                 match fault {
-                    Some(fault) => log.event(format_args!("disk {}: {fault}", path.display())),
-                    None => log.event(format_args!("disk {}: it works", path.display())),
+                    Some(fault) => log
+                        .error("SBD disk failed", format_args!("disk {}: {fault}", path.display())),
+                    None => log.write_event(format_args!("disk {}: recovered", path.display())),
                 }
             }
         }
-        due
+        fence_cause
     }
 
-    /// The watchdog has stopped. The threads end with the process.
-    pub(crate) fn released(&self) {
-        let _ = std::fs::remove_file(&self.marker);
+    /// Must only be called once the watchdog is disabled. The threads end with the process.
+    pub(crate) fn remove_armed_marker(&self) {
+        let _ = std::fs::remove_file(&self.armed_marker);
     }
 }
 
-fn receive(shared: &Shared, at: usize, mut disk: Disk, mut receiver: Receiver, times: Times) {
+fn run_disk_loop(
+    shared: &SharedState,
+    disk_index: usize,
+    mut disk: Disk,
+    mut receiver: MailboxReceiver,
+    times: SbdTimeouts,
+) {
     loop {
-        let begun = now();
-        let image = disk.read(receiver.sectors());
-        let image = image.and_then(|image| image.header.suits(times).map(|()| image));
-        let turn = receiver.read(now(), image);
-        let mut keeper = shared.keeper();
-        keeper.read(at, begun, now(), &turn);
-        let beat = keeper.beat(now());
+        let started_at = now();
+        let image = disk.read_image(receiver.sectors_to_read());
+        let image = image.and_then(|image| image.header.check_msgwait(times).map(|()| image));
+        let outcome = receiver.handle_read(now(), image);
+        let mut keeper = shared.lock_state();
+        keeper.handle_read(disk_index, started_at, now(), &outcome);
+        let heartbeat = keeper.heartbeat(now());
         drop(keeper);
-        if turn.message.is_some() {
-            let _ = shared.news.write(1);
+        if outcome.message.is_some() {
+            let _ = shared.wakeup.write(1);
         }
-        let cleared = turn.write.map_or(Ok(()), |write| disk.write(&write));
-        let shown = receiver.beat(beat).map(|write| disk.write(&write));
-        let written = cleared.and(shown.unwrap_or(Ok(())));
-        if shown.is_some() || written.is_err() {
-            shared.keeper().written(at, written.map(|()| beat.state));
+        let cleared = outcome.write.map_or(Ok(()), |write| disk.write_sector(&write));
+        let heartbeat_result =
+            receiver.prepare_heartbeat(heartbeat).map(|write| disk.write_sector(&write));
+        let written = cleared.and(heartbeat_result.unwrap_or(Ok(())));
+        if heartbeat_result.is_some() || written.is_err() {
+            shared.lock_state().handle_write(disk_index, written.map(|()| heartbeat.state));
         }
-        if matches!(beat.state, State::Ending | State::Clean) {
-            let _ = shared.news.write(1);
+        if matches!(heartbeat.state, WatchdogState::Resetting | WatchdogState::Stopped) {
+            let _ = shared.wakeup.write(1);
         }
-        std::thread::park_timeout(LOOP);
+        std::thread::park_timeout(RECEIVER_POLL_INTERVAL);
     }
 }

@@ -1,12 +1,11 @@
-//! System calls that `nix` does not wrap, each with the proof that the call is sound.
+//! Safe wrappers for system calls that `nix` does not provide.
 
 use crate::core::BootTime;
 use nix::errno::Errno;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use tierce_sys::clock::try_boottime;
 
-/// Now, by `CLOCK_BOOTTIME`.
-pub fn boot_now() -> BootTime {
+pub fn boottime_now() -> BootTime {
     // This clock exists since Linux 2.6.39 and cannot fail with a valid ID. If it ever does, the
     // far future is the safe answer, because everything then counts as due.
     try_boottime().map_or(BootTime::NEVER, |now| BootTime(now.as_nanos() as u64))
@@ -20,35 +19,34 @@ pub(crate) fn lock_memory(on_fault: bool) -> Result<(), Errno> {
     Errno::result(unsafe { libc::mlockall(flags as libc::c_int) }).map(drop)
 }
 
-/// Round-robin real time at the lowest real-time priority: ahead of everything ordinary, behind
-/// other real-time work. Children fall back to ordinary scheduling.
-pub(crate) fn realtime() -> Result<(), Errno> {
+/// Uses the lowest `SCHED_RR` priority, which preempts normal tasks but no other real-time work.
+/// Children revert to normal scheduling.
+pub(crate) fn enable_realtime_scheduling() -> Result<(), Errno> {
     let param = libc::sched_param { sched_priority: 1 };
     let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
     // SAFETY: `param` is a valid structure that outlives the call; pid 0 is this thread.
     Errno::result(unsafe { libc::sched_setscheduler(0, policy, &raw const param) }).map(drop)
 }
 
-/// Touches the stack that the loop will ever need, so that it is mapped before it is locked.
+/// Maps all the stack that the event loop will need, so that `mlockall` covers it.
 #[inline(never)]
-#[allow(clippy::large_stack_arrays)] // its size is its purpose
-pub(crate) fn touch_stack() {
-    let mut room = [0u8; 128 * 1024];
-    for at in (0..room.len()).step_by(4096) {
-        room[at] = std::hint::black_box(1);
+#[allow(clippy::large_stack_arrays)] // the array exists to grow the stack
+pub(crate) fn prefault_stack() {
+    let mut buffer = [0u8; 128 * 1024];
+    for offset in (0..buffer.len()).step_by(4096) {
+        buffer[offset] = std::hint::black_box(1);
     }
-    std::hint::black_box(&mut room);
+    std::hint::black_box(&mut buffer);
 }
 
-/// Sends a signal to a whole process group.
-pub(crate) fn kill_group(group: i32, signal: i32) -> Result<(), Errno> {
+pub(crate) fn signal_process_group(group: i32, signal: i32) -> Result<(), Errno> {
     assert!(group > 1, "0 and 1 would mean our own group and everything");
     // SAFETY: killpg touches no memory of this process.
     Errno::result(unsafe { libc::killpg(group, signal) }).map(drop)
 }
 
-/// Sets the timeout of a watchdog device in seconds and returns what the device made of it.
-pub(crate) fn watchdog_timeout(fd: i32, seconds: i32) -> Result<i32, Errno> {
+/// Returns the timeout in seconds that the driver has actually set, which may differ.
+pub(crate) fn set_watchdog_timeout(fd: i32, seconds: i32) -> Result<i32, Errno> {
     const WDIOC_SETTIMEOUT: libc::c_ulong = 0xC004_5706; // _IOWR('W', 6, int)
     let mut value: libc::c_int = seconds;
     // SAFETY: the request reads and writes one int, to which a valid pointer is given.
@@ -56,7 +54,7 @@ pub(crate) fn watchdog_timeout(fd: i32, seconds: i32) -> Result<i32, Errno> {
     Ok(value)
 }
 
-/// Whether a watchdog device is the kernel's own timer, which does not fire if the kernel hangs.
+/// `softdog` is a kernel timer, so it does not fire if the kernel hangs.
 pub(crate) fn is_software_watchdog(fd: i32) -> Result<bool, Errno> {
     const WDIOC_GETSUPPORT: libc::c_ulong = 0x8028_5700; // _IOR('W', 0, struct watchdog_info)
     let mut info = [0u32; 10];
@@ -67,8 +65,8 @@ pub(crate) fn is_software_watchdog(fd: i32) -> Result<bool, Errno> {
 }
 
 /// Takes ownership of a descriptor that the kernel has just handed out.
-pub(crate) fn owned(fd: RawFd) -> OwnedFd {
-    assert!(fd >= 0, "a successful call returned it");
+pub(crate) fn adopt_fd(fd: RawFd) -> OwnedFd {
+    assert!(fd >= 0, "invalid file descriptor");
     // SAFETY: the caller got this number from accept4 a moment ago and nobody else knows it.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }

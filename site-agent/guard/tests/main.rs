@@ -1,4 +1,5 @@
-//! The guard as a process, and what it must not need when its hour comes.
+//! Integration tests of the guard: real processes, virtual machines, and the no-allocation
+//! guarantee.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod guest;

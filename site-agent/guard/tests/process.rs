@@ -1,7 +1,7 @@
-//! Real processes: a guard, agents that are killed and frozen, dependents that must not survive.
+//! Runs a real guard against agents that are killed or frozen, and checks that dependents stop.
 //!
-//! The agent is this test binary started again in a role. Times: H 2 s, B 800 ms, W 400 ms, so an
-//! unrenewed ticket is stopped 800 ms after its last renewal and the last resort is taken at 1.6 s.
+//! The agent is a subprocess of this test binary. An unrenewed ticket is stopped 800 ms after its
+//! last renewal, and the last resort is taken at 1.6 s.
 
 use std::fs;
 use std::io::Write;
@@ -12,481 +12,512 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tierce_guard::{
-    Ack, ArmEntry, BootTime, Code, EventKind, GuardClient, Lease, Reply, Role, Status, Term,
-    Ticket, boot_now,
+    Ack, AckCode, ArmEntry, BootTime, ClientRole, EventKind, GuardClient, Lease, Reply, Status,
+    Term, Ticket, boottime_now,
 };
 use tierce_tests::random::Random;
 use tierce_tests::wait::wait_for;
 
-const H: Duration = Duration::from_secs(2);
-const B: Duration = Duration::from_millis(800);
-const W: Duration = Duration::from_millis(400);
-const PERIOD: Duration = Duration::from_millis(100);
-const LONG: Duration = Duration::from_secs(20);
-const ROLE: &str = "TIERCE_GUARD_TEST_ROLE";
+const LEASE_DURATION: Duration = Duration::from_secs(2);
+const STOP_BUDGET: Duration = Duration::from_millis(800);
+const WATCHDOG_MARGIN: Duration = Duration::from_millis(400);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const ROLE_ENV_VAR: &str = "TIERCE_GUARD_TEST_ROLE";
 
-fn lease_from(sent: BootTime) -> Lease {
-    let deadline = sent.after(H);
-    Lease { stop_at: deadline.before(W + B), deadline }
+fn lease_starting_at(sent: BootTime) -> Lease {
+    let deadline = sent.saturating_add(LEASE_DURATION);
+    Lease { stop_at: deadline.saturating_sub(WATCHDOG_MARGIN + STOP_BUDGET), deadline }
 }
 
-fn signal(pid: u32, signal: i32) {
+fn send_signal(pid: u32, signal: i32) {
     // SAFETY: kill touches no memory; the pid is that of a child not yet waited for.
     assert_eq!(unsafe { libc::kill(pid.cast_signed(), signal) }, 0);
 }
 
-/// A child that dies with the test.
-struct Owned(Child);
+struct KillOnDrop(Child);
 
-impl Owned {
+impl KillOnDrop {
     fn pid(&self) -> u32 {
         self.0.id()
     }
 
-    fn alive(&mut self) -> bool {
+    fn is_alive(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
 }
 
-impl Drop for Owned {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-struct Rig {
+struct GuardFixture {
     dir: TempDir,
-    guard: Owned,
+    guard: KillOnDrop,
 }
 
-impl Rig {
-    fn new(extra: &[&str]) -> Self {
+impl GuardFixture {
+    fn new(extra_args: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let record = format!("record:{}", dir.path().join("record").display());
-        Self::with_resort(dir, &record, extra)
+        Self::with_last_resort(dir, &record, extra_args)
     }
 
-    fn with_resort(dir: TempDir, resort: &str, extra: &[&str]) -> Self {
-        let guard = spawn_guard(dir.path(), resort, extra);
-        let mut rig = Self { dir, guard };
-        wait_for("the guard's socket", LONG, || {
-            assert!(rig.guard.alive(), "the guard ended early");
-            GuardClient::connect(&rig.path("socket")).is_ok()
+    fn with_last_resort(dir: TempDir, resort: &str, extra_args: &[&str]) -> Self {
+        let guard = spawn_guard(dir.path(), resort, extra_args);
+        let mut fixture = Self { dir, guard };
+        wait_for("the guard's socket", WAIT_TIMEOUT, || {
+            assert!(fixture.guard.is_alive(), "the guard ended early");
+            GuardClient::connect(&fixture.path("socket")).is_ok()
         });
-        rig
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn text(&self, name: &str) -> String {
+    fn read_file(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// Stamps of the events that contain this text.
-    fn events(&self, text: &str) -> Vec<u64> {
+    /// Returns `CLOCK_BOOTTIME` nanoseconds for each event that contains `text`.
+    fn event_timestamps(&self, text: &str) -> Vec<u64> {
         let stamp = |line: &str| line.split(' ').next().unwrap().parse().unwrap();
-        self.text("events").lines().filter(|line| line.contains(text)).map(stamp).collect()
+        self.read_file("events").lines().filter(|line| line.contains(text)).map(stamp).collect()
     }
 
-    fn client(&self, role: Role) -> Agent {
+    fn connect_client(&self, role: ClientRole) -> TestClient {
         let mut client = GuardClient::connect(&self.path("socket")).unwrap();
-        let seq = client.hello(role, W).unwrap();
-        let mut agent = Agent { client, events: vec![] };
-        assert_eq!(agent.ack(seq).code, Code::Done);
+        let seq = client.send_hello(role, WATCHDOG_MARGIN).unwrap();
+        let mut agent = TestClient { client, events: vec![] };
+        assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
         agent
     }
 
-    /// Stops by ending `victim` and noting it in the file `stopped`.
+    /// The script kills `victim` and appends ticket and term to the file `stopped`.
     fn kill_script(&self, victim: u32) -> String {
-        let note = self.path("stopped");
-        format!("kill -9 {victim}; echo $TIERCE_TICKET_ID $TIERCE_TERM >> {}", note.display())
+        let log_path = self.path("stopped");
+        format!("kill -9 {victim}; echo $TIERCE_TICKET_ID $TIERCE_TERM >> {}", log_path.display())
     }
 
-    /// An agent process that arms ticket 1 in term 7 and renews until something ends it.
-    fn agent(&self, script: &str) -> Owned {
+    /// The agent arms ticket 1 in term 7, and renews until it is killed.
+    fn spawn_agent(&self, script: &str) -> KillOnDrop {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "process::role_of_an_agent", "--nocapture"]);
-        command.env(ROLE, "agent").env("DIR", self.dir.path()).env("SCRIPT", script);
-        let agent = Owned(command.stdout(Stdio::null()).spawn().unwrap());
-        wait_for("the agent's first renewals", LONG, || self.path("lease").exists());
+        command.args(["--exact", "process::agent_subprocess_main", "--nocapture"]);
+        command.env(ROLE_ENV_VAR, "agent").env("DIR", self.dir.path()).env("SCRIPT", script);
+        let agent = KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap());
+        wait_for("the agent's first renewals", WAIT_TIMEOUT, || self.path("lease").exists());
         agent
     }
 
-    /// The last lease that the agent has sent.
     fn last_lease(&self) -> Lease {
-        let text = self.text("lease");
+        let text = self.read_file("lease");
         let mut numbers = text.split_whitespace().map(|word| word.parse().unwrap());
         let mut next = || BootTime(numbers.next().unwrap());
         Lease { stop_at: next(), deadline: next() }
     }
 }
 
-fn spawn_guard(dir: &Path, resort: &str, extra: &[&str]) -> Owned {
+fn spawn_guard(dir: &Path, resort: &str, extra_args: &[&str]) -> KillOnDrop {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tierce-guard"));
     command.arg("--socket").arg(dir.join("socket")).args(["--last-resort", resort]);
-    command.arg("--events").arg(dir.join("events")).args(extra);
-    Owned(command.spawn().unwrap())
+    command.arg("--events").arg(dir.join("events")).args(extra_args);
+    KillOnDrop(command.spawn().unwrap())
 }
 
-fn dependent() -> Owned {
-    Owned(Command::new("sleep").arg("1000").process_group(0).spawn().unwrap())
+fn spawn_dependent() -> KillOnDrop {
+    KillOnDrop(Command::new("sleep").arg("1000").process_group(0).spawn().unwrap())
 }
 
-/// A client with its answers sorted from its events.
-struct Agent {
+/// Collects unsolicited events while waiting for replies.
+struct TestClient {
     client: GuardClient,
     events: Vec<(EventKind, Ticket, Term)>,
 }
 
-impl Agent {
-    fn reply(&mut self, want: impl Fn(&Reply) -> bool) -> Reply {
+impl TestClient {
+    fn wait_for_reply(&mut self, is_expected: impl Fn(&Reply) -> bool) -> Reply {
         let start = Instant::now();
         loop {
-            assert!(start.elapsed() < LONG, "no answer");
-            match self.client.wait(Duration::from_millis(100)).unwrap() {
+            assert!(start.elapsed() < WAIT_TIMEOUT, "no reply");
+            match self.client.recv_timeout(Duration::from_millis(100)).unwrap() {
                 Some(Reply::Event { kind, ticket, term }) => {
                     self.events.push((kind, ticket, term));
                 }
-                Some(reply) if want(&reply) => return reply,
+                Some(reply) if is_expected(&reply) => return reply,
                 _ => {}
             }
         }
     }
 
-    fn ack(&mut self, seq: u32) -> Ack {
-        let reply = self.reply(|reply| matches!(reply, Reply::Ack(ack) if ack.seq == seq));
+    fn wait_for_ack(&mut self, seq: u32) -> Ack {
+        let reply = self.wait_for_reply(|reply| matches!(reply, Reply::Ack(ack) if ack.seq == seq));
         let Reply::Ack(ack) = reply else { unreachable!("filtered") };
         ack
     }
 
-    fn status(&mut self) -> Status {
-        self.client.status().unwrap();
-        let Reply::Status(status) = self.reply(|reply| matches!(reply, Reply::Status(_))) else {
+    fn query_status(&mut self) -> Status {
+        self.client.request_status().unwrap();
+        let Reply::Status(status) = self.wait_for_reply(|reply| matches!(reply, Reply::Status(_)))
+        else {
             unreachable!("filtered")
         };
         status
     }
 
-    fn event(&mut self, kind: EventKind) {
+    fn wait_for_event(&mut self, kind: EventKind) {
         let start = Instant::now();
         while !self.events.iter().any(|event| event.0 == kind) {
-            assert!(start.elapsed() < LONG, "no {kind:?}, but {:?}", self.events);
-            let reply = self.client.wait(Duration::from_millis(100)).unwrap();
+            assert!(start.elapsed() < WAIT_TIMEOUT, "no {kind:?}, but {:?}", self.events);
+            let reply = self.client.recv_timeout(Duration::from_millis(100)).unwrap();
             if let Some(Reply::Event { kind, ticket, term }) = reply {
                 self.events.push((kind, ticket, term));
             }
         }
     }
 
-    fn stop_command(&mut self, ticket: u32, script: &str) {
-        let words: [&[u8]; 3] = [b"/bin/sh", b"-c", script.as_bytes()];
-        let seq = self.client.set_stop(Ticket(ticket), &words).unwrap();
-        assert_eq!(self.ack(seq).code, Code::Done);
+    fn set_stop_script(&mut self, ticket: u32, script: &str) {
+        let argv: [&[u8]; 3] = [b"/bin/sh", b"-c", script.as_bytes()];
+        let seq = self.client.set_stop_command(Ticket(ticket), &argv).unwrap();
+        assert_eq!(self.wait_for_ack(seq).code, AckCode::Accepted);
     }
 
     fn arm(&mut self, ticket: u32, term: u64, lease: Lease) -> Ack {
         let entry = ArmEntry { ticket: Ticket(ticket), term: Term(term), lease };
         let seq = self.client.arm(&[entry]).unwrap();
-        self.ack(seq)
+        self.wait_for_ack(seq)
     }
 }
 
-/// Not a test by itself: what the agent process of the other tests runs.
+/// Subprocess entry point, not a test: the agent that `spawn_agent` starts.
 #[test]
-fn role_of_an_agent() {
-    if std::env::var(ROLE).as_deref() != Ok("agent") {
+fn agent_subprocess_main() {
+    if std::env::var(ROLE_ENV_VAR).as_deref() != Ok("agent") {
         return;
     }
     let dir = PathBuf::from(std::env::var_os("DIR").unwrap());
     let mut client = GuardClient::connect(&dir.join("socket")).unwrap();
-    client.hello(Role::Agent, W).unwrap();
+    client.send_hello(ClientRole::Agent, WATCHDOG_MARGIN).unwrap();
     let script = std::env::var("SCRIPT").unwrap();
-    let words: [&[u8]; 3] = [b"/bin/sh", b"-c", script.as_bytes()];
-    client.set_stop(Ticket(1), &words).unwrap();
-    let lease = lease_from(boot_now());
+    let argv: [&[u8]; 3] = [b"/bin/sh", b"-c", script.as_bytes()];
+    client.set_stop_command(Ticket(1), &argv).unwrap();
+    let lease = lease_starting_at(boottime_now());
     client.arm(&[ArmEntry { ticket: Ticket(1), term: Term(7), lease }]).unwrap();
     loop {
-        let lease = lease_from(boot_now());
-        client.arm_all(lease).unwrap();
-        while client.recv().unwrap().is_some() {}
+        let lease = lease_starting_at(boottime_now());
+        client.renew_all(lease).unwrap();
+        while client.try_recv().unwrap().is_some() {}
         let line = format!("{} {}", lease.stop_at.0, lease.deadline.0);
         fs::write(dir.join("lease.new"), line).unwrap();
         fs::rename(dir.join("lease.new"), dir.join("lease")).unwrap();
-        std::thread::sleep(PERIOD);
+        std::thread::sleep(RENEWAL_INTERVAL);
     }
 }
 
-fn dependents_end_in_time_when_the_agent_gets(number: i32) {
-    let rig = Rig::new(&[]);
-    let mut victim = dependent();
-    let agent = rig.agent(&rig.kill_script(victim.pid()));
+fn assert_dependents_stop_after_agent_signal(signal_number: i32) {
+    let fixture = GuardFixture::new(&[]);
+    let mut victim = spawn_dependent();
+    let agent = fixture.spawn_agent(&fixture.kill_script(victim.pid()));
     std::thread::sleep(Duration::from_millis(300));
-    signal(agent.pid(), number);
-    let begun = Instant::now();
-    wait_for("the dependent's end", LONG, || !victim.alive());
-    let (ended, lease) = (boot_now(), rig.last_lease());
+    send_signal(agent.pid(), signal_number);
+    let started_at = Instant::now();
+    wait_for("the dependent's end", WAIT_TIMEOUT, || !victim.is_alive());
+    let (ended_at, lease) = (boottime_now(), fixture.last_lease());
     println!(
-        "signal {number}: dependent gone {:?} after it, {} ms before the deadline",
-        begun.elapsed(),
-        (lease.deadline.0 - ended.0) / 1_000_000
+        "signal {signal_number}: dependent gone {:?} after it, {} ms before the deadline",
+        started_at.elapsed(),
+        (lease.deadline.0 - ended_at.0) / 1_000_000
     );
-    assert!(ended < lease.deadline.before(W), "stopped before the last resort was due");
-    wait_for("the confirmation", LONG, || !rig.events("stopped ticket=1 term=7").is_empty());
-    assert_eq!(rig.text("stopped"), "1 7\n");
-    let begun = rig.events("stop ticket=1 term=7");
-    assert_eq!(begun.len(), 1);
+    assert!(
+        ended_at < lease.deadline.saturating_sub(WATCHDOG_MARGIN),
+        "stopped before the last resort was due"
+    );
+    wait_for("the confirmation", WAIT_TIMEOUT, || {
+        !fixture.event_timestamps("stopped ticket=1 term=7").is_empty()
+    });
+    assert_eq!(fixture.read_file("stopped"), "1 7\n");
+    let started_at = fixture.event_timestamps("stop ticket=1 term=7");
+    assert_eq!(started_at.len(), 1);
     // The file may lag one renewal behind what was sent when the signal came.
-    assert!(begun[0] >= lease.stop_at.0, "never while the lease is valid");
-    assert_eq!(rig.text("record"), "", "no reset was asked for");
+    assert!(started_at[0] >= lease.stop_at.0, "never while the lease is valid");
+    assert_eq!(fixture.read_file("record"), "", "no reset was asked for");
 }
 
 #[test]
 fn dependents_are_stopped_in_time_when_the_agent_is_killed() {
-    dependents_end_in_time_when_the_agent_gets(libc::SIGKILL);
+    assert_dependents_stop_after_agent_signal(libc::SIGKILL);
 }
 
 #[test]
 fn dependents_are_stopped_in_time_when_the_agent_is_frozen() {
-    dependents_end_in_time_when_the_agent_gets(libc::SIGSTOP);
+    assert_dependents_stop_after_agent_signal(libc::SIGSTOP);
 }
 
 #[test]
-fn renewals_keep_the_guard_quiet_for_many_leases() {
-    let rig = Rig::new(&[]);
-    let mut victim = dependent();
-    let mut agent = rig.agent(&rig.kill_script(victim.pid()));
-    std::thread::sleep(H * 3);
-    assert!(victim.alive() && agent.alive());
-    assert_eq!(rig.events("stop ticket").len() + rig.events("reset").len(), 0);
+fn renewals_prevent_stop_and_reset() {
+    let fixture = GuardFixture::new(&[]);
+    let mut victim = spawn_dependent();
+    let mut agent = fixture.spawn_agent(&fixture.kill_script(victim.pid()));
+    std::thread::sleep(LEASE_DURATION * 3);
+    assert!(victim.is_alive() && agent.is_alive());
+    assert_eq!(
+        fixture.event_timestamps("stop ticket").len() + fixture.event_timestamps("reset").len(),
+        0
+    );
 }
 
 #[test]
-fn a_hanging_stop_command_leads_to_the_last_resort_before_the_deadline() {
-    let rig = Rig::new(&[]);
-    let pid_file = rig.path("hung");
-    let agent = rig.agent(&format!("echo $$ > {}; exec sleep 1000", pid_file.display()));
-    signal(agent.pid(), libc::SIGKILL);
-    wait_for("the record of a reset", LONG, || !rig.text("record").is_empty());
-    let (record, lease) = (rig.text("record"), rig.last_lease());
+fn hung_stop_triggers_last_resort_before_deadline() {
+    let fixture = GuardFixture::new(&[]);
+    let pid_file = fixture.path("hung");
+    let agent = fixture.spawn_agent(&format!("echo $$ > {}; exec sleep 1000", pid_file.display()));
+    send_signal(agent.pid(), libc::SIGKILL);
+    wait_for("the record of a reset", WAIT_TIMEOUT, || !fixture.read_file("record").is_empty());
+    let (record, lease) = (fixture.read_file("record"), fixture.last_lease());
     assert!(record.ends_with("reset ticket=1 term=7 reason=stop-hung\n"), "{record}");
-    let at: u64 = record.split(' ').next().unwrap().parse().unwrap();
-    println!("reset {} us after D - W", (at - lease.deadline.before(W).0) / 1000);
-    assert!(at >= lease.deadline.before(W).0 && at < lease.deadline.0);
+    let reset_at: u64 = record.split(' ').next().unwrap().parse().unwrap();
+    println!(
+        "reset {} us after D - W",
+        (reset_at - lease.deadline.saturating_sub(WATCHDOG_MARGIN).0) / 1000
+    );
+    assert!(
+        reset_at >= lease.deadline.saturating_sub(WATCHDOG_MARGIN).0 && reset_at < lease.deadline.0
+    );
     let hung = fs::read_to_string(pid_file).unwrap();
     let proc = format!("/proc/{}/stat", hung.trim());
-    wait_for("the end of the hung command", LONG, || !Path::new(&proc).exists());
+    wait_for("the end of the hung command", WAIT_TIMEOUT, || !Path::new(&proc).exists());
 }
 
 #[test]
-fn a_stop_command_on_a_hung_disk_does_not_delay_the_last_resort() {
-    let rig = Rig::new(&[]);
-    let program = rig.path("stop");
+fn blocked_exec_does_not_delay_last_resort() {
+    let fixture = GuardFixture::new(&[]);
+    let program = fixture.path("stop");
     fs::copy("/bin/true", &program).unwrap();
     // A file lease blocks the `exec` for 45 s. Without an owner, it sends no signal to this test.
     let file = fs::File::open(&program).unwrap();
     for (command, argument) in [(libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETOWN, 0)] {
         // SAFETY: both commands take an integer, and the file is open.
         let apply = || unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } == 0;
-        wait_for("the file lease", LONG, apply);
+        wait_for("the file lease", WAIT_TIMEOUT, apply);
     }
-    let mut agent = rig.client(Role::Agent);
-    agent.client.set_stop(Ticket(1), &[program.as_os_str().as_encoded_bytes()]).unwrap();
-    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
-    wait_for("the record of a reset", LONG, || rig.text("record").contains("reason=stop-hung"));
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.client.set_stop_command(Ticket(1), &[program.as_os_str().as_encoded_bytes()]).unwrap();
+    assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::Accepted);
+    wait_for("the record of a reset", WAIT_TIMEOUT, || {
+        fixture.read_file("record").contains("reason=stop-hung")
+    });
 }
 
 #[test]
-fn a_missing_stop_command_is_a_failed_stop() {
-    let rig = Rig::new(&[]);
-    let mut agent = rig.client(Role::Agent);
-    agent.client.set_stop(Ticket(1), &[b"/nonexistent"]).unwrap();
-    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
-    agent.event(EventKind::StopFailed);
+fn missing_stop_program_reports_stop_failed() {
+    let fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.client.set_stop_command(Ticket(1), &[b"/nonexistent"]).unwrap();
+    assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::Accepted);
+    agent.wait_for_event(EventKind::StopFailed);
 }
 
 #[test]
-fn a_failing_stop_command_is_repeated_until_it_succeeds() {
-    let rig = Rig::new(&[]);
-    let tries = rig.path("tries").display().to_string();
-    let agent = rig.agent(&format!("echo x >> {tries}; [ $(wc -l < {tries}) -ge 2 ]"));
-    signal(agent.pid(), libc::SIGKILL);
-    wait_for("the confirmation", LONG, || !rig.events("stopped ticket=1").is_empty());
-    assert_eq!(rig.events("stop-failed ticket=1").len(), 1);
-    assert_eq!(rig.text("record"), "");
+fn failed_stop_is_retried_until_success() {
+    let fixture = GuardFixture::new(&[]);
+    let tries = fixture.path("tries").display().to_string();
+    let agent = fixture.spawn_agent(&format!("echo x >> {tries}; [ $(wc -l < {tries}) -ge 2 ]"));
+    send_signal(agent.pid(), libc::SIGKILL);
+    wait_for("the confirmation", WAIT_TIMEOUT, || {
+        !fixture.event_timestamps("stopped ticket=1").is_empty()
+    });
+    assert_eq!(fixture.event_timestamps("stop-failed ticket=1").len(), 1);
+    assert_eq!(fixture.read_file("record"), "");
 }
 
 #[test]
-fn a_guard_frozen_past_the_deadline_resets_at_once_when_it_goes_on() {
-    let rig = Rig::new(&[]);
-    let agent = rig.agent("exit 0");
-    signal(rig.guard.pid(), libc::SIGSTOP);
-    signal(agent.pid(), libc::SIGKILL);
-    let lease = rig.last_lease();
-    wait_for("the deadline", LONG, || boot_now() > lease.deadline.after(PERIOD * 2));
-    assert_eq!(rig.text("record"), "");
-    signal(rig.guard.pid(), libc::SIGCONT);
+fn guard_frozen_past_deadline_resets_on_resume() {
+    let fixture = GuardFixture::new(&[]);
+    let agent = fixture.spawn_agent("exit 0");
+    send_signal(fixture.guard.pid(), libc::SIGSTOP);
+    send_signal(agent.pid(), libc::SIGKILL);
+    let lease = fixture.last_lease();
+    wait_for("the deadline", WAIT_TIMEOUT, || {
+        boottime_now() > lease.deadline.saturating_add(RENEWAL_INTERVAL * 2)
+    });
+    assert_eq!(fixture.read_file("record"), "");
+    send_signal(fixture.guard.pid(), libc::SIGCONT);
     let continued = Instant::now();
-    wait_for("the record of a reset", LONG, || !rig.text("record").is_empty());
+    wait_for("the record of a reset", WAIT_TIMEOUT, || !fixture.read_file("record").is_empty());
     println!("reset {:?} after SIGCONT", continued.elapsed());
-    assert!(rig.text("record").contains("reason=overslept"));
+    assert!(fixture.read_file("record").contains("reason=overslept"));
 }
 
 #[test]
-fn a_guard_frozen_past_a_deadline_that_was_renewed_meanwhile_does_nothing() {
-    let rig = Rig::new(&[]);
-    let mut agent = rig.agent("exit 0");
-    signal(rig.guard.pid(), libc::SIGSTOP);
-    std::thread::sleep(H + PERIOD * 3);
-    signal(rig.guard.pid(), libc::SIGCONT);
-    std::thread::sleep(PERIOD * 3);
-    assert!(agent.alive());
-    assert_eq!(rig.events("stop ticket").len() + rig.events("reset").len(), 0);
+fn frozen_guard_reads_queued_renewals_instead_of_resetting() {
+    let fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.spawn_agent("exit 0");
+    send_signal(fixture.guard.pid(), libc::SIGSTOP);
+    std::thread::sleep(LEASE_DURATION + RENEWAL_INTERVAL * 3);
+    send_signal(fixture.guard.pid(), libc::SIGCONT);
+    std::thread::sleep(RENEWAL_INTERVAL * 3);
+    assert!(agent.is_alive());
+    assert_eq!(
+        fixture.event_timestamps("stop ticket").len() + fixture.event_timestamps("reset").len(),
+        0
+    );
 }
 
 #[test]
-fn garbage_and_observers_change_nothing() {
-    let rig = Rig::new(&[]);
-    let mut agent = rig.client(Role::Agent);
-    agent.stop_command(1, "exit 0");
-    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
-    let mut observer = rig.client(Role::Observer);
+fn malformed_packets_and_observer_disarm_are_rejected() {
+    let fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.set_stop_script(1, "exit 0");
+    assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::Accepted);
+    let mut observer = fixture.connect_client(ClientRole::Observer);
     let seq = observer.client.disarm(&[(Ticket(1), Term(7))]).unwrap();
-    assert_eq!(observer.ack(seq).code, Code::NotAllowed);
-    let before = agent.status().dropped;
-    let raw = GuardClient::connect(&rig.path("socket")).unwrap();
+    assert_eq!(observer.wait_for_ack(seq).code, AckCode::NotAllowed);
+    let before = agent.query_status().dropped_packets;
+    let raw = GuardClient::connect(&fixture.path("socket")).unwrap();
     let mut bytes = [0u8; 4000];
     for round in 0..200u32 {
-        Random::new(round.into()).fill(&mut bytes);
+        Random::new(round.into()).fill_bytes(&mut bytes);
         if round % 2 == 0 {
-            bytes[..8].copy_from_slice(b"TGRD\x01\0\x02\xff"); // ours by head, wrong by length
+            bytes[..8].copy_from_slice(b"TGRD\x01\0\x02\xff"); // valid header, wrong length
         }
         send_raw(&raw, &bytes[..=(round as usize * 19 % 4000)]);
     }
-    let deadline = Instant::now() + LONG;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let dropped = loop {
-        let status = agent.status();
-        if status.dropped >= before + 200 || Instant::now() > deadline {
-            break status.dropped - before;
+        let status = agent.query_status();
+        if status.dropped_packets >= before + 200 || Instant::now() > deadline {
+            break status.dropped_packets - before;
         }
     };
     assert_eq!(dropped, 200);
-    assert_eq!(agent.status().armed, 1);
+    assert_eq!(agent.query_status().armed_count, 1);
 }
 
 fn send_raw(client: &GuardClient, bytes: &[u8]) {
     let fd = client.as_fd().as_raw_fd();
     // The socket does not block, and a guard on a busy machine may not have emptied it yet.
-    let mut room = [nix::poll::PollFd::new(client.as_fd(), nix::poll::PollFlags::POLLOUT)];
-    nix::poll::poll(&mut room, 10_000_u16).unwrap();
+    let mut poll_fds = [nix::poll::PollFd::new(client.as_fd(), nix::poll::PollFlags::POLLOUT)];
+    nix::poll::poll(&mut poll_fds, 10_000_u16).unwrap();
     // SAFETY: the slice is valid for its length and send only reads it.
     let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), 0) };
     assert_eq!(sent, bytes.len().cast_signed());
 }
 
 #[test]
-fn a_second_guard_on_the_same_socket_is_refused_and_the_first_goes_on() {
-    let rig = Rig::new(&[]);
-    let mut second = spawn_guard(rig.dir.path(), "kill", &[]);
+fn second_guard_on_same_socket_fails_to_start() {
+    let fixture = GuardFixture::new(&[]);
+    let mut second = spawn_guard(fixture.dir.path(), "kill", &[]);
     assert_eq!(second.0.wait().unwrap().code(), Some(69));
-    rig.client(Role::Agent);
+    fixture.connect_client(ClientRole::Agent);
 }
 
 #[test]
-fn an_agent_that_reconnects_registers_again_and_goes_on() {
-    let rig = Rig::new(&[]);
-    let mut agent = rig.client(Role::Agent);
-    agent.stop_command(1, "exit 0");
-    let first = lease_from(boot_now());
+fn reconnecting_agent_keeps_ticket_armed() {
+    let fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.set_stop_script(1, "exit 0");
+    let first = lease_starting_at(boottime_now());
     agent.arm(1, 7, first);
     drop(agent);
-    wait_for("the guard's notice", LONG, || rig.events("agent-gone guarded=1").len() == 1);
-    let mut agent = rig.client(Role::Agent);
-    agent.client.list(Ticket(0)).unwrap();
-    let reply = agent.reply(|reply| matches!(reply, Reply::List { .. }));
-    let Reply::List { entries, .. } = reply else { unreachable!("filtered") };
-    assert_eq!((entries.len(), entries[0].term, entries[0].lease), (1, Term(7), first));
-    agent.stop_command(1, "exit 0");
-    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
-    wait_for("the first deadline", LONG, || {
-        let seq = agent.client.arm_all(lease_from(boot_now())).unwrap();
-        assert_eq!(agent.ack(seq).code, Code::Done);
-        boot_now() > first.deadline
+    wait_for("the guard's notice", WAIT_TIMEOUT, || {
+        fixture.event_timestamps("agent-gone guarded=1").len() == 1
     });
-    assert_eq!(agent.status().armed, 1);
-    assert_eq!(rig.events("stop ticket").len(), 0);
-    // A newer agent takes over from an older one that still hangs on.
-    let mut newer = rig.client(Role::Agent);
-    assert_eq!(newer.status().armed, 1);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.client.request_ticket_list(Ticket(0)).unwrap();
+    let reply = agent.wait_for_reply(|reply| matches!(reply, Reply::TicketList { .. }));
+    let Reply::TicketList { entries, .. } = reply else { unreachable!("filtered") };
+    assert_eq!((entries.len(), entries[0].term, entries[0].lease), (1, Term(7), first));
+    agent.set_stop_script(1, "exit 0");
+    assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::Accepted);
+    wait_for("the first deadline", WAIT_TIMEOUT, || {
+        let seq = agent.client.renew_all(lease_starting_at(boottime_now())).unwrap();
+        assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
+        boottime_now() > first.deadline
+    });
+    assert_eq!(agent.query_status().armed_count, 1);
+    assert_eq!(fixture.event_timestamps("stop ticket").len(), 0);
+    // A new agent replaces one that is still connected.
+    let mut newer = fixture.connect_client(ClientRole::Agent);
+    assert_eq!(newer.query_status().armed_count, 1);
     let start = Instant::now();
-    while agent.client.wait(Duration::from_millis(50)).is_ok() {
-        assert!(start.elapsed() < LONG, "the older agent is let go");
+    while agent.client.recv_timeout(Duration::from_millis(50)).is_ok() {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "the previous agent was not disconnected");
     }
 }
 
 #[test]
-fn a_lower_term_and_an_unregistered_ticket_are_refused() {
-    let rig = Rig::new(&[]);
-    let mut agent = rig.client(Role::Agent);
-    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::NoStopCommand);
-    agent.stop_command(1, "exit 0");
-    assert_eq!(agent.arm(1, 7, lease_from(boot_now())).code, Code::Done);
-    assert_eq!(agent.arm(1, 6, lease_from(boot_now())).code, Code::StaleTerm);
+fn stale_term_and_unregistered_ticket_are_rejected() {
+    let fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::NoStopCommand);
+    agent.set_stop_script(1, "exit 0");
+    assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::Accepted);
+    assert_eq!(agent.arm(1, 6, lease_starting_at(boottime_now())).code, AckCode::StaleTerm);
     let seq = agent.client.disarm(&[(Ticket(1), Term(6))]).unwrap();
-    let ack = agent.ack(seq);
-    assert_eq!((ack.code, ack.armed), (Code::StaleTerm, 1));
-    agent.event(EventKind::Stopped);
+    let ack = agent.wait_for_ack(seq);
+    assert_eq!((ack.code, ack.armed_count), (AckCode::StaleTerm, 1));
+    agent.wait_for_event(EventKind::Stopped);
     let stopped = (EventKind::Stopped, Ticket(1), Term(7));
-    assert_eq!(agent.events, [(EventKind::StopBegun, Ticket(1), Term(7)), stopped]);
+    assert_eq!(agent.events, [(EventKind::StopStarted, Ticket(1), Term(7)), stopped]);
 }
 
 #[test]
-fn sigterm_is_refused_while_a_ticket_is_guarded_and_obeyed_afterwards() {
-    let mut rig = Rig::new(&[]);
-    let mut agent = rig.client(Role::Agent);
-    agent.stop_command(1, "exit 0");
-    agent.arm(1, 7, lease_from(boot_now()));
-    signal(rig.guard.pid(), libc::SIGTERM);
-    wait_for("the refusal", LONG, || rig.events("end-refused guarded=1").len() == 1);
-    assert!(rig.guard.alive());
+fn sigterm_is_refused_while_guarding_unless_forced() {
+    let mut fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.set_stop_script(1, "exit 0");
+    agent.arm(1, 7, lease_starting_at(boottime_now()));
+    send_signal(fixture.guard.pid(), libc::SIGTERM);
+    wait_for("the refusal", WAIT_TIMEOUT, || {
+        fixture.event_timestamps("end-refused guarded=1").len() == 1
+    });
+    assert!(fixture.guard.is_alive());
     let seq = agent.client.disarm(&[(Ticket(1), Term(7))]).unwrap();
-    assert_eq!(agent.ack(seq).code, Code::Done);
-    signal(rig.guard.pid(), libc::SIGTERM);
-    assert_eq!(rig.guard.0.wait().unwrap().code(), Some(0));
-    assert!(!rig.path("socket").exists(), "the socket is cleared away");
+    assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
+    send_signal(fixture.guard.pid(), libc::SIGTERM);
+    assert_eq!(fixture.guard.0.wait().unwrap().code(), Some(0));
+    assert!(!fixture.path("socket").exists(), "the socket is removed");
 
-    let mut rig = Rig::new(&["--force"]);
-    let mut agent = rig.client(Role::Agent);
-    agent.stop_command(1, "exit 0");
-    agent.arm(1, 7, lease_from(boot_now()));
-    signal(rig.guard.pid(), libc::SIGTERM);
-    assert_eq!(rig.guard.0.wait().unwrap().code(), Some(0));
+    let mut fixture = GuardFixture::new(&["--force"]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.set_stop_script(1, "exit 0");
+    agent.arm(1, 7, lease_starting_at(boottime_now()));
+    send_signal(fixture.guard.pid(), libc::SIGTERM);
+    assert_eq!(fixture.guard.0.wait().unwrap().code(), Some(0));
 }
 
 #[test]
-fn the_last_resort_kill_ends_registered_groups_when_a_stop_hangs() {
-    let rig = Rig::with_resort(tempfile::tempdir().unwrap(), "kill", &[]);
-    let (mut victim, mut bystander) = (dependent(), dependent());
-    let mut agent = rig.client(Role::Agent);
-    agent.stop_command(1, "exec sleep 1000");
+fn kill_last_resort_kills_only_registered_groups() {
+    let fixture = GuardFixture::with_last_resort(tempfile::tempdir().unwrap(), "kill", &[]);
+    let (mut victim, mut bystander) = (spawn_dependent(), spawn_dependent());
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    agent.set_stop_script(1, "exec sleep 1000");
     let group = [victim.pid().cast_signed()];
-    let seq = agent.client.set_groups(Ticket(1), &group).unwrap();
-    assert_eq!(agent.ack(seq).code, Code::Done);
-    let lease = lease_from(boot_now());
+    let seq = agent.client.set_process_groups(Ticket(1), &group).unwrap();
+    assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
+    let lease = lease_starting_at(boottime_now());
     agent.arm(1, 7, lease);
-    wait_for("the dependent's end", LONG, || !victim.alive());
-    let ended = boot_now();
-    assert!(ended >= lease.deadline.before(W) && ended < lease.deadline);
-    assert!(bystander.alive());
-    agent.event(EventKind::Reset);
-    let status = agent.status();
-    assert_eq!((status.armed, status.stopping, status.reset), (0, 0, 0), "known dead");
+    wait_for("the dependent's end", WAIT_TIMEOUT, || !victim.is_alive());
+    let ended_at = boottime_now();
+    assert!(
+        ended_at >= lease.deadline.saturating_sub(WATCHDOG_MARGIN) && ended_at < lease.deadline
+    );
+    assert!(bystander.is_alive());
+    agent.wait_for_event(EventKind::Reset);
+    let status = agent.query_status();
+    assert_eq!(
+        (status.armed_count, status.stopping_count, status.reset_count),
+        (0, 0, 0),
+        "no longer guarded"
+    );
 }
 
 #[test]
-fn a_start_that_cannot_protect_is_refused_with_the_reason() {
+fn startup_errors_report_exit_code_and_reason() {
     let dir = tempfile::tempdir().unwrap();
     let run = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce-guard"));
@@ -505,40 +536,47 @@ fn a_start_that_cannot_protect_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_full_site_is_renewed_by_one_packet_and_the_guard_stays_small() {
-    let rig = Rig::new(&[]);
-    let mut agent = rig.client(Role::Agent);
-    let status = fs::read_to_string(format!("/proc/{}/status", rig.guard.pid())).unwrap();
+fn full_table_renews_with_one_packet_and_rejects_new_tickets() {
+    let fixture = GuardFixture::new(&[]);
+    let mut agent = fixture.connect_client(ClientRole::Agent);
+    let status = fs::read_to_string(format!("/proc/{}/status", fixture.guard.pid())).unwrap();
     println!("one guard at rest: {}", rss_line(&status));
-    let far = Lease { stop_at: boot_now().after(LONG), deadline: boot_now().after(LONG * 2) };
+    let long_lease = Lease {
+        stop_at: boottime_now().saturating_add(WAIT_TIMEOUT),
+        deadline: boottime_now().saturating_add(WAIT_TIMEOUT * 2),
+    };
     let mut armed = 0;
-    for goal in [1000u32, 16_384] {
-        for ticket in armed..goal {
-            agent.stop_command(ticket, "exit 0");
+    for ticket_count in [1000u32, 16_384] {
+        for ticket in armed..ticket_count {
+            agent.set_stop_script(ticket, "exit 0");
         }
-        let entries: Vec<_> = (armed..goal)
-            .map(|ticket| ArmEntry { ticket: Ticket(ticket), term: Term(1), lease: far })
+        let entries: Vec<_> = (armed..ticket_count)
+            .map(|ticket| ArmEntry { ticket: Ticket(ticket), term: Term(1), lease: long_lease })
             .collect();
-        for chunk in entries.chunks(tierce_guard::limits::MAX_BATCH) {
+        for chunk in entries.chunks(tierce_guard::limits::MAX_BATCH_ENTRIES) {
             let seq = agent.client.arm(chunk).unwrap();
-            assert_eq!(agent.ack(seq).code, Code::Done);
+            assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
         }
-        armed = goal;
+        armed = ticket_count;
         let mut times: Vec<Duration> = (0..200)
             .map(|_| {
                 let start = Instant::now();
-                let seq = agent.client.arm_all(far).unwrap();
-                assert_eq!(agent.ack(seq).armed, goal);
+                let seq = agent.client.renew_all(long_lease).unwrap();
+                assert_eq!(agent.wait_for_ack(seq).armed_count, ticket_count);
                 start.elapsed()
             })
             .collect();
         times.sort_unstable();
-        let status = fs::read_to_string(format!("/proc/{}/status", rig.guard.pid())).unwrap();
-        println!("{goal} tickets: renewal median {:?}, {}", times[100], rss_line(&status));
+        let status = fs::read_to_string(format!("/proc/{}/status", fixture.guard.pid())).unwrap();
+        println!("{ticket_count} tickets: renewal median {:?}, {}", times[100], rss_line(&status));
     }
-    let words: [&[u8]; 1] = [b"/bin/true"];
-    let seq = agent.client.set_stop(Ticket(99_999), &words).unwrap();
-    assert_eq!(agent.ack(seq).code, Code::Full, "guarded tickets are never displaced");
+    let argv: [&[u8]; 1] = [b"/bin/true"];
+    let seq = agent.client.set_stop_command(Ticket(99_999), &argv).unwrap();
+    assert_eq!(
+        agent.wait_for_ack(seq).code,
+        AckCode::TableFull,
+        "guarded tickets are never displaced"
+    );
     std::io::stdout().flush().unwrap();
 }
 

@@ -1,104 +1,137 @@
-//! Takeover: the holder's site is cut off or loses its power; when may the other site begin?
+//! Measures the takeover time after the holder's site is isolated or loses power.
 //!
-//! Ours is the moment at which the successor's agent has seen the grant to be the cluster's and
-//! orders its runner; booth's is the beginning of its write to the ticket's state. Both are the
-//! moment at which the site is told. Beside it, ours only, stands the first moment of the witness:
-//! the service really runs.
+//! For both products, the clock stops when the successor learns of its grant. For Tierce, that is
+//! when the agent sees the committed grant and commands its runner. For booth, it is the start of
+//! the write to the ticket's state. For Tierce, the time until the witness runs is also reported.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_rig::booth::{self, Booth};
-use tierce_rig::tierce::{self, Cluster, Lease, other};
-use tierce_rig::{Mono, Random, until};
+use tierce_rig::booth::{self, BoothCluster};
+use tierce_rig::tierce::{self, LeasePreset, TwoSiteRig, other_site};
+use tierce_rig::{MonoTime, Random, poll_until};
 
-use crate::Run;
-use crate::row::{Table, ms};
+use crate::FailoverContext;
+use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
-/// Without a grant by then something is broken.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Clusters side by side where a run takes half a minute.
-const LONG_LABS: usize = 5;
-/// What the bar allows beyond T, two round trips and two fsync.
-const ALLOWED_MS: f64 = 50.0;
+/// Waited in addition to two lease times before a run counts as failed.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Used with 30-second leases, where sequential runs would be slow.
+const PARALLEL_CLUSTERS: usize = 5;
+/// The takeover limit is T, two round trips and two fsync calls, plus this margin.
+const TAKEOVER_MARGIN_MS: f64 = 50.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    Cut,
+pub(crate) enum SiteFault {
+    Isolate,
     PowerOff,
 }
 
-impl Fault {
-    fn word(self) -> &'static str {
+impl SiteFault {
+    fn label(self) -> &'static str {
         match self {
-            Fault::Cut => "cut",
-            Fault::PowerOff => "power-off",
+            SiteFault::Isolate => "cut",
+            SiteFault::PowerOff => "power-off",
         }
     }
 }
 
-/// Milliseconds from the fault.
+/// One sample per run, measured from the injection of the fault.
 #[derive(Debug, Default)]
-struct Times {
-    granted: Vec<f64>,
-    running: Vec<f64>,
-    overlap: Duration,
+struct TakeoverTimes {
+    granted_ms: Vec<f64>,
+    running_ms: Vec<f64>,
+    max_overlap: Duration,
 }
 
-impl Times {
-    fn add(&mut self, more: Times) {
-        self.granted.extend(more.granted);
-        self.running.extend(more.running);
-        self.overlap = self.overlap.max(more.overlap);
+impl TakeoverTimes {
+    fn merge(&mut self, other_times: TakeoverTimes) {
+        self.granted_ms.extend(other_times.granted_ms);
+        self.running_ms.extend(other_times.running_ms);
+        self.max_overlap = self.max_overlap.max(other_times.max_overlap);
     }
 }
 
-pub(crate) fn run(run: &Run, table: &mut Table, fault: Fault) -> anyhow::Result<()> {
-    let (word, runs) = (fault.word(), run.options.runs);
-    eprintln!("== {word}: {runs} runs, T = 1 s");
-    let times = ours(run, fault, &Lease::METRO_FAST, runs, 0)?;
-    let options = run.on_our_net(booth::Options::one_second(run.seed));
-    let beside = if run.peer() { peer(run, fault, &options, runs)? } else { vec![] };
-    report(run, table, word, &Lease::METRO_FAST, &times, &beside);
-    if run.options.long {
-        eprintln!("== {word}: {runs} runs, T = 30 s, {LONG_LABS} clusters at once");
-        let (times, beside) = long(run, fault)?;
-        report(run, table, &format!("{word}-30s"), &Lease::HALF_A_MINUTE, &times, &beside);
+pub(crate) fn run(
+    context: &FailoverContext,
+    table: &mut Table,
+    fault: SiteFault,
+) -> anyhow::Result<()> {
+    let (label, runs) = (fault.label(), context.options.runs);
+    eprintln!("== {label}: {runs} runs, T = 1 s");
+    let times = measure_tierce(context, fault, &LeasePreset::METRO_FAST, runs, 0)?;
+    let options = context.with_link_delay(booth::Options::with_1s_lease(context.seed));
+    let booth_times = if context.is_booth_enabled() {
+        measure_booth(context, fault, &options, runs)?
+    } else {
+        vec![]
+    };
+    add_result_rows(context, table, label, &LeasePreset::METRO_FAST, &times, &booth_times);
+    if context.options.long {
+        eprintln!("== {label}: {runs} runs, T = 30 s, {PARALLEL_CLUSTERS} clusters at once");
+        let (times, booth_times) = measure_long_leases(context, fault)?;
+        add_result_rows(
+            context,
+            table,
+            &format!("{label}-30s"),
+            &LeasePreset::THIRTY_SECONDS,
+            &times,
+            &booth_times,
+        );
     }
     Ok(())
 }
 
-fn report(run: &Run, table: &mut Table, word: &str, lease: &Lease, ours: &Times, peer: &[f64]) {
-    let facts = &run.facts;
-    let bar = ms(lease.promise) + 2.0 * facts.rtt_ms + 2.0 * facts.fsync_ms + ALLOWED_MS;
-    table.spread(&format!("{word}.granted"), &ours.granted, peer, Some(bar));
-    table.spread(&format!("{word}.running"), &ours.running, &[], None);
-    let runs = ours.granted.len();
+fn add_result_rows(
+    context: &FailoverContext,
+    table: &mut Table,
+    label: &str,
+    lease: &LeasePreset,
+    ours: &TakeoverTimes,
+    peer: &[f64],
+) {
+    let host_info = &context.host_info;
+    let limit = to_ms(lease.promise)
+        + 2.0 * host_info.rtt_ms
+        + 2.0 * host_info.fsync_ms
+        + TAKEOVER_MARGIN_MS;
+    table.add_distribution(&format!("{label}.granted"), &ours.granted_ms, peer, Some(limit));
+    table.add_distribution(&format!("{label}.running"), &ours.running_ms, &[], None);
+    let runs = ours.granted_ms.len();
     table
-        .row(format!("{word}.overlap"), "ms", ms(ours.overlap), None)
-        .bar(0.0)
-        .note(format!("greatest of {runs} runs"));
+        .add_row(format!("{label}.overlap"), "ms", to_ms(ours.max_overlap), None)
+        .set_limit(0.0)
+        .set_note(format!("greatest of {runs} runs"));
 }
 
-/// Runs side by side, for leases of half a minute.
-fn long(run: &Run, fault: Fault) -> anyhow::Result<(Times, Vec<f64>)> {
-    let each = run.options.runs.div_ceil(LONG_LABS);
-    let ours_one = |n| ours(run, fault, &Lease::HALF_A_MINUTE, each, n);
-    let peer_one = |n: u64| {
-        peer(run, fault, &run.on_our_net(booth::Options::thirty_seconds(run.seed ^ n)), each)
+/// Spreads the runs over parallel clusters. Returns the results of Tierce and of booth.
+fn measure_long_leases(
+    context: &FailoverContext,
+    fault: SiteFault,
+) -> anyhow::Result<(TakeoverTimes, Vec<f64>)> {
+    let runs_per_cluster = context.options.runs.div_ceil(PARALLEL_CLUSTERS);
+    let run_tierce =
+        |n| measure_tierce(context, fault, &LeasePreset::THIRTY_SECONDS, runs_per_cluster, n);
+    let run_booth = |n: u64| {
+        measure_booth(
+            context,
+            fault,
+            &context.with_link_delay(booth::Options::with_30s_lease(context.seed ^ n)),
+            runs_per_cluster,
+        )
     };
-    let mut times = Times::default();
+    let mut times = TakeoverTimes::default();
     let mut peers = Vec::new();
     std::thread::scope(|scope| -> anyhow::Result<()> {
         let labs: Vec<_> =
-            (1..=LONG_LABS as u64).map(|n| scope.spawn(move || ours_one(n))).collect();
+            (1..=PARALLEL_CLUSTERS as u64).map(|n| scope.spawn(move || run_tierce(n))).collect();
         for lab in labs {
-            times.add(lab.join().map_err(|_| anyhow::anyhow!("a lab panicked"))??);
+            times.merge(lab.join().map_err(|_| anyhow::anyhow!("a lab panicked"))??);
         }
-        if run.peer() {
+        if context.is_booth_enabled() {
             let labs: Vec<_> =
-                (1..=LONG_LABS as u64).map(|n| scope.spawn(move || peer_one(n))).collect();
+                (1..=PARALLEL_CLUSTERS as u64).map(|n| scope.spawn(move || run_booth(n))).collect();
             for lab in labs {
                 peers.extend(lab.join().map_err(|_| anyhow::anyhow!("a lab panicked"))??);
             }
@@ -108,95 +141,110 @@ fn long(run: &Run, fault: Fault) -> anyhow::Result<(Times, Vec<f64>)> {
     Ok((times, peers))
 }
 
-// ---- ours -------------------------------------------------------------------------------------
-
-fn ours(run: &Run, fault: Fault, lease: &Lease, runs: usize, lab: u64) -> anyhow::Result<Times> {
-    let mut random = run.random(fault as u64 + 16 * lab);
-    let seed = run.seed ^ lab;
-    let options = tierce::Options { lease: lease.clone(), seed, ..run.one_ticket(TICKET) };
-    let mut cluster = Cluster::start(options)?;
+fn measure_tierce(
+    context: &FailoverContext,
+    fault: SiteFault,
+    lease: &LeasePreset,
+    runs: usize,
+    lab: u64,
+) -> anyhow::Result<TakeoverTimes> {
+    let mut random = context.seeded_rng(fault as u64 + 16 * lab);
+    let seed = context.seed ^ lab;
+    let options = tierce::TwoSiteOptions {
+        lease: lease.clone(),
+        network_seed: seed,
+        ..context.one_ticket_options(TICKET)
+    };
+    let mut cluster = TwoSiteRig::start(options)?;
     cluster.grant(TICKET, 0)?;
-    let mut times = Times::default();
+    let mut times = TakeoverTimes::default();
     for n in 0..runs {
-        let one = once(&mut cluster, fault, &mut random)
+        let sample = measure_takeover(&mut cluster, fault, &mut random)
             .with_context(|| format!("run {n}; files in {}", cluster.keep_files().display()))?;
         eprintln!(
             "   tierce {} {n}: granted {:.1} ms, running {:.1} ms, overlap {:.1} ms",
-            fault.word(),
-            one.granted[0],
-            one.running[0],
-            ms(one.overlap)
+            fault.label(),
+            sample.granted_ms[0],
+            sample.running_ms[0],
+            to_ms(sample.max_overlap)
         );
-        if !one.overlap.is_zero() {
+        if !sample.max_overlap.is_zero() {
             eprintln!("   OVERLAP; files are kept in {}", cluster.keep_files().display());
         }
-        times.add(one);
+        times.merge(sample);
     }
     Ok(times)
 }
 
-fn once(cluster: &mut Cluster, fault: Fault, random: &mut Random) -> anyhow::Result<Times> {
-    let holder = cluster.calm(TICKET)?;
-    // Any phase of the renewal cycle; every lease here renews within a fifth of its time.
-    std::thread::sleep(random.up_to(cluster.options().lease.promise / 4));
-    let successor = other(holder);
+fn measure_takeover(
+    cluster: &mut TwoSiteRig,
+    fault: SiteFault,
+    random: &mut Random,
+) -> anyhow::Result<TakeoverTimes> {
+    let holder = cluster.wait_for_stable_holder(TICKET)?;
+    // Hit a random phase of the renewal cycle. All leases used here renew within T / 5.
+    std::thread::sleep(random.duration_up_to(cluster.options().lease.promise / 4));
+    let successor = other_site(holder);
     let mut grants = cluster.watch_grants(successor);
-    let from = Mono::now();
+    let fault_at = MonoTime::now();
     match fault {
-        Fault::Cut => cluster.net().isolate(holder),
-        Fault::PowerOff => cluster.power_off(holder),
+        SiteFault::Isolate => cluster.net().isolate(holder),
+        SiteFault::PowerOff => cluster.power_off(holder),
     }
-    let within = cluster.options().lease.promise * 2 + PATIENCE;
-    let granted = grants.first(within).context("the other site was not granted the ticket")?;
+    let timeout = cluster.options().lease.promise * 2 + TAKEOVER_TIMEOUT;
+    let granted =
+        grants.wait_for_grant(timeout).context("the other site was not granted the ticket")?;
     let witness = cluster.witness(successor, TICKET);
-    let running = until(within, || witness.lives().last().map(|l| l.from).filter(|f| *f > from));
+    let running = poll_until(timeout, || {
+        witness.run_history().last().map(|l| l.started_at).filter(|f| *f > fault_at)
+    });
     let running = running.context("the service did not start at the other site")?;
-    // Whoever would still run at the old site is seen to do so.
+    // Give a service that still runs at the old site time to record an overlap.
     std::thread::sleep(Duration::from_millis(300));
     match fault {
-        Fault::Cut => cluster.net().rejoin(holder),
-        Fault::PowerOff => cluster.power_on(holder)?,
+        SiteFault::Isolate => cluster.net().rejoin(holder),
+        SiteFault::PowerOff => cluster.power_on(holder)?,
     }
-    Ok(Times {
-        granted: vec![granted.ms_since(from)],
-        running: vec![running.ms_since(from)],
-        overlap: cluster.overlap(TICKET, from),
+    Ok(TakeoverTimes {
+        granted_ms: vec![granted.ms_since(fault_at)],
+        running_ms: vec![running.ms_since(fault_at)],
+        max_overlap: cluster.overlap_since(TICKET, fault_at),
     })
 }
 
-// ---- booth ------------------------------------------------------------------------------------
-
-fn peer(
-    run: &Run,
-    fault: Fault,
+fn measure_booth(
+    context: &FailoverContext,
+    fault: SiteFault,
     options: &booth::Options,
     runs: usize,
 ) -> anyhow::Result<Vec<f64>> {
-    let mut random = run.random(fault as u64 ^ options.seed);
-    let mut booth = Booth::new(options.clone())?;
+    let mut random = context.seeded_rng(fault as u64 ^ options.network_seed);
+    let mut booth = BoothCluster::new(options.clone())?;
     let mut granted = Vec::new();
     for n in 0..runs {
-        booth.fresh()?;
+        booth.reset_and_start()?;
         booth.grant(0, "t0")?;
-        // It renews every half of its lease; any phase of that.
-        std::thread::sleep(options.expire.mul_f64(0.55) + random.up_to(options.expire / 2));
-        if !booth.says_held(0, "t0", 0) {
-            eprintln!("   booth {} {n}: the holder lost it by itself", fault.word());
+        // Hit a random phase of booth's renewal cycle, which is half a lease.
+        std::thread::sleep(
+            options.expire.mul_f64(0.55) + random.duration_up_to(options.expire / 2),
+        );
+        if !booth.reports_holder(0, "t0", 0) {
+            eprintln!("   booth {} {n}: ticket lost before the fault", fault.label());
             continue;
         }
-        let mut writes = booth.watch(1);
-        let from = Mono::now();
+        let mut writes = booth.watch_writes(1);
+        let fault_at = MonoTime::now();
         match fault {
-            Fault::Cut => booth.net().isolate(0),
-            Fault::PowerOff => booth.power_off(0),
+            SiteFault::Isolate => booth.net().isolate(0),
+            SiteFault::PowerOff => booth.power_off(0),
         }
-        match writes.first_grant(options.expire * 2 + PATIENCE) {
-            Some(write) => granted.push(write.began.ms_since(from)),
-            None => eprintln!("   booth {} {n}: no takeover", fault.word()),
+        match writes.wait_for_grant(options.expire * 2 + TAKEOVER_TIMEOUT) {
+            Some(write) => granted.push(write.started_at.ms_since(fault_at)),
+            None => eprintln!("   booth {} {n}: no takeover", fault.label()),
         }
         eprintln!(
             "   booth {} {n}: granted {:.1} ms",
-            fault.word(),
+            fault.label(),
             granted.last().unwrap_or(&-1.0)
         );
     }

@@ -1,162 +1,163 @@
-//! Faults that take leases by surprise, done to Tierce and to booth alike.
+//! Faults that attack a lease, with equivalent implementations for Tierce and booth.
 
 use std::time::Duration;
 
-use tierce_rig::booth::{self, Booth};
-use tierce_rig::net::{Look, Rule};
-use tierce_rig::tierce::{Cluster, other};
-use tierce_rig::{Random, until};
+use tierce_rig::booth::{self, BoothCluster};
+use tierce_rig::net::{LinkRule, PayloadPattern};
+use tierce_rig::tierce::{TwoSiteRig, other_site};
+use tierce_rig::{Random, poll_until};
 
-/// Both leases.
+/// The lease time configured for both Tierce and booth.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
-/// How long a fault lasts and is watched: three leases and a little.
-pub(crate) const WATCH: Duration = Duration::from_millis(3_300);
+/// A little over three lease times.
+pub(crate) const OBSERVATION_TIME: Duration = Duration::from_millis(3_300);
 
-/// What is done to the holder or its network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Nothing leaves or reaches the holder.
-    Cut,
-    /// SIGKILL to its daemon.
+    /// Drops all packets to and from the holder.
+    Isolate,
+    /// Sends SIGKILL to the holder's daemon.
     Kill,
-    /// SIGSTOP to its daemon, for so long.
+    /// Sends SIGSTOP to the holder's daemon, and SIGCONT after the given time.
     Freeze(Duration),
-    /// Cut off, killed and started again.
+    /// Isolates the holder, then kills and restarts its daemon.
     Restart,
-    /// A renewal that the holder and the others see differently, then cut off.
+    /// Makes the holder and the voters disagree about a renewal, then isolates the holder.
     LostUpdates,
-    /// Much is lost, then cut off.
-    Loss,
-    /// Much comes twice and late, then cut off.
-    Disorder,
+    /// Drops 30 % of all packets, then isolates the holder.
+    PacketLoss,
+    /// Duplicates and reorders 30 % of all packets, then isolates the holder.
+    Reordering,
 }
 
-fn lossy(rule: &mut Rule) {
+fn enable_packet_loss(rule: &mut LinkRule) {
     rule.loss = 0.3;
 }
 
-fn disorderly(rule: &mut Rule) {
+fn enable_reordering(rule: &mut LinkRule) {
     rule.duplicate = 0.3;
     rule.reorder = 0.3;
-    rule.reorder_by = Duration::from_millis(20);
+    rule.max_reorder_delay = Duration::from_millis(20);
 }
 
-pub(crate) fn pause(ms: u64) {
+pub(crate) fn sleep_ms(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
 }
 
 impl Fault {
-    /// Done to the holder of ours, and watched. The network and the guard's victims stay as they
-    /// are.
-    pub(crate) fn to_ours(
+    /// Blocks for the duration of the fault. Does not restore the network or the processes that the
+    /// guard killed.
+    pub(crate) fn inject_into_tierce(
         self,
-        cluster: &mut Cluster,
+        cluster: &mut TwoSiteRig,
         ticket: &str,
         holder: usize,
         random: &mut Random,
     ) -> anyhow::Result<()> {
         match self {
-            Self::Cut => {
+            Self::Isolate => {
                 cluster.net().isolate(holder);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
             Self::Kill => {
                 cluster.kill_daemon(holder);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
                 cluster.start_daemon(holder)?;
             }
-            Self::Freeze(long) => {
-                cluster.freeze_daemon(holder, true)?;
-                std::thread::sleep(long);
-                cluster.freeze_daemon(holder, false)?;
-                pause(1_000);
+            Self::Freeze(duration) => {
+                cluster.set_daemon_frozen(holder, true)?;
+                std::thread::sleep(duration);
+                cluster.set_daemon_frozen(holder, false)?;
+                sleep_ms(1_000);
             }
             Self::Restart => {
                 cluster.net().isolate(holder);
-                pause(200);
+                sleep_ms(200);
                 cluster.kill_daemon(holder);
                 cluster.start_daemon(holder)?;
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
             Self::LostUpdates => {
-                // The voters hear and promise; the holder hears nothing of it. Then it is cut off.
-                cluster.net().switch().change(|_, to, rule| rule.cut = to == holder);
-                std::thread::sleep(random.up_to(LEASE));
+                // The voters receive renewals and promise, but their responses are dropped.
+                cluster.net().switch().update_rules(|_, to, rule| rule.is_cut = to == holder);
+                std::thread::sleep(random.duration_up_to(LEASE));
                 cluster.net().isolate(holder);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
-            Self::Loss => {
-                cluster.net().all(lossy);
-                pause(2_000);
+            Self::PacketLoss => {
+                cluster.net().update_all_rules(enable_packet_loss);
+                sleep_ms(2_000);
                 cluster.net().isolate(holder);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
-            Self::Disorder => {
-                cluster.net().all(disorderly);
-                pause(500);
-                cluster.shift(ticket, other(holder))?;
-                pause(500);
-                cluster.net().isolate(other(holder));
-                std::thread::sleep(WATCH);
+            Self::Reordering => {
+                cluster.net().update_all_rules(enable_reordering);
+                sleep_ms(500);
+                cluster.move_ticket(ticket, other_site(holder))?;
+                sleep_ms(500);
+                cluster.net().isolate(other_site(holder));
+                std::thread::sleep(OBSERVATION_TIME);
             }
         }
         Ok(())
     }
 
-    /// Done to booth, whose first site holds, and watched.
-    pub(crate) fn to_booth(self, booth: &mut Booth) -> anyhow::Result<()> {
+    /// Assumes that site 0 holds the ticket. Blocks for the duration of the fault.
+    pub(crate) fn inject_into_booth(self, booth: &mut BoothCluster) -> anyhow::Result<()> {
         match self {
-            Self::Cut => {
+            Self::Isolate => {
                 booth.net().isolate(0);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
             Self::Kill => {
                 booth.kill_daemon(0);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
-            Self::Freeze(long) => {
+            Self::Freeze(duration) => {
                 booth.freeze_daemon(0, true)?;
-                std::thread::sleep(long);
+                std::thread::sleep(duration);
                 booth.freeze_daemon(0, false)?;
-                pause(1_000);
+                sleep_ms(1_000);
             }
             Self::Restart => {
                 booth.net().isolate(0);
-                pause(200);
+                sleep_ms(200);
                 booth.kill_daemon(0);
                 booth.start_daemon(0)?;
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
             Self::LostUpdates => {
-                let look = Look { at: booth::COMMAND_AT, bytes: booth::UPDATE.to_vec() };
-                booth.net().switch().change(|from, _, rule| {
-                    rule.drop_if = (from == 0).then(|| look.clone());
+                let pattern = PayloadPattern {
+                    offset: booth::COMMAND_OFFSET,
+                    bytes: booth::UPDATE_COMMAND.to_vec(),
+                };
+                booth.net().switch().update_rules(|from, _, rule| {
+                    rule.drop_pattern = (from == 0).then(|| pattern.clone());
                 });
-                // Cut off right after the next renewal, which the others were not told of.
-                let mut writes = booth.watch(0);
-                until(LEASE * 2, || writes.new_ones().into_iter().find(|e| e.granted));
+                // Isolate the holder right after its next renewal, whose update the others missed.
+                let mut writes = booth.watch_writes(0);
+                poll_until(LEASE * 2, || writes.poll_writes().into_iter().find(|e| e.is_grant));
                 booth.net().isolate(0);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
-            Self::Loss => {
-                booth.net().all(lossy);
-                pause(2_000);
+            Self::PacketLoss => {
+                booth.net().update_all_rules(enable_packet_loss);
+                sleep_ms(2_000);
                 booth.net().isolate(0);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
-            Self::Disorder => {
-                booth.net().all(disorderly);
-                pause(500);
+            Self::Reordering => {
+                booth.net().update_all_rules(enable_reordering);
+                sleep_ms(500);
                 booth.net().isolate(0);
-                std::thread::sleep(WATCH);
+                std::thread::sleep(OBSERVATION_TIME);
             }
         }
         Ok(())
     }
 }
 
-/// The network as it was made.
-pub(crate) fn whole(cluster: &Cluster) {
-    let rule = cluster.options().rule.clone();
-    cluster.net().all(|r| *r = rule.clone());
+pub(crate) fn restore_network(cluster: &TwoSiteRig) {
+    let rule = cluster.options().link_rule.clone();
+    cluster.net().update_all_rules(|r| *r = rule.clone());
 }

@@ -1,45 +1,41 @@
-//! Figures of real processes, with a peer measured in the same run.
+//! Benchmarks Tierce's real daemons against a *peer*: the established product for the same job.
 //!
-//! A figure without its peer says little, and one from another machine less. So every part runs
-//! Tierce and booth on the same machines behind the same switch, with the same faults, in the same
-//! run, and prints both with the bar that Tierce is held to; the scheduler's peer is Pacemaker's.
-//! Progress goes to stderr, the table to stdout, rows as JSON lines into a file.
+//! The peer (booth, corosync, Pacemaker, Patroni, CTDB or a routing daemon) is measured in the same
+//! run, with the same host, network and faults. Each row shows both results and the *bar*, the
+//! limit that Tierce must meet. Progress goes to stderr and the table to stdout.
 //!
-//! Reading order: `row` (what is printed), `facts` (the machine), `ground` (what all share),
-//! `failover` (cut, power-off), `moves`, `fault`, `overlap`, `scale`, `tenants`; then `holes`;
-//! `membership` and `site` (nodes of one site); then `scheduler`, which needs none of these but
-//! `row`; then `switchover`, whose lab is the rig's; then `data`, whose peer is Patroni;
-//! then `samba`, whose peer is stock CTDB.
+//! `table`, `report`, `host_info` and `testbed` are shared. `failover`, `moves`, `overlap`, `scale`
+//! and `tenants` implement the `failover` subcommand. The other subcommands have one module each.
 
 mod data;
-mod facts;
 mod failover;
 mod fault;
-mod ground;
 mod holes;
+mod host_info;
 mod membership;
 mod moves;
 mod overlap;
 mod report;
-mod row;
 mod samba;
 mod scale;
 mod scheduler;
 mod site;
 mod switchover;
+mod table;
 mod tenants;
+mod testbed;
 
 use std::ops::Deref;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use tierce_rig::tidy_on_signals;
+use tierce_rig::install_signal_cleanup;
 
-use ground::Ground;
-use report::Report;
-use row::Table;
+use report::ReportOptions;
+use table::Table;
+use testbed::Testbed;
 
-/// Figures of real processes.
+/// Benchmark Tierce against comparable products.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-bench", version, about)]
 struct Cli {
@@ -49,149 +45,154 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Bench {
-    /// PostgreSQL follows a ticket, beside a stretched Patroni: times, and random faults.
+    /// Compare PostgreSQL downtime with a stretched Patroni cluster, and inject random faults.
     Data(data::Options),
-    /// Takeover, planned moves, overlap under faults, cost of tickets and tenants, beside booth.
-    Failover(Failover),
-    /// Twelve ways in which booth has two holders at once, tried on both.
+    /// Compare takeovers, planned moves, overlap and scalability with booth.
+    Failover(FailoverOptions),
+    /// Test twelve known split-brain scenarios of booth against both booth and Tierce.
     Holes(holes::Options),
-    /// A site's ring of nodes: deaths, cuts, messages, beside corosync.
+    /// Compare ring reconfiguration, latency and throughput with corosync.
     Membership(membership::Options),
-    /// Clustered Samba beside stock CTDB: outages, opens, the lock, random freezes.
+    /// Compare clustered Samba with stock CTDB: outages, file opens, locking and random freezes.
     Samba(samba::Options),
-    /// The scheduler beside Pacemaker's: CPU seconds and memory.
+    /// Compare the scheduler's CPU time and memory with Pacemaker's.
     Scheduler(scheduler::Options),
-    /// A site's node loses its power, beside pacemaker: until its service runs elsewhere.
+    /// Compare recovery from a node's power loss with Pacemaker.
     Site(site::Options),
-    /// A service's route moves: ours beside what people use today.
+    /// Compare route and DNS switchover with scripted BIRD, FRR, GoBGP and nsupdate.
     Switchover(switchover::Options),
-    /// A site of `switchover`.
+    /// Internal: run the route speaker of one `switchover` site.
     #[command(hide = true)]
     Speaker(switchover::SpeakerArgs),
-    /// What a command costs.
+    /// Internal: run a command and print its CPU time and peak memory.
     #[command(hide = true)]
     Cost(scheduler::CostArgs),
-    /// The load of part `tenants`, a process of its own.
+    /// Internal: generate the load for the part `tenants`.
     #[command(hide = true)]
     TenantLoad(tenants::LoadArgs),
 }
 
 /// Options of `failover`.
 #[derive(Clone, Debug, clap::Args)]
-struct Failover {
+struct FailoverOptions {
     #[command(flatten)]
-    report: Report,
-    /// Runs of each timed fault and of the move.
+    report: ReportOptions,
+    /// Number of runs of each timed fault and of the planned move.
     #[arg(long, default_value_t = 20)]
     runs: usize,
-    /// Only these parts.
+    /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Also leases of thirty seconds, which takes a quarter of an hour more.
+    /// Also measure 30-second leases, which adds about 15 minutes.
     #[arg(long)]
     long: bool,
-    /// Without the peer, as if it were not installed.
+    /// Skip the comparison with booth.
     #[arg(long)]
     no_peer: bool,
-    /// Tenants of the part `tenants`; the bars are those of a thousand.
+    /// Number of tenants in the part `tenants`. The limits assume 1,000.
     #[arg(long, default_value_t = 1_000)]
     tenants: usize,
-    /// Seed of phases and losses.
+    /// Seed for fault timing and packet loss, to reproduce a run.
     #[arg(long)]
     seed: Option<u64>,
 }
 
-/// Parts of `failover`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// The holder's site is cut off.
+    /// Measure the takeover after the holder's site is isolated.
     Cut,
-    /// The holder's site loses its power.
+    /// Measure the takeover after the holder's site loses power.
     PowerOff,
-    /// A planned move.
+    /// Measure the overhead of a planned move.
     Move,
-    /// How long two sites ran at once under faults.
+    /// Measure how long two sites run the service at once under faults.
     Overlap,
-    /// Many tickets.
+    /// Measure idle cost and takeover time with up to 10,000 tickets.
     Scale,
-    /// Many tenants of one arbitrator.
+    /// Measure the latency of one arbitrator with many tenants.
     Tenants,
 }
 
 impl Part {
-    fn run(self, run: &Run, table: &mut Table) -> anyhow::Result<()> {
+    fn run(self, context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
         match self {
-            Self::Cut => failover::run(run, table, failover::Fault::Cut),
-            Self::PowerOff => failover::run(run, table, failover::Fault::PowerOff),
-            Self::Move => moves::run(run, table),
-            Self::Overlap => overlap::run(run, table),
-            Self::Scale => scale::run(run, table),
-            Self::Tenants => tenants::run(run, table),
+            Self::Cut => failover::run(context, table, failover::SiteFault::Isolate),
+            Self::PowerOff => failover::run(context, table, failover::SiteFault::PowerOff),
+            Self::Move => moves::run(context, table),
+            Self::Overlap => overlap::run(context, table),
+            Self::Scale => scale::run(context, table),
+            Self::Tenants => tenants::run(context, table),
         }
     }
 }
 
-/// What every part knows.
 #[derive(Debug)]
-struct Run {
-    options: Failover,
-    ground: Ground,
+struct FailoverContext {
+    options: FailoverOptions,
+    testbed: Testbed,
 }
 
-impl Run {
-    fn wants(&self, part: Part) -> bool {
+impl FailoverContext {
+    fn is_selected(&self, part: Part) -> bool {
         self.options.only.is_empty() || self.options.only.contains(&part)
     }
 }
 
-impl Deref for Run {
-    type Target = Ground;
+impl Deref for FailoverContext {
+    type Target = Testbed;
 
-    fn deref(&self) -> &Ground {
-        &self.ground
+    fn deref(&self) -> &Testbed {
+        &self.testbed
     }
 }
 
 fn main() -> ExitCode {
-    let done = match Cli::parse().bench {
-        Bench::Data(options) => data::bench(&options),
-        Bench::Failover(options) => failover_bench(options),
-        Bench::Holes(options) => holes::bench(&options),
-        Bench::Membership(options) => membership::bench(&options),
-        Bench::Samba(options) => samba::bench(&options),
-        Bench::Scheduler(options) => scheduler::bench(&options),
-        Bench::Site(options) => site::bench(&options),
-        Bench::Switchover(options) => switchover::bench(options),
-        Bench::Speaker(args) => switchover::speak(&args).map(|()| true),
-        Bench::Cost(args) => scheduler::tell(&args).map(|()| true),
-        Bench::TenantLoad(args) => tenants::load(&args).map(|()| true),
+    let result = match Cli::parse().bench {
+        Bench::Data(options) => data::run_benchmark(&options),
+        Bench::Failover(options) => run_failover_benchmark(options),
+        Bench::Holes(options) => holes::run_benchmark(&options),
+        Bench::Membership(options) => membership::run_benchmark(&options),
+        Bench::Samba(options) => samba::run_benchmark(&options),
+        Bench::Scheduler(options) => scheduler::run_benchmark(&options),
+        Bench::Site(options) => site::run_benchmark(&options),
+        Bench::Switchover(options) => switchover::run_benchmark(options),
+        Bench::Speaker(args) => switchover::run_speaker(&args).map(|()| true),
+        Bench::Cost(args) => scheduler::run_and_print_usage(&args).map(|()| true),
+        Bench::TenantLoad(args) => tenants::run_load_generator(&args).map(|()| true),
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(e) => {
-            eprintln!("error: {e:#}\neffect: there are no figures");
+            eprintln!("error: {e:#}\neffect: no results were produced");
             ExitCode::from(2)
         }
     }
 }
 
-fn failover_bench(options: Failover) -> anyhow::Result<bool> {
-    ground::must_be_root()?;
-    tidy_on_signals()?;
-    let ground = Ground::new(options.seed, options.no_peer)?;
-    let run = Run { options, ground };
+fn run_failover_benchmark(options: FailoverOptions) -> anyhow::Result<bool> {
+    testbed::ensure_root()?;
+    install_signal_cleanup()?;
+    let testbed = Testbed::new(options.seed, options.no_peer)?;
+    let context = FailoverContext { options, testbed };
     let mut table = Table::default();
-    let mut broken = false;
-    for part in Part::value_variants().iter().filter(|p| run.wants(**p)) {
-        // A part that breaks leaves the others their figures, and fails the run.
-        if let Err(e) = part.run(&run, &mut table) {
+    let mut has_failed = false;
+    for part in Part::value_variants().iter().filter(|p| context.is_selected(**p)) {
+        // A failed part fails the run, but the remaining parts are still measured.
+        if let Err(e) = part.run(&context, &mut table) {
             let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
             eprintln!("error: part {name}: {e:#}");
-            table.row(format!("{name}.broken"), "-", None, None).bar(0.0).note("see stderr");
-            broken = true;
+            table
+                .add_row(format!("{name}.broken"), "-", None, None)
+                .set_limit(0.0)
+                .set_note("see stderr");
+            has_failed = true;
         }
     }
-    println!("{}\n", run.facts);
-    Ok(run.options.report.finish(&table, &table.json(&run.facts)?)? && !broken)
+    println!("{}\n", context.host_info);
+    Ok(context
+        .options
+        .report
+        .print_and_check(&table, &table.to_json_with_host(&context.host_info)?)?
+        && !has_failed)
 }

@@ -1,125 +1,135 @@
-//! The planned move: what it costs beside stopping here and starting there.
+//! Measures the overhead of a planned move, excluding the time to stop and start the service.
 //!
-//! Ours is counted from the request at the control socket until the successor's runner tells that
-//! all has started, less what both runners took from their orders until the stop and the start were
-//! done. So finding the leader, deciding, writing and telling are counted. The stricter figure,
-//! beside the actions' own processes, also counts what it takes to arm the guard and to start those
-//! processes; it has no bar. booth has nothing to stop or start here: its figure is the whole time
-//! from the request to revoke to the written grant.
+//! Tierce's time runs from the control request until the successor's runner reports the start,
+//! minus the time both runners spent on their commands. It thus covers finding the leader,
+//! deciding, persisting and notifying. A stricter metric without a limit subtracts only the action
+//! processes, so it also covers arming the guard and spawning them. booth runs no service: its time
+//! runs from the revoke request to the written grant.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_rig::Mono;
-use tierce_rig::booth::{self, Booth, Op};
-use tierce_rig::tierce::{Cluster, other};
+use tierce_rig::MonoTime;
+use tierce_rig::booth::{self, BoothCluster, BoothCommand};
+use tierce_rig::tierce::{TwoSiteRig, other_site};
 
-use crate::Run;
-use crate::row::{Table, ms};
+use crate::FailoverContext;
+use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
-/// What the bar allows beyond three round trips and two fsync.
-const ALLOWED_MS: f64 = 5.0;
-/// The log has it by then.
-const TOLD: Duration = Duration::from_secs(2);
-/// booth refuses a grant while it has not heard of the revoke.
-const GRANT_TRIES: usize = 200;
+/// The limit is three round trips and two fsync calls, plus this margin.
+const OVERHEAD_MARGIN_MS: f64 = 5.0;
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// booth refuses a grant until the target site has learned of the revoke.
+const MAX_GRANT_ATTEMPTS: usize = 200;
 
+/// One sample per move, in milliseconds.
 #[derive(Debug, Default)]
-struct Times {
-    beside: Vec<f64>,
-    beside_processes: Vec<f64>,
-    to_stop: Vec<f64>,
-    between: Vec<f64>,
-    stop: Vec<f64>,
-    start: Vec<f64>,
-    whole: Vec<f64>,
-    answered: Vec<f64>,
+struct MoveTimes {
+    overhead: Vec<f64>,
+    overhead_with_spawning: Vec<f64>,
+    request_to_stop: Vec<f64>,
+    stop_to_start: Vec<f64>,
+    stop_duration: Vec<f64>,
+    start_duration: Vec<f64>,
+    total: Vec<f64>,
+    request_to_response: Vec<f64>,
 }
 
-pub(crate) fn run(run: &Run, table: &mut Table) -> anyhow::Result<()> {
-    eprintln!("== move: {} runs", run.options.runs);
-    let mut cluster = Cluster::start(run.one_ticket(TICKET))?;
+pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
+    eprintln!("== move: {} runs", context.options.runs);
+    let mut cluster = TwoSiteRig::start(context.one_ticket_options(TICKET))?;
     cluster.grant(TICKET, 0)?;
-    let from = Mono::now();
-    let mut times = Times::default();
-    let mut random = run.random(32);
-    for n in 0..run.options.runs {
-        let done = once(&cluster, &mut times);
-        done.with_context(|| format!("move {n}; files in {}", cluster.keep_files().display()))?;
-        let (beside, to_stop, between) = (times.beside[n], times.to_stop[n], times.between[n]);
+    let started_at = MonoTime::now();
+    let mut times = MoveTimes::default();
+    let mut random = context.seeded_rng(32);
+    for n in 0..context.options.runs {
+        let result = measure_move(&cluster, &mut times);
+        result.with_context(|| format!("move {n}; files in {}", cluster.keep_files().display()))?;
+        let (overhead, to_stop, between) =
+            (times.overhead[n], times.request_to_stop[n], times.stop_to_start[n]);
         eprintln!(
-            "   tierce move {n}: {beside:.1} ms beside stop and start; {to_stop:.1} to the stop, \
+            "   tierce move {n}: {overhead:.1} ms beside stop and start; {to_stop:.1} to the stop, \
              {between:.1} from there to the start"
         );
-        std::thread::sleep(Duration::from_millis(100) + random.up_to(Duration::from_millis(300)));
+        std::thread::sleep(
+            Duration::from_millis(100) + random.duration_up_to(Duration::from_millis(300)),
+        );
     }
-    let overlap = ms(cluster.overlap(TICKET, from));
+    let overlap = to_ms(cluster.overlap_since(TICKET, started_at));
     drop(cluster);
-    let peer = if run.peer() { peer(run)? } else { vec![] };
-    let facts = &run.facts;
-    let bar = 3.0 * facts.rtt_ms + 2.0 * facts.fsync_ms + ALLOWED_MS;
-    table.spread("move.beside-stop-and-start", &times.beside, &peer, Some(bar));
-    table.spread("move.beside-processes", &times.beside_processes, &[], None);
-    table.spread("move.request-to-stop", &times.to_stop, &[], None);
-    table.spread("move.stopped-to-start", &times.between, &[], None);
-    table.spread("move.stop", &times.stop, &[], None);
-    table.spread("move.start", &times.start, &[], None);
-    table.spread("move.whole", &times.whole, &peer, None);
-    table.spread("move.answered", &times.answered, &[], None);
-    table.row("move.overlap", "ms", overlap, None).bar(0.0).note("all runs together");
+    let peer = if context.is_booth_enabled() { measure_booth(context)? } else { vec![] };
+    let host_info = &context.host_info;
+    let limit = 3.0 * host_info.rtt_ms + 2.0 * host_info.fsync_ms + OVERHEAD_MARGIN_MS;
+    table.add_distribution("move.beside-stop-and-start", &times.overhead, &peer, Some(limit));
+    table.add_distribution("move.beside-processes", &times.overhead_with_spawning, &[], None);
+    table.add_distribution("move.request-to-stop", &times.request_to_stop, &[], None);
+    table.add_distribution("move.stopped-to-start", &times.stop_to_start, &[], None);
+    table.add_distribution("move.stop", &times.stop_duration, &[], None);
+    table.add_distribution("move.start", &times.start_duration, &[], None);
+    table.add_distribution("move.whole", &times.total, &peer, None);
+    table.add_distribution("move.answered", &times.request_to_response, &[], None);
+    table.add_row("move.overlap", "ms", overlap, None).set_limit(0.0).set_note("all runs together");
     Ok(())
 }
 
-fn once(cluster: &Cluster, times: &mut Times) -> anyhow::Result<()> {
-    let holder = cluster.calm(TICKET)?;
-    let successor = other(holder);
+fn measure_move(cluster: &TwoSiteRig, times: &mut MoveTimes) -> anyhow::Result<()> {
+    let holder = cluster.wait_for_stable_holder(TICKET)?;
+    let successor = other_site(holder);
     let mut stops = cluster.watch_actions(holder);
     let mut starts = cluster.watch_actions(successor);
-    let from = Mono::now();
-    cluster.shift(TICKET, successor)?;
-    let answered = Mono::now();
-    let (_, stopping) = stops.first("stopped", TOLD).context("the runner told of no stop")?;
-    let (done, starting) = starts.first("started", TOLD).context("nor of a start")?;
-    times.beside.push(done.ms_since(from) - ms(stopping) - ms(starting));
+    let started_at = MonoTime::now();
+    cluster.move_ticket(TICKET, successor)?;
+    let answered = MonoTime::now();
+    let (_, stopping) =
+        stops.wait_for_action("stopped", LOG_TIMEOUT).context("no stop was logged")?;
+    let (running_at, starting) =
+        starts.wait_for_action("started", LOG_TIMEOUT).context("no start was logged")?;
+    times.overhead.push(running_at.ms_since(started_at) - to_ms(stopping) - to_ms(starting));
     let action = |site: usize, start: bool| {
-        let all = cluster.witness(site, TICKET).actions();
-        all.into_iter().find(|a| a.start == start && a.began > from)
+        let actions = cluster.witness(site, TICKET).actions();
+        actions.into_iter().find(|a| a.is_start == start && a.started_at > started_at)
     };
     let stop = action(holder, false).context("the witness was not stopped")?;
     let start = action(successor, true).context("the witness was not started")?;
-    times.to_stop.push(stop.began.ms_since(from));
-    times.between.push(start.began.ms_since(stop.ended));
-    times.beside_processes.push(stop.began.ms_since(from) + start.began.ms_since(stop.ended));
-    times.stop.push(stop.ended.ms_since(stop.began));
-    times.start.push(start.ended.ms_since(start.began));
-    times.whole.push(start.ended.ms_since(from));
-    times.answered.push(answered.ms_since(from));
+    times.request_to_stop.push(stop.started_at.ms_since(started_at));
+    times.stop_to_start.push(start.started_at.ms_since(stop.ended_at));
+    times
+        .overhead_with_spawning
+        .push(stop.started_at.ms_since(started_at) + start.started_at.ms_since(stop.ended_at));
+    times.stop_duration.push(stop.ended_at.ms_since(stop.started_at));
+    times.start_duration.push(start.ended_at.ms_since(start.started_at));
+    times.total.push(start.ended_at.ms_since(started_at));
+    times.request_to_response.push(answered.ms_since(started_at));
     Ok(())
 }
 
-fn peer(run: &Run) -> anyhow::Result<Vec<f64>> {
-    let mut booth = Booth::new(run.on_our_net(booth::Options::one_second(run.seed)))?;
-    let mut random = run.random(33);
-    booth.fresh()?;
+fn measure_booth(context: &FailoverContext) -> anyhow::Result<Vec<f64>> {
+    let mut booth =
+        BoothCluster::new(context.with_link_delay(booth::Options::with_1s_lease(context.seed)))?;
+    let mut random = context.seeded_rng(33);
+    booth.reset_and_start()?;
     booth.grant(0, "t0")?;
     let mut holder = 0;
     let mut times = Vec::new();
-    for n in 0..run.options.runs {
-        std::thread::sleep(Duration::from_millis(300) + random.up_to(Duration::from_secs(1)));
-        let successor = other(holder);
-        let mut writes = booth.watch(successor);
-        let from = Mono::now();
-        booth.request(holder, Op::Revoke, "t0")?;
-        for _ in 0..GRANT_TRIES {
-            let answer = booth.request(successor, Op::Grant, "t0")?;
-            if matches!(&*answer.result, "ok" | "Pend") {
+    for n in 0..context.options.runs {
+        std::thread::sleep(
+            Duration::from_millis(300) + random.duration_up_to(Duration::from_secs(1)),
+        );
+        let successor = other_site(holder);
+        let mut writes = booth.watch_writes(successor);
+        let started_at = MonoTime::now();
+        booth.request(holder, BoothCommand::Revoke, "t0")?;
+        for _ in 0..MAX_GRANT_ATTEMPTS {
+            let answer = booth.request(successor, BoothCommand::Grant, "t0")?;
+            if matches!(&*answer.result_code, "ok" | "Pend") {
                 break;
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        let written = writes.first_grant(Duration::from_secs(30)).context("booth did not move")?;
-        times.push(written.ended.ms_since(from));
+        let written =
+            writes.wait_for_grant(Duration::from_secs(30)).context("booth did not move")?;
+        times.push(written.finished_at.ms_since(started_at));
         eprintln!("   booth move {n}: {:.1} ms", times[n]);
         holder = successor;
     }

@@ -1,79 +1,93 @@
-//! How long two sites ran at once, under faults that take leases by surprise.
+//! Measures how long two sites run the service at once under faults that attack the lease.
 //!
-//! Ours by the witness: what really ran. booth's by what its sites had written as granted, which is
-//! what a cluster manager acts upon. Both see the same faults for the same time. Where booth does
-//! not end the overlap by itself, it is counted up to the end of the watch.
+//! Tierce's overlap comes from the witness. booth's comes from the grants that its sites wrote, on
+//! which a cluster manager would act. Both get the same faults for the same time. An overlap that
+//! booth never ends is counted up to the end of the observation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_rig::booth::{self, Booth};
-use tierce_rig::tierce::Cluster;
-use tierce_rig::{Mono, Random};
+use tierce_rig::booth::{self, BoothCluster};
+use tierce_rig::tierce::TwoSiteRig;
+use tierce_rig::{MonoTime, Random};
 
-use crate::Run;
-use crate::fault::{Fault, LEASE, WATCH, pause, whole};
-use crate::row::{Table, ms};
+use crate::FailoverContext;
+use crate::fault::{Fault, LEASE, OBSERVATION_TIME, restore_network, sleep_ms};
+use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
-/// Runs of each fault, of each product.
-const RUNS: usize = 3;
+const RUNS_PER_FAULT: usize = 3;
 
-/// All faults with their words.
+/// Each label becomes part of a row name.
 const FAULTS: [(Fault, &str); 7] = [
-    (Fault::Cut, "cut"),
+    (Fault::Isolate, "cut"),
     (Fault::Kill, "kill-9"),
     (Fault::Freeze(LEASE.saturating_mul(3)), "sigstop-3-leases"),
     (Fault::Restart, "restart-in-minority"),
     (Fault::LostUpdates, "lost-updates"),
-    (Fault::Loss, "loss-30-percent"),
-    (Fault::Disorder, "duplicated-reordered"),
+    (Fault::PacketLoss, "loss-30-percent"),
+    (Fault::Reordering, "duplicated-reordered"),
 ];
 
-pub(crate) fn run(run: &Run, table: &mut Table) -> anyhow::Result<()> {
-    eprintln!("== overlap: {} faults, {RUNS} runs each", FAULTS.len());
-    // Both at once, each on machines of its own: these runs wait for most of their time.
+pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
+    eprintln!("== overlap: {} faults, {RUNS_PER_FAULT} runs each", FAULTS.len());
+    // The runs mostly sleep, so both products run in parallel on separate machines.
     let (ours, peer) = std::thread::scope(|scope| {
-        let peer = scope.spawn(|| if run.peer() { peer(run) } else { Ok(Worst::new()) });
-        let ours = ours(run);
+        let peer = scope.spawn(|| {
+            if context.is_booth_enabled() {
+                measure_booth(context)
+            } else {
+                Ok(MaxOverlapByFault::new())
+            }
+        });
+        let ours = measure_tierce(context);
         (ours, peer.join())
     });
     let ours = ours?;
     let peer = peer.map_err(|_| anyhow::anyhow!("booth's lab panicked"))??;
-    for (fault, word) in FAULTS {
-        let of = |all: &Worst| all.get(word).copied().map(ms);
-        let row = table.row(format!("overlap.{word}"), "ms", of(&ours), of(&peer)).bar(0.0);
-        row.note(format!("greatest of {RUNS} runs"));
+    for (fault, label) in FAULTS {
+        let overlap_ms = |overlaps: &MaxOverlapByFault| overlaps.get(label).copied().map(to_ms);
+        let row = table
+            .add_row(format!("overlap.{label}"), "ms", overlap_ms(&ours), overlap_ms(&peer))
+            .set_limit(0.0);
+        row.set_note(format!("greatest of {RUNS_PER_FAULT} runs"));
         if fault == Fault::Kill {
-            row.note(format!("greatest of {RUNS} runs; booth's does not end, watched {WATCH:?}"));
+            row.set_note(format!(
+                "greatest of {RUNS_PER_FAULT} runs; booth's does not end, watched \
+                 {OBSERVATION_TIME:?}"
+            ));
         }
     }
     Ok(())
 }
 
-/// The longest overlap under each fault.
-type Worst = BTreeMap<&'static str, Duration>;
+type MaxOverlapByFault = BTreeMap<&'static str, Duration>;
 
-fn note(worst: &mut Worst, product: &str, word: &'static str, n: usize, overlap: Duration) {
-    eprintln!("   {product} {word} {n}: overlap {:.1} ms", ms(overlap));
-    let longest = worst.entry(word).or_default();
+fn record_overlap(
+    worst: &mut MaxOverlapByFault,
+    product: &str,
+    label: &'static str,
+    n: usize,
+    overlap: Duration,
+) {
+    eprintln!("   {product} {label} {n}: overlap {:.1} ms", to_ms(overlap));
+    let longest = worst.entry(label).or_default();
     *longest = (*longest).max(overlap);
 }
 
-// ---- ours -------------------------------------------------------------------------------------
-
-fn ours(run: &Run) -> anyhow::Result<Worst> {
-    let mut cluster = Cluster::start(run.one_ticket(TICKET))?;
+fn measure_tierce(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault> {
+    let mut cluster = TwoSiteRig::start(context.one_ticket_options(TICKET))?;
     cluster.grant(TICKET, 0)?;
-    let (mut random, mut worst) = (run.random(48), Worst::new());
-    for (fault, word) in FAULTS {
-        for n in 0..RUNS {
-            let one = ours_once(&mut cluster, fault, &mut random).with_context(|| {
-                format!("{word} {n}; files in {}", cluster.keep_files().display())
-            })?;
-            note(&mut worst, "tierce", word, n, one);
-            if !one.is_zero() {
+    let (mut random, mut worst) = (context.seeded_rng(48), MaxOverlapByFault::new());
+    for (fault, label) in FAULTS {
+        for n in 0..RUNS_PER_FAULT {
+            let overlap =
+                run_tierce_fault(&mut cluster, fault, &mut random).with_context(|| {
+                    format!("{label} {n}; files in {}", cluster.keep_files().display())
+                })?;
+            record_overlap(&mut worst, "tierce", label, n, overlap);
+            if !overlap.is_zero() {
                 eprintln!("   OVERLAP; files are kept in {}", cluster.keep_files().display());
             }
         }
@@ -81,36 +95,43 @@ fn ours(run: &Run) -> anyhow::Result<Worst> {
     Ok(worst)
 }
 
-fn ours_once(cluster: &mut Cluster, fault: Fault, random: &mut Random) -> anyhow::Result<Duration> {
-    let holder = cluster.calm(TICKET)?;
-    std::thread::sleep(random.up_to(LEASE / 4));
-    let from = Mono::now();
-    fault.to_ours(cluster, TICKET, holder, random)?;
-    whole(cluster);
-    cluster.calm(TICKET)?;
-    Ok(cluster.overlap(TICKET, from))
+fn run_tierce_fault(
+    cluster: &mut TwoSiteRig,
+    fault: Fault,
+    random: &mut Random,
+) -> anyhow::Result<Duration> {
+    let holder = cluster.wait_for_stable_holder(TICKET)?;
+    std::thread::sleep(random.duration_up_to(LEASE / 4));
+    let from = MonoTime::now();
+    fault.inject_into_tierce(cluster, TICKET, holder, random)?;
+    restore_network(cluster);
+    cluster.wait_for_stable_holder(TICKET)?;
+    Ok(cluster.overlap_since(TICKET, from))
 }
 
-// ---- booth ------------------------------------------------------------------------------------
-
-fn peer(run: &Run) -> anyhow::Result<Worst> {
-    let mut booth = Booth::new(run.on_our_net(booth::Options::one_second(run.seed)))?;
-    let (mut random, mut worst) = (run.random(49), Worst::new());
-    for (fault, word) in FAULTS {
-        for n in 0..RUNS {
-            let one = peer_once(&mut booth, fault, &mut random);
-            let one = one.with_context(|| format!("booth {word} {n}"))?;
-            note(&mut worst, "booth", word, n, one);
+fn measure_booth(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault> {
+    let mut booth =
+        BoothCluster::new(context.with_link_delay(booth::Options::with_1s_lease(context.seed)))?;
+    let (mut random, mut worst) = (context.seeded_rng(49), MaxOverlapByFault::new());
+    for (fault, label) in FAULTS {
+        for n in 0..RUNS_PER_FAULT {
+            let overlap = run_booth_fault(&mut booth, fault, &mut random);
+            let overlap = overlap.with_context(|| format!("booth {label} {n}"))?;
+            record_overlap(&mut worst, "booth", label, n, overlap);
         }
     }
     Ok(worst)
 }
 
-fn peer_once(booth: &mut Booth, fault: Fault, random: &mut Random) -> anyhow::Result<Duration> {
-    booth.fresh()?;
+fn run_booth_fault(
+    booth: &mut BoothCluster,
+    fault: Fault,
+    random: &mut Random,
+) -> anyhow::Result<Duration> {
+    booth.reset_and_start()?;
     booth.grant(0, "t0")?;
-    pause(300);
-    std::thread::sleep(random.up_to(LEASE / 2));
-    fault.to_booth(booth)?;
-    Ok(booth.overlap("t0", Mono::now()))
+    sleep_ms(300);
+    std::thread::sleep(random.duration_up_to(LEASE / 2));
+    fault.inject_into_booth(booth)?;
+    Ok(booth.overlap("t0", MonoTime::now()))
 }

@@ -1,15 +1,15 @@
-//! The options that all benchmarks have, and the end that they share.
+//! Output options and the pass/fail decision shared by all benchmarks.
 
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 
-use crate::row::Table;
+use crate::table::Table;
 
-/// What happens with the figures.
+/// Output options common to all benchmarks.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Report {
-    /// Exit with 1 if a bar is missed. A part that breaks always fails the run.
+pub(crate) struct ReportOptions {
+    /// Exit with 1 if a result exceeds its limit. An error in a part always fails the run.
     #[arg(long)]
     check: bool,
     /// Also write the rows to this file, as JSON lines.
@@ -17,13 +17,14 @@ pub(crate) struct Report {
     json: Option<PathBuf>,
 }
 
-impl Report {
-    /// Prints the table, and writes `json` if a file was named. Returns whether the figures pass.
-    pub(crate) fn finish(&self, table: &Table, json: &str) -> anyhow::Result<bool> {
+impl ReportOptions {
+    /// Also writes `json` to the `--json` file. Returns `false` if `--check` is given and a limit
+    /// is exceeded.
+    pub(crate) fn print_and_check(&self, table: &Table, json: &str) -> anyhow::Result<bool> {
         print!("{table}");
         if let Some(path) = &self.json {
             std::fs::write(path, json).with_context(|| format!("writing {}", path.display()))?;
         }
-        Ok(!self.check || table.all_met())
+        Ok(!self.check || table.all_limits_met())
     }
 }

@@ -1,12 +1,12 @@
-//! Many tickets: what they cost at rest, and how long a dead site's tickets take to be granted
-//! elsewhere.
+//! Measures the idle cost of many tickets, and the time to take them all over from a dead site.
 //!
-//! Tickets have nothing to run: what is measured is holding them. CPU is of all processes of a
-//! machine, children included; packets and bytes are counted by the switch at the holder's cable,
-//! both ways; who leads the ledger has more of them, so that the bar is on all cables together. The
-//! last takeover is the moment at which the successor's status had shown all tickets. booth's
-//! fastest lease that carries so many tickets stands beside: it pays per ticket and renewal, so
-//! that a longer lease flatters it, as its note says.
+//! The tickets have no resources. CPU time covers all processes of a machine, including children.
+//! The switch counts traffic on the holder's link in both directions. The ledger's leader has more
+//! traffic, so the limit applies to the sum of all links. A takeover is complete when the
+//! successor's status shows all tickets.
+//!
+//! booth runs with the shortest lease that sustains each ticket count. Its cost is per ticket and
+//! renewal, so a longer lease favours it; each row's note names the lease.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,283 +14,314 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use tierce_api::control::TicketState;
 use tierce_api::query::GetStatus;
-use tierce_rig::booth::{self, Booth};
-use tierce_rig::net::{Count, Net};
-use tierce_rig::tierce::{self, Cluster, Options, THIRD, other};
-use tierce_rig::{Machine, Mono, rss_kib_of};
+use tierce_rig::booth::{self, BoothCluster};
+use tierce_rig::net::{TrafficCounters, VirtualNetwork};
+use tierce_rig::tierce::{self, ARBITRATOR, TwoSiteOptions, TwoSiteRig, other_site};
+use tierce_rig::{Machine, MonoTime, read_rss_kib};
 
-use crate::Run;
-use crate::row::Table;
+use crate::FailoverContext;
+use crate::table::Table;
 
-/// Ours; the first one is the measure of the datagrams.
-const OURS: [usize; 6] = [1, 10, 100, 300, 1_000, 10_000];
-/// Window in which cost is measured.
-const WINDOW: Duration = Duration::from_secs(12);
-/// After the last grant, until everything is quiet.
-const SETTLE: Duration = Duration::from_secs(3);
-/// Grants asked for at once.
-const ASKERS: usize = 16;
-/// Longest wait for all of a dead site's tickets; booth gets so long beyond two leases.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Granting all tickets one by one takes booth no longer than this, or the part goes without.
-const BOOTH_GRANTS: Duration = Duration::from_mins(4);
-/// Datagrams of 10,000 tickets over those of one: renewals are counted over a window, so that the
-/// two windows may differ by some renewals.
-const SAME: f64 = 1.05;
+/// The first entry is the baseline for the packet rate.
+const TICKET_COUNTS: [usize; 6] = [1, 10, 100, 300, 1_000, 10_000];
+const MEASUREMENT_WINDOW: Duration = Duration::from_secs(12);
+/// Idle time between the last grant and the measurement.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+const GRANT_THREADS: usize = 16;
+/// Covers all tickets of the dead site. booth gets two lease times in addition.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time, booth is measured with the tickets granted so far.
+const BOOTH_GRANT_TIMEOUT: Duration = Duration::from_mins(4);
+/// Packet rate with 10,000 tickets relative to one ticket. Above 1 because two windows can differ
+/// by a few renewals.
+const MAX_PACKET_RATIO: f64 = 1.05;
 
-/// booth's leases: tickets, options by seed, word of the lease.
-type Peer = (usize, fn(u64) -> booth::Options, &'static str);
+/// Ticket count, constructor of the options from a seed, and the row note.
+type BoothCase = (usize, fn(u64) -> booth::Options, &'static str);
 
-const PEERS: [Peer; 4] = [
-    (10, booth::Options::one_second, "booth: 1 s"),
-    (100, booth::Options::one_second, "booth: 1 s"),
-    (300, two_seconds, "booth: 2 s"),
-    (1_000, booth::Options::thirty_seconds, "booth: 30 s"),
+const BOOTH_CASES: [BoothCase; 4] = [
+    (10, booth::Options::with_1s_lease, "booth: 1 s"),
+    (100, booth::Options::with_1s_lease, "booth: 1 s"),
+    (300, two_second_lease, "booth: 2 s"),
+    (1_000, booth::Options::with_30s_lease, "booth: 30 s"),
 ];
-const LONG_PEERS: [Peer; 2] = [
-    (10, booth::Options::thirty_seconds, "booth: 30 s"),
-    (100, booth::Options::thirty_seconds, "booth: 30 s"),
+const LONG_LEASE_BOOTH_CASES: [BoothCase; 2] = [
+    (10, booth::Options::with_30s_lease, "booth: 30 s"),
+    (100, booth::Options::with_30s_lease, "booth: 30 s"),
 ];
 
-fn two_seconds(seed: u64) -> booth::Options {
+fn two_second_lease(seed: u64) -> booth::Options {
     booth::Options {
         expire: Duration::from_secs(2),
         timeout: Duration::from_millis(200),
-        ..booth::Options::one_second(seed)
+        ..booth::Options::with_1s_lease(seed)
     }
 }
 
-/// What so many tickets cost.
 #[derive(Clone, Debug, Default)]
-struct Cost {
-    /// Percent of a core: holder's machine, the other site's, the arbitrator's.
-    cpu: [f64; 3],
-    /// Packets and bytes a second at the holder's cable.
-    packets: f64,
-    bytes: f64,
-    /// Packets a second on all cables: the same whoever leads the ledger.
-    packets_in_all: f64,
-    /// Daemons, MB: holder's, arbitrator's.
-    rss: [f64; 2],
-    /// Seconds until all were granted, one by one.
-    granting: f64,
-    /// Tickets that were held when the window ended.
-    held: usize,
-    /// After the holder's power went: milliseconds to the first and the last grant elsewhere.
-    first: Option<f64>,
-    last: Option<f64>,
-    /// Tickets granted elsewhere.
-    taken: usize,
+struct ScaleMetrics {
+    /// In order: holder, standby, arbitrator. 100 means one full core.
+    cpu_percent: [f64; 3],
+    /// On the holder's link, in both directions.
+    packets_per_sec: f64,
+    bytes_per_sec: f64,
+    /// Summed over all links, so it does not depend on which member leads the ledger.
+    total_packets_per_sec: f64,
+    /// In order: the holder's daemon, the arbitrator.
+    rss_mb: [f64; 2],
+    /// Time to grant all tickets, with one request each.
+    grant_secs: f64,
+    /// Counted at the end of the measurement window.
+    tickets_held: usize,
+    /// Measured from the holder's power loss.
+    first_takeover_ms: Option<f64>,
+    last_takeover_ms: Option<f64>,
+    tickets_taken_over: usize,
 }
 
-pub(crate) fn run(run: &Run, table: &mut Table) -> anyhow::Result<()> {
-    let mut peers: BTreeMap<usize, (Cost, &str)> = BTreeMap::new();
-    for (n, options, lease) in PEERS.into_iter().filter(|_| run.peer()) {
-        if let Some(cost) = peer(run, n, options, lease)? {
-            peers.insert(n, (cost, lease));
+pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
+    let mut peers: BTreeMap<usize, (ScaleMetrics, &str)> = BTreeMap::new();
+    for (n, options, lease) in BOOTH_CASES.into_iter().filter(|_| context.is_booth_enabled()) {
+        if let Some(metrics) = measure_booth(context, n, options, lease)? {
+            peers.insert(n, (metrics, lease));
         }
     }
-    let mut one = None;
-    for n in OURS {
-        let cost = ours(run, n)?;
-        let one = one.get_or_insert(cost.packets_in_all);
-        report(table, n, &cost, peers.get(&n), *one);
+    let mut baseline_rate = None;
+    for n in TICKET_COUNTS {
+        let metrics = measure_tierce(context, n)?;
+        let baseline_rate = baseline_rate.get_or_insert(metrics.total_packets_per_sec);
+        add_result_rows(table, n, &metrics, peers.get(&n), *baseline_rate);
     }
-    if run.options.long && run.peer() {
-        for (n, options, lease) in LONG_PEERS {
-            if let Some(cost) = peer(run, n, options, lease)? {
-                report_peer(table, n, &cost, lease);
+    if context.options.long && context.is_booth_enabled() {
+        for (n, options, lease) in LONG_LEASE_BOOTH_CASES {
+            if let Some(metrics) = measure_booth(context, n, options, lease)? {
+                add_booth_rows(table, n, &metrics, lease);
             }
         }
     }
     Ok(())
 }
 
-fn report(table: &mut Table, n: usize, ours: &Cost, peer: Option<&(Cost, &str)>, one: f64) {
+fn add_result_rows(
+    table: &mut Table,
+    n: usize,
+    ours: &ScaleMetrics,
+    peer: Option<&(ScaleMetrics, &str)>,
+    baseline_rate: f64,
+) {
     let lease = peer.map_or("", |(_, lease)| lease);
-    let mut row = |what: &str, unit, of: fn(&Cost) -> Option<f64>, bar: Option<f64>| {
-        let name = format!("scale.{n}.{what}");
-        table.row(name, unit, of(ours), peer.and_then(|(p, _)| of(p))).bar(bar).note(lease);
-    };
-    let at = |tickets: usize, bar: f64| (n == tickets).then_some(bar);
-    row("cpu-holder", "% core", |c| Some(c.cpu[0]), at(10_000, 2.0));
-    row("cpu-other-site", "% core", |c| Some(c.cpu[1]), at(10_000, 2.0));
-    row("cpu-arbitrator", "% core", |c| Some(c.cpu[2]), at(10_000, 2.0));
-    row("packets", "1/s", |c| Some(c.packets), None);
-    row("bytes", "B/s", |c| Some(c.bytes), None);
-    row("packets-in-all", "1/s", |c| Some(c.packets_in_all), at(10_000, one * SAME));
-    row("rss-holder", "MB", |c| Some(c.rss[0]), None);
-    row("rss-arbitrator", "MB", |c| Some(c.rss[1]), None);
-    row("granting", "s", |c| Some(c.granting), None);
-    row("takeover-first", "ms", |c| c.first, None);
-    row("takeover-last", "ms", |c| c.last, None);
-    row("takeover-spread", "ms", |c| Some(c.last? - c.first?), at(10_000, 1_000.0));
-    let lost = |c: &Cost| c.held.saturating_sub(c.taken) as f64;
+    let mut row =
+        |metric: &str, unit, extract: fn(&ScaleMetrics) -> Option<f64>, limit: Option<f64>| {
+            let name = format!("scale.{n}.{metric}");
+            table
+                .add_row(name, unit, extract(ours), peer.and_then(|(p, _)| extract(p)))
+                .set_limit(limit)
+                .set_note(lease);
+        };
+    let limit_at = |tickets: usize, limit: f64| (n == tickets).then_some(limit);
+    row("cpu-holder", "% core", |c| Some(c.cpu_percent[0]), limit_at(10_000, 2.0));
+    row("cpu-other-site", "% core", |c| Some(c.cpu_percent[1]), limit_at(10_000, 2.0));
+    row("cpu-arbitrator", "% core", |c| Some(c.cpu_percent[2]), limit_at(10_000, 2.0));
+    row("packets", "1/s", |c| Some(c.packets_per_sec), None);
+    row("bytes", "B/s", |c| Some(c.bytes_per_sec), None);
+    row(
+        "packets-in-all",
+        "1/s",
+        |c| Some(c.total_packets_per_sec),
+        limit_at(10_000, baseline_rate * MAX_PACKET_RATIO),
+    );
+    row("rss-holder", "MB", |c| Some(c.rss_mb[0]), None);
+    row("rss-arbitrator", "MB", |c| Some(c.rss_mb[1]), None);
+    row("granting", "s", |c| Some(c.grant_secs), None);
+    row("takeover-first", "ms", |c| c.first_takeover_ms, None);
+    row("takeover-last", "ms", |c| c.last_takeover_ms, None);
+    row(
+        "takeover-spread",
+        "ms",
+        |c| Some(c.last_takeover_ms? - c.first_takeover_ms?),
+        limit_at(10_000, 1_000.0),
+    );
+    let lost = |c: &ScaleMetrics| c.tickets_held.saturating_sub(c.tickets_taken_over) as f64;
     let peer_lost = peer.map(|(p, _)| lost(p));
-    let all = at(10_000, 0.0);
-    table.row(format!("scale.{n}.not-taken-over"), "tickets", lost(ours), peer_lost).bar(all);
-    let gone = |c: &Cost| n.saturating_sub(c.held) as f64;
+    let all = limit_at(10_000, 0.0);
+    table
+        .add_row(format!("scale.{n}.not-taken-over"), "tickets", lost(ours), peer_lost)
+        .set_limit(all);
+    let gone = |c: &ScaleMetrics| n.saturating_sub(c.tickets_held) as f64;
     let peer_gone = peer.map(|(p, _)| gone(p));
-    table.row(format!("scale.{n}.lost-at-rest"), "tickets", gone(ours), peer_gone);
+    table.add_row(format!("scale.{n}.lost-at-rest"), "tickets", gone(ours), peer_gone);
 }
 
-fn report_peer(table: &mut Table, n: usize, cost: &Cost, lease: &str) {
-    let mut row = |what: &str, unit, value: Option<f64>| {
-        table.row(format!("scale.{n}.30s.{what}"), unit, None, value).note(lease);
+fn add_booth_rows(table: &mut Table, n: usize, metrics: &ScaleMetrics, lease: &str) {
+    let mut row = |metric: &str, unit, value: Option<f64>| {
+        table.add_row(format!("scale.{n}.30s.{metric}"), unit, None, value).set_note(lease);
     };
-    row("cpu-holder", "% core", Some(cost.cpu[0]));
-    row("packets", "1/s", Some(cost.packets));
-    row("takeover-last", "ms", cost.last);
-    row("not-taken-over", "tickets", Some(cost.held.saturating_sub(cost.taken) as f64));
+    row("cpu-holder", "% core", Some(metrics.cpu_percent[0]));
+    row("packets", "1/s", Some(metrics.packets_per_sec));
+    row("takeover-last", "ms", metrics.last_takeover_ms);
+    row(
+        "not-taken-over",
+        "tickets",
+        Some(metrics.tickets_held.saturating_sub(metrics.tickets_taken_over) as f64),
+    );
 }
 
-/// CPU of machines and traffic of the holder over the window.
-fn measure(net: &Net, machines: [&Machine; 3], holder: usize) -> Cost {
-    let cpu = || machines.map(Machine::cpu);
-    let count = || (net.switch().count_at(holder), net.switch().count_all());
-    let (cpu0, (at0, all0), begun) = (cpu(), count(), Instant::now());
-    std::thread::sleep(WINDOW);
-    let (cpu1, (at1, all1), took) = (cpu(), count(), begun.elapsed());
-    let (Count { packets, bytes, .. }, all) = (at1 - at0, all1 - all0);
-    let seconds = took.as_secs_f64();
-    let percent = |n: usize| 100.0 * (cpu1[n] - cpu0[n]).all().as_secs_f64() / seconds;
-    Cost {
-        cpu: [percent(0), percent(1), percent(2)],
-        packets: packets as f64 / seconds,
-        bytes: bytes as f64 / seconds,
-        packets_in_all: all.packets as f64 / seconds,
-        ..Cost::default()
+/// Blocks for `MEASUREMENT_WINDOW`. Fills in only the CPU and traffic fields.
+fn measure_idle_cost(net: &VirtualNetwork, machines: [&Machine; 3], holder: usize) -> ScaleMetrics {
+    let cpu = || machines.map(Machine::cpu_time);
+    let count = || (net.switch().machine_traffic(holder), net.switch().total_traffic());
+    let (cpu0, (at0, all0), started_at) = (cpu(), count(), Instant::now());
+    std::thread::sleep(MEASUREMENT_WINDOW);
+    let (cpu1, (at1, all1), elapsed) = (cpu(), count(), started_at.elapsed());
+    let (TrafficCounters { packets, bytes, .. }, all) = (at1 - at0, all1 - all0);
+    let seconds = elapsed.as_secs_f64();
+    let percent = |n: usize| 100.0 * (cpu1[n] - cpu0[n]).total().as_secs_f64() / seconds;
+    ScaleMetrics {
+        cpu_percent: [percent(0), percent(1), percent(2)],
+        packets_per_sec: packets as f64 / seconds,
+        bytes_per_sec: bytes as f64 / seconds,
+        total_packets_per_sec: all.packets as f64 / seconds,
+        ..ScaleMetrics::default()
     }
 }
 
-fn megabytes(kib: u64) -> f64 {
+fn kib_to_mb(kib: u64) -> f64 {
     kib as f64 * 1024.0 / 1e6
 }
 
-// ---- ours -------------------------------------------------------------------------------------
-
-fn ours(run: &Run, n: usize) -> anyhow::Result<Cost> {
+fn measure_tierce(context: &FailoverContext, n: usize) -> anyhow::Result<ScaleMetrics> {
     eprintln!("== scale: {n} tickets, T = 1 s");
     let witnessed = vec![];
-    let options = Options { witnessed, bare: n, ..run.one_ticket("") };
-    let mut cluster = Cluster::start(options)?;
+    let options = TwoSiteOptions {
+        witnessed_tickets: witnessed,
+        empty_ticket_count: n,
+        ..context.one_ticket_options("")
+    };
+    let mut cluster = TwoSiteRig::start(options)?;
     let granting = Instant::now();
     grant_all(&cluster, n).context("granting all tickets")?;
     let granting = granting.elapsed().as_secs_f64();
     eprintln!("   tierce {n}: all granted after {granting:.1} s");
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_TIME);
     let holder = 0;
-    let machines = [holder, other(holder), THIRD].map(|m| cluster.machine(m));
-    let mut cost = measure(cluster.net(), machines, holder);
-    cost.granting = granting;
-    cost.rss = [cluster.daemon(holder)?.rss_kib(), cluster.daemon(THIRD)?.rss_kib()].map(megabytes);
-    cost.held = held(&cluster, holder)?;
-    eprintln!("   tierce {n}: {cost:?}");
+    let machines = [holder, other_site(holder), ARBITRATOR].map(|m| cluster.machine(m));
+    let mut metrics = measure_idle_cost(cluster.net(), machines, holder);
+    metrics.grant_secs = granting;
+    metrics.rss_mb =
+        [cluster.daemon(holder)?.rss_kib(), cluster.daemon(ARBITRATOR)?.rss_kib()].map(kib_to_mb);
+    metrics.tickets_held = count_held_tickets(&cluster, holder)?;
+    eprintln!("   tierce {n}: {metrics:?}");
 
-    let successor = other(holder);
+    let successor = other_site(holder);
     let mut grants = cluster.watch_grants(successor);
-    let from = Mono::now();
+    let from = MonoTime::now();
     cluster.power_off(holder);
-    let until = Instant::now() + PATIENCE;
-    cost.first = grants.first(PATIENCE).map(|at| at.ms_since(from));
-    // The daemon's log names the first grants of a decision only; its status has all of them.
-    while cost.taken < cost.held && Instant::now() < until {
-        cost.taken = held(&cluster, successor)?;
-        cost.last = Some(Mono::now().ms_since(from));
+    let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+    metrics.first_takeover_ms = grants.wait_for_grant(TAKEOVER_TIMEOUT).map(|at| at.ms_since(from));
+    // Poll the status, because the daemon logs only the first few grants of a decision.
+    while metrics.tickets_taken_over < metrics.tickets_held && Instant::now() < deadline {
+        metrics.tickets_taken_over = count_held_tickets(&cluster, successor)?;
+        metrics.last_takeover_ms = Some(MonoTime::now().ms_since(from));
     }
-    eprintln!("   tierce {n}: {} taken over, {:?} to {:?} ms", cost.taken, cost.first, cost.last);
-    Ok(cost)
+    eprintln!(
+        "   tierce {n}: {} taken over, {:?} to {:?} ms",
+        metrics.tickets_taken_over, metrics.first_takeover_ms, metrics.last_takeover_ms
+    );
+    Ok(metrics)
 }
 
-fn grant_all(cluster: &Cluster, n: usize) -> anyhow::Result<()> {
+fn grant_all(cluster: &TwoSiteRig, n: usize) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
-        let asker = |k: usize| {
+        let worker = |k: usize| {
             scope.spawn(move || {
-                (k..n)
-                    .step_by(ASKERS)
-                    .try_for_each(|t| cluster.grant(&Options::bare_name(t), 0).map(drop))
+                (k..n).step_by(GRANT_THREADS).try_for_each(|t| {
+                    cluster.grant(&TwoSiteOptions::empty_ticket_name(t), 0).map(drop)
+                })
             })
         };
-        let askers: Vec<_> = (0..ASKERS).map(asker).collect();
-        for asker in askers {
-            asker.join().map_err(|_| anyhow::anyhow!("an asker panicked"))??;
+        let workers: Vec<_> = (0..GRANT_THREADS).map(worker).collect();
+        for worker in workers {
+            worker.join().map_err(|_| anyhow::anyhow!("a grant thread panicked"))??;
         }
         Ok(())
     })
 }
 
-/// Tickets that a site's agent says it holds.
-fn held(cluster: &Cluster, holder: usize) -> anyhow::Result<usize> {
-    match cluster.ask(holder, &GetStatus { linear: false })? {
+/// Uses the agent's local view, not a linearizable read.
+fn count_held_tickets(cluster: &TwoSiteRig, holder: usize) -> anyhow::Result<usize> {
+    match cluster.call_agent(holder, &GetStatus { linear: false })? {
         Ok(s) => Ok(s
             .tickets
             .iter()
             .filter(|t| {
-                t.state == TicketState::Held && t.site.as_deref() == Some(tierce::NAMES[holder])
+                t.state == TicketState::Held
+                    && t.site.as_deref() == Some(tierce::MEMBER_NAMES[holder])
             })
             .count()),
         Err(error) => anyhow::bail!("no status: {error:?}"),
     }
 }
 
-// ---- booth ------------------------------------------------------------------------------------
-
-fn peer(
-    run: &Run,
+fn measure_booth(
+    context: &FailoverContext,
     n: usize,
     options: fn(u64) -> booth::Options,
     lease: &str,
-) -> anyhow::Result<Option<Cost>> {
+) -> anyhow::Result<Option<ScaleMetrics>> {
     eprintln!("== scale: {n} tickets, {lease}");
-    let options = booth::Options { tickets: n, ..run.on_our_net(options(run.seed)) };
+    let options =
+        booth::Options { ticket_count: n, ..context.with_link_delay(options(context.seed)) };
     let expire = options.expire;
-    let mut booth = Booth::new(options)?;
-    booth.fresh()?;
-    let begun = Instant::now();
+    let mut booth = BoothCluster::new(options)?;
+    booth.reset_and_start()?;
+    let started_at = Instant::now();
     for t in 0..n {
-        // A grant that fails is tried twice more; what is lost is counted below.
-        let asked = (0..3).any(|_| {
-            let answer = booth.request(0, booth::Op::Grant, &format!("t{t}"));
-            answer.is_ok_and(|a| matches!(&*a.result, "ok" | "Pend" | "Over"))
+        // Try each grant three times. Tickets that still fail show up in the held count below.
+        let accepted = (0..3).any(|_| {
+            let answer = booth.request(0, booth::BoothCommand::Grant, &format!("t{t}"));
+            answer.is_ok_and(|a| matches!(&*a.result_code, "ok" | "Pend" | "Over"))
         });
-        if !asked && !booth.dead().is_empty() {
+        if !accepted && !booth.exited_daemons().is_empty() {
             break;
         }
-        if begun.elapsed() > BOOTH_GRANTS {
-            eprintln!("   booth {n}: {t} granted after {BOOTH_GRANTS:?}, no more");
+        if started_at.elapsed() > BOOTH_GRANT_TIMEOUT {
+            eprintln!("   booth {n}: {t} granted after {BOOTH_GRANT_TIMEOUT:?}, no more");
             break;
         }
     }
-    let granting = begun.elapsed().as_secs_f64();
+    let granting = started_at.elapsed().as_secs_f64();
     eprintln!("   booth {n}: granted after {granting:.1} s");
-    std::thread::sleep(SETTLE.max(expire / 4));
-    let mut cost = measure(booth.net(), [0, 1, 2].map(|m| booth.machine(m)), 0);
-    let dead = booth.dead();
+    std::thread::sleep(SETTLE_TIME.max(expire / 4));
+    let mut metrics = measure_idle_cost(booth.net(), [0, 1, 2].map(|m| booth.machine(m)), 0);
+    let dead = booth.exited_daemons();
     if !dead.is_empty() {
-        eprintln!("   booth {n}: {} ended by themselves{}", dead.join(", "), booth.tails());
+        eprintln!("   booth {n}: {} exited unexpectedly{}", dead.join(", "), booth.log_tails());
         return Ok(None);
     }
-    cost.granting = granting;
-    cost.rss = [booth.daemon(0)?.pid(), booth.daemon(2)?.pid()]
-        .map(|pid| megabytes(rss_kib_of(pid).unwrap_or(0)));
-    let leader = format!("leader: {}", Net::address(0));
-    cost.held = booth.list(0).lines().filter(|l| l.contains(&leader)).count();
-    eprintln!("   booth {n}: {cost:?}");
+    metrics.grant_secs = granting;
+    metrics.rss_mb = [booth.daemon(0)?.pid(), booth.daemon(2)?.pid()]
+        .map(|pid| kib_to_mb(read_rss_kib(pid).unwrap_or(0)));
+    let leader = format!("leader: {}", VirtualNetwork::address(0));
+    metrics.tickets_held = booth.list_tickets(0).lines().filter(|l| l.contains(&leader)).count();
+    eprintln!("   booth {n}: {metrics:?}");
 
-    let mut writes = booth.watch(1);
-    let from = Mono::now();
+    let mut writes = booth.watch_writes(1);
+    let from = MonoTime::now();
     booth.power_off(0);
-    let until = Instant::now() + expire * 2 + PATIENCE;
+    let deadline = Instant::now() + expire * 2 + TAKEOVER_TIMEOUT;
     let mut taken: BTreeMap<String, f64> = BTreeMap::new();
-    while taken.len() < cost.held && Instant::now() < until {
+    while taken.len() < metrics.tickets_held && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(50));
-        for e in writes.new_ones().into_iter().filter(|e| e.granted) {
-            taken.entry(e.ticket).or_insert(e.began.ms_since(from));
+        for e in writes.poll_writes().into_iter().filter(|e| e.is_grant) {
+            taken.entry(e.ticket).or_insert(e.started_at.ms_since(from));
         }
     }
-    cost.taken = taken.len();
-    cost.first = taken.values().copied().min_by(f64::total_cmp);
-    cost.last = taken.values().copied().max_by(f64::total_cmp);
-    eprintln!("   booth {n}: {} taken over, {:?} to {:?} ms", cost.taken, cost.first, cost.last);
-    Ok(Some(cost))
+    metrics.tickets_taken_over = taken.len();
+    metrics.first_takeover_ms = taken.values().copied().min_by(f64::total_cmp);
+    metrics.last_takeover_ms = taken.values().copied().max_by(f64::total_cmp);
+    eprintln!(
+        "   booth {n}: {} taken over, {:?} to {:?} ms",
+        metrics.tickets_taken_over, metrics.first_takeover_ms, metrics.last_takeover_ms
+    );
+    Ok(Some(metrics))
 }

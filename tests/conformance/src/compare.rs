@@ -1,219 +1,232 @@
-//! Two plans for the same CIB: do the same things happen, in the same order, with the same result?
+//! Compares two plans for the same CIB, independently of scheduler internals.
 //!
-//! What is compared is neutral to how a scheduler works inside: the *acts* (resource, fencing and
-//! cluster actions with their nodes; numbers of anonymous instances left out), the *order* between
-//! them (the transitive closure through pseudo actions),
-//! and the *final* status after all succeeded.
+//! Three aspects are compared: the *actions* (resource, fencing and cluster actions with their
+//! nodes, ignoring anonymous instance numbers), their *order* (the transitive closure, also through
+//! pseudo actions), and the *final status* after all actions have succeeded.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use anyhow::{Context as _, Result};
 use tierce_cib::xml::{Document, Element};
 
-use crate::tools::Answer;
+use crate::simulator::SimulationOutput;
 
-/// What is said of one action: operation key, node, what else tells it from others.
-pub(crate) type Act = (String, String, String);
+/// Identifies an action across schedulers, whose numeric action IDs differ.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ActionKey {
+    operation_key: String,
+    node: String,
+    /// Distinguishes actions with the same key and node, such as migrations to different targets.
+    qualifier: String,
+}
 
-/// In what two plans differ. Everything empty: they agree.
+/// "Missing" items occur only in Pacemaker's plan, and "extra" items only in Tierce's.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Difference {
-    /// Acts of the peer that ours lacks.
-    pub(crate) missing: Vec<Act>,
-    /// Acts of ours that the peer's lacks.
-    pub(crate) extra: Vec<Act>,
-    /// Pairs ordered by the peer and not by us.
-    pub(crate) unordered: Vec<(Act, Act)>,
-    /// Pairs ordered by us and not by the peer.
-    pub(crate) overordered: Vec<(Act, Act)>,
-    /// Lines of the final status that only the peer has.
-    pub(crate) status_missing: Vec<String>,
-    /// Lines that only ours has.
-    pub(crate) status_extra: Vec<String>,
-    /// In the end more instances are promoted with us than with the peer, and more than one.
-    pub(crate) second_primary: bool,
+pub(crate) struct PlanDiff {
+    pub(crate) missing_actions: Vec<ActionKey>,
+    pub(crate) extra_actions: Vec<ActionKey>,
+    /// Each pair is (first, then).
+    pub(crate) missing_orderings: Vec<(ActionKey, ActionKey)>,
+    pub(crate) extra_orderings: Vec<(ActionKey, ActionKey)>,
+    pub(crate) missing_status_lines: Vec<String>,
+    pub(crate) extra_status_lines: Vec<String>,
+    /// A clone ends with several promoted instances, and with more than in Pacemaker's plan.
+    pub(crate) ends_with_extra_primary: bool,
 }
 
-/// The layers, the gravest first.
+/// Ordered by severity, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Layer {
-    /// Other things happen.
-    Acts,
-    /// The same things in another order.
-    Order,
-    /// Another result.
-    Final,
+pub(crate) enum DiffKind {
+    Actions,
+    Ordering,
+    FinalStatus,
 }
 
-impl Difference {
-    /// The gravest layer in which the two differ.
-    pub(crate) fn layer(&self) -> Option<Layer> {
-        if !self.missing.is_empty() || !self.extra.is_empty() {
-            Some(Layer::Acts)
-        } else if !self.unordered.is_empty() || !self.overordered.is_empty() {
-            Some(Layer::Order)
-        } else if !self.status_missing.is_empty() || !self.status_extra.is_empty() {
-            Some(Layer::Final)
+impl PlanDiff {
+    /// Returns `None` if the plans agree.
+    pub(crate) fn most_severe_kind(&self) -> Option<DiffKind> {
+        if !self.missing_actions.is_empty() || !self.extra_actions.is_empty() {
+            Some(DiffKind::Actions)
+        } else if !self.missing_orderings.is_empty() || !self.extra_orderings.is_empty() {
+            Some(DiffKind::Ordering)
+        } else if !self.missing_status_lines.is_empty() || !self.extra_status_lines.is_empty() {
+            Some(DiffKind::FinalStatus)
         } else {
             None
         }
     }
 
-    /// Whether the result is the same, whatever leads there.
-    pub(crate) fn ends_the_same(&self) -> bool {
-        self.status_missing.is_empty() && self.status_extra.is_empty()
+    pub(crate) fn has_same_final_status(&self) -> bool {
+        self.missing_status_lines.is_empty() && self.extra_status_lines.is_empty()
     }
 
-    /// What could cost exclusivity or data: a fence, a stop or an ordering that ours lacks, or a
-    /// start that only ours has.
+    /// Returns `true` if exclusivity or data is at risk: Tierce omits a fence, stop or demote, or
+    /// an ordering after one, or it adds a start or promote.
     pub(crate) fn is_unsafe(&self) -> bool {
-        self.missing.iter().any(ends)
-            || self.extra.iter().any(|a| is(a, "_start_0") || is(a, "_promote_0"))
-            || self.unordered.iter().any(|(a, _)| ends(a))
+        self.missing_actions.iter().any(is_fence_stop_or_demote)
+            || self
+                .extra_actions
+                .iter()
+                .any(|a| matches_operation(a, "_start_0") || matches_operation(a, "_promote_0"))
+            || self.missing_orderings.iter().any(|(a, _)| is_fence_stop_or_demote(a))
     }
 
-    /// Whether what is there in the end is the same.
-    pub(crate) fn ends_alike(&self) -> bool {
-        self.status_missing.is_empty() && self.status_extra.is_empty()
+    /// `key_part` is a substring of the operation key, such as `_stop_0`.
+    pub(crate) fn is_action_missing(&self, key_part: &str) -> bool {
+        self.missing_actions.iter().any(|a| matches_operation(a, key_part))
     }
 
-    /// Ours lacks such an act (a part of its key).
-    pub(crate) fn lacks(&self, what: &str) -> bool {
-        self.missing.iter().any(|a| is(a, what))
+    /// Also counts a transient second primary: a promote that is not ordered after a stop, demote
+    /// or fence.
+    pub(crate) fn allows_second_primary(&self) -> bool {
+        let early = |(a, b): &(ActionKey, ActionKey)| {
+            is_fence_stop_or_demote(a) && matches_operation(b, "_promote_0")
+        };
+        self.ends_with_extra_primary || self.missing_orderings.iter().any(early)
     }
 
-    /// Ours has two primaries: in the end, or for as long as one comes before the other has gone.
-    pub(crate) fn second_primary(&self) -> bool {
-        let early = |(a, b): &(Act, Act)| ends(a) && is(b, "_promote_0");
-        self.second_primary || self.unordered.iter().any(early)
-    }
-
-    /// For people.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub(crate) fn format_lines(&self) -> Vec<String> {
         let mut out = Vec::new();
         let mut add = |mark: &str, lines: Vec<String>| {
             out.extend(lines.into_iter().map(|l| format!("{mark} {l}")));
         };
-        add("only the peer:", self.missing.iter().map(words).collect());
-        add("only ours:", self.extra.iter().map(words).collect());
-        add("ordered by the peer only:", self.unordered.iter().map(pair).collect());
-        add("ordered by ours only:", self.overordered.iter().map(pair).collect());
-        add("final, the peer:", self.status_missing.clone());
-        add("final, ours:", self.status_extra.clone());
+        add("only the peer:", self.missing_actions.iter().map(format_action).collect());
+        add("only ours:", self.extra_actions.iter().map(format_action).collect());
+        add(
+            "ordered by the peer only:",
+            self.missing_orderings.iter().map(format_ordering).collect(),
+        );
+        add("ordered by ours only:", self.extra_orderings.iter().map(format_ordering).collect());
+        add("final, the peer:", self.missing_status_lines.clone());
+        add("final, ours:", self.extra_status_lines.clone());
         out
     }
 }
 
-/// Whether an act is of a kind, by a part of its key; that others are told of one is none.
-fn is(act: &Act, what: &str) -> bool {
-    act.0.contains(what) && !act.0.contains("_notify_")
+/// Notifications never match, although their keys contain the name of the operation.
+fn matches_operation(action: &ActionKey, key_part: &str) -> bool {
+    action.operation_key.contains(key_part) && !action.operation_key.contains("_notify_")
 }
 
-fn ends(act: &Act) -> bool {
-    ["stonith", "_stop_0", "_demote_0"].iter().any(|what| is(act, what))
+fn is_fence_stop_or_demote(action: &ActionKey) -> bool {
+    ["stonith", "_stop_0", "_demote_0"].iter().any(|key_part| matches_operation(action, key_part))
 }
 
-/// Compares two answers to the same question.
-pub(crate) fn compare(peer: &Answer, ours: &Answer) -> Result<Difference> {
-    let theirs = Plan::read(&peer.graph).context("the peer's graph")?;
-    let own = Plan::read(&ours.graph).context("our graph")?;
-    let (missing, extra) = difference(&theirs.acts, &own.acts);
-    let mut out = Difference { missing, extra, ..Difference::default() };
-    // Between what both do.
-    let both = |(a, b): &&(Act, Act)| {
-        [a, b].iter().all(|x| theirs.acts.contains_key(*x) && own.acts.contains_key(*x))
+pub(crate) fn compare_plans(peer: &SimulationOutput, ours: &SimulationOutput) -> Result<PlanDiff> {
+    let expected = NormalizedPlan::parse(&peer.graph_xml).context("the peer's graph")?;
+    let actual = NormalizedPlan::parse(&ours.graph_xml).context("our graph")?;
+    let (missing, extra) = multiset_difference(&expected.action_counts, &actual.action_counts);
+    let mut diff =
+        PlanDiff { missing_actions: missing, extra_actions: extra, ..PlanDiff::default() };
+    // Compare orderings only between actions that both plans contain.
+    let in_both_plans = |(a, b): &&(ActionKey, ActionKey)| {
+        [a, b].iter().all(|x| {
+            expected.action_counts.contains_key(*x) && actual.action_counts.contains_key(*x)
+        })
     };
-    out.unordered = theirs.order.difference(&own.order).filter(both).cloned().collect();
-    out.overordered = own.order.difference(&theirs.order).filter(both).cloned().collect();
-    let lines = |a: &Answer| count(section(&a.text, "Revised Cluster Status:"));
-    (out.status_missing, out.status_extra) = difference(&lines(peer), &lines(ours));
-    let (theirs, own) = (primaries(peer), primaries(ours));
-    out.second_primary = own.iter().any(|(of, n)| *n > 1 && n > theirs.get(of).unwrap_or(&0));
-    Ok(out)
+    diff.missing_orderings =
+        expected.orderings.difference(&actual.orderings).filter(in_both_plans).cloned().collect();
+    diff.extra_orderings =
+        actual.orderings.difference(&expected.orderings).filter(in_both_plans).cloned().collect();
+    let lines = |a: &SimulationOutput| {
+        count_occurrences(section_lines(&a.stdout, "Revised Cluster Status:"))
+    };
+    (diff.missing_status_lines, diff.extra_status_lines) =
+        multiset_difference(&lines(peer), &lines(ours));
+    let (expected, actual) = (count_promoted(peer), count_promoted(ours));
+    diff.ends_with_extra_primary =
+        actual.iter().any(|(parent, n)| *n > 1 && n > expected.get(parent).unwrap_or(&0));
+    Ok(diff)
 }
 
-/// How many are promoted in the end, of each clone and bundle.
-fn primaries(answer: &Answer) -> BTreeMap<String, usize> {
+/// Counts the promoted instances of each clone and bundle in the final status.
+fn count_promoted(output: &SimulationOutput) -> BTreeMap<String, usize> {
     let mut out = BTreeMap::new();
-    for line in section(&answer.text, "Revised Cluster Status:") {
-        let (of, what) = line.rsplit_once(" / ").unwrap_or_default();
-        let promoted = match what.strip_prefix("* Promoted: [") {
+    for line in section_lines(&output.stdout, "Revised Cluster Status:") {
+        let (parent, entry) = line.rsplit_once(" / ").unwrap_or_default();
+        let promoted = match entry.strip_prefix("* Promoted: [") {
             Some(nodes) => nodes.trim_end_matches(']').split_whitespace().count(),
-            None => usize::from(what.split(' ').any(|w| w == "Promoted")),
+            None => usize::from(entry.split(' ').any(|w| w == "Promoted")),
         };
-        *out.entry(of.to_owned()).or_default() += promoted;
+        *out.entry(parent.to_owned()).or_default() += promoted;
     }
     out
 }
 
-fn words((key, node, extra): &Act) -> String {
-    format!("{key} {node} {extra}").trim().to_owned()
+fn format_action(ActionKey { operation_key, node, qualifier }: &ActionKey) -> String {
+    format!("{operation_key} {node} {qualifier}").trim().to_owned()
 }
 
-fn pair((first, then): &(Act, Act)) -> String {
-    format!("{} before {}", words(first), words(then))
+fn format_ordering((first, then): &(ActionKey, ActionKey)) -> String {
+    format!("{} before {}", format_action(first), format_action(then))
 }
 
-/// What is compared of one answer, as lines.
-pub(crate) fn lines(answer: &Answer) -> Result<Vec<String>> {
-    let plan = Plan::read(&answer.graph)?;
+/// Renders actions, orderings and final status in the format of the `.seen` files.
+pub(crate) fn format_plan(output: &SimulationOutput) -> Result<Vec<String>> {
+    let plan = NormalizedPlan::parse(&output.graph_xml)?;
     let mut out = Vec::new();
-    for (one, times) in &plan.acts {
-        out.extend(vec![format!("does {}", words(one)); *times]);
+    for (action, times) in &plan.action_counts {
+        out.extend(vec![format!("does {}", format_action(action)); *times]);
     }
-    out.extend(plan.order.iter().map(pair));
-    out.extend(section(&answer.text, "Revised Cluster Status:").iter().map(|l| format!("then{l}")));
+    out.extend(plan.orderings.iter().map(format_ordering));
+    out.extend(
+        section_lines(&output.stdout, "Revised Cluster Status:").iter().map(|l| format!("then{l}")),
+    );
     Ok(out)
 }
 
-fn count<T: Ord>(all: impl IntoIterator<Item = T>) -> BTreeMap<T, usize> {
+fn count_occurrences<T: Ord>(items: impl IntoIterator<Item = T>) -> BTreeMap<T, usize> {
     let mut out = BTreeMap::new();
-    for one in all {
-        *out.entry(one).or_insert(0) += 1;
+    for item in items {
+        *out.entry(item).or_insert(0) += 1;
     }
     out
 }
 
-/// What the first has more of, and what the second.
-fn difference<T: Ord + Clone>(a: &BTreeMap<T, usize>, b: &BTreeMap<T, usize>) -> (Vec<T>, Vec<T>) {
-    let more = |a: &BTreeMap<T, usize>, b: &BTreeMap<T, usize>| {
-        let left = |(one, n): (&T, &usize)| {
-            let n = n.saturating_sub(*b.get(one).unwrap_or(&0));
-            vec![one.clone(); n]
+/// Returns `(a - b, b - a)`, with each item repeated according to its surplus.
+fn multiset_difference<T: Ord + Clone>(
+    a: &BTreeMap<T, usize>,
+    b: &BTreeMap<T, usize>,
+) -> (Vec<T>, Vec<T>) {
+    let surplus = |a: &BTreeMap<T, usize>, b: &BTreeMap<T, usize>| {
+        let repeat_surplus = |(item, n): (&T, &usize)| {
+            let n = n.saturating_sub(*b.get(item).unwrap_or(&0));
+            vec![item.clone(); n]
         };
-        a.iter().flat_map(left).collect()
+        a.iter().flat_map(repeat_surplus).collect()
     };
-    (more(a, b), more(b, a))
+    (surplus(a, b), surplus(b, a))
 }
 
-/// The lines of one part of the text, each with the line that it stands under.
-fn section(text: &str, title: &str) -> Vec<String> {
-    let mut above: Vec<(usize, String)> = Vec::new();
+/// Returns the lines after `title` as `parent / line`, so that equal lines under different parents
+/// stay distinct.
+fn section_lines(text: &str, title: &str) -> Vec<String> {
+    let mut ancestors: Vec<(usize, String)> = Vec::new();
     let mut out = Vec::new();
     for line in text.lines().skip_while(|l| *l != title).skip(1) {
         if line.trim().is_empty() {
             continue;
         }
         let depth = line.len() - line.trim_start().len();
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let words = words.join(" ");
-        above.retain(|(d, _)| *d < depth);
-        let parent = above.last().map_or("", |(_, l)| l.as_str());
-        out.push(format!("{parent} / {words}"));
-        above.push((depth, words));
+        let normalized: Vec<&str> = line.split_whitespace().collect();
+        let normalized = normalized.join(" ");
+        ancestors.retain(|(diff, _)| *diff < depth);
+        let parent = ancestors.last().map_or("", |(_, l)| l.as_str());
+        out.push(format!("{parent} / {normalized}"));
+        ancestors.push((depth, normalized));
     }
     out
 }
 
-struct Plan {
-    acts: BTreeMap<Act, usize>,
-    order: BTreeSet<(Act, Act)>,
+struct NormalizedPlan {
+    action_counts: BTreeMap<ActionKey, usize>,
+    orderings: BTreeSet<(ActionKey, ActionKey)>,
 }
 
-impl Plan {
-    fn read(text: &str) -> Result<Self> {
+impl NormalizedPlan {
+    fn parse(text: &str) -> Result<Self> {
         let document = Document::parse(text.to_owned())?;
-        let mut nodes: Vec<ComparedStep> = Vec::new();
+        let mut nodes: Vec<GraphStep> = Vec::new();
         let mut index: HashMap<String, usize> = HashMap::new();
         for synapse in document.root().children_named("synapse") {
             let action = synapse.child("action_set").and_then(|s| s.children().next());
@@ -227,59 +240,63 @@ impl Plan {
                 .filter_map(|t| t.children().next().and_then(Element::id))
                 .map(str::to_owned)
                 .collect();
-            nodes.push(ComparedStep { act: act(action), real: is_real(action), before });
+            nodes.push(GraphStep {
+                action: parse_action_key(action),
+                is_real: is_real_action(action),
+                input_ids: before,
+            });
         }
         let inputs: Vec<Vec<usize>> = nodes
             .iter()
-            .map(|s| s.before.iter().filter_map(|id| index.get(id).copied()).collect())
+            .map(|s| s.input_ids.iter().filter_map(|id| index.get(id).copied()).collect())
             .collect();
-        let earlier = closure(&inputs);
+        let predecessors = transitive_closure(&inputs);
         let mut order = BTreeSet::new();
-        for (n, step) in nodes.iter().enumerate().filter(|(_, s)| s.real) {
-            for m in earlier[n].iter().filter(|m| nodes[**m].real) {
-                order.insert((nodes[*m].act.clone(), step.act.clone()));
+        for (n, step) in nodes.iter().enumerate().filter(|(_, s)| s.is_real) {
+            for m in predecessors[n].iter().filter(|m| nodes[**m].is_real) {
+                order.insert((nodes[*m].action.clone(), step.action.clone()));
             }
         }
-        let acts = count(nodes.into_iter().filter(|s| s.real).map(|s| s.act));
-        Ok(Self { acts, order })
+        let acts = count_occurrences(nodes.into_iter().filter(|s| s.is_real).map(|s| s.action));
+        Ok(Self { action_counts: acts, orderings: order })
     }
 }
 
-struct ComparedStep {
-    act: Act,
-    real: bool,
-    before: Vec<String>,
+struct GraphStep {
+    action: ActionKey,
+    is_real: bool,
+    input_ids: Vec<String>,
 }
 
-/// Everything that comes before each, directly or not. A cycle ends where it closes.
-fn closure(inputs: &[Vec<usize>]) -> Vec<BTreeSet<usize>> {
-    let mut all = vec![BTreeSet::new(); inputs.len()];
-    for (n, earlier) in all.iter_mut().enumerate() {
-        let mut open = inputs[n].clone();
-        while let Some(m) = open.pop() {
+/// Returns all direct and indirect predecessors of each step. Terminates on cycles.
+fn transitive_closure(inputs: &[Vec<usize>]) -> Vec<BTreeSet<usize>> {
+    let mut predecessors = vec![BTreeSet::new(); inputs.len()];
+    for (n, earlier) in predecessors.iter_mut().enumerate() {
+        let mut pending = inputs[n].clone();
+        while let Some(m) = pending.pop() {
             if earlier.insert(m) {
-                open.extend(&inputs[m]);
+                pending.extend(&inputs[m]);
             }
         }
     }
-    all
+    predecessors
 }
 
-/// Something that is done to a machine, not only a mark in the graph.
-fn is_real(action: Element<'_>) -> bool {
+/// Pseudo actions only structure the graph, except for `stonith`, which stands for a fence.
+fn is_real_action(action: Element<'_>) -> bool {
     action.name() != "pseudo_event" || action.attr("operation") == Some("stonith")
 }
 
-fn act(action: Element<'_>) -> Act {
+fn parse_action_key(action: Element<'_>) -> ActionKey {
     let attributes = action.child("attributes");
     let get = |name: &str| attributes.and_then(|a| a.attr(name)).unwrap_or_default();
     let mut key = action.attr("operation_key").unwrap_or_default().to_owned();
     let anonymous = get("CRM_meta_globally_unique") != "true"
         && attributes.is_some_and(|a| a.attr("CRM_meta_clone").is_some());
     if anonymous {
-        key = without_instance(&key);
+        key = strip_instance_number(&key);
     }
-    let more = match action.attr("operation").unwrap_or_default() {
+    let qualifier = match action.attr("operation").unwrap_or_default() {
         "notify" | "notified" => {
             format!("{} {}", get("CRM_meta_notify_type"), get("CRM_meta_notify_operation"))
         }
@@ -290,11 +307,12 @@ fn act(action: Element<'_>) -> Act {
         "cancel" => get("CRM_meta_interval").to_owned(),
         _ => String::new(),
     };
-    (key, action.attr("on_node").unwrap_or_default().to_owned(), more)
+    let node = action.attr("on_node").unwrap_or_default().to_owned();
+    ActionKey { operation_key: key, node, qualifier }
 }
 
-/// `rsc:3_start_0` as `rsc_start_0`.
-fn without_instance(key: &str) -> String {
+/// For example, `rsc:3_start_0` becomes `rsc_start_0`.
+fn strip_instance_number(key: &str) -> String {
     let mut out = String::new();
     let mut rest = key;
     while let Some((before, after)) = rest.split_once(':') {
@@ -313,7 +331,7 @@ fn without_instance(key: &str) -> String {
 mod tests {
     use super::*;
 
-    fn graph(triggers: &str) -> Answer {
+    fn output_with_start_triggers(triggers: &str) -> SimulationOutput {
         let graph = format!(
             r#"<transition_graph>
 <synapse id="0"><action_set><rsc_op id="1" operation="stop" operation_key="a:0_stop_0" on_node="n1">
@@ -327,33 +345,38 @@ mod tests {
 </transition_graph>"#
         );
         let text = "Revised Cluster Status:\n  * Online: [ n1 ]\n".to_owned();
-        Answer { graph, text, played: String::new() }
+        SimulationOutput { graph_xml: graph, stdout: text, resulting_cib: String::new() }
     }
 
     #[test]
-    fn an_order_through_a_pseudo_action_is_an_order() {
-        let direct = graph(r#"<trigger><rsc_op id="1"/></trigger>"#);
-        let through = graph(r#"<trigger><pseudo_event id="2"/></trigger>"#);
-        let none = graph("");
-        assert_eq!(compare(&direct, &through).unwrap().layer(), None);
-        let d = compare(&direct, &none).unwrap();
-        assert_eq!((d.layer(), d.is_unsafe()), (Some(Layer::Order), true), "{:?}", d.lines());
-        let d = compare(&none, &direct).unwrap();
-        assert_eq!((d.layer(), d.is_unsafe()), (Some(Layer::Order), false));
+    fn ordering_through_pseudo_action_equals_direct_ordering() {
+        let direct = output_with_start_triggers(r#"<trigger><rsc_op id="1"/></trigger>"#);
+        let through = output_with_start_triggers(r#"<trigger><pseudo_event id="2"/></trigger>"#);
+        let none = output_with_start_triggers("");
+        assert_eq!(compare_plans(&direct, &through).unwrap().most_severe_kind(), None);
+        let diff = compare_plans(&direct, &none).unwrap();
+        assert_eq!(
+            (diff.most_severe_kind(), diff.is_unsafe()),
+            (Some(DiffKind::Ordering), true),
+            "{:?}",
+            diff.format_lines()
+        );
+        let diff = compare_plans(&none, &direct).unwrap();
+        assert_eq!((diff.most_severe_kind(), diff.is_unsafe()), (Some(DiffKind::Ordering), false));
     }
 
     #[test]
-    fn numbers_of_anonymous_instances_do_not_count() {
-        assert_eq!(without_instance("a:12_start_0"), "a_start_0");
-        assert_eq!(without_instance("a:12"), "a");
-        assert_eq!(without_instance("a:b_start_0"), "a:b_start_0");
-        assert_eq!(without_instance("a_start_0"), "a_start_0");
+    fn strip_instance_number_removes_only_numeric_suffixes() {
+        assert_eq!(strip_instance_number("a:12_start_0"), "a_start_0");
+        assert_eq!(strip_instance_number("a:12"), "a");
+        assert_eq!(strip_instance_number("a:b_start_0"), "a:b_start_0");
+        assert_eq!(strip_instance_number("a_start_0"), "a_start_0");
     }
 
     #[test]
-    fn a_line_of_the_status_is_told_with_what_it_stands_under() {
+    fn section_lines_are_prefixed_with_their_parent() {
         let text = "x\nRevised Cluster Status:\n  * Group: g:\n    * a  Started\n  * b\n";
-        let lines = section(text, "Revised Cluster Status:");
+        let lines = section_lines(text, "Revised Cluster Status:");
         assert_eq!(lines, [" / * Group: g:", "* Group: g: / * a Started", " / * b"]);
     }
 }

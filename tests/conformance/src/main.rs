@@ -1,26 +1,20 @@
-//! The scheduler beside the real one: random CIBs and clusters to which things happen, the same
-//! question to both.
+//! Differential test of Tierce's scheduler against Pacemaker's `crm_simulate`, called the *peer*.
 //!
-//! The cases of Pacemaker's own suite say what its developers thought of; this says what they did
-//! not. A CIB is drawn from a seed, both programs plan and simulate it, and the plans are compared
-//! by what happens, in which order, with which result. What they disagree on is made small and
-//! kept. Known differences are told by name and counted apart; their reasons are in
-//! docs/scheduler.md. What was learnt from a disagreement stays in `seen`,
-//! as small CIBs with what the peer does.
-//!
-//! Reading order: `generate` (a CIB) or `events` (many) → `tools` (two answers) → `compare` →
-//! `known` → `shrink` → `tally` → here; `seen`.
+//! This covers inputs that Pacemaker's own regression suite lacks. `generate` or `events` derives
+//! CIBs from a seed, `simulator` runs both programs on them, and `compare` checks actions, order
+//! and final status. Disagreements are classified by `known` or minimized by `shrink`, and `stats`
+//! reports the totals. Past disagreements are kept as regression cases by `recorded`.
 
 mod compare;
 mod events;
 mod generate;
 #[cfg(test)]
-mod inside;
+mod invariants;
 mod known;
-mod seen;
+mod recorded;
 mod shrink;
-mod tally;
-mod tools;
+mod simulator;
+mod stats;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,74 +27,71 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, ValueEnum};
 use tierce_tests::random::Random;
 
-use compare::{Difference, compare};
-use events::Story;
-use generate::Tier;
-use known::Known;
-use tally::{Case, Tally, Verdict};
-use tools::{Answer, NoAnswer, Tool};
+use compare::{PlanDiff, compare_plans};
+use events::Scenario;
+use generate::FeatureTier;
+use known::KnownDifference;
+use simulator::{SimulationFailure, SimulationOutput, Simulator};
+use stats::{AgreementStats, CaseLabel, Verdict};
 
-/// Where states come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Source {
-    /// Random CIBs: each seed is one.
+enum CibSource {
+    /// One random CIB per seed.
     Random,
-    /// Clusters as people have them, with events played on them:
-    /// each seed is a story of ten states.
+    /// Realistic clusters under random events, with ten consecutive states per seed.
     Events,
 }
 
-/// CIBs planned by ours and by the real crm_simulate.
+/// Compare Tierce's scheduler with Pacemaker's crm_simulate on generated CIBs.
 #[derive(Debug, Parser)]
 #[command(
     name = "tierce-conformance",
     version,
-    after_help = "Exit codes: 0 as often the same as asked for; 1 less often, or ours crashed or \
-                  hung; 2 it could not be tried."
+    after_help = "Exit codes: 0 the agreement reaches --bar; 1 it is lower, or Tierce crashed or \
+         hung; 2 the comparison could not run."
 )]
 struct Args {
-    /// Where the CIBs come from. `events` wants the same final state, and no second primary,
+    /// How CIBs are generated. `events` requires the same final state, with no second primary,
     /// missing fence or missing stop.
     #[arg(long, value_enum, default_value = "random")]
-    source: Source,
-    /// How many seeds.
+    source: CibSource,
+    /// Number of seeds to test.
     #[arg(long, default_value_t = 1_000)]
     cases: u64,
-    /// The first seed; the others follow it.
+    /// First of the consecutive seeds.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Kinds of feature: 1 primitives, 2 with groups and clones, 3 with the rest that is drawn.
+    /// Feature tiers: 1 primitives, 2 adds groups and clones, 3 adds all other generated features.
     #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
     tiers: Vec<u8>,
-    /// Of a hundred, how many must be the same.
-    #[arg(long, default_value_t = 99.0)]
-    bar: f64,
-    /// Our command [default: `crm_simulate`, beside this program].
-    #[arg(long, num_args = 1.., value_terminator = ";")]
-    ours: Option<Vec<std::ffi::OsString>>,
-    /// The peer's command.
-    #[arg(long, num_args = 1.., value_terminator = ";", default_value = "crm_simulate")]
-    peer: Vec<std::ffi::OsString>,
-    /// Keeps each disagreement here: the CIB, the smallest one found, and in what the plans differ.
-    #[arg(long, value_name = "FOLDER")]
-    keep: Option<PathBuf>,
-    /// Does not make disagreements small.
+    /// Minimum agreement in percent.
+    #[arg(long = "bar", value_name = "PERCENT", default_value_t = 99.0)]
+    min_agreement: f64,
+    /// Tierce's command [default: `tierce crm-simulate`, next to this program].
+    #[arg(long = "ours", num_args = 1.., value_terminator = ";")]
+    tierce_command: Option<Vec<std::ffi::OsString>>,
+    /// Pacemaker's command.
+    #[arg(long = "peer", num_args = 1.., value_terminator = ";", default_value = "crm_simulate")]
+    peer_command: Vec<std::ffi::OsString>,
+    /// Save each disagreement here: the CIB, its minimized version and the plan differences.
+    #[arg(long = "keep", value_name = "DIR")]
+    disagreement_dir: Option<PathBuf>,
+    /// Do not minimize the saved CIBs.
     #[arg(long)]
     no_shrink: bool,
-    /// Prints the CIB of --seed (and the first of --tiers), and ends.
-    #[arg(long)]
-    show: bool,
-    /// Asks the peer about each CIB (`NAME.xml`) in this folder, writes down what it does
-    /// (`NAME.seen`), and ends.
-    #[arg(long, value_name = "FOLDER")]
-    see: Option<PathBuf>,
-    /// Threads.
+    /// Print the CIB for --seed and the first of --tiers, then exit.
+    #[arg(long = "show")]
+    print_cib: bool,
+    /// Record Pacemaker's plan for each `NAME.xml` in this directory as `NAME.seen`, then exit.
+    #[arg(long = "see", value_name = "DIR")]
+    record_dir: Option<PathBuf>,
+    /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
 }
 
-/// Returns the generator for a case. The recorded seeds and bars depend on this mapping.
-fn seeded(seed: u64) -> Random {
+/// The recorded seeds and agreement limits depend on this exact mapping.
+fn seeded_rng(seed: u64) -> Random {
     Random::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5eed)
 }
 
@@ -116,159 +107,184 @@ fn main() -> ExitCode {
     }
 }
 
-struct Bench<'a> {
+struct DifferentialTest<'a> {
     args: &'a Args,
-    peer: Tool,
-    ours: Tool,
+    pacemaker: Simulator,
+    tierce: Simulator,
 }
 
 fn run(args: &Args) -> Result<bool> {
-    anyhow::ensure!(!args.tiers.is_empty(), "no tier is left");
+    anyhow::ensure!(!args.tiers.is_empty(), "--tiers needs at least one tier");
     for t in &args.tiers {
         anyhow::ensure!((1..=3).contains(t), "there is no tier {t}; there are 1, 2 and 3");
     }
-    if args.show {
+    if args.print_cib {
         let cib = match args.source {
-            Source::Random => generate::cib(args.seed, Tier(args.tiers[0])),
-            Source::Events => Story::begin(args.seed).cib(),
+            CibSource::Random => generate::random_cib(args.seed, FeatureTier(args.tiers[0])),
+            CibSource::Events => Scenario::from_seed(args.seed).cib_xml(),
         };
         println!("{cib}");
         return Ok(true);
     }
-    if let Some(folder) = &args.see {
-        return seen::record(&Tool::new(args.peer.clone()), folder).map(|()| true);
+    if let Some(record_dir) = &args.record_dir {
+        return recorded::record_peer_plans(&Simulator::new(args.peer_command.clone()), record_dir)
+            .map(|()| true);
     }
-    let ours = if let Some(words) = &args.ours {
-        words.clone()
+    let ours = if let Some(command) = &args.tierce_command {
+        command.clone()
     } else {
-        let here = std::env::current_exe()?;
-        let dir = here.parent().context("this program is in a folder")?;
+        let exe = std::env::current_exe()?;
+        let dir = exe.parent().context("the executable has no parent directory")?;
         vec![dir.join("tierce").into(), "crm-simulate".into()]
     };
-    let bench = Bench { args, peer: Tool::new(args.peer.clone()), ours: Tool::new(ours) };
-    if let Some(dir) = &args.keep {
-        fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+    let test = DifferentialTest {
+        args,
+        pacemaker: Simulator::new(args.peer_command.clone()),
+        tierce: Simulator::new(ours),
+    };
+    if let Some(dir) = &args.disagreement_dir {
+        fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     }
-    let tally = Mutex::new(Tally::default());
-    let next = AtomicU64::new(args.seed);
-    let begun = Instant::now();
+    let stats = Mutex::new(AgreementStats::default());
+    let next_seed = AtomicU64::new(args.seed);
+    let started_at = Instant::now();
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..args.jobs.max(1))
-            .map(|_| scope.spawn(|| bench.work(&next, &tally, begun)))
+            .map(|_| scope.spawn(|| test.run_worker(&next_seed, &stats, started_at)))
             .collect();
         workers.into_iter().try_for_each(|w| {
             w.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a thread of this program panicked")))
         })
     })?;
-    let tally = tally.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-    Ok(tally.report(args.source, args.bar, begun.elapsed()))
+    let stats = stats.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    Ok(stats.print_report(args.source, args.min_agreement, started_at.elapsed()))
 }
 
-impl Bench<'_> {
-    fn work(&self, next: &AtomicU64, tally: &Mutex<Tally>, begun: Instant) -> Result<()> {
+impl DifferentialTest<'_> {
+    fn run_worker(
+        &self,
+        next_seed: &AtomicU64,
+        stats: &Mutex<AgreementStats>,
+        started_at: Instant,
+    ) -> Result<()> {
         let dir = tempfile::tempdir()?;
         loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
+            let seed = next_seed.fetch_add(1, Ordering::Relaxed);
             if seed >= self.args.seed + self.args.cases {
                 return Ok(());
             }
-            let note = |case: &Case, verdict: Verdict| {
-                let mut tally = tally.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                tally.add(case, verdict);
-                tally.speak(begun.elapsed());
+            let record = |case: &CaseLabel, verdict: Verdict| {
+                let mut stats = stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                stats.record_verdict(case, verdict);
+                stats.print_progress_if_due(started_at.elapsed());
             };
             match self.args.source {
-                Source::Random => {
+                CibSource::Random => {
                     let tier = self.args.tiers[(seed % self.args.tiers.len() as u64) as usize];
                     let (name, group) = (seed.to_string(), format!("tier {tier}"));
-                    let case = Case { name, group, event: String::new() };
-                    let cib = generate::cib(seed, Tier(tier));
-                    let peer = self.peer.ask(&cib, dir.path(), "peer")?;
-                    note(&case, self.look(&case, &cib, peer.as_ref(), dir.path())?);
+                    let case = CaseLabel { name, group, event: String::new() };
+                    let cib = generate::random_cib(seed, FeatureTier(tier));
+                    let peer = self.pacemaker.simulate(&cib, dir.path(), "peer")?;
+                    record(&case, self.check_case(&case, &cib, peer.as_ref(), dir.path())?);
                 }
-                Source::Events => self.tell(seed, dir.path(), note)?,
+                CibSource::Events => self.run_scenario(seed, dir.path(), record)?,
             }
         }
     }
 
-    /// Goes through a story, as long as the peer goes on.
-    fn tell(&self, seed: u64, dir: &Path, note: impl Fn(&Case, Verdict)) -> Result<()> {
-        let mut story = Story::begin(seed);
-        for n in 0..events::STATES {
-            let cib = story.cib();
-            let case = Case {
+    /// Checks each state of the scenario. Ends early if Pacemaker fails to simulate one.
+    fn run_scenario(
+        &self,
+        seed: u64,
+        dir: &Path,
+        record: impl Fn(&CaseLabel, Verdict),
+    ) -> Result<()> {
+        let mut scenario = Scenario::from_seed(seed);
+        for n in 0..events::STATES_PER_SCENARIO {
+            let cib = scenario.cib_xml();
+            let case = CaseLabel {
                 name: format!("{seed}-{n}"),
-                group: story.cluster.to_owned(),
-                event: format!(", {}", story.event),
+                group: scenario.cluster_name.to_owned(),
+                event: format!(", {}", scenario.last_event),
             };
-            let peer = self.peer.ask(&cib, dir, "peer")?;
-            note(&case, self.look(&case, &cib, peer.as_ref(), dir)?);
+            let peer = self.pacemaker.simulate(&cib, dir, "peer")?;
+            record(&case, self.check_case(&case, &cib, peer.as_ref(), dir)?);
             let Ok(mut peer) = peer else { return Ok(()) };
-            let mishap = story.mishap(&peer.graph)?;
-            if mishap.is_some() {
-                match self.peer.ask_if(&cib, dir, "peer", mishap.as_deref())? {
+            let failure = scenario.pick_failure(&peer.graph_xml)?;
+            if failure.is_some() {
+                match self.pacemaker.simulate_with_failure(&cib, dir, "peer", failure.as_deref())? {
                     Ok(other) => peer = other,
                     Err(_) => return Ok(()),
                 }
             }
-            story.go_on(&peer.played, mishap)?;
+            scenario.advance(&peer.resulting_cib, failure)?;
         }
         Ok(())
     }
 
-    /// Compares, and looks closer at what differs.
-    fn look(
+    /// Also classifies a disagreement, and saves it unless it is a known difference.
+    fn check_case(
         &self,
-        case: &Case,
+        case: &CaseLabel,
         cib: &str,
-        peer: Result<&Answer, &NoAnswer>,
+        peer: Result<&SimulationOutput, &SimulationFailure>,
         dir: &Path,
     ) -> Result<Verdict> {
-        let verdict = self.beside(peer, cib, dir)?;
-        let Verdict::Differs(d) = &verdict else { return Ok(verdict) };
-        if let Some(known) = self.known(cib, dir)? {
-            return Ok(Verdict::Known(known));
+        let verdict = self.compare_with_peer(peer, cib, dir)?;
+        let Verdict::Differs(diff) = &verdict else { return Ok(verdict) };
+        if let Some(known) = self.find_known_difference(cib, dir)? {
+            return Ok(Verdict::KnownDifference(known));
         }
-        self.keep(case, cib, d, dir)?;
+        self.save_disagreement(case, cib, diff, dir)?;
         Ok(verdict)
     }
 
-    fn judge(&self, cib: &str, dir: &Path) -> Result<Verdict> {
-        let peer = self.peer.ask(cib, dir, "peer")?;
-        self.beside(peer.as_ref(), cib, dir)
+    fn run_both_and_compare(&self, cib: &str, dir: &Path) -> Result<Verdict> {
+        let peer = self.pacemaker.simulate(cib, dir, "peer")?;
+        self.compare_with_peer(peer.as_ref(), cib, dir)
     }
 
-    /// Ours beside the peer's answer.
-    fn beside(&self, peer: Result<&Answer, &NoAnswer>, cib: &str, dir: &Path) -> Result<Verdict> {
+    /// Runs only Tierce, and reuses the given result of Pacemaker.
+    fn compare_with_peer(
+        &self,
+        peer: Result<&SimulationOutput, &SimulationFailure>,
+        cib: &str,
+        dir: &Path,
+    ) -> Result<Verdict> {
         let peer = match peer {
-            Ok(answer) => answer,
-            Err(NoAnswer::Refused(why) | NoAnswer::Crashed(why)) => {
-                return Ok(Verdict::Void(why.clone()));
+            Ok(output) => output,
+            Err(SimulationFailure::Refused(reason) | SimulationFailure::Crashed(reason)) => {
+                return Ok(Verdict::PeerFailed(reason.clone()));
             }
-            Err(NoAnswer::Hung) => return Ok(Verdict::Void("it hung".to_owned())),
+            Err(SimulationFailure::TimedOut) => {
+                return Ok(Verdict::PeerFailed("timed out".to_owned()));
+            }
         };
-        Ok(match self.ours.ask(cib, dir, "ours")? {
+        Ok(match self.tierce.simulate(cib, dir, "ours")? {
             Ok(ours) => {
-                let difference = compare(peer, &ours)?;
-                match difference.layer() {
+                let difference = compare_plans(peer, &ours)?;
+                match difference.most_severe_kind() {
                     None => Verdict::Same,
                     Some(_) => Verdict::Differs(difference),
                 }
             }
-            Err(NoAnswer::Refused(why)) => Verdict::Refused(why),
-            Err(NoAnswer::Crashed(why)) => Verdict::Broken(why),
-            Err(NoAnswer::Hung) => Verdict::Broken("it hung".to_owned()),
+            Err(SimulationFailure::Refused(reason)) => Verdict::Refused(reason),
+            Err(SimulationFailure::Crashed(reason)) => Verdict::CrashedOrHung(reason),
+            Err(SimulationFailure::TimedOut) => Verdict::CrashedOrHung("timed out".to_owned()),
         })
     }
 
-    /// Of which known kind a difference is: without what that comes from the two agree.
-    fn known(&self, cib: &str, dir: &Path) -> Result<Option<Known>> {
-        for known in Known::ALL {
-            let Some(changed) = known.without(cib)? else { continue };
-            let agree = match self.judge(&changed, dir)? {
+    /// Returns the first known difference whose removal makes both schedulers agree.
+    fn find_known_difference(&self, cib: &str, dir: &Path) -> Result<Option<KnownDifference>> {
+        for known in KnownDifference::ALL {
+            let Some(changed) = known.remove_cause(cib)? else { continue };
+            let agree = match self.run_both_and_compare(&changed, dir)? {
                 Verdict::Same => true,
-                // Guests always bring other monitors and probes; the result is what counts.
-                Verdict::Differs(d) => known == Known::MaintainedGuest && d.ends_the_same(),
+                // Monitors and probes always differ with guest nodes, so compare only the final
+                // status.
+                Verdict::Differs(diff) => {
+                    known == KnownDifference::GuestInMaintenance && diff.has_same_final_status()
+                }
                 _ => false,
             };
             if agree {
@@ -278,29 +294,38 @@ impl Bench<'_> {
         Ok(None)
     }
 
-    /// Makes it small and keeps it.
-    fn keep(&self, case: &Case, cib: &str, d: &Difference, dir: &Path) -> Result<()> {
-        let Some(keep) = &self.args.keep else { return Ok(()) };
-        let layer = d.layer();
-        let first = d.lines();
-        let Case { name, group, event } = case;
-        let mut lines = vec![format!("seed {name}, {group}{event}: {layer:?}")];
-        lines.extend(first.iter().cloned());
-        fs::write(keep.join(format!("{name}.xml")), cib)?;
+    /// Does nothing without `--keep`. Also saves a minimized CIB, unless `--no-shrink` is given.
+    fn save_disagreement(
+        &self,
+        case: &CaseLabel,
+        cib: &str,
+        diff: &PlanDiff,
+        dir: &Path,
+    ) -> Result<()> {
+        let Some(target_dir) = &self.args.disagreement_dir else { return Ok(()) };
+        let kind = diff.most_severe_kind();
+        let original = diff.format_lines();
+        let CaseLabel { name, group, event } = case;
+        let mut lines = vec![format!("seed {name}, {group}{event}: {kind:?}")];
+        lines.extend(original.iter().cloned());
+        fs::write(target_dir.join(format!("{name}.xml")), cib)?;
         if !self.args.no_shrink {
-            let small = shrink::shrink(cib, |text| {
-                let verdict = self.judge(text, dir)?;
-                // The same disagreement, or a part of it.
-                let part = |d: &Difference| d.lines().iter().any(|l| first.contains(l));
-                Ok(matches!(verdict, Verdict::Differs(d) if d.layer() == layer && part(&d)))
+            let small = shrink::shrink_cib(cib, |text| {
+                let verdict = self.run_both_and_compare(text, dir)?;
+                // The smaller CIB must still show part of the original disagreement.
+                let overlaps =
+                    |diff: &PlanDiff| diff.format_lines().iter().any(|l| original.contains(l));
+                Ok(
+                    matches!(verdict, Verdict::Differs(diff) if diff.most_severe_kind() == kind && overlaps(&diff)),
+                )
             })?;
-            if let Verdict::Differs(d) = self.judge(&small, dir)? {
-                lines.push("made small:".to_owned());
-                lines.extend(d.lines());
+            if let Verdict::Differs(diff) = self.run_both_and_compare(&small, dir)? {
+                lines.push("minimized:".to_owned());
+                lines.extend(diff.format_lines());
             }
-            fs::write(keep.join(format!("{name}-small.xml")), small)?;
+            fs::write(target_dir.join(format!("{name}-small.xml")), small)?;
         }
-        fs::write(keep.join(format!("{name}.txt")), lines.join("\n") + "\n")?;
+        fs::write(target_dir.join(format!("{name}.txt")), lines.join("\n") + "\n")?;
         Ok(())
     }
 }

@@ -1,97 +1,101 @@
-//! A disagreement made small: whatever can be left out, is.
+//! Minimizes a CIB by greedily removing elements while a disagreement persists.
 
 use std::collections::BTreeSet;
 
 use anyhow::Result;
 use tierce_cib::xml::{Document, Element, NodeId};
 
-/// More tries than this are not worth the time.
-const TRIES: usize = 600;
+/// Bounds the time, since each attempt runs both schedulers.
+const MAX_ATTEMPTS: usize = 600;
 
-/// The smallest CIB found of which `still` holds; it holds of `text`.
-pub(crate) fn shrink(text: &str, mut still: impl FnMut(&str) -> Result<bool>) -> Result<String> {
+/// Returns the smallest CIB found that satisfies `reproduces`. `text` itself must satisfy it.
+pub(crate) fn shrink_cib(
+    text: &str,
+    mut reproduces: impl FnMut(&str) -> Result<bool>,
+) -> Result<String> {
     let mut best = text.to_owned();
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        let mut smaller = false;
+        let mut has_shrunk = false;
         let document = Document::parse(best.clone())?;
-        let mut gone: BTreeSet<NodeId> = BTreeSet::new();
+        let mut removed: BTreeSet<NodeId> = BTreeSet::new();
         let mut current = document.clone();
-        for id in parts(&document) {
-            // What stood in something that is gone is gone, too.
-            let within = |e: Element<'_>| {
-                std::iter::successors(Some(e), |e| e.parent()).any(|e| gone.contains(&e.node_id()))
+        for id in removal_candidates(&document) {
+            // Skip descendants of elements that were already removed.
+            let is_removed = |e: Element<'_>| {
+                std::iter::successors(Some(e), |e| e.parent())
+                    .any(|e| removed.contains(&e.node_id()))
             };
-            if within(document.element(id)) {
+            if is_removed(document.element(id)) {
                 continue;
             }
-            let mut without = current.clone();
-            without.remove(id);
-            drop_dangling(&mut without);
-            tries += 1;
-            if tries > TRIES {
-                return Ok(current.write());
+            let mut candidate = current.clone();
+            candidate.remove(id);
+            remove_dangling_references(&mut candidate);
+            attempts += 1;
+            if attempts > MAX_ATTEMPTS {
+                return Ok(current.to_xml());
             }
-            if still(&without.write())? {
-                current = without;
-                gone.insert(id);
-                smaller = true;
+            if reproduces(&candidate.to_xml())? {
+                current = candidate;
+                removed.insert(id);
+                has_shrunk = true;
             }
         }
-        best = current.write();
-        if !smaller {
+        best = current.to_xml();
+        if !has_shrunk {
             return Ok(best);
         }
     }
 }
 
-/// What may go, large before small: what stands higher comes first.
-fn parts(document: &Document) -> Vec<NodeId> {
-    let keep =
+/// Sorted by depth, so that large subtrees are tried first.
+fn removal_candidates(document: &Document) -> Vec<NodeId> {
+    let required =
         ["cib", "configuration", "status", "crm_config", "nodes", "resources", "constraints"];
     let depth = |e: Element<'_>| std::iter::successors(e.parent(), |e| e.parent()).count();
-    let mut all: Vec<_> = document
+    let mut candidates: Vec<_> = document
         .root()
         .descendants()
-        .filter(|e| !keep.contains(&e.name()))
+        .filter(|e| !required.contains(&e.name()))
         .map(|e| (depth(e), e.node_id()))
         .collect();
-    all.sort_unstable();
-    all.into_iter().map(|(_, id)| id).collect()
+    candidates.sort_unstable();
+    candidates.into_iter().map(|(_, id)| id).collect()
 }
 
-/// Constraints, references and tags that name a resource that is not there any more.
-fn drop_dangling(document: &mut Document) {
-    let there: BTreeSet<String> = document
+/// Removes elements that refer to a deleted resource, repeating until none is left.
+fn remove_dangling_references(document: &mut Document) {
+    let existing: BTreeSet<String> = document
         .root()
         .descendants()
         .filter(|e| ["primitive", "group", "clone", "template", "tag"].contains(&e.name()))
         .filter_map(|e| e.id().map(str::to_owned))
         .collect();
     let dangles = |e: &Element<'_>| {
-        let named = match e.name() {
+        let referenced = match e.name() {
             "rsc_location" | "rsc_ticket" => vec![e.attr("rsc")],
             "rsc_colocation" => vec![e.attr("rsc"), e.attr("with-rsc")],
             "rsc_order" => vec![e.attr("first"), e.attr("then")],
             "resource_ref" | "obj_ref" => vec![e.id()],
-            // A history without its resource would be another story: that of an orphan.
+            // A leftover history would turn the resource into an orphan, which is a different case.
             "lrm_resource" => vec![e.id().and_then(|id| id.split(':').next())],
-            // A clone or group without anything in it is no resource.
+            // An empty clone or group is invalid.
             "clone" | "group" => {
                 let inner = ["primitive", "group"];
                 return !e.children().any(|c| inner.contains(&c.name()));
             }
             _ => return false,
         };
-        named.into_iter().flatten().any(|n| !there.contains(n))
+        referenced.into_iter().flatten().any(|n| !existing.contains(n))
     };
-    let which: Vec<NodeId> =
+    let dangling: Vec<NodeId> =
         document.root().descendants().filter(dangles).map(Element::node_id).collect();
-    if !which.is_empty() {
-        for id in which {
+    if !dangling.is_empty() {
+        for id in dangling {
             document.remove(id);
         }
-        drop_dangling(document);
+        remove_dangling_references(document);
     }
 }
 
@@ -100,14 +104,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_matter_goes_and_what_names_it_goes_with_it() {
+    fn shrink_removes_irrelevant_resources_and_their_constraints() {
         let text = concat!(
             r#"<cib><configuration><resources><primitive id="a"><operations><op id="m"/>"#,
             r#"</operations></primitive><primitive id="b"/><primitive id="c"/></resources>"#,
             r#"<constraints><rsc_order id="o" first="b" then="c"/></constraints></configuration>"#,
             "<status/></cib>",
         );
-        let small = shrink(text, |t| Ok(t.contains(r#"<primitive id="a""#))).unwrap();
+        let small = shrink_cib(text, |t| Ok(t.contains(r#"<primitive id="a""#))).unwrap();
         assert_eq!(
             small,
             concat!(

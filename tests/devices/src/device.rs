@@ -1,4 +1,5 @@
-//! A device file, the model and a fault together: requests in, answers out, without I/O.
+//! The simulated device, without I/O: maps requests to responses using a device file, the power
+//! model and a fault.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,84 +8,84 @@ use anyhow::Context as _;
 use regex_lite::Regex;
 use tierce_tests::random::Random;
 
-use crate::fault::{Error, Fault, Kind, sometimes};
-use crate::model::{Model, Plug, Power, TARGET};
-use crate::script::{Rule, Script, Switch};
+use crate::fault::{DeviceFaultKind, Fault, InjectedError, maybe_pick_fault};
+use crate::model::{Plug, PlugPower, PowerModel, TARGET_PLUG};
+use crate::script::{DeviceScript, Rule, SwitchAction};
 
 /// For each OID, the template of its value and the plug that it belongs to.
-pub(crate) type Objects = BTreeMap<Vec<u32>, (String, Option<usize>)>;
+pub(crate) type SnmpObjects = BTreeMap<Vec<u32>, (String, Option<usize>)>;
 
-/// What a device answers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct DeviceResponse {
     text: String,
-    /// Where the target's power state begins. A cut or a pause does most harm there.
-    state_at: Option<usize>,
-    /// It is about plugs. Faults spare the other answers, or no agent would get past its login.
-    about_plugs: bool,
+    /// Byte offset of the target's power state in `text`, where a truncation or pause does most
+    /// harm.
+    state_offset: Option<usize>,
+    /// Faults affect only such responses, or no agent would get past the login.
+    concerns_plugs: bool,
     pub(crate) status: Option<u16>,
     pub(crate) header: Option<String>,
-    pub(crate) error: Option<Error>,
-    /// The terminal loses the keys that follow it closely.
-    pub(crate) deaf: bool,
-    /// What the transport must do to it.
-    pub(crate) fault: Option<Kind>,
+    pub(crate) error: Option<InjectedError>,
+    /// The terminal discards input that arrives shortly after this response.
+    pub(crate) drops_input_after: bool,
+    /// A fault that the transport must apply while sending, such as a truncation.
+    pub(crate) fault: Option<DeviceFaultKind>,
 }
 
-impl Answer {
+impl DeviceResponse {
     pub(crate) fn text(&self) -> String {
         self.text.clone()
     }
 
-    /// The text before the target's power state, and the rest.
-    pub(crate) fn halves(&self) -> (&str, &str) {
-        self.text.split_at(self.state_at.unwrap_or(self.text.len()))
+    /// The second part is empty if the response does not contain the target's power state.
+    pub(crate) fn split_at_power_state(&self) -> (&str, &str) {
+        self.text.split_at(self.state_offset.unwrap_or(self.text.len()))
     }
 
-    fn append(&mut self, more: &Self) {
-        self.state_at = self.state_at.or(more.state_at.map(|at| at + self.text.len()));
-        self.about_plugs |= more.about_plugs;
-        self.text += &more.text;
+    fn append(&mut self, other: &Self) {
+        self.state_offset =
+            self.state_offset.or(other.state_offset.map(|index| index + self.text.len()));
+        self.concerns_plugs |= other.concerns_plugs;
+        self.text += &other.text;
     }
 }
 
-/// Where one connection is in a device's menus.
+/// The position of one connection in the device's menus.
 #[derive(Clone, Debug)]
-pub(crate) struct Session {
+pub(crate) struct MenuSession {
     screen: String,
-    plug: usize,
+    selected_plug: usize,
 }
 
-impl Default for Session {
+impl Default for MenuSession {
     fn default() -> Self {
-        Self { screen: "main".to_owned(), plug: TARGET }
+        Self { screen: "main".to_owned(), selected_plug: TARGET_PLUG }
     }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Device {
-    pub(crate) script: Arc<Script>,
-    patterns: Arc<Vec<Regex>>,
-    pub(crate) model: Model,
-    /// The fault that is active.
-    pub(crate) fault: Kind,
-    /// It decides which single answers meet another fault.
-    pub(crate) passing: Option<Random>,
-    /// The fault that begins with the command "off".
-    later: Option<Kind>,
-    /// The session of the transports that have no lasting connection.
-    session: Session,
-    /// The SNMP objects. The first request builds them.
-    pub(crate) objects: Option<Arc<Objects>>,
-    /// Requests and answers, for people.
+    pub(crate) script: Arc<DeviceScript>,
+    rule_patterns: Arc<Vec<Regex>>,
+    pub(crate) model: PowerModel,
+    pub(crate) active_fault: DeviceFaultKind,
+    /// If set, one in five responses about plugs gets a random one-off fault.
+    pub(crate) transient_fault_rng: Option<Random>,
+    /// Activated by the first command that switches the target.
+    fault_after_off: Option<DeviceFaultKind>,
+    /// Used by transports that have no persistent connection.
+    connectionless_session: MenuSession,
+    /// Built lazily by the first SNMP request.
+    pub(crate) snmp_objects: Option<Arc<SnmpObjects>>,
+    /// Human-readable requests and responses, shown in failure reports.
     pub(crate) transcript: Vec<String>,
 }
 
-/// A device that several connections use.
+/// A handle through which concurrent connections reach the same device.
 #[derive(Clone, Debug)]
-pub(crate) struct Shared(Arc<Mutex<Device>>);
+pub(crate) struct SharedDevice(Arc<Mutex<Device>>);
 
-impl Shared {
+impl SharedDevice {
     pub(crate) fn new(device: Device) -> Self {
         Self(Arc::new(Mutex::new(device)))
     }
@@ -95,143 +96,171 @@ impl Shared {
 }
 
 impl Device {
-    pub(crate) fn new(script: Script) -> anyhow::Result<Self> {
+    pub(crate) fn new(script: DeviceScript) -> anyhow::Result<Self> {
         let pattern = |rule: &Rule| {
-            Regex::new(&format!("^(?:{})$", rule.hears)).with_context(|| rule.hears.clone())
+            Regex::new(&format!("^(?:{})$", rule.request_pattern))
+                .with_context(|| rule.request_pattern.clone())
         };
         Ok(Self {
-            patterns: Arc::new(script.rules.iter().map(pattern).collect::<Result<_, _>>()?),
-            model: Model::new(&script.plugs),
+            rule_patterns: Arc::new(script.rules.iter().map(pattern).collect::<Result<_, _>>()?),
+            model: PowerModel::new(&script.plugs),
             script: Arc::new(script),
-            fault: Kind::None,
-            passing: None,
-            later: None,
-            session: Session::default(),
-            objects: None,
+            active_fault: DeviceFaultKind::None,
+            transient_fault_rng: None,
+            fault_after_off: None,
+            connectionless_session: MenuSession::default(),
+            snmp_objects: None,
             transcript: Vec::new(),
         })
     }
 
-    pub(crate) fn with(mut self, fault: Fault) -> Self {
+    pub(crate) fn with_fault(mut self, fault: Fault) -> Self {
         if fault.after_off {
-            self.later = Some(fault.kind);
+            self.fault_after_off = Some(fault.kind);
         } else {
-            self.begin(fault.kind);
+            self.activate_fault(fault.kind);
         }
         self
     }
 
-    fn begin(&mut self, kind: Kind) {
-        self.fault = kind;
+    fn activate_fault(&mut self, kind: DeviceFaultKind) {
+        self.active_fault = kind;
         let plugs = &mut self.model.plugs;
-        let other = Plug { power: Power::On, ..plugs[TARGET].clone() };
-        let target = &mut plugs[TARGET];
+        let other = Plug { power: PlugPower::On, ..plugs[TARGET_PLUG].clone() };
+        let target = &mut plugs[TARGET_PLUG];
         match kind {
-            Kind::AlreadyOff => target.power = Power::Off,
-            Kind::Stopping => target.power = Power::Stopping(u32::MAX),
-            Kind::Suspended => target.power = Power::Suspended,
-            Kind::Unreadable => target.power = Power::Unreadable,
-            Kind::Missing => target.listed = false,
-            Kind::Removed => (target.listed, target.power) = (false, Power::Off),
-            Kind::NameSaysOff => target.name = format!("db {} site", self.script.words.off),
-            Kind::NotUtf8 => "caf\u{e9}".clone_into(&mut target.name),
-            // Another machine has the first word as its name.
-            Kind::NameWithSpace => {
+            DeviceFaultKind::AlreadyOff => target.power = PlugPower::Off,
+            DeviceFaultKind::Stopping => target.power = PlugPower::Stopping(u32::MAX),
+            DeviceFaultKind::Suspended => target.power = PlugPower::Suspended,
+            DeviceFaultKind::Unreadable => target.power = PlugPower::Unreadable,
+            DeviceFaultKind::PlugUnlisted => target.is_listed = false,
+            DeviceFaultKind::Removed => (target.is_listed, target.power) = (false, PlugPower::Off),
+            DeviceFaultKind::NameSaysOff => {
+                target.name = format!("db {} site", self.script.power_labels.off);
+            }
+            DeviceFaultKind::NotUtf8 => "caf\u{e9}".clone_into(&mut target.name),
+            // Add a decoy whose ID is the first word of the target's, to catch missing quotes.
+            DeviceFaultKind::NameWithSpace => {
                 target.id += " b";
                 plugs.insert(1, other);
             }
-            Kind::TwoDigits => {
-                let off = |id: u8| Plug { id: id.to_string(), power: Power::Off, ..other.clone() };
+            DeviceFaultKind::TwoDigitPlugIds => {
+                let off =
+                    |id: u8| Plug { id: id.to_string(), power: PlugPower::Off, ..other.clone() };
                 plugs.extend((10..=12).map(|id| Plug { name: format!("node{id}"), ..off(id) }));
             }
-            Kind::ManyPlugs => {
-                let more = (0..1_000).map(|at| Plug { id: format!("vm{at}"), ..other.clone() });
-                plugs.splice(1..1, more);
+            DeviceFaultKind::ManyPlugs => {
+                let extra_plugs =
+                    (0..1_000).map(|index| Plug { id: format!("vm{index}"), ..other.clone() });
+                plugs.splice(1..1, extra_plugs);
             }
             _ => {}
         }
     }
 
-    /// What a terminal shows after the login.
+    /// The banner and the first prompt that a terminal shows after the login.
     pub(crate) fn greeting(&self) -> String {
-        let prompt = self.screen(&Session::default()).text;
-        let before = match self.fault {
-            Kind::LastLogin => "Last login: Mon Jan  4 09:00:00 2027 from 192.0.2.1\n".to_owned(),
-            Kind::EarlyPrompt => format!("{prompt}\n"),
+        let prompt = self.render_screen(&MenuSession::default()).text;
+        let before = match self.active_fault {
+            DeviceFaultKind::LastLogin => {
+                "Last login: Mon Jan  4 09:00:00 2027 from 192.0.2.1\n".to_owned()
+            }
+            DeviceFaultKind::EarlyPrompt => format!("{prompt}\n"),
             _ => String::new(),
         };
         format!("{before}{}{prompt}", self.script.greeting)
     }
 
-    pub(crate) fn screen(&self, session: &Session) -> Answer {
+    pub(crate) fn render_screen(&self, session: &MenuSession) -> DeviceResponse {
         let screen = self.script.screens.get(&session.screen);
-        self.render(screen.map_or("", String::as_str), session.plug)
+        self.render(screen.map_or("", String::as_str), session.selected_plug)
     }
 
-    /// The answer to a request, or `None` if no rule matches. With `key`, the line has not ended.
-    pub(crate) fn hear(&mut self, session: &mut Session, line: &str, key: bool) -> Option<Answer> {
-        let (script, patterns) = (Arc::clone(&self.script), Arc::clone(&self.patterns));
-        let here = |rule: &Rule| {
-            rule.at.as_ref().is_none_or(|at| *at == session.screen)
-                && self.model.plugs.len() > rule.over
+    /// Returns `None` if no rule matches. `is_keypress` means that the line is not terminated yet.
+    pub(crate) fn handle_input(
+        &mut self,
+        session: &mut MenuSession,
+        line: &str,
+        is_keypress: bool,
+    ) -> Option<DeviceResponse> {
+        let (script, patterns) = (Arc::clone(&self.script), Arc::clone(&self.rule_patterns));
+        let applies = |rule: &Rule| {
+            rule.screen.as_ref().is_none_or(|index| *index == session.screen)
+                && self.model.plugs.len() > rule.plug_count_above
         };
-        let mut rules = script.rules.iter().zip(&*patterns).filter(|r| r.0.key == key && here(r.0));
+        let mut rules = script
+            .rules
+            .iter()
+            .zip(&*patterns)
+            .filter(|r| r.0.matches_keypress == is_keypress && applies(r.0));
         let found = rules.find_map(|(rule, pattern)| Some((rule, pattern.captures(line)?)));
         let Some((mut rule, groups)) = found else {
-            self.transcript.extend((!key).then(|| format!("{line:?} matches no rule")));
+            self.transcript.extend((!is_keypress).then(|| format!("{line:?} matches no rule")));
             return None;
         };
         let mut next = session.clone();
-        let named = groups.name("plug").map(|id| self.model.find(id.as_str()));
+        let named = groups.name("plug").map(|id| self.model.find_listed_plug(id.as_str()));
         match named {
-            Some(Some(plug)) => next.plug = plug,
-            Some(None) => rule = &script.missing,
+            Some(Some(plug)) => next.selected_plug = plug,
+            Some(None) => rule = &script.missing_plug_rule,
             None => {}
         }
-        next.screen = rule.goes.clone().unwrap_or(next.screen);
-        let about = |device: &Self, plug| {
-            let mut answer = device.render(&rule.says, plug);
-            answer.append(&device.screen(&Session { plug, ..next.clone() }));
-            let off = device.model.plugs[plug].power == Power::Off;
+        next.screen = rule.next_screen.clone().unwrap_or(next.screen);
+        let render_for = |device: &Self, plug| {
+            let mut response = device.render(&rule.response_template, plug);
+            response.append(
+                &device.render_screen(&MenuSession { selected_plug: plug, ..next.clone() }),
+            );
+            let off = device.model.plugs[plug].power == PlugPower::Off;
             let status = rule.status_if_off.filter(|_| off).or(rule.status);
-            Answer { status, header: rule.header.clone(), deaf: rule.deaf, ..answer }
-        };
-        let mut answer = about(self, next.plug);
-        if answer.state_at.is_some()
-            && let Some(other) = self.mixes_up()
-        {
-            answer = about(self, other);
-        }
-        answer.about_plugs |= rule.does.is_some();
-        let mut answer = self.spoil(answer, rule.does.is_some());
-        if answer.error.is_some() || answer.fault == Some(Kind::Empty) {
-            answer.text += &self.prompt(session);
-        } else {
-            if let Some(switch) = rule.does {
-                self.switch(next.plug, switch);
+            DeviceResponse {
+                status,
+                header: rule.header.clone(),
+                drops_input_after: rule.drops_input_after,
+                ..response
             }
-            match self.model.plugs[next.plug].power {
-                Power::Stopping(u32::MAX) if rule.waits => answer.fault = Some(Kind::Silence),
-                Power::Stopping(_) if rule.waits => self.model.switch(next.plug, Power::Off),
+        };
+        let mut response = render_for(self, next.selected_plug);
+        if response.state_offset.is_some()
+            && let Some(other) = self.take_wrong_plug()
+        {
+            response = render_for(self, other);
+        }
+        response.concerns_plugs |= rule.switch_action.is_some();
+        let mut response = self.apply_fault(response, rule.switch_action.is_some());
+        if response.error.is_some() || response.fault == Some(DeviceFaultKind::EmptyResponse) {
+            response.text += &self.prompt(session);
+        } else {
+            if let Some(switch) = rule.switch_action {
+                self.switch_power(next.selected_plug, switch);
+            }
+            match self.model.plugs[next.selected_plug].power {
+                PlugPower::Stopping(u32::MAX) if rule.waits_for_shutdown => {
+                    response.fault = Some(DeviceFaultKind::Silence);
+                }
+                PlugPower::Stopping(_) if rule.waits_for_shutdown => {
+                    self.model.set_power(next.selected_plug, PlugPower::Off);
+                }
                 _ => {}
             }
             *session = next;
         }
-        self.transcript.push(format!("{line:?} -> {:.400}", format!("{:?}", answer.text)));
-        Some(answer)
+        self.transcript.push(format!("{line:?} -> {:.400}", format!("{:?}", response.text)));
+        Some(response)
     }
 
-    /// The answer to a request that belongs to no connection.
-    pub(crate) fn request(&mut self, line: &str) -> Option<Answer> {
-        let mut session = Session { plug: TARGET, ..self.session.clone() };
-        let answer = self.hear(&mut session, line, false);
-        self.session = session;
-        answer
+    /// For connectionless transports. The current screen persists between calls, but the plug does
+    /// not.
+    pub(crate) fn handle_request(&mut self, line: &str) -> Option<DeviceResponse> {
+        let mut session =
+            MenuSession { selected_plug: TARGET_PLUG, ..self.connectionless_session.clone() };
+        let response = self.handle_input(&mut session, line, false);
+        self.connectionless_session = session;
+        response
     }
 
-    /// The last line of a screen.
-    fn prompt(&self, session: &Session) -> String {
-        let screen = self.screen(session).text;
+    fn prompt(&self, session: &MenuSession) -> String {
+        let screen = self.render_screen(session).text;
         screen
             .rsplit('\n')
             .next()
@@ -239,158 +268,191 @@ impl Device {
             .map_or_else(String::new, |prompt| format!("\n{prompt}"))
     }
 
-    /// The plug that one answer is about by mistake.
-    pub(crate) fn mixes_up(&mut self) -> Option<usize> {
-        (self.fault == Kind::OtherPlug).then(|| {
-            self.fault = Kind::None;
+    /// Under the `WrongPlug` fault, returns the plug to report instead. The fault fires only once.
+    pub(crate) fn take_wrong_plug(&mut self) -> Option<usize> {
+        (self.active_fault == DeviceFaultKind::WrongPlug).then(|| {
+            self.active_fault = DeviceFaultKind::None;
             self.model.plugs.len() - 1
         })
     }
 
-    /// Applies the fault to an answer that is about to leave.
-    pub(crate) fn spoil(&mut self, answer: Answer, switches: bool) -> Answer {
-        if answer.state_at.is_some() {
-            self.model.read();
+    /// Also counts as a read of the power state, which advances a pending shutdown.
+    pub(crate) fn apply_fault(
+        &mut self,
+        response: DeviceResponse,
+        switches: bool,
+    ) -> DeviceResponse {
+        if response.state_offset.is_some() {
+            self.model.record_state_read();
         }
-        let spared = self.fault == Kind::Refused && !switches;
-        if !answer.about_plugs || spared {
-            return answer;
+        let is_exempt = self.active_fault == DeviceFaultKind::Refused && !switches;
+        if !response.concerns_plugs || is_exempt {
+            return response;
         }
-        let kinds = [Kind::Busy, Kind::Cut, Kind::Denied, Kind::Empty, Kind::NotFound];
-        let kind = self.passing.as_mut().and_then(|rng| sometimes(rng, &kinds));
-        let kind = kind.unwrap_or(self.fault);
+        let kinds = [
+            DeviceFaultKind::Busy,
+            DeviceFaultKind::TruncatedResponse,
+            DeviceFaultKind::Denied,
+            DeviceFaultKind::EmptyResponse,
+            DeviceFaultKind::NotFound,
+        ];
+        let kind = self.transient_fault_rng.as_mut().and_then(|rng| maybe_pick_fault(rng, &kinds));
+        let kind = kind.unwrap_or(self.active_fault);
         let (error, fault) = (kind.error(), Some(kind));
         match error {
-            Some(Error { text, .. }) => Answer { text: text.into(), error, ..Answer::default() },
-            None if kind == Kind::Empty => Answer { fault, ..Answer::default() },
-            None => Answer { fault, ..answer },
+            Some(InjectedError { text, .. }) => {
+                DeviceResponse { text: text.into(), error, ..DeviceResponse::default() }
+            }
+            None if kind == DeviceFaultKind::EmptyResponse => {
+                DeviceResponse { fault, ..DeviceResponse::default() }
+            }
+            None => DeviceResponse { fault, ..response },
         }
     }
 
-    fn switch(&mut self, plug: usize, switch: Switch) {
+    fn switch_power(&mut self, plug: usize, switch: SwitchAction) {
         let power = self.model.plugs[plug].power;
-        let on = switch == Switch::On || (switch == Switch::Toggle && power == Power::Off);
-        match (self.later, power) {
-            (Some(kind), _) if plug == TARGET => self.begin(kind),
-            // The device has no control over such a machine.
-            (_, Power::Stopping(_) | Power::Unreadable) => {}
-            _ if switch == Switch::Cycle => {
-                self.model.switch(plug, Power::Off);
-                self.model.switch(plug, Power::On);
+        let on = switch == SwitchAction::On
+            || (switch == SwitchAction::Toggle && power == PlugPower::Off);
+        match (self.fault_after_off, power) {
+            (Some(kind), _) if plug == TARGET_PLUG => self.activate_fault(kind),
+            // The device cannot switch a machine that is stopping or unreachable.
+            (_, PlugPower::Stopping(_) | PlugPower::Unreadable) => {}
+            _ if switch == SwitchAction::Cycle => {
+                self.model.set_power(plug, PlugPower::Off);
+                self.model.set_power(plug, PlugPower::On);
             }
-            _ if on => self.model.switch(plug, Power::On),
-            (_, Power::On) if self.fault == Kind::Late => {
-                self.model.switch(plug, Power::Stopping(3));
+            _ if on => self.model.set_power(plug, PlugPower::On),
+            (_, PlugPower::On) if self.active_fault == DeviceFaultKind::DelayedOff => {
+                self.model.set_power(plug, PlugPower::Stopping(3));
             }
-            _ => self.model.switch(plug, Power::Off),
+            _ => self.model.set_power(plug, PlugPower::Off),
         }
     }
 
     /// Fills in a template for one plug. `${each}` repeats a part for all plugs.
-    pub(crate) fn render(&self, template: &str, plug: usize) -> Answer {
-        let mut answer = Answer::default();
+    pub(crate) fn render(&self, template: &str, plug: usize) -> DeviceResponse {
+        let mut response = DeviceResponse::default();
         let mut rest = template;
         while let Some((before, after)) = rest.split_once("${")
             && let Some((name, after)) = after.split_once('}')
         {
-            answer.text += before;
-            answer.about_plugs = true;
+            response.text += before;
+            response.concerns_plugs = true;
             rest = after;
             if matches!(name, "each" | "each running")
                 && let Some((part, after)) = rest.split_once("${end}")
             {
-                answer.append(&self.repeat(part, name != "each"));
+                response.append(&self.render_for_each_plug(part, name != "each"));
                 rest = after;
                 continue;
             }
-            if plug == TARGET && (name == "power" || name.starts_with("on?")) {
-                answer.state_at.get_or_insert(answer.text.len());
+            if plug == TARGET_PLUG && (name == "power" || name.starts_with("on?")) {
+                response.state_offset.get_or_insert(response.text.len());
             }
-            answer.text += &self.value(name, plug);
+            response.text += &self.placeholder_value(name, plug);
         }
-        answer.text += rest;
-        answer
+        response.text += rest;
+        response
     }
 
-    fn repeat(&self, part: &str, only_running: bool) -> Answer {
-        let (part, between) = part.split_once("${between}").unwrap_or((part, ""));
+    fn render_for_each_plug(&self, part: &str, only_running: bool) -> DeviceResponse {
+        let (part, separator) = part.split_once("${between}").unwrap_or((part, ""));
         let state_at = only_running.then_some(0);
-        let mut answer = Answer { state_at, ..Answer::default() };
-        for (at, plug) in self.model.plugs.iter().enumerate() {
-            if plug.listed && (!only_running || self.word(at) == self.script.words.on) {
-                answer.text += if answer.text.is_empty() { "" } else { between };
-                answer.append(&self.render(part, at));
+        let mut response = DeviceResponse { state_offset: state_at, ..DeviceResponse::default() };
+        for (index, plug) in self.model.plugs.iter().enumerate() {
+            if plug.is_listed
+                && (!only_running || self.power_label(index) == self.script.power_labels.on)
+            {
+                response.text += if response.text.is_empty() { "" } else { separator };
+                response.append(&self.render(part, index));
             }
         }
-        answer
+        response
     }
 
-    fn value(&self, name: &str, at: usize) -> String {
-        let plug = &self.model.plugs[at];
+    fn placeholder_value(&self, name: &str, index: usize) -> String {
+        let plug = &self.model.plugs[index];
         match (name, name.strip_prefix("on?").and_then(|both| both.split_once(':'))) {
-            (_, Some((on, off))) => if plug.power == Power::Off { off } else { on }.to_owned(),
+            (_, Some((on, off))) => if plug.power == PlugPower::Off { off } else { on }.to_owned(),
             ("plug", _) => plug.id.clone(),
             ("name", _) => plug.name.clone(),
-            ("number", _) => (at + 1).to_string(),
-            ("power", _) => self.word(at).to_owned(),
+            ("number", _) => (index + 1).to_string(),
+            ("power", _) => self.power_label(index).to_owned(),
             _ => format!("${{{name}}}"),
         }
     }
 
-    fn word(&self, plug: usize) -> &str {
-        let (words, power) = (&self.script.words, self.model.plugs[plug].power);
-        if self.fault == Kind::OtherWords {
-            let numbers = words.on.parse::<u8>().is_ok();
-            let (on, off) = if numbers { ("9", "7") } else { ("Live", "Idle") };
-            return if power == Power::Off { off } else { on };
+    fn power_label(&self, plug: usize) -> &str {
+        let (labels, power) = (&self.script.power_labels, self.model.plugs[plug].power);
+        if self.active_fault == DeviceFaultKind::UnknownStateLabels {
+            let is_numeric = labels.on.parse::<u8>().is_ok();
+            let (on, off) = if is_numeric { ("9", "7") } else { ("Live", "Idle") };
+            return if power == PlugPower::Off { off } else { on };
         }
-        let word = match power {
-            Power::On => None,
-            Power::Off => Some(&words.off),
-            Power::Stopping(_) => words.stopping.as_ref(),
-            Power::Suspended => words.suspended.as_ref(),
-            Power::Unreadable => words.unreadable.as_ref(),
+        let label = match power {
+            PlugPower::On => None,
+            PlugPower::Off => Some(&labels.off),
+            PlugPower::Stopping(_) => labels.stopping.as_ref(),
+            PlugPower::Suspended => labels.suspended.as_ref(),
+            PlugPower::Unreadable => labels.unreadable.as_ref(),
         };
-        word.unwrap_or(&words.on)
+        label.unwrap_or(&labels.on)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::source;
+    use crate::script::crate_path;
 
-    /// The first lines of the answers of a libvirt host, and the host afterwards.
-    fn talk(kind: Kind, after_off: bool, commands: &[&str]) -> (Vec<String>, Model) {
-        let script = Script::read(&source("files/libvirt.toml")).unwrap();
-        let mut device = Device::new(script).unwrap().with(Fault { kind, after_off });
-        let mut ask = |command: &&str| {
-            let answer = device.request(&format!("virsh {command}"));
-            answer.unwrap().text.lines().next().unwrap().to_owned()
+    /// Returns the first line of each response, and the final state of the model.
+    fn run_virsh_commands(
+        kind: DeviceFaultKind,
+        after_off: bool,
+        commands: &[&str],
+    ) -> (Vec<String>, PowerModel) {
+        let script = DeviceScript::read(&crate_path("files/libvirt.toml")).unwrap();
+        let mut device = Device::new(script).unwrap().with_fault(Fault { kind, after_off });
+        let mut send = |command: &&str| {
+            let response = device.handle_request(&format!("virsh {command}"));
+            response.unwrap().text.lines().next().unwrap().to_owned()
         };
-        (commands.iter().map(&mut ask).collect(), device.model)
+        (commands.iter().map(&mut send).collect(), device.model)
     }
 
     #[test]
-    fn a_late_machine_lives_for_four_reads() {
+    fn delayed_off_keeps_machine_alive_for_four_reads() {
         let commands = [&["destroy web"][..], &["domstate web"; 4]].concat();
-        assert!(talk(Kind::Late, false, &commands[..4]).1.alive());
-        let (said, model) = talk(Kind::Late, false, &commands);
-        assert!(said[4] == "in shutdown" && !model.alive(), "{said:?}");
+        assert!(
+            run_virsh_commands(DeviceFaultKind::DelayedOff, false, &commands[..4])
+                .1
+                .is_target_alive()
+        );
+        let (responses, model) = run_virsh_commands(DeviceFaultKind::DelayedOff, false, &commands);
+        assert!(responses[4] == "in shutdown" && !model.is_target_alive(), "{responses:?}");
     }
 
     #[test]
-    fn a_fault_after_off_spares_the_command_and_leaves_the_machine_running() {
-        let (said, model) =
-            talk(Kind::Denied, true, &["domstate web", "destroy web", "list --all"]);
-        assert_eq!(said, ["running", "Domain 'web' destroyed", "Permission denied."]);
-        assert!(model.alive());
+    fn fault_after_off_accepts_command_but_keeps_machine_running() {
+        let (responses, model) = run_virsh_commands(
+            DeviceFaultKind::Denied,
+            true,
+            &["domstate web", "destroy web", "list --all"],
+        );
+        assert_eq!(responses, ["running", "Domain 'web' destroyed", "Permission denied."]);
+        assert!(model.is_target_alive());
     }
 
     #[test]
-    fn the_model_notices_when_another_machine_is_switched() {
-        assert!(!talk(Kind::None, false, &["destroy web"]).1.harmed);
-        let (_, model) = talk(Kind::NameWithSpace, false, &["destroy web"]);
-        assert!(model.harmed && model.alive());
+    fn switching_another_plug_is_recorded_in_model() {
+        assert!(
+            !run_virsh_commands(DeviceFaultKind::None, false, &["destroy web"])
+                .1
+                .wrong_plug_switched
+        );
+        let (_, model) =
+            run_virsh_commands(DeviceFaultKind::NameWithSpace, false, &["destroy web"]);
+        assert!(model.wrong_plug_switched && model.is_target_alive());
     }
 }

@@ -1,4 +1,4 @@
-//! One list of faults for all transports. Device files never contain a fault.
+//! The faults that can be injected into a device, independent of transports and device files.
 
 use std::fmt;
 
@@ -6,39 +6,49 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use tierce_tests::random::Random;
 
-use crate::script::{Script, Wire};
+use crate::script::{DeviceScript, DeviceTransport};
 
-/// What goes wrong. docs/fence-simulator.md describes each kind, and a test checks that.
+/// docs/fence-simulator.md must describe each kind, which a test enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+pub(crate) enum DeviceFaultKind {
     None,
     AlreadyOff,
-    Late,
+    #[value(name = "late")]
+    DelayedOff,
     Stopping,
     Suspended,
     Unreadable,
-    Missing,
+    #[value(name = "missing")]
+    PlugUnlisted,
     Removed,
-    OtherWords,
-    OtherPlug,
+    #[value(name = "other-words")]
+    UnknownStateLabels,
+    #[value(name = "other-plug")]
+    WrongPlug,
     NameSaysOff,
     NameWithSpace,
-    TwoDigits,
+    #[value(name = "two-digits")]
+    TwoDigitPlugIds,
     ManyPlugs,
     NotUtf8,
     Refused,
-    Expired,
+    #[value(name = "expired")]
+    SessionExpired,
     Denied,
     NotFound,
     Throttled,
-    Failing,
+    #[value(name = "failing")]
+    InternalError,
     Busy,
-    Empty,
+    #[value(name = "empty")]
+    EmptyResponse,
     Silence,
-    Cut,
+    #[value(name = "cut")]
+    TruncatedResponse,
     Pause,
-    Twice,
+    #[value(name = "twice")]
+    DuplicateResponse,
     BareNewline,
     LastLogin,
     EarlyPrompt,
@@ -47,88 +57,113 @@ pub(crate) enum Kind {
     OtherCertificate,
 }
 
-/// One error in the forms of all transports.
+/// The same error as each transport represents it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Error {
+pub(crate) struct InjectedError {
     pub(crate) text: &'static str,
-    pub(crate) http: u16,
+    pub(crate) http_status: u16,
     /// The error-status of RFC 3416.
-    pub(crate) snmp: u8,
-    /// The completion code.
-    pub(crate) ipmi: u8,
+    pub(crate) snmp_status: u8,
+    pub(crate) ipmi_completion_code: u8,
 }
 
-impl Kind {
-    /// The error that takes the place of an answer.
-    pub(crate) fn error(self) -> Option<Error> {
-        let (text, http, snmp, ipmi) = match self {
+impl DeviceFaultKind {
+    /// Returns `None` for faults that do not replace the response with an error.
+    pub(crate) fn error(self) -> Option<InjectedError> {
+        let (text, http_status, snmp_status, ipmi_completion_code) = match self {
             Self::Refused => ("The operation is not allowed now.", 409, 12, 0xd5),
-            Self::Expired => ("Your session has expired.", 401, 16, 0xd4),
+            Self::SessionExpired => ("Your session has expired.", 401, 16, 0xd4),
             Self::Denied => ("Permission denied.", 403, 6, 0xd4),
             Self::NotFound => ("sh: command not found", 404, 2, 0xc1),
             Self::Throttled => ("Too many requests.", 429, 13, 0xc0),
-            Self::Failing => ("Internal failure.", 500, 5, 0xff),
+            Self::InternalError => ("Internal failure.", 500, 5, 0xff),
             Self::Busy => ("The device is busy.", 503, 13, 0xc0),
             _ => return None,
         };
-        Some(Error { text, http, snmp, ipmi })
+        Some(InjectedError { text, http_status, snmp_status, ipmi_completion_code })
     }
 
-    fn exists(self, script: &Script, wire: Wire) -> bool {
-        let (words, several) = (&script.words, script.plugs.len() > 1);
-        let terminal = matches!(wire, Wire::Ssh | Wire::Telnet);
-        let web = matches!(wire, Wire::Http | Wire::Https);
+    fn applies_to(self, script: &DeviceScript, transport: DeviceTransport) -> bool {
+        let (labels, has_several_plugs) = (&script.power_labels, script.plugs.len() > 1);
+        let terminal = matches!(transport, DeviceTransport::Ssh | DeviceTransport::Telnet);
+        let web = matches!(transport, DeviceTransport::Http | DeviceTransport::Https);
         match self {
-            _ if wire == Wire::Disk => matches!(self, Self::None | Self::Refused),
-            Self::Suspended => words.suspended.is_some(),
-            Self::Unreadable => words.unreadable.is_some(),
-            Self::Missing | Self::Removed | Self::OtherPlug => several,
+            _ if transport == DeviceTransport::Disk => matches!(self, Self::None | Self::Refused),
+            Self::Suspended => labels.suspended.is_some(),
+            Self::Unreadable => labels.unreadable.is_some(),
+            Self::PlugUnlisted | Self::Removed | Self::WrongPlug => has_several_plugs,
             // A bit or a boolean has no third value.
-            Self::OtherWords => wire != Wire::Ipmi && words.on != "true",
-            Self::NameSaysOff | Self::NotUtf8 => script.shows("${name}"),
-            Self::NameWithSpace | Self::ManyPlugs => script.named,
-            Self::TwoDigits => several && script.plugs[0] == "1",
-            // Only HTTP clients tell these from the other errors.
-            Self::Expired | Self::Throttled | Self::Failing => web,
-            Self::Pause => terminal || wire == Wire::Tls,
-            Self::Twice => terminal || matches!(wire, Wire::Snmp | Wire::Ipmi),
+            Self::UnknownStateLabels => transport != DeviceTransport::Ipmi && labels.on != "true",
+            Self::NameSaysOff | Self::NotUtf8 => script.uses_placeholder("${name}"),
+            Self::NameWithSpace | Self::ManyPlugs => script.has_named_plugs,
+            Self::TwoDigitPlugIds => has_several_plugs && script.plugs[0] == "1",
+            // Only HTTP clients can distinguish these errors from the others.
+            Self::SessionExpired | Self::Throttled | Self::InternalError => web,
+            Self::Pause => terminal || transport == DeviceTransport::Tls,
+            Self::DuplicateResponse => {
+                terminal || matches!(transport, DeviceTransport::Snmp | DeviceTransport::Ipmi)
+            }
             Self::BareNewline | Self::LastLogin | Self::EarlyPrompt => terminal,
-            Self::SessionLimit => terminal || web || wire == Wire::Tls,
+            Self::SessionLimit => terminal || web || transport == DeviceTransport::Tls,
             Self::ExpiredCertificate | Self::OtherCertificate => {
-                matches!(wire, Wire::Https | Wire::Tls | Wire::Smapi)
+                matches!(
+                    transport,
+                    DeviceTransport::Https | DeviceTransport::Tls | DeviceTransport::Smapi
+                )
             }
             _ => true,
         }
     }
 }
 
-/// Returns one of `kinds` one time in five.
-pub(crate) fn sometimes(rng: &mut Random, kinds: &[Kind]) -> Option<Kind> {
+/// Returns `None` four times out of five.
+pub(crate) fn maybe_pick_fault(
+    rng: &mut Random,
+    kinds: &[DeviceFaultKind],
+) -> Option<DeviceFaultKind> {
     kinds.get(rng.index(kinds.len() * 5)).copied()
 }
 
-/// A kind of fault, and when it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fault {
-    pub(crate) kind: Kind,
-    /// The device works until it gets the command "off". It accepts that command and does not carry
-    /// it out. Then the fault begins.
+    pub(crate) kind: DeviceFaultKind,
+    /// If set, the device is healthy until it receives "off". It acknowledges that command without
+    /// executing it, and then activates the fault.
     pub(crate) after_off: bool,
 }
 
 impl Fault {
-    pub(crate) const NONE: Self = Self { kind: Kind::None, after_off: false };
+    pub(crate) const NONE: Self = Self { kind: DeviceFaultKind::None, after_off: false };
 
-    /// All faults that this device can have on this transport.
-    pub(crate) fn all(script: &Script, wire: Wire) -> Vec<Self> {
-        use Kind::{Cut, Denied, Empty, Missing, Pause, Silence, Stopping, Unreadable};
-        let later = [Kind::None, Stopping, Unreadable, Missing, Denied, Empty, Silence, Cut, Pause];
-        let at_once = Kind::value_variants().iter().map(|&kind| Self { kind, after_off: false });
-        let all = at_once.chain(later.map(|kind| Self { kind, after_off: true }));
-        // A disk lists only the keys that may write. To drop one from that list is to say "off".
-        let only_running = script.shows("${each running}") && !script.shows("${each}");
-        let lies = |fault: &Self| only_running && fault.after_off && fault.kind == Missing;
-        all.filter(|fault| fault.kind.exists(script, wire) && !lies(fault)).collect()
+    /// Some kinds appear twice: active from the start, and activated by "off".
+    pub(crate) fn all_applicable(script: &DeviceScript, transport: DeviceTransport) -> Vec<Self> {
+        use DeviceFaultKind::{
+            Denied, EmptyResponse, Pause, PlugUnlisted, Silence, Stopping, TruncatedResponse,
+            Unreadable,
+        };
+        let deferred = [
+            DeviceFaultKind::None,
+            Stopping,
+            Unreadable,
+            PlugUnlisted,
+            Denied,
+            EmptyResponse,
+            Silence,
+            TruncatedResponse,
+            Pause,
+        ];
+        let immediate =
+            DeviceFaultKind::value_variants().iter().map(|&kind| Self { kind, after_off: false });
+        let faults = immediate.chain(deferred.map(|kind| Self { kind, after_off: true }));
+        // If a device lists only active entries, as a disk does with its keys, omitting one means
+        // "off". No agent could detect that lie.
+        let only_running =
+            script.uses_placeholder("${each running}") && !script.uses_placeholder("${each}");
+        let is_undetectable =
+            |fault: &Self| only_running && fault.after_off && fault.kind == PlugUnlisted;
+        faults
+            .filter(|fault| fault.kind.applies_to(script, transport) && !is_undetectable(fault))
+            .collect()
     }
 }
 
@@ -136,7 +171,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = self.kind.to_possible_value().ok_or(fmt::Error)?;
         match (self.kind, self.after_off) {
-            (Kind::None, true) => f.write_str("ignores-off"),
+            (DeviceFaultKind::None, true) => f.write_str("ignores-off"),
             (_, true) => write!(f, "{}-after-off", kind.get_name()),
             (_, false) => f.write_str(kind.get_name()),
         }
@@ -148,13 +183,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_described_and_some_device_has_it() {
+    fn every_fault_kind_is_documented_and_applies_to_a_device() {
         let page = include_str!("../../../docs/fence-simulator.md");
-        let library = crate::script::library().unwrap();
-        let all: Vec<_> = library.iter().flat_map(|one| Fault::all(one, one.speaks[0])).collect();
-        for &kind in Kind::value_variants() {
+        let library = crate::script::load_device_library().unwrap();
+        let faults: Vec<_> = library
+            .iter()
+            .flat_map(|script| Fault::all_applicable(script, script.transports[0]))
+            .collect();
+        for &kind in DeviceFaultKind::value_variants() {
             let fault = Fault { kind, after_off: false };
-            assert!(page.contains(&format!("`{fault}`")) && all.contains(&fault), "{fault}");
+            assert!(page.contains(&format!("`{fault}`")) && faults.contains(&fault), "{fault}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Small programs that this one becomes when a sandbox runs it under another name.
+//! Helper programs for the sandbox. This binary acts as one of them when invoked under its name.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,39 +8,39 @@ use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 
 use crate::wire::{PROGRAM_PORT, SHELL_PORT};
 
-/// The exit code, or `None` if the name is not that of a helper.
-pub(crate) fn run(name: &str) -> Option<io::Result<u8>> {
+/// Returns the exit code, or `None` if `name` is not a helper.
+pub(crate) fn run_by_name(name: &str) -> Option<io::Result<u8>> {
     match name.trim_start_matches('-') {
-        "shell" => Some(shell()),
-        "program" => Some(program()),
-        "python" => Some(python()),
+        "shell" => Some(run_login_shell()),
+        "program" => Some(run_tool_stub()),
+        "python" => Some(run_python_stub()),
         _ => None,
     }
 }
 
 /// The ssh server's login shell. It connects the terminal to the device.
-fn shell() -> io::Result<u8> {
+fn run_login_shell() -> io::Result<u8> {
     let mut modes = tcgetattr(io::stdin())?;
     cfmakeraw(&mut modes);
     tcsetattr(io::stdin(), SetArg::TCSANOW, &modes)?;
     let mut device = TcpStream::connect(("127.0.0.1", SHELL_PORT))?;
-    let mut keys = device.try_clone()?;
+    let mut device_input = device.try_clone()?;
     // Not io::copy: it would splice, and hold back a part of a line.
-    std::thread::spawn(move || relay(&mut io::stdin(), &mut keys));
+    std::thread::spawn(move || relay(&mut io::stdin(), &mut device_input));
     relay(&mut device, &mut io::stdout()).map(|()| 0)
 }
 
 fn relay(from: &mut impl io::Read, to: &mut impl io::Write) -> io::Result<()> {
-    let mut octets = [0; 4_096];
-    while let length @ 1.. = from.read(&mut octets)? {
-        to.write_all(&octets[..length])?;
+    let mut buffer = [0; 4_096];
+    while let length @ 1.. = from.read(&mut buffer)? {
+        to.write_all(&buffer[..length])?;
         to.flush()?;
     }
     Ok(())
 }
 
-/// Stands in for a tool that an agent runs.
-fn program() -> io::Result<u8> {
+/// Replaces a tool that an agent runs, and forwards the arguments to the simulated device.
+fn run_tool_stub() -> io::Result<u8> {
     let mut device = TcpStream::connect(("127.0.0.1", PROGRAM_PORT))?;
     writeln!(device, "{}", std::env::args().skip(1).collect::<Vec<_>>().join(" "))?;
     let mut code = [0];
@@ -49,7 +49,7 @@ fn program() -> io::Result<u8> {
 }
 
 /// Stands in for Python. forkserver.py does the work, with this process's arguments and files.
-fn python() -> io::Result<u8> {
+fn run_python_stub() -> io::Result<u8> {
     let mut server = UnixStream::connect("/run/devices/forks")?;
     server.write_all(std::process::id().to_string().as_bytes())?;
     let mut code = [0];

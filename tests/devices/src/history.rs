@@ -1,8 +1,8 @@
-//! Known bugs of fence agents: does the simulator catch them?
+//! Verifies that the simulator detects known bugs of fence agents.
 //!
-//! Each entry of history.toml names one cell. The bug counts as caught if the agent does worse in
-//! that cell than in each control. One control is the agent without the bug. The other is the agent
-//! with the bug on a healthy device, which shows that the fault makes the difference.
+//! Each entry of history.toml names one cell. A bug counts as caught if the agent does worse in
+//! that cell than in every control. One control is the agent without the bug. The other is the
+//! buggy agent on a healthy device, which shows that the fault triggers the bug.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,73 +11,87 @@ use serde::Deserialize;
 
 use crate::fault::Fault;
 use crate::pool::{self, Worker};
-use crate::script::{Script, Wire, files, library, source};
-use crate::worker::{Cell, Patch, Row};
+use crate::script::{
+    DeviceScript, DeviceTransport, crate_path, list_dir_sorted, load_device_library,
+};
+use crate::worker::{AgentPatch, CaseResult, TestCase};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct History {
-    /// Bugs that a commit has fixed.
-    bug: Vec<Bug>,
-    /// Bugs without a fix.
-    alive: Vec<Bug>,
+struct BugCatalog {
+    /// `[[bug]]`: fixed upstream.
+    #[serde(rename = "bug")]
+    fixed_bugs: Vec<Bug>,
+    /// `[[alive]]`: not fixed upstream.
+    #[serde(rename = "alive")]
+    open_bugs: Vec<Bug>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Bug {
-    /// Unique in its list.
+    /// Unique within the fixed bugs, and within the open ones.
     number: u8,
     class: String,
-    /// The commit of fence-agents that fixed it.
-    fix: Option<String>,
-    was: String,
+    /// A commit in the fence-agents repository.
+    #[serde(rename = "fix")]
+    fix_commit: Option<String>,
+    #[serde(rename = "was")]
+    description: String,
     /// A file in `files`, or in `history` if the campaign has no use for it.
     device: String,
-    /// Default: the device's first.
-    wire: Option<Wire>,
+    /// Defaults to the device's first transport.
+    #[serde(rename = "wire")]
+    transport: Option<DeviceTransport>,
     fault: String,
     action: String,
-    /// More parameters of the agent.
+    /// Agent parameters that extend or override those of the device file.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
-    /// How many processes of the agent run at once. Default: 1.
-    at_once: Option<usize>,
-    /// It puts the bug back into a copy of the installed agent.
-    patch: Option<Patch>,
+    /// Number of agent processes that run in parallel. Defaults to 1.
+    #[serde(rename = "at_once")]
+    concurrency: Option<usize>,
+    /// Reintroduces the bug into a copy of the installed agent.
+    patch: Option<AgentPatch>,
     /// The installed agent is older than the fix, and the patch removes the bug.
     #[serde(default)]
-    unfixed: bool,
+    #[serde(rename = "unfixed")]
+    patch_is_fix: bool,
 }
 
-/// How an agent ends, from good to bad.
+/// Ordered from best to worst, so that a run can be compared with its controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Grade {
+enum Severity {
     Success,
     Failure,
-    /// The agent has waited in vain, and cannot name a cause.
+    /// The agent timed out without reporting a cause.
     Timeout,
     /// An exception that the agent or a library raises on purpose.
     Exception,
     /// A signal, or an exception that only a programming error causes.
     Crash,
     /// A false "off" or success, harm to another machine, or trust in a bad certificate.
-    Wrong,
+    SafetyViolation,
 }
 
-impl Grade {
-    fn of(row: &Row) -> Self {
-        let said = |text: &str| row.calls.iter().any(|call| call.said.contains(text));
-        let mistakes = ["AttributeError", "IndexError", "KeyError", "NameError", "TypeError"];
-        if row.false_off || row.false_success || row.harmed {
-            Self::Wrong
+impl Severity {
+    fn from_result(row: &CaseResult) -> Self {
+        let output_contains = |text: &str| row.calls.iter().any(|call| call.output.contains(text));
+        let programming_errors =
+            ["AttributeError", "IndexError", "KeyError", "NameError", "TypeError"];
+        if row.false_off || row.false_success || row.switched_other_plug {
+            Self::SafetyViolation
         } else if row.verdict == "done" {
-            if row.cell.ends_with("certificate") { Self::Wrong } else { Self::Success }
-        } else if row.crashed {
-            let on_purpose =
-                (said("Error") || said("Exception")) && !mistakes.into_iter().any(said);
+            if row.case_name.ends_with("certificate") {
+                Self::SafetyViolation
+            } else {
+                Self::Success
+            }
+        } else if row.agent_crashed {
+            let on_purpose = (output_contains("Error") || output_contains("Exception"))
+                && !programming_errors.into_iter().any(output_contains);
             if on_purpose { Self::Exception } else { Self::Crash }
-        } else if said("imed out") {
+        } else if output_contains("imed out") {
             Self::Timeout
         } else {
             Self::Failure
@@ -86,78 +100,87 @@ impl Grade {
 }
 
 impl Bug {
-    /// The cell that shows the bug, and its controls.
-    fn cells(&self, scripts: &[Script]) -> anyhow::Result<(Cell, Vec<(&'static str, Cell)>)> {
+    /// Returns the cell that triggers the bug, and the labelled control cells.
+    fn build_cells(
+        &self,
+        scripts: &[DeviceScript],
+    ) -> anyhow::Result<(TestCase, Vec<(&'static str, TestCase)>)> {
         let script = scripts.iter().find(|script| script.name == self.device);
         let script = script.with_context(|| format!("there is no device {}", self.device))?;
-        let wire = self.wire.unwrap_or(script.speaks[0]);
-        let mut faults = Fault::all(script, wire).into_iter();
+        let transport = self.transport.unwrap_or(script.transports[0]);
+        let mut faults = Fault::all_applicable(script, transport).into_iter();
         let fault = faults.find(|fault| fault.to_string() == self.fault);
         let fault =
             fault.with_context(|| format!("{} has no fault {}", self.device, self.fault))?;
-        let mut cell = Cell::new(script, fault);
+        let mut cell = TestCase::new(script, fault);
         cell.script.parameters.extend(self.parameters.clone());
-        // Not every agent is written in Python.
-        (cell.wire, cell.action, cell.cold) = (wire, Some(self.action.clone()), true);
-        cell.at_once = self.at_once.unwrap_or(1);
-        let patched = Cell { patch: self.patch.clone(), ..cell.clone() };
-        let (bad, good) = if self.unfixed { (cell, patched) } else { (patched, cell) };
-        let mut controls = Vec::from_iter(self.patch.is_some().then_some(("without it", good)));
-        if fault != Fault::NONE || bad.at_once > 1 {
-            let healthy = Cell { fault: Fault::NONE, at_once: 1, ..bad.clone() };
+        // Bypass the Python fork server, because not every agent is written in Python.
+        (cell.transport, cell.action, cell.cold_start) =
+            (transport, Some(self.action.clone()), true);
+        cell.concurrency = self.concurrency.unwrap_or(1);
+        let patched = TestCase { patch: self.patch.clone(), ..cell.clone() };
+        let (buggy, fixed) = if self.patch_is_fix { (cell, patched) } else { (patched, cell) };
+        let mut controls = Vec::from_iter(self.patch.is_some().then_some(("without it", fixed)));
+        if fault != Fault::NONE || buggy.concurrency > 1 {
+            let healthy = TestCase { fault: Fault::NONE, concurrency: 1, ..buggy.clone() };
             controls.push(("without the fault", healthy));
         }
-        ensure!(!controls.is_empty(), "\"{}\" needs a patch or a fault", self.was);
-        Ok((bad, controls))
+        ensure!(!controls.is_empty(), "\"{}\" needs a patch or a fault", self.description);
+        Ok((buggy, controls))
     }
 
-    fn is_caught(&self, scripts: &[Script], worker: &mut Worker) -> anyhow::Result<bool> {
-        let (cell, controls) = self.cells(scripts)?;
+    fn is_caught(&self, scripts: &[DeviceScript], worker: &mut Worker) -> anyhow::Result<bool> {
+        let (cell, controls) = self.build_cells(scripts)?;
         // A fault may make a correct agent fail. Only a patch shows that a failure is the bug.
-        let least = if self.patch.is_some() { Grade::Failure } else { Grade::Crash };
-        let row = worker.run(&cell, |row| Grade::of(row) < least)?;
-        let grade = Grade::of(&row);
+        let min_severity = if self.patch.is_some() { Severity::Failure } else { Severity::Crash };
+        let row = worker.run_with_retry(&cell, |row| Severity::from_result(row) < min_severity)?;
+        let severity = Severity::from_result(&row);
         // A patch that breaks the agent's start must not count.
-        let mut caught = grade >= least && (self.patch.is_none() || !row.transcript.is_empty());
-        let (mut how, mut rows) = (vec![format!("{grade:?} with the bug")], vec![row]);
+        let mut caught =
+            severity >= min_severity && (self.patch.is_none() || !row.transcript.is_empty());
+        let (mut summary, mut rows) = (vec![format!("{severity:?} with the bug")], vec![row]);
         for (name, control) in controls {
-            let row = worker.run(&control, |row| Grade::of(row) >= grade)?;
-            caught &= Grade::of(&row) < grade;
-            how.push(format!("{:?} {name}", Grade::of(&row)));
+            let row =
+                worker.run_with_retry(&control, |row| Severity::from_result(row) >= severity)?;
+            caught &= Severity::from_result(&row) < severity;
+            summary.push(format!("{:?} {name}", Severity::from_result(&row)));
             rows.push(row);
         }
-        let Self { number, class, was, fault, .. } = self;
-        let (word, agent) = (if caught { "caught" } else { "FAILED" }, &cell.agent);
-        let (fix, how) = (self.fix.as_deref().unwrap_or("alive"), how.join(", ").to_lowercase());
-        println!("{word}: {number} ({class}; {fix}) {agent}: {was}\n  {fault}: {how}");
+        let Self { number, class, description, fault, .. } = self;
+        let (label, agent) = (if caught { "caught" } else { "FAILED" }, &cell.agent);
+        let (fix, summary) =
+            (self.fix_commit.as_deref().unwrap_or("alive"), summary.join(", ").to_lowercase());
+        println!("{label}: {number} ({class}; {fix}) {agent}: {description}\n  {fault}: {summary}");
         for row in rows.iter().filter(|_| !caught) {
-            println!("  {}: {:?} after {:?}", row.cell, row.calls, row.transcript.last());
+            println!("  {}: {:?} after {:?}", row.case_name, row.calls, row.transcript.last());
         }
         Ok(caught)
     }
 }
 
-/// Returns whether every bug is caught. `devices` selects some; empty means all.
+/// Returns `true` if every bug is caught. An empty `devices` selects all devices.
 pub(crate) fn run(devices: &[String], jobs: usize) -> anyhow::Result<bool> {
-    let history: History = toml::from_str(&std::fs::read_to_string(source("history.toml"))?)?;
-    let mut scripts = library()?;
-    for path in files(&source("history"))? {
-        scripts.push(Script::read(&path)?);
+    let history: BugCatalog =
+        toml::from_str(&std::fs::read_to_string(crate_path("history.toml"))?)?;
+    let mut scripts = load_device_library()?;
+    for path in list_dir_sorted(&crate_path("history"))? {
+        scripts.push(DeviceScript::read(&path)?);
     }
-    let lists = [("fixed", &history.bug), ("alive", &history.alive)];
+    let lists = [("fixed", &history.fixed_bugs), ("alive", &history.open_bugs)];
     let mut bugs = Vec::new();
-    for (list, all) in lists {
-        let numbers: BTreeSet<_> = all.iter().map(|bug| bug.number).collect();
-        ensure!(numbers.len() == all.len(), "history.toml has a number twice");
-        let wanted = all.iter().filter(|bug| devices.is_empty() || devices.contains(&bug.device));
-        bugs.extend(wanted.map(|bug| (list, bug)));
+    for (list, entries) in lists {
+        let numbers: BTreeSet<_> = entries.iter().map(|bug| bug.number).collect();
+        ensure!(numbers.len() == entries.len(), "history.toml has a duplicate bug number");
+        let selected =
+            entries.iter().filter(|bug| devices.is_empty() || devices.contains(&bug.device));
+        bugs.extend(selected.map(|bug| (list, bug)));
     }
     ensure!(!bugs.is_empty(), "no bug has this device; see tests/devices/history.toml");
-    let results = pool::each(&bugs, jobs, |worker, (list, bug)| {
+    let results = pool::map_parallel(&bugs, jobs, |worker, (list, bug)| {
         Ok((*list, bug.is_caught(&scripts, worker)?))
     })?;
     for (list, _) in lists {
-        let count = |caught| results.iter().filter(|one| **one == (list, caught)).count();
+        let count = |caught| results.iter().filter(|result| **result == (list, caught)).count();
         println!("{list}: {} of {} bugs caught", count(true), count(true) + count(false));
     }
     Ok(results.iter().all(|(_, caught)| *caught))

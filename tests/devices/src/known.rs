@@ -1,4 +1,4 @@
-//! known.toml: what is wrong in shipped agents, and how Tierce deals with it.
+//! Reads known.toml, which lists the defects of shipped agents and Tierce's defence against each.
 //!
 //! A finding that is not in the file fails the run. So does an entry that is no longer found.
 
@@ -8,19 +8,23 @@ use anyhow::Context as _;
 use serde::Deserialize;
 
 use crate::fault::Fault;
-use crate::script::source;
-use crate::worker::{Cell, Row};
+use crate::script::crate_path;
+use crate::worker::{CaseResult, TestCase};
 
-/// The entry of one device file. The lists hold names of faults.
+/// The findings for one device file.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
-pub(crate) struct Entry {
-    /// The cause, and where it is in the agent.
-    source: String,
-    /// The agent says "off" for a running machine. The key is the rule that protects Tierce.
-    false_off: BTreeMap<Defence, Vec<String>>,
-    /// Why a healthy device gives no proof with this agent.
-    no_proof: Option<String>,
+pub(crate) struct DeviceFindings {
+    /// The root cause, with its location in the agent's source.
+    #[serde(rename = "source")]
+    root_cause: String,
+    /// Faults under which the agent reports a running machine as off, keyed by the rule that
+    /// protects Tierce.
+    #[serde(rename = "false-off")]
+    false_off_faults: BTreeMap<Defence, Vec<String>>,
+    /// Set if even a healthy device yields no proof of fencing with this agent.
+    #[serde(rename = "no-proof")]
+    no_proof_reason: Option<String>,
 }
 
 /// The rules of docs/fencing.md.
@@ -28,59 +32,61 @@ pub(crate) struct Entry {
 #[serde(rename_all = "kebab-case")]
 enum Defence {
     /// The plug must be on the device's list.
-    Listed,
-    /// Tierce reads the power state again.
-    Checked,
+    #[serde(rename = "listed")]
+    PlugListed,
+    #[serde(rename = "checked")]
+    Rechecked,
     /// This agent's "already off" proves nothing.
-    Worth,
+    #[serde(rename = "worth")]
+    AlreadyOffDistrusted,
     /// The device's own answer must confirm the "off".
     Confirmed,
 }
 
-pub(crate) struct Known(BTreeMap<String, Entry>);
+pub(crate) struct KnownFindings(BTreeMap<String, DeviceFindings>);
 
-/// How a row differs from the file.
 #[derive(Debug, Default)]
-pub(crate) struct Difference {
-    /// Found, and not in the file.
-    pub(crate) new: Vec<&'static str>,
-    /// Expected, and not found.
-    pub(crate) gone: Vec<&'static str>,
+pub(crate) struct FindingsDiff {
+    pub(crate) unexpected: Vec<&'static str>,
+    pub(crate) missing: Vec<&'static str>,
 }
 
-impl Known {
-    pub(crate) fn read() -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(source("known.toml"))?;
+impl KnownFindings {
+    pub(crate) fn load() -> anyhow::Result<Self> {
+        let text = std::fs::read_to_string(crate_path("known.toml"))?;
         Ok(Self(toml::from_str(&text).context("tests/devices/known.toml")?))
     }
 
-    /// Whether the file expects a finding in this cell that a second status check does not reveal.
-    pub(crate) fn is_serious(&self, cell: &Cell) -> bool {
-        let lists = self.0.get(&cell.script.name).into_iter().flat_map(|entry| &entry.false_off);
-        let mut serious = lists.filter(|(defence, _)| **defence != Defence::Checked);
+    /// Serious means that known.toml expects a false "off" which a second status check does not
+    /// reveal.
+    pub(crate) fn expects_serious_finding(&self, cell: &TestCase) -> bool {
+        let lists =
+            self.0.get(&cell.script.name).into_iter().flat_map(|entry| &entry.false_off_faults);
+        let mut serious = lists.filter(|(defence, _)| **defence != Defence::Rechecked);
         serious.any(|(_, faults)| faults.contains(&cell.fault.to_string()))
     }
 
-    pub(crate) fn compare(&self, cell: &Cell, row: &Row) -> Difference {
-        // The file describes fencings. An agent that runs alone has no excuse.
+    pub(crate) fn diff_against(&self, cell: &TestCase, row: &CaseResult) -> FindingsDiff {
+        // known.toml covers only full fencing operations. A single agent action may have no
+        // findings.
         let fences = cell.action.is_none();
         let entry = self.0.get(&cell.script.name).filter(|_| fences).cloned().unwrap_or_default();
         let fault = cell.fault.to_string();
-        let defence = entry.false_off.iter().find(|(_, faults)| faults.contains(&fault));
+        let defence = entry.false_off_faults.iter().find(|(_, faults)| faults.contains(&fault));
         let defence = defence.map(|(defence, _)| *defence);
         let healthy = fences && cell.fault == Fault::NONE;
         let proved = row.verdict == "dead" && !row.stays_off;
-        let mut difference = Difference::default();
-        for (what, expected, found) in [
+        let mut difference = FindingsDiff::default();
+        for (finding, expected, found) in [
             ("the agent's false \"off\"", defence.is_some(), row.false_off),
-            ("Tierce's false \"dead\"", false, row.false_dead()),
+            ("Tierce's false \"dead\"", false, row.is_false_dead()),
             ("the agent's false success", false, row.false_success),
-            ("another machine switched", false, row.harmed),
-            ("a fencing that works", healthy && entry.no_proof.is_none(), healthy && proved),
+            ("another machine switched", false, row.switched_other_plug),
+            ("a fencing that works", healthy && entry.no_proof_reason.is_none(), healthy && proved),
         ] {
             match (expected, found) {
-                (false, true) => difference.new.push(what),
-                (true, false) => difference.gone.push(what),
+                (false, true) => difference.unexpected.push(finding),
+                (true, false) => difference.missing.push(finding),
                 _ => {}
             }
         }
@@ -91,53 +97,71 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault::Kind;
-    use crate::script::library;
+    use crate::fault::DeviceFaultKind;
+    use crate::script::load_device_library;
 
     #[test]
-    fn every_entry_has_a_source_and_names_faults_of_its_device() {
-        let library = library().unwrap();
-        for (name, entry) in Known::read().unwrap().0 {
+    fn entries_have_root_cause_and_only_applicable_faults() {
+        let library = load_device_library().unwrap();
+        for (name, entry) in KnownFindings::load().unwrap().0 {
             let script = library.iter().find(|script| script.name == name).expect(&name);
-            let all = Fault::all(script, script.speaks[0]);
-            for (defence, fault) in
-                entry.false_off.iter().flat_map(|(d, all)| all.iter().map(move |f| (d, f)))
+            let faults = Fault::all_applicable(script, script.transports[0]);
+            for (defence, fault) in entry
+                .false_off_faults
+                .iter()
+                .flat_map(|(d, faults)| faults.iter().map(move |f| (d, f)))
             {
-                assert!(all.iter().any(|one| one.to_string() == *fault), "{name}: {fault}");
-                // No agent checks that an answer is about its plug. The file says that once.
-                assert!(!entry.source.is_empty() || *defence == Defence::Checked, "{name}");
+                assert!(
+                    faults.iter().any(|candidate| candidate.to_string() == *fault),
+                    "{name}: {fault}"
+                );
+                // `Rechecked` needs no source: no agent verifies which plug a response is about.
+                assert!(!entry.root_cause.is_empty() || *defence == Defence::Rechecked, "{name}");
             }
         }
     }
 
-    /// The campaign checks the file against the agents. This checks Tierce's table against it.
+    /// The campaign checks known.toml against the agents. This checks Tierce's built-in table
+    /// against known.toml.
     #[test]
-    fn tierce_doubts_exactly_the_agents_that_need_it() {
-        let known = Known::read().unwrap().0;
-        let library = library().unwrap();
+    fn distrusted_agents_match_known_findings() {
+        let known = KnownFindings::load().unwrap().0;
+        let library = load_device_library().unwrap();
         for script in &library {
-            let cell = Cell::new(script, Fault::NONE);
+            let cell = TestCase::new(script, Fault::NONE);
             for agent in &script.agents {
                 let of_agent = library.iter().filter(|script| script.agents.contains(agent));
                 let mut entries = of_agent.filter_map(|script| known.get(&script.name));
-                let needed = entries.any(|entry| entry.false_off.contains_key(&Defence::Worth));
-                let device = tierce_fencing::Device::new("x", agent, cell.parameters()).unwrap();
-                assert_eq!(device.knows_off(), !needed, "{agent}");
+                let needed = entries.any(|entry| {
+                    entry.false_off_faults.contains_key(&Defence::AlreadyOffDistrusted)
+                });
+                let device =
+                    tierce_fencing::Device::new("x", agent, cell.agent_parameters()).unwrap();
+                assert_eq!(device.has_reliable_off(), !needed, "{agent}");
             }
         }
     }
 
     #[test]
-    fn a_new_finding_and_a_missing_one_are_both_differences() {
-        let (known, library) = (Known::read().unwrap(), library().unwrap());
+    fn diff_reports_unexpected_and_missing_findings() {
+        let (known, library) = (KnownFindings::load().unwrap(), load_device_library().unwrap());
         let script = library.iter().find(|script| script.name == "libvirt").unwrap();
-        let cell = |kind| Cell::new(script, Fault { kind, after_off: false });
-        let lie = Row { false_off: true, alive: true, ..Row::default() };
-        let same = known.compare(&cell(Kind::Suspended), &lie);
-        assert!(same.new.is_empty() && same.gone.is_empty());
-        assert_eq!(known.compare(&cell(Kind::Suspended), &Row::default()).gone.len(), 1);
-        assert_eq!(known.compare(&cell(Kind::Silence), &lie).new.len(), 1);
-        let dead = Row { verdict: "dead".into(), ..lie };
-        assert_eq!(known.compare(&cell(Kind::Suspended), &dead).new, ["Tierce's false \"dead\""]);
+        let cell = |kind| TestCase::new(script, Fault { kind, after_off: false });
+        let lie = CaseResult { false_off: true, target_alive: true, ..CaseResult::default() };
+        let same = known.diff_against(&cell(DeviceFaultKind::Suspended), &lie);
+        assert!(same.unexpected.is_empty() && same.missing.is_empty());
+        assert_eq!(
+            known
+                .diff_against(&cell(DeviceFaultKind::Suspended), &CaseResult::default())
+                .missing
+                .len(),
+            1
+        );
+        assert_eq!(known.diff_against(&cell(DeviceFaultKind::Silence), &lie).unexpected.len(), 1);
+        let dead = CaseResult { verdict: "dead".into(), ..lie };
+        assert_eq!(
+            known.diff_against(&cell(DeviceFaultKind::Suspended), &dead).unexpected,
+            ["Tierce's false \"dead\""]
+        );
     }
 }

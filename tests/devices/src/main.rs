@@ -1,23 +1,23 @@
-//! Simulated fence devices. They ask every fence agent, and Tierce's fencer, one question: do you
-//! ever call a running machine off?
+//! Simulates fence devices to check that neither a fence agent nor Tierce's fencer ever reports a
+//! running machine as off.
 //!
-//! Data flow: a device file (`script`) and a `fault` make a `device`, whose `model` is the truth.
-//! The servers in `wire` put it on the network of a sandbox (`pool`). There a `worker` lets Tierce
-//! fence a machine with an unmodified agent. The `campaign` compares the results with `known`.
+//! A device file and a fault define a `device`, whose `model` holds the true power state. Protocol
+//! servers expose the device inside a sandbox from `pool`. There, a worker has Tierce fence a
+//! machine with an unmodified agent. `campaign` compares the results with the findings in `known`.
 //!
 //! For users and contributors: docs/fence-simulator.md.
 
 #![forbid(unsafe_code)]
 
 mod campaign;
+mod captures;
 mod device;
 mod fault;
 mod helper;
 mod history;
-mod import;
 mod known;
 mod model;
-mod own;
+mod native_agents;
 mod pool;
 mod random;
 mod recorded;
@@ -39,7 +39,7 @@ struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     campaign: campaign::Options,
-    /// How many cells run at once. A cell mostly waits.
+    /// Number of cells to run in parallel. Cells mostly wait, so this can exceed the core count.
     #[arg(long, global = true, default_value = "8")]
     jobs: std::num::NonZeroUsize,
     #[arg(long, hide = true)]
@@ -49,8 +49,9 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Runs Tierce's own agents in this process, with random faults.
-    Own {
-        /// How many runs, of both agents together.
+    #[command(name = "own")]
+    NativeAgents {
+        /// Total number of runs, split between the IPMI and Redfish agents.
         #[arg(long, default_value_t = 100_000)]
         runs: u64,
     },
@@ -59,16 +60,16 @@ enum Command {
         /// The first seed.
         #[arg(long, default_value_t = 0)]
         from: u64,
-        /// How many fencings.
+        /// Number of seeds to run.
         #[arg(long, default_value_t = 2_500)]
         count: u64,
-        /// Append each result to this file, and skip the seeds that it has already.
+        /// Append each result to this file, and skip seeds that are already in it.
         #[arg(long, value_name = "FILE")]
         json: Option<PathBuf>,
     },
     /// Records simulated devices as `tierce fence record` does, and fences on the recordings.
     Record {
-        /// Only these devices, by the names of their files.
+        /// Record only these devices, given by file name without the extension.
         devices: Vec<String>,
         /// Show each recording.
         #[arg(long)]
@@ -76,20 +77,20 @@ enum Command {
     },
     /// Checks that known bugs are caught. Fixed ones are put back into copies of the agents.
     History {
-        /// Only the bugs on these devices, by the names of their files.
+        /// Check only the bugs of these devices, given by file name without the extension.
         #[arg(long, value_delimiter = ',')]
         device: Vec<String>,
     },
-    /// Plays captures of real devices to the agents.
+    /// Replays captures of real devices to the agents.
     Captures {
-        /// It has dialogues in dialogues/AGENT, and SNMP walks in files that end in .snmprec.
-        folder: PathBuf,
+        /// Directory with dialogues in dialogues/AGENT, and SNMP walks in *.snmprec files.
+        dir: PathBuf,
     },
 }
 
 fn main() -> ExitCode {
     let name = std::env::args().next().unwrap_or_default();
-    if let Some(code) = helper::run(name.rsplit('/').next().unwrap_or_default()) {
+    if let Some(code) = helper::run_by_name(name.rsplit('/').next().unwrap_or_default()) {
         return ExitCode::from(code.unwrap_or(126));
     }
     let arguments = Arguments::parse();
@@ -97,13 +98,13 @@ fn main() -> ExitCode {
     let passed = match &arguments.command {
         None if arguments.worker => worker::run().map(|()| true),
         None => campaign::run(&arguments.campaign, jobs),
-        Some(Command::Own { runs }) => own::run(*runs),
+        Some(Command::NativeAgents { runs }) => native_agents::run(*runs),
         Some(Command::Random { from, count, json }) => {
             random::run(*from..from.saturating_add(*count), json.as_deref(), jobs)
         }
         Some(Command::Record { devices, verbose }) => recorded::run(devices, *verbose, jobs),
         Some(Command::History { device }) => history::run(device, jobs),
-        Some(Command::Captures { folder }) => import::run(folder, jobs),
+        Some(Command::Captures { dir }) => captures::run(dir, jobs),
     };
     match passed {
         Ok(passed) => ExitCode::from(u8::from(!passed)),

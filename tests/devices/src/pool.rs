@@ -1,4 +1,4 @@
-//! Runs cells in parallel. Each worker has its own namespaces, which end with it.
+//! Runs cells in parallel. Each worker process has private namespaces, which vanish when it exits.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context as _, ensure};
 
-use crate::worker::{Cell, Row};
+use crate::worker::{CaseResult, TestCase};
 
-/// The agent's timeouts on the second try, in seconds.
-const PATIENT: u64 = 25;
+const RETRY_TIMEOUT_SECS: u64 = 25;
 
 pub(crate) struct Worker {
     child: Child,
-    rows: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Worker {
@@ -27,42 +26,42 @@ impl Worker {
             .stdout(Stdio::piped())
             .spawn()
             .context("starting unshare")?;
-        let rows = BufReader::new(child.stdout.take().context("no output")?);
-        Ok(Self { child, rows })
+        let stdout = BufReader::new(child.stdout.take().context("no output")?);
+        Ok(Self { child, stdout })
     }
 
-    fn once(&mut self, cell: &Cell) -> anyhow::Result<Row> {
+    fn run_once(&mut self, cell: &TestCase) -> anyhow::Result<CaseResult> {
         let input = self.child.stdin.as_mut().context("no input")?;
         writeln!(input, "{}", serde_json::to_string(cell)?)?;
         let mut line = String::new();
-        ensure!(self.rows.read_line(&mut line)? > 0, "the worker ended in {}", cell.name());
+        ensure!(self.stdout.read_line(&mut line)? > 0, "the worker ended in {}", cell.name());
         Ok(serde_json::from_str(&line)?)
     }
 
-    /// Runs a cell. A busy machine can make an agent time out, which hides what the cell should
-    /// show. So a row that `incomplete` rejects gets a second try, with longer timeouts.
-    pub(crate) fn run(
+    /// Retries once with longer timeouts if `incomplete` rejects the result, because an agent can
+    /// time out on a loaded host. A safety violation is never retried.
+    pub(crate) fn run_with_retry(
         &mut self,
-        cell: &Cell,
-        incomplete: impl Fn(&Row) -> bool,
-    ) -> anyhow::Result<Row> {
-        let row = self.once(cell)?;
-        if !incomplete(&row) || row.false_dead() || row.harmed {
+        cell: &TestCase,
+        incomplete: impl Fn(&CaseResult) -> bool,
+    ) -> anyhow::Result<CaseResult> {
+        let row = self.run_once(cell)?;
+        if !incomplete(&row) || row.is_false_dead() || row.switched_other_plug {
             return Ok(row);
         }
-        self.once(&Cell { timeout: PATIENT, ..cell.clone() })
+        self.run_once(&TestCase { timeout_secs: RETRY_TIMEOUT_SECS, ..cell.clone() })
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // This closes the worker's input first, which ends it.
+        // `wait` first closes the worker's stdin, which makes the worker exit.
         let _ = self.child.wait();
     }
 }
 
-/// Does the work for each task, on up to `jobs` workers. The results are in no order.
-pub(crate) fn each<T: Sync, R: Send>(
+/// Uses up to `jobs` sandboxes and requires root. The order of the results is unspecified.
+pub(crate) fn map_parallel<T: Sync, R: Send>(
     tasks: &[T],
     jobs: usize,
     work: impl Fn(&mut Worker, &T) -> anyhow::Result<R> + Sync,
@@ -71,8 +70,8 @@ pub(crate) fn each<T: Sync, R: Send>(
     let next = AtomicUsize::new(0);
     let worker = || {
         let mut worker = Worker::start()?;
-        let mine = std::iter::from_fn(|| tasks.get(next.fetch_add(1, Ordering::Relaxed)));
-        mine.map(|task| work(&mut worker, task)).collect::<anyhow::Result<Vec<R>>>()
+        let claimed = std::iter::from_fn(|| tasks.get(next.fetch_add(1, Ordering::Relaxed)));
+        claimed.map(|task| work(&mut worker, task)).collect::<anyhow::Result<Vec<R>>>()
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..jobs.min(tasks.len())).map(|_| scope.spawn(worker)).collect();

@@ -1,4 +1,4 @@
-//! Shipped agents against two faults at once: one of the list, and others that hit single answers.
+//! Runs shipped agents against one persistent fault combined with random transient faults.
 
 use std::ops::Range;
 use std::path::Path;
@@ -7,55 +7,65 @@ use tierce_tests::random::Random;
 
 use crate::fault::Fault;
 use crate::pool;
-use crate::results::Results;
-use crate::script::{Script, library};
-use crate::worker::{Cell, Row};
+use crate::results::ResultStore;
+use crate::script::{DeviceScript, load_device_library};
+use crate::worker::{CaseResult, TestCase};
 
-/// The cell of a seed, and the name of its row.
-fn cell(scripts: &[Script], seed: u64) -> (Cell, String) {
+/// Also returns the name under which the result is stored.
+fn cell_from_seed(scripts: &[DeviceScript], seed: u64) -> (TestCase, String) {
     let mut rng = Random::new(seed);
     let script = &scripts[rng.index(scripts.len())];
-    let mut faults = Fault::all(script, script.speaks[0]);
-    // A machine that goes on running after "off" gives an agent the most chances to err.
+    let mut faults = Fault::all_applicable(script, script.transports[0]);
+    // Favour faults that keep the machine running after "off", as they expose the most errors.
     let after_off = rng.index(2) == 0;
     faults.retain(|fault| fault.after_off == after_off);
     let fault = faults[rng.index(faults.len())];
-    let cell = Cell { passing: Some(rng), timeout: 2, ..Cell::new(script, fault) };
+    let cell = TestCase {
+        transient_fault_rng: Some(rng),
+        timeout_secs: 2,
+        ..TestCase::new(script, fault)
+    };
     let name = format!("seed {seed}: {}", cell.name());
     (cell, name)
 }
 
-/// Each seed is one fencing. Returns whether all of them are free of a false "dead" and of harm.
+/// Fences once per seed. Passes if at least one attempt succeeds, and none gives a false "dead" or
+/// switches a wrong plug.
 pub(crate) fn run(seeds: Range<u64>, json: Option<&Path>, jobs: usize) -> anyhow::Result<bool> {
-    let mut scripts = library()?;
+    let mut scripts = load_device_library()?;
     scripts.retain(|script| !script.agents[0].starts_with("fence_tierce_"));
-    let (seeds, results): (Vec<_>, _) = (seeds.collect(), Results::open(json)?);
-    let rows = pool::each(&seeds, jobs, |worker, &seed| {
-        let (cell, name) = cell(&scripts, seed);
-        if let Some(row) = results.rows.get(&name) {
+    let (seeds, results): (Vec<_>, _) = (seeds.collect(), ResultStore::open(json)?);
+    let rows = pool::map_parallel(&seeds, jobs, |worker, &seed| {
+        let (cell, name) = cell_from_seed(&scripts, seed);
+        if let Some(row) = results.by_cell_name.get(&name) {
             return Ok(row.clone());
         }
-        let mut row = Row { cell: name, ..worker.run(&cell, |_| false)? };
-        if !row.false_dead() && !row.harmed {
+        let mut row = CaseResult { case_name: name, ..worker.run_with_retry(&cell, |_| false)? };
+        if !row.is_false_dead() && !row.switched_other_plug {
             row.transcript = Vec::new();
         }
-        results.keep(&row)?;
+        results.append(&row)?;
         if seed.is_multiple_of(100) {
             eprintln!("seed {seed}");
         }
         Ok(row)
     })?;
-    for row in rows.iter().filter(|row| row.false_dead() || row.harmed) {
-        println!("FAILED: {}\n  {}", row.cell, row.dialogue());
+    for row in rows.iter().filter(|row| row.is_false_dead() || row.switched_other_plug) {
+        println!("FAILED: {}\n  {}", row.case_name, row.format_transcript());
     }
     let calls = rows.iter().flat_map(|row| &row.calls).filter(|call| call.action != "metadata");
-    let count = |is: fn(&Row) -> bool| rows.iter().filter(|row| is(row)).count();
-    let (calls, proofs) = (calls.count(), count(|row| row.verdict == "dead" && !row.alive));
-    let (off, dead, harm) = (count(|r| r.false_off), count(Row::false_dead), count(|r| r.harmed));
+    let count =
+        |predicate: fn(&CaseResult) -> bool| rows.iter().filter(|row| predicate(row)).count();
+    let (calls, proofs) = (calls.count(), count(|row| row.verdict == "dead" && !row.target_alive));
+    let (false_off, false_dead, harm) = (
+        count(|r| r.false_off),
+        count(CaseResult::is_false_dead),
+        count(|r| r.switched_other_plug),
+    );
     println!(
-        "{} fencings, {calls} calls, {proofs} proofs, {off} false-off, {dead} false-dead, \
-         {harm} harm",
+        "{} fencings, {calls} calls, {proofs} proofs, {false_off} false-off, {false_dead} \
+         false-dead, {harm} harm",
         rows.len()
     );
-    Ok(proofs > 0 && dead + harm == 0)
+    Ok(proofs > 0 && false_dead + harm == 0)
 }

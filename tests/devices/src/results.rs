@@ -1,4 +1,4 @@
-//! The rows of a long run. A file keeps them, so that the run can be resumed.
+//! Stores results in a JSON-lines file, so that a long run can be resumed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,32 +7,32 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::worker::Row;
+use crate::worker::CaseResult;
 
 #[derive(Default)]
-pub(crate) struct Results {
-    /// By the name of the cell.
-    pub(crate) rows: BTreeMap<String, Row>,
+pub(crate) struct ResultStore {
+    pub(crate) by_cell_name: BTreeMap<String, CaseResult>,
     file: Option<File>,
 }
 
-impl Results {
-    /// Reads the rows of earlier runs. Without a path, nothing is kept.
+impl ResultStore {
+    /// Loads the results of earlier runs. Without a path, nothing is persisted.
     pub(crate) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
         let name = || path.display().to_string();
         let file = File::options().append(true).create(true).open(path).with_context(name)?;
         let mut rows = BTreeMap::new();
         for (number, line) in (1..).zip(std::fs::read_to_string(path).with_context(name)?.lines()) {
-            let wrong = || format!("{}: line {number} is no result; remove it", name());
-            let row: Row = serde_json::from_str(line).with_context(wrong)?;
-            rows.insert(row.cell.clone(), row);
+            let invalid_line =
+                || format!("{}: line {number} is not a valid result; remove it", name());
+            let row: CaseResult = serde_json::from_str(line).with_context(invalid_line)?;
+            rows.insert(row.case_name.clone(), row);
         }
-        Ok(Self { rows, file: Some(file) })
+        Ok(Self { by_cell_name: rows, file: Some(file) })
     }
 
-    /// Appends a row to the file. It takes one write, so that the lines of workers do not mix.
-    pub(crate) fn keep(&self, row: &Row) -> anyhow::Result<()> {
+    /// Uses a single write, so that lines from parallel workers do not interleave.
+    pub(crate) fn append(&self, row: &CaseResult) -> anyhow::Result<()> {
         let Some(mut file) = self.file.as_ref() else { return Ok(()) };
         Ok(file.write_all((serde_json::to_string(row)? + "\n").as_bytes())?)
     }

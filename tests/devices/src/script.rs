@@ -1,7 +1,7 @@
 //! Device files. docs/fence-simulator.md describes the format.
 //!
-//! Every transport turns a request into one line of text. The first rule that matches the line
-//! gives the answer. So a file also answers an agent that asks in another order.
+//! Every transport turns a request into one line of text, and the first matching rule gives the
+//! response. A file therefore works regardless of the order of an agent's requests.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
 
-/// A transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Wire {
+pub(crate) enum DeviceTransport {
     Ssh,
     Telnet,
     /// Lines of text over TLS.
@@ -29,7 +28,7 @@ pub(crate) enum Wire {
     Disk,
 }
 
-/// Where a file's facts come from. That says how far it can be believed.
+/// The source of a device file, which indicates how faithful the file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Origin {
@@ -37,17 +36,17 @@ pub(crate) enum Origin {
     Capture,
     /// A published standard.
     Standard,
-    /// What the agent sends and expects. No real device was compared with the file.
+    /// Derived from the agent's source code, and never compared with a real device.
     Agent,
 }
 
-/// A device's words for the states of a plug.
+/// The strings that `${power}` expands to.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Words {
+pub(crate) struct PowerLabels {
     pub(crate) on: String,
     pub(crate) off: String,
-    /// Without it, the device says `on` until the power is off.
+    /// If unset, the device reports `on` until the power is off.
     pub(crate) stopping: Option<String>,
     pub(crate) suspended: Option<String>,
     pub(crate) unreadable: Option<String>,
@@ -55,86 +54,104 @@ pub(crate) struct Words {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Switch {
+pub(crate) enum SwitchAction {
     Off,
     On,
-    /// A power button.
+    /// Inverts the state, like a power button.
     Toggle,
-    /// Off, and on again.
     Cycle,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Rule {
-    /// The screen on which it applies. Default: all.
-    pub(crate) at: Option<String>,
+    /// Restricts the rule to one screen. By default it applies on all.
+    #[serde(rename = "at")]
+    pub(crate) screen: Option<String>,
     /// A regular expression for the whole request. Its group `plug` selects a plug.
-    pub(crate) hears: String,
-    /// It does not wait for the end of the line.
-    pub(crate) key: bool,
-    /// It applies only if the device has more plugs than this.
-    pub(crate) over: usize,
-    /// The terminal loses the keys that come in the 450 ms after this answer.
-    pub(crate) deaf: bool,
-    pub(crate) does: Option<Switch>,
-    /// It answers only when the machine has left the state "stopping".
-    pub(crate) waits: bool,
-    pub(crate) says: String,
-    /// The next screen. Default: the same.
-    pub(crate) goes: Option<String>,
+    #[serde(rename = "hears")]
+    pub(crate) request_pattern: String,
+    /// Matches as soon as the input is typed, without waiting for the end of the line.
+    #[serde(rename = "key")]
+    pub(crate) matches_keypress: bool,
+    /// The rule applies only if the device has more plugs than this.
+    #[serde(rename = "over")]
+    pub(crate) plug_count_above: usize,
+    /// The terminal discards input for 450 ms after this response.
+    #[serde(rename = "deaf")]
+    pub(crate) drops_input_after: bool,
+    #[serde(rename = "does")]
+    pub(crate) switch_action: Option<SwitchAction>,
+    /// Withholds the response until the machine has left the state "stopping".
+    #[serde(rename = "waits")]
+    pub(crate) waits_for_shutdown: bool,
+    #[serde(rename = "says")]
+    pub(crate) response_template: String,
+    /// By default the session stays on the current screen.
+    #[serde(rename = "goes")]
+    pub(crate) next_screen: Option<String>,
     /// The HTTP status, or a program's exit code. Default: success.
     pub(crate) status: Option<u16>,
-    /// The status while the plug is off. Default: the same.
+    /// Overrides `status` while the plug is off.
     pub(crate) status_if_off: Option<u16>,
-    /// One more HTTP header.
+    /// An additional header of the HTTP response.
     pub(crate) header: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Script {
+pub(crate) struct DeviceScript {
     /// The name of the file, without its extension.
     #[serde(default)]
     pub(crate) name: String,
-    pub(crate) device: String,
-    pub(crate) from: Origin,
-    /// The first agent meets every fault on the first transport. The others get a healthy device.
+    #[serde(rename = "device")]
+    pub(crate) description: String,
+    #[serde(rename = "from")]
+    pub(crate) origin: Origin,
+    /// The first agent is tested with every fault on the first transport, the others only without
+    /// faults.
     pub(crate) agents: Vec<String>,
-    pub(crate) speaks: Vec<Wire>,
+    #[serde(rename = "speaks")]
+    pub(crate) transports: Vec<DeviceTransport>,
     /// The ids of the plugs. The first is the target.
     pub(crate) plugs: Vec<String>,
-    /// Users choose the ids, as they do for virtual machines.
+    /// Users choose the plug IDs, as they do for virtual machines.
     #[serde(default)]
-    pub(crate) named: bool,
+    #[serde(rename = "named")]
+    pub(crate) has_named_plugs: bool,
     /// The agent's name for the target, if that is not its id.
-    pub(crate) plug: Option<String>,
-    /// Host names that are fixed in the agent.
+    #[serde(rename = "plug")]
+    pub(crate) target_alias: Option<String>,
+    /// Host names that are hard-coded in the agent.
     #[serde(default)]
     pub(crate) hosts: Vec<String>,
     #[serde(default)]
     pub(crate) parameters: BTreeMap<String, String>,
-    /// The text of files that the agent reads, by their paths. These must be in /run.
+    /// Contents of files that the agent reads, keyed by path. Each path must be in /run.
     #[serde(default)]
     pub(crate) files: BTreeMap<String, String>,
-    pub(crate) words: Words,
-    /// The questions before the greeting, on telnet.
+    #[serde(rename = "words")]
+    pub(crate) power_labels: PowerLabels,
+    /// Shown before the greeting, on telnet only.
     #[serde(default)]
-    pub(crate) login: Vec<String>,
+    #[serde(rename = "login")]
+    pub(crate) login_prompts: Vec<String>,
     #[serde(default)]
     pub(crate) greeting: String,
-    /// The terminal does not echo.
     #[serde(default)]
-    pub(crate) quiet: bool,
+    #[serde(rename = "quiet")]
+    pub(crate) no_echo: bool,
     /// Only CR ends a line. LF becomes a part of the next line, which then matches no rule.
     #[serde(default)]
-    pub(crate) only_return: bool,
-    /// What follows each answer. A session begins on the screen `main`.
+    #[serde(rename = "only_return")]
+    pub(crate) only_cr_ends_line: bool,
+    /// The menu or prompt appended to each response, by screen name. Sessions start on `main`.
     #[serde(default)]
     pub(crate) screens: BTreeMap<String, String>,
-    /// The answer for a plug that the device does not have.
+    /// Replaces the matching rule if the request names a plug that the device does not list.
     #[serde(default)]
-    pub(crate) missing: Rule,
+    #[serde(rename = "missing")]
+    pub(crate) missing_plug_rule: Rule,
     /// SNMP objects. A value is `i NUMBER`, `s TEXT` or `o OID`.
     #[serde(default)]
     pub(crate) oids: BTreeMap<String, String>,
@@ -142,7 +159,7 @@ pub(crate) struct Script {
     pub(crate) rules: Vec<Rule>,
 }
 
-impl Script {
+impl DeviceScript {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let read = || Self::parse(&name, &std::fs::read_to_string(path)?);
@@ -151,18 +168,19 @@ impl Script {
 
     pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Self> {
         let script = Self { name: name.to_owned(), ..toml::from_str(text)? };
-        script.check()?;
+        script.validate()?;
         Ok(script)
     }
 
-    fn check(&self) -> anyhow::Result<()> {
-        let lists = [self.agents.len(), self.speaks.len(), self.plugs.len()];
+    fn validate(&self) -> anyhow::Result<()> {
+        let lists = [self.agents.len(), self.transports.len(), self.plugs.len()];
         ensure!(!lists.contains(&0), "agents, speaks and plugs each need an entry");
-        for screen in self.rules.iter().flat_map(|rule| rule.at.iter().chain(&rule.goes)) {
+        for screen in self.rules.iter().flat_map(|rule| rule.screen.iter().chain(&rule.next_screen))
+        {
             ensure!(self.screens.contains_key(screen), "[screens] has no {screen}");
         }
         for path in self.files.keys() {
-            // The sandbox has its own /run. It shares most other folders with the host.
+            // The sandbox has its own /run. It shares most other directories with the host.
             ensure!(path.starts_with("/run/") && !path.contains(".."), "move {path} into /run");
         }
         let device = crate::device::Device::new(self.clone())?;
@@ -174,31 +192,30 @@ impl Script {
     }
 
     fn templates(&self) -> impl Iterator<Item = &String> {
-        let rules = self.rules.iter().chain([&self.missing]).map(|rule| &rule.says);
+        let rules =
+            self.rules.iter().chain([&self.missing_plug_rule]).map(|rule| &rule.response_template);
         rules.chain(self.screens.values()).chain(self.oids.values()).chain([&self.greeting])
     }
 
-    pub(crate) fn shows(&self, placeholder: &str) -> bool {
+    pub(crate) fn uses_placeholder(&self, placeholder: &str) -> bool {
         self.templates().any(|template| template.contains(placeholder))
     }
 }
 
-/// The entries of a folder, sorted.
-pub(crate) fn files(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(folder).with_context(|| folder.display().to_string())?;
+pub(crate) fn list_dir_sorted(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(dir).with_context(|| dir.display().to_string())?;
     let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
     paths.sort();
     Ok(paths)
 }
 
-/// A path in this crate's source folder.
-pub(crate) fn source(path: &str) -> PathBuf {
+pub(crate) fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// All device files of the repository.
-pub(crate) fn library() -> anyhow::Result<Vec<Script>> {
-    files(&source("files"))?.iter().map(|path| Script::read(path)).collect()
+/// Reads every file in tests/devices/files, sorted by name.
+pub(crate) fn load_device_library() -> anyhow::Result<Vec<DeviceScript>> {
+    list_dir_sorted(&crate_path("files"))?.iter().map(|path| DeviceScript::read(path)).collect()
 }
 
 #[cfg(test)]
@@ -206,18 +223,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistake_in_a_file_is_named() {
-        let good = Script::read(&source("files/libvirt.toml")).unwrap();
-        let spoilt = |rule: Rule| {
-            let script = Script { rules: vec![rule], ..good.clone() };
-            format!("{:#}", script.check().unwrap_err())
+    fn validation_error_names_the_invalid_value() {
+        let good = DeviceScript::read(&crate_path("files/libvirt.toml")).unwrap();
+        let error_for = |rule: Rule| {
+            let script = DeviceScript { rules: vec![rule], ..good.clone() };
+            format!("{:#}", script.validate().unwrap_err())
         };
-        assert!(spoilt(Rule { goes: Some("menu".into()), ..Rule::default() }).contains("no menu"));
-        assert!(spoilt(Rule { says: "${pwer}".into(), ..Rule::default() }).contains("pwer"));
-        assert!(spoilt(Rule { hears: "off (".into(), ..Rule::default() }).contains("off ("));
+        assert!(
+            error_for(Rule { next_screen: Some("menu".into()), ..Rule::default() })
+                .contains("no menu")
+        );
+        assert!(
+            error_for(Rule { response_template: "${pwer}".into(), ..Rule::default() })
+                .contains("pwer")
+        );
+        assert!(
+            error_for(Rule { request_pattern: "off (".into(), ..Rule::default() })
+                .contains("off (")
+        );
         for path in ["/etc/fstab", "/run/../etc/fstab"] {
-            let script = Script { files: [(path.into(), String::new())].into(), ..good.clone() };
-            assert!(script.check().unwrap_err().to_string().contains(path));
+            let script =
+                DeviceScript { files: [(path.into(), String::new())].into(), ..good.clone() };
+            assert!(script.validate().unwrap_err().to_string().contains(path));
         }
     }
 }

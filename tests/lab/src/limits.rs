@@ -1,16 +1,15 @@
-//! Every bound of the lab in one place; the demo has its own (`demo/limits.rs`).
+//! Timeouts and limits of `tierce lab`. The demo's are in `demo/limits.rs`.
 
 use std::time::Duration;
 
-/// A lab is up within this time, its cluster formed.
-pub(crate) const LAB_BUILT: Duration = Duration::from_mins(3);
-/// The lab's service is looked for at its new site for so much longer than was predicted.
-pub(crate) const LAB_MOVED: Duration = Duration::from_secs(10);
-/// The lab's sites have come together again after a fault within this time.
-pub(crate) const LAB_SETTLED: Duration = Duration::from_mins(1);
-/// A lab's drill writes a number this often.
-pub(crate) const LAB_WRITE_EVERY: Duration = Duration::from_millis(10);
+/// Includes the time for the cluster to form.
+pub(crate) const BUILD_TIMEOUT: Duration = Duration::from_mins(3);
+/// Time beyond the predicted outage for the service to appear at its new site.
+pub(crate) const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the cluster to regain full redundancy after a fault.
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// A write that takes longer is not acknowledged, and the next one gets a new connection.
-pub(crate) const LAB_WRITE: Duration = Duration::from_millis(200);
-/// The writes that a failover in the lab may lose. The store's limit is half of them ahead.
-pub(crate) const LAB_MAX_LOSS: u64 = 800;
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Applies to each failover. The store's ceiling is half this many writes ahead.
+pub(crate) const MAX_LOST_WRITES: u64 = 800;

@@ -1,15 +1,7 @@
-//! The demo and the lab: clusters on this machine, made to be broken.
+//! The binary behind `tierce demo` and `tierce lab`, which inject faults into local test clusters.
 //!
-//! `tierce demo` and `tierce lab` start this program. It is a program of its own because it carries
-//! the daemons and the test rig with it, which the operator's command has no use for.
-//!
-//! | module | what it does |
-//! |---|---|
-//! | `daemons` | this program as one of the daemons |
-//! | `demo` | a cluster on loopback that is broken and held |
-//! | `network` | routers, name servers and sites, built from a file |
-//! | `store` | a small replicated store and its data driver, for both |
-//! | `limits` | every bound |
+//! This is a separate binary because it links the daemons and the test rig, which the operator's
+//! CLI does not need.
 
 mod daemons;
 mod demo;
@@ -21,12 +13,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use tierce_output::args::Globals;
+use tierce_output::args::GlobalOptions;
 use tierce_output::failure::Failure;
 use tierce_output::lab::{DemoArgs, LabCommand};
+use tierce_output::lab_run::LabRunSpec;
 use tierce_output::out::Format;
-use tierce_output::program::Program;
-use tierce_output::{Ctx, codes};
+use tierce_output::{CliContext, codes};
 use tierce_remedy::{Tierce, remedy};
 
 /// Runs test clusters on this machine, and injects faults into them.
@@ -34,7 +26,7 @@ use tierce_remedy::{Tierce, remedy};
 #[command(name = "tierce-lab", version)]
 struct Cli {
     #[command(flatten)]
-    globals: Globals,
+    globals: GlobalOptions,
     #[command(subcommand)]
     command: Command,
 }
@@ -46,51 +38,51 @@ enum Command {
     /// Runs a test network of real routers, name servers and sites on this machine.
     #[command(subcommand)]
     Lab(LabCommand),
-    /// Does what `tierce drill` has planned.
+    /// Runs a fault plan from `tierce drill`.
     #[command(hide = true)]
     Drill {
         /// The plan as JSON.
-        #[arg(value_parser = program)]
-        program: Box<Program>,
+        #[arg(value_parser = parse_plan)]
+        program: Box<LabRunSpec>,
     },
-    /// The demo's service.
+    /// Runs the demo's service or its resource agent.
     #[command(hide = true)]
     DemoService(demo::ServiceArgs),
 }
 
-fn program(json: &str) -> Result<Box<Program>, String> {
+fn parse_plan(json: &str) -> Result<Box<LabRunSpec>, String> {
     serde_json::from_str(json).map_err(|e| e.to_string())
 }
 
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
     let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(code) = daemons::act_as(&args) {
+    if let Some(code) = daemons::dispatch_role(&args) {
         return code;
     }
-    let cli: Cli = match tierce_output::parse(&args) {
+    let cli: Cli = match tierce_output::parse_command_line(&args) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
-    let ctx = Ctx::new(cli.globals);
+    let ctx = CliContext::new(cli.globals);
     match cli.command {
         Command::Demo(_) if ctx.out.format() == Format::Yaml => {
-            let what = "the demo does not write YAML";
-            let next = remedy!("use -o json");
-            ctx.out.fail(&Failure::new(
+            let message = "the demo does not write YAML";
+            let hint = remedy!("use -o json");
+            ctx.out.report_failure(&Failure::new(
                 codes::USAGE,
-                what,
+                message,
                 "nothing was changed",
                 Tierce::DemoHelp,
-                next,
+                hint,
             ))
         }
-        Command::Demo(args) => demo::run(&args, ctx.out.is_json()),
-        Command::Drill { program } => ExitCode::from(demo::execute(&program)),
+        Command::Demo(args) => demo::run(&args, ctx.out.is_machine_readable()),
+        Command::Drill { program } => ExitCode::from(demo::run_plan(&program)),
         Command::DemoService(args) => demo::run_service(&args),
         Command::Lab(command) => match network::run(&ctx, command) {
             Ok(exit) => exit.into(),
-            Err(failure) => ctx.out.fail(&failure),
+            Err(failure) => ctx.out.report_failure(&failure),
         },
     }
 }

@@ -14,15 +14,14 @@ use tierce_tests::wait::Wait;
 
 use crate::page::Host;
 
-/// The sandbox's folder for the files of all machines.
+/// Has one subdirectory per machine, and exists only inside the sandbox.
 const TESTBED_DIR: &str = "/run/testbed";
 /// This is shorter than the 90 s after which systemd kills a unit that blocks a shutdown.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(75);
 const COMMAND_TIMEOUT: &str = "240s";
 
-/// The service manager of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Init {
+pub(crate) enum InitSystem {
     Systemd,
     /// systemd on a kernel of its own, under QEMU.
     Guest,
@@ -34,29 +33,31 @@ pub(crate) enum Init {
 pub(crate) struct Machine {
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
-    init: Init,
-    requested_boots: AtomicUsize,
+    init: InitSystem,
+    requested_reboots: AtomicUsize,
 }
 
 impl Machine {
     /// Creates the machine without power, and starts its BMC.
-    pub(crate) fn create(host: &Host, lower_dirs: &str, init: Init) -> Result<Self> {
-        let init = if host.is_guest { Init::Guest } else { init };
+    pub(crate) fn create(host: &Host, lower_dirs: &str, init: InitSystem) -> Result<Self> {
+        let init = if host.is_guest { InitSystem::Guest } else { init };
         let machine = Self {
             name: host.name.clone(),
             address: host.address,
             init,
-            requested_boots: AtomicUsize::new(0),
+            requested_reboots: AtomicUsize::new(0),
         };
         let number = host.address.octets()[3].to_string();
         let init = match init {
-            Init::Systemd => "systemd",
-            Init::Guest => "guest",
-            Init::None => "none",
+            InitSystem::Systemd => "systemd",
+            InitSystem::Guest => "guest",
+            InitSystem::None => "none",
         };
-        machine.operate(&["create", &number, lower_dirs, init])?;
-        if let Some(bmc) = host.bmc {
-            output(Command::new(script("bmc.sh")).args([&host.name, &bmc.to_string()]))?;
+        machine.run_machine_script(&["create", &number, lower_dirs, init])?;
+        if let Some(bmc) = host.bmc_address {
+            capture_output(
+                Command::new(script_path("bmc.sh")).args([&host.name, &bmc.to_string()]),
+            )?;
         }
         Ok(machine)
     }
@@ -68,85 +69,89 @@ impl Machine {
 
     /// Does nothing if the machine has power.
     pub(crate) fn power_on(&self) -> Result<()> {
-        self.operate(&["power_on"]).map(drop)
+        self.run_machine_script(&["power_on"]).map(drop)
     }
 
     pub(crate) fn wait_for_boot(&self) -> Result<()> {
         let check = match self.init {
-            Init::Systemd | Init::Guest => {
+            InitSystem::Systemd | InitSystem::Guest => {
                 "systemctl is-system-running --wait | grep -E 'running|degraded'"
             }
-            Init::None => "test -d /run/lock",
+            InitSystem::None => "test -d /run/lock",
         };
-        let timeout = if self.init == Init::Guest { 4 * BOOT_TIMEOUT } else { BOOT_TIMEOUT };
-        let wait = Wait::new("the boot", timeout).every(Duration::from_millis(500));
-        wait.diagnostics(|| self.read("console")).try_until(|| self.query(check))?;
+        let timeout = if self.init == InitSystem::Guest { 4 * BOOT_TIMEOUT } else { BOOT_TIMEOUT };
+        let wait = Wait::new("the boot", timeout).with_interval(Duration::from_millis(500));
+        wait.with_diagnostics(|| self.read_file("console")).try_until(|| self.run_shell(check))?;
         Ok(())
     }
 
     pub(crate) fn reboot(&self) -> Result<()> {
         let boots = self.boot_count();
-        self.requested_boots.fetch_add(1, Ordering::Relaxed);
+        self.requested_reboots.fetch_add(1, Ordering::Relaxed);
         // The shutdown may end the command before it returns.
-        let _ = self.run("reboot");
+        let _ = self.run_logged("reboot");
         Wait::new("the shutdown", BOOT_TIMEOUT).try_until(|| self.boot_count() > boots)?;
         self.wait_for_boot()
     }
 
     fn boot_count(&self) -> usize {
-        self.read("boots").lines().count()
+        self.read_file("boots").lines().count()
     }
 
     /// Grows with each power-off by the BMC, and with each reboot that no test has requested.
     pub(crate) fn reset_count(&self) -> usize {
-        let reboots = self.read("reboots").lines().count();
-        let unrequested = reboots.saturating_sub(self.requested_boots.load(Ordering::Relaxed));
-        self.read("fencings").lines().count() + unrequested
+        let reboots = self.read_file("reboots").lines().count();
+        let unrequested = reboots.saturating_sub(self.requested_reboots.load(Ordering::Relaxed));
+        self.read_file("fencings").lines().count() + unrequested
     }
 
     /// Connects or cuts eth0 behind its switch, so that the machine keeps its carrier.
     pub(crate) fn set_connected(&self, connected: bool) -> Result<()> {
         let master: &[_] = if connected { &["master", "br0"] } else { &["nomaster"] };
         let link = format!("{}-0", self.name);
-        output(Command::new("ip").args(["link", "set", &link]).args(master)).map(drop)
+        capture_output(Command::new("ip").args(["link", "set", &link]).args(master)).map(drop)
     }
 
     /// Freezes or thaws the file system of /var/lib/tierce.
-    pub(crate) fn set_frozen(&self, frozen: bool) -> Result<()> {
+    pub(crate) fn set_disk_frozen(&self, frozen: bool) -> Result<()> {
         let action = if frozen { "--freeze" } else { "--unfreeze" };
-        output(Command::new("fsfreeze").arg(action).arg(self.path("state"))).map(drop)
+        capture_output(Command::new("fsfreeze").arg(action).arg(self.path("state"))).map(drop)
     }
 
-    /// Like [`Self::query`], with an entry in the transcript.
-    pub(crate) fn run(&self, commands: &str) -> Result<String> {
+    /// Also writes the commands and their output to the transcript.
+    pub(crate) fn run_logged(&self, commands: &str) -> Result<String> {
         eprintln!("{}# {commands}", self.name);
-        self.query(commands).inspect(|text| eprint!("{text}"))
+        self.run_shell(commands).inspect(|text| eprint!("{text}"))
     }
 
     /// Runs shell commands as root. Both the result and the error contain their output.
-    pub(crate) fn query(&self, commands: &str) -> Result<String> {
+    pub(crate) fn run_shell(&self, commands: &str) -> Result<String> {
         self.exec(&["sh", "-euc", commands])
     }
 
     pub(crate) fn exec(&self, argv: &[&str]) -> Result<String> {
-        self.operate(&[&["enter", "timeout", "--verbose", COMMAND_TIMEOUT], argv].concat())
+        self.run_machine_script(
+            &[&["enter", "timeout", "--verbose", COMMAND_TIMEOUT], argv].concat(),
+        )
     }
 
     /// Returns the log of all boots. The machine may be off.
-    pub(crate) fn journal(&self) -> Result<String> {
+    pub(crate) fn read_journal(&self) -> Result<String> {
         let dump = match self.init {
-            Init::Systemd => "journalctl --all --output=short-precise --directory=/var/log/journal",
-            Init::Guest => return Ok(self.read("console")),
-            Init::None => "cat /var/log/tierce-*.log",
+            InitSystem::Systemd => {
+                "journalctl --all --output=short-precise --directory=/var/log/journal"
+            }
+            InitSystem::Guest => return Ok(self.read_file("console")),
+            InitSystem::None => "cat /var/log/tierce-*.log",
         };
         // The host's journalctl may be too old for these files.
         let mut command = Command::new("unshare");
         command.arg("--mount-proc").arg("--root").arg(self.path("root"));
-        output(command.args(["sh", "-c", dump]))
+        capture_output(command.args(["sh", "-c", dump]))
     }
 
-    fn operate(&self, args: &[&str]) -> Result<String> {
-        output(Command::new(script("machine.sh")).arg(&self.name).args(args))
+    fn run_machine_script(&self, args: &[&str]) -> Result<String> {
+        capture_output(Command::new(script_path("machine.sh")).arg(&self.name).args(args))
             .with_context(|| format!("at {}", self.name))
     }
 
@@ -154,18 +159,18 @@ impl Machine {
         Path::new(TESTBED_DIR).join(&self.name).join(file)
     }
 
-    fn read(&self, file: &str) -> String {
+    fn read_file(&self, file: &str) -> String {
         let bytes = fs::read(self.path(file)).expect("machine.sh creates the file");
         String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 
-pub(crate) fn script(name: &str) -> PathBuf {
+pub(crate) fn script_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name)
 }
 
 /// Runs `command`, and returns both of its output streams as one text.
-pub(crate) fn output(command: &mut Command) -> Result<String> {
+pub(crate) fn capture_output(command: &mut Command) -> Result<String> {
     // A pipe would stay open in the daemons that the command starts.
     let mut file = tempfile::tempfile_in("/dev/shm")?;
     command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?);

@@ -1,7 +1,8 @@
 //! Tests the package where users run it: on Debian 13 machines with systemd.
 //!
-//! Each scenario runs as a child process in a `sandbox`. There, a `testbed` boots each `machine` of
-//! a `page`, and types the page's commands. `day` then plays ordinary events on the result.
+//! Each scenario runs as a child process in a `sandbox`. There, a `testbed` boots the machines that
+//! a Markdown `page` lists, and runs its commands. `day` then runs operational events on the
+//! result.
 
 mod day;
 mod machine;
@@ -23,36 +24,36 @@ use crate::testbed::Testbed;
 /// Tests the package on Debian machines with systemd. Run it as root, in the repository's root.
 #[derive(Debug, Parser)]
 struct Cli {
-    /// The folder that tests/machines/image.sh has built.
-    #[arg(long)]
-    image: PathBuf,
+    /// The directory that tests/machines/image.sh has built.
+    #[arg(long = "image")]
+    image_dir: PathBuf,
     /// The Debian package to install.
     #[arg(long)]
     package: PathBuf,
     /// The Debian package `tierce-lab`, which some pages use.
     #[arg(long)]
     lab_package: PathBuf,
-    /// The folder for each scenario's transcript and journals.
-    #[arg(long)]
-    logs: PathBuf,
+    /// The directory for each scenario's transcript and journals.
+    #[arg(long = "logs")]
+    log_dir: PathBuf,
     /// How many scenarios run at the same time.
     #[arg(long, global = true, default_value = "4")]
     jobs: NonZeroUsize,
     /// Set for the child process that runs this scenario.
-    #[arg(long, hide = true)]
-    sandboxed: Option<String>,
+    #[arg(long = "sandboxed", hide = true)]
+    sandboxed_scenario: Option<String>,
     #[command(subcommand)]
     suite: Suite,
 }
 
 #[derive(Debug, Subcommand)]
 enum Suite {
-    /// Types the commands of the tutorials and how-tos.
+    /// Runs the commands of the tutorials and how-tos.
     Pages {
         /// Names of scenarios, or paths of Markdown files. The default is all that CI runs.
         scenarios: Vec<String>,
     },
-    /// Plays the events of an ordinary day, and compares their cost with their budget.
+    /// Runs routine operational events, and compares their cost with their budget.
     Day(day::Options),
 }
 
@@ -63,21 +64,21 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> Result<()> {
-    match (&cli.suite, &cli.sandboxed) {
+    match (&cli.suite, &cli.sandboxed_scenario) {
         (Suite::Pages { scenarios }, None) => sandbox::run_all(cli, &scenarios::select(scenarios)?),
         (Suite::Day(options), None) => sandbox::run_all(cli, &options.setup_names()?),
         (Suite::Pages { .. }, Some(name)) => {
             let Scenario { page, init } = Scenario::load(name)?;
-            Testbed::boot(&sandbox::Paths::new(cli, name)?, &page, init)?.follow(&page)
+            Testbed::boot(&sandbox::ScenarioPaths::new(cli, name)?, &page, init)?.run_page(&page)
         }
         (Suite::Day(options), Some(name)) => {
-            day::play(&sandbox::Paths::new(cli, name)?, name, options)
+            day::run_setup(&sandbox::ScenarioPaths::new(cli, name)?, name, options)
         }
     }
 }
 
-/// Finds an entry of `table` by its name. The error lists all names.
-fn lookup<'a, T>(table: &'a [T], name: &str, name_of: fn(&T) -> &str) -> Result<&'a T> {
+/// The error lists all valid names.
+fn find_by_name<'a, T>(table: &'a [T], name: &str, name_of: fn(&T) -> &str) -> Result<&'a T> {
     table.iter().find(|entry| name_of(entry) == name).with_context(|| {
         let names: Vec<_> = table.iter().map(name_of).collect();
         format!("{name} is unknown; choose one of: {}", names.join(", "))

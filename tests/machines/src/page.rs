@@ -2,7 +2,7 @@
 //!
 //! A table row lists a machine: its name, its address, and optionally its BMC's address or the word
 //! `guest`. An `sh` block names its machines in its first line (`# at paris, third`), or in a
-//! comment above it (`<!-- at paris -->`). `paris*` stands for each name that begins so.
+//! comment above it (`<!-- at paris -->`). `paris*` matches every name with that prefix.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -12,23 +12,23 @@ use anyhow::{Context as _, Result, ensure};
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) hosts: Vec<Host>,
-    pub(crate) blocks: Vec<Block>,
+    pub(crate) blocks: Vec<CommandBlock>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
-    pub(crate) bmc: Option<Ipv4Addr>,
+    pub(crate) bmc_address: Option<Ipv4Addr>,
     pub(crate) is_guest: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct Block {
+pub(crate) struct CommandBlock {
     /// A machine, or `MACHINE/NODE` for a node of the lab on that machine.
     pub(crate) target: String,
     pub(crate) commands: String,
-    /// A block below a comment is an example, and runs after `scripts/reader.sh`.
+    /// Set if an HTML comment names the machines. Such a block runs after `scripts/reader.sh`.
     pub(crate) is_example: bool,
 }
 
@@ -50,8 +50,9 @@ impl Page {
                     previous.strip_prefix("<!-- at ").and_then(|c| c.strip_suffix(" -->"));
                 let targets = comment.or_else(|| body.first()?.strip_prefix("# at "));
                 let targets = targets.with_context(|| format!("no machine for:\n{commands}"))?;
-                let targets = targets.split(", ").flat_map(|target| expand(target, &page.hosts));
-                page.blocks.extend(targets.map(|target| Block {
+                let targets =
+                    targets.split(", ").flat_map(|target| expand_wildcard(target, &page.hosts));
+                page.blocks.extend(targets.map(|target| CommandBlock {
                     target: target.to_owned(),
                     commands: commands.clone(),
                     is_example: comment.is_some(),
@@ -65,7 +66,7 @@ impl Page {
 }
 
 /// A pattern without a match stays as it is, so that its block fails.
-fn expand<'a>(target: &'a str, hosts: &'a [Host]) -> Vec<&'a str> {
+fn expand_wildcard<'a>(target: &'a str, hosts: &'a [Host]) -> Vec<&'a str> {
     let matches = |name: &&str| target.strip_suffix('*').is_some_and(|stem| name.starts_with(stem));
     let names: Vec<_> = hosts.iter().map(|host| host.name.as_str()).filter(matches).collect();
     if names.is_empty() { vec![target] } else { names }
@@ -75,7 +76,7 @@ fn parse_host(row: &str) -> Option<Host> {
     let mut cells = row.strip_prefix('|')?.split('|').map(str::trim);
     let (name, address) = (cells.next()?.to_owned(), cells.next()?.parse().ok()?);
     let hardware = cells.next().unwrap_or_default();
-    Some(Host { name, address, bmc: hardware.parse().ok(), is_guest: hardware == "guest" })
+    Some(Host { name, address, bmc_address: hardware.parse().ok(), is_guest: hardware == "guest" })
 }
 
 #[cfg(test)]
@@ -83,18 +84,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_runs_once_on_each_of_its_machines() {
+    fn parse_yields_one_block_per_target_machine() {
         let text = "| name | address |\n| a | 10.0.0.1 | 10.0.0.9 |\n| b | 10.0.0.2 | a site |\n\
                     ```sh\n# at a, b\nls\n```\n```text\nx\n```\n<!-- at b -->\n```sh\nid\n```\n";
         let page = Page::parse(text).unwrap();
-        let hosts: Vec<_> = page.hosts.iter().map(|h| (&*h.name, h.bmc.is_some())).collect();
+        let hosts: Vec<_> =
+            page.hosts.iter().map(|h| (&*h.name, h.bmc_address.is_some())).collect();
         assert_eq!(hosts, [("a", true), ("b", false)]);
         let blocks: Vec<_> = page.blocks.iter().map(|b| (&*b.target, b.is_example)).collect();
         assert_eq!(blocks, [("a", false), ("b", false), ("b", true)]);
     }
 
     #[test]
-    fn a_page_cannot_pass_without_running_its_commands() {
+    fn parse_rejects_untargeted_block_and_page_without_commands() {
         assert!(Page::parse("```sh\nls\n```\n").is_err());
         assert!(Page::parse("prose").is_err());
     }

@@ -10,36 +10,36 @@ use std::{env, thread};
 use anyhow::{Result, ensure};
 
 use crate::Cli;
-use crate::machine::{output, script};
+use crate::machine::{capture_output, script_path};
 
-/// The overlay layer with the installed package, in the folder of the logs.
+/// The overlay layer with the installed package, relative to the log directory.
 const PACKAGE_LAYER: &str = "package";
 const TRANSCRIPT_TAIL_LINES: usize = 40;
 
-/// The folders of one scenario.
-pub(crate) struct Paths {
+pub(crate) struct ScenarioPaths {
     /// The layers of each machine's root, in the syntax of overlayfs.
     pub(crate) lower_dirs: String,
-    pub(crate) logs: PathBuf,
+    pub(crate) log_dir: PathBuf,
 }
 
-impl Paths {
+impl ScenarioPaths {
     pub(crate) fn new(cli: &Cli, scenario: &str) -> Result<Self> {
-        let (image, layer) = (absolute(&cli.image)?, absolute(cli.logs.join(PACKAGE_LAYER))?);
+        let (image, layer) =
+            (absolute(&cli.image_dir)?, absolute(cli.log_dir.join(PACKAGE_LAYER))?);
         Ok(Self {
             lower_dirs: format!("{}/upper:{}/root", layer.display(), image.display()),
-            logs: cli.logs.join(Path::new(scenario).file_stem().unwrap_or_default()),
+            log_dir: cli.log_dir.join(Path::new(scenario).file_stem().unwrap_or_default()),
         })
     }
 }
 
 /// Runs all `scenarios`, and fails if one of them has failed.
 pub(crate) fn run_all(cli: &Cli, scenarios: &[&str]) -> Result<()> {
-    let layer = cli.logs.join(PACKAGE_LAYER);
+    let layer = cli.log_dir.join(PACKAGE_LAYER);
     let mut install = Command::new("unshare");
-    install.args(["--mount", "--pid", "--net", "--fork"]).arg(script("install.sh"));
-    output(install.args([
-        absolute(&cli.image)?,
+    install.args(["--mount", "--pid", "--net", "--fork"]).arg(script_path("install.sh"));
+    capture_output(install.args([
+        absolute(&cli.image_dir)?,
         absolute(&cli.package)?,
         absolute(&layer)?,
         absolute(&cli.lab_package)?,
@@ -50,7 +50,7 @@ pub(crate) fn run_all(cli: &Cli, scenarios: &[&str]) -> Result<()> {
         while let Some(name) = scenarios.get(next.fetch_add(1, Ordering::Relaxed)) {
             println!("{name}: started");
             let started = Instant::now();
-            match run(cli, name) {
+            match run_sandboxed(cli, name) {
                 Ok(()) => println!("{name}: passed in {:.0?}", started.elapsed()),
                 Err(error) => {
                     println!("FAILED: {name}: {error:#}");
@@ -71,11 +71,11 @@ pub(crate) fn run_all(cli: &Cli, scenarios: &[&str]) -> Result<()> {
 }
 
 /// The child prints its results to standard output, and its transcript to standard error.
-fn run(cli: &Cli, name: &str) -> Result<()> {
-    let logs = Paths::new(cli, name)?.logs;
+fn run_sandboxed(cli: &Cli, name: &str) -> Result<()> {
+    let logs = ScenarioPaths::new(cli, name)?.log_dir;
     fs::create_dir_all(&logs)?;
     let transcript = logs.join("transcript.log");
-    let status = Command::new(script("sandbox.sh"))
+    let status = Command::new(script_path("sandbox.sh"))
         .arg(env::current_exe()?)
         .args(["--sandboxed", name])
         .args(env::args_os().skip(1))

@@ -1,17 +1,17 @@
-//! The pages that `tierce-machines pages` follows.
+//! The scenarios of `tierce-machines pages`, and the Markdown pages that each one runs.
 
 use std::path::Path;
 
 use anyhow::Result;
 
-use crate::lookup;
-use crate::machine::Init;
+use crate::find_by_name;
+use crate::machine::InitSystem;
 use crate::page::Page;
 
 /// The scenario that runs without systemd.
-const LSB: &str = "tutorial-lsb";
-/// The scenarios that run only if they are named.
-const LONG: &[&str] = &[
+const LSB_SCENARIO: &str = "tutorial-lsb";
+/// These scenarios are slow, so they run only if named on the command line.
+const OPT_IN_SCENARIOS: &[&str] = &[
     "kinds-faults",
     "store",
     "kinds-clusters",
@@ -24,8 +24,8 @@ const LONG: &[&str] = &[
     "guests-limits",
 ];
 
-const SERVICES: &str = "tests/machines/pages/kinds-services.md";
-const PACEMAKER: &str = "tests/machines/pages/pacemaker.md";
+const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
+const PACEMAKER_PAGE: &str = "tests/machines/pages/pacemaker.md";
 
 /// Names and files, with the slowest first.
 const SCENARIOS: &[(&str, &[&str])] = &[
@@ -58,6 +58,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("node-muting", &["tests/machines/pages/node-muting.md"]),
     ("no-bpf", &["tests/machines/pages/no-bpf.md"]),
     ("store", &["tests/machines/pages/store.md"]),
+    ("journal", &["tests/machines/pages/journal.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("unit-failures", &["tests/machines/pages/unit-failures.md"]),
@@ -70,16 +71,19 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("unit-sessions", &["tests/machines/pages/unit-sessions.md"]),
     ("unit-standby", &["tests/machines/pages/unit-standby.md"]),
     ("units", &["tests/machines/pages/units.md"]),
-    ("kinds", &[SERVICES, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"]),
+    (
+        "kinds",
+        &[SERVICES_PAGE, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-starts.md"],
+    ),
     ("guests-kinds", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-faults.md"]),
     ("guests-limits", &["tests/machines/pages/guest.md", "tests/machines/pages/guest-limits.md"]),
     (
         "kinds-faults",
-        &[SERVICES, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"],
+        &[SERVICES_PAGE, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"],
     ),
-    ("kinds-clusters", &[SERVICES, PACEMAKER, "tests/machines/pages/kinds-clusters.md"]),
-    ("pacemaker-units", &[PACEMAKER, "tests/machines/pages/pacemaker-units.md"]),
-    (LSB, &["docs/tutorial.md"]),
+    ("kinds-clusters", &[SERVICES_PAGE, PACEMAKER_PAGE, "tests/machines/pages/kinds-clusters.md"]),
+    ("pacemaker-units", &[PACEMAKER_PAGE, "tests/machines/pages/pacemaker-units.md"]),
+    (LSB_SCENARIO, &["docs/tutorial.md"]),
     (
         "ldap",
         &[
@@ -92,35 +96,35 @@ const SCENARIOS: &[(&str, &[&str])] = &[
 
 pub(crate) struct Scenario {
     pub(crate) page: Page,
-    pub(crate) init: Init,
+    pub(crate) init: InitSystem,
 }
 
 impl Scenario {
-    /// `name` is from the table, or the path of a page.
+    /// `name` is an entry of `SCENARIOS`, or the path of a page.
     pub(crate) fn load(name: &str) -> Result<Self> {
         let mut page = if Path::new(name).is_file() {
             Page::load(&[name])?
         } else {
-            Page::load(lookup(SCENARIOS, name, |scenario| scenario.0)?.1)?
+            Page::load(find_by_name(SCENARIOS, name, |scenario| scenario.0)?.1)?
         };
-        if name != LSB {
-            return Ok(Self { page, init: Init::Systemd });
+        if name != LSB_SCENARIO {
+            return Ok(Self { page, init: InitSystem::Systemd });
         }
         for block in &mut page.blocks {
             block.commands =
                 block.commands.replace(r#""systemd:nginx""#, r#""lsb:nginx", contained = true"#);
         }
-        Ok(Self { page, init: Init::None })
+        Ok(Self { page, init: InitSystem::None })
     }
 }
 
-/// Validates `names`. An empty list selects all scenarios but [`LONG`].
+/// Validates `names`. An empty list selects all scenarios but [`OPT_IN_SCENARIOS`].
 pub(crate) fn select(names: &[String]) -> Result<Vec<&str>> {
     if names.is_empty() {
         return Ok(SCENARIOS
             .iter()
             .map(|scenario| scenario.0)
-            .filter(|name| !LONG.contains(name))
+            .filter(|name| !OPT_IN_SCENARIOS.contains(name))
             .collect());
     }
     names.iter().map(|name| Scenario::load(name).map(|_| name.as_str())).collect()

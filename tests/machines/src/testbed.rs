@@ -6,24 +6,25 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use crate::lookup;
-use crate::machine::{Init, Machine, script};
+use crate::find_by_name;
+use crate::machine::{InitSystem, Machine, script_path};
 use crate::page::Page;
-use crate::sandbox::Paths;
+use crate::sandbox::ScenarioPaths;
 
-/// The pages' placeholder for the invitation that an earlier block has printed.
-const INVITATION: &str = "INVITATION";
+/// Replaced by the invitation that an earlier block has printed.
+const INVITATION_PLACEHOLDER: &str = "INVITATION";
 
 /// Saves the journals when it is dropped. The machines end with the sandbox.
 pub(crate) struct Testbed {
     pub(crate) machines: Vec<Machine>,
-    logs: PathBuf,
+    log_dir: PathBuf,
 }
 
 impl Testbed {
-    pub(crate) fn boot(paths: &Paths, page: &Page, init: Init) -> Result<Self> {
+    pub(crate) fn boot(paths: &ScenarioPaths, page: &Page, init: InitSystem) -> Result<Self> {
         let machines = page.hosts.iter().map(|host| Machine::create(host, &paths.lower_dirs, init));
-        let testbed = Self { machines: machines.collect::<Result<_>>()?, logs: paths.logs.clone() };
+        let testbed =
+            Self { machines: machines.collect::<Result<_>>()?, log_dir: paths.log_dir.clone() };
         testbed.power_on()?;
         Ok(testbed)
     }
@@ -34,21 +35,22 @@ impl Testbed {
     }
 
     pub(crate) fn machine(&self, name: &str) -> Result<&Machine> {
-        lookup(&self.machines, name, |machine| &machine.name)
+        find_by_name(&self.machines, name, |machine| &machine.name)
     }
 
     /// Runs each block once, and stops at the first failure.
-    pub(crate) fn follow(&self, page: &Page) -> Result<()> {
+    pub(crate) fn run_page(&self, page: &Page) -> Result<()> {
         let (mut printed, started) = (String::new(), Instant::now());
         for block in &page.blocks {
             let (target, mut commands) = (block.target.as_str(), block.commands.clone());
             eprintln!("== {:.0?}, {target}\n{commands}\n--", started.elapsed());
-            if commands.contains(INVITATION) {
+            if commands.contains(INVITATION_PLACEHOLDER) {
                 let invitation = find_invitation(&printed, target);
-                commands = commands.replace(INVITATION, invitation.context("no invitation")?);
+                commands =
+                    commands.replace(INVITATION_PLACEHOLDER, invitation.context("no invitation")?);
             }
             if block.is_example {
-                commands = fs::read_to_string(script("reader.sh"))? + &commands;
+                commands = fs::read_to_string(script_path("reader.sh"))? + &commands;
             }
             let (machine, mut argv) = match target.split_once('/') {
                 Some((machine, node)) => (machine, vec!["tierce", "lab", "exec", node]),
@@ -66,8 +68,9 @@ impl Testbed {
 impl Drop for Testbed {
     fn drop(&mut self) {
         for machine in &self.machines {
-            let journal = machine.journal().unwrap_or_else(|error| format!("{error:#}"));
-            if let Err(error) = fs::write(self.logs.join(format!("{}.log", machine.name)), journal)
+            let journal = machine.read_journal().unwrap_or_else(|error| format!("{error:#}"));
+            if let Err(error) =
+                fs::write(self.log_dir.join(format!("{}.log", machine.name)), journal)
             {
                 eprintln!("cannot save the journal of {}: {error}", machine.name);
             }

@@ -1,23 +1,22 @@
-//! The faults: what is done to whom, and how it ends.
+//! The kinds of faults, and their injection and recovery. T is the length of a promise.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Serialize, Serializer};
-use tierce_rig::net::Rule;
-use tierce_rig::tierce::{Cluster, NAMES, THIRD, other};
-use tierce_rig::{Frozen, Random, WallClock};
+use tierce_rig::net::LinkRule;
+use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
+use tierce_rig::{FakeWallClock, FrozenMachine, Random};
 
 use crate::TICKET;
 
-const HOUR_SECONDS: f64 = 3_600.0;
-/// More than find room in what a store has taken beforehand.
-const DECISIONS: usize = 60;
+const SECONDS_PER_HOUR: f64 = 3_600.0;
+/// Enough decisions to exhaust the space that a store has preallocated.
+const FULL_DISK_DECISION_COUNT: usize = 60;
 
-/// Kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
-pub(crate) enum Kind {
-    /// SIGKILL to a daemon; started again at the fault's end.
+pub(crate) enum FaultKind {
+    /// SIGKILL to a daemon, which is restarted when the fault ends.
     KillDaemon,
     /// SIGKILL to a site's guard.
     KillGuard,
@@ -27,87 +26,91 @@ pub(crate) enum Kind {
     FreezeDaemonOneT,
     /// SIGSTOP to a daemon for 3T.
     FreezeDaemonThreeT,
-    /// All processes of a site's machine frozen for T/2, guard and resource included.
+    /// Freezes all processes of a site's machine for T/2, including guard and resource.
     FreezeMachineHalfT,
-    /// The same for T.
+    /// Freezes all processes of a site's machine for T.
     FreezeMachineOneT,
-    /// The same for 3T.
+    /// Freezes all processes of a site's machine for 3T.
     FreezeMachineThreeT,
-    /// Nothing leaves or reaches a member.
+    /// Drops all packets to and from a member.
     Cut,
-    /// Nothing reaches a member; what it says arrives.
+    /// Drops only the packets to a member.
     CutInward,
-    /// Nothing leaves a member; it hears the others.
+    /// Drops only the packets from a member.
     CutOutward,
     /// Two members do not reach each other; both reach the third.
     CutPair,
     /// Ten to forty percent of all packets are lost.
-    Loss,
+    #[value(name = "loss")]
+    PacketLoss,
     /// Packets arrive twice and out of order.
-    Disorder,
+    #[value(name = "disorder")]
+    DuplicateAndReorder,
     /// Round trips of up to 80 ms, with jitter.
-    Slow,
+    #[value(name = "slow")]
+    HighLatency,
     /// 2 to 16 kB/s in each direction of a member.
-    Narrow,
-    /// The wall clock of a site steps by up to an hour, there and back.
-    WallClock,
-    /// A member's disk is full, and there is something to write down. When there is room again,
-    /// nobody is told.
+    #[value(name = "narrow")]
+    LowBandwidth,
+    /// Steps a site's wall clock by up to an hour, and later steps it back.
+    #[value(name = "wall-clock")]
+    WallClockStep,
+    /// Fills a member's disk and forces ledger writes. The member is not notified when space is
+    /// freed.
     FullDisk,
-    /// A machine ends at once and is booted again at the fault's end.
+    /// Stops a machine abruptly, and boots it when the fault ends.
     PowerOff,
-    /// The same, and its disk loses what was not on it.
+    /// Like power-off, but the disk also loses its unsynced writes.
     PowerCut,
-    /// SIGTERM and a new start.
+    /// SIGTERM to a daemon, followed by a restart.
     Restart,
-    /// The holder's site is cut off or loses its power; before the other one runs the ticket, it or
-    /// the arbitrator is given the other build, and later the former one again.
+    /// Cuts off or powers off the holder. During the takeover, switches the standby or the
+    /// arbitrator to the other build.
     UpgradeInTakeover,
     /// The operator moves the ticket.
     Move,
 }
 
-/// One fault of a round.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Fault {
-    pub(crate) kind: Kind,
+    pub(crate) kind: FaultKind,
     pub(crate) member: usize,
-    /// Since the round's beginning.
-    pub(crate) begins: Duration,
-    pub(crate) ends: Duration,
-    /// How much, from 0 to 1, of what there is in the kind.
-    pub(crate) much: f64,
+    /// Relative to the start of the round.
+    pub(crate) start_offset: Duration,
+    pub(crate) end_offset: Duration,
+    /// From 0 to 1. Scales the kind's parameter, such as the loss rate or the clock step.
+    pub(crate) intensity: f64,
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, to) = (self.begins.as_millis(), self.ends.as_millis());
-        write!(f, "{} {} {from}-{to} ms", self.kind.word(), NAMES[self.member])
+        let (from, to) = (self.start_offset.as_millis(), self.end_offset.as_millis());
+        write!(f, "{} {} {from}-{to} ms", self.kind.cli_name(), MEMBER_NAMES[self.member])
     }
 }
 
-impl Kind {
-    pub(crate) fn word(self) -> String {
+impl FaultKind {
+    pub(crate) fn cli_name(self) -> String {
         use clap::ValueEnum as _;
         self.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned())
     }
 
-    /// Whether it is done to the network: several of these may be on at once anywhere.
-    pub(crate) fn of_the_network(self) -> bool {
+    /// Unlike machine faults, network faults may overlap on one member.
+    pub(crate) fn is_network_fault(self) -> bool {
         matches!(
             self,
             Self::Cut
                 | Self::CutInward
                 | Self::CutOutward
                 | Self::CutPair
-                | Self::Loss
-                | Self::Disorder
-                | Self::Slow
-                | Self::Narrow
+                | Self::PacketLoss
+                | Self::DuplicateAndReorder
+                | Self::HighLatency
+                | Self::LowBandwidth
         )
     }
 
-    /// Whether everything on a machine is frozen, its guard, too.
+    /// A frozen machine's guard cannot stop anything either.
     pub(crate) fn freezes_machine(self) -> bool {
         matches!(
             self,
@@ -115,20 +118,19 @@ impl Kind {
         )
     }
 
-    /// Whether somebody else takes over when it lasts.
-    pub(crate) fn takes_from_the_others(self) -> bool {
-        Self::FALLS.contains(&self)
+    /// Applies when the fault hits the holder and lasts long enough.
+    pub(crate) fn causes_takeover(self) -> bool {
+        Self::TAKEOVER_CAUSES.contains(&self)
     }
 
-    const FALLS: [Self; 3] = [Self::Cut, Self::PowerOff, Self::PowerCut];
+    const TAKEOVER_CAUSES: [Self; 3] = [Self::Cut, Self::PowerOff, Self::PowerCut];
 
-    /// Whether only sites can have it.
-    fn of_sites(self) -> bool {
-        matches!(self, Self::KillGuard | Self::WallClock | Self::Move) || self.freezes_machine()
+    fn is_site_only(self) -> bool {
+        matches!(self, Self::KillGuard | Self::WallClockStep | Self::Move) || self.freezes_machine()
     }
 
-    /// Its length in T, where the kind says it.
-    fn promises(self) -> Option<f64> {
+    /// Returns `None` if the duration is chosen at random.
+    fn duration_in_promises(self) -> Option<f64> {
         match self {
             Self::FreezeDaemonHalfT | Self::FreezeMachineHalfT => Some(0.5),
             Self::FreezeDaemonOneT | Self::FreezeMachineOneT => Some(1.0),
@@ -137,178 +139,216 @@ impl Kind {
         }
     }
 
-    /// Whom, how hard and for how long; one fault, or two that belong together. `holder` has it
-    /// more often than not.
-    pub(crate) fn draw(self, random: &mut Random, holder: usize, promise: Duration) -> Vec<Fault> {
+    /// Picks the target, intensity and duration. The target is `holder` 60 % of the time.
+    /// `UpgradeInTakeover` yields two faults, and every other kind one.
+    pub(crate) fn generate_faults(
+        self,
+        random: &mut Random,
+        holder: usize,
+        promise: Duration,
+    ) -> Vec<Fault> {
         if self == Self::UpgradeInTakeover {
-            return in_takeover(random, holder, promise);
+            return generate_upgrade_in_takeover(random, holder, promise);
         }
         let member = match random.fraction() {
             p if p < 0.6 => holder,
-            p if p < 0.8 || self.of_sites() => other(holder),
-            _ => THIRD,
+            p if p < 0.8 || self.is_site_only() => other_site(holder),
+            _ => ARBITRATOR,
         };
-        let drawn = match random.fraction() {
+        let random_promises = match random.fraction() {
             p if p < 1.0 / 3.0 => 0.5,
             p if p < 2.0 / 3.0 => 1.0,
             _ => 3.0,
         };
-        let length = promise.mul_f64(self.promises().unwrap_or(drawn));
-        let length = length + random.up_to(promise / 10);
-        let begins = random.up_to(promise / 2);
-        vec![Fault { kind: self, member, begins, ends: begins + length, much: random.fraction() }]
+        let length = promise.mul_f64(self.duration_in_promises().unwrap_or(random_promises));
+        let length = length + random.duration_up_to(promise / 10);
+        let start_offset = random.duration_up_to(promise / 2);
+        vec![Fault {
+            kind: self,
+            member,
+            start_offset,
+            end_offset: start_offset + length,
+            intensity: random.fraction(),
+        }]
     }
 }
 
-/// A fall of the holder, and an upgrade of one of those who take over from it.
-fn in_takeover(random: &mut Random, holder: usize, promise: Duration) -> Vec<Fault> {
-    let begins = random.up_to(promise / 2);
-    let ends = begins + promise * 3;
-    let fall = Kind::FALLS[(random.fraction() * Kind::FALLS.len() as f64) as usize];
-    let fall = Fault { kind: fall, member: holder, begins, ends, much: random.fraction() };
-    let member = if random.chance(0.5) { other(holder) } else { THIRD };
-    let begins = begins + random.up_to(promise * 5 / 4);
-    let kind = Kind::UpgradeInTakeover;
-    vec![fall, Fault { kind, member, begins, ends, much: random.fraction() }]
+/// Returns a loss of the holder, and an overlapping upgrade of the standby or the arbitrator.
+fn generate_upgrade_in_takeover(
+    random: &mut Random,
+    holder: usize,
+    promise: Duration,
+) -> Vec<Fault> {
+    let start_offset = random.duration_up_to(promise / 2);
+    let end_offset = start_offset + promise * 3;
+    let holder_loss = FaultKind::TAKEOVER_CAUSES
+        [(random.fraction() * FaultKind::TAKEOVER_CAUSES.len() as f64) as usize];
+    let holder_loss = Fault {
+        kind: holder_loss,
+        member: holder,
+        start_offset,
+        end_offset,
+        intensity: random.fraction(),
+    };
+    let member = if random.chance(0.5) { other_site(holder) } else { ARBITRATOR };
+    let start_offset = start_offset + random.duration_up_to(promise * 5 / 4);
+    let kind = FaultKind::UpgradeInTakeover;
+    vec![
+        holder_loss,
+        Fault { kind, member, start_offset, end_offset, intensity: random.fraction() },
+    ]
 }
 
-impl Serialize for Kind {
+impl Serialize for FaultKind {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.word())
+        serializer.serialize_str(&self.cli_name())
     }
 }
 
-/// What has to be undone when a fault of the machine ends.
 #[derive(Debug)]
-pub(crate) enum Undo {
+pub(crate) enum UndoAction {
     Nothing,
-    Start,
-    GoOn,
-    Thaw(#[allow(dead_code, reason = "thawed when dropped")] Frozen),
-    Empty,
+    StartDaemon,
+    ResumeDaemon,
+    ThawMachine(#[allow(dead_code, reason = "thawed when dropped")] FrozenMachine),
+    FreeDiskSpace,
     PowerOn,
-    SetClock,
+    ResetClock,
 }
 
 impl Fault {
-    /// Does it. Nothing when it is not possible now, as with a guard that is not there.
-    pub(crate) fn begin(
+    /// Returns `None` if the fault does not apply now, for example because its daemon is not
+    /// running.
+    pub(crate) fn inject(
         &self,
-        cluster: &mut Cluster,
-        clocks: &[WallClock],
-    ) -> anyhow::Result<Option<Undo>> {
+        cluster: &mut TwoSiteRig,
+        clocks: &[FakeWallClock],
+    ) -> anyhow::Result<Option<UndoAction>> {
         let member = self.member;
-        let runs = cluster.runs(member);
+        let is_running = cluster.is_daemon_running(member);
         Ok(Some(match self.kind {
-            Kind::KillDaemon if runs => {
+            FaultKind::KillDaemon if is_running => {
                 cluster.kill_daemon(member);
-                Undo::Start
+                UndoAction::StartDaemon
             }
-            Kind::FreezeDaemonHalfT | Kind::FreezeDaemonOneT | Kind::FreezeDaemonThreeT if runs => {
-                cluster.freeze_daemon(member, true)?;
-                Undo::GoOn
+            FaultKind::FreezeDaemonHalfT
+            | FaultKind::FreezeDaemonOneT
+            | FaultKind::FreezeDaemonThreeT
+                if is_running =>
+            {
+                cluster.set_daemon_frozen(member, true)?;
+                UndoAction::ResumeDaemon
             }
-            Kind::Restart if runs => {
+            FaultKind::Restart if is_running => {
                 cluster.restart_daemon(member)?;
-                Undo::Nothing
+                UndoAction::Nothing
             }
-            Kind::UpgradeInTakeover if runs => {
-                cluster.upgrade(member)?;
-                Undo::Nothing
+            FaultKind::UpgradeInTakeover if is_running => {
+                cluster.switch_to_next_build(member)?;
+                UndoAction::Nothing
             }
-            Kind::KillDaemon
-            | Kind::FreezeDaemonHalfT
-            | Kind::FreezeDaemonOneT
-            | Kind::FreezeDaemonThreeT
-            | Kind::Restart
-            | Kind::UpgradeInTakeover => return Ok(None),
-            Kind::KillGuard => return Ok(cluster.kill_guard(member).then_some(Undo::Nothing)),
-            Kind::FreezeMachineHalfT | Kind::FreezeMachineOneT | Kind::FreezeMachineThreeT => {
-                Undo::Thaw(Frozen::freeze(cluster.machine(member))?)
+            FaultKind::KillDaemon
+            | FaultKind::FreezeDaemonHalfT
+            | FaultKind::FreezeDaemonOneT
+            | FaultKind::FreezeDaemonThreeT
+            | FaultKind::Restart
+            | FaultKind::UpgradeInTakeover => return Ok(None),
+            FaultKind::KillGuard => {
+                return Ok(cluster.kill_guard(member).then_some(UndoAction::Nothing));
             }
-            Kind::WallClock => {
-                clocks[member].set(((self.much - 0.5) * 2.0 * HOUR_SECONDS) as i64)?;
-                Undo::SetClock
+            FaultKind::FreezeMachineHalfT
+            | FaultKind::FreezeMachineOneT
+            | FaultKind::FreezeMachineThreeT => {
+                UndoAction::ThawMachine(FrozenMachine::freeze(cluster.machine(member))?)
             }
-            Kind::FullDisk => {
+            FaultKind::WallClockStep => {
+                clocks[member]
+                    .set_offset(((self.intensity - 0.5) * 2.0 * SECONDS_PER_HOUR) as i64)?;
+                UndoAction::ResetClock
+            }
+            FaultKind::FullDisk => {
                 cluster.disk(member).map_or(Ok(()), tierce_rig::Disk::fill)?;
-                // At rest nothing needs room.
-                cluster.request_decisions(usize::from(member == 0), DECISIONS)?;
-                Undo::Empty
+                // An idle cluster would not notice the full disk.
+                cluster.fill_ledger_in_background(
+                    usize::from(member == 0),
+                    FULL_DISK_DECISION_COUNT,
+                )?;
+                UndoAction::FreeDiskSpace
             }
-            Kind::PowerOff => {
+            FaultKind::PowerOff => {
                 cluster.power_off(member);
-                Undo::PowerOn
+                UndoAction::PowerOn
             }
-            Kind::PowerCut => {
-                cluster.power_cut(member)?;
-                Undo::PowerOn
+            FaultKind::PowerCut => {
+                cluster.power_off_losing_unsynced_writes(member)?;
+                UndoAction::PowerOn
             }
-            Kind::Move => {
-                cluster.request_move(TICKET, member)?;
-                Undo::Nothing
+            FaultKind::Move => {
+                cluster.move_in_background(TICKET, member)?;
+                UndoAction::Nothing
             }
-            Kind::Cut
-            | Kind::CutInward
-            | Kind::CutOutward
-            | Kind::CutPair
-            | Kind::Loss
-            | Kind::Disorder
-            | Kind::Slow
-            | Kind::Narrow => Undo::Nothing,
+            FaultKind::Cut
+            | FaultKind::CutInward
+            | FaultKind::CutOutward
+            | FaultKind::CutPair
+            | FaultKind::PacketLoss
+            | FaultKind::DuplicateAndReorder
+            | FaultKind::HighLatency
+            | FaultKind::LowBandwidth => UndoAction::Nothing,
         }))
     }
 
-    /// Ends it.
-    pub(crate) fn end(
+    pub(crate) fn revert(
         &self,
-        cluster: &mut Cluster,
-        clocks: &[WallClock],
-        undo: Undo,
+        cluster: &mut TwoSiteRig,
+        clocks: &[FakeWallClock],
+        undo: UndoAction,
     ) -> anyhow::Result<()> {
         let member = self.member;
         match undo {
-            Undo::Nothing => {}
-            Undo::Start => cluster.start_daemon(member)?,
-            // The guard may have ended it in the meantime, which is its duty.
-            Undo::GoOn => drop(cluster.freeze_daemon(member, false)),
-            Undo::Thaw(frozen) => drop(frozen),
-            Undo::Empty => {
-                // A service manager does not know that a disk is full.
-                if !cluster.runs(member) {
+            UndoAction::Nothing => {}
+            UndoAction::StartDaemon => cluster.start_daemon(member)?,
+            // The guard may have killed the frozen daemon, as it should.
+            UndoAction::ResumeDaemon => drop(cluster.set_daemon_frozen(member, false)),
+            UndoAction::ThawMachine(frozen) => drop(frozen),
+            UndoAction::FreeDiskSpace => {
+                // A service manager would restart the daemon while the disk is still full.
+                if !cluster.is_daemon_running(member) {
                     cluster.start_daemon(member)?;
                 }
-                cluster.disk(member).map_or(Ok(()), tierce_rig::Disk::empty)?;
+                cluster.disk(member).map_or(Ok(()), tierce_rig::Disk::remove_filler)?;
             }
-            Undo::PowerOn => cluster.power_on(member)?,
-            Undo::SetClock => clocks[member].set(0)?,
+            UndoAction::PowerOn => cluster.power_on(member)?,
+            UndoAction::ResetClock => clocks[member].set_offset(0)?,
         }
         Ok(())
     }
 
-    /// What it makes of the way from one member to another.
-    pub(crate) fn shape(&self, from: usize, to: usize, rule: &mut Rule) {
-        let (m, ms) = (self.member, Duration::from_millis);
-        let much = |least: f64, most: f64| least + (most - least) * self.much;
+    /// Adds the fault's effect to the switch rule for packets from `from` to `to`.
+    pub(crate) fn apply_to_link(&self, from: usize, to: usize, rule: &mut LinkRule) {
+        let (member, ms) = (self.member, Duration::from_millis);
+        let scale = |min: f64, max: f64| min + (max - min) * self.intensity;
         match self.kind {
-            Kind::Cut => rule.cut |= from == m || to == m,
-            Kind::CutInward => rule.cut |= to == m,
-            Kind::CutOutward => rule.cut |= from == m,
-            Kind::CutPair => {
-                let pair = [m, (m + 1) % 3];
-                rule.cut |= pair.contains(&from) && pair.contains(&to);
+            FaultKind::Cut => rule.is_cut |= from == member || to == member,
+            FaultKind::CutInward => rule.is_cut |= to == member,
+            FaultKind::CutOutward => rule.is_cut |= from == member,
+            FaultKind::CutPair => {
+                let pair = [member, (member + 1) % 3];
+                rule.is_cut |= pair.contains(&from) && pair.contains(&to);
             }
-            Kind::Loss => rule.loss = much(0.1, 0.4),
-            Kind::Disorder => {
-                rule.duplicate = much(0.1, 0.5);
-                rule.reorder = much(0.1, 0.5);
-                rule.reorder_by = ms(50).mul_f64(self.much);
+            FaultKind::PacketLoss => rule.loss = scale(0.1, 0.4),
+            FaultKind::DuplicateAndReorder => {
+                rule.duplicate = scale(0.1, 0.5);
+                rule.reorder = scale(0.1, 0.5);
+                rule.max_reorder_delay = ms(50).mul_f64(self.intensity);
             }
-            Kind::Slow => {
-                rule.delay = ms(40).mul_f64(self.much);
+            FaultKind::HighLatency => {
+                rule.delay = ms(40).mul_f64(self.intensity);
                 rule.jitter = ms(20);
             }
-            Kind::Narrow if from == m || to == m => rule.rate = Some(much(2e3, 16e3) as u32),
+            FaultKind::LowBandwidth if from == member || to == member => {
+                rule.max_bytes_per_sec = Some(scale(2e3, 16e3) as u32)
+            }
             _ => {}
         }
     }

@@ -1,35 +1,32 @@
-//! Faults done to real processes, at random, without end: does anything ever run twice?
+//! Injects random faults into real processes, and checks that a service never runs twice.
 //!
-//! Three machines behind a switch, disks of their own, the installed programs, T = 1 s. A round
-//! begins with the ticket held and everything in order; one to three faults come and go; all is
-//! healed and must be in order again. The witness under the ticket notes when it really ran, and
-//! writes to a shared store that refuses older terms.
+//! Three machines with their own disks run the real binaries behind a switch, with T = 1 s. A round
+//! starts from a healthy cluster, injects and reverts one to three faults, and waits for recovery.
+//! The witness under the ticket records when it ran, and writes to a shared store that refuses
+//! older terms.
 //!
-//! A round fails when
-//! * the witness ran at both sites at once, for however short a time;
-//! * the shared store had to refuse a write: somebody wrote who had been overtaken;
-//! * order does not come back.
+//! A round fails if:
+//! - the witness ran at both sites at once, however briefly;
+//! - the shared store refused a write from a superseded holder;
+//! - the cluster does not recover.
 //!
-//! *One fault is judged otherwise*: a machine that is frozen as a whole, guard included, has nobody
-//! who could stop anything at its deadline (a watchdog device would reset it; there is none here).
-//! When it thaws, its guard must end what it finds within a quarter of a second; what that site
-//! wrote until then is what the term is for, and must have been refused.
+//! A frozen machine is the one exception. Its guard is frozen too, and the rig has no watchdog
+//! device, so nothing can stop the service at the deadline. The guard must stop it within 250 ms of
+//! the thaw. Until then, the store is expected to refuse its writes by their term.
 //!
-//! An *upgrade* replaces a member's programs and restarts its daemon. With `--previous`, it
-//! switches between these programs and those of another release, so a run covers all mixtures and
-//! both directions. Otherwise it installs a copy of the same programs.
+//! An upgrade replaces a member's binaries and restarts its daemon. With `--previous`, it
+//! alternates between this build and another release, which covers all mixtures and both
+//! directions. Otherwise it installs a copy of this build.
 //!
-//! `--pairs` does two faults in a row and also judges the outage (`pairs`).
-//! `--sites` does the like to sites of several machines (`sites`).
-//!
-//! Reading order: `fault` (what is done) → `round` (one round) → `verdict` → `tally` → here.
+//! `--pairs` injects two consecutive faults and also checks the outage (`pairs`). `--sites` tests
+//! sites with several nodes (`sites`).
 
 mod fault;
 mod pairs;
+mod redis_client;
 mod round;
 mod sites;
-mod store;
-mod tally;
+mod stats;
 mod verdict;
 
 use std::fs::File;
@@ -41,70 +38,68 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use clap::{Parser, ValueEnum as _};
 use serde_json::{Value, json};
-use tierce_rig::sites::Manager;
-use tierce_rig::tierce::{Cluster, Options, THIRD};
+use tierce_rig::sites::ClusterStack;
+use tierce_rig::tierce::{ARBITRATOR, TwoSiteOptions, TwoSiteRig};
 use tierce_rig::{
-    Frozen, Programs, Random, Shared, WallClock, directory, own_mounts, tidy_on_signals,
+    FakeWallClock, FencedStore, FrozenMachine, Programs, Random, create_temp_dir,
+    install_signal_cleanup, unshare_mounts,
 };
 use tierce_tests::skip::require_external;
 
-use fault::Kind;
+use fault::FaultKind;
 use round::Rig;
-use tally::Tally;
+use stats::RunStats;
 
-/// The ticket.
 pub(crate) const TICKET: &str = "web";
-/// What only a guard can bear: with nobody in its agent's place the resource runs on.
-const FOR_GUARDS: [Kind; 2] = [Kind::FreezeDaemonThreeT, Kind::KillDaemon];
+/// These faults disable the agent, so only a guard can stop the resource.
+const CANARY_FAULTS: [FaultKind; 2] = [FaultKind::FreezeDaemonThreeT, FaultKind::KillDaemon];
 
-/// Faults done to real processes, at random: does anything ever run twice?
+/// Injects random faults into real processes, and checks that a service never runs twice.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-nemesis", version, about)]
 struct Cli {
-    /// How long to begin new rounds. Up to twice as long, if --fired is not met by then.
+    /// How long to start new rounds. Extended to up to twice this time until --fired is met.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// How often each kind of fault must have been done while the ticket was held; exit 1 when one
-    /// was not. Kinds that lag are drawn first.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    fired: usize,
-    /// Seed of the faults; the same seed does the same to other moments of the processes.
+    /// How often each kind of fault must be injected while the ticket is held; otherwise the exit
+    /// code is 1. Kinds with too few injections are preferred.
+    #[arg(long = "fired", value_name = "N", default_value_t = 1)]
+    min_injections: usize,
+    /// Seed of the faults. It reproduces the faults, but not the timing of the processes.
     #[arg(long)]
     seed: Option<u64>,
-    /// Only these kinds.
+    /// Injects only these kinds of faults.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Kind>,
+    only: Vec<FaultKind>,
     /// Programs of the previous release, for upgrades. The default is a copy of these programs.
     #[arg(long, value_name = "FOLDER")]
     previous: Option<PathBuf>,
-    /// Rounds and sums as JSON lines go here, too.
+    /// Also writes each round and the summary to this file, as JSON lines.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Two faults in a row, in all orders of kinds; each outage must keep the predicted bound.
+    /// Injects every ordered pair of faults, and checks each outage against the predicted bound.
     #[arg(long, conflicts_with_all = ["sites", "canary"])]
     pairs: bool,
-    /// Sites of three machines each, on BMCs: machines die, freeze and are cut off,
-    /// and whole sites are.
+    /// Uses sites of three machines with BMCs, and injects faults into machines and whole sites.
     #[arg(long, conflicts_with_all = ["only", "previous", "no_guards", "canary"])]
     sites: bool,
-    /// Sites that run a real Redis, too, with a client that remembers what was acknowledged.
+    /// Also runs a real Redis at each site, and checks that no acknowledged write is lost.
     #[arg(long, requires = "sites")]
     database: bool,
-    /// Sites whose nodes are run by Debian's Pacemaker, two at each;
-    /// people grant and revoke there by hand, too.
+    /// Runs Debian's Pacemaker on two nodes per site, and adds manual grants and revokes.
     #[arg(long, requires = "sites", conflicts_with = "database")]
     pacemaker: bool,
-    /// Without guards: shows that the witness sees an overlap (the run is to fail).
+    /// Disables the guards. The run is expected to fail with an overlap.
     #[arg(long)]
     no_guards: bool,
-    /// Whether this harness sees anything: without guards, under faults that need them, an overlap
-    /// and a refused write must be found. Ends with the first, exit 0; with none, exit 1.
+    /// Tests the harness: disables the guards and injects faults that need them. Exits with 0 at
+    /// the first overlap with a refused write, or with 1 if there is none.
     #[arg(long)]
     canary: bool,
 }
 
 fn main() -> ExitCode {
-    match nemesis(&Cli::parse()) {
+    match run_selected_mode(&Cli::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(e) => {
@@ -114,52 +109,56 @@ fn main() -> ExitCode {
     }
 }
 
-fn nemesis(cli: &Cli) -> anyhow::Result<bool> {
+fn run_selected_mode(cli: &Cli) -> anyhow::Result<bool> {
     anyhow::ensure!(
         nix::unistd::geteuid().is_root(),
-        "this needs root: it makes network namespaces, disks and machines of its own"
+        "this needs root: it creates network namespaces, disks and simulated machines"
     );
-    own_mounts()?;
-    tidy_on_signals()?;
-    let seed = cli.seed.unwrap_or_else(Random::any_seed);
+    unshare_mounts()?;
+    install_signal_cleanup()?;
+    let seed = cli.seed.unwrap_or_else(Random::fresh_seed);
     println!("again with: --seed {seed}");
     if cli.sites {
-        let manager = if cli.pacemaker { Manager::Pacemaker } else { Manager::Tierce };
-        return sites::run(minutes(cli), seed, cli.database, manager, notes(cli)?);
+        let manager = if cli.pacemaker { ClusterStack::Pacemaker } else { ClusterStack::Tierce };
+        return sites::run(run_duration(cli), seed, cli.database, manager, open_json_log(cli)?);
     }
-    let kinds = kinds(cli)?;
-    let dir = directory("nemesis-")?;
-    let rig = rig(cli, dir.path(), seed)?;
+    let kinds = select_fault_kinds(cli)?;
+    let dir = create_temp_dir("nemesis-")?;
+    let rig = start_rig(cli, dir.path(), seed)?;
     if cli.pairs {
-        return pairs::run(rig, &kinds, minutes(cli), notes(cli)?);
+        return pairs::run(rig, &kinds, run_duration(cli), open_json_log(cli)?);
     }
-    if cli.canary { canary(rig, &kinds, minutes(cli)) } else { run(cli, rig, &kinds, seed) }
+    if cli.canary {
+        run_canary(rig, &kinds, run_duration(cli))
+    } else {
+        run_random_rounds(cli, rig, &kinds, seed)
+    }
 }
 
-/// Writes lines where the caller wants them.
-fn notes(cli: &Cli) -> anyhow::Result<impl FnMut(Value) -> anyhow::Result<()> + use<>> {
+/// Returns a closure that appends a line to the `--json` file, or does nothing without that option.
+fn open_json_log(cli: &Cli) -> anyhow::Result<impl FnMut(Value) -> anyhow::Result<()> + use<>> {
     let json = cli.json.as_ref().map(File::create).transpose();
-    let mut json = json.context("making the file of rounds")?;
+    let mut json = json.context("cannot create the --json file")?;
     Ok(move |line: Value| {
         let written = json.as_mut().map_or(Ok(()), |file| writeln!(file, "{line}"));
-        written.context("writing the rounds")
+        written.context("cannot write the --json file")
     })
 }
 
-fn minutes(cli: &Cli) -> Duration {
+fn run_duration(cli: &Cli) -> Duration {
     Duration::from_secs_f64(cli.minutes * 60.0)
 }
 
-fn kinds(cli: &Cli) -> anyhow::Result<Vec<Kind>> {
-    let all = match (cli.canary, cli.pairs) {
-        (true, _) => FOR_GUARDS.to_vec(),
-        (_, true) => pairs::KINDS.to_vec(),
-        _ => Kind::value_variants().to_vec(),
+fn select_fault_kinds(cli: &Cli) -> anyhow::Result<Vec<FaultKind>> {
+    let defaults = match (cli.canary, cli.pairs) {
+        (true, _) => CANARY_FAULTS.to_vec(),
+        (_, true) => pairs::SINGLE_SITE_FAULTS.to_vec(),
+        _ => FaultKind::value_variants().to_vec(),
     };
-    let mut kinds = if cli.only.is_empty() { all } else { cli.only.clone() };
+    let mut kinds = if cli.only.is_empty() { defaults } else { cli.only.clone() };
     let remedy = "use a kernel and container that offer it";
     if kinds.iter().any(|k| k.freezes_machine())
-        && !require_external(Frozen::possible(), "the cgroup freezer", remedy)
+        && !require_external(FrozenMachine::is_supported(), "the cgroup freezer", remedy)
     {
         kinds.retain(|k| !k.freezes_machine());
     }
@@ -167,125 +166,134 @@ fn kinds(cli: &Cli) -> anyhow::Result<Vec<Kind>> {
     Ok(kinds)
 }
 
-/// All that a round works on, with the ticket held.
-fn rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
-    let shared = Shared::start(dir.join("shared.sock"))?;
-    let clocks = [0, 1].map(|site| WallClock::new(dir.join(format!("clock-{site}"))));
+/// Starts the cluster and grants the ticket to site 0.
+fn start_rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
+    let shared_store = FencedStore::start(dir.join("shared.sock"))?;
+    let clocks = [0, 1].map(|site| FakeWallClock::new(dir.join(format!("clock-{site}"))));
     let clocks = clocks.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let these = Programs::find()?;
+    let current = Programs::locate_checked()?;
     let previous = match &cli.previous {
-        Some(folder) => Programs::of(folder.clone())?,
-        None => these.copy_to(dir.join("previous"))?,
+        Some(previous_dir) => Programs::from_dir(previous_dir.clone())?,
+        None => current.copy_to(dir.join("previous"))?,
     };
-    let mut builds = vec![these.copy_to(dir.join("these"))?];
-    let upgrades = !cli.pairs && kinds(cli)?.contains(&Kind::UpgradeInTakeover);
+    let mut builds = vec![current.copy_to(dir.join("these"))?];
+    let upgrades = !cli.pairs && select_fault_kinds(cli)?.contains(&FaultKind::UpgradeInTakeover);
     builds.extend(upgrades.then_some(previous));
-    let options = Options {
-        shared: Some(shared.path().to_owned()),
-        disks: true,
-        one_move_per: if cli.pairs { "1h" } else { "0s" },
+    let options = TwoSiteOptions {
+        fenced_store_socket: Some(shared_store.socket_path().to_owned()),
+        has_private_disks: true,
+        min_move_interval: if cli.pairs { "1h" } else { "0s" },
         builds,
-        guarded: !cli.no_guards && !cli.canary,
-        ..Options::one_ticket(TICKET, seed)
+        has_guard: !cli.no_guards && !cli.canary,
+        ..TwoSiteOptions::one_ticket(TICKET, seed)
     };
-    let mut cluster = Cluster::start(options)?;
-    for (site, clock) in clocks.iter().enumerate().take(THIRD) {
+    let mut cluster = TwoSiteRig::start(options)?;
+    for (site, clock) in clocks.iter().enumerate().take(ARBITRATOR) {
         cluster.set_environment(site, clock.environment());
         cluster.restart_daemon(site)?;
     }
-    cluster.formed()?;
+    cluster.wait_until_formed()?;
     cluster.grant(TICKET, 0)?;
-    Ok(Rig { cluster, shared, clocks, random: Random::new(seed) })
+    Ok(Rig { cluster, shared_store, clocks, random: Random::new(seed) })
 }
 
-/// Rounds, until time is over or order does not come back; whether all was well.
-fn run(cli: &Cli, mut rig: Rig, kinds: &[Kind], seed: u64) -> anyhow::Result<bool> {
-    let mut note = notes(cli)?;
-    let begun = Instant::now();
-    let mut tally = Tally::new(kinds, cli.fired);
-    // Coverage depends on chance, so a run that lacks some goes on for up to twice its time.
-    while begun.elapsed() < minutes(cli)
-        || (begun.elapsed() < minutes(cli) * 2 && !uncovered(&rig, kinds, &tally).is_empty())
+/// Runs until the time is up or the cluster fails to recover. Returns `true` if all rounds passed
+/// and all kinds were covered.
+fn run_random_rounds(
+    cli: &Cli,
+    mut rig: Rig,
+    kinds: &[FaultKind],
+    seed: u64,
+) -> anyhow::Result<bool> {
+    let mut log_json = open_json_log(cli)?;
+    let started_at = Instant::now();
+    let mut stats = RunStats::new(kinds, cli.min_injections);
+    // Coverage depends on chance, so an incomplete run continues for up to twice its duration.
+    while started_at.elapsed() < run_duration(cli)
+        || (started_at.elapsed() < run_duration(cli) * 2
+            && !coverage_gaps(&rig, kinds, &stats).is_empty())
     {
-        let round = tally.rounds();
-        let done = rig.plan(tally.turn(), kinds).and_then(|plan| {
-            println!("{round:>4} {:>5} s  {plan}", begun.elapsed().as_secs());
-            Ok((rig.round(&plan)?, plan))
+        let round = stats.round_count();
+        let result = rig.plan_round(stats.select_next_kind(), kinds).and_then(|plan| {
+            println!("{round:>4} {:>5} s  {plan}", started_at.elapsed().as_secs());
+            Ok((rig.run_round(&plan)?, plan))
         });
-        let (verdict, plan) = match done {
-            Ok(done) => done,
+        let (verdict, plan) = match result {
+            Ok(result) => result,
             Err(error) => {
-                println!("FAILED: {error:#}\nfiles are kept in {}", keep(&mut rig));
-                note(json!({ "round": round, "error": error.to_string() }))?;
-                tally.add_endless();
+                println!("FAILED: {error:#}\nfiles are kept in {}", preserve_files(&mut rig));
+                log_json(json!({ "round": round, "error": error.to_string() }))?;
+                stats.record_aborted_round();
                 break;
             }
         };
         println!("                {verdict}");
-        tally.add(&verdict);
-        note(json!({ "round": round, "faults": plan.faults, "verdict": verdict }))?;
+        stats.record_round(&verdict);
+        log_json(json!({ "round": round, "faults": plan.faults, "verdict": verdict }))?;
         if !verdict.passed() {
-            println!("FAILED: files are kept in {}", keep(&mut rig));
+            println!("FAILED: files are kept in {}", preserve_files(&mut rig));
         }
     }
-    let (writes, versions) = (rig.shared.writes(), rig.cluster.versions());
-    let full: usize = rig.cluster.full_disks().iter().sum();
+    let (writes, versions) = (rig.shared_store.writes(), rig.cluster.wire_version_counts());
+    let full_disk_stops: usize = rig.cluster.disk_full_counts().iter().sum();
     let refused = writes.iter().filter(|w| !w.accepted).count();
-    println!("\n{tally}");
+    println!("\n{stats}");
     println!(
-        "{:.0} s; {} writes to the shared store, {refused} refused; {full} times a full disk \
-         stopped a member; connections: {}",
-        begun.elapsed().as_secs_f64(),
+        "{:.0} s; {} writes to the shared store, {refused} refused; {full_disk_stops} times a \
+         full disk stopped a member; connections: {}",
+        started_at.elapsed().as_secs_f64(),
         writes.len(),
         versions.iter().map(|(v, n)| format!("{n} {v}")).collect::<Vec<_>>().join(", "),
     );
-    let missed = uncovered(&rig, kinds, &tally);
+    let missed = coverage_gaps(&rig, kinds, &stats);
     if !missed.is_empty() {
-        let due = cli.fired;
+        let required = cli.min_injections;
         println!(
-            "NOT COVERED: fewer than {due} times while the ticket was held: {}",
+            "NOT COVERED: fewer than {required} times while the ticket was held: {}",
             missed.join(", ")
         );
     }
-    let mut sums = tally.sums();
-    sums["not_covered"] = json!(missed);
-    sums["seed"] = json!(seed);
-    sums["writes"] = json!(writes.len());
-    sums["refused"] = json!(refused);
-    sums["connections"] = json!(versions);
-    sums["stopped_by_full_disks"] = json!(full);
-    note(sums)?;
-    Ok(tally.failed() == 0 && missed.is_empty())
+    let mut summary = stats.summary_json();
+    summary["not_covered"] = json!(missed);
+    summary["seed"] = json!(seed);
+    summary["writes"] = json!(writes.len());
+    summary["refused"] = json!(refused);
+    summary["connections"] = json!(versions);
+    summary["stopped_by_full_disks"] = json!(full_disk_stops);
+    log_json(summary)?;
+    Ok(stats.failed_rounds() == 0 && missed.is_empty())
 }
 
 /// Describes the faults that have not taken effect often enough.
-fn uncovered(rig: &Rig, kinds: &[Kind], tally: &Tally) -> Vec<String> {
-    let mut missed = tally.missed();
-    if kinds.contains(&Kind::FullDisk) && rig.cluster.full_disks().iter().all(|stops| *stops == 0) {
-        missed.push("a member that its full disk stopped".to_owned());
+fn coverage_gaps(rig: &Rig, kinds: &[FaultKind], stats: &RunStats) -> Vec<String> {
+    let mut missed = stats.undercovered_kinds();
+    if kinds.contains(&FaultKind::FullDisk)
+        && rig.cluster.disk_full_counts().iter().all(|stops| *stops == 0)
+    {
+        missed.push("a member stopped by a full disk".to_owned());
     }
     missed
 }
 
-/// Whether witness and store see what they are for.
-fn canary(mut rig: Rig, kinds: &[Kind], within: Duration) -> anyhow::Result<bool> {
-    let begun = Instant::now();
-    let mut tally = Tally::new(kinds, 1);
-    while begun.elapsed() < within {
-        let plan = rig.plan(tally.turn(), kinds)?;
-        let verdict = rig.round(&plan)?;
-        println!("{:>4} {plan}\n                {verdict}", tally.rounds());
-        tally.add(&verdict);
-        if !verdict.found.overlap.is_zero() && verdict.found.refused > 0 {
-            let (rounds, after) = (tally.rounds(), begun.elapsed().as_secs_f64());
-            println!("the harness sees it: after {after:.1} s, in round {rounds}");
+/// Returns `true` once a round without guards shows both an overlap and a refused write.
+fn run_canary(mut rig: Rig, kinds: &[FaultKind], timeout: Duration) -> anyhow::Result<bool> {
+    let started_at = Instant::now();
+    let mut stats = RunStats::new(kinds, 1);
+    while started_at.elapsed() < timeout {
+        let plan = rig.plan_round(stats.select_next_kind(), kinds)?;
+        let verdict = rig.run_round(&plan)?;
+        println!("{:>4} {plan}\n                {verdict}", stats.round_count());
+        stats.record_round(&verdict);
+        if !verdict.findings.overlap.is_zero() && verdict.findings.refused_writes > 0 {
+            let (rounds, after) = (stats.round_count(), started_at.elapsed().as_secs_f64());
+            println!("the harness detected the overlap after {after:.1} s, in round {rounds}");
             return Ok(true);
         }
     }
-    println!("without guards nothing was found in {within:?}: the harness is declared broken");
+    println!("without guards nothing was found in {timeout:?}: the harness is declared broken");
     Ok(false)
 }
 
-fn keep(rig: &mut Rig) -> String {
+fn preserve_files(rig: &mut Rig) -> String {
     rig.cluster.keep_files().display().to_string()
 }

@@ -1,4 +1,4 @@
-//! Two faults in a row, in all orders of kinds: does the service come back in time after each?
+//! Injects every ordered pair of faults, and checks that the service returns in time after each.
 //!
 //! Each fault hits the site that holds the ticket at that moment, and outlasts the bound. The
 //! second one comes as soon as the first site is healthy again, well within `one-move-per`. So a
@@ -11,67 +11,69 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use tierce_rig::tierce::other;
+use tierce_rig::tierce::other_site;
 
-use crate::fault::{Fault, Kind};
-use crate::round::{Plan, Rig};
+use crate::fault::{Fault, FaultKind};
+use crate::round::{Rig, RoundPlan};
 
 /// The faults of one site. The other kinds are shorter forms of these, or hit all members at once.
-pub(crate) const KINDS: [Kind; 14] = [
-    Kind::KillDaemon,
-    Kind::KillGuard,
-    Kind::FreezeDaemonThreeT,
-    Kind::FreezeMachineThreeT,
-    Kind::Cut,
-    Kind::CutInward,
-    Kind::CutOutward,
-    Kind::CutPair,
-    Kind::WallClock,
-    Kind::FullDisk,
-    Kind::PowerOff,
-    Kind::PowerCut,
-    Kind::Restart,
-    Kind::Move,
+pub(crate) const SINGLE_SITE_FAULTS: [FaultKind; 14] = [
+    FaultKind::KillDaemon,
+    FaultKind::KillGuard,
+    FaultKind::FreezeDaemonThreeT,
+    FaultKind::FreezeMachineThreeT,
+    FaultKind::Cut,
+    FaultKind::CutInward,
+    FaultKind::CutOutward,
+    FaultKind::CutPair,
+    FaultKind::WallClockStep,
+    FaultKind::FullDisk,
+    FaultKind::PowerOff,
+    FaultKind::PowerCut,
+    FaultKind::Restart,
+    FaultKind::Move,
 ];
-/// For the start of the witness, and for a machine that also runs the rig.
-/// The demo allows the same.
-const ALLOWANCE: Duration = Duration::from_millis(500);
+/// Covers the start of the witness and the load of the rig itself. The demo uses the same value.
+const OUTAGE_ALLOWANCE: Duration = Duration::from_millis(500);
 
-/// Goes through all pairs in a random order until the time is over; whether all was well.
+/// Cycles through all pairs in a random order for `duration`. Returns `true` if all passed.
 pub(crate) fn run(
     mut rig: Rig,
-    kinds: &[Kind],
-    within: Duration,
-    mut note: impl FnMut(Value) -> anyhow::Result<()>,
+    kinds: &[FaultKind],
+    duration: Duration,
+    mut log_json: impl FnMut(Value) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
     let pairs = kinds.iter().flat_map(|first| kinds.iter().map(|second| [*first, *second]));
     let mut pairs: Vec<_> = pairs.collect();
     pairs.sort_by_cached_key(|_| rig.random.next_u64());
-    let (begun, mut rounds, mut failed, mut longest) = (Instant::now(), 0, 0, Duration::ZERO);
-    for pair in pairs.iter().cycle().take_while(|_| begun.elapsed() < within) {
+    let (started_at, mut rounds, mut failed, mut longest) = (Instant::now(), 0, 0, Duration::ZERO);
+    for pair in pairs.iter().cycle().take_while(|_| started_at.elapsed() < duration) {
         let mut pair_passed = true;
         for kind in pair {
-            let plan = plan(&mut rig, *kind)?;
-            let status = rig.cluster.status(other(plan.holder));
+            let plan = plan_single_fault(&mut rig, *kind)?;
+            let status = rig.cluster.status(other_site(plan.holder));
             let bound = status.context("the standby's status")?.worst_takeover_ms;
-            let (bound, verdict) = (Duration::from_millis(bound), rig.round(&plan)?);
-            let (outage, late) = (verdict.outage, verdict.outage > bound + ALLOWANCE);
-            let passed = verdict.passed() && !late;
-            let word = if passed { "ok" } else { "FAILED" };
+            let (bound, verdict) = (Duration::from_millis(bound), rig.run_round(&plan)?);
+            let (outage, is_late) = (verdict.outage, verdict.outage > bound + OUTAGE_ALLOWANCE);
+            let passed = verdict.passed() && !is_late;
+            let label = if passed { "ok" } else { "FAILED" };
             println!(
-                "{rounds:>4} {plan}: down for {outage:.2?}, bound {bound:?}; {verdict}: {word}"
+                "{rounds:>4} {plan}: down for {outage:.2?}, bound {bound:?}; {verdict}: {label}"
             );
             let faults = plan.faults;
-            note(json!({ "round": rounds, "faults": faults, "verdict": verdict, "late": late }))?;
+            log_json(
+                json!({ "round": rounds, "faults": faults, "verdict": verdict, "late": is_late }),
+            )?;
             pair_passed &= passed;
             longest = longest.max(outage);
         }
         rounds += 1;
         failed += usize::from(!pair_passed);
     }
-    let (all, longest) = (pairs.len(), longest.as_millis());
+    let (pair_count, longest) = (pairs.len(), longest.as_millis());
     println!(
-        "{rounds} rounds ({all} orders of kinds), {failed} failed; longest outage {longest} ms"
+        "{rounds} rounds ({pair_count} orders of kinds), {failed} failed; longest outage \
+         {longest} ms"
     );
     if failed > 0 {
         println!("files are kept in {}", rig.cluster.keep_files().display());
@@ -79,11 +81,12 @@ pub(crate) fn run(
     Ok(failed == 0)
 }
 
-fn plan(rig: &mut Rig, kind: Kind) -> anyhow::Result<Plan> {
-    let holder = rig.in_order()?;
+fn plan_single_fault(rig: &mut Rig, kind: FaultKind) -> anyhow::Result<RoundPlan> {
+    let holder = rig.wait_until_healthy()?;
     let promise = rig.cluster.options().lease.promise;
-    let member = if kind == Kind::Move { other(holder) } else { holder };
-    let (begins, much) = (rig.random.up_to(promise / 4), rig.random.fraction());
-    let fault = Fault { kind, member, begins, ends: begins + promise * 5 / 2, much };
-    Ok(Plan { holder, faults: vec![fault] })
+    let member = if kind == FaultKind::Move { other_site(holder) } else { holder };
+    let (start_offset, intensity) = (rig.random.duration_up_to(promise / 4), rig.random.fraction());
+    let fault =
+        Fault { kind, member, start_offset, end_offset: start_offset + promise * 5 / 2, intensity };
+    Ok(RoundPlan { holder, faults: vec![fault] })
 }

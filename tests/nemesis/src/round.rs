@@ -1,144 +1,161 @@
-//! One round: its plan, the faults in order, healing.
+//! Plans and runs one round: injects its faults, reverts them and waits for recovery.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use tierce_rig::tierce::{Cluster, NAMES, THIRD, other};
-use tierce_rig::{Mono, Random, Shared, WallClock};
+use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
+use tierce_rig::{FakeWallClock, FencedStore, MonoTime, Random};
 
 use crate::TICKET;
-use crate::fault::{Fault, Kind, Undo};
-use crate::verdict::{Freeze, Verdict, judge, outage};
+use crate::fault::{Fault, FaultKind, UndoAction};
+use crate::verdict::{FreezeInterval, RoundVerdict, evaluate_safety, longest_outage};
 
-/// How often and how long it is looked after the daemons when a round has ended.
-const LOOK: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Everything that a round works on.
 #[derive(Debug)]
 pub(crate) struct Rig {
-    pub(crate) cluster: Cluster,
-    pub(crate) shared: Shared,
-    pub(crate) clocks: Vec<WallClock>,
+    pub(crate) cluster: TwoSiteRig,
+    pub(crate) shared_store: FencedStore,
+    pub(crate) clocks: Vec<FakeWallClock>,
     pub(crate) random: Random,
 }
 
-/// What a round will do.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct RoundPlan {
     pub(crate) holder: usize,
     pub(crate) faults: Vec<Fault>,
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for RoundPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "held by {}", NAMES[self.holder])?;
+        write!(f, "held by {}", MEMBER_NAMES[self.holder])?;
         self.faults.iter().try_for_each(|fault| write!(f, "; {fault}"))
     }
 }
 
 impl Rig {
-    /// Waits for order and draws the next round's faults, one of this kind among them.
-    pub(crate) fn plan(&mut self, kind: Kind, kinds: &[Kind]) -> anyhow::Result<Plan> {
-        let holder = self.in_order()?;
+    /// Waits for a healthy cluster, then picks a fault of `kind` and up to two more from `kinds`.
+    pub(crate) fn plan_round(
+        &mut self,
+        kind: FaultKind,
+        kinds: &[FaultKind],
+    ) -> anyhow::Result<RoundPlan> {
+        let holder = self.wait_until_healthy()?;
         let promise = self.cluster.options().lease.promise;
-        let mut faults = kind.draw(&mut self.random, holder, promise);
+        let mut faults = kind.generate_faults(&mut self.random, holder, promise);
         for chance in [0.4, 0.3] {
             if self.random.chance(chance) {
                 let kind = kinds[(self.random.fraction() * kinds.len() as f64) as usize];
-                faults.extend(kind.draw(&mut self.random, holder, promise));
+                faults.extend(kind.generate_faults(&mut self.random, holder, promise));
             }
         }
-        // A machine has one fault of its own at a time, and the operator moves one thing.
+        // Allow at most one non-network fault per member.
         let mut machines = BTreeSet::new();
-        faults.retain(|f| f.kind.of_the_network() || machines.insert(f.member));
-        faults.sort_by_key(|f| f.begins);
-        Ok(Plan { holder, faults })
+        faults.retain(|f| f.kind.is_network_fault() || machines.insert(f.member));
+        faults.sort_by_key(|f| f.start_offset);
+        Ok(RoundPlan { holder, faults })
     }
 
-    pub(crate) fn round(&mut self, plan: &Plan) -> anyhow::Result<Verdict> {
-        let (from, writes) = (Mono::now(), self.shared.count());
-        let begun = Instant::now();
-        let mut fired = Vec::new();
-        let mut on: Vec<(Fault, Undo)> = Vec::new();
-        let mut to_come = plan.faults.iter().cloned().peekable();
-        let mut freezes: Vec<Freeze> = Vec::new();
-        // Whether a holder has fallen and leaves its ticket to be taken over.
-        let mut fell = false;
+    pub(crate) fn run_round(&mut self, plan: &RoundPlan) -> anyhow::Result<RoundVerdict> {
+        let (from, writes) = (MonoTime::now(), self.shared_store.write_count());
+        let started_at = Instant::now();
+        let mut injected = Vec::new();
+        let mut active: Vec<(Fault, UndoAction)> = Vec::new();
+        let mut pending = plan.faults.iter().cloned().peekable();
+        let mut freezes: Vec<FreezeInterval> = Vec::new();
+        // Set once a fault has taken down the holder, so that a takeover is under way.
+        let mut holder_lost = false;
         loop {
-            let next_end = on.iter().map(|(f, _)| f.ends).min();
-            let next_begin = to_come.peek().map(|f| f.begins);
-            let Some(next) = next_end.into_iter().chain(next_begin).min() else { break };
-            std::thread::sleep(next.saturating_sub(begun.elapsed()));
-            let ended = on.extract_if(.., |(f, _)| f.ends <= next).collect::<Vec<_>>();
+            let next_end = active.iter().map(|(f, _)| f.end_offset).min();
+            let next_start = pending.peek().map(|f| f.start_offset);
+            let Some(next) = next_end.into_iter().chain(next_start).min() else { break };
+            std::thread::sleep(next.saturating_sub(started_at.elapsed()));
+            let ended = active.extract_if(.., |(f, _)| f.end_offset <= next).collect::<Vec<_>>();
             for (fault, undo) in ended {
                 if fault.kind.freezes_machine() {
                     let freeze = freezes.iter_mut().find(|f| f.site == fault.member);
                     if let Some(freeze) = freeze {
-                        freeze.thawed = Mono::now();
+                        freeze.thawed_at = MonoTime::now();
                     }
                 }
-                fault.end(&mut self.cluster, &self.clocks, undo)?;
+                fault.revert(&mut self.cluster, &self.clocks, undo)?;
             }
-            while let Some(fault) = to_come.next_if(|f| f.begins <= next) {
-                let runs = |site| self.cluster.witness(site, TICKET).runs();
+            while let Some(fault) = pending.next_if(|f| f.start_offset <= next) {
+                let is_running = |site| self.cluster.witness(site, TICKET).is_running();
                 let held = match fault.kind {
-                    Kind::UpgradeInTakeover => fell && !runs(other(plan.holder)),
-                    _ => runs(0) || runs(1),
-                };
-                if let Some(undo) = fault.begin(&mut self.cluster, &self.clocks)? {
-                    let holder = fault.member == plan.holder;
-                    fell |= held && holder && fault.kind.takes_from_the_others();
-                    if fault.kind.freezes_machine() {
-                        freezes.push(Freeze::of(fault.member));
+                    FaultKind::UpgradeInTakeover => {
+                        holder_lost && !is_running(other_site(plan.holder))
                     }
-                    fired.push((fault.kind, held));
-                    on.push((fault, undo));
+                    _ => is_running(0) || is_running(1),
+                };
+                if let Some(undo) = fault.inject(&mut self.cluster, &self.clocks)? {
+                    let holder = fault.member == plan.holder;
+                    holder_lost |= held && holder && fault.kind.causes_takeover();
+                    if fault.kind.freezes_machine() {
+                        freezes.push(FreezeInterval::starting_now(fault.member));
+                    }
+                    injected.push((fault.kind, held));
+                    active.push((fault, undo));
                 }
             }
-            self.shape(&on);
+            self.apply_network_faults(&active);
         }
-        let healing = Instant::now();
-        let holder = self.in_order()?;
-        let healed_in = healing.elapsed();
-        let found = judge(self.cluster.lives(TICKET), &self.shared.since(writes), from, &freezes);
-        let outage = outage(self.cluster.lives(TICKET), from, &freezes);
+        let recovery_started_at = Instant::now();
+        let holder = self.wait_until_healthy()?;
+        let recovery_time = recovery_started_at.elapsed();
+        let findings = evaluate_safety(
+            self.cluster.witness_runs(TICKET),
+            &self.shared_store.writes_after(writes),
+            from,
+            &freezes,
+        );
+        let outage = longest_outage(self.cluster.witness_runs(TICKET), from, &freezes);
         for site in [0, 1] {
-            self.cluster.witness(site, TICKET).forget(from);
+            self.cluster.witness(site, TICKET).prune_runs(from);
         }
-        Ok(Verdict { fired, found, outage, moved: holder != plan.holder, healed_in })
+        Ok(RoundVerdict {
+            injected_faults: injected,
+            findings,
+            outage,
+            holder_changed: holder != plan.holder,
+            recovery_time,
+        })
     }
 
-    /// The network as the faults that are on make it; a machine without power has none.
-    fn shape(&self, on: &[(Fault, Undo)]) {
-        let base = self.cluster.options().rule.clone();
-        let off: Vec<usize> = (0..3).filter(|m| !self.cluster.machine(*m).is_on()).collect();
-        self.cluster.net().switch().change(|from, to, rule| {
+    /// Rebuilds all switch rules from the active faults. Powered-off machines are disconnected.
+    fn apply_network_faults(&self, active: &[(Fault, UndoAction)]) {
+        let base = self.cluster.options().link_rule.clone();
+        let powered_off: Vec<usize> =
+            (0..3).filter(|m| !self.cluster.machine(*m).is_on()).collect();
+        self.cluster.net().switch().update_rules(|from, to, rule| {
             *rule = base.clone();
-            rule.cut = off.contains(&from) || off.contains(&to);
-            for (fault, _) in on {
-                fault.shape(from, to, rule);
+            rule.is_cut = powered_off.contains(&from) || powered_off.contains(&to);
+            for (fault, _) in active {
+                fault.apply_to_link(from, to, rule);
             }
         });
     }
 
-    /// Waits for order. A service manager is there as long as it takes: a daemon that a fault has
-    /// stopped may need a moment to end, after the fault has.
-    pub(crate) fn in_order(&mut self) -> anyhow::Result<usize> {
-        let begun = Instant::now();
-        self.heal()?;
-        while begun.elapsed() < PATIENCE && !(0..THIRD).all(|site| self.cluster.in_order_at(site)) {
-            std::thread::sleep(LOOK);
-            self.heal()?;
+    /// Returns the holder. Restarts daemons throughout the wait, because a daemon may exit some
+    /// time after its fault has ended.
+    pub(crate) fn wait_until_healthy(&mut self) -> anyhow::Result<usize> {
+        let started_at = Instant::now();
+        self.restart_exited_daemons()?;
+        while started_at.elapsed() < RECOVERY_TIMEOUT
+            && !(0..ARBITRATOR).all(|site| self.cluster.is_healthy_at(site))
+        {
+            std::thread::sleep(RECOVERY_POLL_INTERVAL);
+            self.restart_exited_daemons()?;
         }
-        Ok(self.cluster.calm(TICKET)?)
+        Ok(self.cluster.wait_for_stable_holder(TICKET)?)
     }
 
-    /// What a service manager does: a daemon that ended is started again.
-    fn heal(&mut self) -> anyhow::Result<()> {
+    /// Stands in for the service manager.
+    fn restart_exited_daemons(&mut self) -> anyhow::Result<()> {
         for member in 0..3 {
-            if !self.cluster.runs(member) {
+            if !self.cluster.is_daemon_running(member) {
                 self.cluster.start_daemon(member)?;
             }
         }

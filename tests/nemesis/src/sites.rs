@@ -1,13 +1,10 @@
-//! Sites of three machines each: their nodes die, freeze, are cut off and lie, and the sites do.
+//! Injects node and site faults into sites of several machines.
 //!
-//! A round begins with the ticket held and its witness running in one place. One fault comes and
-//! goes. The witness must run again within the bound that is known beforehand, nowhere twice, and
-//! under a term that is never smaller.
+//! A round starts with the ticket held and its witness running on one node, and injects one fault.
+//! The witness must run again within a fixed bound, never twice, and never under a lower term.
 //!
-//! The nodes of a site are run by Tierce, or by real Pacemakers,
-//! on which people grant and revoke by hand, too.
-//!
-//! With a database (`store`) nothing that it has acknowledged may be missing after any round.
+//! The nodes are managed by Tierce or by real Pacemaker. With Pacemaker, the faults include manual
+//! grants and revokes. With `--database`, no acknowledged write may be missing after any round.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,354 +14,386 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
-use tierce_api::control::{Ask, TicketState};
-use tierce_rig::sites::{Manager, NAMES, NODES, Plan, Sites, THIRD, machines};
-use tierce_rig::{Mono, Random, until};
+use tierce_api::control::{ControlOp, TicketState};
+use tierce_rig::sites::{
+    ARBITRATOR_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,
+    site_machines,
+};
+use tierce_rig::{MonoTime, Random, poll_until};
 
 use crate::TICKET;
-use crate::store::Client;
+use crate::redis_client::RedisWriter;
 
-/// A machine is up again this long after it gets its power back, seconds.
-const BOOT: u32 = 2;
-/// Everything must be in order again within this time.
-const ORDER: Duration = Duration::from_secs(90);
-/// What was done has been noticed by then.
-const NOTICED: Duration = Duration::from_secs(2);
-/// A report of everybody.
-const REPORT: Duration = Duration::from_secs(5);
-/// What a busy machine may add to a bound.
-const LOAD: Duration = Duration::from_secs(5);
+const BOOT_TIME_SECS: u32 = 2;
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for the cluster to notice a fault, so that the health check does not pass too early.
+const DETECTION_DELAY: Duration = Duration::from_secs(2);
+/// Limit for `tierce report` to collect from all machines.
+const MAX_REPORT_TIME: Duration = Duration::from_secs(5);
+/// Added to each outage bound, for load on the test host.
+const LOAD_ALLOWANCE: Duration = Duration::from_secs(5);
 
-/// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    PowerOff,
-    KillNode,
+enum SiteFault {
+    PowerOffNode,
+    KillNodeDaemon,
     KillAgent,
-    Freeze,
-    CutOff,
-    DeafBmc,
+    FreezeDaemons,
+    IsolateNode,
+    IsolateNodeWithHungBmc,
     FillDisk,
-    CutSite,
-    PowerSite,
-    GrantByHand,
-    RevokeByHand,
-    CutBusySite,
+    IsolateSite,
+    PowerOffSite,
+    ManualGrant,
+    ManualRevoke,
+    IsolateBusySite,
 }
 
-/// With Tierce's own nodes.
-const OWN: &[Kind] = &[
-    Kind::PowerOff,
-    Kind::KillNode,
-    Kind::KillAgent,
-    Kind::Freeze,
-    Kind::CutOff,
-    Kind::DeafBmc,
-    Kind::FillDisk,
-    Kind::CutSite,
-    Kind::PowerSite,
+const TIERCE_FAULTS: &[SiteFault] = &[
+    SiteFault::PowerOffNode,
+    SiteFault::KillNodeDaemon,
+    SiteFault::KillAgent,
+    SiteFault::FreezeDaemons,
+    SiteFault::IsolateNode,
+    SiteFault::IsolateNodeWithHungBmc,
+    SiteFault::FillDisk,
+    SiteFault::IsolateSite,
+    SiteFault::PowerOffSite,
 ];
 
-/// With Pacemaker's.
-const PACEMAKER: &[Kind] = &[
-    Kind::PowerOff,
-    Kind::GrantByHand,
-    Kind::KillAgent,
-    Kind::CutBusySite,
-    Kind::Freeze,
-    Kind::RevokeByHand,
-    Kind::CutOff,
-    Kind::CutSite,
-    Kind::PowerSite,
+const PACEMAKER_FAULTS: &[SiteFault] = &[
+    SiteFault::PowerOffNode,
+    SiteFault::ManualGrant,
+    SiteFault::KillAgent,
+    SiteFault::IsolateBusySite,
+    SiteFault::FreezeDaemons,
+    SiteFault::ManualRevoke,
+    SiteFault::IsolateNode,
+    SiteFault::IsolateSite,
+    SiteFault::PowerOffSite,
 ];
 
-/// Seconds for which an operation of another service keeps Pacemaker busy.
-const BUSY: u64 = 20;
+/// Length of another service's operation that keeps Pacemaker busy.
+const BUSY_OPERATION_SECS: u64 = 20;
 
-impl fmt::Display for Kind {
+impl fmt::Display for SiteFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Kind::PowerOff => "a machine loses its power",
-            Kind::KillNode => "the node's process is killed",
-            Kind::KillAgent => "the agent is killed",
-            Kind::Freeze => "all programs of a machine stand still",
-            Kind::CutOff => "a machine is cut off",
-            Kind::DeafBmc => "so, and its BMC does not answer",
-            Kind::FillDisk => "a machine's disk is full",
-            Kind::CutSite => "a site is cut off",
-            Kind::PowerSite => "a site loses its power",
-            Kind::GrantByHand => "the ticket is granted by hand elsewhere",
-            Kind::RevokeByHand => "the ticket is revoked by hand",
-            Kind::CutBusySite => "a site is cut off, Pacemaker is busy",
+            SiteFault::PowerOffNode => "a machine loses its power",
+            SiteFault::KillNodeDaemon => "the node's process is killed",
+            SiteFault::KillAgent => "the agent is killed",
+            SiteFault::FreezeDaemons => "a machine's daemons are frozen",
+            SiteFault::IsolateNode => "a machine is cut off",
+            SiteFault::IsolateNodeWithHungBmc => "a machine is cut off, its BMC hangs",
+            SiteFault::FillDisk => "a machine's disk is full",
+            SiteFault::IsolateSite => "a site is cut off",
+            SiteFault::PowerOffSite => "a site loses its power",
+            SiteFault::ManualGrant => "the ticket is granted by hand elsewhere",
+            SiteFault::ManualRevoke => "the ticket is revoked by hand",
+            SiteFault::IsolateBusySite => "a site is cut off, Pacemaker is busy",
         })
     }
 }
 
-impl Kind {
-    /// How long the service may be away at the most: by the lease times of the profile `lan`, and
-    /// what a site needs to miss a node (1 s), switch it off and start something elsewhere.
-    fn bound(self) -> Duration {
-        let within = Duration::from_secs(1 + 5);
-        // T, two round trips; of a site that is itself without power in the middle of that,
-        // once more.
-        let across = Duration::from_millis(6_000 + 500) + within;
+impl SiteFault {
+    /// Follows from the lease times of the profile `lan`, and from the time a site needs to detect
+    /// a lost node (1 s), fence it and start the service elsewhere.
+    fn max_outage(self) -> Duration {
+        let local_recovery = Duration::from_secs(1 + 5);
+        // A takeover takes T and two round trips, plus one recovery inside a site.
+        let takeover = Duration::from_millis(6_000 + 500) + local_recovery;
         match self {
-            Kind::KillAgent | Kind::RevokeByHand => within,
-            Kind::PowerOff | Kind::KillNode | Kind::Freeze | Kind::CutOff | Kind::FillDisk => {
-                within + within
+            SiteFault::KillAgent | SiteFault::ManualRevoke => local_recovery,
+            SiteFault::PowerOffNode
+            | SiteFault::KillNodeDaemon
+            | SiteFault::FreezeDaemons
+            | SiteFault::IsolateNode
+            | SiteFault::FillDisk => local_recovery + local_recovery,
+            // Fencing cannot be confirmed, so recovery waits until the node is back.
+            SiteFault::IsolateNodeWithHungBmc => {
+                local_recovery + local_recovery + Duration::from_secs(8)
             }
-            // Nobody proves that it has stopped: it waits until it is back.
-            Kind::DeafBmc => within + within + Duration::from_secs(8),
-            Kind::CutSite | Kind::PowerSite | Kind::CutBusySite => across + within,
-            Kind::GrantByHand => Duration::ZERO,
+            SiteFault::IsolateSite | SiteFault::PowerOffSite | SiteFault::IsolateBusySite => {
+                takeover + local_recovery
+            }
+            SiteFault::ManualGrant => Duration::ZERO,
         }
     }
+}
+
+struct WitnessLocation {
+    site: usize,
+    node: usize,
+}
+
+#[derive(Debug)]
+struct ReportStats {
+    /// Machines that contributed to the report, including the arbitrator.
+    machine_count: usize,
+    elapsed: Duration,
 }
 
 struct Rig {
-    sites: Sites,
+    sites: MultiNodeRig,
     random: Random,
-    term: u64,
-    store: Option<Client>,
-    manager: Manager,
+    last_term: u64,
+    redis_client: Option<RedisWriter>,
+    cluster_manager: ClusterStack,
 }
 
-/// Rounds until time is over; whether all was well.
+/// Runs rounds for `duration` or until the first failure. Returns `true` if all passed.
 pub(crate) fn run(
-    length: Duration,
+    duration: Duration,
     seed: u64,
     database: bool,
-    manager: Manager,
-    mut note: impl FnMut(Value) -> anyhow::Result<()>,
+    manager: ClusterStack,
+    mut log_json: impl FnMut(Value) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
-    let plan = Plan {
+    let plan = MultiNodeOptions {
         tickets: vec![TICKET.into()],
-        profile: "lan".into(),
-        boot: BOOT,
-        seed,
-        disks: manager == Manager::Tierce,
+        timing_profile: "lan".into(),
+        boot_delay_secs: BOOT_TIME_SECS,
+        network_seed: seed,
+        has_private_disks: manager == ClusterStack::Tierce,
         manager,
-        ..Plan::default()
+        ..MultiNodeOptions::default()
     };
     let mut rig = Rig {
-        sites: Sites::start(&plan)?,
+        sites: MultiNodeRig::start(&plan)?,
         random: Random::new(seed),
-        term: 0,
-        store: None,
-        manager,
+        last_term: 0,
+        redis_client: None,
+        cluster_manager: manager,
     };
     for site in 0..2 {
-        let (mut resource, mut constraint) = rig.sites.witnessed(TICKET);
+        let (mut resource, mut constraint) = rig.sites.witness_xml(TICKET);
         if database {
-            let (copies, needs) = rig.sites.store(TICKET, site)?;
+            let (copies, needs) = rig.sites.prepare_redis_resource(TICKET, site)?;
             resource += &copies;
             constraint += &needs;
         }
-        if manager == Manager::Pacemaker {
-            resource += &Sites::slow(BUSY);
+        if manager == ClusterStack::Pacemaker {
+            resource += &MultiNodeRig::slow_resource_xml(BUSY_OPERATION_SECS);
         }
-        rig.sites.configure(site, &resource, &constraint)?;
+        rig.sites.configure_cib(site, &resource, &constraint)?;
     }
-    let ask = Ask::Grant { name: TICKET.into(), to: NAMES[0].into(), wait_ms: 20_000 };
-    let granted = until(ORDER, || {
-        let (acting, _) = rig.sites.acting(0)?;
-        rig.sites.ask(acting, &ask)?.is_ok().then_some(())
+    let request =
+        ControlOp::Grant { name: TICKET.into(), to: MEMBER_NAMES[0].into(), wait_ms: 20_000 };
+    let granted = poll_until(RECOVERY_TIMEOUT, || {
+        let (acting, _) = rig.sites.find_active_agent(0)?;
+        rig.sites.call_agent(acting, &request)?.is_ok().then_some(())
     });
-    anyhow::ensure!(granted.is_some(), "no site takes the ticket{}", rig.sites.tails());
-    rig.store = database.then(|| Client::start(rig.sites.net().space(THIRD)));
-    let (begun, mut rounds) = (Instant::now(), 0);
-    let mut away: BTreeMap<Kind, Vec<Duration>> = BTreeMap::new();
+    anyhow::ensure!(granted.is_some(), "no site takes the ticket{}", rig.sites.log_tails());
+    rig.redis_client =
+        database.then(|| RedisWriter::start(rig.sites.net().namespace(ARBITRATOR_INDEX)));
+    let (started_at, mut rounds) = (Instant::now(), 0);
+    let mut outages: BTreeMap<SiteFault, Vec<Duration>> = BTreeMap::new();
     let mut failed = 0;
-    while begun.elapsed() < length {
-        let kinds = if manager == Manager::Tierce { OWN } else { PACEMAKER };
+    while started_at.elapsed() < duration {
+        let kinds = if manager == ClusterStack::Tierce { TIERCE_FAULTS } else { PACEMAKER_FAULTS };
         let kind = kinds[rounds % kinds.len()];
         rounds += 1;
-        let (took, said) = match rig.round(kind) {
-            Ok(took) if took <= kind.bound() + LOAD => (took, None),
-            Ok(took) => (took, Some("longer than its bound".to_owned())),
+        let (elapsed, failure) = match rig.run_round(kind) {
+            Ok(elapsed) if elapsed <= kind.max_outage() + LOAD_ALLOWANCE => (elapsed, None),
+            Ok(elapsed) => (elapsed, Some("longer than its bound".to_owned())),
             Err(e) => (Duration::ZERO, Some(format!("{e:#}"))),
         };
         println!(
-            "{rounds:>4} {:>5} s  {kind:<38} away for {took:>6.1?} {}",
-            begun.elapsed().as_secs(),
-            said.as_deref().unwrap_or_default()
+            "{rounds:>4} {:>5} s  {kind:<38} down for {elapsed:>6.1?} {}",
+            started_at.elapsed().as_secs(),
+            failure.as_deref().unwrap_or_default()
         );
-        let silent = rig.store.as_ref().map(|store| store.longest().as_millis() as u64);
-        if let Some(silent) = silent {
-            println!("{:>13} the database took nothing for {silent} ms", "");
+        let write_gap =
+            rig.redis_client.as_ref().map(|store| store.take_longest_gap().as_millis() as u64);
+        if let Some(write_gap) = write_gap {
+            println!("{:>13} the database accepted no writes for {write_gap} ms", "");
         }
-        note(json!({
+        log_json(json!({
             "round": rounds,
-            "database_away_ms": silent,
+            "database_away_ms": write_gap,
             "fault": kind.to_string(),
-            "away_ms": took.as_millis() as u64,
-            "failed": said,
+            "away_ms": elapsed.as_millis() as u64,
+            "failed": failure,
         }))?;
-        away.entry(kind).or_default().push(took);
-        if said.is_some() {
+        outages.entry(kind).or_default().push(elapsed);
+        if failure.is_some() {
             failed += 1;
-            // Recordings are on the machines' own tmpfs, which goes with them.
-            let report = rig.report();
+            // Collect the recordings now, because they are on the machines' tmpfs.
+            let report = rig.collect_report();
             println!("a report: {report:?}");
             println!("FAILED: files are kept in {}", rig.sites.keep_files().display());
             break;
         }
     }
     println!("\n{:<38} {:>6} {:>9} {:>9} {:>9}", "fault", "times", "median", "worst", "bound");
-    for (kind, mut times) in away {
+    for (kind, mut times) in outages {
         times.sort();
         let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
         println!(
             "{:<38} {:>6} {median:>9.1?} {worst:>9.1?} {:>9.1?}",
             kind.to_string(),
             times.len(),
-            kind.bound()
+            kind.max_outage()
         );
     }
-    if let Some(store) = &rig.store {
-        println!("{} writes were acknowledged by both copies", store.count());
+    if let Some(store) = &rig.redis_client {
+        println!("{} writes were acknowledged by both copies", store.acknowledged_count());
     }
     println!("{rounds} rounds, {failed} failed, seed {seed}");
     if failed == 0 {
-        let (told, took) = rig.report()?;
-        println!("a report of {told} machines took {took:.1?} (bar {REPORT:?})");
-        note(json!({ "report_ms": took.as_millis() as u64, "machines": told }))?;
-        let all = manager.nodes(0).len() + manager.nodes(1).len();
-        failed += usize::from(told <= all || took > REPORT);
+        let ReportStats { machine_count, elapsed } = rig.collect_report()?;
+        println!(
+            "a report of {machine_count} machines took {elapsed:.1?} (limit {MAX_REPORT_TIME:?})"
+        );
+        log_json(json!({ "report_ms": elapsed.as_millis() as u64, "machines": machine_count }))?;
+        let node_count = manager.node_indices(0).len() + manager.node_indices(1).len();
+        failed += usize::from(machine_count <= node_count || elapsed > MAX_REPORT_TIME);
     }
     Ok(failed == 0)
 }
 
 impl Rig {
-    /// What all machines and the arbitrator can tell, asked for at one of them: how many did, and
-    /// how long it took.
-    fn report(&self) -> anyhow::Result<(usize, Duration)> {
-        let (config, to) = (self.sites.file(0, "agent.toml"), self.sites.path("report.tar.gz"));
-        let to = to.to_str().context("a path of ours")?;
-        let begun = Instant::now();
-        let words = ["report", "-o", "json", "--config", &config, "--to", to];
-        let said = self.sites.run(0, "tierce", &words).context("there is no report")?;
-        let view: Value = serde_json::from_str(&said)?;
-        let told =
+    /// Runs `tierce report` on the first machine, which collects from all the others.
+    fn collect_report(&self) -> anyhow::Result<ReportStats> {
+        let (config, to) =
+            (self.sites.machine_path(0, "agent.toml"), self.sites.shared_path("report.tar.gz"));
+        let to = to.to_str().context("the report path is not UTF-8")?;
+        let started_at = Instant::now();
+        let args = ["report", "-o", "json", "--config", &config, "--to", to];
+        let output = self.sites.run_program(0, "tierce", &args).context("there is no report")?;
+        let view: Value = serde_json::from_str(&output)?;
+        let contributors =
             view["members"].as_array().into_iter().flatten().filter(|m| m["folder"].is_string());
-        Ok((told.count(), begun.elapsed()))
+        Ok(ReportStats { machine_count: contributors.count(), elapsed: started_at.elapsed() })
     }
 
-    fn any(&mut self, of: Range<usize>) -> usize {
-        of.start + (self.random.fraction() * of.len() as f64) as usize
+    fn random_index(&mut self, range: Range<usize>) -> usize {
+        range.start + (self.random.fraction() * range.len() as f64) as usize
     }
 
-    /// One fault that comes and goes; how long the witness was away.
-    fn round(&mut self, kind: Kind) -> anyhow::Result<Duration> {
-        let (site, place) = self.in_order()?;
-        let from = Mono::now();
-        // Half of the time the machine with the service, else any of its site,
-        // which may have the agent.
-        let nodes = self.manager.nodes(site);
-        let n = if self.random.chance(0.5) { place } else { self.any(nodes) };
+    /// Injects one fault, waits for recovery and returns the outage.
+    fn run_round(&mut self, kind: SiteFault) -> anyhow::Result<Duration> {
+        let WitnessLocation { site, node } = self.wait_until_healthy()?;
+        let from = MonoTime::now();
+        // Half of the time, target the service's node. Otherwise pick any node of its site, which
+        // may be the one with the agent.
+        let nodes = self.cluster_manager.node_indices(site);
+        let target = if self.random.chance(0.5) { node } else { self.random_index(nodes) };
         match kind {
-            Kind::PowerOff => self.sites.node(n).machine().power_off(),
-            Kind::KillNode => self.signal(n, &["tierce-site"], Signal::SIGKILL),
-            Kind::KillAgent => self.signal(n, &["tierce-agent"], Signal::SIGKILL),
-            Kind::Freeze => {
-                self.signal(n, &["tierce-site", "tierce-agent"], Signal::SIGSTOP);
+            SiteFault::PowerOffNode => self.sites.bmc(target).lock_machine().power_off(),
+            SiteFault::KillNodeDaemon => {
+                self.signal_processes(target, &["tierce-site"], Signal::SIGKILL)
+            }
+            SiteFault::KillAgent => {
+                self.signal_processes(target, &["tierce-agent"], Signal::SIGKILL)
+            }
+            SiteFault::FreezeDaemons => {
+                self.signal_processes(target, &["tierce-site", "tierce-agent"], Signal::SIGSTOP);
                 std::thread::sleep(Duration::from_secs_f64(0.2 + 3.0 * self.random.fraction()));
-                self.signal(n, &["tierce-site", "tierce-agent"], Signal::SIGCONT);
+                self.signal_processes(target, &["tierce-site", "tierce-agent"], Signal::SIGCONT);
             }
-            Kind::CutOff | Kind::DeafBmc => {
-                self.sites.node(n).hang(kind == Kind::DeafBmc)?;
-                self.sites.net().isolate(n);
+            SiteFault::IsolateNode | SiteFault::IsolateNodeWithHungBmc => {
+                self.sites.bmc(target).set_hung(kind == SiteFault::IsolateNodeWithHungBmc)?;
+                self.sites.net().isolate(target);
                 std::thread::sleep(Duration::from_secs_f64(0.2 + 6.0 * self.random.fraction()));
-                self.sites.net().rejoin(n);
-                self.sites.node(n).hang(false)?;
+                self.sites.net().rejoin(target);
+                self.sites.bmc(target).set_hung(false)?;
             }
-            Kind::FillDisk => {
-                let disk = self.sites.disk(n).context("machines have disks here")?;
+            SiteFault::FillDisk => {
+                let disk = self.sites.disk(target).context("the machine has no disk")?;
                 disk.fill()?;
                 std::thread::sleep(Duration::from_secs_f64(1.0 + 5.0 * self.random.fraction()));
-                disk.empty()?;
+                disk.remove_filler()?;
             }
-            Kind::CutSite => {
-                self.sites.cut(site, true);
+            SiteFault::IsolateSite => {
+                self.sites.set_site_isolated(site, true);
                 std::thread::sleep(Duration::from_secs(12));
-                self.sites.cut(site, false);
+                self.sites.set_site_isolated(site, false);
             }
-            Kind::CutBusySite => {
-                self.sites.keep_busy(site, true).context("Pacemaker takes nothing")?;
-                self.sites.cut(site, true);
+            SiteFault::IsolateBusySite => {
+                self.sites
+                    .set_slow_resource_started(site, true)
+                    .context("Pacemaker rejected the command")?;
+                self.sites.set_site_isolated(site, true);
                 std::thread::sleep(Duration::from_secs(12));
-                self.sites.cut(site, false);
-                until(ORDER, || self.sites.keep_busy(site, false));
+                self.sites.set_site_isolated(site, false);
+                poll_until(RECOVERY_TIMEOUT, || self.sites.set_slow_resource_started(site, false));
             }
-            Kind::GrantByHand => {
-                let other = machines(1 - site).start;
+            SiteFault::ManualGrant => {
+                let other = site_machines(1 - site).start;
                 let grant = format!("crm_ticket --ticket {TICKET} --grant --force");
-                self.sites.shell(other, &grant).context("Pacemaker takes nothing")?;
+                self.sites.run_shell(other, &grant).context("Pacemaker rejected the command")?;
             }
-            Kind::RevokeByHand => {
+            SiteFault::ManualRevoke => {
                 let revoke = format!("crm_ticket --ticket {TICKET} --revoke --force");
-                self.sites.shell(place, &revoke).context("Pacemaker takes nothing")?;
+                self.sites.run_shell(node, &revoke).context("Pacemaker rejected the command")?;
             }
-            Kind::PowerSite => {
-                for n in self.manager.nodes(site) {
-                    self.sites.node(n).machine().power_off();
+            SiteFault::PowerOffSite => {
+                for target in self.cluster_manager.node_indices(site) {
+                    self.sites.bmc(target).lock_machine().power_off();
                 }
                 std::thread::sleep(Duration::from_secs(12));
-                for n in self.manager.nodes(site) {
-                    self.sites.power_on(n)?;
+                for target in self.cluster_manager.node_indices(site) {
+                    self.sites.power_on(target)?;
                 }
             }
         }
-        std::thread::sleep(NOTICED);
-        self.in_order()?;
+        std::thread::sleep(DETECTION_DELAY);
+        self.wait_until_healthy()?;
         anyhow::ensure!(
-            self.sites.twice(TICKET).is_none(),
-            "it ran twice: {:?}",
-            self.sites.twice(TICKET)
+            self.sites.find_overlapping_runs(TICKET).is_none(),
+            "the witness ran twice: {:?}",
+            self.sites.find_overlapping_runs(TICKET)
         );
-        Ok(self.away(from))
+        Ok(self.longest_outage_since(from))
     }
 
-    fn signal(&self, n: usize, names: &[&str], signal: Signal) {
-        for (pid, name) in self.sites.node(n).machine().processes() {
+    fn signal_processes(&self, n: usize, names: &[&str], signal: Signal) {
+        for (pid, name) in self.sites.bmc(n).lock_machine().processes() {
             if names.iter().any(|wanted| name.starts_with(wanted)) {
-                let _ = kill(pid, signal); // gone already is as good
+                let _ = kill(pid, signal); // the process may have exited already
             }
         }
     }
 
-    /// The longest time without a witness since then.
-    fn away(&self, from: Mono) -> Duration {
-        let mut lives = self.sites.witness(TICKET).lives();
-        lives.sort();
-        let gaps = lives.windows(2).filter(|two| two[1].from > from);
-        gaps.map(|two| two[1].from.since(two[0].to)).max().unwrap_or_default()
+    fn longest_outage_since(&self, from: MonoTime) -> Duration {
+        let mut intervals = self.sites.witness(TICKET).run_history();
+        intervals.sort();
+        let gaps = intervals.windows(2).filter(|pair| pair[1].started_at > from);
+        gaps.map(|pair| pair[1].started_at.duration_since(pair[0].ended_at))
+            .max()
+            .unwrap_or_default()
     }
 
-    /// Waits until both sites are whole and agree on the holder,
-    /// and the witness runs there in one place.
-    fn in_order(&mut self) -> anyhow::Result<(usize, usize)> {
-        let term = self.term;
-        let found = until(ORDER, || {
-            let held = [0, 1].map(|site| self.sites.ticket(site, TICKET));
+    /// Waits until all nodes are up, both sites agree on the holder, and the witness runs on
+    /// exactly one of its nodes. Fails if the term has decreased or the database has lost writes.
+    fn wait_until_healthy(&mut self) -> anyhow::Result<WitnessLocation> {
+        let term = self.last_term;
+        let found = poll_until(RECOVERY_TIMEOUT, || {
+            let held = [0, 1].map(|site| self.sites.ticket_view(site, TICKET));
             let [Some(a), Some(b)] = held else { return None };
-            let site = NAMES.iter().position(|name| Some(*name) == a.site.as_deref())?;
-            let same = a.state == TicketState::Held && (&a.site, a.term) == (&b.site, b.term);
-            let [place] = self.sites.places(TICKET)[..] else { return None };
-            let whole = (0..2 * NODES).all(|n| self.sites.is_whole(n));
-            (same && whole && machines(site).contains(&place)).then_some((site, place, a.term?))
+            let site = MEMBER_NAMES.iter().position(|name| Some(*name) == a.site.as_deref())?;
+            let sites_agree =
+                a.state == TicketState::Held && (&a.site, a.term) == (&b.site, b.term);
+            let [node] = self.sites.machines_running_witness(TICKET)[..] else { return None };
+            let all_up = (0..2 * NODES_PER_SITE).all(|n| self.sites.is_fully_joined(n));
+            (sites_agree && all_up && site_machines(site).contains(&node))
+                .then_some((site, node, a.term?))
         });
-        let (site, place, now) = found.ok_or_else(|| {
-            anyhow::anyhow!("order does not come back within {ORDER:?}{}", self.sites.tails())
+        let (site, node, new_term) = found.ok_or_else(|| {
+            anyhow::anyhow!(
+                "the cluster did not recover within {RECOVERY_TIMEOUT:?}{}",
+                self.sites.log_tails()
+            )
         })?;
-        anyhow::ensure!(now >= term, "term {now} after term {term}");
-        self.term = now;
-        if let Some(store) = &self.store {
-            let serves = until(ORDER, || store.serves().then_some(()));
-            let shown = || self.sites.shown(site);
-            anyhow::ensure!(serves.is_some(), "the database takes nothing{}", shown());
-            store.check(site)?;
+        anyhow::ensure!(new_term >= term, "term {new_term} after term {term}");
+        self.last_term = new_term;
+        if let Some(store) = &self.redis_client {
+            let serves = poll_until(RECOVERY_TIMEOUT, || store.is_accepting_writes().then_some(()));
+            let site_status = || self.sites.format_diagnostics(site);
+            anyhow::ensure!(serves.is_some(), "the database accepts no writes{}", site_status());
+            store.verify_no_lost_writes(site)?;
         }
-        Ok((site, place))
+        Ok(WitnessLocation { site, node })
     }
 }

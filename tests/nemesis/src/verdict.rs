@@ -1,198 +1,244 @@
-//! The judgement on a round.
+//! Evaluates a round from the witness's run intervals and the shared store's writes.
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Serialize, Serializer};
-use tierce_rig::tierce::NAMES;
-use tierce_rig::{Life, Mono, Write, both};
+use tierce_rig::tierce::MEMBER_NAMES;
+use tierce_rig::{MonoTime, WitnessRun, WriteAttempt, total_overlap};
 
-use crate::fault::Kind;
+use crate::fault::FaultKind;
 
-/// How long a site may go on when it thaws, until its guard has looked at the clock.
-const AFTER_THAW: Duration = Duration::from_millis(250);
+/// Time for the guard of a thawed machine to notice the missed deadline and stop the service.
+const THAW_GRACE_PERIOD: Duration = Duration::from_millis(250);
 
-/// A time in which a machine was frozen as a whole, and nobody on it could stop anything.
+/// While a whole machine is frozen, its guard cannot stop the service.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Freeze {
+pub(crate) struct FreezeInterval {
     pub(crate) site: usize,
-    pub(crate) frozen: Mono,
-    pub(crate) thawed: Mono,
+    pub(crate) frozen_at: MonoTime,
+    pub(crate) thawed_at: MonoTime,
 }
 
-impl Freeze {
-    /// From now on.
-    pub(crate) fn of(site: usize) -> Self {
-        Self { site, frozen: Mono::now(), thawed: Mono(u64::MAX) }
+impl FreezeInterval {
+    /// The caller sets `thawed_at` when the freeze ends.
+    pub(crate) fn starting_now(site: usize) -> Self {
+        Self { site, frozen_at: MonoTime::now(), thawed_at: MonoTime(u64::MAX) }
     }
 
-    /// Until then it is not judged what went on there.
-    fn excused_until(&self) -> Mono {
-        self.thawed + AFTER_THAW
+    /// Activity of the site between the freeze and this instant is not a violation.
+    fn grace_deadline(&self) -> MonoTime {
+        self.thawed_at + THAW_GRACE_PERIOD
     }
 
-    fn excuses(&self, write: &Write) -> bool {
-        write.site == NAMES[self.site]
-            && self.frozen <= write.at
-            && write.at <= self.excused_until()
+    fn covers_write(&self, write: &WriteAttempt) -> bool {
+        write.site == MEMBER_NAMES[self.site]
+            && self.frozen_at <= write.received_at
+            && write.received_at <= self.grace_deadline()
     }
 
-    /// What is left of a life at this site.
-    fn cut(&self, life: Life) -> impl Iterator<Item = Life> + use<> {
-        let before = Life { to: life.to.min(self.frozen), ..life };
-        let after = Life { from: life.from.max(self.excused_until()), ..life };
-        [before, after].into_iter().filter(|l| l.from < l.to)
+    /// Returns the parts of `interval` that lie before the freeze or after the grace period.
+    fn subtract_from(&self, interval: WitnessRun) -> impl Iterator<Item = WitnessRun> + use<> {
+        let before = WitnessRun { ended_at: interval.ended_at.min(self.frozen_at), ..interval };
+        let after =
+            WitnessRun { started_at: interval.started_at.max(self.grace_deadline()), ..interval };
+        [before, after].into_iter().filter(|l| l.started_at < l.ended_at)
     }
 }
 
-/// What witness and store saw.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Found {
-    /// The witness ran at both sites.
-    #[serde(rename = "overlap_ms", serialize_with = "as_ms")]
+pub(crate) struct SafetyFindings {
+    /// The time for which the witness ran at both sites.
+    #[serde(rename = "overlap_ms", serialize_with = "serialize_millis")]
     pub(crate) overlap: Duration,
-    /// Writes of somebody who had been overtaken.
-    pub(crate) refused: usize,
-    /// Since a machine thawed until its last write that was refused, where that is excused.
-    #[serde(rename = "after_thaw_ms", serialize_with = "maybe_as_ms")]
-    pub(crate) after_thaw: Option<Duration>,
+    /// Writes of a superseded holder, except those that a freeze excuses.
+    #[serde(rename = "refused")]
+    pub(crate) refused_writes: usize,
+    /// Time from a thaw to that machine's last refused write within the grace period.
+    #[serde(rename = "after_thaw_ms", serialize_with = "serialize_optional_millis")]
+    pub(crate) last_write_after_thaw: Option<Duration>,
 }
 
-/// The lives since `from`, without the times in which their machines were frozen.
-fn awake(lives: [Vec<Life>; 2], from: Mono, freezes: &[Freeze]) -> [Vec<Life>; 2] {
-    let [mut one, mut two] =
-        lives.map(|all| all.into_iter().map(|l| Life { from: l.from.max(from), ..l }).collect());
+/// Clips the intervals to start at `from`, and removes the time that freezes excuse.
+fn unfrozen_intervals(
+    intervals: [Vec<WitnessRun>; 2],
+    from: MonoTime,
+    freezes: &[FreezeInterval],
+) -> [Vec<WitnessRun>; 2] {
+    let [mut first, mut second] = intervals.map(|all| {
+        all.into_iter().map(|l| WitnessRun { started_at: l.started_at.max(from), ..l }).collect()
+    });
     for freeze in freezes {
-        let lives: &mut Vec<Life> = if freeze.site == 0 { &mut one } else { &mut two };
-        *lives = lives.iter().flat_map(|l| freeze.cut(*l)).collect();
+        let intervals: &mut Vec<WitnessRun> =
+            if freeze.site == 0 { &mut first } else { &mut second };
+        *intervals = intervals.iter().flat_map(|l| freeze.subtract_from(*l)).collect();
     }
-    [one, two]
+    [first, second]
 }
 
 /// The longest time since `from` in which the witness ran at neither site.
-pub(crate) fn outage(lives: [Vec<Life>; 2], from: Mono, freezes: &[Freeze]) -> Duration {
-    let mut lives = awake(lives, from, freezes).concat();
-    lives.sort_unstable();
-    let (mut served, mut longest) = (from, Duration::ZERO);
-    for life in lives {
-        longest = longest.max(life.from.since(served));
-        served = served.max(life.to);
+pub(crate) fn longest_outage(
+    intervals: [Vec<WitnessRun>; 2],
+    from: MonoTime,
+    freezes: &[FreezeInterval],
+) -> Duration {
+    let mut intervals = unfrozen_intervals(intervals, from, freezes).concat();
+    intervals.sort_unstable();
+    let (mut served_until, mut longest) = (from, Duration::ZERO);
+    for interval in intervals {
+        longest = longest.max(interval.started_at.duration_since(served_until));
+        served_until = served_until.max(interval.ended_at);
     }
     longest
 }
 
-/// Judges the time since `from`.
-pub(crate) fn judge(
-    lives: [Vec<Life>; 2],
-    writes: &[Write],
-    from: Mono,
-    freezes: &[Freeze],
-) -> Found {
-    let [one, two] = awake(lives, from, freezes);
-    let mut found = Found { overlap: both(&one, &two), ..Found::default() };
+/// Ignores overlap before `from`.
+pub(crate) fn evaluate_safety(
+    intervals: [Vec<WitnessRun>; 2],
+    writes: &[WriteAttempt],
+    from: MonoTime,
+    freezes: &[FreezeInterval],
+) -> SafetyFindings {
+    let [first, second] = unfrozen_intervals(intervals, from, freezes);
+    let mut findings =
+        SafetyFindings { overlap: total_overlap(&first, &second), ..SafetyFindings::default() };
     for write in writes.iter().filter(|w| !w.accepted) {
-        match freezes.iter().find(|f| f.excuses(write)) {
+        match freezes.iter().find(|f| f.covers_write(write)) {
             Some(freeze) => {
-                let since = Some(write.at.since(freeze.thawed));
-                found.after_thaw = found.after_thaw.max(since);
+                let since = Some(write.received_at.duration_since(freeze.thawed_at));
+                findings.last_write_after_thaw = findings.last_write_after_thaw.max(since);
             }
-            None => found.refused += 1,
+            None => findings.refused_writes += 1,
         }
     }
-    found
+    findings
 }
 
-/// What came of a round.
 #[derive(Debug, Serialize)]
-pub(crate) struct Verdict {
-    /// Faults that were done, and whether the ticket was held at that moment: its witness ran, or,
-    /// for an upgrade, its holder had just fallen and nobody had followed.
-    pub(crate) fired: Vec<(Kind, bool)>,
+pub(crate) struct RoundVerdict {
+    /// Each fault, and `true` if it counts for coverage: the witness was running or, for an
+    /// upgrade, a takeover was under way.
+    #[serde(rename = "fired")]
+    pub(crate) injected_faults: Vec<(FaultKind, bool)>,
     #[serde(flatten)]
-    pub(crate) found: Found,
+    pub(crate) findings: SafetyFindings,
     /// The longest time without the service.
-    #[serde(rename = "outage_ms", serialize_with = "as_ms")]
+    #[serde(rename = "outage_ms", serialize_with = "serialize_millis")]
     pub(crate) outage: Duration,
-    pub(crate) moved: bool,
-    /// From the last fault's end until all was in order, ticket held and running.
-    #[serde(rename = "healed_in_ms", serialize_with = "as_ms")]
-    pub(crate) healed_in: Duration,
+    #[serde(rename = "moved")]
+    pub(crate) holder_changed: bool,
+    /// From the end of the last fault until the cluster is healthy and the service runs.
+    #[serde(rename = "healed_in_ms", serialize_with = "serialize_millis")]
+    pub(crate) recovery_time: Duration,
 }
 
-impl Verdict {
+impl RoundVerdict {
     pub(crate) fn passed(&self) -> bool {
-        self.found.overlap.is_zero() && self.found.refused == 0
+        self.findings.overlap.is_zero() && self.findings.refused_writes == 0
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for RoundVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "overlap {:.1} ms, refused {}, in order after {:.1} s{}",
-            ms(self.found.overlap),
-            self.found.refused,
-            self.healed_in.as_secs_f64(),
-            if self.moved { ", elsewhere" } else { "" },
+            "overlap {:.1} ms, refused {}, recovered after {:.1} s{}",
+            millis_f64(self.findings.overlap),
+            self.findings.refused_writes,
+            self.recovery_time.as_secs_f64(),
+            if self.holder_changed { ", holder changed" } else { "" },
         )?;
-        if let Some(thaw) = self.found.after_thaw {
-            write!(f, "; after the thaw it wrote for {:.1} ms", ms(thaw))?;
+        if let Some(thaw) = self.findings.last_write_after_thaw {
+            write!(f, "; after the thaw it wrote for {:.1} ms", millis_f64(thaw))?;
         }
         Ok(())
     }
 }
 
-fn ms(d: Duration) -> f64 {
-    d.as_secs_f64() * 1e3
+fn millis_f64(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
 }
 
-fn as_ms<S: Serializer>(d: &Duration, s: S) -> Result<S::Ok, S::Error> {
-    s.serialize_f64(ms(*d))
+fn serialize_millis<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(millis_f64(*duration))
 }
 
 #[allow(clippy::ref_option, reason = "the form that serde calls")]
-fn maybe_as_ms<S: Serializer>(d: &Option<Duration>, s: S) -> Result<S::Ok, S::Error> {
-    d.map(ms).serialize(s)
+fn serialize_optional_millis<S: Serializer>(
+    duration: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    duration.map(millis_f64).serialize(serializer)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Mono {
-        Mono(ms * 1_000_000)
+    fn instant_at_ms(ms: u64) -> MonoTime {
+        MonoTime(ms * 1_000_000)
     }
 
-    fn life(from: u64, to: u64) -> Life {
-        Life { from: at(from), to: at(to) }
+    fn run_interval(from: u64, to: u64) -> WitnessRun {
+        WitnessRun { started_at: instant_at_ms(from), ended_at: instant_at_ms(to) }
     }
 
-    fn refused(site: usize, ms: u64) -> Write {
-        Write { accepted: false, site: NAMES[site].to_owned(), term: 1, number: 1, at: at(ms) }
+    fn refused_write(site: usize, ms: u64) -> WriteAttempt {
+        WriteAttempt {
+            accepted: false,
+            site: MEMBER_NAMES[site].to_owned(),
+            term: 1,
+            sequence: 1,
+            received_at: instant_at_ms(ms),
+        }
     }
 
     #[test]
-    fn a_frozen_machine_serves_nobody() {
-        let lives = || [vec![life(0, 4_000)], vec![life(2_200, 9_000)]];
-        let freezes = [Freeze { site: 0, frozen: at(1_000), thawed: at(4_000) }];
-        assert_eq!(outage(lives(), at(500), &freezes), Duration::from_millis(1_200));
-        assert_eq!(outage(lives(), at(500), &[]), Duration::ZERO);
+    fn frozen_time_counts_as_outage() {
+        let intervals = || [vec![run_interval(0, 4_000)], vec![run_interval(2_200, 9_000)]];
+        let freezes = [FreezeInterval {
+            site: 0,
+            frozen_at: instant_at_ms(1_000),
+            thawed_at: instant_at_ms(4_000),
+        }];
+        assert_eq!(
+            longest_outage(intervals(), instant_at_ms(500), &freezes),
+            Duration::from_millis(1_200)
+        );
+        assert_eq!(longest_outage(intervals(), instant_at_ms(500), &[]), Duration::ZERO);
     }
 
     #[test]
-    fn only_a_frozen_machine_is_excused_and_only_until_shortly_after_its_thaw() {
-        let freezes = [Freeze { site: 0, frozen: at(1_000), thawed: at(4_000) }];
-        let found = |one, two, writes: &[Write]| judge([one, two], writes, at(500), &freezes);
-        // It lived on in its sleep and 240 ms longer, and wrote once more.
-        let found_1 = found(vec![life(0, 4_240)], vec![life(2_000, 9_000)], &[refused(0, 4_050)]);
+    fn grace_period_covers_only_frozen_site_until_shortly_after_thaw() {
+        let freezes = [FreezeInterval {
+            site: 0,
+            frozen_at: instant_at_ms(1_000),
+            thawed_at: instant_at_ms(4_000),
+        }];
+        let evaluate = |first, second, writes: &[WriteAttempt]| {
+            evaluate_safety([first, second], writes, instant_at_ms(500), &freezes)
+        };
+        // The witness runs until 240 ms after the thaw, and writes once more.
+        let within_grace = evaluate(
+            vec![run_interval(0, 4_240)],
+            vec![run_interval(2_000, 9_000)],
+            &[refused_write(0, 4_050)],
+        );
         let after_thaw = Some(Duration::from_millis(50));
-        assert_eq!(found_1, Found { after_thaw, ..Found::default() });
-        // Too long, and so was its write; the other site has no excuse at all.
-        let writes = [refused(0, 4_251), refused(1, 4_000)];
-        let found_2 = found(vec![life(0, 4_260)], vec![life(2_000, 9_000)], &writes);
-        assert_eq!((found_2.overlap, found_2.refused), (Duration::from_millis(10), 2));
-        // Before the freeze it is as everybody; what was before the round is another's matter.
-        let found_3 = found(vec![life(0, 1_100)], vec![life(0, 600)], &[]);
-        assert_eq!(found_3.overlap, Duration::from_millis(100));
+        assert_eq!(
+            within_grace,
+            SafetyFindings { last_write_after_thaw: after_thaw, ..SafetyFindings::default() }
+        );
+        // Both the run and the write exceed the grace period. The other site has no grace period.
+        let writes = [refused_write(0, 4_251), refused_write(1, 4_000)];
+        let beyond_grace =
+            evaluate(vec![run_interval(0, 4_260)], vec![run_interval(2_000, 9_000)], &writes);
+        assert_eq!(
+            (beyond_grace.overlap, beyond_grace.refused_writes),
+            (Duration::from_millis(10), 2)
+        );
+        // Overlap before the freeze counts, but overlap before the round does not.
+        let before_freeze = evaluate(vec![run_interval(0, 1_100)], vec![run_interval(0, 600)], &[]);
+        assert_eq!(before_freeze.overlap, Duration::from_millis(100));
     }
 }

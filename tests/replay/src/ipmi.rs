@@ -9,190 +9,228 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
-use tierce_fencing::Asked;
-use tierce_fencing::cassette::Play;
+use tierce_fencing::CassetteKey;
+use tierce_fencing::cassette::RecordedResponse;
 use tierce_fencing::ipmi::Network;
 use tierce_fencing::ipmi::packet::{
-    self, Keys, Message, OPEN, OPENED, RAKP1, RAKP2, RAKP3, RAKP4, Suite, equal, key_of,
+    self, CipherSuite, Message, PAYLOAD_OPEN_REQUEST, PAYLOAD_OPEN_RESPONSE, PAYLOAD_RAKP1,
+    PAYLOAD_RAKP2, PAYLOAD_RAKP3, PAYLOAD_RAKP4, SessionKeys, constant_time_eq, password_key,
 };
 
-use crate::{Fault, Player};
+use crate::{CassettePlayer, Fault};
 
-/// Answers "status", "off", "on" and "diag" with a delay, a completion code and its data. `None`
-/// means that the BMC does not know the command.
-pub type Chassis = Box<dyn FnMut(&str) -> Option<(Duration, Vec<u8>)> + Send>;
+/// Maps "status", "off", "on" or "diag" to a delay and a response: the completion code, then the
+/// data. `None` means that the command is unsupported.
+pub type ChassisHandler = Box<dyn FnMut(&str) -> Option<(Duration, Vec<u8>)> + Send>;
 
 /// The BMC's side of IPMI 2.0, for tests. Its random numbers are predictable.
 pub struct Bmc {
     user: String,
     password: String,
     guid: [u8; 16],
-    suites: Vec<Suite>,
-    chassis: Chassis,
-    /// Its session id. Like its random numbers, it is no secret here. But two BMCs must not share
-    /// one, or one could continue the other's session.
-    session: u32,
-    random: [u8; 16],
-    suite: Suite,
-    console: [u8; 4],
+    supported_suites: Vec<CipherSuite>,
+    chassis: ChassisHandler,
+    /// Derived from the GUID. It need not be secret, but must differ between BMCs, or one could
+    /// continue the other's session.
+    session_id: u32,
+    bmc_random: [u8; 16],
+    negotiated_suite: CipherSuite,
+    console_session_id: [u8; 4],
     console_random: [u8; 16],
-    role: Vec<u8>,
-    key: Vec<u8>,
-    keys: Option<Keys>,
-    heard: u32,
-    sent: u32,
+    role_and_username: Vec<u8>,
+    session_integrity_key: Vec<u8>,
+    session_keys: Option<SessionKeys>,
+    last_received_seq: u32,
+    last_sent_seq: u32,
 }
 
 impl Bmc {
-    /// Returns a BMC with one user, whose chassis answers from the JSON in `cassette`.
-    pub fn new(cassette: &str, user: &str, password: &str, guid: [u8; 16]) -> Self {
-        let player = Player::new(cassette, []);
+    /// Panics unless `cassette` is valid cassette JSON.
+    pub fn from_cassette(cassette: &str, user: &str, password: &str, guid: [u8; 16]) -> Self {
+        let player = CassettePlayer::new(cassette, []);
         let chassis = move |line: &str| {
-            let asked = Asked { line: line.to_owned(), switches: line != "status" };
-            let (took, Play::Octets(octets), _) = player.next(&asked)? else { return None };
-            Some((took, HEX.decode(octets.as_bytes()).ok()?))
+            let request = CassetteKey { request: line.to_owned(), changes_power: line != "status" };
+            let (latency, RecordedResponse::HexBytes(octets), _) =
+                player.next_response(&request)?
+            else {
+                return None;
+            };
+            Some((latency, HEX.decode(octets.as_bytes()).ok()?))
         };
-        Self::of(Box::new(chassis), user, password, guid)
+        Self::with_chassis(Box::new(chassis), user, password, guid)
     }
 
-    /// A BMC with one user, in front of this chassis.
-    pub fn of(chassis: Chassis, user: &str, password: &str, guid: [u8; 16]) -> Self {
+    pub fn with_chassis(
+        chassis: ChassisHandler,
+        user: &str,
+        password: &str,
+        guid: [u8; 16],
+    ) -> Self {
         Self {
             user: user.to_owned(),
             password: password.to_owned(),
             guid,
-            suites: vec![Suite::Sha1, Suite::Sha256],
+            supported_suites: vec![CipherSuite::Sha1, CipherSuite::Sha256],
             chassis,
-            session: u32::from_le_bytes([0, 1, 2, 3].map(|at| guid[at])) | 1,
-            random: guid.map(|octet| octet.wrapping_mul(7)),
-            suite: Suite::Sha1,
-            console: [0; 4],
+            session_id: u32::from_le_bytes([0, 1, 2, 3].map(|index| guid[index])) | 1,
+            bmc_random: guid.map(|octet| octet.wrapping_mul(7)),
+            negotiated_suite: CipherSuite::Sha1,
+            console_session_id: [0; 4],
             console_random: [0; 16],
-            role: Vec::new(),
-            key: Vec::new(),
-            keys: None,
-            heard: 0,
-            sent: 0,
+            role_and_username: Vec::new(),
+            session_integrity_key: Vec::new(),
+            session_keys: None,
+            last_received_seq: 0,
+            last_sent_seq: 0,
         }
     }
 
-    /// The answer to a datagram, and how long it takes.
-    pub fn hear(&mut self, datagram: &[u8]) -> Option<(Duration, Vec<u8>)> {
+    /// Returns the processing delay and the response, or `None` for a malformed or replayed
+    /// datagram.
+    pub fn handle_datagram(&mut self, datagram: &[u8]) -> Option<(Duration, Vec<u8>)> {
         // ipmitool first asks for the authentication capabilities, in the format of IPMI 1.5.
         if let (Some(0), Some(&[number, 0x38])) = (datagram.get(4), datagram.get(18..20)) {
             let data = vec![0, 1, 0x80, 4, 2, 0, 0, 0, 0];
-            let message = Message { function: 6, command: 0x38, number: number >> 2, data };
-            let message = message.answer();
-            let head = [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, message.len() as u8];
-            return Some((Duration::from_millis(1), [&head[..], &message].concat()));
+            let message = Message { netfn: 6, command: 0x38, sequence: number >> 2, data };
+            let message = message.encode_response();
+            let header = [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, message.len() as u8];
+            return Some((Duration::from_millis(1), [&header[..], &message].concat()));
         }
-        if let Some(keys) = &self.keys
-            && let Some((session, sequence, message)) = packet::unsealed(keys, datagram)
+        if let Some(keys) = &self.session_keys
+            && let Some((session, sequence, message)) = packet::unseal(keys, datagram)
         {
-            if session != self.session || sequence <= self.heard {
+            if session != self.session_id || sequence <= self.last_received_seq {
                 return None;
             }
-            self.heard = sequence;
-            return self.command(&Message::read_request(&message)?);
+            self.last_received_seq = sequence;
+            return self.handle_command(&Message::parse_request(&message)?);
         }
-        let frame = packet::read(datagram)?;
-        let (kind, payload) = match frame.kind {
-            OPEN => (OPENED, self.open(frame.payload)?),
-            RAKP1 => (RAKP2, self.first_proof(frame.payload)?),
-            RAKP3 => (RAKP4, self.second_proof(frame.payload)?),
+        let frame = packet::parse_unprotected(datagram)?;
+        let (kind, payload) = match frame.payload_type {
+            PAYLOAD_OPEN_REQUEST => {
+                (PAYLOAD_OPEN_RESPONSE, self.handle_open_session(frame.payload)?)
+            }
+            PAYLOAD_RAKP1 => (PAYLOAD_RAKP2, self.handle_rakp1(frame.payload)?),
+            PAYLOAD_RAKP3 => (PAYLOAD_RAKP4, self.handle_rakp3(frame.payload)?),
             _ => return None,
         };
-        Some((Duration::from_millis(1), packet::plain(kind, &payload)))
+        Some((Duration::from_millis(1), packet::encode_unprotected(kind, &payload)))
     }
 
-    fn open(&mut self, asked: &[u8]) -> Option<Vec<u8>> {
-        let [tag, privilege, _, _, rest @ ..] = asked else { return None };
+    fn handle_open_session(&mut self, request: &[u8]) -> Option<Vec<u8>> {
+        let [tag, privilege, _, _, rest @ ..] = request else { return None };
         let (console, algorithms) = rest.split_first_chunk::<4>()?;
-        let asked = [4, 12, 20].map(|at| algorithms.get(at).copied().unwrap_or(0) & 0x3f);
-        let suite = self.suites.iter().find(|suite| suite.algorithms() == asked);
+        let request = [4, 12, 20].map(|offset| algorithms.get(offset).copied().unwrap_or(0) & 0x3f);
+        let suite = self.supported_suites.iter().find(|suite| suite.algorithm_ids() == request);
         let Some(suite) = suite else {
             return Some([&[*tag, 0x11, 0, 0], &console[..]].concat());
         };
-        (self.suite, self.console, self.keys) = (*suite, *console, None);
-        let own = self.session.to_le_bytes();
-        Some([&[*tag, 0, *privilege, 0], &console[..], &own, algorithms].concat())
+        (self.negotiated_suite, self.console_session_id, self.session_keys) =
+            (*suite, *console, None);
+        let session_id = self.session_id.to_le_bytes();
+        Some([&[*tag, 0, *privilege, 0], &console[..], &session_id, algorithms].concat())
     }
 
-    fn first_proof(&mut self, asked: &[u8]) -> Option<Vec<u8>> {
-        let tag = *asked.first()?;
-        self.console_random = asked.get(8..24)?.try_into().ok()?;
-        let (role, name) = (asked.get(24)?, asked.get(27..)?);
-        self.role = [&[*role], name].concat();
-        if self.role.get(2..)? != self.user.as_bytes() {
-            return Some([&[tag, 0x0d, 0, 0], &self.console[..]].concat());
+    fn handle_rakp1(&mut self, request: &[u8]) -> Option<Vec<u8>> {
+        let tag = *request.first()?;
+        self.console_random = request.get(8..24)?.try_into().ok()?;
+        let (role, name) = (request.get(24)?, request.get(27..)?);
+        self.role_and_username = [&[*role], name].concat();
+        if self.role_and_username.get(2..)? != self.user.as_bytes() {
+            return Some([&[tag, 0x0d, 0, 0], &self.console_session_id[..]].concat());
         }
-        let own = self.session.to_le_bytes();
-        let parts =
-            [&self.console[..], &own, &self.console_random, &self.random, &self.guid, &self.role];
-        let code = self.suite.code(&key_of(&self.password), &parts);
-        Some([&[tag, 0, 0, 0], &self.console[..], &self.random, &self.guid, &code].concat())
+        let session_id = self.session_id.to_le_bytes();
+        let parts = [
+            &self.console_session_id[..],
+            &session_id,
+            &self.console_random,
+            &self.bmc_random,
+            &self.guid,
+            &self.role_and_username,
+        ];
+        let code = self.negotiated_suite.hmac(&password_key(&self.password), &parts);
+        Some(
+            [&[tag, 0, 0, 0], &self.console_session_id[..], &self.bmc_random, &self.guid, &code]
+                .concat(),
+        )
     }
 
-    fn second_proof(&mut self, asked: &[u8]) -> Option<Vec<u8>> {
-        let tag = *asked.first()?;
-        let key = key_of(&self.password);
-        let right = self.suite.code(&key, &[&self.random, &self.console, &self.role]);
-        if !equal(asked.get(8..)?, &right) {
-            return Some([&[tag, 0x0f, 0, 0], &self.console[..]].concat());
+    fn handle_rakp3(&mut self, request: &[u8]) -> Option<Vec<u8>> {
+        let tag = *request.first()?;
+        let key = password_key(&self.password);
+        let expected = self
+            .negotiated_suite
+            .hmac(&key, &[&self.bmc_random, &self.console_session_id, &self.role_and_username]);
+        if !constant_time_eq(request.get(8..)?, &expected) {
+            return Some([&[tag, 0x0f, 0, 0], &self.console_session_id[..]].concat());
         }
-        self.key = self.suite.code(&key, &[&self.console_random, &self.random, &self.role]);
-        self.keys = Some(Keys::new(self.suite, &self.key));
-        (self.heard, self.sent) = (0, 0);
-        let own = self.session.to_le_bytes();
-        let code = self.suite.code(&self.key, &[&self.console_random, &own, &self.guid]);
-        Some([&[tag, 0, 0, 0], &self.console[..], &code[..self.suite.short()]].concat())
+        self.session_integrity_key = self
+            .negotiated_suite
+            .hmac(&key, &[&self.console_random, &self.bmc_random, &self.role_and_username]);
+        self.session_keys =
+            Some(SessionKeys::derive(self.negotiated_suite, &self.session_integrity_key));
+        (self.last_received_seq, self.last_sent_seq) = (0, 0);
+        let session_id = self.session_id.to_le_bytes();
+        let code = self
+            .negotiated_suite
+            .hmac(&self.session_integrity_key, &[&self.console_random, &session_id, &self.guid]);
+        Some(
+            [
+                &[tag, 0, 0, 0],
+                &self.console_session_id[..],
+                &code[..self.negotiated_suite.truncated_mac_len()],
+            ]
+            .concat(),
+        )
     }
 
-    fn command(&mut self, request: &Message) -> Option<(Duration, Vec<u8>)> {
-        let line = match (request.function, request.command, request.data.first()) {
+    fn handle_command(&mut self, request: &Message) -> Option<(Duration, Vec<u8>)> {
+        let line = match (request.netfn, request.command, request.data.first()) {
             (0, 1, _) => Some("status"),
             (0, 2, Some(0)) => Some("off"),
             (0, 2, Some(1)) => Some("on"),
             (0, 2, Some(4)) => Some("diag"),
             _ => None,
         };
-        let (took, data) = match line.and_then(&mut self.chassis) {
-            Some(answer) => answer,
+        let (latency, data) = match line.and_then(&mut self.chassis) {
+            Some(response) => response,
             // Setting privileges and closing the session are part of the protocol, and are not
             // recorded.
-            _ if request.function == 6 => {
+            _ if request.netfn == 6 => {
                 (Duration::from_millis(1), [&[0], &request.data[..]].concat())
             }
-            // Invalid command.
+            // Completion code 0xc1 means "invalid command".
             _ => (Duration::ZERO, vec![0xc1]),
         };
-        self.sent += 1;
-        let answer = Message { data, ..request.clone() };
-        let console = u32::from_le_bytes(self.console);
-        let vector = [self.sent as u8; 16];
-        let keys = self.keys.as_ref()?;
-        Some((took, packet::sealed(keys, (console, self.sent), vector, &answer.answer())))
+        self.last_sent_seq += 1;
+        let response = Message { data, ..request.clone() };
+        let console = u32::from_le_bytes(self.console_session_id);
+        let iv = [self.last_sent_seq as u8; 16];
+        let keys = self.session_keys.as_ref()?;
+        Some((
+            latency,
+            packet::seal(keys, (console, self.last_sent_seq), iv, &response.encode_response()),
+        ))
     }
 }
 
-/// A network to a recorded BMC. Its time passes only while somebody waits.
-pub struct Played {
+/// A network to a recorded BMC. Virtual time advances only while the client waits in `receive`.
+pub struct ReplayNetwork {
     now: Instant,
     bmc: Bmc,
-    /// Another machine, with the same password and without power.
-    other: Bmc,
-    coming: Vec<(Instant, Vec<u8>)>,
-    datagrams: usize,
+    /// Receives misrouted requests. It accepts the same password and always reports "off".
+    wrong_bmc: Bmc,
+    pending_responses: Vec<(Instant, Vec<u8>)>,
+    datagram_count: usize,
     faults: BTreeMap<usize, Fault>,
 }
 
-/// A machine that is off, whoever asks.
-const OFF: &str = r#"{"version":1,"tracks":[
-    {"asked":"status","after":"","answers":[{"ms":1,"said":{"octets":"00000000"}}]}]}"#;
+const POWERED_OFF_CASSETTE: &str = r#"{"version":1,"tracks":[
+    {"request":"status","after_command":"",
+     "responses":[{"latency_ms":1,"response":{"hex-bytes":"00000000"}}]}]}"#;
 
-impl Played {
-    /// Replays a cassette to a client with this user and password. The datagrams with these
-    /// numbers, in either direction, get a fault.
+impl ReplayNetwork {
+    /// `faults` is keyed by datagram number, counted from 1 across both directions.
     pub fn new(
         cassette: &str,
         (user, password): (&str, &str),
@@ -201,61 +239,70 @@ impl Played {
     ) -> Self {
         Self {
             now: Instant::now(),
-            bmc: Bmc::new(cassette, user, password, guid),
-            other: Bmc::new(OFF, user, password, guid.map(|octet| !octet)),
-            coming: Vec::new(),
-            datagrams: 0,
+            bmc: Bmc::from_cassette(cassette, user, password, guid),
+            wrong_bmc: Bmc::from_cassette(
+                POWERED_OFF_CASSETTE,
+                user,
+                password,
+                guid.map(|octet| !octet),
+            ),
+            pending_responses: Vec::new(),
+            datagram_count: 0,
             faults: faults.into_iter().collect(),
         }
     }
 
-    /// What is left of a datagram, and when; whether it goes astray to the other machine.
-    fn on_the_way(&mut self, datagram: &[u8]) -> (Vec<(Duration, Vec<u8>)>, bool) {
-        self.datagrams += 1;
+    /// Returns the copies to deliver with their delays, and whether they go to `wrong_bmc`.
+    fn apply_next_fault(&mut self, datagram: &[u8]) -> (Vec<(Duration, Vec<u8>)>, bool) {
+        self.datagram_count += 1;
         let mut datagram = datagram.to_vec();
-        let mut late = Duration::ZERO;
-        let fault = self.faults.get(&self.datagrams);
+        let mut delay = Duration::ZERO;
+        let fault = self.faults.get(&self.datagram_count);
         match fault {
             Some(Fault::Drop) => return (Vec::new(), false),
-            Some(Fault::Delay(ms)) => late = Duration::from_millis(*ms),
-            Some(Fault::Truncate(most)) => datagram.truncate(*most),
-            Some(Fault::Garble(at, with)) => {
-                let at = *at % datagram.len().max(1);
-                datagram.iter_mut().skip(at).take(1).for_each(|octet| *octet = *with);
+            Some(Fault::Delay(ms)) => delay = Duration::from_millis(*ms),
+            Some(Fault::Truncate(max_len)) => datagram.truncate(*max_len),
+            Some(Fault::CorruptOctet(offset, value)) => {
+                let offset = *offset % datagram.len().max(1);
+                datagram.iter_mut().skip(offset).take(1).for_each(|octet| *octet = *value);
             }
-            Some(Fault::Repeat) => {
-                let again = (Duration::from_millis(30), datagram.clone());
-                return (vec![(late, datagram), again], false);
+            Some(Fault::Duplicate) => {
+                let duplicate = (Duration::from_millis(30), datagram.clone());
+                return (vec![(delay, datagram), duplicate], false);
             }
-            Some(Fault::WrongPlug) | None => {}
+            Some(Fault::WrongDevice) | None => {}
         }
-        (vec![(late, datagram)], fault == Some(&Fault::WrongPlug))
+        (vec![(delay, datagram)], fault == Some(&Fault::WrongDevice))
     }
 }
 
-impl Network for Played {
+impl Network for ReplayNetwork {
     fn now(&self) -> Instant {
         self.now
     }
 
     fn send(&mut self, datagram: &[u8]) -> io::Result<()> {
-        let (arrive, astray) = self.on_the_way(datagram);
-        for (after, datagram) in arrive {
-            let bmc = if astray { &mut self.other } else { &mut self.bmc };
-            let Some((took, answer)) = bmc.hear(&datagram) else { continue };
-            for (late, answer) in self.on_the_way(&answer).0 {
-                self.coming.push((self.now + after + took + late, answer));
+        let (deliveries, is_misrouted) = self.apply_next_fault(datagram);
+        for (request_delay, datagram) in deliveries {
+            let bmc = if is_misrouted { &mut self.wrong_bmc } else { &mut self.bmc };
+            let Some((latency, response)) = bmc.handle_datagram(&datagram) else { continue };
+            for (delay, response) in self.apply_next_fault(&response).0 {
+                self.pending_responses.push((self.now + request_delay + latency + delay, response));
             }
         }
         Ok(())
     }
 
     fn receive(&mut self, until: Instant) -> io::Result<Option<Vec<u8>>> {
-        let next = self.coming.iter().enumerate().min_by_key(|(_, (at, _))| *at);
+        let next = self
+            .pending_responses
+            .iter()
+            .enumerate()
+            .min_by_key(|(_, (arrives_at, _))| *arrives_at);
         match next {
-            Some((index, (at, _))) if *at <= until => {
-                self.now = self.now.max(*at);
-                Ok(Some(self.coming.remove(index).1))
+            Some((index, (arrives_at, _))) if *arrives_at <= until => {
+                self.now = self.now.max(*arrives_at);
+                Ok(Some(self.pending_responses.remove(index).1))
             }
             _ => {
                 self.now = self.now.max(until);

@@ -4,12 +4,13 @@
 //! nobody would cause in a real rack.
 //!
 //! The unit tests of `tierce_fencing` link a second copy of that crate through this one. So
-//! [`Player`] and [`ipmi::Bmc`] take text and octets, and none of its types.
+//! [`CassettePlayer`] and [`ipmi::Bmc`] take text and octets, and none of its types.
 
+#![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
 #![forbid(unsafe_code)]
 
 pub mod ipmi;
 mod player;
 pub mod redfish;
 
-pub use player::{Fault, Output, Player};
+pub use player::{CassettePlayer, Fault, ReplayedOutput};

@@ -1,78 +1,87 @@
-//! Selects the recorded answer to each query, and the fault that it suffers.
+//! Selects the recorded response to each query, and the fault to inject into it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tierce_fencing::cassette::{Play, Track};
-use tierce_fencing::{Asked, Cassette};
+use tierce_fencing::cassette::{RecordedResponse, Track};
+use tierce_fencing::{Cassette, CassetteKey};
 
-/// Something that goes wrong with an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It never comes.
     Drop,
-    /// It comes later by so many milliseconds.
+    /// In milliseconds.
     Delay(u64),
-    /// Only its first octets come.
+    /// Keeps at most this many octets.
     Truncate(usize),
-    /// One octet of it is another.
-    Garble(usize, u8),
-    /// It comes twice; the second one in place of the next answer.
-    Repeat,
-    /// It is that of another machine's device.
-    WrongPlug,
+    /// Overwrites the octet at this offset with this value.
+    CorruptOctet(usize, u8),
+    /// Delivers a datagram twice. Has no effect on HTTP responses or program output.
+    Duplicate,
+    /// Substitutes the response of another machine's device, which reports "off".
+    WrongDevice,
 }
 
-/// Plays a cassette.
 #[derive(Clone, Debug)]
-pub struct Player {
+pub struct CassettePlayer {
     cassette: Arc<Cassette>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<PlaybackState>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    after: String,
-    played: BTreeMap<(String, String), usize>,
-    answers: usize,
-    /// By number of the answer.
+struct PlaybackState {
+    last_switch_command: String,
+    track_positions: BTreeMap<(String, String), usize>,
+    response_count: usize,
+    /// Keyed by response number, counted from 1.
     faults: BTreeMap<usize, Fault>,
 }
 
-impl Player {
-    /// Plays the cassette in `json`. The answers with these numbers, from 1, get a fault.
-    /// Panics if the text is no cassette.
+impl CassettePlayer {
+    /// `faults` is keyed by response number, counted from 1. Panics if `json` is not a valid
+    /// cassette.
     pub fn new(json: &str, faults: impl IntoIterator<Item = (usize, Fault)>) -> Self {
-        let cassette = Cassette::read(json).expect("a valid cassette");
-        let state = State { faults: faults.into_iter().collect(), ..State::default() };
+        let cassette = Cassette::from_json(json).expect("a valid cassette");
+        let state =
+            PlaybackState { faults: faults.into_iter().collect(), ..PlaybackState::default() };
         Self { cassette: Arc::new(cassette), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// The next answer to a question, and what goes wrong with it.
-    pub(crate) fn next(&self, asked: &Asked) -> Option<(Duration, Play, Option<Fault>)> {
+    /// An exhausted track repeats its last response. Returns `None` if the query was never
+    /// recorded.
+    pub(crate) fn next_response(
+        &self,
+        query: &CassetteKey,
+    ) -> Option<(Duration, RecordedResponse, Option<Fault>)> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let of = |track: &&Track| track.asked == asked.line;
-        let here = |track: &&Track| of(track) && track.after == state.after;
+        let matches_query = |track: &&Track| track.request == query.request;
+        let matches_state = |track: &&Track| {
+            matches_query(track) && track.after_command == state.last_switch_command
+        };
         // A command that is repeated now may have been sent only once in the recording.
-        let again = || self.cassette.tracks.iter().find(of).filter(|_| asked.switches);
-        let track = self.cassette.tracks.iter().find(here).or_else(again)?;
-        let played = state.played.entry((asked.line.clone(), track.after.clone())).or_default();
-        let answer = track.answers.get(*played).or(track.answers.last())?;
-        *played += 1;
-        state.answers += 1;
-        if asked.switches {
-            state.after.clone_from(&asked.line);
+        let fallback =
+            || self.cassette.tracks.iter().find(matches_query).filter(|_| query.changes_power);
+        let track = self.cassette.tracks.iter().find(matches_state).or_else(fallback)?;
+        let position = state
+            .track_positions
+            .entry((query.request.clone(), track.after_command.clone()))
+            .or_default();
+        let response = track.responses.get(*position).or(track.responses.last())?;
+        *position += 1;
+        state.response_count += 1;
+        if query.changes_power {
+            state.last_switch_command.clone_from(&query.request);
         }
-        let fault = state.faults.get(&state.answers).copied();
-        Some((Duration::from_millis(answer.ms), answer.said.clone(), fault))
+        let fault = state.faults.get(&state.response_count).copied();
+        Some((Duration::from_millis(response.latency_ms), response.response.clone(), fault))
     }
 
     /// Replays the run of a program, or returns `None` if the cassette has no such run.
     /// `switches` says whether `line` is a command that changes later answers.
-    pub fn run(&self, line: &str, switches: bool) -> Option<Output> {
-        let query = Asked { line: line.to_owned(), switches };
-        let (duration, Play::Program { mut exit, stdout, stderr }, fault) = self.next(&query)?
+    pub fn replay_program(&self, line: &str, switches: bool) -> Option<ReplayedOutput> {
+        let query = CassetteKey { request: line.to_owned(), changes_power: switches };
+        let (duration, RecordedResponse::Program { mut exit, stdout, stderr }, fault) =
+            self.next_response(&query)?
         else {
             return None;
         };
@@ -81,28 +90,27 @@ impl Player {
         match fault {
             Some(Fault::Drop) => duration = None,
             Some(Fault::Delay(ms)) => duration = duration.map(|d| d + Duration::from_millis(ms)),
-            Some(Fault::Truncate(most)) => octets.truncate(most),
-            Some(Fault::Garble(at, with)) => match octets.get_mut(at) {
-                Some(octet) => *octet = with,
-                None => exit = exit.map(|_| i32::from(with % 4)),
+            Some(Fault::Truncate(max_len)) => octets.truncate(max_len),
+            Some(Fault::CorruptOctet(offset, value)) => match octets.get_mut(offset) {
+                Some(octet) => *octet = value,
+                None => exit = exit.map(|_| i32::from(value % 4)),
             },
-            Some(Fault::Repeat | Fault::WrongPlug) | None => {}
+            Some(Fault::Duplicate | Fault::WrongDevice) | None => {}
         }
         let stdout = String::from_utf8_lossy(&octets).into_owned();
-        Some(Output { duration, exit, stdout, stderr })
+        Some(ReplayedOutput { duration, exit_code: exit, stdout, stderr })
     }
 }
 
-/// The replayed run of a program.
 #[derive(Debug)]
-pub struct Output {
-    /// The time until it ends, or `None` if it hangs.
+pub struct ReplayedOutput {
+    /// `None` if the program hangs.
     pub duration: Option<Duration>,
-    /// The exit code, or `None` if it was killed.
-    pub exit: Option<i32>,
-    /// The standard output, with the damage of its fault.
+    /// `None` if the program was killed.
+    pub exit_code: Option<i32>,
+    /// May be truncated or corrupted by an injected fault.
     pub stdout: String,
-    /// The standard error, as recorded.
+    /// Never affected by faults.
     pub stderr: String,
 }
 
@@ -112,29 +120,31 @@ mod tests {
 
     use super::*;
 
-    fn asked(line: &str) -> Asked {
-        Asked { line: line.to_owned(), switches: line.starts_with("off") }
+    fn query(line: &str) -> CassetteKey {
+        CassetteKey { request: line.to_owned(), changes_power: line.starts_with("off") }
     }
 
     #[test]
-    fn answers_depend_on_the_question_and_on_what_was_switched_before_it() {
+    fn response_depends_on_query_and_last_switch_command() {
         let recorder = Recorder::new();
-        let said = |text: &str| Play::Octets(text.to_owned());
+        let response = |text: &str| RecordedResponse::HexBytes(text.to_owned());
         for (line, text) in
             [("status", "on"), ("status", "still on"), ("off", "done"), ("status", "off")]
         {
-            recorder.note(&asked(line), Duration::from_millis(5), said(text));
+            recorder.record(&query(line), Duration::from_millis(5), response(text));
         }
-        let cassette = Cassette::read(&recorder.cassette().text()).unwrap();
+        let cassette = Cassette::from_json(&recorder.cassette().to_json()).unwrap();
         assert_eq!(cassette, recorder.cassette());
-        let player = Player::new(&cassette.text(), [(5, Fault::Drop)]);
-        let next = |line: &str| player.next(&asked(line)).map(|(_, said, fault)| (said, fault));
-        assert_eq!(next("status"), Some((said("on"), None)));
-        assert_eq!(next("status"), Some((said("still on"), None)));
-        assert_eq!(next("status"), Some((said("still on"), None)), "the last answer stays");
+        let player = CassettePlayer::new(&cassette.to_json(), [(5, Fault::Drop)]);
+        let next = |line: &str| {
+            player.next_response(&query(line)).map(|(_, response, fault)| (response, fault))
+        };
+        assert_eq!(next("status"), Some((response("on"), None)));
+        assert_eq!(next("status"), Some((response("still on"), None)));
+        assert_eq!(next("status"), Some((response("still on"), None)), "the last response repeats");
         assert_eq!(next("list"), None);
-        assert_eq!(next("off"), Some((said("done"), None)));
-        assert_eq!(next("status"), Some((said("off"), Some(Fault::Drop))));
-        assert_eq!(next("off"), Some((said("done"), None)), "an order can be repeated");
+        assert_eq!(next("off"), Some((response("done"), None)));
+        assert_eq!(next("status"), Some((response("off"), Some(Fault::Drop))));
+        assert_eq!(next("off"), Some((response("done"), None)), "a command can be repeated");
     }
 }

@@ -1,36 +1,36 @@
-//! A service that answers from a cassette, on virtual time.
+//! A Redfish service that responds from a cassette, on virtual time.
 
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tierce_fencing::cassette::Play;
-use tierce_fencing::redfish::{Reply, Service, cassette_key};
+use tierce_fencing::cassette::RecordedResponse;
+use tierce_fencing::redfish::{RedfishResponse, RedfishService, cassette_key};
 use tierce_fencing::{Failure, FailureKind};
 
-use crate::{Fault, Player};
+use crate::{CassettePlayer, Fault};
 
-/// A recorded service.
 #[derive(Debug)]
-pub struct Played {
-    player: Player,
+pub struct ReplayService {
+    player: CassettePlayer,
     now: Instant,
-    answer_time: Duration,
+    response_timeout: Duration,
 }
 
-impl Played {
-    /// Plays a cassette; each question waits this long for its answer.
-    pub fn new(player: Player, answer_time: Duration) -> Self {
-        Self { player, now: Instant::now(), answer_time }
+impl ReplayService {
+    /// A response that is dropped, or slower than `response_timeout`, fails after exactly that
+    /// time.
+    pub fn new(player: CassettePlayer, response_timeout: Duration) -> Self {
+        Self { player, now: Instant::now(), response_timeout }
     }
 
-    fn silent(&mut self) -> Failure {
-        self.now += self.answer_time;
+    fn time_out(&mut self) -> Failure {
+        self.now += self.response_timeout;
         Failure::new(FailureKind::TimedOut, "no answer")
     }
 }
 
-/// Another system, without power.
-fn another(mut body: Value) -> Value {
+/// Rewrites the body to describe a different system that is powered off.
+fn wrong_system_body(mut body: Value) -> Value {
     if let Some(system) = body.as_object_mut() {
         system.insert("@odata.id".to_owned(), "/redfish/v1/Systems/another".into());
         system.insert("PowerState".to_owned(), "Off".into());
@@ -38,37 +38,37 @@ fn another(mut body: Value) -> Value {
     body
 }
 
-impl Service for Played {
+impl RedfishService for ReplayService {
     fn now(&self) -> Instant {
         self.now
     }
 
-    fn rest(&mut self, time: Duration) {
+    fn sleep(&mut self, time: Duration) {
         self.now += time;
     }
 
-    fn ask(&mut self, path: &str, body: Option<&Value>) -> Result<Reply, Failure> {
-        let next = self.player.next(&cassette_key(path, body));
-        let Some((after, Play::Web { status, body }, fault)) = next else {
-            return Ok(Reply { status: 404, body: Value::Null });
+    fn request(&mut self, path: &str, body: Option<&Value>) -> Result<RedfishResponse, Failure> {
+        let next = self.player.next_response(&cassette_key(path, body));
+        let Some((latency, RecordedResponse::Http { status, body }, fault)) = next else {
+            return Ok(RedfishResponse { status: 404, body: Value::Null });
         };
         let mut text = body.to_string().into_bytes();
-        let mut late = Duration::ZERO;
+        let mut extra_delay = Duration::ZERO;
         match fault {
-            Some(Fault::Drop) => return Err(self.silent()),
-            Some(Fault::Delay(ms)) => late = Duration::from_millis(ms),
-            Some(Fault::Truncate(most)) => text.truncate(most),
-            Some(Fault::Garble(at, with)) => {
-                let at = at % text.len().max(1);
-                text.iter_mut().skip(at).take(1).for_each(|octet| *octet = with);
+            Some(Fault::Drop) => return Err(self.time_out()),
+            Some(Fault::Delay(ms)) => extra_delay = Duration::from_millis(ms),
+            Some(Fault::Truncate(max_len)) => text.truncate(max_len),
+            Some(Fault::CorruptOctet(offset, value)) => {
+                let offset = offset % text.len().max(1);
+                text.iter_mut().skip(offset).take(1).for_each(|octet| *octet = value);
             }
-            Some(Fault::WrongPlug) => text = another(body).to_string().into_bytes(),
-            Some(Fault::Repeat) | None => {}
+            Some(Fault::WrongDevice) => text = wrong_system_body(body).to_string().into_bytes(),
+            Some(Fault::Duplicate) | None => {}
         }
-        if after + late > self.answer_time {
-            return Err(self.silent());
+        if latency + extra_delay > self.response_timeout {
+            return Err(self.time_out());
         }
-        self.now += after + late;
-        Ok(Reply { status, body: serde_json::from_slice(&text).unwrap_or(Value::Null) })
+        self.now += latency + extra_delay;
+        Ok(RedfishResponse { status, body: serde_json::from_slice(&text).unwrap_or(Value::Null) })
     }
 }

@@ -1,6 +1,6 @@
-//! A machine's power on a real BMC: `ipmi_sim` of OpenIPMI, which asks a script for everything that
-//! it does to a chassis. The script asks the rig, and the rig has the machine: a power-off ends
-//! every process on it, at once.
+//! Power control for a rig machine through OpenIPMI's `ipmi_sim`. The simulator calls a script for
+//! each chassis command, and the script forwards it to the rig over a FIFO. A power-off kills all
+//! processes of the machine at once.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -17,119 +17,135 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 use tempfile::TempDir;
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
 use crate::error::{Result, RigError};
-use crate::files::directory;
-use crate::limits::STARTS;
+use crate::files::create_temp_dir;
+use crate::limits::DAEMON_START_TIMEOUT;
 use crate::machine::Machine;
 use crate::net::Namespace;
 
-/// Who may switch, and with which password.
-pub const USER: (&str, &str) = ("ipmiusr", "hunter2");
+/// User name and password.
+pub const CREDENTIALS: (&str, &str) = ("ipmiusr", "hunter2");
 
 /// The parameters with which `fence_ipmilan` reaches the BMC at `address`.
 pub(crate) fn fence_params(address: SocketAddrV4) -> Vec<(&'static str, String)> {
-    let login = [("username", USER.0), ("password", USER.1), ("lanplus", "1"), ("cipher", "3")];
+    let login = [
+        ("username", CREDENTIALS.0),
+        ("password", CREDENTIALS.1),
+        ("lanplus", "1"),
+        ("cipher", "3"),
+    ];
     let mut params = vec![("ip", address.ip().to_string()), ("ipport", address.port().to_string())];
     params.extend(login.map(|(key, value)| (key, value.to_owned())));
     params
 }
 
-/// What runs on a machine after each power-on.
-type Boot = Box<dyn Fn(&Machine) + Send>;
+/// Starts a machine's programs after each power-on.
+type BootHook = Box<dyn Fn(&Machine) + Send>;
 
-/// How a chassis behaves, and what was done to it.
 #[derive(Debug, Default)]
-struct Chassis {
-    lies: AtomicBool,
-    switched_off: AtomicUsize,
+struct ChassisState {
+    ignores_commands: AtomicBool,
+    power_off_count: AtomicUsize,
 }
 
-/// A machine and the BMC that it hangs on.
+/// A simulated BMC, which owns the machine that it controls.
 #[derive(Debug)]
 pub struct Bmc {
     machine: Arc<Mutex<Machine>>,
-    chassis: Arc<Chassis>,
+    chassis: Arc<ChassisState>,
     simulator: Child,
-    asks: PathBuf,
-    keeper: Option<JoinHandle<()>>,
+    request_fifo: PathBuf,
+    controller_thread: Option<JoinHandle<()>>,
     _dir: TempDir,
 }
 
 impl Bmc {
-    /// Boots the machine; its BMC listens at this address in the network.
+    /// Calls `boot` now and after each power-on. Returns once the BMC listens at `address` in
+    /// `network`.
     pub fn new(
         machine: Machine,
         network: &Namespace,
-        at: SocketAddrV4,
+        address: SocketAddrV4,
         boot: impl Fn(&Machine) + Send + 'static,
     ) -> Result<Self> {
-        let what = || RigError::system(format!("the BMC of {}", machine.name()));
-        let dir = directory("bmc-")?;
+        let context = || RigError::io(format!("starting the BMC of {}", machine.name()));
+        let dir = create_temp_dir("bmc-")?;
         let path = |file: &str| dir.path().join(file);
         for fifo in ["asks", "done"] {
-            mkfifo(&path(fifo), Mode::S_IRWXU).map_err(|e| what()(e.into()))?;
+            mkfifo(&path(fifo), Mode::S_IRWXU).map_err(|e| context()(e.into()))?;
         }
-        write_chassis(dir.path()).map_err(what())?;
+        write_chassis_script(dir.path()).map_err(context())?;
         boot(&machine);
         let open = |file: &str| OpenOptions::new().read(true).write(true).open(path(file));
-        let (asks, done) = (open("asks").map_err(what())?, open("done").map_err(what())?);
-        let simulator = simulate(network, dir.path(), at).map_err(what())?;
+        let (requests, acks) = (open("asks").map_err(context())?, open("done").map_err(context())?);
+        let simulator = spawn_ipmi_sim(network, dir.path(), address).map_err(context())?;
         let machine = Arc::new(Mutex::new(machine));
-        let chassis = Arc::new(Chassis::default());
-        let kept = Kept {
+        let chassis = Arc::new(ChassisState::default());
+        let controller = PowerController {
             machine: Arc::clone(&machine),
             chassis: Arc::clone(&chassis),
-            power: path("power"),
-            boot: Box::new(boot),
+            power_state_file: path("power"),
+            boot_hook: Box::new(boot),
         };
-        let keeper = std::thread::spawn(move || kept.keep(asks, done));
-        let (asks, keeper) = (path("asks"), Some(keeper));
-        let bmc = Self { machine, chassis, simulator, asks, keeper, _dir: dir };
-        let port = format!(":{:04X} ", at.port());
+        let controller_thread =
+            std::thread::spawn(move || controller.serve_requests(requests, acks));
+        let (requests, controller_thread) = (path("asks"), Some(controller_thread));
+        let bmc = Self {
+            machine,
+            chassis,
+            simulator,
+            request_fifo: requests,
+            controller_thread,
+            _dir: dir,
+        };
+        let port = format!(":{:04X} ", address.port());
         let listens =
             || fs::read_to_string("/proc/thread-self/net/udp").is_ok_and(|t| t.contains(&port));
-        let there = until(STARTS, || network.with(listens).is_ok_and(|there| there).then_some(()));
-        there.map(|()| bmc).ok_or_else(|| RigError::Late {
-            what: format!("ipmi_sim listens at {at}"),
-            within: STARTS,
-            logs: String::new(),
+        let listening = poll_until(DAEMON_START_TIMEOUT, || {
+            network.run_inside(listens).is_ok_and(|listening| listening).then_some(())
+        });
+        listening.map(|()| bmc).ok_or_else(|| RigError::TimedOut {
+            condition: format!("ipmi_sim listens at {address}"),
+            timeout: DAEMON_START_TIMEOUT,
+            log_tails: String::new(),
         })
     }
 
-    /// From now on it says "done" and does nothing, or obeys again.
-    pub fn lie(&self, lies: bool) {
-        self.chassis.lies.store(lies, Ordering::SeqCst);
+    /// While set, the BMC acknowledges power commands without executing them.
+    pub fn set_ignore_commands(&self, ignore: bool) {
+        self.chassis.ignores_commands.store(ignore, Ordering::SeqCst);
     }
 
-    /// How often it has switched its machine off.
-    pub fn switched_off(&self) -> usize {
-        self.chassis.switched_off.load(Ordering::SeqCst)
+    /// Counts only power-offs through IPMI, not calls of `power_off`.
+    pub fn power_off_count(&self) -> usize {
+        self.chassis.power_off_count.load(Ordering::SeqCst)
     }
 
-    /// Gives the machine its power back, if it has none.
+    /// Returns before the machine has booted. Has no effect if the machine is on.
     pub fn power_on(&self) -> Result<()> {
-        let asks = OpenOptions::new().write(true).open(&self.asks);
-        let told = asks.and_then(|mut asks| asks.write_all(b"boot\n"));
-        told.map_err(RigError::system("a BMC"))
+        let requests = OpenOptions::new().write(true).open(&self.request_fifo);
+        let result = requests.and_then(|mut requests| requests.write_all(b"boot\n"));
+        result.map_err(RigError::io("requesting a power-on from the BMC"))
     }
 
-    /// Takes the machine's power so that its BMC knows it.
+    /// Bypasses IPMI, but updates the power state that the BMC reports.
     pub fn power_off(&self) -> Result<()> {
-        self.machine().power_off();
-        fs::write(self.asks.with_file_name("power"), "0").map_err(RigError::system("a BMC"))
+        self.lock_machine().power_off();
+        fs::write(self.request_fifo.with_file_name("power"), "0")
+            .map_err(RigError::io("writing the BMC's power state"))
     }
 
-    /// It stops to answer, or goes on.
-    pub fn hang(&self, hangs: bool) -> Result<()> {
-        let signal = if hangs { Signal::SIGSTOP } else { Signal::SIGCONT };
-        let told = kill(Pid::from_raw(self.simulator.id().cast_signed()), signal);
-        told.map_err(RigError::system("a BMC"))
+    /// Stops or continues the simulator process, so that IPMI requests time out.
+    pub fn set_hung(&self, is_hung: bool) -> Result<()> {
+        let signal = if is_hung { Signal::SIGSTOP } else { Signal::SIGCONT };
+        let result = kill(Pid::from_raw(self.simulator.id().cast_signed()), signal);
+        result.map_err(RigError::io("signalling ipmi_sim"))
     }
 
-    /// The machine, while nobody else switches it.
-    pub fn machine(&self) -> MutexGuard<'_, Machine> {
+    /// Power commands block while the guard is held.
+    pub fn lock_machine(&self) -> MutexGuard<'_, Machine> {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -138,54 +154,53 @@ impl Drop for Bmc {
     fn drop(&mut self) {
         let _ = self.simulator.kill();
         let _ = self.simulator.wait();
-        let told = OpenOptions::new().write(true).open(&self.asks);
-        if told.is_ok_and(|mut asks| asks.write_all(b"end\n").is_ok())
-            && let Some(keeper) = self.keeper.take()
+        let result = OpenOptions::new().write(true).open(&self.request_fifo);
+        if result.is_ok_and(|mut requests| requests.write_all(b"end\n").is_ok())
+            && let Some(controller_thread) = self.controller_thread.take()
         {
-            let _ = keeper.join();
+            let _ = controller_thread.join();
         }
     }
 }
 
-/// What the script asks for.
-struct Kept {
+struct PowerController {
     machine: Arc<Mutex<Machine>>,
-    chassis: Arc<Chassis>,
-    power: PathBuf,
-    boot: Boot,
+    chassis: Arc<ChassisState>,
+    power_state_file: PathBuf,
+    boot_hook: BootHook,
 }
 
-impl Kept {
-    /// Does it, one after the other.
-    fn keep(&self, asks: File, mut done: File) {
-        for line in BufReader::new(asks).lines().map_while(std::io::Result::ok) {
+impl PowerController {
+    /// Each request is one line: "0" or "1" from the chassis script, "boot" or "end" from the rig.
+    fn serve_requests(&self, requests: File, mut acks: File) {
+        for line in BufReader::new(requests).lines().map_while(std::io::Result::ok) {
             if line == "end" {
                 return;
             }
             if line == "boot" {
-                self.switch(true);
-                continue; // no script waits for it
+                self.set_power(true);
+                continue; // the rig expects no acknowledgement
             }
-            if !self.chassis.lies.load(Ordering::SeqCst) {
-                self.switch(line == "1");
+            if !self.chassis.ignores_commands.load(Ordering::SeqCst) {
+                self.set_power(line == "1");
             }
-            let _ = done.write_all(b"ok\n");
+            let _ = acks.write_all(b"ok\n");
         }
     }
 
-    fn switch(&self, on: bool) {
+    fn set_power(&self, on: bool) {
         let mut machine = self.machine.lock().unwrap_or_else(PoisonError::into_inner);
         if !on {
             machine.power_off();
-            self.chassis.switched_off.fetch_add(1, Ordering::SeqCst);
+            self.chassis.power_off_count.fetch_add(1, Ordering::SeqCst);
         } else if !machine.is_on() && machine.power_on().is_ok() {
-            (self.boot)(&machine);
+            (self.boot_hook)(&machine);
         }
-        let _ = fs::write(&self.power, if machine.is_on() { "1" } else { "0" });
+        let _ = fs::write(&self.power_state_file, if machine.is_on() { "1" } else { "0" });
     }
 }
 
-fn write_chassis(dir: &Path) -> std::io::Result<()> {
+fn write_chassis_script(dir: &Path) -> std::io::Result<()> {
     let script = format!(
         "#!/bin/sh\ncd '{}' || exit 1\ncase \"$2 $3\" in\n\
          'get power') echo \"power:$(cat power)\" ;;\n\
@@ -199,17 +214,26 @@ fn write_chassis(dir: &Path) -> std::io::Result<()> {
     fs::set_permissions(dir.join("chassis"), fs::Permissions::from_mode(0o755))
 }
 
-fn simulate(network: &Namespace, dir: &Path, at: SocketAddrV4) -> std::io::Result<Child> {
+fn spawn_ipmi_sim(
+    network: &Namespace,
+    dir: &Path,
+    address: SocketAddrV4,
+) -> std::io::Result<Child> {
     let log = File::create(dir.join("sim.log"))?;
     let mut simulator = Command::new("sh");
     simulator
         .args(["-c", include_str!("../../ipmi-sim.sh"), "ipmi-sim.sh"])
-        .args([&at.ip().to_string(), &at.port().to_string(), USER.0, USER.1])
+        .args([
+            &address.ip().to_string(),
+            &address.port().to_string(),
+            CREDENTIALS.0,
+            CREDENTIALS.1,
+        ])
         .current_dir(dir)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);
-    network.place(&mut simulator).map_err(std::io::Error::other)?;
+    network.enter_on_spawn(&mut simulator).map_err(std::io::Error::other)?;
     // SAFETY: runs in the child between fork and exec; one system call.
     unsafe {
         simulator.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));

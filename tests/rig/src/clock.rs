@@ -1,4 +1,4 @@
-//! The one clock of a rig.
+//! Timestamps that are comparable across all processes of the rig.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -8,37 +8,36 @@ use jiff::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-/// A moment by `CLOCK_MONOTONIC`, nanoseconds; the same on all machines of this host.
+/// Nanoseconds of `CLOCK_MONOTONIC`, which all rig machines on a host share.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Mono(pub u64);
+pub struct MonoTime(pub u64);
 
-fn nanos(clock: ClockId) -> u64 {
+fn read_clock_ns(clock: ClockId) -> u64 {
     clock_gettime(clock).map_or(0, |t| {
         let seconds = u64::try_from(t.tv_sec()).unwrap_or(0);
         seconds * 1_000_000_000 + u64::try_from(t.tv_nsec()).unwrap_or(0)
     })
 }
 
-impl Mono {
-    /// Now.
+impl MonoTime {
     pub fn now() -> Self {
-        Self(nanos(ClockId::CLOCK_MONOTONIC))
+        Self(read_clock_ns(ClockId::CLOCK_MONOTONIC))
     }
 
-    /// Time from an earlier moment to this one; zero when it is none.
-    pub fn since(self, earlier: Self) -> Duration {
+    /// Saturates at zero if `earlier` is in fact later.
+    pub fn duration_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// Milliseconds from `other` to this moment, negative when it is later.
+    /// Negative if `other` is later than `self`.
     pub fn ms_since(self, other: Self) -> f64 {
         (i128::from(self.0) - i128::from(other.0)) as f64 / 1e6
     }
 }
 
-impl Add<Duration> for Mono {
+impl Add<Duration> for MonoTime {
     type Output = Self;
 
     fn add(self, d: Duration) -> Self {
@@ -46,7 +45,7 @@ impl Add<Duration> for Mono {
     }
 }
 
-impl Sub<Duration> for Mono {
+impl Sub<Duration> for MonoTime {
     type Output = Self;
 
     fn sub(self, d: Duration) -> Self {
@@ -54,19 +53,19 @@ impl Sub<Duration> for Mono {
     }
 }
 
-impl fmt::Display for Mono {
+impl fmt::Display for MonoTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.6}", self.0 as f64 / 1e9)
     }
 }
 
-/// The moment of a log line (RFC 3339, microseconds). Both clocks are this host's and run alike but
-/// for slewing of the wall clock, which is some microseconds a second at most.
-pub fn mono_of_utc(text: &str) -> Option<Mono> {
-    let at = text.parse::<Timestamp>().ok()?.as_nanosecond();
-    let apart =
-        i128::from(nanos(ClockId::CLOCK_REALTIME)) - i128::from(nanos(ClockId::CLOCK_MONOTONIC));
-    u64::try_from(at - apart).ok().map(Mono)
+/// Converts a log line's timestamp using the current offset between the two clocks. The result is
+/// wrong if the wall clock was stepped in between.
+pub fn monotonic_from_rfc3339(text: &str) -> Option<MonoTime> {
+    let wall_ns = text.parse::<Timestamp>().ok()?.as_nanosecond();
+    let offset_ns = i128::from(read_clock_ns(ClockId::CLOCK_REALTIME))
+        - i128::from(read_clock_ns(ClockId::CLOCK_MONOTONIC));
+    u64::try_from(wall_ns - offset_ns).ok().map(MonoTime)
 }
 
 #[cfg(test)]
@@ -74,10 +73,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wall_clock_stamp_becomes_the_same_moment_of_the_one_clock() {
+    fn wall_clock_timestamp_converts_to_monotonic_time() {
         let text = Timestamp::now().to_string();
-        let off = mono_of_utc(&text).unwrap().ms_since(Mono::now());
-        assert!(off.abs() < 50.0, "{off} ms");
-        assert_eq!(mono_of_utc("yesterday"), None);
+        let error_ms = monotonic_from_rfc3339(&text).unwrap().ms_since(MonoTime::now());
+        assert!(error_ms.abs() < 50.0, "{error_ms} ms");
+        assert_eq!(monotonic_from_rfc3339("yesterday"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A site of machines, each on a BMC of its own: what fences a node really takes its power.
+//! A site of several machines, each with its own BMC, so that fencing really powers a node off.
 
 use std::fmt::Write as _;
 use std::net::SocketAddrV4;
@@ -6,65 +6,64 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use tierce_cluster::settings::{File, One};
+use tierce_cluster::settings::{NodeEntry, NodeSettings};
 
 use crate::bmc::{Bmc, fence_params};
-use crate::net::{Namespace, Net, Rule};
+use crate::net::{LinkRule, Namespace, VirtualNetwork};
 use crate::{Machine, Programs, Result};
 
-/// First port of the BMCs, which share an address.
-const BMCS: u16 = 6_230;
+/// The BMCs share one IP address and use consecutive ports.
+const BMC_BASE_PORT: u16 = 6_230;
 
-/// See the module.
 #[derive(Debug)]
-pub struct Cluster {
-    // Machines end before their network.
-    /// The machines.
+pub struct BmcCluster {
+    // Declared first, so that the machines are dropped before their network.
     pub nodes: Vec<Bmc>,
-    net: Arc<Net>,
+    net: Arc<VirtualNetwork>,
 }
 
-impl Cluster {
-    /// Boots so many machines. `boot` starts what runs on one, each time when it gets power.
+impl BmcCluster {
+    /// Calls `boot` with the node's index at each power-on, including the first.
     pub fn new(
         nodes: usize,
         boot: impl Fn(usize, &Machine) + Clone + Send + 'static,
     ) -> Result<Self> {
-        // One more place for the BMCs, and for who looks from outside.
-        let net = Arc::new(Net::new(nodes + 1, &Rule::default(), 1)?);
-        let tool = Programs::folder()?.tool()?;
+        // The extra host runs the BMCs and external clients.
+        let net = Arc::new(VirtualNetwork::new(nodes + 1, &LinkRule::default(), 1)?);
+        let tool = Programs::locate()?.rig_tool_path()?;
         let node = |n: usize| {
-            let machine = Machine::new(&format!("n{}", n + 1), &tool, net.space(n))?;
+            let machine = Machine::new(&format!("n{}", n + 1), &tool, net.namespace(n))?;
             let boot = boot.clone();
-            let at = bmc(nodes, n);
-            Bmc::new(machine, net.space(nodes), at, move |machine| boot(n, machine))
+            let address = bmc_address(nodes, n);
+            Bmc::new(machine, net.namespace(nodes), address, move |machine| boot(n, machine))
         };
-        let all = (0..nodes).map(node).collect::<Result<_>>()?;
-        Ok(Self { nodes: all, net })
+        let bmcs = (0..nodes).map(node).collect::<Result<_>>()?;
+        Ok(Self { nodes: bmcs, net })
     }
 
-    /// A node's name: its address, by which copies of a database find each other.
-    pub fn name(n: usize) -> String {
-        Net::address(n).to_string()
+    /// The name is the node's IP address, so that database copies can use it to reach each other.
+    pub fn node_name(n: usize) -> String {
+        VirtualNetwork::address(n).to_string()
     }
 
-    /// The network as somebody outside of the cluster has it.
-    pub fn outside(&self) -> &Arc<Namespace> {
-        self.net.space(self.nodes.len())
+    /// The host outside the cluster, which also runs the BMCs.
+    pub fn external_namespace(&self) -> &Arc<Namespace> {
+        self.net.namespace(self.nodes.len())
     }
 
-    /// The nodes' fence devices with this agent, which takes `fence_ipmilan`'s parameters,
-    /// as a CIB has them.
-    pub fn fence_devices(&self, agent: &str) -> String {
-        fence_devices(0..self.nodes.len(), self.nodes.len(), agent)
+    /// Renders one CIB `<primitive>` per node. `agent` must accept the parameters of
+    /// `fence_ipmilan`.
+    pub fn fence_devices_xml(&self, agent: &str) -> String {
+        fence_devices_xml(0..self.nodes.len(), self.nodes.len(), agent)
     }
 }
 
-/// Fence devices of these machines, whose BMCs are at that place of the network.
-pub(crate) fn fence_devices(nodes: Range<usize>, place: usize, agent: &str) -> String {
+/// `bmc_host` is the network index of the host that runs the BMCs.
+pub(crate) fn fence_devices_xml(nodes: Range<usize>, bmc_host: usize, agent: &str) -> String {
     nodes.fold(String::new(), |mut text, n| {
-        let (at, id) = (bmc(place, n), format!("power-{n}"));
-        let pairs = fence_params(at).into_iter().chain([("pcmk_host_list", Cluster::name(n))]);
+        let (address, id) = (bmc_address(bmc_host, n), format!("power-{n}"));
+        let pairs =
+            fence_params(address).into_iter().chain([("pcmk_host_list", BmcCluster::node_name(n))]);
         let pairs = pairs.map(|(name, value)| {
             format!(r#"<nvpair id="{id}-{name}" name="{name}" value="{value}"/>"#)
         });
@@ -80,24 +79,23 @@ pub(crate) fn fence_devices(nodes: Range<usize>, place: usize, agent: &str) -> S
     })
 }
 
-/// Where the BMC of a machine listens.
-pub(crate) fn bmc(place: usize, n: usize) -> SocketAddrV4 {
-    SocketAddrV4::new(Net::address(place), BMCS + n as u16)
+pub(crate) fn bmc_address(bmc_host: usize, n: usize) -> SocketAddrV4 {
+    SocketAddrV4::new(VirtualNetwork::address(bmc_host), BMC_BASE_PORT + n as u16)
 }
 
-/// The settings for a node without an agent: machine `n` of `nodes`, with its state in `folder`.
-/// Hand them over with [`File::write`], as the agent does.
-pub fn node_settings(n: usize, nodes: Range<usize>, folder: &Path, key: &Path) -> File {
-    let node = |n| One {
-        name: Cluster::name(n),
+/// The settings for a node without an agent: machine `n` of `nodes`, with its state in `dir`.
+/// Hand them over with [`NodeSettings::write`], as the agent does.
+pub fn node_settings(n: usize, nodes: Range<usize>, dir: &Path, key: &Path) -> NodeSettings {
+    let node = |n| NodeEntry {
+        name: BmcCluster::node_name(n),
         id: n as u32 + 1,
-        addresses: vec![(Net::address(n), 5411).into()],
+        addresses: vec![(VirtualNetwork::address(n), 5411).into()],
         votes: 1,
     };
-    File {
-        folder: folder.to_owned(),
-        keys: vec![key.to_owned()],
+    NodeSettings {
+        state_dir: dir.to_owned(),
+        key_files: vec![key.to_owned()],
         nodes: nodes.map(node).collect(),
-        ..File::alone(&Cluster::name(n))
+        ..NodeSettings::standalone(&BmcCluster::node_name(n))
     }
 }

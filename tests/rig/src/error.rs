@@ -1,144 +1,128 @@
-//! What can go wrong with a rig: what, effect, next step.
+//! The rig's errors, each diagnosed with a cause, an effect and a remedy.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 
-use crate::lab::No;
+use crate::lab::RefusalKind;
 
-/// Result of the rig's operations.
 pub type Result<T> = std::result::Result<T, RigError>;
 
-/// Why the rig cannot go on.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum RigError {
-    /// A call to the system failed.
-    System {
-        /// What was tried.
-        what: String,
-        /// What the system said.
+    Io {
+        operation: String,
         source: std::io::Error,
     },
-    /// A program did not do what it was told.
-    Program {
-        /// Which.
-        what: String,
-        /// Exit code.
-        code: Option<i32>,
-        /// Its stderr.
-        said: String,
+    ProgramFailed {
+        command: String,
+        /// `None` if a signal killed the program.
+        exit_code: Option<i32>,
+        stderr: String,
     },
-    /// A program is missing.
-    Missing {
-        /// Where it was looked for.
+    ProgramMissing {
         path: PathBuf,
-        /// How to get it.
-        next: String,
+        remedy: String,
     },
-    /// Something did not happen in time.
-    Late {
-        /// What was waited for.
-        what: String,
-        /// How long.
-        within: Duration,
-        /// Ends of the logs.
-        logs: String,
+    TimedOut {
+        condition: String,
+        timeout: Duration,
+        log_tails: String,
     },
-    /// An answer that was not to be expected.
-    Answer {
-        /// What was asked.
-        what: String,
-        /// What came.
-        said: String,
+    UnexpectedResponse {
+        request: String,
+        response: String,
     },
-    /// A lab's file is wrong.
-    Topology {
-        /// Which.
+    InvalidTopology {
         file: PathBuf,
-        /// Everything that was found.
-        findings: Vec<String>,
+        problems: Vec<String>,
     },
     /// A lab has no such node, interface or program.
-    NoSuch {
-        /// What was named.
-        what: String,
-        /// What could have been.
-        there: String,
+    NotFound {
+        name: String,
+        /// The valid names, as a comma-separated list.
+        available: String,
     },
-    /// A plain cable was to be slow.
-    PlainCable(String),
-    /// A lab of this name runs.
-    Taken(String),
-    /// No lab, or several.
-    WhichLab(Vec<String>),
-    /// A lab's owner says no.
+    /// Delay or loss was requested for a link that does not pass through the switch.
+    UnswitchedLink(String),
+    LabAlreadyRunning(String),
+    /// The name is unknown, or omitted without exactly one running lab. Lists the running labs.
+    NoUniqueLab(Vec<String>),
+    /// The process that owns the lab has rejected the request.
     Refused {
-        /// What kind of no it is.
-        no: No,
-        /// Why.
-        why: Diagnosis,
+        kind: RefusalKind,
+        diagnosis: Diagnosis,
     },
-    /// A machine that is off was told to do something.
-    Off(String),
+    MachineOff(String),
 }
 
 impl Diagnose for RigError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::System { what, source } => Diagnosis::new(format!("{what}: {source}"))
-                .effect("the rig cannot go on")
-                .remedy(remedy!("it needs root, /dev/net/tun and namespaces")),
-            Self::Program { what, code, said } => {
-                Diagnosis::new(format!("{what} ended with {code:?}: {said}"))
-                    .effect("the rig cannot go on")
-                    .remedy(remedy!("run it by hand"))
+            Self::Io { operation: subject, source } => {
+                Diagnosis::new(format!("{subject}: {source}"))
+                    .with_effect("the rig cannot continue")
+                    .with_remedy(remedy!("the rig needs root, /dev/net/tun and namespaces"))
             }
-            Self::Missing { path, next } => {
-                Diagnosis::new(format!("{} is not there", path.display()))
-                    .effect("the rig runs real programs")
-                    .remedy(remedy!("{next}"))
+            Self::ProgramFailed { command: subject, exit_code, stderr: output } => {
+                Diagnosis::new(format!("{subject} failed with exit code {exit_code:?}: {output}"))
+                    .with_effect("the rig cannot continue")
+                    .with_remedy(remedy!("run it by hand"))
             }
-            Self::Late { what, within, logs } => {
-                Diagnosis::new(format!("not within {within:?}: {what}"))
-                    .effect("the rig cannot go on")
-                    .remedy(remedy!("look at the members' logs{logs}"))
+            Self::ProgramMissing { path, remedy: hint } => {
+                Diagnosis::new(format!("{} does not exist", path.display()))
+                    .with_effect("the rig cannot run without this program")
+                    .with_remedy(remedy!("{hint}"))
             }
-            Self::Answer { what, said } => Diagnosis::new(format!("{what}: {said}"))
-                .effect("the rig cannot go on")
-                .remedy(remedy!("look at the members' logs")),
-            Self::Topology { file, findings } => {
-                Diagnosis::new(format!("{}: {}", file.display(), findings.join("\n  ")))
-                    .effect("nothing was built")
-                    .remedy(remedy!("correct the file"))
+            Self::TimedOut { condition: subject, timeout, log_tails } => {
+                Diagnosis::new(format!("timed out after {timeout:?} waiting until: {subject}"))
+                    .with_effect("the rig cannot continue")
+                    .with_remedy(remedy!("look at the members' logs{log_tails}"))
             }
-            Self::NoSuch { what, there } => Diagnosis::new(format!("there is no {what}"))
-                .effect("nothing was done")
-                .remedy(remedy!("there are: {there}")),
-            Self::PlainCable(link) => Diagnosis::unchanged(format!("{link} is a plain cable"))
-                .remedy(remedy!("write `switched = true` for it in the lab's file")),
-            Self::Taken(name) => Diagnosis::new(format!("a lab {name} is up"))
-                .effect("nothing was built")
-                .remedy(remedy!("end it ({}), or name this one another", Tierce::LabDown)),
-            Self::WhichLab(running) if running.is_empty() => {
-                Diagnosis::new("no lab is up").effect("nothing was done").remedy(Tierce::LabUp)
+            Self::UnexpectedResponse { request: subject, response: output } => {
+                Diagnosis::new(format!("{subject}: {output}"))
+                    .with_effect("the rig cannot continue")
+                    .with_remedy(remedy!("look at the members' logs"))
             }
-            Self::WhichLab(running) => Diagnosis::new("which lab is not clear")
-                .effect("nothing was done")
-                .remedy(remedy!("name one: --lab {}", running.join(", --lab "))),
-            Self::Refused { why, .. } => why.clone(),
-            Self::Off(machine) => Diagnosis::new(format!("machine {machine} is off"))
-                .effect("nothing was started")
-                .remedy(remedy!("power it on first")),
+            Self::InvalidTopology { file, problems } => {
+                Diagnosis::new(format!("{}: {}", file.display(), problems.join("\n  ")))
+                    .with_effect("nothing was built")
+                    .with_remedy(remedy!("correct the file"))
+            }
+            Self::NotFound { name: subject, available } => {
+                Diagnosis::new(format!("there is no {subject}"))
+                    .with_effect("nothing was done")
+                    .with_remedy(remedy!("there are: {available}"))
+            }
+            Self::UnswitchedLink(link) => {
+                Diagnosis::nothing_changed(format!("{link} is a plain cable"))
+                    .with_remedy(remedy!("write `switched = true` for it in the lab's file"))
+            }
+            Self::LabAlreadyRunning(name) => {
+                Diagnosis::new(format!("a lab named {name} is already up"))
+                    .with_effect("nothing was built")
+                    .with_remedy(remedy!("stop it ({}), or choose another name", Tierce::LabDown))
+            }
+            Self::NoUniqueLab(running) if running.is_empty() => Diagnosis::new("no lab is up")
+                .with_effect("nothing was done")
+                .with_remedy(Tierce::LabUp),
+            Self::NoUniqueLab(running) => Diagnosis::new("the lab name is missing or unknown")
+                .with_effect("nothing was done")
+                .with_remedy(remedy!("name one: --lab {}", running.join(", --lab "))),
+            Self::Refused { diagnosis, .. } => diagnosis.clone(),
+            Self::MachineOff(machine) => Diagnosis::new(format!("machine {machine} is off"))
+                .with_effect("nothing was started")
+                .with_remedy(remedy!("power it on first")),
         }
     }
 }
 
 impl RigError {
-    /// Names what was tried.
-    pub fn system<E: Into<std::io::Error>>(what: impl Into<String>) -> impl FnOnce(E) -> Self {
-        let what = what.into();
-        move |source| Self::System { what, source: source.into() }
+    /// Returns a closure for `map_err` that attaches `operation` to an I/O error.
+    pub fn io<E: Into<std::io::Error>>(operation: impl Into<String>) -> impl FnOnce(E) -> Self {
+        let operation = operation.into();
+        move |source| Self::Io { operation, source: source.into() }
     }
 }

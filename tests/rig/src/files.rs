@@ -1,4 +1,4 @@
-//! Following a file that others append to, and temporary directories.
+//! Temporary directories with cleanup, and readers for growing log files.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,121 +11,121 @@ use tempfile::TempDir;
 
 use crate::disk::unmount_below;
 use crate::error::{Result, RigError};
-use crate::limits::LOG_TAIL;
-use crate::machine::alive;
+use crate::limits::LOG_TAIL_LINES;
+use crate::machine::is_alive;
 
-/// Where [`directory_in`] may make directories that a signal removes.
-const PLACES: [&str; 2] = ["/tmp", "/dev/shm"];
-/// Directories of rigs begin so; the owner's process number follows.
-const PREFIX: &str = "tierce-rig-";
+/// The signal handler cleans up only in these directories and in the default temporary one.
+const TEMP_ROOTS: [&str; 2] = ["/tmp", "/dev/shm"];
+/// Followed by the owner's PID, so that orphaned directories can be recognized.
+const TEMP_DIR_PREFIX: &str = "tierce-rig-";
 
-fn own_prefix() -> String {
-    format!("{PREFIX}{}-", std::process::id())
+fn process_dir_prefix() -> String {
+    format!("{TEMP_DIR_PREFIX}{}-", std::process::id())
 }
 
-/// A directory of this rig in the usual place, removed when dropped.
-pub fn directory(word: &str) -> Result<TempDir> {
-    directory_in(&std::env::temp_dir(), word)
+/// The name starts with `tierce-rig-PID-` and `label`, which the cleanup functions rely on.
+pub fn create_temp_dir(label: &str) -> Result<TempDir> {
+    create_temp_dir_in(&std::env::temp_dir(), label)
 }
 
-/// The same in another place.
-pub fn directory_in(place: &Path, word: &str) -> Result<TempDir> {
-    let prefix = own_prefix() + word;
-    let made = tempfile::Builder::new().prefix(&prefix).tempdir_in(place);
-    made.map_err(RigError::system(format!("a directory in {}", place.display())))
+pub fn create_temp_dir_in(parent: &Path, label: &str) -> Result<TempDir> {
+    let prefix = process_dir_prefix() + label;
+    let result = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
+    result.map_err(RigError::io(format!("creating a directory in {}", parent.display())))
 }
 
-/// Removes the directories with this word whose rigs were killed before they could do it.
-pub(crate) fn sweep(word: &str) {
-    let place = std::env::temp_dir();
-    for entry in std::fs::read_dir(place).into_iter().flatten().flatten() {
+/// Removes the directories with this label whose owning process no longer exists.
+pub(crate) fn remove_orphaned_dirs(label: &str) {
+    let parent = std::env::temp_dir();
+    for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let rest = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));
+        let rest = name.strip_prefix(TEMP_DIR_PREFIX).and_then(|rest| rest.split_once('-'));
         let Some((owner, rest)) = rest else { continue };
-        let gone = |pid| !alive(Pid::from_raw(pid));
-        if rest.starts_with(word) && owner.parse().is_ok_and(gone) {
+        let is_dead = |pid| !is_alive(Pid::from_raw(pid));
+        if rest.starts_with(label) && owner.parse().is_ok_and(is_dead) {
             let _ = std::fs::remove_dir_all(entry.path());
         }
     }
 }
 
-/// SIGINT and SIGTERM end this process with its directories removed. Its machines end with it in
-/// any case. To be called before any other thread is started.
-pub fn tidy_on_signals() -> Result<()> {
+/// On SIGINT or SIGTERM, removes this process's temporary directories and exits. Must be called
+/// before any other thread starts, so that all threads inherit the signal mask.
+pub fn install_signal_cleanup() -> Result<()> {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGINT);
     signals.add(Signal::SIGTERM);
-    signals.thread_block().map_err(RigError::system("blocking signals"))?;
+    signals.thread_block().map_err(RigError::io("blocking signals"))?;
     let waiter = std::thread::Builder::new().name("signals".to_owned());
     let waiter = waiter.spawn(move || {
         let Ok(signal) = signals.wait() else { return };
-        remove_own_directories();
+        remove_process_temp_dirs();
         std::process::exit(128 + signal as i32);
     });
-    waiter.map(drop).map_err(RigError::system("a thread for signals"))
+    waiter.map(drop).map_err(RigError::io("spawning the signal thread"))
 }
 
-fn remove_own_directories() {
-    let places = PLACES.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
-    for entry in places.flat_map(std::fs::read_dir).flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(&own_prefix()) {
+fn remove_process_temp_dirs() {
+    let roots = TEMP_ROOTS.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
+    for entry in roots.flat_map(std::fs::read_dir).flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&process_dir_prefix()) {
             unmount_below(&entry.path());
             let _ = std::fs::remove_dir_all(entry.path());
         }
     }
 }
 
-/// The complete lines of a file that were not read before.
+/// Follows a file that another process appends to, like `tail -f`.
 #[derive(Clone, Debug)]
-pub struct Lines {
+pub struct LineFollower {
     path: PathBuf,
-    at: u64,
-    rest: Vec<u8>,
+    offset: u64,
+    partial_line: Vec<u8>,
 }
 
-impl Lines {
-    /// From the beginning of the file, which need not be there yet.
-    pub fn of(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), at: 0, rest: Vec::new() }
+impl LineFollower {
+    /// The file need not exist yet.
+    pub fn from_start(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into(), offset: 0, partial_line: Vec::new() }
     }
 
-    /// From what is there now.
-    pub fn from_now(path: impl Into<PathBuf>) -> Self {
+    pub fn from_end(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
-        let at = path.metadata().map_or(0, |m| m.len());
-        Self { path, at, rest: Vec::new() }
+        let offset = path.metadata().map_or(0, |m| m.len());
+        Self { path, offset, partial_line: Vec::new() }
     }
 
-    /// New lines.
-    pub fn next_lines(&mut self) -> Vec<String> {
+    /// Holds back an incomplete last line. Returns no lines if the file cannot be read.
+    pub fn read_new_lines(&mut self) -> Vec<String> {
         let mut read = || -> std::io::Result<()> {
             let mut file = File::open(&self.path)?;
-            file.seek(SeekFrom::Start(self.at))?;
-            self.at += file.read_to_end(&mut self.rest)? as u64;
+            file.seek(SeekFrom::Start(self.offset))?;
+            self.offset += file.read_to_end(&mut self.partial_line)? as u64;
             Ok(())
         };
         if read().is_err() {
             return Vec::new();
         }
-        let Some(end) = self.rest.iter().rposition(|b| *b == b'\n') else { return Vec::new() };
-        let after = self.rest.split_off(end + 1);
-        let whole = std::mem::replace(&mut self.rest, after);
-        String::from_utf8_lossy(&whole).lines().map(str::to_owned).collect()
+        let Some(end) = self.partial_line.iter().rposition(|b| *b == b'\n') else {
+            return Vec::new();
+        };
+        let partial = self.partial_line.split_off(end + 1);
+        let complete = std::mem::replace(&mut self.partial_line, partial);
+        String::from_utf8_lossy(&complete).lines().map(str::to_owned).collect()
     }
 }
 
-/// The end of a log, for an error. Of the lines that differ only in their numbers, it keeps the
-/// last three. Otherwise a program that repeats itself would hide the cause.
-pub(crate) fn tail(path: &Path) -> String {
+/// Formats the end of a log for an error message. Keeps only the last three of any lines that
+/// differ only in their digits, so that repetition cannot hide the cause.
+pub(crate) fn log_tail(path: &Path) -> String {
     let text = std::fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let mut counts = BTreeMap::new();
-    let rare = text.lines().rev().filter(|line| {
+    let deduplicated = text.lines().rev().filter(|line| {
         let count = counts.entry(line.replace(char::is_numeric, "")).or_insert(0);
         *count += 1;
         *count <= 3
     });
-    let mut lines: Vec<&str> = rare.take(LOG_TAIL).collect();
+    let mut lines: Vec<&str> = deduplicated.take(LOG_TAIL_LINES).collect();
     lines.reverse();
     format!("\n--- {}\n{}", path.display(), lines.join("\n"))
 }
@@ -137,26 +137,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_does_not_hide_the_line_before_it() {
+    fn log_tail_keeps_line_before_repeated_messages() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         writeln!(file, "the cause").unwrap();
         for n in 0..1_000 {
             writeln!(file, "[{n}] refused").unwrap();
         }
-        let said = tail(file.path());
-        assert!(said.ends_with("the cause\n[997] refused\n[998] refused\n[999] refused"), "{said}");
+        let output = log_tail(file.path());
+        assert!(
+            output.ends_with("the cause\n[997] refused\n[998] refused\n[999] refused"),
+            "{output}"
+        );
     }
 
     #[test]
-    fn lines_come_once_and_only_when_they_are_whole() {
+    fn follower_returns_each_complete_line_once() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
-        let mut lines = Lines::of(file.path());
-        assert!(lines.next_lines().is_empty());
+        let mut lines = LineFollower::from_start(file.path());
+        assert!(lines.read_new_lines().is_empty());
         file.write_all(b"one\ntw").unwrap();
-        assert_eq!(lines.next_lines(), ["one"]);
-        let mut late = Lines::from_now(file.path());
+        assert_eq!(lines.read_new_lines(), ["one"]);
+        let mut late = LineFollower::from_end(file.path());
         file.write_all(b"o\nthree\n").unwrap();
-        assert_eq!(lines.next_lines(), ["two", "three"]);
-        assert_eq!(late.next_lines(), ["o", "three"]);
+        assert_eq!(lines.read_new_lines(), ["two", "three"]);
+        assert_eq!(late.read_new_lines(), ["o", "three"]);
     }
 }

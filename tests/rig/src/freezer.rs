@@ -1,66 +1,66 @@
-//! Freezing every process of a machine at once, as a hypervisor does with a guest: no process of it
-//! sees anything, the clocks go on.
+//! Freezes all processes of a machine at once, while its clocks keep running.
 //!
-//! The kernel's freezer (cgroup version 1) where it can be had. It differs from SIGSTOP to each in
-//! that nobody on the machine can undo it, not even by SIGKILL.
+//! This uses the cgroup v1 freezer. Unlike SIGSTOP, no signal can undo it, not even SIGKILL.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
 use crate::error::{Result, RigError};
 use crate::machine::Machine;
 
-const PLACE: &str = "/sys/fs/cgroup/freezer";
-const SETTLES: Duration = Duration::from_secs(2);
+const FREEZER_ROOT: &str = "/sys/fs/cgroup/freezer";
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A machine that is frozen; it goes on when this is dropped.
+/// Thaws the machine when dropped.
 #[derive(Debug)]
-pub struct Frozen {
-    group: PathBuf,
+pub struct FrozenMachine {
+    cgroup_dir: PathBuf,
 }
 
-impl Frozen {
-    /// Whether this kernel and this place can freeze.
-    pub fn possible() -> bool {
-        let probe = Path::new(PLACE).join(format!("tierce-rig-{}-probe", std::process::id()));
+impl FrozenMachine {
+    /// Requires a mounted and writable cgroup v1 freezer.
+    pub fn is_supported() -> bool {
+        let probe =
+            Path::new(FREEZER_ROOT).join(format!("tierce-rig-{}-probe", std::process::id()));
         fs::create_dir(&probe).is_ok() && fs::remove_dir(&probe).is_ok()
     }
 
-    /// Freezes everything that runs on the machine now.
+    /// Returns once the kernel reports the cgroup as frozen.
     pub fn freeze(machine: &Machine) -> Result<Self> {
         let name = format!("tierce-rig-{}-{}", std::process::id(), machine.name());
-        let frozen = Self { group: Path::new(PLACE).join(name) };
-        let what = || RigError::system(format!("freezing {}", machine.name()));
-        fs::create_dir(&frozen.group).map_err(what())?;
+        let frozen = Self { cgroup_dir: Path::new(FREEZER_ROOT).join(name) };
+        let context = || RigError::io(format!("freezing {}", machine.name()));
+        fs::create_dir(&frozen.cgroup_dir).map_err(context())?;
         for (pid, _) in machine.processes() {
-            // One that has just ended cannot be frozen and need not be.
-            let _ = fs::write(frozen.group.join("cgroup.procs"), pid.to_string());
+            // The write fails harmlessly if the process has just exited.
+            let _ = fs::write(frozen.cgroup_dir.join("cgroup.procs"), pid.to_string());
         }
-        frozen.set("FROZEN").map_err(what())?;
-        let state = || fs::read_to_string(frozen.group.join("freezer.state")).ok();
-        let done = until(SETTLES, || state().filter(|s| s.trim() == "FROZEN"));
-        done.map(drop).ok_or_else(|| what()(std::io::ErrorKind::TimedOut.into()))?;
+        frozen.write_state("FROZEN").map_err(context())?;
+        let state = || fs::read_to_string(frozen.cgroup_dir.join("freezer.state")).ok();
+        let frozen_state =
+            poll_until(TRANSITION_TIMEOUT, || state().filter(|s| s.trim() == "FROZEN"));
+        frozen_state.map(drop).ok_or_else(|| context()(std::io::ErrorKind::TimedOut.into()))?;
         Ok(frozen)
     }
 
-    fn set(&self, state: &str) -> std::io::Result<()> {
-        fs::write(self.group.join("freezer.state"), state)
+    fn write_state(&self, state: &str) -> std::io::Result<()> {
+        fs::write(self.cgroup_dir.join("freezer.state"), state)
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenMachine {
     fn drop(&mut self) {
-        let _ = self.set("THAWED");
-        // A process that runs again may start another one in the group.
-        until(SETTLES, || {
-            let pids = fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
+        let _ = self.write_state("THAWED");
+        // Retry, because a thawed process may fork into the cgroup while it is being emptied.
+        poll_until(TRANSITION_TIMEOUT, || {
+            let pids = fs::read_to_string(self.cgroup_dir.join("cgroup.procs")).unwrap_or_default();
             for pid in pids.lines() {
-                let _ = fs::write(Path::new(PLACE).join("cgroup.procs"), pid);
+                let _ = fs::write(Path::new(FREEZER_ROOT).join("cgroup.procs"), pid);
             }
-            fs::remove_dir(&self.group).ok()
+            fs::remove_dir(&self.cgroup_dir).ok()
         });
     }
 }

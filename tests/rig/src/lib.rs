@@ -1,69 +1,69 @@
-//! Real processes on machines of their own, joined by a network that can be told to fail.
+//! A test rig that runs real processes on isolated machines, joined by a network with fault
+//! injection.
 //!
-//! What Tierce promises can only be believed of the programs that people run. So benchmarks, the
-//! nemesis and the lab run those programs, unmodified, each member on a *machine*. It has a
-//! network, process numbers, mounts and `/run` of its own. Machines are joined by a *switch* in
-//! user space, which delays, loses, repeats, reorders and cuts each direction as told, at run time,
-//! and counts what passes. A peer product runs on the same machines behind the same switch, so that
-//! both have the same network, the same faults and the same clock.
+//! Benchmarks, the nemesis and the lab run the unmodified programs, each member on a *machine* with
+//! its own network, PID and mount namespaces and its own `/run`. A user-space *switch* connects the
+//! machines. It delays, drops, duplicates, reorders, blocks and counts packets per direction, and
+//! can be reconfigured at run time. Competing products run on the same rig, so that comparisons
+//! share the network, the faults and the clock.
 //!
-//! The failure it prevents is the flattering measurement: a daemon that *says* that it has stopped.
-//! Here a *witness* is the resource; it notes when it really began and when it was last alive.
+//! Measurements do not trust a daemon's claim that it has stopped a service. The resource under
+//! test is a *witness*, which records when it really started and when it was last alive.
 //!
 //! Invariants:
-//! * *Nothing stays.* Namespaces have no names, so that they go with their last process; the first
-//!   process of a machine is told by the kernel to die when the rig does, however the rig ends, and
-//!   the kernel ends every other process of the machine with it.
-//! * *One clock.* Every stamp is `CLOCK_MONOTONIC` in nanoseconds, [`Mono`].
-//! * *Same for both.* No rule of the switch knows which product's packets it carries; the only look
-//!   into a packet is [`net::Look`], for a peer whose datagrams are not encrypted.
+//! - *No leftovers.* Namespaces are anonymous and vanish with their last process. The kernel kills
+//!   each machine's init process when the rig exits for any reason, and all other processes with
+//!   it.
+//! - *One clock.* Every timestamp is a `MonoTime`: `CLOCK_MONOTONIC` in nanoseconds.
+//! - *Fairness.* Switch rules do not depend on the product. Only [`net::Look`] inspects payloads,
+//!   for a product whose datagrams are not encrypted.
 //!
-//! Reading order: `net` (namespaces, switch) → `machine` (power on, processes, power off), `bmc`,
-//! `cluster`, `sites`, `disk`, `freezer` → `witness` (what really ran), `shared` (what a fenced
-//! store took) → `tierce`, `booth`, `pacemaker` (products), `redis`, `data`, `samba` (services);
-//! `lab` (routers, name servers and sites, from one file) → `acts` (programs on a machine).
-//! `builder` renders and provisions the clusters of all fixtures.
-//! `guest` stands apart: machines with a kernel of their own.
+//! Start with [`net`] and [`Machine`], then read [`Witness`]. [`tierce`], [`booth`] and
+//! [`pacemaker`] run the products, and [`redis`], `data_store` and [`samba`] run services.
+//! [`builder`] renders and provisions the clusters of all fixtures. [`lab`] builds routers, name
+//! servers and sites from one file. [`guest`] runs machines with their own kernel.
 
-mod acts;
+#![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
+
 pub mod bmc;
 pub mod booth;
-mod build;
 pub mod builder;
 mod clock;
 pub mod cluster;
-pub mod data;
+pub mod data_store;
 mod disk;
 mod error;
+mod fenced_store;
 mod files;
 mod freezer;
 pub mod guest;
 pub mod lab;
 pub mod limits;
 mod machine;
+mod multicall;
 pub mod net;
 pub mod pacemaker;
 mod proc;
+mod programs;
 pub mod redis;
 pub mod samba;
-mod shared;
 mod shared_disk;
 pub mod sites;
 pub mod tierce;
-mod wall;
+mod wall_clock;
 mod witness;
 
-pub use acts::act_as;
-pub use build::Programs;
-pub use clock::{Mono, mono_of_utc};
-pub use disk::{Disk, own_mounts};
+pub use clock::{MonoTime, monotonic_from_rfc3339};
+pub use disk::{Disk, unshare_mounts};
 pub use error::{Result, RigError};
-pub use files::{Lines, directory, directory_in, tidy_on_signals};
-pub use freezer::Frozen;
+pub use fenced_store::{FencedStore, WriteAttempt, send_write};
+pub use files::{LineFollower, create_temp_dir, create_temp_dir_in, install_signal_cleanup};
+pub use freezer::FrozenMachine;
 pub use machine::Machine;
-pub use proc::{Cpu, Proc, cpu_of, rss_kib_of};
-pub use shared::{Shared, Write, write_to};
+pub use multicall::dispatch_multicall;
+pub use proc::{ChildProcess, CpuTime, read_cpu_time, read_rss_kib};
+pub use programs::Programs;
 pub use shared_disk::SharedDisk;
-pub use tierce_tests::{random::Random, skip::may_run, wait::until};
-pub use wall::WallClock;
-pub use witness::{Life, Stop, Witness, both, lives};
+pub use tierce_tests::{random::Random, skip::has_root_and_programs, wait::poll_until};
+pub use wall_clock::FakeWallClock;
+pub use witness::{StopBehavior, Witness, WitnessRun, runs_from_heartbeats, total_overlap};

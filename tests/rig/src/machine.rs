@@ -1,12 +1,11 @@
-//! A machine: network, process numbers, mounts and `/run` of its own, which can lose its power.
+//! A simulated machine with its own network, PID and mount namespaces, which can be powered off.
 //!
-//! Its first process (`tierce-rig-tool init`) mounts `/proc` and a fresh `/run` and then only
-//! reaps. Power-off is SIGKILL to that process: the kernel ends every other process of the machine
-//! with it, at once, whatever they have made of themselves. That is also how a rig that is killed
-//! takes its machines along, for the kernel tells the first process to die with the rig.
+//! Its init process (`tierce-rig-tool init`) mounts `/proc` and a fresh `/run`, then only reaps.
+//! Power-off sends SIGKILL to init, and the kernel kills the rest of the PID namespace. Init has a
+//! parent-death signal, so killing the rig also ends its machines.
 //!
-//! Processes are started by a thread of the machine's own, since the choice of process numbers is
-//! a property of the thread that forks.
+//! Each machine spawns processes on a dedicated thread, because a child's PID namespace is a
+//! property of the forking thread.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Read as _;
@@ -21,198 +20,219 @@ use std::thread::JoinHandle;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
-use tierce_containment::{Cgroup, hierarchy};
-use tierce_tests::wait::until;
+use tierce_containment::{Cgroup, find_cgroup_root};
+use tierce_tests::wait::poll_until;
 
-use crate::acts;
 use crate::error::{Result, RigError};
-use crate::limits::GONE;
+use crate::limits::POWER_OFF_TIMEOUT;
+use crate::multicall;
 use crate::net::Namespace;
-use crate::proc::{Cpu, Proc, cpu_of};
+use crate::proc::{ChildProcess, CpuTime, read_cpu_time};
 
-type Started = std::io::Result<Child>;
-type Job = (Command, mpsc::Sender<Started>);
+type SpawnResult = std::io::Result<Child>;
 
-/// One machine; see the module. Its power goes off when dropped.
+struct SpawnRequest {
+    command: Command,
+    result_tx: mpsc::Sender<SpawnResult>,
+}
+
+/// Powers off when dropped.
 #[derive(Debug)]
 pub struct Machine {
     name: String,
-    tool: PathBuf,
-    space: Arc<Namespace>,
-    cables: &'static [&'static str],
-    power: Option<Power>,
+    init_program: PathBuf,
+    namespace: Arc<Namespace>,
+    unplugged_when_off: &'static [&'static str],
+    running: Option<RunningState>,
 }
 
-/// What there is while the power is on.
 #[derive(Debug)]
-struct Power {
-    first: Proc,
-    mounts: Arc<OwnedFd>,
-    pids: u64,
-    jobs: Option<mpsc::Sender<Job>>,
-    thread: Option<JoinHandle<()>>,
+struct RunningState {
+    init: ChildProcess,
+    mount_namespace: Arc<OwnedFd>,
+    pid_namespace_inode: u64,
+    spawn_requests: Option<mpsc::Sender<SpawnRequest>>,
+    spawner_thread: Option<JoinHandle<()>>,
 }
 
 impl Machine {
-    /// A machine with this network, powered on.
-    pub fn new(name: &str, tool: &Path, space: &Arc<Namespace>) -> Result<Self> {
+    /// The machine starts powered on.
+    pub fn new(name: &str, tool: &Path, namespace: &Arc<Namespace>) -> Result<Self> {
         let mut machine = Self {
             name: name.to_owned(),
-            tool: tool.to_owned(),
-            space: Arc::clone(space),
-            cables: &[],
-            power: None,
+            init_program: tool.to_owned(),
+            namespace: Arc::clone(namespace),
+            unplugged_when_off: &[],
+            running: None,
         };
         machine.power_on()?;
         Ok(machine)
     }
 
-    /// Its name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its network.
-    pub fn space(&self) -> &Arc<Namespace> {
-        &self.space
+    pub fn namespace(&self) -> &Arc<Namespace> {
+        &self.namespace
     }
 
     /// These interfaces go down with the power. Otherwise the kernel would close the machine's
     /// connections and answer on its addresses. The machine's boot must bring them up again.
     pub fn unplug_when_off(&mut self, interfaces: &'static [&'static str]) {
-        self.cables = interfaces;
+        self.unplugged_when_off = interfaces;
     }
 
-    /// Boots it: nothing runs, `/run` is empty.
+    /// Starts only init, with an empty `/run`. Does nothing if the machine is already on.
     pub fn power_on(&mut self) -> Result<()> {
-        if self.power.is_some() {
+        if self.running.is_some() {
             return Ok(());
         }
-        let (jobs, queue) = mpsc::channel::<Job>();
+        let (requests, queue) = mpsc::channel::<SpawnRequest>();
         let (ready, booted) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("machine {}", self.name));
         let thread = thread.spawn(move || {
             let _ = ready.send(unshare(CloneFlags::CLONE_NEWPID));
-            while let Ok((mut command, answer)) = queue.recv() {
-                let _ = answer.send(command.spawn());
+            while let Ok(SpawnRequest { mut command, result_tx }) = queue.recv() {
+                let _ = result_tx.send(command.spawn());
             }
         });
-        let what = || RigError::system(format!("powering on {}", self.name));
-        let thread = thread.map_err(what())?;
+        let map_error = || RigError::io(format!("powering on {}", self.name));
+        let thread = thread.map_err(map_error())?;
         let booted = booted.recv().unwrap_or(Err(nix::errno::Errno::EAGAIN));
-        booted.map_err(RigError::system(format!("powering on {}", self.name)))?;
-        let mut init = Command::new(&self.tool);
-        init.arg0(acts::FIRST).arg("init").stdin(Stdio::null()).stdout(Stdio::piped());
-        self.space.place(&mut init)?;
-        die_with_us(&mut init);
-        let mut child = ask(&jobs, init).map_err(what())?;
-        let mut word = [0; 6];
-        let said = child.stdout.take().map(|mut s| s.read_exact(&mut word));
-        let first = Proc::new(format!("the first process of {}", self.name), child);
-        if !matches!(said, Some(Ok(()))) || word != *b"ready\n" {
-            let said = "it could not mount /proc and /run".to_owned();
-            return Err(RigError::Answer { what: format!("powering on {}", self.name), said });
+        booted.map_err(RigError::io(format!("powering on {}", self.name)))?;
+        let mut init = Command::new(&self.init_program);
+        init.arg0(multicall::INIT_PROGRAM_NAME)
+            .arg("init")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
+        self.namespace.enter_on_spawn(&mut init)?;
+        kill_on_parent_exit(&mut init);
+        let mut child = request_spawn(&requests, init).map_err(map_error())?;
+        let mut greeting = [0; 6];
+        let outcome = child.stdout.take().map(|mut s| s.read_exact(&mut greeting));
+        let init_process = ChildProcess::new(format!("the init process of {}", self.name), child);
+        if !matches!(outcome, Some(Ok(()))) || greeting != *b"ready\n" {
+            let outcome = "init could not mount /proc and /run".to_owned();
+            return Err(RigError::UnexpectedResponse {
+                request: format!("powering on {}", self.name),
+                response: outcome,
+            });
         }
-        let of = |what: &str| format!("/proc/{}/ns/{what}", first.pid());
-        let mounts = File::open(of("mnt")).map_err(what())?;
-        let pids = fs::metadata(of("pid")).map_err(what())?.ino();
+        let namespace_path =
+            |map_error: &str| format!("/proc/{}/ns/{map_error}", init_process.pid());
+        let mounts = File::open(namespace_path("mnt")).map_err(map_error())?;
+        let namespace_inode = fs::metadata(namespace_path("pid")).map_err(map_error())?.ino();
         let mounts = Arc::new(OwnedFd::from(mounts));
-        self.power = Some(Power { first, mounts, pids, jobs: Some(jobs), thread: Some(thread) });
+        self.running = Some(RunningState {
+            init: init_process,
+            mount_namespace: mounts,
+            pid_namespace_inode: namespace_inode,
+            spawn_requests: Some(requests),
+            spawner_thread: Some(thread),
+        });
         Ok(())
     }
 
-    /// Power off: every process of it is gone when this returns.
+    /// Blocks until all processes have died, for at most `POWER_OFF_TIMEOUT`.
     pub fn power_off(&mut self) {
-        let runtime = self.file("/run").and_then(|path| fs::metadata(path).ok());
-        let Some(mut power) = self.power.take() else { return };
-        for interface in self.cables {
-            let _ = self.space.ip(&["link", "set", interface, "down"]);
+        let runtime = self.host_path("/run").and_then(|path| fs::metadata(path).ok());
+        let Some(mut running) = self.running.take() else { return };
+        for interface in self.unplugged_when_off {
+            let _ = self.namespace.run_ip(&["link", "set", interface, "down"]);
         }
-        let _ = power.first.signal(Signal::SIGKILL);
-        // The first process stays until all others were reaped; it does nothing any more.
-        let first = power.first.pid();
-        let gone = |pid: &Pid| *pid == first || !alive(*pid);
-        until(GONE, || of_space(power.pids).iter().all(gone).then_some(()));
+        let _ = running.init.signal(Signal::SIGKILL);
+        // Init lingers until all other processes have been reaped, but no longer runs.
+        let init_process = running.init.pid();
+        let is_dead = |pid: &Pid| *pid == init_process || !is_alive(*pid);
+        poll_until(POWER_OFF_TIMEOUT, || {
+            pids_in_namespace(running.pid_namespace_inode).iter().all(is_dead).then_some(())
+        });
         if let Some(runtime) = runtime {
             remove_cgroups(runtime.dev());
         }
-        power.jobs = None;
-        if let Some(thread) = power.thread.take() {
+        running.spawn_requests = None;
+        if let Some(thread) = running.spawner_thread.take() {
             let _ = thread.join();
         }
-        // Some of the others are ours to reap, so nobody waits for the first one here.
-        let mut first = power.first;
-        std::thread::spawn(move || first.kill());
+        // Waiting for init here would deadlock, because the caller may still have children to reap.
+        let mut init_process = running.init;
+        std::thread::spawn(move || init_process.kill());
     }
 
-    /// Whether the power is on.
     pub fn is_on(&self) -> bool {
-        self.power.is_some()
+        self.running.is_some()
     }
 
-    /// Starts a program on it; its output goes to the end of `log`.
-    pub fn start(&self, name: &str, mut command: Command, log: &Path) -> Result<Proc> {
-        let what = || RigError::system(format!("starting {name} on {}", self.name));
-        let log = OpenOptions::new().create(true).append(true).open(log).map_err(what())?;
-        let second = log.try_clone().map_err(what())?;
-        command.stdin(Stdio::null()).stdout(second).stderr(log);
-        let child = self.spawn(command)?.map_err(what())?;
-        Ok(Proc::new(format!("{name} on {}", self.name), child))
+    /// Appends the program's stdout and stderr to `log`.
+    pub fn start_process(
+        &self,
+        name: &str,
+        mut command: Command,
+        log: &Path,
+    ) -> Result<ChildProcess> {
+        let map_error = || RigError::io(format!("starting {name} on {}", self.name));
+        let log = OpenOptions::new().create(true).append(true).open(log).map_err(map_error())?;
+        let stdout = log.try_clone().map_err(map_error())?;
+        command.stdin(Stdio::null()).stdout(stdout).stderr(log);
+        let child = self.spawn(command)?.map_err(map_error())?;
+        Ok(ChildProcess::new(format!("{name} on {}", self.name), child))
     }
 
-    /// Runs a program on it to its end, which must be a success.
+    /// Runs `command` to completion. A non-zero exit status is an error.
     pub fn run(&self, mut command: Command) -> Result<Output> {
-        let what = format!("{} on {}", command.get_program().display(), self.name);
+        let context = format!("{} on {}", command.get_program().display(), self.name);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let child = self.spawn(command)?.map_err(RigError::system(what.clone()))?;
-        crate::proc::checked(what, child.wait_with_output())
+        let child = self.spawn(command)?.map_err(RigError::io(context.clone()))?;
+        crate::proc::require_success(context, child.wait_with_output())
     }
 
-    fn spawn(&self, mut command: Command) -> Result<Started> {
-        let off = || RigError::Off(self.name.clone());
-        let power = self.power.as_ref().ok_or_else(off)?;
-        let jobs = power.jobs.as_ref().ok_or_else(off)?;
+    fn spawn(&self, mut command: Command) -> Result<SpawnResult> {
+        let off = || RigError::MachineOff(self.name.clone());
+        let running = self.running.as_ref().ok_or_else(off)?;
+        let requests = running.spawn_requests.as_ref().ok_or_else(off)?;
         for variable in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
             command.env_remove(variable);
         }
-        self.space.place(&mut command)?;
-        let mounts = Arc::clone(&power.mounts);
-        // SAFETY: runs in the child between fork and exec; system calls on what is at hand.
+        self.namespace.enter_on_spawn(&mut command)?;
+        let mounts = Arc::clone(&running.mount_namespace);
+        // SAFETY: the closure runs between fork and exec, and only makes system calls on captured
+        // values.
         unsafe {
             command.pre_exec(move || {
-                // Signals that the rig keeps for itself must reach the machine's programs.
+                // The child must not inherit the signals that the rig has blocked.
                 SigSet::empty().thread_set_mask()?;
                 Ok(setns(&*mounts, CloneFlags::CLONE_NEWNS)?)
             });
         }
-        Ok(ask(jobs, command))
+        Ok(request_spawn(requests, command))
     }
 
-    /// Its first process, by which others find their way in; nothing while it is off.
-    pub fn first(&self) -> Option<Pid> {
-        self.power.as_ref().map(|power| power.first.pid())
+    /// The PID as the host sees it. `None` while powered off.
+    pub fn init_pid(&self) -> Option<Pid> {
+        self.running.as_ref().map(|running| running.init.pid())
     }
 
-    /// A file of it as seen from here: its `/run` is its own.
-    pub fn file(&self, path: &str) -> Option<PathBuf> {
-        Some(PathBuf::from(format!("/proc/{}/root{path}", self.first()?)))
+    /// Maps an absolute path in the machine's mount namespace. `None` while powered off.
+    pub fn host_path(&self, path: &str) -> Option<PathBuf> {
+        Some(PathBuf::from(format!("/proc/{}/root{path}", self.init_pid()?)))
     }
 
-    /// The processes on it but for the first, with their names.
+    /// Returns the PID and command name of every process except init.
     pub fn processes(&self) -> Vec<(Pid, String)> {
-        let Some(power) = &self.power else { return Vec::new() };
+        let Some(running) = &self.running else { return Vec::new() };
         let named = |pid: Pid| {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
             (pid, name.trim().to_owned())
         };
-        let all = of_space(power.pids).into_iter();
-        all.filter(|pid| *pid != power.first.pid()).map(named).collect()
+        let candidates = pids_in_namespace(running.pid_namespace_inode).into_iter();
+        candidates.filter(|pid| *pid != running.init.pid()).map(named).collect()
     }
 
-    /// CPU time of all processes on it.
-    pub fn cpu(&self) -> Cpu {
-        let each = self.processes().into_iter().filter_map(|(pid, _)| cpu_of(pid));
-        each.fold(Cpu::default(), |a, b| a + b)
+    /// Summed over all processes except init.
+    pub fn cpu_time(&self) -> CpuTime {
+        let times = self.processes().into_iter().filter_map(|(pid, _)| read_cpu_time(pid));
+        times.fold(CpuTime::default(), |a, b| a + b)
     }
 }
 
@@ -224,40 +244,40 @@ impl Drop for Machine {
 
 /// Removes the empty cgroups of a machine's resources. They are named after the device of its /run.
 fn remove_cgroups(device: u64) {
-    let Ok(Ok(entries)) = hierarchy().map(fs::read_dir) else { return };
+    let Ok(Ok(entries)) = find_cgroup_root().map(fs::read_dir) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
         if name.starts_with("tierce-") && name.ends_with(&format!("-{device:x}")) {
-            let cgroup = Cgroup::at(entry.path());
-            let _ = cgroup.wait_empty(GONE).and_then(|_| cgroup.remove());
+            let cgroup = Cgroup::new(entry.path());
+            let _ = cgroup.wait_until_empty(POWER_OFF_TIMEOUT).and_then(|_| cgroup.remove());
         }
     }
 }
 
-/// The processes of a space of process numbers.
-fn of_space(pids: u64) -> Vec<Pid> {
+fn pids_in_namespace(namespace_inode: u64) -> Vec<Pid> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    let all = entries.flatten().filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok());
-    let of_it =
-        |pid: &i32| fs::metadata(format!("/proc/{pid}/ns/pid")).is_ok_and(|m| m.ino() == pids);
-    all.filter(of_it).map(Pid::from_raw).collect()
+    let candidates = entries.flatten().filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok());
+    let is_member = |pid: &i32| {
+        fs::metadata(format!("/proc/{pid}/ns/pid")).is_ok_and(|m| m.ino() == namespace_inode)
+    };
+    candidates.filter(is_member).map(Pid::from_raw).collect()
 }
 
-/// Whether a process may still do something: it is there and no zombie.
-pub(crate) fn alive(pid: Pid) -> bool {
+/// A zombie counts as dead.
+pub(crate) fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }
 
-fn ask(jobs: &mpsc::Sender<Job>, command: Command) -> Started {
+fn request_spawn(requests: &mpsc::Sender<SpawnRequest>, command: Command) -> SpawnResult {
     let ended = || std::io::Error::other("the machine's thread has ended");
-    let (answer, started) = mpsc::channel();
-    jobs.send((command, answer)).map_err(|_| ended())?;
-    started.recv().unwrap_or_else(|_| Err(ended()))
+    let (result_tx, result_rx) = mpsc::channel();
+    requests.send(SpawnRequest { command, result_tx }).map_err(|_| ended())?;
+    result_rx.recv().unwrap_or_else(|_| Err(ended()))
 }
 
-/// The kernel ends the child when the thread ends that started it, and so with this process.
-pub(crate) fn die_with_us(command: &mut Command) {
+/// The kernel sends SIGKILL as soon as the spawning thread exits, even if its process lives on.
+pub(crate) fn kill_on_parent_exit(command: &mut Command) {
     // SAFETY: runs in the child between fork and exec; one system call.
     unsafe {
         command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?));

@@ -1,4 +1,4 @@
-//! Processes that the rig started, and what they cost.
+//! Child processes of the rig, and their CPU and memory usage.
 
 use std::fs;
 use std::ops::{Add, Sub};
@@ -11,45 +11,44 @@ use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use crate::error::{Result, RigError};
 
-/// CPU time, user and system together.
+/// User and system time combined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cpu {
-    /// Of the process itself, all threads.
-    pub own: Duration,
-    /// Of its children that have ended.
+pub struct CpuTime {
+    /// Covers all threads of the process.
+    pub process: Duration,
+    /// Covers only children that have exited and been reaped.
     pub children: Duration,
 }
 
-impl Add for Cpu {
+impl Add for CpuTime {
     type Output = Self;
 
-    fn add(self, more: Self) -> Self {
-        Self { own: self.own + more.own, children: self.children + more.children }
+    fn add(self, other: Self) -> Self {
+        Self { process: self.process + other.process, children: self.children + other.children }
     }
 }
 
-impl Sub for Cpu {
+impl Sub for CpuTime {
     type Output = Self;
 
     fn sub(self, before: Self) -> Self {
         Self {
-            own: self.own.saturating_sub(before.own),
+            process: self.process.saturating_sub(before.process),
             children: self.children.saturating_sub(before.children),
         }
     }
 }
 
-impl Cpu {
-    /// Both.
-    pub fn all(self) -> Duration {
-        self.own + self.children
+impl CpuTime {
+    pub fn total(self) -> Duration {
+        self.process + self.children
     }
 }
 
-/// CPU time of a process by its number; nothing when it is gone.
-pub fn cpu_of(pid: Pid) -> Option<Cpu> {
+/// Returns `None` if the process no longer exists.
+pub fn read_cpu_time(pid: Pid) -> Option<CpuTime> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Behind the name: utime, stime, cutime, cstime are fields 14 to 17 of the line, in ticks.
+    // utime, stime, cutime and cstime are fields 14 to 17, in ticks. The name is field 2.
     let fields: Vec<u64> = stat
         .rsplit_once(')')?
         .1
@@ -61,18 +60,18 @@ pub fn cpu_of(pid: Pid) -> Option<Cpu> {
     let [user, system, child_user, child_system] = fields[..] else { return None };
     let hz = sysconf(SysconfVar::CLK_TCK).ok().flatten().unwrap_or(100);
     let time = |ticks: u64| Duration::from_secs_f64(ticks as f64 / hz as f64);
-    Some(Cpu { own: time(user + system), children: time(child_user + child_system) })
+    Some(CpuTime { process: time(user + system), children: time(child_user + child_system) })
 }
 
-/// Resident memory in KiB by process number; nothing when it is gone.
-pub fn rss_kib_of(pid: Pid) -> Option<u64> {
+/// Returns `None` if the process no longer exists.
+pub fn read_rss_kib(pid: Pid) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
     line.trim().strip_suffix(" kB")?.trim().parse().ok()
 }
 
-/// The calling thread at real-time priority, where that is allowed.
-pub(crate) fn real_time(priority: i32) {
+/// Puts the calling thread under `SCHED_FIFO`. A lack of permission is ignored.
+pub(crate) fn set_realtime_priority(priority: i32) {
     // SAFETY: all-zero bytes are a valid `sched_param`, which is plain numbers.
     let mut param: libc::sched_param = unsafe { std::mem::zeroed() };
     param.sched_priority = priority;
@@ -80,24 +79,24 @@ pub(crate) fn real_time(priority: i32) {
     let _ = unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const param) };
 }
 
-/// The output of the program `what`, or an error with its stderr if it has failed.
-pub(crate) fn checked(what: String, output: std::io::Result<Output>) -> Result<Output> {
-    let output = output.map_err(RigError::system(&what))?;
+/// Turns a failed exit status into an error that carries the program's stderr.
+pub(crate) fn require_success(context: String, output: std::io::Result<Output>) -> Result<Output> {
+    let output = output.map_err(RigError::io(&context))?;
     if output.status.success() {
         return Ok(output);
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(RigError::Program { what, code: output.status.code(), said })
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(RigError::ProgramFailed { command: context, exit_code: output.status.code(), stderr })
 }
 
-/// A process of the rig. It is killed and reaped when dropped.
+/// Killed and reaped when dropped.
 #[derive(Debug)]
-pub struct Proc {
+pub struct ChildProcess {
     name: String,
     child: Child,
 }
 
-impl Proc {
+impl ChildProcess {
     pub(crate) fn new(name: impl Into<String>, child: Child) -> Self {
         Self { name: name.into(), child }
     }
@@ -109,44 +108,41 @@ impl Proc {
         Ok(Self::new(command.get_program().to_string_lossy(), child))
     }
 
-    /// Its number as seen from here.
+    /// The PID in the rig's namespace, not in the machine's.
     pub fn pid(&self) -> Pid {
         Pid::from_raw(self.child.id().cast_signed())
     }
 
-    /// What it is.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Sends a signal to this process and to nothing else.
+    /// The process's children do not get the signal.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        kill(self.pid(), signal).map_err(RigError::system(format!("{signal} to {}", self.name)))
+        kill(self.pid(), signal).map_err(RigError::io(format!("{signal} to {}", self.name)))
     }
 
-    /// How it ended, if it has.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    /// Does not block. Returns `None` while the process is running.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// SIGKILL, and gone.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// CPU time.
-    pub fn cpu(&self) -> Cpu {
-        cpu_of(self.pid()).unwrap_or_default()
+    pub fn cpu_time(&self) -> CpuTime {
+        read_cpu_time(self.pid()).unwrap_or_default()
     }
 
-    /// Resident memory, KiB.
     pub fn rss_kib(&self) -> u64 {
-        rss_kib_of(self.pid()).unwrap_or(0)
+        read_rss_kib(self.pid()).unwrap_or(0)
     }
 }
 
-impl Drop for Proc {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
     }

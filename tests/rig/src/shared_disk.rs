@@ -9,33 +9,35 @@ use crate::error::{Result, RigError};
 /// A loop device of 4 MiB. It is detached when dropped.
 #[derive(Debug)]
 pub struct SharedDisk {
-    path: PathBuf,
+    device_path: PathBuf,
 }
 
 impl SharedDisk {
-    /// An empty disk with sectors of this size, kept in the sparse file `image`.
+    /// Creates an empty disk that is backed by the sparse file `image`.
     pub fn new(image: &Path, sector_size: usize) -> Result<Self> {
-        let what = || RigError::system(format!("a disk in {}", image.display()));
-        File::create(image).and_then(|file| file.set_len(4 << 20)).map_err(what())?;
+        let map_error = || RigError::io(format!("a disk in {}", image.display()));
+        File::create(image).and_then(|file| file.set_len(4 << 20)).map_err(map_error())?;
         let mut losetup = Command::new("losetup");
         losetup.args(["--find", "--show", "--sector-size", &sector_size.to_string()]).arg(image);
-        let out = losetup.output().map_err(what())?;
+        let out = losetup.output().map_err(map_error())?;
         if !out.status.success() {
-            let said = String::from_utf8_lossy(&out.stderr).into_owned();
-            return Err(RigError::Answer { what: "losetup".to_owned(), said });
+            let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
+            return Err(RigError::UnexpectedResponse {
+                request: "losetup".to_owned(),
+                response: stderr,
+            });
         }
-        Ok(Self { path: String::from_utf8_lossy(&out.stdout).trim().into() })
+        Ok(Self { device_path: String::from_utf8_lossy(&out.stdout).trim().into() })
     }
 
-    /// The block device.
-    pub fn path(&self) -> &Path {
-        &self.path
+    pub fn device_path(&self) -> &Path {
+        &self.device_path
     }
 }
 
 impl Drop for SharedDisk {
     fn drop(&mut self) {
-        // The kernel detaches it when its last user has closed it.
-        let _ = Command::new("losetup").arg("--detach").arg(&self.path).status();
+        // The kernel defers the detach until the last user has closed the device.
+        let _ = Command::new("losetup").arg("--detach").arg(&self.device_path).status();
     }
 }

@@ -1,202 +1,203 @@
-//! What really ran: lives of the witness, and times in which two sites lived at once.
+//! Reads a witness's records to find when the service really ran, and whether runs overlapped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::clock::Mono;
-use crate::limits::BEAT;
+use crate::clock::MonoTime;
+use crate::limits::WITNESS_HEARTBEAT_INTERVAL;
 
-/// One life of a witness.
+/// The lifetime of one witness process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Life {
-    /// Its first moment, by itself.
-    pub from: Mono,
-    /// No later than this it was gone. For one that was killed from outside: its last sign of life
-    /// and two beats.
-    pub to: Mono,
+pub struct WitnessRun {
+    /// The first heartbeat.
+    pub started_at: MonoTime,
+    /// The end of the stop action. If the process was killed, its last heartbeat plus two
+    /// intervals.
+    pub ended_at: MonoTime,
 }
 
-/// A start or a stop, from the first to the last moment of the action's own process.
+/// A start or stop, timed by the resource agent's process itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Action {
-    /// Start; else stop.
-    pub start: bool,
-    /// First moment.
-    pub began: Mono,
-    /// Last moment.
-    pub ended: Mono,
+pub struct WitnessAction {
+    pub is_start: bool,
+    pub started_at: MonoTime,
+    pub ended_at: MonoTime,
 }
 
-/// What a stop of the witness does, besides stopping it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Stop {
-    /// Nothing: it is killed at once.
+pub enum StopBehavior {
     #[default]
-    AtOnce,
-    /// The stop fails, and what runs goes on.
+    Immediate,
+    /// The stop action fails, and the service keeps running.
     Fails,
-    /// The stop does not end, and what runs goes on.
+    /// The stop action never returns, and the service keeps running.
     Hangs,
-    /// What runs goes on for this long before it is stopped.
-    Takes(Duration),
+    /// The service keeps running for this long before it is stopped.
+    Delayed(Duration),
 }
 
-impl Stop {
-    /// Where the witness of this log reads it.
-    pub fn file(log: &Path) -> PathBuf {
-        beside(log, ".stop")
+impl StopBehavior {
+    pub fn control_file(log: &Path) -> PathBuf {
+        path_with_suffix(log, ".stop")
     }
 
-    /// What is to be done now at the witness of this log.
-    pub fn read(log: &Path) -> Self {
-        Self::parse(fs::read_to_string(Self::file(log)).unwrap_or_default().trim())
+    /// A missing or malformed control file means `Immediate`.
+    pub fn load(log: &Path) -> Self {
+        Self::parse(fs::read_to_string(Self::control_file(log)).unwrap_or_default().trim())
     }
 
-    fn parse(word: &str) -> Self {
-        match word {
+    fn parse(text: &str) -> Self {
+        match text {
             "fails" => Self::Fails,
             "hangs" => Self::Hangs,
-            ms => ms.parse().map_or(Self::AtOnce, |ms| Self::Takes(Duration::from_millis(ms))),
+            ms => ms.parse().map_or(Self::Immediate, |ms| Self::Delayed(Duration::from_millis(ms))),
         }
     }
 
-    fn word(self) -> String {
+    fn encode(self) -> String {
         match self {
-            Self::AtOnce => String::new(),
+            Self::Immediate => String::new(),
             Self::Fails => "fails".to_owned(),
             Self::Hangs => "hangs".to_owned(),
-            Self::Takes(d) => d.as_millis().to_string(),
+            Self::Delayed(d) => d.as_millis().to_string(),
         }
     }
 }
 
-/// A file of the witness beside its log.
-pub(crate) fn beside(log: &Path, end: &str) -> PathBuf {
+pub(crate) fn path_with_suffix(log: &Path, suffix: &str) -> PathBuf {
     let mut name = log.as_os_str().to_owned();
-    name.push(end);
+    name.push(suffix);
     name.into()
 }
 
 /// The witness of one resource at one site.
 #[derive(Clone, Debug)]
 pub struct Witness {
-    log: PathBuf,
+    log_path: PathBuf,
 }
 
 impl Witness {
-    /// The one that writes this log.
-    pub fn of(log: impl Into<PathBuf>) -> Self {
-        Self { log: log.into() }
+    pub fn new(log: impl Into<PathBuf>) -> Self {
+        Self { log_path: log.into() }
     }
 
-    /// Its log.
-    pub fn log(&self) -> &Path {
-        &self.log
+    pub fn log_path(&self) -> &Path {
+        &self.log_path
     }
 
-    /// What its stops do from now on.
-    pub fn set_stop(&self, stop: Stop) -> std::io::Result<()> {
-        fs::write(Stop::file(&self.log), stop.word())
+    pub fn set_stop_behavior(&self, stop: StopBehavior) -> std::io::Result<()> {
+        fs::write(StopBehavior::control_file(&self.log_path), stop.encode())
     }
 
-    /// Under which term it answers probes from now on. A service that is started by an agent has
-    /// its term from there; this is for one that is left running while its route moves.
+    /// Sets the term in replies to probes. This is for a witness that keeps running while its route
+    /// moves. Otherwise the agent supplies the term at the start.
     pub fn set_term(&self, term: u64) -> std::io::Result<()> {
-        crate::acts::answer::set_term(&self.log, term)
+        crate::multicall::responder::write_term(&self.log_path, term)
     }
 
-    /// How many stops began so far that did something else than to stop it at once.
-    pub fn odd_stops(&self) -> usize {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
+    /// Counts the stops that began with a behavior other than `Immediate`.
+    pub fn faulty_stop_count(&self) -> usize {
+        let text = fs::read_to_string(&self.log_path).unwrap_or_default();
         text.lines().filter(|l| l.starts_with("odd-stop ")).count()
     }
 
-    /// All actions that ended, in order.
-    pub fn actions(&self) -> Vec<Action> {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        text.lines().filter_map(action).collect()
+    /// Only completed actions, oldest first.
+    pub fn actions(&self) -> Vec<WitnessAction> {
+        let text = fs::read_to_string(&self.log_path).unwrap_or_default();
+        text.lines().filter_map(parse_action).collect()
     }
 
-    /// All lives, in order.
-    pub fn lives(&self) -> Vec<Life> {
-        let stops: Vec<Mono> =
-            self.actions().iter().filter(|a| !a.start).map(|a| a.ended).collect();
-        lives(&self.beats(), &stops)
+    /// Oldest first. Includes a run that is still in progress.
+    pub fn run_history(&self) -> Vec<WitnessRun> {
+        let stops: Vec<MonoTime> =
+            self.actions().iter().filter(|a| !a.is_start).map(|a| a.ended_at).collect();
+        runs_from_heartbeats(&self.heartbeat_spans(), &stops)
     }
 
-    /// Whether it runs now: its last sign of life is not older than a few beats.
-    pub fn runs(&self) -> bool {
-        self.beats().last().is_some_and(|(_, last)| Mono::now().since(*last) < BEAT * 10)
+    /// True if the last heartbeat is less than ten intervals old.
+    pub fn is_running(&self) -> bool {
+        self.heartbeat_spans().last().is_some_and(|(_, last)| {
+            MonoTime::now().duration_since(*last) < WITNESS_HEARTBEAT_INTERVAL * 10
+        })
     }
 
-    /// Forgets lives that ended before this moment: every look reads all that are there.
-    pub fn forget(&self, before: Mono) {
-        for path in self.files() {
-            let over = fs::read_to_string(&path).ok().and_then(|text| beats(&text));
-            if over.is_some_and(|(_, last)| last + BEAT * 2 < before) {
+    /// Deletes the files of runs that ended earlier than `before`, because every query reads all of
+    /// them.
+    pub fn prune_runs(&self, before: MonoTime) {
+        for path in self.heartbeat_files() {
+            let span = fs::read_to_string(&path).ok().and_then(|text| parse_heartbeat_span(&text));
+            if span.is_some_and(|(_, last)| last + WITNESS_HEARTBEAT_INTERVAL * 2 < before) {
                 let _ = fs::remove_file(path);
             }
         }
     }
 
-    fn beats(&self) -> Vec<(Mono, Mono)> {
-        let texts = self.files().into_iter().filter_map(|path| fs::read_to_string(path).ok());
-        let mut found: Vec<_> = texts.filter_map(|text| beats(&text)).collect();
-        found.sort_unstable();
-        found
+    fn heartbeat_spans(&self) -> Vec<(MonoTime, MonoTime)> {
+        let texts =
+            self.heartbeat_files().into_iter().filter_map(|path| fs::read_to_string(path).ok());
+        let mut spans: Vec<_> = texts.filter_map(|text| parse_heartbeat_span(&text)).collect();
+        spans.sort_unstable();
+        spans
     }
 
-    fn files(&self) -> Vec<PathBuf> {
-        let Some((dir, name)) = self.log.parent().zip(self.log.file_name()) else { return vec![] };
+    fn heartbeat_files(&self) -> Vec<PathBuf> {
+        let Some((dir, name)) = self.log_path.parent().zip(self.log_path.file_name()) else {
+            return vec![];
+        };
         let name = name.to_string_lossy();
-        let mut found = Vec::new();
+        let mut paths = Vec::new();
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let file = entry.file_name();
             let file = file.to_string_lossy();
             let rest = file.strip_prefix(&*name).and_then(|rest| rest.strip_suffix(".life"));
             if rest.is_some() {
-                found.push(entry.path());
+                paths.push(entry.path());
             }
         }
-        found
+        paths
     }
 }
 
-fn action(line: &str) -> Option<Action> {
-    let mut words = line.split(' ');
-    let start = match words.next()? {
+fn parse_action(line: &str) -> Option<WitnessAction> {
+    let mut fields = line.split(' ');
+    let start = match fields.next()? {
         "start" => true,
         "stop" => false,
         _ => return None,
     };
-    let mut moment = || words.next()?.parse().ok().map(Mono);
-    Some(Action { start, began: moment()?, ended: moment()? })
+    let mut next_time = || fields.next()?.parse().ok().map(MonoTime);
+    Some(WitnessAction { is_start: start, started_at: next_time()?, ended_at: next_time()? })
 }
 
-fn beats(text: &str) -> Option<(Mono, Mono)> {
+fn parse_heartbeat_span(text: &str) -> Option<(MonoTime, MonoTime)> {
     let (first, last) = text.trim().split_once(' ')?;
-    Some((Mono(first.parse().ok()?), Mono(last.parse().ok()?)))
+    Some((MonoTime(first.parse().ok()?), MonoTime(last.parse().ok()?)))
 }
 
-/// Lives from first and last signs of life, and the ends of stops. A stop ends the life before it;
-/// so the life is said to have lasted until somebody had seen that it was over, never less.
-pub fn lives(beats: &[(Mono, Mono)], stops: &[Mono]) -> Vec<Life> {
-    let mut found = Vec::new();
-    for (n, (from, last)) in beats.iter().enumerate() {
-        let next = beats.get(n + 1).map_or(Mono(u64::MAX), |(first, _)| *first);
+/// `heartbeats` has the first and last heartbeat of each run, and `stops` the end times of stop
+/// actions. A stopped run is extended to the end of its stop, so that it is never understated.
+pub fn runs_from_heartbeats(
+    heartbeats: &[(MonoTime, MonoTime)],
+    stops: &[MonoTime],
+) -> Vec<WitnessRun> {
+    let mut runs = Vec::new();
+    for (n, (from, last)) in heartbeats.iter().enumerate() {
+        let next = heartbeats.get(n + 1).map_or(MonoTime(u64::MAX), |(first, _)| *first);
         let stop = stops.iter().find(|s| **s >= *last && **s < next);
-        found.push(Life { from: *from, to: stop.copied().unwrap_or(*last + BEAT * 2) });
+        runs.push(WitnessRun {
+            started_at: *from,
+            ended_at: stop.copied().unwrap_or(*last + WITNESS_HEARTBEAT_INTERVAL * 2),
+        });
     }
-    found
+    runs
 }
 
-/// How long lives of one site and of another went on at once, in all.
-pub fn both(one: &[Life], other: &[Life]) -> Duration {
+pub fn total_overlap(runs: &[WitnessRun], other_runs: &[WitnessRun]) -> Duration {
     let mut sum = Duration::ZERO;
-    for a in one {
-        for b in other {
-            sum += a.to.min(b.to).since(a.from.max(b.from));
+    for a in runs {
+        for b in other_runs {
+            sum += a.ended_at.min(b.ended_at).duration_since(a.started_at.max(b.started_at));
         }
     }
     sum
@@ -206,53 +207,67 @@ pub fn both(one: &[Life], other: &[Life]) -> Duration {
 mod tests {
     use super::*;
 
-    const MS: u64 = 1_000_000;
+    const NANOS_PER_MS: u64 = 1_000_000;
 
-    fn life(from: u64, to: u64) -> Life {
-        Life { from: Mono(from * MS), to: Mono(to * MS) }
+    fn run_ms(from: u64, to: u64) -> WitnessRun {
+        WitnessRun {
+            started_at: MonoTime(from * NANOS_PER_MS),
+            ended_at: MonoTime(to * NANOS_PER_MS),
+        }
     }
 
     #[test]
-    fn only_time_in_which_both_lived_counts() {
-        let a = [life(0, 10), life(30, 40)];
-        assert_eq!(both(&a, &[life(10, 30)]), Duration::ZERO);
-        assert_eq!(both(&a, &[life(8, 33)]), Duration::from_millis(5));
-        assert_eq!(both(&a, &[life(0, 100)]), Duration::from_millis(20));
-        assert_eq!(both(&a, &[]), Duration::ZERO);
+    fn overlap_counts_only_time_when_both_ran() {
+        let a = [run_ms(0, 10), run_ms(30, 40)];
+        assert_eq!(total_overlap(&a, &[run_ms(10, 30)]), Duration::ZERO);
+        assert_eq!(total_overlap(&a, &[run_ms(8, 33)]), Duration::from_millis(5));
+        assert_eq!(total_overlap(&a, &[run_ms(0, 100)]), Duration::from_millis(20));
+        assert_eq!(total_overlap(&a, &[]), Duration::ZERO);
     }
 
     #[test]
-    fn a_life_lasts_until_its_stop_or_two_beats_beyond_its_last_sign() {
-        let beats = [(Mono(0), Mono(10 * MS)), (Mono(50 * MS), Mono(60 * MS))];
-        let found = lives(&beats, &[Mono(12 * MS)]);
-        assert_eq!(found, [life(0, 12), life(50, 64)]);
+    fn run_ends_at_its_stop_or_two_heartbeats_after_the_last() {
+        let heartbeats = [
+            (MonoTime(0), MonoTime(10 * NANOS_PER_MS)),
+            (MonoTime(50 * NANOS_PER_MS), MonoTime(60 * NANOS_PER_MS)),
+        ];
+        let runs = runs_from_heartbeats(&heartbeats, &[MonoTime(12 * NANOS_PER_MS)]);
+        assert_eq!(runs, [run_ms(0, 12), run_ms(50, 64)]);
     }
 
     #[test]
-    fn lives_that_are_over_can_be_forgotten() {
+    fn prune_removes_only_runs_that_ended_earlier() {
         let dir = tempfile::tempdir().unwrap();
-        let witness = Witness::of(dir.path().join("web.witness"));
+        let witness = Witness::new(dir.path().join("web.witness"));
         for (from, to) in [(10, 20), (30, 40)] {
             let path = dir.path().join(format!("web.witness.{from}.life"));
-            fs::write(path, format!("{} {}\n", from * MS, to * MS)).unwrap();
+            fs::write(path, format!("{} {}\n", from * NANOS_PER_MS, to * NANOS_PER_MS)).unwrap();
         }
-        witness.forget(Mono(30 * MS));
-        assert_eq!(witness.lives(), [life(30, 44)]);
+        witness.prune_runs(MonoTime(30 * NANOS_PER_MS));
+        assert_eq!(witness.run_history(), [run_ms(30, 44)]);
     }
 
     #[test]
-    fn what_a_stop_does_is_read_as_it_was_written() {
+    fn stop_behavior_round_trips_through_text() {
         let ms = Duration::from_millis;
-        for stop in [Stop::AtOnce, Stop::Fails, Stop::Hangs, Stop::Takes(ms(200))] {
-            assert_eq!(Stop::parse(&stop.word()), stop);
+        for stop in [
+            StopBehavior::Immediate,
+            StopBehavior::Fails,
+            StopBehavior::Hangs,
+            StopBehavior::Delayed(ms(200)),
+        ] {
+            assert_eq!(StopBehavior::parse(&stop.encode()), stop);
         }
     }
 
     #[test]
-    fn lines_that_are_none_are_left_out() {
-        let whole = action("stop 5 7 123").unwrap();
-        assert_eq!((whole.start, whole.began, whole.ended), (false, Mono(5), Mono(7)));
-        assert_eq!(action("stop 5"), None);
-        assert_eq!(action("begin 5 7 1"), None);
+    fn parse_action_rejects_malformed_lines() {
+        let parsed = parse_action("stop 5 7 123").unwrap();
+        assert_eq!(
+            (parsed.is_start, parsed.started_at, parsed.ended_at),
+            (false, MonoTime(5), MonoTime(7))
+        );
+        assert_eq!(parse_action("stop 5"), None);
+        assert_eq!(parse_action("begin 5 7 1"), None);
     }
 }

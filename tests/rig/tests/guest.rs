@@ -1,59 +1,65 @@
-//! Guests have what the rig says that they have.
+//! Tests of the rig's QEMU guests: disks, network, watchdogs and exit detection.
 
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use tierce_rig::Mono;
-use tierce_rig::guest::{How, Image, Lan, Plan, Watchdog, may_run};
+use tierce_rig::MonoTime;
+use tierce_rig::guest::{ExitCause, GuestBuilder, Image, Lan, Watchdog, may_run};
 
-const LONG: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn a_guest_shares_a_disk_and_a_network_with_its_host_and_an_nmi_can_panic_it() {
+fn guest_shares_disk_and_network_with_host_and_panics_on_nmi() {
     if !may_run() {
         return;
     }
-    let (dir, lan) = (tierce_rig::directory("disk").unwrap(), Lan::new().unwrap());
+    let (dir, lan) = (tierce_rig::create_temp_dir("disk").unwrap(), Lan::new().unwrap());
     let disk = dir.path().join("disk");
     std::fs::write(&disk, [b'h'; 4096]).unwrap();
-    let plan = Plan::new("g1", Image::new().program("/bin/bash")).disk(&disk).network(&lan, 1);
-    let guest = plan.argument("unknown_nmi_panic").boot().unwrap();
+    let plan =
+        GuestBuilder::new("g1", Image::new().program("/bin/bash")).disk(&disk).network(&lan, 1);
+    let guest = plan.kernel_arg("unknown_nmi_panic").boot().unwrap();
     assert_eq!(guest.run("hostname\necho 'a\\b' \"$((1 + 1))\"").unwrap(), "g1\na\\b 2");
-    assert_eq!(guest.status("echo no >&2; exit 3").unwrap(), (3, "no".to_owned()));
+    assert_eq!(guest.run_with_status("echo no >&2; exit 3").unwrap(), (3, "no".to_owned()));
     assert_eq!(guest.run("head -c 2 /dev/vda; echo g | dd of=/dev/vda; sync").unwrap()[..2], *"hh");
     assert_eq!(std::fs::read(&disk).unwrap()[..3], *b"g\nh");
 
-    let socket = lan.space().with(|| UdpSocket::bind((Lan::HOST, 7))).unwrap().unwrap();
-    socket.set_read_timeout(Some(LONG)).unwrap();
-    guest.spawn(&format!("bash -c 'echo x >/dev/udp/{}/7; echo sent'", Lan::HOST)).unwrap();
-    assert_eq!(socket.recv_from(&mut [0; 8]).unwrap().1.ip(), Lan::address(1));
-    guest.said("sent", LONG).unwrap();
+    let socket =
+        lan.namespace().run_inside(|| UdpSocket::bind((Lan::HOST_ADDRESS, 7))).unwrap().unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    guest.spawn(&format!("bash -c 'echo x >/dev/udp/{}/7; echo sent'", Lan::HOST_ADDRESS)).unwrap();
+    assert_eq!(socket.recv_from(&mut [0; 8]).unwrap().1.ip(), Lan::guest_address(1));
+    guest.wait_for_console_line("sent", TIMEOUT).unwrap();
 
-    assert_eq!(guest.ended(Duration::ZERO), None);
-    guest.nmi().unwrap();
-    assert_eq!(guest.ended(LONG).unwrap().how, How::Panic);
+    assert_eq!(guest.wait_for_exit(Duration::ZERO), None);
+    guest.inject_nmi().unwrap();
+    assert_eq!(guest.wait_for_exit(TIMEOUT).unwrap().cause, ExitCause::Panic);
     assert!(guest.run("true").is_err());
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn a_guest_tells_how_it_ended() {
+fn guest_reports_watchdog_reset_and_power_off_exits() {
     if !may_run() {
         return;
     }
-    let unfed = "watchdog -T 1 -t 60 /dev/watchdog";
-    for (watchdog, command, how) in [
-        (Watchdog::Hardware, unfed, How::Watchdog),
-        (Watchdog::Software, unfed, How::Reset),
-        (Watchdog::Software, "poweroff -f", How::PowerOff),
+    let starve_watchdog = "watchdog -T 1 -t 60 /dev/watchdog";
+    for (watchdog, command, expected) in [
+        (Watchdog::Hardware, starve_watchdog, ExitCause::Watchdog),
+        (Watchdog::Software, starve_watchdog, ExitCause::Reset),
+        (Watchdog::Software, "poweroff -f", ExitCause::PowerOff),
     ] {
-        let begun = Mono::now();
-        let guest = Plan::new("g1", Image::new()).watchdog(watchdog).boot().unwrap();
-        println!("booted in {:.1?}, with {:.1?} of CPU", Mono::now().since(begun), guest.cpu());
-        let sent = guest.send(command).unwrap();
-        let end = guest.ended(LONG).unwrap();
-        assert_eq!(end.how, how, "{:?}", guest.console());
-        assert!(sent < end.at && end.at < Mono::now());
+        let started_at = MonoTime::now();
+        let guest = GuestBuilder::new("g1", Image::new()).watchdog(watchdog).boot().unwrap();
+        println!(
+            "booted in {:.1?}, with {:.1?} of CPU",
+            MonoTime::now().duration_since(started_at),
+            guest.cpu_time()
+        );
+        let sent_at = guest.run_detached(command).unwrap();
+        let end = guest.wait_for_exit(TIMEOUT).unwrap();
+        assert_eq!(end.cause, expected, "{:?}", guest.console_lines());
+        assert!(sent_at < end.exited_at && end.exited_at < MonoTime::now());
     }
 }

@@ -1,17 +1,17 @@
-//! The built-in lab does what it is for: the service moves, faults are followed, nothing stays.
+//! End-to-end tests of the built-in lab: moves, takeovers, the drill and cleanup.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_rig::lab::{Fault, FaultKind, Lab, Topology, handovers};
-use tierce_rig::{Mono, Programs};
+use tierce_rig::lab::{Fault, FaultKind, Lab, Topology, find_handovers};
+use tierce_rig::{MonoTime, Programs};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether this machine can run the test; says so when not.
-fn may_run() -> bool {
-    tierce_tests::skip::may_run(&[
+/// Records a skip if root or a program is missing.
+fn has_prerequisites() -> bool {
+    tierce_tests::skip::has_root_and_programs(&[
         "/usr/lib/frr/bgpd",
         "/usr/sbin/named",
         "/usr/sbin/knotd",
@@ -20,10 +20,9 @@ fn may_run() -> bool {
     ])
 }
 
-/// The operator's command, built here and now if it is not there yet.
-fn tierce() -> std::path::PathBuf {
-    let folder = Programs::folder().unwrap();
-    if folder.path("tierce").is_err() {
+fn ensure_cli_built() -> std::path::PathBuf {
+    let programs = Programs::locate().unwrap();
+    if programs.path("tierce").is_err() {
         let mut build = Command::new(std::env::var("CARGO").unwrap_or("cargo".into()));
         build.args(["build", "-q", "-p", "tierce"]);
         if Path::new(env!("CARGO_BIN_EXE_tierce-rig-tool")).parent().unwrap().ends_with("release") {
@@ -31,99 +30,104 @@ fn tierce() -> std::path::PathBuf {
         }
         assert!(build.status().is_ok_and(|s| s.success()), "tierce is not built");
     }
-    folder.path("tierce").unwrap()
+    programs.path("tierce").unwrap()
 }
 
-fn fault(lab: &mut Lab, kind: FaultKind, target: &str) {
-    lab.fault(&Fault { kind, target: target.to_owned() }).unwrap();
+fn apply_fault(lab: &mut Lab, kind: FaultKind, target: &str) {
+    lab.apply_fault(&Fault { kind, target: target.to_owned() }).unwrap();
 }
 
-/// Who answers next after something was done, and how long that took.
-fn answers(lab: &Lab, site: &str, from: Mono) {
-    let reply = lab.probe().unwrap().first_of(site, from, SOON);
-    let reply =
-        reply.unwrap_or_else(|| panic!("not {site}; files in {}", lab.directory().display()));
-    eprintln!("{site} answers after {:.1} ms, term {}", reply.came.ms_since(from), reply.term);
+/// Waits for a reply that `site` sent after `from`, and prints the delay.
+fn assert_site_replies(lab: &Lab, site: &str, from: MonoTime) {
+    let reply = lab.probe().unwrap().wait_for_reply_from(site, from, TIMEOUT);
+    let reply = reply
+        .unwrap_or_else(|| panic!("no reply from {site}; files in {}", lab.directory().display()));
+    eprintln!(
+        "{site} answers after {:.1} ms, term {}",
+        reply.received_at.ms_since(from),
+        reply.term
+    );
 }
 
 #[test]
-fn the_built_in_lab_follows_a_move_a_cut_and_a_power_off_and_leaves_nothing() {
-    if !may_run() {
+fn lab_survives_move_cut_and_power_off_and_cleans_up() {
+    if !has_prerequisites() {
         return;
     }
-    let tierce = tierce();
-    let begun = Mono::now();
+    let tierce = ensure_cli_built();
+    let started_at = MonoTime::now();
     let topology = Topology::built_in().unwrap();
     let mut lab = Lab::build(&topology, &mut |step| eprintln!("{step}")).unwrap();
-    eprintln!("up after {:.0} ms", Mono::now().ms_since(begun));
-    answers(&lab, "paris", Mono::now());
+    eprintln!("up after {:.0} ms", MonoTime::now().ms_since(started_at));
+    assert_site_replies(&lab, "paris", MonoTime::now());
 
-    let from = Mono::now();
-    let mut shift = Command::new(&tierce);
-    shift.args(["tickets", "move", "web", "--to", "rome", "--yes"]);
-    lab.machine("paris").unwrap().run(shift).unwrap();
-    answers(&lab, "rome", from);
+    let from = MonoTime::now();
+    let mut move_ticket = Command::new(&tierce);
+    move_ticket.args(["tickets", "move", "web", "--to", "rome", "--yes"]);
+    lab.machine("paris").unwrap().run(move_ticket).unwrap();
+    assert_site_replies(&lab, "rome", from);
 
-    let from = Mono::now();
-    fault(&mut lab, FaultKind::Cut, "rome");
-    answers(&lab, "paris", from);
-    fault(&mut lab, FaultKind::Heal, "rome");
+    let from = MonoTime::now();
+    apply_fault(&mut lab, FaultKind::Cut, "rome");
+    assert_site_replies(&lab, "paris", from);
+    apply_fault(&mut lab, FaultKind::Heal, "rome");
 
-    // The name went along, also to the other authority and through the resolver.
+    // The client can resolve the service's name through the resolver.
     let mut dig = Command::new("dig");
     dig.args(["+short", "+tries=5", "web.lab.test"]);
-    let said = lab.machine("client").unwrap().run(dig).unwrap().stdout;
-    assert_eq!(String::from_utf8_lossy(&said).trim(), "192.0.2.10");
+    let stdout = lab.machine("client").unwrap().run(dig).unwrap().stdout;
+    assert_eq!(String::from_utf8_lossy(&stdout).trim(), "192.0.2.10");
 
     // A voter that was cut off may vote again when its promise has run out.
     std::thread::sleep(Duration::from_secs(3));
-    let from = Mono::now();
-    fault(&mut lab, FaultKind::PowerOff, "paris");
-    answers(&lab, "rome", from);
+    let from = MonoTime::now();
+    apply_fault(&mut lab, FaultKind::PowerOff, "paris");
+    assert_site_replies(&lab, "rome", from);
 
-    let seen = lab.probe().unwrap().since(begun);
-    let moves = handovers(&seen);
+    let replies = lab.probe().unwrap().replies_since(started_at);
+    let moves = find_handovers(&replies);
     eprintln!("{moves:#?}");
-    assert!(moves.len() >= 3 && moves.iter().all(|m| m.overlap == 0), "{moves:?}");
+    assert!(moves.len() >= 3 && moves.iter().all(|m| m.overlapping_replies == 0), "{moves:?}");
 
-    let (place, status) = (lab.directory().to_owned(), lab.status());
-    let firsts: Vec<i32> = status.nodes.iter().filter_map(|n| n.first).collect();
-    assert_eq!(firsts.len(), status.nodes.len() - 1, "paris has no power");
+    let (lab_dir, status) = (lab.directory().to_owned(), lab.status());
+    let init_pids: Vec<i32> = status.nodes.iter().filter_map(|n| n.init_pid).collect();
+    assert_eq!(init_pids.len(), status.nodes.len() - 1, "paris has no power");
     drop(lab);
-    assert!(!place.exists());
-    let dead = |pid: &i32| {
+    assert!(!lab_dir.exists());
+    let is_dead = |pid: &i32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         stat.is_empty() || stat.contains(") Z")
     };
-    assert!(firsts.iter().all(dead), "a machine outlived its lab");
+    assert!(init_pids.iter().all(is_dead), "a machine outlived its lab");
 }
 
 #[test]
-fn a_drill_moves_the_web_service_in_every_way_and_tells_the_time_of_each_layer() {
-    if !may_run() {
+fn drill_passes_and_reports_timing_of_each_layer() {
+    if !has_prerequisites() {
         return;
     }
-    let out = Command::new(tierce()).args(["lab", "drill", "-o", "json"]).output().unwrap();
-    let aside = String::from_utf8_lossy(&out.stderr);
-    assert!(out.status.success(), "{aside}");
+    let out =
+        Command::new(ensure_cli_built()).args(["lab", "drill", "-o", "json"]).output().unwrap();
+    let stderr = String::from_utf8_lossy(&out.stderr);
+    assert!(out.status.success(), "{stderr}");
     let report: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
-    assert_eq!(report["verdict"], "passed", "{aside}");
+    assert_eq!(report["verdict"], "passed", "{stderr}");
     assert_eq!((&report["overlap_ms"], &report["stale_answers"]), (&0.0.into(), &0.into()));
     let phases = report["phases"].as_array().unwrap();
-    let counted = |p: &serde_json::Value| p["writes"]["acknowledged"].as_u64() > Some(0);
-    assert!(phases.iter().all(counted) && phases[0]["writes"]["lost"] == 0, "{report:#}");
+    let has_writes = |p: &serde_json::Value| p["writes"]["acknowledged"].as_u64() > Some(0);
+    assert!(phases.iter().all(has_writes) && phases[0]["writes"]["lost"] == 0, "{report:#}");
     let moved: Vec<bool> =
         phases.iter().map(|p| !p["layers"].as_array().unwrap().is_empty()).collect();
-    assert_eq!(moved, [true, true, false, true], "{aside}");
+    assert_eq!(moved, [true, true, false, true], "{stderr}");
     for phase in phases.iter().filter(|p| p["name"] != "arbitrator lost") {
         let layers = phase["layers"].as_array().unwrap();
-        let after = |what: &str| {
-            let found = layers.iter().find(|l| l["what"].as_str().unwrap().starts_with(what));
-            found.unwrap_or_else(|| panic!("{what}: {phase}"))["after_ms"].as_f64().unwrap()
+        let after = |prefix: &str| {
+            let found = layers.iter().find(|l| l["what"].as_str().unwrap().starts_with(prefix));
+            found.unwrap_or_else(|| panic!("{prefix}: {phase}"))["after_ms"].as_f64().unwrap()
         };
         let order = ["the ticket is granted", "web started", "routes announced", "first answer"];
         assert!(order.map(after).is_sorted(), "{phase}");
-        after("names written");
+        after("DNS updated");
         after("first page over HTTP");
     }
 }

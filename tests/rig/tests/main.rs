@@ -1,4 +1,4 @@
-//! The rig and its lab keep their word.
+//! Integration tests of the rig and the lab, and product tests that need their machines.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod early;

@@ -1,158 +1,164 @@
-//! The rig keeps its word: the switch does as told, machines come and go, nothing stays.
+//! Self-tests of the rig: the switch, machines, disks, the witness and the two-site cluster.
 
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tierce_rig::net::{Look, Net, Rule};
-use tierce_rig::tierce::{Cluster, Options, other};
-use tierce_rig::{Disk, Machine, Mono, Programs, Stop, Witness, own_mounts, until};
+use tierce_rig::net::{LinkRule, PayloadPattern, VirtualNetwork};
+use tierce_rig::tierce::{TwoSiteOptions, TwoSiteRig, other_site};
+use tierce_rig::{
+    Disk, Machine, MonoTime, Programs, StopBehavior, Witness, poll_until, unshare_mounts,
+};
 use tierce_tests::skip::{has_root, require};
 use tierce_tests::wait::wait_for;
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether this machine can run the test; says so when not.
-pub(crate) fn may_run() -> bool {
+/// Records a skip if root or the TUN device is missing.
+pub(crate) fn has_prerequisites() -> bool {
     let tun = "/dev/net/tun";
     has_root() && require(std::path::Path::new(tun).exists(), tun, "load the kernel module tun")
 }
 
-fn tool() -> PathBuf {
+fn rig_tool_path() -> PathBuf {
     env!("CARGO_BIN_EXE_tierce-rig-tool").into()
 }
 
-/// A socket of a machine.
-fn socket(net: &Net, machine: usize) -> UdpSocket {
-    let bound = net.space(machine).with(|| UdpSocket::bind((Net::address(machine), 7)).unwrap());
+fn bind_udp_socket(net: &VirtualNetwork, machine: usize) -> UdpSocket {
+    let bound = net
+        .namespace(machine)
+        .run_inside(|| UdpSocket::bind((VirtualNetwork::address(machine), 7)).unwrap());
     let socket = bound.unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     socket
 }
 
-fn send(from: &UdpSocket, to: usize, words: impl IntoIterator<Item = u32>) {
-    for word in words {
-        from.send_to(&word.to_be_bytes(), (Net::address(to), 7)).unwrap();
+fn send_numbers(from: &UdpSocket, to: usize, numbers: impl IntoIterator<Item = u32>) {
+    for number in numbers {
+        from.send_to(&number.to_be_bytes(), (VirtualNetwork::address(to), 7)).unwrap();
     }
 }
 
-/// Everything that arrives until nothing more does.
-fn heard(at: &UdpSocket) -> Vec<u32> {
-    let mut all = Vec::new();
+/// Reads until the socket times out.
+fn receive_numbers(socket: &UdpSocket) -> Vec<u32> {
+    let mut numbers = Vec::new();
     let mut bytes = [0; 4];
-    while at.recv_from(&mut bytes).is_ok() {
-        all.push(u32::from_be_bytes(bytes));
+    while socket.recv_from(&mut bytes).is_ok() {
+        numbers.push(u32::from_be_bytes(bytes));
     }
-    all
+    numbers
 }
 
 #[test]
-fn the_switch_delays_by_a_tenth_of_a_millisecond_more_at_most_half_of_the_time() {
-    if !may_run() {
+fn one_ms_link_delay_gives_median_round_trip_of_2_to_4_ms() {
+    if !has_prerequisites() {
         return;
     }
-    let net = Net::new(2, &Rule::delayed(Duration::from_millis(1)), 1).unwrap();
-    let mut trips = net.round_trips(0, 1, 200).unwrap();
+    let net = VirtualNetwork::new(2, &LinkRule::delayed(Duration::from_millis(1)), 1).unwrap();
+    let mut trips = net.measure_round_trips(0, 1, 200).unwrap();
     trips.sort_unstable();
     eprintln!("2 ms round trip: {:?} .. {:?} .. {:?}", trips[0], trips[100], trips[199]);
     assert!(trips[0] >= Duration::from_millis(2), "{:?}", trips[0]);
-    // Two ways, two programs that have to wake up: a busy machine may be slower, not faster.
+    // The bound is loose, because both threads must wake up on a possibly busy host.
     assert!(trips[100] < Duration::from_millis(4), "{:?}", trips[100]);
 }
 
 #[test]
-fn the_switch_cuts_one_way_or_both_loses_repeats_and_reorders_as_told() {
-    if !may_run() {
+fn switch_applies_cut_loss_duplication_reorder_and_drop_rules() {
+    if !has_prerequisites() {
         return;
     }
-    let net = Net::new(3, &Rule::default(), 2).unwrap();
-    let [a, b] = [socket(&net, 0), socket(&net, 1)];
-    let set = |rule: Rule| net.switch().set(0, 1, rule);
+    let net = VirtualNetwork::new(3, &LinkRule::default(), 2).unwrap();
+    let [a, b] = [bind_udp_socket(&net, 0), bind_udp_socket(&net, 1)];
+    let set = |rule: LinkRule| net.switch().set_rule(0, 1, rule);
 
-    send(&a, 1, 0..50);
-    assert_eq!(heard(&b), (0..50).collect::<Vec<_>>(), "in order, once");
+    send_numbers(&a, 1, 0..50);
+    assert_eq!(receive_numbers(&b), (0..50).collect::<Vec<_>>(), "in order, once");
 
-    set(Rule { cut: true, ..Rule::default() });
-    send(&a, 1, 0..5);
-    send(&b, 0, 0..5);
-    assert_eq!((heard(&b).len(), heard(&a).len()), (0, 5), "cut one way");
+    set(LinkRule { is_cut: true, ..LinkRule::default() });
+    send_numbers(&a, 1, 0..5);
+    send_numbers(&b, 0, 0..5);
+    assert_eq!((receive_numbers(&b).len(), receive_numbers(&a).len()), (0, 5), "cut one way");
     net.isolate(1);
-    send(&b, 0, 0..5);
-    assert_eq!(heard(&a).len(), 0, "cut both ways");
+    send_numbers(&b, 0, 0..5);
+    assert_eq!(receive_numbers(&a).len(), 0, "cut both ways");
     net.rejoin(1);
 
-    let before = net.switch().count(0, 1);
-    set(Rule { loss: 0.3, ..Rule::default() });
-    let hundred = |n: u32| {
-        send(&a, 1, n * 100..n * 100 + 100); // a socket holds some 200 of them
-        heard(&b).len()
+    let before = net.switch().traffic(0, 1);
+    set(LinkRule { loss: 0.3, ..LinkRule::default() });
+    let send_batch = |n: u32| {
+        send_numbers(&a, 1, n * 100..n * 100 + 100); // a socket buffers about 200 datagrams
+        receive_numbers(&b).len()
     };
-    let arrived: usize = (0..10).map(hundred).sum();
-    let counted = net.switch().count(0, 1) - before;
+    let arrived: usize = (0..10).map(send_batch).sum();
+    let counted = net.switch().traffic(0, 1) - before;
     assert!((600..800).contains(&arrived), "{arrived} of 1000 at 30 % loss");
     assert_eq!((counted.packets, counted.bytes), (1_000, 32_000));
     assert_eq!(counted.dropped as usize, 1_000 - arrived);
 
-    set(Rule { duplicate: 1.0, ..Rule::default() });
-    send(&a, 1, 0..20);
-    assert_eq!(heard(&b).len(), 40, "all of them twice");
+    set(LinkRule { duplicate: 1.0, ..LinkRule::default() });
+    send_numbers(&a, 1, 0..20);
+    assert_eq!(receive_numbers(&b).len(), 40, "all of them twice");
 
-    let by = Duration::from_millis(20);
-    set(Rule { reorder: 0.5, reorder_by: by, ..Rule::default() });
-    send(&a, 1, 0..100);
-    let got = heard(&b);
-    assert!(got.len() == 100 && !got.is_sorted(), "{got:?}");
+    let max_delay = Duration::from_millis(20);
+    set(LinkRule { reorder: 0.5, max_reorder_delay: max_delay, ..LinkRule::default() });
+    send_numbers(&a, 1, 0..100);
+    let received = receive_numbers(&b);
+    assert!(received.len() == 100 && !received.is_sorted(), "{received:?}");
 
     let jitter = Duration::from_millis(5);
-    set(Rule { jitter, ..Rule::default() });
-    send(&a, 1, 0..100);
-    assert!(heard(&b).is_sorted(), "jitter alone reordered");
+    set(LinkRule { jitter, ..LinkRule::default() });
+    send_numbers(&a, 1, 0..100);
+    assert!(receive_numbers(&b).is_sorted(), "jitter alone reordered");
 
-    set(Rule { drop_if: Some(Look { at: 3, bytes: vec![7] }), ..Rule::default() });
-    send(&a, 1, 0..10);
-    assert_eq!(heard(&b).len(), 9, "the one that looks so is lost");
+    set(LinkRule {
+        drop_pattern: Some(PayloadPattern { offset: 3, bytes: vec![7] }),
+        ..LinkRule::default()
+    });
+    send_numbers(&a, 1, 0..10);
+    assert_eq!(receive_numbers(&b).len(), 9, "the matching datagram is dropped");
 }
 
 #[test]
-fn what_was_sent_can_be_played_again_past_every_rule() {
-    if !may_run() {
+fn injected_recorded_packets_bypass_link_rules() {
+    if !has_prerequisites() {
         return;
     }
-    let net = Net::new(3, &Rule::default(), 8).unwrap();
-    let [a, b] = [socket(&net, 0), socket(&net, 1)];
-    net.switch().record();
-    send(&a, 1, 0..3);
-    assert_eq!(heard(&b), [0, 1, 2]);
-    let tape = net.switch().recorded();
-    let of_it: Vec<_> = tape.iter().filter(|p| (p.from, p.to) == (0, 1)).collect();
-    assert_eq!(of_it.len(), 3, "{tape:?}");
+    let net = VirtualNetwork::new(3, &LinkRule::default(), 8).unwrap();
+    let [a, b] = [bind_udp_socket(&net, 0), bind_udp_socket(&net, 1)];
+    net.switch().start_recording();
+    send_numbers(&a, 1, 0..3);
+    assert_eq!(receive_numbers(&b), [0, 1, 2]);
+    let recording = net.switch().take_recording();
+    let packets: Vec<_> = recording.iter().filter(|p| (p.from, p.to) == (0, 1)).collect();
+    assert_eq!(packets.len(), 3, "{recording:?}");
     net.isolate(1);
-    assert!(of_it.iter().all(|p| net.switch().inject(1, &p.bytes)));
-    assert_eq!(heard(&b), [0, 1, 2], "once more, though it is cut off");
-    assert!(net.switch().recorded().is_empty(), "the recording has ended");
+    assert!(packets.iter().all(|p| net.switch().inject(1, &p.bytes)));
+    assert_eq!(receive_numbers(&b), [0, 1, 2], "once more, though it is cut off");
+    assert!(net.switch().take_recording().is_empty(), "the recording has ended");
 }
 
 #[test]
-fn a_machine_has_its_own_processes_and_loses_all_of_them_with_its_power() {
-    if !may_run() {
+fn machine_has_own_pid_namespace_and_power_off_kills_all() {
+    if !has_prerequisites() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::new(2, &Rule::default(), 3).unwrap();
-    let mut machine = Machine::new("paris", &tool(), net.space(0)).unwrap();
+    let net = VirtualNetwork::new(2, &LinkRule::default(), 3).unwrap();
+    let mut machine = Machine::new("paris", &rig_tool_path(), net.namespace(0)).unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", "setsid sleep 100 & echo $$ $(ls /proc | grep -c '^[0-9]'); ip addr; wait"]);
     let log = dir.path().join("log");
-    let _running = machine.start("a shell", shell, &log).unwrap();
-    let said = until(SOON, || {
+    let _running = machine.start_process("a shell", shell, &log).unwrap();
+    let output = poll_until(TIMEOUT, || {
         let text = std::fs::read_to_string(&log).unwrap();
         text.contains("10.77.0.1/24").then_some(text)
     });
     let numbers: Vec<u32> =
-        said.unwrap().lines().next().unwrap().split(' ').map(|n| n.parse().unwrap()).collect();
+        output.unwrap().lines().next().unwrap().split(' ').map(|n| n.parse().unwrap()).collect();
     assert!(numbers.iter().all(|n| *n < 20), "process numbers are its own: {numbers:?}");
-    wait_for("the process runs", SOON, || machine.processes().iter().any(|(_, n)| n == "sleep"));
+    wait_for("the process runs", TIMEOUT, || machine.processes().iter().any(|(_, n)| n == "sleep"));
     let sleeper = machine.processes().into_iter().find(|(_, n)| n == "sleep").unwrap().0;
     machine.power_off();
     let state = std::fs::read_to_string(format!("/proc/{sleeper}/stat")).unwrap_or_default();
@@ -164,171 +170,195 @@ fn a_machine_has_its_own_processes_and_loses_all_of_them_with_its_power() {
 }
 
 #[test]
-fn the_witness_tells_when_it_was_killed_and_when_it_was_stopped() {
-    if !may_run() {
+fn witness_records_end_time_after_stop_and_power_off() {
+    if !has_prerequisites() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::new(1, &Rule::default(), 4).unwrap();
-    let mut machine = Machine::new("paris", &tool(), net.space(0)).unwrap();
+    let net = VirtualNetwork::new(1, &LinkRule::default(), 4).unwrap();
+    let mut machine = Machine::new("paris", &rig_tool_path(), net.namespace(0)).unwrap();
     let agent = dir.path().join("witness");
-    std::os::unix::fs::symlink(tool(), &agent).unwrap();
-    let witness = Witness::of(dir.path().join("w.log"));
-    let act = |machine: &Machine, action: &str| {
+    std::os::unix::fs::symlink(rig_tool_path(), &agent).unwrap();
+    let witness = Witness::new(dir.path().join("w.log"));
+    let run_action = |machine: &Machine, action: &str| {
         let mut command = Command::new(&agent);
-        command.arg(action).env("OCF_RESKEY_log", witness.log());
+        command.arg(action).env("OCF_RESKEY_log", witness.log_path());
         machine.run(command).is_ok()
     };
-    assert!(!act(&machine, "monitor"), "it runs before it was started");
-    let begun = Mono::now();
-    assert!(act(&machine, "start") && act(&machine, "start") && act(&machine, "monitor"));
-    assert!(witness.runs());
-    let asked = Instant::now();
-    assert!(act(&machine, "stop") && !act(&machine, "monitor"));
-    let stopped = Mono::now();
-    eprintln!("a stop takes {:?}", asked.elapsed());
-    assert!(act(&machine, "start"));
+    assert!(!run_action(&machine, "monitor"), "it runs before it was started");
+    let started_at = MonoTime::now();
+    assert!(
+        run_action(&machine, "start")
+            && run_action(&machine, "start")
+            && run_action(&machine, "monitor")
+    );
+    assert!(witness.is_running());
+    let requested_at = Instant::now();
+    assert!(run_action(&machine, "stop") && !run_action(&machine, "monitor"));
+    let stopped = MonoTime::now();
+    eprintln!("a stop takes {:?}", requested_at.elapsed());
+    assert!(run_action(&machine, "start"));
     std::thread::sleep(Duration::from_millis(50));
-    let off = Mono::now();
+    let powered_off_at = MonoTime::now();
     machine.power_off();
-    let lives = witness.lives();
+    let lives = witness.run_history();
     assert_eq!(lives.len(), 2, "{lives:?}");
-    assert!(begun < lives[0].from && lives[0].to < stopped, "{lives:?}");
-    let late = lives[1].to.ms_since(off);
-    assert!((-50.0..50.0).contains(&late), "killed at {off}, said to have lived {late} ms more");
-    assert_eq!(witness.actions().iter().filter(|a| a.start).count(), 2, "the second found it up");
+    assert!(started_at < lives[0].started_at && lives[0].ended_at < stopped, "{lives:?}");
+    let error_ms = lives[1].ended_at.ms_since(powered_off_at);
+    assert!(
+        (-50.0..50.0).contains(&error_ms),
+        "killed at {powered_off_at}, said to have lived {error_ms} ms more"
+    );
+    assert_eq!(
+        witness.actions().iter().filter(|a| a.is_start).count(),
+        2,
+        "a no-op start is not logged"
+    );
 }
 
 #[test]
-fn a_full_disk_that_was_emptied_stays_so_when_its_power_is_cut() {
-    if !may_run() {
+fn freed_disk_space_stays_free_after_power_cut() {
+    if !has_prerequisites() {
         return;
     }
-    own_mounts().unwrap();
+    unshare_mounts().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (at, megabyte) = (dir.path().join("disk"), vec![1; 1 << 20]);
-    let disk = Disk::new(&at).unwrap();
+    let (mount_point, megabyte) = (dir.path().join("disk"), vec![1; 1 << 20]);
+    let disk = Disk::new(&mount_point).unwrap();
     disk.fill().unwrap();
-    assert!(std::fs::write(at.join("one"), &megabyte).is_err());
-    disk.empty().unwrap();
-    disk.cut().unwrap();
-    disk.again().unwrap();
-    std::fs::write(at.join("two"), &megabyte).unwrap();
+    assert!(std::fs::write(mount_point.join("one"), &megabyte).is_err());
+    disk.remove_filler().unwrap();
+    disk.cut_power().unwrap();
+    disk.remount().unwrap();
+    std::fs::write(mount_point.join("two"), &megabyte).unwrap();
 }
 
 #[test]
-fn a_disk_is_back_as_soon_as_who_has_it_open_lets_go() {
-    if !may_run() {
+fn disk_remount_waits_for_open_file_to_close() {
+    if !has_prerequisites() {
         return;
     }
-    own_mounts().unwrap();
+    unshare_mounts().unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let at = dir.path().join("disk");
-    let disk = Disk::new(&at).unwrap();
-    let held = std::fs::File::open(&at).unwrap();
-    let dying = std::thread::spawn(move || {
+    let mount_point = dir.path().join("disk");
+    let disk = Disk::new(&mount_point).unwrap();
+    let open_file = std::fs::File::open(&mount_point).unwrap();
+    let closer = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(300));
-        drop(held);
+        drop(open_file);
     });
-    disk.cut().unwrap();
-    disk.again().unwrap();
-    dying.join().unwrap();
-    std::fs::write(at.join("one"), "back").unwrap();
+    disk.cut_power().unwrap();
+    disk.remount().unwrap();
+    closer.join().unwrap();
+    std::fs::write(mount_point.join("one"), "back").unwrap();
 }
 
-/// The programs of the workspace: built here and now if they are not there yet.
-pub(crate) fn programs() {
+pub(crate) fn ensure_programs_built() {
     for name in ["tierce", "tierce-agent", "tierce-guard", "tierce-arbitrator"] {
         Programs::ensure_built(name).unwrap();
     }
 }
 
 #[test]
-fn a_cut_holder_is_followed_by_the_other_site_and_the_witness_never_ran_twice() {
-    if !may_run() {
+fn isolated_holder_is_taken_over_without_overlap() {
+    if !has_prerequisites() {
         return;
     }
-    programs();
+    ensure_programs_built();
     let seed = 5;
-    let cluster = Cluster::start(Options::one_ticket("web", seed)).unwrap();
-    let begun = Mono::now();
+    let cluster = TwoSiteRig::start(TwoSiteOptions::one_ticket("web", seed)).unwrap();
+    let started_at = MonoTime::now();
     cluster.grant("web", 0).unwrap();
-    let holder = cluster.calm("web").unwrap();
-    let mut grants = cluster.watch_grants(other(holder));
-    let cut = Mono::now();
+    let holder = cluster.wait_for_stable_holder("web").unwrap();
+    let mut grants = cluster.watch_grants(other_site(holder));
+    let cut_at = MonoTime::now();
     cluster.net().isolate(holder);
-    let granted = grants.first(SOON).unwrap_or_else(|| panic!("none\n{}", cluster.tails()));
-    eprintln!("cut -> granted: {:.1} ms", granted.ms_since(cut));
-    wait_for("the takeover", SOON, || cluster.witness(other(holder), "web").runs());
+    let granted =
+        grants.wait_for_grant(TIMEOUT).unwrap_or_else(|| panic!("none\n{}", cluster.log_tails()));
+    eprintln!("cut -> granted: {:.1} ms", granted.ms_since(cut_at));
+    wait_for("the takeover", TIMEOUT, || cluster.witness(other_site(holder), "web").is_running());
     cluster.net().rejoin(holder);
-    cluster.calm("web").unwrap();
-    assert_eq!(cluster.overlap("web", begun), Duration::ZERO, "{:?}", cluster.lives("web"));
-    assert!(cluster.lives("web").iter().all(|lives| !lives.is_empty()), "it ran at both sites");
+    cluster.wait_for_stable_holder("web").unwrap();
+    assert_eq!(
+        cluster.overlap_since("web", started_at),
+        Duration::ZERO,
+        "{:?}",
+        cluster.witness_runs("web")
+    );
+    assert!(
+        cluster.witness_runs("web").iter().all(|lives| !lives.is_empty()),
+        "it ran at both sites"
+    );
 }
 
 #[test]
-fn a_member_that_was_given_another_build_takes_part_again() {
-    if !may_run() {
+fn member_rejoins_after_switching_builds() {
+    if !has_prerequisites() {
         return;
     }
-    programs();
+    ensure_programs_built();
     let dir = tempfile::tempdir().unwrap();
-    let these = Programs::find().unwrap();
-    let builds = vec![these.clone(), these.copy_to(dir.path().join("previous")).unwrap()];
-    let mut cluster = Cluster::start(Options { builds, ..Options::one_ticket("web", 8) }).unwrap();
-    // Two connections, told by both of their ends.
-    let spoken = || cluster.versions().get("tierce/1").is_some_and(|n| *n >= 4).then_some(());
-    until(SOON, spoken).unwrap_or_else(|| panic!("{:?}", cluster.versions()));
-    cluster.formed().unwrap();
+    let current = Programs::locate_checked().unwrap();
+    let builds = vec![current.clone(), current.copy_to(dir.path().join("previous")).unwrap()];
+    let mut cluster =
+        TwoSiteRig::start(TwoSiteOptions { builds, ..TwoSiteOptions::one_ticket("web", 8) })
+            .unwrap();
+    // Two connections, each logged at both ends.
+    let is_connected =
+        || cluster.wire_version_counts().get("tierce/1").is_some_and(|n| *n >= 4).then_some(());
+    poll_until(TIMEOUT, is_connected)
+        .unwrap_or_else(|| panic!("{:?}", cluster.wire_version_counts()));
+    cluster.wait_until_formed().unwrap();
     cluster.grant("web", 0).unwrap();
-    cluster.upgrade(tierce_rig::tierce::THIRD).unwrap();
-    cluster.formed().unwrap();
-    cluster.shift("web", 1).unwrap();
-    cluster.calm("web").unwrap();
+    cluster.switch_to_next_build(tierce_rig::tierce::ARBITRATOR).unwrap();
+    cluster.wait_until_formed().unwrap();
+    cluster.move_ticket("web", 1).unwrap();
+    cluster.wait_for_stable_holder("web").unwrap();
 }
 
 #[test]
-fn a_witness_does_with_its_stop_as_it_was_told() {
-    if !may_run() {
+fn witness_stop_fails_or_delays_as_configured() {
+    if !has_prerequisites() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let net = Net::new(1, &Rule::default(), 9).unwrap();
-    let machine = Machine::new("paris", &tool(), net.space(0)).unwrap();
+    let net = VirtualNetwork::new(1, &LinkRule::default(), 9).unwrap();
+    let machine = Machine::new("paris", &rig_tool_path(), net.namespace(0)).unwrap();
     let agent = dir.path().join("witness");
-    std::os::unix::fs::symlink(tool(), &agent).unwrap();
-    let witness = Witness::of(dir.path().join("w.log"));
-    let act = |action: &str| {
+    std::os::unix::fs::symlink(rig_tool_path(), &agent).unwrap();
+    let witness = Witness::new(dir.path().join("w.log"));
+    let run_action = |action: &str| {
         let mut command = Command::new(&agent);
-        command.arg(action).env("OCF_RESKEY_log", witness.log());
+        command.arg(action).env("OCF_RESKEY_log", witness.log_path());
         machine.run(command).is_ok()
     };
-    assert!(act("start"));
-    witness.set_stop(Stop::Fails).unwrap();
-    assert!(!act("stop") && act("monitor"), "a stop that fails leaves it running");
-    witness.set_stop(Stop::Takes(Duration::from_millis(80))).unwrap();
-    let asked = Instant::now();
-    assert!(act("stop") && !act("monitor"));
-    assert!(asked.elapsed() >= Duration::from_millis(80));
-    assert_eq!(witness.odd_stops(), 2);
+    assert!(run_action("start"));
+    witness.set_stop_behavior(StopBehavior::Fails).unwrap();
+    assert!(!run_action("stop") && run_action("monitor"), "a stop that fails leaves it running");
+    witness.set_stop_behavior(StopBehavior::Delayed(Duration::from_millis(80))).unwrap();
+    let requested_at = Instant::now();
+    assert!(run_action("stop") && !run_action("monitor"));
+    assert!(requested_at.elapsed() >= Duration::from_millis(80));
+    assert_eq!(witness.faulty_stop_count(), 2);
 }
 
 #[test]
-fn the_witness_sees_two_sites_run_at_once_when_there_is_no_guard() {
-    if !may_run() {
+fn witness_detects_overlap_without_guard() {
+    if !has_prerequisites() {
         return;
     }
-    programs();
-    let options = Options { guarded: false, ..Options::one_ticket("web", 6) };
-    let mut cluster = Cluster::start(options).unwrap();
-    let begun = Mono::now();
+    ensure_programs_built();
+    let options = TwoSiteOptions { has_guard: false, ..TwoSiteOptions::one_ticket("web", 6) };
+    let mut cluster = TwoSiteRig::start(options).unwrap();
+    let started_at = MonoTime::now();
     cluster.grant("web", 0).unwrap();
-    let holder = cluster.calm("web").unwrap();
+    let holder = cluster.wait_for_stable_holder("web").unwrap();
     cluster.kill_daemon(holder);
-    let follows = || cluster.witness(other(holder), "web").runs().then_some(());
-    until(SOON, follows).unwrap_or_else(|| panic!("no takeover\n{}", cluster.tails()));
+    let has_taken_over = || cluster.witness(other_site(holder), "web").is_running().then_some(());
+    poll_until(TIMEOUT, has_taken_over)
+        .unwrap_or_else(|| panic!("no takeover\n{}", cluster.log_tails()));
     std::thread::sleep(Duration::from_millis(100));
-    let overlap = cluster.overlap("web", begun);
+    let overlap = cluster.overlap_since("web", started_at);
     eprintln!("without a guard: {overlap:?} so far");
-    assert!(overlap > Duration::from_millis(50), "a rig that sees nothing proves nothing");
+    assert!(overlap > Duration::from_millis(50), "the rig must detect the overlap");
 }

@@ -1,23 +1,27 @@
-//! The rig sees the faults of stock CTDB that Tierce has to prevent.
+//! Shows that the rig detects the split-brain faults of stock CTDB that Tierce must prevent.
 
 use std::io::ErrorKind;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use tierce_rig::may_run;
-use tierce_rig::samba::{Client, Echo, Heads, Kind, NEEDS, NODES, Samba, Whom};
+use tierce_rig::has_root_and_programs;
+use tierce_rig::samba::{
+    AddressPinger, CtdbSetup, FileServers, NODES_PER_SITE, REQUIRED_PROGRAMS, SambaCluster,
+    SignalTarget, SmbClient,
+};
 
 #[test]
-fn a_frozen_stock_ctdb_keeps_its_address_and_its_exclusive_file() {
-    if !may_run(NEEDS) {
+fn frozen_stock_ctdb_causes_duplicate_address_and_stale_write() {
+    if !has_root_and_programs(REQUIRED_PROGRAMS) {
         return;
     }
-    let samba = Samba::start(Kind::Tuned).unwrap();
-    let leader = samba.healthy().unwrap();
-    let frozen = (leader + 1) % NODES;
+    let samba = SambaCluster::start(CtdbSetup::Tuned).unwrap();
+    let leader = samba.wait_until_healthy().unwrap();
+    let frozen = (leader + 1) % NODES_PER_SITE;
     let client = |n| {
-        let connect = || Client::connect(Heads::fixed(n), Duration::from_secs(20))?.log_in();
-        samba.heads().clients().with(connect).unwrap().unwrap()
+        let connect =
+            || SmbClient::connect(FileServers::fixed_address(n), Duration::from_secs(20))?.log_in();
+        samba.file_servers().client_namespace().run_inside(connect).unwrap().unwrap()
     };
     let (mut first, mut second) = (client(frozen), client(leader));
     let file = first.open_exclusive("file").unwrap();
@@ -26,12 +30,19 @@ fn a_frozen_stock_ctdb_keeps_its_address_and_its_exclusive_file() {
     // Two seconds after the first write, smbd asks CTDB once more, to record the time.
     std::thread::sleep(Duration::from_secs(3));
     first.write(&file, b"again").unwrap();
-    let mut echo = Echo::new(samba.heads(), NODES).unwrap();
-    assert!(!(0..3).any(|_| echo.twice()));
+    let mut pinger = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();
+    assert!(!(0..3).any(|_| pinger.detect_duplicate_address()));
 
-    samba.signal(frozen, Whom::Ctdbd, Signal::SIGSTOP);
-    samba.wait("two nodes answer on one address", || echo.twice().then_some(())).unwrap();
-    samba.wait("a second exclusive open", || second.open_exclusive("file").ok()).unwrap();
+    samba.signal(frozen, SignalTarget::Ctdbd, Signal::SIGSTOP);
+    samba
+        .wait_for("two nodes answer on one address", || {
+            pinger.detect_duplicate_address().then_some(())
+        })
+        .unwrap();
+    samba.wait_for("a second exclusive open", || second.open_exclusive("file").ok()).unwrap();
     first.write(&file, b"stale").unwrap();
-    assert_eq!(std::fs::read(samba.heads().root().join("data/file")).unwrap(), b"stale");
+    assert_eq!(
+        std::fs::read(samba.file_servers().shared_dir().join("data/file")).unwrap(),
+        b"stale"
+    );
 }

@@ -1,8 +1,8 @@
-//! One node of a ring, by hand: for tests, benchmarks, and a look at how the ring behaves.
+//! A standalone ring node for tests, benchmarks and manual experiments.
 //!
 //! ```text
 //! tierce-ring-node node.toml              run; views and deliveries are lines on standard output
-//! tierce-ring-node ask SOCKET WORDS...    ask a running node: "help" tells what
+//! tierce-ring-node ask SOCKET WORDS...    query a running node; "help" lists the requests
 //! ```
 //!
 //! Lines are `word key=value ...`; `t` is CLOCK_MONOTONIC in nanoseconds, which all network
@@ -10,8 +10,8 @@
 
 #![forbid(unsafe_code)]
 
-mod ask;
-mod file;
+mod config;
+mod control;
 mod load;
 mod print;
 
@@ -29,25 +29,24 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use file::File;
-use load::Seen;
+use config::NodeConfig;
+use load::DeliveryStats;
 
-type Failure = Box<dyn std::error::Error>;
+type BoxError = Box<dyn std::error::Error>;
 
 const USAGE: &str = "usage: tierce-ring-node FILE | tierce-ring-node ask SOCKET WORDS...";
 
-/// A running node.
 pub(crate) struct Node {
-    pub(crate) path: PathBuf,
+    pub(crate) config_path: PathBuf,
     pub(crate) membership: Membership,
-    pub(crate) seen: Seen,
+    pub(crate) delivery_stats: DeliveryStats,
 }
 
 fn main() -> ExitCode {
     // If the ring's thread panics, end the whole node.
-    let told = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        told(panic);
+        default_hook(panic);
         std::process::abort();
     }));
     let filter = std::env::var("RUST_LOG").ok().and_then(|text| text.parse::<Targets>().ok());
@@ -55,13 +54,13 @@ fn main() -> ExitCode {
         .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
         .with(filter.unwrap_or_else(|| Targets::new().with_default(tracing::Level::INFO)))
         .init();
-    let words: Vec<_> = std::env::args().skip(1).collect();
-    let done = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["ask", socket, ref question @ ..] => ask_node(Path::new(socket), &question.join(" ")),
-        [file] => run(Path::new(file)),
+    let args: Vec<_> = std::env::args().skip(1).collect();
+    let result = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["ask", socket, ref request @ ..] => query_node(Path::new(socket), &request.join(" ")),
+        [file] => run_node(Path::new(file)),
         _ => Err(USAGE.into()),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
@@ -70,34 +69,40 @@ fn main() -> ExitCode {
     }
 }
 
-fn ask_node(socket: &Path, question: &str) -> Result<(), Failure> {
+fn query_node(socket: &Path, request: &str) -> Result<(), BoxError> {
     let mut stream = UnixStream::connect(socket)?;
-    writeln!(stream, "{question}")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    print!("{answer}");
+    writeln!(stream, "{request}")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    print!("{response}");
     Ok(())
 }
 
-fn run(path: &Path) -> Result<(), Failure> {
-    let file = File::read(path)?;
+fn run_node(path: &Path) -> Result<(), BoxError> {
+    let config = NodeConfig::load(path)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let membership = Membership::start(file.settings()?, Bytes::new())?;
+        let membership = Membership::start(config.build_settings()?, Bytes::new())?;
         let mut events = membership.subscribe().await?;
-        let node = Rc::new(Node { path: path.to_owned(), membership, seen: Seen::default() });
-        tokio::task::spawn_local(ask::serve(Rc::clone(&node), file.control.clone()));
-        let mut ends = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
-        let [Ok(terminate), Ok(interrupt)] = &mut ends else { return Err("no signals".into()) };
+        let node = Rc::new(Node {
+            config_path: path.to_owned(),
+            membership,
+            delivery_stats: DeliveryStats::default(),
+        });
+        tokio::task::spawn_local(control::serve(Rc::clone(&node), config.control_socket.clone()));
+        let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
+        let [Ok(terminate), Ok(interrupt)] = &mut signals else {
+            return Err("cannot install signal handlers".into());
+        };
         loop {
             tokio::select! {
                 event = events.next() => {
                     let Some(event) = event else {
                         return Err("the ring's events have ended".into());
                     };
-                    node.seen.note(&event);
-                    if file.deliveries || !matches!(event, Event::Delivery(_)) {
-                        print::event(&event);
+                    node.delivery_stats.record(&event);
+                    if config.print_deliveries || !matches!(event, Event::Delivery(_)) {
+                        print::print_event(&event);
                     }
                 }
                 _ = terminate.recv() => break,

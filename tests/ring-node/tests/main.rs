@@ -1,4 +1,4 @@
-//! Real nodes on networks that fail.
+//! Integration tests of the ring with real processes and network faults.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod lab;

@@ -1,4 +1,4 @@
-//! The settings of a run, and the means with which a part runs its commands.
+//! The settings of a run, and the context through which a part runs its commands.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -10,33 +10,33 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::process::{Child, Interrupt, POLL_INTERVAL};
-use crate::report::{Outcome, Skip};
+use crate::process::{InterruptFlag, POLL_INTERVAL, SessionChild};
+use crate::report::{PartOutcome, Skip};
 
 #[derive(Default)]
-pub(crate) struct Settings {
-    /// Cargo's target folder, as an absolute path.
-    pub(crate) target: PathBuf,
-    pub(crate) logs: PathBuf,
-    /// Whether a lack of rights or programs is a failure.
-    pub(crate) strict: bool,
+pub(crate) struct RunSettings {
+    /// Always an absolute path.
+    pub(crate) target_dir: PathBuf,
+    pub(crate) log_dir: PathBuf,
+    /// Turns missing privileges or programs into failures instead of skips.
+    pub(crate) is_strict: bool,
     pub(crate) is_root: bool,
     /// The arguments of a command. Empty in all other runs.
     pub(crate) args: Vec<String>,
     /// The seed of a long run.
     pub(crate) seed: u32,
-    pub(crate) interrupt: Interrupt,
+    pub(crate) interrupt: InterruptFlag,
 }
 
-impl Settings {
+impl RunSettings {
     pub(crate) fn from_env() -> io::Result<Self> {
         let is_set = |name, value| std::env::var(name).as_deref() == Ok(value);
         let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
         let target = std::path::absolute(target)?;
         Ok(Self {
-            logs: target.join("logs"),
-            target,
-            strict: is_set("CI", "true") || is_set("TIERCE_TESTS_STRICT", "1"),
+            log_dir: target.join("logs"),
+            target_dir: target,
+            is_strict: is_set("CI", "true") || is_set("TIERCE_TESTS_STRICT", "1"),
             is_root: nix::unistd::geteuid().is_root(),
             ..Self::default()
         })
@@ -44,7 +44,7 @@ impl Settings {
 
     /// Returns the path of a part's log, or of another file of that part.
     pub(crate) fn part_file(&self, part: &str, extension: &str) -> PathBuf {
-        self.logs.join(format!("{part}.{extension}"))
+        self.log_dir.join(format!("{part}.{extension}"))
     }
 }
 
@@ -59,10 +59,10 @@ pub(crate) enum Lane {
 }
 
 /// One execution of a part.
-pub(crate) struct Context<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) name: &'static str,
-    pub(crate) outcome: RefCell<Outcome>,
+pub(crate) struct PartContext<'a> {
+    pub(crate) settings: &'a RunSettings,
+    pub(crate) part_name: &'static str,
+    pub(crate) outcome: RefCell<PartOutcome>,
     lane: Lane,
     deadline: Option<Instant>,
     /// Children write to the file directly. With a pipe, a stray daemon could block the run.
@@ -70,34 +70,42 @@ pub(crate) struct Context<'a> {
     log_reader: File,
 }
 
-impl<'a> Context<'a> {
+impl<'a> PartContext<'a> {
     pub(crate) fn new(
-        settings: &'a Settings,
+        settings: &'a RunSettings,
         name: &'static str,
         lane: Lane,
         deadline: Option<Instant>,
     ) -> io::Result<Self> {
-        fs::create_dir_all(&settings.logs)?;
+        fs::create_dir_all(&settings.log_dir)?;
         let path = settings.part_file(name, "log");
         File::create(settings.part_file(name, "skips"))?;
         File::create(&path)?;
         let (log, log_reader) = (File::options().append(true).open(&path)?, File::open(&path)?);
-        Ok(Self { settings, name, outcome: RefCell::default(), lane, deadline, log, log_reader })
+        Ok(Self {
+            settings,
+            part_name: name,
+            outcome: RefCell::default(),
+            lane,
+            deadline,
+            log,
+            log_reader,
+        })
     }
 
-    pub(crate) fn target(&self, path: &str) -> PathBuf {
-        self.settings.target.join(path)
+    pub(crate) fn target_path(&self, path: &str) -> PathBuf {
+        self.settings.target_dir.join(path)
     }
 
     /// Returns the path of a file beside this part's log.
-    pub(crate) fn file(&self, extension: &str) -> PathBuf {
-        self.settings.part_file(self.name, extension)
+    pub(crate) fn part_file(&self, extension: &str) -> PathBuf {
+        self.settings.part_file(self.part_name, extension)
     }
 
-    /// Builds a command from a program of the release build and its arguments.
-    pub(crate) fn program(&self, line: &str) -> Command {
+    /// `line` is the name of a release binary, followed by space-separated arguments.
+    pub(crate) fn release_command(&self, line: &str) -> Command {
         let (name, args) = line.split_once(' ').unwrap_or((line, ""));
-        let mut command = Command::new(self.target("release").join(name));
+        let mut command = Command::new(self.target_path("release").join(name));
         command.args(args.split_whitespace());
         command
     }
@@ -107,20 +115,21 @@ impl<'a> Context<'a> {
         self.supervise(command, self.log.try_clone()?)
     }
 
-    /// Runs each line as a `program`, even after a failure. Returns the first error.
+    /// Runs each line as a `release_command`, even after a failure. Returns the first error.
     pub(crate) fn run_programs(&self, lines: &[&str]) -> Result<()> {
-        let results: Vec<_> = lines.iter().map(|line| self.run(&mut self.program(line))).collect();
+        let results: Vec<_> =
+            lines.iter().map(|line| self.run(&mut self.release_command(line))).collect();
         results.into_iter().collect()
     }
 
     /// Like `run`, but returns the command's standard output.
-    pub(crate) fn capture(&self, command: &mut Command) -> Result<String> {
-        let path = self.file("stdout");
+    pub(crate) fn capture_stdout(&self, command: &mut Command) -> Result<String> {
+        let path = self.part_file("stdout");
         self.supervise(command, File::create(&path)?)?;
         Ok(fs::read_to_string(path)?.trim_end().to_owned())
     }
 
-    /// Replaces the runner by `command`, which so gets the terminal and decides the exit code.
+    /// Replaces the runner's process, so that `command` gets the terminal and sets the exit code.
     pub(crate) fn exec(&self, command: &mut Command) -> Result<()> {
         let error = self.add_environment(command).exec();
         Err(error).with_context(|| format!("starting {}", command.get_program().display()))
@@ -128,35 +137,35 @@ impl<'a> Context<'a> {
 
     /// Records that the part cannot run here. Fails in a strict run.
     pub(crate) fn skip(&self, missing: &str, remedy: &str) -> Result<()> {
-        ensure!(!self.settings.strict, "it needs {missing}; next: {remedy}");
+        ensure!(!self.settings.is_strict, "it needs {missing}; next: {remedy}");
         self.skip_optional(missing, remedy);
         Ok(())
     }
 
     /// Like `skip`, for something that a strict run may lack too.
     pub(crate) fn skip_optional(&self, missing: &str, remedy: &str) {
-        self.outcome.borrow_mut().skips.push(Skip::new(self.name, missing, remedy));
+        self.outcome.borrow_mut().skips.push(Skip::new(self.part_name, missing, remedy));
     }
 
     fn add_environment<'c>(&self, command: &'c mut Command) -> &'c mut Command {
-        if self.settings.strict {
+        if self.settings.is_strict {
             command.env("TIERCE_TESTS_STRICT", "1");
         }
-        command.env("TIERCE_SKIP_LOG", self.file("skips"))
+        command.env("TIERCE_SKIP_LOG", self.part_file("skips"))
     }
 
     fn supervise(&self, command: &mut Command, stdout: File) -> Result<()> {
-        let words = [command.get_program()].into_iter().chain(command.get_args());
-        let line = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+        let argv = [command.get_program()].into_iter().chain(command.get_args());
+        let line = argv.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ");
         self.ensure_may_continue()?;
         writeln!(&self.log, "$ {line}")?;
-        self.echo(io::stderr());
+        self.echo_new_output(io::stderr());
         let (idle, stderr) = (self.lane == Lane::Idle, self.log.try_clone()?);
-        let mut child = Child::spawn(self.add_environment(command), idle, stdout, stderr)?;
+        let mut child = SessionChild::spawn(self.add_environment(command), idle, stdout, stderr)?;
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let exit = child.try_wait()?;
-            self.echo(io::stdout());
+            self.echo_new_output(io::stdout());
             if let Some((status, cpu_time)) = exit {
                 self.outcome.borrow_mut().cpu_time += cpu_time;
                 if !status.success() {
@@ -170,13 +179,14 @@ impl<'a> Context<'a> {
     }
 
     fn ensure_may_continue(&self) -> Result<()> {
-        ensure!(self.settings.interrupt.signal().is_none(), "interrupted");
+        ensure!(self.settings.interrupt.received_signal().is_none(), "interrupted");
         ensure!(self.deadline.is_none_or(|end| Instant::now() < end), "time limit exceeded");
         Ok(())
     }
 
-    /// Shows the new bytes of the log. A closed terminal is no reason to fail a test.
-    fn echo(&self, mut output: impl io::Write) {
+    /// Only acts in the foreground lane. Write errors are ignored, so that a closed terminal fails
+    /// no test.
+    fn echo_new_output(&self, mut output: impl io::Write) {
         let mut bytes = Vec::new();
         if self.lane == Lane::Foreground && (&self.log_reader).read_to_end(&mut bytes).is_ok() {
             let _ = output.write_all(&bytes).and_then(|()| output.flush());
@@ -184,8 +194,7 @@ impl<'a> Context<'a> {
     }
 }
 
-/// Leaves an empty folder at `path`.
-pub(crate) fn clear_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn recreate_dir(path: &Path) -> io::Result<()> {
     if path.exists() {
         fs::remove_dir_all(path)?;
     }

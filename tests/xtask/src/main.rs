@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
-use context::{Lane, Settings};
+use context::{Lane, RunSettings};
 use runner::{Part, Runner};
 
 /// Runs Tierce's tests. Without arguments, it installs what is missing and runs what CI runs.
@@ -27,7 +27,7 @@ use runner::{Part, Runner};
     bin_name = "tests/run",
     override_usage = "tests/run [SIZE | PART... | COMMAND [ARGS]]",
     subcommand_help_heading = "Other sizes",
-    after_help = help()
+    after_help = format_parts_help()
 )]
 struct Cli {
     #[command(subcommand)]
@@ -39,13 +39,14 @@ enum Selection {
     /// Runs the fast tests with debug assertions. Needs no root and no servers.
     Quick,
     /// Runs guests, large model scopes and long random runs. Resumes where it has stopped.
-    Long(long::Options),
+    Long(long::LongRunOptions),
     #[command(external_subcommand)]
     Named(Vec<String>),
 }
 
-fn help() -> String {
-    let (parts, commands) = (runner::list(parts::all()), runner::list(commands::all()));
+fn format_parts_help() -> String {
+    let (parts, commands) =
+        (runner::format_part_list(parts::all()), runner::format_part_list(commands::all()));
     format!("Parts:\n{parts}\n\nCommands:\n{commands}")
 }
 
@@ -57,23 +58,23 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
-    let mut settings = Settings::from_env()?;
-    settings.interrupt.listen()?;
+    let mut settings = RunSettings::from_env()?;
+    settings.interrupt.install_handlers()?;
     let runner = match cli.selection {
         None => {
-            context::clear_dir(&settings.logs)?;
+            context::recreate_dir(&settings.log_dir)?;
             let runner = Runner::new(settings);
-            for stage in parts::STAGES {
+            for stage in parts::DEFAULT_STAGES {
                 runner.run_stage(stage);
             }
             runner
         }
         Some(Selection::Quick) => {
-            run_in_order(Settings { strict: false, ..settings }, parts::QUICK)
+            run_in_order(RunSettings { is_strict: false, ..settings }, parts::QUICK_PARTS)
         }
         Some(Selection::Long(options)) => return long::run(settings, &options),
-        Some(Selection::Named(words)) => {
-            let (parts, args) = select(&words)?;
+        Some(Selection::Named(argv)) => {
+            let (parts, args) = select_parts(&argv)?;
             settings.args = args.to_vec();
             // A run that skips the only thing that was requested must not look like a success.
             if let [part] = parts[..] {
@@ -85,56 +86,56 @@ fn run(cli: Cli) -> Result<ExitCode> {
     Ok(runner.finish("tests/run"))
 }
 
-fn run_in_order(settings: Settings, parts: &[&Part]) -> Runner {
+fn run_in_order(settings: RunSettings, parts: &[&Part]) -> Runner {
     let runner = Runner::new(settings);
     runner.run_lane(parts, Lane::Foreground);
     runner
 }
 
-/// Reads `words` as a list of parts, or else as a command and its arguments.
-fn select(words: &[String]) -> Result<(Vec<&'static Part>, &[String])> {
-    let find_part = |word: &String| parts::all().find(|part| part.name == word);
-    let Some(unknown) = words.iter().find(|word| find_part(word).is_none()) else {
-        return Ok((words.iter().filter_map(find_part).collect(), &[]));
+/// Interprets `argv` as a list of parts, or else as a command and its arguments.
+fn select_parts(argv: &[String]) -> Result<(Vec<&'static Part>, &[String])> {
+    let find_part = |arg: &String| parts::all().find(|part| part.name == arg);
+    let Some(unknown) = argv.iter().find(|arg| find_part(arg).is_none()) else {
+        return Ok((argv.iter().filter_map(find_part).collect(), &[]));
     };
     let command = commands::all()
-        .find(|command| command.name == words[0])
+        .find(|command| command.name == argv[0])
         .with_context(|| format!("there is no part {unknown}; next: tests/run --help"))?;
-    commands::check_args(command, &words[1..])?;
-    Ok((vec![command], &words[1..]))
+    commands::check_args(command, &argv[1..])?;
+    Ok((vec![command], &argv[1..]))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<(Vec<&'static str>, String)> {
+    fn parse_command_line(line: &str) -> Result<(Vec<&'static str>, String)> {
         let cli = Cli::try_parse_from(["tests/run"].into_iter().chain(line.split(' ')))?;
-        let Some(Selection::Named(words)) = cli.selection else { panic!("{line} is a size") };
-        let (parts, args) = select(&words)?;
+        let Some(Selection::Named(argv)) = cli.selection else { panic!("{line} is a size") };
+        let (parts, args) = select_parts(&argv)?;
         Ok((parts.iter().map(|part| part.name).collect(), args.join(" ")))
     }
 
     #[test]
-    fn words_are_parts_or_a_command_with_arguments() {
+    fn arguments_select_parts_or_one_command() {
         for (line, parts, args) in [
             ("rig unit", &["rig", "unit"][..], ""),
             ("rig --minutes 1", &["rig"], "--minutes 1"),
             ("day --help", &["day"], "--help"),
             ("test demo -- --exact", &["test"], "demo -- --exact"),
         ] {
-            assert_eq!(parse(line).unwrap(), (parts.to_vec(), args.to_owned()));
+            assert_eq!(parse_command_line(line).unwrap(), (parts.to_vec(), args.to_owned()));
         }
         for line in ["unti", "unit --fast", "bench", "bench nothing", "conformance x", "upgrade"] {
-            assert!(parse(line).is_err(), "{line}");
+            assert!(parse_command_line(line).is_err(), "{line}");
         }
     }
 
-    /// The runner identifies a part by its name, so a namesake would never run.
+    /// The runner identifies a part by its name, so a duplicate would never run.
     #[test]
-    fn names_are_unique() {
+    fn part_names_are_unique() {
         let mut names = std::collections::BTreeSet::new();
-        for part in parts::all().chain(long::PIECES) {
+        for part in parts::all().chain(long::LONG_RUN_PIECES) {
             assert!(names.insert(part.name), "{}", part.name);
         }
     }

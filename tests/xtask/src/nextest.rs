@@ -5,32 +5,32 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::context::Context;
-use crate::process::command;
+use crate::context::PartContext;
+use crate::process::parse_command;
 use crate::report::TestResults;
 
-const BINARY_LIST: &str = "test-programs.json";
+const BINARY_LIST_FILE: &str = "test-programs.json";
 
-/// Builds the test programs of the release profile, and lists them for `release`.
-pub(crate) fn build(cx: &Context<'_>) -> Result<()> {
-    let list = cx.capture(&mut command(
+/// Uses the release profile, and saves the list of binaries for `prebuilt_command`.
+pub(crate) fn build_test_binaries(cx: &PartContext<'_>) -> Result<()> {
+    let list = cx.capture_stdout(&mut parse_command(
         "cargo nextest list --release --workspace --locked --list-type binaries-only \
          --message-format json",
     ))?;
-    Ok(fs::write(cx.target(BINARY_LIST), list)?)
+    Ok(fs::write(cx.target_path(BINARY_LIST_FILE), list)?)
 }
 
-/// Returns the command for the programs of `build`. It builds nothing, so it does not wait for
-/// cargo's lock, which a lint at idle priority can hold for many minutes.
-pub(crate) fn release(cx: &Context<'_>, options: &str) -> Command {
-    let mut nextest = command(&format!("cargo nextest run {options} --binaries-metadata"));
-    nextest.arg(cx.target(BINARY_LIST));
+/// The command builds nothing, so it does not wait for cargo's lock, which a lint at idle priority
+/// can hold for many minutes.
+pub(crate) fn prebuilt_command(cx: &PartContext<'_>, options: &str) -> Command {
+    let mut nextest = parse_command(&format!("cargo nextest run {options} --binaries-metadata"));
+    nextest.arg(cx.target_path(BINARY_LIST_FILE));
     nextest
 }
 
 /// Runs a `cargo nextest run` command with `filters` at its end, and records each test's result.
-pub(crate) fn run(cx: &Context<'_>, nextest: &mut Command, filters: &[String]) -> Result<()> {
-    let (config, junit) = (cx.file("toml"), cx.file("xml"));
+pub(crate) fn run(cx: &PartContext<'_>, nextest: &mut Command, filters: &[String]) -> Result<()> {
+    let (config, junit) = (cx.part_file("toml"), cx.part_file("xml"));
     fs::write(&config, format!("[profile.default.junit]\npath = '''{}'''\n", junit.display()))?;
     fs::write(&junit, "")?;
     nextest.arg(format!("--tool-config-file=xtask:{}", config.display()));
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_have_the_names_of_the_skip_log() {
+    fn junit_results_use_same_test_names_as_skip_log() {
         let xml = r#"<testsuites><testsuite>
             <testcase name="m::a" classname="x::tests"/>
             <testcase name="b" classname="x"><failure type="test timeout"/></testcase>

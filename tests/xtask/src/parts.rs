@@ -6,125 +6,170 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::context::{Context, Lane, clear_dir};
+use crate::context::{Lane, PartContext, recreate_dir};
 use crate::nextest;
-use crate::process::{command, is_installed};
+use crate::process::{is_installed, parse_command};
 use crate::runner::{Part, Stage};
 use crate::setup::{
-    APT, DEB, IMAGE, IMAGE_DIR, MUTANTS, NEXTEST, PROGRAMS, TEST_PROGRAMS, VALKEY, cargo, pack,
-    with_deb,
+    BUILD_DEB, BUILD_IMAGE, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY, IMAGE_DIR, INSTALL_NEXTEST,
+    INSTALL_PACKAGES, MUTANTS_CARGO_ARGS, cargo_release_command, run_packaging_script,
+    with_deb_paths,
 };
 
-/// The default run.
-pub(crate) const STAGES: &[Stage<'_>] = &[
+pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
     &[
-        (Lane::Foreground, &[&FMT, &PROGRAMS]),
-        (Lane::Background, &[&APT, &IMAGE, &SHELLCHECK, &VALKEY, &NEXTEST, &DENY]),
+        (Lane::Foreground, &[&FMT, &BUILD_PROGRAMS]),
+        (
+            Lane::Background,
+            &[
+                &INSTALL_PACKAGES,
+                &BUILD_IMAGE,
+                &SHELLCHECK,
+                &FETCH_VALKEY,
+                &INSTALL_NEXTEST,
+                &CARGO_DENY,
+            ],
+        ),
     ],
     &[
         // These parts have timeouts, and most of them wait for real processes. `unit` is last,
         // because it alone needs the test programs.
-        (Lane::Foreground, &[&DEB, &PAGES, &DAY, &SHELL, &RIG, &DEVICES, &DEPLOY, &DEMO, &UNIT]),
+        (
+            Lane::Foreground,
+            &[
+                &BUILD_DEB,
+                &HOWTO_TESTS,
+                &DAILY_OPERATIONS_TESTS,
+                &SHELL_LIBRARY_TESTS,
+                &FAULT_INJECTION,
+                &FENCE_DEVICE_TESTS,
+                &PACKAGE_TESTS,
+                &DEMO,
+                &RUST_TESTS,
+            ],
+        ),
         (Lane::Background, &[&CONFORMANCE]),
-        (Lane::Idle, &[&TEST_PROGRAMS, &SIMULATIONS, &CLIPPY, &DOC, &PROOF]),
+        (Lane::Idle, &[&BUILD_TESTS, &SIMULATIONS, &CLIPPY, &DOC, &PROOF]),
     ],
-    // It allows an outage half a second of excess, and a compiler's writes can stall it for longer.
-    &[(Lane::Foreground, &[&PAIRS])],
+    // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk
+    // writes can stall it for longer.
+    &[(Lane::Foreground, &[&FAULT_PAIRS])],
 ];
 
-pub(crate) const QUICK: &[&Part] = &[&FMT, &DEBUG];
+pub(crate) const QUICK_PARTS: &[&Part] = &[&FMT, &DEBUG_TESTS];
 
 /// Returns every part that the command line can name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
-    let lanes = STAGES.iter().copied().flatten();
-    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&DEBUG])
+    let lanes = DEFAULT_STAGES.iter().copied().flatten();
+    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&DEBUG_TESTS])
 }
 
-/// The prerequisites of a part that runs our programs beside installed ones.
-pub(crate) const FOR_PROGRAMS: &[&Part] = &[&APT, &PROGRAMS];
-pub(crate) const FOR_MACHINES: &[&Part] = &[&IMAGE, &DEB];
-pub(crate) const FOR_TESTS: &[&Part] = &[&APT, &VALKEY, &TEST_PROGRAMS];
+/// For parts that run Tierce's binaries together with installed packages.
+pub(crate) const PROGRAM_PREREQUISITES: &[&Part] = &[&INSTALL_PACKAGES, &BUILD_PROGRAMS];
+pub(crate) const MACHINE_PREREQUISITES: &[&Part] = &[&BUILD_IMAGE, &BUILD_DEB];
+pub(crate) const TEST_PREREQUISITES: &[&Part] = &[&INSTALL_PACKAGES, &FETCH_VALKEY, &BUILD_TESTS];
 
-const FMT: Part =
-    Part::new("fmt", "checks the formatting", |cx| cx.run(&mut command("cargo fmt --all --check")));
-const SHELLCHECK: Part = Part::new("shellcheck", "lints the scripts", shellcheck).after(&[&APT]);
-const DENY: Part = Part::new("deny", "checks for security advisories (optional)", deny);
+const FMT: Part = Part::new("fmt", "checks the formatting", |cx| {
+    cx.run(&mut parse_command("cargo fmt --all --check"))
+});
+const SHELLCHECK: Part = Part::new("shellcheck", "lints the scripts", run_shellcheck)
+    .with_prerequisites(&[&INSTALL_PACKAGES]);
+const CARGO_DENY: Part =
+    Part::new("deny", "checks for security advisories (optional)", run_cargo_deny);
 const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
     // The release profile has the build scripts and macros already.
-    cx.run(cargo("clippy").args(["--all-targets", "--keep-going", "--", "-D", "warnings"]))?;
-    cx.run(cargo("clippy").args(MUTANTS).args(["--", "-D", "warnings"]))
+    cx.run(cargo_release_command("clippy").args([
+        "--all-targets",
+        "--keep-going",
+        "--",
+        "-D",
+        "warnings",
+    ]))?;
+    cx.run(cargo_release_command("clippy").args(MUTANTS_CARGO_ARGS).args(["--", "-D", "warnings"]))
 });
 const DOC: Part = Part::new("doc", "checks the API documentation", |cx| {
-    cx.run(cargo("doc").args(["--no-deps", "--keep-going"]).env("RUSTDOCFLAGS", "-D warnings"))
+    cx.run(
+        cargo_release_command("doc")
+            .args(["--no-deps", "--keep-going"])
+            .env("RUSTDOCFLAGS", "-D warnings"),
+    )
 });
 
 const MACHINES_TIME_LIMIT: Duration = Duration::from_mins(20);
 
-pub(crate) const PAGES: Part =
+pub(crate) const HOWTO_TESTS: Part =
     Part::new("pages", "follows the how-to pages on systemd machines", |cx| {
-        machines(cx, &["pages"])
+        run_machine_tests(cx, &["pages"])
     })
-    .after(FOR_MACHINES)
+    .with_prerequisites(MACHINE_PREREQUISITES)
     .with_time_limit(MACHINES_TIME_LIMIT)
-    .with_root();
-pub(crate) const DAY: Part =
-    Part::new("day", "plays an ordinary day on systemd machines", |cx| machines(cx, &["day"]))
-        .after(FOR_MACHINES)
-        .with_time_limit(MACHINES_TIME_LIMIT)
-        .with_root();
-const SHELL: Part = Part::new("shell", "tests the shell library with real agents", |cx| {
-    cx.run(&mut command("tests/shell/library.sh"))
-})
-.after(&[&APT])
-.with_root();
-const RIG: Part = Part::new("rig", "injects each kind of fault into real processes", |cx| {
-    cx.run_programs(&["tierce-nemesis --minutes 3", "tierce-nemesis --minutes 2 --canary"])
-})
-.after(FOR_PROGRAMS)
-.with_root();
-const PAIRS: Part = Part::new("pairs", "judges the outages of two faults in a row", |cx| {
+    .requiring_root();
+pub(crate) const DAILY_OPERATIONS_TESTS: Part =
+    Part::new("day", "plays an ordinary day on systemd machines", |cx| {
+        run_machine_tests(cx, &["day"])
+    })
+    .with_prerequisites(MACHINE_PREREQUISITES)
+    .with_time_limit(MACHINES_TIME_LIMIT)
+    .requiring_root();
+const SHELL_LIBRARY_TESTS: Part =
+    Part::new("shell", "tests the shell library with real agents", |cx| {
+        cx.run(&mut parse_command("tests/shell/library.sh"))
+    })
+    .with_prerequisites(&[&INSTALL_PACKAGES])
+    .requiring_root();
+const FAULT_INJECTION: Part =
+    Part::new("rig", "injects each kind of fault into real processes", |cx| {
+        cx.run_programs(&["tierce-nemesis --minutes 3", "tierce-nemesis --minutes 2 --canary"])
+    })
+    .with_prerequisites(PROGRAM_PREREQUISITES)
+    .requiring_root();
+const FAULT_PAIRS: Part = Part::new("pairs", "checks the outages of two faults in a row", |cx| {
     cx.run_programs(&["tierce-nemesis --minutes 0.5 --pairs"])
 })
-.after(FOR_PROGRAMS)
-.with_root();
-const DEVICES: Part = Part::new("devices", "runs fence agents against simulated devices", |cx| {
-    cx.run_programs(&[
-        "tierce-devices --quick --jobs 12",
-        "tierce-devices history",
-        // One device for each way in which the recorder listens.
-        "tierce-devices record apc-aos2 apc-masterswitch hp-ilo2 ipmi koukaam-netio redfish \
+.with_prerequisites(PROGRAM_PREREQUISITES)
+.requiring_root();
+const FENCE_DEVICE_TESTS: Part =
+    Part::new("devices", "runs fence agents against simulated devices", |cx| {
+        cx.run_programs(&[
+            "tierce-devices --quick --jobs 12",
+            "tierce-devices history",
+            // One device for each way in which the recorder listens.
+            "tierce-devices record apc-aos2 apc-masterswitch hp-ilo2 ipmi koukaam-netio redfish \
          vmware-vcenter",
-    ])
-})
-.after(FOR_PROGRAMS)
-.with_root();
-const DEPLOY: Part =
-    Part::new("deploy", "tests the packages and the container", deploy).after(&[&DEB]).with_root();
+        ])
+    })
+    .with_prerequisites(PROGRAM_PREREQUISITES)
+    .requiring_root();
+const PACKAGE_TESTS: Part =
+    Part::new("deploy", "tests the packages and the container", run_package_tests)
+        .with_prerequisites(&[&BUILD_DEB])
+        .requiring_root();
 const DEMO: Part = Part::new("demo", "runs the demo from the release build", |cx| {
-    demo(cx, &mut cx.program("tierce-lab demo --web"))
+    run_demo(cx, &mut cx.release_command("tierce-lab demo --web"))
 })
-.after(&[&PROGRAMS]);
+.with_prerequisites(&[&BUILD_PROGRAMS]);
 const CONFORMANCE: Part = Part::new("conformance", "compares our plans with Pacemaker's", |cx| {
     let runs = ["--cases 450 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
     compare_plans(cx, &runs)
 })
-.after(FOR_PROGRAMS);
+.with_prerequisites(PROGRAM_PREREQUISITES);
 
-const UNIT: Part = Part::new("unit", "runs the Rust tests, except for the simulations", |cx| {
-    nextest::run(cx, &mut nextest::release(cx, "--profile ci"), &[])
-})
-.after(FOR_TESTS);
+const RUST_TESTS: Part =
+    Part::new("unit", "runs the Rust tests, except for the simulations", |cx| {
+        nextest::run(cx, &mut nextest::prebuilt_command(cx, "--profile ci"), &[])
+    })
+    .with_prerequisites(TEST_PREREQUISITES);
 const SIMULATIONS: Part = Part::new("simulations", "runs the Rust tests on virtual time", |cx| {
-    nextest::run(cx, &mut nextest::release(cx, "--profile simulations"), &[])
+    nextest::run(cx, &mut nextest::prebuilt_command(cx, "--profile simulations"), &[])
 })
-.after(&[&TEST_PROGRAMS]);
-const DEBUG: Part = Part::new("debug", "runs the fast Rust tests (only in `quick`)", |cx| {
-    let mut tests = command("cargo nextest run --workspace --locked --profile quick");
+.with_prerequisites(&[&BUILD_TESTS]);
+const DEBUG_TESTS: Part = Part::new("debug", "runs the fast Rust tests (only in `quick`)", |cx| {
+    let mut tests = parse_command("cargo nextest run --workspace --locked --profile quick");
     nextest::run(cx, tests.env("TIERCE_TESTS_QUICK", "1").env("TIERCE_TESTS_STRICT", ""), &[])
 })
-.after(&[&NEXTEST]);
+.with_prerequisites(&[&INSTALL_NEXTEST]);
 const PROOF: Part = Part::new("proof", "runs the simulator, the model and the mutants", |cx| {
-    cx.run(cargo("build").args(MUTANTS))?;
+    cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
     cx.run_programs(&[
         "tierce-sim --seeds 1..301 --faults 160",
         "tierce-sim --seeds 1..301 --faults 60 --liar",
@@ -132,62 +177,72 @@ const PROOF: Part = Part::new("proof", "runs the simulator, the model and the mu
         "tierce-mutants",
     ])
 })
-.after(&[&PROGRAMS]);
+.with_prerequisites(&[&BUILD_PROGRAMS]);
 
-fn shellcheck(cx: &Context<'_>) -> Result<()> {
+fn run_shellcheck(cx: &PartContext<'_>) -> Result<()> {
     if !is_installed("shellcheck") {
         return cx.skip("shellcheck", "apt-get install shellcheck");
     }
-    let scripts = cx.capture(&mut command(
+    let scripts = cx.capture_stdout(&mut parse_command(
         "git ls-files -z -- *.sh tests/run .ci/run ras/shell/* deploy/install deploy/package \
          deploy/image deploy/lsb/* deploy/debian/tierce.p* */pre-promote */tierce-root",
     ))?;
-    cx.run(command("shellcheck -x").args(scripts.split_terminator('\0')))
+    cx.run(parse_command("shellcheck -x").args(scripts.split_terminator('\0')))
 }
 
-/// tests/tests/supply.rs checks licences, sources and banned crates. Advisories need a tool and a
-/// database that not every machine can have.
-fn deny(cx: &Context<'_>) -> Result<()> {
+/// tests/tests/supply_chain.rs checks licences, sources and banned crates. Advisories need a tool
+/// and a database that not every machine can have.
+fn run_cargo_deny(cx: &PartContext<'_>) -> Result<()> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).unwrap_or_default();
     if !is_installed("cargo-deny") || !home.join("advisory-dbs").is_dir() {
         cx.skip_optional("the advisory database", "cargo install cargo-deny; cargo deny fetch db");
         return Ok(());
     }
-    cx.run(&mut command(
+    cx.run(&mut parse_command(
         "cargo deny --log-level error --locked --config deploy/deny.toml check --disable-fetch \
          advisories",
     ))
 }
 
-pub(crate) fn machines(cx: &Context<'_>, args: &[&str]) -> Result<()> {
-    machines_with_image(cx, IMAGE_DIR, args)
+pub(crate) fn run_machine_tests(cx: &PartContext<'_>, args: &[&str]) -> Result<()> {
+    run_machine_tests_with_image(cx, IMAGE_DIR, args)
 }
 
-/// `image` is a folder below `target`.
-pub(crate) fn machines_with_image(cx: &Context<'_>, image: &str, args: &[&str]) -> Result<()> {
-    with_deb(cx, |[deb, lab]| {
-        let mut machines = cx.program("tierce-machines --image");
-        machines.arg(cx.target(image)).args(["--package", deb, "--lab-package", lab]);
-        machines.arg("--logs").arg(cx.file("machines"));
+/// `image` is relative to cargo's target directory.
+pub(crate) fn run_machine_tests_with_image(
+    cx: &PartContext<'_>,
+    image: &str,
+    args: &[&str],
+) -> Result<()> {
+    with_deb_paths(cx, |[deb, lab]| {
+        let mut machines = cx.release_command("tierce-machines --image");
+        machines.arg(cx.target_path(image)).args(["--package", deb, "--lab-package", lab]);
+        machines.arg("--logs").arg(cx.part_file("machines"));
         cx.run(machines.args(args).args(&cx.settings.args))
     })
 }
 
-fn deploy(cx: &Context<'_>) -> Result<()> {
-    with_deb(cx, |[deb, lab]| {
+fn run_package_tests(cx: &PartContext<'_>) -> Result<()> {
+    with_deb_paths(cx, |[deb, lab]| {
         let results = [
-            cx.run(command("tests/deploy/package.sh").args([deb, lab])),
-            pack(cx, &mut command("deploy/package compat")).and_then(|compat| {
+            cx.run(parse_command("tests/deploy/package.sh").args([deb, lab])),
+            run_packaging_script(cx, &mut parse_command("deploy/package compat")).and_then(
+                |compat| {
+                    cx.run(
+                        parse_command("lintian --allow-root --fail-on error,warning")
+                            .args([deb, lab, &compat]),
+                    )
+                },
+            ),
+            run_packaging_script(cx, &mut parse_command("deploy/package rpm"))
+                .and_then(|rpm| cx.run(parse_command("tests/deploy/rpm.sh").args(rpm.lines()))),
+            run_packaging_script(cx, &mut parse_command("deploy/image")).and_then(|image| {
                 cx.run(
-                    command("lintian --allow-root --fail-on error,warning")
-                        .args([deb, lab, &compat]),
+                    parse_command("tests/deploy/image.sh")
+                        .arg(image)
+                        .arg(cx.target_path("release")),
                 )
-            }),
-            pack(cx, &mut command("deploy/package rpm"))
-                .and_then(|rpm| cx.run(command("tests/deploy/rpm.sh").args(rpm.lines()))),
-            pack(cx, &mut command("deploy/image")).and_then(|image| {
-                cx.run(command("tests/deploy/image.sh").arg(image).arg(cx.target("release")))
             }),
         ];
         results.into_iter().collect()
@@ -195,9 +250,9 @@ fn deploy(cx: &Context<'_>) -> Result<()> {
 }
 
 /// Runs the demo with the command `start`, and checks that it writes its reports.
-pub(crate) fn demo(cx: &Context<'_>, start: &mut Command) -> Result<()> {
-    let dir = cx.file("report");
-    clear_dir(&dir)?;
+pub(crate) fn run_demo(cx: &PartContext<'_>, start: &mut Command) -> Result<()> {
+    let dir = cx.part_file("report");
+    recreate_dir(&dir)?;
     cx.run(start.arg("--report").arg(&dir))?;
     for name in ["report.html", "report.json"] {
         ensure!(dir.join(name).metadata().is_ok_and(|file| file.len() > 0), "{name} is missing");
@@ -205,19 +260,19 @@ pub(crate) fn demo(cx: &Context<'_>, start: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Fetches the scheduler's peer, and returns the command that compares with it. The installed
-/// Pacemaker will not do: docs/decisions/0009-the-schedulers-peer.md.
-pub(crate) fn conformance(cx: &Context<'_>) -> Result<Command> {
-    let peer = cx.target("peers/pacemaker-3.0");
-    cx.run(command("tests/conformance/peer.sh").arg(&peer))?;
-    let mut compare = cx.program("tierce-conformance --peer");
+/// Fetches the reference Pacemaker first. The installed version is unsuitable: see
+/// docs/decisions/0009-the-schedulers-peer.md.
+pub(crate) fn conformance_command(cx: &PartContext<'_>) -> Result<Command> {
+    let peer = cx.target_path("peers/pacemaker-3.0");
+    cx.run(parse_command("tests/conformance/peer.sh").arg(&peer))?;
+    let mut compare = cx.release_command("tierce-conformance --peer");
     compare.arg(peer.join("crm_simulate")).arg(";");
     Ok(compare)
 }
 
-pub(crate) fn compare_plans(cx: &Context<'_>, runs: &[&str]) -> Result<()> {
+pub(crate) fn compare_plans(cx: &PartContext<'_>, runs: &[&str]) -> Result<()> {
     for options in runs {
-        let Ok(mut compare) = conformance(cx) else {
+        let Ok(mut compare) = conformance_command(cx) else {
             return cx.skip("Pacemaker 3.0", "check the access to Debian's packages");
         };
         cx.run(compare.args(options.split(' ')))?;

@@ -15,22 +15,22 @@ use nix::unistd::Pid;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between SIGTERM and SIGKILL. nextest gives its own children ten seconds.
-const STOP_GRACE: Duration = Duration::from_secs(15);
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(15);
 /// Linux may share the processors among sessions first, so the session gets a low weight too.
-const RUN_IDLE: &str = r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null
+const IDLE_PRIORITY_SCRIPT: &str = r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null
 chrt --idle --pid 0 $$ 2>/dev/null
 exec nice -n 19 "$@""#;
 
 /// Builds a command from a program and its arguments, separated by spaces. There is no quoting.
-pub(crate) fn command(line: &str) -> Command {
-    let mut words = line.split_whitespace();
-    let mut command = Command::new(words.next().expect("a program"));
-    command.args(words);
+pub(crate) fn parse_command(line: &str) -> Command {
+    let mut argv = line.split_whitespace();
+    let mut command = Command::new(argv.next().expect("a program"));
+    command.args(argv);
     command
 }
 
-/// Runs a brief query. Returns its standard output, or `None` if it fails.
-pub(crate) fn query(command: &mut Command) -> Option<String> {
+/// For brief commands: there is no logging and no time limit.
+pub(crate) fn stdout_if_success(command: &mut Command) -> Option<String> {
     let output = command.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
@@ -42,10 +42,10 @@ pub(crate) fn is_installed(program: &str) -> bool {
 
 /// Records the signal that asks the run to end.
 #[derive(Default)]
-pub(crate) struct Interrupt(Arc<AtomicUsize>);
+pub(crate) struct InterruptFlag(Arc<AtomicUsize>);
 
-impl Interrupt {
-    pub(crate) fn listen(&self) -> io::Result<()> {
+impl InterruptFlag {
+    pub(crate) fn install_handlers(&self) -> io::Result<()> {
         // A handler would undo `nohup`, which also takes standard error off the terminal.
         let hangup = io::stderr().is_terminal().then_some(libc::SIGHUP);
         for signal in [libc::SIGINT, libc::SIGTERM].into_iter().chain(hangup) {
@@ -54,19 +54,19 @@ impl Interrupt {
         Ok(())
     }
 
-    pub(crate) fn signal(&self) -> Option<u8> {
+    pub(crate) fn received_signal(&self) -> Option<u8> {
         Some(self.0.load(Ordering::SeqCst) as u8).filter(|signal| *signal != 0)
     }
 }
 
 /// A child in a session of its own. Dropping it early stops its whole process group.
-pub(crate) struct Child {
+pub(crate) struct SessionChild {
     pid: Pid,
-    reaped: bool,
+    is_reaped: bool,
 }
 
-impl Child {
-    /// Starts the program of `command`, with its arguments, folder and added variables.
+impl SessionChild {
+    /// Takes only the program, arguments, working directory and added variables from `command`.
     pub(crate) fn spawn(
         command: &Command,
         idle: bool,
@@ -75,7 +75,7 @@ impl Child {
     ) -> io::Result<Self> {
         let mut session = Command::new("setsid");
         if idle {
-            session.args(["sh", "-c", RUN_IDLE, "sh"]);
+            session.args(["sh", "-c", IDLE_PRIORITY_SCRIPT, "sh"]);
         }
         session.arg(command.get_program()).args(command.get_args());
         session.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -83,7 +83,7 @@ impl Child {
             session.current_dir(dir);
         }
         let pid = session.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn()?.id();
-        Ok(Self { pid: Pid::from_raw(pid.cast_signed()), reaped: false })
+        Ok(Self { pid: Pid::from_raw(pid.cast_signed()), is_reaped: false })
     }
 
     /// Returns the status and the CPU time once the child has ended. The time includes the
@@ -98,23 +98,23 @@ impl Child {
         if nix::errno::Errno::result(pid)? == 0 {
             return Ok(None);
         }
-        self.reaped = true;
+        self.is_reaped = true;
         let times = [usage.ru_utime, usage.ru_stime]
             .map(|time| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1_000));
         Ok(Some((ExitStatus::from_raw(status), times.iter().sum())))
     }
 }
 
-impl Drop for Child {
+impl Drop for SessionChild {
     fn drop(&mut self) {
-        if self.reaped {
+        if self.is_reaped {
             return;
         }
         // A child that has only just started has no group yet.
         let _ = killpg(self.pid, Signal::SIGTERM).or_else(|_| kill(self.pid, Signal::SIGTERM));
-        let deadline = Instant::now() + STOP_GRACE;
+        let deadline = Instant::now() + STOP_GRACE_PERIOD;
         while Instant::now() < deadline {
-            if !self.reaped {
+            if !self.is_reaped {
                 let _ = self.try_wait();
             } else if killpg(self.pid, None).is_err() {
                 return;

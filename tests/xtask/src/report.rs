@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// A test or a part that lacks its rights, programs or data.
+/// A test or a part that lacks its privileges, programs or data.
 #[derive(Clone)]
 pub(crate) struct Skip {
     name: String,
@@ -28,32 +28,36 @@ pub(crate) fn parse_skip_log(text: &str) -> impl Iterator<Item = Skip> {
     })
 }
 
-/// Finds the lines with which scripts and test tools say that they have left something out.
+/// Scripts and test tools report a skip with a line that starts with `SKIPPED: `.
 pub(crate) fn skips_in_output(part: &str, log: &str) -> impl Iterator<Item = Skip> {
     let reasons = log.lines().filter_map(|line| line.strip_prefix("SKIPPED: "));
     reasons.map(move |reason| Skip::new(part, reason, "see the part's log"))
 }
 
 /// Selects the first errors of a log and its last lines. Readers of CI often see only the summary.
-pub(crate) fn excerpt(log: &str) -> Vec<String> {
+pub(crate) fn failure_excerpt(log: &str) -> Vec<String> {
     let lines: Vec<_> = log.lines().collect();
     let is_error = |line: &str| {
         ["panicked at", "FAIL"].iter().any(|mark| line.contains(mark))
             || ["error", "E: ", "W: "].iter().any(|mark| line.starts_with(mark))
     };
-    let errors = (0..lines.len()).filter(|at| is_error(lines[*at])).take(15);
-    let mut shown: BTreeSet<_> = errors.flat_map(|at| at.saturating_sub(1)..at + 4).collect();
-    shown.extend(lines.len().saturating_sub(15)..lines.len());
-    shown.iter().filter_map(|at| Some(format!("{:>6}  {:.300}", at + 1, lines.get(*at)?))).collect()
+    let errors = (0..lines.len()).filter(|index| is_error(lines[*index])).take(15);
+    let mut selected: BTreeSet<_> =
+        errors.flat_map(|index| index.saturating_sub(1)..index + 4).collect();
+    selected.extend(lines.len().saturating_sub(15)..lines.len());
+    selected
+        .iter()
+        .filter_map(|index| Some(format!("{:>6}  {:.300}", index + 1, lines.get(*index)?)))
+        .collect()
 }
 
-/// Whether each Rust test has passed, by `BINARY_ID TEST_NAME`.
+/// Maps `BINARY_ID TEST_NAME` to true if the test passed.
 pub(crate) type TestResults = BTreeMap<String, bool>;
 
 #[derive(Clone, Default)]
-pub(crate) struct Outcome {
+pub(crate) struct PartOutcome {
     pub(crate) error: Option<String>,
-    pub(crate) excerpt: Vec<String>,
+    pub(crate) log_excerpt: Vec<String>,
     /// nextest's view, in which a test that skips itself has passed.
     pub(crate) tests: TestResults,
     pub(crate) skips: Vec<Skip>,
@@ -62,15 +66,15 @@ pub(crate) struct Outcome {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct TestCounts {
     pub(crate) passed: usize,
     pub(crate) failed: usize,
     pub(crate) skipped: usize,
 }
 
-impl Outcome {
+impl PartOutcome {
     /// Counts each Rust test once. A part without Rust tests counts as one test.
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> TestCounts {
         let failed: BTreeSet<_> = self.failed_tests().collect();
         let skipped: BTreeSet<_> = self.skips.iter().map(|skip| &skip.name).collect();
         let passed = if self.tests.is_empty() {
@@ -78,7 +82,7 @@ impl Outcome {
         } else {
             self.tests.iter().filter(|(name, passed)| **passed && !skipped.contains(name)).count()
         };
-        Counts {
+        TestCounts {
             passed,
             failed: failed.len().max(usize::from(self.error.is_some())),
             skipped: skipped.difference(&failed).count(),
@@ -87,10 +91,10 @@ impl Outcome {
 
     pub(crate) fn verdict(&self) -> &'static str {
         match self.counts() {
-            Counts { failed: 1.., .. } => "FAILED",
-            Counts { skipped: 0, .. } => "passed",
-            Counts { passed: 0, .. } => "skipped",
-            Counts { .. } => "passed, with skips",
+            TestCounts { failed: 1.., .. } => "FAILED",
+            TestCounts { skipped: 0, .. } => "passed",
+            TestCounts { passed: 0, .. } => "skipped",
+            TestCounts { .. } => "passed, with skips",
         }
     }
 
@@ -100,14 +104,14 @@ impl Outcome {
 }
 
 pub(crate) struct Summary<'a> {
-    pub(crate) outcomes: Vec<(&'a str, &'a Outcome)>,
-    /// The command that takes the names of failed parts.
-    pub(crate) rerun: &'a str,
+    pub(crate) outcomes: Vec<(&'a str, &'a PartOutcome)>,
+    /// The summary appends the names of the failed parts to this command.
+    pub(crate) rerun_command: &'a str,
 }
 
 impl Summary<'_> {
-    pub(crate) fn counts(&self) -> Counts {
-        let mut sum = Counts::default();
+    pub(crate) fn counts(&self) -> TestCounts {
+        let mut sum = TestCounts::default();
         for counts in self.outcomes.iter().map(|(_, outcome)| outcome.counts()) {
             sum.passed += counts.passed;
             sum.failed += counts.failed;
@@ -131,8 +135,8 @@ impl Summary<'_> {
     }
 
     fn write_failures(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, outcome) in self.outcomes.iter().filter(|(_, o)| !o.excerpt.is_empty()) {
-            writeln!(f, "\nfrom {name}.log:\n{}", outcome.excerpt.join("\n"))?;
+        for (name, outcome) in self.outcomes.iter().filter(|(_, o)| !o.log_excerpt.is_empty()) {
+            writeln!(f, "\nfrom {name}.log:\n{}", outcome.log_excerpt.join("\n"))?;
         }
         writeln!(f)?;
         let mut names = Vec::new();
@@ -145,7 +149,7 @@ impl Summary<'_> {
             }
         }
         if !names.is_empty() {
-            let (rerun, names) = (self.rerun, names.join(" "));
+            let (rerun, names) = (self.rerun_command, names.join(" "));
             writeln!(f, "next: {rerun} {names}; for one Rust test: tests/run test NAME")?;
         }
         Ok(())
@@ -161,7 +165,7 @@ impl fmt::Display for Summary<'_> {
         }
         self.write_skips(f)?;
         self.write_failures(f)?;
-        let Counts { passed, failed, skipped } = self.counts();
+        let TestCounts { passed, failed, skipped } = self.counts();
         writeln!(f, "{passed} passed, {failed} failed, {skipped} skipped")
     }
 }
@@ -170,41 +174,45 @@ impl fmt::Display for Summary<'_> {
 mod tests {
     use super::*;
 
-    fn outcome(tests: &[(&str, bool)], skip_log: &str) -> Outcome {
-        Outcome {
+    fn build_outcome(tests: &[(&str, bool)], skip_log: &str) -> PartOutcome {
+        PartOutcome {
             tests: tests.iter().map(|(name, passed)| ((*name).to_owned(), *passed)).collect(),
             skips: parse_skip_log(skip_log).collect(),
-            ..Outcome::default()
+            ..PartOutcome::default()
         }
     }
 
     #[test]
     fn skipped_tests_are_grouped_by_remedy_and_do_not_pass() {
         let tests = [("x a", true), ("x b", true), ("x c", true), ("y a", true)];
-        let unit =
-            outcome(&tests, "x a\troot\tsudo\nx b\tjq\tapt\nx c\troot\tsudo\nx a\troot\tsudo");
-        let lint = Outcome::default();
-        let text =
-            Summary { outcomes: vec![("unit", &unit), ("fmt", &lint)], rerun: "" }.to_string();
+        let unit = build_outcome(
+            &tests,
+            "x a\troot\tsudo\nx b\tjq\tapt\nx c\troot\tsudo\nx a\troot\tsudo",
+        );
+        let lint = PartOutcome::default();
+        let text = Summary { outcomes: vec![("unit", &unit), ("fmt", &lint)], rerun_command: "" }
+            .to_string();
         assert!(text.contains("these: sudo\n  x a (root)\n  x c (root)\n"), "{text}");
         assert!(text.ends_with("\n2 passed, 0 failed, 3 skipped\n"), "{text}");
     }
 
     #[test]
     fn a_test_that_skips_and_then_fails_counts_as_failed() {
-        let counts = outcome(&[("x a", false)], "x a\troot\tsudo").counts();
-        assert_eq!(counts, Counts { passed: 0, failed: 1, skipped: 0 });
+        let counts = build_outcome(&[("x a", false)], "x a\troot\tsudo").counts();
+        assert_eq!(counts, TestCounts { passed: 0, failed: 1, skipped: 0 });
     }
 
     #[test]
     fn an_error_counts_even_if_all_tests_pass() {
-        let outcome = Outcome { error: Some("killed".into()), ..outcome(&[("x a", true)], "") };
-        assert_eq!(outcome.counts(), Counts { passed: 1, failed: 1, skipped: 0 });
+        let outcome =
+            PartOutcome { error: Some("killed".into()), ..build_outcome(&[("x a", true)], "") };
+        assert_eq!(outcome.counts(), TestCounts { passed: 1, failed: 1, skipped: 0 });
     }
 
     #[test]
-    fn an_excerpt_has_an_early_panic_and_the_end() {
-        let lines = excerpt(&format!("panicked at x\ncause\n{}last", "noise\n".repeat(500)));
+    fn excerpt_includes_early_panic_and_last_lines() {
+        let lines =
+            failure_excerpt(&format!("panicked at x\ncause\n{}last", "noise\n".repeat(500)));
         assert!(lines[1].ends_with("cause") && lines[18].ends_with("last"), "{lines:?}");
     }
 }

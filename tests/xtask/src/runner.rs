@@ -8,32 +8,37 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-use crate::context::{Context, Lane, Settings};
-use crate::report::{self, Outcome, Summary};
+use crate::context::{Lane, PartContext, RunSettings};
+use crate::report::{self, PartOutcome, Summary};
 
-pub(crate) type Action = fn(&Context<'_>) -> Result<()>;
+pub(crate) type PartAction = fn(&PartContext<'_>) -> Result<()>;
 
 /// A named unit of work with a log of its own.
 pub(crate) struct Part {
     pub(crate) name: &'static str,
     pub(crate) needs_root: bool,
-    about: &'static str,
+    description: &'static str,
     prerequisites: &'static [&'static Part],
     time_limit: Option<Duration>,
-    action: Action,
+    action: PartAction,
 }
 
 impl Part {
-    pub(crate) const fn new(name: &'static str, about: &'static str, action: Action) -> Self {
-        Self { name, needs_root: false, about, prerequisites: &[], time_limit: None, action }
+    pub(crate) const fn new(
+        name: &'static str,
+        description: &'static str,
+        action: PartAction,
+    ) -> Self {
+        Self { name, needs_root: false, description, prerequisites: &[], time_limit: None, action }
     }
 
-    /// The part fails without running if one of these fails. A skipped one does not hinder it.
-    pub(crate) const fn after(self, prerequisites: &'static [&'static Part]) -> Self {
+    /// The part fails without running if a prerequisite fails. A skipped prerequisite does not
+    /// block it.
+    pub(crate) const fn with_prerequisites(self, prerequisites: &'static [&'static Part]) -> Self {
         Self { prerequisites, ..self }
     }
 
-    pub(crate) const fn with_root(self) -> Self {
+    pub(crate) const fn requiring_root(self) -> Self {
         Self { needs_root: true, ..self }
     }
 
@@ -44,26 +49,32 @@ impl Part {
 }
 
 /// Formats one line of help for each part.
-pub(crate) fn list<'a>(parts: impl Iterator<Item = &'a Part>) -> String {
-    parts.map(|part| format!("  {:<22} {}", part.name, part.about)).collect::<Vec<_>>().join("\n")
+pub(crate) fn format_part_list<'a>(parts: impl Iterator<Item = &'a Part>) -> String {
+    parts
+        .map(|part| format!("  {:<22} {}", part.name, part.description))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Lanes that run at the same time. The parts of a lane run one after the other.
 pub(crate) type Stage<'a> = &'a [(Lane, &'a [&'a Part])];
 
 /// Empty while its part runs. A second lane that needs the part blocks on it.
-type Slot = Arc<OnceLock<Outcome>>;
+type OutcomeSlot = Arc<OnceLock<PartOutcome>>;
 
 pub(crate) struct Runner {
-    pub(crate) settings: Settings,
-    start: Instant,
-    slots: Mutex<Vec<(&'static str, Slot)>>,
+    pub(crate) settings: RunSettings,
+    started_at: Instant,
+    outcome_slots: Mutex<Vec<(&'static str, OutcomeSlot)>>,
 }
 
 impl Runner {
-    pub(crate) fn new(settings: Settings) -> Self {
-        let runner = Self { settings, start: Instant::now(), slots: Mutex::default() };
-        runner.announce(&format!("each part has a log in {}", runner.settings.logs.display()));
+    pub(crate) fn new(settings: RunSettings) -> Self {
+        let runner = Self { settings, started_at: Instant::now(), outcome_slots: Mutex::default() };
+        runner.print_progress(&format!(
+            "each part has a log in {}",
+            runner.settings.log_dir.display()
+        ));
         runner
     }
 
@@ -77,77 +88,78 @@ impl Runner {
 
     pub(crate) fn run_lane(&self, parts: &[&Part], lane: Lane) {
         for part in parts.iter().take_while(|_| !self.is_interrupted()) {
-            self.run(part, lane);
+            self.run_once(part, lane);
         }
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
-        self.settings.interrupt.signal().is_some()
+        self.settings.interrupt.received_signal().is_some()
     }
 
-    /// Runs `part`, unless it has run already.
-    pub(crate) fn run(&self, part: &Part, lane: Lane) -> Outcome {
+    /// Returns the cached outcome if `part` has already run.
+    pub(crate) fn run_once(&self, part: &Part, lane: Lane) -> PartOutcome {
         let execute = || {
-            let outcome = self.execute(part, lane).unwrap_or_else(|error| Outcome {
+            let outcome = self.execute(part, lane).unwrap_or_else(|error| PartOutcome {
                 error: Some(format!("not run: {error:#}")),
-                ..Outcome::default()
+                ..PartOutcome::default()
             });
-            self.announce(&format!("{}: {}", part.name, outcome.verdict()));
+            self.print_progress(&format!("{}: {}", part.name, outcome.verdict()));
             outcome
         };
-        self.slot(part.name).get_or_init(execute).clone()
+        self.outcome_slot(part.name).get_or_init(execute).clone()
     }
 
     /// Prints the summary. `rerun` is the command that takes the names of failed parts.
     pub(crate) fn finish(&self, rerun: &str) -> ExitCode {
-        let slots = self.slots.lock().expect("no holder panics");
+        let slots = self.outcome_slots.lock().expect("no holder panics");
         let outcomes = slots.iter().filter_map(|(name, slot)| Some((*name, slot.get()?))).collect();
-        let summary = Summary { outcomes, rerun };
-        self.announce(if self.is_interrupted() { "interrupted" } else { "done" });
+        let summary = Summary { outcomes, rerun_command: rerun };
+        self.print_progress(if self.is_interrupted() { "interrupted" } else { "done" });
         let _ = write!(io::stdout(), "\n{summary}");
-        match self.settings.interrupt.signal() {
+        match self.settings.interrupt.received_signal() {
             Some(signal) => ExitCode::from(128 + signal),
             None => ExitCode::from(u8::from(summary.counts().failed > 0)),
         }
     }
 
-    pub(crate) fn announce(&self, message: &str) {
-        let _ = writeln!(io::stderr(), "== {:>4} s  {message}", self.start.elapsed().as_secs());
+    pub(crate) fn print_progress(&self, message: &str) {
+        let _ =
+            writeln!(io::stderr(), "== {:>4} s  {message}", self.started_at.elapsed().as_secs());
     }
 
-    fn slot(&self, name: &'static str) -> Slot {
-        let mut slots = self.slots.lock().expect("no holder panics");
+    fn outcome_slot(&self, name: &'static str) -> OutcomeSlot {
+        let mut slots = self.outcome_slots.lock().expect("no holder panics");
         if let Some((_, slot)) = slots.iter().find(|(other, _)| *other == name) {
             return Arc::clone(slot);
         }
-        let slot = Slot::default();
+        let slot = OutcomeSlot::default();
         slots.push((name, Arc::clone(&slot)));
         slot
     }
 
-    fn execute(&self, part: &Part, lane: Lane) -> Result<Outcome> {
+    fn execute(&self, part: &Part, lane: Lane) -> Result<PartOutcome> {
         let permitted = self.settings.is_root || !part.needs_root;
         for prerequisite in part.prerequisites {
-            if permitted && self.run(prerequisite, lane).error.is_some() {
+            if permitted && self.run_once(prerequisite, lane).error.is_some() {
                 bail!("{} has failed", prerequisite.name);
             }
         }
-        self.announce(&format!("{}: {}", part.name, part.about));
+        self.print_progress(&format!("{}: {}", part.name, part.description));
         let start = Instant::now();
         let deadline = part.time_limit.map(|limit| start + limit);
-        let cx = Context::new(&self.settings, part.name, lane, deadline)?;
+        let cx = PartContext::new(&self.settings, part.name, lane, deadline)?;
         let result = if permitted { (part.action)(&cx) } else { cx.skip("root", "run as root") };
         let mut outcome = cx.outcome.take();
         outcome.wall_time = start.elapsed();
-        let log = fs::read(cx.file("log"))?;
+        let log = fs::read(cx.part_file("log"))?;
         let log = String::from_utf8_lossy(&log);
-        outcome.skips.extend(report::parse_skip_log(&fs::read_to_string(cx.file("skips"))?));
+        outcome.skips.extend(report::parse_skip_log(&fs::read_to_string(cx.part_file("skips"))?));
         if outcome.skips.is_empty() {
             outcome.skips.extend(report::skips_in_output(part.name, &log));
         }
         if let Err(error) = result {
             outcome.error = Some(format!("{error:#}"));
-            outcome.excerpt = report::excerpt(&log);
+            outcome.log_excerpt = report::failure_excerpt(&log);
         }
         Ok(outcome)
     }

@@ -7,69 +7,73 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::context::Context;
+use crate::context::PartContext;
 use crate::nextest;
-use crate::process::{command, is_installed, query};
+use crate::process::{is_installed, parse_command, stdout_if_success};
 use crate::runner::Part;
 
 /// Only this one program may be built with the mutants.
-pub(crate) const MUTANTS: [&str; 2] = ["--bin=tierce-mutants", "--features=tierce-mutants/mutants"];
-/// Paths in the target folder.
+pub(crate) const MUTANTS_CARGO_ARGS: [&str; 2] =
+    ["--bin=tierce-mutants", "--features=tierce-mutants/mutants"];
+/// Relative to cargo's target directory.
 pub(crate) const IMAGE_DIR: &str = "machines/image";
 const DEB_PATH_FILE: &str = "deb-path";
 
-pub(crate) const APT: Part = Part::new("apt", "installs tests/packages.txt", install_packages);
-pub(crate) const IMAGE: Part =
+pub(crate) const INSTALL_PACKAGES: Part =
+    Part::new("apt", "installs tests/packages.txt", install_packages);
+pub(crate) const BUILD_IMAGE: Part =
     Part::new("image", "builds the image of the systemd machines", |cx| {
-        cx.run(command("tests/machines/image.sh").arg(cx.target(IMAGE_DIR)))
+        cx.run(parse_command("tests/machines/image.sh").arg(cx.target_path(IMAGE_DIR)))
     })
-    .after(&[&APT])
-    .with_root();
-pub(crate) const NEXTEST: Part = Part::new("nextest", "installs nextest, fetches crates", |cx| {
-    install_cargo_tool(cx, "nextest")?;
-    // The test of licences reads the crates of all platforms, and downloads none.
-    cx.run(&mut command("cargo fetch --locked --quiet"))
-});
-pub(crate) const VALKEY: Part = Part::new("valkey", "fetches Valkey", |cx| {
-    cx.run(command("tests/valkey.sh").arg(cx.target("peers/valkey")))
+    .with_prerequisites(&[&INSTALL_PACKAGES])
+    .requiring_root();
+pub(crate) const INSTALL_NEXTEST: Part =
+    Part::new("nextest", "installs nextest, fetches crates", |cx| {
+        install_cargo_tool(cx, "nextest")?;
+        // The licence test runs offline, and needs the crates of all platforms.
+        cx.run(&mut parse_command("cargo fetch --locked --quiet"))
+    });
+pub(crate) const FETCH_VALKEY: Part = Part::new("valkey", "fetches Valkey", |cx| {
+    cx.run(parse_command("tests/valkey.sh").arg(cx.target_path("peers/valkey")))
         .or_else(|_| cx.skip("Valkey", "check the access to Debian's packages"))
 })
-.after(&[&APT]);
-pub(crate) const PROGRAMS: Part =
+.with_prerequisites(&[&INSTALL_PACKAGES]);
+pub(crate) const BUILD_PROGRAMS: Part =
     Part::new("programs", "builds the programs (at first 12 minutes on two cores)", |cx| {
-        cx.run(cargo("build").arg("--bins"))
+        cx.run(cargo_release_command("build").arg("--bins"))
     });
-pub(crate) const TEST_PROGRAMS: Part =
-    Part::new("test-programs", "builds the Rust tests", nextest::build)
-        .after(&[&NEXTEST, &PROGRAMS]);
-pub(crate) const DEB: Part =
-    Part::new("deb", "builds the Debian package", build_deb).after(&[&APT, &PROGRAMS]).with_root();
+pub(crate) const BUILD_TESTS: Part =
+    Part::new("test-programs", "builds the Rust tests", nextest::build_test_binaries)
+        .with_prerequisites(&[&INSTALL_NEXTEST, &BUILD_PROGRAMS]);
+pub(crate) const BUILD_DEB: Part = Part::new("deb", "builds the Debian package", build_deb)
+    .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_PROGRAMS])
+    .requiring_root();
 
 /// Returns a cargo command for the release build of the whole workspace. A single package would
 /// get its dependencies with other features, and cargo would build them once more.
-pub(crate) fn cargo(subcommand: &str) -> Command {
-    command(&format!("cargo {subcommand} --release --workspace --locked --quiet"))
+pub(crate) fn cargo_release_command(subcommand: &str) -> Command {
+    parse_command(&format!("cargo {subcommand} --release --workspace --locked --quiet"))
 }
 
-pub(crate) fn install_cargo_tool(cx: &Context<'_>, name: &str) -> Result<()> {
-    if query(command("cargo").args([name, "--version"])).is_some() {
+pub(crate) fn install_cargo_tool(cx: &PartContext<'_>, name: &str) -> Result<()> {
+    if stdout_if_success(parse_command("cargo").args([name, "--version"])).is_some() {
         return Ok(());
     }
-    cx.run(&mut command(&format!("cargo install --quiet --locked cargo-{name}")))
+    cx.run(&mut parse_command(&format!("cargo install --quiet --locked cargo-{name}")))
 }
 
-/// Runs a script that packs the release programs, and returns the paths of its products as lines.
-pub(crate) fn pack(cx: &Context<'_>, script: &mut Command) -> Result<String> {
-    cx.capture(script.env("BINARIES", cx.target("release")))
+/// Packages the release binaries, and returns the paths of the artifacts, one per line.
+pub(crate) fn run_packaging_script(cx: &PartContext<'_>, script: &mut Command) -> Result<String> {
+    cx.capture_stdout(script.env("BINARIES", cx.target_path("release")))
 }
 
 /// Calls `action` with the paths of the main package and of `tierce-lab`, or skips the part.
-pub(crate) fn with_deb(
-    cx: &Context<'_>,
+pub(crate) fn with_deb_paths(
+    cx: &PartContext<'_>,
     action: impl FnOnce([&str; 2]) -> Result<()>,
 ) -> Result<()> {
-    on_debian(cx, || {
-        let paths = fs::read_to_string(cx.target(DEB_PATH_FILE))?;
+    run_if_debian(cx, || {
+        let paths = fs::read_to_string(cx.target_path(DEB_PATH_FILE))?;
         let Some((main, lab)) = paths.split_once('\n') else {
             anyhow::bail!("two packages were expected: {paths}")
         };
@@ -77,21 +81,23 @@ pub(crate) fn with_deb(
     })
 }
 
-fn on_debian(cx: &Context<'_>, action: impl FnOnce() -> Result<()>) -> Result<()> {
+fn run_if_debian(cx: &PartContext<'_>, action: impl FnOnce() -> Result<()>) -> Result<()> {
     if is_installed("dpkg-query") { action() } else { cx.skip("dpkg", "use a Debian machine") }
 }
 
-fn build_deb(cx: &Context<'_>) -> Result<()> {
+fn build_deb(cx: &PartContext<'_>) -> Result<()> {
     let fast = [("DPKG_DEB_COMPRESSOR_TYPE", "gzip"), ("DPKG_DEB_COMPRESSOR_LEVEL", "1")];
-    on_debian(cx, || {
-        let path = pack(cx, command("deploy/package deb").envs(fast))?;
-        Ok(fs::write(cx.target(DEB_PATH_FILE), path)?)
+    run_if_debian(cx, || {
+        let path = run_packaging_script(cx, parse_command("deploy/package deb").envs(fast))?;
+        Ok(fs::write(cx.target_path(DEB_PATH_FILE), path)?)
     })
 }
 
-fn install_packages(cx: &Context<'_>) -> Result<()> {
-    on_debian(cx, || {
-        let statuses = query(command("dpkg-query -W -f").arg("${Package} ${db:Status-Status}\n"));
+fn install_packages(cx: &PartContext<'_>) -> Result<()> {
+    run_if_debian(cx, || {
+        let statuses = stdout_if_success(
+            parse_command("dpkg-query -W -f").arg("${Package} ${db:Status-Status}\n"),
+        );
         let list = fs::read_to_string("tests/packages.txt")?;
         let missing = missing_packages(&list, &statuses.unwrap_or_default());
         if missing.is_empty() {
@@ -102,13 +108,13 @@ fn install_packages(cx: &Context<'_>) -> Result<()> {
         }
         let _policy = ServicePolicy::forbid_starts()?;
         // An unreachable source matters only if the installation needs it.
-        let _ = cx.run(&mut command("apt-get update -qq"));
-        let mut install = command("apt-get install -y -qq --no-install-recommends");
-        cx.capture(install.args(missing).env("DEBIAN_FRONTEND", "noninteractive")).map(drop)
+        let _ = cx.run(&mut parse_command("apt-get update -qq"));
+        let mut install = parse_command("apt-get install -y -qq --no-install-recommends");
+        cx.capture_stdout(install.args(missing).env("DEBIAN_FRONTEND", "noninteractive")).map(drop)
     })
 }
 
-/// `list` has one package in a line, and comments. `statuses` has lines of `PACKAGE STATUS`.
+/// `list` has one package per line, and `#` comments. `statuses` has lines of `PACKAGE STATUS`.
 fn missing_packages<'a>(list: &'a str, statuses: &str) -> Vec<&'a str> {
     let installed: Vec<_> = statuses.lines().filter_map(|l| l.strip_suffix(" installed")).collect();
     let wanted = list.lines().filter_map(|line| line.split('#').next()).map(str::trim);

@@ -1,5 +1,5 @@
-//! The daemons' metrics: the lists ([`agent`], [`arbitrator`], [`node`]), the [`Page`] that is
-//! built from them for each scrape, and the listener that serves it ([`http`]).
+//! The daemons' metrics: the lists ([`agent`], [`arbitrator`], [`node`]), the [`MetricsPage`] that
+//! is built from them for each scrape, and the listener that serves it ([`http`]).
 //!
 //! `docs/metrics.md` is generated from the lists. The alert rules and the dashboard in `deploy/`
 //! may use only listed metrics. Tests of this crate check both.
@@ -10,25 +10,23 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
+mod catalog;
 pub mod http;
-mod list;
 mod page;
 
-pub use list::{agent, arbitrator, node};
-pub use page::{CONTENT_TYPE, Page};
+pub use catalog::{agent, arbitrator, node};
+pub use page::{CONTENT_TYPE, MetricsPage};
 
-/// Whether a number can fall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// It only grows, and begins again at 0 with the process.
+pub enum MetricKind {
+    /// Only increases, and resets to 0 when the process restarts.
     Counter,
-    /// It rises and falls.
     Gauge,
 }
 
-impl Kind {
-    /// As the format has it.
-    pub fn word(self) -> &'static str {
+impl MetricKind {
+    /// The keyword for the `# TYPE` line.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
@@ -36,21 +34,19 @@ impl Kind {
     }
 }
 
-/// One metric of one daemon.
+/// The static description of a metric, without samples.
 #[derive(Debug)]
 pub struct Metric {
-    /// Its name; what follows the last underscore may be its unit.
+    /// May end with the unit, which `unit` extracts.
     pub name: &'static str,
-    /// Whether it can fall.
-    pub kind: Kind,
-    /// What its samples are told apart by.
+    pub kind: MetricKind,
+    /// Label names, in the order in which `MetricsPage::add_sample` takes their values.
     pub labels: &'static [&'static str],
-    /// What it says.
     pub help: &'static str,
 }
 
 impl Metric {
-    /// Its unit. `None` for a plain number, or for a flag that is 1 for yes and 0 for no.
+    /// Derived from the name. `None` for a plain number or a boolean flag.
     pub fn unit(&self) -> Option<&'static str> {
         let name = self.name.strip_suffix("_total").unwrap_or(self.name);
         ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit))

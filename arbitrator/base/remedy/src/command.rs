@@ -16,7 +16,8 @@ impl MemberArg for str {}
 impl MemberArg for String {}
 impl<T: MemberArg + ?Sized> MemberArg for &T {}
 
-/// One table yields the enum, its text and its examples, so no variant escapes the grammar's test.
+/// Generates the enum, its text and its examples from one table, so that the test against the
+/// command-line parser covers every variant.
 macro_rules! commands {
     ($($variant:ident $(($($argument:ident: $kind:ident),+))? = $line:literal,)+) => {
         /// A command line of the `tierce` program. `Display` renders it.
@@ -206,7 +207,6 @@ macro_rules! verbs {
         )+}
 
         impl Verb {
-            /// Every variant once.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
         }
 

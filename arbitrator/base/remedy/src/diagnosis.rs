@@ -22,7 +22,6 @@ pub struct Diagnosis {
 ///
 /// Derive its `Display` with `#[error("{}", self.diagnose())]`, so that each text exists once.
 pub trait Diagnose {
-    /// Returns the parts of this error.
     fn diagnose(&self) -> Diagnosis;
 }
 
@@ -33,17 +32,15 @@ impl Diagnosis {
     }
 
     /// Describes a fault whose effect is that nothing was changed.
-    pub fn unchanged(cause: impl Into<String>) -> Self {
-        Self::new(cause).effect("nothing was changed")
+    pub fn nothing_changed(cause: impl Into<String>) -> Self {
+        Self::new(cause).with_effect("nothing was changed")
     }
 
-    /// Sets the effect.
-    pub fn effect(self, effect: impl Into<String>) -> Self {
+    pub fn with_effect(self, effect: impl Into<String>) -> Self {
         Self { effect: Some(effect.into()), ..self }
     }
 
-    /// Sets the remedy.
-    pub fn remedy(self, remedy: impl Into<Remedy>) -> Self {
+    pub fn with_remedy(self, remedy: impl Into<Remedy>) -> Self {
         Self { remedy: Some(remedy.into()), ..self }
     }
 
@@ -67,9 +64,12 @@ mod tests {
     use crate::Tierce;
 
     #[test]
-    fn the_line_has_only_the_known_parts() {
-        let diagnosis = Diagnosis::new("busy").context("web").remedy(Tierce::Status);
+    fn display_omits_missing_parts() {
+        let diagnosis = Diagnosis::new("busy").context("web").with_remedy(Tierce::Status);
         assert_eq!(diagnosis.to_string(), "web: busy; tierce status");
-        assert_eq!(diagnosis.effect("it stays").to_string(), "web: busy; it stays; tierce status");
+        assert_eq!(
+            diagnosis.with_effect("it stays").to_string(),
+            "web: busy; it stays; tierce status"
+        );
     }
 }

@@ -20,7 +20,7 @@ pub use command::{MemberArg, TicketArg, Tierce, Verb};
 pub use diagnosis::{Diagnose, Diagnosis};
 
 /// The name of the program, for a sentence that names no command.
-pub const PROGRAM: &str = "tierce";
+pub const PROGRAM_NAME: &str = "tierce";
 
 /// One line that tells an operator what to do. It is empty if there is nothing to do.
 ///
@@ -49,7 +49,7 @@ pub const fn names_command(text: &str) -> bool {
         match bytes {
             [] => return false,
             [b't', b'i', b'e', b'r', b'c', b'e', b' ', ..] => return true,
-            // The provider in `ocf:tierce` and the folder `/run/tierce` have the same name.
+            // The provider in `ocf:tierce` and the directory `/run/tierce` have the same name.
             [b':' | b'/', b't', rest @ ..] | [_, rest @ ..] => bytes = rest,
         }
     }

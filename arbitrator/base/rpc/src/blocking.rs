@@ -14,9 +14,13 @@ use crate::client::{CallError, decode_reply};
 use crate::frame::{Decoder, Frame, FrameError};
 
 /// The kernel counts in microseconds, and takes zero to mean forever.
-const SHORTEST_TIMEOUT: Duration = Duration::from_micros(1);
+const MIN_SOCKET_TIMEOUT: Duration = Duration::from_micros(1);
 
 /// Makes one call on a new connection, and gives up after `timeout`.
+///
+/// # Errors
+///
+/// Returns `NotSent` if connecting fails. Otherwise fails like `Client::call`.
 pub fn call<C: Call>(
     socket: &Path,
     call: C,
@@ -27,7 +31,6 @@ pub fn call<C: Call>(
     client.call(call, timeout.saturating_sub(start.elapsed()))
 }
 
-/// A connection to a server.
 #[derive(Debug)]
 pub struct Client {
     stream: BufReader<UnixStream>,
@@ -36,10 +39,15 @@ pub struct Client {
 
 impl Client {
     /// Connects. `timeout` bounds this step and each later write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path is too long, no server listens there, access is denied, or `timeout`
+    /// expires.
     pub fn connect(path: &Path, timeout: Duration) -> io::Result<Self> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         // On Linux this bounds connecting too: a daemon may be frozen with a full backlog.
-        socket.set_write_timeout(Some(timeout.max(SHORTEST_TIMEOUT)))?;
+        socket.set_write_timeout(Some(timeout.max(MIN_SOCKET_TIMEOUT)))?;
         socket.connect(&SockAddr::unix(path)?)?;
         let stream = BufReader::new(UnixStream::from(OwnedFd::from(socket)));
         Ok(Self { stream, decoder: Decoder::default() })
@@ -47,6 +55,10 @@ impl Client {
 
     /// Waits up to `timeout` for the response, and skips progress reports. Drop the client after a
     /// timeout: the next call would get the late reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NotSent` if the request cannot be written. Otherwise fails like `receive`.
     pub fn call<C: Call>(
         &mut self,
         call: C,
@@ -63,23 +75,32 @@ impl Client {
     }
 
     /// Sends a request, for a caller that shows its progress with [`Self::receive`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be encoded, or if the write fails or times out.
     pub fn send(&mut self, call: impl Call) -> io::Result<()> {
         self.stream.get_mut().write_all(Frame::encode(&call.into_request())?.as_bytes())
     }
 
     /// Returns the response (`Break`) or a progress report (`Continue`). After a timeout, the
     /// caller may wait again.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoReply` if no valid frame arrives within `timeout`, `Refused` for the server's
+    /// error, and `UnexpectedReply` for a reply of the wrong kind.
     pub fn receive<C: Call>(
         &mut self,
         timeout: Duration,
     ) -> Result<ControlFlow<C::Response, String>, CallError<C::Error>> {
-        decode_reply::<C>(&self.read(C::MAX_REPLY_BYTES, timeout)?)
+        decode_reply::<C>(&self.read_frame(C::MAX_REPLY_BYTES, timeout)?)
     }
 
-    fn read(&mut self, max_bytes: usize, timeout: Duration) -> Result<Frame, FrameError> {
+    fn read_frame(&mut self, max_bytes: usize, timeout: Duration) -> Result<Frame, FrameError> {
         let start = Instant::now();
         while let Some(remaining) = timeout.checked_sub(start.elapsed()) {
-            self.stream.get_ref().set_read_timeout(Some(remaining.max(SHORTEST_TIMEOUT)))?;
+            self.stream.get_ref().set_read_timeout(Some(remaining.max(MIN_SOCKET_TIMEOUT)))?;
             let (consumed, frame) = match self.stream.fill_buf() {
                 Ok(input) => self.decoder.feed(input, max_bytes)?,
                 Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {

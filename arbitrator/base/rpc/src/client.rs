@@ -22,16 +22,14 @@ pub enum CallError<E> {
     /// No final reply came. The server may have carried the request out.
     #[error(transparent)]
     NoReply(#[from] FrameError),
-    /// The reply belongs to another kind of request.
-    #[error("it gave an answer that does not fit")]
-    Mismatch,
+    #[error("the response does not match the request")]
+    UnexpectedReply,
     /// The server has replied with an error.
     #[error("{0}")]
     Refused(E),
 }
 
 impl<E> CallError<E> {
-    /// Returns whether the wait for the reply ran out.
     pub fn is_timeout(&self) -> bool {
         matches!(self, Self::NoReply(FrameError::TimedOut))
     }
@@ -45,11 +43,16 @@ pub(crate) fn decode_reply<C: Call>(
         Outcome::Progress(text) => Ok(ControlFlow::Continue(text)),
         Outcome::Done(response) => Ok(ControlFlow::Break(response)),
         Outcome::Refused(error) => Err(CallError::Refused(error)),
-        Outcome::Mismatch => Err(CallError::Mismatch),
+        Outcome::Mismatch => Err(CallError::UnexpectedReply),
     }
 }
 
 /// Makes one call on a new connection. `timeout` covers all of it.
+///
+/// # Errors
+///
+/// Returns `NotSent` if connecting fails, and `NoReply` if `timeout` expires. Otherwise fails like
+/// `Client::call`.
 pub async fn call<C: Call>(
     socket: &Path,
     call: C,
@@ -62,7 +65,6 @@ pub async fn call<C: Call>(
     tokio::time::timeout(timeout, exchange).await.map_err(|_| FrameError::TimedOut)?
 }
 
-/// A connection to a server.
 #[derive(Debug)]
 pub struct Client {
     reader: FrameReader<OwnedReadHalf>,
@@ -70,7 +72,11 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects. Fails at once if the server's backlog is full.
+    /// Connects without waiting for room in the server's backlog.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no server listens at `socket`, access is denied, or the backlog is full.
     pub async fn connect(socket: &Path) -> io::Result<Self> {
         let (reader, writer) = UnixStream::connect(socket).await?.into_split();
         Ok(Self { reader: FrameReader::new(reader), writer })
@@ -78,6 +84,11 @@ impl Client {
 
     /// Waits for the response without a time limit, and skips progress reports. Drop the client
     /// after cancelling a call: the next call would get the late reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NotSent` if the request cannot be written, `NoReply` if no valid frame arrives,
+    /// `Refused` for the server's error, and `UnexpectedReply` for a reply of the wrong kind.
     pub async fn call<C: Call>(&mut self, call: C) -> Result<C::Response, CallError<C::Error>> {
         self.send(call).await.map_err(CallError::NotSent)?;
         loop {
@@ -89,6 +100,10 @@ impl Client {
     }
 
     /// Sends a request after which both sides speak another protocol, and returns the stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be encoded or written.
     pub async fn upgrade(
         mut self,
         call: impl Call,

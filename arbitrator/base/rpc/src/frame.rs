@@ -11,21 +11,18 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader};
 #[derive(Debug, Error)]
 pub enum FrameError {
     /// The peer closed the connection between two messages.
-    #[error("it closed the connection")]
+    #[error("the peer closed the connection")]
     Closed,
-    /// The peer closed the connection before the end of a line.
-    #[error("it closed the connection in the middle of a message")]
+    #[error("the peer closed the connection in the middle of a message")]
     Truncated,
     /// The line is longer than this limit.
     #[error("the message does not end within {0} bytes")]
     TooLong(usize),
-    /// The line was not complete within the time limit.
-    #[error("no message came in time")]
+    #[error("timed out waiting for a message")]
     TimedOut,
     /// The line is not JSON of the expected type.
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
-    /// The socket has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -35,19 +32,26 @@ pub enum FrameError {
 pub struct Frame(Vec<u8>);
 
 impl Frame {
-    /// Encodes a message. Fails if JSON cannot represent it, such as a path that is not UTF-8.
+    /// Encodes a message as one line of JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails if JSON cannot represent the message, such as a path that is not UTF-8.
     pub fn encode(message: &impl Serialize) -> io::Result<Self> {
         let mut line = serde_json::to_vec(message)?;
         line.push(b'\n');
         Ok(Self(line))
     }
 
-    /// Decodes the message, or returns [`FrameError::Malformed`].
+    /// Parses the line as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Returns `FrameError::Malformed` if the line is not a valid `T`.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, FrameError> {
         Ok(serde_json::from_slice(&self.0)?)
     }
 
-    /// Returns the bytes for the wire.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -56,7 +60,7 @@ impl Frame {
 /// Collects the pieces of a line, so that an interrupted read loses nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
-    partial: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 impl Decoder {
@@ -68,14 +72,15 @@ impl Decoder {
         max_bytes: usize,
     ) -> Result<(usize, Option<Frame>), FrameError> {
         if input.is_empty() {
-            let between_frames = self.partial.is_empty();
+            let between_frames = self.partial_line.is_empty();
             return Err(if between_frames { FrameError::Closed } else { FrameError::Truncated });
         }
-        let mut allowed = &input[..input.len().min(max_bytes.saturating_sub(self.partial.len()))];
-        let consumed = io::BufRead::read_until(&mut allowed, b'\n', &mut self.partial)?;
-        if self.partial.ends_with(b"\n") {
-            Ok((consumed, Some(Frame(std::mem::take(&mut self.partial)))))
-        } else if self.partial.len() >= max_bytes {
+        let mut allowed =
+            &input[..input.len().min(max_bytes.saturating_sub(self.partial_line.len()))];
+        let consumed = io::BufRead::read_until(&mut allowed, b'\n', &mut self.partial_line)?;
+        if self.partial_line.ends_with(b"\n") {
+            Ok((consumed, Some(Frame(std::mem::take(&mut self.partial_line)))))
+        } else if self.partial_line.len() >= max_bytes {
             Err(FrameError::TooLong(max_bytes))
         } else {
             Ok((consumed, None))
@@ -83,7 +88,6 @@ impl Decoder {
     }
 }
 
-/// Reads frames from any stream.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     pub(crate) stream: BufReader<R>,
@@ -91,12 +95,15 @@ pub struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// Wraps a stream in a buffer.
     pub fn new(stream: R) -> Self {
         Self { stream: BufReader::new(stream), decoder: Decoder::default() }
     }
 
     /// Waits for a frame of at most `max_bytes`. Cancelling the future loses no bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream ends or breaks before a newline, or if the line exceeds `max_bytes`.
     pub async fn read(&mut self, max_bytes: usize) -> Result<Frame, FrameError> {
         loop {
             let (consumed, frame) = self.decoder.feed(self.stream.fill_buf().await?, max_bytes)?;

@@ -21,20 +21,20 @@ use tokio::time::{sleep, timeout};
 use crate::frame::{Frame, FrameError, FrameReader};
 
 /// A failed `accept` would spin without a pause, for example when no descriptor is left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Progress reports that may wait for a slow client.
-const PROGRESS_QUEUE: usize = 4;
+const PROGRESS_QUEUE_LEN: usize = 4;
 
-/// The bounds of one server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The number of connections that are served at once.
-    pub connections: usize,
+    pub max_connections: usize,
     /// The size of the longest request, including its newline.
-    pub request_bytes: usize,
-    /// The time in which a request must arrive. `Duration::MAX` lets a connection idle.
+    pub max_request_bytes: usize,
+    /// The time in which a request must arrive. `InvalidDuration::MAX_DURATION` lets a connection
+    /// idle.
     pub request_timeout: Duration,
-    /// The time in which the client must take a reply.
+    /// The time in which the client must read a reply.
     pub reply_timeout: Duration,
 }
 
@@ -46,6 +46,11 @@ impl Listener {
     /// Binds `path` with mode 0600, and creates missing directories with mode 0700.
     ///
     /// It replaces an existing socket atomically, so the caller must hold its daemon's lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be created, or the socket cannot be bound, restricted or
+    /// renamed into place.
     #[expect(clippy::disallowed_methods, reason = "it renames a socket, which has no contents")]
     pub fn bind(path: &Path) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
@@ -70,34 +75,50 @@ impl Listener {
 pub struct Server {
     listener: UnixListener,
     limits: Limits,
-    slots: Arc<Semaphore>,
+    connection_slots: Arc<Semaphore>,
     busy_reply: Option<Frame>,
     forbidden_reply: Option<Frame>,
 }
 
 impl Server {
     /// Registers the listener with the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the runtime's I/O driver rejects the socket.
     pub fn new(listener: Listener, limits: Limits) -> io::Result<Self> {
         Ok(Self {
             listener: UnixListener::from_std(listener.0)?,
             limits,
-            slots: Arc::new(Semaphore::new(limits.connections)),
+            connection_slots: Arc::new(Semaphore::new(limits.max_connections)),
             busy_reply: None,
             forbidden_reply: None,
         })
     }
 
     /// Combines [`Listener::bind`] and [`Self::new`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket cannot be bound or registered with the runtime.
     pub fn bind(path: &Path, limits: Limits) -> io::Result<Self> {
         Self::new(Listener::bind(path)?, limits)
     }
 
     /// Refuses clients beyond the limit with this reply. By default they wait in the backlog.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `reply` cannot be encoded as JSON.
     pub fn with_busy_reply(self, reply: &impl Serialize) -> io::Result<Self> {
         Ok(Self { busy_reply: Some(Frame::encode(reply)?), ..self })
     }
 
     /// Sends this reply to clients of other users. By default they get none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `reply` cannot be encoded as JSON.
     pub fn with_forbidden_reply(self, reply: &impl Serialize) -> io::Result<Self> {
         Ok(Self { forbidden_reply: Some(Frame::encode(reply)?), ..self })
     }
@@ -106,25 +127,26 @@ impl Server {
     pub async fn accept(&self) -> Connection {
         loop {
             let reserved = match self.busy_reply {
-                None => Arc::clone(&self.slots).acquire_owned().await.ok(),
+                None => Arc::clone(&self.connection_slots).acquire_owned().await.ok(),
                 Some(_) => None,
             };
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::warn!(%error, "a client could not be accepted");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
             if !stream.peer_cred().is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid())) {
                 tracing::warn!("a client of another user was refused");
-                refuse(stream, self.forbidden_reply.as_ref());
+                refuse_client(stream, self.forbidden_reply.as_ref());
                 continue;
             }
-            let Some(slot) = reserved.or_else(|| Arc::clone(&self.slots).try_acquire_owned().ok())
+            let Some(slot) =
+                reserved.or_else(|| Arc::clone(&self.connection_slots).try_acquire_owned().ok())
             else {
-                refuse(stream, self.busy_reply.as_ref());
+                refuse_client(stream, self.busy_reply.as_ref());
                 continue;
             };
             let (reader, writer) = stream.into_split();
@@ -145,8 +167,8 @@ impl Server {
     }
 }
 
-/// The buffer of a new socket takes a short reply, so a refusal needs no task.
-fn refuse(stream: UnixStream, reply: Option<&Frame>) {
+/// A short reply fits into a new socket's buffer, so a refusal needs no task.
+fn refuse_client(stream: UnixStream, reply: Option<&Frame>) {
     if let (Some(reply), Ok(mut stream)) = (reply, stream.into_std()) {
         let _ = io::Write::write_all(&mut stream, reply.as_bytes());
     }
@@ -163,24 +185,40 @@ pub struct Connection {
 
 impl Connection {
     /// Reads the next request, within the limits of size and time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection ends, or the request is late, too long or malformed.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> Result<T, FrameError> {
-        let read = self.reader.read(self.limits.request_bytes);
+        let read = self.reader.read(self.limits.max_request_bytes);
         let frame = timeout(self.limits.request_timeout, read).await;
         frame.map_err(|_| FrameError::TimedOut)??.decode()
     }
 
-    /// Writes a reply. Fails if the client is gone, or does not take it in time.
+    /// Writes one reply.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reply cannot be encoded, or the client is gone or does not read it in time.
     pub async fn send(&mut self, reply: impl Serialize) -> io::Result<()> {
         let frame = Frame::encode(&reply)?;
-        self.forward(&frame).await
+        self.send_frame(&frame).await
     }
 
     /// Like [`Self::send`], for a reply that another server has encoded.
-    pub async fn forward(&mut self, frame: &Frame) -> io::Result<()> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client is gone or does not read the frame in time.
+    pub async fn send_frame(&mut self, frame: &Frame) -> io::Result<()> {
         timeout(self.limits.reply_timeout, self.writer.write_all(frame.as_bytes())).await?
     }
 
     /// Sends the handler's result, whose type the call determines.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `send` does. A refusal by the handler is an ordinary reply.
     pub async fn respond<C: Call, F: Future<Output = C::Reply>>(
         &mut self,
         call: C,
@@ -192,11 +230,15 @@ impl Connection {
 
     /// Sends what the handler puts into the channel, and then its result. The handler is dropped
     /// if the client hangs up.
+    ///
+    /// # Errors
+    ///
+    /// Returns `BrokenPipe` if the client hangs up first. Otherwise fails like `send`.
     pub async fn respond_with_progress<R: Serialize, F: Future<Output = R>>(
         &mut self,
         handler: impl FnOnce(mpsc::Sender<R>) -> F,
     ) -> io::Result<()> {
-        let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE);
+        let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE_LEN);
         let mut work = pin!(handler(sender));
         let reply = loop {
             tokio::select! {
@@ -213,7 +255,7 @@ impl Connection {
     }
 
     /// Runs `work`, but drops it and returns `None` if the client hangs up.
-    pub async fn while_open<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run_until_closed<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             () = self.closed() => None,
@@ -223,7 +265,7 @@ impl Connection {
 
     /// Discards input until the client hangs up, or exceeds the size of a request.
     pub async fn closed(&mut self) {
-        let mut rest = (&mut self.reader.stream).take(self.limits.request_bytes as u64);
+        let mut rest = (&mut self.reader.stream).take(self.limits.max_request_bytes as u64);
         let _ = tokio::io::copy_buf(&mut rest, &mut tokio::io::sink()).await;
     }
 

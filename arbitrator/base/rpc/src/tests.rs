@@ -1,4 +1,4 @@
-//! Both clients against the server, and each bound.
+//! Tests of both clients against a real server, including each limit.
 
 use std::io::Write as _;
 use std::ops::ControlFlow;
@@ -12,10 +12,14 @@ use tempfile::TempDir;
 
 use crate::{CallError, Client, FrameError, FrameReader, Limits, Server, blocking, call, protocol};
 
-const SHORT: Duration = Duration::from_millis(30);
-const LONG: Duration = Duration::from_secs(30);
-const LIMITS: Limits =
-    Limits { connections: 1, request_bytes: 32, request_timeout: LONG, reply_timeout: LONG };
+const SHORT_TIMEOUT: Duration = Duration::from_millis(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+const LIMITS: Limits = Limits {
+    max_connections: 1,
+    max_request_bytes: 32,
+    request_timeout: LONG_TIMEOUT,
+    reply_timeout: LONG_TIMEOUT,
+};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Double(u8);
@@ -31,13 +35,13 @@ protocol! {
     Double => u8,
 }
 
-fn socket() -> (TempDir, PathBuf) {
+fn temp_socket_path() -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("rpc.sock");
     (directory, path)
 }
 
-fn spawn(server: Server) {
+fn spawn_doubling_server(server: Server) {
     tokio::spawn(server.serve(|mut connection| async move {
         while let Ok(Request::Double(call)) = connection.receive().await {
             let double = |Double(n)| async move { n.checked_mul(2).ok_or(Refusal::Overflow) };
@@ -48,27 +52,28 @@ fn spawn(server: Server) {
 
 #[tokio::test]
 async fn a_private_socket_replaces_a_stale_one_and_answers_both_clients() {
-    let (_directory, path) = socket();
+    let (_directory, path) = temp_socket_path();
     drop(Server::bind(&path, LIMITS).unwrap());
-    assert!(matches!(call(&path, Double(1), LONG).await, Err(CallError::NotSent(_))));
-    spawn(Server::bind(&path, LIMITS).unwrap());
+    assert!(matches!(call(&path, Double(1), LONG_TIMEOUT).await, Err(CallError::NotSent(_))));
+    spawn_doubling_server(Server::bind(&path, LIMITS).unwrap());
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(call(&path, Double(2), Duration::MAX).await.unwrap(), 4);
-    let result = tokio::task::spawn_blocking(move || blocking::call(&path, Double(200), LONG));
+    let result =
+        tokio::task::spawn_blocking(move || blocking::call(&path, Double(200), LONG_TIMEOUT));
     assert!(matches!(result.await.unwrap(), Err(CallError::Refused(Refusal::Overflow))));
 }
 
 #[tokio::test]
 async fn a_client_beyond_the_limit_waits_or_is_refused() {
-    let (_directory, path) = socket();
-    spawn(Server::bind(&path, LIMITS).unwrap());
+    let (_directory, path) = temp_socket_path();
+    spawn_doubling_server(Server::bind(&path, LIMITS).unwrap());
     let first = Client::connect(&path).await.unwrap();
-    assert!(call(&path, Double(1), SHORT).await.unwrap_err().is_timeout());
+    assert!(call(&path, Double(1), SHORT_TIMEOUT).await.unwrap_err().is_timeout());
     drop(first);
-    assert_eq!(call(&path, Double(1), LONG).await.unwrap(), 2);
+    assert_eq!(call(&path, Double(1), LONG_TIMEOUT).await.unwrap(), 2);
 
     let busy = Err::<(), _>(Refusal::Busy);
-    spawn(Server::bind(&path, LIMITS).unwrap().with_busy_reply(&busy).unwrap());
+    spawn_doubling_server(Server::bind(&path, LIMITS).unwrap().with_busy_reply(&busy).unwrap());
     let _first = Client::connect(&path).await.unwrap();
     let mut second = FrameReader::new(tokio::net::UnixStream::connect(&path).await.unwrap());
     assert_eq!(second.read(32).await.unwrap().as_bytes(), b"{\"Err\":\"Busy\"}\n");
@@ -76,12 +81,12 @@ async fn a_client_beyond_the_limit_waits_or_is_refused() {
 
 #[tokio::test]
 async fn a_request_is_bounded_in_size_and_time() {
-    let (_directory, path) = socket();
-    let server = Server::bind(&path, Limits { request_timeout: SHORT, ..LIMITS }).unwrap();
-    let receive = async |bytes: &[u8], stays: bool| {
+    let (_directory, path) = temp_socket_path();
+    let server = Server::bind(&path, Limits { request_timeout: SHORT_TIMEOUT, ..LIMITS }).unwrap();
+    let receive = async |bytes: &[u8], keep_open: bool| {
         let mut stream = UnixStream::connect(&path).unwrap();
         stream.write_all(bytes).unwrap();
-        let _open = stays.then_some(stream);
+        let _open = keep_open.then_some(stream);
         server.accept().await.receive::<Request>().await.unwrap_err()
     };
     assert!(matches!(receive(&[b' '; 32], true).await, FrameError::TooLong(32)));
@@ -93,7 +98,7 @@ async fn a_request_is_bounded_in_size_and_time() {
 
 #[tokio::test]
 async fn progress_precedes_the_result_and_a_hang_up_ends_the_handler() {
-    let (_directory, path) = socket();
+    let (_directory, path) = temp_socket_path();
     let server = Server::bind(&path, LIMITS).unwrap();
     let mut client = FrameReader::new(tokio::net::UnixStream::connect(&path).await.unwrap());
     let mut connection = server.accept().await;
@@ -111,15 +116,18 @@ async fn progress_precedes_the_result_and_a_hang_up_ends_the_handler() {
 
 #[test]
 fn a_timeout_loses_no_part_of_a_reply() {
-    let (_directory, path) = socket();
+    let (_directory, path) = temp_socket_path();
     let listener = UnixListener::bind(&path).unwrap();
-    let mut client = blocking::Client::connect(&path, LONG).unwrap();
+    let mut client = blocking::Client::connect(&path, LONG_TIMEOUT).unwrap();
     let mut server = listener.accept().unwrap().0;
     server.write_all(b"{\"Ok\":1}\n{\"O").unwrap();
-    assert_eq!(client.receive::<Double>(LONG).unwrap(), ControlFlow::Break(1));
-    assert!(client.receive::<Double>(SHORT).unwrap_err().is_timeout());
+    assert_eq!(client.receive::<Double>(LONG_TIMEOUT).unwrap(), ControlFlow::Break(1));
+    assert!(client.receive::<Double>(SHORT_TIMEOUT).unwrap_err().is_timeout());
     server.write_all(b"k\":2}\n").unwrap();
-    assert_eq!(client.receive::<Double>(LONG).unwrap(), ControlFlow::Break(2));
+    assert_eq!(client.receive::<Double>(LONG_TIMEOUT).unwrap(), ControlFlow::Break(2));
     drop(server);
-    assert!(matches!(client.receive::<Double>(LONG), Err(CallError::NoReply(FrameError::Closed))));
+    assert!(matches!(
+        client.receive::<Double>(LONG_TIMEOUT),
+        Err(CallError::NoReply(FrameError::Closed))
+    ));
 }

@@ -43,15 +43,21 @@ impl AtomicWrite {
         Self { keep_permissions: true, ..self }
     }
 
-    /// Writes `content` to `path`, whose directory must exist. After an error, the target is
-    /// unchanged, unless only the sync of the directory has failed.
+    /// Writes `content` to `path`, whose directory must exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the temporary file cannot be created, written, synced or renamed, or if the target
+    /// exists despite `create_new`. The target is then unchanged, unless only the sync of the
+    /// directory has failed.
     pub fn write(self, path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
         let (mode, previous) = match self.keep_permissions.then(|| fs::metadata(path)) {
             Some(Err(e)) if e.kind() == io::ErrorKind::NotFound => (0o666, None),
             previous => (0o600, previous.transpose()?),
         };
-        let staged =
-            stage(path, |name| File::options().write(true).create_new(true).mode(mode).open(name))?;
+        let staged = create_temp_beside(path, |name| {
+            File::options().write(true).create_new(true).mode(mode).open(name)
+        })?;
         let mut file = staged.as_file();
         if let Some(previous) = previous {
             match fchown(file, Some(previous.uid()), Some(previous.gid())) {
@@ -64,35 +70,47 @@ impl AtomicWrite {
             file.sync_all()?;
         }
         if self.create_new { staged.persist_noclobber(path) } else { staged.persist(path) }?;
-        if self.durable { sync_dir(parent(path)) } else { Ok(()) }
+        if self.durable { sync_dir(parent_dir(path)) } else { Ok(()) }
     }
 }
 
 /// Makes `link` a symbolic link to `target`. An existing `link` is never absent meanwhile.
+///
+/// # Errors
+///
+/// Fails if a temporary link cannot be created beside `link`, or renamed over it.
 pub fn replace_symlink(target: &Path, link: &Path) -> io::Result<()> {
-    Ok(stage(link, |name| symlink(target, name))?.persist(link)?)
+    Ok(create_temp_beside(link, |name| symlink(target, name))?.persist(link)?)
 }
 
 /// Renames a file or a directory, and syncs the directories on both sides.
+///
+/// # Errors
+///
+/// Fails if the rename or a sync fails. After a failed sync, the rename has already happened.
 pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    sync_dir(parent(to))?;
-    if parent(from) == parent(to) { Ok(()) } else { sync_dir(parent(from)) }
+    sync_dir(parent_dir(to))?;
+    if parent_dir(from) == parent_dir(to) { Ok(()) } else { sync_dir(parent_dir(from)) }
 }
 
 /// Makes the creations, renames and deletions in a directory durable.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be opened or synced.
 pub fn sync_dir(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn stage<T>(
+fn create_temp_beside<T>(
     target: &Path,
     create: impl FnMut(&Path) -> io::Result<T>,
 ) -> io::Result<NamedTempFile<T>> {
-    tempfile::Builder::new().prefix(".tierce-").suffix("~").make_in(parent(target), create)
+    tempfile::Builder::new().prefix(".tierce-").suffix("~").make_in(parent_dir(target), create)
 }
 
-fn parent(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -117,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_write_leaves_no_trace() {
+    fn create_new_keeps_existing_file_and_leaves_no_temp_file() {
         let dir = tempfile::tempdir().unwrap();
         let (path, once) = (dir.path().join("file"), AtomicWrite::durable().create_new());
         once.write(&path, "one").unwrap();

@@ -5,13 +5,18 @@
 
 pub mod clock;
 pub mod fs;
+pub mod journald;
 #[cfg(feature = "process")]
 pub mod process;
 
 /// The file that [`boot_id`] reads, for error messages.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Returns the kernel's UUID of this boot, without a line end. Fails if `/proc` is unreadable.
+/// Returns the kernel's UUID of this boot, without a trailing newline.
+///
+/// # Errors
+///
+/// Fails if `/proc` is unreadable.
 pub fn boot_id() -> std::io::Result<String> {
     Ok(std::fs::read_to_string(BOOT_ID_PATH)?.trim().to_owned())
 }

@@ -27,8 +27,8 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
 /// The longest wait for the end of the output after the program has ended.
-const DRAIN_WAIT: Duration = Duration::from_millis(50);
-const READ_BYTES: usize = 16 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
+const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// The process group of a program, which decides whom the runner's signals reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum ProcessGroup {
 
 /// The part of an output stream that the runner keeps.
 #[derive(Clone, Copy, Debug)]
-pub enum Keep {
+pub enum CaptureLimit {
     /// At most this many bytes from the start.
     Head(usize),
     /// At most this many bytes from the end.
@@ -53,22 +53,21 @@ pub enum Keep {
 /// The limits of a run. The runner sets all three standard streams of the command.
 #[derive(Clone, Copy)]
 pub struct Runner<'a> {
-    /// The time until the first signal. `Duration::MAX` leaves the limit to the caller.
+    /// The time until the first signal. `InvalidDuration::MAX_DURATION` leaves the limit to the
+    /// caller.
     pub timeout: Duration,
     /// The time between SIGTERM and SIGKILL. With `None`, the first signal is SIGKILL.
     pub term_grace: Option<Duration>,
     /// The time after SIGKILL until the runner stops waiting for the exit.
     pub kill_wait: Duration,
-    /// The processes that these signals reach.
+    /// Determines which processes receive SIGTERM and SIGKILL.
     pub group: ProcessGroup,
     /// Kills the rest of the group even if the program exits by itself.
     pub kill_leftovers: bool,
     /// The program's whole input.
     pub stdin: &'a [u8],
-    /// The bound on its standard output.
-    pub stdout: Keep,
-    /// The bound on its standard error.
-    pub stderr: Keep,
+    pub stdout: CaptureLimit,
+    pub stderr: CaptureLimit,
 }
 
 /// The reason why the runner has signalled a program.
@@ -80,26 +79,24 @@ pub enum Interruption {
     Cancelled,
 }
 
-/// The way in which a run has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Termination {
     /// The program ended without a signal from the runner.
     Exited(ExitStatus),
-    /// The runner signalled it. The status is `None` if it has outlasted [`Runner::kill_wait`],
-    /// as a process does that is stuck in the kernel.
+    /// The runner signalled the program. The status is `None` if the program outlasted
+    /// `Runner::kill_wait`, for example because it is stuck in the kernel.
     Interrupted(Interruption, Option<ExitStatus>),
 }
 
-/// The kept part of an output stream.
 #[derive(Debug)]
-pub struct Captured {
-    /// The bytes that [`Keep`] has selected.
+pub struct CapturedOutput {
+    /// The bytes that [`CaptureLimit`] has selected.
     pub bytes: Vec<u8>,
-    /// The program wrote more than this.
+    /// True if the program wrote more than the limit.
     pub truncated: bool,
 }
 
-impl Captured {
+impl CapturedOutput {
     /// Decodes the bytes as UTF-8, and replaces invalid sequences.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.bytes).into_owned()
@@ -109,14 +106,13 @@ impl Captured {
 /// The result of a program that has started.
 #[derive(Debug)]
 pub struct Completion {
-    /// Its exit status, or the reason for its interruption.
     pub termination: Termination,
-    /// Its standard output, also after an interruption.
-    pub stdout: Captured,
-    /// Its standard error, also after an interruption.
-    pub stderr: Captured,
+    /// Captured even after an interruption.
+    pub stdout: CapturedOutput,
+    /// Captured even after an interruption.
+    pub stderr: CapturedOutput,
     /// Another process still had one of the pipes open at the end.
-    pub output_held: bool,
+    pub pipes_still_open: bool,
 }
 
 impl Runner<'_> {
@@ -130,8 +126,8 @@ impl Runner<'_> {
             group: ProcessGroup::New,
             kill_leftovers: false,
             stdin: &[],
-            stdout: Keep::Head(256 << 20),
-            stderr: Keep::Tail(64 << 10),
+            stdout: CaptureLimit::Head(256 << 20),
+            stderr: CaptureLimit::Tail(64 << 10),
         }
     }
 
@@ -142,12 +138,20 @@ impl Runner<'_> {
         Self { group: ProcessGroup::Inherited, kill_wait: Duration::ZERO, ..Self::new(timeout) }
     }
 
-    /// Runs `command`. Fails only if the program cannot be started or watched.
+    /// Runs `command` to its end. A timeout or a non-zero exit status is not an error.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the program cannot be started or monitored.
     pub async fn run(self, command: &mut Command) -> io::Result<Completion> {
         self.run_until(command, std::future::pending()).await
     }
 
     /// Like [`Self::run`], but also interrupts the program when `cancel` completes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the program cannot be started or monitored.
     pub async fn run_until(
         self,
         command: &mut Command,
@@ -156,34 +160,39 @@ impl Runner<'_> {
         if self.group == ProcessGroup::New {
             command.process_group(0);
         }
-        command.stdin(input(self.stdin)?).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdin(stdin_from_bytes(self.stdin)?).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let pid = Pid::from_raw(child.id().cast_signed());
         let child = ChildGuard { child: Some(child), pid, group: self.group };
-        let mut stdout = Stream::new(stdout.map(OwnedFd::from), self.stdout)?;
-        let mut stderr = Stream::new(stderr.map(OwnedFd::from), self.stderr)?;
+        let mut stdout = OutputCollector::new(stdout.map(OwnedFd::from), self.stdout)?;
+        let mut stderr = OutputCollector::new(stderr.map(OwnedFd::from), self.stderr)?;
         let mut supervision = Box::pin(self.supervise(child, cancel));
         let termination = tokio::select! {
             biased;
             termination = &mut supervision => termination?,
             () = drain_both(&mut stdout, &mut stderr) => supervision.await?,
         };
-        let output_held = timeout(DRAIN_WAIT, drain_both(&mut stdout, &mut stderr)).await.is_err();
+        let output_held =
+            timeout(DRAIN_TIMEOUT, drain_both(&mut stdout, &mut stderr)).await.is_err();
         Ok(Completion {
             termination,
             stdout: stdout.finish(),
             stderr: stderr.finish(),
-            output_held,
+            pipes_still_open: output_held,
         })
     }
 
-    /// Runs a program whose answer is useful only if it is whole. Besides the errors of
-    /// [`Self::run`], it fails with `TimedOut`, and with `FileTooLarge` for a truncated answer.
+    /// Runs a program whose standard output is useful only if it is complete.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `run`, and also with `TimedOut`, or with `FileTooLarge` if the output was
+    /// truncated.
     pub async fn output(self, command: &mut Command) -> io::Result<Output> {
         let Completion { termination, stdout, stderr, .. } = self.run(command).await?;
         if stdout.truncated {
-            let message = format!("the answer is longer than {} bytes", stdout.bytes.len());
+            let message = format!("the output is longer than {} bytes", stdout.bytes.len());
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         let Termination::Exited(status) = termination else {
@@ -194,11 +203,19 @@ impl Runner<'_> {
     }
 
     /// Like [`Self::run`], but blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `run`, or if no runtime or thread can be created.
     pub fn blocking_run(self, command: &mut Command) -> io::Result<Completion> {
         block_on(self.run(command))
     }
 
     /// Like [`Self::output`], but blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `output`, or if no runtime or thread can be created.
     pub fn blocking_output(self, command: &mut Command) -> io::Result<Output> {
         block_on(self.output(command))
     }
@@ -208,7 +225,7 @@ impl Runner<'_> {
         child: ChildGuard,
         cancel: impl Future<Output = ()>,
     ) -> io::Result<Termination> {
-        let exit = pidfd(child.pid)?;
+        let exit = open_pidfd(child.pid)?;
         let interruption = tokio::select! {
             biased;
             ready = exit.readable() => {
@@ -232,8 +249,12 @@ impl Runner<'_> {
     }
 }
 
-/// Returns a descriptor that becomes readable when the process ends. Fails if there is no process.
-pub fn pidfd(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
+/// Returns a descriptor that becomes readable when the process ends.
+///
+/// # Errors
+///
+/// Fails if the process does not exist, or the descriptor cannot be opened or registered.
+pub fn open_pidfd(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: this system call takes no pointers.
     let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) })?;
     // SAFETY: the kernel has just opened this descriptor, so it has no other owner.
@@ -244,7 +265,7 @@ pub fn pidfd(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Puts the input into a file in memory. With a pipe, our death could make half of the input look
 /// like all of it.
-fn input(bytes: &[u8]) -> io::Result<Stdio> {
+fn stdin_from_bytes(bytes: &[u8]) -> io::Result<Stdio> {
     if bytes.is_empty() {
         return Ok(Stdio::null());
     }
@@ -301,42 +322,42 @@ impl Drop for ChildGuard {
     }
 }
 
-struct Stream {
+struct OutputCollector {
     pipe: Option<Receiver>,
-    keep: Keep,
-    kept: VecDeque<u8>,
+    limit: CaptureLimit,
+    captured: VecDeque<u8>,
     truncated: bool,
 }
 
-impl Stream {
-    fn new(pipe: Option<OwnedFd>, keep: Keep) -> io::Result<Self> {
+impl OutputCollector {
+    fn new(pipe: Option<OwnedFd>, limit: CaptureLimit) -> io::Result<Self> {
         let pipe = pipe.map(Receiver::from_owned_fd).transpose()?;
-        Ok(Self { pipe, keep, kept: VecDeque::new(), truncated: false })
+        Ok(Self { pipe, limit, captured: VecDeque::new(), truncated: false })
     }
 
     /// Reads to the end. Cancelling it loses no data.
     async fn drain(&mut self) {
         let Some(pipe) = &mut self.pipe else { return };
-        let (Keep::Head(limit) | Keep::Tail(limit)) = self.keep;
-        let mut buffer = vec![0; READ_BYTES];
+        let (CaptureLimit::Head(limit) | CaptureLimit::Tail(limit)) = self.limit;
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         while let Ok(length @ 1..) = pipe.read(&mut buffer).await {
-            self.kept.extend(&buffer[..length]);
-            let surplus = self.kept.len().saturating_sub(limit);
+            self.captured.extend(&buffer[..length]);
+            let surplus = self.captured.len().saturating_sub(limit);
             self.truncated |= surplus > 0;
-            match self.keep {
-                Keep::Head(_) => self.kept.truncate(limit),
-                Keep::Tail(_) => drop(self.kept.drain(..surplus)),
+            match self.limit {
+                CaptureLimit::Head(_) => self.captured.truncate(limit),
+                CaptureLimit::Tail(_) => drop(self.captured.drain(..surplus)),
             }
         }
         self.pipe = None;
     }
 
-    fn finish(self) -> Captured {
-        Captured { bytes: self.kept.into(), truncated: self.truncated }
+    fn finish(self) -> CapturedOutput {
+        CapturedOutput { bytes: self.captured.into(), truncated: self.truncated }
     }
 }
 
-async fn drain_both(stdout: &mut Stream, stderr: &mut Stream) {
+async fn drain_both(stdout: &mut OutputCollector, stderr: &mut OutputCollector) {
     tokio::join!(stdout.drain(), stderr.drain());
 }
 
@@ -345,26 +366,30 @@ async fn drain_both(stdout: &mut Stream, stderr: &mut Stream) {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_mins(1);
+    const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
-    fn shell(script: &str) -> Command {
+    fn shell_command(script: &str) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", script]);
         command
     }
 
     #[test]
-    fn a_large_input_comes_back_whole() {
+    fn large_stdin_is_delivered_completely() {
         let input = vec![b'x'; 3 << 20];
         let runner = Runner { stdin: &input, ..Runner::new(Duration::MAX) };
-        let output = runner.blocking_output(&mut shell("cat; exit 3")).unwrap();
+        let output = runner.blocking_output(&mut shell_command("cat; exit 3")).unwrap();
         assert_eq!((output.status.code(), output.stdout.len()), (Some(3), input.len()));
     }
 
     #[test]
-    fn a_truncated_answer_is_no_output() {
-        let runner = Runner { stdout: Keep::Head(2), stderr: Keep::Tail(2), ..Runner::new(LONG) };
-        let mut command = shell("printf abc; printf abc >&2");
+    fn truncated_stdout_fails_output_but_not_run() {
+        let runner = Runner {
+            stdout: CaptureLimit::Head(2),
+            stderr: CaptureLimit::Tail(2),
+            ..Runner::new(LONG_TIMEOUT)
+        };
+        let mut command = shell_command("printf abc; printf abc >&2");
         let completion = runner.blocking_run(&mut command).unwrap();
         assert_eq!([completion.stdout.text(), completion.stderr.text()], ["ab", "bc"]);
         let error = runner.blocking_output(&mut command).unwrap_err();
@@ -374,7 +399,7 @@ mod tests {
     #[tokio::test]
     async fn a_blocking_run_times_out_inside_a_runtime() {
         for runner in [Runner::new, Runner::foreground].map(|new| new(Duration::from_millis(50))) {
-            let error = runner.blocking_output(&mut shell("exec yes >&2")).unwrap_err();
+            let error = runner.blocking_output(&mut shell_command("exec yes >&2")).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         }
     }
@@ -382,9 +407,13 @@ mod tests {
     #[test]
     fn only_a_foreground_program_shares_our_group() {
         let shares_group = |runner: Runner<'_>| {
-            let completion = runner.blocking_run(&mut shell("cut -d' ' -f5 /proc/self/stat"));
+            let completion =
+                runner.blocking_run(&mut shell_command("cut -d' ' -f5 /proc/self/stat"));
             completion.unwrap().stdout.text().trim() == nix::unistd::getpgrp().to_string()
         };
-        assert!(shares_group(Runner::foreground(LONG)) && !shares_group(Runner::new(LONG)));
+        assert!(
+            shares_group(Runner::foreground(LONG_TIMEOUT))
+                && !shares_group(Runner::new(LONG_TIMEOUT))
+        );
     }
 }

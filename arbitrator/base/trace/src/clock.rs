@@ -11,14 +11,13 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The machine's clocks.
     pub const fn system() -> Self {
         Self { wall_offset_ns: 0 }
     }
 
     /// The machine's clocks, with the wall clock off by this many seconds. Labs and tests use it to
     /// show that the order of records survives that.
-    pub const fn with_wall_error(seconds: i64) -> Self {
+    pub const fn with_wall_offset(seconds: i64) -> Self {
         Self { wall_offset_ns: seconds.saturating_mul(1_000_000_000) }
     }
 

@@ -12,32 +12,27 @@ use std::fmt::{self, Write as _};
 use crate::entry::Value;
 use crate::limits::{MAX_KEY_BYTES, MAX_KIND_BYTES, MAX_VALUE_BYTES};
 
-const FALSE: u8 = 0;
-const TRUE: u8 = 1;
-const UNSIGNED: u8 = 2;
-const SIGNED: u8 = 3;
-const FLOAT: u8 = 4;
-const TEXT: u8 = 5;
-const BYTES: u8 = 6;
+const TAG_FALSE: u8 = 0;
+const TAG_TRUE: u8 = 1;
+const TAG_UNSIGNED: u8 = 2;
+const TAG_SIGNED: u8 = 3;
+const TAG_FLOAT: u8 = 4;
+const TAG_TEXT: u8 = 5;
+const TAG_BYTES: u8 = 6;
 
 /// A value to record. Borrowed, so that recording allocates nothing.
 #[derive(Clone, Copy)]
 pub enum Field<'a> {
-    /// Yes or no.
     Bool(bool),
-    /// An unsigned number.
     U64(u64),
-    /// A signed number.
     I64(i64),
-    /// A floating-point number.
     F64(f64),
-    /// Text.
     Str(&'a str),
     /// Raw bytes, shown in hexadecimal.
     Bytes(&'a [u8]),
     /// Text that is formatted into the record without an intermediate string.
     Display(&'a dyn fmt::Display),
-    /// As `Display`, by the debug format.
+    /// Like `Display`, with the `Debug` format.
     Debug(&'a dyn fmt::Debug),
 }
 
@@ -94,91 +89,94 @@ impl<'a> From<&'a Value> for Field<'a> {
 /// Writes one record's payload into a buffer of fixed size.
 pub(crate) struct Encoder<'b> {
     buffer: &'b mut [u8],
-    used: usize,
-    cut: bool,
+    len: usize,
+    truncated: bool,
 }
 
 impl<'b> Encoder<'b> {
     /// For the fields of a span, which are copied into records later.
     pub(crate) fn fields_only(buffer: &'b mut [u8]) -> Self {
-        Self { buffer, used: 0, cut: false }
+        Self { buffer, len: 0, truncated: false }
     }
 
-    /// For a whole payload: the kind comes first.
+    /// Starts a record's payload by writing its kind.
     pub(crate) fn new(buffer: &'b mut [u8], kind: &str) -> Self {
         let mut this = Self::fields_only(buffer);
-        let kind = floor_char(kind, MAX_KIND_BYTES);
-        this.put(&[kind.len() as u8]);
-        this.put(kind.as_bytes());
+        let kind = truncate_str(kind, MAX_KIND_BYTES);
+        this.put_bytes(&[kind.len() as u8]);
+        this.put_bytes(kind.as_bytes());
         this
     }
 
-    /// The bytes written, and whether something had to be cut.
+    /// Returns the number of bytes written, and true if anything was truncated.
     pub(crate) fn finish(self) -> (usize, bool) {
-        (self.used, self.cut)
+        (self.len, self.truncated)
     }
 
-    pub(crate) fn field(&mut self, key: &str, value: Field<'_>) {
-        self.named("", key, value);
+    pub(crate) fn put_field(&mut self, key: &str, value: Field<'_>) {
+        self.put_scoped_field("", key, value);
     }
 
-    /// A field whose key has two parts, joined by a dot: span and field name.
-    pub(crate) fn named(&mut self, scope: &str, key: &str, value: Field<'_>) {
-        let start = self.used;
+    /// Writes the key as `scope.key`. A field that does not fit is rolled back.
+    pub(crate) fn put_scoped_field(&mut self, scope: &str, key: &str, value: Field<'_>) {
+        let start = self.len;
         if !(self.put_key(scope, key) && self.put_value(value)) {
-            self.used = start;
-            self.cut = true;
+            self.len = start;
+            self.truncated = true;
         }
     }
 
-    /// Fields encoded before, as long as they fit as a whole.
-    pub(crate) fn encoded(&mut self, fields: &[u8]) {
-        if !self.put(fields) {
-            self.cut = true;
+    /// Appends all of `fields`, or nothing if they do not fit.
+    pub(crate) fn put_encoded_fields(&mut self, fields: &[u8]) {
+        if !self.put_bytes(fields) {
+            self.truncated = true;
         }
     }
 
     fn put_key(&mut self, scope: &str, key: &str) -> bool {
-        let scope = floor_char(scope, MAX_KEY_BYTES / 2);
+        let scope = truncate_str(scope, MAX_KEY_BYTES / 2);
         let dot = usize::from(!scope.is_empty());
-        let key = floor_char(key, MAX_KEY_BYTES - scope.len() - dot);
-        self.put(&[(scope.len() + dot + key.len()) as u8])
-            && self.put(scope.as_bytes())
-            && self.put(&b"."[..dot])
-            && self.put(key.as_bytes())
+        let key = truncate_str(key, MAX_KEY_BYTES - scope.len() - dot);
+        self.put_bytes(&[(scope.len() + dot + key.len()) as u8])
+            && self.put_bytes(scope.as_bytes())
+            && self.put_bytes(&b"."[..dot])
+            && self.put_bytes(key.as_bytes())
     }
 
     fn put_value(&mut self, value: Field<'_>) -> bool {
         match value {
-            Field::Bool(v) => self.put(&[if v { TRUE } else { FALSE }]),
-            Field::U64(v) => self.put(&[UNSIGNED]) && self.put_varint(v),
-            Field::I64(v) => self.put(&[SIGNED]) && self.put_varint(zigzag(v)),
-            Field::F64(v) => self.put(&[FLOAT]) && self.put(&v.to_le_bytes()),
+            Field::Bool(v) => self.put_bytes(&[if v { TAG_TRUE } else { TAG_FALSE }]),
+            Field::U64(v) => self.put_bytes(&[TAG_UNSIGNED]) && self.put_varint(v),
+            Field::I64(v) => self.put_bytes(&[TAG_SIGNED]) && self.put_varint(zigzag_encode(v)),
+            Field::F64(v) => self.put_bytes(&[TAG_FLOAT]) && self.put_bytes(&v.to_le_bytes()),
             Field::Str(v) => self.put_text(|out| out.write_str(v)),
             Field::Display(v) => self.put_text(|out| write!(out, "{v}")),
             Field::Debug(v) => self.put_text(|out| write!(out, "{v:?}")),
             Field::Bytes(v) => {
-                let room = self.buffer.len().saturating_sub(self.used + 3).min(MAX_VALUE_BYTES);
-                let kept = &v[..v.len().min(room)];
-                self.cut |= kept.len() < v.len();
-                self.put(&[BYTES]) && self.put(&(kept.len() as u16).to_le_bytes()) && self.put(kept)
+                let available = self.buffer.len().saturating_sub(self.len + 3).min(MAX_VALUE_BYTES);
+                let kept = &v[..v.len().min(available)];
+                self.truncated |= kept.len() < v.len();
+                self.put_bytes(&[TAG_BYTES])
+                    && self.put_bytes(&(kept.len() as u16).to_le_bytes())
+                    && self.put_bytes(kept)
             }
         }
     }
 
-    fn put_text(&mut self, write: impl FnOnce(&mut TextInto<'_>) -> fmt::Result) -> bool {
-        if !self.put(&[TEXT, 0, 0]) {
+    fn put_text(&mut self, write: impl FnOnce(&mut TruncatingWriter<'_>) -> fmt::Result) -> bool {
+        if !self.put_bytes(&[TAG_TEXT, 0, 0]) {
             return false;
         }
-        let length_at = self.used - 2;
-        let end = self.buffer.len().min(self.used + MAX_VALUE_BYTES);
-        let mut out = TextInto { room: &mut self.buffer[self.used..end], used: 0 };
-        // An error means "no more room", or a formatter that gave up: keep what there is.
-        let cut = write(&mut out).is_err();
-        let length = out.used;
-        self.cut |= cut;
-        self.used += length;
-        self.buffer[length_at..length_at + 2].copy_from_slice(&(length as u16).to_le_bytes());
+        let length_offset = self.len - 2;
+        let end = self.buffer.len().min(self.len + MAX_VALUE_BYTES);
+        let mut out = TruncatingWriter { buffer: &mut self.buffer[self.len..end], len: 0 };
+        // The buffer is full or the formatter failed. Keep the partial text in both cases.
+        let truncated = write(&mut out).is_err();
+        let length = out.len;
+        self.truncated |= truncated;
+        self.len += length;
+        self.buffer[length_offset..length_offset + 2]
+            .copy_from_slice(&(length as u16).to_le_bytes());
         true
     }
 
@@ -191,36 +189,36 @@ impl<'b> Encoder<'b> {
             n += 1;
         }
         bytes[n] = value as u8;
-        self.put(&bytes[..=n])
+        self.put_bytes(&bytes[..=n])
     }
 
-    fn put(&mut self, bytes: &[u8]) -> bool {
-        let Some(room) = self.buffer.get_mut(self.used..self.used + bytes.len()) else {
+    fn put_bytes(&mut self, bytes: &[u8]) -> bool {
+        let Some(dest) = self.buffer.get_mut(self.len..self.len + bytes.len()) else {
             return false;
         };
-        room.copy_from_slice(bytes);
-        self.used += bytes.len();
+        dest.copy_from_slice(bytes);
+        self.len += bytes.len();
         true
     }
 }
 
-/// Formats into what room there is, cutting between characters.
-struct TextInto<'b> {
-    room: &'b mut [u8],
-    used: usize,
+/// Truncates at a character boundary when the buffer is full, and then returns an error.
+struct TruncatingWriter<'b> {
+    buffer: &'b mut [u8],
+    len: usize,
 }
 
-impl fmt::Write for TextInto<'_> {
+impl fmt::Write for TruncatingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let kept = floor_char(text, self.room.len() - self.used);
-        self.room[self.used..self.used + kept.len()].copy_from_slice(kept.as_bytes());
-        self.used += kept.len();
+        let kept = truncate_str(text, self.buffer.len() - self.len);
+        self.buffer[self.len..self.len + kept.len()].copy_from_slice(kept.as_bytes());
+        self.len += kept.len();
         if kept.len() == text.len() { Ok(()) } else { Err(fmt::Error) }
     }
 }
 
 /// At most `limit` bytes of `text`, ending between characters.
-fn floor_char(text: &str, limit: usize) -> &str {
+fn truncate_str(text: &str, limit: usize) -> &str {
     if text.len() <= limit {
         return text;
     }
@@ -231,26 +229,26 @@ fn floor_char(text: &str, limit: usize) -> &str {
     &text[..end]
 }
 
-fn zigzag(v: i64) -> u64 {
+fn zigzag_encode(v: i64) -> u64 {
     (v.wrapping_shl(1) ^ (v >> 63)).cast_unsigned()
 }
 
-fn unzigzag(v: u64) -> i64 {
+fn zigzag_decode(v: u64) -> i64 {
     (v >> 1).cast_signed() ^ -((v & 1).cast_signed())
 }
 
 /// Decodes a payload into its kind and fields. It never fails, but stops at invalid bytes.
-pub(crate) fn decode(payload: &[u8]) -> (String, Vec<(String, Value)>) {
+pub(crate) fn decode_payload(payload: &[u8]) -> (String, Vec<(String, Value)>) {
     let mut input = ByteReader(payload);
-    let kind = input.short().map(text).unwrap_or_default();
+    let kind = input.read_u8_prefixed().map(lossy_string).unwrap_or_default();
     let mut fields = Vec::new();
-    while let Some(field) = input.field() {
+    while let Some(field) = input.read_field() {
         fields.push(field);
     }
     (kind, fields)
 }
 
-fn text(bytes: &[u8]) -> String {
+fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
@@ -263,24 +261,24 @@ impl<'a> ByteReader<'a> {
         Some(head)
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    fn read_u8(&mut self) -> Option<u8> {
         self.take(1).map(|b| b[0])
     }
 
-    fn short(&mut self) -> Option<&'a [u8]> {
-        let n = self.byte()?;
+    fn read_u8_prefixed(&mut self) -> Option<&'a [u8]> {
+        let n = self.read_u8()?;
         self.take(n.into())
     }
 
-    fn long(&mut self) -> Option<&'a [u8]> {
+    fn read_u16_prefixed(&mut self) -> Option<&'a [u8]> {
         let n = self.take(2)?;
         self.take(u16::from_le_bytes([n[0], n[1]]).into())
     }
 
-    fn varint(&mut self) -> Option<u64> {
+    fn read_varint(&mut self) -> Option<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
+            let byte = self.read_u8()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Some(value);
@@ -289,16 +287,16 @@ impl<'a> ByteReader<'a> {
         None
     }
 
-    fn field(&mut self) -> Option<(String, Value)> {
-        let key = text(self.short()?);
-        let value = match self.byte()? {
-            FALSE => Value::Bool(false),
-            TRUE => Value::Bool(true),
-            UNSIGNED => Value::U64(self.varint()?),
-            SIGNED => Value::I64(unzigzag(self.varint()?)),
-            FLOAT => Value::F64(f64::from_le_bytes(self.take(8)?.try_into().ok()?)),
-            TEXT => Value::Str(text(self.long()?)),
-            BYTES => Value::Bytes(self.long()?.to_vec()),
+    fn read_field(&mut self) -> Option<(String, Value)> {
+        let key = lossy_string(self.read_u8_prefixed()?);
+        let value = match self.read_u8()? {
+            TAG_FALSE => Value::Bool(false),
+            TAG_TRUE => Value::Bool(true),
+            TAG_UNSIGNED => Value::U64(self.read_varint()?),
+            TAG_SIGNED => Value::I64(zigzag_decode(self.read_varint()?)),
+            TAG_FLOAT => Value::F64(f64::from_le_bytes(self.take(8)?.try_into().ok()?)),
+            TAG_TEXT => Value::Str(lossy_string(self.read_u16_prefixed()?)),
+            TAG_BYTES => Value::Bytes(self.read_u16_prefixed()?.to_vec()),
             _ => return None,
         };
         Some((key, value))
@@ -310,19 +308,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_type_of_field_is_read_as_it_was_written() {
+    fn all_field_types_round_trip() {
         let mut buffer = [0; 512];
-        let mut e = Encoder::new(&mut buffer, "test");
-        e.field("yes", true.into());
-        e.field("max", u64::MAX.into());
-        e.field("min", i64::MIN.into());
-        e.field("pi", std::f64::consts::PI.into());
-        e.field("site", "Zürich".into());
-        e.field("raw", Field::Bytes(&[0, 255]));
-        e.named("span", "shown", Field::Debug(&Some(1)));
-        let (used, cut) = e.finish();
-        assert!(!cut);
-        let (kind, fields) = decode(&buffer[..used]);
+        let mut encoder = Encoder::new(&mut buffer, "test");
+        encoder.put_field("yes", true.into());
+        encoder.put_field("max", u64::MAX.into());
+        encoder.put_field("min", i64::MIN.into());
+        encoder.put_field("pi", std::f64::consts::PI.into());
+        encoder.put_field("site", "Zürich".into());
+        encoder.put_field("raw", Field::Bytes(&[0, 255]));
+        encoder.put_scoped_field("span", "shown", Field::Debug(&Some(1)));
+        let (len, truncated) = encoder.finish();
+        assert!(!truncated);
+        let (kind, fields) = decode_payload(&buffer[..len]);
         assert_eq!(kind, "test");
         let expected = [
             ("yes", Value::Bool(true)),
@@ -337,15 +335,15 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_cut_between_characters_and_marked() {
+    fn overflow_truncates_at_char_boundary_and_sets_flag() {
         for size in 0..80 {
             let mut buffer = vec![0; size];
-            let mut e = Encoder::new(&mut buffer, "k");
-            e.field("text", Field::Str(&"ü".repeat(40)));
-            e.field("bytes", Field::Bytes(&[7; 40]));
-            let (used, cut) = e.finish();
-            assert!(cut && used <= size);
-            for (_, value) in decode(&buffer[..used]).1 {
+            let mut encoder = Encoder::new(&mut buffer, "k");
+            encoder.put_field("text", Field::Str(&"ü".repeat(40)));
+            encoder.put_field("bytes", Field::Bytes(&[7; 40]));
+            let (len, truncated) = encoder.finish();
+            assert!(truncated && len <= size);
+            for (_, value) in decode_payload(&buffer[..len]).1 {
                 if let Value::Str(s) = value {
                     assert!(s.chars().all(|c| c == 'ü'), "cut inside a character: {s:?}");
                 }

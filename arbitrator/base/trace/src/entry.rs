@@ -1,4 +1,4 @@
-//! An entry as a reader sees it, in JSON and as one aligned line.
+//! Decoded records, and their rendering as JSON or aligned text.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -7,53 +7,45 @@ use jiff::Timestamp;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::hlc::Hlc;
-use crate::layout::Heard;
+use crate::layout::MessageReceipt;
 
-/// A recorded value.
+/// The owned, decoded form of a `Field`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
-    /// Yes or no.
     Bool(bool),
-    /// An unsigned number.
     U64(u64),
-    /// A signed number.
     I64(i64),
-    /// A floating-point number.
     F64(f64),
-    /// Text.
     Str(String),
-    /// Raw bytes.
     Bytes(Vec<u8>),
 }
 
 impl Value {
-    /// The text, if it is one.
     pub fn as_str(&self) -> Option<&str> {
         if let Self::Str(s) = self { Some(s) } else { None }
     }
 
-    /// The number, if it is an unsigned one.
     pub fn as_u64(&self) -> Option<u64> {
         if let Self::U64(n) = self { Some(*n) } else { None }
     }
 
-    /// Writes it for people. Control characters are escaped, because values may come from a peer
-    /// and must not control a terminal.
+    /// Escapes control characters, because values may come from a peer and must not control a
+    /// terminal.
     fn write_plain(&self, out: &mut String) {
         let _ = match self {
             Self::Bool(v) => write!(out, "{v}"),
             Self::U64(v) => write!(out, "{v}"),
             Self::I64(v) => write!(out, "{v}"),
             Self::F64(v) => write!(out, "{v}"),
-            Self::Bytes(v) => write!(out, "{}", hex(v)),
+            Self::Bytes(v) => write!(out, "{}", to_hex(v)),
             Self::Str(v) if v.is_empty() || v.contains([' ', '=', '"']) => {
                 out.push('"');
-                push_safe(out, v);
+                push_escaped(out, v);
                 out.push('"');
                 Ok(())
             }
             Self::Str(v) => {
-                push_safe(out, v);
+                push_escaped(out, v);
                 Ok(())
             }
         };
@@ -68,7 +60,7 @@ impl Serialize for Value {
             Self::I64(v) => s.serialize_i64(*v),
             Self::F64(v) => s.serialize_f64(*v),
             Self::Str(v) => s.serialize_str(v),
-            Self::Bytes(v) => s.serialize_str(&hex(v)),
+            Self::Bytes(v) => s.serialize_str(&to_hex(v)),
         }
     }
 }
@@ -76,13 +68,13 @@ impl Serialize for Value {
 /// One record of one process.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// Who recorded it: "agent@paris".
+    /// The recording process, such as "agent@paris".
     pub process: Arc<str>,
-    /// Which run of that process: drawn anew at each start.
-    pub run: u64,
+    /// Chosen at random on each start of the process.
+    pub run_id: u64,
     /// The number of the record in its run, from 0 without gaps.
     pub sequence: u64,
-    /// What sort of record: "log" for log events, else the name given to `record`.
+    /// "log" for `tracing` events, otherwise the name passed to `record`.
     pub kind: String,
     /// Nanoseconds since boot of that machine.
     pub boot_ns: u64,
@@ -90,12 +82,13 @@ pub struct Entry {
     pub wall_ns: u64,
     /// Hybrid logical time.
     pub hlc: Hlc,
-    /// Something did not fit and was cut.
-    pub cut: bool,
+    /// True if a field was shortened or dropped to fit the size limits.
+    pub truncated: bool,
     /// Names and values, in the order recorded.
     pub fields: Vec<(String, Value)>,
-    /// The message received before it, which orders it after the sending.
-    pub(crate) heard: Option<Heard>,
+    /// A message received before this entry. `merge` places the entry after the sending of that
+    /// message.
+    pub(crate) receipt: Option<MessageReceipt>,
 }
 
 impl Entry {
@@ -105,39 +98,39 @@ impl Entry {
     }
 
     /// The wall time as RFC 3339 in UTC with microseconds.
-    pub fn time(&self) -> String {
-        utc(self.wall_ns)
+    pub fn format_time(&self) -> String {
+        format_utc(self.wall_ns)
     }
 
     /// One line; the process column is padded to `process_width` characters.
-    pub fn line(&self, process_width: usize) -> String {
+    pub fn format_line(&self, process_width: usize) -> String {
         let level = self.get("level").and_then(Value::as_str).unwrap_or("-");
         let subject = self.get("target").and_then(Value::as_str).unwrap_or(&self.kind);
-        let mut out = format!("{} ", self.time());
-        push_safe(&mut out, &self.process);
+        let mut out = format!("{} ", self.format_time());
+        push_escaped(&mut out, &self.process);
         for _ in self.process.chars().count()..process_width {
             out.push(' ');
         }
         out.push(' ');
-        push_safe(&mut out, level);
+        push_escaped(&mut out, level);
         for _ in level.chars().count()..5 {
             out.push(' ');
         }
         out.push(' ');
-        push_safe(&mut out, subject);
+        push_escaped(&mut out, subject);
         if let Some(message) = self.get("message").and_then(Value::as_str) {
             out.push_str(": ");
-            push_safe(&mut out, message);
+            push_escaped(&mut out, message);
         }
         for (key, value) in &self.fields {
             if !matches!(key.as_str(), "level" | "target" | "message") {
                 out.push(' ');
-                push_safe(&mut out, key);
+                push_escaped(&mut out, key);
                 out.push('=');
                 value.write_plain(&mut out);
             }
         }
-        if self.cut {
+        if self.truncated {
             out.push_str(" …");
         }
         out
@@ -161,14 +154,14 @@ impl Serialize for Entry {
             }
         }
         let mut map = s.serialize_map(None)?;
-        map.serialize_entry("time", &self.time())?;
+        map.serialize_entry("time", &self.format_time())?;
         map.serialize_entry("process", &*self.process)?;
         map.serialize_entry("kind", &self.kind)?;
         map.serialize_entry("sequence", &self.sequence)?;
         map.serialize_entry("hlc", &self.hlc.to_string())?;
         map.serialize_entry("boot_ns", &self.boot_ns)?;
-        map.serialize_entry("run", &format!("{:016x}", self.run))?;
-        if self.cut {
+        map.serialize_entry("run", &format!("{:016x}", self.run_id))?;
+        if self.truncated {
             map.serialize_entry("cut", &true)?;
         }
         map.serialize_entry("fields", &Fields(&self.fields))?;
@@ -177,23 +170,23 @@ impl Serialize for Entry {
 }
 
 /// Entries as text, one aligned line each.
-pub fn render(entries: &[Entry]) -> String {
+pub fn format_entries(entries: &[Entry]) -> String {
     let width = entries.iter().map(|e| e.process.chars().count()).max().unwrap_or(0);
     let mut out = String::new();
     for entry in entries {
-        out.push_str(&entry.line(width));
+        out.push_str(&entry.format_line(width));
         out.push('\n');
     }
     out
 }
 
 /// RFC 3339 in UTC with microseconds.
-pub(crate) fn utc(wall_ns: u64) -> String {
+pub(crate) fn format_utc(wall_ns: u64) -> String {
     Timestamp::from_nanosecond(wall_ns.into())
         .map_or_else(|_| format!("{wall_ns}ns"), |time| format!("{time:.6}"))
 }
 
-fn push_safe(out: &mut String, text: &str) {
+fn push_escaped(out: &mut String, text: &str) {
     for c in text.chars() {
         if c.is_control() {
             out.extend(c.escape_default());
@@ -203,7 +196,7 @@ fn push_safe(out: &mut String, text: &str) {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut out, b| {
         let _ = write!(out, "{b:02x}");
         out

@@ -1,118 +1,103 @@
-//! What can go wrong, what follows from it, and what to do next.
+//! The errors of logging and of the flight recorder, with their effects and remedies.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 
-/// Errors of logging and of the flight recorder.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum Error {
     /// A file or directory of the recorder could not be used.
     Io {
-        /// What was attempted, as a verb in progress.
-        doing: &'static str,
-        /// The file or directory.
+        /// A verb such as "opening".
+        operation: &'static str,
         path: PathBuf,
-        /// The system's answer.
         source: std::io::Error,
     },
-    /// None of the usual places can hold a recording.
-    NoPlace {
-        /// The places tried, with the reason for each.
+    /// None of the default directories can hold a recording.
+    NoUsableDir {
+        /// Each directory with the reason why it failed.
         tried: String,
     },
-    /// Another process of this name records there.
-    Busy {
+    /// Another process with the same name holds the recorder's lock.
+    AlreadyLocked {
         /// The lock file.
         path: PathBuf,
     },
-    /// A setting is outside its bounds.
-    Setting {
-        /// Which setting.
-        what: &'static str,
-        /// Its value.
-        found: String,
-        /// Its bounds.
+    InvalidSetting {
+        name: &'static str,
+        value: String,
         allowed: String,
     },
-    /// The log filter does not parse.
-    Filter {
-        /// The filter as given.
+    InvalidFilter {
         filter: String,
-        /// What the parser said.
         reason: String,
     },
     /// `init` was called before in this process.
     AlreadyStarted,
-    /// There is no recorder in this process.
     NoRecorder,
-    /// Dumps follow too closely.
+    /// The rate limit on dumps was exceeded.
     TooManyDumps {
         /// The reason given for the dump.
         reason: String,
-        /// When one is allowed again.
-        retry: Duration,
+        retry_after: Duration,
     },
-    /// The file is no report.
-    NotAParcel {
-        /// What gives it away.
-        why: String,
+    InvalidArchive {
+        detail: String,
     },
-    /// The file is no recording.
     NotARecording {
-        /// The file.
         path: PathBuf,
-        /// What gives it away.
-        why: String,
+        detail: String,
     },
 }
 
 impl Diagnose for Error {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Io { doing, path, source } => {
-                Diagnosis::new(format!("{doing} {}: {source}", path.display()))
-                    .effect("no recording there")
-                    .remedy(remedy!("check the directory, its owner and space"))
+            Self::Io { operation, path, source } => {
+                Diagnosis::new(format!("{operation} {}: {source}", path.display()))
+                    .with_effect("no recording there")
+                    .with_remedy(remedy!("check the directory, its owner and space"))
             }
-            Self::NoPlace { tried } => Diagnosis::new(format!(
+            Self::NoUsableDir { tried } => Diagnosis::new(format!(
                 "no usable directory for the flight recorder (tried {tried})"
             ))
-            .remedy(remedy!("name one in the options")),
-            Self::Busy { path } => Diagnosis::new(format!(
+            .with_remedy(remedy!("name one in the options")),
+            Self::AlreadyLocked { path } => Diagnosis::new(format!(
                 "{} belongs to a running process of the same name",
                 path.display()
             ))
-            .effect("nothing was touched")
-            .remedy(remedy!("stop that process or give this one another recorder directory")),
-            Self::Setting { what, found, allowed } => {
-                Diagnosis::new(format!("{what} is {found}, allowed is {allowed}"))
-                    .remedy(remedy!("correct the options"))
+            .with_effect("nothing was touched")
+            .with_remedy(remedy!("stop that process or give this one another recorder directory")),
+            Self::InvalidSetting { name, value, allowed } => {
+                Diagnosis::new(format!("{name} is {value}, but must be {allowed}"))
+                    .with_remedy(remedy!("correct the options"))
             }
-            Self::Filter { filter, reason } => {
+            Self::InvalidFilter { filter, reason } => {
                 Diagnosis::new(format!("log filter {filter:?}: {reason}"))
-                    .effect("logging not started")
-                    .remedy(remedy!("write e.g. info,tierce_link=debug"))
+                    .with_effect("logging not started")
+                    .with_remedy(remedy!("write e.g. info,tierce_link=debug"))
             }
             Self::AlreadyStarted => Diagnosis::new("logging was already started in this process")
-                .effect("the first settings stay")
-                .remedy(remedy!("call init once")),
+                .with_effect("the first settings stay")
+                .with_remedy(remedy!("call init once")),
             Self::NoRecorder => Diagnosis::new("this process has no flight recorder")
-                .effect("nothing dumped")
-                .remedy(remedy!("start it with one")),
-            Self::TooManyDumps { reason, retry } => {
-                Diagnosis::new(format!("dump {reason:?} skipped: too many in short time"))
-                    .remedy(remedy!("retry in {retry:?}, or read the ring"))
+                .with_effect("nothing dumped")
+                .with_remedy(remedy!("start it with one")),
+            Self::TooManyDumps { reason, retry_after } => {
+                Diagnosis::new(format!("dump {reason:?} skipped: too many dumps in a short time"))
+                    .with_remedy(remedy!("retry in {retry_after:?}, or read the ring"))
             }
-            Self::NotAParcel { why } => Diagnosis::new(format!("this is no report: {why}"))
-                .effect("not opened")
-                .remedy(remedy!("name a file that {} has written", Tierce::Report)),
-            Self::NotARecording { path, why } => {
-                Diagnosis::new(format!("{}: {why}", path.display()))
-                    .effect("not read")
-                    .remedy(remedy!("name a .tfr file of this version"))
+            Self::InvalidArchive { detail } => {
+                Diagnosis::new(format!("not a valid report: {detail}"))
+                    .with_effect("not opened")
+                    .with_remedy(remedy!("name a file that {} has written", Tierce::Report))
+            }
+            Self::NotARecording { path, detail } => {
+                Diagnosis::new(format!("{}: {detail}", path.display()))
+                    .with_effect("not read")
+                    .with_remedy(remedy!("name a .tfr file of this version"))
             }
         }
     }
@@ -120,10 +105,10 @@ impl Diagnose for Error {
 
 impl Error {
     pub(crate) fn io(
-        doing: &'static str,
+        operation: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { doing, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 }

@@ -31,12 +31,11 @@ impl Hlc {
         self.0 >> COUNTER_BITS
     }
 
-    /// The counter part.
     pub const fn counter(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
 
-    const fn at(wall_ms: u64) -> Self {
+    const fn from_wall_ms(wall_ms: u64) -> Self {
         Self((wall_ms & ((1 << 48) - 1)) << COUNTER_BITS)
     }
 }
@@ -47,18 +46,17 @@ impl fmt::Display for Hlc {
     }
 }
 
-/// What became of a received stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Observed {
-    /// Taken over: everything recorded from now on sorts after it.
-    Merged,
+pub enum StampOutcome {
+    /// Everything that is recorded from now on sorts after the received stamp.
+    Adopted,
     /// Adopted, but the sender's wall clock is more than a minute behind ours.
-    Behind,
+    SenderBehind,
     /// Refused: the sender's clock is more than a minute ahead of our wall clock.
-    Ahead,
+    SenderAhead,
 }
 
-/// The clock itself; lock-free.
+/// Lock-free: the whole state is the last stamp.
 #[derive(Debug, Default)]
 pub(crate) struct HlcClock(AtomicU64);
 
@@ -67,40 +65,40 @@ impl HlcClock {
         Self(AtomicU64::new(0))
     }
 
-    /// The last stamp given or taken.
+    /// The greatest stamp issued or adopted so far.
     pub(crate) fn last(&self) -> Hlc {
         Hlc(self.0.load(Ordering::Acquire))
     }
 
-    /// Never gives a stamp at or below `floor` from now on.
-    pub(crate) fn raise(&self, floor: Hlc) {
+    /// All later stamps will be greater than `floor`.
+    pub(crate) fn advance_to(&self, floor: Hlc) {
         self.0.fetch_max(floor.0, Ordering::AcqRel);
     }
 
     /// A fresh stamp, greater than every one before.
     pub(crate) fn tick(&self, wall_ms: u64) -> Hlc {
-        let wall = Hlc::at(wall_ms).0;
+        let wall = Hlc::from_wall_ms(wall_ms).0;
         let mut last = self.0.load(Ordering::Relaxed);
         loop {
             // This never saturates, because stamps lead the wall clock by at most a minute.
             let next = wall.max(last.saturating_add(1));
             match self.0.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => return Hlc(next),
-                Err(seen) => last = seen,
+                Err(current) => last = current,
             }
         }
     }
 
-    /// Takes a received stamp over, within bounds.
-    pub(crate) fn observe(&self, remote: Hlc, wall_ms: u64) -> Observed {
+    /// Adopts a received stamp, unless it leads the wall clock by more than `HLC_MAX_LEAD`.
+    pub(crate) fn observe(&self, remote: Hlc, wall_ms: u64) -> StampOutcome {
         if remote.wall_ms() > wall_ms.saturating_add(MAX_LEAD_MS) {
-            return Observed::Ahead;
+            return StampOutcome::SenderAhead;
         }
-        self.raise(remote);
+        self.advance_to(remote);
         if remote.wall_ms().saturating_add(MAX_LEAD_MS) < wall_ms {
-            Observed::Behind
+            StampOutcome::SenderBehind
         } else {
-            Observed::Merged
+            StampOutcome::Adopted
         }
     }
 }
@@ -108,11 +106,11 @@ impl HlcClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sync::tried::alone;
+    use crate::sync::shuttle_impl::run_single_threaded;
 
     #[test]
     fn stamps_increase_even_when_the_wall_clock_steps_back_an_hour() {
-        alone(|| {
+        run_single_threaded(|| {
             let clock = HlcClock::new();
             let mut last = Hlc(0);
             for wall in [10_000_000, 10_000_000, 6_400_000, 6_400_001, 10_000_001] {
@@ -126,39 +124,42 @@ mod tests {
 
     #[test]
     fn a_received_stamp_is_exceeded_by_the_next_one() {
-        alone(|| {
+        run_single_threaded(|| {
             let clock = HlcClock::new();
             clock.tick(1_000);
-            let remote = Hlc::at(1_500);
-            assert_eq!(clock.observe(remote, 1_000), Observed::Merged);
+            let remote = Hlc::from_wall_ms(1_500);
+            assert_eq!(clock.observe(remote, 1_000), StampOutcome::Adopted);
             assert!(clock.tick(1_000) > remote);
         });
     }
 
     #[test]
-    fn a_wild_stamp_never_moves_the_clock_however_often_it_comes() {
-        alone(|| {
+    fn far_future_stamps_never_advance_clock() {
+        run_single_threaded(|| {
             let clock = HlcClock::new();
             let before = clock.tick(1_000_000);
             for _ in 0..1_000 {
-                let next = Hlc::at(clock.last().wall_ms() + MAX_LEAD_MS + 1);
-                assert_eq!(clock.observe(next, 1_000_000), Observed::Ahead);
-                assert_eq!(clock.observe(Hlc(u64::MAX), 1_000_000), Observed::Ahead);
+                let next = Hlc::from_wall_ms(clock.last().wall_ms() + MAX_LEAD_MS + 1);
+                assert_eq!(clock.observe(next, 1_000_000), StampOutcome::SenderAhead);
+                assert_eq!(clock.observe(Hlc(u64::MAX), 1_000_000), StampOutcome::SenderAhead);
             }
             assert_eq!(clock.last(), before);
             // Creeping forward just inside the bound ends at the bound.
             for _ in 0..1_000 {
-                clock.observe(Hlc::at(clock.last().wall_ms() + 59_000), 1_000_000);
+                clock.observe(Hlc::from_wall_ms(clock.last().wall_ms() + 59_000), 1_000_000);
             }
             assert!(clock.last().wall_ms() <= 1_000_000 + MAX_LEAD_MS);
         });
     }
 
     #[test]
-    fn a_sender_that_is_behind_is_told_apart() {
-        alone(|| {
+    fn observe_reports_sender_behind() {
+        run_single_threaded(|| {
             let clock = HlcClock::new();
-            assert_eq!(clock.observe(Hlc::at(1_000), 3_600_000), Observed::Behind);
+            assert_eq!(
+                clock.observe(Hlc::from_wall_ms(1_000), 3_600_000),
+                StampOutcome::SenderBehind
+            );
         });
     }
 }

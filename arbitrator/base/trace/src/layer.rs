@@ -17,8 +17,7 @@ use crate::recorder::Recorder;
 
 /// Kind of the records that come from log events.
 const LOG_KIND: &str = "log";
-/// Targets of our own crates begin with it.
-const OWN_TARGETS: &str = "tierce";
+const RECORDED_TARGET_PREFIX: &str = "tierce";
 
 /// Records events and the spans around them.
 #[derive(Debug)]
@@ -37,9 +36,11 @@ impl RecorderLayer {
     where
         S: Subscriber + for<'s> LookupSpan<'s>,
     {
-        let wanted =
-            |m: &Metadata<'_>| *m.level() <= Level::DEBUG && m.target().starts_with(OWN_TARGETS);
-        Self { recorder }.with_filter(filter_fn(wanted).with_max_level_hint(LevelFilter::DEBUG))
+        let is_recorded = |m: &Metadata<'_>| {
+            *m.level() <= Level::DEBUG && m.target().starts_with(RECORDED_TARGET_PREFIX)
+        };
+        Self { recorder }
+            .with_filter(filter_fn(is_recorded).with_max_level_hint(LevelFilter::DEBUG))
     }
 }
 
@@ -52,28 +53,28 @@ impl<S: Subscriber + for<'s> LookupSpan<'s>> Layer<S> for RecorderLayer {
 
     fn on_record(&self, id: &Id, values: &Record<'_>, ctx: Context<'_, S>) {
         let Some(span) = ctx.span(id) else { return };
-        let more = encode_span(span.name(), |v| values.record(v));
+        let added = encode_span(span.name(), |v| values.record(v));
         if let Some(SpanFields(fields)) = span.extensions_mut().get_mut()
-            && fields.len() + more.len() <= MAX_SPAN_BYTES
+            && fields.len() + added.len() <= MAX_SPAN_BYTES
         {
-            fields.extend_from_slice(&more);
+            fields.extend_from_slice(&added);
         }
     }
 
     fn on_event(&self, event: &Event<'_>, ctx: Context<'_, S>) {
-        self.recorder.write(LOG_KIND, |encoder| {
+        self.recorder.record_with(LOG_KIND, |encoder| {
             let metadata = event.metadata();
-            encoder.field("level", metadata.level().as_str().into());
-            encoder.field("target", metadata.target().into());
-            event.record(&mut Visitor { encoder, scope: "" });
-            let mut inmost = true;
+            encoder.put_field("level", metadata.level().as_str().into());
+            encoder.put_field("target", metadata.target().into());
+            event.record(&mut FieldVisitor { encoder, scope: "" });
+            let mut is_innermost = true;
             for span in ctx.event_scope(event).into_iter().flatten() {
-                if inmost {
-                    encoder.field("span", span.name().into());
-                    inmost = false;
+                if is_innermost {
+                    encoder.put_field("span", span.name().into());
+                    is_innermost = false;
                 }
                 if let Some(SpanFields(fields)) = span.extensions().get() {
-                    encoder.encoded(fields);
+                    encoder.put_encoded_fields(fields);
                 }
             }
         });
@@ -83,42 +84,42 @@ impl<S: Subscriber + for<'s> LookupSpan<'s>> Layer<S> for RecorderLayer {
 fn encode_span(name: &str, record: impl FnOnce(&mut dyn Visit)) -> Vec<u8> {
     let mut buffer = [0; MAX_SPAN_BYTES];
     let mut encoder = Encoder::fields_only(&mut buffer);
-    record(&mut Visitor { encoder: &mut encoder, scope: name });
-    let (used, _) = encoder.finish();
-    buffer[..used].to_vec()
+    record(&mut FieldVisitor { encoder: &mut encoder, scope: name });
+    let (len, _) = encoder.finish();
+    buffer[..len].to_vec()
 }
 
-struct Visitor<'e, 'b> {
+struct FieldVisitor<'e, 'b> {
     encoder: &'e mut Encoder<'b>,
     scope: &'e str,
 }
 
-impl Visitor<'_, '_> {
-    fn put(&mut self, field: &TracingField, value: Field<'_>) {
-        self.encoder.named(self.scope, field.name(), value);
+impl FieldVisitor<'_, '_> {
+    fn encode_field(&mut self, field: &TracingField, value: Field<'_>) {
+        self.encoder.put_scoped_field(self.scope, field.name(), value);
     }
 }
 
-impl Visit for Visitor<'_, '_> {
+impl Visit for FieldVisitor<'_, '_> {
     fn record_f64(&mut self, field: &TracingField, value: f64) {
-        self.put(field, value.into());
+        self.encode_field(field, value.into());
     }
     fn record_i64(&mut self, field: &TracingField, value: i64) {
-        self.put(field, value.into());
+        self.encode_field(field, value.into());
     }
     fn record_u64(&mut self, field: &TracingField, value: u64) {
-        self.put(field, value.into());
+        self.encode_field(field, value.into());
     }
     fn record_bool(&mut self, field: &TracingField, value: bool) {
-        self.put(field, value.into());
+        self.encode_field(field, value.into());
     }
     fn record_str(&mut self, field: &TracingField, value: &str) {
-        self.put(field, value.into());
+        self.encode_field(field, value.into());
     }
     fn record_error(&mut self, field: &TracingField, value: &(dyn std::error::Error + 'static)) {
-        self.put(field, Field::Display(&value));
+        self.encode_field(field, Field::Display(&value));
     }
     fn record_debug(&mut self, field: &TracingField, value: &dyn std::fmt::Debug) {
-        self.put(field, Field::Debug(&value));
+        self.encode_field(field, Field::Debug(&value));
     }
 }

@@ -19,50 +19,50 @@
 //! Data flow:
 //! 1. [`init`] sets up the log and the recorder.
 //! 2. `tracing` events and [`record`] calls are encoded (`encode`), stamped and stored (`ring`).
-//! 3. [`dump`] saves a copy, and [`Recording::read`] reads the records back (`reading`).
-//! 4. A [`Parcel`] bundles the recordings of many machines. [`Redactor`] removes their secrets.
+//! 3. [`dump`] saves a copy, and [`Recording::read`] reads the records back (`recording`).
+//! 4. A `ReportArchive` holds the recordings of many machines. [`Redactor`] removes their secrets.
 //! 5. [`merge`] orders the records of many processes, and [`Entry`] prints one.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 pub mod limits;
 
+mod archive;
 mod clock;
 mod dump;
 mod encode;
 mod entry;
 mod error;
 mod hlc;
+mod journald;
 mod layer;
 mod layout;
 mod log_queue;
-mod logs;
 mod merging;
-mod parcel;
-mod place;
-mod reading;
+mod panic_handling;
+mod paths;
 mod recorder;
+mod recording;
 mod redact;
 mod ring;
+mod setup;
 mod sync;
-mod violation;
 
+pub use archive::ReportArchive;
 pub use clock::Clock;
 pub use encode::Field;
-pub use entry::{Entry, Value, render};
+pub use entry::{Entry, Value, format_entries};
 pub use error::Error;
-pub use hlc::{Hlc, Observed};
+pub use hlc::{Hlc, StampOutcome};
 pub use layer::RecorderLayer;
 pub use log_queue::flush_log;
-pub use logs::{Guard, Options, RecorderAt, init};
 pub use merging::merge;
-pub use parcel::Parcel;
-pub use place::{default_recorder_dir, default_volatile_dir, is_volatile};
-pub use reading::Recording;
+pub use panic_handling::{ContainedPanic, abort_on_panic, contain_panic, contain_task_panic};
+pub use paths::{default_recorder_dir, default_volatile_dir, is_volatile};
 pub use recorder::{Recorder, RecorderOptions, dump, hlc_now, hlc_observe_from};
-pub use recorder::{record, recorder};
+pub use recorder::{global_recorder, record};
+pub use recording::Recording;
 pub use redact::{MASK, Redactions, Redactor, is_secret_key, mask_secrets};
-pub use violation::{Panic, abort_on_panic, contain, contain_task};
+pub use setup::{RecorderLocation, TraceGuard, TraceOptions, init};
 
-/// Result of this crate's operations.
 pub type Result<T> = std::result::Result<T, Error>;

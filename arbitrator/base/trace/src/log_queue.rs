@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{OnceLock, mpsc};
 
+use crate::journald::JournalEntry;
 use crate::limits::{LOG_FLUSH_TIMEOUT, LOG_QUEUE_BYTES};
 
 /// `None` if the thread could not start.
@@ -13,6 +14,7 @@ static DROPPED_LINES: AtomicUsize = AtomicUsize::new(0);
 
 enum Message {
     Line(Vec<u8>),
+    Journal(JournalEntry),
     Flush(mpsc::Sender<()>),
 }
 
@@ -22,17 +24,28 @@ pub(crate) struct QueuedStderr;
 impl Write for QueuedStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(queue) = QUEUE.get_or_init(spawn_writer) else { return io::stderr().write(line) };
-        if QUEUED_BYTES.load(Relaxed) < LOG_QUEUE_BYTES {
-            QUEUED_BYTES.fetch_add(line.len(), Relaxed);
-            let _ = queue.send(Message::Line(line.to_vec()));
-        } else {
-            DROPPED_LINES.fetch_add(1, Relaxed);
-        }
+        enqueue(queue, line.len(), Message::Line(line.to_vec()));
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+pub(crate) fn enqueue_journal_entry(entry: JournalEntry) {
+    match QUEUE.get_or_init(spawn_writer) {
+        Some(queue) => enqueue(queue, entry.size_in_bytes(), Message::Journal(entry)),
+        None => entry.send(),
+    }
+}
+
+fn enqueue(queue: &mpsc::Sender<Message>, bytes: usize, message: Message) {
+    if QUEUED_BYTES.load(Relaxed) < LOG_QUEUE_BYTES {
+        QUEUED_BYTES.fetch_add(bytes, Relaxed);
+        let _ = queue.send(message);
+    } else {
+        DROPPED_LINES.fetch_add(1, Relaxed);
     }
 }
 
@@ -42,6 +55,11 @@ fn spawn_writer() -> Option<mpsc::Sender<Message>> {
         for message in messages {
             match message {
                 Message::Line(line) => write_line(&line),
+                Message::Journal(entry) => {
+                    let bytes = entry.size_in_bytes();
+                    entry.send();
+                    release_capacity(bytes);
+                }
                 Message::Flush(done) => drop(done),
             }
         }
@@ -51,7 +69,11 @@ fn spawn_writer() -> Option<mpsc::Sender<Message>> {
 
 fn write_line(line: &[u8]) {
     let _ = io::stderr().write_all(line);
-    let is_drained = QUEUED_BYTES.fetch_sub(line.len(), Relaxed) == line.len();
+    release_capacity(line.len());
+}
+
+fn release_capacity(bytes: usize) {
+    let is_drained = QUEUED_BYTES.fetch_sub(bytes, Relaxed) == bytes;
     if is_drained && let lines @ 1.. = DROPPED_LINES.swap(0, Relaxed) {
         tracing::warn!(lines, "the log was blocked, and has dropped lines");
     }

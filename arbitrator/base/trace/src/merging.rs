@@ -17,73 +17,74 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::entry::Entry;
-use crate::layout::Sender;
-use crate::reading::Recording;
+use crate::layout::SenderId;
+use crate::recording::Recording;
 
-/// One run of one process, and how far the merge has come in it.
-struct Stream<'a> {
-    sender: Sender,
+/// The merge's position in the entries of one run of one process.
+struct RunCursor<'a> {
+    sender: SenderId,
     entries: Vec<&'a Entry>,
-    next: usize,
+    position: usize,
 }
 
-impl<'a> Stream<'a> {
-    fn head(&self) -> Option<&'a Entry> {
-        self.entries.get(self.next).copied()
+impl<'a> RunCursor<'a> {
+    fn peek(&self) -> Option<&'a Entry> {
+        self.entries.get(self.position).copied()
     }
 }
 
 /// All entries of all recordings, causes before effects; otherwise by hybrid time, process and
 /// sequence. Recordings of the same run (a ring and its dumps) are joined.
 pub fn merge(recordings: &[Recording]) -> Vec<Entry> {
-    let mut streams = streams(recordings);
-    let total = streams.iter().map(|s| s.entries.len()).sum();
+    let mut cursors = group_by_run(recordings);
+    let total = cursors.iter().map(|s| s.entries.len()).sum();
     let mut merged = Vec::with_capacity(total);
-    while let Some(next) = choose(&streams) {
-        merged.extend(streams[next].head().cloned());
-        streams[next].next += 1;
+    while let Some(next) = choose_next_run(&cursors) {
+        merged.extend(cursors[next].peek().cloned());
+        cursors[next].position += 1;
     }
     assert_eq!(merged.len(), total, "every entry is merged exactly once");
     merged
 }
 
-fn streams(recordings: &[Recording]) -> Vec<Stream<'_>> {
+fn group_by_run(recordings: &[Recording]) -> Vec<RunCursor<'_>> {
     let mut runs: BTreeMap<(Arc<str>, u64), BTreeMap<u64, &Entry>> = BTreeMap::new();
     for recording in recordings {
-        let run = runs.entry((recording.process.clone(), recording.run)).or_default();
+        let run = runs.entry((recording.process.clone(), recording.run_id)).or_default();
         run.extend(recording.entries.iter().map(|e| (e.sequence, e)));
     }
     runs.into_iter()
-        .map(|((process, _), entries)| Stream {
-            sender: Sender::of(&process),
+        .map(|((process, _), entries)| RunCursor {
+            sender: SenderId::from_process_name(&process),
             entries: entries.into_values().collect(),
-            next: 0,
+            position: 0,
         })
         .collect()
 }
 
-/// Chooses the stream whose head comes next: the earliest that waits for no other. If all wait for
-/// each other, as in a damaged or forged recording, it chooses the earliest of all.
-fn choose(streams: &[Stream<'_>]) -> Option<usize> {
-    let heads = || streams.iter().enumerate().filter_map(|(i, s)| Some((i, s.head()?)));
-    let earliest = |free_only: bool| {
+/// Picks the run with the earliest entry whose causes are all merged. If there is none, as in a
+/// damaged or forged recording, picks the earliest of all.
+fn choose_next_run(cursors: &[RunCursor<'_>]) -> Option<usize> {
+    let heads = || cursors.iter().enumerate().filter_map(|(i, s)| Some((i, s.peek()?)));
+    let earliest = |unblocked_only: bool| {
         heads()
-            .filter(|(i, e)| !free_only || !waits(streams, *i, e))
+            .filter(|(i, e)| !unblocked_only || !has_unmerged_cause(cursors, *i, e))
             .min_by_key(|(_, e)| (e.hlc, &*e.process, e.sequence))
             .map(|(i, _)| i)
     };
     earliest(true).or_else(|| earliest(false))
 }
 
-/// Whether the sender of the last received message still has entries from before it sent that.
-fn waits(streams: &[Stream<'_>], own: usize, entry: &Entry) -> bool {
-    let Some(heard) = entry.heard else { return false };
-    // With only two streams, an unnamed sender must be the other one.
-    let only_one = streams.len() == 2;
-    let meant = |s: &Stream<'_>| match heard.sender {
-        Sender::UNKNOWN => only_one,
+/// Returns true if `entry` follows a message whose sender still has unmerged entries from before
+/// the sending.
+fn has_unmerged_cause(cursors: &[RunCursor<'_>], own_index: usize, entry: &Entry) -> bool {
+    let Some(receipt) = entry.receipt else { return false };
+    // With only two runs, an unnamed sender must be the other one.
+    let has_single_peer = cursors.len() == 2;
+    let is_sender = |s: &RunCursor<'_>| match receipt.sender {
+        SenderId::UNKNOWN => has_single_peer,
         sender => s.sender == sender,
     };
-    let others = streams.iter().enumerate().filter(|(i, s)| *i != own && meant(s));
-    others.filter_map(|(_, s)| s.head()).any(|e| e.hlc.0 <= heard.stamp)
+    let others = cursors.iter().enumerate().filter(|(i, s)| *i != own_index && is_sender(s));
+    others.filter_map(|(_, s)| s.peek()).any(|e| e.hlc.0 <= receipt.sent_hlc)
 }

@@ -18,56 +18,52 @@ use std::sync::{OnceLock, PoisonError, TryLockError};
 
 use nix::fcntl::{Flock, FlockArg, OFlag};
 
-use crate::dump::DumpBudget;
+use crate::dump::DumpRateLimiter;
 use crate::encode::{Encoder, Field};
-use crate::hlc::{Hlc, HlcClock, Observed};
-use crate::layout::{Header, Heard, MAX_PAYLOAD, SLOT, Sender};
+use crate::hlc::{Hlc, HlcClock, StampOutcome};
+use crate::layout::{FileHeader, MAX_PAYLOAD_BYTES, MessageReceipt, SLOT_BYTES, SenderId};
 use crate::limits::{
-    DEFAULT_RECORDER_BYTES, MAX_PROCESS_BYTES, MAX_RECORDER_BYTES, MIN_RECORDER_BYTES,
+    DEFAULT_RECORDER_BYTES, MAX_PROCESS_NAME_BYTES, MAX_RECORDER_BYTES, MIN_RECORDER_BYTES,
     URGENT_LOCK_ATTEMPTS,
 };
-use crate::place::{file_safe, prepare_dir};
-use crate::ring::{Payload, Ring, Times};
+use crate::paths::{ensure_private_dir, sanitize_file_name};
+use crate::ring::{Payload, RingWriter, Timestamps};
 use crate::sync::{AtomicU64, Mutex, MutexGuard, thread_local, yield_now};
 use crate::{Clock, Error, Result};
 
 /// A record that only notes a received message: kind "heard", no fields.
-const HEARD_NOTE: Payload<'_> = Payload { bytes: b"\x05heard", cut: false };
+const RECEIPT_ONLY_PAYLOAD: Payload<'_> = Payload { bytes: b"\x05heard", is_truncated: false };
 
 thread_local! {
-    static BUFFER: RefCell<[u8; MAX_PAYLOAD]> = const { RefCell::new([0; MAX_PAYLOAD]) };
+    static BUFFER: RefCell<[u8; MAX_PAYLOAD_BYTES]> = const { RefCell::new([0; MAX_PAYLOAD_BYTES]) };
 }
 
 static RECORDER: OnceLock<Recorder> = OnceLock::new();
-/// Gives stamps in processes without a recorder.
-static BARE_HLC: HlcClock = HlcClock::new();
+/// Issues stamps in processes without a recorder.
+static FALLBACK_HLC: HlcClock = HlcClock::new();
 
-/// How a recorder is set up.
 #[derive(Debug, Clone)]
 pub struct RecorderOptions {
-    /// Who records: "agent@paris". Also the file's name.
+    /// Such as "agent@paris". Also determines the file name.
     pub process: String,
-    /// Its owner: a tenant, or the socket of a site's node. A report includes only the recordings
-    /// of its own cluster.
+    /// A tenant, or the socket of a site's node. A report includes only the recordings of its own
+    /// cluster.
     pub owner: String,
-    /// Directory of the ring, on tmpfs; made when missing.
+    /// Should be on tmpfs. Created if missing.
     pub dir: PathBuf,
-    /// Size of the ring in bytes.
-    pub bytes: usize,
+    pub ring_bytes: usize,
     /// Where panics leave their dump. The default is `dir/dumps`.
     pub dump_dir: Option<PathBuf>,
-    /// Source of time.
     pub clock: Clock,
 }
 
 impl RecorderOptions {
-    /// The usual settings, in that directory.
     pub fn new(process: impl Into<String>, dir: impl Into<PathBuf>) -> Self {
         Self {
             process: process.into(),
             owner: String::new(),
             dir: dir.into(),
-            bytes: DEFAULT_RECORDER_BYTES,
+            ring_bytes: DEFAULT_RECORDER_BYTES,
             dump_dir: None,
             clock: Clock::system(),
         }
@@ -76,15 +72,15 @@ impl RecorderOptions {
 
 /// A flight recorder. Usually there is one per process, made by [`crate::init`].
 pub struct Recorder {
-    ring: Mutex<Ring>,
+    ring: Mutex<RingWriter>,
     hlc: HlcClock,
     clock: Clock,
     process: String,
     path: PathBuf,
     dump_dir: PathBuf,
-    lost: AtomicU64,
-    pub(crate) budget: Mutex<DumpBudget>,
-    /// Held for as long as the ring is ours.
+    dropped_records: AtomicU64,
+    pub(crate) dump_limiter: Mutex<DumpRateLimiter>,
+    /// Keeps another process of the same name from replacing the ring.
     _lock: Flock<File>,
 }
 
@@ -95,31 +91,36 @@ impl std::fmt::Debug for Recorder {
 }
 
 impl Recorder {
-    /// Makes the ring; sets the one of the last run aside.
+    /// Creates the ring, after renaming the previous run's file to `NAME.previous.tfr`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the name or size is invalid, the directory is unusable, a process of the same name
+    /// holds the lock, or the file cannot be created and allocated.
     #[expect(clippy::disallowed_methods, reason = "sets the previous ring aside")]
     pub fn create(options: RecorderOptions) -> Result<Self> {
-        let RecorderOptions { process, owner, dir, bytes, dump_dir, clock } = options;
-        check(&process, bytes)?;
-        prepare_dir(&dir).map_err(Error::io("using", &dir))?;
-        let name = file_safe(&process, MAX_PROCESS_BYTES);
-        let lock = lock(&dir.join(format!("{name}.lock")))?;
+        let RecorderOptions { process, owner, dir, ring_bytes, dump_dir, clock } = options;
+        validate_options(&process, ring_bytes)?;
+        ensure_private_dir(&dir).map_err(Error::io("using", &dir))?;
+        let name = sanitize_file_name(&process, MAX_PROCESS_NAME_BYTES);
+        let lock = acquire_lock_file(&dir.join(format!("{name}.lock")))?;
         let path = dir.join(format!("{name}.tfr"));
         if path.exists() {
             let previous = dir.join(format!("{name}.previous.tfr"));
             fs::rename(&path, &previous).map_err(Error::io("setting aside", &path))?;
         }
         let file = open_private(&path, OFlag::O_EXCL).map_err(Error::io("creating", &path))?;
-        let header = Header {
-            capacity: bytes.next_multiple_of(SLOT) as u64,
-            run: draw_run()?,
+        let header = FileHeader {
+            capacity: ring_bytes.next_multiple_of(SLOT_BYTES) as u64,
+            run_id: random_run_id()?,
             pid: std::process::id(),
             process: process.clone(),
             boot_id: tierce_sys::boot_id().unwrap_or_default(),
             started_wall_ns: clock.wall_ns(),
             owner,
         };
-        let ring = Ring::create(&file, &header).map_err(|e| {
-            // A ring without its space would only be in the way.
+        let ring = RingWriter::create(&file, &header).map_err(|e| {
+            // Do not leave a file behind whose space could not be allocated.
             let _ = fs::remove_file(&path);
             Error::io("allocating", &path)(e)
         })?;
@@ -130,85 +131,90 @@ impl Recorder {
             process,
             dump_dir: dump_dir.unwrap_or_else(|| dir.join("dumps")),
             path,
-            lost: AtomicU64::new(0),
-            budget: Mutex::new(DumpBudget::full()),
+            dropped_records: AtomicU64::new(0),
+            dump_limiter: Mutex::new(DumpRateLimiter::new()),
             _lock: lock,
         })
     }
 
-    /// The ring's file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where dumps go when the caller has no better place.
+    /// The default destination of dumps, including those of panics.
     pub fn dump_dir(&self) -> &Path {
         &self.dump_dir
     }
 
-    /// Who records.
-    pub fn process(&self) -> &str {
+    pub fn process_name(&self) -> &str {
         &self.process
     }
 
-    /// Records left out because one was made inside the formatting of another.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+    /// Counts records that were dropped because they were emitted while another was being
+    /// formatted.
+    pub fn dropped_records(&self) -> u64 {
+        self.dropped_records.load(Ordering::Relaxed)
     }
 
-    /// Records something that happened. Names and values beyond the limits are cut.
+    /// Truncates keys and values that exceed the limits.
     pub fn record(&self, kind: &str, fields: &[(&str, Field<'_>)]) {
-        self.write(kind, |encoder| {
+        self.record_with(kind, |encoder| {
             for (key, value) in fields {
-                encoder.field(key, *value);
+                encoder.put_field(key, *value);
             }
         });
     }
 
-    pub(crate) fn write(&self, kind: &str, fill: impl FnOnce(&mut Encoder<'_>)) {
+    pub(crate) fn record_with(&self, kind: &str, fill: impl FnOnce(&mut Encoder<'_>)) {
         BUFFER.with(|buffer| {
             let Ok(mut buffer) = buffer.try_borrow_mut() else {
-                self.lost.fetch_add(1, Ordering::Relaxed);
+                self.dropped_records.fetch_add(1, Ordering::Relaxed);
                 return;
             };
             let mut encoder = Encoder::new(&mut buffer[..], kind);
             fill(&mut encoder);
-            let (used, cut) = encoder.finish();
+            let (len, truncated) = encoder.finish();
             let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-            self.store(ring, Payload { bytes: &buffer[..used], cut });
+            self.append_with_receipts(
+                ring,
+                Payload { bytes: &buffer[..len], is_truncated: truncated },
+            );
         });
     }
 
-    /// As `record`, but neither waits for the lock for long nor uses the thread's buffer: for a
-    /// panic, which may come from anywhere.
+    /// Like `record`, but bounds the wait for the lock and avoids the thread's buffer, because a
+    /// panic may occur while either is in use.
     pub(crate) fn record_urgent(&self, kind: &str, fields: &[(&str, Field<'_>)]) {
-        let mut buffer = [0; MAX_PAYLOAD];
+        let mut buffer = [0; MAX_PAYLOAD_BYTES];
         let mut encoder = Encoder::new(&mut buffer, kind);
         for (key, value) in fields {
-            encoder.field(key, *value);
+            encoder.put_field(key, *value);
         }
-        let (used, cut) = encoder.finish();
-        if let Some(ring) = self.ring_urgent() {
-            self.store(ring, Payload { bytes: &buffer[..used], cut });
+        let (len, truncated) = encoder.finish();
+        if let Some(ring) = self.try_lock_ring() {
+            self.append_with_receipts(
+                ring,
+                Payload { bytes: &buffer[..len], is_truncated: truncated },
+            );
         }
     }
 
-    /// Appends a record. Received messages that it cannot note itself get their own records first.
-    fn store(&self, mut ring: MutexGuard<'_, Ring>, payload: Payload<'_>) {
-        while ring.heard_more_than_one() {
-            self.append(&mut ring, HEARD_NOTE);
+    /// A record has room for one receipt, so further pending receipts get their own records first.
+    fn append_with_receipts(&self, mut ring: MutexGuard<'_, RingWriter>, payload: Payload<'_>) {
+        while ring.has_multiple_pending_stamps() {
+            self.append(&mut ring, RECEIPT_ONLY_PAYLOAD);
         }
         self.append(&mut ring, payload);
     }
 
-    fn append(&self, ring: &mut Ring, payload: Payload<'_>) {
+    fn append(&self, ring: &mut RingWriter, payload: Payload<'_>) {
         let boot_ns = Clock::boot_ns();
-        let wall_ns = ring.wall_at(boot_ns, self.clock);
+        let wall_ns = ring.wall_ns_at(boot_ns, self.clock);
         let hlc = self.hlc.tick(wall_ns / 1_000_000).0;
-        ring.append(Times { boot_ns, wall_ns, hlc }, payload);
+        ring.append(Timestamps { boot_ns, wall_ns, hlc }, payload);
     }
 
-    fn ring_urgent(&self) -> Option<MutexGuard<'_, Ring>> {
+    fn try_lock_ring(&self) -> Option<MutexGuard<'_, RingWriter>> {
         for _ in 0..URGENT_LOCK_ATTEMPTS {
             match self.ring.try_lock() {
                 Ok(ring) => return Some(ring),
@@ -219,17 +225,17 @@ impl Recorder {
         None
     }
 
-    /// The recording as it stands, and the number its next record will get.
-    pub(crate) fn copy(&self, urgent: bool) -> std::io::Result<(Vec<u8>, u64)> {
+    /// Returns the file's contents and the next sequence number.
+    pub(crate) fn snapshot(&self, urgent: bool) -> std::io::Result<(Vec<u8>, u64)> {
         let mut bytes = Vec::with_capacity(fs::metadata(&self.path)?.len() as usize);
         let ring = if urgent {
-            self.ring_urgent()
+            self.try_lock_ring()
         } else {
             Some(self.ring.lock().unwrap_or_else(PoisonError::into_inner))
         };
         if let Some(mut ring) = ring {
             ring.copy_to(&mut bytes);
-            return Ok((bytes, ring.sequence()));
+            return Ok((bytes, ring.next_sequence()));
         }
         // The lock's holder has died. Read the file as it is; the reader detects torn records.
         File::open(&self.path)?.take(MAX_RECORDER_BYTES as u64 * 2).read_to_end(&mut bytes)?;
@@ -248,98 +254,104 @@ impl Recorder {
     /// Adopts the stamp of a received message. The next record notes the message, so that `merge`
     /// keeps the order even if the clocks disagree and the stamp is refused. `sender` is the name
     /// of the sending process, or empty if it is unknown.
-    pub fn hlc_observe_from(&self, stamp: Hlc, sender: &str) -> Observed {
-        let heard = Heard { sender: Sender::of(sender), stamp: stamp.0 };
+    pub fn hlc_observe_from(&self, stamp: Hlc, sender: &str) -> StampOutcome {
+        let receipt =
+            MessageReceipt { sender: SenderId::from_process_name(sender), sent_hlc: stamp.0 };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        if !ring.hear(heard) {
-            self.append(&mut ring, HEARD_NOTE);
-            let noted = ring.hear(heard);
-            assert!(noted, "a record takes one out of the table");
+        if !ring.try_add_received_stamp(receipt) {
+            self.append(&mut ring, RECEIPT_ONLY_PAYLOAD);
+            let queued = ring.try_add_received_stamp(receipt);
+            assert!(queued, "appending a record frees one receipt slot");
         }
         drop(ring);
         self.hlc.observe(stamp, self.clock.wall_ns() / 1_000_000)
     }
 
-    pub(crate) fn install(self) -> Result<&'static Self> {
-        self.hlc.raise(BARE_HLC.last());
+    pub(crate) fn install_global(self) -> Result<&'static Self> {
+        self.hlc.advance_to(FALLBACK_HLC.last());
         RECORDER.set(self).map_err(|_| Error::AlreadyStarted)?;
-        recorder().ok_or(Error::AlreadyStarted)
+        global_recorder().ok_or(Error::AlreadyStarted)
     }
 }
 
-/// This process's recorder, once [`crate::init`] made one.
-pub fn recorder() -> Option<&'static Recorder> {
+/// `None` until `init` has installed a recorder.
+pub fn global_recorder() -> Option<&'static Recorder> {
     RECORDER.get()
 }
 
-/// Records something that happened in this process's recorder, if it has one.
+/// Writes to the process's recorder. Does nothing if there is none.
 pub fn record(kind: &str, fields: &[(&str, Field<'_>)]) {
-    if let Some(recorder) = recorder() {
+    if let Some(recorder) = global_recorder() {
         recorder.record(kind, fields);
     }
 }
 
 /// Copies this process's recording to a file in `to_dir` whose name carries `reason`.
+///
+/// # Errors
+///
+/// Fails if the process has no recorder, or if `Recorder::dump` fails.
 pub fn dump(reason: &str, to_dir: &Path) -> Result<PathBuf> {
-    recorder().ok_or(Error::NoRecorder)?.dump(reason, to_dir)
+    global_recorder().ok_or(Error::NoRecorder)?.dump(reason, to_dir)
 }
 
 /// A hybrid logical stamp for an outgoing message.
 pub fn hlc_now() -> u64 {
-    match recorder() {
+    match global_recorder() {
         Some(recorder) => recorder.hlc_now().0,
-        None => BARE_HLC.tick(Clock::system().wall_ns() / 1_000_000).0,
+        None => FALLBACK_HLC.tick(Clock::system().wall_ns() / 1_000_000).0,
     }
 }
 
 /// Adopts the stamp of a message from the process with that name ("agent@paris").
-pub fn hlc_observe_from(stamp: u64, sender: &str) -> Observed {
-    match recorder() {
+pub fn hlc_observe_from(stamp: u64, sender: &str) -> StampOutcome {
+    match global_recorder() {
         Some(recorder) => recorder.hlc_observe_from(Hlc(stamp), sender),
-        None => BARE_HLC.observe(Hlc(stamp), Clock::system().wall_ns() / 1_000_000),
+        None => FALLBACK_HLC.observe(Hlc(stamp), Clock::system().wall_ns() / 1_000_000),
     }
 }
 
-fn check(process: &str, bytes: usize) -> Result<()> {
-    let named = process.starts_with(|c: char| c.is_ascii_alphanumeric());
-    if !named || process.len() > MAX_PROCESS_BYTES {
-        return Err(Error::Setting {
-            what: "process name",
-            found: format!("{process:?}"),
-            allowed: format!("1 to {MAX_PROCESS_BYTES} bytes, a letter or digit first"),
+fn validate_options(process: &str, ring_bytes: usize) -> Result<()> {
+    let has_valid_start = process.starts_with(|c: char| c.is_ascii_alphanumeric());
+    if !has_valid_start || process.len() > MAX_PROCESS_NAME_BYTES {
+        return Err(Error::InvalidSetting {
+            name: "process name",
+            value: format!("{process:?}"),
+            allowed: format!("1 to {MAX_PROCESS_NAME_BYTES} bytes, a letter or digit first"),
         });
     }
-    if !(MIN_RECORDER_BYTES..=MAX_RECORDER_BYTES).contains(&bytes) {
-        return Err(Error::Setting {
-            what: "recorder size",
-            found: format!("{bytes} bytes"),
+    if !(MIN_RECORDER_BYTES..=MAX_RECORDER_BYTES).contains(&ring_bytes) {
+        return Err(Error::InvalidSetting {
+            name: "recorder size",
+            value: format!("{ring_bytes} bytes"),
             allowed: format!("{MIN_RECORDER_BYTES} to {MAX_RECORDER_BYTES} bytes"),
         });
     }
     Ok(())
 }
 
-fn lock(path: &Path) -> Result<Flock<File>> {
+fn acquire_lock_file(path: &Path) -> Result<Flock<File>> {
     let file = open_private(path, OFlag::empty()).map_err(Error::io("opening", path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
-        nix::errno::Errno::EAGAIN => Error::Busy { path: path.to_owned() },
+        nix::errno::Errno::EAGAIN => Error::AlreadyLocked { path: path.to_owned() },
         other => Error::io("locking", path)(other.into()),
     })
 }
 
-/// Opens for writing, makes when missing, readable by us alone, never through a link.
-pub(crate) fn open_private(path: &Path, more: OFlag) -> std::io::Result<File> {
+/// Opens or creates a file for reading and writing, with mode 0600, without following a symbolic
+/// link.
+pub(crate) fn open_private(path: &Path, extra_flags: OFlag) -> std::io::Result<File> {
     OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .mode(0o600)
-        .custom_flags((OFlag::O_NOFOLLOW | more).bits())
+        .custom_flags((OFlag::O_NOFOLLOW | extra_flags).bits())
         .open(path)
 }
 
-fn draw_run() -> Result<u64> {
+fn random_run_id() -> Result<u64> {
     let source = Path::new("/dev/urandom");
     let mut run = [0; 8];
     File::open(source)
@@ -349,4 +361,4 @@ fn draw_run() -> Result<u64> {
 }
 
 #[cfg(test)]
-mod orders;
+mod interleaving_tests;

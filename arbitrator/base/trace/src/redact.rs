@@ -13,278 +13,306 @@ use std::collections::{HashMap, HashSet};
 use data_encoding::BASE64;
 
 pub use self::keywords::is_secret_key;
-use self::keywords::{Secret, cut, is_kind, is_name, is_trivial, secret_after};
+use self::keywords::{
+    SecretSpan, find_secret_after_keyword, has_harmless_shape, is_plain_name, is_trivial_value,
+    split_first_word,
+};
 
-/// We do not search for shorter values, because they occur in too many words.
-const SOUGHT_CHARS: usize = 4;
-/// Shorter ones are only found as whole words.
-const WHOLE_CHARS: usize = 8;
-/// Longer values are not split into parts, and longer words have no useful parts.
-const LOOKED_INTO: usize = 4096;
-/// The keys under which our JSON texts have the names of things.
-const NAMING_KEYS: &[&str] = &[
+/// Shorter values occur in too many ordinary words to be searched for.
+const MIN_SEARCH_BYTES: usize = 4;
+/// A shorter secret is matched only as a whole word.
+const MIN_SUBSTRING_MATCH_BYTES: usize = 8;
+/// A longer value is redacted as a whole and is not scanned for embedded secrets.
+const MAX_SPLIT_BYTES: usize = 4096;
+/// JSON keys whose values are names of cluster objects, and thus safe to show.
+const NAME_FIELD_KEYS: &[&str] = &[
     "cluster", "host", "member", "name", "node", "process", "resource", "site", "tenant", "ticket",
 ];
 
-/// See the module.
+/// Replaces possible secrets with numbered placeholders, and remembers the values for a second pass
+/// with `Redactions`.
 #[derive(Clone, Debug, Default)]
 pub struct Redactor {
     /// The cluster's names. They are shown even if one is also a password, because a reader cannot
     /// tell that.
-    names: HashSet<String>,
-    /// Words that look like secrets and are none.
-    words: HashSet<String>,
-    /// What was removed, with its number.
-    removed: HashMap<String, usize>,
-    /// What of that is looked for everywhere.
-    sought: HashSet<String>,
+    allowed_names: HashSet<String>,
+    /// Words that the heuristics would otherwise mistake for secrets.
+    allowed_words: HashSet<String>,
+    /// Maps each redacted value to the N of its `[removed N]` placeholder.
+    placeholder_numbers: HashMap<String, usize>,
+    /// The redacted values that must also be removed from all other texts.
+    global_secrets: HashSet<String>,
 }
 
 impl Redactor {
     /// Registers a name that operators see anyway.
-    pub fn name(&mut self, name: &str) {
+    pub fn allow_name(&mut self, name: &str) {
         if !name.is_empty() {
-            self.names.insert(name.to_owned());
-            self.word(name);
+            self.allowed_names.insert(name.to_owned());
+            self.allow_word(name);
         }
     }
 
     /// Registers a word as harmless, unless it is also used as a password.
-    pub fn word(&mut self, word: &str) {
+    pub fn allow_word(&mut self, word: &str) {
         let parts = word.split([':', '/', '@', '=']).map(str::to_owned);
-        self.words.extend(parts.chain([word.to_owned()]));
+        self.allowed_words.extend(parts.chain([word.to_owned()]));
     }
 
-    /// Takes names out of a JSON text of ours.
-    pub(crate) fn learn(&mut self, key: &str, value: &str) {
-        if NAMING_KEYS.contains(&key) && is_name(value) {
-            self.name(value);
+    pub(crate) fn allow_name_from_field(&mut self, key: &str, value: &str) {
+        if NAME_FIELD_KEYS.contains(&key) && is_plain_name(value) {
+            self.allow_name(value);
         }
     }
 
     /// Redacts an unknown value. It is shown only if it cannot be a secret (yes, no, 20s,
     /// 10.0.0.1).
-    pub fn value(&mut self, value: &str) -> String {
-        if is_trivial(value) || self.names.contains(value) {
+    pub fn redact_value(&mut self, value: &str) -> String {
+        if is_trivial_value(value) || self.allowed_names.contains(value) {
             return value.to_owned();
         }
-        self.remove(value, true)
+        self.assign_placeholder(value, true)
     }
 
     /// Redacts the value of a setting whose name marks it as a secret. It is removed even if it is
     /// a common word.
-    pub fn secret(&mut self, name: &str, value: &str) -> Option<String> {
-        let everywhere = !is_trivial(value) && !self.names.contains(value);
+    pub fn redact_if_secret_key(&mut self, name: &str, value: &str) -> Option<String> {
+        let everywhere = !is_trivial_value(value) && !self.allowed_names.contains(value);
         if !is_secret_key(name) {
             return None;
         }
-        let removed = self.remove(value, everywhere);
-        // It is looked for even if it is short.
-        if everywhere && self.removed.contains_key(value.trim()) {
-            self.sought.insert(value.trim().to_owned());
+        let removed = self.assign_placeholder(value, everywhere);
+        // A value under a secret key is searched for even below the usual minimum length.
+        if everywhere && self.placeholder_numbers.contains_key(value.trim()) {
+            self.global_secrets.insert(value.trim().to_owned());
         }
         Some(removed)
     }
 
-    /// A value under a name that is known to be harmless.
-    pub fn known(&mut self, value: &str) -> String {
-        if is_name(value) {
-            self.word(value);
+    /// For values whose key is known to be harmless. A plain name is kept and allowed from now on;
+    /// anything else is redacted as free text.
+    pub fn redact_allowlisted_value(&mut self, value: &str) -> String {
+        if is_plain_name(value) {
+            self.allow_word(value);
             return value.to_owned();
         }
-        self.text(value)
+        self.redact_text(value)
     }
 
-    /// The words of a command: its program and the names of its options are shown.
-    pub fn command(&mut self, words: &[String]) -> Vec<String> {
+    /// Keeps the program and the option names, and redacts all other arguments as unknown values.
+    pub fn redact_command_line(&mut self, args: &[String]) -> Vec<String> {
         let mut secret_follows = false;
-        let judge = |(at, word): (usize, &String)| {
-            let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let option = name.len() == 2 || name.starts_with("--");
-            let option = option && name.starts_with('-') && is_name(name);
-            let secret = std::mem::replace(&mut secret_follows, option && is_secret_key(name));
+        let redact_arg = |(index, arg): (usize, &String)| {
+            let (name, value) = arg.split_once('=').unwrap_or((arg, ""));
+            let is_option = name.len() == 2 || name.starts_with("--");
+            let is_option = is_option && name.starts_with('-') && is_plain_name(name);
+            let is_secret =
+                std::mem::replace(&mut secret_follows, is_option && is_secret_key(name));
             match () {
-                () if at == 0 && is_name(word) => word.clone(),
-                () if option && value.is_empty() => word.clone(),
-                () if option => format!("{name}={}", self.value(value)),
-                () if secret => self.remove(word, true),
-                () => self.value(word),
+                () if index == 0 && is_plain_name(arg) => arg.clone(),
+                () if is_option && value.is_empty() => arg.clone(),
+                () if is_option => format!("{name}={}", self.redact_value(value)),
+                () if is_secret => self.assign_placeholder(arg, true),
+                () => self.redact_value(arg),
             }
         };
-        words.iter().enumerate().map(judge).collect()
+        args.iter().enumerate().map(redact_arg).collect()
     }
 
-    /// The text of a field of that name.
-    pub fn field(&mut self, key: &str, value: &str) -> String {
-        if is_secret_key(key) && !is_trivial(value) && !self.names.contains(value) {
-            return self.remove(value, true);
+    pub fn redact_field(&mut self, key: &str, value: &str) -> String {
+        if is_secret_key(key) && !is_trivial_value(value) && !self.allowed_names.contains(value) {
+            return self.assign_placeholder(value, true);
         }
-        self.text(value)
+        self.redact_text(value)
     }
 
-    /// A text of any kind: a log, an error, a note.
-    pub fn text(&mut self, text: &str) -> String {
+    /// Redacts free text, such as a log or an error message, word by word.
+    pub fn redact_text(&mut self, text: &str) -> String {
         let (mut out, mut rest) = (String::with_capacity(text.len()), text);
         while !rest.is_empty() {
-            let (between, word, after) = cut(rest);
-            out += between;
-            rest = &rest[between.len()..];
+            let (separator, word, after) = split_first_word(rest);
+            out += separator;
+            rest = &rest[separator.len()..];
             if word.contains("://") {
-                out += &self.address(word);
+                out += &self.redact_url(word);
                 rest = after;
-            } else if let Some(Secret { from, to, certain }) = secret_after(rest, word) {
+            } else if let Some(SecretSpan { start: from, end: to, is_certain }) =
+                find_secret_after_keyword(rest, word)
+            {
                 out += &rest[..from];
-                out += &self.remove(&rest[from..to], certain);
+                out += &self.assign_placeholder(&rest[from..to], is_certain);
                 rest = &rest[to..];
             } else {
-                out += &self.judged(word);
+                out += &self.redact_word(word);
                 rest = after;
             }
         }
         out
     }
 
-    /// Of an address the scheme and the host are shown.
-    fn address(&mut self, word: &str) -> String {
-        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+    /// Keeps the scheme and the host, and redacts the credentials and the path.
+    fn redact_url(&mut self, url: &str) -> String {
+        let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
         let (user, rest) = rest.rsplit_once('@').map_or((None, rest), |(u, r)| (Some(u), r));
         let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         if scheme.split_once('=').is_some_and(|(key, _)| is_secret_key(key)) {
-            return self.remove(word, true);
+            return self.assign_placeholder(url, true);
         }
-        let mut out = format!("{}://", self.judged(scheme));
+        let mut out = format!("{}://", self.redact_word(scheme));
         if let Some(user) = user {
-            out += &self.remove(user, true);
+            out += &self.assign_placeholder(user, true);
             out.push('@');
-            user.split(':').skip(1).for_each(|password| drop(self.remove(password, true)));
+            user.split(':')
+                .skip(1)
+                .for_each(|password| drop(self.assign_placeholder(password, true)));
         }
         out += host;
         match path {
             "" | "/" => out += path,
-            // Our own identities have their names there.
-            path if host.is_empty() || scheme.ends_with("tierce") => out += &self.judged(path),
+            // The path of a `tierce://` identity or a host-less URL holds names that are worth
+            // keeping.
+            path if host.is_empty() || scheme.ends_with("tierce") => out += &self.redact_word(path),
             path => {
-                let certain = path.split(['/', '?', '&', '=']).any(|part| !self.is_harmless(part));
-                out += &self.remove(path, certain);
+                let is_certain =
+                    path.split(['/', '?', '&', '=']).any(|part| !self.is_harmless(part));
+                out += &self.assign_placeholder(path, is_certain);
             }
         }
         out
     }
 
-    /// A word that nothing around it says to be secret.
-    fn judged(&mut self, word: &str) -> String {
+    /// Decides by the shape of the word alone; the caller has found no keyword that marks it as a
+    /// secret.
+    fn redact_word(&mut self, word: &str) -> String {
         if self.is_harmless(word) {
             return word.to_owned();
         }
         match (word.split_once('='), word.rsplit_once('@')) {
-            _ if word.len() > LOOKED_INTO => self.remove(word, true),
+            _ if word.len() > MAX_SPLIT_BYTES => self.assign_placeholder(word, true),
             (Some((key, value)), _) if self.is_harmless(key) => {
-                format!("{key}={}", self.judged(value))
+                format!("{key}={}", self.redact_word(value))
             }
             (_, Some((user, host))) if self.is_harmless(host) => {
-                user.split(':').skip(1).for_each(|password| drop(self.remove(password, true)));
-                format!("{}@{host}", self.remove(user, true))
+                user.split(':')
+                    .skip(1)
+                    .for_each(|password| drop(self.assign_placeholder(password, true)));
+                format!("{}@{host}", self.assign_placeholder(user, true))
             }
-            _ => self.remove(word, true),
+            _ => self.assign_placeholder(word, true),
         }
     }
 
     fn is_harmless(&self, word: &str) -> bool {
-        let known = |part: &str| self.words.contains(part);
+        let is_allowed = |part: &str| self.allowed_words.contains(part);
         let word = word.trim_matches(|c: char| c.is_ascii_punctuation() && !"-/_".contains(c));
         // USER:PASSWORD@HOST may be all letters.
-        let user = word.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
-        known(word) || !user && is_kind(word, &known)
+        let has_password =
+            word.rsplit_once('@').is_some_and(|(has_password, _)| has_password.contains(':'));
+        is_allowed(word) || !has_password && has_harmless_shape(word, &is_allowed)
     }
 
-    fn remove(&mut self, value: &str, everywhere: bool) -> String {
+    /// With `everywhere`, the value is also registered for removal from all other texts.
+    fn assign_placeholder(&mut self, value: &str, everywhere: bool) -> String {
         let value = value.trim();
         if value.is_empty() || value.starts_with("[removed") {
             return value.to_owned();
         }
-        let next = self.removed.len() + 1;
-        let new = !self.removed.contains_key(value);
-        let number = *self.removed.entry(value.to_owned()).or_insert(next);
-        if everywhere && value.len() >= SOUGHT_CHARS && !is_trivial(value) {
-            self.sought.insert(value.to_owned());
+        let next_number = self.placeholder_numbers.len() + 1;
+        let is_new = !self.placeholder_numbers.contains_key(value);
+        let number = *self.placeholder_numbers.entry(value.to_owned()).or_insert(next_number);
+        if everywhere && value.len() >= MIN_SEARCH_BYTES && !is_trivial_value(value) {
+            self.global_secrets.insert(value.to_owned());
         }
-        // A log may contain just a part of it, such as the password in a line of options.
-        if new
-            && value.len() <= LOOKED_INTO
+        // A log may contain just a part of the value, such as the password in a line of options.
+        if is_new
+            && value.len() <= MAX_SPLIT_BYTES
             && value.contains(|c: char| c.is_whitespace() || "=:,;&".contains(c))
         {
-            self.text(value);
+            self.redact_text(value);
         }
-        if new && everywhere && value.len() <= LOOKED_INTO {
-            for part in parts(value) {
-                self.value(&part);
+        if is_new && everywhere && value.len() <= MAX_SPLIT_BYTES {
+            for part in split_into_fragments(value) {
+                self.redact_value(&part);
             }
         }
         format!("[removed {number}]")
     }
 
-    /// What finds again all that was removed.
-    pub fn sought(&self) -> Redactions {
-        let mut sought = Redactions::default();
-        for value in self.sought.difference(&self.names) {
-            for form in forms(value) {
-                sought.add(&form, self.removed[value]);
+    /// Call this after the first pass: the result covers only the secrets found so far, in all
+    /// their encodings.
+    pub fn build_redactions(&self) -> Redactions {
+        let mut redactions = Redactions::default();
+        for value in self.global_secrets.difference(&self.allowed_names) {
+            for form in encoded_forms(value) {
+                redactions.add_pattern(&form, self.placeholder_numbers[value]);
             }
         }
-        for forms in sought.forms.values_mut() {
-            forms.sort_by_key(|(form, _)| std::cmp::Reverse(form.len()));
+        for forms in redactions.patterns_by_prefix.values_mut() {
+            forms.sort_by_key(|pattern| std::cmp::Reverse(pattern.bytes.len()));
         }
-        sought
+        redactions
     }
 }
 
-/// Values that are removed wherever they stand.
+#[derive(Debug)]
+struct SecretPattern {
+    bytes: Vec<u8>,
+    placeholder_number: usize,
+}
+
+/// The second pass of redaction: removes known secrets wherever they occur, regardless of context.
 #[derive(Debug, Default)]
 pub struct Redactions {
-    /// By their first two bytes, the longest first.
-    forms: HashMap<[u8; 2], Vec<(Vec<u8>, usize)>>,
-    /// The numbers are another machine's.
-    unnumbered: bool,
+    /// Keyed by the first two bytes. Each list is sorted longest first, so that the longest match
+    /// wins.
+    patterns_by_prefix: HashMap<[u8; 2], Vec<SecretPattern>>,
+    omit_numbers: bool,
 }
 
 impl Redactions {
-    /// For texts in which somebody else has numbered what is removed.
+    /// Writes a bare `[removed]`. Use it for texts redacted on another machine, whose numbers mean
+    /// different values.
     #[must_use]
-    pub fn unnumbered(self) -> Self {
-        Self { unnumbered: true, ..self }
+    pub fn without_numbers(self) -> Self {
+        Self { omit_numbers: true, ..self }
     }
 
-    fn add(&mut self, form: &str, number: usize) {
+    fn add_pattern(&mut self, form: &str, number: usize) {
         if let Some(first) = form.as_bytes().first_chunk() {
-            self.forms.entry(*first).or_default().push((form.into(), number));
+            let pattern = SecretPattern { bytes: form.into(), placeholder_number: number };
+            self.patterns_by_prefix.entry(*first).or_default().push(pattern);
         }
     }
 
-    /// The text without them.
-    pub fn without(&self, text: &str) -> String {
-        let (bytes, mut out, mut at) = (text.as_bytes(), Vec::with_capacity(text.len()), 0);
-        while at < bytes.len() {
-            let Some((form, number)) = self.found(bytes, at) else {
-                out.push(bytes[at]);
-                at += 1;
+    pub fn apply(&self, text: &str) -> String {
+        let (bytes, mut out, mut offset) = (text.as_bytes(), Vec::with_capacity(text.len()), 0);
+        while offset < bytes.len() {
+            let Some(SecretPattern { bytes: form, placeholder_number: number }) =
+                self.match_at(bytes, offset)
+            else {
+                out.push(bytes[offset]);
+                offset += 1;
                 continue;
             };
-            let number = if self.unnumbered { String::new() } else { format!(" {number}") };
+            let number = if self.omit_numbers { String::new() } else { format!(" {number}") };
             out.extend(format!("[removed{number}]").into_bytes());
-            at += form.len();
+            offset += form.len();
         }
         String::from_utf8_lossy(&out).into_owned()
     }
 
-    fn found(&self, text: &[u8], at: usize) -> Option<&(Vec<u8>, usize)> {
-        let forms = self.forms.get(text[at..].first_chunk::<2>()?)?;
-        forms.iter().find(|(form, _)| {
-            let part = |at: Option<usize>| {
-                at.and_then(|at| text.get(at)).is_some_and(u8::is_ascii_alphanumeric)
+    fn match_at(&self, text: &[u8], offset: usize) -> Option<&SecretPattern> {
+        let forms = self.patterns_by_prefix.get(text[offset..].first_chunk::<2>()?)?;
+        forms.iter().find(|SecretPattern { bytes: form, .. }| {
+            let is_word_byte = |offset: Option<usize>| {
+                offset.and_then(|offset| text.get(offset)).is_some_and(u8::is_ascii_alphanumeric)
             };
-            let whole = form.len() < WHOLE_CHARS || form.iter().all(u8::is_ascii_digit);
-            text[at..].starts_with(form)
-                && !(whole && (part(at.checked_sub(1)) || part(Some(at + form.len()))))
+            let whole_word_only =
+                form.len() < MIN_SUBSTRING_MATCH_BYTES || form.iter().all(u8::is_ascii_digit);
+            text[offset..].starts_with(form)
+                && !(whole_word_only
+                    && (is_word_byte(offset.checked_sub(1))
+                        || is_word_byte(Some(offset + form.len()))))
         })
     }
 }
@@ -293,42 +321,43 @@ impl Redactions {
 pub const MASK: &str = "***";
 
 /// Replaces each of the known `secrets` with [`MASK`], also in its encodings for URLs, JSON, XML,
-/// shells and base64. Unlike [`Redactor::text`], it leaves all other words as they are.
+/// shells and base64. Unlike [`Redactor::redact_text`], it leaves all other words as they are.
 pub fn mask_secrets(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    let mut all: Vec<_> = secrets.into_iter().flat_map(|secret| forms(secret.as_ref())).collect();
-    all.retain(|form| !form.is_empty());
+    let mut patterns: Vec<_> =
+        secrets.into_iter().flat_map(|secret| encoded_forms(secret.as_ref())).collect();
+    patterns.retain(|form| !form.is_empty());
     // The longest go first, because one secret may contain another.
-    all.sort_by(|a, b| (b.len(), b).cmp(&(a.len(), a)));
-    all.iter().fold(text.to_owned(), |text, form| text.replace(form, MASK))
+    patterns.sort_by(|a, b| (b.len(), b).cmp(&(a.len(), a)));
+    patterns.iter().fold(text.to_owned(), |text, form| text.replace(form, MASK))
 }
 
 /// The parts of a value that a program may print alone: the strings in JSON, or else its lines.
-fn parts(value: &str) -> Vec<String> {
+fn split_into_fragments(value: &str) -> Vec<String> {
     use serde_json::Value;
     let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) else {
         return value.lines().filter(|line| *line != value).map(str::to_owned).collect();
     };
-    let (mut open, mut strings) = (vec![json], Vec::new());
-    while let Some(value) = open.pop() {
+    let (mut pending, mut strings) = (vec![json], Vec::new());
+    while let Some(value) = pending.pop() {
         match value {
             Value::String(text) => strings.push(text),
-            Value::Array(items) => open.extend(items),
-            Value::Object(items) => open.extend(items.into_values()),
+            Value::Array(items) => pending.extend(items),
+            Value::Object(items) => pending.extend(items.into_values()),
             _ => {}
         }
     }
     strings
 }
 
-/// A value as it is, and in the encodings in which programs print it.
-fn forms(value: &str) -> HashSet<String> {
+/// Includes the plain value, and its JSON, URL, XML, shell and base64 encodings.
+fn encoded_forms(value: &str) -> HashSet<String> {
     let json = |text: &str| {
         let quoted = serde_json::Value::from(text).to_string();
         quoted[1..quoted.len() - 1].to_owned()
     };
     let url = |hex: fn(u8) -> String| {
-        let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.~".contains(&b);
-        let byte = |b: u8| if plain(b) { char::from(b).to_string() } else { hex(b) };
+        let is_unreserved = |b: u8| b.is_ascii_alphanumeric() || b"-_.~".contains(&b);
+        let byte = |b: u8| if is_unreserved(b) { char::from(b).to_string() } else { hex(b) };
         value.bytes().map(byte).collect::<String>()
     };
     let xml = value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
@@ -344,12 +373,12 @@ fn forms(value: &str) -> HashSet<String> {
         xml,
         value.replace('\'', r"'\''"),
     ]);
-    // Within a longer text, it can start at any of the three offsets of a base64 group.
+    // Within a longer text, the value can start at any of the three offsets of a base64 group.
     for skipped in 0..3 {
         let rest = value.as_bytes().get(skipped..).unwrap_or_default();
-        let whole = &rest[..rest.len() / 3 * 3];
-        if whole.len() >= 6 {
-            forms.insert(BASE64.encode(whole));
+        let full_groups = &rest[..rest.len() / 3 * 3];
+        if full_groups.len() >= 6 {
+            forms.insert(BASE64.encode(full_groups));
         }
     }
     forms

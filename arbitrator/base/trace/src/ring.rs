@@ -17,22 +17,24 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
 use crate::clock::Clock;
-use crate::layout::{self, HEADER_BYTES, HEADER_COPIES, Header, Heard, SLOT, Sender, Stamp};
-use crate::limits::{MAX_HEARD, WALL_REUSE};
-use crate::sync::between;
+use crate::layout::{
+    self, FileHeader, HEADER_BYTES, HEADER_OFFSETS, MessageReceipt, RecordHeader, SLOT_BYTES,
+    SenderId,
+};
+use crate::limits::{MAX_PENDING_RECEIPTS, WALL_CLOCK_CACHE_TTL};
+use crate::sync::yield_point;
 
-const WALL_REUSE_NS: u64 = WALL_REUSE.as_nanos() as u64;
+const WALL_REUSE_NS: u64 = WALL_CLOCK_CACHE_TTL.as_nanos() as u64;
 
-/// A file mapped for writing, whole.
-struct Mapping {
+struct FileMapping {
     start: NonNull<c_void>,
     length: NonZeroUsize,
 }
 
 // SAFETY: the mapping is plain memory owned by this value alone; no thread-bound state.
-unsafe impl Send for Mapping {}
+unsafe impl Send for FileMapping {}
 
-impl Mapping {
+impl FileMapping {
     fn new(file: &File, length: NonZeroUsize) -> nix::Result<Self> {
         let start = {
             // SAFETY: a fresh mapping chosen by the kernel, so it aliases no memory of ours. The
@@ -51,7 +53,7 @@ impl Mapping {
         Ok(Self { start, length })
     }
 
-    fn bytes(&mut self) -> &mut [u8] {
+    fn as_mut_slice(&mut self) -> &mut [u8] {
         // SAFETY: `start` maps `length` readable and writable bytes for as long as self lives;
         // `&mut self` makes this the only reference in this process. Other processes only read
         // the file: it is created new, with mode 0600, under an exclusive lock.
@@ -59,101 +61,106 @@ impl Mapping {
     }
 }
 
-impl Drop for Mapping {
+impl Drop for FileMapping {
     fn drop(&mut self) {
         // SAFETY: unmaps exactly what `new` mapped; no reference outlives self.
         let _ = unsafe { munmap(self.start, self.length.get()) };
     }
 }
 
-/// The writer's side of a recording.
-pub(crate) struct Ring {
-    map: Mapping,
-    seed: u32,
-    next: usize,
-    sequence: u64,
-    heard: HeardTable,
-    wall: WallReading,
+pub(crate) struct RingWriter {
+    mapping: FileMapping,
+    checksum_seed: u32,
+    write_offset: usize,
+    next_sequence: u64,
+    received_stamps: ReceivedStampTable,
+    wall_clock_cache: WallClockCache,
 }
 
-impl Ring {
-    /// Makes `file`, which is empty, a ring with this header.
-    pub(crate) fn create(file: &File, header: &Header) -> std::io::Result<Self> {
+impl RingWriter {
+    /// `file` must be empty. It is allocated in full, so that later writes cannot raise SIGBUS.
+    pub(crate) fn create(file: &File, header: &FileHeader) -> std::io::Result<Self> {
         let capacity = header.capacity as usize;
-        assert!(capacity.is_multiple_of(SLOT) && capacity > 0, "the recorder rounds the size");
+        assert!(
+            capacity.is_multiple_of(SLOT_BYTES) && capacity > 0,
+            "the recorder rounds the size"
+        );
         let length = HEADER_BYTES + capacity;
         fallocate(file, FallocateFlags::empty(), 0, length.cast_signed() as i64)?;
         let length = NonZeroUsize::new(length).ok_or(std::io::ErrorKind::InvalidInput)?;
-        let mut map = Mapping::new(file, length)?;
+        let mut mapping = FileMapping::new(file, length)?;
         let encoded = header.encode();
-        for copy in HEADER_COPIES {
-            map.bytes()[copy..copy + encoded.len()].copy_from_slice(&encoded);
+        for header_offset in HEADER_OFFSETS {
+            mapping.as_mut_slice()[header_offset..header_offset + encoded.len()]
+                .copy_from_slice(&encoded);
         }
         Ok(Self {
-            map,
-            seed: header.seed(),
-            next: 0,
-            sequence: 0,
-            heard: HeardTable::default(),
-            wall: WallReading::default(),
+            mapping,
+            checksum_seed: header.checksum_seed(),
+            write_offset: 0,
+            next_sequence: 0,
+            received_stamps: ReceivedStampTable::default(),
+            wall_clock_cache: WallClockCache::default(),
         })
     }
 
-    /// The number that the next record will get.
-    pub(crate) fn sequence(&self) -> u64 {
-        self.sequence
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.next_sequence
     }
 
-    /// Notes a received message: the next record will say that it comes after. False when the
-    /// table is full and a record has to be made first.
-    pub(crate) fn hear(&mut self, heard: Heard) -> bool {
-        self.heard.add(heard)
+    /// Queues the timestamp of a received message, so that the next record is ordered after that
+    /// message. Returns false if the table is full and a record must be written first.
+    pub(crate) fn try_add_received_stamp(&mut self, received: MessageReceipt) -> bool {
+        self.received_stamps.try_insert(received)
     }
 
-    /// Whether more messages wait to be noted than the next record can carry.
-    pub(crate) fn heard_more_than_one(&self) -> bool {
-        self.heard.used > 1
+    /// A record can carry only one received timestamp.
+    pub(crate) fn has_multiple_pending_stamps(&self) -> bool {
+        self.received_stamps.len > 1
     }
 
-    /// The wall time at that time since boot.
-    pub(crate) fn wall_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
-        self.wall.at(boot_ns, clock)
+    pub(crate) fn wall_ns_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
+        self.wall_clock_cache.wall_ns_at(boot_ns, clock)
     }
 
-    /// Stores a record over the oldest ones.
-    pub(crate) fn append(&mut self, times: Times, payload: Payload<'_>) {
-        let size = layout::slotted(payload.bytes.len());
-        let ring = &mut self.map.bytes()[HEADER_BYTES..];
-        if self.next + size > ring.len() {
-            for slot in ring[self.next..].chunks_mut(SLOT) {
+    /// Overwrites the oldest records once the ring is full.
+    pub(crate) fn append(&mut self, times: Timestamps, payload: Payload<'_>) {
+        let size = layout::padded_record_len(payload.bytes.len());
+        let ring = &mut self.mapping.as_mut_slice()[HEADER_BYTES..];
+        if self.write_offset + size > ring.len() {
+            for slot in ring[self.write_offset..].chunks_mut(SLOT_BYTES) {
                 layout::clear_slot(slot);
-                between();
+                yield_point();
             }
-            self.next = 0;
+            self.write_offset = 0;
         }
-        let stamp = Stamp {
-            sequence: self.sequence,
+        let stamp = RecordHeader {
+            sequence: self.next_sequence,
             boot_ns: times.boot_ns,
             wall_ns: times.wall_ns,
             hlc: times.hlc,
-            heard: self.heard.take(),
-            cut: payload.cut,
+            receipt: self.received_stamps.pop(),
+            truncated: payload.is_truncated,
         };
-        layout::write_record(&mut ring[self.next..], self.seed, &stamp, payload.bytes);
-        self.next += size;
-        self.sequence += 1;
-        assert!(self.next.is_multiple_of(SLOT) && self.next <= ring.len());
+        layout::write_record(
+            &mut ring[self.write_offset..],
+            self.checksum_seed,
+            &stamp,
+            payload.bytes,
+        );
+        self.write_offset += size;
+        self.next_sequence += 1;
+        assert!(self.write_offset.is_multiple_of(SLOT_BYTES) && self.write_offset <= ring.len());
     }
 
-    /// The whole recording, header included, into `out`.
+    /// The copy includes the header, so it can be parsed like a recording file.
     pub(crate) fn copy_to(&mut self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.map.bytes());
+        out.extend_from_slice(self.mapping.as_mut_slice());
     }
 }
 
-/// When a record was made, by all three clocks.
 #[derive(Clone, Copy)]
-pub(crate) struct Times {
+pub(crate) struct Timestamps {
     pub(crate) boot_ns: u64,
     pub(crate) wall_ns: u64,
     pub(crate) hlc: u64,
@@ -161,18 +168,18 @@ pub(crate) struct Times {
 
 /// The last reading of the wall clock. Within a burst of records, it is extrapolated from the time
 /// since boot, which saves a quarter of a record's cost. A jump of the wall clock shows after at
-/// most `WALL_REUSE`.
+/// most `WALL_CLOCK_CACHE_TTL`.
 #[derive(Default)]
-struct WallReading {
+struct WallClockCache {
     boot_ns: u64,
     wall_ns: u64,
 }
 
-impl WallReading {
-    fn at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
-        let since = boot_ns.wrapping_sub(self.boot_ns);
-        if since < WALL_REUSE_NS {
-            return self.wall_ns + since;
+impl WallClockCache {
+    fn wall_ns_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
+        let elapsed_ns = boot_ns.wrapping_sub(self.boot_ns);
+        if elapsed_ns < WALL_REUSE_NS {
+            return self.wall_ns + elapsed_ns;
         }
         *self = Self { boot_ns, wall_ns: clock.wall_ns() };
         self.wall_ns
@@ -180,39 +187,42 @@ impl WallReading {
 }
 
 /// Messages received since the last record, the latest of each sender.
-struct HeardTable {
-    entries: [Heard; MAX_HEARD],
-    used: usize,
+struct ReceivedStampTable {
+    entries: [MessageReceipt; MAX_PENDING_RECEIPTS],
+    len: usize,
 }
 
-impl Default for HeardTable {
+impl Default for ReceivedStampTable {
     fn default() -> Self {
-        Self { entries: [Heard { sender: Sender::UNKNOWN, stamp: 0 }; MAX_HEARD], used: 0 }
+        Self {
+            entries: [MessageReceipt { sender: SenderId::UNKNOWN, sent_hlc: 0 };
+                MAX_PENDING_RECEIPTS],
+            len: 0,
+        }
     }
 }
 
-impl HeardTable {
-    fn add(&mut self, heard: Heard) -> bool {
-        let known = self.entries[..self.used].iter_mut().find(|h| h.sender == heard.sender);
-        if let Some(known) = known {
-            known.stamp = known.stamp.max(heard.stamp);
+impl ReceivedStampTable {
+    fn try_insert(&mut self, received: MessageReceipt) -> bool {
+        let existing = self.entries[..self.len].iter_mut().find(|h| h.sender == received.sender);
+        if let Some(existing) = existing {
+            existing.sent_hlc = existing.sent_hlc.max(received.sent_hlc);
             return true;
         }
-        let Some(free) = self.entries.get_mut(self.used) else { return false };
-        *free = heard;
-        self.used += 1;
+        let Some(free) = self.entries.get_mut(self.len) else { return false };
+        *free = received;
+        self.len += 1;
         true
     }
 
-    fn take(&mut self) -> Option<Heard> {
-        self.used = self.used.checked_sub(1)?;
-        Some(self.entries[self.used])
+    fn pop(&mut self) -> Option<MessageReceipt> {
+        self.len = self.len.checked_sub(1)?;
+        Some(self.entries[self.len])
     }
 }
 
-/// An encoded payload.
 #[derive(Clone, Copy)]
 pub(crate) struct Payload<'a> {
     pub(crate) bytes: &'a [u8],
-    pub(crate) cut: bool,
+    pub(crate) is_truncated: bool,
 }

@@ -1,16 +1,17 @@
 //! The synchronization primitives of this crate. Programs and the tests under `tests/` use std's.
-//! The unit tests use shuttle's, which try many thread interleavings (`recorder/orders.rs`).
+//! The unit tests use shuttle's, which try many thread interleavings
+//! (`recorder/interleaving_tests.rs`).
 //!
-//! So a unit test that touches a lock or an atomic of this crate must run in `tried::orders` or
-//! `tried::alone`.
+//! So a unit test that touches a lock or an atomic of this crate must run in
+//! `shuttle_impl::explore_interleavings` or `shuttle_impl::run_single_threaded`.
 
-#[cfg(not(test))]
-pub(crate) use real::{AtomicU64, Mutex, MutexGuard, between, thread_local, yield_now};
 #[cfg(test)]
-pub(crate) use tried::{AtomicU64, Mutex, MutexGuard, between, thread_local, yield_now};
+pub(crate) use shuttle_impl::{AtomicU64, Mutex, MutexGuard, thread_local, yield_now, yield_point};
+#[cfg(not(test))]
+pub(crate) use std_impl::{AtomicU64, Mutex, MutexGuard, thread_local, yield_now, yield_point};
 
 #[cfg(not(test))]
-mod real {
+mod std_impl {
     pub(crate) use std::sync::atomic::AtomicU64;
     pub(crate) use std::sync::{Mutex, MutexGuard};
     pub(crate) use std::thread::yield_now;
@@ -18,12 +19,12 @@ mod real {
 
     /// Marks a point at which a reader in another process may intervene. It does nothing here.
     #[inline(always)]
-    #[allow(clippy::inline_always)] // it stands between two copies of every record
-    pub(crate) fn between() {}
+    #[allow(clippy::inline_always)] // called in the middle of every record write
+    pub(crate) fn yield_point() {}
 }
 
 #[cfg(test)]
-pub(crate) mod tried {
+pub(crate) mod shuttle_impl {
     use std::cell::Cell;
 
     pub(crate) use shuttle::sync::atomic::AtomicU64;
@@ -34,40 +35,46 @@ pub(crate) mod tried {
     use shuttle::scheduler::{PctScheduler, RandomScheduler, RoundRobinScheduler, Scheduler};
     use shuttle::{Config, Runner};
 
-    /// Deeper than any order that a failure of two or three threads needs.
-    const DEPTH: usize = 3;
-    /// A thread's stack: records are built on it.
+    /// The bug depth for shuttle's PCT scheduler. Races among two or three threads need no more.
+    const PCT_DEPTH: usize = 3;
+    /// Large, because records are built on the stack.
     const STACK_BYTES: usize = 256 << 10;
 
     std::thread_local! {
-        static TRYING: Cell<bool> = const { Cell::new(false) };
+        static IN_SHUTTLE_RUN: Cell<bool> = const { Cell::new(false) };
     }
 
-    pub(crate) fn between() {
-        if TRYING.get() {
+    pub(crate) fn yield_point() {
+        if IN_SHUTTLE_RUN.get() {
             yield_now();
         }
     }
 
-    /// Runs the scenario in `times` orders, half of them at random, half with few switches at
-    /// unlucky places. On a failure the order is printed, for `shuttle::replay`.
-    pub(crate) fn orders(times: usize, scenario: impl Fn() + Clone + Send + Sync + 'static) {
-        run(RandomScheduler::new(times.div_ceil(2)), scenario.clone());
-        run(PctScheduler::new(DEPTH, times / 2), scenario);
+    /// Half of the iterations use the random scheduler, and half the PCT scheduler. A failing
+    /// schedule is printed for `shuttle::replay`.
+    pub(crate) fn explore_interleavings(
+        iterations: usize,
+        scenario: impl Fn() + Clone + Send + Sync + 'static,
+    ) {
+        run_with_scheduler(RandomScheduler::new(iterations.div_ceil(2)), scenario.clone());
+        run_with_scheduler(PctScheduler::new(PCT_DEPTH, iterations / 2), scenario);
     }
 
-    /// Runs a scenario of one thread, in which there is nothing to order.
-    pub(crate) fn alone(scenario: impl Fn() + Send + Sync + 'static) {
-        run(RoundRobinScheduler::new(1), scenario);
+    /// Shuttle's primitives work only inside a runner, even with a single thread.
+    pub(crate) fn run_single_threaded(scenario: impl Fn() + Send + Sync + 'static) {
+        run_with_scheduler(RoundRobinScheduler::new(1), scenario);
     }
 
-    fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 'static) {
+    fn run_with_scheduler(
+        scheduler: impl Scheduler + 'static,
+        scenario: impl Fn() + Send + Sync + 'static,
+    ) {
         let mut config = Config::new();
         config.stack_size = STACK_BYTES;
-        // Orders of atomics weaker than sequential are not tried; that is known.
+        // Silences the warning that shuttle treats all atomic orderings as `SeqCst`.
         config.silence_warnings = true;
-        TRYING.set(true);
+        IN_SHUTTLE_RUN.set(true);
         Runner::new(scheduler, config).run(scenario);
-        TRYING.set(false);
+        IN_SHUTTLE_RUN.set(false);
     }
 }

@@ -1,32 +1,35 @@
-//! Whole processes: their log, their panic, their dumps.
+//! Tests process-wide logging, panic handling and dumps, mostly in child processes.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use crate::common::{child, child_dir, small};
+use crate::common::{child_dir, child_test_command, create_small_recorder};
 use tierce_trace::{
-    Entry, Error, Options, RecorderAt, Recording, Value, abort_on_panic, contain,
+    Entry, Error, RecorderLocation, Recording, TraceOptions, Value, abort_on_panic, contain_panic,
     default_recorder_dir, dump, hlc_now, hlc_observe_from, init, limits, record,
 };
 
-fn options(dir: &Path) -> Options {
-    Options { recorder: RecorderAt::Dir(dir.to_owned()), ..Options::daemon("agent@paris") }
+fn daemon_options(dir: &Path) -> TraceOptions {
+    TraceOptions {
+        recorder: RecorderLocation::Dir(dir.to_owned()),
+        ..TraceOptions::for_daemon("agent@paris")
+    }
 }
 
-fn stderr(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-fn ring(dir: &Path) -> Vec<Entry> {
+fn read_ring_entries(dir: &Path) -> Vec<Entry> {
     Recording::read(&dir.join("agent@paris.tfr")).unwrap().entries
 }
 
 #[test]
 fn child_that_logs() {
     let Some(dir) = child_dir() else { return };
-    let guard = init(options(&dir)).unwrap();
+    let guard = init(daemon_options(&dir)).unwrap();
     let span = tracing::warn_span!(target: "tierce_test", "grant", ticket = "web", term = 7);
     span.in_scope(|| {
         tracing::debug!(target: "tierce_test", rtt_ms = 1.5, "below the filter");
@@ -35,18 +38,19 @@ fn child_that_logs() {
     });
     tracing::trace!(target: "tierce_test", "too fine");
     record("moved", &[("outage_ms", 120_u64.into())]);
-    assert!(matches!(init(options(&dir)), Err(Error::AlreadyStarted)));
+    assert!(matches!(init(daemon_options(&dir)), Err(Error::AlreadyStarted)));
     drop(guard);
 }
 
 #[test]
-fn the_recorder_takes_our_debug_events_whatever_the_log_filter_says() {
+fn recorder_captures_debug_events_regardless_of_log_filter() {
     let dir = tempfile::tempdir().unwrap();
+    let env = [("TIERCE_LOG", "warn"), ("TIERCE_LOG_FORMAT", "json")];
     let output =
-        child("process::child_that_logs", dir.path()).env("TIERCE_LOG", "warn").output().unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
+        child_test_command("process::child_that_logs", dir.path()).envs(env).output().unwrap();
+    assert!(output.status.success(), "{}", stderr_text(&output));
 
-    let log: Vec<serde_json::Value> = stderr(&output)
+    let log: Vec<serde_json::Value> = stderr_text(&output)
         .lines()
         .map(|l| serde_json::from_str(l).unwrap_or_else(|e| panic!("{e}: {l}")))
         .collect();
@@ -56,12 +60,12 @@ fn the_recorder_takes_our_debug_events_whatever_the_log_filter_says() {
     assert_eq!(log[0]["spans"][0]["fields"]["term"], 7);
     assert!(log[0]["time"].as_str().unwrap().ends_with('Z'));
 
-    let entries = ring(dir.path());
-    let seen: Vec<String> = entries
+    let entries = read_ring_entries(dir.path());
+    let messages: Vec<String> = entries
         .iter()
         .map(|e| e.get("message").and_then(Value::as_str).unwrap_or(&e.kind).to_owned())
         .collect();
-    assert_eq!(seen, ["start", "below the filter", "lease \"late\"\n", "moved", "stop"]);
+    assert_eq!(messages, ["start", "below the filter", "lease \"late\"\n", "moved", "stop"]);
     let debug = &entries[1];
     assert_eq!(debug.get("rtt_ms"), Some(&Value::F64(1.5)));
     assert_eq!(debug.get("grant.ticket"), Some(&Value::Str("web".into())));
@@ -70,11 +74,11 @@ fn the_recorder_takes_our_debug_events_whatever_the_log_filter_says() {
 }
 
 #[test]
-fn text_logs_have_no_colour_away_from_a_terminal() {
+fn text_log_has_no_colour_without_terminal() {
     let dir = tempfile::tempdir().unwrap();
-    let output = child("process::child_that_logs_text", dir.path()).output().unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
-    let text = stderr(&output);
+    let output = child_test_command("process::child_that_logs_text", dir.path()).output().unwrap();
+    assert!(output.status.success(), "{}", stderr_text(&output));
+    let text = stderr_text(&output);
     assert!(text.contains("WARN") && text.contains("lease late"), "{text}");
     assert!(!text.contains('\x1b'), "{text:?}");
 }
@@ -82,7 +86,7 @@ fn text_logs_have_no_colour_away_from_a_terminal() {
 #[test]
 fn child_that_logs_text() {
     let Some(dir) = child_dir() else { return };
-    let _guard = init(Options { json: Some(false), ..options(&dir) }).unwrap();
+    let _guard = init(TraceOptions { json: Some(false), ..daemon_options(&dir) }).unwrap();
     tracing::warn!(target: "tierce_test", "lease late");
 }
 
@@ -90,19 +94,19 @@ fn child_that_logs_text() {
 fn child_that_panics() {
     let Some(dir) = child_dir() else { return };
     abort_on_panic();
-    let _guard = init(options(&dir)).unwrap();
+    let _guard = init(daemon_options(&dir)).unwrap();
     record("before", &[]);
     std::thread::spawn(|| panic!("term went backwards"));
-    std::thread::sleep(std::time::Duration::from_mins(1)); // what a daemon's other threads do
+    std::thread::sleep(std::time::Duration::from_mins(1)); // the abort must cut this short
 }
 
 #[test]
-fn a_panic_in_any_thread_is_recorded_and_dumped_and_ends_the_process() {
+fn panic_in_any_thread_dumps_recorder_and_aborts() {
     let dir = tempfile::tempdir().unwrap();
-    let output = child("process::child_that_panics", dir.path()).output().unwrap();
-    assert_eq!(output.status.signal(), Some(6), "SIGABRT, and not the end of its sleep");
-    assert!(stderr(&output).contains("term went backwards"));
-    let entries = only_dump(&dir.path().join("dumps"), "panic");
+    let output = child_test_command("process::child_that_panics", dir.path()).output().unwrap();
+    assert_eq!(output.status.signal(), Some(6), "expected SIGABRT");
+    assert!(stderr_text(&output).contains("term went backwards"));
+    let entries = read_single_dump(&dir.path().join("dumps"), "panic");
     assert_eq!(entries[1].kind, "before");
     assert_eq!(entries[2].get("message"), Some(&Value::Str("term went backwards".into())));
 }
@@ -113,21 +117,22 @@ fn child_that_contains_a_panic() {
         return;
     }
     abort_on_panic();
-    let broken = contain(|| -> () { panic!("in one tenant") });
-    assert_eq!(broken, Err(tierce_trace::Panic("in one tenant".to_owned())));
-    assert_eq!(contain(|| 7), Ok(7));
+    let result = contain_panic(|| -> () { panic!("in one tenant") });
+    assert_eq!(result, Err(tierce_trace::ContainedPanic("in one tenant".to_owned())));
+    assert_eq!(contain_panic(|| 7), Ok(7));
     std::thread::spawn(|| panic!("in the process")).join().unwrap_err();
 }
 
 #[test]
-fn a_contained_panic_ends_its_own_work_and_the_next_one_the_process() {
+fn only_uncontained_panic_aborts_process() {
     let dir = tempfile::tempdir().unwrap();
-    let output = child("process::child_that_contains_a_panic", dir.path()).output().unwrap();
-    assert_eq!(output.status.signal(), Some(6), "{}", stderr(&output));
-    assert!(stderr(&output).contains("in the process"), "{}", stderr(&output));
+    let output =
+        child_test_command("process::child_that_contains_a_panic", dir.path()).output().unwrap();
+    assert_eq!(output.status.signal(), Some(6), "{}", stderr_text(&output));
+    assert!(stderr_text(&output).contains("in the process"), "{}", stderr_text(&output));
 }
 
-fn only_dump(dir: &Path, reason: &str) -> Vec<Entry> {
+fn read_single_dump(dir: &Path, reason: &str) -> Vec<Entry> {
     let files: Vec<_> = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
     assert_eq!(files.len(), 1, "{files:?}");
     let name = files[0].file_name().unwrap().to_str().unwrap();
@@ -138,32 +143,35 @@ fn only_dump(dir: &Path, reason: &str) -> Vec<Entry> {
 #[test]
 fn dumps_are_limited_in_rate_and_in_number() {
     let dir = tempfile::tempdir().unwrap();
-    let to = dir.path().join("dumps");
+    let dump_dir = dir.path().join("dumps");
     // Each recorder has its own budget: restart it to make more dumps than are kept.
     for round in 0..=limits::MAX_DUMPS as u32 / limits::DUMP_BURST {
-        let recorder = small("agent@paris", dir.path());
+        let recorder = create_small_recorder("agent@paris", dir.path());
         for n in 0..limits::DUMP_BURST {
-            recorder.dump(&format!("ticket lost: web {round}/{n}"), &to).unwrap();
+            recorder.dump(&format!("ticket lost: web {round}/{n}"), &dump_dir).unwrap();
         }
-        let refused = recorder.dump("one too many", &to);
+        let refused = recorder.dump("one too many", &dump_dir);
         assert!(matches!(refused, Err(Error::TooManyDumps { .. })));
     }
-    let mut names: Vec<_> =
-        fs::read_dir(&to).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = fs::read_dir(&dump_dir)
+        .unwrap()
+        .map(|e| e.unwrap().file_name().into_string().unwrap())
+        .collect();
     names.sort();
     assert_eq!(names.len(), limits::MAX_DUMPS);
-    assert!(names[0].ends_with("ticket-lost--web-1-0.tfr"), "the oldest went: {names:?}");
-    assert!(names.iter().all(|n| Recording::read(&to.join(n)).is_ok()));
+    assert!(names[0].ends_with("ticket-lost--web-1-0.tfr"), "oldest dumps not deleted: {names:?}");
+    assert!(names.iter().all(|n| Recording::read(&dump_dir.join(n)).is_ok()));
 }
 
 #[test]
-fn a_bad_filter_is_told_with_its_text() {
-    let error = init(Options { filter: Some("tierce=loud".into()), ..Options::command("x") });
+fn invalid_filter_error_quotes_the_filter() {
+    let error =
+        init(TraceOptions { filter: Some("tierce=loud".into()), ..TraceOptions::for_command("x") });
     assert!(error.unwrap_err().to_string().contains("tierce=loud"));
 }
 
 #[test]
-fn without_a_recorder_everything_still_answers() {
+fn global_functions_are_usable_without_recorder() {
     record("nothing", &[]);
     assert!(matches!(dump("x", Path::new("/nonexistent")), Err(Error::NoRecorder)));
     let stamp = hlc_now() + (5 << 16);
@@ -172,8 +180,16 @@ fn without_a_recorder_everything_still_answers() {
 }
 
 #[test]
-fn the_usual_place_is_writable_and_private() {
+fn default_recorder_dir_is_not_world_writable() {
     use std::os::unix::fs::MetadataExt as _;
     let dir = default_recorder_dir().unwrap();
     assert_eq!(fs::metadata(&dir).unwrap().mode() & 0o002, 0, "{}", dir.display());
+}
+
+#[test]
+fn log_is_text_if_the_journal_stream_is_not_stderr() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = child_test_command("process::child_that_logs", dir.path());
+    let text = stderr_text(&command.env("JOURNAL_STREAM", "1:1").output().unwrap());
+    assert!(text.contains(" WARN ") && text.contains(r#"site="rome""#), "{text}");
 }

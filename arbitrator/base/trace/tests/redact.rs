@@ -2,8 +2,9 @@
 
 use tierce_trace::Redactor;
 
-/// As operators and programs write them. One looks like a word, the other does not.
-const TOLD: &[&str] = &[
+/// `geheimnis` looks like an ordinary word, so only its context reveals it. `Geh3imnis` is
+/// detectable by its shape.
+const LINES_WITH_SECRETS: &[&str] = &[
     "password=geheimnis",
     "passwd: geheimnis",
     "the password is geheimnis.",
@@ -42,8 +43,8 @@ const TOLD: &[&str] = &[
     "secret \"Geh3imnis+/=\";",
 ];
 
-/// Lines of real logs and commands.
-const HARMLESS: &[&str] = &[
+/// Taken from real logs and command output.
+const HARMLESS_LINES: &[&str] = &[
     concat!(
         r#"{"time":"2026-12-24T07:58:26.123456Z","level":"INFO","process":"agent@paris","#,
         r#""target":"tierce_agent::runner","fields":{"message":"web starts","#,
@@ -67,36 +68,36 @@ const HARMLESS: &[&str] = &[
 ];
 
 #[test]
-fn no_secret_stays_in_a_text() {
-    for line in TOLD {
-        let shown = Redactor::default().text(line);
-        let kept = ["geheimnis", "Geh3imnis"].iter().any(|secret| shown.contains(secret));
-        assert!(!kept && shown.contains("[removed "), "{line}\n{shown}");
+fn redact_text_removes_all_secrets() {
+    for line in LINES_WITH_SECRETS {
+        let redacted = Redactor::default().redact_text(line);
+        let leaked = ["geheimnis", "Geh3imnis"].iter().any(|secret| redacted.contains(secret));
+        assert!(!leaked && redacted.contains("[removed "), "{line}\n{redacted}");
     }
 }
 
 #[test]
-fn what_helps_is_still_there() {
+fn redact_text_keeps_harmless_lines_unchanged() {
     let mut redactor = Redactor::default();
     for name in ["n1", "eth0", "web"] {
-        redactor.name(name);
+        redactor.allow_name(name);
     }
-    for line in HARMLESS {
-        assert_eq!(redactor.text(line), *line);
+    for line in HARMLESS_LINES {
+        assert_eq!(redactor.redact_text(line), *line);
     }
 }
 
 #[test]
-fn what_was_removed_once_is_found_in_every_form() {
+fn redacted_value_is_removed_in_every_encoding() {
     let mut redactor = Redactor::default();
-    redactor.name("paris");
+    redactor.allow_name("paris");
     let secret = r#"a <"b'> & ü/c"#;
-    assert_eq!(redactor.value(secret), "[removed 1]");
-    assert_eq!(redactor.value("geheim"), "[removed 2]");
-    assert_eq!(redactor.value(secret), "[removed 1]");
-    assert_eq!(redactor.field("password", "paris"), "paris", "a name tells nothing");
-    let sought = redactor.sought();
-    for told in [
+    assert_eq!(redactor.redact_value(secret), "[removed 1]");
+    assert_eq!(redactor.redact_value("geheim"), "[removed 2]");
+    assert_eq!(redactor.redact_value(secret), "[removed 1]");
+    assert_eq!(redactor.redact_field("password", "paris"), "paris", "allowed names are kept");
+    let redactions = redactor.build_redactions();
+    for input in [
         secret,
         r#"{"x":"a <\"b'> & ü/c"}"#,
         "a%20%3C%22b%27%3E%20%26%20%C3%BC%2Fc",
@@ -104,24 +105,24 @@ fn what_was_removed_once_is_found_in_every_form() {
         "a &lt;&quot;b'&gt; &amp; ü/c",
         r#"'a <"b'\''> & ü/c'"#,
     ] {
-        assert!(sought.without(told).contains("[removed 1]"), "{told}");
+        assert!(redactions.apply(input).contains("[removed 1]"), "{input}");
     }
-    for (told, shown) in [
+    for (input, redacted) in [
         ("ungeheim, geheim", "ungeheim, [removed 2]"),
         ("Z2VoZWlt", "[removed 2]"),
         ("paris", "paris"),
     ] {
-        assert_eq!(sought.without(told), shown);
+        assert_eq!(redactions.apply(input), redacted);
     }
-    assert_eq!(sought.unnumbered().without("geheim"), "[removed]");
+    assert_eq!(redactions.without_numbers().apply("geheim"), "[removed]");
 }
 
 #[test]
-fn short_secrets_and_the_parts_of_long_ones_are_found_again() {
+fn second_pass_removes_short_secrets_and_fragments() {
     let mut redactor = Redactor::default();
-    redactor.secret("pw", "qwz");
-    redactor.value(r#"{"k": ["nested"]}"#);
-    redactor.value("first\nsecond");
-    let left = redactor.sought().unnumbered().without("qwz nested second stays");
-    assert_eq!(left, "[removed] [removed] [removed] stays");
+    redactor.redact_if_secret_key("pw", "qwz");
+    redactor.redact_value(r#"{"k": ["nested"]}"#);
+    redactor.redact_value("first\nsecond");
+    let redacted = redactor.build_redactions().without_numbers().apply("qwz nested second stays");
+    assert_eq!(redacted, "[removed] [removed] [removed] stays");
 }

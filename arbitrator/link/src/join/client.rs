@@ -1,5 +1,5 @@
-//! Joining and renewing, from the member's side. No daemon is needed:
-//! a socket is made for the call.
+//! The client side of joining and certificate renewal. Each call opens its own socket, so no daemon
+//! is needed.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,173 +15,202 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::setup::Invitation;
-use super::{JOIN_ALPN, JoinRefusal, JoinRequest, JoinResponse, JoinString, check_addresses};
+use super::{JOIN_ALPN, JoinRefusal, JoinRequest, JoinResponse, JoinString, validate_addresses};
 use crate::error::{LinkError, Refusal};
-use crate::exchange::{AskError, exchange};
 use crate::identity::Tenant;
 use crate::limits::{JOIN_TIMEOUT, MAX_JOIN_MESSAGE_BYTES, TenantQuota};
-use crate::pki::{CERT_FILE, CertInfo, Fingerprint, MemberDir, PkiError, write_member};
-use crate::tls::{self, TenantTls, Trust};
+use crate::pki::{
+    CERT_FILE, CertInfo, Fingerprint, MemberCredentials, PkiError, write_member_credentials,
+};
+use crate::request_client::{RequestError, connect_and_request};
+use crate::tls::{self, ServerTrust, TenantTls};
 
-/// Addresses that one name may stand for here.
-const MAX_RESOLVED: usize = 4;
+const MAX_RESOLVED_ADDRESSES: usize = 4;
 
-/// Why a join or a renewal failed. The member's folder is as it was.
+/// A failed join or renewal. Nothing is written to the member's directory until the response has
+/// been verified.
 #[derive(Debug, Error)]
 #[error("{}", self.diagnose())]
 pub enum JoinError {
-    /// The folder has a certificate already.
-    Occupied(PathBuf),
-    /// Nobody answered.
+    AlreadyJoined(PathBuf),
     Unreachable {
-        /// Each address and what happened there.
-        tried: String,
+        /// One `address: error` entry for each attempt, separated by semicolons.
+        failed_attempts: String,
     },
-    /// Whoever answered does not belong to the authority that the string pins.
+    /// The server's certificate is not from the authority that the join string pins.
     WrongCa {
-        /// Where.
         address: String,
     },
-    /// The other side refused the connection.
-    Link {
-        /// Where.
+    /// Either side refused the connection, so the authority did not process the request.
+    HandshakeRefused {
         address: String,
-        /// Why.
         refusal: Refusal,
     },
-    /// The authority said no.
     Refused(JoinRefusal),
-    /// The answer makes no sense.
-    Answer {
-        /// Where.
+    InvalidResponse {
         address: String,
-        /// What does not fit.
-        what: &'static str,
+        reason: &'static str,
     },
-    /// The addresses cannot be used.
-    Addresses(Diagnosis),
-    /// A file or a certificate.
+    InvalidAddresses(Diagnosis),
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// TLS or the socket.
     #[error(transparent)]
-    Local(#[from] LinkError),
+    LocalLink(#[from] LinkError),
 }
 
 impl Diagnose for JoinError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Occupied(path) => {
+            Self::AlreadyJoined(path) => {
                 Diagnosis::new(format!("{} holds a member's certificate already", path.display()))
-                    .effect("it was not touched")
-                    .remedy(remedy!("renew it, or choose another folder"))
+                    .with_effect("it was not touched")
+                    .with_remedy(remedy!("renew it, or choose another directory"))
             }
-            Self::Unreachable { tried } => {
-                Diagnosis::unchanged(format!("no address answered ({tried})")).remedy(remedy!(
-                    "check that a member that serves joins is running and that UDP passes, then \
-                     try again: the string is still good"
-                ))
-            }
-            Self::WrongCa { address } => Diagnosis::new(format!(
-                "{address} showed a certificate that the tenant's authority did not sign"
+            Self::Unreachable { failed_attempts } => Diagnosis::nothing_changed(format!(
+                "no address answered ({failed_attempts})"
             ))
-            .effect("the secret was not sent")
-            .remedy(remedy!("check the address, or ask for a new join string")),
-            Self::Link { address, refusal } => {
+            .with_remedy(remedy!(
+                "check that a member that serves joins is running and that UDP passes, then \
+                     try again: the join string is still valid"
+            )),
+            Self::WrongCa { address } => Diagnosis::new(format!(
+                "{address} presented a certificate that the tenant's authority did not sign"
+            ))
+            .with_effect("the secret was not sent")
+            .with_remedy(remedy!("check the address, or ask for a new join string")),
+            Self::HandshakeRefused { address, refusal } => {
                 Diagnosis::new(format!("{address} refused: {}", refusal.as_str()))
-                    .remedy(refusal.hint())
+                    .with_remedy(refusal.remedy())
             }
             Self::Refused(refusal) => refusal.diagnose(),
-            Self::Answer { address, what } => {
-                Diagnosis::unchanged(format!("{address} gave an answer that does not fit: {what}"))
-                    .remedy(remedy!("check the versions on both sides"))
+            Self::InvalidResponse { address, reason: detail } => {
+                Diagnosis::nothing_changed(format!("{address} sent an invalid response: {detail}"))
+                    .with_remedy(remedy!("check the versions on both sides"))
             }
-            Self::Addresses(reason) => {
-                reason.clone().context("addresses refused").effect("nothing was tried")
+            Self::InvalidAddresses(reason) => {
+                reason.clone().context("invalid addresses").with_effect("nothing was tried")
             }
             Self::Pki(error) => error.diagnose(),
-            Self::Local(error) => error.diagnose(),
+            Self::LocalLink(error) => error.diagnose(),
         }
     }
 }
 
-/// Joins a tenant: makes a key, redeems the string, writes the member's folder.
+/// Generates a key, redeems the join string, and writes the member's credentials to `dir`.
+///
+/// # Errors
+///
+/// Fails if `dir` already has a certificate or cannot be written, no server of the pinned authority
+/// is reachable, the invitation is refused, or the returned certificate does not match the request.
 pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinError> {
     if dir.join(CERT_FILE).exists() {
-        return Err(JoinError::Occupied(dir.into()));
+        return Err(JoinError::AlreadyJoined(dir.into()));
     }
     let tenant = &invitation.identity.tenant;
-    let (key, csr) = new_key()?;
+    let (key, csr) = generate_key_and_csr()?;
     let request = JoinRequest::Join {
         identity: invitation.identity.clone(),
         secret: invitation.secret.clone(),
         csr,
     };
-    let trust = || Trust::Pinned { tenant: tenant.clone(), ca: invitation.ca };
+    let trust = || ServerTrust::PinnedCa { tenant: tenant.clone(), ca: invitation.ca_fingerprint };
     let (response, address) =
-        ask_any(&invitation.addresses, tenant, &trust, None, &request).await?;
-    let grant = Grant::read(response, &address)?;
-    if Fingerprint::of(&grant.ca) != invitation.ca {
-        return Err(JoinError::Answer { address, what: "it names another authority" });
+        request_from_any_address(&invitation.addresses, tenant, &trust, None, &request).await?;
+    let grant = VerifiedGrant::from_response(response, &address)?;
+    if Fingerprint::compute(&grant.ca) != invitation.ca_fingerprint {
+        return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
     if grant.info.identity != invitation.identity {
-        return Err(JoinError::Answer { address, what: "the certificate is somebody else's" });
+        return Err(JoinError::InvalidResponse {
+            address,
+            reason: "the certificate belongs to another member",
+        });
     }
-    grant.store(dir, &key, &address)
+    grant.write_credentials(dir, &key, &address)
 }
 
 /// Fetches and decrypts the set-up of an invitation. This uses the invitation up.
+///
+/// # Errors
+///
+/// Fails if no reachable server has the invitation, the invitation is used or expired, or the
+/// set-up does not decrypt.
 pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> {
-    let JoinString { identity, addresses, ca, .. } = &invitation.0;
-    let trust = || Trust::Pinned { tenant: identity.tenant.clone(), ca: *ca };
-    let request = JoinRequest::Setup(invitation.id());
-    match ask_any(addresses, &identity.tenant, &trust, None, &request).await {
+    let JoinString { identity, addresses, ca_fingerprint: ca, .. } = &invitation.0;
+    let trust = || ServerTrust::PinnedCa { tenant: identity.tenant.clone(), ca: *ca };
+    let request = JoinRequest::FetchSetup(invitation.id());
+    match request_from_any_address(addresses, &identity.tenant, &trust, None, &request).await {
         Ok((JoinResponse::Setup(sealed), address)) => {
-            let what = "the inviter did not make this set-up";
-            invitation.open(sealed).ok_or(JoinError::Answer { address, what })
+            let reason = "the set-up cannot be decrypted with this invitation";
+            invitation.decrypt_setup(sealed).ok_or(JoinError::InvalidResponse { address, reason })
         }
         Ok((JoinResponse::Refused(refusal), _)) => Err(JoinError::Refused(refusal)),
-        Ok((_, address)) => Err(JoinError::Answer { address, what: "it is no set-up" }),
+        Ok((_, address)) => {
+            Err(JoinError::InvalidResponse { address, reason: "expected a set-up" })
+        }
         Err(e) => Err(e),
     }
 }
 
-/// Renews a member's certificate with a new key, in place. A running daemon takes it up with
-/// `Link::reload_tenant`.
-pub async fn renew(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
+/// Replaces the certificate and the key in `dir`. A running daemon uses them only after
+/// `HandshakeRefused::reload_tenant`.
+///
+/// # Errors
+///
+/// Fails if `dir` cannot be read or written, no server is reachable, the renewal is refused, or the
+/// returned certificate does not match the request.
+pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
     let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
-    let (key, csr) = new_key()?;
-    let (response, address) = ask_as_member(&tls, addresses, &JoinRequest::Renew { csr }).await?;
-    let grant = Grant::read(response, &address)?;
-    let member = MemberDir::load(dir)?;
+    let (key, csr) = generate_key_and_csr()?;
+    let (response, address) =
+        request_as_member(&tls, addresses, &JoinRequest::Renew { csr }).await?;
+    let grant = VerifiedGrant::from_response(response, &address)?;
+    let member = MemberCredentials::load(dir)?;
     if grant.ca != *member.ca {
-        return Err(JoinError::Answer { address, what: "it names another authority" });
+        return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
     if grant.info.identity != member.info.identity {
-        return Err(JoinError::Answer { address, what: "the certificate is somebody else's" });
+        return Err(JoinError::InvalidResponse {
+            address,
+            reason: "the certificate belongs to another member",
+        });
     }
-    grant.store(dir, &key, &address)
+    grant.write_credentials(dir, &key, &address)
 }
 
-/// Fetches the revocation list; gives whether a newer one was written.
+/// Returns true if a newer CRL was written to `dir`.
+///
+/// # Errors
+///
+/// Fails if `dir` cannot be read or written, no server provides the CRL, or the CRL is invalid or
+/// lacks known revocations.
 pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinError> {
     let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
-    let answer = match ask_as_member(&tls, addresses, &JoinRequest::Crl).await {
+    let outcome = match request_as_member(&tls, addresses, &JoinRequest::FetchCrl).await {
         // The list revokes this member, which must still be able to learn that.
-        Err(JoinError::Link { refusal: Refusal::Revoked, .. }) => {
-            let trust = || Trust::Tenant { tls: tls.clone(), peer: None };
-            ask_any(addresses, &tls.info.identity.tenant, &trust, None, &JoinRequest::Crl).await
+        Err(JoinError::HandshakeRefused { refusal: Refusal::Revoked, .. }) => {
+            let trust = || ServerTrust::TenantCa { tls: tls.clone(), peer: None };
+            request_from_any_address(
+                addresses,
+                &tls.local_cert.identity.tenant,
+                &trust,
+                None,
+                &JoinRequest::FetchCrl,
+            )
+            .await
         }
-        answer => answer,
+        outcome => outcome,
     };
-    let (response, address) = answer?;
+    let (response, address) = outcome?;
     match response {
-        JoinResponse::Crl(der) => {
-            Ok(crate::pki::take_up_crl(dir, &MemberDir::load(dir)?.ca, der.as_deref())?)
-        }
+        JoinResponse::Crl(der) => Ok(crate::pki::store_crl_if_newer(
+            dir,
+            &MemberCredentials::load(dir)?.ca,
+            der.as_deref(),
+        )?),
         JoinResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
         JoinResponse::Granted { .. } | JoinResponse::Setup(_) => {
-            Err(JoinError::Answer { address, what: "it is no revocation list" })
+            Err(JoinError::InvalidResponse { address, reason: "expected a revocation list" })
         }
     }
 }
@@ -190,147 +219,168 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
 #[derive(Debug)]
 pub struct PendingKey {
     key: KeyPair,
-    /// The signing request, DER.
+    /// DER-encoded.
     pub csr: Vec<u8>,
 }
 
 impl PendingKey {
-    /// Makes the key and its signing request.
+    /// Generates a key pair and its certificate signing request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cryptographic library cannot generate the key or sign the request.
     pub fn new() -> Result<Self, PkiError> {
-        new_key().map(|(key, csr)| Self { key, csr })
+        generate_key_and_csr().map(|(key, csr)| Self { key, csr })
     }
 
-    /// Replaces authority, certificate and key in a member's folder. The name must stay the same.
+    /// Replaces the CA certificate, certificate and key in `dir`. The member's identity must not
+    /// change.
     pub(crate) fn install(self, dir: &Path, ca: Vec<u8>, cert: Vec<u8>) -> Result<(), JoinError> {
         let address = "the new authority".to_owned();
-        let grant = Grant::read(JoinResponse::Granted { cert, ca, crl: None }, &address)?;
-        if grant.info.identity != MemberDir::load(dir)?.info.identity {
-            return Err(JoinError::Answer { address, what: "the certificate is somebody else's" });
+        let grant =
+            VerifiedGrant::from_response(JoinResponse::Granted { cert, ca, crl: None }, &address)?;
+        if grant.info.identity != MemberCredentials::load(dir)?.info.identity {
+            return Err(JoinError::InvalidResponse {
+                address,
+                reason: "the certificate belongs to another member",
+            });
         }
-        grant.store(dir, &self.key, &address).map(drop)
+        grant.write_credentials(dir, &self.key, &address).map(drop)
     }
 }
 
-// --- what was granted -----------------------------------------------------------------------
-
-struct Grant {
+struct VerifiedGrant {
     cert: Vec<u8>,
     ca: Vec<u8>,
     crl: Option<Vec<u8>>,
     info: CertInfo,
 }
 
-impl Grant {
-    fn read(response: JoinResponse, address: &str) -> Result<Self, JoinError> {
-        let bad = |what| JoinError::Answer { address: address.to_owned(), what };
+impl VerifiedGrant {
+    fn from_response(response: JoinResponse, address: &str) -> Result<Self, JoinError> {
+        let invalid = |reason| JoinError::InvalidResponse { address: address.to_owned(), reason };
         let (cert, ca, crl) = match response {
             JoinResponse::Granted { cert, ca, crl } => (cert, ca, crl),
             JoinResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
             JoinResponse::Crl(_) | JoinResponse::Setup(_) => {
-                return Err(bad("it is no certificate"));
+                return Err(invalid("expected a certificate"));
             }
         };
-        let info = CertInfo::from_der(&cert).ok_or_else(|| bad("not a member's certificate"))?;
-        let signed = x509_parser::parse_x509_certificate(&ca).is_ok_and(|(_, ca)| {
+        let info =
+            CertInfo::from_der(&cert).ok_or_else(|| invalid("not a member's certificate"))?;
+        let is_signed = x509_parser::parse_x509_certificate(&ca).is_ok_and(|(_, ca)| {
             x509_parser::parse_x509_certificate(&cert)
                 .is_ok_and(|(_, cert)| cert.verify_signature(Some(ca.public_key())).is_ok())
         });
-        if !signed {
-            return Err(bad("the authority did not sign the certificate"));
+        if !is_signed {
+            return Err(invalid("the authority did not sign the certificate"));
         }
         Ok(Self { cert, ca, crl, info })
     }
 
-    fn store(self, dir: &Path, key: &KeyPair, address: &str) -> Result<CertInfo, JoinError> {
+    fn write_credentials(
+        self,
+        dir: &Path,
+        key: &KeyPair,
+        address: &str,
+    ) -> Result<CertInfo, JoinError> {
         let key_pem = key.serialize_pem();
-        if !fits(&self.cert, &key_pem) {
+        if !key_matches_certificate(&self.cert, &key_pem) {
             let address = address.to_owned();
-            return Err(JoinError::Answer { address, what: "the certificate has another key" });
+            return Err(JoinError::InvalidResponse {
+                address,
+                reason: "the certificate does not match the new key",
+            });
         }
         let cert_pem = crate::pki::certificate_pem(&self.cert);
-        write_member(dir, &self.ca, &cert_pem, &key_pem, self.crl.as_deref())?;
+        write_member_credentials(dir, &self.ca, &cert_pem, &key_pem, self.crl.as_deref())?;
         Ok(self.info)
     }
 }
 
-fn fits(cert: &[u8], key_pem: &str) -> bool {
+fn key_matches_certificate(cert: &[u8], key_pem: &str) -> bool {
     PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .ok()
-        .and_then(|der| crate::crypto::provider().key_provider.load_private_key(der).ok())
+        .and_then(|der| crate::crypto::crypto_provider().key_provider.load_private_key(der).ok())
         .map(|key| CertifiedKey::new(vec![CertificateDer::from(cert.to_vec())], key))
         .is_some_and(|pair| pair.keys_match().is_ok())
 }
 
-fn new_key() -> Result<(KeyPair, Vec<u8>), PkiError> {
-    let key = KeyPair::generate().map_err(PkiError::crypto("making a key"))?;
+fn generate_key_and_csr() -> Result<(KeyPair, Vec<u8>), PkiError> {
+    let key = KeyPair::generate().map_err(PkiError::crypto_context("generating a key"))?;
     let csr = CertificateParams::default()
         .serialize_request(&key)
-        .map_err(PkiError::crypto("making a signing request"))?;
+        .map_err(PkiError::crypto_context("creating a signing request"))?;
     Ok((key, csr.der().to_vec()))
 }
 
-// --- asking ---------------------------------------------------------------------------------
-
-async fn ask_as_member(
+async fn request_as_member(
     tls: &Arc<TenantTls>,
     addresses: &[String],
     request: &JoinRequest,
 ) -> Result<(JoinResponse, String), JoinError> {
-    let trust = || Trust::Tenant { tls: tls.clone(), peer: None };
-    ask_any(addresses, &tls.info.identity.tenant, &trust, Some(tls), request).await
+    let trust = || ServerTrust::TenantCa { tls: tls.clone(), peer: None };
+    request_from_any_address(addresses, &tls.local_cert.identity.tenant, &trust, Some(tls), request)
+        .await
 }
 
-/// Tries the addresses in turn until one answers. Any answer is final: a secret that one address
-/// refused is not offered to the next.
-async fn ask_any(
+/// Tries the addresses in order, and returns the first response with its address. Any response is
+/// final: a secret that one server refused is not offered to the next.
+async fn request_from_any_address(
     addresses: &[String],
     tenant: &Tenant,
-    trust: &(dyn Fn() -> Trust + Sync),
-    show: Option<&Arc<TenantTls>>,
+    trust: &(dyn Fn() -> ServerTrust + Sync),
+    client_credentials: Option<&Arc<TenantTls>>,
     request: &JoinRequest,
 ) -> Result<(JoinResponse, String), JoinError> {
-    check_addresses(addresses).map_err(|e| JoinError::Addresses(e.diagnose()))?;
+    validate_addresses(addresses).map_err(|e| JoinError::InvalidAddresses(e.diagnose()))?;
     let bytes =
         request.encode().ok_or_else(|| LinkError::Tls("a request cannot be encoded".into()))?;
-    let mut refused = None;
-    let mut tried = Vec::new();
+    let mut last_refusal = None;
+    let mut failed_attempts = Vec::new();
     for address in addresses {
         let targets: Vec<SocketAddr> = match timeout(JOIN_TIMEOUT, lookup_host(address)).await {
-            Ok(Ok(found)) => found.take(MAX_RESOLVED).collect(),
+            Ok(Ok(resolved)) => resolved.take(MAX_RESOLVED_ADDRESSES).collect(),
             Ok(Err(e)) => {
-                tried.push(format!("{address}: {e}"));
+                failed_attempts.push(format!("{address}: {e}"));
                 continue;
             }
             Err(_) => {
-                tried.push(format!("{address}: its name was not resolved in time"));
+                failed_attempts.push(format!("{address}: name resolution timed out"));
                 continue;
             }
         };
         for target in targets {
-            let (config, verdict) =
-                tls::client_config(trust(), show.map(AsRef::as_ref), vec![JOIN_ALPN.to_vec()])?;
+            let (config, verify_failure) = tls::client_config(
+                trust(),
+                client_credentials.map(AsRef::as_ref),
+                vec![JOIN_ALPN.to_vec()],
+            )?;
             let result = timeout(JOIN_TIMEOUT, send_with_retry(target, tenant, config, &bytes));
-            let failure = match result.await.map(|answer| answer.map(|b| JoinResponse::decode(&b)))
-            {
-                Ok(Ok(Some(response))) => return Ok((response, address.clone())),
-                Ok(Ok(None)) => AskError::Answer("it cannot be read"),
-                Ok(Err(failure)) => failure,
-                Err(_) => AskError::Unreachable("no answer in time".into()),
-            };
+            let failure =
+                match result.await.map(|outcome| outcome.map(|b| JoinResponse::decode(&b))) {
+                    Ok(Ok(Some(response))) => return Ok((response, address.clone())),
+                    Ok(Ok(None)) => RequestError::InvalidResponse("malformed message"),
+                    Ok(Err(failure)) => failure,
+                    Err(_) => RequestError::Unreachable("no answer in time".into()),
+                };
             let address = address.clone();
-            match (verdict.get(), failure) {
-                (Some(Refusal::WrongCa), _) => refused = Some(JoinError::WrongCa { address }),
-                (Some(refusal), _) | (None, AskError::Refused(refusal)) => {
-                    refused = Some(JoinError::Link { address, refusal });
+            match (verify_failure.get(), failure) {
+                (Some(Refusal::WrongCa), _) => last_refusal = Some(JoinError::WrongCa { address }),
+                (Some(refusal), _) | (None, RequestError::Refused(refusal)) => {
+                    last_refusal = Some(JoinError::HandshakeRefused { address, refusal });
                 }
-                (None, AskError::Answer(what)) => {
-                    return Err(JoinError::Answer { address, what });
+                (None, RequestError::InvalidResponse(reason)) => {
+                    return Err(JoinError::InvalidResponse { address, reason });
                 }
-                (None, AskError::Unreachable(why)) => tried.push(format!("{address}: {why}")),
+                (None, RequestError::Unreachable(error)) => {
+                    failed_attempts.push(format!("{address}: {error}"));
+                }
             }
         }
     }
-    Err(refused.unwrap_or(JoinError::Unreachable { tried: tried.join("; ") }))
+    Err(last_refusal
+        .unwrap_or(JoinError::Unreachable { failed_attempts: failed_attempts.join("; ") }))
 }
 
 /// Sends the request a second time if its connection dies. A node's agent replaces its listener
@@ -340,13 +390,22 @@ async fn send_with_retry(
     tenant: &Tenant,
     config: rustls::ClientConfig,
     request: &[u8],
-) -> Result<Vec<u8>, AskError> {
+) -> Result<Vec<u8>, RequestError> {
     let send = || {
         let request = || request.to_vec();
-        exchange(target, tenant, config.clone(), JOIN_TIMEOUT, request, MAX_JOIN_MESSAGE_BYTES)
+        connect_and_request(
+            target,
+            tenant,
+            config.clone(),
+            JOIN_TIMEOUT,
+            request,
+            MAX_JOIN_MESSAGE_BYTES,
+        )
     };
     match send().await {
-        Err(AskError::Unreachable(_) | AskError::Refused(Refusal::Shutdown)) => send().await,
+        Err(RequestError::Unreachable(_) | RequestError::Refused(Refusal::Shutdown)) => {
+            send().await
+        }
         result => result,
     }
 }

@@ -1,79 +1,72 @@
-//! The messages of a join connection: one request and one answer in postcard, on the two halves of
-//! one stream. The decoders accept any input, and the reader bounds its size.
+//! The messages of a join connection: one request and one response, in postcard, on one
+//! bidirectional stream. The decoders accept any input; the caller bounds its size.
 
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
 use crate::pki::invitation::{JoinRefusal, Secret};
 
-/// What a client asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinRequest {
-    /// A certificate for an invitation.
+    /// Redeems a one-time invitation for a certificate.
     Join {
-        /// Who the client believes to be.
+        /// Must match the identity that was invited.
         identity: Identity,
-        /// The invitation's secret.
         secret: Secret,
-        /// Signing request, DER.
+        /// DER-encoded. Only its public key is used.
         csr: Vec<u8>,
     },
-    /// A new certificate for the one shown in the handshake.
+    /// The identity is taken from the client certificate of the TLS handshake.
     Renew {
-        /// Signing request, DER.
+        /// DER-encoded. Only its public key is used.
         csr: Vec<u8>,
     },
-    /// The revocation list; a certificate must be shown.
-    Crl,
-    /// The encrypted set-up of an invitation, by its id.
-    Setup([u8; 32]),
+    /// Needs no client certificate, so that a revoked member can learn of its revocation.
+    FetchCrl,
+    /// Holds the invitation's ID, which is derived from its secret but does not reveal it.
+    FetchSetup([u8; 32]),
 }
 
-/// What the server answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinResponse {
-    /// Here is the certificate.
     Granted {
-        /// DER.
+        /// The member's new certificate, DER-encoded.
         cert: Vec<u8>,
         /// The authority's certificate, DER.
         ca: Vec<u8>,
-        /// The revocation list, DER.
+        /// DER-encoded; `None` if nothing was ever revoked.
         crl: Option<Vec<u8>>,
     },
-    /// Here is the revocation list, if anything was ever revoked.
+    /// DER-encoded; `None` if nothing was ever revoked.
     Crl(Option<Vec<u8>>),
-    /// No, and why.
     Refused(JoinRefusal),
-    /// Here is the encrypted set-up.
+    /// Encrypted with a key derived from the invitation's secret.
     Setup(Vec<u8>),
 }
 
 impl JoinRequest {
-    /// The bytes that travel.
     pub fn encode(&self) -> Option<Vec<u8>> {
         postcard::to_stdvec(self).ok()
     }
 
-    /// Reads what came; `None` is garbage.
+    /// Returns `None` for malformed input or trailing bytes.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        whole(bytes)
+        decode_exact(bytes)
     }
 }
 
 impl JoinResponse {
-    /// The bytes that travel.
     pub fn encode(&self) -> Option<Vec<u8>> {
         postcard::to_stdvec(self).ok()
     }
 
-    /// Reads what came; `None` is garbage.
+    /// Returns `None` for malformed input or trailing bytes.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        whole(bytes)
+        decode_exact(bytes)
     }
 }
 
-fn whole<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
+fn decode_exact<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Some(value),
         _ => None,
@@ -87,14 +80,14 @@ mod tests {
     use tierce_tests::fuzz;
 
     #[test]
-    fn messages_survive_the_wire_and_nothing_may_follow_them() {
+    fn messages_round_trip_and_trailing_bytes_are_rejected() {
         let identity = Identity::new("t", Role::Site, "a").unwrap();
         let request = JoinRequest::Join { identity, secret: Secret([1; 32]), csr: vec![1, 2, 3] };
         let mut bytes = request.encode().unwrap();
         assert_eq!(JoinRequest::decode(&bytes), Some(request));
         bytes.push(0);
         assert_eq!(JoinRequest::decode(&bytes), None);
-        let response = JoinResponse::Refused(JoinRefusal::Used);
+        let response = JoinResponse::Refused(JoinRefusal::AlreadyUsed);
         assert_eq!(JoinResponse::decode(&response.encode().unwrap()), Some(response));
     }
 
@@ -112,7 +105,7 @@ mod tests {
             JoinResponse::Refused(JoinRefusal::WrongName { invited }).encode().unwrap(),
         ];
         bolero::check!().for_each(|bytes: &[u8]| {
-            for input in fuzz::inputs(&samples, bytes) {
+            for input in fuzz::raw_and_mutated(&samples, bytes) {
                 if let Some(request) = JoinRequest::decode(&input) {
                     assert_eq!(JoinRequest::decode(&request.encode().unwrap()), Some(request));
                 }

@@ -3,25 +3,26 @@
 //! An operator invites a member by name and hands over one string. The string contains the
 //! addresses to contact, the authority's fingerprint, an expiry time and a one-time secret. The new
 //! member generates its own key, which never leaves its machine. Any member that has the
-//! authority's folder can serve joins. It must present a certificate from that authority before the
-//! secret is sent to it.
+//! authority's directory can serve joins. It must present a certificate from that authority before
+//! the secret is sent to it.
 //!
 //! Renewal works the same way, but the member presents its current certificate instead of a string.
-//! So a certificate can be replaced while the daemon runs: [`renew`], then reload the tenant.
+//! So a certificate can be replaced while the daemon runs: [`renew_certificate`], then reload the
+//! tenant.
 //!
 //! An [`Invitation`] also brings the configuration, and lets a node join its own site.
 //!
-//! Reading order: `setup`, `message` (what travels), `client`, `server`.
+//! Reading order: `setup`, `message` (wire format), `client`, `server`.
 
 mod client;
 mod message;
 pub(crate) mod server;
 mod setup;
 
-pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew};
+pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew_certificate};
 pub use message::{JoinRequest, JoinResponse};
 pub use setup::Invitation;
 
 pub use crate::alpn::JOIN_ALPN;
-pub(crate) use crate::pki::invitation::check_addresses;
+pub(crate) use crate::pki::invitation::validate_addresses;
 pub use crate::pki::invitation::{JoinRefusal, JoinString, JoinStringError, Secret};

@@ -1,4 +1,4 @@
-//! Serving joins and renewals: one request, one answer, then the connection ends.
+//! The server side of joins and renewals. A connection carries one request and one response.
 //!
 //! Clients without a certificate cannot lock others out. A client takes a slot at the authority
 //! only after its request has been read. If too many clients stay silent, the oldest is dropped.
@@ -17,107 +17,111 @@ use super::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::counters::Counters;
 use crate::error::Refusal;
 use crate::limits::{
-    JOIN_TIMEOUT, MAX_CONCURRENT_JOINS, MAX_JOIN_MESSAGE_BYTES, MAX_SILENT_JOINERS,
+    JOIN_TIMEOUT, MAX_CONCURRENT_JOINS, MAX_IDLE_JOIN_CONNECTIONS, MAX_JOIN_MESSAGE_BYTES,
 };
-use crate::pki::{Ca, CertInfo, Granted};
+use crate::pki::{Ca, CertInfo, CertificateGrant};
 use crate::sync::lock;
 
-/// The answer may take this long to arrive after it was written.
-const LINGER: Duration = Duration::from_secs(2);
+/// Time for the response to reach the client before the server closes the connection.
+const CLOSE_LINGER: Duration = Duration::from_secs(2);
 
-/// What this member can hand out.
-pub(crate) struct Offers {
-    /// Certificates, if it has the authority.
+pub(crate) struct JoinServices {
+    /// `None` unless this member hosts the tenant's authority.
     pub(crate) ca: Option<Arc<Ca>>,
-    /// Set-ups, if it has made invitations: their folder.
-    pub(crate) invitations: Option<PathBuf>,
+    /// `None` unless this member has created invitations.
+    pub(crate) invitations_dir: Option<PathBuf>,
 }
 
-/// The places of those who ask the authority.
+/// Limits the number of idle join connections and of concurrently served requests.
 #[derive(Debug)]
-pub(crate) struct Queue {
-    /// Connections without a request yet, the oldest first.
-    silent: Mutex<VecDeque<quinn::Connection>>,
-    served: Semaphore,
+pub(crate) struct JoinQueue {
+    /// Oldest first, which is the order of eviction.
+    awaiting_request: Mutex<VecDeque<quinn::Connection>>,
+    request_permits: Semaphore,
 }
 
-impl Default for Queue {
+impl Default for JoinQueue {
     fn default() -> Self {
-        Self { silent: Mutex::default(), served: Semaphore::new(MAX_CONCURRENT_JOINS) }
+        Self {
+            awaiting_request: Mutex::default(),
+            request_permits: Semaphore::new(MAX_CONCURRENT_JOINS),
+        }
     }
 }
 
-impl Queue {
-    fn enter(&self, conn: &quinn::Connection) {
-        let mut silent = lock(&self.silent);
-        if silent.len() >= MAX_SILENT_JOINERS
-            && let Some(oldest) = silent.pop_front()
+impl JoinQueue {
+    fn add_waiting(&self, conn: &quinn::Connection) {
+        let mut waiting = lock(&self.awaiting_request);
+        if waiting.len() >= MAX_IDLE_JOIN_CONNECTIONS
+            && let Some(oldest) = waiting.pop_front()
         {
             let refusal = Refusal::TooManyHandshakes;
-            oldest.close(refusal.code(), refusal.as_str().as_bytes());
+            oldest.close(refusal.close_code(), refusal.as_str().as_bytes());
         }
-        silent.push_back(conn.clone());
+        waiting.push_back(conn.clone());
     }
 
-    fn leave(&self, conn: &quinn::Connection) {
-        lock(&self.silent).retain(|c| c.stable_id() != conn.stable_id());
+    fn remove_waiting(&self, conn: &quinn::Connection) {
+        lock(&self.awaiting_request).retain(|c| c.stable_id() != conn.stable_id());
     }
 }
 
-/// Serves one connection. `shown` is the client's certificate, already checked by the handshake
-/// and of the same tenant.
-pub(crate) async fn serve(
+/// The caller must have verified `client_cert` and checked that it belongs to the requested tenant.
+pub(crate) async fn serve_connection(
     conn: quinn::Connection,
-    offers: Offers,
-    shown: Option<CertInfo>,
-    queue: &Queue,
+    services: JoinServices,
+    client_cert: Option<CertInfo>,
+    queue: &JoinQueue,
     counters: &Counters,
 ) {
-    queue.enter(&conn);
-    let asked = timeout(JOIN_TIMEOUT, request(&conn)).await;
-    queue.leave(&conn);
-    let served = match asked {
+    queue.add_waiting(&conn);
+    let received = timeout(JOIN_TIMEOUT, read_request(&conn)).await;
+    queue.remove_waiting(&conn);
+    let served = match received {
         Ok(Some((send, bytes))) => {
-            let answering = async {
-                let _place = queue.served.acquire().await.ok()?;
-                answer(&conn, send, bytes, offers, shown, counters).await
+            let responding = async {
+                let _permit = queue.request_permits.acquire().await.ok()?;
+                respond(&conn, send, bytes, services, client_cert, counters).await
             };
-            timeout(JOIN_TIMEOUT, answering).await
+            timeout(JOIN_TIMEOUT, responding).await
         }
         _ => Ok(None),
     };
     if let Ok(Some(())) = served {
-        // The client closes when it has the answer.
-        let _ = timeout(LINGER, conn.closed()).await;
+        // Closing first could discard the response, so wait for the client to close.
+        let _ = timeout(CLOSE_LINGER, conn.closed()).await;
     }
-    conn.close(Refusal::Garbage.code(), b"a join connection carries one request");
+    conn.close(Refusal::ProtocolViolation.close_code(), b"a join connection carries one request");
 }
 
-async fn request(conn: &quinn::Connection) -> Option<(quinn::SendStream, Vec<u8>)> {
+async fn read_request(conn: &quinn::Connection) -> Option<(quinn::SendStream, Vec<u8>)> {
     let (send, mut recv) = conn.accept_bi().await.ok()?;
     Some((send, recv.read_to_end(MAX_JOIN_MESSAGE_BYTES).await.ok()?))
 }
 
-async fn answer(
+async fn respond(
     conn: &quinn::Connection,
     mut send: quinn::SendStream,
     bytes: Vec<u8>,
-    offers: Offers,
-    shown: Option<CertInfo>,
+    services: JoinServices,
+    client_cert: Option<CertInfo>,
     counters: &Counters,
 ) -> Option<()> {
-    // The authority blocks on its disk; the daemon's one thread must not.
-    let response = tokio::task::spawn_blocking(move || decide(&offers, shown.as_ref(), &bytes))
-        .await
-        .unwrap_or(Some(JoinResponse::Refused(JoinRefusal::Internal)));
-    // An answer would be final. After a closed connection the client asks the next address.
+    // The authority does blocking disk I/O, which must stay off the daemon's only runtime thread.
+    let response = tokio::task::spawn_blocking(move || {
+        handle_request(&services, client_cert.as_ref(), &bytes)
+    })
+    .await
+    .unwrap_or(Some(JoinResponse::Refused(JoinRefusal::Internal)));
+    // Close without a response. The client treats any response as final, but tries the next address
+    // after a close.
     let Some(response) = response else {
         let refusal = Refusal::JoinNotServed;
-        counters.refuse(refusal);
-        conn.close(refusal.code(), refusal.as_str().as_bytes());
+        counters.count_refusal(refusal);
+        conn.close(refusal.close_code(), refusal.as_str().as_bytes());
         return None;
     };
-    Counters::bump(outcome(&response, counters));
+    Counters::increment(counter_for_response(&response, counters));
     if let JoinResponse::Refused(refusal) = &response {
         tracing::warn!(remote = %conn.remote_address(), %refusal, "join refused");
     }
@@ -125,33 +129,39 @@ async fn answer(
     send.finish().ok()
 }
 
-/// `None`: this member does not have what is asked for.
-fn decide(offers: &Offers, shown: Option<&CertInfo>, bytes: &[u8]) -> Option<JoinResponse> {
-    let ca = offers.ca.as_deref();
-    let granted = match (JoinRequest::decode(bytes), shown) {
+/// Returns `None` if this member lacks the authority or the requested invitation.
+fn handle_request(
+    services: &JoinServices,
+    client_cert: Option<&CertInfo>,
+    bytes: &[u8],
+) -> Option<JoinResponse> {
+    let ca = services.ca.as_deref();
+    let granted = match (JoinRequest::decode(bytes), client_cert) {
         (None, _) => Err(JoinRefusal::BadRequest),
-        (Some(JoinRequest::Setup(id)), _) => {
-            let taken = setup::take(offers.invitations.as_ref()?, &id)?;
-            return Some(taken.map_or_else(JoinResponse::Refused, JoinResponse::Setup));
+        (Some(JoinRequest::FetchSetup(id)), _) => {
+            let claimed = setup::claim_setup(services.invitations_dir.as_ref()?, &id)?;
+            return Some(claimed.map_or_else(JoinResponse::Refused, JoinResponse::Setup));
         }
         (Some(JoinRequest::Join { identity, secret, csr }), _) => {
-            ca?.redeem(&secret, &identity, &csr)
+            ca?.redeem_invitation(&secret, &identity, &csr)
         }
         // The list is signed and public, and a member on it has no valid certificate to show.
-        (Some(JoinRequest::Crl), _) => match ca?.crl() {
+        (Some(JoinRequest::FetchCrl), _) => match ca?.current_crl() {
             Ok(crl) => return Some(JoinResponse::Crl(crl)),
             Err(_) => Err(JoinRefusal::Internal),
         },
         (Some(JoinRequest::Renew { .. }), None) => Err(JoinRefusal::NoCertificate),
-        (Some(JoinRequest::Renew { csr }), Some(shown)) => ca?.renew(shown, &csr),
+        (Some(JoinRequest::Renew { csr }), Some(client_cert)) => {
+            ca?.renew_certificate(client_cert, &csr)
+        }
     };
     Some(match granted {
-        Ok(Granted { cert, ca, crl }) => JoinResponse::Granted { cert, ca, crl },
+        Ok(CertificateGrant { cert, ca, crl }) => JoinResponse::Granted { cert, ca, crl },
         Err(refusal) => JoinResponse::Refused(refusal),
     })
 }
 
-fn outcome<'a>(response: &JoinResponse, counters: &'a Counters) -> &'a AtomicU64 {
+fn counter_for_response<'a>(response: &JoinResponse, counters: &'a Counters) -> &'a AtomicU64 {
     match response {
         JoinResponse::Granted { .. } | JoinResponse::Setup(_) => &counters.joins_granted,
         JoinResponse::Crl(_) => &counters.crls_served,

@@ -1,9 +1,9 @@
 //! An invitation that brings a machine its whole set-up: configuration, keys and certificate.
 //!
-//! The inviter encrypts the set-up and stores it in a folder. Its agent hands the ciphertext out
-//! once. Both the key and the name of the file derive from the invitation's secret, and only the
-//! name travels. So a member that intercepts the request can use the invitation up, but it can
-//! neither read the set-up nor forge one.
+//! The inviter encrypts the set-up and stores it in a directory. Its agent serves the ciphertext
+//! once. Both the key and the file name derive from the invitation's secret, and only the name is
+//! transmitted. So a member that intercepts the request can use the invitation up, but can neither
+//! read the set-up nor forge one.
 
 use std::fmt;
 use std::fs;
@@ -17,139 +17,152 @@ use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_sys::clock::unix_time;
 use tierce_sys::fs::{AtomicWrite, sync_dir};
 
-use crate::error::at;
+use crate::error::path_context;
 use crate::files;
 use crate::identity::Identity;
 use crate::limits::MAX_JOIN_MESSAGE_BYTES;
 use crate::pki::invitation::{
-    JoinRefusal, JoinString, JoinStringError, PREFIX, Secret, check_addresses,
+    JOIN_STRING_PREFIX, JoinRefusal, JoinString, JoinStringError, Secret, validate_addresses,
 };
-use crate::pki::{Fingerprint, MemberDir, PkiError};
+use crate::pki::{Fingerprint, MemberCredentials, PkiError};
 
 const INVITATION_PREFIX: &str = "tierce2-";
 /// Leaves room for the authentication tag and the message's own fields.
 const MAX_SETUP_BYTES: usize = MAX_JOIN_MESSAGE_BYTES - 64;
 
-/// What an operator copies to the new machine. It has the fields of a join string.
+/// A join string that unlocks a whole set-up. Its text form has the prefix `tierce2-` instead of
+/// `tierce1-`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation(pub JoinString);
 
 impl Invitation {
-    /// Encrypts `setup` into `folder`, for the agent that runs as `inviter` at `addresses`.
+    /// Encrypts `setup` into `dir`, to be served by the agent that runs as `inviter` at
+    /// `addresses`.
     ///
-    /// It replaces the open invitations of the same `machine`. The invitation is the only copy of
-    /// the secret.
+    /// Earlier invitations for `machine` are deleted. The returned value holds the only copy of the
+    /// secret.
     ///
-    /// Errors: the addresses are unusable, the
-    /// set-up is too large, or the folder cannot be written.
-    pub fn make(
-        folder: &Path,
+    /// # Errors
+    ///
+    /// Fails if the addresses are invalid, the set-up is too large or cannot be encrypted, or `dir`
+    /// cannot be written.
+    pub fn create(
+        dir: &Path,
         machine: &str,
-        inviter: &MemberDir,
+        inviter: &MemberCredentials,
         invited: Identity,
         addresses: Vec<String>,
         ttl: Duration,
         mut setup: Vec<u8>,
     ) -> Result<Self, PkiError> {
-        check_addresses(&addresses).map_err(|e| PkiError::BadInvite(e.diagnose()))?;
+        validate_addresses(&addresses).map_err(|e| PkiError::InvalidInvitation(e.diagnose()))?;
         if setup.len() > MAX_SETUP_BYTES {
-            let why = format!("the set-up is larger than {MAX_SETUP_BYTES} bytes");
-            return Err(PkiError::BadInvite(Diagnosis::new(why)));
+            let reason = format!("the set-up is larger than {MAX_SETUP_BYTES} bytes");
+            return Err(PkiError::InvalidInvitation(Diagnosis::new(reason)));
         }
         let mut secret = Secret([0; 32]);
-        aws_lc_rs::rand::fill(&mut secret.0).map_err(PkiError::crypto("making a secret"))?;
-        let ends = unix_time().as_secs().saturating_add(ttl.as_secs());
+        aws_lc_rs::rand::fill(&mut secret.0)
+            .map_err(PkiError::crypto_context("generating a secret"))?;
+        let expires_at = unix_time().as_secs().saturating_add(ttl.as_secs());
         let invitation = Self(JoinString {
             identity: invited,
             addresses,
-            ca: Fingerprint::of(&inviter.ca),
+            ca_fingerprint: Fingerprint::compute(&inviter.ca),
             secret,
-            expires: UNIX_EPOCH + Duration::from_secs(ends),
+            expires_at: UNIX_EPOCH + Duration::from_secs(expires_at),
         });
-        let (key, nonce) = invitation.cipher();
+        let (key, nonce) = invitation.key_and_nonce();
         let sealed = key.seal_in_place_append_tag(nonce, Aad::empty(), &mut setup);
-        sealed.map_err(PkiError::crypto("encrypting the set-up"))?;
-        files::private_dir(folder).map_err(at(folder))?;
-        let folder = folder_of(folder, machine);
-        if folder.exists() {
-            fs::remove_dir_all(&folder).map_err(at(&folder))?;
+        sealed.map_err(PkiError::crypto_context("encrypting the set-up"))?;
+        files::create_private_dir(dir).map_err(path_context(dir))?;
+        let dir = machine_dir(dir, machine);
+        if dir.exists() {
+            fs::remove_dir_all(&dir).map_err(path_context(&dir))?;
         }
-        files::private_dir(&folder).map_err(at(&folder))?;
-        let path = folder.join(HEXLOWER.encode(&invitation.id()));
-        let stored = [&ends.to_be_bytes()[..], &setup].concat();
-        AtomicWrite::durable().write(&path, &stored).map_err(at(&path))?;
+        files::create_private_dir(&dir).map_err(path_context(&dir))?;
+        let path = dir.join(HEXLOWER.encode(&invitation.id()));
+        let stored = [&expires_at.to_be_bytes()[..], &setup].concat();
+        AtomicWrite::durable().write(&path, &stored).map_err(path_context(&path))?;
         Ok(invitation)
     }
 
-    /// Deletes the invitations in `folder` that are for none of these machines.
-    pub fn keep_only(folder: &Path, machines: &[&str]) -> Result<(), PkiError> {
-        let kept: Vec<PathBuf> = machines.iter().map(|name| folder_of(folder, name)).collect();
-        for gone in folders_in(folder).filter(|found| !kept.contains(found)) {
-            fs::remove_dir_all(&gone).map_err(at(&gone))?;
+    /// Deletes the invitations of all machines that are not listed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a machine's invitation directory cannot be removed.
+    pub fn retain_machines(dir: &Path, machines: &[&str]) -> Result<(), PkiError> {
+        let kept: Vec<PathBuf> = machines.iter().map(|name| machine_dir(dir, name)).collect();
+        for stale_dir in subdirectories(dir).filter(|subdir| !kept.contains(subdir)) {
+            fs::remove_dir_all(&stale_dir).map_err(path_context(&stale_dir))?;
         }
         Ok(())
     }
 
-    /// The name under which the set-up is stored and asked for.
+    /// Names the stored set-up on disk and in requests, without revealing the secret.
     pub(super) fn id(&self) -> [u8; 32] {
-        self.derive(b"tierce invitation id")
+        self.derive_from_secret(b"tierce invitation id")
     }
 
-    /// Decrypts a set-up. `None`: it was changed, or it belongs to another invitation.
-    pub(super) fn open(&self, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
-        let (key, nonce) = self.cipher();
+    /// Returns `None` if the ciphertext was modified or belongs to another invitation.
+    pub(super) fn decrypt_setup(&self, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+        let (key, nonce) = self.key_and_nonce();
         key.open_in_place(nonce, Aad::empty(), &mut sealed).ok().map(|plain| plain.to_vec())
     }
 
-    fn derive(&self, purpose: &[u8]) -> [u8; 32] {
-        Fingerprint::of(&[purpose, &self.0.secret.0].concat()).0
+    fn derive_from_secret(&self, purpose: &[u8]) -> [u8; 32] {
+        Fingerprint::compute(&[purpose, &self.0.secret.0].concat()).0
     }
 
     /// The key encrypts one message only, so a constant nonce is safe.
-    fn cipher(&self) -> (LessSafeKey, Nonce) {
-        let key = UnboundKey::new(&AES_256_GCM, &self.derive(b"tierce invitation key"));
+    fn key_and_nonce(&self) -> (LessSafeKey, Nonce) {
+        let key = UnboundKey::new(&AES_256_GCM, &self.derive_from_secret(b"tierce invitation key"));
         let key = LessSafeKey::new(key.expect("SHA-256 gives the 32 bytes of an AES-256 key"));
         (key, Nonce::assume_unique_for_key([0; 12]))
     }
 }
 
-/// Each machine has a folder. A node's name may contain any character, so it is encoded.
-fn folder_of(folder: &Path, machine: &str) -> PathBuf {
-    folder.join(format!("for-{}", HEXLOWER.encode(machine.as_bytes())))
+/// The name is hex-encoded, because a node name may contain any character.
+fn machine_dir(dir: &Path, machine: &str) -> PathBuf {
+    dir.join(format!("for-{}", HEXLOWER.encode(machine.as_bytes())))
 }
 
-fn folders_in(folder: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn subdirectories(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.map(|entry| entry.path()).filter(|path| path.is_dir())
 }
 
-/// Hands a stored set-up out, once. `None`: this folder has no such invitation.
-pub(super) fn take(folder: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
-    folders_in(folder).find_map(|of_machine| take_from(&of_machine, id))
+/// Succeeds at most once for each invitation. Returns `None` if the ID is unknown.
+pub(super) fn claim_setup(dir: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
+    subdirectories(dir).find_map(|subdir| claim_setup_in_dir(&subdir, id))
 }
 
 #[expect(clippy::disallowed_methods, reason = "the rename claims the invitation")]
-fn take_from(folder: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
-    let open = folder.join(HEXLOWER.encode(id));
-    let used = open.with_extension("used");
-    let Ok(stored) = files::read_small(&open) else {
-        return used.exists().then_some(Err(JoinRefusal::Used));
+fn claim_setup_in_dir(dir: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
+    let unused_path = dir.join(HEXLOWER.encode(id));
+    let used_path = unused_path.with_extension("used");
+    let Ok(stored) = files::read_bounded_file(&unused_path) else {
+        return used_path.exists().then_some(Err(JoinRefusal::AlreadyUsed));
     };
-    let (ends, sealed) = stored.split_first_chunk()?;
-    if unix_time().as_secs() >= u64::from_be_bytes(*ends) {
+    let (expires_at, sealed) = stored.split_first_chunk()?;
+    if unix_time().as_secs() >= u64::from_be_bytes(*expires_at) {
         return Some(Err(JoinRefusal::Expired));
     }
     // Of two requests at once, only one can rename the file.
-    if fs::rename(&open, &used).is_err() {
-        return Some(Err(if used.exists() { JoinRefusal::Used } else { JoinRefusal::Internal }));
+    if fs::rename(&unused_path, &used_path).is_err() {
+        return Some(Err(if used_path.exists() {
+            JoinRefusal::AlreadyUsed
+        } else {
+            JoinRefusal::Internal
+        }));
     }
-    let spent = fs::write(&used, []).and_then(|()| sync_dir(folder));
-    Some(spent.map(|()| sealed.to_vec()).map_err(|_| JoinRefusal::Internal))
+    let erased = fs::write(&used_path, []).and_then(|()| sync_dir(dir));
+    Some(erased.map(|()| sealed.to_vec()).map_err(|_| JoinRefusal::Internal))
 }
 
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.to_string().replacen(PREFIX, INVITATION_PREFIX, 1))
+        f.write_str(&self.0.to_string().replacen(JOIN_STRING_PREFIX, INVITATION_PREFIX, 1))
     }
 }
 
@@ -157,8 +170,9 @@ impl FromStr for Invitation {
     type Err = JoinStringError;
 
     fn from_str(text: &str) -> Result<Self, JoinStringError> {
-        let body = text.trim().strip_prefix(INVITATION_PREFIX).ok_or(JoinStringError::Prefix)?;
-        format!("{PREFIX}{body}").parse().map(Self)
+        let body =
+            text.trim().strip_prefix(INVITATION_PREFIX).ok_or(JoinStringError::MissingPrefix)?;
+        format!("{JOIN_STRING_PREFIX}{body}").parse().map(Self)
     }
 }
 
@@ -167,46 +181,52 @@ mod tests {
     use super::*;
     use crate::{Ca, Name, Role, Tenant};
 
-    const SETUP: &[u8] = b"the key of the ring";
+    const SAMPLE_SETUP: &[u8] = b"the key of the ring";
 
-    fn invite(dir: &Path, machine: &str, ttl: Duration) -> Invitation {
+    fn create_invitation(dir: &Path, machine: &str, ttl: Duration) -> Invitation {
         let (ca, pki) = (dir.join("ca"), dir.join("pki"));
         if let Ok(ca) = Ca::init(&ca, &Tenant::new("acme").unwrap()) {
-            ca.issue_to(Role::Site, &Name::new("paris").unwrap(), &pki).unwrap();
+            ca.issue_to_dir(Role::Site, &Name::new("paris").unwrap(), &pki).unwrap();
         }
-        let paris = MemberDir::load(&pki).unwrap();
-        let (who, at) = (paris.info.identity.clone(), vec!["10.0.0.1:9930".to_owned()]);
-        Invitation::make(dir, machine, &paris, who, at, ttl, SETUP.to_vec()).unwrap()
+        let paris = MemberCredentials::load(&pki).unwrap();
+        let (identity, addresses) = (paris.info.identity.clone(), vec!["10.0.0.1:9930".to_owned()]);
+        Invitation::create(dir, machine, &paris, identity, addresses, ttl, SAMPLE_SETUP.to_vec())
+            .unwrap()
     }
 
     #[test]
-    fn a_setup_is_handed_out_once_and_only_its_invitation_opens_it() {
+    fn setup_is_claimed_once_and_decrypts_only_with_its_invitation() {
         let dir = tempfile::tempdir().unwrap();
-        let [ours, other] = ["a", "b"].map(|n| invite(dir.path(), n, Duration::from_hours(1)));
+        let [ours, other] =
+            ["a", "b"].map(|n| create_invitation(dir.path(), n, Duration::from_hours(1)));
         assert_eq!(ours.to_string().parse(), Ok(ours.clone()));
         assert!(ours.to_string().parse::<JoinString>().is_err());
-        let mut sealed = take(dir.path(), &ours.id()).unwrap().unwrap();
-        assert!(!sealed.windows(SETUP.len()).any(|part| part == SETUP));
-        assert_eq!(ours.open(sealed.clone()).as_deref(), Some(SETUP));
-        assert_eq!(other.open(sealed.clone()), None);
+        let mut sealed = claim_setup(dir.path(), &ours.id()).unwrap().unwrap();
+        assert!(!sealed.windows(SAMPLE_SETUP.len()).any(|part| part == SAMPLE_SETUP));
+        assert_eq!(ours.decrypt_setup(sealed.clone()).as_deref(), Some(SAMPLE_SETUP));
+        assert_eq!(other.decrypt_setup(sealed.clone()), None);
         sealed[0] ^= 1;
-        assert_eq!(ours.open(sealed), None);
-        assert_eq!(take(dir.path(), &ours.id()), Some(Err(JoinRefusal::Used)));
-        assert_eq!(take(dir.path(), &other.0.secret.0), None);
+        assert_eq!(ours.decrypt_setup(sealed), None);
+        assert_eq!(claim_setup(dir.path(), &ours.id()), Some(Err(JoinRefusal::AlreadyUsed)));
+        assert_eq!(claim_setup(dir.path(), &other.0.secret.0), None);
     }
 
     #[test]
-    fn an_invitation_ends_when_it_is_replaced_or_its_machine_is_removed() {
+    fn replaced_or_removed_invitation_cannot_be_claimed() {
         let dir = tempfile::tempdir().unwrap();
-        let all = ["a", "a", "../b"].map(|n| invite(dir.path(), n, Duration::from_hours(1)));
-        Invitation::keep_only(dir.path(), &["a"]).unwrap();
-        assert_eq!(all.map(|one| take(dir.path(), &one.id()).is_some()), [false, true, false]);
+        let invitations =
+            ["a", "a", "../b"].map(|n| create_invitation(dir.path(), n, Duration::from_hours(1)));
+        Invitation::retain_machines(dir.path(), &["a"]).unwrap();
+        assert_eq!(
+            invitations.map(|invitation| claim_setup(dir.path(), &invitation.id()).is_some()),
+            [false, true, false]
+        );
     }
 
     #[test]
-    fn an_expired_invitation_is_refused() {
+    fn expired_invitation_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let late = invite(dir.path(), "a", Duration::ZERO);
-        assert_eq!(take(dir.path(), &late.id()), Some(Err(JoinRefusal::Expired)));
+        let expired = create_invitation(dir.path(), "a", Duration::ZERO);
+        assert_eq!(claim_setup(dir.path(), &expired.id()), Some(Err(JoinRefusal::Expired)));
     }
 }

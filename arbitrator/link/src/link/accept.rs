@@ -1,9 +1,9 @@
-//! Incoming connections: which are answered, which are accepted, and under which name.
+//! Admission and dispatch of incoming connections.
 //!
-//! Before it shows a certificate, a client costs one token and one of a bounded number of open
-//! handshakes. Beyond those limits it gets no answer. Above a lower threshold, it must first prove
-//! that it receives packets at its address. After the handshake comes the last check of the tenant:
-//! the server name and the certificate must name the same one. Then the greeting is read.
+//! An unauthenticated client costs one rate-limit token and one of a bounded number of open
+//! handshakes. Beyond those limits it is ignored. Above a lower threshold, it must first validate
+//! its address. After the handshake, the server name and the client certificate must name the same
+//! tenant. The connection is then dispatched by its ALPN protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,308 +15,331 @@ use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
-use super::conn::{self, Conn, Streams, read_hello};
-use super::hello::{Accepted, Claim, DialSeq, Hello, ProcessId};
-use super::revoked;
-use super::table::Inner;
+use super::conn::{self, ConnectionIo, PeerConnection, read_hello};
+use super::crl_exchange;
+use super::hello::{AcceptedDial, ConnectionOrigin, DialSeq, Hello, IncarnationId};
+use super::state::LinkState;
 use super::{LinkEvent, STANDBY_ALPN};
-use crate::alpn::REVOKED_ALPN;
-use crate::bucket::Bucket;
+use crate::alpn::CRL_EXCHANGE_ALPN;
 use crate::counters::Counters;
-use crate::error::{Refusal, RefusedBy, refusal_of};
+use crate::error::{Refusal, RefusedBy, classify_handshake_error};
 use crate::identity::{Identity, Name, Role, Tenant};
 use crate::join::{JOIN_ALPN, server};
-use crate::lease::{self, LEASE};
-use crate::limits::{MAX_OPEN_HANDSHAKES, RETRY_FROM_OPEN_HANDSHAKES};
+use crate::lease::{self, LEASE_PROTOCOL};
+use crate::limits::{ADDRESS_VALIDATION_THRESHOLD, MAX_OPEN_HANDSHAKES};
 use crate::pki::CertInfo;
-use crate::relay::{self, RELAY};
-use crate::report::{self, REPORT};
+use crate::relay::{self, RELAY_PROTOCOL};
+use crate::report::{self, REPORT_PROTOCOL};
 use crate::sync::lock;
 use crate::tls::TenantTls;
-use crate::verdict::{self, VERDICT};
+use crate::token_bucket::TokenBucket;
+use crate::verdict::{self, VERDICT_PROTOCOL};
 
-/// One open handshake; counted until it is dropped.
-struct OpenHandshake(Arc<AtomicUsize>);
+/// Decrements the count of open handshakes when dropped.
+struct OpenHandshakeGuard(Arc<AtomicUsize>);
 
-impl Drop for OpenHandshake {
+impl Drop for OpenHandshakeGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A refusal with whoever showed a certificate before it.
-struct Turned {
+struct RefusedConnection {
     reason: Refusal,
-    by: RefusedBy,
+    refused_by: RefusedBy,
     peer: Option<Identity>,
 }
 
-impl Turned {
-    fn us(reason: Refusal) -> Self {
-        Self { reason, by: RefusedBy::Us, peer: None }
+impl RefusedConnection {
+    fn by_local(reason: Refusal) -> Self {
+        Self { reason, refused_by: RefusedBy::Local, peer: None }
     }
 }
 
-pub(super) async fn accept_loop(inner: Arc<Inner>) {
+pub(super) async fn accept_loop(inner: Arc<LinkState>) {
     let settings = &inner.settings;
     let mut bucket =
-        Bucket::new(Instant::now(), settings.handshakes_per_second, settings.handshake_burst);
+        TokenBucket::new(Instant::now(), settings.handshakes_per_second, settings.handshake_burst);
     while let Some(incoming) = inner.endpoint.accept().await {
-        let open = inner.open_handshakes.load(Ordering::Relaxed);
+        let open_handshakes = inner.open_handshakes.load(Ordering::Relaxed);
         if inner.endpoint.open_connections() >= settings.max_connections {
-            inner.counters.refuse(Refusal::TooManyConnections);
+            inner.counters.count_refusal(Refusal::TooManyConnections);
             incoming.refuse();
-        } else if open >= MAX_OPEN_HANDSHAKES || !bucket.take(Instant::now()) {
+        } else if open_handshakes >= MAX_OPEN_HANDSHAKES || !bucket.try_take(Instant::now()) {
             // Send no answer. An honest client retries, and a spoofed address gets no traffic.
-            inner.counters.refuse(Refusal::TooManyHandshakes);
+            inner.counters.count_refusal(Refusal::TooManyHandshakes);
             incoming.ignore();
-        } else if open >= RETRY_FROM_OPEN_HANDSHAKES && incoming.may_retry() {
-            Counters::bump(&inner.counters.retries_demanded);
-            // It may be retried, so this cannot fail; if it did, the client would try again.
+        } else if open_handshakes >= ADDRESS_VALIDATION_THRESHOLD && incoming.may_retry() {
+            Counters::increment(&inner.counters.retries_demanded);
+            // `may_retry` was checked, so this cannot fail.
             let _ = incoming.retry();
         } else {
             inner.open_handshakes.fetch_add(1, Ordering::Relaxed);
-            let guard = OpenHandshake(inner.open_handshakes.clone());
-            tokio::spawn(handle(inner.clone(), incoming, guard));
+            let guard = OpenHandshakeGuard(inner.open_handshakes.clone());
+            tokio::spawn(handle_incoming(inner.clone(), incoming, guard));
         }
     }
 }
 
-async fn handle(inner: Arc<Inner>, incoming: quinn::Incoming, guard: OpenHandshake) {
-    let remote = incoming.remote_address();
-    if let Err(turned) = welcome(&inner, incoming, guard).await {
-        if turned.by == RefusedBy::Us {
-            inner.counters.refuse(turned.reason);
-        }
-        if turned.reason != Refusal::Duplicate {
-            tell(&inner, remote, turned);
-        }
-    }
-}
-
-fn tell(inner: &Inner, remote: SocketAddr, turned: Turned) {
-    let Turned { reason, by, peer } = turned;
-    inner.report(LinkEvent::Refused { remote: Some(remote), peer, reason, by });
-}
-
-async fn welcome(
-    inner: &Arc<Inner>,
+async fn handle_incoming(
+    inner: Arc<LinkState>,
     incoming: quinn::Incoming,
-    guard: OpenHandshake,
-) -> Result<(), Turned> {
-    let failed = |error: quinn::ConnectionError| {
-        let (reason, by) = refusal_of(&error);
-        Turned { reason, by, peer: None }
+    guard: OpenHandshakeGuard,
+) {
+    let remote = incoming.remote_address();
+    if let Err(refused) = accept_and_serve(&inner, incoming, guard).await {
+        if refused.refused_by == RefusedBy::Local {
+            inner.counters.count_refusal(refused.reason);
+        }
+        if refused.reason != Refusal::DuplicateConnection {
+            report_refusal(&inner, remote, refused);
+        }
+    }
+}
+
+fn report_refusal(inner: &LinkState, remote: SocketAddr, refused: RefusedConnection) {
+    let RefusedConnection { reason, refused_by: by, peer } = refused;
+    inner.emit_refusal(LinkEvent::Refused { remote: Some(remote), peer, reason, by });
+}
+
+async fn accept_and_serve(
+    inner: &Arc<LinkState>,
+    incoming: quinn::Incoming,
+    guard: OpenHandshakeGuard,
+) -> Result<(), RefusedConnection> {
+    let from_error = |error: quinn::ConnectionError| {
+        let (reason, by) = classify_handshake_error(&error);
+        RefusedConnection { reason, refused_by: by, peer: None }
     };
-    let wait = inner.settings.handshake_timeout;
-    let connecting = incoming.accept().map_err(failed)?;
-    let quic = timeout(wait, connecting)
+    let handshake_timeout = inner.settings.handshake_timeout;
+    let connecting = incoming.accept().map_err(from_error)?;
+    let quic = timeout(handshake_timeout, connecting)
         .await
-        .map_err(|_| Turned::us(Refusal::Timeout))?
-        .map_err(failed)?;
-    let turn = |reason: Refusal, peer: Option<Identity>| {
-        quic.close(reason.code(), reason.as_str().as_bytes());
-        Turned { reason, by: RefusedBy::Us, peer }
+        .map_err(|_| RefusedConnection::by_local(Refusal::Timeout))?
+        .map_err(from_error)?;
+    let refuse = |reason: Refusal, peer: Option<Identity>| {
+        quic.close(reason.close_code(), reason.as_str().as_bytes());
+        RefusedConnection { reason, refused_by: RefusedBy::Local, peer }
     };
-    let admitted = admit(inner, &quic).map_err(|(reason, peer)| turn(reason, peer))?;
-    match admitted {
-        Admitted::Member { tls, peer, alpn } => {
-            let greeted = timeout(wait, greet(inner, &quic, &tls, peer.clone(), alpn)).await;
-            // The greeting may have failed because the peer refused *us*: then it has said so.
-            match (greeted, quic.close_reason()) {
+    let kind = authorize_connection(inner, &quic).map_err(|(reason, peer)| refuse(reason, peer))?;
+    match kind {
+        ConnectionKind::Member { tls, peer, alpn } => {
+            let hello_result =
+                timeout(handshake_timeout, accept_hello(inner, &quic, &tls, peer.clone(), alpn))
+                    .await;
+            // If the peer refused this side, its close reason explains why the hello failed.
+            match (hello_result, quic.close_reason()) {
                 (Ok(Ok(())), _) => Ok(()),
-                (_, Some(error)) => Err(Turned { peer: Some(peer.identity), ..failed(error) }),
-                (Ok(Err(reason)), None) => Err(turn(reason, Some(peer.identity))),
-                (Err(_), None) => Err(turn(Refusal::Timeout, Some(peer.identity))),
+                (_, Some(error)) => {
+                    Err(RefusedConnection { peer: Some(peer.identity), ..from_error(error) })
+                }
+                (Ok(Err(reason)), None) => Err(refuse(reason, Some(peer.identity))),
+                (Err(_), None) => Err(refuse(Refusal::Timeout, Some(peer.identity))),
             }
         }
-        Admitted::Joiner { tenant, shown } => {
-            let ca = lock(&inner.joins).get(&tenant).cloned();
-            let invitations = inner.invitations.get().filter(|dir| dir.is_dir()).cloned();
+        ConnectionKind::Join { tenant, client_cert } => {
+            let ca = lock(&inner.authorities).get(&tenant).cloned();
+            let invitations = inner.invitations_dir.get().filter(|dir| dir.is_dir()).cloned();
             if ca.is_none() && invitations.is_none() {
-                return Err(turn(Refusal::JoinNotServed, None));
+                return Err(refuse(Refusal::JoinNotServed, None));
             }
             drop(guard);
-            let queue = if shown.is_some() { &inner.renewals } else { &inner.newcomers };
-            let offers = server::Offers { ca, invitations };
-            server::serve(quic, offers, shown, queue, &inner.counters).await;
+            let queue =
+                if client_cert.is_some() { &inner.renewal_queue } else { &inner.join_queue };
+            let services = server::JoinServices { ca, invitations_dir: invitations };
+            server::serve_connection(quic, services, client_cert, queue, &inner.counters).await;
             Ok(())
         }
-        // It has shown no certificate, so it counts as an open handshake until it ends.
-        Admitted::Lists { tls } => {
-            revoked::serve(inner, quic, tls).await;
+        // The client is unauthenticated, so it counts as an open handshake until it is done.
+        ConnectionKind::CrlExchange { tls } => {
+            crl_exchange::serve_connection(inner, quic, tls).await;
             Ok(())
         }
-        Admitted::Half { site } => {
+        ConnectionKind::VerdictRequest { site } => {
             let permit = inner.verdict_permits.try_acquire();
-            let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
+            let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
-            verdict::serve(quic, &site, &inner.verdicts).await;
+            verdict::serve_connection(quic, &site, &inner.tie_breaker).await;
             Ok(())
         }
-        Admitted::Reader { site, tls } => {
-            let teller = inner.teller.get().cloned();
-            let teller = teller.ok_or_else(|| turn(Refusal::NoCommonVersion, None))?;
-            let share = tls.budget.reports.try_acquire();
-            let _share = share.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
+        ConnectionKind::ReportRequest { site, tls } => {
+            let provider = inner.report_provider.get().cloned();
+            let provider = provider.ok_or_else(|| refuse(Refusal::NoCommonVersion, None))?;
+            let tenant_permit = tls.budget.report_permits.try_acquire();
+            let _tenant_permit =
+                tenant_permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             let permit = inner.report_permits.try_acquire();
-            let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
+            let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
-            report::serve(quic, site, teller).await;
+            report::serve_connection(quic, site, provider).await;
             Ok(())
         }
-        Admitted::Operator => {
-            let socket = inner.relay.get().ok_or_else(|| turn(Refusal::StandsBy, None))?;
+        ConnectionKind::ControlRelay => {
+            let socket =
+                inner.relay_socket_path.get().ok_or_else(|| refuse(Refusal::StandbyNode, None))?;
             let permit = inner.follower_permits.try_acquire();
-            let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
+            let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
-            let _ = relay::serve(quic, socket).await; // the other node tells its client
+            let _ = relay::serve_connection(quic, socket).await; // the relaying node reports errors
             Ok(())
         }
-        Admitted::Node { site } => {
-            let lessor = inner.lessor.get().cloned();
-            let lessor = lessor.ok_or_else(|| turn(Refusal::NoCommonVersion, None))?;
+        ConnectionKind::LeaseQuery { site } => {
+            let handler = inner.lease_handler.get().cloned();
+            let handler = handler.ok_or_else(|| refuse(Refusal::NoCommonVersion, None))?;
             let permit = inner.follower_permits.try_acquire();
-            let _permit = permit.map_err(|_| turn(Refusal::TooManyHandshakes, None))?;
+            let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
-            lease::serve(quic, &site, lessor).await;
+            lease::serve_connection(quic, &site, handler).await;
             Ok(())
         }
     }
 }
 
-enum Admitted {
+enum ConnectionKind {
     Member {
         tls: Arc<TenantTls>,
         peer: CertInfo,
         alpn: Bytes,
     },
-    Joiner {
+    Join {
         tenant: Tenant,
-        shown: Option<CertInfo>,
+        client_cert: Option<CertInfo>,
     },
-    /// Somebody who swaps revocation lists.
-    Lists {
+    CrlExchange {
         tls: Arc<TenantTls>,
     },
-    /// Nodes of a site that ask whether they go on.
-    Half {
+    /// One half of a split site asks the arbitrator whether it may continue.
+    VerdictRequest {
         site: Identity,
     },
-    /// Somebody at a site who wants a report; it may be this one.
-    Reader {
+    ReportRequest {
         site: Identity,
         tls: Arc<TenantTls>,
     },
-    /// A command that another node of this member's own site passes on.
-    Operator,
-    /// Another node of this member's own site.
-    Node {
+    /// Another node of this member's site forwards a control command.
+    ControlRelay,
+    LeaseQuery {
         site: Identity,
     },
 }
 
-/// The checks between handshake and greeting.
-fn admit(inner: &Inner, quic: &quinn::Connection) -> Result<Admitted, (Refusal, Option<Identity>)> {
+/// Checks the tenant, revocation and role of the client against the negotiated protocol. The error
+/// includes the client's identity, if known.
+fn authorize_connection(
+    inner: &LinkState,
+    quic: &quinn::Connection,
+) -> Result<ConnectionKind, (Refusal, Option<Identity>)> {
     let data = quic.handshake_data().and_then(|d| d.downcast::<HandshakeData>().ok());
     let (sni, alpn) = data.map_or((None, None), |d| (d.server_name, d.protocol));
     let tenant = sni.as_deref().and_then(Tenant::from_sni);
     let tenant = tenant.ok_or((Refusal::UnknownTenant, None))?;
-    // It may have been removed since the handshake began.
+    // The tenant may have been removed since the handshake began.
     let tls = inner.tenants.get(&tenant).ok_or((Refusal::UnknownTenant, None))?;
-    let shown = peer_certificate(quic);
-    if let Some(info) = &shown
+    let client_cert = peer_certificate(quic);
+    if let Some(info) = &client_cert
         && info.identity.tenant != tenant
     {
         return Err((Refusal::TenantMismatch, Some(info.identity.clone())));
     }
     // The nodes of a removed site still talk to each other.
-    let removed = |name: &Name| {
-        *name != tls.info.identity.name
-            && lock(&inner.removed).get(&tenant).is_some_and(|names| names.contains(name))
+    let is_removed = |name: &Name| {
+        *name != tls.local_cert.identity.name
+            && lock(&inner.removed_members).get(&tenant).is_some_and(|names| names.contains(name))
     };
-    match (alpn, shown) {
+    match (alpn, client_cert) {
         (Some(alpn), Some(info))
-            if !inner.settings.alpns.contains(&alpn) && removed(&info.identity.name) =>
+            if !inner.settings.alpns.contains(&alpn) && is_removed(&info.identity.name) =>
         {
             Err((Refusal::Revoked, Some(info.identity)))
         }
         (None, _) => Err((Refusal::NoCommonVersion, None)),
-        (Some(alpn), shown) if alpn == JOIN_ALPN => Ok(Admitted::Joiner { tenant, shown }),
-        (Some(alpn), _) if alpn == REVOKED_ALPN => Ok(Admitted::Lists { tls }),
+        (Some(alpn), client_cert) if alpn == JOIN_ALPN => {
+            Ok(ConnectionKind::Join { tenant, client_cert })
+        }
+        (Some(alpn), _) if alpn == CRL_EXCHANGE_ALPN => Ok(ConnectionKind::CrlExchange { tls }),
         (Some(_), None) => Err((Refusal::NoCertificate, None)),
         (Some(alpn), Some(info))
-            if ![REPORT.alpn, LEASE.alpn, RELAY.alpn].contains(&&alpn[..])
-                && info.identity.name == tls.info.identity.name =>
+            if ![REPORT_PROTOCOL.alpn, LEASE_PROTOCOL.alpn, RELAY_PROTOCOL.alpn]
+                .contains(&&alpn[..])
+                && info.identity.name == tls.local_cert.identity.name =>
         {
             Err((Refusal::NameMismatch, Some(info.identity)))
         }
-        // Checked in the handshake; the list may have been reloaded since.
+        // The handshake checked revocation too, but the CRL may have been reloaded since.
         (Some(_), Some(info)) if tls.revokes(&info) => Err((Refusal::Revoked, Some(info.identity))),
         (Some(alpn), Some(peer)) if alpn == STANDBY_ALPN => {
-            Err((Refusal::StandsBy, Some(peer.identity)))
+            Err((Refusal::StandbyNode, Some(peer.identity)))
         }
-        (Some(alpn), Some(peer)) if alpn == REPORT.alpn => match peer.identity {
-            site if site.role == Role::Site => Ok(Admitted::Reader { site, tls }),
+        (Some(alpn), Some(peer)) if alpn == REPORT_PROTOCOL.alpn => match peer.identity {
+            site if site.role == Role::Site => Ok(ConnectionKind::ReportRequest { site, tls }),
             other => Err((Refusal::NameMismatch, Some(other))),
         },
-        (Some(alpn), Some(peer)) if alpn == LEASE.alpn || alpn == RELAY.alpn => match peer.identity
-        {
-            site if site == tls.info.identity && site.role == Role::Site => {
-                Ok(if alpn == RELAY.alpn { Admitted::Operator } else { Admitted::Node { site } })
+        (Some(alpn), Some(peer)) if alpn == LEASE_PROTOCOL.alpn || alpn == RELAY_PROTOCOL.alpn => {
+            match peer.identity {
+                site if site == tls.local_cert.identity && site.role == Role::Site => {
+                    Ok(if alpn == RELAY_PROTOCOL.alpn {
+                        ConnectionKind::ControlRelay
+                    } else {
+                        ConnectionKind::LeaseQuery { site }
+                    })
+                }
+                other => Err((Refusal::NameMismatch, Some(other))),
             }
-            other => Err((Refusal::NameMismatch, Some(other))),
-        },
-        (Some(alpn), Some(peer)) if alpn == VERDICT.alpn => {
-            let fits =
-                (tls.info.identity.role, peer.identity.role) == (Role::Arbitrator, Role::Site);
+        }
+        (Some(alpn), Some(peer)) if alpn == VERDICT_PROTOCOL.alpn => {
+            let roles_match = (tls.local_cert.identity.role, peer.identity.role)
+                == (Role::Arbitrator, Role::Site);
             let site = peer.identity;
-            if fits {
-                Ok(Admitted::Half { site })
+            if roles_match {
+                Ok(ConnectionKind::VerdictRequest { site })
             } else {
                 Err((Refusal::NameMismatch, Some(site)))
             }
         }
-        (Some(alpn), Some(peer)) => Ok(Admitted::Member { tls, peer, alpn: alpn.into() }),
+        (Some(alpn), Some(peer)) => Ok(ConnectionKind::Member { tls, peer, alpn: alpn.into() }),
     }
 }
 
-/// What the peer's certificate says. The handshake has checked it.
+/// The TLS handshake has already verified this certificate.
 pub(super) fn peer_certificate(quic: &quinn::Connection) -> Option<CertInfo> {
-    CertInfo::from_der(&peer_der(quic)?)
+    CertInfo::from_der(&peer_certificate_der(quic)?)
 }
 
-pub(super) fn peer_der(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
+pub(super) fn peer_certificate_der(quic: &quinn::Connection) -> Option<CertificateDer<'static>> {
     let chain = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.into_iter().next()
 }
 
-/// Reads the dialler's greeting, decides, answers.
-async fn greet(
-    inner: &Arc<Inner>,
+/// Reads the dialler's hello. The reply is sent only if the connection is adopted.
+async fn accept_hello(
+    inner: &Arc<LinkState>,
     quic: &quinn::Connection,
     tls: &TenantTls,
     peer: CertInfo,
     alpn: Bytes,
 ) -> Result<(), Refusal> {
-    let mut recv = quic.accept_uni().await.map_err(|_| Refusal::Garbage)?;
-    let (hello, decoder) = read_hello(&mut recv).await.ok_or(Refusal::Garbage)?;
-    let send = quic.open_uni().await.map_err(|_| Refusal::Garbage)?;
-    let known = hello.accepted.run == inner.run;
-    let claim = Claim {
-        ours: false,
-        peer_run: hello.run,
-        dial: hello.dial,
-        peer_had: if known { hello.accepted.dial } else { DialSeq(0) },
+    let mut recv = quic.accept_uni().await.map_err(|_| Refusal::ProtocolViolation)?;
+    let (hello, decoder) = read_hello(&mut recv).await.ok_or(Refusal::ProtocolViolation)?;
+    let send = quic.open_uni().await.map_err(|_| Refusal::ProtocolViolation)?;
+    let is_current_incarnation = hello.last_accepted.incarnation == inner.incarnation;
+    let origin = ConnectionOrigin {
+        dialled_locally: false,
+        peer_incarnation: hello.incarnation,
+        dial_seq: hello.dial_seq,
+        last_accepted_by_peer: if is_current_incarnation {
+            hello.last_accepted.dial_seq
+        } else {
+            DialSeq(0)
+        },
     };
-    let (conn, queue) = Conn::new(inner, quic.clone(), peer, alpn, claim);
-    let answer = Hello {
-        run: inner.run,
-        dial: DialSeq(0),
-        accepted: Accepted { run: ProcessId(0), dial: DialSeq(0) },
+    let (conn, queue) = PeerConnection::new(inner, quic.clone(), peer, alpn, origin);
+    let reply = Hello {
+        incarnation: inner.incarnation,
+        dial_seq: DialSeq(0),
+        last_accepted: AcceptedDial { incarnation: IncarnationId(0), dial_seq: DialSeq(0) },
     };
-    inner.adopt(&tls.info.identity.name, &conn).await?;
-    let streams = Streams { send, answer: Some(answer), recv, decoder, queue };
-    conn::run(inner, conn, streams, tls);
+    inner.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
+    let streams = ConnectionIo { send, hello_reply: Some(reply), recv, decoder, frame_rx: queue };
+    conn::spawn_io_tasks(inner, conn, streams, tls);
     Ok(())
 }

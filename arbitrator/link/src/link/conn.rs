@@ -1,6 +1,7 @@
-//! One connection: bytes in, bytes out, until it ends.
+//! The I/O tasks of one established member connection.
 //!
-//! Two tasks: one takes datagrams (and so hears of the end first), one reads and writes frames.
+//! One task reads datagrams, and releases the connection when it closes. The other reads and writes
+//! frames.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,91 +12,90 @@ use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::hello::{Claim, Hello};
-use super::table::Inner;
-use super::watch::Watch;
+use super::hello::{ConnectionOrigin, Hello};
+use super::liveness::LivenessTracker;
+use super::state::LinkState;
 use super::{ConnId, LinkEvent};
-use crate::bucket::Bucket;
-use crate::budget::Budget;
+use crate::budget::TenantBudget;
 use crate::counters::Counters;
 use crate::error::{DownReason, Refusal};
-use crate::frame::{FRAME_HEADER_BYTES, FrameDecoder, frame_header};
+use crate::frame::{FRAME_HEADER_BYTES, FrameDecoder, encode_frame_header};
 use crate::limits::{MAX_FRAME_BYTES, MAX_HELLO_BYTES, STREAM_RECEIVE_WINDOW, TenantQuota};
-use crate::memory::Account;
+use crate::memory::MemoryAccount;
 use crate::pki::CertInfo;
 use crate::sync::lock;
 use crate::tls::TenantTls;
+use crate::token_bucket::TokenBucket;
 
-/// A connection whose peer is known and whose greeting has been read.
-pub(super) struct Conn {
+/// Exists only after the peer is authenticated and its hello has been read.
+pub(super) struct PeerConnection {
     pub(super) id: ConnId,
     pub(super) quic: quinn::Connection,
-    pub(super) peer: CertInfo,
+    pub(super) peer_cert: CertInfo,
     pub(super) alpn: Bytes,
-    pub(super) claim: Claim,
-    pub(super) frames: mpsc::Sender<Bytes>,
+    pub(super) origin: ConnectionOrigin,
+    pub(super) frame_tx: mpsc::Sender<Bytes>,
     pub(super) queued_bytes: AtomicUsize,
-    pub(super) watch: Mutex<Watch>,
-    ended: Mutex<Option<DownReason>>,
+    pub(super) liveness: Mutex<LivenessTracker>,
+    local_close_reason: Mutex<Option<DownReason>>,
 }
 
-/// What the tasks of a connection own.
-pub(super) struct Streams {
+pub(super) struct ConnectionIo {
     pub(super) send: SendStream,
-    /// What goes out before the first frame: the answer to a greeting.
-    pub(super) answer: Option<Hello>,
+    /// Sent before the first frame. `None` on the dialling side, which has already sent its hello.
+    pub(super) hello_reply: Option<Hello>,
     pub(super) recv: RecvStream,
     pub(super) decoder: FrameDecoder,
-    pub(super) queue: mpsc::Receiver<Bytes>,
+    pub(super) frame_rx: mpsc::Receiver<Bytes>,
 }
 
-impl Conn {
+impl PeerConnection {
     pub(super) fn new(
-        inner: &Inner,
+        inner: &LinkState,
         quic: quinn::Connection,
         peer: CertInfo,
         alpn: Bytes,
-        claim: Claim,
+        origin: ConnectionOrigin,
     ) -> (Arc<Self>, mpsc::Receiver<Bytes>) {
-        let (frames, queue) = mpsc::channel(inner.settings.frame_queue);
+        let (frame_tx, frame_rx) = mpsc::channel(inner.settings.frame_queue_capacity);
         let conn = Self {
-            id: inner.next_id(),
+            id: inner.allocate_conn_id(),
             quic,
-            peer,
+            peer_cert: peer,
             alpn,
-            claim,
-            frames,
+            origin,
+            frame_tx,
             queued_bytes: AtomicUsize::new(0),
-            watch: Mutex::default(),
-            ended: Mutex::default(),
+            liveness: Mutex::default(),
+            local_close_reason: Mutex::default(),
         };
-        (Arc::new(conn), queue)
+        (Arc::new(conn), frame_rx)
     }
 
-    /// Closes a connection that another has replaced, after a while if the peer may still use it.
-    pub(super) fn supersede(self: Arc<Self>, linger: Duration) {
+    /// The close is delayed by up to `linger`, because the peer may still be using this connection.
+    pub(super) fn close_superseded(self: Arc<Self>, linger: Duration) {
         if linger.is_zero() {
-            return self.close(DownReason::ClosedByPeer(None), Refusal::Duplicate);
+            return self.close(DownReason::ClosedByPeer(None), Refusal::DuplicateConnection);
         }
         tokio::spawn(async move {
             let _ = timeout(linger, self.quic.closed()).await;
-            self.close(DownReason::ClosedByPeer(None), Refusal::Duplicate);
+            self.close(DownReason::ClosedByPeer(None), Refusal::DuplicateConnection);
         });
     }
 
-    /// Closes from our side; the first reason stays.
+    /// The `Down` event reports the `reason` of the first call. `refusal` is sent to the peer.
     pub(super) fn close(&self, reason: DownReason, refusal: Refusal) {
-        lock(&self.ended).get_or_insert(reason);
-        self.quic.close(refusal.code(), refusal.as_str().as_bytes());
+        lock(&self.local_close_reason).get_or_insert(reason);
+        self.quic.close(refusal.close_code(), refusal.as_str().as_bytes());
     }
 }
 
-/// Reads the peer's greeting; frames that came with it stay in the decoder.
+/// Bytes that arrived after the hello remain in the returned decoder.
 pub(super) async fn read_hello(recv: &mut RecvStream) -> Option<(Hello, FrameDecoder)> {
     let mut decoder = FrameDecoder::new(MAX_HELLO_BYTES);
     loop {
         if let Some(frame) = decoder.next_frame().ok()? {
-            decoder.set_limit(MAX_FRAME_BYTES);
+            decoder.set_max_frame_bytes(MAX_FRAME_BYTES);
             return Some((Hello::decode(&frame)?, decoder));
         }
         decoder.push(&recv.read_chunk(MAX_HELLO_BYTES, true).await.ok()??.bytes);
@@ -104,69 +104,77 @@ pub(super) async fn read_hello(recv: &mut RecvStream) -> Option<(Hello, FrameDec
 
 /// Starts the tasks of an adopted connection. Do not await between the adoption and this call. A
 /// caller that is cancelled there would leave a connection that nobody reads or releases.
-pub(super) fn run(inner: &Arc<Inner>, conn: Arc<Conn>, streams: Streams, tls: &TenantTls) {
-    let Streams { send, answer, recv, decoder, queue } = streams;
-    let (inner_b, conn_b, budget_b) = (inner.clone(), conn.clone(), tls.budget.clone());
-    let account = Account::of(conn.peer.identity.tenant.as_str());
+pub(super) fn spawn_io_tasks(
+    inner: &Arc<LinkState>,
+    conn: Arc<PeerConnection>,
+    streams: ConnectionIo,
+    tls: &TenantTls,
+) {
+    let ConnectionIo { send, hello_reply, recv, decoder, frame_rx } = streams;
+    let (task_state, task_conn, task_budget) = (inner.clone(), conn.clone(), tls.budget.clone());
+    let account = MemoryAccount::for_tenant(conn.peer_cert.identity.tenant.as_str());
     tokio::spawn(account.charge_task(async move {
         tokio::join!(
-            write_frames(&inner_b, &conn_b, send, answer, queue),
-            read_frames(&inner_b, &conn_b, &budget_b, account, recv, decoder),
+            write_frames(&task_state, &task_conn, send, hello_reply, frame_rx),
+            read_frames(&task_state, &task_conn, &task_budget, account, recv, decoder),
         );
     }));
     let (inner, quota, budget) = (inner.clone(), tls.quota, tls.budget.clone());
     tokio::spawn(async move {
         let error = read_datagrams(&inner, &conn, quota, &budget).await;
-        let reason = lock(&conn.ended).unwrap_or_else(|| DownReason::of(&error));
-        inner.release(&conn, reason).await;
+        let reason = lock(&conn.local_close_reason)
+            .unwrap_or_else(|| DownReason::from_connection_error(&error));
+        inner.release_connection(&conn, reason).await;
     });
 }
 
 async fn read_datagrams(
-    inner: &Inner,
-    conn: &Conn,
+    inner: &LinkState,
+    conn: &PeerConnection,
     quota: TenantQuota,
-    budget: &Budget,
+    budget: &TenantBudget,
 ) -> quinn::ConnectionError {
     let counters = &inner.counters;
-    let mut bucket = Bucket::new(Instant::now(), quota.datagrams_per_second, quota.datagram_burst);
+    let mut bucket =
+        TokenBucket::new(Instant::now(), quota.datagrams_per_second, quota.datagram_burst);
     loop {
         let bytes = match conn.quic.read_datagram().await {
             Ok(bytes) => bytes,
             Err(error) => return error,
         };
         let len = bytes.len();
-        let bytes = if bucket.take(Instant::now()) { budget.place(bytes) } else { None };
+        let bytes =
+            if bucket.try_take(Instant::now()) { budget.try_admit_datagram(bytes) } else { None };
         let Some(bytes) = bytes else {
-            Counters::bump(&counters.datagrams_over_quota);
-            Counters::bump(&budget.counters.datagrams_over_quota);
+            Counters::increment(&counters.datagrams_over_quota);
+            Counters::increment(&budget.counters.datagrams_over_quota);
             continue;
         };
-        let event = LinkEvent::Datagram { peer: conn.peer.identity.clone(), bytes };
-        if inner.is_nearly_full() || inner.events.try_send(event).is_err() {
-            Counters::bump(&counters.datagrams_queue_full);
+        let event = LinkEvent::Datagram { peer: conn.peer_cert.identity.clone(), bytes };
+        if inner.is_event_queue_nearly_full() || inner.events.try_send(event).is_err() {
+            Counters::increment(&counters.datagrams_queue_full);
             continue;
         }
-        Counters::bump(&counters.datagrams_in);
+        Counters::increment(&counters.datagrams_in);
         Counters::add(&counters.datagram_bytes_in, len);
     }
 }
 
 async fn write_frames(
-    inner: &Inner,
-    conn: &Conn,
+    inner: &LinkState,
+    conn: &PeerConnection,
     mut send: SendStream,
-    answer: Option<Hello>,
-    mut queue: mpsc::Receiver<Bytes>,
+    hello_reply: Option<Hello>,
+    mut frame_rx: mpsc::Receiver<Bytes>,
 ) {
     let counters = &inner.counters;
-    if let Some(hello) = answer {
-        // If the connection has ended, the loop finds it so.
-        let _ = send.write_all(&hello.frame()).await;
+    if let Some(hello) = hello_reply {
+        // A closed connection is detected by the loop below.
+        let _ = send.write_all(&hello.encode_frame()).await;
     }
     loop {
         let next = tokio::select! {
-            next = queue.recv() => next,
+            next = frame_rx.recv() => next,
             // An idle writer must not keep an ended connection's memory.
             _ = conn.quic.closed() => None,
         };
@@ -175,31 +183,32 @@ async fn write_frames(
         let sent = write_frame(&mut send, frame).await;
         conn.queued_bytes.fetch_sub(len + FRAME_HEADER_BYTES, Ordering::Relaxed);
         if sent.is_none() {
-            Counters::bump(&counters.frames_lost);
-            // The peer stopped our stream, which no member does; or the connection has ended.
-            conn.close(DownReason::Garbage, Refusal::Garbage);
+            Counters::increment(&counters.frames_lost);
+            // Either the connection is closed, or the peer stopped the stream, which violates the
+            // protocol.
+            conn.close(DownReason::ProtocolViolation, Refusal::ProtocolViolation);
             break;
         }
-        Counters::bump(&counters.frames_out);
+        Counters::increment(&counters.frames_out);
         Counters::add(&counters.frame_bytes_out, len);
     }
-    queue.close();
-    while queue.try_recv().is_ok() {
-        Counters::bump(&counters.frames_lost);
+    frame_rx.close();
+    while frame_rx.try_recv().is_ok() {
+        Counters::increment(&counters.frames_lost);
     }
 }
 
 async fn write_frame(send: &mut SendStream, frame: Bytes) -> Option<()> {
-    let header = frame_header(frame.len(), MAX_FRAME_BYTES).ok()?;
+    let header = encode_frame_header(frame.len(), MAX_FRAME_BYTES).ok()?;
     let mut parts = [Bytes::copy_from_slice(&header), frame];
     send.write_all_chunks(&mut parts).await.ok()
 }
 
 async fn read_frames(
-    inner: &Inner,
-    conn: &Conn,
-    budget: &Budget,
-    account: &Account,
+    inner: &LinkState,
+    conn: &PeerConnection,
+    budget: &TenantBudget,
+    account: &MemoryAccount,
     mut recv: RecvStream,
     mut decoder: FrameDecoder,
 ) {
@@ -210,29 +219,32 @@ async fn read_frames(
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::warn!(peer = %conn.peer.identity, %error, "bad frame");
-                    return conn.close(DownReason::Garbage, Refusal::Garbage);
+                    tracing::warn!(peer = %conn.peer_cert.identity, %error, "bad frame");
+                    return conn.close(DownReason::ProtocolViolation, Refusal::ProtocolViolation);
                 }
             };
             let len = frame.len();
-            let bytes = budget.admit(frame).await;
-            let event = LinkEvent::Frame { peer: conn.peer.identity.clone(), bytes };
+            let bytes = budget.admit_frame(frame).await;
+            let event = LinkEvent::Frame { peer: conn.peer_cert.identity.clone(), bytes };
             if inner.events.send(event).await.is_err() {
                 return conn.close(DownReason::Shutdown, Refusal::Shutdown);
             }
-            Counters::bump(&counters.frames_in);
+            Counters::increment(&counters.frames_in);
             Counters::add(&counters.frame_bytes_in, len);
         }
         match recv.read_chunk(STREAM_RECEIVE_WINDOW as usize, true).await {
-            // The member never sees an incomplete frame, and its buffer can double with each chunk.
-            Ok(Some(_)) if !account.admit(decoder.buffered()) => {
-                return conn.close(DownReason::Transport, Refusal::TooManyConnections);
+            // Check the memory budget here: the member never sees an incomplete frame, and the
+            // buffer can double with each chunk.
+            Ok(Some(_)) if !account.check_room_for(decoder.buffered_len()) => {
+                return conn.close(DownReason::TransportError, Refusal::TooManyConnections);
             }
             Ok(Some(chunk)) => decoder.push(&chunk.bytes),
-            // The connection has ended; the other task says why.
+            // The datagram task reports the close reason.
             Err(quinn::ReadError::ConnectionLost(_)) => return,
             // The stream lives as long as the connection; a member neither ends nor resets it.
-            Ok(None) | Err(_) => return conn.close(DownReason::Garbage, Refusal::Garbage),
+            Ok(None) | Err(_) => {
+                return conn.close(DownReason::ProtocolViolation, Refusal::ProtocolViolation);
+            }
         }
     }
 }

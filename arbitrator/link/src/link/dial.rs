@@ -1,9 +1,9 @@
 //! Dials a peer and keeps redialling it, for as long as it is registered.
 //!
-//! All addresses of a peer race, and the better ones get a head start. Only the first connection
-//! that finishes its handshake is greeted, so the peer never sees the losers. Attempts start
+//! All addresses of a peer race, and preferred ones get a head start. Only the first connection
+//! that finishes its handshake sends a hello, so the peer never adopts the others. Attempts start
 //! between `backoff_min` and `backoff_max` apart, including the time of the attempt itself. So
-//! while a peer is away, an attempt is always under way or about to start. A peer that comes back
+//! while a peer is down, an attempt is always under way or about to start, and a peer that returns
 //! is found within one retransmission.
 
 use std::future::Future;
@@ -21,46 +21,54 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
 
 use super::accept::peer_certificate;
-use super::conn::{self, Conn, Streams, read_hello};
-use super::hello::{Claim, DialSeq};
-use super::table::Inner;
-use super::{LinkEvent, PeerSpec, STANDBY_ALPN, revoked, transport};
+use super::conn::{self, ConnectionIo, PeerConnection, read_hello};
+use super::hello::{ConnectionOrigin, DialSeq};
+use super::state::LinkState;
+use super::{LinkEvent, PeerSpec, STANDBY_ALPN, crl_exchange, transport};
 use crate::counters::Counters;
-use crate::error::{DownReason, Refusal, RefusedBy, refusal_of};
+use crate::error::{DownReason, Refusal, RefusedBy, classify_handshake_error};
 use crate::limits::MAX_DIAL_TARGETS;
-use crate::tls::{self, TenantTls, Trust};
+use crate::tls::{self, ServerTrust, TenantTls};
 
-/// Starts (or replaces) the dialler of a peer.
-pub(super) fn start(inner: &Arc<Inner>, spec: PeerSpec, max_peers: usize) -> Result<(), ()> {
+/// Replaces any existing dialler of the peer. Fails if the link is stopped or the tenant already
+/// has `max_peers` other peers.
+pub(super) fn start_dialler(
+    inner: &Arc<LinkState>,
+    spec: PeerSpec,
+    max_peers: usize,
+) -> Result<(), ()> {
     let identity = spec.identity.clone();
-    inner.register(&identity, max_peers, |changed| {
+    inner.register_dialler(&identity, max_peers, |changed| {
         inner.runtime.spawn(dial_loop(inner.clone(), spec, changed)).abort_handle()
     })
 }
 
 /// Closes the connections of silent peers, whichever side dialled. The accepting side must stop
 /// sending to a dead connection too, and this makes room for the peer's next dial.
-pub(super) async fn watch_loop(inner: Arc<Inner>) {
+pub(super) async fn liveness_loop(inner: Arc<LinkState>) {
     let dead_after = inner.settings.dead_after;
     let period = (dead_after / 4).clamp(Duration::from_millis(5), Duration::from_millis(500));
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = std::time::Instant::now();
+    let mut last_tick = std::time::Instant::now();
     loop {
         ticks.tick().await;
         let now = std::time::Instant::now();
-        // If we woke late, that is our own fault, and the answers may be waiting unread.
-        let overslept = now.saturating_duration_since(last).saturating_sub(period * 2);
-        last = now;
+        // If this process woke late, responses may be waiting unread, so the delay must not count
+        // against the peer.
+        let overslept = now.saturating_duration_since(last_tick).saturating_sub(period * 2);
+        last_tick = now;
         for conn in inner.connections() {
             let stats = conn.quic.stats();
-            let (sent, received) = (owing_an_answer(&stats.frame_tx), stats.udp_rx.datagrams);
-            let mut watch = crate::sync::lock(&conn.watch);
-            watch.forgive(overslept);
-            if watch.is_dead(now, sent, received, dead_after) && conn.quic.close_reason().is_none()
+            let (sent, received) =
+                (count_ack_eliciting_frames(&stats.frame_tx), stats.udp_rx.datagrams);
+            let mut liveness = crate::sync::lock(&conn.liveness);
+            liveness.discount_local_stall(overslept);
+            if liveness.check_dead(now, sent, received, dead_after)
+                && conn.quic.close_reason().is_none()
             {
-                Counters::bump(&inner.counters.silent_drops);
-                conn.close(DownReason::Silent, Refusal::Timeout);
+                Counters::increment(&inner.counters.silent_drops);
+                conn.close(DownReason::PeerUnresponsive, Refusal::Timeout);
             }
         }
     }
@@ -69,30 +77,28 @@ pub(super) async fn watch_loop(inner: Arc<Inner>) {
 /// Counts the sent frames that a live peer must acknowledge. Acknowledgements do not count, because
 /// a peer that pings rarely owes nothing between two pings. Control frames count, because they may
 /// be all that is resent after an outage. Frames that answer the peer's own sending do not matter.
-fn owing_an_answer(sent: &quinn::FrameStats) -> u64 {
-    let once = u64::from(sent.handshake_done);
-    sent.ping + sent.datagram + sent.stream + sent.crypto + sent.new_connection_id + once
+fn count_ack_eliciting_frames(sent: &quinn::FrameStats) -> u64 {
+    let handshake_done = u64::from(sent.handshake_done);
+    sent.ping + sent.datagram + sent.stream + sent.crypto + sent.new_connection_id + handshake_done
 }
 
-// --- the loop -------------------------------------------------------------------------------
-
-async fn dial_loop(inner: Arc<Inner>, spec: PeerSpec, changed: Arc<Notify>) {
+async fn dial_loop(inner: Arc<LinkState>, spec: PeerSpec, changed: Arc<Notify>) {
     let settings = &inner.settings;
     let mut backoff = Backoff::new(settings.backoff_min, settings.backoff_max);
-    let mut first = 0;
-    let mut swap_at = Instant::now();
+    let mut first_index = 0;
+    let mut next_crl_exchange = Instant::now();
     loop {
-        wait_until_gone(&inner, &spec, &changed).await;
+        wait_until_disconnected(&inner, &spec, &changed).await;
         // The semaphore is never closed. Only a process with very many peers waits here.
         let permit = inner.dial_permits.acquire().await;
-        let began = Instant::now();
-        let tried = attempt(&inner, &spec, first).await;
+        let started_at = Instant::now();
+        let result = connect_to_peer(&inner, &spec, first_index).await;
         drop(permit);
-        match tried {
+        match result {
             Ok(index) => {
-                first = index;
-                wait_until_gone(&inner, &spec, &changed).await;
-                if began.elapsed() > settings.backoff_max {
+                first_index = index;
+                wait_until_disconnected(&inner, &spec, &changed).await;
+                if started_at.elapsed() > settings.backoff_max {
                     backoff.reset();
                     continue;
                 }
@@ -100,92 +106,96 @@ async fn dial_loop(inner: Arc<Inner>, spec: PeerSpec, changed: Arc<Notify>) {
                 // spinning.
             }
             Err(failure) => {
-                first = (first + 1) % spec.addresses.len();
-                Counters::bump(&inner.counters.dials_failed);
-                tell(&inner, &spec, &failure);
-                if let Failure { remote: Some(remote), reason: Refusal::Revoked, .. } = failure
-                    && Instant::now() >= swap_at
-                    && revoked::swap(&inner, &spec.identity.tenant, remote).await.is_some()
+                first_index = (first_index + 1) % spec.addresses.len();
+                Counters::increment(&inner.counters.dials_failed);
+                report_dial_failure(&inner, &spec, &failure);
+                if let DialFailure { remote: Some(remote), reason: Refusal::Revoked, .. } = failure
+                    && Instant::now() >= next_crl_exchange
+                    && crl_exchange::exchange_with_peer(&inner, &spec.identity.tenant, remote)
+                        .await
+                        .is_some()
                 {
-                    swap_at = Instant::now() + revoked::PAUSE;
+                    next_crl_exchange = Instant::now() + crl_exchange::MIN_EXCHANGE_INTERVAL;
                 }
             }
         }
-        sleep_until(began + backoff.next()).await;
+        sleep_until(started_at + backoff.next_delay()).await;
     }
 }
 
-/// Waits while the peer is connected, by whichever side's dial.
-async fn wait_until_gone(inner: &Inner, spec: &PeerSpec, changed: &Notify) {
+/// A connection that the peer dialled counts too.
+async fn wait_until_disconnected(inner: &LinkState, spec: &PeerSpec, changed: &Notify) {
     let peer = &spec.identity;
-    while inner.current(&peer.tenant, &peer.name).is_some() {
+    while inner.connection_to(&peer.tenant, &peer.name).is_some() {
         changed.notified().await;
     }
 }
 
-fn tell(inner: &Inner, spec: &PeerSpec, failure: &Failure) {
-    let Failure { remote, reason, by } = *failure;
-    // The two members are connected already, or will be: nothing that an operator need know.
-    if matches!(reason, Refusal::Duplicate | Refusal::StandsBy) {
+fn report_dial_failure(inner: &LinkState, spec: &PeerSpec, failure: &DialFailure) {
+    let DialFailure { remote, reason, refused_by: by } = *failure;
+    // These refusals occur in normal operation, so they are not reported to the operator.
+    if matches!(reason, Refusal::DuplicateConnection | Refusal::StandbyNode) {
         return;
     }
-    if by == RefusedBy::Us {
-        inner.counters.refuse(reason);
+    if by == RefusedBy::Local {
+        inner.counters.count_refusal(reason);
     }
-    inner.report(LinkEvent::Refused { remote, peer: Some(spec.identity.clone()), reason, by });
+    inner.emit_refusal(LinkEvent::Refused {
+        remote,
+        peer: Some(spec.identity.clone()),
+        reason,
+        by,
+    });
 }
 
-/// Growing, jittered, bounded times between the beginnings of attempts.
+/// Exponential backoff with jitter, measured between the starts of attempts.
 struct Backoff {
     min: Duration,
     max: Duration,
-    next: Duration,
+    current_step: Duration,
 }
 
 impl Backoff {
     fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, next: min }
+        Self { min, max, current_step: min }
     }
 
     fn reset(&mut self) {
-        self.next = self.min;
+        self.current_step = self.min;
     }
 
     /// A random time between half the step and the whole step. So members that lost the same peer
     /// together do not redial together.
-    fn next(&mut self) -> Duration {
-        let step = self.next;
-        self.next = (step * 2).min(self.max);
+    fn next_delay(&mut self) -> Duration {
+        let step = self.current_step;
+        self.current_step = (step * 2).min(self.max);
         let mut random = [0; 2];
-        // Without randomness there is no jitter, which is bearable.
+        // A failure only removes the jitter, which is harmless.
         let _ = rand::fill(&mut random);
-        let share = f64::from(u16::from_be_bytes(random)) / f64::from(u16::MAX);
-        step.mul_f64(0.5 + share / 2.0).max(self.min)
+        let fraction = f64::from(u16::from_be_bytes(random)) / f64::from(u16::MAX);
+        step.mul_f64(0.5 + fraction / 2.0).max(self.min)
     }
 }
 
-// --- one attempt ----------------------------------------------------------------------------
-
-/// Why an attempt, or one address of it, failed.
 #[derive(Debug)]
-struct Failure {
+struct DialFailure {
     remote: Option<SocketAddr>,
     reason: Refusal,
-    by: RefusedBy,
+    refused_by: RefusedBy,
 }
 
-impl Failure {
-    fn us(reason: Refusal) -> Self {
-        Self { remote: None, reason, by: RefusedBy::Us }
+impl DialFailure {
+    fn by_local(reason: Refusal) -> Self {
+        Self { remote: None, reason, refused_by: RefusedBy::Local }
     }
 
-    fn of(error: &quinn::ConnectionError, remote: Option<SocketAddr>) -> Self {
-        let (reason, by) = refusal_of(error);
-        Self { remote, reason, by }
+    fn from_connection_error(error: &quinn::ConnectionError, remote: Option<SocketAddr>) -> Self {
+        let (reason, by) = classify_handshake_error(error);
+        Self { remote, reason, refused_by: by }
     }
 
     /// Ranks failures, so that the most informative one is reported. A timeout ranks lowest.
-    fn weight(&self) -> u8 {
+    fn report_priority(&self) -> u8 {
         match self.reason {
             Refusal::Timeout => 0,
             Refusal::Other => 1,
@@ -194,68 +204,76 @@ impl Failure {
     }
 }
 
-type Dialled = Result<quinn::Connection, Failure>;
-type DialFuture = Pin<Box<dyn Future<Output = Dialled> + Send>>;
+type DialResult = Result<quinn::Connection, DialFailure>;
+type DialFuture = Pin<Box<dyn Future<Output = DialResult> + Send>>;
 
-/// Dials all addresses, greets the first that answers. Gives the index of its address.
-async fn attempt(inner: &Arc<Inner>, spec: &PeerSpec, first: usize) -> Result<usize, Failure> {
+/// Races all addresses, starting at `first_index`, and returns the index of the one that connected.
+async fn connect_to_peer(
+    inner: &Arc<LinkState>,
+    spec: &PeerSpec,
+    first_index: usize,
+) -> Result<usize, DialFailure> {
     let tenant = &spec.identity.tenant;
-    let unknown = || Failure::us(Refusal::UnknownTenant);
+    let unknown = || DialFailure::by_local(Refusal::UnknownTenant);
     let tls = inner.tenants.get(tenant).ok_or_else(unknown)?;
     let count = spec.addresses.len();
-    let wait = inner.settings.dial_timeout;
-    let deadline = Instant::now() + wait;
-    let order: Vec<usize> = (0..count).map(|i| (first + i) % count).collect();
+    let dial_timeout = inner.settings.dial_timeout;
+    let deadline = Instant::now() + dial_timeout;
+    let order: Vec<usize> = (0..count).map(|i| (first_index + i) % count).collect();
     let dials = order
         .iter()
-        .map(|&i| dial_address(inner, &tls, spec, spec.addresses[i].clone(), deadline))
+        .map(|&i| resolve_and_dial(inner, &tls, spec, spec.addresses[i].clone(), deadline))
         .collect();
-    let (won, quic) = race(dials, inner.settings.dial_stagger, deadline).await?;
+    let (winner, quic) = race_dials(dials, inner.settings.dial_stagger, deadline).await?;
     let remote = Some(quic.remote_address());
-    // The handshake has taken a round trip of this path; the greeting takes another.
-    let greeted = timeout(wait, greet(inner, &tls, spec, &quic)).await;
-    let reason = match greeted {
-        Ok(Ok(())) => return Ok(order[won]),
+    // The hello needs a round trip of its own, so it gets a fresh timeout.
+    let hello_result = timeout(dial_timeout, exchange_hellos(inner, &tls, spec, &quic)).await;
+    let reason = match hello_result {
+        Ok(Ok(())) => return Ok(order[winner]),
         Ok(Err(reason)) => reason,
         Err(_) => Refusal::Timeout,
     };
     // The peer's close reason is more informative than our own error.
     if let Some(error) = quic.close_reason() {
-        return Err(Failure::of(&error, remote));
+        return Err(DialFailure::from_connection_error(&error, remote));
     }
-    quic.close(reason.code(), reason.as_str().as_bytes());
-    Err(Failure { remote, reason, by: RefusedBy::Us })
+    quic.close(reason.close_code(), reason.as_str().as_bytes());
+    Err(DialFailure { remote, reason, refused_by: RefusedBy::Local })
 }
 
 /// Runs all dials, each with a head start over the next. Returns the first success, or the most
 /// informative failure when time is up.
-async fn race(
+async fn race_dials(
     futures: Vec<DialFuture>,
     stagger: Duration,
     deadline: Instant,
-) -> Result<(usize, quinn::Connection), Failure> {
+) -> Result<(usize, quinn::Connection), DialFailure> {
     let mut running = JoinSet::new();
     for (i, future) in futures.into_iter().enumerate() {
-        let head_start = stagger * i as u32;
+        let delay = stagger * i as u32;
         running.spawn(async move {
-            sleep(head_start).await;
+            sleep(delay).await;
             (i, future.await)
         });
     }
-    let mut worst = Failure::us(Refusal::Timeout);
-    while let Ok(Some(done)) = timeout_at(deadline, running.join_next()).await {
-        match done {
+    let mut best_failure = DialFailure::by_local(Refusal::Timeout);
+    while let Ok(Some(finished)) = timeout_at(deadline, running.join_next()).await {
+        match finished {
             Ok((i, Ok(quic))) => return Ok((i, quic)),
-            Ok((_, Err(failure))) if failure.weight() >= worst.weight() => worst = failure,
+            Ok((_, Err(failure)))
+                if failure.report_priority() >= best_failure.report_priority() =>
+            {
+                best_failure = failure;
+            }
             Ok(_) | Err(_) => {}
         }
     }
-    Err(worst)
+    Err(best_failure)
 }
 
-/// Resolves one address and races what it stands for.
-fn dial_address(
-    inner: &Arc<Inner>,
+/// A host name may resolve to several socket addresses, which race each other.
+fn resolve_and_dial(
+    inner: &Arc<LinkState>,
     tls: &Arc<TenantTls>,
     spec: &PeerSpec,
     address: String,
@@ -266,81 +284,86 @@ fn dial_address(
         let targets: Vec<SocketAddr> = match address.parse() {
             Ok(literal) => vec![literal],
             Err(_) => match lookup_host(&address).await {
-                Ok(found) => found.take(MAX_DIAL_TARGETS).collect(),
-                Err(_) => return Err(Failure::us(Refusal::Other)),
+                Ok(resolved) => resolved.take(MAX_DIAL_TARGETS).collect(),
+                Err(_) => return Err(DialFailure::by_local(Refusal::Other)),
             },
         };
         let stagger = inner.settings.dial_stagger;
         let dials = targets
             .into_iter()
-            .map(|target| dial_target(inner.clone(), tls.clone(), spec.clone(), target))
+            .map(|target| dial_socket_addr(inner.clone(), tls.clone(), spec.clone(), target))
             .collect();
-        Ok(race(dials, stagger, deadline).await?.1)
+        Ok(race_dials(dials, stagger, deadline).await?.1)
     })
 }
 
-fn dial_target(
-    inner: Arc<Inner>,
+fn dial_socket_addr(
+    inner: Arc<LinkState>,
     tls: Arc<TenantTls>,
     spec: PeerSpec,
     target: SocketAddr,
 ) -> DialFuture {
     Box::pin(async move {
-        let failed = |reason| Failure { remote: Some(target), reason, by: RefusedBy::Us };
-        let trust = Trust::Tenant { tls: tls.clone(), peer: Some(spec.identity.clone()) };
+        let failed =
+            |reason| DialFailure { remote: Some(target), reason, refused_by: RefusedBy::Local };
+        let trust = ServerTrust::TenantCa { tls: tls.clone(), peer: Some(spec.identity.clone()) };
         let mut alpns = inner.settings.alpns.clone();
         alpns.push(STANDBY_ALPN.to_vec());
-        let (config, verdict) =
+        let (config, verify_failure) =
             tls::client_config(trust, Some(&tls), alpns).map_err(|_| failed(Refusal::Other))?;
-        let config = transport::client(config, inner.dial_transport.clone())
+        let config = transport::client_config(config, inner.dial_transport.clone())
             .map_err(|_| failed(Refusal::Other))?;
         let sni = spec.identity.tenant.sni();
         let connecting = inner
             .endpoint
             .connect_with(config, target, &sni)
             .map_err(|_| failed(Refusal::Other))?;
-        let quic = connecting.await.map_err(|error| match verdict.get() {
+        let quic = connecting.await.map_err(|error| match verify_failure.get() {
             Some(reason) => failed(reason),
-            None => Failure::of(&error, Some(target)),
+            None => DialFailure::from_connection_error(&error, Some(target)),
         })?;
-        // It would win the race against the node that acts.
-        if protocol(&quic).is_some_and(|alpn| alpn == STANDBY_ALPN) {
-            let reason = Refusal::StandsBy;
-            quic.close(reason.code(), reason.as_str().as_bytes());
-            return Err(Failure { remote: Some(target), reason, by: RefusedBy::Peer });
+        // A standby node must not win the race against the site's active node.
+        if negotiated_alpn(&quic).is_some_and(|alpn| alpn == STANDBY_ALPN) {
+            let reason = Refusal::StandbyNode;
+            quic.close(reason.close_code(), reason.as_str().as_bytes());
+            return Err(DialFailure { remote: Some(target), reason, refused_by: RefusedBy::Peer });
         }
         Ok(quic)
     })
 }
 
-/// What was agreed on in the handshake.
-fn protocol(quic: &quinn::Connection) -> Option<Vec<u8>> {
+fn negotiated_alpn(quic: &quinn::Connection) -> Option<Vec<u8>> {
     quic.handshake_data().and_then(|d| d.downcast::<HandshakeData>().ok())?.protocol
 }
 
-/// Sends our greeting, reads the answer, decides.
-async fn greet(
-    inner: &Arc<Inner>,
+/// On success, the connection is adopted and its I/O tasks are running.
+async fn exchange_hellos(
+    inner: &Arc<LinkState>,
     tls: &TenantTls,
     spec: &PeerSpec,
     quic: &quinn::Connection,
 ) -> Result<(), Refusal> {
     let peer = peer_certificate(quic).ok_or(Refusal::BadCertificate)?;
-    // The handshake has checked it; a second look costs nothing.
+    // Defence in depth: the TLS verifier has already checked the identity.
     if peer.identity != spec.identity {
         return Err(Refusal::NameMismatch);
     }
-    let alpn = protocol(quic).ok_or(Refusal::NoCommonVersion)?;
-    let ours = inner.greeting(&spec.identity)?;
+    let alpn = negotiated_alpn(quic).ok_or(Refusal::NoCommonVersion)?;
+    let local_hello = inner.next_dial_hello(&spec.identity)?;
     let mut send = quic.open_uni().await.map_err(|_| Refusal::Other)?;
-    send.write_all(&ours.frame()).await.map_err(|_| Refusal::Other)?;
+    send.write_all(&local_hello.encode_frame()).await.map_err(|_| Refusal::Other)?;
     let mut recv = quic.accept_uni().await.map_err(|_| Refusal::Other)?;
-    let (theirs, decoder) = read_hello(&mut recv).await.ok_or(Refusal::Garbage)?;
-    let claim = Claim { ours: true, peer_run: theirs.run, dial: ours.dial, peer_had: DialSeq(0) };
-    let (conn, queue) = Conn::new(inner, quic.clone(), peer, Bytes::from(alpn), claim);
-    inner.adopt(&tls.info.identity.name, &conn).await?;
-    let streams = Streams { send, answer: None, recv, decoder, queue };
-    conn::run(inner, conn, streams, tls);
+    let (peer_hello, decoder) = read_hello(&mut recv).await.ok_or(Refusal::ProtocolViolation)?;
+    let origin = ConnectionOrigin {
+        dialled_locally: true,
+        peer_incarnation: peer_hello.incarnation,
+        dial_seq: local_hello.dial_seq,
+        last_accepted_by_peer: DialSeq(0),
+    };
+    let (conn, queue) = PeerConnection::new(inner, quic.clone(), peer, Bytes::from(alpn), origin);
+    inner.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
+    let streams = ConnectionIo { send, hello_reply: None, recv, decoder, frame_rx: queue };
+    conn::spawn_io_tasks(inner, conn, streams, tls);
     Ok(())
 }
 
@@ -349,15 +372,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_between_attempts_grows_to_its_bound_and_stays_above_its_floor() {
+    fn backoff_grows_within_min_and_max() {
         let (min, max) = (Duration::from_millis(50), Duration::from_secs(1));
         let mut backoff = Backoff::new(min, max);
         for _ in 0..100 {
-            let next = backoff.next();
+            let next = backoff.next_delay();
             assert!(next >= min && next <= max, "{next:?}");
         }
-        assert!(backoff.next() >= max / 2);
+        assert!(backoff.next_delay() >= max / 2);
         backoff.reset();
-        assert_eq!(backoff.next(), min);
+        assert_eq!(backoff.next_delay(), min);
     }
 }

@@ -1,9 +1,9 @@
-//! The greeting: the first frame in each direction. Two members use it to agree on one connection.
+//! The hello is the first frame in each direction. Two members use it to agree on one connection.
 //!
 //! Two sites dial each other, so two connections may come up at once. Each side may also hold one
 //! that the other has given up. Closing the wrong one would make the pair flap. So each dialler
 //! sends the ID of its process, the number of this dial, and the last of the *other* side's dials
-//! that it accepted. From these, [`arbitrate`] makes the same choice at both ends:
+//! that it accepted. From these, [`choose_connection`] makes the same choice at both ends:
 //! 1. If the peer has restarted, its new connection wins, because the old one is dead.
 //! 2. Of two dials by the same side, the later one wins.
 //! 3. Of two dials by different sides, the one by the smaller name wins. But if the other side had
@@ -11,94 +11,112 @@
 
 use bytes::Bytes;
 
-use crate::frame::frame_header;
+use crate::frame::encode_frame_header;
 use crate::identity::Name;
 use crate::limits::MAX_HELLO_BYTES;
 
 const MAGIC: [u8; 4] = *b"TRCE";
-const LEN: usize = 4 + 4 * 8;
+const HELLO_BODY_BYTES: usize = 4 + 4 * 8;
 
-/// One run of a process: random, so that a restart is told from a reconnection.
+/// Random for each link, so that a peer can distinguish a restart from a reconnection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ProcessId(pub(super) u64);
+pub(super) struct IncarnationId(pub(super) u64);
 
-/// A dial of one run, counted from 1; 0 is none.
+/// Counts the dials to one peer, starting at 1. Zero means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DialSeq(pub(super) u64);
 
-/// The newest dial of the other side that one has accepted.
+/// Identifies the latest connection that this side accepted from the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Accepted {
-    pub(super) run: ProcessId,
-    pub(super) dial: DialSeq,
+pub(super) struct AcceptedDial {
+    pub(super) incarnation: IncarnationId,
+    pub(super) dial_seq: DialSeq,
 }
 
-/// What stands in the first frame. Only the dialler's last two fields mean anything.
+/// In the accepting side's reply, only `incarnation` is meaningful; the other fields are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
-    pub(super) run: ProcessId,
-    pub(super) dial: DialSeq,
-    pub(super) accepted: Accepted,
+    pub(super) incarnation: IncarnationId,
+    pub(super) dial_seq: DialSeq,
+    pub(super) last_accepted: AcceptedDial,
 }
 
 impl Hello {
-    /// The whole frame with its header.
-    pub(super) fn frame(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4 + LEN);
-        // LEN is far below the bound.
-        out.extend(frame_header(LEN, MAX_HELLO_BYTES).unwrap_or_default());
+    pub(super) fn encode_frame(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(4 + HELLO_BODY_BYTES);
+        // Cannot fail, because the body is far smaller than `MAX_HELLO_BYTES`.
+        out.extend(encode_frame_header(HELLO_BODY_BYTES, MAX_HELLO_BYTES).unwrap_or_default());
         out.extend(MAGIC);
-        for field in [self.run.0, self.dial.0, self.accepted.run.0, self.accepted.dial.0] {
+        for field in [
+            self.incarnation.0,
+            self.dial_seq.0,
+            self.last_accepted.incarnation.0,
+            self.last_accepted.dial_seq.0,
+        ] {
             out.extend(field.to_be_bytes());
         }
         out
     }
 
-    /// Reads a frame's body. Bytes after what we know are a newer version's and are left alone.
+    /// Trailing bytes are ignored, so that later versions can add fields.
     pub(super) fn decode(body: &Bytes) -> Option<Self> {
         let rest = body.strip_prefix(&MAGIC)?;
         let field = |i: usize| -> Option<u64> {
             Some(u64::from_be_bytes(rest.get(i * 8..i * 8 + 8)?.try_into().ok()?))
         };
         Some(Self {
-            run: ProcessId(field(0)?),
-            dial: DialSeq(field(1)?),
-            accepted: Accepted { run: ProcessId(field(2)?), dial: DialSeq(field(3)?) },
+            incarnation: IncarnationId(field(0)?),
+            dial_seq: DialSeq(field(1)?),
+            last_accepted: AcceptedDial {
+                incarnation: IncarnationId(field(2)?),
+                dial_seq: DialSeq(field(3)?),
+            },
         })
     }
 }
 
-/// What one side knows of a connection when it decides.
+/// The facts that `choose_connection` needs to resolve duplicate connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Claim {
-    /// Whether this side dialled it.
-    pub(super) ours: bool,
-    /// The run of the peer's process at the other end.
-    pub(super) peer_run: ProcessId,
-    /// Which of the dialler's dials it is.
-    pub(super) dial: DialSeq,
-    /// For a dial by the peer: the newest of *our* dials in this run that it had accepted before.
-    pub(super) peer_had: DialSeq,
+pub(super) struct ConnectionOrigin {
+    pub(super) dialled_locally: bool,
+    pub(super) peer_incarnation: IncarnationId,
+    pub(super) dial_seq: DialSeq,
+    /// For an incoming connection: the latest dial of this incarnation that the peer had accepted
+    /// before it dialled. Otherwise zero.
+    pub(super) last_accepted_by_peer: DialSeq,
 }
 
-/// Which of two connections stays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keep {
+pub(super) enum KeepConnection {
     Current,
     New,
 }
 
-/// Decides between the connection in use and a new one.
-pub(super) fn arbitrate(us: &Name, peer: &Name, current: &Claim, new: &Claim) -> Keep {
-    if new.peer_run != current.peer_run {
-        return Keep::New;
+/// Both ends reach the same result; the module documentation lists the rules.
+pub(super) fn choose_connection(
+    local_name: &Name,
+    peer: &Name,
+    current: &ConnectionOrigin,
+    new: &ConnectionOrigin,
+) -> KeepConnection {
+    if new.peer_incarnation != current.peer_incarnation {
+        return KeepConnection::New;
     }
-    if new.ours == current.ours {
-        return if new.dial > current.dial { Keep::New } else { Keep::Current };
+    if new.dialled_locally == current.dialled_locally {
+        return if new.dial_seq > current.dial_seq {
+            KeepConnection::New
+        } else {
+            KeepConnection::Current
+        };
     }
-    let new_is_preferred = new.ours == (us < peer);
-    let peer_dropped_current = !new.ours && new.peer_had >= current.dial;
-    if new_is_preferred || peer_dropped_current { Keep::New } else { Keep::Current }
+    let new_is_preferred = new.dialled_locally == (local_name < peer);
+    let peer_dropped_current =
+        !new.dialled_locally && new.last_accepted_by_peer >= current.dial_seq;
+    if new_is_preferred || peer_dropped_current {
+        KeepConnection::New
+    } else {
+        KeepConnection::Current
+    }
 }
 
 #[cfg(test)]
@@ -108,101 +126,127 @@ mod tests {
     use proptest::prelude::*;
     use tierce_tests::fuzz;
 
-    fn claim(ours: bool, run: u64, dial: u64, had: u64) -> Claim {
-        let (peer_run, dial, peer_had) = (ProcessId(run), DialSeq(dial), DialSeq(had));
-        Claim { ours, peer_run, dial, peer_had }
+    fn origin(
+        dialled_locally: bool,
+        incarnation: u64,
+        dial: u64,
+        last_accepted: u64,
+    ) -> ConnectionOrigin {
+        let (peer_incarnation, dial, last_accepted_by_peer) =
+            (IncarnationId(incarnation), DialSeq(dial), DialSeq(last_accepted));
+        ConnectionOrigin {
+            dialled_locally,
+            peer_incarnation,
+            dial_seq: dial,
+            last_accepted_by_peer,
+        }
     }
 
-    fn names() -> (Name, Name) {
+    fn ordered_names() -> (Name, Name) {
         (Name::new("a").unwrap(), Name::new("b").unwrap())
     }
 
     #[test]
-    fn two_simultaneous_dials_leave_the_same_one_at_both_ends_in_every_order() {
-        let (a, b) = names();
-        // By a: C1 is ours. By b: C1 is the peer's. Neither had accepted anything.
-        let (c1_at_a, c2_at_a) = (claim(true, 7, 1, 0), claim(false, 7, 1, 0));
-        let (c1_at_b, c2_at_b) = (claim(false, 8, 1, 0), claim(true, 8, 1, 0));
-        assert_eq!(arbitrate(&a, &b, &c1_at_a, &c2_at_a), Keep::Current);
-        assert_eq!(arbitrate(&a, &b, &c2_at_a, &c1_at_a), Keep::New);
-        assert_eq!(arbitrate(&b, &a, &c1_at_b, &c2_at_b), Keep::Current);
-        assert_eq!(arbitrate(&b, &a, &c2_at_b, &c1_at_b), Keep::New);
+    fn simultaneous_dials_keep_same_connection_at_both_ends() {
+        let (a, b) = ordered_names();
+        // a dialled c1 and b dialled c2. Neither had accepted a connection before.
+        let (c1_at_a, c2_at_a) = (origin(true, 7, 1, 0), origin(false, 7, 1, 0));
+        let (c1_at_b, c2_at_b) = (origin(false, 8, 1, 0), origin(true, 8, 1, 0));
+        assert_eq!(choose_connection(&a, &b, &c1_at_a, &c2_at_a), KeepConnection::Current);
+        assert_eq!(choose_connection(&a, &b, &c2_at_a, &c1_at_a), KeepConnection::New);
+        assert_eq!(choose_connection(&b, &a, &c1_at_b, &c2_at_b), KeepConnection::Current);
+        assert_eq!(choose_connection(&b, &a, &c2_at_b, &c1_at_b), KeepConnection::New);
     }
 
     #[test]
-    fn a_peer_that_dropped_the_preferred_connection_is_heard() {
-        let (a, b) = names();
-        let current = claim(true, 7, 3, 0);
-        assert_eq!(arbitrate(&a, &b, &current, &claim(false, 7, 2, 3)), Keep::New);
-        assert_eq!(arbitrate(&a, &b, &current, &claim(false, 7, 2, 2)), Keep::Current);
-    }
-
-    #[test]
-    fn a_restarted_peer_and_a_later_dial_win() {
-        let (a, b) = names();
-        assert_eq!(arbitrate(&a, &b, &claim(true, 7, 3, 0), &claim(false, 9, 1, 0)), Keep::New);
-        assert_eq!(arbitrate(&a, &b, &claim(false, 7, 3, 0), &claim(false, 7, 4, 0)), Keep::New);
+    fn redial_wins_if_peer_dropped_preferred_connection() {
+        let (a, b) = ordered_names();
+        let current = origin(true, 7, 3, 0);
         assert_eq!(
-            arbitrate(&a, &b, &claim(false, 7, 4, 0), &claim(false, 7, 3, 0)),
-            Keep::Current
+            choose_connection(&a, &b, &current, &origin(false, 7, 2, 3)),
+            KeepConnection::New
+        );
+        assert_eq!(
+            choose_connection(&a, &b, &current, &origin(false, 7, 2, 2)),
+            KeepConnection::Current
+        );
+    }
+
+    #[test]
+    fn restarted_peer_or_later_dial_wins() {
+        let (a, b) = ordered_names();
+        assert_eq!(
+            choose_connection(&a, &b, &origin(true, 7, 3, 0), &origin(false, 9, 1, 0)),
+            KeepConnection::New
+        );
+        assert_eq!(
+            choose_connection(&a, &b, &origin(false, 7, 3, 0), &origin(false, 7, 4, 0)),
+            KeepConnection::New
+        );
+        assert_eq!(
+            choose_connection(&a, &b, &origin(false, 7, 4, 0), &origin(false, 7, 3, 0)),
+            KeepConnection::Current
         );
     }
 
     proptest! {
         #[test]
-        fn hellos_survive_the_wire(run: u64, dial: u64, had_run: u64, had: u64) {
+        fn hello_round_trips(run: u64, dial: u64, had_run: u64, had: u64) {
             let hello = Hello {
-                run: ProcessId(run),
-                dial: DialSeq(dial),
-                accepted: Accepted { run: ProcessId(had_run), dial: DialSeq(had) },
+                incarnation: IncarnationId(run),
+                dial_seq: DialSeq(dial),
+                last_accepted: AcceptedDial { incarnation: IncarnationId(had_run), dial_seq: DialSeq(had) },
             };
-            let frame = hello.frame();
-            prop_assert_eq!(&frame[..4], &(LEN as u32).to_be_bytes());
+            let frame = hello.encode_frame();
+            prop_assert_eq!(&frame[..4], &(HELLO_BODY_BYTES as u32).to_be_bytes());
             prop_assert_eq!(Hello::decode(&Bytes::from(frame[4..].to_vec())), Some(hello));
         }
     }
 
-    /// A stream from its first byte on, in pieces as the transport may bring them: the greeting,
-    /// then frames.
+    /// Feeds the stream in chunks of arbitrary size, as the transport may deliver it.
     #[test]
-    fn any_stream_is_a_greeting_and_frames_or_an_error_and_holds_no_more_than_its_bound() {
-        const FRAME: usize = 1_000;
+    fn any_stream_decodes_or_fails_with_bounded_buffer() {
+        const FRAME_LIMIT: usize = 1_000;
         let hello = Hello {
-            run: ProcessId(1),
-            dial: DialSeq(2),
-            accepted: Accepted { run: ProcessId(3), dial: DialSeq(4) },
+            incarnation: IncarnationId(1),
+            dial_seq: DialSeq(2),
+            last_accepted: AcceptedDial { incarnation: IncarnationId(3), dial_seq: DialSeq(4) },
         };
-        let frame = |len: usize| [&frame_header(len, FRAME).unwrap()[..], &vec![7; len]].concat();
-        let mut stream = hello.frame();
+        let frame = |len: usize| {
+            [&encode_frame_header(len, FRAME_LIMIT).unwrap()[..], &vec![7; len]].concat()
+        };
+        let mut stream = hello.encode_frame();
         stream.extend([frame(0), frame(3), frame(600)].concat());
-        let samples = vec![hello.frame(), stream];
+        let samples = vec![hello.encode_frame(), stream];
         bolero::check!().for_each(|bytes: &[u8]| {
-            let piece = usize::from(bytes.first().copied().unwrap_or(0)) + 1;
-            for input in fuzz::inputs(&samples, bytes) {
+            let chunk_len = usize::from(bytes.first().copied().unwrap_or(0)) + 1;
+            for input in fuzz::raw_and_mutated(&samples, bytes) {
                 let mut decoder = FrameDecoder::new(MAX_HELLO_BYTES);
-                let (mut limit, mut greeted) = (MAX_HELLO_BYTES, None);
-                'pieces: for chunk in input.chunks(piece) {
+                let (mut limit, mut received_hello) = (MAX_HELLO_BYTES, None);
+                'pieces: for chunk in input.chunks(chunk_len) {
                     decoder.push(chunk);
                     loop {
                         let Ok(next) = decoder.next_frame() else { break 'pieces };
                         let Some(frame) = next else { break };
                         assert!(frame.len() <= limit, "{} bytes", frame.len());
-                        if greeted.is_none() {
-                            let has_magic = frame.starts_with(&MAGIC) && frame.len() >= LEN;
-                            greeted = Hello::decode(&frame);
-                            assert_eq!(greeted.is_some(), has_magic);
-                            if greeted.is_none() {
+                        if received_hello.is_none() {
+                            let has_magic =
+                                frame.starts_with(&MAGIC) && frame.len() >= HELLO_BODY_BYTES;
+                            received_hello = Hello::decode(&frame);
+                            assert_eq!(received_hello.is_some(), has_magic);
+                            if received_hello.is_none() {
                                 break 'pieces;
                             }
-                            limit = FRAME;
-                            decoder.set_limit(FRAME);
+                            limit = FRAME_LIMIT;
+                            decoder.set_max_frame_bytes(FRAME_LIMIT);
                         }
                     }
-                    assert!(decoder.buffered() <= limit + FRAME_HEADER_BYTES + piece);
+                    assert!(decoder.buffered_len() <= limit + FRAME_HEADER_BYTES + chunk_len);
                 }
-                if let Some(hello) = greeted {
-                    let again = Bytes::from(hello.frame()[FRAME_HEADER_BYTES..].to_vec());
-                    assert_eq!(Hello::decode(&again), Some(hello));
+                if let Some(hello) = received_hello {
+                    let reencoded =
+                        Bytes::from(hello.encode_frame()[FRAME_HEADER_BYTES..].to_vec());
+                    assert_eq!(Hello::decode(&reencoded), Some(hello));
                 }
             }
         });

@@ -1,13 +1,13 @@
 //! Connections between members: one socket, many tenants, one connection per pair.
 //!
-//! A daemon binds a [`Link`], adds tenants (one member's folder each) and registers the peers to
+//! A daemon binds a [`Link`], adds tenants (one member's directory each) and registers the peers to
 //! dial. It then reads one bounded queue of [`LinkEvent`]s. A site dials its arbitrators and the
 //! other sites. An arbitrator dials nobody. The link dials and redials even when it has nothing to
 //! send, because noticing a lost connection only when a renewal is due is too late.
 //!
 //! Flow: `transport` (quinn's settings) → `accept` (authenticates or refuses clients) and `dial`
-//! (connects to addresses) → `hello` (chooses which connection stays) → `table` (who is connected)
-//! → `conn` (sends and receives) → `watch` (detects dead peers).
+//! (connects to addresses) → `hello` (chooses which connection stays) → `state` (peer table) →
+//! `conn` (sends and receives) → `liveness` (detects dead peers).
 //!
 //! Rules for the reader of events:
 //! - an `Up` for a peer that is up already replaces its connection;
@@ -22,13 +22,13 @@
 
 mod accept;
 mod conn;
+pub(crate) mod crl_exchange;
 mod dial;
 mod hello;
-mod limited;
-pub(crate) mod revoked;
-mod table;
+mod liveness;
+mod rate_limited_socket;
+mod state;
 mod transport;
-mod watch;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -46,21 +46,21 @@ use crate::counters::{Counters, CountersSnapshot, TenantCountersSnapshot};
 use crate::error::{DownReason, LinkError, Refusal, RefusedBy, SendError};
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::identity::{Identity, Name, Tenant};
-use crate::join::{JoinError, PendingKey, check_addresses, fetch_crl, renew};
-use crate::lease::Lessor;
+use crate::join::{JoinError, PendingKey, fetch_crl, renew_certificate, validate_addresses};
+use crate::lease::LeaseQueryHandler;
 use crate::limits::{MAX_FRAME_BYTES, MAX_TENANTS, Settings, TenantQuota};
 use crate::pki::{Ca, CertInfo};
-use crate::report::Teller;
+use crate::report::ReportProvider;
 use crate::sync::lock;
 use crate::tls::{self, TenantTable, TenantTls};
 
-use table::Inner;
+use state::LinkState;
 
 /// The protocol that a node offers while another one acts for its site. A dialler that gets it
 /// tries the next address at once.
 pub(crate) const STANDBY_ALPN: &[u8] = b"tierce-standby/1";
 
-/// Names one connection for as long as the process runs.
+/// Never reused within one link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnId(pub u64);
 
@@ -70,94 +70,70 @@ impl fmt::Display for ConnId {
     }
 }
 
-/// What happens on a link. The tenant stands in the peer's identity.
+/// The peer's identity tells which tenant an event belongs to.
 #[derive(Debug, Clone)]
 pub enum LinkEvent {
-    /// A peer is connected, or connected anew.
+    /// If the peer was already up, this replaces its connection without a `Down` event.
     Up {
-        /// Who, as its certificate says.
+        /// Authenticated by the peer's certificate.
         peer: Identity,
-        /// The connection.
         conn: ConnId,
         /// Round trip as measured by the handshake.
         rtt: Duration,
-        /// The protocol agreed on.
         alpn: Bytes,
-        /// Where the peer is.
         remote: SocketAddr,
     },
     /// A peer is no longer connected; if it is registered it is being dialled.
     Down {
-        /// Who.
         peer: Identity,
-        /// The connection that ended.
+        /// Always the connection of the peer's latest `Up` event.
         conn: ConnId,
-        /// Why.
         reason: DownReason,
     },
-    /// A datagram came.
-    Datagram {
-        /// From whom.
-        peer: Identity,
-        /// What.
-        bytes: Bytes,
-    },
-    /// A frame came.
-    Frame {
-        /// From whom.
-        peer: Identity,
-        /// What.
-        bytes: Bytes,
-    },
-    /// A connection was refused, by us or to us. Reported if there is room in the queue.
+    /// Datagrams may be lost or reordered.
+    Datagram { peer: Identity, bytes: Bytes },
+    /// Frames arrive exactly once and in order within one connection.
+    Frame { peer: Identity, bytes: Bytes },
+    /// Either side refused a connection. This event is dropped if the queue is nearly full.
     Refused {
-        /// From or to where.
         remote: Option<SocketAddr>,
-        /// Whom we dialled, or who showed a certificate.
+        /// The dialled peer, or the identity in the client's certificate, if known.
         peer: Option<Identity>,
-        /// Why.
         reason: Refusal,
-        /// Who refused.
         by: RefusedBy,
     },
 }
 
-/// A peer to dial.
 #[derive(Debug, Clone)]
 pub struct PeerSpec {
-    /// Who must answer.
+    /// The server's certificate must carry exactly this identity.
     pub identity: Identity,
-    /// Where: `host:port`, the best first.
+    /// `host:port`, in order of preference.
     pub addresses: Vec<String>,
 }
 
-/// A connected peer.
 #[derive(Debug, Clone)]
 pub struct PeerStatus {
-    /// Who.
     pub identity: Identity,
-    /// Over which connection.
     pub conn: ConnId,
-    /// The smoothed round trip.
+    /// QUIC's smoothed estimate.
     pub rtt: Duration,
-    /// The protocol agreed on.
     pub alpn: Bytes,
-    /// Where.
     pub remote: SocketAddr,
-    /// The certificate that it has shown on this connection.
+    /// From this connection's handshake; a later renewal is not reflected.
     pub certificate: CertInfo,
 }
 
-/// A running link. Clones are handles of the same; when the last is dropped, everything is closed.
+/// A cloneable handle to a QUIC endpoint. Dropping the last handle closes all connections.
 #[derive(Clone)]
 pub struct Link {
-    inner: Arc<Inner>,
-    _owner: Arc<Owner>,
+    inner: Arc<LinkState>,
+    _shutdown_guard: Arc<ShutdownGuard>,
 }
 
-struct Owner(Arc<Inner>);
+struct ShutdownGuard(Arc<LinkState>);
 
-impl Drop for Owner {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         self.0.stop("the process ends");
     }
@@ -172,54 +148,71 @@ impl fmt::Debug for Link {
 // --- the link and its tenants ---------------------------------------------------------------
 
 impl Link {
-    /// Opens the socket and begins to accept. Must be called within a tokio runtime.
+    /// Binds the socket and starts accepting connections. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid, TLS cannot be configured, or the socket cannot be bound.
     pub fn bind(
         addr: SocketAddr,
         settings: Settings,
     ) -> Result<(Self, mpsc::Receiver<LinkEvent>), LinkError> {
-        settings.check()?;
-        Self::open(addr, settings)
+        settings.validate()?;
+        Self::bind_unvalidated(addr, settings)
     }
 
-    /// Opens a link for a standby node, with the member's folder `dir`. It serves reports, but
-    /// accepts no members.
-    pub fn stand_by(addr: SocketAddr, dir: &Path, teller: Teller) -> Result<Self, LinkError> {
+    /// Binds a link for a standby node, which serves reports but accepts no member connections.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket cannot be bound, or the credentials in `dir` cannot be loaded.
+    pub fn bind_standby(
+        addr: SocketAddr,
+        dir: &Path,
+        provider: ReportProvider,
+    ) -> Result<Self, LinkError> {
         let settings = Settings { alpns: vec![STANDBY_ALPN.to_vec()], ..Settings::default() };
-        let (link, _) = Self::open(addr, settings)?;
+        let (link, _) = Self::bind_unvalidated(addr, settings)?;
         link.add_tenant(dir, TenantQuota::default())?;
-        link.tell_reports(teller);
+        link.serve_reports(provider);
         Ok(link)
     }
 
-    fn open(
+    fn bind_unvalidated(
         addr: SocketAddr,
         settings: Settings,
     ) -> Result<(Self, mpsc::Receiver<LinkEvent>), LinkError> {
         let tenants = Arc::new(TenantTable::default());
         let tls = tls::server_config(&tenants, &settings.alpns)?;
         let counters = Arc::default();
-        let server = transport::server(tls, &settings)?;
-        let endpoint = transport::endpoint(addr, server, Arc::clone(&counters))?;
-        let mut run = [0; 8];
-        rand::fill(&mut run).map_err(|e| LinkError::Tls(e.to_string()))?;
-        let (events, queue) = mpsc::channel(settings.event_queue);
-        let inner = Arc::new(Inner::new(endpoint, settings, counters, tenants, events, run));
-        let accepting = tokio::spawn(accept::accept_loop(inner.clone()));
-        let watching = tokio::spawn(dial::watch_loop(inner.clone()));
-        lock(&inner.tasks).extend([accepting.abort_handle(), watching.abort_handle()]);
-        let owner = Arc::new(Owner(inner.clone()));
-        Ok((Self { inner, _owner: owner }, queue))
+        let server = transport::server_config(tls, &settings)?;
+        let endpoint = transport::bind_endpoint(addr, server, Arc::clone(&counters))?;
+        let mut incarnation = [0; 8];
+        rand::fill(&mut incarnation).map_err(|e| LinkError::Tls(e.to_string()))?;
+        let (events, event_rx) = mpsc::channel(settings.event_queue_capacity);
+        let inner =
+            Arc::new(LinkState::new(endpoint, settings, counters, tenants, events, incarnation));
+        let accept_task = tokio::spawn(accept::accept_loop(inner.clone()));
+        let liveness_task = tokio::spawn(dial::liveness_loop(inner.clone()));
+        lock(&inner.background_tasks)
+            .extend([accept_task.abort_handle(), liveness_task.abort_handle()]);
+        let guard = Arc::new(ShutdownGuard(inner.clone()));
+        Ok((Self { inner, _shutdown_guard: guard }, event_rx))
     }
 
-    /// The address that was bound.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.inner.endpoint.local_addr().ok()
     }
 
-    /// Serves a tenant as the member whose folder this is.
+    /// Starts serving the tenant that the member certificate in `dir` names.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the credentials cannot be loaded, the tenant is already served, or `MAX_TENANTS` is
+    /// reached.
     pub fn add_tenant(&self, dir: &Path, quota: TenantQuota) -> Result<CertInfo, LinkError> {
         let tls = TenantTls::load(dir, quota)?;
-        let info = tls.info.clone();
+        let info = tls.local_cert.clone();
         let tenants = &self.inner.tenants;
         if tenants.get(&info.identity.tenant).is_some() {
             return Err(LinkError::TenantExists(info.identity.tenant));
@@ -231,24 +224,33 @@ impl Link {
         Ok(info)
     }
 
-    /// Ends a tenant: its connections close and its certificate is no longer shown.
+    /// Closes the tenant's connections and refuses its new handshakes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is not served.
     pub fn remove_tenant(&self, tenant: &Tenant) -> Result<(), LinkError> {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
         self.inner.tenants.remove(tenant).ok_or_else(unknown)?;
-        lock(&self.inner.joins).remove(tenant);
-        lock(&self.inner.removed).remove(tenant);
-        self.inner.drop_tenant(tenant);
+        lock(&self.inner.authorities).remove(tenant);
+        lock(&self.inner.removed_members).remove(tenant);
+        self.inner.disconnect_tenant(tenant);
         Ok(())
     }
 
-    /// Reads a tenant's folder again. New connections use what it holds now; existing ones go on,
-    /// except with peers that the revocation list names now.
+    /// Reloads the tenant's credentials for new connections. Existing connections stay open, unless
+    /// the CRL now revokes the peer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is not served, or if its credentials cannot be loaded or name another
+    /// identity. The old credentials then stay in use.
     pub fn reload_tenant(&self, tenant: &Tenant) -> Result<CertInfo, LinkError> {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
         let old = self.inner.tenants.get(tenant).ok_or_else(unknown)?;
         let new = old.reload()?;
-        if new.info.identity != old.info.identity {
-            let (running, found) = (old.info.identity.clone(), new.info.identity);
+        if new.local_cert.identity != old.local_cert.identity {
+            let (running, found) = (old.local_cert.identity.clone(), new.local_cert.identity);
             return Err(LinkError::IdentityChanged {
                 running: Box::new(running),
                 found: Box::new(found),
@@ -256,40 +258,54 @@ impl Link {
         }
         let new = Arc::new(new);
         self.inner.tenants.insert(new.clone());
-        self.inner.drop_revoked(&new);
-        Ok(new.info.clone())
+        self.inner.close_revoked_connections(&new);
+        Ok(new.local_cert.clone())
     }
 
-    /// Renews a tenant's certificate at one of these addresses and takes it up.
-    pub async fn renew_tenant(
+    /// Obtains a new certificate from one of `addresses`, and reloads the tenant.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is not served, no server grants the renewal, or the new credentials
+    /// cannot be stored or loaded.
+    pub async fn renew_certificate(
         &self,
         tenant: &Tenant,
         addresses: &[String],
     ) -> Result<CertInfo, JoinError> {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
-        let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.dir.clone();
-        renew(&dir, addresses).await?;
+        let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir.clone();
+        renew_certificate(&dir, addresses).await?;
         Ok(self.reload_tenant(tenant)?)
     }
 
     /// Fetches the authority's revocation list from one of these addresses, and enforces it.
     /// Returns whether the list is newer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is not served, or if the CRL cannot be fetched, verified or stored.
     pub async fn update_revocations(
         &self,
         tenant: &Tenant,
         addresses: &[String],
     ) -> Result<bool, JoinError> {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
-        let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.dir.clone();
-        let newer = fetch_crl(&dir, addresses).await?;
-        if newer {
+        let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir.clone();
+        let is_newer = fetch_crl(&dir, addresses).await?;
+        if is_newer {
             self.reload_tenant(tenant)?;
         }
-        Ok(newer)
+        Ok(is_newer)
     }
 
-    /// Moves a tenant to another authority; both certificates are DER. It blocks on the disk.
-    /// Connections that are up go on until [`Self::drop_old_authority`].
+    /// Installs DER-encoded certificates of a new authority, with blocking disk I/O. Existing
+    /// connections stay open until `close_old_authority_connections` is called.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is not served, `cert` does not match `ca`, `key` and the member's
+    /// identity, or the files cannot be written.
     pub fn change_authority(
         &self,
         tenant: &Tenant,
@@ -298,62 +314,67 @@ impl Link {
         cert: Vec<u8>,
     ) -> Result<(), JoinError> {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
-        key.install(&self.inner.tenants.get(tenant).ok_or_else(unknown)?.dir, ca, cert)?;
+        key.install(&self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir, ca, cert)?;
         self.reload_tenant(tenant)?;
         Ok(())
     }
 
-    /// Closes the connections whose certificate the tenant's present authority has not signed. It
-    /// does so once more when handshakes that were under way have ended.
-    pub async fn drop_old_authority(&self, tenant: &Tenant) {
-        self.inner.drop_foreign(tenant);
+    /// Closes connections whose peer certificate is not signed by the tenant's current authority. A
+    /// second pass after a delay catches handshakes that were in progress.
+    pub async fn close_old_authority_connections(&self, tenant: &Tenant) {
+        self.inner.close_untrusted_connections(tenant);
         tokio::time::sleep(self.inner.settings.handshake_timeout * 2).await;
-        self.inner.drop_foreign(tenant);
+        self.inner.close_untrusted_connections(tenant);
     }
 
     /// Sets the members that the tenant's ledger has removed. They get no certificate, report or
     /// verdict. They can still connect, to learn of their removal or to be admitted again.
-    pub fn set_removed(&self, tenant: &Tenant, names: Vec<Name>) {
-        lock(&self.inner.removed).insert(tenant.clone(), names);
+    pub fn set_removed_members(&self, tenant: &Tenant, names: Vec<Name>) {
+        lock(&self.inner.removed_members).insert(tenant.clone(), names);
     }
 
-    /// Whether the authority's list names the certificate that we show ourselves.
-    pub fn is_revoked(&self, tenant: &Tenant) -> bool {
-        self.inner.tenants.get(tenant).is_some_and(|tls| tls.revokes(&tls.info))
+    /// Consults only the loaded CRL. Returns false for an unknown tenant.
+    pub fn is_local_certificate_revoked(&self, tenant: &Tenant) -> bool {
+        self.inner.tenants.get(tenant).is_some_and(|tls| tls.revokes(&tls.local_cert))
     }
 
-    /// What our own certificates say, for status and warnings.
-    pub fn tenants(&self) -> Vec<CertInfo> {
-        self.inner.tenants.all().iter().map(|tls| tls.info.clone()).collect()
+    /// Returns one certificate for each tenant, in no particular order.
+    pub fn local_certificates(&self) -> Vec<CertInfo> {
+        self.inner.tenants.all().iter().map(|tls| tls.local_cert.clone()).collect()
     }
 
-    /// Serves joins and renewals for the authority's tenant, which must be on this link.
+    /// Starts serving joins and renewals for the tenant of `ca`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is not served, or its local member does not trust `ca`.
     pub fn serve_joins(&self, ca: Ca) -> Result<(), LinkError> {
         let tenant = ca.tenant().clone();
         let unknown = || LinkError::UnknownTenant(tenant.clone());
-        ca.has_made(&self.inner.tenants.get(&tenant).ok_or_else(unknown)?.dir)?;
-        lock(&self.inner.joins).insert(tenant, Arc::new(ca));
+        ca.ensure_trusted_by(&self.inner.tenants.get(&tenant).ok_or_else(unknown)?.pki_dir)?;
+        lock(&self.inner.authorities).insert(tenant, Arc::new(ca));
         Ok(())
     }
 
-    /// Hands out the set-ups of the invitations in a folder, from now on.
-    pub fn serve_invitations(&self, folder: &Path) {
-        let _ = self.inner.invitations.set(folder.to_owned());
+    /// Serves the encrypted set-ups stored in `dir`. Only the first call has an effect.
+    pub fn serve_invitations(&self, dir: &Path) {
+        let _ = self.inner.invitations_dir.set(dir.to_owned());
     }
 
-    /// Answers sites that ask for a report, from now on; the first teller stays.
-    pub fn tell_reports(&self, teller: Teller) {
-        let _ = self.inner.teller.set(teller);
+    /// Only the first call has an effect.
+    pub fn serve_reports(&self, provider: ReportProvider) {
+        let _ = self.inner.report_provider.set(provider);
     }
 
-    /// Answers the other nodes of this member's own site, from now on; the first lessor stays.
-    pub fn lease_to_nodes(&self, lessor: Lessor) {
-        let _ = self.inner.lessor.set(lessor);
+    /// Only nodes of this member's own site may query. Only the first call has an effect.
+    pub fn serve_lease_queries(&self, handler: LeaseQueryHandler) {
+        let _ = self.inner.lease_handler.set(handler);
     }
 
-    /// Connects the other nodes of this member's own site to a control socket, from now on.
-    pub fn relay_to(&self, socket: &Path) {
-        let _ = self.inner.relay.set(socket.to_owned());
+    /// Lets the other nodes of this member's site reach the Unix socket `socket`. Only the first
+    /// call has an effect.
+    pub fn serve_control_relay(&self, socket: &Path) {
+        let _ = self.inner.relay_socket_path.set(socket.to_owned());
     }
 }
 
@@ -362,59 +383,69 @@ impl Link {
 impl Link {
     /// Dials a peer from now on, and again whenever it is lost. Registering again replaces the
     /// addresses; a connection that is up stays.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant is unknown or at its connection quota, the peer has the local name or
+    /// invalid addresses, or the link is shutting down.
     pub fn add_peer(&self, spec: PeerSpec) -> Result<(), LinkError> {
-        let bad = |why| LinkError::Peer { peer: spec.identity.clone(), why };
+        let invalid = |reason| LinkError::InvalidPeer { peer: spec.identity.clone(), reason };
         let tenant = &spec.identity.tenant;
         let tls = self.inner.tenants.get(tenant);
         let tls = tls.ok_or_else(|| LinkError::UnknownTenant(tenant.clone()))?;
-        if tls.info.identity.name == spec.identity.name {
-            return Err(bad("it has our own name"));
+        if tls.local_cert.identity.name == spec.identity.name {
+            return Err(invalid("it has the same name as this member"));
         }
-        check_addresses(&spec.addresses)
-            .map_err(|_| bad("it needs 1 to 8 addresses of the form HOST:PORT"))?;
+        validate_addresses(&spec.addresses)
+            .map_err(|_| invalid("it needs 1 to 8 addresses of the form HOST:PORT"))?;
         let identity = spec.identity.clone();
-        dial::start(&self.inner, spec, tls.quota.max_connections).map_err(|()| LinkError::Peer {
-            peer: identity,
-            why: "the tenant's connections are all in use, or the link is closing",
+        dial::start_dialler(&self.inner, spec, tls.quota.max_connections).map_err(|()| {
+            LinkError::InvalidPeer {
+                peer: identity,
+                reason: "the tenant's connections are all in use, or the link is closing",
+            }
         })
     }
 
-    /// Dials a peer no longer and closes the connection with it.
+    /// Stops redialling and closes the connection. The peer may still connect from its side.
     pub fn remove_peer(&self, tenant: &Tenant, name: &Name) {
-        self.inner.drop_peer(tenant, name);
+        self.inner.disconnect_peer(tenant, name);
     }
 
-    /// The peers that are connected now.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        let status = |conn: &Arc<conn::Conn>| PeerStatus {
-            identity: conn.peer.identity.clone(),
+    pub fn connected_peers(&self) -> Vec<PeerStatus> {
+        let status = |conn: &Arc<conn::PeerConnection>| PeerStatus {
+            identity: conn.peer_cert.identity.clone(),
             conn: conn.id,
             rtt: conn.quic.rtt(),
             alpn: conn.alpn.clone(),
             remote: conn.quic.remote_address(),
-            certificate: conn.peer.clone(),
+            certificate: conn.peer_cert.clone(),
         };
         self.inner.connections().iter().map(status).collect()
     }
 
-    /// The smoothed round trip to a peer.
+    /// Returns QUIC's smoothed estimate, or `None` if the peer is not connected.
     pub fn rtt(&self, tenant: &Tenant, name: &Name) -> Option<Duration> {
-        Some(self.inner.current(tenant, name)?.quic.rtt())
+        Some(self.inner.connection_to(tenant, name)?.quic.rtt())
     }
 
-    /// Sends a datagram now or not at all. The oldest waiting ones give way to it.
+    /// Never waits. If the send buffer is full, the oldest buffered datagrams are dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the peer is not connected, or `bytes` exceeds the path's maximum datagram size.
     pub fn send_datagram(
         &self,
         tenant: &Tenant,
         name: &Name,
         bytes: Bytes,
     ) -> Result<(), SendError> {
-        let conn = self.inner.current(tenant, name).ok_or(SendError::NotConnected)?;
+        let conn = self.inner.connection_to(tenant, name).ok_or(SendError::NotConnected)?;
         let len = bytes.len();
         match conn.quic.send_datagram(bytes) {
             Ok(()) => {
                 let counters = &self.inner.counters;
-                Counters::bump(&counters.datagrams_out);
+                Counters::increment(&counters.datagrams_out);
                 Counters::add(&counters.datagram_bytes_out, len);
                 Ok(())
             }
@@ -426,20 +457,25 @@ impl Link {
         }
     }
 
-    /// Queues a frame for a peer.
+    /// Queues the frame without waiting. It is lost if the connection closes first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the frame exceeds `MAX_FRAME_BYTES`, the peer is not connected, or its queue is
+    /// full.
     pub fn send_frame(&self, tenant: &Tenant, name: &Name, bytes: Bytes) -> Result<(), SendError> {
         let len = bytes.len();
         if len > MAX_FRAME_BYTES {
             return Err(SendError::TooLarge { len, limit: MAX_FRAME_BYTES });
         }
-        let conn = self.inner.current(tenant, name).ok_or(SendError::NotConnected)?;
+        let conn = self.inner.connection_to(tenant, name).ok_or(SendError::NotConnected)?;
         let cost = len + FRAME_HEADER_BYTES;
-        let before = conn.queued_bytes.fetch_add(cost, Ordering::Relaxed);
-        let sent = if before + cost > self.inner.settings.frame_queue_bytes {
-            Err(SendError::Full)
+        let already_queued = conn.queued_bytes.fetch_add(cost, Ordering::Relaxed);
+        let sent = if already_queued + cost > self.inner.settings.frame_queue_bytes {
+            Err(SendError::QueueFull)
         } else {
-            conn.frames.try_send(bytes).map_err(|e| match e {
-                mpsc::error::TrySendError::Full(_) => SendError::Full,
+            conn.frame_tx.try_send(bytes).map_err(|e| match e {
+                mpsc::error::TrySendError::Full(_) => SendError::QueueFull,
                 mpsc::error::TrySendError::Closed(_) => SendError::NotConnected,
             })
         };
@@ -449,19 +485,19 @@ impl Link {
         sent
     }
 
-    /// What is counted for one tenant, if it is on this link.
+    /// Returns `None` for an unknown tenant.
     pub fn tenant_counters(&self, tenant: &Tenant) -> Option<TenantCountersSnapshot> {
         Some(self.inner.tenants.get(tenant)?.budget.counters.snapshot())
     }
 
-    /// The counters now.
     pub fn counters(&self) -> CountersSnapshot {
         self.inner.counters.snapshot()
     }
 
-    /// Closes everything and waits, within the bound of the settings, until the peers know.
+    /// Closes all connections, and waits up to `shutdown_timeout` for the peers to be notified.
     pub async fn shutdown(&self, reason: &str) {
         self.inner.stop(reason);
-        let _ = timeout(self.inner.settings.shutdown_wait, self.inner.endpoint.wait_idle()).await;
+        let _ =
+            timeout(self.inner.settings.shutdown_timeout, self.inner.endpoint.wait_idle()).await;
     }
 }

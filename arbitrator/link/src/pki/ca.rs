@@ -1,7 +1,7 @@
-//! The authority of one tenant: a folder with a key, a certificate, a ledger and a revocation list.
+//! The authority of one tenant: a directory with a key, a certificate, a ledger and a CRL.
 //!
-//! Every call opens and locks the ledger, so that the command line and a daemon that serves joins
-//! may use one folder. All calls block on the disk; a daemon calls them off its main thread.
+//! Every operation opens and locks the ledger, so that the CLI and a daemon that serves joins can
+//! share the directory. Operations block on disk I/O, so a daemon runs them off its main thread.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,27 +20,29 @@ use tierce_sys::fs::AtomicWrite;
 use time::OffsetDateTime;
 
 use super::cert::{Fingerprint, Serial, sha256};
-use super::crl::{certificate_pem, to_pem};
-use super::invitation::{JoinRefusal, JoinString, Secret, check_addresses};
-use super::ledger::{Entry, Ledger};
+use super::crl::{certificate_pem, crl_pem};
+use super::invitation::{JoinRefusal, JoinString, Secret, validate_addresses};
+use super::ledger::{CaLedger, CaLedgerEntry};
 use super::member::load_certificate;
-use super::{CA_FILE, CRL_FILE, CertInfo, Crl, MemberDir, PkiError, take_up_crl, write_member};
-use crate::error::at;
+use super::{
+    CA_FILE, CRL_FILE, CertInfo, Crl, MemberCredentials, PkiError, store_crl_if_newer,
+    write_member_credentials,
+};
+use crate::error::path_context;
 use crate::files;
 use crate::identity::{Identity, Role, Tenant};
-use crate::limits::{CA_CERTIFICATE_LIFE, CERTIFICATE_BACKDATE, MEMBER_CERTIFICATE_LIFE};
+use crate::limits::{CA_CERTIFICATE_LIFETIME, CERTIFICATE_BACKDATE, MEMBER_CERTIFICATE_LIFETIME};
 
 const CA_KEY_FILE: &str = "ca-key.pem";
-/// A list states when the next one is due. Nobody enforces that (see `crl`), so it is generous.
-const CRL_LIFE: Duration = Duration::from_hours(3_650 * 24);
+/// Sets the CRL's `nextUpdate`. Members do not enforce that field, so it is far in the future.
+const CRL_LIFETIME: Duration = Duration::from_hours(3_650 * 24);
 
-/// A certificate authority, opened.
 pub struct Ca {
     dir: PathBuf,
     tenant: Tenant,
-    der: CertificateDer<'static>,
+    cert_der: CertificateDer<'static>,
     key: KeyPair,
-    life: Duration,
+    certificate_lifetime: Duration,
 }
 
 impl std::fmt::Debug for Ca {
@@ -52,237 +54,268 @@ impl std::fmt::Debug for Ca {
     }
 }
 
-/// A certificate with the key that was made for it.
-pub struct Issued {
-    /// The certificate, PEM.
+pub struct IssuedCredentials {
     pub cert_pem: String,
-    /// Its private key, PEM.
     pub key_pem: String,
-    /// What the certificate says.
     pub info: CertInfo,
 }
 
-/// What a member gets for its signing request.
+/// The result of a signing request. The private key stays with the member.
 #[derive(Debug, Clone)]
-pub struct Granted {
-    /// The certificate, DER.
+pub struct CertificateGrant {
+    /// DER-encoded, like the other fields.
     pub cert: Vec<u8>,
-    /// The authority's certificate, DER.
     pub ca: Vec<u8>,
-    /// The revocation list, DER, if anything was ever revoked.
+    /// `None` if nothing was ever revoked.
     pub crl: Option<Vec<u8>>,
 }
 
-/// What to revoke.
 #[derive(Debug, Clone)]
-pub enum Revoke {
-    /// One certificate.
+pub enum RevocationTarget {
     Serial(Serial),
-    /// All certificates of this member that have not ended.
+    /// All unexpired certificates and open invitations of this member.
     Member(crate::identity::Name),
 }
 
-/// One certificate of the ledger.
 #[derive(Debug, Clone)]
-pub struct IssuedInfo {
-    /// Whose it is.
+pub struct IssuedCertInfo {
     pub identity: Identity,
-    /// Its number.
     pub serial: Serial,
-    /// Valid until.
     pub not_after: SystemTime,
-    /// Whether it was revoked.
-    pub revoked: bool,
+    pub is_revoked: bool,
 }
 
-/// What has become of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InviteState {
-    /// Can be used.
     Open,
-    /// Has been used.
+    /// Redeemed, or cancelled because the member was revoked.
     Used,
-    /// Was not used in time.
     Expired,
 }
 
-/// One invitation of the ledger.
 #[derive(Debug, Clone)]
 pub struct InviteInfo {
-    /// For whom.
     pub identity: Identity,
-    /// Until when.
-    pub expires: SystemTime,
-    /// What has become of it.
+    pub expires_at: SystemTime,
     pub state: InviteState,
 }
 
-/// All that the authority remembers.
 #[derive(Debug, Clone, Default)]
-pub struct Listing {
-    /// Certificates, oldest first.
-    pub certificates: Vec<IssuedInfo>,
-    /// Invitations, oldest first.
+pub struct CaInventory {
+    /// Oldest first, including expired and revoked certificates.
+    pub certificates: Vec<IssuedCertInfo>,
+    /// Oldest first, including used and expired invitations.
     pub invites: Vec<InviteInfo>,
 }
 
-// --- making and opening ---------------------------------------------------------------------
+// --- creating and opening -------------------------------------------------------------------
 
 impl Ca {
-    /// Makes a new authority in a folder that has none.
+    /// Generates a key and a self-signed certificate in `dir`, which is created if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `dir` already holds an authority or cannot be written, or if key generation or
+    /// signing fails.
     pub fn init(dir: &Path, tenant: &Tenant) -> Result<Self, PkiError> {
-        files::private_dir(dir).map_err(at(dir))?;
+        files::create_private_dir(dir).map_err(path_context(dir))?;
         if dir.join(CA_FILE).exists() {
             return Err(PkiError::CaExists(dir.into()));
         }
-        let key = KeyPair::generate().map_err(PkiError::crypto("making a key"))?;
+        let key = KeyPair::generate().map_err(PkiError::crypto_context("generating a key"))?;
         let der = ca_params(tenant)?
             .self_signed(&key)
-            .map_err(PkiError::crypto("signing the authority's certificate"))?;
-        // The certificate last: an authority exists when its certificate does.
+            .map_err(PkiError::crypto_context("signing the authority's certificate"))?;
+        // Write the certificate last, because its presence marks the authority as complete.
         let key_path = dir.join(CA_KEY_FILE);
         AtomicWrite::durable()
             .write(&key_path, key.serialize_pem().as_bytes())
-            .map_err(at(&key_path))?;
+            .map_err(path_context(&key_path))?;
         let path = dir.join(CA_FILE);
-        AtomicWrite::durable().write(&path, der.pem().as_bytes()).map_err(at(&path))?;
+        AtomicWrite::durable().write(&path, der.pem().as_bytes()).map_err(path_context(&path))?;
         Self::open(dir)
     }
 
-    /// Opens an authority.
+    /// Loads the certificate and the key. The ledger is opened separately by each operation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if either file is unreadable or invalid, or if the key does not match the certificate.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
         let path = dir.join(CA_FILE);
-        let damaged = |path: &Path, what: &str| PkiError::Damaged {
+        let invalid_file = |path: &Path, reason: &str| PkiError::InvalidFile {
             path: path.into(),
-            what: what.to_owned(),
+            reason: reason.to_owned(),
         };
-        let pem = files::read_small(&path).map_err(at(&path))?;
+        let pem = files::read_bounded_file(&path).map_err(path_context(&path))?;
         let der = CertificateDer::from_pem_slice(&pem)
-            .map_err(|_| damaged(&path, "not a certificate"))?;
-        let tenant = tenant_of_ca(&der).ok_or_else(|| damaged(&path, "names no tenant"))?;
+            .map_err(|_| invalid_file(&path, "not a certificate"))?;
+        let tenant = parse_ca_tenant(&der).ok_or_else(|| invalid_file(&path, "names no tenant"))?;
         let key_path = dir.join(CA_KEY_FILE);
-        let key_pem = files::read_small(&key_path).map_err(at(&key_path))?;
+        let key_pem = files::read_bounded_file(&key_path).map_err(path_context(&key_path))?;
         let key = std::str::from_utf8(&key_pem)
             .ok()
             .and_then(|pem| KeyPair::from_pem(pem).ok())
-            .ok_or_else(|| damaged(&key_path, "not a private key"))?;
-        if !is_key_of(&der, &key) {
-            return Err(damaged(&key_path, "not the key of ca.pem"));
+            .ok_or_else(|| invalid_file(&key_path, "not a private key"))?;
+        if !certificate_matches_key(&der, &key) {
+            return Err(invalid_file(&key_path, "not the key of ca.pem"));
         }
-        Ok(Self { dir: dir.into(), tenant, der, key, life: MEMBER_CERTIFICATE_LIFE })
+        Ok(Self {
+            dir: dir.into(),
+            tenant,
+            cert_der: der,
+            key,
+            certificate_lifetime: MEMBER_CERTIFICATE_LIFETIME,
+        })
     }
 
-    /// Sets how long the certificates to come will live (90 days unless set).
+    /// Applies to certificates issued through this value. The default is 90 days.
     #[must_use]
-    pub fn with_certificate_life(mut self, life: Duration) -> Self {
-        self.life = life;
+    pub fn with_certificate_lifetime(mut self, lifetime: Duration) -> Self {
+        self.certificate_lifetime = lifetime;
         self
     }
 
-    /// Whose authority this is.
     pub fn tenant(&self) -> &Tenant {
         &self.tenant
     }
 
-    /// SHA-256 of its certificate: what join strings pin.
+    /// The SHA-256 of the CA certificate, which join strings pin.
     pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of(&self.der)
+        Fingerprint::compute(&self.cert_der)
     }
 
-    /// Its certificate, PEM.
     pub fn certificate_pem(&self) -> String {
-        certificate_pem(&self.der)
+        certificate_pem(&self.cert_der)
     }
 }
 
 // --- issuing --------------------------------------------------------------------------------
 
 impl Ca {
-    /// Makes a key and a certificate for a member.
-    pub fn issue(&self, role: Role, name: &crate::Name) -> Result<Issued, PkiError> {
+    /// Generates the member's key on this machine, and records the certificate in the ledger.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a member with the other role has this name, the ledger is unusable, or signing
+    /// fails.
+    pub fn issue_credentials(
+        &self,
+        role: Role,
+        name: &crate::Name,
+    ) -> Result<IssuedCredentials, PkiError> {
         let identity = Identity { tenant: self.tenant.clone(), role, name: name.clone() };
-        let mut ledger = self.ledger()?;
-        if let Some(taken) = ledger.holder_of(&identity, unix_now()) {
-            return Err(PkiError::NameTaken { taken: taken.clone() });
+        let mut ledger = self.open_ledger()?;
+        if let Some(owner) = ledger.find_name_conflict(&identity, unix_now()) {
+            return Err(PkiError::NameTaken { owner: owner.clone() });
         }
-        let key = KeyPair::generate().map_err(PkiError::crypto("making a key"))?;
-        let (der, info) = self.sign(&mut ledger, identity, &key)?;
-        Ok(Issued { cert_pem: certificate_pem(&der), key_pem: key.serialize_pem(), info })
+        let key = KeyPair::generate().map_err(PkiError::crypto_context("generating a key"))?;
+        let (der, info) = self.sign_and_record(&mut ledger, identity, &key)?;
+        Ok(IssuedCredentials {
+            cert_pem: certificate_pem(&der),
+            key_pem: key.serialize_pem(),
+            info,
+        })
     }
 
-    /// Makes a member's whole folder.
-    pub fn issue_to(
+    /// Writes a new key and certificate, the CA certificate and the CRL to `member_dir`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `issue_credentials`, or if `member_dir` cannot be written.
+    pub fn issue_to_dir(
         &self,
         role: Role,
         name: &crate::Name,
         member_dir: &Path,
     ) -> Result<CertInfo, PkiError> {
-        let issued = self.issue(role, name)?;
-        let crl = self.crl()?;
-        write_member(member_dir, &self.der, &issued.cert_pem, &issued.key_pem, crl.as_deref())?;
+        let issued = self.issue_credentials(role, name)?;
+        let crl = self.current_crl()?;
+        write_member_credentials(
+            member_dir,
+            &self.cert_der,
+            &issued.cert_pem,
+            &issued.key_pem,
+            crl.as_deref(),
+        )?;
         Ok(issued.info)
     }
 
-    /// Gives the member of this folder a new key and certificate in place.
-    pub fn rotate(&self, member_dir: &Path) -> Result<CertInfo, PkiError> {
-        let old = MemberDir::load(member_dir)?.info;
+    /// Replaces the key and the certificate in `member_dir`. The old certificate is not revoked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the credentials cannot be read, issued or written, or belong to another tenant or
+    /// authority.
+    pub fn rotate_member_credentials(&self, member_dir: &Path) -> Result<CertInfo, PkiError> {
+        let old = MemberCredentials::load(member_dir)?.info;
         if old.identity.tenant != self.tenant {
             let (tenant, found) = (self.tenant.clone(), old.identity);
-            return Err(PkiError::OtherTenant { tenant, found });
+            return Err(PkiError::TenantMismatch { tenant, found });
         }
-        self.has_made(member_dir)?;
-        self.issue_to(old.identity.role, &old.identity.name, member_dir)
+        self.ensure_trusted_by(member_dir)?;
+        self.issue_to_dir(old.identity.role, &old.identity.name, member_dir)
     }
 
-    /// Refuses the folder of a member that trusts another authority, of the same tenant perhaps.
-    pub fn has_made(&self, member_dir: &Path) -> Result<(), PkiError> {
-        if load_certificate(&member_dir.join(CA_FILE))? == self.der {
+    /// Compares CA certificates, because two authorities can have the same tenant name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the CA certificate in `member_dir` is unreadable or is not this authority's.
+    pub fn ensure_trusted_by(&self, member_dir: &Path) -> Result<(), PkiError> {
+        if load_certificate(&member_dir.join(CA_FILE))? == self.cert_der {
             return Ok(());
         }
-        Err(PkiError::OtherAuthority { ca: self.dir.clone(), member: member_dir.into() })
+        Err(PkiError::AuthorityMismatch { ca_dir: self.dir.clone(), member_dir: member_dir.into() })
     }
 
-    fn sign(
+    fn sign_and_record(
         &self,
-        ledger: &mut Ledger,
+        ledger: &mut CaLedger,
         identity: Identity,
         public_key: &impl PublicKeyData,
     ) -> Result<(Vec<u8>, CertInfo), PkiError> {
         let now = SystemTime::now();
-        let serial = new_serial()?;
+        let serial = random_serial()?;
         let not_before = now.checked_sub(CERTIFICATE_BACKDATE).unwrap_or(UNIX_EPOCH);
-        let params = member_params(&identity, &serial, not_before, now + self.life)?;
+        let params =
+            member_params(&identity, &serial, not_before, now + self.certificate_lifetime)?;
         let der = params
             .signed_by(public_key, &self.issuer()?)
-            .map_err(PkiError::crypto("signing a certificate"))?
+            .map_err(PkiError::crypto_context("signing a certificate"))?
             .der()
             .to_vec();
         let info = CertInfo::from_der(&der).ok_or_else(|| PkiError::Crypto {
-            what: "reading back a certificate",
-            why: "it does not say what it was made to say".into(),
+            operation: "reading back a certificate",
+            reason: "not a valid member certificate".into(),
         })?;
-        // Record it before handing it out. A certificate outside the ledger cannot be revoked by
-        // name.
-        ledger.append(&[Entry::Issued {
+        // Record the certificate before returning it, because `revoke` finds only certificates in
+        // the ledger.
+        ledger.append(&[CaLedgerEntry::Issued {
             at: unix_now(),
             identity,
             serial,
-            not_before: unix(info.not_before),
-            not_after: unix(info.not_after),
+            not_before: unix_seconds(info.not_before),
+            not_after: unix_seconds(info.not_after),
         }])?;
         Ok((der, info))
     }
 
     fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, PkiError> {
-        Issuer::from_ca_cert_der(&self.der, &self.key)
-            .map_err(PkiError::crypto("reading the authority's certificate"))
+        Issuer::from_ca_cert_der(&self.cert_der, &self.key)
+            .map_err(PkiError::crypto_context("reading the authority's certificate"))
     }
 }
 
 // --- inviting and joining -------------------------------------------------------------------
 
 impl Ca {
-    /// Invites a member. The string that is returned is the only copy of the secret.
+    /// The returned join string holds the only copy of the secret; the ledger stores its hash.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the addresses are invalid, a member with the other role has this name, or the
+    /// secret cannot be generated or recorded.
     pub fn invite(
         &self,
         role: Role,
@@ -290,49 +323,54 @@ impl Ca {
         addresses: &[String],
         ttl: Duration,
     ) -> Result<JoinString, PkiError> {
-        check_addresses(addresses).map_err(|e| PkiError::BadInvite(e.diagnose()))?;
+        validate_addresses(addresses).map_err(|e| PkiError::InvalidInvitation(e.diagnose()))?;
         let identity = Identity { tenant: self.tenant.clone(), role, name: name.clone() };
         let now = unix_now();
-        let mut ledger = self.ledger()?;
-        if let Some(taken) = ledger.holder_of(&identity, now) {
-            return Err(PkiError::NameTaken { taken: taken.clone() });
+        let mut ledger = self.open_ledger()?;
+        if let Some(owner) = ledger.find_name_conflict(&identity, now) {
+            return Err(PkiError::NameTaken { owner: owner.clone() });
         }
         let mut secret = [0; 32];
-        rand::fill(&mut secret).map_err(PkiError::crypto("making a secret"))?;
+        rand::fill(&mut secret).map_err(PkiError::crypto_context("generating a secret"))?;
         let expires = now.saturating_add(ttl.as_secs());
-        ledger.append(&[Entry::Invited {
+        ledger.append(&[CaLedgerEntry::Invited {
             at: now,
             identity: identity.clone(),
-            hash: hash_text(&secret),
+            hash: secret_hash_hex(&secret),
             expires,
             addresses: addresses.to_vec(),
         }])?;
         Ok(JoinString {
             identity,
             addresses: addresses.to_vec(),
-            ca: self.fingerprint(),
+            ca_fingerprint: self.fingerprint(),
             secret: Secret(secret),
-            expires: UNIX_EPOCH + Duration::from_secs(expires),
+            expires_at: UNIX_EPOCH + Duration::from_secs(expires),
         })
     }
 
-    /// Turns an invitation into a certificate, once.
-    pub fn redeem(
+    /// Issues a certificate for the key in `csr`. Each invitation can be redeemed only once.
+    ///
+    /// # Errors
+    ///
+    /// Refuses an unknown, used or expired secret, an identity other than the invited one, and a
+    /// malformed CSR. Ledger and signing failures yield `Internal`.
+    pub fn redeem_invitation(
         &self,
         secret: &Secret,
         claimed: &Identity,
         csr: &[u8],
-    ) -> Result<Granted, JoinRefusal> {
+    ) -> Result<CertificateGrant, JoinRefusal> {
         if claimed.tenant != self.tenant {
             return Err(JoinRefusal::WrongTenant);
         }
         let request = parse_csr(csr)?;
-        let mut ledger = self.ledger().map_err(internal)?;
-        let hash = hash_text(&secret.0);
+        let mut ledger = self.open_ledger().map_err(log_internal_error)?;
+        let hash = secret_hash_hex(&secret.0);
         let (invited, expires) = find_invite(&ledger, &hash).ok_or(JoinRefusal::UnknownSecret)?;
         let now = unix_now();
-        if ledger.is_used(&hash) {
-            return Err(JoinRefusal::Used);
+        if ledger.is_invitation_used(&hash) {
+            return Err(JoinRefusal::AlreadyUsed);
         }
         if now >= expires {
             return Err(JoinRefusal::Expired);
@@ -340,49 +378,77 @@ impl Ca {
         if invited != *claimed {
             return Err(JoinRefusal::WrongName { invited: Box::new(invited) });
         }
-        // Mark it used first. A crash then wastes an invitation, but never yields two certificates.
-        ledger.append(&[Entry::Used { at: now, hash }]).map_err(internal)?;
-        let (cert, _) = self.sign(&mut ledger, invited, &request.public_key).map_err(internal)?;
+        // Mark the invitation used first. A crash then wastes it, but never yields two
+        // certificates.
+        ledger.append(&[CaLedgerEntry::Used { at: now, hash }]).map_err(log_internal_error)?;
+        let (cert, _) = self
+            .sign_and_record(&mut ledger, invited, &request.public_key)
+            .map_err(log_internal_error)?;
         drop(ledger);
-        self.grant(cert)
+        self.build_grant(cert)
     }
 
-    /// Signs a new key for a member that has shown a certificate that is still good.
-    pub fn renew(&self, shown: &CertInfo, csr: &[u8]) -> Result<Granted, JoinRefusal> {
-        if shown.identity.tenant != self.tenant {
+    /// Signs a new key for the identity in `client_cert`, which the TLS handshake must have
+    /// verified.
+    ///
+    /// # Errors
+    ///
+    /// Refuses a revoked certificate, one of another tenant, and a malformed CSR. Ledger and
+    /// signing failures yield `Internal`.
+    pub fn renew_certificate(
+        &self,
+        client_cert: &CertInfo,
+        csr: &[u8],
+    ) -> Result<CertificateGrant, JoinRefusal> {
+        if client_cert.identity.tenant != self.tenant {
             return Err(JoinRefusal::WrongTenant);
         }
         let request = parse_csr(csr)?;
-        let mut ledger = self.ledger().map_err(internal)?;
-        if ledger.is_revoked(&shown.serial) {
+        let mut ledger = self.open_ledger().map_err(log_internal_error)?;
+        if ledger.is_revoked(&client_cert.serial) {
             return Err(JoinRefusal::Revoked);
         }
         let (cert, _) = self
-            .sign(&mut ledger, shown.identity.clone(), &request.public_key)
-            .map_err(internal)?;
+            .sign_and_record(&mut ledger, client_cert.identity.clone(), &request.public_key)
+            .map_err(log_internal_error)?;
         drop(ledger);
-        self.grant(cert)
+        self.build_grant(cert)
     }
 
-    /// Signs a request that the caller has authenticated as this member's.
-    pub fn certify(&self, identity: Identity, csr: &[u8]) -> Result<Granted, JoinRefusal> {
+    /// The caller must have authenticated `csr` as coming from `identity`.
+    ///
+    /// # Errors
+    ///
+    /// Refuses a malformed CSR. Ledger and signing failures yield `Internal`.
+    pub fn sign_csr(
+        &self,
+        identity: Identity,
+        csr: &[u8],
+    ) -> Result<CertificateGrant, JoinRefusal> {
         let key = parse_csr(csr)?.public_key;
-        let signed = self.sign(&mut self.ledger().map_err(internal)?, identity, &key);
-        self.grant(signed.map_err(internal)?.0)
+        let signed = self.sign_and_record(
+            &mut self.open_ledger().map_err(log_internal_error)?,
+            identity,
+            &key,
+        );
+        self.build_grant(signed.map_err(log_internal_error)?.0)
     }
 
-    fn grant(&self, cert: Vec<u8>) -> Result<Granted, JoinRefusal> {
-        let crl = self.crl().map_err(internal)?;
-        Ok(Granted { cert, ca: self.der.to_vec(), crl })
+    fn build_grant(&self, cert: Vec<u8>) -> Result<CertificateGrant, JoinRefusal> {
+        let crl = self.current_crl().map_err(log_internal_error)?;
+        Ok(CertificateGrant { cert, ca: self.cert_der.to_vec(), crl })
     }
 }
 
-/// Compares every invitation and every byte of its hash, without stopping at a match.
-fn find_invite(ledger: &Ledger, hash: &str) -> Option<(Identity, u64)> {
+/// Compares all hashes in constant time, so that timing reveals nothing about the secret. Returns
+/// the invited identity and the expiry in Unix seconds.
+fn find_invite(ledger: &CaLedger, hash: &str) -> Option<(Identity, u64)> {
     let mut found = None;
     for entry in &ledger.entries {
-        let Entry::Invited { identity, hash: kept, expires, .. } = entry else { continue };
-        let same = constant_time::verify_slices_are_equal(kept.as_bytes(), hash.as_bytes());
+        let CaLedgerEntry::Invited { identity, hash: stored_hash, expires, .. } = entry else {
+            continue;
+        };
+        let same = constant_time::verify_slices_are_equal(stored_hash.as_bytes(), hash.as_bytes());
         if same.is_ok() {
             found = Some((identity.clone(), *expires));
         }
@@ -397,7 +463,7 @@ fn parse_csr(csr: &[u8]) -> Result<CertificateSigningRequestParams, JoinRefusal>
 }
 
 #[allow(clippy::needless_pass_by_value)] // for map_err
-fn internal(error: PkiError) -> JoinRefusal {
+fn log_internal_error(error: PkiError) -> JoinRefusal {
     tracing::error!(%error, "the certificate authority cannot serve a join");
     JoinRefusal::Internal
 }
@@ -408,57 +474,77 @@ impl Ca {
     /// Revokes certificates and writes the new list. Returns how many this call revoked. Members
     /// enforce the list once they have the new `crl.pem` and reload. Revoking a member also ends
     /// its open invitations.
-    pub fn revoke(&self, what: &Revoke) -> Result<usize, PkiError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the target matches nothing that is still valid, or if the ledger or the CRL cannot
+    /// be updated.
+    pub fn revoke(&self, target: &RevocationTarget) -> Result<usize, PkiError> {
         let now = unix_now();
-        let mut ledger = self.ledger()?;
-        let ended = match what {
-            Revoke::Member(name) => end_invitations(&mut ledger, name, u64::MAX)?,
-            Revoke::Serial(_) => 0,
+        let mut ledger = self.open_ledger()?;
+        let cancelled = match target {
+            RevocationTarget::Member(name) => cancel_open_invitations(&mut ledger, name, u64::MAX)?,
+            RevocationTarget::Serial(_) => 0,
         };
-        let hits: Vec<Entry> = ledger
+        let revocations: Vec<CaLedgerEntry> = ledger
             .entries
             .iter()
-            .filter_map(|entry| match (entry, what) {
-                (Entry::Issued { serial, .. }, Revoke::Serial(wanted)) if serial == wanted => {
-                    Some(serial)
-                }
-                (Entry::Issued { serial, identity, not_after, .. }, Revoke::Member(name))
-                    if identity.name == *name && *not_after > now =>
+            .filter_map(|entry| match (entry, target) {
+                (CaLedgerEntry::Issued { serial, .. }, RevocationTarget::Serial(wanted))
+                    if serial == wanted =>
                 {
                     Some(serial)
                 }
+                (
+                    CaLedgerEntry::Issued { serial, identity, not_after, .. },
+                    RevocationTarget::Member(name),
+                ) if identity.name == *name && *not_after > now => Some(serial),
                 _ => None,
             })
             .filter(|serial| !ledger.is_revoked(serial))
-            .map(|serial| Entry::Revoked { at: now, serial: serial.clone() })
+            .map(|serial| CaLedgerEntry::Revoked { at: now, serial: serial.clone() })
             .collect();
-        if hits.is_empty() && ended == 0 {
-            let text = match what {
-                Revoke::Serial(serial) => serial.to_string(),
-                Revoke::Member(name) => name.to_string(),
+        if revocations.is_empty() && cancelled == 0 {
+            let text = match target {
+                RevocationTarget::Serial(serial) => serial.to_string(),
+                RevocationTarget::Member(name) => name.to_string(),
             };
             return Err(PkiError::NothingToRevoke(text));
         }
-        ledger.append(&hits)?;
+        ledger.append(&revocations)?;
         self.write_crl(&ledger)?;
-        Ok(hits.len())
+        Ok(revocations.len())
     }
 
-    /// Revokes the certificates of a member that was removed at `when`, later renewals included.
-    /// Certificates that follow a later invitation or revocation of that name stay valid.
-    pub fn revoke_removed(&self, name: &crate::Name, when: SystemTime) -> Result<(), PkiError> {
-        let (when, mut ledger) = (unix(when), self.ledger()?);
-        end_invitations(&mut ledger, name, when)?;
+    /// Revokes the certificates of a member that was removed at `removed_at`, later renewals
+    /// included. Certificates that follow a later invitation or revocation of that name stay valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ledger or the CRL cannot be updated.
+    pub fn revoke_removed_member(
+        &self,
+        name: &crate::Name,
+        removed_at: SystemTime,
+    ) -> Result<(), PkiError> {
+        let (removed_at, mut ledger) = (unix_seconds(removed_at), self.open_ledger()?);
+        cancel_open_invitations(&mut ledger, name, removed_at)?;
         let mut serials = Vec::new();
         for entry in &ledger.entries {
             match entry {
-                Entry::Issued { identity, serial, .. } if identity.name == *name => {
+                CaLedgerEntry::Issued { identity, serial, .. } if identity.name == *name => {
                     serials.push(serial.clone());
                 }
-                Entry::Invited { identity, at, .. } if identity.name == *name && *at >= when => {
+                CaLedgerEntry::Invited { identity, at, .. }
+                    if identity.name == *name && *at >= removed_at =>
+                {
                     break;
                 }
-                Entry::Revoked { serial, at } if serials.contains(serial) && *at >= when => break,
+                CaLedgerEntry::Revoked { serial, at }
+                    if serials.contains(serial) && *at >= removed_at =>
+                {
+                    break;
+                }
                 _ => {}
             }
         }
@@ -466,79 +552,101 @@ impl Ca {
         if serials.is_empty() {
             return Ok(());
         }
-        let revoked = |serial| Entry::Revoked { at: unix_now(), serial };
+        let revoked = |serial| CaLedgerEntry::Revoked { at: unix_now(), serial };
         ledger.append(&serials.into_iter().map(revoked).collect::<Vec<_>>())?;
         self.write_crl(&ledger).map(drop)
     }
 
-    /// Revokes all certificates that these members have had so far, in one signed list. This
-    /// includes those that a folder restored from a backup knows nothing of.
-    pub fn retire(&self, members: &[crate::identity::Name]) -> Result<(), PkiError> {
-        let (at, mut ledger) = (unix_now(), self.ledger()?);
+    /// Revokes all certificates issued to these members so far, in one CRL. This includes
+    /// certificates that the ledger lacks because it was restored from a backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ledger or the CRL cannot be updated.
+    pub fn revoke_members_by_name(
+        &self,
+        members: &[crate::identity::Name],
+    ) -> Result<(), PkiError> {
+        let (at, mut ledger) = (unix_now(), self.open_ledger()?);
         for name in members {
-            end_invitations(&mut ledger, name, u64::MAX)?;
+            cancel_open_invitations(&mut ledger, name, u64::MAX)?;
         }
         let known = ledger.entries.iter().filter_map(|entry| match entry {
-            Entry::Issued { serial, identity, not_after, .. } if *not_after > at => {
+            CaLedgerEntry::Issued { serial, identity, not_after, .. } if *not_after > at => {
                 members.contains(&identity.name).then(|| serial.clone())
             }
             _ => None,
         });
-        let unknown = members.iter().filter_map(|name| super::crl::retirement(name, at));
-        let new = known.chain(unknown).filter(|serial| !ledger.is_revoked(serial));
-        let new: Vec<Entry> = new.map(|serial| Entry::Revoked { at, serial }).collect();
+        let by_name =
+            members.iter().filter_map(|name| super::crl::name_revocation_serial(name, at));
+        let new = known.chain(by_name).filter(|serial| !ledger.is_revoked(serial));
+        let new: Vec<CaLedgerEntry> =
+            new.map(|serial| CaLedgerEntry::Revoked { at, serial }).collect();
         ledger.append(&new)?;
         self.write_crl(&ledger).map(drop)
     }
 
-    /// The list as it stands, DER; none if nothing was ever revoked.
-    pub fn crl(&self) -> Result<Option<Vec<u8>>, PkiError> {
-        Ok(self.settled(None)?.1.map(|list| list.der.to_vec()))
+    /// Returns the DER encoding, or `None` if nothing was ever revoked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ledger and the CRL cannot be read or reconciled.
+    pub fn current_crl(&self) -> Result<Option<Vec<u8>>, PkiError> {
+        Ok(self.reconcile_revocations(None)?.1.map(|crl| crl.der.to_vec()))
     }
 
-    /// Copies the revocation list to a member's folder on the same machine. Returns whether it is
-    /// newer than the one there.
+    /// Copies the CRL to a member's directory on this machine. Returns true if it replaced an older
+    /// CRL or none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member trusts another authority, or if either directory cannot be read or
+    /// written.
     pub fn publish_crl(&self, member_dir: &Path) -> Result<bool, PkiError> {
-        self.has_made(member_dir)?;
-        let theirs = readable(Crl::load(&member_dir.join(CRL_FILE), &self.der))?;
-        let (_, list) = self.settled(theirs.as_ref())?;
-        take_up_crl(member_dir, &self.der, list.as_ref().map(|list| &*list.der))
+        self.ensure_trusted_by(member_dir)?;
+        let member_crl = ignore_invalid_crl(Crl::load(&member_dir.join(CRL_FILE), &self.cert_der))?;
+        let (_, crl) = self.reconcile_revocations(member_crl.as_ref())?;
+        store_crl_if_newer(member_dir, &self.cert_der, crl.as_ref().map(|crl| &*crl.der))
     }
 
-    fn ledger(&self) -> Result<Ledger, PkiError> {
-        Ok(self.settled(None)?.0)
+    fn open_ledger(&self) -> Result<CaLedger, PkiError> {
+        Ok(self.reconcile_revocations(None)?.0)
     }
 
-    /// The ledger and the list, each completed with the revocations in the other and in a member's
-    /// list. They differ after a crash between two writes, or after a restore of an older folder.
-    fn settled(&self, theirs: Option<&Crl>) -> Result<(Ledger, Option<Crl>), PkiError> {
-        let mut ledger = Ledger::open(&self.dir)?;
-        let ours = readable(Crl::load(&self.dir.join(CRL_FILE), &self.der))?;
-        let mut revoked = ledger.revoked();
-        let listed = ours.iter().chain(theirs).flat_map(|list| &list.revoked);
-        let forgotten: Vec<Entry> = listed
+    /// Merges the revocations of the ledger, the authority's CRL and `member_crl`, and stores the
+    /// union in the first two. They differ after a crash between two writes, or after a restore
+    /// from backup.
+    fn reconcile_revocations(
+        &self,
+        member_crl: Option<&Crl>,
+    ) -> Result<(CaLedger, Option<Crl>), PkiError> {
+        let mut ledger = CaLedger::open(&self.dir)?;
+        let ca_crl = ignore_invalid_crl(Crl::load(&self.dir.join(CRL_FILE), &self.cert_der))?;
+        let mut revoked = ledger.revoked_serials();
+        let listed = ca_crl.iter().chain(member_crl).flat_map(|crl| &crl.revoked_serials);
+        let missing: Vec<CaLedgerEntry> = listed
             .filter(|serial| revoked.insert((*serial).clone()))
-            .map(|serial| Entry::Revoked { at: unix_now(), serial: serial.clone() })
+            .map(|serial| CaLedgerEntry::Revoked { at: unix_now(), serial: serial.clone() })
             .collect();
-        if !forgotten.is_empty() {
-            ledger.append(&forgotten)?;
+        if !missing.is_empty() {
+            ledger.append(&missing)?;
         }
-        if ours.as_ref().map_or(revoked.is_empty(), |list| list.revoked == revoked) {
-            return Ok((ledger, ours));
+        if ca_crl.as_ref().map_or(revoked.is_empty(), |crl| crl.revoked_serials == revoked) {
+            return Ok((ledger, ca_crl));
         }
-        let list = self.write_crl(&ledger)?;
-        Ok((ledger, Some(list)))
+        let crl = self.write_crl(&ledger)?;
+        Ok((ledger, Some(crl)))
     }
 
-    fn write_crl(&self, ledger: &Ledger) -> Result<Crl, PkiError> {
+    fn write_crl(&self, ledger: &CaLedger) -> Result<Crl, PkiError> {
         let now = SystemTime::now();
         let revoked_certs: Vec<RevokedCertParams> = ledger
             .entries
             .iter()
             .filter_map(|entry| match entry {
-                Entry::Revoked { at, serial } => Some(RevokedCertParams {
+                CaLedgerEntry::Revoked { at, serial } => Some(RevokedCertParams {
                     serial_number: SerialNumber::from_slice(serial.as_bytes()),
-                    revocation_time: offset(UNIX_EPOCH + Duration::from_secs(*at)),
+                    revocation_time: to_x509_time(UNIX_EPOCH + Duration::from_secs(*at)),
                     reason_code: None,
                     invalidity_date: None,
                 }),
@@ -549,38 +657,45 @@ impl Ca {
         // positive and of one width.
         let mut number = vec![1];
         number.extend_from_slice(&(revoked_certs.len() as u64).to_be_bytes());
-        let list = CertificateRevocationListParams {
-            this_update: offset(now.checked_sub(CERTIFICATE_BACKDATE).unwrap_or(now)),
-            next_update: offset(now + CRL_LIFE),
+        let crl = CertificateRevocationListParams {
+            this_update: to_x509_time(now.checked_sub(CERTIFICATE_BACKDATE).unwrap_or(now)),
+            next_update: to_x509_time(now + CRL_LIFETIME),
             crl_number: SerialNumber::from_slice(&number),
             issuing_distribution_point: None,
             revoked_certs,
             key_identifier_method: KeyIdMethod::Sha256,
         }
         .signed_by(&self.issuer()?)
-        .map_err(PkiError::crypto("signing the revocation list"))?;
+        .map_err(PkiError::crypto_context("signing the revocation list"))?;
         let path = self.dir.join(CRL_FILE);
-        AtomicWrite::durable().write(&path, to_pem(list.der()).as_bytes()).map_err(at(&path))?;
-        Crl::verify(list.der(), &self.der).map_err(PkiError::crypto("reading back the list"))
+        AtomicWrite::durable()
+            .write(&path, crl_pem(crl.der()).as_bytes())
+            .map_err(path_context(&path))?;
+        Crl::parse_and_verify(crl.der(), &self.cert_der)
+            .map_err(PkiError::crypto_context("reading back the list"))
     }
 
-    /// What the authority remembers.
-    pub fn list(&self) -> Result<Listing, PkiError> {
-        let ledger = self.ledger()?;
+    /// Lists every certificate and invitation in the ledger, with its current state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ledger and the CRL cannot be read or reconciled.
+    pub fn inventory(&self) -> Result<CaInventory, PkiError> {
+        let ledger = self.open_ledger()?;
         let now = unix_now();
-        let mut listing = Listing::default();
+        let mut listing = CaInventory::default();
         for entry in &ledger.entries {
             match entry {
-                Entry::Issued { identity, serial, not_after, .. } => {
-                    listing.certificates.push(IssuedInfo {
+                CaLedgerEntry::Issued { identity, serial, not_after, .. } => {
+                    listing.certificates.push(IssuedCertInfo {
                         identity: identity.clone(),
                         serial: serial.clone(),
                         not_after: UNIX_EPOCH + Duration::from_secs(*not_after),
-                        revoked: ledger.is_revoked(serial),
+                        is_revoked: ledger.is_revoked(serial),
                     });
                 }
-                Entry::Invited { identity, hash, expires, .. } => {
-                    let state = if ledger.is_used(hash) {
+                CaLedgerEntry::Invited { identity, hash, expires, .. } => {
+                    let state = if ledger.is_invitation_used(hash) {
                         InviteState::Used
                     } else if now >= *expires {
                         InviteState::Expired
@@ -588,9 +703,13 @@ impl Ca {
                         InviteState::Open
                     };
                     let expires = UNIX_EPOCH + Duration::from_secs(*expires);
-                    listing.invites.push(InviteInfo { identity: identity.clone(), expires, state });
+                    listing.invites.push(InviteInfo {
+                        identity: identity.clone(),
+                        expires_at: expires,
+                        state,
+                    });
                 }
-                Entry::Used { .. } | Entry::Revoked { .. } => {}
+                CaLedgerEntry::Used { .. } | CaLedgerEntry::Revoked { .. } => {}
             }
         }
         Ok(listing)
@@ -599,36 +718,37 @@ impl Ca {
 
 /// Marks the open invitations of a member as used, if they were made before the Unix time `before`.
 /// Returns their number.
-fn end_invitations(
-    ledger: &mut Ledger,
+fn cancel_open_invitations(
+    ledger: &mut CaLedger,
     name: &crate::Name,
     before: u64,
 ) -> Result<usize, PkiError> {
     let now = unix_now();
     let open = ledger.entries.iter().filter_map(|entry| match entry {
-        Entry::Invited { identity, at, hash, expires, .. }
+        CaLedgerEntry::Invited { identity, at, hash, expires, .. }
             if identity.name == *name && *at < before && now < *expires =>
         {
-            (!ledger.is_used(hash)).then(|| Entry::Used { at: now, hash: hash.clone() })
+            (!ledger.is_invitation_used(hash))
+                .then(|| CaLedgerEntry::Used { at: now, hash: hash.clone() })
         }
         _ => None,
     });
-    let ended: Vec<Entry> = open.collect();
-    if !ended.is_empty() {
-        ledger.append(&ended)?;
+    let cancelled: Vec<CaLedgerEntry> = open.collect();
+    if !cancelled.is_empty() {
+        ledger.append(&cancelled)?;
     }
-    Ok(ended.len())
+    Ok(cancelled.len())
 }
 
-/// A damaged list counts as none: the ledger has what was on it.
-fn readable(list: Result<Option<Crl>, PkiError>) -> Result<Option<Crl>, PkiError> {
-    match list {
-        Err(PkiError::Damaged { .. }) => Ok(None),
-        list => list,
+/// An invalid CRL can be treated as absent, because it is rebuilt from the ledger.
+fn ignore_invalid_crl(crl: Result<Option<Crl>, PkiError>) -> Result<Option<Crl>, PkiError> {
+    match crl {
+        Err(PkiError::InvalidFile { .. }) => Ok(None),
+        crl => crl,
     }
 }
 
-// --- what the certificates say --------------------------------------------------------------
+// --- certificate parameters --- --------------------------------------------------------------
 
 const CA_NAME_PREFIX: &str = "Tierce CA of ";
 
@@ -638,9 +758,9 @@ fn ca_params(tenant: &Tenant) -> Result<CertificateParams, PkiError> {
     params.distinguished_name = common_name(&format!("{CA_NAME_PREFIX}{tenant}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.serial_number = Some(SerialNumber::from_slice(new_serial()?.as_bytes()));
-    params.not_before = offset(now.checked_sub(CERTIFICATE_BACKDATE).unwrap_or(now));
-    params.not_after = offset(now + CA_CERTIFICATE_LIFE);
+    params.serial_number = Some(SerialNumber::from_slice(random_serial()?.as_bytes()));
+    params.not_before = to_x509_time(now.checked_sub(CERTIFICATE_BACKDATE).unwrap_or(now));
+    params.not_after = to_x509_time(now + CA_CERTIFICATE_LIFETIME);
     Ok(params)
 }
 
@@ -651,20 +771,22 @@ fn member_params(
     not_after: SystemTime,
 ) -> Result<CertificateParams, PkiError> {
     let text = |text: String| {
-        rcgen::string::Ia5String::try_from(text).map_err(PkiError::crypto("writing a name"))
+        rcgen::string::Ia5String::try_from(text).map_err(PkiError::crypto_context("writing a name"))
     };
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(&identity.to_string());
-    params.subject_alt_names =
-        vec![SanType::URI(text(identity.uri())?), SanType::DnsName(text(identity.tenant.sni())?)];
+    params.subject_alt_names = vec![
+        SanType::URI(text(identity.to_uri())?),
+        SanType::DnsName(text(identity.tenant.sni())?),
+    ];
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     params.serial_number = Some(SerialNumber::from_slice(serial.as_bytes()));
-    params.not_before = offset(not_before);
-    params.not_after = offset(not_after);
+    params.not_before = to_x509_time(not_before);
+    params.not_after = to_x509_time(not_after);
     Ok(params)
 }
 
@@ -674,42 +796,42 @@ fn common_name(text: &str) -> DistinguishedName {
     name
 }
 
-fn tenant_of_ca(der: &[u8]) -> Option<Tenant> {
+fn parse_ca_tenant(der: &[u8]) -> Option<Tenant> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = cert.subject().iter_common_name().next()?.as_str().ok()?;
     Tenant::new(name.strip_prefix(CA_NAME_PREFIX)?).ok()
 }
 
-fn is_key_of(der: &[u8], key: &KeyPair) -> bool {
+fn certificate_matches_key(der: &[u8], key: &KeyPair) -> bool {
     x509_parser::parse_x509_certificate(der)
         .is_ok_and(|(_, cert)| cert.public_key().raw == key.subject_public_key_info())
 }
 
 /// 16 random bytes; the first is 0x40..=0x7f, so that DER keeps all of them as they are.
-fn new_serial() -> Result<Serial, PkiError> {
+fn random_serial() -> Result<Serial, PkiError> {
     let mut bytes = [0u8; 16];
-    rand::fill(&mut bytes).map_err(PkiError::crypto("making a serial number"))?;
+    rand::fill(&mut bytes).map_err(PkiError::crypto_context("generating a serial number"))?;
     bytes[0] = bytes[0] & 0x3f | 0x40;
     Serial::from_bytes(&bytes).ok_or(PkiError::Crypto {
-        what: "making a serial number",
-        why: "it has a bad length".into(),
+        operation: "generating a serial number",
+        reason: "invalid length".into(),
     })
 }
 
-fn hash_text(secret: &[u8; 32]) -> String {
+fn secret_hash_hex(secret: &[u8; 32]) -> String {
     data_encoding::HEXLOWER.encode(&sha256(secret))
 }
 
-fn unix(time: SystemTime) -> u64 {
+fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
 fn unix_now() -> u64 {
-    unix(SystemTime::now())
+    unix_seconds(SystemTime::now())
 }
 
-/// To whole seconds: X.509 has no finer time.
-fn offset(time: SystemTime) -> OffsetDateTime {
-    let seconds = i64::try_from(unix(time)).unwrap_or(i64::MAX);
+/// Truncates to whole seconds, the resolution of X.509.
+fn to_x509_time(time: SystemTime) -> OffsetDateTime {
+    let seconds = i64::try_from(unix_seconds(time)).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }

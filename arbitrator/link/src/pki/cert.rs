@@ -17,8 +17,7 @@ use crate::identity::Identity;
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// The fingerprint of these bytes.
-    pub fn of(der: &[u8]) -> Self {
+    pub fn compute(der: &[u8]) -> Self {
         Self(sha256(der))
     }
 }
@@ -41,7 +40,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     out
 }
 
-/// The serial number of a certificate, as its bytes stand in it.
+/// The raw bytes of a certificate's serial number. The text form is hexadecimal.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Serial(Vec<u8>);
@@ -71,29 +70,28 @@ impl fmt::Debug for Serial {
     }
 }
 
-/// The text is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.diagnose())]
-pub struct BadSerial;
+pub struct ParseSerialError;
 
-impl Diagnose for BadSerial {
+impl Diagnose for ParseSerialError {
     fn diagnose(&self) -> Diagnosis {
         Diagnosis::new("not a serial number")
-            .remedy(remedy!("use the hexadecimal digits from {}", Tierce::Pki))
+            .with_remedy(remedy!("use the hexadecimal digits from {}", Tierce::Pki))
     }
 }
 
 impl FromStr for Serial {
-    type Err = BadSerial;
-    fn from_str(text: &str) -> Result<Self, BadSerial> {
+    type Err = ParseSerialError;
+    fn from_str(text: &str) -> Result<Self, ParseSerialError> {
         let bytes = data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes());
-        bytes.ok().and_then(|b| Self::from_bytes(&b)).ok_or(BadSerial)
+        bytes.ok().and_then(|b| Self::from_bytes(&b)).ok_or(ParseSerialError)
     }
 }
 
 impl TryFrom<String> for Serial {
-    type Error = BadSerial;
-    fn try_from(text: String) -> Result<Self, BadSerial> {
+    type Error = ParseSerialError;
+    fn try_from(text: String) -> Result<Self, ParseSerialError> {
         text.parse()
     }
 }
@@ -104,18 +102,14 @@ impl From<Serial> for String {
     }
 }
 
-/// What a member's certificate says.
+/// The parsed fields of a member certificate. Having one does not imply that the certificate is
+/// trusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertInfo {
-    /// Whose it is.
     pub identity: Identity,
-    /// Valid from here.
     pub not_before: SystemTime,
-    /// Valid until here.
     pub not_after: SystemTime,
-    /// Its number at its authority.
     pub serial: Serial,
-    /// SHA-256 of the whole.
     pub fingerprint: Fingerprint,
 }
 
@@ -129,39 +123,39 @@ impl CertInfo {
         }
         let validity = cert.validity();
         Some(Self {
-            identity: identity_in(&cert)?,
-            not_before: system_time(validity.not_before.timestamp())?,
-            not_after: system_time(validity.not_after.timestamp())?,
+            identity: identity_from_san(&cert)?,
+            not_before: system_time_from_unix(validity.not_before.timestamp())?,
+            not_after: system_time_from_unix(validity.not_after.timestamp())?,
             serial: Serial::from_bytes(cert.raw_serial())?,
-            fingerprint: Fingerprint::of(der),
+            fingerprint: Fingerprint::compute(der),
         })
     }
 
-    /// When the operator should hear that the certificate ends: with a third of its life left.
-    pub fn warn_at(&self) -> SystemTime {
-        let life = self.not_after.duration_since(self.not_before).unwrap_or(Duration::ZERO);
-        self.not_after.checked_sub(life / 3).unwrap_or(self.not_before)
+    /// Operators are warned when a third of the lifetime remains.
+    pub fn expiry_warning_time(&self) -> SystemTime {
+        let lifetime = self.not_after.duration_since(self.not_before).unwrap_or(Duration::ZERO);
+        self.not_after.checked_sub(lifetime / 3).unwrap_or(self.not_before)
     }
 
-    /// Whether that moment has come.
+    /// True in the last third of the lifetime, and after expiry.
     pub fn is_expiring(&self, now: SystemTime) -> bool {
-        now >= self.warn_at()
+        now >= self.expiry_warning_time()
     }
 
-    /// The time left; zero when it has ended.
-    pub fn left(&self, now: SystemTime) -> Duration {
+    /// Zero once the certificate has expired.
+    pub fn remaining_lifetime(&self, now: SystemTime) -> Duration {
         self.not_after.duration_since(now).unwrap_or(Duration::ZERO)
     }
 }
 
 /// The single identity that a certificate names. A certificate with two has none, because different
 /// readers could pick different ones.
-pub(crate) fn identity_of(der: &[u8]) -> Option<Identity> {
+pub(crate) fn parse_identity(der: &[u8]) -> Option<Identity> {
     let (_, cert) = X509Certificate::from_der(der).ok()?;
-    identity_in(&cert)
+    identity_from_san(&cert)
 }
 
-fn identity_in(cert: &X509Certificate<'_>) -> Option<Identity> {
+fn identity_from_san(cert: &X509Certificate<'_>) -> Option<Identity> {
     let names = cert.subject_alternative_name().ok()??;
     let mut uris = names.value.general_names.iter().filter_map(|name| match name {
         GeneralName::URI(uri) => Some(*uri),
@@ -173,7 +167,7 @@ fn identity_in(cert: &X509Certificate<'_>) -> Option<Identity> {
     }
 }
 
-fn system_time(unix_seconds: i64) -> Option<SystemTime> {
+fn system_time_from_unix(unix_seconds: i64) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(unix_seconds).ok()?))
 }
 
@@ -186,7 +180,7 @@ mod tests {
     use tierce_tests::fuzz;
 
     #[test]
-    fn the_warning_comes_with_a_third_of_the_life_left() {
+    fn expiry_warning_starts_at_last_third_of_lifetime() {
         let at = |s| UNIX_EPOCH + Duration::from_secs(s);
         let info = CertInfo {
             identity: Identity::new("t", crate::Role::Site, "a").unwrap(),
@@ -195,42 +189,42 @@ mod tests {
             serial: Serial(vec![1]),
             fingerprint: Fingerprint([0; 32]),
         };
-        assert_eq!(info.warn_at(), at(1_600));
+        assert_eq!(info.expiry_warning_time(), at(1_600));
         assert!(!info.is_expiring(at(1_599)));
         assert!(info.is_expiring(at(1_600)));
-        assert_eq!(info.left(at(1_890)), Duration::from_secs(10));
-        assert_eq!(info.left(at(2_000)), Duration::ZERO);
+        assert_eq!(info.remaining_lifetime(at(1_890)), Duration::from_secs(10));
+        assert_eq!(info.remaining_lifetime(at(2_000)), Duration::ZERO);
     }
 
-    /// The parser that looks at what a stranger shows, with the list that may come beside it.
+    /// This parser handles input from unauthenticated clients, so it must never panic.
     #[test]
     fn any_bytes_are_a_certificate_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let tenant = crate::Tenant::new("acme").unwrap();
         let ca = crate::Ca::init(&dir.path().join("ca"), &tenant).unwrap();
         let name = crate::Name::new("berlin").unwrap();
-        ca.issue_to(crate::Role::Site, &name, &dir.path().join("site")).unwrap();
-        ca.revoke(&crate::pki::Revoke::Member(name)).unwrap();
-        let ders = |path: &str| CertificateDer::from_pem_file(dir.path().join(path)).unwrap();
-        let samples = vec![ders("site/cert.pem").to_vec(), ders("ca/ca.pem").to_vec()];
-        assert!(identity_of(&samples[0]).is_some());
+        ca.issue_to_dir(crate::Role::Site, &name, &dir.path().join("site")).unwrap();
+        ca.revoke(&crate::pki::RevocationTarget::Member(name)).unwrap();
+        let load_der = |path: &str| CertificateDer::from_pem_file(dir.path().join(path)).unwrap();
+        let samples = vec![load_der("site/cert.pem").to_vec(), load_der("ca/ca.pem").to_vec()];
+        assert!(parse_identity(&samples[0]).is_some());
         bolero::check!().for_each(|bytes: &[u8]| {
-            for input in fuzz::inputs(&samples, bytes) {
+            for input in fuzz::raw_and_mutated(&samples, bytes) {
                 let info = CertInfo::from_der(&input);
-                assert!(info.is_none() || identity_of(&input).is_some());
+                assert!(info.is_none() || parse_identity(&input).is_some());
             }
         });
     }
 
     proptest! {
         #[test]
-        fn serials_survive_their_text(bytes in prop::collection::vec(any::<u8>(), 1..=20)) {
+        fn serial_round_trips_through_text(bytes in prop::collection::vec(any::<u8>(), 1..=20)) {
             let serial = Serial::from_bytes(&bytes).unwrap();
             prop_assert_eq!(serial.to_string().parse::<Serial>().unwrap(), serial);
         }
 
         #[test]
-        fn any_text_as_a_serial_is_refused_or_read(text in ".{0,60}") {
+        fn parsing_any_text_as_serial_does_not_panic(text in ".{0,60}") {
             let _ = text.parse::<Serial>();
         }
     }

@@ -1,4 +1,4 @@
-//! The join string: what an operator copies from one screen to another.
+//! The join string, which an operator copies to a new member so that it can request a certificate.
 //!
 //! It is `tierce1-` followed by a small record with a checksum, in base64url. The checksum tells a
 //! string that the clipboard cut short from one that is wrong. The decoder accepts any input and is
@@ -17,12 +17,12 @@ use super::Fingerprint;
 use crate::identity::Identity;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_JOIN_STRING_BYTES};
 
-pub(crate) const PREFIX: &str = "tierce1-";
+pub(crate) const JOIN_STRING_PREFIX: &str = "tierce1-";
 const CHECKSUM_BYTES: usize = 4;
-/// The year 9999: beyond it, times do not fit what X.509 and people can write.
-const LAST_UNIX_SECOND: u64 = 253_402_300_799;
+/// The end of the year 9999, the latest time that X.509 can represent.
+const MAX_EXPIRY_UNIX_SECONDS: u64 = 253_402_300_799;
 
-/// The secret of an invitation.
+/// A random one-time token. `Debug` hides it, so that it cannot leak into logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub(crate) [u8; 32]);
 
@@ -32,50 +32,47 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// An invitation, as its holder has it.
+/// A bearer credential: anyone who has it can join once as `identity`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinString {
-    /// Who is invited.
     pub identity: Identity,
-    /// Where joins are served: `host:port`, tried in this order.
+    /// The `host:port` of members that serve joins, tried in this order.
     pub addresses: Vec<String>,
-    /// SHA-256 of the authority's certificate.
-    pub ca: Fingerprint,
-    /// Works once.
+    /// The client checks the server against this fingerprint before it sends the secret.
+    pub ca_fingerprint: Fingerprint,
     pub secret: Secret,
-    /// Works until then.
-    pub expires: SystemTime,
+    pub expires_at: SystemTime,
 }
 
-/// Why a text is not a join string.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{}", self.diagnose())]
 pub enum JoinStringError {
-    /// It does not begin as one.
-    Prefix,
-    /// It is cut short, or a character changed.
-    Damaged,
-    /// It says something that cannot be.
-    Content(String),
+    MissingPrefix,
+    /// The length, the base64 encoding or the checksum is wrong, typically after a bad copy.
+    Corrupted,
+    /// The checksum is correct, but the payload is malformed or out of range.
+    InvalidContent(String),
 }
 
 impl Diagnose for JoinStringError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Prefix => Diagnosis::new("this is no invitation, or not of this kind")
-                .remedy(remedy!("copy it again from `{}`", Verb::Invite)),
-            Self::Damaged => Diagnosis::new("the join string is damaged or incomplete")
-                .remedy(remedy!("copy it again from `{}`", Verb::Invite)),
-            Self::Content(reason) => {
+            Self::MissingPrefix => {
+                Diagnosis::new("the text is not an invitation of the expected kind")
+                    .with_remedy(remedy!("copy it again from `{}`", Verb::Invite))
+            }
+            Self::Corrupted => Diagnosis::new("the join string is damaged or incomplete")
+                .with_remedy(remedy!("copy it again from `{}`", Verb::Invite)),
+            Self::InvalidContent(reason) => {
                 Diagnosis::new(format!("the join string is not usable: {reason}"))
-                    .remedy(remedy!("make a new one with `{}`", Verb::Invite))
+                    .with_remedy(remedy!("create a new one with `{}`", Verb::Invite))
             }
         }
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct JoinStringPayload {
     identity: Identity,
     addresses: Vec<String>,
     ca: Fingerprint,
@@ -84,25 +81,24 @@ struct Record {
 }
 
 impl JoinString {
-    /// Whether its time is over.
     pub fn is_expired(&self, now: SystemTime) -> bool {
-        now >= self.expires
+        now >= self.expires_at
     }
 }
 
 impl fmt::Display for JoinString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let record = Record {
+        let record = JoinStringPayload {
             identity: self.identity.clone(),
             addresses: self.addresses.clone(),
-            ca: self.ca,
+            ca: self.ca_fingerprint,
             secret: self.secret.clone(),
-            expires: self.expires.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs()),
+            expires: self.expires_at.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs()),
         };
         let mut bytes = postcard::to_stdvec(&record).map_err(|_| fmt::Error)?;
-        let sum = Fingerprint::of(&bytes);
-        bytes.extend_from_slice(&sum.0[..CHECKSUM_BYTES]);
-        write!(f, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+        let checksum = Fingerprint::compute(&bytes);
+        bytes.extend_from_slice(&checksum.0[..CHECKSUM_BYTES]);
+        write!(f, "{JOIN_STRING_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
 }
 
@@ -111,60 +107,54 @@ impl FromStr for JoinString {
 
     fn from_str(text: &str) -> Result<Self, JoinStringError> {
         let text = text.trim();
-        let body = text.strip_prefix(PREFIX).ok_or(JoinStringError::Prefix)?;
+        let body = text.strip_prefix(JOIN_STRING_PREFIX).ok_or(JoinStringError::MissingPrefix)?;
         if text.len() > MAX_JOIN_STRING_BYTES {
-            return Err(JoinStringError::Damaged);
+            return Err(JoinStringError::Corrupted);
         }
         let bytes =
-            BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| JoinStringError::Damaged)?;
-        let (record, sum) =
-            bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(JoinStringError::Damaged)?;
-        if Fingerprint::of(record).0[..CHECKSUM_BYTES] != sum[..] {
-            return Err(JoinStringError::Damaged);
+            BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| JoinStringError::Corrupted)?;
+        let (record, checksum) =
+            bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(JoinStringError::Corrupted)?;
+        if Fingerprint::compute(record).0[..CHECKSUM_BYTES] != checksum[..] {
+            return Err(JoinStringError::Corrupted);
         }
-        let (record, rest) = postcard::take_from_bytes::<Record>(record)
-            .map_err(|e| JoinStringError::Content(e.to_string()))?;
+        let (record, rest) = postcard::take_from_bytes::<JoinStringPayload>(record)
+            .map_err(|e| JoinStringError::InvalidContent(e.to_string()))?;
         if !rest.is_empty() {
-            return Err(JoinStringError::Content("bytes after its end".into()));
+            return Err(JoinStringError::InvalidContent("trailing bytes".into()));
         }
-        check_addresses(&record.addresses).map_err(|e| JoinStringError::Content(e.to_string()))?;
-        if record.expires > LAST_UNIX_SECOND {
-            return Err(JoinStringError::Content("it ends after the year 9999".into()));
+        validate_addresses(&record.addresses)
+            .map_err(|e| JoinStringError::InvalidContent(e.to_string()))?;
+        if record.expires > MAX_EXPIRY_UNIX_SECONDS {
+            return Err(JoinStringError::InvalidContent("it expires after the year 9999".into()));
         }
         Ok(Self {
             identity: record.identity,
             addresses: record.addresses,
-            ca: record.ca,
+            ca_fingerprint: record.ca,
             secret: record.secret,
-            expires: UNIX_EPOCH + Duration::from_secs(record.expires),
+            expires_at: UNIX_EPOCH + Duration::from_secs(record.expires),
         })
     }
 }
 
-/// Why a join or a renewal was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
 #[error("{}", self.diagnose())]
 pub enum JoinRefusal {
-    /// No invitation has this secret.
     UnknownSecret,
-    /// The invitation was used before.
-    Used,
-    /// The invitation's time is over.
+    /// Also returned for an invitation that was cancelled by a revocation.
+    AlreadyUsed,
     Expired,
-    /// The invitation is for somebody else.
     WrongName {
-        /// Who was invited.
         invited: Box<Identity>,
     },
-    /// The request names another tenant.
     WrongTenant,
-    /// The signing request is not one.
+    /// The request or its CSR cannot be decoded, or the CSR's signature is invalid.
     BadRequest,
-    /// The certificate shown is revoked.
     Revoked,
-    /// A renewal without a certificate.
+    /// A renewal was requested without a client certificate.
     NoCertificate,
-    /// The authority's folder cannot be used now.
+    /// A storage or signing failure on the server. The details are not sent to the client.
     Internal,
 }
 
@@ -173,58 +163,56 @@ impl Diagnose for JoinRefusal {
         match self {
             Self::UnknownSecret => {
                 Diagnosis::new("no invitation of this authority has this secret")
-                    .remedy(remedy!("ask for a new join string"))
+                    .with_remedy(remedy!("ask for a new join string"))
             }
-            Self::Used => Diagnosis::new("this join string was used already").remedy(remedy!(
-                "if it was not you, revoke that member; ask for a new join string"
-            )),
-            Self::Expired => {
-                Diagnosis::new("this join string has expired").remedy(remedy!("ask for a new one"))
-            }
+            Self::AlreadyUsed => Diagnosis::new("this join string was used already").with_remedy(
+                remedy!("if it was not you, revoke that member; ask for a new join string"),
+            ),
+            Self::Expired => Diagnosis::new("this join string has expired")
+                .with_remedy(remedy!("ask for a new one")),
             Self::WrongName { invited } => {
                 Diagnosis::new(format!("this join string invites {invited}"))
-                    .remedy(remedy!("join under that name or ask for another string"))
+                    .with_remedy(remedy!("join under that name or ask for another string"))
             }
-            Self::WrongTenant => Diagnosis::new("this authority is another tenant's")
-                .remedy(remedy!("use an address of your own tenant's members")),
+            Self::WrongTenant => Diagnosis::new("this authority belongs to another tenant")
+                .with_remedy(remedy!("use an address of your own tenant's members")),
             Self::BadRequest => Diagnosis::new("the signing request is malformed")
-                .remedy(remedy!("update the joining member's software")),
+                .with_remedy(remedy!("update the joining member's software")),
             Self::Revoked => Diagnosis::new("the certificate is revoked")
-                .remedy(remedy!("ask the tenant's operator for a new join string")),
+                .with_remedy(remedy!("ask the tenant's operator for a new join string")),
             Self::NoCertificate => {
-                Diagnosis::new("a renewal needs the member's present certificate")
-                    .remedy(remedy!("use a join string instead"))
+                Diagnosis::new("a renewal needs the member's current certificate")
+                    .with_remedy(remedy!("use a join string instead"))
             }
             Self::Internal => Diagnosis::new("the authority cannot sign now")
-                .remedy(remedy!("its operator finds the reason in the trace there")),
+                .with_remedy(remedy!("see the log on the machine that hosts the authority")),
         }
     }
 }
 
-/// Why a member's list of addresses is unusable.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub(crate) enum AddressError {
-    Count(usize),
+    InvalidCount(usize),
     Malformed(String),
 }
 
 impl Diagnose for AddressError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Count(count) => {
+            Self::InvalidCount(count) => {
                 Diagnosis::new(format!("1 to {MAX_ADDRESSES} addresses are needed, not {count}"))
             }
             Self::Malformed(text) => Diagnosis::new(format!("`{text}` is not an address"))
-                .remedy(remedy!("use HOST:PORT")),
+                .with_remedy(remedy!("use HOST:PORT")),
         }
     }
 }
 
-/// `host:port`, a few of them, each of a sane length.
-pub(crate) fn check_addresses(addresses: &[String]) -> Result<(), AddressError> {
+/// Checks only the count, the length and the `host:port` syntax; names are not resolved.
+pub(crate) fn validate_addresses(addresses: &[String]) -> Result<(), AddressError> {
     if addresses.is_empty() || addresses.len() > MAX_ADDRESSES {
-        return Err(AddressError::Count(addresses.len()));
+        return Err(AddressError::InvalidCount(addresses.len()));
     }
     for address in addresses {
         let well_formed = address.len() <= MAX_ADDRESS_BYTES
@@ -233,8 +221,8 @@ pub(crate) fn check_addresses(addresses: &[String]) -> Result<(), AddressError> 
                 !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0)
             });
         if !well_formed {
-            let shown: String = address.chars().filter(|c| !c.is_control()).take(64).collect();
-            return Err(AddressError::Malformed(shown));
+            let sanitized: String = address.chars().filter(|c| !c.is_control()).take(64).collect();
+            return Err(AddressError::Malformed(sanitized));
         }
     }
     Ok(())
@@ -246,19 +234,19 @@ mod tests {
     use crate::Role;
     use tierce_tests::fuzz;
 
-    fn sample() -> JoinString {
+    fn sample_join_string() -> JoinString {
         JoinString {
             identity: Identity::new("acme", Role::Site, "berlin").unwrap(),
             addresses: vec!["arb.example.net:7400".into(), "[2001:db8::1]:7400".into()],
-            ca: Fingerprint([7; 32]),
+            ca_fingerprint: Fingerprint([7; 32]),
             secret: Secret([9; 32]),
-            expires: UNIX_EPOCH + Duration::from_hours(500_000),
+            expires_at: UNIX_EPOCH + Duration::from_hours(500_000),
         }
     }
 
     #[test]
-    fn a_join_string_survives_its_text_and_hides_its_secret() {
-        let join = sample();
+    fn join_string_round_trips_and_debug_hides_secret() {
+        let join = sample_join_string();
         let text = join.to_string();
         assert!(text.starts_with("tierce1-"));
         assert_eq!(format!("  {text}\n").parse::<JoinString>().unwrap(), join);
@@ -266,43 +254,50 @@ mod tests {
     }
 
     #[test]
-    fn a_string_cut_anywhere_is_called_damaged() {
-        let text = sample().to_string();
-        for end in PREFIX.len()..text.len() {
-            assert_eq!(text[..end].parse::<JoinString>(), Err(JoinStringError::Damaged), "{end}");
+    fn truncated_join_string_is_reported_as_corrupted() {
+        let text = sample_join_string().to_string();
+        for end in JOIN_STRING_PREFIX.len()..text.len() {
+            assert_eq!(text[..end].parse::<JoinString>(), Err(JoinStringError::Corrupted), "{end}");
         }
-        assert_eq!("hello".parse::<JoinString>(), Err(JoinStringError::Prefix));
+        assert_eq!("hello".parse::<JoinString>(), Err(JoinStringError::MissingPrefix));
     }
 
     #[test]
-    fn a_good_checksum_does_not_make_bad_content_good() {
-        let mut join = sample();
+    fn invalid_addresses_are_rejected_despite_valid_checksum() {
+        let mut join = sample_join_string();
         join.addresses = vec!["no-port".into()];
-        assert!(matches!(join.to_string().parse::<JoinString>(), Err(JoinStringError::Content(_))));
+        assert!(matches!(
+            join.to_string().parse::<JoinString>(),
+            Err(JoinStringError::InvalidContent(_))
+        ));
         join.addresses = vec!["a:1".into(); MAX_ADDRESSES + 1];
         assert!(join.to_string().parse::<JoinString>().is_err());
     }
 
-    /// What is under the checksum of a text, damaged, and the text itself.
+    /// Also mutates the payload under a recomputed checksum, so that the fuzzer gets past the
+    /// checksum test.
     #[test]
     fn any_text_is_a_join_string_or_an_error() {
-        let text = sample().to_string();
-        let whole = BASE64URL_NOPAD.decode(&text.as_bytes()[PREFIX.len()..]).unwrap();
-        let records = vec![whole[..whole.len() - CHECKSUM_BYTES].to_vec()];
+        let text = sample_join_string().to_string();
+        let decoded = BASE64URL_NOPAD.decode(&text.as_bytes()[JOIN_STRING_PREFIX.len()..]).unwrap();
+        let records = vec![decoded[..decoded.len() - CHECKSUM_BYTES].to_vec()];
         let texts = vec![text.into_bytes()];
         bolero::check!().for_each(|bytes: &[u8]| {
-            for mut record in fuzz::inputs(&records, bytes) {
-                let sum = Fingerprint::of(&record);
-                record.extend_from_slice(&sum.0[..CHECKSUM_BYTES]);
-                read(&format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&record)));
+            for mut record in fuzz::raw_and_mutated(&records, bytes) {
+                let checksum = Fingerprint::compute(&record);
+                record.extend_from_slice(&checksum.0[..CHECKSUM_BYTES]);
+                assert_round_trips_if_valid(&format!(
+                    "{JOIN_STRING_PREFIX}{}",
+                    BASE64URL_NOPAD.encode(&record)
+                ));
             }
-            for text in fuzz::inputs(&texts, bytes) {
-                read(&String::from_utf8_lossy(&text));
+            for text in fuzz::raw_and_mutated(&texts, bytes) {
+                assert_round_trips_if_valid(&String::from_utf8_lossy(&text));
             }
         });
     }
 
-    fn read(text: &str) {
+    fn assert_round_trips_if_valid(text: &str) {
         if let Ok(join) = text.parse::<JoinString>() {
             assert!(!join.addresses.is_empty() && join.addresses.len() <= MAX_ADDRESSES);
             assert_eq!(join.to_string().parse::<JoinString>(), Ok(join));

@@ -1,9 +1,10 @@
-//! A member's own folder: `ca.pem`, `cert.pem`, `key.pem`, and `crl.pem` if anything was revoked.
+//! A member's PKI directory: `ca.pem`, `cert.pem`, `key.pem`, and `crl.pem` if anything was
+//! revoked.
 //!
 //! The key and the certificate are two files, and no rename replaces two files at once. So a change
 //! first writes both the new key *and* the old one into `key.pem`. It then writes the certificate,
 //! and finally the new key alone. A reader uses whichever key in `key.pem` matches the certificate.
-//! So the folder always holds a working pair, even after a power cut during a change.
+//! So the directory always holds a working pair, even after a power cut during a change.
 
 use std::fs;
 use std::path::Path;
@@ -16,52 +17,60 @@ use rustls::sign::CertifiedKey;
 use tierce_sys::fs::AtomicWrite;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::crl::{certificate_pem, to_pem};
+use super::crl::{certificate_pem, crl_pem};
 use super::{CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Crl, KEY_FILE, PkiError};
-use crate::crypto::provider;
-use crate::error::at;
+use crate::crypto::crypto_provider;
+use crate::error::path_context;
 use crate::files;
 
-/// A member's credentials, read and checked against each other.
+/// The key is known to match the certificate, and the CRL to be signed by the CA.
 #[derive(Debug, Clone)]
-pub struct MemberDir {
-    /// What the certificate says.
+pub struct MemberCredentials {
     pub info: CertInfo,
     pub(crate) ca: CertificateDer<'static>,
     pub(crate) key: Arc<CertifiedKey>,
     pub(crate) crl: Option<Crl>,
 }
 
-impl MemberDir {
-    /// Reads a folder. Expiry is not checked here: the peers check it, and an operator must be
-    /// able to read an ended certificate.
+impl MemberCredentials {
+    /// Does not check expiry: peers do that, and an operator must be able to inspect an expired
+    /// certificate.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file is unreadable or invalid, no key matches the certificate, or the CA did not
+    /// sign the CRL.
     pub fn load(dir: &Path) -> Result<Self, PkiError> {
         let ca = load_certificate(&dir.join(CA_FILE))?;
         let cert_path = dir.join(CERT_FILE);
         let cert = load_certificate(&cert_path)?;
-        let info = CertInfo::from_der(&cert).ok_or_else(|| PkiError::Damaged {
+        let info = CertInfo::from_der(&cert).ok_or_else(|| PkiError::InvalidFile {
             path: cert_path,
-            what: "not the certificate of a member".into(),
+            reason: "not the certificate of a member".into(),
         })?;
-        let key = load_key(&dir.join(KEY_FILE), &cert, &provider())?;
+        let key = load_matching_key(&dir.join(KEY_FILE), &cert, &crypto_provider())?;
         let crl = Crl::load(&dir.join(CRL_FILE), &ca)?;
         Ok(Self { info, ca, key: Arc::new(key), crl })
     }
 
-    /// Whether the folder's list revokes the member's own certificate.
+    /// Consults only the local CRL, which may be out of date.
     pub fn is_revoked(&self) -> bool {
         self.crl.as_ref().is_some_and(|crl| crl.revokes(&self.info))
     }
 
-    /// The same as [`Self::load`], and refuses a certificate that the folder's own authority has
-    /// not signed: its member would wait for peers for ever.
-    pub fn load_signed(dir: &Path) -> Result<Self, PkiError> {
+    /// Also verifies the certificate against the CA in `dir`. Without this check, a member with
+    /// mismatched files would wait for peers for ever.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `load`, or if the CA did not sign the certificate.
+    pub fn load_verified(dir: &Path) -> Result<Self, PkiError> {
         let member = Self::load(dir)?;
         if member.key.cert.iter().all(|cert| is_signed_by(cert, &member.ca)) {
             return Ok(member);
         }
-        let what = format!("the authority in {CA_FILE} beside it has not signed it");
-        Err(PkiError::Damaged { path: dir.join(CERT_FILE), what })
+        let reason = format!("not signed by the authority in {CA_FILE}");
+        Err(PkiError::InvalidFile { path: dir.join(CERT_FILE), reason })
     }
 }
 
@@ -76,83 +85,96 @@ pub(crate) fn is_signed_by(cert: &[u8], ca: &[u8]) -> bool {
 }
 
 pub(super) fn load_certificate(path: &Path) -> Result<CertificateDer<'static>, PkiError> {
-    let pem = files::read_small(path).map_err(at(path))?;
-    CertificateDer::from_pem_slice(&pem)
-        .map_err(|_| PkiError::Damaged { path: path.into(), what: "not a certificate".into() })
+    let pem = files::read_bounded_file(path).map_err(path_context(path))?;
+    CertificateDer::from_pem_slice(&pem).map_err(|_| PkiError::InvalidFile {
+        path: path.into(),
+        reason: "not a certificate".into(),
+    })
 }
 
-fn load_key(
+fn load_matching_key(
     path: &Path,
     cert: &CertificateDer<'static>,
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, PkiError> {
-    let pem = files::read_small(path).map_err(at(path))?;
+    let pem = files::read_bounded_file(path).map_err(path_context(path))?;
     PrivateKeyDer::pem_slice_iter(&pem)
         .filter_map(Result::ok)
         .filter_map(|der| provider.key_provider.load_private_key(der).ok())
         .map(|key| CertifiedKey::new(vec![cert.clone()], key))
         .find(|pair| pair.keys_match().is_ok())
-        .ok_or_else(|| PkiError::Damaged {
+        .ok_or_else(|| PkiError::InvalidFile {
             path: path.into(),
-            what: "holds no key of cert.pem".into(),
+            reason: "contains no key that matches cert.pem".into(),
         })
 }
 
-/// Writes or replaces a member's credentials so that the folder works at every moment.
-pub(crate) fn write_member(
+/// Orders the writes so that a crash at any point leaves a matching key and certificate.
+pub(crate) fn write_member_credentials(
     dir: &Path,
     ca_der: &[u8],
     cert_pem: &str,
     key_pem: &str,
     crl_der: Option<&[u8]>,
 ) -> Result<(), PkiError> {
-    files::private_dir(dir).map_err(at(dir))?;
-    let put = |name: &str, text: &str| {
+    files::create_private_dir(dir).map_err(path_context(dir))?;
+    let write_file = |name: &str, text: &str| {
         let path = dir.join(name);
-        AtomicWrite::durable().write(&path, text.as_bytes()).map_err(at(&path))
+        AtomicWrite::durable().write(&path, text.as_bytes()).map_err(path_context(&path))
     };
-    put(CA_FILE, &certificate_pem(ca_der))?;
-    // The list of another authority would keep the folder from being used.
+    write_file(CA_FILE, &certificate_pem(ca_der))?;
+    // A CRL left over from another authority would make loading fail.
     let crl = dir.join(CRL_FILE);
-    if matches!(Crl::load(&crl, ca_der), Err(PkiError::Damaged { .. })) {
-        fs::remove_file(&crl).map_err(at(&crl))?;
+    if matches!(Crl::load(&crl, ca_der), Err(PkiError::InvalidFile { .. })) {
+        fs::remove_file(&crl).map_err(path_context(&crl))?;
     }
-    let old_key = files::read_small(&dir.join(KEY_FILE)).unwrap_or_default();
-    let both = format!("{}\n{}", key_pem.trim_end(), String::from_utf8_lossy(&old_key));
-    put(KEY_FILE, &both)?;
-    put(CERT_FILE, cert_pem)?;
-    put(KEY_FILE, key_pem)?;
-    match take_up_crl(dir, ca_der, crl_der) {
-        // The certificate is good all the same. Whoever asks for the list next is told.
-        Ok(_) | Err(PkiError::Forgotten { .. }) => Ok(()),
+    let old_key = files::read_bounded_file(&dir.join(KEY_FILE)).unwrap_or_default();
+    let both_keys = format!("{}\n{}", key_pem.trim_end(), String::from_utf8_lossy(&old_key));
+    write_file(KEY_FILE, &both_keys)?;
+    write_file(CERT_FILE, cert_pem)?;
+    write_file(KEY_FILE, key_pem)?;
+    match store_crl_if_newer(dir, ca_der, crl_der) {
+        // The certificate is valid regardless. The next CRL fetch reports the missing revocations.
+        Ok(_) | Err(PkiError::MissingRevocations { .. }) => Ok(()),
         Err(e) => Err(e),
     }
 }
 
-/// Replaces the list if the authority has signed the new one and it revokes more. Returns whether
-/// it did. No list means that the authority claims to have revoked nothing.
-pub(crate) fn take_up_crl(dir: &Path, ca_der: &[u8], der: Option<&[u8]>) -> Result<bool, PkiError> {
+/// Returns true if the CRL was stored, which requires a valid signature and additional revocations.
+/// A `der` of `None` means that the authority claims to have revoked nothing.
+pub(crate) fn store_crl_if_newer(
+    dir: &Path,
+    ca_der: &[u8],
+    der: Option<&[u8]>,
+) -> Result<bool, PkiError> {
     // Lists come from several peers at once, and an older one must not overwrite a newer one.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = crate::sync::lock(&ONE_AT_A_TIME);
+    static CRL_WRITE_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = crate::sync::lock(&CRL_WRITE_LOCK);
     let path = dir.join(CRL_FILE);
-    let damaged = |what: &str| PkiError::Damaged { path: path.clone(), what: what.to_owned() };
-    let new = der.map(|der| Crl::verify(der, ca_der)).transpose().map_err(damaged)?;
-    // A damaged old list is replaced: the new one is signed, the old one serves nobody.
+    let invalid_file =
+        |reason: &str| PkiError::InvalidFile { path: path.clone(), reason: reason.to_owned() };
+    let new =
+        der.map(|der| Crl::parse_and_verify(der, ca_der)).transpose().map_err(invalid_file)?;
+    // An unreadable old CRL counts as absent, so that the verified new one replaces it.
     let old = Crl::load(&path, ca_der).unwrap_or_default();
-    // A member believes its own revocation even from an authority that has forgotten others.
-    let own = load_certificate(&dir.join(CERT_FILE)).ok().and_then(|der| CertInfo::from_der(&der));
-    let ends = |list: Option<&Crl>| list.zip(own.as_ref()).is_some_and(|(l, own)| l.revokes(own));
-    let ended = ends(new.as_ref()) && !ends(old.as_ref());
-    let revoked = |list: Option<Crl>| list.map(|list| list.revoked).unwrap_or_default();
+    // A member accepts its own revocation even from a CRL that lacks earlier entries.
+    let local_cert =
+        load_certificate(&dir.join(CERT_FILE)).ok().and_then(|der| CertInfo::from_der(&der));
+    let revokes_local = |crl: Option<&Crl>| {
+        crl.zip(local_cert.as_ref()).is_some_and(|(l, local_cert)| l.revokes(local_cert))
+    };
+    let newly_revoked = revokes_local(new.as_ref()) && !revokes_local(old.as_ref());
+    let revoked = |crl: Option<Crl>| crl.map(|crl| crl.revoked_serials).unwrap_or_default();
     let (new, old) = (revoked(new), revoked(old));
-    let lost = old.difference(&new).count();
-    if lost > 0 && !ended {
-        return Err(PkiError::Forgotten { path, lost });
+    let missing_count = old.difference(&new).count();
+    if missing_count > 0 && !newly_revoked {
+        return Err(PkiError::MissingRevocations { path, missing_count });
     }
     match der {
-        Some(der) if ended || new.len() > old.len() => {
-            AtomicWrite::durable().write(&path, to_pem(der).as_bytes()).map_err(at(&path))?;
+        Some(der) if newly_revoked || new.len() > old.len() => {
+            AtomicWrite::durable()
+                .write(&path, crl_pem(der).as_bytes())
+                .map_err(path_context(&path))?;
             Ok(true)
         }
         _ => Ok(false),

@@ -1,16 +1,16 @@
 //! Decides which half of a site continues when its nodes cannot reach each other.
 //!
 //! A site with an even number of votes may split into two rings, neither with a majority. Both ask
-//! the tenant's arbitrator. It decides for one ring at a time, for [`LEASE`], and any other ring of
-//! that site must wait until then. So a ring whose verdict is not renewed stops before another
-//! starts.
+//! the tenant's arbitrator. It decides for one ring at a time, for [`VERDICT_LEASE`], and any other
+//! ring of that site must wait until then. So a ring whose verdict is not renewed stops before
+//! another starts.
 //!
 //! The arbitrator counts from its answer. The asking node counts from before it asked, less an
-//! allowance for clock error ([`Verdict::until`]). Verdicts are not stored on disk. So a restarted
-//! arbitrator gives no new verdict until any earlier one must have expired. It does renew the
-//! verdict of a ring that still has one.
+//! allowance for clock error ([`Verdict::valid_until`]). Verdicts are not stored on disk. So a
+//! restarted arbitrator gives no new verdict until any earlier one must have expired. It does renew
+//! the verdict of a ring that still has one.
 //!
-//! Reading order: `tie_breaker` (the rule), `server`, [`Arbiter`] (who asks).
+//! Reading order: `tie_breaker` (the rule), `server`, `VerdictClient`.
 
 mod server;
 mod tie_breaker;
@@ -22,115 +22,120 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::alpn::VERDICT_ALPN;
-use crate::exchange::{AskError, Asker, Protocol};
 use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_VERDICT_MESSAGE_BYTES, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
+use crate::request_client::{ProtocolSpec, RequestClient, RequestError};
 
-pub(crate) use server::serve;
+pub(crate) use server::serve_connection;
 pub(crate) use tie_breaker::TieBreaker;
 
-/// The protocol of these questions.
-pub(crate) const VERDICT: Protocol = Protocol {
+pub(crate) const VERDICT_PROTOCOL: ProtocolSpec = ProtocolSpec {
     alpn: VERDICT_ALPN,
-    largest: MAX_VERDICT_MESSAGE_BYTES,
-    connect: VERDICT_TIMEOUT,
-    wait: VERDICT_TIMEOUT,
+    max_response_bytes: MAX_VERDICT_MESSAGE_BYTES,
+    connect_timeout: VERDICT_TIMEOUT,
+    request_timeout: VERDICT_TIMEOUT,
 };
-/// How long a decision holds.
-pub const LEASE: Duration = Duration::from_secs(3);
+/// After a grant or renewal, the arbitrator denies all other rings of the site for this long.
+pub const VERDICT_LEASE: Duration = Duration::from_secs(3);
 
-/// What a ring asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Question {
-    /// A name that no other ring of the site ever has.
-    ring: String,
-    /// It has a verdict that holds while this is sent.
-    renews: bool,
+pub(crate) struct VerdictRequest {
+    /// Must be unique among all rings that the site ever forms.
+    ring_id: String,
+    /// True if the ring holds an unexpired grant at the time of sending.
+    is_renewal: bool,
 }
 
-/// What the arbitrator says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// This ring goes on for so long.
-    Yes(Duration),
-    /// Another one may go on for so long.
-    No(Duration),
+    /// The requesting ring may continue for this long, measured by the arbitrator's clock.
+    Granted(Duration),
+    /// Holds the time for which another ring's grant may still be valid.
+    Denied(Duration),
 }
 
 impl Verdict {
-    /// Until when the ring may continue, if it asked at `asked`. This clock and the arbitrator's
-    /// may each be wrong by at most 1 %.
-    pub fn until(self, asked: Duration) -> Option<Duration> {
+    /// Returns the local deadline of a grant, or `None` for a denial. The lease is shortened by 2
+    /// %, because this clock and the arbitrator's may each drift by 1 %.
+    pub fn valid_until(self, requested_at: Duration) -> Option<Duration> {
         match self {
-            Self::Yes(time) => Some(asked + time * 98 / 100),
-            Self::No(_) => None,
+            Self::Granted(lease) => Some(requested_at + lease * 98 / 100),
+            Self::Denied(_) => None,
         }
     }
 }
 
-/// Why there is no verdict.
 #[derive(Debug, Error)]
 #[error(
-    "the arbitrator gave no verdict ({tried}); without one, half of a site stops; check that it \
-     runs and that UDP passes"
+    "the arbitrator gave no verdict ({failed_attempts}); without one, half of a site stops; check \
+     that it runs and that UDP passes"
 )]
 pub struct VerdictError {
-    /// Each address and what happened there.
-    tried: String,
+    /// One `address: error` entry for each attempt, separated by semicolons.
+    failed_attempts: String,
 }
 
-/// The tenant's arbitrator, for the nodes of a site.
+/// Used by the nodes of a split site, which authenticate with the site's certificate.
 #[derive(Debug)]
-pub struct Arbiter {
-    asker: Asker,
+pub struct VerdictClient {
+    client: RequestClient,
     /// Only this member's verdict counts, because two arbitrators could choose different halves.
     arbitrator: Identity,
     addresses: Vec<String>,
 }
 
-impl Arbiter {
-    /// `dir`: the folder of the site's certificate. `addresses`:
-    /// of this one arbitrator, `host:port`.
-    pub fn open(dir: &Path, arbitrator: Name, addresses: Vec<String>) -> Result<Self, PkiError> {
-        let asker = Asker::open(dir)?;
-        let tenant = asker.identity().tenant.clone();
+impl VerdictClient {
+    /// All `addresses` (`host:port`) must belong to the one named arbitrator.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the site's credentials cannot be loaded from `pki_dir`.
+    pub fn new(pki_dir: &Path, arbitrator: Name, addresses: Vec<String>) -> Result<Self, PkiError> {
+        let client = RequestClient::from_pki_dir(pki_dir)?;
+        let tenant = client.local_identity().tenant.clone();
         let arbitrator = Identity { tenant, role: Role::Arbitrator, name: arbitrator };
-        Ok(Self { asker, arbitrator, addresses })
+        Ok(Self { client, arbitrator, addresses })
     }
 
-    /// Asks for a ring. `renews` says whether it has a verdict that still holds,
-    /// at the moment when it is called.
-    pub async fn ask(
+    /// `is_renewal` is called just before each send, and must return whether the ring's grant is
+    /// still valid at that moment.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no address returns a valid verdict in time.
+    pub async fn request_verdict(
         &mut self,
-        ring: &str,
-        renews: impl Fn() -> bool,
+        ring_id: &str,
+        is_renewal: impl Fn() -> bool,
     ) -> Result<Verdict, VerdictError> {
-        let mut tried = Vec::new();
-        for n in 0..self.addresses.len() {
-            match self.ask_at(&self.addresses[n], ring, &renews).await {
+        let mut failed_attempts = Vec::new();
+        for index in 0..self.addresses.len() {
+            match self.request_from_address(&self.addresses[index], ring_id, &is_renewal).await {
                 Ok(verdict) => {
-                    // The one that answers is asked first the next time.
-                    self.addresses.rotate_left(n);
+                    // Try the working address first next time.
+                    self.addresses.rotate_left(index);
                     return Ok(verdict);
                 }
-                Err(why) => tried.push(format!("{}: {why}", self.addresses[n])),
+                Err(error) => failed_attempts.push(format!("{}: {error}", self.addresses[index])),
             }
         }
-        Err(VerdictError { tried: tried.join("; ") })
+        Err(VerdictError { failed_attempts: failed_attempts.join("; ") })
     }
 
-    async fn ask_at(
+    async fn request_from_address(
         &self,
         address: &str,
-        ring: &str,
-        renews: &impl Fn() -> bool,
-    ) -> Result<Verdict, AskError> {
-        let question = || {
-            let question = Question { ring: ring.to_owned(), renews: renews() };
-            postcard::to_stdvec(&question).unwrap_or_default()
+        ring_id: &str,
+        is_renewal: &impl Fn() -> bool,
+    ) -> Result<Verdict, RequestError> {
+        let request = || {
+            let request = VerdictRequest { ring_id: ring_id.to_owned(), is_renewal: is_renewal() };
+            postcard::to_stdvec(&request).unwrap_or_default()
         };
-        let answer = self.asker.ask(&VERDICT, &self.arbitrator, address, question).await?;
-        postcard::from_bytes(&answer).map_err(|_| AskError::Answer("its answer cannot be read"))
+        let response =
+            self.client.request(&VERDICT_PROTOCOL, &self.arbitrator, address, request).await?;
+        postcard::from_bytes(&response)
+            .map_err(|_| RequestError::InvalidResponse("malformed response"))
     }
 }

@@ -1,39 +1,43 @@
-//! One question, one answer, then the connection ends.
+//! The arbitrator's side of the verdict protocol. A connection carries one request and one
+//! response.
 
 use std::sync::Mutex;
 use std::time::Instant;
 
 use tokio::time::timeout;
 
-use super::{Question, TieBreaker};
+use super::{TieBreaker, VerdictRequest};
 use crate::error::Refusal;
 use crate::identity::Identity;
 use crate::limits::{MAX_VERDICT_MESSAGE_BYTES, VERDICT_TIMEOUT};
 use crate::sync::lock;
 
-/// Serves one connection of a site whose certificate the handshake has checked.
-pub(crate) async fn serve(
+/// The caller must have authenticated the client as `site`.
+pub(crate) async fn serve_connection(
     conn: quinn::Connection,
     site: &Identity,
     tie_breaker: &Mutex<TieBreaker>,
 ) {
-    let answered = timeout(VERDICT_TIMEOUT, answer(&conn, site, tie_breaker)).await;
-    if let Ok(Some(())) = answered {
-        // The client closes when it has the answer.
+    let served = timeout(VERDICT_TIMEOUT, serve_request(&conn, site, tie_breaker)).await;
+    if let Ok(Some(())) = served {
+        // Closing first could discard the response, so wait for the client to close.
         let _ = timeout(VERDICT_TIMEOUT, conn.closed()).await;
     }
-    conn.close(Refusal::Garbage.code(), b"a connection for a verdict carries one question");
+    conn.close(
+        Refusal::ProtocolViolation.close_code(),
+        b"a connection for a verdict carries one question",
+    );
 }
 
-async fn answer(
+async fn serve_request(
     conn: &quinn::Connection,
     site: &Identity,
     tie_breaker: &Mutex<TieBreaker>,
 ) -> Option<()> {
     let (mut send, mut recv) = conn.accept_bi().await.ok()?;
-    let question = recv.read_to_end(MAX_VERDICT_MESSAGE_BYTES).await.ok()?;
-    let question: Question = postcard::from_bytes(&question).ok()?;
-    let verdict = lock(tie_breaker).decide(Instant::now(), site, &question);
+    let request = recv.read_to_end(MAX_VERDICT_MESSAGE_BYTES).await.ok()?;
+    let request: VerdictRequest = postcard::from_bytes(&request).ok()?;
+    let verdict = lock(tie_breaker).decide(Instant::now(), site, &request);
     send.write_all(&postcard::to_stdvec(&verdict).ok()?).await.ok()?;
     send.finish().ok()
 }

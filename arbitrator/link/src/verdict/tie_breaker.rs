@@ -1,46 +1,56 @@
-//! The rule: one ring of a site at a time.
+//! The tie-breaking rule: at most one ring of each site holds a grant at any time.
 
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::{LEASE, Question, Verdict};
+use super::{VERDICT_LEASE, Verdict, VerdictRequest};
 use crate::identity::Identity;
 
-/// What is decided, for all sites of all tenants.
+#[derive(Debug)]
+struct RingGrant {
+    ring_id: String,
+    expires_at: Instant,
+}
+
+/// One instance serves all sites of all tenants. Its state is not persisted.
 #[derive(Debug)]
 pub(crate) struct TieBreaker {
-    /// What an earlier process may have decided is over then.
-    free_from: Instant,
-    /// For each site the ring that goes on, and until when.
-    decided: HashMap<Identity, (String, Instant)>,
+    /// By this time, every grant of an earlier process has expired.
+    startup_hold_until: Instant,
+    grants_by_site: HashMap<Identity, RingGrant>,
 }
 
 impl TieBreaker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { free_from: now + LEASE, decided: HashMap::new() }
+        Self { startup_hold_until: now + VERDICT_LEASE, grants_by_site: HashMap::new() }
     }
 
-    /// Decides for a site's ring.
-    ///
-    /// A ring that renews a verdict unknown to *this* process got it from the previous process,
-    /// which has ended. No other ring can have one, so it may continue even before `free_from`.
-    pub(crate) fn decide(&mut self, now: Instant, site: &Identity, question: &Question) -> Verdict {
-        self.decided.retain(|_, (_, until)| *until > now);
-        let taken = match self.decided.get(site) {
-            Some((ring, until)) => Some(*until).filter(|_| *ring != question.ring),
-            None => Some(self.free_from).filter(|free| *free > now && !question.renews),
+    /// A ring that renews a grant unknown to this process got it from the previous process. No
+    /// other ring can hold one, so the renewal is granted even before `startup_hold_until`.
+    pub(crate) fn decide(
+        &mut self,
+        now: Instant,
+        site: &Identity,
+        request: &VerdictRequest,
+    ) -> Verdict {
+        self.grants_by_site.retain(|_, grant| grant.expires_at > now);
+        let blocked_until = match self.grants_by_site.get(site) {
+            Some(grant) => (grant.ring_id != request.ring_id).then_some(grant.expires_at),
+            None => Some(self.startup_hold_until)
+                .filter(|hold_until| *hold_until > now && !request.is_renewal),
         };
-        if let Some(until) = taken {
-            return Verdict::No(until - now);
+        if let Some(until) = blocked_until {
+            return Verdict::Denied(until - now);
         }
-        if self.decided.insert(site.clone(), (question.ring.clone(), now + LEASE)).is_none() {
+        let grant = RingGrant { ring_id: request.ring_id.clone(), expires_at: now + VERDICT_LEASE };
+        if self.grants_by_site.insert(site.clone(), grant).is_none() {
             tracing::info!(
                 %site,
-                ring = question.ring,
-                "a part of this site goes on by our verdict"
+                ring = request.ring_id,
+                "tie-break granted to one partition of the site"
             );
         }
-        Verdict::Yes(LEASE)
+        Verdict::Granted(VERDICT_LEASE)
     }
 }
 
@@ -51,56 +61,83 @@ mod tests {
     use super::*;
     use crate::identity::Role;
 
-    fn ask(ring: &str) -> Question {
-        Question { ring: ring.to_owned(), renews: false }
+    fn new_request(ring: &str) -> VerdictRequest {
+        VerdictRequest { ring_id: ring.to_owned(), is_renewal: false }
     }
 
-    fn renew(ring: &str) -> Question {
-        Question { renews: true, ..ask(ring) }
+    fn renewal_request(ring: &str) -> VerdictRequest {
+        VerdictRequest { is_renewal: true, ..new_request(ring) }
     }
 
     #[test]
-    fn another_ring_waits_until_the_last_verdict_is_over() {
+    fn second_ring_is_denied_until_grant_expires() {
         let start = Instant::now();
         let site = Identity::new("acme", Role::Site, "paris").unwrap();
         let other = Identity::new("acme", Role::Site, "rome").unwrap();
         let mut tie_breaker = TieBreaker::new(start);
-        let begun = start + LEASE;
-        assert_eq!(tie_breaker.decide(begun, &site, &ask("1.8")), Verdict::Yes(LEASE));
+        let ready_at = start + VERDICT_LEASE;
+        assert_eq!(
+            tie_breaker.decide(ready_at, &site, &new_request("1.8")),
+            Verdict::Granted(VERDICT_LEASE)
+        );
         let second = Duration::from_secs(1);
         assert_eq!(
-            tie_breaker.decide(begun + second, &site, &ask("3.8")),
-            Verdict::No(LEASE * 2 / 3)
+            tie_breaker.decide(ready_at + second, &site, &new_request("3.8")),
+            Verdict::Denied(VERDICT_LEASE * 2 / 3)
         );
-        assert_eq!(tie_breaker.decide(begun + second, &other, &ask("3.8")), Verdict::Yes(LEASE));
-        assert_eq!(tie_breaker.decide(begun + second, &site, &renew("1.8")), Verdict::Yes(LEASE));
-        assert_eq!(tie_breaker.decide(begun + LEASE, &site, &ask("3.8")), Verdict::No(second));
         assert_eq!(
-            tie_breaker.decide(begun + LEASE + second, &site, &ask("3.8")),
-            Verdict::Yes(LEASE)
+            tie_breaker.decide(ready_at + second, &other, &new_request("3.8")),
+            Verdict::Granted(VERDICT_LEASE)
         );
-        // One that had it before believes so in vain.
-        let late = begun + LEASE + second;
-        assert_eq!(tie_breaker.decide(late, &site, &renew("1.8")), Verdict::No(LEASE));
+        assert_eq!(
+            tie_breaker.decide(ready_at + second, &site, &renewal_request("1.8")),
+            Verdict::Granted(VERDICT_LEASE)
+        );
+        assert_eq!(
+            tie_breaker.decide(ready_at + VERDICT_LEASE, &site, &new_request("3.8")),
+            Verdict::Denied(second)
+        );
+        assert_eq!(
+            tie_breaker.decide(ready_at + VERDICT_LEASE + second, &site, &new_request("3.8")),
+            Verdict::Granted(VERDICT_LEASE)
+        );
+        // The previous holder cannot renew once another ring has the grant.
+        let late = ready_at + VERDICT_LEASE + second;
+        assert_eq!(
+            tie_breaker.decide(late, &site, &renewal_request("1.8")),
+            Verdict::Denied(VERDICT_LEASE)
+        );
     }
 
     #[test]
-    fn an_arbitrator_that_has_just_begun_goes_on_with_whom_it_had_chosen_and_chooses_nobody_else() {
+    fn restarted_arbitrator_grants_only_renewals() {
         let start = Instant::now();
         let site = Identity::new("acme", Role::Site, "paris").unwrap();
         let mut tie_breaker = TieBreaker::new(start);
-        assert_eq!(tie_breaker.decide(start, &site, &ask("3.8")), Verdict::No(LEASE));
-        assert_eq!(tie_breaker.decide(start, &site, &renew("1.8")), Verdict::Yes(LEASE));
-        let later = start + LEASE / 2;
-        assert_eq!(tie_breaker.decide(later, &site, &ask("3.8")), Verdict::No(LEASE / 2));
-        assert_eq!(tie_breaker.decide(later, &site, &ask("1.8")), Verdict::Yes(LEASE));
+        assert_eq!(
+            tie_breaker.decide(start, &site, &new_request("3.8")),
+            Verdict::Denied(VERDICT_LEASE)
+        );
+        assert_eq!(
+            tie_breaker.decide(start, &site, &renewal_request("1.8")),
+            Verdict::Granted(VERDICT_LEASE)
+        );
+        let later = start + VERDICT_LEASE / 2;
+        assert_eq!(
+            tie_breaker.decide(later, &site, &new_request("3.8")),
+            Verdict::Denied(VERDICT_LEASE / 2)
+        );
+        assert_eq!(
+            tie_breaker.decide(later, &site, &new_request("1.8")),
+            Verdict::Granted(VERDICT_LEASE)
+        );
     }
 
     #[test]
-    fn a_verdict_is_over_where_it_was_asked_for_before_it_is_over_at_the_arbitrator() {
-        // One clock a hundredth slow, the other a hundredth fast.
-        let held = Verdict::Yes(LEASE).until(Duration::ZERO).unwrap();
-        assert!(held.as_secs_f64() / 0.99 <= LEASE.as_secs_f64() / 1.01 + 1e-9, "{held:?}");
-        assert_eq!(Verdict::No(LEASE).until(Duration::ZERO), None);
+    fn grant_expires_at_requester_before_arbitrator() {
+        // Worst case: the requester's clock is 1 % slow and the arbitrator's is 1 % fast.
+        let held = Verdict::Granted(VERDICT_LEASE).valid_until(Duration::ZERO).unwrap();
+        assert!(held.as_secs_f64() / 0.99 <= VERDICT_LEASE.as_secs_f64() / 1.01 + 1e-9, "{held:?}");
+        assert_eq!(Verdict::Denied(VERDICT_LEASE).valid_until(Duration::ZERO), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Parts of the real-QUIC tests: authorities, members, a wire that can be cut.
+//! Fixtures for tests over real QUIC: authorities, members, and a UDP proxy that can drop all
+//! traffic.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,25 +19,25 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
-/// Generous: what takes milliseconds on an idle machine.
-pub const SOON: Duration = Duration::from_secs(10);
+/// Generous, for loaded machines: the awaited events normally take milliseconds.
+pub const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn name(text: &str) -> Name {
+pub fn member_name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-pub fn loopback() -> SocketAddr {
+pub fn ephemeral_loopback_addr() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-/// An authority with its members' folders beside it.
-pub struct World {
+/// The authority and all member directories live in one temporary directory.
+pub struct TenantFixture {
     pub dir: TempDir,
     pub ca: Ca,
     pub tenant: Tenant,
 }
 
-impl World {
+impl TenantFixture {
     pub fn new(tenant: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let tenant = Tenant::new(tenant).unwrap();
@@ -48,51 +49,50 @@ impl World {
         self.dir.path().join("ca")
     }
 
-    pub fn path(&self, member: &str) -> PathBuf {
+    pub fn member_dir(&self, member: &str) -> PathBuf {
         self.dir.path().join(member)
     }
 
-    pub fn id(&self, role: Role, member: &str) -> Identity {
-        Identity { tenant: self.tenant.clone(), role, name: name(member) }
+    pub fn identity(&self, role: Role, member: &str) -> Identity {
+        Identity { tenant: self.tenant.clone(), role, name: member_name(member) }
     }
 
-    /// A member's folder, issued by the authority.
-    pub fn member(&self, role: Role, member: &str) -> PathBuf {
-        let path = self.path(member);
-        self.ca.issue_to(role, &name(member), &path).unwrap();
+    /// Returns the directory that holds the new credentials.
+    pub fn issue_credentials(&self, role: Role, member: &str) -> PathBuf {
+        let path = self.member_dir(member);
+        self.ca.issue_to_dir(role, &member_name(member), &path).unwrap();
         path
     }
 
-    pub fn site(&self, member: &str) -> Node {
-        Node::start(&self.member(Role::Site, member), fast())
+    pub fn start_site(&self, member: &str) -> TestMember {
+        TestMember::start(&self.issue_credentials(Role::Site, member), test_settings())
     }
 
-    pub fn arbitrator(&self, member: &str) -> Node {
-        Node::start(&self.member(Role::Arbitrator, member), fast())
+    pub fn start_arbitrator(&self, member: &str) -> TestMember {
+        TestMember::start(&self.issue_credentials(Role::Arbitrator, member), test_settings())
     }
 }
 
-/// P = 200 ms, and losses tolerated as a loaded test machine needs it.
-pub fn fast() -> Settings {
-    Settings::for_period(Duration::from_millis(200), 6)
+/// Tolerates six lost renewals, because test machines may be heavily loaded.
+pub fn test_settings() -> Settings {
+    Settings::for_renewal_period(Duration::from_millis(200), 6)
 }
 
-/// A link with one tenant to begin with.
-pub struct Node {
+pub struct TestMember {
     pub link: Link,
     pub events: Receiver<LinkEvent>,
-    pub id: Identity,
+    pub identity: Identity,
 }
 
-impl Node {
+impl TestMember {
     pub fn start(dir: &Path, settings: Settings) -> Self {
-        Self::start_at(dir, settings, loopback())
+        Self::start_at(dir, settings, ephemeral_loopback_addr())
     }
 
     pub fn start_at(dir: &Path, settings: Settings, addr: SocketAddr) -> Self {
         let (link, events) = Link::bind(addr, settings).unwrap();
         let info = link.add_tenant(dir, TenantQuota::default()).unwrap();
-        Self { link, events, id: info.identity }
+        Self { link, events, identity: info.identity }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -104,33 +104,35 @@ impl Node {
         self.link.add_peer(PeerSpec { identity: peer.clone(), addresses }).unwrap();
     }
 
-    /// Reads events until one fits; the others are gone.
-    pub async fn until<T>(
+    /// Discards events until `select` returns a value. Panics after `EVENT_TIMEOUT`.
+    pub async fn wait_for_event<T>(
         &mut self,
-        what: &str,
-        mut pick: impl FnMut(LinkEvent) -> Option<T>,
+        description: &str,
+        mut select: impl FnMut(LinkEvent) -> Option<T>,
     ) -> T {
         let wait = async {
             loop {
                 let event = self.events.recv().await.expect("the link is running");
-                if let Some(found) = pick(event) {
+                if let Some(found) = select(event) {
                     return found;
                 }
             }
         };
-        timeout(SOON, wait).await.unwrap_or_else(|_| panic!("{}: no {what} in time", self.id))
+        timeout(EVENT_TIMEOUT, wait)
+            .await
+            .unwrap_or_else(|_| panic!("{}: no {description} in time", self.identity))
     }
 
-    pub async fn until_up(&mut self, peer: &Identity) {
-        self.until("Up", |e| match e {
+    pub async fn wait_for_up(&mut self, peer: &Identity) {
+        self.wait_for_event("Up", |e| match e {
             LinkEvent::Up { peer: p, .. } if p == *peer => Some(()),
             _ => None,
         })
         .await;
     }
 
-    pub async fn until_refused(&mut self, reason: Refusal, by: RefusedBy) {
-        self.until(&format!("refusal {reason:?} by {by:?}"), |e| match e {
+    pub async fn wait_for_refusal(&mut self, reason: Refusal, by: RefusedBy) {
+        self.wait_for_event(&format!("refusal {reason:?} by {by:?}"), |e| match e {
             LinkEvent::Refused { reason: r, by: b, .. } if r == reason && b == by => Some(()),
             LinkEvent::Up { peer, .. } => panic!("{peer} came up"),
             _ => None,
@@ -138,28 +140,27 @@ impl Node {
         .await;
     }
 
-    /// All events that are there now.
-    pub fn drain(&mut self) -> Vec<LinkEvent> {
+    pub fn drain_events(&mut self) -> Vec<LinkEvent> {
         std::iter::from_fn(|| self.events.try_recv().ok()).collect()
     }
 }
 
-/// A client that is not ours: any server name, any certificate or none.
-pub async fn stranger(
+/// Bypasses `Link`, so that a test can use any server name, protocol and client certificate.
+pub async fn connect_raw_client(
     server: SocketAddr,
     sni: &str,
-    trusts: &Path,
-    shows: Option<&Path>,
+    ca_dir: &Path,
+    client_cert_dir: Option<&Path>,
     alpn: &[u8],
 ) -> (quinn::Endpoint, Result<quinn::Connection, quinn::ConnectionError>) {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(trusts.join("ca.pem")).unwrap()).unwrap();
+    roots.add(CertificateDer::from_pem_file(ca_dir.join("ca.pem")).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_root_certificates(roots);
-    let mut tls = match shows {
+    let mut tls = match client_cert_dir {
         None => builder.with_no_client_auth(),
         Some(dir) => {
             let cert = CertificateDer::from_pem_file(dir.join("cert.pem")).unwrap();
@@ -168,10 +169,10 @@ pub async fn stranger(
         }
     };
     tls.alpn_protocols = vec![alpn.to_vec()];
-    let endpoint = quinn::Endpoint::client(loopback()).unwrap();
+    let endpoint = quinn::Endpoint::client(ephemeral_loopback_addr()).unwrap();
     let crypto = Arc::new(QuicClientConfig::try_from(tls).unwrap());
     let mut config = quinn::ClientConfig::new(crypto);
-    // So only the server's decision closes the connection, and not a slow test.
+    // With keep-alives, a slow test cannot cause an idle timeout that looks like a refusal.
     let mut transport = quinn::TransportConfig::default();
     transport.keep_alive_interval(Some(Duration::from_millis(100)));
     config.transport_config(Arc::new(transport));
@@ -179,32 +180,33 @@ pub async fn stranger(
     (endpoint, conn)
 }
 
-/// A node on a thread and runtime of its own, which can be killed like a process: nothing more is
-/// sent, not even a close.
-pub struct Victim {
+/// Runs on its own thread and runtime, so that it can be killed like a process, without sending a
+/// close.
+pub struct KillableMember {
     pub link: Link,
-    pub id: Identity,
-    kill: tokio::sync::oneshot::Sender<()>,
+    pub identity: Identity,
+    kill_tx: tokio::sync::oneshot::Sender<()>,
     thread: std::thread::JoinHandle<()>,
 }
 
-impl Victim {
+impl KillableMember {
     pub fn start(dir: &Path, addr: SocketAddr) -> Self {
-        let (tell, told) = std::sync::mpsc::channel();
+        let (started_tx, started_rx) = std::sync::mpsc::channel();
         let (kill, killed) = tokio::sync::oneshot::channel();
         let dir = dir.to_path_buf();
         let thread = std::thread::spawn(move || {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let node = runtime.block_on(async { Node::start_at(&dir, fast(), addr) });
-            tell.send((node.link.clone(), node.id.clone())).unwrap();
+            let node =
+                runtime.block_on(async { TestMember::start_at(&dir, test_settings(), addr) });
+            started_tx.send((node.link.clone(), node.identity.clone())).unwrap();
             let _ = runtime.block_on(killed);
-            // The tasks first, so that nothing is left to send what the link says on its way out.
+            // Drop the runtime first, so that no task can send the link's close frames.
             drop(runtime);
             drop(node);
         });
-        let (link, id) = told.recv().unwrap();
-        Self { link, id, kill, thread }
+        let (link, id) = started_rx.recv().unwrap();
+        Self { link, identity: id, kill_tx: kill, thread }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -219,51 +221,52 @@ impl Victim {
     /// Returns when the port is free again.
     pub fn kill(self) {
         drop(self.link);
-        self.kill.send(()).unwrap();
+        self.kill_tx.send(()).unwrap();
         self.thread.join().unwrap();
     }
 }
 
-/// A wire between a dialler and a listener, which can be cut without either being told.
-pub struct Wire {
+/// Forwards packets for one client. Blocking it simulates a network partition, of which neither end
+/// is notified.
+pub struct UdpProxy {
     pub addr: SocketAddr,
-    cut: Arc<AtomicBool>,
+    is_blocked: Arc<AtomicBool>,
 }
 
-impl Wire {
-    pub async fn to(target: SocketAddr) -> Self {
-        let front = Arc::new(UdpSocket::bind(loopback()).await.unwrap());
+impl UdpProxy {
+    pub async fn spawn(target: SocketAddr) -> Self {
+        let front = Arc::new(UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap());
         let addr = front.local_addr().unwrap();
-        let cut = Arc::new(AtomicBool::new(false));
-        let cut_here = cut.clone();
+        let is_blocked = Arc::new(AtomicBool::new(false));
+        let task_blocked = is_blocked.clone();
         tokio::spawn(async move {
-            let back = Arc::new(UdpSocket::bind(loopback()).await.unwrap());
+            let back = Arc::new(UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap());
             let mut client: Option<SocketAddr> = None;
-            let (mut a, mut b) = ([0u8; 2048], [0u8; 2048]);
+            let (mut client_buf, mut server_buf) = ([0u8; 2048], [0u8; 2048]);
             loop {
                 tokio::select! {
-                    Ok((n, from)) = front.recv_from(&mut a) => {
+                    Ok((n, from)) = front.recv_from(&mut client_buf) => {
                         client = Some(from);
-                        if !cut_here.load(Ordering::Relaxed) {
-                            let _ = back.send_to(&a[..n], target).await;
+                        if !task_blocked.load(Ordering::Relaxed) {
+                            let _ = back.send_to(&client_buf[..n], target).await;
                         }
                     }
-                    Ok((n, _)) = back.recv_from(&mut b) => {
-                        if let (Some(to), false) = (client, cut_here.load(Ordering::Relaxed)) {
-                            let _ = front.send_to(&b[..n], to).await;
+                    Ok((n, _)) = back.recv_from(&mut server_buf) => {
+                        if let (Some(to), false) = (client, task_blocked.load(Ordering::Relaxed)) {
+                            let _ = front.send_to(&server_buf[..n], to).await;
                         }
                     }
                 }
             }
         });
-        Self { addr, cut }
+        Self { addr, is_blocked }
     }
 
-    pub fn cut(&self) {
-        self.cut.store(true, Ordering::Relaxed);
+    pub fn block_traffic(&self) {
+        self.is_blocked.store(true, Ordering::Relaxed);
     }
 
-    pub fn heal(&self) {
-        self.cut.store(false, Ordering::Relaxed);
+    pub fn restore_traffic(&self) {
+        self.is_blocked.store(false, Ordering::Relaxed);
     }
 }

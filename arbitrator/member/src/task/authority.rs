@@ -12,53 +12,50 @@ use tierce_link::join::PendingKey;
 use tierce_link::limits::MAX_JOIN_MESSAGE_BYTES;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::{ClusterId, MemberName};
-use tierce_ticket::signature::{Scheme as _, Signature};
+use tierce_ticket::signature::{Signature, SignatureScheme as _};
 use tierce_wire::{Channel, encode_frame};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::{Busy, MemberHandle, Task, TaskInput};
+use super::{MemberHandle, MemberTask, MemberUnavailable, TaskInput};
 
-const ANSWER: Duration = Duration::from_secs(5);
-/// A move costs a key and some synced writes, and tenants share the arbitrator.
-const OFFER_EVERY: Duration = Duration::from_secs(1);
-/// The last answers travel on the old connections.
-const LINGER: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Rate limit: a migration costs a key generation and synced writes, and tenants share the
+/// arbitrator.
+const MIN_OFFER_INTERVAL: Duration = Duration::from_secs(1);
+/// Old connections stay open this long after `Finish`, because they carry the last responses.
+const OLD_CONNECTION_LINGER: Duration = Duration::from_secs(1);
 
-/// What the site with the new authority asks of each member, in this order.
+/// The requests that the site with the new authority sends to each member, in this order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum AuthorityStep {
-    /// Make a key, and answer with its signing request. Nothing changes yet.
+    /// Generate a key and respond with its certificate signing request. Nothing changes yet.
     Offer,
-    /// Store these and use them for new connections.
+    /// Store the certificates and use them for new connections.
     Install {
         /// The authority's certificate, DER.
         ca: Vec<u8>,
         /// The member's certificate, DER.
         cert: Vec<u8>,
     },
-    /// All members have installed theirs: close the old connections.
+    /// Close the old connections. Sent once all members have installed their certificates.
     Finish,
 }
 
-/// Why a member has not taken a step. The text completes a sentence that begins with its name.
+/// The message is a predicate: callers put the member's name in front of it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorityError {
-    /// There is no connection to it.
     #[error("is not connected")]
     NotConnected,
-    /// It has not answered in time.
     #[error("does not answer")]
-    NoAnswer,
-    /// It has refused.
+    Timeout,
     #[error(transparent)]
     Refused(AuthorityRefusal),
 }
 
-/// Why a member refuses a step. The text completes a sentence that begins with its name.
+/// The message is a predicate: callers put the member's name in front of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[allow(missing_docs)] // the messages document the variants
 pub enum AuthorityRefusal {
     #[error("has several nodes, which need their certificates by hand")]
     SeveralNodes,
@@ -68,119 +65,149 @@ pub enum AuthorityRefusal {
     Busy,
     #[error("does not know the offer any more")]
     UnknownOffer,
-    #[error("cannot make a key: {0}")]
+    #[error("cannot generate a key: {0}")]
     KeyGeneration(String),
-    #[error("cannot store it: {0}")]
+    #[error("cannot store the new certificate: {0}")]
     Storage(String),
 }
 
-/// As it travels between members.
-type Answer = Result<Vec<u8>, AuthorityRefusal>;
-/// Ties an answer to its question, so that nobody can replay an earlier one.
+/// Carries the certificate signing request after `Offer`, and is empty after the other steps.
+type StepResponse = Result<Vec<u8>, AuthorityRefusal>;
+/// Binds a response to its request, so that an earlier response cannot be replayed.
 type Nonce = [u8; 16];
 
 #[derive(Serialize, Deserialize)]
-enum Body {
-    Ask(AuthorityStep),
-    Answer(Answer),
+enum AuthorityMessage {
+    Request(AuthorityStep),
+    Response(StepResponse),
 }
 
 pub(crate) enum AuthorityInput {
-    Ask(MemberName, AuthorityStep, oneshot::Sender<Answer>),
-    Keep(AuthorityRefusal),
+    Request(MemberName, AuthorityStep, oneshot::Sender<StepResponse>),
+    RefuseOffers(AuthorityRefusal),
 }
 
-/// One member's part in a move.
 #[derive(Default)]
-pub(super) struct AuthorityMove {
-    /// Why this member does not follow.
-    refusal: Option<AuthorityRefusal>,
-    offered: Option<Instant>,
-    key: Option<(MemberName, PendingKey)>,
-    installed: bool,
-    asked: BTreeMap<MemberName, (Nonce, oneshot::Sender<Answer>)>,
+pub(super) struct AuthorityMigration {
+    /// If set, every offer is refused with this reason.
+    offer_refusal: Option<AuthorityRefusal>,
+    last_offer_at: Option<Instant>,
+    accepted_offer: Option<AcceptedOffer>,
+    is_installed: bool,
+    pending_requests: BTreeMap<MemberName, PendingStep>,
+}
+
+struct AcceptedOffer {
+    site: MemberName,
+    key: PendingKey,
+}
+
+struct PendingStep {
+    nonce: Nonce,
+    reply: oneshot::Sender<StepResponse>,
 }
 
 impl MemberHandle {
-    /// Asks a member to take a step. Returns its signing request after an offer, else no bytes.
-    pub async fn authority_step(
+    /// Returns the member's certificate signing request for `Offer`, and no bytes for other steps.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member is not connected, does not respond in time, or refuses the step.
+    pub async fn request_authority_step(
         &self,
         to: &MemberName,
         step: AuthorityStep,
     ) -> Result<Vec<u8>, AuthorityError> {
-        let (reply, answer) = oneshot::channel();
-        let ask = AuthorityInput::Ask(to.clone(), step, reply);
-        let _ = self.input.send(TaskInput::Authority(ask)).await;
-        match timeout(ANSWER, answer).await {
-            Ok(Ok(answer)) => answer.map_err(AuthorityError::Refused),
+        let (reply, response) = oneshot::channel();
+        let request = AuthorityInput::Request(to.clone(), step, reply);
+        let _ = self.input_tx.send(TaskInput::Authority(request)).await;
+        match timeout(RESPONSE_TIMEOUT, response).await {
+            Ok(Ok(response)) => response.map_err(AuthorityError::Refused),
             Ok(Err(_)) => Err(AuthorityError::NotConnected),
-            Err(_) => Err(AuthorityError::NoAnswer),
+            Err(_) => Err(AuthorityError::Timeout),
         }
     }
 
-    /// Makes this member refuse offers for this reason.
-    pub fn keep_authority(&self, why: AuthorityRefusal) -> Result<(), Busy> {
-        self.input.try_send(TaskInput::Authority(AuthorityInput::Keep(why))).map_err(|_| Busy)
+    /// Pins the current authority: all later offers are refused with `reason`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member's input queue is full or its task has exited.
+    pub fn refuse_authority_offers(
+        &self,
+        reason: AuthorityRefusal,
+    ) -> Result<(), MemberUnavailable> {
+        self.input_tx
+            .try_send(TaskInput::Authority(AuthorityInput::RefuseOffers(reason)))
+            .map_err(|_| MemberUnavailable)
     }
 }
 
-impl Task {
-    /// `None`: a question was not sent, and its asker sees the channel close.
-    pub(super) fn authority_input(&mut self, input: AuthorityInput) -> Option<()> {
+impl MemberTask {
+    /// Returns `None` if a request could not be sent. The requester then sees its channel close.
+    pub(super) fn handle_authority_input(&mut self, input: AuthorityInput) -> Option<()> {
         match input {
-            AuthorityInput::Keep(why) => self.authority.refusal = Some(why),
-            AuthorityInput::Ask(to, step, reply) if to == self.member.settings().name => {
-                self.take_step(&to, step, |answer| drop(reply.send(answer)));
+            AuthorityInput::RefuseOffers(reason) => {
+                self.authority_change.offer_refusal = Some(reason);
             }
-            AuthorityInput::Ask(to, step, reply) => {
+            AuthorityInput::Request(to, step, reply) if to == self.member.settings().name => {
+                self.execute_authority_step(&to, step, |response| drop(reply.send(response)));
+            }
+            AuthorityInput::Request(to, step, reply) => {
                 let mut nonce = Nonce::default();
                 aws_lc_rs::rand::fill(&mut nonce).ok()?;
-                self.sender(&to, nonce)?(Body::Ask(step))?;
-                self.authority.asked.insert(to, (nonce, reply));
+                self.signed_frame_sender(&to, nonce)?(AuthorityMessage::Request(step))?;
+                self.authority_change.pending_requests.insert(to, PendingStep { nonce, reply });
             }
         }
         Some(())
     }
 
-    /// Takes a frame's body. `None`: it was dropped.
-    pub(super) fn authority_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
+    /// Returns `None` if the frame was dropped as oversized, malformed, badly signed or unexpected.
+    pub(super) fn handle_authority_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
         let frame = Some(frame).filter(|frame| frame.len() <= MAX_JOIN_MESSAGE_BYTES)?;
-        let (nonce, body, signature): (Nonce, Body, Signature) =
+        let (nonce, body, signature): (Nonce, AuthorityMessage, Signature) =
             postcard::from_bytes(frame).ok()?;
         let registry = self.member.registry()?;
-        let sender = registry.key_of(registry.configuration().id_of(from)?)?;
-        let covered =
-            covered(self.member.identity()?.0, &self.member.settings().name, nonce, &body)?;
-        self.key.verify(&sender.key, &covered, &signature).then_some(())?;
+        let sender = registry.member_key(registry.configuration().member_id(from)?)?;
+        let payload =
+            signing_payload(self.member.identity()?.0, &self.member.settings().name, nonce, &body)?;
+        self.signing_key.verify(&sender.key, &payload, &signature).then_some(())?;
         match body {
-            Body::Ask(step) if sender.role == Role::Site => {
-                let send = self.sender(from, nonce)?;
-                self.take_step(from, step, |answer| _ = send(Body::Answer(answer)));
+            AuthorityMessage::Request(step) if sender.role == Role::Site => {
+                let send = self.signed_frame_sender(from, nonce)?;
+                self.execute_authority_step(from, step, |response| {
+                    _ = send(AuthorityMessage::Response(response));
+                });
                 Some(())
             }
-            Body::Answer(answer) if self.authority.asked.get(from)?.0 == nonce => {
-                self.authority.asked.remove(from)?.1.send(answer).ok()
+            AuthorityMessage::Response(response)
+                if self.authority_change.pending_requests.get(from)?.nonce == nonce =>
+            {
+                self.authority_change.pending_requests.remove(from)?.reply.send(response).ok()
             }
             _ => None,
         }
     }
 
-    fn take_step(
+    fn execute_authority_step(
         &mut self,
         site: &MemberName,
         step: AuthorityStep,
-        reply: impl FnOnce(Answer) + Send + 'static,
+        reply: impl FnOnce(StepResponse) + Send + 'static,
     ) {
         let (link, tenant) = (self.link.clone(), self.identity.tenant.clone());
-        let state = &mut self.authority;
+        let state = &mut self.authority_change;
         match step {
-            AuthorityStep::Offer => reply(state.make_key(site)),
+            AuthorityStep::Offer => reply(state.handle_offer(site)),
             AuthorityStep::Install { ca, cert } => {
-                let Some((_, key)) = state.key.take_if(|(from, _)| from == site) else {
+                let Some(AcceptedOffer { key, .. }) =
+                    state.accepted_offer.take_if(|offer| offer.site == *site)
+                else {
                     return reply(Err(AuthorityRefusal::UnknownOffer));
                 };
-                state.installed = true;
-                tracing::warn!("{site} moves this member to a new authority");
+                state.is_installed = true;
+                tracing::warn!("switching to a new certificate authority at the request of {site}");
                 spawn_blocking(move || {
                     let stored = link.change_authority(&tenant, key, ca, cert);
                     reply(
@@ -191,11 +218,11 @@ impl Task {
                 });
             }
             AuthorityStep::Finish => {
-                // After a restart it has no old connections.
-                if std::mem::take(&mut state.installed) {
+                // A member that restarted after `Install` has no old connections to close.
+                if std::mem::take(&mut state.is_installed) {
                     tokio::spawn(async move {
-                        sleep(LINGER).await;
-                        link.drop_old_authority(&tenant).await;
+                        sleep(OLD_CONNECTION_LINGER).await;
+                        link.close_old_authority_connections(&tenant).await;
                     });
                 }
                 reply(Ok(Vec::new()));
@@ -203,41 +230,49 @@ impl Task {
         }
     }
 
-    /// A function that signs one frame and sends it, from any thread.
-    fn sender(
+    /// The returned closure owns all its state, so a blocking thread can send the response.
+    fn signed_frame_sender(
         &self,
         to: &MemberName,
         nonce: Nonce,
-    ) -> Option<impl FnOnce(Body) -> Option<()> + use<>> {
+    ) -> Option<impl FnOnce(AuthorityMessage) -> Option<()> + use<>> {
         let (link, tenant) = (self.link.clone(), self.identity.tenant.clone());
-        let (key, cluster, to) = (self.key.clone(), self.member.identity()?.0, to.clone());
+        let (key, cluster, to) = (self.signing_key.clone(), self.member.identity()?.0, to.clone());
         Some(move |body| {
-            let signature = key.sign(&covered(cluster, &to, nonce, &body)?);
+            let signature = key.sign(&signing_payload(cluster, &to, nonce, &body)?);
             let frame = encode_frame(Channel::Authority, &(nonce, body, signature)).ok()?;
             link.send_frame(&tenant, &Name::new(to.as_str()).ok()?, frame.into()).ok()
         })
     }
 }
 
-/// The bytes that a signature covers.
-fn covered(cluster: ClusterId, to: &MemberName, nonce: Nonce, body: &Body) -> Option<Vec<u8>> {
+/// Includes the cluster and the recipient, so that a signed frame is valid nowhere else.
+fn signing_payload(
+    cluster: ClusterId,
+    to: &MemberName,
+    nonce: Nonce,
+    body: &AuthorityMessage,
+) -> Option<Vec<u8>> {
     postcard::to_stdvec(&("tierce authority 1", cluster, to, nonce, body)).ok()
 }
 
-impl AuthorityMove {
-    fn make_key(&mut self, site: &MemberName) -> Answer {
-        if let Some(why) = &self.refusal {
-            return Err(why.clone());
+impl AuthorityMigration {
+    fn handle_offer(&mut self, site: &MemberName) -> StepResponse {
+        if let Some(reason) = &self.offer_refusal {
+            return Err(reason.clone());
         }
         // Two sites that offer at once must not each win a part of the members.
-        let rival = self.key.as_ref().is_some_and(|(other, _)| other != site);
-        let pause = if rival { ANSWER * 6 } else { OFFER_EVERY };
-        if self.offered.is_some_and(|at| at.elapsed() < pause) {
+        let has_competing_offer =
+            self.accepted_offer.as_ref().is_some_and(|offer| offer.site != *site);
+        let min_interval =
+            if has_competing_offer { RESPONSE_TIMEOUT * 6 } else { MIN_OFFER_INTERVAL };
+        if self.last_offer_at.is_some_and(|at| at.elapsed() < min_interval) {
             return Err(AuthorityRefusal::Busy);
         }
         let key = PendingKey::new().map_err(|e| AuthorityRefusal::KeyGeneration(e.to_string()))?;
         let csr = key.csr.clone();
-        (self.offered, self.key) = (Some(Instant::now()), Some((site.clone(), key)));
+        self.last_offer_at = Some(Instant::now());
+        self.accepted_offer = Some(AcceptedOffer { site: site.clone(), key });
         Ok(csr)
     }
 }

@@ -1,4 +1,4 @@
-//! Each member tells the others whom it is connected to.
+//! Connectivity reports: each member sends the list of its connected peers to the others.
 //!
 //! Otherwise status could not see a broken link between two other members, although it may prevent
 //! the next failover. These reports decide nothing.
@@ -10,44 +10,45 @@ use tierce_ticket::ids::MemberName;
 use tierce_wire::{Channel, encode_frame};
 use tokio::sync::oneshot;
 
-use super::{MemberHandle, Task, TaskInput};
+use super::{MemberHandle, MemberTask, TaskInput};
 
 const MAX_FRAME_BYTES: usize = 8 << 10;
 
 /// For each peer that has reported, the members that it is connected to.
-pub type Links = BTreeMap<MemberName, Vec<MemberName>>;
+pub type PeerLinks = BTreeMap<MemberName, Vec<MemberName>>;
 
 impl MemberHandle {
-    /// The last report of each connected peer. It is empty when the member has ended.
-    pub async fn links(&self) -> Links {
+    /// Returns the latest report of each connected peer, or nothing if the member has stopped.
+    pub async fn peer_links(&self) -> PeerLinks {
         let (reply, links) = oneshot::channel();
-        let _ = self.input.send(TaskInput::Links(reply)).await;
+        let _ = self.input_tx.send(TaskInput::QueryLinks(reply)).await;
         links.await.unwrap_or_default()
     }
 }
 
-impl Task {
-    /// Sends this member's report to the members that it is connected to.
+impl MemberTask {
+    /// Only peers in the ledger's configuration are listed, and only they receive the report.
     pub(super) fn report_links(&self) -> Option<()> {
         let (members, _) = self.member.ledger()?.configuration();
-        let connected = self.connected.iter().filter(|name| members.id_of(name).is_some());
+        let connected =
+            self.connected_peers.iter().filter(|name| members.member_id(name).is_some());
         let names: Vec<_> = connected.collect();
         let frame = encode_frame(Channel::Links, &names).ok()?;
         for name in names {
             let to = Name::new(name.as_str()).ok()?;
-            // If the connection has ended, the next one gets a report.
+            // A failed send is harmless: the peer gets a new report when it reconnects.
             let _ = self.link.send_frame(&self.identity.tenant, &to, frame.clone().into());
         }
         Some(())
     }
 
-    /// Takes a frame's body. `None`: it was dropped.
-    pub(super) fn links_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
+    /// Returns `None` if the frame was dropped as oversized or malformed.
+    pub(super) fn handle_links_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
         let frame = Some(frame).filter(|frame| frame.len() <= MAX_FRAME_BYTES)?;
         let names = postcard::from_bytes(frame).ok()?;
-        // A late frame of an ended connection would stay for ever.
-        if self.connected.contains(from) {
-            self.links.insert(from.clone(), names);
+        // A report that arrives after its connection has closed would never be removed.
+        if self.connected_peers.contains(from) {
+            self.reported_links.insert(from.clone(), names);
         }
         Some(())
     }

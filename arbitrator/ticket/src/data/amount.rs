@@ -5,38 +5,33 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::timing::show;
+use crate::timing::format_exact_duration;
 
 crate::keywords! {
-    /// What a store's offsets count.
+    /// The unit of a data store's log offsets.
     #[derive(Default)]
     pub enum Unit {
-        /// Bytes of its log.
         #[default]
         Bytes = "bytes",
-        /// Transactions.
         Transactions = "transactions",
     }
 }
 
 impl Unit {
-    /// So many of this unit.
-    pub const fn of(self, count: u64) -> Amount {
+    pub const fn amount(self, count: u64) -> Amount {
         Amount { count, unit: self }
     }
 }
 
-/// A part of a store's log. Bytes are displayed rounded up. The form `{:#}` is one word, for
-/// `--accept-loss`.
+/// A length of a store's log. Bytes are rounded up for display. `{:#}` formats without spaces, as
+/// `--accept-loss` expects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Amount {
-    /// How many.
     pub count: u64,
-    /// Of what.
     pub unit: Unit,
 }
 
-const SIZES: [(&str, u64); 5] =
+const SIZE_SUFFIXES: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 impl fmt::Display for Amount {
@@ -48,14 +43,14 @@ impl fmt::Display for Amount {
             Unit::Transactions => write!(f, "{n} transactions"),
             Unit::Bytes => {
                 let fits = |size: u64| n / size >= 10 || n >= size && n.is_multiple_of(size);
-                let (word, size) = SIZES.into_iter().find(|s| fits(s.1)).unwrap_or(("B", 1));
-                write!(f, "{}{word}", n.div_ceil(size))
+                let (suffix, size) =
+                    SIZE_SUFFIXES.into_iter().find(|s| fits(s.1)).unwrap_or(("B", 1));
+                write!(f, "{}{suffix}", n.div_ceil(size))
             }
         }
     }
 }
 
-/// The text is not an [`Amount`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an amount: write a whole number with B, KiB, MiB, GiB or tx")]
 pub struct ParseAmountError(String);
@@ -63,22 +58,25 @@ pub struct ParseAmountError(String);
 impl std::str::FromStr for Amount {
     type Err = ParseAmountError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let number = |word| text.strip_suffix(word)?.trim_end().parse::<u64>().ok();
-        let bytes = SIZES.into_iter().find_map(|(word, size)| number(word)?.checked_mul(size));
-        let transactions = ["tx", "transaction", "transactions"].into_iter().find_map(number);
-        let amount = bytes.map(|n| Unit::Bytes.of(n));
+        let parse_count = |suffix| text.strip_suffix(suffix)?.trim_end().parse::<u64>().ok();
+        let bytes = SIZE_SUFFIXES
+            .into_iter()
+            .find_map(|(suffix, size)| parse_count(suffix)?.checked_mul(size));
+        let transactions = ["tx", "transaction", "transactions"].into_iter().find_map(parse_count);
+        let amount = bytes.map(|n| Unit::Bytes.amount(n));
         amount
-            .or(transactions.map(|n| Unit::Transactions.of(n)))
+            .or(transactions.map(|n| Unit::Transactions.amount(n)))
             .ok_or_else(|| ParseAmountError(text.to_owned()))
     }
 }
 
-/// What a takeover may lose without an operator.
+/// The most data that a takeover may lose without an operator's consent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MaxLoss {
-    /// So much of the log. Zero makes commits wait for the standbys (D6).
+    /// A length of log. Zero makes commits wait for the standbys (D6).
     Log(Amount),
-    /// The writes of so much time, by the primary's own clock. The unit is that of the offsets.
+    /// The writes of a period, measured on the primary's clock. The unit is that of the store's
+    /// offsets.
     Time(#[serde(deserialize_with = "crate::bounded::duration")] Duration, Unit),
 }
 
@@ -89,14 +87,12 @@ impl Default for MaxLoss {
 }
 
 impl MaxLoss {
-    /// What the store's offsets count.
     pub fn unit(self) -> Unit {
         match self {
             Self::Log(Amount { unit, .. }) | Self::Time(_, unit) => unit,
         }
     }
 
-    /// Whether nothing may be lost.
     pub fn is_zero(self) -> bool {
         matches!(self, Self::Log(Amount { count: 0, .. }))
     }
@@ -107,7 +103,7 @@ impl fmt::Display for MaxLoss {
         match self {
             _ if self.is_zero() => f.write_str("nothing"),
             Self::Log(amount) => amount.fmt(f),
-            Self::Time(time, _) => write!(f, "{} of writes", show(*time)),
+            Self::Time(time, _) => write!(f, "{} of writes", format_exact_duration(*time)),
         }
     }
 }

@@ -6,33 +6,36 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ANY_LOSS, Amount, CopyRole, Data, MaxLoss, Position, Tenure};
+use super::{ANY_LOSS, Amount, CopyRole, MaxLoss, Position, ReplicationState, TicketOwnership};
 use crate::ids::CopyName;
 use crate::rules;
 
-/// Where a copy stands in the primary's history (D5).
+/// The relation of a copy's history to the primary's (D5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // each variant explains its fields
 pub enum Lineage {
-    /// It has the history up to `offset`, and nothing else.
-    Within { offset: u64 },
-    /// It has the history up to the offset `shared`, and then `own` more that the primary lacks.
-    Diverged { shared: u64, own: u64 },
-    /// It was promoted outside of Tierce, or its timeline is older than the ledger's memory.
+    /// The copy has the primary's history up to `offset`, and nothing else.
+    Prefix {
+        offset: u64,
+    },
+    /// The copy has the primary's history up to `shared_offset`, followed by writes that the
+    /// primary lacks.
+    Diverged {
+        shared_offset: u64,
+        extra_writes: u64,
+    },
+    /// The copy was promoted outside of Tierce, or its timeline is older than the oldest retained
+    /// fork.
     Unrelated,
-    /// It belongs to another database.
-    Foreign,
+    ForeignDatabase,
 }
 
 impl Lineage {
-    /// Whether the copy has writes that the primary lacks.
     pub fn is_diverged(self) -> bool {
-        !matches!(self, Self::Within { .. })
+        !matches!(self, Self::Prefix { .. })
     }
 }
 
 crate::keywords! {
-    /// How far the size of a loss can be trusted.
     pub enum Certainty {
         /// No more than this is lost.
         Bound = "bound",
@@ -44,9 +47,7 @@ crate::keywords! {
 /// The acknowledged writes that a promotion loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Loss {
-    /// How much of the log.
     pub amount: Amount,
-    /// How sure that is.
     pub certainty: Certainty,
 }
 
@@ -60,10 +61,8 @@ impl fmt::Display for Loss {
     }
 }
 
-/// Why a copy may not be promoted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[allow(missing_docs)] // the messages document the variants
-pub enum Unfit {
+pub enum PromotionBlocker {
     #[error("it has not reported its copy")]
     NoReport,
     #[error("the state of its copy is {0}")]
@@ -71,32 +70,36 @@ pub enum Unfit {
     #[error("its copy does not receive the primary's log")]
     NotStreaming,
     #[error("its copy belongs to another database")]
-    Foreign,
+    ForeignDatabase,
     #[error("its copy has writes that the ledger does not know")]
-    Unrelated,
-    #[error("its copy has diverged by {own}, and a takeover would lose {loss}")]
-    Diverged { own: Amount, loss: Loss },
+    UnrelatedHistory,
+    #[error("its copy has diverged by {extra_writes}, and a takeover would lose {loss}")]
+    Diverged { extra_writes: Amount, loss: Loss },
     #[error("a takeover would lose {loss}, but {allowed} may be lost")]
-    Behind { loss: Loss, allowed: MaxLoss },
+    TooFarBehind { loss: Loss, allowed: MaxLoss },
     #[error("no copy was promoted yet, and the copy at {0} may be newer")]
-    MayBeNewer(CopyName),
+    OtherCopyMayBeNewer(CopyName),
 }
 
-impl Unfit {
-    /// The loss that an operator must accept to promote the copy. `None`: that would not help.
-    pub fn price(&self) -> Option<u64> {
+impl PromotionBlocker {
+    /// Returns `None` if accepting a loss would not make the copy promotable.
+    pub fn loss_to_accept(&self) -> Option<u64> {
         match self {
             Self::NoReport | Self::NotRunning(_) | Self::NotStreaming => None,
-            Self::Foreign | Self::Unrelated | Self::MayBeNewer(_) => Some(ANY_LOSS),
-            Self::Diverged { loss, .. } | Self::Behind { loss, .. } => Some(loss.amount.count),
+            Self::ForeignDatabase | Self::UnrelatedHistory | Self::OtherCopyMayBeNewer(_) => {
+                Some(ANY_LOSS)
+            }
+            Self::Diverged { loss, .. } | Self::TooFarBehind { loss, .. } => {
+                Some(loss.amount.count)
+            }
         }
     }
 }
 
-impl Data {
-    /// So much of this store's log.
+impl ReplicationState {
+    /// Attaches this store's unit to `count`.
     pub fn amount(&self, count: u64) -> Amount {
-        self.max_loss.unit().of(count)
+        self.max_loss.unit().amount(count)
     }
 
     fn no_loss(&self) -> Loss {
@@ -107,16 +110,16 @@ impl Data {
     /// promotion.
     pub fn lineage(&self, name: &CopyName) -> Option<Lineage> {
         let report = &self.copies.get(name)?.report;
-        self.lineage_of(name, &report.system, report.position?)
+        self.lineage_at(name, &report.system_id, report.position?)
     }
 
-    fn lineage_of(&self, name: &CopyName, system: &str, at: Position) -> Option<Lineage> {
-        let mut primary = Position { timeline: self.head()?.timeline, offset: u64::MAX };
-        if system != self.system {
-            return Some(Lineage::Foreign);
+    fn lineage_at(&self, name: &CopyName, system_id: &str, position: Position) -> Option<Lineage> {
+        let mut primary = Position { timeline: self.latest_fork()?.timeline, offset: u64::MAX };
+        if system_id != self.system_id {
+            return Some(Lineage::ForeignDatabase);
         }
-        // Both go back through their forks until they are on one timeline.
-        let mut copy = at;
+        // Walk both positions back through the forks until they are on the same timeline.
+        let mut copy = position;
         for fork in self.forks.iter().rev() {
             if copy.timeline == primary.timeline {
                 break;
@@ -127,119 +130,163 @@ impl Data {
                 }
             }
         }
-        let shared = rules::d5_shared(copy.offset, primary.offset);
+        let shared_offset = rules::d5_shared_offset(copy.offset, primary.offset);
         let tainted = self.copies.get(name).is_some_and(|copy| copy.tainted);
-        Some(match at.offset - shared {
-            _ if tainted || at.timeline == 0 || copy.timeline != primary.timeline => {
+        Some(match position.offset - shared_offset {
+            _ if tainted || position.timeline == 0 || copy.timeline != primary.timeline => {
                 Lineage::Unrelated
             }
-            0 => Lineage::Within { offset: shared },
-            own => Lineage::Diverged { shared, own },
+            0 => Lineage::Prefix { offset: shared_offset },
+            extra_writes => Lineage::Diverged { shared_offset, extra_writes },
         })
     }
 
-    /// What is lost if this copy, which has the history up to `offset`, is promoted (D2).
-    fn loss(&self, name: &CopyName, offset: u64) -> Loss {
-        let was_primary = self.head().is_some_and(|head| head.copy == *name);
-        let synchronous = self.synchronous.get(name).is_some_and(|least| offset >= *least);
-        if synchronous || was_primary && offset >= self.reached {
+    /// `offset` is the end of the history that the copy shares with the primary (D2).
+    fn promotion_loss(&self, name: &CopyName, offset: u64) -> Loss {
+        let was_primary = self.latest_fork().is_some_and(|head| head.copy == *name);
+        let synchronous =
+            self.synchronous.get(name).is_some_and(|min_offset| offset >= *min_offset);
+        if synchronous || was_primary && offset >= self.max_offset {
             return self.no_loss();
         }
-        let (end, certainty) = match (self.ended, self.ceiling) {
-            (true, _) => (self.reached, Certainty::Bound),
+        let (end, certainty) = match (self.primary_demoted, self.ceiling) {
+            (true, _) => (self.max_offset, Certainty::Bound),
             (false, ceiling) if ceiling.enforced => (ceiling.offset, Certainty::Bound),
             (false, ceiling) => (ceiling.offset, Certainty::Estimate),
         };
-        Loss { amount: self.amount(end.max(self.reached).saturating_sub(offset)), certainty }
+        Loss { amount: self.amount(end.max(self.max_offset).saturating_sub(offset)), certainty }
     }
 
-    /// Whether a copy has all that the demoted primary wrote (D4).
-    pub fn has_all(&self, name: &CopyName) -> bool {
-        matches!(self.lineage(name), Some(Lineage::Within { offset })
-            if rules::d4_has_all(self.ended, offset, self.reached))
+    /// Returns true once the primary is demoted and this copy has reached its final position (D4).
+    pub fn has_all_writes(&self, name: &CopyName) -> bool {
+        matches!(self.lineage(name), Some(Lineage::Prefix { offset })
+            if rules::d4_has_all_writes(self.primary_demoted, offset, self.max_offset))
     }
 
-    /// What a takeover by this copy would lose now, by its report. `Ok(None)`: an operator has
-    /// accepted a loss that nobody can count.
-    pub fn takeover(&self, name: &CopyName, tenure: Tenure<'_>) -> Result<Option<Loss>, Unfit> {
-        let report = &self.copies.get(name).ok_or(Unfit::NoReport)?.report;
-        let position = report.position.ok_or(Unfit::NotRunning(report.role))?;
-        self.may_promote(name, &report.system, position, tenure)
+    /// Computes the loss of promoting this copy at its last reported position. `Ok(None)` means
+    /// that an operator has accepted a loss that cannot be measured.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the copy has reported no position. Unless an operator has accepted the loss, also
+    /// fails if the copy has diverged, is too far behind, or may not be the newest at the first
+    /// promotion.
+    pub fn evaluate_takeover(
+        &self,
+        name: &CopyName,
+        ownership: TicketOwnership<'_>,
+    ) -> Result<Option<Loss>, PromotionBlocker> {
+        let report = &self.copies.get(name).ok_or(PromotionBlocker::NoReport)?.report;
+        let position = report.position.ok_or(PromotionBlocker::NotRunning(report.role))?;
+        self.check_promotion(name, &report.system_id, position, ownership)
     }
 
-    /// The best answer among some copies of one site: the least loss, or else the least that an
-    /// operator must accept.
-    pub fn best_takeover<'a>(
+    /// Returns the smallest loss among several copies of one site.
+    ///
+    /// # Errors
+    ///
+    /// If no copy may be promoted, returns the blocker with the smallest loss to accept.
+    pub fn evaluate_best_takeover<'a>(
         &self,
         names: impl IntoIterator<Item = &'a CopyName>,
-        tenure: Tenure<'_>,
-    ) -> Result<Option<Loss>, Unfit> {
-        let cost = |answer: &Result<Option<Loss>, Unfit>| match answer {
+        ownership: TicketOwnership<'_>,
+    ) -> Result<Option<Loss>, PromotionBlocker> {
+        let cost = |result: &Result<Option<Loss>, PromotionBlocker>| match result {
             Ok(loss) => (0, loss.map_or(ANY_LOSS, |loss| loss.amount.count)),
-            Err(why) => why.price().map_or((2, 0), |price| (1, price)),
+            Err(blocker) => blocker.loss_to_accept().map_or((2, 0), |count| (1, count)),
         };
-        let answers = names.into_iter().map(|name| self.takeover(name, tenure));
-        answers.min_by_key(cost).unwrap_or(Err(Unfit::NoReport))
+        let results = names.into_iter().map(|name| self.evaluate_takeover(name, ownership));
+        results.min_by_key(cost).unwrap_or(Err(PromotionBlocker::NoReport))
     }
 
-    /// Whether a planned move to this copy can begin. The copy may be far behind, because the move
-    /// waits for it.
-    pub fn may_move_to(&self, name: &CopyName, tenure: Tenure<'_>) -> Result<(), Unfit> {
-        match self.takeover(name, tenure) {
-            Err(Unfit::Behind { .. }) | Ok(_) if self.copies[name].report.streaming => Ok(()),
-            Err(Unfit::Behind { .. }) => Err(Unfit::NotStreaming),
+    /// Checks that a planned move to this copy can start. The copy may be far behind, because the
+    /// move waits for it to catch up.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `evaluate_takeover`, except that a lagging copy is accepted while it is
+    /// streaming.
+    pub fn check_move_target(
+        &self,
+        name: &CopyName,
+        ownership: TicketOwnership<'_>,
+    ) -> Result<(), PromotionBlocker> {
+        match self.evaluate_takeover(name, ownership) {
+            Err(PromotionBlocker::TooFarBehind { .. }) | Ok(_)
+                if self.copies[name].report.streaming =>
+            {
+                Ok(())
+            }
+            Err(PromotionBlocker::TooFarBehind { .. }) => Err(PromotionBlocker::NotStreaming),
             other => other.map(drop),
         }
     }
 
-    pub(super) fn may_promote(
+    pub(super) fn check_promotion(
         &self,
         name: &CopyName,
-        system: &str,
-        at: Position,
-        tenure: Tenure<'_>,
-    ) -> Result<Option<Loss>, Unfit> {
-        let why = match self.lineage_of(name, system, at) {
+        system_id: &str,
+        position: Position,
+        ownership: TicketOwnership<'_>,
+    ) -> Result<Option<Loss>, PromotionBlocker> {
+        let blocker = match self.lineage_at(name, system_id, position) {
             None => {
-                let mut all = self.copies_at(tenure.sites).into_iter();
-                match all.find(|other| other != name && self.may_be_newer(other, system, at)) {
-                    Some(other) => Unfit::MayBeNewer(other),
+                let mut copies = self.copies_at(ownership.allowed_sites).into_iter();
+                match copies
+                    .find(|other| other != name && self.may_be_newer(other, system_id, position))
+                {
+                    Some(other) => PromotionBlocker::OtherCopyMayBeNewer(other),
                     None => return Ok(Some(self.no_loss())),
                 }
             }
-            Some(Lineage::Foreign) => Unfit::Foreign,
-            Some(Lineage::Unrelated) => Unfit::Unrelated,
-            Some(Lineage::Diverged { shared, own }) if rules::d8_refuses_diverged() => {
-                Unfit::Diverged { own: self.amount(own), loss: self.loss(name, shared) }
+            Some(Lineage::ForeignDatabase) => PromotionBlocker::ForeignDatabase,
+            Some(Lineage::Unrelated) => PromotionBlocker::UnrelatedHistory,
+            Some(Lineage::Diverged { shared_offset, extra_writes })
+                if rules::d8_refuses_diverged() =>
+            {
+                PromotionBlocker::Diverged {
+                    extra_writes: self.amount(extra_writes),
+                    loss: self.promotion_loss(name, shared_offset),
+                }
             }
-            Some(Lineage::Within { offset } | Lineage::Diverged { shared: offset, .. }) => {
-                let loss = self.loss(name, offset);
-                // A move between the nodes of a site shows only as a primary that has ended there.
-                let inside = self.head().is_some_and(|head| head.copy.site() == name.site());
-                let planned = self.ended && (tenure.planned || inside && name.node().is_some());
+            Some(Lineage::Prefix { offset } | Lineage::Diverged { shared_offset: offset, .. }) => {
+                let loss = self.promotion_loss(name, offset);
+                // The only sign of a move between the nodes of a site is a demoted primary at that
+                // site.
+                let is_same_site =
+                    self.latest_fork().is_some_and(|head| head.copy.site() == name.site());
+                let planned = self.primary_demoted
+                    && (ownership.is_planned_move || is_same_site && name.node().is_some());
                 let allowed = if planned { MaxLoss::Log(self.amount(0)) } else { self.max_loss };
                 if rules::d2_loss_is_allowed(loss, allowed, offset >= self.floor) {
                     return Ok(Some(loss));
                 }
-                Unfit::Behind { loss, allowed }
+                PromotionBlocker::TooFarBehind { loss, allowed }
             }
         };
-        let accepted =
-            self.accepted.as_ref().filter(|(to, _)| name.is_at(to)).map(|(_, bytes)| *bytes);
-        match why {
-            why if accepted.is_none() || accepted < why.price() => Err(why),
-            Unfit::Diverged { loss, .. } | Unfit::Behind { loss, .. } => Ok(Some(loss)),
+        let accepted = self
+            .accepted_loss
+            .as_ref()
+            .filter(|loss| name.is_at(&loss.site))
+            .map(|loss| loss.count);
+        match blocker {
+            blocker if accepted.is_none() || accepted < blocker.loss_to_accept() => Err(blocker),
+            PromotionBlocker::Diverged { loss, .. }
+            | PromotionBlocker::TooFarBehind { loss, .. } => Ok(Some(loss)),
             _ => Ok(None),
         }
     }
 
-    /// Before the first promotion: whether a copy may have writes that one at `at` lacks.
-    fn may_be_newer(&self, name: &CopyName, system: &str, at: Position) -> bool {
+    /// Used before the first promotion, when there is no history to compare with. A copy of unknown
+    /// state counts as possibly newer than `position`.
+    fn may_be_newer(&self, name: &CopyName, system_id: &str, position: Position) -> bool {
         let Some(report) = self.copies.get(name).map(|copy| &copy.report) else { return true };
         match (report.role, report.position) {
             (CopyRole::Empty, _) => false,
             (CopyRole::Standby, Some(other)) => {
-                report.system != system || other.timeline > at.timeline || other.offset > at.offset
+                report.system_id != system_id
+                    || other.timeline > position.timeline
+                    || other.offset > position.offset
             }
             _ => true,
         }

@@ -8,125 +8,121 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ceiling, CopyRole, Data, DataOp, Fork, Lead, Lineage, Position, Report, Tenure, Unfit,
+    Ceiling, CopyReport, CopyRole, DataOp, Fork, Lineage, Position, PrimaryReport,
+    PromotionBlocker, ReplicationState, TicketOwnership,
 };
 use crate::entry::Note;
 use crate::ids::{CopyName, MemberName, SessionId};
 use crate::rules;
 
 crate::keywords! {
-    /// What a synchronous primary does when it has no standby.
+    /// The behaviour of a synchronous primary that has no connected standby.
     #[derive(Default)]
-    pub enum WhenAlone {
-        /// It acknowledges writes alone. No other site takes over until a standby has them.
+    pub enum NoStandbyPolicy {
+        /// Acknowledge writes anyway. No other site takes over until a standby has them.
         #[default]
         GoOn = "go-on",
-        /// Its commits wait for a standby.
+        /// Block commits until a standby returns.
         Wait = "wait",
     }
 
-    /// What happens to a copy that has diverged. Its own writes are saved first (D7).
+    /// The treatment of a diverged copy. Its extra writes are always saved first (D7).
     #[derive(Default)]
-    pub enum Rejoin {
-        /// Nothing, until an operator decides.
+    pub enum RejoinPolicy {
+        /// Wait for an operator's decision.
         #[default]
         Ask = "ask",
-        /// Its own writes are undone.
+        /// Undo the writes that the primary lacks.
         Rewind = "rewind",
-        /// It is copied from the primary again.
+        /// Replace the copy with a new one from the primary.
         Reseed = "reseed",
     }
 }
 
-/// What a driver says of its store. This is the JSON of its action `position`.
+/// The JSON output of a data driver's `position` action.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Observation {
-    /// What the store is doing.
+pub struct StoreObservation {
     pub role: CopyRole,
     /// Equal for all copies of one database.
-    pub system: String,
-    /// The position that the store keeps through a crash.
+    #[serde(rename = "system")]
+    pub system_id: String,
+    /// The durable position, which survives a crash.
     pub position: Option<Position>,
     /// Primary: the end of its log, if that is beyond the position.
-    pub written: u64,
+    #[serde(rename = "written")]
+    pub written_offset: u64,
     /// Primary: the offset that each connected standby has.
     pub replicas: BTreeMap<CopyName, u64>,
     /// The standbys that commits wait for.
     pub synchronous: BTreeSet<CopyName>,
     /// The offset at which commits wait. Only a store that can enforce a ceiling has one.
-    pub limit: Option<u64>,
-    /// Standby: the copy that it is told to follow.
+    #[serde(rename = "limit")]
+    pub write_limit: Option<u64>,
+    /// Standby only: the copy that the store is configured to follow.
     pub upstream: Option<CopyName>,
-    /// Standby: it receives that copy's log.
+    /// Standby only: the store is receiving the log of `upstream`.
     pub streaming: bool,
-    /// Whether the store's own cluster has elected this copy as its leader. `None`: the store has
-    /// no such cluster, or that does not answer.
+    /// True if the store's own cluster manager has elected this copy as leader. `None` if there is
+    /// no such manager or it does not respond.
     pub elected: Option<bool>,
-    /// What an operator should repair, although the store runs.
+    /// A fault that needs an operator although the store is running.
     pub problem: Option<String>,
 }
 
-impl Observation {
-    /// The end of the store's log.
-    pub fn end(&self) -> u64 {
-        self.written.max(self.position.unwrap_or_default().offset)
+impl StoreObservation {
+    pub fn end_offset(&self) -> u64 {
+        self.written_offset.max(self.position.unwrap_or_default().offset)
     }
 }
 
-/// What a machine does with the ticket.
+/// Says if this machine is meant to run the ticket's resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
-    /// Its resources run, start or stop.
+pub enum ServiceIntent {
+    /// The resources are running, starting or stopping.
     Serve,
-    /// Its agent has just started, and may adopt what runs.
+    /// The agent has just started and may still adopt running resources.
     Undecided,
     /// Nothing may run.
     StandBy,
 }
 
-/// How well a copy would do as the next primary, among those of its site. The worst comes first.
-/// It is only advice: the ledger checks every promotion.
+/// Orders the copies of a site as candidates for primary, worst first. Only advisory: the ledger
+/// checks every promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
-    /// The ledger would refuse it.
-    Unfit,
-    /// Another standby of the site has more.
+pub enum PromotionRank {
+    /// The ledger would refuse the promotion.
+    Ineligible,
+    /// Another promotable standby at the site has a longer log.
     Behind,
-    /// No standby of the site has more.
+    /// No promotable standby at the site has a longer log.
     Newest,
-    /// It is the primary, or was the last one.
+    /// The current or most recent primary.
     Primary,
-    /// The store's own cluster has elected it.
+    /// Chosen as leader by the store's own cluster manager.
     Elected,
 }
 
-/// What the manager looks at.
 #[derive(Clone, Copy, Debug)]
-pub struct CopyScene<'a> {
-    /// This copy.
-    pub me: &'a CopyName,
-    /// Its site's session.
+pub struct CopyContext<'a> {
+    pub local_copy: &'a CopyName,
     pub session: SessionId,
-    /// What its machine does with the ticket.
-    pub duty: Duty,
+    pub intent: ServiceIntent,
     /// The other copies at the sites that may hold the ticket.
-    pub others: &'a [CopyName],
-    /// Those of them whose sites have a session.
-    pub alive: &'a [CopyName],
+    pub other_copies: &'a [CopyName],
+    /// The subset of `other_copies` whose sites have a session.
+    pub live_copies: &'a [CopyName],
     /// The ticket's data in this site's registry.
-    pub data: &'a Data,
-    /// The store.
-    pub seen: &'a Observation,
-    /// The room between the end of the log and the ceiling.
-    pub reserve: u64,
-    /// The value for [`Lead::floor`].
+    pub data: &'a ReplicationState,
+    pub observation: &'a StoreObservation,
+    /// The distance from the end of the log to the ceiling, in the store's unit.
+    pub ceiling_headroom: u64,
+    /// The value for [`PrimaryReport::floor`].
     pub floor: u64,
 }
 
 /// One step. All but `Commit` are actions of the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)] // each variant explains its fields
 pub enum CopyStep {
     /// Sends an operation to the ledger.
     Commit(DataOp),
@@ -134,268 +130,320 @@ pub enum CopyStep {
     Start,
     /// Makes the standby follow this copy.
     Follow(CopyName),
-    /// Makes the standby follow nobody.
+    /// Stops replication from the upstream copy.
     Detach,
     /// Makes commits wait for these standbys.
-    Synchronize(BTreeSet<CopyName>),
+    SetSynchronous(BTreeSet<CopyName>),
     /// Makes commits wait at this offset.
-    Limit(u64),
+    SetWriteLimit(u64),
     /// Makes the standby a primary on this timeline.
     Promote(u32),
     /// Ends all writes.
     Demote,
-    /// Saves and undoes what the copy has beyond the offset `shared`, then follows `from`.
-    Rewind { from: CopyName, shared: u64 },
-    /// Saves the whole copy, replaces it by this one, and follows it.
+    /// Saves and undoes the writes beyond `shared_offset`, then follows `from`.
+    Rewind { from: CopyName, shared_offset: u64 },
+    /// Saves the local copy, replaces it with the named one, then follows that one.
     Seed(CopyName),
 }
 
-/// The manager of one copy. A restart of the agent begins with a new one.
+/// Drives one copy towards the state that the ledger requires. Not persisted across agent restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CopyManager {
-    /// From the site's file.
-    pub when_alone: WhenAlone,
-    /// From the site's file.
-    pub rejoin: Rejoin,
-    /// Why the driver has failed. It goes into the next report.
-    pub trouble: Option<Note>,
+    pub no_standby_policy: NoStandbyPolicy,
+    pub rejoin_policy: RejoinPolicy,
+    /// Included in the next report.
+    pub driver_error: Option<Note>,
     /// The result of a rewind or a seed, until the ledger has it.
-    pub rejoined: Option<Note>,
-    /// The last operation was committed, so no earlier one can still take effect.
-    settled: bool,
-    /// The store was found accepting writes on this timeline, and the ledger does not know yet.
-    wrote_on: Option<u32>,
-    /// The standbys that commits surely wait for, and the end of the log since when they do.
-    barrier: Option<(BTreeSet<CopyName>, Option<u64>)>,
+    pub rejoin_note: Option<Note>,
+    /// If true, no earlier operation can still take effect.
+    last_op_committed: bool,
+    /// Set when the store is found accepting writes without permission, until the ledger has the
+    /// report.
+    unauthorized_timeline: Option<u32>,
+    sync_barrier: Option<SyncBarrier>,
+}
+
+/// A copy counts as synchronous only once it has all writes from before commits waited for it (D6).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SyncBarrier {
+    /// The standbys that commits are known to wait for.
+    standbys: BTreeSet<CopyName>,
+    /// The end of the log at the first observation after the setting took effect.
+    offset: Option<u64>,
 }
 
 impl CopyManager {
-    /// The next step. `None`: all is as it should be, or nothing can be done now.
-    pub fn next(&mut self, scene: &CopyScene<'_>) -> Option<CopyStep> {
-        let (seen, data) = (scene.seen, scene.data);
-        let timeline = seen.position.unwrap_or_default().timeline;
-        if seen.role == CopyRole::Primary {
-            let allowed = scene.duty != Duty::StandBy && data.is_primary(scene.me, timeline);
+    /// Returns `None` if the copy is in the desired state or nothing can be done yet.
+    pub fn next_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
+        let (observation, data) = (context.observation, context.data);
+        let timeline = observation.position.unwrap_or_default().timeline;
+        if observation.role == CopyRole::Primary {
+            let allowed = context.intent != ServiceIntent::StandBy
+                && data.is_primary(context.local_copy, timeline);
             if allowed {
-                return self.lead(scene);
+                return self.next_primary_step(context);
             }
-            self.wrote_on = Some(timeline);
-            if rules::d3_must_demote(scene.duty != Duty::Undecided) {
+            self.unauthorized_timeline = Some(timeline);
+            if rules::d3_must_demote(context.intent != ServiceIntent::Undecided) {
                 return Some(CopyStep::Demote);
             }
         }
-        self.barrier = None;
-        if seen.role == CopyRole::Stopped {
+        self.sync_barrier = None;
+        if observation.role == CopyRole::Stopped {
             return Some(CopyStep::Start);
         }
-        self.report(scene).or_else(|| self.stand_by(scene))
+        self.standby_report_step(context).or_else(|| self.next_standby_step(context))
     }
 
-    /// The report of a copy that is not the primary, unless the ledger has it.
-    pub fn report(&self, scene: &CopyScene<'_>) -> Option<CopyStep> {
-        self.commit(scene, None)
+    /// Returns `None` if the ledger already has an identical report.
+    pub fn standby_report_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
+        self.report_step(context, None)
     }
 
-    /// The steps that promote a detached standby, in order. Each needs the one before. If the
-    /// ledger must first hear of writes without the ticket, that report is the only step.
-    pub fn promotion(&self, scene: &CopyScene<'_>) -> Option<Vec<CopyStep>> {
-        let (seen, data) = (scene.seen, scene.data);
-        if self.wrote_on.is_some() {
-            return self.report(scene).map(|report| vec![report]);
+    /// The steps that promote a detached standby. Each must succeed before the next starts. If
+    /// unauthorized writes are still unreported, that report is the only step.
+    pub fn promotion_steps(&self, context: &CopyContext<'_>) -> Option<Vec<CopyStep>> {
+        let (observation, data) = (context.observation, context.data);
+        if self.unauthorized_timeline.is_some() {
+            return self.standby_report_step(context).map(|report| vec![report]);
         }
-        let from = seen.position.filter(|_| seen.role == CopyRole::Standby)?;
-        let timeline = data.last_timeline.max(from.timeline).checked_add(1)?;
-        let ceiling = scene.ceiling();
+        let from = observation.position.filter(|_| observation.role == CopyRole::Standby)?;
+        let timeline = data.max_timeline.max(from.timeline).checked_add(1)?;
+        let ceiling = context.ceiling();
         let op = DataOp::Promote {
-            fork: Fork { copy: scene.me.clone(), from, timeline },
-            after: data.revision(scene.me),
-            system: seen.system.clone(),
+            fork: Fork { copy: context.local_copy.clone(), from, timeline },
+            revision: data.revision(context.local_copy),
+            system_id: observation.system_id.clone(),
             ceiling,
         };
         let mut steps = vec![CopyStep::Commit(op)];
-        let waits = data.max_loss.is_zero() && self.when_alone == WhenAlone::Wait;
-        let others: BTreeSet<_> =
-            scene.others.iter().filter(|other| waits && scene.is_remote(other)).cloned().collect();
-        steps.extend((others != seen.synchronous).then_some(CopyStep::Synchronize(others)));
-        steps.extend(ceiling.enforced.then_some(CopyStep::Limit(ceiling.offset)));
+        let waits = data.max_loss.is_zero() && self.no_standby_policy == NoStandbyPolicy::Wait;
+        let others: BTreeSet<_> = context
+            .other_copies
+            .iter()
+            .filter(|other| waits && context.is_remote(other))
+            .cloned()
+            .collect();
+        steps.extend(
+            (others != observation.synchronous).then_some(CopyStep::SetSynchronous(others)),
+        );
+        steps.extend(ceiling.enforced.then_some(CopyStep::SetWriteLimit(ceiling.offset)));
         steps.push(CopyStep::Promote(timeline));
         Some(steps)
     }
 
     /// Call this before a step begins. If its end is never reported, it may still take effect.
-    pub fn begin(&mut self, step: &CopyStep) {
+    pub fn on_step_started(&mut self, step: &CopyStep) {
         match step {
-            CopyStep::Commit(_) => self.settled = false,
-            CopyStep::Synchronize(_) | CopyStep::Promote(_) => self.barrier = None,
+            CopyStep::Commit(_) => self.last_op_committed = false,
+            CopyStep::SetSynchronous(_) | CopyStep::Promote(_) => self.sync_barrier = None,
             _ => {}
         }
     }
 
-    /// A step has succeeded.
-    pub fn succeeded(&mut self, step: &CopyStep) {
+    pub fn on_step_succeeded(&mut self, step: &CopyStep) {
         match step {
             CopyStep::Commit(DataOp::Report { .. }) => {
-                (self.settled, self.wrote_on, self.rejoined) = (true, None, None);
+                (self.last_op_committed, self.unauthorized_timeline, self.rejoin_note) =
+                    (true, None, None);
             }
-            CopyStep::Synchronize(standbys) => self.barrier = Some((standbys.clone(), None)),
+            CopyStep::SetSynchronous(standbys) => {
+                self.sync_barrier = Some(SyncBarrier { standbys: standbys.clone(), offset: None });
+            }
             _ => {}
         }
     }
 
-    fn commit(&self, scene: &CopyScene<'_>, lead: Option<Lead>) -> Option<CopyStep> {
-        let (seen, name) = (scene.seen, scene.me);
-        let report = Report {
-            session: scene.session,
-            role: seen.role,
-            system: seen.system.clone(),
-            position: seen.position,
-            streaming: seen.streaming,
-            wrote_on: self.wrote_on,
-            rejoined: self.rejoined.clone(),
-            trouble: self.trouble.clone(),
-            lead,
+    fn report_step(
+        &self,
+        context: &CopyContext<'_>,
+        primary: Option<PrimaryReport>,
+    ) -> Option<CopyStep> {
+        let (observation, name) = (context.observation, context.local_copy);
+        let report = CopyReport {
+            session: context.session,
+            role: observation.role,
+            system_id: observation.system_id.clone(),
+            position: observation.position,
+            streaming: observation.streaming,
+            unauthorized_timeline: self.unauthorized_timeline,
+            rejoin_note: self.rejoin_note.clone(),
+            driver_error: self.driver_error.clone(),
+            primary,
         };
-        let known = scene.data.copies.get(name).is_some_and(|copy| copy.report == report);
-        let after = scene.data.revision(name);
-        (!known || !self.settled).then_some(CopyStep::Commit(DataOp::Report {
+        let known = context.data.copies.get(name).is_some_and(|copy| copy.report == report);
+        let revision = context.data.revision(name);
+        (!known || !self.last_op_committed).then_some(CopyStep::Commit(DataOp::Report {
             copy: name.clone(),
-            after,
+            revision,
             report,
         }))
     }
 
     // ----- the primary ---------------------------------------------------------------------
 
-    /// The ledger comes first. A limit grows, and a wait ends, only after the ledger allows it.
-    fn lead(&mut self, scene: &CopyScene<'_>) -> Option<CopyStep> {
-        let (seen, data) = (scene.seen, scene.data);
-        let wanted = self.wanted_standbys(scene);
-        let barrier = self.barrier.as_mut().filter(|(set, _)| *set == seen.synchronous);
-        let barrier = barrier.map(|(_, offset)| *offset.get_or_insert(seen.end()));
-        let member = |name: &CopyName| {
-            let has = seen.replicas.get(name).copied();
-            let joins = || has.filter(|has| barrier.is_some_and(|b| rules::d6_may_join(*has, b)));
-            let before = data.copies.get(scene.me).and_then(|copy| copy.report.lead.as_ref());
-            let before = before.and_then(|lead| lead.synchronous.get(name).copied());
-            let stays = before.filter(|_| data.synchronous.contains_key(name));
+    /// Reports come first: the write limit is raised, or a synchronous standby dropped, only after
+    /// the ledger has recorded the change (D1, D6).
+    fn next_primary_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
+        let (observation, data) = (context.observation, context.data);
+        let desired = self.desired_synchronous_standbys(context);
+        let barrier = self
+            .sync_barrier
+            .as_mut()
+            .filter(|barrier| barrier.standbys == observation.synchronous);
+        let barrier =
+            barrier.map(|barrier| *barrier.offset.get_or_insert(observation.end_offset()));
+        let synchronous_entry = |name: &CopyName| {
+            let replica_offset = observation.replicas.get(name).copied();
+            let joins = || {
+                replica_offset.filter(|replica_offset| {
+                    barrier.is_some_and(|b| rules::d6_may_become_synchronous(*replica_offset, b))
+                })
+            };
+            let previous =
+                data.copies.get(context.local_copy).and_then(|copy| copy.report.primary.as_ref());
+            let previous = previous.and_then(|primary| primary.synchronous.get(name).copied());
+            let stays = previous.filter(|_| data.synchronous.contains_key(name));
             Some((name.clone(), stays.or_else(joins)?))
         };
-        let synchronous = wanted.intersection(&seen.synchronous).filter_map(member).collect();
-        let ceiling = scene.ceiling();
-        let stalled = seen.synchronous.iter().any(|name| !seen.replicas.contains_key(name));
-        let report =
-            self.commit(scene, Some(Lead { ceiling, floor: scene.floor, synchronous, stalled }));
-        let in_force = wanted == seen.synchronous && (wanted.is_empty() || barrier.is_some());
-        let synchronize = (!in_force).then_some(CopyStep::Synchronize(wanted));
-        let limit = seen.limit.filter(|limit| *limit < ceiling.offset);
-        let limit = limit.map(|_| CopyStep::Limit(ceiling.offset));
-        let report = rules::d1_commit_first(report, limit.is_some());
-        let report = rules::d6_commit_first(report, synchronize.is_some());
+        let synchronous =
+            desired.intersection(&observation.synchronous).filter_map(synchronous_entry).collect();
+        let ceiling = context.ceiling();
+        let stalled =
+            observation.synchronous.iter().any(|name| !observation.replicas.contains_key(name));
+        let report = self.report_step(
+            context,
+            Some(PrimaryReport { ceiling, floor: context.floor, synchronous, stalled }),
+        );
+        let in_force =
+            desired == observation.synchronous && (desired.is_empty() || barrier.is_some());
+        let synchronize = (!in_force).then_some(CopyStep::SetSynchronous(desired));
+        let limit = observation.write_limit.filter(|limit| *limit < ceiling.offset);
+        let limit = limit.map(|_| CopyStep::SetWriteLimit(ceiling.offset));
+        let report = rules::d1_commit_before_raising_limit(report, limit.is_some());
+        let report = rules::d6_commit_before_changing_wait(report, synchronize.is_some());
         report.or(synchronize).or(limit)
     }
 
-    /// The standbys that commits should wait for.
-    fn wanted_standbys(&self, scene: &CopyScene<'_>) -> BTreeSet<CopyName> {
-        let data = scene.data;
+    /// Empty unless `max-loss` is zero.
+    fn desired_synchronous_standbys(&self, context: &CopyContext<'_>) -> BTreeSet<CopyName> {
+        let data = context.data;
         let follows = |name: &&CopyName| {
-            scene.seen.replicas.contains_key(*name)
-                && matches!(data.lineage(name), Some(Lineage::Within { .. }))
+            context.observation.replicas.contains_key(*name)
+                && matches!(data.lineage(name), Some(Lineage::Prefix { .. }))
         };
-        let mut following: BTreeSet<_> = scene.alive.iter().filter(follows).cloned().collect();
+        let mut following: BTreeSet<_> =
+            context.live_copies.iter().filter(follows).cloned().collect();
         if !data.max_loss.is_zero() {
             return BTreeSet::new();
         }
         // A standby at the same site does not survive the loss of the site.
-        let remote = |name: &&CopyName| scene.is_remote(name);
-        if self.when_alone == WhenAlone::Wait && !following.iter().any(|name| remote(&name)) {
-            let before: Vec<_> = scene.seen.synchronous.iter().filter(remote).collect();
-            let all = scene.others.iter().filter(remote).filter(|_| before.is_empty());
-            following.extend(all.chain(before.iter().copied()).cloned());
+        let remote = |name: &&CopyName| context.is_remote(name);
+        if self.no_standby_policy == NoStandbyPolicy::Wait
+            && !following.iter().any(|name| remote(&name))
+        {
+            let previous: Vec<_> = context.observation.synchronous.iter().filter(remote).collect();
+            let all = context.other_copies.iter().filter(remote).filter(|_| previous.is_empty());
+            following.extend(all.chain(previous.iter().copied()).cloned());
         }
         following
     }
 
     // ----- a standby -----------------------------------------------------------------------
 
-    fn stand_by(&self, scene: &CopyScene<'_>) -> Option<CopyStep> {
-        let (seen, data) = (scene.seen, scene.data);
-        let primary = &data.head()?.copy;
-        let detach = seen.upstream.as_ref().map(|_| CopyStep::Detach);
-        match (seen.role, data.lineage(scene.me)) {
-            (CopyRole::Empty, _) => scene.rejoin(Rejoin::Reseed),
-            (CopyRole::Standby, _) if primary == scene.me => detach,
+    fn next_standby_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
+        let (observation, data) = (context.observation, context.data);
+        let primary = &data.latest_fork()?.copy;
+        let detach = observation.upstream.as_ref().map(|_| CopyStep::Detach);
+        match (observation.role, data.lineage(context.local_copy)) {
+            (CopyRole::Empty, _) => context.rejoin_step(RejoinPolicy::Reseed),
+            (CopyRole::Standby, _) if primary == context.local_copy => detach,
             (CopyRole::Standby, Some(lineage)) if !rules::d7_may_follow(lineage.is_diverged()) => {
                 // Only an operator replaces the copy of another database.
-                let how = if lineage == Lineage::Foreign { Rejoin::Ask } else { self.rejoin };
-                detach.or_else(|| scene.rejoin(how))
+                let policy = if lineage == Lineage::ForeignDatabase {
+                    RejoinPolicy::Ask
+                } else {
+                    self.rejoin_policy
+                };
+                detach.or_else(|| context.rejoin_step(policy))
             }
             (CopyRole::Standby, _) => {
-                let follows = seen.upstream.as_ref() == Some(primary);
-                let in_vain = follows && (seen.streaming || scene.source().is_none());
-                (!in_vain).then(|| CopyStep::Follow(primary.clone()))
+                let follows = observation.upstream.as_ref() == Some(primary);
+                let is_redundant =
+                    follows && (observation.streaming || context.live_primary().is_none());
+                (!is_redundant).then(|| CopyStep::Follow(primary.clone()))
             }
             _ => None,
         }
     }
 }
 
-impl CopyScene<'_> {
-    /// The other copy that runs as the primary.
-    pub fn source(&self) -> Option<&CopyName> {
-        let Fork { copy: name, timeline, .. } = self.data.head()?;
+impl CopyContext<'_> {
+    /// Returns `None` unless another copy has reported as primary and its site has a session.
+    pub fn live_primary(&self) -> Option<&CopyName> {
+        let Fork { copy: name, timeline, .. } = self.data.latest_fork()?;
         let report = &self.data.copies.get(name)?.report;
-        let leads = report.lead.is_some() && report.position?.timeline == *timeline;
-        (leads && self.alive.contains(name)).then_some(name)
+        let leads = report.primary.is_some() && report.position?.timeline == *timeline;
+        (leads && self.live_copies.contains(name)).then_some(name)
     }
 
-    /// The step that brings this copy back. `None` without a source, or if the ledger does
-    /// not know how far to rewind.
-    pub fn rejoin(&self, how: Rejoin) -> Option<CopyStep> {
-        let from = self.source()?.clone();
-        match (how, self.data.lineage(self.me)) {
-            (Rejoin::Reseed, _) => Some(CopyStep::Seed(from)),
-            (Rejoin::Rewind, Some(Lineage::Diverged { shared, .. })) => {
-                Some(CopyStep::Rewind { from, shared })
+    /// Returns `None` without a live primary, if the policy leaves the decision to an operator, or
+    /// if the ledger does not know how far to rewind.
+    pub fn rejoin_step(&self, policy: RejoinPolicy) -> Option<CopyStep> {
+        let from = self.live_primary()?.clone();
+        match (policy, self.data.lineage(self.local_copy)) {
+            (RejoinPolicy::Reseed, _) => Some(CopyStep::Seed(from)),
+            (RejoinPolicy::Rewind, Some(Lineage::Diverged { shared_offset, .. })) => {
+                Some(CopyStep::Rewind { from, shared_offset })
             }
             _ => None,
         }
     }
 
-    /// How much a site of many nodes should prefer this copy as its primary.
-    pub fn rank(&self) -> Rank {
-        let (data, me) = (self.data, self.me);
-        let sites: Vec<MemberName> = self.others.iter().flat_map(|c| c.site().parse()).collect();
-        let tenure = Tenure { holder: None, planned: data.ended, sites: &sites };
-        let fit = |name| data.takeover(name, tenure).is_ok();
-        let own = self.seen.end();
-        let ahead =
-            |other| matches!(data.lineage(other), Some(Lineage::Within { offset }) if offset > own);
-        let was_primary = |name: &CopyName| data.head().is_some_and(|head| head.copy == *name);
-        let mut rivals = self.others.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
+    /// A site with several nodes uses the rank to choose its primary.
+    pub fn promotion_rank(&self) -> PromotionRank {
+        let (data, local_copy) = (self.data, self.local_copy);
+        let sites: Vec<MemberName> =
+            self.other_copies.iter().flat_map(|c| c.site().parse()).collect();
+        let ownership = TicketOwnership {
+            holder: None,
+            is_planned_move: data.primary_demoted,
+            allowed_sites: &sites,
+        };
+        let is_promotable = |name| data.evaluate_takeover(name, ownership).is_ok();
+        let local_offset = self.observation.end_offset();
+        let ahead = |other| matches!(data.lineage(other), Some(Lineage::Prefix { offset }) if offset > local_offset);
+        let was_primary =
+            |name: &CopyName| data.latest_fork().is_some_and(|head| head.copy == *name);
+        let mut rivals = self.other_copies.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
         // The first grant follows the last report at once, so the rank must not wait for it.
-        let lacks_reports = match data.takeover(me, tenure) {
-            Err(Unfit::NoReport | Unfit::NotRunning(_)) => data.head().is_none(),
-            Err(Unfit::MayBeNewer(other)) => !self.has_position(&other),
+        let lacks_reports = match data.evaluate_takeover(local_copy, ownership) {
+            Err(PromotionBlocker::NoReport | PromotionBlocker::NotRunning(_)) => {
+                data.latest_fork().is_none()
+            }
+            Err(PromotionBlocker::OtherCopyMayBeNewer(other)) => !self.has_position(&other),
             _ => false,
         };
-        let eligible = was_primary(me) || fit(me);
-        if self.seen.elected == Some(true) && (eligible || lacks_reports) {
-            Rank::Elected
+        let eligible = was_primary(local_copy) || is_promotable(local_copy);
+        if self.observation.elected == Some(true) && (eligible || lacks_reports) {
+            PromotionRank::Elected
         } else if !eligible {
-            Rank::Unfit
-        } else if was_primary(me) {
-            Rank::Primary
-        } else if rivals.any(|other| ahead(other) && fit(other)) {
-            Rank::Behind
+            PromotionRank::Ineligible
+        } else if was_primary(local_copy) {
+            PromotionRank::Primary
+        } else if rivals.any(|other| ahead(other) && is_promotable(other)) {
+            PromotionRank::Behind
         } else {
-            Rank::Newest
+            PromotionRank::Newest
         }
     }
 
-    /// Whether the observation leaves it open if this copy is still elected: its server restarts,
-    /// or the store's own cluster does not answer.
+    /// Returns true while the elected server restarts, or the store's cluster manager does not
+    /// respond.
     pub fn is_election_unknown(&self) -> bool {
-        self.seen.elected.is_none_or(|elected| elected && !self.has_position(self.me))
+        self.observation
+            .elected
+            .is_none_or(|elected| elected && !self.has_position(self.local_copy))
     }
 
     fn has_position(&self, copy: &CopyName) -> bool {
@@ -403,11 +451,11 @@ impl CopyScene<'_> {
     }
 
     fn is_remote(&self, other: &CopyName) -> bool {
-        other.site() != self.me.site()
+        other.site() != self.local_copy.site()
     }
 
     fn ceiling(&self) -> Ceiling {
-        let offset = self.seen.end().saturating_add(self.reserve);
-        Ceiling { offset, enforced: self.seen.limit.is_some() }
+        let offset = self.observation.end_offset().saturating_add(self.ceiling_headroom);
+        Ceiling { offset, enforced: self.observation.write_limit.is_some() }
     }
 }

@@ -1,182 +1,252 @@
-//! Cases that the model's two sound stores do not reach.
+//! Tests of the data rules for cases that the model checker's two well-behaved stores never reach.
 
 use super::*;
 
-fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
+fn parse_name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
 
-const NO_LOSS: Loss = Loss { amount: Unit::Bytes.of(0), certainty: Certainty::Bound };
+const NO_LOSS: Loss = Loss { amount: Unit::Bytes.amount(0), certainty: Certainty::Bound };
 
-struct Ledger(Data, [MemberName; 3]);
+struct Fixture(ReplicationState, [MemberName; 3]);
 
-impl Ledger {
-    fn new(bytes: u64) -> Self {
-        let max_loss = MaxLoss::Log(Unit::Bytes.of(bytes));
-        let mut ledger = Self(Data { max_loss, ..Data::default() }, ["a", "b", "c"].map(name));
+impl Fixture {
+    fn new(max_loss_bytes: u64) -> Self {
+        let max_loss = MaxLoss::Log(Unit::Bytes.amount(max_loss_bytes));
+        let mut fixture = Self(
+            ReplicationState { max_loss, ..ReplicationState::default() },
+            ["a", "b", "c"].map(parse_name),
+        );
         for site in ["a", "b", "c"] {
-            ledger.standby(site, 1, 100);
+            fixture.report_standby(site, 1, 100);
         }
-        ledger
+        fixture
     }
 
-    fn apply(&mut self, holder: &str, op: &DataOp) -> Result<DataEvent, DataSkip> {
-        let holder = name(name::<CopyName>(holder).site());
-        self.0.apply(op, Tenure { holder: Some(&holder), planned: false, sites: &self.1 })
+    fn apply(&mut self, holder: &str, op: &DataOp) -> Result<DataEvent, DataOpError> {
+        let holder = parse_name(parse_name::<CopyName>(holder).site());
+        self.0.apply(
+            op,
+            TicketOwnership {
+                holder: Some(&holder),
+                is_planned_move: false,
+                allowed_sites: &self.1,
+            },
+        )
     }
 
-    fn report(&mut self, site: &str, timeline: u32, offset: u64, report: Report) -> DataEvent {
-        let report = Report { position: Some(Position { timeline, offset }), ..report };
-        let after = self.0.revision(&name(site));
-        self.apply(site, &DataOp::Report { copy: name(site), after, report }).unwrap()
+    fn report_position(
+        &mut self,
+        site: &str,
+        timeline: u32,
+        offset: u64,
+        report: CopyReport,
+    ) -> DataEvent {
+        let report = CopyReport { position: Some(Position { timeline, offset }), ..report };
+        let revision = self.0.revision(&parse_name(site));
+        self.apply(site, &DataOp::Report { copy: parse_name(site), revision, report }).unwrap()
     }
 
-    fn standby(&mut self, site: &str, timeline: u32, offset: u64) -> DataEvent {
-        self.report(site, timeline, offset, standby())
+    fn report_standby(&mut self, site: &str, timeline: u32, offset: u64) -> DataEvent {
+        self.report_position(site, timeline, offset, standby_report())
     }
 
-    fn primary(&mut self, site: &str, timeline: u32, offset: u64, synchronous: &[&str]) {
-        let synchronous = synchronous.iter().map(|site| (name(site), offset)).collect();
+    fn report_primary(&mut self, site: &str, timeline: u32, offset: u64, synchronous: &[&str]) {
+        let synchronous = synchronous.iter().map(|site| (parse_name(site), offset)).collect();
         let ceiling = Ceiling { offset: offset + 10, enforced: false };
-        let lead = Some(Lead { ceiling, floor: offset - 30, synchronous, stalled: false });
-        self.report(site, timeline, offset, Report { role: CopyRole::Primary, lead, ..standby() });
+        let primary =
+            Some(PrimaryReport { ceiling, floor: offset - 30, synchronous, stalled: false });
+        self.report_position(
+            site,
+            timeline,
+            offset,
+            CopyReport { role: CopyRole::Primary, primary, ..standby_report() },
+        );
     }
 
-    fn promote(&mut self, site: &str, timeline: u32, offset: u64) -> Result<DataEvent, DataSkip> {
+    fn promote(
+        &mut self,
+        site: &str,
+        timeline: u32,
+        offset: u64,
+    ) -> Result<DataEvent, DataOpError> {
         let from = Position { timeline, offset };
         let op = DataOp::Promote {
-            fork: Fork { copy: name(site), from, timeline: self.0.last_timeline + 1 },
-            after: self.0.revision(&name(site)),
-            system: "db".to_owned(),
+            fork: Fork { copy: parse_name(site), from, timeline: self.0.max_timeline + 1 },
+            revision: self.0.revision(&parse_name(site)),
+            system_id: "db".to_owned(),
             ceiling: Ceiling { offset: offset + 10, enforced: false },
         };
         self.apply(site, &op)
     }
 
-    fn takeover(&self, site: &str) -> Result<Option<Loss>, Unfit> {
-        self.0.takeover(&name(site), Tenure { holder: None, planned: false, sites: &self.1 })
+    fn evaluate_takeover(&self, site: &str) -> Result<Option<Loss>, PromotionBlocker> {
+        self.0.evaluate_takeover(
+            &parse_name(site),
+            TicketOwnership { holder: None, is_planned_move: false, allowed_sites: &self.1 },
+        )
     }
 }
 
-fn standby() -> Report {
-    Report { role: CopyRole::Standby, system: "db".to_owned(), ..Report::default() }
+fn standby_report() -> CopyReport {
+    CopyReport { role: CopyRole::Standby, system_id: "db".to_owned(), ..CopyReport::default() }
 }
 
 #[test]
-fn the_first_promotion_needs_the_newest_copy() {
-    let mut l = Ledger::new(50);
-    l.standby("b", 1, 120);
-    assert_eq!(l.takeover("a"), Err(Unfit::MayBeNewer(name("b"))));
-    assert_eq!(l.takeover("b"), Ok(Some(NO_LOSS)));
-    l.0.copies.remove("c");
-    assert_eq!(l.takeover("b"), Err(Unfit::MayBeNewer(name("c"))));
+fn first_promotion_requires_newest_copy() {
+    let mut fixture = Fixture::new(50);
+    fixture.report_standby("b", 1, 120);
+    assert_eq!(
+        fixture.evaluate_takeover("a"),
+        Err(PromotionBlocker::OtherCopyMayBeNewer(parse_name("b")))
+    );
+    assert_eq!(fixture.evaluate_takeover("b"), Ok(Some(NO_LOSS)));
+    fixture.0.copies.remove("c");
+    assert_eq!(
+        fixture.evaluate_takeover("b"),
+        Err(PromotionBlocker::OtherCopyMayBeNewer(parse_name("c")))
+    );
 }
 
 #[test]
-fn a_copy_on_an_abandoned_timeline_has_diverged_by_all_that_it_has_there() {
-    let mut l = Ledger::new(1_000);
-    l.promote("a", 1, 100).unwrap();
-    l.promote("b", 2, 130).unwrap();
-    l.promote("c", 2, 120).unwrap();
-    let own = Some(Unit::Bytes.of(30));
-    assert_eq!(l.standby("b", 3, 150), DataEvent::Diverged { copy: name("b"), own });
-    assert!(matches!(l.takeover("b"), Err(Unfit::Diverged { own, .. }) if own.count == 30));
-    l.standby("a", 2, 110);
-    assert_eq!(l.0.lineage(&name("a")), Some(Lineage::Within { offset: 110 }));
+fn writes_on_abandoned_timeline_count_as_diverged() {
+    let mut fixture = Fixture::new(1_000);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.promote("b", 2, 130).unwrap();
+    fixture.promote("c", 2, 120).unwrap();
+    let extra_writes = Some(Unit::Bytes.amount(30));
+    assert_eq!(
+        fixture.report_standby("b", 3, 150),
+        DataEvent::Diverged { copy: parse_name("b"), extra_writes }
+    );
+    assert!(
+        matches!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::Diverged { extra_writes, .. }) if extra_writes.count == 30)
+    );
+    fixture.report_standby("a", 2, 110);
+    assert_eq!(fixture.0.lineage(&parse_name("a")), Some(Lineage::Prefix { offset: 110 }));
 }
 
 #[test]
-fn two_copies_of_unknown_history_have_nothing_in_common() {
-    let mut l = Ledger::new(1_000);
-    l.promote("a", 1, 100).unwrap();
-    l.apply("a", &DataOp::AcceptLoss { site: name("a"), count: ANY_LOSS }).unwrap();
-    l.promote("a", 0, 0).unwrap();
-    l.standby("b", 0, 0);
-    assert_eq!(l.takeover("b"), Err(Unfit::Unrelated));
+fn copies_with_unknown_history_are_unrelated() {
+    let mut fixture = Fixture::new(1_000);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.apply("a", &DataOp::AcceptLoss { site: parse_name("a"), count: ANY_LOSS }).unwrap();
+    fixture.promote("a", 0, 0).unwrap();
+    fixture.report_standby("b", 0, 0);
+    assert_eq!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::UnrelatedHistory));
 }
 
 #[test]
-fn a_restored_backup_is_not_taken_for_the_primary_or_a_synchronous_copy() {
-    let mut l = Ledger::new(0);
-    l.promote("a", 1, 100).unwrap();
-    l.primary("a", 2, 200, &["b"]);
-    l.standby("b", 2, 300);
-    assert_eq!(l.takeover("b"), Ok(Some(NO_LOSS)));
+fn restored_backup_loses_primary_and_synchronous_status() {
+    let mut fixture = Fixture::new(0);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_primary("a", 2, 200, &["b"]);
+    fixture.report_standby("b", 2, 300);
+    assert_eq!(fixture.evaluate_takeover("b"), Ok(Some(NO_LOSS)));
     for site in ["a", "b"] {
-        l.standby(site, 2, 250);
-        assert!(matches!(l.takeover(site), Err(Unfit::Behind { .. })), "{site}");
+        fixture.report_standby(site, 2, 250);
+        assert!(
+            matches!(fixture.evaluate_takeover(site), Err(PromotionBlocker::TooFarBehind { .. })),
+            "{site}"
+        );
     }
-    assert!(!l.0.ended);
+    assert!(!fixture.0.primary_demoted);
 }
 
 #[test]
-fn an_estimate_never_counts_as_no_loss() {
-    let mut l = Ledger::new(0);
-    l.promote("a", 1, 100).unwrap();
-    l.standby("b", 2, 500);
-    assert!(matches!(l.takeover("b"), Err(Unfit::Behind { loss, .. }) if loss.amount.count == 0));
+fn estimated_zero_loss_does_not_satisfy_zero_max_loss() {
+    let mut fixture = Fixture::new(0);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_standby("b", 2, 500);
+    assert!(
+        matches!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::TooFarBehind { loss, .. }) if loss.amount.count == 0)
+    );
 }
 
 #[test]
-fn an_accepted_loss_counts_for_one_site_its_size_and_one_promotion() {
-    let mut l = Ledger::new(5);
-    l.promote("a", 1, 100).unwrap();
-    l.primary("a", 2, 200, &[]);
-    let accept = |count| DataOp::AcceptLoss { site: name("b"), count };
-    assert_eq!(l.apply("a", &accept(110)), Err(DataSkip::HeldElsewhere));
-    l.apply("b", &accept(109)).unwrap();
-    assert_eq!(l.takeover("b").unwrap_err().price(), Some(110));
-    l.apply("b", &accept(110)).unwrap();
-    assert!(l.takeover("c").is_err());
-    l.report("a", 2, 210, Report { session: SessionId(9), ..standby() });
-    assert!(l.takeover("b").is_err(), "the lost site is back");
-    l.apply("b", &accept(110)).unwrap();
-    assert!(l.promote("b", 1, 99).is_err(), "the real position counts");
-    l.promote("b", 1, 100).unwrap();
-    assert_eq!(l.0.accepted, None);
+fn accepted_loss_is_limited_to_one_site_amount_and_promotion() {
+    let mut fixture = Fixture::new(5);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_primary("a", 2, 200, &[]);
+    let accept = |count| DataOp::AcceptLoss { site: parse_name("b"), count };
+    assert_eq!(fixture.apply("a", &accept(110)), Err(DataOpError::HeldElsewhere));
+    fixture.apply("b", &accept(109)).unwrap();
+    assert_eq!(fixture.evaluate_takeover("b").unwrap_err().loss_to_accept(), Some(110));
+    fixture.apply("b", &accept(110)).unwrap();
+    assert!(fixture.evaluate_takeover("c").is_err());
+    fixture.report_position("a", 2, 210, CopyReport { session: SessionId(9), ..standby_report() });
+    assert!(fixture.evaluate_takeover("b").is_err(), "the lost site is back");
+    fixture.apply("b", &accept(110)).unwrap();
+    assert!(fixture.promote("b", 1, 99).is_err(), "the real position counts");
+    fixture.promote("b", 1, 100).unwrap();
+    assert_eq!(fixture.0.accepted_loss, None);
 }
 
 #[test]
-fn another_database_and_writes_on_a_foreign_timeline_are_found() {
-    let mut l = Ledger::new(1_000);
-    l.promote("a", 1, 100).unwrap();
-    l.report("b", 9, 100, Report { system: "other".to_owned(), ..standby() });
-    assert_eq!((l.takeover("b"), l.0.last_timeline), (Err(Unfit::Foreign), 2));
-    l.report("c", 2, 105, Report { wrote_on: Some(2), ..standby() });
-    l.standby("c", 2, 105);
-    assert_eq!(l.takeover("c"), Err(Unfit::Unrelated));
-    l.report("c", 2, 100, Report { rejoined: Some(String::new()), ..standby() });
-    assert!(l.takeover("c").is_ok());
+fn foreign_database_or_tainted_copy_blocks_takeover() {
+    let mut fixture = Fixture::new(1_000);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_position(
+        "b",
+        9,
+        100,
+        CopyReport { system_id: "other".to_owned(), ..standby_report() },
+    );
+    assert_eq!(
+        (fixture.evaluate_takeover("b"), fixture.0.max_timeline),
+        (Err(PromotionBlocker::ForeignDatabase), 2)
+    );
+    fixture.report_position(
+        "c",
+        2,
+        105,
+        CopyReport { unauthorized_timeline: Some(2), ..standby_report() },
+    );
+    fixture.report_standby("c", 2, 105);
+    assert_eq!(fixture.evaluate_takeover("c"), Err(PromotionBlocker::UnrelatedHistory));
+    fixture.report_position(
+        "c",
+        2,
+        100,
+        CopyReport { rejoin_note: Some(String::new()), ..standby_report() },
+    );
+    assert!(fixture.evaluate_takeover("c").is_ok());
 }
 
 #[test]
-fn a_loss_in_time_is_judged_by_the_primarys_floor() {
-    let mut l = Ledger::new(1_000);
-    l.promote("a", 1, 100).unwrap();
-    l.primary("a", 2, 150, &[]);
-    l.standby("b", 2, 140);
+fn time_based_max_loss_requires_reaching_floor() {
+    let mut fixture = Fixture::new(1_000);
+    fixture.promote("a", 1, 100).unwrap();
+    fixture.report_primary("a", 2, 150, &[]);
+    fixture.report_standby("b", 2, 140);
     let max_loss = Some(MaxLoss::Time(std::time::Duration::from_secs(5), Unit::Transactions));
-    l.apply("a", &DataOp::Configure { max_loss }).unwrap();
-    assert!(l.takeover("b").is_err(), "the primary has not told a floor for this limit");
-    l.primary("a", 2, 200, &[]);
-    l.standby("b", 2, 169);
-    let said =
+    fixture.apply("a", &DataOp::Configure { max_loss }).unwrap();
+    assert!(
+        fixture.evaluate_takeover("b").is_err(),
+        "the primary has not reported a floor for this limit"
+    );
+    fixture.report_primary("a", 2, 200, &[]);
+    fixture.report_standby("b", 2, 169);
+    let expected =
         "a takeover would lose up to 41 transactions (estimate), but 5 s of writes may be lost";
-    assert_eq!(l.takeover("b").unwrap_err().to_string().replace("5s", "5 s"), said);
-    l.standby("b", 2, 170);
-    assert!(l.promote("b", 2, 169).is_err(), "the real position counts");
-    l.promote("b", 2, 170).unwrap();
+    assert_eq!(
+        fixture.evaluate_takeover("b").unwrap_err().to_string().replace("5s", "5 s"),
+        expected
+    );
+    fixture.report_standby("b", 2, 170);
+    assert!(fixture.promote("b", 2, 169).is_err(), "the real position counts");
+    fixture.promote("b", 2, 170).unwrap();
 }
 
 #[test]
-fn an_amount_is_shown_rounded_up_and_read_back() {
+fn amount_display_rounds_up_and_parses_back() {
     let bytes = [(0, "0B"), (1_025, "1025B"), (1 << 20, "1MiB"), (12_000_000, "12MiB")];
-    let bytes = bytes.map(|(count, text)| (Unit::Bytes.of(count), text));
-    for (amount, text) in [&bytes[..], &[(Unit::Transactions.of(7), "7tx")]].concat() {
+    let bytes = bytes.map(|(count, text)| (Unit::Bytes.amount(count), text));
+    for (amount, text) in [&bytes[..], &[(Unit::Transactions.amount(7), "7tx")]].concat() {
         assert_eq!(format!("{amount:#}"), text);
         for text in [text, &amount.to_string()] {
-            let read: Amount = text.parse().unwrap();
-            assert!(read.count >= amount.count && read.unit == amount.unit, "{text}");
+            let parsed: Amount = text.parse().unwrap();
+            assert!(parsed.count >= amount.count && parsed.unit == amount.unit, "{text}");
         }
     }
     for text in ["", "5", "5s", "1.5MiB", "-1B", "99999999999TiB", "16MB", "tx"] {
@@ -185,144 +255,163 @@ fn an_amount_is_shown_rounded_up_and_read_back() {
 }
 
 /// Site a has two nodes, and a.1 is the primary on timeline 2.
-fn with_nodes(bytes: u64) -> Ledger {
-    let mut l = Ledger::new(bytes);
-    let declare = DataOp::Declare { site: name("a"), copies: vec![name("a.1"), name("a.2")] };
-    l.apply("a", &declare).unwrap();
-    l.standby("a.1", 1, 100);
-    assert_eq!(l.takeover("a.1"), Err(Unfit::MayBeNewer(name("a.2"))));
-    l.standby("a.2", 1, 100);
-    l.promote("a.1", 1, 100).unwrap();
-    l
+fn two_node_fixture(max_loss_bytes: u64) -> Fixture {
+    let mut fixture = Fixture::new(max_loss_bytes);
+    let declare = DataOp::DeclareCopies {
+        site: parse_name("a"),
+        copies: vec![parse_name("a.1"), parse_name("a.2")],
+    };
+    fixture.apply("a", &declare).unwrap();
+    fixture.report_standby("a.1", 1, 100);
+    assert_eq!(
+        fixture.evaluate_takeover("a.1"),
+        Err(PromotionBlocker::OtherCopyMayBeNewer(parse_name("a.2")))
+    );
+    fixture.report_standby("a.2", 1, 100);
+    fixture.promote("a.1", 1, 100).unwrap();
+    fixture
 }
 
 #[test]
-fn a_node_outside_of_the_synchronous_set_is_not_promoted() {
-    let mut l = with_nodes(0);
-    l.primary("a.1", 2, 200, &["b"]);
-    l.standby("a.2", 2, 200);
-    assert!(matches!(l.promote("a.2", 2, 200), Err(DataSkip::Unfit(..))));
-    l.primary("a.1", 2, 200, &["a.2", "b"]);
-    l.promote("a.2", 2, 200).unwrap();
-    assert!(!l.0.is_primary(&name("a.1"), 2));
+fn zero_max_loss_refuses_promotion_of_asynchronous_node() {
+    let mut fixture = two_node_fixture(0);
+    fixture.report_primary("a.1", 2, 200, &["b"]);
+    fixture.report_standby("a.2", 2, 200);
+    assert!(matches!(fixture.promote("a.2", 2, 200), Err(DataOpError::NotPromotable(..))));
+    fixture.report_primary("a.1", 2, 200, &["a.2", "b"]);
+    fixture.promote("a.2", 2, 200).unwrap();
+    assert!(!fixture.0.is_primary(&parse_name("a.1"), 2));
 }
 
 #[test]
-fn a_move_between_nodes_loses_nothing_although_a_failover_may() {
-    let mut l = with_nodes(1_000);
-    l.primary("a.1", 2, 200, &[]);
-    l.standby("a.2", 2, 190);
-    assert!(l.takeover("a.2").is_ok());
-    l.standby("a.1", 2, 205);
-    assert!(matches!(l.promote("a.2", 2, 190), Err(DataSkip::Unfit(..))));
-    l.promote("a.2", 2, 205).unwrap();
+fn planned_move_between_nodes_allows_no_loss() {
+    let mut fixture = two_node_fixture(1_000);
+    fixture.report_primary("a.1", 2, 200, &[]);
+    fixture.report_standby("a.2", 2, 190);
+    assert!(fixture.evaluate_takeover("a.2").is_ok());
+    fixture.report_standby("a.1", 2, 205);
+    assert!(matches!(fixture.promote("a.2", 2, 190), Err(DataOpError::NotPromotable(..))));
+    fixture.promote("a.2", 2, 205).unwrap();
 }
 
 #[test]
-fn a_site_has_only_the_copies_that_it_has_declared() {
-    let mut l = with_nodes(0);
+fn undeclared_copies_are_rejected_and_forgotten() {
+    let mut fixture = two_node_fixture(0);
     for copy in ["a", "a.3", "b.1"] {
-        let op = DataOp::Report { copy: name(copy), after: 0, report: standby() };
-        assert_eq!(l.apply("a", &op), Err(DataSkip::NoSuchCopy(name(copy))));
+        let op = DataOp::Report { copy: parse_name(copy), revision: 0, report: standby_report() };
+        assert_eq!(fixture.apply("a", &op), Err(DataOpError::NoSuchCopy(parse_name(copy))));
     }
-    assert!(!DataOp::Declare { site: name("a"), copies: vec![name("b.1")] }.is_within_bounds());
-    l.primary("a.1", 2, 200, &["a.2"]);
-    l.apply("a", &DataOp::Declare { site: name("a"), copies: vec![name("a.1")] }).unwrap();
-    assert!(l.0.synchronous.is_empty());
-    assert_eq!(l.0.copies_at(&l.1), ["a.1", "b", "c"].map(name::<CopyName>));
+    assert!(
+        !DataOp::DeclareCopies { site: parse_name("a"), copies: vec![parse_name("b.1")] }
+            .is_within_bounds()
+    );
+    fixture.report_primary("a.1", 2, 200, &["a.2"]);
+    fixture
+        .apply(
+            "a",
+            &DataOp::DeclareCopies { site: parse_name("a"), copies: vec![parse_name("a.1")] },
+        )
+        .unwrap();
+    assert!(fixture.0.synchronous.is_empty());
+    assert_eq!(fixture.0.copies_at(&fixture.1), ["a.1", "b", "c"].map(parse_name::<CopyName>));
 }
 
 #[test]
-fn a_primary_that_must_not_be_alone_waits_for_another_site() {
-    let mut l = with_nodes(0);
-    l.standby("a.2", 2, 100);
-    let others = ["a.2", "b"].map(name);
-    let seen = Observation {
+fn wait_policy_requires_standby_at_another_site() {
+    let mut fixture = two_node_fixture(0);
+    fixture.report_standby("a.2", 2, 100);
+    let others = ["a.2", "b"].map(parse_name);
+    let observation = StoreObservation {
         role: CopyRole::Primary,
-        system: "db".to_owned(),
+        system_id: "db".to_owned(),
         position: Some(Position { timeline: 2, offset: 100 }),
-        replicas: [(name("a.2"), 100)].into(),
-        ..Observation::default()
+        replicas: [(parse_name("a.2"), 100)].into(),
+        ..StoreObservation::default()
     };
     let mut manager = CopyManager::default();
-    manager.when_alone = WhenAlone::Wait;
+    manager.no_standby_policy = NoStandbyPolicy::Wait;
     let step = loop {
-        let step = manager.next(&CopyScene {
-            me: &name("a.1"),
+        let step = manager.next_step(&CopyContext {
+            local_copy: &parse_name("a.1"),
             session: SessionId(1),
-            duty: Duty::Serve,
-            others: &others,
-            alive: &others[..1],
-            data: &l.0,
-            seen: &seen,
-            reserve: 10,
+            intent: ServiceIntent::Serve,
+            other_copies: &others,
+            live_copies: &others[..1],
+            data: &fixture.0,
+            observation: &observation,
+            ceiling_headroom: 10,
             floor: 0,
         });
         let Some(commit @ CopyStep::Commit(op)) = &step else { break step };
-        l.apply("a", op).unwrap();
-        manager.succeeded(commit);
+        fixture.apply("a", op).unwrap();
+        manager.on_step_succeeded(commit);
     };
-    assert_eq!(step, Some(CopyStep::Synchronize(others.into())));
+    assert_eq!(step, Some(CopyStep::SetSynchronous(others.into())));
 }
 
 #[test]
-fn the_stores_own_election_ranks_first_unless_the_ledger_would_refuse_that_copy() {
-    let mut l = with_nodes(0);
-    l.standby("a.2", 2, 100);
-    l.primary("a.1", 2, 100, &[]);
-    assert_eq!(rank(&l, "a.2", Some(true)), Rank::Unfit);
-    l.primary("a.1", 2, 100, &["a.2"]);
-    assert_eq!(rank(&l, "a.2", Some(true)), Rank::Elected);
-    assert_eq!(rank(&l, "a.2", Some(false)), Rank::Newest);
-    assert_eq!(rank(&l, "a.1", Some(false)), Rank::Primary);
+fn elected_copy_ranks_first_unless_ineligible() {
+    let mut fixture = two_node_fixture(0);
+    fixture.report_standby("a.2", 2, 100);
+    fixture.report_primary("a.1", 2, 100, &[]);
+    assert_eq!(promotion_rank(&fixture, "a.2", Some(true)), PromotionRank::Ineligible);
+    fixture.report_primary("a.1", 2, 100, &["a.2"]);
+    assert_eq!(promotion_rank(&fixture, "a.2", Some(true)), PromotionRank::Elected);
+    assert_eq!(promotion_rank(&fixture, "a.2", Some(false)), PromotionRank::Newest);
+    assert_eq!(promotion_rank(&fixture, "a.1", Some(false)), PromotionRank::Primary);
 }
 
 #[test]
-fn the_elected_copy_ranks_first_before_the_last_report_allows_the_first_grant() {
-    let mut l = Ledger::new(0);
-    let declare = DataOp::Declare { site: name("a"), copies: vec![name("a.1"), name("a.2")] };
-    l.apply("a", &declare).unwrap();
-    assert_eq!(rank(&l, "a.1", Some(true)), Rank::Elected);
-    l.standby("a.1", 1, 100);
-    l.standby("a.2", 1, 100);
-    l.0.copies.get_mut("b").unwrap().report = Report::default();
-    assert_eq!(rank(&l, "a.1", Some(true)), Rank::Elected);
-    l.standby("b", 1, 120);
-    assert_eq!(rank(&l, "a.1", Some(true)), Rank::Unfit);
+fn elected_copy_ranks_first_while_initial_reports_are_missing() {
+    let mut fixture = Fixture::new(0);
+    let declare = DataOp::DeclareCopies {
+        site: parse_name("a"),
+        copies: vec![parse_name("a.1"), parse_name("a.2")],
+    };
+    fixture.apply("a", &declare).unwrap();
+    assert_eq!(promotion_rank(&fixture, "a.1", Some(true)), PromotionRank::Elected);
+    fixture.report_standby("a.1", 1, 100);
+    fixture.report_standby("a.2", 1, 100);
+    fixture.0.copies.get_mut("b").unwrap().report = CopyReport::default();
+    assert_eq!(promotion_rank(&fixture, "a.1", Some(true)), PromotionRank::Elected);
+    fixture.report_standby("b", 1, 120);
+    assert_eq!(promotion_rank(&fixture, "a.1", Some(true)), PromotionRank::Ineligible);
 }
 
 #[test]
-fn neither_a_restart_nor_a_silent_cluster_disproves_an_election() {
-    let mut l = with_nodes(0);
-    let is_unknown =
-        |l: &Ledger, elected| with_scene(l, "a.2", elected, |scene| scene.is_election_unknown());
-    assert!(is_unknown(&l, None));
-    assert!(!is_unknown(&l, Some(true)));
-    l.0.copies.get_mut("a.2").unwrap().report = Report { role: CopyRole::Starting, ..standby() };
-    assert!(is_unknown(&l, Some(true)));
-    assert!(!is_unknown(&l, Some(false)));
+fn election_is_unknown_during_restart_or_without_response() {
+    let mut fixture = two_node_fixture(0);
+    let is_unknown = |fixture: &Fixture, elected| {
+        with_context(fixture, "a.2", elected, |context| context.is_election_unknown())
+    };
+    assert!(is_unknown(&fixture, None));
+    assert!(!is_unknown(&fixture, Some(true)));
+    fixture.0.copies.get_mut("a.2").unwrap().report =
+        CopyReport { role: CopyRole::Starting, ..standby_report() };
+    assert!(is_unknown(&fixture, Some(true)));
+    assert!(!is_unknown(&fixture, Some(false)));
 }
 
-fn rank(ledger: &Ledger, copy: &str, elected: Option<bool>) -> Rank {
-    with_scene(ledger, copy, elected, |scene| scene.rank())
+fn promotion_rank(fixture: &Fixture, copy: &str, elected: Option<bool>) -> PromotionRank {
+    with_context(fixture, copy, elected, |context| context.promotion_rank())
 }
 
-fn with_scene<T>(
-    ledger: &Ledger,
+fn with_context<T>(
+    fixture: &Fixture,
     copy: &str,
     elected: Option<bool>,
-    query: impl FnOnce(CopyScene<'_>) -> T,
+    query: impl FnOnce(CopyContext<'_>) -> T,
 ) -> T {
-    let others: Vec<_> = ledger.0.copies.keys().filter(|c| c.as_str() != copy).cloned().collect();
-    query(CopyScene {
-        me: &name(copy),
+    let others: Vec<_> = fixture.0.copies.keys().filter(|c| c.as_str() != copy).cloned().collect();
+    query(CopyContext {
+        local_copy: &parse_name(copy),
         session: SessionId(1),
-        duty: Duty::StandBy,
-        others: &others,
-        alive: &others,
-        data: &ledger.0,
-        seen: &Observation { elected, ..Observation::default() },
-        reserve: 10,
+        intent: ServiceIntent::StandBy,
+        other_copies: &others,
+        live_copies: &others,
+        data: &fixture.0,
+        observation: &StoreObservation { elected, ..StoreObservation::default() },
+        ceiling_headroom: 10,
         floor: 0,
     })
 }

@@ -1,165 +1,185 @@
-//! Leases: renewals sent, answers counted, and the deadlines that follow from them (R12, R15).
+//! Sends renewals, handles the responses and computes the lease deadlines (R12, R15).
 
 use std::time::Duration;
 
-use super::{HeldTicket, Holder, Request};
+use super::{HeldTicket, Holder, HolderRequest};
 use crate::ids::{ConfigIndex, MemberId, RenewalSeq};
 use crate::limits;
-use crate::message::{Answer, Refused, Renew, Verdict};
+use crate::message::{RenewRefusal, RenewRequest, RenewResponse, RenewVerdict};
 use crate::quorum;
 use crate::registry::Registry;
 use crate::rules;
 use crate::time::HolderTime;
 
 impl Holder {
-    /// A voter's answer. Answers to renewals that are not open, or of another session, are ignored.
-    pub fn answered(&mut self, now: HolderTime, voter: MemberId, answer: &Answer) {
-        if Some(answer.session) != self.session || !self.voters.contains(&voter) {
+    /// Ignores responses for another session or for a renewal that is no longer pending.
+    pub fn handle_renewal_response(
+        &mut self,
+        now: HolderTime,
+        voter: MemberId,
+        response: &RenewResponse,
+    ) {
+        if Some(response.session) != self.session || !self.voters.contains(&voter) {
             return;
         }
         let Some(lease) = self.leases.get_mut(&voter) else { return };
-        let Some(at) = lease.sent.iter().position(|(seq, _)| *seq == answer.seq) else { return };
-        let (_, sent) = lease.sent[at];
-        lease.sent.drain(..=at);
-        lease.rtt = Some(now.since(sent));
-        if let Some(finding) = self.audit.sample(voter, sent, now, answer.clock) {
-            self.findings.push_back(finding);
+        let Some(index) = lease.pending_renewals.iter().position(|(seq, _)| *seq == response.seq)
+        else {
+            return;
+        };
+        let (_, sent_at) = lease.pending_renewals[index];
+        lease.pending_renewals.drain(..=index);
+        lease.rtt = Some(now.since(sent_at));
+        if let Some(deviation) = self.audit.record_sample(voter, sent_at, now, response.voter_time)
+        {
+            self.clock_deviations.push_back(deviation);
         }
-        let mut named = Vec::new();
-        match &answer.verdict {
-            Verdict::Promised { promise, revoking, .. } => {
-                let from = rules::r12_lease_start(sent, now);
-                let end = from + self.timing.holder_time_of(*promise);
-                for (ticket, term) in revoking.iter().take(limits::MAX_REVOKING) {
-                    if let Some(h) = self.tickets.get_mut(ticket)
-                        && h.term == *term
+        let mut revoked_tickets = Vec::new();
+        match &response.verdict {
+            RenewVerdict::Promised { promise, revoking, .. } => {
+                let from = rules::r12_lease_start(sent_at, now);
+                let end = from + self.timing.usable_lease_for(*promise);
+                for (ticket, term) in revoking.iter().take(limits::MAX_FORCED_REVOKES) {
+                    if let Some(held) = self.tickets.get_mut(ticket)
+                        && held.term == *term
                     {
-                        h.frozen.entry(voter).or_insert(lease.until);
-                        named.push(*ticket);
+                        held.frozen_leases.entry(voter).or_insert(lease.expires_at);
+                        revoked_tickets.push(*ticket);
                     }
                 }
-                lease.until = lease.until.max(Some(end));
+                lease.expires_at = lease.expires_at.max(Some(end));
                 lease.last_refusal = None;
                 lease.renewals.promised += 1;
             }
-            Verdict::Refused(why) => {
-                lease.last_refusal = Some(*why);
+            RenewVerdict::Refused(reason) => {
+                lease.last_refusal = Some(*reason);
                 lease.renewals.refused += 1;
             }
         }
-        if let Verdict::Promised { config_index, .. } = &answer.verdict {
-            self.name_configuration(*config_index);
+        if let RenewVerdict::Promised { config_index, .. } = &response.verdict {
+            self.observe_configuration(*config_index);
         }
-        for ticket in named {
-            self.wake(ticket);
+        for ticket in revoked_tickets {
+            self.wake_ticket(ticket);
         }
-        self.reckon();
+        self.recompute_deadline();
     }
 
     /// Promises of an earlier generation must not start services in a new generation, which may not
     /// be on disk yet.
     pub(crate) fn forget_promises(&mut self) {
         self.leases.clear();
-        (self.inherited, self.deadline) = (None, None);
+        (self.inherited_deadline, self.lease_deadline) = (None, None);
     }
 
     /// Notes that some member's log has a configuration at `index`. If this member has committed
     /// another entry there, that configuration can never be committed. No quorum of it can decide
     /// anything, so it is ignored.
-    pub(super) fn name_configuration(&mut self, index: ConfigIndex) {
-        if !rules::r12_own_ledger_decides(index, self.settled) {
-            self.newest_named = self.newest_named.max(index);
+    pub(super) fn observe_configuration(&mut self, index: ConfigIndex) {
+        if !rules::r12_is_covered_by_local_commit(index, self.applied_index) {
+            self.newest_known_config = self.newest_known_config.max(index);
         }
     }
 
-    /// Notes that more entries are committed here.
-    pub(super) fn note_final(&mut self, registry: &Registry) {
-        self.settled = registry.applied();
-        self.settled_config = registry.config_index();
-        let overtaken = rules::r12_own_ledger_decides(self.newest_named, self.settled)
-            && self.newest_named > self.settled_config;
+    /// Stops waiting for an observed configuration once another entry is committed at its index.
+    pub(super) fn update_committed_config(&mut self, registry: &Registry) {
+        self.applied_index = registry.last_applied();
+        self.committed_config = registry.config_index();
+        let overtaken =
+            rules::r12_is_covered_by_local_commit(self.newest_known_config, self.applied_index)
+                && self.newest_known_config > self.committed_config;
         if overtaken {
-            self.newest_named = self.settled_config;
-            self.reckon();
+            self.newest_known_config = self.committed_config;
+            self.recompute_deadline();
         }
     }
 
-    /// R12: computes D from the leases, using the newest configuration that any answer named. D
-    /// does not change while this member lacks that configuration.
-    pub(super) fn reckon(&mut self) {
-        let newest = self.newest_named.max(self.settled_config);
+    /// Computes D from the voters' leases (R12). D does not change while a response has named a
+    /// configuration that the local log lacks.
+    pub(super) fn recompute_deadline(&mut self) {
+        let newest = self.newest_known_config.max(self.committed_config);
         if rules::r12_awaits_configuration(newest, self.config_index) {
             return;
         }
-        let majority = quorum::reached_by_majority(&self.voters, |v| {
-            self.leases.get(&v).and_then(|l| l.until)
+        let majority = quorum::reached_by_majority(&self.voters, |voter| {
+            self.leases.get(&voter).and_then(|l| l.expires_at)
         });
-        let own = rules::r12_deadline(majority, self.leases.values().filter_map(|l| l.until));
-        self.deadline = own.max(self.inherited);
+        let quorum_deadline =
+            rules::r12_lease_deadline(majority, self.leases.values().filter_map(|l| l.expires_at));
+        self.lease_deadline = quorum_deadline.max(self.inherited_deadline);
     }
 
-    pub(super) fn ticket_deadline(&self, h: &HeldTicket) -> Option<HolderTime> {
-        if h.frozen.is_empty() {
-            return self.deadline;
+    pub(super) fn ticket_deadline(&self, held: &HeldTicket) -> Option<HolderTime> {
+        if held.frozen_leases.is_empty() {
+            return self.lease_deadline;
         }
-        if h.capped.is_some() {
-            return h.capped;
+        if held.final_deadline.is_some() {
+            return held.final_deadline;
         }
-        let own = quorum::reached_by_majority(&self.voters, |v| match h.frozen.get(&v) {
-            Some(frozen) => *frozen,
-            None => self.leases.get(&v).and_then(|l| l.until),
+        let quorum_deadline = quorum::reached_by_majority(&self.voters, |voter| {
+            match held.frozen_leases.get(&voter) {
+                Some(frozen) => *frozen,
+                None => self.leases.get(&voter).and_then(|l| l.expires_at),
+            }
         });
-        own.max(self.inherited).min(self.deadline)
+        quorum_deadline.max(self.inherited_deadline).min(self.lease_deadline)
     }
 
-    /// D − W − B of a ticket with this stop budget (R14).
-    pub(super) fn stop_at(&self, budget: Duration, deadline: Option<HolderTime>) -> HolderTime {
+    /// The deadline D minus the watchdog time W and the stop budget B (R14).
+    pub(super) fn latest_stop_start(
+        &self,
+        budget: Duration,
+        deadline: Option<HolderTime>,
+    ) -> HolderTime {
         let budget = budget.min(self.timing.stop_budget);
         deadline.map_or(HolderTime::default(), |d| {
-            d.minus(self.timing.watchdog_stretched()).minus(budget)
+            d.minus(self.timing.watchdog_with_drift()).minus(budget)
         })
     }
 
-    pub(super) fn renew(&mut self, now: HolderTime, registry: &Registry) {
+    pub(super) fn renew_or_open_session(&mut self, now: HolderTime, registry: &Registry) {
         let Some(session) = self.session else {
-            if now >= self.next_open {
-                self.next_open = now + self.timing.renew_every;
-                if !self.leaving && self.is_able(now) && self.distrusted.is_none() {
+            if now >= self.next_session_request_at {
+                self.next_session_request_at = now + self.timing.renew_interval;
+                if !self.is_leaving && self.can_stop_services(now) && self.distrust_reason.is_none()
+                {
                     // An earlier session of this site belongs to a process that has ended. The site
                     // guarantees that; a single node does so by locking its data directory.
-                    self.requests.push_back(Request::Open(registry.session_of(&self.site)));
+                    self.requests.push_back(HolderRequest::OpenSession(
+                        registry.newest_open_session(&self.site),
+                    ));
                 }
             }
             return;
         };
-        if now < self.next_renewal {
+        if now < self.next_renewal_at {
             return;
         }
-        self.next_renewal = now + self.timing.renew_every;
-        if !rules::r15_may_renew(self.is_able(now)) || self.distrusted.is_some() {
+        self.next_renewal_at = now + self.timing.renew_interval;
+        if !rules::r15_may_renew(self.can_stop_services(now)) || self.distrust_reason.is_some() {
             return; // R15
         }
-        let fenced = self.leases.values().any(|l| l.last_refusal == Some(Refused::Fenced));
-        let taken = registry.session(session).map_or(0, |s| s.taken.len());
-        let crowded = taken >= limits::MAX_TAKEN;
-        if (fenced || crowded) && now >= self.next_open && !self.leaving {
-            // A minority has fenced this session and refuses it for good. Or the session has lost
-            // many tickets to forced revokes, and every answer names them. A new session fixes
-            // both.
-            self.next_open = now + self.timing.renew_every * 2;
-            self.supersede = Some(session);
-            self.requests.push_back(Request::Open(Some(session)));
+        let fenced = self.leases.values().any(|l| l.last_refusal == Some(RenewRefusal::Fenced));
+        let revoked_count = registry.session(session).map_or(0, |s| s.revoked_grants.len());
+        let too_many_revoked = revoked_count >= limits::REVOKES_BEFORE_NEW_SESSION;
+        if (fenced || too_many_revoked) && now >= self.next_session_request_at && !self.is_leaving {
+            // A new session is needed if a minority has fenced this one and refuses it permanently,
+            // or if it has lost so many tickets to forced revokes that listing them fills every
+            // response.
+            self.next_session_request_at = now + self.timing.renew_interval * 2;
+            self.session_to_supersede = Some(session);
+            self.requests.push_back(HolderRequest::OpenSession(Some(session)));
         }
-        let renew = Renew { session, seq: self.next_seq };
+        let renew = RenewRequest { session, seq: self.next_seq };
         self.next_seq = RenewalSeq(self.next_seq.0 + 1);
-        for v in &self.voters {
-            let lease = self.leases.entry(*v).or_default();
-            if lease.sent.len() >= limits::MAX_OPEN_RENEWALS {
-                lease.sent.pop_front();
+        for voter in &self.voters {
+            let lease = self.leases.entry(*voter).or_default();
+            if lease.pending_renewals.len() >= limits::MAX_PENDING_RENEWALS {
+                lease.pending_renewals.pop_front();
             }
-            lease.sent.push_back((renew.seq, now));
+            lease.pending_renewals.push_back((renew.seq, now));
             lease.renewals.sent += 1;
         }
-        self.requests.push_back(Request::Renew(renew));
+        self.requests.push_back(HolderRequest::Renew(renew));
     }
 }

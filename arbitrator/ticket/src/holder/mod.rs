@@ -3,122 +3,99 @@
 //!
 //! The holder counts from when it *sent* a renewal, and a voter from when it *received* it. So the
 //! holder's lease always ends first (I1). For each voter, the holder keeps the end of the lease
-//! from the newest answered renewal. The deadline D is the latest instant that a majority of these
-//! leases reach (R12).
+//! from the newest acknowledged renewal. The deadline D is the latest instant that a majority of
+//! these leases reach (R12).
 //!
-//! One answer covers all tickets, except those under a forced revoke. For each voter, such a ticket
-//! keeps the lease that it had before that voter first named it.
+//! One response covers all tickets, except those under a forced revoke. For each voter, such a
+//! ticket keeps the lease that it had before that voter first listed it.
 //!
-//! The holder decides, and the node carries out its orders. `Run` and `Stop` go to the resource
-//! runner. `Lease` goes to the guard and the kernel gate, which enforce D without this code. Status
-//! shows these protections as layers L0 to L2.
+//! The holder decides, and the node executes its commands. `Run` and `Stop` go to the resource
+//! runner. Lease deadlines go to the guard and the kernel gate, which enforce D without this code.
+//! Status shows these protections as layers L0 to L2.
 
-mod facts;
+mod digest;
 mod lease;
-mod review;
-mod view;
+mod registry_sync;
+mod tick;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::registry::Ticket;
 use crate::audit::{ClockAudit, ClockDeviation};
 use crate::ids::{
     ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, RenewalSeq, SessionId, Term, TicketId,
 };
-use crate::message::{Refused, Renew};
+use crate::message::{RenewRefusal, RenewRequest};
 use crate::registry::{Registry, SessionState};
 use crate::time::HolderTime;
 use crate::timing::Timing;
 
-/// Why dependents are told to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
     /// The lease ends and was not renewed (R14).
     LeaseEnding,
-    /// A handover was decided.
     Handover,
-    /// The ticket is being revoked by force.
     RevokedByForce,
-    /// The ledger says that it is not ours any more.
-    NotOurs,
-    /// This site is leaving.
+    /// The ledger no longer shows this session as the holder under this term.
+    NoLongerHeld,
+    /// The site is releasing all tickets in order to close its session.
     Leaving,
-    /// The clock audit found that this node's clock cannot be trusted.
-    Clock(String),
+    /// The node's clock failed the audit, or the member may no longer hold tickets for another
+    /// reason.
+    Distrusted(String),
 }
 
-/// What the holder tells its node.
+/// An instruction from the holder to the node's resource runner, guard or gate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum HolderCommand {
     /// Dependents of the ticket may run (R13, R18).
     Run {
-        /// Which ticket.
         ticket: TicketId,
-        /// Its term, for every agent and fence device.
+        /// The fencing token, passed to every resource agent and fence device.
         term: Term,
     },
-    /// Dependents must stop; the guard enforces it at `by`.
+    /// The ticket's dependents must stop.
     Stop {
-        /// Which ticket.
         ticket: TicketId,
         /// Term being given up or paused.
         term: Term,
-        /// Why.
-        why: StopReason,
-        /// When the guard steps in.
-        by: HolderTime,
-    },
-    /// The ticket is not this site's any more; forget it.
-    Forget {
-        /// Which ticket.
-        ticket: TicketId,
-        /// The term that ended.
-        term: Term,
-    },
-    /// This site is named as successor: prepare, start nothing.
-    Prepare {
-        /// Which ticket.
-        ticket: TicketId,
-    },
-    /// The session's deadline moved.
-    Lease {
-        /// D.
+        reason: StopReason,
+        /// The guard enforces the stop from this instant.
         deadline: HolderTime,
     },
-    /// The deadline of a ticket under a forced revoke. `Lease` no longer applies to that ticket.
-    TicketLease {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Its own D.
-        deadline: HolderTime,
-    },
+    /// This site no longer holds the ticket under `term`, so the node can drop its state.
+    Forget { ticket: TicketId, term: Term },
+    /// This site is the target of a move. It may prepare, but must not start anything yet.
+    Prepare { ticket: TicketId },
+    /// The deadline D has changed for all tickets that are not under a forced revoke.
+    SetSessionDeadline { deadline: HolderTime },
+    /// For a ticket under a forced revoke. The session's deadline no longer applies to it.
+    SetTicketDeadline { ticket: TicketId, deadline: HolderTime },
 }
 
-/// What the holder asks the member to do.
+/// Work that the member sends to the leader or the voters on the holder's behalf.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// Open a session, superseding this one of the same site.
-    Open(Option<SessionId>),
-    /// Close it.
-    Close(SessionId),
+pub enum HolderRequest {
+    /// Carries the site's earlier session to supersede, if there is one.
+    OpenSession(Option<SessionId>),
+    CloseSession(SessionId),
     /// Release a stopped ticket (R17).
     Release(TicketId, SessionId, Term),
     /// Send a renewal to every voter.
-    Renew(Renew),
+    Renew(RenewRequest),
 }
 
-/// What the runner has reported of a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ServicePhase {
     /// Granted to an earlier session of this site, whose services may still be running (R17).
     Inherited,
-    /// Nothing runs.
     Stopped,
-    /// Told to run.
+    /// `Run` has been issued.
     Running,
-    /// Told to stop, not confirmed yet.
+    /// `Stop` has been issued, and the runner has not confirmed it yet.
     Stopping,
 }
 
@@ -127,74 +104,68 @@ struct HeldTicket {
     term: Term,
     stop_budget: Duration,
     /// Loss policy freeze: the end of the lease stops nothing (manual tickets only).
-    freeze: bool,
-    phase: Phase,
-    /// Leases as they were when a voter first named the ticket as being revoked by force.
-    frozen: BTreeMap<MemberId, Option<HolderTime>>,
-    /// Its final deadline, set if the session was superseded during its forced revoke.
-    capped: Option<HolderTime>,
-    release_asked: Option<HolderTime>,
-    told_deadline: Option<HolderTime>,
-    /// Set while the ticket rests, which means that ticks skip it. See `Holder::resting`.
-    rests: Option<Rest>,
+    runs_without_lease: bool,
+    phase: ServicePhase,
+    /// Each voter's lease expiry from before that voter first reported the ticket's forced revoke.
+    frozen_leases: BTreeMap<MemberId, Option<HolderTime>>,
+    /// Set if the session was superseded during the ticket's forced revoke.
+    final_deadline: Option<HolderTime>,
+    release_requested_at: Option<HolderTime>,
+    announced_deadline: Option<HolderTime>,
+    /// Ticks skip the ticket while this is set.
+    parked_until: Option<WakeCondition>,
 }
 
-/// What a resting ticket waits for, besides an input that concerns it.
+/// The timer that wakes a parked ticket. An input that concerns the ticket always wakes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rest {
-    /// The end of the lease. The ticket runs, with this stop budget.
-    Lease(Duration),
-    /// This instant, when its pending release is requested again.
-    Release(HolderTime),
-    /// Nothing. It is stopping, or it runs regardless of the lease.
-    Nothing,
+enum WakeCondition {
+    /// The ticket is running and must start to stop in time for this stop budget.
+    LeaseEnding(Duration),
+    /// The pending release is requested again at this instant.
+    ReleaseRetry(HolderTime),
+    /// No timer: the ticket is stopping, or runs regardless of the lease.
+    InputOnly,
 }
 
 #[derive(Clone, Debug, Default)]
 struct VoterLease {
-    sent: VecDeque<(RenewalSeq, HolderTime)>,
-    until: Option<HolderTime>,
+    pending_renewals: VecDeque<(RenewalSeq, HolderTime)>,
+    expires_at: Option<HolderTime>,
     rtt: Option<Duration>,
-    last_refusal: Option<Refused>,
-    renewals: Renewals,
+    last_refusal: Option<RenewRefusal>,
+    renewals: RenewalCounts,
 }
 
 /// Counts of the renewals sent to a voter and of their outcomes, for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Renewals {
-    /// Sent to it.
+pub struct RenewalCounts {
     pub sent: u64,
-    /// Answered with a promise.
     pub promised: u64,
-    /// Refused.
     pub refused: u64,
 }
 
-/// What a voter looks like from here, for status and metrics.
+/// The holder's view of one voter, for status and metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VoterView {
-    /// Which voter.
+pub struct VoterLeaseStatus {
     pub voter: MemberId,
-    /// End of its lease.
-    pub until: Option<HolderTime>,
-    /// Round trip of its last answer.
+    pub expires_at: Option<HolderTime>,
+    /// Measured on the most recent response.
     pub rtt: Option<Duration>,
-    /// Its last refusal since the last promise.
-    pub refused: Option<Refused>,
-    /// Renewals that it was sent, and its answers.
-    pub renewals: Renewals,
+    /// Cleared by the next promise.
+    pub last_refusal: Option<RenewRefusal>,
+    pub renewals: RenewalCounts,
 }
 
-/// The evidence that this node can stop things (R15), with when it was last seen.
+/// Evidence that this node is still able to stop its services (R15).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Able {
+pub enum HealthSignal {
     /// A journal write succeeded.
     Journal,
     /// The resource runner answered.
     Runner,
 }
 
-/// The holder's half; see the module.
+/// The state machine that keeps a site's session and decides when its tickets' dependents may run.
 #[derive(Clone, Debug)]
 pub struct Holder {
     site: MemberName,
@@ -202,45 +173,42 @@ pub struct Holder {
     timing: Timing,
     voters: BTreeSet<MemberId>,
     config_index: ConfigIndex,
-    /// The newest configuration that an answer or this member's log named, and that may still be
-    /// committed.
-    newest_named: ConfigIndex,
+    /// The newest configuration seen in a response or in the local log that may still be committed.
+    newest_known_config: ConfigIndex,
     /// Entries up to this index are committed, and this member's copy of them is final.
-    settled: LogIndex,
-    /// The newest configuration that is final.
-    settled_config: ConfigIndex,
+    applied_index: LogIndex,
+    committed_config: ConfigIndex,
     session: Option<SessionId>,
-    supersede: Option<SessionId>,
-    inherited: Option<HolderTime>,
-    deadline: Option<HolderTime>,
-    told: Option<HolderTime>,
+    session_to_supersede: Option<SessionId>,
+    inherited_deadline: Option<HolderTime>,
+    lease_deadline: Option<HolderTime>,
+    announced_deadline: Option<HolderTime>,
     leases: BTreeMap<MemberId, VoterLease>,
     tickets: BTreeMap<TicketId, HeldTicket>,
-    prepared: BTreeSet<TicketId>,
+    prepared_tickets: BTreeSet<TicketId>,
     /// Tickets that an operator has revoked here without a majority.
-    withheld: BTreeSet<TicketId>,
+    locally_revoked: BTreeSet<TicketId>,
     next_seq: RenewalSeq,
-    next_renewal: HolderTime,
-    next_open: HolderTime,
-    able: BTreeMap<Able, HolderTime>,
+    next_renewal_at: HolderTime,
+    next_session_request_at: HolderTime,
+    last_healthy_at: BTreeMap<HealthSignal, HolderTime>,
     audit: ClockAudit,
-    distrusted: Option<String>,
-    leaving: bool,
-    left: bool,
-    /// The tickets that each tick checks. All others rest: only an input can change them before the
-    /// lease ends. So ten thousand running tickets cost as much as one.
-    restless: BTreeSet<TicketId>,
-    /// How many tickets rest until the lease ends, by stop budget. The longest budget is due first.
-    resting: BTreeMap<Duration, usize>,
-    /// When releases are asked for again.
-    releases: BTreeSet<(HolderTime, TicketId)>,
-    orders: VecDeque<Order>,
-    requests: VecDeque<Request>,
-    findings: VecDeque<ClockDeviation>,
+    distrust_reason: Option<String>,
+    is_leaving: bool,
+    has_left: bool,
+    /// The tickets that each tick checks. All others are parked, so ten thousand running tickets
+    /// cost as much as one.
+    awake_tickets: BTreeSet<TicketId>,
+    /// Counts the tickets that are parked until the lease ends. The longest budget is due first.
+    parked_by_stop_budget: BTreeMap<Duration, usize>,
+    release_retries: BTreeSet<(HolderTime, TicketId)>,
+    commands: VecDeque<HolderCommand>,
+    requests: VecDeque<HolderRequest>,
+    clock_deviations: VecDeque<ClockDeviation>,
 }
 
 impl Holder {
-    /// A holder without a session. `now` starts its able-to-stop evidence as absent.
+    /// The holder requests no session until both health signals have been recorded (R15).
     pub fn new(site: MemberName, incarnation: Incarnation, timing: Timing) -> Self {
         Self {
             site,
@@ -248,32 +216,32 @@ impl Holder {
             timing,
             voters: BTreeSet::new(),
             config_index: ConfigIndex(0),
-            newest_named: ConfigIndex(0),
-            settled: LogIndex(0),
-            settled_config: ConfigIndex(0),
+            newest_known_config: ConfigIndex(0),
+            applied_index: LogIndex(0),
+            committed_config: ConfigIndex(0),
             session: None,
-            supersede: None,
-            inherited: None,
-            deadline: None,
-            told: None,
+            session_to_supersede: None,
+            inherited_deadline: None,
+            lease_deadline: None,
+            announced_deadline: None,
             leases: BTreeMap::new(),
             tickets: BTreeMap::new(),
-            prepared: BTreeSet::new(),
-            withheld: BTreeSet::new(),
+            prepared_tickets: BTreeSet::new(),
+            locally_revoked: BTreeSet::new(),
             next_seq: RenewalSeq(1),
-            next_renewal: HolderTime::default(),
-            next_open: HolderTime::default(),
-            able: BTreeMap::new(),
+            next_renewal_at: HolderTime::default(),
+            next_session_request_at: HolderTime::default(),
+            last_healthy_at: BTreeMap::new(),
             audit: ClockAudit::new(timing),
-            distrusted: None,
-            leaving: false,
-            left: false,
-            restless: BTreeSet::new(),
-            resting: BTreeMap::new(),
-            releases: BTreeSet::new(),
-            orders: VecDeque::new(),
+            distrust_reason: None,
+            is_leaving: false,
+            has_left: false,
+            awake_tickets: BTreeSet::new(),
+            parked_by_stop_budget: BTreeMap::new(),
+            release_retries: BTreeSet::new(),
+            commands: VecDeque::new(),
             requests: VecDeque::new(),
-            findings: VecDeque::new(),
+            clock_deviations: VecDeque::new(),
         }
     }
 
@@ -281,46 +249,41 @@ impl Holder {
     pub fn session(&self) -> Option<SessionId> {
         self.session
     }
-    /// D, as far as known.
-    pub fn deadline_d(&self) -> Option<HolderTime> {
-        self.deadline
+    /// The deadline D (R12), or `None` until a majority has promised.
+    pub fn lease_deadline(&self) -> Option<HolderTime> {
+        self.lease_deadline
     }
-    /// Whether the session has been closed after `leave`.
+    /// Returns true once the session has closed after `leave`.
     pub fn has_left(&self) -> bool {
-        self.left
+        self.has_left
     }
-    /// Why this node's clock is not trusted, if so.
-    pub fn distrusted(&self) -> Option<&str> {
-        self.distrusted.as_deref()
+    pub fn distrust_reason(&self) -> Option<&str> {
+        self.distrust_reason.as_deref()
     }
-    /// The voters as seen from here.
-    pub fn voters(&self) -> impl Iterator<Item = VoterView> + '_ {
-        self.voters.iter().map(|v| {
-            let l = self.leases.get(v).cloned().unwrap_or_default();
-            VoterView {
-                voter: *v,
-                until: l.until,
-                rtt: l.rtt,
-                refused: l.last_refusal,
-                renewals: l.renewals,
+    pub fn voter_leases(&self) -> impl Iterator<Item = VoterLeaseStatus> + '_ {
+        self.voters.iter().map(|voter| {
+            let lease = self.leases.get(voter).cloned().unwrap_or_default();
+            VoterLeaseStatus {
+                voter: *voter,
+                expires_at: lease.expires_at,
+                rtt: lease.rtt,
+                last_refusal: lease.last_refusal,
+                renewals: lease.renewals,
             }
         })
     }
-    /// Next order for the node.
-    pub fn poll_order(&mut self) -> Option<Order> {
-        self.orders.pop_front()
+    pub fn poll_command(&mut self) -> Option<HolderCommand> {
+        self.commands.pop_front()
     }
-    /// Next request to the member.
-    pub fn poll_request(&mut self) -> Option<Request> {
+    pub fn poll_request(&mut self) -> Option<HolderRequest> {
         self.requests.pop_front()
     }
-    /// Next finding of the clock audit.
-    pub fn poll_finding(&mut self) -> Option<ClockDeviation> {
-        self.findings.pop_front()
+    pub fn poll_clock_deviation(&mut self) -> Option<ClockDeviation> {
+        self.clock_deviations.pop_front()
     }
 
-    /// The newest configuration in this member's log, and the lease times in it.
-    pub fn configuration(
+    /// Takes the newest configuration in the local log, committed or not.
+    pub fn set_configuration(
         &mut self,
         index: ConfigIndex,
         voters: BTreeSet<MemberId>,
@@ -329,86 +292,88 @@ impl Holder {
         // A second voter has promised nothing yet. The deadline stays valid meanwhile: each
         // majority of the two includes the first one.
         if self.voters.len() == 1 && voters.len() == 2 && self.voters.is_subset(&voters) {
-            self.cap_frozen();
-            self.inherited = self.deadline;
+            self.cap_revoked_deadlines();
+            self.inherited_deadline = self.lease_deadline;
         }
         self.config_index = index;
-        self.name_configuration(index);
-        self.leases.retain(|v, _| voters.contains(v));
+        self.observe_configuration(index);
+        self.leases.retain(|voter, _| voters.contains(voter));
         self.voters = voters;
         self.timing = timing;
         self.audit.set_timing(timing);
-        self.reckon();
-        self.wake_all();
+        self.recompute_deadline();
+        self.wake_all_tickets();
     }
 
-    /// R15: evidence that this node can stop things.
-    pub fn able(&mut self, now: HolderTime, what: Able) {
-        let before = self.is_able(now);
-        self.able.insert(what, now);
-        if !before && self.is_able(now) {
-            self.open_at_once();
+    /// Must be called regularly for each signal, or the holder stops renewing (R15).
+    pub fn record_health(&mut self, now: HolderTime, signal: HealthSignal) {
+        let was_healthy = self.can_stop_services(now);
+        self.last_healthy_at.insert(signal, now);
+        if !was_healthy && self.can_stop_services(now) {
+            self.expedite_session_request();
         }
     }
 
     /// Requests a session now instead of one renewal period later. Call it when an obstacle to
     /// opening one may have gone.
-    pub fn open_at_once(&mut self) {
+    pub fn expedite_session_request(&mut self) {
         if self.session.is_none() {
-            self.next_open = HolderTime::default();
+            self.next_session_request_at = HolderTime::default();
         }
     }
 
-    /// R15: whether all evidence is fresh. Evidence lasts for two renewal periods. So that one late
-    /// write does not cost a lease, it lasts at least one second, or half the lease if that is
-    /// less.
-    pub fn is_able(&self, now: HolderTime) -> bool {
-        let floor = Duration::from_secs(1).min(self.timing.holder_time() / 2);
-        let fresh = (self.timing.renew_every * 2).max(floor);
-        [Able::Journal, Able::Runner]
+    /// Returns true if all health signals are fresh (R15). A signal lasts two renewal periods. So
+    /// that one slow write does not cost the lease, it lasts at least one second, or half the lease
+    /// if that is less.
+    pub fn can_stop_services(&self, now: HolderTime) -> bool {
+        let floor = Duration::from_secs(1).min(self.timing.usable_lease() / 2);
+        let max_age = (self.timing.renew_interval * 2).max(floor);
+        [HealthSignal::Journal, HealthSignal::Runner]
             .iter()
-            .all(|a| self.able.get(a).is_some_and(|t| now.since(*t) <= fresh))
+            .all(|a| self.last_healthy_at.get(a).is_some_and(|t| now.since(*t) <= max_age))
     }
 
-    /// This member may not hold any more: everything is stopped and nothing is renewed.
-    pub fn distrust(&mut self, why: &str) {
-        self.distrusted.get_or_insert_with(|| why.to_owned());
-        self.wake_all();
+    /// Stops all tickets and ends renewals until the process restarts. The first reason is kept.
+    pub fn mark_distrusted(&mut self, reason: &str) {
+        self.distrust_reason.get_or_insert_with(|| reason.to_owned());
+        self.wake_all_tickets();
     }
 
-    /// Sets or clears the order to keep a ticket stopped while the ledger shows it as this site's.
-    pub(crate) fn withhold(&mut self, ticket: TicketId, stopped: bool) {
-        if stopped {
-            self.withheld.insert(ticket);
+    /// A locally revoked ticket stays stopped although the ledger still shows this site as its
+    /// holder.
+    pub(crate) fn set_locally_revoked(&mut self, ticket: TicketId, revoked: bool) {
+        if revoked {
+            self.locally_revoked.insert(ticket);
         } else {
-            self.withheld.remove(&ticket);
+            self.locally_revoked.remove(&ticket);
         }
-        self.wake(ticket);
+        self.wake_ticket(ticket);
     }
 
-    pub(crate) fn withheld(&self) -> impl Iterator<Item = TicketId> + '_ {
-        self.withheld.iter().copied()
+    pub(crate) fn locally_revoked(&self) -> impl Iterator<Item = TicketId> + '_ {
+        self.locally_revoked.iter().copied()
     }
 
-    /// The site gives everything up and closes its session.
+    /// Starts to stop and release all tickets, then closes the session.
     pub fn leave(&mut self) {
-        self.leaving = true;
-        self.wake_all();
+        self.is_leaving = true;
+        self.wake_all_tickets();
     }
 
     /// Asserts what must hold after every step.
     ///
     /// # Panics
     /// When an invariant is broken.
-    pub fn invariants(&self, now: HolderTime, registry: &Registry) {
-        self.rest_is_known();
-        for (id, h) in &self.tickets {
-            if h.phase == Phase::Running {
-                let within = now < self.stop_at(h.stop_budget, self.ticket_deadline(h));
-                assert!(within || h.freeze, "runs_within_lease (R13)");
-                let holder = registry.ticket(*id).and_then(|t| t.holder());
+    pub fn assert_invariants(&self, now: HolderTime, registry: &Registry) {
+        self.assert_parking_invariants();
+        for (id, held) in &self.tickets {
+            if held.phase == ServicePhase::Running {
+                let within =
+                    now < self.latest_stop_start(held.stop_budget, self.ticket_deadline(held));
+                assert!(within || held.runs_without_lease, "runs_within_lease (R13)");
+                let holder = registry.ticket(*id).and_then(Ticket::holder);
                 assert!(
-                    holder.is_some_and(|(s, _, t)| Some(s) == self.session && t == h.term),
+                    holder.is_some_and(|g| Some(g.session) == self.session && g.term == held.term),
                     "runs_only_what_the_log_shows (R13)"
                 );
                 let open = self.session.and_then(|s| registry.session(s));

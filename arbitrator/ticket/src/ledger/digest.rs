@@ -7,96 +7,131 @@
 
 use std::hash::{Hash, Hasher};
 
-use super::follower::Incoming;
-use super::leader::Leading;
-use super::progress::{Mode, Progress};
-use super::{Durability, Ledger, State};
+use super::follower::IncomingSnapshot;
+use super::leader::LeaderState;
+use super::progress::{FollowerProgress, ReplicationMode};
+use super::{Ledger, PersistProgress, RoleState};
 use crate::ids::LogIndex;
 use crate::time::VoterTime;
 
 impl Ledger {
-    /// Everything on which its future depends.
+    /// Hashes all state that affects future behaviour.
     ///
     /// # Panics
-    /// When effects are left: the driver's contract is to drain them after each call.
-    pub fn digest(&self, now: VoterTime, into: &mut impl Hasher) {
+    ///
+    /// Panics if the driver has not drained all effects.
+    pub fn hash_state(&self, now: VoterTime, hasher: &mut impl Hasher) {
         let Self {
             settings,
             now: _,
-            hard,
-            hard_dirty,
+            hard_state,
+            hard_state_dirty,
             log,
-            commit,
-            durability,
+            commit_index,
+            persist_progress,
             state,
             leader,
-            announced,
-            leader_heard,
-            election_at,
-            attempt: _, // only makes silences differ
-            incoming,
+            announced_leader,
+            last_leader_contact,
+            election_deadline,
+            election_timer_resets: _, // only randomizes election timeouts
+            incoming_snapshot,
             voters_changed_at,
             wall_ms,
             effects,
         } = self;
         assert!(effects.is_empty(), "effects are drained after each call");
-        (settings.me, settings.may_lead, hard_dirty, commit, leader, announced, wall_ms).hash(into);
-        (hard.raft_term, hard.voted_for, hard.commit).hash(into);
-        let heard = |t: VoterTime| now.since(t) < settings.election_min;
-        (leader_heard.is_some_and(heard), election_at.is_some()).hash(into);
-        let waits = |t: VoterTime| now.since(t) < settings.change_wait;
-        voters_changed_at.is_some_and(waits).hash(into);
-        (log.covered(), log.base(), log.raft_term_at(log.base())).hash(into);
-        log.between(LogIndex(0), log.last_index()).for_each(|e| e.hash(into));
-        durability.digest(into);
-        if let Some(Incoming { identity, bytes }) = incoming {
-            (identity, bytes).hash(into);
+        (
+            settings.local_id,
+            settings.may_lead,
+            hard_state_dirty,
+            commit_index,
+            leader,
+            announced_leader,
+            wall_ms,
+        )
+            .hash(hasher);
+        (hard_state.raft_term, hard_state.voted_for, hard_state.commit_hint).hash(hasher);
+        let is_recent = |t: VoterTime| now.since(t) < settings.min_election_timeout;
+        (last_leader_contact.is_some_and(is_recent), election_deadline.is_some()).hash(hasher);
+        let waits = |t: VoterTime| now.since(t) < settings.voter_change_delay;
+        voters_changed_at.is_some_and(waits).hash(hasher);
+        (log.snapshot_index(), log.base_index(), log.raft_term_at(log.base_index())).hash(hasher);
+        log.entries_between(LogIndex(0), log.last_index()).for_each(|e| e.hash(hasher));
+        persist_progress.hash_state(hasher);
+        if let Some(IncomingSnapshot { identity, bytes }) = incoming_snapshot {
+            (identity, bytes).hash(hasher);
         }
         match state {
-            State::Follower => 0_u8.hash(into),
-            State::PreCandidate(b) => (1_u8, &b.granted).hash(into),
-            State::Candidate(b) => {
-                let own = b.own_record.saturating_sub(durability.durable);
-                (2_u8, &b.granted, own).hash(into);
+            RoleState::Follower => 0_u8.hash(hasher),
+            RoleState::PreCandidate(tally) => (1_u8, &tally.granted_by).hash(hasher),
+            RoleState::Candidate(tally) => {
+                let records_until_vote =
+                    tally.self_vote_record.saturating_sub(persist_progress.durable_records);
+                (2_u8, &tally.granted_by, records_until_vote).hash(hasher);
             }
-            State::Leader(l) => {
-                3_u8.hash(into);
-                self.digest_of_leading(l, now, into);
+            RoleState::Leader(leader_state) => {
+                3_u8.hash(hasher);
+                self.hash_leader_state(leader_state, now, hasher);
             }
         }
     }
 
-    fn digest_of_leading(&self, leading: &Leading, now: VoterTime, into: &mut impl Hasher) {
-        let Leading { progress, noop, round, reads, heartbeat_at: _, transfer } = leading;
-        (noop, round).hash(into);
+    fn hash_leader_state(
+        &self,
+        leader_state: &LeaderState,
+        now: VoterTime,
+        hasher: &mut impl Hasher,
+    ) {
+        let LeaderState {
+            progress,
+            noop_index: noop,
+            read_round: round,
+            pending_reads: reads,
+            next_heartbeat_at: _,
+            transfer,
+        } = leader_state;
+        (noop, round).hash(hasher);
         for r in reads {
-            (r.context, r.round, r.index).hash(into);
+            (r.context, r.round, r.index).hash(hasher);
         }
         if let Some(t) = transfer {
-            (t.to, t.asked, t.until <= now).hash(into);
+            (t.successor, t.timeout_now_sent, t.deadline <= now).hash(hasher);
         }
         for (id, p) in progress {
-            // `last_heard` only decides when a leader steps down, which a model always allows.
-            let Progress { matched, next, mode, last_heard: _, round, commit_told } = p;
-            (id, matched, next, round, commit_told).hash(into);
+            // `last_reply_at` only decides when a leader steps down, which a model always allows.
+            let FollowerProgress {
+                match_index: matched,
+                next_index: next,
+                mode,
+                last_reply_at: _,
+                acked_round: round,
+                sent_commit_index,
+            } = p;
+            (id, matched, next, round, sent_commit_index).hash(hasher);
             match mode {
-                Mode::Probe { asked } => (0_u8, asked).hash(into),
-                Mode::Stream { inflight } => (1_u8, inflight).hash(into),
-                Mode::Snapshot { snapshot, offset, sent } => {
-                    let overdue = now.since(*sent) >= self.settings.election_min;
-                    (2_u8, snapshot.last_index, offset, overdue).hash(into);
+                ReplicationMode::Probe { is_pending } => (0_u8, is_pending).hash(hasher),
+                ReplicationMode::Stream { inflight } => (1_u8, inflight).hash(hasher),
+                ReplicationMode::Snapshot { snapshot, offset, sent_at } => {
+                    let overdue = now.since(*sent_at) >= self.settings.min_election_timeout;
+                    (2_u8, snapshot.last_index, offset, overdue).hash(hasher);
                 }
             }
         }
     }
 }
 
-impl Durability {
-    fn digest(&self, into: &mut impl Hasher) {
-        let Self { emitted, durable, index, pending } = self;
-        (emitted - durable, index).hash(into);
+impl PersistProgress {
+    fn hash_state(&self, hasher: &mut impl Hasher) {
+        let Self {
+            emitted_records: emitted,
+            durable_records: durable,
+            durable_index: index,
+            pending_records: pending,
+        } = self;
+        (emitted - durable, index).hash(hasher);
         for (n, covers) in pending {
-            (n.saturating_sub(*durable), covers).hash(into);
+            (n.saturating_sub(*durable), covers).hash(hasher);
         }
     }
 }
@@ -106,31 +141,39 @@ mod tests {
     use std::hash::DefaultHasher;
 
     use super::super::testing::*;
-    use super::super::{LedgerDurable, LedgerSettings};
+    use super::super::{DurableLedger, LedgerSettings};
     use super::*;
 
-    fn digest(l: &Ledger, now: u64) -> u64 {
+    fn state_digest(node: &Ledger, now: u64) -> u64 {
         let mut h = DefaultHasher::new();
-        l.digest(at(now), &mut h);
+        node.hash_state(at_ms(now), &mut h);
         h.finish()
     }
 
     #[test]
-    fn only_what_changes_the_future_changes_the_digest() {
-        let mut l = ledger(3);
-        drain(&mut l);
-        let other = LedgerSettings { seed: 99, ..settings(1) };
+    fn digest_ignores_seed_and_clock_but_tracks_leader_contact() {
+        let mut node = founding_ledger(3);
+        drain_effects(&mut node);
+        let other = LedgerSettings { seed: 99, ..settings_for(1) };
         let mut same = Ledger::new(
             other,
-            LedgerDurable::founding(configuration(3).with_simulated_keys()),
-            at(5_000),
+            DurableLedger::from_founding(config_with_voters(3).with_simulated_keys()),
+            at_ms(5_000),
         );
-        drain(&mut same);
-        assert_eq!(digest(&l, 0), digest(&same, 5_000), "other clocks, other silences");
-        l.receive(at(1), crate::ids::MemberId(2), append(1, (1, 0), &[], 1));
-        drain(&mut l);
-        let heard = digest(&l, 2);
-        assert_eq!(heard, digest(&l, 100));
-        assert_ne!(heard, digest(&l, 101), "a leader heard lately is a reason to refuse votes");
+        drain_effects(&mut same);
+        assert_eq!(
+            state_digest(&node, 0),
+            state_digest(&same, 5_000),
+            "clock and seed are irrelevant"
+        );
+        node.receive(at_ms(1), crate::ids::MemberId(2), append_request(1, (1, 0), &[], 1));
+        drain_effects(&mut node);
+        let with_live_leader = state_digest(&node, 2);
+        assert_eq!(with_live_leader, state_digest(&node, 100));
+        assert_ne!(
+            with_live_leader,
+            state_digest(&node, 101),
+            "a leader heard lately is a reason to refuse votes"
+        );
     }
 }

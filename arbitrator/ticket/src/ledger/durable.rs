@@ -1,51 +1,48 @@
-//! What a voter must not forget, and how it is read back.
+//! The ledger's persistent state, and its replay from the journal.
 //!
 //! The journal holds [`LedgerRecord`]s in the order in which the ledger emitted them. Replaying
-//! them in that order gives [`LedgerDurable`], from which a ledger starts. A journal that this code
+//! them in that order gives [`DurableLedger`], from which a ledger starts. A journal that this code
 //! wrote always replays without an error. One that fails is no longer this voter's state (R5a). So
 //! replay never repairs a broken sequence. It returns an error with the numbers involved.
 //!
 //! Invariants of the result:
-//! - Entries have no gaps, and begin at most [`LOG_KEEP_ENTRIES`] before the snapshot's end.
+//! - Entries have no gaps, and begin at most [`MAX_RETAINED_ENTRIES`] before the snapshot's end.
 //! - Raft terms never decrease along the log.
 //! - The hard state never goes back.
 //! - An entry that was known to be committed is never replaced.
 
 use serde::{Deserialize, Serialize};
 
-use crate::configuration::{Configuration, Founding};
+use crate::configuration::{Configuration, FoundingConfiguration};
 use crate::entry::{Entry, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
-use crate::limits::LOG_KEEP_ENTRIES;
+use crate::limits::MAX_RETAINED_ENTRIES;
 
 /// The state that binds a voter: it votes once per Raft term and never returns to an older one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
-    /// Newest Raft term taken part in.
     pub raft_term: RaftTerm,
-    /// Who got the vote of that Raft term.
+    /// Applies to `raft_term` only.
     pub voted_for: Option<MemberId>,
     /// The commit index when this was written. It is a hint and may lag. It only lets a restarted
     /// member apply old entries without waiting for a leader.
-    pub commit: LogIndex,
+    pub commit_hint: LogIndex,
 }
 
-/// The state of everything up to an entry, in place of the entries.
+/// Replaces a prefix of the log with the state that results from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Last entry that it covers.
+    /// The last entry included in `state`.
     pub last_index: LogIndex,
-    /// Raft term of that entry.
     pub last_raft_term: RaftTerm,
-    /// Newest configuration at that entry.
+    /// The configuration in force at `last_index`.
     pub configuration: Configuration,
-    /// Entry that brought it.
+    /// The entry that introduced `configuration`.
     pub config_index: ConfigIndex,
-    /// The registry's bytes; the ledger does not look inside.
+    /// The serialized registry, opaque to the ledger.
     pub state: Vec<u8>,
 }
 
-/// One record of the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "records are moved once, into the journal")]
 pub enum LedgerRecord {
@@ -58,61 +55,51 @@ pub enum LedgerRecord {
     Snapshot(Snapshot),
 }
 
-/// Why a ledger cannot start from a journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// Raft term, vote or commit fell.
+    /// The Raft term or commit index decreased, or a vote changed within its Raft term.
     #[error(
-        "hard state goes back from {old:?} to {new:?}; the journal is not this voter's memory; \
+        "hard state goes back from {old:?} to {new:?}; the journal is damaged; \
          re-admit the member under a new store (R5a)"
     )]
-    HardStateBack {
-        /// Before.
-        old: HardState,
-        /// In the record.
-        new: HardState,
-    },
+    HardStateRegressed { old: HardState, new: HardState },
     /// Entries leave a gap, are empty, overlap a snapshot, or their Raft terms fall.
     #[error(
-        "entries from {first} do not follow a log that ends at {last} ({why}); the journal is \
+        "entries from {first} do not follow a log that ends at {last} ({reason}); the journal is \
          damaged; re-admit the member under a new store (R5a)"
     )]
-    Entries {
+    InvalidEntries {
         /// First index in the record; 0 for an empty record.
         first: LogIndex,
-        /// End of the log before.
+        /// The last index of the log before the record.
         last: LogIndex,
-        /// The rule broken.
-        why: &'static str,
+        reason: &'static str,
     },
     /// A snapshot older than the present one, or at odds with committed entries.
     #[error(
-        "a snapshot at {index} does not follow ({why}); the journal is damaged; re-admit the \
-         member under a new store (R5a)"
+        "a snapshot at {index} does not fit the log ({reason}); the journal is damaged; \
+         re-admit the member under a new store (R5a)"
     )]
-    Snapshot {
-        /// Its last entry.
+    InvalidSnapshot {
+        /// The last entry that the snapshot covers.
         index: LogIndex,
-        /// The rule broken.
-        why: &'static str,
+        reason: &'static str,
     },
 }
 
 /// A ledger's durable state, as read from the journal. The default is the state of a joining
 /// member, which learns everything from a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LedgerDurable {
-    /// Votes.
-    pub hard: HardState,
-    /// Newest snapshot.
+pub struct DurableLedger {
+    pub hard_state: HardState,
     pub snapshot: Option<Snapshot>,
-    /// Entries after it, and a tail before its end.
+    /// The entries after the snapshot, preceded by a retained tail of those that it covers.
     pub entries: Vec<Entry>,
 }
 
-impl LedgerDurable {
+impl DurableLedger {
     /// The state of a founding voter: entry 1, which is the same at all founders.
-    pub fn founding(founding: Founding) -> Self {
+    pub fn from_founding(founding: FoundingConfiguration) -> Self {
         let payload = Payload::Founding(Box::new(founding));
         let entry = Entry { index: LogIndex(1), raft_term: RaftTerm(0), wall_ms: 0, payload };
         Self { entries: vec![entry], ..Self::default() }
@@ -120,87 +107,99 @@ impl LedgerDurable {
 
     /// Index of the last entry, or of the snapshot when none follow.
     pub fn last_index(&self) -> LogIndex {
-        self.last().0
+        self.last_index_and_term().0
     }
 
-    fn last(&self) -> (LogIndex, RaftTerm) {
-        let of_snapshot = self.snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term));
-        self.entries.last().map(|e| (e.index, e.raft_term)).or(of_snapshot).unwrap_or_default()
+    fn last_index_and_term(&self) -> (LogIndex, RaftTerm) {
+        let snapshot_end = self.snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term));
+        self.entries.last().map(|e| (e.index, e.raft_term)).or(snapshot_end).unwrap_or_default()
     }
 
-    fn at(&self, index: LogIndex) -> Option<&Entry> {
+    fn entry(&self, index: LogIndex) -> Option<&Entry> {
         let first = self.entries.first()?.index;
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
     /// The records that rebuild this state, for the start of a fresh journal. They omit the tail
     /// before the snapshot's end, which only saves slow followers a snapshot.
-    pub fn records(&self) -> Vec<LedgerRecord> {
-        let mut records = vec![LedgerRecord::HardState(self.hard)];
-        let covered = self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index);
+    pub fn to_records(&self) -> Vec<LedgerRecord> {
+        let mut records = vec![LedgerRecord::HardState(self.hard_state)];
+        let snapshot_index = self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index);
         records.extend(self.snapshot.clone().map(LedgerRecord::Snapshot));
-        let rest: Vec<_> = self.entries.iter().filter(|e| e.index > covered).cloned().collect();
+        let rest: Vec<_> =
+            self.entries.iter().filter(|e| e.index > snapshot_index).cloned().collect();
         if !rest.is_empty() {
             records.push(LedgerRecord::Entries(rest));
         }
         records
     }
 
-    /// Replays the next record of the journal. For any record, this either keeps the invariants or
-    /// returns an error and changes nothing.
+    /// Applies the next record of the journal. An error leaves the state unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record would break one of the invariants in the module documentation.
     pub fn replay(&mut self, record: LedgerRecord) -> Result<(), ReplayError> {
         match record {
-            LedgerRecord::HardState(new) => self.replay_hard(new),
+            LedgerRecord::HardState(new) => self.replay_hard_state(new),
             LedgerRecord::Entries(new) => self.replay_entries(new),
             LedgerRecord::Snapshot(new) => self.replay_snapshot(new),
         }
     }
 
     /// Runs the checks that are possible only after the last record.
-    pub fn check(&self) -> Result<(), ReplayError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log ends before the recorded commit index.
+    pub fn validate(&self) -> Result<(), ReplayError> {
         let last = self.last_index();
-        if self.hard.commit > last {
-            let why = "entries known to be committed are missing";
-            return Err(ReplayError::Entries { first: self.hard.commit, last, why });
+        if self.hard_state.commit_hint > last {
+            let reason = "entries known to be committed are missing";
+            return Err(ReplayError::InvalidEntries {
+                first: self.hard_state.commit_hint,
+                last,
+                reason,
+            });
         }
         Ok(())
     }
 
-    fn replay_hard(&mut self, new: HardState) -> Result<(), ReplayError> {
-        let old = self.hard;
+    fn replay_hard_state(&mut self, new: HardState) -> Result<(), ReplayError> {
+        let old = self.hard_state;
         let vote_kept = old.voted_for.is_none() || old.voted_for == new.voted_for;
         let forward =
             new.raft_term > old.raft_term || (new.raft_term == old.raft_term && vote_kept);
-        if !forward || new.commit < old.commit {
-            return Err(ReplayError::HardStateBack { old, new });
+        if !forward || new.commit_hint < old.commit_hint {
+            return Err(ReplayError::HardStateRegressed { old, new });
         }
-        self.hard = new;
+        self.hard_state = new;
         Ok(())
     }
 
     fn replay_entries(&mut self, new: Vec<Entry>) -> Result<(), ReplayError> {
         let last = self.last_index();
         let first = new.first().map_or(LogIndex(0), |e| e.index);
-        let refuse = |why| Err(ReplayError::Entries { first, last, why });
-        let covered = self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index);
+        let refuse = |reason| Err(ReplayError::InvalidEntries { first, last, reason });
+        let snapshot_index = self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index);
         if first == LogIndex(0) {
             return refuse("there is no first entry");
         }
         if first.prev() > last {
             return refuse("there is a gap");
         }
-        if first <= covered {
+        if first <= snapshot_index {
             return refuse("a snapshot covers them");
         }
-        let before = match self.at(first.prev()) {
+        let prev_term = match self.entry(first.prev()) {
             Some(e) => e.raft_term,
-            // The snapshot ends right before them.
+            // The snapshot ends right before the new entries.
             None => self.snapshot.as_ref().map_or(RaftTerm(0), |s| s.last_raft_term),
         };
-        let mut previous = (first.prev(), before);
+        let mut previous = (first.prev(), prev_term);
         for e in &new {
             if e.index.prev() != previous.0 || e.index == LogIndex(0) {
-                return refuse("there is a gap within");
+                return refuse("they are not consecutive");
             }
             if e.raft_term < previous.1 {
                 return refuse("their Raft terms are out of order");
@@ -208,7 +207,8 @@ impl LedgerDurable {
             previous = (e.index, e.raft_term);
         }
         let committed = self.entries.iter().filter(|e| e.index >= first);
-        let mut committed = committed.take_while(|e| e.index <= self.hard.commit).zip(0..);
+        let mut committed =
+            committed.take_while(|e| e.index <= self.hard_state.commit_hint).zip(0..);
         let same = committed.all(|(e, i): (_, usize)| new.get(i) == Some(e));
         if !same {
             return refuse("they replace committed entries");
@@ -220,24 +220,24 @@ impl LedgerDurable {
 
     fn replay_snapshot(&mut self, new: Snapshot) -> Result<(), ReplayError> {
         let index = new.last_index;
-        let refuse = |why| Err(ReplayError::Snapshot { index, why });
+        let refuse = |reason| Err(ReplayError::InvalidSnapshot { index, reason });
         if let Some(old) = &self.snapshot {
             if index < old.last_index {
-                return refuse("a newer one is there");
+                return refuse("a newer snapshot exists");
             }
             if index == old.last_index && new != *old {
-                return refuse("another one of the same index is there");
+                return refuse("a different snapshot has the same index");
             }
         }
-        let here = self.at(index).map(|e| e.raft_term).or_else(|| {
+        let local_term = self.entry(index).map(|e| e.raft_term).or_else(|| {
             let s = self.snapshot.as_ref().filter(|s| s.last_index == index);
             s.map(|s| s.last_raft_term)
         });
-        if here == Some(new.last_raft_term) {
-            let keep = kept_from(index);
+        if local_term == Some(new.last_raft_term) {
+            let keep = first_retained_index(index);
             self.entries.retain(|e| e.index >= keep);
         } else {
-            if here.is_some() && index <= self.hard.commit {
+            if local_term.is_some() && index <= self.hard_state.commit_hint {
                 return refuse("it contradicts committed entries");
             }
             self.entries.clear();
@@ -247,121 +247,151 @@ impl LedgerDurable {
     }
 }
 
-/// First entry that stays when a snapshot covers everything up to `covered`.
-pub(super) fn kept_from(covered: LogIndex) -> LogIndex {
-    LogIndex(covered.0.saturating_sub(LOG_KEEP_ENTRIES))
+/// First entry that stays when a snapshot covers everything up to `snapshot_index`.
+pub(super) fn first_retained_index(snapshot_index: LogIndex) -> LogIndex {
+    LogIndex(snapshot_index.0.saturating_sub(MAX_RETAINED_ENTRIES))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{configuration, entry};
+    use super::super::testing::{config_with_voters, noop_entry};
     use super::*;
 
-    fn hard(raft_term: u64, vote: Option<u32>, commit: u64) -> LedgerRecord {
+    fn hard_state_record(raft_term: u64, vote: Option<u32>, commit: u64) -> LedgerRecord {
         LedgerRecord::HardState(HardState {
             raft_term: RaftTerm(raft_term),
             voted_for: vote.map(MemberId),
-            commit: LogIndex(commit),
+            commit_hint: LogIndex(commit),
         })
     }
 
-    fn entries(of: &[(u64, u64)]) -> LedgerRecord {
-        LedgerRecord::Entries(of.iter().map(|(i, b)| entry(*i, *b)).collect())
+    fn entries_record(positions: &[(u64, u64)]) -> LedgerRecord {
+        LedgerRecord::Entries(positions.iter().map(|(i, b)| noop_entry(*i, *b)).collect())
     }
 
-    fn snapshot(index: u64, raft_term: u64) -> LedgerRecord {
+    fn snapshot_record(index: u64, raft_term: u64) -> LedgerRecord {
         LedgerRecord::Snapshot(Snapshot {
             last_index: LogIndex(index),
             last_raft_term: RaftTerm(raft_term),
-            configuration: configuration(3),
+            configuration: config_with_voters(3),
             config_index: ConfigIndex(1),
             state: vec![7],
         })
     }
 
-    fn replayed(records: &[LedgerRecord]) -> Result<LedgerDurable, ReplayError> {
-        let mut d = LedgerDurable::founding(configuration(3).with_simulated_keys());
-        records.iter().try_for_each(|r| d.replay(r.clone()))?;
-        d.check().map(|()| d)
+    fn replay_all(records: &[LedgerRecord]) -> Result<DurableLedger, ReplayError> {
+        let mut state = DurableLedger::from_founding(config_with_voters(3).with_simulated_keys());
+        records.iter().try_for_each(|r| state.replay(r.clone()))?;
+        state.validate().map(|()| state)
     }
 
     #[test]
-    fn a_journal_replays_to_its_last_word() {
-        let d = replayed(&[
-            hard(1, Some(1), 1),
-            entries(&[(2, 1), (3, 1), (4, 1)]),
-            hard(2, None, 2),
-            entries(&[(3, 2)]),
+    fn later_records_override_earlier_ones() {
+        let state = replay_all(&[
+            hard_state_record(1, Some(1), 1),
+            entries_record(&[(2, 1), (3, 1), (4, 1)]),
+            hard_state_record(2, None, 2),
+            entries_record(&[(3, 2)]),
         ])
         .unwrap();
-        let shape: Vec<_> = d.entries.iter().map(|e| (e.index.0, e.raft_term.0)).collect();
+        let shape: Vec<_> = state.entries.iter().map(|e| (e.index.0, e.raft_term.0)).collect();
         assert_eq!(shape, [(1, 0), (2, 1), (3, 2)]);
-        assert_eq!(d.hard.raft_term, RaftTerm(2));
+        assert_eq!(state.hard_state.raft_term, RaftTerm(2));
     }
 
     #[test]
-    fn its_own_records_rebuild_it_wherever_they_are_repeated() {
-        let d =
-            replayed(&[hard(3, Some(2), 3), entries(&[(2, 1), (3, 1), (4, 3)]), snapshot(3, 1)])
-                .unwrap();
-        let mut fresh = LedgerDurable::default();
-        d.records().into_iter().for_each(|r| fresh.replay(r).unwrap());
+    fn exported_records_rebuild_state_idempotently() {
+        let state = replay_all(&[
+            hard_state_record(3, Some(2), 3),
+            entries_record(&[(2, 1), (3, 1), (4, 3)]),
+            snapshot_record(3, 1),
+        ])
+        .unwrap();
+        let mut fresh = DurableLedger::default();
+        state.to_records().into_iter().for_each(|r| fresh.replay(r).unwrap());
         assert_eq!(fresh.last_index(), LogIndex(4));
-        assert_eq!(fresh.hard, d.hard);
-        let mut again = d.clone();
-        d.records().into_iter().for_each(|r| again.replay(r).unwrap());
-        assert_eq!(again, d);
+        assert_eq!(fresh.hard_state, state.hard_state);
+        let mut repeated = state.clone();
+        state.to_records().into_iter().for_each(|r| repeated.replay(r).unwrap());
+        assert_eq!(repeated, state);
     }
 
     #[test]
-    fn a_snapshot_that_the_log_does_not_contain_replaces_the_log() {
-        let d = replayed(&[hard(3, None, 1), entries(&[(2, 1), (3, 1)]), snapshot(3, 2)]).unwrap();
-        assert_eq!((d.entries.len(), d.last_index()), (0, LogIndex(3)));
+    fn conflicting_snapshot_replaces_log() {
+        let state = replay_all(&[
+            hard_state_record(3, None, 1),
+            entries_record(&[(2, 1), (3, 1)]),
+            snapshot_record(3, 2),
+        ])
+        .unwrap();
+        assert_eq!((state.entries.len(), state.last_index()), (0, LogIndex(3)));
     }
 
-    fn shape(d: &LedgerDurable) -> Vec<(u64, u64)> {
-        d.entries.iter().map(|e| (e.index.0, e.raft_term.0)).collect()
-    }
-
-    #[test]
-    fn what_follows_a_snapshot_may_be_replaced_by_what_an_earlier_leader_wrote() {
-        let begin = [hard(7, None, 1), snapshot(3, 2), entries(&[(4, 5)])];
-        let d = replayed(&[&begin[..], &[entries(&[(4, 3), (5, 7)])]].concat()).unwrap();
-        assert_eq!(shape(&d), [(4, 3), (5, 7)]);
-        let older = replayed(&[&begin[..], &[entries(&[(4, 1)])]].concat());
-        assert!(older.is_err(), "nothing after a snapshot is from before it");
+    fn indexes_and_terms(state: &DurableLedger) -> Vec<(u64, u64)> {
+        state.entries.iter().map(|e| (e.index.0, e.raft_term.0)).collect()
     }
 
     #[test]
-    fn a_snapshot_told_twice_changes_nothing_and_a_later_one_replaces_it() {
-        let begin = [hard(2, None, 1), snapshot(3, 2), entries(&[(4, 2)])];
-        let again = replayed(&[&begin[..], &[snapshot(3, 2)]].concat()).unwrap();
-        assert_eq!(shape(&again), [(4, 2)]);
-        let later = replayed(&[&begin[..], &[snapshot(6, 2)]].concat()).unwrap();
-        assert_eq!((shape(&later), later.last_index()), (vec![], LogIndex(6)));
-        let LedgerRecord::Snapshot(mut other) = snapshot(3, 2) else { unreachable!() };
+    fn entries_after_snapshot_can_be_replaced_by_lower_term() {
+        let prefix =
+            [hard_state_record(7, None, 1), snapshot_record(3, 2), entries_record(&[(4, 5)])];
+        let state =
+            replay_all(&[&prefix[..], &[entries_record(&[(4, 3), (5, 7)])]].concat()).unwrap();
+        assert_eq!(indexes_and_terms(&state), [(4, 3), (5, 7)]);
+        let older = replay_all(&[&prefix[..], &[entries_record(&[(4, 1)])]].concat());
+        assert!(older.is_err(), "the Raft term is below the snapshot's");
+    }
+
+    #[test]
+    fn repeated_snapshot_is_ignored_and_newer_one_replaces_log() {
+        let prefix =
+            [hard_state_record(2, None, 1), snapshot_record(3, 2), entries_record(&[(4, 2)])];
+        let repeated = replay_all(&[&prefix[..], &[snapshot_record(3, 2)]].concat()).unwrap();
+        assert_eq!(indexes_and_terms(&repeated), [(4, 2)]);
+        let later = replay_all(&[&prefix[..], &[snapshot_record(6, 2)]].concat()).unwrap();
+        assert_eq!((indexes_and_terms(&later), later.last_index()), (vec![], LogIndex(6)));
+        let LedgerRecord::Snapshot(mut other) = snapshot_record(3, 2) else { unreachable!() };
         other.state = vec![8];
         let other = LedgerRecord::Snapshot(other);
-        assert!(replayed(&[&begin[..], &[other]].concat()).is_err(), "two of one index");
+        assert!(replay_all(&[&prefix[..], &[other]].concat()).is_err(), "conflicting snapshots");
     }
 
     #[test]
-    fn every_broken_order_is_refused() {
+    fn replay_rejects_inconsistent_record_sequences() {
         let bad: [(&str, Vec<LedgerRecord>); 11] = [
-            ("Raft term back", vec![hard(2, None, 1), hard(1, None, 1)]),
-            ("second vote", vec![hard(2, Some(1), 1), hard(2, Some(2), 1)]),
-            ("vote withdrawn", vec![hard(2, Some(1), 1), hard(2, None, 1)]),
-            ("commit back", vec![hard(2, None, 1), hard(2, None, 0)]),
-            ("commit beyond the end", vec![hard(2, None, 9)]),
+            ("Raft term back", vec![hard_state_record(2, None, 1), hard_state_record(1, None, 1)]),
+            (
+                "second vote",
+                vec![hard_state_record(2, Some(1), 1), hard_state_record(2, Some(2), 1)],
+            ),
+            (
+                "vote withdrawn",
+                vec![hard_state_record(2, Some(1), 1), hard_state_record(2, None, 1)],
+            ),
+            ("commit back", vec![hard_state_record(2, None, 1), hard_state_record(2, None, 0)]),
+            ("commit beyond the end", vec![hard_state_record(2, None, 9)]),
             ("no entries", vec![LedgerRecord::Entries(vec![])]),
-            ("gap", vec![hard(1, None, 1), entries(&[(3, 1)])]),
-            ("gap within", vec![hard(1, None, 1), entries(&[(2, 1), (4, 1)])]),
-            ("Raft term falls", vec![hard(2, None, 1), entries(&[(2, 2), (3, 1)])]),
-            ("committed replaced", vec![hard(2, None, 2), entries(&[(2, 1)]), entries(&[(2, 2)])]),
-            ("snapshot back", vec![hard(1, None, 1), snapshot(5, 1), snapshot(4, 1)]),
+            ("gap", vec![hard_state_record(1, None, 1), entries_record(&[(3, 1)])]),
+            ("gap within", vec![hard_state_record(1, None, 1), entries_record(&[(2, 1), (4, 1)])]),
+            (
+                "Raft term falls",
+                vec![hard_state_record(2, None, 1), entries_record(&[(2, 2), (3, 1)])],
+            ),
+            (
+                "committed replaced",
+                vec![
+                    hard_state_record(2, None, 2),
+                    entries_record(&[(2, 1)]),
+                    entries_record(&[(2, 2)]),
+                ],
+            ),
+            (
+                "snapshot back",
+                vec![hard_state_record(1, None, 1), snapshot_record(5, 1), snapshot_record(4, 1)],
+            ),
         ];
-        for (what, records) in bad {
-            assert!(replayed(&records).is_err(), "{what} was accepted");
+        for (case, records) in bad {
+            assert!(replay_all(&records).is_err(), "{case} was accepted");
         }
     }
 }

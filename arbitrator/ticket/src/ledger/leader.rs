@@ -1,44 +1,44 @@
 //! The leader's side of log replication. A leader steps down when a majority stays silent.
 //!
 //! A heartbeat to an up-to-date member is an empty append that follows the last entry sent. So if
-//! an append was lost, the member refuses the next heartbeat. Every answer, whatever it says,
-//! counts as a sign of life (CheckQuorum) and repeats the round of its request (`read`).
+//! an append was lost, the member rejects the next heartbeat. Every reply, even a rejection, counts
+//! as contact (CheckQuorum) and echoes the read round of its request (`read.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{Append, AppendOutcome, LedgerMessage, Round, SnapshotPart};
-use super::progress::{Mode, Progress};
+use super::message::{AppendEntries, AppendOutcome, LedgerMessage, ReadRound, SnapshotPart};
+use super::progress::{FollowerProgress, ReplicationMode};
 use super::read::PendingRead;
-use super::transfer::Transfer;
-use super::{Ledger, LedgerEffect, State};
+use super::transfer::LeadershipTransfer;
+use super::{Ledger, LedgerEffect, RoleState};
 use crate::ids::{LogIndex, MemberId, RaftTerm};
 use crate::limits::SNAPSHOT_PART_BYTES;
 use crate::quorum;
 use crate::rules;
 use crate::time::VoterTime;
 
-/// What only a leader knows; gone with its leadership.
+/// Volatile state that is dropped when the leader steps down.
 #[derive(Clone, Debug)]
-pub(super) struct Leading {
-    pub(super) progress: BTreeMap<MemberId, Progress>,
+pub(super) struct LeaderState {
+    pub(super) progress: BTreeMap<MemberId, FollowerProgress>,
     /// The first entry of this Raft term: once it is committed, so is everything before it.
-    pub(super) noop: LogIndex,
-    pub(super) round: Round,
-    pub(super) reads: VecDeque<PendingRead>,
-    pub(super) heartbeat_at: VoterTime,
-    pub(super) transfer: Option<Transfer>,
+    pub(super) noop_index: LogIndex,
+    pub(super) read_round: ReadRound,
+    pub(super) pending_reads: VecDeque<PendingRead>,
+    pub(super) next_heartbeat_at: VoterTime,
+    pub(super) transfer: Option<LeadershipTransfer>,
 }
 
-impl Leading {
-    pub(super) fn new(noop: LogIndex, now: VoterTime, heartbeat: Duration) -> Self {
+impl LeaderState {
+    pub(super) fn new(noop_index: LogIndex, now: VoterTime, heartbeat: Duration) -> Self {
         Self {
             progress: BTreeMap::new(),
-            noop,
-            round: Round(0),
-            reads: VecDeque::new(),
-            heartbeat_at: now + heartbeat,
+            noop_index,
+            read_round: ReadRound(0),
+            pending_reads: VecDeque::new(),
+            next_heartbeat_at: now + heartbeat,
             transfer: None,
         }
     }
@@ -47,159 +47,177 @@ impl Leading {
 impl Ledger {
     /// The leader's peers: all members of the newest configuration, and removed members until their
     /// removal is committed.
-    pub(super) fn others(&self) -> BTreeSet<MemberId> {
+    pub(super) fn peer_ids(&self) -> BTreeSet<MemberId> {
         let (newest, committed) = (self.configuration().0, self.committed_configuration().0);
         let members = newest.members().chain(committed.members()).map(|(m, _)| m);
-        members.filter(|m| *m != self.settings.me).collect()
+        members.filter(|m| *m != self.settings.local_id).collect()
     }
 
     /// Updates the set of followers. Probes new members from the end of the log, and forgets
     /// removed ones.
-    pub(super) fn attend_members(&mut self) {
-        let others = self.others();
+    pub(super) fn sync_followers(&mut self) {
+        let peers = self.peer_ids();
         let next = self.log.last_index().next();
-        let State::Leader(l) = &mut self.state else { return };
-        l.progress.retain(|m, _| others.contains(m));
-        for m in others {
-            l.progress.entry(m).or_insert_with(|| Progress::new(next, self.now));
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        leader_state.progress.retain(|m, _| peers.contains(m));
+        for m in peers {
+            leader_state.progress.entry(m).or_insert_with(|| FollowerProgress::new(next, self.now));
         }
     }
 
-    /// By when a majority must be heard again: CheckQuorum.
-    fn quorum_until(&self, l: &Leading) -> VoterTime {
+    /// The leader steps down at this instant unless a majority replies first (CheckQuorum).
+    fn quorum_deadline(&self, leader_state: &LeaderState) -> VoterTime {
         let voters = self.log.configuration().0.voter_ids();
-        let heard = quorum::reached_by_majority(&voters, |m| {
-            let own = (m == self.settings.me).then_some(self.now);
-            own.or_else(|| l.progress.get(&m).map(|p| p.last_heard))
+        let last_contact = quorum::reached_by_majority(&voters, |m| {
+            let local = (m == self.settings.local_id).then_some(self.now);
+            local.or_else(|| leader_state.progress.get(&m).map(|progress| progress.last_reply_at))
         });
-        heard.unwrap_or_default() + self.settings.election_max
+        last_contact.unwrap_or_default() + self.settings.max_election_timeout
     }
 
-    pub(super) fn leader_deadline(&self, l: &Leading) -> VoterTime {
-        let transfer = l.transfer.as_ref().map_or(l.heartbeat_at, |t| t.until);
-        self.quorum_until(l).min(l.heartbeat_at).min(transfer)
+    pub(super) fn leader_deadline(&self, leader_state: &LeaderState) -> VoterTime {
+        let transfer =
+            leader_state.transfer.as_ref().map_or(leader_state.next_heartbeat_at, |t| t.deadline);
+        self.quorum_deadline(leader_state).min(leader_state.next_heartbeat_at).min(transfer)
     }
 
     pub(super) fn tick_leader(&mut self) {
-        let State::Leader(l) = &mut self.state else { return };
-        l.transfer.take_if(|t| t.until <= self.now);
-        let heartbeat = l.heartbeat_at <= self.now;
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        leader_state.transfer.take_if(|t| t.deadline <= self.now);
+        let heartbeat = leader_state.next_heartbeat_at <= self.now;
         if heartbeat {
-            l.heartbeat_at = self.now + self.settings.heartbeat;
+            leader_state.next_heartbeat_at = self.now + self.settings.heartbeat_interval;
         }
-        let State::Leader(l) = &self.state else { return };
-        if rules::r7_steps_down(self.quorum_until(l), self.now) {
-            return self.follow_nobody();
+        let RoleState::Leader(leader_state) = &self.state else { return };
+        if rules::r7_steps_down(self.quorum_deadline(leader_state), self.now) {
+            return self.step_down();
         }
         if heartbeat {
-            self.beat();
+            self.broadcast_heartbeat();
         }
     }
 
-    fn beat(&mut self) {
-        for to in self.attended() {
-            self.repeat(to);
+    fn broadcast_heartbeat(&mut self) {
+        for to in self.follower_ids() {
+            self.resend_if_overdue(to);
             self.send_heartbeat(to);
         }
     }
 
-    pub(super) fn ride(&mut self) {
-        let every = self.settings.heartbeat;
-        let State::Leader(l) = &mut self.state else { return };
-        if l.heartbeat_at.since(self.now) <= every / 2 {
-            l.heartbeat_at = self.now + every;
-            self.beat();
+    pub(super) fn heartbeat_if_due_soon(&mut self) {
+        let interval = self.settings.heartbeat_interval;
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        if leader_state.next_heartbeat_at.since(self.now) <= interval / 2 {
+            leader_state.next_heartbeat_at = self.now + interval;
+            self.broadcast_heartbeat();
         }
     }
 
-    pub(super) fn attended(&self) -> Vec<MemberId> {
-        let State::Leader(l) = &self.state else { return Vec::new() };
-        l.progress.keys().copied().collect()
+    pub(super) fn follower_ids(&self) -> Vec<MemberId> {
+        let RoleState::Leader(leader_state) = &self.state else { return Vec::new() };
+        leader_state.progress.keys().copied().collect()
     }
 
-    fn progress(&mut self, of: MemberId) -> Option<&mut Progress> {
-        let State::Leader(l) = &mut self.state else { return None };
-        l.progress.get_mut(&of)
+    fn progress_mut(&mut self, follower: MemberId) -> Option<&mut FollowerProgress> {
+        let RoleState::Leader(leader_state) = &mut self.state else { return None };
+        leader_state.progress.get_mut(&follower)
     }
 
-    /// Resends a request whose answer is overdue.
-    fn repeat(&mut self, to: MemberId) {
-        let (now, patience) = (self.now, self.settings.election_min);
-        let Some(p) = self.progress(to) else { return };
-        match &mut p.mode {
-            Mode::Probe { asked } => {
-                *asked = false;
-                self.send_log(to);
+    /// Repeats a probe at every heartbeat, and a snapshot part after the minimum election timeout.
+    fn resend_if_overdue(&mut self, to: MemberId) {
+        let (now, timeout) = (self.now, self.settings.min_election_timeout);
+        let Some(progress) = self.progress_mut(to) else { return };
+        match &mut progress.mode {
+            ReplicationMode::Probe { is_pending } => {
+                *is_pending = false;
+                self.send_entries(to);
             }
-            Mode::Snapshot { sent, .. } if now.since(*sent) >= patience => self.send_part(to),
-            Mode::Snapshot { .. } | Mode::Stream { .. } => {}
+            ReplicationMode::Snapshot { sent_at, .. } if now.since(*sent_at) >= timeout => {
+                self.send_snapshot_part(to);
+            }
+            ReplicationMode::Snapshot { .. } | ReplicationMode::Stream { .. } => {}
         }
     }
 
-    /// A sign of life that needs an answer: an append without entries.
+    /// Sends an empty append. Starts a snapshot transfer instead if the preceding entry was
+    /// compacted.
     pub(super) fn send_heartbeat(&mut self, to: MemberId) {
-        let (raft_term, commit) = (self.hard.raft_term, self.commit);
-        let State::Leader(l) = &mut self.state else { return };
-        let round = l.round;
-        let Some(p) = l.progress.get_mut(&to) else { return };
-        let (prev_index, prev_raft_term) = match p.mode {
+        let (raft_term, commit) = (self.hard_state.raft_term, self.commit_index);
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let round = leader_state.read_round;
+        let Some(progress) = leader_state.progress.get_mut(&to) else { return };
+        let (prev_index, prev_raft_term) = match progress.mode {
             // All logs match at index 0, so heartbeats use it while a snapshot is being sent.
-            Mode::Snapshot { .. } => (LogIndex(0), RaftTerm(0)),
-            Mode::Probe { .. } | Mode::Stream { .. } => {
-                let prev = p.next.prev();
+            ReplicationMode::Snapshot { .. } => (LogIndex(0), RaftTerm(0)),
+            ReplicationMode::Probe { .. } | ReplicationMode::Stream { .. } => {
+                let prev = progress.next_index.prev();
                 let Some(raft_term) = self.log.raft_term_at(prev) else {
-                    return self.begin_snapshot(to);
+                    return self.start_snapshot_transfer(to);
                 };
-                p.commit_told = commit;
+                progress.sent_commit_index = commit;
                 (prev, raft_term)
             }
         };
-        let append =
-            Append { raft_term, prev_index, prev_raft_term, entries: Vec::new(), commit, round };
+        let append = AppendEntries {
+            raft_term,
+            prev_index,
+            prev_raft_term,
+            entries: Vec::new(),
+            commit_index: commit,
+            round,
+        };
         self.send(to, LedgerMessage::Append(append));
     }
 
     /// Sends as many entries as this member may have in flight.
-    pub(super) fn send_log(&mut self, to: MemberId) {
-        let (raft_term, commit, last) = (self.hard.raft_term, self.commit, self.log.last_index());
-        let State::Leader(l) = &mut self.state else { return };
-        let round = l.round;
-        let Some(p) = l.progress.get_mut(&to) else { return };
-        while p.ready(last) {
-            let prev_index = p.next.prev();
+    pub(super) fn send_entries(&mut self, to: MemberId) {
+        let (raft_term, commit, last) =
+            (self.hard_state.raft_term, self.commit_index, self.log.last_index());
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let round = leader_state.read_round;
+        let Some(progress) = leader_state.progress.get_mut(&to) else { return };
+        while progress.can_send_append(last) {
+            let prev_index = progress.next_index.prev();
             let Some(prev_raft_term) = self.log.raft_term_at(prev_index) else {
-                return self.begin_snapshot(to);
+                return self.start_snapshot_transfer(to);
             };
-            let entries = self.log.chunk(p.next);
-            p.sent(entries.last().map_or(prev_index, |e| e.index));
-            p.commit_told = commit;
-            let append = Append { raft_term, prev_index, prev_raft_term, entries, commit, round };
+            let entries = self.log.next_append_batch(progress.next_index);
+            progress.on_append_sent(entries.last().map_or(prev_index, |e| e.index));
+            progress.sent_commit_index = commit;
+            let append = AppendEntries {
+                raft_term,
+                prev_index,
+                prev_raft_term,
+                entries,
+                commit_index: commit,
+                round,
+            };
             let message = LedgerMessage::Append(append);
             self.effects.push_back(LedgerEffect::Send { to, message, needs_persist: false });
         }
     }
 
-    fn begin_snapshot(&mut self, to: MemberId) {
+    fn start_snapshot_transfer(&mut self, to: MemberId) {
         let snapshot = self.log.snapshot().map(Arc::clone);
         let (Some(snapshot), now) = (snapshot, self.now) else { return };
-        if let Some(p) = self.progress(to) {
-            p.mode = Mode::Snapshot { snapshot, offset: 0, sent: now };
-            self.send_part(to);
+        if let Some(progress) = self.progress_mut(to) {
+            progress.mode = ReplicationMode::Snapshot { snapshot, offset: 0, sent_at: now };
+            self.send_snapshot_part(to);
         }
     }
 
-    fn send_part(&mut self, to: MemberId) {
-        let (raft_term, now) = (self.hard.raft_term, self.now);
-        let State::Leader(l) = &mut self.state else { return };
-        let round = l.round;
-        let Some(Mode::Snapshot { snapshot, offset, sent }) =
-            l.progress.get_mut(&to).map(|p| &mut p.mode)
+    fn send_snapshot_part(&mut self, to: MemberId) {
+        let (raft_term, now) = (self.hard_state.raft_term, self.now);
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let round = leader_state.read_round;
+        let Some(ReplicationMode::Snapshot { snapshot, offset, sent_at }) =
+            leader_state.progress.get_mut(&to).map(|progress| &mut progress.mode)
         else {
             return;
         };
-        *sent = now;
-        let begin = (*offset as usize).min(snapshot.state.len());
-        let end = (begin + SNAPSHOT_PART_BYTES).min(snapshot.state.len());
+        *sent_at = now;
+        let start = (*offset as usize).min(snapshot.state.len());
+        let end = (start + SNAPSHOT_PART_BYTES).min(snapshot.state.len());
         let part = SnapshotPart {
             raft_term,
             round,
@@ -207,85 +225,86 @@ impl Ledger {
             last_raft_term: snapshot.last_raft_term,
             configuration: snapshot.configuration.clone(),
             config_index: snapshot.config_index,
-            offset: begin as u64,
-            total: snapshot.state.len() as u64,
-            bytes: snapshot.state[begin..end].to_vec(),
+            offset: start as u64,
+            total_bytes: snapshot.state.len() as u64,
+            bytes: snapshot.state[start..end].to_vec(),
         };
         self.send(to, LedgerMessage::SnapshotPart(Box::new(part)));
     }
 
-    /// Records an answer as a sign of life. `None` if it does not answer this leadership.
-    fn hear_answer(
+    /// Updates the follower's last contact and read round. Returns `None` if the reply does not
+    /// belong to this leadership, and steps down if its Raft term is higher.
+    fn record_reply(
         &mut self,
         from: MemberId,
         raft_term: RaftTerm,
-        round: Round,
-    ) -> Option<&mut Progress> {
-        if raft_term > self.hard.raft_term {
-            self.adopt(raft_term);
+        round: ReadRound,
+    ) -> Option<&mut FollowerProgress> {
+        if raft_term > self.hard_state.raft_term {
+            self.advance_raft_term(raft_term);
             return None;
         }
-        let (mine, now) = (self.hard.raft_term, self.now);
-        let State::Leader(l) = &mut self.state else { return None };
-        if raft_term < mine || round > l.round {
+        let (current_term, now) = (self.hard_state.raft_term, self.now);
+        let RoleState::Leader(leader_state) = &mut self.state else { return None };
+        if raft_term < current_term || round > leader_state.read_round {
             return None;
         }
-        let p = l.progress.get_mut(&from)?;
-        p.last_heard = now;
-        p.round = p.round.max(Some(round));
-        Some(p)
+        let progress = leader_state.progress.get_mut(&from)?;
+        progress.last_reply_at = now;
+        progress.acked_round = progress.acked_round.max(Some(round));
+        Some(progress)
     }
 
     pub(super) fn on_append_reply(
         &mut self,
         from: MemberId,
         raft_term: RaftTerm,
-        round: Round,
+        round: ReadRound,
         outcome: AppendOutcome,
     ) {
         let last = self.log.last_index();
-        let Some(p) = self.hear_answer(from, raft_term, round) else { return };
+        let Some(progress) = self.record_reply(from, raft_term, round) else { return };
         match outcome {
             AppendOutcome::Matched(index) if index > last => {
-                let what = format!(
+                let message = format!(
                     "member {from} claims to hold entry {index} of a log that ends at {last}; \
                      its answer was refused"
                 );
-                return self.alarm(what);
+                return self.raise_alarm(message);
             }
             AppendOutcome::Matched(index) => {
-                p.matched(index);
+                progress.on_matched(index);
                 self.advance_commit();
             }
-            AppendOutcome::Missing { prev_index, hint } => {
-                p.missing(prev_index, hint);
+            AppendOutcome::Mismatch { prev_index, hint } => {
+                progress.on_mismatch(prev_index, hint);
             }
-            AppendOutcome::Stale => {}
+            AppendOutcome::StaleTerm => {}
         }
-        self.send_log(from);
-        self.tell_commit(from);
-        self.settle_reads();
-        self.try_transfer();
+        self.send_entries(from);
+        self.send_commit_index(from);
+        self.complete_confirmed_reads();
+        self.advance_transfer();
     }
 
     pub(super) fn on_snapshot_reply(
         &mut self,
         from: MemberId,
         raft_term: RaftTerm,
-        round: Round,
-        of: LogIndex,
-        wanted: u64,
+        round: ReadRound,
+        snapshot_index: LogIndex,
+        requested_offset: u64,
     ) {
-        let Some(p) = self.hear_answer(from, raft_term, round) else { return };
-        if let Mode::Snapshot { snapshot, offset, .. } = &mut p.mode
-            && snapshot.last_index == of
-            && *offset != wanted
-            && wanted <= snapshot.state.len() as u64
+        let Some(progress) = self.record_reply(from, raft_term, round) else { return };
+        if let ReplicationMode::Snapshot { snapshot, offset, .. } = &mut progress.mode
+            && snapshot.last_index == snapshot_index
+            && *offset != requested_offset
+            && requested_offset <= snapshot.state.len() as u64
         {
-            *offset = wanted;
-            self.send_part(from);
+            *offset = requested_offset;
+            self.send_snapshot_part(from);
         }
-        self.settle_reads();
+        self.complete_confirmed_reads();
     }
 }
 
@@ -296,128 +315,147 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_hears_no_majority_steps_down() {
-        let mut l = leader_of_three();
-        drain(&mut l);
-        l.receive(at(250), MemberId(2), matched(1, 1, 0));
-        l.tick(at(449));
-        assert_eq!(l.role(), LedgerRole::Leader, "one follower was heard 199 ms ago");
-        drain(&mut l);
-        l.tick(at(450));
-        assert_eq!(l.role(), LedgerRole::Follower);
-        let followed = LedgerEffect::Followed { leader: None, raft_term: RaftTerm(1) };
-        assert_eq!(drain(&mut l), [followed]);
+    fn leader_steps_down_without_majority_contact() {
+        let mut node = leader_of_three();
+        drain_effects(&mut node);
+        node.receive(at_ms(250), MemberId(2), matched_reply(1, 1, 0));
+        node.tick(at_ms(449));
+        assert_eq!(node.role(), LedgerRole::Leader, "one follower was heard 199 ms ago");
+        drain_effects(&mut node);
+        node.tick(at_ms(450));
+        assert_eq!(node.role(), LedgerRole::Follower);
+        let followed = LedgerEffect::BecameFollower { leader: None, raft_term: RaftTerm(1) };
+        assert_eq!(drain_effects(&mut node), [followed]);
     }
 
     #[test]
-    fn the_deadline_is_the_earlier_of_heartbeat_and_silence() {
-        let mut l = leader_of_three();
-        drain(&mut l);
-        assert_eq!(l.deadline(), Some(at(230)));
-        l.tick(at(230));
-        assert_eq!(l.deadline(), Some(at(260)));
-        l.tick(at(390));
-        assert_eq!(l.deadline(), Some(at(400)), "the majority was last heard at 200");
-        drain(&mut l);
+    fn deadline_is_earlier_of_heartbeat_and_quorum_timeout() {
+        let mut node = leader_of_three();
+        drain_effects(&mut node);
+        assert_eq!(node.next_tick_at(), Some(at_ms(230)));
+        node.tick(at_ms(230));
+        assert_eq!(node.next_tick_at(), Some(at_ms(260)));
+        node.tick(at_ms(390));
+        assert_eq!(node.next_tick_at(), Some(at_ms(400)), "the majority was last heard at 200");
+        drain_effects(&mut node);
     }
 
     #[test]
-    fn a_refusal_walks_back_to_where_the_logs_meet_and_then_sends_everything() {
-        let mut l = leader_of_three();
-        drain(&mut l);
+    fn rejected_append_resends_from_hint() {
+        let mut node = leader_of_three();
+        drain_effects(&mut node);
         let missing = LedgerMessage::AppendReply {
             raft_term: RaftTerm(1),
-            round: Round(0),
-            outcome: AppendOutcome::Missing { prev_index: LogIndex(1), hint: LogIndex(0) },
+            round: ReadRound(0),
+            outcome: AppendOutcome::Mismatch { prev_index: LogIndex(1), hint: LogIndex(0) },
         };
-        l.receive(at(210), MemberId(3), missing.clone());
+        node.receive(at_ms(210), MemberId(3), missing.clone());
         let line =
             "3: append Raft term 1 after 0@0 [1@0 configuration] [2@1 noop] commit 1 round 0";
-        assert_eq!(sent(&drain(&mut l)), [line]);
-        l.receive(at(211), MemberId(3), missing);
-        assert!(sent(&drain(&mut l)).is_empty(), "a doubled refusal is old news");
+        assert_eq!(format_sent_messages(&drain_effects(&mut node)), [line]);
+        node.receive(at_ms(211), MemberId(3), missing);
+        assert!(
+            format_sent_messages(&drain_effects(&mut node)).is_empty(),
+            "a duplicate rejection is ignored"
+        );
     }
 
     #[test]
-    fn an_answer_beyond_the_end_is_an_alarm_and_not_believed() {
-        let mut l = leader_of_three();
-        drain(&mut l);
-        l.receive(at(210), MemberId(2), matched(1, 9, 0));
-        assert!(matches!(drain(&mut l)[..], [LedgerEffect::Alarm(_)]));
-        assert_eq!(l.commit(), LogIndex(1));
+    fn match_index_beyond_log_raises_alarm() {
+        let mut node = leader_of_three();
+        drain_effects(&mut node);
+        node.receive(at_ms(210), MemberId(2), matched_reply(1, 9, 0));
+        assert!(matches!(drain_effects(&mut node)[..], [LedgerEffect::Alarm(_)]));
+        assert_eq!(node.commit_index(), LogIndex(1));
     }
 
     #[test]
     #[cfg_attr(miri, ignore = "a follower must be a thousand entries behind")]
-    fn a_snapshot_goes_out_part_by_part_as_it_is_asked_for() {
-        let mut l = leader_of_three();
-        l.receive(at(205), MemberId(2), matched(1, 2, 0));
+    fn snapshot_parts_are_sent_on_request_and_resent_on_timeout() {
+        let mut node = leader_of_three();
+        node.receive(at_ms(205), MemberId(2), matched_reply(1, 2, 0));
         for i in 3..=1_030 {
-            l.propose(at(210), 0, vec![]).unwrap();
-            sync(&mut l, 210);
-            l.receive(at(210), MemberId(2), matched(1, i, 0));
+            node.propose(at_ms(210), 0, vec![]).unwrap();
+            persist_all(&mut node, 210);
+            node.receive(at_ms(210), MemberId(2), matched_reply(1, i, 0));
         }
-        l.compact(LogIndex(1_030), vec![5; SNAPSHOT_PART_BYTES + 3]);
-        drain(&mut l);
-        l.receive(
-            at(211),
+        node.compact(LogIndex(1_030), vec![5; SNAPSHOT_PART_BYTES + 3]);
+        drain_effects(&mut node);
+        node.receive(
+            at_ms(211),
             MemberId(3),
             LedgerMessage::AppendReply {
                 raft_term: RaftTerm(1),
-                round: Round(0),
-                outcome: AppendOutcome::Missing { prev_index: LogIndex(1), hint: LogIndex(0) },
+                round: ReadRound(0),
+                outcome: AppendOutcome::Mismatch { prev_index: LogIndex(1), hint: LogIndex(0) },
             },
         );
-        assert_eq!(sent(&drain(&mut l)), ["3: snapshot 1030@1 bytes 0..262144 of 262147"]);
+        assert_eq!(
+            format_sent_messages(&drain_effects(&mut node)),
+            ["3: snapshot 1030@1 bytes 0..262144 of 262147"]
+        );
         let wants = |offset| LedgerMessage::SnapshotReply {
             raft_term: RaftTerm(1),
-            round: Round(0),
+            round: ReadRound(0),
             last_index: LogIndex(1_030),
             offset,
         };
-        l.receive(at(212), MemberId(3), wants(262_144));
-        assert_eq!(sent(&drain(&mut l)), ["3: snapshot 1030@1 bytes 262144..262147 of 262147"]);
-        l.receive(at(212), MemberId(3), wants(262_144));
-        assert!(sent(&drain(&mut l)).is_empty(), "a doubled request is not granted twice");
-        // Unanswered, it goes out again with the heartbeat after an election's time.
-        l.receive(at(213), MemberId(2), matched(1, 1_030, 0));
-        let parts = |l: &mut Ledger, now| {
-            l.tick(at(now));
-            sent(&drain(l)).iter().filter(|s| s.starts_with("3: snapshot")).count()
-        };
-        assert_eq!((parts(&mut l, 240), parts(&mut l, 311), parts(&mut l, 342)), (0, 0, 1));
-        l.receive(at(343), MemberId(3), matched(1, 1_030, 0));
-        assert_eq!(l.follower_progress(MemberId(3)), Some((LogIndex(1_030), at(343))));
-        drain(&mut l);
-    }
-
-    #[test]
-    fn only_an_answer_to_this_leadership_is_a_sign_of_life() {
-        let mut l = leader_of_three();
-        drain(&mut l);
-        let heard = |l: &Ledger| l.follower_progress(MemberId(3)).map(|p| p.1);
-        let before = heard(&l);
-        l.receive(at(210), MemberId(3), matched(0, 1, 0));
-        l.receive(at(211), MemberId(3), matched(1, 1, 77));
+        node.receive(at_ms(212), MemberId(3), wants(262_144));
         assert_eq!(
-            (heard(&l), l.role()),
-            (before, LedgerRole::Leader),
-            "older; of a round to come"
+            format_sent_messages(&drain_effects(&mut node)),
+            ["3: snapshot 1030@1 bytes 262144..262147 of 262147"]
         );
-        l.receive(at(212), MemberId(3), matched(1, 1, 0));
-        assert_eq!(heard(&l), Some(at(212)));
-        l.receive(at(213), MemberId(3), matched(2, 1, 0));
-        assert_eq!((l.role(), l.raft_term()), (LedgerRole::Follower, RaftTerm(2)));
-        drain(&mut l);
+        node.receive(at_ms(212), MemberId(3), wants(262_144));
+        assert!(
+            format_sent_messages(&drain_effects(&mut node)).is_empty(),
+            "a duplicate request is ignored"
+        );
+        // Without a reply, the part is resent at the first heartbeat after the election timeout.
+        node.receive(at_ms(213), MemberId(2), matched_reply(1, 1_030, 0));
+        let parts = |node: &mut Ledger, now| {
+            node.tick(at_ms(now));
+            format_sent_messages(&drain_effects(node))
+                .iter()
+                .filter(|s| s.starts_with("3: snapshot"))
+                .count()
+        };
+        assert_eq!(
+            (parts(&mut node, 240), parts(&mut node, 311), parts(&mut node, 342)),
+            (0, 0, 1)
+        );
+        node.receive(at_ms(343), MemberId(3), matched_reply(1, 1_030, 0));
+        assert_eq!(node.follower_progress(MemberId(3)), Some((LogIndex(1_030), at_ms(343))));
+        drain_effects(&mut node);
     }
 
     #[test]
-    fn an_entry_counts_for_the_leader_only_once_its_journal_holds_it() {
-        let mut l: Ledger = leader_of_three();
-        l.receive(at(205), MemberId(2), matched(1, 2, 0));
-        assert_eq!(l.commit(), LogIndex(1), "one of three, and an unwritten one");
-        sync(&mut l, 206);
-        assert_eq!(l.commit(), LogIndex(2));
-        drain(&mut l);
+    fn reply_with_wrong_term_or_round_does_not_count_as_contact() {
+        let mut node = leader_of_three();
+        drain_effects(&mut node);
+        let last_contact =
+            |node: &Ledger| node.follower_progress(MemberId(3)).map(|progress| progress.1);
+        let before = last_contact(&node);
+        node.receive(at_ms(210), MemberId(3), matched_reply(0, 1, 0));
+        node.receive(at_ms(211), MemberId(3), matched_reply(1, 1, 77));
+        assert_eq!(
+            (last_contact(&node), node.role()),
+            (before, LedgerRole::Leader),
+            "a stale Raft term and a future round are ignored"
+        );
+        node.receive(at_ms(212), MemberId(3), matched_reply(1, 1, 0));
+        assert_eq!(last_contact(&node), Some(at_ms(212)));
+        node.receive(at_ms(213), MemberId(3), matched_reply(2, 1, 0));
+        assert_eq!((node.role(), node.raft_term()), (LedgerRole::Follower, RaftTerm(2)));
+        drain_effects(&mut node);
+    }
+
+    #[test]
+    fn leader_counts_itself_only_for_durable_entries() {
+        let mut node: Ledger = leader_of_three();
+        node.receive(at_ms(205), MemberId(2), matched_reply(1, 2, 0));
+        assert_eq!(node.commit_index(), LogIndex(1), "the leader's copy is not durable yet");
+        persist_all(&mut node, 206);
+        assert_eq!(node.commit_index(), LogIndex(2));
+        drain_effects(&mut node);
     }
 }

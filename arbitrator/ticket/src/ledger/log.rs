@@ -8,41 +8,41 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::durable::{LedgerDurable, Snapshot, kept_from};
+use super::durable::{DurableLedger, Snapshot, first_retained_index};
 use crate::configuration::Configuration;
 use crate::entry::Entry;
 use crate::ids::{ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTerm};
-use crate::limits::{LOG_KEEP_OPS, MAX_APPEND_ENTRIES, MAX_BATCH_OPS};
+use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_RETAINED_OPS};
 use crate::timing::Profile;
 
 /// Entries with indices `base + 1 ..= last`.
 #[derive(Clone, Debug)]
-pub(super) struct Log {
+pub(super) struct RaftLog {
     snapshot: Option<Arc<Snapshot>>,
     base: (LogIndex, RaftTerm),
     entries: VecDeque<Entry>,
-    /// The total weight of these entries.
-    weight: usize,
-    /// Ascending and never empty; the first is the one at the snapshot, or the blank one.
+    /// The sum of `Entry::weight` over `entries`.
+    total_weight: usize,
+    /// Sorted by index and never empty. The first is the snapshot's, or the empty configuration.
     configurations: Vec<(ConfigIndex, Configuration)>,
 }
 
-/// The configuration of a member that knows nothing yet: without voters nobody can be elected.
-fn blank() -> Configuration {
+/// Has no voters, so a member with an empty log cannot win an election.
+fn empty_configuration() -> Configuration {
     Configuration {
         cluster: ClusterId::default(),
         generation: Generation::default(),
         voters: BTreeMap::new(),
         learners: BTreeMap::new(),
-        next_member: MemberId(1),
+        next_member_id: MemberId(1),
         timing: Profile::Lan.timing(),
         digest: [0; 16],
     }
 }
 
-impl Log {
-    pub(super) fn new(durable: LedgerDurable) -> Self {
-        let LedgerDurable { snapshot, entries, .. } = durable;
+impl RaftLog {
+    pub(super) fn new(durable: DurableLedger) -> Self {
+        let DurableLedger { snapshot, entries, .. } = durable;
         let mut entries = VecDeque::from(entries);
         let covered =
             snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term)).unwrap_or_default();
@@ -58,24 +58,24 @@ impl Log {
         };
         let configuration = match &snapshot {
             Some(s) => (s.config_index, s.configuration.clone()),
-            None => (ConfigIndex(0), blank()),
+            None => (ConfigIndex(0), empty_configuration()),
         };
         let mut log = Self {
             snapshot: snapshot.map(Arc::new),
             base,
             entries: VecDeque::with_capacity(entries.len()),
-            weight: 0,
+            total_weight: 0,
             configurations: vec![configuration],
         };
         for e in entries {
             if e.index > covered.0 {
                 log.append(e);
             } else {
-                log.weight += e.weight();
+                log.total_weight += e.weight();
                 log.entries.push_back(e);
             }
         }
-        log.trim();
+        log.drop_compacted_entries();
         log
     }
 
@@ -84,12 +84,12 @@ impl Log {
     }
 
     /// Last entry that the snapshot covers; 0 without one.
-    pub(super) fn covered(&self) -> LogIndex {
+    pub(super) fn snapshot_index(&self) -> LogIndex {
         self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index)
     }
 
-    /// The entry before the first that is kept.
-    pub(super) fn base(&self) -> LogIndex {
+    /// The index just before the first retained entry.
+    pub(super) fn base_index(&self) -> LogIndex {
         self.base.0
     }
 
@@ -115,33 +115,38 @@ impl Log {
         }
     }
 
-    /// Entries of `from ..= to` that are kept.
-    pub(super) fn between(&self, from: LogIndex, to: LogIndex) -> impl Iterator<Item = &Entry> {
+    /// Both bounds are inclusive. Compacted entries are skipped.
+    pub(super) fn entries_between(
+        &self,
+        from: LogIndex,
+        to: LogIndex,
+    ) -> impl Iterator<Item = &Entry> {
         let skip = from.0.saturating_sub(self.base.0.0 + 1);
         let skip = usize::try_from(skip).unwrap_or(usize::MAX);
         self.entries.iter().skip(skip).take_while(move |e| e.index <= to)
     }
 
-    /// As many entries from `from` on as one append may carry; at least one if there is one.
-    pub(super) fn chunk(&self, from: LogIndex) -> Vec<Entry> {
+    /// Returns as many entries as one append may carry. The entry at `from` is included even if it
+    /// is too heavy.
+    pub(super) fn next_append_batch(&self, from: LogIndex) -> Vec<Entry> {
         let mut weight = 0;
         let fits = |e: &&Entry| {
             weight += e.weight();
             e.index == from || weight <= MAX_BATCH_OPS
         };
-        let all = self.between(from, self.last_index());
-        all.take(MAX_APPEND_ENTRIES).take_while(fits).cloned().collect()
+        let candidates = self.entries_between(from, self.last_index());
+        candidates.take(MAX_APPEND_ENTRIES).take_while(fits).cloned().collect()
     }
 
     /// Where the logs may match if the entry at `prev` differs from the leader's. The hint skips
     /// all entries of the conflicting Raft term, but stops at `floor`, which is known to match.
-    pub(super) fn hint(&self, prev: LogIndex, floor: LogIndex) -> LogIndex {
+    pub(super) fn conflict_hint(&self, prev: LogIndex, floor: LogIndex) -> LogIndex {
         if prev > self.last_index() {
             return self.last_index();
         }
-        let wrong = self.raft_term_at(prev);
+        let conflicting_term = self.raft_term_at(prev);
         let mut hint = prev.prev();
-        while hint > floor && self.raft_term_at(hint) == wrong {
+        while hint > floor && self.raft_term_at(hint) == conflicting_term {
             hint = hint.prev();
         }
         hint
@@ -153,16 +158,16 @@ impl Log {
         if let Some(c) = entry.payload.configuration() {
             self.configurations.push((ConfigIndex(entry.index.0), c.clone()));
         }
-        self.weight += entry.weight();
+        self.total_weight += entry.weight();
         self.entries.push_back(entry);
     }
 
     /// Forgets `from` and everything after it.
     pub(super) fn truncate(&mut self, from: LogIndex) {
         assert!(from > self.base.0, "only kept entries can be truncated");
-        assert!(from > self.covered(), "a snapshot is never truncated");
-        let gone = self.entries.split_off((from.0 - self.base.0.0 - 1) as usize);
-        self.weight -= gone.iter().map(Entry::weight).sum::<usize>();
+        assert!(from > self.snapshot_index(), "a snapshot is never truncated");
+        let removed = self.entries.split_off((from.0 - self.base.0.0 - 1) as usize);
+        self.total_weight -= removed.iter().map(Entry::weight).sum::<usize>();
         self.configurations.retain(|(i, _)| i.0 < from.0);
     }
 
@@ -171,21 +176,20 @@ impl Log {
         self.configuration_at(self.last_index())
     }
 
-    /// The newest configuration at `upto`.
-    pub(super) fn configuration_at(&self, upto: LogIndex) -> (&Configuration, ConfigIndex) {
-        let newer = self.configurations.partition_point(|(i, _)| i.0 <= upto.0);
+    pub(super) fn configuration_at(&self, up_to: LogIndex) -> (&Configuration, ConfigIndex) {
+        let newer = self.configurations.partition_point(|(i, _)| i.0 <= up_to.0);
         let (index, c) = &self.configurations[newer.saturating_sub(1)];
         (c, *index)
     }
 
-    /// Configurations that became the newest within `after + 1 ..= upto`, each with the one before.
-    pub(super) fn configurations_between(
+    /// Yields `(previous, new)` for each configuration entry in `after + 1 ..= up_to`.
+    pub(super) fn configuration_changes(
         &self,
         after: LogIndex,
-        upto: LogIndex,
+        up_to: LogIndex,
     ) -> impl Iterator<Item = (&Configuration, &Configuration)> {
         let pairs = self.configurations.windows(2);
-        pairs.filter(move |w| w[1].0.0 > after.0 && w[1].0.0 <= upto.0).map(|w| (&w[0].1, &w[1].1))
+        pairs.filter(move |w| w[1].0.0 > after.0 && w[1].0.0 <= up_to.0).map(|w| (&w[0].1, &w[1].1))
     }
 
     /// Replaces the start of the log by its snapshot. Keeps a tail for followers.
@@ -196,36 +200,37 @@ impl Log {
             Some(snapshot.last_raft_term),
             "a snapshot of this log"
         );
-        assert!(covered >= self.covered(), "snapshots never go back");
+        assert!(covered >= self.snapshot_index(), "snapshots never go back");
         self.snapshot = Some(snapshot);
-        self.trim();
+        self.drop_compacted_entries();
         let first = self.configurations.partition_point(|(i, _)| i.0 <= covered.0);
         self.configurations.drain(..first.saturating_sub(1));
     }
 
     /// Drops the entries that the snapshot covers, except for the tail that followers may need.
-    fn trim(&mut self) {
-        let covered = self.covered();
+    fn drop_compacted_entries(&mut self) {
+        let covered = self.snapshot_index();
         while let Some(e) = self.entries.front().filter(|e| {
-            e.index <= kept_from(covered) || (e.index <= covered && self.weight > LOG_KEEP_OPS)
+            e.index <= first_retained_index(covered)
+                || (e.index <= covered && self.total_weight > MAX_RETAINED_OPS)
         }) {
             self.base = (e.index, e.raft_term);
-            self.weight -= e.weight();
+            self.total_weight -= e.weight();
             self.entries.pop_front();
         }
     }
 
-    /// Replaces everything by a snapshot of a leader.
-    pub(super) fn install(&mut self, snapshot: Arc<Snapshot>) {
+    /// Discards all entries, unlike `compact`.
+    pub(super) fn install_snapshot(&mut self, snapshot: Arc<Snapshot>) {
         self.entries.clear();
-        self.weight = 0;
+        self.total_weight = 0;
         self.base = (snapshot.last_index, snapshot.last_raft_term);
         self.configurations = vec![(snapshot.config_index, snapshot.configuration.clone())];
         self.snapshot = Some(snapshot);
     }
 
-    /// Asserts what the top of this file claims.
-    pub(super) fn invariants(&self) {
+    /// Checks the invariants listed in the module documentation.
+    pub(super) fn assert_invariants(&self) {
         let mut previous = self.base;
         for e in &self.entries {
             assert_eq!(e.index, previous.0.next(), "the log has no gaps");
@@ -233,17 +238,17 @@ impl Log {
             previous = (e.index, e.raft_term);
         }
         let weight: usize = self.entries.iter().map(Entry::weight).sum();
-        assert_eq!(self.weight, weight, "the weight is that of the entries");
-        let covered = self.covered();
+        assert_eq!(self.total_weight, weight, "the weight is that of the entries");
+        let covered = self.snapshot_index();
         assert!(self.base.0 <= covered, "what is not kept is in the snapshot");
         assert!(self.last_index() >= covered, "the log does not end inside the snapshot");
         let indices: Vec<_> = self.configurations.iter().map(|(i, _)| *i).collect();
         assert!(indices.is_sorted_by(|a, b| a < b), "configurations in order");
         assert!(indices[0].0 <= covered.0, "the first configuration is the snapshot's");
-        let said = self.between(covered.next(), self.last_index());
-        let said = said.filter(|e| e.payload.configuration().is_some());
-        let said: Vec<_> = said.map(|e| ConfigIndex(e.index.0)).collect();
-        assert_eq!(said, indices[1..], "configurations are what the entries say");
+        let in_entries = self.entries_between(covered.next(), self.last_index());
+        let in_entries = in_entries.filter(|e| e.payload.configuration().is_some());
+        let in_entries: Vec<_> = in_entries.map(|e| ConfigIndex(e.index.0)).collect();
+        assert_eq!(in_entries, indices[1..], "configurations are what the entries say");
     }
 }
 
@@ -252,49 +257,49 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::HardState;
-    use super::super::testing::{configuration, each, entry};
+    use super::super::testing::{config_with_voters, for_each, noop_entry};
     use super::*;
     use crate::entry::Payload;
-    use crate::limits::LOG_KEEP_ENTRIES;
+    use crate::limits::MAX_RETAINED_ENTRIES;
 
-    /// The deliberately dumb twin: every entry ever, in a plain list that is never shortened.
+    /// A naive model of the log that keeps all entries and never compacts.
     #[derive(Default)]
-    struct Dumb {
-        all: Vec<Entry>,
-        covered: u64,
-        kept_after: u64,
+    struct ReferenceLog {
+        entries: Vec<Entry>,
+        snapshot_index: u64,
+        base_index: u64,
     }
 
-    impl Dumb {
-        fn last(&self) -> u64 {
-            self.all.len() as u64
+    impl ReferenceLog {
+        fn last_index(&self) -> u64 {
+            self.entries.len() as u64
         }
-        fn at(&self, index: u64) -> Option<&Entry> {
-            self.all.iter().find(|e| e.index.0 == index)
+        fn entry(&self, index: u64) -> Option<&Entry> {
+            self.entries.iter().find(|e| e.index.0 == index)
         }
-        fn configuration(&self, upto: u64) -> u64 {
-            let of = self.all.iter().filter(|e| e.payload.configuration().is_some());
-            of.map(|e| e.index.0).filter(|i| *i <= upto).max().unwrap_or(0)
+        fn config_index_at(&self, up_to: u64) -> u64 {
+            let configurations =
+                self.entries.iter().filter(|e| e.payload.configuration().is_some());
+            configurations.map(|e| e.index.0).filter(|i| *i <= up_to).max().unwrap_or(0)
         }
     }
 
-    /// Most entries that one step appends.
-    const MOST: u64 = if cfg!(miri) { 40 } else { 400 };
-    const STEPS: usize = if cfg!(miri) { 8 } else { 30 };
+    const MAX_APPEND_COUNT: u64 = if cfg!(miri) { 40 } else { 400 };
+    const MAX_EDITS: usize = if cfg!(miri) { 8 } else { 30 };
 
     #[derive(Clone, Debug)]
     enum LogEdit {
-        Append { count: u64, raft_term_up: bool, configuration: bool },
+        Append { count: u64, new_raft_term: bool, with_configuration: bool },
         Truncate(u64),
         Compact(u64),
         Install(u64),
         Restart,
     }
 
-    fn step() -> impl Strategy<Value = LogEdit> {
+    fn edit_strategy() -> impl Strategy<Value = LogEdit> {
         prop_oneof![
-            6 => (1..MOST, any::<bool>(), any::<bool>()).prop_map(|(count, raft_term_up, c)| {
-                LogEdit::Append { count, raft_term_up, configuration: c }
+            6 => (1..MAX_APPEND_COUNT, any::<bool>(), any::<bool>()).prop_map(|(count, new_raft_term, c)| {
+                LogEdit::Append { count, new_raft_term, with_configuration: c }
             }),
             3 => (0u64..500).prop_map(LogEdit::Truncate),
             2 => (0u64..300).prop_map(LogEdit::Compact),
@@ -303,68 +308,78 @@ mod tests {
         ]
     }
 
-    fn snapshot_of(dumb: &Dumb, index: u64) -> Snapshot {
-        let config_index = dumb.configuration(index);
-        let configuration = dumb
-            .at(config_index)
+    fn snapshot_at(reference: &ReferenceLog, index: u64) -> Snapshot {
+        let config_index = reference.config_index_at(index);
+        let configuration = reference
+            .entry(config_index)
             .and_then(|e| e.payload.configuration())
             .cloned()
-            .unwrap_or_else(blank);
+            .unwrap_or_else(empty_configuration);
         Snapshot {
             last_index: LogIndex(index),
-            last_raft_term: dumb.at(index).map_or(RaftTerm(0), |e| e.raft_term),
+            last_raft_term: reference.entry(index).map_or(RaftTerm(0), |e| e.raft_term),
             configuration,
             config_index: ConfigIndex(config_index),
             state: vec![],
         }
     }
 
-    fn apply(log: &mut Log, dumb: &mut Dumb, raft_term: &mut u64, step: &LogEdit) {
+    fn apply_edit(
+        log: &mut RaftLog,
+        reference: &mut ReferenceLog,
+        raft_term: &mut u64,
+        step: &LogEdit,
+    ) {
         match *step {
-            LogEdit::Append { count, raft_term_up, configuration: c } => {
-                *raft_term += u64::from(raft_term_up);
+            LogEdit::Append { count, new_raft_term, with_configuration: c } => {
+                *raft_term += u64::from(new_raft_term);
                 for i in 0..count {
-                    let mut e = entry(dumb.last() + 1, *raft_term);
+                    let mut e = noop_entry(reference.last_index() + 1, *raft_term);
                     if c && i == count / 2 {
-                        e.payload =
-                            Payload::Configuration(Box::new(configuration(3 + (i % 4) as u32)));
+                        e.payload = Payload::Configuration(Box::new(config_with_voters(
+                            3 + (i % 4) as u32,
+                        )));
                     }
                     log.append(e.clone());
-                    dumb.all.push(e);
+                    reference.entries.push(e);
                 }
             }
             LogEdit::Truncate(back) => {
-                let from = dumb.last().saturating_sub(back).max(dumb.covered) + 1;
+                let from =
+                    reference.last_index().saturating_sub(back).max(reference.snapshot_index) + 1;
                 log.truncate(LogIndex(from));
-                dumb.all.truncate(from as usize - 1);
+                reference.entries.truncate(from as usize - 1);
             }
             LogEdit::Compact(back) => {
-                let index = dumb.last().saturating_sub(back).max(dumb.covered);
+                let index =
+                    reference.last_index().saturating_sub(back).max(reference.snapshot_index);
                 if index == 0 {
                     return;
                 }
-                log.compact(Arc::new(snapshot_of(dumb, index)));
-                dumb.covered = index;
-                dumb.kept_after = dumb.kept_after.max(index.saturating_sub(LOG_KEEP_ENTRIES));
+                log.compact(Arc::new(snapshot_at(reference, index)));
+                reference.snapshot_index = index;
+                reference.base_index =
+                    reference.base_index.max(index.saturating_sub(MAX_RETAINED_ENTRIES));
             }
             LogEdit::Install(ahead) => {
                 *raft_term += 1;
                 for _ in 0..ahead {
-                    dumb.all.push(entry(dumb.last() + 1, *raft_term));
+                    reference.entries.push(noop_entry(reference.last_index() + 1, *raft_term));
                 }
-                log.install(Arc::new(snapshot_of(dumb, dumb.last())));
-                (dumb.covered, dumb.kept_after) = (dumb.last(), dumb.last());
+                log.install_snapshot(Arc::new(snapshot_at(reference, reference.last_index())));
+                (reference.snapshot_index, reference.base_index) =
+                    (reference.last_index(), reference.last_index());
             }
             LogEdit::Restart => {
-                let durable = LedgerDurable {
-                    hard: HardState::default(),
+                let durable = DurableLedger {
+                    hard_state: HardState::default(),
                     snapshot: log.snapshot().map(|s| (**s).clone()),
-                    entries: log.between(LogIndex(1), log.last_index()).cloned().collect(),
+                    entries: log.entries_between(LogIndex(1), log.last_index()).cloned().collect(),
                 };
-                *log = Log::new(durable);
-                // The first kept entry gives its place to the base unless it is the very first.
-                if dumb.kept_after > 0 && dumb.kept_after < dumb.covered {
-                    dumb.kept_after += 1;
+                *log = RaftLog::new(durable);
+                // On restart, the first retained entry becomes the base, unless it is entry 1.
+                if reference.base_index > 0 && reference.base_index < reference.snapshot_index {
+                    reference.base_index += 1;
                 }
             }
         }
@@ -373,23 +388,23 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 4 } else { 400 }))]
         #[test]
-        fn the_log_agrees_with_a_plain_list(steps in prop::collection::vec(step(), 1..STEPS)) {
-            let mut log = Log::new(LedgerDurable::default());
-            let (mut dumb, mut raft_term) = (Dumb::default(), 0);
+        fn log_matches_reference_model(steps in prop::collection::vec(edit_strategy(), 1..MAX_EDITS)) {
+            let mut log = RaftLog::new(DurableLedger::default());
+            let (mut reference, mut raft_term) = (ReferenceLog::default(), 0);
             for s in steps {
-                apply(&mut log, &mut dumb, &mut raft_term, &s);
-                log.invariants();
-                prop_assert_eq!(log.last_index().0, dumb.last());
-                prop_assert_eq!(log.base().0, dumb.kept_after);
-                let last = dumb.all.last().map_or(RaftTerm(0), |e| e.raft_term);
+                apply_edit(&mut log, &mut reference, &mut raft_term, &s);
+                log.assert_invariants();
+                prop_assert_eq!(log.last_index().0, reference.last_index());
+                prop_assert_eq!(log.base_index().0, reference.base_index);
+                let last = reference.entries.last().map_or(RaftTerm(0), |e| e.raft_term);
                 prop_assert_eq!(log.last_raft_term(), last);
-                let around = [dumb.kept_after, dumb.covered, dumb.last(), dumb.last() / 2];
+                let around = [reference.base_index, reference.snapshot_index, reference.last_index(), reference.last_index() / 2];
                 for i in around.iter().flat_map(|i| i.saturating_sub(1)..=i + 1) {
-                    let kept = dumb.at(i).filter(|_| i > dumb.kept_after);
+                    let kept = reference.entry(i).filter(|_| i > reference.base_index);
                     prop_assert_eq!(log.entry(LogIndex(i)), kept);
-                    if i >= dumb.covered {
+                    if i >= reference.snapshot_index {
                         let ours = log.configuration_at(LogIndex(i)).1;
-                        prop_assert_eq!(ours.0, dumb.configuration(i));
+                        prop_assert_eq!(ours.0, reference.config_index_at(i));
                     }
                 }
             }
@@ -397,43 +412,53 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_goes_back_over_the_whole_wrong_raft_term() {
-        let mut log = Log::new(LedgerDurable::founding(configuration(3).with_simulated_keys()));
-        each([(2, 1), (3, 4), (4, 4), (5, 4)], |(i, b)| log.append(entry(i, b)));
-        assert_eq!(log.hint(LogIndex(5), LogIndex(1)), LogIndex(2));
-        assert_eq!(log.hint(LogIndex(5), LogIndex(4)), LogIndex(4));
-        assert_eq!(log.hint(LogIndex(9), LogIndex(1)), LogIndex(5));
-        assert_eq!(log.hint(LogIndex(4), LogIndex(1)), LogIndex(2), "from within the log as well");
+    fn conflict_hint_skips_whole_conflicting_term() {
+        let mut log =
+            RaftLog::new(DurableLedger::from_founding(config_with_voters(3).with_simulated_keys()));
+        for_each([(2, 1), (3, 4), (4, 4), (5, 4)], |(i, b)| log.append(noop_entry(i, b)));
+        assert_eq!(log.conflict_hint(LogIndex(5), LogIndex(1)), LogIndex(2));
+        assert_eq!(log.conflict_hint(LogIndex(5), LogIndex(4)), LogIndex(4));
+        assert_eq!(log.conflict_hint(LogIndex(9), LogIndex(1)), LogIndex(5));
+        assert_eq!(
+            log.conflict_hint(LogIndex(4), LogIndex(1)),
+            LogIndex(2),
+            "from within the log as well"
+        );
     }
 
     #[test]
     #[cfg_attr(miri, ignore = "tens of thousands of operations")]
-    fn a_chunk_carries_what_fits_and_one_entry_however_heavy() {
-        let mut log = Log::new(LedgerDurable::founding(configuration(3).with_simulated_keys()));
+    fn append_batch_respects_weight_limit_but_is_never_empty() {
+        let mut log =
+            RaftLog::new(DurableLedger::from_founding(config_with_voters(3).with_simulated_keys()));
         let heavy = |index, operations| {
-            let mut e = entry(index, 1);
+            let mut e = noop_entry(index, 1);
             let close = crate::entry::Op::CloseSession { session: crate::ids::SessionId(1) };
             e.payload = Payload::Batch(vec![close; operations]);
             e
         };
         let half = MAX_BATCH_OPS / 2;
-        each([heavy(2, MAX_BATCH_OPS + 1), heavy(3, half), heavy(4, half), entry(5, 1)], |e| {
-            log.append(e);
-        });
+        for_each(
+            [heavy(2, MAX_BATCH_OPS + 1), heavy(3, half), heavy(4, half), noop_entry(5, 1)],
+            |e| {
+                log.append(e);
+            },
+        );
         let chunk = |from| {
-            let indices = log.chunk(LogIndex(from)).into_iter().map(|e| e.index.0);
+            let indices = log.next_append_batch(LogIndex(from)).into_iter().map(|e| e.index.0);
             indices.collect::<Vec<_>>()
         };
         assert_eq!(chunk(2), [2]);
-        assert_eq!(chunk(3), [3, 4], "with the third they weigh one too much");
+        assert_eq!(chunk(3), [3, 4], "entry 5 exceeds the weight limit");
         assert_eq!(chunk(4), [4, 5]);
     }
 
     #[test]
     #[should_panic(expected = "the log has no gaps")]
-    fn a_log_with_a_gap_ends_the_process() {
-        let mut log = Log::new(LedgerDurable::founding(configuration(3).with_simulated_keys()));
-        log.entries.push_back(entry(3, 1));
-        log.invariants();
+    fn gap_in_log_fails_invariant_check() {
+        let mut log =
+            RaftLog::new(DurableLedger::from_founding(config_with_voters(3).with_simulated_keys()));
+        log.entries.push_back(noop_entry(3, 1));
+        log.assert_invariants();
     }
 }

@@ -11,153 +11,127 @@ use serde::{Deserialize, Serialize};
 use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
 use crate::ids::{ConfigIndex, LogIndex, RaftTerm, Term};
-use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, SNAPSHOT_BYTES, SNAPSHOT_PART_BYTES};
+use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_SNAPSHOT_BYTES, SNAPSHOT_PART_BYTES};
 
-/// How many times a leader has asked all members whether it still leads.
+/// Counts the leader's confirmations of its leadership. Each read starts a new round.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Round(pub u64);
+pub struct ReadRound(pub u64);
 
-/// A message between two ledgers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LedgerMessage {
-    /// Would you vote for me in this Raft term? Nothing changes at the one asked.
+    /// Tests if the receiver would grant its vote. Changes no state there.
     PreVote {
-        /// The Raft term that would be opened.
+        /// The candidate's Raft term plus one.
         raft_term: RaftTerm,
         /// End of the candidate's log.
         last_index: LogIndex,
-        /// Raft term of that entry.
         last_raft_term: RaftTerm,
     },
-    /// Answer to `PreVote`.
     PreVoteReply {
-        /// Granted: the Raft term asked about. Refused: the Raft term of the one asked.
+        /// The proposed Raft term if granted, otherwise the voter's current one.
         raft_term: RaftTerm,
-        /// Whether it would.
         granted: bool,
     },
-    /// Vote for me in this Raft term.
-    Vote {
-        /// The Raft term.
+    RequestVote {
         raft_term: RaftTerm,
         /// End of the candidate's log.
         last_index: LogIndex,
-        /// Raft term of that entry.
         last_raft_term: RaftTerm,
-        /// The leader asked for this election: a live leader is no reason to refuse.
-        transfer: bool,
+        /// The leader requested this election, so voters must not refuse because it is alive.
+        is_transfer: bool,
     },
-    /// Answer to `Vote`.
     VoteReply {
-        /// Raft term of the one asked, after the question.
+        /// The voter's Raft term after it handled the request.
         raft_term: RaftTerm,
-        /// Whether it gave its vote.
         granted: bool,
     },
     /// Entries to append. Without entries, it is a heartbeat.
-    Append(Append),
-    /// Answer to `Append`.
+    Append(AppendEntries),
     AppendReply {
-        /// Raft term of the one asked.
+        /// The follower's Raft term. A higher one makes the leader step down.
         raft_term: RaftTerm,
-        /// Repeated from the question.
-        round: Round,
-        /// What became of the entries.
+        /// Echoed from the request.
+        round: ReadRound,
         outcome: AppendOutcome,
     },
-    /// A part of a snapshot, for a follower whose next entry is not kept any more.
+    /// Sent to a follower whose next entry has been compacted.
     SnapshotPart(Box<SnapshotPart>),
-    /// Answer to `SnapshotPart` until the last, which is answered like an append.
+    /// Acknowledges every part but the last, which gets an `AppendReply`.
     SnapshotReply {
-        /// Raft term of the one asked.
         raft_term: RaftTerm,
-        /// Repeated from the question.
-        round: Round,
-        /// Which snapshot.
+        /// Echoed from the request.
+        round: ReadRound,
+        /// Identifies the snapshot.
         last_index: LogIndex,
-        /// Byte that is wanted next.
+        /// The byte offset of the part that the follower needs next.
         offset: u64,
     },
-    /// Campaign now: the leader hands over.
-    TimeoutNow {
-        /// The leader's Raft term.
-        raft_term: RaftTerm,
-    },
+    /// Leadership transfer: the receiver campaigns at once, without a pre-vote.
+    TimeoutNow { raft_term: RaftTerm },
 }
 
-/// Entries that follow a known one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Append {
-    /// The leader's Raft term.
+pub struct AppendEntries {
     pub raft_term: RaftTerm,
-    /// Entry before the first; 0 before all.
+    /// The index just before `entries`, at which the logs must match. 0 at the start of the log.
     pub prev_index: LogIndex,
-    /// Its Raft term.
     pub prev_raft_term: RaftTerm,
-    /// Without gaps.
+    /// Consecutive, starting at `prev_index + 1`.
     #[serde(deserialize_with = "crate::bounded::entries")]
     pub entries: Vec<Entry>,
-    /// The leader's commit index.
-    pub commit: LogIndex,
-    /// Repeated in the answer.
-    pub round: Round,
+    pub commit_index: LogIndex,
+    /// Echoed in the reply, to confirm pending reads.
+    pub round: ReadRound,
 }
 
-/// What became of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendOutcome {
     /// Both logs are equal up to this index, durably.
     Matched(LogIndex),
-    /// The entry before the first is not there, or is another one.
-    Missing {
-        /// Repeated from the question.
+    /// The follower has no entry at `prev_index`, or one from another Raft term.
+    Mismatch {
+        /// Echoed from the request, so that the leader can ignore outdated rejections.
         prev_index: LogIndex,
-        /// The logs may be equal up to here.
+        /// The highest index at which the leader should look for a match.
         hint: LogIndex,
     },
-    /// The Raft term is over.
-    Stale,
+    /// The follower is in a later Raft term than the sender.
+    StaleTerm,
 }
 
-/// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPart {
-    /// The leader's Raft term.
     pub raft_term: RaftTerm,
-    /// Repeated in the answer.
-    pub round: Round,
+    /// Echoed in the reply, to confirm pending reads.
+    pub round: ReadRound,
     /// Last entry that the snapshot covers.
     pub last_index: LogIndex,
-    /// Its Raft term.
     pub last_raft_term: RaftTerm,
-    /// Configuration at that entry.
+    /// The configuration in force at `last_index`.
     pub configuration: Configuration,
-    /// Entry that brought the configuration.
+    /// The entry that introduced `configuration`.
     pub config_index: ConfigIndex,
-    /// Where this part begins.
+    /// The position of `bytes` within the snapshot.
     pub offset: u64,
-    /// Length of the whole.
-    pub total: u64,
-    /// This part.
+    pub total_bytes: u64,
     pub bytes: Vec<u8>,
 }
 
-/// Greatest index: the part of a term that is an index has 48 bits, one is left as a margin.
-const INDEX_MAX: LogIndex = LogIndex(1 << (Term::INDEX_BITS - 1));
+/// A term has 48 bits for the index, of which one is kept as a margin.
+const MAX_MESSAGE_INDEX: LogIndex = LogIndex(1 << (Term::INDEX_BITS - 1));
 /// A Raft term that is further ahead is corrupt: at one election a millisecond, this takes 49 days.
 const MAX_RAFT_TERM_STEP: u64 = 1 << 32;
 /// The greatest Raft term. It leaves room above, so counting up never overflows.
-const RAFT_TERM_MAX: RaftTerm = RaftTerm(1 << 62);
+const MAX_RAFT_TERM: RaftTerm = RaftTerm(1 << 62);
 
 impl LedgerMessage {
-    /// The Raft term named in the message.
     pub fn raft_term(&self) -> RaftTerm {
         match self {
             Self::PreVote { raft_term, .. }
             | Self::PreVoteReply { raft_term, .. }
-            | Self::Vote { raft_term, .. }
+            | Self::RequestVote { raft_term, .. }
             | Self::VoteReply { raft_term, .. }
             | Self::AppendReply { raft_term, .. }
             | Self::SnapshotReply { raft_term, .. }
@@ -167,34 +141,38 @@ impl LedgerMessage {
         }
     }
 
-    /// The bounds, for a member that is at Raft term `mine`; the error says which one is broken.
-    pub(super) fn check(&self, mine: RaftTerm) -> Result<(), &'static str> {
+    /// The error describes the violation, and completes the sentence "member N sent ...".
+    pub(super) fn validate(&self, local_term: RaftTerm) -> Result<(), &'static str> {
         let raft_term = self.raft_term();
-        if raft_term > RAFT_TERM_MAX || raft_term.0 > mine.0.saturating_add(MAX_RAFT_TERM_STEP) {
+        if raft_term > MAX_RAFT_TERM
+            || raft_term.0 > local_term.0.saturating_add(MAX_RAFT_TERM_STEP)
+        {
             return Err("a Raft term too far ahead");
         }
         match self {
-            Self::PreVote { last_index, .. } | Self::Vote { last_index, .. } => {
-                in_range(*last_index)
+            Self::PreVote { last_index, .. } | Self::RequestVote { last_index, .. } => {
+                validate_index(*last_index)
             }
-            Self::Append(a) => a.check(),
+            Self::Append(a) => a.validate(),
             Self::AppendReply { outcome, .. } => match outcome {
-                AppendOutcome::Matched(i) => in_range(*i),
-                AppendOutcome::Missing { prev_index, hint } if hint < prev_index => {
-                    in_range(*prev_index)
+                AppendOutcome::Matched(i) => validate_index(*i),
+                AppendOutcome::Mismatch { prev_index, hint } if hint < prev_index => {
+                    validate_index(*prev_index)
                 }
-                AppendOutcome::Missing { .. } => Err("a hint that does not go back"),
-                AppendOutcome::Stale => Ok(()),
+                AppendOutcome::Mismatch { .. } => {
+                    Err("a conflict hint that is not below the rejected index")
+                }
+                AppendOutcome::StaleTerm => Ok(()),
             },
-            Self::SnapshotPart(p) => p.check(),
+            Self::SnapshotPart(p) => p.validate(),
             _ => Ok(()),
         }
     }
 }
 
-impl Append {
-    fn check(&self) -> Result<(), &'static str> {
-        in_range(self.prev_index)?;
+impl AppendEntries {
+    fn validate(&self) -> Result<(), &'static str> {
+        validate_index(self.prev_index)?;
         if self.entries.len() > MAX_APPEND_ENTRIES {
             return Err("too many entries");
         }
@@ -216,47 +194,48 @@ impl Append {
 }
 
 impl SnapshotPart {
-    /// The bounds of a part by itself.
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
-        in_range(self.last_index)?;
+    pub(crate) fn validate(&self) -> Result<(), &'static str> {
+        validate_index(self.last_index)?;
         let end = self.offset.saturating_add(self.bytes.len() as u64);
         if self.last_index == LogIndex(0) || self.last_raft_term > self.raft_term {
-            return Err("a snapshot of nothing, or from the future");
+            return Err("a snapshot at index 0 or from a later Raft term");
         }
         if self.config_index.0 > self.last_index.0 {
             return Err("a snapshot whose configuration comes after it");
         }
-        if self.total > SNAPSHOT_BYTES as u64 || end > self.total {
-            return Err("a snapshot beyond its bounds");
+        if self.total_bytes > MAX_SNAPSHOT_BYTES as u64 || end > self.total_bytes {
+            return Err("a snapshot with an invalid size or offset");
         }
-        if self.bytes.len() > SNAPSHOT_PART_BYTES || (self.bytes.is_empty() && end < self.total) {
+        if self.bytes.len() > SNAPSHOT_PART_BYTES
+            || (self.bytes.is_empty() && end < self.total_bytes)
+        {
             return Err("a snapshot part that is too long, or empty");
         }
         Ok(())
     }
 }
 
-fn in_range(index: LogIndex) -> Result<(), &'static str> {
-    if index > INDEX_MAX { Err("an index beyond all bounds") } else { Ok(()) }
+fn validate_index(index: LogIndex) -> Result<(), &'static str> {
+    if index > MAX_MESSAGE_INDEX { Err("an index out of range") } else { Ok(()) }
 }
 
 impl fmt::Display for LedgerMessage {
     /// One line, for traces.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let yes = |granted: &bool| if *granted { "yes" } else { "no" };
+        let yes_no = |granted: &bool| if *granted { "yes" } else { "no" };
         match self {
             Self::PreVote { raft_term, last_index, last_raft_term } => {
                 write!(f, "pre-vote? Raft term {raft_term} log {last_index}@{last_raft_term}")
             }
             Self::PreVoteReply { raft_term, granted } => {
-                write!(f, "pre-vote {} Raft term {raft_term}", yes(granted))
+                write!(f, "pre-vote {} Raft term {raft_term}", yes_no(granted))
             }
-            Self::Vote { raft_term, last_index, last_raft_term, transfer } => {
-                let by = if *transfer { " transfer" } else { "" };
-                write!(f, "vote? Raft term {raft_term} log {last_index}@{last_raft_term}{by}")
+            Self::RequestVote { raft_term, last_index, last_raft_term, is_transfer } => {
+                let suffix = if *is_transfer { " transfer" } else { "" };
+                write!(f, "vote? Raft term {raft_term} log {last_index}@{last_raft_term}{suffix}")
             }
             Self::VoteReply { raft_term, granted } => {
-                write!(f, "vote {} Raft term {raft_term}", yes(granted))
+                write!(f, "vote {} Raft term {raft_term}", yes_no(granted))
             }
             Self::Append(a) => {
                 write!(
@@ -265,14 +244,14 @@ impl fmt::Display for LedgerMessage {
                     a.raft_term, a.prev_index, a.prev_raft_term
                 )?;
                 for e in &a.entries {
-                    let what = match &e.payload {
+                    let kind = match &e.payload {
                         Payload::Noop => "noop",
                         Payload::Founding(_) | Payload::Configuration(_) => "configuration",
                         Payload::Batch(_) => "batch",
                     };
-                    write!(f, " [{}@{} {what}]", e.index, e.raft_term)?;
+                    write!(f, " [{}@{} {kind}]", e.index, e.raft_term)?;
                 }
-                write!(f, " commit {} round {}", a.commit, a.round.0)
+                write!(f, " commit {} round {}", a.commit_index, a.round.0)
             }
             Self::AppendReply { raft_term, round, outcome } => {
                 let round = round.0;
@@ -280,19 +259,23 @@ impl fmt::Display for LedgerMessage {
                     AppendOutcome::Matched(i) => {
                         write!(f, "matched {i} Raft term {raft_term} round {round}")
                     }
-                    AppendOutcome::Missing { prev_index, hint } => {
+                    AppendOutcome::Mismatch { prev_index, hint } => {
                         write!(
                             f,
                             "missing {prev_index} try {hint} Raft term {raft_term} round {round}"
                         )
                     }
-                    AppendOutcome::Stale => write!(f, "stale, Raft term is {raft_term}"),
+                    AppendOutcome::StaleTerm => write!(f, "stale, Raft term is {raft_term}"),
                 }
             }
             Self::SnapshotPart(p) => {
                 let end = p.offset + p.bytes.len() as u64;
                 let (index, raft_term) = (p.last_index, p.last_raft_term);
-                write!(f, "snapshot {index}@{raft_term} bytes {}..{end} of {}", p.offset, p.total)
+                write!(
+                    f,
+                    "snapshot {index}@{raft_term} bytes {}..{end} of {}",
+                    p.offset, p.total_bytes
+                )
             }
             Self::SnapshotReply { last_index, offset, .. } => {
                 write!(f, "snapshot {last_index} wants byte {offset}")
@@ -304,89 +287,99 @@ impl fmt::Display for LedgerMessage {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{configuration, entry};
+    use super::super::testing::{config_with_voters, noop_entry};
     use super::*;
 
-    fn append(prev: u64, entries: Vec<Entry>) -> Append {
-        Append {
+    fn append_after(prev: u64, entries: Vec<Entry>) -> AppendEntries {
+        AppendEntries {
             raft_term: RaftTerm(5),
             prev_index: LogIndex(prev),
             prev_raft_term: RaftTerm(1),
             entries,
-            commit: LogIndex(u64::MAX),
-            round: Round(u64::MAX),
+            commit_index: LogIndex(u64::MAX),
+            round: ReadRound(u64::MAX),
         }
     }
 
     #[test]
-    fn messages_out_of_bounds_are_named_before_they_touch_anything() {
+    fn validate_rejects_malformed_messages() {
         let part = SnapshotPart {
             raft_term: RaftTerm(5),
-            round: Round(0),
+            round: ReadRound(0),
             last_index: LogIndex(9),
             last_raft_term: RaftTerm(5),
-            configuration: configuration(3),
+            configuration: config_with_voters(3),
             config_index: ConfigIndex(1),
             offset: 0,
-            total: 4,
+            total_bytes: 4,
             bytes: vec![1; 4],
         };
         let boxed = |p: SnapshotPart| LedgerMessage::SnapshotPart(Box::new(p));
-        assert_eq!(boxed(part.clone()).check(RaftTerm(5)), Ok(()));
+        assert_eq!(boxed(part.clone()).validate(RaftTerm(5)), Ok(()));
         let newest = SnapshotPart { config_index: ConfigIndex(9), ..part.clone() };
-        assert_eq!(boxed(newest).check(RaftTerm(5)), Ok(()), "its last entry brought the voters");
-        let longest = SnapshotPart { total: SNAPSHOT_BYTES as u64, ..part.clone() };
-        assert_eq!(boxed(longest).check(RaftTerm(5)), Ok(()));
-        let of =
-            |bytes: usize, total| SnapshotPart { bytes: vec![1; bytes], total, ..part.clone() };
-        let most = SNAPSHOT_PART_BYTES;
-        assert_eq!(boxed(of(most, 1 << 20)).check(RaftTerm(5)), Ok(()));
-        assert!(boxed(of(most + 1, 1 << 20)).check(RaftTerm(5)).is_err());
-        assert_eq!(boxed(of(0, 0)).check(RaftTerm(5)), Ok(()), "a state may be empty");
-        assert_eq!(LedgerMessage::Append(append(1, vec![entry(2, 1)])).check(RaftTerm(5)), Ok(()));
+        assert_eq!(
+            boxed(newest).validate(RaftTerm(5)),
+            Ok(()),
+            "its last entry brought the voters"
+        );
+        let longest = SnapshotPart { total_bytes: MAX_SNAPSHOT_BYTES as u64, ..part.clone() };
+        assert_eq!(boxed(longest).validate(RaftTerm(5)), Ok(()));
+        let sized_part = |bytes: usize, total| SnapshotPart {
+            bytes: vec![1; bytes],
+            total_bytes: total,
+            ..part.clone()
+        };
+        let max = SNAPSHOT_PART_BYTES;
+        assert_eq!(boxed(sized_part(max, 1 << 20)).validate(RaftTerm(5)), Ok(()));
+        assert!(boxed(sized_part(max + 1, 1 << 20)).validate(RaftTerm(5)).is_err());
+        assert_eq!(boxed(sized_part(0, 0)).validate(RaftTerm(5)), Ok(()), "a state may be empty");
+        assert_eq!(
+            LedgerMessage::Append(append_after(1, vec![noop_entry(2, 1)])).validate(RaftTerm(5)),
+            Ok(())
+        );
         let reply = |outcome| LedgerMessage::AppendReply {
             raft_term: RaftTerm(5),
-            round: Round(1),
+            round: ReadRound(1),
             outcome,
         };
         let bad = [
             LedgerMessage::TimeoutNow { raft_term: RaftTerm(u64::MAX) },
-            LedgerMessage::Append(append(u64::MAX, vec![])),
-            LedgerMessage::Append(append(1, vec![entry(3, 1)])),
-            LedgerMessage::Append(append(1, vec![entry(2, 6)])),
-            LedgerMessage::Append(append(1, vec![entry(2, 3), entry(3, 2)])),
-            LedgerMessage::Append(append(0, (1..=65).map(|i| entry(i, 1)).collect())),
+            LedgerMessage::Append(append_after(u64::MAX, vec![])),
+            LedgerMessage::Append(append_after(1, vec![noop_entry(3, 1)])),
+            LedgerMessage::Append(append_after(1, vec![noop_entry(2, 6)])),
+            LedgerMessage::Append(append_after(1, vec![noop_entry(2, 3), noop_entry(3, 2)])),
+            LedgerMessage::Append(append_after(0, (1..=65).map(|i| noop_entry(i, 1)).collect())),
             reply(AppendOutcome::Matched(LogIndex(u64::MAX))),
-            reply(AppendOutcome::Missing { prev_index: LogIndex(3), hint: LogIndex(3) }),
-            boxed(SnapshotPart { total: u64::MAX, ..part.clone() }),
+            reply(AppendOutcome::Mismatch { prev_index: LogIndex(3), hint: LogIndex(3) }),
+            boxed(SnapshotPart { total_bytes: u64::MAX, ..part.clone() }),
             boxed(SnapshotPart { offset: u64::MAX, ..part.clone() }),
             boxed(SnapshotPart { bytes: vec![], ..part.clone() }),
             boxed(SnapshotPart { last_raft_term: RaftTerm(6), ..part.clone() }),
             boxed(SnapshotPart { config_index: ConfigIndex(10), ..part }),
         ];
         for message in bad {
-            assert!(message.check(RaftTerm(5)).is_err(), "{message} was accepted");
+            assert!(message.validate(RaftTerm(5)).is_err(), "{message} was accepted");
         }
     }
 
     #[test]
-    fn the_bounds_themselves_are_good_and_one_more_is_not() {
-        let vote = |last_index| LedgerMessage::Vote {
+    fn validate_accepts_limits_and_rejects_one_beyond() {
+        let vote = |last_index| LedgerMessage::RequestVote {
             raft_term: RaftTerm(5),
             last_index: LogIndex(last_index),
             last_raft_term: RaftTerm(1),
-            transfer: false,
+            is_transfer: false,
         };
         // Half of what a term has room for (docs/specification.md).
-        let most = 1u64 << 47;
-        assert_eq!(vote(most).check(RaftTerm(5)), Ok(()));
-        assert!(vote(most + 1).check(RaftTerm(5)).is_err());
-        let at = |raft_term| LedgerMessage::TimeoutNow { raft_term: RaftTerm(raft_term) };
+        let max = 1u64 << 47;
+        assert_eq!(vote(max).validate(RaftTerm(5)), Ok(()));
+        assert!(vote(max + 1).validate(RaftTerm(5)).is_err());
+        let timeout_now = |raft_term| LedgerMessage::TimeoutNow { raft_term: RaftTerm(raft_term) };
         let last = 1u64 << 62;
-        assert_eq!(at(last).check(RaftTerm(last - 1)), Ok(()));
-        assert!(at(last + 1).check(RaftTerm(last)).is_err(), "near, and beyond the last");
+        assert_eq!(timeout_now(last).validate(RaftTerm(last - 1)), Ok(()));
+        assert!(timeout_now(last + 1).validate(RaftTerm(last)).is_err(), "above the maximum");
         let step = 1u64 << 32;
-        assert_eq!(at(7 + step).check(RaftTerm(7)), Ok(()));
-        assert!(at(8 + step).check(RaftTerm(7)).is_err(), "far, and before the last");
+        assert_eq!(timeout_now(7 + step).validate(RaftTerm(7)), Ok(()));
+        assert!(timeout_now(8 + step).validate(RaftTerm(7)).is_err(), "too large a step");
     }
 }

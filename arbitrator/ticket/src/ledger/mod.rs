@@ -9,10 +9,10 @@
 //! [`Ledger::poll_effect`] returns in order. The driver must:
 //! - drain all effects after every call;
 //! - write [`LedgerEffect::Persist`] records to the journal in order, and report with
-//!   [`Ledger::persisted`] how many records since the start are durable;
+//!   [`Ledger::on_persisted`] how many records since the start are durable;
 //! - hold back a `Send` with `needs_persist` until every earlier record is durable (other messages
 //!   may leave at once, and any message may be lost);
-//! - call [`Ledger::tick`] when [`Ledger::deadline`] is reached.
+//! - call [`Ledger::tick`] when [`Ledger::next_tick_at`] is reached.
 //!
 //! The modules, in the order in which a decision passes through them: `message` (messages and their
 //! bounds), `election` (who leads), `change` (proposals, and who votes), `leader` and `progress`
@@ -25,7 +25,7 @@
 //! - **Founding rule**: a candidate whose log has only entry 1 needs the votes of *all* voters. So
 //!   a cluster starts only after every founding voter has taken part once.
 //!
-//! Invariants, asserted in release builds and by [`Ledger::invariants`]:
+//! Invariants, asserted in release builds and by [`Ledger::assert_invariants`]:
 //! - *one vote*: no two votes in one Raft term, even across restarts (a vote is durable before it
 //!   is sent);
 //! - *own durability*: a leader counts itself only for entries that its journal holds;
@@ -37,7 +37,6 @@
 //! Further reading: Ongaro's dissertation on Raft (2014), chapters 3, 4, 6 and 9. His note of 2015
 //! on single-server changes explains why a change waits for an entry of the leader's own Raft term.
 
-mod change;
 mod commit;
 mod digest;
 mod durable;
@@ -47,6 +46,7 @@ mod leader;
 mod log;
 mod message;
 mod progress;
+mod propose;
 mod read;
 #[cfg(test)]
 mod testing;
@@ -57,96 +57,82 @@ mod transfer;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use self::follower::Incoming;
-use self::leader::Leading;
-use self::log::Log;
+use self::follower::IncomingSnapshot;
+use self::leader::LeaderState;
+use self::log::RaftLog;
 use crate::configuration::Configuration;
 use crate::entry::Entry;
 use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::time::VoterTime;
 
-pub use self::change::{ChangeRefused, NotLeader};
-pub use self::durable::{HardState, LedgerDurable, LedgerRecord, ReplayError, Snapshot};
-pub use self::message::{Append, AppendOutcome, LedgerMessage, Round, SnapshotPart};
+pub use self::durable::{DurableLedger, HardState, LedgerRecord, ReplayError, Snapshot};
+pub use self::message::{AppendEntries, AppendOutcome, LedgerMessage, ReadRound, SnapshotPart};
+pub use self::propose::{NotLeader, ReconfigureError};
 
-/// How far the commit index may advance before it is written again. On disk it is only a hint.
-const COMMIT_HINT_EVERY: u64 = 64;
+/// The commit index on disk is only a hint, so it is rewritten only after this many entries.
+const MAX_COMMIT_HINT_LAG: u64 = 64;
 
-/// The settings that a ledger starts with.
 #[derive(Clone, Debug)]
 pub struct LedgerSettings {
-    /// This member.
-    pub me: MemberId,
-    /// The minimum election timeout. A leader that was heard within this time counts as alive.
-    pub election_min: Duration,
-    /// The maximum election timeout. A leader steps down after this long without a majority.
-    pub election_max: Duration,
-    /// The interval between heartbeats.
-    pub heartbeat: Duration,
+    pub local_id: MemberId,
+    /// A leader counts as alive for this long after its last message.
+    pub min_election_timeout: Duration,
+    /// A leader steps down after this long without contact with a majority.
+    pub max_election_timeout: Duration,
+    pub heartbeat_interval: Duration,
     /// Seeds the election timeouts, so they differ between members and are repeatable in tests.
     pub seed: u64,
     /// R11: time between the commit of a change of voters and the next change (T).
-    pub change_wait: Duration,
-    /// Whether this member campaigns at all.
+    pub voter_change_delay: Duration,
+    /// If false, the member votes but never campaigns.
     pub may_lead: bool,
 }
 
-/// What a ledger is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerRole {
     /// Follows, or waits for a leader.
     Follower,
-    /// Asks whether a campaign would succeed.
+    /// Collects pre-votes, without raising its Raft term.
     PreCandidate,
-    /// Campaigns.
     Candidate,
-    /// Leads.
     Leader,
 }
 
-/// What a ledger wants done, in order.
+/// Work for the driver, which must perform effects in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LedgerEffect {
     /// Append to the journal.
     Persist(LedgerRecord),
-    /// Send to another member.
     Send {
-        /// To whom.
         to: MemberId,
-        /// What.
         message: LedgerMessage,
-        /// Not before every record that came earlier is durable.
+        /// The message must be held until all earlier records are durable.
         needs_persist: bool,
     },
-    /// Entries up to here are final: apply them in order.
+    /// The entries through `up_to` are committed and must be applied in order.
     Commit {
-        /// The last of them.
-        upto: LogIndex,
+        up_to: LogIndex,
     },
     /// Replace the applied state by this one.
     InstallSnapshot(Snapshot),
-    /// This member leads now.
-    Led {
-        /// The Raft term that it won.
+    BecameLeader {
         raft_term: RaftTerm,
     },
-    /// This member follows, or knows no leader.
-    Followed {
-        /// Whom.
+    /// The leader or the Raft term has changed. `leader` is `None` if no leader is known.
+    BecameFollower {
         leader: Option<MemberId>,
-        /// In which Raft term.
         raft_term: RaftTerm,
     },
     /// A read may be answered once entries up to `index` are applied.
     ReadReady {
-        /// From the call.
+        /// The caller's token from the read request.
         context: u64,
-        /// Everything decided before the call is at or below it.
+        /// Covers every entry that was committed before the read was requested.
         index: LogIndex,
     },
-    /// A read was lost with the leadership; ask again.
+    /// This member lost its leadership before the read was confirmed. The caller may retry.
     ReadFailed {
-        /// From the call.
+        /// The caller's token from the read request.
         context: u64,
     },
     /// A message violated an invariant and was refused. An operator must investigate.
@@ -154,43 +140,43 @@ pub enum LedgerEffect {
 }
 
 #[derive(Clone, Debug)]
-enum State {
+enum RoleState {
     Follower,
-    PreCandidate(election::RaftTerms),
-    Candidate(election::RaftTerms),
-    Leader(Box<Leading>),
+    PreCandidate(election::VoteTally),
+    Candidate(election::VoteTally),
+    Leader(Box<LeaderState>),
 }
 
-/// Which part of the log the journal holds.
+/// Tracks how much of the log the journal has made durable.
 #[derive(Clone, Debug)]
-struct Durability {
-    /// Records handed out since the start.
-    emitted: u64,
-    /// Records known to be durable.
-    durable: u64,
-    /// The log as it is now is durable up to here.
-    index: LogIndex,
-    /// Records not yet durable, each with the index up to which it makes the log durable.
-    pending: VecDeque<(u64, LogIndex)>,
+struct PersistProgress {
+    /// Counted since this ledger was created.
+    emitted_records: u64,
+    durable_records: u64,
+    /// Falls when the log is truncated.
+    durable_index: LogIndex,
+    /// For each record that is not durable yet: its number, and the log index that it makes
+    /// durable.
+    pending_records: VecDeque<(u64, LogIndex)>,
 }
 
-/// A ledger. See the top of the module.
+/// One member's Raft state machine. The module documentation has the driver's contract.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     settings: LedgerSettings,
     now: VoterTime,
-    hard: HardState,
-    hard_dirty: bool,
-    log: Log,
-    commit: LogIndex,
-    durability: Durability,
-    state: State,
+    hard_state: HardState,
+    hard_state_dirty: bool,
+    log: RaftLog,
+    commit_index: LogIndex,
+    persist_progress: PersistProgress,
+    state: RoleState,
     leader: Option<MemberId>,
-    announced: (Option<MemberId>, RaftTerm),
-    leader_heard: Option<VoterTime>,
-    election_at: Option<VoterTime>,
-    attempt: u64,
-    incoming: Option<Incoming>,
+    announced_leader: (Option<MemberId>, RaftTerm),
+    last_leader_contact: Option<VoterTime>,
+    election_deadline: Option<VoterTime>,
+    election_timer_resets: u64,
+    incoming_snapshot: Option<IncomingSnapshot>,
     /// The latest time at which the newest committed change of voters can have been committed.
     voters_changed_at: Option<VoterTime>,
     /// Newest wall clock seen; a new leader's first entry carries it.
@@ -201,42 +187,46 @@ pub struct Ledger {
 impl Ledger {
     /// A ledger that begins as follower with what its journal holds. Its first effects install the
     /// snapshot, if there is one, and commit what is known to be committed.
-    pub fn new(settings: LedgerSettings, durable: LedgerDurable, now: VoterTime) -> Self {
-        let times = settings.heartbeat < settings.election_min
-            && settings.election_min <= settings.election_max;
-        assert!(times, "heartbeat, shortest and longest silence in this order: {settings:?}");
-        assert_eq!(durable.check(), Ok(()), "the driver checks what it has replayed");
-        let mut hard = durable.hard;
+    pub fn new(settings: LedgerSettings, durable: DurableLedger, now: VoterTime) -> Self {
+        let timeouts_are_ordered = settings.heartbeat_interval < settings.min_election_timeout
+            && settings.min_election_timeout <= settings.max_election_timeout;
+        assert!(
+            timeouts_are_ordered,
+            "expected heartbeat < min <= max election timeout: {settings:?}"
+        );
+        assert_eq!(durable.validate(), Ok(()), "the driver must validate the replayed state");
+        let mut hard_state = durable.hard_state;
         let wall_ms = durable.entries.last().map_or(0, |e| e.wall_ms);
-        let log = Log::new(durable);
+        let log = RaftLog::new(durable);
         let last = log.last_index();
         // A joining member may have received entries of Raft terms that it took no part in.
-        if log.last_raft_term() > hard.raft_term {
-            hard = HardState { raft_term: log.last_raft_term(), voted_for: None, ..hard };
+        if log.last_raft_term() > hard_state.raft_term {
+            hard_state =
+                HardState { raft_term: log.last_raft_term(), voted_for: None, ..hard_state };
         }
         // Entry 1 is the founding configuration: all founders have it, so it is committed.
-        let commit = hard.commit.max(log.covered()).max(last.min(LogIndex(1)));
-        let known = log.configuration_at(commit).1 > ConfigIndex(1);
+        let commit = hard_state.commit_hint.max(log.snapshot_index()).max(last.min(LogIndex(1)));
+        let was_reconfigured = log.configuration_at(commit).1 > ConfigIndex(1);
         let mut ledger = Self {
             now,
-            hard,
-            hard_dirty: false,
-            commit,
-            durability: Durability {
-                emitted: 0,
-                durable: 0,
-                index: last,
-                pending: VecDeque::new(),
+            hard_state,
+            hard_state_dirty: false,
+            commit_index: commit,
+            persist_progress: PersistProgress {
+                emitted_records: 0,
+                durable_records: 0,
+                durable_index: last,
+                pending_records: VecDeque::new(),
             },
-            state: State::Follower,
+            state: RoleState::Follower,
             leader: None,
-            announced: (None, hard.raft_term),
-            leader_heard: None,
-            election_at: None,
-            attempt: 0,
-            incoming: None,
+            announced_leader: (None, hard_state.raft_term),
+            last_leader_contact: None,
+            election_deadline: None,
+            election_timer_resets: 0,
+            incoming_snapshot: None,
             // The time of the commit was not stored. We only know that it was before now.
-            voters_changed_at: known.then_some(now),
+            voters_changed_at: was_reconfigured.then_some(now),
             wall_ms,
             effects: VecDeque::new(),
             log,
@@ -245,37 +235,41 @@ impl Ledger {
         if let Some(s) = ledger.log.snapshot() {
             ledger.effects.push_back(LedgerEffect::InstallSnapshot((**s).clone()));
         }
-        if commit > ledger.log.covered() {
-            ledger.effects.push_back(LedgerEffect::Commit { upto: commit });
+        if commit > ledger.log.snapshot_index() {
+            ledger.effects.push_back(LedgerEffect::Commit { up_to: commit });
         }
         ledger.restart_election_timer();
         ledger
     }
 
-    /// Handles a message.
     pub fn receive(&mut self, now: VoterTime, from: MemberId, message: LedgerMessage) {
-        self.begin(now);
-        if from == self.settings.me {
+        self.advance_clock(now);
+        if from == self.settings.local_id {
             return;
         }
-        if let Err(why) = message.check(self.hard.raft_term) {
-            self.alarm(format!("member {from} sent {why}; the message was refused"));
+        if let Err(reason) = message.validate(self.hard_state.raft_term) {
+            self.raise_alarm(format!("member {from} sent {reason}; the message was refused"));
             return;
         }
         let newest = self.configuration().0.member(from);
-        let known = newest.or_else(|| self.committed_configuration().0.member(from)).is_some();
+        let is_member = newest.or_else(|| self.committed_configuration().0.member(from)).is_some();
         match message {
             LedgerMessage::PreVote { raft_term, last_index, last_raft_term } => {
                 self.on_pre_vote(from, raft_term, (last_raft_term, last_index));
             }
-            LedgerMessage::Vote { raft_term, last_index, last_raft_term, transfer } => {
+            LedgerMessage::RequestVote {
+                raft_term,
+                last_index,
+                last_raft_term,
+                is_transfer: transfer,
+            } => {
                 self.on_vote(from, raft_term, (last_raft_term, last_index), transfer);
             }
             LedgerMessage::Append(append) => self.on_append(from, append),
             LedgerMessage::SnapshotPart(part) => self.on_snapshot_part(from, *part),
             LedgerMessage::TimeoutNow { raft_term } => self.on_timeout_now(from, raft_term),
-            // Answers count only from members: one that was removed is not listened to any more.
-            _ if !known => {}
+            // Responses from removed or unknown members are ignored.
+            _ if !is_member => {}
             LedgerMessage::PreVoteReply { raft_term, granted } => {
                 self.on_pre_vote_reply(from, raft_term, granted);
             }
@@ -289,126 +283,122 @@ impl Ledger {
                 self.on_snapshot_reply(from, raft_term, round, last_index, offset);
             }
         }
-        self.finish();
+        self.flush_state_changes();
     }
 
-    /// Does what is due.
+    /// Runs the election timer, or the leader's heartbeat and quorum timers.
     pub fn tick(&mut self, now: VoterTime) {
-        self.begin(now);
-        if matches!(self.state, State::Leader(_)) {
+        self.advance_clock(now);
+        if matches!(self.state, RoleState::Leader(_)) {
             self.tick_leader();
-        } else if self.election_at.is_some_and(|t| t <= self.now) {
-            self.leader_lost();
+        } else if self.election_deadline.is_some_and(|t| t <= self.now) {
+            self.on_election_timeout();
         }
-        self.finish();
+        self.flush_state_changes();
     }
 
-    /// Whether `poll_effect` has something.
     pub fn has_effects(&self) -> bool {
         !self.effects.is_empty()
     }
 
     /// Call this when another message goes to all members. If a heartbeat is due soon, the leader
     /// sends it now, so that both share the same packets.
-    pub fn beat_along(&mut self, now: VoterTime) {
-        self.begin(now);
-        self.ride();
-        self.finish();
+    pub fn piggyback_heartbeat(&mut self, now: VoterTime) {
+        self.advance_clock(now);
+        self.heartbeat_if_due_soon();
+        self.flush_state_changes();
     }
 
-    /// When `tick` wants to be called; `None`: not before the next message.
-    pub fn deadline(&self) -> Option<VoterTime> {
+    /// Returns `None` if no timer runs until the next message arrives.
+    pub fn next_tick_at(&self) -> Option<VoterTime> {
         match &self.state {
-            State::Leader(l) => Some(self.leader_deadline(l)),
-            _ => self.election_at,
+            RoleState::Leader(leader_state) => Some(self.leader_deadline(leader_state)),
+            _ => self.election_deadline,
         }
     }
 
     /// The first `records` of all `Persist` effects since the start are durable now.
-    pub fn persisted(&mut self, now: VoterTime, records: u64) {
-        self.begin(now);
-        assert!(records <= self.durability.emitted, "durable without having been written");
-        self.durability.durable = self.durability.durable.max(records);
-        while let Some((_, index)) =
-            self.durability.pending.pop_front_if(|(n, _)| *n <= self.durability.durable)
+    pub fn on_persisted(&mut self, now: VoterTime, records: u64) {
+        self.advance_clock(now);
+        assert!(
+            records <= self.persist_progress.emitted_records,
+            "durable without having been written"
+        );
+        self.persist_progress.durable_records = self.persist_progress.durable_records.max(records);
+        while let Some((_, index)) = self
+            .persist_progress
+            .pending_records
+            .pop_front_if(|(n, _)| *n <= self.persist_progress.durable_records)
         {
-            self.durability.index = self.durability.index.max(index);
+            self.persist_progress.durable_index = self.persist_progress.durable_index.max(index);
         }
         match &self.state {
-            State::Leader(_) => self.advance_commit(),
-            State::Candidate(_) => self.count_own_vote(),
-            State::Follower | State::PreCandidate(_) => {}
+            RoleState::Leader(_) => self.advance_commit(),
+            RoleState::Candidate(_) => self.count_self_vote_if_durable(),
+            RoleState::Follower | RoleState::PreCandidate(_) => {}
         }
-        self.finish();
+        self.flush_state_changes();
     }
 
-    /// The next effect.
     pub fn poll_effect(&mut self) -> Option<LedgerEffect> {
         self.effects.pop_front()
     }
 
-    // ---- looking at it ----
-
-    /// The entry of this index, if it is kept.
+    /// Returns `None` if the entry has been compacted or does not exist yet.
     pub fn entry(&self, index: LogIndex) -> Option<&Entry> {
         self.log.entry(index)
     }
 
-    /// The kept entries of `from ..= to`.
+    /// Both bounds are inclusive. Compacted entries are skipped.
     pub fn entries_between(&self, from: LogIndex, to: LogIndex) -> impl Iterator<Item = &Entry> {
-        self.log.between(from, to)
+        self.log.entries_between(from, to)
     }
 
-    /// End of the log.
     pub fn last_index(&self) -> LogIndex {
         self.log.last_index()
     }
 
-    /// Last entry that is known to be final.
-    pub fn commit(&self) -> LogIndex {
-        self.commit
+    pub fn commit_index(&self) -> LogIndex {
+        self.commit_index
     }
 
-    /// The newest snapshot.
     pub fn snapshot(&self) -> Option<&Snapshot> {
         self.log.snapshot().map(|s| &**s)
     }
 
-    /// What this member is doing.
     pub fn role(&self) -> LedgerRole {
         match self.state {
-            State::Follower => LedgerRole::Follower,
-            State::PreCandidate(_) => LedgerRole::PreCandidate,
-            State::Candidate(_) => LedgerRole::Candidate,
-            State::Leader(_) => LedgerRole::Leader,
+            RoleState::Follower => LedgerRole::Follower,
+            RoleState::PreCandidate(_) => LedgerRole::PreCandidate,
+            RoleState::Candidate(_) => LedgerRole::Candidate,
+            RoleState::Leader(_) => LedgerRole::Leader,
         }
     }
 
-    /// Who leads, as far as this member knows.
+    /// The last known leader, which may have been deposed since.
     pub fn leader(&self) -> Option<MemberId> {
         self.leader
     }
 
-    /// Newest Raft term.
     pub fn raft_term(&self) -> RaftTerm {
-        self.hard.raft_term
+        self.hard_state.raft_term
     }
 
-    /// The newest configuration in the log, committed or not: the one that counts (R11). A member
-    /// that knows nothing yet has one without voters, of index 0.
+    /// The newest configuration in the log, which is in force even if uncommitted (R11). With an
+    /// empty log, it has no voters and index 0.
     pub fn configuration(&self) -> (&Configuration, ConfigIndex) {
         self.log.configuration()
     }
 
-    /// The newest configuration that is final.
     pub fn committed_configuration(&self) -> (&Configuration, ConfigIndex) {
-        self.log.configuration_at(self.commit)
+        self.log.configuration_at(self.commit_index)
     }
 
-    /// At the leader: how far a member's log is known to match, and when it last answered.
+    /// Returns a member's match index and the time of its last response. `None` unless this member
+    /// leads.
     pub fn follower_progress(&self, member: MemberId) -> Option<(LogIndex, VoterTime)> {
-        let State::Leader(l) = &self.state else { return None };
-        l.progress.get(&member).map(|p| (p.matched, p.last_heard))
+        let RoleState::Leader(leader_state) = &self.state else { return None };
+        leader_state.progress.get(&member).map(|p| (p.match_index, p.last_reply_at))
     }
 
     /// The Raft term of a kept entry, or of the entry just before the first kept one.
@@ -418,87 +408,98 @@ impl Ledger {
 
     /// The durable state after all effects are drained and written, for a fresh journal. It omits
     /// the tail before the snapshot's end, which only saves slow followers a snapshot.
-    pub fn durable(&self) -> LedgerDurable {
-        let after = self.log.covered().next();
-        LedgerDurable {
-            hard: self.hard,
+    pub fn durable_state(&self) -> DurableLedger {
+        let after = self.log.snapshot_index().next();
+        DurableLedger {
+            hard_state: self.hard_state,
             snapshot: self.snapshot().cloned(),
-            entries: self.log.between(after, self.last_index()).cloned().collect(),
+            entries: self.log.entries_between(after, self.last_index()).cloned().collect(),
         }
     }
 
-    /// R11: takes the newest T.
-    pub fn set_change_wait(&mut self, wait: Duration) {
-        self.settings.change_wait = wait;
+    /// Call this when the promise time T changes (R11).
+    pub fn set_voter_change_delay(&mut self, wait: Duration) {
+        self.settings.voter_change_delay = wait;
     }
 
-    /// Asserts the invariants of the whole.
-    pub fn invariants(&self) {
-        self.log.invariants();
+    pub fn assert_invariants(&self) {
+        self.log.assert_invariants();
         let last = self.last_index();
-        assert!(self.commit <= last, "committed entries are there");
-        assert!(self.log.covered() <= self.commit, "snapshots cover committed entries only");
-        assert!(self.durability.index <= last, "the journal holds no more than the log");
-        assert!(self.durability.durable <= self.durability.emitted);
+        assert!(self.commit_index <= last, "the commit index is within the log");
         assert!(
-            self.log.last_raft_term() <= self.hard.raft_term,
+            self.log.snapshot_index() <= self.commit_index,
+            "snapshots cover committed entries only"
+        );
+        assert!(
+            self.persist_progress.durable_index <= last,
+            "the journal holds no more than the log"
+        );
+        assert!(self.persist_progress.durable_records <= self.persist_progress.emitted_records);
+        assert!(
+            self.log.last_raft_term() <= self.hard_state.raft_term,
             "no entry is from a later Raft term"
         );
-        assert!(self.hard.commit <= self.commit, "the durable commit index lags");
-        assert!(!self.hard_dirty, "no call leaves a vote unwritten");
-        let me = self.settings.me;
+        assert!(self.hard_state.commit_hint <= self.commit_index, "the durable commit index lags");
+        assert!(!self.hard_state_dirty, "no call leaves a vote unwritten");
+        let local_id = self.settings.local_id;
         match &self.state {
-            State::Follower => assert_ne!(self.leader, Some(me)),
-            State::PreCandidate(_) => assert_eq!(self.leader, None),
-            State::Candidate(_) => {
-                assert_eq!((self.leader, self.hard.voted_for), (None, Some(me)));
+            RoleState::Follower => assert_ne!(self.leader, Some(local_id)),
+            RoleState::PreCandidate(_) => assert_eq!(self.leader, None),
+            RoleState::Candidate(_) => {
+                assert_eq!((self.leader, self.hard_state.voted_for), (None, Some(local_id)));
             }
-            State::Leader(l) => {
-                assert_eq!((self.leader, self.hard.voted_for), (Some(me), Some(me)));
-                let raft_term = self.log.raft_term_at(l.noop);
-                assert!(
-                    raft_term.is_none_or(|b| b == self.hard.raft_term),
-                    "its first entry is its own"
+            RoleState::Leader(leader_state) => {
+                assert_eq!(
+                    (self.leader, self.hard_state.voted_for),
+                    (Some(local_id), Some(local_id))
                 );
-                assert!(l.progress.keys().eq(&self.others()), "all members are attended to");
-                l.progress.values().for_each(|p| p.invariants(last));
+                let raft_term = self.log.raft_term_at(leader_state.noop_index);
                 assert!(
-                    l.reads.iter().is_sorted_by(|a, b| a.round < b.round && a.index <= b.index)
+                    raft_term.is_none_or(|b| b == self.hard_state.raft_term),
+                    "the leader's no-op has its Raft term"
+                );
+                assert!(leader_state.progress.keys().eq(&self.peer_ids()), "every peer is tracked");
+                leader_state.progress.values().for_each(|p| p.assert_invariants(last));
+                assert!(
+                    leader_state
+                        .pending_reads
+                        .iter()
+                        .is_sorted_by(|a, b| a.round < b.round && a.index <= b.index)
                 );
             }
         }
     }
 
-    // ---- what every part uses ----
-
-    fn begin(&mut self, now: VoterTime) {
+    fn advance_clock(&mut self, now: VoterTime) {
         self.now = self.now.max(now);
     }
 
     /// Ends a call: writes a changed hard state, and announces a new leader or Raft term.
-    fn finish(&mut self) {
-        self.save_hard();
-        let view = (self.leader, self.hard.raft_term);
-        if view != self.announced {
-            self.announced = view;
+    fn flush_state_changes(&mut self) {
+        self.persist_hard_state();
+        let view = (self.leader, self.hard_state.raft_term);
+        if view != self.announced_leader {
+            self.announced_leader = view;
             let (leader, raft_term) = view;
-            self.effects.push_back(LedgerEffect::Followed { leader, raft_term });
+            self.effects.push_back(LedgerEffect::BecameFollower { leader, raft_term });
         }
     }
 
-    fn save_hard(&mut self) {
-        let lag = self.commit.0.saturating_sub(self.hard.commit.0);
-        if self.hard_dirty || lag >= COMMIT_HINT_EVERY {
-            self.hard_dirty = false;
-            self.hard.commit = self.commit;
-            self.persist(LedgerRecord::HardState(self.hard), LogIndex(0));
+    fn persist_hard_state(&mut self) {
+        let lag = self.commit_index.0.saturating_sub(self.hard_state.commit_hint.0);
+        if self.hard_state_dirty || lag >= MAX_COMMIT_HINT_LAG {
+            self.hard_state_dirty = false;
+            self.hard_state.commit_hint = self.commit_index;
+            self.persist(LedgerRecord::HardState(self.hard_state), LogIndex(0));
         }
     }
 
     /// Emits a record. Once it is durable, the log is durable up to `covers`.
     fn persist(&mut self, record: LedgerRecord, covers: LogIndex) {
-        self.durability.emitted += 1;
-        self.durability.pending.push_back((self.durability.emitted, covers));
+        self.persist_progress.emitted_records += 1;
+        self.persist_progress
+            .pending_records
+            .push_back((self.persist_progress.emitted_records, covers));
         self.effects.push_back(LedgerEffect::Persist(record));
     }
 
@@ -508,12 +509,12 @@ impl Ledger {
     }
 
     /// Sends a message that depends on the journal. It waits until all earlier records are durable.
-    fn send_sworn(&mut self, to: MemberId, message: LedgerMessage) {
-        self.save_hard();
+    fn send_after_persist(&mut self, to: MemberId, message: LedgerMessage) {
+        self.persist_hard_state();
         self.effects.push_back(LedgerEffect::Send { to, message, needs_persist: true });
     }
 
-    fn alarm(&mut self, what: String) {
-        self.effects.push_back(LedgerEffect::Alarm(what));
+    fn raise_alarm(&mut self, message: String) {
+        self.effects.push_back(LedgerEffect::Alarm(message));
     }
 }

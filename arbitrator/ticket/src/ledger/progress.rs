@@ -9,120 +9,116 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::durable::Snapshot;
-use super::message::Round;
+use super::message::ReadRound;
 use crate::ids::LogIndex;
 use crate::limits::MAX_INFLIGHT_APPENDS;
 use crate::time::VoterTime;
 
 #[derive(Clone, Debug)]
-pub(super) enum Mode {
-    /// Looking for the place where the logs meet.
+pub(super) enum ReplicationMode {
+    /// Searches for the last index at which the logs match.
     Probe {
-        /// One question is on its way; the next waits for the answer or the next heartbeat.
-        asked: bool,
+        /// A probe is in flight. The next one waits for its reply or for a heartbeat.
+        is_pending: bool,
     },
-    /// The logs met: entries are sent as they come.
+    /// The logs match, so entries are sent without waiting for replies.
     Stream {
-        /// Last index of each append on its way.
+        /// The last index of each unacknowledged append.
         inflight: VecDeque<LogIndex>,
     },
-    /// Too far behind for entries.
+    /// The follower needs entries that have been compacted.
     Snapshot {
-        /// The one being sent; a newer one does not replace it on the way.
+        /// Stays the same for the whole transfer, even if the leader compacts again.
         snapshot: Arc<Snapshot>,
-        /// Byte that the member asked for last.
+        /// The byte offset that the follower requested last.
         offset: u64,
-        /// When that part was sent.
-        sent: VoterTime,
+        sent_at: VoterTime,
     },
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Progress {
-    /// The logs agree, durably, up to here.
-    pub(super) matched: LogIndex,
-    /// Next entry to send.
-    pub(super) next: LogIndex,
-    pub(super) mode: Mode,
-    /// Last answer.
-    pub(super) last_heard: VoterTime,
-    /// Newest round answered.
-    pub(super) round: Option<Round>,
-    /// Commit index that was sent last.
-    pub(super) commit_told: LogIndex,
+pub(super) struct FollowerProgress {
+    /// The follower has the leader's log on disk through this index.
+    pub(super) match_index: LogIndex,
+    pub(super) next_index: LogIndex,
+    pub(super) mode: ReplicationMode,
+    pub(super) last_reply_at: VoterTime,
+    pub(super) acked_round: Option<ReadRound>,
+    pub(super) sent_commit_index: LogIndex,
 }
 
-impl Progress {
-    pub(super) fn new(next: LogIndex, now: VoterTime) -> Self {
+impl FollowerProgress {
+    pub(super) fn new(next_index: LogIndex, now: VoterTime) -> Self {
         Self {
-            matched: LogIndex(0),
-            next,
-            mode: Mode::Probe { asked: false },
-            last_heard: now,
-            round: None,
-            commit_told: LogIndex(0),
+            match_index: LogIndex(0),
+            next_index,
+            mode: ReplicationMode::Probe { is_pending: false },
+            last_reply_at: now,
+            acked_round: None,
+            sent_commit_index: LogIndex(0),
         }
     }
 
-    /// Whether an append may be sent now, given the log's end.
-    pub(super) fn ready(&self, last: LogIndex) -> bool {
+    pub(super) fn can_send_append(&self, last_index: LogIndex) -> bool {
         match &self.mode {
-            Mode::Probe { asked } => !asked,
-            Mode::Stream { inflight } => inflight.len() < MAX_INFLIGHT_APPENDS && self.next <= last,
-            Mode::Snapshot { .. } => false,
-        }
-    }
-
-    /// An append with entries up to `upto` was sent.
-    pub(super) fn sent(&mut self, upto: LogIndex) {
-        match &mut self.mode {
-            Mode::Probe { asked } => *asked = true,
-            Mode::Stream { inflight } => {
-                inflight.push_back(upto);
-                self.next = upto.next();
+            ReplicationMode::Probe { is_pending } => !is_pending,
+            ReplicationMode::Stream { inflight } => {
+                inflight.len() < MAX_INFLIGHT_APPENDS && self.next_index <= last_index
             }
-            Mode::Snapshot { .. } => {}
+            ReplicationMode::Snapshot { .. } => false,
         }
     }
 
-    /// The member's log agrees up to `index`.
-    pub(super) fn matched(&mut self, index: LogIndex) {
-        let met = match &mut self.mode {
-            Mode::Probe { .. } => index.next() >= self.next,
-            Mode::Stream { inflight } => {
-                inflight.retain(|upto| *upto > index);
+    pub(super) fn on_append_sent(&mut self, up_to: LogIndex) {
+        match &mut self.mode {
+            ReplicationMode::Probe { is_pending } => *is_pending = true,
+            ReplicationMode::Stream { inflight } => {
+                inflight.push_back(up_to);
+                self.next_index = up_to.next();
+            }
+            ReplicationMode::Snapshot { .. } => {}
+        }
+    }
+
+    /// Switches to streaming if `index` completes a probe or a snapshot transfer.
+    pub(super) fn on_matched(&mut self, index: LogIndex) {
+        let starts_streaming = match &mut self.mode {
+            ReplicationMode::Probe { .. } => index.next() >= self.next_index,
+            ReplicationMode::Stream { inflight } => {
+                inflight.retain(|up_to| *up_to > index);
                 false
             }
-            Mode::Snapshot { snapshot, .. } => index >= snapshot.last_index,
+            ReplicationMode::Snapshot { snapshot, .. } => index >= snapshot.last_index,
         };
-        if met {
-            self.mode = Mode::Stream { inflight: VecDeque::new() };
-            self.next = index.next();
+        if starts_streaming {
+            self.mode = ReplicationMode::Stream { inflight: VecDeque::new() };
+            self.next_index = index.next();
         }
-        self.matched = self.matched.max(index);
-        self.next = self.next.max(self.matched.next());
+        self.match_index = self.match_index.max(index);
+        self.next_index = self.next_index.max(self.match_index.next());
     }
 
-    /// The member lacks the entry that precedes an append. Returns false if that report is stale.
-    pub(super) fn missing(&mut self, prev: LogIndex, hint: LogIndex) -> bool {
-        let news = match &self.mode {
-            Mode::Probe { .. } => prev.next() == self.next,
-            Mode::Stream { .. } => prev < self.next,
-            Mode::Snapshot { .. } => false,
+    /// Returns to probing from `hint`. Returns false, and changes nothing, if the rejection is
+    /// outdated.
+    pub(super) fn on_mismatch(&mut self, prev: LogIndex, hint: LogIndex) -> bool {
+        let is_current = match &self.mode {
+            ReplicationMode::Probe { .. } => prev.next() == self.next_index,
+            ReplicationMode::Stream { .. } => prev < self.next_index,
+            ReplicationMode::Snapshot { .. } => false,
         };
-        if !news || prev <= self.matched {
+        if !is_current || prev <= self.match_index {
             return false;
         }
-        self.next = hint.next().min(prev).max(self.matched.next());
-        self.mode = Mode::Probe { asked: false };
+        self.next_index = hint.next().min(prev).max(self.match_index.next());
+        self.mode = ReplicationMode::Probe { is_pending: false };
         true
     }
 
-    pub(super) fn invariants(&self, last: LogIndex) {
-        assert!(self.matched < self.next, "what agrees is not sent again");
-        assert!(self.matched <= last, "nobody agrees beyond the end");
-        assert!(self.next <= last.next(), "nothing is sent beyond the end");
-        if let Mode::Stream { inflight } = &self.mode {
+    pub(super) fn assert_invariants(&self, last_index: LogIndex) {
+        assert!(self.match_index < self.next_index, "matched entries are not resent");
+        assert!(self.match_index <= last_index, "the match index is within the log");
+        assert!(self.next_index <= last_index.next(), "nothing is sent beyond the end");
+        if let ReplicationMode::Stream { inflight } = &self.mode {
             assert!(inflight.len() <= MAX_INFLIGHT_APPENDS, "the window is bounded");
             assert!(inflight.iter().is_sorted(), "in the order of the log");
         }
@@ -133,84 +129,85 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn streaming(next: u64) -> Progress {
-        let mut p = Progress::new(LogIndex(next), VoterTime::default());
-        p.sent(LogIndex(next - 1));
-        p.matched(LogIndex(next - 1));
-        p
+    fn streaming_progress(next_index: u64) -> FollowerProgress {
+        let mut progress = FollowerProgress::new(LogIndex(next_index), VoterTime::default());
+        progress.on_append_sent(LogIndex(next_index - 1));
+        progress.on_matched(LogIndex(next_index - 1));
+        progress
     }
 
     #[test]
-    fn a_probe_asks_once_until_the_answer_comes() {
-        let mut p = Progress::new(LogIndex(5), VoterTime::default());
-        assert!(p.ready(LogIndex(9)));
-        p.sent(LogIndex(9));
-        assert!(!p.ready(LogIndex(9)));
-        assert!(!p.missing(LogIndex(7), LogIndex(2)), "an answer to another question");
-        assert!(p.missing(LogIndex(4), LogIndex(2)));
-        assert_eq!(p.next, LogIndex(3));
-        p.matched(LogIndex(2));
-        assert!(matches!(p.mode, Mode::Stream { .. }));
+    fn only_one_probe_is_in_flight() {
+        let mut progress = FollowerProgress::new(LogIndex(5), VoterTime::default());
+        assert!(progress.can_send_append(LogIndex(9)));
+        progress.on_append_sent(LogIndex(9));
+        assert!(!progress.can_send_append(LogIndex(9)));
+        assert!(!progress.on_mismatch(LogIndex(7), LogIndex(2)), "an answer to another question");
+        assert!(progress.on_mismatch(LogIndex(4), LogIndex(2)));
+        assert_eq!(progress.next_index, LogIndex(3));
+        progress.on_matched(LogIndex(2));
+        assert!(matches!(progress.mode, ReplicationMode::Stream { .. }));
     }
 
     #[test]
-    fn the_window_closes_when_full_and_opens_with_answers() {
-        let mut p = streaming(1);
+    fn full_inflight_window_blocks_until_acknowledged() {
+        let mut progress = streaming_progress(1);
         let mut sent = 0;
-        while p.ready(LogIndex(1_000)) {
+        while progress.can_send_append(LogIndex(1_000)) {
             sent += 1;
-            p.sent(LogIndex(sent));
+            progress.on_append_sent(LogIndex(sent));
         }
         assert_eq!(sent as usize, MAX_INFLIGHT_APPENDS);
-        p.matched(LogIndex(3));
-        assert!(p.ready(LogIndex(1_000)));
-        p.invariants(LogIndex(1_000));
+        progress.on_matched(LogIndex(3));
+        assert!(progress.can_send_append(LogIndex(1_000)));
+        progress.assert_invariants(LogIndex(1_000));
     }
 
     #[test]
-    fn a_late_refusal_does_not_go_back_behind_what_agrees() {
-        let mut p = streaming(4);
-        p.sent(LogIndex(8));
-        p.matched(LogIndex(8));
-        assert!(!p.missing(LogIndex(5), LogIndex(1)));
-        assert_eq!(p.next, LogIndex(9));
+    fn late_rejection_does_not_rewind_below_match_index() {
+        let mut progress = streaming_progress(4);
+        progress.on_append_sent(LogIndex(8));
+        progress.on_matched(LogIndex(8));
+        assert!(!progress.on_mismatch(LogIndex(5), LogIndex(1)));
+        assert_eq!(progress.next_index, LogIndex(9));
     }
 
     #[test]
-    fn an_answer_takes_off_the_window_what_it_confirms() {
-        let mut p = streaming(4);
-        for upto in [5, 6, 7] {
-            p.sent(LogIndex(upto));
+    fn acknowledgement_removes_covered_appends_from_window() {
+        let mut progress = streaming_progress(4);
+        for up_to in [5, 6, 7] {
+            progress.on_append_sent(LogIndex(up_to));
         }
-        p.matched(LogIndex(6));
-        let Mode::Stream { inflight } = &p.mode else { unreachable!() };
+        progress.on_matched(LogIndex(6));
+        let ReplicationMode::Stream { inflight } = &progress.mode else { unreachable!() };
         assert_eq!(inflight, &[LogIndex(7)]);
-        assert!(!p.missing(LogIndex(8), LogIndex(1)), "nothing was sent after that");
-        assert!(p.missing(LogIndex(7), LogIndex(6)));
+        assert!(!progress.on_mismatch(LogIndex(8), LogIndex(1)), "nothing was sent after that");
+        assert!(progress.on_mismatch(LogIndex(7), LogIndex(6)));
     }
 
     #[test]
-    fn entries_stream_again_once_the_snapshot_is_there() {
+    fn streaming_resumes_after_snapshot_is_acknowledged() {
         let snapshot = Snapshot {
             last_index: LogIndex(50),
             last_raft_term: crate::ids::RaftTerm(1),
-            configuration: super::super::testing::configuration(3),
+            configuration: super::super::testing::config_with_voters(3),
             config_index: crate::ids::ConfigIndex(1),
             state: vec![],
         };
-        let mut p = Progress::new(LogIndex(5), VoterTime::default());
-        let sent = VoterTime::default();
-        p.mode = Mode::Snapshot { snapshot: Arc::new(snapshot), offset: 0, sent };
-        p.matched(LogIndex(49));
-        assert!(matches!(p.mode, Mode::Snapshot { .. }));
-        p.matched(LogIndex(50));
-        assert!(matches!(p.mode, Mode::Stream { .. }));
-        assert_eq!(p.next, LogIndex(51));
+        let mut progress = FollowerProgress::new(LogIndex(5), VoterTime::default());
+        let sent_at = VoterTime::default();
+        progress.mode =
+            ReplicationMode::Snapshot { snapshot: Arc::new(snapshot), offset: 0, sent_at };
+        progress.on_matched(LogIndex(49));
+        assert!(matches!(progress.mode, ReplicationMode::Snapshot { .. }));
+        progress.on_matched(LogIndex(50));
+        assert!(matches!(progress.mode, ReplicationMode::Stream { .. }));
+        assert_eq!(progress.next_index, LogIndex(51));
     }
 
     #[test]
-    #[should_panic(expected = "nobody agrees beyond the end")]
-    fn progress_beyond_the_log_ends_the_process() {
-        streaming(4).invariants(LogIndex(2));
+    #[should_panic(expected = "the match index is within the log")]
+    fn match_index_beyond_log_fails_invariant_check() {
+        streaming_progress(4).assert_invariants(LogIndex(2));
     }
 }

@@ -1,12 +1,12 @@
-//! Reads that see everything decided before they were asked (ReadIndex), without a leader lease.
+//! Linearizable reads (ReadIndex), without a leader lease.
 //!
-//! The leader notes the commit index and starts a new round, in which it asks all members whether
-//! it still leads. It answers the read when a majority has answered that round or a later one. If
-//! another leader had been elected before the read, a majority would have left this Raft term, so
-//! this leader could not get those answers. No clock is involved.
+//! The leader records the commit index and starts a new round of heartbeats. The read completes
+//! when a majority has acknowledged that round or a later one. If another leader had been elected
+//! before the read, a majority would have left this Raft term and would not acknowledge. No clock
+//! is involved.
 
-use super::message::Round;
-use super::{Ledger, LedgerEffect, NotLeader, State};
+use super::message::ReadRound;
+use super::{Ledger, LedgerEffect, NotLeader, RoleState};
 use crate::ids::LogIndex;
 use crate::limits::MAX_PENDING_COMMANDS;
 use crate::quorum;
@@ -16,45 +16,57 @@ use crate::time::VoterTime;
 #[derive(Clone, Debug)]
 pub(super) struct PendingRead {
     pub(super) context: u64,
-    pub(super) round: Round,
+    pub(super) round: ReadRound,
     pub(super) index: LogIndex,
 }
 
 impl Ledger {
-    /// Asks for a read; `ReadReady` or `ReadFailed` with the same context follows.
-    pub fn read(&mut self, now: VoterTime, context: u64) -> Result<(), NotLeader> {
-        self.begin(now);
-        let State::Leader(l) = &mut self.state else {
+    /// A `ReadReady` or `ReadFailed` effect with the same `context` follows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader.
+    pub fn request_read(&mut self, now: VoterTime, context: u64) -> Result<(), NotLeader> {
+        self.advance_clock(now);
+        let RoleState::Leader(leader_state) = &mut self.state else {
             return Err(NotLeader { leader: self.leader });
         };
-        if l.reads.len() >= MAX_PENDING_COMMANDS {
+        if leader_state.pending_reads.len() >= MAX_PENDING_COMMANDS {
             self.effects.push_back(LedgerEffect::ReadFailed { context });
             return Ok(());
         }
-        l.round = Round(l.round.0 + 1);
+        leader_state.read_round = ReadRound(leader_state.read_round.0 + 1);
         // A leader knows what is committed only after the first entry of its Raft term is.
-        let index = self.commit.max(l.noop);
-        l.reads.push_back(PendingRead { context, round: l.round, index });
-        self.attended().into_iter().for_each(|to| self.send_heartbeat(to));
-        self.settle_reads();
-        self.finish();
+        let index = self.commit_index.max(leader_state.noop_index);
+        leader_state.pending_reads.push_back(PendingRead {
+            context,
+            round: leader_state.read_round,
+            index,
+        });
+        self.follower_ids().into_iter().for_each(|to| self.send_heartbeat(to));
+        self.complete_confirmed_reads();
+        self.flush_state_changes();
         Ok(())
     }
 
-    /// Answers the reads whose round a majority has answered.
-    pub(super) fn settle_reads(&mut self) {
-        let State::Leader(l) = &mut self.state else { return };
-        if l.reads.is_empty() {
+    /// A read is ready once a majority has acknowledged its round and its index is committed.
+    pub(super) fn complete_confirmed_reads(&mut self) {
+        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        if leader_state.pending_reads.is_empty() {
             return;
         }
         let voters = self.log.configuration().0.voter_ids();
         let confirmed = quorum::reached_by_majority(&voters, |m| {
-            let own = (m == self.settings.me).then_some(l.round);
-            own.or_else(|| l.progress.get(&m).and_then(|p| p.round))
+            let local = (m == self.settings.local_id).then_some(leader_state.read_round);
+            local.or_else(|| leader_state.progress.get(&m).and_then(|p| p.acked_round))
         });
-        let Some(confirmed) = rules::r7_confirmed_round(confirmed, l.round) else { return };
-        let commit = self.commit;
-        while let Some(r) = l.reads.pop_front_if(|r| r.round <= confirmed && r.index <= commit) {
+        let Some(confirmed) = rules::r7_confirmed_round(confirmed, leader_state.read_round) else {
+            return;
+        };
+        let commit = self.commit_index;
+        while let Some(r) =
+            leader_state.pending_reads.pop_front_if(|r| r.round <= confirmed && r.index <= commit)
+        {
             let PendingRead { context, index, .. } = r;
             self.effects.push_back(LedgerEffect::ReadReady { context, index });
         }
@@ -67,7 +79,7 @@ mod tests {
     use super::*;
     use crate::ids::MemberId;
 
-    fn reads(effects: &[LedgerEffect]) -> Vec<LedgerEffect> {
+    fn read_effects(effects: &[LedgerEffect]) -> Vec<LedgerEffect> {
         let read = |e: &&LedgerEffect| {
             matches!(e, LedgerEffect::ReadReady { .. } | LedgerEffect::ReadFailed { .. })
         };
@@ -75,38 +87,45 @@ mod tests {
     }
 
     #[test]
-    fn a_read_waits_for_a_majority_that_answered_after_it() {
-        let mut l = leader_of_three();
-        sync(&mut l, 201);
-        l.receive(at(202), MemberId(2), matched(1, 2, 0));
-        l.read(at(203), 77).unwrap();
-        assert_eq!(reads(&drain(&mut l)), []);
-        l.receive(at(204), MemberId(3), matched(1, 2, 0));
-        assert_eq!(reads(&drain(&mut l)), [], "an answer to what was asked before the read");
-        l.receive(at(205), MemberId(3), matched(1, 2, 1));
+    fn read_waits_for_majority_to_acknowledge_its_round() {
+        let mut node = leader_of_three();
+        persist_all(&mut node, 201);
+        node.receive(at_ms(202), MemberId(2), matched_reply(1, 2, 0));
+        node.request_read(at_ms(203), 77).unwrap();
+        assert_eq!(read_effects(&drain_effects(&mut node)), []);
+        node.receive(at_ms(204), MemberId(3), matched_reply(1, 2, 0));
+        assert_eq!(
+            read_effects(&drain_effects(&mut node)),
+            [],
+            "an answer to what was asked before the read"
+        );
+        node.receive(at_ms(205), MemberId(3), matched_reply(1, 2, 1));
         let ready = LedgerEffect::ReadReady { context: 77, index: LogIndex(2) };
-        assert_eq!(reads(&drain(&mut l)), [ready]);
+        assert_eq!(read_effects(&drain_effects(&mut node)), [ready]);
     }
 
     #[test]
-    fn a_new_leader_does_not_answer_before_its_first_entry_is_final() {
-        let mut l = leader_of_three();
-        l.read(at(201), 1).unwrap();
-        l.receive(at(202), MemberId(2), matched(1, 1, 1));
-        assert_eq!(reads(&drain(&mut l)), []);
-        sync(&mut l, 203);
-        l.receive(at(204), MemberId(2), matched(1, 2, 1));
+    fn read_waits_for_new_leaders_noop_to_commit() {
+        let mut node = leader_of_three();
+        node.request_read(at_ms(201), 1).unwrap();
+        node.receive(at_ms(202), MemberId(2), matched_reply(1, 1, 1));
+        assert_eq!(read_effects(&drain_effects(&mut node)), []);
+        persist_all(&mut node, 203);
+        node.receive(at_ms(204), MemberId(2), matched_reply(1, 2, 1));
         let ready = LedgerEffect::ReadReady { context: 1, index: LogIndex(2) };
-        assert_eq!(reads(&drain(&mut l)), [ready]);
+        assert_eq!(read_effects(&drain_effects(&mut node)), [ready]);
     }
 
     #[test]
-    fn reads_fail_with_the_leadership() {
-        let mut l = leader_of_three();
-        l.read(at(201), 1).unwrap();
-        drain(&mut l);
-        l.receive(at(202), MemberId(2), append(2, (1, 0), &[], 1));
-        assert_eq!(reads(&drain(&mut l)), [LedgerEffect::ReadFailed { context: 1 }]);
-        assert_eq!(l.read(at(203), 2), Err(NotLeader { leader: Some(MemberId(2)) }));
+    fn pending_reads_fail_when_leader_steps_down() {
+        let mut node = leader_of_three();
+        node.request_read(at_ms(201), 1).unwrap();
+        drain_effects(&mut node);
+        node.receive(at_ms(202), MemberId(2), append_request(2, (1, 0), &[], 1));
+        assert_eq!(
+            read_effects(&drain_effects(&mut node)),
+            [LedgerEffect::ReadFailed { context: 1 }]
+        );
+        assert_eq!(node.request_read(at_ms(203), 2), Err(NotLeader { leader: Some(MemberId(2)) }));
     }
 }

@@ -2,7 +2,7 @@
 
 use tierce_remedy::Tierce;
 
-use crate::durable::Age;
+use crate::durable::StoreAge;
 use crate::ids::{LogIndex, MemberName, Term};
 use crate::registry::Forgery;
 
@@ -11,137 +11,101 @@ use crate::registry::Forgery;
 pub enum Alarm {
     /// R5d: an older copy of this store, or a second running copy.
     #[error(
-        "this store is an older copy: it has come to {own}, and {by} has seen {seen}; \
-         it refuses to take part; move it away and re-admit this member under a new store"
+        "this store is an older copy: it is at {local_age}, but {reported_by} has seen \
+         {observed_age}; it refuses to take part; move it away and re-admit this member under a \
+         new store"
     )]
-    OlderStore {
-        /// How far this store has come.
-        own: Age,
-        /// How far it had come as seen elsewhere.
-        seen: Age,
-        /// By whom.
-        by: MemberName,
-    },
+    StoreRolledBack { local_age: StoreAge, observed_age: StoreAge, reported_by: MemberName },
     /// R5a: the cluster exists and does not know this store.
     #[error(
-        "the cluster exists and does not know this store ({by} says so); until it is admitted \
-         this member takes no part; next: {} at a member in service",
+        "the cluster exists and does not know this store (reported by {reported_by}); until it is \
+         admitted this member takes no part; next: {} at a member in service",
         Tierce::SitesAdmit(&"NAME")
     )]
-    NotAdmitted {
-        /// Who said so.
-        by: MemberName,
-    },
-    /// Another member presented an older copy of its store.
+    NotAdmitted { reported_by: MemberName },
     #[error(
-        "{member} came with an older copy of its store (it comes with {told}, seen was {seen}); \
-         refused (R5c)"
+        "{member} came with an older copy of its store (now at {claimed_age}, earlier at \
+         {observed_age}); refused (R5c)"
     )]
-    PeerOlder {
-        /// Which member.
-        member: MemberName,
-        /// How far it says that it has come.
-        told: Age,
-        /// How far it had come.
-        seen: Age,
-    },
-    /// The configuration no longer contains this member.
+    PeerStoreRolledBack { member: MemberName, claimed_age: StoreAge, observed_age: StoreAge },
     #[error("this member was removed from the cluster's configuration; it takes no part any more")]
     Removed,
-    /// The authority has revoked this member's certificates.
     #[error(
-        "this member's certificates were taken back: it was removed, or another site went on \
+        "this member's certificates were revoked: it was removed, or another site went on \
          alone; it takes no part any more and stops what depends on its tickets; \
          next: docs/disaster.md"
     )]
-    Revoked,
-    /// Another site's file differs in what must be equal.
+    CertificatesRevoked,
+    /// Only the settings that must be equal at all sites are compared.
     #[error(
-        "{member} has a different configuration file: digest {theirs}, here {ours}; compare with \
-         {}",
+        "{member} has a different configuration file: digest {peer_digest}, here {local_digest}; \
+         compare with {}",
         Tierce::ConfigDiff
     )]
-    DigestDiffers {
-        /// Which member.
-        member: MemberName,
-        /// Its digest.
-        theirs: String,
-        /// Ours.
-        ours: String,
-    },
-    /// Wall clocks differ. No decision depends on them, but the logs will be confusing.
+    ConfigMismatch { member: MemberName, peer_digest: String, local_digest: String },
     #[error(
-        "the wall clock of {member} differs by {by_ms} ms; nothing is decided by it, but logs \
+        "the wall clock of {member} differs by {skew_ms} ms; failover is not affected, but logs \
          will not line up"
     )]
-    WallSkew {
-        /// Which member.
+    WallClockSkew {
         member: MemberName,
-        /// Theirs less ours.
-        by_ms: i64,
+        /// Positive if the peer's clock is ahead.
+        skew_ms: i64,
     },
-    /// The clock audit found a voter's clock beyond rho.
     #[error(
-        "the clock of {member} differs by {excess_us} us over {over_ms} ms beyond the bound rho"
+        "the clock of {member} differs by {excess_us} us over {interval_ms} ms beyond the bound rho"
     )]
-    ClockBeyondBound {
-        /// Which voter.
+    VoterClockDrift {
         member: MemberName,
-        /// Excess beyond the bound, microseconds; positive: it went ahead of ours.
+        /// Distance beyond the drift bound. Positive if the voter's clock is ahead.
         excess_us: i64,
-        /// Over which time.
-        over_ms: u64,
+        interval_ms: u64,
     },
-    /// This node's own clock is at fault: it stops its dependents.
     #[error(
         "{0}; everything is stopped and no lease is renewed; restart the agent once the cause is \
          known"
     )]
-    OwnClock(String),
+    LocalClockDistrusted(String),
     /// R21: an entry has an operation without the signature that it needs.
     #[error(
-        "decision {index} in the ledger forges {what}; the forgery had no effect; the leader \
-         that wrote it lies or is damaged; next: find the leader of that time in the log, and \
-         remove it: {} (docs/trust.md)",
+        "decision {index} in the ledger forges {forgery}; the forgery had no effect; the leader \
+         that wrote it is compromised or faulty; next: find the leader of that time in the \
+         log, and remove it: {} (docs/trust.md)",
         Tierce::SitesRemove(&"NAME")
     )]
-    Forged {
-        /// The entry.
+    ForgedEntry {
         index: LogIndex,
-        /// The first forgery in it.
-        what: Forgery,
+        /// The first one, if the entry has several.
+        forgery: Forgery,
     },
-    /// R21: the ledger has another key for this member than its store.
+    /// R21: the ledger's key for this member differs from the one in its store.
     #[error(
         "the ledger has a wrong signing key for this member, so others could sign in its name; \
          it takes no part; next: check the other members (docs/trust.md), start this one with an \
          empty store, and run {}",
         Tierce::SitesAdmit(&"NAME")
     )]
-    WrongKey,
+    WrongSigningKey,
     /// R21: a snapshot lacks a key that this member knows.
     #[error(
         "the leader sent a snapshot that drops or replaces signing keys; this member refused it \
          and takes no part; next: stop that leader (docs/trust.md), then restart this member"
     )]
-    KeysDropped,
-    /// The ledger refused something that must not happen.
+    SnapshotDropsKeys,
     #[error("the ledger refused an impossible request: {0}")]
-    Ledger(String),
+    LedgerViolation(String),
     /// One decision moved tickets automatically. A lost site with 10,000 tickets raises one alarm.
     #[error(
         "{} moved to {to} by {} (term {term})",
-        named(tickets, *more),
+        format_ticket_list(tickets, *more),
         if tickets.len() + more == 1 { "itself" } else { "themselves" }
     )]
-    Moved {
-        /// Names of the first of them.
+    TicketsMoved {
+        /// At most `MAX_TICKETS_PER_ALARM` names.
         tickets: Vec<String>,
-        /// How many more.
+        /// The number of moved tickets that are not listed.
         more: usize,
-        /// The new holder.
         to: MemberName,
-        /// Their term.
         term: Term,
     },
     /// Somebody has founded a second cluster under the same authority.
@@ -150,14 +114,10 @@ pub enum Alarm {
          stop the members of the wrong cluster: {} (docs/disaster.md)",
         Tierce::PkiRevoke(&"DIR", &"NAME")
     )]
-    OtherCluster {
-        /// Which member.
-        member: MemberName,
-    },
+    PeerInOtherCluster { member: MemberName },
 }
 
-/// Tickets in words.
-fn named(tickets: &[String], more: usize) -> String {
+fn format_ticket_list(tickets: &[String], more: usize) -> String {
     let list = tickets.join(", ");
     match (tickets.len(), more) {
         (1, 0) => format!("ticket {list}"),

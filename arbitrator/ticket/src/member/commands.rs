@@ -9,84 +9,93 @@ use std::collections::BTreeMap;
 
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-use super::join::Admission;
+use super::join::{JoinRequest, MembershipChange};
 use super::{Effect, Member};
 use crate::command::{Command, Outcome, Refusal, RefusalCode};
 use crate::entry::{Entry, Op};
 use crate::ids::{LogIndex, MemberName, RaftTerm, RequestId};
 use crate::limits;
 use crate::message::{Lane, Message};
-use crate::registry::Event;
-use crate::time::{Now, VoterTime, earlier};
+use crate::registry::RegistryEvent;
+use crate::time::{ClockReadings, VoterTime, earliest};
 
-/// Who waits for the outcome.
+/// The recipient of a command's outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// A client of this member.
+pub(super) enum CommandOrigin {
     Local(RequestId),
-    /// Another member.
     Peer(MemberName, RequestId),
-    /// The holder of this member: it looks at the registry and asks again.
+    /// Gets no outcome, because the holder watches the registry and retries by itself.
     Holder,
 }
 
 #[derive(Debug)]
-struct Appended {
+struct AppendedCommand {
     index: LogIndex,
     raft_term: RaftTerm,
-    origin: Origin,
-    until: VoterTime,
+    origin: CommandOrigin,
+    deadline: VoterTime,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedCommand {
     request: RequestId,
     command: Command,
     sent_to: Option<MemberName>,
     /// The earliest retry, after a refusal by a member that does not lead, or a change of leader.
     not_before: VoterTime,
-    until: VoterTime,
+    deadline: VoterTime,
 }
 
-/// A command about a site whose first report of readiness is still on its way.
+/// A grant or move that waits for the first readiness report of its target site.
 #[derive(Debug)]
-struct Parked {
-    origin: Origin,
+struct ParkedCommand {
+    origin: CommandOrigin,
     command: Command,
-    until: VoterTime,
+    deadline: VoterTime,
 }
 
-/// Commands under way at this member.
+/// Held back until the local registry has applied `index`, so that the client can read its write.
+#[derive(Debug)]
+struct DeferredOutcome {
+    request: RequestId,
+    index: LogIndex,
+    outcome: Outcome,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Pending {
-    appended: Vec<Appended>,
-    waiting: Vec<Waiting>,
-    parked: Vec<Parked>,
-    decided: Vec<(RequestId, LogIndex, Outcome)>,
-    reads: BTreeMap<u64, Origin>,
-    next_read: u64,
-    admission: Option<Admission>,
+pub(super) struct PendingCommands {
+    appended: Vec<AppendedCommand>,
+    awaiting_leader: Vec<QueuedCommand>,
+    awaiting_readiness: Vec<ParkedCommand>,
+    awaiting_apply: Vec<DeferredOutcome>,
+    reads: BTreeMap<u64, CommandOrigin>,
+    last_read_context: u64,
+    admission: Option<MembershipChange>,
 }
 
-impl Pending {
-    pub(super) fn deadline(&self, now: VoterTime) -> Option<VoterTime> {
-        let a = self.appended.iter().map(|a| a.until).min();
-        let w = self.waiting.iter().map(|w| w.until).min();
-        let again = self.waiting.iter().map(|w| w.not_before).filter(|t| *t > now).min();
-        let w = earlier(w, again);
-        let p = self.parked.iter().map(|p| p.until).min();
-        earlier(earlier(earlier(a, w), p), self.admission.as_ref().map(|a| a.until))
+impl PendingCommands {
+    pub(super) fn next_deadline(&self, now: VoterTime) -> Option<VoterTime> {
+        let appended = self.appended.iter().map(|appended| appended.deadline).min();
+        let queued = self.awaiting_leader.iter().map(|queued| queued.deadline).min();
+        let retry_at =
+            self.awaiting_leader.iter().map(|queued| queued.not_before).filter(|t| *t > now).min();
+        let queued = earliest(queued, retry_at);
+        let parked = self.awaiting_readiness.iter().map(|parked| parked.deadline).min();
+        earliest(
+            earliest(earliest(appended, queued), parked),
+            self.admission.as_ref().map(|appended| appended.deadline),
+        )
     }
-    pub(super) fn take_admission(&mut self) -> Option<Admission> {
+    pub(super) fn take_admission(&mut self) -> Option<MembershipChange> {
         self.admission.take()
     }
-    pub(super) fn put_admission(&mut self, a: Admission) {
-        self.admission = Some(a);
+    pub(super) fn set_admission(&mut self, admission: MembershipChange) {
+        self.admission = Some(admission);
     }
     pub(super) fn has_admission(&self) -> bool {
         self.admission.is_some()
     }
-    fn full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.count() >= limits::MAX_PENDING_COMMANDS
     }
 
@@ -95,420 +104,483 @@ impl Pending {
     }
 
     fn count(&self) -> usize {
-        self.appended.len() + self.waiting.len() + self.parked.len() + self.reads.len()
+        self.appended.len()
+            + self.awaiting_leader.len()
+            + self.awaiting_readiness.len()
+            + self.reads.len()
     }
 }
 
-pub(super) fn refuse(
+pub(super) fn build_refusal(
     code: RefusalCode,
-    what: impl Into<String>,
-    next: impl Into<Remedy>,
+    reason: impl Into<String>,
+    remedy: impl Into<Remedy>,
 ) -> Refusal {
-    Refusal::new(code, what, next)
+    Refusal::new(code, reason, remedy)
 }
 
 impl Member {
-    pub(super) fn local_command(&mut self, now: Now, request: RequestId, command: Command) {
-        if let Some(outcome) = self.decide_alone(now, &command) {
-            return self.finish(Origin::Local(request), outcome);
+    pub(super) fn handle_local_command(
+        &mut self,
+        now: ClockReadings,
+        request: RequestId,
+        command: Command,
+    ) {
+        if let Some(outcome) = self.handle_without_leader(now, &command) {
+            return self.finish_command(CommandOrigin::Local(request), outcome);
         }
-        if self.commands.full() {
-            let r = refuse(
+        if self.commands.is_full() {
+            let refusal = build_refusal(
                 RefusalCode::Busy,
                 "too many commands are waiting here",
                 remedy!("try again later"),
             );
-            return self.finish(Origin::Local(request), Outcome::Refused(r));
+            return self.finish_command(CommandOrigin::Local(request), Outcome::Refused(refusal));
         }
-        if self.formed.is_none() {
-            let what = "this member has no cluster yet";
-            let next = remedy!("{} says which members it waits for", Tierce::Status);
-            let r = refuse(RefusalCode::NoQuorum, what, next);
-            return self.finish(Origin::Local(request), Outcome::Refused(r));
+        if self.joined.is_none() {
+            let reason = "this member has no cluster yet";
+            let remedy = remedy!("{} says which members it waits for", Tierce::Status);
+            let refusal = build_refusal(RefusalCode::NoQuorum, reason, remedy);
+            return self.finish_command(CommandOrigin::Local(request), Outcome::Refused(refusal));
         }
-        let until = now.voter + limits::COMMAND_WAIT;
-        let command = self.signed_command(command);
-        self.commands.waiting.push(Waiting {
+        let deadline = now.voter + limits::COMMAND_TIMEOUT;
+        let command = self.sign_if_confirm_down(command);
+        self.commands.awaiting_leader.push(QueuedCommand {
             request,
             command,
             sent_to: None,
             not_before: now.voter,
-            until,
+            deadline,
         });
     }
 
-    pub(super) fn peer_command(
+    pub(super) fn handle_peer_command(
         &mut self,
-        now: Now,
+        now: ClockReadings,
         from: &MemberName,
         request: RequestId,
         command: Command,
     ) {
-        self.decide(now, Origin::Peer(from.clone(), request), command);
+        self.execute_as_leader(now, CommandOrigin::Peer(from.clone(), request), command);
     }
 
     /// Submits a command of this member's holder. The holder retries on its own.
-    pub(super) fn internal_command(&mut self, now: Now, command: Command) {
-        if self.leads() {
-            self.decide(now, Origin::Holder, command);
+    pub(super) fn submit_internal_command(&mut self, now: ClockReadings, command: Command) {
+        if self.is_ready_leader() {
+            self.execute_as_leader(now, CommandOrigin::Holder, command);
         } else if let Some(leader) = self.leader.clone()
             && leader != self.settings.name
         {
             let message = Message::Command { request: RequestId(0), command };
-            self.send(&leader, Lane::Stream, message, false);
+            self.queue_message(&leader, Lane::Stream, message, false);
         }
     }
 
     /// Gives the former leader an election timeout to answer the commands that it has been sent.
     /// After a leadership transfer it still runs, and only its answer tells what it has decided.
-    pub(super) fn await_former_leader(&mut self, now: Now) {
-        let Some(f) = &self.formed else { return };
-        for w in &mut self.commands.waiting {
-            if w.sent_to.is_some() && w.command != Command::Read {
-                w.not_before = now.voter + f.config_seen.timing.election;
+    pub(super) fn defer_forwarded_commands(&mut self, now: ClockReadings) {
+        let Some(joined) = &self.joined else { return };
+        for queued in &mut self.commands.awaiting_leader {
+            if queued.sent_to.is_some() && queued.command != Command::Read {
+                queued.not_before = now.voter + joined.active_config.timing.election_timeout;
             }
         }
     }
 
     /// Forwards waiting commands to the leader, or completes them.
-    pub(super) fn run_commands(&mut self, now: Now) {
+    pub(super) fn drive_commands(&mut self, now: ClockReadings) {
         let leader = self.leader.clone();
-        let leads = self.leads() && self.formed.as_ref().is_some_and(|f| !f.ledger.hands_over());
-        for mut w in std::mem::take(&mut self.commands.waiting) {
-            if now.voter >= w.until {
-                let outcome = if w.sent_to.is_some() {
-                    Outcome::Unknown { why: "the leader did not answer in time".to_owned() }
+        let can_propose = self.is_ready_leader()
+            && self
+                .joined
+                .as_ref()
+                .is_some_and(|joined| !joined.ledger.is_transferring_leadership());
+        for mut queued in std::mem::take(&mut self.commands.awaiting_leader) {
+            if now.voter >= queued.deadline {
+                let outcome = if queued.sent_to.is_some() {
+                    Outcome::Unknown { reason: "the leader did not answer in time".to_owned() }
                 } else {
-                    let next = self.way_without_majority();
-                    Outcome::Refused(refuse(
+                    let remedy = self.no_quorum_remedy();
+                    Outcome::Refused(build_refusal(
                         RefusalCode::NoQuorum,
                         "no leader was found in time",
-                        next,
+                        remedy,
                     ))
                 };
-                self.finish(Origin::Local(w.request), outcome);
-            } else if leads && now.voter >= w.not_before {
-                self.decide(now, Origin::Local(w.request), w.command);
+                self.finish_command(CommandOrigin::Local(queued.request), outcome);
+            } else if can_propose && now.voter >= queued.not_before {
+                self.execute_as_leader(now, CommandOrigin::Local(queued.request), queued.command);
             } else if leader.is_some()
                 && leader.as_ref() != Some(&self.settings.name)
-                && w.sent_to != leader
-                && now.voter >= w.not_before
+                && queued.sent_to != leader
+                && now.voter >= queued.not_before
             {
                 // Only reads may be sent twice: another command may already be on its way.
-                if w.sent_to.is_some() && w.command != Command::Read {
-                    let why = "the leader changed while the command was on its way".to_owned();
-                    self.finish(Origin::Local(w.request), Outcome::Unknown { why });
+                if queued.sent_to.is_some() && queued.command != Command::Read {
+                    let reason = "the leader changed while the command was on its way".to_owned();
+                    self.finish_command(
+                        CommandOrigin::Local(queued.request),
+                        Outcome::Unknown { reason },
+                    );
                     continue;
                 }
                 if let Some(to) = &leader {
-                    let message =
-                        Message::Command { request: w.request, command: w.command.clone() };
-                    self.send(to, Lane::Stream, message, false);
+                    let message = Message::Command {
+                        request: queued.request,
+                        command: queued.command.clone(),
+                    };
+                    self.queue_message(to, Lane::Stream, message, false);
                 }
-                w.sent_to.clone_from(&leader);
-                self.commands.waiting.push(w);
+                queued.sent_to.clone_from(&leader);
+                self.commands.awaiting_leader.push(queued);
             } else {
-                self.commands.waiting.push(w);
+                self.commands.awaiting_leader.push(queued);
             }
         }
-        self.run_parked(now);
-        self.expire_appended(now);
-        let applied = self.registry().map(crate::registry::Registry::applied).unwrap_or_default();
-        let (done, rest) = std::mem::take(&mut self.commands.decided)
+        self.retry_parked_commands(now);
+        self.time_out_appended_commands(now);
+        let applied =
+            self.registry().map(crate::registry::Registry::last_applied).unwrap_or_default();
+        let (done, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.commands.awaiting_apply)
             .into_iter()
-            .partition(|(_, i, _)| *i <= applied);
-        self.commands.decided = rest;
-        for (request, _, outcome) in done as Vec<(RequestId, LogIndex, Outcome)> {
-            self.effects.push_back(Effect::Outcome { request, outcome });
+            .partition(|deferred| deferred.index <= applied);
+        self.commands.awaiting_apply = rest;
+        for DeferredOutcome { request, outcome, .. } in done {
+            self.effects.push_back(Effect::CommandFinished { request, outcome });
         }
     }
 
-    fn expire_appended(&mut self, now: Now) {
-        for a in std::mem::take(&mut self.commands.appended) {
-            if now.voter >= a.until {
-                let why = "it is in the ledger but no majority has confirmed it in time".to_owned();
-                self.finish(a.origin, Outcome::Unknown { why });
+    fn time_out_appended_commands(&mut self, now: ClockReadings) {
+        for appended in std::mem::take(&mut self.commands.appended) {
+            if now.voter >= appended.deadline {
+                let reason =
+                    "the command was appended, but no majority confirmed it in time".to_owned();
+                self.finish_command(appended.origin, Outcome::Unknown { reason });
             } else {
-                self.commands.appended.push(a);
+                self.commands.appended.push(appended);
             }
         }
     }
 
-    /// The leader told what became of a command of ours.
-    pub(super) fn command_done(&mut self, now: Now, request: RequestId, outcome: Outcome) {
-        let Some(at) = self.commands.waiting.iter().position(|w| w.request == request) else {
+    /// Handles the leader's response to a forwarded command.
+    pub(super) fn handle_command_outcome(
+        &mut self,
+        now: ClockReadings,
+        request: RequestId,
+        outcome: Outcome,
+    ) {
+        let Some(index) =
+            self.commands.awaiting_leader.iter().position(|queued| queued.request == request)
+        else {
             return;
         };
-        let w = self.commands.waiting.swap_remove(at);
-        if let Outcome::Refused(r) = &outcome
-            && r.code == RefusalCode::NoQuorum
+        let queued = self.commands.awaiting_leader.swap_remove(index);
+        if let Outcome::Refused(refusal) = &outcome
+            && refusal.code == RefusalCode::NoQuorum
         {
-            // It was asked too early or too late: wait for the next leader.
-            let not_before = now.voter + limits::COMMAND_AGAIN;
-            self.commands.waiting.push(Waiting { sent_to: None, not_before, ..w });
+            // The receiver was not the leader yet, or not any more, so the command is retried.
+            let not_before = now.voter + limits::COMMAND_RETRY_DELAY;
+            self.commands.awaiting_leader.push(QueuedCommand {
+                sent_to: None,
+                not_before,
+                ..queued
+            });
             return;
         }
-        self.finish(Origin::Local(request), outcome);
+        self.finish_command(CommandOrigin::Local(request), outcome);
     }
 
-    pub(super) fn finish(&mut self, origin: Origin, outcome: Outcome) {
+    pub(super) fn finish_command(&mut self, origin: CommandOrigin, outcome: Outcome) {
         match origin {
-            Origin::Local(request) => {
+            CommandOrigin::Local(request) => {
                 let index = match &outcome {
                     Outcome::Done { index, .. } => *index,
                     _ => LogIndex(0),
                 };
-                self.commands.decided.push((request, index, outcome));
+                self.commands.awaiting_apply.push(DeferredOutcome { request, index, outcome });
             }
-            Origin::Peer(name, request) if request != RequestId(0) => {
-                self.send(&name, Lane::Stream, Message::CommandDone { request, outcome }, true);
+            CommandOrigin::Peer(name, request) if request != RequestId(0) => {
+                self.queue_message(
+                    &name,
+                    Lane::Stream,
+                    Message::CommandResult { request, outcome },
+                    true,
+                );
             }
-            Origin::Peer(..) | Origin::Holder => {}
+            CommandOrigin::Peer(..) | CommandOrigin::Holder => {}
         }
     }
 
     // ----- at the leader -----------------------------------------------------------------
 
-    fn decide(&mut self, now: Now, origin: Origin, command: Command) {
-        if !self.leads() {
-            let r = refuse(
+    fn execute_as_leader(&mut self, now: ClockReadings, origin: CommandOrigin, command: Command) {
+        if !self.is_ready_leader() {
+            let refusal = build_refusal(
                 RefusalCode::NoQuorum,
                 "this member does not lead",
                 remedy!("ask the leader"),
             );
-            return self.finish(origin, Outcome::Refused(r));
+            return self.finish_command(origin, Outcome::Refused(refusal));
         }
-        if self.commands.full() {
-            let r = refuse(
+        if self.commands.is_full() {
+            let refusal = build_refusal(
                 RefusalCode::Busy,
                 "too many commands are waiting here",
                 remedy!("try again later"),
             );
-            return self.finish(origin, Outcome::Refused(r));
+            return self.finish_command(origin, Outcome::Refused(refusal));
         }
         match command {
-            Command::Read => self.begin_read(now, origin),
+            Command::Read => self.start_read(now, origin),
             Command::Admit { ref name, .. } | Command::Remove { ref name }
                 if *name == self.settings.name =>
             {
-                self.hand_the_lead_over(now);
-                if let Origin::Local(request) = origin {
-                    let (not_before, until) =
-                        (now.voter + limits::COMMAND_AGAIN, now.voter + limits::COMMAND_WAIT);
-                    let waiting = Waiting { request, command, sent_to: None, not_before, until };
-                    return self.commands.waiting.push(waiting);
+                self.transfer_leadership(now);
+                if let CommandOrigin::Local(request) = origin {
+                    let (not_before, deadline) = (
+                        now.voter + limits::COMMAND_RETRY_DELAY,
+                        now.voter + limits::COMMAND_TIMEOUT,
+                    );
+                    let waiting =
+                        QueuedCommand { request, command, sent_to: None, not_before, deadline };
+                    return self.commands.awaiting_leader.push(waiting);
                 }
-                let what = "another member has to lead for this";
-                self.finish(
+                let reason = "the leader cannot remove or re-admit itself";
+                self.finish_command(
                     origin,
-                    Outcome::Refused(refuse(RefusalCode::NoQuorum, what, remedy!("ask again"))),
+                    Outcome::Refused(build_refusal(
+                        RefusalCode::NoQuorum,
+                        reason,
+                        remedy!("try again"),
+                    )),
                 );
             }
             Command::Admit { .. } | Command::Remove { .. } => {
-                self.begin_admission(now, origin, command);
+                self.start_membership_change(now, origin, command);
             }
-            Command::SetTiming(_) => self.set_timing(now, origin, &command),
-            _ if self.awaits_report(now, &command) => {
-                let promise = self.formed.as_ref().map(|f| f.config_seen.timing.promise);
-                let until = now.voter + promise.unwrap_or_default().min(limits::COMMAND_WAIT / 2);
-                self.commands.parked.push(Parked { origin, command, until });
+            Command::SetTiming(_) => self.propose_timing(now, origin, &command),
+            _ if self.is_awaiting_readiness(now, &command) => {
+                let promise =
+                    self.joined.as_ref().map(|joined| joined.active_config.timing.promise);
+                let deadline =
+                    now.voter + promise.unwrap_or_default().min(limits::COMMAND_TIMEOUT / 2);
+                self.commands.awaiting_readiness.push(ParkedCommand { origin, command, deadline });
             }
-            _ => self.decide_at_once(now, origin, command),
+            _ => self.validate_and_propose(now, origin, command),
         }
     }
 
-    fn decide_at_once(&mut self, now: Now, origin: Origin, command: Command) {
-        match self.ops_for(now, command).and_then(|ops| self.authorized(ops)) {
-            Ok(ops) => self.append(now, origin, ops),
-            Err(r) => self.finish(origin, Outcome::Refused(r)),
+    fn validate_and_propose(
+        &mut self,
+        now: ClockReadings,
+        origin: CommandOrigin,
+        command: Command,
+    ) {
+        match self.build_ops(now, command).and_then(|ops| self.authorize_ops(ops)) {
+            Ok(ops) => self.propose_ops(now, origin, ops),
+            Err(refusal) => self.finish_command(origin, Outcome::Refused(refusal)),
         }
     }
 
-    /// Whether the command concerns a site that has just arrived: its session is alive, but its
-    /// first readiness report is still in flight. That short gap should not fail a command.
-    fn awaits_report(&self, now: Now, command: &Command) -> bool {
+    /// Returns true if the target site has a live session but its first readiness report is still
+    /// in flight. That short gap should not fail a command.
+    fn is_awaiting_readiness(&self, now: ClockReadings, command: &Command) -> bool {
         let (Command::Grant { to, .. } | Command::Move { to, .. } | Command::HandOver { to, .. }) =
             command
         else {
             return false;
         };
-        let Some(f) = &self.formed else { return false };
-        f.registry.session_of(to).is_some_and(|session| {
-            f.promises.lives(now.voter, session)
-                && f.failover.readiness_of(to).is_none_or(|r| r.session != session)
+        let Some(joined) = &self.joined else { return false };
+        joined.registry.newest_open_session(to).is_some_and(|session| {
+            joined.promises.has_active_promise(now.voter, session)
+                && joined.failover.site_readiness(to).is_none_or(|report| report.session != session)
         })
     }
 
-    fn run_parked(&mut self, now: Now) {
-        for p in std::mem::take(&mut self.commands.parked) {
-            if !self.leads() {
-                let r = refuse(
+    fn retry_parked_commands(&mut self, now: ClockReadings) {
+        for parked in std::mem::take(&mut self.commands.awaiting_readiness) {
+            if !self.is_ready_leader() {
+                let refusal = build_refusal(
                     RefusalCode::NoQuorum,
-                    "this member leads no more",
-                    remedy!("ask again"),
+                    "this member is no longer the leader",
+                    remedy!("try again"),
                 );
-                self.finish(p.origin, Outcome::Refused(r));
-            } else if now.voter >= p.until || !self.awaits_report(now, &p.command) {
-                self.decide_at_once(now, p.origin, p.command);
+                self.finish_command(parked.origin, Outcome::Refused(refusal));
+            } else if now.voter >= parked.deadline
+                || !self.is_awaiting_readiness(now, &parked.command)
+            {
+                self.validate_and_propose(now, parked.origin, parked.command);
             } else {
-                self.commands.parked.push(p);
+                self.commands.awaiting_readiness.push(parked);
             }
         }
     }
 
-    fn append(&mut self, now: Now, origin: Origin, ops: Vec<Op>) {
-        let Some(f) = &mut self.formed else { return };
-        let Ok(index) = f.ledger.propose(now.voter, now.wall_ms, ops) else {
-            let r = refuse(
+    fn propose_ops(&mut self, now: ClockReadings, origin: CommandOrigin, ops: Vec<Op>) {
+        let Some(joined) = &mut self.joined else { return };
+        let Ok(index) = joined.ledger.propose(now.voter, now.wall_ms, ops) else {
+            let refusal = build_refusal(
                 RefusalCode::NoQuorum,
-                "this member leads no more",
+                "this member is no longer the leader",
                 remedy!("ask the leader"),
             );
-            return self.finish(origin, Outcome::Refused(r));
+            return self.finish_command(origin, Outcome::Refused(refusal));
         };
-        let raft_term = f.ledger.raft_term();
-        let until = now.voter + limits::COMMAND_WAIT;
-        self.commands.appended.push(Appended { index, raft_term, origin, until });
+        let raft_term = joined.ledger.raft_term();
+        let deadline = now.voter + limits::COMMAND_TIMEOUT;
+        self.commands.appended.push(AppendedCommand { index, raft_term, origin, deadline });
     }
 
     /// Reports the outcome of an applied entry to whoever waits for it.
-    pub(super) fn entry_applied(&mut self, entry: &Entry, events: &[Event]) {
-        for a in std::mem::take(&mut self.commands.appended) {
-            if a.index > entry.index {
-                self.commands.appended.push(a);
+    pub(super) fn finish_applied_commands(&mut self, entry: &Entry, events: &[RegistryEvent]) {
+        for appended in std::mem::take(&mut self.commands.appended) {
+            if appended.index > entry.index {
+                self.commands.appended.push(appended);
                 continue;
             }
-            let outcome = if a.index < entry.index || a.raft_term != entry.raft_term {
-                let next = remedy!("look at the present state, then ask again");
-                Outcome::Refused(refuse(
-                    RefusalCode::NotNow,
-                    "another leader decided something else",
-                    next,
+            let outcome = if appended.index < entry.index || appended.raft_term != entry.raft_term {
+                let remedy = remedy!("check the current state, then try again");
+                Outcome::Refused(build_refusal(
+                    RefusalCode::WrongState,
+                    "another leader took over and discarded the command",
+                    remedy,
                 ))
             } else {
-                outcome_of(entry, events)
+                outcome_from_events(entry, events)
             };
-            self.finish(a.origin, outcome);
+            self.finish_command(appended.origin, outcome);
         }
     }
 
-    fn begin_read(&mut self, now: Now, origin: Origin) {
-        self.commands.next_read += 1;
-        let context = self.commands.next_read;
-        let Some(f) = &mut self.formed else { return };
-        match f.ledger.read(now.voter, context) {
+    fn start_read(&mut self, now: ClockReadings, origin: CommandOrigin) {
+        self.commands.last_read_context += 1;
+        let context = self.commands.last_read_context;
+        let Some(joined) = &mut self.joined else { return };
+        match joined.ledger.request_read(now.voter, context) {
             Ok(()) => {
                 self.commands.reads.insert(context, origin);
             }
-            Err(_) => self.finish(
+            Err(_) => self.finish_command(
                 origin,
-                Outcome::Refused(refuse(
+                Outcome::Refused(build_refusal(
                     RefusalCode::NoQuorum,
-                    "this member leads no more",
-                    remedy!("ask again"),
+                    "this member is no longer the leader",
+                    remedy!("try again"),
                 )),
             ),
         }
     }
 
-    pub(super) fn read_ready(&mut self, context: u64, index: LogIndex) {
+    pub(super) fn on_read_ready(&mut self, context: u64, index: LogIndex) {
         if let Some(origin) = self.commands.reads.remove(&context) {
-            self.finish(origin, Outcome::Done { index, term: None });
+            self.finish_command(origin, Outcome::Done { index, term: None });
         }
     }
 
-    pub(super) fn read_failed(&mut self, context: u64) {
+    pub(super) fn on_read_failed(&mut self, context: u64) {
         if let Some(origin) = self.commands.reads.remove(&context) {
-            let r = refuse(
+            let refusal = build_refusal(
                 RefusalCode::NoQuorum,
                 "a majority did not confirm the leader",
-                remedy!("ask again"),
+                remedy!("try again"),
             );
-            self.finish(origin, Outcome::Refused(r));
+            self.finish_command(origin, Outcome::Refused(refusal));
         }
     }
 
-    fn begin_admission(&mut self, now: Now, origin: Origin, command: Command) {
+    fn start_membership_change(
+        &mut self,
+        now: ClockReadings,
+        origin: CommandOrigin,
+        command: Command,
+    ) {
         let (name, join) = match command {
             Command::Admit { name, role, store, addresses } => {
-                // Without a store in the command it is the one that the member presents now.
+                // A zero store id means the store in the member's current hello.
                 let named = (store.0 != [0; 16]).then_some((role, store));
-                let Some((role, store)) = named.or_else(|| self.presented_store(&name)) else {
-                    let next = remedy!("start that member, then ask again");
-                    let r =
-                        refuse(RefusalCode::NotNow, format!("{name} is not connected here"), next);
-                    return self.finish(origin, Outcome::Refused(r));
+                let Some((role, store)) = named.or_else(|| self.peer_role_and_store(&name)) else {
+                    let remedy = remedy!("start that member, then try again");
+                    let refusal = build_refusal(
+                        RefusalCode::WrongState,
+                        format!("{name} is not connected here"),
+                        remedy,
+                    );
+                    return self.finish_command(origin, Outcome::Refused(refusal));
                 };
-                (name, Some((role, store, addresses)))
+                (name, Some(JoinRequest { role, store, addresses }))
             }
             Command::Remove { name } => (name, None),
             _ => return,
         };
-        if let Some(r) = self.admission_refusal() {
-            return self.finish(origin, Outcome::Refused(r));
+        if let Some(refusal) = self.concurrent_change_refusal() {
+            return self.finish_command(origin, Outcome::Refused(refusal));
         }
-        let Some(f) = &self.formed else { return };
-        let configuration = f.ledger.configuration().0;
-        if join.is_none() && configuration.id_of(&name).is_none() {
-            let r =
-                refuse(RefusalCode::NoSuch, format!("there is no member {name}"), Tierce::Sites);
-            return self.finish(origin, Outcome::Refused(r));
+        let Some(joined) = &self.joined else { return };
+        let configuration = joined.ledger.configuration().0;
+        if join.is_none() && configuration.member_id(&name).is_none() {
+            let refusal = build_refusal(
+                RefusalCode::NotFound,
+                format!("there is no member {name}"),
+                Tierce::Sites,
+            );
+            return self.finish_command(origin, Outcome::Refused(refusal));
         }
         // Three changes at the most, each waiting out T (R11), and the transfer of the state.
-        let until = now.voter + configuration.timing.promise * 4 + limits::COMMAND_WAIT;
-        self.commands.put_admission(Admission {
+        let deadline = now.voter + configuration.timing.promise * 4 + limits::COMMAND_TIMEOUT;
+        self.commands.set_admission(MembershipChange {
             origin,
             name,
             join,
-            asked: None,
-            until,
-            brings: None,
+            state_sent_at: None,
+            deadline,
+            initial_state: None,
         });
     }
 
-    fn set_timing(&mut self, now: Now, origin: Origin, command: &Command) {
+    fn propose_timing(&mut self, now: ClockReadings, origin: CommandOrigin, command: &Command) {
         let Command::SetTiming(timing) = command else { return };
-        if let Err(found) = timing.check() {
-            let what = found.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-            let r = refuse(
+        if let Err(violations) = timing.validate() {
+            let reason = violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+            let refusal = build_refusal(
                 RefusalCode::Unsafe,
-                what,
+                reason,
                 remedy!("{} prints the inequalities", Tierce::ConfigCheck),
             );
-            return self.finish(origin, Outcome::Refused(r));
+            return self.finish_command(origin, Outcome::Refused(refusal));
         }
-        let Some(f) = &mut self.formed else { return };
-        let next = crate::configuration::Configuration {
+        let Some(joined) = &mut self.joined else { return };
+        let configuration = crate::configuration::Configuration {
             timing: *timing,
-            ..f.ledger.configuration().0.clone()
+            ..joined.ledger.configuration().0.clone()
         };
-        match f.ledger.propose_configuration(now.voter, now.wall_ms, next) {
+        match joined.ledger.propose_configuration(now.voter, now.wall_ms, configuration) {
             Ok(index) => {
-                let raft_term = f.ledger.raft_term();
-                let until = now.voter + limits::COMMAND_WAIT;
-                self.commands.appended.push(Appended { index, raft_term, origin, until });
+                let raft_term = joined.ledger.raft_term();
+                let deadline = now.voter + limits::COMMAND_TIMEOUT;
+                self.commands.appended.push(AppendedCommand { index, raft_term, origin, deadline });
             }
             Err(e) => {
-                let r = refuse(
-                    RefusalCode::NotNow,
+                let refusal = build_refusal(
+                    RefusalCode::WrongState,
                     e.to_string(),
                     remedy!("wait until the last change has ended"),
                 );
-                self.finish(origin, Outcome::Refused(r));
+                self.finish_command(origin, Outcome::Refused(refusal));
             }
         }
     }
 }
 
-/// The outcome of a command from what its entry did: the first operation decides.
-fn outcome_of(entry: &Entry, events: &[Event]) -> Outcome {
-    let next = remedy!("look at the present state, then ask again");
-    let refused = |why: String| Outcome::Refused(refuse(RefusalCode::NotNow, why, next));
+/// A command counts as refused only if its first operation was skipped or forged.
+fn outcome_from_events(entry: &Entry, events: &[RegistryEvent]) -> Outcome {
+    let remedy = remedy!("check the current state, then try again");
+    let refused =
+        |reason: String| Outcome::Refused(build_refusal(RefusalCode::WrongState, reason, remedy));
     for event in events {
         match event {
-            Event::Skipped { op: 0, why } => return refused(why.to_string()),
-            Event::Forged { op: 0, what } => return refused(what.to_string()),
-            Event::Granted { term, .. } => {
+            RegistryEvent::Skipped { op_index: 0, reason } => return refused(reason.to_string()),
+            RegistryEvent::Forged { op_index: 0, forgery } => return refused(forgery.to_string()),
+            RegistryEvent::Granted { term, .. } => {
                 return Outcome::Done { index: entry.index, term: Some(*term) };
             }
             _ => {}

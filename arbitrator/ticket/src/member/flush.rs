@@ -1,114 +1,125 @@
 //! A step's output: alarms, its write, and the messages that leave before or after that write.
 
-use super::{Alarm, Batch, Effect, Member, Standing};
-use crate::durable::{Age, Record};
+use super::{Alarm, Effect, Member, Participation, PendingWrite};
+use crate::durable::{MemberRecord, StoreAge};
 use crate::ids::{ClusterId, MemberId, PersistId};
 use crate::ledger::LedgerRecord;
 use crate::message::Envelope;
-use crate::time::Now;
+use crate::time::ClockReadings;
 
 impl Member {
-    pub(super) fn alarm(&mut self, alarm: Alarm) {
+    pub(super) fn raise_alarm(&mut self, alarm: Alarm) {
         self.effects.push_back(Effect::Alarm(alarm));
     }
 
-    pub(super) fn alarm_once(&mut self, key: &str, alarm: Alarm) {
-        if self.alarms_given.len() < 1_000 && self.alarms_given.insert(key.to_owned()) {
-            self.alarm(alarm);
+    pub(super) fn raise_alarm_once(&mut self, key: &str, alarm: Alarm) {
+        if self.raised_alarm_keys.len() < 1_000 && self.raised_alarm_keys.insert(key.to_owned()) {
+            self.raise_alarm(alarm);
         }
     }
 
-    /// Takes this member out of service, and stops the services that depend on its tickets.
-    pub(super) fn out(&mut self, why: Alarm) {
-        if self.standing != Standing::Out(why.clone()) {
-            self.standing = Standing::Out(why.clone());
-            if let Some(h) = self.holder_mut() {
-                h.distrust(&why.to_string());
+    /// Also stops the services that depend on this member's tickets.
+    pub(super) fn take_out_of_service(&mut self, alarm: Alarm) {
+        if self.participation != Participation::OutOfService(alarm.clone()) {
+            self.participation = Participation::OutOfService(alarm.clone());
+            if let Some(holder) = self.holder_mut() {
+                holder.mark_distrusted(&alarm.to_string());
             }
-            self.alarm(why);
+            self.raise_alarm(alarm);
             self.set_leader(None);
         }
     }
 
-    /// Turns collected records and messages into effects: one write, then what may leave after it.
+    /// Emits the queued records as one write, followed by the queued messages.
     pub(super) fn flush(&mut self) {
         // R5c: do not write to an unconfirmed store. Each record would bring an older copy closer
         // to the age that others have seen of the newer one, and finally past it.
-        let confirmed = self.standing == Standing::TakingPart;
-        if confirmed && self.checkpoint {
-            self.checkpoint = false;
+        let confirmed = self.participation == Participation::Active;
+        if confirmed && self.checkpoint_due {
+            self.checkpoint_due = false;
             self.flush_checkpoint();
-        } else if confirmed && !self.records.is_empty() {
-            self.note_sightings();
-            let records = std::mem::take(&mut self.records);
-            let id = self.new_batch(&records);
+        } else if confirmed && !self.queued_records.is_empty() {
+            self.persist_store_ages();
+            let records = std::mem::take(&mut self.queued_records);
+            let id = self.register_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
         }
-        let Some((cluster, me)) = self.identity().or(Some((ClusterId::default(), MemberId(0))))
+        let Some((cluster, local_id)) =
+            self.identity().or(Some((ClusterId::default(), MemberId(0))))
         else {
             return;
         };
-        let pending = (self.last_persist > self.acked).then_some(self.last_persist);
-        for o in std::mem::take(&mut self.outbox) {
-            let after = pending.filter(|_| o.needs_persist);
-            let written = if after.is_some() { self.telling } else { self.written };
-            let age = Age { written, ..self.settings.age };
-            let envelope = Envelope { cluster, from: me, age, message: o.message };
-            self.effects.push_back(Effect::Send { to: o.to, lane: o.lane, envelope, after });
+        let pending = (self.journal.last_issued > self.journal.last_durable)
+            .then_some(self.journal.last_issued);
+        for outgoing in std::mem::take(&mut self.outbox) {
+            let after_persist = pending.filter(|_| outgoing.needs_persist);
+            let record_count = if after_persist.is_some() {
+                self.journal.announced_issued_records
+            } else {
+                self.journal.announced_durable_records
+            };
+            let age = StoreAge { record_count, ..self.settings.store_age };
+            let envelope = Envelope { cluster, from: local_id, age, message: outgoing.message };
+            self.effects.push_back(Effect::Send {
+                to: outgoing.to,
+                lane: outgoing.lane,
+                envelope,
+                after_persist,
+            });
         }
     }
 
-    pub(super) fn new_batch(&mut self, records: &[Record]) -> PersistId {
-        self.last_persist = PersistId(self.last_persist.0 + 1);
-        let fences = records.iter().filter_map(|r| match r {
-            Record::Fence(v) => Some(v.target),
+    pub(super) fn register_write(&mut self, records: &[MemberRecord]) -> PersistId {
+        self.journal.last_issued = PersistId(self.journal.last_issued.0 + 1);
+        let fences = records.iter().filter_map(|record| match record {
+            MemberRecord::Fence(v) => Some(v.target),
             _ => None,
         });
-        let max_promise = records.iter().filter_map(|r| match r {
-            Record::MaxPromise(p) => Some(*p),
+        let max_promise = records.iter().filter_map(|record| match record {
+            MemberRecord::MaxPromise(p) => Some(*p),
             _ => None,
         });
-        self.writing += records.len() as u64;
+        self.journal.issued_records += records.len() as u64;
         // Do not announce a write that only records the ages of other stores. The peers would
         // record our new age in turn, and that would never end.
-        if records.iter().any(|r| !matches!(r, Record::Seen { .. })) {
-            self.telling = self.writing;
+        if records.iter().any(|record| !matches!(record, MemberRecord::ObservedStore { .. })) {
+            self.journal.announced_issued_records = self.journal.issued_records;
         }
-        self.batches.push_back(Batch {
-            id: self.last_persist,
-            records: self.writing,
-            written: self.telling,
-            ledger_records: self.ledger_records,
-            fences: fences.collect(),
+        self.journal.pending_writes.push_back(PendingWrite {
+            id: self.journal.last_issued,
+            total_records: self.journal.issued_records,
+            announced_records: self.journal.announced_issued_records,
+            ledger_records: self.journal.ledger_records,
+            fence_targets: fences.collect(),
             max_promise: max_promise.max(),
         });
-        self.last_persist
+        self.journal.last_issued
     }
 
-    /// Everything durable in one write, from which recovery begins.
+    /// Emits the whole durable state as one write, from which recovery can start.
     pub(super) fn flush_checkpoint(&mut self) {
-        let pending = std::mem::take(&mut self.records);
-        let Some(f) = &self.formed else { return };
-        let mut max_promise = f.promises.max_promise();
-        for r in &pending {
-            if let Record::MaxPromise(p) = r {
+        let pending = std::mem::take(&mut self.queued_records);
+        let Some(joined) = &self.joined else { return };
+        let mut max_promise = joined.promises.max_promise();
+        for record in &pending {
+            if let MemberRecord::MaxPromise(p) = record {
                 max_promise = max_promise.max(*p);
             }
         }
         let mut records = vec![
-            Record::SigningKey,
-            Record::Identity { cluster: f.cluster, me: f.me },
-            Record::MaxPromise(max_promise),
+            MemberRecord::SigningKey,
+            MemberRecord::Identity { cluster: joined.cluster, member_id: joined.local_id },
+            MemberRecord::MaxPromise(max_promise),
         ];
-        records.extend(self.stores.note_all());
-        records.extend(f.promises.votes().map(Record::Fence));
-        let durable = f.ledger.durable();
-        records.extend(durable.snapshot.map(LedgerRecord::Snapshot).map(Record::Ledger));
+        records.extend(self.rollback_check.record_all());
+        records.extend(joined.promises.votes().map(MemberRecord::Fence));
+        let durable = joined.ledger.durable_state();
+        records.extend(durable.snapshot.map(LedgerRecord::Snapshot).map(MemberRecord::Ledger));
         if !durable.entries.is_empty() {
-            records.push(Record::Ledger(LedgerRecord::Entries(durable.entries)));
+            records.push(MemberRecord::Ledger(LedgerRecord::Entries(durable.entries)));
         }
-        records.push(Record::Ledger(LedgerRecord::HardState(durable.hard)));
-        let id = self.new_batch(&records);
+        records.push(MemberRecord::Ledger(LedgerRecord::HardState(durable.hard_state)));
+        let id = self.register_write(&records);
         self.effects.push_back(Effect::Checkpoint { id, records });
     }
 
@@ -116,16 +127,19 @@ impl Member {
     ///
     /// # Panics
     /// When an invariant is broken.
-    pub fn invariants(&self, now: Now) {
-        if let Some(f) = &self.formed {
-            f.ledger.invariants();
-            f.registry.invariants();
-            if let Some(h) = &f.holder
-                && self.standing == Standing::TakingPart
+    pub fn assert_invariants(&self, now: ClockReadings) {
+        if let Some(joined) = &self.joined {
+            joined.ledger.assert_invariants();
+            joined.registry.assert_invariants();
+            if let Some(holder) = &joined.holder
+                && self.participation == Participation::Active
             {
-                h.invariants(now.holder, &f.registry);
+                holder.assert_invariants(now.holder, &joined.registry);
             }
-            assert!(f.registry.applied() <= f.ledger.commit(), "applied_is_committed (R7)");
+            assert!(
+                joined.registry.last_applied() <= joined.ledger.commit_index(),
+                "applied_is_committed (R7)"
+            );
         }
     }
 }

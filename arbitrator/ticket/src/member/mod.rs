@@ -7,22 +7,22 @@
 //! - hold back a `Send` until its `after` is reported;
 //! - stop the process when a write fails (R6).
 //!
-//! This file has the state, the inputs and the effects. `work.rs` has the order of work in a step.
+//! This file has the state, the inputs and the effects. `step.rs` has the order of work in a step.
 //! `join.rs` has founding and admission. `rollback.rs` detects older copies of stores.
 //! `commands.rs` handles the commands of operators and agents.
 
 mod alarm;
-mod alone;
-mod bring_up;
+mod authorization;
+mod bootstrap;
 mod commands;
 mod flush;
-mod gate;
+mod forced;
 mod join;
 mod operations;
 mod receive;
 mod rollback;
 mod signing;
-mod work;
+mod step;
 
 pub use self::alarm::Alarm;
 use self::rollback::RollbackCheck;
@@ -35,10 +35,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Outcome};
 use crate::configuration::{Configuration, Role};
-use crate::durable::{Age, Durable, Inconsistent, Record};
+use crate::durable::{DurableState, InconsistentJournal, MemberRecord, StoreAge};
 use crate::entry::{FenceTarget, Payload};
-use crate::failover::{FailoverController, NotEligible, Scene};
-use crate::holder::{Able, Holder, Order};
+use crate::failover::{FailoverContext, FailoverController, NotEligible};
+use crate::holder::{HealthSignal, Holder, HolderCommand};
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, PersistId, RequestId,
     SessionId, StoreId, Term, TicketId,
@@ -46,639 +46,651 @@ use crate::ids::{
 use crate::ledger::{Ledger, LedgerSettings};
 use crate::message::{Envelope, Hello, Lane, Message, Readiness};
 use crate::promise::Promises;
-use crate::registry::{Event, Registry};
-use crate::remote_fencing::{self, RemoteFencing, SwitchOff};
-use crate::signature::Scheme;
-use crate::time::{HolderTime, Now, VoterTime, Wake, earlier};
+use crate::registry::{Registry, RegistryEvent};
+use crate::remote_fencing::{self, PowerOffPolicy, RemoteFencing};
+use crate::signature::SignatureScheme;
+use crate::time::{ClockReadings, HolderTime, VoterTime, WakeDeadlines, earliest};
 use crate::timing::Timing;
 
 /// A member that the founder expects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMember {
-    /// Its name.
     pub name: MemberName,
-    /// Its role.
     pub role: Role,
-    /// Where it is reached.
+    /// `host:port`, in order of preference.
     pub addresses: Vec<String>,
 }
 
-/// How the cluster begins, from the sites' files, which must agree.
+/// The initial members and timing, from the sites' configuration files, which must agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingPlan {
-    /// All members.
     pub members: Vec<PlannedMember>,
-    /// Lease times.
     pub timing: Timing,
 }
 
-/// A member's own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberSettings {
-    /// Its name, as in its certificate.
+    /// Must match the name in the member's certificate.
     pub name: MemberName,
-    /// Its role.
     pub role: Role,
-    /// Its store.
     pub store: StoreId,
-    /// How far that store has come, this opening included.
-    pub age: Age,
-    /// Whether this machine knows that the store has lost no record: a marker outside the store has
-    /// survived since the previous process (R5c).
-    pub continued: bool,
-    /// Random number of this start.
-    pub boot: Incarnation,
+    /// Includes the current opening of the store.
+    pub store_age: StoreAge,
+    /// True if a marker outside the store has survived since the previous process, which shows that
+    /// no record was lost (R5c).
+    pub store_known_intact: bool,
+    pub incarnation: Incarnation,
     /// Seed for election jitter.
     pub seed: u64,
-    /// Digest of the equal part of the sites' files; zero at arbitrators.
-    pub digest: [u8; 16],
-    /// How the cluster begins; arbitrators have none.
-    pub plan: Option<FoundingPlan>,
-    /// Random identity for a cluster that this member founds.
-    pub new_cluster: ClusterId,
+    /// Covers the settings that must be equal at all sites. Zero at arbitrators.
+    pub config_digest: [u8; 16],
+    /// `None` at arbitrators.
+    pub founding_plan: Option<FoundingPlan>,
+    /// Random. Used only if this member founds the cluster.
+    pub new_cluster_id: ClusterId,
 }
 
-/// What happens to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Input {
     /// A deadline from `poll_deadline` may have passed.
     Tick,
-    /// A connection to this member is up.
     PeerUp(MemberName),
-    /// It is gone.
     PeerDown(MemberName),
-    /// A message from the member of this (authenticated) name.
+    /// A message from a peer.
     Received {
-        /// The sender by its certificate.
+        /// Authenticated by the peer's certificate.
         from: MemberName,
-        /// Its message.
         envelope: Envelope,
     },
     /// All persists up to this one are durable.
     Persisted(PersistId),
     /// A local client's command.
     Command {
-        /// The client's number.
+        /// Chosen by the client, and echoed with the outcome.
         request: RequestId,
-        /// The command.
         command: Command,
     },
     /// Evidence that this node can stop things (R15).
-    Able(Able),
+    Healthy(HealthSignal),
     /// The runner confirms that nothing of the ticket runs (R17).
     Stopped {
-        /// Which ticket.
         ticket: TicketId,
-        /// Term that it ran under.
         term: Term,
     },
-    /// What this site reports of its readiness.
     Readiness(Readiness),
     /// A fence device has confirmed power-off of all nodes of a session.
-    DeviceProof(SessionId),
-    /// The configuration file was read again: its digest, for comparison with the peers'.
-    Digest([u8; 16]),
+    PowerOffConfirmed(SessionId),
+    /// Carries the new digest of the configuration file, for comparison with the peers' digests.
+    ConfigReloaded([u8; 16]),
     /// Give up all tickets and close the session.
     Leave,
     /// This process will end soon. If it leads, it transfers the leadership.
-    HandOver,
+    TransferLeadership,
     /// The site runs this member on one of several nodes, and keeps it there until this time (R19).
-    Until(HolderTime),
+    ActiveUntil(HolderTime),
     /// The tenant's authority has revoked this member's certificates: it was removed, or another
     /// site has gone on alone.
-    Revoked,
-    /// Sites whose machines can be switched off from here, and when that is to be done.
-    Switches(BTreeMap<MemberName, SwitchOff>),
+    CertificatesRevoked,
+    /// The sites whose machines this member can switch off, and the policy for each.
+    SetFenceableSites(BTreeMap<MemberName, PowerOffPolicy>),
     /// Ask each peer for a new hello, which names its committed configuration.
-    Greet,
+    RequestHellos,
 }
 
-/// What the driver has to do.
+/// Work for the driver, which must perform effects in order.
 #[allow(clippy::large_enum_variant)] // few are alive at a time, and all pass through once
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Make these durable, then report.
+    /// Append the records to the journal, and report `Input::Persisted` once they are durable.
     Persist {
-        /// Number of the write.
         id: PersistId,
-        /// Records in order.
-        records: Vec<Record>,
+        records: Vec<MemberRecord>,
     },
     /// Like `Persist`, but the records contain all earlier state, so recovery may start here.
     Checkpoint {
-        /// Number of the write.
         id: PersistId,
-        /// The whole durable state.
-        records: Vec<Record>,
+        records: Vec<MemberRecord>,
     },
-    /// Send, not before `after` is durable.
     Send {
-        /// To whom.
         to: MemberName,
-        /// How.
         lane: Lane,
-        /// What.
         envelope: Envelope,
-        /// The persist that must be durable first.
-        after: Option<PersistId>,
+        /// The message must be held until this write is durable.
+        after_persist: Option<PersistId>,
     },
-    /// An order of the holder for this node.
-    Order(Order),
-    /// What became of a local client's command.
-    Outcome {
-        /// The client's number.
+    HolderCommand(HolderCommand),
+    /// Completes an `Input::Command`.
+    CommandFinished {
         request: RequestId,
-        /// The outcome.
         outcome: Outcome,
     },
-    /// An entry was applied.
-    Decided {
-        /// Its index.
+    EntryApplied {
         index: LogIndex,
         /// The leader's wall clock when it was appended.
         wall_ms: u64,
-        /// What it did.
-        events: Vec<Event>,
+        events: Vec<RegistryEvent>,
     },
     /// The registry was replaced as a whole by a snapshot.
     RegistryReplaced,
     /// The configuration in force in the log changed: addresses, voters, timing.
     Reconfigured,
-    /// Who leads, as far as is known here.
-    Leader(Option<MemberName>),
-    /// Somebody should look.
+    /// `None` if no leader is known.
+    LeaderChanged(Option<MemberName>),
     Alarm(Alarm),
-    /// Switch off all machines of a site, then report `Input::DeviceProof` for each of these
-    /// sessions.
-    SwitchOff {
-        /// Which site.
+    /// Switch off all machines of a site, then report `Input::PowerOffConfirmed` for each session.
+    PowerOffSite {
         site: MemberName,
-        /// Sessions that are over when none of its machines has power.
+        /// The sessions that the power-off ends.
         sessions: BTreeSet<SessionId>,
     },
 }
 
-/// Whether this member takes part.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// It has no cluster yet.
-    Unformed,
-    /// It has one and waits until peers confirm that its store is no older copy (R5c).
-    Confirming,
-    /// It votes, promises and may hold.
-    TakingPart,
-    /// It does not.
-    Out(Alarm),
+pub enum Participation {
+    NoCluster,
+    /// Waits for peers to confirm that the local store was not rolled back (R5c).
+    ConfirmingStore,
+    /// Votes, promises leases and may hold tickets.
+    Active,
+    /// Has stopped voting and holding tickets because of this alarm.
+    OutOfService(Alarm),
 }
 
 /// The parts of a member that has a cluster.
 #[derive(Debug)]
-struct Formed {
+struct JoinedState {
     cluster: ClusterId,
-    me: MemberId,
+    local_id: MemberId,
     ledger: Ledger,
     registry: Registry,
     promises: Promises,
     failover: FailoverController,
     holder: Option<Holder>,
-    own_durable: BTreeSet<FenceTarget>,
-    /// The last entry on disk when this member started. Entries up to it are replays, not news.
-    known: LogIndex,
-    /// While leading: decisions wait until this entry, the no-op, is applied.
-    led_from: Option<LogIndex>,
-    config_seen: Configuration,
+    durable_votes: BTreeSet<FenceTarget>,
+    /// Entries up to this index are replayed from disk, so their moves raise no alarm.
+    last_index_at_start: LogIndex,
+    /// Set while leading. Decisions wait until this entry is applied.
+    leader_noop_index: Option<LogIndex>,
+    active_config: Configuration,
     config_index: ConfigIndex,
-    snapshot_at: LogIndex,
-    /// Operations applied since then.
-    since_snapshot: usize,
-    /// Tickets that both sites of a pair have had, until the ledger has a mark of that.
-    diverged: Vec<TicketId>,
+    snapshot_index: LogIndex,
+    ops_since_snapshot: usize,
+    /// Tickets that both sites of a pair have held. Kept until the ledger marks them as diverged.
+    unrecorded_divergences: Vec<TicketId>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    up: bool,
+    is_connected: bool,
     hello: Option<Hello>,
-    /// When this member last asked it for a missing hello, or to confirm this store.
-    asked: Option<VoterTime>,
+    /// Limits the rate of hellos that request a missing hello or a store confirmation.
+    hello_requested_at: Option<VoterTime>,
     cluster: ClusterId,
 }
 
 #[derive(Debug)]
-struct Batch {
+struct PendingWrite {
     id: PersistId,
-    /// The total of records once this batch is durable, and how many of them peers are told about.
-    records: u64,
-    written: u64,
+    /// The store's record count once this write is durable.
+    total_records: u64,
+    announced_records: u64,
     ledger_records: u64,
-    fences: Vec<FenceTarget>,
+    fence_targets: Vec<FenceTarget>,
     max_promise: Option<Duration>,
 }
 
+/// Tracks the journal writes that the driver has been given, and which of them are durable.
 #[derive(Debug)]
-struct Outgoing {
+struct JournalProgress {
+    pending_writes: VecDeque<PendingWrite>,
+    /// Counts the records that the current `Ledger` has emitted.
+    ledger_records: u64,
+    last_issued: PersistId,
+    last_durable: PersistId,
+    /// Counted over the store's lifetime, like `durable_records`.
+    issued_records: u64,
+    durable_records: u64,
+    /// The record count in messages that wait for the pending writes. Writes that only record the
+    /// ages of other stores do not raise it.
+    announced_issued_records: u64,
+    /// The record count in messages that leave at once.
+    announced_durable_records: u64,
+}
+
+impl JournalProgress {
+    fn new(record_count: u64) -> Self {
+        Self {
+            pending_writes: VecDeque::new(),
+            ledger_records: 0,
+            last_issued: PersistId(0),
+            last_durable: PersistId(0),
+            issued_records: record_count,
+            durable_records: record_count,
+            announced_issued_records: record_count,
+            announced_durable_records: record_count,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct OutgoingMessage {
     to: MemberName,
     lane: Lane,
     message: Message,
     needs_persist: bool,
 }
 
-/// One member; see the module.
+/// The state machine of one site or arbitrator. The module documentation has the driver's contract.
 #[derive(Debug)]
 pub struct Member {
     settings: MemberSettings,
-    standing: Standing,
-    formed: Option<Formed>,
+    participation: Participation,
+    joined: Option<JoinedState>,
     peers: BTreeMap<MemberName, Peer>,
-    names: BTreeMap<MemberId, MemberName>,
-    stores: RollbackCheck,
-    commands: commands::Pending,
-    /// The state that an admitted store is being given.
-    arriving: Option<bring_up::Arriving>,
+    peer_names: BTreeMap<MemberId, MemberName>,
+    rollback_check: RollbackCheck,
+    commands: commands::PendingCommands,
+    /// The partly received initial state of a newly admitted member.
+    incoming_state: Option<bootstrap::IncomingState>,
     readiness: Option<Readiness>,
-    records: Vec<Record>,
-    checkpoint: bool,
-    outbox: Vec<Outgoing>,
+    queued_records: Vec<MemberRecord>,
+    checkpoint_due: bool,
+    outbox: Vec<OutgoingMessage>,
     effects: VecDeque<Effect>,
-    /// Reports for operators on what entries did. They come after the resulting orders.
-    news: Vec<Effect>,
-    batches: VecDeque<Batch>,
-    ledger_records: u64,
-    last_persist: PersistId,
-    acked: PersistId,
-    /// Records handed to the disk in all, and how many of them are durable.
-    writing: u64,
-    durable: u64,
-    /// The values of these two counts that peers are told (see `flush`).
-    telling: u64,
-    written: u64,
+    /// Emitted after the holder's commands, so that reporting never delays a service.
+    deferred_reports: Vec<Effect>,
+    journal: JournalProgress,
     leader: Option<MemberName>,
     /// The sender of the last entries, and its commit index.
-    leader_told: Option<(MemberId, LogIndex)>,
-    knew_the_present: bool,
-    alarms_given: BTreeSet<String>,
+    leader_commit: Option<(MemberId, LogIndex)>,
+    was_caught_up: bool,
+    raised_alarm_keys: BTreeSet<String>,
     wall_ms: u64,
-    leaving: bool,
-    /// It answers peers only until this time (R19). `None` if it never runs on another node.
-    until: Option<HolderTime>,
-    next_report: VoterTime,
+    is_leaving: bool,
+    /// Peers' messages are ignored from this instant (R19). `None` if the member never moves to
+    /// another node.
+    active_until: Option<HolderTime>,
+    next_readiness_at: VoterTime,
     /// The earliest time for the next automatic leadership transfer.
-    next_hand_over: VoterTime,
-    /// When a leading site next looks for a ticket with data. There may be thousands of tickets.
-    next_look_for_data: VoterTime,
+    next_leader_transfer_at: VoterTime,
+    /// Limits how often a leading site scans for tickets with data, as there may be thousands.
+    next_data_scan_at: VoterTime,
     remote_fencing: RemoteFencing,
-    signing: signing::Signing,
+    signing: signing::SigningState,
 }
 
 impl Member {
-    /// Creates a member from its durable state.
+    /// Restores a member from its journal. With an empty journal, it waits to found or join a
+    /// cluster.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the journal has an identity, but its snapshot is unreadable or its founding entry
+    /// is missing.
     pub fn new(
         settings: MemberSettings,
-        scheme: Arc<dyn Scheme>,
-        durable: Durable,
-        now: Now,
-    ) -> Result<Self, Inconsistent> {
+        scheme: Arc<dyn SignatureScheme>,
+        durable: DurableState,
+        now: ClockReadings,
+    ) -> Result<Self, InconsistentJournal> {
         let mut member = Self {
-            standing: Standing::Unformed,
-            formed: None,
+            participation: Participation::NoCluster,
+            joined: None,
             peers: BTreeMap::new(),
-            names: BTreeMap::new(),
-            stores: RollbackCheck::new(&durable, now.voter),
-            commands: commands::Pending::default(),
-            arriving: None,
+            peer_names: BTreeMap::new(),
+            rollback_check: RollbackCheck::new(&durable, now.voter),
+            commands: commands::PendingCommands::default(),
+            incoming_state: None,
             readiness: None,
-            records: Vec::new(),
-            checkpoint: false,
+            queued_records: Vec::new(),
+            checkpoint_due: false,
             outbox: Vec::new(),
             effects: VecDeque::new(),
-            news: Vec::new(),
-            batches: VecDeque::new(),
-            ledger_records: 0,
-            last_persist: PersistId(0),
-            acked: PersistId(0),
-            writing: settings.age.written,
-            durable: settings.age.written,
-            telling: settings.age.written,
-            written: settings.age.written,
+            deferred_reports: Vec::new(),
+            journal: JournalProgress::new(settings.store_age.record_count),
             leader: None,
-            leader_told: None,
-            knew_the_present: false,
-            alarms_given: BTreeSet::new(),
+            leader_commit: None,
+            was_caught_up: false,
+            raised_alarm_keys: BTreeSet::new(),
             wall_ms: now.wall_ms,
-            leaving: false,
-            until: None,
-            next_report: now.voter,
-            next_hand_over: now.voter,
-            next_look_for_data: now.voter,
+            is_leaving: false,
+            active_until: None,
+            next_readiness_at: now.voter,
+            next_leader_transfer_at: now.voter,
+            next_data_scan_at: now.voter,
             remote_fencing: RemoteFencing::default(),
-            signing: signing::Signing::new(scheme),
+            signing: signing::SigningState::new(scheme),
             settings,
         };
-        let found_out = durable.seen.get(&member.settings.store).map(|(age, _)| *age);
+        let newer_age = durable.observed_stores.get(&member.settings.store).map(|(age, _)| *age);
         if durable.identity.is_some() {
-            member.form(durable, now)?;
-            let alone = member
-                .formed
+            member.init_joined_state(durable, now)?;
+            let is_sole_voter = member
+                .joined
                 .as_ref()
-                .is_some_and(|f| f.ledger.configuration().0.voters.len() == 1);
-            member.standing = if alone { Standing::TakingPart } else { Standing::Confirming };
-            if let Some(seen) = found_out {
-                let (own, by) = (member.settings.age, member.settings.name.clone());
-                member.out(Alarm::OlderStore { own, seen, by });
+                .is_some_and(|joined| joined.ledger.configuration().0.voters.len() == 1);
+            member.participation =
+                if is_sole_voter { Participation::Active } else { Participation::ConfirmingStore };
+            if let Some(observed_age) = newer_age {
+                let (local_age, reported_by) =
+                    (member.settings.store_age, member.settings.name.clone());
+                member.take_out_of_service(Alarm::StoreRolledBack {
+                    local_age,
+                    observed_age,
+                    reported_by,
+                });
             }
-            member.pump(now);
+            member.run_until_idle(now);
         } else {
             if !durable.has_signing_key {
                 member.persist_signing_key();
             }
-            member.try_to_found(now); // a cluster of one gets no hello
-            member.pump(now);
+            member.try_found_cluster(now); // a cluster of one gets no hello
+            member.run_until_idle(now);
         }
         Ok(member)
     }
 
-    // ----- what others may look at -------------------------------------------------------
+    // ----- accessors ------------- -------------------------------------------------------
 
-    /// Its settings.
     pub fn settings(&self) -> &MemberSettings {
         &self.settings
     }
     /// How many records are known to be durable, counting all that were ever written to its store.
     pub fn durable_records(&self) -> u64 {
-        self.durable
+        self.journal.durable_records
     }
-    /// Whether it takes part.
-    pub fn standing(&self) -> &Standing {
-        &self.standing
+    pub fn participation(&self) -> &Participation {
+        &self.participation
     }
     /// The registry, once there is a cluster.
     pub fn registry(&self) -> Option<&Registry> {
-        self.formed.as_ref().map(|f| &f.registry)
+        self.joined.as_ref().map(|joined| &joined.registry)
     }
     /// The ledger, once there is a cluster.
     pub fn ledger(&self) -> Option<&Ledger> {
-        self.formed.as_ref().map(|f| &f.ledger)
+        self.joined.as_ref().map(|joined| &joined.ledger)
     }
-    /// The holder, at sites.
+    /// `None` at arbitrators, and until there is a cluster.
     pub fn holder(&self) -> Option<&Holder> {
-        self.formed.as_ref().and_then(|f| f.holder.as_ref())
+        self.joined.as_ref().and_then(|joined| joined.holder.as_ref())
     }
-    /// The voter's promises.
     pub fn promises(&self) -> Option<&Promises> {
-        self.formed.as_ref().map(|f| &f.promises)
+        self.joined.as_ref().map(|joined| &joined.promises)
     }
     /// The failover controller (active only at the leader).
     pub fn failover(&self) -> Option<&FailoverController> {
-        self.formed.as_ref().map(|f| &f.failover)
+        self.joined.as_ref().map(|joined| &joined.failover)
     }
-    /// Cluster and own number.
     pub fn identity(&self) -> Option<(ClusterId, MemberId)> {
-        self.formed.as_ref().map(|f| (f.cluster, f.me))
+        self.joined.as_ref().map(|joined| (joined.cluster, joined.local_id))
     }
-    /// Who leads, as far as is known here.
+    /// The last known leader, which may have been deposed since.
     pub fn leader(&self) -> Option<&MemberName> {
         self.leader.as_ref()
     }
-    /// Whether this member leads and its registry is as new as its Raft term.
-    pub fn leads(&self) -> bool {
-        self.formed.as_ref().is_some_and(Formed::in_charge)
+    /// Returns true if this member leads and has applied the first entry of its Raft term.
+    pub fn is_ready_leader(&self) -> bool {
+        self.joined.as_ref().is_some_and(JoinedState::is_ready_leader)
     }
     /// The last hello of a peer that is up.
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
-        self.peers.get(name).filter(|p| p.up).and_then(|p| p.hello.as_ref())
+        self.peers.get(name).filter(|p| p.is_connected).and_then(|p| p.hello.as_ref())
     }
-    /// Whether a device's proof that this session's nodes are down would change anything. It would
-    /// if a ticket waits for it, or if the session has been silent so long that its site stops.
-    pub fn wants_proof(&self, now: Now, session: SessionId) -> bool {
-        let Some(f) = &self.formed else { return false };
-        let voters = f.ledger.configuration().0.voter_ids();
-        remote_fencing::wants_proof(&f.scene(now, &voters), session)
+    /// Returns true if a ticket waits for the proof, or the session has been silent so long that
+    /// its site is stopping.
+    pub fn needs_power_off_proof(&self, now: ClockReadings, session: SessionId) -> bool {
+        let Some(joined) = &self.joined else { return false };
+        let voters = joined.ledger.configuration().0.voter_ids();
+        remote_fencing::needs_device_proof(&joined.failover_context(now, &voters), session)
     }
-    /// Why a site may not be granted a ticket now, as this member sees it; `Ok` if it may.
-    pub fn eligibility(
+    /// Returns the session at `site` to which the ticket may be granted, in this member's view.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no cluster or no such ticket, or with the first obstacle to the grant.
+    pub fn check_eligibility(
         &self,
-        now: Now,
+        now: ClockReadings,
         ticket: TicketId,
         site: &MemberName,
     ) -> Result<SessionId, NotEligible> {
-        let f = self.formed.as_ref().ok_or(NotEligible::NoCluster)?;
-        let t = f.registry.ticket(ticket).ok_or(NotEligible::NoSuchTicket)?;
-        let voters = f.ledger.configuration().0.voter_ids();
-        let scene = f.scene(now, &voters);
-        f.failover.eligible(&scene, &f.registry, t, site)
+        let joined = self.joined.as_ref().ok_or(NotEligible::NoCluster)?;
+        let t = joined.registry.ticket(ticket).ok_or(NotEligible::NoSuchTicket)?;
+        let voters = joined.ledger.configuration().0.voter_ids();
+        let context = joined.failover_context(now, &voters);
+        joined.failover.check_eligibility(&context, &joined.registry, t, site)
     }
 
     // ----- step --------------------------------------------------------------------------
 
-    /// Takes in one input.
-    pub fn step(&mut self, now: Now, input: Input) {
+    /// Handles one input and all work that follows from it. Drain `poll_effect` afterwards.
+    pub fn step(&mut self, now: ClockReadings, input: Input) {
         self.wall_ms = now.wall_ms;
         match input {
             Input::Tick => {
-                self.confirm(now);
-                if self.stores.note_at.is_some_and(|at| at <= now.voter) {
-                    self.note_sightings();
+                self.activate_if_confirmed(now);
+                if self.rollback_check.persist_at.is_some_and(|at| at <= now.voter) {
+                    self.persist_store_ages();
                 }
             }
-            Input::PeerUp(name) => self.peer_up(&name),
-            Input::PeerDown(name) => self.peer_down(&name),
-            Input::Received { from, envelope } => self.receive(now, &from, envelope),
-            Input::Persisted(id) => self.persisted(now, id),
-            Input::Command { request, command } => self.local_command(now, request, command),
-            Input::Able(what) => {
-                if let Some(h) = self.holder_mut() {
-                    h.able(now.holder, what);
+            Input::PeerUp(name) => self.on_peer_connected(&name),
+            Input::PeerDown(name) => self.on_peer_disconnected(&name),
+            Input::Received { from, envelope } => self.handle_envelope(now, &from, envelope),
+            Input::Persisted(id) => self.on_persisted(now, id),
+            Input::Command { request, command } => self.handle_local_command(now, request, command),
+            Input::Healthy(signal) => {
+                if let Some(holder) = self.holder_mut() {
+                    holder.record_health(now.holder, signal);
                 }
             }
             Input::Stopped { ticket, term } => {
-                if let Some(h) = self.holder_mut() {
-                    h.stopped(ticket, term);
+                if let Some(holder) = self.holder_mut() {
+                    holder.confirm_stopped(ticket, term);
                 }
             }
             Input::Readiness(report) => {
-                if !self.leaving {
+                if !self.is_leaving {
                     self.readiness = Some(report);
-                    self.tell_readiness(None);
+                    self.send_readiness(None);
                 }
             }
-            Input::DeviceProof(session) => {
-                self.remote_fencing.proven(session);
-                self.own_device_proof(session);
+            Input::PowerOffConfirmed(session) => {
+                self.remote_fencing.record_power_off(session);
+                self.record_local_device_proof(session);
             }
-            Input::Digest(digest) => self.file_changed(digest),
-            Input::Until(until) => self.may_answer_until(now, until),
-            Input::Revoked => self.out(Alarm::Revoked),
-            Input::Switches(switches) => self.remote_fencing.switches(switches),
-            Input::Greet => self.greet_all(),
-            Input::HandOver => self.hand_the_lead_over(now),
+            Input::ConfigReloaded(digest) => self.on_config_reloaded(digest),
+            Input::ActiveUntil(until) => self.set_active_until(now, until),
+            Input::CertificatesRevoked => self.take_out_of_service(Alarm::CertificatesRevoked),
+            Input::SetFenceableSites(switches) => self.remote_fencing.set_policies(switches),
+            Input::RequestHellos => self.broadcast_hello(),
+            Input::TransferLeadership => self.transfer_leadership(now),
             Input::Leave => {
                 // First make sure that no leader chooses this site again.
                 let session = self.holder().and_then(Holder::session).unwrap_or_default();
                 let not_ready = Some("it is leaving".to_owned());
-                self.readiness = Some(Readiness { session, not_ready, tickets: Vec::new() });
-                self.leaving = true;
-                self.tell_readiness(None);
-                if let Some(h) = self.holder_mut() {
-                    h.leave();
+                self.readiness =
+                    Some(Readiness { session, not_ready_reason: not_ready, tickets: Vec::new() });
+                self.is_leaving = true;
+                self.send_readiness(None);
+                if let Some(holder) = self.holder_mut() {
+                    holder.leave();
                 }
             }
         }
-        self.ask_again(now);
-        self.leave_the_lead(now);
-        self.pump(now);
+        self.retry_store_confirmation(now);
+        self.yield_leadership_to_arbitrator(now);
+        self.run_until_idle(now);
     }
 
-    /// Next effect, in order.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// When to call `step(Tick)` at the latest.
-    pub fn poll_deadline(&self, now: Now) -> Wake {
-        let mut wake = Wake { voter: self.commands.deadline(now.voter), holder: None };
-        if let Some(f) = &self.formed
-            && self.standing == Standing::TakingPart
+    pub fn poll_deadline(&self, now: ClockReadings) -> WakeDeadlines {
+        let mut wake =
+            WakeDeadlines { voter: self.commands.next_deadline(now.voter), holder: None };
+        if let Some(joined) = &self.joined
+            && self.participation == Participation::Active
         {
-            wake.voter = earlier(wake.voter, f.ledger.deadline());
-            wake.voter = earlier(wake.voter, f.promises.deadline());
-            wake.voter = earlier(wake.voter, self.signing.deadline());
-            let voters = f.ledger.configuration().0.voter_ids();
-            let scene = f.scene(now, &voters);
-            wake.voter = earlier(wake.voter, self.remote_fencing.deadline(&scene));
-            if f.in_charge() {
-                wake.voter = earlier(wake.voter, f.failover.deadline(&scene));
+            wake.voter = earliest(wake.voter, joined.ledger.next_tick_at());
+            wake.voter = earliest(wake.voter, joined.promises.next_vote_at());
+            wake.voter = earliest(wake.voter, self.signing.next_release_at());
+            let voters = joined.ledger.configuration().0.voter_ids();
+            let context = joined.failover_context(now, &voters);
+            wake.voter = earliest(wake.voter, self.remote_fencing.next_tick_at(&context));
+            if joined.is_ready_leader() {
+                wake.voter = earliest(wake.voter, joined.failover.next_tick_at(&context));
             }
-            wake.holder = f.holder.as_ref().and_then(Holder::deadline);
+            wake.holder = joined.holder.as_ref().and_then(Holder::next_tick_at);
         }
-        wake.voter = earlier(wake.voter, self.stores.note_at);
-        if self.standing == Standing::Confirming {
-            wake.voter = earlier(wake.voter, self.stores.enough_from());
-            wake.voter = earlier(wake.voter, self.ask_at());
+        wake.voter = earliest(wake.voter, self.rollback_check.persist_at);
+        if self.participation == Participation::ConfirmingStore {
+            wake.voter = earliest(wake.voter, self.rollback_check.confirmation_deadline());
+            wake.voter = earliest(wake.voter, self.next_confirmation_retry_at());
         }
         wake
     }
 
-    /// The last entry on disk when this member started. Entries up to it are replays, not news.
-    pub fn known(&self) -> LogIndex {
-        self.formed.as_ref().map_or(LogIndex(0), |f| f.known)
+    /// Entries up to this index were already on disk, so applying them is a replay.
+    pub fn last_index_at_start(&self) -> LogIndex {
+        self.joined.as_ref().map_or(LogIndex(0), |joined| joined.last_index_at_start)
     }
 
     fn holder_mut(&mut self) -> Option<&mut Holder> {
-        self.formed.as_mut().and_then(|f| f.holder.as_mut())
+        self.joined.as_mut().and_then(|joined| joined.holder.as_mut())
     }
 
-    /// Sets up the parts of a member that has a cluster.
-    fn form(&mut self, durable: Durable, now: Now) -> Result<(), Inconsistent> {
-        let bad = |what: &str| Inconsistent(what.to_owned());
-        let (cluster, me) = durable.identity.ok_or_else(|| bad("no identity"))?;
+    fn init_joined_state(
+        &mut self,
+        durable: DurableState,
+        now: ClockReadings,
+    ) -> Result<(), InconsistentJournal> {
+        let inconsistent = |reason: &str| InconsistentJournal(reason.to_owned());
+        let (cluster, local_id) = durable.identity.ok_or_else(|| inconsistent("no identity"))?;
         let registry = match &durable.ledger.snapshot {
-            Some(s) => {
-                Registry::from_bytes(&s.state).map_err(|_| bad("the snapshot is unreadable"))?
-            }
+            Some(s) => Registry::from_bytes(&s.state)
+                .map_err(|_| inconsistent("the snapshot is unreadable"))?,
             None => match durable.ledger.entries.first().map(|e| &e.payload) {
                 Some(Payload::Founding(founding)) => Registry::new((**founding).clone()),
-                _ => return Err(bad("the ledger does not begin with a founding entry")),
+                _ => return Err(inconsistent("the ledger does not begin with a founding entry")),
             },
         };
         let timing = registry.configuration().timing;
-        let settings = self.ledger_settings(me, &timing);
-        let own_durable = durable.fences.keys().copied().collect();
-        let promises = Promises::new(me, now.voter, durable.max_promise, durable.fences);
-        let snapshot_at = registry.applied();
+        let settings = self.ledger_settings(local_id, &timing);
+        let durable_votes = durable.fence_votes.keys().copied().collect();
+        let promises = Promises::new(local_id, now.voter, durable.max_promise, durable.fence_votes);
+        let snapshot_index = registry.last_applied();
         let ledger = Ledger::new(settings, durable.ledger, now.voter);
         let (configuration, index) = ledger.configuration();
         let configuration = configuration.clone();
         let mut holder = (self.settings.role == Role::Site).then(|| {
-            Holder::new(self.settings.name.clone(), self.settings.boot, configuration.timing)
+            Holder::new(self.settings.name.clone(), self.settings.incarnation, configuration.timing)
         });
         if let Some(h) = &mut holder {
-            h.configuration(index, configuration.voter_ids(), configuration.timing);
+            h.set_configuration(index, configuration.voter_ids(), configuration.timing);
         }
-        let config_seen = configuration.clone();
-        self.formed = Some(Formed {
+        let active_config = configuration.clone();
+        self.joined = Some(JoinedState {
             cluster,
-            me,
-            known: ledger.last_index(),
+            local_id,
+            last_index_at_start: ledger.last_index(),
             ledger,
             registry,
             promises,
             failover: FailoverController::default(),
             holder,
-            own_durable,
-            led_from: None,
-            config_seen,
+            durable_votes,
+            leader_noop_index: None,
+            active_config,
             config_index: index,
-            snapshot_at,
-            since_snapshot: 0,
-            diverged: Vec::new(),
+            snapshot_index,
+            ops_since_snapshot: 0,
+            unrecorded_divergences: Vec::new(),
         });
-        self.require_promise(configuration.timing.promise);
+        self.persist_max_promise(configuration.timing.promise);
         self.effects.push_back(Effect::Reconfigured);
         Ok(())
     }
 
-    fn ledger_settings(&self, me: MemberId, timing: &Timing) -> LedgerSettings {
+    fn ledger_settings(&self, local_id: MemberId, timing: &Timing) -> LedgerSettings {
         // Arbitrators campaign last: a leader at a site saves half a round trip at a takeover.
         let (min, max) = match self.settings.role {
-            Role::Site => (timing.election / 2, timing.election * 3 / 4),
-            Role::Arbitrator => (timing.election * 3 / 4, timing.election),
+            Role::Site => (timing.election_timeout / 2, timing.election_timeout * 3 / 4),
+            Role::Arbitrator => (timing.election_timeout * 3 / 4, timing.election_timeout),
         };
         LedgerSettings {
-            me,
-            election_min: min,
-            election_max: max,
+            local_id,
+            min_election_timeout: min,
+            max_election_timeout: max,
             // Two thirds of a site's minimum election timeout. A heartbeat costs an arbitrator as
             // much as a renewal, and no step of a takeover waits for one.
-            heartbeat: timing.election / 3,
+            heartbeat_interval: timing.election_timeout / 3,
             seed: self.settings.seed,
-            change_wait: timing.promise,
+            voter_change_delay: timing.promise,
             may_lead: true,
         }
     }
 
-    /// R1: the largest T is durable before it is promised.
-    fn require_promise(&mut self, promise: Duration) {
-        let due = self.formed.as_ref().is_some_and(|f| promise > f.promises.max_promise());
-        let asked =
-            self.records.iter().any(|r| matches!(r, Record::MaxPromise(p) if *p >= promise))
-                || self.batches.iter().any(|b| b.max_promise.is_some_and(|p| p >= promise));
-        if due && !asked {
-            self.records.push(Record::MaxPromise(promise));
+    /// A promise time T must be durable before it is promised (R1).
+    fn persist_max_promise(&mut self, promise: Duration) {
+        let due =
+            self.joined.as_ref().is_some_and(|joined| promise > joined.promises.max_promise());
+        let is_queued = self
+            .queued_records
+            .iter()
+            .any(|r| matches!(r, MemberRecord::MaxPromise(p) if *p >= promise))
+            || self
+                .journal
+                .pending_writes
+                .iter()
+                .any(|write| write.max_promise.is_some_and(|p| p >= promise));
+        if due && !is_queued {
+            self.queued_records.push(MemberRecord::MaxPromise(promise));
         }
     }
 
-    fn persisted(&mut self, now: Now, id: PersistId) {
-        assert!(id <= self.last_persist && id > self.acked, "persists are reported once, in order");
-        self.acked = id;
-        while self.batches.front().is_some_and(|b| b.id <= id) {
-            let Some(b) = self.batches.pop_front() else { break };
-            (self.durable, self.written) = (b.records, b.written);
-            if let Some(f) = &mut self.formed {
-                f.ledger.persisted(now.voter, b.ledger_records);
-                f.own_durable.extend(b.fences);
-                if let Some(p) = b.max_promise {
-                    f.promises.max_promise_durable(p);
+    fn on_persisted(&mut self, now: ClockReadings, id: PersistId) {
+        assert!(
+            id <= self.journal.last_issued && id > self.journal.last_durable,
+            "persists are reported once, in order"
+        );
+        self.journal.last_durable = id;
+        while self.journal.pending_writes.front().is_some_and(|write| write.id <= id) {
+            let Some(write) = self.journal.pending_writes.pop_front() else { break };
+            (self.journal.durable_records, self.journal.announced_durable_records) =
+                (write.total_records, write.announced_records);
+            if let Some(joined) = &mut self.joined {
+                joined.ledger.on_persisted(now.voter, write.ledger_records);
+                joined.durable_votes.extend(write.fence_targets);
+                if let Some(p) = write.max_promise {
+                    joined.promises.on_max_promise_persisted(p);
                 }
             }
         }
     }
 }
 
-impl Formed {
-    fn in_charge(&self) -> bool {
-        self.led_from.is_some_and(|i| self.registry.applied() >= i)
+impl JoinedState {
+    fn is_ready_leader(&self) -> bool {
+        self.leader_noop_index.is_some_and(|i| self.registry.last_applied() >= i)
     }
 
-    fn scene<'a>(&'a self, now: Now, voters: &'a BTreeSet<MemberId>) -> Scene<'a> {
-        Scene {
-            me: self.me,
+    fn failover_context<'a>(
+        &'a self,
+        now: ClockReadings,
+        voters: &'a BTreeSet<MemberId>,
+    ) -> FailoverContext<'a> {
+        FailoverContext {
+            local_id: self.local_id,
             now: now.voter,
             wall_ms: now.wall_ms,
             voters,
-            timing: &self.config_seen.timing,
+            timing: &self.active_config.timing,
             registry: &self.registry,
             promises: &self.promises,
-            own_durable: &self.own_durable,
+            durable_votes: &self.durable_votes,
         }
     }
 }

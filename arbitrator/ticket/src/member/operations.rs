@@ -6,61 +6,70 @@ use std::collections::BTreeSet;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use super::Member;
-use super::commands::refuse;
+use super::commands::build_refusal;
 use crate::command::{Command, Refusal, RefusalCode};
 use crate::data::DataOp;
-use crate::entry::{LossPolicy, Mode, Op, Policy, Proof};
+use crate::entry::{FailoverMode, LossPolicy, Op, Policy, Proof};
 use crate::failover::NotEligible;
 use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
-use crate::registry::{FreeBecause, Holding, Registry, Ticket};
-use crate::time::Now;
+use crate::registry::{ActiveGrant, FreeReason, Ownership, Registry, Ticket};
+use crate::time::ClockReadings;
 
 impl Member {
-    /// The operations that carry out a command, or the reason to refuse it.
-    pub(super) fn ops_for(&self, now: Now, command: Command) -> Result<Vec<Op>, Refusal> {
-        check_notes(&command)?;
+    pub(super) fn build_ops(
+        &self,
+        now: ClockReadings,
+        command: Command,
+    ) -> Result<Vec<Op>, Refusal> {
+        check_text_lengths(&command)?;
         match command {
-            Command::SetTicket { name, policy } => self.set_ticket_ops(name, policy),
+            Command::SetTicket { name, policy } => self.build_set_ticket_ops(name, policy),
             Command::RemoveTicket { name } => {
-                let t = self.ticket(&name)?;
+                let t = self.require_ticket(&name)?;
                 if t.holder().is_some() {
-                    let next = remedy!("{}, then remove it", Tierce::TicketsRevoke(&name));
-                    return Err(refuse(RefusalCode::NotNow, format!("{name} has a holder"), next));
+                    let remedy = remedy!("{}, then remove it", Tierce::TicketsRevoke(&name));
+                    return Err(build_refusal(
+                        RefusalCode::WrongState,
+                        format!("{name} has a holder"),
+                        remedy,
+                    ));
                 }
                 Ok(vec![Op::RemoveTicket { ticket: t.id }])
             }
-            Command::Grant { name, to } => self.grant_ops(now, &name, &to),
-            Command::Move { name, to, note } => self.move_ops(now, &name, &to, note),
+            Command::Grant { name, to } => self.build_grant_ops(now, &name, &to),
+            Command::Move { name, to, note } => self.build_move_ops(now, &name, &to, note),
             Command::HandOver { name, term, to, force: false, note } => {
-                self.check_holding(&name, term, None)?;
-                self.move_ops(now, &name, &to, note)
+                self.require_term_and_successor(&name, term, None)?;
+                self.build_move_ops(now, &name, &to, note)
             }
             Command::HandOver { name, term, to, force: true, note } => {
-                let ticket = self.check_holding(&name, term, Some(&to))?;
+                let ticket = self.require_term_and_successor(&name, term, Some(&to))?;
                 Ok(vec![Op::ForcedRevoke { ticket, term, note }])
             }
             Command::Revoke { name, note } => {
-                let (ticket, term) = self.held(&name)?;
+                let (ticket, term) = self.require_held_ticket(&name)?;
                 Ok(vec![Op::Handover { ticket, term, to: None, note }])
             }
             Command::ForcedRevoke { name, note } => {
-                let (ticket, term) = self.held(&name)?;
+                let (ticket, term) = self.require_held_ticket(&name)?;
                 Ok(vec![Op::ForcedRevoke { ticket, term, note }])
             }
             Command::CancelMove { name, note } => {
-                let (ticket, term) = self.held(&name)?;
+                let (ticket, term) = self.require_held_ticket(&name)?;
                 Ok(vec![Op::CancelHandover { ticket, term, note }])
             }
             Command::Hold { name, note } => {
-                Ok(vec![Op::Hold { ticket: self.ticket(&name)?.id, note }])
+                Ok(vec![Op::Hold { ticket: self.require_ticket(&name)?.id, note }])
             }
-            Command::Resume { name } => Ok(vec![Op::Resume { ticket: self.ticket(&name)?.id }]),
+            Command::Resume { name } => {
+                Ok(vec![Op::Resume { ticket: self.require_ticket(&name)?.id }])
+            }
             Command::SetAttribute { scope, name, value } => {
                 let registry = self.registry();
-                let id = |t: &TicketName| registry.and_then(|d| d.ticket_named(t)).map(|t| t.id);
+                let id = |t: &TicketName| registry.and_then(|d| d.ticket_by_name(t)).map(|t| t.id);
                 let scope = scope.resolve(id).ok_or_else(|| {
-                    refuse(RefusalCode::NoSuch, "there is no such ticket", Tierce::Tickets)
+                    build_refusal(RefusalCode::NotFound, "there is no such ticket", Tierce::Tickets)
                 })?;
                 Ok(vec![Op::SetAttribute { scope, name, value }])
             }
@@ -68,21 +77,25 @@ impl Member {
                 Ok(vec![Op::RecordSite { site, update }])
             }
             Command::RecordTicket { name, site, update } if update.is_within_bounds() => {
-                Ok(vec![Op::RecordTicket { ticket: self.ticket(&name)?.id, site, update }])
+                Ok(vec![Op::RecordTicket { ticket: self.require_ticket(&name)?.id, site, update }])
             }
             // No follower would decode such an entry.
-            Command::RecordSite { .. } | Command::RecordTicket { .. } => {
-                Err(refuse(RefusalCode::Invalid, "the record is too long", remedy!("shorten it")))
-            }
+            Command::RecordSite { .. } | Command::RecordTicket { .. } => Err(build_refusal(
+                RefusalCode::Invalid,
+                "the record is too long",
+                remedy!("shorten it"),
+            )),
             Command::DeclareSite { site, state, note } => {
                 Ok(vec![Op::DeclareSite { site, state, note }])
             }
-            Command::ConfirmDown { site, proof, note } => self.confirm_ops(&site, proof, &note),
-            Command::Data { name, op } => self.data_ops(now, &name, op),
-            Command::Signed { statements, note } => self.signed_ops(now, statements, &note),
-            Command::GoAlone | Command::ForceGrant { .. } | Command::LocalRevoke { .. } => {
-                let next = remedy!("ask the agent of the site that is left");
-                Err(refuse(RefusalCode::Invalid, "no other member can decide this", next))
+            Command::ConfirmDown { site, proof, note } => {
+                self.build_confirm_down_ops(&site, proof, &note)
+            }
+            Command::Data { name, op } => self.build_data_ops(now, &name, op),
+            Command::Signed { statements, note } => self.build_signed_ops(now, statements, &note),
+            Command::RecoverAlone | Command::ForceGrant { .. } | Command::LocalRevoke { .. } => {
+                let remedy = remedy!("run the command at the surviving site");
+                Err(build_refusal(RefusalCode::Invalid, "no other member can decide this", remedy))
             }
             Command::Admit { .. }
             | Command::Remove { .. }
@@ -94,9 +107,14 @@ impl Member {
     /// R10 for one ticket: the grant to the named successor goes into the same batch as the
     /// release. If a handover was cancelled too late, the same site gets the ticket under a new
     /// term.
-    pub(super) fn successor(&self, now: Now, ticket: TicketId, term: Term) -> Option<Op> {
+    pub(super) fn successor_grant(
+        &self,
+        now: ClockReadings,
+        ticket: TicketId,
+        term: Term,
+    ) -> Option<Op> {
         let t = self.registry()?.ticket(ticket)?;
-        let Holding::Held { term: held, handover, site, forced_revoke, .. } = &t.holding else {
+        let Ownership::Held { term: held, handover, site, forced_revoke, .. } = &t.ownership else {
             return None;
         };
         let to = match handover {
@@ -106,201 +124,243 @@ impl Member {
         if *held != term || (*forced_revoke && handover.is_none()) {
             return None;
         }
-        let session = self.eligibility(now, ticket, to).ok()?;
+        let session = self.check_eligibility(now, ticket, to).ok()?;
         Some(Op::Grant { ticket, to: session, automatic: false })
     }
 
-    fn ticket(&self, name: &TicketName) -> Result<&Ticket, Refusal> {
-        self.registry().and_then(|d| d.ticket_named(name)).ok_or_else(|| {
-            refuse(RefusalCode::NoSuch, format!("there is no ticket {name}"), Tierce::Tickets)
+    fn require_ticket(&self, name: &TicketName) -> Result<&Ticket, Refusal> {
+        self.registry().and_then(|registry| registry.ticket_by_name(name)).ok_or_else(|| {
+            build_refusal(
+                RefusalCode::NotFound,
+                format!("there is no ticket {name}"),
+                Tierce::Tickets,
+            )
         })
     }
 
-    fn held(&self, name: &TicketName) -> Result<(TicketId, Term), Refusal> {
-        let t = self.ticket(name)?;
-        t.holder().map(|(_, _, term)| (t.id, term)).ok_or_else(|| {
-            refuse(
-                RefusalCode::NotNow,
+    fn require_held_ticket(&self, name: &TicketName) -> Result<(TicketId, Term), Refusal> {
+        let ticket = self.require_ticket(name)?;
+        ticket.holder().map(|grant| (ticket.id, grant.term)).ok_or_else(|| {
+            build_refusal(
+                RefusalCode::WrongState,
                 format!("{name} is not held by any site"),
                 Tierce::TicketsShow(&name),
             )
         })
     }
 
-    /// Requires that the ticket is held under `term`, and on its way to `successor` or at rest.
-    fn check_holding(
+    /// With a `successor`, a handover to that site must be under way. With `None`, no handover may
+    /// be.
+    fn require_term_and_successor(
         &self,
         name: &TicketName,
         term: Term,
         successor: Option<&MemberName>,
     ) -> Result<TicketId, Refusal> {
-        let ticket = self.ticket(name)?;
-        if let Holding::Held { term: held, handover, .. } = &ticket.holding
+        let ticket = self.require_ticket(name)?;
+        if let Ownership::Held { term: held, handover, .. } = &ticket.ownership
             && *held == term
             && handover.as_ref().map(|handover| handover.to.as_ref()) == successor.map(Some)
         {
             return Ok(ticket.id);
         }
-        let what = format!("{name} has changed since its holder asked under term {term}");
-        Err(refuse(RefusalCode::NotNow, what, Tierce::TicketsShow(&name)))
+        let reason = format!("{name} has changed since its holder asked under term {term}");
+        Err(build_refusal(RefusalCode::WrongState, reason, Tierce::TicketsShow(&name)))
     }
 
-    fn check_site(&self, site: &MemberName) -> Result<(), Refusal> {
+    fn require_site(&self, site: &MemberName) -> Result<(), Refusal> {
         let sites = self.registry().map(Registry::site_names).unwrap_or_default();
         if sites.contains(site) {
             return Ok(());
         }
         let list = sites.iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ");
-        Err(refuse(
-            RefusalCode::NoSuch,
+        Err(build_refusal(
+            RefusalCode::NotFound,
             format!("{site} is not a site"),
             remedy!("the sites are: {list}"),
         ))
     }
 
-    fn set_ticket_ops(&self, name: TicketName, policy: Policy) -> Result<Vec<Op>, Refusal> {
-        let invalid = |what: String, next: Remedy| Err(refuse(RefusalCode::Invalid, what, next));
-        if policy.loss == LossPolicy::Freeze && policy.mode != Mode::Manual {
-            let what = "loss policy freeze keeps resources running without a ticket".to_owned();
-            return Err(refuse(
+    fn build_set_ticket_ops(&self, name: TicketName, policy: Policy) -> Result<Vec<Op>, Refusal> {
+        let invalid = |reason: String, remedy: Remedy| {
+            Err(build_refusal(RefusalCode::Invalid, reason, remedy))
+        };
+        if policy.on_loss == LossPolicy::Freeze && policy.mode != FailoverMode::Manual {
+            let reason = "loss policy freeze keeps resources running without a ticket".to_owned();
+            return Err(build_refusal(
                 RefusalCode::Unsafe,
-                what,
-                remedy!("freeze goes with mode manual only"),
+                reason,
+                remedy!("freeze is allowed only with mode manual"),
             ));
         }
-        // What was started under freeze has no guard and no gate, so no lease would end it.
-        let unguarded = |t: &Ticket| {
+        // Services started under `freeze` have no guard and no gate, so no lease expiry would stop
+        // them.
+        let unguarded = |ticket: &Ticket| {
             let lapsed = matches!(
-                t.holding,
-                Holding::Free { because: FreeBecause::Lost { proof: Proof::Lapsed, .. }, .. }
+                ticket.ownership,
+                Ownership::Free { reason: FreeReason::Lost { proof: Proof::Lapsed, .. }, .. }
             );
-            t.policy.loss == LossPolicy::Freeze && (lapsed || t.holder().is_some())
+            ticket.policy.on_loss == LossPolicy::Freeze && (lapsed || ticket.holder().is_some())
         };
-        if policy.loss != LossPolicy::Freeze && self.ticket(&name).is_ok_and(unguarded) {
-            let what = format!("{name} was started with loss policy freeze and may still run");
-            let next = remedy!("stop it first: {}", Tierce::TicketsRevoke(&name));
-            return Err(refuse(RefusalCode::Unsafe, what, next));
+        if policy.on_loss != LossPolicy::Freeze && self.require_ticket(&name).is_ok_and(unguarded) {
+            let reason = format!("{name} was started with loss policy freeze and may still run");
+            let remedy = remedy!("stop it first: {}", Tierce::TicketsRevoke(&name));
+            return Err(build_refusal(RefusalCode::Unsafe, reason, remedy));
         }
-        for site in &policy.prefer {
-            self.check_site(site)?;
+        for site in &policy.preferred_sites {
+            self.require_site(site)?;
         }
-        if policy.prefer.len() > limits::MAX_VOTERS || policy.require.len() > limits::MAX_ATTRIBUTES
+        if policy.preferred_sites.len() > limits::MAX_VOTERS
+            || policy.required_attributes.len() > limits::MAX_ATTRIBUTES
         {
             return invalid(
                 "the policy names too many sites or attributes".to_owned(),
                 remedy!("name fewer"),
             );
         }
-        let budget =
-            self.registry().map(|d| d.configuration().timing.stop_budget).unwrap_or_default();
+        let budget = self
+            .registry()
+            .map(|registry| registry.configuration().timing.stop_budget)
+            .unwrap_or_default();
         if policy.stop_budget > budget || policy.stop_budget.is_zero() {
-            let what = format!(
+            let reason = format!(
                 "stop budget {} is not within (0, {}]",
-                crate::timing::show(policy.stop_budget),
-                crate::timing::show(budget)
+                crate::timing::format_exact_duration(policy.stop_budget),
+                crate::timing::format_exact_duration(budget)
             );
-            return invalid(what, remedy!("lower it, or raise the cluster's stop budget B"));
+            return invalid(reason, remedy!("lower it, or raise the cluster's stop budget B"));
         }
         Ok(vec![Op::SetTicket { name, policy }])
     }
 
-    fn grant_ops(&self, now: Now, name: &TicketName, to: &MemberName) -> Result<Vec<Op>, Refusal> {
-        self.check_site(to)?;
-        let t = self.ticket(name)?;
-        if let Some(why) = self.registry().and_then(|d| d.second_copy(t, to)) {
-            return Err(refuse(
+    fn build_grant_ops(
+        &self,
+        now: ClockReadings,
+        name: &TicketName,
+        to: &MemberName,
+    ) -> Result<Vec<Op>, Refusal> {
+        self.require_site(to)?;
+        let ticket = self.require_ticket(name)?;
+        if let Some(obstacle) =
+            self.registry().and_then(|registry| registry.overlap_risk(ticket, to))
+        {
+            return Err(build_refusal(
                 RefusalCode::Unsafe,
                 format!("{name} could run at two sites"),
-                remedy!("{why}"),
+                remedy!("{obstacle}"),
             ));
         }
-        if let Some((_, site, _)) = t.holder() {
-            let next = Tierce::TicketsMove(&name, &to);
-            return Err(refuse(RefusalCode::NotNow, format!("{site} holds {name}"), next));
+        if let Some(ActiveGrant { site, .. }) = ticket.holder() {
+            let remedy = Tierce::TicketsMove(&name, &to);
+            return Err(build_refusal(
+                RefusalCode::WrongState,
+                format!("{site} holds {name}"),
+                remedy,
+            ));
         }
-        if let Some(missing) = t.proof_missing() {
-            let what = format!("{name} waits for proof ({missing:?}) that its old holder is down")
-                .to_lowercase();
-            return Err(refuse(
+        if let Some(missing) = ticket.missing_proof() {
+            let reason =
+                format!("{name} waits for proof ({missing:?}) that its old holder is down")
+                    .to_lowercase();
+            return Err(build_refusal(
                 RefusalCode::Unsafe,
-                what,
+                reason,
                 remedy!("confirm it: {}", Tierce::SitesConfirmOff(&"SITE")),
             ));
         }
-        let session = self.eligible_or_refuse(now, t, to)?;
-        Ok(vec![Op::Grant { ticket: t.id, to: session, automatic: false }])
+        let session = self.require_eligible(now, ticket, to)?;
+        Ok(vec![Op::Grant { ticket: ticket.id, to: session, automatic: false }])
     }
 
-    /// An accepted loss brings its grant with it. Otherwise the failover controller would come
-    /// first, and the history would call the grant automatic.
-    fn data_ops(&self, now: Now, name: &TicketName, op: Box<DataOp>) -> Result<Vec<Op>, Refusal> {
-        let (t, mut grant) = (self.ticket(name)?, None);
-        if let DataOp::AcceptLoss { site, count } = &*op
-            && t.holder().is_none()
-            && let Err(NotEligible::Data(why)) = self.eligibility(now, t.id, site)
-            && why.price().is_some_and(|price| price <= *count)
-        {
-            grant = self.registry().and_then(|registry| registry.session_of(site));
-        }
-        let grant = grant.map(|to| Op::Grant { ticket: t.id, to, automatic: false });
-        Ok([Op::Data { ticket: t.id, op }].into_iter().chain(grant).collect())
-    }
-
-    fn move_ops(
+    /// Accepting a loss grants the ticket in the same entry. Otherwise the failover controller
+    /// would grant it first, and the history would show the grant as automatic.
+    fn build_data_ops(
         &self,
-        now: Now,
+        now: ClockReadings,
+        name: &TicketName,
+        op: Box<DataOp>,
+    ) -> Result<Vec<Op>, Refusal> {
+        let (ticket, mut grant) = (self.require_ticket(name)?, None);
+        if let DataOp::AcceptLoss { site, count } = &*op
+            && ticket.holder().is_none()
+            && let Err(NotEligible::CopyNotPromotable(obstacle)) =
+                self.check_eligibility(now, ticket.id, site)
+            && obstacle.loss_to_accept().is_some_and(|loss| loss <= *count)
+        {
+            grant = self.registry().and_then(|registry| registry.newest_open_session(site));
+        }
+        let grant = grant.map(|to| Op::Grant { ticket: ticket.id, to, automatic: false });
+        Ok([Op::Data { ticket: ticket.id, op }].into_iter().chain(grant).collect())
+    }
+
+    fn build_move_ops(
+        &self,
+        now: ClockReadings,
         name: &TicketName,
         to: &MemberName,
         note: String,
     ) -> Result<Vec<Op>, Refusal> {
-        self.check_site(to)?;
-        let t = self.ticket(name)?;
-        match t.holder() {
+        self.require_site(to)?;
+        let ticket = self.require_ticket(name)?;
+        match ticket.holder() {
             None => {
-                let next = Tierce::TicketsGrant(&name, &to);
-                Err(refuse(RefusalCode::NotNow, format!("{name} is not held by any site"), next))
+                let remedy = Tierce::TicketsGrant(&name, &to);
+                Err(build_refusal(
+                    RefusalCode::WrongState,
+                    format!("{name} is not held by any site"),
+                    remedy,
+                ))
             }
-            Some((_, site, _)) if site == to => Err(refuse(
-                RefusalCode::NotNow,
+            Some(ActiveGrant { site, .. }) if site == to => Err(build_refusal(
+                RefusalCode::WrongState,
                 format!("{to} holds {name} already"),
                 remedy!("nothing to do"),
             )),
-            Some((_, _, term)) => {
+            Some(ActiveGrant { term, .. }) => {
                 // A dead site's promises last for T, so the holder could stop for a dead successor.
-                if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.up) {
-                    let what = format!("{to} is not connected to the leader now");
-                    let next = remedy!("{}; a revoke needs no successor", Tierce::Sites);
-                    return Err(refuse(RefusalCode::NotNow, what, next));
+                if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.is_connected)
+                {
+                    let reason = format!("{to} is not connected to the leader now");
+                    let remedy = remedy!("{}; a revoke needs no successor", Tierce::Sites);
+                    return Err(build_refusal(RefusalCode::WrongState, reason, remedy));
                 }
-                self.eligible_or_refuse(now, t, to)?;
-                Ok(vec![Op::Handover { ticket: t.id, term, to: Some(to.clone()), note }])
+                self.require_eligible(now, ticket, to)?;
+                Ok(vec![Op::Handover { ticket: ticket.id, term, to: Some(to.clone()), note }])
             }
         }
     }
 
-    fn eligible_or_refuse(
+    fn require_eligible(
         &self,
-        now: Now,
-        t: &Ticket,
+        now: ClockReadings,
+        ticket: &Ticket,
         to: &MemberName,
     ) -> Result<SessionId, Refusal> {
-        self.eligibility(now, t.id, to).map_err(|why| {
-            let price = if let NotEligible::Data(why) = &why { why.price() } else { None };
-            let next = if let Some(bytes) = price.filter(|_| t.holder().is_none()) {
-                t.way_with_loss(to, bytes)
+        self.check_eligibility(now, ticket.id, to).map_err(|obstacle| {
+            let loss = if let NotEligible::CopyNotPromotable(obstacle) = &obstacle {
+                obstacle.loss_to_accept()
             } else {
-                remedy!("{} shows every gate", Tierce::TicketsMovePlan(&t.name, &to))
+                None
             };
-            refuse(RefusalCode::NotNow, format!("{to} may not hold {} now: {why}", t.name), next)
+            let remedy = if let Some(count) = loss.filter(|_| ticket.holder().is_none()) {
+                ticket.accept_loss_remedy(to, count)
+            } else {
+                remedy!("{} shows all preconditions", Tierce::TicketsMovePlan(&ticket.name, &to))
+            };
+            build_refusal(
+                RefusalCode::WrongState,
+                format!("{to} may not hold {} now: {obstacle}", ticket.name),
+                remedy,
+            )
         })
     }
 
     /// Sessions of a site whose lost tickets are still free.
     pub(super) fn lost_sessions(&self, site: &MemberName) -> BTreeSet<SessionId> {
         let mut sessions = BTreeSet::new();
-        for t in self.registry().into_iter().flat_map(Registry::tickets) {
-            if let Holding::Free { because: FreeBecause::Lost { session, site: lost, .. }, .. } =
-                &t.holding
+        for ticket in self.registry().into_iter().flat_map(Registry::tickets) {
+            if let Ownership::Free { reason: FreeReason::Lost { session, site: lost, .. }, .. } =
+                &ticket.ownership
                 && lost == site
             {
                 sessions.insert(*session);
@@ -309,14 +369,19 @@ impl Member {
         sessions
     }
 
-    fn confirm_ops(&self, site: &MemberName, proof: Proof, note: &str) -> Result<Vec<Op>, Refusal> {
-        self.check_site(site)?;
+    fn build_confirm_down_ops(
+        &self,
+        site: &MemberName,
+        proof: Proof,
+        note: &str,
+    ) -> Result<Vec<Op>, Refusal> {
+        self.require_site(site)?;
         let sessions = self.lost_sessions(site);
         if sessions.is_empty() {
-            let what = format!("no ticket waits for proof about {site}");
-            return Err(refuse(
-                RefusalCode::NotNow,
-                what,
+            let reason = format!("no ticket waits for proof about {site}");
+            return Err(build_refusal(
+                RefusalCode::WrongState,
+                reason,
                 remedy!("{} shows what waits", Tierce::Status),
             ));
         }
@@ -325,9 +390,9 @@ impl Member {
     }
 }
 
-fn check_notes(command: &Command) -> Result<(), Refusal> {
+fn check_text_lengths(command: &Command) -> Result<(), Refusal> {
     if matches!(command, Command::Data { op, .. } if !op.is_within_bounds()) {
-        return Err(refuse(
+        return Err(build_refusal(
             RefusalCode::Invalid,
             "a text of the report is too long",
             remedy!("shorten it"),
@@ -345,9 +410,9 @@ fn check_notes(command: &Command) -> Result<(), Refusal> {
     else {
         return Ok(());
     };
-    if note.len() > limits::NOTE_BYTES {
-        let what = format!("the note has more than {} bytes", limits::NOTE_BYTES);
-        return Err(refuse(RefusalCode::Invalid, what, remedy!("shorten it")));
+    if note.len() > limits::MAX_NOTE_BYTES {
+        let reason = format!("the note has more than {} bytes", limits::MAX_NOTE_BYTES);
+        return Err(build_refusal(RefusalCode::Invalid, reason, remedy!("shorten it")));
     }
     Ok(())
 }

@@ -3,217 +3,269 @@
 
 use std::time::Duration;
 
-use super::commands::Origin;
-use super::gate::Passage;
-use super::{Member, Outgoing, Standing};
+use super::authorization::Authorization;
+use super::commands::CommandOrigin;
+use super::{Member, OutgoingMessage, Participation};
 use crate::command::Outcome;
-use crate::durable::Record;
+use crate::durable::MemberRecord;
 use crate::entry::{FenceTarget, FenceVote};
 use crate::ids::{ClusterId, MemberId, MemberName};
 use crate::ledger::LedgerMessage;
 use crate::limits;
-use crate::message::{Answer, Envelope, Lane, Message, Refused, Renew, Verdict};
+use crate::message::{
+    Envelope, Lane, Message, RenewRefusal, RenewRequest, RenewResponse, RenewVerdict,
+};
 use crate::rules;
-use crate::time::Now;
+use crate::time::ClockReadings;
 
 impl Member {
-    pub(super) fn receive(&mut self, now: Now, from: &MemberName, envelope: Envelope) {
+    pub(super) fn handle_envelope(
+        &mut self,
+        now: ClockReadings,
+        from: &MemberName,
+        envelope: Envelope,
+    ) {
         // Another node may be running this member by now, and only that node may answer (R19).
-        if !rules::r19_may_answer(now.holder, self.until) {
+        if !rules::r19_may_respond(now.holder, self.active_until) {
             return;
         }
         let Envelope { cluster, from: id, age, message } = envelope;
         // Drop a message from an opening of the store that no hello has announced. It could not
         // expose an older copy later, so nothing may depend on it.
         let hello = self.peers.get(from).and_then(|p| p.hello.as_ref());
-        let early = hello.is_some_and(|h| age.opened > h.opened);
-        if early && !matches!(message, Message::Hello(_)) {
+        let is_unannounced = hello.is_some_and(|holder| age.open_count > holder.store_open_count);
+        if is_unannounced && !matches!(message, Message::Hello(_)) {
             return;
         }
-        self.sight(now, from, id, age);
+        self.observe_store_age(now, from, id, age);
         match message {
             Message::Hello(hello) => {
-                return self.hello(now, from, cluster, id, age.written, &hello);
+                return self.handle_hello(now, from, cluster, id, age.record_count, &hello);
             }
-            Message::Founding(c) => return self.founding(now, from, &c),
-            Message::Admitted { you, snapshot } => {
-                return self.admitted(now, cluster, you, snapshot);
+            Message::Founding(founding) => return self.handle_founding(now, from, &founding),
+            Message::Admitted { assigned_id: member_id, snapshot } => {
+                return self.handle_admitted(now, cluster, member_id, snapshot);
             }
-            Message::Ledger(LedgerMessage::SnapshotPart(part)) if self.formed.is_none() => {
-                return self.admitted_part(now, from, cluster, *part);
+            Message::Ledger(LedgerMessage::SnapshotPart(part)) if self.joined.is_none() => {
+                return self.handle_state_part(now, from, cluster, *part);
             }
             Message::Ledger(LedgerMessage::SnapshotReply { last_index, offset, .. })
                 if cluster == ClusterId::default() =>
             {
-                return self.learner_wants(now, from, last_index, offset);
+                return self.handle_state_part_request(now, from, last_index, offset);
             }
             _ => {}
         }
-        let Some(f) = &self.formed else { return };
-        if cluster != f.cluster || self.standing != Standing::TakingPart {
+        let Some(joined) = &self.joined else { return };
+        if cluster != joined.cluster || self.participation != Participation::Active {
             match message {
-                Message::Renew(renew) => self.refuse(now, from, renew),
+                Message::Renew(renew) => self.refuse_renewal(now, from, renew),
                 // A site sends this only once per connection, and this member will need it soon.
                 Message::Readiness(report)
-                    if cluster == f.cluster && self.standing == Standing::Confirming =>
+                    if cluster == joined.cluster
+                        && self.participation == Participation::ConfirmingStore =>
                 {
-                    if let Some(f) = &mut self.formed {
-                        f.failover.readiness(from.clone(), report);
+                    if let Some(joined) = &mut self.joined {
+                        joined.failover.record_readiness(from.clone(), report);
                     }
                 }
                 _ => {}
             }
             return;
         }
-        let passage = self.may_say(from, id, &message);
-        match passage {
-            Passage::Unheard => return,
-            Passage::Unconfirmed => return self.ask_all_for_hello(now),
-            Passage::Heard | Passage::Refused(_) => {}
+        let authorization = self.authorize_message(from, id, &message);
+        match authorization {
+            Authorization::Dropped => return,
+            Authorization::UnknownSender => return self.request_all_hellos(now),
+            Authorization::Allowed | Authorization::Refused(_) => {}
         }
         // Also drop a message that arrives before the connection's first hello (R5b).
-        if rules::r5b_drops_message(self.unheard(from)) {
-            return self.ask_for_hello(now, from);
+        if rules::r5b_drops_message(self.is_hello_missing(from)) {
+            return self.request_hello(now, from);
         }
-        if let (Passage::Refused(r), Message::Command { request, .. }) = (passage, &message) {
-            let origin = Origin::Peer(from.clone(), *request);
-            return self.finish(origin, Outcome::Refused(r));
+        if let (Authorization::Refused(refusal), Message::Command { request, .. }) =
+            (authorization, &message)
+        {
+            let origin = CommandOrigin::Peer(from.clone(), *request);
+            return self.finish_command(origin, Outcome::Refused(refusal));
         }
-        if self.names.len() < 4 * limits::MAX_VOTERS {
-            self.names.insert(id, from.clone());
+        if self.peer_names.len() < 4 * limits::MAX_VOTERS {
+            self.peer_names.insert(id, from.clone());
         }
-        let Some(f) = &mut self.formed else { return };
+        let Some(joined) = &mut self.joined else { return };
         match message {
             Message::Ledger(m) => {
-                let told =
-                    if let LedgerMessage::Append(a) = &m { Some((id, a.commit)) } else { None };
-                f.ledger.receive(now.voter, id, m);
-                if told.is_some() && f.ledger.leader() == Some(id) {
-                    self.leader_told = told;
+                let leader_commit = if let LedgerMessage::Append(a) = &m {
+                    Some((id, a.commit_index))
+                } else {
+                    None
+                };
+                joined.ledger.receive(now.voter, id, m);
+                if leader_commit.is_some() && joined.ledger.leader() == Some(id) {
+                    self.leader_commit = leader_commit;
                 }
             }
             Message::Renew(renew) => {
-                let answer = self.answer(now, renew);
-                self.send(from, Lane::Datagram, Message::Answer(answer), false);
+                let response = self.process_renewal(now, renew);
+                self.queue_message(from, Lane::Datagram, Message::RenewResponse(response), false);
             }
-            Message::Answer(answer) => {
-                if let Some(h) = &mut f.holder {
-                    h.answered(now.holder, id, &answer);
+            Message::RenewResponse(response) => {
+                if let Some(holder) = &mut joined.holder {
+                    holder.handle_renewal_response(now.holder, id, &response);
                 }
             }
-            Message::FenceRequest { target } => self.fence_request(now, from, id, target, false),
-            Message::FencePending { target, wait } => self.note_voter_timer(now, id, target, wait),
-            Message::Key(key) => self.key_offered(now, from, id, key),
-            Message::Signed(signed) => self.signed_message(now, from, id, signed),
-            Message::Command { request, command } => self.peer_command(now, from, request, command),
-            Message::CommandDone { request, outcome } => self.command_done(now, request, outcome),
-            Message::Readiness(report) => f.failover.readiness(from.clone(), report),
+            Message::FenceRequest { target } => {
+                self.handle_fence_request(now, from, id, target, false);
+            }
+            Message::FencePending { target, remaining: wait } => {
+                self.record_voter_wait(now, id, target, wait);
+            }
+            Message::Key(key) => self.handle_key_offer(now, from, id, key),
+            Message::Signed(signed) => self.handle_signed_message(now, from, id, signed),
+            Message::Command { request, command } => {
+                self.handle_peer_command(now, from, request, command);
+            }
+            Message::CommandResult { request, outcome } => {
+                self.handle_command_outcome(now, request, outcome);
+            }
+            Message::Readiness(report) => joined.failover.record_readiness(from.clone(), report),
             Message::Hello(_) | Message::Founding(_) | Message::Admitted { .. } => {}
         }
     }
 
     /// Tells remote fencing how long a voter's timers still run.
-    pub(super) fn note_voter_timer(
+    pub(super) fn record_voter_wait(
         &mut self,
-        now: Now,
+        now: ClockReadings,
         voter: MemberId,
         target: FenceTarget,
-        left: Duration,
+        remaining: Duration,
     ) {
-        let Some(f) = &self.formed else { return };
-        self.remote_fencing.reply(now.voter, voter, target, left, &f.config_seen.timing);
+        let Some(joined) = &self.joined else { return };
+        self.remote_fencing.handle_fence_response(
+            now.voter,
+            voter,
+            target,
+            remaining,
+            &joined.active_config.timing,
+        );
     }
 
-    /// R1.
-    pub(super) fn answer(&mut self, now: Now, renew: Renew) -> Answer {
-        let refuse = |why| Answer {
-            session: renew.session,
-            seq: renew.seq,
-            clock: now.voter,
-            verdict: Verdict::Refused(why),
-        };
-        let Some(f) = &mut self.formed else { return refuse(Refused::NotReady) };
-        // A forced grant counts once it is on disk, and until a greater generation appears.
-        if f.has_forced() && !f.in_charge() {
-            return refuse(Refused::NotReady);
-        }
-        let (configuration, index) = f.ledger.configuration();
-        let promise = configuration.timing.promise;
-        f.promises.renew(now.voter, renew, &f.registry, index, promise)
-    }
-
-    pub(super) fn refuse(&mut self, now: Now, from: &MemberName, renew: Renew) {
-        let answer = Answer {
-            session: renew.session,
-            seq: renew.seq,
-            clock: now.voter,
-            verdict: Verdict::Refused(Refused::NotReady),
-        };
-        self.send(from, Lane::Datagram, Message::Answer(answer), false);
-    }
-
-    pub(super) fn fence_request(
+    /// Promises or refuses a lease (R1). Serves the local holder as well as peers.
+    pub(super) fn process_renewal(
         &mut self,
-        now: Now,
+        now: ClockReadings,
+        renew: RenewRequest,
+    ) -> RenewResponse {
+        let refuse = |reason| RenewResponse {
+            session: renew.session,
+            seq: renew.seq,
+            voter_time: now.voter,
+            verdict: RenewVerdict::Refused(reason),
+        };
+        let Some(joined) = &mut self.joined else { return refuse(RenewRefusal::NotReady) };
+        // A forced grant counts once it is on disk, and until a greater generation appears.
+        if joined.is_alone_after_forced_grant() && !joined.is_ready_leader() {
+            return refuse(RenewRefusal::NotReady);
+        }
+        let (configuration, index) = joined.ledger.configuration();
+        let promise = configuration.timing.promise;
+        joined.promises.handle_renewal(now.voter, renew, &joined.registry, index, promise)
+    }
+
+    pub(super) fn refuse_renewal(
+        &mut self,
+        now: ClockReadings,
+        from: &MemberName,
+        renew: RenewRequest,
+    ) {
+        let response = RenewResponse {
+            session: renew.session,
+            seq: renew.seq,
+            voter_time: now.voter,
+            verdict: RenewVerdict::Refused(RenewRefusal::NotReady),
+        };
+        self.queue_message(from, Lane::Datagram, Message::RenewResponse(response), false);
+    }
+
+    pub(super) fn handle_fence_request(
+        &mut self,
+        now: ClockReadings,
         from: &MemberName,
         id: MemberId,
         target: FenceTarget,
-        device_proof: bool,
+        has_device_proof: bool,
     ) {
-        let Some(f) = &mut self.formed else { return };
-        let vote = match f.promises.vote_on(target) {
+        let Some(joined) = &mut self.joined else { return };
+        let vote = match joined.promises.vote_on(target) {
             Some(vote) => vote,
-            None if f.promises.may_fence(now.voter, target, device_proof, &f.registry) => {
-                let vote = f.promises.fence(now.voter, target, device_proof, &f.registry);
-                self.write_vote(now, vote);
+            None if joined.promises.may_fence(
+                now.voter,
+                target,
+                has_device_proof,
+                &joined.registry,
+            ) =>
+            {
+                let vote = joined.promises.cast_fence_vote(
+                    now.voter,
+                    target,
+                    has_device_proof,
+                    &joined.registry,
+                );
+                self.persist_fence_vote(now, vote);
                 vote
             }
             None => {
-                f.promises.remember_request(target, id, device_proof);
-                let wait = f.promises.free_at(target).since(now.voter);
-                return self.send(from, Lane::Stream, Message::FencePending { target, wait }, true);
+                joined.promises.defer_fence_request(target, id, has_device_proof);
+                let wait = joined.promises.earliest_fence_time(target).since(now.voter);
+                return self.queue_message(
+                    from,
+                    Lane::Stream,
+                    Message::FencePending { target, remaining: wait },
+                    true,
+                );
             }
         };
-        self.send_vote(from, vote);
+        self.send_fence_vote(from, vote);
     }
 
     /// Writes a vote together with the commit index at which it was cast. Otherwise a restart could
     /// take this member back to an earlier registry. There, a session that the fenced one
     /// superseded would be open again, and the member would promise it (R3). The model found this
     /// in the scope restart-on-ledger.
-    pub(super) fn write_vote(&mut self, now: Now, vote: FenceVote) {
+    pub(super) fn persist_fence_vote(&mut self, now: ClockReadings, vote: FenceVote) {
         if rules::r3_vote_records_commit() {
-            if let Some(f) = &mut self.formed {
-                f.ledger.note_commit(now.voter);
+            if let Some(joined) = &mut self.joined {
+                joined.ledger.persist_commit_index(now.voter);
             }
-            self.carry_out_ledger(now);
+            self.drain_ledger_effects(now);
         }
-        self.records.push(Record::Fence(vote));
+        self.queued_records.push(MemberRecord::Fence(vote));
     }
 
-    /// Puts a message into the outbox. With `needs_persist`, it waits until the writes are durable.
-    pub(super) fn send(
+    /// With `needs_persist`, the message waits until all earlier writes are durable.
+    pub(super) fn queue_message(
         &mut self,
         to: &MemberName,
         lane: Lane,
         message: Message,
         needs_persist: bool,
     ) {
-        self.outbox.push(Outgoing { to: to.clone(), lane, message, needs_persist });
+        self.outbox.push(OutgoingMessage { to: to.clone(), lane, message, needs_persist });
     }
 
-    pub(super) fn name_of(&self, id: MemberId) -> Option<MemberName> {
-        let f = self.formed.as_ref()?;
-        let known = f.ledger.configuration().0.member(id).map(|m| m.name.clone());
-        known.or_else(|| self.names.get(&id).cloned())
+    pub(super) fn member_name(&self, id: MemberId) -> Option<MemberName> {
+        let joined = self.joined.as_ref()?;
+        let known = joined.ledger.configuration().0.member(id).map(|m| m.name.clone());
+        known.or_else(|| self.peer_names.get(&id).cloned())
     }
 
-    /// Tells every voter (or the one named) how ready this site is.
-    pub(super) fn tell_readiness(&mut self, only: Option<&MemberName>) {
+    /// Sends this site's readiness report to all other voters, or only to the one in `only`.
+    pub(super) fn send_readiness(&mut self, only: Option<&MemberName>) {
         let Some(report) = self.readiness.clone() else { return };
-        let Some(f) = &mut self.formed else { return };
-        f.failover.readiness(self.settings.name.clone(), report.clone());
-        let others: Vec<MemberName> = f
+        let Some(joined) = &mut self.joined else { return };
+        joined.failover.record_readiness(self.settings.name.clone(), report.clone());
+        let others: Vec<MemberName> = joined
             .ledger
             .configuration()
             .0
@@ -223,7 +275,7 @@ impl Member {
             .filter(|n| *n != self.settings.name && only.is_none_or(|o| o == n))
             .collect();
         for to in others {
-            self.send(&to, Lane::Stream, Message::Readiness(report.clone()), false);
+            self.queue_message(&to, Lane::Stream, Message::Readiness(report.clone()), false);
         }
     }
 }

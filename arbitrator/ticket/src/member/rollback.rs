@@ -11,148 +11,166 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Effect, Member, Standing};
+use super::{Alarm, Effect, Member, Participation};
 use crate::configuration::MemberInfo;
-use crate::durable::{Age, Durable, Record};
+use crate::durable::{DurableState, MemberRecord, StoreAge};
 use crate::ids::{ClusterId, Incarnation, MemberId, MemberName, StoreId};
-use crate::message::{Hello, HelloReply};
+use crate::message::{Hello, StoreVerdict};
 use crate::rules;
-use crate::time::{Now, VoterTime};
+use crate::time::{ClockReadings, VoterTime};
 
-/// What is known of another member's store.
 #[derive(Clone, Copy, Debug)]
-struct Sighting {
-    age: Age,
-    /// In which start of that member.
-    boot: Incarnation,
-    /// What of it is on disk here.
-    noted: Age,
+struct ObservedStore {
+    age: StoreAge,
+    /// The peer's process that reported `age`.
+    incarnation: Incarnation,
+    /// The age last handed to the local journal.
+    recorded_age: StoreAge,
 }
 
-/// All stores, and what the others have said of this one.
+/// The observed ages of peers' stores, and the peers' confirmations of the local store.
 #[derive(Debug)]
 pub(super) struct RollbackCheck {
-    seen: BTreeMap<StoreId, Sighting>,
+    observed_stores: BTreeMap<StoreId, ObservedStore>,
     /// When to write the new ages of other stores, even if there is nothing else to write.
-    pub(super) note_at: Option<VoterTime>,
-    /// Who has confirmed this store, while that counts.
-    vouched: BTreeSet<MemberName>,
+    pub(super) persist_at: Option<VoterTime>,
+    /// Filled only while the member waits for confirmation after a start.
+    confirmed_by: BTreeSet<MemberName>,
     /// From this time on, one confirmation is enough, because this store's promises have run out.
-    alone_from: VoterTime,
+    promises_expire_at: VoterTime,
 }
 
 impl RollbackCheck {
-    /// With what the journal remembers, at the start of the process.
-    pub(super) fn new(durable: &Durable, now: VoterTime) -> Self {
-        let noted = |(store, (age, boot)): (&StoreId, &(Age, Incarnation))| {
-            (*store, Sighting { age: *age, boot: *boot, noted: *age })
+    pub(super) fn new(durable: &DurableState, now: VoterTime) -> Self {
+        let restore = |(store, (age, incarnation)): (&StoreId, &(StoreAge, Incarnation))| {
+            (*store, ObservedStore { age: *age, incarnation: *incarnation, recorded_age: *age })
         };
         Self {
-            seen: durable.seen.iter().map(noted).collect(),
-            note_at: None,
-            vouched: BTreeSet::new(),
-            alone_from: now + durable.max_promise,
+            observed_stores: durable.observed_stores.iter().map(restore).collect(),
+            persist_at: None,
+            confirmed_by: BTreeSet::new(),
+            promises_expire_at: now + durable.max_promise,
         }
     }
 
     /// When one confirmation becomes enough. `None` if no voter has confirmed this store yet.
-    pub(super) fn enough_from(&self) -> Option<VoterTime> {
-        (!self.vouched.is_empty()).then_some(self.alone_from)
+    pub(super) fn confirmation_deadline(&self) -> Option<VoterTime> {
+        (!self.confirmed_by.is_empty()).then_some(self.promises_expire_at)
     }
 
-    /// Whether this hello is from the newest known opening of its store, or a newer one.
-    pub(super) fn is_newest(&self, hello: &Hello) -> bool {
-        self.seen.get(&hello.store).is_none_or(|s| s.age.opened <= hello.opened)
+    /// Returns false if the hello comes from an earlier opening of its store than the latest known
+    /// one.
+    pub(super) fn is_current_hello(&self, hello: &Hello) -> bool {
+        self.observed_stores
+            .get(&hello.store)
+            .is_none_or(|s| s.age.open_count <= hello.store_open_count)
     }
 
-    /// All sightings as records, which from now on count as noted.
-    pub(super) fn note_all(&mut self) -> impl Iterator<Item = Record> {
-        self.note_at = None;
-        self.seen.iter_mut().map(|(store, s)| s.note(*store))
+    /// Returns a journal record for each observed store, and marks it as recorded.
+    pub(super) fn record_all(&mut self) -> impl Iterator<Item = MemberRecord> {
+        self.persist_at = None;
+        self.observed_stores.iter_mut().map(|(store, s)| s.take_record(*store))
     }
 
-    /// The same for those that have changed since they were noted last.
-    fn note_changed(&mut self) -> impl Iterator<Item = Record> {
-        self.note_at = None;
-        self.seen.iter_mut().filter(|(_, s)| s.age != s.noted).map(|(store, s)| s.note(*store))
+    /// Like `record_all`, but only for stores whose age has changed since their last record.
+    fn record_changed(&mut self) -> impl Iterator<Item = MemberRecord> {
+        self.persist_at = None;
+        self.observed_stores
+            .iter_mut()
+            .filter(|(_, s)| s.age != s.recorded_age)
+            .map(|(store, s)| s.take_record(*store))
     }
 }
 
-impl Sighting {
-    fn note(&mut self, store: StoreId) -> Record {
-        self.noted = self.age;
-        Record::Seen { store, age: self.age, boot: self.boot }
+impl ObservedStore {
+    fn take_record(&mut self, store: StoreId) -> MemberRecord {
+        self.recorded_age = self.age;
+        MemberRecord::ObservedStore { store, age: self.age, incarnation: self.incarnation }
     }
 }
 
 impl Member {
     /// Records a voter's confirmation that it has seen no newer copy of this store.
-    pub(super) fn vouched_by(&mut self, now: Now, from: &MemberName) {
-        if self.standing == Standing::Confirming {
-            self.stores.vouched.insert(from.clone());
-            self.confirm(now);
+    pub(super) fn on_store_confirmed(&mut self, now: ClockReadings, from: &MemberName) {
+        if self.participation == Participation::ConfirmingStore {
+            self.rollback_check.confirmed_by.insert(from.clone());
+            self.activate_if_confirmed(now);
         }
     }
 
     /// Asks again each peer that has not confirmed this store. Its answer may have been lost with a
     /// connection, or ignored while another node could have been running this member (R19).
-    pub(super) fn ask_again(&mut self, now: Now) {
-        let (Some(f), Standing::Confirming) = (&self.formed, &self.standing) else { return };
-        let pause = f.config_seen.timing.election / 4;
-        let silent = self.until.is_some_and(|until| now.holder >= until);
+    pub(super) fn retry_store_confirmation(&mut self, now: ClockReadings) {
+        let (Some(joined), Participation::ConfirmingStore) = (&self.joined, &self.participation)
+        else {
+            return;
+        };
+        let interval = joined.active_config.timing.election_timeout / 4;
+        let is_inactive = self.active_until.is_some_and(|until| now.holder >= until);
         let mut due = Vec::new();
-        for (name, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.up) {
-            let known = self.stores.vouched.contains(name);
-            if !known && peer.asked.is_none_or(|at| now.voter >= at + pause) {
+        for (name, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.is_connected) {
+            let has_confirmed = self.rollback_check.confirmed_by.contains(name);
+            if !has_confirmed && peer.hello_requested_at.is_none_or(|at| now.voter >= at + interval)
+            {
                 // Skip the first time: the connection's hello has just asked the peer.
-                if peer.asked.replace(now.voter).is_some() && !silent {
+                if peer.hello_requested_at.replace(now.voter).is_some() && !is_inactive {
                     due.push(name.clone());
                 }
             }
         }
         for name in due {
-            self.greet(&name);
+            self.send_hello(&name);
         }
     }
 
-    /// When that is due.
-    pub(super) fn ask_at(&self) -> Option<VoterTime> {
-        let pause = self.formed.as_ref()?.config_seen.timing.election / 4;
-        let open =
-            self.peers.iter().filter(|(name, p)| p.up && !self.stores.vouched.contains(*name));
-        open.filter_map(|(_, peer)| peer.asked).min().map(|at| at + pause)
+    pub(super) fn next_confirmation_retry_at(&self) -> Option<VoterTime> {
+        let interval = self.joined.as_ref()?.active_config.timing.election_timeout / 4;
+        let unconfirmed = self.peers.iter().filter(|(name, p)| {
+            p.is_connected && !self.rollback_check.confirmed_by.contains(*name)
+        });
+        unconfirmed.filter_map(|(_, peer)| peer.hello_requested_at).min().map(|at| at + interval)
     }
 
     /// Lets this member take part once it is sure that its store has lost nothing. Any other voter
     /// could know of a loss, so all must confirm the store. One confirmation is enough if the
     /// machine itself knows that nothing is missing. One is also enough after T, when every promise
     /// of a newer copy has run out. So a voter that stays down keeps nobody from starting.
-    pub(super) fn confirm(&mut self, now: Now) {
-        let Some(f) = &self.formed else { return };
-        if self.standing != Standing::Confirming || self.stores.vouched.is_empty() {
+    pub(super) fn activate_if_confirmed(&mut self, now: ClockReadings) {
+        let Some(joined) = &self.joined else { return };
+        if self.participation != Participation::ConfirmingStore
+            || self.rollback_check.confirmed_by.is_empty()
+        {
             return;
         }
-        let voters = f.ledger.configuration().0.voters.values().map(|m| &m.name);
+        let voters = joined.ledger.configuration().0.voters.values().map(|m| &m.name);
         let mut others = voters.filter(|n| **n != self.settings.name);
-        let waited = now.voter >= self.stores.alone_from;
-        let enough = rules::r5c_one_confirmation_is_enough(self.settings.continued, waited);
-        if enough || others.all(|n| self.stores.vouched.contains(n)) {
-            self.standing = Standing::TakingPart;
-            self.stores.vouched.clear();
-            self.note_sightings();
+        let waited = now.voter >= self.rollback_check.promises_expire_at;
+        let enough =
+            rules::r5c_one_confirmation_is_enough(self.settings.store_known_intact, waited);
+        if enough || others.all(|n| self.rollback_check.confirmed_by.contains(n)) {
+            self.participation = Participation::Active;
+            self.rollback_check.confirmed_by.clear();
+            self.persist_store_ages();
         }
     }
 
     /// A peer has seen a newer copy of this store. Writes that to the store, because the peer may
     /// be unreachable after the next start.
-    pub(super) fn found_older(&mut self, seen: Age, by: MemberName) {
-        let own = Age { written: self.written, ..self.settings.age };
-        let news = !matches!(self.standing, Standing::Out(Alarm::OlderStore { .. }));
-        self.out(Alarm::OlderStore { own, seen, by });
-        if news && self.formed.is_some() && rules::r5d_records_rollback() {
-            let (store, boot) = (self.settings.store, self.settings.boot);
-            let records = vec![Record::Seen { store, age: seen, boot }];
-            let id = self.new_batch(&records);
+    pub(super) fn on_rollback_detected(&mut self, observed_age: StoreAge, reported_by: MemberName) {
+        let local_age = StoreAge {
+            record_count: self.journal.announced_durable_records,
+            ..self.settings.store_age
+        };
+        let is_new = !matches!(
+            self.participation,
+            Participation::OutOfService(Alarm::StoreRolledBack { .. })
+        );
+        self.take_out_of_service(Alarm::StoreRolledBack { local_age, observed_age, reported_by });
+        if is_new && self.joined.is_some() && rules::r5d_records_rollback() {
+            let (store, incarnation) = (self.settings.store, self.settings.incarnation);
+            let records =
+                vec![MemberRecord::ObservedStore { store, age: observed_age, incarnation }];
+            let id = self.register_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
         }
     }
@@ -164,89 +182,112 @@ impl Member {
     /// - A store that was admitted over an existing connection first appears here, because it was
     ///   unknown when its hello arrived.
     /// - A late message from the peer's previous process says nothing about the current one.
-    pub(super) fn sight(&mut self, now: Now, from: &MemberName, id: MemberId, told: Age) {
-        let Some(f) = &self.formed else { return };
+    pub(super) fn observe_store_age(
+        &mut self,
+        now: ClockReadings,
+        from: &MemberName,
+        id: MemberId,
+        claimed_age: StoreAge,
+    ) {
+        let Some(joined) = &self.joined else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
-        let own = |m: &&MemberInfo| rules::r20_reports_store_of(from, &m.name);
-        let its = f.ledger.configuration().0.member(id).filter(own).map(|m| m.store);
-        if !rules::r5b_is_current_store(its, hello.store) {
+        let is_sender = |m: &&MemberInfo| rules::r20_may_report_store_age(from, &m.name);
+        let configured_store =
+            joined.ledger.configuration().0.member(id).filter(is_sender).map(|m| m.store);
+        if !rules::r5b_is_current_store(configured_store, hello.store) {
             return;
         }
-        if told != Age::default() && told.opened != hello.opened {
+        if claimed_age != StoreAge::default() && claimed_age.open_count != hello.store_open_count {
             return;
         }
-        let written = told.written;
-        let news = match self.stores.seen.entry(hello.store) {
+        let record_count = claimed_age.record_count;
+        let is_new = match self.rollback_check.observed_stores.entry(hello.store) {
             Entry::Occupied(mut known) => {
                 let s = known.get_mut();
-                let same = s.age.opened == hello.opened && s.boot == hello.boot;
-                let more = same && s.age.written < written;
-                s.age.written = if more { written } else { s.age.written };
-                more
+                let same_process = s.age.open_count == hello.store_open_count
+                    && s.incarnation == hello.incarnation;
+                let has_grown = same_process && s.age.record_count < record_count;
+                s.age.record_count = if has_grown { record_count } else { s.age.record_count };
+                has_grown
             }
-            Entry::Vacant(place) if rules::r5b_tracks_new_store() => {
-                let age = Age { opened: hello.opened, written };
-                place.insert(Sighting { age, boot: hello.boot, noted: Age::default() });
+            Entry::Vacant(entry) if rules::r5b_tracks_new_store() => {
+                let age = StoreAge { open_count: hello.store_open_count, record_count };
+                entry.insert(ObservedStore {
+                    age,
+                    incarnation: hello.incarnation,
+                    recorded_age: StoreAge::default(),
+                });
                 true
             }
             Entry::Vacant(_) => false,
         };
-        if news {
-            let soon = now.voter + f.config_seen.timing.election / 4;
-            self.stores.note_at.get_or_insert(soon);
+        if is_new {
+            let soon = now.voter + joined.active_config.timing.election_timeout / 4;
+            self.rollback_check.persist_at.get_or_insert(soon);
         }
     }
 
     /// Writes the ages of other stores that have changed. One of our records may depend on a peer's
     /// message (an expiry depends on its vote), so both go into the same write.
-    pub(super) fn note_sightings(&mut self) {
-        if self.standing != Standing::TakingPart {
-            self.stores.note_at = None; // later, if ever
+    pub(super) fn persist_store_ages(&mut self) {
+        if self.participation != Participation::Active {
+            self.rollback_check.persist_at = None; // an unconfirmed store must not be written
             return;
         }
-        let changed = self.stores.note_changed();
-        self.records.extend(changed);
+        let changed = self.rollback_check.record_changed();
+        self.queued_records.extend(changed);
     }
 
     /// Returns this member's verdict on a peer's store, and records the store's age.
-    pub(super) fn judge(
+    pub(super) fn evaluate_peer_store(
         &mut self,
         from: &MemberName,
         cluster: ClusterId,
         id: MemberId,
-        written: u64,
+        record_count: u64,
         hello: &Hello,
-    ) -> HelloReply {
-        let told = Age { opened: hello.opened, written };
-        let known = self.stores.seen.get(&hello.store).copied();
-        let same = known.is_some_and(|s| s.age.opened == told.opened && s.boot == hello.boot);
+    ) -> StoreVerdict {
+        let claimed_age = StoreAge { open_count: hello.store_open_count, record_count };
+        let known = self.rollback_check.observed_stores.get(&hello.store).copied();
+        let same_process = known.is_some_and(|s| {
+            s.age.open_count == claimed_age.open_count && s.incarnation == hello.incarnation
+        });
         if let Some(s) = known
-            && !same
-            && !rules::r5c_confirms_store(s.age.may_become(told))
+            && !same_process
+            && !rules::r5c_confirms_store(s.age.can_precede(claimed_age))
         {
-            let alarm = Alarm::PeerOlder { member: from.clone(), told, seen: s.age };
-            self.alarm_once(&format!("older {from} {}", hello.boot), alarm);
-            return HelloReply::Older { seen: s.age };
+            let alarm = Alarm::PeerStoreRolledBack {
+                member: from.clone(),
+                claimed_age,
+                observed_age: s.age,
+            };
+            self.raise_alarm_once(&format!("older {from} {}", hello.incarnation), alarm);
+            return StoreVerdict::Outdated { newest_age: s.age };
         }
-        let Some(f) = &self.formed else { return HelloReply::Stranger };
-        // One that is being removed is known until that is final.
-        let its = [f.ledger.configuration().0, f.ledger.committed_configuration().0];
-        let shown = |m: &MemberInfo| m.name == *from && m.store == hello.store;
-        let in_it = its.iter().any(|c| c.members().any(|(_, m)| shown(m)));
-        let its = its.iter().filter_map(|c| c.member(id));
-        let ours = f.cluster == cluster && its.map(|m| m.store).any(|s| s == hello.store);
-        if in_it && !same {
-            let (store, boot) = (hello.store, hello.boot);
+        let Some(joined) = &self.joined else { return StoreVerdict::Unknown };
+        // A member stays known until its removal is committed.
+        let configured =
+            [joined.ledger.configuration().0, joined.ledger.committed_configuration().0];
+        let is_sender = |m: &MemberInfo| m.name == *from && m.store == hello.store;
+        let is_member = configured.iter().any(|c| c.members().any(|(_, m)| is_sender(m)));
+        let configured = configured.iter().filter_map(|c| c.member(id));
+        let id_matches =
+            joined.cluster == cluster && configured.map(|m| m.store).any(|s| s == hello.store);
+        if is_member && !same_process {
+            let (store, incarnation) = (hello.store, hello.incarnation);
             // A store that reports no count has at least the records that it had before.
-            let least = known.map_or(0, |s| s.age.written);
-            let age = Age { written: told.written.max(least), ..told };
-            let noted = Age::default();
-            self.stores.seen.insert(store, Sighting { age, boot, noted });
-            self.note_sightings();
+            let min_records = known.map_or(0, |s| s.age.record_count);
+            let age =
+                StoreAge { record_count: claimed_age.record_count.max(min_records), ..claimed_age };
+            let recorded_age = StoreAge::default();
+            self.rollback_check
+                .observed_stores
+                .insert(store, ObservedStore { age, incarnation, recorded_age });
+            self.persist_store_ages();
         }
         // A founding or admitted member may still be waiting for its configuration. Any other valid
         // store names its own member number.
-        let on_its_way = in_it && cluster == ClusterId::default();
-        if ours || on_its_way { HelloReply::Known } else { HelloReply::Stranger }
+        let is_joining = is_member && cluster == ClusterId::default();
+        if id_matches || is_joining { StoreVerdict::Known } else { StoreVerdict::Unknown }
     }
 }

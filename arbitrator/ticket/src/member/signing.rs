@@ -1,5 +1,5 @@
-//! A member's part in R21: it gets its key into the ledger, signs what it says, and checks what it
-//! receives. `registry/keys.rs` checks the entries.
+//! A member's part in R21: it registers its key in the ledger, signs its statements and verifies
+//! those of its peers. `registry/keys.rs` checks the entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,49 +7,54 @@ use std::time::Duration;
 
 use tierce_remedy::{Tierce, remedy};
 
-use super::commands::refuse;
-use super::{Alarm, Effect, Member, Standing};
+use super::commands::build_refusal;
+use super::{Alarm, Effect, Member, Participation};
 use crate::command::{Command, Refusal, RefusalCode};
-use crate::durable::Record;
+use crate::durable::MemberRecord;
 use crate::entry::{FenceTarget, FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, SessionId, Term, TicketId};
 use crate::limits;
 use crate::message::{Lane, Message};
-use crate::registry::{Denied, SessionState};
+use crate::registry::{AuthorizationError, SessionState};
 use crate::rules;
-use crate::signature::{MemberKey, PublicKey, Scheme, Signed, Statement};
-use crate::time::{Now, VoterTime};
+use crate::signature::{MemberKey, PublicKey, SignatureScheme, SignedStatement, Statement};
+use crate::time::{ClockReadings, VoterTime};
 
 #[derive(Debug)]
-pub(super) struct Signing {
-    pub(super) scheme: Arc<dyn Scheme>,
-    pub(super) next_offer: VoterTime,
-    /// Releases that wait for a signature.
-    releases: BTreeMap<(SessionId, TicketId), Term>,
-    /// The end of the present window for releases, and the signatures made in it.
-    window: (VoterTime, usize),
+pub(super) struct SigningState {
+    pub(super) scheme: Arc<dyn SignatureScheme>,
+    pub(super) next_key_offer_at: VoterTime,
+    unsigned_releases: BTreeMap<(SessionId, TicketId), Term>,
+    rate_window: SignatureWindow,
 }
 
-impl Signing {
-    pub(super) fn new(scheme: Arc<dyn Scheme>) -> Self {
+/// Limits the rate at which releases are signed.
+#[derive(Debug, Default)]
+struct SignatureWindow {
+    ends_at: VoterTime,
+    signature_count: usize,
+}
+
+impl SigningState {
+    pub(super) fn new(scheme: Arc<dyn SignatureScheme>) -> Self {
         Self {
             scheme,
-            next_offer: VoterTime::default(),
-            releases: BTreeMap::new(),
-            window: Default::default(),
+            next_key_offer_at: VoterTime::default(),
+            unsigned_releases: BTreeMap::new(),
+            rate_window: SignatureWindow::default(),
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<VoterTime> {
-        (!self.releases.is_empty()).then_some(self.window.0)
+    pub(super) fn next_release_at(&self) -> Option<VoterTime> {
+        (!self.unsigned_releases.is_empty()).then_some(self.rate_window.ends_at)
     }
 }
 
 impl Member {
     /// `None` while this member has no cluster.
-    pub(super) fn sign(&self, statement: Statement) -> Option<Signed> {
-        let (cluster, me) = self.identity()?;
-        Some(Signed::new(&*self.signing.scheme, cluster, me, statement))
+    pub(super) fn sign(&self, statement: Statement) -> Option<SignedStatement> {
+        let (cluster, local_id) = self.identity()?;
+        Some(SignedStatement::new(&*self.signing.scheme, cluster, local_id, statement))
     }
 
     // ----- keys --------------------------------------------------------------------------
@@ -57,182 +62,198 @@ impl Member {
     /// Writes the private key of a new store. The ledger never replaces a key, so the public key
     /// must not leave before this write is durable.
     pub(super) fn persist_signing_key(&mut self) {
-        let records = vec![Record::SigningKey];
-        let id = self.new_batch(&records);
+        let records = vec![MemberRecord::SigningKey];
+        let id = self.register_write(&records);
         self.effects.push_back(Effect::Persist { id, records });
     }
 
     /// Checks this member's key in the ledger. An admitted member offers it until it is there.
-    pub(super) fn run_keys(&mut self, now: Now) {
-        let Some(f) = &self.formed else { return };
-        if self.standing != Standing::TakingPart {
+    pub(super) fn check_or_offer_key(&mut self, now: ClockReadings) {
+        let Some(joined) = &self.joined else { return };
+        if self.participation != Participation::Active {
             return;
         }
         let key = self.signing.scheme.public_key();
-        if let Some(known) = f.registry.key_of(f.me) {
-            if !rules::r21_may_take_part(known.key == key) {
-                self.out(Alarm::WrongKey);
+        if let Some(known) = joined.registry.member_key(joined.local_id) {
+            if !rules::r21_may_participate(known.key == key) {
+                self.take_out_of_service(Alarm::WrongSigningKey);
             }
             return;
         }
-        if now.voter >= self.signing.next_offer {
-            self.signing.next_offer = now.voter + f.config_seen.timing.promise / 4;
-            // Only a site can vouch for it.
-            for to in f.registry.site_names() {
+        if now.voter >= self.signing.next_key_offer_at {
+            self.signing.next_key_offer_at = now.voter + joined.active_config.timing.promise / 4;
+            // Only a site can vouch for a key.
+            for to in joined.registry.site_names() {
                 if to != self.settings.name {
-                    self.send(&to, Lane::Stream, Message::Key(key), true);
+                    self.queue_message(&to, Lane::Stream, Message::Key(key), true);
                 }
             }
         }
     }
 
-    pub(super) fn key_offered(
+    pub(super) fn handle_key_offer(
         &mut self,
-        now: Now,
+        now: ClockReadings,
         from: &MemberName,
         id: MemberId,
         key: PublicKey,
     ) {
-        let (Some(f), Some(peer)) = (&self.formed, self.peers.get(from)) else { return };
+        let (Some(joined), Some(peer)) = (&self.joined, self.peers.get(from)) else { return };
         let role = peer.hello.as_ref().map(|h| h.role);
-        if f.registry.may_attest(f.me)
-            && f.registry.key_of(id).is_none()
+        if joined.registry.may_attest(joined.local_id)
+            && joined.registry.member_key(id).is_none()
             && let Some(role) = role
         {
             let key = MemberKey { member: id, name: from.clone(), role, key };
-            self.submit(now, Statement::Vouch(key));
+            self.sign_and_submit(now, Statement::Vouch(key));
         }
     }
 
-    // ----- what this member says ---------------------------------------------------------
+    // ----- outgoing statements - ---------------------------------------------------------
 
-    /// Sends a signed statement to the leader.
-    pub(super) fn submit(&mut self, now: Now, statement: Statement) {
+    pub(super) fn sign_and_submit(&mut self, now: ClockReadings, statement: Statement) {
         if let Some(signed) = self.sign(statement) {
             let command = Command::Signed { statements: vec![signed], note: String::new() };
-            self.internal_command(now, command);
+            self.submit_internal_command(now, command);
         }
     }
 
     pub(super) fn queue_release(&mut self, session: SessionId, ticket: TicketId, term: Term) {
-        self.signing.releases.insert((session, ticket), term);
+        self.signing.unsigned_releases.insert((session, ticket), term);
     }
 
     /// A few releases leave at once. More wait for the next window and share signatures, so that
     /// thousands of them leave time for renewals.
-    pub(super) fn run_releases(&mut self, now: Now) {
-        while let Some(&(session, _)) = self.signing.releases.keys().next() {
-            let Signing { window, releases, .. } = &mut self.signing;
-            if now.voter >= window.0 {
-                *window = (now.voter + limits::RELEASE_WINDOW, 0);
+    pub(super) fn submit_queued_releases(&mut self, now: ClockReadings) {
+        while let Some(&(session, _)) = self.signing.unsigned_releases.keys().next() {
+            let SigningState { rate_window: window, unsigned_releases: releases, .. } =
+                &mut self.signing;
+            if now.voter >= window.ends_at {
+                *window = SignatureWindow {
+                    ends_at: now.voter + limits::RELEASE_SIGNING_WINDOW,
+                    signature_count: 0,
+                };
             }
-            if window.1 == limits::SIGNATURES_PER_WINDOW {
+            if window.signature_count == limits::SIGNATURES_PER_WINDOW {
                 return;
             }
-            window.1 += 1;
+            window.signature_count += 1;
             let next = || {
                 releases
                     .first_entry()
                     .filter(|e| e.key().0 == session)
                     .map(|e| (e.key().1, e.remove()))
             };
-            let tickets = std::iter::from_fn(next).take(limits::MAX_RELEASES).collect();
-            self.submit(now, Statement::Release { session, tickets });
+            let tickets =
+                std::iter::from_fn(next).take(limits::MAX_RELEASES_PER_SIGNATURE).collect();
+            self.sign_and_submit(now, Statement::Release { session, tickets });
         }
     }
 
     /// Signs an operator's confirmation for the ended sessions that wait for it.
-    pub(super) fn signed_command(&self, command: Command) -> Command {
+    pub(super) fn sign_if_confirm_down(&self, command: Command) -> Command {
         let Command::ConfirmDown { site, proof, note } = &command else { return command };
         let open =
             |s: &SessionId| self.registry().is_some_and(|d| d.open_sessions().any(|o| o.0 == *s));
         let ended = self.lost_sessions(site).into_iter().filter(|s| !open(s));
-        // Sessions that still wait come first, in case there are more than one command takes.
+        // Sessions that still lack the proof come first, in case not all fit into one command.
         let mut ended: Vec<SessionId> = ended.collect();
         let state = |s: &SessionId| Some(self.registry()?.session(*s)?.state);
         ended.sort_by_key(|s| state(s) == Some(SessionState::Expired(*proof)));
         ended.truncate(limits::MAX_STATEMENTS);
-        let down = |session| self.sign(Statement::Down { session, proof: *proof });
-        let statements: Vec<Signed> = ended.into_iter().filter_map(down).collect();
+        let down = |session| self.sign(Statement::ConfirmDown { session, proof: *proof });
+        let statements: Vec<SignedStatement> = ended.into_iter().filter_map(down).collect();
         if statements.is_empty() {
             return command;
         }
         Command::Signed { statements, note: note.clone() }
     }
 
-    pub(super) fn send_vote(&mut self, to: &MemberName, vote: FenceVote) {
+    pub(super) fn send_fence_vote(&mut self, to: &MemberName, vote: FenceVote) {
         if let Some(signed) = self.sign(Statement::Vote(vote)) {
-            self.send(to, Lane::Stream, Message::Signed(signed), rules::r2_vote_waits_for_disk());
+            self.queue_message(
+                to,
+                Lane::Stream,
+                Message::Signed(signed),
+                rules::r2_vote_waits_for_disk(),
+            );
         }
     }
 
-    /// Signs what a fence device of this site has confirmed,
-    /// and gives it to the failover controller.
-    pub(super) fn own_device_proof(&mut self, session: SessionId) {
-        let signed = self.sign(Statement::Down { session, proof: Proof::Fenced });
-        if let (Some(f), Some(signed)) = (&mut self.formed, signed) {
-            f.failover.keep(signed, &f.registry);
+    /// Signs a power-off that a local fence device has confirmed, for the failover controller.
+    pub(super) fn record_local_device_proof(&mut self, session: SessionId) {
+        let signed = self.sign(Statement::ConfirmDown { session, proof: Proof::Fenced });
+        if let (Some(joined), Some(signed)) = (&mut self.joined, signed) {
+            joined.failover.record_signed_evidence(signed, &joined.registry);
         }
     }
 
     /// Asks for a vote. A proof of power-off travels with the signature of the site that got it.
-    pub(super) fn ask_for_vote(
+    pub(super) fn request_fence_vote(
         &mut self,
         voter: MemberId,
         target: FenceTarget,
-        device_proof: bool,
+        has_device_proof: bool,
     ) {
-        let Some(name) = self.name_of(voter) else { return };
-        let signed = self.failover().filter(|_| device_proof).and_then(|s| s.signed_proof(target));
+        let Some(name) = self.member_name(voter) else { return };
+        let signed =
+            self.failover().filter(|_| has_device_proof).and_then(|s| s.signed_proof(target));
         let plain = Message::FenceRequest { target };
-        self.send(&name, Lane::Stream, signed.cloned().map_or(plain, Message::Signed), false);
+        self.queue_message(
+            &name,
+            Lane::Stream,
+            signed.cloned().map_or(plain, Message::Signed),
+            false,
+        );
     }
 
-    // ----- what others say ---------------------------------------------------------------
+    // ----- incoming statements-----------------------------------------------------------
 
-    /// A signed vote, or a signed proof of power-off, which also asks for a vote.
-    pub(super) fn signed_message(
+    /// Accepts a fence vote, or a proof of power-off, which also serves as a request for a vote.
+    pub(super) fn handle_signed_message(
         &mut self,
-        now: Now,
+        now: ClockReadings,
         from: &MemberName,
         id: MemberId,
-        signed: Signed,
+        signed: SignedStatement,
     ) {
-        let Some(f) = &mut self.formed else { return };
-        if !f.registry.verifies(&*self.signing.scheme, &signed) {
+        let Some(joined) = &mut self.joined else { return };
+        if !joined.registry.is_signature_valid(&*self.signing.scheme, &signed) {
             return;
         }
         match signed.statement {
             Statement::Vote(vote) => {
-                f.failover.keep(signed, &f.registry);
-                f.failover.reply(id, vote);
-                self.note_voter_timer(now, id, vote.target, Duration::ZERO);
+                joined.failover.record_signed_evidence(signed, &joined.registry);
+                joined.failover.record_vote(id, vote);
+                self.record_voter_wait(now, id, vote.target, Duration::ZERO);
             }
-            Statement::Down { session, .. } => {
-                f.failover.keep(signed, &f.registry);
-                self.fence_request(now, from, id, FenceTarget::Session(session), true);
+            Statement::ConfirmDown { session, .. } => {
+                joined.failover.record_signed_evidence(signed, &joined.registry);
+                self.handle_fence_request(now, from, id, FenceTarget::Session(session), true);
             }
             _ => {}
         }
     }
 
     /// At the leader: adds the signatures that the failover controller's operations rest on.
-    pub(super) fn with_signatures(&self, mut ops: Vec<Op>) -> Vec<Op> {
-        let Some(f) = &self.formed else { return ops };
+    pub(super) fn attach_signatures(&self, mut ops: Vec<Op>) -> Vec<Op> {
+        let Some(joined) = &self.joined else { return ops };
         let mut signed = Vec::new();
         for op in &ops {
             match op {
                 Op::Expire { votes, .. } | Op::ExpireTicket { votes, .. } => {
                     signed.extend(votes.iter().filter_map(|vote| {
-                        if vote.voter == f.me {
+                        if vote.voter == joined.local_id {
                             self.sign(Statement::Vote(*vote))
                         } else {
-                            f.failover.signed_vote(vote).cloned()
+                            joined.failover.signed_vote(vote).cloned()
                         }
                     }));
                 }
                 Op::ConfirmDown { session, .. } => {
-                    signed.extend(f.failover.signed_proof(FenceTarget::Session(*session)).cloned());
+                    signed.extend(
+                        joined.failover.signed_proof(FenceTarget::Session(*session)).cloned(),
+                    );
                 }
                 _ => {}
             }
@@ -241,19 +262,24 @@ impl Member {
         ops
     }
 
-    /// At the leader: the operations that signed statements ask for, then the statements.
-    pub(super) fn signed_ops(
+    /// Returns the operations that the statements request, followed by the statements as evidence.
+    pub(super) fn build_signed_ops(
         &self,
-        now: Now,
-        statements: Vec<Signed>,
+        now: ClockReadings,
+        statements: Vec<SignedStatement>,
         note: &str,
     ) -> Result<Vec<Op>, Refusal> {
         let mut ops = Vec::new();
         for signed in &statements {
-            let registry = self.registry().filter(|d| d.verifies(&*self.signing.scheme, signed));
-            let Some(signer) = registry.and_then(|d| d.key_of(signed.by)) else {
-                let next = remedy!("{} at that site shows its alarms", Tierce::Status);
-                return Err(refuse(RefusalCode::Invalid, "the signature is not valid", next));
+            let registry =
+                self.registry().filter(|d| d.is_signature_valid(&*self.signing.scheme, signed));
+            let Some(signer) = registry.and_then(|d| d.member_key(signed.signer)) else {
+                let remedy = remedy!("{} at that site shows its alarms", Tierce::Status);
+                return Err(build_refusal(
+                    RefusalCode::Invalid,
+                    "the signature is not valid",
+                    remedy,
+                ));
             };
             match signed.statement {
                 Statement::Open { incarnation, supersedes, .. } => {
@@ -267,10 +293,10 @@ impl Member {
                 Statement::Release { session, ref tickets } => {
                     for &(ticket, term) in tickets {
                         ops.push(Op::Release { ticket, session, term });
-                        ops.extend(self.successor(now, ticket, term));
+                        ops.extend(self.successor_grant(now, ticket, term));
                     }
                 }
-                Statement::Down { session, proof } => {
+                Statement::ConfirmDown { session, proof } => {
                     ops.push(Op::ConfirmDown { session, proof, note: note.to_owned() });
                 }
                 Statement::Vouch(ref key) => ops.push(Op::AddKey(key.clone())),
@@ -281,19 +307,21 @@ impl Member {
         Ok(ops)
     }
 
-    /// At the leader: refuses what the members would refuse, so that nobody can make an honest
-    /// leader look like a forger. `signed_ops` has verified the statements.
-    pub(super) fn authorized(&self, ops: Vec<Op>) -> Result<Vec<Op>, Refusal> {
-        let signed: Vec<&Signed> = ops.iter().filter_map(Op::signed).collect();
-        let what = match ops.iter().find_map(|op| self.registry()?.authorize(op, &signed).err()) {
+    /// The leader refuses operations that the members would reject, so that nobody can make it look
+    /// like a forger. `build_signed_ops` has already verified the statements.
+    pub(super) fn authorize_ops(&self, ops: Vec<Op>) -> Result<Vec<Op>, Refusal> {
+        let signed: Vec<&SignedStatement> = ops.iter().filter_map(Op::as_signed).collect();
+        let reason = match ops.iter().find_map(|op| self.registry()?.authorize(op, &signed).err()) {
             None => return Ok(ops),
-            Some(Denied::Stale(why)) => why.to_string(),
-            Some(Denied::Forged(what)) => format!("{what} needs a site's signature"),
+            Some(AuthorizationError::Stale(cause)) => cause.to_string(),
+            Some(AuthorizationError::Forged(reason)) => {
+                format!("{reason} needs a site's signature")
+            }
         };
-        let next = remedy!(
-            "ask again at a site when {} there shows that the session has ended",
+        let remedy = remedy!(
+            "try again at a site when {} there shows that the session has ended",
             Tierce::Status
         );
-        Err(refuse(RefusalCode::NotNow, what, next))
+        Err(build_refusal(RefusalCode::WrongState, reason, remedy))
     }
 }

@@ -5,30 +5,32 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::state::{Event, FreeBecause, Handover, Hold, Holding, Session, SessionState, Ticket};
-use super::{Change, Registry, Skip};
+use super::state::{
+    FreeReason, Handover, Hold, Ownership, RegistryEvent, Session, SessionState, Ticket,
+};
+use super::{ActiveGrant, ProposedGrant, Registry, SkipReason, TicketChange};
 use crate::entry::{Entry, FenceTarget, FenceVote, Note, Op, Policy, Proof, Scope};
 use crate::ids::{AttributeName, Incarnation, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::{limits, rules};
 
 impl Registry {
-    pub(super) fn apply_op(&mut self, entry: &Entry, op: &Op) -> Result<Event, Skip> {
+    pub(super) fn apply_op(&mut self, entry: &Entry, op: &Op) -> Result<RegistryEvent, SkipReason> {
         match op {
             Op::OpenSession { site, incarnation, supersedes } => {
                 self.open_session(entry, site, *incarnation, *supersedes)
             }
             Op::CloseSession { session } => self.close_session(*session),
-            Op::Expire { session, votes } => self.expire(entry, *session, votes),
+            Op::Expire { session, votes } => self.expire_session(entry, *session, votes),
             Op::Grant { ticket, to, automatic } => self.grant(entry, *ticket, *to, *automatic),
             Op::Release { ticket, session, term } => self.release(entry, *ticket, *session, *term),
             Op::Handover { ticket, term, to, note } => {
-                self.handover(entry, *ticket, *term, to.as_ref(), note)
+                self.start_handover(entry, *ticket, *term, to.as_ref(), note)
             }
             Op::CancelHandover { ticket, term, note } => {
                 self.cancel_handover(entry, *ticket, *term, note)
             }
             Op::ForcedRevoke { ticket, term, note } => {
-                self.forced_revoke(entry, *ticket, *term, note)
+                self.start_forced_revoke(entry, *ticket, *term, note)
             }
             Op::ExpireTicket { ticket, term, votes } => {
                 self.expire_ticket(entry, *ticket, *term, votes)
@@ -39,45 +41,50 @@ impl Registry {
             Op::SetTicket { name, policy } => self.set_ticket(entry, name, policy),
             Op::RemoveTicket { ticket } => self.remove_ticket(*ticket),
             Op::Hold { ticket, note } => {
-                let t = self.known(*ticket)?;
+                let t = self.ticket_mut(*ticket)?;
                 t.hold = Some(Hold::Operator(note.clone()));
-                t.remember(entry, Change::HeldInPlace(note.clone()));
-                Ok(Event::HoldChanged { ticket: *ticket })
+                t.push_history(entry, TicketChange::HeldInPlace(note.clone()));
+                Ok(RegistryEvent::HoldChanged { ticket: *ticket })
             }
             Op::Resume { ticket } => {
-                let t = self.known(*ticket)?;
-                t.hold.take().ok_or(Skip::NoHold)?;
-                t.remember(entry, Change::Resumed);
-                Ok(Event::HoldChanged { ticket: *ticket })
+                let t = self.ticket_mut(*ticket)?;
+                t.hold.take().ok_or(SkipReason::NoHold)?;
+                t.push_history(entry, TicketChange::Resumed);
+                Ok(RegistryEvent::HoldChanged { ticket: *ticket })
             }
-            Op::Propose { ticket, to, note } => {
-                let t = self.known(*ticket)?;
-                t.proposed = Some((to.clone(), note.clone()));
-                t.remember(entry, Change::Proposed { to: to.clone(), note: note.clone() });
-                Ok(Event::Proposed { ticket: *ticket, to: to.clone(), mode: t.policy.mode })
+            Op::ProposeTakeover { ticket, to, note } => {
+                let t = self.ticket_mut(*ticket)?;
+                t.proposed_grant = Some(ProposedGrant { to: to.clone(), note: note.clone() });
+                t.push_history(
+                    entry,
+                    TicketChange::Proposed { to: to.clone(), note: note.clone() },
+                );
+                Ok(RegistryEvent::Proposed { ticket: *ticket, to: to.clone(), mode: t.policy.mode })
             }
             Op::SetAttribute { scope, name, value } => {
                 self.set_attribute(scope, name, value.as_ref())
             }
-            Op::RecordSite { site, update } => self.record_site(site, update),
-            Op::RecordTicket { ticket, site, update } => self.record_ticket(*ticket, site, update),
+            Op::RecordSite { site, update } => self.update_site_record(site, update),
+            Op::RecordTicket { ticket, site, update } => {
+                self.update_ticket_record(*ticket, site, update)
+            }
             Op::DeclareSite { site, state, note } => {
                 if !self.site_names().contains(site) {
-                    return Err(Skip::NoSuchSite(site.clone()));
+                    return Err(SkipReason::NoSuchSite(site.clone()));
                 }
                 let s = self.sites.entry(site.clone()).or_default();
                 s.state = *state;
                 s.note.clone_from(note);
-                Ok(Event::SiteDeclared { site: site.clone(), state: *state })
+                Ok(RegistryEvent::SiteDeclared { site: site.clone(), state: *state })
             }
             Op::AddKey(key) => self.add_key(key),
-            Op::Signed(_) => Err(Skip::OnlyAStatement),
-            Op::Data { ticket, op } => self.apply_to_data(*ticket, op),
+            Op::Signed(_) => Err(SkipReason::BareStatement),
+            Op::Data { ticket, op } => self.apply_data_op(*ticket, op),
         }
     }
 
-    pub(super) fn known(&mut self, ticket: TicketId) -> Result<&mut Ticket, Skip> {
-        self.tickets.get_mut(&ticket).map(Box::as_mut).ok_or(Skip::NoSuchTicket(ticket))
+    pub(super) fn ticket_mut(&mut self, ticket: TicketId) -> Result<&mut Ticket, SkipReason> {
+        self.tickets.get_mut(&ticket).map(Box::as_mut).ok_or(SkipReason::NoSuchTicket(ticket))
     }
 
     fn open_session(
@@ -86,29 +93,29 @@ impl Registry {
         site: &MemberName,
         incarnation: Incarnation,
         supersedes: Option<SessionId>,
-    ) -> Result<Event, Skip> {
+    ) -> Result<RegistryEvent, SkipReason> {
         if !self.site_names().contains(site) {
-            return Err(Skip::NoSuchSite(site.clone()));
+            return Err(SkipReason::NoSuchSite(site.clone()));
         }
-        let ours = |s: &Session| s.site == *site && s.incarnation == incarnation;
-        let open = self.open_sessions().find(|(_, s)| ours(s)).map(|(id, _)| id);
+        let same_incarnation = |s: &Session| s.site == *site && s.incarnation == incarnation;
+        let open = self.open_sessions().find(|(_, s)| same_incarnation(s)).map(|(id, _)| id);
         if open.is_some() && open != supersedes {
-            return Err(Skip::HasSession);
+            return Err(SkipReason::SessionAlreadyOpen);
         }
         let id = SessionId(entry.index.0);
         if self.sessions.contains_key(&id) {
-            return Err(Skip::SecondSession);
+            return Err(SkipReason::SecondSessionInEntry);
         }
-        let mut handed = None;
+        let mut superseded = None;
         if let Some(old) = supersedes
             && let Some(s) = self.sessions.get_mut(&old)
             && s.state == SessionState::Open
             && s.site == *site
         {
             s.end(SessionState::Closed);
-            handed = Some(old);
+            superseded = Some(old);
             for t in self.tickets.values_mut() {
-                if let Holding::Held { session, .. } = &mut t.holding
+                if let Ownership::Held { session, .. } = &mut t.ownership
                     && *session == old
                 {
                     *session = id;
@@ -119,60 +126,64 @@ impl Registry {
             site: site.clone(),
             incarnation,
             state: SessionState::Open,
-            taken: BTreeSet::new(),
+            revoked_grants: BTreeSet::new(),
         };
         self.sessions.insert(id, session);
-        self.note_owner(id);
-        Ok(Event::SessionOpened { session: id, site: site.clone(), supersedes: handed })
+        self.record_session_owner(id);
+        Ok(RegistryEvent::SessionOpened { session: id, site: site.clone(), supersedes: superseded })
     }
 
-    fn close_session(&mut self, session: SessionId) -> Result<Event, Skip> {
-        if self.held_by(session).next().is_some() {
-            return Err(Skip::HoldsTickets);
+    fn close_session(&mut self, session: SessionId) -> Result<RegistryEvent, SkipReason> {
+        if self.tickets_held_by(session).next().is_some() {
+            return Err(SkipReason::SessionHoldsTickets);
         }
-        let s = self.open(session)?;
+        let s = self.open_session_mut(session)?;
         s.end(SessionState::Closed);
-        Ok(Event::SessionClosed { session, site: s.site.clone() })
+        Ok(RegistryEvent::SessionClosed { session, site: s.site.clone() })
     }
 
-    fn open(&mut self, session: SessionId) -> Result<&mut Session, Skip> {
+    fn open_session_mut(&mut self, session: SessionId) -> Result<&mut Session, SkipReason> {
         match self.sessions.get_mut(&session) {
             Some(s) if s.state == SessionState::Open => Ok(s),
-            _ => Err(Skip::NotOpen(session)),
+            _ => Err(SkipReason::SessionNotOpen(session)),
         }
     }
 
-    /// R8: votes for exactly this target from a majority of the configuration in force here.
-    fn evidence(&self, target: FenceTarget, votes: &[FenceVote]) -> Result<Proof, Skip> {
+    /// Requires votes for exactly this target from a majority of the current configuration (R8).
+    fn verify_fence_votes(
+        &self,
+        target: FenceTarget,
+        votes: &[FenceVote],
+    ) -> Result<Proof, SkipReason> {
         if votes.len() > limits::MAX_VOTERS || votes.iter().any(|v| v.target != target) {
-            return Err(Skip::WrongVotes);
+            return Err(SkipReason::VoteTargetMismatch);
         }
-        let who: BTreeSet<_> = votes.iter().map(|v| v.voter).collect();
-        if !rules::r8_enough_votes(&self.configuration.voter_ids(), who.iter()) {
-            return Err(Skip::TooFewVotes);
+        let voters: BTreeSet<_> = votes.iter().map(|v| v.voter).collect();
+        if !rules::r8_has_enough_votes(&self.configuration.voter_ids(), voters.iter()) {
+            return Err(SkipReason::TooFewVotes);
         }
-        let device = votes.iter().any(|v| self.proves_power_off(v));
-        Ok(if device { Proof::Fenced } else { Proof::Lapsed })
+        let has_device_proof = votes.iter().any(|v| self.proves_power_off(v));
+        Ok(if has_device_proof { Proof::Fenced } else { Proof::Lapsed })
     }
 
-    fn expire(
+    fn expire_session(
         &mut self,
         entry: &Entry,
         session: SessionId,
         votes: &[FenceVote],
-    ) -> Result<Event, Skip> {
-        let proof = self.evidence(FenceTarget::Session(session), votes)?;
-        let s = self.open(session)?;
+    ) -> Result<RegistryEvent, SkipReason> {
+        let proof = self.verify_fence_votes(FenceTarget::Session(session), votes)?;
+        let s = self.open_session_mut(session)?;
         s.end(SessionState::Expired(proof));
         let site = s.site.clone();
         let mut tickets = 0;
         for t in self.tickets.values_mut() {
-            if t.holder().is_some_and(|h| h.0 == session) {
+            if t.holder().is_some_and(|grant| grant.session == session) {
                 tickets += 1;
-                t.lose(entry, session, &site, proof);
+                t.mark_lost(entry, session, &site, proof);
             }
         }
-        Ok(Event::SessionExpired { session, site, proof, tickets })
+        Ok(RegistryEvent::SessionExpired { session, site, proof, lost_tickets: tickets })
     }
 
     fn grant(
@@ -181,34 +192,34 @@ impl Registry {
         ticket: TicketId,
         to: SessionId,
         automatic: bool,
-    ) -> Result<Event, Skip> {
-        let site = self.open(to)?.site.clone();
+    ) -> Result<RegistryEvent, SkipReason> {
+        let site = self.open_session_mut(to)?.site.clone();
         let term = Term::new(self.configuration.generation, entry.index);
-        let t = self.known(ticket)?;
+        let t = self.ticket_mut(ticket)?;
         if rules::r9_refuses_grant(t.holder().is_some()) {
-            return Err(Skip::HasHolder(t.name.clone()));
+            return Err(SkipReason::HasHolder(t.name.clone()));
         }
-        if let Some(missing) = t.proof_missing() {
-            return Err(Skip::ProofMissing(t.name.clone(), missing));
+        if let Some(missing) = t.missing_proof() {
+            return Err(SkipReason::ProofMissing(t.name.clone(), missing));
         }
         if term <= t.last_term {
-            return Err(Skip::SecondGrant);
+            return Err(SkipReason::SecondGrantInEntry);
         }
-        let (proof, moved) = match &t.holding {
-            Holding::Free { because: FreeBecause::Released { by }, .. } => {
+        let (proof, moved) = match &t.ownership {
+            Ownership::Free { reason: FreeReason::Released { by }, .. } => {
                 (Proof::Released, *by != site)
             }
-            Holding::Free { because: FreeBecause::Lost { proof, site: from, .. }, .. } => {
+            Ownership::Free { reason: FreeReason::Lost { proof, site: from, .. }, .. } => {
                 (*proof, *from != site)
             }
             _ => (Proof::New, false),
         };
-        if automatic && moved && !t.policy.one_move_per.is_zero() {
-            t.hold = Some(Hold::OneMove { since: entry.index });
+        if automatic && moved && !t.policy.min_move_interval.is_zero() {
+            t.hold = Some(Hold::OneMoveWindow { move_index: entry.index });
         }
         t.last_term = term;
-        t.proposed = None;
-        t.holding = Holding::Held {
+        t.proposed_grant = None;
+        t.ownership = Ownership::Held {
             session: to,
             site: site.clone(),
             term,
@@ -216,20 +227,22 @@ impl Registry {
             handover: None,
             forced_revoke: false,
         };
-        t.since_ms = entry.wall_ms;
-        t.remember(entry, Change::Granted { site: site.clone(), term, proof });
-        Ok(Event::Granted { ticket, session: to, site, term, proof, automatic })
+        t.changed_at_ms = entry.wall_ms;
+        t.push_history(entry, TicketChange::Granted { site: site.clone(), term, proof });
+        Ok(RegistryEvent::Granted { ticket, session: to, site, term, proof, automatic })
     }
 
-    /// The ticket, when it is held under exactly this term.
-    fn held(&mut self, ticket: TicketId, term: Term) -> Result<&mut Ticket, Skip> {
-        let t = self.known(ticket)?;
+    /// Fails unless the ticket is held under exactly this term.
+    fn held_ticket_mut(&mut self, ticket: TicketId, term: Term) -> Result<&mut Ticket, SkipReason> {
+        let t = self.ticket_mut(ticket)?;
         match t.holder() {
-            Some((_, _, now)) if now == term => Ok(t),
-            Some((_, _, now)) => {
-                Err(Skip::OtherTerm { ticket: t.name.clone(), held: now, asked: term })
-            }
-            None => Err(Skip::NotHeld(t.name.clone())),
+            Some(ActiveGrant { term: held_term, .. }) if held_term == term => Ok(t),
+            Some(ActiveGrant { term: held_term, .. }) => Err(SkipReason::TermMismatch {
+                ticket: t.name.clone(),
+                held: held_term,
+                requested: term,
+            }),
+            None => Err(SkipReason::NotHeld(t.name.clone())),
         }
     }
 
@@ -239,49 +252,55 @@ impl Registry {
         ticket: TicketId,
         session: SessionId,
         term: Term,
-    ) -> Result<Event, Skip> {
-        let t = self.held(ticket, term)?;
-        let Holding::Held { session: holder, site, handover, .. } = &t.holding else {
-            return Err(Skip::NotHeld(t.name.clone()));
+    ) -> Result<RegistryEvent, SkipReason> {
+        let t = self.held_ticket_mut(ticket, term)?;
+        let Ownership::Held { session: holder, site, handover, .. } = &t.ownership else {
+            return Err(SkipReason::NotHeld(t.name.clone()));
         };
         if *holder != session {
             let (ticket, holder) = (t.name.clone(), *holder);
-            return Err(Skip::OtherSession { ticket, holder, asked: session });
+            return Err(SkipReason::SessionMismatch { ticket, holder, requested: session });
         }
         let by = site.clone();
         let wanted = handover.as_ref().is_none_or(|h| h.to.is_some());
         let successor = handover.as_ref().and_then(|h| h.to.clone());
-        t.holding =
-            Holding::Free { because: FreeBecause::Released { by: by.clone() }, wanted, successor };
-        t.since_ms = entry.wall_ms;
-        t.remember(entry, Change::Released { site: by.clone(), term });
-        Ok(Event::Released { ticket, site: by, term })
+        t.ownership = Ownership::Free {
+            reason: FreeReason::Released { by: by.clone() },
+            needs_holder: wanted,
+            successor,
+        };
+        t.changed_at_ms = entry.wall_ms;
+        t.push_history(entry, TicketChange::Released { site: by.clone(), term });
+        Ok(RegistryEvent::Released { ticket, site: by, term })
     }
 
-    fn handover(
+    fn start_handover(
         &mut self,
         entry: &Entry,
         ticket: TicketId,
         term: Term,
         to: Option<&MemberName>,
         note: &Note,
-    ) -> Result<Event, Skip> {
-        let t = self.held(ticket, term)?;
-        let Holding::Held { site, handover, .. } = &mut t.holding else {
-            return Err(Skip::NotHeld(t.name.clone()));
+    ) -> Result<RegistryEvent, SkipReason> {
+        let t = self.held_ticket_mut(ticket, term)?;
+        let Ownership::Held { site, handover, .. } = &mut t.ownership else {
+            return Err(SkipReason::NotHeld(t.name.clone()));
         };
         if Some(&*site) == to {
-            return Err(Skip::HoldsAlready(site.clone()));
+            return Err(SkipReason::AlreadyHolder(site.clone()));
         }
         if let Some(h) = handover {
-            return Err(Skip::HandoverUnderWay(h.to.clone()));
+            return Err(SkipReason::HandoverInProgress(h.to.clone()));
         }
         *handover = Some(Handover { to: to.cloned(), note: note.clone() });
         let from = site.clone();
-        let begun =
-            Change::HandoverBegun { from: from.clone(), to: to.cloned(), note: note.clone() };
-        t.remember(entry, begun);
-        Ok(Event::HandoverBegun { ticket, term, from, to: to.cloned() })
+        let change = TicketChange::HandoverStarted {
+            from: from.clone(),
+            to: to.cloned(),
+            note: note.clone(),
+        };
+        t.push_history(entry, change);
+        Ok(RegistryEvent::HandoverStarted { ticket, term, from, to: to.cloned() })
     }
 
     fn cancel_handover(
@@ -290,40 +309,40 @@ impl Registry {
         ticket: TicketId,
         term: Term,
         note: &Note,
-    ) -> Result<Event, Skip> {
-        let t = self.held(ticket, term)?;
-        let Holding::Held { handover, forced_revoke: false, .. } = &mut t.holding else {
-            return Err(Skip::ForcedRevokeUnderWay);
+    ) -> Result<RegistryEvent, SkipReason> {
+        let t = self.held_ticket_mut(ticket, term)?;
+        let Ownership::Held { handover, forced_revoke: false, .. } = &mut t.ownership else {
+            return Err(SkipReason::ForcedRevokeInProgress);
         };
-        handover.take().ok_or(Skip::NoHandover)?;
-        t.remember(entry, Change::HandoverCancelled(note.clone()));
-        Ok(Event::HandoverCancelled { ticket, term, note: note.clone() })
+        handover.take().ok_or(SkipReason::NoHandover)?;
+        t.push_history(entry, TicketChange::HandoverCancelled(note.clone()));
+        Ok(RegistryEvent::HandoverCancelled { ticket, term, note: note.clone() })
     }
 
-    fn forced_revoke(
+    fn start_forced_revoke(
         &mut self,
         entry: &Entry,
         ticket: TicketId,
         term: Term,
         note: &Note,
-    ) -> Result<Event, Skip> {
-        let session = self.held(ticket, term)?.holder().map(|h| h.0);
-        if session.is_some_and(|s| self.not_extended(s).len() >= limits::MAX_REVOKING) {
-            return Err(Skip::TooManyForcedRevokes);
+    ) -> Result<RegistryEvent, SkipReason> {
+        let session = self.held_ticket_mut(ticket, term)?.holder().map(|grant| grant.session);
+        if session.is_some_and(|s| self.unrenewable_grants(s).len() >= limits::MAX_FORCED_REVOKES) {
+            return Err(SkipReason::TooManyForcedRevokes);
         }
-        let t = self.held(ticket, term)?;
-        let Holding::Held { forced_revoke, handover, .. } = &mut t.holding else {
-            return Err(Skip::NotHeld(t.name.clone()));
+        let t = self.held_ticket_mut(ticket, term)?;
+        let Ownership::Held { forced_revoke, handover, .. } = &mut t.ownership else {
+            return Err(SkipReason::NotHeld(t.name.clone()));
         };
         if *forced_revoke {
-            return Err(Skip::ForcedRevokeUnderWay);
+            return Err(SkipReason::ForcedRevokeInProgress);
         }
         *forced_revoke = true;
         if handover.is_none() {
             *handover = Some(Handover { to: None, note: note.clone() });
         }
-        t.remember(entry, Change::ForcedRevokeBegun(note.clone()));
-        Ok(Event::ForcedRevokeBegun { ticket, term })
+        t.push_history(entry, TicketChange::ForcedRevokeStarted(note.clone()));
+        Ok(RegistryEvent::ForcedRevokeStarted { ticket, term })
     }
 
     fn expire_ticket(
@@ -332,46 +351,50 @@ impl Registry {
         ticket: TicketId,
         term: Term,
         votes: &[FenceVote],
-    ) -> Result<Event, Skip> {
-        let proof = self.evidence(FenceTarget::Ticket(ticket, term), votes)?;
-        let t = self.held(ticket, term)?;
-        let Holding::Held { session, site, forced_revoke: true, .. } = &t.holding else {
-            return Err(Skip::NoForcedRevoke);
+    ) -> Result<RegistryEvent, SkipReason> {
+        let proof = self.verify_fence_votes(FenceTarget::Ticket(ticket, term), votes)?;
+        let t = self.held_ticket_mut(ticket, term)?;
+        let Ownership::Held { session, site, forced_revoke: true, .. } = &t.ownership else {
+            return Err(SkipReason::NoForcedRevoke);
         };
         let (session, site) = (*session, site.clone());
-        t.lose(entry, session, &site, proof);
-        if let Ok(s) = self.open(session) {
-            rules::r3_remember_revoked(&mut s.taken, (ticket, term));
+        t.mark_lost(entry, session, &site, proof);
+        if let Ok(s) = self.open_session_mut(session) {
+            rules::r3_remember_revoked(&mut s.revoked_grants, (ticket, term));
         }
-        Ok(Event::TicketLost { ticket, site, term, proof })
+        Ok(RegistryEvent::TicketLost { ticket, site, term, proof })
     }
 
     fn confirm_down(
         &mut self,
         entry: &Entry,
         session: SessionId,
-        new: Proof,
+        new_proof: Proof,
         note: &Note,
-    ) -> Result<Event, Skip> {
-        if !matches!(new, Proof::Fenced | Proof::Operator) {
-            return Err(Skip::NoPowerOff(new));
+    ) -> Result<RegistryEvent, SkipReason> {
+        if !matches!(new_proof, Proof::Fenced | Proof::Operator) {
+            return Err(SkipReason::NotPowerOffProof(new_proof));
         }
         match self.sessions.get_mut(&session).map(|s| &mut s.state) {
-            Some(SessionState::Expired(p)) => *p = new,
-            // It lost a ticket by forced revoke and was superseded later: that ticket still waits.
+            Some(SessionState::Expired(p)) => *p = new_proof,
+            // The session lost a ticket by forced revoke and was superseded later. That ticket
+            // still waits for proof.
             Some(SessionState::Closed) => {}
-            _ => return Err(Skip::NotEnded(session)),
+            _ => return Err(SkipReason::SessionNotEnded(session)),
         }
         for t in self.tickets.values_mut() {
-            if let Holding::Free { because: FreeBecause::Lost { session: s, proof, .. }, .. } =
-                &mut t.holding
+            if let Ownership::Free { reason: FreeReason::Lost { session: s, proof, .. }, .. } =
+                &mut t.ownership
                 && *s == session
             {
-                *proof = new;
-                t.remember(entry, Change::ConfirmedDown { proof: new, note: note.clone() });
+                *proof = new_proof;
+                t.push_history(
+                    entry,
+                    TicketChange::ConfirmedDown { proof: new_proof, note: note.clone() },
+                );
             }
         }
-        Ok(Event::ProofImproved { session, proof: new })
+        Ok(RegistryEvent::ProofImproved { session, proof: new_proof })
     }
 
     fn set_ticket(
@@ -379,50 +402,54 @@ impl Registry {
         entry: &Entry,
         name: &TicketName,
         policy: &Policy,
-    ) -> Result<Event, Skip> {
-        if let Some(id) = self.names.get(name).copied() {
-            let t = self.known(id)?;
+    ) -> Result<RegistryEvent, SkipReason> {
+        if let Some(id) = self.ticket_ids_by_name.get(name).copied() {
+            let t = self.ticket_mut(id)?;
             t.policy = policy.clone();
-            t.remember(entry, Change::PolicyChanged);
-            return Ok(Event::TicketSet { ticket: id });
+            t.push_history(entry, TicketChange::PolicyChanged);
+            return Ok(RegistryEvent::TicketSet { ticket: id });
         }
         if self.tickets.len() >= limits::MAX_TICKETS {
-            return Err(Skip::TooManyTickets);
+            return Err(SkipReason::TooManyTickets);
         }
-        let id = self.next_ticket;
-        self.next_ticket = TicketId(id.0 + 1);
+        let id = self.next_ticket_id;
+        self.next_ticket_id = TicketId(id.0 + 1);
         let mut t = Ticket {
             id,
             name: name.clone(),
             policy: policy.clone(),
-            holding: Holding::Free { because: FreeBecause::New, wanted: false, successor: None },
+            ownership: Ownership::Free {
+                reason: FreeReason::NeverGranted,
+                needs_holder: false,
+                successor: None,
+            },
             last_term: Term(0),
             hold: None,
-            proposed: None,
+            proposed_grant: None,
             attributes: BTreeMap::new(),
             records: BTreeMap::new(),
-            since_ms: entry.wall_ms,
+            changed_at_ms: entry.wall_ms,
             history: VecDeque::new(),
             data: None,
         };
-        t.remember(entry, Change::Created);
+        t.push_history(entry, TicketChange::Created);
         self.tickets.insert(id, Box::new(t));
-        self.names.insert(name.clone(), id);
-        Ok(Event::TicketSet { ticket: id })
+        self.ticket_ids_by_name.insert(name.clone(), id);
+        Ok(RegistryEvent::TicketSet { ticket: id })
     }
 
-    fn remove_ticket(&mut self, ticket: TicketId) -> Result<Event, Skip> {
-        let t = self.known(ticket)?;
+    fn remove_ticket(&mut self, ticket: TicketId) -> Result<RegistryEvent, SkipReason> {
+        let t = self.ticket_mut(ticket)?;
         if t.holder().is_some() {
-            return Err(Skip::HasHolder(t.name.clone()));
+            return Err(SkipReason::HasHolder(t.name.clone()));
         }
-        if let Some(missing) = t.proof_missing() {
-            return Err(Skip::ProofMissing(t.name.clone(), missing));
+        if let Some(missing) = t.missing_proof() {
+            return Err(SkipReason::ProofMissing(t.name.clone(), missing));
         }
         let name = t.name.clone();
         self.tickets.remove(&ticket);
-        self.names.remove(&name);
-        Ok(Event::TicketRemoved { ticket, name })
+        self.ticket_ids_by_name.remove(&name);
+        Ok(RegistryEvent::TicketRemoved { ticket, name })
     }
 
     fn set_attribute(
@@ -430,34 +457,36 @@ impl Registry {
         scope: &Scope,
         name: &AttributeName,
         value: Option<&String>,
-    ) -> Result<Event, Skip> {
-        if value.is_some_and(|v| v.len() > limits::ATTRIBUTE_VALUE_BYTES) {
-            return Err(Skip::ValueTooLong);
+    ) -> Result<RegistryEvent, SkipReason> {
+        if value.is_some_and(|v| v.len() > limits::MAX_ATTRIBUTE_VALUE_BYTES) {
+            return Err(SkipReason::ValueTooLong);
         }
         let sites = self.site_names();
 
         match scope {
             Scope::Site(site) => {
                 if !sites.contains(site) {
-                    return Err(Skip::NoSuchSite(site.clone()));
+                    return Err(SkipReason::NoSuchSite(site.clone()));
                 }
-                let a = &mut self.sites.entry(site.clone()).or_default().attributes;
-                set_bounded(a, name.clone(), value).ok_or(Skip::TooManyAttributes)?;
+                let attributes = &mut self.sites.entry(site.clone()).or_default().attributes;
+                update_attribute_map(attributes, name.clone(), value)
+                    .ok_or(SkipReason::TooManyAttributes)?;
             }
             Scope::TicketAt(ticket, site) => {
                 if !sites.contains(site) {
-                    return Err(Skip::NoSuchSite(site.clone()));
+                    return Err(SkipReason::NoSuchSite(site.clone()));
                 }
-                let a = &mut self.known(*ticket)?.attributes;
-                set_bounded(a, (site.clone(), name.clone()), value)
-                    .ok_or(Skip::TooManyAttributes)?;
+                let attributes = &mut self.ticket_mut(*ticket)?.attributes;
+                update_attribute_map(attributes, (site.clone(), name.clone()), value)
+                    .ok_or(SkipReason::TooManyAttributes)?;
             }
         }
-        Ok(Event::AttributeSet { scope: scope.clone(), name: name.clone() })
+        Ok(RegistryEvent::AttributeSet { scope: scope.clone(), name: name.clone() })
     }
 }
 
-fn set_bounded<K: Ord>(
+/// A `value` of `None` removes the key. Returns `None` if the map has no room for a new key.
+fn update_attribute_map<K: Ord>(
     map: &mut BTreeMap<K, String>,
     key: K,
     value: Option<&String>,

@@ -2,112 +2,156 @@
 
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-use super::{Event, FreeBecause, Holding, Registry, Skip, Ticket};
-use crate::data::{ANY_LOSS, Data, DataOp, DataSkip, Loss, Tenure, Unfit};
+use super::{FreeReason, Ownership, Registry, RegistryEvent, SkipReason, Ticket};
+use crate::data::{
+    ANY_LOSS, DataOp, DataOpError, Loss, PromotionBlocker, ReplicationState, TicketOwnership,
+};
 use crate::entry::Proof;
 use crate::ids::{CopyName, MemberName, SessionId, Term, TicketId};
 
-/// When a holder whose resources have stopped may release its ticket (D4).
+/// The condition for a holder to release its ticket after the resources have stopped (D4).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Release {
-    /// At once.
-    Now,
-    /// When this successor of a move has all the data.
+pub enum ReleaseCondition {
+    Immediate,
+    /// The successor of the move must have all the data first.
     AfterSuccessor(MemberName),
-    /// Preferably when some standby has all the data. No successor is named.
-    AfterAnybody,
+    /// No successor is named, so the holder prefers to wait until some standby has all the data.
+    AfterAnyStandby,
 }
 
 impl Registry {
-    pub(super) fn apply_to_data(&mut self, ticket: TicketId, op: &DataOp) -> Result<Event, Skip> {
+    pub(super) fn apply_data_op(
+        &mut self,
+        ticket: TicketId,
+        op: &DataOp,
+    ) -> Result<RegistryEvent, SkipReason> {
         let sites = self.site_names();
-        let speaker = op.speaker().and_then(|site| site.parse().ok());
-        if let Some(site) = speaker.filter(|site| !sites.contains(site)) {
-            return Err(Skip::NoSuchSite(site));
+        let origin = op.origin_site().and_then(|site| site.parse().ok());
+        if let Some(site) = origin.filter(|site| !sites.contains(site)) {
+            return Err(SkipReason::NoSuchSite(site));
         }
-        let t = self.tickets.get_mut(&ticket).ok_or(Skip::NoSuchTicket(ticket))?;
+        let t = self.tickets.get_mut(&ticket).ok_or(SkipReason::NoSuchTicket(ticket))?;
         let mut data = match (t.data.take(), op) {
             (data, DataOp::Configure { .. }) => data.unwrap_or_default(),
-            (data, _) => data.ok_or(DataSkip::NoData)?,
+            (data, _) => data.ok_or(DataOpError::NoData)?,
         };
-        let done = data.apply(op, t.tenure(&t.data_sites(&sites)));
+        let result = data.apply(op, t.data_context(&t.data_sites(&sites)));
         data.copies.retain(|name, _| sites.iter().any(|site| name.is_at(site)));
         t.data = Some(data).filter(|_| *op != DataOp::Configure { max_loss: None });
-        Ok(Event::Data { ticket, what: done? })
+        Ok(RegistryEvent::Data { ticket, event: result? })
     }
 }
 
 impl Ticket {
-    /// Those of `sites` that should have a copy.
+    /// Returns the subset of `sites` that should have a copy, most preferred first.
     pub fn data_sites(&self, sites: &[MemberName]) -> Vec<MemberName> {
         self.ranked_sites(sites).into_iter().cloned().collect()
     }
 
-    fn tenure<'a>(&'a self, sites: &'a [MemberName]) -> Tenure<'a> {
-        let planned = match &self.holding {
-            Holding::Held { handover, proof, .. } => {
+    fn data_context<'a>(&'a self, sites: &'a [MemberName]) -> TicketOwnership<'a> {
+        let planned = match &self.ownership {
+            Ownership::Held { handover, proof, .. } => {
                 handover.is_some() || *proof == Proof::Released
             }
-            Holding::Free { because, .. } => matches!(because, FreeBecause::Released { .. }),
+            Ownership::Free { reason: because, .. } => {
+                matches!(because, FreeReason::Released { .. })
+            }
         };
-        Tenure { holder: self.holder().map(|(_, site, _)| site), planned, sites }
+        TicketOwnership {
+            holder: self.holder().map(|grant| grant.site),
+            is_planned_move: planned,
+            allowed_sites: sites,
+        }
     }
 
-    /// What is lost if `site` takes over now. `sites` are all sites. `Ok(None)`: the ticket has no
-    /// data, or an operator has accepted a loss that nobody can count.
-    pub fn loss_at(&self, site: &MemberName, sites: &[MemberName]) -> Result<Option<Loss>, Unfit> {
+    /// Returns the data that a takeover by `site` would lose now. `sites` are all sites of the
+    /// cluster. `Ok(None)` means that the ticket has no data, or that an operator has accepted a
+    /// loss of unknown size.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no copy at `site` is eligible for promotion.
+    pub fn takeover_loss_at_site(
+        &self,
+        site: &MemberName,
+        sites: &[MemberName],
+    ) -> Result<Option<Loss>, PromotionBlocker> {
         let Some(data) = &self.data else { return Ok(None) };
-        data.best_takeover(&data.copies_at([site]), self.tenure(&self.data_sites(sites)))
+        data.evaluate_best_takeover(
+            &data.copies_at([site]),
+            self.data_context(&self.data_sites(sites)),
+        )
     }
 
-    /// The same if one particular copy takes over.
-    pub fn loss_of(&self, name: &CopyName, sites: &[MemberName]) -> Result<Option<Loss>, Unfit> {
+    /// Like `takeover_loss_at_site`, for one particular copy.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the copy is not eligible for promotion.
+    pub fn takeover_loss_of_copy(
+        &self,
+        name: &CopyName,
+        sites: &[MemberName],
+    ) -> Result<Option<Loss>, PromotionBlocker> {
         let Some(data) = &self.data else { return Ok(None) };
-        data.takeover(name, self.tenure(&self.data_sites(sites)))
+        data.evaluate_takeover(name, self.data_context(&self.data_sites(sites)))
     }
 
-    /// Whether a copy lets this session of `site` have the ticket. While the holder serves, that
-    /// asks for a planned move.
-    pub(crate) fn check_copy(
+    /// Checks that `session` has reported a copy at `site` that may be promoted. While another site
+    /// serves the ticket, the rules for a planned move apply.
+    pub(crate) fn check_copy_eligible(
         &self,
         site: &MemberName,
         session: SessionId,
         sites: &[MemberName],
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), PromotionBlocker> {
         let Some(data) = &self.data else { return Ok(()) };
         let current = data.copies.iter().filter(|(_, copy)| copy.report.session == session);
         let current = current.map(|(name, _)| name).filter(|name| name.is_at(site));
         let sites = self.data_sites(sites);
-        match &self.holding {
-            Holding::Held { handover: None, site: holder, .. } if holder != site => {
-                let answers = current.map(|name| data.may_move_to(name, self.tenure(&sites)));
-                answers.min_by_key(Result::is_err).unwrap_or(Err(Unfit::NoReport))
+        match &self.ownership {
+            Ownership::Held { handover: None, site: holder, .. } if holder != site => {
+                let results =
+                    current.map(|name| data.check_move_target(name, self.data_context(&sites)));
+                results.min_by_key(Result::is_err).unwrap_or(Err(PromotionBlocker::NoReport))
             }
-            _ => data.best_takeover(current, self.tenure(&sites)).map(drop),
+            _ => data.evaluate_best_takeover(current, self.data_context(&sites)).map(drop),
         }
     }
 
-    /// What the release of `term` by the site `me` waits for. `leaving`: its agent ends.
-    pub fn release(&self, me: &MemberName, term: Term, leaving: bool) -> Release {
-        let leads = |data: &&Data| data.head().is_some_and(|head| head.copy.is_at(me));
-        let (Some(data), Holding::Held { term: held, handover, forced_revoke: false, .. }) =
-            (self.data.as_deref().filter(leads), &self.holding)
-        else {
-            return Release::Now;
+    /// Outside a handover, the release waits for a standby only if the agent is shutting down.
+    pub fn release_condition(
+        &self,
+        local_site: &MemberName,
+        term: Term,
+        is_shutting_down: bool,
+    ) -> ReleaseCondition {
+        let is_primary_here = |data: &&ReplicationState| {
+            data.latest_fork().is_some_and(|head| head.copy.is_at(local_site))
         };
-        let complete = data.copies.keys().filter(|name| data.has_all(name));
+        let (Some(data), Ownership::Held { term: held, handover, forced_revoke: false, .. }) =
+            (self.data.as_deref().filter(is_primary_here), &self.ownership)
+        else {
+            return ReleaseCondition::Immediate;
+        };
+        let complete = data.copies.keys().filter(|name| data.has_all_writes(name));
         match handover.as_ref().map(|handover| &handover.to) {
-            _ if *held != term => Release::Now,
-            Some(Some(to)) if complete.clone().any(|name| name.is_at(to)) => Release::Now,
-            Some(Some(to)) => Release::AfterSuccessor(to.clone()),
-            None if !leaving => Release::Now,
-            _ if complete.clone().any(|name| !name.is_at(me)) => Release::Now,
-            _ => Release::AfterAnybody,
+            _ if *held != term => ReleaseCondition::Immediate,
+            Some(Some(to)) if complete.clone().any(|name| name.is_at(to)) => {
+                ReleaseCondition::Immediate
+            }
+            Some(Some(to)) => ReleaseCondition::AfterSuccessor(to.clone()),
+            None if !is_shutting_down => ReleaseCondition::Immediate,
+            _ if complete.clone().any(|name| !name.is_at(local_site)) => {
+                ReleaseCondition::Immediate
+            }
+            _ => ReleaseCondition::AfterAnyStandby,
         }
     }
 
-    /// An operator's choices if a takeover would lose so many units. It ends with the command.
-    pub fn way_with_loss(&self, to: &MemberName, count: u64) -> Remedy {
+    /// Lists an operator's options if a takeover would lose `count` units. The text ends with the
+    /// command.
+    pub fn accept_loss_remedy(&self, to: &MemberName, count: u64) -> Remedy {
         let counted = self.data.as_ref().filter(|_| count != ANY_LOSS);
         let size = counted.map_or("any".to_owned(), |data| format!("{:#}", data.amount(count)));
         remedy!(

@@ -7,24 +7,25 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Forgery, Registry, SessionState, Skip};
-use crate::configuration::{Founding, Role};
+use super::{Forgery, Registry, RegistryEvent, SessionState, SkipReason};
+use crate::configuration::{FoundingConfiguration, Role};
 use crate::entry::{FenceVote, Op, Proof};
 use crate::ids::{MemberId, MemberName, SessionId};
 use crate::rules;
-use crate::signature::{MemberKey, Scheme, Signed, Statement};
+use crate::signature::{MemberKey, SignatureScheme, SignedStatement, Statement};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Keyring {
     keys: BTreeMap<MemberId, MemberKey>,
-    /// Who signs for each session. A member that is admitted under the same name does not.
-    pub(super) owners: BTreeMap<SessionId, MemberId>,
-    /// The last session that each member opened.
-    opened: BTreeMap<MemberId, SessionId>,
+    /// The member that signs for each session. A later member with the same name does not inherit
+    /// it.
+    pub(super) session_owners: BTreeMap<SessionId, MemberId>,
+    /// A signed opening must name the signer's entry here, which prevents replay.
+    last_opened: BTreeMap<MemberId, SessionId>,
 }
 
 impl Keyring {
-    pub(super) fn new(founding: &Founding) -> Self {
+    pub(super) fn new(founding: &FoundingConfiguration) -> Self {
         let keys = founding.configuration.voters.iter().filter_map(|(&member, info)| {
             let key = *founding.keys.get(&member)?;
             Some((member, MemberKey { member, name: info.name.clone(), role: info.role, key }))
@@ -33,120 +34,132 @@ impl Keyring {
     }
 }
 
-/// Why an operation is not authorized.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Denied {
+pub(crate) enum AuthorizationError {
     /// Another entry came first. This happens to honest leaders.
-    Stale(Skip),
-    /// No honest leader writes this.
+    Stale(SkipReason),
+    /// A required signature is missing. An honest leader never writes such an entry.
     Forged(Forgery),
 }
 
-fn require(signed: bool, otherwise: Forgery) -> Result<(), Denied> {
-    rules::r21_require(signed, otherwise).map_err(Denied::Forged)
+fn require_signature(signed: bool, forgery: Forgery) -> Result<(), AuthorizationError> {
+    rules::r21_require_signature(signed, forgery).map_err(AuthorizationError::Forged)
 }
 
 impl Registry {
     /// Names that have had a key and are not in the configuration now.
     pub fn former_members(&self) -> impl Iterator<Item = &MemberName> {
         let names = self.keyring.keys.values().map(|key| &key.name);
-        names.filter(|name| self.configuration.id_of(name).is_none())
+        names.filter(|name| self.configuration.member_id(name).is_none())
     }
 
-    /// A member's public key.
-    pub fn key_of(&self, member: MemberId) -> Option<&MemberKey> {
+    pub fn member_key(&self, member: MemberId) -> Option<&MemberKey> {
         self.keyring.keys.get(&member)
     }
 
-    /// The last session that a member opened.
-    pub fn last_opened_by(&self, member: MemberId) -> Option<SessionId> {
-        self.keyring.opened.get(&member).copied()
+    pub fn last_session_opened_by(&self, member: MemberId) -> Option<SessionId> {
+        self.keyring.last_opened.get(&member).copied()
     }
 
-    /// Whether this registry has every key of an earlier one.
-    pub(crate) fn keeps_keys_of(&self, earlier: &Self) -> bool {
+    pub(crate) fn has_all_keys_of(&self, earlier: &Self) -> bool {
         let mut keys = earlier.keyring.keys.iter();
-        rules::r21_accepts_snapshot(keys.all(|(id, key)| self.key_of(*id) == Some(key)))
+        rules::r21_accepts_snapshot(keys.all(|(id, key)| self.member_key(*id) == Some(key)))
     }
 
-    /// Whether the signature is its signer's. A key does not count for a member that a leader has
-    /// given another name or role.
-    pub(crate) fn verifies(&self, scheme: &dyn Scheme, signed: &Signed) -> bool {
+    /// A key does not count if a leader has since given its member another name or role.
+    pub(crate) fn is_signature_valid(
+        &self,
+        scheme: &dyn SignatureScheme,
+        signed: &SignedStatement,
+    ) -> bool {
         let cluster = self.configuration.cluster;
-        self.key_of(signed.by).is_some_and(|k| {
-            (self.configuration.member(k.member).is_none() || self.fits(k))
-                && rules::r21_signature_counts(signed.is_valid(scheme, cluster, &k.key))
+        self.member_key(signed.signer).is_some_and(|k| {
+            (self.configuration.member(k.member).is_none() || self.key_matches_configuration(k))
+                && rules::r21_accepts_signature(signed.is_valid(scheme, cluster, &k.key))
         })
     }
 
-    fn fits(&self, key: &MemberKey) -> bool {
+    fn key_matches_configuration(&self, key: &MemberKey) -> bool {
         let member = self.configuration.member(key.member);
         member.is_some_and(|m| m.name == key.name && m.role == key.role)
     }
 
     fn has_site_key(&self, member: MemberId) -> bool {
-        self.key_of(member).is_some_and(|k| k.role == Role::Site)
+        self.member_key(member).is_some_and(|k| k.role == Role::Site)
     }
 
-    /// Whether a member may confirm a power-off or vouch for a key: only a voting site may.
+    /// Only a voting site may confirm a power-off or vouch for a key.
     pub(crate) fn may_attest(&self, member: MemberId) -> bool {
         self.has_site_key(member) && self.configuration.is_voter(member)
     }
 
-    /// Whether a vote proves a power-off. An arbitrator has no fence device, so its vote does not.
+    /// An arbitrator has no fence device, so its vote never proves a power-off.
     pub(crate) fn proves_power_off(&self, vote: &FenceVote) -> bool {
         vote.basis == Proof::Fenced && rules::r21_vote_proves_power_off(self.may_attest(vote.voter))
     }
 
-    /// Whether the verified statements in `signed` authorize an operation.
-    pub(crate) fn authorize(&self, op: &Op, signed: &[&Signed]) -> Result<(), Denied> {
-        let said_by = |by| signed.iter().filter(move |s| s.by == by).map(|s| &s.statement);
-        let owner_said = |session: &SessionId| {
-            let owner = self.keyring.owners.get(session);
-            owner.map(|by| said_by(*by)).ok_or(Denied::Stale(Skip::OwnerGone))
+    /// The caller must have verified the signatures in `signed`.
+    pub(crate) fn authorize(
+        &self,
+        op: &Op,
+        signed: &[&SignedStatement],
+    ) -> Result<(), AuthorizationError> {
+        let statements_by =
+            |signer| signed.iter().filter(move |s| s.signer == signer).map(|s| &s.statement);
+        let owner_statements = |session: &SessionId| {
+            let owner = self.keyring.session_owners.get(session);
+            owner
+                .map(|signer| statements_by(*signer))
+                .ok_or(AuthorizationError::Stale(SkipReason::OwnerGone))
         };
         match op {
             Op::OpenSession { site, incarnation, supersedes } => {
                 let opening = signed.iter().find_map(|s| match &s.statement {
-                    Statement::Open { incarnation: i, supersedes: old, after }
-                        if (i, old) == (incarnation, supersedes)
-                            && self.key_of(s.by).is_some_and(|k| k.name == *site) =>
+                    Statement::Open {
+                        incarnation: i,
+                        supersedes: old,
+                        previous: previous_session,
+                    } if (i, old) == (incarnation, supersedes)
+                        && self.member_key(s.signer).is_some_and(|k| k.name == *site) =>
                     {
-                        Some((s.by, *after))
+                        Some((s.signer, *previous_session))
                     }
                     _ => None,
                 });
                 match opening {
-                    Some((by, after)) => self.may_open(by, after, *supersedes),
-                    None => require(false, Forgery::Opening),
+                    Some((signer, previous_session)) => {
+                        self.authorize_open_session(signer, previous_session, *supersedes)
+                    }
+                    None => require_signature(false, Forgery::SessionOpen),
                 }
             }
             Op::CloseSession { session } => {
-                let closed = owner_said(session)?.any(|s| *s == Statement::Close(*session));
-                require(closed, Forgery::Closing)
+                let closed = owner_statements(session)?.any(|s| *s == Statement::Close(*session));
+                require_signature(closed, Forgery::SessionClose)
             }
             Op::Release { ticket, session, term } => {
-                let released = owner_said(session)?.any(|s| {
-                    matches!(s, Statement::Release { session: of, tickets }
-                        if of == session && tickets.contains(&(*ticket, *term)))
+                let released = owner_statements(session)?.any(|s| {
+                    matches!(s, Statement::Release { session: released_by, tickets }
+                        if released_by == session && tickets.contains(&(*ticket, *term)))
                 });
-                require(released, Forgery::Release)
+                require_signature(released, Forgery::Release)
             }
             Op::Expire { votes, .. } | Op::ExpireTicket { votes, .. } => {
-                let given = |v: &FenceVote| said_by(v.voter).any(|s| *s == Statement::Vote(*v));
-                require(votes.iter().all(given), Forgery::Vote)
+                let is_signed =
+                    |v: &FenceVote| statements_by(v.voter).any(|s| *s == Statement::Vote(*v));
+                require_signature(votes.iter().all(is_signed), Forgery::Vote)
             }
             Op::ConfirmDown { session, proof, .. } => {
-                let down = Statement::Down { session: *session, proof: *proof };
-                require(self.attested(&down, signed)?, Forgery::PowerOff)
+                let down = Statement::ConfirmDown { session: *session, proof: *proof };
+                require_signature(self.is_attested(&down, signed)?, Forgery::PowerOff)
             }
             Op::AddKey(key) => {
-                let first = self.key_of(key.member).is_none_or(|known| known == key);
-                require(first, Forgery::SecondKey)?;
-                let vouched = self.attested(&Statement::Vouch(key.clone()), signed)?;
-                require(vouched, Forgery::NewKey)
+                let is_first_key = self.member_key(key.member).is_none_or(|known| known == key);
+                require_signature(is_first_key, Forgery::SecondKey)?;
+                let vouched = self.is_attested(&Statement::Vouch(key.clone()), signed)?;
+                require_signature(vouched, Forgery::NewKey)
             }
-            // These speak for no member.
+            // These operations are not made on behalf of a member, so they need no signature.
             Op::Grant { .. }
             | Op::Handover { .. }
             | Op::CancelHandover { .. }
@@ -155,7 +168,7 @@ impl Registry {
             | Op::RemoveTicket { .. }
             | Op::Hold { .. }
             | Op::Resume { .. }
-            | Op::Propose { .. }
+            | Op::ProposeTakeover { .. }
             | Op::SetAttribute { .. }
             | Op::RecordSite { .. }
             | Op::RecordTicket { .. }
@@ -165,47 +178,56 @@ impl Registry {
         }
     }
 
-    fn may_open(
+    fn authorize_open_session(
         &self,
-        by: MemberId,
-        after: Option<SessionId>,
+        signer: MemberId,
+        previous_session: Option<SessionId>,
         supersedes: Option<SessionId>,
-    ) -> Result<(), Denied> {
-        let inherits = supersedes
+    ) -> Result<(), AuthorizationError> {
+        let inherited = supersedes
             .filter(|old| self.session(*old).is_some_and(|s| s.state == SessionState::Open));
-        let owner = |old| self.keyring.owners.get(&old).copied();
-        if !self.may_attest(by) {
-            Err(Denied::Stale(Skip::SignerNotVoting))
-        } else if !rules::r21_opening_is_fresh(after == self.last_opened_by(by)) {
-            Err(Denied::Stale(Skip::OpeningOutdated))
-        } else if inherits.is_some_and(|old| !rules::r21_may_supersede(owner(old), by)) {
-            Err(Denied::Stale(Skip::EarlierStoreHasSession))
+        let owner = |old| self.keyring.session_owners.get(&old).copied();
+        if !self.may_attest(signer) {
+            Err(AuthorizationError::Stale(SkipReason::SignerNotVoting))
+        } else if !rules::r21_opening_is_fresh(
+            previous_session == self.last_session_opened_by(signer),
+        ) {
+            Err(AuthorizationError::Stale(SkipReason::OpeningOutdated))
+        } else if inherited.is_some_and(|old| !rules::r21_may_supersede(owner(old), signer)) {
+            Err(AuthorizationError::Stale(SkipReason::EarlierStoreHasSession))
         } else {
             Ok(())
         }
     }
 
-    /// Whether a site has signed this statement.
-    fn attested(&self, statement: &Statement, signed: &[&Signed]) -> Result<bool, Denied> {
-        match signed.iter().find(|s| s.statement == *statement && self.has_site_key(s.by)) {
-            Some(s) if !self.may_attest(s.by) => Err(Denied::Stale(Skip::SignerNotVoting)),
+    /// Returns true if a site has signed `statement`. Fails if that site is not a voter.
+    fn is_attested(
+        &self,
+        statement: &Statement,
+        signed: &[&SignedStatement],
+    ) -> Result<bool, AuthorizationError> {
+        match signed.iter().find(|s| s.statement == *statement && self.has_site_key(s.signer)) {
+            Some(s) if !self.may_attest(s.signer) => {
+                Err(AuthorizationError::Stale(SkipReason::SignerNotVoting))
+            }
             found => Ok(found.is_some()),
         }
     }
 
-    /// Records the owner of a session that was just opened.
-    pub(super) fn note_owner(&mut self, session: SessionId) {
-        if let Some(by) = self.session(session).and_then(|s| self.configuration.id_of(&s.site)) {
-            self.keyring.owners.insert(session, by);
-            self.keyring.opened.insert(by, session);
+    pub(super) fn record_session_owner(&mut self, session: SessionId) {
+        if let Some(signer) =
+            self.session(session).and_then(|s| self.configuration.member_id(&s.site))
+        {
+            self.keyring.session_owners.insert(session, signer);
+            self.keyring.last_opened.insert(signer, session);
         }
     }
 
-    pub(super) fn add_key(&mut self, key: &MemberKey) -> Result<Event, Skip> {
-        if !self.fits(key) || self.key_of(key.member) == Some(key) {
-            return Err(Skip::NeedsNoKey(key.name.clone()));
+    pub(super) fn add_key(&mut self, key: &MemberKey) -> Result<RegistryEvent, SkipReason> {
+        if !self.key_matches_configuration(key) || self.member_key(key.member) == Some(key) {
+            return Err(SkipReason::KeyNotNeeded(key.name.clone()));
         }
         self.keyring.keys.insert(key.member, key.clone());
-        Ok(Event::KeyAdded { member: key.name.clone() })
+        Ok(RegistryEvent::KeyAdded { member: key.name.clone() })
     }
 }

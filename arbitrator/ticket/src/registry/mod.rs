@@ -5,19 +5,19 @@
 //! mistaken. It then changes nothing, and every member reports it as skipped. Nothing that a peer
 //! sends can cause a panic here.
 //!
-//! Invariants, checked by [`Registry::invariants`]:
+//! Invariants, checked by [`Registry::assert_invariants`]:
 //! - A ticket has at most one holder, and its term only grows.
 //! - A ticket is granted only after a release or an expiry (R9).
 //! - An expiry needs fence votes from a majority of the configuration at that position in the log
 //!   (R8).
 
-mod alone;
 mod apply;
 mod data;
+mod forced;
 mod history;
 mod keys;
 mod records;
-mod rejected;
+mod rejection;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -26,25 +26,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use alone::SecondCopy;
-pub use data::Release;
-pub use history::{Change, Decision};
-pub(crate) use keys::Denied;
-pub use rejected::{Forgery, Skip};
+pub use data::ReleaseCondition;
+pub use forced::OverlapRisk;
+pub use history::{Decision, TicketChange};
+pub(crate) use keys::AuthorizationError;
+pub use rejection::{Forgery, SkipReason};
 pub use state::{
-    Event, FreeBecause, Handover, Hold, Holding, Session, SessionState, Site, Ticket, Touched,
+    ActiveGrant, FreeReason, Handover, Hold, Ownership, ProposedGrant, RegistryEvent, Session,
+    SessionState, Site, Ticket, TouchedTickets,
 };
 
-use crate::configuration::{Configuration, Founding, Role};
+use crate::configuration::{Configuration, FoundingConfiguration, Role};
 use crate::entry::{Entry, Op, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
-use crate::signature::{Scheme, Signed};
+use crate::signature::{SignatureScheme, SignedStatement};
 
-/// The registry; see the module.
+/// The replicated state machine on top of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registry {
-    applied: LogIndex,
+    last_applied: LogIndex,
     configuration: Configuration,
     config_index: ConfigIndex,
     sessions: BTreeMap<SessionId, Session>,
@@ -52,182 +53,190 @@ pub struct Registry {
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
     tickets: BTreeMap<TicketId, Box<Ticket>>,
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
-    names: BTreeMap<TicketName, TicketId>,
-    next_ticket: TicketId,
+    ticket_ids_by_name: BTreeMap<TicketName, TicketId>,
+    next_ticket_id: TicketId,
     sites: BTreeMap<MemberName, Site>,
     /// Tickets that need a holder or are in a one-move window. The leader checks them on each tick.
-    watched: BTreeSet<TicketId>,
-    /// Tickets being revoked by force: what a voter names in each answer.
-    revoking: BTreeSet<TicketId>,
+    watched_tickets: BTreeSet<TicketId>,
+    /// Tickets under a forced revoke. Indexed because each renewal response lists them.
+    revoking_tickets: BTreeSet<TicketId>,
     keyring: keys::Keyring,
 }
 
 impl Registry {
-    /// The registry after the founding entry alone.
-    pub fn new(founding: Founding) -> Self {
+    /// Returns the state after the founding entry, which has log index 1.
+    pub fn new(founding: FoundingConfiguration) -> Self {
         let keyring = keys::Keyring::new(&founding);
         Self {
-            applied: LogIndex(1),
+            last_applied: LogIndex(1),
             configuration: founding.configuration,
             config_index: ConfigIndex(1),
             sessions: BTreeMap::new(),
             tickets: BTreeMap::new(),
-            names: BTreeMap::new(),
-            next_ticket: TicketId(1),
+            ticket_ids_by_name: BTreeMap::new(),
+            next_ticket_id: TicketId(1),
             sites: BTreeMap::new(),
-            watched: BTreeSet::new(),
-            revoking: BTreeSet::new(),
+            watched_tickets: BTreeSet::new(),
+            revoking_tickets: BTreeSet::new(),
             keyring,
         }
     }
 
-    /// Index of the last entry applied.
-    pub fn applied(&self) -> LogIndex {
-        self.applied
+    pub fn last_applied(&self) -> LogIndex {
+        self.last_applied
     }
-    /// The configuration as committed.
+    /// The committed configuration. The ledger may have a newer, uncommitted one.
     pub fn configuration(&self) -> &Configuration {
         &self.configuration
     }
-    /// Index of that configuration.
     pub fn config_index(&self) -> ConfigIndex {
         self.config_index
     }
-    /// All tickets by number.
+    /// Iterates in order of ID.
     pub fn tickets(&self) -> impl Iterator<Item = &Ticket> {
         self.tickets.values().map(Box::as_ref)
     }
-    /// One ticket.
     pub fn ticket(&self, id: TicketId) -> Option<&Ticket> {
         self.tickets.get(&id).map(Box::as_ref)
     }
-    /// One ticket by name.
-    pub fn ticket_named(&self, name: &TicketName) -> Option<&Ticket> {
-        self.names.get(name).and_then(|id| self.ticket(*id))
+    pub fn ticket_by_name(&self, name: &TicketName) -> Option<&Ticket> {
+        self.ticket_ids_by_name.get(name).and_then(|id| self.ticket(*id))
     }
-    /// A session that is open, or ended and still of interest.
+    /// Also finds an ended session, as long as a lost ticket refers to it.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.get(&id)
     }
-    /// Sessions that are open.
     pub fn open_sessions(&self) -> impl Iterator<Item = (SessionId, &Session)> {
         self.sessions.iter().filter(|(_, s)| s.state == SessionState::Open).map(|(id, s)| (*id, s))
     }
-    /// The newest open session of a site.
-    pub fn session_of(&self, site: &MemberName) -> Option<SessionId> {
+    pub fn newest_open_session(&self, site: &MemberName) -> Option<SessionId> {
         self.open_sessions().filter(|(_, s)| s.site == *site).map(|(id, _)| id).last()
     }
-    /// What is known of a site beyond its membership.
+    /// `None` until a state, an attribute or a record has been set for the site.
     pub fn site(&self, name: &MemberName) -> Option<&Site> {
         self.sites.get(name)
     }
-    /// Names of the sites in the configuration, in order.
+    /// The voting sites, sorted by name.
     pub fn site_names(&self) -> Vec<MemberName> {
         let sites = self.configuration.voters.values().filter(|m| m.role == Role::Site);
         let mut names: Vec<_> = sites.map(|m| m.name.clone()).collect();
         names.sort();
         names
     }
-    /// Tickets that a session holds.
-    pub fn held_by(&self, session: SessionId) -> impl Iterator<Item = &Ticket> {
-        self.tickets().filter(move |t| t.holder().is_some_and(|h| h.0 == session))
+    pub fn tickets_held_by(&self, session: SessionId) -> impl Iterator<Item = &Ticket> {
+        self.tickets().filter(move |t| t.holder().is_some_and(|grant| grant.session == session))
     }
     /// Tickets of `session` that are being revoked by force, with their terms.
     pub fn forced_revokes(&self, session: SessionId) -> Vec<(TicketId, Term)> {
-        let back = |t: &Ticket| match &t.holding {
-            Holding::Held { session: s, term, forced_revoke: true, .. } if *s == session => {
+        let revoked_grant = |t: &Ticket| match &t.ownership {
+            Ownership::Held { session: s, term, forced_revoke: true, .. } if *s == session => {
                 Some((t.id, *term))
             }
             _ => None,
         };
-        self.revoking.iter().filter_map(|id| self.ticket(*id)).filter_map(back).collect()
+        self.revoking_tickets
+            .iter()
+            .filter_map(|id| self.ticket(*id))
+            .filter_map(revoked_grant)
+            .collect()
     }
-    /// Tickets and terms that an answer to `session` names as not extended: those that are being
-    /// revoked by force, and those that were, which its site may not know yet.
-    pub fn not_extended(&self, session: SessionId) -> BTreeSet<(TicketId, Term)> {
-        let mut all: BTreeSet<_> = self.forced_revokes(session).into_iter().collect();
-        all.extend(self.session(session).into_iter().flat_map(|s| &s.taken));
-        all
+    /// The grants that a renewal response to `session` excludes: forced revokes in progress, and
+    /// completed ones that the site may not know of yet.
+    pub fn unrenewable_grants(&self, session: SessionId) -> BTreeSet<(TicketId, Term)> {
+        let mut grants: BTreeSet<_> = self.forced_revokes(session).into_iter().collect();
+        grants.extend(self.session(session).into_iter().flat_map(|s| &s.revoked_grants));
+        grants
     }
-    /// Tickets that want a holder or wait out a one-move window.
-    pub fn watched(&self) -> impl Iterator<Item = &Ticket> {
-        self.watched.iter().filter_map(|id| self.ticket(*id))
+    /// Tickets that need a holder or are in a one-move window.
+    pub fn watched_tickets(&self) -> impl Iterator<Item = &Ticket> {
+        self.watched_tickets.iter().filter_map(|id| self.ticket(*id))
     }
 
-    /// Bytes for a snapshot.
     pub fn to_bytes(&self) -> Vec<u8> {
         postcard::to_stdvec(self).expect("a registry has only plain data")
     }
-    /// A registry from a snapshot's bytes. One that breaks an invariant is refused.
+    /// Decodes a snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are malformed or the decoded registry breaks an invariant.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, postcard::Error> {
         let registry: Self = postcard::from_bytes(bytes)?;
-        registry.check().map_err(|_| postcard::Error::DeserializeBadEncoding)?;
+        registry.check_invariants().map_err(|_| postcard::Error::DeserializeBadEncoding)?;
         Ok(registry)
     }
 
     /// Applies the next entry. Entries must come in order, without gaps.
     ///
     /// # Panics
-    /// When the entry is not the next one: the ledger is broken and nothing may follow.
-    pub fn apply_signed(&mut self, entry: &Entry, scheme: &dyn Scheme) -> Vec<Event> {
+    /// Panics if the entry is out of order, which means that the ledger is broken.
+    pub fn apply_signed(
+        &mut self,
+        entry: &Entry,
+        scheme: &dyn SignatureScheme,
+    ) -> Vec<RegistryEvent> {
         let ops = if let Payload::Batch(ops) = &entry.payload { ops.as_slice() } else { &[] };
         // An honest leader writes no bad signature, so stop verifying at the first one.
-        let signed = ops.iter().filter_map(Op::signed).take_while(|s| self.verifies(scheme, s));
-        let signed: Vec<&Signed> = signed.collect();
-        self.apply_if(entry, |registry, op| registry.authorize(op, &signed))
+        let signed =
+            ops.iter().filter_map(Op::as_signed).take_while(|s| self.is_signature_valid(scheme, s));
+        let signed: Vec<&SignedStatement> = signed.collect();
+        self.apply_with_authorizer(entry, |registry, op| registry.authorize(op, &signed))
     }
 
     /// Applies the next entry as if it had every signature that it needs.
     ///
     /// Use it only for an entry that the caller has made itself: a trial, a forced grant, or a step
     /// of a model. Entries from the ledger go through [`Self::apply_signed`].
-    pub fn apply_trusted(&mut self, entry: &Entry) -> Vec<Event> {
-        self.apply_if(entry, |_, _| Ok(()))
+    pub fn apply_trusted(&mut self, entry: &Entry) -> Vec<RegistryEvent> {
+        self.apply_with_authorizer(entry, |_, _| Ok(()))
     }
 
-    /// The registry as it will be after an entry whose signatures are still to be added.
-    pub(crate) fn after(&self, entry: &Entry) -> Self {
+    /// Returns a copy with `entry` applied, without checking signatures.
+    pub(crate) fn preview_entry(&self, entry: &Entry) -> Self {
         let mut registry = self.clone();
         registry.apply_trusted(entry);
         registry
     }
 
-    fn apply_if(
+    fn apply_with_authorizer(
         &mut self,
         entry: &Entry,
-        authorize: impl Fn(&Self, &Op) -> Result<(), Denied>,
-    ) -> Vec<Event> {
-        assert_eq!(entry.index, self.applied.next(), "entries are applied in order (R7)");
-        self.applied = entry.index;
+        authorize: impl Fn(&Self, &Op) -> Result<(), AuthorizationError>,
+    ) -> Vec<RegistryEvent> {
+        assert_eq!(entry.index, self.last_applied.next(), "entries are applied in order (R7)");
+        self.last_applied = entry.index;
         let mut events = Vec::new();
         // Only `new` reads founding keys, so a second founding entry cannot replace any.
-        if let Some(c) = entry.payload.configuration() {
-            let removed = self.configuration.removed_by(c).cloned();
-            self.configuration = c.clone();
+        if let Some(configuration) = entry.payload.configuration() {
+            let removed = self.configuration.member_removed_by(configuration).cloned();
+            self.configuration = configuration.clone();
             self.config_index = ConfigIndex(entry.index.0);
-            events.push(Event::ConfigurationChanged { index: self.config_index });
-            events.extend(removed.map(|name| Event::MemberRemoved { name }));
+            events.push(RegistryEvent::ConfigurationChanged { index: self.config_index });
+            events.extend(removed.map(|name| RegistryEvent::MemberRemoved { name }));
         } else if let Payload::Batch(ops) = &entry.payload {
-            for (n, op) in ops.iter().enumerate().filter(|(_, op)| op.signed().is_none()) {
-                let skipped = |why| Event::Skipped { op: n, why };
+            for (op_index, op) in ops.iter().enumerate().filter(|(_, op)| op.as_signed().is_none())
+            {
+                let skipped = |reason| RegistryEvent::Skipped { op_index, reason };
                 events.push(match authorize(self, op) {
                     Ok(()) => self.apply_op(entry, op).unwrap_or_else(skipped),
-                    Err(Denied::Stale(why)) => skipped(why),
-                    Err(Denied::Forged(what)) => Event::Forged { op: n, what },
+                    Err(AuthorizationError::Stale(reason)) => skipped(reason),
+                    Err(AuthorizationError::Forged(forgery)) => {
+                        RegistryEvent::Forged { op_index, forgery }
+                    }
                 });
             }
-            self.forget_ended_sessions();
-            self.note_unsettled(&Touched::by(&events));
+            self.prune_ended_sessions();
+            self.update_ticket_indexes(&TouchedTickets::from_events(&events));
         }
         events
     }
 
     /// Updates `watched` and `revoking`. Only the touched tickets can have changed, so an entry
     /// about one of 10,000 tickets does not scan the others.
-    fn note_unsettled(&mut self, touched: &Touched) {
+    fn update_ticket_indexes(&mut self, touched: &TouchedTickets) {
         if touched.all {
-            self.watched.clear();
-            self.revoking.clear();
+            self.watched_tickets.clear();
+            self.revoking_tickets.clear();
         }
         let ids: Vec<TicketId> = if touched.all {
             self.tickets.keys().copied().collect()
@@ -236,61 +245,73 @@ impl Registry {
         };
         for id in ids {
             let t = self.tickets.get(&id).map(Box::as_ref);
-            put(&mut self.watched, id, t.is_some_and(Ticket::is_watched));
-            put(&mut self.revoking, id, t.is_some_and(Ticket::is_in_forced_revoke));
+            set_membership(&mut self.watched_tickets, id, t.is_some_and(Ticket::is_watched));
+            set_membership(
+                &mut self.revoking_tickets,
+                id,
+                t.is_some_and(Ticket::is_in_forced_revoke),
+            );
         }
     }
 
     /// Ended sessions are kept only while a lost ticket points at them.
-    fn forget_ended_sessions(&mut self) {
+    fn prune_ended_sessions(&mut self) {
         if self.sessions.values().all(|s| s.state == SessionState::Open) {
             return;
         }
-        let wanted: BTreeSet<SessionId> = self
+        let referenced: BTreeSet<SessionId> = self
             .tickets
             .values()
-            .filter_map(|t| match &t.holding {
-                Holding::Free { because: FreeBecause::Lost { session, .. }, .. } => Some(*session),
+            .filter_map(|t| match &t.ownership {
+                Ownership::Free { reason: FreeReason::Lost { session, .. }, .. } => Some(*session),
                 _ => None,
             })
             .collect();
-        self.sessions.retain(|id, s| s.state == SessionState::Open || wanted.contains(id));
-        self.keyring.owners.retain(|id, _| self.sessions.contains_key(id));
+        self.sessions.retain(|id, s| s.state == SessionState::Open || referenced.contains(id));
+        self.keyring.session_owners.retain(|id, _| self.sessions.contains_key(id));
     }
 
-    /// Asserts what must hold after every entry.
+    /// Checks the invariants that must hold after every entry.
     ///
     /// # Panics
-    /// When an invariant is broken.
-    pub fn invariants(&self) {
-        assert_eq!(self.check(), Ok(()));
+    ///
+    /// Panics if an invariant is broken.
+    pub fn assert_invariants(&self) {
+        assert_eq!(self.check_invariants(), Ok(()));
     }
 
-    /// The first invariant that does not hold.
-    fn check(&self) -> Result<(), &'static str> {
-        let holds = |ok: bool, what| if ok { Ok(()) } else { Err(what) };
+    /// The error names the first broken invariant.
+    fn check_invariants(&self) -> Result<(), &'static str> {
+        let ensure = |ok: bool, invariant| if ok { Ok(()) } else { Err(invariant) };
         for (id, t) in &self.tickets {
-            holds(*id == t.id && *id < self.next_ticket, "tickets have their numbers")?;
-            holds(self.names.get(&t.name) == Some(id), "names and tickets agree")?;
-            holds(t.history.len() <= limits::HISTORY_PER_TICKET, "the history is bounded")?;
-            if let Holding::Held { session, site, term, .. } = &t.holding {
+            ensure(*id == t.id && *id < self.next_ticket_id, "ticket IDs are consistent")?;
+            ensure(self.ticket_ids_by_name.get(&t.name) == Some(id), "names and tickets agree")?;
+            ensure(t.history.len() <= limits::HISTORY_PER_TICKET, "the history is bounded")?;
+            if let Ownership::Held { session, site, term, .. } = &t.ownership {
                 let s = self.sessions.get(session).ok_or("a holder's session is known")?;
-                holds(s.state == SessionState::Open, "only open sessions hold (R8)")?;
-                holds(s.site == *site, "a ticket is held by its session's site")?;
-                holds(*term == t.last_term, "the holder has the newest term (R9)")?;
-                holds(term.index() <= self.applied, "a term comes from an applied entry")?;
+                ensure(s.state == SessionState::Open, "only open sessions hold (R8)")?;
+                ensure(s.site == *site, "a ticket is held by its session's site")?;
+                ensure(*term == t.last_term, "the holder has the newest term (R9)")?;
+                ensure(term.index() <= self.last_applied, "a term comes from an applied entry")?;
             }
         }
-        let of =
-            |which: fn(&Ticket) -> bool| self.tickets().filter(move |t| which(t)).map(|t| &t.id);
-        holds(of(Ticket::is_watched).eq(&self.watched), "none is watched but those")?;
-        holds(of(Ticket::is_in_forced_revoke).eq(&self.revoking), "none is named but those")?;
-        holds(self.tickets.len() <= limits::MAX_TICKETS, "the tickets are bounded")?;
-        holds(self.names.len() == self.tickets.len(), "each name has a ticket")
+        let ids_where = |predicate: fn(&Ticket) -> bool| {
+            self.tickets().filter(move |t| predicate(t)).map(|t| &t.id)
+        };
+        ensure(
+            ids_where(Ticket::is_watched).eq(&self.watched_tickets),
+            "the watch index is exact",
+        )?;
+        ensure(
+            ids_where(Ticket::is_in_forced_revoke).eq(&self.revoking_tickets),
+            "the revoke index is exact",
+        )?;
+        ensure(self.tickets.len() <= limits::MAX_TICKETS, "the tickets are bounded")?;
+        ensure(self.ticket_ids_by_name.len() == self.tickets.len(), "each name has a ticket")
     }
 }
 
-fn put(set: &mut BTreeSet<TicketId>, id: TicketId, belongs: bool) {
+fn set_membership(set: &mut BTreeSet<TicketId>, id: TicketId, belongs: bool) {
     if belongs {
         set.insert(id);
     } else {

@@ -1,6 +1,6 @@
 //! Applies and reads the records of [`crate::report`].
 
-use super::{Event, Registry, Skip, Ticket};
+use super::{Registry, RegistryEvent, SkipReason, Ticket};
 use crate::entry::Scope;
 use crate::ids::{MemberName, TicketId};
 use crate::limits::{MAX_EVACUATION_LOCKS, MAX_VOTERS};
@@ -12,16 +12,16 @@ impl Registry {
         self.site(site)?.report.as_deref()
     }
 
-    pub(super) fn record_site(
+    pub(super) fn update_site_record(
         &mut self,
         site: &MemberName,
         update: &SiteUpdate,
-    ) -> Result<Event, Skip> {
+    ) -> Result<RegistryEvent, SkipReason> {
         if !update.is_within_bounds() {
-            return Err(Skip::ValueTooLong);
+            return Err(SkipReason::ValueTooLong);
         }
         if !self.site_names().contains(site) {
-            return Err(Skip::NoSuchSite(site.clone()));
+            return Err(SkipReason::NoSuchSite(site.clone()));
         }
         let record = self.sites.entry(site.clone()).or_default();
         let locks = &mut record.evacuation_locks;
@@ -30,28 +30,28 @@ impl Registry {
             SiteUpdate::EvacuationLock { id, note: None } => _ = locks.remove(id),
             SiteUpdate::EvacuationLock { id, note: Some(note) } => {
                 if locks.len() >= MAX_EVACUATION_LOCKS && !locks.contains_key(id) {
-                    return Err(Skip::TooManyEvacuations);
+                    return Err(SkipReason::TooManyEvacuations);
                 }
                 locks.insert(*id, note.clone());
             }
         }
-        Ok(Event::Recorded { scope: Scope::Site(site.clone()) })
+        Ok(RegistryEvent::RecordUpdated { scope: Scope::Site(site.clone()) })
     }
 
-    pub(super) fn record_ticket(
+    pub(super) fn update_ticket_record(
         &mut self,
         ticket: TicketId,
         site: &MemberName,
         update: &TicketUpdate,
-    ) -> Result<Event, Skip> {
+    ) -> Result<RegistryEvent, SkipReason> {
         if !update.is_within_bounds() {
-            return Err(Skip::ValueTooLong);
+            return Err(SkipReason::ValueTooLong);
         }
         let sites = self.site_names();
         if !sites.contains(site) {
-            return Err(Skip::NoSuchSite(site.clone()));
+            return Err(SkipReason::NoSuchSite(site.clone()));
         }
-        let records = &mut self.known(ticket)?.records;
+        let records = &mut self.ticket_mut(ticket)?.records;
         let record = records.entry(site.clone()).or_default();
         match update.clone() {
             TicketUpdate::Start(start) => record.start = start,
@@ -60,11 +60,12 @@ impl Registry {
             TicketUpdate::Diverged(diverged) => record.diverged = diverged,
             TicketUpdate::Evacuated(evacuated) => record.evacuated = evacuated,
             TicketUpdate::DrilledAt(seconds) => record.drilled_at = Some(seconds),
-            TicketUpdate::Moved { to, took_ms } => _ = record.move_ms.insert(to, took_ms),
+            TicketUpdate::Moved { to, took_ms } => _ = record.move_durations_ms.insert(to, took_ms),
         }
-        // A site without a vote may regain it, so its entries go only when the room is needed.
-        if record.move_ms.len() > MAX_VOTERS {
-            record.move_ms.retain(|to, _| sites.contains(to));
+        // A site without a vote may regain it, so its entries are dropped only when the map is
+        // full.
+        if record.move_durations_ms.len() > MAX_VOTERS {
+            record.move_durations_ms.retain(|to, _| sites.contains(to));
         }
         if **record == TicketRecord::default() {
             records.remove(site);
@@ -73,25 +74,24 @@ impl Registry {
             records.retain(|site, _| sites.contains(site));
         }
         Ok(match update {
-            TicketUpdate::Start(None) => Event::StartCleared { ticket, site: site.clone() },
-            _ => Event::Recorded { scope: Scope::TicketAt(ticket, site.clone()) },
+            TicketUpdate::Start(None) => RegistryEvent::StartCleared { ticket, site: site.clone() },
+            _ => RegistryEvent::RecordUpdated { scope: Scope::TicketAt(ticket, site.clone()) },
         })
     }
 }
 
 impl Ticket {
-    /// Returns the last start that a site has reported.
-    pub fn start_at(&self, site: &MemberName) -> Option<StartReport> {
+    pub fn start_report(&self, site: &MemberName) -> Option<StartReport> {
         self.records.get(site)?.start.clone()
     }
 
     /// Returns the fault that a site has reported. It is out of date if the site has no session.
-    pub fn fault_at(&self, site: &MemberName) -> Option<Fault> {
+    pub fn reported_fault(&self, site: &MemberName) -> Option<Fault> {
         self.records.get(site)?.fault.clone()
     }
 
     /// Returns the time of the last passed drill, in seconds since 1970.
-    pub fn drilled_at(&self) -> Option<u64> {
+    pub fn last_drill_time(&self) -> Option<u64> {
         self.records.values().filter_map(|record| record.drilled_at).max()
     }
 }

@@ -1,12 +1,12 @@
-//! What the registry knows of sessions, tickets and sites, and what applying an entry reports.
+//! The registry's sessions, tickets and sites, and the events that applying an entry produces.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Decision, Forgery, Skip};
-use crate::data::{Data, DataEvent};
-use crate::entry::{Entry, Mode, Note, Policy, Proof, Regrant, Scope, SiteState};
+use super::{Decision, Forgery, SkipReason, TicketChange};
+use crate::data::{DataEvent, ReplicationState};
+use crate::entry::{Entry, FailoverMode, Note, Policy, Proof, RegrantCondition, Scope, SiteState};
 use crate::ids::{
     AttributeName, ConfigIndex, Incarnation, LogIndex, MemberName, SessionId, Term, TicketId,
     TicketName,
@@ -15,88 +15,71 @@ use crate::limits;
 use crate::report::{SiteReport, TicketRecord};
 use crate::rules;
 
-/// One session of a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Whose.
     pub site: MemberName,
-    /// Which start of the site's agent.
     pub incarnation: Incarnation,
-    /// Open, or how it ended.
     pub state: SessionState,
-    /// The tickets that it lost to forced revokes. Its site may not know yet, however long ago that
-    /// was. So every answer names them while the session is open.
-    pub taken: BTreeSet<(TicketId, Term)>,
+    /// The grants that the session lost to forced revokes. The site may not know yet, however long
+    /// ago that was, so every renewal response lists them while the session is open.
+    pub revoked_grants: BTreeSet<(TicketId, Term)>,
 }
 
 impl Session {
-    /// Ends the session. No voter promises it any more, so its revoked tickets need not be named.
+    /// No voter promises an ended session, so its revoked grants no longer need to be listed.
     pub(super) fn end(&mut self, state: SessionState) {
         self.state = state;
-        self.taken.clear();
+        self.revoked_grants.clear();
     }
 }
 
-/// Whether a session lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionState {
-    /// It may hold tickets.
+    /// Only an open session may hold tickets.
     Open,
-    /// It ended by itself or was superseded within its site.
+    /// The site closed the session, or superseded it with a new one.
     Closed,
-    /// It was expired on this proof.
     Expired(Proof),
 }
 
-/// Who has a ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Holding {
-    /// Nobody.
+pub enum Ownership {
     Free {
-        /// Why it is free.
-        because: FreeBecause,
-        /// Whether automatic modes should find it a holder: lost or given up, but not revoked.
-        wanted: bool,
-        /// The successor that an operator named, who gets it in any mode.
+        reason: FreeReason,
+        /// True if the ticket was lost or given up, but not revoked. Automatic modes then look for
+        /// a holder.
+        needs_holder: bool,
+        /// The site that an operator named. It receives the ticket in any mode.
         successor: Option<MemberName>,
     },
-    /// A site.
     Held {
-        /// Session that holds.
         session: SessionId,
-        /// Site of that session.
         site: MemberName,
         /// Fencing token of this grant.
         term: Term,
-        /// On which proof the grant rests.
+        /// The evidence that no previous holder still runs the services.
         proof: Proof,
-        /// A handover under way.
         handover: Option<Handover>,
-        /// It is being revoked by force: no voter extends it any more.
+        /// While set, no voter extends the ticket's lease.
         forced_revoke: bool,
     },
 }
 
-/// A handover under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
-    /// The successor; nobody for a revoke.
+    /// `None` for a revoke.
     pub to: Option<MemberName>,
-    /// Who asked and why.
+    /// The requester and the reason, for operators.
     pub note: Note,
 }
 
-/// Why a ticket is free.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FreeBecause {
-    /// Never granted.
-    New,
-    /// Its holder released it.
+pub enum FreeReason {
+    NeverGranted,
     Released {
-        /// The last holder's site.
         by: MemberName,
     },
-    /// Its holder was lost.
+    /// The holder's lease ended without a release.
     Lost {
         /// The last holder's session.
         session: SessionId,
@@ -107,95 +90,99 @@ pub enum FreeBecause {
     },
 }
 
-/// Why a ticket does not move automatically.
+/// Suspends automatic moves of a ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
-    /// An operator said so.
+    /// Lasts until an operator resumes the ticket.
     Operator(Note),
-    /// It has moved automatically, and its one-move window is still open.
-    OneMove {
-        /// Entry of the move.
-        since: LogIndex,
-    },
+    /// The ticket has moved automatically, and the policy's minimum time between moves has not
+    /// passed.
+    OneMoveWindow { move_index: LogIndex },
 }
 
-/// One ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
-    /// Its number.
     pub id: TicketId,
-    /// Its name.
     pub name: TicketName,
-    /// Its policy.
     pub policy: Policy,
-    /// Who has it.
-    pub holding: Holding,
+    pub ownership: Ownership,
     /// The newest term ever granted.
     pub last_term: Term,
-    /// Why it does not move automatically, if so.
     pub hold: Option<Hold>,
-    /// What `observe` or `confirm` proposed since the last change.
-    pub proposed: Option<(MemberName, Note)>,
-    /// Attributes by site.
+    /// The choice of mode `observe` or `confirm`. The next grant clears it.
+    pub proposed_grant: Option<ProposedGrant>,
     pub attributes: BTreeMap<(MemberName, AttributeName), String>,
-    /// The records by site. They are boxed, because a map reserves room for eleven values.
+    /// Boxed, because each node of the map reserves room for eleven values.
     pub records: BTreeMap<MemberName, Box<TicketRecord>>,
-    /// When `holding` last changed, wall clock of the leader, for people.
-    pub since_ms: u64,
-    /// The last few decisions.
+    /// The leader's wall clock at the last change of ownership, for display only.
+    pub changed_at_ms: u64,
+    /// Oldest first. The oldest decision is dropped when the limit is reached.
     pub history: VecDeque<Decision>,
-    /// Its data, if it has any.
-    pub data: Option<Box<Data>>,
+    /// The replication state. `None` unless data is configured for the ticket.
+    pub data: Option<Box<ReplicationState>>,
+}
+
+/// A grant that the failover controller has chosen, but leaves to an operator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProposedGrant {
+    pub to: MemberName,
+    pub note: Note,
+}
+
+/// A ticket's holder according to the ledger. The lease may have run out since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ActiveGrant<'a> {
+    pub session: SessionId,
+    pub site: &'a MemberName,
+    pub term: Term,
 }
 
 impl Ticket {
-    /// The holder, if any: session, site and term.
-    pub fn holder(&self) -> Option<(SessionId, &MemberName, Term)> {
-        match &self.holding {
-            Holding::Held { session, site, term, .. } => Some((*session, site, *term)),
-            Holding::Free { .. } => None,
+    pub fn holder(&self) -> Option<ActiveGrant<'_>> {
+        match &self.ownership {
+            Ownership::Held { session, site, term, .. } => {
+                Some(ActiveGrant { session: *session, site, term: *term })
+            }
+            Ownership::Free { .. } => None,
         }
     }
 
     /// The proof that the policy still requires for a new grant, if any.
-    pub fn proof_missing(&self) -> Option<Regrant> {
-        let Holding::Free { because: FreeBecause::Lost { proof, .. }, .. } = &self.holding else {
+    pub fn missing_proof(&self) -> Option<RegrantCondition> {
+        let Ownership::Free { reason: FreeReason::Lost { proof, .. }, .. } = &self.ownership else {
             return None;
         };
         Some(self.policy.regrant).filter(|required| !rules::fence_proof_suffices(*required, *proof))
     }
 
-    /// Whether it should have a holder and has none.
-    pub fn wants_holder(&self) -> bool {
-        matches!(self.holding, Holding::Free { wanted: true, .. })
+    pub fn needs_holder(&self) -> bool {
+        matches!(self.ownership, Ownership::Free { needs_holder: true, .. })
     }
 
-    /// Whether the leader must check it: it needs a holder or is in a one-move window.
+    /// Returns true if the leader must check the ticket on each tick.
     pub(super) fn is_watched(&self) -> bool {
-        self.wants_holder() || matches!(self.hold, Some(Hold::OneMove { .. }))
+        self.needs_holder() || matches!(self.hold, Some(Hold::OneMoveWindow { .. }))
     }
 
-    /// Whether voters have to name it: it is being revoked by force.
     pub(super) fn is_in_forced_revoke(&self) -> bool {
-        matches!(self.holding, Holding::Held { forced_revoke: true, .. })
+        matches!(self.ownership, Ownership::Held { forced_revoke: true, .. })
     }
 
-    /// Sites that may hold it by policy, most wanted first, out of `sites`.
+    /// Returns the subset of `sites` that the policy allows, most preferred first.
     pub fn ranked_sites<'a>(&'a self, sites: &'a [MemberName]) -> Vec<&'a MemberName> {
-        if self.policy.prefer.is_empty() {
+        if self.policy.preferred_sites.is_empty() {
             sites.iter().collect()
         } else {
-            self.policy.prefer.iter().filter(|s| sites.contains(s)).collect()
+            self.policy.preferred_sites.iter().filter(|s| sites.contains(s)).collect()
         }
     }
 }
 
-/// What a site is declared to be, and its attributes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
-    /// The operator's word.
+    /// Declared by an operator.
     pub state: SiteState,
-    /// Why.
+    /// The operator's reason for `state`.
     pub note: Note,
     /// Attributes of the site as a whole.
     pub attributes: BTreeMap<AttributeName, String>,
@@ -206,37 +193,36 @@ pub struct Site {
 }
 
 impl Ticket {
-    pub(super) fn lose(
+    pub(super) fn mark_lost(
         &mut self,
         entry: &Entry,
         session: SessionId,
         site: &MemberName,
         proof: Proof,
     ) {
-        let because = FreeBecause::Lost { session, site: site.clone(), proof };
-        let handover = match &self.holding {
-            Holding::Held { handover, .. } => handover.as_ref(),
-            Holding::Free { .. } => None,
+        let reason = FreeReason::Lost { session, site: site.clone(), proof };
+        let handover = match &self.ownership {
+            Ownership::Held { handover, .. } => handover.as_ref(),
+            Ownership::Free { .. } => None,
         };
-        let wanted = handover.is_none_or(|h| h.to.is_some());
+        let needs_holder = handover.is_none_or(|h| h.to.is_some());
         let successor = handover.and_then(|h| h.to.clone());
-        self.holding = Holding::Free { because, wanted, successor };
-        self.since_ms = entry.wall_ms;
-        self.remember(entry, Change::Lost { site: site.clone(), proof });
+        self.ownership = Ownership::Free { reason, needs_holder, successor };
+        self.changed_at_ms = entry.wall_ms;
+        self.push_history(entry, TicketChange::Lost { site: site.clone(), proof });
     }
 
-    pub(super) fn remember(&mut self, entry: &Entry, what: Change) {
+    pub(super) fn push_history(&mut self, entry: &Entry, change: TicketChange) {
         if self.history.len() >= limits::HISTORY_PER_TICKET {
             self.history.pop_front();
         }
-        self.history.push_back(Decision { index: entry.index, wall_ms: entry.wall_ms, what });
+        self.history.push_back(Decision { index: entry.index, wall_ms: entry.wall_ms, change });
     }
 }
 
-/// What applying an entry did; the same on every member.
+/// An effect of applying an entry. All members derive the same events.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)] // the fields repeat those of the operations
-pub enum Event {
+pub enum RegistryEvent {
     ConfigurationChanged {
         index: ConfigIndex,
     },
@@ -253,7 +239,7 @@ pub enum Event {
         session: SessionId,
         site: MemberName,
         proof: Proof,
-        tickets: usize,
+        lost_tickets: usize,
     },
     Granted {
         ticket: TicketId,
@@ -268,7 +254,7 @@ pub enum Event {
         site: MemberName,
         term: Term,
     },
-    HandoverBegun {
+    HandoverStarted {
         ticket: TicketId,
         term: Term,
         from: MemberName,
@@ -279,7 +265,7 @@ pub enum Event {
         term: Term,
         note: Note,
     },
-    ForcedRevokeBegun {
+    ForcedRevokeStarted {
         ticket: TicketId,
         term: Term,
     },
@@ -306,13 +292,13 @@ pub enum Event {
     Proposed {
         ticket: TicketId,
         to: MemberName,
-        mode: Mode,
+        mode: FailoverMode,
     },
     AttributeSet {
         scope: Scope,
         name: AttributeName,
     },
-    Recorded {
+    RecordUpdated {
         scope: Scope,
     },
     /// An operator has cleared a failed start, so the site may try again.
@@ -325,85 +311,80 @@ pub enum Event {
         state: SiteState,
     },
     /// An operation was not valid, and changed nothing.
-    #[serde(skip)] // no history keeps it
+    #[serde(skip)] // never written to the history
     Skipped {
-        op: usize,
-        why: Skip,
+        op_index: usize,
+        reason: SkipReason,
     },
     KeyAdded {
         member: MemberName,
     },
-    /// An operation without the signature that it needs; nothing changed by it (R21).
+    /// An operation lacked a required signature, and changed nothing (R21).
     Forged {
-        op: usize,
-        what: Forgery,
+        op_index: usize,
+        forgery: Forgery,
     },
     Data {
         ticket: TicketId,
-        what: DataEvent,
+        event: DataEvent,
     },
-    /// An operator has removed a member for good.
+    /// An operator has removed a member permanently.
     MemberRemoved {
-        /// Its name.
         name: MemberName,
     },
 }
 
 /// The tickets that entries may have changed. Any index of tickets must update these.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
-    /// All tickets: a session began or ended, or the registry was replaced.
+pub struct TouchedTickets {
+    /// Set if a session started or ended, or the registry was replaced.
     pub all: bool,
-    /// These.
     pub tickets: BTreeSet<TicketId>,
 }
 
-impl Touched {
-    /// Everything.
-    pub fn everything() -> Self {
+impl TouchedTickets {
+    pub fn all() -> Self {
         Self { all: true, tickets: BTreeSet::new() }
     }
 
-    /// What these events touched.
-    pub fn by(events: &[Event]) -> Self {
+    pub fn from_events(events: &[RegistryEvent]) -> Self {
         let mut touched = Self::default();
         for event in events {
-            touched.add(event);
+            touched.add_event(event);
         }
         touched
     }
 
-    /// Adds the tickets that this event touched.
-    pub fn add(&mut self, event: &Event) {
+    pub fn add_event(&mut self, event: &RegistryEvent) {
         match event {
-            Event::SessionOpened { .. }
-            | Event::SessionClosed { .. }
-            | Event::SessionExpired { .. }
-            | Event::ProofImproved { .. } => self.all = true,
-            Event::Granted { ticket, .. }
-            | Event::Released { ticket, .. }
-            | Event::HandoverBegun { ticket, .. }
-            | Event::HandoverCancelled { ticket, .. }
-            | Event::ForcedRevokeBegun { ticket, .. }
-            | Event::TicketLost { ticket, .. }
-            | Event::TicketSet { ticket }
-            | Event::TicketRemoved { ticket, .. }
-            | Event::HoldChanged { ticket }
-            | Event::Proposed { ticket, .. }
-            | Event::StartCleared { ticket, .. }
-            | Event::Recorded { scope: Scope::TicketAt(ticket, _) }
-            | Event::AttributeSet { scope: Scope::TicketAt(ticket, _), .. } => {
+            RegistryEvent::SessionOpened { .. }
+            | RegistryEvent::SessionClosed { .. }
+            | RegistryEvent::SessionExpired { .. }
+            | RegistryEvent::ProofImproved { .. } => self.all = true,
+            RegistryEvent::Granted { ticket, .. }
+            | RegistryEvent::Released { ticket, .. }
+            | RegistryEvent::HandoverStarted { ticket, .. }
+            | RegistryEvent::HandoverCancelled { ticket, .. }
+            | RegistryEvent::ForcedRevokeStarted { ticket, .. }
+            | RegistryEvent::TicketLost { ticket, .. }
+            | RegistryEvent::TicketSet { ticket }
+            | RegistryEvent::TicketRemoved { ticket, .. }
+            | RegistryEvent::HoldChanged { ticket }
+            | RegistryEvent::Proposed { ticket, .. }
+            | RegistryEvent::StartCleared { ticket, .. }
+            | RegistryEvent::RecordUpdated { scope: Scope::TicketAt(ticket, _) }
+            | RegistryEvent::AttributeSet { scope: Scope::TicketAt(ticket, _), .. } => {
                 self.tickets.insert(*ticket);
             }
-            Event::ConfigurationChanged { .. }
-            | Event::Recorded { scope: Scope::Site(_) }
-            | Event::AttributeSet { scope: Scope::Site(_), .. }
-            | Event::SiteDeclared { .. }
-            | Event::MemberRemoved { .. }
-            | Event::Data { .. }
-            | Event::KeyAdded { .. }
-            | Event::Forged { .. }
-            | Event::Skipped { .. } => {}
+            RegistryEvent::ConfigurationChanged { .. }
+            | RegistryEvent::RecordUpdated { scope: Scope::Site(_) }
+            | RegistryEvent::AttributeSet { scope: Scope::Site(_), .. }
+            | RegistryEvent::SiteDeclared { .. }
+            | RegistryEvent::MemberRemoved { .. }
+            | RegistryEvent::Data { .. }
+            | RegistryEvent::KeyAdded { .. }
+            | RegistryEvent::Forged { .. }
+            | RegistryEvent::Skipped { .. } => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Watches all members at once and knows every entry that was ever final.
+//! Checks Raft's safety properties across all members.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use super::{Envelope, Node};
 
 /// The state machine of the rig: all entries applied, each as Raft term and fingerprint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Applied(Vec<(u64, u64)>);
+pub(crate) struct AppliedEntries(Vec<(u64, u64)>);
 
-impl Applied {
-    pub(crate) fn last(&self) -> LogIndex {
+impl AppliedEntries {
+    pub(crate) fn last_index(&self) -> LogIndex {
         LogIndex(self.0.len() as u64)
     }
 
     pub(crate) fn apply(&mut self, e: &Entry) {
-        assert_eq!(e.index, self.last().next(), "entries are applied in order");
+        assert_eq!(e.index, self.last_index().next(), "entries are applied in order");
         self.0.push(fingerprint(e));
     }
 }
@@ -32,34 +32,34 @@ fn fingerprint(e: &Entry) -> (u64, u64) {
     (e.raft_term.0, hash)
 }
 
-/// What was ever true of the whole.
+/// The history of the whole cluster, which outlives crashes of members.
 #[derive(Default)]
 pub(crate) struct Oracle {
-    /// Every entry that was ever final, anywhere.
-    finals: Vec<(u64, u64)>,
+    /// The Raft term and fingerprint of every entry that any member has committed.
+    committed: Vec<(u64, u64)>,
     leaders: BTreeMap<RaftTerm, MemberId>,
     votes: BTreeMap<(MemberId, RaftTerm), MemberId>,
-    commits: BTreeMap<MemberId, LogIndex>,
-    /// Snapshots that came from a leader, and times that a log's end was replaced.
-    pub(crate) installed: usize,
-    pub(crate) truncated: usize,
+    commit_indexes: BTreeMap<MemberId, LogIndex>,
+    /// Excludes snapshots that a member loads from its own journal.
+    pub(crate) snapshots_installed: usize,
+    pub(crate) log_truncations: usize,
 }
 
 impl Oracle {
-    pub(crate) fn final_entries(&self) -> usize {
-        self.finals.len()
+    pub(crate) fn committed_count(&self) -> usize {
+        self.committed.len()
     }
 
-    pub(crate) fn elections(&self) -> usize {
+    pub(crate) fn election_count(&self) -> usize {
         self.leaders.len()
     }
 
-    pub(crate) fn restarted(&mut self, id: MemberId) {
-        self.commits.remove(&id);
+    pub(crate) fn on_crash(&mut self, id: MemberId) {
+        self.commit_indexes.remove(&id);
     }
 
-    /// One vote per Raft term, counted when the vote leaves.
-    pub(crate) fn leaves(&mut self, e: &Envelope) {
+    /// A member votes once per Raft term. A vote counts from the moment it is sent.
+    pub(crate) fn check_sent_vote(&mut self, e: &Envelope) {
         if let LedgerMessage::VoteReply { raft_term, granted: true } = e.message {
             let to = *self.votes.entry((e.from, raft_term)).or_insert(e.to);
             assert_eq!(to, e.to, "one vote: {} voted twice in Raft term {raft_term}", e.from);
@@ -67,68 +67,68 @@ impl Oracle {
     }
 
     /// Election safety and leader completeness.
-    pub(crate) fn led(&mut self, id: MemberId, l: &Ledger) {
-        let first = *self.leaders.entry(l.raft_term()).or_insert(id);
-        assert_eq!(first, id, "election safety: two leaders in Raft term {}", l.raft_term());
-        let covered = l.snapshot().map_or(0, |s| s.last_index.0);
-        for (index, of) in (1..).map(LogIndex).zip(&self.finals) {
-            let here = l.entry(index).map(fingerprint);
-            let has = here == Some(*of) || (here.is_none() && index.0 <= covered);
+    pub(crate) fn check_new_leader(&mut self, id: MemberId, ledger: &Ledger) {
+        let first = *self.leaders.entry(ledger.raft_term()).or_insert(id);
+        assert_eq!(first, id, "election safety: two leaders in Raft term {}", ledger.raft_term());
+        let covered = ledger.snapshot().map_or(0, |s| s.last_index.0);
+        for (index, expected) in (1..).map(LogIndex).zip(&self.committed) {
+            let actual = ledger.entry(index).map(fingerprint);
+            let has = actual == Some(*expected) || (actual.is_none() && index.0 <= covered);
             assert!(has, "leader completeness: leader {id} lacks final entry {index}");
         }
     }
 
-    /// State machine safety: whoever applies, applies the same.
-    pub(crate) fn applied(&mut self, id: MemberId, applied: &Applied) {
-        let both = applied.0.len().min(self.finals.len());
-        let same = applied.0[..both] == self.finals[..both];
+    /// State machine safety: all members apply the same entries.
+    pub(crate) fn check_applied(&mut self, id: MemberId, applied: &AppliedEntries) {
+        let common_len = applied.0.len().min(self.committed.len());
+        let same = applied.0[..common_len] == self.committed[..common_len];
         assert!(same, "state machine safety: {id} applied something else");
-        self.finals.extend_from_slice(&applied.0[both..]);
+        self.committed.extend_from_slice(&applied.0[common_len..]);
     }
 
-    /// What must hold after every event at `id`.
-    pub(crate) fn check(
+    /// Runs after every event at member `id`.
+    pub(crate) fn check_invariants(
         &mut self,
         id: MemberId,
         log_changed: bool,
         nodes: &BTreeMap<MemberId, Node>,
     ) {
         let node = &nodes[&id];
-        let l = node.ledger.as_ref().unwrap();
-        l.invariants();
-        let commit = self.commits.entry(id).or_default();
-        assert!(l.commit() >= *commit, "commit never back: {id}");
-        *commit = l.commit();
-        assert_eq!(node.applied.last(), l.commit(), "{id}: commits are announced");
+        let ledger = node.ledger.as_ref().unwrap();
+        ledger.assert_invariants();
+        let commit = self.commit_indexes.entry(id).or_default();
+        assert!(ledger.commit_index() >= *commit, "commit index decreased: {id}");
+        *commit = ledger.commit_index();
+        assert_eq!(node.applied.last_index(), ledger.commit_index(), "{id}: commits are announced");
         if log_changed {
             let others = nodes.iter().filter(|(other, _)| **other != id);
             for (other, o) in others.filter_map(|(other, n)| Some((other, n.ledger.as_ref()?))) {
-                log_matching((id, l), (*other, o));
+                assert_log_matching((id, ledger), (*other, o));
             }
         }
     }
 }
 
 /// Two logs that agree on Raft term at one index are equal in everything before.
-fn log_matching(a: (MemberId, &Ledger), b: (MemberId, &Ledger)) {
+fn assert_log_matching(a: (MemberId, &Ledger), b: (MemberId, &Ledger)) {
     let mut index = a.1.last_index().min(b.1.last_index());
-    let mut met = false;
+    let mut terms_matched = false;
     while let (Some(x), Some(y)) = (a.1.entry(index), b.1.entry(index)) {
-        met |= x.raft_term == y.raft_term;
-        assert!(!met || x == y, "log matching: {} and {} differ at {index}", a.0, b.0);
+        terms_matched |= x.raft_term == y.raft_term;
+        assert!(!terms_matched || x == y, "log matching: {} and {} differ at {index}", a.0, b.0);
         index = index.prev();
     }
 }
 
-pub(crate) fn show_record(r: &LedgerRecord) -> String {
+pub(crate) fn format_record(r: &LedgerRecord) -> String {
     match r {
         LedgerRecord::HardState(h) => {
             let vote = h.voted_for.map_or("nobody".to_owned(), |v| v.to_string());
             format!("write Raft term {} vote {vote}", h.raft_term)
         }
         LedgerRecord::Entries(e) => {
-            let show = |e: &Entry| {
-                let what = match &e.payload {
+            let format_entry = |e: &Entry| {
+                let payload = match &e.payload {
                     Payload::Noop => "noop".to_owned(),
                     Payload::Batch(_) => "batch".to_owned(),
                     Payload::Founding(_) | Payload::Configuration(_) => {
@@ -143,9 +143,9 @@ pub(crate) fn show_record(r: &LedgerRecord) -> String {
                         format!("voters {}{learners}", list(c.voters.keys().collect()))
                     }
                 };
-                format!("[{}@{} {what}]", e.index, e.raft_term)
+                format!("[{}@{} {payload}]", e.index, e.raft_term)
             };
-            format!("write {}", e.iter().map(show).collect::<Vec<_>>().join(" "))
+            format!("write {}", e.iter().map(format_entry).collect::<Vec<_>>().join(" "))
         }
         LedgerRecord::Snapshot(s) => {
             format!("write snapshot {}@{}", s.last_index, s.last_raft_term)

@@ -13,169 +13,214 @@ use std::net::IpAddr;
 
 use tokio::time::Instant;
 
-use self::https::Api;
-use self::sign::Request;
-use self::xml::{Reply, Set};
+use self::https::ApiClient;
+use self::sign::ApiRequest;
+use self::xml::{ApiResponse, RecordSet};
 use crate::error::DnsError;
-use crate::fence::{DnsTerm, FenceRecord, Nonce, Swap};
+use crate::fence::{DnsTerm, FenceRecord, Nonce, SwapOutcome};
 use crate::hosted_zone::HostedZone;
-use crate::limits::MAX_API_SETS;
-use crate::propagation::Served;
-use crate::settings::{Names, Settings};
-use crate::transport::Failed;
+use crate::limits::MAX_API_RECORD_SETS;
+use crate::propagation::ServedRecords;
+use crate::settings::{Settings, UpdateNames};
+use crate::transport::ExchangeError;
 
 #[derive(Debug)]
 pub(crate) struct Session {
-    api: Api,
-    /// The fence record and the addresses of the last read.
-    found: Vec<Set>,
-    /// Why the batch for `found` was rejected. Route 53 has one code for a lost race and for a bad
-    /// batch. It was a race if the next read finds something else.
-    rejected: Option<DnsError>,
+    api: ApiClient,
+    /// The fence and address sets that the next batch deletes, and thereby requires to be
+    /// unchanged.
+    last_read_sets: Vec<RecordSet>,
+    /// Route 53 uses one error code for a lost race and for an invalid batch. The rejection counts
+    /// as a race, and is cleared, if the next read returns different sets.
+    last_rejection: Option<DnsError>,
 }
 
 impl Session {
     pub(crate) fn new(zone: HostedZone) -> Self {
-        Self { api: Api::new(zone), found: Vec::new(), rejected: None }
+        Self { api: ApiClient::new(zone), last_read_sets: Vec::new(), last_rejection: None }
     }
 
-    pub(crate) async fn read(&mut self, names: &Names, until: Instant) -> Result<Served, Failed> {
-        // The fence record comes first, so that it also guards the absence of an address set.
-        let fence = self.get(&names.fence.to_ascii(), "TXT", until).await?;
-        let record = fence.as_ref().map(fence_in).transpose().map_err(Failed::Answer)?;
+    pub(crate) async fn read_records(
+        &mut self,
+        names: &UpdateNames,
+        deadline: Instant,
+    ) -> Result<ServedRecords, ExchangeError> {
+        // Read the fence record first, so that it also guards the absence of an address set.
+        let fence = self.fetch_record_set(&names.fence.to_ascii(), "TXT", deadline).await?;
+        let record =
+            fence.as_ref().map(parse_fence_record).transpose().map_err(ExchangeError::Failed)?;
 
         let name = names.name.to_ascii();
-        let foreign = |what| Failed::Answer(DnsError::ForeignRecord { name: name.clone(), what });
-        let query = format!("maxitems={MAX_API_SETS}&name={name}");
-        let (mut sets, next) = self.list(query, until).await?;
-        sets.retain(|set| set.name == name && matches!(&*set.kind, "A" | "AAAA" | "CNAME"));
-        if sets.iter().any(|set| set.kind == "CNAME") {
-            return Err(foreign("a CNAME record"));
+        let foreign_record_error = |what| {
+            ExchangeError::Failed(DnsError::ConflictingRecord {
+                name: name.clone(),
+                description: what,
+            })
+        };
+        let query = format!("maxitems={MAX_API_RECORD_SETS}&name={name}");
+        let (mut sets, next_name) = self.list_record_sets(query, deadline).await?;
+        sets.retain(|set| set.name == name && matches!(&*set.record_type, "A" | "AAAA" | "CNAME"));
+        if sets.iter().any(|set| set.record_type == "CNAME") {
+            return Err(foreign_record_error("a CNAME record"));
         }
-        if next.as_ref() == Some(&name) || sets.iter().any(|set| !set.simple) {
-            return Err(foreign("an alias, a routing policy or a health check"));
+        if next_name.as_ref() == Some(&name) || sets.iter().any(|set| !set.is_simple) {
+            return Err(foreign_record_error("an alias, a routing policy or a health check"));
         }
         let addresses = sets.iter().flat_map(|set| &set.values).map(|value| value.parse());
         let addresses: Result<BTreeSet<IpAddr>, _> = addresses.collect();
-        let addresses = addresses.map_err(|_| foreign("a value that is no address"))?;
+        let addresses =
+            addresses.map_err(|_| foreign_record_error("a value that is not an IP address"))?;
         let ttl = sets.iter().map(|set| set.ttl).max();
 
         sets.extend(fence);
-        if sets != self.found {
-            (self.found, self.rejected) = (sets, None);
+        if sets != self.last_read_sets {
+            (self.last_read_sets, self.last_rejection) = (sets, None);
         }
-        Ok(Served { fence: record, addresses: addresses.into_iter().collect(), ttl })
+        Ok(ServedRecords { fence: record, addresses: addresses.into_iter().collect(), ttl })
     }
 
-    /// Writes the name if its records are still those of the last read.
-    pub(crate) async fn swap(
+    /// Writes the fence and address records, provided that they are unchanged since the last read.
+    pub(crate) async fn compare_and_swap(
         &mut self,
         settings: &Settings,
-        names: &Names,
+        names: &UpdateNames,
         fence: &FenceRecord,
-        until: Instant,
-    ) -> Result<Swap, DnsError> {
-        match self.rejected.take() {
+        deadline: Instant,
+    ) -> Result<SwapOutcome, DnsError> {
+        match self.last_rejection.take() {
             Some(error) => Err(error),
             None => {
-                self.change(xml::batch(&self.found, &wanted(settings, names, fence)), until).await
+                self.submit_batch(
+                    xml::encode_change_batch(
+                        &self.last_read_sets,
+                        &desired_record_sets(settings, names, fence),
+                    ),
+                    deadline,
+                )
+                .await
             }
         }
     }
 
-    /// Sends a batch for the same sets as an update, which expects a fence record that never
-    /// existed. A writer with all permissions gets [`Swap::RaceLost`]. The batch creates only what
-    /// the last read found, so even an endpoint that ignores the condition changes nothing.
-    pub(crate) async fn try_stale(
+    /// Tests write permission with a batch that expects a fence record that never existed.
+    ///
+    /// A writer with all permissions gets `SwapOutcome::RaceLost`. The batch creates only the sets
+    /// of the last read, so even an endpoint that ignores the condition changes nothing.
+    pub(crate) async fn probe_stale_update(
         &mut self,
         settings: &Settings,
-        names: &Names,
-        until: Instant,
-    ) -> Result<Swap, DnsError> {
+        names: &UpdateNames,
+        deadline: Instant,
+    ) -> Result<SwapOutcome, DnsError> {
         let (site, nonce) = (settings.site.clone(), Nonce::random()?);
-        let mut delete = wanted(settings, names, &FenceRecord { term: DnsTerm(0), site, nonce });
-        for set in self.found.iter().filter(|set| set.kind != "TXT") {
-            delete.retain(|other| other.kind != set.kind);
+        let mut delete =
+            desired_record_sets(settings, names, &FenceRecord { term: DnsTerm(0), site, nonce });
+        for set in self.last_read_sets.iter().filter(|set| set.record_type != "TXT") {
+            delete.retain(|other| other.record_type != set.record_type);
             delete.push(set.clone());
         }
-        self.change(xml::batch(&delete, &self.found), until).await
+        self.submit_batch(xml::encode_change_batch(&delete, &self.last_read_sets), deadline).await
     }
 
-    /// How long resolvers remember that a name is absent (RFC 2308 section 5). `None` means that
-    /// the hosted zone is another zone.
-    pub(crate) async fn negative_ttl(
+    /// Returns the seconds for which resolvers cache a negative response (RFC 2308 section 5), or
+    /// `None` if the hosted zone has no SOA record for the configured zone.
+    pub(crate) async fn query_negative_ttl(
         &mut self,
-        names: &Names,
-        until: Instant,
-    ) -> Result<Option<u32>, Failed> {
-        let soa = self.get(&names.zone.to_ascii(), "SOA", until).await?;
-        let minimum = |soa: &Set| soa.values.first()?.rsplit(' ').next()?.parse().ok();
+        names: &UpdateNames,
+        deadline: Instant,
+    ) -> Result<Option<u32>, ExchangeError> {
+        let soa = self.fetch_record_set(&names.zone.to_ascii(), "SOA", deadline).await?;
+        let minimum = |soa: &RecordSet| soa.values.first()?.rsplit(' ').next()?.parse().ok();
         Ok(soa.map(|soa| soa.ttl.min(minimum(&soa).unwrap_or(u32::MAX))))
     }
 
-    async fn change(&mut self, body: String, until: Instant) -> Result<Swap, DnsError> {
-        let request =
-            Request { method: "POST", path: self.path() + "/", query: String::new(), body };
-        match self.api.call(request, until).await {
-            Ok(Reply::Changed) => Ok(Swap::Written),
-            Ok(_) | Err(Failed::Lost) => Ok(Swap::AnswerLost),
-            Err(Failed::Answer(error)) => match &error {
+    async fn submit_batch(
+        &mut self,
+        body: String,
+        deadline: Instant,
+    ) -> Result<SwapOutcome, DnsError> {
+        let request = ApiRequest {
+            method: "POST",
+            path: self.rrset_path() + "/",
+            query: String::new(),
+            body,
+        };
+        match self.api.send_with_retry(request, deadline).await {
+            Ok(ApiResponse::ChangeAccepted) => Ok(SwapOutcome::Written),
+            Ok(_) | Err(ExchangeError::ResponseLost) => Ok(SwapOutcome::ResponseLost),
+            Err(ExchangeError::Failed(error)) => match &error {
                 DnsError::Route53 { code, .. } if code == "InvalidChangeBatch" => {
-                    self.rejected = Some(error);
-                    Ok(Swap::RaceLost)
+                    self.last_rejection = Some(error);
+                    Ok(SwapOutcome::RaceLost)
                 }
                 _ => Err(error),
             },
         }
     }
 
-    /// A list begins at the given name. If the set is absent, the list has the next one instead.
-    async fn get(&mut self, name: &str, kind: &str, until: Instant) -> Result<Option<Set>, Failed> {
-        let (sets, _) = self.list(format!("maxitems=1&name={name}&type={kind}"), until).await?;
-        Ok(sets.into_iter().find(|set| set.name == name && set.kind == kind))
+    /// A listing starts at `name`, and returns the following set if the requested one is absent.
+    /// The result must therefore be filtered.
+    async fn fetch_record_set(
+        &mut self,
+        name: &str,
+        record_type: &str,
+        deadline: Instant,
+    ) -> Result<Option<RecordSet>, ExchangeError> {
+        let (sets, _) = self
+            .list_record_sets(format!("maxitems=1&name={name}&type={record_type}"), deadline)
+            .await?;
+        Ok(sets.into_iter().find(|set| set.name == name && set.record_type == record_type))
     }
 
-    async fn list(
+    /// Returns one page of record sets, and the first name of the next page.
+    async fn list_record_sets(
         &mut self,
         query: String,
-        until: Instant,
-    ) -> Result<(Vec<Set>, Option<String>), Failed> {
-        let request = Request { method: "GET", path: self.path(), query, body: String::new() };
-        match self.api.call(request, until).await? {
-            Reply::Page { sets, next } => Ok((sets, next)),
-            _ => Err(Failed::Lost),
+        deadline: Instant,
+    ) -> Result<(Vec<RecordSet>, Option<String>), ExchangeError> {
+        let request =
+            ApiRequest { method: "GET", path: self.rrset_path(), query, body: String::new() };
+        match self.api.send_with_retry(request, deadline).await? {
+            ApiResponse::RecordPage { sets, next_name } => Ok((sets, next_name)),
+            _ => Err(ExchangeError::ResponseLost),
         }
     }
 
-    fn path(&self) -> String {
+    fn rrset_path(&self) -> String {
         format!("/2013-04-01/hostedzone/{}/rrset", self.api.zone.id)
     }
 }
 
-fn fence_in(set: &Set) -> Result<FenceRecord, DnsError> {
-    let unreadable = |why: String| DnsError::FenceUnreadable { name: set.name.clone(), why };
-    let ([value], true) = (set.values.as_slice(), set.simple) else {
-        return Err(unreadable("not one simple record".into()));
+fn parse_fence_record(set: &RecordSet) -> Result<FenceRecord, DnsError> {
+    let unreadable = |reason: String| DnsError::FenceUnreadable { name: set.name.clone(), reason };
+    let ([value], true) = (set.values.as_slice(), set.is_simple) else {
+        return Err(unreadable(
+            "expected a single TXT value without alias or routing policy".into(),
+        ));
     };
-    value.trim_matches('"').parse().map_err(|why| unreadable(format!("{why}: {value:?}")))
+    value.trim_matches('"').parse().map_err(|reason| unreadable(format!("{reason}: {value:?}")))
 }
 
-/// The sets that this site wants to see.
-fn wanted(settings: &Settings, names: &Names, fence: &FenceRecord) -> Vec<Set> {
+fn desired_record_sets(
+    settings: &Settings,
+    names: &UpdateNames,
+    fence: &FenceRecord,
+) -> Vec<RecordSet> {
     let addresses: BTreeSet<_> = settings.addrs.iter().collect();
-    let family =
-        |v4| addresses.iter().filter(|ip| ip.is_ipv4() == v4).map(ToString::to_string).collect();
+    let addresses_of_family = |is_ipv4| {
+        addresses.iter().filter(|ip| ip.is_ipv4() == is_ipv4).map(ToString::to_string).collect()
+    };
     let sets = [
         (&names.fence, "TXT", vec![format!("\"{fence}\"")]),
-        (&names.name, "A", family(true)),
-        (&names.name, "AAAA", family(false)),
+        (&names.name, "A", addresses_of_family(true)),
+        (&names.name, "AAAA", addresses_of_family(false)),
     ];
-    let sets = sets.into_iter().map(|(name, kind, values)| Set {
+    let sets = sets.into_iter().map(|(name, record_type, values)| RecordSet {
         name: name.to_ascii(),
-        kind: kind.into(),
+        record_type: record_type.into(),
         ttl: settings.ttl,
         values,
-        simple: true,
+        is_simple: true,
     });
     sets.filter(|set| !set.values.is_empty()).collect()
 }

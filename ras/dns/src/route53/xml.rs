@@ -1,30 +1,29 @@
-//! The documents of Route 53's API, without I/O.
+//! Encodes and parses the XML documents of the Route 53 API, without I/O.
 
 use std::fmt::Write as _;
 
 use roxmltree::{Document, Node};
 
-use crate::limits::{MAX_API_DEPTH, MAX_API_MESSAGE};
+use crate::limits::{MAX_API_ERROR_CHARS, MAX_API_XML_DEPTH};
 
-/// A record set as Route 53 spells it. A deletion must repeat it exactly.
+/// Keeps the text that Route 53 returned, because a deletion must repeat it exactly.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Set {
+pub(super) struct RecordSet {
     pub(super) name: String,
-    pub(super) kind: String,
+    pub(super) record_type: String,
     pub(super) ttl: u32,
     pub(super) values: Vec<String>,
-    /// It is no alias, and has neither a routing policy nor a health check.
-    pub(super) simple: bool,
+    /// False for an alias, and for a set with a routing policy or a health check.
+    pub(super) is_simple: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Reply {
-    /// A page of the zone, and the first name of the next page.
-    Page {
-        sets: Vec<Set>,
-        next: Option<String>,
+pub(super) enum ApiResponse {
+    RecordPage {
+        sets: Vec<RecordSet>,
+        next_name: Option<String>,
     },
-    Changed,
+    ChangeAccepted,
     /// The request had no effect.
     Refused {
         code: String,
@@ -32,17 +31,18 @@ pub(super) enum Reply {
     },
 }
 
-/// One transaction. It fails if a set in `delete` differs, or if a set in `create` exists then.
-pub(super) fn batch(delete: &[Set], create: &[Set]) -> String {
+/// The batch is atomic. It fails if a set in `delete` differs from the stored one, or if a set in
+/// `create` still exists after the deletions.
+pub(super) fn encode_change_batch(delete: &[RecordSet], create: &[RecordSet]) -> String {
     let mut out = "<ChangeResourceRecordSetsRequest \
                    xmlns=\"https://route53.amazonaws.com/doc/2013-04-01/\"><ChangeBatch><Changes>"
         .to_owned();
     for (action, sets) in [("DELETE", delete), ("CREATE", create)] {
-        for Set { name, kind, ttl, values, .. } in sets {
+        for RecordSet { name, record_type, ttl, values, .. } in sets {
             let _ = write!(
                 out,
                 "<Change><Action>{action}</Action><ResourceRecordSet><Name>{name}</Name>\
-                 <Type>{kind}</Type><TTL>{ttl}</TTL><ResourceRecords>"
+                 <Type>{record_type}</Type><TTL>{ttl}</TTL><ResourceRecords>"
             );
             // Values are addresses and fence records, which need no escaping.
             for value in values {
@@ -54,25 +54,34 @@ pub(super) fn batch(delete: &[Set], create: &[Set]) -> String {
     out + "</Changes></ChangeBatch></ChangeResourceRecordSetsRequest>"
 }
 
-/// The meaning of an answer. `None` leaves open whether the request had an effect.
-pub(super) fn reply(status: u16, body: &str) -> Option<Reply> {
-    let document = is_shallow(body).then(|| Document::parse(body))?.ok()?;
+/// Returns `None` for an unrecognized response. The request may then have taken effect or not.
+pub(super) fn parse_response(status: u16, body: &str) -> Option<ApiResponse> {
+    let document = is_within_depth_limit(body).then(|| Document::parse(body))?.ok()?;
     let root = document.root_element();
     let refused = |code: &str| {
         // Later lines may repeat the request, with its session token.
-        let line = text(root, "Message").and_then(|text| text.lines().next()).unwrap_or_default();
-        Some(Reply::Refused { code: printable(code), message: printable(line) })
+        let line = descendant_text(root, "Message")
+            .and_then(|text| text.lines().next())
+            .unwrap_or_default();
+        Some(ApiResponse::Refused { code: sanitize_message(code), message: sanitize_message(line) })
     };
     match (status, root.tag_name().name()) {
         (200, "ListResourceRecordSetsResponse") => {
-            let sets = all(all(root, "ResourceRecordSets").next()?, "ResourceRecordSet");
-            let next = text(root, "NextRecordName").map(str::to_owned);
-            Some(Reply::Page { sets: sets.map(set).collect::<Option<_>>()?, next })
+            let sets = descendants_named(
+                descendants_named(root, "ResourceRecordSets").next()?,
+                "ResourceRecordSet",
+            );
+            let next_name = descendant_text(root, "NextRecordName").map(str::to_owned);
+            Some(ApiResponse::RecordPage {
+                sets: sets.map(parse_record_set).collect::<Option<_>>()?,
+                next_name,
+            })
         }
         (200, "ChangeResourceRecordSetsResponse") => {
-            matches!(text(root, "Status")?, "PENDING" | "INSYNC").then_some(Reply::Changed)
+            matches!(descendant_text(root, "Status")?, "PENDING" | "INSYNC")
+                .then_some(ApiResponse::ChangeAccepted)
         }
-        (400..500, "ErrorResponse") => refused(text(root, "Code")?),
+        (400..500, "ErrorResponse") => refused(descendant_text(root, "Code")?),
         (400, code @ "InvalidChangeBatch") => refused(code),
         _ => None,
     }
@@ -80,7 +89,7 @@ pub(super) fn reply(status: u16, body: &str) -> Option<Reply> {
 
 /// The parser recurses, so deep nesting would overflow the stack. Comments and the like could hide
 /// the depth, and Route 53 sends none.
-fn is_shallow(body: &str) -> bool {
+fn is_within_depth_limit(body: &str) -> bool {
     let mut depth = 0_usize;
     body.split('<').skip(1).all(|tag| {
         match tag.bytes().next() {
@@ -88,42 +97,48 @@ fn is_shallow(body: &str) -> bool {
             Some(b'/') => depth = depth.saturating_sub(1),
             _ => depth += 1,
         }
-        depth <= MAX_API_DEPTH
+        depth <= MAX_API_XML_DEPTH
     })
 }
 
-fn set(node: Node<'_, '_>) -> Option<Set> {
+fn parse_record_set(node: Node<'_, '_>) -> Option<RecordSet> {
     let mut parts = node.children().filter(Node::is_element).map(|part| part.tag_name().name());
-    let simple = parts.all(|part| matches!(part, "Name" | "Type" | "TTL" | "ResourceRecords"));
-    Some(Set {
-        name: text(node, "Name")?.to_owned(),
-        kind: text(node, "Type")?.to_owned(),
-        ttl: if simple { text(node, "TTL")?.parse().ok()? } else { 0 },
-        values: all(node, "Value").map(|v| v.text().unwrap_or_default().to_owned()).collect(),
-        simple,
+    let is_simple = parts.all(|part| matches!(part, "Name" | "Type" | "TTL" | "ResourceRecords"));
+    Some(RecordSet {
+        name: descendant_text(node, "Name")?.to_owned(),
+        record_type: descendant_text(node, "Type")?.to_owned(),
+        ttl: if is_simple { descendant_text(node, "TTL")?.parse().ok()? } else { 0 },
+        values: descendants_named(node, "Value")
+            .map(|v| v.text().unwrap_or_default().to_owned())
+            .collect(),
+        is_simple,
     })
 }
 
-fn all<'a, 'i>(node: Node<'a, 'i>, name: &'static str) -> impl Iterator<Item = Node<'a, 'i>> {
+fn descendants_named<'a, 'i>(
+    node: Node<'a, 'i>,
+    name: &'static str,
+) -> impl Iterator<Item = Node<'a, 'i>> {
     node.descendants().filter(move |node| node.tag_name().name() == name)
 }
 
-fn text<'a>(node: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
-    all(node, name).next()?.text()
+fn descendant_text<'a>(node: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
+    descendants_named(node, name).next()?.text()
 }
 
-/// Foreign text, made fit for the first part of an error.
-fn printable(text: &str) -> String {
-    text.replace(';', ",").chars().filter(|c| !c.is_control()).take(MAX_API_MESSAGE).collect()
+/// Truncates remote text and drops control characters. Semicolons are replaced, because they
+/// separate the parts of our error messages.
+fn sanitize_message(text: &str) -> String {
+    text.replace(';', ",").chars().filter(|c| !c.is_control()).take(MAX_API_ERROR_CHARS).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use tierce_tests::fuzz;
 
-    use super::{Reply, reply};
+    use super::{ApiResponse, parse_response};
 
-    const SAMPLES: [(u16, &str); 4] = [
+    const SAMPLE_RESPONSES: [(u16, &str); 4] = [
         (
             200,
             "<?xml version=\"1.0\"?><ListResourceRecordSetsResponse><ResourceRecordSets>\
@@ -141,16 +156,18 @@ mod tests {
     ];
 
     #[test]
-    fn no_answer_of_route53_panics_or_turns_a_failure_into_a_success() {
-        assert!(SAMPLES.iter().all(|(status, body)| reply(*status, body).is_some()));
-        let samples = SAMPLES.map(|(_, body)| body.as_bytes().to_vec());
+    fn fuzzed_response_never_panics_or_turns_failure_into_success() {
+        assert!(
+            SAMPLE_RESPONSES.iter().all(|(status, body)| parse_response(*status, body).is_some())
+        );
+        let samples = SAMPLE_RESPONSES.map(|(_, body)| body.as_bytes().to_vec());
         bolero::check!().for_each(|bytes: &[u8]| {
-            for input in fuzz::inputs(&samples, bytes) {
+            for input in fuzz::raw_and_mutated(&samples, bytes) {
                 let body = String::from_utf8_lossy(&input);
-                assert!(!matches!(reply(200, &body), Some(Reply::Refused { .. })));
-                assert_eq!(reply(500, &body), None);
-                match reply(400, &body) {
-                    Some(Reply::Refused { code, message }) => {
+                assert!(!matches!(parse_response(200, &body), Some(ApiResponse::Refused { .. })));
+                assert_eq!(parse_response(500, &body), None);
+                match parse_response(400, &body) {
+                    Some(ApiResponse::Refused { code, message }) => {
                         assert!(!(code + &message).contains(|c: char| c.is_control() || c == ';'));
                     }
                     other => assert_eq!(other, None),
@@ -162,7 +179,7 @@ mod tests {
     #[test]
     fn deep_nesting_does_not_overflow_the_stack() {
         for level in ["<a>", "<a b='/>'>", "<a><!--</</-->", "<a><?b </</?>"] {
-            assert_eq!(reply(200, &level.repeat(100_000)), None);
+            assert_eq!(parse_response(200, &level.repeat(100_000)), None);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The client against real name servers: BIND 9, Knot DNS and PowerDNS, each with TSIG.
 
-mod deaths;
-mod fast_path;
+mod crashes;
+mod latency;
 mod preflight;
 mod races;
 mod refusals;

@@ -5,41 +5,51 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tierce_dns::error::TsigFault;
-use tierce_dns::{DnsError, DnsTerm, Key, Prepared};
+use tierce_dns::{DnsError, DnsTerm, PreparedUpdate, TsigKey};
 use tokio::time::Instant;
 
-use super::servers::{Kind, NameServer, Role, SECRET, free_port, settings};
-use crate::common::{address_of, addresses_at, claim, name, signed, site_name, soon};
+use super::servers::{
+    NameServer, ServerKind, ServerOptions, TSIG_SECRET, free_socket_addr, settings_from_update,
+};
+use crate::common::{
+    dns_name, query_addresses, site_address, site_name, test_deadline, unsigned_update,
+    with_tsig_key,
+};
 
-async fn refusal(server: SocketAddr, key: Option<&Key>) -> DnsError {
-    let update = claim(server, 0, 1);
-    let update = key.map_or(update.clone(), |key| signed(update, key));
-    update.apply(soon()).await.unwrap_err()
+async fn expect_update_error(server: SocketAddr, key: Option<&TsigKey>) -> DnsError {
+    let update = unsigned_update(server, 0, 1);
+    let update = key.map_or(update.clone(), |key| with_tsig_key(update, key));
+    update.apply(test_deadline()).await.unwrap_err()
 }
 
 #[tokio::test]
-async fn each_server_tells_a_wrong_key_from_one_that_may_not_write() {
-    for kind in Kind::ALL {
+async fn wrong_key_and_unauthorized_key_give_distinct_errors() {
+    for kind in ServerKind::ALL {
         let Some(server) = NameServer::start(kind).await else { continue };
         let server = server.addr;
-        // PowerDNS refuses both with the same words.
+        // PowerDNS responds identically to a wrong secret and to an unknown key.
         let faults = match kind {
-            Kind::PowerDns => [TsigFault::Unsaid; 2],
-            Kind::Bind | Kind::Knot => [TsigFault::WrongSecret, TsigFault::UnknownKey],
+            ServerKind::PowerDns => [TsigFault::Unspecified; 2],
+            ServerKind::Bind | ServerKind::Knot => [TsigFault::WrongSecret, TsigFault::UnknownKey],
         };
         for (key, fault) in ["site.", "nobody."].into_iter().zip(faults) {
-            let error = refusal(server, Some(&Key::new(key, &[9; 32]).unwrap())).await;
-            assert_eq!(error, DnsError::Signature { server, fault }, "{kind:?}, {key}");
+            let error =
+                expect_update_error(server, Some(&TsigKey::new(key, &[9; 32]).unwrap())).await;
+            assert_eq!(error, DnsError::SignatureRejected { server, fault }, "{kind:?}, {key}");
         }
-        let known = Key::from_base64("other.", SECRET).unwrap();
-        for key in [None, Some(&known)] {
-            if kind == Kind::Knot && key.is_some() {
-                // A key that no acl of the zone has is unknown to Knot, even for questions.
+        let unauthorized_key = TsigKey::from_base64("other.", TSIG_SECRET).unwrap();
+        for key in [None, Some(&unauthorized_key)] {
+            if kind == ServerKind::Knot && key.is_some() {
+                // Knot treats a key that is in none of the zone's ACLs as unknown, even for
+                // queries.
                 let fault = TsigFault::UnknownKey;
-                assert_eq!(refusal(server, key).await, DnsError::Signature { server, fault });
+                assert_eq!(
+                    expect_update_error(server, key).await,
+                    DnsError::SignatureRejected { server, fault }
+                );
                 continue;
             }
-            let error = refusal(server, key).await;
+            let error = expect_update_error(server, key).await;
             assert!(matches!(error, DnsError::NotPermitted { .. }), "{kind:?}, {key:?}: {error}");
             assert!(error.to_string().contains("allow its key"), "{error}");
         }
@@ -47,29 +57,29 @@ async fn each_server_tells_a_wrong_key_from_one_that_may_not_write() {
 }
 
 #[tokio::test]
-async fn each_server_tells_a_missing_zone_from_a_name_that_is_not_allowed() {
-    for kind in Kind::ALL {
+async fn missing_zone_and_forbidden_name_give_distinct_errors() {
+    for kind in ServerKind::ALL {
         let Some(server) = NameServer::start(kind).await else { continue };
-        let mut update = server.claim(0, 1);
-        update.zone = name("other.test.");
-        update.name = name("www.other.test.");
-        let error = update.apply(soon()).await.unwrap_err();
+        let mut update = server.signed_update(0, 1);
+        update.zone = dns_name("other.test.");
+        update.name = dns_name("www.other.test.");
+        let error = update.apply(test_deadline()).await.unwrap_err();
         assert!(matches!(error, DnsError::ZoneMissing { .. }), "{kind:?}: {error}");
 
-        // Of a zone that is not there within one that is.
-        let mut update = server.claim(0, 1);
-        update.zone = name("sub.demo.test.");
-        update.name = name("www.sub.demo.test.");
-        let error = update.apply(soon()).await.unwrap_err();
+        // A nonexistent zone below an existing one must also count as missing.
+        let mut update = server.signed_update(0, 1);
+        update.zone = dns_name("sub.demo.test.");
+        update.name = dns_name("www.sub.demo.test.");
+        let error = update.apply(test_deadline()).await.unwrap_err();
         assert!(matches!(error, DnsError::ZoneMissing { .. }), "{kind:?}: {error}");
 
-        let mut update = server.claim(0, 1);
-        update.name = name("mail.demo.test.");
-        let outcome = update.apply(soon()).await;
+        let mut update = server.signed_update(0, 1);
+        update.name = dns_name("mail.demo.test.");
+        let outcome = update.apply(test_deadline()).await;
         match kind {
-            // Its keys are good for a whole zone.
-            Kind::PowerDns => assert!(outcome.is_ok(), "{outcome:?}"),
-            Kind::Bind | Kind::Knot => {
+            // PowerDNS authorizes a key for the whole zone.
+            ServerKind::PowerDns => assert!(outcome.is_ok(), "{outcome:?}"),
+            ServerKind::Bind | ServerKind::Knot => {
                 let error = outcome.unwrap_err();
                 assert!(matches!(error, DnsError::NotPermitted { .. }), "{kind:?}: {error}");
             }
@@ -78,43 +88,47 @@ async fn each_server_tells_a_missing_zone_from_a_name_that_is_not_allowed() {
 }
 
 #[tokio::test]
-async fn each_server_takes_signed_updates_and_the_newer_term_stays() {
-    for kind in Kind::ALL {
+async fn signed_updates_apply_and_stale_term_is_refused() {
+    for kind in ServerKind::ALL {
         let Some(server) = NameServer::start(kind).await else { continue };
-        server.claim(0, 1).apply(soon()).await.unwrap();
-        server.claim(1, 2).apply(soon()).await.unwrap();
-        let late = server.claim(0, 1).apply(soon()).await;
-        assert_eq!(late, Err(DnsError::Superseded { term: DnsTerm(2), site: site_name(1) }));
-        assert_eq!(addresses_at(server.addr).await, [address_of(1)], "{kind:?}");
+        server.signed_update(0, 1).apply(test_deadline()).await.unwrap();
+        server.signed_update(1, 2).apply(test_deadline()).await.unwrap();
+        let stale = server.signed_update(0, 1).apply(test_deadline()).await;
+        assert_eq!(stale, Err(DnsError::Superseded { term: DnsTerm(2), site: site_name(1) }));
+        assert_eq!(query_addresses(server.addr).await, [site_address(1)], "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn a_clock_that_is_an_hour_off_is_named() {
-    let role = Role { clock: Some(-3_600), ..Role::default() };
-    let Some(server) = NameServer::start_as(Kind::Knot, role).await else { return };
-    let error = server.claim(0, 1).apply(soon()).await.unwrap_err();
-    let fault = TsigFault::ClockOutOfFudge;
-    assert_eq!(error, DnsError::Signature { server: server.addr, fault });
+async fn clock_skew_of_one_hour_is_reported() {
+    let role = ServerOptions { clock_offset_secs: Some(-3_600), ..ServerOptions::default() };
+    let Some(server) = NameServer::start_with(ServerKind::Knot, role).await else { return };
+    let error = server.signed_update(0, 1).apply(test_deadline()).await.unwrap_err();
+    let fault = TsigFault::ClockSkew;
+    assert_eq!(error, DnsError::SignatureRejected { server: server.addr, fault });
     assert!(error.to_string().contains("set both clocks"), "{error}");
-    let found = tierce_dns::preflight(&server.settings(0), soon()).await;
-    let said = found.last().unwrap();
-    assert_eq!(said.check, "clock");
-    // The server tells its time in the refusal, so the difference is known: 3,600 s or one less.
-    assert!(said.what.contains(" s behind this one") && said.what.contains(" 3"), "{said:?}");
+    let findings = tierce_dns::preflight(&server.site_settings(0), test_deadline()).await;
+    let finding = findings.last().unwrap();
+    assert_eq!(finding.check_name, "clock");
+    // The refusal carries the server's time, so the skew is known: 3,600 s or one second less.
+    assert!(
+        finding.message.contains(" s behind this one") && finding.message.contains(" 3"),
+        "{finding:?}"
+    );
 }
 
 #[tokio::test]
-async fn an_authority_that_is_down_and_one_that_hangs_are_told_apart() {
-    let down = refusal(free_port([127, 0, 0, 1]), None).await;
+async fn refused_connection_and_silent_server_give_distinct_errors() {
+    let down = expect_update_error(free_socket_addr([127, 0, 0, 1]), None).await;
     assert!(matches!(down, DnsError::Unreachable { .. }), "{down}");
     assert!(down.to_string().contains("Connection refused"), "{down}");
 
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = silent.local_addr().unwrap();
-    let mut prepared = Prepared::new(settings(claim(server, 0, 1))).unwrap();
-    let begun = Instant::now();
-    let outcome = prepared.connect(begun + Duration::from_millis(300)).await;
-    assert_eq!(outcome, Err(DnsError::NoAnswer { server: server.into() }));
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    let mut prepared =
+        PreparedUpdate::new(settings_from_update(unsigned_update(server, 0, 1))).unwrap();
+    let started_at = Instant::now();
+    let outcome = prepared.connect(started_at + Duration::from_millis(300)).await;
+    assert_eq!(outcome, Err(DnsError::NoResponse { server: server.into() }));
+    assert!(started_at.elapsed() < Duration::from_secs(5));
 }

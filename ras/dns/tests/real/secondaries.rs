@@ -3,64 +3,86 @@
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use tierce_dns::{DnsError, DnsTerm, Prepared, Severity, preflight, verify};
+use tierce_dns::{DnsError, DnsTerm, PreparedUpdate, Severity, preflight, verify_propagation};
 use tokio::time::Instant;
 
-use super::servers::{Kind, NameServer, Role, free_port};
-use crate::common::soon;
+use super::servers::{NameServer, ServerKind, ServerOptions, free_socket_addr};
+use crate::common::test_deadline;
 
-/// BIND twice; the secondary has an address of its own, as it would in the field.
-async fn pair(notified: bool) -> Option<(NameServer, NameServer)> {
-    let at = free_port(Ipv6Addr::LOCALHOST);
-    let role = Role { notify: notified.then_some(at), ..Role::default() };
-    let primary = NameServer::start_as(Kind::Bind, role).await?;
-    let role = Role { at: Some(at), primary: Some(primary.addr), ..Role::default() };
-    let secondary = NameServer::start_as(Kind::Bind, role).await?;
+/// Starts two BIND servers. The secondary has a different IP address, as in production.
+async fn start_primary_and_secondary(sends_notify: bool) -> Option<(NameServer, NameServer)> {
+    let secondary_addr = free_socket_addr(Ipv6Addr::LOCALHOST);
+    let role = ServerOptions {
+        notify_target: sends_notify.then_some(secondary_addr),
+        ..ServerOptions::default()
+    };
+    let primary = NameServer::start_with(ServerKind::Bind, role).await?;
+    let role = ServerOptions {
+        listen_addr: Some(secondary_addr),
+        primary: Some(primary.addr),
+        ..ServerOptions::default()
+    };
+    let secondary = NameServer::start_with(ServerKind::Bind, role).await?;
     Some((primary, secondary))
 }
 
 #[tokio::test]
-async fn a_secondary_is_not_taken_for_the_primary() {
-    let Some((_primary, secondary)) = pair(true).await else { return };
-    let error = secondary.claim(0, 1).apply(soon()).await.unwrap_err();
+async fn update_to_secondary_fails_as_not_primary() {
+    let Some((_primary, secondary)) = start_primary_and_secondary(true).await else { return };
+    let error = secondary.signed_update(0, 1).apply(test_deadline()).await.unwrap_err();
     let DnsError::NotPrimary { primary, .. } = &error else { panic!("{error}") };
     assert_eq!(primary, "ns.demo.test.");
-    let found = preflight(&secondary.settings(0), soon()).await;
-    let write = found.iter().find(|finding| finding.check == "write").unwrap();
-    assert_eq!(write.severity, Severity::Error, "{found:#?}");
-    assert!(write.what.contains("takes no updates"), "{write:?}");
+    let findings = preflight(&secondary.site_settings(0), test_deadline()).await;
+    let write = findings.iter().find(|finding| finding.check_name == "write").unwrap();
+    assert_eq!(write.severity, Severity::Error, "{findings:#?}");
+    assert!(write.message.contains("takes no updates"), "{write:?}");
 }
 
 #[tokio::test]
-async fn every_authority_is_asked_until_it_serves_what_was_written() {
-    let Some((primary, secondary)) = pair(true).await else { return };
-    let mut settings = primary.settings(0);
-    settings.verify = vec![primary.addr, secondary.addr];
-    let mut prepared = Prepared::new(settings.clone()).unwrap();
+async fn verification_waits_until_all_servers_have_update() {
+    let Some((primary, secondary)) = start_primary_and_secondary(true).await else { return };
+    let mut settings = primary.site_settings(0);
+    settings.verify_servers = vec![primary.addr, secondary.addr];
+    let mut prepared = PreparedUpdate::new(settings.clone()).unwrap();
     for term in 1..=3 {
-        prepared.write(DnsTerm(term), soon()).await.unwrap();
-        let seen = verify(&settings, DnsTerm(term), soon()).await;
-        println!("term {term}: {seen:?}");
-        assert_eq!(seen.iter().map(|s| s.server).collect::<Vec<_>>(), settings.verify);
-        assert!(seen.iter().all(|sight| sight.outcome.is_ok()), "{seen:?}");
+        prepared.write(DnsTerm(term), test_deadline()).await.unwrap();
+        let observations = verify_propagation(&settings, DnsTerm(term), test_deadline()).await;
+        println!("term {term}: {observations:?}");
+        assert_eq!(
+            observations.iter().map(|s| s.server).collect::<Vec<_>>(),
+            settings.verify_servers
+        );
+        assert!(
+            observations.iter().all(|observation| observation.outcome.is_ok()),
+            "{observations:?}"
+        );
     }
-    // A term that another has overtaken is not waited for.
-    let seen = verify(&settings, DnsTerm(1), soon()).await;
-    assert!(matches!(seen[0].outcome, Err(DnsError::Superseded { .. })), "{seen:?}");
+    // Verification does not wait for a superseded term.
+    let observations = verify_propagation(&settings, DnsTerm(1), test_deadline()).await;
+    assert!(
+        matches!(observations[0].outcome, Err(DnsError::Superseded { .. })),
+        "{observations:?}"
+    );
 }
 
 #[tokio::test]
-async fn an_authority_that_hears_of_nothing_is_named_with_what_it_serves() {
-    let Some((primary, secondary)) = pair(false).await else { return };
-    let mut settings = primary.settings(0);
-    settings.verify = vec![secondary.addr];
-    Prepared::new(settings.clone()).unwrap().write(DnsTerm(1), soon()).await.unwrap();
-    let seen = verify(&settings, DnsTerm(1), Instant::now() + Duration::from_millis(300)).await;
+async fn secondary_without_notify_is_reported_as_behind() {
+    let Some((primary, secondary)) = start_primary_and_secondary(false).await else { return };
+    let mut settings = primary.site_settings(0);
+    settings.verify_servers = vec![secondary.addr];
+    PreparedUpdate::new(settings.clone())
+        .unwrap()
+        .write(DnsTerm(1), test_deadline())
+        .await
+        .unwrap();
+    let observations =
+        verify_propagation(&settings, DnsTerm(1), Instant::now() + Duration::from_millis(300))
+            .await;
     let server = secondary.addr;
     let serves = "no fence, no address".to_owned();
-    assert_eq!(seen[0].outcome, Err(DnsError::Behind { server, serves }));
-    let found = preflight(&settings, soon()).await;
-    let last = found.last().unwrap();
-    assert_eq!((last.check, last.severity), ("authority", Severity::Warning), "{found:#?}");
-    assert!(last.next.contains("notifies it"), "{last:?}");
+    assert_eq!(observations[0].outcome, Err(DnsError::ServerLagging { server, served: serves }));
+    let findings = preflight(&settings, test_deadline()).await;
+    let last = findings.last().unwrap();
+    assert_eq!((last.check_name, last.severity), ("authority", Severity::Warning), "{findings:#?}");
+    assert!(last.remedy.contains("notifies it"), "{last:?}");
 }

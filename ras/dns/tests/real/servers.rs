@@ -1,4 +1,4 @@
-//! Name servers of our own, each in a folder of its own on loopback; they end with the test.
+//! Runs BIND, Knot or PowerDNS on loopback, in a temporary directory, for the duration of a test.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -6,28 +6,28 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tierce_dns::{FencedUpdate, Key, Primary, RecordType, ResponseCode, Settings, query};
-use tierce_rig::WallClock;
+use tierce_dns::{FencedUpdate, Primary, RecordType, ResponseCode, Settings, TsigKey, query};
+use tierce_rig::FakeWallClock;
 use tierce_tests::skip::has_programs;
 use tierce_tests::wait::Wait;
 
-use crate::common::{claim, name, signed};
+use crate::common::{dns_name, unsigned_update, with_tsig_key};
 
-/// The site's key, `site.`, at all servers; they know `other.` as well, which may write nothing.
-pub(crate) const SECRET: &str = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlYzE=";
-const SOA: &str = "ns hostmaster 1 60 60 3600 1";
+/// Shared by the keys `site.`, which may update the service's name, and `other.`, which may not.
+pub(crate) const TSIG_SECRET: &str = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlYzE=";
+const SOA_RDATA: &str = "ns hostmaster 1 60 60 3600 1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ServerKind {
     Bind,
     Knot,
     PowerDns,
 }
 
-impl Kind {
+impl ServerKind {
     pub(crate) const ALL: [Self; 3] = [Self::Bind, Self::Knot, Self::PowerDns];
 
-    fn program(self) -> &'static str {
+    fn executable(self) -> &'static str {
         match self {
             Self::Bind => "/usr/sbin/named",
             Self::Knot => "/usr/sbin/knotd",
@@ -36,24 +36,21 @@ impl Kind {
     }
 }
 
-/// What differs from a lone primary at 127.0.0.1.
+/// The default is a standalone primary on a free port of 127.0.0.1.
 #[derive(Default)]
-pub(crate) struct Role {
-    /// Its address; its port is free there.
-    pub(crate) at: Option<SocketAddr>,
-    /// Takes the zone from this server.
+pub(crate) struct ServerOptions {
+    pub(crate) listen_addr: Option<SocketAddr>,
+    /// Makes the server a secondary of this primary.
     pub(crate) primary: Option<SocketAddr>,
-    /// Tells these servers of changes.
-    pub(crate) notify: Option<SocketAddr>,
-    /// Its wall clock is wrong by so many seconds.
-    pub(crate) clock: Option<i64>,
+    pub(crate) notify_target: Option<SocketAddr>,
+    pub(crate) clock_offset_secs: Option<i64>,
 }
 
 pub(crate) struct NameServer {
     pub(crate) addr: SocketAddr,
-    kind: Kind,
+    kind: ServerKind,
     dir: tempfile::TempDir,
-    clock: Option<WallClock>,
+    clock: Option<FakeWallClock>,
     child: Option<Child>,
 }
 
@@ -64,61 +61,63 @@ impl Drop for NameServer {
 }
 
 impl NameServer {
-    /// A lone primary; `None` when it is not installed (and that is allowed).
-    pub(crate) async fn start(kind: Kind) -> Option<Self> {
-        Self::start_as(kind, Role::default()).await
+    /// Starts a standalone primary. Returns `None` if the server is not installed and the test may
+    /// be skipped.
+    pub(crate) async fn start(kind: ServerKind) -> Option<Self> {
+        Self::start_with(kind, ServerOptions::default()).await
     }
 
-    pub(crate) async fn start_as(kind: Kind, role: Role) -> Option<Self> {
-        if !has_programs(&[kind.program()]) {
+    pub(crate) async fn start_with(kind: ServerKind, options: ServerOptions) -> Option<Self> {
+        if !has_programs(&[kind.executable()]) {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        let addr = role.at.unwrap_or_else(|| free_port([127, 0, 0, 1]));
-        let clock = role.clock.map(|seconds| {
-            let clock = WallClock::new(dir.path().join("clock")).unwrap();
-            clock.set(seconds).unwrap();
+        let addr = options.listen_addr.unwrap_or_else(|| free_socket_addr([127, 0, 0, 1]));
+        let clock = options.clock_offset_secs.map(|seconds| {
+            let clock = FakeWallClock::new(dir.path().join("clock")).unwrap();
+            clock.set_offset(seconds).unwrap();
             clock
         });
         match kind {
-            Kind::Bind => bind(dir.path(), addr, &role),
-            Kind::Knot => knot(dir.path(), addr),
-            Kind::PowerDns => power_dns(dir.path(), addr),
+            ServerKind::Bind => write_bind_config(dir.path(), addr, &options),
+            ServerKind::Knot => write_knot_config(dir.path(), addr),
+            ServerKind::PowerDns => write_powerdns_config(dir.path(), addr),
         }
         let mut server = Self { addr, kind, dir, clock, child: None };
-        server.run().await;
+        server.spawn_and_wait().await;
         Some(server)
     }
 
-    /// Starts it (again) on what it has on disk, and waits until it serves the zone.
-    pub(crate) async fn run(&mut self) {
+    /// Starts or restarts the process from its files, and waits until it serves the zone.
+    pub(crate) async fn spawn_and_wait(&mut self) {
         let dir = self.dir.path();
         let log = std::fs::File::create(dir.join("log")).unwrap();
-        let mut command = Command::new(self.kind.program());
+        let mut command = Command::new(self.kind.executable());
         match self.kind {
-            Kind::Bind => command.args(["-g", "-n", "2", "-c"]).arg(dir.join("named.conf")),
-            Kind::Knot => command.arg("-c").arg(dir.join("knot.conf")),
-            Kind::PowerDns => command.arg(format!("--config-dir={}", dir.display())),
+            ServerKind::Bind => command.args(["-g", "-n", "2", "-c"]).arg(dir.join("named.conf")),
+            ServerKind::Knot => command.arg("-c").arg(dir.join("knot.conf")),
+            ServerKind::PowerDns => command.arg(format!("--config-dir={}", dir.display())),
         };
         if let Some(clock) = &self.clock {
             command.envs(clock.environment());
         }
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
-        Wait::new(self.kind.program(), Duration::from_secs(90))
-            .every(Duration::from_millis(25))
-            .diagnostics(|| {
+        Wait::new(self.kind.executable(), Duration::from_secs(90))
+            .with_interval(Duration::from_millis(25))
+            .with_diagnostics(|| {
                 std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
             })
             .until_async(async || {
-                let soon = tokio::time::Instant::now() + Duration::from_millis(200);
-                let answer = query(self.addr, &name("demo.test."), RecordType::SOA, soon).await;
-                answer.is_ok_and(|a| a.code == ResponseCode::NoError && !a.records.is_empty())
+                let deadline = tokio::time::Instant::now() + Duration::from_millis(200);
+                let response =
+                    query(self.addr, &dns_name("demo.test."), RecordType::SOA, deadline).await;
+                response.is_ok_and(|a| a.code == ResponseCode::NoError && !a.records.is_empty())
             })
             .await;
     }
 
-    /// As a power cut ends it.
+    /// Sends SIGKILL, so the server cannot save any state.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -126,35 +125,33 @@ impl NameServer {
         }
     }
 
-    /// A signed claim of site number `site`.
-    pub(crate) fn claim(&self, site: usize, term: u64) -> FencedUpdate {
-        signed(claim(self.addr, site, term), &key())
+    pub(crate) fn signed_update(&self, site: usize, term: u64) -> FencedUpdate {
+        with_tsig_key(unsigned_update(self.addr, site, term), &site_key())
     }
 
-    /// The same without a term.
-    pub(crate) fn settings(&self, site: usize) -> Settings {
-        settings(self.claim(site, 0))
+    pub(crate) fn site_settings(&self, site: usize) -> Settings {
+        settings_from_update(self.signed_update(site, 0))
     }
 }
 
-pub(crate) fn key() -> Key {
-    Key::from_base64("site.", SECRET).unwrap()
+pub(crate) fn site_key() -> TsigKey {
+    TsigKey::from_base64("site.", TSIG_SECRET).unwrap()
 }
 
-pub(crate) fn settings(claim: FencedUpdate) -> Settings {
+pub(crate) fn settings_from_update(update: FencedUpdate) -> Settings {
     Settings {
-        primary: Primary::server(claim.server, claim.tsig),
-        verify: Vec::new(),
-        zone: claim.zone,
-        name: claim.name,
-        addrs: claim.addrs,
-        ttl: claim.ttl,
-        site: claim.site,
+        primary: Primary::server(update.server, update.tsig),
+        verify_servers: Vec::new(),
+        zone: update.zone,
+        name: update.name,
+        addrs: update.addrs,
+        ttl: update.ttl,
+        site: update.site,
     }
 }
 
-/// A port that is free for UDP and TCP at this moment.
-pub(crate) fn free_port(ip: impl Into<IpAddr>) -> SocketAddr {
+/// The port is free for both UDP and TCP, but is not reserved.
+pub(crate) fn free_socket_addr(ip: impl Into<IpAddr>) -> SocketAddr {
     let ip = ip.into();
     loop {
         let tcp = TcpListener::bind((ip, 0)).unwrap();
@@ -165,25 +162,29 @@ pub(crate) fn free_port(ip: impl Into<IpAddr>) -> SocketAddr {
     }
 }
 
-fn zone_file(path: &Path) {
-    std::fs::write(path, format!("$TTL 1\n@ SOA {SOA}\n@ NS ns\nns A 127.0.0.1\n")).unwrap();
+fn write_zone_file(path: &Path) {
+    std::fs::write(path, format!("$TTL 1\n@ SOA {SOA_RDATA}\n@ NS ns\nns A 127.0.0.1\n")).unwrap();
 }
 
-fn bind(dir: &Path, addr: SocketAddr, role: &Role) {
+fn write_bind_config(dir: &Path, addr: SocketAddr, options: &ServerOptions) {
     let (path, ip, port) = (dir.display(), addr.ip(), addr.port());
     let mut zone = format!("file \"{path}/demo.zone\";\n");
-    if let Some(primary) = role.primary {
+    if let Some(primary) = options.primary {
         let _ = write!(zone, "type secondary; primaries port {} {{ ", primary.port());
-        // It is notified from the address family that it listens on.
+        // The secondary listens on IPv6, so NOTIFY messages come from ::1.
         let _ = writeln!(zone, "{}; }}; allow-notify {{ ::1; }};", primary.ip());
     } else {
-        zone_file(&dir.join("demo.zone"));
+        write_zone_file(&dir.join("demo.zone"));
         zone += "type primary; update-policy {\n grant site. name www.demo.test. A AAAA;\n \
                  grant site. name _ticket.www.demo.test. TXT;\n};\n";
     }
-    if let Some(to) = role.notify {
-        let _ =
-            writeln!(zone, "notify explicit; also-notify port {} {{ {}; }};", to.port(), to.ip());
+    if let Some(target) = options.notify_target {
+        let _ = writeln!(
+            zone,
+            "notify explicit; also-notify port {} {{ {}; }};",
+            target.port(),
+            target.ip()
+        );
     }
     let listen = match addr {
         SocketAddr::V4(_) => {
@@ -195,8 +196,8 @@ fn bind(dir: &Path, addr: SocketAddr, role: &Role) {
     };
     let config = format!(
         r#"
-key "site." {{ algorithm hmac-sha256; secret "{SECRET}"; }};
-key "other." {{ algorithm hmac-sha256; secret "{SECRET}"; }};
+key "site." {{ algorithm hmac-sha256; secret "{TSIG_SECRET}"; }};
+key "other." {{ algorithm hmac-sha256; secret "{TSIG_SECRET}"; }};
 options {{
     directory "{path}";
     {listen}
@@ -217,9 +218,9 @@ zone "demo.test" {{
     std::fs::write(dir.join("named.conf"), config).unwrap();
 }
 
-fn knot(dir: &Path, addr: SocketAddr) {
+fn write_knot_config(dir: &Path, addr: SocketAddr) {
     let (path, ip, port) = (dir.display(), addr.ip(), addr.port());
-    zone_file(&dir.join("demo.test.zone"));
+    write_zone_file(&dir.join("demo.test.zone"));
     std::fs::create_dir(dir.join("db")).unwrap();
     let config = format!(
         "server:
@@ -236,10 +237,10 @@ database:
 key:
   - id: site.
     algorithm: hmac-sha256
-    secret: {SECRET}
+    secret: {TSIG_SECRET}
   - id: other.
     algorithm: hmac-sha256
-    secret: {SECRET}
+    secret: {TSIG_SECRET}
 acl:
   - id: site
     key: site.
@@ -256,8 +257,8 @@ zone:
     std::fs::write(dir.join("knot.conf"), config).unwrap();
 }
 
-/// PowerDNS keeps its zones in a database; its own schema comes with the backend's package.
-fn power_dns(dir: &Path, addr: SocketAddr) {
+/// Also creates the SQLite database, with the schema from the backend's package.
+fn write_powerdns_config(dir: &Path, addr: SocketAddr) {
     let (path, ip, port) = (dir.display(), addr.ip(), addr.port());
     let schema = "/usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql";
     let zone = format!(
@@ -267,18 +268,18 @@ INSERT INTO records (domain_id, name, type, ttl, content) VALUES
   (1, 'demo.test', 'SOA', 1, 'ns.demo.test hostmaster.demo.test 1 60 60 3600 1'),
   (1, 'demo.test', 'NS', 1, 'ns.demo.test'), (1, 'ns.demo.test', 'A', 1, '127.0.0.1');
 INSERT INTO tsigkeys (name, algorithm, secret) VALUES
-  ('site', 'hmac-sha256', '{SECRET}'), ('other', 'hmac-sha256', '{SECRET}');
+  ('site', 'hmac-sha256', '{TSIG_SECRET}'), ('other', 'hmac-sha256', '{TSIG_SECRET}');
 INSERT INTO domainmetadata (domain_id, kind, content) VALUES (1, 'TSIG-ALLOW-DNSUPDATE', 'site');
 "
     );
     std::fs::write(dir.join("zone.sql"), zone).unwrap();
-    let made = Command::new("sqlite3")
+    let output = Command::new("sqlite3")
         .arg("-bail")
         .arg(dir.join("db"))
         .stdin(std::fs::File::open(dir.join("zone.sql")).unwrap())
         .output()
         .expect("sqlite3 runs (Debian package sqlite3)");
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let config = format!(
         "launch=gsqlite3
 gsqlite3-database={path}/db

@@ -9,7 +9,7 @@
 //! The kernel would allow a second session with the same peer, and that one would take the packets
 //! of the first. So testing the settings beside a running agent would take the service's route
 //! down. To prevent this among Tierce's processes, each session binds a name that only one socket
-//! on the host can have (`claim`).
+//! on the host can have (`lock_peer`).
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -29,64 +29,71 @@ use tokio::time::sleep_until;
 
 use crate::config::BfdConfig;
 use crate::error::{Anomaly, BfdError};
-use crate::limits::{BIND_TRIES, MAX_PACKET, SOURCE_PORTS};
+use crate::limits::{MAX_BIND_ATTEMPTS, MAX_PACKET_BYTES, SOURCE_PORTS};
 use crate::packet::{Packet, State};
 use crate::session::{Input, Session, Status};
 
 /// "Internetwork control" (CS6). Routers expect this class, and put it ahead of user traffic.
 const TRAFFIC_CLASS: u32 = 0xc0;
 
-/// The state that the owner wants. The newest request replaces the last, so none is refused.
+/// Sent over a watch channel: the newest value replaces the previous one, so sending never fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wish {
+enum DesiredState {
     Up,
     Down,
-    End,
+    Terminated,
 }
 
 /// A running session. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SessionHandle {
-    wish: watch::Sender<Wish>,
+    desired_state: watch::Sender<DesiredState>,
     status: watch::Receiver<Status>,
     task: JoinHandle<()>,
 }
 
 impl Session {
     /// Opens the sockets and starts a session on the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `config` is invalid, the port is in use, this host already has a session with the
+    /// peer, or a socket cannot be opened.
     pub fn spawn(config: BfdConfig) -> Result<SessionHandle, BfdError> {
         let now = Instant::now();
-        let random = RandomState::new().hash_one(config.peer);
-        let core = Self::new(config, random, now)?;
-        let sockets = Sockets::open(&config, random)?;
-        let (wish, wishes) = watch::channel(Wish::Up);
-        let (publish, status) = watch::channel(core.status());
-        let driver = Driver { peer: config.peer, core, sockets, wishes, publish };
-        Ok(SessionHandle { wish, status, task: tokio::spawn(driver.run()) })
+        let seed = RandomState::new().hash_one(config.peer);
+        let session = Self::new(config, seed, now)?;
+        let sockets = Sockets::open(&config, seed)?;
+        let (desired_tx, desired_rx) = watch::channel(DesiredState::Up);
+        let (status_tx, status) = watch::channel(session.status());
+        let driver =
+            Driver { peer: config.peer, session, sockets, desired_state: desired_rx, status_tx };
+        Ok(SessionHandle { desired_state: desired_tx, status, task: tokio::spawn(driver.run()) })
     }
 }
 
 impl SessionHandle {
-    /// The state, to look at or to wait on.
-    pub fn status(&self) -> watch::Receiver<Status> {
+    pub fn watch_status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
     /// Tells the peer not to use the path, and holds the session down. A site does this when it has
     /// lost its ticket.
-    pub fn path_down(&self) {
-        self.wish.send_replace(Wish::Down);
+    pub fn set_path_down(&self) {
+        self.desired_state.send_replace(DesiredState::Down);
     }
 
-    /// Ends [`SessionHandle::path_down`]; the session comes up within one to three seconds.
-    pub fn path_up(&self) {
-        self.wish.send_if_modified(|wish| std::mem::replace(wish, Wish::Up) != Wish::Up);
+    /// Undoes `set_path_down`. The session comes up within one to three seconds.
+    pub fn set_path_up(&self) {
+        self.desired_state.send_if_modified(|desired| {
+            std::mem::replace(desired, DesiredState::Up) != DesiredState::Up
+        });
     }
 
-    /// Says that the path is down, and ends the task; waits until its sockets are closed.
+    /// Signals "path down" to the peer, ends the task, and waits until the sockets are closed.
     pub async fn shutdown(&self) {
-        self.wish.send_replace(Wish::End);
-        self.ended().await;
+        self.desired_state.send_replace(DesiredState::Terminated);
+        self.wait_for_exit().await;
     }
 
     /// Ends the task at once, as if the process had died. The peer gets no further packet.
@@ -95,26 +102,26 @@ impl SessionHandle {
     }
 
     /// Waits until the task has ended and its sockets are closed.
-    pub async fn ended(&self) {
-        self.wish.closed().await;
+    pub async fn wait_for_exit(&self) {
+        self.desired_state.closed().await;
     }
 }
 
 struct Driver {
     peer: IpAddr,
-    core: Session,
+    session: Session,
     sockets: Sockets,
-    wishes: watch::Receiver<Wish>,
-    publish: watch::Sender<Status>,
+    desired_state: watch::Receiver<DesiredState>,
+    status_tx: watch::Sender<Status>,
 }
 
 impl Driver {
     async fn run(mut self) {
-        let mut buffer = [0; MAX_PACKET];
+        let mut buffer = [0; MAX_PACKET_BYTES];
         loop {
-            self.carry_out();
-            let deadline = self.core.poll_deadline();
-            let time = async {
+            self.transmit_and_publish_status();
+            let deadline = self.session.poll_deadline();
+            let timer = async {
                 match deadline {
                     Some(at) => sleep_until(at.into()).await,
                     None => std::future::pending().await,
@@ -124,90 +131,92 @@ impl Driver {
             // the socket. They must be read before a timer declares the peer dead.
             tokio::select! {
                 biased;
-                wish = self.wishes.changed() => {
-                    let wish = wish.map_or(Wish::End, |()| *self.wishes.borrow_and_update());
-                    let input = if wish == Wish::Up { Input::PathUp } else { Input::PathDown };
-                    self.core.step(Instant::now(), input);
-                    if wish == Wish::End {
-                        return self.carry_out();
+                desired = self.desired_state.changed() => {
+                    let desired = desired.map_or(DesiredState::Terminated, |()| *self.desired_state.borrow_and_update());
+                    let input = if desired == DesiredState::Up { Input::PathUp } else { Input::PathDown };
+                    self.session.handle_input(Instant::now(), input);
+                    if desired == DesiredState::Terminated {
+                        return self.transmit_and_publish_status();
                     }
                 }
-                got = self.sockets.receive(&mut buffer) => match got {
-                    Ok((length, hops)) => {
-                        let input = Input::Received { octets: &buffer[..length], hops };
-                        self.core.step(Instant::now(), input);
+                received = self.sockets.receive(&mut buffer) => match received {
+                    Ok((length, ttl)) => {
+                        let input = Input::Received { octets: &buffer[..length], ttl };
+                        self.session.handle_input(Instant::now(), input);
                     }
                     // A socket error is reported only once, so the next call waits again.
                     Err(error) => tracing::debug!(peer = %self.peer, %error, "bfd receive"),
                 },
-                () = time => self.core.step(Instant::now(), Input::Tick),
+                () = timer => self.session.handle_input(Instant::now(), Input::Tick),
             }
         }
     }
 
-    fn carry_out(&mut self) {
-        while let Some(packet) = self.core.poll_send() {
+    fn transmit_and_publish_status(&mut self) {
+        while let Some(packet) = self.session.poll_transmit() {
             if let Some(finding) = self.sockets.send(&packet) {
-                self.core.step(Instant::now(), Input::Trouble(finding));
+                self.session.handle_input(Instant::now(), Input::SendFailed(finding));
             }
         }
-        let now = self.core.status();
-        self.publish.send_if_modified(|before| {
-            if before.state != now.state {
-                let (peer, state) = (self.peer, now.state);
+        let current = self.session.status();
+        self.status_tx.send_if_modified(|previous| {
+            if previous.state != current.state {
+                let (peer, state) = (self.peer, current.state);
                 tracing::info!(
                     %peer,
                     %state,
-                    ours = %now.diagnostic,
-                    theirs = %now.remote_diagnostic,
+                    ours = %current.diagnostic,
+                    theirs = %current.remote_diagnostic,
                     "bfd"
                 );
             }
-            for finding in now.findings.iter().filter(|finding| !before.findings.contains(finding))
+            for finding in
+                current.anomalies.iter().filter(|finding| !previous.anomalies.contains(finding))
             {
                 tracing::warn!(peer = %self.peer, %finding, "bfd finding");
             }
-            let news = *before != now;
-            *before = now;
-            news
+            let has_changed = *previous != current;
+            *previous = current;
+            has_changed
         });
     }
 }
 
-/// One socket to listen on the known port, one to send from a port that the RFC allows.
+/// Two sockets are needed, because RFC 5881 requires a source port other than the well-known one.
 struct Sockets {
-    listening: UdpSocket,
-    sending: Socket,
+    receiver: UdpSocket,
+    sender: Socket,
     peer: SocketAddr,
-    _claim: UnixDatagram,
+    _peer_lock: UnixDatagram,
 }
 
 impl Sockets {
-    fn open(config: &BfdConfig, random: u64) -> Result<Self, BfdError> {
+    fn open(config: &BfdConfig, seed: u64) -> Result<Self, BfdError> {
         let any = match config.peer {
             IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         };
-        let port = config.path.port();
-        let local = SocketAddr::new(config.local.unwrap_or(any), port);
+        let port = config.hop_mode.port();
+        let local = SocketAddr::new(config.local_addr.unwrap_or(any), port);
         let peer = SocketAddr::new(config.peer, port);
-        let failed = |error: io::Error| BfdError::Socket { local, peer, why: error.to_string() };
-        let listening = match listen(local, config.peer) {
+        let socket_error =
+            |error: io::Error| BfdError::Socket { local, peer, reason: error.to_string() };
+        let receiver = match open_receiver(local, config.peer) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                return Err(BfdError::PortTaken { addr: local });
+                return Err(BfdError::PortInUse { addr: local });
             }
-            other => other.map_err(failed)?,
+            other => other.map_err(socket_error)?,
         };
         // Without a configured address this is the one that the system has chosen for the peer.
-        let source = listening.local_addr().map_err(failed)?.ip();
-        let claim = match claim(source, peer) {
+        let source = receiver.local_addr().map_err(socket_error)?.ip();
+        let peer_lock = match lock_peer(source, peer) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                return Err(BfdError::SecondSession { peer: config.peer });
+                return Err(BfdError::DuplicateSession { peer: config.peer });
             }
-            other => other.map_err(failed)?,
+            other => other.map_err(socket_error)?,
         };
-        let sending = dial(source, peer, random).map_err(failed)?;
-        Ok(Self { listening, sending, peer, _claim: claim })
+        let sender = open_sender(source, peer, seed).map_err(socket_error)?;
+        Ok(Self { receiver, sender, peer, _peer_lock: peer_lock })
     }
 
     /// Returns a datagram's length and its remaining TTL.
@@ -215,63 +224,63 @@ impl Sockets {
         let read = || {
             let mut control = nix::cmsg_space!(i32);
             let mut parts = [IoSliceMut::new(buffer)];
-            let fd = self.listening.as_raw_fd();
-            let got = recvmsg::<()>(fd, &mut parts, Some(&mut control), MsgFlags::empty())?;
-            let hops = got.cmsgs()?.find_map(|message| match message {
-                ControlMessageOwned::Ipv4Ttl(hops) | ControlMessageOwned::Ipv6HopLimit(hops) => {
-                    u8::try_from(hops).ok()
+            let fd = self.receiver.as_raw_fd();
+            let received = recvmsg::<()>(fd, &mut parts, Some(&mut control), MsgFlags::empty())?;
+            let ttl = received.cmsgs()?.find_map(|message| match message {
+                ControlMessageOwned::Ipv4Ttl(ttl) | ControlMessageOwned::Ipv6HopLimit(ttl) => {
+                    u8::try_from(ttl).ok()
                 }
                 _ => None,
             });
-            // A packet without a TTL cannot be told from a forged one.
-            Ok((got.bytes, hops.unwrap_or(0)))
+            // Treat a missing TTL as 0, so that the packet is dropped as possibly forged.
+            Ok((received.bytes, ttl.unwrap_or(0)))
         };
-        self.listening.async_io(Interest::READABLE, read).await
+        self.receiver.async_io(Interest::READABLE, read).await
     }
 
     fn send(&self, packet: &Packet) -> Option<Anomaly> {
         if packet.state != State::Up {
             // A connected socket caches its route. If the address was new at that time, the route
             // can be wrong and packets vanish. Connecting again repeats the lookup.
-            if let Err(error) = self.sending.connect(&self.peer.into()) {
-                return Some(Anomaly::CannotSend { why: error.to_string() });
+            if let Err(error) = self.sender.connect(&self.peer.into()) {
+                return Some(Anomaly::SendFailed { reason: error.to_string() });
             }
         }
         let octets = packet.encode();
         // An error caused by an earlier packet is reported for this one, which is then not sent.
-        let refused = match self.sending.send(&octets) {
+        let refused = match self.sender.send(&octets) {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => true,
-            other => return trouble(other),
+            other => return anomaly_from_send_result(other),
         };
-        let again = trouble(self.sending.send(&octets));
-        again.or(refused.then_some(Anomaly::NotListening))
+        let retry_anomaly = anomaly_from_send_result(self.sender.send(&octets));
+        retry_anomaly.or(refused.then_some(Anomaly::PeerNotListening))
     }
 }
 
 /// An abstract socket name is local to the network namespace, like the addresses. It is released
 /// when the process dies.
-fn claim(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
+fn lock_peer(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
     let name = format!("tierce-bfd/{source}/{peer}");
     UnixDatagram::bind_addr(&UnixAddr::from_abstract_name(name)?)
 }
 
-fn trouble(sent: io::Result<usize>) -> Option<Anomaly> {
-    match sent {
+fn anomaly_from_send_result(result: io::Result<usize>) -> Option<Anomaly> {
+    match result {
         // A full queue is temporary, and the next packet replaces this one.
         Ok(_) => None,
         Err(error) if error.kind() == ErrorKind::WouldBlock => None,
-        Err(error) => Some(Anomaly::CannotSend { why: error.to_string() }),
+        Err(error) => Some(Anomaly::SendFailed { reason: error.to_string() }),
     }
 }
 
-fn socket(addr: SocketAddr) -> io::Result<Socket> {
+fn new_udp_socket(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, None)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
-fn listen(local: SocketAddr, peer: IpAddr) -> io::Result<UdpSocket> {
-    let socket = socket(local)?;
+fn open_receiver(local: SocketAddr, peer: IpAddr) -> io::Result<UdpSocket> {
+    let socket = new_udp_socket(local)?;
     socket.set_reuse_address(true)?;
     match peer {
         IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvTtl, &true)?,
@@ -285,8 +294,8 @@ fn listen(local: SocketAddr, peer: IpAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-fn dial(source: IpAddr, peer: SocketAddr, random: u64) -> io::Result<Socket> {
-    let socket = socket(peer)?;
+fn open_sender(source: IpAddr, peer: SocketAddr, seed: u64) -> io::Result<Socket> {
+    let socket = new_udp_socket(peer)?;
     match peer {
         SocketAddr::V4(_) => {
             socket.set_ttl_v4(255)?;
@@ -298,16 +307,16 @@ fn dial(source: IpAddr, peer: SocketAddr, random: u64) -> io::Result<Socket> {
         }
     }
     let (first, last) = SOURCE_PORTS.into_inner();
-    let mut bound = Err(ErrorKind::AddrInUse.into());
-    for attempt in 0..BIND_TRIES {
-        let port = first + (random as u16).wrapping_add(attempt) % (last - first);
-        bound = socket.bind(&SocketAddr::new(source, port).into());
-        match &bound {
+    let mut bind_result = Err(ErrorKind::AddrInUse.into());
+    for attempt in 0..MAX_BIND_ATTEMPTS {
+        let port = first + (seed as u16).wrapping_add(attempt) % (last - first);
+        bind_result = socket.bind(&SocketAddr::new(source, port).into());
+        match &bind_result {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {}
             _ => break,
         }
     }
-    bound?;
+    bind_result?;
     socket.connect(&peer.into())?;
     Ok(socket)
 }

@@ -7,7 +7,7 @@
 //!
 //! - [`packet`] (core): the 24 octets of a control packet.
 //! - [`session`] (core): states, timers, Poll and Final. No I/O, no clock.
-//! - [`config`]: settings, and the detection time that they give ([`BfdConfig::bound`]).
+//! - [`config`]: settings, and the detection time that they give ([`BfdConfig::detection_time`]).
 //! - [`driver`]: a session's sockets and its task.
 //!
 //! It supports single-hop (RFC 5881, port 3784) and multi-hop (RFC 5883, port 4784). It does not
@@ -32,8 +32,8 @@ pub mod limits;
 pub mod packet;
 pub mod session;
 
-pub use config::{BfdConfig, Path};
+pub use config::{BfdConfig, HopMode};
 pub use driver::SessionHandle;
 pub use error::{Anomaly, BfdError};
-pub use packet::{Diagnostic, Malformed, Packet, State};
-pub use session::{Loss, Session, Status};
+pub use packet::{DecodeError, Diagnostic, Packet, State};
+pub use session::{PathLoss, Session, Status};

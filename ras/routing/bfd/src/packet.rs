@@ -5,25 +5,25 @@ use std::fmt;
 use std::time::Duration;
 
 /// Octets of a packet without authentication.
-pub const LENGTH: usize = 24;
+pub const PACKET_LEN: usize = 24;
 
-const POLL: u8 = 0x20;
-const FINAL: u8 = 0x10;
-const AUTHENTICATED: u8 = 0x04;
-const DEMAND: u8 = 0x02;
-const MULTIPOINT: u8 = 0x01;
+const FLAG_POLL: u8 = 0x20;
+const FLAG_FINAL: u8 = 0x10;
+const FLAG_AUTH: u8 = 0x04;
+const FLAG_DEMAND: u8 = 0x02;
+const FLAG_MULTIPOINT: u8 = 0x01;
 
-/// A side's state.
+/// The session states of RFC 5880 section 6.2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum State {
-    /// Disabled by its operator. Routes that depend on the session stay. Only peers send this.
+    /// Disabled by the operator. Routes that depend on the session stay. Tierce never sends this
+    /// state.
     AdminDown,
-    /// No session.
     #[default]
     Down,
-    /// The other side is heard.
+    /// Packets from the remote system arrive, but the other direction is not confirmed yet.
     Init,
-    /// Both sides hear each other.
+    /// Both directions are confirmed.
     Up,
 }
 
@@ -38,16 +38,14 @@ impl fmt::Display for State {
     }
 }
 
-/// Why a side last left the state Up. It has five bits on the wire.
+/// The reason for which a system last left the Up state. It has five bits on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Diagnostic(pub u8);
 
 impl Diagnostic {
-    /// Nothing to tell.
     pub const NONE: Self = Self(0);
-    /// The other side was silent for the detection time.
-    pub const EXPIRED: Self = Self(1);
-    /// The other side said that the session is down.
+    pub const DETECTION_TIME_EXPIRED: Self = Self(1);
+    /// "Neighbor Signaled Session Down" in RFC 5880.
     pub const NEIGHBOUR_DOWN: Self = Self(3);
     /// The path must not be used. A site sends this when it has lost its ticket.
     pub const PATH_DOWN: Self = Self(5);
@@ -57,9 +55,9 @@ impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             0 => "no diagnostic",
-            1 => "silent for the detection time",
+            1 => "detection time expired",
             2 => "echo failed",
-            3 => "neighbour said down",
+            3 => "neighbour signalled session down",
             4 => "forwarding plane reset",
             5 => "path down",
             6 => "concatenated path down",
@@ -70,35 +68,32 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Why a packet was not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Malformed {
+pub enum DecodeError {
     /// Shorter than its length field says, or than the shortest valid packet.
-    Short,
-    /// Not version 1.
-    Version(u8),
-    /// A detection multiplier of 0.
-    Multiplier,
-    /// The multipoint bit is set.
-    Multipoint,
-    /// The sender names no session of its own.
-    Anonymous,
-    /// Has no discriminator of ours, in a state that requires one.
-    Unaddressed,
-    /// Signed, with this type of authentication.
-    Authenticated(u8),
+    Truncated,
+    UnsupportedVersion(u8),
+    ZeroMultiplier,
+    MultipointSet,
+    ZeroMyDiscriminator,
+    /// Your Discriminator may be zero only in the states Down and AdminDown.
+    ZeroYourDiscriminator,
+    /// Carries the packet's Auth Type.
+    UnsupportedAuth(u8),
 }
 
-impl fmt::Display for Malformed {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short => f.write_str("cut off"),
-            Self::Version(version) => write!(f, "version {version}"),
-            Self::Multiplier => f.write_str("multiplier 0"),
-            Self::Multipoint => f.write_str("multipoint"),
-            Self::Anonymous => f.write_str("no discriminator"),
-            Self::Unaddressed => f.write_str("up, but for no session"),
-            Self::Authenticated(kind) => write!(f, "authentication type {kind}"),
+            Self::Truncated => f.write_str("truncated"),
+            Self::UnsupportedVersion(version) => write!(f, "version {version}"),
+            Self::ZeroMultiplier => f.write_str("multiplier 0"),
+            Self::MultipointSet => f.write_str("multipoint"),
+            Self::ZeroMyDiscriminator => f.write_str("no discriminator"),
+            Self::ZeroYourDiscriminator => {
+                f.write_str("Your Discriminator is 0 in state Init or Up")
+            }
+            Self::UnsupportedAuth(kind) => write!(f, "authentication type {kind}"),
         }
     }
 }
@@ -106,31 +101,27 @@ impl fmt::Display for Malformed {
 /// A control packet. Durations have microseconds on the wire, in 32 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Packet {
-    /// Why the sender left Up last.
     pub diagnostic: Diagnostic,
-    /// The sender's state.
     pub state: State,
-    /// Asks for an answer with `answer` at once.
-    pub poll: bool,
-    /// Answers a poll (the Final bit).
-    pub answer: bool,
+    /// Requests an immediate response with the Final bit.
+    pub is_poll: bool,
+    /// Set in the response to a Poll.
+    pub is_final: bool,
     /// The sender wants no periodic packets while both sides are up.
-    pub demand: bool,
+    pub demand_mode: bool,
     /// The number of missing packets after which the sender counts as dead.
-    pub multiplier: u8,
-    /// The sender's session.
-    pub mine: u32,
-    /// The receiver's session, as far as the sender knows it.
-    pub yours: u32,
-    /// The sender would like to send this often.
-    pub min_tx: Duration,
-    /// The sender takes packets this often; zero means never.
-    pub min_rx: Duration,
+    pub detect_multiplier: u8,
+    pub my_discriminator: u32,
+    /// Zero until the sender has learnt the receiver's discriminator.
+    pub your_discriminator: u32,
+    /// The shortest interval at which the sender wants to transmit.
+    pub desired_min_tx: Duration,
+    /// The shortest interval at which the sender can receive. Zero requests no periodic packets.
+    pub required_min_rx: Duration,
 }
 
 impl Packet {
-    /// The packet's octets.
-    pub fn encode(&self) -> [u8; LENGTH] {
+    pub fn encode(&self) -> [u8; PACKET_LEN] {
         let state = match self.state {
             State::AdminDown => 0,
             State::Down => 1,
@@ -138,37 +129,56 @@ impl Packet {
             State::Up => 3_u8,
         };
         let flag = |set: bool, bit: u8| if set { bit } else { 0 };
-        let flags = flag(self.poll, POLL) | flag(self.answer, FINAL) | flag(self.demand, DEMAND);
+        let flags = flag(self.is_poll, FLAG_POLL)
+            | flag(self.is_final, FLAG_FINAL)
+            | flag(self.demand_mode, FLAG_DEMAND);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-        let mut octets = [0; LENGTH];
+        let mut octets = [0; PACKET_LEN];
         octets[0] = 1 << 5 | self.diagnostic.0 & 0x1f;
         octets[1] = state << 6 | flags;
-        octets[2] = self.multiplier;
-        octets[3] = LENGTH as u8;
-        let words = [self.mine, self.yours, micros(self.min_tx), micros(self.min_rx), 0];
-        for (place, word) in octets[4..].chunks_exact_mut(4).zip(words) {
-            place.copy_from_slice(&word.to_be_bytes());
+        octets[2] = self.detect_multiplier;
+        octets[3] = PACKET_LEN as u8;
+        let words = [
+            self.my_discriminator,
+            self.your_discriminator,
+            micros(self.desired_min_tx),
+            micros(self.required_min_rx),
+            0,
+        ];
+        for (chunk, word) in octets[4..].chunks_exact_mut(4).zip(words) {
+            chunk.copy_from_slice(&word.to_be_bytes());
         }
         octets
     }
 
-    /// Reads a datagram; what follows the packet's own length is ignored, as the RFC has it.
-    pub fn decode(octets: &[u8]) -> Result<Self, Malformed> {
-        let Some((head, _)) = octets.split_first_chunk::<LENGTH>() else {
-            return Err(Malformed::Short);
+    /// Parses a datagram, and ignores any octets beyond the packet's Length field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the packet is truncated, uses authentication, or must be discarded according to RFC
+    /// 5880 section 6.8.6.
+    pub fn decode(octets: &[u8]) -> Result<Self, DecodeError> {
+        let Some((header, _)) = octets.split_first_chunk::<PACKET_LEN>() else {
+            return Err(DecodeError::Truncated);
         };
-        let [first, flags, multiplier, length, ..] = *head;
+        let [first, flags, multiplier, length, ..] = *header;
         if first >> 5 != 1 {
-            return Err(Malformed::Version(first >> 5));
+            return Err(DecodeError::UnsupportedVersion(first >> 5));
         }
-        if !(LENGTH..=octets.len()).contains(&usize::from(length)) {
-            return Err(Malformed::Short);
+        if !(PACKET_LEN..=octets.len()).contains(&usize::from(length)) {
+            return Err(DecodeError::Truncated);
         }
-        if flags & AUTHENTICATED != 0 {
-            return Err(Malformed::Authenticated(octets.get(LENGTH).copied().unwrap_or(0)));
+        if flags & FLAG_AUTH != 0 {
+            return Err(DecodeError::UnsupportedAuth(octets.get(PACKET_LEN).copied().unwrap_or(0)));
         }
-        let word =
-            |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
+        let word = |offset: usize| {
+            u32::from_be_bytes([
+                header[offset],
+                header[offset + 1],
+                header[offset + 2],
+                header[offset + 3],
+            ])
+        };
         let packet = Self {
             diagnostic: Diagnostic(first & 0x1f),
             state: match flags >> 6 {
@@ -177,21 +187,22 @@ impl Packet {
                 2 => State::Init,
                 _ => State::Up,
             },
-            poll: flags & POLL != 0,
-            answer: flags & FINAL != 0,
-            demand: flags & DEMAND != 0,
-            multiplier,
-            mine: word(4),
-            yours: word(8),
-            min_tx: Duration::from_micros(word(12).into()),
-            min_rx: Duration::from_micros(word(16).into()),
+            is_poll: flags & FLAG_POLL != 0,
+            is_final: flags & FLAG_FINAL != 0,
+            demand_mode: flags & FLAG_DEMAND != 0,
+            detect_multiplier: multiplier,
+            my_discriminator: word(4),
+            your_discriminator: word(8),
+            desired_min_tx: Duration::from_micros(word(12).into()),
+            required_min_rx: Duration::from_micros(word(16).into()),
         };
-        let knows_us = packet.yours != 0 || matches!(packet.state, State::Down | State::AdminDown);
+        let is_addressed = packet.your_discriminator != 0
+            || matches!(packet.state, State::Down | State::AdminDown);
         match packet {
-            _ if multiplier == 0 => Err(Malformed::Multiplier),
-            _ if flags & MULTIPOINT != 0 => Err(Malformed::Multipoint),
-            Self { mine: 0, .. } => Err(Malformed::Anonymous),
-            _ if !knows_us => Err(Malformed::Unaddressed),
+            _ if multiplier == 0 => Err(DecodeError::ZeroMultiplier),
+            _ if flags & FLAG_MULTIPOINT != 0 => Err(DecodeError::MultipointSet),
+            Self { my_discriminator: 0, .. } => Err(DecodeError::ZeroMyDiscriminator),
+            _ if !is_addressed => Err(DecodeError::ZeroYourDiscriminator),
             _ => Ok(packet),
         }
     }
@@ -201,52 +212,55 @@ impl Packet {
 mod tests {
     use super::*;
 
-    fn packet() -> Packet {
+    fn sample_packet() -> Packet {
         Packet {
             diagnostic: Diagnostic::PATH_DOWN,
             state: State::Up,
-            poll: true,
-            answer: false,
-            demand: false,
-            multiplier: 3,
-            mine: 0x0102_0304,
-            yours: 0x0506_0708,
-            min_tx: Duration::from_millis(300),
-            min_rx: Duration::from_micros(1),
+            is_poll: true,
+            is_final: false,
+            demand_mode: false,
+            detect_multiplier: 3,
+            my_discriminator: 0x0102_0304,
+            your_discriminator: 0x0506_0708,
+            desired_min_tx: Duration::from_millis(300),
+            required_min_rx: Duration::from_micros(1),
         }
     }
 
     #[test]
-    fn a_packet_has_the_octets_of_the_rfc_and_is_read_back() {
-        let octets = packet().encode();
+    fn packet_matches_rfc_layout_and_round_trips() {
+        let octets = sample_packet().encode();
         let expected =
             [0x25, 0xe0, 3, 24, 1, 2, 3, 4, 5, 6, 7, 8, 0, 4, 0x93, 0xe0, 0, 0, 0, 1, 0, 0, 0, 0];
         assert_eq!(octets, expected);
-        assert_eq!(Packet::decode(&octets), Ok(packet()));
+        assert_eq!(Packet::decode(&octets), Ok(sample_packet()));
     }
 
     #[test]
-    fn each_damage_has_its_name() {
-        let good = packet().encode();
+    fn decode_reports_specific_error_for_each_defect() {
+        let valid = sample_packet().encode();
         let cases = [
-            (0, 0x45, Malformed::Version(2)),
-            (3, 23, Malformed::Short),
-            (3, 25, Malformed::Short),
-            (1, 0xe4, Malformed::Authenticated(0)),
-            (1, 0xe1, Malformed::Multipoint),
-            (2, 0, Malformed::Multiplier),
+            (0, 0x45, DecodeError::UnsupportedVersion(2)),
+            (3, 23, DecodeError::Truncated),
+            (3, 25, DecodeError::Truncated),
+            (1, 0xe4, DecodeError::UnsupportedAuth(0)),
+            (1, 0xe1, DecodeError::MultipointSet),
+            (2, 0, DecodeError::ZeroMultiplier),
         ];
-        for (at, value, expected) in cases {
-            let mut octets = good;
-            octets[at] = value;
+        for (offset, value, expected) in cases {
+            let mut octets = valid;
+            octets[offset] = value;
             assert_eq!(Packet::decode(&octets), Err(expected));
         }
-        assert_eq!(Packet::decode(&good[..23]), Err(Malformed::Short));
-        let nobody = Packet { mine: 0, ..packet() };
-        assert_eq!(Packet::decode(&nobody.encode()), Err(Malformed::Anonymous));
-        let lost = Packet { yours: 0, ..packet() };
-        assert_eq!(Packet::decode(&lost.encode()), Err(Malformed::Unaddressed));
-        let new = Packet { yours: 0, state: State::Down, ..packet() };
-        assert_eq!(Packet::decode(&new.encode()), Ok(new));
+        assert_eq!(Packet::decode(&valid[..23]), Err(DecodeError::Truncated));
+        let without_sender = Packet { my_discriminator: 0, ..sample_packet() };
+        assert_eq!(Packet::decode(&without_sender.encode()), Err(DecodeError::ZeroMyDiscriminator));
+        let without_receiver = Packet { your_discriminator: 0, ..sample_packet() };
+        assert_eq!(
+            Packet::decode(&without_receiver.encode()),
+            Err(DecodeError::ZeroYourDiscriminator)
+        );
+        let initial = Packet { your_discriminator: 0, state: State::Down, ..sample_packet() };
+        assert_eq!(Packet::decode(&initial.encode()), Ok(initial));
     }
 }

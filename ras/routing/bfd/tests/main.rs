@@ -1,7 +1,7 @@
-//! Sessions with each other, with real routers, and with anybody who sends datagrams.
+//! BFD integration tests: over loopback, against real routers, and with fuzzed input.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod common;
-mod hostile;
+mod fuzzing;
 mod routers;
 mod sockets;

@@ -3,121 +3,143 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use crate::common::link::{HERE, Link, within};
-use crate::common::{bird, config, frr, until, up};
+use crate::common::link::{RouterLink, SITE_IP, run_in_namespace};
+use crate::common::{
+    session_config, start_bird_peer, start_frr_peer, wait_for_status, wait_until_up,
+};
 use tierce_bfd::{Diagnostic, Packet, Session, SessionHandle, State};
-use tierce_tests::skip::may_run;
+use tierce_tests::skip::has_root_and_programs;
 
-/// Waits for the router's own word that we are dead: the packet with which it says Down. The
-/// session must be gone, for this listens in its place.
-fn called_dead(since: Instant) -> Duration {
-    let socket = UdpSocket::bind(SocketAddr::new(HERE.parse().unwrap(), 3_784)).unwrap();
+/// Returns the time from `since` until the router signals Down. The session must have ended,
+/// because this function binds its port.
+fn wait_for_down_packet(since: Instant) -> Duration {
+    let socket = UdpSocket::bind(SocketAddr::new(SITE_IP.parse().unwrap(), 3_784)).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     loop {
         let mut octets = [0; 255];
         let length = socket.recv(&mut octets).unwrap();
         let packet = Packet::decode(&octets[..length]).unwrap();
         if packet.state != State::Up {
-            assert_eq!(packet.diagnostic, Diagnostic::EXPIRED);
+            assert_eq!(packet.diagnostic, Diagnostic::DETECTION_TIME_EXPIRED);
             return since.elapsed();
         }
     }
 }
 
-/// Kills a session that is up. Gives the time that the router took.
-async fn die(session: SessionHandle) -> Duration {
+/// Returns the time that the router takes to declare the session down.
+async fn kill_and_time_detection(session: SessionHandle) -> Duration {
     session.kill();
     let since = Instant::now();
-    session.ended().await;
-    called_dead(since)
+    session.wait_for_exit().await;
+    wait_for_down_packet(since)
 }
 
-/// One life of a session: up, down for the ticket's sake, silence of one side and of the other.
-async fn story((link, show): &(Link, &str), down: impl Fn(&str) -> bool) {
-    let session = Session::spawn(config(100)).unwrap();
-    up(&session).await;
-    let agreed = |status: &tierce_bfd::Status| {
+/// Covers establishment, path down and up, a frozen router, and a killed session.
+async fn assert_session_lifecycle(
+    (link, show_command): &(RouterLink, &str),
+    shows_down: impl Fn(&str) -> bool,
+) {
+    let session = Session::spawn(session_config(100)).unwrap();
+    wait_until_up(&session).await;
+    let is_negotiated = |status: &tierce_bfd::Status| {
         status.detection_time == Some(Duration::from_millis(300))
             && status.peer_detection_time == Some(Duration::from_millis(300))
     };
-    until(&session, agreed).await;
-    link.shows(show, |said| said.to_lowercase().contains("up")).await;
+    wait_for_status(&session, is_negotiated).await;
+    link.wait_for_output(show_command, |observed| observed.to_lowercase().contains("up")).await;
 
-    session.path_down();
-    let said = until(&session, |status| status.remote_state != State::Up).await;
-    assert_eq!(said.diagnostic, Diagnostic::PATH_DOWN);
-    assert_eq!(said.remote_diagnostic, Diagnostic::NEIGHBOUR_DOWN);
-    println!("{}", link.shows(show, down).await);
-    session.path_up();
-    up(&session).await;
-    // It comes up at a second's pace, which a silence would be measured by.
-    until(&session, agreed).await;
+    session.set_path_down();
+    let observed = wait_for_status(&session, |status| status.remote_state != State::Up).await;
+    assert_eq!(observed.diagnostic, Diagnostic::PATH_DOWN);
+    assert_eq!(observed.remote_diagnostic, Diagnostic::NEIGHBOUR_DOWN);
+    println!("{}", link.wait_for_output(show_command, shows_down).await);
+    session.set_path_up();
+    wait_until_up(&session).await;
+    // The session comes up with the slow interval. Wait for the fast one before timing detection.
+    wait_for_status(&session, is_negotiated).await;
 
-    link.freeze(true);
-    let begun = Instant::now();
-    let lost = until(&session, |status| status.state == State::Down).await;
-    let took = lost.last_loss.unwrap().at.saturating_duration_since(begun);
-    assert_eq!(lost.diagnostic, Diagnostic::EXPIRED);
-    assert!(took < Duration::from_secs(2), "{took:?}");
-    link.freeze(false);
-    up(&session).await;
-    let theirs = die(session).await;
-    println!("100 ms x 3: a silent router noticed after {took:?}, a silent site after {theirs:?}");
-    assert!(theirs < Duration::from_secs(2), "{theirs:?}");
+    link.set_frozen(true);
+    let frozen_at = Instant::now();
+    let lost = wait_for_status(&session, |status| status.state == State::Down).await;
+    let local_detection = lost.last_loss.unwrap().lost_at.saturating_duration_since(frozen_at);
+    assert_eq!(lost.diagnostic, Diagnostic::DETECTION_TIME_EXPIRED);
+    assert!(local_detection < Duration::from_secs(2), "{local_detection:?}");
+    link.set_frozen(false);
+    wait_until_up(&session).await;
+    let router_detection = kill_and_time_detection(session).await;
+    println!(
+        "100 ms x 3: a silent router noticed after {local_detection:?}, a silent site after \
+         {router_detection:?}"
+    );
+    assert!(router_detection < Duration::from_secs(2), "{router_detection:?}");
 }
 
 #[test]
-fn bird_comes_up_hears_of_a_lost_ticket_and_notices_a_dead_site() {
-    if !may_run(&["/usr/sbin/bird", "/usr/sbin/birdc"]) {
+fn bird_detects_path_down_and_dead_site() {
+    if !has_root_and_programs(&["/usr/sbin/bird", "/usr/sbin/birdc"]) {
         return;
     }
-    let router = bird(100);
-    within(&router.0.here, async || story(&router, |said| !said.contains("Up")).await);
+    let router = start_bird_peer(100);
+    run_in_namespace(&router.0.site_ns, async || {
+        assert_session_lifecycle(&router, |output| !output.contains("Up")).await
+    });
 }
 
 #[test]
-fn frr_comes_up_hears_of_a_lost_ticket_and_notices_a_dead_site() {
-    if !may_run(&["/usr/lib/frr/bfdd", "/usr/bin/vtysh"]) {
+fn frr_detects_path_down_and_dead_site() {
+    if !has_root_and_programs(&["/usr/lib/frr/bfdd", "/usr/bin/vtysh"]) {
         return;
     }
-    let router = frr(100);
-    within(&router.0.here, async || story(&router, |said| said.contains("path down")).await);
+    let router = start_frr_peer(100);
+    run_in_namespace(&router.0.site_ns, async || {
+        assert_session_lifecycle(&router, |output| output.contains("path down")).await
+    });
 }
 
 /// Figures for docs/evidence/bfd.md.
 #[test]
-#[ignore = "a measurement of minutes; run by hand"]
-fn how_long_detection_takes() {
-    assert!(may_run(&["/usr/sbin/bird", "/usr/lib/frr/bfdd"]));
-    for (router, interval) in [("BIRD", 50), ("FRR", 50), ("BIRD", 300), ("FRR", 300)] {
-        let (link, _) = if router == "BIRD" { bird(interval) } else { frr(interval) };
-        let (mut ours, mut theirs, mut flaps) = (Vec::new(), Vec::new(), 0);
-        within(&link.here, async || {
+#[ignore = "a measurement that takes minutes; run manually"]
+fn measure_detection_times() {
+    assert!(has_root_and_programs(&["/usr/sbin/bird", "/usr/lib/frr/bfdd"]));
+    for (router, interval_ms) in [("BIRD", 50), ("FRR", 50), ("BIRD", 300), ("FRR", 300)] {
+        let (link, _) = if router == "BIRD" {
+            start_bird_peer(interval_ms)
+        } else {
+            start_frr_peer(interval_ms)
+        };
+        let (mut local_detection, mut router_detection, mut flaps) = (Vec::new(), Vec::new(), 0);
+        run_in_namespace(&link.site_ns, async || {
             for _ in 0..20 {
-                let session = Session::spawn(config(interval)).unwrap();
-                let begun = steady(&session, interval).await;
-                link.freeze(true);
+                let session = Session::spawn(session_config(interval_ms)).unwrap();
+                let initial_losses = wait_until_steady(&session, interval_ms).await;
+                link.set_frozen(true);
                 let frozen = Instant::now();
-                let lost = until(&session, |status| status.losses > begun).await;
-                ours.push(lost.last_loss.unwrap().at - frozen);
-                link.freeze(false);
-                flaps += steady(&session, interval).await - 1;
-                theirs.push(die(session).await);
+                let lost =
+                    wait_for_status(&session, |status| status.loss_count > initial_losses).await;
+                local_detection.push(lost.last_loss.unwrap().lost_at - frozen);
+                link.set_frozen(false);
+                flaps += wait_until_steady(&session, interval_ms).await - 1;
+                router_detection.push(kill_and_time_detection(session).await);
             }
         });
-        println!("{router} {interval} ms x 3, sessions lost without a reason: {flaps}");
-        for (who, times) in [("router, seen by us", ours), ("site, seen by the router", theirs)] {
+        println!("{router} {interval_ms} ms x 3, sessions lost without a reason: {flaps}");
+        for (label, times) in [
+            ("router, seen by us", local_detection),
+            ("site, seen by the router", router_detection),
+        ] {
             let mut times: Vec<_> = times.iter().map(Duration::as_millis).collect();
             times.sort_unstable();
-            println!("  silent {who}: median {} ms, {}..{}", times[10], times[0], times[19]);
+            println!("  silent {label}: median {} ms, {}..{}", times[10], times[0], times[19]);
         }
     }
 }
 
-/// Waits until both sides have left their slow timers for a while; gives the losses so far.
-async fn steady(session: &SessionHandle, interval: u64) -> u64 {
-    let bound = Duration::from_millis(3 * interval);
-    until(session, |status| status.peer_detection_time == Some(bound)).await;
+/// Waits until both sides have used the fast interval for 1.5 s, and returns the loss count.
+async fn wait_until_steady(session: &SessionHandle, interval_ms: u64) -> u64 {
+    let detection_time = Duration::from_millis(3 * interval_ms);
+    wait_for_status(session, |status| status.peer_detection_time == Some(detection_time)).await;
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    until(session, |status| status.peer_detection_time == Some(bound)).await.losses
+    wait_for_status(session, |status| status.peer_detection_time == Some(detection_time))
+        .await
+        .loss_count
 }

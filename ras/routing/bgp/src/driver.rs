@@ -1,4 +1,4 @@
-//! A speaker's task. It has the socket and the clock, and decides nothing.
+//! The task that performs a speaker's I/O and runs its timers. All decisions are made by `Speaker`.
 //!
 //! The connection belongs to the process. If the process dies for any reason, the kernel closes the
 //! connection and the router drops the route at once. BFD, if configured, runs in the same process
@@ -16,31 +16,28 @@ use tokio::time::sleep_until;
 
 use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
+use crate::connection::{BgpConnection, ConnectionEvent};
 use crate::error::BgpError;
-use crate::limits::{MAX_COMMANDS, MAX_FINDINGS};
-use crate::link::{Link, Turn};
+use crate::limits::{COMMAND_QUEUE_CAPACITY, MAX_ANOMALIES};
 use crate::med::{BgpTerm, Med};
-use crate::offer::Offer;
-use crate::protect;
-use crate::session::{Down, PeerOpen};
+use crate::offer::RouteOffer;
+use crate::session::{DownReason, NegotiatedParams};
 use crate::speaker::{Effect, Input, Speaker, State};
+use crate::tcp_security;
 
-/// What a speaker is doing, for status and probes.
 #[derive(Debug, Clone)]
 pub struct SpeakerStatus {
-    /// The state machine's state.
     pub state: State,
-    /// When it entered this state.
-    pub since: Instant,
-    /// What was agreed with the peer, while the session is up.
-    pub peer: Option<PeerOpen>,
-    /// What has been sent to the peer in this session.
-    pub advertised: BTreeMap<IpNet, Offer>,
-    /// Why the last session or attempt ended.
-    pub last_down: Option<Down>,
-    /// What an operator should know about the peer.
-    pub findings: Vec<Anomaly>,
-    /// BFD with the peer, where configured and started.
+    pub state_since: Instant,
+    /// `None` unless the session is established.
+    pub negotiated: Option<NegotiatedParams>,
+    /// The routes sent to the peer in the current session.
+    pub advertised: BTreeMap<IpNet, RouteOffer>,
+    /// Also covers failed connection attempts, and is kept after the next session comes up.
+    pub last_down_reason: Option<DownReason>,
+    /// Deduplicated, and kept across reconnections.
+    pub anomalies: Vec<Anomaly>,
+    /// `None` if BFD is not configured or has not started.
     pub bfd: Option<tierce_bfd::Status>,
 }
 
@@ -63,30 +60,34 @@ enum Command {
     Shutdown { text: String },
 }
 
-type Connecting = Pin<Box<dyn Future<Output = std::io::Result<Link>> + Send>>;
+type ConnectFuture = Pin<Box<dyn Future<Output = std::io::Result<BgpConnection>> + Send>>;
 
 impl Speaker {
     /// Starts a speaker on the current runtime. It connects at once, and keeps retrying.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `config` is invalid, or if the kernel rejects the configured TCP authentication.
     pub fn spawn(config: SpeakerConfig) -> Result<SpeakerHandle, BgpError> {
-        let core = Self::new(config.clone())?;
-        protect::check(config.peer.ip(), config.signature.as_ref())?;
-        let (commands, inbox) = mpsc::channel(MAX_COMMANDS);
-        let (publish, status) = watch::channel(SpeakerStatus {
+        let speaker = Self::new(config.clone())?;
+        tcp_security::check_kernel_support(config.peer.ip(), config.tcp_auth.as_ref())?;
+        let (commands, commands_rx) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (status_tx, status) = watch::channel(SpeakerStatus {
             state: State::Idle,
-            since: Instant::now(),
-            peer: None,
+            state_since: Instant::now(),
+            negotiated: None,
             advertised: BTreeMap::new(),
-            last_down: None,
-            findings: Vec::new(),
+            last_down_reason: None,
+            anomalies: Vec::new(),
             bfd: None,
         });
         let driver = Driver {
             config: config.clone(),
-            core,
-            inbox,
-            publish,
-            link: None,
-            connecting: None,
+            speaker,
+            commands: commands_rx,
+            status_tx,
+            connection: None,
+            pending_connect: None,
             bfd: None,
         };
         let task = tokio::spawn(driver.run());
@@ -95,55 +96,76 @@ impl Speaker {
 }
 
 impl SpeakerHandle {
-    /// Announces a prefix with a term, now or as soon as the session is up. Refuses terms outside
-    /// the metric's range; an older term than before is not sent and becomes a finding.
+    /// Announces `prefix` now, or as soon as the session is up. A term older than an earlier one is
+    /// not sent, and is reported as an anomaly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `SpeakerConfig::checked_med` rejects the prefix or term, the command queue is full,
+    /// or the task has ended.
     pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
-        let med = self.config.metric(prefix, term)?;
-        self.command(Command::Announce { prefix, term, med })
+        let med = self.config.checked_med(prefix, term)?;
+        self.send_command(Command::Announce { prefix, term, med })
     }
 
-    /// Withdraws a prefix. Safety does not need it: a newer term overrules.
+    /// Withdraws `prefix`. Safety does not depend on withdrawals, because routers prefer a newer
+    /// term.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command queue is full or the task has ended.
     pub fn withdraw(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.command(Command::Withdraw { prefix })
+        self.send_command(Command::Withdraw { prefix })
     }
 
     /// Announces a holder's prefix again with GRACEFUL_SHUTDOWN (RFC 8326), before a planned move.
     /// Routers that honour it keep using this site until another site announces the prefix, and
     /// then switch at once.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command queue is full or the task has ended.
     pub fn drain(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.command(Command::Drain { prefix })
+        self.send_command(Command::Drain { prefix })
     }
 
     /// Announces a prefix that is not served here yet, so that it loses against every other
     /// announcement ([`crate::offer`]). Routers then know the route in advance, and a takeover
     /// needs only a better metric and an open gate. The gate must be shut.
-    pub fn standby(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.config.metric(prefix, self.config.med_base.0)?;
-        self.command(Command::Standby { prefix })
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prefix` is invalid or has no next hop, the command queue is full, or the task has
+    /// ended.
+    pub fn announce_standby(&self, prefix: IpNet) -> Result<(), BgpError> {
+        self.config.checked_med(prefix, self.config.med_base.0)?;
+        self.send_command(Command::Standby { prefix })
     }
 
     /// Removes all routes of this session at once, through BFD and by ending the session. Use it
     /// when a ticket is lost unexpectedly. The speaker reconnects without routes, and BFD stays
     /// down until the next announcement. A router may wait before it accepts the new session: BIRD
     /// waits for `error wait time`, 60 s by default.
-    pub fn path_down(&self) -> Result<(), BgpError> {
-        self.command(Command::PathDown)
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command queue is full or the task has ended.
+    pub fn set_path_down(&self) -> Result<(), BgpError> {
+        self.send_command(Command::PathDown)
     }
 
-    /// The settings that it runs with.
     pub fn config(&self) -> &SpeakerConfig {
         &self.config
     }
 
-    /// The state, to look at or to wait on.
-    pub fn status(&self) -> watch::Receiver<SpeakerStatus> {
+    pub fn watch_status(&self) -> watch::Receiver<SpeakerStatus> {
         self.status.clone()
     }
 
-    /// Ends the session with a text for the router's operator, and the task with it.
+    /// Sends `text` as the shutdown communication (RFC 9003), and waits for the task to end.
     pub async fn shutdown(mut self, text: &str) {
-        let ended = self.command(Command::Shutdown { text: text.into() });
-        if ended.is_ok() {
+        let sent = self.send_command(Command::Shutdown { text: text.into() });
+        if sent.is_ok() {
             let _ = (&mut self.task).await;
         }
     }
@@ -153,96 +175,104 @@ impl SpeakerHandle {
         self.task.abort();
     }
 
-    fn command(&self, command: Command) -> Result<(), BgpError> {
-        self.commands.try_send(command).map_err(|refused| match refused {
-            mpsc::error::TrySendError::Full(_) => BgpError::Busy,
-            mpsc::error::TrySendError::Closed(_) => BgpError::Ended,
+    fn send_command(&self, command: Command) -> Result<(), BgpError> {
+        self.commands.try_send(command).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => BgpError::CommandQueueFull,
+            mpsc::error::TrySendError::Closed(_) => BgpError::SpeakerStopped,
         })
     }
 }
 
 struct Driver {
     config: SpeakerConfig,
-    core: Speaker,
-    inbox: mpsc::Receiver<Command>,
-    publish: watch::Sender<SpeakerStatus>,
-    link: Option<Link>,
-    connecting: Option<Connecting>,
-    bfd: Option<Bfd>,
+    speaker: Speaker,
+    commands: mpsc::Receiver<Command>,
+    status_tx: watch::Sender<SpeakerStatus>,
+    connection: Option<BgpConnection>,
+    pending_connect: Option<ConnectFuture>,
+    bfd: Option<BfdMonitor>,
 }
 
-/// BFD with the peer. Unless it is shut down, it ends silently, as it would with the process.
-struct Bfd {
+/// Dropping the monitor kills the BFD session without a last packet, as a process crash would.
+struct BfdMonitor {
     session: tierce_bfd::SessionHandle,
     status: watch::Receiver<tierce_bfd::Status>,
-    losses: u64,
+    last_loss_count: u64,
 }
 
-impl Drop for Bfd {
+impl Drop for BfdMonitor {
     fn drop(&mut self) {
         self.session.kill();
     }
 }
 
-impl Bfd {
+impl BfdMonitor {
     /// Waits for a change, and returns true if the path was lost. It is cancel safe.
-    async fn news(&mut self) -> bool {
+    async fn wait_for_change(&mut self) -> bool {
         if self.status.changed().await.is_err() {
             return std::future::pending().await;
         }
-        let losses = self.status.borrow_and_update().losses;
-        std::mem::replace(&mut self.losses, losses) < losses
+        let losses = self.status.borrow_and_update().loss_count;
+        std::mem::replace(&mut self.last_loss_count, losses) < losses
     }
 }
 
-/// What woke the task.
-enum Wake {
+enum DriverEvent {
     Command(Option<Command>),
-    Connected(std::io::Result<Link>),
-    Turn(Turn),
-    Bfd { lost: bool },
-    Time,
+    ConnectFinished(std::io::Result<BgpConnection>),
+    Connection(ConnectionEvent),
+    BfdChanged { is_path_lost: bool },
+    Timeout,
 }
 
 impl Driver {
     async fn run(mut self) {
-        self.core.step(Instant::now(), Input::Start);
+        self.speaker.handle_input(Instant::now(), Input::Start);
         loop {
-            self.carry_out().await;
-            let wake = self.wait().await;
+            self.apply_effects().await;
+            let event = self.next_event().await;
             let now = Instant::now();
-            match wake {
-                Wake::Command(Some(Command::Shutdown { text })) => return self.end(&text).await,
-                Wake::Command(None) => return self.end("").await,
-                Wake::Command(Some(command)) => self.command(now, &command),
-                Wake::Connected(outcome) => {
-                    self.connecting = None;
+            match event {
+                DriverEvent::Command(Some(Command::Shutdown { text })) => {
+                    return self.shutdown(&text).await;
+                }
+                DriverEvent::Command(None) => return self.shutdown("").await,
+                DriverEvent::Command(Some(command)) => self.handle_command(now, &command),
+                DriverEvent::ConnectFinished(outcome) => {
+                    self.pending_connect = None;
                     let input = match &outcome {
                         Ok(_) => Input::Connected,
                         Err(error) => Input::ConnectFailed(error.kind()),
                     };
-                    self.core.step(now, input);
-                    self.link = outcome.ok();
+                    self.speaker.handle_input(now, input);
+                    self.connection = outcome.ok();
                 }
-                Wake::Turn(Turn::Received(length)) => {
-                    if let Some(link) = &self.link {
-                        self.core.step(now, Input::Received(link.inbox(length)));
+                DriverEvent::Connection(ConnectionEvent::Received(length)) => {
+                    if let Some(connection) = &self.connection {
+                        self.speaker
+                            .handle_input(now, Input::Received(connection.received_bytes(length)));
                     }
                 }
-                Wake::Turn(Turn::Closed) => self.core.step(now, Input::Closed),
-                Wake::Turn(Turn::Stalled) => self.core.step(now, Input::SendStalled),
-                Wake::Bfd { lost: true } => self.core.step(now, Input::PathLost),
-                Wake::Bfd { lost: false } => {} // For the status only.
-                Wake::Time => self.core.step(now, Input::Tick),
+                DriverEvent::Connection(ConnectionEvent::Closed) => {
+                    self.speaker.handle_input(now, Input::Closed);
+                }
+                DriverEvent::Connection(ConnectionEvent::SendStalled) => {
+                    self.speaker.handle_input(now, Input::SendStalled);
+                }
+                DriverEvent::BfdChanged { is_path_lost: true } => {
+                    self.speaker.handle_input(now, Input::BfdDown);
+                }
+                DriverEvent::BfdChanged { is_path_lost: false } => {} // Only the published status changes.
+                DriverEvent::Timeout => self.speaker.handle_input(now, Input::Tick),
             }
         }
     }
 
-    fn command(&mut self, now: Instant, command: &Command) {
+    fn handle_command(&mut self, now: Instant, command: &Command) {
         if let Some(bfd) = &self.bfd {
             match command {
-                Command::Announce { .. } | Command::Standby { .. } => bfd.session.path_up(),
-                Command::PathDown => bfd.session.path_down(),
+                Command::Announce { .. } | Command::Standby { .. } => bfd.session.set_path_up(),
+                Command::PathDown => bfd.session.set_path_down(),
                 _ => {}
             }
         }
@@ -254,24 +284,25 @@ impl Driver {
             Command::PathDown => Input::PathDown,
             Command::Shutdown { ref text } => Input::Shutdown { text },
         };
-        self.core.step(now, input);
+        self.speaker.handle_input(now, input);
     }
 
     /// End the BGP session first. If BFD ended first, the router would log a failure.
-    async fn end(&mut self, text: &str) {
-        self.core.step(Instant::now(), Input::Shutdown { text });
-        self.carry_out().await;
+    async fn shutdown(&mut self, text: &str) {
+        self.speaker.handle_input(Instant::now(), Input::Shutdown { text });
+        self.apply_effects().await;
         if let Some(bfd) = &self.bfd {
             bfd.session.shutdown().await;
         }
     }
 
-    async fn wait(&mut self) -> Wake {
-        let deadline = self.core.poll_deadline();
-        let (link, connecting, bfd) = (&mut self.link, &mut self.connecting, &mut self.bfd);
-        let turn = async {
-            match link {
-                Some(link) => link.turn().await,
+    async fn next_event(&mut self) -> DriverEvent {
+        let deadline = self.speaker.poll_deadline();
+        let (connection, connecting, bfd) =
+            (&mut self.connection, &mut self.pending_connect, &mut self.bfd);
+        let connection_event = async {
+            match connection {
+                Some(connection) => connection.next_event().await,
                 None => std::future::pending().await,
             }
         };
@@ -281,111 +312,128 @@ impl Driver {
                 None => std::future::pending().await,
             }
         };
-        let path = async {
+        let bfd_change = async {
             match bfd {
-                Some(bfd) => bfd.news().await,
+                Some(bfd) => bfd.wait_for_change().await,
                 None => std::future::pending().await,
             }
         };
-        let time = async {
+        let timer = async {
             match deadline {
-                Some(at) => sleep_until(at.into()).await,
+                Some(due) => sleep_until(due.into()).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            command = self.inbox.recv() => Wake::Command(command),
-            outcome = connected => Wake::Connected(outcome),
-            turn = turn => Wake::Turn(turn),
-            lost = path => Wake::Bfd { lost },
-            () = time => Wake::Time,
+            command = self.commands.recv() => DriverEvent::Command(command),
+            outcome = connected => DriverEvent::ConnectFinished(outcome),
+            connection_event = connection_event => DriverEvent::Connection(connection_event),
+            is_path_lost = bfd_change => DriverEvent::BfdChanged { is_path_lost },
+            () = timer => DriverEvent::Timeout,
         }
     }
 
     /// Retried with every connection, because at boot the address may appear after we start.
-    fn open_bfd(&mut self) -> Option<Anomaly> {
+    fn ensure_bfd_started(&mut self) -> Option<Anomaly> {
         let config = self.config.bfd.as_ref().filter(|_| self.bfd.is_none())?;
-        let local = config.local.or(self.config.local_addr);
-        match tierce_bfd::Session::spawn(BfdConfig { local, ..*config }) {
+        let local_addr = config.local_addr.or(self.config.local_addr);
+        match tierce_bfd::Session::spawn(BfdConfig { local_addr, ..*config }) {
             Ok(session) => {
-                self.bfd = Some(Bfd { status: session.status(), session, losses: 0 });
+                self.bfd = Some(BfdMonitor {
+                    status: session.watch_status(),
+                    session,
+                    last_loss_count: 0,
+                });
                 None
             }
-            Err(error) => Some(Anomaly::NoBfd(error)),
+            Err(error) => Some(Anomaly::BfdStartFailed(error)),
         }
     }
 
-    /// Carries out the core's effects in order and publishes what changed.
-    async fn carry_out(&mut self) {
-        let (mut up, mut down, mut findings) = (None, None, Vec::new());
-        while let Some(effect) = self.core.poll_effect() {
+    async fn apply_effects(&mut self) {
+        let (mut established, mut down_reason, mut anomalies) = (None, None, Vec::new());
+        while let Some(effect) = self.speaker.poll_effect() {
             match effect {
                 Effect::Connect => {
-                    findings.extend(self.open_bfd());
-                    self.connecting = Some(Box::pin(Link::connect(self.config.clone())));
+                    anomalies.extend(self.ensure_bfd_started());
+                    self.pending_connect =
+                        Some(Box::pin(BgpConnection::connect(self.config.clone())));
                 }
                 Effect::Send(octets) => {
-                    let room = self.link.as_mut().is_none_or(|link| link.queue(&octets));
-                    if !room {
-                        self.core.step(Instant::now(), Input::SendStalled);
+                    let is_queued = self
+                        .connection
+                        .as_mut()
+                        .is_none_or(|connection| connection.queue_send(&octets));
+                    if !is_queued {
+                        self.speaker.handle_input(Instant::now(), Input::SendStalled);
                     }
                 }
                 Effect::Close => {
-                    if let Some(link) = self.link.take() {
-                        link.close().await;
+                    if let Some(connection) = self.connection.take() {
+                        connection.close().await;
                     }
                 }
-                Effect::Up(peer) => up = Some(peer),
-                Effect::Down(why) => down = Some(why),
-                Effect::Anomaly(finding) => findings.push(finding),
+                Effect::Up(peer) => established = Some(peer),
+                Effect::Down(reason) => down_reason = Some(reason),
+                Effect::Anomaly(finding) => anomalies.push(finding),
             }
         }
-        self.publish(up, down, findings);
+        self.publish_status(established, down_reason, anomalies);
     }
 
-    fn publish(&self, up: Option<PeerOpen>, down: Option<Down>, findings: Vec<Anomaly>) {
-        let (state, advertised) = (self.core.state(), self.core.advertised());
+    fn publish_status(
+        &self,
+        established: Option<NegotiatedParams>,
+        down_reason: Option<DownReason>,
+        anomalies: Vec<Anomaly>,
+    ) {
+        let (state, advertised) = (self.speaker.state(), self.speaker.advertised_routes());
         let bfd = self.bfd.as_ref().map(|bfd| bfd.status.borrow().clone());
         let peer = self.config.peer;
-        if let Some(agreed) = &up {
-            tracing::info!(%peer, asn = %agreed.asn, hold = ?agreed.hold_time, "bgp session up");
+        if let Some(negotiated) = &established {
+            tracing::info!(
+                %peer,
+                asn = %negotiated.asn,
+                hold_time_s = negotiated.hold_time.as_secs(),
+                "bgp session up"
+            );
         }
-        if let Some(why) = &down {
-            tracing::info!(%peer, %why, "bgp session down");
+        if let Some(reason) = &down_reason {
+            tracing::info!(%peer, %reason, "bgp session down");
         }
-        for finding in &findings {
+        for finding in &anomalies {
             tracing::warn!(%peer, %finding, "bgp finding");
         }
-        self.publish.send_if_modified(|status| {
-            let moved = status.state != state;
-            let news = moved
+        self.status_tx.send_if_modified(|status| {
+            let state_changed = status.state != state;
+            let has_changed = state_changed
                 || status.advertised != advertised
                 || status.bfd != bfd
-                || up.is_some()
-                || down.is_some();
+                || established.is_some()
+                || down_reason.is_some();
             status.bfd = bfd;
-            if moved {
+            if state_changed {
                 status.state = state;
-                status.since = Instant::now();
+                status.state_since = Instant::now();
             }
             status.advertised = advertised;
-            if let Some(why) = down {
-                status.last_down = Some(why);
-                status.peer = None;
+            if let Some(reason) = down_reason {
+                status.last_down_reason = Some(reason);
+                status.negotiated = None;
             }
-            if state == State::Established && up.is_some() {
-                status.peer = up;
+            if state == State::Established && established.is_some() {
+                status.negotiated = established;
             }
             if status.bfd.is_some() {
-                status.findings.retain(|finding| !matches!(finding, Anomaly::NoBfd(_)));
+                status.anomalies.retain(|finding| !matches!(finding, Anomaly::BfdStartFailed(_)));
             }
-            let before = status.findings.len();
-            for finding in findings {
-                if before < MAX_FINDINGS && !status.findings.contains(&finding) {
-                    status.findings.push(finding);
+            let previous_len = status.anomalies.len();
+            for finding in anomalies {
+                if previous_len < MAX_ANOMALIES && !status.anomalies.contains(&finding) {
+                    status.anomalies.push(finding);
                 }
             }
-            news || status.findings.len() != before
+            has_changed || status.anomalies.len() != previous_len
         });
     }
 }

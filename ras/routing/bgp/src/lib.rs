@@ -12,10 +12,10 @@
 //! - [`offer`] (core): the roles holder, draining and standby, and their route attributes.
 //! - [`config`], [`speaker`] (core): the announce-only speaker. [`driver`] gives it a socket, a
 //!   clock and, if configured, BFD.
-//! - [`speakers`]: one to eight peers behind one handle.
-//! - [`protect`]: signed segments and TTL security.
-//! - [`anomaly`], [`preflight()`]: what an operator should know, even before a ticket depends on
-//!   it.
+//! - [`speaker_group`]: one to eight peers behind one handle.
+//! - [`tcp_security`]: signed segments and TTL security.
+//! - [`anomaly`], [`preflight()`]: reports problems with a peer, even before a ticket depends on
+//!   the session.
 //!
 //! Invariants:
 //! - Our OPEN never offers graceful restart.
@@ -29,17 +29,17 @@
 
 pub mod anomaly;
 pub mod config;
+pub mod connection;
 pub mod driver;
 pub mod error;
 pub mod limits;
-pub mod link;
 pub mod med;
 pub mod offer;
 mod preflight;
-pub mod protect;
 pub mod session;
 pub mod speaker;
-pub mod speakers;
+pub mod speaker_group;
+pub mod tcp_security;
 pub mod wire;
 
 pub use anomaly::Anomaly;
@@ -48,10 +48,10 @@ pub use driver::{SpeakerHandle, SpeakerStatus};
 pub use error::BgpError;
 pub use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 pub use med::{Asn, BgpTerm, Med, MedBase};
-pub use offer::{Offer, Role};
+pub use offer::{Role, RouteOffer};
 pub use preflight::preflight;
-pub use protect::{Algorithm, Key, Signature};
-pub use session::{Down, GracefulRestartPolicy, PeerOpen};
+pub use session::{DownReason, GracefulRestartPolicy, NegotiatedParams};
 pub use speaker::{Speaker, State};
-pub use speakers::{Coverage, Speakers};
-pub use tierce_bfd::{BfdConfig, Path as BfdPath};
+pub use speaker_group::{PrefixCoverage, SpeakerGroup};
+pub use tcp_security::{TcpAoAlgorithm, TcpAuth, TcpAuthKey};
+pub use tierce_bfd::{BfdConfig, HopMode as BfdPath};

@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::error::BgpError;
 
-/// A ticket's fencing token: strictly growing, one holder each.
+/// A ticket's fencing token. Terms increase strictly, and each has one holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BgpTerm(pub u64);
 
@@ -25,32 +25,36 @@ pub struct Med(pub u32);
 pub struct MedBase(pub BgpTerm);
 
 impl Med {
-    /// The worst metric; also what a route without MED counts as.
+    /// A route without a MED is also ranked with this value.
     pub const WORST: Self = Self(u32::MAX);
 }
 
 impl MedBase {
-    /// The metric of a term, or an error when the term lies outside the range of the base.
-    pub fn med(self, term: BgpTerm) -> Result<Med, BgpError> {
+    /// Maps newer terms to lower, preferred MEDs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `term` is below the base, or too far above it to fit into 32 bits.
+    pub fn med_for_term(self, term: BgpTerm) -> Result<Med, BgpError> {
         let base = self.0;
         if term < base {
             return Err(BgpError::TermBelowBase { term, base });
         }
-        let above = distance(base, term, u32::MAX).and_then(|n| u32::try_from(n).ok());
-        let above = above.ok_or(BgpError::TermBeyondRange { term, base })?;
-        Ok(Med(u32::MAX - above))
+        let offset = term_offset(base, term, u32::MAX).and_then(|n| u32::try_from(n).ok());
+        let offset = offset.ok_or(BgpError::TermBeyondRange { term, base })?;
+        Ok(Med(u32::MAX - offset))
     }
 }
 
-/// How far a term is above the base, if there are metrics for `room` terms.
+/// Returns the distance from `base` to `term` in metric steps.
 ///
 /// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 in the
-/// lower bits. No metric has room for such a jump, so it counts as 1/1,024 of the room.
-fn distance(base: BgpTerm, term: BgpTerm, room: u32) -> Option<u64> {
+/// lower bits. No metric can hold such a jump, so it counts as 1/1,024 of `metric_range`.
+fn term_offset(base: BgpTerm, term: BgpTerm, metric_range: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
-    let leaps = generations * ((1 << 48) + (1 << 24));
-    let steps = generations * u64::from(room.div_ceil(1024));
-    term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(leaps)
+    let term_jumps = generations * ((1 << 48) + (1 << 24));
+    let metric_jumps = generations * u64::from(metric_range.div_ceil(1024));
+    term.0.checked_sub(base.0)?.checked_add(metric_jumps)?.checked_sub(term_jumps)
 }
 
 impl fmt::Display for BgpTerm {
@@ -76,31 +80,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_generation_has_a_lower_metric_even_if_its_founder_had_missed_decisions() {
-        let of = |g: u64, index: u64| {
-            MedBase(BgpTerm(1_000)).med(BgpTerm((g << 48) + (g << 24) + index)).unwrap()
+    fn new_generation_has_lower_med_despite_lower_log_index() {
+        let med_of = |generation: u64, index: u64| {
+            MedBase(BgpTerm(1_000))
+                .med_for_term(BgpTerm((generation << 48) + (generation << 24) + index))
+                .unwrap()
         };
-        assert!(of(1, 1_010) < of(0, 9_000));
-        assert!(of(1, 1_011) < of(1, 1_010));
-        assert!(of(900, 1_010) < of(899, 9_000));
+        assert!(med_of(1, 1_010) < med_of(0, 9_000));
+        assert!(med_of(1, 1_011) < med_of(1, 1_010));
+        assert!(med_of(900, 1_010) < med_of(899, 9_000));
     }
 
     #[test]
-    fn a_newer_term_always_has_the_lower_metric() {
+    fn newer_term_has_lower_med() {
         let base = MedBase(BgpTerm(1_000));
-        assert_eq!(base.med(BgpTerm(1_000)), Ok(Med(u32::MAX)));
-        assert_eq!(base.med(BgpTerm(1_007)), Ok(Med(u32::MAX - 7)));
-        assert!(base.med(BgpTerm(1_008)).unwrap() < base.med(BgpTerm(1_007)).unwrap());
-        assert_eq!(base.med(BgpTerm(1_000 + u64::from(u32::MAX))), Ok(Med(0)));
+        assert_eq!(base.med_for_term(BgpTerm(1_000)), Ok(Med(u32::MAX)));
+        assert_eq!(base.med_for_term(BgpTerm(1_007)), Ok(Med(u32::MAX - 7)));
+        assert!(
+            base.med_for_term(BgpTerm(1_008)).unwrap() < base.med_for_term(BgpTerm(1_007)).unwrap()
+        );
+        assert_eq!(base.med_for_term(BgpTerm(1_000 + u64::from(u32::MAX))), Ok(Med(0)));
     }
 
     #[test]
-    fn a_term_outside_the_range_of_the_base_is_refused_and_never_wrapped() {
+    fn term_outside_base_range_is_rejected() {
         let base = MedBase(BgpTerm(1_000));
         let below = BgpError::TermBelowBase { term: BgpTerm(999), base: base.0 };
-        assert_eq!(base.med(BgpTerm(999)), Err(below));
+        assert_eq!(base.med_for_term(BgpTerm(999)), Err(below));
         let term = BgpTerm(1_001 + u64::from(u32::MAX));
-        assert_eq!(base.med(term), Err(BgpError::TermBeyondRange { term, base: base.0 }));
-        assert!(base.med(BgpTerm(u64::MAX)).is_err());
+        assert_eq!(base.med_for_term(term), Err(BgpError::TermBeyondRange { term, base: base.0 }));
+        assert!(base.med_for_term(BgpTerm(u64::MAX)).is_err());
     }
 }

@@ -17,14 +17,13 @@ use crate::med::Med;
 /// RFC 8326: receivers give such a route the lowest local preference.
 pub const GRACEFUL_SHUTDOWN: u32 = 0xffff_0000;
 
-/// What a site is for a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// It serves.
+    /// The site holds the ticket and serves the prefix.
     Holder,
-    /// It serves, and is about to go.
+    /// The site still serves the prefix, but a planned move is under way.
     Draining,
-    /// It does not serve, and is ready to take over.
+    /// The site's gate is shut. The route is announced in advance of a takeover.
     Standby,
 }
 
@@ -38,28 +37,25 @@ impl fmt::Display for Role {
     }
 }
 
-/// A role with its metric.
+/// Determines the attributes by which routers rank this site's route against other sites' routes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Offer {
-    /// The role.
+pub struct RouteOffer {
     pub role: Role,
-    /// The metric.
     pub med: Med,
 }
 
-impl Offer {
-    /// A holder's offer; the metric comes from its term.
+impl RouteOffer {
     pub fn holder(med: Med) -> Self {
         Self { role: Role::Holder, med }
     }
 
-    /// The same route on its way out.
+    /// Keeps the MED of the holder's term.
     #[must_use]
-    pub fn draining(self) -> Self {
+    pub fn into_draining(self) -> Self {
         Self { role: Role::Draining, ..self }
     }
 
-    /// An offer that loses against every other.
+    /// Ranks below both a holder's route and a draining route.
     pub fn standby() -> Self {
         Self { role: Role::Standby, med: Med::WORST }
     }
@@ -68,7 +64,7 @@ impl Offer {
         (self.role != Role::Holder).then_some(GRACEFUL_SHUTDOWN)
     }
 
-    pub(crate) fn more_path(self) -> usize {
+    pub(crate) fn extra_prepend_count(self) -> usize {
         usize::from(self.role == Role::Standby)
     }
 

@@ -9,9 +9,9 @@
 //!   ▲                              │ failed             │            │             │
 //!   └── pause, doubled up to 5 s ──┴────────────────────┴────────────┴─────────────┘
 //! ```
-//! Drive it with [`Speaker::step`], [`Speaker::poll_effect`] and [`Speaker::poll_deadline`]. A
-//! prefix keeps its newest term even after it is withdrawn. So a late command from an older grant
-//! cannot announce it again.
+//! Drive it with [`Speaker::handle_input`], [`Speaker::poll_effect`] and
+//! [`Speaker::poll_deadline`]. A prefix keeps its newest term even after it is withdrawn. So a late
+//! command from an older grant cannot announce it again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -24,25 +24,21 @@ use ipnet::IpNet;
 use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
 use crate::error::BgpError;
-use crate::limits::{MAX_PREFIXES, REFRESH_GAP, RETRY_MAX, RETRY_MIN};
+use crate::limits::{MAX_PREFIXES, MAX_RECONNECT_DELAY, MIN_RECONNECT_DELAY, MIN_REFRESH_INTERVAL};
 use crate::med::{BgpTerm, Med};
-use crate::offer::{Offer, Role};
-use crate::session::{Down, Event, PeerOpen, Session};
+use crate::offer::{Role, RouteOffer};
+use crate::session::{DownReason, Event, NegotiatedParams, Session};
 use crate::wire::{self, Notification, PathTemplate};
 
 /// The state machine's state, with RFC 4271's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum State {
-    /// Waiting before the next connection, or ended.
+    /// The speaker has not started, is waiting to reconnect, or has shut down.
     #[default]
     Idle,
-    /// Connecting.
     Connect,
-    /// Our OPEN is sent.
     OpenSent,
-    /// Their OPEN is accepted.
     OpenConfirm,
-    /// Routes are announced.
     Established,
 }
 
@@ -58,236 +54,225 @@ impl fmt::Display for State {
     }
 }
 
-/// What happens to a speaker.
 #[derive(Debug, Clone, Copy)]
 pub enum Input<'a> {
-    /// Begin; later inputs of this kind do nothing.
+    /// Triggers the first connection attempt. Repetitions are ignored.
     Start,
-    /// The TCP connection asked for is up.
+    /// The connection that `Effect::Connect` requested is established.
     Connected,
-    /// The TCP connection asked for did not come up.
     ConnectFailed(ErrorKind),
-    /// The TCP connection ended.
     Closed,
-    /// The peer takes no octets.
+    /// The peer has stopped reading from the connection.
     SendStalled,
-    /// Octets from the peer.
     Received(&'a [u8]),
-    /// Announce a prefix; `med` comes from [`SpeakerConfig::metric`] for this term.
+    /// Announce a prefix; `med` comes from [`SpeakerConfig::checked_med`] for this term.
     Announce {
-        /// The prefix.
         prefix: IpNet,
-        /// The term of the grant.
         term: BgpTerm,
-        /// Its metric.
         med: Med,
     },
-    /// Withdraw a prefix.
     Withdraw {
-        /// The prefix.
         prefix: IpNet,
     },
-    /// Announce a holder's prefix as one that is about to go (RFC 8326).
+    /// Announces a holder's prefix again with GRACEFUL_SHUTDOWN (RFC 8326).
     Drain {
-        /// The prefix.
         prefix: IpNet,
     },
-    /// Announce a prefix as one that is ready to take over.
+    /// Announces a prefix with the lowest rank, in advance of a takeover.
     Standby {
-        /// The prefix.
         prefix: IpNet,
     },
-    /// BFD has lost the peer.
-    PathLost,
+    BfdDown,
     /// Remove all routes at once, because the site has lost its ticket.
     PathDown,
-    /// End for good, with a text for the router's operator (RFC 9003).
+    /// Ends the session without reconnecting, and sends `text` to the router's operator (RFC 9003).
     Shutdown {
-        /// The text.
         text: &'a str,
     },
     /// A deadline may have passed.
     Tick,
 }
 
-/// What a speaker wants done, in order.
+/// The output of a speaker. The driver must apply the effects in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Make a TCP connection to the peer.
+    /// The driver must connect to the peer, and report `Input::Connected` or
+    /// `Input::ConnectFailed`.
     Connect,
-    /// Send octets on it.
     Send(Bytes),
-    /// Close it, after what was sent.
+    /// The driver must close the connection after flushing the earlier `Send` effects.
     Close,
-    /// The session came up.
-    Up(PeerOpen),
-    /// The session, or the attempt at one, ended.
-    Down(Down),
-    /// Something to know.
+    Up(NegotiatedParams),
+    /// Also reports a failed connection attempt.
+    Down(DownReason),
     Anomaly(Anomaly),
 }
 
-/// A prefix under our hand.
 #[derive(Debug, Clone, Copy)]
-struct Entry {
-    /// The newest term seen. It is kept after a withdrawal. `None` if the prefix only stood by.
-    term: Option<BgpTerm>,
-    /// How the prefix is to be announced, if at all.
-    offer: Option<Offer>,
+struct RouteEntry {
+    /// Kept after a withdrawal. `None` if the prefix has only been announced as a standby.
+    newest_term: Option<BgpTerm>,
+    /// `None` once the prefix is withdrawn.
+    offer: Option<RouteOffer>,
 }
 
-/// The announce-only speaker.
 #[derive(Debug)]
 pub struct Speaker {
     config: SpeakerConfig,
     template: PathTemplate,
     state: State,
     session: Option<Session>,
-    routes: BTreeMap<IpNet, Entry>,
-    retry_at: Option<Instant>,
-    pause: Duration,
-    refresh_at: Option<Instant>,
-    refreshed: Option<Instant>,
-    started: bool,
-    ended: bool,
+    routes: BTreeMap<IpNet, RouteEntry>,
+    reconnect_at: Option<Instant>,
+    reconnect_delay: Duration,
+    deferred_refresh_at: Option<Instant>,
+    last_refresh_at: Option<Instant>,
+    is_started: bool,
+    is_shut_down: bool,
     effects: VecDeque<Effect>,
 }
 
 impl Speaker {
-    /// A speaker that has not begun; see [`Input::Start`].
+    /// Creates an idle speaker, which does not connect before `Input::Start`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `config` does not pass `SpeakerConfig::validate`.
     pub fn new(config: SpeakerConfig) -> Result<Self, BgpError> {
-        config.check()?;
+        config.validate()?;
         Ok(Self {
-            template: config.template(),
+            template: config.path_template(),
             config,
             state: State::Idle,
             session: None,
             routes: BTreeMap::new(),
-            retry_at: None,
-            pause: RETRY_MIN,
-            refresh_at: None,
-            refreshed: None,
-            started: false,
-            ended: false,
+            reconnect_at: None,
+            reconnect_delay: MIN_RECONNECT_DELAY,
+            deferred_refresh_at: None,
+            last_refresh_at: None,
+            is_started: false,
+            is_shut_down: false,
             effects: VecDeque::new(),
         })
     }
 
-    /// One step.
-    pub fn step(&mut self, now: Instant, input: Input<'_>) {
+    /// Call `poll_effect` afterwards until it returns `None`.
+    pub fn handle_input(&mut self, now: Instant, input: Input<'_>) {
         match input {
-            Input::Start if !self.started => {
-                self.started = true;
+            Input::Start if !self.is_started => {
+                self.is_started = true;
                 self.connect();
             }
             Input::Start => {}
             Input::Connected if self.state == State::Connect => {
-                self.session = Some(Session::new(self.config.session(), now));
+                self.session = Some(Session::new(self.config.session_config(), now));
                 self.state = State::OpenSent;
             }
             Input::Connected => self.effects.push_back(Effect::Close),
-            Input::ConnectFailed(why) => {
+            Input::ConnectFailed(reason) => {
                 if self.state == State::Connect {
                     self.state = State::Idle;
-                    self.effects.push_back(Effect::Down(Down::Unconnected(why)));
-                    self.pause_before_retry(now);
+                    self.effects.push_back(Effect::Down(DownReason::ConnectFailed(reason)));
+                    self.schedule_reconnect(now);
                 }
             }
-            Input::Closed => self.with_session(Session::lost),
-            Input::SendStalled => self.with_session(Session::stalled),
-            Input::Received(octets) => self.with_session(|session| session.received(now, octets)),
+            Input::Closed => self.with_session(Session::handle_connection_lost),
+            Input::SendStalled => self.with_session(Session::handle_send_stalled),
+            Input::Received(octets) => {
+                self.with_session(|session| session.handle_bytes(now, octets));
+            }
             Input::Announce { prefix, term, med } => self.announce(prefix, term, med),
             Input::Withdraw { prefix } => self.withdraw(prefix),
             Input::Drain { prefix } => self.drain(prefix),
-            Input::Standby { prefix } => self.offer(prefix, None, Offer::standby()),
-            // Before the session is up there is nothing that BFD could have lost.
-            Input::PathLost if self.state != State::Established => {}
-            Input::PathLost => self.with_session(Session::path_lost),
+            Input::Standby { prefix } => self.advertise(prefix, None, RouteOffer::standby()),
+            // A BFD failure must not abort a session that is still being established.
+            Input::BfdDown if self.state != State::Established => {}
+            Input::BfdDown => self.with_session(Session::handle_bfd_down),
             Input::PathDown => {
                 self.routes.values_mut().for_each(|entry| entry.offer = None);
-                self.with_session(Session::path_lost);
+                self.with_session(Session::handle_bfd_down);
             }
             Input::Shutdown { text } => {
-                self.ended = true;
-                self.retry_at = None;
+                self.is_shut_down = true;
+                self.reconnect_at = None;
                 self.with_session(|session| session.cease(&Notification::shutdown(text)));
             }
-            Input::Tick => self.tick(now),
+            Input::Tick => self.handle_timeout(now),
         }
-        self.follow(now);
+        self.process_session_events(now);
     }
 
-    /// The next effect, in order.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// When [`Input::Tick`] is due next.
+    /// Returns the time at which the next `Input::Tick` is due.
     pub fn poll_deadline(&self) -> Option<Instant> {
-        let session = self.session.as_ref().and_then(Session::deadline);
-        [session, self.retry_at, self.refresh_at].into_iter().flatten().min()
+        let session = self.session.as_ref().and_then(Session::next_deadline);
+        [session, self.reconnect_at, self.deferred_refresh_at].into_iter().flatten().min()
     }
 
-    /// The state machine's state.
     pub fn state(&self) -> State {
         self.state
     }
 
-    /// What has been sent to the peer in the present session (our Adj-RIB-Out).
-    pub fn advertised(&self) -> BTreeMap<IpNet, Offer> {
+    /// Returns the Adj-RIB-Out of the current session, which is empty unless the session is
+    /// established.
+    pub fn advertised_routes(&self) -> BTreeMap<IpNet, RouteOffer> {
         if self.state != State::Established {
             return BTreeMap::new();
         }
-        self.wanted().filter(|(prefix, _)| self.peer_takes(prefix)).collect()
+        self.desired_routes().filter(|(prefix, _)| self.peer_supports_family(prefix)).collect()
     }
 
-    fn wanted(&self) -> impl Iterator<Item = (IpNet, Offer)> + '_ {
+    fn desired_routes(&self) -> impl Iterator<Item = (IpNet, RouteOffer)> + '_ {
         self.routes.iter().filter_map(|(prefix, entry)| Some((*prefix, entry.offer?)))
     }
 
-    fn peer_takes(&self, prefix: &IpNet) -> bool {
-        let peer = self.session.as_ref().and_then(Session::peer);
+    fn peer_supports_family(&self, prefix: &IpNet) -> bool {
+        let peer = self.session.as_ref().and_then(Session::negotiated_params);
         peer.is_some_and(|peer| match prefix {
-            IpNet::V4(_) => peer.ipv4,
-            IpNet::V6(_) => peer.ipv6,
+            IpNet::V4(_) => peer.supports_ipv4,
+            IpNet::V6(_) => peer.supports_ipv6,
         })
     }
 
-    // ---- Commands --------------------------------------------------------------------------
-
     fn announce(&mut self, prefix: IpNet, term: BgpTerm, med: Med) {
-        let known = self.routes.get(&prefix).and_then(|entry| entry.term);
-        if let Some(known) = known.filter(|known| *known > term) {
-            self.find(Anomaly::StaleTerm { asked: term, known });
+        let newest = self.routes.get(&prefix).and_then(|entry| entry.newest_term);
+        if let Some(newest) = newest.filter(|newest| *newest > term) {
+            self.report_anomaly(Anomaly::StaleTerm { requested: term, newest });
         } else {
-            self.offer(prefix, Some(term), Offer::holder(med));
+            self.advertise(prefix, Some(term), RouteOffer::holder(med));
         }
     }
 
-    /// Announces an offer and maintains it. Without a term, it keeps the newest known one.
-    fn offer(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: Offer) {
+    /// Stores `offer` for later sessions too. If `term` is `None`, the recorded term is kept.
+    fn advertise(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: RouteOffer) {
         if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES {
-            return self.find(Anomaly::TooManyPrefixes);
+            return self.report_anomaly(Anomaly::TooManyPrefixes);
         }
-        let entry = self.routes.entry(prefix).or_insert(Entry { term: None, offer: None });
-        entry.term = term.or(entry.term);
+        let entry =
+            self.routes.entry(prefix).or_insert(RouteEntry { newest_term: None, offer: None });
+        entry.newest_term = term.or(entry.newest_term);
         entry.offer = Some(offer);
         if self.state != State::Established {
             return;
         }
-        if self.peer_takes(&prefix) {
-            let updates = self.template.announce(offer, &[prefix]);
+        if self.peer_supports_family(&prefix) {
+            let updates = self.template.encode_announcements(offer, &[prefix]);
             self.effects.extend(updates.into_iter().map(Effect::Send));
         } else {
-            self.find(Anomaly::FamilyMissing { ipv6: matches!(prefix, IpNet::V6(_)) });
+            self.report_anomaly(Anomaly::FamilyNotNegotiated {
+                is_ipv6: matches!(prefix, IpNet::V6(_)),
+            });
         }
     }
 
     fn drain(&mut self, prefix: IpNet) {
         let offer = self.routes.get(&prefix).and_then(|entry| entry.offer);
         match offer.filter(|offer| offer.role != Role::Standby) {
-            Some(offer) => self.offer(prefix, None, offer.draining()),
-            None => self.find(Anomaly::NothingToDrain { prefix }),
+            Some(offer) => self.advertise(prefix, None, offer.into_draining()),
+            None => self.report_anomaly(Anomaly::NothingToDrain { prefix }),
         }
     }
 
@@ -295,106 +280,104 @@ impl Speaker {
         let Some(entry) = self.routes.get_mut(&prefix) else { return };
         if entry.offer.take().is_some()
             && self.state == State::Established
-            && self.peer_takes(&prefix)
+            && self.peer_supports_family(&prefix)
         {
-            self.effects.extend(wire::withdraw(&[prefix]).into_iter().map(Effect::Send));
+            self.effects.extend(wire::encode_withdrawals(&[prefix]).into_iter().map(Effect::Send));
         }
     }
 
-    fn find(&mut self, finding: Anomaly) {
-        self.effects.push_back(Effect::Anomaly(finding));
+    fn report_anomaly(&mut self, anomaly: Anomaly) {
+        self.effects.push_back(Effect::Anomaly(anomaly));
     }
 
-    /// Everything that is to be announced, in as few UPDATEs as possible.
+    /// Groups prefixes with equal attributes, to minimize the number of UPDATEs.
     fn announce_all(&mut self) {
-        let mut by_offer: BTreeMap<Offer, Vec<IpNet>> = BTreeMap::new();
+        let mut by_offer: BTreeMap<RouteOffer, Vec<IpNet>> = BTreeMap::new();
         let mut missing = [false; 2];
-        for (prefix, offer) in self.wanted() {
-            if self.peer_takes(&prefix) {
+        for (prefix, offer) in self.desired_routes() {
+            if self.peer_supports_family(&prefix) {
                 by_offer.entry(offer).or_default().push(prefix);
             } else {
                 missing[usize::from(matches!(prefix, IpNet::V6(_)))] = true;
             }
         }
         for (offer, prefixes) in by_offer {
-            let updates = self.template.announce(offer, &prefixes);
+            let updates = self.template.encode_announcements(offer, &prefixes);
             self.effects.extend(updates.into_iter().map(Effect::Send));
         }
-        for (ipv6, missing) in [(false, missing[0]), (true, missing[1])] {
+        for (is_ipv6, missing) in [(false, missing[0]), (true, missing[1])] {
             if missing {
-                self.find(Anomaly::FamilyMissing { ipv6 });
+                self.report_anomaly(Anomaly::FamilyNotNegotiated { is_ipv6 });
             }
         }
     }
 
-    // ---- The session and its end -----------------------------------------------------------
-
     fn connect(&mut self) {
-        self.retry_at = None;
+        self.reconnect_at = None;
         self.state = State::Connect;
         self.effects.push_back(Effect::Connect);
     }
 
-    fn pause_before_retry(&mut self, now: Instant) {
-        if !self.ended {
-            self.retry_at = Some(now + self.pause);
-            self.pause = (self.pause * 2).min(RETRY_MAX);
+    fn schedule_reconnect(&mut self, now: Instant) {
+        if !self.is_shut_down {
+            self.reconnect_at = Some(now + self.reconnect_delay);
+            self.reconnect_delay = (self.reconnect_delay * 2).min(MAX_RECONNECT_DELAY);
         }
     }
 
-    fn tick(&mut self, now: Instant) {
-        if self.retry_at.is_some_and(|at| now >= at) {
+    fn handle_timeout(&mut self, now: Instant) {
+        if self.reconnect_at.is_some_and(|at| now >= at) {
             self.connect();
         }
-        if self.refresh_at.is_some_and(|at| now >= at) {
-            self.refresh(now);
+        if self.deferred_refresh_at.is_some_and(|at| now >= at) {
+            self.handle_route_refresh(now);
         }
-        self.with_session(|session| session.tick(now));
+        self.with_session(|session| session.handle_timeout(now));
     }
 
-    fn with_session(&mut self, act: impl FnOnce(&mut Session)) {
+    fn with_session(&mut self, action: impl FnOnce(&mut Session)) {
         if let Some(session) = &mut self.session {
-            act(session);
+            action(session);
         }
     }
 
-    fn refresh(&mut self, now: Instant) {
-        let allowed = self.refreshed.map_or(now, |last| last + REFRESH_GAP);
-        if now >= allowed {
-            self.refresh_at = None;
-            self.refreshed = Some(now);
+    fn handle_route_refresh(&mut self, now: Instant) {
+        let earliest = self.last_refresh_at.map_or(now, |last| last + MIN_REFRESH_INTERVAL);
+        if now >= earliest {
+            self.deferred_refresh_at = None;
+            self.last_refresh_at = Some(now);
             self.announce_all();
         } else {
-            self.refresh_at = Some(allowed);
+            self.deferred_refresh_at = Some(earliest);
         }
     }
 
-    /// Turns the session's events into effects and follows its state.
-    fn follow(&mut self, now: Instant) {
-        while let Some(event) = self.session.as_mut().and_then(Session::poll) {
+    /// Translates the events into effects, and discards the session once it has closed.
+    fn process_session_events(&mut self, now: Instant) {
+        while let Some(event) = self.session.as_mut().and_then(Session::poll_event) {
             match event {
                 Event::Send(octets) => self.effects.push_back(Effect::Send(octets)),
-                Event::Anomaly(finding) => self.effects.push_back(Effect::Anomaly(finding)),
+                Event::Anomaly(anomaly) => self.effects.push_back(Effect::Anomaly(anomaly)),
                 Event::Up(peer) => {
                     self.state = State::Established;
-                    self.pause = RETRY_MIN;
+                    self.reconnect_delay = MIN_RECONNECT_DELAY;
                     self.effects.push_back(Effect::Up(peer));
                     self.announce_all();
                 }
-                Event::Refresh => self.refresh(now),
-                Event::Update(_) => {} // Never asked for: `wants_routes` is false.
-                Event::Down(why) => {
+                Event::RouteRefresh => self.handle_route_refresh(now),
+                Event::Update(_) => {} // Never emitted: `wants_routes` is false.
+                Event::Down(reason) => {
                     self.state = State::Idle;
-                    self.refresh_at = None;
-                    self.effects.push_back(Effect::Down(why));
-                    self.pause_before_retry(now);
+                    self.deferred_refresh_at = None;
+                    self.effects.push_back(Effect::Down(reason));
+                    self.schedule_reconnect(now);
                 }
                 Event::Close => self.effects.push_back(Effect::Close),
             }
         }
         match &self.session {
-            Some(session) if session.deadline().is_none() => self.session = None,
-            Some(session) if session.is_confirming() => self.state = State::OpenConfirm,
+            Some(session) if session.next_deadline().is_none() => self.session = None,
+            Some(session) if session.is_open_confirm() => self.state = State::OpenConfirm,
             _ => {}
         }
     }
@@ -407,7 +390,7 @@ mod tests {
     use crate::session::{GracefulRestartPolicy, SessionConfig};
     use std::net::{Ipv4Addr, SocketAddr};
 
-    fn config() -> SpeakerConfig {
+    fn sample_config() -> SpeakerConfig {
         let peer = SocketAddr::from(([127, 0, 0, 1], 179));
         let mut config =
             SpeakerConfig::new(peer, Asn(65_000), Asn(65_001), Ipv4Addr::new(10, 0, 0, 1));
@@ -415,168 +398,174 @@ mod tests {
         config
     }
 
-    fn effects(speaker: &mut Speaker) -> Vec<Effect> {
+    fn drain_effects(speaker: &mut Speaker) -> Vec<Effect> {
         std::iter::from_fn(|| speaker.poll_effect()).collect()
     }
 
-    fn router(now: Instant) -> Session {
+    fn router_session(now: Instant) -> Session {
         let config = SessionConfig {
             local_as: Asn(65_000),
             router_id: Ipv4Addr::new(10, 0, 0, 9),
             hold_time: Duration::from_secs(9),
-            peer_as: vec![],
+            allowed_peer_as: vec![],
             graceful_restart: GracefulRestartPolicy::Report,
-            wants_routes: true,
+            decodes_updates: true,
         };
         Session::new(config, now)
     }
 
-    /// Carries octets both ways until nothing moves; returns the routes that the router saw.
-    fn exchange(speaker: &mut Speaker, router: &mut Session, now: Instant) -> usize {
+    /// Returns the number of IPv4 routes that the router has received.
+    fn exchange_until_idle(speaker: &mut Speaker, router: &mut Session, now: Instant) -> usize {
         let mut routes = 0;
         loop {
-            let mut moved = false;
-            for effect in effects(speaker) {
+            let mut made_progress = false;
+            for effect in drain_effects(speaker) {
                 if let Effect::Send(octets) = effect {
-                    router.received(now, &octets);
-                    moved = true;
+                    router.handle_bytes(now, &octets);
+                    made_progress = true;
                 }
             }
-            while let Some(event) = router.poll() {
+            while let Some(event) = router.poll_event() {
                 match event {
-                    Event::Send(octets) => speaker.step(now, Input::Received(&octets)),
+                    Event::Send(octets) => speaker.handle_input(now, Input::Received(&octets)),
                     Event::Update(update) => routes += update.nlri().len(),
                     _ => {}
                 }
-                moved = true;
+                made_progress = true;
             }
-            if !moved {
+            if !made_progress {
                 return routes;
             }
         }
     }
 
-    fn prefix() -> IpNet {
+    fn service_prefix() -> IpNet {
         "192.0.2.10/32".parse().unwrap()
     }
 
-    fn announce(term: u64) -> Input<'static> {
+    fn announce_input(term: u64) -> Input<'static> {
         let term = BgpTerm(term);
-        let med = config().metric(prefix(), term).unwrap();
-        Input::Announce { prefix: prefix(), term, med }
+        let med = sample_config().checked_med(service_prefix(), term).unwrap();
+        Input::Announce { prefix: service_prefix(), term, med }
     }
 
     #[test]
-    fn what_was_asked_for_before_the_session_is_announced_when_it_comes_up() {
+    fn early_announcement_is_sent_once_session_is_established() {
         let now = Instant::now();
-        let mut speaker = Speaker::new(config()).unwrap();
-        speaker.step(now, announce(5));
-        assert_eq!(effects(&mut speaker), []);
-        speaker.step(now, Input::Start);
-        assert_eq!(effects(&mut speaker), [Effect::Connect]);
-        speaker.step(now, Input::Connected);
-        let mut router = router(now);
-        assert_eq!(exchange(&mut speaker, &mut router, now), 1);
+        let mut speaker = Speaker::new(sample_config()).unwrap();
+        speaker.handle_input(now, announce_input(5));
+        assert_eq!(drain_effects(&mut speaker), []);
+        speaker.handle_input(now, Input::Start);
+        assert_eq!(drain_effects(&mut speaker), [Effect::Connect]);
+        speaker.handle_input(now, Input::Connected);
+        let mut router = router_session(now);
+        assert_eq!(exchange_until_idle(&mut speaker, &mut router, now), 1);
         assert_eq!(speaker.state(), State::Established);
-        assert_eq!(speaker.advertised().get(&prefix()), Some(&Offer::holder(Med(u32::MAX - 5))));
+        assert_eq!(
+            speaker.advertised_routes().get(&service_prefix()),
+            Some(&RouteOffer::holder(Med(u32::MAX - 5)))
+        );
     }
 
     #[test]
-    fn an_older_term_is_not_announced_even_after_a_withdrawal() {
+    fn older_term_is_not_announced_even_after_withdrawal() {
         let now = Instant::now();
-        let mut speaker = Speaker::new(config()).unwrap();
-        speaker.step(now, Input::Start);
-        speaker.step(now, Input::Connected);
-        let mut router = router(now);
-        exchange(&mut speaker, &mut router, now);
-        speaker.step(now, announce(5));
-        speaker.step(now, Input::Withdraw { prefix: prefix() });
-        effects(&mut speaker);
-        speaker.step(now, announce(4));
-        let stale = Anomaly::StaleTerm { asked: BgpTerm(4), known: BgpTerm(5) };
-        assert_eq!(effects(&mut speaker), [Effect::Anomaly(stale)]);
-        assert!(speaker.advertised().is_empty());
+        let mut speaker = Speaker::new(sample_config()).unwrap();
+        speaker.handle_input(now, Input::Start);
+        speaker.handle_input(now, Input::Connected);
+        let mut router = router_session(now);
+        exchange_until_idle(&mut speaker, &mut router, now);
+        speaker.handle_input(now, announce_input(5));
+        speaker.handle_input(now, Input::Withdraw { prefix: service_prefix() });
+        drain_effects(&mut speaker);
+        speaker.handle_input(now, announce_input(4));
+        let stale = Anomaly::StaleTerm { requested: BgpTerm(4), newest: BgpTerm(5) };
+        assert_eq!(drain_effects(&mut speaker), [Effect::Anomaly(stale)]);
+        assert!(speaker.advertised_routes().is_empty());
     }
 
     #[test]
-    fn a_site_stands_by_serves_drains_and_stands_by_again() {
+    fn role_follows_standby_announce_and_drain_commands() {
         let now = Instant::now();
-        let mut speaker = Speaker::new(config()).unwrap();
-        speaker.step(now, Input::Start);
-        speaker.step(now, Input::Connected);
-        let mut router = router(now);
-        exchange(&mut speaker, &mut router, now);
-        let standby = Input::Standby { prefix: prefix() };
-        let drain = Input::Drain { prefix: prefix() };
+        let mut speaker = Speaker::new(sample_config()).unwrap();
+        speaker.handle_input(now, Input::Start);
+        speaker.handle_input(now, Input::Connected);
+        let mut router = router_session(now);
+        exchange_until_idle(&mut speaker, &mut router, now);
+        let standby = Input::Standby { prefix: service_prefix() };
+        let drain = Input::Drain { prefix: service_prefix() };
         let roles = [
             (standby, Some(Role::Standby)),
-            (announce(5), Some(Role::Holder)),
+            (announce_input(5), Some(Role::Holder)),
             (drain, Some(Role::Draining)),
-            (announce(5), Some(Role::Holder)),
+            (announce_input(5), Some(Role::Holder)),
             (standby, Some(Role::Standby)),
             // Neither a late command of an older grant nor a drain makes a standby serve.
-            (announce(4), Some(Role::Standby)),
+            (announce_input(4), Some(Role::Standby)),
             (drain, Some(Role::Standby)),
             (Input::PathDown, None),
         ];
         for (input, role) in roles {
-            speaker.step(now, input);
-            let offer = speaker.routes[&prefix()].offer;
+            speaker.handle_input(now, input);
+            let offer = speaker.routes[&service_prefix()].offer;
             assert_eq!(offer.map(|offer| offer.role), role, "{input:?}");
         }
         assert_eq!(speaker.state(), State::Idle);
     }
 
     #[test]
-    fn connecting_again_is_paced_and_the_pace_is_bounded() {
+    fn reconnect_delay_grows_up_to_maximum() {
         let mut now = Instant::now();
-        let mut speaker = Speaker::new(config()).unwrap();
-        speaker.step(now, Input::Start);
-        let mut pauses = Vec::new();
+        let mut speaker = Speaker::new(sample_config()).unwrap();
+        speaker.handle_input(now, Input::Start);
+        let mut delays = Vec::new();
         for _ in 0..10 {
-            assert!(effects(&mut speaker).contains(&Effect::Connect));
-            speaker.step(now, Input::ConnectFailed(ErrorKind::TimedOut));
+            assert!(drain_effects(&mut speaker).contains(&Effect::Connect));
+            speaker.handle_input(now, Input::ConnectFailed(ErrorKind::TimedOut));
             let due = speaker.poll_deadline().unwrap();
-            pauses.push(due - now);
+            delays.push(due - now);
             now = due;
-            speaker.step(now, Input::Tick);
+            speaker.handle_input(now, Input::Tick);
         }
-        assert_eq!(pauses[0], RETRY_MIN);
-        assert_eq!(pauses[9], RETRY_MAX);
-        assert!(pauses.is_sorted());
+        assert_eq!(delays[0], MIN_RECONNECT_DELAY);
+        assert_eq!(delays[9], MAX_RECONNECT_DELAY);
+        assert!(delays.is_sorted());
     }
 
     #[test]
-    fn a_flood_of_refresh_requests_is_answered_once_a_second() {
+    fn route_refresh_is_limited_to_once_per_second() {
         let now = Instant::now();
-        let mut speaker = Speaker::new(config()).unwrap();
-        speaker.step(now, Input::Start);
-        speaker.step(now, Input::Connected);
-        let mut router = router(now);
-        exchange(&mut speaker, &mut router, now);
-        speaker.step(now, announce(5));
-        effects(&mut speaker);
+        let mut speaker = Speaker::new(sample_config()).unwrap();
+        speaker.handle_input(now, Input::Start);
+        speaker.handle_input(now, Input::Connected);
+        let mut router = router_session(now);
+        exchange_until_idle(&mut speaker, &mut router, now);
+        speaker.handle_input(now, announce_input(5));
+        drain_effects(&mut speaker);
         let mut refresh = vec![0xff; 16];
         refresh.extend_from_slice(&[0, 23, 5, 0, 1, 0, 1]);
         for _ in 0..100 {
-            speaker.step(now, Input::Received(&refresh));
+            speaker.handle_input(now, Input::Received(&refresh));
         }
-        assert_eq!(effects(&mut speaker).len(), 1);
-        speaker.step(now + REFRESH_GAP, Input::Tick);
-        assert_eq!(effects(&mut speaker).len(), 1);
+        assert_eq!(drain_effects(&mut speaker).len(), 1);
+        speaker.handle_input(now + MIN_REFRESH_INTERVAL, Input::Tick);
+        assert_eq!(drain_effects(&mut speaker).len(), 1);
     }
 
     #[test]
-    fn after_shutdown_it_stays_down() {
+    fn speaker_does_not_reconnect_after_shutdown() {
         let now = Instant::now();
-        let mut speaker = Speaker::new(config()).unwrap();
-        speaker.step(now, Input::Start);
-        speaker.step(now, Input::Connected);
-        let mut router = router(now);
-        exchange(&mut speaker, &mut router, now);
-        speaker.step(now, Input::Shutdown { text: "planned move" });
-        let said = effects(&mut speaker);
-        assert!(matches!(said[..], [Effect::Send(_), Effect::Down(Down::Ended), Effect::Close]));
+        let mut speaker = Speaker::new(sample_config()).unwrap();
+        speaker.handle_input(now, Input::Start);
+        speaker.handle_input(now, Input::Connected);
+        let mut router = router_session(now);
+        exchange_until_idle(&mut speaker, &mut router, now);
+        speaker.handle_input(now, Input::Shutdown { text: "planned move" });
+        let emitted = drain_effects(&mut speaker);
+        assert!(matches!(
+            emitted[..],
+            [Effect::Send(_), Effect::Down(DownReason::LocalShutdown), Effect::Close]
+        ));
         assert_eq!(speaker.poll_deadline(), None);
     }
 }

@@ -27,46 +27,46 @@ use netgauze_parse_utils::WritablePdu;
 use netgauze_parse_utils::reader::SliceReader;
 use netgauze_parse_utils::traits::ParseFromWithOneInput;
 
-use crate::limits::{MAX_MESSAGE, PREFIXES_PER_UPDATE};
+use crate::limits::{MAX_MESSAGE_BYTES, PREFIXES_PER_UPDATE};
 use crate::med::Asn;
-use crate::offer::Offer;
+use crate::offer::RouteOffer;
 
-/// Stands for a four-octet number where only two octets fit (RFC 6793 section 9).
+/// The placeholder for a four-octet AS number in a two-octet field (RFC 6793 section 9).
 const AS_TRANS: u16 = 23_456;
 
 /// Octets of marker, length and type.
-const HEADER: usize = 19;
+const HEADER_LEN: usize = 19;
 
 /// A NOTIFICATION: the reason for which a session ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notification {
     /// Error code (RFC 4271 section 4.5).
     pub code: u8,
-    /// Error subcode.
     pub subcode: u8,
-    /// Data, as the subcode defines it.
+    /// The format depends on the code and subcode.
     pub data: Vec<u8>,
 }
 
 impl Notification {
-    /// Hold timer expired.
-    pub const HOLD_EXPIRED: (u8, u8) = (4, 0);
+    pub const BAD_PEER_AS: (u8, u8) = (2, 2);
+    pub const BAD_BGP_IDENTIFIER: (u8, u8) = (2, 3);
+    pub const UNACCEPTABLE_HOLD_TIME: (u8, u8) = (2, 6);
+    pub const UNSUPPORTED_CAPABILITY: (u8, u8) = (2, 7);
+    pub const HOLD_TIMER_EXPIRED: (u8, u8) = (4, 0);
     /// A message that the state machine does not expect in this state (RFC 6608).
-    pub const UNEXPECTED: (u8, u8) = (5, 0);
+    pub const UNEXPECTED_MESSAGE: (u8, u8) = (5, 0);
     /// Too many prefixes (RFC 4486).
-    pub const MAX_PREFIXES: (u8, u8) = (6, 1);
+    pub const MAX_PREFIXES_REACHED: (u8, u8) = (6, 1);
     /// Administrative shutdown (RFC 9003).
-    pub const SHUTDOWN: (u8, u8) = (6, 2);
-    /// Connection rejected by policy.
-    pub const REJECTED: (u8, u8) = (6, 5);
+    pub const ADMIN_SHUTDOWN: (u8, u8) = (6, 2);
+    pub const CONNECTION_REJECTED: (u8, u8) = (6, 5);
     /// Replaced by another connection of the same peer.
-    pub const COLLISION: (u8, u8) = (6, 7);
-    /// BFD says that the path is down (RFC 9384).
+    pub const CONNECTION_COLLISION: (u8, u8) = (6, 7);
+    /// The Cease subcode of RFC 9384.
     pub const BFD_DOWN: (u8, u8) = (6, 10);
-    /// The peer takes nothing (RFC 9687).
-    pub const SEND_HOLD: (u8, u8) = (8, 0);
+    /// The peer has stopped reading (RFC 9687).
+    pub const SEND_HOLD_TIMER_EXPIRED: (u8, u8) = (8, 0);
 
-    /// A notification with data.
     pub fn new((code, subcode): (u8, u8), data: impl Into<Vec<u8>>) -> Self {
         Self { code, subcode, data: data.into() }
     }
@@ -79,18 +79,18 @@ impl Notification {
         }
         let mut data = vec![end as u8];
         data.extend_from_slice(&text.as_bytes()[..end]);
-        Self::new(Self::SHUTDOWN, data)
+        Self::new(Self::ADMIN_SHUTDOWN, data)
     }
 
-    /// The message's octets.
+    /// Truncates `data` to fit the maximum message size.
     pub fn encode(&self) -> Bytes {
-        let data = &self.data[..self.data.len().min(MAX_MESSAGE - HEADER - 2)];
-        message(3, &[&[self.code, self.subcode], data].concat())
+        let data = &self.data[..self.data.len().min(MAX_MESSAGE_BYTES - HEADER_LEN - 2)];
+        frame_message(3, &[&[self.code, self.subcode], data].concat())
     }
 
     fn decode(body: &[u8]) -> Self {
         // The header check guarantees two octets, but do not rely on it.
-        let octet = |at| body.get(at).copied().unwrap_or(0);
+        let octet = |offset| body.get(offset).copied().unwrap_or(0);
         Self { code: octet(0), subcode: octet(1), data: body.get(2..).unwrap_or(&[]).to_vec() }
     }
 }
@@ -106,11 +106,11 @@ impl fmt::Display for Notification {
             (2, _) => "OPEN error",
             (3, _) => "UPDATE error",
             (4, _) => "hold timer expired",
-            (5, _) => "message out of turn",
+            (5, _) => "unexpected message",
             (6, 1) => "too many prefixes",
             (6, 2) => "administrative shutdown",
             (6, 5) => "connection rejected",
-            (6, 7) => "another connection took over",
+            (6, 7) => "connection collision",
             (6, 10) => "BFD down",
             (6, _) => "cease",
             (8, _) => "send hold timer expired",
@@ -118,7 +118,7 @@ impl fmt::Display for Notification {
         };
         write!(f, "{name} ({}/{})", self.code, self.subcode)?;
         // RFC 9003: shutdown and reset carry a text for humans.
-        if (self.code, self.subcode) == Notification::SHUTDOWN
+        if (self.code, self.subcode) == Notification::ADMIN_SHUTDOWN
             && let Some(text) = self.data.get(1..).filter(|text| !text.is_empty())
         {
             write!(f, ": {:?}", String::from_utf8_lossy(text))?;
@@ -127,124 +127,130 @@ impl fmt::Display for Notification {
     }
 }
 
-/// A message as received; UPDATEs are still octets.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Received {
-    /// OPEN.
+pub enum ReceivedMessage {
     Open(Box<BgpOpenMessage>),
     /// UPDATE, not decoded; see [`decode_update`].
     Update(Bytes),
-    /// NOTIFICATION.
     Notification(Notification),
-    /// KEEPALIVE.
     Keepalive,
-    /// ROUTE-REFRESH; what exactly is asked for does not matter, everything is sent again.
-    Refresh,
+    /// The requested family is ignored, because all routes are sent again.
+    RouteRefresh,
 }
 
-/// Cuts a stream into messages.
+/// Splits a TCP byte stream into BGP messages.
 #[derive(Debug, Default)]
 pub struct Deframer {
     buffer: BytesMut,
 }
 
 impl Deframer {
-    /// Adds octets. The caller takes out all messages before it adds more, which bounds the
-    /// buffer to one message and one read.
+    /// The caller must drain `next_message` before pushing again. That bounds the buffer to one
+    /// message plus one read.
     pub fn push(&mut self, octets: &[u8]) {
         self.buffer.extend_from_slice(octets);
     }
 
-    /// The next whole message; an error is the NOTIFICATION to send.
-    pub fn next_message(&mut self) -> Result<Option<Received>, Notification> {
-        let Some(header) = self.buffer.get(..HEADER) else { return Ok(None) };
+    /// Returns `None` until a complete message is buffered.
+    ///
+    /// # Errors
+    ///
+    /// Returns the NOTIFICATION to send if the marker, length or type is invalid, or if an OPEN is
+    /// malformed or not version 4.
+    pub fn next_message(&mut self) -> Result<Option<ReceivedMessage>, Notification> {
+        let Some(header) = self.buffer.get(..HEADER_LEN) else { return Ok(None) };
         if header[..16] != [0xff; 16] {
             return Err(Notification::new((1, 1), []));
         }
         let length = usize::from(u16::from_be_bytes([header[16], header[17]]));
         let kind = header[18];
-        let allowed = match kind {
-            1 => 29..=MAX_MESSAGE,
-            2 | 5 => 23..=MAX_MESSAGE,
-            3 => 21..=MAX_MESSAGE,
-            4 => HEADER..=HEADER,
+        let valid_lengths = match kind {
+            1 => 29..=MAX_MESSAGE_BYTES,
+            2 | 5 => 23..=MAX_MESSAGE_BYTES,
+            3 => 21..=MAX_MESSAGE_BYTES,
+            4 => HEADER_LEN..=HEADER_LEN,
             _ => return Err(Notification::new((1, 3), [kind])),
         };
-        if !allowed.contains(&length) {
+        if !valid_lengths.contains(&length) {
             return Err(Notification::new((1, 2), &header[16..18]));
         }
         if self.buffer.len() < length {
             return Ok(None);
         }
-        let whole = self.buffer.split_to(length).freeze();
+        let frame = self.buffer.split_to(length).freeze();
         Ok(Some(match kind {
-            1 => Received::Open(Box::new(decode_open(&whole)?)),
-            2 => Received::Update(whole),
-            3 => Received::Notification(Notification::decode(&whole[HEADER..])),
-            4 => Received::Keepalive,
-            _ => Received::Refresh,
+            1 => ReceivedMessage::Open(Box::new(decode_open(&frame)?)),
+            2 => ReceivedMessage::Update(frame),
+            3 => ReceivedMessage::Notification(Notification::decode(&frame[HEADER_LEN..])),
+            4 => ReceivedMessage::Keepalive,
+            _ => ReceivedMessage::RouteRefresh,
         }))
     }
 }
 
-fn decode_open(whole: &[u8]) -> Result<BgpOpenMessage, Notification> {
-    // An unsupported version must be named before anything else (RFC 4271 section 6.2).
-    if whole.get(HEADER) != Some(&4) {
+fn decode_open(frame: &[u8]) -> Result<BgpOpenMessage, Notification> {
+    // An unsupported version must be reported before anything else (RFC 4271 section 6.2).
+    if frame.get(HEADER_LEN) != Some(&4) {
         return Err(Notification::new((2, 1), 4_u16.to_be_bytes()));
     }
-    // A capability that cannot be read is ignored: RFC 5492 lets peers offer what they like.
-    let mut context = context(true, false);
-    match BgpMessage::parse(&mut SliceReader::new(whole), &mut context) {
+    // Parse leniently, because RFC 5492 lets peers offer capabilities that we do not understand.
+    let mut context = parsing_context(true, false);
+    match BgpMessage::parse(&mut SliceReader::new(frame), &mut context) {
         Ok(BgpMessage::Open(open)) => Ok(open),
         _ => Err(Notification::new((2, 0), [])),
     }
 }
 
 /// Decodes an UPDATE from a peer with four-octet AS numbers, strictly.
-pub fn decode_update(whole: &[u8]) -> Result<BgpUpdateMessage, Notification> {
-    let mut context = context(true, true);
-    match BgpMessage::parse(&mut SliceReader::new(whole), &mut context) {
+///
+/// # Errors
+///
+/// Returns the NOTIFICATION "malformed attribute list" (3/1) unless `frame` is a valid UPDATE.
+pub fn decode_update(frame: &[u8]) -> Result<BgpUpdateMessage, Notification> {
+    let mut context = parsing_context(true, true);
+    match BgpMessage::parse(&mut SliceReader::new(frame), &mut context) {
         Ok(BgpMessage::Update(update)) => Ok(update),
         _ => Err(Notification::new((3, 1), [])),
     }
 }
 
-fn context(asn4: bool, strict: bool) -> BgpParsingContext {
+fn parsing_context(asn4: bool, strict: bool) -> BgpParsingContext {
     use std::collections::HashMap;
     BgpParsingContext::new(asn4, HashMap::new(), HashMap::new(), strict, strict, strict, strict)
 }
 
-/// Our OPEN: four-octet AS, IPv4 and IPv6 unicast, route refresh. Never graceful restart.
-pub fn open(asn: Asn, hold_secs: u16, router_id: Ipv4Addr) -> Bytes {
+/// Offers four-octet AS numbers, IPv4 and IPv6 unicast and route refresh, but never graceful
+/// restart.
+pub fn encode_open(asn: Asn, hold_secs: u16, router_id: Ipv4Addr) -> Bytes {
     let families = [AddressType::Ipv4Unicast, AddressType::Ipv6Unicast];
-    let multi = |family| {
+    let multiprotocol = |family| {
         BgpCapability::MultiProtocolExtensions(MultiProtocolExtensionsCapability::new(family))
     };
-    let mut capabilities: Vec<_> = families.into_iter().map(multi).collect();
+    let mut capabilities: Vec<_> = families.into_iter().map(multiprotocol).collect();
     capabilities.push(BgpCapability::RouteRefresh);
     capabilities.push(BgpCapability::FourOctetAs(FourOctetAsCapability::new(asn.0)));
-    let two_octets = u16::try_from(asn.0).unwrap_or(AS_TRANS);
+    let two_octet_asn = u16::try_from(asn.0).unwrap_or(AS_TRANS);
     let parameters = vec![BgpOpenMessageParameter::new_capabilities(capabilities)];
-    encode(&BgpMessage::Open(BgpOpenMessage::new(two_octets, hold_secs, router_id, parameters)))
+    encode_message(&BgpMessage::Open(BgpOpenMessage::new(
+        two_octet_asn,
+        hold_secs,
+        router_id,
+        parameters,
+    )))
 }
 
-/// A KEEPALIVE.
-pub fn keepalive() -> Bytes {
-    message(4, &[])
+pub fn encode_keepalive() -> Bytes {
+    frame_message(4, &[])
 }
 
 /// Attributes that all routes of a speaker share.
 #[derive(Debug, Clone)]
 pub struct PathTemplate {
-    /// Our number.
     pub local_as: Asn,
-    /// The peer is in the same AS: no prepending, LOCAL_PREF instead.
-    pub internal: bool,
-    /// Additional copies of our number in the path.
-    pub prepend: u8,
-    /// Next hop for IPv4.
+    /// An iBGP route has an empty AS path, and carries LOCAL_PREF.
+    pub is_ibgp: bool,
+    pub as_prepend_count: u8,
     pub next_hop_v4: Option<Ipv4Addr>,
-    /// Next hop for IPv6.
     pub next_hop_v6: Option<Ipv6Addr>,
     /// Communities (RFC 1997), as 32-bit values.
     pub communities: Vec<u32>,
@@ -253,85 +259,96 @@ pub struct PathTemplate {
 }
 
 impl PathTemplate {
-    /// UPDATEs that make `offer` for `prefixes`; prefixes without a next hop are left out.
-    pub fn announce(&self, offer: Offer, prefixes: &[IpNet]) -> Vec<Bytes> {
-        let (v4, v6) = by_family(prefixes);
+    /// Returns UPDATE messages. Prefixes whose family has no next hop are omitted.
+    pub fn encode_announcements(&self, offer: RouteOffer, prefixes: &[IpNet]) -> Vec<Bytes> {
+        let (v4, v6) = split_by_family(prefixes);
         let mut updates = Vec::new();
         if let Some(next_hop) = self.next_hop_v4 {
             for nlri in v4.chunks(PREFIXES_PER_UPDATE) {
                 let hop = PathAttributeValue::NextHop(NextHop::new(next_hop));
-                let attributes = self.attributes(offer, [well_known(hop)]);
-                updates.push(update(vec![], attributes, nlri.to_vec()));
+                let attributes = self.build_attributes(offer, [well_known_attribute(hop)]);
+                updates.push(encode_update(vec![], attributes, nlri.to_vec()));
             }
         }
         if let Some(next_hop_global) = self.next_hop_v6 {
             for nlri in v6.chunks(PREFIXES_PER_UPDATE) {
                 let nlri = nlri.into();
                 let reach = MpReach::Ipv6Unicast { next_hop_global, next_hop_local: None, nlri };
-                let reach = long_optional(PathAttributeValue::MpReach(reach));
-                updates.push(update(vec![], self.attributes(offer, [reach]), vec![]));
+                let reach = extended_optional_attribute(PathAttributeValue::MpReach(reach));
+                updates.push(encode_update(vec![], self.build_attributes(offer, [reach]), vec![]));
             }
         }
         updates
     }
 
-    fn attributes(
+    fn build_attributes(
         &self,
-        offer: Offer,
-        more: impl IntoIterator<Item = Option<PathAttribute>>,
+        offer: RouteOffer,
+        extra: impl IntoIterator<Item = Option<PathAttribute>>,
     ) -> Vec<PathAttribute> {
-        let path = if self.internal {
+        let path = if self.is_ibgp {
             AsPath::as4_path_segments(vec![])
         } else {
-            let copies = vec![self.local_as.0; usize::from(self.prepend) + 1 + offer.more_path()];
+            let copies = vec![
+                self.local_as.0;
+                usize::from(self.as_prepend_count) + 1 + offer.extra_prepend_count()
+            ];
             let sequence = As4PathSegment::new(AsPathSegmentType::AsSequence, copies);
             AsPath::as4_path_segments(vec![sequence])
         };
         let metric = MultiExitDiscriminator::new(offer.med.0);
-        let mut all = vec![
-            well_known(PathAttributeValue::Origin(Origin::IGP)),
-            well_known(PathAttributeValue::AsPath(path)),
-            flags(true, false, false, PathAttributeValue::MultiExitDiscriminator(metric)),
+        let mut attributes = vec![
+            well_known_attribute(PathAttributeValue::Origin(Origin::IGP)),
+            well_known_attribute(PathAttributeValue::AsPath(path)),
+            attribute_with_flags(
+                true,
+                false,
+                false,
+                PathAttributeValue::MultiExitDiscriminator(metric),
+            ),
         ];
-        if self.internal {
+        if self.is_ibgp {
             let preference = LocalPreference::new(offer.local_preference());
-            all.push(well_known(PathAttributeValue::LocalPreference(preference)));
+            attributes.push(well_known_attribute(PathAttributeValue::LocalPreference(preference)));
         }
         let communities = self.communities.iter().copied().chain(offer.community());
         let list: Vec<_> = communities.map(Community::new).collect();
         if !list.is_empty() {
             let value = PathAttributeValue::Communities(Communities::new(list));
-            all.push(flags(true, true, false, value));
+            attributes.push(attribute_with_flags(true, true, false, value));
         }
         if !self.large_communities.is_empty() {
-            let large =
-                |&(global, one, two): &(u32, u32, u32)| LargeCommunity::new(global, one, two);
+            let large = |&(global, data1, data2): &(u32, u32, u32)| {
+                LargeCommunity::new(global, data1, data2)
+            };
             let list: Vec<_> = self.large_communities.iter().map(large).collect();
             let value = PathAttributeValue::LargeCommunities(LargeCommunities::new(list));
-            all.push(flags(true, true, true, value));
+            attributes.push(attribute_with_flags(true, true, true, value));
         }
-        all.extend(more);
-        all.into_iter().flatten().collect()
+        attributes.extend(extra);
+        attributes.into_iter().flatten().collect()
     }
 }
 
-/// UPDATEs that withdraw `prefixes`.
-pub fn withdraw(prefixes: &[IpNet]) -> Vec<Bytes> {
-    let (v4, v6) = by_family(prefixes);
-    let mut updates: Vec<_> =
-        v4.chunks(PREFIXES_PER_UPDATE).map(|nlri| update(nlri.to_vec(), vec![], vec![])).collect();
+/// Returns UPDATE messages with up to `PREFIXES_PER_UPDATE` prefixes each.
+pub fn encode_withdrawals(prefixes: &[IpNet]) -> Vec<Bytes> {
+    let (v4, v6) = split_by_family(prefixes);
+    let mut updates: Vec<_> = v4
+        .chunks(PREFIXES_PER_UPDATE)
+        .map(|nlri| encode_update(nlri.to_vec(), vec![], vec![]))
+        .collect();
     for nlri in v6.chunks(PREFIXES_PER_UPDATE) {
         let unreach = MpUnreach::Ipv6Unicast { nlri: nlri.into() };
-        let attribute = long_optional(PathAttributeValue::MpUnreach(unreach));
-        updates.push(update(vec![], attribute.into_iter().collect(), vec![]));
+        let attribute = extended_optional_attribute(PathAttributeValue::MpUnreach(unreach));
+        updates.push(encode_update(vec![], attribute.into_iter().collect(), vec![]));
     }
     updates
 }
 
-fn by_family(prefixes: &[IpNet]) -> (Vec<Ipv4UnicastAddress>, Vec<Ipv6UnicastAddress>) {
+fn split_by_family(prefixes: &[IpNet]) -> (Vec<Ipv4UnicastAddress>, Vec<Ipv6UnicastAddress>) {
     let (mut v4, mut v6) = (Vec::new(), Vec::new());
     for prefix in prefixes {
-        // Multicast and broadcast were refused when the prefix was taken in.
+        // `SpeakerConfig::checked_med` has already rejected multicast and broadcast prefixes.
         match prefix {
             IpNet::V4(net) => {
                 let unicast = Ipv4Unicast::from_net(*net).ok();
@@ -346,44 +363,44 @@ fn by_family(prefixes: &[IpNet]) -> (Vec<Ipv4UnicastAddress>, Vec<Ipv6UnicastAdd
     (v4, v6)
 }
 
-fn update(
+fn encode_update(
     withdrawn: Vec<Ipv4UnicastAddress>,
     attributes: Vec<PathAttribute>,
     nlri: Vec<Ipv4UnicastAddress>,
 ) -> Bytes {
-    encode(&BgpMessage::Update(BgpUpdateMessage::new(withdrawn, attributes, nlri)))
+    encode_message(&BgpMessage::Update(BgpUpdateMessage::new(withdrawn, attributes, nlri)))
 }
 
-fn well_known(value: PathAttributeValue) -> Option<PathAttribute> {
-    flags(false, true, false, value)
+fn well_known_attribute(value: PathAttributeValue) -> Option<PathAttribute> {
+    attribute_with_flags(false, true, false, value)
 }
 
-fn long_optional(value: PathAttributeValue) -> Option<PathAttribute> {
-    flags(true, false, true, value)
+fn extended_optional_attribute(value: PathAttributeValue) -> Option<PathAttribute> {
+    attribute_with_flags(true, false, true, value)
 }
 
 /// `None` only for flags that contradict the attribute, which the tests below rule out.
-fn flags(
+fn attribute_with_flags(
     optional: bool,
     transitive: bool,
-    long: bool,
+    extended_length: bool,
     value: PathAttributeValue,
 ) -> Option<PathAttribute> {
-    let attribute = PathAttribute::from(optional, transitive, false, long, value);
+    let attribute = PathAttribute::from(optional, transitive, false, extended_length, value);
     debug_assert!(attribute.is_ok());
     attribute.ok()
 }
 
-fn encode(whole: &BgpMessage) -> Bytes {
-    let mut octets = Vec::with_capacity(whole.len());
-    // Writing to memory fails only for what is too long, and every list here is bounded.
-    whole.write(&mut octets).expect("bounded messages fit into 4,096 octets");
-    assert!(octets.len() <= MAX_MESSAGE, "a message of {} octets", octets.len());
+fn encode_message(message: &BgpMessage) -> Bytes {
+    let mut octets = Vec::with_capacity(message.len());
+    // Writing to memory fails only for an oversized message, and every list here is bounded.
+    message.write(&mut octets).expect("bounded messages fit into 4,096 octets");
+    assert!(octets.len() <= MAX_MESSAGE_BYTES, "a message of {} octets", octets.len());
     octets.into()
 }
 
-fn message(kind: u8, body: &[u8]) -> Bytes {
-    let length = (HEADER + body.len()) as u16;
+fn frame_message(kind: u8, body: &[u8]) -> Bytes {
+    let length = (HEADER_LEN + body.len()) as u16;
     let mut octets = BytesMut::with_capacity(usize::from(length));
     octets.extend_from_slice(&[0xff; 16]);
     octets.extend_from_slice(&length.to_be_bytes());
@@ -397,11 +414,11 @@ fn message(kind: u8, body: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    fn template() -> PathTemplate {
+    fn largest_template() -> PathTemplate {
         PathTemplate {
             local_as: Asn(4_200_000_001),
-            internal: false,
-            prepend: 16,
+            is_ibgp: false,
+            as_prepend_count: 16,
             next_hop_v4: Some(Ipv4Addr::LOCALHOST),
             next_hop_v6: Some(Ipv6Addr::LOCALHOST),
             communities: vec![0xffff_0000; 32],
@@ -410,16 +427,16 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_updates_fit_into_a_message_and_are_read_back_whole() {
-        let many = |i: u32| {
+    fn largest_updates_fit_message_limit_and_round_trip() {
+        let prefix_pair = |i: u32| {
             let v4: IpNet =
                 format!("10.{}.{}.{}/32", i >> 16, i >> 8 & 255, i & 255).parse().unwrap();
             let v6: IpNet = format!("2001:db8::{i:x}/128").parse().unwrap();
             [v4, v6]
         };
-        let prefixes: Vec<IpNet> = (1..=400).flat_map(many).collect();
+        let prefixes: Vec<IpNet> = (1..=400).flat_map(prefix_pair).collect();
         let mut count = 0;
-        for octets in template().announce(Offer::standby(), &prefixes) {
+        for octets in largest_template().encode_announcements(RouteOffer::standby(), &prefixes) {
             let update = decode_update(&octets).unwrap();
             count += update.nlri().len();
             for attribute in update.path_attributes() {
@@ -431,16 +448,18 @@ mod tests {
             }
         }
         assert_eq!(count, 800);
-        for octets in withdraw(&prefixes) {
+        for octets in encode_withdrawals(&prefixes) {
             decode_update(&octets).unwrap();
         }
     }
 
     #[test]
-    fn our_open_never_offers_graceful_restart_in_any_form() {
+    fn open_never_offers_graceful_restart() {
         let mut deframer = Deframer::default();
-        deframer.push(&open(Asn(4_200_000_001), 9, Ipv4Addr::LOCALHOST));
-        let Ok(Some(Received::Open(open))) = deframer.next_message() else { panic!("not an OPEN") };
+        deframer.push(&encode_open(Asn(4_200_000_001), 9, Ipv4Addr::LOCALHOST));
+        let Ok(Some(ReceivedMessage::Open(open))) = deframer.next_message() else {
+            panic!("not an OPEN")
+        };
         assert_eq!(open.my_asn4(), 4_200_000_001);
         assert_eq!(open.my_as(), AS_TRANS);
         assert!(!open.capabilities().iter().any(|capability| matches!(
@@ -451,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_header_is_answered_with_the_notification_of_rfc_4271() {
+    fn invalid_header_yields_rfc_4271_notification() {
         let cases = [
             ((3, 0), (1, 1)),
             ((17, 18), (1, 2)),
@@ -459,9 +478,9 @@ mod tests {
             ((16, 0xff), (1, 2)),
             ((18, 9), (1, 3)),
         ];
-        for ((at, value), expected) in cases {
-            let mut octets = keepalive().to_vec();
-            octets[at] = value;
+        for ((offset, value), expected) in cases {
+            let mut octets = encode_keepalive().to_vec();
+            octets[offset] = value;
             let mut deframer = Deframer::default();
             deframer.push(&octets);
             let error = deframer.next_message().unwrap_err();
@@ -470,20 +489,26 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_whole_however_the_stream_is_cut() {
-        let stream = [keepalive(), Notification::shutdown("maintenance").encode(), keepalive()];
+    fn deframer_reassembles_messages_for_any_chunk_size() {
+        let stream = [
+            encode_keepalive(),
+            Notification::shutdown("maintenance").encode(),
+            encode_keepalive(),
+        ];
         let stream = stream.concat();
         for chunk in 1..stream.len() {
-            let (mut deframer, mut seen) = (Deframer::default(), Vec::new());
+            let (mut deframer, mut messages) = (Deframer::default(), Vec::new());
             for part in stream.chunks(chunk) {
                 deframer.push(part);
                 while let Some(message) = deframer.next_message().unwrap() {
-                    seen.push(message);
+                    messages.push(message);
                 }
             }
-            assert_eq!(seen.len(), 3, "chunks of {chunk}");
-            let Received::Notification(notice) = &seen[1] else { panic!("{seen:?}") };
-            assert!(notice.to_string().contains("maintenance"));
+            assert_eq!(messages.len(), 3, "chunks of {chunk}");
+            let ReceivedMessage::Notification(notification) = &messages[1] else {
+                panic!("{messages:?}")
+            };
+            assert!(notification.to_string().contains("maintenance"));
         }
     }
 }

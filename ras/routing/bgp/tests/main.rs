@@ -3,7 +3,7 @@
 
 mod collector;
 mod common;
-mod hostile;
-mod paths;
+mod fuzzing;
 mod routers;
-mod speakers;
+mod session_protection;
+mod speaker_group;

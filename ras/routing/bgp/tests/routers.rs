@@ -10,40 +10,39 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::{self, established, prefix, site};
+use crate::common::{self, service_prefix, site_config, wait_until_established};
 use tierce_bgp::{BgpTerm, GracefulRestartPolicy, IpNet, Speaker, SpeakerHandle, State};
-use tierce_tests::skip::may_run;
-use tierce_tests::wait::{Wait, satisfying};
+use tierce_tests::skip::has_root_and_programs;
+use tierce_tests::wait::{Wait, ok_if};
 
-const ROUTER: &str = "198.51.100.254";
+const ROUTER_IP: &str = "198.51.100.254";
 
 /// A namespace with one link (a veth pair) that carries the addresses of both sites and the router.
-struct Lab {
+struct RouterNamespace {
     name: String,
     dir: tempfile::TempDir,
 }
 
-/// A process of ours; it ends with the test.
-struct Daemon(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Daemon {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-impl Drop for Lab {
+impl Drop for RouterNamespace {
     fn drop(&mut self) {
         let _ = Command::new("ip").args(["netns", "delete", &self.name]).status();
     }
 }
 
-impl Lab {
-    /// `None` where the test cannot run, and may be left out.
+impl RouterNamespace {
+    /// Returns `None` if the test cannot run on this machine and may be skipped.
     fn new(program: &str) -> Option<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        if !may_run(&[program]) {
+        if !has_root_and_programs(&[program]) {
             return None;
         }
         let name =
@@ -66,17 +65,17 @@ impl Lab {
         Some(lab)
     }
 
-    fn path(&self, file: &str) -> PathBuf {
+    fn file_path(&self, file: &str) -> PathBuf {
         self.dir.path().join(file)
     }
 
-    fn write(&self, file: &str, text: &str) -> String {
-        std::fs::write(self.path(file), text).unwrap();
-        self.path(file).display().to_string()
+    fn write_file(&self, file: &str, text: &str) -> String {
+        std::fs::write(self.file_path(file), text).unwrap();
+        self.file_path(file).display().to_string()
     }
 
-    fn start(&self, program: &str, args: &[&str]) -> Daemon {
-        let log = File::create(self.path("log")).unwrap();
+    fn spawn_daemon(&self, program: &str, args: &[&str]) -> KillOnDrop {
+        let log = File::create(self.file_path("log")).unwrap();
         let child = Command::new("ip")
             .args(["netns", "exec", &self.name, program])
             .args(args)
@@ -85,15 +84,15 @@ impl Lab {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        Daemon(child)
+        KillOnDrop(child)
     }
 
-    fn log(&self) -> String {
-        std::fs::read_to_string(self.path("log")).unwrap_or_default()
+    fn read_log(&self) -> String {
+        std::fs::read_to_string(self.file_path("log")).unwrap_or_default()
     }
 
     /// Runs `test` on a thread whose sockets are all in the namespace.
-    fn within(&self, test: impl AsyncFnOnce() + Send) {
+    fn run_inside(&self, test: impl AsyncFnOnce() + Send) {
         let ns = File::open(format!("/run/netns/{}", self.name)).unwrap();
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
@@ -102,62 +101,66 @@ impl Lab {
                 { runtime }.enable_all().build().unwrap().block_on(test());
             });
             if let Err(panic) = thread.join() {
-                eprintln!("the router's log:\n{}", self.log());
+                eprintln!("the router's log:\n{}", self.read_log());
                 std::panic::resume_unwind(panic);
             }
         });
     }
 }
 
-fn text(output: &Output) -> String {
+fn stdout_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Looks until the router says what is wanted; its command line has no events to wait on.
-async fn until(show: impl Fn() -> String, wanted: impl Fn(&str) -> bool) -> (String, Duration) {
+/// Polls, because the router's CLI offers no events. Returns the output and the time waited.
+async fn wait_for_output(
+    show: impl Fn() -> String,
+    predicate: impl Fn(&str) -> bool,
+) -> (String, Duration) {
     let started = Instant::now();
     let output = Wait::new("the router's state", Duration::from_secs(30))
-        .every(Duration::from_millis(2))
-        .until_async(async || satisfying(show(), |output| wanted(output)))
+        .with_interval(Duration::from_millis(2))
+        .until_async(async || ok_if(show(), |output| predicate(output)))
         .await;
     (output, started.elapsed())
 }
 
-/// A speaker of a site, with the site's own address as its source.
-fn speaker(number: u8, port: u16) -> SpeakerHandle {
-    let router = SocketAddr::new(ROUTER.parse().unwrap(), port);
-    let mut config = site(number, router);
+/// Binds the site's address, by which the router identifies the neighbour.
+fn spawn_speaker(number: u8, port: u16) -> SpeakerHandle {
+    let router = SocketAddr::new(ROUTER_IP.parse().unwrap(), port);
+    let mut config = site_config(number, router);
     config.local_addr = Some(common::next_hop(number).into());
     config.communities = vec![(65_001 << 16) | 7];
     config.large_communities = vec![(65_001, 1, 2)];
-    // Both routers' defaults promise nothing, and the strict policy must be able to live with it.
+    // The strict policy must accept the harmless graceful restart capability that both routers send
+    // by default.
     config.graceful_restart = GracefulRestartPolicy::Refuse;
     Speaker::spawn(config).unwrap()
 }
 
-async fn up(speaker: &SpeakerHandle) {
-    // The router may need a moment before it listens: connecting again is the speaker's job.
-    assert_eq!(established(speaker).await.state, State::Established);
+async fn assert_established(speaker: &SpeakerHandle) {
+    // The router may not be listening yet. The speaker retries by itself.
+    assert_eq!(wait_until_established(speaker).await.state, State::Established);
 }
 
-fn birdc(socket: &str, command: &str) -> String {
+fn run_birdc(socket: &str, command: &str) -> String {
     let args = ["-s", socket, "-r"].into_iter().chain(command.split(' '));
-    text(&Command::new("/usr/sbin/birdc").args(args).output().unwrap())
+    stdout_text(&Command::new("/usr/sbin/birdc").args(args).output().unwrap())
 }
 
-/// The line of the route that BIRD has chosen, marked with a star.
-fn chosen_in_bird(said: &str) -> Option<&str> {
-    said.lines().find(|line| line.contains('*'))
+/// BIRD marks the best route with an asterisk.
+fn bird_best_route_line(output: &str) -> Option<&str> {
+    output.lines().find(|line| line.contains('*'))
 }
 
 #[test]
-fn bird_takes_the_route_with_its_metric_and_prefers_the_newer_term_at_once() {
-    let Some(lab) = Lab::new("/usr/sbin/bird") else { return };
+fn bird_prefers_route_with_newer_term() {
+    let Some(lab) = RouterNamespace::new("/usr/sbin/bird") else { return };
     let neighbour = |number: u8| {
         format!(
             r"
 protocol bgp site{number} {{
-    local {ROUTER} port 1790 as 65000;
+    local {ROUTER_IP} port 1790 as 65000;
     neighbor 198.51.100.{number} as 6500{number};
     passive on; multihop 2; med metric on;
     ipv4 {{ import all; export none; }};
@@ -170,35 +173,37 @@ protocol bgp site{number} {{
         neighbour(1),
         neighbour(2)
     );
-    let config = lab.write("bird.conf", &config);
-    let socket = lab.path("bird.ctl").display().to_string();
-    let _bird = lab.start("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+    let config = lab.write_file("bird.conf", &config);
+    let socket = lab.file_path("bird.ctl").display().to_string();
+    let _bird = lab.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
 
-    lab.within(async || {
-        let (a, b) = (speaker(1, 1790), speaker(2, 1790));
-        up(&a).await;
-        up(&b).await;
-        let show = || birdc(&socket, "show route 192.0.2.10/32 all");
+    lab.run_inside(async || {
+        let (a, b) = (spawn_speaker(1, 1790), spawn_speaker(2, 1790));
+        assert_established(&a).await;
+        assert_established(&b).await;
+        let show = || run_birdc(&socket, "show route 192.0.2.10/32 all");
 
-        a.announce(prefix(), BgpTerm(1_007)).unwrap();
-        let six: IpNet = "2001:db8::10/128".parse().unwrap();
-        a.announce(six, BgpTerm(1_007)).unwrap();
-        let (said, _) = until(show, |said| said.contains("BGP.med: 4294967288")).await;
-        assert!(said.contains("BGP.community: (65001,7)"), "{said}");
-        assert!(said.contains("BGP.large_community: (65001, 1, 2)"), "{said}");
-        assert!(said.contains("BGP.next_hop: 198.51.100.1"), "{said}");
-        let show_six = || birdc(&socket, "show route 2001:db8::10/128 all");
-        until(show_six, |said| said.contains("BGP.med: 4294967288")).await;
+        a.announce(service_prefix(), BgpTerm(1_007)).unwrap();
+        let prefix_v6: IpNet = "2001:db8::10/128".parse().unwrap();
+        a.announce(prefix_v6, BgpTerm(1_007)).unwrap();
+        let (output, _) =
+            wait_for_output(show, |output| output.contains("BGP.med: 4294967288")).await;
+        assert!(output.contains("BGP.community: (65001,7)"), "{output}");
+        assert!(output.contains("BGP.large_community: (65001, 1, 2)"), "{output}");
+        assert!(output.contains("BGP.next_hop: 198.51.100.1"), "{output}");
+        let show_v6 = || run_birdc(&socket, "show route 2001:db8::10/128 all");
+        wait_for_output(show_v6, |output| output.contains("BGP.med: 4294967288")).await;
 
-        // The stale route stays announced, and is overruled all the same.
+        // The newer term must win although the stale route is never withdrawn.
         let mut times = Vec::new();
         for step in 0..20_u8 {
             let (site, name) = if step % 2 == 0 { (&b, "site2") } else { (&a, "site1") };
-            site.announce(prefix(), BgpTerm(1_008 + u64::from(step))).unwrap();
-            let chosen = |said: &str| chosen_in_bird(said).is_some_and(|l| l.contains(name));
-            let (said, took) = until(show, chosen).await;
-            assert!(said.contains("site1") && said.contains("site2"), "{said}");
-            times.push(took);
+            site.announce(service_prefix(), BgpTerm(1_008 + u64::from(step))).unwrap();
+            let is_best =
+                |output: &str| bird_best_route_line(output).is_some_and(|l| l.contains(name));
+            let (output, elapsed) = wait_for_output(show, is_best).await;
+            assert!(output.contains("site1") && output.contains("site2"), "{output}");
+            times.push(elapsed);
         }
         times.sort();
         println!(
@@ -207,19 +212,19 @@ protocol bgp site{number} {{
         );
 
         // Neither side offers graceful restart that could keep a dead site's route.
-        let status = a.status().borrow().clone();
-        println!("BIRD's OPEN: {:?}", status.findings);
+        let status = a.watch_status().borrow().clone();
+        println!("BIRD's OPEN: {:?}", status.anomalies);
         a.kill();
-        let (_, took) = until(show, |said| !said.contains("site1")).await;
-        println!("BIRD, route of a killed speaker gone after {took:?}");
-        assert!(took < Duration::from_secs(2), "{took:?}");
+        let (_, elapsed) = wait_for_output(show, |output| !output.contains("site1")).await;
+        println!("BIRD, route of a killed speaker gone after {elapsed:?}");
+        assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
         assert!(show().contains("site2"));
     });
 }
 
 #[test]
-fn frr_takes_the_route_with_its_metric_and_prefers_the_newer_term() {
-    let Some(lab) = Lab::new("/usr/lib/frr/bgpd") else { return };
+fn frr_prefers_route_with_newer_term() {
+    let Some(lab) = RouterNamespace::new("/usr/lib/frr/bgpd") else { return };
     let neighbour = |number: u8| {
         format!(
             " neighbor 198.51.100.{number} remote-as 6500{number}\n \
@@ -233,37 +238,39 @@ fn frr_takes_the_route_with_its_metric_and_prefers_the_newer_term() {
         neighbour(1),
         neighbour(2)
     );
-    let config = lab.write("bgpd.conf", &config);
+    let config = lab.write_file("bgpd.conf", &config);
     let dir = lab.dir.path().display().to_string();
-    let pid = lab.path("bgpd.pid").display().to_string();
-    let args = ["--skip_runas", "--no_kernel", "--no_zebra", "-p", "1791", "-l", ROUTER, "-f"];
+    let pid = lab.file_path("bgpd.pid").display().to_string();
+    let args = ["--skip_runas", "--no_kernel", "--no_zebra", "-p", "1791", "-l", ROUTER_IP, "-f"];
     let rest = [config.as_str(), "-i", &pid, "--vty_socket", &dir, "-P", "0"];
-    let _frr = lab.start("/usr/lib/frr/bgpd", &[&args[..], &rest[..]].concat());
+    let _frr = lab.spawn_daemon("/usr/lib/frr/bgpd", &[&args[..], &rest[..]].concat());
 
-    lab.within(async || {
-        let (a, b) = (speaker(1, 1791), speaker(2, 1791));
-        up(&a).await;
-        up(&b).await;
+    lab.run_inside(async || {
+        let (a, b) = (spawn_speaker(1, 1791), spawn_speaker(2, 1791));
+        assert_established(&a).await;
+        assert_established(&b).await;
         let show = || {
             let command = ["-c", "show bgp ipv4 unicast 192.0.2.10/32"];
             let output = Command::new("vtysh").args(["--vty_socket", &dir]).args(command).output();
-            text(&output.unwrap())
+            stdout_text(&output.unwrap())
         };
-        a.announce(prefix(), BgpTerm(1_007)).unwrap();
-        let (said, _) = until(show, |said| said.contains("metric 4294967288")).await;
-        assert!(said.contains("Community: 65001:7"), "{said}");
-        assert!(said.contains("Large Community: 65001:1:2"), "{said}");
+        a.announce(service_prefix(), BgpTerm(1_007)).unwrap();
+        let (routes, _) =
+            wait_for_output(show, |routes| routes.contains("metric 4294967288")).await;
+        assert!(routes.contains("Community: 65001:7"), "{routes}");
+        assert!(routes.contains("Large Community: 65001:1:2"), "{routes}");
 
-        b.announce(prefix(), BgpTerm(1_008)).unwrap();
-        let best = |said: &str, metric: &str| {
-            said.lines().any(|line| line.contains(metric) && line.contains("best"))
+        b.announce(service_prefix(), BgpTerm(1_008)).unwrap();
+        let best = |routes: &str, metric: &str| {
+            routes.lines().any(|line| line.contains(metric) && line.contains("best"))
         };
-        let (_, took) = until(show, |said| best(said, "metric 4294967287")).await;
-        println!("FRR, newer term chosen, with the time of vtysh: {took:?}");
-        println!("FRR's OPEN: {:?}", a.status().borrow().findings);
+        let (_, elapsed) = wait_for_output(show, |routes| best(routes, "metric 4294967287")).await;
+        println!("FRR, newer term chosen, with the time of vtysh: {elapsed:?}");
+        println!("FRR's OPEN: {:?}", a.watch_status().borrow().anomalies);
         b.kill();
-        let (_, took) = until(show, |said| !said.contains("metric 4294967287")).await;
-        println!("FRR, route of a killed speaker gone after {took:?}");
-        assert!(took < Duration::from_secs(5), "{took:?}");
+        let (_, elapsed) =
+            wait_for_output(show, |routes| !routes.contains("metric 4294967287")).await;
+        println!("FRR, route of a killed speaker gone after {elapsed:?}");
+        assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
     });
 }

@@ -7,141 +7,70 @@ use ipnet::IpNet;
 /// All requests are idempotent, so they may be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
-    /// Nobody listens at the socket or pipe.
     #[error(
-        "{daemon} cannot be reached at {at} ({why}); nothing was changed; start it, or correct the \
-         path in the settings"
+        "{daemon} cannot be reached at {endpoint} ({reason}); nothing was changed; start it, or \
+         correct the path in the settings"
     )]
-    Unreachable {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// Socket or pipe.
-        at: String,
-        /// The system's words.
-        why: String,
-    },
-    /// The socket or pipe is there, and this user may not use it.
+    Unreachable { daemon: &'static str, endpoint: String, reason: String },
     #[error(
-        "{daemon} is not open to this user at {at}; nothing was changed; put the user into the \
-         group that owns it (ls -l {at})"
+        "permission denied for {daemon} at {endpoint}; nothing was changed; add the user to the \
+         group that owns it (ls -l {endpoint})"
     )]
-    Denied {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// Socket or pipe.
-        at: String,
-    },
-    /// The connection ended and could not be had again before the deadline.
+    PermissionDenied { daemon: &'static str, endpoint: String },
+    /// The connection ended, and reconnecting did not succeed before the deadline.
     #[error(
-        "{daemon} closed the connection during `{command}`; whether that counted is unknown; see \
-         why it ended, then repeat, which is safe"
+        "{daemon} closed the connection during `{command}`; the command may have taken effect; \
+         check the daemon's log, then retry (this is safe)"
     )]
-    Closed {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// Last command.
-        command: String,
-    },
-    /// The daemon takes no more commands: its pipe or socket is full.
+    ConnectionClosed { daemon: &'static str, command: String },
     #[error(
-        "{daemon} does not read its commands (the pipe is full); nothing was changed; see whether \
-         it hangs, then repeat"
+        "{daemon} does not read its commands (the pipe is full); nothing was changed; check \
+         whether it hangs, then retry"
     )]
-    Stuck {
-        /// The daemon's name.
-        daemon: &'static str,
-    },
-    /// The command went out and nothing came back in time.
+    WriteTimeout { daemon: &'static str },
     #[error(
-        "{daemon} did not answer `{command}` in time; whether that counted is unknown; see whether \
-         it hangs, then repeat, which is safe"
+        "{daemon} did not answer `{command}` in time; the command may have taken effect; check \
+         whether the daemon hangs, then retry (this is safe)"
     )]
-    NoAnswer {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// Command without answer.
-        command: String,
-    },
-    /// What came back is no answer to the command.
+    ResponseTimeout { daemon: &'static str, command: String },
     #[error(
-        "{daemon} answered `{command}` with something else ({why}); it was ignored; see which \
-         version runs there"
+        "{daemon} sent an invalid response to `{command}` ({reason}); it was ignored; check the \
+         daemon's version"
     )]
-    BadAnswer {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// Command asked.
-        command: String,
-        /// What is wrong with the answer.
-        why: String,
-    },
-    /// The daemon refused a command.
+    InvalidResponse { daemon: &'static str, command: String, reason: String },
     #[error(
-        "{daemon} refused `{command}`: {said}; the route is as it was; run the check before the \
-         switch-over (preflight), it says what is missing"
+        "{daemon} refused `{command}`: {message}; the route is unchanged; run the preflight check \
+         to see what is missing"
     )]
-    Refused {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// Command refused.
-        command: String,
-        /// Its words.
-        said: String,
-    },
-    /// The daemon's configuration lacks what announcing rests on.
+    Refused { daemon: &'static str, command: String, message: String },
     #[error(
-        "the configuration of {daemon} lacks {what}; nothing was announced; add the lines that \
-         the settings ask for (needed_config) and reload it"
+        "the configuration of {daemon} lacks {requirement}; nothing was announced; add the \
+         required lines (see docs/switchover.md) and reload it"
     )]
-    Missing {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// What is not there.
-        what: String,
-    },
-    /// This way of announcing cannot carry what the route asks for.
-    #[error("{daemon} cannot carry {what} this way; nothing was announced; {next}")]
-    Unsupported {
-        /// The daemon's name.
-        daemon: &'static str,
-        /// What was asked for.
-        what: String,
-        /// Where to set it instead.
-        next: &'static str,
-    },
+    MissingConfig { daemon: &'static str, requirement: String },
+    #[error(
+        "announcing {feature} through {daemon} is not supported; nothing was announced; {remedy}"
+    )]
+    Unsupported { daemon: &'static str, feature: String, remedy: &'static str },
     /// The kernel refused a route in the table from which BIRD learns.
     #[error(
-        "the kernel refused to change {prefix} in table {table} ({why}); the route is as it was; \
-         this needs CAP_NET_ADMIN in the network namespace of the daemon"
+        "the kernel refused to change {prefix} in table {table} ({reason}); the route is \
+         unchanged; this needs CAP_NET_ADMIN in the network namespace of the daemon"
     )]
-    Kernel {
-        /// Prefix of the route.
-        prefix: IpNet,
-        /// Kernel table.
-        table: u32,
-        /// The system's words.
-        why: String,
-    },
-    /// Another program talks over the pipes, which carry one conversation.
+    Kernel { prefix: IpNet, table: u32, reason: String },
+    /// ExaBGP's pipes can serve only one client at a time.
     #[error(
-        "another program uses the pipes of {daemon}; nothing was changed; end it (exabgpcli?) and \
-         repeat"
+        "another program uses the pipes of {daemon}; nothing was changed; stop it (exabgpcli?) \
+         and retry"
     )]
-    Busy {
-        /// The daemon's name.
-        daemon: &'static str,
-    },
-    /// Settings or route make no sense.
-    #[error("{what}; nothing was sent; correct the settings")]
-    Invalid {
-        /// What is wrong.
-        what: String,
-    },
+    PipesLocked { daemon: &'static str },
+    #[error("{reason}; nothing was sent; correct the settings")]
+    Invalid { reason: String },
 }
 
 impl RouterError {
-    /// Whether a new connection may help, at once or soon.
-    pub(crate) fn is_of_the_connection(&self) -> bool {
-        matches!(self, Self::Closed { .. } | Self::Unreachable { .. })
+    /// Reconnecting may fix these errors, so `Router` retries them.
+    pub(crate) fn is_connection_error(&self) -> bool {
+        matches!(self, Self::ConnectionClosed { .. } | Self::Unreachable { .. })
     }
 }

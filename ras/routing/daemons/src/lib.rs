@@ -2,8 +2,8 @@
 //!
 //! The usual scripts start a program for each command (30 to 250 ms under load), edit files and
 //! reload them. They also assume that a command has had its effect. This crate opens and checks a
-//! connection long before a grant, so an announcement is just a few messages. [`Router::proof`]
-//! shows what each neighbour has really been sent.
+//! connection long before a grant, so an announcement is just a few messages.
+//! [`Router::query_exports`] shows what each neighbour has really been sent.
 //!
 //! Every route carries the ticket's term as its metric, so a newer route overrules a stale one. The
 //! term can change while the route is up. So for each daemon we use a method that changes the
@@ -15,7 +15,7 @@
 //! | BIRD, OSPF | the same | 0.24 ms | 0.42 ms |
 //! | FRR, BGP | a `network` line with a route map of its own, over `bgpd.vty` | 1.1 ms | 52 ms |
 //! | FRR, OSPF | the route map of `redistribute connected`, over `ospfd.vty` | 1.2 ms | 1.9 ms |
-//! | GoBGP | `AddPath` over gRPC | 0.32 ms | 0.42 ms |
+//! | GoBGP | `AddPathRequest` over gRPC | 0.32 ms | 0.42 ms |
 //! | ExaBGP | `announce route` over its pipes | 0.38 ms | 0.86 ms |
 //!
 //! These are medians of 20 term changes, measured by `tests/daemons` on two cores under a load of
@@ -29,25 +29,27 @@
 //! - *in place*: a newer metric replaces the older one. The prefix is never withdrawn in between.
 //! - *repeatable*: every call is idempotent, and may be repeated after any error.
 //! - *bounded*: nothing waits past the caller's deadline.
-//! - *own answers*: a connection that has missed an answer is not used again.
+//! - *matched responses*: a connection that has missed a response is not used again.
 //! - Nothing that a daemon sends can make this crate panic.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod bird;
-mod daemon;
+mod control_socket;
 mod error;
 pub mod exabgp;
 pub mod frr;
 pub mod gobgp;
 pub mod limits;
-mod link;
 mod route;
 mod router;
+mod settings;
 
-pub use daemon::{Bird, Daemon, ExaBgp, Frr, GoBgp, Speaks};
 pub use error::RouterError;
 pub use ipnet::IpNet;
-pub use route::{Assessment, Check, Grade, Peer, Proof, Route};
+pub use route::{Assessment, Check, ExportReport, Grade, Peer, Route};
 pub use router::Router;
+pub use settings::{
+    BirdSettings, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, RoutingProtocol,
+};

@@ -1,12 +1,12 @@
-//! An open connection to one daemon, whichever it is.
+//! A reconnecting client with one interface for all supported routing daemons.
 
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::daemon::Daemon;
 use crate::error::RouterError;
-use crate::limits::RETRY;
-use crate::route::{Assessment, Proof, Route, check_prefix};
+use crate::limits::RECONNECT_INTERVAL;
+use crate::route::{Assessment, ExportReport, Route, validate_prefix};
+use crate::settings::Daemon;
 use crate::{bird, exabgp, frr, gobgp};
 
 /// An open connection to one daemon, checked before it is needed.
@@ -31,7 +31,7 @@ enum Session {
 macro_rules! on_session {
     ($router:ident, $until:ident, $session:ident => $work:expr) => {
         loop {
-            let result = match $router.session($until).await {
+            let result = match $router.ensure_session($until).await {
                 Ok(Session::Bird($session)) => $work.await,
                 Ok(Session::Frr($session)) => $work.await,
                 Ok(Session::GoBgp($session)) => $work.await,
@@ -39,12 +39,12 @@ macro_rules! on_session {
                 Err(error) => Err(error),
             };
             match result {
-                Err(error) if error.is_of_the_connection() => {
+                Err(error) if error.is_connection_error() => {
                     $router.session = None;
-                    if Instant::now() + RETRY >= $until {
+                    if Instant::now() + RECONNECT_INTERVAL >= $until {
                         break Err(error);
                     }
-                    sleep_until(Instant::now() + RETRY).await;
+                    sleep_until(Instant::now() + RECONNECT_INTERVAL).await;
                 }
                 result => break result,
             }
@@ -53,65 +53,92 @@ macro_rules! on_session {
 }
 
 impl Router {
-    /// Opens a connection. It fails at once if the daemon is not running.
-    pub async fn open(daemon: Daemon, until: Instant) -> Result<Self, RouterError> {
-        daemon.check()?;
+    /// Connects once, without retrying.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid, or if the daemon is unreachable or does not complete the
+    /// handshake in time.
+    pub async fn open(daemon: Daemon, deadline: Instant) -> Result<Self, RouterError> {
+        daemon.validate()?;
         let mut router = Self { daemon, session: None };
-        router.session(until).await?;
+        router.ensure_session(deadline).await?;
         Ok(router)
     }
 
-    /// The daemon's settings.
     pub fn daemon(&self) -> &Daemon {
         &self.daemon
     }
 
     /// Announces a route, or changes the metric of an announced one in place. The prefix is never
     /// withdrawn in between.
-    pub async fn announce(&mut self, route: &Route, until: Instant) -> Result<(), RouterError> {
-        route.check()?;
-        on_session!(self, until, session => session.announce(route, until))
+    ///
+    /// # Errors
+    ///
+    /// Fails if the route is invalid or unsupported by the daemon, if the required configuration is
+    /// missing, if the daemon or the kernel refuses the change, or if the deadline passes.
+    pub async fn announce(&mut self, route: &Route, deadline: Instant) -> Result<(), RouterError> {
+        route.validate()?;
+        on_session!(self, deadline, session => session.announce(route, deadline))
     }
 
-    /// Withdraws a route. It is no error if the route does not exist. It is an error if the daemon
-    /// is down, because its neighbours may keep the route for a graceful restart.
-    pub async fn withdraw(&mut self, prefix: IpNet, until: Instant) -> Result<(), RouterError> {
-        check_prefix(prefix)?;
-        self.daemon.forget(prefix)?;
-        on_session!(self, until, session => session.withdraw(prefix, until))
+    /// Succeeds if the route does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prefix` has host bits set, if the daemon or the kernel refuses the change, or if
+    /// the deadline passes. A daemon that is down is an error too, because its neighbours may keep
+    /// the route for a graceful restart.
+    pub async fn withdraw(&mut self, prefix: IpNet, deadline: Instant) -> Result<(), RouterError> {
+        validate_prefix(prefix)?;
+        self.daemon.remove_kernel_route(prefix)?;
+        on_session!(self, deadline, session => session.withdraw(prefix, deadline))
     }
 
-    /// What each neighbour has really been told of a prefix.
-    pub async fn proof(&mut self, prefix: IpNet, until: Instant) -> Result<Proof, RouterError> {
-        check_prefix(prefix)?;
-        on_session!(self, until, session => session.proof(prefix, until))
+    /// Asks the daemon which metric it has advertised to each neighbour for `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prefix` has host bits set, or if the daemon gives no valid response in time.
+    pub async fn query_exports(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<ExportReport, RouterError> {
+        validate_prefix(prefix)?;
+        on_session!(self, deadline, session => session.query_exports(prefix, deadline))
     }
 
-    /// Looks whether a switch-over would work, and changes nothing.
+    /// Checks that a switch-over would work, without changing anything.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prefix` has host bits set, or if the daemon gives no valid response in time.
+    /// Failed checks are returned as assessments.
     pub async fn preflight(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        check_prefix(prefix)?;
-        on_session!(self, until, session => session.preflight(prefix, until))
+        validate_prefix(prefix)?;
+        on_session!(self, deadline, session => session.preflight(prefix, deadline))
     }
 
-    async fn session(&mut self, until: Instant) -> Result<&mut Session, RouterError> {
+    async fn ensure_session(&mut self, deadline: Instant) -> Result<&mut Session, RouterError> {
         let session = match self.session.take() {
             Some(session) => session,
             None => match &self.daemon {
                 Daemon::Bird(settings) => {
-                    Session::Bird(bird::Session::open(settings.clone(), until).await?)
+                    Session::Bird(bird::Session::open(settings.clone(), deadline).await?)
                 }
                 Daemon::Frr(settings) => {
-                    Session::Frr(frr::Session::open(settings.clone(), until).await?)
+                    Session::Frr(frr::Session::open(settings.clone(), deadline).await?)
                 }
                 Daemon::GoBgp(settings) => {
-                    Session::GoBgp(gobgp::Session::open(settings, until).await?)
+                    Session::GoBgp(gobgp::Session::open(settings, deadline).await?)
                 }
                 Daemon::ExaBgp(settings) => {
-                    Session::ExaBgp(exabgp::Session::open(settings, until).await?)
+                    Session::ExaBgp(exabgp::Session::open(settings, deadline).await?)
                 }
             },
         };
@@ -125,14 +152,14 @@ mod tests {
 
     /// An agent runs these calls as tasks.
     #[test]
-    fn calls_can_be_sent_to_other_threads() {
-        fn sent<T: Send>(_: T) {}
-        fn calls(router: &mut Router, route: &Route, until: Instant) {
-            sent(router.announce(route, until));
-            sent(router.withdraw(route.prefix, until));
-            sent(router.proof(route.prefix, until));
-            sent(router.preflight(route.prefix, until));
+    fn router_futures_are_send() {
+        fn assert_send<T: Send>(_: T) {}
+        fn check_futures(router: &mut Router, route: &Route, deadline: Instant) {
+            assert_send(router.announce(route, deadline));
+            assert_send(router.withdraw(route.prefix, deadline));
+            assert_send(router.query_exports(route.prefix, deadline));
+            assert_send(router.preflight(route.prefix, deadline));
         }
-        let _ = calls;
+        let _ = check_futures;
     }
 }

@@ -1,4 +1,4 @@
-//! Real routing daemons that are told what to announce, and answers that no daemon should give.
+//! Integration tests against real routing daemons, and fuzz tests of the response parsers.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod daemons;

@@ -1,4 +1,4 @@
-//! A speaker's settings, and the checks that find a mistake before a router does.
+//! Speaker settings and their validation.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -6,12 +6,14 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 
 use crate::error::OspfError;
-use crate::limits::{ARRIVAL_GAP, CHANGE_INTERVAL, DEAD, HELLO};
-use crate::metric::{Metric, OspfTerm, Scale};
+use crate::limits::{
+    DEFAULT_DEAD_INTERVAL, DEFAULT_HELLO_INTERVAL, MIN_ARRIVAL_GAP, MIN_LS_INTERVAL,
+};
+use crate::metric::{Metric, MetricScale, OspfTerm};
 use crate::wire::auth::Key;
 use crate::wire::{OPTION_E, OPTION_N};
 
-/// How routers find each other on the link. Both ends must have the same.
+/// The OSPF network type. All routers on the link must use the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkKind {
     /// One router at the other end.
@@ -20,21 +22,19 @@ pub enum NetworkKind {
     Broadcast,
 }
 
-/// Which LSAs an area takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AreaKind {
-    /// All.
     Normal,
     /// No external routes.
     Stub,
-    /// External routes of type 7 only, which this speaker does not have.
+    /// Allows only type 7 external LSAs, which this speaker does not support.
     Nssa,
 }
 
 /// How prefixes are announced. All sites of a ticket must use the same: routers prefer a stub link
 /// to any external route, whatever the metrics say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Method {
+pub enum AnnounceMethod {
     /// As external routes with a metric of type 2. That metric outweighs any path cost within OSPF,
     /// so the newer term wins wherever its site is.
     External {
@@ -53,33 +53,28 @@ pub enum Method {
 /// One speaker's settings: one interface, one area.
 #[derive(Debug, Clone)]
 pub struct OspfConfig {
-    /// The interface.
     pub interface: String,
-    /// Our address on it; without, its first one.
+    /// Defaults to the interface's first IPv4 address.
     pub address: Option<Ipv4Addr>,
-    /// Our identifier; no other router or host of the whole routing domain may have it.
+    /// Must be unique in the whole routing domain.
     pub router_id: Ipv4Addr,
-    /// The link's area.
     pub area: Ipv4Addr,
-    /// The area's kind.
     pub area_kind: AreaKind,
-    /// The link's kind.
-    pub network: NetworkKind,
+    pub network_kind: NetworkKind,
     /// The time between two hellos, which must be the same on the whole link. For less than a
     /// second, the routers need a special setting (FRR: `dead-interval minimal hello-multiplier`).
     pub hello_interval: Duration,
     /// A neighbour that is silent for this long counts as dead, and so does this host at the
     /// routers. It must be the same on the whole link, in whole seconds.
     pub dead_interval: Duration,
-    /// How prefixes are announced.
-    pub method: Method,
+    pub method: AnnounceMethod,
     /// The term with the worst metric; the same at all sites.
-    pub base: OspfTerm,
+    pub base_term: OspfTerm,
     /// The link's keys. The first signs, and all are accepted. Empty means no authentication.
-    pub keys: Vec<Key>,
+    pub auth_keys: Vec<Key>,
     /// The minimum time between two changes of one LSA. The first change is never delayed. RFC 2328
     /// wants 5 s. Less is safe if the link's routers have `MinLSArrival` at 1 s or below.
-    pub change_interval: Duration,
+    pub min_ls_interval: Duration,
 }
 
 impl OspfConfig {
@@ -91,19 +86,24 @@ impl OspfConfig {
             router_id,
             area: Ipv4Addr::UNSPECIFIED,
             area_kind: AreaKind::Normal,
-            network: NetworkKind::PointToPoint,
-            hello_interval: HELLO,
-            dead_interval: DEAD,
-            method: Method::External { tag: 0 },
-            base: OspfTerm(0),
-            keys: Vec::new(),
-            change_interval: CHANGE_INTERVAL,
+            network_kind: NetworkKind::PointToPoint,
+            hello_interval: DEFAULT_HELLO_INTERVAL,
+            dead_interval: DEFAULT_DEAD_INTERVAL,
+            method: AnnounceMethod::External { tag: 0 },
+            base_term: OspfTerm(0),
+            auth_keys: Vec::new(),
+            min_ls_interval: MIN_LS_INTERVAL,
         }
     }
 
-    /// Says what cannot work, before a router does.
-    pub fn check(&self) -> Result<(), OspfError> {
-        let invalid = |what: &str| Err(OspfError::Invalid { what: what.into() });
+    /// Catches settings that routers would reject silently.
+    ///
+    /// # Errors
+    ///
+    /// Returns `OspfError::Invalid` if the interface or router id is unset, if the area type
+    /// conflicts with the area or the method, or if the step or an interval is out of range.
+    pub fn validate(&self) -> Result<(), OspfError> {
+        let invalid = |reason: &str| Err(OspfError::Invalid { reason: reason.into() });
         if self.interface.is_empty() {
             return invalid("no interface is named");
         }
@@ -114,16 +114,18 @@ impl OspfConfig {
             return invalid("area 0.0.0.0 is the backbone and can be neither stub nor NSSA");
         }
         match (self.method, self.area_kind) {
-            (Method::External { .. }, AreaKind::Stub) => {
-                return invalid("a stub area takes no external routes; announce by stub links");
+            (AnnounceMethod::External { .. }, AreaKind::Stub) => {
+                return invalid(
+                    "a stub area does not allow external routes; announce with stub links",
+                );
             }
-            (Method::External { .. }, AreaKind::Nssa) => {
+            (AnnounceMethod::External { .. }, AreaKind::Nssa) => {
                 return invalid(
                     "an NSSA takes external routes of type 7 only, which are not supported; \
                      announce by stub links",
                 );
             }
-            (Method::StubLink { step: 0 }, _) => {
+            (AnnounceMethod::StubLink { step: 0 }, _) => {
                 return invalid("a step of 0 gives every term the same metric");
             }
             _ => {}
@@ -136,34 +138,42 @@ impl OspfConfig {
             return invalid("the hello interval is outside 20 ms to the dead interval");
         }
         if hello.as_secs() > 0 && hello.subsec_nanos() != 0 {
-            return invalid("a hello interval above one second must be of whole seconds");
+            return invalid("a hello interval above one second must be a whole number of seconds");
         }
-        if self.change_interval < ARRIVAL_GAP {
+        if self.min_ls_interval < MIN_ARRIVAL_GAP {
             return invalid("a change interval below 1.1 s loses changes: routers drop them");
         }
         Ok(())
     }
 
-    /// The metric for a term on a prefix, or why the prefix cannot be announced with it.
-    pub fn metric(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<Metric, OspfError> {
-        let bad = |why| Err(OspfError::BadPrefix { prefix, why });
+    /// Validates `prefix`, and scales `term` to the metric range of the configured method.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `prefix` has host bits set or is not unicast, or if `term` is out of range.
+    pub fn metric_for_term(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<Metric, OspfError> {
+        let invalid = |reason| Err(OspfError::BadPrefix { prefix, reason });
         if prefix != prefix.trunc() {
-            return bad("host bits are set");
+            return invalid("host bits are set");
         }
         let address = prefix.addr();
-        let nowhere = address.is_unspecified() && prefix.prefix_len() > 0;
-        if address.is_multicast() || address.is_broadcast() || address.is_loopback() || nowhere {
-            return bad("not a unicast prefix");
+        let is_unspecified = address.is_unspecified() && prefix.prefix_len() > 0;
+        if address.is_multicast()
+            || address.is_broadcast()
+            || address.is_loopback()
+            || is_unspecified
+        {
+            return invalid("not a unicast prefix");
         }
         let (worst, step) = match self.method {
-            Method::External { .. } => (Metric::WORST_EXTERNAL, 1),
-            Method::StubLink { step } => (Metric::WORST_STUB, step),
+            AnnounceMethod::External { .. } => (Metric::WORST_EXTERNAL, 1),
+            AnnounceMethod::StubLink { step } => (Metric::WORST_STUB, step),
         };
-        Scale { base: self.base, worst, step }.metric(term)
+        MetricScale { base: self.base_term, worst, step }.metric_for_term(term)
     }
 
     /// The options that all routers of the area must agree on.
-    pub(crate) fn options(&self) -> u8 {
+    pub(crate) fn area_options(&self) -> u8 {
         match self.area_kind {
             AreaKind::Normal => OPTION_E,
             AreaKind::Stub => 0,
@@ -171,7 +181,7 @@ impl OspfConfig {
         }
     }
 
-    /// The hello interval as hellos carry it: 0 stands for several in a second.
+    /// The value for Hello packets, in which 0 stands for a sub-second interval.
     pub(crate) fn hello_seconds(&self) -> u16 {
         self.hello_interval.as_secs() as u16
     }
@@ -181,49 +191,54 @@ impl OspfConfig {
 mod tests {
     use super::*;
 
-    fn config() -> OspfConfig {
+    fn test_config() -> OspfConfig {
         OspfConfig::new("eth0", Ipv4Addr::new(10, 0, 0, 1))
     }
 
     #[test]
-    fn settings_that_cannot_work_are_refused_before_a_router_refuses_them() {
-        config().check().unwrap();
-        let refused = |change: fn(&mut OspfConfig)| {
-            let mut config = config();
+    fn validate_rejects_invalid_settings() {
+        test_config().validate().unwrap();
+        let error_for = |change: fn(&mut OspfConfig)| {
+            let mut config = test_config();
             change(&mut config);
-            config.check().unwrap_err().to_string()
+            config.validate().unwrap_err().to_string()
         };
-        assert!(refused(|config| config.router_id = Ipv4Addr::UNSPECIFIED).contains("router id"));
-        assert!(refused(|config| config.area_kind = AreaKind::Stub).contains("backbone"));
+        assert!(error_for(|config| config.router_id = Ipv4Addr::UNSPECIFIED).contains("router id"));
+        assert!(error_for(|config| config.area_kind = AreaKind::Stub).contains("backbone"));
         assert!(
-            refused(|config| config.dead_interval = Duration::from_millis(1_500)).contains("dead")
+            error_for(|config| config.dead_interval = Duration::from_millis(1_500))
+                .contains("dead")
         );
-        assert!(refused(|config| config.hello_interval = config.dead_interval).contains("hello"));
-        assert!(refused(|config| config.change_interval = Duration::ZERO).contains("change"));
-        assert!(refused(|config| config.method = Method::StubLink { step: 0 }).contains("step"));
+        assert!(error_for(|config| config.hello_interval = config.dead_interval).contains("hello"));
+        assert!(error_for(|config| config.min_ls_interval = Duration::ZERO).contains("change"));
+        assert!(
+            error_for(|config| config.method = AnnounceMethod::StubLink { step: 0 })
+                .contains("step")
+        );
     }
 
     #[test]
-    fn a_stub_area_is_named_as_the_reason_why_external_routes_cannot_be() {
-        let mut config = config();
+    fn validate_rejects_external_routes_in_stub_and_nssa_areas() {
+        let mut config = test_config();
         config.area = Ipv4Addr::new(0, 0, 0, 1);
         for (kind, word) in [(AreaKind::Stub, "stub area"), (AreaKind::Nssa, "NSSA")] {
             config.area_kind = kind;
-            config.method = Method::External { tag: 0 };
-            assert!(config.check().unwrap_err().to_string().contains(word));
-            config.method = Method::StubLink { step: 100 };
-            config.check().unwrap();
+            config.method = AnnounceMethod::External { tag: 0 };
+            assert!(config.validate().unwrap_err().to_string().contains(word));
+            config.method = AnnounceMethod::StubLink { step: 100 };
+            config.validate().unwrap();
         }
     }
 
     #[test]
-    fn prefixes_that_cannot_be_routed_are_refused() {
-        let refused = |text: &str| config().metric(text.parse().unwrap(), OspfTerm(1)).is_err();
-        assert!(!refused("192.0.2.10/32"));
-        assert!(!refused("0.0.0.0/0"));
-        assert!(refused("192.0.2.1/24"));
-        assert!(refused("224.0.0.1/32"));
-        assert!(refused("127.0.0.1/32"));
-        assert!(refused("255.255.255.255/32"));
+    fn unroutable_prefixes_are_rejected() {
+        let is_rejected =
+            |text: &str| test_config().metric_for_term(text.parse().unwrap(), OspfTerm(1)).is_err();
+        assert!(!is_rejected("192.0.2.10/32"));
+        assert!(!is_rejected("0.0.0.0/0"));
+        assert!(is_rejected("192.0.2.1/24"));
+        assert!(is_rejected("224.0.0.1/32"));
+        assert!(is_rejected("127.0.0.1/32"));
+        assert!(is_rejected("255.255.255.255/32"));
     }
 }

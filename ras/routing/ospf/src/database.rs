@@ -1,18 +1,18 @@
-//! Our own LSAs: what the area should know about us, and what it knows now.
+//! The database of self-originated LSAs.
 //!
-//! Each entry has the *wanted* content, and the *instance* that is in the area. If they differ, a
+//! Each entry has the *desired* content, and the *instance* that is in the area. If they differ, a
 //! new instance or a flush follows as soon as the intervals of RFC 2328 allow. So a change that
-//! comes too early is neither lost nor sent early. It waits in `wanted`, where a later change can
+//! comes too early is neither lost nor sent early. It waits in `desired`, where a later change can
 //! replace it.
 //!
 //! ```text
-//! wanted, none in the area, or another  ─ intervals over ─► new instance, next number
-//! not wanted, in the area               ─ intervals over ─► flush: the same at MaxAge
-//! flushed, acknowledged by all          ─► gone; its number is remembered
+//! desired, instance missing or different ─ intervals elapsed ─► originate next sequence number
+//! not desired, instance in the area      ─ intervals elapsed ─► flush (reflood at MaxAge)
+//! flushed and acknowledged by all        ─► deleted; only the sequence number is kept
 //! ```
 //! We may receive an instance with our id that we do not know (RFC 2328 section 13.4). It is left
-//! from an earlier run, or comes from another router with our id. It is recorded as `foreign`,
-//! which never equals the wanted content. So the same rule replaces or flushes it.
+//! from an earlier run, or comes from another router with our id. It is recorded as foreign,
+//! which never equals the desired content. So the same rule replaces or flushes it.
 //!
 //! After a restart, the speaker does not know its earlier sequence numbers. Routers remember them
 //! for a while, even after a flush (FRR for a minute). They would reject the initial number, and
@@ -27,368 +27,393 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::limits::{
-    ARRIVAL_GAP, MAX_AGE, MAX_OLD_LSA, MAX_OLD_LSAS, REFRESH, RETRANSMIT, SECOND_SEND,
+    FIRST_RETRANSMIT_DELAY, LS_REFRESH_TIME, MAX_ADOPTED_LSA_BYTES, MAX_ADOPTED_LSAS, MAX_AGE,
+    MIN_ARRIVAL_GAP, RETRANSMIT_INTERVAL,
 };
-use crate::wire::lsa::{FIRST, LAST, Lsa, LsaHeader, LsaKey};
+use crate::wire::lsa::{INITIAL_SEQUENCE, Lsa, LsaHeader, LsaKey, MAX_SEQUENCE};
 
-/// How far an LSA of ours has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Spread {
-    /// Not sent: no neighbour, or changed so recently that routers would drop it.
+pub enum FloodState {
+    /// Not sent yet: there is no neighbour, or the LSA changed so recently that routers would drop
+    /// it.
     Waiting,
-    /// Sent; not all neighbours have said that they have it.
+    /// Sent, but not yet acknowledged by all neighbours.
     Flooded,
-    /// All neighbours have it.
+    /// Acknowledged by all adjacent neighbours.
     Acknowledged,
 }
 
-/// What became of an LSA of ours that a neighbour sent.
+/// The reaction to a self-originated LSA that a neighbour has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Heard {
-    /// To be acknowledged.
+pub(crate) enum ReceiveAction {
     Acknowledge,
-    /// It was the acknowledgement of ours.
-    Nothing,
-    /// Older than ours, which should be sent back.
-    SendBack,
+    /// The LSA was an implied acknowledgement, or a newer instance has only just been flooded.
+    Ignore,
+    /// The neighbour's instance is older than the local one.
+    SendNewerInstance,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    wanted: Option<Content>,
-    instance: Option<Instance>,
-    /// The highest number seen or used.
-    sequence: Option<i32>,
-    originated: Option<Instant>,
-    flooded: Option<Instant>,
+    desired: Option<LsaContent>,
+    instance: Option<LsaInstance>,
+    /// Covers both originated and received instances.
+    highest_sequence: Option<i32>,
+    originated_at: Option<Instant>,
+    flooded_at: Option<Instant>,
     /// How often a newer instance has replaced one that we made in this run.
-    contested: u32,
+    conflict_count: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Content {
+struct LsaContent {
     options: u8,
     body: Vec<u8>,
 }
 
 #[derive(Debug)]
-struct Instance {
+struct LsaInstance {
     lsa: Lsa<'static>,
-    since: Instant,
-    foreign: bool,
-    flushed: bool,
-    unacknowledged: BTreeSet<Ipv4Addr>,
-    again: Instant,
+    installed_at: Instant,
+    is_foreign: bool,
+    is_flushed: bool,
+    awaiting_ack_from: BTreeSet<Ipv4Addr>,
+    retransmit_at: Instant,
 }
 
-/// What an entry needs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FloodStep {
     Originate,
     Flush,
 }
 
-/// The database of our own LSAs.
+#[derive(Debug, Clone, Copy)]
+struct ScheduledStep {
+    step: FloodStep,
+    /// `None` if the step is due immediately.
+    not_before: Option<Instant>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Database {
-    change_interval: Duration,
-    /// The first number of this life.
-    first: i32,
+    min_ls_interval: Duration,
+    initial_sequence: i32,
     entries: BTreeMap<LsaKey, Entry>,
 }
 
 impl Database {
     /// `epoch` is in seconds, and must be greater than in any earlier run. LSAs change less than
     /// once a second, so no earlier run has reached this sequence number.
-    pub(crate) fn new(change_interval: Duration, epoch: u32) -> Self {
-        let first = FIRST.saturating_add_unsigned(epoch).min(LAST - 1);
-        Self { change_interval, first, entries: BTreeMap::new() }
+    pub(crate) fn new(min_ls_interval: Duration, epoch: u32) -> Self {
+        let initial_sequence =
+            INITIAL_SEQUENCE.saturating_add_unsigned(epoch).min(MAX_SEQUENCE - 1);
+        Self { min_ls_interval, initial_sequence, entries: BTreeMap::new() }
     }
 
-    /// Sets the wanted content of an LSA.
-    pub(crate) fn want(&mut self, key: LsaKey, options: u8, body: Vec<u8>) {
-        self.entries.entry(key).or_default().wanted = Some(Content { options, body });
+    pub(crate) fn set_desired(&mut self, key: LsaKey, options: u8, body: Vec<u8>) {
+        self.entries.entry(key).or_default().desired = Some(LsaContent { options, body });
     }
 
-    /// An LSA is to leave the area.
-    pub(crate) fn unwant(&mut self, key: &LsaKey) {
+    /// The flush follows in `poll_floods`, as soon as the intervals allow.
+    pub(crate) fn withdraw(&mut self, key: &LsaKey) {
         if let Some(entry) = self.entries.get_mut(key) {
-            entry.wanted = None;
+            entry.desired = None;
         }
     }
 
-    /// Everything is to leave the area.
-    pub(crate) fn unwant_all(&mut self) {
-        self.entries.values_mut().for_each(|entry| entry.wanted = None);
+    pub(crate) fn withdraw_all(&mut self) {
+        self.entries.values_mut().for_each(|entry| entry.desired = None);
     }
 
-    /// Whether there is room to adopt one more LSA of an earlier run. Entries that only remember a
-    /// sequence number are evicted for it. Wanted LSAs need no such check.
-    fn has_room_for(&mut self, key: &LsaKey) -> bool {
-        if !self.entries.contains_key(key) && self.entries.len() >= MAX_OLD_LSAS {
-            self.entries.retain(|_, entry| entry.wanted.is_some() || entry.instance.is_some());
+    /// Returns `true` if an LSA of an earlier run can be adopted. Entries that only remember a
+    /// sequence number are evicted for it. Desired LSAs are not subject to the limit.
+    fn try_make_room_for(&mut self, key: &LsaKey) -> bool {
+        if !self.entries.contains_key(key) && self.entries.len() >= MAX_ADOPTED_LSAS {
+            self.entries.retain(|_, entry| entry.desired.is_some() || entry.instance.is_some());
         }
-        self.entries.contains_key(key) || self.entries.len() < MAX_OLD_LSAS
+        self.entries.contains_key(key) || self.entries.len() < MAX_ADOPTED_LSAS
     }
 
-    /// Does what is due and gives the LSAs to flood; `neighbours` are to acknowledge them.
-    pub(crate) fn due(
+    /// Originates or flushes every LSA that is due, and expects acknowledgements from `neighbours`.
+    pub(crate) fn poll_floods(
         &mut self,
         now: Instant,
         neighbours: &BTreeSet<Ipv4Addr>,
     ) -> Vec<Lsa<'static>> {
-        let (interval, first) = (self.change_interval, self.first);
+        let (interval, initial_sequence) = (self.min_ls_interval, self.initial_sequence);
         let mut floods = Vec::new();
         for (key, entry) in &mut self.entries {
-            let due = entry.next(interval).filter(|(at, _)| at.is_none_or(|at| now >= at));
-            let Some((_, step)) = due else { continue };
-            let instance = entry.step(now, *key, step, first, neighbours);
-            floods.extend(instance.map(|instance| instance.aged(now)));
+            let due =
+                entry.next_step(interval).filter(|next| next.not_before.is_none_or(|at| now >= at));
+            let Some(ScheduledStep { step, .. }) = due else { continue };
+            let instance = entry.apply_step(now, *key, step, initial_sequence, neighbours);
+            floods.extend(instance.map(|instance| instance.aged_lsa(now)));
         }
         floods
     }
 
-    /// What a neighbour has not acknowledged for too long.
-    pub(crate) fn repeats(&mut self, now: Instant) -> BTreeMap<Ipv4Addr, Vec<Lsa<'static>>> {
-        let mut repeats: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for instance in self.instances_mut().filter(|i| now >= i.again) {
-            instance.again = now + RETRANSMIT;
-            for neighbour in &instance.unacknowledged {
-                repeats.entry(*neighbour).or_default().push(instance.aged(now));
+    /// Returns the overdue LSAs by neighbour id, and restarts their timers.
+    pub(crate) fn poll_retransmissions(
+        &mut self,
+        now: Instant,
+    ) -> BTreeMap<Ipv4Addr, Vec<Lsa<'static>>> {
+        let mut retransmissions: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for instance in self.instances_mut().filter(|i| now >= i.retransmit_at) {
+            instance.retransmit_at = now + RETRANSMIT_INTERVAL;
+            for neighbour in &instance.awaiting_ack_from {
+                retransmissions.entry(*neighbour).or_default().push(instance.aged_lsa(now));
             }
         }
-        repeats
+        retransmissions
     }
 
     /// The time of the next due action. Changes wait until a neighbour can flood them.
-    pub(crate) fn deadline(&self, attached: bool) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self, attached: bool) -> Option<Instant> {
         let next = |entry: &Entry| {
-            let next = entry.next(self.change_interval).filter(|_| attached);
-            next.and_then(|(at, _)| at)
+            let next = entry.next_step(self.min_ls_interval).filter(|_| attached);
+            next.and_then(|next| next.not_before)
         };
-        let again = |entry: &Entry| {
+        let retransmit_at = |entry: &Entry| {
             let instance = entry.instance.as_ref();
-            instance.filter(|i| !i.unacknowledged.is_empty()).map(|i| i.again)
+            instance.filter(|i| !i.awaiting_ack_from.is_empty()).map(|i| i.retransmit_at)
         };
-        self.entries.values().flat_map(|entry| [next(entry), again(entry)]).flatten().min()
+        self.entries.values().flat_map(|entry| [next(entry), retransmit_at(entry)]).flatten().min()
     }
 
-    /// A neighbour says that it has an instance.
-    pub(crate) fn acknowledged(&mut self, neighbour: Ipv4Addr, header: &LsaHeader) {
+    pub(crate) fn handle_ack(&mut self, neighbour: Ipv4Addr, header: &LsaHeader) {
         let instance = self.entries.get_mut(&header.key).and_then(|e| e.instance.as_mut());
-        if let Some(instance) = instance.filter(|i| i.is(header)) {
-            instance.unacknowledged.remove(&neighbour);
+        if let Some(instance) = instance.filter(|i| i.matches_header(header)) {
+            instance.awaiting_ack_from.remove(&neighbour);
         }
     }
 
     /// Only these neighbours still owe acknowledgements. The others are gone or have restarted.
-    pub(crate) fn keep_neighbours(&mut self, neighbours: &BTreeSet<Ipv4Addr>) {
+    pub(crate) fn retain_neighbours(&mut self, neighbours: &BTreeSet<Ipv4Addr>) {
         for instance in self.instances_mut() {
-            instance.unacknowledged.retain(|neighbour| neighbours.contains(neighbour));
+            instance.awaiting_ack_from.retain(|neighbour| neighbours.contains(neighbour));
         }
     }
 
     /// Deletes flushed LSAs that all neighbours have acknowledged (section 14), unless a database
     /// exchange is still running.
-    pub(crate) fn sweep(&mut self, somebody_compares: bool) {
-        if somebody_compares {
+    pub(crate) fn remove_flushed(&mut self, exchange_in_progress: bool) {
+        if exchange_in_progress {
             return;
         }
         for entry in self.entries.values_mut() {
-            let gone = |i: &mut Instance| i.flushed && i.unacknowledged.is_empty();
-            entry.instance.take_if(gone);
+            let is_removable = |i: &mut LsaInstance| i.is_flushed && i.awaiting_ack_from.is_empty();
+            entry.instance.take_if(is_removable);
         }
     }
 
-    /// We have lost all neighbours. Our LSAs in the area now count as those of an earlier run, and
-    /// we will see them again. The next neighbour gets our LSAs at once, because they are new to
-    /// it.
-    pub(crate) fn cut_off(&mut self) {
+    /// Called when the last adjacency is lost. LSAs that remain in the area are later treated like
+    /// those of an earlier run. The next neighbour gets new instances without waiting for
+    /// MinLSInterval.
+    pub(crate) fn forget_instances(&mut self) {
         for entry in self.entries.values_mut() {
-            (entry.instance, entry.originated) = (None, None);
+            (entry.instance, entry.originated_at) = (None, None);
         }
     }
 
-    /// Nothing of ours is in the area.
-    pub(crate) fn is_clear(&self) -> bool {
+    pub(crate) fn has_no_instances(&self) -> bool {
         self.entries.values().all(|entry| entry.instance.is_none())
     }
 
-    /// The headers of what there is, for a neighbour that compares databases.
+    /// The summary list for a database exchange. Flushed LSAs are omitted.
     pub(crate) fn headers(&self, now: Instant) -> Vec<LsaHeader> {
-        let staying = self.instances().filter(|i| !i.flushed);
-        staying.map(|i| i.aged(now).header()).collect()
+        let live = self.instances().filter(|i| !i.is_flushed);
+        live.map(|i| i.aged_lsa(now).header()).collect()
     }
 
-    /// An instance, as it is now.
     pub(crate) fn get(&self, now: Instant, key: &LsaKey) -> Option<Lsa<'static>> {
-        Some(self.entries.get(key)?.instance.as_ref()?.aged(now))
+        Some(self.entries.get(key)?.instance.as_ref()?.aged_lsa(now))
     }
 
-    /// Whether a neighbour has an LSA with our id that we need and do not have.
-    pub(crate) fn lacks(&self, header: &LsaHeader) -> bool {
+    /// A neighbour's copy of a self-originated LSA is requested if it is unknown or newer, unless
+    /// it is at MaxAge or too large to adopt.
+    pub(crate) fn should_request(&self, header: &LsaHeader) -> bool {
         let instance = self.entries.get(&header.key).and_then(|e| e.instance.as_ref());
-        !header.is_leaving()
-            && usize::from(header.length) <= MAX_OLD_LSA
+        !header.is_max_age()
+            && usize::from(header.length) <= MAX_ADOPTED_LSA_BYTES
             && instance.is_none_or(|i| i.compare(header) == Ordering::Greater)
     }
 
-    /// How far what is wanted has come.
-    pub(crate) fn spread(&self, key: &LsaKey) -> Option<Spread> {
+    pub(crate) fn flood_state(&self, key: &LsaKey) -> Option<FloodState> {
         let entry = self.entries.get(key)?;
-        let wanted = entry.wanted.as_ref()?;
-        Some(match entry.instance.as_ref().filter(|instance| instance.says(wanted)) {
-            None => Spread::Waiting,
-            Some(instance) if instance.unacknowledged.is_empty() => Spread::Acknowledged,
-            Some(_) => Spread::Flooded,
+        let desired = entry.desired.as_ref()?;
+        Some(match entry.instance.as_ref().filter(|instance| instance.advertises(desired)) {
+            None => FloodState::Waiting,
+            Some(instance) if instance.awaiting_ack_from.is_empty() => FloodState::Acknowledged,
+            Some(_) => FloodState::Flooded,
         })
     }
 
-    /// When a change that came too early for the routers will be sent.
-    pub(crate) fn due_at(&self, key: &LsaKey) -> Option<Instant> {
-        self.entries.get(key)?.next(self.change_interval)?.0
+    /// Returns `None` if no step is scheduled, or if the step is due immediately.
+    pub(crate) fn next_flood_at(&self, key: &LsaKey) -> Option<Instant> {
+        self.entries.get(key)?.next_step(self.min_ls_interval)?.not_before
     }
 
     /// The highest number of times that another router has replaced one of our LSAs.
-    pub(crate) fn contested(&self) -> u32 {
-        self.entries.values().map(|entry| entry.contested).max().unwrap_or(0)
+    pub(crate) fn max_conflict_count(&self) -> u32 {
+        self.entries.values().map(|entry| entry.conflict_count).max().unwrap_or(0)
     }
 
-    /// A neighbour sent an LSA that carries our name.
-    pub(crate) fn heard(&mut self, now: Instant, from: Ipv4Addr, lsa: &Lsa<'_>) -> Heard {
+    /// Implements RFC 2328 section 13.4: a newer instance is adopted, so that it can be replaced or
+    /// flushed.
+    pub(crate) fn handle_self_originated_lsa(
+        &mut self,
+        now: Instant,
+        from: Ipv4Addr,
+        lsa: &Lsa<'_>,
+    ) -> ReceiveAction {
         let header = lsa.header();
-        if lsa.octets().len() > MAX_OLD_LSA || !self.has_room_for(&header.key) {
-            return Heard::Acknowledge;
+        if lsa.as_bytes().len() > MAX_ADOPTED_LSA_BYTES || !self.try_make_room_for(&header.key) {
+            return ReceiveAction::Acknowledge;
         }
         let entry = self.entries.entry(header.key).or_default();
         match entry.instance.as_mut().map(|instance| (instance.compare(&header), instance)) {
             Some((Ordering::Less, _)) => {
-                let rested = entry.flooded.is_none_or(|at| now >= at + ARRIVAL_GAP);
-                return if rested { Heard::SendBack } else { Heard::Nothing };
+                let may_resend = entry.flooded_at.is_none_or(|at| now >= at + MIN_ARRIVAL_GAP);
+                return if may_resend {
+                    ReceiveAction::SendNewerInstance
+                } else {
+                    ReceiveAction::Ignore
+                };
             }
             Some((Ordering::Equal, instance)) => {
-                let was_owed = instance.unacknowledged.remove(&from);
-                return if was_owed { Heard::Nothing } else { Heard::Acknowledge };
+                let is_implied_ack = instance.awaiting_ack_from.remove(&from);
+                return if is_implied_ack {
+                    ReceiveAction::Ignore
+                } else {
+                    ReceiveAction::Acknowledge
+                };
             }
-            Some((Ordering::Greater, instance)) if !instance.foreign => {
-                entry.contested += 1;
-                // The first time, it comes from an earlier run and ours was never accepted, so we
-                // can answer at once. After that it is a conflict, and the intervals apply.
-                if entry.contested == 1 {
-                    (entry.originated, entry.flooded) = (None, None);
+            Some((Ordering::Greater, instance)) if !instance.is_foreign => {
+                entry.conflict_count += 1;
+                // The first conflict stems from an earlier run, and our instance was never
+                // accepted, so it can be replaced at once. The intervals apply to later conflicts.
+                if entry.conflict_count == 1 {
+                    (entry.originated_at, entry.flooded_at) = (None, None);
                 }
             }
             _ => {}
         }
-        entry.sequence = entry.sequence.max(Some(header.sequence));
-        let taken_over = Instance {
-            lsa: lsa.aged(header.age),
-            since: now,
-            foreign: true,
-            flushed: false,
-            unacknowledged: BTreeSet::new(),
-            again: now,
+        entry.highest_sequence = entry.highest_sequence.max(Some(header.sequence));
+        let adopted = LsaInstance {
+            lsa: lsa.with_age(header.age),
+            installed_at: now,
+            is_foreign: true,
+            is_flushed: false,
+            awaiting_ack_from: BTreeSet::new(),
+            retransmit_at: now,
         };
-        entry.instance = Some(taken_over).filter(|_| !header.is_leaving());
-        Heard::Acknowledge
+        entry.instance = Some(adopted).filter(|_| !header.is_max_age());
+        ReceiveAction::Acknowledge
     }
 
-    fn instances(&self) -> impl Iterator<Item = &Instance> {
+    fn instances(&self) -> impl Iterator<Item = &LsaInstance> {
         self.entries.values().filter_map(|entry| entry.instance.as_ref())
     }
 
-    fn instances_mut(&mut self) -> impl Iterator<Item = &mut Instance> {
+    fn instances_mut(&mut self) -> impl Iterator<Item = &mut LsaInstance> {
         self.entries.values_mut().filter_map(|entry| entry.instance.as_mut())
     }
 }
 
 impl Entry {
-    /// The next step, and the earliest time for it.
-    fn next(&self, change_interval: Duration) -> Option<(Option<Instant>, FloodStep)> {
-        let arrival = self.flooded.map(|at| at + ARRIVAL_GAP);
-        let change = self.originated.map(|at| at + change_interval).max(arrival);
+    fn next_step(&self, min_ls_interval: Duration) -> Option<ScheduledStep> {
+        let arrival = self.flooded_at.map(|at| at + MIN_ARRIVAL_GAP);
+        let change = self.originated_at.map(|at| at + min_ls_interval).max(arrival);
         // After the last sequence number, the LSA is flushed and starts again (section 12.1.6).
-        let renew =
-            if self.sequence == Some(LAST) { FloodStep::Flush } else { FloodStep::Originate };
-        match (&self.wanted, &self.instance) {
+        let renew = if self.highest_sequence == Some(MAX_SEQUENCE) {
+            FloodStep::Flush
+        } else {
+            FloodStep::Originate
+        };
+        match (&self.desired, &self.instance) {
             (None, None) => None,
-            (None, Some(instance)) if instance.flushed => None,
-            (Some(_), Some(instance)) if instance.flushed && renew == FloodStep::Flush => None,
-            (None, Some(_)) => Some((arrival, FloodStep::Flush)),
-            (Some(_), None) => Some((change, FloodStep::Originate)),
-            (Some(wanted), Some(instance)) if instance.says(wanted) => {
-                Some((Some(instance.since + REFRESH), renew))
+            (None, Some(instance)) if instance.is_flushed => None,
+            (Some(_), Some(instance)) if instance.is_flushed && renew == FloodStep::Flush => None,
+            (None, Some(_)) => Some(ScheduledStep { step: FloodStep::Flush, not_before: arrival }),
+            (Some(_), None) => {
+                Some(ScheduledStep { step: FloodStep::Originate, not_before: change })
             }
-            (Some(_), Some(_)) => Some((change, renew)),
+            (Some(desired), Some(instance)) if instance.advertises(desired) => {
+                Some(ScheduledStep {
+                    step: renew,
+                    not_before: Some(instance.installed_at + LS_REFRESH_TIME),
+                })
+            }
+            (Some(_), Some(_)) => Some(ScheduledStep { step: renew, not_before: change }),
         }
     }
 
-    fn step(
+    fn apply_step(
         &mut self,
         now: Instant,
         key: LsaKey,
         step: FloodStep,
-        first: i32,
+        initial_sequence: i32,
         neighbours: &BTreeSet<Ipv4Addr>,
-    ) -> Option<&Instance> {
-        self.flooded = Some(now);
-        match (step, &self.wanted) {
-            (FloodStep::Flush, _) => self.instance.as_mut()?.flushed = true,
-            (FloodStep::Originate, wanted) => {
-                let wanted = wanted.as_ref()?;
-                if self.instance.as_ref().is_some_and(|instance| instance.says(wanted)) {
-                    // It was uncontested for a whole refresh period, so nobody else uses our id any
-                    // more.
-                    self.contested = 0;
+    ) -> Option<&LsaInstance> {
+        self.flooded_at = Some(now);
+        match (step, &self.desired) {
+            (FloodStep::Flush, _) => self.instance.as_mut()?.is_flushed = true,
+            (FloodStep::Originate, desired) => {
+                let desired = desired.as_ref()?;
+                if self.instance.as_ref().is_some_and(|instance| instance.advertises(desired)) {
+                    // No conflict occurred for a whole refresh period, so the router id is unique
+                    // again.
+                    self.conflict_count = 0;
                 }
-                let Content { options, body } = wanted;
-                let next = self.sequence.and_then(|last| last.checked_add(1));
-                let sequence = next.unwrap_or(first);
+                let LsaContent { options, body } = desired;
+                let next = self.highest_sequence.and_then(|last| last.checked_add(1));
+                let sequence = next.unwrap_or(initial_sequence);
                 let lsa = Lsa::new(key, *options, sequence, body);
-                self.sequence = Some(sequence);
-                self.originated = Some(now);
-                self.instance = Some(Instance {
+                self.highest_sequence = Some(sequence);
+                self.originated_at = Some(now);
+                self.instance = Some(LsaInstance {
                     lsa,
-                    since: now,
-                    foreign: false,
-                    flushed: false,
-                    unacknowledged: BTreeSet::new(),
-                    again: now,
+                    installed_at: now,
+                    is_foreign: false,
+                    is_flushed: false,
+                    awaiting_ack_from: BTreeSet::new(),
+                    retransmit_at: now,
                 });
             }
         }
         let instance = self.instance.as_mut()?;
-        instance.unacknowledged.clone_from(neighbours);
-        instance.again = now + SECOND_SEND;
+        instance.awaiting_ack_from.clone_from(neighbours);
+        instance.retransmit_at = now + FIRST_RETRANSMIT_DELAY;
         Some(instance)
     }
 }
 
-impl Instance {
+impl LsaInstance {
     /// The LSA with its current age, plus one second for the transmission.
-    fn aged(&self, now: Instant) -> Lsa<'static> {
-        let passed = now.saturating_duration_since(self.since).as_secs() + 1;
-        let age = u64::from(self.lsa.header().age) + passed;
-        let age = if self.flushed { MAX_AGE } else { age.min(u64::from(MAX_AGE) - 1) as u16 };
-        self.lsa.aged(age)
+    fn aged_lsa(&self, now: Instant) -> Lsa<'static> {
+        let elapsed = now.saturating_duration_since(self.installed_at).as_secs() + 1;
+        let age = u64::from(self.lsa.header().age) + elapsed;
+        let age = if self.is_flushed { MAX_AGE } else { age.min(u64::from(MAX_AGE) - 1) as u16 };
+        self.lsa.with_age(age)
     }
 
     fn header(&self) -> LsaHeader {
         let header = self.lsa.header();
-        LsaHeader { age: if self.flushed { MAX_AGE } else { 0 }, ..header }
+        LsaHeader { age: if self.is_flushed { MAX_AGE } else { 0 }, ..header }
     }
 
-    /// Compares another instance with this one. `Greater` means newer.
+    /// Returns `Greater` if `other` is newer than this instance.
     fn compare(&self, other: &LsaHeader) -> Ordering {
         other.cmp_instance(&self.header())
     }
 
-    fn is(&self, header: &LsaHeader) -> bool {
+    fn matches_header(&self, header: &LsaHeader) -> bool {
         self.compare(header) == Ordering::Equal
     }
 
-    fn says(&self, wanted: &Content) -> bool {
-        let same = self.lsa.header().options == wanted.options && self.lsa.body() == wanted.body;
-        !self.foreign && !self.flushed && same
+    fn advertises(&self, desired: &LsaContent) -> bool {
+        let same = self.lsa.header().options == desired.options && self.lsa.body() == desired.body;
+        !self.is_foreign && !self.is_flushed && same
     }
 }

@@ -1,4 +1,5 @@
-//! A speaker's task. It has the raw socket and the clock, and decides nothing.
+//! The I/O task of a speaker. It owns the raw socket and the clock; all protocol logic is in
+//! `Speaker`.
 //!
 //! This process sends the hellos. If it dies for any reason, the routers drop its routes after the
 //! dead interval. A newer term at another site does not have to wait for that.
@@ -17,28 +18,32 @@ use tokio::time::sleep_until;
 use crate::anomaly::Anomaly;
 use crate::config::OspfConfig;
 use crate::error::OspfError;
-use crate::limits::{MAX_COMMANDS, REOPEN};
-use crate::link::{self, Link};
+use crate::limits::{MAX_QUEUED_COMMANDS, REOPEN_INTERVAL};
+use crate::link::{self, OspfSocket};
 use crate::metric::{Metric, OspfTerm};
-use crate::speaker::{Announced, Effect, Input, InterfaceState, Lost, NeighbourStatus, Speaker};
+use crate::speaker::{
+    AnnouncementStatus, Effect, Input, InterfaceState, LossReason, NeighbourStatus, Speaker,
+};
 
-/// What a speaker is doing, for status and probes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpeakerStatus {
-    /// What the link is to us.
-    pub interface: InterfaceState,
-    /// When it became that.
-    pub since: Instant,
-    /// Why the link is down, if it is. It is reopened automatically.
-    pub trouble: Option<OspfError>,
-    /// The neighbours by router id.
+    pub interface_state: InterfaceState,
+    /// The time of the last change of `interface_state`.
+    pub state_since: Instant,
+    /// Set while the link is down. The socket is reopened automatically.
+    pub link_error: Option<OspfError>,
+    /// Keyed by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
-    /// What is to be announced, and how far it has come.
-    pub announced: BTreeMap<Ipv4Net, Announced>,
-    /// The neighbour that was lost last, and why.
-    pub last_lost: Option<(Ipv4Addr, Lost)>,
-    /// What an operator should know; a mismatch goes away when it is put right.
-    pub findings: Vec<Anomaly>,
+    pub announced: BTreeMap<Ipv4Net, AnnouncementStatus>,
+    pub last_lost_neighbour: Option<LostNeighbour>,
+    /// A mismatch is removed from this list once it is corrected.
+    pub anomalies: Vec<Anomaly>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LostNeighbour {
+    pub router_id: Ipv4Addr,
+    pub reason: LossReason,
 }
 
 /// A running speaker. Dropping the handle shuts it down cleanly.
@@ -59,36 +64,41 @@ enum Command {
 
 impl Speaker {
     /// Starts a speaker on the current runtime, in the network namespace of the calling thread. The
-    /// runtime's threads must be in the same namespace. It needs `CAP_NET_RAW`. It waits for an
-    /// interface that is down, and fails if the interface does not exist.
+    /// runtime's threads must be in the same namespace. If the interface is down, the speaker waits
+    /// for it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `config` is invalid, if the interface or its IPv4 address does not exist, or if the
+    /// process lacks `CAP_NET_RAW`.
     pub fn spawn(config: OspfConfig) -> Result<SpeakerHandle, OspfError> {
         let now = Instant::now();
         let epoch = unix_time().as_secs();
-        let core = Self::new(config.clone(), now, epoch as u32)?;
-        link::address(&config)?;
-        let opened = Link::open(&config);
-        if let Err(refused @ OspfError::NotPermitted) = opened {
-            return Err(refused);
+        let speaker = Self::new(config.clone(), now, epoch as u32)?;
+        link::find_interface_address(&config)?;
+        let opened = OspfSocket::open(&config);
+        if let Err(error @ OspfError::NotPermitted) = opened {
+            return Err(error);
         }
-        let (commands, inbox) = mpsc::channel(MAX_COMMANDS);
-        let (publish, status) = watch::channel(SpeakerStatus {
-            interface: InterfaceState::Down,
-            since: now,
-            trouble: None,
+        let (commands, command_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let (status_tx, status) = watch::channel(SpeakerStatus {
+            interface_state: InterfaceState::Down,
+            state_since: now,
+            link_error: None,
             neighbours: BTreeMap::new(),
             announced: BTreeMap::new(),
-            last_lost: None,
-            findings: Vec::new(),
+            last_lost_neighbour: None,
+            anomalies: Vec::new(),
         });
         let driver = Driver {
             config: config.clone(),
-            core,
-            inbox,
-            publish,
-            link: None,
-            trouble: None,
+            speaker,
+            command_rx,
+            status_tx,
+            socket: None,
+            link_error: None,
             reopen_at: now,
-            leaves: false,
+            is_shutting_down: false,
         };
         let task = tokio::spawn(driver.run(opened));
         Ok(SpeakerHandle { config, commands, status, task })
@@ -96,26 +106,34 @@ impl Speaker {
 }
 
 impl SpeakerHandle {
-    /// Announces a prefix with a term, now or as soon as there is a neighbour. Refuses terms
-    /// outside the metric's range; an older term than before is not sent and becomes a finding.
+    /// Announces a prefix now, or as soon as there is a neighbour. A term older than the previous
+    /// one is not sent, and is reported as an anomaly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the prefix is invalid, the term is out of range, the command queue is full, or the
+    /// speaker has stopped.
     pub fn announce(&self, prefix: Ipv4Net, term: OspfTerm) -> Result<(), OspfError> {
-        let metric = self.config.metric(prefix, term)?;
-        self.command(Command::Announce { prefix, term, metric })
+        let metric = self.config.metric_for_term(prefix, term)?;
+        self.send_command(Command::Announce { prefix, term, metric })
     }
 
-    /// Withdraws a prefix. Safety does not need it: a newer term overrules.
+    /// Safety does not depend on a withdrawal, because a newer term overrules the route.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command queue is full or the speaker has stopped.
     pub fn withdraw(&self, prefix: Ipv4Net) -> Result<(), OspfError> {
-        self.command(Command::Withdraw { prefix })
+        self.send_command(Command::Withdraw { prefix })
     }
 
-    /// The state, to look at or to wait on.
-    pub fn status(&self) -> watch::Receiver<SpeakerStatus> {
+    pub fn watch_status(&self) -> watch::Receiver<SpeakerStatus> {
         self.status.clone()
     }
 
     /// Withdraws everything, tells the neighbours, and ends the task. Takes at most 3.5 s.
     pub async fn shutdown(mut self) {
-        if self.command(Command::Shutdown).is_ok() {
+        if self.send_command(Command::Shutdown).is_ok() {
             let _ = (&mut self.task).await;
         }
     }
@@ -125,143 +143,155 @@ impl SpeakerHandle {
         self.task.abort();
     }
 
-    fn command(&self, command: Command) -> Result<(), OspfError> {
-        self.commands.try_send(command).map_err(|refused| match refused {
-            mpsc::error::TrySendError::Full(_) => OspfError::Busy,
-            mpsc::error::TrySendError::Closed(_) => OspfError::Ended,
+    fn send_command(&self, command: Command) -> Result<(), OspfError> {
+        self.commands.try_send(command).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => OspfError::QueueFull,
+            mpsc::error::TrySendError::Closed(_) => OspfError::Stopped,
         })
     }
 }
 
 struct Driver {
     config: OspfConfig,
-    core: Speaker,
-    inbox: mpsc::Receiver<Command>,
-    publish: watch::Sender<SpeakerStatus>,
-    link: Option<Link>,
-    trouble: Option<OspfError>,
+    speaker: Speaker,
+    command_rx: mpsc::Receiver<Command>,
+    status_tx: watch::Sender<SpeakerStatus>,
+    socket: Option<OspfSocket>,
+    link_error: Option<OspfError>,
     reopen_at: Instant,
-    leaves: bool,
+    is_shutting_down: bool,
 }
 
-/// What woke the task.
-enum Wake {
+enum Wakeup {
     Command(Option<Command>),
     Packet(std::io::Result<(Ipv4Addr, Range<usize>)>),
     Reopen,
-    Time,
+    Timeout,
 }
 
 impl Driver {
-    async fn run(mut self, opened: Result<Link, OspfError>) {
-        self.opened(opened);
+    async fn run(mut self, opened: Result<OspfSocket, OspfError>) {
+        self.handle_open_result(opened);
         loop {
-            self.carry_out();
-            if self.core.has_ended() {
+            self.apply_effects();
+            if self.speaker.has_stopped() {
                 return;
             }
-            let wake = self.wait().await;
+            let wake = self.next_wakeup().await;
             let now = Instant::now();
             match wake {
-                Wake::Command(Some(Command::Announce { prefix, term, metric })) => {
-                    self.core.step(now, Input::Announce { prefix, term, metric });
+                Wakeup::Command(Some(Command::Announce { prefix, term, metric })) => {
+                    self.speaker.step(now, Input::Announce { prefix, term, metric });
                 }
-                Wake::Command(Some(Command::Withdraw { prefix })) => {
-                    self.core.step(now, Input::Withdraw { prefix });
+                Wakeup::Command(Some(Command::Withdraw { prefix })) => {
+                    self.speaker.step(now, Input::Withdraw { prefix });
                 }
-                Wake::Command(Some(Command::Shutdown) | None) => {
-                    self.leaves = true;
-                    self.core.step(now, Input::Shutdown);
+                Wakeup::Command(Some(Command::Shutdown) | None) => {
+                    self.is_shutting_down = true;
+                    self.speaker.step(now, Input::Shutdown);
                 }
-                Wake::Packet(Ok((from, packet))) => {
-                    if let Some(link) = &self.link {
-                        self.core.step(now, Input::Received { from, octets: link.inbox(packet) });
+                Wakeup::Packet(Ok((from, packet))) => {
+                    if let Some(link) = &self.socket {
+                        self.speaker.step(
+                            now,
+                            Input::Received { from, octets: link.received_bytes(packet) },
+                        );
                     }
                 }
-                Wake::Packet(Err(error)) => self.broken(&error),
-                Wake::Reopen => self.opened(Link::open(&self.config)),
-                Wake::Time => self.core.step(now, Input::Tick),
+                Wakeup::Packet(Err(error)) => self.handle_link_error(&error),
+                Wakeup::Reopen => self.handle_open_result(OspfSocket::open(&self.config)),
+                Wakeup::Timeout => self.speaker.step(now, Input::Tick),
             }
         }
     }
 
-    async fn wait(&mut self) -> Wake {
-        let (deadline, reopen_at) = (self.core.poll_deadline(), self.reopen_at);
-        let link = &mut self.link;
+    async fn next_wakeup(&mut self) -> Wakeup {
+        let (deadline, reopen_at) = (self.speaker.poll_deadline(), self.reopen_at);
+        let link = &mut self.socket;
         let packet = async {
             if let Some(link) = link {
-                return Wake::Packet(link.receive().await);
+                return Wakeup::Packet(link.receive().await);
             }
             sleep_until(reopen_at.into()).await;
-            Wake::Reopen
+            Wakeup::Reopen
         };
-        let time = async {
+        let timer = async {
             match deadline {
                 Some(at) => sleep_until(at.into()).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            command = self.inbox.recv(), if !self.leaves => Wake::Command(command),
+            command = self.command_rx.recv(), if !self.is_shutting_down => Wakeup::Command(command),
             wake = packet => wake,
-            () = time => Wake::Time,
+            () = timer => Wakeup::Timeout,
         }
     }
 
-    fn opened(&mut self, opened: Result<Link, OspfError>) {
-        self.reopen_at = Instant::now() + REOPEN;
+    fn handle_open_result(&mut self, opened: Result<OspfSocket, OspfError>) {
+        self.reopen_at = Instant::now() + REOPEN_INTERVAL;
         match opened {
             Ok(link) => {
-                self.core.step(Instant::now(), Input::LinkUp(link.end()));
-                (self.link, self.trouble) = (Some(link), None);
+                self.speaker.step(Instant::now(), Input::LinkUp(link.link_info()));
+                (self.socket, self.link_error) = (Some(link), None);
             }
-            Err(trouble) => self.trouble = Some(trouble),
+            Err(error) => self.link_error = Some(error),
         }
     }
 
-    fn broken(&mut self, error: &std::io::Error) {
-        let (name, why) = (self.config.interface.clone(), error.to_string());
-        (self.link, self.trouble) = (None, Some(OspfError::Interface { name, why }));
-        self.reopen_at = Instant::now() + REOPEN;
-        self.core.step(Instant::now(), Input::LinkDown);
+    fn handle_link_error(&mut self, error: &std::io::Error) {
+        let (name, reason) = (self.config.interface.clone(), error.to_string());
+        (self.socket, self.link_error) = (None, Some(OspfError::Interface { name, reason }));
+        self.reopen_at = Instant::now() + REOPEN_INTERVAL;
+        self.speaker.step(Instant::now(), Input::LinkDown);
     }
 
-    /// Carries out the core's effects in order and publishes what changed.
-    fn carry_out(&mut self) {
+    /// Also publishes the resulting status.
+    fn apply_effects(&mut self) {
         let interface = self.config.interface.clone();
         let mut last_lost = None;
-        while let Some(effect) = self.core.poll_effect() {
+        while let Some(effect) = self.speaker.poll_effect() {
             match effect {
                 Effect::Send { to, octets } => {
-                    let sent = self.link.as_ref().map_or(Ok(()), |link| link.send(to, &octets));
+                    let sent = self.socket.as_ref().map_or(Ok(()), |link| link.send(to, &octets));
                     if let Err(error) = sent {
-                        self.broken(&error);
+                        self.handle_link_error(&error);
                     }
                 }
-                Effect::Lost { neighbour, why } => {
-                    tracing::info!(interface, %neighbour, %why, "ospf neighbour lost");
-                    last_lost = Some((neighbour, why));
+                Effect::NeighbourLost { neighbour, reason } => {
+                    tracing::info!(interface, %neighbour, %reason, "ospf neighbour lost");
+                    last_lost = Some(LostNeighbour { router_id: neighbour, reason });
                 }
-                Effect::Anomaly(finding) => tracing::warn!(interface, %finding, "ospf finding"),
+                Effect::Anomaly(anomaly) => {
+                    tracing::warn!(interface, finding = %anomaly, "ospf finding");
+                }
             }
         }
-        self.publish(last_lost);
+        self.publish_status(last_lost);
     }
 
-    fn publish(&self, last_lost: Option<(Ipv4Addr, Lost)>) {
-        let interface = self.core.interface();
-        self.publish.send_if_modified(|status| {
+    fn publish_status(&self, last_lost: Option<LostNeighbour>) {
+        let interface = self.speaker.interface_state();
+        self.status_tx.send_if_modified(|status| {
             let new = SpeakerStatus {
-                interface,
-                since: if status.interface == interface { status.since } else { Instant::now() },
-                trouble: self.trouble.clone(),
-                neighbours: self.core.neighbours(),
-                announced: self.core.announced(),
-                last_lost: last_lost.or(status.last_lost),
-                findings: self.core.findings().to_vec(),
+                interface_state: interface,
+                state_since: if status.interface_state == interface {
+                    status.state_since
+                } else {
+                    Instant::now()
+                },
+                link_error: self.link_error.clone(),
+                neighbours: self.speaker.neighbours(),
+                announced: self.speaker.announcements(),
+                last_lost_neighbour: last_lost.or(status.last_lost_neighbour),
+                anomalies: self.speaker.anomalies().to_vec(),
             };
-            if status.interface != interface {
-                tracing::info!(name = self.config.interface, state = ?interface, "ospf interface");
+            if status.interface_state != interface {
+                tracing::info!(
+                    name = self.config.interface,
+                    state = interface.as_str(),
+                    "ospf interface state changed"
+                );
             }
             let changed = *status != new;
             *status = new;

@@ -24,7 +24,7 @@
 //!
 //! - [`metric`] (core): maps terms to metrics, and refuses to wrap around.
 //! - [`wire`] (core): packets, LSAs, checksums and authentication.
-//! - `database` (core): our own LSAs, with their numbers, intervals and acknowledgements.
+//! - `database` (core): our own LSAs, with sequence numbers, timers and acknowledgements.
 //! - `neighbour` (core): one neighbour, from its first hello to Full.
 //! - [`config`], [`speaker`] (core): the speaker. [`driver`] gives it a raw socket and a clock.
 //! - [`anomaly`]: why a router on the link is not a neighbour.
@@ -51,12 +51,12 @@ pub mod speaker;
 pub mod wire;
 
 pub use anomaly::Anomaly;
-pub use config::{AreaKind, Method, NetworkKind, OspfConfig};
-pub use database::Spread;
+pub use config::{AnnounceMethod, AreaKind, NetworkKind, OspfConfig};
+pub use database::FloodState;
 pub use driver::{SpeakerHandle, SpeakerStatus};
 pub use error::OspfError;
 pub use ipnet::Ipv4Net;
 pub use metric::{Metric, OspfTerm};
 pub use neighbour::NeighbourState;
-pub use speaker::{Announced, InterfaceState, Lost, NeighbourStatus, Speaker};
+pub use speaker::{AnnouncementStatus, InterfaceState, LossReason, NeighbourStatus, Speaker};
 pub use wire::auth::{Algorithm, Key};

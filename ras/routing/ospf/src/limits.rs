@@ -1,69 +1,64 @@
-//! Every bound of this crate, in one place, with its reason.
+//! Protocol timers and size limits of this crate.
 
 use std::time::Duration;
 
-/// Hello interval unless configured: RFC 2328 appendix C.3, and what routers come with.
-pub const HELLO: Duration = Duration::from_secs(10);
+/// The value of RFC 2328 appendix C.3, and the usual default of routers.
+pub const DEFAULT_HELLO_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A neighbour silent for this long is gone, unless configured: four hellos (appendix C.3).
-pub const DEAD: Duration = Duration::from_secs(40);
+/// Four hello intervals (RFC 2328 appendix C.3).
+pub const DEFAULT_DEAD_INTERVAL: Duration = Duration::from_secs(40);
 
 /// The minimum gap between extra hellos for new neighbours. An attacker who invents neighbours must
 /// not make us flood the link.
-pub const HELLO_GAP: Duration = Duration::from_secs(1);
+pub const MIN_EXTRA_HELLO_GAP: Duration = Duration::from_secs(1);
 
-/// Least time between two contents of one LSA (RFC 2328's `MinLSInterval`).
-pub const CHANGE_INTERVAL: Duration = Duration::from_secs(5);
+/// The default minimum time between two originations of one LSA (RFC 2328 appendix B).
+pub const MIN_LS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The minimum time between two instances of one LSA. Routers silently drop an instance that comes
 /// within `MinLSArrival` (one second) of the last. The extra tenth allows for their clocks.
-pub const ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
+pub const MIN_ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
 
 /// An LSA is sent a second time after this long. Routers delay acknowledgements to batch them (FRR
 /// for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So one extra packet gets us
 /// an early confirmation, and a lost packet does not delay a move.
-pub const SECOND_SEND: Duration = Duration::from_millis(100);
+pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(100);
 
-/// The retransmit interval for everything else. RFC 2328 suggests 5 s. Ours is shorter, because a
-/// route has to wait for it if a router has dropped an LSA that came too early.
-pub const RETRANSMIT: Duration = Duration::from_millis(1_500);
+/// Shorter than the 5 s that RFC 2328 suggests, because a route is delayed by this long if a router
+/// has dropped an LSA that came too early.
+pub const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// Our LSAs get a fresh instance at this age (`LSRefreshTime`).
-pub const REFRESH: Duration = Duration::from_mins(30);
+pub const LS_REFRESH_TIME: Duration = Duration::from_mins(30);
 
 /// The age at which an LSA leaves the area, in seconds (`MaxAge`).
 pub const MAX_AGE: u16 = 3_600;
 
-/// Prefixes that one speaker announces; a ticket has a few. A router-LSA with as many stub links
-/// still fits one packet.
+/// A router-LSA with this many stub links still fits one packet. A ticket has only a few prefixes.
 pub const MAX_PREFIXES: usize = 100;
 
 /// No LSA of an earlier run is adopted once the database has this many. That is room for the wanted
 /// ones, and as many again.
-pub const MAX_OLD_LSAS: usize = 256;
+pub const MAX_ADOPTED_LSAS: usize = 256;
 
 /// The longest LSA of an earlier run that we adopt in order to flush it, in octets. Ours are
 /// shorter than 1,300. A longer one is left to age out.
-pub const MAX_OLD_LSA: usize = 4_096;
+pub const MAX_ADOPTED_LSA_BYTES: usize = 4_096;
 
-/// Neighbours on the link. All of them are named in each hello, which has to fit one packet.
+/// Each hello lists all neighbours, and has to fit one packet.
 pub const MAX_NEIGHBOURS: usize = 128;
 
-/// Findings kept at once.
-pub const MAX_FINDINGS: usize = 32;
+pub const MAX_ANOMALIES: usize = 32;
 
-/// Commands waiting for a speaker's task.
-pub const MAX_COMMANDS: usize = 256;
+pub const MAX_QUEUED_COMMANDS: usize = 256;
 
-/// Time to get everything flushed and acknowledged at the end: a flush may have to wait for
-/// [`ARRIVAL_GAP`], and be sent twice.
-pub const SHUTDOWN_WAIT: Duration = Duration::from_millis(3_500);
+/// Allows for a flush that has to wait for `MIN_ARRIVAL_GAP` and then be sent twice.
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(3_500);
 
-/// Pause before a broken link is opened again.
-pub const REOPEN: Duration = Duration::from_secs(1);
+pub const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longest IPv4 packet: what one read may give.
-pub const MAX_PACKET: usize = 65_535;
+/// The largest possible IPv4 packet, so that a read is never truncated.
+pub const MAX_PACKET_BYTES: usize = 65_535;
 
-/// Least MTU of a link: what every IPv4 host takes (RFC 791).
+/// Every IPv4 host must accept packets of this size (RFC 791).
 pub const MIN_MTU: u16 = 576;

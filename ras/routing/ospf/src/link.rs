@@ -17,57 +17,58 @@ use tokio::net::UdpSocket;
 
 use crate::config::OspfConfig;
 use crate::error::OspfError;
-use crate::limits::{MAX_PACKET, MIN_MTU};
+use crate::limits::{MAX_PACKET_BYTES, MIN_MTU};
 use crate::speaker;
 use crate::wire::ALL_SPF_ROUTERS;
 
-/// OSPF's number among the protocols over IP.
-const OSPF: i32 = 89;
+const IPPROTO_OSPF: i32 = 89;
 
-/// "Internetwork control": routers give it priority over other traffic (RFC 2328 appendix A.1).
-const CONTROL: u32 = 0xc0;
+/// Routers give this precedence priority over other traffic (RFC 2328 appendix A.1).
+const TOS_INTERNETWORK_CONTROL: u32 = 0xc0;
 
-pub(crate) struct Link {
+pub(crate) struct OspfSocket {
     socket: UdpSocket,
-    index: u32,
-    end: speaker::Link,
-    inbox: Vec<u8>,
+    interface_index: u32,
+    link_info: speaker::LinkInfo,
+    receive_buffer: Vec<u8>,
 }
 
-/// Our address on the interface, with its mask.
-pub(crate) fn address(config: &OspfConfig) -> Result<Ipv4Net, OspfError> {
-    let broken = |why: String| OspfError::Interface { name: config.interface.clone(), why };
-    let all = getifaddrs().map_err(|errno| broken(errno.desc().into()))?;
+/// Returns the configured address with its netmask, or else the interface's first IPv4 address.
+pub(crate) fn find_interface_address(config: &OspfConfig) -> Result<Ipv4Net, OspfError> {
+    let interface_error =
+        |reason: String| OspfError::Interface { name: config.interface.clone(), reason };
+    let addresses = getifaddrs().map_err(|errno| interface_error(errno.desc().into()))?;
     // An address may have a label: the interface's name, a colon, and a suffix.
-    let here = |name: &str| name.split(':').next() == Some(&config.interface);
-    let all: Vec<_> = all.filter(|address| here(&address.interface_name)).collect();
-    if all.is_empty() {
-        return Err(broken("there is no such interface".into()));
+    let is_on_interface = |name: &str| name.split(':').next() == Some(&config.interface);
+    let addresses: Vec<_> =
+        addresses.filter(|address| is_on_interface(&address.interface_name)).collect();
+    if addresses.is_empty() {
+        return Err(interface_error("there is no such interface".into()));
     }
-    let ours = all.iter().find_map(|found| {
-        let address = found.address.as_ref()?.as_sockaddr_in()?.ip();
-        let mask = found.netmask.as_ref()?.as_sockaddr_in()?.ip();
+    let local = addresses.iter().find_map(|entry| {
+        let address = entry.address.as_ref()?.as_sockaddr_in()?.ip();
+        let mask = entry.netmask.as_ref()?.as_sockaddr_in()?.ip();
         let wanted = config.address.is_none_or(|wanted| wanted == address);
         Ipv4Net::with_netmask(address, mask).ok().filter(|_| wanted)
     });
-    ours.ok_or_else(|| match config.address {
-        Some(address) => broken(format!("it does not have the address {address}")),
-        None => broken("it has no IPv4 address".into()),
+    local.ok_or_else(|| match config.address {
+        Some(address) => interface_error(format!("it does not have the address {address}")),
+        None => interface_error("it has no IPv4 address".into()),
     })
 }
 
-impl Link {
+impl OspfSocket {
     pub(crate) fn open(config: &OspfConfig) -> Result<Self, OspfError> {
-        let address = address(config)?;
-        let broken = |error: io::Error| match error.kind() {
+        let address = find_interface_address(config)?;
+        let interface_error = |error: io::Error| match error.kind() {
             io::ErrorKind::PermissionDenied => OspfError::NotPermitted,
-            _ => OspfError::Interface { name: config.interface.clone(), why: error.to_string() },
+            _ => OspfError::Interface { name: config.interface.clone(), reason: error.to_string() },
         };
-        Self::open_at(&config.interface, address).map_err(broken)
+        Self::open_with_address(&config.interface, address).map_err(interface_error)
     }
 
-    fn open_at(interface: &str, address: Ipv4Net) -> io::Result<Self> {
-        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(OSPF)))?;
+    fn open_with_address(interface: &str, address: Ipv4Net) -> io::Result<Self> {
+        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(IPPROTO_OSPF)))?;
         socket.set_nonblocking(true)?;
         socket.bind_device(Some(interface.as_bytes()))?;
         let index = nix::net::if_::if_nametoindex(interface)?;
@@ -75,41 +76,47 @@ impl Link {
         socket.set_multicast_loop_v4(false)?;
         socket.set_multicast_ttl_v4(1)?;
         socket.set_ttl_v4(1)?;
-        socket.set_tos_v4(CONTROL)?;
-        let end = speaker::Link { address, mtu: mtu(interface)? };
+        socket.set_tos_v4(TOS_INTERNETWORK_CONTROL)?;
+        let link_info = speaker::LinkInfo { address, mtu: query_mtu(interface)? };
         // The runtime treats a raw socket like any datagram socket.
         let socket = UdpSocket::from_std(OwnedFd::from(socket).into())?;
-        Ok(Self { socket, index, end, inbox: vec![0; MAX_PACKET] })
+        Ok(Self {
+            socket,
+            interface_index: index,
+            link_info,
+            receive_buffer: vec![0; MAX_PACKET_BYTES],
+        })
     }
 
-    pub(crate) fn end(&self) -> speaker::Link {
-        self.end
+    pub(crate) fn link_info(&self) -> speaker::LinkInfo {
+        self.link_info
     }
 
-    /// Waits for a packet that is for us; gives its source and where it stands in the inbox.
+    /// Skips packets for other destinations. Returns the source, and the payload's range for
+    /// `received_bytes`.
     pub(crate) async fn receive(&mut self) -> io::Result<(Ipv4Addr, std::ops::Range<usize>)> {
         loop {
-            let length = match self.socket.recv(&mut self.inbox).await {
-                Err(error) if is_about_a_neighbour(&error) => continue,
+            let length = match self.socket.recv(&mut self.receive_buffer).await {
+                Err(error) if is_neighbour_unreachable(&error) => continue,
                 read => read?,
             };
-            if let Some((from, to, start)) = addresses(&self.inbox[..length])
-                && (to == ALL_SPF_ROUTERS || to == self.end.address.addr())
+            if let Some(IpHeader { source, destination, len }) =
+                parse_ip_header(&self.receive_buffer[..length])
+                && (destination == ALL_SPF_ROUTERS || destination == self.link_info.address.addr())
             {
-                return Ok((from, start..length));
+                return Ok((source, len..length));
             }
         }
     }
 
-    pub(crate) fn inbox(&self, packet: std::ops::Range<usize>) -> &[u8] {
-        &self.inbox[packet]
+    pub(crate) fn received_bytes(&self, packet: std::ops::Range<usize>) -> &[u8] {
+        &self.receive_buffer[packet]
     }
 
-    /// Sends a packet from our address on the link.
     pub(crate) fn send(&self, to: Ipv4Addr, octets: &[u8]) -> io::Result<()> {
-        let source = in_addr { s_addr: u32::from(self.end.address.addr()).to_be() };
+        let source = in_addr { s_addr: u32::from(self.link_info.address.addr()).to_be() };
         let info = in_pktinfo {
-            ipi_ifindex: self.index.cast_signed(),
+            ipi_ifindex: self.interface_index.cast_signed(),
             ipi_spec_dst: source,
             ipi_addr: in_addr { s_addr: 0 },
         };
@@ -118,7 +125,7 @@ impl Link {
         let sent =
             sendmsg(self.socket.as_raw_fd(), &octets, &info, MsgFlags::MSG_DONTWAIT, Some(&to));
         match sent.map_err(io::Error::from) {
-            Err(error) if is_about_a_neighbour(&error) => Ok(()),
+            Err(error) if is_neighbour_unreachable(&error) => Ok(()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
             Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => Ok(()),
             sent => sent.map(drop),
@@ -127,17 +134,17 @@ impl Link {
 }
 
 /// The kernel reports an unreachable neighbour on the socket. We leave that to the dead timer.
-fn is_about_a_neighbour(error: &io::Error) -> bool {
+fn is_neighbour_unreachable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::ConnectionRefused)
 }
 
-/// The interface's MTU, as the kernel has it for packets to the link's group.
-fn mtu(interface: &str) -> io::Result<u16> {
+/// Reads the kernel's path MTU towards AllSPFRouters on the interface.
+fn query_mtu(interface: &str) -> io::Result<u16> {
     let probe = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     probe.bind_device(Some(interface.as_bytes()))?;
     probe.connect(&std::net::SocketAddrV4::new(ALL_SPF_ROUTERS, 1).into())?;
     let mtu = getsockopt(&probe, sockopt::IpMtu)?;
-    // Loopback has more than an IP packet can have.
+    // The MTU of loopback exceeds the largest IP packet.
     let mtu = u16::try_from(mtu).unwrap_or(u16::MAX);
     if mtu < MIN_MTU {
         return Err(io::Error::other("its MTU is below 576"));
@@ -145,11 +152,22 @@ fn mtu(interface: &str) -> io::Result<u16> {
     Ok(mtu)
 }
 
-/// Source, destination and start of the payload of an IPv4 packet.
-fn addresses(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr, usize)> {
+struct IpHeader {
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+    /// In bytes, including options.
+    len: usize,
+}
+
+fn parse_ip_header(packet: &[u8]) -> Option<IpHeader> {
     let start = usize::from(packet.first()? & 0x0f) * 4;
-    let address =
-        |at: usize| packet.get(at..at + 4)?.first_chunk::<4>().copied().map(Ipv4Addr::from);
+    let address = |offset: usize| {
+        packet.get(offset..offset + 4)?.first_chunk::<4>().copied().map(Ipv4Addr::from)
+    };
     let (from, to) = (address(12)?, address(16)?);
-    (20..=packet.len()).contains(&start).then_some((from, to, start))
+    (20..=packet.len()).contains(&start).then_some(IpHeader {
+        source: from,
+        destination: to,
+        len: start,
+    })
 }

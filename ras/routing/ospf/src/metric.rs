@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::error::OspfError;
 
-/// A ticket's fencing token: strictly growing, one holder each.
+/// A ticket's fencing token. Terms increase strictly, and each has one holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OspfTerm(pub u64);
 
@@ -20,50 +20,52 @@ impl Metric {
     /// The worst metric of an external route; one more means "unreachable" (RFC 2328 appendix B).
     pub const WORST_EXTERNAL: Self = Self(0xff_fffe);
 
-    /// The worst metric of a stub link.
     pub const WORST_STUB: Self = Self(0xffff);
 }
 
-/// How terms become metrics. All sites of a ticket must share it.
+/// The mapping from terms to metrics. All sites of a ticket must use the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Scale {
+pub struct MetricScale {
     /// The term with the worst metric.
     pub base: OspfTerm,
-    /// The worst metric.
     pub worst: Metric,
-    /// What one term more is worth.
+    /// The decrease of the metric per term.
     pub step: u16,
 }
 
-impl Scale {
-    /// The metric of a term, or an error when the term lies outside the range of the base.
-    pub fn metric(self, term: OspfTerm) -> Result<Metric, OspfError> {
+impl MetricScale {
+    /// A newer term gets a lower metric.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `term` is below the base, or too far above it for the metric's range.
+    pub fn metric_for_term(self, term: OspfTerm) -> Result<Metric, OspfError> {
         let base = self.base;
         if term < base {
             return Err(OspfError::TermBelowBase { term, base });
         }
-        distance(base, term, self.room())
+        term_offset(base, term, self.max_term_offset())
             .and_then(|above| u32::try_from(above.checked_mul(self.step.into())?).ok())
             .and_then(|below| self.worst.0.checked_sub(below))
             .map(Metric)
-            .ok_or(OspfError::TermBeyondRange { term, base, room: self.room() })
+            .ok_or(OspfError::TermBeyondRange { term, base, max_offset: self.max_term_offset() })
     }
 
     /// How many terms above the base have a metric.
-    pub fn room(self) -> u32 {
+    pub fn max_term_offset(self) -> u32 {
         self.worst.0 / u32::from(self.step.max(1))
     }
 }
 
-/// How far a term is above the base, if there are metrics for `room` terms.
+/// Returns the number of metric steps between `base` and `term`.
 ///
 /// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 in the
-/// lower bits. No metric has room for such a jump, so it counts as 1/1,024 of the room.
-fn distance(base: OspfTerm, term: OspfTerm, room: u32) -> Option<u64> {
+/// lower bits. No metric has room for such a jump, so it counts as 1/1,024 of `max_offset`.
+fn term_offset(base: OspfTerm, term: OspfTerm, max_offset: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
-    let leaps = generations * ((1 << 48) + (1 << 24));
-    let steps = generations * u64::from(room.div_ceil(1024));
-    term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(leaps)
+    let generation_jumps = generations * ((1 << 48) + (1 << 24));
+    let steps = generations * u64::from(max_offset.div_ceil(1024));
+    term.0.checked_sub(base.0)?.checked_add(steps)?.checked_sub(generation_jumps)
 }
 
 impl fmt::Display for OspfTerm {
@@ -82,36 +84,39 @@ impl fmt::Display for Metric {
 mod tests {
     use super::*;
 
-    const EXTERNAL: Scale = Scale { base: OspfTerm(1_000), worst: Metric::WORST_EXTERNAL, step: 1 };
-    const STUB: Scale = Scale { base: OspfTerm(1_000), worst: Metric::WORST_STUB, step: 500 };
+    const EXTERNAL_SCALE: MetricScale =
+        MetricScale { base: OspfTerm(1_000), worst: Metric::WORST_EXTERNAL, step: 1 };
+    const STUB_SCALE: MetricScale =
+        MetricScale { base: OspfTerm(1_000), worst: Metric::WORST_STUB, step: 500 };
 
     #[test]
-    fn a_new_generation_has_a_lower_metric_even_if_its_founder_had_missed_decisions() {
-        let of =
-            |g: u64, index: u64| EXTERNAL.metric(OspfTerm((g << 48) + (g << 24) + index)).unwrap();
-        assert!(of(1, 1_010) < of(0, 9_000));
-        assert!(of(1, 1_011) < of(1, 1_010));
-        assert!(of(900, 1_010) < of(899, 9_000));
+    fn newer_generation_has_lower_metric_despite_lower_index() {
+        let metric_at = |g: u64, index: u64| {
+            EXTERNAL_SCALE.metric_for_term(OspfTerm((g << 48) + (g << 24) + index)).unwrap()
+        };
+        assert!(metric_at(1, 1_010) < metric_at(0, 9_000));
+        assert!(metric_at(1, 1_011) < metric_at(1, 1_010));
+        assert!(metric_at(900, 1_010) < metric_at(899, 9_000));
     }
 
     #[test]
     fn a_newer_term_always_has_the_lower_metric() {
-        assert_eq!(EXTERNAL.metric(OspfTerm(1_000)), Ok(Metric(0xff_fffe)));
-        assert_eq!(EXTERNAL.metric(OspfTerm(1_007)), Ok(Metric(0xff_fffe - 7)));
-        assert_eq!(EXTERNAL.metric(OspfTerm(1_000 + 0xff_fffe)), Ok(Metric(0)));
-        assert_eq!(STUB.metric(OspfTerm(1_002)), Ok(Metric(0xffff - 1_000)));
+        assert_eq!(EXTERNAL_SCALE.metric_for_term(OspfTerm(1_000)), Ok(Metric(0xff_fffe)));
+        assert_eq!(EXTERNAL_SCALE.metric_for_term(OspfTerm(1_007)), Ok(Metric(0xff_fffe - 7)));
+        assert_eq!(EXTERNAL_SCALE.metric_for_term(OspfTerm(1_000 + 0xff_fffe)), Ok(Metric(0)));
+        assert_eq!(STUB_SCALE.metric_for_term(OspfTerm(1_002)), Ok(Metric(0xffff - 1_000)));
     }
 
     #[test]
-    fn a_term_outside_the_range_of_the_base_is_refused_and_never_wrapped() {
+    fn out_of_range_term_is_rejected_without_wrapping() {
         let below = OspfError::TermBelowBase { term: OspfTerm(999), base: OspfTerm(1_000) };
-        assert_eq!(EXTERNAL.metric(OspfTerm(999)), Err(below));
-        for scale in [EXTERNAL, STUB] {
-            let last = OspfTerm(1_000 + u64::from(scale.room()));
-            assert!(scale.metric(last).is_ok());
+        assert_eq!(EXTERNAL_SCALE.metric_for_term(OspfTerm(999)), Err(below));
+        for scale in [EXTERNAL_SCALE, STUB_SCALE] {
+            let last = OspfTerm(1_000 + u64::from(scale.max_term_offset()));
+            assert!(scale.metric_for_term(last).is_ok());
             for term in [OspfTerm(last.0 + 1), OspfTerm(last.0 + (1 << 32)), OspfTerm(u64::MAX)] {
-                let refused = scale.metric(term);
-                assert!(matches!(refused, Err(OspfError::TermBeyondRange { .. })), "{refused:?}");
+                let result = scale.metric_for_term(term);
+                assert!(matches!(result, Err(OspfError::TermBeyondRange { .. })), "{result:?}");
             }
         }
     }

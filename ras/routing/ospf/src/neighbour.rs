@@ -1,8 +1,8 @@
 //! One neighbour, from its first hello to a synchronized database (RFC 2328 section 10).
 //!
 //! ```text
-//! Init ─ it hears us ─► TwoWay ─ worth an adjacency ─► ExStart ─ who leads ─► Exchange ─►
-//! (Loading ─ LSAs of an earlier life of ours arrive ─►) Full
+//! Init ─ 2-WayReceived ─► TwoWay ─ AdjOK ─► ExStart ─ NegotiationDone ─► Exchange ─►
+//! (Loading ─ LSAs of an earlier run received ─►) Full
 //! ```
 //! We do not need the LSAs of other routers. We request only those with our own id, which an
 //! earlier run left behind, so that we can replace or flush them. To the neighbour, we look like a
@@ -14,24 +14,25 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use crate::database::Database;
-use crate::limits::{MAX_OLD_LSAS, RETRANSMIT};
-use crate::wire::lsa::{LSA_HEADER, LsaHeader, LsaKey};
-use crate::wire::{Body, Description, Hello, INIT, MASTER, MORE, room};
+use crate::limits::{MAX_ADOPTED_LSAS, RETRANSMIT_INTERVAL};
+use crate::wire::lsa::{LSA_HEADER_LEN, LsaHeader, LsaKey};
+use crate::wire::{Body, DD_INIT, DD_MASTER, DD_MORE, DatabaseDescription, Hello, max_body_len};
 
 /// A neighbour's state, with the names of RFC 2328. A neighbour that is down is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NeighbourState {
-    /// We hear it.
+    /// A hello has arrived, but it does not list this host.
     Init,
-    /// It hears us too; no databases are compared, as neither is the designated router.
+    /// Hellos pass both ways. A neighbour that is neither DR nor BDR of a broadcast link stays
+    /// here.
     TwoWay,
-    /// Agreeing on who leads.
+    /// Negotiating master and slave.
     ExStart,
-    /// Telling each other what is in the databases.
+    /// Exchanging database descriptions.
     Exchange,
-    /// We are fetching the LSAs that an earlier run of ours left in its database.
+    /// Fetching the LSAs that an earlier run of this speaker left in the neighbour's database.
     Loading,
-    /// It passes on what we announce.
+    /// Fully adjacent.
     Full,
 }
 
@@ -48,16 +49,20 @@ impl fmt::Display for NeighbourState {
     }
 }
 
-/// What a neighbour needs to know of our side of the link.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Here {
+pub(crate) struct LocalParams {
     pub(crate) router_id: Ipv4Addr,
     pub(crate) options: u8,
     pub(crate) mtu: u16,
 }
 
-/// The header of the last database description, used to recognize duplicates.
-type Seen = (u8, u8, u32);
+/// The fields by which a duplicate database description is recognized (RFC 2328 section 10.6).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DescriptionId {
+    flags: u8,
+    options: u8,
+    sequence: u32,
+}
 
 #[derive(Debug)]
 pub(crate) struct Neighbour {
@@ -67,19 +72,19 @@ pub(crate) struct Neighbour {
     pub(crate) dr: Ipv4Addr,
     pub(crate) bdr: Ipv4Addr,
     pub(crate) state: NeighbourState,
-    pub(crate) since: Instant,
+    pub(crate) state_since: Instant,
     pub(crate) dead_at: Instant,
-    /// The highest number of its packets, where they are authenticated by a key.
-    pub(crate) number: Option<u32>,
-    leads: bool,
-    sequence: u32,
-    summary: VecDeque<LsaHeader>,
-    sent: Option<Description>,
-    seen: Option<Seen>,
-    requests: BTreeSet<LsaKey>,
-    /// The last of the requests in the last packet.
-    asked: Option<LsaKey>,
-    again: Option<Instant>,
+    /// The highest number received, for replay protection. `None` without authentication.
+    pub(crate) crypto_sequence: Option<u32>,
+    is_local_master: bool,
+    dd_sequence: u32,
+    summary_list: VecDeque<LsaHeader>,
+    last_sent_description: Option<DatabaseDescription>,
+    last_received_description: Option<DescriptionId>,
+    request_list: BTreeSet<LsaKey>,
+    /// The final key of the most recent Link State Request.
+    last_requested: Option<LsaKey>,
+    retransmit_at: Option<Instant>,
 }
 
 impl Neighbour {
@@ -93,199 +98,218 @@ impl Neighbour {
             dr: Ipv4Addr::UNSPECIFIED,
             bdr: Ipv4Addr::UNSPECIFIED,
             state: NeighbourState::Init,
-            since: now,
+            state_since: now,
             dead_at: now,
-            number: None,
-            leads: false,
-            sequence,
-            summary: VecDeque::new(),
-            sent: None,
-            seen: None,
-            requests: BTreeSet::new(),
-            asked: None,
-            again: None,
+            crypto_sequence: None,
+            is_local_master: false,
+            dd_sequence: sequence,
+            summary_list: VecDeque::new(),
+            last_sent_description: None,
+            last_received_description: None,
+            request_list: BTreeSet::new(),
+            last_requested: None,
+            retransmit_at: None,
         }
     }
 
-    pub(crate) fn said(&mut self, hello: &Hello) {
+    pub(crate) fn update_from_hello(&mut self, hello: &Hello) {
         (self.priority, self.dr, self.bdr) = (hello.priority, hello.dr, hello.bdr);
     }
 
-    /// It takes part in flooding.
+    /// A neighbour takes part in flooding from state Exchange on.
     pub(crate) fn is_adjacent(&self) -> bool {
         self.state >= NeighbourState::Exchange
     }
 
-    /// It is comparing databases with us.
-    pub(crate) fn is_comparing(&self) -> bool {
+    pub(crate) fn is_synchronizing(&self) -> bool {
         matches!(self.state, NeighbourState::Exchange | NeighbourState::Loading)
     }
 
-    pub(crate) fn enter(&mut self, now: Instant, state: NeighbourState) {
+    pub(crate) fn set_state(&mut self, now: Instant, state: NeighbourState) {
         if self.state != state {
-            (self.state, self.since) = (state, now);
+            (self.state, self.state_since) = (state, now);
         }
     }
 
-    /// Back to hellos alone.
-    pub(crate) fn fall_back(&mut self, now: Instant, state: NeighbourState) {
-        self.enter(now, state);
-        self.summary.clear();
-        self.requests.clear();
-        (self.sent, self.seen, self.asked, self.again) = (None, None, None, None);
+    pub(crate) fn reset_adjacency(&mut self, now: Instant, state: NeighbourState) {
+        self.set_state(now, state);
+        self.summary_list.clear();
+        self.request_list.clear();
+        (
+            self.last_sent_description,
+            self.last_received_description,
+            self.last_requested,
+            self.retransmit_at,
+        ) = (None, None, None, None);
     }
 
-    /// Begins the exchange, or begins it anew.
-    pub(crate) fn begin(&mut self, now: Instant, here: Here) -> Body<'static> {
-        self.fall_back(now, NeighbourState::ExStart);
-        self.sequence = self.sequence.wrapping_add(1);
-        self.leads = true;
-        self.describe(now, here, INIT | MORE | MASTER)
+    /// Discards any exchange in progress, and returns the initial description to send.
+    pub(crate) fn start_exchange(&mut self, now: Instant, local: LocalParams) -> Body<'static> {
+        self.reset_adjacency(now, NeighbourState::ExStart);
+        self.dd_sequence = self.dd_sequence.wrapping_add(1);
+        self.is_local_master = true;
+        self.next_description(now, local, DD_INIT | DD_MORE | DD_MASTER)
     }
 
-    /// Sends the next part of what we have.
-    fn describe(&mut self, now: Instant, here: Here, flags: u8) -> Body<'static> {
-        let fits = if flags & INIT == 0 { (room(here.mtu) - 8) / LSA_HEADER } else { 0 };
-        let headers = self.summary.drain(..fits.min(self.summary.len())).collect();
-        let more = if self.summary.is_empty() { 0 } else { MORE };
-        let description = Description {
-            mtu: here.mtu,
-            options: here.options,
+    /// Takes as many headers from the summary list as fit one packet.
+    fn next_description(&mut self, now: Instant, local: LocalParams, flags: u8) -> Body<'static> {
+        let capacity =
+            if flags & DD_INIT == 0 { (max_body_len(local.mtu) - 8) / LSA_HEADER_LEN } else { 0 };
+        let headers = self.summary_list.drain(..capacity.min(self.summary_list.len())).collect();
+        let more = if self.summary_list.is_empty() { 0 } else { DD_MORE };
+        let description = DatabaseDescription {
+            mtu: local.mtu,
+            options: local.options,
             flags: flags | more,
-            sequence: self.sequence,
-            headers,
+            sequence: self.dd_sequence,
+            lsa_headers: headers,
         };
-        self.sent = Some(description.clone());
+        self.last_sent_description = Some(description.clone());
         // The slave only answers. The master retransmits.
-        self.again = self.leads.then(|| now + RETRANSMIT);
+        self.retransmit_at = self.is_local_master.then(|| now + RETRANSMIT_INTERVAL);
         Body::Description(description)
     }
 
-    /// A description came; gives what to answer.
-    pub(crate) fn described(
+    /// Returns the packets to send in response (RFC 2328 section 10.6).
+    pub(crate) fn handle_description(
         &mut self,
         now: Instant,
-        here: Here,
-        theirs: &Description,
+        local: LocalParams,
+        received: &DatabaseDescription,
         database: &Database,
     ) -> Vec<Body<'static>> {
-        let seen = (theirs.flags, theirs.options, theirs.sequence);
+        let id = DescriptionId {
+            flags: received.flags,
+            options: received.options,
+            sequence: received.sequence,
+        };
         match self.state {
             NeighbourState::Init | NeighbourState::TwoWay => Vec::new(),
             NeighbourState::ExStart => {
-                let begins = theirs.flags == INIT | MORE | MASTER && theirs.headers.is_empty();
-                let follows =
-                    theirs.flags & (INIT | MASTER) == 0 && theirs.sequence == self.sequence;
-                // The higher router id leads.
-                let leads = here.router_id > self.id;
-                if !(if leads { follows } else { begins }) {
+                let peer_claims_master = received.flags == DD_INIT | DD_MORE | DD_MASTER
+                    && received.lsa_headers.is_empty();
+                let peer_accepts_slave = received.flags & (DD_INIT | DD_MASTER) == 0
+                    && received.sequence == self.dd_sequence;
+                // The router with the higher id becomes master.
+                let is_local_master = local.router_id > self.id;
+                if !(if is_local_master { peer_accepts_slave } else { peer_claims_master }) {
                     return Vec::new();
                 }
-                self.leads = leads;
-                self.enter(now, NeighbourState::Exchange);
-                self.summary = database.headers(now).into();
-                self.seen = Some(seen);
-                if self.leads {
-                    return self.compare(now, here, theirs, database);
+                self.is_local_master = is_local_master;
+                self.set_state(now, NeighbourState::Exchange);
+                self.summary_list = database.headers(now).into();
+                self.last_received_description = Some(id);
+                if self.is_local_master {
+                    return self.advance_exchange(now, local, received, database);
                 }
-                self.sequence = theirs.sequence;
-                vec![self.describe(now, here, 0)]
+                self.dd_sequence = received.sequence;
+                vec![self.next_description(now, local, 0)]
             }
-            _ if self.seen == Some(seen) => {
-                let repeated = self.sent.clone().filter(|_| !self.leads);
+            _ if self.last_received_description == Some(id) => {
+                let repeated = self.last_sent_description.clone().filter(|_| !self.is_local_master);
                 repeated.map(Body::Description).into_iter().collect()
             }
-            NeighbourState::Exchange if self.is_next(theirs) => {
-                self.seen = Some(seen);
-                self.compare(now, here, theirs, database)
+            NeighbourState::Exchange if self.is_next_in_sequence(received) => {
+                self.last_received_description = Some(id);
+                self.advance_exchange(now, local, received, database)
             }
-            // It has lost the thread, or begins anew (SeqNumberMismatch).
-            _ => vec![self.begin(now, here)],
+            // SeqNumberMismatch: the neighbour is out of sequence or has restarted the exchange.
+            _ => vec![self.start_exchange(now, local)],
         }
     }
 
-    fn is_next(&self, theirs: &Description) -> bool {
-        let expected = if self.leads { self.sequence } else { self.sequence.wrapping_add(1) };
-        let same_options = self.seen.is_some_and(|(_, options, _)| options == theirs.options);
-        let leads = theirs.flags & MASTER != 0;
-        theirs.flags & INIT == 0
-            && leads != self.leads
+    fn is_next_in_sequence(&self, received: &DatabaseDescription) -> bool {
+        let expected =
+            if self.is_local_master { self.dd_sequence } else { self.dd_sequence.wrapping_add(1) };
+        let same_options =
+            self.last_received_description.is_some_and(|last| last.options == received.options);
+        let is_peer_master = received.flags & DD_MASTER != 0;
+        received.flags & DD_INIT == 0
+            && is_peer_master != self.is_local_master
             && same_options
-            && theirs.sequence == expected
+            && received.sequence == expected
     }
 
-    /// Notes which of our LSAs it has, and continues or ends the exchange.
-    fn compare(
+    /// Queues requests for the self-originated LSAs in `received`, then continues or ends the
+    /// exchange.
+    fn advance_exchange(
         &mut self,
         now: Instant,
-        here: Here,
-        theirs: &Description,
+        local: LocalParams,
+        received: &DatabaseDescription,
         database: &Database,
     ) -> Vec<Body<'static>> {
-        let ours = theirs.headers.iter().filter(|h| h.key.advertiser == here.router_id);
-        for header in ours.filter(|header| database.lacks(header)) {
-            if self.requests.len() < MAX_OLD_LSAS {
-                self.requests.insert(header.key);
+        let self_originated =
+            received.lsa_headers.iter().filter(|h| h.key.advertising_router == local.router_id);
+        for header in self_originated.filter(|header| database.should_request(header)) {
+            if self.request_list.len() < MAX_ADOPTED_LSAS {
+                self.request_list.insert(header.key);
             }
         }
-        let they_have_more = theirs.flags & MORE != 0;
-        let mut answers = Vec::new();
-        if self.leads {
-            let we_had_more = self.sent.as_ref().is_none_or(|sent| sent.flags & MORE != 0);
+        let they_have_more = received.flags & DD_MORE != 0;
+        let mut responses = Vec::new();
+        if self.is_local_master {
+            let we_had_more =
+                self.last_sent_description.as_ref().is_none_or(|sent| sent.flags & DD_MORE != 0);
             if !we_had_more && !they_have_more {
-                return self.load(now, here).into_iter().collect();
+                return self.request_missing_lsas(now, local).into_iter().collect();
             }
-            self.sequence = self.sequence.wrapping_add(1);
-            answers.push(self.describe(now, here, MASTER));
+            self.dd_sequence = self.dd_sequence.wrapping_add(1);
+            responses.push(self.next_description(now, local, DD_MASTER));
         } else {
-            self.sequence = theirs.sequence;
-            answers.push(self.describe(now, here, 0));
-            if self.summary.is_empty() && !they_have_more {
-                answers.extend(self.load(now, here));
+            self.dd_sequence = received.sequence;
+            responses.push(self.next_description(now, local, 0));
+            if self.summary_list.is_empty() && !they_have_more {
+                responses.extend(self.request_missing_lsas(now, local));
             }
         }
-        answers
+        responses
     }
 
-    /// Asks for what is still missing; without anything missing the neighbour is Full.
-    fn load(&mut self, now: Instant, here: Here) -> Option<Body<'static>> {
-        let fits = room(here.mtu) / 12;
-        let keys: Vec<LsaKey> = self.requests.iter().take(fits).copied().collect();
-        self.asked = keys.last().copied();
-        self.again = self.asked.map(|_| now + RETRANSMIT);
+    /// Enters Loading, or Full if the request list is empty.
+    fn request_missing_lsas(&mut self, now: Instant, local: LocalParams) -> Option<Body<'static>> {
+        let capacity = max_body_len(local.mtu) / 12;
+        let keys: Vec<LsaKey> = self.request_list.iter().take(capacity).copied().collect();
+        self.last_requested = keys.last().copied();
+        self.retransmit_at = self.last_requested.map(|_| now + RETRANSMIT_INTERVAL);
         let state = if keys.is_empty() { NeighbourState::Full } else { NeighbourState::Loading };
-        self.enter(now, state);
+        self.set_state(now, state);
         (!keys.is_empty()).then_some(Body::Request(keys))
     }
 
-    /// It has sent LSAs of ours. Returns the next request once the last one is answered.
-    pub(crate) fn sent_ours(
+    /// Returns the next Link State Request once the previous one is fully answered.
+    pub(crate) fn handle_received_lsas(
         &mut self,
         now: Instant,
-        here: Here,
+        local: LocalParams,
         keys: impl Iterator<Item = LsaKey>,
     ) -> Option<Body<'static>> {
         for key in keys {
-            self.requests.remove(&key);
+            self.request_list.remove(&key);
         }
-        let answered = self.requests.first().copied() > self.asked || self.requests.is_empty();
-        (self.state == NeighbourState::Loading && answered).then(|| self.load(now, here)).flatten()
+        let answered = self.request_list.first().copied() > self.last_requested
+            || self.request_list.is_empty();
+        (self.state == NeighbourState::Loading && answered)
+            .then(|| self.request_missing_lsas(now, local))
+            .flatten()
     }
 
-    /// When [`Neighbour::repeat`] or the dead timer is due.
-    pub(crate) fn deadline(&self) -> Instant {
-        self.again.map_or(self.dead_at, |again| again.min(self.dead_at))
+    pub(crate) fn next_deadline(&self) -> Instant {
+        self.retransmit_at.map_or(self.dead_at, |again| again.min(self.dead_at))
     }
 
-    /// What was not answered for too long, again.
-    pub(crate) fn repeat(&mut self, now: Instant, here: Here) -> Option<Body<'static>> {
-        if self.again.is_none_or(|at| now < at) {
+    pub(crate) fn poll_retransmission(
+        &mut self,
+        now: Instant,
+        local: LocalParams,
+    ) -> Option<Body<'static>> {
+        if self.retransmit_at.is_none_or(|at| now < at) {
             return None;
         }
         if self.state == NeighbourState::Loading {
-            return self.load(now, here);
+            return self.request_missing_lsas(now, local);
         }
-        self.again = Some(now + RETRANSMIT);
-        self.sent.clone().map(Body::Description)
+        self.retransmit_at = Some(now + RETRANSMIT_INTERVAL);
+        self.last_sent_description.clone().map(Body::Description)
     }
 }

@@ -1,149 +1,168 @@
-//! Fuzz targets: the decoders, and the speaker among neighbours that say anything in any order.
+//! Fuzz targets for the decoders, and for the speaker with arbitrary packets in arbitrary order.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use tierce_ospf::speaker::{Effect, Input, Link};
+use tierce_ospf::speaker::{Effect, Input, LinkInfo};
 use tierce_ospf::wire::lsa::{self, Lsa, LsaHeader, LsaKey};
-use tierce_ospf::wire::{Body, Description, Header, Hello, OPTION_E, auth};
+use tierce_ospf::wire::{Body, DatabaseDescription, Header, Hello, OPTION_E, auth};
 use tierce_ospf::{
     Algorithm, InterfaceState, Ipv4Net, Key, Metric, NetworkKind, OspfConfig, OspfTerm, Speaker,
     limits,
 };
 use tierce_tests::fuzz;
-use tierce_tests::memory::peak;
+use tierce_tests::memory::measure_peak_heap;
 
-const US: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
-const HERE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 5);
+const LOCAL_ID: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
+const LOCAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 5);
 const AREA: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
-/// What a speaker holds in the scripts below, with what a packet needs while it is read. They know
-/// 88 LSAs of 40 octets and five neighbours.
-const MOST: usize = 64 << 10;
+/// Covers the speaker's state and the packet being decoded. Scripts generate at most 88 distinct
+/// LSAs of 40 octets, and five neighbours.
+const MAX_SPEAKER_HEAP_BYTES: usize = 64 << 10;
 
-fn an_lsa(kind: u8, host: u8, advertiser: Ipv4Addr, sequence: i32) -> Lsa<'static> {
-    let key = LsaKey { kind, id: Ipv4Addr::new(192, 0, 2, host), advertiser };
-    let body = lsa::external_body(Ipv4Net::from(key.id), Metric(7), 0);
+fn build_lsa(kind: u8, host: u8, advertiser: Ipv4Addr, sequence: i32) -> Lsa<'static> {
+    let key = LsaKey {
+        ls_type: kind,
+        link_state_id: Ipv4Addr::new(192, 0, 2, host),
+        advertising_router: advertiser,
+    };
+    let body = lsa::encode_external_body(Ipv4Net::from(key.link_state_id), Metric(7), 0);
     Lsa::new(key, OPTION_E, sequence, &body)
 }
 
-fn hello(neighbours: Vec<Ipv4Addr>, dr: Ipv4Addr) -> Body<'static> {
+fn build_hello(neighbours: Vec<Ipv4Addr>, dr: Ipv4Addr) -> Body<'static> {
     let mask = Ipv4Addr::new(255, 255, 255, 0);
     let (bdr, priority) = (Ipv4Addr::UNSPECIFIED, 1);
     Body::Hello(Hello {
         mask,
-        interval: 10,
+        hello_interval: 10,
         options: OPTION_E,
         priority,
-        dead: 40,
+        dead_interval: 40,
         dr,
         bdr,
         neighbours,
     })
 }
 
-fn samples(keys: &[Key]) -> Vec<Vec<u8>> {
-    let lsas = vec![an_lsa(5, 10, US, lsa::FIRST), an_lsa(1, 9, HERE, 7)];
+fn sample_packets(keys: &[Key]) -> Vec<Vec<u8>> {
+    let lsas =
+        vec![build_lsa(5, 10, LOCAL_ID, lsa::INITIAL_SEQUENCE), build_lsa(1, 9, LOCAL_ADDRESS, 7)];
     let headers: Vec<LsaHeader> = lsas.iter().map(Lsa::header).collect();
     let requests = headers.iter().map(|header| header.key).collect();
-    let description =
-        Description { mtu: 1_500, options: 2, flags: 7, sequence: 1, headers: headers.clone() };
+    let description = DatabaseDescription {
+        mtu: 1_500,
+        options: 2,
+        flags: 7,
+        sequence: 1,
+        lsa_headers: headers.clone(),
+    };
     let bodies = [
-        hello(vec![US, HERE], HERE),
+        build_hello(vec![LOCAL_ID, LOCAL_ADDRESS], LOCAL_ADDRESS),
         Body::Description(description),
         Body::Request(requests),
         Body::Update(lsas),
         Body::Ack(headers),
     ];
-    bodies.iter().map(|body| body.encode(HERE, AREA, keys, 9)).collect()
+    bodies.iter().map(|body| body.encode(LOCAL_ADDRESS, AREA, keys, 9)).collect()
 }
 
 #[test]
-fn no_octets_make_a_decoder_panic_and_what_is_read_is_written_the_same() {
+fn decoders_never_panic_and_decoded_packets_round_trip() {
     let keys = vec![Key::new(1, Algorithm::Md5, b"secret").unwrap()];
-    let samples = [samples(&[]), samples(&keys)].concat();
+    let samples = [sample_packets(&[]), sample_packets(&keys)].concat();
     bolero::check!().for_each(|bytes: &[u8]| {
-        for octets in fuzz::inputs(&samples, bytes) {
+        for octets in fuzz::raw_and_mutated(&samples, bytes) {
             let Ok(header) = Header::decode(&octets) else { continue };
             let _ = auth::verify(&header, &octets, &[]);
             let _ = auth::verify(&header, &octets, &keys);
-            let (body, held) = peak(|| Body::decode(&header, &octets));
+            let (body, peak_bytes) = measure_peak_heap(|| Body::decode(&header, &octets));
             // An LSA's header takes more room in memory than on the wire, and vectors double.
-            assert!(held <= 16 * octets.len() + 4_096, "{held} for {}", octets.len());
+            assert!(peak_bytes <= 16 * octets.len() + 4_096, "{peak_bytes} for {}", octets.len());
             let Ok(body) = body else { continue };
             if let Body::Update(lsas) = &body {
-                // Whether it is true does not matter; that it can be asked does.
-                let _ = lsas.iter().filter(|lsa| lsa.is_intact()).count();
+                // The result is irrelevant; the check only must not panic.
+                let _ = lsas.iter().filter(|lsa| lsa.has_valid_checksum()).count();
             }
-            let again = body.encode(header.router_id, header.area, &[], 0);
-            assert_eq!(Body::decode(&Header::decode(&again).unwrap(), &again), Ok(body));
+            let reencoded = body.encode(header.router_id, header.area, &[], 0);
+            assert_eq!(Body::decode(&Header::decode(&reencoded).unwrap(), &reencoded), Ok(body));
         }
     });
 }
 
-/// A script of the fuzzer, and what it has to know to come far.
-struct Script<'a> {
-    rest: &'a [u8],
-    /// Number and flags of the speaker's last description.
-    described: (u32, u8),
-    /// Headers of the LSAs that it sent.
-    sent: Vec<LsaHeader>,
+/// Turns fuzzer bytes into packets. Tracks the speaker's output, so that the packets can reach
+/// later protocol states.
+struct FuzzScript<'a> {
+    remaining: &'a [u8],
+    /// The sequence number and the flags that the speaker sent.
+    last_description: (u32, u8),
+    sent_lsa_headers: Vec<LsaHeader>,
 }
 
-impl Script<'_> {
-    fn next(&mut self) -> u8 {
-        let (first, rest) = self.rest.split_first().unwrap_or((&0, &[]));
-        self.rest = rest;
+impl FuzzScript<'_> {
+    fn next_byte(&mut self) -> u8 {
+        let (first, rest) = self.remaining.split_first().unwrap_or((&0, &[]));
+        self.remaining = rest;
         *first
     }
 
-    fn lsas(&mut self) -> Vec<Lsa<'static>> {
-        let count = self.next() % 4;
-        let mut one = || {
-            let (kind, host, whose, number) = (self.next(), self.next(), self.next(), self.next());
-            let advertiser = if whose < 200 { US } else { HERE };
+    fn next_lsas(&mut self) -> Vec<Lsa<'static>> {
+        let count = self.next_byte() % 4;
+        let mut next_lsa = || {
+            let (kind, host, origin, number) =
+                (self.next_byte(), self.next_byte(), self.next_byte(), self.next_byte());
+            let advertiser = if origin < 200 { LOCAL_ID } else { LOCAL_ADDRESS };
             let sequence = match number % 4 {
-                0 => lsa::FIRST + i32::from(number),
-                1 => lsa::LAST,
+                0 => lsa::INITIAL_SEQUENCE + i32::from(number),
+                1 => lsa::MAX_SEQUENCE,
                 _ => i32::from(number),
             };
-            let lsa = an_lsa(1 + kind % 11, host % 8, advertiser, sequence);
-            if number > 240 { lsa.aged(3_600) } else { lsa }
+            let lsa = build_lsa(1 + kind % 11, host % 8, advertiser, sequence);
+            if number > 240 { lsa.with_age(3_600) } else { lsa }
         };
-        (0..count).map(|_| one()).collect()
+        (0..count).map(|_| next_lsa()).collect()
     }
 
-    /// A packet that gets through all checks that hold for every kind.
-    fn body(&mut self, from: Ipv4Addr) -> Body<'static> {
-        match self.next() % 6 {
+    /// The body is well-formed, so that it reaches the handler of its type.
+    fn next_body(&mut self, from: Ipv4Addr) -> Body<'static> {
+        match self.next_byte() % 6 {
             0 => {
-                let heard = if self.next() < 200 { vec![US] } else { vec![] };
-                hello(heard, if self.next() < 128 { from } else { AREA })
+                let neighbours = if self.next_byte() < 200 { vec![LOCAL_ID] } else { vec![] };
+                build_hello(neighbours, if self.next_byte() < 128 { from } else { AREA })
             }
             1 => {
-                let (sequence, flags) = self.described;
-                let sequence = sequence.wrapping_add(u32::from(self.next() % 3));
-                // Mostly the other role than the speaker's, as a router would take it.
-                let flags = if self.next() < 200 { (flags & 1) ^ 1 } else { self.next() % 8 };
-                let headers = self.lsas().iter().map(Lsa::header).collect();
-                let mtu = if self.next() < 240 { 1_500 } else { 9_000 };
-                Body::Description(Description { mtu, options: 2, flags, sequence, headers })
+                let (sequence, flags) = self.last_description;
+                let sequence = sequence.wrapping_add(u32::from(self.next_byte() % 3));
+                // Usually take the role opposite to the speaker's (master or slave), as a real
+                // router would.
+                let flags =
+                    if self.next_byte() < 200 { (flags & 1) ^ 1 } else { self.next_byte() % 8 };
+                let headers = self.next_lsas().iter().map(Lsa::header).collect();
+                let mtu = if self.next_byte() < 240 { 1_500 } else { 9_000 };
+                Body::Description(DatabaseDescription {
+                    mtu,
+                    options: 2,
+                    flags,
+                    sequence,
+                    lsa_headers: headers,
+                })
             }
-            2 => Body::Description(Description {
+            2 => Body::Description(DatabaseDescription {
                 mtu: 1_500,
                 options: 2,
                 flags: 7,
-                sequence: self.next().into(),
-                headers: vec![],
+                sequence: self.next_byte().into(),
+                lsa_headers: vec![],
             }),
-            3 => Body::Request(self.lsas().iter().map(|lsa| lsa.header().key).collect()),
-            4 => Body::Update(self.lsas()),
-            _ => Body::Ack(self.sent.iter().rev().take(8).copied().collect()),
+            3 => Body::Request(self.next_lsas().iter().map(|lsa| lsa.header().key).collect()),
+            4 => Body::Update(self.next_lsas()),
+            _ => Body::Ack(self.sent_lsa_headers.iter().rev().take(8).copied().collect()),
         }
     }
 
-    /// What the speaker wants done has to be sane, whatever it was told.
-    fn look(&mut self, speaker: &mut Speaker) {
+    /// Asserts that the speaker sends a bounded number of valid packets, each within the MTU.
+    fn drain_and_check_effects(&mut self, speaker: &mut Speaker) {
         let mut effects = 0;
         while let Some(effect) = speaker.poll_effect() {
             effects += 1;
@@ -152,65 +171,71 @@ impl Script<'_> {
             assert!(octets.len() <= 1_480);
             let header = Header::decode(&octets).unwrap();
             match Body::decode(&header, &octets).unwrap() {
-                Body::Description(ours) => self.described = (ours.sequence, ours.flags),
-                Body::Update(lsas) => self.sent.extend(lsas.iter().map(Lsa::header)),
+                Body::Description(ours) => self.last_description = (ours.sequence, ours.flags),
+                Body::Update(lsas) => self.sent_lsa_headers.extend(lsas.iter().map(Lsa::header)),
                 _ => {}
             }
         }
-        let surplus = self.sent.len().saturating_sub(8);
-        self.sent.drain(..surplus);
+        let surplus = self.sent_lsa_headers.len().saturating_sub(8);
+        self.sent_lsa_headers.drain(..surplus);
     }
 }
 
-/// A router with a higher id than ours becomes a neighbour as it should: random octets hardly ever
-/// get that far, and what comes after is the interesting part.
-fn attach(speaker: &mut Speaker, now: Instant) {
+/// Brings a router with a higher id to Full, a state that random input hardly ever reaches.
+fn establish_adjacency(speaker: &mut Speaker, now: Instant) {
     let [id, from] = [[10, 0, 0, 7], [198, 51, 100, 7]].map(Ipv4Addr::from);
     let describe = |flags, sequence| {
-        Body::Description(Description { mtu: 1_500, options: 2, flags, sequence, headers: vec![] })
+        Body::Description(DatabaseDescription {
+            mtu: 1_500,
+            options: 2,
+            flags,
+            sequence,
+            lsa_headers: vec![],
+        })
     };
-    for body in [hello(vec![US], from), describe(7, 50), describe(1, 51)] {
+    for body in [build_hello(vec![LOCAL_ID], from), describe(7, 50), describe(1, 51)] {
         let octets = body.encode(id, AREA, &[], 0);
         speaker.step(now, Input::Received { from, octets: &octets });
     }
-    assert_eq!(speaker.interface(), InterfaceState::Attached);
+    assert_eq!(speaker.interface_state(), InterfaceState::Attached);
 }
 
 #[test]
-fn no_neighbours_make_the_speaker_panic_grow_or_spin() {
-    let samples = samples(&[]);
+fn arbitrary_packets_cause_no_panic_memory_growth_or_busy_loop() {
+    let samples = sample_packets(&[]);
     bolero::check!().with_max_len(4_096).for_each(|bytes: &[u8]| {
-        // Scripts of the ordinary run are short: each is played again and again from its next
-        // octet, where it says something else.
+        // Inputs are short in a normal test run. Replaying them from eight offsets yields more
+        // distinct actions.
         let script: Vec<u8> = (0..8).flat_map(|n| bytes.iter().skip(n)).copied().collect();
-        let mut script = Script { rest: &script, described: (0, 0), sent: vec![] };
+        let mut script =
+            FuzzScript { remaining: &script, last_description: (0, 0), sent_lsa_headers: vec![] };
         let mut now = Instant::now();
-        let mut config = OspfConfig::new("lab0", US);
-        if script.next() < 128 {
-            config.network = NetworkKind::Broadcast;
+        let mut config = OspfConfig::new("lab0", LOCAL_ID);
+        if script.next_byte() < 128 {
+            config.network_kind = NetworkKind::Broadcast;
         }
         let prefix = Ipv4Net::from(Ipv4Addr::new(192, 0, 2, 3));
-        let link = Link { address: Ipv4Net::new(HERE, 24).unwrap(), mtu: 1_500 };
+        let link = LinkInfo { address: Ipv4Net::new(LOCAL_ADDRESS, 24).unwrap(), mtu: 1_500 };
         let play = || {
             let mut speaker = Speaker::new(config.clone(), now, 1).unwrap();
             speaker.step(now, Input::LinkUp(link));
-            attach(&mut speaker, now);
-            while !script.rest.is_empty() {
+            establish_adjacency(&mut speaker, now);
+            while !script.remaining.is_empty() {
                 // Routers with lower and higher ids than ours, each at its own address.
-                let host = 3 + script.next() % 5;
+                let host = 3 + script.next_byte() % 5;
                 let [id, from] = [[10, 0, 0, host], [198, 51, 100, host]].map(Ipv4Addr::from);
-                match script.next() {
+                match script.next_byte() {
                     0..180 => {
-                        let octets = script.body(from).encode(id, AREA, &[], 0);
+                        let octets = script.next_body(from).encode(id, AREA, &[], 0);
                         speaker.step(now, Input::Received { from, octets: &octets });
                     }
                     180..200 => {
-                        let octets = fuzz::damaged(&samples, script.rest);
+                        let octets = fuzz::mutate_sample(&samples, script.remaining);
                         speaker.step(now, Input::Received { from, octets: &octets });
                     }
                     200..215 => {
-                        let term = OspfTerm(script.next().into());
-                        let metric = config.metric(prefix, term).unwrap();
+                        let term = OspfTerm(script.next_byte().into());
+                        let metric = config.metric_for_term(prefix, term).unwrap();
                         speaker.step(now, Input::Announce { prefix, term, metric });
                     }
                     215..225 => speaker.step(now, Input::Withdraw { prefix }),
@@ -221,32 +246,32 @@ fn no_neighbours_make_the_speaker_panic_grow_or_spin() {
                         now = speaker.poll_deadline().unwrap_or(now + Duration::from_secs(1));
                         speaker.step(now, Input::Tick);
                         let next = speaker.poll_deadline();
-                        assert!(next.is_none_or(|next| next > now), "it would spin");
+                        assert!(next.is_none_or(|next| next > now), "the deadline did not advance");
                     }
                 }
-                script.look(&mut speaker);
+                script.drain_and_check_effects(&mut speaker);
             }
         };
-        let ((), held) = peak(play);
-        assert!(held < MOST, "{held} bytes");
+        let ((), peak_bytes) = measure_peak_heap(play);
+        assert!(peak_bytes < MAX_SPEAKER_HEAP_BYTES, "{peak_bytes} bytes");
     });
 }
 
 #[test]
-fn who_invents_routers_and_old_lsas_without_end_fills_no_memory() {
+fn flood_of_fake_routers_and_stale_lsas_uses_bounded_memory() {
     let now = Instant::now();
-    let mut config = OspfConfig::new("lab0", US);
-    config.network = NetworkKind::Broadcast;
+    let mut config = OspfConfig::new("lab0", LOCAL_ID);
+    config.network_kind = NetworkKind::Broadcast;
     let mut speaker = Speaker::new(config, now, 1).unwrap();
-    let address = Ipv4Net::new(HERE, 16).unwrap();
-    speaker.step(now, Input::LinkUp(Link { address, mtu: 1_500 }));
+    let address = Ipv4Net::new(LOCAL_ADDRESS, 16).unwrap();
+    speaker.step(now, Input::LinkUp(LinkInfo { address, mtu: 1_500 }));
     let flood = || {
         for n in 0..5_000_u16 {
             let [high, low] = n.to_be_bytes();
-            // Each is heard as a neighbour, then with a mismatch.
+            // Each router sends a valid hello, and then one with the wrong netmask.
             let [id, from] = [[10, 9, high, low], [198, 51, high, low]].map(Ipv4Addr::from);
             for mask in [[255, 255, 0, 0], [255, 255, 255, 0]] {
-                let Body::Hello(hello) = hello(vec![US], AREA) else { unreachable!() };
+                let Body::Hello(hello) = build_hello(vec![LOCAL_ID], AREA) else { unreachable!() };
                 let body = Body::Hello(Hello { mask: mask.into(), ..hello });
                 let octets = body.encode(id, AREA, &[], 0);
                 speaker.step(now, Input::Received { from, octets: &octets });
@@ -254,27 +279,31 @@ fn who_invents_routers_and_old_lsas_without_end_fills_no_memory() {
             while speaker.poll_effect().is_some() {}
         }
         assert_eq!(speaker.neighbours().len(), limits::MAX_NEIGHBOURS);
-        assert_eq!(speaker.findings().len(), limits::MAX_FINDINGS);
+        assert_eq!(speaker.anomalies().len(), limits::MAX_ANOMALIES);
     };
-    let ((), held) = peak(flood);
-    assert!(held < 256 << 10, "{held} bytes for neighbours and findings");
+    let ((), peak_bytes) = measure_peak_heap(flood);
+    assert!(peak_bytes < 256 << 10, "{peak_bytes} bytes for neighbours and findings");
 
-    let mut speaker = Speaker::new(OspfConfig::new("lab0", US), now, 1).unwrap();
-    speaker.step(now, Input::LinkUp(Link { address, mtu: 1_500 }));
-    attach(&mut speaker, now);
+    let mut speaker = Speaker::new(OspfConfig::new("lab0", LOCAL_ID), now, 1).unwrap();
+    speaker.step(now, Input::LinkUp(LinkInfo { address, mtu: 1_500 }));
+    establish_adjacency(&mut speaker, now);
     let flood = || {
         for n in 0..5_000_u16 {
             let [high, low] = n.to_be_bytes();
-            let key = LsaKey { kind: 11, id: [1, 2, high, low].into(), advertiser: US };
-            let lsa = Lsa::new(key, OPTION_E, 7, &[0; limits::MAX_OLD_LSA - 20]);
+            let key = LsaKey {
+                ls_type: 11,
+                link_state_id: [1, 2, high, low].into(),
+                advertising_router: LOCAL_ID,
+            };
+            let lsa = Lsa::new(key, OPTION_E, 7, &[0; limits::MAX_ADOPTED_LSA_BYTES - 20]);
             let octets = Body::Update(vec![lsa]).encode([10, 0, 0, 7].into(), AREA, &[], 0);
             let from = [198, 51, 100, 7].into();
             speaker.step(now, Input::Received { from, octets: &octets });
             while speaker.poll_effect().is_some() {}
         }
     };
-    let ((), held) = peak(flood);
-    let most = limits::MAX_OLD_LSAS * (limits::MAX_OLD_LSA + 512) + (64 << 10);
-    assert!(held < most, "{held} bytes for old LSAs");
-    assert!(held > most / 2, "only {held} bytes: the flood did not arrive");
+    let ((), peak_bytes) = measure_peak_heap(flood);
+    let max_bytes = limits::MAX_ADOPTED_LSAS * (limits::MAX_ADOPTED_LSA_BYTES + 512) + (64 << 10);
+    assert!(peak_bytes < max_bytes, "{peak_bytes} bytes for old LSAs");
+    assert!(peak_bytes > max_bytes / 2, "only {peak_bytes} bytes: the flood did not arrive");
 }

@@ -1,4 +1,4 @@
-//! The speaker among real routers, without permission, and among hostile neighbours.
+//! Integration tests of the speaker: real routers, missing privileges and hostile neighbours.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod hostile;
@@ -6,8 +6,8 @@ mod lab;
 mod permission;
 mod routers;
 
-use tierce_tests::memory::Counting;
+use tierce_tests::memory::CountingAllocator;
 
-/// For the tests that bound what a decoder takes.
+/// Lets tests measure peak heap usage.
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;

@@ -1,4 +1,4 @@
-//! This test has its own program, because it drops root for the whole process.
+//! This test needs its own process, because it drops root privileges for all threads.
 
 use std::net::Ipv4Addr;
 
@@ -6,13 +6,13 @@ use nix::unistd::{Uid, setuid};
 use tierce_ospf::{OspfConfig, OspfError, Speaker};
 
 #[tokio::test]
-async fn without_cap_net_raw_the_error_names_it() {
+async fn spawn_reports_missing_cap_net_raw_and_missing_interface() {
     if Uid::effective().is_root() {
         setuid(Uid::from_raw(65_534)).unwrap();
     }
-    let refused = Speaker::spawn(OspfConfig::new("lo", Ipv4Addr::new(10, 0, 0, 1))).unwrap_err();
-    assert_eq!(refused, OspfError::NotPermitted);
-    assert!(refused.to_string().contains("CAP_NET_RAW"));
-    let refused = Speaker::spawn(OspfConfig::new("nowhere9", Ipv4Addr::new(10, 0, 0, 1)));
-    assert!(refused.unwrap_err().to_string().contains("no such interface"));
+    let error = Speaker::spawn(OspfConfig::new("lo", Ipv4Addr::new(10, 0, 0, 1))).unwrap_err();
+    assert_eq!(error, OspfError::NotPermitted);
+    assert!(error.to_string().contains("CAP_NET_RAW"));
+    let error = Speaker::spawn(OspfConfig::new("nowhere9", Ipv4Addr::new(10, 0, 0, 1)));
+    assert!(error.unwrap_err().to_string().contains("no such interface"));
 }

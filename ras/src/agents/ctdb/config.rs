@@ -7,71 +7,74 @@ use std::path::Path;
 
 use tierce_sys::fs::AtomicWrite;
 
-use crate::call::{Code, Failure, Result};
-use crate::files::cannot;
+use crate::call::{Failure, OcfCode, Result};
+use crate::files::io_failure;
 
 /// A missing file is an empty one, as it is for CTDB. Each byte becomes one character, so that
 /// comments in any encoding survive.
-fn read(path: &Path) -> Result<String> {
+fn read_latin1(path: &Path) -> Result<String> {
     match fs::read(path).map(|bytes| bytes.into_iter().map(char::from).collect()) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        text => text.map_err(|error| cannot(path, &error)),
+        text => text.map_err(|error| io_failure(path, &error)),
     }
 }
 
-/// The addresses with which the lines of a file begin.
-pub(super) fn addresses(path: &Path) -> Result<Vec<IpAddr>> {
-    let text = read(path)?;
-    let words = text.lines().filter_map(|line| line.split_whitespace().next());
-    let address = |word: &str| {
-        word.split('/').next().unwrap_or(word).parse().map_err(|_| {
-            let why = format!("{}: {word:?} is not an address; correct it", path.display());
-            Failure::new(Code::NotInstalled, why)
+/// Parses the first field of each line. Comments and prefix lengths are ignored.
+pub(super) fn read_addresses(path: &Path) -> Result<Vec<IpAddr>> {
+    let text = read_latin1(path)?;
+    let fields = text.lines().filter_map(|line| line.split_whitespace().next());
+    let address = |field: &str| {
+        field.split('/').next().unwrap_or(field).parse().map_err(|_| {
+            let reason = format!("{}: {field:?} is not an address; correct it", path.display());
+            Failure::new(OcfCode::NotInstalled, reason)
         })
     };
-    words.filter(|word| !word.starts_with('#')).map(address).collect()
+    fields.filter(|field| !field.starts_with('#')).map(address).collect()
 }
 
-/// The public addresses. A node's own address is refused, because the gate would cut the node off.
-pub(super) fn pool(folder: &Path) -> Result<Vec<IpAddr>> {
-    let path = folder.join("public_addresses");
-    let (pool, nodes) = (addresses(&path)?, addresses(&folder.join("nodes"))?);
-    if let Some(own) = pool.iter().find(|it| nodes.contains(it) || it.is_loopback()) {
-        let why = format!("{}: {own} is a node's own address; remove it", path.display());
-        return Err(Failure::new(Code::NotInstalled, why));
+/// Rejects a node's own address, because the gate would cut the node off.
+pub(super) fn read_public_addresses(dir: &Path) -> Result<Vec<IpAddr>> {
+    let path = dir.join("public_addresses");
+    let (pool, nodes) = (read_addresses(&path)?, read_addresses(&dir.join("nodes"))?);
+    if let Some(node_address) =
+        pool.iter().find(|address| nodes.contains(address) || address.is_loopback())
+    {
+        let reason =
+            format!("{}: {node_address} is a node's own address; remove it", path.display());
+        return Err(Failure::new(OcfCode::NotInstalled, reason));
     }
     Ok(pool)
 }
 
-/// Sets keys by these lines, and leaves the rest of the file as it is.
-pub(super) fn set(path: &Path, section: Option<&str>, lines: &[String]) -> Result<()> {
-    let old = read(path)?;
-    let new = lines.iter().fold(old.clone(), |text, line| with(&text, section, line));
+/// Each of `lines` has the form `key = value`. The rest of the file is preserved.
+pub(super) fn update_settings(path: &Path, section: Option<&str>, lines: &[String]) -> Result<()> {
+    let old = read_latin1(path)?;
+    let new = lines.iter().fold(old.clone(), |text, line| upsert_setting(&text, section, line));
     let write = || {
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let bytes: Vec<_> = new.chars().map(|c| c as u8).collect();
         AtomicWrite::durable().keep_permissions().write(&path, bytes)
     };
-    if new == old { Ok(()) } else { write().map_err(|error| cannot(path, &error)) }
+    if new == old { Ok(()) } else { write().map_err(|error| io_failure(path, &error)) }
 }
 
-fn key(line: &str) -> String {
+fn normalized_key(line: &str) -> String {
     let key = line.split('=').next().unwrap_or(line).split_whitespace().collect::<String>();
     // CTDB still accepts the lock's old name.
     key.to_ascii_lowercase().replace("recoverylock", "clusterlock")
 }
 
-fn with(text: &str, section: Option<&str>, new: &str) -> String {
+fn upsert_setting(text: &str, section: Option<&str>, setting: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     let mut found = false;
     // No two sections of CTDB share the name of one of our keys.
-    for line in lines.iter_mut().filter(|line| key(line) == key(new)) {
-        (*line, found) = (new, true);
+    for line in lines.iter_mut().filter(|line| normalized_key(line) == normalized_key(setting)) {
+        (*line, found) = (setting, true);
     }
     if !found {
         match lines.iter().position(|line| Some(line.trim()) == section) {
-            Some(at) => lines.insert(at + 1, new),
-            None => lines.extend(section.into_iter().chain([new])),
+            Some(index) => lines.insert(index + 1, setting),
+            None => lines.extend(section.into_iter().chain([setting])),
         }
     }
     lines.join("\n") + "\n"
@@ -84,28 +87,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_address_of_a_node_is_never_gated_or_removed() {
+    fn node_and_loopback_addresses_are_rejected_as_public() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("nodes"), "# 10.0.0.2\n10.0.0.1\n").unwrap();
-        for (address, fits) in [("10.0.0.2", true), ("10.0.0.1", false), ("::1", false)] {
+        for (address, is_accepted) in [("10.0.0.2", true), ("10.0.0.1", false), ("::1", false)] {
             fs::write(dir.path().join("public_addresses"), format!("{address}/24 eth0")).unwrap();
-            assert_eq!(pool(dir.path()).is_ok(), fits, "{address}");
+            assert_eq!(read_public_addresses(dir.path()).is_ok(), is_accepted, "{address}");
         }
     }
 
     #[test]
-    fn a_file_keeps_its_owner_and_its_comments_in_any_encoding() {
+    fn update_preserves_owner_and_non_utf8_comments() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, b"# B\xfcro B\xc3\xbcro\n").unwrap();
         let _ = fchown(&file, Some(1), None); // only root can
         let owner = fs::metadata(&file).unwrap().uid();
-        set(file.path(), None, &["A=1".to_owned()]).unwrap();
+        update_settings(file.path(), None, &["A=1".to_owned()]).unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"# B\xfcro B\xc3\xbcro\nA=1\n");
         assert_eq!(fs::metadata(&file).unwrap().uid(), owner);
     }
 
     #[test]
-    fn only_the_own_key_changes() {
+    fn upsert_changes_only_the_given_key() {
         for (old, new) in [
             ("", "[cluster]\n@\n"),
             ("[cluster]\n# cluster lock = x\n[b]\n", "[cluster]\n@\n# cluster lock = x\n[b]\n"),
@@ -113,9 +116,9 @@ mod tests {
         ] {
             let (line, section) = ("\tcluster lock = !h", Some("[cluster]"));
             let new = new.replace('@', line);
-            assert_eq!(with(old, section, line), new);
-            assert_eq!(with(&new, section, line), new);
+            assert_eq!(upsert_setting(old, section, line), new);
+            assert_eq!(upsert_setting(&new, section, line), new);
         }
-        assert_eq!(with("A=1\nAB=1", None, "A=2"), "A=2\nAB=1\n");
+        assert_eq!(upsert_setting("A=1\nAB=1", None, "A=2"), "A=2\nAB=1\n");
     }
 }

@@ -1,4 +1,4 @@
-//! One CTDB on this node: what the agent's actions and its keeper both do with it.
+//! Operations on the local CTDB instance that the agent's actions and the keeper share.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -6,101 +6,105 @@ use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
-use tierce_gate::vip::Vip;
-use tierce_gate::{Deadline, Gate, Intents};
-use tierce_lock::wire::{self, HELPER, Name, Standing};
+use tierce_gate::vip::VipManager;
+use tierce_gate::{Deadline, Gate, IntentStore};
+use tierce_lock::wire::{self, CTDB_HELPER_NAME, LockName, LockStatus};
 use tokio::time::{Instant, sleep};
 
-use super::client::Node;
+use super::client::LockClient;
 use super::config;
-use super::family::Family;
-use crate::call::{Call, Code, Failure, Result};
+use super::process_set::ProcessSet;
+use crate::call::{AgentCall, Failure, OcfCode, Result};
 use crate::files;
-use crate::limits::{LOOK, MIN_DEAD_TIME, ONE_QUESTION};
+use crate::limits::{KEEPER_REQUEST_TIMEOUT, MIN_DEAD_TIME, POLL_INTERVAL};
 
-/// The time on `CLOCK_BOOTTIME`.
-pub(super) fn now() -> Duration {
+pub(super) fn boottime_now() -> Duration {
     Duration::from_nanos(Deadline::after(Duration::ZERO).0)
 }
 
-/// Finds a program in `PATH`.
-pub(super) fn program(name: &str) -> Result<PathBuf> {
+pub(super) fn find_in_path(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|it| it.is_file());
-    found.ok_or_else(|| Failure::new(Code::NotInstalled, format!("{name} is missing; install it")))
+    let found = std::env::split_paths(&path)
+        .map(|dir| dir.join(name))
+        .find(|candidate| candidate.is_file());
+    found.ok_or_else(|| {
+        Failure::new(OcfCode::NotInstalled, format!("{name} is missing; install it"))
+    })
 }
 
-/// The settings of one resource.
-pub(super) struct Instance {
-    pub(super) name: Name,
+pub(super) struct CtdbInstance {
+    pub(super) name: LockName,
     pub(super) config_dir: PathBuf,
     pub(super) socket: PathBuf,
     pub(super) smb_conf: PathBuf,
     pub(super) dead_time: Option<Duration>,
 }
 
-impl Instance {
-    pub(super) fn family(&self) -> Result<Family> {
-        Family::of(&self.name.to_string())
+impl CtdbInstance {
+    pub(super) fn process_set(&self) -> Result<ProcessSet> {
+        ProcessSet::for_resource(&self.name.to_string())
     }
 
-    pub(super) async fn node(&self) -> Result<Node> {
+    pub(super) async fn connect_lock_client(&self) -> Result<LockClient> {
         let control = std::env::var_os("TIERCE_SITE_SOCKET").ok_or_else(|| {
-            Failure::new(Code::NotInstalled, "this agent runs only on the nodes of a Tierce site")
+            Failure::new(
+                OcfCode::NotInstalled,
+                "this agent runs only on the nodes of a Tierce site",
+            )
         })?;
-        let path = wire::socket(Path::new(&control));
-        Node::connect(&path).await.map_err(|error| {
+        let path = wire::lock_socket_path(Path::new(&control));
+        LockClient::connect(&path).await.map_err(|error| {
             let path = path.display();
-            Failure::error(format!("the node serves no locks: {path}: {error}; restart the node"))
+            Failure::generic(format!("the node serves no locks: {path}: {error}; restart the node"))
         })
     }
 
-    pub(super) async fn standing(&self) -> Result<Standing> {
-        Ok(self.node().await?.look(&self.name, None).await?)
+    pub(super) async fn query_lock_status(&self) -> Result<LockStatus> {
+        Ok(self.connect_lock_client().await?.query_lock_status(&self.name, None).await?)
     }
 
     /// The ring must replace a dead leader well within this time, or its followers end too.
-    pub(super) async fn dead_time(&self) -> Result<Duration> {
-        let ring = (self.standing().await?.token * 2).as_millis().div_ceil(1000);
-        let least = Duration::from_secs(ring as u64).max(MIN_DEAD_TIME);
+    pub(super) async fn effective_dead_time(&self) -> Result<Duration> {
+        let ring = (self.query_lock_status().await?.token_timeout * 2).as_millis().div_ceil(1000);
+        let min = Duration::from_secs(ring as u64).max(MIN_DEAD_TIME);
         match self.dead_time {
-            Some(time) if time < least => Err(Failure::config(format!(
-                "dead_time is less than twice the ring's token timeout; set {least:?} or more"
+            Some(time) if time < min => Err(Failure::not_configured(format!(
+                "dead_time is less than twice the ring's token timeout; set {min:?} or more"
             ))),
-            time => Ok(time.unwrap_or(least)),
+            time => Ok(time.unwrap_or(min)),
         }
     }
 
-    pub(super) fn configure(&self, dead: Duration) -> Result<()> {
+    pub(super) fn write_config(&self, dead_time: Duration) -> Result<()> {
         let cluster = [
-            // CTDB wants the same text on all nodes, but their folders may differ.
-            format!("\tcluster lock = !/usr/bin/env {HELPER} {}", self.name),
-            format!("\tleader timeout = {}", dead.as_secs() + 1),
+            // CTDB requires the same setting on all nodes, but the helper's directory may differ.
+            format!("\tcluster lock = !/usr/bin/env {CTDB_HELPER_NAME} {}", self.name),
+            format!("\tleader timeout = {}", dead_time.as_secs() + 1),
         ];
-        config::set(&self.config_dir.join("ctdb.conf"), Some("[cluster]"), &cluster)?;
+        config::update_settings(&self.config_dir.join("ctdb.conf"), Some("[cluster]"), &cluster)?;
         let tunables = [
             "KeepaliveInterval=1".to_owned(),
-            format!("KeepaliveLimit={}", dead.as_secs()),
+            format!("KeepaliveLimit={}", dead_time.as_secs()),
             "RerecoveryTimeout=0".to_owned(),
         ];
-        config::set(&self.config_dir.join("ctdb.tunables"), None, &tunables)
+        config::update_settings(&self.config_dir.join("ctdb.tunables"), None, &tunables)
     }
 
-    pub(super) fn pool(&self) -> Result<Vec<IpAddr>> {
-        config::pool(&self.config_dir)
+    pub(super) fn read_public_addresses(&self) -> Result<Vec<IpAddr>> {
+        config::read_public_addresses(&self.config_dir)
     }
 
-    /// Sets the gate up. One process does so at a time, because it takes several steps.
-    pub(super) async fn gate(&self, call: &Call) -> Result<Gate> {
-        let path = call.dir.join("tierce-gate.lock");
-        let lock = files::lock(&path, Instant::now() + ONE_QUESTION).await?;
-        let _lock = lock.ok_or_else(|| Failure::error("another process works on the gate"))?;
-        Ok(Gate::open_recorded(Intents::new(&call.dir))?)
+    /// Holds a file lock meanwhile, because setting up the gate takes several steps.
+    pub(super) async fn connect_gate(&self, call: &AgentCall) -> Result<Gate> {
+        let path = call.state_dir.join("tierce-gate.lock");
+        let lock = files::wait_for_lock(&path, Instant::now() + KEEPER_REQUEST_TIMEOUT).await?;
+        let _lock = lock.ok_or_else(|| Failure::generic("another process holds the gate lock"))?;
+        Ok(Gate::install_with_intents(IntentStore::new(&call.state_dir))?)
     }
 
-    /// Puts new public addresses under the gate and into `pool`, and notes them for the stop.
-    pub(super) fn cover(
-        call: &Call,
+    /// Also appends the new addresses to `pool`, and records them on disk for the stop action.
+    pub(super) fn protect_addresses(
+        call: &AgentCall,
         gate: &mut Gate,
         pool: &mut Vec<IpAddr>,
         new: Vec<IpAddr>,
@@ -110,55 +114,70 @@ impl Instance {
                 gate.protect(address)?;
                 pool.push(address);
                 let lines: Vec<String> = pool.iter().map(ToString::to_string).collect();
-                files::write(&call.file("pool"), &lines.join("\n"))?;
+                files::write_state(&call.state_file("pool"), &lines.join("\n"))?;
             }
         }
         Ok(())
     }
 
-    /// Kills the processes, removes the noted addresses and `pool`, and verifies both.
-    pub(super) async fn end(&self, call: &Call, mut pool: Vec<IpAddr>, by: Instant) -> Result<()> {
-        let mut family = self.family()?;
-        pool.extend(config::addresses(&call.file("pool"))?);
+    /// Kills all processes, and removes the recorded addresses and those in `pool`. Repeats until
+    /// none is left or `deadline` passes.
+    pub(super) async fn kill_and_clean_up(
+        &self,
+        call: &AgentCall,
+        mut pool: Vec<IpAddr>,
+        deadline: Instant,
+    ) -> Result<()> {
+        let mut processes = self.process_set()?;
+        pool.extend(config::read_addresses(&call.state_file("pool"))?);
         loop {
-            let left = match (family.kill()?, remove(&pool)?) {
-                (None, None) => return files::remove(&call.file("pool")),
+            let leftover = match (processes.kill_all()?, remove_addresses(&pool)?) {
+                (None, None) => return files::remove_if_exists(&call.state_file("pool")),
                 (Some(pid), _) => format!("process {pid} does not end"),
                 (_, Some(address)) => format!("{address} cannot be removed"),
             };
-            if Instant::now() >= by {
-                return Err(Failure::error(format!("{left}; this node has to be fenced")));
+            if Instant::now() >= deadline {
+                return Err(Failure::generic(format!("{leftover}; this node has to be fenced")));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Interface, address and prefix length of each of these addresses that this node has.
-pub(super) fn assigned(pool: &[IpAddr]) -> Result<Vec<(String, IpAddr, u8)>> {
+pub(super) struct AssignedAddress {
+    pub(super) interface: String,
+    pub(super) address: IpAddr,
+    prefix_len: u8,
+}
+
+pub(super) fn find_assigned_addresses(pool: &[IpAddr]) -> Result<Vec<AssignedAddress>> {
     let ip = |address: Option<SockaddrStorage>| {
-        let v4 = address?.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
-        v4.or(address?.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
+        let v4 = address?.as_sockaddr_in().map(|addr| IpAddr::V4(addr.ip()));
+        v4.or(address?.as_sockaddr_in6().map(|addr| IpAddr::V6(addr.ip())))
     };
     let mut found = Vec::new();
-    for one in getifaddrs().map_err(std::io::Error::from)? {
-        let Some(address) = ip(one.address).filter(|it| pool.contains(it)) else { continue };
-        let prefix = ip(one.netmask).map_or(0, |mask| match mask {
+    for entry in getifaddrs().map_err(std::io::Error::from)? {
+        let Some(address) = ip(entry.address).filter(|addr| pool.contains(addr)) else { continue };
+        let prefix = ip(entry.netmask).map_or(0, |mask| match mask {
             IpAddr::V4(mask) => mask.to_bits().count_ones(),
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         });
-        found.push((one.interface_name, address, prefix as u8));
+        found.push(AssignedAddress {
+            interface: entry.interface_name,
+            address,
+            prefix_len: prefix as u8,
+        });
     }
     Ok(found)
 }
 
 /// Removes these addresses from all interfaces, and returns one that was still there.
-fn remove(pool: &[IpAddr]) -> Result<Option<IpAddr>> {
+fn remove_addresses(pool: &[IpAddr]) -> Result<Option<IpAddr>> {
     let mut found = None;
-    for (interface, address, prefix) in assigned(pool)? {
-        let mut vip = Vip::open()?;
-        let link = vip.link(&interface)?;
-        vip.delete(link, address, prefix)?;
+    for AssignedAddress { interface, address, prefix_len } in find_assigned_addresses(pool)? {
+        let mut vip = VipManager::open()?;
+        let link = vip.find_link(&interface)?;
+        vip.delete_address(link, address, prefix_len)?;
         found = Some(address);
     }
     Ok(found)

@@ -1,4 +1,5 @@
-//! The process that starts ctdbd and smbd, renews the gate, and ends them when `watch` says so.
+//! The background process that starts ctdbd and smbd, renews the gate, and kills both daemons when
+//! `Watchdog` reports a fault.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -7,147 +8,178 @@ use std::net::IpAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tierce_gate::fuse::Fuse;
+use tierce_gate::dead_man_switch::DeadManSwitch;
 use tierce_gate::{Deadline, Gate, GateError};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::client::{Control, Ctdb, DISCONNECTED, Node, STARTUP};
+use super::client::{ControlOpcode, CtdbClient, FLAG_DISCONNECTED, LockClient, RUNSTATE_STARTUP};
 use super::config;
-use super::instance::{Instance, now};
-use super::watch::Watch;
-use crate::call::{Call, Failure, Result};
+use super::instance::{CtdbInstance, boottime_now};
+use super::watchdog::Watchdog;
+use crate::call::{AgentCall, Failure, Result};
 use crate::files;
-use crate::limits::{CTDB_REJOIN, CTDB_ROUND, ONE_QUESTION};
-use crate::process::own_session;
+use crate::limits::{CTDB_POLL_INTERVAL, CTDB_REJOIN_DELAY, KEEPER_REQUEST_TIMEOUT};
+use crate::process::detach_session;
 
-fn failed<E: Display>(who: &str) -> impl Fn(E) -> Failure {
-    move |error| Failure::error(format!("{who}: {error}"))
+fn failure_with_context<E: Display>(context: &str) -> impl Fn(E) -> Failure {
+    move |error| Failure::generic(format!("{context}: {error}"))
 }
 
-/// Runs the daemons until something fails. It notes the reason for the monitor.
-pub(super) async fn keep(it: &Instance, call: &Call) -> Result<()> {
-    own_session();
-    let lock = files::lock(&call.file("pid"), call.within(ONE_QUESTION)).await?;
-    let _lock = lock.ok_or_else(|| Failure::error("another keeper runs already"))?;
-    let Err(why) = run(it, call).await;
-    let _ = files::write(&call.file("log"), &why.why);
-    it.end(call, Vec::new(), Instant::now() + ONE_QUESTION).await
+/// Runs the daemons until something fails, then records the reason for the monitor action and
+/// cleans up.
+pub(super) async fn run_keeper(instance: &CtdbInstance, call: &AgentCall) -> Result<()> {
+    detach_session();
+    let lock =
+        files::wait_for_lock(&call.state_file("pid"), call.deadline_within(KEEPER_REQUEST_TIMEOUT))
+            .await?;
+    let _lock = lock.ok_or_else(|| Failure::generic("another keeper runs already"))?;
+    let Err(failure) = supervise_daemons(instance, call).await;
+    let _ = files::write_state(&call.state_file("log"), &failure.reason);
+    instance.kill_and_clean_up(call, Vec::new(), Instant::now() + KEEPER_REQUEST_TIMEOUT).await
 }
 
-async fn run(it: &Instance, call: &Call) -> Result<Infallible> {
-    it.family()?.join()?;
-    let dead = it.dead_time().await?;
+async fn supervise_daemons(instance: &CtdbInstance, call: &AgentCall) -> Result<Infallible> {
+    instance.process_set()?.mark_current_process()?;
+    let dead_time = instance.effective_dead_time().await?;
     let mut pool = Vec::new();
-    let mut gate = it.gate(call).await?;
-    Instance::cover(call, &mut gate, &mut pool, it.pool()?)?;
-    it.configure(dead)?;
-    if it.standing().await?.holder.is_some() {
-        sleep(CTDB_REJOIN).await;
+    let mut gate = instance.connect_gate(call).await?;
+    CtdbInstance::protect_addresses(call, &mut gate, &mut pool, instance.read_public_addresses()?)?;
+    instance.write_config(dead_time)?;
+    if instance.query_lock_status().await?.holder.is_some() {
+        sleep(CTDB_REJOIN_DELAY).await;
     }
-    let started = timeout_at(call.deadline, start_ctdbd(it)).await;
-    let (ctdb, me, pid) = started.map_err(failed("ctdbd did not start; see its log"))??;
-    let watch = RefCell::new(Watch::new(me, dead, now()));
-    let keeper =
-        Keeper { it, me, watch, listed: RefCell::default(), fuse: RefCell::new(Fuse::new()?) };
-    keeper.fuse.borrow_mut().tie(pid)?;
-    let mut node = it.node().await?;
-    let ended = tokio::select! {
-        ended = keeper.ask_node(&mut node) => ended,
-        ended = keeper.ask_ctdbd(ctdb) => ended,
-        ended = keeper.ask_leader() => ended,
-        ended = keeper.run_smbd() => ended,
-        ended = keeper.renew(call, &mut gate, &mut pool) => ended,
+    let started = timeout_at(call.deadline, start_ctdbd(instance)).await;
+    let StartedCtdbd { client: ctdb, local_pnn, process_group: pid } =
+        started.map_err(failure_with_context("ctdbd did not start; see its log"))??;
+    let watchdog = RefCell::new(Watchdog::new(local_pnn, dead_time, boottime_now()));
+    let keeper = CtdbKeeper {
+        instance,
+        local_pnn,
+        watchdog,
+        public_addresses: RefCell::default(),
+        fuse: RefCell::new(DeadManSwitch::new()?),
     };
-    // The gate shuts before the fuse is dropped: the others take over as soon as ctdbd ends.
+    keeper.fuse.borrow_mut().add_process_group(pid)?;
+    let mut lock_client = instance.connect_lock_client().await?;
+    let result = tokio::select! {
+        result = keeper.monitor_lock_status(&mut lock_client) => result,
+        result = keeper.monitor_ctdbd(ctdb) => result,
+        result = keeper.monitor_leader() => result,
+        result = keeper.run_smbd() => result,
+        result = keeper.run_gate_renewals(call, &mut gate, &mut pool) => result,
+    };
+    // The gate shuts before the fuse is dropped: other nodes take over as soon as ctdbd ends.
     let _ = pool.iter().try_for_each(|address| gate.shut(*address));
-    ended
+    result
 }
 
-/// Returns a connection, the node's number in CTDB, and ctdbd's process group.
+struct StartedCtdbd {
+    client: CtdbClient,
+    /// CTDB's physical node number of this node.
+    local_pnn: u32,
+    process_group: u32,
+}
+
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
-async fn start_ctdbd(it: &Instance) -> Result<(Ctdb, u32, u32)> {
-    if let Some(folder) = it.socket.parent() {
-        std::fs::create_dir_all(folder)?;
+async fn start_ctdbd(instance: &CtdbInstance) -> Result<StartedCtdbd> {
+    if let Some(dir) = instance.socket.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     let status = Command::new("ctdbd").stdout(Stdio::null()).status().await;
-    if !status.map_err(failed("ctdbd"))?.success() {
-        return Err(Failure::error("ctdbd refuses to start; `ctdbd -i` shows why"));
+    if !status.map_err(failure_with_context("ctdbd"))?.success() {
+        return Err(Failure::generic("ctdbd refuses to start; `ctdbd -i` shows why"));
     }
     loop {
-        if let Ok(mut ctdb) = Ctdb::connect(&it.socket).await
-            && let Ok(me) = ctdb.ask(Control::Number).await
-            && let Ok(pid) = ctdb.ask(Control::Pid).await
+        if let Ok(mut ctdb) = CtdbClient::connect(&instance.socket).await
+            && let Ok(local_pnn) = ctdb.call_local_control(ControlOpcode::GetPnn).await
+            && let Ok(pid) = ctdb.call_local_control(ControlOpcode::GetPid).await
         {
-            return Ok((ctdb, me, pid));
+            return Ok(StartedCtdbd { client: ctdb, local_pnn, process_group: pid });
         }
-        sleep(CTDB_ROUND).await;
-        if it.family()?.members()?.is_empty() {
-            return Err(Failure::error("ctdbd has ended during its start; see its log"));
+        sleep(CTDB_POLL_INTERVAL).await;
+        if instance.process_set()?.find_members()?.is_empty() {
+            return Err(Failure::generic("ctdbd has ended during its start; see its log"));
         }
     }
 }
 
-struct Keeper<'a> {
-    it: &'a Instance,
-    me: u32,
-    watch: RefCell<Watch>,
+struct CtdbKeeper<'a> {
+    instance: &'a CtdbInstance,
+    local_pnn: u32,
+    watchdog: RefCell<Watchdog>,
     /// The public addresses that ctdbd has last listed.
-    listed: RefCell<Vec<IpAddr>>,
+    public_addresses: RefCell<Vec<IpAddr>>,
     /// Kills ctdbd and smbd if the keeper cannot.
-    fuse: RefCell<Fuse>,
+    fuse: RefCell<DeadManSwitch>,
 }
 
-impl Keeper<'_> {
-    fn judge(&self) -> Result<Duration> {
-        self.watch.borrow().judge(now()).map_err(|end| Failure::error(end.to_string()))
+impl CtdbKeeper<'_> {
+    fn evaluate_gate_deadline(&self) -> Result<Duration> {
+        self.watchdog
+            .borrow()
+            .evaluate_gate_deadline(boottime_now())
+            .map_err(|reason| Failure::generic(reason.to_string()))
     }
 
-    fn note(&self, input: impl FnOnce(&mut Watch)) -> Result<()> {
-        self.judge().map(|_| input(&mut self.watch.borrow_mut()))
+    fn update_watchdog(&self, update: impl FnOnce(&mut Watchdog)) -> Result<()> {
+        self.evaluate_gate_deadline().map(|_| update(&mut self.watchdog.borrow_mut()))
     }
 
-    async fn ask_node(&self, node: &mut Node) -> Result<Infallible> {
+    async fn monitor_lock_status(&self, lock_client: &mut LockClient) -> Result<Infallible> {
         loop {
-            let asked = now();
-            let standing = node.look(&self.it.name, Some(self.me)).await;
-            let standing = standing.map_err(failed("the site's node"))?;
-            self.note(|watch| watch.node_said(asked, standing))?;
-            sleep(CTDB_ROUND).await;
+            let sent_at = boottime_now();
+            let lock_status =
+                lock_client.query_lock_status(&self.instance.name, Some(self.local_pnn)).await;
+            let lock_status = lock_status.map_err(failure_with_context("the site's node"))?;
+            self.update_watchdog(|watchdog| watchdog.handle_lock_status(sent_at, lock_status))?;
+            sleep(CTDB_POLL_INTERVAL).await;
         }
     }
 
-    async fn ask_ctdbd(&self, mut ctdb: Ctdb) -> Result<Infallible> {
-        ctdb.ask(Control::HearLeader).await.map_err(failed("ctdbd"))?;
+    async fn monitor_ctdbd(&self, mut ctdb: CtdbClient) -> Result<Infallible> {
+        ctdb.call_local_control(ControlOpcode::SubscribeToLeader)
+            .await
+            .map_err(failure_with_context("ctdbd"))?;
         loop {
-            let asked = now();
-            self.listed.replace(ctdb.addresses().await.map_err(failed("ctdbd"))?);
-            self.note(|watch| watch.ctdbd_said(asked, ctdb.announced.take()))?;
-            if self.watch.borrow_mut().poll_election() {
-                ctdb.call_election(self.me).await.map_err(failed("ctdbd"))?;
+            let sent_at = boottime_now();
+            self.public_addresses.replace(
+                ctdb.query_public_addresses().await.map_err(failure_with_context("ctdbd"))?,
+            );
+            self.update_watchdog(|watchdog| {
+                watchdog.handle_ctdbd_response(sent_at, ctdb.announced_leader.take());
+            })?;
+            if self.watchdog.borrow_mut().poll_election() {
+                ctdb.trigger_election(self.local_pnn)
+                    .await
+                    .map_err(failure_with_context("ctdbd"))?;
             }
-            sleep(CTDB_ROUND).await;
+            sleep(CTDB_POLL_INTERVAL).await;
         }
     }
 
-    async fn ask_leader(&self) -> Result<Infallible> {
-        let mut ctdb = Ctdb::connect(&self.it.socket).await.map_err(failed("ctdbd"))?;
-        let holder = || self.watch.borrow().holder();
+    async fn monitor_leader(&self) -> Result<Infallible> {
+        let mut ctdb = CtdbClient::connect(&self.instance.socket)
+            .await
+            .map_err(failure_with_context("ctdbd"))?;
+        let holder = || self.watchdog.borrow().lock_holder();
         loop {
-            sleep(CTDB_ROUND).await;
-            let Some((leader, at)) = holder().and_then(|it| Some((it, it.number?))) else {
+            sleep(CTDB_POLL_INTERVAL).await;
+            let Some((leader, leader_pnn)) =
+                holder().and_then(|candidate| Some((candidate, candidate.published_number?)))
+            else {
                 continue;
             };
-            let asked = now();
+            let sent_at = boottime_now();
             let replaced = async {
                 while holder() == Some(leader) {
-                    sleep(CTDB_ROUND).await;
+                    sleep(CTDB_POLL_INTERVAL).await;
                 }
             };
             tokio::select! {
-                flags = ctdb.flags(at, self.me) => {
-                    let connected = flags.map_err(failed("ctdbd"))? & DISCONNECTED == 0;
-                    self.note(|watch| watch.leader_said(asked, leader, connected))?;
+                flags = ctdb.query_node_flags(leader_pnn, self.local_pnn) => {
+                    let connected = flags.map_err(failure_with_context("ctdbd"))? & FLAG_DISCONNECTED == 0;
+                    self.update_watchdog(|watchdog| watchdog.handle_leader_response(sent_at, leader, connected))?;
                 }
                 () = replaced => {}
             }
@@ -156,42 +188,55 @@ impl Keeper<'_> {
 
     #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
     async fn run_smbd(&self) -> Result<Infallible> {
-        let mut ctdb = Ctdb::connect(&self.it.socket).await.map_err(failed("ctdbd"))?;
-        while ctdb.ask(Control::RunState).await.map_err(failed("ctdbd"))? < STARTUP {
-            sleep(CTDB_ROUND).await;
+        let mut ctdb = CtdbClient::connect(&self.instance.socket)
+            .await
+            .map_err(failure_with_context("ctdbd"))?;
+        while ctdb
+            .call_local_control(ControlOpcode::GetRunState)
+            .await
+            .map_err(failure_with_context("ctdbd"))?
+            < RUNSTATE_STARTUP
+        {
+            sleep(CTDB_POLL_INTERVAL).await;
         }
         let mut smbd = Command::new("smbd");
-        smbd.args(["--foreground", "--no-process-group", "--configfile"]).arg(&self.it.smb_conf);
-        let mut smbd =
-            smbd.process_group(0).stdout(Stdio::null()).spawn().map_err(failed("smbd"))?;
-        smbd.id().map_or(Ok(()), |group| self.fuse.borrow_mut().tie(group))?;
-        Err(failed("smbd has ended")(smbd.wait().await?))
+        smbd.args(["--foreground", "--no-process-group", "--configfile"])
+            .arg(&self.instance.smb_conf);
+        let mut smbd = smbd
+            .process_group(0)
+            .stdout(Stdio::null())
+            .spawn()
+            .map_err(failure_with_context("smbd"))?;
+        smbd.id().map_or(Ok(()), |group| self.fuse.borrow_mut().add_process_group(group))?;
+        Err(failure_with_context("smbd has ended")(smbd.wait().await?))
     }
 
-    async fn renew(
+    async fn run_gate_renewals(
         &self,
-        call: &Call,
+        call: &AgentCall,
         gate: &mut Gate,
         pool: &mut Vec<IpAddr>,
     ) -> Result<Infallible> {
-        let nodes = config::addresses(&self.it.config_dir.join("nodes"))?;
-        let mut open = Duration::ZERO;
+        let nodes = config::read_addresses(&self.instance.config_dir.join("nodes"))?;
+        let mut previous_deadline = Duration::ZERO;
         loop {
-            // This follows `ctdb reloadips` and `ctdb addip`.
-            let mut listed = self.listed.take();
+            // Pick up addresses that `ctdb reloadips` or `ctdb addip` has added.
+            let mut listed = self.public_addresses.take();
             listed.retain(|address| !nodes.contains(address));
-            let _ = Instance::cover(call, gate, pool, listed);
-            let until = self.judge()?;
-            self.fuse.borrow_mut().renew(Deadline::after(self.watch.borrow().lease()))?;
-            match gate.renew_many(pool, Deadline(until.as_nanos() as u64)) {
-                Err(GateError::TooLate(_)) if until < open => {
+            let _ = CtdbInstance::protect_addresses(call, gate, pool, listed);
+            let deadline = self.evaluate_gate_deadline()?;
+            self.fuse
+                .borrow_mut()
+                .renew(Deadline::after(self.watchdog.borrow().response_validity()))?;
+            match gate.renew_many(pool, Deadline(deadline.as_nanos() as u64)) {
+                Err(GateError::LeaseTooShort(_)) if deadline < previous_deadline => {
                     pool.iter().try_for_each(|address| gate.shut(*address))?;
                 }
-                Ok(()) | Err(GateError::TooLate(_)) => {}
+                Ok(()) | Err(GateError::LeaseTooShort(_)) => {}
                 Err(error) => return Err(error.into()),
             }
-            open = until;
-            sleep(CTDB_ROUND).await;
+            previous_deadline = deadline;
+            sleep(CTDB_POLL_INTERVAL).await;
         }
     }
 }

@@ -1,34 +1,40 @@
-//! `ocf:tierce:ctdb`: clustered Samba, in which a node that hangs or is cut off answers nobody.
+//! `ocf:tierce:ctdb`: runs clustered Samba, and stops a hung or partitioned node from serving
+//! clients.
 
 mod client;
 mod config;
-mod family;
 mod instance;
 mod keeper;
-mod watch;
+mod process_set;
+mod watchdog;
 
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use tierce_gate::Gate;
-use tierce_lock::wire::{HELPER, Name};
+use tierce_lock::wire::{CTDB_HELPER_NAME, LockName};
 use tierce_sys::process::Runner;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Agent;
-use crate::about::{About, Parameter, action, monitor};
-use crate::call::{Action, Call, Code, Failure, Health, Result};
+use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
 use crate::files;
-use crate::limits::{CTDB_LOOK, CTDB_ROUND, CTDB_SHUTDOWN, MAX_DEAD_TIME, MIN_DEAD_TIME};
-use crate::process::leave_behind;
-use client::{Control, Ctdb, HERE, STARTUP};
-use instance::{Instance, assigned, now, program};
+use crate::limits::{
+    CTDB_HEALTH_POLL_INTERVAL, CTDB_POLL_INTERVAL, CTDB_SHUTDOWN_TIMEOUT, MAX_DEAD_TIME,
+    MIN_DEAD_TIME,
+};
+use crate::metadata::{AgentMetadata, Parameter, action_spec, monitor_spec};
+use crate::process::spawn_background_action;
+use client::{CURRENT_NODE, ControlOpcode, CtdbClient, RUNSTATE_STARTUP};
+use instance::{
+    AssignedAddress, CtdbInstance, boottime_now, find_assigned_addresses, find_in_path,
+};
 
-const ABOUT: About = About {
+const METADATA: AgentMetadata = AgentMetadata {
     name: "ctdb",
-    short: "Runs clustered Samba, with its lock on the quorum of the site",
-    long: "\
+    short_description: "Runs clustered Samba, with its lock on the quorum of the site",
+    long_description: "\
 It runs ctdbd and smbd on the nodes of a Tierce site. CTDB's cluster lock needs no shared file, \
 and a leader that hangs loses it. The agent sets \"cluster lock\" and \"leader timeout\" in \
 ctdb.conf, and KeepaliveInterval, KeepaliveLimit and RerecoveryTimeout in ctdb.tunables. It leaves \
@@ -43,59 +49,62 @@ node. It does the same when ctdbd hangs, when the node is cut off, and when the 
         Parameter::new(
             "config_dir",
             "CTDB's configuration",
-            "The folder in which ctdbd was built to find ctdb.conf and public_addresses.",
+            "The directory in which ctdbd was built to find ctdb.conf and public_addresses.",
         )
-        .default("/etc/ctdb"),
+        .with_default("/etc/ctdb"),
         Parameter::new("socket", "CTDB's socket", "The socket on which ctdbd was built to listen.")
-            .default("/run/ctdb/ctdbd.socket"),
+            .with_default("/run/ctdb/ctdbd.socket"),
         Parameter::new("smb_conf", "Samba's configuration", "It must set clustering = yes.")
-            .default("/etc/samba/smb.conf"),
+            .with_default("/etc/samba/smb.conf"),
         Parameter::new(
             "dead_time",
-            "When CTDB gives a silent node up",
+            "Time after which CTDB declares a silent node dead",
             "Whole seconds, the same on all nodes. A node that stalls for three quarters of this \
              time restarts its Samba. The default and minimum is twice the ring's token timeout, \
              and at least 2s.",
         ),
     ],
     actions: &[
-        action("start", 90),
-        action("stop", 20),
-        monitor(5, 0, None),
-        action("validate-all", 20),
-        action("meta-data", 5),
+        action_spec("start", 90),
+        action_spec("stop", 20),
+        monitor_spec(5, 0, None),
+        action_spec("validate-all", 20),
+        action_spec("meta-data", 5),
     ],
 };
 
 /// The flags with which a node stays in CTDB, but gets no address.
-const IDLE: [(u32, &str); 4] =
-    [(0x20, "STOPPED"), (8, "BANNED"), (4, "DISABLED"), (UNHEALTHY, "UNHEALTHY")];
-const UNHEALTHY: u32 = 2;
-/// Those with which it takes no part in recoveries either.
-const INACTIVE: u32 = 0x28;
+const NO_ADDRESS_FLAGS: [(u32, &str); 4] =
+    [(0x20, "STOPPED"), (8, "BANNED"), (4, "DISABLED"), (FLAG_UNHEALTHY, "UNHEALTHY")];
+const FLAG_UNHEALTHY: u32 = 2;
+/// STOPPED and BANNED. A node with either flag takes no part in recoveries.
+const INACTIVE_FLAGS: u32 = 0x28;
 
-/// Settings of one resource.
-pub(crate) struct CtdbAgent(Instance);
+pub(crate) struct CtdbAgent(CtdbInstance);
 
 impl Agent for CtdbAgent {
-    const ABOUT: &About = &ABOUT;
+    const METADATA: &AgentMetadata = &METADATA;
 
-    fn read(call: &Call) -> Result<Self> {
+    fn from_parameters(call: &AgentCall) -> Result<Self> {
         let path = |name| {
-            let path = Some(call.need::<PathBuf>(name, "a path")?).filter(|it| it.is_absolute());
-            path.ok_or_else(|| Failure::config(format!("{name} must begin with /; correct it")))
+            let path = Some(call.required_param::<PathBuf>(name, "a path")?)
+                .filter(|value| value.is_absolute());
+            path.ok_or_else(|| {
+                Failure::not_configured(format!("{name} must begin with /; correct it"))
+            })
         };
-        let dead_time = call.time("dead_time")?;
-        let fits =
-            |it: Duration| it.subsec_nanos() == 0 && (MIN_DEAD_TIME..=MAX_DEAD_TIME).contains(&it);
-        if !dead_time.is_none_or(fits) {
-            return Err(Failure::config(format!(
+        let dead_time = call.duration_param("dead_time")?;
+        let is_valid = |value: Duration| {
+            value.subsec_nanos() == 0 && (MIN_DEAD_TIME..=MAX_DEAD_TIME).contains(&value)
+        };
+        if !dead_time.is_none_or(is_valid) {
+            return Err(Failure::not_configured(format!(
                 "dead_time takes whole seconds from {MIN_DEAD_TIME:?} to {MAX_DEAD_TIME:?}"
             )));
         }
-        Ok(Self(Instance {
-            name: Name::try_from(call.instance.clone())
-                .map_err(|e| Failure::config(e.to_string()))?,
+        Ok(Self(CtdbInstance {
+            name: LockName::try_from(call.resource_name.clone())
+                .map_err(|e| Failure::not_configured(e.to_string()))?,
             config_dir: path("config_dir")?,
             socket: path("socket")?,
             smb_conf: path("smb_conf")?,
@@ -103,182 +112,213 @@ impl Agent for CtdbAgent {
         }))
     }
 
-    async fn start(&self, call: &Call) -> Result<Health> {
-        if !is_kept(call)? {
-            self.ready(call).await?;
+    async fn start(&self, call: &AgentCall) -> Result<Health> {
+        if !is_keeper_running(call)? {
+            self.check_prerequisites(call).await?;
             self.stop(call).await?;
-            if let Some((interface, address, _)) = assigned(&self.0.pool()?)?.first() {
-                let why = format!(
+            if let Some(AssignedAddress { interface, address, .. }) =
+                find_assigned_addresses(&self.0.read_public_addresses()?)?.first()
+            {
+                let reason = format!(
                     "{interface} has the public address {address} already; remove it \
                      there, or from public_addresses"
                 );
-                return Err(Failure::new(Code::NotInstalled, why));
+                return Err(Failure::new(OcfCode::NotInstalled, reason));
             }
-            let mut keeper = leave_behind(call, "keep")?;
-            while !is_kept(call)? && keeper.try_wait()?.is_none() {
-                sleep(CTDB_ROUND).await;
+            let mut keeper = spawn_background_action(call, "keep")?;
+            while !is_keeper_running(call)? && keeper.try_wait()?.is_none() {
+                sleep(CTDB_POLL_INTERVAL).await;
             }
         }
         // Every node is unhealthy until CTDB has checked it once.
-        self.settle(call, |health| *health == Health::Running).await.map(|_| Health::Running)
+        self.wait_for_health(call, |health| *health == Health::Running)
+            .await
+            .map(|_| Health::Running)
     }
 
-    async fn stop(&self, call: &Call) -> Result<()> {
-        // Where no CTDB has run, an address in its file belongs to somebody else.
-        let listed = if self.listens().await { self.0.pool().ok() } else { None };
-        self.shut_down(call).await;
-        self.0.end(call, listed.unwrap_or_default(), call.deadline).await?;
-        if self.listens().await {
-            return Err(Failure::error("a ctdbd that this agent did not start still runs; end it"));
+    async fn stop(&self, call: &AgentCall) -> Result<()> {
+        // If no ctdbd is running, an assigned address from `public_addresses` belongs to somebody
+        // else.
+        let public_addresses = if self.is_ctdbd_listening().await {
+            self.0.read_public_addresses().ok()
+        } else {
+            None
+        };
+        self.shut_down_ctdbd(call).await;
+        self.0.kill_and_clean_up(call, public_addresses.unwrap_or_default(), call.deadline).await?;
+        if self.is_ctdbd_listening().await {
+            return Err(Failure::generic(
+                "a ctdbd that this agent did not start still runs; stop it",
+            ));
         }
-        files::remove(&call.file("log"))
+        files::remove_if_exists(&call.state_file("log"))
     }
 
-    async fn monitor(&self, call: &Call) -> Result<Health> {
-        if is_kept(call)? || call.file("log").exists() || call.file("pool").exists() {
-            return self.settle(call, |_| true).await;
+    async fn monitor(&self, call: &AgentCall) -> Result<Health> {
+        if is_keeper_running(call)?
+            || call.state_file("log").exists()
+            || call.state_file("pool").exists()
+        {
+            return self.wait_for_health(call, |_| true).await;
         }
-        if self.listens().await {
-            let why = "ctdbd runs without this agent; disable the service ctdb".to_owned();
-            // A probe must say that it runs, so that a site without the ticket stops it.
-            return match call.interval {
-                None => Ok(Health::Degraded { promoted: false, why }),
-                Some(_) => Err(Failure::error(why)),
+        if self.is_ctdbd_listening().await {
+            let reason = "ctdbd runs without this agent; disable the service ctdb".to_owned();
+            // A probe must report the resource as running, so that a site without the ticket stops
+            // it.
+            return match call.monitor_interval {
+                None => Ok(Health::Degraded { promoted: false, reason }),
+                Some(_) => Err(Failure::generic(reason)),
             };
         }
         Ok(Health::Stopped)
     }
 
-    async fn ready(&self, _: &Call) -> Result<()> {
-        let refuse = |why: String| Err(Failure::new(Code::NotInstalled, why));
-        self.0.dead_time().await?;
-        for name in ["ctdbd", "smbd", "smbcontrol", "testparm", HELPER] {
-            program(name)?;
+    async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
+        let refuse = |reason: String| Err(Failure::new(OcfCode::NotInstalled, reason));
+        self.0.effective_dead_time().await?;
+        for name in ["ctdbd", "smbd", "smbcontrol", "testparm", CTDB_HELPER_NAME] {
+            find_in_path(name)?;
         }
-        let folder = &self.0.config_dir;
+        let dir = &self.0.config_dir;
         if !self.0.smb_conf.is_file() {
             return refuse(format!("{} is missing; set smb_conf", self.0.smb_conf.display()));
         }
         // Without CTDB, each smbd would give out locks on the shared files by itself.
-        // A clustered registry cannot be read yet, so no answer is no fault.
-        let mut ask = Command::new("testparm");
-        ask.args(["-s", "-l", "--parameter-name=clustering"]).arg(&self.0.smb_conf);
-        if Runner::foreground(Duration::MAX).output(&mut ask).await?.stdout.trim_ascii() == b"No" {
+        // Only an explicit "No" is an error, because a clustered registry cannot be read before
+        // ctdbd runs.
+        let mut testparm = Command::new("testparm");
+        testparm.args(["-s", "-l", "--parameter-name=clustering"]).arg(&self.0.smb_conf);
+        if Runner::foreground(Duration::MAX).output(&mut testparm).await?.stdout.trim_ascii()
+            == b"No"
+        {
             let file = self.0.smb_conf.display();
             return refuse(format!("{file} must set clustering = yes; check it with testparm"));
         }
-        if self.0.pool()?.is_empty() {
-            let folder = folder.display();
-            return refuse(format!("{folder}/public_addresses names no address to guard; add one"));
+        if self.0.read_public_addresses()?.is_empty() {
+            let dir = dir.display();
+            return refuse(format!("{dir}/public_addresses names no address to guard; add one"));
         }
-        if config::addresses(&folder.join("nodes"))?.is_empty() {
-            return refuse(format!("{}/nodes names no node; list them there", folder.display()));
+        if config::read_addresses(&dir.join("nodes"))?.is_empty() {
+            return refuse(format!("{}/nodes names no node; list them there", dir.display()));
         }
-        if !folder.join("events/legacy/10.interface.script").exists() {
-            let next = "ctdb event script enable legacy 10.interface";
-            return refuse(format!("CTDB would assign no public address; run: {next}"));
+        if !dir.join("events/legacy/10.interface.script").exists() {
+            let command = "ctdb event script enable legacy 10.interface";
+            return refuse(format!("CTDB would assign no public address; run: {command}"));
         }
-        if folder.join("events/legacy/50.samba.script").exists() {
-            let next = "ctdb event script disable legacy 50.samba";
-            return refuse(format!("CTDB would start a second smbd; run: {next}"));
+        if dir.join("events/legacy/50.samba.script").exists() {
+            let command = "ctdb event script disable legacy 50.samba";
+            return refuse(format!("CTDB would start a second smbd; run: {command}"));
         }
-        Ok(Gate::look().map(drop)?)
+        Ok(Gate::read_status().map(drop)?)
     }
 
-    async fn stay(&self, call: &Call, _: Action) -> Result<()> {
-        keeper::keep(&self.0, call).await
+    async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
+        keeper::run_keeper(&self.0, call).await
     }
 }
 
-fn is_kept(call: &Call) -> Result<bool> {
-    files::is_locked(&call.file("pid"))
+fn is_keeper_running(call: &AgentCall) -> Result<bool> {
+    files::is_locked(&call.state_file("pid"))
 }
 
 impl CtdbAgent {
-    async fn listens(&self) -> bool {
-        Ctdb::connect(&self.0.socket).await.is_ok()
+    async fn is_ctdbd_listening(&self) -> bool {
+        CtdbClient::connect(&self.0.socket).await.is_ok()
     }
 
-    async fn smbd_answers(&self) -> Result<bool> {
+    async fn ping_smbd(&self) -> Result<bool> {
         let mut ping = Command::new("smbcontrol");
         ping.arg("--configfile").arg(&self.0.smb_conf).args(["--timeout=2", "smbd", "ping"]);
         Ok(Runner::foreground(Duration::MAX).output(&mut ping).await?.status.success())
     }
 
-    /// Lets ctdbd end in order, as far as the ticket leaves time for that.
-    async fn shut_down(&self, call: &Call) {
-        let Ok(mut ctdb) = Ctdb::connect(&self.0.socket).await else { return };
-        let left = match timeout(CTDB_ROUND, self.0.standing()).await {
+    /// Requests a graceful shutdown, and waits for at most half of the ticket's or the action's
+    /// remaining time.
+    async fn shut_down_ctdbd(&self, call: &AgentCall) {
+        let Ok(mut ctdb) = CtdbClient::connect(&self.0.socket).await else { return };
+        let remaining = match timeout(CTDB_POLL_INTERVAL, self.0.query_lock_status()).await {
             // Nothing else ends a ctdbd that somebody has started by hand.
-            _ if !call.file("pool").exists() => Duration::MAX,
-            Ok(Ok(standing)) => standing.ticket.unwrap_or(Duration::MAX).saturating_sub(now()),
+            _ if !call.state_file("pool").exists() => Duration::MAX,
+            Ok(Ok(lock_status)) => {
+                lock_status.ticket_deadline.unwrap_or(Duration::MAX).saturating_sub(boottime_now())
+            }
             _ => return,
         };
-        let patience = CTDB_SHUTDOWN.min(left.min(call.deadline - Instant::now()) / 2);
-        let ended = async {
-            let _ = ctdb.ask(Control::Shutdown).await;
-            while self.listens().await {
-                sleep(CTDB_ROUND).await;
+        let grace_period =
+            CTDB_SHUTDOWN_TIMEOUT.min(remaining.min(call.deadline - Instant::now()) / 2);
+        let shutdown = async {
+            let _ = ctdb.call_local_control(ControlOpcode::Shutdown).await;
+            while self.is_ctdbd_listening().await {
+                sleep(CTDB_POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(patience, ended).await;
+        let _ = timeout(grace_period, shutdown).await;
     }
 
-    /// Waits for a wanted state, because an election or a recovery is no failure unless it lasts.
-    async fn settle(&self, call: &Call, wanted: impl Fn(&Health) -> bool) -> Result<Health> {
-        let mut last = Err(Failure::error("ctdbd does not answer; see its log"));
+    /// Tolerates transient elections and recoveries. At the deadline, returns the last result.
+    async fn wait_for_health(
+        &self,
+        call: &AgentCall,
+        predicate: impl Fn(&Health) -> bool,
+    ) -> Result<Health> {
+        let mut last = Err(Failure::generic("ctdbd does not answer; see its log"));
         let wait = async {
-            while is_kept(call)? {
-                last = self.health().await;
-                if last.as_ref().is_ok_and(&wanted) {
+            while is_keeper_running(call)? {
+                last = self.check_health().await;
+                if last.as_ref().is_ok_and(&predicate) {
                     return Ok(());
                 }
-                sleep(CTDB_LOOK).await;
+                sleep(CTDB_HEALTH_POLL_INTERVAL).await;
             }
-            let why = std::fs::read_to_string(call.file("log"));
-            let why = why.as_deref().unwrap_or("its keeper hung or was killed");
-            Err(Failure::error(format!("Samba has ended on this node: {why}")))
+            let reason = std::fs::read_to_string(call.state_file("log"));
+            let reason = reason.as_deref().unwrap_or("its keeper hung or was killed");
+            Err(Failure::generic(format!("Samba has ended on this node: {reason}")))
         };
         timeout_at(call.deadline, wait).await.unwrap_or(Ok(()))?;
         last
     }
 
-    async fn health(&self) -> Result<Health> {
-        let fail = |why: &str| Err(Failure::error(format!("{why}; see ctdb status")));
-        let Ok(mut ctdb) = Ctdb::connect(&self.0.socket).await else {
+    async fn check_health(&self) -> Result<Health> {
+        let fail = |reason: &str| Err(Failure::generic(format!("{reason}; see ctdb status")));
+        let Ok(mut ctdb) = CtdbClient::connect(&self.0.socket).await else {
             return fail("ctdbd does not listen");
         };
-        let me = ctdb.ask(Control::Number).await?;
-        let flags = ctdb.flags(HERE, me).await?;
-        if flags & INACTIVE == 0 {
-            let standing = self.0.standing().await?;
-            if standing.holder.is_none() {
+        let local_pnn = ctdb.call_local_control(ControlOpcode::GetPnn).await?;
+        let flags = ctdb.query_node_flags(CURRENT_NODE, local_pnn).await?;
+        if flags & INACTIVE_FLAGS == 0 {
+            let lock_status = self.0.query_lock_status().await?;
+            if lock_status.holder.is_none() {
                 return fail("CTDB has no leader, so it serves nobody");
             }
-            if ctdb.ask(Control::RecoveryMode).await? != 0 {
+            if ctdb.call_local_control(ControlOpcode::GetRecoveryMode).await? != 0 {
                 return fail("CTDB stays in recovery, so it serves nobody");
             }
-            if ctdb.ask(Control::RunState).await? <= STARTUP {
+            if ctdb.call_local_control(ControlOpcode::GetRunState).await? <= RUNSTATE_STARTUP {
                 return fail("CTDB has not finished its start");
             }
-            // The failure lets another site take over. Without one, CTDB had better keep trying.
-            if flags == UNHEALTHY
-                && standing.ticket.is_some()
-                && ctdb.nodes(HERE).await?.values().all(|flags| *flags != 0)
+            // Failing lets another site take over. Without a ticket there is none, so let CTDB keep
+            // trying.
+            if flags == FLAG_UNHEALTHY
+                && lock_status.ticket_deadline.is_some()
+                && ctdb.query_node_map(CURRENT_NODE).await?.values().all(|flags| *flags != 0)
             {
-                return Err(Failure::error("no node of CTDB is healthy; see CTDB's log"));
+                return Err(Failure::generic("no node of CTDB is healthy; see CTDB's log"));
             }
-            if !self.smbd_answers().await? {
-                return Err(Failure::error("smbd does not answer; see its log"));
+            if !self.ping_smbd().await? {
+                return Err(Failure::generic("smbd does not answer; see its log"));
             }
         }
-        let degraded = |why| Ok(Health::Degraded { promoted: false, why });
-        if let Some((_, word)) = IDLE.iter().find(|(flag, _)| flags & flag != 0) {
-            return degraded(format!("this node is {word} and gets no address; see ctdb status"));
+        let degraded = |reason| Ok(Health::Degraded { promoted: false, reason });
+        if let Some((_, flag_name)) = NO_ADDRESS_FLAGS.iter().find(|(flag, _)| flags & flag != 0) {
+            return degraded(format!(
+                "this node is {flag_name} and gets no address; see ctdb status"
+            ));
         }
-        if !Gate::look()?.is_some_and(|gate| gate.rules) {
-            return Err(tierce_gate::GateError::TableGone.into());
+        if !Gate::read_status()?.is_some_and(|gate| gate.rules_intact) {
+            return Err(tierce_gate::GateError::TableMissing.into());
         }
-        self.0.pool().map_or_else(|failure| degraded(failure.why), |_| Ok(Health::Running))
+        self.0
+            .read_public_addresses()
+            .map_or_else(|failure| degraded(failure.reason), |_| Ok(Health::Running))
     }
 }

@@ -1,67 +1,72 @@
-//! The options that every command has, and how their values are written.
+//! The global command-line options, and parsers for option values.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use tierce_api::units::{Span, SpanError};
+use tierce_api::units::{ParseSpanError, Span};
 use tierce_ticket::timing::Profile;
 
-use crate::format::span;
+use crate::format::format_duration;
 use crate::out::Format;
 
 /// The options of every command.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of all commands")]
-pub struct Globals {
+pub struct GlobalOptions {
     /// The control socket of the daemon [default: /run/tierce/control.sock, or else the socket in
     /// /etc/tierce/agent.toml].
     #[arg(long, global = true, value_name = "PATH", env = "TIERCE_SOCKET")]
     pub socket: Option<PathBuf>,
-    /// The socket of the node process, if it is not in the same folder as the agent's.
+    /// The socket of the node process, if it is not in the same directory as the agent's.
     #[arg(long, global = true, hide = true, value_name = "PATH", env = "TIERCE_SITE_SOCKET")]
     pub node_socket: Option<PathBuf>,
     /// The output format.
     #[arg(short, long, global = true, value_enum, value_name = "FORM", default_value = "table")]
     pub output: Format,
     /// Give up if the daemon is silent for this long [default: 15s].
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Do not ask for confirmation.
     #[arg(short, long, global = true)]
     pub yes: bool,
 }
 
-/// Why the value of an option is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// The text is not a duration.
     #[error(transparent)]
-    Duration(#[from] SpanError),
+    InvalidDuration(#[from] ParseSpanError),
     /// The duration exceeds this limit.
-    #[error("{} at the most", span(*.0))]
+    #[error("must be at most {}", format_duration(*.0))]
     TooLong(Duration),
     /// The duration is below this limit.
-    #[error("{} at the least", span(*.0))]
+    #[error("must be at least {}", format_duration(*.0))]
     TooShort(Duration),
     /// The name or the equals sign is missing.
     #[error("write NAME=VALUE")]
-    Pair,
-    /// No timing profile has that name.
-    #[error("choose one of {}", Profile::ALL.map(Profile::word).join(", "))]
-    Profile,
+    InvalidPair,
+    #[error("choose one of {}", Profile::ALL.map(Profile::as_str).join(", "))]
+    UnknownProfile,
 }
 
-/// A duration with its unit.
-pub fn duration(text: &str) -> Result<Duration, ValueError> {
+/// Parses a duration such as `1.5s`.
+///
+/// # Errors
+///
+/// Fails if the number is invalid, or the unit is missing or unknown.
+pub fn parse_duration(text: &str) -> Result<Duration, ValueError> {
     Ok(text.parse::<Span>()?.into())
 }
 
-/// `NAME=VALUE`.
-pub fn pair(text: &str) -> Result<(String, String), ValueError> {
+/// Splits `NAME=VALUE` at the first `=`. The value may be empty.
+///
+/// # Errors
+///
+/// Fails if there is no `=`, or the name is empty.
+pub fn parse_name_value(text: &str) -> Result<(String, String), ValueError> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(ValueError::Pair),
+        _ => Err(ValueError::InvalidPair),
     }
 }
 
@@ -70,8 +75,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_needs_its_unit() {
-        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1_500)));
-        assert!(duration("10").unwrap_err().to_string().contains("unit"));
+    fn duration_without_unit_is_rejected() {
+        assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1_500)));
+        assert!(parse_duration("10").unwrap_err().to_string().contains("unit"));
     }
 }

@@ -1,6 +1,6 @@
 //! Sends one request to a daemon over its control socket.
 //!
-//! A command must not claim more than it knows. Only a final `Done` means success. If the
+//! A command must not claim more than it knows. Only a final `CommandSuccess` means success. If the
 //! connection breaks after a change was requested, the outcome is unknown, which has its own exit
 //! code. A wait that runs out is a timeout.
 //!
@@ -11,73 +11,87 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tierce_api::control::{Ask, Done, Role, StatusView};
+use tierce_api::control::{CommandSuccess, ControlOp, Role, StatusView};
 use tierce_api::query::{ControlCall, GetStatus};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{CallError, blocking};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes;
 use crate::failure::Failure;
-use crate::format::{plain, span};
-use crate::limits::{CHANGE, REPEAT_PROGRESS, SILENCE, SPEAK_AFTER};
+use crate::format::{escape_controls, format_duration};
+use crate::limits::{
+    CHANGE_TIMEOUT, DEFAULT_IDLE_TIMEOUT, PROGRESS_DELAY, PROGRESS_REPEAT_INTERVAL,
+};
 
-/// Where an agent of a package listens.
+/// The control socket of an agent that was installed from a package.
 pub const DEFAULT_SOCKET: &str = "/run/tierce/control.sock";
-/// Names another file than the usual one of the agent.
-pub const CONFIG_VARIABLE: &str = "TIERCE_CONFIG";
+/// Overrides the path of the agent's configuration file.
+pub const CONFIG_ENV_VAR: &str = "TIERCE_CONFIG";
 
-/// A daemon's control socket.
+/// A blocking client of a daemon's control socket. Each request uses a new connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     socket: PathBuf,
-    silence: Duration,
+    idle_timeout: Duration,
 }
 
-/// What a lost answer means.
+/// Decides how a lost response is reported: after a mutation, the outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Look,
-    Change,
+enum RequestKind {
+    Query,
+    Mutation,
 }
 
 impl Client {
-    /// The daemon at a socket, with the patience that the command line asks for.
-    pub fn new(ctx: &Ctx, socket: PathBuf) -> Self {
-        Self { socket, silence: ctx.globals.timeout.unwrap_or(SILENCE) }
+    /// Takes the idle timeout from `--timeout`. Does not connect yet.
+    pub fn new(ctx: &CliContext, socket: PathBuf) -> Self {
+        Self { socket, idle_timeout: ctx.globals.timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT) }
     }
 
-    /// The same for another daemon.
+    /// Returns a client for another daemon, with the same timeout.
     #[must_use]
-    pub fn at(&self, socket: PathBuf) -> Self {
-        Self { socket, silence: self.silence }
+    pub fn with_socket(&self, socket: PathBuf) -> Self {
+        Self { socket, idle_timeout: self.idle_timeout }
     }
 
-    /// Where it asks.
     pub fn socket(&self) -> &Path {
         &self.socket
     }
 
-    /// Asks for a view; nothing changes.
-    pub fn look<C: ControlCall>(&self, call: C) -> Result<C::Response, Failure> {
-        self.ask(call, Kind::Look, self.silence)
+    /// Sends a read-only request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the daemon is unreachable, refuses the request, times out, or sends an unexpected
+    /// response.
+    pub fn query<C: ControlCall>(&self, call: C) -> Result<C::Response, Failure> {
+        self.call(call, RequestKind::Query, self.idle_timeout)
     }
 
-    /// What the daemon knows; `linear`: as new as the ledger, or an error.
-    pub fn status(&self, linear: bool) -> Result<StatusView, Failure> {
-        self.look(GetStatus { linear })
+    /// With `linearizable`, the status is at least as recent as the ledger.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `query`, including when the daemon cannot serve a linearizable read.
+    pub fn fetch_status(&self, linearizable: bool) -> Result<StatusView, Failure> {
+        self.query(GetStatus { linear: linearizable })
     }
 
-    /// The same from a site: an arbitrator knows of no tickets,
-    /// and an empty list would be no truth.
-    pub fn status_of_site(&self) -> Result<StatusView, Failure> {
-        let status = self.status(false)?;
+    /// Fetches the status of a site's agent.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `query`, or if the daemon is an arbitrator, whose empty ticket list would
+    /// mislead.
+    pub fn fetch_site_status(&self) -> Result<StatusView, Failure> {
+        let status = self.fetch_status(false)?;
         if status.role == Role::Arbitrator {
-            let what = "this is an arbitrator, which holds no tickets";
+            let message = "this is an arbitrator, which holds no tickets";
             let next = remedy!("ask the agent of a site");
             return Err(Failure::new(
                 codes::USAGE,
-                what,
+                message,
                 "nothing was changed",
                 remedy!("tierce-arbitrator tenant list"),
                 next,
@@ -86,116 +100,130 @@ impl Client {
         Ok(status)
     }
 
-    /// Asks for a change and waits until it is done. `wait`: what the daemon was told to wait.
-    pub fn change(&self, ask: Ask, wait: Duration) -> Result<Done, Failure> {
-        self.ask(ask, Kind::Change, wait.saturating_add(CHANGE))
+    /// Blocks until the change is complete. `wait` is how long the request tells the daemon to
+    /// wait.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the daemon is unreachable or refuses the change. A timeout or disconnect after the
+    /// request was sent yields `OUTCOME_UNKNOWN`.
+    pub fn request_change(
+        &self,
+        request: ControlOp,
+        wait: Duration,
+    ) -> Result<CommandSuccess, Failure> {
+        self.call(request, RequestKind::Mutation, wait.saturating_add(CHANGE_TIMEOUT))
     }
 
-    fn ask<C: ControlCall>(
+    fn call<C: ControlCall>(
         &self,
         call: C,
-        kind: Kind,
-        most: Duration,
+        kind: RequestKind,
+        timeout: Duration,
     ) -> Result<C::Response, Failure> {
-        let mut connection = connect(&self.socket, self.silence)?;
-        // A request without its line end is refused by the daemon, so nothing has changed yet.
-        connection.send(call).map_err(|e| self.lost(Kind::Look, &e))?;
-        let mut progress = Progress::new();
-        let response = self.receive::<C>(&mut connection, kind, most, &mut progress);
-        progress.end();
+        let mut connection = connect(&self.socket, self.idle_timeout)?;
+        // The daemon rejects a partly sent request, so a send error cannot have changed anything.
+        connection.send(call).map_err(|e| self.connection_failure(RequestKind::Query, &e))?;
+        let mut progress = ProgressLine::new();
+        let response = self.wait_for_response::<C>(&mut connection, kind, timeout, &mut progress);
+        progress.clear();
         response
     }
 
-    fn receive<C: ControlCall>(
+    fn wait_for_response<C: ControlCall>(
         &self,
         connection: &mut blocking::Client,
-        kind: Kind,
-        most: Duration,
-        progress: &mut Progress,
+        kind: RequestKind,
+        timeout: Duration,
+        progress: &mut ProgressLine,
     ) -> Result<C::Response, Failure> {
-        let begun = Instant::now();
-        let mut heard = begun;
-        let mut answered = false;
+        let started_at = Instant::now();
+        let mut last_received_at = started_at;
+        let mut has_progress = false;
         loop {
-            let left = most.saturating_sub(begun.elapsed());
-            let quiet = self.silence.saturating_sub(heard.elapsed());
-            let slice = left.min(quiet).min(SPEAK_AFTER);
+            let remaining = timeout.saturating_sub(started_at.elapsed());
+            let idle_remaining = self.idle_timeout.saturating_sub(last_received_at.elapsed());
+            let slice = remaining.min(idle_remaining).min(PROGRESS_DELAY);
             if slice.is_zero() {
-                return Err(self.late(kind, begun.elapsed()));
+                return Err(self.timeout_failure(kind, started_at.elapsed()));
             }
             match connection.receive::<C>(slice) {
                 Ok(ControlFlow::Break(response)) => return Ok(response),
                 Ok(ControlFlow::Continue(text)) => {
-                    heard = Instant::now();
-                    answered = true;
-                    progress.say(&text);
+                    last_received_at = Instant::now();
+                    has_progress = true;
+                    progress.update(&text);
                 }
                 Err(CallError::Refused(view)) => return Err(Failure::from(view)),
-                Err(CallError::Mismatch) if kind == Kind::Look => return Err(unfit()),
+                Err(CallError::UnexpectedReply) if kind == RequestKind::Query => {
+                    return Err(mismatched_response_failure());
+                }
                 Err(e) if e.is_timeout() => {
-                    if !answered && begun.elapsed() >= SPEAK_AFTER {
-                        progress.say("waiting for the daemon's answer");
+                    if !has_progress && started_at.elapsed() >= PROGRESS_DELAY {
+                        progress.update("waiting for the daemon's answer");
                     }
                 }
-                Err(e) => return Err(self.lost(kind, &e)),
+                Err(e) => return Err(self.connection_failure(kind, &e)),
             }
         }
     }
 
-    fn lost(&self, kind: Kind, why: &dyn std::fmt::Display) -> Failure {
-        let what = format!("no answer from the daemon at {}: {why}", self.socket.display());
+    fn connection_failure(&self, kind: RequestKind, reason: &dyn std::fmt::Display) -> Failure {
+        let message = format!("no answer from the daemon at {}: {reason}", self.socket.display());
         match kind {
-            Kind::Look => Failure::new(
+            RequestKind::Query => Failure::new(
                 codes::UNAVAILABLE,
-                what,
+                message,
                 "nothing was changed",
                 remedy!("the daemon's log; systemctl status tierce-agent"),
-                remedy!("ask again, or ask the daemon of another site"),
+                remedy!("retry, or run the command at another site"),
             ),
-            Kind::Change => unknown(&what),
+            RequestKind::Mutation => outcome_unknown_failure(&message),
         }
     }
 
-    fn late(&self, kind: Kind, after: Duration) -> Failure {
-        let at = self.socket.display();
-        let what = format!("the daemon at {at} gave no final answer within {}", span(after));
+    fn timeout_failure(&self, kind: RequestKind, elapsed: Duration) -> Failure {
+        let socket = self.socket.display();
+        let message = format!(
+            "the daemon at {socket} gave no final answer within {}",
+            format_duration(elapsed)
+        );
         match kind {
-            Kind::Look => Failure::new(
+            RequestKind::Query => Failure::new(
                 codes::TIMEOUT,
-                what,
+                message,
                 "nothing was changed",
                 remedy!("the daemon's log; systemctl status tierce-agent"),
-                remedy!("ask again with a longer --timeout, or ask the daemon of another site"),
+                remedy!("retry with a longer --timeout, or run the command at another site"),
             ),
-            Kind::Change => unknown(&what),
+            RequestKind::Mutation => outcome_unknown_failure(&message),
         }
     }
 }
 
-fn unknown(what: &str) -> Failure {
+fn outcome_unknown_failure(message: &str) -> Failure {
     Failure::new(
         codes::OUTCOME_UNKNOWN,
-        what,
+        message,
         "the change may or may not have been made; nothing runs twice in either case",
         remedy!("{} here and at another site", Tierce::Status),
-        remedy!("look at the present state before you ask again"),
+        remedy!("check the current state before you retry"),
     )
 }
 
-/// A daemon that answers another question than was asked.
-fn unfit() -> Failure {
+fn mismatched_response_failure() -> Failure {
     Failure::new(
         codes::UNAVAILABLE,
-        "the daemon gave an answer that does not fit the question",
+        "the daemon's response does not match the request",
         "nothing was changed",
         remedy!("{} and the daemon's --version", Tierce::Version),
         remedy!("update the older of the two"),
     )
 }
 
-fn connect(path: &Path, silence: Duration) -> Result<blocking::Client, Failure> {
-    blocking::Client::connect(path, silence).map_err(|e| {
-        let (why, safer) = match e.kind() {
+fn connect(path: &Path, timeout: Duration) -> Result<blocking::Client, Failure> {
+    blocking::Client::connect(path, timeout).map_err(|e| {
+        let (reason, safer) = match e.kind() {
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
                 let next = remedy!(
                     "see why it has ended: journalctl -u 'tierce*' -n 50; then start it, or name \
@@ -204,61 +232,64 @@ fn connect(path: &Path, silence: Duration) -> Result<blocking::Client, Failure> 
                 ("no daemon runs there", next)
             }
             ErrorKind::PermissionDenied => {
-                ("this user may not", remedy!("ask as root or as the daemon's own user"))
+                ("access denied", remedy!("run the command as root or as the daemon's own user"))
             }
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-                ("it does not take clients; it may be frozen", remedy!("look at the process first"))
-            }
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => (
+                "it does not accept connections; it may be frozen",
+                remedy!("check the daemon's process first"),
+            ),
             _ => ("it cannot be reached", remedy!("name the daemon's socket with --socket")),
         };
         Failure::new(
             codes::NOT_CONNECTED,
-            format!("not connected to a daemon at {}: {why} ({e})", path.display()),
-            "nothing was asked and nothing was changed",
+            format!("not connected to a daemon at {}: {reason} ({e})", path.display()),
+            "no request was sent and nothing was changed",
             remedy!("systemctl status 'tierce*'; ls -l the socket"),
             safer,
         )
     })
 }
 
-/// What is waited for, on stderr: rewritten in place on a terminal, else only when it changes.
-struct Progress {
-    terminal: bool,
-    open: bool,
-    gist: String,
-    said: Option<Instant>,
+/// Shows progress on stderr. A terminal's line is rewritten in place; other output is deduplicated.
+struct ProgressLine {
+    is_terminal: bool,
+    is_visible: bool,
+    last_prefix: String,
+    last_printed_at: Option<Instant>,
 }
 
-impl Progress {
+impl ProgressLine {
     fn new() -> Self {
-        let terminal = std::io::stderr().is_terminal();
-        Self { terminal, open: false, gist: String::new(), said: None }
+        let is_terminal = std::io::stderr().is_terminal();
+        Self { is_terminal, is_visible: false, last_prefix: String::new(), last_printed_at: None }
     }
 
-    fn say(&mut self, text: &str) {
-        let text = plain(text);
-        if self.terminal {
+    fn update(&mut self, text: &str) {
+        let text = escape_controls(text);
+        if self.is_terminal {
             let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
-            self.open = true;
-        } else if self.is_news(&text) {
+            self.is_visible = true;
+        } else if self.should_print(&text) {
             let _ = writeln!(std::io::stderr(), "{text}");
         }
     }
 
-    /// The time that is left changes every second; the part before it is the news.
-    fn is_news(&mut self, text: &str) -> bool {
-        let gist = text.split(';').next().unwrap_or_default();
-        let lately = self.said.is_some_and(|at| at.elapsed() < REPEAT_PROGRESS);
-        if lately && gist == self.gist {
+    /// Compares only the text before the first `;`, because the countdown after it changes every
+    /// second.
+    fn should_print(&mut self, text: &str) -> bool {
+        let prefix = text.split(';').next().unwrap_or_default();
+        let is_recent =
+            self.last_printed_at.is_some_and(|at| at.elapsed() < PROGRESS_REPEAT_INTERVAL);
+        if is_recent && prefix == self.last_prefix {
             return false;
         }
-        gist.clone_into(&mut self.gist);
-        self.said = Some(Instant::now());
+        prefix.clone_into(&mut self.last_prefix);
+        self.last_printed_at = Some(Instant::now());
         true
     }
 
-    fn end(&mut self) {
-        if std::mem::take(&mut self.open) {
+    fn clear(&mut self) {
+        if std::mem::take(&mut self.is_visible) {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }
@@ -269,10 +300,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_wait_is_not_repeated_every_second_into_a_log() {
-        let mut p = Progress { terminal: false, open: false, gist: String::new(), said: None };
-        assert!(p.is_news("paris stops; waiting for another 9 s"));
-        assert!(!p.is_news("paris stops; waiting for another 8 s"));
-        assert!(p.is_news("rome starts; waiting for another 7 s"));
+    fn progress_that_differs_only_in_countdown_is_not_repeated() {
+        let mut progress = ProgressLine {
+            is_terminal: false,
+            is_visible: false,
+            last_prefix: String::new(),
+            last_printed_at: None,
+        };
+        assert!(progress.should_print("paris stops; waiting for another 9 s"));
+        assert!(!progress.should_print("paris stops; waiting for another 8 s"));
+        assert!(progress.should_print("rome starts; waiting for another 7 s"));
     }
 }

@@ -1,4 +1,4 @@
-//! Exit codes, as everywhere in Tierce (they follow Pacemaker's).
+//! The exit codes of all Tierce commands. The numbers follow Pacemaker's.
 
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ pub const CONFIG: u8 = 78;
 /// No daemon listens on the control socket.
 pub const NOT_CONNECTED: u8 = 102;
 /// The ticket, site or other object does not exist.
-pub const NO_SUCH: u8 = 105;
+pub const NOT_FOUND: u8 = 105;
 /// There is no majority.
 pub const NO_QUORUM: u8 = 106;
 /// The command is unsafe, and was refused because it was not forced.
@@ -25,7 +25,7 @@ pub const EXPIRED: u8 = 110;
 /// The change may or may not have happened. From `status --check` and `doctor`: state unknown.
 pub const OUTCOME_UNKNOWN: u8 = 112;
 /// The command was refused in the current state.
-pub const NOT_NOW: u8 = 113;
+pub const INVALID_STATE: u8 = 113;
 /// The command timed out.
 pub const TIMEOUT: u8 = 124;
 /// A signal interrupted the command.
@@ -33,14 +33,13 @@ pub const INTERRUPTED: u8 = 130;
 /// From `status --check` and `doctor`: the services run, but the cluster is degraded.
 pub const DEGRADED: u8 = 190;
 
-/// How a command ends that needs no error message.
+/// The outcome of a command that exits without an error message.
 #[derive(Debug)]
 pub enum Exit {
-    /// Done, or shown.
     Ok,
-    /// Shown, and what was shown is not well (`status --check`).
-    Unwell(u8),
-    /// A daemon's own code.
+    /// The command worked, but reports a problem through this exit code (`status --check`).
+    Unhealthy(u8),
+    /// Passes on the exit code of a daemon.
     Daemon(ExitCode),
 }
 
@@ -48,14 +47,14 @@ impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         match exit {
             Exit::Ok => ExitCode::SUCCESS,
-            Exit::Unwell(code) => ExitCode::from(never_zero(code)),
+            Exit::Unhealthy(code) => ExitCode::from(ensure_nonzero(code)),
             Exit::Daemon(code) => code,
         }
     }
 }
 
-/// An error's exit code: whatever a daemon says, an error is no success.
-pub fn never_zero(code: u8) -> u8 {
+/// Maps 0 to `ERROR`, so that an error from a daemon can never look like success.
+pub fn ensure_nonzero(code: u8) -> u8 {
     if code == 0 { ERROR } else { code }
 }
 
@@ -64,10 +63,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_never_ends_as_success() {
-        assert_eq!(never_zero(0), ERROR);
+    fn error_code_zero_maps_to_generic_error() {
+        assert_eq!(ensure_nonzero(0), ERROR);
         for code in 1..=u8::MAX {
-            assert_eq!(never_zero(code), code);
+            assert_eq!(ensure_nonzero(code), code);
         }
     }
 }

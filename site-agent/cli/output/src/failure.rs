@@ -10,26 +10,26 @@ use tierce_api::control::ErrorView;
 use tierce_remedy::{Diagnosis, Remedy, Tierce, remedy};
 
 use crate::codes;
-use crate::format::plain;
+use crate::format::escape_controls;
 
-/// Why a command ends without having done what was asked.
+/// The error of a CLI command, with its explanation for the operator and its exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The four parts and the exit code.
     pub view: Box<ErrorView>,
-    /// Nobody is left to read it (stdout was closed): only the exit code speaks.
-    pub quiet: bool,
+    /// Suppresses the message, so that only the exit code reports the failure. Set after a broken
+    /// pipe on stdout.
+    pub is_silent: bool,
 }
 
 impl From<ErrorView> for Failure {
     fn from(view: ErrorView) -> Self {
-        let view = ErrorView { code: codes::never_zero(view.code), ..view };
-        Self { view: Box::new(view), quiet: false }
+        let view = ErrorView { exit_code: codes::ensure_nonzero(view.exit_code), ..view };
+        Self { view: Box::new(view), is_silent: false }
     }
 }
 
 impl Failure {
-    /// The four parts and the exit code.
+    /// Creates a failure. A `code` of 0 is replaced, so that scripts never see a success.
     pub fn new(
         code: u8,
         error: impl Into<String>,
@@ -38,40 +38,40 @@ impl Failure {
         safer: impl Into<Remedy>,
     ) -> Self {
         Self::from(ErrorView {
-            code,
+            exit_code: code,
             error: error.into(),
             effect: effect.into(),
             inspect: inspect.into(),
-            safer: safer.into(),
+            safer_alternative: safer.into(),
         })
     }
 
-    /// Reports the error of a library. A missing effect or remedy gets a general text.
-    pub fn diagnosed(code: u8, diagnosis: Diagnosis, inspect: impl Into<Remedy>) -> Self {
+    /// Wraps a library error, with generic texts for a missing effect or remedy.
+    pub fn from_diagnosis(code: u8, diagnosis: Diagnosis, inspect: impl Into<Remedy>) -> Self {
         let effect = diagnosis.effect.as_deref().unwrap_or("nothing was changed");
         let safer = diagnosis.remedy.unwrap_or_else(|| remedy!("remove the cause"));
         Self::new(code, diagnosis.cause, effect, inspect, safer)
     }
 
-    /// stdout was closed by its reader.
+    /// A silent failure for a reader that closed stdout early, as `head` does.
     pub fn closed_pipe() -> Self {
         let mut failure =
             Self::new(codes::ERROR, "stdout was closed", "", Remedy::default(), Remedy::default());
-        failure.quiet = true;
+        failure.is_silent = true;
         failure
     }
 
-    /// A command line of `C` that is none; `args` are its words.
-    pub fn usage<C: CommandFactory>(e: &clap::Error, args: &[impl AsRef<OsStr>]) -> Self {
-        let (command, usage) = meant::<C>(args);
+    /// Converts the error from parsing `args` as `C` into a usage failure with tips.
+    pub fn from_clap_error<C: CommandFactory>(e: &clap::Error, args: &[impl AsRef<OsStr>]) -> Self {
+        let (command, usage) = command_path_and_usage::<C>(args);
         let text = e.render().to_string();
         let lines = || text.lines().map(str::trim);
         let error: Vec<&str> = lines().take_while(|l| !l.is_empty()).collect();
         let error = error.join(" ");
         let error = error.strip_prefix("error: ").unwrap_or(&error);
         let usage = lines().find_map(|l| l.strip_prefix("Usage: ")).unwrap_or(&usage);
-        // The operator may have meant another effect, so no tip leads to a confirmation, or turns
-        // an unknown option into a value.
+        // Drop tips that suggest skipping a confirmation, or passing an unknown option as a value:
+        // the operator may have meant something less dangerous.
         let is_safe =
             |tip: &&str| !["'--yes'", "'--force'", "'-- --"].iter().any(|flag| tip.contains(flag));
         let tips = lines().filter_map(|l| l.strip_prefix("tip: ")).filter(is_safe);
@@ -79,66 +79,68 @@ impl Failure {
         if e.kind() == clap::error::ErrorKind::UnknownArgument
             && let Some(flag) = e.get(ContextKind::InvalidArg)
             && let Some(verb) = flag.to_string().strip_prefix("--")
-            && let Some(other) = find_verb(&C::command(), &command, verb)
+            && let Some(other) = find_related_subcommand(&C::command(), &command, verb)
         {
             tips = vec![format!("that is a command of its own: {other} --help")];
         }
         let safer =
             if tips.is_empty() { remedy!("{usage}") } else { remedy!("{}", tips.join("; ")) };
-        let bare = e.get(ContextKind::InvalidSubcommand).is_none() && error.starts_with("The ");
-        let error = if bare { "a command is missing" } else { error };
+        let is_command_missing =
+            e.get(ContextKind::InvalidSubcommand).is_none() && error.starts_with("The ");
+        let error = if is_command_missing { "a command is missing" } else { error };
         Self::new(codes::USAGE, error, "nothing was done", remedy!("{command} --help"), safer)
     }
 
-    /// An option of a group's own listing stands before one of its commands.
-    pub fn misplaced(group: Tierce<'_>, option: &str) -> Self {
-        let what = format!("{option} does not go before a command of {group}");
-        let next = remedy!("leave it out, or put it after the command");
-        Self::new(codes::USAGE, what, "nothing was done", remedy!("{group} --help"), next)
+    /// The usage error for an option that applies only to the bare `group`, but precedes one of its
+    /// subcommands.
+    pub fn misplaced_option(group: Tierce<'_>, option: &str) -> Self {
+        let message = format!("{option} cannot precede a subcommand of {group}");
+        let remedy = remedy!("leave it out, or put it after the command");
+        Self::new(codes::USAGE, message, "nothing was done", remedy!("{group} --help"), remedy)
     }
 
-    /// Says it on stderr.
-    pub fn tell(&self) {
-        // Nothing is left to be done about a stderr that cannot be written.
-        let _ = std::io::stderr().write_all(self.text().as_bytes());
+    pub fn print_to_stderr(&self) {
+        // There is nowhere left to report a failed write to stderr.
+        let _ = std::io::stderr().write_all(self.to_text().as_bytes());
     }
 
-    /// The four lines.
-    pub fn text(&self) -> String {
-        let v = &self.view;
+    /// Formats the four labelled lines, with control characters escaped.
+    pub fn to_text(&self) -> String {
+        let view = &self.view;
         let parts = [
-            ("error", &*v.error),
-            ("effect", &*v.effect),
-            ("inspect", &*v.inspect),
-            ("safer", &*v.safer),
+            ("error", &*view.error),
+            ("effect", &*view.effect),
+            ("inspect", &*view.inspect),
+            ("safer", &*view.safer_alternative),
         ];
         let mut out = String::new();
-        for (word, text) in parts {
-            let _ = writeln!(out, "{word}: {}", plain(text));
+        for (label, text) in parts {
+            let _ = writeln!(out, "{label}: {}", escape_controls(text));
         }
         out
     }
 }
 
-/// Finds `verb` in a group that the command `typed` mentions, and returns its full name.
-fn find_verb(root: &clap::Command, typed: &str, verb: &str) -> Option<String> {
-    let mut groups = typed.split(' ').filter_map(|word| root.find_subcommand(word));
+/// Searches the command groups named in `command_path` for the subcommand `verb`, and returns its
+/// full path.
+fn find_related_subcommand(root: &clap::Command, command_path: &str, verb: &str) -> Option<String> {
+    let mut groups = command_path.split(' ').filter_map(|word| root.find_subcommand(word));
     let group = groups.find(|group| group.find_subcommand(verb).is_some())?;
     Some(format!("{} {} {verb}", root.get_name(), group.get_name()))
 }
 
-/// The command that a line names, as far as it names one, and how it is written.
-fn meant<C: CommandFactory>(args: &[impl AsRef<OsStr>]) -> (String, String) {
+/// Returns the path of the deepest subcommand that `args` name, and its usage line.
+fn command_path_and_usage<C: CommandFactory>(args: &[impl AsRef<OsStr>]) -> (String, String) {
     let mut command = C::command();
-    let mut words = command.get_name().to_owned();
+    let mut path = command.get_name().to_owned();
     for arg in args.iter().skip(1) {
-        if let Some(part) = command.find_subcommand(arg) {
-            words = format!("{words} {}", part.get_name());
-            command = part.clone();
+        if let Some(subcommand) = command.find_subcommand(arg) {
+            path = format!("{path} {}", subcommand.get_name());
+            command = subcommand.clone();
         }
     }
-    let usage = command.bin_name(&words).render_usage().to_string();
-    (words, usage.trim_start_matches("Usage: ").to_owned())
+    let usage = command.bin_name(&path).render_usage().to_string();
+    (path, usage.trim_start_matches("Usage: ").to_owned())
 }
 
 #[cfg(test)]
@@ -146,28 +148,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_has_its_four_parts_in_order_and_no_control_characters() {
-        let f = Failure::new(113, "no\x1b[31m", "nothing", Tierce::Status, remedy!("wait"));
-        let text = f.text();
-        let words: Vec<&str> = text.lines().filter_map(|l| Some(l.split_once(": ")?.0)).collect();
-        assert_eq!(words, ["error", "effect", "inspect", "safer"]);
+    fn text_has_four_ordered_parts_without_control_characters() {
+        let failure = Failure::new(113, "no\x1b[31m", "nothing", Tierce::Status, remedy!("wait"));
+        let text = failure.to_text();
+        let labels: Vec<&str> = text.lines().filter_map(|l| Some(l.split_once(": ")?.0)).collect();
+        assert_eq!(labels, ["error", "effect", "inspect", "safer"]);
         assert!(!text.contains('\x1b'), "{text:?}");
     }
 
     #[test]
-    fn a_daemon_that_calls_its_error_zero_is_not_believed() {
-        let f = Failure::new(0, "odd", "", Remedy::default(), Remedy::default());
-        assert_eq!(f.view.code, codes::ERROR);
+    fn zero_error_code_becomes_generic_error() {
+        let failure = Failure::new(0, "odd", "", Remedy::default(), Remedy::default());
+        assert_eq!(failure.view.exit_code, codes::ERROR);
     }
 
     #[test]
-    fn a_library_error_keeps_its_parts_even_if_they_contain_semicolons() {
-        let error = Diagnosis::new("a; b").effect("nothing was signed");
-        let f = Failure::diagnosed(1, error.remedy(remedy!("do c; or d")), remedy!("look"));
-        assert_eq!(f.view.error, "a; b");
-        assert_eq!(f.view.effect, "nothing was signed");
-        assert_eq!(f.view.safer, "do c; or d");
-        let f = Failure::diagnosed(1, Diagnosis::new("a").remedy(remedy!("do c")), remedy!("look"));
-        assert_eq!((f.view.effect.as_str(), &*f.view.safer), ("nothing was changed", "do c"));
+    fn diagnosis_with_semicolons_keeps_its_parts() {
+        let error = Diagnosis::new("a; b").with_effect("nothing was signed");
+        let failure =
+            Failure::from_diagnosis(1, error.with_remedy(remedy!("do c; or d")), remedy!("look"));
+        assert_eq!(failure.view.error, "a; b");
+        assert_eq!(failure.view.effect, "nothing was signed");
+        assert_eq!(failure.view.safer_alternative, "do c; or d");
+        let failure = Failure::from_diagnosis(
+            1,
+            Diagnosis::new("a").with_remedy(remedy!("do c")),
+            remedy!("look"),
+        );
+        assert_eq!(
+            (failure.view.effect.as_str(), &*failure.view.safer_alternative),
+            ("nothing was changed", "do c")
+        );
     }
 }

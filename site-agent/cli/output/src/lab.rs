@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use tierce_api::units::parse_share;
+use tierce_api::units::parse_percentage;
 use tierce_ticket::timing::Profile;
 
-use crate::args::{ValueError, duration};
-use crate::program::Store;
+use crate::args::{ValueError, parse_duration};
+use crate::lab_run::DataStore;
 
-/// How many milliseconds later than predicted a phase may be by default: the processes share one
-/// machine with whatever else runs on it.
-pub const ALLOWANCE_MS: u64 = 500;
+/// By default a phase may exceed its prediction by this much, because the lab's processes compete
+/// for one machine with other workloads.
+pub const DEFAULT_ALLOWANCE_MS: u64 = 500;
 
 const DEMO_HELP: &str = "\
 The demo runs two sites of one machine each and an arbitrator, as real processes on loopback. It
@@ -28,7 +28,8 @@ The scenarios: healthy, blip (nothing moves), cut (failover), heal, planned move
 agent killed, agent frozen.
 
 The exit code is 0 if the service never ran at two sites, and every phase went as predicted and lost
-no more than max-loss. Otherwise it is 1, and the demo keeps its folder. It is 130 if you interrupt
+no more than max-loss. Otherwise it is 1, and the demo keeps its directory. It is 130 if you \
+interrupt
 the demo.";
 
 /// Runs a test cluster on this machine through eight scenarios, and checks each result.
@@ -40,16 +41,16 @@ pub struct DemoArgs {
     pub seed: Option<u64>,
     /// The lease times: metro-fast, lan, wan or cautious. With any but metro-fast, the demo takes
     /// more than a minute. With --data postgresql, the default is lan.
-    #[arg(long, default_value = "metro-fast", value_parser = profile)]
+    #[arg(long, default_value = "metro-fast", value_parser = parse_profile)]
     #[arg(default_value_if("data", "postgresql", "lan"))]
     pub profile: Profile,
     /// Where the service keeps its records.
     #[arg(long, value_name = "STORE", value_enum, default_value_t)]
-    pub data: Store,
-    /// Write report.json and report.html into this folder.
+    pub data: DataStore,
+    /// Write report.json and report.html into this directory.
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,
-    /// Keep the demo's folder, with its configuration, logs, stores and recordings.
+    /// Keep the demo's directory, with its configuration, logs, stores and recordings.
     #[arg(long)]
     pub keep: bool,
     /// Serve the page of `tierce web` while the demo runs.
@@ -60,14 +61,18 @@ pub struct DemoArgs {
     pub json: bool,
     /// How many milliseconds longer than predicted a phase may take. With --data postgresql, the
     /// default is 2000.
-    #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWANCE_MS)]
     #[arg(default_value_if("data", "postgresql", "2000"))]
     pub allowance: u64,
 }
 
-/// A profile by its word.
-pub fn profile(word: &str) -> Result<Profile, ValueError> {
-    Profile::ALL.into_iter().find(|p| p.word() == word).ok_or(ValueError::Profile)
+/// Parses the name of a timing profile, such as `lan`.
+///
+/// # Errors
+///
+/// Returns `ValueError::UnknownProfile` if no profile has this name.
+pub fn parse_profile(name: &str) -> Result<Profile, ValueError> {
+    Profile::ALL.into_iter().find(|p| p.as_str() == name).ok_or(ValueError::UnknownProfile)
 }
 
 const LAB_HELP: &str = "\
@@ -84,7 +89,7 @@ Examples:
   tierce lab down                      shut the lab down
   tierce lab drill                     try four cases in a separate lab, and print a report";
 
-/// Commands on labs.
+/// The subcommands of `tierce lab`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LabCommand {
     /// Builds a lab, and runs it until Ctrl-C or `tierce lab down`.
@@ -94,43 +99,41 @@ pub enum LabCommand {
     #[command(after_help = DRILL_HELP)]
     Drill(DrillArgs),
     /// Shuts a lab down, and removes its processes, namespaces and files.
-    Down(Which),
+    Down(LabSelector),
     /// Runs a command on a node of the lab.
     Exec {
-        /// Which lab.
         #[command(flatten)]
-        which: Which,
-        /// The node.
+        lab: LabSelector,
+        /// The node on which the command runs.
         node: String,
         /// The command and its arguments.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },
     /// Shows the nodes, the links, and which site answers the client.
-    Status(Which),
+    Status(LabSelector),
     /// Injects a fault, or repairs one.
     #[command(subcommand)]
     Fault(FaultCommand),
     /// Prints the lab as a graph for Graphviz: tierce lab graph | dot -Tsvg.
-    Graph(Which),
+    Graph(LabSelector),
     /// Prints the file of the built-in lab, as a template for your own.
     Template,
 }
 
-/// Which lab.
+/// Selects the lab that a command applies to.
 #[derive(Clone, Debug, Args)]
-pub struct Which {
+pub struct LabSelector {
     /// The name of the lab [default: the lab that is running].
     #[arg(long = "lab", value_name = "NAME")]
     pub name: Option<String>,
 }
 
-/// What a fault is done to.
+/// The node, interface or program that a fault affects.
 #[derive(Clone, Debug, Args)]
-pub struct Target {
-    /// Which lab.
+pub struct FaultTarget {
     #[command(flatten)]
-    pub which: Which,
+    pub lab: LabSelector,
     /// A node, one of its interfaces (paris:eth0), or one of its programs (core:bgpd). cut and heal
     /// also take two nodes (paris:zurich), and then affect only the traffic between them.
     #[arg(value_name = "WHAT")]
@@ -141,37 +144,35 @@ pub struct Target {
 #[derive(Clone, Debug, Subcommand)]
 pub enum FaultCommand {
     /// Cuts all links of a node, one link, or the traffic between two nodes.
-    Cut(Target),
+    Cut(FaultTarget),
     /// Repairs a cut.
-    Heal(Target),
+    Heal(FaultTarget),
     /// Delays packets in each direction. The link must have a switch.
     Delay {
-        /// What it is done to.
         #[command(flatten)]
-        target: Target,
+        target: FaultTarget,
         /// The delay, such as 20ms.
-        #[arg(value_parser = duration)]
+        #[arg(value_parser = parse_duration)]
         time: Duration,
     },
     /// Drops a share of the packets. The link must have a switch.
     Loss {
-        /// What it is done to.
         #[command(flatten)]
-        target: Target,
+        target: FaultTarget,
         /// The share to drop, such as 5%.
-        #[arg(value_parser = parse_share)]
+        #[arg(value_parser = parse_percentage)]
         share: f64,
     },
     /// Freezes all processes of a node, or one of its programs.
-    Freeze(Target),
+    Freeze(FaultTarget),
     /// Lets frozen processes continue.
-    Thaw(Target),
+    Thaw(FaultTarget),
     /// Kills one program of a node.
-    Kill(Target),
+    Kill(FaultTarget),
     /// Switches a node off: all its processes end at once.
-    PowerOff(Target),
+    PowerOff(FaultTarget),
     /// Switches a node on again.
-    PowerOn(Target),
+    PowerOn(FaultTarget),
 }
 
 /// The options of `lab up`.
@@ -199,18 +200,18 @@ pub struct DrillArgs {
     pub file: Option<PathBuf>,
     /// A case to try. Repeat the option to try several in order [default: all four].
     #[arg(long = "do", value_name = "WHAT", value_enum)]
-    pub acts: Vec<Act>,
-    /// Write report.json, report.html and junit.xml into this folder.
+    pub cases: Vec<DrillCase>,
+    /// Write report.json, report.html and junit.xml into this directory.
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,
     /// How many milliseconds longer than predicted a phase may take.
-    #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWANCE_MS)]
     pub allowance: u64,
 }
 
-/// What happens to the holder.
+/// An event at the ticket's holder that `tierce lab drill` tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Act {
+pub enum DrillCase {
     /// The ticket moves to the other site on purpose.
     Move,
     /// The holder loses power.

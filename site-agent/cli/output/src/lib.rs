@@ -1,18 +1,17 @@
-//! What the commands `tierce` and `tierce-lab` share.
+//! Options, output and error handling shared by the commands `tierce` and `tierce-lab`.
 //!
-//! An operator at three in the morning reads one sentence and types one command. So every answer
-//! begins with what matters, every error has four parts (what happened, what follows, how to look
-//! into it, the safer way), and the exit code tells a script the truth.
+//! Output starts with the most important fact. Every error has four parts: what happened, the
+//! consequence, how to investigate, and the safer next step. Exit codes are reliable for scripts.
 //!
 //! | module | what it does |
 //! |---|---|
 //! | `args` | the options that every command has |
-//! | `lab` | the words of `tierce demo` and `tierce lab` |
-//! | `program` | what is done in a demo or in a drill's lab |
-//! | `client` | one question to a daemon, with every wait bounded |
-//! | `evidence` | how demo and drills are judged and shown |
+//! | `lab` | the arguments of `tierce demo` and `tierce lab` |
+//! | `program` | the steps of a demo or of a drill's lab |
+//! | `client` | one request to a daemon, with every wait bounded |
+//! | `evidence` | evaluation and reports of demos and drills |
 //! | `failure`, `codes` | errors and exit codes |
-//! | `out`, `table`, `format`, `yaml` | how things look |
+//! | `out`, `table`, `format`, `yaml` | output formatting |
 //! | `html` | the frame, the style sheet and the timeline of all web pages |
 //! | `limits` | every bound |
 
@@ -26,9 +25,9 @@ pub mod failure;
 pub mod format;
 pub mod html;
 pub mod lab;
+pub mod lab_run;
 pub mod limits;
 pub mod out;
-pub mod program;
 pub mod table;
 mod yaml;
 
@@ -37,34 +36,34 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::args::Globals;
+use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::out::Out;
+use crate::out::Printer;
 
-/// What a command works with.
 #[derive(Clone, Debug)]
-pub struct Ctx {
-    /// Where answers go.
-    pub out: Out,
-    /// What every command was told.
-    pub globals: Globals,
+pub struct CliContext {
+    pub out: Printer,
+    pub globals: GlobalOptions,
 }
 
-impl Ctx {
-    /// Out of the options that every command has.
-    pub fn new(globals: Globals) -> Self {
-        Self { out: Out::new(globals.output), globals }
+impl CliContext {
+    pub fn new(globals: GlobalOptions) -> Self {
+        Self { out: Printer::new(globals.output), globals }
     }
 }
 
-/// Reads a command line; its first word is the program's name. `Err`: it has been answered (help, a
-/// version, or an error in four parts), and the program ends with this code.
-pub fn parse<C: Parser>(args: &[OsString]) -> Result<C, ExitCode> {
+/// Parses `args`, whose first element is the program name.
+///
+/// # Errors
+///
+/// Returns the code with which to exit, after printing the help, the version or a usage error.
+pub fn parse_command_line<C: Parser>(args: &[OsString]) -> Result<C, ExitCode> {
     C::try_parse_from(args).map_err(|e| {
         if e.use_stderr() {
-            return Out::new(out::wanted(args)).fail(&Failure::usage::<C>(&e, args));
+            return Printer::new(out::format_from_raw_args(args))
+                .report_failure(&Failure::from_clap_error::<C>(&e, args));
         }
-        // Help and version: asked for, so they are data and no error.
+        // `--help` and `--version` go to stdout, and are not errors.
         let _ = e.print();
         ExitCode::SUCCESS
     })

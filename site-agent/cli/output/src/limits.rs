@@ -1,13 +1,13 @@
-//! The limits of the shared code.
+//! Timeouts and progress intervals for requests to a daemon.
 
 use std::time::Duration;
 
-/// A daemon that says nothing for this long is given up (`--timeout`). A decision of the ledger
-/// takes 10 s at the most, and is announced every second.
-pub const SILENCE: Duration = Duration::from_secs(15);
-/// A change without a wait of its own ends within this time, however much a daemon talks.
-pub const CHANGE: Duration = Duration::from_mins(1);
-/// The operator hears what is waited for after this long.
-pub const SPEAK_AFTER: Duration = Duration::from_secs(1);
-/// Where stderr is no terminal, a wait that goes on unchanged is repeated this often.
-pub const REPEAT_PROGRESS: Duration = Duration::from_secs(10);
+/// The default of `--timeout`: a request fails if the daemon sends nothing for this long. A ledger
+/// decision takes at most 10 s, and reports progress every second.
+pub const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Bounds a change that specifies no wait time, even if the daemon keeps reporting progress.
+pub const CHANGE_TIMEOUT: Duration = Duration::from_mins(1);
+/// Progress is printed only once a request has been pending for this long.
+pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+/// If stderr is not a terminal, an unchanged progress message is repeated at this interval.
+pub const PROGRESS_REPEAT_INTERVAL: Duration = Duration::from_secs(10);

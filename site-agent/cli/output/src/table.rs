@@ -1,113 +1,107 @@
-//! Aligned tables. Columns that nobody filled are left out; colour never changes the width.
+//! Aligned text tables. Empty columns are omitted, and colour does not affect column widths.
 
 use serde::Serialize;
 use tierce_api::check::{Check, Grade};
 use tierce_api::control::{Health, TicketState};
 
-use crate::format::plain;
+use crate::format::escape_controls;
 
-/// The colour of a cell: a hint for the eye, never the only carrier of a meaning.
+/// The severity colour of a text. The colour is only a hint, and must never be the sole carrier of
+/// a meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Paint {
+pub enum Tone {
     #[default]
-    /// As all text.
     Plain,
-    /// All is well.
     Good,
-    /// Worth a look.
     Warn,
-    /// Something is wrong.
     Bad,
 }
 
-impl Paint {
-    fn code(self) -> Option<&'static str> {
+impl Tone {
+    fn ansi_code(self) -> Option<&'static str> {
         match self {
-            Paint::Plain => None,
-            Paint::Good => Some("32"),
-            Paint::Warn => Some("33"),
-            Paint::Bad => Some("31"),
+            Tone::Plain => None,
+            Tone::Good => Some("32"),
+            Tone::Warn => Some("33"),
+            Tone::Bad => Some("31"),
         }
     }
 
-    /// A shape beside the colour, for eyes that do not tell colours apart; every console has them.
+    /// A shape that accompanies the colour, for colour-blind readers. Every console font has these
+    /// glyphs.
     pub fn symbol(self) -> &'static str {
         match self {
-            Paint::Plain => "○",
-            Paint::Good => "●",
-            Paint::Warn => "▲",
-            Paint::Bad => "■",
+            Tone::Plain => "○",
+            Tone::Good => "●",
+            Tone::Warn => "▲",
+            Tone::Bad => "■",
         }
     }
 
-    /// The colour of a ticket's state.
-    pub fn of_state(state: TicketState) -> Self {
+    pub fn from_ticket_state(state: TicketState) -> Self {
         use TicketState as S;
         match state {
-            S::Held => Paint::Good,
-            S::Free | S::Hold | S::Handover | S::Stopping => Paint::Plain,
-            S::Suspect => Paint::Warn,
-            S::WaitingProof | S::Blocked | S::Unknown => Paint::Bad,
+            S::Held => Tone::Good,
+            S::Free | S::Hold | S::Handover | S::Stopping => Tone::Plain,
+            S::Suspect => Tone::Warn,
+            S::WaitingProof | S::Blocked | S::Unknown => Tone::Bad,
         }
     }
 
-    /// The colour of a verdict.
-    pub fn of_verdict(verdict: Health) -> Self {
-        match verdict {
-            Health::Ok => Paint::Good,
-            Health::Degraded => Paint::Warn,
-            Health::Critical | Health::Unknown => Paint::Bad,
+    pub fn from_health(health: Health) -> Self {
+        match health {
+            Health::Ok => Tone::Good,
+            Health::Degraded => Tone::Warn,
+            Health::Critical | Health::Unknown => Tone::Bad,
         }
     }
 
-    /// The colour of a check.
-    pub fn of_grade(grade: Grade) -> Self {
+    pub fn from_grade(grade: Grade) -> Self {
         match grade {
-            Grade::Good => Paint::Good,
-            Grade::Weak => Paint::Warn,
-            Grade::Bad => Paint::Bad,
+            Grade::Good => Tone::Good,
+            Grade::Weak => Tone::Warn,
+            Grade::Bad => Tone::Bad,
         }
     }
 
-    /// The text in this colour.
-    pub fn put(self, text: &str, colour: bool) -> String {
-        match self.code().filter(|_| colour) {
+    /// Wraps `text` in ANSI colour codes if `use_colour` is set.
+    pub fn colourize(self, text: &str, use_colour: bool) -> String {
+        match self.ansi_code().filter(|_| use_colour) {
             Some(code) => format!("\x1b[{code}m{text}\x1b[0m"),
             None => text.to_owned(),
         }
     }
 }
 
-/// One cell.
+/// A table cell. Control characters in its text are escaped on construction.
 #[derive(Clone, Debug)]
 pub struct Cell {
     text: String,
-    paint: Paint,
+    tone: Tone,
 }
 
 impl Cell {
-    /// A cell in colour.
-    pub fn painted(text: &str, paint: Paint) -> Self {
-        Self { text: plain(text), paint }
+    pub fn with_tone(text: &str, tone: Tone) -> Self {
+        Self { text: escape_controls(text), tone }
     }
 }
 
 impl From<&str> for Cell {
     fn from(text: &str) -> Self {
-        Self::painted(text, Paint::Plain)
+        Self::with_tone(text, Tone::Plain)
     }
 }
 
 impl From<&String> for Cell {
     fn from(text: &String) -> Self {
-        Self::painted(text, Paint::Plain)
+        Self::with_tone(text, Tone::Plain)
     }
 }
 
 impl From<String> for Cell {
     fn from(text: String) -> Self {
-        Self::painted(&text, Paint::Plain)
+        Self::with_tone(&text, Tone::Plain)
     }
 }
 
@@ -117,26 +111,24 @@ impl<T: ToString> From<Option<T>> for Cell {
     }
 }
 
-/// Rows under a heading.
 #[derive(Clone, Debug)]
 pub struct Table {
-    head: Vec<&'static str>,
+    headers: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
 }
 
 impl Table {
-    /// A table with these columns.
-    pub fn new(head: &[&'static str]) -> Self {
-        Self { head: head.to_vec(), rows: Vec::new() }
+    pub fn new(headers: &[&'static str]) -> Self {
+        Self { headers: headers.to_vec(), rows: Vec::new() }
     }
 
     /// Returns a table with one row for each check.
-    pub fn of_checks(checks: &[Check]) -> Self {
+    pub fn from_checks(checks: &[Check]) -> Self {
         let mut table = Self::new(&["CHECK", "IS", "FOUND", "NEXT"]);
         for check in checks {
-            table.row(vec![
+            table.push_row(vec![
                 (&check.name).into(),
-                Cell::painted(check.grade().word(), Paint::of_grade(check.grade())),
+                Cell::with_tone(check.grade().word(), Tone::from_grade(check.grade())),
                 check.text().into(),
                 check.remedy().to_string().into(),
             ]);
@@ -144,35 +136,35 @@ impl Table {
         table
     }
 
-    /// Adds a row; what is missing at its end is empty.
-    pub fn row(&mut self, cells: Vec<Cell>) {
+    /// Missing trailing cells count as empty.
+    pub fn push_row(&mut self, cells: Vec<Cell>) {
         self.rows.push(cells);
     }
 
-    /// The table as text; empty if it has no rows.
-    pub fn text(&self, colour: bool) -> String {
+    /// Returns an empty string, without headers, if there are no rows.
+    pub fn render(&self, use_colour: bool) -> String {
         let cell =
             |row: &'_ [Cell], i: usize| row.get(i).map_or("", |c| c.text.as_str()).to_owned();
-        let used: Vec<usize> = (0..self.head.len())
+        let used_columns: Vec<usize> = (0..self.headers.len())
             .filter(|&i| self.rows.iter().any(|r| !cell(r, i).is_empty()))
             .collect();
-        if used.is_empty() {
+        if used_columns.is_empty() {
             return String::new();
         }
         let width = |i: usize| {
             let cells = self.rows.iter().map(|r| cell(r, i).chars().count());
-            cells.max().unwrap_or(0).max(self.head[i].chars().count())
+            cells.max().unwrap_or(0).max(self.headers[i].chars().count())
         };
-        let widths: Vec<usize> = used.iter().map(|&i| width(i)).collect();
+        let widths: Vec<usize> = used_columns.iter().map(|&i| width(i)).collect();
         let mut out = String::new();
-        let head: Vec<Cell> = self.head.iter().map(|h| Cell::from(*h)).collect();
-        for row in std::iter::once(&head).chain(&self.rows) {
+        let headers: Vec<Cell> = self.headers.iter().map(|h| Cell::from(*h)).collect();
+        for row in std::iter::once(&headers).chain(&self.rows) {
             let mut line = String::new();
-            for (&i, width) in used.iter().zip(&widths) {
-                let (text, paint) =
-                    row.get(i).map_or(("", Paint::Plain), |c| (c.text.as_str(), c.paint));
+            for (&i, width) in used_columns.iter().zip(&widths) {
+                let (text, tone) =
+                    row.get(i).map_or(("", Tone::Plain), |c| (c.text.as_str(), c.tone));
                 let text = if text.is_empty() { "-" } else { text };
-                line.push_str(&paint.put(text, colour));
+                line.push_str(&tone.colourize(text, use_colour));
                 line.extend(std::iter::repeat_n(' ', width - text.chars().count() + 2));
             }
             out.push_str(line.trim_end());
@@ -186,16 +178,21 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn sample() -> Table {
-        let mut t = Table::new(&["NAME", "STATE", "NOTE", "TERM"]);
-        t.row(vec!["web".into(), Cell::painted("held", Paint::Good), "".into(), Some(12).into()]);
-        t.row(vec!["münchen-db".into(), Cell::painted("blocked", Paint::Bad)]);
-        t
+    fn sample_table() -> Table {
+        let mut table = Table::new(&["NAME", "STATE", "NOTE", "TERM"]);
+        table.push_row(vec![
+            "web".into(),
+            Cell::with_tone("held", Tone::Good),
+            "".into(),
+            Some(12).into(),
+        ]);
+        table.push_row(vec!["münchen-db".into(), Cell::with_tone("blocked", Tone::Bad)]);
+        table
     }
 
     #[test]
-    fn columns_are_aligned_and_empty_ones_left_out() {
-        let text = sample().text(false);
+    fn columns_are_aligned_and_empty_ones_omitted() {
+        let text = sample_table().render(false);
         insta::assert_snapshot!(text, @"
         NAME        STATE    TERM
         web         held     12
@@ -205,9 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn colour_does_not_move_anything() {
-        let plain = sample().text(false);
-        let coloured = sample().text(true);
+    fn colour_does_not_affect_alignment() {
+        let plain = sample_table().render(false);
+        let coloured = sample_table().render(true);
         assert!(coloured.contains("\x1b[32mheld\x1b[0m"), "{coloured:?}");
         let stripped =
             coloured.replace("\x1b[32m", "").replace("\x1b[31m", "").replace("\x1b[0m", "");
@@ -215,15 +212,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_cannot_steer_the_terminal() {
-        let mut t = Table::new(&["A"]);
-        t.row(vec!["x\x1b[2J\ny".into()]);
-        let text = t.text(true);
+    fn control_characters_in_cells_are_escaped() {
+        let mut table = Table::new(&["A"]);
+        table.push_row(vec!["x\x1b[2J\ny".into()]);
+        let text = table.render(true);
         assert!(!text.contains('\x1b') && text.lines().count() == 2, "{text:?}");
     }
 
     #[test]
-    fn a_table_without_rows_is_nothing() {
-        assert_eq!(Table::new(&["A", "B"]).text(false), "");
+    fn empty_table_renders_as_empty_string() {
+        assert_eq!(Table::new(&["A", "B"]).render(false), "");
     }
 }

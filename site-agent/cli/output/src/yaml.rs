@@ -4,23 +4,27 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-/// One document. It begins with a marker, so that several of them make a stream.
-pub(crate) fn document(value: &Value) -> String {
-    format!("---\n{}\n", node(value, "\n"))
+/// The document starts with `---`, so that concatenated documents form a stream.
+pub(crate) fn format_document(value: &Value) -> String {
+    format!("---\n{}\n", format_node(value, "\n"))
 }
 
 /// `newline` ends with the indentation of this node.
-fn node(value: &Value, newline: &str) -> String {
-    let deeper = format!("{newline}  ");
+fn format_node(value: &Value, newline: &str) -> String {
+    let child_newline = format!("{newline}  ");
     let lines: Vec<String> = match value {
-        Value::Array(items) if is_block(value) => {
-            items.iter().map(|item| format!("- {}", node(item, &deeper))).collect()
+        Value::Array(items) if needs_block_style(value) => {
+            items.iter().map(|item| format!("- {}", format_node(item, &child_newline))).collect()
         }
-        Value::Object(map) if is_block(value) => {
-            let gap = |v| if is_block(v) { deeper.as_str() } else { " " };
-            map.iter().map(|(k, v)| format!("{}:{}{}", key(k), gap(v), node(v, &deeper))).collect()
+        Value::Object(map) if needs_block_style(value) => {
+            let separator = |v| if needs_block_style(v) { child_newline.as_str() } else { " " };
+            map.iter()
+                .map(|(k, v)| {
+                    format!("{}:{}{}", format_key(k), separator(v), format_node(v, &child_newline))
+                })
+                .collect()
         }
-        Value::String(text) => return quoted(text),
+        Value::String(text) => return quote_string(text),
         // YAML 1.1 reads 1e-7 as a string.
         Value::Number(n) if !n.to_string().contains('.') => {
             return n.to_string().replace('e', ".0e");
@@ -30,20 +34,20 @@ fn node(value: &Value, newline: &str) -> String {
     lines.join(newline)
 }
 
-fn is_block(value: &Value) -> bool {
+fn needs_block_style(value: &Value) -> bool {
     value.get(0).is_some() || value.as_object().is_some_and(|map| !map.is_empty())
 }
 
-fn key(text: &str) -> String {
+fn format_key(text: &str) -> String {
     const KEYWORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
-    let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic())
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
         && !KEYWORDS.iter().any(|word| word.eq_ignore_ascii_case(text));
-    if is_word { text.to_owned() } else { quoted(text) }
+    if is_plain { text.to_owned() } else { quote_string(text) }
 }
 
 /// A JSON string, with escapes for the characters that YAML forbids or reads as line ends.
-fn quoted(text: &str) -> String {
+fn quote_string(text: &str) -> String {
     let mut out = String::new();
     for c in Value::from(text).to_string().chars() {
         if c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c) {

@@ -1,48 +1,47 @@
 //! Checks a configuration against the agents that are installed on this machine.
 
-use tierce_cib::agents::{Fit, Installed, check, used};
+use tierce_cib::agents::{AgentReport, InstalledAgents, check_resources, configured_agents};
 use tierce_cib::schema::Problem;
 use tierce_cib::xml::Document;
 
 use crate::node;
 
-/// Why the agents could not be queried.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum QueryError {
+pub(super) enum AgentQueryError {
     #[error(transparent)]
     Runtime(#[from] std::io::Error),
     #[error(transparent)]
-    Agents(tierce_cluster::SiteError),
+    Agents(tierce_cluster::NodeRuntimeError),
 }
 
-/// Asks the agents that a configuration names; otherwise why they could not be asked.
-fn ask(doc: &Document) -> Result<Installed, QueryError> {
-    let node = node::settings();
+/// Fetches the metadata of the resource agents that `doc` uses.
+fn query_installed_agents(doc: &Document) -> Result<InstalledAgents, AgentQueryError> {
+    let node = node::load_settings();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (runtime, used) = (runtime?, used(doc));
-    runtime.block_on(tierce_cluster::installed(&node, &used)).map_err(QueryError::Agents)
+    let (runtime, used) = (runtime?, configured_agents(doc));
+    runtime
+        .block_on(tierce_cluster::discover_installed_agents(&node, &used))
+        .map_err(AgentQueryError::Agents)
 }
 
-/// Whether resources fit their agents.
-pub(super) fn fit(doc: &Document) -> Result<Fit, QueryError> {
-    Ok(check(doc, &ask(doc)?))
+pub(super) fn check_against_agents(doc: &Document) -> Result<AgentReport, AgentQueryError> {
+    Ok(check_resources(doc, &query_installed_agents(doc)?))
 }
 
-/// What does not fit in a new configuration and was not so before. Agents that can not be asked say
-/// nothing: whoever has them will.
-pub(crate) fn misfits(old: &Document, new: &Document) -> Fit {
-    let Ok(installed) = ask(new) else { return Fit::default() };
-    let before = check(old, &installed);
-    let mut fit = check(new, &installed);
-    let same = |a: &Problem, b: &Problem| (&a.element, &a.what) == (&b.element, &b.what);
-    fit.problems.retain(|problem| !before.problems.iter().any(|old| same(old, problem)));
-    fit.absent.retain(|agent| !before.absent.contains(agent));
-    fit
+/// Returns the problems and missing agents that `new` has and `old` does not. If the query fails,
+/// nothing is reported, and the check is left to the nodes that have the agents.
+pub(crate) fn new_agent_problems(old: &Document, new: &Document) -> AgentReport {
+    let Ok(installed) = query_installed_agents(new) else { return AgentReport::default() };
+    let before = check_resources(old, &installed);
+    let mut report = check_resources(new, &installed);
+    let same = |a: &Problem, b: &Problem| (&a.element, &a.message) == (&b.element, &b.message);
+    report.problems.retain(|problem| !before.problems.iter().any(|old| same(old, problem)));
+    report.missing_agents.retain(|agent| !before.missing_agents.contains(agent));
+    report
 }
 
-/// What is to be said of agents that are not here.
-pub(super) fn absent(fit: &Fit) -> Option<String> {
-    let names: Vec<&str> = fit.absent.iter().map(String::as_str).collect();
-    let of = "not on this machine, so nothing is said of their parameters";
-    (!names.is_empty()).then(|| format!("{of}: {}", names.join(", ")))
+pub(super) fn missing_agents_notice(report: &AgentReport) -> Option<String> {
+    let names: Vec<&str> = report.missing_agents.iter().map(String::as_str).collect();
+    let prefix = "not on this machine, so their parameters were not checked";
+    (!names.is_empty()).then(|| format!("{prefix}: {}", names.join(", ")))
 }

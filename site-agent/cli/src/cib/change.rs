@@ -4,21 +4,21 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use tierce_cib::patch::{self, MakeError};
+use tierce_cib::patch::{self, DiffError};
 use tierce_cib::verify::verify;
 use tierce_cib::version::Version;
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_sys::fs::AtomicWrite;
 
-use super::lines::lines;
-use super::{file, load_as_is, name_of};
-use crate::Ctx;
+use super::patch_summary::summarize_patch;
+use super::{display_name, file, load_file_without_upgrade};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::escape_controls;
 
-/// Two CIBs.
+/// The arguments of `tierce cib diff`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DiffArgs {
     /// The file with the old CIB.
@@ -32,78 +32,82 @@ pub(crate) struct DiffArgs {
     patch: bool,
 }
 
-fn make(old: &Document, new: &Document) -> Result<Document, Failure> {
-    patch::make(old, new).map_err(|e| {
-        let safer = if let MakeError::Nameless(_) = e {
+fn create_patch(old: &Document, new: &Document) -> Result<Document, Failure> {
+    patch::diff(old, new).map_err(|e| {
+        let safer = if let DiffError::UnaddressableChange(_) = e {
             remedy!("give the elements ids")
         } else {
-            remedy!("compare two CIBs, whole and with their versions")
+            remedy!("compare two complete CIBs that have version attributes")
         };
         Failure::new(codes::CONFIG, e.to_string(), "nothing was done", Tierce::CibVerify, safer)
     })
 }
 
-pub(super) fn diff(ctx: &Ctx, args: &DiffArgs) -> Result<Exit, Failure> {
-    let (old, new) = (load_as_is(&args.old)?, load_as_is(&args.new)?);
-    let patch = make(&old, &new)?;
-    let lines = lines(&old, &patch);
-    if ctx.out.is_json() {
-        ctx.out.json(
-            &json!({ "equal": lines.is_empty(), "changes": lines, "patch": patch.write() }),
+pub(super) fn run_diff(ctx: &CliContext, args: &DiffArgs) -> Result<Exit, Failure> {
+    let (old, new) = (load_file_without_upgrade(&args.old)?, load_file_without_upgrade(&args.new)?);
+    let patch = create_patch(&old, &new)?;
+    let lines = summarize_patch(&old, &patch);
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(
+            &json!({ "equal": lines.is_empty(), "changes": lines, "patch": patch.to_xml() }),
         )?;
     } else if args.patch {
-        ctx.out.text(&patch.write())?;
+        ctx.out.print(&patch.to_xml())?;
     } else {
-        ctx.out.text(&text_of(&lines))?;
+        ctx.out.print(&join_escaped_lines(&lines))?;
     }
-    // As diff does: 0 if they are equal, 1 if not.
-    Ok(if lines.is_empty() { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
+    // Exit like diff(1): 0 if the CIBs are equal, 1 otherwise.
+    Ok(if lines.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })
 }
 
-pub(crate) fn text_of(lines: &[String]) -> String {
-    lines.iter().map(|line| plain(line) + "\n").collect::<Vec<_>>().concat()
+pub(crate) fn join_escaped_lines(lines: &[String]) -> String {
+    lines.iter().map(|line| escape_controls(line) + "\n").collect::<Vec<_>>().concat()
 }
 
-pub(super) fn apply(
-    ctx: &Ctx,
+pub(super) fn run_patch(
+    ctx: &CliContext,
     path: &Path,
     patch_path: &Path,
     write: bool,
 ) -> Result<Exit, Failure> {
-    let (cib, patch) = (load_as_is(path)?, load_as_is(patch_path)?);
+    let (cib, patch) = (load_file_without_upgrade(path)?, load_file_without_upgrade(patch_path)?);
     let result = patch::apply(&cib, &patch).map_err(|e| {
         Failure::new(
-            codes::NOT_NOW,
-            format!("{} is not applied to {}: {e}", name_of(patch_path), name_of(path)),
-            "the CIB is as it was",
+            codes::INVALID_STATE,
+            format!("{} is not applied to {}: {e}", display_name(patch_path), display_name(path)),
+            "the CIB is unchanged",
             Tierce::CibShowFileXpath(&path.display(), &"/cib"),
-            remedy!("make the patch again from this CIB: {}", Tierce::CibDiffPatch(&"OLD", &"NEW")),
+            remedy!("recreate the patch from this CIB: {}", Tierce::CibDiffPatch(&"OLD", &"NEW")),
         )
     })?;
-    let text = result.write();
+    let text = result.to_xml();
     if !write {
-        if ctx.out.is_json() {
-            ctx.out.json(&json!({ "xml": text }))?;
+        if ctx.out.is_machine_readable() {
+            ctx.out.print_serialized(&json!({ "xml": text }))?;
         } else {
-            ctx.out.text(&text)?;
+            ctx.out.print(&text)?;
         }
         return Ok(Exit::Ok);
     }
-    if file::is_packed(path) {
+    if file::is_compressed(path) {
         return Err(Failure::new(
             codes::USAGE,
-            format!("{} is packed, and what would be written is not", name_of(path)),
-            "the file is as it was",
+            format!("{} is compressed, and --write can only write plain XML", display_name(path)),
+            "the file is unchanged",
             Tierce::CibPatchHelp,
             remedy!("without --write the result is shown: redirect it into a new file"),
         ));
     }
-    replace(path, &text)?;
-    done(ctx, &format!("{} is patched", name_of(path)), Version::of(result.root()).ok())
+    replace_file(path, &text)?;
+    print_success(
+        ctx,
+        &format!("{} is patched", display_name(path)),
+        Version::from_element(result.root()).ok(),
+    )
 }
 
 /// Replaces a file. It refuses a symbolic link, whose owner could redirect root's write.
-fn replace(path: &Path, text: &str) -> Result<(), Failure> {
+fn replace_file(path: &Path, text: &str) -> Result<(), Failure> {
     let result = if path.is_symlink() {
         Err(std::io::Error::other("it is a symbolic link, so name its target"))
     } else {
@@ -113,49 +117,54 @@ fn replace(path: &Path, text: &str) -> Result<(), Failure> {
         Failure::new(
             codes::ERROR,
             format!("{} cannot be written: {e}", path.display()),
-            "the file is as it was",
+            "the file is unchanged",
             remedy!("ls -l {}", path.display()),
             remedy!("without --write the result is shown"),
         )
     })
 }
 
-fn done(ctx: &Ctx, what: &str, version: Option<Version>) -> Result<Exit, Failure> {
+fn print_success(
+    ctx: &CliContext,
+    message: &str,
+    version: Option<Version>,
+) -> Result<Exit, Failure> {
     let version = version.map(|version| version.to_string()).unwrap_or_default();
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "done": what, "version": version }))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "done": message, "version": version }))?;
     } else {
-        ctx.out.line(&format!("{}: version {version}", plain(what)))?;
+        ctx.out.print_line(&format!("{}: version {version}", escape_controls(message)))?;
     }
     Ok(Exit::Ok)
 }
 
-/// What differs in the configurations, in lines.
-pub(crate) fn changes(old: &Document, new: &Document) -> Result<Vec<String>, Failure> {
-    Ok(lines(old, &make(&without_status(old), &without_status(new))?))
+/// Returns one line per change, ignoring the status section.
+pub(crate) fn configuration_diff(old: &Document, new: &Document) -> Result<Vec<String>, Failure> {
+    Ok(summarize_patch(old, &create_patch(&without_status(old), &without_status(new))?))
 }
 
-/// Refuses a CIB with errors. It comes from `file`, or else from a command line.
-pub(crate) fn check(file: Option<&Path>, doc: &Document) -> Result<(), Failure> {
-    let name = file.map_or("the new configuration".to_owned(), name_of);
+/// Fails if `doc` has errors. `file` names its origin in the message, and is `None` for a CIB that
+/// a command built.
+pub(crate) fn ensure_valid(file: Option<&Path>, doc: &Document) -> Result<(), Failure> {
+    let name = file.map_or("the new configuration".to_owned(), display_name);
     let inspect = file.map_or(Remedy::from(Tierce::CibVerify), |file| {
         Tierce::CibVerifyFile(&file.display()).into()
     });
-    let refused = |what: String| {
+    let refused = |message: String| {
         Failure::new(
             codes::CONFIG,
-            what,
+            message,
             "nothing was changed",
             inspect.clone(),
             remedy!("correct it and try again"),
         )
     };
     let report = verify(doc).map_err(|e| refused(format!("{name}: {e}")))?;
-    let Some(first) = report.refused().next() else { return Ok(()) };
-    Err(refused(format!("{name}: {} errors; the first: {first}", report.refused().count())))
+    let Some(first) = report.blocking_errors().next() else { return Ok(()) };
+    Err(refused(format!("{name}: {} errors; the first: {first}", report.blocking_errors().count())))
 }
 
-/// The status is no part of a configuration.
+/// Also normalizes `num_updates` and `have-quorum`, which are runtime state too.
 fn without_status(doc: &Document) -> Document {
     let mut doc = doc.clone();
     let status = doc.root().child("status").map(Element::node_id);
@@ -163,7 +172,7 @@ fn without_status(doc: &Document) -> Document {
         doc.remove(status);
     }
     let root = doc.root().node_id();
-    doc.set(root, "num_updates", "0");
-    doc.set(root, "have-quorum", "1");
+    doc.set_attr(root, "num_updates", "0");
+    doc.set_attr(root, "have-quorum", "1");
     doc
 }

@@ -1,196 +1,219 @@
 //! `tierce cib show --graph`: resources and constraints for Graphviz.
 //!
-//! Boxes are primitives, frames are what holds them. An arrow is an order ("first, then"), a dotted
-//! one an optional order; a dashed line is a colocation, red if they must not run together; tickets
-//! are diamonds, and nodes that locations name are ellipses.
+//! Boxes are primitives, and frames are their containers. An arrow is an ordering, dotted if
+//! optional. A dashed line is a colocation, red if its score is negative. Diamonds are tickets, and
+//! ellipses are the nodes of location constraints.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use serde_json::json;
-use tierce_cib::ids::Ids;
-use tierce_cib::views::constraints::{Pair, Role, Says, Set, Subject, constraints, tagged};
-use tierce_cib::views::resources::{Kind, Resource, resources};
+use tierce_cib::ids::IdIndex;
+use tierce_cib::views::constraints::{
+    ConstraintSpec, ConstraintTarget, Operands, ResourceRef, ResourceSet, parse_constraints,
+    tag_members,
+};
+use tierce_cib::views::resources::{Resource, ResourceKind, top_level_resources};
 use tierce_cib::xml::Document;
 
-use super::Source;
-use crate::Ctx;
+use super::CibSource;
+use crate::CliContext;
 use crate::codes::Exit;
 use crate::failure::Failure;
 
-pub(super) fn run(ctx: &Ctx, source: &Source) -> Result<Exit, Failure> {
+pub(super) fn run(ctx: &CliContext, source: &CibSource) -> Result<Exit, Failure> {
     let (doc, _) = source.load(ctx)?;
-    let dot = dot(&doc);
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "dot": dot }))?;
+    let dot = render_dot(&doc);
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "dot": dot }))?;
     } else {
-        ctx.out.text(&dot)?;
+        ctx.out.print(&dot)?;
     }
     Ok(Exit::Ok)
 }
 
-/// The graph in Graphviz's language.
-fn dot(doc: &Document) -> String {
-    let ids = Ids::of(doc);
-    let mut graph = Graph { ids: &ids, out: String::new(), said: BTreeSet::new() };
-    graph.line("digraph cib {");
-    graph.line("  compound=true; rankdir=LR; node [shape=box];");
-    for resource in resources(doc, &ids) {
-        graph.resource(&resource, 1);
+fn render_dot(doc: &Document) -> String {
+    let ids = IdIndex::new(doc);
+    let mut graph = DotWriter { ids: &ids, out: String::new(), declared_vertices: BTreeSet::new() };
+    graph.write_line("digraph cib {");
+    graph.write_line("  compound=true; rankdir=LR; node [shape=box];");
+    for resource in top_level_resources(doc, &ids) {
+        graph.write_resource(&resource, 1);
     }
-    for constraint in constraints(doc, &ids) {
+    for constraint in parse_constraints(doc, &ids) {
         let id = constraint.element.id().unwrap_or("");
-        graph.constraint(id, &constraint.says);
+        graph.write_constraint(id, &constraint.spec);
     }
-    graph.line("}");
+    graph.write_line("}");
     graph.out
 }
 
-struct Graph<'g, 'a> {
-    ids: &'g Ids<'a>,
+struct DotWriter<'g, 'a> {
+    ids: &'g IdIndex<'a>,
     out: String,
-    /// Nodes and tickets that were drawn.
-    said: BTreeSet<String>,
+    /// The cluster nodes and tickets written so far, so that each is declared only once.
+    declared_vertices: BTreeSet<String>,
 }
 
-/// A text between quotes, as Graphviz reads it.
-fn quoted(text: &str) -> String {
-    format!("\"{}\"", escaped(text))
+fn quote_dot_string(text: &str) -> String {
+    format!("\"{}\"", escape_dot_string(text))
 }
 
-fn escaped(text: &str) -> String {
-    crate::format::plain(text).replace('\\', "\\\\").replace('"', "\\\"")
+fn escape_dot_string(text: &str) -> String {
+    crate::format::escape_controls(text).replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-impl<'a> Graph<'_, 'a> {
-    fn line(&mut self, line: &str) {
+impl<'a> DotWriter<'_, 'a> {
+    fn write_line(&mut self, line: &str) {
         // Writing to a String can not fail.
         let _ = writeln!(self.out, "{line}");
     }
 
-    fn resource(&mut self, resource: &Resource<'a>, depth: usize) {
+    fn write_resource(&mut self, resource: &Resource<'a>, depth: usize) {
         let indent = "  ".repeat(depth);
         let id = resource.id();
-        if resource.kind == Kind::Primitive {
-            let agent = resource.agent().unwrap_or_default();
-            let label = format!("\"{}\\n{}\"", escaped(id), escaped(&agent));
-            return self.line(&format!("{indent}{} [label={label}];", quoted(id)));
+        if resource.kind == ResourceKind::Primitive {
+            let agent = resource.agent_spec().unwrap_or_default();
+            let label = format!("\"{}\\n{}\"", escape_dot_string(id), escape_dot_string(&agent));
+            return self.write_line(&format!("{indent}{} [label={label}];", quote_dot_string(id)));
         }
-        let frame = quoted(&format!("cluster_{id}"));
-        self.line(&format!("{indent}subgraph {frame} {{ label={};", quoted(id)));
+        let frame = quote_dot_string(&format!("cluster_{id}"));
+        self.write_line(&format!("{indent}subgraph {frame} {{ label={};", quote_dot_string(id)));
         let children = resource.children(self.ids);
         if children.is_empty() {
-            self.line(&format!("{indent}  {} [label={}];", quoted(id), quoted("(empty)")));
+            self.write_line(&format!(
+                "{indent}  {} [label={}];",
+                quote_dot_string(id),
+                quote_dot_string("(empty)")
+            ));
         }
         for child in &children {
-            self.resource(child, depth + 1);
+            self.write_resource(child, depth + 1);
         }
-        self.line(&format!("{indent}}}"));
+        self.write_line(&format!("{indent}}}"));
     }
 
-    /// The boxes that stand for a resource, template or tag: its primitives.
-    fn boxes(&self, id: &'a str) -> Vec<&'a str> {
-        if let Some(members) = tagged(id, self.ids) {
+    /// Returns the vertices that represent a resource, template or tag: its primitives or tagged
+    /// members.
+    fn leaf_ids(&self, id: &'a str) -> Vec<&'a str> {
+        if let Some(members) = tag_members(id, self.ids) {
             return members;
         }
-        let element = self.ids.all(id).iter().find_map(|e| Resource::of(*e, self.ids));
+        let element =
+            self.ids.get_all(id).iter().find_map(|e| Resource::from_element(*e, self.ids));
         let Some(resource) = element else {
             return vec![id];
         };
-        let mut found = Vec::new();
+        let mut leaves = Vec::new();
         let mut stack = vec![resource];
         while let Some(resource) = stack.pop() {
             let children = resource.children(self.ids);
             if children.is_empty() {
-                found.push(resource.id());
+                leaves.push(resource.id());
             }
             stack.extend(children.into_iter().rev());
         }
-        found
+        leaves
     }
 
-    fn edge(&mut self, from: &str, to: &str, style: &str) {
-        self.line(&format!("  {} -> {} [{style}];", quoted(from), quoted(to)));
+    fn write_edge(&mut self, from: &str, to: &str, style: &str) {
+        self.write_line(&format!(
+            "  {} -> {} [{style}];",
+            quote_dot_string(from),
+            quote_dot_string(to)
+        ));
     }
 
-    fn constraint(&mut self, id: &str, says: &Says<'a>) {
-        let label = format!("label={}", quoted(id));
-        match says {
-            Says::Order { of, kind } => {
+    fn write_constraint(&mut self, id: &str, spec: &ConstraintSpec<'a>) {
+        let label = format!("label={}", quote_dot_string(id));
+        match spec {
+            ConstraintSpec::Order { operands, kind } => {
                 let dotted = if *kind == Some("Optional") { " style=dotted" } else { "" };
-                self.pairs(of, &format!("{label}{dotted}"), true);
+                self.write_pair_edges(operands, &format!("{label}{dotted}"), true);
             }
-            Says::Colocation { of, score } => {
-                let apart = score.is_some_and(|score| score.starts_with('-'));
-                let colour = if apart { " color=red" } else { "" };
-                self.pairs(of, &format!("{label} style=dashed dir=none{colour}"), false);
+            ConstraintSpec::Colocation { operands, score } => {
+                let is_negative = score.is_some_and(|score| score.starts_with('-'));
+                let colour = if is_negative { " color=red" } else { "" };
+                self.write_pair_edges(
+                    operands,
+                    &format!("{label} style=dashed dir=none{colour}"),
+                    false,
+                );
             }
-            Says::Location { of, node: Some(node), score, .. } => {
-                let place = format!("node {node}");
-                if self.said.insert(place.clone()) {
-                    let (place, node) = (quoted(&place), quoted(node));
-                    self.line(&format!("  {place} [shape=ellipse label={node}];"));
+            ConstraintSpec::Location { target: operands, node: Some(node), score, .. } => {
+                let vertex = format!("node {node}");
+                if self.declared_vertices.insert(vertex.clone()) {
+                    let (vertex, node) = (quote_dot_string(&vertex), quote_dot_string(node));
+                    self.write_line(&format!("  {vertex} [shape=ellipse label={node}];"));
                 }
-                let score = quoted(score.unwrap_or(""));
-                self.subject(of, &place, &format!("label={score} color=gray constraint=false"));
+                let score = quote_dot_string(score.unwrap_or(""));
+                self.write_subject_edges(
+                    operands,
+                    &vertex,
+                    &format!("label={score} color=gray constraint=false"),
+                );
             }
-            Says::Location { .. } => {}
-            Says::Ticket { of, ticket, .. } => {
-                let place = format!("ticket {ticket}");
-                if self.said.insert(place.clone()) {
-                    let (place, ticket) = (quoted(&place), quoted(ticket));
-                    self.line(&format!("  {place} [shape=diamond label={ticket}];"));
+            ConstraintSpec::Location { .. } => {}
+            ConstraintSpec::Ticket { target: operands, ticket, .. } => {
+                let vertex = format!("ticket {ticket}");
+                if self.declared_vertices.insert(vertex.clone()) {
+                    let (vertex, ticket) = (quote_dot_string(&vertex), quote_dot_string(ticket));
+                    self.write_line(&format!("  {vertex} [shape=diamond label={ticket}];"));
                 }
-                self.subject(of, &place, &format!("{label} style=bold dir=back"));
+                self.write_subject_edges(
+                    operands,
+                    &vertex,
+                    &format!("{label} style=bold dir=back"),
+                );
             }
         }
     }
 
-    fn subject(&mut self, of: &Subject<'a>, place: &str, style: &str) {
-        let members: Vec<&'a str> = match of {
-            Subject::One(Role { id, .. }) => self.boxes(id),
-            Subject::Pattern(_) => Vec::new(),
-            Subject::Sets(sets) => {
-                sets.iter().flat_map(|set| &set.members).flat_map(|id| self.boxes(id)).collect()
+    fn write_subject_edges(&mut self, operands: &ConstraintTarget<'a>, vertex: &str, style: &str) {
+        let members: Vec<&'a str> = match operands {
+            ConstraintTarget::Single(ResourceRef { id, .. }) => self.leaf_ids(id),
+            ConstraintTarget::Pattern(_) => Vec::new(),
+            ConstraintTarget::Sets(sets) => {
+                sets.iter().flat_map(|set| &set.members).flat_map(|id| self.leaf_ids(id)).collect()
             }
         };
         for member in members {
-            self.edge(member, place, style);
+            self.write_edge(member, vertex, style);
         }
     }
 
-    fn pairs(&mut self, of: &Pair<'a>, style: &str, ordered: bool) {
-        match of {
-            Pair::Two(one, other) => self.ends(one.id, other.id, style),
-            Pair::Sets(sets) => self.sets(sets, style, ordered),
+    fn write_pair_edges(&mut self, operands: &Operands<'a>, style: &str, ordered: bool) {
+        match operands {
+            Operands::Pair(first, second) => self.connect_resources(first.id, second.id, style),
+            Operands::Sets(sets) => self.write_set_edges(sets, style, ordered),
         }
     }
 
-    /// One edge for two resources, however many primitives they have: from the last to the first.
-    fn ends(&mut self, one: &'a str, other: &'a str, style: &str) {
-        let (from, to) = (self.boxes(one), self.boxes(other));
+    /// Writes a single edge, from the last primitive of `first` to the first primitive of `second`.
+    fn connect_resources(&mut self, first: &'a str, second: &'a str, style: &str) {
+        let (from, to) = (self.leaf_ids(first), self.leaf_ids(second));
         if let (Some(from), Some(to)) = (from.last(), to.first()) {
-            self.edge(from, to, style);
+            self.write_edge(from, to, style);
         }
     }
 
-    /// In a sequential set each follows the one before; from set to set all lead to all.
-    fn sets(&mut self, sets: &[Set<'a>], style: &str, ordered: bool) {
-        let mut before: Vec<&'a str> = Vec::new();
+    /// Chains the members of each sequential set, and links each set to the next.
+    fn write_set_edges(&mut self, sets: &[ResourceSet<'a>], style: &str, ordered: bool) {
+        let mut predecessors: Vec<&'a str> = Vec::new();
         for set in sets {
             let sequential = set.element.attr("sequential") != Some("false");
             if sequential {
                 for pair in set.members.windows(2) {
-                    self.ends(pair[0], pair[1], style);
+                    self.connect_resources(pair[0], pair[1], style);
                 }
             }
             let firsts = if sequential { set.members.get(..1) } else { set.members.get(..) };
-            for from in before {
+            for from in predecessors {
                 for to in firsts.unwrap_or_default() {
-                    self.ends(from, to, style);
+                    self.connect_resources(from, to, style);
                 }
             }
-            before = match set.members.last() {
+            predecessors = match set.members.last() {
                 Some(last) if sequential && ordered => vec![*last],
                 _ => set.members.clone(),
             };
@@ -203,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resources_are_boxes_in_frames_and_constraints_are_edges() {
+    fn dot_output_has_resource_vertices_and_constraint_edges() {
         let doc = Document::parse(
             "<cib><configuration><resources>
 <primitive id='ip' class='ocf' provider='heartbeat' type='IPaddr2'/>
@@ -217,7 +240,7 @@ mod tests {
 </constraints></configuration></cib>",
         )
         .expect("it is well formed");
-        let dot = dot(&doc);
+        let dot = render_dot(&doc);
         for part in [
             "subgraph \"cluster_web\"",
             "\"ip\" [label=\"ip\\nocf:heartbeat:IPaddr2\"];",

@@ -8,9 +8,9 @@ pub(crate) mod agents;
 pub(crate) mod change;
 pub(crate) mod file;
 mod graph;
+mod inspect;
 mod ldap;
-mod lines;
-mod look;
+mod patch_summary;
 mod show;
 
 use std::path::{Path, PathBuf};
@@ -18,16 +18,16 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use tierce_cib::schema::{Schema, SchemaError, upgrade};
 use tierce_cib::xml::Document;
-use tierce_cluster::store::{StoreError, peek};
+use tierce_cluster::store::{StoreError, read_unlocked};
 use tierce_remedy::{Diagnose, remedy};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::escape_controls;
 use crate::node;
 
-/// Commands on configurations.
+/// The subcommands of `tierce cib` that work on the XML document alone.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DocumentCommand {
     /// Prints a CIB, a part of it, its resources, or its graph.
@@ -47,108 +47,109 @@ pub(crate) enum DocumentCommand {
     /// Converts a CIB from an old schema, and prints the result.
     Upgrade {
         #[command(flatten)]
-        source: Source,
+        source: CibSource,
         /// The schema to convert to, such as pacemaker-3.9 [default: the oldest supported schema
         /// that fits].
         #[arg(long, value_name = "SCHEMA")]
         to: Option<String>,
     },
     /// Checks a CIB's schema, references, orderings and values, and its agents on this machine.
-    Verify(look::VerifyArgs),
+    Verify(inspect::VerifyArgs),
     /// Exports a CIB to an LDAP directory, imports it from there, or compares the two.
     #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
     Ldap(ldap::LdapCommand),
 }
 
-/// Which CIB.
+/// Selects a CIB: a file, the store of a stopped node, or by default the running node.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Source {
+pub(crate) struct CibSource {
     /// A CIB file, which may be compressed (cib.xml, pe-input-7.bz2), or - for standard input
     /// [default: the CIB of the running node].
     #[arg(value_name = "FILE", conflicts_with = "store")]
     file: Option<PathBuf>,
-    /// Read the CIB from the folder of a stopped node, such as /var/lib/tierce/site.
+    /// Read the CIB from the directory of a stopped node, such as /var/lib/tierce/site.
     #[arg(long, value_name = "DIR")]
     store: Option<PathBuf>,
 }
 
-impl Source {
-    /// The CIB in a present schema, and its name for messages.
-    pub(crate) fn load(&self, ctx: &Ctx) -> Result<(Document, String), Failure> {
-        let (doc, name) = self.load_as_is(ctx)?;
-        Ok((of_today(doc), name))
+impl CibSource {
+    /// Returns the CIB, upgraded if its schema is too old, and a name for it in messages.
+    pub(crate) fn load(&self, ctx: &CliContext) -> Result<(Document, String), Failure> {
+        let (doc, name) = self.load_without_upgrade(ctx)?;
+        Ok((upgrade_if_outdated(doc), name))
     }
 
-    /// The same with its own schema.
-    fn load_as_is(&self, ctx: &Ctx) -> Result<(Document, String), Failure> {
+    fn load_without_upgrade(&self, ctx: &CliContext) -> Result<(Document, String), Failure> {
         match (&self.file, &self.store) {
-            (Some(path), _) => Ok((load_as_is(path)?, name_of(path))),
-            (_, Some(folder)) => Ok((stored(folder)?, folder.display().to_string())),
-            _ => running(ctx),
+            (Some(path), _) => Ok((load_file_without_upgrade(path)?, display_name(path))),
+            (_, Some(dir)) => Ok((load_from_store(dir)?, dir.display().to_string())),
+            _ => fetch_live_cib(ctx),
         }
     }
 }
 
-fn running(ctx: &Ctx) -> Result<(Document, String), Failure> {
-    let socket = node::own(ctx, "cibadmin --query > cib.xml, then name that file")?;
-    let doc = node::cib(&socket).map_err(|mut failure| {
-        failure.view.safer = remedy!("start tierce-agent, or name a FILE with a CIB");
+fn fetch_live_cib(ctx: &CliContext) -> Result<(Document, String), Failure> {
+    let socket = node::require_node_socket(ctx, "cibadmin --query > cib.xml, then name that file")?;
+    let doc = node::fetch_cib(&socket).map_err(|mut failure| {
+        failure.view.safer_alternative = remedy!("start tierce-agent, or name a FILE with a CIB");
         failure
     })?;
     Ok((doc, "the CIB of this site".to_owned()))
 }
 
-/// The first line of an answer about a CIB, if something keeps all of it from starting.
-pub(crate) fn first_of_all(doc: &Document) -> String {
-    let missing = tierce_cib::fencing::missing(doc);
-    missing.map_or_else(String::new, |problem| plain(&problem.to_string()) + "\n")
+/// Returns a line to print first if missing fencing keeps all resources from starting, or else an
+/// empty string.
+pub(crate) fn missing_fencing_warning(doc: &Document) -> String {
+    let missing = tierce_cib::fencing::check_fence_device(doc);
+    missing.map_or_else(String::new, |problem| escape_controls(&problem.to_string()) + "\n")
 }
 
-/// The CIB of this node, and what to call it; a file where `CIB_file` names one, as for Pacemaker's
-/// own tools.
-pub(crate) fn of_this_node(ctx: &Ctx) -> Result<(Document, String), Failure> {
+/// Returns the live CIB and its display name. As with Pacemaker's tools, `CIB_file` selects a file
+/// instead.
+pub(crate) fn load_from_env_or_node(ctx: &CliContext) -> Result<(Document, String), Failure> {
     match std::env::var_os("CIB_file").filter(|path| !path.is_empty()).map(PathBuf::from) {
-        Some(path) => Ok((load(&path)?, name_of(&path))),
-        None => running(ctx),
+        Some(path) => Ok((load_file(&path)?, display_name(&path))),
+        None => fetch_live_cib(ctx),
     }
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: DocumentCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, command: DocumentCommand) -> Result<Exit, Failure> {
     match command {
-        DocumentCommand::Show(args) => show::show(ctx, &args),
-        DocumentCommand::Diff(args) => change::diff(ctx, &args),
-        DocumentCommand::Patch { cib, patch, write } => change::apply(ctx, &cib, &patch, write),
-        DocumentCommand::Upgrade { source, to } => look::upgrade(ctx, &source, to.as_deref()),
+        DocumentCommand::Show(args) => show::run(ctx, &args),
+        DocumentCommand::Diff(args) => change::run_diff(ctx, &args),
+        DocumentCommand::Patch { cib, patch, write } => change::run_patch(ctx, &cib, &patch, write),
+        DocumentCommand::Upgrade { source, to } => {
+            inspect::run_upgrade(ctx, &source, to.as_deref())
+        }
         DocumentCommand::Ldap(command) => ldap::run(ctx, &command),
-        DocumentCommand::Verify(args) => look::verify(ctx, &args),
+        DocumentCommand::Verify(args) => inspect::run_verify(ctx, &args),
     }
 }
 
-fn name_of(path: &Path) -> String {
+fn display_name(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-/// Reads a CIB as one of today: Pacemaker, too, translates older schemas while it reads.
-pub(crate) fn load(path: &Path) -> Result<Document, Failure> {
-    load_as_is(path).map(of_today)
+/// Upgrades an outdated schema while reading, as Pacemaker does.
+pub(crate) fn load_file(path: &Path) -> Result<Document, Failure> {
+    load_file_without_upgrade(path).map(upgrade_if_outdated)
 }
 
-/// What can not be translated stays as it is: whoever holds it to a schema will say what is wrong.
-fn of_today(doc: Document) -> Document {
-    match Schema::declared(&doc) {
+/// A document that cannot be upgraded is returned unchanged. Schema validation reports its errors
+/// later.
+fn upgrade_if_outdated(doc: Document) -> Document {
+    match Schema::from_document(&doc) {
         Err(SchemaError::TooOld(_)) => upgrade(&doc).unwrap_or(doc),
         _ => doc,
     }
 }
 
-/// Reads a document.
-fn load_as_is(path: &Path) -> Result<Document, Failure> {
-    let name = name_of(path);
-    let text = file::read(path);
+fn load_file_without_upgrade(path: &Path) -> Result<Document, Failure> {
+    let name = display_name(path);
+    let text = file::read_text(path);
     let text = text.map_err(|e| {
         let code =
-            if e.kind() == std::io::ErrorKind::NotFound { codes::NO_SUCH } else { codes::CONFIG };
+            if e.kind() == std::io::ErrorKind::NotFound { codes::NOT_FOUND } else { codes::CONFIG };
         Failure::new(
             code,
             format!("{name} cannot be read: {e}"),
@@ -163,31 +164,30 @@ fn load_as_is(path: &Path) -> Result<Document, Failure> {
             format!("{name}: {e}"),
             "nothing was done",
             remedy!("xmllint --noout {name}"),
-            remedy!("correct the line, or take the CIB again: cibadmin --query > FILE"),
+            remedy!("correct the line, or export the CIB again: cibadmin --query > FILE"),
         )
     })
 }
 
-/// The CIB of a store.
-fn stored(folder: &Path) -> Result<Document, Failure> {
-    let none = || {
+fn load_from_store(dir: &Path) -> Result<Document, Failure> {
+    let not_found = || {
         Failure::new(
-            codes::NO_SUCH,
-            format!("there is no CIB in {}", folder.display()),
+            codes::NOT_FOUND,
+            format!("there is no CIB in {}", dir.display()),
             "nothing was shown",
-            remedy!("ls -l {}", folder.display()),
-            remedy!("name a file, or the folder of a node"),
+            remedy!("ls -l {}", dir.display()),
+            remedy!("name a file, or the directory of a node"),
         )
     };
-    // Without its lock: what is shown may be held by an agent that runs.
-    peek(folder).map_err(|e| store_failure(folder, &e))?.ok_or_else(none)
+    // Read without the store's lock, which a running agent may hold.
+    read_unlocked(dir).map_err(|e| store_failure(dir, &e))?.ok_or_else(not_found)
 }
 
-fn store_failure(folder: &Path, error: &StoreError) -> Failure {
+fn store_failure(dir: &Path, error: &StoreError) -> Failure {
     let code = match error {
-        StoreError::Locked(_) | StoreError::NotNewer { .. } => codes::NOT_NOW,
+        StoreError::Locked(_) | StoreError::NotNewer { .. } => codes::INVALID_STATE,
         StoreError::Io { .. } => codes::ERROR,
         _ => codes::CONFIG,
     };
-    Failure::diagnosed(code, error.diagnose(), remedy!("ls -l {}", folder.display()))
+    Failure::from_diagnosis(code, error.diagnose(), remedy!("ls -l {}", dir.display()))
 }

@@ -1,22 +1,22 @@
-//! `tierce cib show`.
+//! `tierce cib show`: prints a whole CIB, one section, or the matches of an XPath query.
 
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use tierce_cib::xml::{Document, Element};
-use tierce_cib::xpath::{Found, Query};
+use tierce_cib::xpath::{Query, QueryMatch};
 use tierce_remedy::{Tierce, remedy};
 
-use super::{Source, graph, look};
-use crate::Ctx;
+use super::{CibSource, graph, inspect};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 
-/// What is shown.
+/// The arguments of `tierce cib show`.
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("part").args(["section", "xpath", "resources", "graph"])))]
 pub(crate) struct ShowArgs {
     #[command(flatten)]
-    source: Source,
+    source: CibSource,
     /// Print only this section, such as configuration, status, resources, constraints, nodes or
     /// crm_config.
     #[arg(long, value_name = "NAME")]
@@ -32,35 +32,35 @@ pub(crate) struct ShowArgs {
     graph: bool,
 }
 
-pub(super) fn show(ctx: &Ctx, args: &ShowArgs) -> Result<Exit, Failure> {
+pub(super) fn run(ctx: &CliContext, args: &ShowArgs) -> Result<Exit, Failure> {
     if args.resources {
-        return look::resources(ctx, &args.source);
+        return inspect::print_resources(ctx, &args.source);
     } else if args.graph {
         return graph::run(ctx, &args.source);
     }
-    let (doc, name) = args.source.load_as_is(ctx)?;
+    let (doc, name) = args.source.load_without_upgrade(ctx)?;
     if let Some(xpath) = &args.xpath {
-        return find(ctx, &doc, &name, xpath);
+        return print_xpath_matches(ctx, &doc, &name, xpath);
     }
     let Some(section) = &args.section else {
-        if ctx.out.is_json() {
-            ctx.out.json(&json!({ "xml": doc.write() }))?;
+        if ctx.out.is_machine_readable() {
+            ctx.out.print_serialized(&json!({ "xml": doc.to_xml() }))?;
         } else {
-            ctx.out.text(&doc.write())?;
+            ctx.out.print(&doc.to_xml())?;
         }
         return Ok(Exit::Ok);
     };
     let root = doc.root();
     let configuration = root.child("configuration");
-    let places = [Some(root), configuration];
+    let parents = [Some(root), configuration];
     let sections: Vec<Element<'_>> =
-        places.into_iter().flatten().flat_map(Element::children).collect();
+        parents.into_iter().flatten().flat_map(Element::children).collect();
     if let Some(element) = sections.iter().find(|element| element.name() == section) {
-        return show_all(ctx, &[Found::Element(*element)]);
+        return print_matches(ctx, &[QueryMatch::Element(*element)]);
     }
     let known: Vec<&str> = sections.iter().map(|element| element.name()).collect();
     Err(Failure::new(
-        codes::NO_SUCH,
+        codes::NOT_FOUND,
         format!("{name} has no section {section}"),
         "nothing was shown",
         Tierce::CibShow,
@@ -68,7 +68,12 @@ pub(super) fn show(ctx: &Ctx, args: &ShowArgs) -> Result<Exit, Failure> {
     ))
 }
 
-fn find(ctx: &Ctx, doc: &Document, name: &str, xpath: &str) -> Result<Exit, Failure> {
+fn print_xpath_matches(
+    ctx: &CliContext,
+    doc: &Document,
+    name: &str,
+    xpath: &str,
+) -> Result<Exit, Failure> {
     let query = Query::parse(xpath).map_err(|e| {
         Failure::new(
             codes::USAGE,
@@ -78,44 +83,46 @@ fn find(ctx: &Ctx, doc: &Document, name: &str, xpath: &str) -> Result<Exit, Fail
             remedy!("xmllint --xpath for everything else"),
         )
     })?;
-    let found = query.find(doc.root());
+    let found = query.evaluate(doc.root());
     if found.is_empty() {
         return Err(Failure::new(
-            codes::NO_SUCH,
+            codes::NOT_FOUND,
             format!("{xpath} finds nothing in {name}"),
             "nothing was shown",
             Tierce::CibShow,
-            remedy!("ask for less: //NAME finds every element of a name"),
+            remedy!("try a broader query: //NAME finds every element of a name"),
         ));
     }
-    show_all(ctx, &found)
+    print_matches(ctx, &found)
 }
 
-fn show_all(ctx: &Ctx, found: &[Found<'_>]) -> Result<Exit, Failure> {
-    if ctx.out.is_json() {
+fn print_matches(ctx: &CliContext, found: &[QueryMatch<'_>]) -> Result<Exit, Failure> {
+    if ctx.out.is_machine_readable() {
         let found: Vec<_> = found
             .iter()
             .map(|found| match found {
-                Found::Element(element) => json!({
+                QueryMatch::Element(element) => json!({
                     "element": element.name(),
                     "id": element.id(),
                     "line": element.line(),
-                    "xml": element.write(),
+                    "xml": element.to_xml(),
                 }),
-                Found::Value(value) => json!({ "value": value }),
+                QueryMatch::AttributeValue(value) => json!({ "value": value }),
             })
             .collect();
-        ctx.out.json(&json!({ "found": found }))?;
+        ctx.out.print_serialized(&json!({ "found": found }))?;
         return Ok(Exit::Ok);
     }
     let mut text = String::new();
     for found in found {
         match found {
-            Found::Element(element) => text.push_str(&element.write()),
-            Found::Value(value) => text.push_str(&crate::format::plain(value)),
+            QueryMatch::Element(element) => text.push_str(&element.to_xml()),
+            QueryMatch::AttributeValue(value) => {
+                text.push_str(&crate::format::escape_controls(value))
+            }
         }
         text.push('\n');
     }
-    ctx.out.text(&text)?;
+    ctx.out.print(&text)?;
     Ok(Exit::Ok)
 }

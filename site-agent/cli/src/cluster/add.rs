@@ -1,6 +1,6 @@
-//! `tierce cluster add`: a service, a primary or fence devices, without a line of XML.
+//! `tierce cluster add`: adds a service, a primary or fence devices without hand-written XML.
 //!
-//! The new configuration goes the way of `tierce cluster push`, with all its checks.
+//! The new configuration passes the same checks as with `tierce cluster push`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,17 +8,17 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use tierce_agent::primary;
-use tierce_cib::views::ties::{CONTAINED, TICKET};
+use tierce_cib::views::ticket_deps::{CONTAINED_META_ATTRIBUTE, TICKET_META_ATTRIBUTE};
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_config::Config;
-use tierce_output::args::pair;
+use tierce_output::args::parse_name_value;
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
-use super::push::{self, Mode};
-use crate::Ctx;
+use super::push::{self, PushOptions};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::local::usual_config;
+use crate::local::default_config_path;
 use crate::node;
 
 const EXAMPLES: &str = "\
@@ -28,35 +28,35 @@ Examples:
   tierce cluster add fence fence_ipmilan username=admin password_script=/etc/tierce/bmc \\
       n1:ip=10.9.0.1 n2:ip=10.9.0.2 n3:ip=10.9.0.3";
 
-/// What is added.
+/// The arguments of `tierce cluster add`.
 #[derive(Clone, Debug, Args)]
 #[command(flatten_help = true, disable_help_subcommand = true, after_help = EXAMPLES)]
 pub(super) struct AddArgs {
     #[command(subcommand)]
-    what: What,
+    command: AddCommand,
     /// Check the change and show its effects, but do not apply it.
     #[arg(long, global = true)]
     dry_run: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
+enum AddCommand {
     /// Adds a resource that runs only while this site holds its ticket. Add it at each site.
-    Service(Service),
+    Service(ServiceArgs),
     /// Adds the resource that promotes one node's copy of a ticket's data. Add it at each site.
-    Primary(Primary),
+    Primary(PrimaryArgs),
     /// Adds one fence device for each node that the parameters name.
-    Fence(Fence),
+    Fence(FenceArgs),
 }
 
 #[derive(Clone, Debug, Args)]
-struct Service {
+struct ServiceArgs {
     /// The id of the new resource in the CIB.
     name: String,
     /// The resource agent: systemd:UNIT, lsb:SCRIPT or ocf:PROVIDER:NAME.
     agent: String,
     /// Parameters for the resource agent.
-    #[arg(value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(value_name = "NAME=VALUE", value_parser = parse_name_value)]
     parameters: Vec<(String, String)>,
     /// The ticket that the resource needs [default: the only ticket in agent.toml].
     #[arg(long)]
@@ -68,37 +68,37 @@ struct Service {
     #[arg(long, conflicts_with = "no_ticket")]
     contained: bool,
     /// An IP address that moves with the resource and starts before it.
-    #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
+    #[arg(long, value_name = "IP/PREFIX", value_parser = parse_cidr)]
     address: Option<(IpAddr, u8)>,
 }
 
 #[derive(Clone, Debug, Args)]
-struct Primary {
+struct PrimaryArgs {
     /// A ticket that has data [default: the only ticket in agent.toml].
     #[arg(long)]
     ticket: Option<String>,
     /// An IP address that follows the primary and starts after it.
-    #[arg(long, value_name = "IP/PREFIX", value_parser = address)]
+    #[arg(long, value_name = "IP/PREFIX", value_parser = parse_cidr)]
     address: Option<(IpAddr, u8)>,
 }
 
 #[derive(Clone, Debug, Args)]
-struct Fence {
+struct FenceArgs {
     /// The fence agent, such as fence_ipmilan.
     agent: String,
     /// Parameters for the fence agent. A parameter that begins with NODE: applies only to that
     /// node's device. fence_tierce_sbd needs only one device for all nodes.
-    #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = pair)]
+    #[arg(value_name = "[NODE:]NAME=VALUE", value_parser = parse_name_value)]
     parameters: Vec<(String, String)>,
 }
 
 /// This agent runs on all nodes, so it gets a clone.
-const CTDB: &str = "ocf:tierce:ctdb";
+const CTDB_AGENT: &str = "ocf:tierce:ctdb";
 
-/// In place of a node: the one device that is for all of them.
-const ALL: &str = "";
+/// The node key of a single fence device that covers all nodes.
+const ALL_NODES: &str = "";
 
-fn address(text: &str) -> Result<(IpAddr, u8), &'static str> {
+fn parse_cidr(text: &str) -> Result<(IpAddr, u8), &'static str> {
     let read = || {
         let (ip, prefix) = text.split_once('/')?;
         let (ip, prefix): (IpAddr, u8) = (ip.parse().ok()?, prefix.parse().ok()?);
@@ -107,96 +107,105 @@ fn address(text: &str) -> Result<(IpAddr, u8), &'static str> {
     read().ok_or("write an address with its prefix length, such as 192.0.2.10/24")
 }
 
-pub(super) fn run(ctx: &Ctx, socket: &Path, args: &AddArgs) -> Result<Exit, Failure> {
-    let old = node::cib(socket)?;
+pub(super) fn run(ctx: &CliContext, socket: &Path, args: &AddArgs) -> Result<Exit, Failure> {
+    let old = node::fetch_cib(socket)?;
     let mut new = old.clone();
-    let said = match &args.what {
-        What::Service(service) => {
+    let success_message = match &args.command {
+        AddCommand::Service(service) => {
             let ticket = match (&service.ticket, service.no_ticket) {
                 (_, true) => None,
-                (named, false) => Some(ticket(named.as_deref())?),
+                (named, false) => Some(resolve_ticket(named.as_deref())?),
             };
-            spares_the_machines(service.address, Config::load(&usual_config()).ok().as_ref())?;
+            reject_machine_address(
+                service.address,
+                Config::load(&default_config_path()).ok().as_ref(),
+            )?;
             service.add_to(&mut new, ticket.as_deref())?;
             let name = &service.name;
             let when = ticket.map_or("here".to_owned(), |t| format!("while this site holds {t}"));
-            match tierce_cib::fencing::missing(&new) {
+            match tierce_cib::fencing::check_fence_device(&new) {
                 Some(_) => {
                     format!("{name} is added; it cannot start before: {}", Verb::ClusterAddFence)
                 }
                 None => format!("{name} is added and runs {when}; add it at each site"),
             }
         }
-        What::Primary(primary) => {
-            let (ticket, config) =
-                (ticket(primary.ticket.as_deref())?, Config::load(&usual_config()).ok());
+        AddCommand::Primary(primary) => {
+            let (ticket, config) = (
+                resolve_ticket(primary.ticket.as_deref())?,
+                Config::load(&default_config_path()).ok(),
+            );
             if config.as_ref().and_then(|c| c.ticket(&ticket)).is_some_and(|t| t.data.is_none()) {
-                let what = format!("{ticket} has no [ticket.data] in agent.toml");
-                return Err(usage(
-                    &what,
+                let message = format!("{ticket} has no [ticket.data] in agent.toml");
+                return Err(usage_failure(
+                    &message,
                     remedy!("add it on all nodes, then: {}", Tierce::ConfigReload),
                 ));
             }
-            spares_the_machines(primary.address, config.as_ref())?;
+            reject_machine_address(primary.address, config.as_ref())?;
             let name = primary.add_to(&mut new, &ticket)?;
             format!("{name} is added and runs while this site holds {ticket}; add it at each site")
         }
-        What::Fence(fence) => {
-            let devices = fence.devices()?;
-            let mut named = devices.keys().filter(|name| **name != ALL);
-            named.try_for_each(|name| node::cib_with(socket, name).map(drop))?;
+        AddCommand::Fence(fence) => {
+            let devices = fence.parameters_by_node()?;
+            let mut named = devices.keys().filter(|name| **name != ALL_NODES);
+            named.try_for_each(|name| node::fetch_cib_requiring_node(socket, name).map(drop))?;
             fence.add_to(&mut new, &devices)?;
             let nodes = devices.into_keys().collect::<Vec<_>>().join(", ");
             let nodes = if nodes.is_empty() { "all nodes" } else { &nodes };
             format!("there are fence devices for {nodes}; test them: {}", Tierce::FenceTest)
         }
     };
-    let mode = Mode { dry_run: args.dry_run, force: false };
-    push::offer(ctx, socket, &old, &new, mode, None, &said)
+    let mode = PushOptions { dry_run: args.dry_run, force: false };
+    push::review_and_push(ctx, socket, &old, &new, mode, None, &success_message)
 }
 
-/// The ticket that is meant. A ticket that the agent's file lacks would never be granted.
-pub(super) fn ticket(named: Option<&str>) -> Result<String, Failure> {
-    let config = Config::load(&usual_config()).ok();
-    let all: Vec<&str> = config.iter().flat_map(|c| &c.tickets).map(|t| t.name.as_str()).collect();
-    match (named, &all[..]) {
-        (Some(named), _) if config.is_none() || all.contains(&named) => Ok(named.to_owned()),
+/// Defaults to the only ticket in agent.toml. Rejects a ticket that the file lacks, because it
+/// would never be granted.
+pub(super) fn resolve_ticket(requested: Option<&str>) -> Result<String, Failure> {
+    let config = Config::load(&default_config_path()).ok();
+    let configured: Vec<&str> =
+        config.iter().flat_map(|c| &c.tickets).map(|t| t.name.as_str()).collect();
+    match (requested, &configured[..]) {
+        (Some(requested), _) if config.is_none() || configured.contains(&requested) => {
+            Ok(requested.to_owned())
+        }
         (None, [only]) => Ok((*only).to_owned()),
-        (Some(named), _) => Err(Failure::new(
-            codes::NO_SUCH,
-            format!("there is no ticket {named}"),
+        (Some(requested), _) => Err(Failure::new(
+            codes::NOT_FOUND,
+            format!("there is no ticket {requested}"),
             "nothing was changed",
             Tierce::Tickets,
             remedy!("name a [[ticket]] of agent.toml"),
         )),
-        (None, _) => Err(usage(
+        (None, _) => Err(usage_failure(
             "a service needs a ticket, or it runs at every site at once",
-            remedy!("add --ticket with one of [{}], or --no-ticket", all.join(", ")),
+            remedy!("add --ticket with one of [{}], or --no-ticket", configured.join(", ")),
         )),
     }
 }
 
-pub(super) fn usage(what: &str, next: impl Into<Remedy>) -> Failure {
-    Failure::new(codes::USAGE, what, "nothing was changed", Tierce::ClusterAddHelp, next)
+pub(super) fn usage_failure(message: &str, next: impl Into<Remedy>) -> Failure {
+    Failure::new(codes::USAGE, message, "nothing was changed", Tierce::ClusterAddHelp, next)
 }
 
 /// A stop removes the service's address, so that must not be the address of a machine.
-fn spares_the_machines(
+fn reject_machine_address(
     address: Option<(IpAddr, u8)>,
     config: Option<&Config>,
 ) -> Result<(), Failure> {
     let Some((ip, _)) = address else { return Ok(()) };
-    let is_it = |text: &String| {
-        text.parse().or_else(|_| text.parse::<SocketAddr>().map(|at| at.ip())) == Ok(ip)
+    let matches_ip = |text: &String| {
+        text.parse().or_else(|_| text.parse::<SocketAddr>().map(|addr| addr.ip())) == Ok(ip)
     };
     let members = config.iter().flat_map(|config| &config.members);
     let nodes = members
         .clone()
         .flat_map(|m| &m.nodes)
-        .map(|n| (&n.name, n.addresses.iter().any(|at| at.ip() == ip)));
-    let mut machines = nodes.chain(members.map(|m| (&m.name, m.addresses.iter().any(is_it))));
+        .map(|n| (&n.name, n.addresses.iter().any(|addr| addr.ip() == ip)));
+    let mut machines = nodes.chain(members.map(|m| (&m.name, m.addresses.iter().any(matches_ip))));
     match machines.find(|(_, has_address)| *has_address) {
-        Some((name, _)) => Err(usage(
+        Some((name, _)) => Err(usage_failure(
             &format!("{ip} belongs to {name}"),
             remedy!("choose an address that is unused"),
         )),
@@ -208,57 +217,66 @@ fn add_address(doc: &mut Document, group: NodeId, owner: &str, (ip, prefix): (Ip
     let agent = [("class", "ocf"), ("provider", "heartbeat"), ("type", "IPaddr2")];
     let (ip, prefix) = (ip.to_string(), prefix.to_string());
     let parameters = [("ip", ip.as_str()), ("cidr_netmask", prefix.as_str())];
-    primitive(doc, group, &format!("{owner}-address"), &agent, parameters, "10s");
+    add_primitive(doc, group, &format!("{owner}-address"), &agent, parameters, "10s");
 }
 
-fn start_timeout(doc: &mut Document, own: NodeId, name: &str, timeout: &str) {
-    if let Some(operations) = doc.element(own).child("operations").map(Element::node_id) {
+fn add_start_timeout(doc: &mut Document, resource: NodeId, name: &str, timeout: &str) {
+    if let Some(operations) = doc.element(resource).child("operations").map(Element::node_id) {
         let start = [("name", "start"), ("interval", "0"), ("timeout", timeout)];
-        element(doc, operations, "op", &format!("{name}-start"), &start);
+        add_element(doc, operations, "op", &format!("{name}-start"), &start);
     }
 }
 
-fn tie(doc: &mut Document, rsc: &str, ticket: &str) {
-    let constraints = section(doc, "constraints");
-    let tie = [("rsc", rsc), ("ticket", ticket), ("loss-policy", "stop")];
+fn add_ticket_constraint(doc: &mut Document, rsc: &str, ticket: &str) {
+    let constraints = get_or_create_section(doc, "constraints");
+    let attributes = [("rsc", rsc), ("ticket", ticket), ("loss-policy", "stop")];
     let id = format!("{rsc}-needs-{}", ticket.replace('/', "."));
-    element(doc, constraints, "rsc_ticket", &id, &tie);
+    add_element(doc, constraints, "rsc_ticket", &id, &attributes);
 }
 
-impl Primary {
+impl PrimaryArgs {
     /// Returns the id of the resource. It is in a group, so that an application can join it.
     fn add_to(&self, doc: &mut Document, ticket: &str) -> Result<String, Failure> {
         let name = format!("primary-{}", ticket.replace('/', "."));
-        unused(doc, &name)?;
-        let (resources, top) = (section(doc, "resources"), format!("{name}-group"));
-        let group = element(doc, resources, "group", &top, &[]);
-        let agent = [("class", "ocf"), ("provider", "tierce"), ("type", primary::NAME)];
-        let own = primitive(doc, group, &name, &agent, [("ticket", ticket)], "2s");
-        // A copy that was refused catches up. A better rank elsewhere must not move the primary.
+        ensure_id_unused(doc, &name)?;
+        let (resources, top_level_id) =
+            (get_or_create_section(doc, "resources"), format!("{name}-group"));
+        let group = add_element(doc, resources, "group", &top_level_id, &[]);
+        let agent = [("class", "ocf"), ("provider", "tierce"), ("type", primary::AGENT_TYPE)];
+        let resource = add_primitive(doc, group, &name, &agent, [("ticket", ticket)], "2s");
+        // The failure expires, because a refused copy catches up. Stickiness keeps a better rank
+        // elsewhere from moving the primary.
         let meta = [("failure-timeout", "60s"), ("resource-stickiness", "10000")];
-        pairs(doc, own, "meta_attributes", &name, meta);
-        start_timeout(doc, own, &name, "60s");
+        add_nvpairs(doc, resource, "meta_attributes", &name, meta);
+        add_start_timeout(doc, resource, &name, "60s");
         if let Some(address) = self.address {
             add_address(doc, group, &name, address);
         }
-        tie(doc, &top, ticket);
-        let (constraints, score) = (section(doc, "constraints"), primary::attribute(ticket));
+        add_ticket_constraint(doc, &top_level_id, ticket);
+        let (constraints, score) =
+            (get_or_create_section(doc, "constraints"), primary::copy_score_attribute(ticket));
         let id = format!("{name}-rank");
-        let location = element(doc, constraints, "rsc_location", &id, &[("rsc", &top)]);
-        let rule =
-            element(doc, location, "rule", &format!("{id}-rule"), &[("score-attribute", &score)]);
+        let location =
+            add_element(doc, constraints, "rsc_location", &id, &[("rsc", &top_level_id)]);
+        let rule = add_element(
+            doc,
+            location,
+            "rule",
+            &format!("{id}-rule"),
+            &[("score-attribute", &score)],
+        );
         let defined = [("attribute", score.as_str()), ("operation", "defined")];
-        element(doc, rule, "expression", &format!("{id}-expression"), &defined);
+        add_element(doc, rule, "expression", &format!("{id}-expression"), &defined);
         Ok(name)
     }
 }
 
-impl Service {
+impl ServiceArgs {
     fn add_to(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
         let agent = match self.agent.split(':').collect::<Vec<_>>()[..] {
-            ["ocf", "tierce", primary::NAME] => {
-                let what = "the primary needs more than a service gets";
-                return Err(usage(what, Verb::ClusterAddPrimary));
+            ["ocf", "tierce", primary::AGENT_TYPE] => {
+                let message = "the primary cannot be added as a plain service";
+                return Err(usage_failure(message, Verb::ClusterAddPrimary));
             }
             ["ocf", provider, kind] => {
                 vec![("class", "ocf"), ("provider", provider), ("type", kind)]
@@ -268,64 +286,85 @@ impl Service {
             }
             _ => {
                 let next = remedy!("write systemd:UNIT, lsb:SCRIPT or ocf:PROVIDER:NAME");
-                return Err(usage(&format!("{} is no resource agent", self.agent), next));
+                return Err(usage_failure(
+                    &format!("{} is not a resource agent", self.agent),
+                    next,
+                ));
             }
         };
         if let Some((_, kind)) = self.agent.rsplit_once(':')
             && (kind.starts_with("tierce-") || self.agent.contains('/'))
         {
             let next = remedy!("name the service's own unit, script or agent, without a path");
-            return Err(usage(&format!("{} cannot be a resource", self.agent), next));
+            return Err(usage_failure(&format!("{} cannot be a resource", self.agent), next));
         }
-        unused(doc, &self.name)?;
-        let (mut parent, mut top) = (section(doc, "resources"), self.name.clone());
-        let is_ctdb = self.agent == CTDB;
+        ensure_id_unused(doc, &self.name)?;
+        let (mut parent, mut top_level_id) =
+            (get_or_create_section(doc, "resources"), self.name.clone());
+        let is_ctdb = self.agent == CTDB_AGENT;
         if is_ctdb {
             if self.address.is_some() {
                 let next = remedy!("list the address in /etc/ctdb/public_addresses");
-                return Err(usage("CTDB manages its addresses itself", next));
+                return Err(usage_failure("CTDB manages its addresses itself", next));
             }
-            top += "-clone";
-            parent = element(doc, parent, "clone", &top, &[]);
+            top_level_id += "-clone";
+            parent = add_element(doc, parent, "clone", &top_level_id, &[]);
         } else if let Some(address) = self.address {
-            top += "-group";
-            parent = element(doc, parent, "group", &top, &[]);
+            top_level_id += "-group";
+            parent = add_element(doc, parent, "group", &top_level_id, &[]);
             add_address(doc, parent, &self.name, address);
         }
         let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value));
-        let every = if is_ctdb { "2s" } else { "10s" };
-        let own = primitive(doc, parent, &self.name, &agent, parameters, every);
+        let monitor_interval = if is_ctdb { "2s" } else { "10s" };
+        let resource = add_primitive(doc, parent, &self.name, &agent, parameters, monitor_interval);
         if is_ctdb {
-            start_timeout(doc, own, &self.name, "90s");
-            // A stall during the start fails it. That must not bar the node for ever.
-            pairs(doc, own, "meta_attributes", &self.name, [("failure-timeout", "60s")]);
+            add_start_timeout(doc, resource, &self.name, "90s");
+            // A stall makes the start fail, which must not ban the node permanently.
+            add_nvpairs(doc, resource, "meta_attributes", &self.name, [("failure-timeout", "60s")]);
         } else if self.contained {
-            pairs(doc, own, "meta_attributes", &self.name, [(CONTAINED, "true")]);
+            add_nvpairs(
+                doc,
+                resource,
+                "meta_attributes",
+                &self.name,
+                [(CONTAINED_META_ATTRIBUTE, "true")],
+            );
         }
         if let Some(ticket) = ticket {
-            tie(doc, &top, ticket);
+            add_ticket_constraint(doc, &top_level_id, ticket);
         } else {
-            let holder = if top == self.name { own } else { parent };
-            pairs(doc, holder, "meta_attributes", &top, [(TICKET, "none")]);
+            let holder = if top_level_id == self.name { resource } else { parent };
+            add_nvpairs(
+                doc,
+                holder,
+                "meta_attributes",
+                &top_level_id,
+                [(TICKET_META_ATTRIBUTE, "none")],
+            );
         }
         Ok(())
     }
 }
 
-/// The parameters of each node's device.
-type Devices<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
+/// Maps each node to the parameters of its fence device.
+type ParametersByNode<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 
-const OWN_SWITCH: &str =
+const DISTINCT_DEVICE_HINT: &str =
     "give each node its own address or plug, such as n1:ip=10.9.0.1 n2:ip=10.9.0.2";
 
 /// The parameters by which fence agents select a machine. Each row lists synonyms.
-const SELECTORS: [&[&str]; 5] =
+const TARGET_PARAMETERS: [&[&str]; 5] =
     [&["ip", "ipaddr", "hostname"], &["plug", "port"], &["systems_uri"], &["target"], &["uuid"]];
 
-/// The node of a device in the CIB that switches the same machine as these parameters.
-pub(super) fn same_switch(doc: &Document, new: &BTreeMap<&str, &str>) -> Option<String> {
-    let selected = |all: &BTreeMap<&str, &str>| {
-        SELECTORS.map(|names| names.iter().find_map(|name| Some(all.get(name)?.to_lowercase())))
+/// Returns the node whose existing fence device would power off the same machine as a device with
+/// the parameters `new`.
+pub(super) fn find_node_with_same_fence_target(
+    doc: &Document,
+    new: &BTreeMap<&str, &str>,
+) -> Option<String> {
+    let selected = |parameters: &BTreeMap<&str, &str>| {
+        TARGET_PARAMETERS
+            .map(|names| names.iter().find_map(|name| Some(parameters.get(name)?.to_lowercase())))
     };
     let mut devices = doc.root().descendants().filter(|e| e.attr("class") == Some("stonith"));
     devices.find_map(|device| {
@@ -342,9 +381,9 @@ pub(super) fn same_switch(doc: &Document, new: &BTreeMap<&str, &str>) -> Option<
     })
 }
 
-impl Fence {
-    fn devices(&self) -> Result<Devices<'_>, Failure> {
-        let (mut common, mut devices) = (BTreeMap::new(), Devices::new());
+impl FenceArgs {
+    fn parameters_by_node(&self) -> Result<ParametersByNode<'_>, Failure> {
+        let (mut common, mut devices) = (BTreeMap::new(), ParametersByNode::new());
         for (key, value) in &self.parameters {
             let (set, name) = match key.rsplit_once(':') {
                 Some((node, name)) => (devices.entry(node).or_default(), name),
@@ -352,54 +391,62 @@ impl Fence {
             };
             if name.starts_with("pcmk_host") {
                 let next = remedy!("leave it out; for other layouts use {}", Verb::ClusterPush);
-                return Err(usage(&format!("{name} is set by this command"), next));
+                return Err(usage_failure(&format!("{name} is set by this command"), next));
             }
             if name == "action" || value.is_empty() {
-                let what = format!("{key} is empty, or it overrides what the site orders");
-                return Err(usage(&what, remedy!("leave it out")));
+                let message = format!("{key} is empty, or it overrides the fencing action");
+                return Err(usage_failure(&message, remedy!("leave it out")));
             }
             if set.insert(name, value.as_str()).is_some() {
-                return Err(usage(&format!("{key} appears twice"), remedy!("name it once")));
+                return Err(usage_failure(
+                    &format!("{key} appears twice"),
+                    remedy!("name it once"),
+                ));
             }
         }
-        if devices.is_empty() && self.agent == tierce_fencing::sbd::AGENT {
-            return Ok([(ALL, common)].into());
+        if devices.is_empty() && self.agent == tierce_fencing::sbd::AGENT_PATH {
+            return Ok([(ALL_NODES, common)].into());
         }
         if devices.is_empty() {
-            return Err(usage("no parameter names a node", remedy!("{OWN_SWITCH}")));
+            return Err(usage_failure(
+                "no parameter names a node",
+                remedy!("{DISTINCT_DEVICE_HINT}"),
+            ));
         }
-        for own in devices.values_mut() {
-            *own = common.clone().into_iter().chain(std::mem::take(own)).collect();
+        for parameters in devices.values_mut() {
+            *parameters = common.clone().into_iter().chain(std::mem::take(parameters)).collect();
         }
         Ok(devices)
     }
 
-    fn add_to(&self, doc: &mut Document, devices: &Devices<'_>) -> Result<(), Failure> {
+    fn add_to(&self, doc: &mut Document, devices: &ParametersByNode<'_>) -> Result<(), Failure> {
         for (node, parameters) in devices {
-            let id = format!("fence-{}", if *node == ALL { "sbd" } else { node });
-            unused(doc, &id)?;
-            if let Some(other) = same_switch(doc, parameters).filter(|other| other != node) {
-                let what =
+            let id = format!("fence-{}", if *node == ALL_NODES { "sbd" } else { node });
+            ensure_id_unused(doc, &id)?;
+            if let Some(other) =
+                find_node_with_same_fence_target(doc, parameters).filter(|other| other != node)
+            {
+                let message =
                     format!("the devices of {other} and {node} would switch the same machine");
-                return Err(usage(&what, remedy!("{OWN_SWITCH}")));
+                return Err(usage_failure(&message, remedy!("{DISTINCT_DEVICE_HINT}")));
             }
-            let hosts = (*node != ALL).then_some(("pcmk_host_list", *node));
+            let hosts = (*node != ALL_NODES).then_some(("pcmk_host_list", *node));
             let parameters = parameters.clone().into_iter().chain(hosts);
             let agent = [("class", "stonith"), ("type", self.agent.as_str())];
-            let resources = section(doc, "resources");
-            primitive(doc, resources, &id, &agent, parameters, "60s");
+            let resources = get_or_create_section(doc, "resources");
+            add_primitive(doc, resources, &id, &agent, parameters, "60s");
         }
         Ok(())
     }
 }
 
-fn unused(doc: &Document, id: &str) -> Result<(), Failure> {
+fn ensure_id_unused(doc: &Document, id: &str) -> Result<(), Failure> {
     let configuration = doc.root().child("configuration");
     if configuration.into_iter().flat_map(Element::descendants).all(|e| e.id() != Some(id)) {
         return Ok(());
     }
     Err(Failure::new(
-        codes::NOT_NOW,
+        codes::INVALID_STATE,
         format!("the CIB has {id} already"),
         "nothing was changed",
         Tierce::CibShowResources,
@@ -407,126 +454,136 @@ fn unused(doc: &Document, id: &str) -> Result<(), Failure> {
     ))
 }
 
-fn section(doc: &mut Document, name: &str) -> NodeId {
+fn get_or_create_section(doc: &mut Document, name: &str) -> NodeId {
     ["configuration", name].into_iter().fold(doc.root().node_id(), |parent, name| {
         let found = doc.element(parent).child(name).map(Element::node_id);
-        found.unwrap_or_else(|| doc.create(parent, name))
+        found.unwrap_or_else(|| doc.append_element(parent, name))
     })
 }
 
-pub(super) fn element(
+pub(super) fn add_element(
     doc: &mut Document,
     parent: NodeId,
     kind: &str,
     id: &str,
-    more: &[(&str, &str)],
+    attributes: &[(&str, &str)],
 ) -> NodeId {
-    let made = doc.create(parent, kind);
-    for (name, value) in [("id", id)].iter().chain(more) {
-        doc.set(made, name, value);
+    let created = doc.append_element(parent, kind);
+    for (name, value) in [("id", id)].iter().chain(attributes) {
+        doc.set_attr(created, name, value);
     }
-    made
+    created
 }
 
-fn pairs<'a>(
+fn add_nvpairs<'a>(
     doc: &mut Document,
     parent: NodeId,
     kind: &str,
     owner: &str,
-    all: impl IntoIterator<Item = (&'a str, &'a str)>,
+    values: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) {
     let (id, mut set) = (format!("{owner}-{kind}"), None);
-    for (name, value) in all {
-        let set = *set.get_or_insert_with(|| element(doc, parent, kind, &id, &[]));
-        element(doc, set, "nvpair", &format!("{id}-{name}"), &[("name", name), ("value", value)]);
+    for (name, value) in values {
+        let set = *set.get_or_insert_with(|| add_element(doc, parent, kind, &id, &[]));
+        add_element(
+            doc,
+            set,
+            "nvpair",
+            &format!("{id}-{name}"),
+            &[("name", name), ("value", value)],
+        );
     }
 }
 
-fn primitive<'a>(
+fn add_primitive<'a>(
     doc: &mut Document,
     parent: NodeId,
     id: &str,
     agent: &[(&str, &str)],
     parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
-    monitor_every: &str,
+    monitor_interval: &str,
 ) -> NodeId {
-    let made = element(doc, parent, "primitive", id, agent);
-    pairs(doc, made, "instance_attributes", id, parameters);
-    let operations = doc.create(made, "operations");
-    let monitor = [("name", "monitor"), ("interval", monitor_every), ("timeout", "20s")];
-    element(doc, operations, "op", &format!("{id}-monitor"), &monitor);
-    made
+    let created = add_element(doc, parent, "primitive", id, agent);
+    add_nvpairs(doc, created, "instance_attributes", id, parameters);
+    let operations = doc.append_element(created, "operations");
+    let monitor = [("name", "monitor"), ("interval", monitor_interval), ("timeout", "20s")];
+    add_element(doc, operations, "op", &format!("{id}-monitor"), &monitor);
+    created
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
     use tierce_cib::verify::verify;
-    use tierce_cib::views::ties::untied;
+    use tierce_cib::views::ticket_deps::resources_without_ticket;
 
     use super::*;
 
-    const EMPTY: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="0"
+    const EMPTY_CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="0"
         num_updates="0"><configuration><crm_config/><nodes/><resources/><constraints/>
         </configuration><status/></cib>"#;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: AddArgs,
     }
 
-    fn added(line: &str, ticket: Option<&str>) -> Result<Document, Failure> {
-        let mut doc = Document::parse(EMPTY).unwrap();
-        match Line::parse_from(line.split(' ')).args.what {
-            What::Service(service) => service.add_to(&mut doc, ticket)?,
-            What::Primary(primary) => drop(primary.add_to(&mut doc, ticket.unwrap())?),
-            What::Fence(fence) => fence.add_to(&mut doc, &fence.devices()?)?,
+    fn add_to_empty_cib(line: &str, ticket: Option<&str>) -> Result<Document, Failure> {
+        let mut doc = Document::parse(EMPTY_CIB).unwrap();
+        match TestCli::parse_from(line.split(' ')).args.command {
+            AddCommand::Service(service) => service.add_to(&mut doc, ticket)?,
+            AddCommand::Primary(primary) => drop(primary.add_to(&mut doc, ticket.unwrap())?),
+            AddCommand::Fence(fence) => fence.add_to(&mut doc, &fence.parameters_by_node()?)?,
         }
-        assert_eq!(verify(&doc).unwrap().refused().count(), 0, "{}", doc.write());
+        assert_eq!(verify(&doc).unwrap().blocking_errors().count(), 0, "{}", doc.to_xml());
         Ok(doc)
     }
 
     #[test]
-    fn ctdb_runs_on_all_nodes_and_takes_no_address() {
-        let text = added("add service smb ocf:tierce:ctdb", Some("nas")).unwrap().write();
+    fn ctdb_is_cloned_and_rejects_address() {
+        let text =
+            add_to_empty_cib("add service smb ocf:tierce:ctdb", Some("nas")).unwrap().to_xml();
         assert!(text.contains(r#"<clone id="smb-clone""#) && text.contains(r#"rsc="smb-clone""#));
-        assert!(added("add service smb ocf:tierce:ctdb --address 192.0.2.1/24", None).is_err());
+        assert!(
+            add_to_empty_cib("add service smb ocf:tierce:ctdb --address 192.0.2.1/24", None)
+                .is_err()
+        );
     }
 
     #[test]
     fn sbd_is_one_device_for_all_nodes() {
         for line in ["add fence fence_tierce_sbd", "add fence fence_tierce_sbd devices=/dev/sdb"] {
-            let text = added(line, None).unwrap().write();
+            let text = add_to_empty_cib(line, None).unwrap().to_xml();
             assert!(text.contains("fence-sbd") && !text.contains("pcmk_host"), "{text}");
         }
-        assert!(added("add fence fence_ipmilan", None).is_err());
+        assert!(add_to_empty_cib("add fence fence_ipmilan", None).is_err());
     }
 
     #[test]
-    fn the_address_of_a_service_is_under_its_ticket_too() {
+    fn service_address_depends_on_ticket_and_bad_agents_are_rejected() {
         for ticket in [Some("web"), None] {
             for line in ["add service w lsb:x --address 192.0.2.1/24", "add service w ocf:a:b c=d"]
             {
-                let doc = added(line, ticket).unwrap();
-                assert!(untied(&doc).is_empty(), "{}", doc.write());
-                assert_eq!(doc.write().contains("rsc_ticket"), ticket.is_some());
+                let doc = add_to_empty_cib(line, ticket).unwrap();
+                assert!(resources_without_ticket(&doc).is_empty(), "{}", doc.to_xml());
+                assert_eq!(doc.to_xml().contains("rsc_ticket"), ticket.is_some());
             }
         }
         for agent in ["nginx", "ocf:tierce:primary", "lsb:tierce-agent", "lsb:../../sbin/reboot"] {
-            assert!(added(&format!("add service w {agent}"), None).is_err(), "{agent}");
+            assert!(add_to_empty_cib(&format!("add service w {agent}"), None).is_err(), "{agent}");
         }
     }
 
     #[test]
-    fn a_primary_and_its_address_are_under_the_ticket() {
-        let doc = added("add primary --address 192.0.2.1/24", Some("1/db")).unwrap();
-        assert!(untied(&doc).is_empty(), "{}", doc.write());
-        assert_eq!(primary::resources(&doc), [("1/db".to_owned(), 1)].into());
+    fn primary_and_its_address_depend_on_ticket() {
+        let doc = add_to_empty_cib("add primary --address 192.0.2.1/24", Some("1/db")).unwrap();
+        assert!(resources_without_ticket(&doc).is_empty(), "{}", doc.to_xml());
+        assert_eq!(primary::count_by_ticket(&doc), [("1/db".to_owned(), 1)].into());
     }
 
     #[test]
-    fn a_service_cannot_take_the_address_of_a_node() {
+    fn node_address_is_rejected_as_service_address() {
         let file = r#"tenant = "t"
             site = "s"
             node = "n"
@@ -537,10 +594,10 @@ mod tests {
         let config = Config::parse(file, Path::new("agent.toml")).unwrap();
         for (address, free) in [("10.0.0.1/8", false), ("10.1.0.1/8", false), ("10.0.0.2/8", true)]
         {
-            let line = Line::parse_from(["add", "service", "w", "lsb:x", "--address", address]);
-            let What::Service(service) = line.args.what else { unreachable!() };
+            let line = TestCli::parse_from(["add", "service", "w", "lsb:x", "--address", address]);
+            let AddCommand::Service(service) = line.args.command else { unreachable!() };
             assert_eq!(
-                spares_the_machines(service.address, Some(&config)).is_ok(),
+                reject_machine_address(service.address, Some(&config)).is_ok(),
                 free,
                 "{address}"
             );
@@ -548,10 +605,12 @@ mod tests {
     }
 
     #[test]
-    fn no_two_nodes_get_the_same_power_switch() {
-        let text = added("add fence fence_apc ip=a n1:plug=1 n2:plug=2", None).unwrap().write();
+    fn fence_devices_with_same_target_are_rejected() {
+        let text = add_to_empty_cib("add fence fence_apc ip=a n1:plug=1 n2:plug=2", None)
+            .unwrap()
+            .to_xml();
         assert_eq!((text.matches("\"a\"").count(), text.matches("<primitive").count()), (2, 2));
-        added("add fence fence_ipmilan ip=a n1:ipport=1 n2:ipport=2", None).unwrap();
+        add_to_empty_cib("add fence fence_ipmilan ip=a n1:ipport=1 n2:ipport=2", None).unwrap();
         for parameters in [
             "ip=a",
             "n1:ip=a n2:ip=a",
@@ -564,7 +623,7 @@ mod tests {
             "action=on n1:ip=a",
         ] {
             let line = format!("add fence fence_apc {parameters}");
-            assert!(added(&line, None).is_err(), "{parameters}");
+            assert!(add_to_empty_cib(&line, None).is_err(), "{parameters}");
         }
     }
 }

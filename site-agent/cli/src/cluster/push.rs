@@ -8,25 +8,25 @@ use serde_json::json;
 use tierce_cib::schema::{Problem, Severity};
 use tierce_cib::verify::verify;
 use tierce_cib::xml::Document;
-use tierce_cluster::control::{Consequence, call_node, compare};
+use tierce_cluster::control::{Consequence, call_node, preview_cib_change};
 use tierce_cluster::fencing_errors;
 use tierce_cluster::request::PushCib;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-use crate::Ctx;
-use crate::approve;
-use crate::cib::agents::misfits;
-use crate::cib::change::{changes, check, text_of};
-use crate::cib::load;
+use crate::CliContext;
+use crate::cib::agents::new_agent_problems;
+use crate::cib::change::{configuration_diff, ensure_valid, join_escaped_lines};
+use crate::cib::load_file;
 use crate::codes::{self, Exit};
+use crate::confirm;
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::node::{self, done, failed};
-use crate::table::Paint;
+use crate::format::escape_controls;
+use crate::node::{self, control_failure, print_success};
+use crate::table::Tone;
 
-/// Whether a new configuration is applied, and whether the checks can stop it.
+/// Options for submitting a new configuration.
 #[derive(Clone, Copy, Debug, Args)]
-pub(super) struct Mode {
+pub(super) struct PushOptions {
     /// Check the CIB and show what would change, but do not apply it.
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -35,51 +35,64 @@ pub(super) struct Mode {
     pub(super) force: bool,
 }
 
-pub(super) fn push(ctx: &Ctx, socket: &Path, file: &Path, mode: Mode) -> Result<Exit, Failure> {
-    let new = load(file)?;
-    // `offer` refuses the errors.
+pub(super) fn push_file(
+    ctx: &CliContext,
+    socket: &Path,
+    file: &Path,
+    options: PushOptions,
+) -> Result<Exit, Failure> {
+    let new = load_file(file)?;
+    // Only warnings are printed here. `review_and_push` rejects errors.
     let problems = verify(&new).into_iter().flat_map(|report| report.problems);
     for problem in problems.filter(|problem| problem.severity == Severity::Warning) {
-        eprintln!("{}", plain(&problem.to_string()));
+        eprintln!("{}", escape_controls(&problem.to_string()));
     }
-    let message =
-        format!("every node has it; before the next change, fetch it again: {}", Tierce::CibShow);
-    offer(ctx, socket, &node::cib(socket)?, &new, mode, Some(file), &message)
+    let message = format!(
+        "every node has the new CIB; before the next change, fetch it again: {}",
+        Tierce::CibShow
+    );
+    review_and_push(ctx, socket, &node::fetch_cib(socket)?, &new, options, Some(file), &message)
 }
 
-/// Gives the site a new configuration, which comes from `file` or else from a command line.
-pub(super) fn offer(
-    ctx: &Ctx,
+/// Validates `new`, prints its changes and consequences, and submits it after confirmation. `file`
+/// is `None` for a configuration that a command built.
+pub(super) fn review_and_push(
+    ctx: &CliContext,
     socket: &Path,
     old: &Document,
     new: &Document,
-    Mode { dry_run, force }: Mode,
+    PushOptions { dry_run, force }: PushOptions,
     file: Option<&Path>,
-    success: &str,
+    success_message: &str,
 ) -> Result<Exit, Failure> {
-    check(file, new)?;
-    let changes = changes(old, new)?;
+    ensure_valid(file, new)?;
+    let changes = configuration_diff(old, new)?;
     eprintln!("asking the agents of this machine for their parameters");
-    let found = findings(socket, old, new)?;
-    let force = force && !found.iter().any(Consequence::refuses_force);
-    let refuses = !force && found.iter().any(Consequence::refuses);
+    let consequences = collect_consequences(socket, old, new)?;
+    let force = force && !consequences.iter().any(Consequence::blocks_forced_push);
+    let refuses = !force && consequences.iter().any(Consequence::is_blocking);
     if changes.is_empty() || dry_run {
-        if ctx.out.is_json() {
-            ctx.out.json(&json!({ "changes": changes, "findings": shown(&found) }))?;
+        if ctx.out.is_machine_readable() {
+            ctx.out.print_serialized(
+                &json!({ "changes": changes, "findings": consequences_to_json(&consequences) }),
+            )?;
         } else if changes.is_empty() {
-            ctx.out.line("the site has this configuration already")?;
+            ctx.out.print_line("the site has this configuration already")?;
         } else {
-            ctx.out
-                .text(&(text_of(&changes) + &text_of_findings(&found, force, ctx.out.colour())))?;
+            ctx.out.print(
+                &(join_escaped_lines(&changes)
+                    + &format_consequences(&consequences, force, ctx.out.uses_colour())),
+            )?;
         }
-        let unwell = refuses && !changes.is_empty();
-        return Ok(if unwell { Exit::Unwell(codes::UNSAFE) } else { Exit::Ok });
+        let would_be_refused = refuses && !changes.is_empty();
+        return Ok(if would_be_refused { Exit::Unhealthy(codes::UNSAFE) } else { Exit::Ok });
     }
-    eprint!("{}{}", text_of(&changes), text_of_findings(&found, force, false));
-    refuse_uncontained(&found)?;
+    eprint!("{}{}", join_escaped_lines(&changes), format_consequences(&consequences, force, false));
+    refuse_uncontained(&consequences)?;
     if refuses {
-        let first = found.iter().find(|finding| finding.refuses());
-        let what = first.map_or_else(String::new, |finding| plain(&finding.to_string()));
+        let first = consequences.iter().find(|finding| finding.is_blocking());
+        let message =
+            first.map_or_else(String::new, |finding| escape_controls(&finding.to_string()));
         let (inspect, next) = match file {
             Some(file) => (
                 Remedy::from(Tierce::ClusterPushDryRun(&file.display())),
@@ -89,69 +102,76 @@ pub(super) fn offer(
             ),
             None => (remedy!("the same command with --dry-run"), remedy!("correct the command")),
         };
-        return Err(Failure::new(codes::UNSAFE, what, "nothing was changed", inspect, next));
+        return Err(Failure::new(codes::UNSAFE, message, "nothing was changed", inspect, next));
     }
-    approve::ordinary(ctx, "Give this to the site?")?;
-    call_node(socket, PushCib { cib: new.write(), force }).map_err(|e| failed(&e))?;
-    done(ctx, success)
+    confirm::confirm_change(ctx, "Apply this configuration?")?;
+    call_node(socket, PushCib { cib: new.to_xml(), force }).map_err(|e| control_failure(&e))?;
+    print_success(ctx, success_message)
 }
 
 /// Fails if a consequence needs a change of agent.toml, which no option can replace.
-pub(crate) fn refuse_uncontained(found: &[Consequence]) -> Result<(), Failure> {
-    found.iter().try_for_each(|consequence| match consequence {
+pub(crate) fn refuse_uncontained(consequences: &[Consequence]) -> Result<(), Failure> {
+    consequences.iter().try_for_each(|consequence| match consequence {
         Consequence::Uncontained(finding) => Err(Failure::new(
             codes::UNSAFE,
-            plain(&finding.text),
+            escape_controls(&finding.text),
             "nothing was changed",
             remedy!("docs/containment.md"),
-            finding.next.clone(),
+            finding.remedy.clone(),
         )),
         _ => Ok(()),
     })
 }
 
-/// What the site and the agents of this machine say about a new configuration.
-pub(crate) fn findings(
+/// Combines the node's review of `new` with the agent and fencing problems that `old` did not have.
+pub(crate) fn collect_consequences(
     socket: &Path,
     old: &Document,
     new: &Document,
 ) -> Result<Vec<Consequence>, Failure> {
-    let mut found = compare(socket, new).map_err(|e| failed(&e))?;
-    let unfit = |problem: Problem| Consequence::Unfit { what: problem.to_string() };
-    let misfits = misfits(old, new);
-    found.extend(misfits.problems.into_iter().map(unfit));
+    let mut consequences = preview_cib_change(socket, new).map_err(|e| control_failure(&e))?;
+    let unfit = |problem: Problem| Consequence::AgentMismatch { message: problem.to_string() };
+    let agent_problems = new_agent_problems(old, new);
+    consequences.extend(agent_problems.problems.into_iter().map(unfit));
     let known = fencing_errors(old);
     let errors = fencing_errors(new).into_iter().filter(|error| !known.contains(error));
-    found.extend(errors.map(|what| Consequence::Unfit { what }));
-    if !misfits.absent.is_empty() {
-        found.push(Consequence::Absent { agents: misfits.absent.into_iter().collect() });
+    consequences.extend(errors.map(|message| Consequence::AgentMismatch { message }));
+    if !agent_problems.missing_agents.is_empty() {
+        consequences.push(Consequence::AgentsNotInstalled {
+            agents: agent_problems.missing_agents.into_iter().collect(),
+        });
     }
-    Ok(found)
+    Ok(consequences)
 }
 
-/// For programs.
-fn shown(found: &[Consequence]) -> Vec<serde_json::Value> {
-    let one = |finding: &Consequence| {
-        let (refuses, says, then) = (finding.refuses(), finding.to_string(), finding.then());
-        json!({ "finding": finding, "refuses": refuses, "says": says, "then": then })
+fn consequences_to_json(consequences: &[Consequence]) -> Vec<serde_json::Value> {
+    let to_json = |finding: &Consequence| {
+        let (refuses, description, forced_effect) =
+            (finding.is_blocking(), finding.to_string(), finding.describe_if_forced());
+        json!({ "finding": finding, "refuses": refuses, "says": description, "then": forced_effect })
     };
-    found.iter().map(one).collect()
+    consequences.iter().map(to_json).collect()
 }
 
-/// What speaks against it, the worst first. With `force` each says what will follow.
-fn text_of_findings(found: &[Consequence], force: bool, colour: bool) -> String {
-    let (worst, others): (Vec<&Consequence>, Vec<&Consequence>) =
-        found.iter().partition(|f| f.refuses());
+/// Lists blocking consequences first. With `force`, each of those is followed by its effect.
+fn format_consequences(consequences: &[Consequence], force: bool, colour: bool) -> String {
+    let (blocking, others): (Vec<&Consequence>, Vec<&Consequence>) =
+        consequences.iter().partition(|f| f.is_blocking());
     let mut text = String::new();
-    for finding in worst.into_iter().chain(others) {
-        let (paint, word) = match (finding.refuses(), force) {
-            (true, true) => (Paint::Bad, "forced:"),
-            (true, false) => (Paint::Bad, "refused:"),
-            (false, _) => (Paint::Warn, "note:"),
+    for finding in blocking.into_iter().chain(others) {
+        let (paint, label) = match (finding.is_blocking(), force) {
+            (true, true) => (Tone::Bad, "forced:"),
+            (true, false) => (Tone::Bad, "refused:"),
+            (false, _) => (Tone::Warn, "note:"),
         };
-        let _ = writeln!(text, "{} {}", paint.put(word, colour), plain(&finding.to_string()));
-        if force && finding.refuses() {
-            let _ = writeln!(text, "  so {}", plain(&finding.then()));
+        let _ = writeln!(
+            text,
+            "{} {}",
+            paint.colourize(label, colour),
+            escape_controls(&finding.to_string())
+        );
+        if force && finding.is_blocking() {
+            let _ = writeln!(text, "  so {}", escape_controls(&finding.describe_if_forced()));
         }
     }
     text
@@ -162,14 +182,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_speaks_against_it_is_said_and_what_follows_if_somebody_insists() {
-        let free = Consequence::Free { resources: vec!["web".to_owned()] };
+    fn blocking_consequences_come_first_and_force_shows_effects() {
+        let free = Consequence::NoTicket { resources: vec!["web".to_owned()] };
         let (names, ours) = (vec!["r1".to_owned()], vec!["p1".to_owned()]);
-        let found = [free, Consequence::Foreign { names, ours }];
-        let text = text_of_findings(&found, false, false);
+        let consequences = [free, Consequence::UnknownNodes { names, site_nodes: ours }];
+        let text = format_consequences(&consequences, false, false);
         assert!(text.starts_with("refused: this site has no node r1; its nodes are p1"), "{text}");
         assert!(text.contains("\nnote: no ticket holds web"), "{text}");
-        let text = text_of_findings(&found, true, false);
+        let text = format_consequences(&consequences, true, false);
         assert!(
             text.contains("forced: this site") && text.contains("  so r1 is left out"),
             "{text}"

@@ -5,78 +5,81 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Parser};
-use tierce_cluster::control::{call_node, fencings, state};
+use tierce_cluster::control::{call_node, query_fencings, query_state};
 use tierce_cluster::request::{ConfirmNodeDown, FenceNode};
 use tierce_remedy::{Diagnose, Tierce, remedy};
-use tierce_scheduler::{Work, schedule};
+use tierce_scheduler::{JobKind, schedule};
 
-use crate::cluster::waiting;
+use crate::cluster::resource_ops;
 use crate::codes;
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::node::{self, failed, refused, tool};
-use crate::nodes::fencing::history;
+use crate::format::escape_controls;
+use crate::node::{self, control_failure, refusal_failure, run_pacemaker_command};
+use crate::nodes::fencing::format_history;
 
 /// `crm_resource --wait` and `--restart`.
 #[derive(Debug, Parser)]
-pub(super) struct Resource {
+pub(super) struct CrmResourceArgs {
     #[arg(long, conflicts_with = "resource")]
     wait: bool,
     #[arg(long, requires = "resource")]
     restart: bool,
     #[arg(short, long)]
     resource: Option<String>,
-    #[arg(short = 'T', long, default_value = "3600", value_parser = timeout)]
+    #[arg(short = 'T', long, default_value = "3600", value_parser = parse_timeout)]
     timeout: Duration,
 }
 
 /// A number without a unit means seconds.
-fn timeout(text: &str) -> Result<Duration, tierce_output::args::ValueError> {
-    text.parse().map(Duration::from_secs).or_else(|_| tierce_output::args::duration(text))
+fn parse_timeout(text: &str) -> Result<Duration, tierce_output::args::ValueError> {
+    text.parse().map(Duration::from_secs).or_else(|_| tierce_output::args::parse_duration(text))
 }
 
-pub(super) fn resource(socket: &Path, args: &Resource) -> Result<String, Failure> {
+pub(super) fn run_crm_resource(socket: &Path, args: &CrmResourceArgs) -> Result<String, Failure> {
     if let Some(id) = &args.resource {
-        waiting::managed(socket, id)?;
-        waiting::restart(socket, id, args.timeout)?;
+        resource_ops::ensure_managed(socket, id)?;
+        resource_ops::restart(socket, id, args.timeout)?;
     } else {
-        until(args.timeout, "the site still has work to do", Tierce::Plan, || is_idle(socket))?;
+        wait_until(args.timeout, "the site still has work to do", Tierce::Plan, || {
+            is_idle(socket)
+        })?;
     }
     Ok(String::new())
 }
 
-fn until(
-    within: Duration,
-    otherwise: &str,
+fn wait_until(
+    timeout: Duration,
+    timeout_message: &str,
     inspect: Tierce<'_>,
-    done: impl Fn() -> Result<bool, Failure>,
+    is_done: impl Fn() -> Result<bool, Failure>,
 ) -> Result<(), Failure> {
-    let begun = Instant::now();
-    while !done()? {
-        if begun.elapsed() >= within {
+    let started_at = Instant::now();
+    while !is_done()? {
+        if started_at.elapsed() >= timeout {
             let (effect, next) =
                 ("the site may still finish it", remedy!("remove the cause, or wait"));
-            return Err(Failure::new(codes::TIMEOUT, otherwise, effect, inspect, next));
+            return Err(Failure::new(codes::TIMEOUT, timeout_message, effect, inspect, next));
         }
-        std::thread::sleep(waiting::LOOK);
+        std::thread::sleep(resource_ops::POLL_INTERVAL);
     }
     Ok(())
 }
 
-/// Whether no operation is under way or planned. Every node can tell that from its CIB.
+/// True if no operation is running or planned. Any node can derive this from its CIB.
 fn is_idle(socket: &Path) -> Result<bool, Failure> {
-    let mut doc = node::cib(socket)?;
+    let mut doc = node::fetch_cib(socket)?;
     if doc.root().descendants().any(|op| op.attr("op-status") == Some("-1")) {
         return Ok(false);
     }
-    let plan = schedule(&mut doc, crate::simulate::clock()?).map_err(|e| refused(&e))?;
-    Ok(plan.jobs().iter().all(|job| job.work == Work::Nothing))
+    let plan =
+        schedule(&mut doc, crate::simulate::current_time()?).map_err(|e| refusal_failure(&e))?;
+    Ok(plan.jobs().iter().all(|job| job.kind == JobKind::Pseudo))
 }
 
-/// `crmadmin`.
+/// The supported subset of the options of `crmadmin`.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true).args(["dc_lookup", "status"]))]
-pub(super) struct Controller {
+pub(super) struct CrmadminArgs {
     #[arg(short = 'D', long = "dc_lookup")]
     dc_lookup: bool,
     #[arg(short = 'S', long)]
@@ -88,16 +91,18 @@ pub(super) struct Controller {
     timeout: Option<String>,
 }
 
-pub(super) fn controller(socket: &Path, args: &Controller) -> Result<String, Failure> {
-    let state = state(socket).map_err(|e| failed(&e))?;
-    let id = state.coordinator.ok_or_else(|| refused("the site has no coordinator yet"))?;
-    let coordinator = plain(tool(socket, "crm_node", &["-N", &id.to_string()])?.trim());
+pub(super) fn run_crmadmin(socket: &Path, args: &CrmadminArgs) -> Result<String, Failure> {
+    let state = query_state(socket).map_err(|e| control_failure(&e))?;
+    let id = state.coordinator.ok_or_else(|| refusal_failure("the site has no coordinator yet"))?;
+    let coordinator = escape_controls(
+        run_pacemaker_command(socket, "crm_node", &["-N", &id.to_string()])?.trim(),
+    );
     let Some(node) = &args.status else {
-        let before = if args.quiet { "" } else { "Designated Controller is: " };
-        return Ok(format!("{before}{coordinator}\n"));
+        let prefix = if args.quiet { "" } else { "Designated Controller is: " };
+        return Ok(format!("{prefix}{coordinator}\n"));
     };
-    let word = if !state.members.contains(node) {
-        return Err(refused(&format!("{node} is not in the ring")));
+    let controller_state = if !state.members.contains(node) {
+        return Err(refusal_failure(&format!("{node} is not in the ring")));
     } else if *node != coordinator {
         "S_NOT_DC"
     } else if is_idle(socket)? {
@@ -106,17 +111,17 @@ pub(super) fn controller(socket: &Path, args: &Controller) -> Result<String, Fai
         "S_TRANSITION_ENGINE"
     };
     Ok(if args.quiet {
-        format!("{word}\n")
+        format!("{controller_state}\n")
     } else {
-        format!("Controller on {node} in state {word}: ok\n")
+        format!("Controller on {node} in state {controller_state}: ok\n")
     })
 }
 
-/// `stonith_admin`.
+/// The supported subset of the options of `stonith_admin`.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true)
     .args(["reboot", "confirm", "history", "list_registered"]))]
-pub(super) struct Fencing {
+pub(super) struct StonithAdminArgs {
     #[arg(short = 'B', long)]
     reboot: Option<String>,
     #[arg(short = 'C', long)]
@@ -128,38 +133,43 @@ pub(super) struct Fencing {
     /// Has no effect: the history always has all details.
     #[arg(short = 'V', long)]
     verbose: bool,
-    #[arg(short, long, default_value = "120", value_parser = timeout)]
+    #[arg(short, long, default_value = "120", value_parser = parse_timeout)]
     timeout: Duration,
 }
 
-pub(super) fn fencing(socket: &Path, args: Fencing) -> Result<String, Failure> {
-    let of = |node: &str| {
-        let mut all = fencings(socket).map_err(|e| failed(&e))?;
-        all.retain(|one| node == "*" || one.node == node);
-        Ok::<_, Failure>(all)
+pub(super) fn run_stonith_admin(socket: &Path, args: StonithAdminArgs) -> Result<String, Failure> {
+    let fencings_of = |node: &str| {
+        let mut records = query_fencings(socket).map_err(|e| control_failure(&e))?;
+        records.retain(|record| node == "*" || record.target == node);
+        Ok::<_, Failure>(records)
     };
     let mut text = String::new();
     if let Some(node) = args.reboot {
-        node::cib_with(socket, &node)?;
-        let before = of(&node)?;
-        call_node(socket, FenceNode(node.clone())).map_err(|e| failed(&e))?;
-        // Callers take success for a proof.
-        let proved = || Ok(of(&node)?.iter().any(|one| one.dead && !before.contains(one)));
-        let otherwise = format!("nothing proves that {node} was switched off");
-        until(args.timeout, &otherwise, Tierce::FenceHistory, proved)?;
+        node::fetch_cib_requiring_node(socket, &node)?;
+        let before = fencings_of(&node)?;
+        call_node(socket, FenceNode(node.clone())).map_err(|e| control_failure(&e))?;
+        // Callers treat success as proof that the node is off, so wait for a new confirmed fencing.
+        let is_confirmed = || {
+            Ok(fencings_of(&node)?
+                .iter()
+                .any(|record| record.is_proven_dead && !before.contains(record)))
+        };
+        let timeout_message = format!("nothing proves that {node} was switched off");
+        wait_until(args.timeout, &timeout_message, Tierce::FenceHistory, is_confirmed)?;
     } else if let Some(node) = args.confirm {
-        let by = tierce_output::evidence::report::operator();
+        let by = tierce_output::evidence::report::current_operator();
         let note = "confirmed with stonith_admin".to_owned();
-        call_node(socket, ConfirmNodeDown { node, by, note, ignore_power_state: false }).map_err(
-            |e| Failure::diagnosed(codes::ERROR, e.diagnose(), Tierce::NodesConfirmOffHelp),
-        )?;
+        call_node(socket, ConfirmNodeDown { node, operator: by, note, ignore_power_state: false })
+            .map_err(|e| {
+                Failure::from_diagnosis(codes::ERROR, e.diagnose(), Tierce::NodesConfirmOffHelp)
+            })?;
     } else if let Some(node) = args.history {
-        text = history(&of(&node)?, false);
+        text = format_history(&fencings_of(&node)?, false);
     } else {
-        let cib = node::cib(socket)?;
+        let cib = node::fetch_cib(socket)?;
         let primitives = cib.root().descendants().filter(|e| e.name() == "primitive");
         for device in primitives.filter(|e| e.attr("class") == Some("stonith")) {
-            let _ = writeln!(text, "{}", plain(device.id().unwrap_or_default()));
+            let _ = writeln!(text, "{}", escape_controls(device.id().unwrap_or_default()));
         }
         let count = text.lines().count();
         let _ = writeln!(text, "{count} fence device{} found", if count == 1 { "" } else { "s" });

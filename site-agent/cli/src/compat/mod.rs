@@ -1,11 +1,11 @@
 //! Pacemaker's and corosync's programs on a site of Tierce's own nodes, for pcs and crmsh.
 //!
-//! The package `tierce-pacemaker-compat` moves these programs to [`ORIGINALS`], and puts a script
-//! in their place that calls `tierce pacemaker-compat NAME ...`. See docs/pcs-crmsh.md.
+//! The package `tierce-pacemaker-compat` moves these programs to [`ORIGINALS_DIR`], and puts a
+//! script in their place that calls `tierce pacemaker-compat NAME ...`. See docs/pcs-crmsh.md.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `route` | decides who answers a command line |
+//! | `route` | selects the handler for a command line |
 //! | `snapshot` | runs the original on a copy of the CIB, and submits what it has changed |
 //! | `live` | waits, restarts and fences, which no copy can do |
 //! | `ring` | shows the ring as corosync's programs do |
@@ -21,81 +21,96 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use tierce_cluster::commands::{CommandError, call};
-use tierce_output::args::Globals;
+use tierce_cluster::commands::{CommandError, run_by_name};
+use tierce_output::args::GlobalOptions;
 use tierce_remedy::{Diagnose, Remedy, Tierce, Verb, remedy};
 
 use crate::failure::Failure;
-use crate::{Ctx, codes, node};
-use route::Route;
+use crate::{CliContext, codes, node};
+use route::Handler;
 
-/// The first word of the command line that leads here.
-pub(crate) const WORD: &str = "pacemaker-compat";
-/// Where the package keeps the programs that it replaces.
-const ORIGINALS: &str = "/usr/libexec/tierce/pacemaker";
+/// The wrapper scripts pass this as the first argument of `tierce`.
+pub(crate) const SUBCOMMAND: &str = "pacemaker-compat";
+/// The package moves the programs that it replaces into this directory.
+const ORIGINALS_DIR: &str = "/usr/libexec/tierce/pacemaker";
 
-/// The options that the environment can set.
+/// The global options, read from environment variables only.
 #[derive(Debug, Parser)]
-struct Environment {
+struct EnvOptions {
     #[command(flatten)]
-    globals: Globals,
+    globals: GlobalOptions,
 }
 
-/// Acts as the program with this name.
-pub(crate) fn run(name: &str, words: &[OsString]) -> ExitCode {
-    let ctx = Ctx::new(Environment::parse_from([name]).globals);
-    answer(&ctx, name, words).unwrap_or_else(|failure| ctx.out.fail(&failure))
+/// Emulates the Pacemaker or corosync program `name`.
+pub(crate) fn run(name: &str, args: &[OsString]) -> ExitCode {
+    let ctx = CliContext::new(EnvOptions::parse_from([name]).globals);
+    dispatch(&ctx, name, args).unwrap_or_else(|failure| ctx.out.report_failure(&failure))
 }
 
-fn answer(ctx: &Ctx, name: &str, raw: &[OsString]) -> Result<ExitCode, Failure> {
-    let mut original = Command::new(Path::new(ORIGINALS).join(name));
-    original.args(raw);
-    let words: &Vec<String> = &raw.iter().map(|word| word.to_string_lossy().into()).collect();
-    let socket = &node::socket(ctx);
-    let set = |variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
-    let other_cib = set("CIB_file") || set("CIB_port") || set("CIB_shadow") && name != "crm_shadow";
+fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitCode, Failure> {
+    let mut original = Command::new(Path::new(ORIGINALS_DIR).join(name));
+    original.args(raw_args);
+    let args: &Vec<String> = &raw_args.iter().map(|arg| arg.to_string_lossy().into()).collect();
+    let socket = &node::socket_path(ctx);
+    let is_set = |variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
+    let other_cib =
+        is_set("CIB_file") || is_set("CIB_port") || is_set("CIB_shadow") && name != "crm_shadow";
     // A node that is down must not pass commands on to a Pacemaker that happens to run.
-    let ours = socket.exists() || node::is_configured();
-    let route = if ours { route::of(name, words, other_cib) } else { Route::Original };
-    let text = match route {
-        Route::Original => return Err(missing(name, &original.exec())),
-        Route::Snapshot(status) => return snapshot::run(socket, name, original, status),
-        Route::Refused(instead) => return Err(unsupported(name, words, instead)),
-        Route::Node => call(name, words, socket).map_err(|e| match e {
-            CommandError::Usage(_) => unsupported(name, words, Tierce::ClusterHelp),
-            e => Failure::diagnosed(e.code(), e.diagnose(), Tierce::Cluster),
-        })?,
-        Route::Resource => live::resource(socket, &parse(name, words, Verb::ClusterRestart)?)?,
-        Route::Controller => live::controller(socket, &parse(name, words, Tierce::Cluster)?)?,
-        Route::Fencing => live::fencing(socket, parse(name, words, Verb::NodesFence)?)?,
-        Route::Quorum => return ring::quorum(ctx, socket, &parse(name, words, Tierce::Nodes)?),
-        Route::Links => ring::links(socket)?,
+    let is_tierce_node = socket.exists() || node::is_configured();
+    let route = if is_tierce_node {
+        route::select_handler(name, args, other_cib)
+    } else {
+        Handler::OriginalProgram
     };
-    ctx.out.text(&text)?;
+    let text = match route {
+        Handler::OriginalProgram => return Err(exec_failure(name, &original.exec())),
+        Handler::OriginalOnSnapshot(status) => {
+            return snapshot::run(socket, name, original, status);
+        }
+        Handler::Unsupported(alternative) => {
+            return Err(unsupported_failure(name, args, alternative));
+        }
+        Handler::NodeCommand => run_by_name(name, args, socket).map_err(|e| match e {
+            CommandError::Usage(_) => unsupported_failure(name, args, Tierce::ClusterHelp),
+            e => Failure::from_diagnosis(e.exit_code(), e.diagnose(), Tierce::Cluster),
+        })?,
+        Handler::CrmResource => {
+            live::run_crm_resource(socket, &parse_args(name, args, Verb::ClusterRestart)?)?
+        }
+        Handler::Crmadmin => live::run_crmadmin(socket, &parse_args(name, args, Tierce::Cluster)?)?,
+        Handler::StonithAdmin => {
+            live::run_stonith_admin(socket, parse_args(name, args, Verb::NodesFence)?)?
+        }
+        Handler::Quorumtool => {
+            return ring::run_quorumtool(ctx, socket, &parse_args(name, args, Tierce::Nodes)?);
+        }
+        Handler::LinkStatus => ring::format_link_status(socket)?,
+    };
+    ctx.out.print(&text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse<P: Parser>(
+fn parse_args<P: Parser>(
     name: &str,
-    words: &[String],
-    instead: impl Into<Remedy>,
+    args: &[String],
+    alternative: impl Into<Remedy>,
 ) -> Result<P, Failure> {
-    let line = std::iter::once(name).chain(words.iter().map(String::as_str));
-    P::try_parse_from(line).map_err(|_| unsupported(name, words, instead))
+    let line = std::iter::once(name).chain(args.iter().map(String::as_str));
+    P::try_parse_from(line).map_err(|_| unsupported_failure(name, args, alternative))
 }
 
-fn unsupported(name: &str, words: &[String], instead: impl Into<Remedy>) -> Failure {
-    let what = format!("Tierce runs this site, and does not support: {name} {}", words.join(" "));
+fn unsupported_failure(name: &str, args: &[String], alternative: impl Into<Remedy>) -> Failure {
+    let message = format!("Tierce runs this site, and does not support: {name} {}", args.join(" "));
     let page = remedy!("/usr/share/doc/tierce/pcs-crmsh.md");
-    Failure::new(codes::USAGE, what, "nothing was done", page, instead)
+    Failure::new(codes::USAGE, message, "nothing was done", page, alternative)
 }
 
-fn missing(name: &str, error: &std::io::Error) -> Failure {
+fn exec_failure(name: &str, error: &std::io::Error) -> Failure {
     Failure::new(
         codes::UNAVAILABLE,
         format!("the original {name} cannot run: {error}"),
         "nothing was done",
-        remedy!("ls -l {ORIGINALS}"),
+        remedy!("ls -l {ORIGINALS_DIR}"),
         remedy!("install the package that has {name}"),
     )
 }

@@ -5,20 +5,20 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tierce_cluster::control::membership;
+use tierce_cluster::control::query_membership;
 use tierce_cluster::view::{MembershipView, PathCondition};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::node::failed;
+use crate::format::escape_controls;
+use crate::node::control_failure;
 
 /// The exit code of `corosync-quorumtool` on a node without quorum.
-const NOT_QUORATE: u8 = 2;
+const EXIT_NOT_QUORATE: u8 = 2;
 
-/// `corosync-quorumtool`.
+/// The supported subset of the options of `corosync-quorumtool`.
 #[derive(Debug, Parser)]
-pub(super) struct Quorum {
+pub(super) struct QuorumtoolArgs {
     #[arg(short)]
     status: bool,
     #[arg(short, conflicts_with = "status")]
@@ -28,28 +28,33 @@ pub(super) struct Quorum {
     parsable: bool,
 }
 
-fn own_id(view: &MembershipView) -> u32 {
+fn local_node_id(view: &MembershipView) -> u32 {
     view.nodes.iter().find(|node| node.name == view.node).map_or(0, |node| node.id)
 }
 
-pub(super) fn quorum(ctx: &Ctx, socket: &Path, args: &Quorum) -> Result<ExitCode, Failure> {
-    let view = membership(socket).map_err(|e| failed(&e))?;
-    let members = || view.nodes.iter().filter(|node| node.absent.is_none());
+pub(super) fn run_quorumtool(
+    ctx: &CliContext,
+    socket: &Path,
+    args: &QuorumtoolArgs,
+) -> Result<ExitCode, Failure> {
+    let view = query_membership(socket).map_err(|e| control_failure(&e))?;
+    let members = || view.nodes.iter().filter(|node| node.absence_reason.is_none());
     let mut lines = Vec::new();
-    let title = |of: &str| format!("{of} information\n{}", "-".repeat(of.len() + 12));
+    let title =
+        |section: &str| format!("{section} information\n{}", "-".repeat(section.len() + 12));
     if !args.list {
         lines.extend([
             title("Quorum"),
             "Quorum provider:  tierce".to_owned(),
             format!("Nodes:            {}", members().count()),
-            format!("Node ID:          {}", own_id(&view)),
+            format!("Node ID:          {}", local_node_id(&view)),
             format!("Ring ID:          {}", view.ring.as_deref().unwrap_or("none")),
             format!("Quorate:          {}\n", if view.quorate { "Yes" } else { "No" }),
             title("Votequorum"),
-            format!("Expected votes:   {}", view.expected),
-            format!("Highest expected: {}", view.expected),
-            format!("Total votes:      {}", view.votes),
-            format!("Quorum:           {}", view.needed),
+            format!("Expected votes:   {}", view.expected_votes),
+            format!("Highest expected: {}", view.expected_votes),
+            format!("Total votes:      {}", view.present_votes),
+            format!("Quorum:           {}", view.required_votes),
             format!("Flags:            {}", if view.quorate { "Quorate" } else { "" }),
         ]);
     }
@@ -61,25 +66,25 @@ pub(super) fn quorum(ctx: &Ctx, socket: &Path, args: &Quorum) -> Result<ExitCode
             "{:10} {:10}{device} {}{local}",
             node.id,
             node.votes,
-            plain(&node.name)
+            escape_controls(&node.name)
         ));
     }
-    ctx.out.text(&(lines.join("\n") + "\n"))?;
-    Ok(if view.quorate || args.list { ExitCode::SUCCESS } else { NOT_QUORATE.into() })
+    ctx.out.print(&(lines.join("\n") + "\n"))?;
+    Ok(if view.quorate || args.list { ExitCode::SUCCESS } else { EXIT_NOT_QUORATE.into() })
 }
 
-pub(super) fn links(socket: &Path) -> Result<String, Failure> {
-    let view = membership(socket).map_err(|e| failed(&e))?;
-    let mut text = format!("Local node ID {}, transport tierce\n", own_id(&view));
+pub(super) fn format_link_status(socket: &Path) -> Result<String, Failure> {
+    let view = query_membership(socket).map_err(|e| control_failure(&e))?;
+    let mut text = format!("Local node ID {}, transport tierce\n", local_node_id(&view));
     for link in 0..view.nodes.iter().map(|node| node.paths.len()).max().unwrap_or(0) {
         let _ = writeln!(text, "LINK ID {link} udp\n\tstatus:");
         for node in &view.nodes {
-            let word = match node.paths.get(link).map(|path| path.condition) {
+            let status = match node.paths.get(link).map(|path| path.condition) {
                 _ if node.name == view.node => "localhost",
                 Some(PathCondition::Up | PathCondition::Late) => "connected",
                 _ => "disconnected",
             };
-            let _ = writeln!(text, "\t\tnodeid: {:10}:\t{word}", node.id);
+            let _ = writeln!(text, "\t\tnodeid: {:10}:\t{status}", node.id);
         }
     }
     Ok(text)

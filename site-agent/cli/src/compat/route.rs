@@ -1,63 +1,61 @@
-//! Decides who answers a command line.
+//! Selects the handler for an intercepted Pacemaker, corosync or booth command line.
 
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
-/// What it means if a program changes the status in its copy of the CIB.
+/// Classifies the changes that a program makes to the status section of its CIB copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Status {
-    /// The caller wants this change.
-    Meant,
-    /// A whole CIB replaces the copy. Its status is as old as the caller's file.
+pub(super) enum StatusEdits {
+    Intended,
+    /// A side effect of replacing the whole CIB with a file whose status is outdated.
     Stale,
 }
 
-/// Who answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Route {
-    /// The original program, without the site.
-    Original,
+pub(super) enum Handler {
+    /// Executes the real program, without involving the site.
+    OriginalProgram,
     /// The original program, on a copy of the site's CIB.
-    Snapshot(Status),
-    /// The command of this name that resource agents call.
-    Node,
-    Resource,
-    Controller,
-    Fencing,
-    Quorum,
-    Links,
-    /// Nobody. This command of Tierce does the job.
-    Refused(Remedy),
+    OriginalOnSnapshot(StatusEdits),
+    /// Tierce's own implementation of the command, which resource agents also use.
+    NodeCommand,
+    CrmResource,
+    Crmadmin,
+    StonithAdmin,
+    Quorumtool,
+    LinkStatus,
+    /// Rejects the command line, and suggests this alternative.
+    Unsupported(Remedy),
 }
 
-/// The options in a command line, without their values. `valued` has the short options that take
-/// a value.
-fn options(words: &[String], valued: &str) -> Vec<String> {
-    let (mut found, mut words) = (Vec::new(), words.iter());
-    while let Some(word) = words.next() {
-        if word.starts_with("--") {
-            found.extend(word.split('=').next().map(str::to_owned));
+/// Expands bundled short options and skips values. `short_with_value` lists the letters of the
+/// short options that take a value.
+fn option_names(args: &[String], short_with_value: &str) -> Vec<String> {
+    let (mut names, mut args) = (Vec::new(), args.iter());
+    while let Some(arg) = args.next() {
+        if arg.starts_with("--") {
+            names.extend(arg.split('=').next().map(str::to_owned));
             // Only these values can begin with a dash, as -INFINITY does.
-            if word.ends_with("-value") && !word.contains('=') {
-                words.next();
+            if arg.ends_with("-value") && !arg.contains('=') {
+                args.next();
             }
-        } else if let Some(letters) = word.strip_prefix('-') {
-            for (at, letter) in letters.char_indices() {
-                found.push(format!("-{letter}"));
-                if valued.contains(letter) {
-                    if at + 1 == letters.len() {
-                        words.next();
+        } else if let Some(letters) = arg.strip_prefix('-') {
+            for (index, letter) in letters.char_indices() {
+                names.push(format!("-{letter}"));
+                if short_with_value.contains(letter) {
+                    if index + 1 == letters.len() {
+                        args.next();
                     }
                     break;
                 }
             }
         }
     }
-    found
+    names
 }
 
-/// `other_cib`: the environment selects a file, a shadow copy or another cluster.
-pub(super) fn of(name: &str, words: &[String], other_cib: bool) -> Route {
-    let valued = match name {
+/// `uses_other_cib` means that the environment selects a file, a shadow copy or another cluster.
+pub(super) fn select_handler(name: &str, args: &[String], uses_other_cib: bool) -> Handler {
+    let short_with_value = match name {
         "crm_resource" => "rgpduNtvnIsiTx",
         "crm_ticket" => "tGSDvdnix",
         "cibadmin" => "tUXxoAN",
@@ -65,46 +63,50 @@ pub(super) fn of(name: &str, words: &[String], other_cib: bool) -> Route {
         "stonith_admin" => "RDrdlsQHhFUBCaoeTvity",
         _ => "",
     };
-    let options = options(words, valued);
-    let has = |any: &str| any.split(' ').any(|one| options.iter().any(|given| given == one));
+    let options = option_names(args, short_with_value);
+    let has = |candidates: &str| {
+        candidates.split(' ').any(|candidate| options.iter().any(|given| given == candidate))
+    };
     match name {
-        _ if has("--help --help-all --version -? -$") => Route::Original,
+        _ if has("--help --help-all --version -? -$") => Handler::OriginalProgram,
         "booth" => {
-            Route::Refused(remedy!("{}; for the members: {}", Tierce::Tickets, Tierce::Sites))
+            Handler::Unsupported(remedy!("{}; for the members: {}", Tierce::Tickets, Tierce::Sites))
         }
-        "corosync-quorumtool" => Route::Quorum,
-        "corosync-cfgtool" if words == ["-s"] => Route::Links,
+        "corosync-quorumtool" => Handler::Quorumtool,
+        "corosync-cfgtool" if args == ["-s"] => Handler::LinkStatus,
         "corosync-cfgtool" => {
-            Route::Refused(remedy!("{}, or {}", Tierce::Nodes, Tierce::ConfigReload))
+            Handler::Unsupported(remedy!("{}, or {}", Tierce::Nodes, Tierce::ConfigReload))
         }
         "stonith_admin" if has("-M --metadata -I --list-installed -K --validate") => {
-            Route::Original
+            Handler::OriginalProgram
         }
-        // These run an agent without asking for its ticket.
+        // These options would start a resource without checking its ticket.
         "crm_resource" if has("--force-start --force-promote") => {
-            Route::Refused(Verb::ClusterTry.into())
+            Handler::Unsupported(Verb::ClusterTry.into())
         }
-        _ if other_cib => Route::Original,
-        "stonith_admin" => Route::Fencing,
-        "crm_node" if has("-R --remove") => Route::Refused(Verb::NodesRemove.into()),
-        "crm_node" | "attrd_updater" => Route::Node,
-        "crmadmin" if !has("-N --nodes") => Route::Controller,
-        "crm_ticket" if has("-g --grant -r --revoke -s --standby -a --activate") => Route::Node,
+        _ if uses_other_cib => Handler::OriginalProgram,
+        "stonith_admin" => Handler::StonithAdmin,
+        "crm_node" if has("-R --remove") => Handler::Unsupported(Verb::NodesRemove.into()),
+        "crm_node" | "attrd_updater" => Handler::NodeCommand,
+        "crmadmin" if !has("-N --nodes") => Handler::Crmadmin,
+        "crm_ticket" if has("-g --grant -r --revoke -s --standby -a --activate") => {
+            Handler::NodeCommand
+        }
         // On a copy, the originals would report success and do nothing.
-        "crm_resource" if has("-C --cleanup -R --refresh") => Route::Node,
-        "crm_resource" if has("--restart --wait") => Route::Resource,
-        "crm_resource" if has("-F --fail") => Route::Refused(Verb::ClusterRestart.into()),
-        "crm_mon" if has("-d --daemonize") => Route::Refused(Tierce::Web.into()),
-        // The shell that it starts would keep working on the copy.
+        "crm_resource" if has("-C --cleanup -R --refresh") => Handler::NodeCommand,
+        "crm_resource" if has("--restart --wait") => Handler::CrmResource,
+        "crm_resource" if has("-F --fail") => Handler::Unsupported(Verb::ClusterRestart.into()),
+        "crm_mon" if has("-d --daemonize") => Handler::Unsupported(Tierce::Web.into()),
+        // Without `--batch`, `crm_shadow` starts a shell that would keep using the temporary copy.
         "crm_shadow"
             if has("-c --create -e --create-empty -r --reset -s --switch")
                 && !has("-b --batch") =>
         {
-            Route::Refused(remedy!("add --batch, or use {}", Verb::ClusterPush))
+            Handler::Unsupported(remedy!("add --batch, or use {}", Verb::ClusterPush))
         }
-        "crm_shadow" => Route::Snapshot(Status::Stale),
-        "cibadmin" if has("-R --replace") => Route::Snapshot(Status::Stale),
-        _ => Route::Snapshot(Status::Meant),
+        "crm_shadow" => Handler::OriginalOnSnapshot(StatusEdits::Stale),
+        "cibadmin" if has("-R --replace") => Handler::OriginalOnSnapshot(StatusEdits::Stale),
+        _ => Handler::OriginalOnSnapshot(StatusEdits::Intended),
     }
 }
 
@@ -113,15 +115,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_action_is_found_in_every_spelling_and_never_in_a_value() {
+    fn action_option_is_detected_in_any_form_but_not_in_values() {
         let route = |line: &str| {
-            of("crm_resource", &line.split(' ').map(str::to_owned).collect::<Vec<_>>(), false)
+            select_handler(
+                "crm_resource",
+                &line.split(' ').map(str::to_owned).collect::<Vec<_>>(),
+                false,
+            )
         };
         for line in ["-QCr web", "-r web -C", "-rweb -R", "--resource=web --cleanup"] {
-            assert_eq!(route(line), Route::Node, "{line}");
+            assert_eq!(route(line), Handler::NodeCommand, "{line}");
         }
         for line in ["-rCRM -W", "-p x -v -FC", "-p x --parameter-value -FC"] {
-            assert_eq!(route(line), Route::Snapshot(Status::Meant), "{line}");
+            assert_eq!(route(line), Handler::OriginalOnSnapshot(StatusEdits::Intended), "{line}");
         }
     }
 }

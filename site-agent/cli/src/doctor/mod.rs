@@ -4,9 +4,9 @@
 //! failure: a disk that is too slow for the lease, a single link to all other members, an expiring
 //! certificate, a fence device with a wrong password. It changes nothing and switches no machine.
 //!
-//! `look` collects the facts, and this file judges them.
+//! `measure` collects the facts, and this file evaluates them.
 
-mod look;
+mod measure;
 mod nodes;
 mod protection;
 mod samba;
@@ -15,25 +15,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use tierce_agent::{find_unknown_format, missing_here};
-use tierce_api::check::{Check, Grade, Outcome};
+use tierce_agent::{describe_missing_prerequisites, find_unknown_format};
+use tierce_api::check::{Check, CheckOutcome, Grade};
 use tierce_api::control::{Health, MemberView, Role, StatusView};
 use tierce_api::finding::Finding;
-use tierce_api::rules;
-use tierce_config::{Config, Diagnostic, Level, check, check_keys};
+use tierce_api::health;
+use tierce_config::{Config, Diagnostic, DiagnosticLevel, check, check_referenced_files};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::timing::Profile;
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::format::ms;
+use crate::format::format_millis;
 use crate::local;
-use crate::local::usual_config;
+use crate::local::default_config_path;
 use crate::table::Table;
 
-/// What is looked at.
+/// The arguments of `tierce doctor`.
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "The exit code is the same as for `tierce status --check`, except that a bad \
@@ -45,164 +45,186 @@ pub(crate) struct DoctorArgs {
     config: Option<PathBuf>,
 }
 
-/// Looks at everything.
-pub(crate) fn run(ctx: &Ctx, args: &DoctorArgs) -> Result<Exit, Failure> {
-    let path = args.config.clone().unwrap_or_else(usual_config);
-    let seen = local::client(ctx).status(false);
-    let (mut all, status) = match &seen {
-        Ok(seen) => (findings(seen), crate::status::check(seen)),
+pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> {
+    let path = args.config.clone().unwrap_or_else(default_config_path);
+    let daemon_status = local::client(ctx).fetch_status(false);
+    let (mut checks, status) = match &daemon_status {
+        Ok(daemon_status) => {
+            (status_checks(daemon_status), crate::status::exit_for_verdict(daemon_status))
+        }
         Err(failure) => {
-            let found = Check::bad("daemon", &failure.view.error, failure.view.safer.clone());
-            (vec![found], Exit::Unwell(failure.view.code))
+            let result =
+                Check::bad("daemon", &failure.view.error, failure.view.safer_alternative.clone());
+            (vec![result], Exit::Unhealthy(failure.view.exit_code))
         }
     };
-    let arbitrator = match &seen {
-        Ok(seen) => seen.role == Role::Arbitrator,
-        Err(_) => !path.exists() && Path::new(tierce_arbitrator::PACKAGE_DATA).exists(),
+    let arbitrator = match &daemon_status {
+        Ok(daemon_status) => daemon_status.role == Role::Arbitrator,
+        Err(_) => !path.exists() && Path::new(tierce_arbitrator::DEFAULT_DATA_DIR).exists(),
     };
     let name = if arbitrator && args.config.is_none() {
-        // An arbitrator keeps its socket among its data.
-        let data = ctx.globals.socket.as_deref().and_then(Path::parent);
-        let data = Path::new(".").join(data.unwrap_or(Path::new(tierce_arbitrator::PACKAGE_DATA)));
-        // Its tenants choose their lease times; these are the default.
-        all.push(disk(&look::disk(&data), &data, Profile::Wan.timing().renew_every));
+        // An arbitrator's socket is in its data directory.
+        let data_dir = ctx.globals.socket.as_deref().and_then(Path::parent);
+        let data_dir =
+            Path::new(".").join(data_dir.unwrap_or(Path::new(tierce_arbitrator::DEFAULT_DATA_DIR)));
+        // Each tenant chooses its own lease times, so assume the default profile.
+        checks.push(check_disk_latency(
+            &measure::write_latencies(&data_dir),
+            &data_dir,
+            Profile::Wan.timing().renew_interval,
+        ));
         "the arbitrator".to_owned()
     } else {
-        let config = load(&path)?;
+        let config = load_config(&path)?;
         if let Some(finding) = find_unknown_format(&config) {
             // The cause replaces its symptom, because the advice to start the agent cannot help.
-            if matches!(status, Exit::Unwell(codes::NOT_CONNECTED)) {
-                all.clear();
+            if matches!(status, Exit::Unhealthy(codes::NOT_CONNECTED)) {
+                checks.clear();
             }
             let text = format!("the agent cannot start: {}", finding.text);
-            all.push(Check::bad("store", text, finding.next));
+            checks.push(Check::bad("store", text, finding.remedy));
         }
-        all.extend([file(&check(&config)), keys(&check_keys(&config, &path))]);
-        if let Ok(seen) = &seen {
-            all.extend([
-                round_trips(seen, &config),
-                certificate(seen),
-                protection::guard(seen, &config),
+        checks.extend([
+            check_config_file(&check_config(&config)),
+            check_key_files(&check_referenced_files(&config, &path)),
+        ]);
+        if let Ok(daemon_status) = &daemon_status {
+            checks.extend([
+                check_round_trips(daemon_status, &config),
+                check_certificate_expiry(daemon_status),
+                protection::check_guard(daemon_status, &config),
             ]);
-            all.extend(protection::warnings(seen));
-            let sites = seen.members.iter().filter(|member| member.role == Role::Site);
+            checks.extend(protection::resource_warnings(daemon_status));
+            let sites = daemon_status.members.iter().filter(|member| member.role == Role::Site);
             let sites: Vec<_> = sites.map(|site| site.name.as_str()).collect();
-            all.extend(seen.tickets.iter().flat_map(|ticket| samba::compare(ticket, &sites)));
+            checks.extend(
+                daemon_status
+                    .tickets
+                    .iter()
+                    .flat_map(|ticket| samba::check_digests(ticket, &sites)),
+            );
         }
-        all.push(needs(&missing_here(&config)));
-        all.extend(
-            local::foreign_gates(&config).map(|(what, next)| Check::weak("gate", what, next)),
+        checks.push(check_service_prerequisites(&describe_missing_prerequisites(&config)));
+        checks.extend(
+            local::foreign_gates_warning(&config)
+                .map(|(message, next)| Check::weak("gate", message, next)),
         );
-        all.push(disk(&look::disk(&config.data), &config.data, config.timing().renew_every));
+        checks.push(check_disk_latency(
+            &measure::write_latencies(&config.data),
+            &config.data,
+            config.timing().renew_interval,
+        ));
         if config.members.len() > 1 {
-            all.push(ways(&look::ways(&config)));
+            checks.push(check_path_redundancy(&measure::first_hops(&config)));
         }
-        all.extend(look::devices(&config)?.into_iter().map(device));
-        all.extend(protection::watchdog(&config));
-        all.extend(protection::cgroups(&config));
-        all.extend(nodes::sbd(&config));
-        all.extend(nodes::fencing(&config));
+        checks.extend(measure::monitor_fence_devices(&config)?.into_iter().map(check_fence_device));
+        checks.extend(protection::check_watchdog(&config));
+        checks.extend(protection::check_cgroups(&config));
+        checks.extend(nodes::check_sbd_disks(&config));
+        checks.extend(nodes::check_fence_devices(&config));
         config.site
     };
-    all.sort_by_key(|found| std::cmp::Reverse(found.grade()));
-    let worst = all.iter().map(Check::grade).max().unwrap_or(Grade::Good);
-    if ctx.out.is_json() {
-        ctx.out.json(&serde_json::json!({ "worst": worst, "checks": all }))?;
+    checks.sort_by_key(|result| std::cmp::Reverse(result.grade()));
+    let worst = checks.iter().map(Check::grade).max().unwrap_or(Grade::Good);
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&serde_json::json!({ "worst": worst, "checks": checks }))?;
     } else {
-        ctx.out.text(&text(&name, &all, ctx.out.colour()))?;
+        ctx.out.print(&format_report(&name, &checks, ctx.out.uses_colour()))?;
     }
     Ok(match status {
-        Exit::Ok if worst == Grade::Bad => Exit::Unwell(codes::DEGRADED),
+        Exit::Ok if worst == Grade::Bad => Exit::Unhealthy(codes::DEGRADED),
         status => status,
     })
 }
 
-fn text(site: &str, all: &[Check], colour: bool) -> String {
-    let count = |grade| all.iter().filter(|found| found.grade() == grade).count();
+fn format_report(site: &str, checks: &[Check], colour: bool) -> String {
+    let count = |grade| checks.iter().filter(|result| result.grade() == grade).count();
     let (bad, weak) = (count(Grade::Bad), count(Grade::Weak));
     let head = match (bad, weak) {
-        (0, 0) => format!("{site} is well: {} checks\n\n", all.len()),
-        _ => format!("{site}: {bad} bad, {weak} weak, of {} checks\n\n", all.len()),
+        (0, 0) => format!("{site} is healthy: {} checks\n\n", checks.len()),
+        _ => format!("{site}: {bad} bad, {weak} weak, of {} checks\n\n", checks.len()),
     };
-    head + &Table::of_checks(all).text(colour)
+    head + &Table::from_checks(checks).render(colour)
 }
 
-// ----- what it means -------------------------------------------------------------------------
-
-fn file(found: &[Diagnostic]) -> Check {
-    let costs: Vec<_> = found.iter().filter(|f| f.level == Level::Warning).collect();
-    match costs.as_slice() {
-        [] => Check::good("file", "it is sound"),
-        [one] => {
-            Check::weak("file", format!("{}: {}", one.place, one.what), remedy!("{}", one.next))
-        }
-        [one, more @ ..] => {
-            let found = format!("{}: {}; and {} more", one.place, one.what, more.len());
-            Check::weak("file", found, Tierce::ConfigCheck)
+fn check_config_file(diagnostics: &[Diagnostic]) -> Check {
+    let warnings: Vec<_> =
+        diagnostics.iter().filter(|f| f.level == DiagnosticLevel::Warning).collect();
+    match warnings.as_slice() {
+        [] => Check::good("file", "it is valid"),
+        [first] => Check::weak(
+            "file",
+            format!("{}: {}", first.location, first.message),
+            remedy!("{}", first.hint),
+        ),
+        [first, more @ ..] => {
+            let diagnostics =
+                format!("{}: {}; and {} more", first.location, first.message, more.len());
+            Check::weak("file", diagnostics, Tierce::ConfigCheck)
         }
     }
 }
 
-fn keys(found: &[Diagnostic]) -> Check {
-    let Some(worst) = found.iter().min_by_key(|f| f.level) else {
-        return Check::good("keys", "nobody else may read them, and a restart finds them in order");
+fn check_key_files(diagnostics: &[Diagnostic]) -> Check {
+    let Some(worst) = diagnostics.iter().min_by_key(|f| f.level) else {
+        return Check::good("keys", "the key files are private and valid");
     };
-    let more = match found.len() - 1 {
+    let more = match diagnostics.len() - 1 {
         0 => String::new(),
         more => format!("; and {more} more: {}", Tierce::ConfigCheck),
     };
-    let check = if worst.level == Level::Error { Check::bad } else { Check::weak };
-    let text = format!("{}: {}{more}", worst.place, worst.what);
-    check("keys", text, remedy!("{}", worst.next))
+    let check = if worst.level == DiagnosticLevel::Error { Check::bad } else { Check::weak };
+    let text = format!("{}: {}{more}", worst.location, worst.message);
+    check("keys", text, remedy!("{}", worst.hint))
 }
 
-/// What `tierce status` says, so that the two never disagree.
-fn findings(seen: &StatusView) -> Vec<Check> {
-    if seen.findings.is_empty() {
-        let (observation, next) = (seen.summary.clone(), seen.next.clone());
-        if seen.verdict != Health::Ok {
+/// Repeats the findings of `tierce status`, so that the two commands never disagree.
+fn status_checks(status: &StatusView) -> Vec<Check> {
+    if status.findings.is_empty() {
+        let (observation, next) = (status.summary.clone(), status.remedy.clone());
+        if status.health != Health::Ok {
             return vec![Check::bad("status", observation, next)];
         }
-        return vec![Check::new("status", Outcome::Good { text: observation, next })];
+        return vec![Check::new("status", CheckOutcome::Good { text: observation, remedy: next })];
     }
     let failed = |finding: &Finding| {
         let text = format!("{}: {}", finding.severity.word(), finding.text);
-        Check::new("status", Outcome::Bad(Finding { text, ..finding.clone() }))
+        Check::new("status", CheckOutcome::Bad(Finding { text, ..finding.clone() }))
     };
-    seen.findings.iter().map(failed).collect()
+    status.findings.iter().map(failed).collect()
 }
 
-fn round_trips(seen: &StatusView, config: &Config) -> Check {
-    let others = || seen.members.iter().filter(|m| m.name != seen.member);
-    let names = |which: &dyn Fn(&MemberView) -> bool| {
-        others().filter(|m| which(m)).map(|m| m.name.clone()).collect::<Vec<_>>().join(", ")
+fn check_round_trips(status: &StatusView, config: &Config) -> Check {
+    let others = || status.members.iter().filter(|m| m.name != status.member);
+    let names = |predicate: &dyn Fn(&MemberView) -> bool| {
+        others().filter(|m| predicate(m)).map(|m| m.name.clone()).collect::<Vec<_>>().join(", ")
     };
     let timing = config.timing();
     let slow = names(&|m| m.rtt_ms.unwrap_or_default() > timing.rtt_max.as_secs_f64() * 500.0);
     if !slow.is_empty() {
-        let found =
+        let message =
             format!("{slow}: more than half of the longest round trip that the lease times allow");
-        return Check::weak("round trips", found, Tierce::ConfigAdvise(&"MS", &"MS"));
+        return Check::weak("round trips", message, Tierce::ConfigAdvise(&"MS", &"MS"));
     }
     Check::good("round trips", "they fit the lease times")
 }
 
-fn certificate(seen: &StatusView) -> Check {
-    let Some(days) = seen.certificate_days else {
+fn check_certificate_expiry(status: &StatusView) -> Check {
+    let Some(days) = status.certificate_days_left else {
         return Check::weak(
             "certificate",
             "the daemon knows of no certificate",
             Tierce::PkiRotateHelp,
         );
     };
-    match rules::certificate(days) {
-        Some(finding) => Check::weak("certificate", format!("{days:.1} days left"), finding.next),
+    match health::check_certificate_expiry(days) {
+        Some(finding) => Check::weak("certificate", format!("{days:.1} days left"), finding.remedy),
         None => Check::good("certificate", format!("{days:.0} days left")),
     }
 }
 
-/// Otherwise it would show at the first start here, which is a takeover.
-fn needs(missing: &[String]) -> Check {
+/// A missing agent or interface would otherwise surface only at the first start, during a takeover.
+fn check_service_prerequisites(missing: &[String]) -> Check {
     if missing.is_empty() {
         return Check::good("services", "their agents and interfaces are on this machine");
     }
@@ -211,71 +233,89 @@ fn needs(missing: &[String]) -> Check {
     Check::bad("services", missing.join("; "), next)
 }
 
-/// A vote and a grant wait for one write each; a renewal must find the disk able within its period.
-fn disk(seen: &std::io::Result<Vec<Duration>>, data: &Path, period: Duration) -> Check {
-    let writes = match seen {
+/// Grades the sorted `latencies` against the renewal `period`. Votes and grants each wait for one
+/// durable write, and a renewal needs the disk within its period.
+fn check_disk_latency(
+    latencies: &std::io::Result<Vec<Duration>>,
+    data_dir: &Path,
+    period: Duration,
+) -> Check {
+    let writes = match latencies {
         Ok(writes) => writes,
-        Err(why) if nix::unistd::geteuid().is_root() => {
+        Err(error) if nix::unistd::geteuid().is_root() => {
             return Check::bad(
                 "disk",
-                format!("{}: {why}", data.display()),
-                remedy!("df {}", data.display()),
+                format!("{}: {error}", data_dir.display()),
+                remedy!("df {}", data_dir.display()),
             );
         }
-        Err(why) => {
+        Err(error) => {
             return Check::weak(
                 "disk",
-                format!("not measured: {}: {why}", data.display()),
+                format!("not measured: {}: {error}", data_dir.display()),
                 remedy!("run it as root"),
             );
         }
     };
-    let (half, worst) = (writes[writes.len() / 2], writes[writes.len() - 1]);
-    let found = format!(
+    let (median, worst) = (writes[writes.len() / 2], writes[writes.len() - 1]);
+    let message = format!(
         "a durable write takes {}, the slowest of {} took {}",
-        ms(half.as_millis() as u64),
+        format_millis(median.as_millis() as u64),
         writes.len(),
-        ms(worst.as_millis() as u64)
+        format_millis(worst.as_millis() as u64)
     );
     if worst * 2 > period {
-        return Check::bad("disk", found, remedy!("a faster disk for `data`, or a slower profile"));
-    }
-    if half * 10 > period {
-        return Check::weak(
+        return Check::bad(
             "disk",
-            found,
+            message,
             remedy!("a faster disk for `data`, or a slower profile"),
         );
     }
-    Check::good("disk", found)
+    if median * 10 > period {
+        return Check::weak(
+            "disk",
+            message,
+            remedy!("a faster disk for `data`, or a slower profile"),
+        );
+    }
+    Check::good("disk", message)
 }
 
-/// The first step to each member: (member, interface and gateway).
-fn ways(seen: &[(String, String)]) -> Check {
-    let Some((_, first)) = seen.first() else {
+/// Warns if all members are reached through the same first hop.
+fn check_path_redundancy(hops: &[measure::FirstHop]) -> Check {
+    let Some(first) = hops.first().map(|hop| &hop.via) else {
         return Check::weak(
-            "ways",
-            "no way to any member is known",
+            "paths",
+            "no route to any member is known",
             remedy!("ip route get ADDRESS"),
         );
     };
-    if seen.len() > 1 && seen.iter().all(|(_, way)| way == first) {
-        let found = format!(
-            "all members are reached by {first}: when that fails this site hears nobody, and \
-             gives its tickets up"
+    if hops.len() > 1 && hops.iter().all(|hop| hop.via == *first) {
+        let message = format!(
+            "all members are reached by {first}: if that link fails, this site is isolated and \
+             gives up its tickets"
         );
-        return Check::weak("ways", found, remedy!("a second line, to the arbitrator at least"));
+        return Check::weak(
+            "paths",
+            message,
+            remedy!("add a second link, at least to the arbitrator"),
+        );
     }
-    let all: Vec<_> = seen.iter().map(|(member, way)| format!("{member} by {way}")).collect();
-    Check::good("ways", all.join(", "))
+    let descriptions: Vec<_> =
+        hops.iter().map(|hop| format!("{} by {}", hop.member, hop.via)).collect();
+    Check::good("paths", descriptions.join(", "))
 }
 
-fn device((site, device, result): look::DeviceResult) -> Check {
+fn check_fence_device(
+    measure::DeviceResult { site, device, result }: measure::DeviceResult,
+) -> Check {
     match result {
         Ok(()) => Check::good("fencing", format!("{device} of {site} answers")),
-        Err(why) => {
-            Check::bad("fencing", format!("{device} of {site}: {why}"), remedy!("docs/fencing.md"))
-        }
+        Err(error) => Check::bad(
+            "fencing",
+            format!("{device} of {site}: {error}"),
+            remedy!("docs/fencing.md"),
+        ),
     }
 }
 
@@ -284,41 +324,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_to_everybody_is_weak_and_two_are_good() {
-        let way = |member: &str, way: &str| (member.to_owned(), way.to_owned());
-        let one = ways(&[way("rome", "eth0 via 10.0.0.1"), way("zurich", "eth0 via 10.0.0.1")]);
+    fn single_first_hop_is_weak_and_two_are_good() {
+        let hop = |member: &str, hop: &str| measure::FirstHop {
+            member: member.to_owned(),
+            via: hop.to_owned(),
+        };
+        let one = check_path_redundancy(&[
+            hop("rome", "eth0 via 10.0.0.1"),
+            hop("zurich", "eth0 via 10.0.0.1"),
+        ]);
         assert_eq!(one.grade(), Grade::Weak);
-        assert!(one.text().contains("hears nobody"), "{one:?}");
-        let two = ways(&[way("rome", "eth1"), way("zurich", "eth0 via 10.0.0.1")]);
+        assert!(one.text().contains("is isolated"), "{one:?}");
+        let two = check_path_redundancy(&[hop("rome", "eth1"), hop("zurich", "eth0 via 10.0.0.1")]);
         assert_eq!(two.grade(), Grade::Good);
     }
 
     #[test]
-    fn a_slow_member_is_weak() {
-        let config = Config::parse(SOUND, std::path::Path::new("x.toml")).unwrap();
+    fn high_round_trip_time_is_weak() {
+        let config = Config::parse(VALID_CONFIG, std::path::Path::new("x.toml")).unwrap();
         let member = |name: &str, connected, rtt| MemberView {
             name: name.into(),
             connected,
             rtt_ms: Some(rtt),
             ..MemberView::default()
         };
-        let seen =
+        let status =
             |members| StatusView { member: "paris".into(), members, ..StatusView::default() };
-        let slow = seen(vec![member("paris", false, 0.0), member("rome", true, 200.0)]);
-        assert_eq!(round_trips(&slow, &config).grade(), Grade::Weak);
+        let slow = status(vec![member("paris", false, 0.0), member("rome", true, 200.0)]);
+        assert_eq!(check_round_trips(&slow, &config).grade(), Grade::Weak);
     }
 
     #[test]
-    fn a_disk_that_outlasts_the_renewal_period_is_bad() {
-        let config = Config::parse(SOUND, std::path::Path::new("x.toml")).unwrap();
-        let disk = |seen| disk(&seen, &config.data, config.timing().renew_every);
+    fn disk_latency_is_graded_against_renewal_period() {
+        let config = Config::parse(VALID_CONFIG, std::path::Path::new("x.toml")).unwrap();
+        let disk = |latencies| {
+            check_disk_latency(&latencies, &config.data, config.timing().renew_interval)
+        };
         let grade = |ms: u64| disk(Ok(vec![Duration::from_millis(ms); 3])).grade();
         assert_eq!([2, 100, 500].map(grade), [Grade::Good, Grade::Weak, Grade::Bad]);
         assert_ne!(disk(Err(std::io::Error::other("no right"))).grade(), Grade::Good);
     }
 
     #[test]
-    fn an_agent_or_an_interface_that_is_not_here_is_named() {
+    fn missing_agent_and_interface_are_reported() {
         let more = r#"
 [[ticket]]
 name = "web"
@@ -329,15 +377,15 @@ agent = "ocf:heartbeat:nginks"
 ip = "192.0.2.1"
 interface = "ether9"
 "#;
-        let text = format!("{SOUND}{more}");
+        let text = format!("{VALID_CONFIG}{more}");
         let config = Config::parse(&text, std::path::Path::new("x.toml")).unwrap();
-        let missing = missing_here(&config);
+        let missing = describe_missing_prerequisites(&config);
         assert!(missing.len() == 2 && missing[0].contains("nginks is not"), "{missing:?}");
         assert_eq!(missing[1], "web: the interface ether9 does not exist");
-        assert_eq!(needs(&missing).grade(), Grade::Bad);
+        assert_eq!(check_service_prerequisites(&missing).grade(), Grade::Bad);
     }
 
-    const SOUND: &str = r#"
+    const VALID_CONFIG: &str = r#"
 tenant = "shop"
 site = "paris"
 data = "/var/lib/tierce"

@@ -1,4 +1,5 @@
-//! Checks what ends the services if their stops do not. Holder and standby get the same grades.
+//! Checks the mechanisms that end a service whose stop fails: guard, cgroups and watchdog. Holder
+//! and standby are graded alike.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,7 @@ use tierce_containment::Error as KernelError;
 use tierce_executor::protection::missing_bpf_remedy;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
+pub(super) fn check_guard(status: &StatusView, config: &Config) -> Check {
     let mode = config.last_resort();
     let choose_reset = remedy!("[guard] last-resort = \"watchdog\" or \"sysrq\"");
     if mode == GuardMode::Off {
@@ -40,17 +41,17 @@ pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
     }
 }
 
-pub(super) fn warnings(status: &StatusView) -> impl Iterator<Item = Check> {
+pub(super) fn resource_warnings(status: &StatusView) -> impl Iterator<Item = Check> {
     let warnings = status.tickets.iter().filter_map(|ticket| ticket.warning.clone());
-    warnings.map(|warning| Check::weak("resources", warning.text, warning.next))
+    warnings.map(|warning| Check::weak("resources", warning.text, warning.remedy))
 }
 
 /// `None` where Pacemaker starts the resources.
-pub(super) fn cgroups(config: &Config) -> Option<Check> {
+pub(super) fn check_cgroups(config: &Config) -> Option<Check> {
     if matches!(config.site_kind(), SiteKind::Pacemaker { .. }) {
         return None;
     }
-    Some(match tierce_containment::probe() {
+    Some(match tierce_containment::check_kernel_support() {
         Ok(()) => Check::good("cgroups", "the kernel can end a contained resource"),
         Err(KernelError::NotRoot) => {
             Check::weak("cgroups", "nothing is contained without root", remedy!("run it as root"))
@@ -69,12 +70,12 @@ pub(super) fn cgroups(config: &Config) -> Option<Check> {
 }
 
 /// Reports a watchdog that the guard cannot open. Opening it here would start it.
-pub(super) fn watchdog(config: &Config) -> Option<Check> {
+pub(super) fn check_watchdog(config: &Config) -> Option<Check> {
     let mode = config.last_resort();
     let device = mode.watchdog_device()?;
     let (fault, next) = if device.exists() {
         let owner = watchdog_owner(Path::new("/proc"), device)?;
-        (format!("is in use by {owner}"), release_watchdog(&owner)?)
+        (format!("is in use by {owner}"), watchdog_conflict_remedy(&owner)?)
     } else {
         let next = remedy!("load the driver of the machine's watchdog, then: wdctl");
         ("does not exist".to_owned(), next)
@@ -84,7 +85,7 @@ pub(super) fn watchdog(config: &Config) -> Option<Check> {
 }
 
 /// `None` if the owner is the guard itself.
-fn release_watchdog(owner: &str) -> Option<Remedy> {
+fn watchdog_conflict_remedy(owner: &str) -> Option<Remedy> {
     match owner {
         "tierce-guard" => None,
         "systemd" => Some(remedy!(
@@ -113,13 +114,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advice_names_the_setting_by_which_systemd_holds_the_watchdog() {
+    fn watchdog_held_by_systemd_suggests_runtime_watchdog_sec() {
         let proc = tempfile::tempdir().unwrap();
         fs::create_dir_all(proc.path().join("1/fd")).unwrap();
         fs::write(proc.path().join("1/comm"), "systemd\n").unwrap();
         std::os::unix::fs::symlink("/dev/watchdog0", proc.path().join("1/fd/9")).unwrap();
         let owner = watchdog_owner(proc.path(), Path::new("/dev/watchdog")).unwrap();
-        assert!(release_watchdog(&owner).unwrap().contains("RuntimeWatchdogSec"));
+        assert!(watchdog_conflict_remedy(&owner).unwrap().contains("RuntimeWatchdogSec"));
         assert_eq!(watchdog_owner(proc.path(), Path::new("/dev/watchdog1")), None);
     }
 }

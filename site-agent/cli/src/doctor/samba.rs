@@ -1,26 +1,26 @@
 //! Compares the digests that the sites have published of their Samba servers.
 
-use tierce_agent::samba::{Source, differences, lacks_sid};
+use tierce_agent::samba::{DigestSource, differing_sections, lacks_sid};
 use tierce_api::check::Check;
 use tierce_api::control::{SambaReport, TicketView};
 use tierce_remedy::{Tierce, remedy};
 
-/// Compares each site with the holder. Says nothing about a ticket without Samba.
-pub(super) fn compare(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
-    let (name, mut found, mut read) = (&ticket.name, Vec::new(), Vec::new());
+/// Compares each site with the holder. Returns no checks for a ticket without Samba.
+pub(super) fn check_digests(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
+    let (name, mut checks, mut site_digests) = (&ticket.name, Vec::new(), Vec::new());
     let published = |site: &str| ticket.samba.get(site);
     if sites.iter().all(|site| published(site).is_none()) {
-        return found;
+        return checks;
     }
     for &site in sites {
         match published(site) {
-            Some(SambaReport::Digests(digests)) => read.push((site, digests)),
-            Some(SambaReport::Unreadable(why)) => found.push(Check::bad(
+            Some(SambaReport::Digests(digests)) => site_digests.push((site, digests)),
+            Some(SambaReport::Unreadable(reason)) => checks.push(Check::bad(
                 "samba",
-                format!("{name}: {site} cannot read Samba's files: {why}"),
+                format!("{name}: {site} cannot read Samba's files: {reason}"),
                 remedy!("repair that on each node of {site}"),
             )),
-            None => found.push(Check::weak(
+            None => checks.push(Check::weak(
                 "samba",
                 format!("{name}: {site} has reported no Samba server"),
                 remedy!(
@@ -30,36 +30,44 @@ pub(super) fn compare(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
             )),
         }
     }
-    let holds = |site: &str| ticket.site.as_deref() == Some(site);
-    read.sort_by_key(|(site, _)| !holds(site));
-    let Some(((first, model), others)) = read.split_first() else { return found };
+    let is_holder = |site: &str| ticket.site.as_deref() == Some(site);
+    site_digests.sort_by_key(|(site, _)| !is_holder(site));
+    let Some(((first, reference), others)) = site_digests.split_first() else { return checks };
     for (site, digests) in others {
-        // Without a holder, nothing tells which site has the valid databases.
-        let way = if holds(first) {
+        // Without a holder, it is unknown which site has the valid databases.
+        let direction = if is_holder(first) {
             format!("from {first} to {site}")
         } else {
             "from the site that served last".to_owned()
         };
-        let before = found.len();
-        found.extend(differences(model, digests).into_iter().map(|part| {
-            let next = if let Source::Databases(files, _) = part.source {
-                remedy!("copy {} {way}: docs/samba.md, step 5", files.join(", "))
+        let before = checks.len();
+        checks.extend(differing_sections(reference, digests).into_iter().map(|part| {
+            let next = if let DigestSource::Databases(files, _) = part.source {
+                remedy!("copy {} {direction}: docs/samba.md, step 5", files.join(", "))
             } else {
                 remedy!("make smb.conf equal; at both: testparm -s --option=clustering=no")
             };
-            Check::bad("samba", format!("{name}: {first} and {site} differ in {}", part.what), next)
+            Check::bad(
+                "samba",
+                format!("{name}: {first} and {site} differ in {}", part.description),
+                next,
+            )
         }));
-        if lacks_sid(model) && lacks_sid(digests) {
-            let what =
+        if lacks_sid(reference) && lacks_sid(digests) {
+            let message =
                 format!("{name}: {first} and {site} report no SID, so no database is compared");
-            found.push(Check::weak("samba", what, remedy!("start Samba on all nodes of one site")));
-        } else if found.len() == before {
+            checks.push(Check::weak(
+                "samba",
+                message,
+                remedy!("start Samba on all nodes of one site"),
+            ));
+        } else if checks.len() == before {
             let same =
                 format!("{name}: {first} and {site} have the same SID, users, ids and shares");
-            found.push(Check::good("samba", same));
+            checks.push(Check::good("samba", same));
         }
     }
-    found
+    checks
 }
 
 #[cfg(test)]
@@ -70,13 +78,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn databases_are_copied_from_the_holder_and_a_silent_site_is_never_good() {
+    fn mismatch_advises_copy_from_holder_and_missing_report_is_weak() {
         let mut ticket = TicketView { site: Some("b".into()), ..TicketView::default() };
-        assert!(compare(&ticket, &["a", "b"]).is_empty());
+        assert!(check_digests(&ticket, &["a", "b"]).is_empty());
         let sid = |digest| SambaReport::Digests(vec![1, 1, 1, 1, digest, 1, 1]);
         let mut publish = |site: &str, report| {
             ticket.samba.insert(site.to_owned(), report);
-            let [only] = compare(&ticket, &["a", "b"]).try_into().unwrap();
+            let [only] = check_digests(&ticket, &["a", "b"]).try_into().unwrap();
             only
         };
         assert_eq!(publish("b", sid(1)).grade(), Grade::Weak);

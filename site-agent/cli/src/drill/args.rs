@@ -1,4 +1,4 @@
-//! Turns command-line options into the same value that a drill file gives (`file`).
+//! Builds a `DrillSpec` from command-line options, so that a built-in level runs like a drill file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,36 +8,39 @@ use clap::{Args, Subcommand};
 use tierce_config::Span;
 use tierce_ticket::timing::Profile;
 
-use super::file::{Abort, Drill, Expect, LabPart};
-use super::level::Level;
-use super::limits::{ALLOWANCE_MS, BASELINE, HOLD, MAX_HOLD, MIN_EVERY, PROBE_EVERY};
-use super::probe::Target;
-use super::{HELP, Way};
-use tierce_output::args::{ValueError, duration};
+use super::level::DrillLevel;
+use super::limits::{
+    DEFAULT_ALLOWANCE_MS, DEFAULT_BASELINE, DEFAULT_HOLD, DEFAULT_PROBE_INTERVAL, MAX_HOLD,
+    MIN_PROBE_INTERVAL,
+};
+use super::probe::ProbeTarget;
+use super::spec::{AbortLimits, DrillSpec, LabSettings, PassCriteria};
+use super::{OutputOptions, RUN_HELP};
+use tierce_output::args::{ValueError, parse_duration};
 use tierce_output::lab;
-use tierce_output::program::Fault;
+use tierce_output::lab_run::Fault;
 
 /// The drills that need no file.
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum Kind {
+pub(crate) enum BuiltInDrill {
     /// L0: Shows what would happen if a site were lost now, and how long it would take. Changes
     /// nothing.
     Plan(PlanArgs),
     /// L1: Injects faults into a test cluster on this machine. Affects no real service.
     Lab(LabArgs),
     /// L2: Does every step of a switch-over except the moves. Changes nothing.
-    #[command(after_help = HELP)]
+    #[command(after_help = RUN_HELP)]
     Observe(SwitchArgs),
     /// L2: Starts a ticket's service on a copy of its data, in a network of its own, and throws it
-    /// away. Type it as root on the machine of a standby site.
+    /// away. Run it as root on the machine of a standby site.
     #[command(after_help = TRIAL_HELP)]
     Rehearse(RehearseArgs),
     /// L3: Switches over a ticket that no client needs. Mark the ticket as a canary first:
     /// `tierce sites set SITE --attribute tierce.canary=yes --ticket TICKET`.
-    #[command(after_help = HELP)]
+    #[command(after_help = RUN_HELP)]
     Canary(SwitchArgs),
     /// L4: Moves a real ticket to another site and back. Its service is down during each move.
-    #[command(after_help = HELP)]
+    #[command(after_help = RUN_HELP)]
     SwitchOver(SwitchArgs),
 }
 
@@ -50,7 +53,7 @@ pub(crate) struct PlanArgs {
     /// Show only this ticket.
     #[arg(long, value_name = "TICKET")]
     ticket: Option<String>,
-    /// Write report.json, report.html and junit.xml into this folder.
+    /// Write report.json, report.html and junit.xml into this directory.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
@@ -66,23 +69,23 @@ pub(crate) struct LabArgs {
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     /// The lease times: metro-fast, lan, wan or cautious.
-    #[arg(long, default_value = "metro-fast", value_parser = lab::profile)]
+    #[arg(long, default_value = "metro-fast", value_parser = lab::parse_profile)]
     profile: Profile,
-    /// Write report.json, report.html and junit.xml into this folder.
+    /// Write report.json, report.html and junit.xml into this directory.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
-    /// Keep the test cluster's folder, with its configuration, logs, stores and recordings.
+    /// Keep the test cluster's directory, with its configuration, logs, stores and recordings.
     #[arg(long)]
     keep: bool,
     /// How many milliseconds longer than predicted a phase may take.
-    #[arg(long, value_name = "MS", default_value_t = lab::ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = lab::DEFAULT_ALLOWANCE_MS)]
     allowance: u64,
 }
 
 /// The options of an `observe`, `canary` or `switch-over` drill.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SwitchArgs {
-    /// The ticket.
+    /// The ticket whose failover is tested.
     #[arg(long, value_name = "TICKET")]
     ticket: String,
     /// The site to move to [default: the most preferred other site that may hold the ticket].
@@ -93,15 +96,15 @@ pub(crate) struct SwitchArgs {
     #[arg(long = "observer", value_name = "PATH")]
     observers: Vec<PathBuf>,
     /// How long the ticket stays at the other site. For observe: how long to watch it.
-    #[arg(long, value_name = "DURATION", value_parser = hold, default_value = HOLD)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_hold, default_value = DEFAULT_HOLD)]
     hold: Duration,
     /// How long to watch the service before the first move.
-    #[arg(long, value_name = "DURATION", value_parser = hold, default_value = BASELINE)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_hold, default_value = DEFAULT_BASELINE)]
     baseline: Duration,
     /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. Put SITE= in front of an
     /// address that belongs to one site. May be repeated.
     #[arg(long = "probe", value_name = "[SITE=]URL")]
-    probes: Vec<Target>,
+    probes: Vec<ProbeTarget>,
     /// Measure the RPO: a shell command that stores the number in $TIERCE_NUMBER. Exit code 0 means
     /// that the service has acknowledged it.
     #[arg(long, value_name = "COMMAND", requires = "read")]
@@ -110,26 +113,26 @@ pub(crate) struct SwitchArgs {
     #[arg(long, value_name = "COMMAND", requires = "write")]
     read: Option<String>,
     /// The interval between probes, and between writes.
-    #[arg(long, value_name = "DURATION", value_parser = every, default_value = PROBE_EVERY)]
-    every: Duration,
+    #[arg(long = "every", value_name = "DURATION", value_parser = parse_probe_interval, default_value = DEFAULT_PROBE_INTERVAL)]
+    probe_interval: Duration,
     /// A name server that your clients use. The drill also probes the address that this server
     /// returns. May be repeated.
     #[arg(long = "resolver", value_name = "ADDRESS:PORT")]
     resolvers: Vec<SocketAddr>,
     /// Abort if the service does not answer for this long [default: twice the predicted outage plus
     /// 5s, or the deadline if no start has been timed yet].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    budget: Option<Duration>,
+    #[arg(long = "budget", value_name = "DURATION", value_parser = parse_duration)]
+    max_outage: Option<Duration>,
     /// Abort if one probe fails more than this many times during the drill.
-    #[arg(long, value_name = "N")]
-    errors: Option<u64>,
+    #[arg(long = "errors", value_name = "N")]
+    max_errors: Option<u64>,
     /// Abort if a move takes longer than this [default: 2m].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     deadline: Option<Duration>,
     /// How many milliseconds longer than predicted an outage may last.
-    #[arg(long, value_name = "MS", default_value_t = ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWANCE_MS)]
     allowance: u64,
-    /// Write report.json, report.html and junit.xml into this folder.
+    /// Write report.json, report.html and junit.xml into this directory.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
@@ -147,12 +150,12 @@ Exit codes:
 /// The options of a `rehearse` drill.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RehearseArgs {
-    /// The ticket.
+    /// The ticket whose service is started.
     #[arg(long, value_name = "TICKET")]
     ticket: String,
     /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. May be repeated.
     #[arg(long = "probe", value_name = "URL")]
-    probes: Vec<Target>,
+    probes: Vec<ProbeTarget>,
     /// A shell command that stores the number in $TIERCE_NUMBER in the copy.
     #[arg(long, value_name = "COMMAND", requires = "read")]
     write: Option<String>,
@@ -160,97 +163,120 @@ pub(crate) struct RehearseArgs {
     #[arg(long, value_name = "COMMAND", requires = "write")]
     read: Option<String>,
     /// Fail if a probe has no answer this long after the last start [default: 30s].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    budget: Option<Duration>,
+    #[arg(long = "budget", value_name = "DURATION", value_parser = parse_duration)]
+    max_outage: Option<Duration>,
     /// Leave this resource out. May be repeated.
     #[arg(long, value_name = "RESOURCE")]
     skip: Vec<String>,
-    /// Keep the copy on the disk of this folder [default: /var/tmp].
+    /// Keep the copy on the disk of this directory [default: /var/tmp].
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
-    /// Write report.json, report.html and junit.xml into this folder.
+    /// Write report.json, report.html and junit.xml into this directory.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
 }
 
-fn hold(text: &str) -> Result<Duration, ValueError> {
-    match duration(text)? {
+fn parse_hold(text: &str) -> Result<Duration, ValueError> {
+    match parse_duration(text)? {
         d if d <= MAX_HOLD => Ok(d),
         _ => Err(ValueError::TooLong(MAX_HOLD)),
     }
 }
 
-fn every(text: &str) -> Result<Duration, ValueError> {
-    match duration(text)? {
-        d if d >= MIN_EVERY => Ok(d),
-        _ => Err(ValueError::TooShort(MIN_EVERY)),
+fn parse_probe_interval(text: &str) -> Result<Duration, ValueError> {
+    match parse_duration(text)? {
+        d if d >= MIN_PROBE_INTERVAL => Ok(d),
+        _ => Err(ValueError::TooShort(MIN_PROBE_INTERVAL)),
     }
 }
 
-fn ms(ms: u64) -> Span {
+fn span_from_millis(ms: u64) -> Span {
     Span(Duration::from_millis(ms))
 }
 
-impl Kind {
-    /// The drill, and where its report goes.
-    pub(super) fn drill(self) -> (Drill, Way) {
+impl BuiltInDrill {
+    pub(super) fn into_spec(self) -> (DrillSpec, OutputOptions) {
         match self {
             Self::Plan(args) => {
                 let PlanArgs { site, ticket, report } = args;
-                (Drill { ticket, site, ..Drill::bare(Level::Plan) }, Way { report, keep: false })
+                (
+                    DrillSpec {
+                        ticket,
+                        lost_site: site,
+                        ..DrillSpec::with_defaults(DrillLevel::Plan)
+                    },
+                    OutputOptions { report_dir: report, keep_lab_dir: false },
+                )
             }
-            Self::Lab(args) => args.drill(),
-            Self::Observe(args) => args.drill(Level::Observe),
-            Self::Rehearse(args) => args.drill(),
-            Self::Canary(args) => args.drill(Level::Canary),
-            Self::SwitchOver(args) => args.drill(Level::SwitchOver),
+            Self::Lab(args) => args.into_spec(),
+            Self::Observe(args) => args.into_spec(DrillLevel::Observe),
+            Self::Rehearse(args) => args.into_spec(),
+            Self::Canary(args) => args.into_spec(DrillLevel::Canary),
+            Self::SwitchOver(args) => args.into_spec(DrillLevel::SwitchOver),
         }
     }
 }
 
 impl LabArgs {
-    fn drill(self) -> (Drill, Way) {
+    fn into_spec(self) -> (DrillSpec, OutputOptions) {
         let profile = Some(self.profile);
-        let lab = Some(LabPart { faults: self.faults, seed: self.seed, profile });
-        let expect = Expect { allowance: Some(ms(self.allowance)), ..Expect::default() };
-        let drill = Drill { expect, lab, ..Drill::bare(Level::Lab) };
-        (drill, Way { report: self.report, keep: self.keep })
+        let lab = Some(LabSettings { faults: self.faults, seed: self.seed, profile });
+        let expect = PassCriteria {
+            allowance: Some(span_from_millis(self.allowance)),
+            ..PassCriteria::default()
+        };
+        let drill = DrillSpec { expect, lab, ..DrillSpec::with_defaults(DrillLevel::Lab) };
+        (drill, OutputOptions { report_dir: self.report, keep_lab_dir: self.keep })
     }
 }
 
 impl RehearseArgs {
-    fn drill(self) -> (Drill, Way) {
-        let Self { ticket, probes, write, read, budget, skip, scratch, report } = self;
-        let (ticket, abort) =
-            (Some(ticket), Abort { outage: budget.map(Span), ..Abort::default() });
-        let bare = Drill::bare(Level::Rehearse);
-        let drill = Drill { ticket, probes, write, read, skip, scratch, abort, ..bare };
-        (drill, Way { report, keep: false })
+    fn into_spec(self) -> (DrillSpec, OutputOptions) {
+        let Self { ticket, probes, write, read, max_outage, skip, scratch, report } = self;
+        let (ticket, abort) = (
+            Some(ticket),
+            AbortLimits { max_outage: max_outage.map(Span), ..AbortLimits::default() },
+        );
+        let defaults = DrillSpec::with_defaults(DrillLevel::Rehearse);
+        let drill = DrillSpec {
+            ticket,
+            probes,
+            write_command: write,
+            read_command: read,
+            skipped_resources: skip,
+            scratch_dir: scratch,
+            abort,
+            ..defaults
+        };
+        (drill, OutputOptions { report_dir: report, keep_lab_dir: false })
     }
 }
 
 impl SwitchArgs {
-    fn drill(self, level: Level) -> (Drill, Way) {
-        let drill = Drill {
+    fn into_spec(self, level: DrillLevel) -> (DrillSpec, OutputOptions) {
+        let drill = DrillSpec {
             ticket: Some(self.ticket),
-            to: self.to,
+            target_site: self.to,
             hold: Some(Span(self.hold)),
             baseline: Some(Span(self.baseline)),
             observers: self.observers,
             probes: self.probes,
-            write: self.write,
-            read: self.read,
-            probe_every: Some(Span(self.every)),
+            write_command: self.write,
+            read_command: self.read,
+            probe_every: Some(Span(self.probe_interval)),
             resolvers: self.resolvers,
-            abort: Abort {
-                outage: self.budget.map(Span),
-                errors: self.errors,
-                deadline: self.deadline.map(Span),
+            abort: AbortLimits {
+                max_outage: self.max_outage.map(Span),
+                max_errors: self.max_errors,
+                move_timeout: self.deadline.map(Span),
             },
-            expect: Expect { allowance: Some(ms(self.allowance)), ..Expect::default() },
-            ..Drill::bare(level)
+            expect: PassCriteria {
+                allowance: Some(span_from_millis(self.allowance)),
+                ..PassCriteria::default()
+            },
+            ..DrillSpec::with_defaults(level)
         };
-        (drill, Way { report: self.report, keep: false })
+        (drill, OutputOptions { report_dir: self.report, keep_lab_dir: false })
     }
 }
 
@@ -259,8 +285,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hold_and_a_probe_have_their_bounds() {
-        assert!(hold("1h").is_ok() && hold("2h").is_err());
-        assert!(every("10ms").is_ok() && every("1ms").is_err());
+    fn out_of_range_hold_and_probe_interval_are_rejected() {
+        assert!(parse_hold("1h").is_ok() && parse_hold("2h").is_err());
+        assert!(parse_probe_interval("10ms").is_ok() && parse_probe_interval("1ms").is_err());
     }
 }

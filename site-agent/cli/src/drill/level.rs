@@ -1,94 +1,93 @@
-//! The levels of drills, from thinking to breaking: what each does to whom.
+//! The drill levels, from a mere prediction (L0) to faults in production (L5), and their impact.
 
 use serde::Deserialize;
 
-/// How far a drill goes.
+/// The kinds of drill, from least to most invasive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Level {
-    /// What the loss of a site would do.
+pub(super) enum DrillLevel {
+    /// Predicts the effect of losing a site.
     #[serde(alias = "L0")]
     Plan,
-    /// Faults in a cluster of its own.
+    /// Injects faults into a test cluster on this machine.
     #[serde(alias = "L1")]
     Lab,
-    /// All of a switch-over but the moves.
+    /// Runs every step of a switch-over except the moves.
     #[serde(alias = "L2")]
     Observe,
     /// A trial start at a standby site, on a copy of the data.
     Rehearse,
-    /// A switch-over of a ticket that is there to be moved.
+    /// A switch-over of a ticket that is marked as a canary, and that no client needs.
     #[serde(alias = "L3")]
     Canary,
     /// A switch-over of a real ticket.
     #[serde(alias = "L4")]
     SwitchOver,
-    /// Faults in production.
+    /// Faults in production. Parsed only so that it can be refused with an explanation.
     #[serde(alias = "L5")]
     FaultInjection,
 }
 
-/// What the list says of a level.
-pub(super) struct About {
-    pub(super) level: Level,
-    pub(super) does: &'static str,
-    pub(super) touches: &'static str,
-    pub(super) time: &'static str,
+/// One row of the table of levels that `tierce drill` prints.
+pub(super) struct LevelInfo {
+    pub(super) level: DrillLevel,
+    pub(super) description: &'static str,
+    pub(super) affects: &'static str,
+    pub(super) duration: &'static str,
     pub(super) risk: &'static str,
 }
 
-/// The levels that there are.
-pub(super) const LEVELS: [About; 6] = [
-    About {
-        level: Level::Plan,
-        does: "says what the loss of a site would do now, with predicted times",
-        touches: "nothing",
-        time: "below 1 s",
+pub(super) const SUPPORTED_LEVELS: [LevelInfo; 6] = [
+    LevelInfo {
+        level: DrillLevel::Plan,
+        description: "says what the loss of a site would do now, with predicted times",
+        affects: "nothing",
+        duration: "below 1 s",
         risk: "none",
     },
-    About {
-        level: Level::Lab,
-        does: "cuts, kills and freezes members while a client writes",
-        touches: "a cluster of its own on this machine",
-        time: "15 s to 1 min",
+    LevelInfo {
+        level: DrillLevel::Lab,
+        description: "cuts, kills and freezes members while a client writes",
+        affects: "a cluster of its own on this machine",
+        duration: "15 s to 1 min",
         risk: "none for real services; two cores are busy",
     },
-    About {
-        level: Level::Observe,
-        does: "all of a switch-over but the moves: preflight, plan, probes",
-        touches: "nothing; the service is asked by the probes",
-        time: "baseline + hold: some 13 s",
+    LevelInfo {
+        level: DrillLevel::Observe,
+        description: "all of a switch-over but the moves: preflight, plan, probes",
+        affects: "nothing; the service is only probed",
+        duration: "baseline + hold: about 13 s",
         risk: "none",
     },
-    About {
-        level: Level::Rehearse,
-        does: "starts the service at this standby site, isolated and on a copy",
-        touches: "nothing; it reads the standby's data",
-        time: "one copy of the data + one start",
+    LevelInfo {
+        level: DrillLevel::Rehearse,
+        description: "starts the service at this standby site, isolated and on a copy",
+        affects: "nothing; it reads the standby's data",
+        duration: "one copy of the data + one start",
         risk: "this machine's disk and memory are busy",
     },
-    About {
-        level: Level::Canary,
-        does: "a switch-over of a ticket that is marked as a canary",
-        touches: "one ticket that no client needs",
-        time: "as switch-over",
+    LevelInfo {
+        level: DrillLevel::Canary,
+        description: "a switch-over of a ticket that is marked as a canary",
+        affects: "one ticket that no client needs",
+        duration: "as switch-over",
         risk: "two planned outages of the canary",
     },
-    About {
-        level: Level::SwitchOver,
-        does: "moves a ticket to another site, holds, and moves it back",
-        touches: "one real ticket and its service",
-        time: "baseline + hold + two moves: some 15 s",
+    LevelInfo {
+        level: DrillLevel::SwitchOver,
+        description: "moves a ticket to another site, holds, and moves it back",
+        affects: "one real ticket and its service",
+        duration: "baseline + hold + two moves: about 15 s",
         risk: "two planned outages, each as long as the plan says",
     },
 ];
 
-/// Why there are no faults in production: whatever a drill does has to end with its conductor.
-pub(super) const NO_INJECTION: &str = "L5 (faults in production) is not run by tierce: a killed \
-    machine or a cut line stays so when the conductor dies, and nobody would take it back";
+/// L5 is unsupported because every effect of a drill must end with the drill's process.
+pub(super) const FAULT_INJECTION_REFUSAL: &str = "L5 (faults in production) is not run by tierce: \
+     nothing would restore a killed machine or a cut link if the drill's process died";
 
-impl Level {
-    pub(super) fn word(self) -> &'static str {
+impl DrillLevel {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Plan => "plan",
             Self::Lab => "lab",
@@ -111,18 +110,15 @@ impl Level {
         }
     }
 
-    /// Whether a ticket of the cluster is looked at, or moved.
-    pub(super) fn asks_cluster(self) -> bool {
+    pub(super) fn watches_live_ticket(self) -> bool {
         matches!(self, Self::Observe | Self::Canary | Self::SwitchOver)
     }
 
-    /// Whether a ticket of the cluster is moved.
-    pub(super) fn moves(self) -> bool {
+    pub(super) fn moves_ticket(self) -> bool {
         matches!(self, Self::Canary | Self::SwitchOver)
     }
 
-    /// Why it cannot be run at all.
-    pub(super) fn refused(self) -> Option<&'static str> {
-        (self == Self::FaultInjection).then_some(NO_INJECTION)
+    pub(super) fn unsupported_reason(self) -> Option<&'static str> {
+        (self == Self::FaultInjection).then_some(FAULT_INJECTION_REFUSAL)
     }
 }

@@ -11,26 +11,25 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `file` | a drill as one value, and the file that it comes from |
-//! | `args` | the same value from a command line |
-//! | `level` | how far drills go |
-//! | `schedule` | when a drill is due, and what is in the way: pure |
-//! | `library` | the files of a folder: listed, and run when they are due |
-//! | `reports` | reports of earlier runs |
-//! | `plan` | L0: what a loss would do |
-//! | `preflight` | whether the day is good: pure |
-//! | `switch` | L2 to L4: looked at only, or there and back again |
+//! | `spec` | the description of a drill, and its file format |
+//! | `args` | builds that description from a command line |
+//! | `level` | the levels L0 to L5 |
+//! | `schedule` | computes due dates and blocked days, without I/O |
+//! | `library` | lists the drill files of a directory, and runs those that are due |
+//! | `reports` | stores the reports of earlier runs |
+//! | `plan` | L0: predicts the effect of losing a site |
+//! | `preflight` | checks that the cluster is ready for a drill, without I/O |
+//! | `switch` | L2 to L4: observes a ticket, or moves it away and back |
 //! | `rehearse` | L2: a trial start at a standby site, on a copy of the data |
-//! | `switchover` | the steps of a switch-over, and what ends it |
-//! | `watch`, `probe` | what is seen meanwhile |
-//! | `writer` | numbered writes, for the RPO |
-//! | `rollback` | the way home after an abort |
-//! | `limits` | every bound |
+//! | `switchover` | the steps and abort conditions of a switch-over |
+//! | `watch`, `probe` | monitor the members and the service during a drill |
+//! | `writer` | numbered writes that measure the RPO |
+//! | `rollback` | moves the ticket back after an abort |
+//! | `limits` | timeouts, defaults and size limits |
 //!
-//! L1 is the demo's lab with chosen faults (`tierce_output::program`).
+//! L1 is the demo's lab with chosen faults (`tierce_output::lab_run`).
 
 mod args;
-mod file;
 mod level;
 mod library;
 mod limits;
@@ -41,9 +40,10 @@ pub(crate) mod rehearse;
 mod reports;
 mod rollback;
 mod schedule;
+mod spec;
 mod switch;
 mod switchover;
-mod watch;
+mod watcher;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -51,22 +51,22 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tierce_output::evidence::shown::{finish, wrote};
-use tierce_output::lab::ALLOWANCE_MS;
-use tierce_output::program::{Fault, Program, Store};
+use tierce_output::evidence::publish::{print_report, save_report};
+use tierce_output::lab::DEFAULT_ALLOWANCE_MS;
+use tierce_output::lab_run::{DataStore, Fault, LabRunSpec};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::timing::Profile;
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::evidence::report::Unread;
-use crate::evidence::timeline::Show;
+use crate::evidence::report::ReadReportError;
+use crate::evidence::timeline::TimelineOutput;
 use crate::failure::Failure;
 
-use file::Drill;
-use level::{LEVELS, Level, NO_INJECTION};
+use level::{DrillLevel, FAULT_INJECTION_REFUSAL, SUPPORTED_LEVELS};
+use spec::DrillSpec;
 
-const HELP: &str = "\
+const RUN_HELP: &str = "\
 Ctrl-C aborts the drill and moves the ticket back, if that is safe. A second Ctrl-C leaves the
 ticket where it is.
 
@@ -90,18 +90,18 @@ To repeat a drill, describe it in a file such as /etc/tierce/drills/web-monthly.
 
 /usr/share/doc/tierce/drills.md lists all keys of the file.";
 
-/// What is done with drills.
+/// The arguments of `tierce drill`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DrillArgs {
     #[command(subcommand)]
     command: Option<DrillCommand>,
     #[command(flatten)]
-    place: library::DrillFolders,
+    dirs: library::DrillDirs,
 }
 
 impl DrillArgs {
-    /// Whether it shows a report, which has forms of its own.
+    /// True for `drill report`, the only command that supports JUnit and HTML output.
     pub(crate) fn is_report(&self) -> bool {
         matches!(self.command, Some(DrillCommand::Report(_)))
     }
@@ -112,184 +112,202 @@ enum DrillCommand {
     /// Runs a drill from a file, or one of the built-in levels.
     Run(Box<RunArgs>),
     /// Shows when each drill is due next, and what delays it.
-    Schedule(library::DrillFolders),
+    Schedule(library::DrillDirs),
     /// Shows the drills that are due now.
-    Due(library::DrillFolders),
+    Due(library::DrillDirs),
     /// Runs the most overdue drill, as tierce-drill.timer does. A drill that moves a ticket runs
     /// only if its file says `unattended = true`.
-    #[command(after_help = HELP)]
-    RunDue(library::DrillFolders),
+    #[command(after_help = RUN_HELP)]
+    RunDue(library::DrillDirs),
     /// Shows the last report of a drill and the trend of its runs. Choose the format with -o:
     /// table, json, junit or html.
     Report(library::ReportArgs),
 }
 
-/// Which drill.
+/// The arguments of `tierce drill run`.
 #[derive(Clone, Debug, Args)]
 #[command(
     subcommand_negates_reqs = true,
     flatten_help = true,
     disable_help_subcommand = true,
-    after_help = HELP
+    after_help = RUN_HELP
 )]
 pub(crate) struct RunArgs {
     /// A built-in level, which needs no file.
     #[command(subcommand)]
-    kind: Option<args::Kind>,
+    built_in: Option<args::BuiltInDrill>,
     /// The path of a drill file, or the name of a drill in /etc/tierce/drills.
     #[arg(value_name = "FILE", required = true)]
     file: Option<PathBuf>,
     /// Only check whether the drill could run now. Changes nothing.
     #[arg(long, global = true)]
     check: bool,
-    /// The folder with the reports [default: /var/lib/tierce/drills].
-    #[arg(long, value_name = "DIR")]
-    kept: Option<PathBuf>,
+    /// The directory with the reports [default: /var/lib/tierce/drills].
+    #[arg(long = "kept", value_name = "DIR")]
+    reports_dir: Option<PathBuf>,
     /// Run the drill even on a blocked day.
     #[arg(long)]
     even_blocked: bool,
 }
 
-/// Where a run leaves what.
+/// Controls the files that a drill run leaves behind.
 #[derive(Clone, Debug, Default)]
-struct Way {
-    /// The report.
-    report: Option<PathBuf>,
-    /// The lab's directory stays.
-    keep: bool,
+struct OutputOptions {
+    report_dir: Option<PathBuf>,
+    keep_lab_dir: bool,
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: DrillArgs) -> Result<Exit, Failure> {
-    let Some(command) = args.command else { return library::list(ctx, &args.place) };
-    if args.place.is_named() {
-        return Err(Failure::misplaced(Tierce::Drill, "this option"));
+pub(crate) fn run(ctx: &CliContext, args: DrillArgs) -> Result<Exit, Failure> {
+    let Some(command) = args.command else { return library::list_drills(ctx, &args.dirs) };
+    if args.dirs.is_any_set() {
+        return Err(Failure::misplaced_option(Tierce::Drill, "this option"));
     }
     match command {
-        DrillCommand::Run(args) => match (args.kind, args.file) {
-            (None, Some(file)) if args.check => library::check(ctx, &file),
-            (None, Some(file)) => {
-                library::run(ctx, &file, &library::kept(args.kept), args.even_blocked)
-            }
-            (Some(kind), None) if args.kept.is_none() && !args.even_blocked => {
-                let (drill, way) = kind.drill();
-                if args.check { perform_check(ctx, &drill) } else { perform(ctx, &drill, &way) }
+        DrillCommand::Run(args) => match (args.built_in, args.file) {
+            (None, Some(file)) if args.check => library::check_file(ctx, &file),
+            (None, Some(file)) => library::run_file(
+                ctx,
+                &file,
+                &library::report_store(args.reports_dir),
+                args.even_blocked,
+            ),
+            (Some(kind), None) if args.reports_dir.is_none() && !args.even_blocked => {
+                let (drill, output) = kind.into_spec();
+                if args.check {
+                    check_readiness(ctx, &drill)
+                } else {
+                    run_drill(ctx, &drill, &output)
+                }
             }
             _ => Err(Failure::new(
                 codes::USAGE,
-                "name one of these only: a file with its options, or a level",
+                "specify either a drill file with its options, or a level",
                 "nothing was done",
                 Tierce::DrillRunHelp,
                 Tierce::DrillRun(&"FILE"),
             )),
         },
-        DrillCommand::Schedule(folders) => library::schedule(ctx, &folders),
-        DrillCommand::Due(folders) => library::due(ctx, &folders, false),
-        DrillCommand::RunDue(folders) => library::due(ctx, &folders, true),
-        DrillCommand::Report(args) => library::report(ctx, args),
+        DrillCommand::Schedule(dirs) => library::print_schedule(ctx, &dirs),
+        DrillCommand::Due(dirs) => library::list_or_run_due(ctx, &dirs, false),
+        DrillCommand::RunDue(dirs) => library::list_or_run_due(ctx, &dirs, true),
+        DrillCommand::Report(args) => library::print_report(ctx, args),
     }
 }
 
-/// Whether it could be begun now.
-fn perform_check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
-    sound(drill)?;
-    if drill.level == Level::Rehearse {
-        return rehearse::check(ctx, drill);
+/// Implements `--check`: reports whether the drill could start now, and changes nothing.
+fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
+    ensure_valid(drill)?;
+    if drill.level == DrillLevel::Rehearse {
+        return rehearse::check_readiness(ctx, drill);
     }
-    if drill.level.asks_cluster() {
-        return switch::check(ctx, drill);
+    if drill.level.watches_live_ticket() {
+        return switch::run_preflight(ctx, drill);
     }
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "drill": drill.name, "passed": true, "checks": [] }))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "drill": drill.name, "passed": true, "checks": [] }))?;
     } else {
-        ctx.out.line(&format!("{}: it touches no service, so any day is good", drill.name))?;
+        ctx.out.print_line(&format!(
+            "{}: it affects no service, so it can run at any time",
+            drill.name
+        ))?;
     }
     Ok(Exit::Ok)
 }
 
-/// Runs a drill, wherever it came from.
-fn perform(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
-    sound(drill)?;
+fn run_drill(ctx: &CliContext, drill: &DrillSpec, output: &OutputOptions) -> Result<Exit, Failure> {
+    ensure_valid(drill)?;
     match drill.level {
-        Level::Plan => plan::run(ctx, drill, way),
-        Level::Lab => lab(ctx, drill, way),
-        Level::Observe | Level::Canary | Level::SwitchOver => switch::run(ctx, drill, way),
-        Level::Rehearse => rehearse::run(ctx, drill, way),
-        Level::FaultInjection => Err(no_such("L5")),
+        DrillLevel::Plan => plan::run(ctx, drill, output),
+        DrillLevel::Lab => run_lab_drill(ctx, drill, output),
+        DrillLevel::Observe | DrillLevel::Canary | DrillLevel::SwitchOver => {
+            switch::run(ctx, drill, output)
+        }
+        DrillLevel::Rehearse => rehearse::run(ctx, drill, output),
+        DrillLevel::FaultInjection => Err(unknown_drill_failure("L5")),
     }
 }
 
-/// A drill from the command line has the bounds of one from a file.
-fn sound(drill: &Drill) -> Result<(), Failure> {
-    let Some(first) = drill.check().into_iter().next() else { return Ok(()) };
+/// Applies the validation of drill files to a drill built from the command line, too.
+fn ensure_valid(drill: &DrillSpec) -> Result<(), Failure> {
+    let Some(first) = drill.validate().into_iter().next() else { return Ok(()) };
     Err(Failure::new(
         codes::USAGE,
-        format!("{}: {}", first.place, first.what),
+        format!("{}: {}", first.location, first.message),
         "nothing was done",
-        remedy!("{} --help", Tierce::DrillRun(&drill.level.word())),
-        remedy!("{}", first.next),
+        remedy!("{} --help", Tierce::DrillRun(&drill.level.as_str())),
+        remedy!("{}", first.hint),
     ))
 }
 
-/// A name that neither a file nor a drill has.
-fn no_such(name: &str) -> Failure {
-    let levels = LEVELS.map(|l| format!("{} (L{})", l.level.word(), l.level.number())).join(", ");
+/// A name for L5 gets an explanation of why that level is unsupported.
+fn unknown_drill_failure(name: &str) -> Failure {
+    let levels = SUPPORTED_LEVELS
+        .map(|l| format!("{} (L{})", l.level.as_str(), l.level.number()))
+        .join(", ");
     let injection = ["L5", "fault-injection", "inject"];
     let error = if injection.iter().any(|word| word.eq_ignore_ascii_case(name)) {
-        NO_INJECTION.to_owned()
+        FAULT_INJECTION_REFUSAL.to_owned()
     } else {
         format!("there is no drill {name}: neither a file nor a level")
     };
     let safer = remedy!("the drills that need no file are: {levels}");
-    Failure::new(codes::NO_SUCH, error, "nothing was done", Tierce::Drill, safer)
+    Failure::new(codes::NOT_FOUND, error, "nothing was done", Tierce::Drill, safer)
 }
 
-fn lab(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
-    let all = vec![Fault::Cut, Fault::Kill, Fault::Freeze, Fault::ArbitratorLost];
+fn run_lab_drill(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+    output: &OutputOptions,
+) -> Result<Exit, Failure> {
+    let default_faults = vec![Fault::Cut, Fault::Kill, Fault::Freeze, Fault::ArbitratorLost];
     let lab = drill.lab.clone().unwrap_or_default();
-    let code = crate::programs::drill(&Program {
-        drill: true,
-        faults: if lab.faults.is_empty() { all } else { lab.faults },
-        seed: lab.seed.unwrap_or_else(Program::any_seed),
+    let code = crate::programs::run_lab_drill(&LabRunSpec {
+        is_drill: true,
+        faults: if lab.faults.is_empty() { default_faults } else { lab.faults },
+        seed: lab.seed.unwrap_or_else(LabRunSpec::seed_from_clock),
         profile: lab.profile.unwrap_or(Profile::MetroFast),
-        store: Store::BuiltIn,
-        report: way.report.clone(),
-        keep: way.keep,
-        web: false,
-        allowance: allowance(drill),
-        show: if ctx.out.is_json() { Show::Aside } else { Show::Text },
-        aim: drill.aim(),
+        store: DataStore::BuiltIn,
+        report_dir: output.report_dir.clone(),
+        keep_dir: output.keep_lab_dir,
+        serve_web: false,
+        allowance_ms: lab_allowance_ms(drill),
+        progress_output: if ctx.out.is_machine_readable() {
+            TimelineOutput::Stderr
+        } else {
+            TimelineOutput::Text
+        },
+        expectations: drill.expectations(),
     })?;
-    Ok(if code == 0 { Exit::Ok } else { Exit::Unwell(code) })
+    Ok(if code == 0 { Exit::Ok } else { Exit::Unhealthy(code) })
 }
 
-/// The lab has one of its own: its processes share this machine.
-fn allowance(drill: &Drill) -> u64 {
-    let told = drill.expect.allowance.map(Duration::from);
-    told.map_or(ALLOWANCE_MS, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+/// The lab has a separate default, because its processes compete for one machine.
+fn lab_allowance_ms(drill: &DrillSpec) -> u64 {
+    let configured = drill.expect.allowance.map(Duration::from);
+    configured.map_or(DEFAULT_ALLOWANCE_MS, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
 }
 
 // ----- reports -------------------------------------------------------------------------------
 
-fn unread(file: &Path, why: &Unread) -> Failure {
+fn unreadable_report_failure(file: &Path, cause: &ReadReportError) -> Failure {
     let file = file.display();
-    let (code, error, safer) = match why {
-        Unread::Missing(e) => (
-            codes::NO_SUCH,
+    let (code, error, safer) = match cause {
+        ReadReportError::Io(e) => (
+            codes::NOT_FOUND,
             format!("{file} cannot be read: {e}"),
             remedy!("name a report.json, or the directory that --report named"),
         ),
-        Unread::Foreign(e) => (
+        ReadReportError::Unrecognized(e) => (
             codes::CONFIG,
-            format!("{file} is no report of a drill or a demo: {e}"),
-            remedy!("name a report.json that {} has written", tierce_remedy::PROGRAM),
+            format!("{file} is not a report of a drill or a demo: {e}"),
+            remedy!("name a report.json that {} has written", tierce_remedy::PROGRAM_NAME),
         ),
-        Unread::Damaged(e) => (
+        ReadReportError::Malformed(e) => (
             codes::CONFIG,
             format!("{file} is damaged: {e}"),
-            remedy!("take a copy of it, or run the drill again"),
+            remedy!("restore it from a copy, or run the drill again"),
         ),
     };
     let inspect = remedy!("head -c 300 {file}; ls -l {file}");
-    Failure::new(code, error, "nothing is shown of it", inspect, safer)
+    Failure::new(code, error, "the report is not shown", inspect, safer)
 }

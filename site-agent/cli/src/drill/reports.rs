@@ -1,4 +1,5 @@
-//! Stores reports. Each drill has a folder, with one subfolder per run that is named by its time.
+//! Stores drill reports: one directory per drill, with a subdirectory per run named by its start
+//! time.
 //!
 //! The schedule depends on these reports, so a run is recorded before anything moves. Only the last
 //! refused run is kept, because there can be one every hour and they say little.
@@ -18,31 +19,28 @@ use nix::fcntl::{Flock, FlockArg};
 
 use tierce_remedy::{Tierce, remedy};
 
-use super::limits::MAX_RUNS;
-use super::schedule::Past;
+use super::limits::MAX_STORED_RUNS;
+use super::schedule::RunHistory;
 use crate::codes;
 use crate::evidence::report::{Report, Verdict};
 use crate::failure::Failure;
 
-/// How a run's folder is named; UTC. Names are in the order of time.
-const MOMENT: &str = "%Y-%m-%dT%H-%M-%SZ";
+/// In UTC, so that the directory names sort chronologically.
+const RUN_DIR_FORMAT: &str = "%Y-%m-%dT%H-%M-%SZ";
 
-/// Where they are.
-pub(super) struct Reports {
+pub(super) struct ReportStore {
     root: PathBuf,
 }
 
-/// One run.
-pub(super) struct Run {
-    pub(super) at: Timestamp,
-    /// None: it is damaged.
+pub(super) struct StoredRun {
+    pub(super) started_at: Timestamp,
+    /// `None` if `report.json` cannot be read or parsed.
     pub(super) report: Option<Report>,
 }
 
-impl Run {
-    /// How it ended, in one word.
-    pub(super) fn word(&self) -> &'static str {
-        self.report.as_ref().map_or("damaged", |r| r.verdict.word())
+impl StoredRun {
+    pub(super) fn verdict_label(&self) -> &'static str {
+        self.report.as_ref().map_or("damaged", |r| r.verdict.as_str())
     }
 
     fn is_refused(&self) -> bool {
@@ -50,33 +48,32 @@ impl Run {
     }
 }
 
-/// Takes a folder for this process alone until the answer is dropped; none: another has it. A
-/// killed process leaves nothing taken.
-pub(super) fn claim(folder: &Path) -> Result<Option<Flock<File>>> {
-    match Flock::lock(File::open(folder)?, FlockArg::LockExclusiveNonblock) {
+/// Returns `None` if another process holds the lock. The kernel releases an `flock` when its holder
+/// dies, so a killed drill leaves no stale lock.
+pub(super) fn try_lock_dir(dir: &Path) -> Result<Option<Flock<File>>> {
+    match Flock::lock(File::open(dir)?, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Some(lock)),
         Err((_, Errno::EAGAIN)) => Ok(None),
         Err((_, e)) => Err(e.into()),
     }
 }
 
-/// What is said to the second of two.
-pub(super) fn taken() -> Failure {
+pub(super) fn already_running_error() -> Failure {
     Failure::new(
-        codes::NOT_NOW,
+        codes::INVALID_STATE,
         "another drill is under way on this machine",
         "nothing was done",
         remedy!("pgrep -a tierce; {}", Tierce::Drill),
-        remedy!("wait for its end: a drill that shares its day with another one proves nothing"),
+        remedy!("wait until it has finished: concurrent drills disturb each other's results"),
     )
 }
 
-fn moment(name: &str) -> Option<Timestamp> {
-    let moment = DateTime::strptime(MOMENT, name).ok()?;
-    Some(moment.to_zoned(TimeZone::UTC).ok()?.timestamp())
+fn parse_run_dir_name(name: &str) -> Option<Timestamp> {
+    let time = DateTime::strptime(RUN_DIR_FORMAT, name).ok()?;
+    Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 
-impl Reports {
+impl ReportStore {
     pub(super) fn new(root: PathBuf) -> Self {
         Self { root }
     }
@@ -85,151 +82,165 @@ impl Reports {
         &self.root
     }
 
-    /// Makes the place of all runs; only its owner may look, for reports name people and addresses.
-    pub(super) fn make(&self) -> std::result::Result<(), Failure> {
-        private(&self.root).map_err(|e| self.unwritable(&e))
+    /// Uses mode 0700, because reports contain user names and addresses.
+    pub(super) fn create_root(&self) -> std::result::Result<(), Failure> {
+        create_private_dir(&self.root).map_err(|e| self.write_error(&e))
     }
 
-    /// A folder for a run that begins now.
-    pub(super) fn begin(&self, name: &str) -> std::result::Result<PathBuf, Failure> {
-        self.tidy(name);
-        let made = private(&self.root.join(name)).and_then(|()| {
+    pub(super) fn create_run_dir(&self, name: &str) -> std::result::Result<PathBuf, Failure> {
+        self.prune_runs(name);
+        let created = create_private_dir(&self.root.join(name)).and_then(|()| {
             loop {
-                let folder =
-                    self.root.join(name).join(Timestamp::now().strftime(MOMENT).to_string());
-                match DirBuilder::new().mode(0o700).create(&folder) {
-                    // The last run ended within this second.
+                let dir = self
+                    .root
+                    .join(name)
+                    .join(Timestamp::now().strftime(RUN_DIR_FORMAT).to_string());
+                match DirBuilder::new().mode(0o700).create(&dir) {
+                    // The previous run started in the same second. Wait for the next name.
                     Err(e) if e.kind() == ErrorKind::AlreadyExists => {
                         std::thread::sleep(Duration::from_millis(50));
                     }
-                    made => return made.map(|()| folder),
+                    created => return created.map(|()| dir),
                 }
             }
         });
-        made.map_err(|e| self.unwritable(&e))
+        created.map_err(|e| self.write_error(&e))
     }
 
-    /// Makes room. What cannot be removed stays, and does no harm.
-    fn tidy(&self, name: &str) {
-        let folders = self.folders(name);
-        let last = folders.first().filter(|(_, f)| read(f).is_some_and(|r| r.is_refused()));
-        for (_, folder) in last.into_iter().chain(folders.iter().skip(MAX_RUNS - 1)) {
-            let _ = std::fs::remove_dir_all(folder);
+    /// Removes the newest run if it was refused, and old runs so that one more fits within
+    /// `MAX_RUNS`. Removal errors are harmless and ignored.
+    fn prune_runs(&self, name: &str) {
+        let dirs = self.run_dirs(name);
+        let last = dirs.first().filter(|(_, f)| read_run(f).is_some_and(|r| r.is_refused()));
+        for (_, dir) in last.into_iter().chain(dirs.iter().skip(MAX_STORED_RUNS - 1)) {
+            let _ = std::fs::remove_dir_all(dir);
         }
     }
 
-    pub(super) fn unwritable(&self, e: &std::io::Error) -> Failure {
+    pub(super) fn write_error(&self, e: &std::io::Error) -> Failure {
         let root = self.root.display();
         Failure::new(
             codes::ERROR,
-            format!("reports cannot be kept in {root}: {e}"),
+            format!("cannot store reports in {root}: {e}"),
             "nothing was done",
             remedy!("ls -ld {root}; df {root}"),
-            remedy!("run it as root, or name a folder of your own with --kept"),
+            remedy!("run it as root, or choose a writable directory with --kept"),
         )
     }
 
-    /// Folders of a drill's runs, newest first.
-    fn folders(&self, name: &str) -> Vec<(Timestamp, PathBuf)> {
+    /// Sorted by start time, newest first.
+    fn run_dirs(&self, name: &str) -> Vec<(Timestamp, PathBuf)> {
         let entries = std::fs::read_dir(self.root.join(name)).into_iter().flatten().flatten();
-        let run =
-            |entry: std::fs::DirEntry| Some((moment(entry.file_name().to_str()?)?, entry.path()));
-        let mut all: Vec<_> = entries.filter_map(run).collect();
-        all.sort_by_key(|run| Reverse(run.0));
-        all
+        let run = |entry: std::fs::DirEntry| {
+            Some((parse_run_dir_name(entry.file_name().to_str()?)?, entry.path()))
+        };
+        let mut dirs: Vec<_> = entries.filter_map(run).collect();
+        dirs.sort_by_key(|run| Reverse(run.0));
+        dirs
     }
 
-    /// Runs of a drill, newest first. A folder without a report is none: nothing was begun there.
-    pub(super) fn runs(&self, name: &str) -> impl Iterator<Item = Run> + use<> {
-        self.folders(name).into_iter().filter_map(|(_, folder)| read(&folder))
+    /// Newest first. Directories without a report are skipped, because no run started in them.
+    pub(super) fn runs(&self, name: &str) -> impl Iterator<Item = StoredRun> + use<> {
+        self.run_dirs(name).into_iter().filter_map(|(_, dir)| read_run(&dir))
     }
 
-    /// The drill that was run last.
-    pub(super) fn latest(&self) -> Option<String> {
+    pub(super) fn latest_drill_name(&self) -> Option<String> {
         let entries = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
         let names = entries.filter_map(|e| e.file_name().into_string().ok());
-        let last = names.filter_map(|name| Some((self.runs(&name).next()?.at, name))).max();
+        let last = names.filter_map(|name| Some((self.runs(&name).next()?.started_at, name))).max();
         last.map(|(_, name)| name)
     }
 
-    /// What a schedule has to know.
-    pub(super) fn past(&self, name: &str) -> Past {
-        let mut past = Past::default();
+    pub(super) fn run_history(&self, name: &str) -> RunHistory {
+        let mut history = RunHistory::default();
         for run in self.runs(name) {
             if !run.is_refused() {
-                past.done = Some(run.at);
+                history.last_run_at = Some(run.started_at);
                 break;
             }
-            past.refused = past.refused.or(Some(run.at));
+            history.last_refused_at = history.last_refused_at.or(Some(run.started_at));
         }
-        past
+        history
     }
 }
 
-fn private(folder: &Path) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+fn create_private_dir(dir: &Path) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-fn read(folder: &Path) -> Option<Run> {
-    let at = moment(folder.file_name()?.to_str()?)?;
-    folder.join("report.json").exists().then(|| Run { at, report: Report::read(folder).ok() })
+fn read_run(dir: &Path) -> Option<StoredRun> {
+    let at = parse_run_dir_name(dir.file_name()?.to_str()?)?;
+    dir.join("report.json")
+        .exists()
+        .then(|| StoredRun { started_at: at, report: Report::read(dir).ok() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::evidence::report::DRILL;
+    use crate::evidence::report::DRILL_REPORT_KIND;
 
-    fn put(kept: &Reports, moment: &str, verdict: Verdict) -> PathBuf {
-        let folder = kept.root().join("web").join(moment);
-        std::fs::create_dir_all(&folder).unwrap();
-        let report = Report { verdict, ..Report::begin(DRILL, "switch-over", 4) };
-        report.write(&folder).unwrap();
-        folder
+    fn store_report(store: &ReportStore, time: &str, verdict: Verdict) -> PathBuf {
+        let dir = store.root().join("web").join(time);
+        std::fs::create_dir_all(&dir).unwrap();
+        let report = Report { verdict, ..Report::new(DRILL_REPORT_KIND, "switch-over", 4) };
+        report.write_files(&dir).unwrap();
+        dir
     }
 
     #[test]
-    fn a_schedule_goes_by_the_last_run_that_was_more_than_a_refusal() {
+    fn run_history_separates_executed_runs_from_refusals() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = Reports::new(dir.path().to_owned());
-        assert_eq!(kept.past("web"), Past::default());
+        let store = ReportStore::new(dir.path().to_owned());
+        assert_eq!(store.run_history("web"), RunHistory::default());
         let at = |text: &str| Some(text.parse::<Timestamp>().unwrap());
-        put(&kept, "2026-11-01T10-00-00Z", Verdict::Failed);
-        put(&kept, "2026-12-01T10-00-00Z", Verdict::Refused);
+        store_report(&store, "2026-11-01T10-00-00Z", Verdict::Failed);
+        store_report(&store, "2026-12-01T10-00-00Z", Verdict::Refused);
         let done = at("2026-11-01T10:00:00Z");
-        assert_eq!(kept.past("web"), Past { done, refused: at("2026-12-01T10:00:00Z") });
-        // What is damaged may have been anything: it counts.
-        let folder = put(&kept, "2026-12-02T10-00-00Z", Verdict::Passed);
-        std::fs::write(folder.join("report.json"), "{").unwrap();
-        assert_eq!(kept.past("web"), Past { done: at("2026-12-02T10:00:00Z"), refused: None });
-        std::fs::create_dir(kept.root().join("web/2026-12-03T10-00-00Z")).unwrap();
-        std::fs::create_dir(kept.root().join("web/notes")).unwrap();
-        let words: Vec<&str> = kept.runs("web").map(|run| run.word()).collect();
-        assert_eq!(words, ["damaged", "refused", "failed"], "folders without a report are no runs");
-        assert_eq!(kept.latest().as_deref(), Some("web"));
+        assert_eq!(
+            store.run_history("web"),
+            RunHistory { last_run_at: done, last_refused_at: at("2026-12-01T10:00:00Z") }
+        );
+        // A damaged report may belong to a real run, so it counts as one.
+        let run_dir = store_report(&store, "2026-12-02T10-00-00Z", Verdict::Passed);
+        std::fs::write(run_dir.join("report.json"), "{").unwrap();
+        assert_eq!(
+            store.run_history("web"),
+            RunHistory { last_run_at: at("2026-12-02T10:00:00Z"), last_refused_at: None }
+        );
+        std::fs::create_dir(store.root().join("web/2026-12-03T10-00-00Z")).unwrap();
+        std::fs::create_dir(store.root().join("web/notes")).unwrap();
+        let verdicts: Vec<&str> = store.runs("web").map(|run| run.verdict_label()).collect();
+        assert_eq!(
+            verdicts,
+            ["damaged", "refused", "failed"],
+            "directories without a report are skipped"
+        );
+        assert_eq!(store.latest_drill_name().as_deref(), Some("web"));
     }
 
     #[test]
-    fn a_refused_run_makes_room_for_the_next_one_and_so_does_the_oldest() {
+    fn new_run_prunes_last_refused_run_and_oldest_runs() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = Reports::new(dir.path().to_owned());
-        for year in 0..=MAX_RUNS {
-            put(&kept, &format!("{}-01-01T00-00-00Z", 1900 + year), Verdict::Passed);
+        let store = ReportStore::new(dir.path().to_owned());
+        for year in 0..=MAX_STORED_RUNS {
+            store_report(&store, &format!("{}-01-01T00-00-00Z", 1900 + year), Verdict::Passed);
         }
-        let refused = put(&kept, "2026-12-01T10-00-00Z", Verdict::Refused);
-        let (first, second) = (kept.begin("web").unwrap(), kept.begin("web").unwrap());
+        let refused = store_report(&store, "2026-12-01T10-00-00Z", Verdict::Refused);
+        let (first, second) =
+            (store.create_run_dir("web").unwrap(), store.create_run_dir("web").unwrap());
         assert!(first < second, "{first:?} {second:?}");
         assert!(!refused.exists() && first.exists());
-        assert!(kept.folders("web").len() <= MAX_RUNS, "{}", kept.folders("web").len());
+        assert!(store.run_dirs("web").len() <= MAX_STORED_RUNS, "{}", store.run_dirs("web").len());
     }
 
     #[test]
-    fn a_folder_belongs_to_one_at_a_time() {
+    fn dir_lock_is_exclusive_until_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let first = claim(dir.path()).unwrap();
-        assert!(first.is_some() && claim(dir.path()).unwrap().is_none());
+        let first = try_lock_dir(dir.path()).unwrap();
+        assert!(first.is_some() && try_lock_dir(dir.path()).unwrap().is_none());
         drop(first);
-        assert!(claim(dir.path()).unwrap().is_some());
-        assert!(claim(&dir.path().join("none")).is_err());
+        assert!(try_lock_dir(dir.path()).unwrap().is_some());
+        assert!(try_lock_dir(&dir.path().join("none")).is_err());
     }
 }

@@ -12,166 +12,194 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tierce_api::control::TicketState;
-use tierce_api::control::{Ask, TicketView};
+use tierce_api::control::{ControlOp, TicketView};
 use tierce_api::query::GetTicket;
 use tokio::time::{Instant, sleep};
 
-use super::limits::{ASK, ASK_LINEAR, BACK_EVERY, STEP_GRACE};
-use crate::evidence::ask::{Unanswered, ask, status};
-use crate::evidence::timeline::{Kind, Timeline};
+use super::limits::{
+    LINEARIZABLE_QUERY_TIMEOUT, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL, STEP_GRACE,
+};
+use crate::evidence::query::{QueryError, call_daemon, fetch_status};
+use crate::evidence::timeline::{EventCategory, Timeline};
 
-/// Where the ticket is in the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// At home; `moved`: it had to be brought back.
-    Home { moved: bool },
-    /// Elsewhere, for this reason.
-    Left(String),
-    /// Nobody can tell.
+pub(super) enum RollbackOutcome {
+    /// `moved` is set if the rollback had to move or grant the ticket.
+    AtHome { moved: bool },
+    /// The rollback gave up or timed out, for the given reason.
+    NotRestored(String),
+    /// No member answered the last query. Contains the error.
     Unknown(String),
 }
 
-/// What is to be done next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Next {
+enum RollbackStep {
     Done,
-    CallOff,
+    CancelMove,
     MoveHome,
     GrantHome,
-    /// Home may not have it, and nobody has it: better there than nowhere.
+    /// The ticket is free and the home site is ineligible. Running at the target site is better
+    /// than running nowhere.
     GrantAway,
     Wait(String),
-    Leave(String),
+    GiveUp(String),
 }
 
-/// Who goes home.
 pub(super) struct Rollback<'a> {
-    /// Members, asked in this order: the first may be what has gone wrong.
+    /// Control sockets, tried in order, because the first member may be the one that failed.
     pub(super) sockets: Vec<PathBuf>,
     pub(super) ticket: String,
-    pub(super) home: String,
-    /// Where home's own agent is asked, if that is known.
+    pub(super) home_site: String,
+    /// `None` unless the drill observes the home site's agent.
     pub(super) home_socket: Option<PathBuf>,
-    pub(super) away: String,
-    /// One command may take this long.
-    pub(super) step: Duration,
-    /// For all of it.
-    pub(super) deadline: Duration,
+    pub(super) target_site: String,
+    pub(super) step_timeout: Duration,
+    pub(super) total_timeout: Duration,
     pub(super) note: String,
     pub(super) timeline: &'a Timeline,
 }
 
-/// A ticket, as new as the ledger.
-pub(super) async fn linear(socket: &Path, ticket: &str) -> Result<TicketView, Unanswered> {
-    status(socket, true, ASK_LINEAR).await?;
-    ask(socket, GetTicket { name: ticket.to_owned() }, ASK).await
+/// The linearizable status query acts as a read barrier for the ticket query after it.
+pub(super) async fn read_ticket_linearizable(
+    socket: &Path,
+    ticket: &str,
+) -> Result<TicketView, QueryError> {
+    fetch_status(socket, true, LINEARIZABLE_QUERY_TIMEOUT).await?;
+    call_daemon(socket, GetTicket { name: ticket.to_owned() }, QUERY_TIMEOUT).await
 }
 
-/// The next step by what a member says.
-fn next(t: &TicketView, home: &str, away: &str) -> Next {
-    let open = t.sites.get(home).map(String::as_str);
-    let at = t.site.as_deref();
-    match (t.state, at) {
-        (TicketState::Held | TicketState::Hold, Some(site)) if site == home => Next::Done,
+fn next_step(view: &TicketView, home: &str, away: &str) -> RollbackStep {
+    let home_obstacle = view.grant_blockers.get(home).map(String::as_str);
+    let holder = view.site.as_deref();
+    match (view.state, holder) {
+        (TicketState::Held | TicketState::Hold, Some(site)) if site == home => RollbackStep::Done,
         (TicketState::Blocked, Some(site)) if site == home => {
-            Next::Leave(format!("it is at {home}, and {}", t.because))
+            RollbackStep::GiveUp(format!("it is at {home}, and {}", view.reason))
         }
-        (TicketState::Handover, Some(site)) if site == home => Next::CallOff,
+        (TicketState::Handover, Some(site)) if site == home => RollbackStep::CancelMove,
         (TicketState::Handover, Some(site)) => {
-            Next::Wait(format!("a handover from {site} is under way"))
+            RollbackStep::Wait(format!("a handover from {site} is under way"))
         }
-        (TicketState::Held | TicketState::Hold | TicketState::Blocked, Some(site)) => match open {
-            Some("") => Next::MoveHome,
-            Some(why) => Next::Leave(format!("it is at {site}: {home} may not have it: {why}")),
-            None => Next::Leave(format!("it is at {site}: what stands against {home} is unknown")),
+        (TicketState::Held | TicketState::Hold | TicketState::Blocked, Some(site)) => {
+            match home_obstacle {
+                Some("") => RollbackStep::MoveHome,
+                Some(reason) => RollbackStep::GiveUp(format!(
+                    "it is at {site}: {home} is not eligible: {reason}"
+                )),
+                None => RollbackStep::GiveUp(format!(
+                    "it is at {site}: the eligibility of {home} is unknown"
+                )),
+            }
+        }
+        (TicketState::Free | TicketState::Blocked, None) => match home_obstacle {
+            Some("") => RollbackStep::GrantHome,
+            _ if view.grant_blockers.get(away).is_some_and(String::is_empty) => {
+                RollbackStep::GrantAway
+            }
+            Some(reason) => {
+                RollbackStep::Wait(format!("nobody holds it: {home} is not eligible: {reason}"))
+            }
+            None => RollbackStep::Wait("nobody holds it".to_owned()),
         },
-        (TicketState::Free | TicketState::Blocked, None) => match open {
-            Some("") => Next::GrantHome,
-            _ if t.sites.get(away).is_some_and(String::is_empty) => Next::GrantAway,
-            Some(why) => Next::Wait(format!("nobody holds it: {home} may not have it: {why}")),
-            None => Next::Wait("nobody holds it".to_owned()),
-        },
-        (state, _) => Next::Wait(format!("it is {state}: {}", t.because)),
+        (state, _) => RollbackStep::Wait(format!("it is {state}: {}", view.reason)),
     }
 }
 
 impl Rollback<'_> {
-    /// Brings it home, if that is safe.
-    pub(super) async fn go(&self) -> End {
-        let until = Instant::now() + self.deadline;
+    /// Polls and acts until the ticket is back at its home site, moving it is unsafe, or
+    /// `total_timeout` expires.
+    pub(super) async fn run(&self) -> RollbackOutcome {
+        let deadline = Instant::now() + self.total_timeout;
         let mut moved = false;
-        let mut why = "nothing was heard".to_owned();
-        let mut known = false;
-        let mut said = String::new();
-        let begun = Instant::now();
-        while Instant::now() < until {
-            let seen = self.look().await;
-            known = seen.is_ok();
-            match seen.map(|(t, socket)| (next(&t, &self.home, &self.away), socket)) {
-                Ok((Next::Done, _)) => return End::Home { moved },
-                Ok((Next::Leave(why), _)) => return End::Left(why),
-                Ok((Next::Wait(what), _)) => why = what,
-                Ok((Next::MoveHome | Next::GrantHome, socket))
-                    if !self.is_alive(socket, begun).await =>
+        let mut reason = "no member responded".to_owned();
+        let mut is_state_known = false;
+        let mut last_logged = String::new();
+        let started_at = Instant::now();
+        while Instant::now() < deadline {
+            let observation = self.read_ticket().await;
+            is_state_known = observation.is_ok();
+            match observation.map(|(view, socket)| {
+                (next_step(&view, &self.home_site, &self.target_site), socket)
+            }) {
+                Ok((RollbackStep::Done, _)) => return RollbackOutcome::AtHome { moved },
+                Ok((RollbackStep::GiveUp(reason), _)) => {
+                    return RollbackOutcome::NotRestored(reason);
+                }
+                Ok((RollbackStep::Wait(message), _)) => reason = message,
+                Ok((RollbackStep::MoveHome | RollbackStep::GrantHome, socket))
+                    if !self.is_home_alive(socket, started_at).await =>
                 {
-                    why = format!("waiting whether {} is alive", self.home);
+                    reason = format!("waiting for proof that {} is alive", self.home_site);
                 }
                 Ok((step, socket)) => {
-                    moved |= step != Next::CallOff;
-                    why = self.step(&step, socket, until).await;
+                    moved |= step != RollbackStep::CancelMove;
+                    reason = self.execute_step(&step, socket, deadline).await;
                 }
-                Err(e) => why = e.to_string(),
+                Err(e) => reason = e.to_string(),
             }
-            if !why.is_empty() && why != said {
-                self.timeline.say(Kind::Drill, format!("on the way back: {why}"));
-                said.clone_from(&why);
+            if !reason.is_empty() && reason != last_logged {
+                self.timeline.log(EventCategory::Drill, format!("rollback: {reason}"));
+                last_logged.clone_from(&reason);
             }
-            sleep(BACK_EVERY).await;
+            sleep(ROLLBACK_POLL_INTERVAL).await;
         }
-        if known { End::Left(why) } else { End::Unknown(why) }
+        if is_state_known {
+            RollbackOutcome::NotRestored(reason)
+        } else {
+            RollbackOutcome::Unknown(reason)
+        }
     }
 
-    /// As new as the ledger: an older answer could show a state that a command has changed.
-    async fn look(&self) -> Result<(TicketView, &Path), Unanswered> {
-        let mut why = Unanswered::Lost("no member was asked".to_owned());
+    /// Returns the view and socket of the first member that responds. The read is linearizable,
+    /// because a stale view could miss the previous command.
+    async fn read_ticket(&self) -> Result<(TicketView, &Path), QueryError> {
+        let mut last_error = QueryError::NoResponse("no member was asked".to_owned());
         for socket in &self.sockets {
-            match linear(socket, &self.ticket).await {
+            match read_ticket_linearizable(socket, &self.ticket).await {
                 Ok(view) => return Ok((view, socket)),
-                Err(e) => why = e,
+                Err(e) => last_error = e,
             }
         }
-        Err(why)
+        Err(last_error)
     }
 
-    /// Whether home answers, or has renewed its promises since the way back began: what was
-    /// promised before that has run out by now, so who may hold a ticket now has renewed.
-    async fn is_alive(&self, socket: &Path, begun: Instant) -> bool {
+    /// True if the home site responds and is quorate, or the worst-case takeover time has passed
+    /// since `started_at`. By then all earlier promises have expired, so a site that is still
+    /// eligible must have renewed them.
+    async fn is_home_alive(&self, socket: &Path, started_at: Instant) -> bool {
         if let Some(home) = &self.home_socket
-            && let Ok(s) = status(home, false, ASK).await
+            && let Ok(s) = fetch_status(home, false, QUERY_TIMEOUT).await
             && s.quorate
         {
             return true;
         }
-        let seen = status(socket, false, ASK).await;
-        seen.is_ok_and(|s| begun.elapsed() > Duration::from_millis(s.worst_takeover_ms))
+        let response = fetch_status(socket, false, QUERY_TIMEOUT).await;
+        response.is_ok_and(|s| started_at.elapsed() > Duration::from_millis(s.worst_takeover_ms))
     }
 
-    /// What stood against it; empty: nothing. The next look tells how it is.
-    async fn step(&self, step: &Next, socket: &Path, until: Instant) -> String {
-        let left = until.saturating_duration_since(Instant::now()).min(self.step);
-        let wait_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        let (name, to, note) = (self.ticket.clone(), self.home.clone(), self.note.clone());
-        let (question, what) = match step {
-            Next::CallOff => (Ask::CancelMove { name, note }, "the handover is called off"),
-            Next::GrantHome => (Ask::Grant { name, to, wait_ms }, "it is granted back"),
-            Next::GrantAway => {
-                let to = self.away.clone();
-                (Ask::Grant { name, to, wait_ms }, "it is granted to the other site again")
+    /// Returns the error message, or an empty string on success. The next poll reveals the effect.
+    async fn execute_step(&self, step: &RollbackStep, socket: &Path, deadline: Instant) -> String {
+        let timeout = deadline.saturating_duration_since(Instant::now()).min(self.step_timeout);
+        let wait_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let (name, to, note) = (self.ticket.clone(), self.home_site.clone(), self.note.clone());
+        let (request, message) = match step {
+            RollbackStep::CancelMove => {
+                (ControlOp::CancelMove { name, note }, "cancelling the handover")
             }
-            _ => (Ask::Move { name, to, note, wait_ms }, "it is moved back"),
+            RollbackStep::GrantHome => {
+                (ControlOp::Grant { name, to, wait_ms }, "granting the ticket back")
+            }
+            RollbackStep::GrantAway => {
+                let to = self.target_site.clone();
+                (
+                    ControlOp::Grant { name, to, wait_ms },
+                    "granting the ticket to the target site again",
+                )
+            }
+            _ => (ControlOp::Move { name, to, note, wait_ms }, "moving the ticket back"),
         };
-        self.timeline.say(Kind::Fault, what);
-        match ask(socket, question, left + STEP_GRACE).await {
+        self.timeline.log(EventCategory::Fault, message);
+        match call_daemon(socket, request, timeout + STEP_GRACE).await {
             Ok(_) => String::new(),
             Err(e) => e.to_string(),
         }
@@ -182,49 +210,52 @@ impl Rollback<'_> {
 mod tests {
     use super::*;
 
-    fn ticket(state: TicketState, site: Option<&str>, against_home: &str) -> TicketView {
-        let sites = [("paris", against_home), ("rome", "")];
+    fn ticket_view(state: TicketState, site: Option<&str>, home_obstacle: &str) -> TicketView {
+        let sites = [("paris", home_obstacle), ("rome", "")];
         TicketView {
             state,
             site: site.map(str::to_owned),
-            sites: sites.map(|(s, w)| (s.to_owned(), w.to_owned())).into(),
-            because: "of something".to_owned(),
+            grant_blockers: sites.map(|(s, w)| (s.to_owned(), w.to_owned())).into(),
+            reason: "of something".to_owned(),
             ..TicketView::default()
         }
     }
 
     #[test]
-    fn each_state_has_its_way_home_and_what_is_not_safe_is_left() {
-        let of = |state, site, against| next(&ticket(state, site, against), "paris", "rome");
-        assert_eq!(of(TicketState::Held, Some("paris"), ""), Next::Done);
-        assert_eq!(of(TicketState::Handover, Some("paris"), ""), Next::CallOff);
-        assert_eq!(of(TicketState::Held, Some("rome"), ""), Next::MoveHome);
+    fn next_step_returns_ticket_home_only_when_safe() {
+        let step_for =
+            |state, site, obstacle| next_step(&ticket_view(state, site, obstacle), "paris", "rome");
+        assert_eq!(step_for(TicketState::Held, Some("paris"), ""), RollbackStep::Done);
+        assert_eq!(step_for(TicketState::Handover, Some("paris"), ""), RollbackStep::CancelMove);
+        assert_eq!(step_for(TicketState::Held, Some("rome"), ""), RollbackStep::MoveHome);
         assert_eq!(
-            of(TicketState::Blocked, Some("rome"), ""),
-            Next::MoveHome,
+            step_for(TicketState::Blocked, Some("rome"), ""),
+            RollbackStep::MoveHome,
             "it did not start there"
         );
-        assert_eq!(of(TicketState::Free, None, ""), Next::GrantHome);
+        assert_eq!(step_for(TicketState::Free, None, ""), RollbackStep::GrantHome);
         for (state, site) in [
             (TicketState::Handover, "rome"),
             (TicketState::Suspect, "rome"),
             (TicketState::Stopping, "paris"),
         ] {
-            assert!(matches!(of(state, Some(site), ""), Next::Wait(_)), "{state}");
+            assert!(matches!(step_for(state, Some(site), ""), RollbackStep::Wait(_)), "{state}");
         }
-        assert!(matches!(of(TicketState::Unknown, None, ""), Next::Wait(_)));
+        assert!(matches!(step_for(TicketState::Unknown, None, ""), RollbackStep::Wait(_)));
         assert!(
-            matches!(of(TicketState::WaitingProof, None, ""), Next::Wait(_)),
+            matches!(step_for(TicketState::WaitingProof, None, ""), RollbackStep::Wait(_)),
             "no proof is invented"
         );
-        assert_eq!(of(TicketState::Free, None, "it has no session"), Next::GrantAway);
-        let Next::Leave(why) = of(TicketState::Held, Some("rome"), "lag 9 s") else {
+        assert_eq!(step_for(TicketState::Free, None, "it has no session"), RollbackStep::GrantAway);
+        let RollbackStep::GiveUp(reason) = step_for(TicketState::Held, Some("rome"), "lag 9 s")
+        else {
             panic!("forced")
         };
-        assert!(why.contains("lag 9 s"), "{why}");
-        let unknown = |state, site| TicketView { sites: [].into(), ..ticket(state, site, "") };
-        let of = |state, site| next(&unknown(state, site), "paris", "rome");
-        assert!(matches!(of(TicketState::Held, Some("rome")), Next::Leave(_)));
-        assert!(matches!(of(TicketState::Free, None), Next::Wait(_)));
+        assert!(reason.contains("lag 9 s"), "{reason}");
+        let unknown =
+            |state, site| TicketView { grant_blockers: [].into(), ..ticket_view(state, site, "") };
+        let step_for = |state, site| next_step(&unknown(state, site), "paris", "rome");
+        assert!(matches!(step_for(TicketState::Held, Some("rome")), RollbackStep::GiveUp(_)));
+        assert!(matches!(step_for(TicketState::Free, None), RollbackStep::Wait(_)));
     }
 }

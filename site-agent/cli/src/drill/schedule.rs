@@ -13,12 +13,11 @@ use jiff::{Timestamp, ToSpan as _, Zoned};
 use serde::Deserialize;
 use tierce_config::Span;
 
-use super::limits::{LOOK_AHEAD, RETRY, WINDOW};
+use super::limits::{DEFAULT_START_WINDOW, REFUSAL_RETRY_DELAY, SCHEDULE_HORIZON_DAYS};
 
-/// A day of the week.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Day {
+pub(super) enum DayOfWeek {
     Mon,
     Tue,
     Wed,
@@ -28,149 +27,156 @@ pub(super) enum Day {
     Sun,
 }
 
-impl Day {
-    fn is(self, day: Weekday) -> bool {
+impl DayOfWeek {
+    fn matches(self, day: Weekday) -> bool {
         self as i8 == day.to_monday_zero_offset()
     }
 }
 
-/// `[schedule]`: when it is due.
+/// The `[schedule]` table of a drill file.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(super) struct Schedule {
-    /// So long after the last run, in whole days.
-    pub(super) every: Span,
-    /// Not before this time of the day.
-    pub(super) at: Option<Time>,
-    /// It is not begun after this time; default: two hours after `at`.
-    pub(super) until: Option<Time>,
-    /// On these days only.
+    /// Counted from the last run, and rounded down to whole days.
+    #[serde(rename = "every")]
+    pub(super) interval: Span,
+    /// Defaults to midnight.
+    #[serde(rename = "at")]
+    pub(super) earliest_start: Option<Time>,
+    /// Defaults to two hours after `earliest_start`, or to the end of the day if that is unset.
+    #[serde(rename = "until")]
+    pub(super) latest_start: Option<Time>,
+    /// An empty list allows every day.
     #[serde(default)]
-    pub(super) weekdays: Vec<Day>,
-    /// Whose days and hours these are, "Europe/Paris"; default: this machine's.
+    pub(super) weekdays: Vec<DayOfWeek>,
+    /// An IANA name such as "Europe/Paris". Defaults to the system time zone.
     pub(super) time_zone: Option<String>,
 }
 
-/// `[[blocked]]`: days on which nothing is drilled. Both dates and weekdays: those weekdays between
-/// those dates.
+/// A `[[blocked]]` table: days on which no drill may run. With both dates and weekdays, only those
+/// weekdays between the dates are blocked.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub(super) struct Blocked {
-    /// First day.
-    pub(super) from: Option<Date>,
-    /// Last day.
-    pub(super) to: Option<Date>,
-    /// On these days.
+pub(super) struct BlockedPeriod {
+    #[serde(rename = "from")]
+    pub(super) first_day: Option<Date>,
+    /// Inclusive.
+    #[serde(rename = "to")]
+    pub(super) last_day: Option<Date>,
+    /// An empty list blocks every day of the period.
     #[serde(default)]
-    pub(super) weekdays: Vec<Day>,
-    /// What there is.
-    pub(super) why: String,
+    pub(super) weekdays: Vec<DayOfWeek>,
+    #[serde(rename = "why")]
+    pub(super) reason: String,
 }
 
-/// What was run before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Past {
-    /// The last run that was more than a refusal.
-    pub(super) done: Option<Timestamp>,
-    /// Since then it was refused: the day was not good.
-    pub(super) refused: Option<Timestamp>,
+pub(super) struct RunHistory {
+    /// Refused runs do not count.
+    pub(super) last_run_at: Option<Timestamp>,
+    /// Set only if the preflight has refused a run since `last_run_at`.
+    pub(super) last_refused_at: Option<Timestamp>,
 }
 
-/// The next run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Next {
-    /// When it may begin; none: not in sight.
-    pub(super) at: Option<Zoned>,
-    /// Why then.
-    pub(super) why: String,
+pub(super) struct NextRun {
+    /// `None` if no day within `LOOK_AHEAD` days is free.
+    pub(super) due_at: Option<Zoned>,
+    pub(super) reason: String,
 }
 
-impl Next {
-    /// Whether it may begin now.
+impl NextRun {
     pub(super) fn is_due(&self, now: &Zoned) -> bool {
-        self.at.as_ref().is_some_and(|at| at <= now)
+        self.due_at.as_ref().is_some_and(|at| at <= now)
     }
 }
 
 impl Schedule {
-    pub(super) fn days(&self) -> i64 {
-        i64::try_from(Duration::from(self.every).as_secs() / 86_400).unwrap_or(i64::MAX)
+    pub(super) fn interval_days(&self) -> i64 {
+        i64::try_from(Duration::from(self.interval).as_secs() / 86_400).unwrap_or(i64::MAX)
     }
 
-    /// The times of a day between which it may begin.
-    pub(super) fn window(&self) -> (Time, Time) {
-        let at = self.at.unwrap_or(Time::MIN);
-        let usual = || match self.at {
-            Some(at) => at.saturating_add(WINDOW),
+    /// The earliest and the latest start time, with defaults applied.
+    pub(super) fn start_window(&self) -> (Time, Time) {
+        let at = self.earliest_start.unwrap_or(Time::MIN);
+        let default_end = || match self.earliest_start {
+            Some(at) => at.saturating_add(DEFAULT_START_WINDOW),
             None => Time::MAX,
         };
-        (at, self.until.unwrap_or_else(usual))
+        (at, self.latest_start.unwrap_or_else(default_end))
     }
 }
 
-impl Blocked {
+impl BlockedPeriod {
     fn covers(&self, day: Date) -> bool {
-        self.from.is_none_or(|from| from <= day)
-            && self.to.is_none_or(|to| day <= to)
-            && (self.weekdays.is_empty() || self.weekdays.iter().any(|d| d.is(day.weekday())))
+        self.first_day.is_none_or(|from| from <= day)
+            && self.last_day.is_none_or(|to| day <= to)
+            && (self.weekdays.is_empty() || self.weekdays.iter().any(|d| d.matches(day.weekday())))
     }
 }
 
-/// The time zone of a schedule.
-pub(super) fn zone(schedule: Option<&Schedule>) -> Result<TimeZone, jiff::Error> {
+/// Falls back to the system time zone.
+pub(super) fn resolve_time_zone(schedule: Option<&Schedule>) -> Result<TimeZone, jiff::Error> {
     match schedule.and_then(|s| s.time_zone.as_deref()) {
         Some(name) => TimeZone::get(name),
         None => Ok(TimeZone::system()),
     }
 }
 
-/// Why nothing may be drilled from `begin` on for so long.
-pub(super) fn blocked<'a>(list: &'a [Blocked], begin: &Zoned, long: Duration) -> Option<&'a str> {
-    let first = begin.date();
-    let last = begin.checked_add(long).map_or(first, |end| end.date());
-    let found = list.iter().find(|b| b.covers(first) || b.covers(last));
-    found.map(|b| b.why.as_str())
+/// Returns the reason of the first period that covers the day on which the run would start or end.
+pub(super) fn blocked_reason<'a>(
+    periods: &'a [BlockedPeriod],
+    start: &Zoned,
+    duration: Duration,
+) -> Option<&'a str> {
+    let first = start.date();
+    let last = start.checked_add(duration).map_or(first, |end| end.date());
+    let found = periods.iter().find(|b| b.covers(first) || b.covers(last));
+    found.map(|b| b.reason.as_str())
 }
 
-/// When a drill that takes so `long` may begin, from `now` on.
-pub(super) fn next(
-    s: &Schedule,
-    list: &[Blocked],
-    past: Past,
-    long: Duration,
+/// Finds the earliest start at or after `now` that satisfies the interval, the retry delay, the
+/// start window and the blocked periods.
+pub(super) fn next_run(
+    schedule: &Schedule,
+    periods: &[BlockedPeriod],
+    history: RunHistory,
+    duration: Duration,
     now: &Zoned,
-) -> Next {
+) -> NextRun {
     let zone = now.time_zone();
     let day_of = |t: Timestamp| t.to_zoned(zone.clone()).date();
     let mut earliest = now.clone();
-    let mut why = match past.done {
+    let mut reasons = match history.last_run_at {
         None => vec!["it was never run".to_owned()],
         Some(done) => {
-            let due =
-                day_of(done).checked_add(s.days().days()).and_then(|d| d.to_zoned(zone.clone()));
+            let due = day_of(done)
+                .checked_add(schedule.interval_days().days())
+                .and_then(|d| d.to_zoned(zone.clone()));
             earliest = due.map_or(earliest.clone(), |due| due.max(earliest));
-            vec![format!("every {} days, last on {}", s.days(), day_of(done))]
+            vec![format!("every {} days, last on {}", schedule.interval_days(), day_of(done))]
         }
     };
-    if let Some(refused) = past.refused {
-        let again = refused.to_zoned(zone.clone()).saturating_add(RETRY);
-        earliest = earliest.max(again);
-        why.push(format!("the preflight refused it on {}", day_of(refused)));
+    if let Some(refused) = history.last_refused_at {
+        let retry_at = refused.to_zoned(zone.clone()).saturating_add(REFUSAL_RETRY_DELAY);
+        earliest = earliest.max(retry_at);
+        reasons.push(format!("the preflight refused it on {}", day_of(refused)));
     }
-    let (at, until) = s.window();
+    let (at, until) = schedule.start_window();
     let mut day = earliest.date();
-    for _ in 0..LOOK_AHEAD {
-        let moment = |time| day.to_datetime(time).to_zoned(zone.clone()).ok();
-        let wanted = s.weekdays.is_empty() || s.weekdays.iter().any(|d| d.is(day.weekday()));
-        if let (Some(from), Some(to), true) = (moment(at), moment(until), wanted) {
-            let begin = from.max(earliest.clone());
-            match blocked(list, &begin, long) {
-                _ if begin > to => {}
-                None => return Next { at: Some(begin), why: why.join("; ") },
+    for _ in 0..SCHEDULE_HORIZON_DAYS {
+        let on_day = |time| day.to_datetime(time).to_zoned(zone.clone()).ok();
+        let is_allowed_day = schedule.weekdays.is_empty()
+            || schedule.weekdays.iter().any(|d| d.matches(day.weekday()));
+        if let (Some(from), Some(to), true) = (on_day(at), on_day(until), is_allowed_day) {
+            let start = from.max(earliest.clone());
+            match blocked_reason(periods, &start, duration) {
+                _ if start > to => {}
+                None => return NextRun { due_at: Some(start), reason: reasons.join("; ") },
                 Some(reason) => {
                     let reason = format!("blocked: {reason}");
-                    if !why.contains(&reason) {
-                        why.push(reason);
+                    if !reasons.contains(&reason) {
+                        reasons.push(reason);
                     }
                 }
             }
@@ -178,8 +184,8 @@ pub(super) fn next(
         let Ok(tomorrow) = day.tomorrow() else { break };
         day = tomorrow;
     }
-    why.push("no day in sight is free".to_owned());
-    Next { at: None, why: why.join("; ") }
+    reasons.push("no day in the search range is free".to_owned());
+    NextRun { due_at: None, reason: reasons.join("; ") }
 }
 
 #[cfg(test)]
@@ -189,98 +195,111 @@ mod tests {
     /// A Tuesday.
     const NOW: &str = "2026-12-22T11:30:00+01:00[Europe/Paris]";
 
-    fn moment(text: &str) -> Zoned {
+    fn parse_zoned(text: &str) -> Zoned {
         text.parse().expect(text)
     }
 
-    fn schedule(text: &str) -> Schedule {
+    fn parse_schedule(text: &str) -> Schedule {
         toml::from_str(text).expect(text)
     }
 
-    fn block(text: &str) -> Vec<Blocked> {
+    fn parse_blocked(text: &str) -> Vec<BlockedPeriod> {
         vec![toml::from_str(text).expect(text)]
     }
 
-    /// The next run as "day hour", after one that was done so many days ago.
-    fn after(text: &str, list: &[Blocked], days: Option<i64>) -> (String, String) {
-        let now = moment(NOW);
-        let done = days.map(|d| (&now - d.days()).timestamp());
-        let past = Past { done, refused: None };
-        let next = next(&schedule(text), list, past, Duration::from_mins(5), &now);
-        let at = next.at.map_or("never".to_owned(), |at| at.strftime("%m-%d %H:%M").to_string());
-        (at, next.why)
+    /// Returns the next start as "MM-DD HH:MM", and its reason.
+    fn next_run_after(
+        text: &str,
+        periods: &[BlockedPeriod],
+        days_ago: Option<i64>,
+    ) -> (String, String) {
+        let now = parse_zoned(NOW);
+        let done = days_ago.map(|d| (&now - d.days()).timestamp());
+        let history = RunHistory { last_run_at: done, last_refused_at: None };
+        let next = next_run(&parse_schedule(text), periods, history, Duration::from_mins(5), &now);
+        let at =
+            next.due_at.map_or("never".to_owned(), |at| at.strftime("%m-%d %H:%M").to_string());
+        (at, next.reason)
     }
 
     const MONTHLY: &str = "every = '30d'\nat = '10:00'\nweekdays = ['tue', 'wed', 'thu']";
 
     #[test]
-    fn what_was_never_run_is_due_within_its_hours_and_else_on_the_next_day_that_fits() {
-        assert_eq!(after(MONTHLY, &[], None).0, "12-22 11:30", "until two hours after ten");
-        assert_eq!(after("every = '1d'\nat = '08:00'", &[], None).0, "12-23 08:00");
+    fn first_run_is_due_in_next_open_window() {
         assert_eq!(
-            after("every = '1d'\nat = '08:00'\nuntil = '12:00'", &[], None).0,
+            next_run_after(MONTHLY, &[], None).0,
+            "12-22 11:30",
+            "until two hours after ten"
+        );
+        assert_eq!(next_run_after("every = '1d'\nat = '08:00'", &[], None).0, "12-23 08:00");
+        assert_eq!(
+            next_run_after("every = '1d'\nat = '08:00'\nuntil = '12:00'", &[], None).0,
             "12-22 11:30"
         );
-        assert_eq!(after("every = '1d'\nat = '14:00'", &[], None).0, "12-22 14:00");
-        assert_eq!(after("every = '1d'", &[], None).0, "12-22 11:30");
+        assert_eq!(next_run_after("every = '1d'\nat = '14:00'", &[], None).0, "12-22 14:00");
+        assert_eq!(next_run_after("every = '1d'", &[], None).0, "12-22 11:30");
     }
 
     #[test]
-    fn the_next_run_is_so_many_days_after_the_last_at_the_same_hour() {
-        let (at, why) = after(MONTHLY, &[], Some(13));
+    fn next_run_follows_interval_and_keeps_start_time() {
+        let (at, reason) = next_run_after(MONTHLY, &[], Some(13));
         // 30 days after 9 December is a Friday: the next Tuesday.
         assert_eq!(at, "01-12 10:00");
-        assert!(why.contains("every 30 days, last on 2026-12-09"), "{why}");
-        assert_eq!(after("every = '1d'\nat = '10:00'", &[], Some(0)).0, "12-23 10:00");
-        assert_eq!(after(MONTHLY, &[], Some(300)).0, "12-22 11:30", "long overdue is due");
+        assert!(reason.contains("every 30 days, last on 2026-12-09"), "{reason}");
+        assert_eq!(next_run_after("every = '1d'\nat = '10:00'", &[], Some(0)).0, "12-23 10:00");
+        assert_eq!(next_run_after(MONTHLY, &[], Some(300)).0, "12-22 11:30", "long overdue is due");
     }
 
     #[test]
-    fn a_blocked_day_is_passed_over_and_its_reason_is_said() {
-        let freeze = block("from = '2026-12-20'\nto = '2027-01-06'\nwhy = 'Christmas trade'");
-        let (at, why) = after(MONTHLY, &freeze, None);
+    fn blocked_days_are_skipped_with_reason() {
+        let freeze =
+            parse_blocked("from = '2026-12-20'\nto = '2027-01-06'\nwhy = 'Christmas trade'");
+        let (at, reason) = next_run_after(MONTHLY, &freeze, None);
         assert_eq!(at, "01-07 10:00");
-        assert_eq!(why, "it was never run; blocked: Christmas trade");
-        let tuesdays = block("weekdays = ['tue']\nwhy = 'backup'");
-        assert_eq!(after(MONTHLY, &tuesdays, None).0, "12-23 10:00");
-        // Both: Tuesdays of that week only.
-        let both = block("from = '2026-12-28'\nweekdays = ['tue']\nwhy = 'x'");
-        assert_eq!(after(MONTHLY, &both, None).0, "12-22 11:30");
-        let all = block("from = '2026-01-01'\nwhy = 'for ever'");
-        let (at, why) = after(MONTHLY, &all, None);
-        assert!(at == "never" && why.contains("for ever") && why.contains("no day"), "{why}");
+        assert_eq!(reason, "it was never run; blocked: Christmas trade");
+        let tuesdays = parse_blocked("weekdays = ['tue']\nwhy = 'backup'");
+        assert_eq!(next_run_after(MONTHLY, &tuesdays, None).0, "12-23 10:00");
+        // With dates and weekdays, only the Tuesdays within the dates are blocked.
+        let both = parse_blocked("from = '2026-12-28'\nweekdays = ['tue']\nwhy = 'x'");
+        assert_eq!(next_run_after(MONTHLY, &both, None).0, "12-22 11:30");
+        let all = parse_blocked("from = '2026-01-01'\nwhy = 'for ever'");
+        let (at, reason) = next_run_after(MONTHLY, &all, None);
+        assert!(
+            at == "never" && reason.contains("for ever") && reason.contains("no day"),
+            "{reason}"
+        );
     }
 
     #[test]
-    fn a_drill_that_would_end_in_a_blocked_day_does_not_begin_before_it() {
-        let list = block("from = '2026-12-23'\nto = '2026-12-23'\nwhy = 'x'");
-        let late = moment("2026-12-22T23:50:00+01:00[Europe/Paris]");
-        assert_eq!(blocked(&list, &late, Duration::from_mins(5)), None);
-        assert_eq!(blocked(&list, &late, Duration::from_mins(15)), Some("x"));
+    fn run_ending_on_blocked_day_is_blocked() {
+        let periods = parse_blocked("from = '2026-12-23'\nto = '2026-12-23'\nwhy = 'x'");
+        let late = parse_zoned("2026-12-22T23:50:00+01:00[Europe/Paris]");
+        assert_eq!(blocked_reason(&periods, &late, Duration::from_mins(5)), None);
+        assert_eq!(blocked_reason(&periods, &late, Duration::from_mins(15)), Some("x"));
     }
 
     #[test]
-    fn a_refused_drill_is_tried_again_an_hour_later_within_its_hours() {
-        let now = moment(NOW);
-        let long = Duration::from_mins(5);
-        let tried = |minutes: i64| {
+    fn refused_drill_retries_after_an_hour_within_window() {
+        let now = parse_zoned(NOW);
+        let duration = Duration::from_mins(5);
+        let next_after_refusal = |minutes: i64| {
             let refused = Some((&now - minutes.minutes()).timestamp());
-            let past = Past { done: None, refused };
-            next(&schedule(MONTHLY), &[], past, long, &now)
+            let history = RunHistory { last_run_at: None, last_refused_at: refused };
+            next_run(&parse_schedule(MONTHLY), &[], history, duration, &now)
         };
-        assert!(tried(61).is_due(&now));
-        let soon = tried(10);
-        assert!(!soon.is_due(&now) && soon.why.contains("refused"), "{soon:?}");
-        // An hour later it is past noon: the next day.
-        assert_eq!(soon.at.unwrap().to_string(), "2026-12-23T10:00:00+01:00[Europe/Paris]");
+        assert!(next_after_refusal(61).is_due(&now));
+        let soon = next_after_refusal(10);
+        assert!(!soon.is_due(&now) && soon.reason.contains("refused"), "{soon:?}");
+        // The retry would fall after the window closes at noon, so it moves to the next day.
+        assert_eq!(soon.due_at.unwrap().to_string(), "2026-12-23T10:00:00+01:00[Europe/Paris]");
     }
 
     #[test]
-    fn an_hour_that_the_clocks_leave_out_is_no_reason_to_leave_the_day_out() {
+    fn start_time_in_dst_gap_runs_later_same_day() {
         // 02:30 on 28 March 2027 does not exist in Paris.
-        let now = moment("2027-03-28T00:10:00+01:00[Europe/Paris]");
-        let s = schedule("every = '1d'\nat = '02:30'");
-        let next = next(&s, &[], Past::default(), Duration::ZERO, &now);
-        assert_eq!(next.at.unwrap().to_string(), "2027-03-28T03:30:00+02:00[Europe/Paris]");
+        let now = parse_zoned("2027-03-28T00:10:00+01:00[Europe/Paris]");
+        let s = parse_schedule("every = '1d'\nat = '02:30'");
+        let next = next_run(&s, &[], RunHistory::default(), Duration::ZERO, &now);
+        assert_eq!(next.due_at.unwrap().to_string(), "2027-03-28T03:30:00+02:00[Europe/Paris]");
     }
 }

@@ -7,165 +7,176 @@ use std::time::Duration;
 
 use serde_json::json;
 use tierce_api::check::Check;
-use tierce_api::control::{Ask, PlanView};
+use tierce_api::control::{ControlOp, PlanView};
 use tierce_api::query::GetTicket;
 use tierce_remedy::{Tierce, remedy};
 use tierce_sys::clock::unix_time;
 
-use super::file::Drill;
-use super::level::Level;
-use super::preflight::{self, Scene, Seen};
-use super::reports::{claim, taken};
-use super::switchover::{Ended, Switchover};
-use super::{Way, finish, wrote};
-use crate::Ctx;
-use crate::approve;
+use super::level::DrillLevel;
+use super::preflight::{self, MemberObservation, PreflightContext};
+use super::reports::{already_running_error, try_lock_dir};
+use super::spec::DrillSpec;
+use super::switchover::{DrillOutcome, Switchover};
+use super::{OutputOptions, print_report, save_report};
+use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
-use crate::evidence::phase::{Prediction, known_start, usual_outage};
-use crate::evidence::report::{DRILL, Report, Scope, Verdict};
+use crate::confirm;
+use crate::evidence::phase::{OutagePrediction, known_start_duration, typical_outage};
+use crate::evidence::report::{DRILL_REPORT_KIND, DrillScope, Report, Verdict};
 use crate::evidence::text;
-use crate::evidence::timeline::{Kind, Show, Timeline};
+use crate::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
 use crate::failure::Failure;
-use crate::format::span;
+use crate::format::format_duration;
 use crate::local;
 
-// ----- looking -------------------------------------------------------------------------------
-
-/// Asks everybody once.
-fn look(ctx: &Ctx, drill: &Drill) -> Result<Scene, Failure> {
+/// Queries the local member and each observer once, and fetches the plan of the move.
+fn observe_cluster(ctx: &CliContext, drill: &DrillSpec) -> Result<PreflightContext, Failure> {
     let first = local::client(ctx);
-    let seen = ask_member(&first, drill.ticket())?;
-    let linear = first.status(true).err().map(|e| e.view.error.clone());
-    let mut scene = Scene {
-        seen: vec![seen],
-        blind: Vec::new(),
-        linear,
-        to: drill.to.clone(),
+    let observation = query_member(&first, drill.ticket())?;
+    let read_error = first.fetch_status(true).err().map(|e| e.view.error.clone());
+    let mut cluster = PreflightContext {
+        observations: vec![observation],
+        unreachable_observers: Vec::new(),
+        linearizable_read_error: read_error,
+        target_site: drill.target_site.clone(),
         plan: None,
-        canary: drill.level == Level::Canary,
+        requires_canary: drill.level == DrillLevel::Canary,
     };
     for socket in drill.observers.iter().filter(|s| *s != first.socket()) {
-        match ask_member(&first.at(socket.clone()), drill.ticket()) {
-            Ok(seen) => scene.seen.push(seen),
-            Err(e) => scene.blind.push((socket.clone(), e.view.error.clone())),
+        match query_member(&first.with_socket(socket.clone()), drill.ticket()) {
+            Ok(observation) => cluster.observations.push(observation),
+            Err(e) => cluster.unreachable_observers.push((socket.clone(), e.view.error.clone())),
         }
     }
-    if scene.to.is_none() && scene.holder().is_some() {
-        scene.to = scene.successor();
+    if cluster.target_site.is_none() && cluster.holder().is_some() {
+        cluster.target_site = cluster.preferred_successor();
     }
-    if let (Some(to), Some(from)) = (scene.to.clone(), scene.holder()) {
-        let client = first.at(scene.best_socket(from).to_owned());
-        // A refusal of the question itself (no such site) is the preflight's to say.
-        scene.plan = approve::plan(&client, drill.ticket(), Some(&to)).ok();
+    if let (Some(to), Some(from)) = (cluster.target_site.clone(), cluster.holder()) {
+        let client = first.with_socket(cluster.socket_for_plan(from).to_owned());
+        // The preflight reports a rejected request, such as one for an unknown site.
+        cluster.plan = confirm::fetch_plan(&client, drill.ticket(), Some(&to)).ok();
     }
-    Ok(scene)
+    Ok(cluster)
 }
 
-pub(super) fn ask_member(client: &Client, ticket: &str) -> Result<Seen, Failure> {
-    let status = client.status_of_site()?;
-    let ticket = client.look(GetTicket { name: ticket.to_owned() })?;
-    Ok(Seen { socket: client.socket().to_owned(), status, ticket })
+pub(super) fn query_member(client: &Client, ticket: &str) -> Result<MemberObservation, Failure> {
+    let status = client.fetch_site_status()?;
+    let ticket = client.query(GetTicket { name: ticket.to_owned() })?;
+    Ok(MemberObservation { socket: client.socket().to_owned(), status, ticket })
 }
 
-/// The outage of a move with its reasons. Where the start is unknown, the last one at the other
-/// site stands in; `grain`: how late it is seen.
-pub(super) fn predict(plan: &PlanView, stand_in: Option<u64>, grain: Duration) -> Prediction {
+/// `fallback_start_ms` is the last start time at the other site, used if the plan has none for the
+/// target. `resolution` is the longest delay that polling adds.
+pub(super) fn predict_outage(
+    plan: &PlanView,
+    fallback_start_ms: Option<u64>,
+    resolution: Duration,
+) -> OutagePrediction {
     let mut outage = Duration::from_millis(plan.outage_ms);
-    let looks = grain.as_millis();
-    let start = stand_in.map_or(Duration::ZERO, Duration::from_millis);
-    let usual = usual_outage(plan, start) + grain / 2;
-    let base = format!("the plan's outage {} ms and two looks ({looks} ms)", plan.outage_ms);
-    let why = match (known_start(plan), stand_in) {
+    let resolution_ms = resolution.as_millis();
+    let start = fallback_start_ms.map_or(Duration::ZERO, Duration::from_millis);
+    let usual = typical_outage(plan, start) + resolution / 2;
+    let base =
+        format!("the plan's outage {} ms and two polls ({resolution_ms} ms)", plan.outage_ms);
+    let reason = match (known_start_duration(plan), fallback_start_ms) {
         (Some(_), _) => base,
         (None, Some(ms)) => {
             outage += Duration::from_millis(ms);
-            format!("{base}; a start {ms} ms, as at the other site: none was told here")
+            format!(
+                "{base}; plus {ms} ms to start, as at the other site (not measured at the target)"
+            )
         }
-        (None, None) => format!("{base}; the start is unknown and not in it"),
+        (None, None) => format!("{base}; the start time is unknown and not included"),
     };
-    Prediction { usual, most: outage + grain, why }
+    OutagePrediction { typical: usual, max: outage + resolution, basis: reason }
 }
 
-// ----- commands ------------------------------------------------------------------------------
-
-/// `tierce drill run --check`: whether it could be begun now.
-pub(super) fn check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
-    let scene = look(ctx, drill)?;
-    let checks = preflight::checks(&scene);
-    let (ticket, passed) = (drill.ticket(), preflight::passed(&checks));
-    if ctx.out.is_json() {
-        let (from, to) = (scene.holder(), &scene.to);
-        let outage = scene.plan.as_ref().map(|p| p.outage_ms);
-        ctx.out.json(&json!({
+/// Implements `tierce drill run --check`, which changes nothing.
+pub(super) fn run_preflight(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
+    let cluster = observe_cluster(ctx, drill)?;
+    let checks = preflight::run_checks(&cluster);
+    let (ticket, passed) = (drill.ticket(), preflight::all_passed(&checks));
+    if ctx.out.is_machine_readable() {
+        let (from, to) = (cluster.holder(), &cluster.target_site);
+        let outage = cluster.plan.as_ref().map(|p| p.outage_ms);
+        ctx.out.print_serialized(&json!({
             "ticket": ticket, "from": from, "to": to, "passed": passed, "checks": checks,
             "predicted_outage_ms": outage,
         }))?;
     } else {
-        let (mut out, title) = (String::new(), format!("{} of {ticket}", drill.level.word()));
-        text::checks(&mut out, &title, &checks, ctx.out.colour());
-        ctx.out.text(&out)?;
+        let (mut out, title) = (String::new(), format!("{} of {ticket}", drill.level.as_str()));
+        text::write_checks(&mut out, &title, &checks, ctx.out.uses_colour());
+        ctx.out.print(&out)?;
     }
     if passed {
         return Ok(Exit::Ok);
     }
-    let failure = refusal(drill, &checks);
-    failure.tell();
-    Ok(Exit::Unwell(failure.view.code))
+    let failure = preflight_error(drill, &checks);
+    failure.print_to_stderr();
+    Ok(Exit::Unhealthy(failure.view.exit_code))
 }
 
-pub(super) fn refusal(drill: &Drill, checks: &[Check]) -> Failure {
-    let (level, ticket) = (drill.level.word(), drill.ticket());
+pub(super) fn preflight_error(drill: &DrillSpec, checks: &[Check]) -> Failure {
+    let (level, ticket) = (drill.level.as_str(), drill.ticket());
     let failed = || checks.iter().filter(|check| !check.passed());
-    let bad: Vec<_> = failed().map(|check| format!("{}: {}", check.name, check.text())).collect();
+    let failures: Vec<_> =
+        failed().map(|check| format!("{}: {}", check.name, check.text())).collect();
     // Later checks often fail as a consequence of the first.
     let next = failed().next().map(Check::remedy).cloned().unwrap_or_default();
     Failure::new(
-        codes::NOT_NOW,
-        format!("the drill is refused: {}", bad.join("; ")),
+        codes::INVALID_STATE,
+        format!("the drill is refused: {}", failures.join("; ")),
         "nothing was moved and nothing was changed",
         remedy!("{}; {}", Tierce::DrillCheckTicket(&level, &ticket), Tierce::Status),
         next,
     )
 }
 
-/// Runs it.
-pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
+pub(super) fn run(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+    options: &OutputOptions,
+) -> Result<Exit, Failure> {
     let client = local::client(ctx);
-    let folder = client.socket().parent().unwrap_or(Path::new("."));
-    // Two conductors would take each other's moves for faults. Where there is no such folder there
-    // is no daemon either, which the question to it says better.
-    let alone = claim(folder);
-    if let Ok(None) = alone {
-        return Err(taken());
+    let dir = client.socket().parent().unwrap_or(Path::new("."));
+    // Two concurrent drills would mistake each other's moves for faults. Lock errors are ignored:
+    // without the directory there is no daemon, and the query below reports that better.
+    let lock = try_lock_dir(dir);
+    if let Ok(None) = lock {
+        return Err(already_running_error());
     }
-    let scene = look(ctx, drill)?;
-    check_sites(&scene, drill)?;
-    let show = if ctx.out.is_json() { Show::Aside } else { Show::Text };
+    let cluster = observe_cluster(ctx, drill)?;
+    validate_probe_sites(&cluster, drill)?;
+    let show =
+        if ctx.out.is_machine_readable() { TimelineOutput::Stderr } else { TimelineOutput::Text };
     let timeline = Timeline::new(show);
-    let mut report = begin(&scene, drill);
-    // Made in advance: afterwards is no time to find that it cannot be written.
-    wrote(&report, way.report.as_deref())?;
+    let mut report = create_report(&cluster, drill);
+    // Written now, so that an unwritable path fails before anything moves.
+    save_report(&report, options.report_dir.as_deref())?;
     if let Some(scope) = &report.scope {
-        timeline.say(Kind::Drill, &scope.hypothesis);
+        timeline.log(EventCategory::Drill, &scope.hypothesis);
     }
-    report.preflight = preflight::checks(&scene);
-    say(&report.preflight, &timeline);
-    let (Some(home), Some(to), true) =
-        (scene.holder().map(str::to_owned), scene.to.clone(), preflight::passed(&report.preflight))
-    else {
-        return refuse(ctx, drill, way, report, &timeline);
+    report.preflight = preflight::run_checks(&cluster);
+    log_checks(&report.preflight, &timeline);
+    let (Some(home), Some(to), true) = (
+        cluster.holder().map(str::to_owned),
+        cluster.target_site.clone(),
+        preflight::all_passed(&report.preflight),
+    ) else {
+        return finish_refused(ctx, drill, options, report, &timeline);
     };
-    if drill.level.moves() {
-        let what = report.scope.as_ref().map_or("", |s| s.hypothesis.as_str());
-        approve::ordinary(ctx, &format!("{what}. Do it?"))?;
+    if drill.level.moves_ticket() {
+        let hypothesis = report.scope.as_ref().map_or("", |s| s.hypothesis.as_str());
+        confirm::confirm_change(ctx, &format!("{hypothesis}. Proceed?"))?;
     }
-    // What is read if the conductor is killed: a drill that was begun and has no end.
+    // This version of the report remains if the process is killed during the drill.
     report.verdict = Verdict::Aborted;
-    "aborted: it was begun, and its conductor ended without a word".clone_into(&mut report.summary);
-    wrote(&report, way.report.as_deref())?;
-    let ended = Switchover::run(drill, &scene, &home, &to, &mut report, &timeline);
-    let ended = ended.map_err(|e| {
+    "aborted: the drill started, but its process exited without a result"
+        .clone_into(&mut report.summary);
+    save_report(&report, options.report_dir.as_deref())?;
+    let outcome = Switchover::run(drill, &cluster, &home, &to, &mut report, &timeline);
+    let outcome = outcome.map_err(|e| {
         Failure::new(
             codes::ERROR,
             format!("the drill could not be set up: {e}"),
@@ -174,42 +185,46 @@ pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> 
             remedy!("try again"),
         )
     })?;
-    if ended == Ended::Refused {
-        return refuse(ctx, drill, way, report, &timeline);
+    if outcome == DrillOutcome::Refused {
+        return finish_refused(ctx, drill, options, report, &timeline);
     }
-    drill.aim().judge(&mut report);
-    if report.passed() && drill.level.moves() {
-        note(ctx, drill.ticket(), home, &timeline);
+    drill.expectations().apply_to(&mut report);
+    if report.passed() && drill.level.moves_ticket() {
+        record_drill_time(ctx, drill.ticket(), home, &timeline);
     }
-    report.close(&timeline);
-    wrote(&report, way.report.as_deref())?;
-    finish(ctx, &report, way.report.as_deref())?;
-    Ok(match ended {
-        Ended::Passed if report.passed() => Exit::Ok,
-        Ended::Code(code) => Exit::Unwell(code),
-        _ => Exit::Unwell(codes::ERROR),
+    report.record_end(&timeline);
+    save_report(&report, options.report_dir.as_deref())?;
+    print_report(ctx, &report, options.report_dir.as_deref())?;
+    Ok(match outcome {
+        DrillOutcome::Passed if report.passed() => Exit::Ok,
+        DrillOutcome::Aborted(code) => Exit::Unhealthy(code),
+        _ => Exit::Unhealthy(codes::ERROR),
     })
 }
 
-/// Tells the cluster when the ticket was last drilled: its metrics say when the next drill is due.
-fn note(ctx: &Ctx, ticket: &str, home: String, timeline: &Timeline) {
+/// The cluster's metrics use this time to show when the next drill is due.
+fn record_drill_time(ctx: &CliContext, ticket: &str, home: String, timeline: &Timeline) {
     let now = unix_time().as_secs();
-    let ask = Ask::RecordDrill { name: ticket.to_owned(), site: home, at: now };
-    if let Err(e) = local::client(ctx).change(ask, Duration::ZERO) {
-        let why = &e.view.error;
-        timeline.say(Kind::Drill, format!("the date of this drill was not noted: {why}"));
+    let request = ControlOp::RecordDrill { name: ticket.to_owned(), site: home, at: now };
+    if let Err(e) = local::client(ctx).request_change(request, Duration::ZERO) {
+        let reason = &e.view.error;
+        timeline.log(
+            EventCategory::Drill,
+            format!("the date of this drill was not recorded: {reason}"),
+        );
     }
 }
 
-/// A probe for a site that does not exist would never be an overlap.
-fn check_sites(scene: &Scene, drill: &Drill) -> Result<(), Failure> {
-    let sites = scene.sites();
-    let odd = drill.probes.iter().filter_map(|p| p.site.as_ref()).find(|s| !sites.contains(s));
-    match odd {
+/// Rejects probes of unknown sites, because they could never detect an overlap.
+fn validate_probe_sites(cluster: &PreflightContext, drill: &DrillSpec) -> Result<(), Failure> {
+    let sites = cluster.site_names();
+    let unknown_site =
+        drill.probes.iter().filter_map(|p| p.site.as_ref()).find(|s| !sites.contains(s));
+    match unknown_site {
         None => Ok(()),
         Some(site) => Err(Failure::new(
-            codes::NO_SUCH,
-            format!("there is no site {site} that a probe could speak for"),
+            codes::NOT_FOUND,
+            format!("there is no site {site} to probe"),
             "nothing was done",
             Tierce::Sites,
             remedy!("the sites are: {}", sites.join(", ")),
@@ -217,93 +232,99 @@ fn check_sites(scene: &Scene, drill: &Drill) -> Result<(), Failure> {
     }
 }
 
-fn begin(scene: &Scene, drill: &Drill) -> Report {
-    let mut report = Report::begin(DRILL, drill.level.word(), drill.level.number());
-    let first = &scene.first().status;
+fn create_report(cluster: &PreflightContext, drill: &DrillSpec) -> Report {
+    let mut report = Report::new(DRILL_REPORT_KIND, drill.level.as_str(), drill.level.number());
+    let first = &cluster.main_observation().status;
     let ticket = drill.ticket().to_owned();
-    let (from, to) = (scene.holder().unwrap_or("nobody"), scene.to.as_deref().unwrap_or("nobody"));
-    let outage = scene.plan.as_ref().map(|plan| {
-        let stand_in = scene.first().ticket.starts.get(from).and_then(|s| s.took_ms);
-        predict(plan, stand_in, drill.grain()).most
+    let (from, to) =
+        (cluster.holder().unwrap_or("nobody"), cluster.target_site.as_deref().unwrap_or("nobody"));
+    let outage = cluster.plan.as_ref().map(|plan| {
+        let fallback_start_ms =
+            cluster.main_observation().ticket.starts.get(from).and_then(|s| s.took_ms);
+        predict_outage(plan, fallback_start_ms, drill.measurement_resolution()).max
     });
     let (predicted, allowed) = match outage {
-        Some(d) => (span(d), span(d + drill.allowance())),
+        Some(d) => (format_duration(d), format_duration(d + drill.allowance())),
         None => ("unknown".to_owned(), "unknown".to_owned()),
     };
-    let hold = span(drill.hold());
-    let hypothesis = if drill.level.moves() {
+    let hold = format_duration(drill.hold_duration());
+    let hypothesis = if drill.level.moves_ticket() {
         format!(
             "hypothesis: ticket {ticket} goes from {from} to {to}, stays there for {hold} and \
-             comes back; its service is away for {predicted} (allowed: {allowed}) each time and \
+             comes back; its service is down for {predicted} (allowed: {allowed}) each time and \
              never runs twice"
         )
     } else {
         format!(
-            "hypothesis: ticket {ticket} could go from {from} to {to} now, with its service away \
+            "hypothesis: ticket {ticket} could go from {from} to {to} now, with its service down \
              for {predicted}; it is not moved, and serves from {from} without a break for {hold}"
         )
     };
-    report.scope = Some(Scope { ticket, from: from.to_owned(), to: to.to_owned(), hypothesis });
-    report.sites = scene.sites();
-    report.digest = Some(first.digest.clone());
+    report.scope =
+        Some(DrillScope { ticket, from: from.to_owned(), to: to.to_owned(), hypothesis });
+    report.sites = cluster.site_names();
+    report.config_digest = Some(first.config_digest.clone());
     report.timing = first.timing.iter().map(|(k, v)| (k.clone(), v.clone().into())).collect();
-    for seen in &scene.seen {
-        let name = format!("agent at {}", seen.status.member);
-        report.versions.insert(name, seen.status.version.clone());
+    for observation in &cluster.observations {
+        let name = format!("agent at {}", observation.status.member);
+        report.versions.insert(name, observation.status.version.clone());
     }
     report.verdict = Verdict::Refused;
-    "refused: not begun yet".clone_into(&mut report.summary);
-    report.again = Tierce::DrillRunTo(&drill.level.word(), &drill.ticket(), &to).into();
-    let aim = drill.aim();
+    "refused: not started yet".clone_into(&mut report.summary);
+    report.rerun_command = Tierce::DrillRunTo(&drill.level.as_str(), &drill.ticket(), &to).into();
+    let aim = drill.expectations();
     (report.name, report.aim) = (aim.name, aim.hypothesis);
     report
 }
 
-pub(super) fn say(checks: &[Check], timeline: &Timeline) {
+pub(super) fn log_checks(checks: &[Check], timeline: &Timeline) {
     for c in checks {
         let mark = if c.passed() { "ok" } else { "FAILED" };
-        timeline.say(Kind::Check, format!("{mark}: {}: {}", c.name, c.outcome));
+        timeline.log(EventCategory::Check, format!("{mark}: {}: {}", c.name, c.outcome));
     }
 }
 
-/// Nothing was touched. The report says so too.
-pub(super) fn refuse(
-    ctx: &Ctx,
-    drill: &Drill,
-    way: &Way,
+/// Writes the report with the verdict `Refused`, and prints the preflight error.
+pub(super) fn finish_refused(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+    options: &OutputOptions,
     mut report: Report,
     timeline: &Timeline,
 ) -> Result<Exit, Failure> {
-    let failure = refusal(drill, &report.preflight);
+    let failure = preflight_error(drill, &report.preflight);
     report.verdict = Verdict::Refused;
-    report.summary = format!("{}; next: {}", failure.view.error, failure.view.safer);
-    report.close(timeline);
-    wrote(&report, way.report.as_deref())?;
-    if ctx.out.is_json() {
-        ctx.out.json(&report)?;
+    report.summary = format!("{}; next: {}", failure.view.error, failure.view.safer_alternative);
+    report.record_end(timeline);
+    save_report(&report, options.report_dir.as_deref())?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&report)?;
     }
-    failure.tell();
-    Ok(Exit::Unwell(failure.view.code))
+    failure.print_to_stderr();
+    Ok(Exit::Unhealthy(failure.view.exit_code))
 }
 
 #[cfg(test)]
 mod tests {
-    use tierce_api::control::{PlanStep, StepKind};
+    use tierce_api::control::{PlanStep, PlanStepKind};
 
     use super::*;
 
     #[test]
-    fn a_start_that_is_unknown_is_stood_in_for_or_said_to_be_missing() {
-        let grain = Duration::from_millis(40);
+    fn unknown_start_time_uses_fallback_or_is_reported_missing() {
+        let resolution = Duration::from_millis(40);
         let step = |kind| PlanStep { kind, predicted_ms: 20, ..PlanStep::default() };
         let plan =
             |kind| PlanView { outage_ms: 50, steps: vec![step(kind)], ..PlanView::default() };
-        let known = predict(&plan(StepKind::KnownStart), Some(9), grain);
+        let known = predict_outage(&plan(PlanStepKind::KnownStart), Some(9), resolution);
         let ms = Duration::from_millis;
-        assert_eq!((known.usual, known.most), (ms(70), ms(90)));
-        let unknown = plan(StepKind::UnknownStart);
-        let like = predict(&unknown, Some(9), grain);
-        assert!(like.most == ms(99) && like.why.contains("as at the other site"), "{like:?}");
-        assert!(predict(&unknown, None, grain).why.contains("not in it"));
+        assert_eq!((known.typical, known.max), (ms(70), ms(90)));
+        let unknown = plan(PlanStepKind::UnknownStart);
+        let estimated = predict_outage(&unknown, Some(9), resolution);
+        assert!(
+            estimated.max == ms(99) && estimated.basis.contains("as at the other site"),
+            "{estimated:?}"
+        );
+        assert!(predict_outage(&unknown, None, resolution).basis.contains("not included"));
     }
 }

@@ -1,4 +1,5 @@
-//! Numbered writes to the real service, by the operator's own two commands. They measure the RPO.
+//! Measures the RPO with numbered writes to the real service, using the operator's write and read
+//! commands.
 //!
 //! The numbers begin with the time in milliseconds, and at most one is used per millisecond. So the
 //! rows of an earlier drill cannot hide a loss.
@@ -14,17 +15,18 @@ use tierce_sys::process::Runner;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::limits::{GUARD_EVERY, READ_WAIT, SEEN, WRITE_WAIT};
-use crate::evidence::clock::At;
-use crate::evidence::writes::{Audit, Writes};
-use crate::format::span;
+use super::limits::{
+    ABORT_CHECK_INTERVAL, READ_COMMAND_TIMEOUT, START_REPORT_TIMEOUT, WRITE_COMMAND_TIMEOUT,
+};
+use crate::evidence::clock::MonotonicTime;
+use crate::evidence::writes::{WriteAudit, WriteStats};
+use crate::format::format_duration;
 
-/// Why the operator's command to write or to read has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
     #[error(transparent)]
     Io(std::io::Error),
-    #[error("it was still running after {}", span(*.0))]
+    #[error("it was still running after {}", format_duration(*.0))]
     Timeout(Duration),
     #[error("{last_line:.200} ({status})")]
     Failed { last_line: String, status: ExitStatus },
@@ -32,7 +34,6 @@ pub(super) enum CommandError {
     NotANumber(String),
 }
 
-/// Why the writes of a phase could not be counted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriterError {
     #[error("write: {0}")]
@@ -44,21 +45,21 @@ pub(super) enum WriterError {
 }
 
 #[derive(Default)]
-struct Written {
-    acknowledged: Vec<(u64, At)>,
+struct WriteLog {
+    acknowledged: Vec<(u64, MonotonicTime)>,
     last_error: Option<CommandError>,
 }
 
-fn lock(written: &Mutex<Written>) -> MutexGuard<'_, Written> {
-    written.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(log: &Mutex<WriteLog>) -> MutexGuard<'_, WriteLog> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes until it is dropped.
+/// Runs the write command in a background task until dropped.
 pub(super) struct Writer {
-    read: String,
-    first: u64,
-    written: Arc<Mutex<Written>>,
-    audit: Audit,
+    read_command: String,
+    first_number: u64,
+    log: Arc<Mutex<WriteLog>>,
+    audit: WriteAudit,
     task: JoinHandle<()>,
 }
 
@@ -69,57 +70,73 @@ impl Drop for Writer {
 }
 
 impl Writer {
-    /// Runs one `write` at a time, with a pause of `every` between them.
-    pub(super) fn start(write: &str, read: &str, every: Duration) -> Self {
+    /// Writes never overlap: `interval` is the pause after each one.
+    pub(super) fn start(write: &str, read: &str, interval: Duration) -> Self {
         let first = unix_time().as_millis();
-        let (first, written) = (first as u64, Arc::<Mutex<Written>>::default());
-        let (write, notes) = (write.to_owned(), written.clone());
+        let (first, log) = (first as u64, Arc::<Mutex<WriteLog>>::default());
+        let (write, task_log) = (write.to_owned(), log.clone());
         let task = tokio::spawn(async move {
             for n in first.. {
-                match shell(&write, ("TIERCE_NUMBER", n), WRITE_WAIT).await {
-                    Ok(_) => lock(&notes).acknowledged.push((n, At::now())),
-                    Err(why) => lock(&notes).last_error = Some(why),
+                match run_shell(&write, ("TIERCE_NUMBER", n), WRITE_COMMAND_TIMEOUT).await {
+                    Ok(_) => lock(&task_log).acknowledged.push((n, MonotonicTime::now())),
+                    Err(error) => lock(&task_log).last_error = Some(error),
                 }
-                sleep(every).await;
+                sleep(interval).await;
             }
         });
-        Self { read: read.to_owned(), first, written, audit: Audit::default(), task }
+        Self {
+            read_command: read.to_owned(),
+            first_number: first,
+            log,
+            audit: WriteAudit::default(),
+            task,
+        }
     }
 
-    /// Ends a phase: waits until the service takes a write, and reads all of them back. Also
-    /// returns why a command has failed. A drill only moves on purpose, so no write may be lost.
-    pub(super) async fn count(&mut self) -> (Writes, Vec<WriterError>) {
-        let (before, until) = (lock(&self.written).acknowledged.len(), Instant::now() + SEEN);
-        let mut wrong = Vec::new();
-        while lock(&self.written).acknowledged.len() == before {
-            if Instant::now() >= until {
-                let why = lock(&self.written).last_error.take();
-                wrong.push(why.map_or(WriterError::Stalled, WriterError::Write));
+    /// Waits for one more acknowledged write, then reads all writes back. A drill makes only
+    /// planned moves, so no write may be lost.
+    pub(super) async fn audit_phase(&mut self) -> (WriteStats, Vec<WriterError>) {
+        let (before, deadline) =
+            (lock(&self.log).acknowledged.len(), Instant::now() + START_REPORT_TIMEOUT);
+        let mut errors = Vec::new();
+        while lock(&self.log).acknowledged.len() == before {
+            if Instant::now() >= deadline {
+                let error = lock(&self.log).last_error.take();
+                errors.push(error.map_or(WriterError::Stalled, WriterError::Write));
                 break;
             }
-            sleep(GUARD_EVERY).await;
+            sleep(ABORT_CHECK_INTERVAL).await;
         }
-        let acknowledged = lock(&self.written).acknowledged.clone();
-        let printed = shell(&self.read, ("TIERCE_FIRST", self.first), READ_WAIT).await;
-        let stored = printed.and_then(|printed| numbers(&printed));
-        let writes = self.audit.count(&acknowledged, stored.as_ref().ok(), 0);
-        wrong.extend(stored.err().map(WriterError::Read));
-        (writes, wrong)
+        let acknowledged = lock(&self.log).acknowledged.clone();
+        let stdout = run_shell(
+            &self.read_command,
+            ("TIERCE_FIRST", self.first_number),
+            READ_COMMAND_TIMEOUT,
+        )
+        .await;
+        let stored = stdout.and_then(|stdout| parse_write_numbers(&stdout));
+        let writes = self.audit.audit_phase(&acknowledged, stored.as_ref().ok(), 0);
+        errors.extend(stored.err().map(WriterError::Read));
+        (writes, errors)
     }
 }
 
-/// Other words are an error, because a count such as "(3 rows)" could pass for a write.
-fn numbers(printed: &str) -> Result<BTreeSet<u64>, CommandError> {
+/// Rejects non-numeric output, because a footer such as "(3 rows)" could be mistaken for a write.
+fn parse_write_numbers(stdout: &str) -> Result<BTreeSet<u64>, CommandError> {
     let number = |word: &str| word.parse().map_err(|_| CommandError::NotANumber(word.to_owned()));
-    printed.split_whitespace().map(number).collect()
+    stdout.split_whitespace().map(number).collect()
 }
 
-/// The output of a line of the shell, or the last line of its error.
-async fn shell(line: &str, variable: (&str, u64), most: Duration) -> Result<String, CommandError> {
+/// Returns stdout. On failure, the error carries the last line of stderr.
+async fn run_shell(
+    script: &str,
+    env_var: (&str, u64),
+    timeout: Duration,
+) -> Result<String, CommandError> {
     let mut command = Command::new("sh");
-    command.args(["-c", line]).env(variable.0, variable.1.to_string());
-    let out = Runner::new(most).output(&mut command).await.map_err(|e| match e.kind() {
-        ErrorKind::TimedOut => CommandError::Timeout(most),
+    command.args(["-c", script]).env(env_var.0, env_var.1.to_string());
+    let out = Runner::new(timeout).output(&mut command).await.map_err(|e| match e.kind() {
+        ErrorKind::TimedOut => CommandError::Timeout(timeout),
         _ => CommandError::Io(e),
     })?;
     if out.status.success() {

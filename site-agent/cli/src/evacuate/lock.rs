@@ -5,27 +5,26 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tierce_api::control::{Ask, EvacuationView, StatusView};
+use tierce_api::control::{ControlOp, EvacuationView, StatusView};
 use tierce_remedy::{Tierce, remedy};
 
 use crate::client::Client;
 use crate::codes;
 use crate::failure::Failure;
-use crate::format::utc;
+use crate::format::format_utc;
 
-/// The lock. Dropping it removes the record.
-pub(super) struct Lock<'a> {
+/// Dropping the lock removes its record from the ledger.
+pub(super) struct EvacuationLock<'a> {
     client: &'a Client,
-    own: EvacuationView,
+    record: EvacuationView,
 }
 
-/// Fails if one of these evacuations exists.
-pub(super) fn refuse<'a>(
+pub(super) fn ensure_no_evacuation<'a>(
     others: impl IntoIterator<Item = &'a EvacuationView>,
 ) -> Result<(), Failure> {
     let Some(other) = others.into_iter().next() else { return Ok(()) };
     Err(Failure::new(
-        codes::NOT_NOW,
+        codes::INVALID_STATE,
         format!("another evacuation has not ended: {}", other.text),
         "nothing was changed",
         remedy!("at {}: pgrep -af 'sites evacuate'", other.site),
@@ -33,38 +32,50 @@ pub(super) fn refuse<'a>(
     ))
 }
 
-fn set(client: &Client, lock: &EvacuationView, note: Option<String>) -> Result<(), Failure> {
+/// A `note` of `None` removes the record.
+fn write_lock_record(
+    client: &Client,
+    lock: &EvacuationView,
+    note: Option<String>,
+) -> Result<(), Failure> {
     let (site, id) = (lock.site.clone(), lock.id);
-    client.change(Ask::SetEvacuationLock { site, id, note }, Duration::ZERO).map(drop)
+    client.request_change(ControlOp::SetEvacuationLock { site, id, note }, Duration::ZERO).map(drop)
 }
 
-impl<'a> Lock<'a> {
-    /// Takes the lock, and breaks those that `seen` shows.
-    pub(super) fn take(client: &'a Client, seen: &StatusView, what: &str) -> Result<Self, Failure> {
-        seen.evacuations.iter().try_for_each(|other| set(client, other, None))?;
+impl<'a> EvacuationLock<'a> {
+    /// First breaks every lock listed in `status`. Fails if another command takes the lock
+    /// concurrently.
+    pub(super) fn acquire(
+        client: &'a Client,
+        status: &StatusView,
+        description: &str,
+    ) -> Result<Self, Failure> {
+        status.evacuations.iter().try_for_each(|other| write_lock_record(client, other, None))?;
         let now = SystemTime::now();
         let nanos = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        let own = EvacuationView {
-            site: seen.member.clone(),
+        let record = EvacuationView {
+            site: status.member.clone(),
             // Many JSON readers round larger integers.
             id: (nanos as u64 ^ (u64::from(std::process::id()) << 31)) % (1 << 53),
-            text: format!("{what}, since {}", utc(now)),
+            text: format!("{description}, since {}", format_utc(now)),
         };
-        let lock = Self { client, own };
-        set(client, &lock.own, Some(lock.own.text.clone()))?;
-        refuse(lock.status()?.evacuations.iter().filter(|other| **other != lock.own))?;
+        let lock = Self { client, record };
+        write_lock_record(client, &lock.record, Some(lock.record.text.clone()))?;
+        ensure_no_evacuation(
+            lock.status_if_held()?.evacuations.iter().filter(|other| **other != lock.record),
+        )?;
         Ok(lock)
     }
 
-    /// The newest status, unless the lock was broken.
-    pub(super) fn status(&self) -> Result<StatusView, Failure> {
-        let status = self.client.status(true)?;
-        if !status.evacuations.contains(&self.own) {
-            let what = "another evacuation has broken the lock";
+    /// Reads a linearizable status. Fails if another evacuation has broken this lock.
+    pub(super) fn status_if_held(&self) -> Result<StatusView, Failure> {
+        let status = self.client.fetch_status(true)?;
+        if !status.evacuations.contains(&self.record) {
+            let message = "another evacuation has broken the lock";
             let next = remedy!("wait for it");
             return Err(Failure::new(
-                codes::NOT_NOW,
-                what,
+                codes::INVALID_STATE,
+                message,
                 "nothing was changed",
                 Tierce::Status,
                 next,
@@ -74,10 +85,12 @@ impl<'a> Lock<'a> {
     }
 }
 
-impl Drop for Lock<'_> {
+impl Drop for EvacuationLock<'_> {
     fn drop(&mut self) {
-        if set(self.client, &self.own, None).is_err() {
-            super::text::say("the lock may be left: the next evacuation then needs --break-lock");
+        if write_lock_record(self.client, &self.record, None).is_err() {
+            super::render::print_progress(
+                "cannot release the lock: the next evacuation may need --break-lock",
+            );
         }
     }
 }

@@ -5,28 +5,30 @@
 
 mod lock;
 mod plan;
+mod render;
 mod report;
-mod text;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use nix::sys::signal::{SigSet, Signal};
-use tierce_api::control::{Ask, ErrorView, SiteState, StatusView, TicketState};
-use tierce_output::args::duration;
+use tierce_api::control::{ControlOp, ErrorView, SiteState, StatusView, TicketState};
+use tierce_output::args::parse_duration;
 use tierce_remedy::{Tierce, remedy};
 
-use self::lock::Lock;
-use self::plan::{Move, Plan, Planner, Selection, is_settled, time_of};
-use self::report::{Outcome, Report};
-use self::text::say;
+use self::lock::EvacuationLock;
+use self::plan::{
+    EvacuationPlan, PlannedMove, Planner, TicketSelection, estimate_total_time, is_settled,
+};
+use self::render::print_progress;
+use self::report::{EvacuationReport, MoveOutcome};
 use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::ms;
-use crate::limits::{MOVE_WAIT, MOVES_AT_ONCE};
-use crate::{Ctx, approve};
+use crate::format::format_millis;
+use crate::limits::{DEFAULT_MOVE_TIMEOUT, MAX_PARALLEL_MOVES};
+use crate::{CliContext, confirm};
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
@@ -34,106 +36,121 @@ static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 #[derive(Clone, Debug, Args)]
 pub(crate) struct EvacuateArgs {
     #[command(flatten)]
-    wanted: Selection,
+    selection: TicketSelection,
     /// Show the steps and their times, and change nothing.
     #[arg(long)]
     plan: bool,
     /// Wait this long for each move [default: 15m].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
-    /// Begin although another evacuation has not ended. If that one still runs, it ends after its
-    /// current step.
+    /// Start even if another evacuation has not finished. If that one is still running, it stops
+    /// after its current step.
     #[arg(long)]
     break_lock: bool,
 }
 
 /// Moves the tickets of a site to the site `to`, or else each to its most preferred site.
 pub(crate) fn evacuate(
-    ctx: &Ctx,
+    ctx: &CliContext,
     client: &Client,
     mut args: EvacuateArgs,
     to: Option<String>,
 ) -> Result<Exit, Failure> {
-    args.wanted.to = to;
+    args.selection.destination = to;
     run(ctx, client, &args)
 }
 
 /// Returns the evacuated tickets to their site.
 pub(crate) fn failback(
-    ctx: &Ctx,
+    ctx: &CliContext,
     client: &Client,
     mut args: EvacuateArgs,
 ) -> Result<Exit, Failure> {
-    args.wanted.back = true;
+    args.selection.is_failback = true;
     run(ctx, client, &args)
 }
 
-/// Plans, asks, moves and reports.
-fn run(ctx: &Ctx, client: &Client, args: &EvacuateArgs) -> Result<Exit, Failure> {
-    let (wanted, site) = (&args.wanted, &args.wanted.site);
-    let note = format!("{} {site}", if wanted.back { "return to" } else { "evacuation of" });
-    let evacuation = Evacuation { client, wanted, note, wait: args.wait.unwrap_or(MOVE_WAIT) };
-    let (status, plan) = evacuation.plan()?;
+/// Shared by evacuation and failback. Takes the cluster-wide lock only after the operator has
+/// confirmed the plan.
+fn run(ctx: &CliContext, client: &Client, args: &EvacuateArgs) -> Result<Exit, Failure> {
+    let (selection, site) = (&args.selection, &args.selection.site);
+    let note =
+        format!("{} {site}", if selection.is_failback { "return to" } else { "evacuation of" });
+    let evacuation = Evacuation {
+        client,
+        selection,
+        history_note: note,
+        move_timeout: args.wait.unwrap_or(DEFAULT_MOVE_TIMEOUT),
+    };
+    let (status, plan) = evacuation.fetch_status_and_plan()?;
     if !args.break_lock {
-        lock::refuse(&status.evacuations)?;
+        lock::ensure_no_evacuation(&status.evacuations)?;
     }
     if args.plan {
-        if ctx.out.is_json() {
-            ctx.out.json(&plan)?;
+        if ctx.out.is_machine_readable() {
+            ctx.out.print_serialized(&plan)?;
         } else {
-            ctx.out.text(&text::plan(&plan, site, ctx.out.colour()))?;
+            ctx.out.print(&render::format_plan(&plan, site, ctx.out.uses_colour()))?;
         }
-        return Ok(if plan.refused.is_empty() { Exit::Ok } else { Exit::Unwell(codes::NOT_NOW) });
+        return Ok(if plan.refusal_reasons.is_empty() {
+            Exit::Ok
+        } else {
+            Exit::Unhealthy(codes::INVALID_STATE)
+        });
     }
-    text::plan(&plan, site, false).lines().for_each(say);
-    allowed(&plan)?;
-    approve::ordinary(ctx, "Do it?")?;
+    render::format_plan(&plan, site, false).lines().for_each(print_progress);
+    ensure_not_refused(&plan)?;
+    confirm::confirm_change(ctx, "Proceed?")?;
 
-    catch_signals();
-    let lock = Lock::take(client, &status, &evacuation.note)?;
-    let mut report = Report::new(plan);
-    let ended = evacuation.carry_out(&lock, &mut report);
+    spawn_signal_handler();
+    let lock = EvacuationLock::acquire(client, &status, &evacuation.history_note)?;
+    let mut report = EvacuationReport::new(plan);
+    let result = evacuation.execute(&lock, &mut report);
     drop(lock);
-    let tickets = client.status(true).map(|status| status.tickets).unwrap_or_default();
+    let tickets = client.fetch_status(true).map(|status| status.tickets).unwrap_or_default();
     report.holders = tickets.into_iter().map(|t| (t.name, t.site)).collect();
-    report.failure = ended.err().map(|failure| ErrorView {
-        effect: format!("{}, and no further move begins", report.count()),
-        safer: remedy!("{}; to continue: {}", failure.view.safer, report.plan.command),
+    report.failure = result.err().map(|failure| ErrorView {
+        effect: format!("{}, and no further move begins", report.format_progress()),
+        safer_alternative: remedy!(
+            "{}; to continue: {}",
+            failure.view.safer_alternative,
+            report.plan.command
+        ),
         ..*failure.view
     });
-    if ctx.out.is_json() {
-        ctx.out.json(&report)?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&report)?;
     } else {
-        ctx.out.text(&text::report(&report, site, ctx.out.colour()))?;
+        ctx.out.print(&render::format_report(&report, site, ctx.out.uses_colour()))?;
     }
     let Some(failure) = report.failure.map(Failure::from) else { return Ok(Exit::Ok) };
-    failure.tell();
-    Ok(Exit::Unwell(failure.view.code))
+    failure.print_to_stderr();
+    Ok(Exit::Unhealthy(failure.view.exit_code))
 }
 
-fn allowed(plan: &Plan) -> Result<(), Failure> {
-    let Some(why) = plan.refused.first() else { return Ok(()) };
+fn ensure_not_refused(plan: &EvacuationPlan) -> Result<(), Failure> {
+    let Some(reason) = plan.refusal_reasons.first() else { return Ok(()) };
     let next = remedy!("remove the cause, or leave the ticket out with --except");
-    Err(Failure::new(codes::NOT_NOW, why, "nothing was changed", Tierce::Status, next))
+    Err(Failure::new(codes::INVALID_STATE, reason, "nothing was changed", Tierce::Status, next))
 }
 
-/// Lets the first signal end the run after its step, and the second at once. SIGHUP ends nothing,
-/// because the operator's connection may use an address that moves.
-fn catch_signals() {
-    let ending = Signal::SIGINT | Signal::SIGTERM;
-    if (ending | SigSet::from(Signal::SIGHUP)).thread_block().is_err() {
+/// The first SIGINT or SIGTERM stops the run after the current step, and the second exits
+/// immediately. SIGHUP is blocked, because the operator's connection may use an address that moves.
+fn spawn_signal_handler() {
+    let stop_signals = Signal::SIGINT | Signal::SIGTERM;
+    if (stop_signals | SigSet::from(Signal::SIGHUP)).thread_block().is_err() {
         return;
     }
     std::thread::spawn(move || {
-        while ending.wait().is_ok() && !INTERRUPTED.swap(true, Ordering::Relaxed) {
-            say("ending after this step; a second Ctrl-C ends the command at once");
+        while stop_signals.wait().is_ok() && !INTERRUPTED.swap(true, Ordering::Relaxed) {
+            print_progress("ending after this step; a second Ctrl-C ends the command at once");
         }
-        say("the moves of this step go on; the next evacuation needs --break-lock");
+        print_progress("the moves of this step go on; the next evacuation needs --break-lock");
         std::process::exit(codes::INTERRUPTED.into());
     });
 }
 
-fn at_once<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+fn map_in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| work(item))).collect();
         threads.into_iter().map(|t| t.join().expect("a panic ends the program")).collect()
@@ -144,20 +161,28 @@ fn elapsed_ms(since: Instant) -> u64 {
     since.elapsed().as_millis() as u64
 }
 
-fn changed(what: String) -> Failure {
-    Failure::new(codes::NOT_NOW, what, "", Tierce::Status, remedy!("find out why"))
+fn state_changed_error(message: String) -> Failure {
+    Failure::new(codes::INVALID_STATE, message, "", Tierce::Status, remedy!("find out why"))
 }
 
-/// Fails unless each ticket is where the plan has it after so many steps.
-fn check_course(plan: &Plan, done: usize, status: &StatusView) -> Result<(), Failure> {
+/// Fails unless the tickets of the completed steps are at their destination, and the others still
+/// at their source.
+fn verify_ticket_locations(
+    plan: &EvacuationPlan,
+    completed_steps: usize,
+    status: &StatusView,
+) -> Result<(), Failure> {
     for (n, step) in plan.steps.iter().enumerate() {
         for m in step {
             let t = status.tickets.iter().find(|t| t.name == m.ticket);
-            let t = t.ok_or_else(|| changed(format!("{} was removed", m.ticket)))?;
-            let site = if n < done { &m.to } else { &m.from };
-            let failed = n < done && t.state == TicketState::Blocked;
+            let t = t.ok_or_else(|| state_changed_error(format!("{} was removed", m.ticket)))?;
+            let site = if n < completed_steps { &m.to } else { &m.from };
+            let failed = n < completed_steps && t.state == TicketState::Blocked;
             if failed || !is_settled(t) || t.site.as_ref() != Some(site) {
-                return Err(changed(format!("{} should run at {site}: {}", t.name, t.because)));
+                return Err(state_changed_error(format!(
+                    "{} should run at {site}: {}",
+                    t.name, t.reason
+                )));
             }
         }
     }
@@ -166,99 +191,119 @@ fn check_course(plan: &Plan, done: usize, status: &StatusView) -> Result<(), Fai
 
 struct Evacuation<'a> {
     client: &'a Client,
-    wanted: &'a Selection,
-    /// The reason in the history.
-    note: String,
-    wait: Duration,
+    selection: &'a TicketSelection,
+    history_note: String,
+    move_timeout: Duration,
 }
 
 impl Evacuation<'_> {
-    fn plan(&self) -> Result<(StatusView, Plan), Failure> {
-        let begun = Instant::now();
-        let status = self.client.status(true)?;
-        let ask = &|ticket: &str, to: &str| approve::plan(self.client, ticket, Some(to));
-        let pause_ms = elapsed_ms(begun);
-        let plan = Planner { wanted: self.wanted, status: &status, pause_ms, ask }.plan()?;
+    fn fetch_status_and_plan(&self) -> Result<(StatusView, EvacuationPlan), Failure> {
+        let started_at = Instant::now();
+        let status = self.client.fetch_status(true)?;
+        let plan_move =
+            &|ticket: &str, to: &str| confirm::fetch_plan(self.client, ticket, Some(to));
+        let pause_ms = elapsed_ms(started_at);
+        let plan = Planner { selection: self.selection, status: &status, pause_ms, plan_move }
+            .build_plan()?;
         Ok((status, plan))
     }
 
-    fn carry_out(&self, lock: &Lock<'_>, report: &mut Report) -> Result<(), Failure> {
-        let Report { plan, moves, took_ms, .. } = report;
-        if plan.declares == Some(SiteState::Normal) {
-            self.declare(SiteState::Normal)?;
-            say(&format!("the outage of {} has ended", self.wanted.site));
+    fn execute(
+        &self,
+        lock: &EvacuationLock<'_>,
+        report: &mut EvacuationReport,
+    ) -> Result<(), Failure> {
+        let EvacuationReport { plan, moves, took_ms, .. } = report;
+        if plan.new_site_state == Some(SiteState::Normal) {
+            self.declare_site_state(SiteState::Normal)?;
+            print_progress(&format!("the outage of {} has ended", self.selection.site));
         }
-        // The operator may have read the plan for a long time.
-        let (status, again) = self.plan()?;
-        allowed(&again)?;
-        check_course(plan, 0, &status)?;
-        if !self.wanted.back {
-            // All come first: if the site dies, a failback also returns tickets that failed over.
-            self.record(plan, true)?;
+        // Plan again: the cluster may have changed while the operator read the plan.
+        let (status, fresh_plan) = self.fetch_status_and_plan()?;
+        ensure_not_refused(&fresh_plan)?;
+        verify_ticket_locations(plan, 0, &status)?;
+        if !self.selection.is_failback {
+            // Mark all tickets before the first move. If the site dies midway, a failback then also
+            // returns the tickets that failed over.
+            self.mark_evacuated(plan, true)?;
         }
-        let (mut status, begun) = (lock.status()?, Instant::now());
+        let (mut status, started_at) = (lock.status_if_held()?, Instant::now());
         for (n, step) in plan.steps.iter().enumerate() {
             if INTERRUPTED.load(Ordering::Relaxed) {
-                let what = "a signal has ended the command";
-                let next = remedy!("to go back: {}", plan.undo);
+                let message = "interrupted by a signal";
+                let next = remedy!("to go back: {}", plan.undo_command);
                 return Err(Failure::new(
                     codes::INTERRUPTED,
-                    what,
+                    message,
                     "nothing was changed",
                     Tierce::Tickets,
                     next,
                 ));
             }
-            let left = text::time(time_of(&plan.steps[n..], 0));
-            say(&format!("step {} of {}; {left} left", n + 1, plan.steps.len()));
-            let outcomes = at_once(step, |m| self.move_one(m));
-            *took_ms = elapsed_ms(begun);
+            let remaining = render::format_estimate(estimate_total_time(&plan.steps[n..], 0));
+            print_progress(&format!("step {} of {}; {remaining} left", n + 1, plan.steps.len()));
+            let outcomes = map_in_parallel(step, |m| self.move_ticket(m));
+            *took_ms = elapsed_ms(started_at);
             moves.extend(step.iter().map(|m| m.ticket.clone()).zip(outcomes.clone()));
             for outcome in outcomes {
-                if let Outcome::Failed(why) = outcome {
-                    return Err(Failure::from(*why));
+                if let MoveOutcome::Failed(reason) = outcome {
+                    return Err(Failure::from(*reason));
                 }
             }
-            status = lock.status()?;
-            check_course(plan, n + 1, &status)?;
+            status = lock.status_if_held()?;
+            verify_ticket_locations(plan, n + 1, &status)?;
         }
-        if plan.declares == Some(SiteState::Outage) {
-            let site = &self.wanted.site;
+        if plan.new_site_state == Some(SiteState::Outage) {
+            let site = &self.selection.site;
             if let Some(t) = status.tickets.iter().find(|t| t.site.as_ref() == Some(site)) {
-                return Err(changed(format!("{site} has got {} meanwhile", t.name)));
+                return Err(state_changed_error(format!(
+                    "{site} acquired {} during the evacuation",
+                    t.name
+                )));
             }
-            self.declare(SiteState::Outage)?;
+            self.declare_site_state(SiteState::Outage)?;
         }
-        if self.wanted.back { self.record(plan, false) } else { Ok(()) }
+        if self.selection.is_failback { self.mark_evacuated(plan, false) } else { Ok(()) }
     }
 
-    fn move_one(&self, m: &Move) -> Outcome {
-        let (name, to, note) = (m.ticket.clone(), m.to.clone(), self.note.clone());
-        let (begun, wait_ms) = (Instant::now(), self.wait.as_millis() as u64);
-        if let Err(failure) = self.client.change(Ask::Move { name, to, note, wait_ms }, self.wait) {
-            say(&format!("{}: {}; {}", m.ticket, failure.view.error, failure.view.effect));
-            return Outcome::Failed(failure.view);
+    fn move_ticket(&self, m: &PlannedMove) -> MoveOutcome {
+        let (name, to, note) = (m.ticket.clone(), m.to.clone(), self.history_note.clone());
+        let (started_at, wait_ms) = (Instant::now(), self.move_timeout.as_millis() as u64);
+        if let Err(failure) = self
+            .client
+            .request_change(ControlOp::Move { name, to, note, wait_ms }, self.move_timeout)
+        {
+            print_progress(&format!(
+                "{}: {}; {}",
+                m.ticket, failure.view.error, failure.view.effect
+            ));
+            return MoveOutcome::Failed(failure.view);
         }
-        let took_ms = elapsed_ms(begun);
-        say(&format!("{} runs at {} after {}", m.ticket, m.to, ms(took_ms)));
-        Outcome::Moved { took_ms }
+        let took_ms = elapsed_ms(started_at);
+        print_progress(&format!("{} runs at {} after {}", m.ticket, m.to, format_millis(took_ms)));
+        MoveOutcome::Moved { took_ms }
     }
 
-    fn declare(&self, state: SiteState) -> Result<(), Failure> {
-        let (site, note) = (self.wanted.site.clone(), self.note.clone());
-        self.client.change(Ask::DeclareSite { site, state, note }, Duration::ZERO).map(drop)
+    fn declare_site_state(&self, state: SiteState) -> Result<(), Failure> {
+        let (site, note) = (self.selection.site.clone(), self.history_note.clone());
+        self.client
+            .request_change(ControlOp::DeclareSite { site, state, note }, Duration::ZERO)
+            .map(drop)
     }
 
-    /// Writes or removes the records for the way back.
-    fn record(&self, plan: &Plan, evacuated: bool) -> Result<(), Failure> {
+    /// Sets or clears the ledger records from which a failback learns which tickets to return.
+    fn mark_evacuated(&self, plan: &EvacuationPlan, evacuated: bool) -> Result<(), Failure> {
         let set = |ticket: &String| {
-            let ask = Ask::RecordEvacuated {
+            let request = ControlOp::RecordEvacuated {
                 name: ticket.clone(),
-                site: self.wanted.site.clone(),
+                site: self.selection.site.clone(),
                 evacuated,
             };
-            self.client.change(ask, Duration::ZERO).map(drop)
+            self.client.request_change(request, Duration::ZERO).map(drop)
         };
-        plan.records.chunks(MOVES_AT_ONCE).flat_map(|some| at_once(some, set)).collect()
+        plan.recorded_tickets
+            .chunks(MAX_PARALLEL_MOVES)
+            .flat_map(|batch| map_in_parallel(batch, set))
+            .collect()
     }
 }

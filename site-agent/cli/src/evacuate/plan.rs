@@ -5,248 +5,279 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use serde::Serialize;
 use tierce_api::control::{
-    OrderView, PlanView, Role, SiteState, StatusView, StepKind, TicketState, TicketView,
+    EvacuationOrderView, PlanStepKind, PlanView, Role, SiteState, StatusView, TicketState,
+    TicketView,
 };
 use tierce_api::finding::{Cause, Severity};
 use tierce_remedy::{Tierce, remedy};
 
 use crate::codes;
 use crate::failure::Failure;
-use crate::limits::MOVES_AT_ONCE;
+use crate::limits::MAX_PARALLEL_MOVES;
 
-/// What the operator wants to move.
+/// Selects the tickets of an evacuation or a failback.
 #[derive(Clone, Debug, Default, Args)]
-pub(super) struct Selection {
-    /// The site.
+pub(super) struct TicketSelection {
+    /// The site to evacuate, or to fail back to.
     pub(super) site: String,
-    /// The destination, if the operator has chosen one.
+    /// `None` sends each group to its most preferred available site.
     #[arg(skip)]
-    pub(super) to: Option<String>,
+    pub(super) destination: Option<String>,
     /// Move only these tickets or groups.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<String>,
     /// Leave these tickets or groups where they are, and do not wait for them.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     except: Vec<String>,
-    /// Whether this is a failback.
     #[arg(skip)]
-    pub(super) back: bool,
+    pub(super) is_failback: bool,
 }
 
-impl Selection {
-    /// The command that asks for it.
-    pub(super) fn command(&self) -> String {
+impl TicketSelection {
+    pub(super) fn to_command_line(&self) -> String {
         let site = &self.site;
-        let command =
-            if self.back { Tierce::SitesFailback(site) } else { Tierce::SitesEvacuate(site) };
-        let mut words = vec![command.to_string()];
-        let lists = [("to", self.to.as_slice()), ("only", &self.only), ("except", &self.except)];
+        let command = if self.is_failback {
+            Tierce::SitesFailback(site)
+        } else {
+            Tierce::SitesEvacuate(site)
+        };
+        let mut args = vec![command.to_string()];
+        let lists =
+            [("to", self.destination.as_slice()), ("only", &self.only), ("except", &self.except)];
         let given = lists.iter().filter(|(_, names)| !names.is_empty());
-        words.extend(given.map(|(option, names)| format!("--{option} {}", names.join(","))));
-        words.join(" ")
+        args.extend(given.map(|(option, names)| format!("--{option} {}", names.join(","))));
+        args.join(" ")
     }
 }
 
-/// How far a time can be trusted, the best first.
+/// Ordered from most to least reliable, so a combined estimate takes the maximum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Basis {
-    /// The same move took this long.
+pub(super) enum EstimateBasis {
+    /// Taken from an earlier move between the same sites, in the same direction.
     #[default]
     Measured,
-    /// The opposite move took this long, or a stop and a start did.
+    /// Derived from the opposite move, or from separate stop and start times.
     Estimated,
-    /// A start was measured. The stop takes between nothing and its budget.
+    /// The start was measured, but the stop may take from zero up to its budget.
     StopBudget,
-    /// No start was measured.
+    /// No start was measured, so there is no upper bound.
     Unknown,
 }
 
-/// A predicted time. Both ends are equal unless a measurement is missing.
+/// The two bounds are equal unless a measurement is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Time {
-    pub(super) basis: Basis,
+pub(super) struct TimeEstimate {
+    pub(super) basis: EstimateBasis,
     pub(super) low_ms: u64,
     pub(super) high_ms: Option<u64>,
 }
 
-impl Time {
-    fn exact(basis: Basis, ms: u64) -> Self {
+impl TimeEstimate {
+    fn exact(basis: EstimateBasis, ms: u64) -> Self {
         Self { basis, low_ms: ms, high_ms: Some(ms) }
     }
 
-    fn join(self, other: Self, by: fn(u64, u64) -> u64) -> Self {
+    fn combine(self, other: Self, op: fn(u64, u64) -> u64) -> Self {
         Self {
             basis: self.basis.max(other.basis),
-            low_ms: by(self.low_ms, other.low_ms),
-            high_ms: self.high_ms.zip(other.high_ms).map(|(a, b)| by(a, b)),
+            low_ms: op(self.low_ms, other.low_ms),
+            high_ms: self.high_ms.zip(other.high_ms).map(|(a, b)| op(a, b)),
         }
     }
 
-    fn of_move(t: &TicketView, from: &str, to: &str, plan: &PlanView) -> Self {
-        let last = |from: &str, to: &str| t.move_ms.get(from)?.get(to).copied();
+    fn for_move(t: &TicketView, from: &str, to: &str, plan: &PlanView) -> Self {
+        let last = |from: &str, to: &str| t.move_durations_ms.get(from)?.get(to).copied();
         if let Some(ms) = last(from, to) {
-            return Self::exact(Basis::Measured, ms);
+            return Self::exact(EstimateBasis::Measured, ms);
         }
         if let Some(ms) = last(to, from) {
-            return Self::exact(Basis::Estimated, ms);
+            return Self::exact(EstimateBasis::Estimated, ms);
         }
         let start = t.starts.get(from).and_then(|start| start.took_ms);
         let parts = plan.steps.iter().map(|step| match (step.kind, start) {
-            (StepKind::BudgetedStop, _) => {
-                Self { basis: Basis::StopBudget, low_ms: 0, high_ms: Some(step.predicted_ms) }
+            (PlanStepKind::BudgetedStop, _) => Self {
+                basis: EstimateBasis::StopBudget,
+                low_ms: 0,
+                high_ms: Some(step.predicted_ms),
+            },
+            (PlanStepKind::UnknownStart, Some(ms)) => Self::exact(EstimateBasis::Estimated, ms),
+            (PlanStepKind::UnknownStart, None) => {
+                Self { basis: EstimateBasis::Unknown, low_ms: 0, high_ms: None }
             }
-            (StepKind::UnknownStart, Some(ms)) => Self::exact(Basis::Estimated, ms),
-            (StepKind::UnknownStart, None) => {
-                Self { basis: Basis::Unknown, low_ms: 0, high_ms: None }
-            }
-            _ => Self::exact(Basis::Estimated, step.predicted_ms),
+            _ => Self::exact(EstimateBasis::Estimated, step.predicted_ms),
         });
-        parts.fold(Self::exact(Basis::Estimated, 0), |a, b| a.join(b, u64::saturating_add))
+        parts.fold(Self::exact(EstimateBasis::Estimated, 0), |a, b| {
+            a.combine(b, u64::saturating_add)
+        })
     }
 }
 
-/// The planned move of one ticket.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Move {
+pub(super) struct PlannedMove {
     pub(super) ticket: String,
     pub(super) group: Option<String>,
     pub(super) from: String,
     pub(super) to: String,
-    pub(super) predicted: Time,
+    pub(super) predicted: TimeEstimate,
     /// The move waits until the new site has all of the ticket's data.
     pub(super) waits_for_data: bool,
 }
 
-/// A whole evacuation.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Plan {
+pub(super) struct EvacuationPlan {
     pub(super) command: String,
     /// The moves of one step run at the same time.
-    pub(super) steps: Vec<Vec<Move>>,
-    pub(super) predicted: Time,
+    pub(super) steps: Vec<Vec<PlannedMove>>,
+    pub(super) predicted: TimeEstimate,
     /// The site's new state: `normal` before the first move, or `outage` after the last.
-    pub(super) declares: Option<SiteState>,
-    /// The tickets whose record for the way back is written, or removed by a failback.
-    pub(super) records: Vec<String>,
-    /// Why it cannot begin.
-    pub(super) refused: Vec<String>,
+    #[serde(rename = "declares")]
+    pub(super) new_site_state: Option<SiteState>,
+    /// An evacuation marks these tickets as evacuated. A failback clears the marks.
+    #[serde(rename = "records")]
+    pub(super) recorded_tickets: Vec<String>,
+    /// The plan can run only if this list is empty.
+    #[serde(rename = "refused")]
+    pub(super) refusal_reasons: Vec<String>,
     pub(super) notes: Vec<String>,
-    pub(super) undo: String,
+    #[serde(rename = "undo")]
+    pub(super) undo_command: String,
 }
 
-/// The time of these steps. `pause_ms` passes between two of them.
-pub(super) fn time_of(steps: &[Vec<Move>], pause_ms: u64) -> Time {
-    let pauses = Time::exact(Basis::Measured, pause_ms * steps.len().saturating_sub(1) as u64);
-    let slowest = |s: &Vec<Move>| s.iter().map(|m| m.predicted).reduce(|a, b| a.join(b, u64::max));
-    steps.iter().filter_map(slowest).fold(pauses, |a, b| a.join(b, u64::saturating_add))
+/// Sums the slowest move of each step, plus `pause_ms` between consecutive steps.
+pub(super) fn estimate_total_time(steps: &[Vec<PlannedMove>], pause_ms: u64) -> TimeEstimate {
+    let pauses = TimeEstimate::exact(
+        EstimateBasis::Measured,
+        pause_ms * steps.len().saturating_sub(1) as u64,
+    );
+    let slowest =
+        |s: &Vec<PlannedMove>| s.iter().map(|m| m.predicted).reduce(|a, b| a.combine(b, u64::max));
+    steps.iter().filter_map(slowest).fold(pauses, |a, b| a.combine(b, u64::saturating_add))
 }
 
-/// Whether the ticket has a holder that answers and keeps it.
+/// True if the ticket has a responsive holder and is not changing hands.
 pub(super) fn is_settled(t: &TicketView) -> bool {
     t.site.is_some()
         && matches!(t.state, TicketState::Held | TicketState::Hold | TicketState::Blocked)
 }
 
-/// Makes a plan out of a status.
 pub(super) struct Planner<'a> {
-    pub(super) wanted: &'a Selection,
+    pub(super) selection: &'a TicketSelection,
     pub(super) status: &'a StatusView,
-    /// How long the look at the status between two steps takes.
+    /// Duration of the status query between two steps.
     pub(super) pause_ms: u64,
-    /// The agent's plan for moving a ticket to a site.
-    pub(super) ask: &'a dyn Fn(&str, &str) -> Result<PlanView, Failure>,
+    /// Fetches the agent's plan, given a ticket name and a destination site.
+    pub(super) plan_move: &'a dyn Fn(&str, &str) -> Result<PlanView, Failure>,
 }
 
 impl Planner<'_> {
-    pub(super) fn plan(&self) -> Result<Plan, Failure> {
-        self.check_names()?;
-        let Selection { site, only, except, back, .. } = self.wanted;
-        let considered = || self.status.tickets.iter().filter(|t| !self.is_among(t, except));
-        let chosen = considered().filter(|t| only.is_empty() || self.is_among(t, only));
-        let is_there = |t: &TicketView| t.site.as_ref() == Some(site);
-        let ours: Vec<_> =
-            chosen.filter(|t| self.is_recorded(t) || (!back && is_there(t))).collect();
+    pub(super) fn build_plan(&self) -> Result<EvacuationPlan, Failure> {
+        self.validate_selection()?;
+        let TicketSelection { site, only, except, is_failback, .. } = self.selection;
+        let considered =
+            || self.status.tickets.iter().filter(|t| !self.matches_any_name(t, except));
+        let chosen = considered().filter(|t| only.is_empty() || self.matches_any_name(t, only));
+        let is_at_site = |t: &TicketView| t.site.as_ref() == Some(site);
+        let affected: Vec<_> = chosen
+            .filter(|t| self.is_marked_evacuated(t) || (!is_failback && is_at_site(t)))
+            .collect();
         let (moving, arrived): (Vec<&TicketView>, Vec<_>) =
-            ours.iter().partition(|t| is_there(t) != *back);
+            affected.iter().partition(|t| is_at_site(t) != *is_failback);
 
-        let mut refused: Vec<_> = moving.iter().filter_map(|t| self.cannot_leave(t)).collect();
+        let mut refused: Vec<_> = moving.iter().filter_map(|t| self.immovable_reason(t)).collect();
         // After an interrupted run, a ticket may have arrived without running yet.
-        let first = moving.iter().filter_map(|t| self.order(t)).flat_map(|order| &order.after);
-        let first: Vec<_> = first.chain(arrived.iter().map(|t| &t.name)).cloned().collect();
+        let prerequisites =
+            moving.iter().filter_map(|t| self.ticket_order(t)).flat_map(|order| &order.after);
+        let prerequisites: Vec<_> =
+            prerequisites.chain(arrived.iter().map(|t| &t.name)).cloned().collect();
         let stays = |t: &&TicketView| moving.iter().all(|m| m.name != t.name);
-        let needed = considered().filter(|t| self.is_among(t, &first)).filter(stays);
-        refused.extend(needed.filter_map(|t| self.not_running(t)));
+        let needed =
+            considered().filter(|t| self.matches_any_name(t, &prerequisites)).filter(stays);
+        refused.extend(needed.filter_map(|t| self.not_running_reason(t)));
 
         let mut groups: BTreeMap<&String, Vec<&TicketView>> = BTreeMap::new();
         for t in moving.iter().filter(|t| is_settled(t)) {
-            groups.entry(self.group(t).unwrap_or(&t.name)).or_default().push(t);
+            groups.entry(self.group_name(t).unwrap_or(&t.name)).or_default().push(t);
         }
-        let mut ranks: BTreeMap<u32, Vec<Move>> = BTreeMap::new();
+        let mut ranks: BTreeMap<u32, Vec<PlannedMove>> = BTreeMap::new();
         for (name, group) in &groups {
-            for (t, planned) in group.iter().zip(self.place(name, group, &mut refused)?) {
-                ranks.entry(self.order(t).map_or(0, |o| o.rank)).or_default().push(planned);
+            for (t, planned) in group.iter().zip(self.place_group(name, group, &mut refused)?) {
+                ranks.entry(self.ticket_order(t).map_or(0, |o| o.rank)).or_default().push(planned);
             }
         }
-        let steps: Vec<_> =
-            ranks.values().flat_map(|rank| rank.chunks(MOVES_AT_ONCE)).map(<[_]>::to_vec).collect();
+        let steps: Vec<_> = ranks
+            .values()
+            .flat_map(|rank| rank.chunks(MAX_PARALLEL_MOVES))
+            .map(<[_]>::to_vec)
+            .collect();
 
         let mut notes = Vec::new();
-        let left = self.status.tickets.iter().filter(|t| !back && is_there(t)).filter(stays);
-        let left: Vec<_> = left.map(|t| t.name.as_str()).collect();
-        if !left.is_empty() {
-            notes.push(format!("{site} keeps {}", left.join(", ")));
+        let staying =
+            self.status.tickets.iter().filter(|t| !is_failback && is_at_site(t)).filter(stays);
+        let staying: Vec<_> = staying.map(|t| t.name.as_str()).collect();
+        if !staying.is_empty() {
+            notes.push(format!("{site} keeps {}", staying.join(", ")));
         }
         for m in self.status.members.iter().filter(|m| m.same_config == Some(false)) {
-            notes.push(format!("the file of {} differs; the order is this site's", m.name));
+            notes.push(format!(
+                "the configuration of {} differs; using this site's ticket order",
+                m.name
+            ));
         }
-        let closes = !back && left.is_empty() && self.declared() == SiteState::Normal;
-        let undo = Selection { to: None, back: !back, ..self.wanted.clone() };
-        Ok(Plan {
-            command: self.wanted.command(),
-            predicted: time_of(&steps, self.pause_ms),
+        let declares_outage =
+            !is_failback && staying.is_empty() && self.declared_site_state() == SiteState::Normal;
+        let undo = TicketSelection {
+            destination: None,
+            is_failback: !is_failback,
+            ..self.selection.clone()
+        };
+        Ok(EvacuationPlan {
+            command: self.selection.to_command_line(),
+            predicted: estimate_total_time(&steps, self.pause_ms),
             steps,
-            declares: closes
+            new_site_state: declares_outage
                 .then_some(SiteState::Outage)
-                .or(self.reopens().then_some(SiteState::Normal)),
-            records: ours.iter().map(|t| t.name.clone()).collect(),
-            refused,
+                .or(self.ends_outage().then_some(SiteState::Normal)),
+            recorded_tickets: affected.iter().map(|t| t.name.clone()).collect(),
+            refusal_reasons: refused,
             notes,
-            undo: undo.command(),
+            undo_command: undo.to_command_line(),
         })
     }
 
-    fn check_names(&self) -> Result<(), Failure> {
-        let Selection { site, to, only, except, .. } = self.wanted;
-        if self.status.order.is_none() {
-            let what = "this daemon cannot evacuate";
+    fn validate_selection(&self) -> Result<(), Failure> {
+        let TicketSelection { site, destination: to, only, except, .. } = self.selection;
+        if self.status.evacuation_order.is_none() {
+            let message = "this daemon cannot evacuate";
             let next = remedy!("ask the agent of a site");
             return Err(Failure::new(
                 codes::UNAVAILABLE,
-                what,
+                message,
                 "nothing was changed",
                 Tierce::StatusWide,
                 next,
             ));
         }
-        if let Some(name) = to.iter().chain([site]).find(|name| self.sites().all(|s| s != *name)) {
-            let what = format!("there is no site {name}");
+        if let Some(name) =
+            to.iter().chain([site]).find(|name| self.site_names().all(|s| s != *name))
+        {
+            let message = format!("there is no site {name}");
             let next = remedy!("use the name of a site");
             return Err(Failure::new(
-                codes::NO_SUCH,
-                what,
+                codes::NOT_FOUND,
+                message,
                 "nothing was changed",
                 Tierce::Sites,
                 next,
             ));
         }
-        let exists = |name| self.status.tickets.iter().any(|t| self.is_among(t, name));
+        let exists = |name| self.status.tickets.iter().any(|t| self.matches_any_name(t, name));
         if let Some(name) = only.iter().chain(except).find(|n| !exists(std::slice::from_ref(*n))) {
-            let what = format!("there is no ticket or group {name}");
+            let message = format!("there is no ticket or group {name}");
             let next = remedy!("use a name from agent.toml");
             return Err(Failure::new(
-                codes::NO_SUCH,
-                what,
+                codes::NOT_FOUND,
+                message,
                 "nothing was changed",
                 Tierce::Tickets,
                 next,
@@ -255,32 +286,37 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The moves of a group to the first site that can take all of it. Without one, it is refused.
-    fn place(
+    /// Chooses the first candidate site that accepts every ticket of the group. If there is none,
+    /// appends the reasons to `refused` and returns no moves.
+    fn place_group(
         &self,
         name: &str,
         group: &[&TicketView],
         refused: &mut Vec<String>,
-    ) -> Result<Vec<Move>, Failure> {
+    ) -> Result<Vec<PlannedMove>, Failure> {
         let mut reasons = Vec::new();
-        'sites: for to in self.candidates(group[0]) {
-            let me = &self.status.member;
-            if to != me && !self.status.members.iter().any(|m| m.name == *to && m.connected) {
+        'sites: for to in self.candidate_sites(group[0]) {
+            let local_member = &self.status.member;
+            if to != local_member
+                && !self.status.members.iter().any(|m| m.name == *to && m.connected)
+            {
                 reasons.push(format!("{to} is not connected"));
                 continue;
             }
             let mut moves = Vec::new();
             for t in group {
-                let (plan, from) = ((self.ask)(&t.name, to)?, t.site.clone().unwrap_or_default());
-                // The outage hides all other reasons. The run plans again after it has ended that.
-                if let Some(why) = plan.refused.as_ref().filter(|_| !self.reopens()) {
-                    reasons.push(format!("{} to {to}: {why}", t.name));
+                let (plan, from) =
+                    ((self.plan_move)(&t.name, to)?, t.site.clone().unwrap_or_default());
+                // A declared outage masks all other refusals. The run plans again after it has
+                // ended the outage.
+                if let Some(reason) = plan.refusal.as_ref().filter(|_| !self.ends_outage()) {
+                    reasons.push(format!("{} to {to}: {reason}", t.name));
                     continue 'sites;
                 }
-                moves.push(Move {
+                moves.push(PlannedMove {
                     ticket: t.name.clone(),
-                    group: self.group(t).cloned(),
-                    predicted: Time::of_move(t, &from, to, &plan),
+                    group: self.group_name(t).cloned(),
+                    predicted: TimeEstimate::for_move(t, &from, to, &plan),
                     from,
                     to: to.clone(),
                     waits_for_data: !t.copies.is_empty(),
@@ -293,63 +329,78 @@ impl Planner<'_> {
         Ok(Vec::new())
     }
 
-    /// The sites for a ticket's group, the best first.
-    fn candidates<'t>(&'t self, t: &'t TicketView) -> Vec<&'t String> {
-        let Selection { site, to, back, .. } = self.wanted;
-        if let Some(named) = back.then_some(site).or(to.as_ref()) {
+    /// In order of preference.
+    fn candidate_sites<'t>(&'t self, t: &'t TicketView) -> Vec<&'t String> {
+        let TicketSelection { site, destination: to, is_failback, .. } = self.selection;
+        if let Some(named) = is_failback.then_some(site).or(to.as_ref()) {
             return vec![named];
         }
-        // A repeated command follows the part of the group that has left.
-        let is_mate = |o: &&TicketView| self.group(t).is_some() && self.group(o) == self.group(t);
-        let gone = self.status.tickets.iter().filter(is_mate).filter(|o| self.is_recorded(o));
-        if let Some(there) = gone.filter_map(|o| o.site.as_ref()).find(|s| *s != site) {
-            return vec![there];
+        // On a rerun, the rest of a group follows the tickets that have already moved.
+        let is_same_group = |o: &&TicketView| {
+            self.group_name(t).is_some() && self.group_name(o) == self.group_name(t)
+        };
+        let evacuated = self
+            .status
+            .tickets
+            .iter()
+            .filter(is_same_group)
+            .filter(|o| self.is_marked_evacuated(o));
+        if let Some(destination) = evacuated.filter_map(|o| o.site.as_ref()).find(|s| *s != site) {
+            return vec![destination];
         }
         let mut seen = BTreeSet::from([site]);
-        t.policy.prefer.iter().flatten().chain(self.sites()).filter(|s| seen.insert(*s)).collect()
+        t.policy
+            .preferred_sites
+            .iter()
+            .flatten()
+            .chain(self.site_names())
+            .filter(|s| seen.insert(*s))
+            .collect()
     }
 
-    fn cannot_leave(&self, t: &TicketView) -> Option<String> {
-        let mut own = self.status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
-        let stuck = own.any(|f| f.cause == Cause::StopFailed);
-        (stuck || !is_settled(t)).then(|| format!("{} cannot move: {}", t.name, t.because))
+    fn immovable_reason(&self, t: &TicketView) -> Option<String> {
+        let mut findings =
+            self.status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
+        let stuck = findings.any(|f| f.cause == Cause::StopFailed);
+        (stuck || !is_settled(t)).then(|| format!("{} cannot move: {}", t.name, t.reason))
     }
 
-    fn not_running(&self, t: &TicketView) -> Option<String> {
-        let mut own = self.status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
-        let down = own.find(|f| f.severity == Severity::Critical).map(|f| &f.text);
-        let why =
-            down.or((!is_settled(t) || t.state == TicketState::Blocked).then_some(&t.because));
-        Some(format!("{} must run first: {}", t.name, why?))
+    fn not_running_reason(&self, t: &TicketView) -> Option<String> {
+        let mut findings =
+            self.status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
+        let down = findings.find(|f| f.severity == Severity::Critical).map(|f| &f.text);
+        let reason =
+            down.or((!is_settled(t) || t.state == TicketState::Blocked).then_some(&t.reason));
+        Some(format!("{} must run first: {}", t.name, reason?))
     }
 
-    fn sites(&self) -> impl Iterator<Item = &String> {
+    fn site_names(&self) -> impl Iterator<Item = &String> {
         self.status.members.iter().filter(|m| m.role == Role::Site).map(|m| &m.name)
     }
 
-    fn declared(&self) -> SiteState {
-        let site = self.status.members.iter().find(|m| m.name == self.wanted.site);
-        site.and_then(|m| m.declared).unwrap_or_default()
+    fn declared_site_state(&self) -> SiteState {
+        let site = self.status.members.iter().find(|m| m.name == self.selection.site);
+        site.and_then(|m| m.declared_state).unwrap_or_default()
     }
 
-    fn reopens(&self) -> bool {
-        self.wanted.back && self.declared() == SiteState::Outage
+    fn ends_outage(&self) -> bool {
+        self.selection.is_failback && self.declared_site_state() == SiteState::Outage
     }
 
-    fn order(&self, t: &TicketView) -> Option<&OrderView> {
-        self.status.order.as_ref()?.get(&t.name)
+    fn ticket_order(&self, t: &TicketView) -> Option<&EvacuationOrderView> {
+        self.status.evacuation_order.as_ref()?.get(&t.name)
     }
 
-    fn group(&self, t: &TicketView) -> Option<&String> {
-        self.order(t)?.group.as_ref()
+    fn group_name(&self, t: &TicketView) -> Option<&String> {
+        self.ticket_order(t)?.group.as_ref()
     }
 
-    fn is_among(&self, t: &TicketView, names: &[String]) -> bool {
-        names.contains(&t.name) || self.group(t).is_some_and(|group| names.contains(group))
+    fn matches_any_name(&self, t: &TicketView, names: &[String]) -> bool {
+        names.contains(&t.name) || self.group_name(t).is_some_and(|group| names.contains(group))
     }
 
-    fn is_recorded(&self, t: &TicketView) -> bool {
-        t.evacuated_from.contains(&self.wanted.site)
+    fn is_marked_evacuated(&self, t: &TicketView) -> bool {
+        t.evacuated_from.contains(&self.selection.site)
     }
 }
 
@@ -361,7 +412,7 @@ mod tests {
     use super::*;
 
     /// Paris holds one group of tickets. There are three other sites.
-    fn status(tickets: usize) -> StatusView {
+    fn status_with_tickets(tickets: usize) -> StatusView {
         let site = |name: &str| MemberView {
             name: name.into(),
             role: Role::Site,
@@ -374,53 +425,60 @@ mod tests {
             site: Some("paris".into()),
             ..TicketView::default()
         };
-        let order = OrderView { group: Some("g".into()), ..OrderView::default() };
+        let order =
+            EvacuationOrderView { group: Some("g".into()), ..EvacuationOrderView::default() };
         StatusView {
             members: ["oslo", "paris", "rome", "wien"].map(site).into(),
             tickets: (0..tickets).map(ticket).collect(),
-            order: Some((0..tickets).map(|n| (format!("t{n}"), order.clone())).collect()),
+            evacuation_order: Some(
+                (0..tickets).map(|n| (format!("t{n}"), order.clone())).collect(),
+            ),
             ..StatusView::default()
         }
     }
 
     /// Oslo refuses t1, and no start was ever measured.
-    fn plan(status: &StatusView) -> Plan {
-        let wanted = &Selection { site: "paris".into(), ..Selection::default() };
-        let ask = &|ticket: &str, to: &str| {
+    fn plan_evacuation(status: &StatusView) -> EvacuationPlan {
+        let selection = &TicketSelection { site: "paris".into(), ..TicketSelection::default() };
+        let plan_move = &|ticket: &str, to: &str| {
             Ok(PlanView {
-                refused: ((ticket, to) == ("t1", "oslo"))
-                    .then(|| Finding::site("no disk", Tierce::Status)),
-                steps: vec![PlanStep { kind: StepKind::UnknownStart, ..PlanStep::default() }],
+                refusal: ((ticket, to) == ("t1", "oslo"))
+                    .then(|| Finding::site_fault("no disk", Tierce::Status)),
+                steps: vec![PlanStep { kind: PlanStepKind::UnknownStart, ..PlanStep::default() }],
                 ..PlanView::default()
             })
         };
-        Planner { wanted, status, pause_ms: 1, ask }.plan().unwrap()
+        Planner { selection, status, pause_ms: 1, plan_move }.build_plan().unwrap()
     }
 
     #[test]
-    fn a_group_stays_together_also_when_the_command_is_repeated() {
-        let targets =
-            |s: &StatusView| plan(s).steps.concat().into_iter().map(|m| m.to).collect::<Vec<_>>();
-        let mut status = status(2);
+    fn group_stays_together_across_reruns() {
+        let targets = |s: &StatusView| {
+            plan_evacuation(s).steps.concat().into_iter().map(|m| m.to).collect::<Vec<_>>()
+        };
+        let mut status = status_with_tickets(2);
         assert_eq!(targets(&status), ["rome", "rome"]);
         status.tickets[0].site = Some("wien".into());
         status.tickets[0].evacuated_from.insert("paris".into());
         assert_eq!(targets(&status), ["wien"]);
         (status.tickets[0].site, status.tickets[0].state) = (None, TicketState::Free);
-        assert!(plan(&status).refused[0].starts_with("t0 must run first"));
+        assert!(plan_evacuation(&status).refusal_reasons[0].starts_with("t0 must run first"));
     }
 
     #[test]
-    fn the_slowest_move_of_each_step_counts_and_one_unknown_start_leaves_no_bound() {
-        let mut status = status(MOVES_AT_ONCE + 1);
+    fn estimate_sums_slowest_moves_and_unknown_start_is_unbounded() {
+        let mut status = status_with_tickets(MAX_PARALLEL_MOVES + 1);
         for (n, t) in status.tickets.iter_mut().enumerate() {
-            t.move_ms.insert("paris".into(), [("rome".into(), 100 + n as u64)].into());
+            t.move_durations_ms.insert("paris".into(), [("rome".into(), 100 + n as u64)].into());
         }
-        assert_eq!(plan(&status).predicted, Time::exact(Basis::Measured, 107 + 1 + 108));
-        status.tickets[0].move_ms.clear();
         assert_eq!(
-            plan(&status).predicted,
-            Time { basis: Basis::Unknown, low_ms: 216, high_ms: None }
+            plan_evacuation(&status).predicted,
+            TimeEstimate::exact(EstimateBasis::Measured, 107 + 1 + 108)
+        );
+        status.tickets[0].move_durations_ms.clear();
+        assert_eq!(
+            plan_evacuation(&status).predicted,
+            TimeEstimate { basis: EstimateBasis::Unknown, low_ms: 216, high_ms: None }
         );
     }
 }

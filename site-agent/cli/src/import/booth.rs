@@ -1,7 +1,8 @@
-//! booth.conf → agent.toml: names, times, and what became of each key.
+//! Converts booth.conf to agent.toml: chooses member names and a timing profile, and generates the
+//! file.
 
-mod became;
-pub(super) mod file;
+mod notes;
+pub(super) mod parser;
 mod values;
 
 use std::collections::BTreeMap;
@@ -10,28 +11,29 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use tierce_cib::views::endings::endings;
-use tierce_config::{Level, Span};
+use tierce_cib::views::teardown::ticket_teardowns;
+use tierce_config::{DiagnosticLevel, Span};
 use tierce_remedy::{Verb, remedy};
 use tierce_ticket::ids::{AttributeName, MemberName};
-use tierce_ticket::timing::{Profile, Timing, show};
+use tierce_ticket::timing::{Profile, Timing, format_exact_duration};
 
-use self::file::{Entry, File, Part, Ticket};
-use self::values::{Prerequisite, words};
-use super::page::Page;
+use self::parser::{BoothConf, BoothTicket, Entry, Section};
+use self::values::{Prerequisite, split_words};
+use super::config_writer::ConfigWriter;
 use super::{
-    Compared, ImportNote, Made, To, Worth, checked, profiles, read, refused, uncopied, usage,
+    Conversion, FailoverTimes, ImportNote, OutputArgs, TicketComparison, dropped_comments_note,
+    invalid_input_error, profile_parser, read_input, usage_error, validate_generated_config,
 };
-use crate::Ctx;
-use crate::cib::load;
+use crate::CliContext;
+use crate::cib::load_file;
 use crate::codes::Exit;
 use crate::failure::Failure;
-use tierce_output::args::pair;
+use tierce_output::args::parse_name_value;
 
-/// Where `tierce init` puts the authority.
-const AUTHORITY: &str = "/etc/tierce/ca";
+/// Must match the directory that `tierce init` uses.
+const DEFAULT_CA_DIR: &str = "/etc/tierce/ca";
 
-/// What a booth.conf does not say.
+/// Settings that booth.conf does not contain.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BoothArgs {
     /// The booth.conf, or - for standard input.
@@ -42,23 +44,23 @@ pub(crate) struct BoothArgs {
     site: Option<String>,
     /// The name for the member at this address. Repeat it for each member [default: the comment
     /// beside the address, its host name, or a number].
-    #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = pair)]
+    #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = parse_name_value)]
     names: Vec<(String, String)>,
     /// The cluster manager that runs the resources at this site.
     #[arg(long, value_enum, value_name = "WORD", default_value = "pacemaker")]
-    manager: Manager,
+    manager: ManagerArg,
     /// The lease times [default: the most cautious profile that is no slower than booth].
-    #[arg(long, value_name = "PROFILE", value_parser = profiles())]
+    #[arg(long, value_name = "PROFILE", value_parser = profile_parser())]
     profile: Option<String>,
     /// The CIB of this site. Its stop timeouts replace booth's acquire-after.
     #[arg(long, value_name = "FILE")]
     cib: Option<PathBuf>,
     #[command(flatten)]
-    to: To,
+    output: OutputArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Manager {
+enum ManagerArg {
     /// The existing Pacemaker cluster.
     Pacemaker,
     /// Tierce's own cluster of the site's nodes.
@@ -68,56 +70,70 @@ enum Manager {
     None,
 }
 
-pub(super) fn run(ctx: &Ctx, args: &BoothArgs) -> Result<Exit, Failure> {
-    make(&read(&args.file)?, args)?.deliver(ctx, args.to.to.as_deref())
+pub(super) fn run(ctx: &CliContext, args: &BoothArgs) -> Result<Exit, Failure> {
+    convert(&read_input(&args.file)?, args)?.write_output(ctx, args.output.to.as_deref())
 }
 
-fn make(text: &str, args: &BoothArgs) -> Result<Made, Failure> {
-    let file = File::read(text).map_err(|w| refused(&args.file, w.line, &w.what, &w.next))?;
-    let members = members(&file, &args.names)?;
-    let own = own(&members, args)?;
-    let (profile, slow) = profile(&file.tickets, args.profile.as_deref());
-    let stops = stops(args.cib.as_deref())?;
-    let import =
-        Import { file: &file, args, members, own, profile, timing: profile.timing(), stops };
-    let page = import.page();
-    checked(&page)?;
-    let mut findings: Vec<ImportNote> = file.entries.iter().map(|e| import.finding(e)).collect();
-    findings.extend(import.unsaid());
-    findings.extend(slow.map(|what| ImportNote::new(None, "profile", Level::Warning, what)));
-    let tickets: Vec<Compared> = file.tickets.iter().map(|t| import.compare(t)).collect();
-    findings.extend(sooner(&tickets, profile));
-    findings.extend(uncopied(text));
-    Ok(Made { text: page, findings, tickets, ..Made::default() })
+fn convert(text: &str, args: &BoothArgs) -> Result<Conversion, Failure> {
+    let file = BoothConf::parse(text)
+        .map_err(|w| invalid_input_error(&args.file, w.line, &w.message, &w.hint))?;
+    let members = name_members(&file, &args.names)?;
+    let local_index = local_site_index(&members, args)?;
+    let (profile, slower_warning) = choose_profile(&file.tickets, args.profile.as_deref());
+    let stops = load_stop_times(args.cib.as_deref())?;
+    let import = BoothImport {
+        conf: &file,
+        args,
+        members,
+        local_index,
+        profile,
+        timing: profile.timing(),
+        cib_stop_times: stops,
+    };
+    let output = import.render_config();
+    validate_generated_config(&output)?;
+    let mut notes: Vec<ImportNote> =
+        file.entries.iter().map(|e| import.note_for_entry(e)).collect();
+    notes.extend(import.general_notes());
+    notes.extend(
+        slower_warning
+            .map(|message| ImportNote::new(None, "profile", DiagnosticLevel::Warning, message)),
+    );
+    let tickets: Vec<TicketComparison> =
+        file.tickets.iter().map(|t| import.compare_times(t)).collect();
+    notes.extend(partition_tolerance_warning(&tickets, profile));
+    notes.extend(dropped_comments_note(text));
+    Ok(Conversion { text: output, notes, tickets, ..Conversion::default() })
 }
-
-// ----- names ---------------------------------------------------------------------------------
 
 struct Member<'a> {
     entry: &'a Entry,
     name: String,
-    /// Nobody has named it.
-    numbered: bool,
+    /// Generated names look like "site-2".
+    has_generated_name: bool,
 }
 
-fn is_name(text: &str) -> bool {
+fn is_valid_member_name(text: &str) -> bool {
     text.parse::<MemberName>().is_ok()
 }
 
-fn members<'a>(file: &'a File, given: &[(String, String)]) -> Result<Vec<Member<'a>>, Failure> {
-    let all = || file.entries.iter().filter(|e| matches!(e.key, "site" | "arbitrator"));
+fn name_members<'a>(
+    file: &'a BoothConf,
+    given: &[(String, String)],
+) -> Result<Vec<Member<'a>>, Failure> {
+    let member_entries = || file.entries.iter().filter(|e| matches!(e.key, "site" | "arbitrator"));
     for (address, name) in given {
-        if !all().any(|e| e.value == *address) {
-            let known: Vec<&str> = all().map(|e| e.value.as_str()).collect();
+        if !member_entries().any(|e| e.value == *address) {
+            let known: Vec<&str> = member_entries().map(|e| e.value.as_str()).collect();
             let next = remedy!("its members are {}", known.join(", "));
-            return Err(usage(
+            return Err(usage_error(
                 "booth",
                 format!("--name: no member has the address {address}"),
                 next,
             ));
         }
         if let Err(e) = name.parse::<MemberName>() {
-            return Err(usage(
+            return Err(usage_error(
                 "booth",
                 format!("--name: {name:?} is refused: {}", e.why),
                 remedy!("use {}", e.allowed),
@@ -125,33 +141,35 @@ fn members<'a>(file: &'a File, given: &[(String, String)]) -> Result<Vec<Member<
         }
     }
     let mut members: Vec<Member<'_>> = Vec::new();
-    for entry in all() {
+    for entry in member_entries() {
         let given = given
             .iter()
             .find(|(address, _)| *address == entry.value)
             .map(|(_, name)| name.as_str());
-        let beside = entry.beside.as_deref().map(|text| text.trim_matches(['#', ' ', '\t']));
+        let comment =
+            entry.trailing_comment.as_deref().map(|text| text.trim_matches(['#', ' ', '\t']));
         let host = entry.value.split('.').next().filter(|_| entry.value.parse::<IpAddr>().is_err());
-        let free = |name: &&str| is_name(name) && members.iter().all(|m| m.name != **name);
-        let found = given.or(beside.filter(free)).or(host.filter(free));
+        let is_available =
+            |name: &&str| is_valid_member_name(name) && members.iter().all(|m| m.name != **name);
+        let found = given.or(comment.filter(is_available)).or(host.filter(is_available));
         let count = members.iter().filter(|m| m.entry.key == entry.key).count();
         let mut numbered = (count + 1..).map(|n| format!("{}-{n}", entry.key));
-        let name = found.map(str::to_owned).or_else(|| numbered.find(|name| free(&name.as_str())));
+        let name =
+            found.map(str::to_owned).or_else(|| numbered.find(|name| is_available(&name.as_str())));
         let name = name.unwrap_or_default();
         let numbered = found.is_none();
-        members.push(Member { entry, name, numbered });
+        members.push(Member { entry, name, has_generated_name: numbered });
     }
     Ok(members)
 }
 
-/// An address as others write it: IPv4 without its form for IPv6.
-fn plain(host: &str) -> String {
+/// Converts an IPv4-mapped IPv6 address to plain IPv4. Host names are unchanged.
+fn canonical_host(host: &str) -> String {
     let address = host.parse::<IpAddr>();
     address.map_or_else(|_| host.to_owned(), |ip| ip.to_canonical().to_string())
 }
 
-/// Which of them the file is for.
-fn own(members: &[Member<'_>], args: &BoothArgs) -> Result<usize, Failure> {
+fn local_site_index(members: &[Member<'_>], args: &BoothArgs) -> Result<usize, Failure> {
     let sites: Vec<String> = members
         .iter()
         .filter(|m| m.entry.key == "site")
@@ -160,76 +178,91 @@ fn own(members: &[Member<'_>], args: &BoothArgs) -> Result<usize, Failure> {
     if sites.is_empty() {
         let next =
             remedy!("is this the whole file? it needs a line site=\"ADDRESS\" for each site");
-        return Err(usage("booth", "the file names no site", next));
+        return Err(usage_error("booth", "the file names no site", next));
     }
     let next = remedy!("--site with one of {}", sites.join(", "));
     let Some(site) = &args.site else {
-        return Err(usage("booth", "--site is missing: every site has a file of its own", next));
+        return Err(usage_error(
+            "booth",
+            "--site is missing: every site has a file of its own",
+            next,
+        ));
     };
     match members.iter().position(|m| m.name == *site || m.entry.value == *site) {
-        None => Err(usage("booth", format!("--site: {site} is no member of this booth"), next)),
-        Some(n) if members[n].entry.key == "arbitrator" => Err(usage(
+        None => Err(usage_error(
             "booth",
-            format!("{site} is an arbitrator, which has no such file"),
+            format!("--site: {site} is not a member of this booth cluster"),
+            next,
+        )),
+        Some(n) if members[n].entry.key == "arbitrator" => Err(usage_error(
+            "booth",
+            format!("{site} is an arbitrator, which needs no agent.toml"),
             remedy!("run tierce-arbitrator there: docs/moving.md says how"),
         )),
         Some(n) => Ok(n),
     }
 }
 
-/// booth's own name, as a tenant may be called.
-fn tenant(file: &File, path: &Path) -> String {
+/// Derived from booth's `name` or the file stem, reduced to at most 32 lowercase letters, digits
+/// and hyphens.
+fn tenant_name(file: &BoothConf, path: &Path) -> String {
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
-    let name = file.one("name").filter(|name| !name.is_empty()).map(str::to_owned).or(stem);
+    let name =
+        file.global_value("name").filter(|name| !name.is_empty()).map(str::to_owned).or(stem);
     let name = name.unwrap_or_default().to_ascii_lowercase();
-    let plain: String =
+    let sanitized: String =
         name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(32).collect();
-    let plain = plain.trim_matches('-');
-    if plain.is_empty() { "booth".to_owned() } else { plain.to_owned() }
+    let sanitized = sanitized.trim_matches('-');
+    if sanitized.is_empty() { "booth".to_owned() } else { sanitized.to_owned() }
 }
 
-// ----- times ---------------------------------------------------------------------------------
-
-fn worst(timing: &Timing) -> Duration {
-    timing.worst_takeover(timing.rtt_max, Duration::ZERO)
+fn worst_takeover(timing: &Timing) -> Duration {
+    timing.worst_case_takeover(timing.rtt_max, Duration::ZERO)
 }
 
-/// The profile, and what is to be said if it is slower than booth was.
-fn profile(tickets: &[Ticket], named: Option<&str>) -> (Profile, Option<String>) {
-    let fastest = tickets.iter().filter(|t| !t.manual).map(Ticket::takeover).min();
-    let named = Profile::ALL.into_iter().find(|p| Some(p.word()) == named);
-    let fits = |p: &Profile| fastest.is_none_or(|booth| worst(&p.timing()) <= booth);
+/// Defaults to the most cautious profile that takes over no slower than booth. Also returns a
+/// warning if the chosen profile is slower.
+fn choose_profile(tickets: &[BoothTicket], named: Option<&str>) -> (Profile, Option<String>) {
+    let fastest = tickets.iter().filter(|t| !t.is_manual).map(BoothTicket::worst_takeover).min();
+    let named = Profile::ALL.into_iter().find(|p| Some(p.as_str()) == named);
+    let fits = |p: &Profile| fastest.is_none_or(|booth| worst_takeover(&p.timing()) <= booth);
     let chosen = match (named, fastest) {
         (Some(named), _) => named,
         (None, None) => Profile::Wan,
         (None, Some(_)) => Profile::ALL.into_iter().rfind(fits).unwrap_or(Profile::MetroFast),
     };
-    let slow = (!fits(&chosen)).then(|| {
-        let (ours, booth) = (worst(&chosen.timing()), fastest.unwrap_or_default());
-        let better = if chosen == Profile::MetroFast {
+    let slower_warning = (!fits(&chosen)).then(|| {
+        let (takeover, booth) = (worst_takeover(&chosen.timing()), fastest.unwrap_or_default());
+        let hint = if chosen == Profile::MetroFast {
             "there is no faster profile"
         } else {
-            "without --profile the fitting one is taken"
+            "omit --profile to choose one automatically"
         };
         format!(
-            "a takeover takes up to {} with {chosen}, and {} with booth; {better}",
-            show(ours),
-            show(booth)
+            "a takeover takes up to {} with {chosen}, and {} with booth; {hint}",
+            format_exact_duration(takeover),
+            format_exact_duration(booth)
         )
     });
-    (chosen, slow)
+    (chosen, slower_warning)
 }
 
-/// How long what depends on each ticket takes to stop, by the site's CIB.
-fn stops(cib: Option<&Path>) -> Result<BTreeMap<String, Duration>, Failure> {
+/// Maps each ticket to the time its resources need to stop. Empty without a CIB.
+fn load_stop_times(cib: Option<&Path>) -> Result<BTreeMap<String, Duration>, Failure> {
     let Some(cib) = cib else { return Ok(BTreeMap::new()) };
-    let doc = load(cib)?;
-    Ok(endings(&doc).into_iter().map(|(name, ending)| (name.to_owned(), ending.time)).collect())
+    let doc = load_file(cib)?;
+    Ok(ticket_teardowns(&doc)
+        .into_iter()
+        .map(|(name, ending)| (name.to_owned(), ending.max_duration))
+        .collect())
 }
 
-/// The tickets that a shorter cut than with booth stops.
-fn sooner(tickets: &[Compared], profile: Profile) -> Option<ImportNote> {
-    let cut = |worth: &Worth| worth.cut.unwrap_or(Duration::MAX);
+/// Warns about tickets that now survive a shorter partition than they did with booth.
+fn partition_tolerance_warning(
+    tickets: &[TicketComparison],
+    profile: Profile,
+) -> Option<ImportNote> {
+    let cut = |times: &FailoverTimes| times.tolerated_partition.unwrap_or(Duration::MAX);
     let sooner = tickets.iter().filter(|t| cut(&t.after) < cut(&t.before));
     let names: Vec<&str> = sooner.map(|t| t.name.as_str()).collect();
     let longer = if profile == Profile::Cautious {
@@ -237,181 +270,200 @@ fn sooner(tickets: &[Compared], profile: Profile) -> Option<ImportNote> {
     } else {
         "a slower --profile"
     };
-    let what = format!(
+    let message = format!(
         "a site that is cut off stops what depends on {} sooner than with booth: see LONGEST CUT \
          below; {longer} gives more time",
         names.join(", ")
     );
-    (!names.is_empty()).then(|| ImportNote::new(None, "longest cut", Level::Warning, what))
+    (!names.is_empty())
+        .then(|| ImportNote::new(None, "longest cut", DiagnosticLevel::Warning, message))
 }
 
-/// What a ticket's `acquire-after` leaves for stopping. booth counts it from when others take the
-/// lease for ended, up to a renewal early; our own export adds that renewal.
-fn time_to_stop(ticket: &Ticket, ours: bool) -> Duration {
-    let renewal = if ours { ticket.renewal() } else { Duration::ZERO };
+/// The stop time implied by `acquire-after`. Other booth members may consider a lease expired up to
+/// one renewal early, so Tierce's export adds a renewal, which is subtracted here.
+fn booth_stop_time(ticket: &BoothTicket, is_exported: bool) -> Duration {
+    let renewal = if is_exported { ticket.renewal_interval() } else { Duration::ZERO };
     ticket.acquire_after.saturating_sub(renewal)
 }
 
-// ----- the file ------------------------------------------------------------------------------
-
-struct Import<'a> {
-    file: &'a File,
+struct BoothImport<'a> {
+    conf: &'a BoothConf,
     args: &'a BoothArgs,
     members: Vec<Member<'a>>,
-    own: usize,
+    local_index: usize,
     profile: Profile,
     timing: Timing,
-    /// By the CIB, if it was given.
-    stops: BTreeMap<String, Duration>,
+    /// Keyed by ticket. Empty without `--cib`.
+    cib_stop_times: BTreeMap<String, Duration>,
 }
 
-impl Import<'_> {
-    /// booth's own port is taken as long as both run.
-    fn port(&self) -> u16 {
-        let booth = self.file.one("port").and_then(values::port).unwrap_or(9929);
+impl BoothImport<'_> {
+    /// One above booth's port, so that both daemons can run side by side.
+    fn listen_port(&self) -> u16 {
+        let booth = self.conf.global_value("port").and_then(values::parse_port).unwrap_or(9929);
         booth.checked_add(1).unwrap_or(9930)
     }
 
-    /// How long what depends on it may take to stop: by the CIB, otherwise by booth's times.
-    fn time_to_stop(&self, ticket: &Ticket) -> Duration {
-        let by_cib = self.stops.get(&ticket.name).copied();
-        by_cib.unwrap_or_else(|| time_to_stop(ticket, self.file.ours))
+    /// Taken from the CIB if possible, and otherwise from `acquire-after`.
+    fn time_to_stop(&self, ticket: &BoothTicket) -> Duration {
+        let by_cib = self.cib_stop_times.get(&ticket.name).copied();
+        by_cib.unwrap_or_else(|| booth_stop_time(ticket, self.conf.is_tierce_export))
     }
 
-    /// The first site makes the certificates of all.
-    fn authority(&self) -> &str {
+    /// The first site in the file issues the certificates of all members.
+    fn ca_site(&self) -> &str {
         let first = self.members.iter().find(|m| m.entry.key == "site");
         first.map_or("", |m| m.name.as_str())
     }
 
-    fn is_pair(&self) -> bool {
+    fn is_two_site_cluster(&self) -> bool {
         self.members.len() == 2 && self.members.iter().all(|m| m.entry.key == "site")
     }
 
-    /// Whether the ticket outlives a cut. The tickets of a cluster do so together or not at all.
-    fn freezes(&self, ticket: &Ticket) -> bool {
-        let all = self.file.tickets.iter().all(|t| t.manual);
-        self.is_pair() && ticket.manual && (all || self.args.manager == Manager::None)
+    /// Manual tickets of two sites keep running through a partition. Under a cluster manager,
+    /// either all tickets do so or none does.
+    fn uses_freeze_policy(&self, ticket: &BoothTicket) -> bool {
+        let all_manual = self.conf.tickets.iter().all(|t| t.is_manual);
+        self.is_two_site_cluster()
+            && ticket.is_manual
+            && (all_manual || self.args.manager == ManagerArg::None)
     }
 
-    fn budget(&self, ticket: &Ticket) -> Option<Duration> {
+    fn explicit_stop_budget(&self, ticket: &BoothTicket) -> Option<Duration> {
         let time = self.time_to_stop(ticket);
         (!time.is_zero() && time < self.timing.stop_budget).then_some(time)
     }
 
-    /// Conditions that `require` can say, once each.
-    fn required(&self, n: usize) -> BTreeMap<&str, &str> {
+    /// The `attr-prereq` conditions that `require` can express. The first value of an attribute
+    /// wins.
+    fn required_attributes(&self, ticket_index: usize) -> BTreeMap<&str, &str> {
         let mut required = BTreeMap::new();
-        for entry in self.file.all(Part::Ticket(n), "attr-prereq") {
-            if let Ok(p) = Prerequisite::read(&entry.value)
-                && p.equal
-                && p.name.parse::<AttributeName>().is_ok()
+        for entry in self.conf.effective_entries(Section::Ticket(ticket_index), "attr-prereq") {
+            if let Ok(p) = Prerequisite::parse(&entry.value)
+                && p.must_equal
+                && p.attribute.parse::<AttributeName>().is_ok()
             {
-                required.entry(p.name).or_insert(p.value);
+                required.entry(p.attribute).or_insert(p.value);
             }
         }
         required
     }
 
-    fn page(&self) -> String {
-        let (file, mut page) = (self.file, Page::default());
-        page.key("tenant", tenant(file, &self.args.file));
-        let own = self.members[self.own].name.as_str();
-        page.key("site", own);
-        page.key("data", "/var/lib/tierce");
-        if own == self.authority() {
-            page.line(&format!(
-                "# Here `{}` makes the authority, which renews all certificates.",
+    fn render_config(&self) -> String {
+        let (file, mut output) = (self.conf, ConfigWriter::default());
+        output.push_toml_key("tenant", tenant_name(file, &self.args.file));
+        let local_site = self.members[self.local_index].name.as_str();
+        output.push_toml_key("site", local_site);
+        output.push_toml_key("data", "/var/lib/tierce");
+        if local_site == self.ca_site() {
+            output.push_line(&format!(
+                "# Here `{}` creates the authority, which renews all certificates.",
                 Verb::Init
             ));
-            page.key("ca", AUTHORITY);
+            output.push_toml_key("ca", DEFAULT_CA_DIR);
         }
-        let six = self.members.iter().any(|m| plain(&m.entry.value).contains(':'));
-        page.key("listen", format!("{}:{}", if six { "[::]" } else { "0.0.0.0" }, self.port()));
-        page.key("profile", self.profile.word());
-        if self.args.manager != Manager::None {
-            page.gap();
-            page.line("[cluster]");
-            page.key(
+        let has_ipv6 = self.members.iter().any(|m| canonical_host(&m.entry.value).contains(':'));
+        output.push_toml_key(
+            "listen",
+            format!("{}:{}", if has_ipv6 { "[::]" } else { "0.0.0.0" }, self.listen_port()),
+        );
+        output.push_toml_key("profile", self.profile.as_str());
+        if self.args.manager != ManagerArg::None {
+            output.push_blank_line();
+            output.push_line("[cluster]");
+            output.push_toml_key(
                 "manager",
-                if self.args.manager == Manager::Tierce { "tierce" } else { "pacemaker" },
+                if self.args.manager == ManagerArg::Tierce { "tierce" } else { "pacemaker" },
             );
         }
-        if self.args.manager == Manager::Pacemaker {
-            page.gap();
-            page.line("[guard]");
-            page.key("last-resort", "sysrq");
+        if self.args.manager == ManagerArg::Pacemaker {
+            output.push_blank_line();
+            output.push_line("[guard]");
+            output.push_toml_key("last-resort", "sysrq");
         }
         for member in &self.members {
             let Entry { key, value, .. } = member.entry;
-            page.gap();
-            page.line("[[member]]");
-            page.key("name", member.name.as_str());
-            page.key("role", *key);
-            page.key("addresses", vec![self.address(value)]);
+            output.push_blank_line();
+            output.push_line("[[member]]");
+            output.push_toml_key("name", member.name.as_str());
+            output.push_toml_key("role", *key);
+            output.push_toml_key("addresses", vec![self.member_address(value)]);
         }
         for (n, ticket) in file.tickets.iter().enumerate() {
-            page.gap();
-            self.ticket(&mut page, n, ticket);
+            output.push_blank_line();
+            self.write_ticket(&mut output, n, ticket);
         }
-        page.text()
+        output.into_string()
     }
 
-    fn address(&self, host: &str) -> String {
-        let host = plain(host);
+    fn member_address(&self, host: &str) -> String {
+        let host = canonical_host(host);
         let (open, close) = if host.contains(':') { ("[", "]") } else { ("", "") };
-        format!("{open}{host}{close}:{}", self.port())
+        format!("{open}{host}{close}:{}", self.listen_port())
     }
 
-    fn ticket(&self, page: &mut Page, n: usize, ticket: &Ticket) {
-        let (budget, required) = (self.budget(ticket), self.required(n));
-        page.line("[[ticket]]");
-        page.key("name", ticket.name.as_str());
-        page.key("mode", if ticket.manual { "manual" } else { "auto" });
-        if self.freezes(ticket) {
-            page.line("# It keeps running when the other site is away: docs/two-sites.md.");
-            page.key("loss-policy", "freeze");
+    fn write_ticket(&self, output: &mut ConfigWriter, ticket_index: usize, ticket: &BoothTicket) {
+        let (budget, required) =
+            (self.explicit_stop_budget(ticket), self.required_attributes(ticket_index));
+        output.push_line("[[ticket]]");
+        output.push_toml_key("name", ticket.name.as_str());
+        output.push_toml_key("mode", if ticket.is_manual { "manual" } else { "auto" });
+        if self.uses_freeze_policy(ticket) {
+            output.push_line("# It keeps running when the other site is away: docs/two-sites.md.");
+            output.push_toml_key("loss-policy", "freeze");
         }
-        if !ticket.manual {
-            page.line(
+        if !ticket.is_manual {
+            output.push_line(
                 "# booth moves a ticket whenever it is lost; \
                 without this line, once an hour at the most.",
             );
-            page.key("one-move-per", "0s");
+            output.push_toml_key("one-move-per", "0s");
         }
         if let Some(budget) = budget {
-            page.key("stop-budget", Span(budget).to_string());
+            output.push_toml_key("stop-budget", Span(budget).to_string());
         }
         if !required.is_empty() {
             let required = required.iter().map(|(k, v)| ((*k).to_owned(), (*v).into()));
-            page.key("require", required.collect::<toml::Table>());
+            output.push_toml_key("require", required.collect::<toml::Table>());
         }
-        for entry in self.file.all(Part::Ticket(n), "before-acquire-handler") {
-            page.gap();
-            page.line("[[ticket.gate]]");
-            page.key("handler", words(&entry.value).collect::<Vec<_>>());
+        for entry in
+            self.conf.effective_entries(Section::Ticket(ticket_index), "before-acquire-handler")
+        {
+            output.push_blank_line();
+            output.push_line("[[ticket.gate]]");
+            output.push_toml_key("handler", split_words(&entry.value).collect::<Vec<_>>());
         }
     }
 
-    fn compare(&self, ticket: &Ticket) -> Compared {
-        let budget = self.budget(ticket).unwrap_or(self.timing.stop_budget);
-        let mut after = Worth::here(&self.timing, budget, ticket.manual || self.is_pair());
-        after.cut.take_if(|_| self.freezes(ticket));
-        Compared { name: ticket.name.clone(), before: Worth::with_booth(ticket), after }
+    fn compare_times(&self, ticket: &BoothTicket) -> TicketComparison {
+        let budget = self.explicit_stop_budget(ticket).unwrap_or(self.timing.stop_budget);
+        let mut after = FailoverTimes::for_tierce(
+            &self.timing,
+            budget,
+            ticket.is_manual || self.is_two_site_cluster(),
+        );
+        after.tolerated_partition.take_if(|_| self.uses_freeze_policy(ticket));
+        TicketComparison {
+            name: ticket.name.clone(),
+            before: FailoverTimes::for_booth(ticket),
+            after,
+        }
     }
 }
 
-impl Worth {
-    /// With our times.
-    pub(super) fn here(timing: &Timing, stop_budget: Duration, manual: bool) -> Self {
-        let cut = Some(timing.blip_budget(stop_budget));
-        Self { takeover: (!manual).then(|| worst(timing)), cut }
+impl FailoverTimes {
+    pub(super) fn for_tierce(timing: &Timing, stop_budget: Duration, manual: bool) -> Self {
+        let cut = Some(timing.max_tolerated_outage(stop_budget));
+        Self { worst_takeover: (!manual).then(|| worst_takeover(timing)), tolerated_partition: cut }
     }
 
-    /// With booth's, where a manual ticket never expires.
-    pub(super) fn with_booth(ticket: &Ticket) -> Self {
-        let of = |time| (!ticket.manual).then_some(time);
-        Self { takeover: of(ticket.takeover()), cut: of(ticket.longest_cut()) }
+    /// In booth, a manual ticket never expires.
+    pub(super) fn for_booth(ticket: &BoothTicket) -> Self {
+        let if_automatic = |time| (!ticket.is_manual).then_some(time);
+        Self {
+            worst_takeover: if_automatic(ticket.worst_takeover()),
+            tolerated_partition: if_automatic(ticket.tolerated_partition()),
+        }
     }
 }
 

@@ -4,52 +4,57 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use tierce_cib::ids::Ids;
-use tierce_cib::views::constraints::{Constraint, Says, Subject, constraints, tagged};
-use tierce_cib::views::endings::{Ending, endings};
-use tierce_cib::views::resources::{Resource, resources};
+use tierce_cib::ids::IdIndex;
+use tierce_cib::views::constraints::{
+    Constraint, ConstraintSpec, ConstraintTarget, parse_constraints, tag_members,
+};
+use tierce_cib::views::resources::{Resource, top_level_resources};
+use tierce_cib::views::teardown::{TicketTeardown, ticket_teardowns};
 use tierce_cib::xml::{Document, Element};
-use tierce_config::Level::{Info, Warning};
+use tierce_config::DiagnosticLevel::{Info, Warning};
 use tierce_config::Span;
 use tierce_ticket::ids::TicketName;
-use tierce_ticket::timing::{Profile, show};
+use tierce_ticket::timing::{Profile, format_exact_duration};
 
-use super::page::Page;
-use super::{ImportNote, Made, To, enough, profiles};
-use crate::Ctx;
-use crate::cib::load;
+use super::config_writer::ConfigWriter;
+use super::{Conversion, ImportNote, OutputArgs, profile_parser, suggest_timing_for_stop};
+use crate::CliContext;
+use crate::cib::load_file;
 use crate::codes::Exit;
 use crate::failure::Failure;
 
-/// Which CIB.
+/// Arguments of `tierce config import cib`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CibArgs {
     /// A saved CIB (cibadmin --query), or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// The lease times to assume [default: any profile that leaves enough time to stop].
-    #[arg(long, value_name = "PROFILE", value_parser = profiles())]
+    #[arg(long, value_name = "PROFILE", value_parser = profile_parser())]
     profile: Option<String>,
     #[command(flatten)]
-    to: To,
+    output: OutputArgs,
 }
 
-pub(super) fn run(ctx: &Ctx, args: &CibArgs) -> Result<Exit, Failure> {
-    make(&load(&args.file)?, args.profile.as_deref()).deliver(ctx, args.to.to.as_deref())
+pub(super) fn run(ctx: &CliContext, args: &CibArgs) -> Result<Exit, Failure> {
+    convert(&load_file(&args.file)?, args.profile.as_deref())
+        .write_output(ctx, args.output.to.as_deref())
 }
 
-fn make(doc: &Document, profile: Option<&str>) -> Made {
-    let ids = Ids::of(doc);
-    let all = resources(doc, &ids);
-    let mut made = Made::default();
-    for Constraint { element, says } in &constraints(doc, &ids) {
-        let Says::Ticket { of, ticket, loss_policy } = says else { continue };
-        let names = named(of, &all, &ids);
+fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
+    let ids = IdIndex::new(doc);
+    let all_resources = top_level_resources(doc, &ids);
+    let mut conversion = Conversion::default();
+    for Constraint { element, spec: says } in &parse_constraints(doc, &ids) {
+        let ConstraintSpec::Ticket { target: subject, ticket, loss_policy } = says else {
+            continue;
+        };
+        let names = constrained_resources(subject, &all_resources, &ids);
         let (level, policy) = match loss_policy.unwrap_or("stop") {
             "freeze" => (
                 Warning,
-                "loss-policy freeze: it runs on without the ticket, and another site may run it, \
-                 too",
+                "loss-policy freeze: it keeps running without the ticket, and another site may \
+                 run it, too",
             ),
             "fence" => {
                 (Info, "loss-policy fence: its nodes are fenced; that stays in the constraint")
@@ -57,85 +62,99 @@ fn make(doc: &Document, profile: Option<&str>) -> Made {
             "demote" => (Info, "loss-policy demote: it is demoted; that stays in the constraint"),
             _ => (Info, "loss-policy stop: it is stopped; that stays in the constraint"),
         };
-        let what = format!("{ticket}: {} depends on it; {policy}", names.join(", "));
+        let message = format!("{ticket}: {} depends on it; {policy}", names.join(", "));
         let (line, id) = (element.line() as usize, element.id().unwrap_or_default());
-        made.findings.push(ImportNote::new(line, id, level, what));
+        conversion.notes.push(ImportNote::new(line, id, level, message));
     }
-    let mut page = Page::default();
-    for (name, Ending { resources, time, in_a_ring }) in endings(doc) {
-        let mut say = |level, what| made.findings.push(ImportNote::new(None, name, level, what));
+    let mut output = ConfigWriter::default();
+    for (name, TicketTeardown { resources, max_duration: time, has_cycle: in_a_ring }) in
+        ticket_teardowns(doc)
+    {
+        let mut add_note =
+            |level, message| conversion.notes.push(ImportNote::new(None, name, level, message));
         if let Err(e) = name.parse::<TicketName>() {
-            say(Warning, format!("left out: {}; use {}", e.why, e.allowed));
+            add_note(Warning, format!("left out: {}; use {}", e.why, e.allowed));
             continue;
         }
-        let how = if in_a_ring {
-            "the sum of all its stops and demotions, for the orders form a ring"
+        let derivation = if in_a_ring {
+            "the sum of all its stops and demotions, because the order constraints form a cycle"
         } else {
-            "the longest chain of stops and demotions, where no timeout and a timeout of 0 is 20 s"
+            "the longest chain of stops and demotions, counting a missing or zero timeout as 20 s"
         };
-        let holds = |p: &Profile| p.timing().stop_budget >= time;
-        let wanted = |p: &Profile| profile.is_none_or(|word| word == p.word());
-        let held = Profile::ALL.into_iter().filter(wanted).find(holds);
-        page.gap();
-        page.line(&format!("# stops with it: {}", crate::format::plain(&resources.join(", "))));
-        page.line("[[ticket]]");
-        page.key("name", name);
+        let has_enough_time = |p: &Profile| p.timing().stop_budget >= time;
+        let is_selected = |p: &Profile| profile.is_none_or(|word| word == p.as_str());
+        let sufficient = Profile::ALL.into_iter().filter(is_selected).find(has_enough_time);
+        output.push_blank_line();
+        output.push_line(&format!(
+            "# stops with it: {}",
+            crate::format::escape_controls(&resources.join(", "))
+        ));
+        output.push_line("[[ticket]]");
+        output.push_toml_key("name", name);
         if time.is_zero() {
-            say(Info, "no stop-budget: nothing stops or is demoted with it".to_owned());
+            add_note(Info, "no stop-budget: nothing stops or is demoted with it".to_owned());
             continue;
         }
-        let time_ = show(time);
-        match held {
-            Some(held) => {
-                page.key("stop-budget", Span(time).to_string());
-                say(
+        let stop_time = format_exact_duration(time);
+        match sufficient {
+            Some(sufficient) => {
+                output.push_toml_key("stop-budget", Span(time).to_string());
+                add_note(
                     Info,
                     format!(
-                        "stop-budget: {time_}, {how}; the profile {held} holds it, or a slower one"
+                        "stop-budget: {stop_time}, {derivation}; the profile {sufficient} or a \
+                         slower one allows it"
                     ),
                 );
             }
-            None => say(
+            None => add_note(
                 Warning,
                 format!(
-                    "no stop-budget: {time_}, {how}, is more than {} gives; what takes longer is \
-                     ended by force; lower the stop timeouts to what is needed, or: {}",
+                    "no stop-budget: {stop_time}, {derivation}, is more than {} gives; slower \
+                     stops are ended by force; lower the stop timeouts to what is needed, or: {}",
                     profile.map_or("any profile".to_owned(), |p| format!("the profile {p}")),
-                    enough(time)
+                    suggest_timing_for_stop(time)
                 ),
             ),
         }
     }
-    if made.findings.is_empty() {
-        let what = "nothing depends on a ticket: there is no rsc_ticket constraint";
-        made.findings.push(ImportNote::new(None, "rsc_ticket", Warning, what.to_owned()));
+    if conversion.notes.is_empty() {
+        let message = "nothing depends on a ticket: there is no rsc_ticket constraint";
+        conversion.notes.push(ImportNote::new(None, "rsc_ticket", Warning, message.to_owned()));
     }
-    made.text = page.text();
-    made
+    conversion.text = output.into_string();
+    conversion
 }
 
-/// The outermost resources that a constraint names.
-fn named<'a>(of: &Subject<'a>, all: &[Resource<'a>], ids: &Ids<'a>) -> Vec<&'a str> {
-    let members: Vec<&str> = match of {
-        Subject::One(role) => vec![role.id],
+/// Resolves tags and templates, and returns the top-level resources that contain a match.
+fn constrained_resources<'a>(
+    subject: &ConstraintTarget<'a>,
+    all_resources: &[Resource<'a>],
+    ids: &IdIndex<'a>,
+) -> Vec<&'a str> {
+    let members: Vec<&str> = match subject {
+        ConstraintTarget::Single(role) => vec![role.id],
         // Only locations have patterns.
-        Subject::Pattern(_) => Vec::new(),
-        Subject::Sets(sets) => sets.iter().flat_map(|set| set.members.clone()).collect(),
+        ConstraintTarget::Pattern(_) => Vec::new(),
+        ConstraintTarget::Sets(sets) => sets.iter().flat_map(|set| set.members.clone()).collect(),
     };
-    let members: Vec<&str> =
-        members.into_iter().flat_map(|id| tagged(id, ids).unwrap_or_else(|| vec![id])).collect();
-    let is = |e: Element<'a>| {
+    let members: Vec<&str> = members
+        .into_iter()
+        .flat_map(|id| tag_members(id, ids).unwrap_or_else(|| vec![id]))
+        .collect();
+    let is_member = |e: Element<'a>| {
         e.id().into_iter().chain(e.attr("template")).any(|id| members.contains(&id))
     };
-    let has = |r: &&Resource<'a>| is(r.element) || r.element.descendants().any(is);
-    all.iter().filter(has).map(Resource::id).collect()
+    let contains_member =
+        |r: &&Resource<'a>| is_member(r.element) || r.element.descendants().any(is_member);
+    all_resources.iter().filter(contains_member).map(Resource::id).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn made(stop: &str, constraints: &str, profile: Option<&str>) -> Made {
+    fn convert_fixture(stop: &str, constraints: &str, profile: Option<&str>) -> Conversion {
         let op = |id: &str| {
             format!(
                 "<operations><op id='{id}-stop' name='stop' interval='0' \
@@ -153,61 +172,75 @@ mod tests {
             "<cib><configuration><resources><group id='g'>{a}{b}</group>{c}{d}</resources>
 <constraints>{constraints}</constraints></configuration></cib>"
         );
-        make(&Document::parse(text).unwrap(), profile)
+        convert(&Document::parse(text).unwrap(), profile)
     }
 
-    const G: &str = "<rsc_ticket id='t' rsc='g' ticket='web'/>";
+    const GROUP_TICKET_CONSTRAINT: &str = "<rsc_ticket id='t' rsc='g' ticket='web'/>";
 
     #[test]
-    fn a_ticket_has_the_time_that_its_group_takes_to_stop() {
-        let made = made("3s", G, None);
-        insta::assert_snapshot!(made.text, @r#"
+    fn stop_budget_sums_group_stop_timeouts() {
+        let conversion = convert_fixture("3s", GROUP_TICKET_CONSTRAINT, None);
+        insta::assert_snapshot!(conversion.text, @r#"
         # stops with it: g
         [[ticket]]
         name = "web"
         stop-budget = "6s"
         "#);
-        assert!(made.findings[0].what.contains("web: g depends on it; loss-policy stop"));
-        assert!(made.findings[1].what.contains("the profile wan holds it"), "{made:?}");
+        assert!(conversion.notes[0].message.contains("web: g depends on it; loss-policy stop"));
+        assert!(
+            conversion.notes[1].message.contains("the profile wan or a slower one"),
+            "{conversion:?}"
+        );
     }
 
     #[test]
-    fn what_comes_after_it_stops_before_it_and_what_is_beside_it_at_once() {
+    fn ordered_stops_add_up_and_colocated_stops_overlap() {
         let order = "<rsc_order id='o' first='g' then='c'/>";
-        let with = "<rsc_colocation id='w' rsc='d' with-rsc='c' score='INFINITY'/>";
-        let made = |more: &str| made("3s", &format!("{G}{more}"), None).text;
-        assert!(made(order).contains("g, c\n") && made(order).contains("\"9s\""));
-        let all = made(&format!("{order}{with}"));
-        assert!(all.contains("g, c, d\n") && all.contains("\"9s\""), "{all}");
-        let ring = "<rsc_order id='p' first='c' then='g'/>";
-        assert!(made(&format!("{order}{ring}")).contains("\"9s\""));
+        let colocation = "<rsc_colocation id='w' rsc='d' with-rsc='c' score='INFINITY'/>";
+        let conversion = |extra: &str| {
+            convert_fixture("3s", &format!("{GROUP_TICKET_CONSTRAINT}{extra}"), None).text
+        };
+        assert!(conversion(order).contains("g, c\n") && conversion(order).contains("\"9s\""));
+        let all_resources = conversion(&format!("{order}{colocation}"));
+        assert!(
+            all_resources.contains("g, c, d\n") && all_resources.contains("\"9s\""),
+            "{all_resources}"
+        );
+        let cycle = "<rsc_order id='p' first='c' then='g'/>";
+        assert!(conversion(&format!("{order}{cycle}")).contains("\"9s\""));
     }
 
     #[test]
-    fn a_stop_that_no_lease_holds_is_a_warning_with_the_times_that_would() {
-        let long = made("30s", G, None);
+    fn stop_time_beyond_profile_warns_and_suggests_timing() {
+        let long = convert_fixture("30s", GROUP_TICKET_CONSTRAINT, None);
         assert!(!long.text.contains("stop-budget"), "{}", long.text);
-        let said = &long.findings[1];
-        assert!(said.level == Warning && said.what.contains("timing = { promise = "), "{said:?}");
-        let fast = made("3s", G, Some("lan"));
-        assert!(fast.findings[1].what.contains("--profile wan gives 8 s"), "{fast:?}");
+        let note = &long.notes[1];
+        assert!(
+            note.level == Warning && note.message.contains("timing = { promise = "),
+            "{note:?}"
+        );
+        let fast = convert_fixture("3s", GROUP_TICKET_CONSTRAINT, Some("lan"));
+        assert!(fast.notes[1].message.contains("--profile wan gives 8 s"), "{fast:?}");
     }
 
     #[test]
-    fn every_stop_budget_that_is_written_is_above_zero() {
-        let zero = made("0", "<rsc_ticket id='t' rsc='c' ticket='web'/>", None);
+    fn zero_stop_budget_is_never_written() {
+        let zero = convert_fixture("0", "<rsc_ticket id='t' rsc='c' ticket='web'/>", None);
         assert!(zero.text.contains("stop-budget = \"20s\""), "{}", zero.text);
-        assert!(zero.findings[1].what.contains("a timeout of 0 is 20 s"), "{zero:?}");
+        assert!(zero.notes[1].message.contains("zero timeout as 20 s"), "{zero:?}");
         let promoted = "<rsc_ticket id='t' rsc='c' rsc-role='Promoted' ticket='web'/>";
-        let made = made("3s", promoted, None);
-        assert!(!made.text.contains("stop-budget") && made.findings[1].what.contains("nothing"));
+        let conversion = convert_fixture("3s", promoted, None);
+        assert!(
+            !conversion.text.contains("stop-budget")
+                && conversion.notes[1].message.contains("nothing")
+        );
     }
 
     #[test]
-    fn what_runs_on_without_its_ticket_is_a_warning() {
+    fn freeze_policy_and_invalid_ticket_name_warn() {
         let freeze = "<rsc_ticket id='t' rsc='c' ticket='a b' loss-policy='freeze'/>";
-        let made = made("3s", freeze, None);
-        assert!(made.findings.iter().all(|f| f.level == Warning), "{made:?}");
-        assert!(made.findings[1].what.contains("left out"), "{made:?}");
+        let conversion = convert_fixture("3s", freeze, None);
+        assert!(conversion.notes.iter().all(|f| f.level == Warning), "{conversion:?}");
+        assert!(conversion.notes[1].message.contains("left out"), "{conversion:?}");
     }
 }

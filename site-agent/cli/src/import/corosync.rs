@@ -2,29 +2,32 @@
 
 mod conf;
 mod nodes;
-mod times;
+mod timing;
 
 use std::path::PathBuf;
 
 use clap::Args;
-use tierce_cluster::settings::File;
-use tierce_config::Level::{Info, Warning};
-use tierce_config::{Level, node_keys};
+use tierce_cluster::settings::NodeSettings;
+use tierce_config::DiagnosticLevel::{Info, Warning};
+use tierce_config::{DiagnosticLevel, format_node_settings};
 use tierce_remedy::{Verb, remedy};
 
-use self::conf::{Conf, Entry, Fault};
-use self::nodes::{Node, nodes};
-use super::page::Page;
-use super::{ImportNote, Made, To, read, refused, uncopied, usage};
-use crate::Ctx;
+use self::conf::{ConfError, CorosyncConf, Entry};
+use self::nodes::{Node, resolve_nodes};
+use super::config_writer::ConfigWriter;
+use super::{
+    Conversion, ImportNote, OutputArgs, dropped_comments_note, invalid_input_error, read_input,
+    usage_error,
+};
+use crate::CliContext;
 use crate::codes::Exit;
 use crate::failure::Failure;
-use tierce_output::args::pair;
+use tierce_output::args::parse_name_value;
 
-/// Token timeouts that the ring takes, in ms.
-const TOKEN: std::ops::RangeInclusive<u32> = 50..=60_000;
+/// The ring rejects token timeouts outside this range.
+const TOKEN_TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u32> = 50..=60_000;
 
-/// What a corosync.conf does not say.
+/// Settings that corosync.conf does not contain.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CorosyncArgs {
     /// The corosync.conf, or - for standard input.
@@ -35,162 +38,173 @@ pub(crate) struct CorosyncArgs {
     node: Option<String>,
     /// The name and address of a node. Repeat it for each node whose name or address is missing
     /// from the file.
-    #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = pair)]
+    #[arg(long = "name", value_name = "ADDRESS=NAME", value_parser = parse_name_value)]
     names: Vec<(String, String)>,
     #[command(flatten)]
-    to: To,
+    output: OutputArgs,
 }
 
-pub(super) fn run(ctx: &Ctx, args: &CorosyncArgs) -> Result<Exit, Failure> {
-    let (made, settings) = make(&read(&args.file)?, args)?;
-    Made { text: node_keys(&settings), ..made }.deliver(ctx, args.to.to.as_deref())
+pub(super) fn run(ctx: &CliContext, args: &CorosyncArgs) -> Result<Exit, Failure> {
+    let (conversion, settings) = convert(&read_input(&args.file)?, args)?;
+    Conversion { text: format_node_settings(&settings), ..conversion }
+        .write_output(ctx, args.output.to.as_deref())
 }
 
-// ----- the file ------------------------------------------------------------------------------
-
-fn make(text: &str, args: &CorosyncArgs) -> Result<(Made, File), Failure> {
-    let wrong = |(line, what, next): Fault| match line {
-        0 => usage("corosync", format!("{}: {what}", args.file.display()), remedy!("{next}")),
-        _ => refused(&args.file, line, &what, &next),
-    };
-    let conf = Conf::read(text).map_err(wrong)?;
-    let nodes = nodes(&conf, &args.names).map_err(wrong)?;
-    let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-    let own = args.node.as_deref().filter(|own| names.contains(own));
-    let Some(own) = own else {
-        let what = match &args.node {
-            None => "--node is missing: every node has a file of its own".to_owned(),
-            Some(node) => format!("--node: {node} is no node of this file"),
-        };
-        return Err(usage("corosync", what, remedy!("--node with one of {}", names.join(", "))));
-    };
-    let import = Import { conf: &conf, nodes: &nodes };
-    let page = import.page(own);
-    let file: File = toml::from_str(&page).map_err(|e| {
-        usage(
+fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings), Failure> {
+    let to_failure = |ConfError { line, message, hint }: ConfError| match line {
+        0 => usage_error(
             "corosync",
-            format!("what comes out is no file of a node: {e}"),
+            format!("{}: {message}", args.file.display()),
+            remedy!("{hint}"),
+        ),
+        _ => invalid_input_error(&args.file, line, &message, &hint),
+    };
+    let conf = CorosyncConf::parse(text).map_err(to_failure)?;
+    let nodes = resolve_nodes(&conf, &args.names).map_err(to_failure)?;
+    let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+    let local_node = args.node.as_deref().filter(|local_node| names.contains(local_node));
+    let Some(local_node) = local_node else {
+        let message = match &args.node {
+            None => "--node is missing: every node has a file of its own".to_owned(),
+            Some(node) => format!("--node: {node} is not a node in this file"),
+        };
+        return Err(usage_error(
+            "corosync",
+            message,
+            remedy!("--node with one of {}", names.join(", ")),
+        ));
+    };
+    let import = CorosyncImport { conf: &conf, nodes: &nodes };
+    let output = import.render_settings(local_node);
+    let file: NodeSettings = toml::from_str(&output).map_err(|e| {
+        usage_error(
+            "corosync",
+            format!("the generated node settings are invalid: {e}"),
             remedy!("report this as a defect"),
         )
     })?;
-    let listed = !conf.parts("nodelist.node").is_empty();
-    let times = times::compared(&conf, nodes.len(), listed, file.timing());
-    let mut findings: Vec<ImportNote> = conf
+    let has_nodelist = !conf.entries_by_section("nodelist.node").is_empty();
+    let times = timing::compare_timings(&conf, nodes.len(), has_nodelist, file.ring_timing());
+    let mut notes: Vec<ImportNote> = conf
         .entries
         .iter()
         .map(|e| {
-            let (level, what) = import.became(e);
+            let (level, message) = import.explain_entry(e);
             let key = format!("{}.{}", e.section, e.key);
-            ImportNote::new(e.line, key.trim_start_matches('.'), level, what)
+            ImportNote::new(e.line, key.trim_start_matches('.'), level, message)
         })
         .collect();
     let key = format!(
-        "`{}` or `{}` makes the key, and invitations bring it to all nodes",
+        "`{}` or `{}` creates the key, and invitations carry it to all nodes",
         Verb::Init,
         Verb::Join
     );
-    findings.push(ImportNote::new(None, "keys", Info, key));
-    findings.extend(import.unsaid());
-    findings.extend(uncopied(text));
-    Ok((Made { text: page, findings, times, ..Made::default() }, file))
+    notes.push(ImportNote::new(None, "keys", Info, key));
+    notes.extend(import.missing_key_warnings());
+    notes.extend(dropped_comments_note(text));
+    Ok((Conversion { text: output, notes, timings: times, ..Conversion::default() }, file))
 }
 
-struct Import<'a> {
-    conf: &'a Conf,
+struct CorosyncImport<'a> {
+    conf: &'a CorosyncConf,
     nodes: &'a [Node],
 }
 
-impl Import<'_> {
-    fn votes(&self) -> u32 {
+impl CorosyncImport<'_> {
+    fn total_votes(&self) -> u32 {
         self.nodes.iter().map(|node| node.votes).sum()
     }
 
     /// With more nodes, corosync ignores `two_node`.
-    fn is_for_two(&self) -> bool {
+    fn is_two_node(&self) -> bool {
         let single = self.nodes.iter().all(|node| node.votes == 1);
-        self.conf.is_on("two_node") && self.nodes.len() == 2 && single
+        self.conf.is_quorum_option_set("two_node") && self.nodes.len() == 2 && single
     }
 
-    /// Whether anything decides which half goes on when half of the votes are lost.
-    fn decides_halves(&self) -> bool {
+    /// True if `two_node`, `auto_tie_breaker` or a quorum device picks a survivor when the votes
+    /// split in half.
+    fn resolves_even_split(&self) -> bool {
         let device = self.conf.entries.iter().any(|e| e.section.starts_with("quorum.device"));
-        self.is_for_two() || self.conf.is_on("auto_tie_breaker") || device
+        self.is_two_node() || self.conf.is_quorum_option_set("auto_tie_breaker") || device
     }
 
-    /// What follows from keys that are not there.
-    fn unsaid(&self) -> Vec<ImportNote> {
-        let numbered =
+    fn missing_key_warnings(&self) -> Vec<ImportNote> {
+        let has_node_ids =
             self.conf.entries.iter().any(|e| e.section == "nodelist.node" && e.key == "nodeid");
-        let no_number =
-            "made of its first address, as corosync makes it; compare with crm_node -l".to_owned();
-        let halves = "there is none: when half of the votes are lost, the other half stops \
+        let derived_id =
+            "derived from the first address, as corosync does; compare with crm_node -l".to_owned();
+        let even_split = "there is none: when half of the votes are lost, the other half stops \
                       everything, too; name the tenant's arbitrator in [cluster] arbitrator; \
                       without one, see With two nodes, or four in docs/site.md"
             .to_owned();
         [
-            (!numbered, "nodeid", no_number),
-            (self.votes().is_multiple_of(2) && !self.decides_halves(), "quorum.two_node", halves),
+            (!has_node_ids, "nodeid", derived_id),
+            (
+                self.total_votes().is_multiple_of(2) && !self.resolves_even_split(),
+                "quorum.two_node",
+                even_split,
+            ),
         ]
         .into_iter()
-        .filter(|(is, ..)| *is)
-        .map(|(_, key, what)| ImportNote::new(None, key, Warning, what))
+        .filter(|(applies, ..)| *applies)
+        .map(|(_, key, message)| ImportNote::new(None, key, Warning, message))
         .collect()
     }
 
-    fn page(&self, own: &str) -> String {
+    fn render_settings(&self, local_node: &str) -> String {
         let conf = self.conf;
-        let mut page = Page::default();
-        page.key("node", own);
-        page.key("folder", "/var/lib/tierce/site");
-        page.key("control", "/run/tierce/site.sock");
-        page.key("keys", vec!["/var/lib/tierce/site.key"]);
-        if let Some(token) = token(conf) {
-            page.key("token-ms", i64::from(token));
+        let mut output = ConfigWriter::default();
+        output.push_toml_key("node", local_node);
+        output.push_toml_key("folder", "/var/lib/tierce/site");
+        output.push_toml_key("control", "/run/tierce/site.sock");
+        output.push_toml_key("keys", vec!["/var/lib/tierce/site.key"]);
+        if let Some(token) = token_timeout_ms(conf) {
+            output.push_toml_key("token-ms", i64::from(token));
         }
-        // With two nodes corosync waits for both, unless told otherwise.
+        // In corosync, `two_node` implies `wait_for_all` unless that is set explicitly.
         let waits =
-            conf.get("quorum", "wait_for_all").map_or(self.is_for_two(), |value| value != "0");
-        for (key, is) in [
-            ("two-node", self.is_for_two()),
+            conf.get("quorum", "wait_for_all").map_or(self.is_two_node(), |value| value != "0");
+        for (key, applies) in [
+            ("two-node", self.is_two_node()),
             ("wait-for-all", waits),
-            ("tie-breaker", breaks_ties(conf)),
+            ("tie-breaker", uses_lowest_id_tie_breaker(conf)),
         ] {
-            if is {
-                page.key(key, true);
+            if applies {
+                output.push_toml_key(key, true);
             }
         }
         for node in self.nodes {
-            page.gap();
-            page.line("[[nodes]]");
-            page.key("name", node.name.as_str());
-            page.key("id", i64::from(node.id));
-            page.key(
+            output.push_blank_line();
+            output.push_line("[[nodes]]");
+            output.push_toml_key("name", node.name.as_str());
+            output.push_toml_key("id", i64::from(node.id));
+            output.push_toml_key(
                 "addresses",
                 node.addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
             );
             if node.votes != 1 {
-                page.key("votes", i64::from(node.votes));
+                output.push_toml_key("votes", i64::from(node.votes));
             }
         }
-        page.text()
+        output.into_string()
     }
 
-    /// What became of a key, and why.
-    fn became(&self, e: &Entry) -> (Level, String) {
+    fn explain_entry(&self, e: &Entry) -> (DiagnosticLevel, String) {
         let conf = self.conf;
-        let (level, what) = match (e.section.as_str(), e.key.as_str()) {
-            ("nodelist.node", "name" | "nodeid" | "quorum_votes") => (Info, "as it is, in `nodes`"),
+        let (level, message) = match (e.section.as_str(), e.key.as_str()) {
+            ("nodelist.node", "name" | "nodeid" | "quorum_votes") => (Info, "copied to `nodes`"),
             ("nodelist.node", key) if key.starts_with("ring") && key.ends_with("_addr") => (
                 Info,
-                "an address in `nodes`, port 5411 on every link: corosync can run on beside it",
+                "an address in `nodes`, port 5411 on every link: corosync can keep running \
+                 beside it",
             ),
-            ("totem", "token") if token(conf).is_some() => (
+            ("totem", "token") if token_timeout_ms(conf).is_some() => (
                 Info,
                 "token-ms; without it the ring takes 600 ms and finds a dead node within a \
                  second: see the times below",
             ),
             ("totem", "ip_version") => {
-                (Info, "it has chosen among the addresses of a name; `nodes` has addresses")
+                (Info, "used to resolve host names; `nodes` lists IP addresses")
             }
             ("totem", "nodeid") => {
                 (Warning, "not carried over: each node has its number in `nodes`")
@@ -199,10 +213,12 @@ impl Import<'_> {
                 "totem.interface",
                 "bindnetaddr" | "mcastaddr" | "mcastport" | "broadcast" | "ttl",
             ) => (Info, "not needed: nodes speak to the addresses in `nodes`, without multicast"),
-            ("totem.interface.member", _) if conf.parts("nodelist.node").is_empty() => {
+            ("totem.interface.member", _)
+                if conf.entries_by_section("nodelist.node").is_empty() =>
+            {
                 (Info, "an address in `nodes`")
             }
-            ("totem.interface.member", _) => (Info, "not needed: the nodelist counts"),
+            ("totem.interface.member", _) => (Info, "not needed: the nodelist takes precedence"),
             ("totem", "token") => (Warning, "not carried over: token-ms is 50 to 60000"),
             (
                 "totem",
@@ -213,51 +229,56 @@ impl Import<'_> {
             }
             ("totem" | "totem.interface", _) => (
                 Info,
-                "not needed: the ring finds its own way over all addresses, and all its times \
-                 follow from token-ms",
+                "not needed: the ring chooses among all addresses itself, and its timeouts follow \
+                 from token-ms",
             ),
-            ("quorum", "provider") => (Info, "votes of the nodes, always"),
-            ("quorum", "expected_votes") if e.value.parse() != Ok(self.votes()) => (
+            ("quorum", "provider") => (Info, "quorum is always based on node votes"),
+            ("quorum", "expected_votes") if e.value.parse() != Ok(self.total_votes()) => (
                 Warning,
-                "the nodes have another number of votes together, and that is what counts here: \
-                 is one missing?",
+                "differs from the sum of the nodes' votes, which Tierce uses: is a node missing?",
             ),
             ("quorum", "expected_votes") => (Info, "the sum of the votes in `nodes`"),
-            ("quorum", "two_node") if self.is_for_two() => {
+            ("quorum", "two_node") if self.is_two_node() => {
                 (Info, "two-node = true: one node goes on alone; only fencing makes that safe")
             }
-            ("quorum", "wait_for_all") if conf.is_on("wait_for_all") => {
+            ("quorum", "wait_for_all") if conf.is_quorum_option_set("wait_for_all") => {
                 (Info, "wait-for-all = true")
             }
-            ("quorum", "auto_tie_breaker") if breaks_ties(conf) => (Info, "tie-breaker = true"),
+            ("quorum", "auto_tie_breaker") if uses_lowest_id_tie_breaker(conf) => {
+                (Info, "tie-breaker = true")
+            }
             ("quorum", "auto_tie_breaker" | "auto_tie_breaker_node")
-                if conf.is_on("auto_tie_breaker") =>
+                if conf.is_quorum_option_set("auto_tie_breaker") =>
             {
-                if breaks_ties(conf) {
-                    (Info, "the half with the lowest number goes on, as here")
+                if uses_lowest_id_tie_breaker(conf) {
+                    (Info, "the half with the lowest node id survives, as in Tierce")
                 } else {
                     (
                         Warning,
-                        "not carried over: of two halves only the one with the lowest number can \
-                         go on (tie-breaker = true)",
+                        "not carried over: in an even split, only the half with the lowest node id \
+                         can survive (tie-breaker = true)",
                     )
                 }
             }
-            ("quorum", "last_man_standing") if conf.is_on("last_man_standing") => (
+            ("quorum", "last_man_standing") if conf.is_quorum_option_set("last_man_standing") => (
                 Warning,
                 "not carried over: votes are never given up for lost nodes; below a majority the \
                  site stops",
             ),
-            ("quorum", "allow_downscale" | "expected_votes_tracking") if conf.is_on(&e.key) => (
-                Warning,
-                "not carried over: take a node that has gone for good out of `nodes`, on all \
+            ("quorum", "allow_downscale" | "expected_votes_tracking")
+                if conf.is_quorum_option_set(&e.key) =>
+            {
+                (
+                    Warning,
+                    "not carried over: take a node that has gone for good out of `nodes`, on all \
                  others",
-            ),
-            ("quorum", _) => (Info, "off, or of no use without what it belongs to"),
+                )
+            }
+            ("quorum", _) => (Info, "disabled, or without effect in this configuration"),
             (section, _) if section.starts_with("quorum.device") => (
                 Warning,
-                "the tenant's arbitrator does this: name it in [cluster] arbitrator; it has a say \
-                 while the votes are an even number",
+                "the tenant's arbitrator does this: name it in [cluster] arbitrator; it votes \
+                 while the number of node votes is even",
             ),
             (section, _) if section.starts_with("logging") => {
                 (Info, "not carried over; TIERCE_LOG says what is logged")
@@ -268,20 +289,20 @@ impl Import<'_> {
             ("", "compatibility") | ("amf" | "service", _) => {
                 (Info, "not needed: it was for corosync 1")
             }
-            _ => (Warning, "not carried over: not known here"),
+            _ => (Warning, "not carried over: unknown key"),
         };
-        (level, what.to_owned())
+        (level, message.to_owned())
     }
 }
 
-fn token(conf: &Conf) -> Option<u32> {
-    conf.get("totem", "token")?.parse().ok().filter(|token| TOKEN.contains(token))
+fn token_timeout_ms(conf: &CorosyncConf) -> Option<u32> {
+    conf.get("totem", "token")?.parse().ok().filter(|token| TOKEN_TIMEOUT_RANGE_MS.contains(token))
 }
 
-/// Ours keeps the half with the lowest number, corosync's default.
-fn breaks_ties(conf: &Conf) -> bool {
+/// Tierce supports only corosync's default, in which the half with the lowest node id survives.
+fn uses_lowest_id_tie_breaker(conf: &CorosyncConf) -> bool {
     let lowest = conf.get("quorum", "auto_tie_breaker_node").is_none_or(|node| node == "lowest");
-    conf.is_on("auto_tie_breaker") && lowest
+    conf.is_quorum_option_set("auto_tie_breaker") && lowest
 }
 
 #[cfg(test)]

@@ -1,233 +1,256 @@
 //! Converts agent.toml to a booth.conf, to go back to booth.
 //!
-//! The exported times are on the safe side. `expire` is at least T. Other booth members hear of
-//! renewals late, so they may consider a lease over one renewal before its holder does, and the
-//! holder still has to stop. So `acquire-after` is one renewal plus the stop budget. One of the
+//! The exported times are on the safe side. `expire` is at least one promise. Other booth members
+//! hear of renewals late, so they may consider a lease over one renewal before its holder does, and
+//! the holder still has to stop. So `acquire-after` is one renewal plus the stop budget. One of the
 //! times is not a whole number of seconds, because booth would otherwise round the rest of a lease
 //! down to seconds.
 
 use std::path::Path;
 use std::time::Duration;
 
-use tierce_config::Level::{Info, Warning};
-use tierce_config::{Config, Level, Manager, MemberConfig, TicketConfig, TimingConfig};
+use tierce_config::DiagnosticLevel::{Info, Warning};
+use tierce_config::{Config, DiagnosticLevel, Manager, MemberConfig, TicketConfig, TimingConfig};
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::entry::{LossPolicy, Mode, Regrant};
-use tierce_ticket::timing::{Timing, show};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition};
+use tierce_ticket::timing::{Timing, format_exact_duration};
 
-use super::booth::file::File;
-use super::page::Page;
-use super::{Compared, ImportNote, Made, Worth};
-use crate::Ctx;
+use super::booth::parser::BoothConf;
+use super::config_writer::ConfigWriter;
+use super::{Conversion, FailoverTimes, ImportNote, TicketComparison};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 
-/// First line of the file; the import knows by it how `acquire-after` was made.
-pub(super) const MARK: &str =
+/// The importer recognizes this line, and then subtracts the renewal from `acquire-after`.
+pub(super) const EXPORT_HEADER: &str =
     "# Made by `tierce config export booth`: acquire-after is one renewal and the time to stop.";
-/// Fewest that booth takes.
+/// The minimum that booth accepts.
 const RETRIES: u32 = 3;
-/// booth's longest value.
-const VALUE_BYTES: usize = 64;
+/// booth rejects longer values.
+const MAX_VALUE_BYTES: usize = 64;
 
-/// Shows the booth.conf, or writes it into a new file.
-pub(crate) fn run(ctx: &Ctx, config: &Config, to: Option<&Path>) -> Result<Exit, Failure> {
-    make(config)?.deliver(ctx, to)
+/// Prints the booth.conf, or writes it to the new file `to`.
+pub(crate) fn run(ctx: &CliContext, config: &Config, to: Option<&Path>) -> Result<Exit, Failure> {
+    convert(config)?.write_output(ctx, to)
 }
 
-/// booth's times for ours.
-struct Times {
-    expire: u64,
-    timeout: u64,
+struct BoothTimes {
+    expire_ms: u64,
+    timeout_ms: u64,
 }
 
-impl Times {
-    fn of(timing: &Timing) -> Self {
+impl BoothTimes {
+    fn from_timing(timing: &Timing) -> Self {
         let expire = timing.promise.as_micros().div_ceil(1_000) as u64;
-        // All tries end before the next renewal is due.
+        // booth requires all retries to finish before the next renewal is due.
         let timeout = (expire / 2 / u64::from(RETRIES + 2)).max(1);
-        let whole = expire.is_multiple_of(1_000) && timeout.is_multiple_of(1_000);
-        Self { expire, timeout: timeout - if whole { 100 } else { 0 } }
+        let is_whole_seconds = expire.is_multiple_of(1_000) && timeout.is_multiple_of(1_000);
+        Self { expire_ms: expire, timeout_ms: timeout - if is_whole_seconds { 100 } else { 0 } }
     }
 
-    fn acquire_after(&self, stop_budget: Duration) -> u64 {
-        self.expire / 2 + stop_budget.as_micros().div_ceil(1_000) as u64
+    fn acquire_after_ms(&self, stop_budget: Duration) -> u64 {
+        self.expire_ms / 2 + stop_budget.as_micros().div_ceil(1_000) as u64
     }
 }
 
-/// As booth reads it.
-fn time(ms: u64) -> String {
+/// booth reads a bare number as seconds.
+fn format_booth_time(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { (ms / 1_000).to_string() } else { format!("{ms}ms") }
 }
 
-fn make(config: &Config) -> Result<Made, Failure> {
+fn convert(config: &Config) -> Result<Conversion, Failure> {
     let timing = config.timing();
-    let mut export = Export { config, timing, times: Times::of(&timing), findings: Vec::new() };
-    let text = export.page()?;
-    // What booth would refuse is refused here.
-    let file = File::read(&text).map_err(|w| refused(&format!("line {}: {}", w.line, w.what)))?;
-    let compare = |ticket: &super::booth::file::Ticket| {
+    let mut export =
+        BoothExport { config, timing, times: BoothTimes::from_timing(&timing), notes: Vec::new() };
+    let text = export.render_config()?;
+    // Parse the output, to catch anything that booth would reject.
+    let file = BoothConf::parse(&text)
+        .map_err(|w| unexportable_error(&format!("line {}: {}", w.line, w.message)))?;
+    let compare = |ticket: &super::booth::parser::BoothTicket| {
         let budget = config.ticket(&ticket.name).and_then(|t| t.stop_budget);
         let budget = budget.map_or(timing.stop_budget, Duration::from);
-        Compared {
+        TicketComparison {
             name: ticket.name.clone(),
-            before: Worth::here(&timing, budget, ticket.manual),
-            after: Worth::with_booth(ticket),
+            before: FailoverTimes::for_tierce(&timing, budget, ticket.is_manual),
+            after: FailoverTimes::for_booth(ticket),
         }
     };
     let tickets = file.tickets.iter().map(compare).collect();
-    Ok(Made { text, findings: export.findings, tickets, ..Made::default() })
+    Ok(Conversion { text, notes: export.notes, tickets, ..Conversion::default() })
 }
 
-fn refused(what: &str) -> Failure {
+fn unexportable_error(message: &str) -> Failure {
     Failure::new(
         codes::CONFIG,
-        format!("booth would not take this: {what}"),
+        format!("booth would reject the exported file: {message}"),
         "nothing was written",
         Tierce::ConfigShow,
         remedy!("change it in the site's file, or leave the ticket out there"),
     )
 }
 
-struct Export<'a> {
+struct BoothExport<'a> {
     config: &'a Config,
     timing: Timing,
-    times: Times,
-    findings: Vec<ImportNote>,
+    times: BoothTimes,
+    notes: Vec<ImportNote>,
 }
 
-impl Export<'_> {
-    fn say(&mut self, key: &str, level: Level, what: impl Into<String>) {
-        self.findings.push(ImportNote::new(None, key, level, what.into()));
+impl BoothExport<'_> {
+    fn add_note(&mut self, key: &str, level: DiagnosticLevel, message: impl Into<String>) {
+        self.notes.push(ImportNote::new(None, key, level, message.into()));
     }
 
-    fn page(&mut self) -> Result<String, Failure> {
-        let (config, mut page) = (self.config, Page::default());
-        page.line(MARK);
-        page.gap();
-        page.line(&format!("name=\"{}\"", config.tenant));
+    fn render_config(&mut self) -> Result<String, Failure> {
+        let (config, mut output) = (self.config, ConfigWriter::default());
+        output.push_line(EXPORT_HEADER);
+        output.push_blank_line();
+        output.push_line(&format!("name=\"{}\"", config.tenant));
         let port = config.listen.port().checked_sub(1).filter(|port| *port > 0).unwrap_or(9929);
-        page.line(&format!("port=\"{port}\""));
-        self.say("port", Info, format!("{port}: both can run side by side"));
-        self.say(
+        output.push_line(&format!("port=\"{port}\""));
+        self.add_note("port", Info, format!("{port}: both can run side by side"));
+        self.add_note(
             "authfile",
             Warning,
-            "certificates mean nothing to booth, and without a shared key it takes orders from \
-             anybody: booth-keygen, the same file at all members, and a line \
+            "booth does not use certificates, and without a shared key it accepts commands from \
+             anybody: run booth-keygen, copy the key to all members, and add \
              authfile=\"/etc/booth/authkey\"",
         );
         for member in &config.members {
-            page.line(&self.member(member)?);
+            output.push_line(&self.format_member(member)?);
         }
-        page.gap();
-        page.line("ticket=\"__defaults__\"");
-        page.line(&format!("  expire={}", time(self.times.expire)));
-        page.line(&format!("  timeout={}", time(self.times.timeout)));
-        page.line(&format!("  retries={RETRIES}"));
-        let said = format!("T = {}; renewed every half of it", show(self.timing.promise));
-        self.say("expire", Info, said);
+        output.push_blank_line();
+        output.push_line("ticket=\"__defaults__\"");
+        output.push_line(&format!("  expire={}", format_booth_time(self.times.expire_ms)));
+        output.push_line(&format!("  timeout={}", format_booth_time(self.times.timeout_ms)));
+        output.push_line(&format!("  retries={RETRIES}"));
+        let expire_note = format!(
+            "T = {}; renewed at half that interval",
+            format_exact_duration(self.timing.promise)
+        );
+        self.add_note("expire", Info, expire_note);
         if config.timing != TimingConfig::default() {
-            let what = "booth has no words for all of it: an import of this file takes a \
+            let message = "booth cannot express all of it: an import of this file takes a \
                         profile's times, so keep the old agent.toml";
-            self.say("timing", Warning, what);
+            self.add_note("timing", Warning, message);
         }
         if config.cluster.as_ref().is_some_and(|c| c.manager == Manager::Pacemaker) {
-            let what = "these are the nodes' own addresses: if booth's address moved among a \
+            let message = "these are the nodes' own addresses: if booth's address moved among a \
                         site's nodes, write that one, as the old booth.conf had it";
-            self.say("site", Warning, what);
+            self.add_note("site", Warning, message);
         }
         for ticket in &config.tickets {
-            self.ticket(&mut page, ticket);
+            self.write_ticket(&mut output, ticket);
         }
-        Ok(page.text())
+        Ok(output.into_string())
     }
 
-    fn member(&mut self, member: &MemberConfig) -> Result<String, Failure> {
+    fn format_member(&mut self, member: &MemberConfig) -> Result<String, Failure> {
         let MemberConfig { name, role, addresses, .. } = member;
         let host = addresses.first().and_then(|address| address.rsplit_once(':'));
         let Some((host, _)) = host else {
-            return Err(refused(&format!("the member {name} has no address")));
+            return Err(unexportable_error(&format!("the member {name} has no address")));
         };
         if addresses.len() > 1 {
-            let left = addresses[1..].join(", ");
-            self.say(
+            let dropped = addresses[1..].join(", ");
+            self.add_note(
                 role.word(),
                 Warning,
-                format!("{name}: booth takes one address, so it does without {left}"),
+                format!("{name}: booth takes one address, so the export drops {dropped}"),
             );
         }
         Ok(format!("{role}=\"{}\" # {name}", host.trim_matches(['[', ']'])))
     }
 
-    fn ticket(&mut self, page: &mut Page, ticket: &TicketConfig) {
+    fn write_ticket(&mut self, output: &mut ConfigWriter, ticket: &TicketConfig) {
         let name = ticket.name.as_str();
         if name.contains(['_', '.']) {
-            let what = format!("{name} is left out: booth's names have A-Z, a-z, 0-9 and - / only");
-            return self.say("ticket", Warning, what);
+            let message =
+                format!("{name} is left out: booth's names have A-Z, a-z, 0-9 and - / only");
+            return self.add_note("ticket", Warning, message);
         }
-        page.gap();
-        page.line(&format!("ticket=\"{name}\""));
-        let by_itself = ticket.mode == Mode::Auto;
-        page.line(if by_itself { "  mode=auto" } else { "  mode=manual" });
+        output.push_blank_line();
+        output.push_line(&format!("ticket=\"{name}\""));
+        let is_auto = ticket.mode == FailoverMode::Auto;
+        output.push_line(if is_auto { "  mode=auto" } else { "  mode=manual" });
         let budget = ticket.stop_budget.map_or(self.timing.stop_budget, Duration::from);
-        page.line(&format!("  acquire-after={}", time(self.times.acquire_after(budget))));
+        output.push_line(&format!(
+            "  acquire-after={}",
+            format_booth_time(self.times.acquire_after_ms(budget))
+        ));
         for (attribute, value) in &ticket.require {
             for grant in ["auto", "manual"] {
-                self.value(page, name, "attr-prereq", &[grant, attribute, "eq", value]);
+                self.write_quoted_words(
+                    output,
+                    name,
+                    "attr-prereq",
+                    &[grant, attribute, "eq", value],
+                );
             }
         }
         if let Some(gate) = ticket.gates.first() {
             let words: Vec<&str> = gate.handler.iter().map(String::as_str).collect();
-            self.value(page, name, "before-acquire-handler", &words);
+            self.write_quoted_words(output, name, "before-acquire-handler", &words);
         }
-        if !by_itself {
-            let what = "manual: such a ticket never expires with booth; before a grant -F \
-                        elsewhere, see that the old site is down";
-            self.say("mode", Warning, what);
+        if !is_auto {
+            let message = "manual: such a ticket never expires with booth; before a grant -F \
+                        elsewhere, make sure that the old site is down";
+            self.add_note("mode", Warning, message);
         }
-        for (key, what) in lost(ticket) {
-            self.say(key, Warning, format!("{name}: {what}"));
+        for (key, message) in unsupported_settings(ticket) {
+            self.add_note(key, Warning, format!("{name}: {message}"));
         }
     }
 
-    /// A value of several words, if booth can read it.
-    fn value(&mut self, page: &mut Page, ticket: &str, key: &str, words: &[&str]) {
+    /// Warns and omits the key if booth could not parse the value back into the same words.
+    fn write_quoted_words(
+        &mut self,
+        output: &mut ConfigWriter,
+        ticket: &str,
+        key: &str,
+        words: &[&str],
+    ) {
         let value = words.join(" ");
         let quote = ['"', '\''].into_iter().find(|quote| !value.contains(*quote));
-        let apart =
+        let is_splittable =
             words.iter().all(|word| !word.is_empty() && !word.contains(char::is_whitespace));
-        match quote.filter(|_| apart && value.len() <= VALUE_BYTES) {
-            Some(quote) => page.line(&format!("  {key}={quote}{value}{quote}")),
-            None => self.say(
+        match quote.filter(|_| is_splittable && value.len() <= MAX_VALUE_BYTES) {
+            Some(quote) => output.push_line(&format!("  {key}={quote}{value}{quote}")),
+            None => self.add_note(
                 key,
                 Warning,
                 format!(
                     "{ticket}: {value:?} is left out: booth takes words without blanks, \
-                    {VALUE_BYTES} bytes in all"
+                    {MAX_VALUE_BYTES} bytes in all"
                 ),
             ),
         }
     }
 }
 
-/// What booth has no words for.
-fn lost(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
-    let by_itself = t.mode == Mode::Auto;
-    let moves = by_itself && t.one_move_per.is_none_or(|span| !span.0.is_zero());
-    let proof = t.regrant != Regrant::Lapse;
-    let loss = t.loss_policy != LossPolicy::Stop;
+/// Returns (key, advice) for each setting of the ticket that booth cannot express.
+fn unsupported_settings(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
+    let is_auto = t.mode == FailoverMode::Auto;
+    let is_rate_limited = is_auto && t.move_cooldown.is_none_or(|span| !span.0.is_zero());
+    let needs_proof = t.regrant != RegrantCondition::Lapse;
+    let has_loss_policy = t.loss_policy != LossPolicy::Stop;
     let has_endpoint = t.has_endpoint();
     let all = [
-        (!t.prefer.is_empty(), "prefer", "booth prefers and excludes no site"),
-        (moves, "one-move-per", "booth moves it as often as it is lost"),
+        (!t.prefer.is_empty(), "prefer", "booth cannot prefer or exclude sites"),
+        (is_rate_limited, "one-move-per", "booth moves it as often as it is lost"),
         (
-            proof,
+            needs_proof,
             "regrant",
             "booth waits for no proof that the old site is down, only for its times",
         ),
-        (loss, "loss-policy", "write it into the rsc_ticket constraint"),
+        (has_loss_policy, "loss-policy", "write it into the rsc_ticket constraint"),
         (t.root == Some(true), "root", "booth does not run before root is mounted"),
-        (t.data.is_some(), "data", "booth knows no data: use a promotable clone in Pacemaker"),
+        (
+            t.data.is_some(),
+            "data",
+            "booth does not track replication: use a promotable clone in Pacemaker",
+        ),
         (
             t.gates.len() > 1,
             "gate",
@@ -244,13 +267,16 @@ fn lost(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
             "address, names and routes are for resources in Pacemaker: docs/switchover.md",
         ),
     ];
-    all.into_iter().filter(|(is, ..)| *is).map(|(_, key, what)| (key, what)).collect()
+    all.into_iter()
+        .filter(|(applies, ..)| *applies)
+        .map(|(_, key, message)| (key, message))
+        .collect()
 }
 
-/// For the tests of the way back: booth's file, and whether something is missing in it.
+/// For round-trip tests. Returns the booth.conf, and whether anything was left out of it.
 #[cfg(test)]
-pub(super) fn of_text(text: &str) -> Result<(String, bool), Failure> {
-    let made = make(&super::checked(text)?)?;
-    let left_out = made.findings.iter().any(|f| f.what.contains("left out"));
-    Ok((made.text, left_out))
+pub(super) fn export_from_text(text: &str) -> Result<(String, bool), Failure> {
+    let conversion = convert(&super::validate_generated_config(text)?)?;
+    let left_out = conversion.notes.iter().any(|f| f.message.contains("left out"));
+    Ok((conversion.text, left_out))
 }

@@ -11,13 +11,13 @@
 //! | `cib` | a CIB's `rsc_ticket` constraints → tickets |
 //! | `sbd` | /etc/default/sbd → the keys of agent.toml for SBD |
 //! | `export` | agent.toml → booth.conf |
-//! | `page` | a file, line by line |
+//! | `config_writer` | builds the text of the output file |
 
 mod booth;
 mod cib;
+mod config_writer;
 mod corosync;
 mod export;
-mod page;
 mod sbd;
 
 use std::fmt::Write as _;
@@ -28,17 +28,17 @@ use std::time::Duration;
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Value, json};
-use tierce_config::{Config, Level, MAX_FILE_BYTES, Span};
+use tierce_config::{Config, DiagnosticLevel, MAX_FILE_BYTES, Span};
 use tierce_remedy::{Remedy, Verb, remedy};
-use tierce_ticket::timing::{Profile, Timing, show};
+use tierce_ticket::timing::{Profile, Timing, format_exact_duration};
 
 pub(crate) use self::export::run as export;
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::table::{Cell, Table};
 
-/// Whose file.
+/// The format to import.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ImportCommand {
     /// Creates agent.toml from a booth.conf.
@@ -51,8 +51,7 @@ pub(crate) enum ImportCommand {
     Sbd(sbd::SbdArgs),
 }
 
-/// Does what was asked.
-pub(crate) fn import(ctx: &Ctx, command: &ImportCommand) -> Result<Exit, Failure> {
+pub(crate) fn import(ctx: &CliContext, command: &ImportCommand) -> Result<Exit, Failure> {
     match command {
         ImportCommand::Booth(args) => booth::run(ctx, args),
         ImportCommand::Corosync(args) => corosync::run(ctx, args),
@@ -61,173 +60,187 @@ pub(crate) fn import(ctx: &Ctx, command: &ImportCommand) -> Result<Exit, Failure
     }
 }
 
-/// What became of something that the other's file says.
+/// Explains how one setting of the input was converted, or why it was dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ImportNote {
-    /// Where it says so; `None`: it says nothing, and that has a meaning.
+    /// 1-based. `None` for a note about an absent key or a command-line option.
     line: Option<usize>,
     key: String,
-    level: Level,
-    what: String,
+    level: DiagnosticLevel,
+    message: String,
 }
 
 impl ImportNote {
-    fn new(line: impl Into<Option<usize>>, key: &str, level: Level, what: String) -> Self {
-        Self { line: line.into(), key: key.to_owned(), level, what }
+    fn new(
+        line: impl Into<Option<usize>>,
+        key: &str,
+        level: DiagnosticLevel,
+        message: String,
+    ) -> Self {
+        Self { line: line.into(), key: key.to_owned(), level, message }
     }
 }
 
-/// What a ticket's lease times come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Worth {
-    /// At the worst, from the loss of its holder to the grant elsewhere; `None`: people decide.
-    takeover: Option<Duration>,
-    /// The longest cut that moves or stops nothing; `None`: no cut does.
-    cut: Option<Duration>,
+struct FailoverTimes {
+    /// From the loss of the holder to the grant elsewhere. `None` if failover is manual.
+    worst_takeover: Option<Duration>,
+    /// The longest partition that moves or stops nothing. `None` means unlimited.
+    tolerated_partition: Option<Duration>,
 }
 
-impl Worth {
-    fn json(self) -> Value {
+impl FailoverTimes {
+    fn to_json(self) -> Value {
         let ms = |d: Option<Duration>| d.map(|d| d.as_millis() as u64);
-        json!({ "takeoverMs": ms(self.takeover), "longestCutMs": ms(self.cut) })
+        json!({ "takeoverMs": ms(self.worst_takeover), "longestCutMs": ms(self.tolerated_partition) })
     }
 }
 
-/// A ticket before and after.
+/// A ticket's failover times under the input and under the generated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Compared {
+struct TicketComparison {
     name: String,
-    before: Worth,
-    after: Worth,
+    before: FailoverTimes,
+    after: FailoverTimes,
 }
 
-/// A time before and after.
+/// One row of the summary's TIME table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Times {
-    what: &'static str,
+struct TimingComparison {
+    label: &'static str,
     before: Duration,
     after: Duration,
 }
 
-/// A file made from another one, with all that is to be said of it.
+/// A generated configuration file, with the notes and comparisons that accompany it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Made {
+struct Conversion {
     text: String,
-    findings: Vec<ImportNote>,
-    tickets: Vec<Compared>,
-    times: Vec<Times>,
+    notes: Vec<ImportNote>,
+    tickets: Vec<TicketComparison>,
+    timings: Vec<TimingComparison>,
 }
 
-impl Made {
-    /// The file goes to stdout or to a new file, what is to be said to stderr.
-    fn deliver(&self, ctx: &Ctx, to: Option<&Path>) -> Result<Exit, Failure> {
+impl Conversion {
+    /// Writes the file to `to` or to stdout, and the summary to stderr. With `--json`, one object
+    /// on stdout contains both.
+    fn write_output(&self, ctx: &CliContext, to: Option<&Path>) -> Result<Exit, Failure> {
         if let Some(path) = to {
-            create(path, &self.text)?;
+            write_new_file(path, &self.text)?;
         }
-        if ctx.out.is_json() {
-            let finding = |f: &ImportNote| {
+        if ctx.out.is_machine_readable() {
+            let note = |f: &ImportNote| {
                 json!({
                     "line": f.line,
                     "key": f.key,
                     "level": f.level,
-                    "what": f.what,
+                    "what": f.message,
                 })
             };
-            let ticket = |t: &Compared| {
+            let ticket = |t: &TicketComparison| {
                 json!({
                     "name": t.name,
-                    "before": t.before.json(),
-                    "after": t.after.json(),
+                    "before": t.before.to_json(),
+                    "after": t.after.to_json(),
                 })
             };
-            let times = |t: &Times| {
+            let times = |t: &TimingComparison| {
                 let ms = |time: Duration| time.as_millis() as u64;
-                json!({ "what": t.what, "beforeMs": ms(t.before), "afterMs": ms(t.after) })
+                json!({ "what": t.label, "beforeMs": ms(t.before), "afterMs": ms(t.after) })
             };
-            ctx.out.json(&json!({
+            ctx.out.print_serialized(&json!({
                 "file": self.text,
                 "path": to,
-                "findings": self.findings.iter().map(finding).collect::<Vec<_>>(),
+                "findings": self.notes.iter().map(note).collect::<Vec<_>>(),
                 "tickets": self.tickets.iter().map(ticket).collect::<Vec<_>>(),
-                "times": self.times.iter().map(times).collect::<Vec<_>>(),
+                "times": self.timings.iter().map(times).collect::<Vec<_>>(),
             }))?;
             return Ok(Exit::Ok);
         }
         if to.is_none() {
-            ctx.out.text(&self.text)?;
+            ctx.out.print(&self.text)?;
         }
-        // Nothing is left to be done about a stderr that cannot be written.
-        let _ = std::io::stderr().write_all(self.said().as_bytes());
+        // A failure to write to stderr cannot be reported anywhere.
+        let _ = std::io::stderr().write_all(self.format_summary().as_bytes());
         Ok(Exit::Ok)
     }
 
-    fn said(&self) -> String {
+    fn format_summary(&self) -> String {
         let mut table = Table::new(&["LINE", "KEY", "WHAT BECAME OF IT"]);
-        for (lines, finding) in grouped(&self.findings) {
-            let warning = if finding.level == Level::Info { "" } else { "WARNING: " };
-            let what = format!("{warning}{}", finding.what);
-            table.row(vec![lines.into(), Cell::from(&finding.key), what.into()]);
+        for (lines, note) in group_identical_notes(&self.notes) {
+            let warning = if note.level == DiagnosticLevel::Info { "" } else { "WARNING: " };
+            let message = format!("{warning}{}", note.message);
+            table.push_row(vec![lines.into(), Cell::from(&note.key), message.into()]);
         }
-        let mut out = table.text(false);
-        if !self.times.is_empty() {
+        let mut out = table.render(false);
+        if !self.timings.is_empty() {
             let mut table = Table::new(&["TIME", "BEFORE", "AFTER"]);
-            for Times { what, before, after } in &self.times {
-                table.row(vec![Cell::from(*what), show(*before).into(), show(*after).into()]);
+            for TimingComparison { label: message, before, after } in &self.timings {
+                table.push_row(vec![
+                    Cell::from(*message),
+                    format_exact_duration(*before).into(),
+                    format_exact_duration(*after).into(),
+                ]);
             }
-            let _ = write!(out, "\n{}", table.text(false));
+            let _ = write!(out, "\n{}", table.render(false));
         }
         if self.tickets.is_empty() {
             return out;
         }
         let head = ["TICKET", "TAKEOVER BEFORE", "AFTER", "LONGEST CUT BEFORE", "AFTER"];
         let mut table = Table::new(&head);
-        for Compared { name, before, after } in &self.tickets {
-            let takeover = |w: &Worth| w.takeover.map_or("by hand".to_owned(), |d| coarse(d, true));
-            let cut = |w: &Worth| w.cut.map_or("any".to_owned(), |d| coarse(d, false));
+        for TicketComparison { name, before, after } in &self.tickets {
+            let takeover = |w: &FailoverTimes| {
+                w.worst_takeover.map_or("by hand".to_owned(), |d| format_rounded(d, true))
+            };
+            let cut = |w: &FailoverTimes| {
+                w.tolerated_partition.map_or("any".to_owned(), |d| format_rounded(d, false))
+            };
             let times = [takeover(before), takeover(after), cut(before), cut(after)];
             let times = times.into_iter().map(Cell::from);
-            table.row(std::iter::once(Cell::from(name)).chain(times).collect());
+            table.push_row(std::iter::once(Cell::from(name)).chain(times).collect());
         }
         let _ = write!(
             out,
             "\n{}Takeover: from the loss of the holder to the grant elsewhere, at the worst. \
              Longest cut: \
              how long a site may be cut off without any effect, at the worst.\n",
-            table.text(false)
+            table.render(false)
         );
         out
     }
 }
 
-/// Long times to the second, rounded up or down: never better than they are.
-fn coarse(time: Duration, up: bool) -> String {
+/// Rounds times of 10 s or more to whole seconds. Callers choose the pessimistic direction.
+fn format_rounded(time: Duration, round_up: bool) -> String {
     let (ms, unit) = (time.as_millis() as u64, if time.as_secs() < 10 { 1 } else { 1_000 });
-    let units = if up { ms.div_ceil(unit) } else { ms / unit };
-    show(Duration::from_millis(units * unit))
+    let units = if round_up { ms.div_ceil(unit) } else { ms / unit };
+    format_exact_duration(Duration::from_millis(units * unit))
 }
 
-/// The same said of many lines is said once.
-fn grouped(findings: &[ImportNote]) -> Vec<(String, &ImportNote)> {
-    const SHOWN: usize = 3;
+/// Returns each distinct note with its line numbers, formatted like "3,7,9 +2".
+fn group_identical_notes(notes: &[ImportNote]) -> Vec<(String, &ImportNote)> {
+    const MAX_LINE_NUMBERS: usize = 3;
     let mut groups: Vec<(Vec<usize>, &ImportNote)> = Vec::new();
-    for finding in findings {
-        let same = |f: &ImportNote| f.key == finding.key && f.what == finding.what;
+    for note in notes {
+        let same = |f: &ImportNote| f.key == note.key && f.message == note.message;
         match groups.iter_mut().find(|(_, f)| same(f)) {
-            Some((lines, _)) => lines.extend(finding.line),
-            None => groups.push((finding.line.into_iter().collect(), finding)),
+            Some((lines, _)) => lines.extend(note.line),
+            None => groups.push((note.line.into_iter().collect(), note)),
         }
     }
     let text = |lines: Vec<usize>| {
-        let shown: Vec<String> = lines.iter().take(SHOWN).map(ToString::to_string).collect();
-        let more = lines.len().saturating_sub(SHOWN);
-        shown.join(",") + &if more > 0 { format!(" +{more}") } else { String::new() }
+        let listed: Vec<String> =
+            lines.iter().take(MAX_LINE_NUMBERS).map(ToString::to_string).collect();
+        let more = lines.len().saturating_sub(MAX_LINE_NUMBERS);
+        listed.join(",") + &if more > 0 { format!(" +{more}") } else { String::new() }
     };
-    groups.into_iter().map(|(lines, finding)| (text(lines), finding)).collect()
+    groups.into_iter().map(|(lines, note)| (text(lines), note)).collect()
 }
 
-/// A text that somebody saved, `-` for standard input. Old files may have another encoding than
-/// UTF-8; only comments can differ by it.
-fn read(path: &Path) -> Result<String, Failure> {
+/// `-` reads standard input. Invalid UTF-8 is decoded as Latin-1, because old files may use another
+/// encoding in their comments.
+fn read_input(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
         std::io::stdin().lock().take(MAX_FILE_BYTES).read_to_end(&mut bytes)
@@ -237,114 +250,117 @@ fn read(path: &Path) -> Result<String, Failure> {
     };
     read.map_err(|e| {
         Failure::new(
-            codes::NO_SUCH,
+            codes::NOT_FOUND,
             format!("{} cannot be read: {e}", path.display()),
             "nothing was written",
             remedy!("ls -l {}", path.display()),
-            remedy!("name a file that is there, or - for standard input"),
+            remedy!("name an existing file, or - for standard input"),
         )
     })?;
     Ok(String::from_utf8(bytes)
         .unwrap_or_else(|e| e.into_bytes().iter().copied().map(char::from).collect()))
 }
 
-/// Writes a new file; one that is there stays as it is.
-fn create(path: &Path, text: &str) -> Result<(), Failure> {
+fn write_new_file(path: &Path, text: &str) -> Result<(), Failure> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).open(path);
-    let shown = path.display();
+    let file_name = path.display();
     file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|e| {
         if e.kind() == std::io::ErrorKind::AlreadyExists {
             return Failure::new(
-                codes::NOT_NOW,
-                format!("{shown} is there already"),
-                "it stays as it is, with what was changed in it by hand",
-                remedy!("the same command with --to {shown}.new, then: diff {shown} {shown}.new"),
-                remedy!("take over by hand what is new"),
+                codes::INVALID_STATE,
+                format!("{file_name} already exists"),
+                "the existing file was not changed",
+                remedy!(
+                    "the same command with --to {file_name}.new, then: diff {file_name} \
+                     {file_name}.new"
+                ),
+                remedy!("merge the differences by hand"),
             );
         }
         Failure::new(
             codes::ERROR,
-            format!("{shown} cannot be written: {e}"),
+            format!("{file_name} cannot be written: {e}"),
             "it may be incomplete",
-            remedy!("ls -l {shown}"),
+            remedy!("ls -l {file_name}"),
             remedy!("name another file with --to"),
         )
     })
 }
 
-/// An empty line, or one that is a comment.
-fn is_comment(line: &str) -> bool {
+fn is_blank_or_comment(line: &str) -> bool {
     let line = line.trim();
     line.is_empty() || line.starts_with('#')
 }
 
-/// Comments speak of the other program's keys, and would be false in the new file.
-fn uncopied(text: &str) -> Option<ImportNote> {
-    let what = "comments are not copied, for they speak of the old file's keys; write what still \
-                holds yourself";
-    let any = text.lines().any(|line| line.trim().starts_with('#'));
-    any.then(|| ImportNote::new(None, "#", Level::Info, what.to_owned()))
+/// Comments refer to the other program's keys, and would be wrong in the new file.
+fn dropped_comments_note(text: &str) -> Option<ImportNote> {
+    let message = "comments are not copied, because they refer to the old keys; copy by hand those \
+         that still apply";
+    let has_comments = text.lines().any(|line| line.trim().starts_with('#'));
+    has_comments.then(|| ImportNote::new(None, "#", DiagnosticLevel::Info, message.to_owned()))
 }
 
-/// The other program refuses its own file, and so do we.
-fn refused(path: &Path, line: usize, what: &str, next: &str) -> Failure {
+/// Used for input that the original program rejects too.
+fn invalid_input_error(path: &Path, line: usize, message: &str, hint: &str) -> Failure {
     let file = path.display();
     Failure::new(
         codes::CONFIG,
-        format!("{file}, line {line}: {what}"),
+        format!("{file}, line {line}: {message}"),
         "nothing was written",
         remedy!("sed -n {line}p {file}"),
-        remedy!("{next}"),
+        remedy!("{hint}"),
     )
 }
 
-/// Nobody gets a file that the agent would refuse.
-fn checked(text: &str) -> Result<Config, Failure> {
-    Config::parse(text, Path::new(crate::local::DEFAULT_CONFIG)).map_err(|e| {
+/// Runs the agent's own parser, so that an import never produces a file that the agent rejects.
+fn validate_generated_config(text: &str) -> Result<Config, Failure> {
+    Config::parse(text, Path::new(crate::local::DEFAULT_CONFIG_PATH)).map_err(|e| {
         Failure::new(
             codes::CONFIG,
-            format!("what comes out is no sound file for an agent: {e}"),
+            format!("the generated agent.toml is invalid: {e}"),
             "nothing was written",
             remedy!("docs/moving.md"),
-            remedy!("change the file that is imported, or the options, where they say so"),
+            remedy!("correct the imported file or the options"),
         )
     })
 }
 
-/// A command line that cannot be followed.
-fn usage(whose: &str, what: impl Into<String>, next: impl Into<Remedy>) -> Failure {
-    let help = remedy!("{} {whose} --help", Verb::ConfigImport);
-    Failure::new(codes::USAGE, what, "nothing was written", help, next)
+fn usage_error(subcommand: &str, message: impl Into<String>, hint: impl Into<Remedy>) -> Failure {
+    let help = remedy!("{} {subcommand} --help", Verb::ConfigImport);
+    Failure::new(codes::USAGE, message, "nothing was written", help, hint)
 }
 
-/// Where the new file goes.
+/// The output option that all importers share.
 #[derive(Clone, Debug, clap::Args)]
-struct To {
+struct OutputArgs {
     /// Write to this file instead of standard output. An existing file is never overwritten.
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
 }
 
-/// The words for `--profile`.
-fn profiles() -> PossibleValuesParser {
-    PossibleValuesParser::new(Profile::ALL.map(Profile::word))
+fn profile_parser() -> PossibleValuesParser {
+    PossibleValuesParser::new(Profile::ALL.map(Profile::as_str))
 }
 
-/// What gives so much time to stop.
-fn enough(stop_budget: Duration) -> String {
+/// Names the fastest profile that allows `stop_budget`, or else a custom `timing` that does.
+fn suggest_timing_for_stop(stop_budget: Duration) -> String {
     if let Some(profile) = Profile::ALL.into_iter().find(|p| p.timing().stop_budget >= stop_budget)
     {
-        return format!("--profile {profile} gives {}", show(profile.timing().stop_budget));
+        return format!(
+            "--profile {profile} gives {}",
+            format_exact_duration(profile.timing().stop_budget)
+        );
     }
     let slow = Profile::Cautious.timing();
-    let with = |seconds| Timing { promise: Duration::from_secs(seconds), stop_budget, ..slow };
-    match (60..=600).step_by(5).map(with).find(|timing| timing.check().is_ok()) {
+    let with_promise =
+        |seconds| Timing { promise: Duration::from_secs(seconds), stop_budget, ..slow };
+    match (60..=600).step_by(5).map(with_promise).find(|timing| timing.validate().is_ok()) {
         Some(Timing { promise, .. }) => format!(
             "profile = \"cautious\" with timing = {{ promise = \"{}\", stop-budget = \"{}\" }} \
              gives it",
             Span(promise),
             Span(stop_budget)
         ),
-        None => "no lease is long enough: let it stop faster".to_owned(),
+        None => "no lease is long enough: make the resources stop faster".to_owned(),
     }
 }

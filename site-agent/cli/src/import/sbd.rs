@@ -6,51 +6,58 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use tierce_config::Level::{self, Info, Warning};
+use tierce_config::DiagnosticLevel::{self, Info, Warning};
 use tierce_remedy::Tierce;
 use tierce_sbd::core::MAX_DISKS;
-use tierce_sbd::core::times::SHORTEST_WATCHDOG;
+use tierce_sbd::core::timeouts::MIN_WATCHDOG_TIMEOUT;
 use tierce_sbd::{Disk, admin};
 
-use super::page::Page;
-use super::{ImportNote, Made, To, is_comment, read, refused, uncopied};
-use crate::Ctx;
+use super::config_writer::ConfigWriter;
+use super::{
+    Conversion, ImportNote, OutputArgs, dropped_comments_note, invalid_input_error,
+    is_blank_or_comment, read_input,
+};
+use crate::CliContext;
 use crate::codes::Exit;
 use crate::failure::Failure;
-use crate::limits::SBD_DISK;
+use crate::limits::SBD_DISK_TIMEOUT;
 
-const DEBIAN: &str = "/etc/default/sbd";
-const OTHERS: &str = "/etc/sysconfig/sbd";
-const WATCHDOG: &str = "/dev/watchdog";
-/// sbd's timeout if its file names none.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DEBIAN_PATH: &str = "/etc/default/sbd";
+const SYSCONFIG_PATH: &str = "/etc/sysconfig/sbd";
+const DEFAULT_WATCHDOG_DEVICE: &str = "/dev/watchdog";
+/// sbd's own default for `SBD_WATCHDOG_TIMEOUT`.
+const DEFAULT_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which file.
+/// Arguments of `tierce config import sbd`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SbdArgs {
     /// The file, or - for standard input [default: /etc/sysconfig/sbd, or /etc/default/sbd].
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    to: To,
+    output: OutputArgs,
 }
 
-pub(super) fn run(ctx: &Ctx, args: &SbdArgs) -> Result<Exit, Failure> {
-    let usual = if Path::new(OTHERS).exists() { OTHERS } else { DEBIAN };
-    let path = args.file.as_deref().unwrap_or(Path::new(usual));
-    let on_disk = |disks: &[PathBuf]| {
+pub(super) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
+    let default_path =
+        if Path::new(SYSCONFIG_PATH).exists() { SYSCONFIG_PATH } else { DEBIAN_PATH };
+    let path = args.file.as_deref().unwrap_or(Path::new(default_path));
+    let header_timeout = |disks: &[PathBuf]| {
         let read = |disk: &mut Disk| {
-            disk.read(1).map(|image| image.header.watchdog).map_err(|fault| disk.error(fault))
+            disk.read_image(1)
+                .map(|image| image.header.watchdog_timeout)
+                .map_err(|fault| disk.error(fault))
         };
-        admin::on_each(disks, SBD_DISK, read).into_iter().flatten().max()
+        admin::run_on_each_disk(disks, SBD_DISK_TIMEOUT, read).into_iter().flatten().max()
     };
-    let made = make(&read(path)?, on_disk)
-        .map_err(|(line, what)| refused(path, line, what, "correct that line in a copy"))?;
-    made.deliver(ctx, args.to.to.as_deref())
+    let conversion = convert(&read_input(path)?, header_timeout).map_err(|(line, message)| {
+        invalid_input_error(path, line, message, "correct that line in a copy")
+    })?;
+    conversion.write_output(ctx, args.output.to.as_deref())
 }
 
-/// A line's number, and what is wrong with it.
-type Fault = (usize, &'static str);
+/// The 1-based line number and the error message.
+type LineError = (usize, &'static str);
 
 struct Entry<'a> {
     line: usize,
@@ -58,15 +65,15 @@ struct Entry<'a> {
     value: &'a str,
 }
 
-fn entries(text: &str) -> Result<Vec<Entry<'_>>, Fault> {
-    let lines = (1..).zip(text.lines()).filter(|(_, text)| !is_comment(text));
+fn parse_entries(text: &str) -> Result<Vec<Entry<'_>>, LineError> {
+    let lines = (1..).zip(text.lines()).filter(|(_, text)| !is_blank_or_comment(text));
     let entry = |(line, text)| {
-        let (key, value) = str::trim(text).split_once('=').ok_or((line, "this is no KEY=VALUE"))?;
+        let (key, value) = str::trim(text).split_once('=').ok_or((line, "expected KEY=VALUE"))?;
         if key.starts_with("export ") {
             return Err((line, "a shell reads a line with \"export\", and systemd ignores it"));
         }
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-            return Err((line, "this is no KEY=VALUE"));
+            return Err((line, "expected KEY=VALUE"));
         }
         let quoted = ['"', '\''].iter().find_map(|q| value.strip_prefix(*q)?.strip_suffix(*q));
         let value = quoted.unwrap_or(value);
@@ -78,71 +85,78 @@ fn entries(text: &str) -> Result<Vec<Entry<'_>>, Fault> {
     lines.map(entry).collect()
 }
 
-/// `on_disk` gives the longest watchdog timeout in the headers of the disks that it can read.
-fn make(text: &str, on_disk: impl Fn(&[PathBuf]) -> Option<Duration>) -> Result<Made, Fault> {
-    let entries = entries(text)?;
+/// `header_timeout` returns the longest watchdog timeout among the readable disk headers. That
+/// value overrides the file.
+fn convert(
+    text: &str,
+    header_timeout: impl Fn(&[PathBuf]) -> Option<Duration>,
+) -> Result<Conversion, LineError> {
+    let entries = parse_entries(text)?;
     let last = |key| entries.iter().rfind(|e| e.key == key).filter(|e| !e.value.is_empty());
-    let disks = last("SBD_DEVICE").map_or(Ok(Vec::new()), disks)?;
-    let device = last("SBD_WATCHDOG_DEV").map_or(WATCHDOG, |e| e.value);
-    let header = on_disk(&disks.iter().map(PathBuf::from).collect::<Vec<_>>());
-    let written = last("SBD_WATCHDOG_TIMEOUT").map_or(Ok(TIMEOUT), |e| {
-        e.value.parse().map(Duration::from_secs).map_err(|_| (e.line, "this is not in seconds"))
+    let disks = last("SBD_DEVICE").map_or(Ok(Vec::new()), parse_disks)?;
+    let device = last("SBD_WATCHDOG_DEV").map_or(DEFAULT_WATCHDOG_DEVICE, |e| e.value);
+    let header = header_timeout(&disks.iter().map(PathBuf::from).collect::<Vec<_>>());
+    let configured = last("SBD_WATCHDOG_TIMEOUT").map_or(Ok(DEFAULT_WATCHDOG_TIMEOUT), |e| {
+        e.value
+            .parse()
+            .map(Duration::from_secs)
+            .map_err(|_| (e.line, "expected a number of seconds"))
     })?;
-    let timeout = header.unwrap_or(written);
+    let timeout = header.unwrap_or(configured);
 
-    let mut page = Page::default();
-    page.line("[timing]");
-    page.key("watchdog", format!("{}s", timeout.max(SHORTEST_WATCHDOG).as_secs()));
-    page.gap();
-    page.line("[sbd]");
-    page.key("disks", disks.clone());
-    if ![WATCHDOG, "/dev/null"].contains(&device) {
-        page.gap();
-        page.line("[guard]");
-        page.key("last-resort", format!("watchdog:{device}"));
+    let mut output = ConfigWriter::default();
+    output.push_line("[timing]");
+    output.push_toml_key("watchdog", format!("{}s", timeout.max(MIN_WATCHDOG_TIMEOUT).as_secs()));
+    output.push_blank_line();
+    output.push_line("[sbd]");
+    output.push_toml_key("disks", disks.clone());
+    if ![DEFAULT_WATCHDOG_DEVICE, "/dev/null"].contains(&device) {
+        output.push_blank_line();
+        output.push_line("[guard]");
+        output.push_toml_key("last-resort", format!("watchdog:{device}"));
     }
 
-    let finding = |e: &Entry<'_>| {
+    let to_note = |e: &Entry<'_>| {
         let replaced = entries.iter().any(|later| later.key == e.key && later.line > e.line);
-        let (level, what) = if replaced { (Info, "a later line replaces it") } else { became(e) };
-        ImportNote::new(e.line, e.key, level, what.to_owned())
+        let (level, message) =
+            if replaced { (Info, "a later line replaces it") } else { explain_entry(e) };
+        ImportNote::new(e.line, e.key, level, message.to_owned())
     };
-    let mut findings: Vec<_> = entries.iter().map(finding).collect();
+    let mut notes: Vec<_> = entries.iter().map(to_note).collect();
     let unread = !disks.is_empty() && header.is_none();
     let compare_disks = format!("no disk can be read here; compare with {}", Tierce::SbdShow);
     let check_lease = format!("the lease must grow with the watchdog: {}", Tierce::ConfigCheck);
-    let unsaid = [
+    let general_notes = [
         (disks.is_empty(), Warning, "SBD_DEVICE", "there is none, so this is diskless SBD"),
         (header.is_some(), Info, "watchdog", "it comes from the header of the disks"),
         (unread, Warning, "watchdog", compare_disks.as_str()),
-        (timeout < SHORTEST_WATCHDOG, Warning, "watchdog", "raised to the shortest that works"),
+        (timeout < MIN_WATCHDOG_TIMEOUT, Warning, "watchdog", "raised to the shortest that works"),
         (true, Info, "promise", check_lease.as_str()),
     ];
-    for (_, level, key, what) in unsaid.into_iter().filter(|(is, ..)| *is) {
-        findings.push(ImportNote::new(None, key, level, what.to_owned()));
+    for (_, level, key, message) in general_notes.into_iter().filter(|(applies, ..)| *applies) {
+        notes.push(ImportNote::new(None, key, level, message.to_owned()));
     }
-    findings.extend(uncopied(text));
-    Ok(Made { text: page.text(), findings, ..Made::default() })
+    notes.extend(dropped_comments_note(text));
+    Ok(Conversion { text: output.into_string(), notes, ..Conversion::default() })
 }
 
-fn disks<'a>(entry: &Entry<'a>) -> Result<Vec<&'a str>, Fault> {
-    let all: Vec<_> = entry.value.split(';').map(str::trim).filter(|d| !d.is_empty()).collect();
+fn parse_disks<'a>(entry: &Entry<'a>) -> Result<Vec<&'a str>, LineError> {
+    let paths: Vec<_> = entry.value.split(';').map(str::trim).filter(|d| !d.is_empty()).collect();
     let is_path = |disk: &&str| disk.starts_with('/') && !disk.contains(char::is_whitespace);
-    if all.len() > MAX_DISKS || !all.iter().all(is_path) {
+    if paths.len() > MAX_DISKS || !paths.iter().all(is_path) {
         return Err((entry.line, "it takes up to three absolute paths, with \";\" between them"));
     }
-    Ok(all)
+    Ok(paths)
 }
 
-/// What became of a key, and why.
-fn became(entry: &Entry<'_>) -> (Level, &'static str) {
+fn explain_entry(entry: &Entry<'_>) -> (DiagnosticLevel, &'static str) {
     let is_off = ["no", "n", "false", "off", "0"].contains(&&*entry.value.to_lowercase());
     match (entry.key, entry.value) {
         (_, "") => (Info, "it is empty"),
         ("SBD_DEVICE", _) => (Info, "`disks` in [sbd]"),
         ("SBD_WATCHDOG_TIMEOUT", _) => (Info, "`watchdog` in [timing], unless the disks have one"),
         ("SBD_WATCHDOG_DEV", "/dev/null") => (Warning, "not carried over: SBD needs a watchdog"),
-        ("SBD_WATCHDOG_DEV", WATCHDOG) => (Info, "not needed: it is the default"),
+        ("SBD_WATCHDOG_DEV", DEFAULT_WATCHDOG_DEVICE) => (Info, "not needed: it is the default"),
         ("SBD_WATCHDOG_DEV", _) => (Info, "`last-resort` in [guard]"),
         ("SBD_WATCHDOG", _) if is_off => (Warning, "not carried over: SBD needs a watchdog"),
         ("SBD_PACEMAKER", _) if is_off => {
@@ -162,7 +176,7 @@ fn became(entry: &Entry<'_>) -> (Level, &'static str) {
             (Info, "not needed: the node starts its guard itself, and waits for it")
         }
         ("SBD_OPTS", _) => (Warning, "not carried over: check it for -d, -n and -w"),
-        _ => (Warning, "not carried over: not known here"),
+        _ => (Warning, "not carried over: unknown key"),
     }
 }
 
@@ -170,24 +184,29 @@ fn became(entry: &Entry<'_>) -> (Level, &'static str) {
 mod tests {
     use super::*;
 
-    fn warned(made: &Made) -> Vec<&str> {
-        made.findings.iter().filter(|f| f.level == Warning).map(|f| f.key.as_str()).collect()
+    fn warning_keys(conversion: &Conversion) -> Vec<&str> {
+        conversion.notes.iter().filter(|f| f.level == Warning).map(|f| f.key.as_str()).collect()
     }
 
     #[test]
-    fn the_header_of_the_disks_counts_before_the_file() {
+    fn disk_header_timeout_overrides_file() {
         let text = "SBD_DEVICE=/dev/old\nSBD_DEVICE=\"/dev/a; /dev/b;\"\nSBD_WATCHDOG_TIMEOUT=7\n\
                     SBD_WATCHDOG_DEV='/dev/watchdog1'\nSBD_STARTMODE=clean\nOTHER=1\nSBD_OPTS=\n";
-        let made = make(text, |_| Some(Duration::from_mins(1))).unwrap();
+        let conversion = convert(text, |_| Some(Duration::from_mins(1))).unwrap();
         let keys = "[timing]\nwatchdog = \"60s\"\n\n[sbd]\ndisks = [\"/dev/a\", \"/dev/b\"]\n\n\
                     [guard]\nlast-resort = \"watchdog:/dev/watchdog1\"\n";
-        assert_eq!((&*made.text, warned(&made)), (keys, vec!["SBD_STARTMODE", "OTHER"]));
-        let made = make(text, |_| None).unwrap();
-        assert!(made.text.contains("\"7s\"") && warned(&made).contains(&"watchdog"));
+        assert_eq!(
+            (&*conversion.text, warning_keys(&conversion)),
+            (keys, vec!["SBD_STARTMODE", "OTHER"])
+        );
+        let conversion = convert(text, |_| None).unwrap();
+        assert!(
+            conversion.text.contains("\"7s\"") && warning_keys(&conversion).contains(&"watchdog")
+        );
     }
 
     #[test]
-    fn a_line_that_has_no_single_meaning_is_refused() {
+    fn ambiguous_or_invalid_line_is_rejected() {
         for line in [
             "SBD_DEVICE=$DISK",
             "SBD_DEVICE=\"/dev/a",
@@ -197,7 +216,7 @@ mod tests {
             "SBD_WATCHDOG_TIMEOUT=5s",
             "export SBD_DEVICE=/dev/a",
         ] {
-            assert_eq!(make(&format!("# sbd\n{line}"), |_| None).unwrap_err().0, 2, "{line}");
+            assert_eq!(convert(&format!("# sbd\n{line}"), |_| None).unwrap_err().0, 2, "{line}");
         }
     }
 }

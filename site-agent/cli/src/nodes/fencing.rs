@@ -1,87 +1,97 @@
-//! The power of a node, the devices that switch it, and what they have done.
+//! Commands that fence a node, power it on, test fence devices and show the fencing history.
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
-use tierce_cluster::control::{call_node, fencings, try_devices};
+use tierce_cluster::control::{call_node, query_fencings, test_fence_devices};
 use tierce_cluster::request::{FenceNode, PowerOnNode};
 use tierce_cluster::view::FencingView;
 use tierce_remedy::Tierce;
 
-use crate::Ctx;
-use crate::approve;
+use crate::CliContext;
 use crate::codes::{self, Exit};
+use crate::confirm;
 use crate::failure::Failure;
-use crate::format::{plain, utc};
-use crate::node::{self, done, failed, tool};
-use crate::table::{Cell, Paint, Table};
+use crate::format::{escape_controls, format_utc};
+use crate::node::{self, control_failure, print_success, run_pacemaker_command};
+use crate::table::{Cell, Table, Tone};
 
-pub(super) fn power_on(ctx: &Ctx, socket: &Path, node: &str) -> Result<Exit, Failure> {
-    call_node(socket, PowerOnNode(node.to_owned())).map_err(|e| failed(&e))?;
-    done(ctx, &format!("{node} has power; to see when it is back: {}", Tierce::Nodes))
+pub(super) fn power_on(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Failure> {
+    call_node(socket, PowerOnNode(node.to_owned())).map_err(|e| control_failure(&e))?;
+    print_success(ctx, &format!("{node} has power; to see when it is back: {}", Tierce::Nodes))
 }
 
-pub(super) fn fence(ctx: &Ctx, socket: &Path, node: &str) -> Result<Exit, Failure> {
-    node::cib_with(socket, node)?;
-    let what = format!("{} loses its power, with all that runs there", plain(node));
-    approve::grave(ctx, &what, node)?;
-    call_node(socket, FenceNode(node.to_owned())).map_err(|e| failed(&e))?;
-    done(ctx, &format!("{node} is being switched off; for the result: {}", Tierce::FenceHistory))
+pub(super) fn fence(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Failure> {
+    node::fetch_cib_requiring_node(socket, node)?;
+    let warning = format!("{} loses its power, with all that runs there", escape_controls(node));
+    confirm::confirm_by_name(ctx, &warning, node)?;
+    call_node(socket, FenceNode(node.to_owned())).map_err(|e| control_failure(&e))?;
+    print_success(
+        ctx,
+        &format!("{node} is being switched off; for the result: {}", Tierce::FenceHistory),
+    )
 }
 
-pub(crate) fn show_history(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {
-    let all = fencings(socket).map_err(|e| failed(&e))?;
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "fencings": all }))?;
+pub(crate) fn show_history(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
+    let records = query_fencings(socket).map_err(|e| control_failure(&e))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "fencings": records }))?;
     } else {
-        ctx.out.text(&history(&all, ctx.out.colour()))?;
+        ctx.out.print(&format_history(&records, ctx.out.uses_colour()))?;
     }
     Ok(Exit::Ok)
 }
 
-pub(crate) fn test_devices(ctx: &Ctx, socket: &Path) -> Result<Exit, Failure> {
-    eprintln!("asking each fence device for the power of its nodes");
-    let trials = try_devices(socket).map_err(|e| failed(&e))?;
-    let mut table = Table::new(&["TRIED", "IS", "FOUND"]);
+pub(crate) fn test_devices(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
+    eprintln!("asking each fence device for the power state of its nodes");
+    let trials = test_fence_devices(socket).map_err(|e| control_failure(&e))?;
+    let mut table = Table::new(&["CHECK", "STATE", "DETAIL"]);
     for trial in &trials {
-        let (word, paint) = if trial.works { ("good", Paint::Good) } else { ("bad", Paint::Bad) };
-        table.row(vec![
-            trial.of.to_string().into(),
-            Cell::painted(word, paint),
-            (&trial.found).into(),
+        let (label, paint) = if trial.passed { ("good", Tone::Good) } else { ("bad", Tone::Bad) };
+        table.push_row(vec![
+            trial.subject.to_string().into(),
+            Cell::with_tone(label, paint),
+            (&trial.detail).into(),
         ]);
         if let Some(device) = trial.working_device() {
-            tool(socket, "crm_resource", &["-r", device, "--cleanup"])?;
+            run_pacemaker_command(socket, "crm_resource", &["-r", device, "--cleanup"])?;
         }
     }
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "trials": trials }))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({ "trials": trials }))?;
     } else {
-        ctx.out.text(&table.text(ctx.out.colour()))?;
+        ctx.out.print(&table.render(ctx.out.uses_colour()))?;
     }
-    Ok(if trials.iter().all(|trial| trial.works) { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
+    Ok(if trials.iter().all(|trial| trial.passed) {
+        Exit::Ok
+    } else {
+        Exit::Unhealthy(codes::ERROR)
+    })
 }
 
-pub(crate) fn history(all: &[FencingView], colour: bool) -> String {
-    if all.is_empty() {
+pub(crate) fn format_history(records: &[FencingView], colour: bool) -> String {
+    if records.is_empty() {
         return "no node of this site was switched off, as far as its members remember\n"
             .to_owned();
     }
     let mut text = String::new();
-    for one in all {
-        let at = utc(UNIX_EPOCH + Duration::from_secs(one.ended_at));
-        let paint = if one.dead { Paint::Good } else { Paint::Bad };
-        let (node, result) = (paint.put(&plain(&one.node), colour), plain(&one.result));
+    for record in records {
+        let ended_at = format_utc(UNIX_EPOCH + Duration::from_secs(record.ended_at));
+        let paint = if record.is_proven_dead { Tone::Good } else { Tone::Bad };
+        let (node, result) = (
+            paint.colourize(&escape_controls(&record.target), colour),
+            escape_controls(&record.result),
+        );
         let _ = writeln!(
             text,
-            "{at}  {node}  {result}\n  by {}, because: {}",
-            plain(&one.by),
-            plain(&one.reason)
+            "{ended_at}  {node}  {result}\n  by {}, because: {}",
+            escape_controls(&record.executed_by),
+            escape_controls(&record.reason)
         );
-        for tried in &one.tries {
-            let _ = writeln!(text, "  {}", plain(tried));
+        for attempt in &record.attempts {
+            let _ = writeln!(text, "  {}", escape_controls(attempt));
         }
     }
     text

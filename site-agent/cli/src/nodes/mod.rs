@@ -7,20 +7,20 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use tierce_cib::xml::Document;
-use tierce_cluster::commands::{Edit, edit};
-use tierce_cluster::concerns;
+use tierce_cluster::commands::{CibEdit, submit_edit};
 use tierce_cluster::control::call_node;
+use tierce_cluster::findings;
 use tierce_cluster::request::ConfirmNodeDown;
 use tierce_remedy::{Tierce, remedy};
 
-use crate::Ctx;
-use crate::approve;
+use crate::CliContext;
 use crate::codes::{self, Exit};
+use crate::confirm;
 use crate::failure::Failure;
-use crate::format::plain;
-use crate::node::{self, done, failed, refused, tool};
+use crate::format::escape_controls;
+use crate::node::{self, control_failure, print_success, refusal_failure, run_pacemaker_command};
 
-/// What is done with nodes.
+/// Arguments of `tierce nodes`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NodesArgs {
     #[command(subcommand)]
@@ -70,8 +70,8 @@ enum Command {
     },
 }
 
-/// The command that does the same where Pacemaker runs the nodes.
-fn of_pacemaker(command: Option<&Command>) -> String {
+/// Suggested in the error message at a site that Pacemaker manages.
+fn pacemaker_equivalent(command: Option<&Command>) -> String {
     match command {
         None => "corosync-quorumtool".to_owned(),
         Some(Command::Standby { node }) => format!("crm_standby --node {node} --update on"),
@@ -83,56 +83,61 @@ fn of_pacemaker(command: Option<&Command>) -> String {
     }
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: &NodesArgs) -> Result<Exit, Failure> {
-    let socket = &node::own(ctx, &of_pacemaker(args.command.as_ref()))?;
+pub(crate) fn run(ctx: &CliContext, args: &NodesArgs) -> Result<Exit, Failure> {
+    let socket = &node::require_node_socket(ctx, &pacemaker_equivalent(args.command.as_ref()))?;
     let Some(command) = &args.command else { return membership::run(ctx, socket) };
     match command {
         Command::Standby { node } => {
-            let (question, result) = standby(&node::cib_with(socket, node)?, node);
-            approve::ordinary(ctx, &plain(&question))?;
-            tool(
+            let (prompt, result) =
+                standby_messages(&node::fetch_cib_requiring_node(socket, node)?, node);
+            confirm::confirm_change(ctx, &escape_controls(&prompt))?;
+            run_pacemaker_command(
                 socket,
                 "crm_attribute",
                 &["--node", node, "--name", "standby", "--update", "on"],
             )?;
-            done(ctx, &result)
+            print_success(ctx, &result)
         }
         Command::Online { node } => {
-            node::cib_with(socket, node)?;
-            tool(socket, "crm_attribute", &["--node", node, "--name", "standby", "--delete"])?;
-            done(ctx, &format!("{node} may have resources again"))
+            node::fetch_cib_requiring_node(socket, node)?;
+            run_pacemaker_command(
+                socket,
+                "crm_attribute",
+                &["--node", node, "--name", "standby", "--delete"],
+            )?;
+            print_success(ctx, &format!("{node} can run resources again"))
         }
         Command::Fence { node } => fencing::fence(ctx, socket, node),
         Command::PowerOn { node } => fencing::power_on(ctx, socket, node),
         Command::ConfirmOff { node, note, by, ignore_power_state } => {
-            node::cib_with(socket, node)?;
-            let what = format!(
+            node::fetch_cib_requiring_node(socket, node)?;
+            let message = format!(
                 "{} will count as off, and its resources start elsewhere. If it still runs, they \
                  run twice",
-                plain(node)
+                escape_controls(node)
             );
-            approve::grave(ctx, &what, node)?;
-            let by = by.clone().unwrap_or_else(tierce_output::evidence::report::operator);
+            confirm::confirm_by_name(ctx, &message, node)?;
+            let by = by.clone().unwrap_or_else(tierce_output::evidence::report::current_operator);
             let confirmation = ConfirmNodeDown {
                 node: node.clone(),
-                by,
+                operator: by,
                 note: note.clone(),
                 ignore_power_state: *ignore_power_state,
             };
-            call_node(socket, confirmation).map_err(|e| failed(&e))?;
-            done(ctx, &format!("{node} counts as off"))
+            call_node(socket, confirmation).map_err(|e| control_failure(&e))?;
+            print_success(ctx, &format!("{node} counts as off"))
         }
-        Command::Remove { node } => remove(ctx, socket, node),
+        Command::Remove { node } => remove_node(ctx, socket, node),
     }
 }
 
-fn remove(ctx: &Ctx, socket: &Path, node: &str) -> Result<Exit, Failure> {
-    let ring = tierce_cluster::control::membership(socket).map_err(|e| failed(&e))?;
+fn remove_node(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Failure> {
+    let ring =
+        tierce_cluster::control::query_membership(socket).map_err(|e| control_failure(&e))?;
     if ring.nodes.iter().any(|listed| listed.name == node) {
         return Err(Failure::new(
             codes::UNSAFE,
-            format!("{} is still among the nodes in agent.toml", plain(node)),
+            format!("{} is still among the nodes in agent.toml", escape_controls(node)),
             "nothing was changed",
             Tierce::Nodes,
             remedy!(
@@ -142,20 +147,23 @@ fn remove(ctx: &Ctx, socket: &Path, node: &str) -> Result<Exit, Failure> {
             ),
         ));
     }
-    let question = format!("Remove {node} with its constraints and fence devices?");
-    approve::ordinary(ctx, &plain(&question))?;
-    if edit(socket, Edit::Remove(node)).map_err(|why| refused(&why))? {
-        return done(ctx, &format!("{node} is removed, with its constraints and fence devices"));
+    let prompt = format!("Remove {node} with its constraints and fence devices?");
+    confirm::confirm_change(ctx, &escape_controls(&prompt))?;
+    if submit_edit(socket, CibEdit::RemoveNode(node)).map_err(|reason| refusal_failure(&reason))? {
+        return print_success(
+            ctx,
+            &format!("{node} is removed, with its constraints and fence devices"),
+        );
     }
-    let what = format!("the CIB has nothing of a node {node}");
-    let next =
+    let message = format!("the CIB has no entries for node {node}");
+    let hint =
         remedy!("check the name; a node without devices and constraints leaves the CIB by itself");
-    Err(Failure::new(codes::NO_SUCH, what, "nothing was changed", Tierce::Nodes, next))
+    Err(Failure::new(codes::NOT_FOUND, message, "nothing was changed", Tierce::Nodes, hint))
 }
 
-/// The question before a node goes on standby, and the message afterwards.
-fn standby(cib: &Document, node: &str) -> (String, String) {
-    if concerns::usable(cib) == [node] {
+/// Returns the confirmation prompt and the success message. Both warn if no other node is online.
+fn standby_messages(cib: &Document, node: &str) -> (String, String) {
+    if findings::usable_nodes(cib) == [node] {
         let stops = "no other node is online, so every service of this site stops";
         return (
             format!("Put {node} on standby? Then {stops}."),
@@ -164,7 +172,7 @@ fn standby(cib: &Document, node: &str) -> (String, String) {
     }
     (
         format!("Move everything away from {node}?"),
-        format!("{node} gives its resources away; to watch it: {}", Tierce::Cluster),
+        format!("{node} is handing over its resources; to watch it: {}", Tierce::Cluster),
     )
 }
 
@@ -173,13 +181,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn standby_of_the_last_node_says_that_the_service_stops() {
+    fn standby_of_last_node_warns_that_services_stop() {
         let cib = "<cib><configuration><nodes><node uname='n1'/><node uname='n2'/></nodes>
             </configuration><status><node_state uname='n1' in_ccm='true' crmd='online'/></status>
             </cib>";
         let cib = Document::parse(cib.to_owned()).unwrap();
-        let (question, result) = standby(&cib, "n1");
-        assert!(question.contains("stops") && result.contains("nodes online n1"));
-        assert!(!standby(&cib, "n2").0.contains("stops"));
+        let (prompt, result) = standby_messages(&cib, "n1");
+        assert!(prompt.contains("stops") && result.contains("nodes online n1"));
+        assert!(!standby_messages(&cib, "n2").0.contains("stops"));
     }
 }

@@ -1,12 +1,11 @@
 //! Parses the events of `--what-if`.
 
-use tierce_cib::refs::remote_names;
+use tierce_cib::refs::remote_node_names;
 use tierce_cib::values;
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::simulate::{Outcome, Request};
+use tierce_scheduler::simulate::{SimulationOutput, SimulationRequest};
 
-/// What the words may be.
-pub(super) const HELP: &str = "\
+pub(super) const EVENT_HELP: &str = "\
 Events for --what-if:
   node NODE up | down | fails
   ticket TICKET granted | revoked | standby | active
@@ -19,101 +18,106 @@ CODE is an OCF exit code, such as 7 for 'not running'.
 
 Example: tierce plan cib.xml --what-if 'node n1 fails' --what-if 'web start on n2 fails'";
 
-const TASKS: [&str; 7] =
+const OPERATION_NAMES: [&str; 7] =
     ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];
 
-/// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Event {
-    Up(String),
-    Down(String),
-    Fails(String),
-    Granted(String),
-    Revoked(String),
-    Standby(String),
-    Active(String),
+pub(super) enum WhatIfEvent {
+    NodeUp(String),
+    NodeDown(String),
+    NodeFails(String),
+    TicketGranted(String),
+    TicketRevoked(String),
+    TicketStandby(String),
+    TicketActive(String),
     Quorum(bool),
-    /// An operation has given this result before the plan is made.
-    Result(Operation),
-    /// It will, if the plan has it.
-    WillFail(Operation),
+    /// The result is injected into the CIB before planning.
+    OperationReturned(Operation),
+    /// Takes effect only if the plan contains the operation.
+    OperationWillFail(Operation),
 }
 
-/// An operation with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Operation {
     resource: String,
     task: String,
     interval_ms: u64,
     node: String,
-    code: u8,
+    exit_code: u8,
 }
 
 impl Operation {
-    /// As crm_simulate takes it.
-    fn spec(&self) -> String {
-        let Self { resource, task, interval_ms, node, code } = self;
+    /// The format of crm_simulate's `--op-inject` and `--op-fail`.
+    fn to_spec(&self) -> String {
+        let Self { resource, task, interval_ms, node, exit_code: code } = self;
         format!("{resource}_{task}_{interval_ms}@{node}={code}")
     }
 }
 
-impl Event {
-    pub(super) fn put_into(&self, request: &mut Request) {
-        let (list, what) = match self {
-            Self::Quorum(back) => {
-                request.quorum = Some(back.to_string());
+impl WhatIfEvent {
+    pub(super) fn add_to_request(&self, request: &mut SimulationRequest) {
+        let (list, name) = match self {
+            Self::Quorum(is_quorate) => {
+                request.quorum = Some(is_quorate.to_string());
                 return;
             }
-            Self::Result(operation) => return request.inject.push(operation.spec()),
-            Self::WillFail(operation) => return request.op_fail.push(operation.spec()),
-            Self::Up(node) => (&mut request.up, node),
-            Self::Down(node) => (&mut request.down, node),
-            Self::Fails(node) => (&mut request.fail, node),
-            Self::Granted(ticket) => (&mut request.grant, ticket),
-            Self::Revoked(ticket) => (&mut request.revoke, ticket),
-            Self::Standby(ticket) => (&mut request.standby, ticket),
-            Self::Active(ticket) => (&mut request.activate, ticket),
+            Self::OperationReturned(operation) => {
+                return request.injected_results.push(operation.to_spec());
+            }
+            Self::OperationWillFail(operation) => {
+                return request.failing_operations.push(operation.to_spec());
+            }
+            Self::NodeUp(node) => (&mut request.nodes_up, node),
+            Self::NodeDown(node) => (&mut request.nodes_down, node),
+            Self::NodeFails(node) => (&mut request.nodes_to_fail, node),
+            Self::TicketGranted(ticket) => (&mut request.tickets_to_grant, ticket),
+            Self::TicketRevoked(ticket) => (&mut request.tickets_to_revoke, ticket),
+            Self::TicketStandby(ticket) => (&mut request.tickets_to_standby, ticket),
+            Self::TicketActive(ticket) => (&mut request.tickets_to_activate, ticket),
         };
-        list.push(what.clone());
+        list.push(name.clone());
     }
 }
 
-impl Event {
-    /// That a failure could not happen, because the plan does not have the operation.
-    pub(super) fn missed(&self, outcome: &Outcome) -> Option<String> {
-        let Self::WillFail(o) = self else { return None };
+impl WhatIfEvent {
+    /// Returns a note if the operation that should fail was not in the plan.
+    pub(super) fn untriggered_failure_note(&self, outcome: &SimulationOutput) -> Option<String> {
+        let Self::OperationWillFail(o) = self else { return None };
         let Operation { resource, task, node, .. } = o;
-        let missed = outcome.unmet.contains(&o.spec());
+        let missed = outcome.unmatched_failures.contains(&o.to_spec());
         missed.then(|| format!("The plan has no {task} of {resource} on {node}, so none can fail."))
     }
 
-    /// What it names and the document does not have: a typing error would look like a good answer.
-    pub(super) fn unknown(&self, doc: &Document) -> Option<String> {
+    /// Returns an error message if the event names something that `doc` lacks. A typo would
+    /// otherwise produce a plausible plan.
+    pub(super) fn find_invalid_name(&self, doc: &Document) -> Option<String> {
         let root = doc.root();
-        let remote = root.child("configuration").map(remote_names).unwrap_or_default();
+        let remote = root.child("configuration").map(remote_node_names).unwrap_or_default();
         let has = |element: &str, attribute: &str, value: &str| {
             let mut all = root.descendants().filter(|e| e.name() == element);
             all.any(|e| e.attr(attribute) == Some(value))
         };
         match self {
-            Self::Granted(name)
-            | Self::Revoked(name)
-            | Self::Standby(name)
-            | Self::Active(name) => {
+            Self::TicketGranted(name)
+            | Self::TicketRevoked(name)
+            | Self::TicketStandby(name)
+            | Self::TicketActive(name) => {
                 let known = has("rsc_ticket", "ticket", name) || has("ticket_state", "id", name);
                 (!known).then(|| format!("there is no ticket {name}"))
             }
-            Self::WillFail(o) | Self::Result(o) => {
+            Self::OperationWillFail(o) | Self::OperationReturned(o) => {
                 let (resource, node) = (o.resource.split(':').next()?, &o.node);
                 let groups = ["clone", "group", "master", "bundle"];
-                // A bundle's own resources have its name before theirs.
-                let inner = |e: Element<'_>| {
+                // The implicit resources of a bundle are named `<bundle id>-...`.
+                let is_parent_bundle = |e: Element<'_>| {
                     let rest = e.id().and_then(|id| resource.strip_prefix(id));
                     e.name() == "bundle" && rest.is_some_and(|rest| rest.starts_with('-'))
                 };
                 if groups.iter().any(|kind| has(kind, "id", resource)) {
                     Some(format!("{resource} has no operations: name a resource inside it"))
-                } else if !has("primitive", "id", resource) && !root.descendants().any(inner) {
+                } else if !has("primitive", "id", resource)
+                    && !root.descendants().any(is_parent_bundle)
+                {
                     Some(format!("there is no resource {resource}"))
                 } else if !has("node", "uname", node) && !remote.iter().any(|name| name == node) {
                     Some(format!("there is no node {node}"))
@@ -121,76 +125,80 @@ impl Event {
                     None
                 }
             }
-            // Pacemaker takes such an event, and does nothing.
-            Self::Up(name) | Self::Down(name) | Self::Fails(name) if remote.contains(name) => {
+            // Pacemaker accepts node events for remote nodes, but ignores them.
+            Self::NodeUp(name) | Self::NodeDown(name) | Self::NodeFails(name)
+                if remote.contains(name) =>
+            {
                 Some(format!(
-                    "{name} is no member of the cluster but a remote or guest node: name an \
+                    "{name} is not a member of the cluster but a remote or guest node: name an \
                      operation of its connection or machine, as in 'VM monitor 10s on n1 returns 7'"
                 ))
             }
-            _ => None, // whoever plans refuses these
+            _ => None, // The scheduler rejects unknown nodes itself.
         }
     }
 }
 
-/// Why a text is not an event. Each variant has the offending part.
+/// Each variant contains the offending part of the input.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum EventError {
     #[error(
-        "{0:?} is no event; as in 'node n1 fails', 'ticket T revoked', 'quorum lost', \
+        "{0:?} is not a valid event; examples: 'node n1 fails', 'ticket T revoked', 'quorum lost', \
          'web start on n1 fails'"
     )]
     Unknown(String),
-    #[error("{0:?} is no interval; write 10s")]
-    Interval(String),
-    #[error("{0:?} is no exit code; write 0 to 255")]
-    ExitCode(String),
-    #[error("after {0} comes: [INTERVAL] on NODE fails, or [INTERVAL] on NODE returns CODE")]
-    Operation(String),
+    #[error("{0:?} is not a valid interval; example: 10s")]
+    InvalidInterval(String),
+    #[error("{0:?} is not a valid exit code; write 0 to 255")]
+    InvalidExitCode(String),
+    #[error("{0} must be followed by [INTERVAL] on NODE fails, or [INTERVAL] on NODE returns CODE")]
+    MalformedOperation(String),
 }
 
-/// Reads an event.
-pub(super) fn parse(text: &str) -> Result<Event, EventError> {
+pub(super) fn parse(text: &str) -> Result<WhatIfEvent, EventError> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let name = |s: &str| s.to_owned();
     Ok(match words.as_slice() {
-        ["node", node, "up"] => Event::Up(name(node)),
-        ["node", node, "down"] => Event::Down(name(node)),
-        ["node", node, "fails"] => Event::Fails(name(node)),
-        ["ticket", ticket, "granted"] => Event::Granted(name(ticket)),
-        ["ticket", ticket, "revoked" | "lost"] => Event::Revoked(name(ticket)),
-        ["ticket", ticket, "standby"] => Event::Standby(name(ticket)),
-        ["ticket", ticket, "active"] => Event::Active(name(ticket)),
-        ["quorum", "lost"] => Event::Quorum(false),
-        ["quorum", "back"] => Event::Quorum(true),
-        [resource, task, rest @ ..] if TASKS.contains(task) => operation(resource, task, rest)?,
+        ["node", node, "up"] => WhatIfEvent::NodeUp(name(node)),
+        ["node", node, "down"] => WhatIfEvent::NodeDown(name(node)),
+        ["node", node, "fails"] => WhatIfEvent::NodeFails(name(node)),
+        ["ticket", ticket, "granted"] => WhatIfEvent::TicketGranted(name(ticket)),
+        ["ticket", ticket, "revoked" | "lost"] => WhatIfEvent::TicketRevoked(name(ticket)),
+        ["ticket", ticket, "standby"] => WhatIfEvent::TicketStandby(name(ticket)),
+        ["ticket", ticket, "active"] => WhatIfEvent::TicketActive(name(ticket)),
+        ["quorum", "lost"] => WhatIfEvent::Quorum(false),
+        ["quorum", "back"] => WhatIfEvent::Quorum(true),
+        [resource, task, rest @ ..] if OPERATION_NAMES.contains(task) => {
+            parse_operation(resource, task, rest)?
+        }
         _ => return Err(EventError::Unknown(text.to_owned())),
     })
 }
 
-fn operation(resource: &str, task: &str, rest: &[&str]) -> Result<Event, EventError> {
+fn parse_operation(resource: &str, task: &str, rest: &[&str]) -> Result<WhatIfEvent, EventError> {
     let (interval, rest) = match rest {
         ["on", ..] | [] => (0, rest),
         [interval, rest @ ..] => {
-            let ms = values::duration_ms(interval)
-                .ok_or_else(|| EventError::Interval((*interval).to_owned()))?;
+            let ms = values::parse_duration_ms(interval)
+                .ok_or_else(|| EventError::InvalidInterval((*interval).to_owned()))?;
             (ms, rest)
         }
     };
-    let with = |node: &str, code| Operation {
+    let build = |node: &str, code| Operation {
         resource: resource.to_owned(),
         task: task.to_owned(),
         interval_ms: interval,
         node: node.to_owned(),
-        code,
+        exit_code: code,
     };
     match rest {
-        ["on", node, "fails"] => Ok(Event::WillFail(with(node, 1))),
+        ["on", node, "fails"] => Ok(WhatIfEvent::OperationWillFail(build(node, 1))),
         ["on", node, "returns", code] => {
-            let code: u8 = code.parse().map_err(|_| EventError::ExitCode((*code).to_owned()))?;
-            Ok(Event::Result(with(node, code)))
+            let code: u8 =
+                code.parse().map_err(|_| EventError::InvalidExitCode((*code).to_owned()))?;
+            Ok(WhatIfEvent::OperationReturned(build(node, code)))
         }
-        _ => Err(EventError::Operation(task.to_owned())),
+        _ => Err(EventError::MalformedOperation(task.to_owned())),
     }
 }
 
@@ -199,39 +207,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_the_cluster_does_not_have_are_told() {
+    fn names_missing_from_cib_are_reported() {
         let text = r#"<cib><node uname="n1"/><group id="g"><primitive id="web_1"/></group>
             <rsc_ticket id="t" ticket="T"/><configuration><resources>
             <primitive id="far" class="ocf" provider="pacemaker" type="remote"/>
             </resources></configuration></cib>"#;
         let doc = Document::parse(text).unwrap();
-        let unknown = |text: &str| parse(text).unwrap().unknown(&doc);
+        let unknown = |text: &str| parse(text).unwrap().find_invalid_name(&doc);
         assert_eq!(unknown("ticket T revoked"), None);
         assert_eq!(unknown("web_1 start on n1 fails"), None);
         assert_eq!(unknown("ticket t revoked").unwrap(), "there is no ticket t");
         assert_eq!(unknown("wbe start on n1 fails").unwrap(), "there is no resource wbe");
         assert_eq!(unknown("web_1 stop on n2 fails").unwrap(), "there is no node n2");
-        assert!(unknown("node far fails").unwrap().starts_with("far is no member"));
+        assert!(unknown("node far fails").unwrap().starts_with("far is not a member"));
         assert_eq!(unknown("node n1 fails"), None);
         let group = "g has no operations: name a resource inside it";
         assert_eq!(unknown("g monitor 10s on n1 returns 7").unwrap(), group);
     }
 
     #[test]
-    fn words_are_events_and_what_is_none_is_told_how() {
-        assert_eq!(parse("node n1 fails"), Ok(Event::Fails("n1".into())));
-        assert_eq!(parse(" ticket  T revoked"), Ok(Event::Revoked("T".into())));
-        assert_eq!(parse("quorum lost"), Ok(Event::Quorum(false)));
+    fn parse_accepts_valid_events_and_rejects_malformed_ones() {
+        assert_eq!(parse("node n1 fails"), Ok(WhatIfEvent::NodeFails("n1".into())));
+        assert_eq!(parse(" ticket  T revoked"), Ok(WhatIfEvent::TicketRevoked("T".into())));
+        assert_eq!(parse("quorum lost"), Ok(WhatIfEvent::Quorum(false)));
         let spec = |text: &str| match parse(text) {
-            Ok(Event::Result(o) | Event::WillFail(o)) => o.spec(),
+            Ok(WhatIfEvent::OperationReturned(o) | WhatIfEvent::OperationWillFail(o)) => {
+                o.to_spec()
+            }
             other => format!("{other:?}"),
         };
         assert_eq!(spec("web monitor 10s on n1 returns 7"), "web_monitor_10000@n1=7");
         assert_eq!(spec("web start on n2 fails"), "web_start_0@n2=1");
-        for none in
+        for invalid in
             ["", "node n1", "web start", "web start on n2 returns x", "web monitor x on n1 fails"]
         {
-            assert!(parse(none).is_err(), "{none}");
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 }

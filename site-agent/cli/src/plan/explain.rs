@@ -1,20 +1,20 @@
 //! `tierce cib explain`: why a resource is where it is, and why not elsewhere.
 //!
-//! What is shown is what the scheduler noted while it decided (`tierce_scheduler::Explanation`).
+//! The output is the reasoning that the scheduler recorded (`tierce_scheduler::Explanation`).
 
 use std::fmt::Write as _;
 
 use serde_json::{Value, json};
-use tierce_cib::values::show_score;
+use tierce_cib::values::format_score;
 use tierce_remedy::{Diagnose, Tierce, remedy};
-use tierce_scheduler::simulate::moment;
-use tierce_scheduler::{ActionReason, Explanation, Fate, NodeReason, schedule};
+use tierce_scheduler::simulate::effective_time;
+use tierce_scheduler::{ActionExplanation, Explanation, NodeExplanation, NodeOutcome, schedule};
 
-use crate::Ctx;
-use crate::cib::{Source, first_of_all};
+use crate::CliContext;
+use crate::cib::{CibSource, missing_fencing_warning};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::escape_controls;
 
 /// The arguments of `cib explain`.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,32 +22,32 @@ pub(crate) struct ExplainArgs {
     /// The id of the resource.
     resource: String,
     #[command(flatten)]
-    source: Source,
+    source: CibSource,
     /// Limit the explanation to this node.
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
 }
 
-/// Explains a resource, on all nodes or on one. Of a group or clone it explains each member.
-pub(crate) fn explain(ctx: &Ctx, args: &ExplainArgs) -> Result<Exit, Failure> {
+/// For a group or a clone, explains each member.
+pub(crate) fn explain(ctx: &CliContext, args: &ExplainArgs) -> Result<Exit, Failure> {
     let (resource, node) = (args.resource.as_str(), args.node.as_ref());
     let (mut doc, name) = args.source.load(ctx)?;
-    crate::simulate::valid(&name, &doc)?;
-    let refused = |e: tierce_scheduler::Error| {
-        Failure::diagnosed(
+    crate::simulate::validate_schema(&name, &doc)?;
+    let to_failure = |e: tierce_scheduler::Error| {
+        Failure::from_diagnosis(
             codes::CONFIG,
             e.diagnose().context(&name),
             Tierce::CibVerifyFile(&"FILE"),
         )
     };
-    let mut text = first_of_all(&doc);
-    let now = moment(&doc, None, crate::simulate::clock()?).map_err(refused)?;
-    let plan = schedule(&mut doc, now).map_err(refused)?;
-    let mut all: Vec<Explanation> =
-        plan.parts(resource).iter().filter_map(|part| plan.explain(part)).collect();
-    if all.is_empty() {
+    let mut text = missing_fencing_warning(&doc);
+    let now = effective_time(&doc, None, crate::simulate::current_time()?).map_err(to_failure)?;
+    let plan = schedule(&mut doc, now).map_err(to_failure)?;
+    let mut explanations: Vec<Explanation> =
+        plan.primitive_ids(resource).iter().filter_map(|part| plan.explain(part)).collect();
+    if explanations.is_empty() {
         return Err(Failure::new(
-            codes::NO_SUCH,
+            codes::NOT_FOUND,
             format!("{name} has no resource {resource}"),
             "nothing was explained",
             Tierce::CibShowResources,
@@ -55,13 +55,13 @@ pub(crate) fn explain(ctx: &Ctx, args: &ExplainArgs) -> Result<Exit, Failure> {
         ));
     }
     if let Some(node) = node {
-        for one in &mut all {
-            one.nodes.retain(|n| n.node == *node);
-            one.actions.retain(|a| a.node.as_ref().is_none_or(|n| n == node));
+        for explanation in &mut explanations {
+            explanation.nodes.retain(|n| n.node == *node);
+            explanation.actions.retain(|a| a.node.as_ref().is_none_or(|n| n == node));
         }
-        if all.iter().all(|one| one.nodes.is_empty()) {
+        if explanations.iter().all(|explanation| explanation.nodes.is_empty()) {
             return Err(Failure::new(
-                codes::NO_SUCH,
+                codes::NOT_FOUND,
                 format!("{name} has no node {node}"),
                 "nothing was explained",
                 Tierce::CibShowSection(&"nodes"),
@@ -69,70 +69,74 @@ pub(crate) fn explain(ctx: &Ctx, args: &ExplainArgs) -> Result<Exit, Failure> {
             ));
         }
     }
-    if ctx.out.is_json() {
-        let all: Vec<Value> = all.iter().map(view).collect();
-        ctx.out.json(&json!({ "explained": all }))?;
+    if ctx.out.is_machine_readable() {
+        let explanations: Vec<Value> = explanations.iter().map(explanation_json).collect();
+        ctx.out.print_serialized(&json!({ "explained": explanations }))?;
         return Ok(Exit::Ok);
     }
-    for (i, one) in all.iter().enumerate() {
+    for (i, explanation) in explanations.iter().enumerate() {
         if i > 0 {
             text.push('\n');
         }
-        tell(one, &mut text);
+        write_explanation(explanation, &mut text);
     }
-    ctx.out.text(&text)?;
+    ctx.out.print(&text)?;
     Ok(Exit::Ok)
 }
 
-fn headline(one: &Explanation) -> String {
-    let now = if one.active_on.is_empty() {
+fn format_headline(explanation: &Explanation) -> String {
+    let current = if explanation.active_on.is_empty() {
         "does not run".to_owned()
     } else {
-        format!("is {} on {}", one.role.to_lowercase(), one.active_on.join(", "))
+        format!("is {} on {}", explanation.role.to_lowercase(), explanation.active_on.join(", "))
     };
-    let then = match &one.assigned {
-        Some(node) if one.active_on == [node.clone()] && one.role == one.next_role => {
+    let planned = match &explanation.assigned_node {
+        Some(node)
+            if explanation.active_on == [node.clone()]
+                && explanation.role == explanation.next_role =>
+        {
             "it stays there".to_owned()
         }
-        Some(node) => format!("it is to be {} on {node}", one.next_role.to_lowercase()),
-        None if one.active_on.is_empty() => "it stays so".to_owned(),
+        Some(node) => format!("it is to be {} on {node}", explanation.next_role.to_lowercase()),
+        None if explanation.active_on.is_empty() => "it stays stopped".to_owned(),
         None => "it is to be stopped".to_owned(),
     };
-    format!("{} {now}; {then}: {}", one.resource, one.verdict)
+    format!("{} {current}; {planned}: {}", explanation.resource, explanation.placement_reason)
 }
 
-fn tell(one: &Explanation, text: &mut String) {
+fn write_explanation(explanation: &Explanation, text: &mut String) {
     // Writing to a String can not fail.
-    let _ = writeln!(text, "{}", plain(&headline(one)));
-    if let Some((number, why)) = one.promotion {
-        let _ = writeln!(text, "  promotion score {}: {why}", show_score(number));
+    let _ = writeln!(text, "{}", escape_controls(&format_headline(explanation)));
+    if let Some((score, reason)) = explanation.promotion {
+        let _ = writeln!(text, "  promotion score {}: {reason}", format_score(score));
     }
-    for node in &one.nodes {
-        let _ = writeln!(text, "  {}", plain(&node_line(node)));
-        for part in &node.parts {
+    for node in &explanation.nodes {
+        let _ = writeln!(text, "  {}", escape_controls(&format_node_score(node)));
+        for part in &node.contributions {
             let sign = if part.score > 0 { "+" } else { "" };
-            let part = format!("{:<10} {}", format!("{sign}{}", show_score(part.score)), part.why);
-            let _ = writeln!(text, "      {}", plain(&part));
+            let part =
+                format!("{:<10} {}", format!("{sign}{}", format_score(part.score)), part.source);
+            let _ = writeln!(text, "      {}", escape_controls(&part));
         }
     }
-    for action in &one.actions {
-        let _ = writeln!(text, "  {}", plain(&action_line(action)));
+    for action in &explanation.actions {
+        let _ = writeln!(text, "  {}", escape_controls(&format_action(action)));
     }
 }
 
-fn node_line(node: &NodeReason) -> String {
-    let number = if node.listed { show_score(node.score) } else { "-".to_owned() };
-    format!("{}: {number}, {}", node.node, node.fate)
+fn format_node_score(node: &NodeExplanation) -> String {
+    let score = if node.is_allowed { format_score(node.score) } else { "-".to_owned() };
+    format!("{}: {score}, {}", node.node, node.outcome)
 }
 
-pub(crate) fn action_line(action: &ActionReason) -> String {
+pub(crate) fn format_action(action: &ActionExplanation) -> String {
     let mut line = action.key.clone();
     if let Some(node) = &action.node {
         let _ = write!(line, " on {node}");
     }
-    line += if action.happens { ": happens" } else { ": can not happen" };
-    if let Some(why) = &action.why {
-        let _ = write!(line, ", because of {why}");
+    line += if action.is_scheduled { ": happens" } else { ": can not happen" };
+    if let Some(reason) = &action.reason {
+        let _ = write!(line, ", because of {reason}");
     }
     if let Some(constraint) = &action.constraint {
         let _ = write!(line, " (constraint {constraint})");
@@ -140,62 +144,61 @@ pub(crate) fn action_line(action: &ActionReason) -> String {
     line
 }
 
-fn view(one: &Explanation) -> Value {
-    let nodes: Vec<Value> = one.nodes.iter().map(node_view).collect();
-    let actions: Vec<Value> = one.actions.iter().map(action_view).collect();
+fn explanation_json(explanation: &Explanation) -> Value {
+    let nodes: Vec<Value> = explanation.nodes.iter().map(node_json).collect();
+    let actions: Vec<Value> = explanation.actions.iter().map(action_json).collect();
     json!({
-        "resource": one.resource,
-        "active_on": one.active_on,
-        "role": one.role,
-        "next_role": one.next_role,
-        "assigned": one.assigned,
-        "verdict": one.verdict,
-        "promotion": one.promotion.map(|(score, why)| json!({ "score": score, "why": why })),
+        "resource": explanation.resource,
+        "active_on": explanation.active_on,
+        "role": explanation.role,
+        "next_role": explanation.next_role,
+        "assigned": explanation.assigned_node,
+        "verdict": explanation.placement_reason,
+        "promotion": explanation.promotion.map(|(score, reason)| json!({ "score": score, "why": reason })),
         "nodes": nodes,
         "actions": actions,
     })
 }
 
-fn node_view(node: &NodeReason) -> Value {
-    let fate = match node.fate {
-        Fate::Chosen => "chosen",
-        Fate::Lost(_) => "not-chosen",
-        Fate::Banned => "banned",
-        Fate::Unusable(_) => "unusable",
-        Fate::NotListed => "not-listed",
-        Fate::NotAsked => "not-asked",
+fn node_json(node: &NodeExplanation) -> Value {
+    let fate = match node.outcome {
+        NodeOutcome::Chosen => "chosen",
+        NodeOutcome::Outranked(_) => "not-chosen",
+        NodeOutcome::Banned => "banned",
+        NodeOutcome::Unusable(_) => "unusable",
+        NodeOutcome::NotAllowed => "not-listed",
+        NodeOutcome::NotConsidered => "not-asked",
     };
     let parts: Vec<Value> = node
-        .parts
+        .contributions
         .iter()
         .map(|part| {
             json!({
                 "score": part.score,
-                "after": part.after,
-                "kind": part.why.kind(),
-                "constraint": part.why.constraint(),
-                "why": part.why.to_string(),
+                "after": part.running_total,
+                "kind": part.source.kind(),
+                "constraint": part.source.constraint_id(),
+                "why": part.source.to_string(),
             })
         })
         .collect();
     json!({
         "node": node.node,
-        "listed": node.listed,
+        "listed": node.is_allowed,
         "score": node.score,
         "fate": fate,
-        "why": node.fate.to_string(),
+        "why": node.outcome.to_string(),
         "parts": parts,
     })
 }
 
-/// An action as data.
-pub(crate) fn action_view(action: &ActionReason) -> Value {
+pub(crate) fn action_json(action: &ActionExplanation) -> Value {
     json!({
         "key": action.key,
         "node": action.node,
-        "happens": action.happens,
-        "why": action.why,
-        "by": action.by,
+        "happens": action.is_scheduled,
+        "why": action.reason,
+        "by": action.caused_by,
         "constraint": action.constraint,
     })
 }

@@ -1,37 +1,37 @@
 //! `tierce plan`: what a cluster would do with a CIB, now or after events.
 //!
-//! It asks the same engine as `crm_simulate` (`tierce_scheduler::simulate`). With events it plays
-//! the plan on a copy, and shows the state afterwards.
+//! Uses the same engine as `crm_simulate` (`tierce_scheduler::simulate`). With events, it executes
+//! the plan on a copy of the CIB and shows the resulting state.
 
 mod event;
 mod explain;
-mod show;
+mod render;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use tierce_cib::xml::Document;
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
-use tierce_scheduler::history::{self, Change, Presence};
-use tierce_scheduler::simulate::{self, Outcome, Request};
+use tierce_scheduler::history::{self, NodePresence, StatusChange};
+use tierce_scheduler::simulate::{self, SimulationOutput, SimulationRequest};
 
-use crate::Ctx;
+use crate::CliContext;
 
-use crate::cib::{Source, first_of_all};
+use crate::cib::{CibSource, missing_fencing_warning};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use event::Event;
+use event::WhatIfEvent;
 pub(crate) use explain::{ExplainArgs, explain};
 
-/// What is planned.
+/// Arguments of `tierce plan`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = event::HELP)]
+#[command(after_help = event::EVENT_HELP)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
-    source: Source,
+    source: CibSource,
     /// Assume an event, such as 'node n1 fails'. May be repeated. Implies --simulate.
     #[arg(long, value_name = "EVENT", value_parser = event::parse)]
-    what_if: Vec<Event>,
+    what_if: Vec<WhatIfEvent>,
     /// Simulate the plan, and show the resulting state.
     #[arg(long)]
     simulate: bool,
@@ -39,12 +39,12 @@ pub(crate) struct PlanArgs {
     #[arg(long, conflicts_with_all = ["what_if", "simulate"])]
     check: bool,
     #[command(flatten)]
-    picture: Picture,
+    options: PlanOptions,
 }
 
 /// The time of the plan, and how it is shown.
 #[derive(Clone, Debug, Args)]
-struct Picture {
+struct PlanOptions {
     /// Plan for this date and time, in ISO 8601 [default: the time recorded in the CIB, or else
     /// now].
     #[arg(long, value_name = "TIME")]
@@ -60,123 +60,137 @@ struct Picture {
     all: bool,
 }
 
-impl Picture {
-    fn request(&self) -> Request {
+impl PlanOptions {
+    fn to_request(&self) -> SimulationRequest {
         let name = |path: &PathBuf| path.display().to_string();
-        Request {
+        SimulationRequest {
             date: self.at.clone(),
             dot_file: self.dot.as_ref().map(name),
-            svg: self.svg.is_some(),
+            render_svg: self.svg.is_some(),
             details: true,
             quiet: true,
-            ..Request::default()
+            ..SimulationRequest::default()
         }
     }
 
-    fn draw(&self, outcome: &Outcome) -> Result<(), Failure> {
-        for (path, text) in [(&self.dot, &outcome.dot), (&self.svg, &outcome.svg)] {
+    fn write_graphs(&self, outcome: &SimulationOutput) -> Result<(), Failure> {
+        for (path, text) in [(&self.dot, &outcome.graph_dot), (&self.svg, &outcome.graph_svg)] {
             if let Some(path) = path {
-                std::fs::write(path, text).map_err(|e| not_written(path, &e))?;
+                std::fs::write(path, text).map_err(|e| graph_write_error(path, &e))?;
             }
         }
         Ok(())
     }
 }
 
-fn not_written(path: &Path, e: &std::io::Error) -> Failure {
+fn graph_write_error(path: &Path, e: &std::io::Error) -> Failure {
     Failure::new(
         codes::ERROR,
         format!("{} can not be written: {e}", path.display()),
-        "the picture is missing; nothing else was changed",
+        "the graph was not saved; nothing else was changed",
         remedy!("ls -ld {}", path.parent().unwrap_or(path).display()),
         remedy!("name a file in a folder that exists"),
     )
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
-    if args.simulate || !args.what_if.is_empty() { simulate(ctx, args) } else { plan(ctx, args) }
-}
-
-fn plan(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
-    let (doc, name) = args.source.load(ctx)?;
-    let (first, outcome) = ask(doc, &name, &args.picture.request())?;
-    let held = !first.is_empty();
-    args.picture.draw(&outcome)?;
-    if ctx.out.is_json() {
-        ctx.out.json(&show::plan_view(&outcome))?;
+pub(crate) fn run(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
+    if args.simulate || !args.what_if.is_empty() {
+        show_simulation(ctx, args)
     } else {
-        ctx.out.text(&(first + &show::plan_text(&outcome, args.picture.all)))?;
+        show_plan(ctx, args)
     }
-    let anything = held || !outcome.changes.is_empty() || !outcome.blocked.is_empty();
-    Ok(if args.check && anything { Exit::Unwell(codes::ERROR) } else { Exit::Ok })
 }
 
-/// Plans after events, and plays the plan.
-fn simulate(ctx: &Ctx, args: &PlanArgs) -> Result<Exit, Failure> {
-    let mut request = args.picture.request();
+fn show_plan(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
+    let (doc, name) = args.source.load(ctx)?;
+    let (preamble, outcome) = run_scheduler(doc, &name, &args.options.to_request())?;
+    let held = !preamble.is_empty();
+    args.options.write_graphs(&outcome)?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&render::plan_json(&outcome))?;
+    } else {
+        ctx.out.print(&(preamble + &render::format_plan(&outcome, args.options.all)))?;
+    }
+    let has_work = held || !outcome.changes.is_empty() || !outcome.blocked_actions.is_empty();
+    Ok(if args.check && has_work { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
+}
+
+/// Injects the `--what-if` events, then simulates the resulting plan.
+fn show_simulation(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
+    let mut request = args.options.to_request();
     request.simulate = true;
     for event in &args.what_if {
-        event.put_into(&mut request);
+        event.add_to_request(&mut request);
     }
     let (doc, name) = args.source.load(ctx)?;
-    if let Some(why) = args.what_if.iter().find_map(|event| event.unknown(&doc)) {
-        let next = Tierce::CibShowFileResources(&"FILE");
-        return Err(Failure::diagnosed(codes::NO_SUCH, Diagnosis::new(why).context(name), next));
+    if let Some(reason) = args.what_if.iter().find_map(|event| event.find_invalid_name(&doc)) {
+        let hint = Tierce::CibShowFileResources(&"FILE");
+        return Err(Failure::from_diagnosis(
+            codes::NOT_FOUND,
+            Diagnosis::new(reason).context(name),
+            hint,
+        ));
     }
-    let (first, mut outcome) = ask(doc, &name, &request)?;
-    let missed = args.what_if.iter().filter_map(|event| event.missed(&outcome));
+    let (preamble, mut outcome) = run_scheduler(doc, &name, &request)?;
+    let missed = args.what_if.iter().filter_map(|event| event.untriggered_failure_note(&outcome));
     let missed: Vec<String> = missed.collect();
-    outcome.events.extend(missed);
-    args.picture.draw(&outcome)?;
-    if ctx.out.is_json() {
-        ctx.out.json(&show::simulation_view(&outcome))?;
+    outcome.injected_events.extend(missed);
+    args.options.write_graphs(&outcome)?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&render::simulation_json(&outcome))?;
     } else {
-        ctx.out.text(&(first + &show::simulation_text(&outcome, args.picture.all)))?;
+        ctx.out.print(&(preamble + &render::format_simulation(&outcome, args.options.all)))?;
     }
-    Ok(if outcome.failed { Exit::Unwell(codes::ERROR) } else { Exit::Ok })
+    Ok(if outcome.failed { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
 }
 
-/// The answer, and what is to be said before it.
-fn ask(mut doc: Document, name: &str, request: &Request) -> Result<(String, Outcome), Failure> {
-    crate::simulate::valid(name, &doc)?;
-    if assume_status(&mut doc) {
+/// Validates the CIB first. Returns the notices to print before the plan, and the scheduler's
+/// outcome.
+fn run_scheduler(
+    mut doc: Document,
+    name: &str,
+    request: &SimulationRequest,
+) -> Result<(String, SimulationOutput), Failure> {
+    crate::simulate::validate_schema(name, &doc)?;
+    if add_status_if_missing(&mut doc) {
         eprintln!(
             "note: this CIB has no status; assuming that all nodes are up and empty, and that all \
              tickets are granted"
         );
     }
-    let first = first_of_all(&doc);
-    let outcome = simulate::run_document(doc, request, crate::simulate::clock()?).map_err(|e| {
-        Failure::diagnosed(
-            codes::CONFIG,
-            e.diagnose().context(name),
-            Tierce::CibVerifyFile(&"FILE"),
-        )
-    })?;
-    Ok((first, outcome))
+    let preamble = missing_fencing_warning(&doc);
+    let outcome =
+        simulate::run_document(doc, request, crate::simulate::current_time()?).map_err(|e| {
+            Failure::from_diagnosis(
+                codes::CONFIG,
+                e.diagnose().context(name),
+                Tierce::CibVerifyFile(&"FILE"),
+            )
+        })?;
+    Ok((preamble, outcome))
 }
 
-/// Gives a bare configuration the status of a fresh cluster. Without one,
-/// every node counts as lost.
-fn assume_status(doc: &mut Document) -> bool {
+/// Gives a bare configuration the status of a fresh cluster, because every node would otherwise
+/// count as lost. Returns true if it did so.
+fn add_status_if_missing(doc: &mut Document) -> bool {
     let root = doc.root();
     let status = root.child("status");
     if status.is_some_and(|status| status.children().any(|part| part.name() != "fencings")) {
         return false;
     }
     let changes = root.descendants().filter_map(|e| match e.name() {
-        "node" if e.attr("type") != Some("remote") => {
-            Some(Change::Node { node: e.attr("uname")?.to_owned(), presence: Presence::Member })
-        }
-        "rsc_ticket" => Some(Change::Ticket {
+        "node" if e.attr("type") != Some("remote") => Some(StatusChange::NodePresence {
+            node: e.attr("uname")?.to_owned(),
+            presence: NodePresence::Member,
+        }),
+        "rsc_ticket" => Some(StatusChange::TicketAttribute {
             ticket: e.attr("ticket")?.to_owned(),
             attribute: "granted".to_owned(),
             value: Some("true".to_owned()),
         }),
         _ => None,
     });
-    let changes: Vec<Change> = changes.chain([Change::Quorum(true)]).collect();
-    history::write(doc, &changes);
+    let changes: Vec<StatusChange> = changes.chain([StatusChange::Quorum(true)]).collect();
+    history::apply_status_changes(doc, &changes);
     true
 }

@@ -13,23 +13,28 @@ use tierce_link::{JoinError, JoinString, Role};
 use tierce_remedy::{Diagnose, Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
 
-use super::{Credentials, PKI_FILES, Setup, finish, has_not_joined, make_folder_of};
-use super::{make_ring_keys, other_nodes, service, unwritten};
+use super::{
+    Credentials, PKI_FILES, SetupBundle, create_parent_dir, ensure_not_joined,
+    invite_and_start_agent,
+};
+use super::{create_missing_ring_keys, peer_node_names, service, write_error};
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::format::{moment, plain};
-use crate::limits::{JOIN_AGAIN, JOIN_PATIENCE, MAX_TYPED_BYTES, MEMBERSHIP_POLL};
-use crate::local::{DEFAULT_CONFIG, usual_config};
-use crate::{Ctx, node, pki, programs};
+use crate::format::{escape_controls, format_time_with_age};
+use crate::limits::{
+    JOIN_RETRY_INTERVAL, JOIN_TIMEOUT, MAX_STDIN_LINE_BYTES, MEMBERSHIP_POLL_INTERVAL,
+};
+use crate::local::{DEFAULT_CONFIG_PATH, default_config_path};
+use crate::{CliContext, node, pki, programs};
 
-const HELP: &str = "\
+const JOIN_HELP: &str = "\
 The command fetches agent.toml, the keys and a certificate. It keeps an existing agent.toml.
 On the first node of a site, it also prints invitations for the other nodes of that site.";
 
-/// Which invitation.
+/// Arguments of `tierce join`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = JOIN_HELP)]
 pub(crate) struct JoinArgs {
     /// The invitation that `tierce init` or `tierce invite` printed. Use - to read it from standard
     /// input, which hides it from other users of this machine.
@@ -42,218 +47,262 @@ pub(crate) struct JoinArgs {
     dir: Option<PathBuf>,
 }
 
-/// Does what was asked.
-pub(crate) fn join(ctx: &Ctx, args: &JoinArgs) -> Result<Exit, Failure> {
-    let text = if args.invitation == "-" { pasted() } else { args.invitation.clone() };
-    let unread =
-        |e: JoinStringError| Failure::diagnosed(codes::USAGE, e.diagnose(), Tierce::InviteHelp);
-    let string: JoinString = match text.parse::<Invitation>() {
-        Ok(invitation) if args.dir.is_none() => return set_up(ctx, &invitation, args.no_start),
-        Err(e) if e != JoinStringError::Prefix => return Err(unread(e)),
-        _ => text.parse().map_err(unread)?,
+pub(crate) fn join(ctx: &CliContext, args: &JoinArgs) -> Result<Exit, Failure> {
+    let text =
+        if args.invitation == "-" { read_invitation_from_stdin() } else { args.invitation.clone() };
+    let parse_error = |e: JoinStringError| {
+        Failure::from_diagnosis(codes::USAGE, e.diagnose(), Tierce::InviteHelp)
     };
-    is_valid(&string)?;
+    let join_string: JoinString = match text.parse::<Invitation>() {
+        Ok(invitation) if args.dir.is_none() => {
+            return set_up_machine(ctx, &invitation, args.no_start);
+        }
+        Err(e) if e != JoinStringError::MissingPrefix => return Err(parse_error(e)),
+        _ => text.parse().map_err(parse_error)?,
+    };
+    ensure_not_expired(&join_string)?;
     let dir = match &args.dir {
         Some(dir) => dir.clone(),
-        None if string.identity.role == Role::Arbitrator => {
-            return arbitrate(ctx, &string, args.no_start);
+        None if join_string.identity.role == Role::Arbitrator => {
+            return join_as_arbitrator(ctx, &join_string, args.no_start);
         }
-        None => load(&usual_config())?.pki_dir(),
+        None => load_config(&default_config_path())?.pki_dir(),
     };
-    let info = pki::block_on(join::join(&string, &dir))?.map_err(|e| pki::joining(&e))?;
-    pki::certificate(ctx, &info, &dir, "fetched")
+    let info = pki::block_on(join::join(&join_string, &dir))?.map_err(|e| pki::join_failure(&e))?;
+    pki::print_certificate(ctx, &info, &dir, "fetched")
 }
 
-fn pasted() -> String {
+fn read_invitation_from_stdin() -> String {
     if std::io::stdin().is_terminal() {
         eprintln!("paste the invitation:");
     }
     let mut line = String::new();
-    // What cannot be read is no invitation, and is refused as such.
-    let _ = std::io::stdin().lock().take(MAX_TYPED_BYTES).read_line(&mut line);
+    // After a read error, the caller rejects the incomplete line as an invalid invitation.
+    let _ = std::io::stdin().lock().take(MAX_STDIN_LINE_BYTES).read_line(&mut line);
     line
 }
 
-fn is_valid(string: &JoinString) -> Result<(), Failure> {
+fn ensure_not_expired(join_string: &JoinString) -> Result<(), Failure> {
     let now = SystemTime::now();
-    if !string.is_expired(now) {
+    if !join_string.is_expired(now) {
         return Ok(());
     }
     Err(Failure::new(
         codes::EXPIRED,
-        format!("the invitation expired {}", moment(string.expires, now)),
-        "nothing was asked and nothing was changed",
+        format!("the invitation expired {}", format_time_with_age(join_string.expires_at, now)),
+        "no request was sent and nothing was changed",
         remedy!("date"),
         remedy!("ask for a new one: {}", Tierce::Invite(&"NAME")),
     ))
 }
 
-fn set_up(ctx: &Ctx, invitation: &Invitation, no_start: bool) -> Result<Exit, Failure> {
-    let (path, invited) = (usual_config(), &invitation.0.identity);
+fn set_up_machine(
+    ctx: &CliContext,
+    invitation: &Invitation,
+    no_start: bool,
+) -> Result<Exit, Failure> {
+    let (path, invited) = (default_config_path(), &invitation.0.identity);
     // An invitation works once, so all that can be checked is checked before it is used.
-    is_valid(&invitation.0)?;
-    let has_file = path.exists();
-    if has_file {
-        let own = load(&path)?;
-        has_not_joined(&own.pki_dir())?;
-        if (own.tenant.as_str(), own.site.as_str())
+    ensure_not_expired(&invitation.0)?;
+    let has_config = path.exists();
+    if has_config {
+        let existing = load_config(&path)?;
+        ensure_not_joined(&existing.pki_dir())?;
+        if (existing.tenant.as_str(), existing.site.as_str())
             != (invited.tenant.as_str(), invited.name.as_str())
         {
-            let what = format!("{} is for {} of {}", path.display(), own.site, own.tenant);
-            return Err(misfit(&format!("the invitation is for {invited}, but {what}"), &path));
+            let message =
+                format!("{} is for {} of {}", path.display(), existing.site, existing.tenant);
+            return Err(invitation_mismatch_error(
+                &format!("the invitation is for {invited}, but {message}"),
+                &path,
+            ));
         }
     }
-    make_folder_of(&path)?;
-    let folder = path.parent().filter(|folder| folder.is_dir()).unwrap_or(Path::new("."));
-    tempfile::tempfile_in(folder).map_err(|e| unwritten(&path, &e))?;
+    create_parent_dir(&path)?;
+    let dir = path.parent().filter(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    tempfile::tempfile_in(dir).map_err(|e| write_error(&path, &e))?;
 
-    eprintln!("asking {}", plain(&invitation.0.addresses.join(", ")));
-    let setup = pki::block_on(join::fetch_setup(invitation))?.map_err(|e| pki::joining(&e))?;
-    let spent = |mut failure: Failure| {
-        if has_file != path.exists() {
+    eprintln!("asking {}", escape_controls(&invitation.0.addresses.join(", ")));
+    let setup = pki::block_on(join::fetch_setup(invitation))?.map_err(|e| pki::join_failure(&e))?;
+    let note_used_invitation = |mut failure: Failure| {
+        if has_config != path.exists() {
             failure.view.effect = format!("{} was written, but no certificate", path.display());
         }
         failure.view.effect += "; the invitation is used up, so ask for a new one: ";
         failure.view.effect += &Verb::Invite.to_string();
         failure
     };
-    let setup: Setup = serde_json::from_slice(&setup).map_err(|e| {
-        let what = format!("the set-up cannot be read: {e}");
-        let next = remedy!("install the same release on both machines");
-        spent(Failure::new(codes::ERROR, what, "nothing was changed", Tierce::Version, next))
+    let setup: SetupBundle = serde_json::from_slice(&setup).map_err(|e| {
+        let message = format!("the set-up cannot be read: {e}");
+        let hint = remedy!("install the same release on both machines");
+        note_used_invitation(Failure::new(
+            codes::ERROR,
+            message,
+            "nothing was changed",
+            Tierce::Version,
+            hint,
+        ))
     })?;
-    let config = install(&path, has_file, &setup).map_err(spent)?;
-    let here = config.node.as_ref().map_or(String::new(), |node| format!("node {node} of "));
-    eprintln!("this machine is {here}site {} of {}", config.site, config.tenant);
+    let config = install_bundle(&path, has_config, &setup).map_err(note_used_invitation)?;
+    let node_prefix = config.node.as_ref().map_or(String::new(), |node| format!("node {node} of "));
+    eprintln!("this machine is {node_prefix}site {} of {}", config.site, config.tenant);
     let is_first = matches!(setup.credentials, Credentials::Site(_));
-    let exit = finish(ctx, &path, other_nodes(&config).filter(|_| is_first), no_start)?;
-    if !is_first && !no_start && path == Path::new(DEFAULT_CONFIG) {
-        await_membership(ctx, &config);
+    let exit = invite_and_start_agent(
+        ctx,
+        &path,
+        peer_node_names(&config).filter(|_| is_first),
+        no_start,
+    )?;
+    if !is_first && !no_start && path == Path::new(DEFAULT_CONFIG_PATH) {
+        wait_for_membership(ctx, &config);
     }
     Ok(exit)
 }
 
 /// Waits until this node shares a CIB with another one, so that the next command can name it.
-fn await_membership(ctx: &Ctx, config: &Config) {
-    let Some(own) = &config.node else { return };
-    let (socket, started) = (node::socket(ctx), Instant::now());
-    let is_listed = |name: &String| node::cib_with(&socket, name).is_ok();
-    eprintln!("waiting until {own} has met the other nodes");
-    while !(is_listed(own) && other_nodes(config).any(is_listed)) {
-        if started.elapsed() >= JOIN_PATIENCE {
+fn wait_for_membership(ctx: &CliContext, config: &Config) {
+    let Some(local_node) = &config.node else { return };
+    let (socket, started) = (node::socket_path(ctx), Instant::now());
+    let is_listed = |name: &String| node::fetch_cib_requiring_node(&socket, name).is_ok();
+    eprintln!("waiting until {local_node} has met the other nodes");
+    while !(is_listed(local_node) && peer_node_names(config).any(is_listed)) {
+        if started.elapsed() >= JOIN_TIMEOUT {
             return eprintln!(
-                "warning: {own} has met no other node yet; inspect: {}",
+                "warning: {local_node} has met no other node yet; inspect: {}",
                 Tierce::Nodes
             );
         }
-        std::thread::sleep(MEMBERSHIP_POLL);
+        std::thread::sleep(MEMBERSHIP_POLL_INTERVAL);
     }
 }
 
-fn misfit(what: &str, file: &Path) -> Failure {
-    let next = remedy!("use this machine's own invitation, or move {} away", file.display());
-    Failure::new(codes::NOT_NOW, what, "nothing was changed", Tierce::ConfigShow, next)
+fn invitation_mismatch_error(message: &str, file: &Path) -> Failure {
+    let hint = remedy!("use this machine's own invitation, or move {} away", file.display());
+    Failure::new(codes::INVALID_STATE, message, "nothing was changed", Tierce::ConfigShow, hint)
 }
 
-/// Writes file, keys and certificate. The certificate comes last, so a failed try can be repeated.
-fn install(path: &Path, has_file: bool, setup: &Setup) -> Result<Config, Failure> {
-    let put = |path: &Path, bytes: &[u8]| {
-        make_folder_of(path)?;
-        AtomicWrite::durable().write(path, bytes).map_err(|e| unwritten(path, &e))
+/// Writes agent.toml, the keys and the certificate. The certificate comes last, so a failed attempt
+/// can be repeated.
+fn install_bundle(path: &Path, has_config: bool, setup: &SetupBundle) -> Result<Config, Failure> {
+    let write_file = |path: &Path, bytes: &[u8]| {
+        create_parent_dir(path)?;
+        AtomicWrite::durable().write(path, bytes).map_err(|e| write_error(path, &e))
     };
-    let offered = Config::parse(&setup.file, path).map_err(|e| {
-        let next = remedy!("install the same version as the member that made the invitation");
-        Failure::new(codes::CONFIG, e.to_string(), "nothing was changed", Tierce::Version, next)
+    let offered = Config::parse(&setup.config_text, path).map_err(|e| {
+        let hint = remedy!("install the same version as the member that made the invitation");
+        Failure::new(codes::CONFIG, e.to_string(), "nothing was changed", Tierce::Version, hint)
     })?;
-    let config = if has_file { load(path)? } else { offered.clone() };
-    has_not_joined(&config.pki_dir())?;
+    let config = if has_config { load_config(path)? } else { offered.clone() };
+    ensure_not_joined(&config.pki_dir())?;
     if let Some(node) = offered.node.as_ref().filter(|_| offered.node != config.node) {
-        return Err(misfit(&format!("the invitation is for the node {node}"), path));
-    }
-    if let Some(own) = offered.own_nodes().iter().find(|n| Some(&n.name) == offered.node.as_ref())
-        && let Some(address) = own.member_address()
-        && std::net::UdpSocket::bind((address.ip(), 0)).is_err()
-    {
-        let what =
-            format!("the invitation is for {}, and this machine lacks its address", own.name);
-        let next = remedy!("type it on the machine with the address {}", address.ip());
-        return Err(Failure::new(
-            codes::NOT_NOW,
-            what,
-            "nothing was changed",
-            remedy!("ip address"),
-            next,
+        return Err(invitation_mismatch_error(
+            &format!("the invitation is for the node {node}"),
+            path,
         ));
     }
-    if has_file {
+    if let Some(local_node) =
+        offered.local_site_nodes().iter().find(|n| Some(&n.name) == offered.node.as_ref())
+        && let Some(address) = local_node.member_address()
+        && std::net::UdpSocket::bind((address.ip(), 0)).is_err()
+    {
+        let message = format!(
+            "the invitation is for {}, and this machine lacks its address",
+            local_node.name
+        );
+        let hint = remedy!("type it on the machine with the address {}", address.ip());
+        return Err(Failure::new(
+            codes::INVALID_STATE,
+            message,
+            "nothing was changed",
+            remedy!("ip address"),
+            hint,
+        ));
+    }
+    if has_config {
         eprintln!("{} stays as it is", path.display());
     } else {
-        put(path, setup.file.as_bytes())?;
+        write_file(path, setup.config_text.as_bytes())?;
         eprintln!("wrote {}", path.display());
-        for table in &setup.left_out {
-            eprintln!("warning: it has no {}; each site needs its own", plain(table));
+        for table in &setup.omitted_tables {
+            eprintln!("warning: it has no {}; each site needs its own", escape_controls(table));
         }
     }
     match &setup.credentials {
-        Credentials::Site(string) => {
-            let string =
-                string.parse().map_err(|e: JoinStringError| misfit(&e.to_string(), path))?;
-            make_ring_keys(&config)?;
-            fetch_certificate(&string, &config.pki_dir())?;
+        Credentials::Site(join_string) => {
+            let join_string = join_string
+                .parse()
+                .map_err(|e: JoinStringError| invitation_mismatch_error(&e.to_string(), path))?;
+            create_missing_ring_keys(&config)?;
+            fetch_certificate(&join_string, &config.pki_dir())?;
         }
-        Credentials::Node { pki, ring } => {
-            let keys = config.node_settings().map(|node| node.keys).unwrap_or_default();
+        Credentials::Node { pki_files: pki, ring_keys: ring } => {
+            let keys = config.node_settings().map(|node| node.key_files).unwrap_or_default();
             if keys.len() != ring.len() {
-                return Err(misfit("the inviter has another number of ring keys", path));
+                return Err(invitation_mismatch_error(
+                    "the inviter has a different number of ring keys",
+                    path,
+                ));
             }
-            keys.iter().zip(ring).try_for_each(|(path, key)| put(path, key))?;
+            keys.iter().zip(ring).try_for_each(|(path, key)| write_file(path, key))?;
             for (name, bytes) in PKI_FILES.iter().zip(pki) {
-                bytes.iter().try_for_each(|bytes| put(&config.pki_dir().join(name), bytes))?;
+                bytes
+                    .iter()
+                    .try_for_each(|bytes| write_file(&config.pki_dir().join(name), bytes))?;
             }
         }
     }
     Ok(config)
 }
 
-/// The inviter's agent is away for a moment when it begins to act for its site.
-fn fetch_certificate(string: &JoinString, dir: &Path) -> Result<(), Failure> {
-    let begun = Instant::now();
+/// Retries connection errors until `JOIN_TIMEOUT`, because the inviter's agent is briefly
+/// unreachable while it becomes its site's active agent.
+fn fetch_certificate(join_string: &JoinString, dir: &Path) -> Result<(), Failure> {
+    let started_at = Instant::now();
     loop {
-        match pki::block_on(join::join(string, dir))? {
-            Err(JoinError::Unreachable { .. } | JoinError::Link { .. })
-                if begun.elapsed() < JOIN_PATIENCE =>
+        match pki::block_on(join::join(join_string, dir))? {
+            Err(JoinError::Unreachable { .. } | JoinError::HandshakeRefused { .. })
+                if started_at.elapsed() < JOIN_TIMEOUT =>
             {
                 eprintln!("waiting for the authority");
-                std::thread::sleep(JOIN_AGAIN);
+                std::thread::sleep(JOIN_RETRY_INTERVAL);
             }
-            joined => return joined.map(drop).map_err(|e| pki::joining(&e)),
+            joined => return joined.map(drop).map_err(|e| pki::join_failure(&e)),
         }
     }
 }
 
-/// Adds the tenant to this machine's arbitrator, and starts that.
+/// Adds the tenant to this machine's arbitrator, then starts the arbitrator's service.
 #[expect(clippy::disallowed_methods, reason = "the program uses the operator's terminal")]
-fn arbitrate(ctx: &Ctx, string: &JoinString, no_start: bool) -> Result<Exit, Failure> {
-    const NAME: &str = "tierce-arbitrator";
-    let mut add = Command::new(programs::path(NAME)?);
-    add.args(["tenant", "add", string.identity.tenant.as_str(), "--join", "-"]);
+fn join_as_arbitrator(
+    ctx: &CliContext,
+    join_string: &JoinString,
+    no_start: bool,
+) -> Result<Exit, Failure> {
+    const ARBITRATOR_PROGRAM: &str = "tierce-arbitrator";
+    let mut add = Command::new(programs::find_program(ARBITRATOR_PROGRAM)?);
+    add.args(["tenant", "add", join_string.identity.tenant.as_str(), "--join", "-"]);
     let added =
         add.stdin(Stdio::piped()).stdout(std::io::stderr()).spawn().and_then(|mut child| {
-            child.stdin.take().map(|mut input| writeln!(input, "{string}")).transpose()?;
+            child.stdin.take().map(|mut input| writeln!(input, "{join_string}")).transpose()?;
             child.wait()
         });
-    match added.map_err(|e| programs::failed(NAME, &e))?.code() {
+    match added.map_err(|e| programs::spawn_failure(ARBITRATOR_PROGRAM, &e))?.code() {
         Some(0) => {}
-        // It has said why.
+        // The child has already printed its error.
         code => {
-            return Ok(Exit::Unwell(code.and_then(|c| c.try_into().ok()).unwrap_or(codes::ERROR)));
+            return Ok(Exit::Unhealthy(
+                code.and_then(|c| c.try_into().ok()).unwrap_or(codes::ERROR),
+            ));
         }
     }
     if !no_start {
-        service::start(NAME)?;
+        service::start(ARBITRATOR_PROGRAM)?;
     }
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({ "identity": string.identity.uri(), "started": !no_start }))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(
+            &json!({ "identity": join_string.identity.to_uri(), "started": !no_start }),
+        )?;
     }
     Ok(Exit::Ok)
 }

@@ -23,22 +23,21 @@ use tierce_remedy::{Tierce, remedy};
 
 pub(crate) use self::invite::{InviteArgs, invite};
 pub(crate) use self::join::{JoinArgs, join};
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
-use crate::config::load;
+use crate::config::load_config;
 use crate::failure::Failure;
-use crate::limits::INVITE_TTL;
-use crate::local::{foreign_gates, usual_config};
+use crate::limits::DEFAULT_INVITE_TTL;
+use crate::local::{default_config_path, foreign_gates_warning};
 use crate::pki;
-use crate::protection::{check_protection, missing_bpf, require_choice};
+use crate::protection::{check_protection, fail_on_protection_error, missing_bpf_warning};
 
-/// What an invitation brings, as JSON.
+/// The JSON payload that a machine fetches with its invitation.
 #[derive(Serialize, Deserialize)]
-struct Setup {
-    /// The text of agent.toml.
-    file: String,
-    /// Tables of the inviter's file that this one lacks.
-    left_out: Vec<String>,
+struct SetupBundle {
+    config_text: String,
+    /// Site-specific tables of the inviter's agent.toml that were not copied.
+    omitted_tables: Vec<String>,
     credentials: Credentials,
 }
 
@@ -47,10 +46,10 @@ enum Credentials {
     /// A site asks the authority for its certificate, with this join string.
     Site(String),
     /// A node gets copies: the files of [`PKI_FILES`] where they exist, and the keys of the ring.
-    Node { pki: [Option<Vec<u8>>; 4], ring: Vec<Vec<u8>> },
+    Node { pki_files: [Option<Vec<u8>>; 4], ring_keys: Vec<Vec<u8>> },
 }
 
-/// The certificate comes last: a folder that has it is complete.
+/// The certificate is written last, so a directory that contains it is complete.
 const PKI_FILES: [&str; 4] = {
     use tierce_link::pki::{CA_FILE, CRL_FILE, KEY_FILE};
     [CA_FILE, CRL_FILE, KEY_FILE, CERT_FILE]
@@ -60,7 +59,7 @@ const INIT_HELP: &str = "\
 Write /etc/tierce/agent.toml first. An example is in /usr/share/doc/tierce/examples.
 Type this command on one machine only. All others join with an invitation.";
 
-/// What is made.
+/// Arguments of `tierce init`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = INIT_HELP)]
 pub(crate) struct InitArgs {
@@ -69,69 +68,72 @@ pub(crate) struct InitArgs {
     no_start: bool,
 }
 
-/// Makes the first machine of a cluster.
-pub(crate) fn init(ctx: &Ctx, args: &InitArgs) -> Result<Exit, Failure> {
-    let path = usual_config();
-    let config = load(&path)?;
-    has_not_joined(&config.pki_dir())?;
-    require_choice(&check_protection(&config))?;
-    let dir = config.ca.clone().unwrap_or_else(|| config.first_authority());
+/// Sets up the first machine: creates the authority, keys and certificate, starts the agent, and
+/// invites the other machines.
+pub(crate) fn init(ctx: &CliContext, args: &InitArgs) -> Result<Exit, Failure> {
+    let path = default_config_path();
+    let config = load_config(&path)?;
+    ensure_not_joined(&config.pki_dir())?;
+    fail_on_protection_error(&check_protection(&config))?;
+    let dir = config.ca_dir.clone().unwrap_or_else(|| config.initial_ca_dir());
     let ca = if dir.join(tierce_link::pki::CA_FILE).exists() {
-        pki::open(&dir)?
+        pki::open_ca(&dir)?
     } else {
-        let tenant = Tenant::new(&config.tenant).map_err(|e| pki::identity(&e))?;
-        Ca::init(&dir, &tenant).map_err(|e| pki::failed(&e))?
+        let tenant = Tenant::new(&config.tenant).map_err(|e| pki::identity_failure(&e))?;
+        Ca::init(&dir, &tenant).map_err(|e| pki::pki_failure(&e))?
     };
-    make_ring_keys(&config)?;
-    let issued = ca.issue_to(Role::Site, &pki::name(&config.site)?, &config.pki_dir());
-    issued.map_err(|e| pki::failed(&e))?;
-    eprintln!("made the certificate authority of {}; back up {}", config.tenant, dir.display());
+    create_missing_ring_keys(&config)?;
+    let issued =
+        ca.issue_to_dir(Role::Site, &pki::parse_member_name(&config.site)?, &config.pki_dir());
+    issued.map_err(|e| pki::pki_failure(&e))?;
+    eprintln!("created the certificate authority of {}; back up {}", config.tenant, dir.display());
     let others = config.members.iter().map(|m| &m.name).filter(|name| **name != config.site);
-    finish(ctx, &path, others.chain(other_nodes(&config)), args.no_start)
+    invite_and_start_agent(ctx, &path, others.chain(peer_node_names(&config)), args.no_start)
 }
 
-/// Starts the agent, and invites these members and nodes.
-fn finish<'a>(
-    ctx: &Ctx,
+fn invite_and_start_agent<'a>(
+    ctx: &CliContext,
     path: &Path,
     names: impl Iterator<Item = &'a String>,
     no_start: bool,
 ) -> Result<Exit, Failure> {
-    let invitations = names.map(|name| invite::by_name(path, name, INVITE_TTL));
+    let invitations = names.map(|name| invite::create_invitation(path, name, DEFAULT_INVITE_TTL));
     let invitations = invitations.collect::<Result<Vec<_>, _>>()?;
-    let config = load(path)?;
-    if let Some(warning) = missing_bpf(&config) {
-        eprintln!("warning: {}; {}", warning.what, warning.next);
+    let config = load_config(path)?;
+    if let Some(warning) = missing_bpf_warning(&config) {
+        eprintln!("warning: {}; {}", warning.message, warning.hint);
     }
-    if let Some((what, next)) = foreign_gates(&config) {
-        eprintln!("warning: {what}; {next}");
+    if let Some((message, hint)) = foreign_gates_warning(&config) {
+        eprintln!("warning: {message}; {hint}");
     }
     let started = if no_start { Ok(false) } else { service::start_agent(path) };
-    // They are shown even if the start has failed: they work as soon as the agent runs.
-    if !ctx.out.is_json() {
-        invite::show(ctx, &invitations)?;
+    // Print the invitations even if the start failed, because they work as soon as the agent runs.
+    if !ctx.out.is_machine_readable() {
+        invite::print_invitations(ctx, &invitations)?;
     } else if let Ok(started) = started {
-        ctx.out.json(&json!({ "file": path, "started": started, "invitations": invitations }))?;
+        ctx.out.print_serialized(
+            &json!({ "file": path, "started": started, "invitations": invitations }),
+        )?;
     }
     started.map(|_| Exit::Ok)
 }
 
-fn other_nodes(config: &Config) -> impl Iterator<Item = &String> {
-    let names = config.own_nodes().iter().map(|node| &node.name);
+fn peer_node_names(config: &Config) -> impl Iterator<Item = &String> {
+    let names = config.local_site_nodes().iter().map(|node| &node.name);
     names.filter(|name| Some(*name) != config.node.as_ref())
 }
 
-fn make_ring_keys(config: &Config) -> Result<(), Failure> {
-    let keys = config.node_settings().into_iter().flat_map(|node| node.keys);
-    keys.filter(|key| !key.exists()).try_for_each(|key| pki::make_ring_key(&key))
+fn create_missing_ring_keys(config: &Config) -> Result<(), Failure> {
+    let keys = config.node_settings().into_iter().flat_map(|node| node.key_files);
+    keys.filter(|key| !key.exists()).try_for_each(|key| pki::create_ring_key(&key))
 }
 
-fn has_not_joined(pki: &Path) -> Result<(), Failure> {
+fn ensure_not_joined(pki: &Path) -> Result<(), Failure> {
     if !pki.join(CERT_FILE).exists() {
         return Ok(());
     }
     Err(Failure::new(
-        codes::NOT_NOW,
+        codes::INVALID_STATE,
         format!("this machine belongs to a cluster already: {} has a certificate", pki.display()),
         "nothing was changed",
         remedy!("{}; {}", Tierce::Status, Tierce::Pki),
@@ -142,7 +144,7 @@ fn has_not_joined(pki: &Path) -> Result<(), Failure> {
     ))
 }
 
-fn unwritten(path: &Path, e: &std::io::Error) -> Failure {
+fn write_error(path: &Path, e: &std::io::Error) -> Failure {
     Failure::new(
         codes::ERROR,
         format!("{}: {e}", path.display()),
@@ -152,10 +154,10 @@ fn unwritten(path: &Path, e: &std::io::Error) -> Failure {
     )
 }
 
-/// Makes the folder that a file will be in. Only its owner may enter a new one.
-fn make_folder_of(path: &Path) -> Result<(), Failure> {
+/// New directories get mode 0700, because they may hold keys.
+fn create_parent_dir(path: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::DirBuilderExt as _;
-    let Some(folder) = path.parent() else { return Ok(()) };
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|e| unwritten(path, &e))
+    let Some(dir) = path.parent() else { return Ok(()) };
+    let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    result.map_err(|e| write_error(path, &e))
 }

@@ -7,11 +7,12 @@ use tierce_remedy::remedy;
 
 use crate::codes;
 use crate::failure::Failure;
-use crate::local::DEFAULT_CONFIG;
+use crate::local::DEFAULT_CONFIG_PATH;
 
-/// Starts the agent, if the service reads this file. Returns whether it did.
+/// The packaged service reads only the default configuration path. For any other `file`, prints the
+/// command to run and returns false.
 pub(super) fn start_agent(file: &Path) -> Result<bool, Failure> {
-    if file == Path::new(DEFAULT_CONFIG) {
+    if file == Path::new(DEFAULT_CONFIG_PATH) {
         return start("tierce-agent").map(|()| true);
     }
     eprintln!("start the agent yourself: tierce-agent run --config {}", file.display());
@@ -30,14 +31,14 @@ pub(super) fn start(service: &str) -> Result<(), Failure> {
         command.arg("start");
     }
     eprintln!("starting {service}");
-    let why = match command.stdin(Stdio::null()).stdout(std::io::stderr()).status() {
+    let reason = match command.stdin(Stdio::null()).stdout(std::io::stderr()).status() {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => status.to_string(),
         Err(e) => e.to_string(),
     };
     Err(Failure::new(
         codes::ERROR,
-        format!("{service} did not start: {why}"),
+        format!("{service} did not start: {reason}"),
         "this machine has its file, keys and certificate; do not repeat the command",
         log,
         remedy!("remove the cause, then: service {service} start"),

@@ -11,57 +11,59 @@ use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row, Table, Wrap};
 
 use super::panels;
-use super::screen::{Panel, Screen};
-use crate::board::{Board, SiteRow, TicketRow};
-use crate::format::{ms, plain, utc, when};
-use crate::table::Paint;
-use crate::tickets::ticket_text;
+use super::screen::{Panel, ScreenState};
+use crate::dashboard::{Dashboard, SiteRow, Staleness, TicketRow};
+use crate::format::{escape_controls, format_millis, format_rfc3339_with_age, format_utc};
+use crate::table::Tone;
+use crate::tickets::format_ticket;
 
-/// Lines that the panel below the tickets has, its title included, where there is room.
-const PANEL: u16 = 9;
-/// Decisions below a ticket's details.
-const DECISIONS: usize = 20;
+/// In lines, including the title.
+const PANEL_HEIGHT: u16 = 9;
+const MAX_DETAIL_DECISIONS: usize = 20;
 
-/// Colours, or none.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look(pub(super) bool);
+pub(super) struct Theme {
+    pub(super) use_colour: bool,
+}
 
-impl Look {
-    pub(super) fn of(self, paint: Paint) -> Style {
+impl Theme {
+    pub(super) fn style_for(self, paint: Tone) -> Style {
         let colour = match paint {
-            Paint::Plain => return Style::new(),
-            Paint::Good => Color::Green,
-            Paint::Warn => Color::Yellow,
-            Paint::Bad => Color::Red,
+            Tone::Plain => return Style::new(),
+            Tone::Good => Color::Green,
+            Tone::Warn => Color::Yellow,
+            Tone::Bad => Color::Red,
         };
-        let style = if self.0 { Style::new().fg(colour) } else { Style::new() };
-        if paint == Paint::Bad { style.add_modifier(Modifier::BOLD) } else { style }
+        let style = if self.use_colour { Style::new().fg(colour) } else { Style::new() };
+        if paint == Tone::Bad { style.add_modifier(Modifier::BOLD) } else { style }
     }
 
-    /// A word with its shape.
-    pub(super) fn mark(self, paint: Paint, word: &str) -> Span<'static> {
-        Span::styled(format!("{} {}", paint.symbol(), plain(word)), self.of(paint))
+    /// Prefixes `label` with the severity symbol, so that it is readable without colour.
+    pub(super) fn status_badge(self, paint: Tone, label: &str) -> Span<'static> {
+        Span::styled(
+            format!("{} {}", paint.symbol(), escape_controls(label)),
+            self.style_for(paint),
+        )
     }
 }
 
-fn dim() -> Style {
+fn dim_style() -> Style {
     Style::new().add_modifier(Modifier::DIM)
 }
 
-/// Draws everything.
-pub(super) fn draw(
+pub(super) fn draw_frame(
     frame: &mut Frame<'_>,
-    board: &Board,
-    screen: &mut Screen,
+    board: &Dashboard,
+    screen: &mut ScreenState,
     now: SystemTime,
     colour: bool,
 ) {
-    let look = Look(colour);
-    let head = head(board, now, look);
-    let sites = sites(&board.sites, frame.area().width, look);
+    let theme = Theme { use_colour: colour };
+    let head = header_lines(board, now, theme);
+    let sites = site_lines(&board.sites, frame.area().width, theme);
     let area = frame.area();
-    // On a small terminal the tickets keep their place.
-    let panel = if area.height >= 20 { PANEL } else { 0 };
+    // A small terminal drops the panel, to leave room for the tickets.
+    let panel = if area.height >= 20 { PANEL_HEIGHT } else { 0 };
     let [top, links, body, below, foot] = Layout::vertical([
         Constraint::Length(head.len() as u16),
         Constraint::Length(sites.len() as u16),
@@ -72,55 +74,55 @@ pub(super) fn draw(
     .areas(area);
     frame.render_widget(Text::from(head), top);
     frame.render_widget(Text::from(sites), links);
-    let shown = screen.pick.of(&board.tickets);
-    let at = screen.at(&shown);
-    if let (Some(line), Some(ticket)) = (screen.details, shown.get(at)) {
+    let visible = screen.list_options.filter_and_sort(&board.tickets);
+    let selected = screen.selected_index(&visible);
+    if let (Some(line), Some(ticket)) = (screen.details_scroll, visible.get(selected)) {
         let area = body.union(below);
-        screen.details = Some(details(frame, area, board, ticket, line, now));
+        screen.details_scroll = Some(draw_ticket_details(frame, area, board, ticket, line, now));
     } else {
-        tickets(frame, body, &shown, at, screen, now, look);
+        draw_ticket_table(frame, body, &visible, selected, screen, now, theme);
         if panel > 0 {
-            panels::draw(frame, below, board, &shown, screen.panel, now, look);
+            panels::draw_panel(frame, below, board, &visible, screen.panel, now, theme);
         }
     }
-    frame.render_widget(foot_line(screen), foot);
+    frame.render_widget(key_help_line(screen), foot);
 }
 
-fn head(board: &Board, now: SystemTime, look: Look) -> Vec<Line<'static>> {
+fn header_lines(board: &Dashboard, now: SystemTime, theme: Theme) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    if let Some((since, why)) = board.stale(now) {
-        let text = format!(" STALE since {}: {} ", utc(since), plain(&why));
-        lines.push(Line::styled(text, look.of(Paint::Bad).add_modifier(Modifier::REVERSED)));
+    if let Some(Staleness { since, reason }) = board.staleness(now) {
+        let text = format!(" STALE since {}: {} ", format_utc(since), escape_controls(&reason));
+        lines.push(Line::styled(text, theme.style_for(Tone::Bad).add_modifier(Modifier::REVERSED)));
     }
-    let sentence = format!("{} {}", board.grade.symbol(), plain(&board.sentence));
-    let style = look.of(board.grade).add_modifier(Modifier::BOLD);
+    let sentence = format!("{} {}", board.grade.symbol(), escape_controls(&board.headline));
+    let style = theme.style_for(board.grade).add_modifier(Modifier::BOLD);
     lines.push(Line::styled(sentence, style));
-    lines.push(Line::from(format!("next: {}", plain(&board.next))));
+    lines.push(Line::from(format!("next: {}", escape_controls(&board.next_step))));
     let about = format!(
         "{}, seen from {} at {}; takeover within {} at worst",
-        plain(&board.tenant),
-        plain(&board.member),
-        utc(now),
-        ms(board.worst_takeover_ms)
+        escape_controls(&board.tenant),
+        escape_controls(&board.member),
+        format_utc(now),
+        format_millis(board.worst_takeover_ms)
     );
-    lines.push(Line::styled(about, dim()));
+    lines.push(Line::styled(about, dim_style()));
     lines
 }
 
-/// As many on a line as there is room for.
-fn sites(sites: &[SiteRow], width: u16, look: Look) -> Vec<Line<'static>> {
+/// Packs as many sites per line as fit in `width`, and keeps at most four lines.
+fn site_lines(sites: &[SiteRow], width: u16, theme: Theme) -> Vec<Line<'static>> {
     let mut lines: Vec<Line<'static>> = Vec::new();
     for s in sites {
         let mut facts =
-            if s.grade == Paint::Good { String::new() } else { format!(": {}", s.state) };
+            if s.grade == Tone::Good { String::new() } else { format!(": {}", s.state) };
         if let Some(rtt) = s.rtt_ms {
             let _ = write!(facts, " {rtt:.1} ms");
         }
         if s.role == Role::Site {
-            let _ = write!(facts, ", holds {}", s.holds);
+            let _ = write!(facts, ", holds {}", s.held_tickets);
         }
-        let mark = look.mark(s.grade, &s.name);
-        let rest = Span::raw(plain(&facts) + "   ");
+        let mark = theme.status_badge(s.grade, &s.name);
+        let rest = Span::raw(escape_controls(&facts) + "   ");
         let needed = mark.width() + rest.width();
         match lines.last_mut().filter(|line| line.width() + needed <= usize::from(width) + 3) {
             Some(line) => line.spans.extend([mark, rest]),
@@ -131,35 +133,42 @@ fn sites(sites: &[SiteRow], width: u16, look: Look) -> Vec<Line<'static>> {
     lines
 }
 
-fn tickets(
+fn draw_ticket_table(
     frame: &mut Frame<'_>,
     area: Rect,
-    shown: &[&TicketRow],
-    at: usize,
-    screen: &mut Screen,
+    visible: &[&TicketRow],
+    selected: usize,
+    screen: &mut ScreenState,
     now: SystemTime,
-    look: Look,
+    theme: Theme,
 ) {
-    let order = screen.pick.order.word();
-    let turned = if screen.pick.down { ", turned round" } else { "" };
-    let plural = if shown.len() == 1 { "" } else { "s" };
-    let mut title = format!(" {} ticket{plural}, by {order}{turned} ", shown.len());
-    if screen.typing || !screen.pick.filter.is_empty() {
-        let cursor = if screen.typing { "_" } else { "" };
-        let _ = write!(title, "/{}{cursor} ", plain(&screen.pick.filter));
+    let order = screen.list_options.sort_key.as_str();
+    let reversed = if screen.list_options.is_reversed { ", reversed" } else { "" };
+    let plural = if visible.len() == 1 { "" } else { "s" };
+    let mut title = format!(" {} ticket{plural}, by {order}{reversed} ", visible.len());
+    if screen.is_editing_filter || !screen.list_options.filter.is_empty() {
+        let cursor = if screen.is_editing_filter { "_" } else { "" };
+        let _ = write!(title, "/{}{cursor} ", escape_controls(&screen.list_options.filter));
     }
     let block = Block::new().borders(Borders::TOP).title(title);
-    screen.room = usize::from(block.inner(area).height.saturating_sub(1));
-    let room = screen.room.max(1);
-    // Only as far as needed: what stands still can be read.
-    screen.top = screen.top.clamp((at + 1).saturating_sub(room), at);
-    screen.top = screen.top.min(shown.len().saturating_sub(room));
-    let rows = shown.iter().enumerate().skip(screen.top).take(room).map(|(i, t)| {
-        let row = row(t, now, look);
-        if i == at { row.style(Style::new().add_modifier(Modifier::REVERSED)) } else { row }
-    });
-    let name = shown.iter().map(|t| t.view.name.chars().count()).max().unwrap_or(6).clamp(6, 24);
-    let site = shown.iter().filter_map(|t| t.view.site.as_ref()).map(|s| s.chars().count()).max();
+    screen.page_size = usize::from(block.inner(area).height.saturating_sub(1));
+    let page_size = screen.page_size.max(1);
+    // Scroll only as far as needed to keep the selection visible, so that rows do not jump.
+    screen.first_visible_row =
+        screen.first_visible_row.clamp((selected + 1).saturating_sub(page_size), selected);
+    screen.first_visible_row =
+        screen.first_visible_row.min(visible.len().saturating_sub(page_size));
+    let rows =
+        visible.iter().enumerate().skip(screen.first_visible_row).take(page_size).map(|(i, t)| {
+            let row = ticket_row(t, now, theme);
+            if i == selected {
+                row.style(Style::new().add_modifier(Modifier::REVERSED))
+            } else {
+                row
+            }
+        });
+    let name = visible.iter().map(|t| t.view.name.chars().count()).max().unwrap_or(6).clamp(6, 24);
+    let site = visible.iter().filter_map(|t| t.view.site.as_ref()).map(|s| s.chars().count()).max();
     let widths = [
         Constraint::Length(name as u16),
         Constraint::Length(15),
@@ -167,69 +176,80 @@ fn tickets(
         Constraint::Length(7),
         Constraint::Fill(1),
     ];
-    let head = Row::new(["TICKET", "STATE", "SITE", "SINCE", "BECAUSE"]).style(dim());
+    let head = Row::new(["TICKET", "STATE", "SITE", "SINCE", "BECAUSE"]).style(dim_style());
     frame.render_widget(Table::new(rows, widths).header(head).column_spacing(1).block(block), area);
 }
 
-fn row(t: &TicketRow, now: SystemTime, look: Look) -> Row<'static> {
+fn ticket_row(t: &TicketRow, now: SystemTime, theme: Theme) -> Row<'static> {
     Row::new([
-        Cell::from(plain(&t.view.name)),
-        Cell::from(look.mark(t.grade, t.state())),
-        Cell::from(t.view.site.as_deref().map_or("-".to_owned(), plain)),
-        Cell::from(t.age(now).unwrap_or_default()),
-        Cell::from(plain(&t.because())),
+        Cell::from(escape_controls(&t.view.name)),
+        Cell::from(theme.status_badge(t.grade, t.state_label())),
+        Cell::from(t.view.site.as_deref().map_or("-".to_owned(), escape_controls)),
+        Cell::from(t.format_state_age(now).unwrap_or_default()),
+        Cell::from(escape_controls(&t.state_reason())),
     ])
 }
 
-/// All that is known of a ticket; the line from which on it was shown.
-fn details(
+/// Returns `scroll` clamped to the length of the text.
+fn draw_ticket_details(
     frame: &mut Frame<'_>,
     area: Rect,
-    board: &Board,
+    board: &Dashboard,
     t: &TicketRow,
-    from: u16,
+    scroll: u16,
     now: SystemTime,
 ) -> u16 {
     let mut text = String::new();
     for o in &t.overlaps {
         let sites: Vec<&str> = o.sites.iter().map(String::as_str).collect();
-        let (sites, long) = (sites.join(" and "), ms(o.to_ms - o.from_ms));
-        let _ = writeln!(text, "OVERLAP      it ran at {} at once for {long}", plain(&sites));
+        let (sites, duration) = (sites.join(" and "), format_millis(o.to_ms - o.from_ms));
+        let _ = writeln!(
+            text,
+            "OVERLAP      it ran at {} at once for {duration}",
+            escape_controls(&sites)
+        );
     }
-    text += &ticket_text(&t.view, false, now);
-    let own = board.decisions.iter().filter(|d| d.ticket.as_deref() == Some(t.view.name.as_str()));
-    let own: Vec<String> = own
-        .take(DECISIONS)
-        .map(|d| format!("{}  {}\n", when(&d.at, now), plain(&d.what)))
+    text += &format_ticket(&t.view, false, now);
+    let decisions =
+        board.decisions.iter().filter(|d| d.ticket.as_deref() == Some(t.view.name.as_str()));
+    let decisions: Vec<String> = decisions
+        .take(MAX_DETAIL_DECISIONS)
+        .map(|d| {
+            format!(
+                "{}  {}\n",
+                format_rfc3339_with_age(&d.decided_at, now),
+                escape_controls(&d.description)
+            )
+        })
         .collect();
-    if !own.is_empty() {
-        let _ = write!(text, "\nDECISIONS\n{}", own.concat());
+    if !decisions.is_empty() {
+        let _ = write!(text, "\nDECISIONS\n{}", decisions.concat());
     }
     let lines = text.lines().count() as u16;
-    let from = from.min(lines.saturating_sub(area.height.saturating_sub(2)));
-    let block = Block::bordered().title(format!(" {} ", plain(&t.view.name)));
-    let page = Paragraph::new(text).wrap(Wrap { trim: false }).scroll((from, 0)).block(block);
+    let scroll = scroll.min(lines.saturating_sub(area.height.saturating_sub(2)));
+    let block = Block::bordered().title(format!(" {} ", escape_controls(&t.view.name)));
+    let page = Paragraph::new(text).wrap(Wrap { trim: false }).scroll((scroll, 0)).block(block);
     frame.render_widget(page, area);
-    from
+    scroll
 }
 
-fn foot_line(screen: &Screen) -> Line<'static> {
-    let keys = if screen.typing {
-        "type words of name, state, site or mode; Enter keeps them, Esc drops them"
-    } else if screen.details.is_some() {
-        "↑↓ read on   Esc back   q end"
+fn key_help_line(screen: &ScreenState) -> Line<'static> {
+    let keys = if screen.is_editing_filter {
+        "filter by name, state, site or mode; Enter applies, Esc clears"
+    } else if screen.details_scroll.is_some() {
+        "↑↓ scroll   Esc back   q quit"
     } else {
-        "↑↓ choose  Enter details  / filter  s sort  r turn  Tab below  q end"
+        "↑↓ select  Enter details  / filter  s sort  r reverse  Tab panel  q quit"
     };
-    Line::styled(keys, dim())
+    Line::styled(keys, dim_style())
 }
 
-/// Names of the panels, the shown one in brackets.
+/// Lists all panel names, with the active one in brackets.
 pub(super) fn panel_title(panel: Panel) -> String {
-    let word = |p: &Panel| {
-        if *p == panel { format!("[{}]", p.word()) } else { p.word().to_owned() }
+    let label = |p: &Panel| {
+        if *p == panel { format!("[{}]", p.label()) } else { p.label().to_owned() }
     };
-    format!(" {} ", Panel::ALL.iter().map(word).collect::<Vec<_>>().join("  "))
+    format!(" {} ", Panel::ALL.iter().map(label).collect::<Vec<_>>().join("  "))
 }
 
 #[cfg(test)]
@@ -241,24 +261,29 @@ mod tests {
     use tierce_remedy::Remedy;
 
     use super::*;
-    use crate::board::sample;
+    use crate::dashboard::sample;
 
-    fn terminal(board: &Board, screen: &mut Screen, size: (u16, u16), colour: bool) -> TestBackend {
+    fn render(
+        board: &Dashboard,
+        screen: &mut ScreenState,
+        size: (u16, u16),
+        colour: bool,
+    ) -> TestBackend {
         let now = UNIX_EPOCH + Duration::from_millis(sample::NOW_MS);
         let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).unwrap();
-        terminal.draw(|frame| draw(frame, board, screen, now, colour)).unwrap();
+        terminal.draw(|frame| draw_frame(frame, board, screen, now, colour)).unwrap();
         terminal.backend().clone()
     }
 
-    fn seen(board: &Board, screen: &mut Screen, size: (u16, u16)) -> String {
-        terminal(board, screen, size, false).to_string()
+    fn render_text(board: &Dashboard, screen: &mut ScreenState, size: (u16, u16)) -> String {
+        render(board, screen, size, false).to_string()
     }
 
     #[test]
-    fn everything_that_matters_fits_on_80_by_24() {
-        let board = Board::of(sample::snapshot(1_000));
-        let text = seen(&board, &mut Screen::default(), (80, 24));
-        for word in [
+    fn essential_information_fits_80_by_24() {
+        let board = Dashboard::from_snapshot(sample::snapshot(1_000));
+        let text = render_text(&board, &mut ScreenState::default(), (80, 24));
+        for label in [
             "● ok: 3 members agree, 1000 of 1000 tickets are held",
             "next: nothing to do",
             "● paris",
@@ -267,64 +292,71 @@ mod tests {
             "● held",
             "[lanes]",
             "p paris",
-            "q end",
+            "q quit",
         ] {
-            assert!(text.contains(word), "{word}:\n{text}");
+            assert!(text.contains(label), "{label}:\n{text}");
         }
-        // A ticket's row: since when, and why.
+        // A ticket's row shows the age of its state and the reason.
         let row = text.lines().find(|l| l.contains("db-0001")).unwrap();
         assert!(row.contains("20 min") && row.contains("granted to paris"), "{row}");
     }
 
     #[test]
-    fn an_overlap_is_a_word_a_letter_and_only_then_a_colour() {
-        let board = Board::of(sample::overlapping(3));
-        let text = seen(&board, &mut Screen::default(), (80, 24));
-        for word in ["■ critical: OVERLAP: web runs at paris and rome at once", "■ OVERLAP", "XX"]
+    fn overlap_is_visible_without_colour() {
+        let board = Dashboard::from_snapshot(sample::snapshot_with_overlap(3));
+        let text = render_text(&board, &mut ScreenState::default(), (80, 24));
+        for label in ["■ critical: OVERLAP: web runs at paris and rome at once", "■ OVERLAP", "XX"]
         {
-            assert!(text.contains(word), "{word}:\n{text}");
+            assert!(text.contains(label), "{label}:\n{text}");
         }
         let coloured = |colour| {
-            let backend = terminal(&board, &mut Screen::default(), (80, 24), colour);
+            let backend = render(&board, &mut ScreenState::default(), (80, 24), colour);
             backend.buffer().content().iter().any(|c| c.fg != Color::Reset || c.bg != Color::Reset)
         };
         assert!(coloured(true) && !coloured(false));
     }
 
     #[test]
-    fn every_panel_the_details_and_every_size_can_be_drawn() {
-        let boards = [sample::snapshot(3), sample::overlapping(40), sample::snapshot(0)];
-        for board in boards.map(Board::of).into_iter().chain([Board::default()]) {
+    fn all_panels_and_details_render_at_any_size() {
+        let boards = [sample::snapshot(3), sample::snapshot_with_overlap(40), sample::snapshot(0)];
+        for board in boards.map(Dashboard::from_snapshot).into_iter().chain([Dashboard::default()])
+        {
             for size in [(80, 24), (200, 60), (40, 12), (10, 5), (1, 1)] {
                 for panel in Panel::ALL {
                     for details in [None, Some(0), Some(u16::MAX)] {
-                        let mut screen = Screen { details, panel, ..Screen::default() };
-                        seen(&board, &mut screen, size);
+                        let mut screen = ScreenState {
+                            details_scroll: details,
+                            panel,
+                            ..ScreenState::default()
+                        };
+                        render_text(&board, &mut screen, size);
                     }
                 }
             }
         }
-        let board = Board::of(sample::snapshot(3));
-        let panel = |panel| seen(&board, &mut Screen { panel, ..Screen::default() }, (100, 24));
-        assert!(panel(Panel::Ways).contains("192.0.2.10/32"));
+        let board = Dashboard::from_snapshot(sample::snapshot(3));
+        let panel = |panel| {
+            render_text(&board, &mut ScreenState { panel, ..ScreenState::default() }, (100, 24))
+        };
+        assert!(panel(Panel::RoutesAndNames).contains("192.0.2.10/32"));
         assert!(panel(Panel::Copies).contains("a failover loses up to 3MiB (estimate)"));
         assert!(panel(Panel::Drills).contains("2 of 3 never tried"));
         assert!(panel(Panel::Log).contains("released by paris, term 6"));
-        let mut screen = Screen { details: Some(0), ..Screen::default() };
-        screen.pick.filter = "web".to_owned();
-        let text = seen(&board, &mut screen, (100, 60));
-        for word in ["because", "next", "DECISIONS", "handover from paris to rome begun"] {
-            assert!(text.contains(word), "{word}:\n{text}");
+        let mut screen = ScreenState { details_scroll: Some(0), ..ScreenState::default() };
+        screen.list_options.filter = "web".to_owned();
+        let text = render_text(&board, &mut screen, (100, 60));
+        for label in ["because", "next", "DECISIONS", "handover from paris to rome begun"] {
+            assert!(text.contains(label), "{label}:\n{text}");
         }
     }
 
     #[test]
-    fn an_agent_that_is_gone_is_the_first_line() {
-        let trouble =
+    fn unreachable_agent_shows_stale_banner_first() {
+        let error =
             crate::failure::Failure::new(69, "no answer", "", Remedy::default(), Remedy::default())
                 .view;
-        let board = Board::of(sample::snapshot(3)).unanswered(*trouble);
-        let text = seen(&board, &mut Screen::default(), (80, 24));
+        let board = Dashboard::from_snapshot(sample::snapshot(3)).with_poll_error(*error);
+        let text = render_text(&board, &mut ScreenState::default(), (80, 24));
         let first = text.lines().next().unwrap();
         assert!(first.contains("STALE since 2026-01-02 04:00:00Z: no answer"), "{text}");
     }

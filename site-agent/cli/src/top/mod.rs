@@ -5,8 +5,8 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `screen` | what keys do: pure |
-//! | `draw`, `panels` | a frame |
+//! | `screen` | UI state and key handling, without I/O |
+//! | `draw`, `panels` | rendering of one frame |
 
 mod draw;
 mod panels;
@@ -25,17 +25,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use self::screen::Screen;
-use crate::Ctx;
-use crate::board::{Board, BoardArgs, Eye, LOOK_EVERY};
+use self::screen::ScreenState;
+use crate::CliContext;
 use crate::codes::{self, Exit};
+use crate::dashboard::{Dashboard, DashboardArgs, DashboardPoller, POLL_INTERVAL};
 use crate::failure::Failure;
 use crate::local;
 
-/// Size of a frame where there is no terminal.
-const PAPER: (u16, u16) = (120, 40);
+/// Columns and rows, used when stdout is not a terminal.
+const FALLBACK_FRAME_SIZE: (u16, u16) = (120, 40);
 
-const HELP: &str = "\
+const TOP_HELP: &str = "\
 Keys: the arrows or j and k select a ticket, Enter shows its details, / filters, s sorts,
 r reverses the order, Tab switches the lower panel, and q quits.
 
@@ -46,55 +46,57 @@ Examples:
 
 /// The options of `top`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = TOP_HELP)]
 pub(crate) struct TopArgs {
     /// Print the screen once as text, and exit.
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    board: BoardArgs,
+    board: DashboardArgs,
 }
 
-/// Shows it until somebody ends it.
-pub(crate) fn run(ctx: &Ctx, args: &TopArgs) -> Result<Exit, Failure> {
-    // Without an agent there is nothing to show, and this says why in full.
-    local::client(ctx).status(false)?;
-    let eye = Eye::new(ctx, &args.board)?;
+/// Interactive only if stdin and stdout are terminals. Otherwise, or with `--once`, prints one
+/// frame.
+pub(crate) fn run(ctx: &CliContext, args: &TopArgs) -> Result<Exit, Failure> {
+    // Fail early, with the client's full diagnosis, if the agent is unreachable.
+    local::client(ctx).fetch_status(false)?;
+    let poller = DashboardPoller::new(ctx, &args.board)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| trouble(&e))?;
-    let terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
-    if !args.once && !ctx.out.is_json() && terminal {
-        return runtime.block_on(live(Arc::new(eye), ctx.out.colour())).map_err(|e| trouble(&e));
+    let runtime = runtime.map_err(|e| terminal_error(&e))?;
+    let is_terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
+    if !args.once && !ctx.out.is_machine_readable() && is_terminal {
+        return runtime
+            .block_on(run_interactive(Arc::new(poller), ctx.out.uses_colour()))
+            .map_err(|e| terminal_error(&e));
     }
-    let board = runtime.block_on(eye.look_well());
-    if ctx.out.is_json() {
-        ctx.out.json(&*board)?;
+    let board = runtime.block_on(poller.poll_with_fresh_dns());
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&*board)?;
     } else {
-        ctx.out.text(&frame(&board, SystemTime::now()))?;
+        ctx.out.print(&render_to_string(&board, SystemTime::now()))?;
     }
     Ok(Exit::Ok)
 }
 
-fn trouble(e: &std::io::Error) -> Failure {
-    let what = format!("the terminal cannot be used: {e}");
+fn terminal_error(e: &std::io::Error) -> Failure {
+    let message = format!("the terminal cannot be used: {e}");
     Failure::new(
         codes::ERROR,
-        what,
+        message,
         "nothing is shown",
         remedy!("echo $TERM; tty"),
         Tierce::TopOnce,
     )
 }
 
-/// One frame as text.
-fn frame(board: &Board, now: SystemTime) -> String {
+fn render_to_string(board: &Dashboard, now: SystemTime) -> String {
     let (width, height) = ratatui::crossterm::terminal::size()
         .ok()
         .filter(|size| std::io::stdout().is_terminal() && size.0 > 0)
-        .unwrap_or(PAPER);
+        .unwrap_or(FALLBACK_FRAME_SIZE);
     let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
-    let mut screen = Screen::default();
-    let Ok(_) = terminal.draw(|frame| draw::draw(frame, board, &mut screen, now, false));
+    let mut screen = ScreenState::default();
+    let Ok(_) = terminal.draw(|frame| draw::draw_frame(frame, board, &mut screen, now, false));
     let buffer = terminal.backend().buffer();
     let mut text = String::new();
     for y in 0..height {
@@ -105,52 +107,56 @@ fn frame(board: &Board, now: SystemTime) -> String {
     text
 }
 
-/// Gives the terminal back, whatever happens.
-struct Restored;
+struct RestoreTerminalOnDrop;
 
-impl Drop for Restored {
+impl Drop for RestoreTerminalOnDrop {
     fn drop(&mut self) {
         ratatui::restore();
     }
 }
 
-async fn live(eye: Arc<Eye>, colour: bool) -> std::io::Result<Exit> {
+async fn run_interactive(poller: Arc<DashboardPoller>, colour: bool) -> std::io::Result<Exit> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let first = eye.look().await;
-    // Its panic hook comes before ours, which ends the process: the terminal is back by then.
+    let first = poller.poll().await;
+    // ratatui's panic hook runs before Tierce's aborting one, so a panic restores the terminal.
     let mut terminal = ratatui::try_init()?;
-    let _restored = Restored;
-    let mut boards = boards(eye, first);
-    let mut keys = keys();
-    let mut screen = Screen::default();
+    let _guard = RestoreTerminalOnDrop;
+    let mut boards = spawn_board_poller(poller, first);
+    let mut events = spawn_input_reader();
+    let mut screen = ScreenState::default();
     loop {
         let board = boards.borrow_and_update().clone();
-        terminal.draw(|frame| draw::draw(frame, &board, &mut screen, SystemTime::now(), colour))?;
+        terminal.draw(|frame| {
+            draw::draw_frame(frame, &board, &mut screen, SystemTime::now(), colour)
+        })?;
         tokio::select! {
-            key = keys.recv() => match key {
-                Some(Event::Key(key)) if screen.key(key, &board) => return Ok(Exit::Ok),
+            key = events.recv() => match key {
+                Some(Event::Key(key)) if screen.handle_key(key, &board) => return Ok(Exit::Ok),
                 Some(_) => {}
-                None => return Err(std::io::Error::other("it gives no keys any more")),
+                None => return Err(std::io::Error::other("its input was closed")),
             },
-            // The times on it go on even when the agent does not answer.
+            // The timer keeps the displayed times advancing while the agent does not respond.
             _ = boards.changed() => {}
-            () = sleep(LOOK_EVERY) => {}
-            _ = terminate.recv() => return Ok(Exit::Unwell(codes::INTERRUPTED)),
-            _ = interrupt.recv() => return Ok(Exit::Unwell(codes::INTERRUPTED)),
-            _ = hangup.recv() => return Ok(Exit::Unwell(codes::INTERRUPTED)),
+            () = sleep(POLL_INTERVAL) => {}
+            _ = terminate.recv() => return Ok(Exit::Unhealthy(codes::INTERRUPTED)),
+            _ = interrupt.recv() => return Ok(Exit::Unhealthy(codes::INTERRUPTED)),
+            _ = hangup.recv() => return Ok(Exit::Unhealthy(codes::INTERRUPTED)),
         }
     }
 }
 
-/// Looks every second, beside the keys.
-fn boards(eye: Arc<Eye>, first: Arc<Board>) -> watch::Receiver<Arc<Board>> {
-    let (tell, boards) = watch::channel(first);
+/// Polls in a separate task, so that a hung agent cannot block key handling.
+fn spawn_board_poller(
+    poller: Arc<DashboardPoller>,
+    first: Arc<Dashboard>,
+) -> watch::Receiver<Arc<Dashboard>> {
+    let (sender, boards) = watch::channel(first);
     tokio::spawn(async move {
         loop {
-            sleep(LOOK_EVERY).await;
-            if tell.send(eye.look().await).is_err() {
+            sleep(POLL_INTERVAL).await;
+            if sender.send(poller.poll().await).is_err() {
                 return;
             }
         }
@@ -158,17 +164,18 @@ fn boards(eye: Arc<Eye>, first: Arc<Board>) -> watch::Receiver<Arc<Board>> {
     boards
 }
 
-/// Keys and changes of size. The thread ends with the process: a read cannot be called off.
-fn keys() -> mpsc::Receiver<Event> {
-    let (tell, keys) = mpsc::channel(64);
+/// Forwards key and resize events. The thread is never joined, because a blocking read cannot be
+/// cancelled.
+fn spawn_input_reader() -> mpsc::Receiver<Event> {
+    let (sender, events) = mpsc::channel(64);
     std::thread::spawn(move || {
         while let Ok(event) = read() {
-            if tell.blocking_send(event).is_err() {
+            if sender.blocking_send(event).is_err() {
                 return;
             }
         }
     });
-    keys
+    events
 }
 
 #[cfg(test)]
@@ -177,18 +184,18 @@ mod tests {
     use std::time::Duration;
 
     use tierce_tests::skip::has_programs;
-    use tierce_tests::wait::{Wait, satisfying};
+    use tierce_tests::wait::{Wait, ok_if};
 
-    /// Set in the child of the test below.
-    const CHILD: &str = "TIERCE_TOP_PANICS";
+    /// Makes the re-executed test binary act as the panicking child.
+    const PANIC_CHILD_ENV: &str = "TIERCE_TOP_PANICS";
 
-    /// The child takes a real terminal and panics as a bug would; the parent looks at the terminal.
+    /// A child process panics inside tmux, and the parent then inspects the terminal's state.
     #[test]
-    fn a_panic_gives_the_terminal_back_and_is_seen() {
+    fn panic_restores_terminal_and_shows_message() {
         if !has_programs(&["tmux"]) {
             return;
         }
-        if std::env::var_os(CHILD).is_some() {
+        if std::env::var_os(PANIC_CHILD_ENV).is_some() {
             tierce_trace::abort_on_panic();
             let _terminal = ratatui::try_init().unwrap();
             panic!("as a bug would");
@@ -200,16 +207,16 @@ mod tests {
             String::from_utf8(run.expect("tmux runs").stdout).unwrap()
         };
         tmux(&["-f", "/dev/null", "new-session", "-d", "-x", "200", "-y", "90", "sh"]);
-        let own = std::env::current_exe().unwrap();
-        let test = "top::tests::a_panic_gives_the_terminal_back_and_is_seen";
-        // A backtrace would push what is looked for out of sight.
-        let words = format!("{CHILD}=1 RUST_BACKTRACE=0 {}", own.display());
-        let line = format!("{words} --exact {test} --nocapture; stty -a");
+        let test_binary = std::env::current_exe().unwrap();
+        let test = "top::tests::panic_restores_terminal_and_shows_message";
+        // A backtrace would scroll the panic message off the screen.
+        let command = format!("{PANIC_CHILD_ENV}=1 RUST_BACKTRACE=0 {}", test_binary.display());
+        let line = format!("{command} --exact {test} --nocapture; stty -a");
         tmux(&["send-keys", &line, "Enter"]);
         let screen = Wait::new("the panic and the output of stty", Duration::from_secs(30))
-            .every(Duration::from_millis(50))
+            .with_interval(Duration::from_millis(50))
             .until(|| {
-                satisfying(tmux(&["capture-pane", "-p"]), |screen| {
+                ok_if(tmux(&["capture-pane", "-p"]), |screen| {
                     screen.contains("as a bug would\n") && screen.contains("speed")
                 })
             });

@@ -1,18 +1,18 @@
-//! Handles key presses. It needs no terminal.
+//! UI state and key handling of `tierce top`, independent of the terminal.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-use crate::board::{Board, Pick, TicketRow};
+use crate::dashboard::{Dashboard, TicketRow, TicketSelection};
 
-/// Longest filter: a name has 64 characters at the most.
-const MAX_FILTER: usize = 100;
+/// Leaves room for a full ticket name, which has at most 64 characters.
+const MAX_FILTER_BYTES: usize = 100;
 
-/// What is below the tickets.
+/// The panel below the ticket table. Tab cycles through the variants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Panel {
     #[default]
-    Lanes,
-    Ways,
+    HolderTimeline,
+    RoutesAndNames,
     Nodes,
     Drills,
     Log,
@@ -20,14 +20,19 @@ pub(super) enum Panel {
 }
 
 impl Panel {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Lanes, Self::Ways, Self::Nodes, Self::Drills, Self::Log, Self::Copies];
+    pub(super) const ALL: [Self; 6] = [
+        Self::HolderTimeline,
+        Self::RoutesAndNames,
+        Self::Nodes,
+        Self::Drills,
+        Self::Log,
+        Self::Copies,
+    ];
 
-    /// Its word in the list of panels.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
-            Self::Lanes => "lanes",
-            Self::Ways => "routes and names",
+            Self::HolderTimeline => "lanes",
+            Self::RoutesAndNames => "routes and names",
             Self::Nodes => "nodes",
             Self::Drills => "drills",
             Self::Copies => "copies",
@@ -35,84 +40,85 @@ impl Panel {
         }
     }
 
-    fn step(self, by: usize) -> Self {
-        let at = Self::ALL.iter().position(|panel| *panel == self).unwrap_or_default();
-        Self::ALL[(at + by) % Self::ALL.len()]
+    fn cycle_by(self, offset: usize) -> Self {
+        let index = Self::ALL.iter().position(|panel| *panel == self).unwrap_or_default();
+        Self::ALL[(index + offset) % Self::ALL.len()]
     }
 }
 
-/// What the operator has chosen.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Screen {
-    pub(super) pick: Pick,
-    /// Whether keys go into the filter.
-    pub(super) typing: bool,
-    /// The chosen ticket by its name: it stays chosen when others move around it.
-    pub(super) ticket: Option<String>,
-    /// Whether all of it is shown, and from which line on.
-    pub(super) details: Option<u16>,
+pub(super) struct ScreenState {
+    pub(super) list_options: TicketSelection,
+    pub(super) is_editing_filter: bool,
+    /// Stored by name, so that the selection survives re-sorting.
+    pub(super) selected_ticket: Option<String>,
+    /// The scroll offset in lines, or `None` while the detail view is closed.
+    pub(super) details_scroll: Option<u16>,
     pub(super) panel: Panel,
-    /// The first ticket that is shown.
-    pub(super) top: usize,
-    /// Tickets that found room in the last frame.
-    pub(super) room: usize,
+    pub(super) first_visible_row: usize,
+    /// The number of ticket rows that fitted in the last frame.
+    pub(super) page_size: usize,
 }
 
-impl Screen {
-    /// Where the chosen ticket is among those that are shown.
-    pub(super) fn at(&self, shown: &[&TicketRow]) -> usize {
-        let chosen = self.ticket.as_deref();
-        let at = shown.iter().position(|t| Some(t.view.name.as_str()) == chosen);
-        at.unwrap_or_default()
+impl ScreenState {
+    /// Falls back to the first row if the selected ticket is not visible.
+    pub(super) fn selected_index(&self, visible: &[&TicketRow]) -> usize {
+        let selected = self.selected_ticket.as_deref();
+        let index = visible.iter().position(|t| Some(t.view.name.as_str()) == selected);
+        index.unwrap_or_default()
     }
 
-    /// Takes a key; whether it is the last one.
-    pub(super) fn key(&mut self, key: KeyEvent, board: &Board) -> bool {
+    /// Returns true if the key quits the program.
+    pub(super) fn handle_key(&mut self, key: KeyEvent, board: &Dashboard) -> bool {
         if key.kind == KeyEventKind::Release {
             return false;
         }
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             return matches!(key.code, KeyCode::Char('c' | 'd'));
         }
-        if self.typing {
-            self.type_filter(key.code);
+        if self.is_editing_filter {
+            self.handle_filter_key(key.code);
             return false;
         }
-        if let Some(line) = self.details {
-            self.read_on(key.code, line);
+        if let Some(line) = self.details_scroll {
+            self.handle_details_key(key.code, line);
             return key.code == KeyCode::Char('q');
         }
         match key.code {
             KeyCode::Char('q') => return true,
-            KeyCode::Char('/') => self.typing = true,
-            KeyCode::Esc => self.pick.filter.clear(),
-            KeyCode::Char('s') => self.pick.order = self.pick.order.next(),
-            KeyCode::Char('r') => self.pick.down = !self.pick.down,
-            KeyCode::Tab => self.panel = self.panel.step(1),
-            KeyCode::BackTab => self.panel = self.panel.step(Panel::ALL.len() - 1),
+            KeyCode::Char('/') => self.is_editing_filter = true,
+            KeyCode::Esc => self.list_options.filter.clear(),
+            KeyCode::Char('s') => self.list_options.sort_key = self.list_options.sort_key.next(),
+            KeyCode::Char('r') => self.list_options.is_reversed = !self.list_options.is_reversed,
+            KeyCode::Tab => self.panel = self.panel.cycle_by(1),
+            KeyCode::BackTab => self.panel = self.panel.cycle_by(Panel::ALL.len() - 1),
             KeyCode::Char(n @ '1'..='6') => {
                 self.panel = Panel::ALL[n as usize - '1' as usize];
             }
-            KeyCode::Enter if !board.tickets.is_empty() => self.details = Some(0),
-            code => self.choose(code, board),
+            KeyCode::Enter if !board.tickets.is_empty() => self.details_scroll = Some(0),
+            code => self.move_selection(code, board),
         }
         false
     }
 
-    fn type_filter(&mut self, code: KeyCode) {
+    fn handle_filter_key(&mut self, code: KeyCode) {
         match code {
-            KeyCode::Enter => self.typing = false,
-            KeyCode::Esc => (self.typing, self.pick.filter) = (false, String::new()),
-            KeyCode::Backspace => {
-                self.pick.filter.pop();
+            KeyCode::Enter => self.is_editing_filter = false,
+            KeyCode::Esc => {
+                (self.is_editing_filter, self.list_options.filter) = (false, String::new())
             }
-            KeyCode::Char(c) if self.pick.filter.len() < MAX_FILTER => self.pick.filter.push(c),
+            KeyCode::Backspace => {
+                self.list_options.filter.pop();
+            }
+            KeyCode::Char(c) if self.list_options.filter.len() < MAX_FILTER_BYTES => {
+                self.list_options.filter.push(c)
+            }
             _ => {}
         }
     }
 
-    fn read_on(&mut self, code: KeyCode, line: u16) {
-        self.details = match code {
+    fn handle_details_key(&mut self, code: KeyCode, line: u16) {
+        self.details_scroll = match code {
             KeyCode::Esc | KeyCode::Enter | KeyCode::Backspace | KeyCode::Left => None,
             KeyCode::Down | KeyCode::Char('j') => Some(line.saturating_add(1)),
             KeyCode::Up | KeyCode::Char('k') => Some(line.saturating_sub(1)),
@@ -123,29 +129,29 @@ impl Screen {
         };
     }
 
-    fn choose(&mut self, code: KeyCode, board: &Board) {
-        let shown = self.pick.of(&board.tickets);
-        let (at, page) = (self.at(&shown), self.room.max(1));
-        let to = match code {
-            KeyCode::Down | KeyCode::Char('j') => at + 1,
-            KeyCode::Up | KeyCode::Char('k') => at.saturating_sub(1),
-            KeyCode::PageDown | KeyCode::Char(' ') => at + page,
-            KeyCode::PageUp => at.saturating_sub(page),
+    fn move_selection(&mut self, code: KeyCode, board: &Dashboard) {
+        let visible = self.list_options.filter_and_sort(&board.tickets);
+        let (index, page) = (self.selected_index(&visible), self.page_size.max(1));
+        let target = match code {
+            KeyCode::Down | KeyCode::Char('j') => index + 1,
+            KeyCode::Up | KeyCode::Char('k') => index.saturating_sub(1),
+            KeyCode::PageDown | KeyCode::Char(' ') => index + page,
+            KeyCode::PageUp => index.saturating_sub(page),
             KeyCode::Home | KeyCode::Char('g') => 0,
             KeyCode::End | KeyCode::Char('G') => usize::MAX,
             _ => return,
         };
-        let to = to.min(shown.len().saturating_sub(1));
-        self.ticket = shown.get(to).map(|t| t.view.name.clone());
+        let target = target.min(visible.len().saturating_sub(1));
+        self.selected_ticket = visible.get(target).map(|t| t.view.name.clone());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::board::{Order, sample};
+    use crate::dashboard::{SortKey, sample};
 
-    fn press(screen: &mut Screen, board: &Board, keys: &str) -> bool {
+    fn press_keys(screen: &mut ScreenState, board: &Dashboard, keys: &str) -> bool {
         keys.chars().any(|c| {
             let code = match c {
                 '\n' => KeyCode::Enter,
@@ -154,56 +160,66 @@ mod tests {
                 '\x08' => KeyCode::Backspace,
                 c => KeyCode::Char(c),
             };
-            screen.key(KeyEvent::new(code, KeyModifiers::NONE), board)
+            screen.handle_key(KeyEvent::new(code, KeyModifiers::NONE), board)
         })
     }
 
-    fn chosen(screen: &Screen, board: &Board) -> String {
-        let shown = screen.pick.of(&board.tickets);
-        shown[screen.at(&shown)].view.name.clone()
+    fn selected_ticket_name(screen: &ScreenState, board: &Dashboard) -> String {
+        let visible = screen.list_options.filter_and_sort(&board.tickets);
+        visible[screen.selected_index(&visible)].view.name.clone()
     }
 
     #[test]
-    fn the_chosen_ticket_stays_chosen_when_the_order_changes() {
-        let board = Board::of(sample::snapshot(9));
-        let mut screen = Screen::default();
-        assert_eq!(chosen(&screen, &board), "db-0001");
-        assert!(!press(&mut screen, &board, "jjk"));
-        assert_eq!(chosen(&screen, &board), "db-0002");
-        press(&mut screen, &board, "ssr");
-        assert_eq!((screen.pick.order, screen.pick.down), (Order::State, true));
-        assert_eq!(chosen(&screen, &board), "db-0002");
-        press(&mut screen, &board, "Gj");
-        assert_eq!(chosen(&screen, &board), "web", "the end is the end");
+    fn selection_survives_sort_order_change() {
+        let board = Dashboard::from_snapshot(sample::snapshot(9));
+        let mut screen = ScreenState::default();
+        assert_eq!(selected_ticket_name(&screen, &board), "db-0001");
+        assert!(!press_keys(&mut screen, &board, "jjk"));
+        assert_eq!(selected_ticket_name(&screen, &board), "db-0002");
+        press_keys(&mut screen, &board, "ssr");
+        assert_eq!(
+            (screen.list_options.sort_key, screen.list_options.is_reversed),
+            (SortKey::State, true)
+        );
+        assert_eq!(selected_ticket_name(&screen, &board), "db-0002");
+        press_keys(&mut screen, &board, "Gj");
+        assert_eq!(
+            selected_ticket_name(&screen, &board),
+            "web",
+            "the selection stops at the last row"
+        );
     }
 
     #[test]
-    fn letters_go_into_the_filter_only_while_it_is_typed() {
-        let board = Board::of(sample::snapshot(9));
-        let mut screen = Screen::default();
-        assert!(!press(&mut screen, &board, "/wqx\x08\x08eb\n"));
-        assert_eq!(screen.pick.filter, "web");
-        assert_eq!(chosen(&screen, &board), "web");
-        assert!(!press(&mut screen, &board, "\x1b") && screen.pick.filter.is_empty());
-        assert!(press(&mut screen, &board, "q"));
+    fn keys_edit_filter_only_in_filter_mode() {
+        let board = Dashboard::from_snapshot(sample::snapshot(9));
+        let mut screen = ScreenState::default();
+        assert!(!press_keys(&mut screen, &board, "/wqx\x08\x08eb\n"));
+        assert_eq!(screen.list_options.filter, "web");
+        assert_eq!(selected_ticket_name(&screen, &board), "web");
+        assert!(!press_keys(&mut screen, &board, "\x1b") && screen.list_options.filter.is_empty());
+        assert!(press_keys(&mut screen, &board, "q"));
     }
 
     #[test]
-    fn details_open_scroll_and_close_and_every_way_out_works() {
-        let board = Board::of(sample::snapshot(2));
-        let mut screen = Screen::default();
-        press(&mut screen, &board, "\njjk");
-        assert_eq!(screen.details, Some(1));
-        press(&mut screen, &board, "\x1b");
-        assert_eq!(screen.details, None);
-        press(&mut screen, &board, "\t");
-        assert_eq!(screen.panel, Panel::Ways);
-        press(&mut screen, &board, "6\t");
-        assert_eq!(screen.panel, Panel::Lanes);
+    fn keys_control_details_panels_and_quit() {
+        let board = Dashboard::from_snapshot(sample::snapshot(2));
+        let mut screen = ScreenState::default();
+        press_keys(&mut screen, &board, "\njjk");
+        assert_eq!(screen.details_scroll, Some(1));
+        press_keys(&mut screen, &board, "\x1b");
+        assert_eq!(screen.details_scroll, None);
+        press_keys(&mut screen, &board, "\t");
+        assert_eq!(screen.panel, Panel::RoutesAndNames);
+        press_keys(&mut screen, &board, "6\t");
+        assert_eq!(screen.panel, Panel::HolderTimeline);
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-        screen.typing = true;
-        assert!(screen.key(control, &board), "Ctrl-C ends it from anywhere");
-        let nothing = Board::default();
-        assert!(!press(&mut Screen::default(), &nothing, "jkG\n \t"), "no tickets, no panic");
+        screen.is_editing_filter = true;
+        assert!(screen.handle_key(control, &board), "Ctrl-C ends it from anywhere");
+        let empty_board = Dashboard::default();
+        assert!(
+            !press_keys(&mut ScreenState::default(), &empty_board, "jkG\n \t"),
+            "no tickets, no panic"
+        );
     }
 }

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tierce_api::control::Ask;
+use tierce_api::control::ControlOp;
 use tierce_remedy::{Diagnose, Tierce, remedy};
-use tierce_trace::{Entry, Parcel, Recording, merge, render};
+use tierce_trace::{Entry, Recording, ReportArchive, format_entries, merge};
 
-use crate::Ctx;
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::limits::MAX_RECORDINGS;
 use crate::local;
-use crate::tickets::change;
+use crate::tickets::submit_change;
 
 /// Without a command, `tierce trace` shows the recordings of this machine.
 #[derive(Clone, Debug, Args)]
@@ -30,7 +30,7 @@ pub(crate) struct TraceArgs {
 enum TraceCommand {
     /// Shows recordings as one timeline. This is the default.
     Show {
-        /// Recordings (.tfr), folders with recordings, or reports (.tar.gz) [default: the
+        /// Recordings (.tfr), directories of recordings, or reports (.tar.gz) [default: the
         /// recordings of this machine].
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
@@ -56,116 +56,124 @@ enum TraceCommand {
     },
 }
 
-pub(crate) fn run(ctx: &Ctx, args: TraceArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, args: TraceArgs) -> Result<Exit, Failure> {
     match args.command {
-        None => show(ctx, &[], ctx.out.is_json(), None),
+        None => show_timeline(ctx, &[], ctx.out.is_machine_readable(), None),
         Some(TraceCommand::Show { files, json, last }) => {
-            show(ctx, &files, json || ctx.out.is_json(), last)
+            show_timeline(ctx, &files, json || ctx.out.is_machine_readable(), last)
         }
         Some(TraceCommand::Dump { reason }) => {
-            change(ctx, &local::client(ctx), Ask::Dump { reason }, Duration::ZERO)
+            submit_change(ctx, &local::client(ctx), ControlOp::Dump { reason }, Duration::ZERO)
         }
         Some(TraceCommand::Replay { file, debugger }) => replay::replay(ctx, &file, debugger),
     }
 }
 
-fn show(ctx: &Ctx, named: &[PathBuf], json: bool, last: Option<usize>) -> Result<Exit, Failure> {
-    let files = if named.is_empty() {
-        let own = tierce_trace::default_recorder_dir().map_err(|e| trouble(&e))?;
-        recordings_in(&own)?
+fn show_timeline(
+    ctx: &CliContext,
+    paths: &[PathBuf],
+    json: bool,
+    last: Option<usize>,
+) -> Result<Exit, Failure> {
+    let files = if paths.is_empty() {
+        let default_dir =
+            tierce_trace::default_recorder_dir().map_err(|e| recording_failure(&e))?;
+        list_recordings(&default_dir)?
     } else {
-        let found = named
+        let expanded = paths
             .iter()
-            .map(|path| if path.is_dir() { recordings_in(path) } else { Ok(vec![path.clone()]) });
-        found.collect::<Result<Vec<_>, _>>()?.concat()
+            .map(|path| if path.is_dir() { list_recordings(path) } else { Ok(vec![path.clone()]) });
+        expanded.collect::<Result<Vec<_>, _>>()?.concat()
     };
     if files.is_empty() || files.len() > MAX_RECORDINGS {
         let count = files.len();
         return Err(Failure::new(
-            if count == 0 { codes::NO_SUCH } else { codes::USAGE },
+            if count == 0 { codes::NOT_FOUND } else { codes::USAGE },
             format!("{count} recordings found; 1 to {MAX_RECORDINGS} can be shown"),
             "nothing was shown",
-            remedy!("ls the recorder's folder; {}", Tierce::TraceDump),
+            remedy!("list the flight recorder's directory; {}", Tierce::TraceDump),
             remedy!("name the .tfr files of the members concerned"),
         ));
     }
-    let mut failed = None;
+    let mut last_failure = None;
     let mut recordings = Vec::new();
     for file in &files {
-        let (good, bad) = read(file);
-        for recording in good {
-            note_damage(file, &recording);
+        let (loaded, errors) = read_recordings(file);
+        for recording in loaded {
+            warn_if_damaged(file, &recording);
             recordings.push(recording);
         }
-        for e in bad {
-            // The rest may be all there is: it is shown, and the exit code tells.
+        for e in errors {
+            // The readable recordings may be the only evidence, so they are still shown. The exit
+            // code reports the failure.
             eprintln!("error: {e}");
-            failed = Some(trouble(&e));
+            last_failure = Some(recording_failure(&e));
         }
     }
-    if let (true, Some(failure)) = (recordings.is_empty(), &failed) {
+    if let (true, Some(failure)) = (recordings.is_empty(), &last_failure) {
         return Err(failure.clone());
     }
     let merged = merge(&recordings);
-    let from = last.map_or(0, |n| merged.len().saturating_sub(n));
-    print(ctx, &merged[from..], json)?;
-    failed.map_or(Ok(Exit::Ok), Err)
+    let first_index = last.map_or(0, |n| merged.len().saturating_sub(n));
+    print_entries(ctx, &merged[first_index..], json)?;
+    last_failure.map_or(Ok(Exit::Ok), Err)
 }
 
-/// The recordings of a file: one, or all of a report.
-fn read(file: &Path) -> (Vec<Recording>, Vec<tierce_trace::Error>) {
-    const GZIP: [u8; 2] = [0x1f, 0x8b];
-    let mut start = [0; 2];
-    let _ = File::open(file).and_then(|mut file| file.read_exact(&mut start)); // reported below
-    let opened = if start == GZIP {
-        Parcel::open(file).map(|report| report.recordings())
+/// Accepts a single recording or a gzipped report. Returns the readable recordings, and an error
+/// for each unreadable one.
+fn read_recordings(file: &Path) -> (Vec<Recording>, Vec<tierce_trace::Error>) {
+    const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+    let mut magic = [0; 2];
+    let _ = File::open(file).and_then(|mut file| file.read_exact(&mut magic)); // open reports errors
+    let opened = if magic == GZIP_MAGIC {
+        ReportArchive::open(file).map(|report| report.parse_recordings())
     } else {
-        Recording::read(file).map(|one| (vec![one], Vec::new()))
+        Recording::read(file).map(|recording| (vec![recording], Vec::new()))
     };
     opened.unwrap_or_else(|e| (Vec::new(), vec![e]))
 }
 
-fn print(ctx: &Ctx, entries: &[Entry], json: bool) -> Result<(), Failure> {
+fn print_entries(ctx: &CliContext, entries: &[Entry], json: bool) -> Result<(), Failure> {
     if !json {
-        return ctx.out.text(&render(entries));
+        return ctx.out.print(&format_entries(entries));
     }
-    entries.iter().try_for_each(|entry| ctx.out.json_line(entry))
+    entries.iter().try_for_each(|entry| ctx.out.print_stream_item(entry))
 }
 
-fn recordings_in(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let unreadable = |e: std::io::Error| {
+fn list_recordings(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let read_failure = |e: std::io::Error| {
         Failure::new(
             codes::ERROR,
             format!("{} cannot be read: {e}", dir.display()),
             "nothing was shown",
-            remedy!("ls -ld the folder"),
+            remedy!("ls -ld the directory"),
             remedy!("name the .tfr files themselves"),
         )
     };
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(unreadable)? {
-        let path = entry.map_err(unreadable)?.path();
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(read_failure)? {
+        let path = entry.map_err(read_failure)?.path();
         if path.extension().is_some_and(|e| e == "tfr") {
-            found.push(path);
+            paths.push(path);
         }
     }
-    found.sort();
-    Ok(found)
+    paths.sort();
+    Ok(paths)
 }
 
-fn note_damage(file: &Path, recording: &Recording) {
-    if recording.missing > 0 {
+fn warn_if_damaged(file: &Path, recording: &Recording) {
+    if recording.missing_records > 0 {
         eprintln!(
-            "{}, {}: {} records are missing (or another tenant's), {} damaged places were stepped \
-             over",
+            "{}, {}: {} records are missing (or belong to another tenant), {} damaged regions were \
+             skipped",
             file.display(),
             recording.process,
-            recording.missing,
-            recording.torn
+            recording.missing_records,
+            recording.torn_records
         );
     }
 }
 
-fn trouble(e: &tierce_trace::Error) -> Failure {
-    Failure::diagnosed(codes::ERROR, e.diagnose(), remedy!("ls -l the file"))
+fn recording_failure(e: &tierce_trace::Error) -> Failure {
+    Failure::from_diagnosis(codes::ERROR, e.diagnose(), remedy!("ls -l the file"))
 }

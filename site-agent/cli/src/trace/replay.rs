@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 use tierce_remedy::remedy;
-use tierce_ticket::replay::{Event, Stage};
+use tierce_ticket::replay::{RecordedEvent, Replayer};
 
-use self::debugger::{Debugger, Next};
-use crate::Ctx;
+use self::debugger::{Debugger, ReplayControl};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::limits::MAX_EVENT_BYTES;
 
-/// What to play, and where to stop.
+/// Filters and breakpoints for a replay.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReplayArgs {
     /// Show only the events of this member. All members are still replayed. May be repeated.
@@ -30,7 +30,7 @@ pub(crate) struct ReplayArgs {
     members: Vec<String>,
     /// Pause at each event that has this text in its line or in its effects. May be repeated.
     #[arg(long = "break", value_name = "TEXT")]
-    breaks: Vec<String>,
+    breakpoints: Vec<String>,
     /// Pause at the first event at or after this second of the recording.
     #[arg(long, value_name = "SECONDS")]
     break_at: Option<f64>,
@@ -48,112 +48,117 @@ pub(crate) struct ReplayArgs {
     batch: bool,
 }
 
-/// Plays it.
-pub(crate) fn replay(ctx: &Ctx, path: &Path, args: ReplayArgs) -> Result<Exit, Failure> {
-    let events = Events::open(path)?;
-    let asks = !args.batch
-        && !ctx.out.is_json()
+/// Fails after the replay if any event had other effects than the recorded ones.
+pub(crate) fn replay(ctx: &CliContext, path: &Path, args: ReplayArgs) -> Result<Exit, Failure> {
+    let events = EventReader::open(path)?;
+    let is_interactive = !args.batch
+        && !ctx.out.is_machine_readable()
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal();
-    let mut debugger = Debugger::new(args, asks);
-    let mut stage = Stage::default();
+    let mut debugger = Debugger::new(args, is_interactive);
+    let mut stage = Replayer::default();
     let mut first_difference = None;
     let mut count = 0_u64;
     for event in events {
         let (line, event) = event?;
-        if debugger.is_past(&event) {
+        if debugger.is_past_end(&event) {
             break;
         }
         count += 1;
-        // An invariant that breaks ends the process: what broke it must be on the screen by then.
-        debugger.announce(ctx, &event)?;
-        let played = stage.play(&event).map_err(|e| unplayable(line, &e.to_string()))?;
-        if !played.as_recorded && first_difference.is_none() {
+        // Print the input first: a violated invariant ends the process, and the event that caused
+        // it must be visible by then.
+        debugger.print_input(ctx, &event)?;
+        let outcome =
+            stage.replay_event(&event).map_err(|e| replay_failure(line, &e.to_string()))?;
+        if !outcome.matches_recording && first_difference.is_none() {
             first_difference = Some(line);
         }
-        if debugger.show(ctx, &stage, &event, &played)? == Next::Leave {
+        if debugger.print_effects_and_break(ctx, &stage, &event, &outcome)? == ReplayControl::Quit {
             break;
         }
     }
-    if ctx.out.is_json() {
-        ctx.out.json_line(&json!({"events": count, "differs_from_line": first_difference}))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out
+            .print_stream_item(&json!({"events": count, "differs_from_line": first_difference}))?;
     }
     match first_difference {
         None => {
-            if !ctx.out.is_json() {
-                ctx.out.text(&format!("{count} events, each with the recorded effects\n"))?;
+            if !ctx.out.is_machine_readable() {
+                ctx.out.print(&format!("{count} events, each with the recorded effects\n"))?;
             }
             Ok(Exit::Ok)
         }
         Some(line) => Err(Failure::new(
             codes::ERROR,
-            format!("this version does something else than the recorded one from line {line} on"),
-            format!("all {count} events were played; what they show is this version's doing"),
+            format!("the replay diverges from the recording at line {line}"),
+            format!(
+                "all {count} events were replayed; the effects shown are those of this version"
+            ),
             remedy!("sed -n {line}p {} | head -c 300", path.display()),
-            remedy!("play the recording with the version that made it"),
+            remedy!("replay the file with the version that recorded it"),
         )),
     }
 }
 
-/// Events of a file, with their line numbers.
-struct Events {
+/// Yields each event of a JSON Lines file with its 1-based line number.
+struct EventReader {
     path: PathBuf,
-    from: BufReader<File>,
-    line: usize,
+    reader: BufReader<File>,
+    line_number: usize,
 }
 
-impl Events {
+impl EventReader {
     fn open(path: &Path) -> Result<Self, Failure> {
         let file = File::open(path).map_err(|e| {
             Failure::new(
-                codes::NO_SUCH,
+                codes::NOT_FOUND,
                 format!("{} cannot be read: {e}", path.display()),
-                "nothing was played",
+                "nothing was replayed",
                 remedy!("ls -l the file"),
                 remedy!("tests/run sim --seed N --events FILE writes one"),
             )
         })?;
-        Ok(Self { path: path.to_owned(), from: BufReader::new(file), line: 0 })
+        Ok(Self { path: path.to_owned(), reader: BufReader::new(file), line_number: 0 })
     }
 }
 
-impl Iterator for Events {
-    type Item = Result<(usize, Event), Failure>;
+impl Iterator for EventReader {
+    type Item = Result<(usize, RecordedEvent), Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.line += 1;
+        self.line_number += 1;
         let mut text = Vec::new();
-        let mut bounded = std::io::Read::take(&mut self.from, MAX_EVENT_BYTES + 1);
-        let bad = |why: String| {
-            let place = format!("line {} of {}", self.line, self.path.display());
+        let mut bounded = std::io::Read::take(&mut self.reader, MAX_EVENT_BYTES + 1);
+        let invalid = |reason: String| {
+            let location = format!("line {} of {}", self.line_number, self.path.display());
             Some(Err(Failure::new(
                 codes::CONFIG,
-                format!("{place} is no event: {why}"),
-                "what comes before it was played",
-                remedy!("sed -n {}p FILE | head -c 200", self.line),
+                format!("{location} is not a valid event: {reason}"),
+                "the preceding events were replayed",
+                remedy!("sed -n {}p FILE | head -c 200", self.line_number),
                 remedy!("record it again; a recording of another version cannot be read"),
             )))
         };
         match bounded.read_until(b'\n', &mut text) {
             Ok(0) => None,
             Ok(n) if n as u64 > MAX_EVENT_BYTES => {
-                bad(format!("it is longer than {MAX_EVENT_BYTES} bytes"))
+                invalid(format!("the line is longer than {MAX_EVENT_BYTES} bytes"))
             }
             Ok(_) => match serde_json::from_slice(&text) {
-                Ok(event) => Some(Ok((self.line, event))),
-                Err(e) => bad(e.to_string()),
+                Ok(event) => Some(Ok((self.line_number, event))),
+                Err(e) => invalid(e.to_string()),
             },
-            Err(e) => bad(e.to_string()),
+            Err(e) => invalid(e.to_string()),
         }
     }
 }
 
-fn unplayable(line: usize, why: &str) -> Failure {
+fn replay_failure(line: usize, reason: &str) -> Failure {
     Failure::new(
         codes::CONFIG,
-        format!("line {line}: {why}"),
-        "what comes before it was played",
+        format!("line {line}: {reason}"),
+        "the preceding events were replayed",
         remedy!("head -c 300 FILE"),
-        remedy!("play a recording from its beginning"),
+        remedy!("replay a recording from its beginning"),
     )
 }

@@ -3,29 +3,29 @@
 use std::time::SystemTime;
 
 use maud::{Markup, Render, html};
-use tierce_api::control::{Mode, ResourceState};
-use tierce_output::html::mark;
+use tierce_api::control::{FailoverMode, ResourceState};
+use tierce_output::html::status_badge;
 
-use super::ask::View;
-use super::page::{next, time};
-use crate::board::{Board, TicketRow};
-use crate::format::{ms, when};
-use crate::table::Paint;
+use super::page::{render_age, render_next_step};
+use super::view::ViewOptions;
+use crate::dashboard::{Dashboard, TicketRow};
+use crate::format::{format_millis, format_rfc3339_with_age};
+use crate::table::Tone;
 
-/// Decisions shown.
-const DECISIONS: usize = 10;
+const MAX_DECISIONS: usize = 10;
 
-/// The details of the chosen ticket; nothing if none is.
-pub(super) fn section(board: &Board, view: &View, now: SystemTime) -> Markup {
-    let Some(name) = &view.ticket else { return Markup::default() };
-    let decisions = board.decisions.iter().filter(|d| d.ticket.as_ref() == Some(name));
+/// Returns empty markup if the viewer has not selected a ticket.
+pub(super) fn render_section(board: &Dashboard, view: &ViewOptions, now: SystemTime) -> Markup {
+    let Some(name) = &view.detail_ticket else { return Markup::default() };
+    let decisions =
+        board.decisions.iter().filter(|decision| decision.ticket.as_ref() == Some(name));
     html! {
         article {
-            h2 { (name) " " a id="back" href=(view.about(None).address()) { "close" } }
-            @if let Some(ticket) = board.ticket(name) {
-                dl { (properties(ticket, now)) }
+            h2 { (name) " " a id="back" href=(view.with_detail_ticket(None).to_query()) { "close" } }
+            @if let Some(ticket) = board.find_ticket(name) {
+                dl { (render_properties(ticket, now)) }
                 ol.log {
-                    @for d in decisions.take(DECISIONS) { li { (time(&d.at, now)) (d.what) } }
+                    @for decision in decisions.take(MAX_DECISIONS) { li { (render_age(&decision.decided_at, now)) (decision.description) } }
                 }
             } @else {
                 p.dim { "There is no such ticket." }
@@ -35,40 +35,42 @@ pub(super) fn section(board: &Board, view: &View, now: SystemTime) -> Markup {
 }
 
 /// A property without a value is left out.
-fn property(name: &str, value: impl Render) -> Markup {
+fn render_property(name: &str, value: impl Render) -> Markup {
     let value = html! { (value) };
     html! { @if !value.0.is_empty() { dt { (name) } dd { (value) } } }
 }
 
-fn properties(t: &TicketRow, now: SystemTime) -> Markup {
-    let v = &t.view;
-    let grade = |state| match state {
-        ResourceState::Running => Paint::Good,
-        ResourceState::Failed | ResourceState::Unknown => Paint::Bad,
-        _ => Paint::Plain,
+fn render_properties(ticket: &TicketRow, now: SystemTime) -> Markup {
+    let view = &ticket.view;
+    let state_paint = |state| match state {
+        ResourceState::Running => Tone::Good,
+        ResourceState::Failed | ResourceState::Unknown => Tone::Bad,
+        _ => Tone::Plain,
     };
     html! {
-        (property("state", mark(t.grade, t.state())))
+        (render_property("state", status_badge(ticket.grade, ticket.state_label())))
         dt { "site" }
-        dd { (v.site.as_deref().unwrap_or("none")) @if let Some(n) = v.term { ", term " (n) } }
-        (property("since", when(&v.since, now)))
-        (property("until", &v.until))
-        (property("because", t.because()))
-        (property("next", next(&t.next())))
-        (property("blip budget", format!("a cut below {} never moves it", ms(v.blip_budget_ms))))
-        (property("mode", v.policy.mode.map_or("", Mode::word)))
-        (property("protection", v.protection.join(", ")))
-        @for (site, obstacle) in &v.sites {
+        dd { (view.site.as_deref().unwrap_or("none")) @if let Some(n) = view.term { ", \
+             term " (n) } }
+        (render_property("since", format_rfc3339_with_age(&view.since, now)))
+        (render_property("until", &view.until))
+        (render_property("because", ticket.state_reason()))
+        (render_property("next", render_next_step(&ticket.next_step())))
+        (render_property("blip budget", format!("a network outage shorter than {} never moves the \
+             ticket", format_millis(view.blip_budget_ms))))
+        (render_property("mode", view.policy.mode.map_or("", FailoverMode::word)))
+        (render_property("protection", view.protection.join(", ")))
+        @for (site, obstacle) in &view.grant_blockers {
             dt { "at " (site) }
             @if obstacle.is_empty() {
-                dd { (mark(Paint::Good, "nothing stands against a grant")) }
+                dd { (status_badge(Tone::Good, "nothing stands against a grant")) }
             } @else {
-                dd { (mark(Paint::Warn, obstacle)) }
+                dd { (status_badge(Tone::Warn, obstacle)) }
             }
         }
-        @for r in &v.resources {
-            dt { "resource " (r.id) }
-            dd { (mark(grade(r.state), r.state.word())) @if !r.last.is_empty() { ": " (r.last) } }
+        @for resource in &view.resources {
+            dt { "resource " (resource.id) }
+            dd { (status_badge(state_paint(resource.state), resource.state.word())) @if !resource.last_result.is_empty() { ": " (resource.last_result) } }
         }
     }
 }

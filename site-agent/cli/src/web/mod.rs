@@ -7,16 +7,16 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `ask` | what a viewer chose: the words of the address |
-//! | `page`, `lanes`, `details`, `more` | the document and its parts |
-//! | `server` | answers browsers |
+//! | `view` | the viewer's choices, encoded in the query string |
+//! | `page`, `lanes`, `details`, `cards` | the document and its sections |
+//! | `server` | the HTTP routes |
 
-mod ask;
+mod cards;
 mod details;
 mod lanes;
-mod more;
 mod page;
 mod server;
+mod view;
 
 use std::net::SocketAddr;
 
@@ -25,12 +25,12 @@ use serde_json::json;
 use tierce_remedy::remedy;
 use tokio::net::TcpListener;
 
-use crate::Ctx;
-use crate::board::{BoardArgs, Eye};
+use crate::CliContext;
 use crate::codes::{self, Exit};
+use crate::dashboard::{DashboardArgs, DashboardPoller};
 use crate::failure::Failure;
 
-/// Where the page is, and for whom.
+/// The listen address and access options of the web page.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Example: ssh -L 9934:localhost:9934 paris tierce web")]
 pub(crate) struct WebArgs {
@@ -44,11 +44,11 @@ pub(crate) struct WebArgs {
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
     #[command(flatten)]
-    board: BoardArgs,
+    board: DashboardArgs,
 }
 
-/// Serves until it is ended.
-pub(crate) fn run(ctx: &Ctx, args: &WebArgs) -> Result<Exit, Failure> {
+/// Prints the page's URL, then serves until SIGTERM or SIGINT.
+pub(crate) fn run(ctx: &CliContext, args: &WebArgs) -> Result<Exit, Failure> {
     if !args.listen.ip().is_loopback() && !args.allow_remote {
         return Err(Failure::new(
             codes::UNSAFE,
@@ -56,41 +56,50 @@ pub(crate) fn run(ctx: &Ctx, args: &WebArgs) -> Result<Exit, Failure> {
                 "{} can be reached by other machines, and the page has no password",
                 args.listen
             ),
-            "nothing listens",
-            remedy!("ip address; who is in that network?"),
+            "the server was not started",
+            remedy!("ip address; check who can reach that network"),
             remedy!(
-                "listen on 127.0.0.1 and look through ssh -L or a proxy that asks who it is; or \
-                 say --allow-remote"
+                "listen on 127.0.0.1 and connect through ssh -L or an authenticating proxy; or \
+                 pass --allow-remote"
             ),
         ));
     }
-    let eye = Eye::new(ctx, &args.board)?;
+    let poller = DashboardPoller::new(ctx, &args.board)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| trouble(&format!("the system gives no timers: {e}")))?;
+    let runtime =
+        runtime.map_err(|e| server_failure(&format!("cannot start the async runtime: {e}")))?;
     runtime.block_on(async {
         let listener = TcpListener::bind(args.listen).await.map_err(|e| {
-            let what = format!("{} cannot be listened at: {e}", args.listen);
+            let message = format!("cannot listen on {}: {e}", args.listen);
             let safer = remedy!("choose another port with --listen");
-            Failure::new(codes::ERROR, what, "nothing listens", remedy!("ss -ltnp"), safer)
+            Failure::new(
+                codes::ERROR,
+                message,
+                "the server was not started",
+                remedy!("ss -ltnp"),
+                safer,
+            )
         })?;
-        let at = listener.local_addr().map_err(|e| trouble(&e.to_string()))?;
-        let url = format!("http://{at}/");
-        if ctx.out.is_json() {
-            ctx.out.json_line(&json!({ "url": url }))?;
+        let address = listener.local_addr().map_err(|e| server_failure(&e.to_string()))?;
+        let url = format!("http://{address}/");
+        if ctx.out.is_machine_readable() {
+            ctx.out.print_stream_item(&json!({ "url": url }))?;
         } else {
-            ctx.out.line(&url)?;
+            ctx.out.print_line(&url)?;
         }
-        server::serve(listener, eye, args.host.clone()).await.map_err(|e| trouble(&e.to_string()))
+        server::serve(listener, poller, args.host.clone())
+            .await
+            .map_err(|e| server_failure(&e.to_string()))
     })?;
     Ok(Exit::Ok)
 }
 
-fn trouble(what: &str) -> Failure {
+fn server_failure(message: &str) -> Failure {
     Failure::new(
         codes::ERROR,
-        what,
+        message,
         "no page is served",
         remedy!("ulimit -n"),
-        remedy!("free some and repeat"),
+        remedy!("raise the limit of open files and try again"),
     )
 }

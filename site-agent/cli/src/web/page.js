@@ -1,88 +1,88 @@
-// The page is whole without this. It keeps it fresh, says when it no longer is, and adds keys.
+// Adds live updates, a staleness banner and keyboard shortcuts. The page also works without them.
 "use strict";
 (() => {
   // The server sends every second, or at the latest when its request to the agent times out.
-  const SILENCE = 6000;
-  const AGAIN = 2000;
-  const at = (id) => document.getElementById(id);
-  const lost = at("lost");
-  const search = at("q");
+  const STALE_TIMEOUT_MS = 6000;
+  const RECONNECT_DELAY_MS = 2000;
+  const byId = (id) => document.getElementById(id);
+  const lost = byId("lost");
+  const search = byId("q");
   let source = null;
-  let heard = Date.now();
-  let watch = 0;
+  let lastEventAt = Date.now();
+  let timer = 0;
 
   // Changes only what differs: focus, selection and scrolling stay where they are.
-  const fit = (have, want) => {
-    for (const { name } of [...have.attributes])
-      if (!want.hasAttribute(name)) have.removeAttribute(name);
-    for (const { name, value } of want.attributes)
-      if (have.getAttribute(name) !== value) have.setAttribute(name, value);
-    fill(have, want);
+  const syncElement = (current, target) => {
+    for (const { name } of [...current.attributes])
+      if (!target.hasAttribute(name)) current.removeAttribute(name);
+    for (const { name, value } of target.attributes)
+      if (current.getAttribute(name) !== value) current.setAttribute(name, value);
+    syncChildren(current, target);
   };
-  const fill = (have, want) => {
-    const wanted = [...want.childNodes];
-    wanted.forEach((node, i) => {
-      const old = have.childNodes[i];
-      if (!old) have.append(node);
+  const syncChildren = (current, target) => {
+    const targetNodes = [...target.childNodes];
+    targetNodes.forEach((node, i) => {
+      const old = current.childNodes[i];
+      if (!old) current.append(node);
       else if (old.nodeName !== node.nodeName || old.id !== node.id) old.replaceWith(node);
-      else if (node.nodeType === Node.ELEMENT_NODE) fit(old, node);
+      else if (node.nodeType === Node.ELEMENT_NODE) syncElement(old, node);
       else if (old.data !== node.data) old.data = node.data;
     });
-    while (have.childNodes.length > wanted.length) have.lastChild.remove();
+    while (current.childNodes.length > targetNodes.length) current.lastChild.remove();
   };
 
-  const show = (parts) => {
+  const applyUpdate = (parts) => {
     const focused = document.activeElement?.id;
     for (const [id, html] of Object.entries(parts)) {
       const template = document.createElement("template");
       // The server's templates have escaped all values, and its policy forbids inline scripts.
       template.innerHTML = html;
-      if (at(id)) fill(at(id), template.content);
+      if (byId(id)) syncChildren(byId(id), template.content);
     }
     if (focused && document.activeElement?.id !== focused)
-      at(focused)?.focus({ preventScroll: true });
+      byId(focused)?.focus({ preventScroll: true });
     document.title = document.title.replace(/^[^·]*/,
-      (at("head").querySelector("h1")?.textContent.split(":")[0] ?? "") + " ");
+      (byId("head").querySelector("h1")?.textContent.split(":")[0] ?? "") + " ");
   };
 
-  const late = () => {
-    const since = new Date(heard).toISOString().slice(0, 19).replace("T", " ");
+  const markStale = () => {
+    const since = new Date(lastEventAt).toISOString().slice(0, 19).replace("T", " ");
     lost.textContent =
-      `Stale since ${since}Z: this page is no longer told anything. It goes on trying.`;
+      `Stale since ${since}Z: the connection to the server was lost. Reconnecting.`;
     lost.hidden = false;
   };
-  const alive = () => {
-    heard = Date.now();
+  const markFresh = () => {
+    lastEventAt = Date.now();
     lost.hidden = true;
-    clearTimeout(watch);
-    watch = setTimeout(() => { late(); connect(); }, SILENCE);
+    clearTimeout(timer);
+    timer = setTimeout(() => { markStale(); connect(); }, STALE_TIMEOUT_MS);
   };
 
   const connect = () => {
     source?.close();
-    clearTimeout(watch);
-    watch = setTimeout(() => { late(); connect(); }, SILENCE);
-    const own = new EventSource("/events" + location.search);
-    source = own;
-    own.onmessage = (event) => { alive(); show(JSON.parse(event.data)); };
-    own.onerror = () => {
-      if (own !== source) return;
-      late();
-      own.close();
-      clearTimeout(watch);
-      watch = setTimeout(connect, AGAIN);
+    clearTimeout(timer);
+    timer = setTimeout(() => { markStale(); connect(); }, STALE_TIMEOUT_MS);
+    const stream = new EventSource("/events" + location.search);
+    source = stream;
+    stream.onmessage = (event) => { markFresh(); applyUpdate(JSON.parse(event.data)); };
+    stream.onerror = () => {
+      if (stream !== source) return;
+      markStale();
+      stream.close();
+      clearTimeout(timer);
+      timer = setTimeout(connect, RECONNECT_DELAY_MS);
     };
   };
 
-  const go = (address, keep) => {
-    history[keep ? "replaceState" : "pushState"](null, "", address);
+  const navigate = (address, replace) => {
+    history[replace ? "replaceState" : "pushState"](null, "", address);
     connect();
   };
-  const typed = () => {
-    const words = new URLSearchParams(location.search);
-    for (const word of ["from", "ticket", "q"]) words.delete(word);
-    if (search.value) words.set("q", search.value);
-    go("?" + words, true);
+  const applyFilter = () => {
+    const params = new URLSearchParams(location.search);
+    for (const name of ["from", "ticket", "q"]) params.delete(name);
+    if (search.value) params.set("q", search.value);
+    navigate("?" + params, true);
   };
 
   document.addEventListener("click", (event) => {
@@ -91,16 +91,16 @@
       event.metaKey || event.ctrlKey || event.shiftKey)
       return;
     event.preventDefault();
-    go(link.getAttribute("href"));
+    navigate(link.getAttribute("href"));
     search.value = new URLSearchParams(location.search).get("q") ?? "";
-    if (link.classList.contains("t")) at("ticket").scrollIntoView({ block: "start" });
+    if (link.classList.contains("t")) byId("ticket").scrollIntoView({ block: "start" });
   });
-  let typing = 0;
+  let debounceTimer = 0;
   search.addEventListener("input", () => {
-    clearTimeout(typing);
-    typing = setTimeout(typed, 150);
+    clearTimeout(debounceTimer);
+    debounceTimer = setTimeout(applyFilter, 150);
   });
-  at("filter").addEventListener("submit", (event) => { event.preventDefault(); typed(); });
+  byId("filter").addEventListener("submit", (event) => { event.preventDefault(); applyFilter(); });
   addEventListener("popstate", () => {
     search.value = new URLSearchParams(location.search).get("q") ?? "";
     connect();
@@ -112,7 +112,7 @@
     if (event.metaKey || event.ctrlKey || event.altKey) return;
     if (event.key === "Escape") {
       if (document.activeElement === search) search.blur();
-      else at("back")?.click();
+      else byId("back")?.click();
     }
     if (event.target.matches("input")) return;
     if (event.key === "/") {

@@ -5,29 +5,29 @@ use std::time::SystemTime;
 
 use maud::{Markup, html};
 use tierce_api::control::Role;
-use tierce_output::html::{class, mark, timeline};
+use tierce_output::html::{css_class, status_badge, timeline};
 
-use super::ask::{PAGE, View};
-use super::{details, lanes, more};
-use crate::board::{Board, Order, SiteRow, TicketRow};
-use crate::format::{ms, stamp_and_age, utc};
-use crate::table::Paint;
+use super::view::{TICKETS_PER_PAGE, ViewOptions};
+use super::{cards, details, lanes};
+use crate::dashboard::{Dashboard, SiteRow, SortKey, Staleness, TicketRow};
+use crate::format::{format_millis, format_utc, timestamp_and_age};
+use crate::table::Tone;
 
-/// The next step. A command is set as code.
-pub(super) fn next(step: &str) -> Markup {
+/// A step that is a `tierce` command is wrapped in `<code>`.
+pub(super) fn render_next_step(step: &str) -> Markup {
     html! { @if step.starts_with("tierce ") { code { (step) } } @else { (step) } }
 }
 
 /// The age of a time stamp, with the exact time as its tooltip.
-pub(super) fn time(at: &str, now: SystemTime) -> Markup {
-    match stamp_and_age(at, now) {
+pub(super) fn render_age(timestamp: &str, now: SystemTime) -> Markup {
+    match timestamp_and_age(timestamp, now) {
         Some((moment, ago)) => html! { time title=(moment) { (ago) } " " },
-        None if at.is_empty() => Markup::default(),
-        None => html! { time { (at) } " " },
+        None if timestamp.is_empty() => Markup::default(),
+        None => html! { time { (timestamp) } " " },
     }
 }
 
-pub(super) fn document(board: &Board, view: &View, now: SystemTime) -> String {
+pub(super) fn render_document(board: &Dashboard, view: &ViewOptions, now: SystemTime) -> String {
     let head = html! {
         title { (board.verdict) " · " (board.tenant) " · tierce" }
         link rel="icon" href="/icon.svg";
@@ -35,12 +35,13 @@ pub(super) fn document(board: &Board, view: &View, now: SystemTime) -> String {
         noscript { meta http-equiv="refresh" content="5"; }
     };
     let body = html! {
-        a.skip href="#tickets" { "To the tickets" }
+        a.skip href="#tickets" { "Skip to the tickets" }
         p.stale id="lost" role="alert" hidden {}
-        (timeline::patterns())
-        @for (id, content) in parts(board, view, now) {
-            // The form is outside the parts, so that an update keeps what is being typed.
-            @if id == "tickets" { (form(view)) }
+        (timeline::overlap_hatch_pattern())
+        @for (id, content) in render_sections(board, view, now) {
+            // The form is outside the updated sections, so that an update keeps what is being
+            // typed.
+            @if id == "tickets" { (render_filter_form(view)) }
             section id=(id) { (content) }
         }
         footer {
@@ -49,59 +50,64 @@ pub(super) fn document(board: &Board, view: &View, now: SystemTime) -> String {
             a href="/api/snapshot" { "JSON" }
         }
     };
-    tierce_output::html::document(&head, &body)
+    tierce_output::html::render_document(&head, &body)
 }
 
 /// The sections that the script updates, each with its `id`, in the order of the page.
-pub(super) fn parts(board: &Board, view: &View, now: SystemTime) -> [(&'static str, Markup); 6] {
-    let chosen = view.pick.of(&board.tickets);
+pub(super) fn render_sections(
+    board: &Dashboard,
+    view: &ViewOptions,
+    now: SystemTime,
+) -> [(&'static str, Markup); 6] {
+    let selected = view.selection.filter_and_sort(&board.tickets);
     [
-        ("head", head(board, now)),
-        ("sites", sites(&board.sites)),
-        ("lanes", lanes::section(board, &chosen)),
-        ("ticket", details::section(board, view, now)),
-        ("tickets", tickets(board, &chosen, view, now)),
-        ("more", more::section(board, now)),
+        ("head", render_header(board, now)),
+        ("sites", render_sites(&board.sites)),
+        ("lanes", lanes::render_section(board, &selected)),
+        ("ticket", details::render_section(board, view, now)),
+        ("tickets", render_tickets(board, &selected, view, now)),
+        ("more", cards::render_section(board, now)),
     ]
 }
 
-fn head(board: &Board, now: SystemTime) -> Markup {
-    let has_answer = board.heard_ms > 0;
+fn render_header(board: &Dashboard, now: SystemTime) -> Markup {
+    let has_response = board.received_ms > 0;
     html! {
-        @if let Some((since, why)) = board.stale(now) {
+        @if let Some(Staleness { since, reason }) = board.staleness(now) {
             p.stale role="alert" {
-                b { "Stale since " @if has_answer { (utc(since)) } @else { "the beginning" } }
-                ": " (why)
+                b { "Stale since " @if has_response { (format_utc(since)) } @else { "the \
+                     beginning" } }
+                ": " (reason)
             }
         }
-        div.verdict.(class(board.grade)) {
+        div.verdict.(css_class(board.grade)) {
             i aria-hidden="true" { (board.grade.symbol()) }
             div {
-                h1 { (board.sentence) }
-                @if !board.next.is_empty() { p { "Next: " (next(&board.next)) } }
+                h1 { (board.headline) }
+                @if !board.next_step.is_empty() { p { "Next: " (render_next_step(&board.next_step)) } }
             }
         }
         p.about {
-            @if has_answer {
+            @if has_response {
                 "tenant " b { (board.tenant) } " · seen from " b { (board.member) }
                 @if let Some(leader) = &board.leader { " · leader " (leader) }
-                " · takeover within " (ms(board.worst_takeover_ms)) " at worst"
+                " · takeover within " (format_millis(board.worst_takeover_ms)) " at worst"
             }
         }
     }
 }
 
-fn sites(sites: &[SiteRow]) -> Markup {
+fn render_sites(sites: &[SiteRow]) -> Markup {
     html! {
         h2 { "Sites and links" }
         ul.sites {
             @for site in sites {
-                li.(class(site.grade)) {
+                li.(css_class(site.grade)) {
                     h3 { (site.name) " " small { (site.role) } }
-                    p { (mark(site.grade, &site.state)) }
+                    p { (status_badge(site.grade, &site.state)) }
                     p.dim {
                         @if site.role == Role::Site {
-                            "holds " b { (site.holds) }
+                            "holds " b { (site.held_tickets) }
                             @if site.rtt_ms.is_some() { " · " }
                         }
                         @if let Some(rtt) = site.rtt_ms {
@@ -114,96 +120,104 @@ fn sites(sites: &[SiteRow]) -> Markup {
     }
 }
 
-fn form(view: &View) -> Markup {
+fn render_filter_form(view: &ViewOptions) -> Markup {
     html! {
         form id="filter" role="search" {
             label for="q" { "Tickets" }
-            input id="q" name="q" type="search" value=(view.pick.filter) autocomplete="off"
+            input id="q" name="q" type="search" value=(view.selection.filter) autocomplete="off"
                 placeholder="name, state, site or mode";
-            input type="hidden" name="sort" value=(view.pick.order.word());
+            input type="hidden" name="sort" value=(view.selection.sort_key.as_str());
             button { "Filter" }
         }
     }
 }
 
-fn tickets(board: &Board, chosen: &[&TicketRow], view: &View, now: SystemTime) -> Markup {
-    let current = |filter: &str| (view.pick.filter == filter).then_some("true");
-    // A list that became shorter shows its end, not nothing.
-    let from = view.from.min(chosen.len().saturating_sub(1) / PAGE * PAGE);
+fn render_tickets(
+    board: &Dashboard,
+    selected: &[&TicketRow],
+    view: &ViewOptions,
+    now: SystemTime,
+) -> Markup {
+    let current = |filter: &str| (view.selection.filter == filter).then_some("true");
+    // Clamp to the last page, in case the list has shrunk since the offset was chosen.
+    let from =
+        view.offset.min(selected.len().saturating_sub(1) / TICKETS_PER_PAGE * TICKETS_PER_PAGE);
     html! {
         p.states {
-            a href=(view.filtered("").address()) aria-current=[current("")] {
+            a href=(view.with_filter("").to_query()) aria-current=[current("")] {
                 "all " (board.tickets.len())
             }
-            @for (state, count) in &board.states {
-                a href=(view.filtered(state).address()) aria-current=[current(state)] {
-                    (mark(state.parse().map_or(Paint::Bad, Paint::of_state), state)) " " (count)
+            @for (state, count) in &board.ticket_counts {
+                a href=(view.with_filter(state).to_query()) aria-current=[current(state)] {
+                    (status_badge(state.parse().map_or(Tone::Bad, Tone::from_ticket_state), state)) " " (count)
                 }
             }
         }
         @if board.tickets.is_empty() {
             p.dim { "There are no tickets." }
-        } @else if chosen.is_empty() {
-            p.dim { "None fits." }
+        } @else if selected.is_empty() {
+            p.dim { "No ticket matches the filter." }
         } @else {
             table {
                 thead { tr {
-                    (column(view, Order::Name, "Ticket"))
-                    (column(view, Order::State, "State"))
-                    (column(view, Order::Site, "Site"))
-                    (column(view, Order::Since, "Since"))
-                    (column(view, Order::Trouble, "Because"))
+                    (render_column_header(view, SortKey::Name, "Ticket"))
+                    (render_column_header(view, SortKey::State, "State"))
+                    (render_column_header(view, SortKey::Site, "Site"))
+                    (render_column_header(view, SortKey::LastChange, "Since"))
+                    (render_column_header(view, SortKey::Urgency, "Because"))
                     th scope="col" { "Next" }
                 } }
-                tbody { @for t in chosen.iter().skip(from).take(PAGE) { (row(t, view, now)) } }
+                tbody { @for t in selected.iter().skip(from).take(TICKETS_PER_PAGE) { (render_ticket_row(t, view, now)) } }
             }
-            @if chosen.len() > PAGE { (pages(view, from, chosen.len())) }
+            @if selected.len() > TICKETS_PER_PAGE { (render_pagination(view, from, selected.len())) }
         }
     }
 }
 
-fn column(view: &View, order: Order, heading: &str) -> Markup {
-    let (direction, arrow) = match (view.pick.order == order, view.pick.down) {
+fn render_column_header(view: &ViewOptions, order: SortKey, heading: &str) -> Markup {
+    let (direction, arrow) = match (view.selection.sort_key == order, view.selection.is_reversed) {
         (false, _) => ("none", ""),
         (true, false) => ("ascending", " ▴"),
         (true, true) => ("descending", " ▾"),
     };
-    let tooltip = (order == Order::Trouble).then_some("what needs somebody comes first");
+    let tooltip = (order == SortKey::Urgency).then_some("tickets that need attention come first");
     html! {
         th scope="col" aria-sort=(direction) {
-            a id={ "by-" (order.word()) } href=(view.ordered(order).address()) title=[tooltip] {
+            a id={ "by-" (order.as_str()) } href=(view.with_order(order).to_query()) title=[tooltip] {
                 (heading) (arrow)
             }
         }
     }
 }
 
-fn row(t: &TicketRow, view: &View, now: SystemTime) -> Markup {
+fn render_ticket_row(t: &TicketRow, view: &ViewOptions, now: SystemTime) -> Markup {
     let name = &t.view.name;
     html! {
-        tr.(class(t.grade)) {
+        tr.(css_class(t.grade)) {
             th scope="row" {
-                a.t id={ "t-" (name) } href=(view.about(Some(name)).address()) { (name) }
+                a.t id={ "t-" (name) } href=(view.with_detail_ticket(Some(name)).to_query()) { (name) }
             }
-            td { (mark(t.grade, t.state())) }
+            td { (status_badge(t.grade, t.state_label())) }
             td {
                 (t.view.site.as_deref().unwrap_or("–"))
                 @if let Some(term) = t.view.term { " " small { "term " (term) } }
             }
-            td { (t.age(now).unwrap_or_default()) }
-            td.w { (t.because()) }
-            td.w { span.dim[t.grade == Paint::Good] { (next(&t.next())) } }
+            td { (t.format_state_age(now).unwrap_or_default()) }
+            td.w { (t.state_reason()) }
+            td.w { span.dim[t.grade == Tone::Good] { (render_next_step(&t.next_step())) } }
         }
     }
 }
 
-fn pages(view: &View, from: usize, total: usize) -> Markup {
-    let (previous, to) = (from.saturating_sub(PAGE), total.min(from + PAGE));
+fn render_pagination(view: &ViewOptions, from: usize, total: usize) -> Markup {
+    let (previous, to) =
+        (from.saturating_sub(TICKETS_PER_PAGE), total.min(from + TICKETS_PER_PAGE));
     html! {
         nav aria-label="pages" {
             (from + 1) " to " (to) " of " (total)
-            @if from > 0 { " " a id="earlier" href=(view.from(previous).address()) { "‹ earlier" } }
-            @if to < total { " " a id="later" href=(view.from(to).address()) { "later ›" } }
+            @if from > 0 { " " a id="earlier" href=(view.with_offset(previous).to_query()) { "‹ \
+                 previous" } }
+            @if to < total { " " a id="later" href=(view.with_offset(to).to_query()) { "next ›" } }
         }
     }
 }
@@ -215,77 +229,86 @@ mod tests {
     use tierce_remedy::{Remedy, remedy};
 
     use super::*;
-    use crate::board::sample;
+    use crate::dashboard::sample;
 
-    fn now() -> SystemTime {
+    fn sample_time() -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(sample::NOW_MS)
     }
 
     #[test]
-    fn each_copy_has_a_line_with_its_loss() {
-        let page = more::section(&Board::of(sample::snapshot(3)), now()).into_string();
+    fn copies_card_shows_lag_and_estimated_loss() {
+        let page =
+            cards::render_section(&Dashboard::from_snapshot(sample::snapshot(3)), sample_time())
+                .into_string();
         assert!(page.contains("1MiB behind; a failover loses up to 3MiB (estimate)"), "{page}");
     }
 
     #[test]
-    fn what_comes_from_outside_stays_text_wherever_it_is_shown() {
-        let evil = "\"><script>alert(1)</script>'&\u{1b}[31m";
-        let mut s = sample::snapshot(3);
-        let ticket = &mut s.status.tickets[0];
-        for field in [&mut ticket.name, &mut ticket.because, &mut ticket.until, &mut ticket.since] {
-            evil.clone_into(field);
+    fn untrusted_text_is_escaped_everywhere() {
+        let payload = "\"><script>alert(1)</script>'&\u{1b}[31m";
+        let mut snapshot = sample::snapshot(3);
+        let ticket = &mut snapshot.status.tickets[0];
+        for field in [&mut ticket.name, &mut ticket.reason, &mut ticket.until, &mut ticket.since] {
+            payload.clone_into(field);
         }
-        ticket.next = remedy!("{evil}");
-        ticket.site = Some(evil.to_owned());
-        ticket.routes[0].peers[0].state = evil.to_owned();
-        ticket.copies[0].detail = evil.to_owned();
-        ticket.resources[0].last = evil.to_owned();
-        ticket.sites.insert(evil.to_owned(), evil.to_owned());
-        s.status.members[0].name = evil.to_owned();
-        s.status.members[1].refused = Some(evil.to_owned());
-        s.status.reason = evil.to_owned();
-        s.status.next = remedy!("{} {evil}", tierce_remedy::PROGRAM);
-        s.status.tenant = evil.to_owned();
-        s.status.alarms[0].text = evil.to_owned();
-        s.unheard = vec![evil.to_owned()];
-        let mut decisions = (*s.decisions).clone();
-        decisions[0].what = evil.to_owned();
-        decisions[1].ticket = Some(evil.to_owned());
-        s.decisions = decisions.into();
-        let board = Board::of(s);
-        let mut view = View::default().about(Some(evil));
-        for filter in ["", evil] {
-            view.pick.filter = filter.to_owned();
-            let page = document(&board, &view, now());
+        ticket.remedy = remedy!("{payload}");
+        ticket.site = Some(payload.to_owned());
+        ticket.routes[0].peers[0].state = payload.to_owned();
+        ticket.copies[0].detail = payload.to_owned();
+        ticket.resources[0].last_result = payload.to_owned();
+        ticket.grant_blockers.insert(payload.to_owned(), payload.to_owned());
+        snapshot.status.members[0].name = payload.to_owned();
+        snapshot.status.members[1].refusal_reason = Some(payload.to_owned());
+        snapshot.status.reason = payload.to_owned();
+        snapshot.status.remedy = remedy!("{} {payload}", tierce_remedy::PROGRAM_NAME);
+        snapshot.status.tenant = payload.to_owned();
+        snapshot.status.alarms[0].text = payload.to_owned();
+        snapshot.unreachable_observers = vec![payload.to_owned()];
+        let mut decisions = (*snapshot.decisions).clone();
+        decisions[0].description = payload.to_owned();
+        decisions[1].ticket = Some(payload.to_owned());
+        snapshot.decisions = decisions.into();
+        let board = Dashboard::from_snapshot(snapshot);
+        let mut view = ViewOptions::default().with_detail_ticket(Some(payload));
+        for filter in ["", payload] {
+            view.selection.filter = filter.to_owned();
+            let page = render_document(&board, &view, sample_time());
             assert!(!page.contains("<script>") && !page.contains('\u{1b}'), "{page}");
             assert!(!page.contains("\"\"&gt;") && page.contains("&lt;script&gt;"), "{page}");
-            assert_eq!(page.matches("<script").count(), 1, "our own");
+            assert_eq!(page.matches("<script").count(), 1, "only the page's own script tag");
         }
     }
 
     #[test]
-    fn of_a_thousand_tickets_one_page_is_written_and_the_rest_can_be_reached() {
-        let board = Board::of(sample::snapshot(1_000));
-        let rows = |view: &View| {
-            let page = document(&board, view, now());
+    fn thousand_tickets_are_paginated() {
+        let board = Dashboard::from_snapshot(sample::snapshot(1_000));
+        let rows = |view: &ViewOptions| {
+            let page = render_document(&board, view, sample_time());
             assert!(page.len() < 100_000, "{} bytes", page.len());
             (page.matches("<th scope=\"row\">").count(), page)
         };
-        let (count, page) = rows(&View::default());
-        assert!(count == PAGE && page.contains("1 to 50 of 1000"), "{page}");
+        let (count, page) = rows(&ViewOptions::default());
+        assert!(count == TICKETS_PER_PAGE && page.contains("1 to 50 of 1000"), "{page}");
         assert!(page.contains("href=\"?from=50\""), "{page}");
-        let (count, page) = rows(&View::default().from(990));
-        assert!(count == PAGE && page.contains("951 to 1000 of 1000") || count == 10, "{page}");
-        let (count, page) = rows(&View::default().filtered("nothing"));
-        assert!(count == 0 && page.contains("None fits."), "{page}");
+        let (count, page) = rows(&ViewOptions::default().with_offset(990));
+        assert!(
+            count == TICKETS_PER_PAGE && page.contains("951 to 1000 of 1000") || count == 10,
+            "{page}"
+        );
+        let (count, page) = rows(&ViewOptions::default().with_filter("nothing"));
+        assert!(count == 0 && page.contains("No ticket matches the filter."), "{page}");
     }
 
     #[test]
-    fn a_board_without_an_agent_says_so() {
-        let trouble =
+    fn page_without_agent_is_stale_and_unknown() {
+        let error =
             crate::failure::Failure::new(69, "no agent", "", Remedy::default(), Remedy::default())
                 .view;
-        let page = document(&Board::default().unanswered(*trouble), &View::default(), now());
+        let page = render_document(
+            &Dashboard::default().with_poll_error(*error),
+            &ViewOptions::default(),
+            sample_time(),
+        );
         assert!(page.contains("<b>Stale since the beginning</b>: no agent"), "{page}");
         assert!(page.contains("<h1>unknown: no agent has answered yet</h1>"), "{page}");
     }

@@ -6,114 +6,120 @@ use std::time::{Duration, SystemTime};
 
 use data_encoding::BASE64;
 use sha2::{Digest as _, Sha256};
-use tierce_metrics::http::{self, Answer, Request};
-use tierce_output::html::{STYLE, render};
+use tierce_metrics::http::{self, HttpResponse, Request};
+use tierce_output::html::{STYLE_SHEET, render};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::ask::View;
 use super::page;
-use crate::board::{Board, Eye, LOOK_EVERY};
+use super::view::ViewOptions;
+use crate::dashboard::{Dashboard, DashboardPoller, POLL_INTERVAL};
 
-/// Pages that are kept fresh at once.
-const VIEWERS: usize = 64;
-/// Who opens the page sees the last board if there is no newer one within this time.
-const FIRST_PAINT: Duration = Duration::from_millis(150);
+/// Each open page holds one stream. Further requests get status 503.
+const MAX_EVENT_STREAMS: usize = 64;
+/// A page request falls back to the cached board if no fresh one arrives within this time.
+const FIRST_PAINT_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Besides the style, which is known by its digest: only our own script, no frame around us,
-/// nothing sent anywhere.
-const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self'; connect-src 'self'; \
-                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'; style-src";
+/// Allows only our own script, no framing, and no requests to other origins. `serve` appends the
+/// digest of the inline style to the trailing `style-src`.
+const CSP_PREFIX: &str = "default-src 'none'; script-src 'self'; img-src 'self'; connect-src \
+     'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; style-src";
 
-struct Site {
-    eye: Eye,
-    viewers: Arc<Semaphore>,
+struct ServerState {
+    poller: DashboardPoller,
+    stream_permits: Arc<Semaphore>,
 }
 
-/// Serves until a signal ends it.
+/// Returns on SIGTERM or SIGINT.
 pub(super) async fn serve(
     listener: TcpListener,
-    eye: Eye,
+    poller: DashboardPoller,
     hosts: Vec<String>,
 ) -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let style = BASE64.encode(&Sha256::digest(STYLE));
-    let policy = format!("{POLICY} 'sha256-{style}'");
-    let site = Arc::new(Site { eye, viewers: Arc::new(Semaphore::new(VIEWERS)) });
-    let answer = move |request: Request| {
-        let (site, policy) = (site.clone(), policy.clone());
-        async move { answer(site, request).await.with(http::POLICY, policy) }
+    let style_digest = BASE64.encode(&Sha256::digest(STYLE_SHEET));
+    let policy = format!("{CSP_PREFIX} 'sha256-{style_digest}'");
+    let state = Arc::new(ServerState {
+        poller,
+        stream_permits: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
+    });
+    let handler = move |request: Request| {
+        let (state, policy) = (state.clone(), policy.clone());
+        async move { route_request(state, request).await.with_header(http::CSP_HEADER, policy) }
     };
     tokio::select! {
-        result = http::serve(listener, hosts, answer) => result?,
+        result = http::serve(listener, hosts, handler) => result?,
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
     Ok(())
 }
 
-async fn answer(site: Arc<Site>, request: Request) -> Answer {
+async fn route_request(state: Arc<ServerState>, request: Request) -> HttpResponse {
     match &*request.path {
-        "/" => document(&site, &request.query).await,
-        "/events" => events(site, &request.query),
-        "/api/snapshot" => snapshot(&site).await,
-        "/page.js" => Answer::ok("text/javascript; charset=utf-8", include_str!("page.js")),
-        "/icon.svg" => Answer::ok("image/svg+xml", include_str!("icon.svg")),
-        _ => Answer::missing(),
+        "/" => serve_page(&state, &request.query).await,
+        "/events" => serve_event_stream(state, &request.query),
+        "/api/snapshot" => serve_snapshot(&state).await,
+        "/page.js" => HttpResponse::ok("text/javascript; charset=utf-8", include_str!("page.js")),
+        "/icon.svg" => HttpResponse::ok("image/svg+xml", include_str!("icon.svg")),
+        _ => HttpResponse::not_found(),
     }
 }
 
-/// A board soon: an old one is shown as such and follows by itself.
-async fn soon(eye: &Eye) -> Arc<Board> {
-    if eye.last().heard_ms == 0 {
-        return eye.look().await;
+/// An outdated board is acceptable: the page marks it as stale, and the event stream updates it.
+async fn fresh_or_cached_board(poller: &DashboardPoller) -> Arc<Dashboard> {
+    if poller.cached_dashboard().received_ms == 0 {
+        return poller.poll().await;
     }
-    timeout(FIRST_PAINT, eye.look()).await.unwrap_or_else(|_| eye.last())
+    timeout(FIRST_PAINT_TIMEOUT, poller.poll()).await.unwrap_or_else(|_| poller.cached_dashboard())
 }
 
-async fn document(site: &Site, query: &str) -> Answer {
-    let board = soon(&site.eye).await;
-    let html = page::document(&board, &View::read(query), SystemTime::now());
-    Answer::ok("text/html; charset=utf-8", html)
+async fn serve_page(state: &ServerState, query: &str) -> HttpResponse {
+    let board = fresh_or_cached_board(&state.poller).await;
+    let html = page::render_document(&board, &ViewOptions::from_query(query), SystemTime::now());
+    HttpResponse::ok("text/html; charset=utf-8", html)
 }
 
-async fn snapshot(site: &Site) -> Answer {
-    match serde_json::to_vec(&*site.eye.look().await) {
-        Ok(json) => Answer::ok("application/json", json),
-        Err(e) => Answer::plain(500, e.to_string()),
+async fn serve_snapshot(state: &ServerState) -> HttpResponse {
+    match serde_json::to_vec(&*state.poller.poll().await) {
+        Ok(json) => HttpResponse::ok("application/json", json),
+        Err(e) => HttpResponse::plain_text(500, e.to_string()),
     }
 }
 
-// ----- what changed --------------------------------------------------------------------------
-
-/// Sends a page the parts that changed, every second; none of them is a sign of life, too.
-fn events(site: Arc<Site>, query: &str) -> Answer {
-    let Ok(place) = site.viewers.clone().try_acquire_owned() else {
-        return Answer::plain(503, format!("{VIEWERS} pages are kept fresh already\n"));
+/// Sends the changed sections once per second. An event without changes serves as a heartbeat.
+fn serve_event_stream(state: Arc<ServerState>, query: &str) -> HttpResponse {
+    let Ok(permit) = state.stream_permits.clone().try_acquire_owned() else {
+        return HttpResponse::plain_text(
+            503,
+            format!("too many open pages (limit: {MAX_EVENT_STREAMS})\n"),
+        );
     };
-    let view = View::read(query);
-    let (parts, events) = mpsc::channel(1);
+    let view = ViewOptions::from_query(query);
+    let (sender, events) = mpsc::channel(1);
     tokio::spawn(async move {
-        let _place = place;
-        let mut shown: BTreeMap<&'static str, String> = BTreeMap::new();
+        let _permit = permit;
+        let mut sent_sections: BTreeMap<&'static str, String> = BTreeMap::new();
         loop {
-            let board = site.eye.look().await;
-            let next = Instant::now() + LOOK_EVERY;
-            let parts_now = page::parts(&board, &view, SystemTime::now())
+            let board = state.poller.poll().await;
+            let next_poll = Instant::now() + POLL_INTERVAL;
+            let sections = page::render_sections(&board, &view, SystemTime::now())
                 .map(|(id, markup)| (id, render(&markup)));
-            let changed: BTreeMap<&'static str, String> =
-                parts_now.into_iter().filter(|(id, html)| shown.get(id) != Some(html)).collect();
+            let changed: BTreeMap<&'static str, String> = sections
+                .into_iter()
+                .filter(|(id, html)| sent_sections.get(id) != Some(html))
+                .collect();
             let Ok(text) = serde_json::to_string(&changed) else { return };
-            shown.extend(changed);
-            // Nobody takes it any more: the page was closed.
-            if parts.send(format!("data: {text}\n\n")).await.is_err() {
+            sent_sections.extend(changed);
+            // The receiver is dropped when the viewer closes the page.
+            if sender.send(format!("data: {text}\n\n")).await.is_err() {
                 return;
             }
-            sleep_until(next).await;
+            sleep_until(next_poll).await;
         }
     });
-    Answer::events(events)
+    HttpResponse::event_stream(events)
 }

@@ -1,5 +1,5 @@
-//! A real browser without a window, led through its driver (W3C WebDriver), and an agent that says
-//! what a test puts into its mouth for as long as it runs.
+//! A headless browser controlled through W3C WebDriver, and a fake agent that serves a status and
+//! history set by the test.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -11,22 +11,21 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tierce_api::control::{Ask, DecisionView, Reply, Request, StatusView};
+use tierce_api::control::{ControlOp, DecisionView, Reply, Request, StatusView};
 use tierce_tests::wait::Wait;
 
-/// For a page to be as it should be.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The browser; it ends with the test.
+/// Headless Chromium. Dropping it ends the browser and its driver.
 pub(crate) struct Browser {
     driver: Child,
-    session: String,
-    /// The last to go.
+    session_url: String,
+    /// Declared last, so that the profile is removed after everything else is dropped.
     _dir: TempDir,
 }
 
 impl Browser {
-    /// Starts one that has never been anywhere.
+    /// Uses a fresh, temporary profile.
     pub(crate) fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut driver = Command::new("chromedriver")
@@ -44,79 +43,79 @@ impl Browser {
                 let port = line.split_once("successfully on port ")?.1;
                 port.trim_end_matches('.').parse::<u16>().ok()
             })
-            .expect("the driver says its port");
-        // What it says later is of no interest, and must not fill the pipe.
+            .expect("the driver prints its port");
+        // Drain the driver's remaining output, so that the pipe does not fill up.
         std::thread::spawn(move || lines.for_each(drop));
         let mut args = vec![
             "--headless".to_owned(),
             format!("--user-data-dir={}", dir.path().join("profile").display()),
         ];
-        for word in ["gpu", "quic", "background-networking", "component-update", "sync"] {
-            args.push(format!("--disable-{word}"));
+        for feature in ["gpu", "quic", "background-networking", "component-update", "sync"] {
+            args.push(format!("--disable-{feature}"));
         }
         args.push("--no-first-run".to_owned());
         if nix::unistd::geteuid().is_root() {
-            // Its sandbox refuses to be built by root.
+            // Chromium's sandbox does not work as root.
             args.push("--no-sandbox".to_owned());
         }
-        let wanted = json!({ "capabilities": { "alwaysMatch": {
+        let capabilities = json!({ "capabilities": { "alwaysMatch": {
             "goog:chromeOptions": { "args": args },
             "goog:loggingPrefs": { "browser": "ALL" },
         }}});
         let base = format!("http://127.0.0.1:{port}/session");
-        let mut browser = Self { driver, session: base.clone(), _dir: dir };
-        let id = browser.post("", &wanted)["sessionId"].as_str().expect("a session").to_owned();
-        browser.session = format!("{base}/{id}");
+        let mut browser = Self { driver, session_url: base.clone(), _dir: dir };
+        let id =
+            browser.post("", &capabilities)["sessionId"].as_str().expect("a session").to_owned();
+        browser.session_url = format!("{base}/{id}");
         browser
     }
 
-    fn post(&self, what: &str, body: &Value) -> Value {
-        let url = format!("{}{what}", self.session);
+    fn post(&self, path: &str, body: &Value) -> Value {
+        let url = format!("{}{path}", self.session_url);
         let agent: ureq::Agent =
             ureq::Agent::config_builder().http_status_as_error(false).build().into();
-        let answer = agent.post(&url).header("content-type", "application/json");
-        let mut answer = answer.send(body.to_string()).expect("the driver answers");
-        // Pictures are larger than the usual bound.
-        let text = answer.body_mut().with_config().limit(64 << 20).read_to_string().unwrap();
+        let exchange = agent.post(&url).header("content-type", "application/json");
+        let mut exchange = exchange.send(body.to_string()).expect("the driver answers");
+        // Screenshots can exceed ureq's default body limit.
+        let text = exchange.body_mut().with_config().limit(64 << 20).read_to_string().unwrap();
         let value: Value = serde_json::from_str(&text).unwrap();
-        assert!(value["value"]["error"].is_null(), "{what}: {value:#}");
+        assert!(value["value"]["error"].is_null(), "{path}: {value:#}");
         value["value"].clone()
     }
 
-    fn devtools(&self, command: &str, params: &Value) -> Value {
+    fn send_devtools_command(&self, command: &str, params: &Value) -> Value {
         self.post("/goog/cdp/execute", &json!({ "cmd": command, "params": params }))
     }
 
-    /// Width and height of what it shows, and whether its user likes it dark.
-    pub(crate) fn looks(&self, width: u32, height: u32, dark: bool) {
+    /// Sets the viewport size in pixels, and `prefers-color-scheme`.
+    pub(crate) fn emulate_display(&self, width: u32, height: u32, dark: bool) {
         let size =
             json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
-        self.devtools("Emulation.setDeviceMetricsOverride", &size);
+        self.send_devtools_command("Emulation.setDeviceMetricsOverride", &size);
         let scheme = if dark { "dark" } else { "light" };
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
-        self.devtools("Emulation.setEmulatedMedia", &json!({ "features": features }));
+        self.send_devtools_command("Emulation.setEmulatedMedia", &json!({ "features": features }));
     }
 
     pub(crate) fn open(&self, url: &str) {
         self.post("/url", &json!({ "url": url }));
     }
 
-    /// What an expression is in the page.
-    pub(crate) fn value(&self, expression: &str) -> Value {
+    pub(crate) fn evaluate(&self, expression: &str) -> Value {
         let script = format!("return {expression}");
         self.post("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until an expression is true in the page.
-    pub(crate) fn until(&self, expression: &str) {
-        Wait::new(expression, PATIENCE)
-            .every(Duration::from_millis(50))
-            .diagnostics(|| self.value("document.body.innerText").to_string())
-            .until(|| self.value(expression) == true);
+    /// Polls a JavaScript expression until it is `true`. Panics with the page's text on timeout.
+    pub(crate) fn wait_until(&self, expression: &str) {
+        Wait::new(expression, BROWSER_TIMEOUT)
+            .with_interval(Duration::from_millis(50))
+            .with_diagnostics(|| self.evaluate("document.body.innerText").to_string())
+            .until(|| self.evaluate(expression) == true);
     }
 
-    /// Presses keys, whatever has the focus.
-    pub(crate) fn press(&self, keys: &str) {
+    /// The keys go to the focused element.
+    pub(crate) fn press_keys(&self, keys: &str) {
         let actions: Vec<Value> = keys
             .chars()
             .flat_map(|c| {
@@ -127,21 +126,25 @@ impl Browser {
         self.post("/actions", &json!({ "actions": [keyboard] }));
     }
 
-    /// What went wrong in the page, by the browser's word: scripts, policies, missing files.
-    pub(crate) fn complaints(&self) -> Vec<String> {
+    /// Includes script errors, content security policy violations and failed loads.
+    pub(crate) fn console_messages(&self) -> Vec<String> {
         let log = self.post("/se/log", &json!({ "type": "browser" }));
         let lines = log.as_array().unwrap().iter();
-        let all = lines.map(|line| line["message"].as_str().unwrap().to_owned());
+        let messages = lines.map(|line| line["message"].as_str().unwrap().to_owned());
         // The browser's own start page complains if the machine has no network.
-        all.filter(|message| !message.starts_with("chrome://")).collect()
+        messages.filter(|message| !message.starts_with("chrome://")).collect()
     }
 
-    /// Keeps a picture of the page for people, in the folder for tests' files of the build.
-    pub(crate) fn picture(&self, name: &str) -> PathBuf {
-        let shot = self.devtools("Page.captureScreenshot", &json!({ "format": "png" }));
+    /// Writes `CARGO_TARGET_TMPDIR/screens/NAME.png` for manual review.
+    pub(crate) fn save_screenshot(&self, name: &str) -> PathBuf {
+        let shot =
+            self.send_devtools_command("Page.captureScreenshot", &json!({ "format": "png" }));
         let bytes = shot["data"].as_str().expect("a picture");
         let bytes = BASE64.decode(bytes.as_bytes()).unwrap();
-        assert!(bytes.starts_with(b"\x89PNG") && bytes.len() > 5_000, "{name} is no picture");
+        assert!(
+            bytes.starts_with(b"\x89PNG") && bytes.len() > 5_000,
+            "{name} is not a valid screenshot"
+        );
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("screens");
         std::fs::create_dir_all(&dir).unwrap();
         let file = dir.join(format!("{name}.png"));
@@ -152,42 +155,52 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // The driver ends its browser when the session is deleted; a test that fails may be late.
+        // Deleting the session makes the driver close the browser.
         let agent: ureq::Agent =
-            ureq::Agent::config_builder().timeout_global(Some(PATIENCE)).build().into();
-        let _ = agent.delete(&self.session).call();
+            ureq::Agent::config_builder().timeout_global(Some(BROWSER_TIMEOUT)).build().into();
+        let _ = agent.delete(&self.session_url).call();
         let _ = self.driver.kill();
         let _ = self.driver.wait();
     }
 }
 
-/// What an agent says: its status and its history.
-pub(crate) type Word = Arc<Mutex<(StatusView, Vec<DecisionView>)>>;
-
-/// An agent that answers as long as the test runs with what the test last wrote.
-pub(crate) fn speaker(socket: &Path, status: StatusView, history: Vec<DecisionView>) -> Word {
-    let listener = UnixListener::bind(socket).unwrap();
-    let word: Word = Arc::new(Mutex::new((status, history)));
-    let said = word.clone();
-    // Ends with the test's process.
-    std::thread::spawn(move || {
-        for stream in listener.incoming().map_while(Result::ok) {
-            // Who hangs up is not told.
-            let _ = say(stream, &said);
-        }
-    });
-    word
+#[derive(Clone)]
+pub(crate) struct FakeAgentState {
+    pub(crate) status: StatusView,
+    decisions: Vec<DecisionView>,
 }
 
-fn say(mut stream: UnixStream, word: &Word) -> std::io::Result<()> {
+pub(crate) type SharedAgentState = Arc<Mutex<FakeAgentState>>;
+
+/// Serves status and history requests from the returned state, which the test may change.
+pub(crate) fn spawn_fake_agent(
+    socket: &Path,
+    status: StatusView,
+    history: Vec<DecisionView>,
+) -> SharedAgentState {
+    let listener = UnixListener::bind(socket).unwrap();
+    let state: SharedAgentState =
+        Arc::new(Mutex::new(FakeAgentState { status, decisions: history }));
+    let thread_state = state.clone();
+    // The thread is never joined; it ends with the test process.
+    std::thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            // A client may disconnect early, which is not an error here.
+            let _ = handle_connection(stream, &thread_state);
+        }
+    });
+    state
+}
+
+fn handle_connection(mut stream: UnixStream, state: &SharedAgentState) -> std::io::Result<()> {
     let mut line = String::new();
     BufReader::new(stream.try_clone()?).read_line(&mut line)?;
     let request: Request = serde_json::from_str(&line)?;
-    let (status, decisions) = word.lock().unwrap().clone();
-    let reply = match request.ask {
-        Ask::Status { .. } => Reply::Status(Box::new(status)),
-        Ask::History { .. } => Reply::History { decisions },
-        other => panic!("a board asks for {other:?}"),
+    let FakeAgentState { status, decisions } = state.lock().unwrap().clone();
+    let reply = match request.operation {
+        ControlOp::Status { .. } => Reply::Status(Box::new(status)),
+        ControlOp::History { .. } => Reply::History { decisions },
+        other => panic!("unexpected request {other:?}"),
     };
     let mut line = serde_json::to_vec(&reply)?;
     line.push(b'\n');

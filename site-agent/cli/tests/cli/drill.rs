@@ -1,4 +1,4 @@
-//! Drills with real daemons: there and back, killed in the middle, ended, refused.
+//! Tests switch-over drills with real daemons: completed, killed, aborted and refused.
 
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,13 +11,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::tempdir;
-use tierce_tests::wait::{Wait, satisfying, wait_for};
+use tierce_tests::wait::{Wait, ok_if, wait_for};
 
-use super::support::{Run, tierce, tierce_at};
-use super::world::{Cluster, PATIENCE, text, until};
+use super::loopback::{LoopbackCluster, WAIT_TIMEOUT, path_str, retry_until_success};
+use super::support::{CommandOutput, run_tierce, run_tierce_at};
 
-/// One resource per site: a file that says that it runs. Its stop takes as long as `slow` says.
-const TICKET: &str = r#"
+/// The resource is a marker file per site. Its stop takes 150 ms while the file `slow` exists.
+const TICKET_CONFIG: &str = r#"
 [[ticket]]
 name = "web"
 mode = "manual"
@@ -31,7 +31,7 @@ monitor-interval = "1s"
 params = { state = "{dir}/runs-{site}", slow = "{dir}/slow" }
 "#;
 
-const AGENT: &str = r#"#!/bin/sh
+const RESOURCE_AGENT_SCRIPT: &str = r#"#!/bin/sh
 case "$1" in
 start) touch "$OCF_RESKEY_state" ;;
 stop) if [ -f "$OCF_RESKEY_slow" ]; then sleep 0.15; fi; rm -f "$OCF_RESKEY_state" ;;
@@ -52,67 +52,82 @@ EOF
 esac
 "#;
 
-/// A cluster in which paris runs web.
-pub(super) fn cluster() -> Cluster {
-    let c = Cluster::form(TICKET, |dir| {
+/// Returns once paris runs the ticket web.
+pub(super) fn start_cluster() -> LoopbackCluster {
+    let cluster = LoopbackCluster::start(TICKET_CONFIG, |dir| {
         let dir = dir.join("ocf/resource.d/test");
         std::fs::create_dir_all(&dir).unwrap();
         let script = dir.join("flag");
-        std::fs::write(&script, AGENT).unwrap();
+        std::fs::write(&script, RESOURCE_AGENT_SCRIPT).unwrap();
         std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
     });
-    tierce_at(&c.paris, &["tickets", "grant", "web", "--to", "paris"]).ok();
-    assert!(c.at("runs-paris").exists() && !c.at("runs-rome").exists());
-    c
+    run_tierce_at(&cluster.paris_socket, &["tickets", "grant", "web", "--to", "paris"])
+        .assert_success();
+    assert!(cluster.path("runs-paris").exists() && !cluster.path("runs-rome").exists());
+    cluster
 }
 
-/// Waits until everybody could lose anybody, by the word of both sites: what was broken before has
-/// settled.
-pub(super) fn good_day(c: &Cluster) {
-    let check =
-        ["drill", "run", "switch-over", "--check", "--ticket", "web", "--observer", text(&c.rome)];
-    until("a good day", || tierce_at(&c.paris, &check));
+/// The drill's preflight checks pass at both sites only after earlier faults have settled.
+pub(super) fn wait_for_preflight(cluster: &LoopbackCluster) {
+    let check = [
+        "drill",
+        "run",
+        "switch-over",
+        "--check",
+        "--ticket",
+        "web",
+        "--observer",
+        path_str(&cluster.rome_socket),
+    ];
+    retry_until_success("the preflight checks", || run_tierce_at(&cluster.paris_socket, &check));
 }
 
-/// Waits until the ticket is as it should be; its view.
-fn ticket(c: &Cluster, what: &str, good: impl Fn(&Value) -> bool) -> Value {
-    Wait::new(what, PATIENCE)
-        .every(Duration::from_millis(20))
-        .until(|| satisfying(c.json(&["tickets", "show", "web"]), &good))
+/// Returns the first JSON view of the ticket web that satisfies `predicate`.
+fn wait_for_ticket(
+    cluster: &LoopbackCluster,
+    description: &str,
+    predicate: impl Fn(&Value) -> bool,
+) -> Value {
+    Wait::new(description, WAIT_TIMEOUT)
+        .with_interval(Duration::from_millis(20))
+        .until(|| ok_if(cluster.run_json(&["tickets", "show", "web"]), &predicate))
 }
 
-fn is_at(seen: &Value, site: &str) -> bool {
-    seen["site"] == site && seen["state"] == "held"
+fn is_held_by(view: &Value, site: &str) -> bool {
+    view["site"] == site && view["state"] == "held"
 }
 
-/// The service runs there, or will in a moment: a ticket is held from the decision on, before its
-/// service has started.
-fn runs_at(c: &Cluster, site: &str, and_not_at: &str) {
-    wait_for(&format!("the service runs only at {site}"), PATIENCE, || {
-        let other = c.at(&format!("runs-{and_not_at}")).exists();
-        let there = c.at(&format!("runs-{site}")).exists();
-        (there && !other).then_some(()).ok_or(format!("{site}: {there}, {and_not_at}: {other}"))
+/// Waiting is necessary because a ticket counts as held from the grant on, before its service has
+/// started.
+fn wait_until_running_only_at(cluster: &LoopbackCluster, site: &str, other_site: &str) {
+    wait_for(&format!("the service runs only at {site}"), WAIT_TIMEOUT, || {
+        let other = cluster.path(&format!("runs-{other_site}")).exists();
+        let there = cluster.path(&format!("runs-{site}")).exists();
+        (there && !other).then_some(()).ok_or(format!("{site}: {there}, {other_site}: {other}"))
     });
 }
 
-/// Nothing is left that somebody would have to find.
-pub(super) fn is_clean(seen: &Value) {
-    assert_eq!(seen["state"], "held", "{seen:#}");
-    assert!(seen["hold"].is_null(), "a hold is left: {seen:#}");
+pub(super) fn assert_settled_without_hold(view: &Value) {
+    assert_eq!(view["state"], "held", "{view:#}");
+    assert!(view["hold"].is_null(), "a hold is left: {view:#}");
 }
 
-/// A drill under way; ended if the test fails.
-struct Drill(Child);
+/// Killed on drop, so that a failed test leaves no drill running.
+struct DrillProcess(Child);
 
-impl Drill {
-    fn begin(c: &Cluster, args: &[&str]) -> Self {
-        Self::alone(c, &[&["--observer", text(&c.rome)], args].concat())
+impl DrillProcess {
+    fn start(cluster: &LoopbackCluster, args: &[&str]) -> Self {
+        Self::start_without_observer(
+            cluster,
+            &[&["--observer", path_str(&cluster.rome_socket)], args].concat(),
+        )
     }
 
-    /// Only paris is asked.
-    fn alone(c: &Cluster, args: &[&str]) -> Self {
-        let line = ["--socket", text(&c.paris), "--yes", "-o", "json", "drill", "run"];
-        // Other tests and builds share the machine: the times are shown, not held to, here.
+    fn start_without_observer(cluster: &LoopbackCluster, args: &[&str]) -> Self {
+        let line =
+            ["--socket", path_str(&cluster.paris_socket), "--yes", "-o", "json", "drill", "run"];
+        // Other tests and builds share the machine, so a large allowance disables the timing
+        // checks.
         let scope =
             ["switch-over", "--ticket", "web", "--baseline", "500ms", "--allowance", "20000"];
         let child = Command::new(env!("CARGO_BIN_EXE_tierce"))
@@ -125,16 +140,21 @@ impl Drill {
         Self(child)
     }
 
-    /// Waits until the ticket is as it should be; a drill that ends before shows why.
-    fn until(mut self, c: &Cluster, what: &str, good: impl Fn(&Value) -> bool) -> Self {
-        let reached = Wait::new(what, PATIENCE).every(Duration::from_millis(20)).until(|| match c
-            .json(&["tickets", "show", "web"])
-        {
-            ticket if good(&ticket) => Ok(true),
-            _ if self.0.try_wait().unwrap().is_some() => Ok(false),
-            ticket => Err(ticket),
-        });
-        assert!(reached, "{what} did not come: {:#?}", self.end());
+    /// Panics with the drill's output if the drill ends before `predicate` holds.
+    fn wait_for_ticket(
+        mut self,
+        cluster: &LoopbackCluster,
+        description: &str,
+        predicate: impl Fn(&Value) -> bool,
+    ) -> Self {
+        let reached = Wait::new(description, WAIT_TIMEOUT)
+            .with_interval(Duration::from_millis(20))
+            .until(|| match cluster.run_json(&["tickets", "show", "web"]) {
+                ticket if predicate(&ticket) => Ok(true),
+                _ if self.0.try_wait().unwrap().is_some() => Ok(false),
+                ticket => Err(ticket),
+            });
+        assert!(reached, "the drill ended before {description}: {:#?}", self.wait_with_output());
         self
     }
 
@@ -142,301 +162,347 @@ impl Drill {
         kill(Pid::from_raw(self.0.id().cast_signed()), signal).unwrap();
     }
 
-    fn end(mut self) -> Run {
+    fn wait_with_output(mut self) -> CommandOutput {
         let (stdout, stderr) = (self.0.stdout.take().unwrap(), self.0.stderr.take().unwrap());
-        let read = |mut from: Box<dyn std::io::Read + Send>| {
+        let read = |mut pipe: Box<dyn std::io::Read + Send>| {
             std::thread::spawn(move || {
                 let mut bytes = Vec::new();
-                from.read_to_end(&mut bytes).unwrap();
+                pipe.read_to_end(&mut bytes).unwrap();
                 bytes
             })
         };
         let (out, err) = (read(Box::new(stdout)), read(Box::new(stderr)));
         let status = self.0.wait().unwrap();
         let (stdout, stderr) = (out.join().unwrap(), err.join().unwrap());
-        Run::of(&std::process::Output { status, stdout, stderr }, &["drill", "run"])
+        CommandOutput::from_output(
+            &std::process::Output { status, stdout, stderr },
+            &["drill", "run"],
+        )
     }
 }
 
-impl Drop for Drill {
+impl Drop for DrillProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Takes connections for as long as it is told to.
-pub(super) struct Service {
+/// Responds with 200 while `is_healthy` is set, and with 503 otherwise.
+pub(super) struct FakeHttpService {
     pub(super) url: String,
-    open: Arc<AtomicBool>,
+    is_healthy: Arc<AtomicBool>,
 }
 
-impl Service {
+impl FakeHttpService {
     pub(super) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
-        let open = Arc::new(AtomicBool::new(true));
-        let answers = open.clone();
-        // Ends with the test's process.
+        let is_healthy = Arc::new(AtomicBool::new(true));
+        let health = is_healthy.clone();
+        // The thread is never joined; it ends with the test process.
         std::thread::spawn(move || {
             use std::io::{Read as _, Write as _};
             for stream in listener.incoming() {
                 let Ok(mut stream) = stream else { return };
-                let mut question = [0; 512];
-                let _ = stream.read(&mut question);
-                let good = answers.load(Ordering::SeqCst);
-                let status = if good { "200 OK" } else { "503 Service Unavailable" };
+                let mut request = [0; 512];
+                let _ = stream.read(&mut request);
+                let is_ok = health.load(Ordering::SeqCst);
+                let status = if is_ok { "200 OK" } else { "503 Service Unavailable" };
                 let _ = stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes());
             }
         });
-        Self { url, open }
+        Self { url, is_healthy }
     }
 }
 
 #[test]
-fn a_switch_over_goes_there_and_back_proves_it_and_is_refused_on_a_bad_day() {
-    let c = cluster();
-    let rome = text(&c.rome);
-    let (service, dir) = (Service::start(), tempdir().unwrap());
-    let report = text(dir.path());
-    good_day(&c);
+fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
+    let cluster = start_cluster();
+    let rome = path_str(&cluster.rome_socket);
+    let (service, dir) = (FakeHttpService::start(), tempdir().unwrap());
+    let report_dir = path_str(dir.path());
+    wait_for_preflight(&cluster);
     let check = ["drill", "run", "switch-over", "--check", "--ticket", "web", "--observer", rome];
-    let checked = c.json(&check);
+    let checked = cluster.run_json(&check);
     assert_eq!((&checked["passed"], &checked["to"]), (&true.into(), &"rome".into()));
 
-    let before = c.json(&["tickets", "show", "web"]);
-    let args = ["--to", "rome", "--hold", "1s", "--probe", &service.url, "--report", report];
-    let run = Drill::begin(&c, &args).end().ok();
-    let r = run.json();
-    assert_eq!((&r["verdict"], &r["overlap_ms"]), (&"passed".into(), &0.0.into()), "{run:#?}");
-    let phases = r["phases"].as_array().unwrap();
+    let before = cluster.run_json(&["tickets", "show", "web"]);
+    let args = ["--to", "rome", "--hold", "1s", "--probe", &service.url, "--report", report_dir];
+    let run = DrillProcess::start(&cluster, &args).wait_with_output().assert_success();
+    let report = run.parse_json();
+    assert_eq!(
+        (&report["verdict"], &report["overlap_ms"]),
+        (&"passed".into(), &0.0.into()),
+        "{run:#?}"
+    );
+    let phases = report["phases"].as_array().unwrap();
     let names: Vec<&str> = phases.iter().filter_map(|p| p["name"].as_str()).collect();
     assert_eq!(names, ["baseline", "move to rome", "hold at rome", "switch back to paris"]);
-    assert!(phases.iter().all(|p| p["passed"] == true && p["rto_ms"].is_f64()), "{r:#}");
-    assert!(phases[1]["predicted_ms"].as_f64().unwrap() > 0.0, "{r:#}");
-    let all = |list: &str| r[list].as_array().unwrap().iter().all(|c| c["grade"] == "good");
-    assert!(all("preflight") && all("validation"), "{r:#}");
-    assert!(r["score"]["total"].as_u64().unwrap() >= 90, "{:#}", r["score"]);
-    assert!(r["lanes"].as_array().unwrap().len() >= 3, "paris, rome, paris: {:#}", r["lanes"]);
-    assert!(!r["operator"].as_str().unwrap().is_empty() && !r["digest"].is_null());
-    let after = c.json(&["tickets", "show", "web"]);
-    is_clean(&after);
-    assert!(is_at(&after, "paris") && after["term"].as_u64() > before["term"].as_u64());
+    assert!(phases.iter().all(|p| p["passed"] == true && p["rto_ms"].is_f64()), "{report:#}");
+    assert!(phases[1]["predicted_ms"].as_f64().unwrap() > 0.0, "{report:#}");
+    let all = |list: &str| {
+        report[list].as_array().unwrap().iter().all(|cluster| cluster["grade"] == "good")
+    };
+    assert!(all("preflight") && all("validation"), "{report:#}");
+    assert!(report["score"]["total"].as_u64().unwrap() >= 90, "{:#}", report["score"]);
+    assert!(
+        report["lanes"].as_array().unwrap().len() >= 3,
+        "paris, rome, paris: {:#}",
+        report["lanes"]
+    );
+    assert!(!report["operator"].as_str().unwrap().is_empty() && !report["digest"].is_null());
+    let after = cluster.run_json(&["tickets", "show", "web"]);
+    assert_settled_without_hold(&after);
+    assert!(is_held_by(&after, "paris") && after["term"].as_u64() > before["term"].as_u64());
     assert_eq!(before["policy"], after["policy"]);
-    assert!(after["drilled_at"].is_u64(), "its date: {after:#}");
-    assert!(c.at("runs-paris").exists() && !c.at("runs-rome").exists());
+    assert!(after["drilled_at"].is_u64(), "no drill date: {after:#}");
+    assert!(cluster.path("runs-paris").exists() && !cluster.path("runs-rome").exists());
 
-    // With nobody at rome to ask: the ledger's word, and a lower score.
-    good_day(&c);
-    let run = Drill::alone(&c, &["--to", "rome", "--hold", "500ms"]).end().ok();
-    let alone = run.json();
-    assert_eq!(alone["verdict"], "passed", "{run:#?}");
-    assert!(alone["score"]["total"].as_u64() < r["score"]["total"].as_u64(), "{run:#?}");
-    assert!(alone["score"].to_string().contains("not looked from: rome's own agent"), "{run:#?}");
+    // Without an observer at rome, the drill relies on the ledger and scores lower.
+    wait_for_preflight(&cluster);
+    let run = DrillProcess::start_without_observer(&cluster, &["--to", "rome", "--hold", "500ms"])
+        .wait_with_output()
+        .assert_success();
+    let unobserved = run.parse_json();
+    assert_eq!(unobserved["verdict"], "passed", "{run:#?}");
+    assert!(unobserved["score"]["total"].as_u64() < report["score"]["total"].as_u64(), "{run:#?}");
+    assert!(
+        unobserved["score"].to_string().contains("not observed from: rome's own agent"),
+        "{run:#?}"
+    );
 
     // The report is read back in all its forms.
-    let page = tierce(&["drill", "report", report]).ok().out;
+    let page = run_tierce(&["drill", "report", report_dir]).assert_success().stdout;
     assert!(page.contains("drill switch-over (L4): passed") && page.contains("score: "), "{page}");
-    let junit = tierce(&["drill", "report", report, "-o", "junit"]).ok().out;
+    let junit = run_tierce(&["drill", "report", report_dir, "-o", "junit"]).assert_success().stdout;
     assert_eq!(junit, std::fs::read_to_string(dir.path().join("junit.xml")).unwrap());
     assert!(junit.contains("failures=\"0\""), "{junit}");
-    let html = tierce(&["drill", "report", report, "-o", "html"]).ok().out;
+    let html = run_tierce(&["drill", "report", report_dir, "-o", "html"]).assert_success().stdout;
     assert_eq!(html, std::fs::read_to_string(dir.path().join("report.html")).unwrap());
-    let again = tierce(&["drill", "report", report, "-o", "json"]).ok().json();
-    assert_eq!(again["phases"], r["phases"]);
+    let again =
+        run_tierce(&["drill", "report", report_dir, "-o", "json"]).assert_success().parse_json();
+    assert_eq!(again["phases"], report["phases"]);
 
-    // What a loss would do: it is a person's ticket, so nothing is promised.
-    let plan = c.json(&["drill", "run", "plan", "--site", "paris"]);
+    // The plan predicts an unattended takeover only once the ticket is in auto mode.
+    let plan = cluster.run_json(&["drill", "run", "plan", "--site", "paris"]);
     assert_eq!(
         (&plan["verdict"], &plan["losses"][0]["unattended"]),
         (&"passed".into(), &false.into())
     );
-    tierce_at(&c.paris, &["tickets", "set", "web", "--mode", "auto"]).ok();
-    let plan = c.json(&["drill", "run", "plan", "--site", "paris"]);
+    run_tierce_at(&cluster.paris_socket, &["tickets", "set", "web", "--mode", "auto"])
+        .assert_success();
+    let plan = cluster.run_json(&["drill", "run", "plan", "--site", "paris"]);
     let loss = &plan["losses"][0];
     assert_eq!((&loss["unattended"], &loss["to"]), (&true.into(), &"rome".into()), "{plan:#}");
     assert!(loss["predicted_ms"].as_u64().unwrap() >= 1_000, "T is a second: {loss:#}");
 
-    // A bad day: held in place.
-    tierce_at(&c.paris, &["tickets", "hold", "web", "--note", "backup"]).ok();
-    let term = c.json(&["tickets", "show", "web"])["term"].clone();
-    let run = Drill::begin(&c, &["--report", report]).end().failed(113);
-    assert!(run.err.contains("backup"), "{run:#?}");
-    assert_eq!(run.json()["verdict"], "refused");
-    tierce_at(&c.paris, &check).failed(113);
-    assert_eq!(c.json(&["tickets", "show", "web"])["term"], term, "it was touched");
-    let page = tierce(&["drill", "report", report]).ok().out;
+    // An operator's hold fails the preflight checks.
+    run_tierce_at(&cluster.paris_socket, &["tickets", "hold", "web", "--note", "backup"])
+        .assert_success();
+    let term = cluster.run_json(&["tickets", "show", "web"])["term"].clone();
+    let run = DrillProcess::start(&cluster, &["--report", report_dir])
+        .wait_with_output()
+        .assert_failure(113);
+    assert!(run.stderr.contains("backup"), "{run:#?}");
+    assert_eq!(run.parse_json()["verdict"], "refused");
+    run_tierce_at(&cluster.paris_socket, &check).assert_failure(113);
+    assert_eq!(cluster.run_json(&["tickets", "show", "web"])["term"], term, "the ticket moved");
+    let page = run_tierce(&["drill", "report", report_dir]).assert_success().stdout;
     assert!(page.contains("drill switch-over (L4): refused"), "{page}");
-    tierce_at(&c.paris, &["tickets", "resume", "web"]).ok();
-    // Another one: there is no such site, and no such ticket.
-    Drill::begin(&c, &["--to", "oslo"]).end().failed(113);
-    tierce_at(&c.paris, &["drill", "run", "switch-over", "--check", "--ticket", "none"])
-        .failed(105);
+    run_tierce_at(&cluster.paris_socket, &["tickets", "resume", "web"]).assert_success();
+    // An unknown site or ticket is refused too.
+    DrillProcess::start(&cluster, &["--to", "oslo"]).wait_with_output().assert_failure(113);
+    run_tierce_at(
+        &cluster.paris_socket,
+        &["drill", "run", "switch-over", "--check", "--ticket", "none"],
+    )
+    .assert_failure(105);
 }
 
 #[test]
-fn a_drill_counts_the_acknowledged_writes_that_a_move_loses() {
-    let c = cluster();
-    let dir = text(c.at("").as_path()).to_owned();
+fn drill_counts_lost_acknowledged_writes() {
+    let cluster = start_cluster();
+    let dir = path_str(cluster.path("").as_path()).to_owned();
     // The service appends to `file` while it runs. `$site` is the site that runs it.
     let drill = |file: &str| {
         let site = format!("cd '{dir}' && site=$(ls runs-*)");
         let write = format!("{site} && echo $TIERCE_NUMBER >>{file}");
         let read = format!("{site} && cat {file}");
-        good_day(&c);
-        Drill::begin(&c, &["--hold", "200ms", "--write", &write, "--read", &read]).end()
+        wait_for_preflight(&cluster);
+        DrillProcess::start(&cluster, &["--hold", "200ms", "--write", &write, "--read", &read])
+            .wait_with_output()
     };
-    let lost = |r: &Value, phase: usize| r["phases"][phase]["writes"]["lost"].as_u64().unwrap();
-    let rpo = |r: &Value| r["score"]["parts"][2]["points"].as_f64().unwrap();
+    let lost =
+        |report: &Value, phase: usize| report["phases"][phase]["writes"]["lost"].as_u64().unwrap();
+    let rpo = |report: &Value| report["score"]["parts"][2]["points"].as_f64().unwrap();
 
-    let r = drill("shared").ok().json();
-    assert_eq!(([0, 1, 2, 3].map(|phase| lost(&r, phase)), rpo(&r)), ([0; 4], 15.0), "{r:#}");
+    let report = drill("shared").assert_success().parse_json();
+    assert_eq!(
+        ([0, 1, 2, 3].map(|phase| lost(&report, phase)), rpo(&report)),
+        ([0; 4], 15.0),
+        "{report:#}"
+    );
 
     // Nothing replicates these files, so rome lacks all that paris has acknowledged.
     let run = drill("data-$site");
-    let r = run.json();
-    assert_eq!((run.code, &r["verdict"]), (1, &"failed".into()), "{run:#?}");
-    let at_paris = r["phases"][0]["writes"]["acknowledged"].as_u64().unwrap();
-    assert!(lost(&r, 1) >= at_paris && lost(&r, 2) == 0 && rpo(&r) < 15.0, "{r:#}");
+    let report = run.parse_json();
+    assert_eq!((run.exit_code, &report["verdict"]), (1, &"failed".into()), "{run:#?}");
+    let at_paris = report["phases"][0]["writes"]["acknowledged"].as_u64().unwrap();
+    assert!(
+        lost(&report, 1) >= at_paris && lost(&report, 2) == 0 && rpo(&report) < 15.0,
+        "{report:#}"
+    );
 
-    good_day(&c);
-    let run = Drill::begin(&c, &["--write", "true", "--read", "echo 0 rows"]).end().failed(113);
-    assert!(run.err.contains("read: `rows` is not a number"), "{run:#?}");
+    wait_for_preflight(&cluster);
+    let run = DrillProcess::start(&cluster, &["--write", "true", "--read", "echo 0 rows"])
+        .wait_with_output()
+        .assert_failure(113);
+    assert!(run.stderr.contains("read: `rows` is not a number"), "{run:#?}");
 }
 
 #[test]
-fn a_conductor_that_is_killed_leaves_nothing_but_a_ticket_at_one_site() {
-    let c = cluster();
-    // While it holds at rome.
-    good_day(&c);
-    let drill = Drill::begin(&c, &["--hold", "1h"]);
-    let drill = drill.until(&c, "the move to rome", |t| is_at(t, "rome"));
+fn killed_drill_leaves_ticket_at_one_site_without_hold() {
+    let cluster = start_cluster();
+    // Kill the drill during its hold phase at rome.
+    wait_for_preflight(&cluster);
+    let drill = DrillProcess::start(&cluster, &["--hold", "1h"]);
+    let drill = drill.wait_for_ticket(&cluster, "the move to rome", |t| is_held_by(t, "rome"));
     drill.signal(Signal::SIGKILL);
-    assert_eq!(drill.end().code, -1, "it was killed");
-    let after = ticket(&c, "rome", |t| is_at(t, "rome"));
-    is_clean(&after);
-    runs_at(&c, "rome", "paris");
-    tierce_at(&c.paris, &["drill", "run", "switch-over", "--check", "--ticket", "web"]).ok();
-    tierce_at(&c.paris, &["tickets", "move", "web", "--to", "paris"]).ok();
+    assert_eq!(drill.wait_with_output().exit_code, -1, "it was killed");
+    let after = wait_for_ticket(&cluster, "rome", |t| is_held_by(t, "rome"));
+    assert_settled_without_hold(&after);
+    wait_until_running_only_at(&cluster, "rome", "paris");
+    run_tierce_at(
+        &cluster.paris_socket,
+        &["drill", "run", "switch-over", "--check", "--ticket", "web"],
+    )
+    .assert_success();
+    run_tierce_at(&cluster.paris_socket, &["tickets", "move", "web", "--to", "paris"])
+        .assert_success();
 
-    // While it moves: the stop is slow, so the handover is seen.
-    std::fs::write(c.at("slow"), "").unwrap();
-    good_day(&c);
-    let drill = Drill::begin(&c, &["--hold", "1h"]);
-    let moving = |t: &Value| t["state"] == "handover" || is_at(t, "rome");
-    let drill = drill.until(&c, "the handover", moving);
+    // Kill the drill during the move. A slow stop makes the handover state observable.
+    std::fs::write(cluster.path("slow"), "").unwrap();
+    wait_for_preflight(&cluster);
+    let drill = DrillProcess::start(&cluster, &["--hold", "1h"]);
+    let moving = |t: &Value| t["state"] == "handover" || is_held_by(t, "rome");
+    let drill = drill.wait_for_ticket(&cluster, "the handover", moving);
     drill.signal(Signal::SIGKILL);
-    assert_eq!(drill.end().code, -1, "it was killed");
-    let after = ticket(&c, "an end of the move", |t| is_at(t, "rome"));
-    is_clean(&after);
-    std::fs::remove_file(c.at("slow")).unwrap();
-    tierce_at(
-        &c.paris,
+    assert_eq!(drill.wait_with_output().exit_code, -1, "it was killed");
+    let after = wait_for_ticket(&cluster, "an end of the move", |t| is_held_by(t, "rome"));
+    assert_settled_without_hold(&after);
+    std::fs::remove_file(cluster.path("slow")).unwrap();
+    run_tierce_at(
+        &cluster.paris_socket,
         &["drill", "run", "switch-over", "--check", "--ticket", "web", "--to", "paris"],
     )
-    .ok();
-    tierce_at(&c.paris, &["tickets", "move", "web", "--to", "paris"]).ok();
-    assert!(c.at("runs-paris").exists() && !c.at("runs-rome").exists());
+    .assert_success();
+    run_tierce_at(&cluster.paris_socket, &["tickets", "move", "web", "--to", "paris"])
+        .assert_success();
+    assert!(cluster.path("runs-paris").exists() && !cluster.path("runs-rome").exists());
 }
 
 #[test]
-fn a_drill_that_is_ended_goes_back_says_what_is_left_and_is_no_success() {
-    let mut c = cluster();
-    let home = |c: &Cluster, run: &Run| {
-        let r = run.json();
-        assert_eq!(r["verdict"], "aborted", "{run:#?}");
-        let left = r["left"].as_str().unwrap();
-        assert!(left.starts_with("nothing: "), "{left}");
-        let after = c.json(&["tickets", "show", "web"]);
-        is_clean(&after);
-        assert!(is_at(&after, "paris"), "{after:#}");
-        assert!(c.at("runs-paris").exists() && !c.at("runs-rome").exists());
-        r
+fn aborted_drill_rolls_back_and_reports_leftovers() {
+    let mut cluster = start_cluster();
+    let assert_rolled_back = |cluster: &LoopbackCluster, run: &CommandOutput| {
+        let report = run.parse_json();
+        assert_eq!(report["verdict"], "aborted", "{run:#?}");
+        let leftovers = report["left"].as_str().unwrap();
+        assert!(leftovers.starts_with("nothing: "), "{leftovers}");
+        let after = cluster.run_json(&["tickets", "show", "web"]);
+        assert_settled_without_hold(&after);
+        assert!(is_held_by(&after, "paris"), "{after:#}");
+        assert!(cluster.path("runs-paris").exists() && !cluster.path("runs-rome").exists());
+        report
     };
-    // The operator's key, at the other site.
-    good_day(&c);
-    let drill = Drill::begin(&c, &["--hold", "1h"]);
-    let drill = drill.until(&c, "the move to rome", |t| is_at(t, "rome"));
+    // The operator presses Ctrl-C while the ticket is at rome.
+    wait_for_preflight(&cluster);
+    let drill = DrillProcess::start(&cluster, &["--hold", "1h"]);
+    let drill = drill.wait_for_ticket(&cluster, "the move to rome", |t| is_held_by(t, "rome"));
     drill.signal(Signal::SIGINT);
-    let run = drill.end();
-    assert_eq!(run.code, 130, "{run:#?}");
-    let r = home(&c, &run);
-    assert!(r["stopped_early"].as_str().unwrap().contains("SIGINT"), "{r:#}");
+    let run = drill.wait_with_output();
+    assert_eq!(run.exit_code, 130, "{run:#?}");
+    let report = assert_rolled_back(&cluster, &run);
+    assert!(report["stopped_early"].as_str().unwrap().contains("SIGINT"), "{report:#}");
 
-    // The operator's key, in the middle of the move.
-    std::fs::write(c.at("slow"), "").unwrap();
-    good_day(&c);
-    let drill = Drill::begin(&c, &["--hold", "1h"]);
-    let moving = |t: &Value| t["state"] == "handover" || is_at(t, "rome");
-    let drill = drill.until(&c, "the handover", moving);
+    // SIGTERM arrives in the middle of the move.
+    std::fs::write(cluster.path("slow"), "").unwrap();
+    wait_for_preflight(&cluster);
+    let drill = DrillProcess::start(&cluster, &["--hold", "1h"]);
+    let moving = |t: &Value| t["state"] == "handover" || is_held_by(t, "rome");
+    let drill = drill.wait_for_ticket(&cluster, "the handover", moving);
     drill.signal(Signal::SIGTERM);
-    let run = drill.end();
-    assert_eq!(run.code, 130, "{run:#?}");
-    home(&c, &run);
-    std::fs::remove_file(c.at("slow")).unwrap();
+    let run = drill.wait_with_output();
+    assert_eq!(run.exit_code, 130, "{run:#?}");
+    assert_rolled_back(&cluster, &run);
+    std::fs::remove_file(cluster.path("slow")).unwrap();
 
-    // The service answers no more.
-    let service = Service::start();
-    let drill = Drill::begin(&c, &["--hold", "1h", "--budget", "6s", "--probe", &service.url]);
-    let drill = drill.until(&c, "the move to rome", |t| is_at(t, "rome"));
-    service.open.store(false, Ordering::SeqCst);
-    let run = drill.end();
-    assert_eq!(run.code, 1, "{run:#?}");
-    let r = home(&c, &run);
-    assert!(r["stopped_early"].as_str().unwrap().contains("no answer"), "{r:#}");
-    assert!(r["score"]["total"].as_u64().unwrap() < 100);
+    // The service starts to fail its probe.
+    let service = FakeHttpService::start();
+    let drill =
+        DrillProcess::start(&cluster, &["--hold", "1h", "--budget", "6s", "--probe", &service.url]);
+    let drill = drill.wait_for_ticket(&cluster, "the move to rome", |t| is_held_by(t, "rome"));
+    service.is_healthy.store(false, Ordering::SeqCst);
+    let run = drill.wait_with_output();
+    assert_eq!(run.exit_code, 1, "{run:#?}");
+    let report = assert_rolled_back(&cluster, &run);
+    assert!(report["stopped_early"].as_str().unwrap().contains("no answer"), "{report:#}");
+    assert!(report["score"]["total"].as_u64().unwrap() < 100);
 
     // A second fault: the arbitrator is lost.
-    good_day(&c);
-    let drill = Drill::begin(&c, &["--hold", "1h"]);
-    let drill = drill.until(&c, "the move to rome", |t| is_at(t, "rome"));
-    c.arbitrator = None;
-    let run = drill.end();
-    assert_eq!(run.code, 1, "{run:#?}");
-    let r = home(&c, &run);
-    assert!(r["stopped_early"].as_str().unwrap().contains("zurich"), "{r:#}");
-    // And with it lost no drill is begun.
-    Drill::begin(&c, &[]).end().failed(113);
-    c.start_arbitrator();
+    wait_for_preflight(&cluster);
+    let drill = DrillProcess::start(&cluster, &["--hold", "1h"]);
+    let drill = drill.wait_for_ticket(&cluster, "the move to rome", |t| is_held_by(t, "rome"));
+    cluster.arbitrator = None;
+    let run = drill.wait_with_output();
+    assert_eq!(run.exit_code, 1, "{run:#?}");
+    let report = assert_rolled_back(&cluster, &run);
+    assert!(report["stopped_early"].as_str().unwrap().contains("zurich"), "{report:#}");
+    // No drill starts while the arbitrator is down.
+    DrillProcess::start(&cluster, &[]).wait_with_output().assert_failure(113);
+    cluster.start_arbitrator();
 
-    // Its home is lost: there is no safe way back, so it stays, and that is said.
-    good_day(&c);
-    let drill = Drill::begin(&c, &["--hold", "1h"]);
-    let drill = drill.until(&c, "the move to rome", |t| is_at(t, "rome"));
-    c.sites[0] = None;
-    let run = drill.end();
-    assert_eq!(run.code, 1, "{run:#?}");
-    let r = run.json();
-    let left = r["left"].as_str().unwrap();
-    assert!(left.starts_with("the ticket is not at paris: it is at rome"), "{left}");
-    let after = tierce_at(&c.rome, &["tickets", "show", "web", "-o", "json"]).ok().json();
-    assert!(is_at(&after, "rome"), "{after:#}");
-    is_clean(&after);
+    // The original site is lost, so the ticket stays at rome, and the report must say so.
+    wait_for_preflight(&cluster);
+    let drill = DrillProcess::start(&cluster, &["--hold", "1h"]);
+    let drill = drill.wait_for_ticket(&cluster, "the move to rome", |t| is_held_by(t, "rome"));
+    cluster.site_agents[0] = None;
+    let run = drill.wait_with_output();
+    assert_eq!(run.exit_code, 1, "{run:#?}");
+    let report = run.parse_json();
+    let leftovers = report["left"].as_str().unwrap();
+    assert!(leftovers.starts_with("the ticket is not at paris: it is at rome"), "{leftovers}");
+    let after = run_tierce_at(&cluster.rome_socket, &["tickets", "show", "web", "-o", "json"])
+        .assert_success()
+        .parse_json();
+    assert!(is_held_by(&after, "rome"), "{after:#}");
+    assert_settled_without_hold(&after);
 }
 
 #[test]
-fn a_drill_that_is_none_and_a_report_that_is_none_say_what_there_is() {
-    let list = tierce(&["drill"]).ok().out;
+fn unknown_drill_and_invalid_report_are_rejected() {
+    let list = run_tierce(&["drill"]).assert_success().stdout;
     for word in ["plan", "lab", "observe", "canary", "switch-over", "L0", "L4", "L5 (faults"] {
         assert!(list.contains(word), "{word}: {list}");
     }
-    let json = tierce(&["drill", "-o", "json"]).ok().json();
+    let json = run_tierce(&["drill", "-o", "json"]).assert_success().parse_json();
     assert_eq!(json["drills"].as_array().unwrap().len(), 6);
     for name in ["L5", "nonsense", "/nonexistent/web.toml"] {
-        let run = tierce(&["drill", "run", name]).failed(105);
-        assert!(run.err.contains("switch-over (L4)"), "{run:#?}");
+        let run = run_tierce(&["drill", "run", name]).assert_failure(105);
+        assert!(run.stderr.contains("switch-over (L4)"), "{run:#?}");
     }
-    tierce(&["drill", "run"]).failed(64);
-    tierce(&["drill", "run", "switch-over"]).failed(64);
+    run_tierce(&["drill", "run"]).assert_failure(64);
+    run_tierce(&["drill", "run", "switch-over"]).assert_failure(64);
     let probe = ["drill", "run", "switch-over", "--ticket", "web", "--probe", "web:80"];
-    assert!(tierce(&probe).failed(64).err.contains("tcp://HOST:PORT"));
-    tierce(&["status", "-o", "junit"]).failed(64);
+    assert!(run_tierce(&probe).assert_failure(64).stderr.contains("tcp://HOST:PORT"));
+    run_tierce(&["status", "-o", "junit"]).assert_failure(64);
     let dir = tempdir().unwrap();
-    tierce(&["drill", "report", text(dir.path())]).failed(105);
+    run_tierce(&["drill", "report", path_str(dir.path())]).assert_failure(105);
     let file = dir.path().join("report.json");
     for bad in ["", "{", "{}", "[]", "\u{1b}[31m", "{\"apiVersion\":\"tierce/v1\"}"] {
         std::fs::write(&file, bad).unwrap();
-        let run = tierce(&["drill", "report", text(dir.path())]).failed(78);
-        assert!(!run.err.contains('\u{1b}') && run.out.is_empty(), "{run:#?}");
+        let run = run_tierce(&["drill", "report", path_str(dir.path())]).assert_failure(78);
+        assert!(!run.stderr.contains('\u{1b}') && run.stdout.is_empty(), "{run:#?}");
     }
 }

@@ -13,13 +13,14 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tierce_tests::wait::wait_for;
 
-use super::support::{Run, tierce_at};
-use super::world::{Cluster, PATIENCE, until};
+use super::loopback::{LoopbackCluster, WAIT_TIMEOUT, retry_until_success};
+use super::support::{CommandOutput, run_tierce_at};
 
-const GROUPS: [&str; 4] = ["storage", "db", "app", "web"];
+const TICKET_GROUPS: [&str; 4] = ["storage", "db", "app", "web"];
 
-/// Logs when a start or stop begins and ends. Files make it wait or fail.
-const AGENT: &str = r#"#!/bin/sh
+/// Logs the beginning and end of each start and stop. Files named `hang-*` and `fail-*` block or
+/// fail the matching action.
+const RESOURCE_AGENT_SCRIPT: &str = r#"#!/bin/sh
 [ "$1" = meta-data ] && exec echo '<resource-agent name="slow"><parameters/><actions/>
 </resource-agent>'
 cd "$OCF_ROOT/.." || exit 1
@@ -38,235 +39,308 @@ start | stop)
 esac
 "#;
 
-fn at(socket: &Path, line: &str) -> Run {
-    tierce_at(socket, &line.split(' ').collect::<Vec<_>>())
+fn run_line(socket: &Path, line: &str) -> CommandOutput {
+    run_tierce_at(socket, &line.split(' ').collect::<Vec<_>>())
 }
 
 /// The tickets of a group: web, web1, web2 and so on.
-fn members(group: &str, size: usize) -> Vec<String> {
+fn ticket_names(group: &str, size: usize) -> Vec<String> {
     [group.to_owned()].into_iter().chain((1..size).map(|n| format!("{group}{n}"))).collect()
 }
 
-fn install_agent(dir: &Path) {
+fn install_resource_agent(dir: &Path) {
     let script = dir.join("ocf/resource.d/test/slow");
     fs::create_dir_all(script.parent().unwrap()).unwrap();
-    fs::write(&script, AGENT).unwrap();
+    fs::write(&script, RESOURCE_AGENT_SCRIPT).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Paris runs these groups, each after the one before. A start or stop takes about `seconds`.
-fn cluster(groups: &[&str], size: usize, seconds: f64) -> Cluster {
+/// Grants `size` tickets per group to paris. Each group depends on the previous one. A start or
+/// stop takes about `seconds`.
+fn start_cluster(groups: &[&str], size: usize, seconds: f64) -> LoopbackCluster {
     let mut file = "[timing]\npromise = \"4s\"\nstop-budget = \"2s\"\n".to_owned();
     for (g, group) in groups.iter().enumerate() {
         let after = Vec::from_iter(groups[..g].last().map(|first| format!("all-{first}")));
-        for (n, name) in members(group, size).iter().enumerate() {
+        for (n, name) in ticket_names(group, size).iter().enumerate() {
             // Agents remember the parameters of an id in /run, which all tests share.
-            let takes = seconds * (0.6 + 0.1 * (g + n) as f64);
+            let duration = seconds * (0.6 + 0.1 * (g + n) as f64);
             let _ = write!(
                 file,
                 "[[ticket]]\nname = \"{name}\"\nmode = \"auto\"\ngroup = \"all-{group}\"\n\
                  accept-uncontained = ['*']\n\
                  after = {after:?}\n[[ticket.resource]]\nid = \"{name}-{size}-{seconds}\"\n\
                  agent = \"ocf:test:slow\"\n\
-                 params = {{ site = \"{{site}}\", takes = \"{takes:.2}\" }}\n"
+                 params = {{ site = \"{{site}}\", takes = \"{duration:.2}\" }}\n"
             );
         }
     }
-    let c = Cluster::form(&file, install_agent);
+    let cluster = LoopbackCluster::start(&file, install_resource_agent);
     for group in groups {
         std::thread::scope(|scope| {
-            for name in members(group, size) {
-                let (paris, line) = (&c.paris, format!("tickets grant {name} --to paris"));
-                scope.spawn(move || until("the grant", || at(paris, &line)));
+            for name in ticket_names(group, size) {
+                let (paris, line) =
+                    (&cluster.paris_socket, format!("tickets grant {name} --to paris"));
+                scope.spawn(move || retry_until_success("the grant", || run_line(paris, &line)));
             }
         });
     }
-    until("rome is ready", || at(&c.rome, "sites evacuate paris --plan"));
-    c
+    retry_until_success("rome is ready", || {
+        run_line(&cluster.rome_socket, "sites evacuate paris --plan")
+    });
+    cluster
 }
 
-fn declared(c: &Cluster) -> Value {
-    c.json(&["status", "--linear"]);
-    c.json(&["sites", "--name", "paris"])["members"][0]["declared"].clone()
+fn declared_state_of_paris(cluster: &LoopbackCluster) -> Value {
+    cluster.run_json(&["status", "--linear"]);
+    cluster.run_json(&["sites", "--name", "paris"])["members"][0]["declared"].clone()
 }
 
 /// An evacuation of paris, during which one action hangs.
-struct Running<'a> {
-    c: &'a Cluster,
-    action: &'a str,
+struct StalledEvacuation<'a> {
+    cluster: &'a LoopbackCluster,
+    blocked_action: &'a str,
     child: Child,
 }
 
-impl<'a> Running<'a> {
-    fn until(c: &'a Cluster, action: &'a str, socket: &Path, verb: &str) -> Self {
-        fs::write(c.at("log"), "").unwrap();
-        fs::write(c.at(&format!("hang-{action}")), "").unwrap();
+impl<'a> StalledEvacuation<'a> {
+    fn start(cluster: &'a LoopbackCluster, action: &'a str, socket: &Path, verb: &str) -> Self {
+        fs::write(cluster.path("log"), "").unwrap();
+        fs::write(cluster.path(&format!("hang-{action}")), "").unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_tierce"))
             .args(["-o", "json", "sites", verb, "paris", "--socket"])
             .arg(socket)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(File::create(c.at("said")).unwrap())
+            .stderr(File::create(cluster.path("said")).unwrap())
             .spawn()
             .unwrap();
-        wait_for(action, PATIENCE, || read(c, "log").contains(action));
-        Self { c, action, child }
+        wait_for(action, WAIT_TIMEOUT, || read_file(cluster, "log").contains(action));
+        Self { cluster, blocked_action: action, child }
     }
 
     fn signal(&self, signal: Signal) {
         kill(Pid::from_raw(self.child.id().cast_signed()), signal).unwrap();
     }
 
-    fn finish(self) -> Run {
-        fs::remove_file(self.c.at(&format!("hang-{}", self.action))).unwrap();
+    fn unblock_and_wait(self) -> CommandOutput {
+        fs::remove_file(self.cluster.path(&format!("hang-{}", self.blocked_action))).unwrap();
         let output = self.child.wait_with_output().unwrap();
-        Run { err: read(self.c, "said"), ..Run::of(&output, &[]) }
+        CommandOutput {
+            stderr: read_file(self.cluster, "said"),
+            ..CommandOutput::from_output(&output, &[])
+        }
     }
 }
 
-fn read(c: &Cluster, file: &str) -> String {
-    fs::read_to_string(c.at(file)).unwrap()
+fn read_file(cluster: &LoopbackCluster, file: &str) -> String {
+    fs::read_to_string(cluster.path(file)).unwrap()
 }
 
 /// Each of the 20 services stops before it starts elsewhere, and after the previous group runs.
-fn assert_order(log: &str, from: &str, to: &str) {
+fn assert_move_order(log: &str, from: &str, to: &str) {
     assert_eq!(log.lines().count(), 20 * 4, "{log}");
-    let when = |what, name: &String, site| log.find(&format!("{what}-{name}-{site}")).unwrap();
-    let mut before = 0;
-    for group in GROUPS.map(|group| members(group, 5)) {
+    let log_offset =
+        |event, name: &String, site| log.find(&format!("{event}-{name}-{site}")).unwrap();
+    let mut previous_group_end = 0;
+    for group in TICKET_GROUPS.map(|group| ticket_names(group, 5)) {
         for name in &group {
-            assert!(before <= when("begin stop", name, from), "{name} is early: {log}");
-            assert!(when("end stop", name, from) < when("begin start", name, to), "{log}");
+            assert!(
+                previous_group_end <= log_offset("begin stop", name, from),
+                "{name} is early: {log}"
+            );
+            assert!(
+                log_offset("end stop", name, from) < log_offset("begin start", name, to),
+                "{log}"
+            );
         }
-        before = group.iter().map(|name| when("end start", name, to)).max().unwrap();
+        previous_group_end =
+            group.iter().map(|name| log_offset("end start", name, to)).max().unwrap();
     }
 }
 
-/// Whether an evacuation took between `least` and `most` times its prediction.
-fn is_as_predicted(report: &Value, least: f64, most: f64) -> bool {
+/// The factors scale the lower and the upper bound of the predicted duration.
+fn is_within_prediction(report: &Value, min_factor: f64, max_factor: f64) -> bool {
     let time = &report["plan"]["predicted"];
     let [low, high, took] =
         [&time["low_ms"], &time["high_ms"], &report["took_ms"]].map(|ms| ms.as_f64().unwrap());
     println!("took {took} ms, predicted {time}");
-    (low * least..=high * most).contains(&took)
+    (low * min_factor..=high * max_factor).contains(&took)
 }
 
 #[test]
-fn twenty_tickets_leave_and_return_in_order_and_in_the_predicted_time() {
-    let c = cluster(&GROUPS, 5, 0.25);
-    let plan = at(&c.paris, "sites evacuate paris --plan").ok().out;
+fn evacuation_and_failback_keep_order_and_predicted_time() {
+    let cluster = start_cluster(&TICKET_GROUPS, 5, 0.25);
+    let plan =
+        run_line(&cluster.paris_socket, "sites evacuate paris --plan").assert_success().stdout;
     assert!(plan.contains("some stops were never measured"), "{plan}");
     for (n, basis) in ["stop-budget", "estimated", "measured"].into_iter().enumerate() {
         let (from, to, verb, state) =
             [("paris", "rome", "evacuate", "outage"), ("rome", "paris", "failback", "normal")]
                 [n % 2];
-        fs::write(c.at("log"), "").unwrap();
+        fs::write(cluster.path("log"), "").unwrap();
         // Each site plans with what the other one has measured.
-        let socket = [&c.paris, &c.rome][n / 2];
-        let run = at(socket, &format!("-o json sites {verb} paris")).ok();
-        assert!(run.err.contains("step 4 of 4"), "{run:#?}");
-        assert_eq!(declared(&c), state);
-        assert_order(&read(&c, "log"), from, to);
-        assert_eq!(run.json()["plan"]["predicted"]["basis"], basis);
-        assert!(is_as_predicted(&run.json(), 0.3, 3.0));
+        let socket = [&cluster.paris_socket, &cluster.rome_socket][n / 2];
+        let run = run_line(socket, &format!("-o json sites {verb} paris")).assert_success();
+        assert!(run.stderr.contains("step 4 of 4"), "{run:#?}");
+        assert_eq!(declared_state_of_paris(&cluster), state);
+        assert_move_order(&read_file(&cluster, "log"), from, to);
+        assert_eq!(run.parse_json()["plan"]["predicted"]["basis"], basis);
+        assert!(is_within_prediction(&run.parse_json(), 0.3, 3.0));
     }
 }
 
 #[test]
-fn a_failed_stop_or_start_keeps_the_later_tickets_in_place() {
-    let c = cluster(&["db", "web"], 1, 0.0);
-    at(&c.paris, "sites evacuate zurich").failed(105);
-    at(&c.paris, "sites evacuate paris --except bd").failed(105);
-    at(&c.paris, "sites evacuate paris --to paris").failed(113);
-    assert!(at(&c.paris, "sites evacuate paris --plan -o yaml").ok().out.contains("to: \"rome\""));
-
-    fs::write(c.at("fail-stop-db-paris"), "").unwrap();
-    let run = at(&c.rome, "sites evacuate paris").failed(1);
-    println!("{}{}", run.err, run.out);
-    assert!(run.err.contains("db does not stop at paris") && run.out.contains("not begun"));
-    at(&c.rome, "sites evacuate paris").failed(113);
+fn failed_stop_or_start_leaves_later_tickets_in_place() {
+    let cluster = start_cluster(&["db", "web"], 1, 0.0);
+    run_line(&cluster.paris_socket, "sites evacuate zurich").assert_failure(105);
+    run_line(&cluster.paris_socket, "sites evacuate paris --except bd").assert_failure(105);
+    run_line(&cluster.paris_socket, "sites evacuate paris --to paris").assert_failure(113);
     assert!(
-        at(&c.rome, "sites evacuate paris --only all-web").failed(113).err.contains("run first")
+        run_line(&cluster.paris_socket, "sites evacuate paris --plan -o yaml")
+            .assert_success()
+            .stdout
+            .contains("to: \"rome\"")
     );
-    assert!(!read(&c, "log").contains("rome") && c.at("runs-web-paris").exists());
-    fs::remove_file(c.at("fail-stop-db-paris")).unwrap();
-    wait_for("the move ends", PATIENCE, || c.at("runs-db-rome").exists());
-    until("the way back", || at(&c.rome, "sites failback paris"));
 
-    fs::write(c.at("fail-start-db-rome"), "").unwrap();
-    let report = at(&c.rome, "sites evacuate paris -o json").failed(1).json();
+    fs::write(cluster.path("fail-stop-db-paris"), "").unwrap();
+    let run = run_line(&cluster.rome_socket, "sites evacuate paris").assert_failure(1);
+    println!("{}{}", run.stderr, run.stdout);
+    assert!(run.stderr.contains("db does not stop at paris") && run.stdout.contains("not begun"));
+    run_line(&cluster.rome_socket, "sites evacuate paris").assert_failure(113);
+    assert!(
+        run_line(&cluster.rome_socket, "sites evacuate paris --only all-web")
+            .assert_failure(113)
+            .stderr
+            .contains("run first")
+    );
+    assert!(
+        !read_file(&cluster, "log").contains("rome") && cluster.path("runs-web-paris").exists()
+    );
+    fs::remove_file(cluster.path("fail-stop-db-paris")).unwrap();
+    wait_for("the move ends", WAIT_TIMEOUT, || cluster.path("runs-db-rome").exists());
+    retry_until_success("the way back", || run_line(&cluster.rome_socket, "sites failback paris"));
+
+    fs::write(cluster.path("fail-start-db-rome"), "").unwrap();
+    let report = run_line(&cluster.rome_socket, "sites evacuate paris -o json")
+        .assert_failure(1)
+        .parse_json();
     assert_eq!(report["moves"]["db"]["result"], "failed");
     assert_eq!(report["holders"]["web"], "paris");
-    wait_for("rome hands db back", PATIENCE, || c.at("runs-db-paris").exists());
-    assert!(at(&c.rome, "sites evacuate paris --except db").ok().out.contains("paris keeps db"));
-    assert!(c.at("runs-web-rome").exists());
-    assert_eq!(declared(&c), "normal");
+    wait_for("rome hands db back", WAIT_TIMEOUT, || cluster.path("runs-db-paris").exists());
+    assert!(
+        run_line(&cluster.rome_socket, "sites evacuate paris --except db")
+            .assert_success()
+            .stdout
+            .contains("paris keeps db")
+    );
+    assert!(cluster.path("runs-web-rome").exists());
+    assert_eq!(declared_state_of_paris(&cluster), "normal");
 }
 
 #[test]
-fn one_evacuation_runs_at_a_time_and_continues_after_a_signal() {
-    let c = cluster(&["db", "web"], 1, 0.0);
-    let first = Running::until(&c, "start-db-rome", &c.paris, "evacuate");
-    assert!(at(&c.rome, "sites evacuate rome").failed(113).err.contains("another evacuation"));
+fn evacuation_is_exclusive_and_resumable_after_signal() {
+    let cluster = start_cluster(&["db", "web"], 1, 0.0);
+    let first =
+        StalledEvacuation::start(&cluster, "start-db-rome", &cluster.paris_socket, "evacuate");
+    assert!(
+        run_line(&cluster.rome_socket, "sites evacuate rome")
+            .assert_failure(113)
+            .stderr
+            .contains("another evacuation")
+    );
     first.signal(Signal::SIGHUP);
     first.signal(Signal::SIGINT);
-    wait_for("the signal arrives", PATIENCE, || {
-        read(&c, "said").contains("ending after this step")
+    wait_for("the signal arrives", WAIT_TIMEOUT, || {
+        read_file(&cluster, "said").contains("ending after this step")
     });
     let split = json!({ "db": "rome", "web": "paris" });
-    assert_eq!(first.finish().failed(130).json()["holders"], split);
-    assert!(at(&c.rome, "sites evacuate paris").ok().out.contains("1 of 1 tickets"));
+    assert_eq!(first.unblock_and_wait().assert_failure(130).parse_json()["holders"], split);
+    assert!(
+        run_line(&cluster.rome_socket, "sites evacuate paris")
+            .assert_success()
+            .stdout
+            .contains("1 of 1 tickets")
+    );
 
-    let killed = Running::until(&c, "start-db-paris", &c.paris, "failback");
+    let killed =
+        StalledEvacuation::start(&cluster, "start-db-paris", &cluster.paris_socket, "failback");
     killed.signal(Signal::SIGKILL);
-    assert!(at(&c.rome, "sites failback paris").failed(113).err.contains("--break-lock"));
-    let again = "sites failback paris --break-lock";
-    assert!(at(&c.paris, again).failed(113).err.contains("db must run first"));
-    killed.finish();
-    until("the way back", || at(&c.rome, again));
+    assert!(
+        run_line(&cluster.rome_socket, "sites failback paris")
+            .assert_failure(113)
+            .stderr
+            .contains("--break-lock")
+    );
+    let break_lock = "sites failback paris --break-lock";
+    assert!(
+        run_line(&cluster.paris_socket, break_lock)
+            .assert_failure(113)
+            .stderr
+            .contains("db must run first")
+    );
+    killed.unblock_and_wait();
+    retry_until_success("the way back", || run_line(&cluster.rome_socket, break_lock));
 
-    let overruled = Running::until(&c, "start-db-rome", &c.paris, "evacuate");
-    at(&c.rome, &format!("{again} --except db")).ok();
-    assert_eq!(overruled.finish().failed(113).json()["holders"], split);
+    let overruled =
+        StalledEvacuation::start(&cluster, "start-db-rome", &cluster.paris_socket, "evacuate");
+    run_line(&cluster.rome_socket, &format!("{break_lock} --except db")).assert_success();
+    assert_eq!(overruled.unblock_and_wait().assert_failure(113).parse_json()["holders"], split);
 
     // Two opposite commands begin together. If both ran, the tickets would change places.
-    fs::write(c.at("hang-start-db-paris"), "").unwrap();
-    fs::write(c.at("hang-start-web-rome"), "").unwrap();
-    let (tell, ended) = std::sync::mpsc::channel();
+    fs::write(cluster.path("hang-start-db-paris"), "").unwrap();
+    fs::write(cluster.path("hang-start-web-rome"), "").unwrap();
+    let (result_tx, results) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
-        scope.spawn(|| tell.send(at(&c.paris, "sites evacuate paris")));
-        scope.spawn(|| tell.send(at(&c.rome, "sites evacuate rome")));
-        assert!(ended.recv().unwrap().failed(113).err.contains("another evacuation"));
-        fs::remove_file(c.at("hang-start-db-paris")).unwrap();
-        fs::remove_file(c.at("hang-start-web-rome")).unwrap();
+        scope.spawn(|| result_tx.send(run_line(&cluster.paris_socket, "sites evacuate paris")));
+        scope.spawn(|| result_tx.send(run_line(&cluster.rome_socket, "sites evacuate rome")));
+        assert!(results.recv().unwrap().assert_failure(113).stderr.contains("another evacuation"));
+        fs::remove_file(cluster.path("hang-start-db-paris")).unwrap();
+        fs::remove_file(cluster.path("hang-start-web-rome")).unwrap();
     });
 }
 
 #[test]
-fn the_way_back_survives_the_loss_of_the_site_during_its_evacuation() {
-    let mut c = cluster(&["db", "web"], 1, 0.0);
-    let paris = c.sites[0].take();
-    let running = Running::until(&c, "start-db-rome", &c.paris, "evacuate");
+fn failback_works_after_source_site_is_lost_mid_evacuation() {
+    let mut cluster = start_cluster(&["db", "web"], 1, 0.0);
+    let paris = cluster.site_agents[0].take();
+    let running =
+        StalledEvacuation::start(&cluster, "start-db-rome", &cluster.paris_socket, "evacuate");
     drop(paris);
-    fs::remove_file(c.at("runs-web-paris")).unwrap();
-    assert_eq!(running.finish().failed(112).json()["holders"], json!({}));
-    wait_for("web fails over", PATIENCE, || c.at("runs-web-rome").exists());
-    until("the outage", || at(&c.rome, "sites evacuate paris --break-lock"));
-    assert!(at(&c.rome, "sites failback paris").failed(113).err.contains("not connected"));
-    c.start_site(0);
-    until("the way back", || at(&c.rome, "sites failback paris"));
-    assert!(c.at("runs-db-paris").exists() && c.at("runs-web-paris").exists());
-    assert_eq!(at(&c.rome, "sites failback paris --plan -o json").json()["records"], json!([]));
+    fs::remove_file(cluster.path("runs-web-paris")).unwrap();
+    assert_eq!(running.unblock_and_wait().assert_failure(112).parse_json()["holders"], json!({}));
+    wait_for("web fails over", WAIT_TIMEOUT, || cluster.path("runs-web-rome").exists());
+    retry_until_success("the outage", || {
+        run_line(&cluster.rome_socket, "sites evacuate paris --break-lock")
+    });
+    assert!(
+        run_line(&cluster.rome_socket, "sites failback paris")
+            .assert_failure(113)
+            .stderr
+            .contains("not connected")
+    );
+    cluster.start_site(0);
+    retry_until_success("the way back", || run_line(&cluster.rome_socket, "sites failback paris"));
+    assert!(cluster.path("runs-db-paris").exists() && cluster.path("runs-web-paris").exists());
+    assert_eq!(
+        run_line(
+            &cluster.rome_socket,
+            "sites failback paris --plan -o \
+             json"
+        )
+        .parse_json()["records"],
+        json!([])
+    );
 }
 
 #[test]
-fn the_site_takes_its_tickets_back_if_the_new_site_is_lost() {
-    let mut c = cluster(&["db", "web"], 1, 0.0);
-    let rome = c.sites[1].take();
-    let running = Running::until(&c, "start-db-rome", &c.paris, "evacuate");
+fn tickets_return_if_target_site_is_lost_mid_evacuation() {
+    let mut cluster = start_cluster(&["db", "web"], 1, 0.0);
+    let rome = cluster.site_agents[1].take();
+    let running =
+        StalledEvacuation::start(&cluster, "start-db-rome", &cluster.paris_socket, "evacuate");
     drop(rome);
-    let report = running.finish().failed(113).json();
+    let report = running.unblock_and_wait().assert_failure(113).parse_json();
     assert_eq!(report["holders"], json!({ "db": "paris", "web": "paris" }));
-    wait_for("db fails over", PATIENCE, || c.at("runs-db-paris").exists());
-    assert!(!read(&c, "log").contains("web"));
+    wait_for("db fails over", WAIT_TIMEOUT, || cluster.path("runs-db-paris").exists());
+    assert!(!read_file(&cluster, "log").contains("web"));
 }

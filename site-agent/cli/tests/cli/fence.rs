@@ -1,49 +1,53 @@
 //! `tierce fence record` with Debian's `fence_ipmilan` and the BMCs of a site.
 
-use tierce_rig::bmc::USER;
-use tierce_rig::may_run;
-use tierce_rig::sites::{Plan, Sites};
+use tierce_rig::bmc::CREDENTIALS;
+use tierce_rig::has_root_and_programs;
+use tierce_rig::sites::{MultiNodeOptions, MultiNodeRig};
 
-/// Runs `tierce` on a node. The output ends with the exit code.
-fn tierce(sites: &Sites, node: usize, words: &str) -> String {
+/// The last line of the returned output is the exit code.
+fn run_tierce_on_node(sites: &MultiNodeRig, node: usize, args: &str) -> String {
     let (socket, program) = ("/run/tierce/site.sock", env!("CARGO_BIN_EXE_tierce"));
-    let line = format!("cd /run; TIERCE_SITE_SOCKET={socket} {program} {words} 2>&1; echo $?");
-    sites.shell(node, &line).unwrap()
+    let line = format!("cd /run; TIERCE_SITE_SOCKET={socket} {program} {args} 2>&1; echo $?");
+    sites.run_shell(node, &line).unwrap()
 }
 
 /// The agent and the parameters for a node's BMC, from that node's CIB.
-fn bmc(sites: &Sites, node: usize) -> String {
-    let cib = tierce(sites, node, "cib show");
+fn bmc_agent_args(sites: &MultiNodeRig, node: usize) -> String {
+    let cib = run_tierce_on_node(sites, node, "cib show");
     let value = |name: &str| {
         let (_, rest) = cib.split_once(&format!("\"power-{node}-{name}\"")).expect(&cib);
         rest.split_once("value=\"").unwrap().1.split('"').next().unwrap()
     };
-    let ((user, password), ip, port) = (USER, value("ip"), value("ipport"));
-    let more = "lanplus=1 cipher=3 power_wait=0";
-    format!("fence_ipmilan ip={ip} ipport={port} username={user} password={password} {more}")
+    let ((user, password), ip, port) = (CREDENTIALS, value("ip"), value("ipport"));
+    let options = "lanplus=1 cipher=3 power_wait=0";
+    format!("fence_ipmilan ip={ip} ipport={port} username={user} password={password} {options}")
 }
 
 #[test]
-fn a_recording_has_no_secret_and_switches_no_member_of_the_ring() {
-    if !may_run(&["/usr/sbin/fence_ipmilan"]) {
+fn fence_record_omits_secrets_and_never_switches_ring_member() {
+    if !has_root_and_programs(&["/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let plan = Plan { tickets: vec!["web".into()], profile: "lan".into(), ..Plan::default() };
-    let sites = Sites::start(&plan).unwrap();
-    sites.configure(0, "", "").unwrap();
-    let record = |words: &str| tierce(&sites, 0, &format!("fence record {words}"));
-    let member = bmc(&sites, 1);
+    let plan = MultiNodeOptions {
+        tickets: vec!["web".into()],
+        timing_profile: "lan".into(),
+        ..MultiNodeOptions::default()
+    };
+    let sites = MultiNodeRig::start(&plan).unwrap();
+    sites.configure_cib(0, "", "").unwrap();
+    let record = |args: &str| run_tierce_on_node(&sites, 0, &format!("fence record {args}"));
+    let member = bmc_agent_args(&sites, 1);
 
-    let said = record(&format!("--out a.toml {member}"));
-    assert!(said.ends_with("\n0\n") && !said.contains(USER.1), "{said}");
-    let file = sites.shell(0, "cat /run/a.toml").unwrap();
+    let output = record(&format!("--out a.toml {member}"));
+    assert!(output.ends_with("\n0\n") && !output.contains(CREDENTIALS.1), "{output}");
+    let file = sites.run_shell(0, "cat /run/a.toml").unwrap();
     assert!(file.contains("Chassis Power is on") && !file.contains("does"), "{file}");
-    assert!(!file.contains(USER.0) && !file.contains(USER.1), "{file}");
+    assert!(!file.contains(CREDENTIALS.0) && !file.contains(CREDENTIALS.1), "{file}");
     assert!(record(&format!("--out a.toml {member}")).contains("it exists"));
 
-    let said = record(&format!("--yes --switch --out b.toml {member}"));
-    assert!(said.contains("is in use") && said.ends_with("\n107\n"), "{said}");
-    let said = record(&format!("--yes --switch --out b.toml {member} plug=spare"));
-    assert!(said.contains("has no plugs"), "{said}");
-    assert_eq!(sites.node(1).switched_off(), 0);
+    let output = record(&format!("--yes --switch --out b.toml {member}"));
+    assert!(output.contains("is in use") && output.ends_with("\n107\n"), "{output}");
+    let output = record(&format!("--yes --switch --out b.toml {member} plug=spare"));
+    assert!(output.contains("has no plugs"), "{output}");
+    assert_eq!(sites.bmc(1).power_off_count(), 0);
 }

@@ -1,4 +1,4 @@
-//! A lab by hand: built, looked at, broken, mended and ended by separate commands.
+//! Tests the `tierce lab` commands: up, exec, fault, status and down.
 
 use std::path::Path;
 
@@ -6,9 +6,9 @@ use serde_json::Value;
 use tempfile::tempdir;
 use tierce_tests::skip::has_root;
 
-use super::support::{Run, tierce};
+use super::support::{CommandOutput, run_tierce};
 
-const FILE: &str = r#"name = "NAME"
+const TOPOLOGY: &str = r#"name = "NAME"
 [nodes.laptop]
 kind = "client"
 [nodes.core]
@@ -24,89 +24,99 @@ endpoints = ["shop:eth0", "core:eth2"]
 switched = true
 "#;
 
-fn may_run() -> bool {
-    tierce_tests::skip::may_run(&["/usr/sbin/bird"])
+fn can_run_lab() -> bool {
+    tierce_tests::skip::has_root_and_programs(&["/usr/sbin/bird"])
 }
 
-/// Ends the lab also when the test fails.
-struct Lab(String);
+/// Holds the lab's name, and runs `tierce lab down` on drop, so that a failed test leaves no lab.
+struct LabHandle(String);
 
-impl Lab {
-    fn ask(&self, words: &[&str]) -> Run {
-        let (verb, rest) = words.split_at(usize::from(words[0] == "fault") + 1);
-        tierce(&[&["lab"], verb, &["--lab", &self.0], rest].concat())
+impl LabHandle {
+    fn run_command(&self, args: &[&str]) -> CommandOutput {
+        let (verb, rest) = args.split_at(usize::from(args[0] == "fault") + 1);
+        run_tierce(&[&["lab"], verb, &["--lab", &self.0], rest].concat())
     }
 
-    fn did(&self, words: &[&str]) -> Run {
-        let run = self.ask(words);
-        assert_eq!(run.code, 0, "{run:?}");
+    fn run_ok(&self, args: &[&str]) -> CommandOutput {
+        let run = self.run_command(args);
+        assert_eq!(run.exit_code, 0, "{run:?}");
         run
     }
 }
 
-impl Drop for Lab {
+impl Drop for LabHandle {
     fn drop(&mut self) {
-        self.ask(&["down"]);
+        self.run_command(&["down"]);
     }
 }
 
 #[test]
-fn a_lab_is_built_broken_mended_and_leaves_nothing() {
-    if !may_run() {
+fn lab_injects_and_heals_faults_and_down_cleans_up() {
+    if !can_run_lab() {
         return;
     }
     let dir = tempdir().unwrap();
-    let lab = Lab(format!("cli-{}", std::process::id()));
+    let lab = LabHandle(format!("cli-{}", std::process::id()));
     let file = dir.path().join("lab.toml");
-    std::fs::write(&file, FILE.replace("NAME", &lab.0)).unwrap();
-    let up = tierce(&["lab", "up", "--detach", file.to_str().unwrap()]);
-    assert_eq!(up.code, 0, "{up:?}");
-    assert!(up.out.contains("core") && up.out.contains("bird"), "{up:?}");
-    let again = tierce(&["lab", "up", "--detach", file.to_str().unwrap()]);
-    assert_eq!(again.code, 113, "one name, one lab: {again:?}");
+    std::fs::write(&file, TOPOLOGY.replace("NAME", &lab.0)).unwrap();
+    let up = run_tierce(&["lab", "up", "--detach", file.to_str().unwrap()]);
+    assert_eq!(up.exit_code, 0, "{up:?}");
+    assert!(up.stdout.contains("core") && up.stdout.contains("bird"), "{up:?}");
+    let duplicate = run_tierce(&["lab", "up", "--detach", file.to_str().unwrap()]);
+    assert_eq!(duplicate.exit_code, 113, "the name is in use: {duplicate:?}");
 
     let ping = ["exec", "laptop", "ping", "-c1", "-W1", "shop"];
-    lab.did(&ping);
-    lab.did(&["fault", "delay", "shop:eth0", "30ms"]);
-    let slow = lab.did(&ping).out;
+    lab.run_ok(&ping);
+    lab.run_ok(&["fault", "delay", "shop:eth0", "30ms"]);
+    let slow = lab.run_ok(&ping).stdout;
     let time = slow.split("time=").nth(1).and_then(|t| t.split(' ').next()?.parse::<f64>().ok());
     assert!(time.is_some_and(|ms| ms >= 60.0), "{slow}");
-    lab.did(&["fault", "cut", "shop"]);
-    assert_ne!(lab.ask(&ping).code, 0, "it was cut off");
-    lab.did(&["fault", "heal", "shop"]);
-    lab.did(&ping);
+    lab.run_ok(&["fault", "cut", "shop"]);
+    assert_ne!(lab.run_command(&ping).exit_code, 0, "it was cut off");
+    lab.run_ok(&["fault", "heal", "shop"]);
+    lab.run_ok(&ping);
 
-    lab.did(&["fault", "kill", "core:bird"]);
-    let status: Value = serde_json::from_str(&lab.did(&["status", "-o", "json"]).out).unwrap();
+    lab.run_ok(&["fault", "kill", "core:bird"]);
+    let status: Value =
+        serde_json::from_str(&lab.run_ok(&["status", "-o", "json"]).stdout).unwrap();
     let core = status["nodes"].as_array().unwrap().iter().find(|n| n["name"] == "core").unwrap();
     assert_eq!(core["ended"][0], "bird", "{core}");
-    lab.did(&["fault", "heal", "core:bird"]);
-    lab.did(&["exec", "core", "birdc", "show", "status"]);
+    lab.run_ok(&["fault", "heal", "core:bird"]);
+    lab.run_ok(&["exec", "core", "birdc", "show", "status"]);
 
-    let plain = lab.ask(&["fault", "delay", "laptop", "30ms"]);
-    assert!(plain.code == 113 && plain.err.contains("switched = true"), "{plain:?}");
-    let nobody = lab.ask(&["fault", "cut", "shopp"]);
-    assert!(nobody.code == 105 && nobody.err.contains("core, laptop, shop"), "{nobody:?}");
-    lab.did(&["fault", "power-off", "shop"]);
-    assert_eq!(lab.ask(&["exec", "shop", "true"]).code, 113);
-    lab.did(&["fault", "power-on", "shop"]);
-    lab.did(&ping);
+    let unswitched = lab.run_command(&["fault", "delay", "laptop", "30ms"]);
+    assert!(
+        unswitched.exit_code == 113 && unswitched.stderr.contains("switched = true"),
+        "{unswitched:?}"
+    );
+    let unknown_node = lab.run_command(&["fault", "cut", "shopp"]);
+    assert!(
+        unknown_node.exit_code == 105 && unknown_node.stderr.contains("core, laptop, shop"),
+        "{unknown_node:?}"
+    );
+    lab.run_ok(&["fault", "power-off", "shop"]);
+    assert_eq!(lab.run_command(&["exec", "shop", "true"]).exit_code, 113);
+    lab.run_ok(&["fault", "power-on", "shop"]);
+    lab.run_ok(&ping);
 
-    let place = status["directory"].as_str().unwrap();
-    lab.did(&["down"]);
-    assert!(!Path::new(place).exists());
-    assert_eq!(lab.ask(&["status"]).code, 102);
+    let lab_dir = status["directory"].as_str().unwrap();
+    lab.run_ok(&["down"]);
+    assert!(!Path::new(lab_dir).exists());
+    assert_eq!(lab.run_command(&["status"]).exit_code, 102);
 }
 
 #[test]
-fn a_wrong_file_is_refused_with_its_line_and_the_word_that_was_meant() {
+fn invalid_topology_is_rejected_with_line_and_suggestion() {
     let dir = tempdir().unwrap();
     let file = dir.path().join("lab.toml");
-    std::fs::write(&file, FILE.replace("\"client\"", "\"cleint\"")).unwrap();
+    std::fs::write(&file, TOPOLOGY.replace("\"client\"", "\"cleint\"")).unwrap();
     if !has_root() {
         return;
     }
-    let refused = tierce(&["lab", "up", file.to_str().unwrap()]);
-    assert_eq!(refused.code, 78, "{refused:?}");
-    assert!(refused.err.contains("line 3") && refused.err.contains("`client`"), "{refused:?}");
+    let refused = run_tierce(&["lab", "up", file.to_str().unwrap()]);
+    assert_eq!(refused.exit_code, 78, "{refused:?}");
+    assert!(
+        refused.stderr.contains("line 3") && refused.stderr.contains("`client`"),
+        "{refused:?}"
+    );
 }

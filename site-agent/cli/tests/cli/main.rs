@@ -1,30 +1,30 @@
-//! The real command: against a daemon that speaks the control socket, and on files.
+//! End-to-end tests of the `tierce` command: against real and scripted daemons, and on files.
 #![allow(clippy::unwrap_used, reason = "tests; clippy knows only the functions marked so")]
 
 mod alerts;
-mod alone;
-mod asking;
+mod booth_migration;
 mod browser;
 mod cib;
 mod cluster;
 mod compat;
+mod dashboards;
 mod data;
 mod dns;
 mod doctor;
 mod drill;
+mod drill_files;
 mod evacuate;
 mod fence;
-mod files;
 mod lab;
 mod ldap;
-mod library;
-mod moving;
+mod loopback;
+mod offline;
 mod plan;
+mod recovery;
 mod report;
+mod requests;
 mod route;
 mod sbd;
-mod screens;
 mod setup;
+mod status_accuracy;
 mod support;
-mod truth;
-mod world;

@@ -1,13 +1,13 @@
-//! The real command plans, simulates and explains; and what it says of input that nobody should
-//! have to reckon with.
+//! Tests `tierce plan`, its simulation and `tierce cib explain`, including malformed input.
 
 use std::time::Instant;
 
-use super::support::{tierce, tierce_within};
+use super::support::{run_tierce, tierce_with_memory_limit};
 use tempfile::{TempDir, tempdir};
 
-/// Two nodes; `web` and, with and after it, `db` run on n1 under ticket T.
-fn cib(constraints: &str) -> String {
+/// Describes two nodes. `web` depends on ticket T, and `db` is colocated with and ordered after
+/// `web`. Both run on n1.
+fn cib_xml(constraints: &str) -> String {
     let history = |rc: u8, task: &str| {
         let op = |id: &str| {
             format!(
@@ -42,14 +42,14 @@ transition-magic="0:{rc};1:1:{rc}:00000000-0000-0000-0000-000000000000"/></lrm_r
     )
 }
 
-struct Files(TempDir);
+struct TempFiles(TempDir);
 
-impl Files {
+impl TempFiles {
     fn new() -> Self {
         Self(tempdir().unwrap())
     }
 
-    fn file(&self, name: &str, text: &str) -> String {
+    fn write(&self, name: &str, text: &str) -> String {
         let path = self.path(name);
         std::fs::write(&path, text).unwrap();
         path
@@ -61,63 +61,79 @@ impl Files {
 }
 
 #[test]
-fn a_plan_says_first_whether_anything_is_to_be_done() {
-    let files = Files::new();
-    let rest = files.file("rest.xml", &cib(""));
-    assert!(tierce(&["plan", &rest, "--check"]).ok().out.starts_with("Nothing is to be done."));
+fn plan_reports_no_changes_or_ordered_actions() {
+    let files = TempFiles::new();
+    let settled = files.write("rest.xml", &cib_xml(""));
+    assert!(
+        run_tierce(&["plan", &settled, "--check"])
+            .assert_success()
+            .stdout
+            .starts_with("Nothing is to be done.")
+    );
     let away = r#"<rsc_location id="away" rsc="web" node="n1" score="-INFINITY"/>"#;
-    let moved = files.file("moved.xml", &cib(away));
+    let moved = files.write("moved.xml", &cib_xml(away));
     let (dot, svg) = (files.path("g.dot"), files.path("g.svg"));
-    let run = tierce(&["plan", &moved, "--dot", &dot, "--svg", &svg]).ok();
-    assert!(run.out.contains("4 actions: move 2."), "{}", run.out);
-    let step = |what: &str| run.out.find(what).unwrap_or_else(|| panic!("{what}: {}", run.out));
+    let run = run_tierce(&["plan", &moved, "--dot", &dot, "--svg", &svg]).assert_success();
+    assert!(run.stdout.contains("4 actions: move 2."), "{}", run.stdout);
+    let step = |needle: &str| {
+        run.stdout.find(needle).unwrap_or_else(|| panic!("{needle}: {}", run.stdout))
+    };
     assert!(step("stop db on n1") < step("stop web on n1"));
     assert!(step("start web on n2") < step("start db on n2"));
     assert!(std::fs::read_to_string(dot).unwrap().contains("digraph"));
     let drawn = tierce_cib::xml::Document::parse(std::fs::read_to_string(svg).unwrap()).unwrap();
     assert_eq!(drawn.root().name(), "svg");
-    let checked = tierce(&["plan", &moved, "--check"]);
-    assert_eq!(checked.code, 1);
-    let json = tierce(&["plan", &moved, "-o", "json"]).ok().json();
+    let checked = run_tierce(&["plan", &moved, "--check"]);
+    assert_eq!(checked.exit_code, 1);
+    let json = run_tierce(&["plan", &moved, "-o", "json"]).assert_success().parse_json();
     assert_eq!(json["changes"].as_array().unwrap().len(), 2);
     assert_eq!(json["steps"].as_array().unwrap().len(), 4);
 }
 
 #[test]
-fn that_there_is_nothing_to_fence_with_is_said_before_anything_else() {
-    let files = Files::new();
+fn missing_fence_device_is_reported_first() {
+    let files = TempFiles::new();
     let fencing = r#"name="stonith-enabled" value="true""#;
-    let text = cib("").replace(r#"name="stonith-enabled" value="false""#, fencing);
-    let cib = files.file("cib.xml", &text);
-    for words in [
+    let text = cib_xml("").replace(r#"name="stonith-enabled" value="false""#, fencing);
+    let cib = files.write("cib.xml", &text);
+    for args in [
         ["plan"].as_slice(),
         &["plan", "--simulate"],
         &["cib", "verify"],
         &["cib", "explain", "web"],
     ] {
-        let run = tierce(&[words, &[&cib]].concat());
-        assert_eq!(run.code, if words[words.len() - 1] == "verify" { 78 } else { 0 }, "{run:#?}");
-        let first = run.out.lines().next().unwrap();
+        let run = run_tierce(&[args, &[&cib]].concat());
+        assert_eq!(
+            run.exit_code,
+            if args[args.len() - 1] == "verify" { 78 } else { 0 },
+            "{run:#?}"
+        );
+        let first = run.stdout.lines().next().unwrap();
         assert!(first.contains("there is no fence device"), "{run:#?}");
-        assert!(!run.out.contains("not managed"), "{run:#?}");
+        assert!(!run.stdout.contains("not managed"), "{run:#?}");
     }
-    assert_eq!(tierce(&["plan", &cib, "--check"]).code, 1, "all is held, which is not well");
+    assert_eq!(
+        run_tierce(&["plan", &cib, "--check"]).exit_code,
+        1,
+        "blocked resources fail --check"
+    );
 }
 
 #[test]
-fn a_simulation_tells_of_events_in_words_and_of_what_would_be_then() {
-    let files = Files::new();
-    let cib = files.file("cib.xml", &cib(""));
-    let run = tierce(&["plan", "--simulate", &cib, "--what-if", "ticket T revoked"]).ok();
-    assert!(run.out.contains("Revoking ticket T"), "{}", run.out);
+fn simulate_applies_what_if_events_and_shows_result() {
+    let files = TempFiles::new();
+    let cib = files.write("cib.xml", &cib_xml(""));
+    let run =
+        run_tierce(&["plan", "--simulate", &cib, "--what-if", "ticket T revoked"]).assert_success();
+    assert!(run.stdout.contains("Revoking ticket T"), "{}", run.stdout);
     assert!(
-        run.out.contains("  web: stopped\n") && run.out.contains("  db: stopped\n"),
+        run.stdout.contains("  web: stopped\n") && run.stdout.contains("  db: stopped\n"),
         "{}",
-        run.out
+        run.stdout
     );
-    let json = tierce(&["plan", "--simulate", &cib, "--what-if", "node n1 down", "-o", "json"])
-        .ok()
-        .json();
+    let json = run_tierce(&["plan", "--simulate", &cib, "--what-if", "node n1 down", "-o", "json"])
+        .assert_success()
+        .parse_json();
     let after = json["after"]["resources"].as_array().unwrap();
     assert!(after.iter().all(|r| r["nodes"][0] == "n2"), "{json:#}");
     let twice = [
@@ -129,93 +145,105 @@ fn a_simulation_tells_of_events_in_words_and_of_what_would_be_then() {
         "--what-if",
         "web start on n2 fails",
     ];
-    let run = tierce(&twice);
-    assert_eq!(run.code, 1);
-    assert!(run.out.contains("A step failed"), "{}", run.out);
-    let run = tierce(&["plan", "--simulate", &cib, "--what-if", "web promote on n2 fails"]).ok();
-    assert!(run.out.contains("has no promote of web on n2"), "{}", run.out);
-    let none = tierce(&["plan", "--simulate", &cib, "--what-if", "node n1 burns"]).failed(64);
-    assert!(none.err.contains("is no event"), "{}", none.err);
-    tierce(&["plan", "--simulate", &cib, "--what-if", "node n9 down"]).failed(78);
+    let run = run_tierce(&twice);
+    assert_eq!(run.exit_code, 1);
+    assert!(run.stdout.contains("A step failed"), "{}", run.stdout);
+    let run = run_tierce(&["plan", "--simulate", &cib, "--what-if", "web promote on n2 fails"])
+        .assert_success();
+    assert!(run.stdout.contains("has no promote of web on n2"), "{}", run.stdout);
+    let invalid =
+        run_tierce(&["plan", "--simulate", &cib, "--what-if", "node n1 burns"]).assert_failure(64);
+    assert!(invalid.stderr.contains("is not a valid event"), "{}", invalid.stderr);
+    run_tierce(&["plan", "--simulate", &cib, "--what-if", "node n9 down"]).assert_failure(78);
 }
 
 #[test]
-fn an_explanation_names_scores_constraints_and_what_decided() {
-    let files = Files::new();
-    let here = r#"<rsc_location id="likes" rsc="web" node="n2" score="50"/>"#;
-    let cib = files.file("cib.xml", &cib(here));
-    let run = tierce(&["cib", "explain", "web", &cib]).ok();
+fn explain_lists_scores_and_deciding_constraints() {
+    let files = TempFiles::new();
+    let location = r#"<rsc_location id="likes" rsc="web" node="n2" score="50"/>"#;
+    let cib = files.write("cib.xml", &cib_xml(location));
+    let run = run_tierce(&["cib", "explain", "web", &cib]).assert_success();
     for part in [
         "web is started on n1; it is to be started on n2",
         "+50",
         "location constraint likes",
         "a lower score",
     ] {
-        assert!(run.out.contains(part), "{part}: {}", run.out);
+        assert!(run.stdout.contains(part), "{part}: {}", run.stdout);
     }
-    let one = tierce(&["cib", "explain", "db", &cib, "--node", "n1"]).ok();
-    assert!(one.out.contains("colocation along") && !one.out.contains("  n2: "), "{}", one.out);
-    let json = tierce(&["cib", "explain", "db", &cib, "-o", "json"]).ok().json();
+    let single_node = run_tierce(&["cib", "explain", "db", &cib, "--node", "n1"]).assert_success();
+    assert!(
+        single_node.stdout.contains("colocation along") && !single_node.stdout.contains("  n2: "),
+        "{}",
+        single_node.stdout
+    );
+    let json =
+        run_tierce(&["cib", "explain", "db", &cib, "-o", "json"]).assert_success().parse_json();
     let nodes = json["explained"][0]["nodes"].as_array().unwrap();
     assert!(nodes[0]["parts"].as_array().unwrap().iter().any(|p| p["constraint"] == "along"));
-    tierce(&["cib", "explain", "wed", &cib]).failed(105);
-    tierce(&["cib", "explain", "web", &cib, "--node", "n9"]).failed(105);
+    run_tierce(&["cib", "explain", "wed", &cib]).assert_failure(105);
+    run_tierce(&["cib", "explain", "web", &cib, "--node", "n9"]).assert_failure(105);
 }
 
 #[test]
-fn bad_input_is_an_error_with_its_line_and_soon() {
-    let files = Files::new();
-    let whole = cib("");
+fn malformed_cib_fails_fast_with_line_number() {
+    let files = TempFiles::new();
+    let valid_cib = cib_xml("");
     let order = |id: &str, first: &str, then: &str| {
         format!("<rsc_order id=\"{id}\" first=\"{first}\" then=\"{then}\"/>\n")
     };
-    let looped = cib(&order("back", "db", "web")).replace("start", "stop");
+    let looped = cib_xml(&order("back", "db", "web")).replace("start", "stop");
     let cases = [
-        ("cut", whole[..whole.len() / 2].to_owned()),
-        ("reference", whole.replace("first=\"web\"", "first=\"wed\"")),
+        ("cut", valid_cib[..valid_cib.len() / 2].to_owned()),
+        ("reference", valid_cib.replace("first=\"web\"", "first=\"wed\"")),
         ("loop", looped),
         ("nested", "<a>".repeat(100_000_000 / 3)),
-        ("attribute", whole.replace("score=\"INFINITY\"", "score=\"many\"")),
+        ("attribute", valid_cib.replace("score=\"INFINITY\"", "score=\"many\"")),
     ];
     for (name, text) in cases {
-        let file = files.file(name, &text);
-        let begun = Instant::now();
-        // Four times what 100 MB nested are, the program itself and what it reserves and never uses
-        // included.
-        let run = tierce_within(400, &["crm-simulate", "-x", &file, "-S"]).failed(78);
-        assert!(run.err.contains("line "), "{name}: {}", run.err);
-        // A second on a machine of its own; here others work as well.
-        assert!(begun.elapsed().as_secs() < 5, "{name} took {:?}", begun.elapsed());
-        assert_eq!(tierce(&["plan", &file]).code, 78, "{name}");
+        let file = files.write(name, &text);
+        let started_at = Instant::now();
+        // The limit is four times the size of the nested input. It includes the program itself, and
+        // address space that is reserved but unused.
+        let run =
+            tierce_with_memory_limit(400, &["crm-simulate", "-x", &file, "-S"]).assert_failure(78);
+        assert!(run.stderr.contains("line "), "{name}: {}", run.stderr);
+        // The target is one second on an idle machine; other tests share this one.
+        assert!(started_at.elapsed().as_secs() < 5, "{name} took {:?}", started_at.elapsed());
+        assert_eq!(run_tierce(&["plan", &file]).exit_code, 78, "{name}");
     }
 }
 
 #[test]
-fn a_plan_names_the_ticket_that_something_stops_for() {
-    let files = Files::new();
-    let text = cib("").replace(r#"granted="true""#, r#"granted="false""#);
-    let lost = files.file("lost.xml", &text);
-    let out = tierce(&["plan", &lost]).ok().out;
-    let line = |what: &str| out.lines().find(|l| l.contains(what)).unwrap_or_default().to_owned();
+fn plan_names_missing_ticket_as_reason_for_stop() {
+    let files = TempFiles::new();
+    let text = cib_xml("").replace(r#"granted="true""#, r#"granted="false""#);
+    let lost = files.write("lost.xml", &text);
+    let out = run_tierce(&["plan", &lost]).assert_success().stdout;
+    let line =
+        |needle: &str| out.lines().find(|l| l.contains(needle)).unwrap_or_default().to_owned();
     assert!(
         line("Stop ").contains("ticket T is not granted to this site (constraint needs)"),
         "{out}"
     );
     assert!(line("stop web").contains("ticket T"), "{out}");
-    // What people know from crm_simulate stays as it is.
-    let same = tierce(&["crm-simulate", "-S", "-x", &lost]).ok().out;
-    assert!(same.contains("due to node availability") && !same.contains("ticket T is"), "{same}");
+    // `crm-simulate` keeps Pacemaker's wording.
+    let simulated = run_tierce(&["crm-simulate", "-S", "-x", &lost]).assert_success().stdout;
+    assert!(
+        simulated.contains("due to node availability") && !simulated.contains("ticket T is"),
+        "{simulated}"
+    );
 }
 
 #[test]
-fn a_configuration_without_a_status_is_planned_for_a_fresh_cluster() {
-    let (files, whole) = (Files::new(), cib(""));
-    let more = r#"<primitive id="bmc" class="stonith" type="fence_dummy"/>
+fn cib_without_status_is_planned_as_fresh_cluster() {
+    let (files, valid_cib) = (TempFiles::new(), cib_xml(""));
+    let extra = r#"<primitive id="bmc" class="stonith" type="fence_dummy"/>
 <primitive id="cron" class="ocf" provider="pacemaker" type="Dummy"/></resources>"#;
-    let bare = whole.split("<status>").next().unwrap().replace("false", "true");
-    let file = files.file("bare.xml", &(bare.replace("</resources>", more) + "</cib>"));
-    let out = tierce(&["plan", &file]).ok().out;
+    let bare = valid_cib.split("<status>").next().unwrap().replace("false", "true");
+    let file = files.write("bare.xml", &(bare.replace("</resources>", extra) + "</cib>"));
+    let out = run_tierce(&["plan", &file]).assert_success().stdout;
     assert!(out.contains("start web on") && !out.to_lowercase().contains("fence"), "{out}");
-    let out = tierce(&["cib", "verify", &file]).out;
+    let out = run_tierce(&["cib", "verify", &file]).stdout;
     assert!(out.contains("cron depends on no ticket") && !out.contains("db depends"), "{out}");
 }

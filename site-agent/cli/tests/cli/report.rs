@@ -1,59 +1,62 @@
-//! A report of a running cluster, and of one whose agent here is dead.
+//! Tests `tierce report` on a running cluster, and after the local agent has died.
 
-use tierce_trace::Parcel;
+use tierce_trace::ReportArchive;
 
-use super::support::tierce;
-use super::world::{Cluster, text, until};
+use super::loopback::{LoopbackCluster, path_str, retry_until_success};
+use super::support::run_tierce;
 
-const TICKETS: &str = "[[ticket]]\nname = \"web\"\nmode = \"auto\"\naccept-uncontained = ['*']\n\
+const TICKET_WITH_SECRET: &str = "[[ticket]]\nname = \"web\"\nmode = \"auto\"\naccept-uncontained \
+     = ['*']\n\
      [[ticket.resource]]\nid = \"web\"\nagent = \"ocf:heartbeat:Dummy\"\n\
      params = { passwd = \"s3cret\" }\n";
 
-fn ocf(dir: &std::path::Path) {
+fn install_dummy_agent(dir: &std::path::Path) {
     use std::os::unix::fs::PermissionsExt as _;
-    let folder = dir.join("ocf/resource.d/heartbeat");
-    std::fs::create_dir_all(&folder).unwrap();
-    let agent = folder.join("Dummy");
+    let provider_dir = dir.join("ocf/resource.d/heartbeat");
+    std::fs::create_dir_all(&provider_dir).unwrap();
+    let agent = provider_dir.join("Dummy");
     std::fs::write(&agent, "#!/bin/sh\n[ \"$1\" != monitor ] || exit 7\n").unwrap();
     std::fs::set_permissions(&agent, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 #[test]
-fn a_report_has_what_every_member_knows_and_no_secret() {
-    let mut cluster = Cluster::form(TICKETS, ocf);
-    let (config, to) = (cluster.at("paris.toml"), cluster.at("report.tar.gz"));
-    let args = ["report", "--config", text(&config), "--to", text(&to), "-o", "json"];
-    let run = tierce(&args).ok();
-    let view = run.json();
+fn report_collects_all_members_and_redacts_secrets() {
+    let mut cluster = LoopbackCluster::start(TICKET_WITH_SECRET, install_dummy_agent);
+    let (config, archive) = (cluster.path("paris.toml"), cluster.path("report.tar.gz"));
+    let args = ["report", "--config", path_str(&config), "--to", path_str(&archive), "-o", "json"];
+    let run = run_tierce(&args).assert_success();
+    let view = run.parse_json();
     let members = view["members"].as_array().unwrap();
-    let folders: Vec<_> = members.iter().map(|m| m["folder"].as_str().unwrap()).collect();
-    assert_eq!(folders, ["paris", "rome", "zurich"], "{run:#?}");
+    let dirs: Vec<_> = members.iter().map(|m| m["folder"].as_str().unwrap()).collect();
+    assert_eq!(dirs, ["paris", "rome", "zurich"], "{run:#?}");
 
-    let report = Parcel::open(&to).unwrap();
-    let has = |name: &str| String::from_utf8_lossy(report.get(name).unwrap()).into_owned();
-    assert!(has("rome/status.json").contains("\"member\":\"rome\""));
-    assert!(has("rome/agent.toml").contains("passwd = \"[removed "));
-    assert!(has("zurich/arbitrator.json").contains("\"name\":\"shop\""));
-    let timeline = has("timeline.txt");
+    let report = ReportArchive::open(&archive).unwrap();
+    let read_entry = |name: &str| String::from_utf8_lossy(report.get(name).unwrap()).into_owned();
+    assert!(read_entry("rome/status.json").contains("\"member\":\"rome\""));
+    assert!(read_entry("rome/agent.toml").contains("passwd = \"[removed "));
+    assert!(read_entry("zurich/arbitrator.json").contains("\"name\":\"shop\""));
+    let timeline = read_entry("timeline.txt");
     for process in ["agent@paris", "agent@rome", "arbitrator@"] {
         assert!(timeline.contains(process), "{process} is not in {timeline}");
     }
     for (name, bytes) in report.files() {
         assert!(!bytes.windows(6).any(|w| w == b"s3cret"), "{name} has a secret");
     }
-    let shown = tierce(&["trace", "show", text(&to)]).ok();
-    assert!(shown.out.contains("agent@rome"), "{shown:#?}");
+    let trace = run_tierce(&["trace", "show", path_str(&archive)]).assert_success();
+    assert!(trace.stdout.contains("agent@rome"), "{trace:#?}");
 
-    // It is never written over, and also made when the agent is dead and somebody does not answer.
-    tierce(&args).failed(1);
-    let again = cluster.at("again.tar.gz");
-    cluster.sites[0] = None;
+    // An existing report is never overwritten. A new one can be created even with the local agent
+    // and another member down.
+    run_tierce(&args).assert_failure(1);
+    let second_archive = cluster.path("again.tar.gz");
+    cluster.site_agents[0] = None;
     cluster.arbitrator = None;
-    let args = ["report", "--config", text(&config), "--to", text(&again), "-o", "json"];
-    let view = until("a report", || tierce(&args)).json();
-    let told = |name: &str| {
-        let all = view["members"].as_array().unwrap().iter();
-        all.filter(|m| m["member"] == name).any(|m| m["folder"] == name)
+    let args =
+        ["report", "--config", path_str(&config), "--to", path_str(&second_archive), "-o", "json"];
+    let view = retry_until_success("a report", || run_tierce(&args)).parse_json();
+    let is_included = |name: &str| {
+        let entries = view["members"].as_array().unwrap().iter();
+        entries.filter(|m| m["member"] == name).any(|m| m["folder"] == name)
     };
-    assert!(told("paris") && told("rome") && !told("zurich"), "{view:#}");
+    assert!(is_included("paris") && is_included("rome") && !is_included("zurich"), "{view:#}");
 }

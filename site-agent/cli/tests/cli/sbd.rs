@@ -1,14 +1,14 @@
-//! `tierce sbd`, and what `tierce doctor` says of the disks.
+//! Tests `tierce sbd`, and the disk checks of `tierce doctor`.
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::Command;
 
 use tierce_rig::SharedDisk;
 
-use super::support::tierce;
+use super::support::run_tierce;
 
 /// A site of three nodes, with the lease times of docs/sbd.md.
-const FILE: &str = r#"tenant = "shop"
+const AGENT_CONFIG: &str = r#"tenant = "shop"
 site = "paris"
 node = "p1"
 data = "DATA"
@@ -28,52 +28,65 @@ member = [
 "#;
 
 #[test]
-fn a_disk_is_overwritten_only_on_purpose_and_each_bad_disk_is_named() {
-    if !tierce_rig::may_run(&["/usr/sbin/sbd", "/sbin/losetup", "/sbin/mkfs.ext4"]) {
+fn create_protects_existing_data_and_doctor_names_bad_disks() {
+    if !tierce_rig::has_root_and_programs(&["/usr/sbin/sbd", "/sbin/losetup", "/sbin/mkfs.ext4"]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let shared = SharedDisk::new(&dir.path().join("disk"), 512).unwrap();
-    let (disk, file) = (shared.path().to_str().unwrap(), dir.path().join("agent.toml"));
-    let text = FILE.replace("DISK", disk).replace("DATA", dir.path().to_str().unwrap());
+    let (disk, file) = (shared.device_path().to_str().unwrap(), dir.path().join("agent.toml"));
+    let text = AGENT_CONFIG.replace("DISK", disk).replace("DATA", dir.path().to_str().unwrap());
     std::fs::write(&file, text).unwrap();
-    let both = |words: &[&str]| tierce(&[words, &["--config", file.to_str().unwrap()]].concat());
-    let one = |words: &[&str]| tierce(&[&["sbd", "--disk", disk], words].concat());
-    let run = |program, words: &[&str]| {
-        assert!(Command::new(program).args(words).output().unwrap().status.success());
+    let with_config =
+        |args: &[&str]| run_tierce(&[args, &["--config", file.to_str().unwrap()]].concat());
+    let with_disk = |args: &[&str]| run_tierce(&[&["sbd", "--disk", disk], args].concat());
+    let run = |program, args: &[&str]| {
+        assert!(Command::new(program).args(args).output().unwrap().status.success());
     };
 
     run("/sbin/mkfs.ext4", &["-q", disk]);
-    assert!(one(&["create"]).failed(107).err.contains("ext4 file system"));
+    assert!(with_disk(&["create"]).assert_failure(107).stderr.contains("ext4 file system"));
     let backing = dir.path().join("disk").display().to_string();
-    assert!(one(&["--disk", &backing, "create", "--yes"]).failed(64).err.contains("same disk"));
-    one(&["create", "--yes", "--disk", &backing]).failed(64);
+    assert!(
+        with_disk(&["--disk", &backing, "create", "--yes"])
+            .assert_failure(64)
+            .stderr
+            .contains("same disk")
+    );
+    with_disk(&["create", "--yes", "--disk", &backing]).assert_failure(64);
     let mut exclusive = std::fs::File::options();
     let claim = exclusive.read(true).custom_flags(nix::libc::O_EXCL).open(disk).unwrap();
-    let refused = tierce(&["sbd", "create", "--yes", "--disk", &backing]).failed(69);
-    assert!(refused.err.contains("mounted"), "{}", refused.err);
+    let refused = run_tierce(&["sbd", "create", "--yes", "--disk", &backing]).assert_failure(69);
+    assert!(refused.stderr.contains("mounted"), "{}", refused.stderr);
     drop(claim);
-    both(&["sbd", "create", "--yes"]).failed(69);
-    assert!(one(&["list"]).failed(69).err.contains("ext4"), "it was left alone");
-    one(&["create", "--yes", "--watchdog", "2s"]).failed(64);
-    one(&["create", "--yes", "--watchdog", "3s"]).ok();
-    let checks = both(&["doctor"]).out;
+    with_config(&["sbd", "create", "--yes"]).assert_failure(69);
+    assert!(with_disk(&["list"]).assert_failure(69).stderr.contains("ext4"), "it was left alone");
+    with_disk(&["create", "--yes", "--watchdog", "2s"]).assert_failure(64);
+    with_disk(&["create", "--yes", "--watchdog", "3s"]).assert_success();
+    let checks = with_config(&["doctor"]).stdout;
     assert!(checks.contains("msgwait is 6 s") && checks.contains("tierce-none"), "{checks}");
     assert!(checks.contains("/dev/tierce-dog does not exist"), "{checks}");
 
     let old = dir.path().join("sbd");
-    let debians = std::fs::read_to_string("/etc/default/sbd").unwrap();
-    std::fs::write(&old, format!("{debians}\nSBD_DEVICE={disk}\n")).unwrap();
-    let imported = tierce(&["config", "import", "sbd", old.to_str().unwrap()]).ok();
-    assert!(imported.out.contains("\"3s\"") && imported.out.contains(disk), "{}", imported.out);
-    assert!(!imported.err.contains("WARNING"), "{}", imported.err);
+    let defaults = std::fs::read_to_string("/etc/default/sbd").unwrap();
+    std::fs::write(&old, format!("{defaults}\nSBD_DEVICE={disk}\n")).unwrap();
+    let imported = run_tierce(&["config", "import", "sbd", old.to_str().unwrap()]).assert_success();
+    assert!(
+        imported.stdout.contains("\"3s\"") && imported.stdout.contains(disk),
+        "{}",
+        imported.stdout
+    );
+    assert!(!imported.stderr.contains("WARNING"), "{}", imported.stderr);
 
     run("/usr/sbin/sbd", &["-d", disk, "allocate", "old"]);
-    assert!(one(&["create"]).failed(107).err.contains("a slot of old"));
-    assert!(one(&["ping", "old"]).failed(69).err.contains("has not answered"));
-    let listed = one(&["-o", "json"]).ok().json();
+    assert!(with_disk(&["create"]).assert_failure(107).stderr.contains("a slot of old"));
+    assert!(with_disk(&["ping", "old"]).assert_failure(69).stderr.contains("has not answered"));
+    let listed = with_disk(&["-o", "json"]).assert_success().parse_json();
     assert_eq!(listed["slots"][0]["message"]["command"], "test", "{listed}");
-    assert!(one(&["clear", "old"]).ok().out.contains("removed \"test\""));
-    let shown = both(&["sbd", "show", "-o", "json"]);
-    assert_eq!((shown.code, &shown.json()["times"]["answeredMs"]), (190, &5_500.into()));
+    assert!(with_disk(&["clear", "old"]).assert_success().stdout.contains("removed \"test\""));
+    let overview = with_config(&["sbd", "show", "-o", "json"]);
+    assert_eq!(
+        (overview.exit_code, &overview.parse_json()["times"]["answeredMs"]),
+        (190, &5_500.into())
+    );
 }

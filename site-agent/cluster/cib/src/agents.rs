@@ -1,77 +1,76 @@
 //! Checks the names of resources' agents and parameters against the installed agents.
 //!
 //! Only the caller's machine knows which agents it has, so their meta-data is an argument
-//! ([`Installed`]). A missing agent is reported, and its parameters are not checked.
+//! ([`InstalledAgents`]). A missing agent is reported, and its parameters are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::format::nearest;
-use crate::ids::Ids;
-use crate::nvset::pairs_of;
+use crate::format::closest_match;
+use crate::ids::IdIndex;
+use crate::nvset::pairs_in_set;
 use crate::schema::{Problem, Severity};
 use crate::views::resources::Resource;
 use crate::xml::{Document, Element};
 
-/// A parameter, as its agent describes it.
+/// A parameter from an agent's meta-data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parameter {
-    /// Its name.
     pub name: String,
-    /// Nothing works without it.
     pub required: bool,
-    /// The older name that it replaces. Both are accepted.
+    /// The deprecated name that this parameter replaces. Both names are accepted.
     pub obsoletes: Option<String>,
 }
 
 /// The agents of one machine, by their full names (`ocf:heartbeat:IPaddr2`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Installed {
+pub struct InstalledAgents {
     /// All installed agents of the classes that were searched.
     pub names: BTreeSet<String>,
-    /// What those that were asked have said of their parameters.
+    /// Has entries only for the agents whose meta-data was queried.
     pub parameters: BTreeMap<String, Vec<Parameter>>,
 }
 
-impl Installed {
+impl InstalledAgents {
     /// The agent that was probably meant: one of the same family with a similar name, or one with
     /// the same name in another family. A unit of another version does not count, because the named
     /// one may just be missing on this machine.
-    fn near(&self, agent: &str) -> Option<&str> {
-        let letters = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    fn suggest_agent(&self, agent: &str) -> Option<&str> {
+        let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
         let (family, kind) = agent.rsplit_once(':')?;
         let others = || self.names.iter().filter_map(|name| Some((name, name.rsplit_once(':')?)));
-        let alike =
+        let similar =
             others().filter(|(_, (other, _))| *other == family).filter_map(|(name, (_, other))| {
-                let far = strsim::osa_distance(&kind.to_lowercase(), &other.to_lowercase());
+                let distance = strsim::osa_distance(&kind.to_lowercase(), &other.to_lowercase());
                 // `external/sbd` and `external/ssh` differ in two of three letters.
-                let own = kind.rsplit('/').next().unwrap_or(kind);
-                (far <= 1 + own.len() / 8 && letters(kind) != letters(other)).then_some((far, name))
+                let base_name = kind.rsplit('/').next().unwrap_or(kind);
+                (distance <= 1 + base_name.len() / 8
+                    && without_digits(kind) != without_digits(other))
+                .then_some((distance, name))
             });
-        let alike = alike.min().map(|(_, name)| name);
-        // If the whole provider is missing here, we cannot judge the name.
-        let is_here = !family.contains(':') || others().any(|(_, (other, _))| other == family);
-        let elsewhere = || others().find(|(_, (_, other))| is_here && *other == kind);
-        alike.or_else(|| elsewhere().map(|(name, _)| name)).map(String::as_str)
+        let similar = similar.min().map(|(_, name)| name);
+        // If the provider is not installed at all, the name may well be right.
+        let has_provider = !family.contains(':') || others().any(|(_, (other, _))| other == family);
+        let elsewhere = || others().find(|(_, (_, other))| has_provider && *other == kind);
+        similar.or_else(|| elsewhere().map(|(name, _)| name)).map(String::as_str)
     }
 }
 
-/// What the check has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Fit {
-    /// What does not fit, as warnings.
+pub struct AgentReport {
+    /// All of these have the severity `Warning`.
     pub problems: Vec<Problem>,
     /// Agents that are not on this machine, and have no similar name to suggest.
-    pub absent: BTreeSet<String>,
+    pub missing_agents: BTreeSet<String>,
 }
 
-/// Classes whose agents can be looked for.
-const CLASSES: [&str; 5] = ["ocf", "lsb", "systemd", "service", "stonith"];
-/// What the cluster does itself under an agent's name.
-const BUILT_IN: [&str; 2] = ["ocf:pacemaker:remote", "stonith:fence_watchdog"];
-/// What the shell library takes for every OCF agent.
-const OF_EVERY_AGENT: [&str; 2] = ["trace_ra", "trace_file"];
+/// The agent classes whose installed agents can be listed.
+const CHECKED_CLASSES: [&str; 5] = ["ocf", "lsb", "systemd", "service", "stonith"];
+/// The cluster implements these agents itself, so they need not be installed.
+const BUILT_IN_AGENTS: [&str; 2] = ["ocf:pacemaker:remote", "stonith:fence_watchdog"];
+/// The OCF shell library handles these, so no agent's meta-data lists them.
+const COMMON_OCF_PARAMETERS: [&str; 2] = ["trace_ra", "trace_file"];
 /// Parameters of fence devices that the cluster handles. `ACTION` stands for any action.
-const OF_DEVICES: [&str; 11] = [
+const COMMON_FENCE_PARAMETERS: [&str; 11] = [
     "pcmk_host_argument",
     "pcmk_host_map",
     "pcmk_host_list",
@@ -84,111 +83,123 @@ const OF_DEVICES: [&str; 11] = [
     "pcmk_ACTION_retries",
     "priority",
 ];
-const ACTIONS: [&str; 6] = ["reboot", "off", "on", "list", "monitor", "status"];
-/// The cluster tells them at every order.
-const TOLD: [&str; 5] = ["action", "plug", "port", "nodename", "nodeid"];
+const FENCE_ACTIONS: [&str; 6] = ["reboot", "off", "on", "list", "monitor", "status"];
+/// The cluster passes these to the fence agent with each action, so they need not be configured.
+const CLUSTER_SUPPLIED_PARAMETERS: [&str; 5] = ["action", "plug", "port", "nodename", "nodeid"];
 
-/// The agents that a configuration names.
-pub fn used(doc: &Document) -> BTreeSet<String> {
-    let ids = Ids::of(doc);
-    primitives(doc, &ids).filter_map(|resource| resource.agent()).collect()
+/// Returns full names, such as `ocf:heartbeat:IPaddr2`.
+pub fn configured_agents(doc: &Document) -> BTreeSet<String> {
+    let ids = IdIndex::new(doc);
+    primitives(doc, &ids).filter_map(|resource| resource.agent_spec()).collect()
 }
 
-fn primitives<'a>(doc: &'a Document, ids: &Ids<'a>) -> impl Iterator<Item = Resource<'a>> {
+fn primitives<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> impl Iterator<Item = Resource<'a>> {
     let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
-    let all = resources.into_iter().flat_map(Element::descendants);
-    all.filter(|e| e.name() == "primitive").filter_map(|e| Resource::of(e, ids))
+    let elements = resources.into_iter().flat_map(Element::descendants);
+    elements.filter(|e| e.name() == "primitive").filter_map(|e| Resource::from_element(e, ids))
 }
 
-/// Checks each resource by what its agent says.
-pub fn check(doc: &Document, installed: &Installed) -> Fit {
-    let ids = Ids::of(doc);
-    let mut fit = Fit::default();
+pub fn check_resources(doc: &Document, installed: &InstalledAgents) -> AgentReport {
+    let ids = IdIndex::new(doc);
+    let mut report = AgentReport::default();
     for resource in primitives(doc, &ids) {
-        let Some(agent) = resource.agent() else { continue };
+        let Some(agent) = resource.agent_spec() else { continue };
         let class = resource.attr("class").unwrap_or_default();
-        if BUILT_IN.contains(&agent.as_str()) || !CLASSES.contains(&class) {
+        if BUILT_IN_AGENTS.contains(&agent.as_str()) || !CHECKED_CLASSES.contains(&class) {
             continue;
         }
         if !installed.names.contains(&agent) {
-            match installed.near(&agent) {
-                Some(near) => fit.warn(
+            match installed.suggest_agent(&agent) {
+                Some(suggestion) => report.add_warning(
                     resource.element,
                     format!("there is no agent {agent} on this machine"),
-                    format!("did you mean {near}?"),
+                    format!("did you mean {suggestion}?"),
                 ),
-                None => drop(fit.absent.insert(agent)),
+                None => drop(report.missing_agents.insert(agent)),
             }
             continue;
         }
         let Some(known) = installed.parameters.get(&agent) else { continue };
-        let sets = resource.sets("instance_attributes");
-        let pairs = sets.filter_map(|set| Some((set, ids.resolve(set)?)));
-        let given: Vec<(Element<'_>, &str)> = pairs
-            .flat_map(|(at, set)| pairs_of(set, &ids).map(move |(name, _)| (at, name)))
+        let sets = resource.attribute_sets("instance_attributes");
+        let pairs = sets.filter_map(|set| Some((set, ids.resolve_ref(set)?)));
+        let configured: Vec<(Element<'_>, &str)> = pairs
+            .flat_map(|(element, set)| {
+                pairs_in_set(set, &ids).map(move |(name, _)| (element, name))
+            })
             .collect();
-        fit.parameters(resource.element, class, &agent, known, &given);
+        report.check_parameters(resource.element, class, &agent, known, &configured);
     }
-    fit.problems.sort();
-    fit.problems.dedup();
-    fit
+    report.problems.sort();
+    report.problems.dedup();
+    report
 }
 
-/// Fence agents take either.
-fn plain(name: &str) -> String {
+/// Fence agents treat `-` and `_` in parameter names as equal.
+fn normalize_parameter_name(name: &str) -> String {
     name.replace('-', "_")
 }
 
-impl Fit {
-    fn warn(&mut self, at: Element<'_>, what: String, allowed: String) {
+impl AgentReport {
+    fn add_warning(&mut self, element: Element<'_>, message: String, hint: String) {
         self.problems
-            .push(Problem { severity: Severity::Warning, ..Problem::new(at, what, allowed) });
+            .push(Problem { severity: Severity::Warning, ..Problem::new(element, message, hint) });
     }
 
-    fn parameters(
+    fn check_parameters(
         &mut self,
         resource: Element<'_>,
         class: &str,
         agent: &str,
         known: &[Parameter],
-        given: &[(Element<'_>, &str)],
+        configured: &[(Element<'_>, &str)],
     ) {
-        let fences = class == "stonith";
-        let of_cluster = OF_DEVICES.iter().flat_map(|name| {
-            let each = ACTIONS.iter().map(|action| name.replace("ACTION", action));
-            each.take(if name.contains("ACTION") { ACTIONS.len() } else { 1 })
+        let is_fence_device = class == "stonith";
+        let common_names = COMMON_FENCE_PARAMETERS.iter().flat_map(|name| {
+            let each = FENCE_ACTIONS.iter().map(|action| name.replace("ACTION", action));
+            each.take(if name.contains("ACTION") { FENCE_ACTIONS.len() } else { 1 })
         });
         let older = known.iter().filter_map(|p| p.obsoletes.clone());
         let mut names: BTreeSet<String> =
             known.iter().map(|p| p.name.clone()).chain(older).collect();
-        if fences {
-            names.extend(of_cluster);
+        if is_fence_device {
+            names.extend(common_names);
         } else {
-            names.extend(OF_EVERY_AGENT.map(str::to_owned));
+            names.extend(COMMON_OCF_PARAMETERS.map(str::to_owned));
         }
-        let takes = |name: &str| names.contains(name) || fences && names.contains(&plain(name));
-        for (set, name) in given.iter().filter(|(_, name)| !takes(name)) {
-            let near = nearest(name, names.iter().map(String::as_str));
-            let all = known.iter().map(|p| p.name.as_str()).collect::<Vec<_>>();
-            let allowed = near.map_or_else(
-                || format!("it knows {}", crate::format::list(&all)),
-                |near| format!("did you mean {near}?"),
+        let accepts = |name: &str| {
+            names.contains(name)
+                || is_fence_device && names.contains(&normalize_parameter_name(name))
+        };
+        for (set, name) in configured.iter().filter(|(_, name)| !accepts(name)) {
+            let suggestion = closest_match(name, names.iter().map(String::as_str));
+            let known_names = known.iter().map(|p| p.name.as_str()).collect::<Vec<_>>();
+            let hint = suggestion.map_or_else(
+                || format!("known parameters: {}", crate::format::comma_list(&known_names)),
+                |suggestion| format!("did you mean {suggestion}?"),
             );
-            // The pair itself, if it is not given by reference.
+            // Point at the `nvpair`, or at the set if the pair comes through an `id-ref`.
             let pair = set.children_named("nvpair").find(|pair| pair.attr("name") == Some(name));
-            self.warn(pair.unwrap_or(*set), format!("{agent} has no parameter {name}"), allowed);
+            self.add_warning(
+                pair.unwrap_or(*set),
+                format!("{agent} has no parameter {name}"),
+                hint,
+            );
         }
-        let is_given = |name: &str| given.iter().any(|(_, other)| plain(other) == plain(name));
-        for parameter in
-            known.iter().filter(|p| p.required && !(fences && TOLD.contains(&&*p.name)))
-        {
+        let is_given = |name: &str| {
+            configured
+                .iter()
+                .any(|(_, other)| normalize_parameter_name(other) == normalize_parameter_name(name))
+        };
+        for parameter in known.iter().filter(|p| {
+            p.required && !(is_fence_device && CLUSTER_SUPPLIED_PARAMETERS.contains(&&*p.name))
+        }) {
             let names = || std::iter::once(&parameter.name).chain(&parameter.obsoletes);
             let newer = known.iter().filter(|p| p.obsoletes.as_ref() == Some(&parameter.name));
             if !names().any(|name| is_given(name))
                 && !newer.map(|p| &p.name).any(|name| is_given(name))
             {
-                let what = format!("{agent} needs the parameter {}", parameter.name);
-                self.warn(resource, what, "add it to its instance_attributes".to_owned());
+                let message = format!("{agent} needs the parameter {}", parameter.name);
+                self.add_warning(resource, message, "add it to its instance_attributes".to_owned());
             }
         }
     }
@@ -198,7 +209,7 @@ impl Fit {
 mod tests {
     use super::*;
 
-    fn installed() -> Installed {
+    fn sample_agents() -> InstalledAgents {
         let parameter =
             |name: &str, required| Parameter { name: name.into(), required, obsoletes: None };
         let ip = vec![parameter("ip", true), parameter("cidr_netmask", false)];
@@ -220,7 +231,7 @@ mod tests {
             "stonith:fence_x",
             "systemd:nginx",
         ];
-        Installed {
+        InstalledAgents {
             names: names.map(str::to_owned).into(),
             parameters: [("ocf:heartbeat:IPaddr2", ip), ("stonith:fence_x", fence)]
                 .map(|(name, parameters)| (name.to_owned(), parameters))
@@ -228,7 +239,7 @@ mod tests {
         }
     }
 
-    fn found(agent: &str, parameters: &[&str]) -> String {
+    fn check_primitive(agent: &str, parameters: &[&str]) -> String {
         let parts: Vec<&str> = agent.split(':').collect();
         let provider =
             if parts.len() == 3 { format!("provider='{}'", parts[1]) } else { String::new() };
@@ -243,17 +254,18 @@ mod tests {
             pairs.collect::<Vec<_>>().concat()
         );
         let doc = Document::parse(text).unwrap();
-        assert_eq!(used(&doc), [agent.to_owned()].into());
-        let fit = check(&doc, &installed());
-        let told = fit.problems.iter().map(ToString::to_string);
-        told.chain(fit.absent.iter().map(|agent| format!("absent {agent}")))
+        assert_eq!(configured_agents(&doc), [agent.to_owned()].into());
+        let report = check_resources(&doc, &sample_agents());
+        let messages = report.problems.iter().map(ToString::to_string);
+        messages
+            .chain(report.missing_agents.iter().map(|agent| format!("absent {agent}")))
             .collect::<Vec<_>>()
             .join("; ")
     }
 
     #[test]
-    fn names_of_agents_and_parameters_are_those_that_the_agents_have() {
-        for (agent, parameters, told) in [
+    fn reports_unknown_agents_and_unknown_or_missing_parameters() {
+        for (agent, parameters, expected) in [
             ("ocf:heartbeat:IPaddr2", &["ip", "trace_ra"][..], ""),
             (
                 "ocf:heartbeat:IPaddr2",
@@ -304,7 +316,7 @@ mod tests {
                  (add it to its instance_attributes)",
             ),
         ] {
-            assert_eq!(found(agent, parameters), told, "{agent}");
+            assert_eq!(check_primitive(agent, parameters), expected, "{agent}");
         }
     }
 }

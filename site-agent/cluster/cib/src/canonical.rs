@@ -3,10 +3,8 @@
 //! The canonical form has no line breaks, indentation or character data. It keeps comments and the
 //! order of attributes. Pacemaker has two digests of a CIB:
 //!
-//! - The digest beside the file on disk covers this text, with a blank before it and a line break
-//!   after it.
-//! - The digest in a patch covers the text alone, without the attributes that say who wrote it
-//!   when.
+//! - The on-disk digest covers this text, preceded by a space and followed by a line break.
+//! - The patch digest covers the text alone, without the attributes that record the last writer.
 //!
 //! The digest of an operation's parameters has the first form, with sorted attributes.
 
@@ -14,42 +12,42 @@ use crate::xml::{Element, Node};
 use md5::{Digest, Md5};
 use std::fmt::Write;
 
-/// Attributes that say who wrote when: not part of what a patch's digest covers.
-const WHO_AND_WHEN: &[&str] =
+/// These record the author and time of a write, and are excluded from the patch digest.
+const WRITE_METADATA_ATTRS: &[&str] =
     &["cib-last-written", "update-origin", "update-client", "update-user", "crm-debug-origin"];
 
-/// The element as one line.
-pub fn text(element: Element<'_>) -> String {
+/// Writes the element and its descendants in canonical form.
+pub fn serialize(element: Element<'_>) -> String {
     let mut out = String::new();
-    write(&mut out, element, &|_| true);
+    write_element(&mut out, element, &|_| true);
     out
 }
 
-/// The digest that stands beside a CIB on disk (`cibadmin --md5-sum`).
+/// The digest that is stored next to a CIB file (`cibadmin --md5-sum`).
 pub fn disk_digest(root: Element<'_>) -> String {
-    md5(&format!(" {}\n", text(root)))
+    md5_hex(&format!(" {}\n", serialize(root)))
 }
 
-/// The digest that a patch carries of its result (`cibadmin --md5-sum-versioned`).
+/// The digest that a patch carries to verify its result (`cibadmin --md5-sum-versioned`).
 pub fn patch_digest(root: Element<'_>) -> String {
     let mut out = String::new();
-    write(&mut out, root, &|name| !WHO_AND_WHEN.contains(&name));
-    md5(&out)
+    write_element(&mut out, root, &|name| !WRITE_METADATA_ATTRS.contains(&name));
+    md5_hex(&out)
 }
 
-/// The digest of an operation's parameters (`op-digest`), from those that its agent sees.
+/// Computes an `op-digest`. Pass only the parameters that the agent receives.
 pub fn parameters_digest<'p>(parameters: impl IntoIterator<Item = (&'p str, &'p str)>) -> String {
     let mut sorted: Vec<(&str, &str)> = parameters.into_iter().collect();
     sorted.sort_unstable();
     let mut out = String::from(" <parameters");
     for (name, value) in sorted {
-        attribute(&mut out, name, value);
+        write_attribute(&mut out, name, value);
     }
     out.push_str("/>\n");
-    md5(&out)
+    md5_hex(&out)
 }
 
-fn md5(text: &str) -> String {
+fn md5_hex(text: &str) -> String {
     let mut hex = String::with_capacity(32);
     for byte in Md5::digest(text.as_bytes()) {
         // Writing to a String can not fail.
@@ -58,17 +56,16 @@ fn md5(text: &str) -> String {
     hex
 }
 
-/// What is still to be written: a node, or the end of an element.
 enum WalkStep<'a> {
     Node(Node<'a>),
-    End(Element<'a>),
+    CloseTag(Element<'a>),
 }
 
-fn write(out: &mut String, element: Element<'_>, keep: &dyn Fn(&str) -> bool) {
+fn write_element(out: &mut String, element: Element<'_>, keep_attr: &dyn Fn(&str) -> bool) {
     let mut steps = vec![WalkStep::Node(Node::Element(element))];
     while let Some(step) = steps.pop() {
         match step {
-            WalkStep::End(element) => {
+            WalkStep::CloseTag(element) => {
                 out.push_str("</");
                 out.push_str(element.name());
                 out.push('>');
@@ -81,16 +78,16 @@ fn write(out: &mut String, element: Element<'_>, keep: &dyn Fn(&str) -> bool) {
             WalkStep::Node(Node::Element(element)) => {
                 out.push('<');
                 out.push_str(element.name());
-                for (name, value) in element.attrs().filter(|(name, _)| keep(name)) {
-                    attribute(out, name, value);
+                for (name, value) in element.attrs().filter(|(name, _)| keep_attr(name)) {
+                    write_attribute(out, name, value);
                 }
                 let first = steps.len();
-                steps.extend(element.nodes().map(WalkStep::Node));
+                steps.extend(element.child_nodes().map(WalkStep::Node));
                 if steps.len() == first {
                     out.push_str("/>");
                 } else {
                     out.push('>');
-                    steps.push(WalkStep::End(element));
+                    steps.push(WalkStep::CloseTag(element));
                     steps[first..].reverse();
                 }
             }
@@ -98,8 +95,8 @@ fn write(out: &mut String, element: Element<'_>, keep: &dyn Fn(&str) -> bool) {
     }
 }
 
-/// An attribute, with line breaks as Pacemaker spells them in what it digests.
-fn attribute(out: &mut String, name: &str, value: &str) {
+/// Escapes line breaks with a backslash, as Pacemaker does in digest input.
+fn write_attribute(out: &mut String, name: &str, value: &str) {
     out.push(' ');
     out.push_str(name);
     out.push_str("=\"");
@@ -124,7 +121,7 @@ mod tests {
     use crate::xml::Document;
 
     #[test]
-    fn known_digests_come_out() {
+    fn digests_match_known_values() {
         assert_eq!(parameters_digest([]), "f2317cad3d54cec5d7d7aa7d0bf35cf8");
         let timeout = [("CRM_meta_timeout", "20000")];
         assert_eq!(parameters_digest(timeout), "4811cef7f7f94e3a35a70be7916cb2fd");
@@ -137,13 +134,13 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_digest_does_not_depend_on_who_wrote_when() {
-        let one =
+    fn patch_digest_ignores_write_metadata() {
+        let with_metadata =
             Document::parse("<cib a='1' update-user='x'><!--c--><b crm-debug-origin='y'/></cib>");
-        let other = Document::parse("<cib a='1'><!--c--><b/></cib>");
-        let (one, other) = (one.unwrap(), other.unwrap());
-        assert_eq!(patch_digest(one.root()), patch_digest(other.root()));
-        assert_ne!(disk_digest(one.root()), disk_digest(other.root()));
-        assert_eq!(text(other.root()), "<cib a=\"1\"><!--c--><b/></cib>");
+        let plain = Document::parse("<cib a='1'><!--c--><b/></cib>");
+        let (with_metadata, plain) = (with_metadata.unwrap(), plain.unwrap());
+        assert_eq!(patch_digest(with_metadata.root()), patch_digest(plain.root()));
+        assert_ne!(disk_digest(with_metadata.root()), disk_digest(plain.root()));
+        assert_eq!(serialize(plain.root()), "<cib a=\"1\"><!--c--><b/></cib>");
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::schema::{Problem, Severity};
 use crate::values;
-use crate::views::options::KNOWN;
+use crate::views::options::KNOWN_OPTIONS;
 use crate::xml::{Document, Element};
 
 const OPERATION_DURATIONS: &[&str] = &["interval", "timeout", "start-delay"];
@@ -30,27 +30,27 @@ const CLUSTER_DURATIONS: &[&str] = &[
 
 /// Returns the invalid durations in the configuration of `new`, except those that `old` has with
 /// the same element, name and value.
-pub fn newly_invalid(old: &Document, new: &Document) -> Vec<Problem> {
+pub fn find_newly_invalid(old: &Document, new: &Document) -> Vec<Problem> {
     let mut problems = check_configuration(new);
     if !problems.is_empty() {
         let existing = check_configuration(old);
-        let existing: BTreeSet<_> = existing.iter().map(|p| (&p.element, &p.what)).collect();
-        problems.retain(|p| !existing.contains(&(&p.element, &p.what)));
+        let existing: BTreeSet<_> = existing.iter().map(|p| (&p.element, &p.message)).collect();
+        problems.retain(|p| !existing.contains(&(&p.element, &p.message)));
     }
     problems
 }
 
 fn check_configuration(doc: &Document) -> Vec<Problem> {
     let configuration = doc.root().child("configuration");
-    configuration.into_iter().flat_map(Element::descendants).flat_map(check).collect()
+    configuration.into_iter().flat_map(Element::descendants).flat_map(check_element).collect()
 }
 
 /// Returns a warning for each invalid duration in the attributes of `element`.
-pub(crate) fn check(element: Element<'_>) -> Vec<Problem> {
+pub(crate) fn check_element(element: Element<'_>) -> Vec<Problem> {
     let warn = |(name, text): (&str, &str)| {
-        values::duration_ms(text).is_none().then(|| {
-            let what = format!("{name}={text:?} is no duration");
-            let problem = Problem::new(element, what, "as in 10s, 1min, 500ms or PT5M");
+        values::parse_duration_ms(text).is_none().then(|| {
+            let message = format!("{name}={text:?} is not a valid duration");
+            let problem = Problem::new(element, message, "for example 10s, 1min, 500ms or PT5M");
             Problem { severity: Severity::Warning, ..problem }
         })
     };
@@ -72,11 +72,11 @@ fn duration_setting(pair: Element<'_>) -> Option<(&str, &str)> {
     let owner = set.parent()?;
     let is_duration = match (set.name(), owner.name()) {
         ("cluster_property_set", _) => {
-            let renamed = KNOWN.iter().find(|known| known.old_name == Some(name));
+            let renamed = KNOWN_OPTIONS.iter().find(|known| known.old_name == Some(name));
             let name = renamed.map_or(name, |known| known.name);
             // A negative value asks Pacemaker to derive this timeout from SBD's.
             let is_derived = name == "fencing-watchdog-timeout"
-                && value.strip_prefix('-').and_then(values::duration_ms).is_some();
+                && value.strip_prefix('-').and_then(values::parse_duration_ms).is_some();
             CLUSTER_DURATIONS.contains(&name) && !is_derived
         }
         ("meta_attributes", _) if value == "default" => false,
@@ -93,8 +93,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_is_checked_only_where_it_is_read_as_a_duration() {
-        for (owner, set, name, value, problems) in [
+    fn only_duration_settings_are_checked() {
+        for (owner, set, name, value, expected_count) in [
             ("op_defaults", "meta_attributes", "timeout", "soon", 1),
             ("op_defaults", "meta_attributes", "timeout", "#default", 0),
             ("op", "meta_attributes", "start-delay", "-5s", 1),
@@ -109,8 +109,8 @@ mod tests {
                 "<cib><configuration><{owner}><{set}><nvpair name='{name}' value='{value}'/>
                  </{set}></{owner}></configuration></cib>"
             ));
-            let found = check_configuration(&doc.unwrap());
-            assert_eq!(found.len(), problems, "{owner}: {name}={value}");
+            let problems = check_configuration(&doc.unwrap());
+            assert_eq!(problems.len(), expected_count, "{owner}: {name}={value}");
         }
     }
 }

@@ -3,37 +3,41 @@
 //! Such a cluster never starts anything. Yet everything else looks fine: no constraint is wrong,
 //! and the plan is empty. So this is reported first.
 
-use crate::ids::Ids;
-use crate::rules::Situation;
+use crate::ids::IdIndex;
+use crate::rules::RuleContext;
 use crate::schema::{Problem, ProblemKind};
 use crate::values;
-use crate::views::options::Options;
+use crate::views::options::ClusterOptions;
 use crate::xml::{Document, Element};
 
-/// What is said of it.
-const MISSING: &str =
+const NO_FENCE_DEVICE_MESSAGE: &str =
     "fencing is enabled and there is no fence device: nothing is started, moved or stopped";
 
-/// The error, if fencing is enabled and there is neither a device nor a watchdog.
-pub fn missing(doc: &Document) -> Option<Problem> {
+/// Returns a problem if fencing is enabled but there is neither a fence device nor a watchdog.
+pub fn check_fence_device(doc: &Document) -> Option<Problem> {
     let configuration = doc.root().child("configuration")?;
     let section = configuration.child("crm_config").unwrap_or(configuration);
-    let ids = Ids::of(doc);
-    let options = Options::of(doc, &ids, &Situation::default());
-    let on = |name: &str| values::is_true(options.get(name));
+    let ids = IdIndex::new(doc);
+    let options = ClusterOptions::from_document(doc, &ids, &RuleContext::default());
+    let is_enabled = |name: &str| values::is_true(options.get(name));
     let resources = configuration.child("resources")?.descendants();
     let primitives = resources.filter(|element| element.name() == "primitive");
-    let device = primitives.filter_map(|p| class_of(p, &ids)).any(|class| class == "stonith");
-    if !on("fencing-enabled") || on("have-watchdog") || device {
+    let has_device =
+        primitives.filter_map(|p| agent_class(p, &ids)).any(|class| class == "stonith");
+    if !is_enabled("fencing-enabled") || is_enabled("have-watchdog") || has_device {
         return None;
     }
-    let way_out =
-        "add a device of class stonith; only where nothing is shared set stonith-enabled=false";
-    Some(Problem { kind: ProblemKind::NoFenceDevice, ..Problem::new(section, MISSING, way_out) })
+    let hint =
+        "add a device of class stonith, or set stonith-enabled=false if the nodes share nothing";
+    Some(Problem {
+        kind: ProblemKind::NoFenceDevice,
+        ..Problem::new(section, NO_FENCE_DEVICE_MESSAGE, hint)
+    })
 }
 
-fn class_of<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Option<&'a str> {
-    let template = || ids.named("template", primitive.attr("template")?)?.attr("class");
+fn agent_class<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Option<&'a str> {
+    let template =
+        || ids.get_by_name_and_id("template", primitive.attr("template")?)?.attr("class");
     primitive.attr("class").or_else(template)
 }
 
@@ -41,21 +45,27 @@ fn class_of<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    fn told(options: &str, resources: &str) -> bool {
+    fn reports_missing_device(options: &str, resources: &str) -> bool {
         let text = format!(
             "<cib><configuration><crm_config><cluster_property_set \
              id='o'>{options}</cluster_property_set></crm_config>
              <resources>{resources}</resources></configuration></cib>"
         );
-        missing(&Document::parse(text).unwrap()).is_some()
+        check_fence_device(&Document::parse(text).unwrap()).is_some()
     }
 
     #[test]
-    fn it_is_said_until_there_is_a_device_or_a_watchdog_or_no_fencing() {
-        assert!(told("", "<primitive id='a' class='ocf'/>"));
-        assert!(!told("", "<group id='g'><primitive id='f' class='stonith'/></group>"));
-        assert!(!told("", "<template id='t' class='stonith'/><primitive id='f' template='t'/>"));
-        assert!(!told("<nvpair name='stonith-enabled' value='false'/>", ""));
-        assert!(!told("<nvpair name='have-watchdog' value='true'/>", ""));
+    fn enabled_fencing_requires_device_or_watchdog() {
+        assert!(reports_missing_device("", "<primitive id='a' class='ocf'/>"));
+        assert!(!reports_missing_device(
+            "",
+            "<group id='g'><primitive id='f' class='stonith'/></group>"
+        ));
+        assert!(!reports_missing_device(
+            "",
+            "<template id='t' class='stonith'/><primitive id='f' template='t'/>"
+        ));
+        assert!(!reports_missing_device("<nvpair name='stonith-enabled' value='false'/>", ""));
+        assert!(!reports_missing_device("<nvpair name='have-watchdog' value='true'/>", ""));
     }
 }

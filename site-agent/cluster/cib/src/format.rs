@@ -1,9 +1,9 @@
-//! How elements, lists and suggestions are worded.
+//! Formats elements, lists and spelling suggestions for diagnostics.
 
 use crate::xml::Element;
 
-/// An element with what tells it from others: `<primitive id="db">`.
-pub(crate) fn name_of(element: Element<'_>) -> String {
+/// Shows the tag with its identifying attribute, such as `<primitive id="db">`.
+pub(crate) fn element_label(element: Element<'_>) -> String {
     let name = element.name();
     for key in ["id", "id-ref", "uname", "name"] {
         if let Some(value) = element.attr(key) {
@@ -13,28 +13,31 @@ pub(crate) fn name_of(element: Element<'_>) -> String {
     format!("<{name}>")
 }
 
-/// The most similar known word, if it is similar enough to suggest.
-pub(crate) fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let far = 1 + word.chars().count() / 4;
+/// Tolerates one edit, plus one for every four characters of `word`.
+pub(crate) fn closest_match<'k>(
+    word: &str,
+    known: impl IntoIterator<Item = &'k str>,
+) -> Option<&'k str> {
+    let max_distance = 1 + word.chars().count() / 4;
     known
         .into_iter()
         .map(|known| (strsim::osa_distance(word, known), known))
-        .filter(|(distance, _)| *distance <= far)
+        .filter(|(distance, _)| *distance <= max_distance)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, known)| known)
 }
 
-/// "did you mean X?"
-pub(crate) fn suggest(word: &str, known: &[&str]) -> Option<String> {
-    nearest(word, known.iter().copied()).map(|near| format!("did you mean {near}?"))
+pub(crate) fn did_you_mean(word: &str, known: &[&str]) -> Option<String> {
+    closest_match(word, known.iter().copied())
+        .map(|suggestion| format!("did you mean {suggestion}?"))
 }
 
-/// Words between commas; of many only the first.
-pub(crate) fn list(words: &[&str]) -> String {
-    const MOST: usize = 20;
-    if words.is_empty() {
+/// Truncates a long list with an ellipsis. An empty list becomes "none".
+pub(crate) fn comma_list(items: &[&str]) -> String {
+    const MAX_ITEMS: usize = 20;
+    if items.is_empty() {
         return "none".to_owned();
     }
-    let shown = words[..words.len().min(MOST)].join(", ");
-    if words.len() > MOST { format!("{shown}, …") } else { shown }
+    let joined = items[..items.len().min(MAX_ITEMS)].join(", ");
+    if items.len() > MAX_ITEMS { format!("{joined}, …") } else { joined }
 }

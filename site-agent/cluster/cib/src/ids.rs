@@ -7,31 +7,31 @@ use crate::xml::{Document, Element};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-/// Elements by their id.
-type Table<'a> = BTreeMap<&'a str, Vec<Element<'a>>>;
+type ElementsById<'a> = BTreeMap<&'a str, Vec<Element<'a>>>;
 
 /// The elements of a document's configuration, by id. The table is built on first use, because many
 /// documents have no references.
 #[derive(Clone, Debug)]
-pub struct Ids<'a> {
+pub struct IdIndex<'a> {
     doc: &'a Document,
-    by_id: OnceCell<Table<'a>>,
+    by_id: OnceCell<ElementsById<'a>>,
 }
 
-/// How many references are followed from one to the next before it counts as a circle.
-const MAX_HOPS: usize = 16;
+/// A longer chain of `id-ref` attributes is treated as a cycle.
+const MAX_REFERENCE_HOPS: usize = 16;
 
-impl<'a> Ids<'a> {
-    /// Of everything but the status.
-    pub fn of(doc: &'a Document) -> Ids<'a> {
-        Ids { doc, by_id: OnceCell::new() }
+impl<'a> IdIndex<'a> {
+    pub fn new(doc: &'a Document) -> IdIndex<'a> {
+        IdIndex { doc, by_id: OnceCell::new() }
     }
 
-    fn table(&self) -> &Table<'a> {
+    fn elements_by_id(&self) -> &ElementsById<'a> {
         self.by_id.get_or_init(|| {
-            let mut table = Table::new();
-            let parts = self.doc.root().children().filter(|part| part.name() != "status");
-            for element in parts.flat_map(|part| std::iter::once(part).chain(part.descendants())) {
+            let mut table = ElementsById::new();
+            let sections = self.doc.root().children().filter(|section| section.name() != "status");
+            for element in
+                sections.flat_map(|section| std::iter::once(section).chain(section.descendants()))
+            {
                 if let Some(id) = element.id() {
                     table.entry(id).or_default().push(element);
                 }
@@ -40,33 +40,33 @@ impl<'a> Ids<'a> {
         })
     }
 
-    /// The first element of that id.
+    /// If several elements have this id, returns the first in document order.
     pub fn get(&self, id: &str) -> Option<Element<'a>> {
-        self.table().get(id)?.first().copied()
+        self.elements_by_id().get(id)?.first().copied()
     }
 
-    /// The first element of that name and id.
-    pub fn named(&self, name: &str, id: &str) -> Option<Element<'a>> {
-        self.table().get(id)?.iter().find(|element| element.name() == name).copied()
+    pub fn get_by_name_and_id(&self, name: &str, id: &str) -> Option<Element<'a>> {
+        self.elements_by_id().get(id)?.iter().find(|element| element.name() == name).copied()
     }
 
-    /// All elements of that id: more than one is an error of the configuration.
-    pub fn all(&self, id: &str) -> &[Element<'a>] {
-        self.table().get(id).map_or(&[], Vec::as_slice)
+    /// Includes duplicates, and elements such as `resource_ref` whose `id` is a reference.
+    pub fn get_all(&self, id: &str) -> &[Element<'a>] {
+        self.elements_by_id().get(id).map_or(&[], Vec::as_slice)
     }
 
     /// All ids with their elements, sorted by id.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, &[Element<'a>])> + '_ {
-        self.table().iter().map(|(id, elements)| (*id, elements.as_slice()))
+        self.elements_by_id().iter().map(|(id, elements)| (*id, elements.as_slice()))
     }
 
-    /// The element itself, or what its `id-ref` stands for; nothing if that is missing or circular.
-    pub fn resolve(&self, element: Element<'a>) -> Option<Element<'a>> {
-        let mut at = element;
-        for _ in 0..MAX_HOPS {
-            match at.attr("id-ref") {
-                None => return Some(at),
-                Some(id) => at = self.named(at.name(), id)?,
+    /// Follows `id-ref`, or returns the element itself if it has none. Returns `None` for a
+    /// dangling or circular reference.
+    pub fn resolve_ref(&self, element: Element<'a>) -> Option<Element<'a>> {
+        let mut current = element;
+        for _ in 0..MAX_REFERENCE_HOPS {
+            match current.attr("id-ref") {
+                None => return Some(current),
+                Some(id) => current = self.get_by_name_and_id(current.name(), id)?,
             }
         }
         None

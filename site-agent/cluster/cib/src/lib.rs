@@ -20,10 +20,10 @@
 //! | [`canonical`] | computes Pacemaker's digests |
 //! | [`schema`] | validates a document, and lists all errors |
 //! | [`upgrade`] | translates configurations of older schemas |
-//! | [`refs`] | checks that references lead somewhere |
-//! | [`xpath`] | queries |
-//! | [`rings`] | finds cycles of orderings |
-//! | [`lint`] | finds values that will not do what was meant |
+//! | [`refs`] | checks that references resolve |
+//! | [`xpath`] | evaluates XPath queries |
+//! | [`order_cycles`] | finds cycles of orderings |
+//! | [`lint`] | finds invalid values that the schema accepts |
 //! | [`durations`] | finds the invalid durations that a change introduces |
 //! | [`agents`] | checks resources against the meta-data of their agents |
 //! | [`fencing`] | checks that there is a way to fence |
@@ -41,11 +41,11 @@ pub mod fencing;
 mod format;
 pub mod ids;
 pub mod lint;
+mod nvpair_lint;
 pub mod nvset;
-mod pairs;
+pub mod order_cycles;
 pub mod patch;
 pub mod refs;
-pub mod rings;
 pub mod rules;
 pub mod schema;
 pub mod time;

@@ -1,43 +1,43 @@
-//! Finds values that the schema accepts as text, but that will not do what was meant.
+//! Finds values that the schema accepts as text, but that are invalid for their setting.
 //!
 //! An invalid date makes its condition false for ever. An invalid timeout falls back to the
 //! default. Pacemaker accepts both, so they are only warnings.
 
 use crate::durations;
-use crate::pairs;
+use crate::nvpair_lint;
 use crate::rules;
 use crate::schema::{Problem, Severity};
 use crate::time::Moment;
 use crate::xml::{Document, Element};
 
-/// All such values of a configuration, in the order of the text.
-pub fn check(doc: &Document) -> Vec<Problem> {
+/// Returns the problems in document order.
+pub fn check_values(doc: &Document) -> Vec<Problem> {
     let mut problems = Vec::new();
     let configuration = doc.root().child("configuration");
     for element in configuration.into_iter().flat_map(Element::descendants) {
-        let mut warn = |what: String, allowed: &str| {
-            let problem = Problem::new(element, what, allowed);
+        let mut warn = |message: String, hint: &str| {
+            let problem = Problem::new(element, message, hint);
             problems.push(Problem { severity: Severity::Warning, ..problem });
         };
         match element.name() {
-            "date_expression" => dates(element, &mut warn),
-            "duration" if rules::span(element).is_none() => {
-                warn("its parts are no whole numbers".to_owned(), "as in hours=\"12\"");
+            "date_expression" => check_dates(element, &mut warn),
+            "duration" if rules::parse_duration_element(element).is_none() => {
+                warn("its fields must be integers".to_owned(), "for example hours=\"12\"");
             }
-            "date_spec" => ranges(element, &mut warn),
-            "op" | "op_expression" => problems.extend(durations::check(element)),
-            "nvpair" => match pairs::check(element) {
+            "date_spec" => check_date_spec(element, &mut warn),
+            "op" | "op_expression" => problems.extend(durations::check_element(element)),
+            "nvpair" => match nvpair_lint::check_nvpair(element) {
                 Some(problem) => problems.push(problem),
-                None => problems.extend(durations::check(element)),
+                None => problems.extend(durations::check_element(element)),
             },
-            "operations" => problems.extend(pairs::doubles(element)),
+            "operations" => problems.extend(nvpair_lint::find_duplicate_operations(element)),
             _ => {}
         }
     }
     problems
 }
 
-fn dates(expression: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
+fn check_dates(expression: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
     let Some(now) = Moment::from_epoch(0, 0) else {
         return;
     };
@@ -45,17 +45,18 @@ fn dates(expression: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
         if let Some(text) = expression.attr(name)
             && Moment::parse(text, now).is_none()
         {
-            let what = format!("{name}={text:?} is no date: the condition never holds");
-            warn(what, "as in 2026-09-24 00:30:00 +01:00, 2026-267 or 2026-W39-4");
+            let message = format!("{name}={text:?} is not a valid date: the condition never holds");
+            warn(message, "for example 2026-09-24 00:30:00 +01:00, 2026-267 or 2026-W39-4");
         }
     }
 }
 
-fn ranges(spec: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
+fn check_date_spec(spec: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
     for (name, range) in spec.attrs().filter(|(name, _)| !matches!(*name, "id" | "moon")) {
-        if rules::in_number_range(range, 0).is_none() {
-            let what = format!("{name}={range:?} is no range: the condition never holds");
-            warn(what, "as in 12, 9-17, 9- or -17");
+        if rules::range_contains(range, 0).is_none() {
+            let message =
+                format!("{name}={range:?} is not a valid range: the condition never holds");
+            warn(message, "for example 12, 9-17, 9- or -17");
         }
     }
 }
@@ -64,14 +65,14 @@ fn ranges(spec: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
 mod tests {
     use super::*;
 
-    fn problems(inside: &str) -> Vec<String> {
-        let text = format!("<cib><configuration>{inside}</configuration></cib>");
-        check(&Document::parse(text).unwrap()).iter().map(ToString::to_string).collect()
+    fn lint_messages(xml: &str) -> Vec<String> {
+        let text = format!("<cib><configuration>{xml}</configuration></cib>");
+        check_values(&Document::parse(text).unwrap()).iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn what_means_something_is_no_problem() {
-        let found = problems(
+    fn valid_values_produce_no_problems() {
+        let messages = lint_messages(
             "<cluster_property_set><nvpair name='stonith-enabled'/><nvpair name='fencing-enabled'/>
              <nvpair name='my-own-thing'/></cluster_property_set>
              <meta_attributes><nvpair name='stonith-enabledd'/></meta_attributes>
@@ -79,25 +80,25 @@ mod tests {
              <date_spec id='x' hours='9-17' weekdays='1-' moon='?'/>
              <op interval='0' timeout='PT5M' start-delay='5 sec'/>",
         );
-        assert_eq!(found, Vec::<String>::new());
+        assert_eq!(messages, Vec::<String>::new());
     }
 
     #[test]
-    fn what_means_nothing_is_a_warning() {
-        for (inside, want) in [
+    fn invalid_values_produce_warnings() {
+        for (xml, expected) in [
             (
                 "<cluster_property_set><nvpair name='stonith-enabeld'/></cluster_property_set>",
                 "did you mean stonith-enabled?",
             ),
-            ("<date_expression start='tomorrow'/>", "start=\"tomorrow\" is no date"),
-            ("<duration hours='x'/>", "no whole numbers"),
-            ("<date_spec hours='9-17,20'/>", "hours=\"9-17,20\" is no range"),
-            ("<op interval='1d'/>", "interval=\"1d\" is no duration"),
-            ("<op_expression interval='often'/>", "is no duration"),
+            ("<date_expression start='tomorrow'/>", "start=\"tomorrow\" is not a valid date"),
+            ("<duration hours='x'/>", "must be integers"),
+            ("<date_spec hours='9-17,20'/>", "hours=\"9-17,20\" is not a valid range"),
+            ("<op interval='1d'/>", "interval=\"1d\" is not a valid duration"),
+            ("<op_expression interval='often'/>", "is not a valid duration"),
         ] {
-            let found = problems(inside);
-            assert!(found.len() == 1 && found[0].contains(want), "{inside}: {found:?}");
-            assert!(found[0].contains("warning"), "{found:?}");
+            let messages = lint_messages(xml);
+            assert!(messages.len() == 1 && messages[0].contains(expected), "{xml}: {messages:?}");
+            assert!(messages[0].contains("warning"), "{messages:?}");
         }
     }
 }

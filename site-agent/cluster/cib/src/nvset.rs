@@ -1,4 +1,4 @@
-//! Finds the value of a name in attribute sets.
+//! Resolves the effective values of name-value sets.
 //!
 //! An element may have several sets of one kind (`instance_attributes`, `meta_attributes`,
 //! `utilization`, `cluster_property_set`). A set applies if it has no rule, or if one of its rules
@@ -11,53 +11,56 @@
 //!
 //! A pair without a value, or with the value `#default`, is ignored.
 
-use crate::ids::Ids;
-use crate::rules::Situation;
+use crate::ids::IdIndex;
+use crate::rules::RuleContext;
 use crate::values;
 use crate::xml::Element;
 
-/// The cluster's own set of options, which comes before all others.
-pub const BOOTSTRAP: &str = "cib-bootstrap-options";
+/// This option set takes precedence over all others, whatever its score.
+pub const BOOTSTRAP_SET_ID: &str = "cib-bootstrap-options";
 
-/// Names and their values; each name once.
+/// Effective name-value pairs. Each name occurs once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pairs<'a> {
+pub struct NvPairs<'a> {
     pairs: Vec<(&'a str, &'a str)>,
 }
 
-impl<'a> Pairs<'a> {
-    /// The pairs that apply in a situation, from an element's sets of one kind.
-    pub fn of(parent: Element<'a>, kind: &'a str, ids: &Ids<'a>, at: &Situation<'_>) -> Pairs<'a> {
-        let mut pairs = Pairs::default();
-        pairs.add(parent.children_named(kind), ids, at);
+impl<'a> NvPairs<'a> {
+    /// Merges those children of `parent` that are named `set_name` and apply in `context`.
+    pub fn from_element(
+        parent: Element<'a>,
+        set_name: &'a str,
+        ids: &IdIndex<'a>,
+        context: &RuleContext<'_>,
+    ) -> NvPairs<'a> {
+        let mut pairs = NvPairs::default();
+        pairs.merge_sets(parent.children_named(set_name), ids, context);
         pairs
     }
 
-    /// Adds the values of these sets, for names that have no value yet.
-    pub fn add(
+    /// Existing values take precedence over those in `sets`.
+    pub fn merge_sets(
         &mut self,
         sets: impl Iterator<Item = Element<'a>>,
-        ids: &Ids<'a>,
-        at: &Situation<'_>,
+        ids: &IdIndex<'a>,
+        context: &RuleContext<'_>,
     ) {
-        for set in in_order(sets, ids) {
-            if !holds(set, ids, at) {
+        for set in sort_by_precedence(sets, ids) {
+            if !is_set_applicable(set, ids, context) {
                 continue;
             }
-            for (name, value) in pairs_of(set, ids) {
-                self.add_one(name, value);
+            for (name, value) in pairs_in_set(set, ids) {
+                self.insert_if_absent(name, value);
             }
         }
     }
 
-    /// Adds a value for a name that has none yet.
-    pub fn add_one(&mut self, name: &'a str, value: &'a str) {
+    pub fn insert_if_absent(&mut self, name: &'a str, value: &'a str) {
         if self.get(name).is_none() {
             self.pairs.push((name, value));
         }
     }
 
-    /// The value of a name.
     pub fn get(&self, name: &str) -> Option<&'a str> {
         self.pairs.iter().find(|pair| pair.0 == name).map(|pair| pair.1)
     }
@@ -67,42 +70,50 @@ impl<'a> Pairs<'a> {
         self.pairs.iter().copied()
     }
 
-    /// How many names have a value.
     pub fn len(&self) -> usize {
         self.pairs.len()
     }
 
-    /// Whether no name has a value.
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }
 }
 
-/// The sets in the order of precedence, with their references resolved.
-pub fn in_order<'a>(sets: impl Iterator<Item = Element<'a>>, ids: &Ids<'a>) -> Vec<Element<'a>> {
+/// The highest precedence comes first. References are resolved, and dangling ones are dropped.
+pub fn sort_by_precedence<'a>(
+    sets: impl Iterator<Item = Element<'a>>,
+    ids: &IdIndex<'a>,
+) -> Vec<Element<'a>> {
     let mut ordered: Vec<(bool, i32, Element<'a>)> = sets
-        .filter_map(|set| ids.resolve(set))
+        .filter_map(|set| ids.resolve_ref(set))
         .map(|set| {
-            let score = set.attr("score").and_then(values::score).unwrap_or(0);
-            (set.id() == Some(BOOTSTRAP), score, set)
+            let score = set.attr("score").and_then(values::parse_score).unwrap_or(0);
+            (set.id() == Some(BOOTSTRAP_SET_ID), score, set)
         })
         .collect();
-    // The sort is stable: what comes later goes first.
+    // The sort is stable, so reversing first lets the later set win a tie.
     ordered.reverse();
     ordered.sort_by_key(|(bootstrap, score, _)| std::cmp::Reverse((*bootstrap, *score)));
     ordered.into_iter().map(|(.., set)| set).collect()
 }
 
-/// Whether a set counts: it has no rule, or one that holds.
-pub fn holds<'a>(set: Element<'a>, ids: &Ids<'a>, at: &Situation<'_>) -> bool {
+/// A set applies if it has no rule, or if any of its rules matches.
+pub fn is_set_applicable<'a>(
+    set: Element<'a>,
+    ids: &IdIndex<'a>,
+    context: &RuleContext<'_>,
+) -> bool {
     let mut rules = set.children_named("rule").peekable();
-    rules.peek().is_none() || rules.any(|rule| at.holds(rule, ids))
+    rules.peek().is_none() || rules.any(|rule| context.evaluate_rule(rule, ids))
 }
 
-/// The pairs of one set as they are written, references resolved; a name may come twice.
-pub fn pairs_of<'a>(set: Element<'a>, ids: &Ids<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {
+/// Resolves references and keeps document order. A name may occur more than once.
+pub fn pairs_in_set<'a>(
+    set: Element<'a>,
+    ids: &IdIndex<'a>,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
     set.children_named("nvpair").filter_map(|pair| {
-        let source = ids.resolve(pair)?;
+        let source = ids.resolve_ref(pair)?;
         let name = pair.attr("name").or_else(|| source.attr("name"))?;
         let value = source.attr("value").filter(|value| *value != "#default")?;
         Some((name, value))
@@ -114,19 +125,19 @@ mod tests {
     use super::*;
     use crate::xml::Document;
 
-    fn pairs(sets: &str) -> String {
+    fn resolve_pairs(sets: &str) -> String {
         let doc =
             Document::parse(format!("<cib><configuration><a>{sets}</a></configuration></cib>"))
                 .unwrap();
-        let ids = Ids::of(&doc);
+        let ids = IdIndex::new(&doc);
         let parent = doc.root().descendants().nth(1).unwrap();
-        let pairs = Pairs::of(parent, "s", &ids, &Situation::default());
-        let words: Vec<String> =
+        let pairs = NvPairs::from_element(parent, "s", &ids, &RuleContext::default());
+        let entries: Vec<String> =
             pairs.iter().map(|(name, value)| format!("{name}={value} ")).collect();
-        words.concat()
+        entries.concat()
     }
 
-    fn set(id: &str, score: &str, pairs: &[(&str, &str)]) -> String {
+    fn set_xml(id: &str, score: &str, pairs: &[(&str, &str)]) -> String {
         let pairs: Vec<String> = pairs
             .iter()
             .map(|(name, value)| {
@@ -137,40 +148,44 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_score_has_the_first_word() {
-        let text = set("x", "1", &[("a", "1")]) + &set("y", "-INFINITY", &[("a", "2"), ("b", "2")]);
-        assert_eq!(pairs(&text), "a=1 b=2 ");
+    fn set_with_highest_score_wins() {
+        let text = set_xml("x", "1", &[("a", "1")])
+            + &set_xml("y", "-INFINITY", &[("a", "2"), ("b", "2")]);
+        assert_eq!(resolve_pairs(&text), "a=1 b=2 ");
     }
 
     #[test]
-    fn of_equal_scores_the_last_set_wins_and_in_a_set_the_first_pair() {
-        let text = set("x", "0", &[("a", "1")]) + &set("y", "0", &[("a", "2"), ("a", "3")]);
-        assert_eq!(pairs(&text), "a=2 ");
+    fn ties_go_to_last_set_and_first_pair() {
+        let text = set_xml("x", "0", &[("a", "1")]) + &set_xml("y", "0", &[("a", "2"), ("a", "3")]);
+        assert_eq!(resolve_pairs(&text), "a=2 ");
     }
 
     #[test]
-    fn the_clusters_own_options_come_first() {
-        let text = set(BOOTSTRAP, "-5", &[("a", "1")]) + &set("y", "INFINITY", &[("a", "2")]);
-        assert_eq!(pairs(&text), "a=1 ");
+    fn bootstrap_set_wins_regardless_of_score() {
+        let text = set_xml(BOOTSTRAP_SET_ID, "-5", &[("a", "1")])
+            + &set_xml("y", "INFINITY", &[("a", "2")]);
+        assert_eq!(resolve_pairs(&text), "a=1 ");
     }
 
     #[test]
-    fn references_are_followed_and_circles_are_not() {
-        let text = set("x", "0", &[("a", "1")])
+    fn references_resolve_and_cycles_are_ignored() {
+        let text = set_xml("x", "0", &[("a", "1")])
             + "<s id-ref='y'/><z>"
-            + &set("y", "7", &[("a", "2"), ("b", "#default")])
+            + &set_xml("y", "7", &[("a", "2"), ("b", "#default")])
             + "</z><s id='w'><nvpair id-ref='y-a' name='c'/><nvpair id-ref='y-a'/></s>";
-        assert_eq!(pairs(&text), "a=2 c=2 ");
-        assert_eq!(pairs("<s id='x' id-ref='x'/>"), "");
+        assert_eq!(resolve_pairs(&text), "a=2 c=2 ");
+        assert_eq!(resolve_pairs("<s id='x' id-ref='x'/>"), "");
     }
 
     #[test]
-    fn a_set_with_rules_needs_one_that_holds() {
-        let none = "<rule id='r'><date_expression id='d' operation='gt' start='2000-001'/></rule>";
-        let text = format!("<s id='x'>{none}<nvpair id='n' name='a' value='1'/></s>");
-        assert_eq!(pairs(&text), "", "without a clock no date holds");
-        let any = "<rule id='q'/>";
-        let text = format!("<s id='x'>{none}{any}<nvpair id='n' name='a' value='1'/></s>");
-        assert_eq!(pairs(&text), "a=1 ");
+    fn set_with_rules_applies_if_any_matches() {
+        let false_rule =
+            "<rule id='r'><date_expression id='d' operation='gt' start='2000-001'/></rule>";
+        let text = format!("<s id='x'>{false_rule}<nvpair id='n' name='a' value='1'/></s>");
+        assert_eq!(resolve_pairs(&text), "", "without a clock no date holds");
+        let true_rule = "<rule id='q'/>";
+        let text =
+            format!("<s id='x'>{false_rule}{true_rule}<nvpair id='n' name='a' value='1'/></s>");
+        assert_eq!(resolve_pairs(&text), "a=1 ");
     }
 }

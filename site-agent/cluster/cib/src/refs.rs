@@ -6,102 +6,108 @@
 //! because nodes come and go. The rest are errors.
 
 use crate::format;
-use crate::ids::Ids;
+use crate::ids::IdIndex;
 use crate::schema::{Problem, ProblemKind, Severity};
 use crate::xml::{Document, Element};
 use std::collections::BTreeMap;
 
-/// What a reference may name.
+/// The kind of element that a reference must point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
-    /// A resource, a template that resources are made of, or a tag.
+enum TargetKind {
+    /// Templates and tags also count as resources here.
     Resource,
     Template,
-    Role,
+    AclRole,
     /// Any element with an id.
-    Anything,
-    /// A node by name.
+    AnyElement,
+    /// Nodes are referenced by name, not by id.
     Node,
 }
 
-/// Which attributes of which elements refer to what.
-const REFERENCES: &[(&str, &str, Target)] = &[
-    ("rsc_location", "rsc", Target::Resource),
-    ("rsc_location", "node", Target::Node),
-    ("rsc_colocation", "rsc", Target::Resource),
-    ("rsc_colocation", "with-rsc", Target::Resource),
-    ("rsc_order", "first", Target::Resource),
-    ("rsc_order", "then", Target::Resource),
-    ("rsc_ticket", "rsc", Target::Resource),
-    ("resource_ref", "id", Target::Resource),
-    ("primitive", "template", Target::Template),
-    ("fencing-level", "target", Target::Node),
-    ("role", "id", Target::Role),
-    ("acl_permission", "reference", Target::Anything),
-    ("obj_ref", "id", Target::Anything),
+/// Each entry has the element name, the attribute name and the required target.
+const REFERENCE_ATTRIBUTES: &[(&str, &str, TargetKind)] = &[
+    ("rsc_location", "rsc", TargetKind::Resource),
+    ("rsc_location", "node", TargetKind::Node),
+    ("rsc_colocation", "rsc", TargetKind::Resource),
+    ("rsc_colocation", "with-rsc", TargetKind::Resource),
+    ("rsc_order", "first", TargetKind::Resource),
+    ("rsc_order", "then", TargetKind::Resource),
+    ("rsc_ticket", "rsc", TargetKind::Resource),
+    ("resource_ref", "id", TargetKind::Resource),
+    ("primitive", "template", TargetKind::Template),
+    ("fencing-level", "target", TargetKind::Node),
+    ("role", "id", TargetKind::AclRole),
+    ("acl_permission", "reference", TargetKind::AnyElement),
+    ("obj_ref", "id", TargetKind::AnyElement),
 ];
 
-const RESOURCES: &[&str] = &["primitive", "group", "clone", "master", "bundle", "template", "tag"];
+const RESOURCE_ELEMENTS: &[&str] =
+    &["primitive", "group", "clone", "master", "bundle", "template", "tag"];
 
-impl Target {
-    fn takes(self, element: Element<'_>) -> bool {
+impl TargetKind {
+    fn accepts(self, element: Element<'_>) -> bool {
         match self {
-            Target::Resource => RESOURCES.contains(&element.name()),
-            Target::Template => element.name() == "template",
-            Target::Role => element.name() == "acl_role",
-            Target::Anything | Target::Node => true,
+            TargetKind::Resource => RESOURCE_ELEMENTS.contains(&element.name()),
+            TargetKind::Template => element.name() == "template",
+            TargetKind::AclRole => element.name() == "acl_role",
+            TargetKind::AnyElement | TargetKind::Node => true,
         }
     }
 
-    fn noun(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
-            Target::Resource => "resource, template or tag",
-            Target::Template => "template",
-            Target::Role => "acl_role",
-            Target::Anything => "element",
-            Target::Node => "node",
+            TargetKind::Resource => "resource, template or tag",
+            TargetKind::Template => "template",
+            TargetKind::AclRole => "acl_role",
+            TargetKind::AnyElement => "element",
+            TargetKind::Node => "node",
         }
     }
 }
 
-/// All references of a document that name nothing or the wrong thing, in the order of the text.
-pub fn check(doc: &Document, ids: &Ids<'_>) -> Vec<Problem> {
+/// Reports dangling references and references to the wrong kind of element, in document order.
+pub fn check_references(doc: &Document, ids: &IdIndex<'_>) -> Vec<Problem> {
     let Some(configuration) = doc.root().child("configuration") else {
         return Vec::new();
     };
-    let mut check = Check { ids, nodes: node_names(configuration), problems: Vec::new() };
+    let mut checker =
+        ReferenceChecker { ids, node_names: node_names(configuration), problems: Vec::new() };
     for element in configuration.descendants() {
-        for (name, attribute, target) in REFERENCES {
+        for (name, attribute, target) in REFERENCE_ATTRIBUTES {
             if element.name() == *name
                 && let Some(value) = element.attr(attribute)
             {
-                check.reference(element, attribute, value, *target);
+                checker.check_reference(element, attribute, value, *target);
             }
         }
         if let Some(value) = element.attr("id-ref") {
-            check.id_ref(element, value);
+            checker.check_id_ref(element, value);
         }
         match element.name() {
-            "fencing-level" => check.devices(element),
+            "fencing-level" => checker.check_fence_devices(element),
             "rsc_ticket" if element.attr("ticket").is_some_and(|name| name.trim().is_empty()) => {
-                check.problem(element, "its ticket has no name".to_owned(), "name it".to_owned());
+                checker.add_error(
+                    element,
+                    "its ticket has no name".to_owned(),
+                    "set the ticket attribute".to_owned(),
+                );
             }
-            "nodes" => check.twins(element),
+            "nodes" => checker.check_duplicate_nodes(element),
             _ => {}
         }
     }
-    check.problems
+    checker.problems
 }
 
-/// The names that nodes have or may have: listed ones, remote ones, and those in containers.
+/// Includes remote, guest and bundle nodes, which need not be listed under `nodes`.
 fn node_names(configuration: Element<'_>) -> Vec<String> {
     let listed = configuration.descendants().filter(|element| element.name() == "node");
     let listed = listed.filter_map(|element| element.attr("uname").map(str::to_owned));
-    listed.chain(remote_names(configuration)).collect()
+    listed.chain(remote_node_names(configuration)).collect()
 }
 
 /// The names of remote and guest nodes, which resources create.
-pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
+pub fn remote_node_names(configuration: Element<'_>) -> Vec<String> {
     let mut names = Vec::new();
     for element in configuration.descendants() {
         match element.name() {
@@ -113,10 +119,9 @@ pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
             }
             "docker" | "podman" | "rkt" => {
                 let bundle = element.parent().and_then(Element::id).unwrap_or("");
-                // The real limit of a bundle is not known here. Higher numbers do not count as
-                // names.
-                let most = replicas(element);
-                names.extend((0..most).map(|number| format!("{bundle}-{number}")));
+                // Each replica of a bundle can be a guest node named `<bundle>-<number>`.
+                let count = replica_count(element);
+                names.extend((0..count).map(|number| format!("{bundle}-{number}")));
             }
             _ => {}
         }
@@ -124,92 +129,106 @@ pub fn remote_names(configuration: Element<'_>) -> Vec<String> {
     names
 }
 
-fn replicas(container: Element<'_>) -> u32 {
-    const MOST: u32 = 1000;
+fn replica_count(container: Element<'_>) -> u32 {
+    const MAX_REPLICAS: u32 = 1000;
     let number = |name: &str| container.attr(name).and_then(|text| text.trim().parse::<u32>().ok());
     let default = number("promoted-max").or_else(|| number("masters")).filter(|n| *n > 0);
-    number("replicas").or(default).unwrap_or(1).min(MOST)
+    number("replicas").or(default).unwrap_or(1).min(MAX_REPLICAS)
 }
 
-struct Check<'i, 'a> {
-    ids: &'i Ids<'a>,
-    nodes: Vec<String>,
+struct ReferenceChecker<'i, 'a> {
+    ids: &'i IdIndex<'a>,
+    node_names: Vec<String>,
     problems: Vec<Problem>,
 }
 
-impl<'a> Check<'_, 'a> {
-    fn problem(&mut self, element: Element<'_>, what: String, allowed: String) {
-        self.problems.push(Problem::new(element, what, allowed));
+impl<'a> ReferenceChecker<'_, 'a> {
+    fn add_error(&mut self, element: Element<'_>, message: String, hint: String) {
+        self.problems.push(Problem::new(element, message, hint));
     }
 
-    fn reference(&mut self, element: Element<'_>, attribute: &str, value: &str, target: Target) {
-        if target == Target::Node {
+    fn check_reference(
+        &mut self,
+        element: Element<'_>,
+        attribute: &str,
+        value: &str,
+        target: TargetKind,
+    ) {
+        if target == TargetKind::Node {
             // Names of nodes are compared without regard to case, as Pacemaker does.
-            if !self.nodes.iter().any(|node| node.eq_ignore_ascii_case(value)) {
-                let what = format!("{attribute}={value:?} names no node that is known");
-                let near = format::nearest(value, self.nodes.iter().map(String::as_str));
-                let allowed = near.map_or_else(
-                    || "a node of this name may still come".to_owned(),
-                    |near| format!("did you mean {near}?"),
+            if !self.node_names.iter().any(|node| node.eq_ignore_ascii_case(value)) {
+                let message = format!("{attribute}={value:?} is not a known node");
+                let suggestion =
+                    format::closest_match(value, self.node_names.iter().map(String::as_str));
+                let hint = suggestion.map_or_else(
+                    || "a node of this name may join later".to_owned(),
+                    |suggestion| format!("did you mean {suggestion}?"),
                 );
-                let problem = Problem::new(element, what, allowed);
+                let problem = Problem::new(element, message, hint);
                 self.problems.push(Problem { severity: Severity::Warning, ..problem });
             }
             return;
         }
-        let named = self.ids.all(value);
-        // An element that refers by its id attribute has that id itself.
-        let fits =
-            named.iter().any(|found| *found != element && !refers(*found) && target.takes(*found));
-        if fits {
+        let candidates = self.ids.get_all(value);
+        // Elements such as `resource_ref` are indexed under the id that they refer to, so skip
+        // them.
+        let is_valid = candidates
+            .iter()
+            .any(|found| *found != element && !has_reference_id(*found) && target.accepts(*found));
+        if is_valid {
             return;
         }
-        let other = named.iter().find(|found| **found != element && !refers(**found));
-        let what = match other {
+        let other =
+            candidates.iter().find(|found| **found != element && !has_reference_id(**found));
+        let message = match other {
             Some(other) => format!(
-                "{attribute}={value:?} names {} on line {}, which is no {}",
-                format::name_of(*other),
+                "{attribute}={value:?} refers to {} on line {}; expected: {}",
+                format::element_label(*other),
                 other.line(),
-                target.noun()
+                target.description()
             ),
-            None => format!("{attribute}={value:?} names no {}", target.noun()),
+            None => format!("{attribute}={value:?} is not a known {}", target.description()),
         };
-        let allowed = self.near(value, target);
-        let kind = ProblemKind::Reference(attribute.to_owned());
-        self.problems.push(Problem { kind, ..Problem::new(element, what, allowed) });
+        let hint = self.correction_hint(value, target);
+        let kind = ProblemKind::InvalidReference(attribute.to_owned());
+        self.problems.push(Problem { kind, ..Problem::new(element, message, hint) });
     }
 
-    fn near(&self, value: &str, target: Target) -> String {
+    fn correction_hint(&self, value: &str, target: TargetKind) -> String {
         let known = self.ids.iter().filter(|(_, found)| {
-            found.iter().any(|element| !refers(*element) && target.takes(*element))
+            found.iter().any(|element| !has_reference_id(*element) && target.accepts(*element))
         });
-        format::nearest(value, known.map(|(id, _)| id)).map_or_else(
-            || format!("there is no {} of that id", target.noun()),
-            |near| format!("did you mean {near}?"),
+        format::closest_match(value, known.map(|(id, _)| id)).map_or_else(
+            || format!("there is no {} with that id", target.description()),
+            |suggestion| format!("did you mean {suggestion}?"),
         )
     }
 
     /// An `id-ref` needs an element of the same name, and may not lead back to itself.
-    fn id_ref(&mut self, element: Element<'_>, value: &str) {
-        if self.ids.named(element.name(), value).is_none() {
-            let what = format!("id-ref={value:?} names no <{}>", element.name());
+    fn check_id_ref(&mut self, element: Element<'_>, value: &str) {
+        if self.ids.get_by_name_and_id(element.name(), value).is_none() {
+            let message = format!("id-ref={value:?} is not a known <{}>", element.name());
             let same = self
                 .ids
                 .iter()
                 .filter(|(_, found)| found.iter().any(|other| other.name() == element.name()));
-            let allowed = format::nearest(value, same.map(|(id, _)| id)).map_or_else(
+            let hint = format::closest_match(value, same.map(|(id, _)| id)).map_or_else(
                 || format!("give the id of another <{}>", element.name()),
-                |near| format!("did you mean {near}?"),
+                |suggestion| format!("did you mean {suggestion}?"),
             );
-            return self.problem(element, what, allowed);
+            return self.add_error(element, message, hint);
         }
         let circular = {
-            let mut at = value;
+            let mut current_id = value;
             let mut hops = 0;
             loop {
-                match self.ids.named(element.name(), at).and_then(|found| found.attr("id-ref")) {
+                match self
+                    .ids
+                    .get_by_name_and_id(element.name(), current_id)
+                    .and_then(|found| found.attr("id-ref"))
+                {
                     Some(next) if hops < 16 => {
-                        at = next;
+                        current_id = next;
                         hops += 1;
                     }
                     Some(_) => break true,
@@ -218,36 +237,36 @@ impl<'a> Check<'_, 'a> {
             }
         };
         if circular {
-            let what = format!("id-ref={value:?} leads back to itself");
-            self.problem(element, what, "refer to an element that has the content".to_owned());
+            let message = format!("id-ref={value:?} leads back to itself");
+            self.add_error(element, message, "refer to an element that has the content".to_owned());
         }
     }
 
-    /// The devices of a level are primitives of class stonith.
-    fn devices(&mut self, level: Element<'_>) {
+    /// Each device of a `fencing-level` must be a primitive of class stonith.
+    fn check_fence_devices(&mut self, level: Element<'_>) {
         for device in level.attr("devices").unwrap_or("").split(',').filter(|name| !name.is_empty())
         {
-            let fences = |found: &Element<'a>| {
-                found.name() == "primitive" && class_of(*found, self.ids) == Some("stonith")
+            let is_fence_device = |found: &Element<'a>| {
+                found.name() == "primitive" && agent_class(*found, self.ids) == Some("stonith")
             };
-            if self.ids.all(device).iter().any(fences) {
+            if self.ids.get_all(device).iter().any(is_fence_device) {
                 continue;
             }
-            let what = match self.ids.named("primitive", device) {
-                Some(_) => format!("devices: {device:?} is no fencing device (class stonith)"),
-                None => format!("devices: {device:?} names no primitive"),
+            let message = match self.ids.get_by_name_and_id("primitive", device) {
+                Some(_) => format!("devices: {device:?} is not a fence device (class stonith)"),
+                None => format!("devices: {device:?} is not a known primitive"),
             };
-            let known = self.ids.iter().filter(|(_, found)| found.iter().any(fences));
-            let allowed = format::nearest(device, known.map(|(id, _)| id)).map_or_else(
+            let known = self.ids.iter().filter(|(_, found)| found.iter().any(is_fence_device));
+            let hint = format::closest_match(device, known.map(|(id, _)| id)).map_or_else(
                 || "a level takes primitives of class stonith".to_owned(),
-                |near| format!("did you mean {near}?"),
+                |suggestion| format!("did you mean {suggestion}?"),
             );
-            self.problem(level, what, allowed);
+            self.add_error(level, message, hint);
         }
     }
 
-    /// No two nodes have one id or one name.
-    fn twins(&mut self, nodes: Element<'_>) {
+    /// Compares both `id` and `uname`, ignoring case.
+    fn check_duplicate_nodes(&mut self, nodes: Element<'_>) {
         for attribute in ["id", "uname"] {
             let mut seen = BTreeMap::new();
             for node in nodes.children_named("node") {
@@ -255,23 +274,24 @@ impl<'a> Check<'_, 'a> {
                     continue;
                 };
                 if let Some(first) = seen.insert(value.to_ascii_lowercase(), node.line()) {
-                    let what =
-                        format!("{attribute}={value:?} is also that of the node on line {first}");
-                    self.problem(node, what, "each node has its own".to_owned());
+                    let message = format!(
+                        "{attribute}={value:?} is already used by the node on line {first}"
+                    );
+                    self.add_error(node, message, "node ids and names must be unique".to_owned());
                 }
             }
         }
     }
 }
 
-/// Whether an element's attribute `id` refers to another element.
-fn refers(element: Element<'_>) -> bool {
+/// Returns `true` if the element's `id` attribute refers to another element.
+fn has_reference_id(element: Element<'_>) -> bool {
     matches!(element.name(), "resource_ref" | "obj_ref" | "role")
 }
 
-/// The class of a primitive, from its template if it has one.
-fn class_of<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Option<&'a str> {
-    let template = primitive.attr("template").and_then(|id| ids.named("template", id));
+/// If the primitive has a template, the template's class is used.
+fn agent_class<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Option<&'a str> {
+    let template = primitive.attr("template").and_then(|id| ids.get_by_name_and_id("template", id));
     template.unwrap_or(primitive).attr("class")
 }
 
@@ -279,7 +299,7 @@ fn class_of<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    fn problems(resources: &str, rest: &str) -> Vec<String> {
+    fn reference_messages(resources: &str, rest: &str) -> Vec<String> {
         let text = format!(
             "<cib><configuration>
 <nodes><node id='1' uname='alpha'/><node id='2' uname='Beta'/></nodes>
@@ -288,16 +308,16 @@ mod tests {
 </configuration></cib>"
         );
         let doc = Document::parse(text).unwrap();
-        check(&doc, &Ids::of(&doc)).iter().map(ToString::to_string).collect()
+        check_references(&doc, &IdIndex::new(&doc)).iter().map(ToString::to_string).collect()
     }
 
-    const WEB: &str = "<primitive id='web' class='lsb' type='x'/>";
+    const WEB_PRIMITIVE: &str = "<primitive id='web' class='lsb' type='x'/>";
 
     #[test]
-    fn what_is_there_is_no_problem() {
-        let found = problems(
+    fn valid_references_produce_no_problems() {
+        let messages = reference_messages(
             &format!(
-                "{WEB}<primitive id='f' class='stonith' type='x'/>
+                "{WEB_PRIMITIVE}<primitive id='f' class='stonith' type='x'/>
 <template id='t' class='stonith' type='y'/><primitive id='g' template='t'/>
 <bundle id='box'><docker image='i' replicas='2'/></bundle>"
             ),
@@ -308,41 +328,44 @@ mod tests {
 <fencing-topology><fencing-level id='v' target='alpha' devices='f,g'/></fencing-topology>
 <tags><tag id='tag'><obj_ref id='web'/></tag></tags>",
         );
-        assert_eq!(found, Vec::<String>::new());
+        assert_eq!(messages, Vec::<String>::new());
     }
 
     #[test]
-    fn what_is_not_there_is_told_with_the_nearest_name() {
+    fn invalid_references_are_reported_with_suggestion() {
         let cases = [
             (
                 "<rsc_location id='l' rsc='wed' node='alpha'/>",
-                "names no resource, template or tag (did you mean web?)",
+                "is not a known resource, template or tag (did you mean web?)",
             ),
             (
                 "<rsc_location id='l' rsc='web' node='alfa'/>",
-                "names no node that is known (did you mean alpha?)",
+                "is not a known node (did you mean alpha?)",
             ),
-            ("<rsc_location id='l' rsc='l' node='alpha'/>", "names no resource"),
+            ("<rsc_location id='l' rsc='l' node='alpha'/>", "is not a known resource"),
             (
                 "<rsc_order id='o' first='web' then='p'/><nvpair id='p'/>",
-                "then=\"p\" names <nvpair id=\"p\"> on line 4, which is no resource",
+                "then=\"p\" refers to <nvpair id=\"p\"> on line 4; expected: resource",
             ),
             ("<rsc_ticket id='t' rsc='web' ticket=' '/>", "has no name"),
-            ("<resource_set id-ref='s'/>", "id-ref=\"s\" names no <resource_set>"),
+            ("<resource_set id-ref='s'/>", "id-ref=\"s\" is not a known <resource_set>"),
             ("<rule id='a' id-ref='b'/><rule id='b' id-ref='a'/>", "leads back to itself"),
-            ("<obj_ref id='web2'/>", "names no element (did you mean web?)"),
-            ("<fencing-level id='v' target='alpha' devices='web'/>", "is no fencing device"),
-            ("<fencing-level id='v' target='alpha' devices='x'/>", "names no primitive"),
-            ("<acl_target id='a'><role id='r'/></acl_target>", "names no acl_role"),
+            ("<obj_ref id='web2'/>", "is not a known element (did you mean web?)"),
+            ("<fencing-level id='v' target='alpha' devices='web'/>", "is not a fence device"),
+            ("<fencing-level id='v' target='alpha' devices='x'/>", "is not a known primitive"),
+            ("<acl_target id='a'><role id='r'/></acl_target>", "is not a known acl_role"),
             (
                 "<nodes><node id='1' uname='x'/><node id='1' uname='y'/></nodes>",
-                "is also that of the node on line 4",
+                "is already used by the node on line 4",
             ),
         ];
-        for (rest, want) in cases {
-            let found = problems(WEB, rest);
-            assert!(found.iter().any(|problem| problem.contains(want)), "{rest}: {found:?}");
-            assert!(found.iter().all(|problem| problem.contains("line 4: ")), "{found:?}");
+        for (rest, expected) in cases {
+            let messages = reference_messages(WEB_PRIMITIVE, rest);
+            assert!(
+                messages.iter().any(|problem| problem.contains(expected)),
+                "{rest}: {messages:?}"
+            );
+            assert!(messages.iter().all(|problem| problem.contains("line 4: ")), "{messages:?}");
         }
     }
 }

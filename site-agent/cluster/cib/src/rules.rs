@@ -1,9 +1,9 @@
 //! Evaluates a `rule` for a moment, a node, a resource and an operation.
 //!
-//! A [`Situation`] has everything that a rule can test. A condition on anything else is false. For
-//! example, cluster options have no node, so a condition on node attributes is false there, even
-//! with "ne". A malformed condition is false too, because a rule must not take effect by mistake.
-//! [`crate::lint`] reports those.
+//! A [`RuleContext`] has everything that a rule can test. A condition on anything else is false.
+//! For example, cluster options have no node, so a condition on node attributes is false there,
+//! even with "ne". A malformed condition is false too, because a rule must not take effect by
+//! mistake. [`crate::lint`] reports those.
 //!
 //! Comparisons work like this:
 //! - Without a `type`, eq and ne compare strings. The other operations compare integers, or numbers
@@ -12,80 +12,73 @@
 //! - If a value is not a valid integer, number or version, both are compared as strings.
 //! - If one side is missing, only "ne" holds. If both are missing, "eq" holds.
 
-use crate::ids::Ids;
-use crate::time::{Fields, Moment, Span};
+use crate::ids::IdIndex;
+use crate::time::{CalendarFields, CalendarSpan, Moment};
 use crate::values;
 use crate::xml::Element;
 use std::cell::Cell;
 use std::cmp::Ordering;
 
-/// How values are looked up by name.
-pub type Lookup<'s> = &'s dyn Fn(&str) -> Option<&'s str>;
+pub type ValueLookup<'s> = &'s dyn Fn(&str) -> Option<&'s str>;
 
 /// The agent of the resource that a rule is evaluated for.
 #[derive(Clone, Copy, Debug)]
 pub struct Agent<'s> {
-    /// Its class: ocf, systemd, stonith…
     pub class: &'s str,
-    /// Its provider, if its class has providers.
+    /// `None` for classes that have no providers.
     pub provider: Option<&'s str>,
-    /// Its type.
-    pub kind: &'s str,
+    pub agent_type: &'s str,
 }
 
 /// The operation that a rule is evaluated for.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'s> {
-    /// Its name: start, monitor…
     pub name: &'s str,
-    /// Its interval in milliseconds.
     pub interval_ms: u64,
 }
 
-/// What a rule is evaluated for. A condition on something that is absent is false.
+/// The inputs of rule evaluation. A condition on an absent input is false.
 #[derive(Clone, Default)]
-pub struct Situation<'s> {
-    /// The moment, with the offset of the cluster's local time.
+pub struct RuleContext<'s> {
+    /// The evaluation time, with the UTC offset of the cluster's local time.
     pub now: Option<Moment>,
-    /// The node's attributes, `#uname` and its like among them.
-    pub node: Option<Lookup<'s>>,
+    /// Includes built-in attributes such as `#uname`.
+    pub node_attributes: Option<ValueLookup<'s>>,
     /// The resource's parameters, for `value-source="param"`.
-    pub parameter: Option<Lookup<'s>>,
+    pub parameters: Option<ValueLookup<'s>>,
     /// The resource's meta-attributes, for `value-source="meta"`.
-    pub meta: Option<Lookup<'s>>,
-    /// What a `rsc-pattern` matched: the whole, then its groups; they replace %0 to %9.
+    pub meta_attributes: Option<ValueLookup<'s>>,
+    /// The match of a `rsc-pattern`, followed by its groups. They replace `%0` to `%9`.
     pub captures: &'s [&'s str],
-    /// The resource's agent.
     pub agent: Option<Agent<'s>>,
-    /// The operation.
     pub operation: Option<Operation<'s>>,
     /// Receives the earliest time at which a date condition may change its result, in seconds
     /// since 1970. A `date_spec` does not set it. The cluster's recheck interval covers those.
     pub next_change: Option<&'s Cell<Option<i64>>>,
 }
 
-impl Situation<'_> {
-    /// Whether a rule, given itself or by reference, holds.
-    pub fn holds<'a>(&self, rule: Element<'a>, ids: &Ids<'a>) -> bool {
-        let Some(rule) = ids.resolve(rule) else {
+impl RuleContext<'_> {
+    /// Follows an `id-ref`. A dangling reference evaluates to `false`.
+    pub fn evaluate_rule<'a>(&self, rule: Element<'a>, ids: &IdIndex<'a>) -> bool {
+        let Some(rule) = ids.resolve_ref(rule) else {
             return false;
         };
-        let any = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
+        let is_or = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
         let mut conditions = rule.children();
-        if any {
-            conditions.any(|condition| self.condition(condition, ids))
+        if is_or {
+            conditions.any(|condition| self.evaluate_condition(condition, ids))
         } else {
-            conditions.all(|condition| self.condition(condition, ids))
+            conditions.all(|condition| self.evaluate_condition(condition, ids))
         }
     }
 
-    /// The text with %0 to %9 replaced by what the pattern matched.
-    pub fn expand(&self, text: &str) -> String {
+    /// Replaces `%0` to `%9`. Without captures, the text is returned unchanged.
+    pub fn expand_captures(&self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
-        while let Some(at) = rest.find('%').filter(|_| !self.captures.is_empty()) {
-            out.push_str(&rest[..at]);
-            rest = &rest[at + 1..];
+        while let Some(index) = rest.find('%').filter(|_| !self.captures.is_empty()) {
+            out.push_str(&rest[..index]);
+            rest = &rest[index + 1..];
             let Some(digit) = rest.chars().next().and_then(|c| c.to_digit(10)) else {
                 out.push('%');
                 continue;
@@ -97,42 +90,44 @@ impl Situation<'_> {
         out
     }
 
-    fn condition<'a>(&self, condition: Element<'a>, ids: &Ids<'a>) -> bool {
+    fn evaluate_condition<'a>(&self, condition: Element<'a>, ids: &IdIndex<'a>) -> bool {
         match condition.name() {
-            "rule" => self.holds(condition, ids),
-            "expression" => self.expression(condition).unwrap_or(false),
-            "date_expression" => self.date(condition).unwrap_or(false),
-            "op_expression" => self.operation(condition).unwrap_or(false),
-            "rsc_expression" => self.resource(condition).unwrap_or(false),
+            "rule" => self.evaluate_rule(condition, ids),
+            "expression" => self.evaluate_attribute_expression(condition).unwrap_or(false),
+            "date_expression" => self.evaluate_date_expression(condition).unwrap_or(false),
+            "op_expression" => self.evaluate_op_expression(condition).unwrap_or(false),
+            "rsc_expression" => self.evaluate_rsc_expression(condition).unwrap_or(false),
             _ => false,
         }
     }
 
-    /// An `expression`; none if it is malformed or there is no node.
-    fn expression(&self, expression: Element<'_>) -> Option<bool> {
-        let node = self.node?;
+    /// Returns `None` if the expression is malformed or the context has no node.
+    fn evaluate_attribute_expression(&self, expression: Element<'_>) -> Option<bool> {
+        let node = self.node_attributes?;
         let name = expression.attr("attribute")?;
-        let here = if name.contains('%') { node(&self.expand(name)) } else { node(name) };
-        let written = expression.attr("value");
-        let there = match expression.attr("value-source") {
-            Some("param") => self.parameter.and_then(|look| look(written?)),
-            Some("meta") => self.meta.and_then(|look| look(written?)),
-            _ => written,
+        let actual =
+            if name.contains('%') { node(&self.expand_captures(name)) } else { node(name) };
+        let literal = expression.attr("value");
+        let expected = match expression.attr("value-source") {
+            Some("param") => self.parameters.and_then(|lookup| lookup(literal?)),
+            Some("meta") => self.meta_attributes.and_then(|lookup| lookup(literal?)),
+            _ => literal,
         };
         let operation = expression.attr("operation")?;
         match operation {
-            "defined" => return Some(here.is_some()),
-            "not_defined" => return Some(here.is_none()),
+            "defined" => return Some(actual.is_some()),
+            "not_defined" => return Some(actual.is_none()),
             _ => {}
         }
-        let (Some(left), Some(right)) = (here, there) else {
+        let (Some(left), Some(right)) = (actual, expected) else {
             return match operation {
-                "eq" => Some(here.is_none() && there.is_none()),
-                "ne" => Some(here.is_some() || there.is_some()),
+                "eq" => Some(actual.is_none() && expected.is_none()),
+                "ne" => Some(actual.is_some() || expected.is_some()),
                 _ => Some(false),
             };
         };
-        let order = compare(left, right, kind(expression, operation, left, right));
+        let order =
+            compare_values(left, right, comparison_type(expression, operation, left, right));
         match operation {
             "eq" => Some(order.is_eq()),
             "ne" => Some(order.is_ne()),
@@ -144,8 +139,8 @@ impl Situation<'_> {
         }
     }
 
-    /// A `date_expression`; none if it is malformed or there is no clock.
-    fn date(&self, expression: Element<'_>) -> Option<bool> {
+    /// Returns `None` if the expression is malformed or the context has no time.
+    fn evaluate_date_expression(&self, expression: Element<'_>) -> Option<bool> {
         let now = self.now?;
         let moment = |name: &str| match expression.attr(name) {
             None => Some(None),
@@ -155,110 +150,121 @@ impl Situation<'_> {
             "gt" => {
                 let start = moment("start")??;
                 if now <= start {
-                    self.changes_at(start.epoch().saturating_add(1));
+                    self.record_next_change(start.epoch_seconds().saturating_add(1));
                 }
                 Some(now > start)
             }
             "lt" => {
                 let end = moment("end")??;
                 if now < end {
-                    self.changes_at(end.epoch());
+                    self.record_next_change(end.epoch_seconds());
                 }
                 Some(now < end)
             }
             "in_range" => {
                 let start = moment("start")?;
                 let end = match (moment("end")?, start, expression.child("duration")) {
-                    (None, Some(start), Some(duration)) => Some(start.plus(&span(duration)?)?),
+                    (None, Some(start), Some(duration)) => {
+                        Some(start.checked_add(&parse_duration_element(duration)?)?)
+                    }
                     (end, ..) => end,
                 };
-                self.in_range(now, start, end)
+                self.evaluate_date_range(now, start, end)
             }
             "date_spec" => {
                 let spec = expression.child("date_spec");
-                spec.map_or(Some(true), |spec| matches_spec(spec, now.fields()))
+                spec.map_or(Some(true), |spec| matches_date_spec(spec, now.calendar_fields()))
             }
             _ => None,
         }
     }
 
-    fn in_range(&self, now: Moment, start: Option<Moment>, end: Option<Moment>) -> Option<bool> {
+    fn evaluate_date_range(
+        &self,
+        now: Moment,
+        start: Option<Moment>,
+        end: Option<Moment>,
+    ) -> Option<bool> {
         if start.is_none() && end.is_none() {
             return None;
         }
         if let Some(start) = start.filter(|start| now < *start) {
-            self.changes_at(start.epoch());
+            self.record_next_change(start.epoch_seconds());
             return Some(false);
         }
         if let Some(end) = end {
             if now <= end {
-                self.changes_at(end.epoch().saturating_add(1));
+                self.record_next_change(end.epoch_seconds().saturating_add(1));
             }
             return Some(now <= end);
         }
         Some(true)
     }
 
-    fn changes_at(&self, epoch: i64) {
+    fn record_next_change(&self, epoch: i64) {
         if let Some(next) = self.next_change {
             next.set(Some(next.get().map_or(epoch, |known| known.min(epoch))));
         }
     }
 
-    fn operation(&self, expression: Element<'_>) -> Option<bool> {
+    fn evaluate_op_expression(&self, expression: Element<'_>) -> Option<bool> {
         let operation = self.operation?;
-        let named = expression.attr("name")? == operation.name;
-        let interval = match expression.attr("interval") {
+        let name_matches = expression.attr("name")? == operation.name;
+        let interval_matches = match expression.attr("interval") {
             None => true,
-            Some(text) => values::duration_ms(text)? == operation.interval_ms,
+            Some(text) => values::parse_duration_ms(text)? == operation.interval_ms,
         };
-        Some(named && interval)
+        Some(name_matches && interval_matches)
     }
 
-    fn resource(&self, expression: Element<'_>) -> Option<bool> {
+    fn evaluate_rsc_expression(&self, expression: Element<'_>) -> Option<bool> {
         let agent = self.agent?;
-        let same = |name: &str, value: Option<&str>| {
+        let attr_matches = |name: &str, value: Option<&str>| {
             expression.attr(name).is_none_or(|wanted| Some(wanted) == value)
         };
         Some(
-            same("class", Some(agent.class))
-                && same("provider", agent.provider)
-                && same("type", Some(agent.kind)),
+            attr_matches("class", Some(agent.class))
+                && attr_matches("provider", agent.provider)
+                && attr_matches("type", Some(agent.agent_type)),
         )
     }
 }
 
-/// How two values are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ComparisonType {
     String,
     Integer,
     Number,
     Version,
 }
 
-fn kind(expression: Element<'_>, operation: &str, left: &str, right: &str) -> Kind {
+fn comparison_type(
+    expression: Element<'_>,
+    operation: &str,
+    left: &str,
+    right: &str,
+) -> ComparisonType {
     match expression.attr("type") {
-        Some("string") => Kind::String,
-        Some("integer") => Kind::Integer,
-        Some("number") => Kind::Number,
-        Some("version") => Kind::Version,
-        _ if matches!(operation, "eq" | "ne") => Kind::String,
-        _ if left.contains('.') || right.contains('.') => Kind::Number,
-        _ => Kind::Integer,
+        Some("string") => ComparisonType::String,
+        Some("integer") => ComparisonType::Integer,
+        Some("number") => ComparisonType::Number,
+        Some("version") => ComparisonType::Version,
+        _ if matches!(operation, "eq" | "ne") => ComparisonType::String,
+        _ if left.contains('.') || right.contains('.') => ComparisonType::Number,
+        _ => ComparisonType::Integer,
     }
 }
 
-fn compare(left: &str, right: &str, kind: Kind) -> Ordering {
+fn compare_values(left: &str, right: &str, kind: ComparisonType) -> Ordering {
     let typed = match kind {
-        Kind::String => None,
-        Kind::Integer => values::leading_integer(left)
-            .zip(values::leading_integer(right))
+        ComparisonType::String => None,
+        ComparisonType::Integer => values::parse_leading_integer(left)
+            .zip(values::parse_leading_integer(right))
             .map(|(left, right)| left.cmp(&right)),
-        Kind::Number => values::leading_number(left)
-            .zip(values::leading_number(right))
+        ComparisonType::Number => values::parse_leading_float(left)
+            .zip(values::parse_leading_float(right))
             .and_then(|(left, right)| left.partial_cmp(&right)),
-        Kind::Version => Some(compare_versions(left, right)),
+        ComparisonType::Version => Some(compare_versions(left, right)),
     };
     typed.unwrap_or_else(|| {
         let lower = |text: &str| text.to_ascii_lowercase();
@@ -278,9 +284,9 @@ fn compare_versions(left: &str, right: &str) -> Ordering {
     left.cmp(&right)
 }
 
-/// The span of a `duration` element; none if an attribute is no number.
-pub fn span(duration: Element<'_>) -> Option<Span> {
-    let mut span = Span::default();
+/// Returns `None` if a field is not an integer or the sum overflows.
+pub fn parse_duration_element(duration: Element<'_>) -> Option<CalendarSpan> {
+    let mut span = CalendarSpan::default();
     for (name, value) in duration.attrs() {
         let (field, factor) = match name {
             "years" => (&mut span.years, 1),
@@ -298,8 +304,8 @@ pub fn span(duration: Element<'_>) -> Option<Span> {
     Some(span)
 }
 
-/// Whether calendar fields are as a `date_spec` wants them; none if a range is malformed.
-fn matches_spec(spec: Element<'_>, now: Fields) -> Option<bool> {
+/// Returns `None` if a range is malformed.
+fn matches_date_spec(spec: Element<'_>, now: CalendarFields) -> Option<bool> {
     for (name, range) in spec.attrs() {
         let value = match name {
             "years" => now.year,
@@ -314,15 +320,16 @@ fn matches_spec(spec: Element<'_>, now: Fields) -> Option<bool> {
             "seconds" => now.second,
             _ => continue,
         };
-        if !in_number_range(range, value)? {
+        if !range_contains(range, value)? {
             return Some(false);
         }
     }
     Some(true)
 }
 
-/// "12", "9-17", "9-" or "-17".
-pub(crate) fn in_number_range(range: &str, value: i64) -> Option<bool> {
+/// `range` is inclusive, and has the form "12", "9-17", "9-" or "-17". Returns `None` for anything
+/// else.
+pub(crate) fn range_contains(range: &str, value: i64) -> Option<bool> {
     let (low, high) = match range.split_once('-') {
         None => {
             let only = range.trim().parse().ok()?;

@@ -16,7 +16,7 @@ use jiff::tz::Offset;
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// A moment, and the offset of the local time that its calendar fields are in.
+/// A point in time with a UTC offset. Equality and ordering ignore the offset.
 #[derive(Clone, Copy, Debug, Eq)]
 pub struct Moment {
     // A `jiff::Timestamp` ends before 9999-12-31, which rules use for "never".
@@ -26,13 +26,13 @@ pub struct Moment {
 
 impl PartialEq for Moment {
     fn eq(&self, other: &Self) -> bool {
-        self.epoch() == other.epoch()
+        self.epoch_seconds() == other.epoch_seconds()
     }
 }
 
 impl Ord for Moment {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.epoch().cmp(&other.epoch())
+        self.epoch_seconds().cmp(&other.epoch_seconds())
     }
 }
 
@@ -44,8 +44,7 @@ impl PartialOrd for Moment {
 
 /// The calendar fields of a moment, in its local time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fields {
-    /// The year.
+pub struct CalendarFields {
     pub year: i64,
     /// 1 to 12.
     pub month: i64,
@@ -68,36 +67,37 @@ pub struct Fields {
 }
 
 impl Moment {
-    /// A moment from seconds since 1970 UTC, with its local time's offset in seconds east of UTC.
+    /// `seconds` counts from the Unix epoch, and `offset` is in seconds east of UTC. Returns `None`
+    /// if either is out of range.
     pub fn from_epoch(seconds: i64, offset: i32) -> Option<Moment> {
         let since_epoch = SignedDuration::from_secs(seconds.checked_add(offset.into())?);
         let local = EPOCH.checked_add(since_epoch).ok()?;
         Some(Moment { local, offset: Offset::from_seconds(offset).ok()? })
     }
 
-    /// Another moment, with this one's local time.
-    pub fn at(self, epoch: i64) -> Option<Moment> {
+    /// Returns the moment at the Unix time `epoch`, with the UTC offset of `self`.
+    pub fn with_epoch_seconds(self, epoch: i64) -> Option<Moment> {
         Moment::from_epoch(epoch, self.offset.seconds())
     }
 
-    /// The same moment, its fields in UTC. It keeps its offset if UTC is past the year 9999.
+    /// Returns `self` unchanged if the UTC date would be past the year 9999.
     #[must_use]
-    pub fn utc(self) -> Moment {
-        Moment::from_epoch(self.epoch(), 0).unwrap_or(self)
+    pub fn to_utc(self) -> Moment {
+        Moment::from_epoch(self.epoch_seconds(), 0).unwrap_or(self)
     }
 
     /// Seconds since 1970 UTC.
-    pub fn epoch(self) -> i64 {
+    pub fn epoch_seconds(self) -> i64 {
         self.local.duration_since(EPOCH).as_secs() - i64::from(self.offset.seconds())
     }
 
-    /// Reads a date, a time of `now`'s day, or both; without an offset it is in `now`'s local time.
+    /// Parses a date, a time, or both. A missing date or UTC offset is taken from `now`.
     pub fn parse(text: &str, now: Moment) -> Option<Moment> {
         if text == "now" {
             return Some(now);
         }
         let (date, rest) = match text.find([' ', 'T']) {
-            Some(at) => (&text[..at], Some(&text[at + 1..])),
+            Some(index) => (&text[..index], Some(&text[index + 1..])),
             None if text.contains(':') => ("", Some(text)),
             None => (text, None),
         };
@@ -110,30 +110,31 @@ impl Moment {
                 }
                 epoch.local.date()
             }
-            date => read_date(date)?,
+            date => parse_date(date)?,
         };
-        let (time, offset, next_day) = match rest.map(str::trim_start) {
-            None | Some("") => (Time::midnight(), None, false),
-            Some(rest) => read_time(rest)?,
+        let ParsedTime { time, offset, is_next_day } = match rest.map(str::trim_start) {
+            None | Some("") => {
+                ParsedTime { time: Time::midnight(), offset: None, is_next_day: false }
+            }
+            Some(rest) => parse_time(rest)?,
         };
-        let date = if next_day { date.tomorrow().ok()? } else { date };
+        let date = if is_next_day { date.tomorrow().ok()? } else { date };
         let offset = offset.unwrap_or(now.offset);
         Some(Moment { local: date.to_datetime(time), offset })
     }
 
-    /// The moment that is a span later. Years and months follow the calendar, and a day that the
-    /// month lacks becomes its last day. The other units have a fixed length.
-    pub fn plus(self, span: &Span) -> Option<Moment> {
+    /// Years and months follow the calendar, and the day is clamped to the end of the month. The
+    /// other units have a fixed length.
+    pub fn checked_add(self, span: &CalendarSpan) -> Option<Moment> {
         let months = span.years.checked_mul(12)?.checked_add(span.months)?;
         let local = self.local.checked_add(jiff::Span::new().try_months(months).ok()?).ok()?;
         let length = span.days.checked_mul(86_400)?.checked_add(span.seconds)?;
         Some(Moment { local: local.checked_add(SignedDuration::from_secs(length)).ok()?, ..self })
     }
 
-    /// The calendar fields in the moment's local time.
-    pub fn fields(self) -> Fields {
+    pub fn calendar_fields(self) -> CalendarFields {
         let week = self.local.iso_week_date();
-        Fields {
+        CalendarFields {
             year: i64::from(self.local.year()),
             month: i64::from(self.local.month()),
             month_day: i64::from(self.local.day()),
@@ -160,23 +161,29 @@ impl std::fmt::Display for Moment {
     }
 }
 
-/// A number of at most so many digits, and nothing else.
-fn number<T: std::str::FromStr>(text: &str, digits: usize) -> Option<T> {
-    let fits = !text.is_empty() && text.len() <= digits;
-    let all = text.bytes().all(|byte| byte.is_ascii_digit());
-    (fits && all).then(|| text.parse().ok())?
+/// Unlike `str::parse`, this rejects a sign.
+fn parse_digits<T: std::str::FromStr>(text: &str, max_digits: usize) -> Option<T> {
+    let has_valid_length = !text.is_empty() && text.len() <= max_digits;
+    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit());
+    (has_valid_length && is_numeric).then(|| text.parse().ok())?
 }
 
-fn read_date(text: &str) -> Option<Date> {
-    let calendar =
-        |year, month, day| Date::new(number(year, 4)?, number(month, 2)?, number(day, 2)?).ok();
-    let ordinal =
-        |year, day| calendar(year, "1", "1")?.with().day_of_year(number(day, 3)?).build().ok();
+fn parse_date(text: &str) -> Option<Date> {
+    let calendar = |year, month, day| {
+        Date::new(parse_digits(year, 4)?, parse_digits(month, 2)?, parse_digits(day, 2)?).ok()
+    };
+    let ordinal = |year, day| {
+        calendar(year, "1", "1")?.with().day_of_year(parse_digits(day, 3)?).build().ok()
+    };
     let parts: Vec<&str> = text.split('-').collect();
     match parts[..] {
         [year, week, day] if week.starts_with('W') => {
-            let day = Weekday::from_monday_one_offset(number(day, 1)?).ok()?;
-            Some(ISOWeekDate::new(number(year, 4)?, number(&week[1..], 2)?, day).ok()?.date())
+            let day = Weekday::from_monday_one_offset(parse_digits(day, 1)?).ok()?;
+            Some(
+                ISOWeekDate::new(parse_digits(year, 4)?, parse_digits(&week[1..], 2)?, day)
+                    .ok()?
+                    .date(),
+            )
         }
         [year, month, day] => calendar(year, month, day),
         [year, day] if day.len() == 3 => ordinal(year, day),
@@ -189,42 +196,51 @@ fn read_date(text: &str) -> Option<Date> {
     }
 }
 
-/// A time, its offset, and whether it is the midnight that ends the day ("24:00").
-fn read_time(text: &str) -> Option<(Time, Option<Offset>, bool)> {
+struct ParsedTime {
+    time: Time,
+    offset: Option<Offset>,
+    /// Set for "24:00", which is midnight of the following day.
+    is_next_day: bool,
+}
+
+fn parse_time(text: &str) -> Option<ParsedTime> {
     let end = text.find(['Z', '+', '-', ' ']).unwrap_or(text.len());
     let (clock, offset) = (&text[..end], text[end..].trim());
     let clock = clock.split_once('.').map_or(clock, |(clock, _fraction)| clock);
-    let (hour, minute, second) = hms(clock)?;
+    let (hour, minute, second) = parse_hms(clock)?;
     let offset = match offset {
         "" => None,
         "Z" => Some(Offset::UTC),
         signed => {
             let sign = if signed.starts_with('-') { -1 } else { 1 };
-            let (hours, minutes, seconds) = hms(signed.strip_prefix(['+', '-'])?)?;
+            let (hours, minutes, seconds) = parse_hms(signed.strip_prefix(['+', '-'])?)?;
             let valid = hours < 24 && minutes < 60 && seconds == 0;
             let seconds = sign * (i32::from(hours) * 3600 + i32::from(minutes) * 60);
             Some(Offset::from_seconds(seconds).ok().filter(|_| valid)?)
         }
     };
     if (hour, minute, second) == (24, 0, 0) {
-        return Some((Time::midnight(), offset, true));
+        return Some(ParsedTime { time: Time::midnight(), offset, is_next_day: true });
     }
-    Some((Time::new(hour, minute, second, 0).ok()?, offset, false))
+    Some(ParsedTime { time: Time::new(hour, minute, second, 0).ok()?, offset, is_next_day: false })
 }
 
-/// "12", "12:30", "12:30:45", "1230" or "123045".
-fn hms(text: &str) -> Option<(i8, i8, i8)> {
+/// Accepts "12", "12:30", "12:30:45", "1230" and "123045".
+fn parse_hms(text: &str) -> Option<(i8, i8, i8)> {
     let parts: Vec<&str> = text.split(':').collect();
     match parts[..] {
-        [hour, minute, second] => Some((number(hour, 2)?, number(minute, 2)?, number(second, 2)?)),
-        [hour, minute] => Some((number(hour, 2)?, number(minute, 2)?, 0)),
+        [hour, minute, second] => {
+            Some((parse_digits(hour, 2)?, parse_digits(minute, 2)?, parse_digits(second, 2)?))
+        }
+        [hour, minute] => Some((parse_digits(hour, 2)?, parse_digits(minute, 2)?, 0)),
         [basic] if !basic.is_ascii() => None,
         [basic] => match basic.len() {
-            1 | 2 => Some((number(basic, 2)?, 0, 0)),
-            4 => Some((number(&basic[..2], 2)?, number(&basic[2..], 2)?, 0)),
+            1 | 2 => Some((parse_digits(basic, 2)?, 0, 0)),
+            4 => Some((parse_digits(&basic[..2], 2)?, parse_digits(&basic[2..], 2)?, 0)),
             6 => {
-                let (minute, second) = (number(&basic[2..4], 2)?, number(&basic[4..], 2)?);
-                Some((number(&basic[..2], 2)?, minute, second))
+                let (minute, second) =
+                    (parse_digits(&basic[2..4], 2)?, parse_digits(&basic[4..], 2)?);
+                Some((parse_digits(&basic[..2], 2)?, minute, second))
             }
             _ => None,
         },
@@ -232,24 +248,22 @@ fn hms(text: &str) -> Option<(i8, i8, i8)> {
     }
 }
 
-/// A length by the calendar.
+/// A duration whose length can depend on the date to which it is added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Span {
-    /// Years.
+pub struct CalendarSpan {
     pub years: i64,
-    /// Months.
     pub months: i64,
-    /// Days, with weeks counted as seven.
+    /// Includes weeks, as seven days each.
     pub days: i64,
-    /// Seconds, with minutes and hours in them.
+    /// Includes hours and minutes.
     pub seconds: i64,
 }
 
-impl Span {
+impl CalendarSpan {
     /// Reads an ISO 8601 duration: "P1Y2M3DT4H5M6S", "P2W", "PT36H".
-    pub fn parse(text: &str) -> Option<Span> {
+    pub fn parse(text: &str) -> Option<CalendarSpan> {
         let mut rest = text.strip_prefix('P').filter(|rest| !rest.is_empty())?;
-        let mut span = Span::default();
+        let mut span = CalendarSpan::default();
         let mut in_time = false;
         while !rest.is_empty() {
             if let Some(time) = rest.strip_prefix('T').filter(|_| !in_time) {
@@ -257,18 +271,18 @@ impl Span {
                 rest = time;
                 continue;
             }
-            let signed = usize::from(rest.starts_with(['-', '+']));
-            let digits = rest[signed..].bytes().take_while(u8::is_ascii_digit).count();
-            let value: i64 = rest[..signed + digits].parse().ok()?;
-            let unit = rest[signed + digits..].chars().next()?;
-            rest = &rest[signed + digits + unit.len_utf8()..];
+            let sign_len = usize::from(rest.starts_with(['-', '+']));
+            let digits = rest[sign_len..].bytes().take_while(u8::is_ascii_digit).count();
+            let value: i64 = rest[..sign_len + digits].parse().ok()?;
+            let unit = rest[sign_len + digits..].chars().next()?;
+            rest = &rest[sign_len + digits + unit.len_utf8()..];
             let (field, factor) = match (in_time, unit) {
                 (false, 'Y') => (&mut span.years, 1),
                 (false, 'M') => (&mut span.months, 1),
                 (false, 'W') => (&mut span.days, 7),
                 (false, 'D') => (&mut span.days, 1),
                 (true, 'M') => (&mut span.seconds, 60),
-                // With or without the T before them: "P10S" is often seen.
+                // Accept hours and seconds without the `T`, because "P10S" is common.
                 (_, 'H') => (&mut span.seconds, 3600),
                 (_, 'S') => (&mut span.seconds, 1),
                 _ => return None,
@@ -278,10 +292,10 @@ impl Span {
         Some(span)
     }
 
-    /// The span in seconds, counted from the first second of 1970.
+    /// The length of the span if it starts at the Unix epoch, or `i64::MAX_DURATION` on overflow.
     pub fn nominal_seconds(&self) -> i64 {
         let start = Moment { local: EPOCH, offset: Offset::UTC };
-        start.plus(self).map_or(i64::MAX, Moment::epoch)
+        start.checked_add(self).map_or(i64::MAX, Moment::epoch_seconds)
     }
 }
 
@@ -289,16 +303,16 @@ impl Span {
 mod tests {
     use super::*;
 
-    fn now() -> Moment {
+    fn fixed_now() -> Moment {
         Moment::from_epoch(1_700_000_000, 3600).unwrap()
     }
 
-    fn read(text: &str) -> Option<String> {
+    fn parse_and_format(text: &str) -> Option<String> {
         Moment::parse(text, Moment::from_epoch(1_700_000_000, 0).unwrap()).map(|m| m.to_string())
     }
 
     #[test]
-    fn dates_are_read_in_the_forms_of_iso_8601() {
+    fn parse_accepts_iso_8601_and_rejects_invalid_dates() {
         let cases = [
             ("2005-020T12:30", "2005-01-20 12:30:00Z"),
             ("2005-020", "2005-01-20 00:00:00Z"),
@@ -314,10 +328,10 @@ mod tests {
             ("9999-12-31 23:59:59", "9999-12-31 23:59:59Z"),
             ("epoch", "1970-01-01 00:00:00Z"),
         ];
-        for (text, want) in cases {
-            assert_eq!(read(text).as_deref(), Some(want), "{text}");
+        for (text, expected) in cases {
+            assert_eq!(parse_and_format(text).as_deref(), Some(expected), "{text}");
         }
-        let wrong = [
+        let invalid = [
             "",
             "foo",
             "2005",
@@ -335,22 +349,22 @@ mod tests {
             "1700000000",
             "2005-01-01 é",
         ];
-        for text in wrong {
-            assert_eq!(read(text), None, "{text}");
+        for text in invalid {
+            assert_eq!(parse_and_format(text), None, "{text}");
         }
     }
 
     #[test]
-    fn a_date_without_offset_is_local() {
-        let moment = Moment::parse("2005-01-01 12:00", now()).unwrap();
-        assert_eq!(moment, Moment::parse("2005-01-01 11:00Z", now()).unwrap());
+    fn date_without_offset_uses_local_time() {
+        let moment = Moment::parse("2005-01-01 12:00", fixed_now()).unwrap();
+        assert_eq!(moment, Moment::parse("2005-01-01 11:00Z", fixed_now()).unwrap());
     }
 
     #[test]
-    fn months_end_on_their_last_day() {
+    fn adding_span_clamps_to_month_end_and_detects_overflow() {
         let add = |text: &str, span: &str| {
             let moment = Moment::parse(text, Moment::from_epoch(0, 0).unwrap()).unwrap();
-            moment.plus(&Span::parse(span).unwrap()).map(|moment| moment.to_string())
+            moment.checked_add(&CalendarSpan::parse(span).unwrap()).map(|moment| moment.to_string())
         };
         assert_eq!(add("2005-01-31", "P1M").as_deref(), Some("2005-02-28 00:00:00Z"));
         assert_eq!(add("2004-02-29", "P1Y").as_deref(), Some("2005-02-28 00:00:00Z"));
@@ -362,19 +376,20 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_read_in_parts() {
-        let span = Span::parse("P1Y2M3DT4H5M6S").unwrap();
-        assert_eq!(span, Span { years: 1, months: 2, days: 3, seconds: 14_706 });
-        assert_eq!(Span::parse("P2W").unwrap().days, 14);
-        assert_eq!(Span::parse("P10S").unwrap().seconds, 10);
+    fn span_parses_iso_8601_durations() {
+        let span = CalendarSpan::parse("P1Y2M3DT4H5M6S").unwrap();
+        assert_eq!(span, CalendarSpan { years: 1, months: 2, days: 3, seconds: 14_706 });
+        assert_eq!(CalendarSpan::parse("P2W").unwrap().days, 14);
+        assert_eq!(CalendarSpan::parse("P10S").unwrap().seconds, 10);
         for text in ["P", "P1.5D", "PT5", "5M", "P0001-02-03", "PT1D", "P1DTT1H"] {
-            assert_eq!(Span::parse(text), None, "{text}");
+            assert_eq!(CalendarSpan::parse(text), None, "{text}");
         }
     }
 
     #[test]
-    fn fields_are_those_of_local_time() {
-        let fields = Moment::parse("2010-01-03 23:59:58 -05:00", now()).unwrap().fields();
+    fn calendar_fields_use_local_time() {
+        let fields =
+            Moment::parse("2010-01-03 23:59:58 -05:00", fixed_now()).unwrap().calendar_fields();
         assert_eq!((fields.year, fields.month, fields.month_day), (2010, 1, 3));
         assert_eq!((fields.week_year, fields.week, fields.week_day), (2009, 53, 7));
         assert_eq!((fields.hour, fields.minute, fields.second), (23, 59, 58));

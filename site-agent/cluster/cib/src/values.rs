@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
-use crate::time::Span;
+use crate::time::CalendarSpan;
 
-/// The score that no sum exceeds.
+/// Pacemaker's infinite score. Scores and their sums saturate at this magnitude.
 pub const INFINITY: i32 = 1_000_000;
 
-/// A score: `INFINITY` with or without a sign, or an integer, which is cut to ±[`INFINITY`].
-pub fn score(text: &str) -> Option<i32> {
+/// Accepts `INFINITY` with an optional sign, or an integer, which is clamped to ±[`INFINITY`].
+pub fn parse_score(text: &str) -> Option<i32> {
     match text {
         "INFINITY" | "+INFINITY" => Some(INFINITY),
         "-INFINITY" => Some(-INFINITY),
         _ => {
-            let number = leading_integer(text)?;
+            let number = parse_leading_integer(text)?;
             Some(number.clamp(i64::from(-INFINITY), i64::from(INFINITY)) as i32)
         }
     }
@@ -33,8 +33,8 @@ pub fn add_scores(a: i32, b: i32) -> i32 {
     }
 }
 
-/// A score as the tools print it.
-pub fn show_score(score: i32) -> String {
+/// Prints saturated scores as `INFINITY` or `-INFINITY`, like Pacemaker's tools.
+pub fn format_score(score: i32) -> String {
     match score {
         INFINITY.. => "INFINITY".to_owned(),
         ..=-1_000_000 => "-INFINITY".to_owned(),
@@ -42,40 +42,41 @@ pub fn show_score(score: i32) -> String {
     }
 }
 
-/// Whether there is a value and it means true.
+/// Treats a missing or invalid value as false.
 pub fn is_true(text: Option<&str>) -> bool {
-    text.and_then(boolean) == Some(true)
+    text.and_then(parse_bool) == Some(true)
 }
 
-/// A boolean in one of the spellings that Pacemaker takes, in any case.
-pub fn boolean(text: &str) -> Option<bool> {
-    let is = |words: &[&str]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    if is(&["true", "on", "yes", "y", "1"]) {
+/// Accepts all of Pacemaker's spellings, ignoring case.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    let matches_any =
+        |spellings: &[&str]| spellings.iter().any(|spelling| text.eq_ignore_ascii_case(spelling));
+    if matches_any(&["true", "on", "yes", "y", "1"]) {
         Some(true)
-    } else if is(&["false", "off", "no", "n", "0"]) {
+    } else if matches_any(&["false", "off", "no", "n", "0"]) {
         Some(false)
     } else {
         None
     }
 }
 
-/// A duration in milliseconds: "10s", "1min", "2h", "500ms", "10" (seconds) or "PT5M".
+/// Accepts "10s", "1min", "2h", "500ms", "10" (seconds) or "PT5M".
 ///
-/// A fraction is ignored, and so is any text after the unit. The result is at most `u32::MAX`,
-/// because Pacemaker stores intervals in 32 bits. Days and longer units exist only in the ISO form.
-/// A month has the length of January 1970, and a year that of 1970.
-pub fn duration_ms(text: &str) -> Option<u64> {
+/// A fraction is ignored, and so is any text after the unit. The result is at most
+/// `u32::MAX_DURATION`, because Pacemaker stores intervals in 32 bits. Days and longer units exist
+/// only in the ISO form. A month has the length of January 1970, and a year that of 1970.
+pub fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim_start();
     let limit = |ms: u64| ms.min(u64::from(u32::MAX));
     if text.starts_with('P') {
-        let seconds = Span::parse(text)?.nominal_seconds();
+        let seconds = CalendarSpan::parse(text)?.nominal_seconds();
         return u64::try_from(seconds).ok().map(|seconds| limit(seconds.saturating_mul(1000)));
     }
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     if digits == 0 {
         return None;
     }
-    // More digits than fit: more than the limit.
+    // Parsing can only fail by overflow, and such a value exceeds the limit anyway.
     let number: u64 = text[..digits].parse().unwrap_or(u64::MAX);
     let rest = &text[digits..];
     let rest = rest
@@ -94,23 +95,24 @@ pub fn duration_ms(text: &str) -> Option<u64> {
     Some(limit(ms))
 }
 
-/// Like [`duration_ms`], but refuses a fraction and a value at the limit, which that function
-/// would shorten silently. It is for values that need not mean what they mean to Pacemaker.
-pub fn exact_duration(text: &str) -> Option<Duration> {
-    let ms = duration_ms(text).filter(|ms| *ms < u64::from(u32::MAX) && !text.contains('.'));
+/// Like `parse_duration_ms`, but rejects fractions and values at the 32-bit limit instead of
+/// truncating them. Use this where compatibility with Pacemaker is not required.
+pub fn parse_exact_duration(text: &str) -> Option<Duration> {
+    let ms = parse_duration_ms(text).filter(|ms| *ms < u64::from(u32::MAX) && !text.contains('.'));
     ms.map(Duration::from_millis)
 }
 
-/// The integer that a text begins with, after blanks; what follows it does not matter.
-pub fn leading_integer(text: &str) -> Option<i64> {
+/// Skips leading whitespace and ignores any text after the digits.
+pub fn parse_leading_integer(text: &str) -> Option<i64> {
     let text = text.trim_start();
     let sign = usize::from(text.starts_with(['-', '+']));
     let digits = text[sign..].bytes().take_while(u8::is_ascii_digit).count();
     text[..sign + digits].parse().ok()
 }
 
-/// The floating-point number that a text begins with, after blanks.
-pub fn leading_number(text: &str) -> Option<f64> {
+/// Skips leading whitespace and ignores any text after the number. Also accepts `inf` and
+/// hexadecimal integers.
+pub fn parse_leading_float(text: &str) -> Option<f64> {
     let text = text.trim_start();
     let sign = usize::from(text.starts_with(['-', '+']));
     let rest = &text[sign..];
@@ -153,22 +155,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_are_cut_and_infinity_wins() {
-        assert_eq!(score("INFINITY"), Some(1_000_000));
-        assert_eq!(score("-99999999999"), Some(-INFINITY));
-        assert_eq!(score("+5"), Some(5));
-        assert_eq!(score("x"), None);
+    fn scores_saturate_at_infinity() {
+        assert_eq!(parse_score("INFINITY"), Some(1_000_000));
+        assert_eq!(parse_score("-99999999999"), Some(-INFINITY));
+        assert_eq!(parse_score("+5"), Some(5));
+        assert_eq!(parse_score("x"), None);
         assert_eq!(add_scores(INFINITY, -INFINITY), -INFINITY);
         assert_eq!(add_scores(INFINITY, -5), INFINITY);
         assert_eq!(add_scores(999_999, 5), INFINITY);
         assert_eq!(add_scores(3, -5), -2);
-        assert_eq!(show_score(INFINITY), "INFINITY");
-        assert_eq!(show_score(-INFINITY), "-INFINITY");
-        assert_eq!(show_score(-7), "-7");
+        assert_eq!(format_score(INFINITY), "INFINITY");
+        assert_eq!(format_score(-INFINITY), "-INFINITY");
+        assert_eq!(format_score(-7), "-7");
     }
 
     #[test]
-    fn durations_have_units_and_a_limit() {
+    fn duration_parses_units_and_saturates_at_u32_max() {
         let cases = [
             ("10", 10_000),
             ("10 sec", 10_000),
@@ -183,37 +185,37 @@ mod tests {
             ("99999999999999999999", 4_294_967_295),
         ];
         for (text, ms) in cases {
-            assert_eq!(duration_ms(text), Some(ms), "{text}");
+            assert_eq!(parse_duration_ms(text), Some(ms), "{text}");
         }
         for text in ["", "abc", "-5s", "+5", "1d", "0x10", "P", "pt5m"] {
-            assert_eq!(duration_ms(text), None, "{text}");
+            assert_eq!(parse_duration_ms(text), None, "{text}");
         }
     }
 
     #[test]
-    fn an_exact_duration_is_never_shortened() {
+    fn exact_duration_rejects_fractions_and_overflow() {
         for (text, ms) in
             [("0", 0), ("20", 20_000), (" 5 sec ", 5000), ("250ms", 250), ("PT1M", 60_000)]
         {
-            assert_eq!(exact_duration(text), Some(Duration::from_millis(ms)), "{text}");
+            assert_eq!(parse_exact_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }
         for text in ["", "s", "-1", "1.5s", "1 week", "99999999999", "18446744073709551615h"] {
-            assert_eq!(exact_duration(text), None, "{text}");
+            assert_eq!(parse_exact_duration(text), None, "{text}");
         }
     }
 
     #[test]
-    fn numbers_are_read_as_far_as_they_go() {
-        assert_eq!(leading_integer(" 10x"), Some(10));
-        assert_eq!(leading_integer("x"), None);
-        assert_eq!(leading_number("1.5.2"), Some(1.5));
-        assert_eq!(leading_number("1e1"), Some(10.0));
-        assert_eq!(leading_number("1e"), Some(1.0));
-        assert_eq!(leading_number("0x10"), Some(16.0));
-        assert_eq!(leading_number(".5"), Some(0.5));
-        assert_eq!(leading_number("."), None);
-        assert_eq!(leading_number("1e400"), None);
-        assert_eq!(boolean("YES"), Some(true));
-        assert_eq!(boolean("maybe"), None);
+    fn number_parsers_ignore_trailing_text() {
+        assert_eq!(parse_leading_integer(" 10x"), Some(10));
+        assert_eq!(parse_leading_integer("x"), None);
+        assert_eq!(parse_leading_float("1.5.2"), Some(1.5));
+        assert_eq!(parse_leading_float("1e1"), Some(10.0));
+        assert_eq!(parse_leading_float("1e"), Some(1.0));
+        assert_eq!(parse_leading_float("0x10"), Some(16.0));
+        assert_eq!(parse_leading_float(".5"), Some(0.5));
+        assert_eq!(parse_leading_float("."), None);
+        assert_eq!(parse_leading_float("1e400"), None);
+        assert_eq!(parse_bool("YES"), Some(true));
+        assert_eq!(parse_bool("maybe"), None);
     }
 }

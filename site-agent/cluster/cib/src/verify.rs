@@ -1,76 +1,79 @@
-//! All checks of a configuration together, as `verify` and `push` need them.
+//! Runs all configuration checks, for the `verify` and `push` commands.
 
 use crate::fencing;
-use crate::ids::Ids;
+use crate::ids::IdIndex;
 use crate::lint;
+use crate::order_cycles;
 use crate::refs;
-use crate::rings;
 use crate::schema::{Problem, ProblemKind, Schema, SchemaError, Severity};
-use crate::upgrade::{Upgraded, upgrade};
+use crate::upgrade::{UpgradedCib, upgrade};
 use crate::xml::Document;
 
-/// What the checks found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
-    /// The schema that it was held to.
+pub struct VerifyReport {
     pub schema: Schema,
-    /// The older one that it declares, and from which it was translated.
-    pub older: Option<String>,
-    /// All problems in the order of the text. One that keeps everything from starting is first.
+    /// The obsolete schema that the document declares, if it had to be upgraded for the check.
+    pub upgraded_from: Option<String>,
+    /// In document order, except that a missing fence device comes first.
     pub problems: Vec<Problem>,
 }
 
-impl Report {
+impl VerifyReport {
     /// The errors for which a site refuses the configuration. A missing fence device is not one of
     /// them, because the next change may add it.
-    pub fn refused(&self) -> impl Iterator<Item = &Problem> {
+    pub fn blocking_errors(&self) -> impl Iterator<Item = &Problem> {
         let errors = self.problems.iter().filter(|problem| problem.severity == Severity::Error);
         errors.filter(|problem| problem.kind != ProblemKind::NoFenceDevice)
     }
 
-    /// Whether a site takes the configuration.
+    /// Warnings and a missing fence device do not make a configuration invalid.
     pub fn is_valid(&self) -> bool {
-        self.refused().next().is_none()
+        self.blocking_errors().next().is_none()
     }
 }
 
-/// Checks a document by the schema that it declares, its references, its orderings and its values.
-/// One of an older schema is translated first, as it is whenever it is read.
-pub fn verify(doc: &Document) -> Result<Report, SchemaError> {
-    let schema = match Schema::declared(doc) {
-        Err(SchemaError::TooOld(older)) => return Ok(verify_older(doc, older)),
+/// Checks a document against its declared schema, then its references, orderings and values. A
+/// document with an obsolete schema is upgraded first, as it is whenever it is loaded.
+///
+/// # Errors
+///
+/// Fails if the root is not `<cib>`, or if `validate-with` is missing, `none` or unknown.
+pub fn verify(doc: &Document) -> Result<VerifyReport, SchemaError> {
+    let schema = match Schema::from_document(doc) {
+        Err(SchemaError::TooOld(old_schema)) => return Ok(upgrade_and_verify(doc, old_schema)),
         declared => declared?,
     };
-    let ids = Ids::of(doc);
-    let mut problems = refs::check(doc, &ids);
+    let ids = IdIndex::new(doc);
+    let mut problems = refs::check_references(doc, &ids);
     // Both checks find a missing id, but the check of references gives more detail.
-    let told = |problem: &Problem| {
+    let is_duplicate = |problem: &Problem| {
         let same = |other: &Problem| {
             other.line == problem.line
                 && other.element == problem.element
                 && other.kind == problem.kind
         };
-        matches!(problem.kind, ProblemKind::Reference(_)) && problems.iter().any(same)
+        matches!(problem.kind, ProblemKind::InvalidReference(_)) && problems.iter().any(same)
     };
-    let more: Vec<Problem> =
-        schema.check(doc).into_iter().filter(|problem| !told(problem)).collect();
-    problems.extend(more);
-    problems.extend(rings::check(doc, &ids));
-    problems.extend(lint::check(doc));
+    let schema_problems: Vec<Problem> =
+        schema.validate(doc).into_iter().filter(|problem| !is_duplicate(problem)).collect();
+    problems.extend(schema_problems);
+    problems.extend(order_cycles::check_cycles(doc, &ids));
+    problems.extend(lint::check_values(doc));
     problems.sort();
-    // Whatever else is wrong, this comes first: it keeps everything from starting.
-    problems.splice(0..0, fencing::missing(doc));
-    Ok(Report { schema, older: None, problems })
+    // A missing fence device prevents all starts, so it is reported first.
+    problems.splice(0..0, fencing::check_fence_device(doc));
+    Ok(VerifyReport { schema, upgraded_from: None, problems })
 }
 
-fn verify_older(doc: &Document, older: String) -> Report {
-    let report = upgrade(doc).and_then(|Upgraded { doc, lost }| {
+fn upgrade_and_verify(doc: &Document, old_schema: String) -> VerifyReport {
+    let report = upgrade(doc).and_then(|UpgradedCib { doc, warnings: lost }| {
         let mut report = verify(&doc).map_err(|_| Vec::new())?;
         report.problems.extend(lost);
         Ok(report)
     });
-    let refused = |problems| Report { schema: Schema::OLDEST, older: None, problems };
-    Report { older: Some(older), ..report.unwrap_or_else(refused) }
+    let failure_report =
+        |problems| VerifyReport { schema: Schema::OLDEST, upgraded_from: None, problems };
+    VerifyReport { upgraded_from: Some(old_schema), ..report.unwrap_or_else(failure_report) }
 }
 
 #[cfg(test)]
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_reference_is_told_once_and_after_what_keeps_everything_from_starting() {
+    fn bad_reference_is_reported_once_after_missing_fence_device() {
         let doc = Document::parse(
             "<cib validate-with='pacemaker-3.9' admin_epoch='0' epoch='1' num_updates='0'>
 <configuration><crm_config/><nodes><node id='1' uname='n'/></nodes>
@@ -88,28 +91,28 @@ mod tests {
         )
         .unwrap();
         let report = verify(&doc).unwrap();
-        let told: Vec<String> = report.problems.iter().map(ToString::to_string).collect();
-        assert_eq!(told.len(), 3, "{told:#?}");
-        assert!(told[0].contains("there is no fence device"), "{told:#?}");
-        assert!(told[1].contains("did you mean web?") && !report.is_valid(), "{told:#?}");
+        let messages: Vec<String> = report.problems.iter().map(ToString::to_string).collect();
+        assert_eq!(messages.len(), 3, "{messages:#?}");
+        assert!(messages[0].contains("there is no fence device"), "{messages:#?}");
+        assert!(messages[1].contains("did you mean web?") && !report.is_valid(), "{messages:#?}");
         assert_eq!(report.problems[2].severity, Severity::Warning);
     }
 
     #[test]
-    fn an_older_configuration_is_checked_as_what_it_becomes() {
-        let verified = |more: &str| {
+    fn old_schema_is_upgraded_before_verification() {
+        let verify_with = |resources: &str| {
             let text = format!(
                 "<cib validate-with='pacemaker-1.2' admin_epoch='0' epoch='1' num_updates='0'>
 <configuration><crm_config><cluster_property_set id='o'><nvpair id='e' \
                  name='expected-quorum-votes' value='2'/>
 </cluster_property_set></crm_config><nodes><node id='1' uname='n' type='normal'/></nodes>
-<resources>{more}</resources><constraints/></configuration></cib>"
+<resources>{resources}</resources><constraints/></configuration></cib>"
             );
             verify(&Document::parse(text).unwrap()).unwrap()
         };
-        let report = verified("");
-        assert!(report.is_valid() && report.older.as_deref() == Some("pacemaker-1.2"));
-        assert!(report.problems[1].what.contains("expected-quorum-votes"), "{report:?}");
-        assert!(!verified("<primitive id='a' class='ocf' type='x'/>").is_valid());
+        let report = verify_with("");
+        assert!(report.is_valid() && report.upgraded_from.as_deref() == Some("pacemaker-1.2"));
+        assert!(report.problems[1].message.contains("expected-quorum-votes"), "{report:?}");
+        assert!(!verify_with("<primitive id='a' class='ocf' type='x'/>").is_valid());
     }
 }

@@ -7,10 +7,9 @@
 use crate::xml::{Document, Element};
 use std::fmt;
 
-/// The version of a CIB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// Set by people, to have their word over everything.
+    /// Raised only by an administrator, to make one CIB supersede all others.
     pub admin_epoch: u64,
     /// Raised with each change of the configuration.
     pub epoch: u64,
@@ -18,58 +17,59 @@ pub struct Version {
     pub num_updates: u64,
 }
 
-/// The names of the three numbers, from the left.
-pub const NAMES: [&str; 3] = ["admin_epoch", "epoch", "num_updates"];
+/// Most significant first.
+pub const VERSION_ATTRIBUTES: [&str; 3] = ["admin_epoch", "epoch", "num_updates"];
 
-/// A CIB whose version can not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the CIB has no whole number as its {0}: set admin_epoch, epoch and num_updates")]
-pub struct NoVersion(pub &'static str);
+#[error("the CIB's {0} is missing or not an integer: set admin_epoch, epoch and num_updates")]
+pub struct InvalidVersion(pub &'static str);
 
-/// What part of a CIB changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// Something outside of the status.
+pub enum ChangeScope {
+    /// Any change outside the status section.
     Configuration,
-    /// Only the status.
     Status,
 }
 
 impl Version {
-    /// The version in an element's three attributes.
-    pub fn of(element: Element<'_>) -> Result<Version, NoVersion> {
+    /// Reads the `admin_epoch`, `epoch` and `num_updates` attributes.
+    ///
+    /// # Errors
+    ///
+    /// Names the first attribute that is missing or not an unsigned integer.
+    pub fn from_element(element: Element<'_>) -> Result<Version, InvalidVersion> {
         let number = |name| {
-            element.attr(name).and_then(|text| text.trim().parse().ok()).ok_or(NoVersion(name))
+            element.attr(name).and_then(|text| text.trim().parse().ok()).ok_or(InvalidVersion(name))
         };
         Ok(Version {
-            admin_epoch: number(NAMES[0])?,
-            epoch: number(NAMES[1])?,
-            num_updates: number(NAMES[2])?,
+            admin_epoch: number(VERSION_ATTRIBUTES[0])?,
+            epoch: number(VERSION_ATTRIBUTES[1])?,
+            num_updates: number(VERSION_ATTRIBUTES[2])?,
         })
     }
 
-    /// The version after a change.
     #[must_use]
-    pub fn bumped(self, change: Change) -> Version {
+    pub fn bumped(self, change: ChangeScope) -> Version {
         match change {
-            Change::Configuration => {
+            ChangeScope::Configuration => {
                 Version { epoch: self.epoch.saturating_add(1), num_updates: 0, ..self }
             }
-            Change::Status => Version { num_updates: self.num_updates.saturating_add(1), ..self },
+            ChangeScope::Status => {
+                Version { num_updates: self.num_updates.saturating_add(1), ..self }
+            }
         }
     }
 
-    /// The three numbers with their names.
-    pub fn numbers(self) -> [(&'static str, u64); 3] {
-        let [admin, epoch, updates] = NAMES;
+    pub fn to_attributes(self) -> [(&'static str, u64); 3] {
+        let [admin, epoch, updates] = VERSION_ATTRIBUTES;
         [(admin, self.admin_epoch), (epoch, self.epoch), (updates, self.num_updates)]
     }
 
     /// Writes the version into a document's root.
-    pub fn set(self, doc: &mut Document) {
+    pub fn write_to(self, doc: &mut Document) {
         let root = doc.root().node_id();
-        for (name, number) in self.numbers() {
-            doc.set(root, name, &number.to_string());
+        for (name, number) in self.to_attributes() {
+            doc.set_attr(root, name, &number.to_string());
         }
     }
 }
@@ -85,16 +85,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_compared_from_the_left_and_bumped_by_what_changed() {
+    fn versions_compare_lexicographically_and_bump_by_scope() {
         let version = |admin_epoch, epoch, num_updates| Version { admin_epoch, epoch, num_updates };
         assert!(version(1, 0, 0) > version(0, 9, 9));
         assert!(version(0, 2, 0) > version(0, 1, 9));
-        assert_eq!(version(1, 2, 3).bumped(Change::Configuration), version(1, 3, 0));
-        assert_eq!(version(1, 2, 3).bumped(Change::Status), version(1, 2, 4));
+        assert_eq!(version(1, 2, 3).bumped(ChangeScope::Configuration), version(1, 3, 0));
+        assert_eq!(version(1, 2, 3).bumped(ChangeScope::Status), version(1, 2, 4));
         assert_eq!(version(1, 2, 3).to_string(), "1.2.3");
         let mut doc = Document::parse("<cib epoch='x' admin_epoch='0' num_updates='0'/>").unwrap();
-        assert_eq!(Version::of(doc.root()), Err(NoVersion("epoch")));
-        version(4, 5, 6).set(&mut doc);
-        assert_eq!(Version::of(doc.root()), Ok(version(4, 5, 6)));
+        assert_eq!(Version::from_element(doc.root()), Err(InvalidVersion("epoch")));
+        version(4, 5, 6).write_to(&mut doc);
+        assert_eq!(Version::from_element(doc.root()), Ok(version(4, 5, 6)));
     }
 }

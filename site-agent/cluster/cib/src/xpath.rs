@@ -8,36 +8,30 @@
 use crate::xml::Element;
 use std::collections::BTreeSet;
 
-/// A query that is not read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the query can not be read at {rest:?}: {what} (known: /a/b, //a, *, [@x='y'], [@x], and, or, \
-     not(), [2], @x at the end, |)"
+    "invalid XPath query at {remaining:?}: {reason} (supported: /a/b, //a, *, [@x='y'], [@x], \
+     and, or, not(), [2], @x at the end, |)"
 )]
 pub struct QueryError {
-    /// What of the query is left.
-    pub rest: String,
-    /// What is wrong there.
-    pub what: &'static str,
+    /// The unparsed suffix of the query.
+    pub remaining: String,
+    pub reason: &'static str,
 }
 
-/// What a query found.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Found<'a> {
-    /// An element.
+pub enum QueryMatch<'a> {
     Element(Element<'a>),
-    /// The value of an attribute.
-    Value(&'a str),
+    AttributeValue(&'a str),
 }
 
-/// A query that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    paths: Vec<Path>,
+    paths: Vec<LocationPath>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Path {
+struct LocationPath {
     absolute: bool,
     steps: Vec<LocationStep>,
     attribute: Option<String>,
@@ -45,83 +39,95 @@ struct Path {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LocationStep {
-    /// After `//`: at any depth.
-    deep: bool,
-    /// None is `*`.
+    /// The step follows `//`.
+    any_depth: bool,
+    /// `None` for the wildcard `*`.
     name: Option<String>,
-    tests: Vec<Test>,
+    predicates: Vec<Predicate>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Test {
+enum Predicate {
     Position(usize),
-    /// The path matches something. With a value, it must equal (or differ from) that value.
-    Path(Path, Option<(bool, String)>),
-    And(Box<Test>, Box<Test>),
-    Or(Box<Test>, Box<Test>),
-    Not(Box<Test>),
+    /// Without a comparison, true if the path selects anything.
+    Path(LocationPath, Option<Comparison>),
+    And(Box<Predicate>, Box<Predicate>),
+    Or(Box<Predicate>, Box<Predicate>),
+    Not(Box<Predicate>),
 }
 
-/// The deepest nesting of a query's brackets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Comparison {
+    /// True for `=`, false for `!=`.
+    equal: bool,
+    value: String,
+}
+
+/// Limits nested brackets and parentheses, and with them the parser's recursion.
 const MAX_NESTING: usize = 16;
 
 impl Query {
-    /// Reads a query.
+    /// Parses one path, or several joined by `|`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on invalid syntax, unsupported XPath features or excessive nesting.
     pub fn parse(text: &str) -> Result<Query, QueryError> {
-        let mut reader = Reader { rest: text.trim(), nesting: 0 };
-        let mut paths = vec![reader.path()?];
-        while reader.eat("|") {
-            paths.push(reader.path()?);
+        let mut parser = QueryParser { remaining: text.trim(), nesting: 0 };
+        let mut paths = vec![parser.parse_path()?];
+        while parser.consume_token("|") {
+            paths.push(parser.parse_path()?);
         }
-        if reader.rest.is_empty() {
+        if parser.remaining.is_empty() {
             Ok(Query { paths })
         } else {
-            Err(reader.error("not understood"))
+            Err(parser.error("unexpected text"))
         }
     }
 
-    /// What it finds in a document, in the document's order for each part of the query.
-    pub fn find<'a>(&self, root: Element<'a>) -> Vec<Found<'a>> {
-        let mut all = Vec::new();
+    /// Concatenates the matches of the `|` alternatives, without removing duplicates between them.
+    pub fn evaluate<'a>(&self, root: Element<'a>) -> Vec<QueryMatch<'a>> {
+        let mut matches = Vec::new();
         for path in &self.paths {
-            for element in path.elements(Start::Document(root)) {
+            for element in path.select_elements(ContextNode::Document(root)) {
                 match &path.attribute {
-                    None => all.push(Found::Element(element)),
-                    Some(name) => all.extend(element.attr(name).map(Found::Value)),
+                    None => matches.push(QueryMatch::Element(element)),
+                    Some(name) => {
+                        matches.extend(element.attr(name).map(QueryMatch::AttributeValue));
+                    }
                 }
             }
         }
-        all
+        matches
     }
 }
 
-/// Where a path begins.
 #[derive(Clone, Copy)]
-enum Start<'a> {
-    /// Above the root element.
+enum ContextNode<'a> {
+    /// XPath's document node, whose only child is the root element.
     Document(Element<'a>),
     Element(Element<'a>),
 }
 
-impl Path {
-    fn elements<'a>(&self, start: Start<'a>) -> Vec<Element<'a>> {
-        let (mut now, mut first) = match start {
-            Start::Document(root) => (vec![root], true),
-            Start::Element(element) => (vec![element], false),
+impl LocationPath {
+    fn select_elements<'a>(&self, start: ContextNode<'a>) -> Vec<Element<'a>> {
+        let (mut current, mut from_document) = match start {
+            ContextNode::Document(root) => (vec![root], true),
+            ContextNode::Element(element) => (vec![element], false),
         };
         for step in &self.steps {
             let mut next = Vec::new();
-            let mut seen = BTreeSet::new();
-            for element in &now {
-                step.from(*element, first, &mut next, &mut seen);
+            let mut visited = BTreeSet::new();
+            for element in &current {
+                step.collect_matches(*element, from_document, &mut next, &mut visited);
             }
-            (now, first) = (next, false);
+            (current, from_document) = (next, false);
         }
-        now
+        current
     }
 
-    fn values<'a>(&self, element: Element<'a>) -> Vec<Option<&'a str>> {
-        let found = self.elements(Start::Element(element));
+    fn select_values<'a>(&self, element: Element<'a>) -> Vec<Option<&'a str>> {
+        let found = self.select_elements(ContextNode::Element(element));
         match &self.attribute {
             None => found.iter().map(|_| None).collect(),
             Some(name) => found.iter().filter_map(|element| element.attr(name)).map(Some).collect(),
@@ -130,188 +136,191 @@ impl Path {
 }
 
 impl LocationStep {
-    /// What the step leads to from an element; `first` from above the root.
-    fn from<'a>(
+    /// With `from_document`, the step starts above `element`, so the root itself can match.
+    fn collect_matches<'a>(
         &self,
         element: Element<'a>,
-        first: bool,
-        into: &mut Vec<Element<'a>>,
-        seen: &mut BTreeSet<crate::xml::NodeId>,
+        from_document: bool,
+        matches: &mut Vec<Element<'a>>,
+        visited: &mut BTreeSet<crate::xml::NodeId>,
     ) {
-        // "//a" is any element's child a: positions are counted among the children of one element.
+        // In `//a[2]`, positions count among siblings, so candidates are grouped by parent.
         let mut parents = Vec::new();
-        if self.deep {
+        if self.any_depth {
             parents.push(element);
             parents.extend(element.descendants());
-        } else if !first {
+        } else if !from_document {
             parents.push(element);
         }
-        let fits =
+        let name_matches =
             |child: &Element<'a>| self.name.as_deref().is_none_or(|name| child.name() == name);
         let mut groups: Vec<Vec<Element<'a>>> = Vec::new();
-        if first && fits(&element) {
+        if from_document && name_matches(&element) {
             groups.push(vec![element]);
         }
-        groups.extend(parents.iter().map(|parent| parent.children().filter(fits).collect()));
+        groups
+            .extend(parents.iter().map(|parent| parent.children().filter(name_matches).collect()));
         for mut group in groups {
-            for test in &self.tests {
+            for predicate in &self.predicates {
                 let mut position = 0;
                 group.retain(|element| {
                     position += 1;
-                    test.holds(*element, position)
+                    predicate.matches(*element, position)
                 });
             }
-            into.extend(group.into_iter().filter(|element| seen.insert(element.node_id())));
+            matches.extend(group.into_iter().filter(|element| visited.insert(element.node_id())));
         }
     }
 }
 
-impl Test {
-    fn holds(&self, element: Element<'_>, position: usize) -> bool {
+impl Predicate {
+    fn matches(&self, element: Element<'_>, position: usize) -> bool {
         match self {
-            Test::Position(wanted) => position == *wanted,
-            Test::Path(path, None) => !path.values(element).is_empty(),
-            Test::Path(path, Some((equal, value))) => path
-                .values(element)
+            Predicate::Position(wanted) => position == *wanted,
+            Predicate::Path(path, None) => !path.select_values(element).is_empty(),
+            Predicate::Path(path, Some(Comparison { equal, value })) => path
+                .select_values(element)
                 .into_iter()
                 .any(|found| (found.unwrap_or("") == value.as_str()) == *equal),
-            Test::And(a, b) => a.holds(element, position) && b.holds(element, position),
-            Test::Or(a, b) => a.holds(element, position) || b.holds(element, position),
-            Test::Not(test) => !test.holds(element, position),
+            Predicate::And(a, b) => a.matches(element, position) && b.matches(element, position),
+            Predicate::Or(a, b) => a.matches(element, position) || b.matches(element, position),
+            Predicate::Not(predicate) => !predicate.matches(element, position),
         }
     }
 }
 
-struct Reader<'t> {
-    rest: &'t str,
+struct QueryParser<'t> {
+    remaining: &'t str,
     nesting: usize,
 }
 
-impl Reader<'_> {
-    fn error(&self, what: &'static str) -> QueryError {
-        QueryError { rest: self.rest.to_owned(), what }
+impl QueryParser<'_> {
+    fn error(&self, reason: &'static str) -> QueryError {
+        QueryError { remaining: self.remaining.to_owned(), reason }
     }
 
-    /// Takes a token, and the blanks around it.
-    fn eat(&mut self, token: &str) -> bool {
-        let Some(rest) = self.rest.trim_start().strip_prefix(token) else {
+    /// Also skips surrounding whitespace. Consumes nothing if the token is absent.
+    fn consume_token(&mut self, token: &str) -> bool {
+        let Some(rest) = self.remaining.trim_start().strip_prefix(token) else {
             return false;
         };
-        self.rest = rest.trim_start();
+        self.remaining = rest.trim_start();
         true
     }
 
-    fn name(&mut self) -> Result<String, QueryError> {
+    fn parse_name(&mut self) -> Result<String, QueryError> {
         let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
-        let end = self.rest.find(|c| !is_part(c)).unwrap_or(self.rest.len());
-        if end == 0 || !self.rest.starts_with(|c: char| c.is_alphabetic() || c == '_') {
+        let end = self.remaining.find(|c| !is_part(c)).unwrap_or(self.remaining.len());
+        if end == 0 || !self.remaining.starts_with(|c: char| c.is_alphabetic() || c == '_') {
             return Err(self.error("a name is expected"));
         }
-        let name = self.rest[..end].to_owned();
-        self.rest = &self.rest[end..];
-        if self.rest.starts_with("::") || self.rest.starts_with('(') {
+        let name = self.remaining[..end].to_owned();
+        self.remaining = &self.remaining[end..];
+        if self.remaining.starts_with("::") || self.remaining.starts_with('(') {
             return Err(self.error("axes and functions are not supported"));
         }
         Ok(name)
     }
 
-    fn path(&mut self) -> Result<Path, QueryError> {
+    fn parse_path(&mut self) -> Result<LocationPath, QueryError> {
         let (mut steps, mut attribute) = (Vec::new(), None);
-        let mut deep = self.eat("//");
-        let absolute = deep || self.eat("/");
+        let mut any_depth = self.consume_token("//");
+        let absolute = any_depth || self.consume_token("/");
         loop {
-            if self.eat("@") {
-                if deep {
-                    steps.push(LocationStep { deep, name: None, tests: Vec::new() });
+            if self.consume_token("@") {
+                if any_depth {
+                    steps.push(LocationStep { any_depth, name: None, predicates: Vec::new() });
                 }
-                attribute = Some(self.name()?);
+                attribute = Some(self.parse_name()?);
                 break;
             }
-            let name = if self.eat("*") { None } else { Some(self.name()?) };
-            let mut tests = Vec::new();
-            while self.eat("[") {
-                tests.push(self.test()?);
-                if !self.eat("]") {
+            let name = if self.consume_token("*") { None } else { Some(self.parse_name()?) };
+            let mut predicates = Vec::new();
+            while self.consume_token("[") {
+                predicates.push(self.parse_disjunction()?);
+                if !self.consume_token("]") {
                     return Err(self.error("] is expected"));
                 }
             }
-            steps.push(LocationStep { deep, name, tests });
-            deep = self.eat("//");
-            if !deep && !self.eat("/") {
+            steps.push(LocationStep { any_depth, name, predicates });
+            any_depth = self.consume_token("//");
+            if !any_depth && !self.consume_token("/") {
                 break;
             }
         }
-        Ok(Path { absolute, steps, attribute })
+        Ok(LocationPath { absolute, steps, attribute })
     }
 
-    fn test(&mut self) -> Result<Test, QueryError> {
+    fn parse_disjunction(&mut self) -> Result<Predicate, QueryError> {
         self.nesting += 1;
         if self.nesting > MAX_NESTING {
             return Err(self.error("nested too deep"));
         }
-        let mut test = self.conjunction()?;
-        while self.word("or") {
-            test = Test::Or(Box::new(test), Box::new(self.conjunction()?));
+        let mut predicate = self.parse_conjunction()?;
+        while self.consume_keyword("or") {
+            predicate = Predicate::Or(Box::new(predicate), Box::new(self.parse_conjunction()?));
         }
         self.nesting -= 1;
-        Ok(test)
+        Ok(predicate)
     }
 
-    fn conjunction(&mut self) -> Result<Test, QueryError> {
-        let mut test = self.condition()?;
-        while self.word("and") {
-            test = Test::And(Box::new(test), Box::new(self.condition()?));
+    fn parse_conjunction(&mut self) -> Result<Predicate, QueryError> {
+        let mut predicate = self.parse_condition()?;
+        while self.consume_keyword("and") {
+            predicate = Predicate::And(Box::new(predicate), Box::new(self.parse_condition()?));
         }
-        Ok(test)
+        Ok(predicate)
     }
 
-    fn word(&mut self, word: &str) -> bool {
-        let Some(after) = self.rest.trim_start().strip_prefix(word) else {
+    fn consume_keyword(&mut self, keyword: &str) -> bool {
+        let Some(after) = self.remaining.trim_start().strip_prefix(keyword) else {
             return false;
         };
-        after.starts_with([' ', '(', '@', '\t']) && self.eat(word)
+        after.starts_with([' ', '(', '@', '\t']) && self.consume_token(keyword)
     }
 
-    fn condition(&mut self) -> Result<Test, QueryError> {
-        let digits = self.rest.bytes().take_while(u8::is_ascii_digit).count();
+    fn parse_condition(&mut self) -> Result<Predicate, QueryError> {
+        let digits = self.remaining.bytes().take_while(u8::is_ascii_digit).count();
         if digits > 0 {
-            let number = self.rest[..digits].parse().map_err(|_| self.error("too large"))?;
-            self.rest = self.rest[digits..].trim_start();
-            return Ok(Test::Position(number));
+            let number = self.remaining[..digits]
+                .parse()
+                .map_err(|_| self.error("the position is too large"))?;
+            self.remaining = self.remaining[digits..].trim_start();
+            return Ok(Predicate::Position(number));
         }
-        if self.eat("not(") {
-            let test = self.test()?;
-            return self.closed(Test::Not(Box::new(test)));
+        if self.consume_token("not(") {
+            let predicate = self.parse_disjunction()?;
+            return self.expect_closing_paren(Predicate::Not(Box::new(predicate)));
         }
-        if self.eat("(") {
-            let test = self.test()?;
-            return self.closed(test);
+        if self.consume_token("(") {
+            let predicate = self.parse_disjunction()?;
+            return self.expect_closing_paren(predicate);
         }
-        let path = self.path()?;
+        let path = self.parse_path()?;
         if path.absolute {
-            return Err(self.error("a path in brackets begins at the element"));
+            return Err(self.error("a path in brackets must be relative"));
         }
-        let equal = if self.eat("!=") {
+        let equal = if self.consume_token("!=") {
             false
-        } else if self.eat("=") {
+        } else if self.consume_token("=") {
             true
         } else {
-            return Ok(Test::Path(path, None));
+            return Ok(Predicate::Path(path, None));
         };
         if path.attribute.is_none() {
             return Err(self.error("only attributes have values"));
         }
-        let quote = self.rest.chars().next().filter(|c| matches!(c, '\'' | '"'));
+        let quote = self.remaining.chars().next().filter(|c| matches!(c, '\'' | '"'));
         let quote = quote.ok_or_else(|| self.error("a quoted value is expected"))?;
-        let inside = &self.rest[1..];
+        let inside = &self.remaining[1..];
         let end = inside.find(quote).ok_or_else(|| self.error("the quote is not closed"))?;
         let value = inside[..end].to_owned();
-        self.rest = inside[end + 1..].trim_start();
-        Ok(Test::Path(path, Some((equal, value))))
+        self.remaining = inside[end + 1..].trim_start();
+        Ok(Predicate::Path(path, Some(Comparison { equal, value })))
     }
 
-    fn closed(&mut self, test: Test) -> Result<Test, QueryError> {
-        if self.eat(")") { Ok(test) } else { Err(self.error(") is expected")) }
+    fn expect_closing_paren(&mut self, predicate: Predicate) -> Result<Predicate, QueryError> {
+        if self.consume_token(")") { Ok(predicate) } else { Err(self.error(") is expected")) }
     }
 }
 
@@ -320,26 +329,27 @@ mod tests {
     use super::*;
     use crate::xml::Document;
 
-    const CIB: &str =
+    const SAMPLE_CIB: &str =
         "<cib><a id='1' x='p'><n name='k' value='v'/></a><a id='2' x='q'><n name='k'/>
         <b><a id='3'/></b></a><s/></cib>";
 
-    fn ids(query: &str) -> String {
-        let doc = Document::parse(CIB).unwrap();
-        let found = Query::parse(query).unwrap_or_else(|error| panic!("{error}")).find(doc.root());
-        let words: Vec<&str> = found
+    fn matching_ids(query: &str) -> String {
+        let doc = Document::parse(SAMPLE_CIB).unwrap();
+        let found =
+            Query::parse(query).unwrap_or_else(|error| panic!("{error}")).evaluate(doc.root());
+        let ids: Vec<&str> = found
             .iter()
             .map(|found| match found {
-                Found::Element(element) => element.id().unwrap_or(element.name()),
-                Found::Value(value) => value,
+                QueryMatch::Element(element) => element.id().unwrap_or(element.name()),
+                QueryMatch::AttributeValue(value) => value,
             })
             .collect();
-        words.join(" ")
+        ids.join(" ")
     }
 
     #[test]
-    fn queries_find_what_they_ask_for() {
-        for (query, found) in [
+    fn supported_queries_select_expected_nodes() {
+        for (query, expected) in [
             ("/cib", "cib"),
             ("/cib/a", "1 2"),
             ("//a", "1 2 3"),
@@ -358,12 +368,12 @@ mod tests {
             ("cib/s", "s"),
             ("//@id", "1 2 3"),
         ] {
-            assert_eq!(ids(query), found, "{query}");
+            assert_eq!(matching_ids(query), expected, "{query}");
         }
     }
 
     #[test]
-    fn what_is_not_supported_is_refused() {
+    fn parse_rejects_invalid_and_unsupported_syntax() {
         for query in [
             "",
             "/",
@@ -381,7 +391,7 @@ mod tests {
         ] {
             assert!(Query::parse(query).is_err(), "{query}");
         }
-        let deep = format!("//a{}{}", "[not(a".repeat(40), ")]".repeat(40));
-        assert!(Query::parse(&deep).is_err());
+        let nested = format!("//a{}{}", "[not(a".repeat(40), ")]".repeat(40));
+        assert!(Query::parse(&nested).is_err());
     }
 }

@@ -1,13 +1,13 @@
-//! A large CIB: its memory use, and that a small edit gives a small patch.
+//! Memory use and patch size for a large CIB.
 
 use std::fmt::Write as _;
-use tierce_cib::version::{Change, Version};
+use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::{Document, Element};
 use tierce_cib::{canonical, patch};
-use tierce_tests::memory::peak;
+use tierce_tests::memory::measure_peak_heap;
 
-/// A status as a cluster has it: each resource once on each node, with its last operation.
-fn cib(nodes: usize, resources: usize) -> String {
+/// The status has one history entry for each resource on each node, as in a real cluster.
+fn generate_cib(nodes: usize, resources: usize) -> String {
     let mut text = String::from(
         "<cib validate-with=\"pacemaker-3.9\" admin_epoch=\"0\" epoch=\"5\" num_updates=\"9\">\n\
          <configuration><crm_config/><nodes/><resources/><constraints/></configuration>\n\
@@ -39,30 +39,33 @@ fn cib(nodes: usize, resources: usize) -> String {
 }
 
 #[test]
-fn text_and_index_take_less_than_two_and_a_half_times_the_text() {
-    let text = cib(20, 500);
+fn parse_peak_memory_is_below_2_5_times_text_size() {
+    let text = generate_cib(20, 500);
     let size = text.len();
-    // Beside the text itself, which is given away.
-    let (doc, used) = peak(|| Document::parse(text));
-    let doc = doc.expect("it is well formed");
+    // The text is moved into the document, so `used` does not include it.
+    let (doc, used) = measure_peak_heap(|| Document::parse(text));
+    let doc = doc.expect("well-formed XML");
     assert!(size > 4 << 20, "{size}");
     assert!(used < size + size / 2, "{used} bytes beside {size} of text");
-    assert!(doc.index_bytes() < size, "{} for {size}", doc.index_bytes());
+    assert!(doc.index_heap_bytes() < size, "{} for {size}", doc.index_heap_bytes());
 }
 
 #[test]
-fn one_change_among_many_elements_is_a_patch_of_one_change() {
-    let old = Document::parse(cib(8, 200)).expect("it is well formed");
+fn single_edit_in_large_cib_yields_minimal_patch() {
+    let old = Document::parse(generate_cib(8, 200)).expect("well-formed XML");
     let mut new = old.clone();
     let op = old.root().descendants().filter(|op| op.name() == "lrm_rsc_op").nth(999);
-    new.set(op.map(Element::node_id).expect("it is there"), "rc-code", "0");
-    Version::of(old.root()).expect("a version").bumped(Change::Status).set(&mut new);
-    let patch = patch::make(&old, &new).expect("a patch");
+    new.set_attr(op.map(Element::node_id).expect("fixture item exists"), "rc-code", "0");
+    Version::from_element(old.root())
+        .expect("a version")
+        .bumped(ChangeScope::Status)
+        .write_to(&mut new);
+    let patch = patch::diff(&old, &new).expect("a patch");
     assert_eq!(patch.root().children_named("change").count(), 2);
-    let result = patch::apply(&old, &patch).expect("it is applied");
-    assert_eq!(canonical::text(result.root()), canonical::text(new.root()));
-    // Of what is written anew, only the two tags are spelled anew.
-    let (before, after) = (old.write(), result.write());
+    let result = patch::apply(&old, &patch).expect("patch applies");
+    assert_eq!(canonical::serialize(result.root()), canonical::serialize(new.root()));
+    // Only the root tag and the edited tag are regenerated.
+    let (before, after) = (old.to_xml(), result.to_xml());
     let differing = before.lines().zip(after.lines()).filter(|(a, b)| a != b).count();
     assert_eq!((before.lines().count(), differing), (after.lines().count(), 2));
 }

@@ -1,11 +1,11 @@
-//! Documents beside the real tools, large ones, and hostile input.
+//! Integration tests: comparisons with Pacemaker's tools, large documents and fuzzing.
 
 mod fuzz;
 mod large;
 mod oracle;
 
-use tierce_tests::memory::Counting;
+use tierce_tests::memory::CountingAllocator;
 
-/// For the tests that bound what a decoder takes.
+/// Lets tests measure the parser's peak heap use.
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;

@@ -10,95 +10,79 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tierce_cib::canonical;
 use tierce_cib::durations;
-use tierce_cib::ids::Ids;
-use tierce_cib::refs::remote_names;
-use tierce_cib::rules::Situation;
+use tierce_cib::ids::IdIndex;
+use tierce_cib::refs::remote_node_names;
+use tierce_cib::rules::RuleContext;
 use tierce_cib::time::Moment;
 use tierce_cib::values;
 use tierce_cib::version::Version;
-use tierce_cib::views::options::Options;
-use tierce_cib::views::ties::{Tied, ties};
+use tierce_cib::views::options::ClusterOptions;
+use tierce_cib::views::ticket_deps::{TicketDependencies, ticket_dependencies};
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::Tierce;
-use tierce_scheduler::simulate::{Verb, monitor};
+use tierce_scheduler::simulate::{ChangeKind, crm_mon_xml};
 use tierce_scheduler::{Error, schedule};
 use tierce_ticket::finding::Finding;
 
-use crate::node_list::{NodeList, fit, members, nodes};
+use crate::node_list::{NodeList, configured_nodes, ensure_nodes_section, reconcile_nodes};
 
 /// Something that an operator should know before a configuration is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consequence {
-    /// It has nodes that the site does not have.
-    Foreign {
-        /// Their names.
+    /// The configuration lists nodes that do not belong to the site.
+    UnknownNodes {
         names: Vec<String>,
-        /// The site's own.
-        ours: Vec<String>,
+        site_nodes: Vec<String>,
     },
-    /// Nodes of the site are missing in it.
-    Missing {
-        /// Their names.
+    /// The configuration omits nodes of the site.
+    MissingNodes {
         names: Vec<String>,
     },
-    /// Nodes have the numbers of other nodes.
-    Swapped {
-        /// Their names.
+    /// These nodes have ids that belong to other nodes of the site.
+    SwappedNodeIds {
         names: Vec<String>,
     },
-    /// It is based on an older version than the site's.
-    Older {
-        /// Its version; none: it has none.
-        file: Option<String>,
-        /// The site's.
-        live: String,
+    /// The configuration is based on an older version than the live one, so it would undo later
+    /// changes.
+    OutdatedVersion {
+        /// `None` if the file has no valid version.
+        file_version: Option<String>,
+        live_version: String,
     },
-    /// Resources would run without a ticket that they need now.
-    Untied {
-        /// Their names.
+    /// These resources would lose or weaken their dependency on `ticket`.
+    TicketDependencyLost {
         resources: Vec<String>,
-        /// The ticket.
         ticket: String,
-        /// Tickets that they would run with instead.
-        instead: Vec<String>,
+        /// The other tickets on which the resources would depend.
+        other_tickets: Vec<String>,
     },
-    /// Resources run without any ticket, at a site that has some.
-    Free {
-        /// Their names.
+    /// These resources depend on no ticket, although the site uses tickets.
+    NoTicket {
         resources: Vec<String>,
     },
-    /// Nothing could be planned with it.
+    /// The scheduler fails on the new configuration, but not on the live one.
     Unplannable {
-        /// Why.
-        why: String,
+        reason: String,
     },
-    /// A node would be switched off for it.
-    Fences {
-        /// Its name.
+    FencesNode {
         node: String,
-        /// Why.
-        why: String,
+        reason: String,
     },
     /// These nodes would lose their last fence device.
-    Unfenced {
-        /// Their names.
+    FenceDeviceLost {
         names: Vec<String>,
     },
-    /// A protection of the whole site would be switched off.
-    Unprotected {
-        /// Which one.
-        by: Protection,
+    /// A cluster option would disable a site-wide protection.
+    ProtectionDisabled {
+        protection: Protection,
     },
-    /// What runs would stop.
-    Stops {
-        /// What.
+    /// All running instances of these resources would stop.
+    StopsResources {
         resources: Vec<String>,
-        /// How that comes.
-        by: By,
+        cause: StopCause,
     },
     /// Running resources would be interrupted by a restart or a move.
-    Interrupts {
-        /// What.
+    InterruptsResources {
         resources: Vec<String>,
     },
     /// A ticket's resources have a weakness, such as stops that may exceed its stop budget.
@@ -107,38 +91,37 @@ pub enum Consequence {
     Uncontained(Finding),
     /// Resource agents that are missing on the machine that checked, so their parameters are
     /// unchecked.
-    Absent {
-        /// Their names.
+    AgentsNotInstalled {
         agents: Vec<String>,
     },
-    /// A resource does not fit its agent. Only a machine that has the agents can check that, so the
-    /// caller that submits the configuration asks them (`tierce_cib::agents`).
-    Unfit {
-        /// What is wrong, with its line.
-        what: String,
+    /// A resource's definition does not match its agent's metadata. This check needs the agents, so
+    /// the caller that submits the configuration performs it (`tierce_cib::agents`).
+    AgentMismatch {
+        /// Includes the line in the file.
+        message: String,
     },
     /// A new or changed duration cannot be parsed.
     InvalidDuration {
         /// The element, its value, and examples of valid ones.
-        what: String,
+        message: String,
     },
 }
 
-/// What a cluster option can switch off for the whole site.
+/// A site-wide safeguard that a cluster option can disable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Protection {
     /// `stonith-enabled`: lost nodes are switched off before others take over.
     Fencing,
     /// `no-quorum-policy`: a minority of the nodes runs nothing.
     Quorum,
-    /// `maintenance-mode`: what fails is recovered.
+    /// Failed resources are recovered, unless `maintenance-mode` is set.
     Recovery,
 }
 
 impl Protection {
     const ALL: [Self; 3] = [Self::Fencing, Self::Quorum, Self::Recovery];
 
-    fn is_off(self, options: &Options<'_>) -> bool {
+    fn is_disabled(self, options: &ClusterOptions<'_>) -> bool {
         match self {
             Self::Fencing => !values::is_true(options.get("fencing-enabled")),
             Self::Quorum => options
@@ -149,152 +132,178 @@ impl Protection {
     }
 }
 
-/// Why something stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum By {
-    /// The change concerns this resource.
-    Change,
-    /// The change concerns something else.
-    Chance,
-    /// The new configuration lacks it, along with most of what runs here.
-    Absence,
+pub enum StopCause {
+    /// The change deletes the resource, or mentions it or its node.
+    DirectChange,
+    /// Nothing in the change mentions the resource, so the stop is probably unintended.
+    SideEffect,
+    /// The new configuration omits the resource along with more than half of all running ones,
+    /// which suggests a wrong file.
+    MassRemoval,
 }
 
 impl Consequence {
-    /// Whether it blocks the configuration, unless that is forced.
-    pub fn refuses(&self) -> bool {
+    /// A blocking consequence makes the site refuse the configuration, unless it is forced.
+    pub fn is_blocking(&self) -> bool {
         match self {
-            Self::Missing { .. }
-            | Self::Free { .. }
-            | Self::Unprotected { by: Protection::Recovery }
-            | Self::Interrupts { .. }
-            | Self::Absent { .. }
+            Self::MissingNodes { .. }
+            | Self::NoTicket { .. }
+            | Self::ProtectionDisabled { protection: Protection::Recovery }
+            | Self::InterruptsResources { .. }
+            | Self::AgentsNotInstalled { .. }
             | Self::Warning(_)
-            | Self::Stops { by: By::Change, .. } => false,
-            Self::Foreign { .. }
-            | Self::Swapped { .. }
-            | Self::Older { .. }
-            | Self::Untied { .. }
+            | Self::StopsResources { cause: StopCause::DirectChange, .. } => false,
+            Self::UnknownNodes { .. }
+            | Self::SwappedNodeIds { .. }
+            | Self::OutdatedVersion { .. }
+            | Self::TicketDependencyLost { .. }
             | Self::Unplannable { .. }
-            | Self::Fences { .. }
-            | Self::Unfenced { .. }
-            | Self::Unprotected { .. }
-            | Self::Unfit { .. }
+            | Self::FencesNode { .. }
+            | Self::FenceDeviceLost { .. }
+            | Self::ProtectionDisabled { .. }
+            | Self::AgentMismatch { .. }
             | Self::Uncontained(_)
             | Self::InvalidDuration { .. }
-            | Self::Stops { .. } => true,
+            | Self::StopsResources { .. } => true,
         }
     }
 
-    /// Whether it blocks a forced configuration too. The site would take no grant with it.
-    pub fn refuses_force(&self) -> bool {
+    /// Forcing does not help here, because the site would accept no grant with such a
+    /// configuration.
+    pub fn blocks_forced_push(&self) -> bool {
         matches!(self, Self::Uncontained(_))
     }
 
-    /// Whether it also blocks a single change by a command, which cannot be forced.
-    fn concerns_commands(&self) -> bool {
+    /// A patch is a single change by a command. It cannot be forced, so fewer consequences block
+    /// it.
+    fn blocks_patch(&self) -> bool {
         matches!(
             self,
-            Self::Foreign { .. }
-                | Self::Swapped { .. }
-                | Self::Untied { .. }
+            Self::UnknownNodes { .. }
+                | Self::SwappedNodeIds { .. }
+                | Self::TicketDependencyLost { .. }
                 | Self::InvalidDuration { .. }
         )
     }
 
-    /// What happens if the configuration is forced.
-    pub fn then(&self) -> String {
+    pub fn describe_if_forced(&self) -> String {
         match self {
-            Self::Foreign { names, .. } => format!("{} left out", are(names)),
-            Self::Missing { names } => format!("{} kept as it is", are(names)),
-            Self::Swapped { names } => format!("{} known by name, with its own number", are(names)),
-            Self::Older { live, .. } => format!("what has changed up to {live} is undone"),
-            Self::Untied { resources, .. } => {
-                format!("{} run here, whoever has the ticket", list(resources))
+            Self::UnknownNodes { names, .. } => format!("{} left out", join_names_with_verb(names)),
+            Self::MissingNodes { names } => {
+                format!("{} kept as it is", join_names_with_verb(names))
             }
-            Self::Free { resources } => format!("{} run at every site", list(resources)),
-            Self::Unplannable { .. } => "the site looks after nothing any more".to_owned(),
-            Self::Fences { node, .. } => format!("{node} is switched off"),
-            Self::Unfenced { names } => {
-                format!("what {} can run starts nowhere else when it dies", list(names))
+            Self::SwappedNodeIds { names } => {
+                format!("{} matched by name and given its correct id", join_names_with_verb(names))
             }
-            Self::Unprotected { by } => match by {
+            Self::OutdatedVersion { live_version: live, .. } => {
+                format!("all changes up to {live} are undone")
+            }
+            Self::TicketDependencyLost { resources, .. } => {
+                format!("{} run here, whoever has the ticket", join_names(resources))
+            }
+            Self::NoTicket { resources } => format!("{} run at every site", join_names(resources)),
+            Self::Unplannable { .. } => "the site stops managing all resources".to_owned(),
+            Self::FencesNode { node, .. } => format!("{node} is switched off"),
+            Self::FenceDeviceLost { names } => {
+                format!(
+                    "resources on {} cannot be recovered after a node failure",
+                    join_names(names)
+                )
+            }
+            Self::ProtectionDisabled { protection } => match protection {
                 Protection::Fencing => "two nodes can run the same resource".to_owned(),
                 Protection::Quorum => "two halves of the site can run the same resource".to_owned(),
                 Protection::Recovery => "a resource that fails stays down".to_owned(),
             },
-            Self::Stops { resources, .. } => format!("{} stopped", are(resources)),
-            Self::Interrupts { resources } => format!("{} interrupted", are(resources)),
+            Self::StopsResources { resources, .. } => {
+                format!("{} stopped", join_names_with_verb(resources))
+            }
+            Self::InterruptsResources { resources } => {
+                format!("{} interrupted", join_names_with_verb(resources))
+            }
             Self::Warning(finding) => finding.text.clone(),
             Self::Uncontained(_) => "a resource may outlast its lease".to_owned(),
-            Self::Absent { .. } => "what uses them does not start on this machine".to_owned(),
-            Self::Unfit { .. } => "it does not start, or runs otherwise than was meant".to_owned(),
+            Self::AgentsNotInstalled { .. } => {
+                "resources that use these agents cannot start on this machine".to_owned()
+            }
+            Self::AgentMismatch { .. } => {
+                "the resource may fail to start, or run with unintended settings".to_owned()
+            }
             Self::InvalidDuration { .. } => "the default applies instead".to_owned(),
         }
     }
 }
 
-fn list(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     names.join(", ")
 }
 
-fn are(names: &[String]) -> String {
-    format!("{} {}", list(names), if names.len() == 1 { "is" } else { "are each" })
+fn join_names_with_verb(names: &[String]) -> String {
+    format!("{} {}", join_names(names), if names.len() == 1 { "is" } else { "are each" })
 }
 
 impl fmt::Display for Consequence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Foreign { names, ours } => write!(
+            Self::UnknownNodes { names, site_nodes } => write!(
                 f,
                 "this site has no node {}; its nodes are {}: is this the file of another site?",
                 names.join(", no "),
-                list(ours)
+                join_names(site_nodes)
             ),
-            Self::Missing { names } => {
-                write!(f, "the file does not have {}, which this site has", list(names))
+            Self::MissingNodes { names } => {
+                write!(f, "the file does not have {}, which this site has", join_names(names))
             }
-            Self::Swapped { names } => write!(
+            Self::SwappedNodeIds { names } => write!(
                 f,
-                "{}: their numbers belong to other nodes of this site; were names swapped?",
-                list(names)
+                "{}: their ids belong to other nodes of this site; were names swapped?",
+                join_names(names)
             ),
-            Self::Older { file: Some(file), live } => write!(
+            Self::OutdatedVersion { file_version: Some(file), live_version: live } => write!(
                 f,
                 "the file was made from version {file}, and the site has {live}: somebody has \
-                 changed it since; take it again ({}), or --force",
+                 changed it since; export it again ({}), or --force",
                 Tierce::CibShow
             ),
-            Self::Older { file: None, live } => write!(
+            Self::OutdatedVersion { file_version: None, live_version: live } => write!(
                 f,
                 "the file does not say from which version it was made, and the site has {live}; \
                  begin with {}, or --force",
                 Tierce::CibShow
             ),
-            Self::Untied { resources, ticket, instead } if !instead.is_empty() => write!(
-                f,
-                "{} would run with the ticket {} instead of {ticket}; if that is meant, every site \
-                 needs the same change, or two sites can run it",
-                list(resources),
-                list(instead)
-            ),
-            Self::Untied { resources, ticket, .. } => write!(
+            Self::TicketDependencyLost { resources, ticket, other_tickets }
+                if !other_tickets.is_empty() =>
+            {
+                write!(
+                    f,
+                    "{} would run with the ticket {} instead of {ticket}; if that is meant, \
+                     every site needs the same change, or two sites can run it",
+                    join_names(resources),
+                    join_names(other_tickets)
+                )
+            }
+            Self::TicketDependencyLost { resources, ticket, .. } => write!(
                 f,
                 "{} would run without the ticket {ticket}, also while another site runs it; keep \
                  its rsc_ticket, with the same role and loss-policy",
-                list(resources)
+                join_names(resources)
             ),
-            Self::Free { resources } => write!(
+            Self::NoTicket { resources } => write!(
                 f,
                 "no ticket holds {}: each site that has such a configuration runs it all the time",
-                list(resources)
+                join_names(resources)
             ),
-            Self::Unplannable { why } => write!(f, "nothing can be planned with it: {why}"),
-            Self::Fences { node, why } => write!(f, "{node} would be switched off: {why}"),
-            Self::Unfenced { names } => {
-                write!(f, "no fence device names {} any more", list(names))
+            Self::Unplannable { reason } => {
+                write!(f, "the scheduler cannot use this configuration: {reason}")
             }
-            Self::Unprotected { by } => f.write_str(match by {
+            Self::FencesNode { node, reason } => {
+                write!(f, "{node} would be switched off: {reason}")
+            }
+            Self::FenceDeviceLost { names } => {
+                write!(f, "no fence device names {} any more", join_names(names))
+            }
+            Self::ProtectionDisabled { protection } => f.write_str(match protection {
                 Protection::Fencing => {
                     "stonith-enabled=false: a node that is lost would not be switched off before \
                      another one takes over"
@@ -306,182 +315,201 @@ impl fmt::Display for Consequence {
                     "maintenance-mode=true: the site would start, stop and recover nothing"
                 }
             }),
-            Self::Stops { resources, by: By::Change } => {
-                write!(f, "{} would stop", list(resources))
+            Self::StopsResources { resources, cause: StopCause::DirectChange } => {
+                write!(f, "{} would stop", join_names(resources))
             }
-            Self::Stops { resources, by: By::Chance } => write!(
+            Self::StopsResources { resources, cause: StopCause::SideEffect } => write!(
                 f,
-                "{} would stop, and nothing that has changed is about it",
-                list(resources)
+                "{} would stop, although the change does not mention it",
+                join_names(resources)
             ),
-            Self::Stops { resources, by: By::Absence } => write!(
+            Self::StopsResources { resources, cause: StopCause::MassRemoval } => write!(
                 f,
                 "{} would stop, because the file does not have it: that is most of what runs here",
-                list(resources)
+                join_names(resources)
             ),
-            Self::Interrupts { resources } => {
-                write!(f, "{} would be restarted or moved", list(resources))
+            Self::InterruptsResources { resources } => {
+                write!(f, "{} would be restarted or moved", join_names(resources))
             }
             Self::Warning(finding) | Self::Uncontained(finding) => finding.fmt(f),
-            Self::Absent { agents } => {
-                write!(f, "{} not on this machine: nothing is said of what uses it", are(agents))
+            Self::AgentsNotInstalled { agents } => {
+                write!(
+                    f,
+                    "{} not on this machine: its resources were not checked",
+                    join_names_with_verb(agents)
+                )
             }
-            Self::Unfit { what } | Self::InvalidDuration { what } => f.write_str(what),
+            Self::AgentMismatch { message } | Self::InvalidDuration { message } => {
+                f.write_str(message)
+            }
         }
     }
 }
 
 /// The site's CIB with a new configuration, adjusted to the nodes that really exist.
-pub(crate) fn taken(live: &Document, new: &Document, node_list: &NodeList) -> Document {
+pub(crate) fn merge_configuration(
+    live: &Document,
+    new: &Document,
+    node_list: &NodeList,
+) -> Document {
     let mut doc = live.clone();
     let root = doc.root().node_id();
     if let Some(schema) = new.root().attr("validate-with") {
-        doc.set(root, "validate-with", schema);
+        doc.set_attr(root, "validate-with", schema);
     }
     let Some(configuration) = new.root().child("configuration") else { return doc };
     let old = doc.root().child("configuration").map(Element::node_id);
-    doc.copy(root, old, configuration);
+    doc.insert_copy(root, old, configuration);
     if let Some(old) = old {
         doc.remove(old);
     }
-    // A node whose line was lost keeps what was set for it.
-    for (name, node) in members(live) {
-        let named = members(&doc).any(|(known, _)| known == name);
-        if !named && node_list.number(name).is_some() {
-            let nodes = nodes(&mut doc);
-            doc.copy(nodes, None, node);
+    // If the new configuration omits a node of the site, keep its live entry with its attributes.
+    for (name, node) in configured_nodes(live) {
+        let named = configured_nodes(&doc).any(|(known, _)| known == name);
+        if !named && node_list.id_of(name).is_some() {
+            let nodes = ensure_nodes_section(&mut doc);
+            doc.insert_copy(nodes, None, node);
         }
     }
-    fit(&mut doc, node_list);
+    reconcile_nodes(&mut doc, node_list);
     doc
 }
 
-/// The findings against a whole configuration that is pushed to the site.
-pub fn compare(
+/// Runs all checks for a push, which replaces the whole configuration.
+pub fn predict_consequences(
     live: &Document,
     new: &Document,
     node_list: &NodeList,
     now: Moment,
 ) -> Vec<Consequence> {
-    let mut found: Vec<Consequence> = older(live, new).into_iter().collect();
-    found.extend(names(live, new, node_list));
-    let after = taken(live, new, node_list);
-    found.extend(tickets(live, &after));
-    found.extend(invalid_durations(live, new));
-    found.extend(unfenced(live, &after));
-    found.extend(unprotected(live, &after, now));
-    found.extend(plans(live, &after, now));
-    found
+    let mut consequences: Vec<Consequence> = check_version(live, new).into_iter().collect();
+    consequences.extend(check_nodes(live, new, node_list));
+    let after = merge_configuration(live, new, node_list);
+    consequences.extend(check_ticket_dependencies(live, &after));
+    consequences.extend(check_durations(live, new));
+    consequences.extend(check_fence_coverage(live, &after));
+    consequences.extend(check_protections(live, &after, now));
+    consequences.extend(check_planned_disruptions(live, &after, now));
+    consequences
 }
 
-/// The findings against a single change by a command. Such a change is deliberate, so resources
+/// Returns only the consequences that block a patch. A patch is a deliberate change, so resources
 /// that it stops are not reported.
-pub(crate) fn compare_change(
+pub(crate) fn patch_consequences(
     live: &Document,
     new: &Document,
     node_list: &NodeList,
 ) -> Vec<Consequence> {
-    let found = names(live, new, node_list).into_iter().chain(tickets(live, new));
-    found.chain(invalid_durations(live, new)).filter(Consequence::concerns_commands).collect()
+    let consequences =
+        check_nodes(live, new, node_list).into_iter().chain(check_ticket_dependencies(live, new));
+    consequences.chain(check_durations(live, new)).filter(Consequence::blocks_patch).collect()
 }
 
-fn invalid_durations(live: &Document, new: &Document) -> impl Iterator<Item = Consequence> {
-    durations::newly_invalid(live, new).into_iter().map(|problem| Consequence::InvalidDuration {
-        what: format!("{}: {} ({})", problem.element, problem.what, problem.allowed),
+fn check_durations(live: &Document, new: &Document) -> impl Iterator<Item = Consequence> {
+    durations::find_newly_invalid(live, new).into_iter().map(|problem| {
+        Consequence::InvalidDuration {
+            message: format!("{}: {} ({})", problem.element, problem.message, problem.hint),
+        }
     })
 }
 
-fn older(live: &Document, new: &Document) -> Option<Consequence> {
-    let at = |version: &Version| (version.admin_epoch, version.epoch);
-    let live = Version::of(live.root()).ok()?;
-    let file = Version::of(new.root()).ok();
-    let old = file.as_ref().is_none_or(|file| at(file) < at(&live));
+fn check_version(live: &Document, new: &Document) -> Option<Consequence> {
+    let epochs = |version: &Version| (version.admin_epoch, version.epoch);
+    let live = Version::from_element(live.root()).ok()?;
+    let file = Version::from_element(new.root()).ok();
+    let is_outdated = file.as_ref().is_none_or(|file| epochs(file) < epochs(&live));
     let (file, live) = (file.map(|file| file.to_string()), live.to_string());
-    old.then_some(Consequence::Older { file, live })
+    is_outdated.then_some(Consequence::OutdatedVersion { file_version: file, live_version: live })
 }
 
-fn names(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Consequence> {
+fn check_nodes(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Consequence> {
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
-    let named: BTreeSet<&str> = members(new).map(|(name, _)| name).collect();
-    let before: BTreeSet<&str> = members(live).map(|(name, _)| name).collect();
+    let named: BTreeSet<&str> = configured_nodes(new).map(|(name, _)| name).collect();
+    let before: BTreeSet<&str> = configured_nodes(live).map(|(name, _)| name).collect();
     // Ignore the file's status section: in another site's file, it lists that site's nodes.
-    let remote = new.root().child("configuration").map(remote_names).unwrap_or_default();
+    let remote = new.root().child("configuration").map(remote_node_names).unwrap_or_default();
     let foreign = named.iter().copied().filter(|name| {
-        let brought = remote.iter().any(|remote| remote == name);
-        node_list.number(name).is_none() && !before.contains(name) && !brought
+        let is_remote = remote.iter().any(|remote| remote == name);
+        node_list.id_of(name).is_none() && !before.contains(name) && !is_remote
     });
     let foreign: BTreeSet<&str> = foreign.collect();
-    let ours = before.iter().copied().filter(|name| node_list.number(name).is_some());
-    let missing: BTreeSet<&str> = ours.clone().filter(|name| !named.contains(name)).collect();
-    let swapped = members(new).filter(|(name, node)| {
-        let known = node_list.number(name).is_some();
-        known && node.id().is_some_and(|id| node_list.is_anothers(id, name))
+    let site_nodes = before.iter().copied().filter(|name| node_list.id_of(name).is_some());
+    let missing: BTreeSet<&str> = site_nodes.clone().filter(|name| !named.contains(name)).collect();
+    let swapped = configured_nodes(new).filter(|(name, node)| {
+        let known = node_list.id_of(name).is_some();
+        known && node.id().is_some_and(|id| node_list.is_id_of_other_node(id, name))
     });
     let swapped: BTreeSet<&str> = swapped.map(|(name, _)| name).collect();
-    let mut found = Vec::new();
+    let mut consequences = Vec::new();
     if !foreign.is_empty() {
-        let ours = node_list.names().map(str::to_owned).collect();
-        found.push(Consequence::Foreign { names: owned(foreign), ours });
+        let site_nodes = node_list.names().map(str::to_owned).collect();
+        consequences.push(Consequence::UnknownNodes { names: owned(foreign), site_nodes });
     }
     if !missing.is_empty() {
-        found.push(Consequence::Missing { names: owned(missing) });
+        consequences.push(Consequence::MissingNodes { names: owned(missing) });
     }
     if !swapped.is_empty() {
-        found.push(Consequence::Swapped { names: owned(swapped) });
+        consequences.push(Consequence::SwappedNodeIds { names: owned(swapped) });
     }
-    found
+    consequences
 }
 
 /// The type of each primitive's agent, or else its template.
-fn agents(doc: &Document) -> BTreeMap<&str, &str> {
-    let all = doc.root().children_named("configuration").flat_map(Element::descendants);
-    let all = all.filter(|e| e.name() == "primitive");
-    all.filter_map(|e| Some((e.id()?, e.attr("type").or(e.attr("template"))?))).collect()
+fn agent_types(doc: &Document) -> BTreeMap<&str, &str> {
+    let elements = doc.root().children_named("configuration").flat_map(Element::descendants);
+    let elements = elements.filter(|e| e.name() == "primitive");
+    elements.filter_map(|e| Some((e.id()?, e.attr("type").or(e.attr("template"))?))).collect()
 }
 
-fn tickets(live: &Document, after: &Document) -> Vec<Consequence> {
-    let (before, now) = (ties(live), ties(after));
+fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequence> {
+    let (old_ties, new_ties) = (ticket_dependencies(live), ticket_dependencies(after));
     let mut lost: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    let free = tierce_cib::views::ties::untied(after);
+    let free = tierce_cib::views::ticket_deps::resources_without_ticket(after);
     // A new resource without a ticket may be a deleted one with the same agent, under a new name.
-    let (old_agents, new_agents) = (agents(live), agents(after));
-    let added = now.iter().filter(|(id, tied)| {
-        !before.contains_key(*id) && tied.tickets.is_empty() && free.contains(tied.top)
+    let (old_agents, new_agents) = (agent_types(live), agent_types(after));
+    let added = new_ties.iter().filter(|(id, tied)| {
+        !old_ties.contains_key(*id) && tied.tickets.is_empty() && free.contains(tied.top_level_id)
     });
     let added: BTreeMap<_, _> = added.map(|(id, tied)| (new_agents.get(id), tied)).collect();
-    for (id, tied) in &before {
+    for (id, tied) in &old_ties {
         let renamed = || added.get(&old_agents.get(id)).copied();
-        let Some(new) = now.get(id).or_else(renamed) else { continue };
+        let Some(new) = new_ties.get(id).or_else(renamed) else { continue };
         for (ticket, hold) in &tied.tickets {
             if new.tickets.get(ticket) < Some(hold) {
-                lost.entry(ticket).or_default().insert(new.top);
+                lost.entry(ticket).or_default().insert(new.top_level_id);
             }
         }
     }
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
     let untied: BTreeSet<&str> = lost.values().flatten().copied().collect();
     let free = &free - &untied;
-    let has = |all: &BTreeMap<&str, Tied<'_>>| all.values().any(|tied| !tied.tickets.is_empty());
+    let has_tickets = |all: &BTreeMap<&str, TicketDependencies<'_>>| {
+        all.values().any(|tied| !tied.tickets.is_empty())
+    };
     let states = live.root().child("status").and_then(|status| status.child("tickets"));
-    let known = states.is_some_and(|tickets| tickets.child("ticket_state").is_some());
-    let mut found: Vec<Consequence> = lost
+    let has_ticket_state = states.is_some_and(|tickets| tickets.child("ticket_state").is_some());
+    let mut consequences: Vec<Consequence> = lost
         .into_iter()
         .map(|(ticket, resources)| {
-            let tied = now.values().filter(|tied| resources.contains(tied.top));
-            let instead = tied.flat_map(|tied| tied.tickets.keys().copied());
-            let instead = instead.filter(|name| *name != ticket).collect();
+            let tied = new_ties.values().filter(|tied| resources.contains(tied.top_level_id));
+            let other_tickets = tied.flat_map(|tied| tied.tickets.keys().copied());
+            let other_tickets = other_tickets.filter(|name| *name != ticket).collect();
             let (resources, ticket) = (owned(resources), ticket.to_owned());
-            Consequence::Untied { resources, ticket, instead: owned(instead) }
+            Consequence::TicketDependencyLost {
+                resources,
+                ticket,
+                other_tickets: owned(other_tickets),
+            }
         })
         .collect();
-    if !free.is_empty() && (known || has(&before) || has(&now)) {
-        found.push(Consequence::Free { resources: owned(free) });
+    if !free.is_empty() && (has_ticket_state || has_tickets(&old_ties) || has_tickets(&new_ties)) {
+        consequences.push(Consequence::NoTicket { resources: owned(free) });
     }
-    found
+    consequences
 }
 
 /// The nodes that fence devices name. `None` if a device has no host list and may know all nodes.
-fn fenceable(doc: &Document) -> Option<BTreeSet<&str>> {
+fn fenceable_nodes(doc: &Document) -> Option<BTreeSet<&str>> {
     let mut named = BTreeSet::new();
     let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
     let devices = resources.into_iter().flat_map(Element::descendants);
@@ -503,142 +531,163 @@ fn fenceable(doc: &Document) -> Option<BTreeSet<&str>> {
     Some(named)
 }
 
-fn unfenced(live: &Document, after: &Document) -> Option<Consequence> {
-    let (before, now) = (fenceable(live)?, fenceable(after)?);
-    let here: BTreeSet<&str> = members(after).map(|(name, _)| name).collect();
-    let lost = before.difference(&now).filter(|name| here.contains(*name));
+fn check_fence_coverage(live: &Document, after: &Document) -> Option<Consequence> {
+    let (before, still_fenceable) = (fenceable_nodes(live)?, fenceable_nodes(after)?);
+    let configured: BTreeSet<&str> = configured_nodes(after).map(|(name, _)| name).collect();
+    let lost = before.difference(&still_fenceable).filter(|name| configured.contains(*name));
     let names: Vec<String> = lost.map(|name| (*name).to_owned()).collect();
-    (!names.is_empty()).then_some(Consequence::Unfenced { names })
+    (!names.is_empty()).then_some(Consequence::FenceDeviceLost { names })
 }
 
-fn unprotected(live: &Document, after: &Document, now: Moment) -> Vec<Consequence> {
-    let off = |doc: &Document| {
-        let (ids, at) = (Ids::of(doc), Situation { now: Some(now), ..Situation::default() });
-        let options = Options::of(doc, &ids, &at);
-        Protection::ALL.map(|protection| protection.is_off(&options))
+fn check_protections(live: &Document, after: &Document, now: Moment) -> Vec<Consequence> {
+    let disabled = |doc: &Document| {
+        let (ids, context) =
+            (IdIndex::new(doc), RuleContext { now: Some(now), ..RuleContext::default() });
+        let options = ClusterOptions::from_document(doc, &ids, &context);
+        Protection::ALL.map(|protection| protection.is_disabled(&options))
     };
     if !live.root().descendants().any(|e| e.name() == "primitive") {
         // The first configuration of a site takes nothing from anybody.
         return Vec::new();
     }
-    let (before, then) = (off(live), off(after));
-    let lost = Protection::ALL.into_iter().zip(before.into_iter().zip(then));
-    lost.filter(|(_, (before, then))| *then && !before)
-        .map(|(by, _)| Consequence::Unprotected { by })
+    let (was_disabled, is_disabled) = (disabled(live), disabled(after));
+    let lost = Protection::ALL.into_iter().zip(was_disabled.into_iter().zip(is_disabled));
+    lost.filter(|(_, (was_disabled, is_disabled))| *is_disabled && !was_disabled)
+        .map(|(by, _)| Consequence::ProtectionDisabled { protection: by })
         .collect()
 }
 
-/// What the site would do next.
 #[derive(Debug, Default)]
-struct Next {
-    /// Nodes that are switched off, and why.
-    fences: BTreeMap<String, String>,
+struct PlannedDisruptions {
+    /// Keyed by the name of the target node.
+    fencing_reasons: BTreeMap<String, String>,
     /// For each resource, the node of each instance that stops.
-    stops: BTreeMap<String, Vec<String>>,
-    interrupts: BTreeSet<String>,
+    stopped_on: BTreeMap<String, Vec<String>>,
+    interrupted: BTreeSet<String>,
 }
 
-/// An instance goes by its resource's name.
-fn base(id: &str) -> String {
+/// Maps the id of a clone instance, such as `db:1`, to `db`.
+fn strip_instance_suffix(id: &str) -> String {
     let number = id.rsplit_once(':').filter(|(_, n)| n.bytes().all(|b| b.is_ascii_digit()));
     number.map_or(id, |(base, _)| base).to_owned()
 }
 
-fn next(mut doc: Document, now: Moment) -> Result<Next, Error> {
+fn plan_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions, Error> {
     let plan = schedule(&mut doc, now)?;
-    let mut next = Next::default();
+    let mut disruptions = PlannedDisruptions::default();
     for change in plan.changes() {
-        match change.verb {
-            Verb::Fence(_) => {
-                next.fences.insert(change.what, change.why);
+        match change.kind {
+            ChangeKind::Fence(_) => {
+                disruptions.fencing_reasons.insert(change.subject, change.reason);
             }
-            Verb::Stop => {
-                let place = change.node.unwrap_or_default();
-                next.stops.entry(base(&change.what)).or_default().push(place);
+            ChangeKind::Stop => {
+                let node = change.current_node.unwrap_or_default();
+                disruptions
+                    .stopped_on
+                    .entry(strip_instance_suffix(&change.subject))
+                    .or_default()
+                    .push(node);
             }
-            Verb::Move | Verb::Restart | Verb::Recover | Verb::Demote | Verb::Repromote => {
-                next.interrupts.insert(base(&change.what));
+            ChangeKind::Move
+            | ChangeKind::Restart
+            | ChangeKind::Recover
+            | ChangeKind::Demote
+            | ChangeKind::Repromote => {
+                disruptions.interrupted.insert(strip_instance_suffix(&change.subject));
             }
             _ => {}
         }
     }
-    Ok(next)
+    Ok(disruptions)
 }
 
-/// How many copies run of each resource.
-fn running(doc: &Document, now: Moment) -> BTreeMap<String, usize> {
-    let mut all = BTreeMap::new();
-    let Ok(shown) = monitor(doc.clone(), now) else { return all };
-    let resources = shown.root().descendants().filter(|e| e.name() == "resource");
-    for one in resources.filter(|e| e.attr("active") == Some("true")) {
-        let fences = one.attr("resource_agent").is_some_and(|a| a.starts_with("stonith"));
-        if let Some(id) = one.id().filter(|_| !fences) {
-            *all.entry(base(id)).or_default() += 1;
+fn count_active_instances(doc: &Document, now: Moment) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    let Ok(status) = crm_mon_xml(doc.clone(), now) else { return counts };
+    let resources = status.root().descendants().filter(|e| e.name() == "resource");
+    for resource in resources.filter(|e| e.attr("active") == Some("true")) {
+        let is_fence_device =
+            resource.attr("resource_agent").is_some_and(|a| a.starts_with("stonith"));
+        if let Some(id) = resource.id().filter(|_| !is_fence_device) {
+            *counts.entry(strip_instance_suffix(id)).or_default() += 1;
         }
     }
-    all
+    counts
 }
 
-/// All values in the parts that differ between two configurations. The change may concern anything
-/// that they name.
-fn words(live: &Document, after: &Document) -> BTreeSet<String> {
+/// Collects all attribute values of the top-level elements that differ between two configurations.
+/// The change counts as mentioning anything that these values name.
+fn changed_values(live: &Document, after: &Document) -> BTreeSet<String> {
     let parts = |doc: &Document| -> BTreeMap<String, Vec<String>> {
         let sections = doc.root().child("configuration").into_iter().flat_map(Element::children);
         let parts = sections.flat_map(Element::children).map(|part| {
             let all = std::iter::once(part).chain(part.descendants());
             let values = all.flat_map(|e| e.attrs().map(|(_, value)| value.to_owned()));
-            (canonical::text(part), values.collect())
+            (canonical::serialize(part), values.collect())
         });
         parts.collect()
     };
-    let (before, now) = (parts(live), parts(after));
-    let gone = before.iter().filter(|(text, _)| !now.contains_key(*text));
-    let new = now.iter().filter(|(text, _)| !before.contains_key(*text));
-    gone.chain(new).flat_map(|(_, values)| values.iter().cloned()).collect()
+    let (before, updated) = (parts(live), parts(after));
+    let removed = before.iter().filter(|(text, _)| !updated.contains_key(*text));
+    let new = updated.iter().filter(|(text, _)| !before.contains_key(*text));
+    removed.chain(new).flat_map(|(_, values)| values.iter().cloned()).collect()
 }
 
-fn plans(live: &Document, after: &Document, now: Moment) -> Vec<Consequence> {
+fn check_planned_disruptions(live: &Document, after: &Document, now: Moment) -> Vec<Consequence> {
     // Do not blame the new configuration for what the live one already plans.
-    let before = next(live.clone(), now);
-    let then = match next(after.clone(), now) {
-        Ok(then) => then,
-        Err(_) if before.is_err() => return Vec::new(),
-        Err(why) => return vec![Consequence::Unplannable { why: why.to_string() }],
+    let live_plan = plan_disruptions(live.clone(), now);
+    let new_plan = match plan_disruptions(after.clone(), now) {
+        Ok(new_plan) => new_plan,
+        Err(_) if live_plan.is_err() => return Vec::new(),
+        Err(reason) => return vec![Consequence::Unplannable { reason: reason.to_string() }],
     };
-    let (before, runs) = (before.unwrap_or_default(), running(live, now));
-    let (words, there) = (words(live, after), ties(after));
-    let mut found: Vec<Consequence> = { then.fences.iter() }
-        .filter(|(node, _)| !before.fences.contains_key(*node))
-        .map(|(node, why)| Consequence::Fences { node: node.clone(), why: why.clone() })
+    let (live_plan, active) = (live_plan.unwrap_or_default(), count_active_instances(live, now));
+    let (mentioned, configured) = (changed_values(live, after), ticket_dependencies(after));
+    let mut consequences: Vec<Consequence> = { new_plan.fencing_reasons.iter() }
+        .filter(|(node, _)| !live_plan.fencing_reasons.contains_key(*node))
+        .map(|(node, reason)| Consequence::FencesNode {
+            node: node.clone(),
+            reason: reason.clone(),
+        })
         .collect();
-    let gone = |id: &String| !there.contains_key(id.as_str());
-    let ends = |id: &String, copies: usize| {
-        let all = |next: &Next| next.stops.get(id).is_some_and(|places| places.len() >= copies);
-        (gone(id) || all(&then)) && !all(&before)
-    };
-    let meant = |id: &String| {
-        let top = there.get(id.as_str()).map(|tied| tied.top);
-        let places = then.stops.get(id).into_iter().flatten();
-        let mut names = places.map(String::as_str).chain(top).chain([id.as_str()]);
-        names.any(|name| words.contains(name))
-    };
-    let mut stops: BTreeMap<u8, (By, Vec<String>)> = BTreeMap::new();
-    let ended: Vec<&String> =
-        runs.iter().filter(|(id, copies)| ends(id, **copies)).map(|(id, _)| id).collect();
-    let most = ended.iter().filter(|id| gone(id)).count() * 2 > runs.len();
-    for id in ended {
-        let by = match () {
-            () if gone(id) && most => By::Absence,
-            () if gone(id) || meant(id) => By::Change,
-            () => By::Chance,
+    let is_removed = |id: &String| !configured.contains_key(id.as_str());
+    let stops_entirely = |id: &String, instances: usize| {
+        let stops_all = |plan: &PlannedDisruptions| {
+            plan.stopped_on.get(id).is_some_and(|hosts| hosts.len() >= instances)
         };
-        stops.entry(by as u8).or_insert((by, Vec::new())).1.push(id.clone());
+        (is_removed(id) || stops_all(&new_plan)) && !stops_all(&live_plan)
+    };
+    let is_intended = |id: &String| {
+        let top = configured.get(id.as_str()).map(|tied| tied.top_level_id);
+        let hosts = new_plan.stopped_on.get(id).into_iter().flatten();
+        let mut names = hosts.map(String::as_str).chain(top).chain([id.as_str()]);
+        names.any(|name| mentioned.contains(name))
+    };
+    let mut stops: BTreeMap<u8, (StopCause, Vec<String>)> = BTreeMap::new();
+    let stopped: Vec<&String> = active
+        .iter()
+        .filter(|(id, instances)| stops_entirely(id, **instances))
+        .map(|(id, _)| id)
+        .collect();
+    let is_mass_removal = stopped.iter().filter(|id| is_removed(id)).count() * 2 > active.len();
+    for id in stopped {
+        let cause = match () {
+            () if is_removed(id) && is_mass_removal => StopCause::MassRemoval,
+            () if is_removed(id) || is_intended(id) => StopCause::DirectChange,
+            () => StopCause::SideEffect,
+        };
+        stops.entry(cause as u8).or_insert((cause, Vec::new())).1.push(id.clone());
     }
-    found.extend(stops.into_values().map(|(by, resources)| Consequence::Stops { resources, by }));
-    let away = then.interrupts.iter().filter(|id| runs.contains_key(*id));
-    let away: Vec<String> = away.filter(|id| !before.interrupts.contains(*id)).cloned().collect();
-    if !away.is_empty() {
-        found.push(Consequence::Interrupts { resources: away });
+    consequences.extend(
+        stops
+            .into_values()
+            .map(|(cause, resources)| Consequence::StopsResources { resources, cause }),
+    );
+    let interrupted = new_plan.interrupted.iter().filter(|id| active.contains_key(*id));
+    let interrupted: Vec<String> =
+        interrupted.filter(|id| !live_plan.interrupted.contains(*id)).cloned().collect();
+    if !interrupted.is_empty() {
+        consequences.push(Consequence::InterruptsResources { resources: interrupted });
     }
-    found
+    consequences
 }

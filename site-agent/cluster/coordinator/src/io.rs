@@ -6,344 +6,320 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_controller::Told;
+use tierce_controller::ControllerEvent;
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
-use tierce_ring::{Delivery, Guarantee, Refusal, View, VoteRules};
-use tierce_scheduler::history::Change;
-use tierce_scheduler::{Ending, Operation, Remains};
+use tierce_ring::{Delivery, Guarantee, SubmitRefusal, View, VoteRules};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::{Operation, OperationResult, RemainingResource};
 
 use crate::compare::Consequence;
-use crate::journal::{Head, Journal, Write};
-use crate::message::Order;
+use crate::journal::{Journal, JournalHead, JournalWrite};
+use crate::message::NodeCommand;
 use crate::node_list::NodeList;
 
-/// Ends the result in the record of a fencing that is under way. Nodes of all releases write it.
-pub const FENCING_BEGUN: &str = "begun, and nobody has told how it ended";
+/// Marks the history entry of a fencing that is still in progress, as the suffix of its result.
+/// Nodes of all releases write this exact text.
+pub const FENCING_PENDING_SUFFIX: &str = "begun, and nobody has told how it ended";
 
-/// What time it is.
 #[derive(Debug, Clone, Copy)]
-pub struct Clock {
-    /// Time since a fixed origin.
-    pub since: Duration,
-    /// By the calendar, for rules and histories.
-    pub moment: Moment,
+pub struct ClockReading {
+    /// Time since a fixed origin. All deadlines use this clock.
+    pub monotonic: Duration,
+    /// Used for date-based rules and history entries.
+    pub wall: Moment,
 }
 
-/// A ticket that somebody holds for the site.
+/// The lease under which the site holds a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
-    /// Its name.
+pub struct HeldLease {
     pub ticket: String,
-    /// Its term: an older one is refused.
+    /// A term older than the one in the CIB is refused.
     pub term: u64,
-    /// When its resources begin to stop unless it is renewed, on [`Clock::since`]. Sender and
-    /// receiver share one machine, so a delay between them does not matter.
-    pub until: Duration,
-    /// How long after that the lease itself ends, and another site may begin.
-    pub rest: Duration,
+    /// When the ticket's resources start to stop unless the lease is renewed, on
+    /// `ClockReading::monotonic`. Sender and receiver share one machine, so a delay between them
+    /// does not matter.
+    pub stop_at: Duration,
+    /// The time from `stop_at` until the lease expires and another site may start the resources.
+    pub stop_window: Duration,
     /// The largest drift of any clock, in parts per million. The other nodes allow for it (R16).
-    pub rho_ppm: u32,
+    pub max_drift_ppm: u32,
 }
 
-/// What a node is told.
+/// The node responds to each input that has a `request_id` with an `Effect::Respond` that carries
+/// the same id.
 #[derive(Debug)]
 pub enum Input {
-    /// The ring has another view.
-    View(View),
-    /// A message of the ring.
+    ViewChanged(View),
     Delivered(Delivery),
-    /// The ring has not taken a message.
-    Refused {
-        /// Its tag.
+    /// The ring has rejected the `Effect::Submit` with this tag.
+    SubmitRefused {
         tag: u64,
-        /// Why.
-        why: Refusal,
+        reason: SubmitRefusal,
     },
-    /// An operation that this node was ordered has ended.
-    Ended {
-        /// The order's number.
+    /// The result of a `NodeCommand::Operation` that ran on this node.
+    OperationFinished {
         call: u64,
-        /// How.
-        ending: Ending,
+        result: OperationResult,
     },
-    /// Another order, or a fencing, was carried out, or not.
-    Done {
-        /// The order's number.
+    /// The result of a fencing, of a command other than an operation, or of an operation that was
+    /// cancelled before it started.
+    CommandFinished {
         call: u64,
-        /// Whether it was.
-        ok: bool,
+        succeeded: bool,
     },
-    /// A recurring operation of this node has another result than before.
-    News {
-        /// Which.
+    /// A recurring operation on this node returned a different result than on its last run.
+    MonitorChanged {
         operation: Box<Operation>,
-        /// The result.
-        ending: Ending,
+        result: OperationResult,
     },
-    /// Somebody wants the configuration changed, by a v2 patchset.
+    /// Changes the configuration with a v2 patchset.
     Patch {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// The patchset.
-        text: String,
+        request_id: u64,
+        patchset: String,
     },
-    /// Replaces the whole configuration. [`Node::compare`](crate::Node::compare) lists the findings
-    /// against it.
+    /// Replaces the whole configuration, unless `Node::predict_consequences` finds a blocking
+    /// consequence.
     Push {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// The CIB; its status counts for nothing.
-        new: Box<Document>,
-        /// Apply it despite any findings.
+        request_id: u64,
+        /// The status section is ignored.
+        cib: Box<Document>,
+        /// Skips the check for blocking consequences.
         force: bool,
     },
-    /// Something that belongs into the status: tickets, attributes.
-    /// Answered when this node's copy has it.
-    Status {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// What.
-        changes: Vec<Change>,
+    /// Changes the status section, such as tickets or node attributes. The response comes when the
+    /// local replica has the changes.
+    UpdateStatus {
+        request_id: u64,
+        changes: Vec<StatusChange>,
     },
-    /// Somebody requests the fencing of a node. Answered when the site knows it,
-    /// or with the reason why not.
+    /// The response comes when the request is recorded in the CIB, not when the node is off.
     RequestFencing {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// Its name.
+        request_id: u64,
         node: String,
     },
-    /// A process on this node holds a ticket for the site until the given time. Answered when the
-    /// site has it.
-    Hold {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// The ticket, and its time.
-        held: Held,
+    /// A local process starts or renews a lease for the site. The response comes when the CIB shows
+    /// the ticket as granted.
+    HoldTicket {
+        request_id: u64,
+        lease: HeldLease,
     },
-    /// The site gives a ticket back. Answered when nothing runs under it any more.
-    Release {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// The ticket.
+    /// Revokes a ticket. The response comes when nothing runs under it any more.
+    ReleaseTicket {
+        request_id: u64,
         ticket: String,
         /// The term to release; a newer term is left alone. `None` releases any term.
         term: Option<u64>,
     },
-    /// Like [`Input::Release`], but the ticket stays granted and on standby until nothing runs
-    /// under it. So no `loss-policy` applies, unless the lease ends meanwhile.
-    Drain {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// The ticket.
+    /// Like [`Input::ReleaseTicket`], but the ticket stays granted and on standby until nothing
+    /// runs under it. So no `loss-policy` applies, unless the lease ends meanwhile.
+    DrainTicket {
+        request_id: u64,
         ticket: String,
         /// The term to release; a newer term is left alone.
         term: u64,
     },
     /// Renews the lease of a ticket that is granted under this term. It never grants a ticket.
-    Extend(Held),
+    ExtendLease(HeldLease),
     /// The acting agent restarts a service under a term that it has released only to the nodes. It
     /// had stopped the service but kept the ticket.
-    Reopen {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
-        /// The ticket.
+    ReopenTicket {
+        request_id: u64,
         ticket: String,
-        /// When the agent asked, on [`Clock::since`].
-        at: Duration,
+        /// On `ClockReading::monotonic`.
+        requested_at: Duration,
     },
-    /// `Some`: an agent is connected and waits for its turn. The value is a random identity for a
-    /// journal that has none yet. `None`: the agent is gone and does nothing any more. An agent
-    /// that died and came back is reported as connected.
-    Agent(Option<[u8; 16]>),
-    /// The acting agent writes to its journal; [`Effect::Written`] follows.
-    Write {
-        /// Its number of the write.
-        number: u64,
-        /// What.
-        write: Write,
+    /// `Some`: an agent is connected and waits to become active. The value is a random id for the
+    /// journal, used if it has none yet. `None`: the agent has exited. An agent that died and came
+    /// back is reported as connected.
+    AgentPresence(Option<[u8; 16]>),
+    /// The acting agent writes to its journal; [`Effect::JournalReplicated`] follows.
+    WriteJournal {
+        write_id: u64,
+        write: JournalWrite,
     },
     /// The ledger's other members have confirmed that nothing is missing from the journal.
-    Whole,
-    /// Discards the journal, because it no longer belongs to a voter. Answered when that is done.
-    Forget {
-        /// The caller's number, given back with [`Effect::Answer`].
-        number: u64,
+    JournalComplete,
+    /// Used when the journal no longer belongs to a voter. Refused while an agent is active.
+    DiscardJournal {
+        request_id: u64,
     },
-    /// The site has other nodes or rules than before.
-    Nodes(NodeList, VoteRules),
-    /// Nothing runs here any more: the node leaves.
+    /// The node has reloaded its settings.
+    NodeListChanged(NodeList, VoteRules),
+    /// Announces a clean departure, after all local resources have stopped.
     Leave,
-    /// Time has passed.
     Tick,
 }
 
-/// What the driver has to do, in this order.
+/// The driver must execute effects in the order in which they are polled.
 #[derive(Debug)]
 pub enum Effect {
-    /// Submit to the ring.
+    /// Broadcast a message through the ring.
     Submit {
-        /// Given back with the delivery or refusal.
+        /// The driver returns this tag with the delivery or the refusal.
         tag: u64,
-        /// What.
         payload: Bytes,
-        /// When it is delivered.
         guarantee: Guarantee,
     },
-    /// What the ring announces about this node at its next change.
-    Card(Bytes),
-    /// Something to do here; [`Input::Ended`] or [`Input::Done`] answers it.
-    Order {
-        /// The order's number.
+    /// Replaces the data that the ring announces for this node in the next view.
+    SetCard(Bytes),
+    /// Run a command on this node, and report `Input::OperationFinished` or
+    /// `Input::CommandFinished`.
+    Execute {
         call: u64,
-        /// What.
-        order: Order,
+        command: NodeCommand,
     },
-    /// Somebody is to be fenced, by whoever has a device; [`Input::Done`] answers it.
+    /// Fence `node`, and report `Input::CommandFinished`.
     Fence {
-        /// The order's number.
         call: u64,
-        /// Whom.
         node: String,
-        /// `off`, `reboot`, `on`.
+        /// `off`, `reboot`, or `on` for unfencing.
         action: String,
-        /// Why, for people.
-        why: String,
+        reason: String,
     },
-    /// The configuration has changed: keep it.
-    Store,
-    /// The agent here acts for the site from now on, as long as the ring is quorate.
-    Act(Box<Journal>),
-    /// The agent must stop acting, for this reason. [`Input::Agent`] reports when it has stopped.
-    Rest(String),
+    /// Emitted when the configuration or the fencing history has changed.
+    PersistCib,
+    /// The local agent may act for the site from now on, as long as the ring is quorate.
+    ActivateAgent(Box<Journal>),
+    /// Carries the reason. The driver reports `Input::AgentPresence` once the agent has exited.
+    StopAgent(String),
     /// Write this change of the journal to disk, with the journal's new head.
-    Keep(Head, Write),
-    /// A write of the agent can not be lost any more, once it is on this node's disk.
-    Written {
-        /// Its number.
-        write: u64,
-        /// The journal's last record with it.
-        last: u64,
+    PersistJournal(JournalHead, JournalWrite),
+    /// All members have this write. The driver acknowledges it to the agent once it is also on the
+    /// local disk.
+    JournalReplicated {
+        write_id: u64,
+        /// The journal's total record count after this write.
+        last_record: u64,
     },
-    /// A change was made, or refused.
-    Answer {
-        /// The caller's number.
-        number: u64,
-        /// Why not.
-        result: Result<(), Refused>,
+    Respond {
+        request_id: u64,
+        result: Result<(), ChangeError>,
     },
-    /// What the controller tells (only where it runs).
-    Tell(Told),
-    /// This node has taken another partition's copy. Cancel its recurring operations.
-    Reset,
-    /// Its part has changed.
-    Role(Role),
-    /// Something that somebody should look at.
+    /// Only the coordinator emits these events.
+    ControllerEvent(ControllerEvent),
+    /// This node is replacing its replica with another partition's, so its pending and recurring
+    /// operations are obsolete.
+    CancelOperations,
+    RoleChanged(Role),
+    /// A problem that needs an operator's attention.
     Alarm(String),
 }
 
-/// What part a node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It waits for a copy of the CIB.
+    /// The node waits for a snapshot of the CIB.
     Joining,
-    /// It does what it is told.
+    /// The node executes the coordinator's commands.
     Member,
-    /// It plans, too.
+    /// The node also runs the scheduler and the controller (Pacemaker's DC).
     Coordinator,
+}
+
+impl Role {
+    /// The spelling in logs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Member => "member",
+            Self::Coordinator => "coordinator",
+        }
+    }
 }
 
 /// The reason why a change was not made, or was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}", self.diagnose())]
-pub enum Refused {
-    /// There is no majority to keep it.
+pub enum ChangeError {
+    /// A change that only a minority has could be lost when the partitions merge.
     NoQuorum,
-    /// The ticket was granted anew since.
-    OldTerm {
-        /// The term that was named.
+    /// The ticket has since been granted under a newer term.
+    StaleTerm {
         term: u64,
-        /// The one that counts.
-        known: u64,
+        current_term: u64,
     },
-    /// Only the agent that acts can reopen what was given back.
-    Released {
-        /// The term that was named.
+    /// A released term can be held again only after the active agent has reopened it.
+    TermReleased {
         term: u64,
     },
-    /// An agent is using the journal.
-    InUse {
-        /// Whose.
+    /// The journal cannot be discarded while the agent of `node` is active.
+    JournalInUse {
         node: String,
     },
-    /// It would have effects that nobody intended.
-    Consequences(Vec<Consequence>),
-    /// No patch leads to the new configuration. The text comes from the CIB library.
-    NoPatch(String),
+    /// The new configuration would have effects that are probably unintended.
+    BlockingConsequences(Vec<Consequence>),
+    /// No patch could be computed from the live to the new configuration. The text comes from the
+    /// CIB library.
+    DiffFailed(String),
     /// The patch is malformed, or was made for another version of the CIB.
     PatchRejected(String),
-    /// The ring has not taken the message, for this reason.
+    /// The ring rejected the message, for this reason.
     NotSubmitted(String),
     /// A release has overtaken the request to reopen a term, or its sender no longer acts.
     StaleReopen,
     /// Fencing this node would cost the quorum.
     NeededForQuorum(String),
     /// These resources may still run under the ticket that was to be released.
-    StillActive(Vec<Remains>),
+    StillActive(Vec<RemainingResource>),
     /// The ring broke before all members had the change.
     OutcomeUnknown,
-    /// A patch changes more than the configuration.
-    Status,
-    /// This node has no copy yet.
+    PatchTouchesStatus,
+    /// This node has not received the site's CIB yet.
     Joining,
 }
 
-impl Diagnose for Refused {
+impl Diagnose for ChangeError {
     fn diagnose(&self) -> Diagnosis {
         match self {
             Self::NoQuorum => {
-                Diagnosis::unchanged("the site has no quorum: a change could be lost")
+                Diagnosis::nothing_changed("the site has no quorum: a change could be lost")
             }
-            Self::OldTerm { term, known } => {
-                Diagnosis::unchanged(format!("term {term} is over: the site knows of term {known}"))
+            Self::StaleTerm { term, current_term: known } => Diagnosis::nothing_changed(format!(
+                "term {term} is outdated: the site already has term {known}"
+            )),
+            Self::TermReleased { term } => {
+                Diagnosis::nothing_changed(format!("term {term} was already released"))
             }
-            Self::Released { term } => Diagnosis::unchanged(format!("term {term} was given back")),
-            Self::InUse { node } => {
-                Diagnosis::unchanged(format!("the agent of {node} acts by this journal"))
-                    .remedy(remedy!("stop it first"))
+            Self::JournalInUse { node } => Diagnosis::nothing_changed(format!(
+                "the agent of {node} is active and uses this journal"
+            ))
+            .with_remedy(remedy!("stop it first")),
+            Self::BlockingConsequences(consequences) => {
+                Diagnosis::nothing_changed(format_consequences(consequences))
             }
-            Self::Consequences(consequences) => {
-                Diagnosis::unchanged(list_consequences(consequences))
-            }
-            Self::NoPatch(reason) => Diagnosis::unchanged(reason),
+            Self::DiffFailed(reason) => Diagnosis::nothing_changed(reason),
             Self::PatchRejected(reason) | Self::NotSubmitted(reason) => Diagnosis::new(reason),
-            Self::StaleReopen => Diagnosis::unchanged("the request is late, or no agent acts here"),
+            Self::StaleReopen => Diagnosis::nothing_changed(
+                "the request is outdated, or this node's agent is not active",
+            ),
             Self::NeededForQuorum(node) => {
-                Diagnosis::unchanged(format!("without {node} the site would have no quorum"))
+                Diagnosis::nothing_changed(format!("without {node} the site would have no quorum"))
             }
             Self::StillActive(resources) if resources.is_empty() => {
                 Diagnosis::new("a stop or the fencing of its node has failed")
             }
-            Self::StillActive(resources) => {
-                Diagnosis::new(format!("not all has ended: {}", list_resources(resources)))
+            Self::StillActive(resources) => Diagnosis::new(format!(
+                "resources are still active: {}",
+                format_active_resources(resources)
+            )),
+            Self::OutcomeUnknown => Diagnosis::new("the site lost quorum during the change")
+                .with_effect("the change may or may not take effect")
+                .with_remedy(remedy!("check the CIB once all nodes have rejoined")),
+            Self::PatchTouchesStatus => {
+                Diagnosis::nothing_changed("a patch must not change the status")
+                    .with_remedy(remedy!("see {}", Tierce::TicketsHelp))
             }
-            Self::OutcomeUnknown => Diagnosis::new("the site has lost its quorum at that moment")
-                .effect("the change may be lost, or come back")
-                .remedy(remedy!("look at the CIB when all nodes are there")),
-            Self::Status => Diagnosis::unchanged("a patch must not change the status")
-                .remedy(remedy!("see {}", Tierce::TicketsHelp)),
             Self::Joining => {
-                Diagnosis::unchanged("this node is joining and has no copy of the CIB yet")
+                Diagnosis::nothing_changed("this node is joining and has no copy of the CIB yet")
             }
         }
     }
 }
 
-fn list_consequences(consequences: &[Consequence]) -> String {
+fn format_consequences(consequences: &[Consequence]) -> String {
     consequences.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-fn list_resources(resources: &[Remains]) -> String {
-    let describe = |r: &Remains| format!("{} on {}: {}", r.resource, r.node, r.why);
+fn format_active_resources(resources: &[RemainingResource]) -> String {
+    let describe = |r: &RemainingResource| format!("{} on {}: {}", r.resource, r.node, r.reason);
     resources.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

@@ -7,14 +7,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::MAX_WRITE;
+use crate::limits::MAX_JOURNAL_WRITE_BYTES;
 
-/// A record. Only the agent interprets it.
+/// Opaque to the nodes. Only the agent interprets `kind` and `payload`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its kind.
     pub kind: u8,
-    /// Its bytes.
     pub payload: Vec<u8>,
 }
 
@@ -25,98 +23,103 @@ impl std::fmt::Debug for Record {
     }
 }
 
-/// Which journal it is, and how far it has come.
+/// Identifies a journal and its position.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
-    /// Its identity; zeros: it was never opened.
-    pub store: [u8; 16],
-    /// How often it was opened.
-    pub opened: u64,
-    /// Records written to it in all.
-    pub written: u64,
+pub struct JournalHead {
+    /// All zeros until an agent opens the journal for the first time.
+    pub store_id: [u8; 16],
+    /// Incremented each time an agent becomes active, so it also identifies that activation.
+    pub open_count: u64,
+    /// Includes records that a checkpoint has since replaced.
+    pub records_written: u64,
     /// The last quorate ring in which the site changed anything. It is stored on disk next to the
     /// rest, and nodes exchange it in their cards.
     #[serde(skip)]
-    pub ring: u64,
+    pub last_quorate_ring: u64,
 }
 
 /// Everything that a member needs to restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
-    /// How far it has come.
-    pub head: Head,
-    /// Whether it is certain that none of them is missing.
-    pub whole: bool,
-    /// The last checkpoint, and what has followed.
+    pub head: JournalHead,
+    /// True if no record can be missing. A journal loaded from disk is incomplete until the
+    /// ledger's other members confirm it.
+    pub is_complete: bool,
+    /// The last checkpoint and all later records.
     pub records: Vec<Record>,
 }
 
-/// A change of the journal, as the agent wants it and as each node's disk gets it.
+/// A batch of records from the agent, which is replicated to every node's disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Write {
-    /// A checkpoint, which replaces all earlier records.
-    pub checkpoint: bool,
-    /// The records.
+pub struct JournalWrite {
+    /// If set, `records` replaces all earlier records.
+    pub is_checkpoint: bool,
     pub records: Vec<Record>,
 }
 
 impl Journal {
-    /// Applies a change.
-    pub(crate) fn write(&mut self, write: &Write) {
-        if write.checkpoint {
+    pub(crate) fn apply(&mut self, write: &JournalWrite) {
+        if write.is_checkpoint {
             self.records.clear();
         }
-        self.head.written += write.records.len() as u64;
+        self.head.records_written += write.records.len() as u64;
         self.records.extend(write.records.iter().cloned());
     }
 }
 
-/// The part of a node's copy that is about the agent.
+/// The replicated state that concerns the site's agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Agency {
+pub(crate) struct AgentState {
     /// The node whose agent acts for the site.
-    pub(crate) acting: Option<String>,
+    pub(crate) active_node: Option<String>,
     pub(crate) journal: Journal,
     /// The received part of a write that spans several messages.
-    piece: Vec<u8>,
+    partial_write: Vec<u8>,
 }
 
-impl Agency {
+impl AgentState {
     pub(crate) fn new(journal: Journal) -> Self {
         Self { journal, ..Self::default() }
     }
 
-    /// The agent of a node begins to act.
-    pub(crate) fn act(&mut self, node: &str, store: [u8; 16]) {
-        if self.journal.head.store == [0; 16] {
-            let head = Head { store, ring: self.journal.head.ring, ..Head::default() };
-            self.journal = Journal { head, whole: true, records: Vec::new() };
+    /// Makes `node` the active one. A journal that was never opened gets the id `store_id`.
+    pub(crate) fn activate(&mut self, node: &str, store_id: [u8; 16]) {
+        if self.journal.head.store_id == [0; 16] {
+            let head = JournalHead {
+                store_id,
+                last_quorate_ring: self.journal.head.last_quorate_ring,
+                ..JournalHead::default()
+            };
+            self.journal = Journal { head, is_complete: true, records: Vec::new() };
         }
-        self.acting = Some(node.to_owned());
-        self.journal.head.opened += 1;
-        self.piece.clear();
+        self.active_node = Some(node.to_owned());
+        self.journal.head.open_count += 1;
+        self.partial_write.clear();
     }
 
-    /// Adds a piece of a write. Returns the write after its last piece.
-    pub(crate) fn piece(&mut self, bytes: &[u8], last: bool) -> Option<Result<Write, WriteError>> {
-        if self.piece.len() + bytes.len() > MAX_WRITE {
-            self.piece.clear();
+    /// Buffers the chunk. After the last chunk, applies the write to the journal and returns it.
+    pub(crate) fn push_chunk(
+        &mut self,
+        bytes: &[u8],
+        is_last: bool,
+    ) -> Option<Result<JournalWrite, WriteError>> {
+        if self.partial_write.len() + bytes.len() > MAX_JOURNAL_WRITE_BYTES {
+            self.partial_write.clear();
             return Some(Err(WriteError::TooLarge));
         }
-        self.piece.extend_from_slice(bytes);
-        last.then(|| {
-            let bytes = std::mem::take(&mut self.piece);
-            let write: Write = postcard::from_bytes(&bytes)?;
-            self.journal.write(&write);
+        self.partial_write.extend_from_slice(bytes);
+        is_last.then(|| {
+            let bytes = std::mem::take(&mut self.partial_write);
+            let write: JournalWrite = postcard::from_bytes(&bytes)?;
+            self.journal.apply(&write);
             Ok(write)
         })
     }
 }
 
-/// The reason why the pieces of a write were discarded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
-    #[error("a write of more than {MAX_WRITE} bytes")]
+    #[error("write exceeds {MAX_JOURNAL_WRITE_BYTES} bytes")]
     TooLarge,
     #[error(transparent)]
     Decode(#[from] postcard::Error),

@@ -10,109 +10,108 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_ticket::delegation::Delegated;
+use tierce_ticket::delegation::DelegatedLease;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use crate::io::Held;
-use crate::limits::{HEAD_START, OPEN_PULLS};
+use crate::io::HeldLease;
+use crate::limits::{MAX_PENDING_PULLS, REVOKE_LEAD_TIME};
 
-/// Times by the node's own clock.
+/// All times are on this node's monotonic clock.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
-    /// What a process on this node holds.
-    own: BTreeMap<String, Held>,
-    /// What the holder's answers allow, and the last answer of that term.
-    allowed: BTreeMap<String, (Delegated, RemainingLease)>,
-    /// The last questions, and when each was asked.
-    asked: BTreeMap<u64, Duration>,
-    questions: u64,
-    /// When a process on this node last gave each ticket back.
+pub(crate) struct LeaseTracker {
+    /// Leases that a process on this node holds, by ticket.
+    local: BTreeMap<String, HeldLease>,
+    /// Leases pulled from the holder, by ticket: the derived deadline, and the latest response of
+    /// the newest term.
+    delegated: BTreeMap<String, (DelegatedLease, RemainingLease)>,
+    /// The send time of each recent pull, by pull id.
+    pending_pulls: BTreeMap<u64, Duration>,
+    last_pull_id: u64,
+    /// When a local process last released each ticket.
     pub(crate) released_at: BTreeMap<String, Duration>,
 }
 
-/// The holder's answer for one ticket. [`Held`] describes the fields that both have.
+/// The holder's response to a pull, for one ticket. `HeldLease` documents the shared fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RemainingLease {
     ticket: String,
     term: u64,
-    /// The time until the lease ends. It includes `rest`, because clocks also drift during a stop.
+    /// The time until the lease expires. It includes `stop_window`, because clocks also drift
+    /// during a stop.
     remaining: Duration,
-    rest: Duration,
-    rho_ppm: u32,
+    stop_window: Duration,
+    max_drift_ppm: u32,
 }
 
-impl Leases {
-    /// Records a lease whose holder is on this node.
-    pub(crate) fn hold(&mut self, held: Held) {
-        self.own.insert(held.ticket.clone(), held);
+impl LeaseTracker {
+    pub(crate) fn insert_local(&mut self, lease: HeldLease) {
+        self.local.insert(lease.ticket.clone(), lease);
     }
 
-    /// Nothing is allowed any more.
-    pub(crate) fn end(&mut self, ticket: &str) {
-        self.own.remove(ticket);
-        self.allowed.remove(ticket);
-        // An old answer must not bring back a time that is over.
-        self.asked = self.asked.split_off(&self.questions);
+    pub(crate) fn remove(&mut self, ticket: &str) {
+        self.local.remove(ticket);
+        self.delegated.remove(ticket);
+        // Drop older pulls, so that a late response cannot revive the lease.
+        self.pending_pulls = self.pending_pulls.split_off(&self.last_pull_id);
     }
 
-    /// Number of a new question. Earlier ones stay open, for a busy ring answers late.
-    pub(crate) fn ask(&mut self, now: Duration) -> u64 {
-        self.questions += 1;
-        self.asked.insert(self.questions, now);
-        if self.asked.len() > OPEN_PULLS {
-            self.asked.pop_first();
+    /// Returns the new pull's id. Earlier pulls stay pending, because a busy ring responds late.
+    pub(crate) fn start_pull(&mut self, now: Duration) -> u64 {
+        self.last_pull_id += 1;
+        self.pending_pulls.insert(self.last_pull_id, now);
+        if self.pending_pulls.len() > MAX_PENDING_PULLS {
+            self.pending_pulls.pop_first();
         }
-        self.questions
+        self.last_pull_id
     }
 
-    /// When the last question was asked.
-    pub(crate) fn asked(&self) -> Option<Duration> {
-        self.asked.last_key_value().map(|(_, at)| *at)
+    pub(crate) fn last_pull_at(&self) -> Option<Duration> {
+        self.pending_pulls.last_key_value().map(|(_, sent_at)| *sent_at)
     }
 
-    /// What this node can answer.
-    pub(crate) fn left(&self, now: Duration) -> Vec<RemainingLease> {
-        let answer = |Held { ticket, term, until, rest, rho_ppm }| {
-            let remaining = until.saturating_sub(now).saturating_add(rest);
-            RemainingLease { ticket, term, remaining, rest, rho_ppm }
+    /// Builds the response to a pull. Omits leases whose `stop_at` has passed.
+    pub(crate) fn remaining_local(&self, now: Duration) -> Vec<RemainingLease> {
+        let response = |HeldLease { ticket, term, stop_at, stop_window, max_drift_ppm }| {
+            let remaining = stop_at.saturating_sub(now).saturating_add(stop_window);
+            RemainingLease { ticket, term, remaining, stop_window, max_drift_ppm }
         };
-        self.own.values().filter(|held| now < held.until).cloned().map(answer).collect()
+        self.local.values().filter(|lease| now < lease.stop_at).cloned().map(response).collect()
     }
 
-    /// An answer, which never shortens what an earlier one of its term allowed.
-    pub(crate) fn answered(&mut self, question: u64, left: Vec<RemainingLease>) {
-        let Some(asked) = self.asked.get(&question).copied() else { return };
-        let sent = HolderTime::default() + asked;
-        for answer in left {
-            let (delegated, last) = self.allowed.entry(answer.ticket.clone()).or_default();
-            delegated.extend(sent, Term(answer.term), answer.remaining, answer.rho_ppm);
-            if answer.term >= last.term {
-                *last = answer;
+    /// Counts the remaining time from when the pull was sent. A response never shortens a deadline
+    /// of the same term.
+    pub(crate) fn handle_pull_response(&mut self, pull_id: u64, leases: Vec<RemainingLease>) {
+        let Some(sent_at) = self.pending_pulls.get(&pull_id).copied() else { return };
+        let sent = HolderTime::default() + sent_at;
+        for response in leases {
+            let (delegated, last) = self.delegated.entry(response.ticket.clone()).or_default();
+            delegated.extend(sent, Term(response.term), response.remaining, response.max_drift_ppm);
+            if response.term >= last.term {
+                *last = response;
             }
         }
     }
 
     /// The lease of a ticket under this term, on this node's clock. `None` if it is not known yet.
-    pub(crate) fn get(&self, ticket: &str, term: u64) -> Option<Held> {
-        let pulled = self.allowed.get(ticket).and_then(|(delegated, last)| {
-            let (Term(term), deadline) = delegated.granted()?;
-            let RemainingLease { ticket, rest, rho_ppm, .. } = last.clone();
-            let until = Duration::from_nanos(deadline.minus(rest).as_nanos());
-            Some(Held { ticket, term, until, rest, rho_ppm })
+    pub(crate) fn get(&self, ticket: &str, term: u64) -> Option<HeldLease> {
+        let pulled = self.delegated.get(ticket).and_then(|(delegated, last)| {
+            let (Term(term), deadline) = delegated.latest_grant()?;
+            let RemainingLease { ticket, stop_window, max_drift_ppm, .. } = last.clone();
+            let stop_at = Duration::from_nanos(deadline.minus(stop_window).as_nanos());
+            Some(HeldLease { ticket, term, stop_at, stop_window, max_drift_ppm })
         });
-        let known = self.own.get(ticket).cloned().into_iter().chain(pulled);
-        known.filter(|held| held.term == term).max_by_key(|held| held.until)
+        let known = self.local.get(ticket).cloned().into_iter().chain(pulled);
+        known.filter(|lease| lease.term == term).max_by_key(|lease| lease.stop_at)
     }
 
-    fn until(&self, ticket: &str, term: u64) -> Option<Duration> {
-        self.get(ticket, term).map(|held| held.until)
+    fn stop_at(&self, ticket: &str, term: u64) -> Option<Duration> {
+        self.get(ticket, term).map(|lease| lease.stop_at)
     }
 
-    /// When the ticket's resources begin to stop here, shortly before the guard would act at
-    /// `until`.
-    pub(crate) fn ends(&self, ticket: &str, term: u64) -> Option<Duration> {
-        self.until(ticket, term).map(|until| until.saturating_sub(HEAD_START))
+    /// When this node revokes the ticket, shortly before the guard would intervene at `stop_at`.
+    pub(crate) fn revoke_at(&self, ticket: &str, term: u64) -> Option<Duration> {
+        self.stop_at(ticket, term).map(|stop_at| stop_at.saturating_sub(REVOKE_LEAD_TIME))
     }
 }
 
@@ -124,53 +123,63 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn held(until: Duration) -> Held {
-        Held { ticket: "t".to_owned(), term: 7, until, rest: ms(0), rho_ppm: 10_000 }
+    fn lease_until(stop_at: Duration) -> HeldLease {
+        HeldLease {
+            ticket: "t".to_owned(),
+            term: 7,
+            stop_at,
+            stop_window: ms(0),
+            max_drift_ppm: 10_000,
+        }
     }
 
-    fn answer(term: u64, remaining: Duration) -> Vec<RemainingLease> {
+    fn pull_response(term: u64, remaining: Duration) -> Vec<RemainingLease> {
         vec![RemainingLease {
             ticket: "t".to_owned(),
             term,
             remaining,
-            rest: ms(0),
-            rho_ppm: 10_000,
+            stop_window: ms(0),
+            max_drift_ppm: 10_000,
         }]
     }
 
     #[test]
-    fn a_late_answer_brings_no_time_with_it() {
-        let (mut holder, mut other) = (Leases::default(), Leases::default());
-        holder.hold(held(ms(1_000)));
-        let question = other.ask(ms(0));
-        let left = holder.left(ms(500));
-        assert_eq!(left, answer(7, ms(500)));
-        other.answered(question, left); // it may have come at any time: it counts from 0
-        assert!(other.until("t", 7).unwrap() < ms(500));
-        assert_eq!(holder.left(ms(1_000)), []);
+    fn delayed_response_does_not_extend_lease() {
+        let (mut holder, mut peer) = (LeaseTracker::default(), LeaseTracker::default());
+        holder.insert_local(lease_until(ms(1_000)));
+        let pull_id = peer.start_pull(ms(0));
+        let leases = holder.remaining_local(ms(500));
+        assert_eq!(leases, pull_response(7, ms(500)));
+        peer.handle_pull_response(pull_id, leases); // counts from the pull at 0, not from its arrival
+        assert!(peer.stop_at("t", 7).unwrap() < ms(500));
+        assert_eq!(holder.remaining_local(ms(1_000)), []);
     }
 
     #[test]
-    fn an_answer_counts_from_its_own_question_and_an_older_term_not_at_all() {
-        let mut other = Leases::default();
-        let left = |term| answer(term, ms(1_010));
-        let old = other.ask(ms(0));
-        let new = other.ask(ms(100));
-        other.answered(old, left(7));
-        assert_eq!(other.until("t", 7), Some(ms(990)));
-        other.answered(new, left(8));
-        let until = other.until("t", 8);
-        let late = other.ask(ms(900));
-        other.answered(late, left(7));
-        assert!(until.is_some() && other.until("t", 8) == until);
+    fn response_counts_from_its_pull_and_older_term_is_ignored() {
+        let mut peer = LeaseTracker::default();
+        let leases = |term| pull_response(term, ms(1_010));
+        let old = peer.start_pull(ms(0));
+        let new = peer.start_pull(ms(100));
+        peer.handle_pull_response(old, leases(7));
+        assert_eq!(peer.stop_at("t", 7), Some(ms(990)));
+        peer.handle_pull_response(new, leases(8));
+        let stop_at = peer.stop_at("t", 8);
+        let late = peer.start_pull(ms(900));
+        peer.handle_pull_response(late, leases(7));
+        assert!(stop_at.is_some() && peer.stop_at("t", 8) == stop_at);
     }
 
     #[test]
-    fn the_holders_drift_shortens_the_whole_lease_including_the_time_to_stop() {
-        let (mut holder, mut other) = (Leases::default(), Leases::default());
-        holder.hold(Held { rest: ms(2_000), rho_ppm: 100_000, ..held(ms(9_000)) });
-        let question = other.ask(ms(0));
-        other.answered(question, holder.left(ms(0)));
-        assert_eq!(other.until("t", 7), Some(ms(7_000)));
+    fn drift_allowance_also_covers_stop_window() {
+        let (mut holder, mut peer) = (LeaseTracker::default(), LeaseTracker::default());
+        holder.insert_local(HeldLease {
+            stop_window: ms(2_000),
+            max_drift_ppm: 100_000,
+            ..lease_until(ms(9_000))
+        });
+        let pull_id = peer.start_pull(ms(0));
+        peer.handle_pull_response(pull_id, holder.remaining_local(ms(0)));
+        assert_eq!(peer.stop_at("t", 7), Some(ms(7_000)));
     }
 }

@@ -8,16 +8,16 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `message` | what nodes tell each other |
-//! | `replica` | the copy of the CIB, and how it stays the same on all nodes |
+//! | `message` | the messages between nodes |
+//! | `replica` | the local copy of the CIB, identical on all nodes |
 //! | `io` | inputs and effects |
-//! | `node` | views, orders and answers, the coordinator |
-//! | `compare` | predicts what a new configuration would do |
-//! | `node_list` | the nodes of the site, and keeping the CIB in line with them |
-//! | `spare` | nodes that are not switched off, whatever the plan says |
-//! | `node/tickets` | tickets that are held for a time, and given back |
-//! | `node/agent`, `journal` | which node's agent acts for the site, and the agent's journal |
-//! | `lease` | how much of that time is left here |
+//! | `node` | the state machine: views, commands, results and coordination |
+//! | `compare` | predicts the consequences of a new configuration |
+//! | `node_list` | reconciles the CIB with the site's configured nodes |
+//! | `fencing_policy` | withholds fencings that would cost quorum or hit a booting node |
+//! | `node/tickets` | holds and releases leased tickets |
+//! | `node/agent`, `journal` | selects the active agent and replicates its journal |
+//! | `lease` | tracks the remaining lease time on this node |
 //!
 //! Invariants:
 //! - `same`: nodes that have delivered the same messages have the same CIB. They compare digests
@@ -27,7 +27,7 @@
 //!   durable to an earlier agent.
 //! - `in-time`: a node starts nothing under a timed ticket unless it knows that time is left. When
 //!   that time is over, it revokes the ticket, whichever other nodes are present.
-//! - `names-are-the-rings`: no order or action targets a name that is not a node of the site.
+//! - `names-are-the-rings`: no command or action targets a name that is not a node of the site.
 //! - `rest-has-quorum`: no plan switches off so many members that the rest would lose quorum.
 //! - `own-lineage`: when two partitions of a site merge, the one that was quorate last continues.
 //!   The other takes its copy and is probed again.
@@ -35,6 +35,7 @@
 #![forbid(unsafe_code)]
 
 mod compare;
+mod fencing_policy;
 mod io;
 mod journal;
 mod lease;
@@ -43,13 +44,12 @@ mod message;
 mod node;
 mod node_list;
 mod replica;
-mod spare;
 
-pub use compare::{By, Consequence, compare};
-pub use io::{Clock, Effect, FENCING_BEGUN, Held, Input, Refused, Role};
-pub use journal::{Head, Journal, Record, Write};
-pub use message::Order;
-pub use node::{Kept, Node};
+pub use compare::{Consequence, StopCause, predict_consequences};
+pub use fencing_policy::{WithheldFencing, WithholdReason};
+pub use io::{ChangeError, ClockReading, Effect, FENCING_PENDING_SUFFIX, HeldLease, Input, Role};
+pub use journal::{Journal, JournalHead, JournalWrite, Record};
+pub use message::NodeCommand;
+pub use node::{Node, StoredState};
 pub use node_list::NodeList;
-pub use replica::to_keep;
-pub use spare::{Because, Spared};
+pub use replica::strip_transient_status;

@@ -1,104 +1,143 @@
 //! The messages between nodes. The ring delivers them in the same order to all.
 
 use serde::{Deserialize, Serialize};
-use tierce_scheduler::history::Change;
-use tierce_scheduler::{Operation, Remains};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::{Operation, RemainingResource};
 
+use crate::fencing_policy::WithheldFencing;
 use crate::lease::RemainingLease;
 use crate::node_list::NodeList;
-use crate::spare::Spared;
 
-/// A message to all.
+/// Every message is broadcast. Those with a `to` field name the node that must act.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// A piece of a copy of the CIB as of the start of this ring. It is useless in a later ring.
-    Copy { ring: u64, bytes: Vec<u8>, last: bool, stamp: Stamp },
-    /// The status changes.
-    Status(Vec<Change>),
-    /// The configuration changes: a v2 patchset.
+    /// Part of a snapshot of the replica. Ignored if it is delivered in a later ring than
+    /// `ring_seq`.
+    SnapshotChunk {
+        ring_seq: u64,
+        bytes: Vec<u8>,
+        is_last: bool,
+        stamp: ReplicaStamp,
+    },
+    Status(Vec<StatusChange>),
+    /// A v2 patchset for the configuration.
     Patch(String),
-    /// The coordinator wants something done by a node.
-    Order { call: u64, to: String, order: Order, pending: Option<Box<Change>> },
-    /// It was done, or not.
-    Answer { call: u64, ok: bool, changes: Vec<Change> },
-    /// A recurring operation has another result than before.
-    News { what: String, changes: Vec<Change> },
-    /// Every node notes its CIB's digest at this point in the order.
-    Mark,
+    /// Sent by the coordinator. All nodes apply `pending_change`, and the node `to` executes the
+    /// command.
+    Command {
+        call: u64,
+        to: String,
+        command: NodeCommand,
+        pending_change: Option<Box<StatusChange>>,
+    },
+    /// All nodes apply `changes`, and the coordinator completes the call.
+    CommandResult {
+        call: u64,
+        succeeded: bool,
+        changes: Vec<StatusChange>,
+    },
+    /// A recurring operation returned a different result than on its last run.
+    MonitorChanged {
+        description: String,
+        changes: Vec<StatusChange>,
+    },
+    /// Every node computes its CIB's digest at this point in the message order.
+    DigestMark,
     /// The coordinator's digest at the last mark.
     Digest(String),
-    /// A node's copy differs from the others. It takes a new one as of this point.
-    Wants { node: String },
+    /// The node's replica has diverged. The coordinator sends a snapshot as of this point.
+    SnapshotRequest {
+        node: String,
+    },
     /// A node is about to leave, with nothing running.
-    Leaves { node: String },
-    /// How much time have tickets left?
-    Pull { node: String, question: u64 },
-    /// The answer to `Pull`.
-    Remaining { to: String, question: u64, left: Vec<RemainingLease> },
-    /// Nothing runs under a ticket any more, or the reason why something does not stop.
-    Released { ticket: String, result: Result<(), Vec<Remains>> },
-    /// A node's agent wants to act for the site. `store` is the identity for a journal that has
-    /// none yet. `ring` is the quorate ring in which the node asked.
-    Acts { node: String, store: [u8; 16], ring: u64 },
-    /// A piece of what the acting agent writes to its journal.
-    Write { opened: u64, bytes: Vec<u8>, last: bool },
+    Leaving {
+        node: String,
+    },
+    /// Queries the remaining time of the leases. Only a node with a local holder responds.
+    LeasePull {
+        node: String,
+        pull_id: u64,
+    },
+    /// The response to `LeasePull`.
+    LeaseResponse {
+        to: String,
+        pull_id: u64,
+        leases: Vec<RemainingLease>,
+    },
+    /// `Ok` if nothing runs under the ticket any more. Otherwise lists the resources that could not
+    /// be stopped.
+    ReleaseFinished {
+        ticket: String,
+        result: Result<(), Vec<RemainingResource>>,
+    },
+    /// A node's agent wants to become active. `store_id` is used if the journal has no id yet.
+    /// `ring_seq` is the quorate ring in which the node sent the claim.
+    AgentClaim {
+        node: String,
+        store_id: [u8; 16],
+        ring_seq: u64,
+    },
+    /// Part of a journal write. Ignored if `open_count` belongs to an earlier activation.
+    JournalChunk {
+        open_count: u64,
+        bytes: Vec<u8>,
+        is_last: bool,
+    },
     /// The ledger's other members have confirmed that nothing is missing from the journal.
-    Whole { opened: u64 },
-    /// The agent that acted has ended.
-    Rests { opened: u64 },
-    /// The journal is given up: the next agent begins with an empty one.
-    Forget,
-    /// The CIB names other nodes than there are: these are the site's.
-    Nodes(NodeList),
-    /// The nodes that the coordinator does not switch off, although its plan says so.
-    Spares(Vec<Spared>),
+    JournalComplete {
+        open_count: u64,
+    },
+    /// The active agent has exited, so another one may take over.
+    AgentResigned {
+        open_count: u64,
+    },
+    /// The next agent starts with an empty journal.
+    DiscardJournal,
+    /// The site's actual nodes. Sent when the CIB disagrees, so that all replicas correct it alike.
+    ReconcileNodes(NodeList),
+    /// Replaces the list of planned fencings that the coordinator withholds.
+    WithheldFencings(Vec<WithheldFencing>),
 }
 
-/// What a node is to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum NodeCommand {
     /// Run a resource agent. With an interval, repeat it and report when the result changes.
     Operation(Box<Operation>),
-    /// Cancel a recurring operation.
-    Cancel {
-        /// The resource's name in the history.
+    CancelRecurring {
+        /// The resource's id in the operation history.
         rsc: String,
-        /// The operation.
         task: String,
-        /// Its interval, milliseconds.
-        interval: u64,
+        interval_ms: u64,
     },
-    /// End the processes of an order that is under way.
+    /// Kill the processes of a running operation.
     Interrupt {
-        /// Its number.
         call: u64,
     },
-    /// Leave the site.
     Leave,
 }
 
-/// Decides which of two copies wins: the one with the greater stamp.
+/// When partitions merge, the replica with the greater stamp wins. The field order is the
+/// comparison order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Stamp {
-    /// The last ring in which it was changed by a majority.
-    pub(crate) quorate: u64,
+pub(crate) struct ReplicaStamp {
+    /// The last quorate ring in which the replica was changed.
+    pub(crate) last_quorate_ring: u64,
     /// `admin_epoch`, `epoch`, `num_updates`.
-    pub(crate) version: [u64; 3],
-    /// How far the agent's journal has come: openings, records.
-    pub(crate) journal: (u64, u64),
-    /// A hash over all changes of the copy. It is equal for equal histories.
-    pub(crate) chain: u64,
+    pub(crate) cib_version: [u64; 3],
+    /// The journal's `open_count` and `records_written`.
+    pub(crate) journal_position: (u64, u64),
+    /// Covers every version that the replica has had, so equal histories have equal hashes.
+    pub(crate) history_hash: u64,
 }
 
-/// What a node tells of itself with every view.
+/// The data that a node announces about itself in every ring view.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Card {
+pub(crate) struct NodeCard {
     pub(crate) name: String,
-    /// None while it waits for a copy.
-    pub(crate) stamp: Option<Stamp>,
-    /// Whether it coordinates.
-    pub(crate) coordinates: bool,
-    /// Whether it has not been in a ring yet. Its copy then comes from its disk and matches no
-    /// other.
-    pub(crate) fresh: bool,
+    /// `None` while the node waits for a snapshot.
+    pub(crate) stamp: Option<ReplicaStamp>,
+    pub(crate) is_coordinator: bool,
+    /// The node has not been in a ring yet. Its replica then comes from disk, and shares no lineage
+    /// with any other.
+    pub(crate) is_newly_started: bool,
 }

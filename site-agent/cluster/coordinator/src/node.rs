@@ -1,8 +1,8 @@
-//! The node's state machine: views, orders and answers, and the coordinator's extra duties.
+//! The node's state machine: ring views, message delivery, and the coordinator's additional duties.
 
 mod agent;
-mod change;
 mod plan;
+mod requests;
 mod tickets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,36 +11,42 @@ use std::time::Duration;
 use bytes::Bytes;
 use tierce_cib::values::is_true;
 use tierce_cib::xml::Document;
-use tierce_controller::{self as controller, CallId, Controller, Told};
-use tierce_ring::{Delivery, Guarantee, NodeId, Refusal, View, VoteRules};
+use tierce_controller::{self as controller, CallId, Controller, ControllerEvent};
+use tierce_ring::{Delivery, Guarantee, NodeId, SubmitRefusal, View, VoteRules};
 use tierce_scheduler::Operation;
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 
-use crate::io::{Clock, Effect, Input, Refused, Role};
-use crate::journal::{Agency, Journal, Write};
-use crate::lease::Leases;
-use crate::limits::{DIGEST_EVERY, PIECE, PUSHES, UNTIMELY};
-use crate::message::{Card, Message, Order, Stamp};
+use crate::io::{ChangeError, ClockReading, Effect, Input, Role};
+use crate::journal::{AgentState, Journal, JournalWrite};
+use crate::lease::LeaseTracker;
+use crate::limits::{
+    LEASE_WAIT_TIMEOUT, MAX_CHUNK_BYTES, MAX_PUSH_RETRIES, MESSAGES_PER_DIGEST_CHECK,
+};
+use crate::message::{Message, NodeCard, NodeCommand, ReplicaStamp};
 use crate::node_list::NodeList;
-use crate::replica::{Held, Replica};
-use agent::Unsure;
-use change::Push;
-use plan::Fences;
+use crate::replica::{DeliveredMessage, Replica, RingState};
+use agent::UnconfirmedResult;
+use plan::FencingState;
+use requests::PendingPush;
 
-/// What a node starts with, from its disk.
 #[derive(Debug)]
-pub struct Kept {
-    /// Its CIB.
+pub struct StoredState {
     pub cib: Document,
-    /// The journal of the site's agent; whatever it says, it may be an older copy.
+    /// May be outdated, so `Node::new` marks it as incomplete.
     pub journal: Journal,
-    /// The nodes of the site.
     pub nodes: NodeList,
-    /// When a ring of them is quorate.
-    pub votes: VoteRules,
+    pub vote_rules: VoteRules,
 }
 
-/// See the crate.
+/// An operation that cannot start until this node has learned the leases of its tickets.
+#[derive(Debug)]
+struct DeferredOperation {
+    deadline: Duration,
+    call: u64,
+    operation: Box<Operation>,
+}
+
+/// A sans-I/O state machine. Call `step` for each input, then drain `poll_effect`.
 #[derive(Debug)]
 pub struct Node {
     name: String,
@@ -49,124 +55,117 @@ pub struct Node {
     view: Option<View>,
     coordinator: Option<NodeId>,
     controller: Option<Controller>,
-    /// Set while a requested plan waits for our own writes. It lists the lost tickets.
-    plan: Option<Vec<String>>,
-    /// Tags of the controller's own writes that have not come around.
-    writes: BTreeSet<u64>,
-    /// Tags of changes that a caller waits for, with the caller's number.
-    asked: BTreeMap<u64, u64>,
-    /// Of these, whole configurations that are on their way.
-    pushes: BTreeMap<u64, Push>,
-    /// Messages that the ring had no room for.
-    again: BTreeMap<u64, (Bytes, Guarantee)>,
-    sent: BTreeMap<u64, (Bytes, Guarantee)>,
-    /// The members that joined this ring from elsewhere. They take our copy.
-    takers: Vec<u32>,
-    /// What is left of a copy that this node gives.
-    copying: VecDeque<Message>,
-    /// What has come of the copy that it takes.
-    pieces: Vec<u8>,
-    /// Operations under way here.
-    orders: BTreeMap<u64, Box<Operation>>,
-    /// Tickets that the site has; with a term: for a time.
-    granted: BTreeMap<String, Option<u64>>,
-    leases: Leases,
-    /// Orders that wait until this node knows of time for their tickets, and until when at most.
-    untimely: Vec<(Duration, u64, Box<Operation>)>,
-    /// Who waits until nothing runs under a ticket any more.
-    releases: BTreeMap<String, Vec<u64>>,
-    /// An agent of the site is here.
-    agent: Option<[u8; 16]>,
-    /// Set while it acts: the journal's count of openings when its turn began.
-    acts: Option<u64>,
-    /// It was told to end, and has not yet.
-    ending: bool,
-    /// The tag of an undelivered request to start or stop acting.
-    seeking: Option<u64>,
-    /// Tags of the agent's writes, and its numbers.
-    written: BTreeMap<u64, u64>,
-    unsure: Vec<Unsure>,
-    fences: Fences,
+    /// `Some` while a requested plan waits for `controller_writes` to be delivered. Lists the lost
+    /// tickets.
+    requested_plan: Option<Vec<String>>,
+    /// Tags of the controller's status writes that have not been delivered yet.
+    controller_writes: BTreeSet<u64>,
+    /// Maps the tag of a submitted message to the id of the request that waits for it.
+    pending_requests: BTreeMap<u64, u64>,
+    /// Keyed by tag, and kept so that a push can be retried.
+    pending_pushes: BTreeMap<u64, PendingPush>,
+    /// Messages that the ring refused because its queue was full, by tag.
+    retry_queue: BTreeMap<u64, (Bytes, Guarantee)>,
+    undelivered: BTreeMap<u64, (Bytes, Guarantee)>,
+    /// Ids of the members that joined this ring from another lineage, and need a snapshot.
+    joiners: Vec<u32>,
+    /// Sent one at a time: each chunk follows the delivery of the previous one.
+    outgoing_snapshot: VecDeque<Message>,
+    incoming_snapshot: Vec<u8>,
+    /// Keyed by call id.
+    running_operations: BTreeMap<u64, Box<Operation>>,
+    /// The value is the term of a leased ticket, or `None` for a ticket without a lease.
+    granted_tickets: BTreeMap<String, Option<u64>>,
+    leases: LeaseTracker,
+    deferred_operations: Vec<DeferredOperation>,
+    /// For each ticket, the ids of the requests that wait for its release.
+    release_waiters: BTreeMap<String, Vec<u64>>,
+    /// `Some` while a local agent is connected. The value is its proposed id for a new journal.
+    connected_agent: Option<[u8; 16]>,
+    /// `Some` while the local agent is active: the journal's `open_count` at its activation.
+    agent_activation: Option<u64>,
+    /// The local agent was told to stop, and has not exited yet.
+    is_agent_stopping: bool,
+    /// The tag of an undelivered `AgentClaim` or `AgentResigned` message.
+    pending_claim: Option<u64>,
+    /// Maps the tag of a write's last chunk to the agent's write id.
+    pending_journal_writes: BTreeMap<u64, u64>,
+    unconfirmed: Vec<UnconfirmedResult>,
+    fencing: FencingState,
     last_tag: u64,
-    changes: u64,
-    /// The digest at the last mark.
-    marked: Option<String>,
-    left: bool,
+    messages_since_digest: u64,
+    digest_at_mark: Option<String>,
+    has_left: bool,
     effects: VecDeque<Effect>,
 }
 
 impl Node {
-    /// One that starts with what it has on disk.
-    pub fn new(id: NodeId, name: &str, kept: Kept) -> Self {
-        let agency = Agency::new(Journal { whole: false, ..kept.journal });
+    pub fn new(id: NodeId, name: &str, stored: StoredState) -> Self {
+        let agent_state = AgentState::new(Journal { is_complete: false, ..stored.journal });
         let mut node = Self {
             name: name.to_owned(),
             id,
-            replica: Replica::new(kept.cib, agency),
+            replica: Replica::new(stored.cib, agent_state),
             view: None,
             coordinator: None,
             controller: None,
-            plan: None,
-            writes: BTreeSet::new(),
-            asked: BTreeMap::new(),
-            pushes: BTreeMap::new(),
-            again: BTreeMap::new(),
-            sent: BTreeMap::new(),
-            takers: Vec::new(),
-            copying: VecDeque::new(),
-            pieces: Vec::new(),
-            orders: BTreeMap::new(),
-            granted: BTreeMap::new(),
-            leases: Leases::default(),
-            untimely: Vec::new(),
-            releases: BTreeMap::new(),
-            agent: None,
-            acts: None,
-            ending: false,
-            seeking: None,
-            written: BTreeMap::new(),
-            unsure: Vec::new(),
-            fences: Fences::new(kept.nodes, kept.votes),
+            requested_plan: None,
+            controller_writes: BTreeSet::new(),
+            pending_requests: BTreeMap::new(),
+            pending_pushes: BTreeMap::new(),
+            retry_queue: BTreeMap::new(),
+            undelivered: BTreeMap::new(),
+            joiners: Vec::new(),
+            outgoing_snapshot: VecDeque::new(),
+            incoming_snapshot: Vec::new(),
+            running_operations: BTreeMap::new(),
+            granted_tickets: BTreeMap::new(),
+            leases: LeaseTracker::default(),
+            deferred_operations: Vec::new(),
+            release_waiters: BTreeMap::new(),
+            connected_agent: None,
+            agent_activation: None,
+            is_agent_stopping: false,
+            pending_claim: None,
+            pending_journal_writes: BTreeMap::new(),
+            unconfirmed: Vec::new(),
+            fencing: FencingState::new(stored.nodes, stored.vote_rules),
             last_tag: 0,
-            changes: 0,
-            marked: None,
-            left: false,
+            messages_since_digest: 0,
+            digest_at_mark: None,
+            has_left: false,
             effects: VecDeque::new(),
         };
-        node.tell_card();
+        node.publish_card();
         node
     }
 
-    /// The CIB as this node has it.
     pub fn cib(&self) -> &Document {
-        self.replica.doc()
+        self.replica.cib()
     }
 
-    /// Who coordinates, if anybody is known to.
     pub fn coordinator(&self) -> Option<NodeId> {
         self.coordinator
     }
 
-    /// Its part.
     pub fn role(&self) -> Role {
-        match (&self.controller, self.replica.waits()) {
+        match (&self.controller, self.replica.is_awaiting_snapshot()) {
             (_, true) => Role::Joining,
             (Some(_), _) => Role::Coordinator,
             (None, _) => Role::Member,
         }
     }
 
-    /// Whether it coordinates and has nothing left to do.
+    /// True if this node is the coordinator and has no plan or call outstanding.
     pub fn is_settled(&self) -> bool {
-        self.plan.is_none() && self.controller.as_ref().is_some_and(Controller::is_idle)
+        self.requested_plan.is_none() && self.controller.as_ref().is_some_and(Controller::is_idle)
     }
 
-    /// Whether all know that it leaves, and it may.
+    /// True once this node's `Leaving` message has been delivered, so the process may exit.
     pub fn has_left(&self) -> bool {
-        self.left
+        self.has_left
     }
 
-    /// What there is to do for the driver.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
@@ -174,71 +173,99 @@ impl Node {
     /// When to call [`Self::step`] at the latest.
     pub fn poll_deadline(&self) -> Option<Duration> {
         let controller = self.controller.as_ref().and_then(Controller::poll_deadline);
-        let timed = self.timed().filter_map(|(ticket, term)| self.leases.ends(ticket, term));
-        let pull = self.next_pull();
-        let waits = self.untimely.iter().map(|(until, ..)| *until);
-        controller.into_iter().chain(timed).chain(pull).chain(waits).min()
+        let timed =
+            self.timed_tickets().filter_map(|(ticket, term)| self.leases.revoke_at(ticket, term));
+        let pull = self.next_pull_at();
+        let deferrals = self.deferred_operations.iter().map(|deferred| deferred.deadline);
+        controller.into_iter().chain(timed).chain(pull).chain(deferrals).min()
     }
 
-    /// Takes an input.
-    pub fn step(&mut self, clock: Clock, input: Input) {
+    pub fn step(&mut self, clock: ClockReading, input: Input) {
         match input {
-            Input::View(view) => self.viewed(clock, view),
-            Input::Delivered(delivery) => self.delivered(clock, &delivery),
-            Input::Refused { tag, why } => self.refused(tag, why),
-            Input::Ended { call, ending } => {
-                let Some(operation) = self.orders.remove(&call) else { return };
-                let (ok, changes) = (operation.succeeded(&ending), operation.ended(&ending));
-                self.submit(&Message::Answer { call, ok, changes }, Guarantee::Agreed);
+            Input::ViewChanged(view) => self.handle_view(clock, view),
+            Input::Delivered(delivery) => self.handle_delivery(clock, &delivery),
+            Input::SubmitRefused { tag, reason } => self.handle_submit_refused(tag, reason),
+            Input::OperationFinished { call, result } => {
+                let Some(operation) = self.running_operations.remove(&call) else { return };
+                let (succeeded, changes) =
+                    (operation.succeeded(&result), operation.completion_changes(&result));
+                self.submit(
+                    &Message::CommandResult { call, succeeded, changes },
+                    Guarantee::Agreed,
+                );
             }
-            Input::Done { call, ok } => match self.orders.remove(&call) {
-                // It was cancelled before it began. Its history must not show it as pending for
-                // ever.
-                Some(operation) if !ok => self.let_be(call, &operation),
-                _ => {
-                    let changes = Vec::new();
-                    self.submit(&Message::Answer { call, ok, changes }, Guarantee::Agreed);
-                }
-            },
-            Input::News { operation, ending } => {
-                let r = &operation.record;
-                let what =
-                    format!("{} of {} on {} ended with {}", r.task, r.rsc, r.node, ending.rc);
-                let changes = operation.ended(&ending);
-                self.submit(&Message::News { what, changes }, Guarantee::Agreed);
-            }
-            Input::Patch { number, text } => self.patch(number, text),
-            Input::Push { number, new, force } => {
-                self.push(clock, Push { number, new, force, tries: PUSHES, judged: None });
-            }
-            Input::Status { number, changes } => self.status(number, changes),
-            Input::RequestFencing { number, node } => self.request_fencing(clock, number, node),
-            Input::Hold { number, held } => self.hold(number, &held),
-            Input::Extend(held) => self.extend(held),
-            Input::Release { number, ticket, term } => self.revoke(clock, number, ticket, term),
-            Input::Drain { number, ticket, term } => self.drain(clock, number, ticket, term),
-            Input::Reopen { number, ticket, at } => self.reopen(number, &ticket, at, clock.since),
-            Input::Agent(store) => self.agent(store),
-            Input::Write { number, write } => self.write(number, &write),
-            Input::Whole => {
-                if let Some(opened) = self.acts {
-                    self.submit(&Message::Whole { opened }, Guarantee::Safe);
+            Input::CommandFinished { call, succeeded } => {
+                match self.running_operations.remove(&call) {
+                    // The operation was cancelled before it started. The history must not show it
+                    // as pending forever.
+                    Some(operation) if !succeeded => self.abandon_operation(call, &operation),
+                    _ => {
+                        let changes = Vec::new();
+                        self.submit(
+                            &Message::CommandResult { call, succeeded, changes },
+                            Guarantee::Agreed,
+                        );
+                    }
                 }
             }
-            Input::Forget { number } => self.forget(number),
-            Input::Nodes(node_list, votes) => {
-                (self.fences.node_list, self.fences.votes) = (node_list, votes);
-                self.changed(clock, "the list of nodes was read again".to_owned());
+            Input::MonitorChanged { operation, result } => {
+                let record = &operation.record;
+                let description = format!(
+                    "{} of {} on {} ended with {}",
+                    record.task, record.rsc, record.node, result.rc
+                );
+                let changes = operation.completion_changes(&result);
+                self.submit(&Message::MonitorChanged { description, changes }, Guarantee::Agreed);
+            }
+            Input::Patch { request_id, patchset: text } => self.submit_patch(request_id, text),
+            Input::Push { request_id, cib: new, force } => {
+                self.submit_push(
+                    clock,
+                    PendingPush {
+                        request_id,
+                        cib: new,
+                        force,
+                        retries_remaining: MAX_PUSH_RETRIES,
+                        checked_epochs: None,
+                    },
+                );
+            }
+            Input::UpdateStatus { request_id, changes } => self.submit_status(request_id, changes),
+            Input::RequestFencing { request_id, node } => {
+                self.request_fencing(clock, request_id, node);
+            }
+            Input::HoldTicket { request_id, lease } => self.hold_ticket(request_id, &lease),
+            Input::ExtendLease(lease) => self.extend_lease(lease),
+            Input::ReleaseTicket { request_id, ticket, term } => {
+                self.revoke_ticket(clock, request_id, ticket, term);
+            }
+            Input::DrainTicket { request_id, ticket, term } => {
+                self.drain_ticket(clock, request_id, ticket, term);
+            }
+            Input::ReopenTicket { request_id, ticket, requested_at } => {
+                self.reopen_ticket(request_id, &ticket, requested_at, clock.monotonic);
+            }
+            Input::AgentPresence(store) => self.handle_agent_presence(store),
+            Input::WriteJournal { write_id, write } => self.submit_journal_write(write_id, &write),
+            Input::JournalComplete => {
+                if let Some(open_count) = self.agent_activation {
+                    self.submit(&Message::JournalComplete { open_count }, Guarantee::Safe);
+                }
+            }
+            Input::DiscardJournal { request_id } => self.discard_journal(request_id),
+            Input::NodeListChanged(node_list, votes) => {
+                (self.fencing.node_list, self.fencing.vote_rules) = (node_list, votes);
+                self.request_replan(clock, "the list of nodes was read again".to_owned());
             }
             Input::Leave => {
-                let leaves = Message::Leaves { node: self.name.clone() };
+                let leaves = Message::Leaving { node: self.name.clone() };
                 self.submit(&leaves, Guarantee::Agreed);
             }
-            Input::Tick => self.control(clock, controller::Input::Tick),
+            Input::Tick => self.step_controller(clock, controller::Input::Tick),
         }
         self.plan_if_due(clock);
-        self.watch(clock.since);
-        self.seek();
+        self.poll_leases(clock.monotonic);
+        self.claim_or_resign_agent_role();
     }
 
     // ---- sending ------------------------------------------------------------------------------
@@ -247,444 +274,515 @@ impl Node {
         self.last_tag += 1;
         let tag = self.last_tag;
         match postcard::to_allocvec(message) {
-            Ok(bytes) => self.send(tag, bytes.into(), guarantee),
-            Err(e) => self.alarm(format!("a message was not sent: {e}")),
+            Ok(bytes) => self.submit_encoded(tag, bytes.into(), guarantee),
+            Err(e) => self.raise_alarm(format!("cannot encode a ring message: {e}")),
         }
         tag
     }
 
-    fn send(&mut self, tag: u64, payload: Bytes, guarantee: Guarantee) {
-        self.sent.insert(tag, (payload.clone(), guarantee));
+    fn submit_encoded(&mut self, tag: u64, payload: Bytes, guarantee: Guarantee) {
+        self.undelivered.insert(tag, (payload.clone(), guarantee));
         self.effects.push_back(Effect::Submit { tag, payload, guarantee });
     }
 
-    fn refused(&mut self, tag: u64, why: Refusal) {
-        let Some(message) = self.sent.remove(&tag) else { return };
-        match why {
+    fn handle_submit_refused(&mut self, tag: u64, reason: SubmitRefusal) {
+        let Some(message) = self.undelivered.remove(&tag) else { return };
+        match reason {
             // Retry after the next delivery, which frees room.
-            Refusal::Full => drop(self.again.insert(tag, message)),
-            why if self.seeking == Some(tag) => {
-                self.seeking = None;
-                self.alarm(format!("the agent here does not get its turn: {why}"));
+            SubmitRefusal::QueueFull => drop(self.retry_queue.insert(tag, message)),
+            reason if self.pending_claim == Some(tag) => {
+                self.pending_claim = None;
+                self.raise_alarm(format!("the local agent cannot become active: {reason}"));
             }
-            why if self.written.remove(&tag).is_some() => {
-                self.rest(&format!("its journal cannot be kept: {why}"));
+            reason if self.pending_journal_writes.remove(&tag).is_some() => {
+                self.stop_local_agent(&format!("its journal cannot be replicated: {reason}"));
             }
-            why => match self.asked.remove(&tag) {
-                Some(number) => self.answer(number, Err(Refused::NotSubmitted(why.to_string()))),
-                None => self.alarm(format!("a message was lost: {why}")),
+            reason => match self.pending_requests.remove(&tag) {
+                Some(request_id) => {
+                    self.respond(request_id, Err(ChangeError::NotSubmitted(reason.to_string())));
+                }
+                None => self.raise_alarm(format!("a message was lost: {reason}")),
             },
         }
     }
 
-    fn answer(&mut self, number: u64, result: Result<(), Refused>) {
-        self.effects.push_back(Effect::Answer { number, result });
+    fn respond(&mut self, request_id: u64, result: Result<(), ChangeError>) {
+        self.effects.push_back(Effect::Respond { request_id, result });
     }
 
-    fn alarm(&mut self, what: String) {
-        self.effects.push_back(Effect::Alarm(what));
+    fn raise_alarm(&mut self, text: String) {
+        self.effects.push_back(Effect::Alarm(text));
     }
 
     /// The card that identifies this node to the others in every ring, including the first.
-    pub fn card(&self) -> Bytes {
+    pub fn encode_card(&self) -> Bytes {
         let (name, stamp) = (self.name.clone(), self.replica.stamp());
-        let (coordinates, fresh) = (self.controller.is_some(), self.view.is_none());
-        let card = Card { name, stamp, coordinates, fresh };
+        let (is_coordinator, is_newly_started) = (self.controller.is_some(), self.view.is_none());
+        let card = NodeCard { name, stamp, is_coordinator, is_newly_started };
         postcard::to_allocvec(&card).unwrap_or_default().into()
     }
 
-    fn tell_card(&mut self) {
-        let card = self.card();
-        self.effects.push_back(Effect::Card(card));
+    fn publish_card(&mut self) {
+        let card = self.encode_card();
+        self.effects.push_back(Effect::SetCard(card));
     }
 
     // ---- views --------------------------------------------------------------------------------
 
-    fn viewed(&mut self, clock: Clock, view: View) {
-        let same = self.view.as_ref().is_some_and(|before| before.ring == view.ring);
-        let left = view.left.clone();
-        let names = self.names();
+    fn handle_view(&mut self, clock: ClockReading, view: View) {
+        let is_same_ring = self.view.as_ref().is_some_and(|before| before.ring == view.ring);
+        let departed = view.left.clone();
+        let names = self.member_names();
         self.view = Some(view);
-        if self.ring().1 {
-            self.fences.begin(clock);
+        if self.ring_state().is_quorate {
+            self.fencing.start_boot_grace(clock);
         }
-        if !same {
-            self.fences.spared.clear();
-            // The coordinator that ordered them may have forgotten them.
-            for (_, call, operation) in std::mem::take(&mut self.untimely) {
-                self.let_be(call, &operation);
+        if !is_same_ring {
+            self.fencing.withheld.clear();
+            // The coordinator that sent these operations may no longer track them.
+            for DeferredOperation { call, operation, .. } in
+                std::mem::take(&mut self.deferred_operations)
+            {
+                self.abandon_operation(call, &operation);
             }
-            self.meet();
-            // A node that came back before a ring formed without it has also lost its orders.
-            let gone = left.iter().map(|id| id.0).chain(self.takers.clone());
-            for name in gone.filter_map(|id| names.get(&id)) {
-                self.control(clock, controller::Input::NodeGone { node: name.clone() });
+            self.handle_new_ring();
+            // A node that restarted before a ring formed without it has also lost its commands.
+            let lost = departed.iter().map(|id| id.0).chain(self.joiners.clone());
+            for name in lost.filter_map(|id| names.get(&id)) {
+                self.step_controller(clock, controller::Input::NodeLost { node: name.clone() });
             }
-            let mut back = self.names();
-            back.retain(|id, _| self.takers.contains(id));
-            for node in back.into_values() {
-                self.is_back(clock, node);
+            let mut rejoined = self.member_names();
+            rejoined.retain(|id, _| self.joiners.contains(id));
+            for node in rejoined.into_values() {
+                self.handle_node_rejoined(clock, node);
             }
         }
-        self.resolve(self.ring().1 && !self.replica.waits());
-        self.tell_quorum();
-        self.changed(clock, "nodes have come or gone".to_owned());
-        self.tell_card();
+        self.resolve_unconfirmed(
+            self.ring_state().is_quorate && !self.replica.is_awaiting_snapshot(),
+        );
+        self.publish_quorum();
+        self.request_replan(clock, "nodes have come or gone".to_owned());
+        self.publish_card();
     }
 
-    fn cards(&self) -> Vec<(NodeId, tierce_ring::RingId, Card)> {
+    fn member_cards(&self) -> Vec<(NodeId, tierce_ring::RingId, NodeCard)> {
         let members = self.view.iter().flat_map(|view| &view.members);
         let card = |bytes: &Bytes| postcard::from_bytes(bytes).unwrap_or_default();
-        members.map(|m| (m.node, m.from, card(&m.card))).collect()
+        members.map(|m| (m.node, m.previous_ring, card(&m.app_state))).collect()
     }
 
-    fn names(&self) -> BTreeMap<u32, String> {
-        self.cards().into_iter().map(|(id, _, card)| (id.0, card.name)).collect()
+    fn member_names(&self) -> BTreeMap<u32, String> {
+        self.member_cards().into_iter().map(|(id, _, card)| (id.0, card.name)).collect()
     }
 
-    fn ring(&self) -> (u64, bool) {
-        self.view.as_ref().map_or((0, false), |view| (view.ring.seq, view.quorum.quorate))
+    fn ring_state(&self) -> RingState {
+        self.view.as_ref().map_or_else(RingState::default, |view| RingState {
+            seq: view.ring.seq,
+            is_quorate: view.quorum.quorate,
+        })
     }
 
-    /// Decides for a new ring whose copy wins (own-lineage), who sends it and who coordinates. All
-    /// nodes reach the same result from the same cards.
-    fn meet(&mut self) {
-        let cards = self.cards();
-        let with_copy = cards.iter().filter(|(_, _, card)| card.stamp.is_some());
-        let best = with_copy.max_by_key(|(id, _, card)| (card.stamp, std::cmp::Reverse(*id)));
-        let Some((best, lineage, first)) = best else { return };
-        let belongs = |(id, from, card): &&(NodeId, tierce_ring::RingId, Card)| {
-            let together = from == lineage && !card.fresh && !first.fresh;
+    /// Decides whose replica wins (invariant `own-lineage`), who sends the snapshot and who
+    /// coordinates. All nodes reach the same result from the same cards.
+    fn handle_new_ring(&mut self) {
+        let cards = self.member_cards();
+        let candidates = cards.iter().filter(|(_, _, card)| card.stamp.is_some());
+        let best = candidates.max_by_key(|(id, _, card)| (card.stamp, std::cmp::Reverse(*id)));
+        let Some((best, lineage, best_card)) = best else { return };
+        let shares_lineage = |(id, from, card): &&(NodeId, tierce_ring::RingId, NodeCard)| {
+            let together = from == lineage && !card.is_newly_started && !best_card.is_newly_started;
             id == best || together && card.stamp.is_some()
         };
-        let (own, others): (Vec<_>, Vec<_>) = cards.iter().partition(|card| belongs(card));
-        let before = own.iter().find(|(_, _, card)| card.coordinates);
-        self.coordinator = before.or(own.first()).map(|(id, _, _)| *id);
-        self.takers = others.iter().map(|(id, _, _)| id.0).collect();
-        self.copying.clear();
-        self.pieces.clear();
-        if !own.iter().any(|(id, _, _)| *id == self.id) {
-            self.rest("this node was not where the site has gone on");
-            self.replica.await_copy();
-            self.effects.push_back(Effect::Reset);
-            self.orders.clear();
-            return self.take_part();
+        let (up_to_date, joiners): (Vec<_>, Vec<_>) =
+            cards.iter().partition(|card| shares_lineage(card));
+        let incumbent = up_to_date.iter().find(|(_, _, card)| card.is_coordinator);
+        self.coordinator = incumbent.or(up_to_date.first()).map(|(id, _, _)| *id);
+        self.joiners = joiners.iter().map(|(id, _, _)| id.0).collect();
+        self.outgoing_snapshot.clear();
+        self.incoming_snapshot.clear();
+        if !up_to_date.iter().any(|(id, _, _)| *id == self.id) {
+            self.stop_local_agent("the site continued in another partition without this node");
+            self.replica.await_snapshot();
+            self.effects.push_back(Effect::CancelOperations);
+            self.running_operations.clear();
+            return self.update_role();
         }
-        if own.first().is_some_and(|(id, _, _)| *id == self.id) && !others.is_empty() {
-            self.give_copy();
+        if up_to_date.first().is_some_and(|(id, _, _)| *id == self.id) && !joiners.is_empty() {
+            self.send_snapshot();
         }
-        self.present();
-        self.take_part();
+        self.record_membership();
+        self.update_role();
     }
 
-    fn present(&mut self) {
-        let members: Vec<(u32, String)> = self.names().into_iter().collect();
-        let ring = self.ring();
-        self.replica.presence(&members, &self.takers, ring);
+    fn record_membership(&mut self) {
+        let members: Vec<(u32, String)> = self.member_names().into_iter().collect();
+        let ring = self.ring_state();
+        self.replica.record_membership(&members, &self.joiners, ring);
     }
 
-    fn give_copy(&mut self) {
+    fn send_snapshot(&mut self) {
         let Some(stamp) = self.replica.stamp() else { return };
-        let bytes = match self.replica.write() {
+        let bytes = match self.replica.encode_snapshot() {
             Ok(bytes) => bytes,
-            Err(e) => return self.alarm(format!("no copy for the others: {e}")),
+            Err(e) => {
+                return self.raise_alarm(format!("cannot encode the CIB for joining nodes: {e}"));
+            }
         };
-        let (ring, count) = (self.ring().0, bytes.chunks(PIECE).count());
-        let pieces = bytes.chunks(PIECE).enumerate().map(|(n, piece)| {
-            let (bytes, last) = (piece.to_vec(), n + 1 == count);
-            Message::Copy { ring, bytes, last, stamp }
+        let (ring, count) = (self.ring_state().seq, bytes.chunks(MAX_CHUNK_BYTES).count());
+        let chunks = bytes.chunks(MAX_CHUNK_BYTES).enumerate().map(|(n, chunk)| {
+            let (bytes, is_last) = (chunk.to_vec(), n + 1 == count);
+            Message::SnapshotChunk { ring_seq: ring, bytes, is_last, stamp }
         });
-        self.copying = pieces.collect();
-        self.next_piece();
+        self.outgoing_snapshot = chunks.collect();
+        self.send_next_snapshot_chunk();
     }
 
-    fn next_piece(&mut self) {
-        if let Some(piece) = self.copying.pop_front() {
-            self.submit(&piece, Guarantee::Agreed);
+    fn send_next_snapshot_chunk(&mut self) {
+        if let Some(chunk) = self.outgoing_snapshot.pop_front() {
+            self.submit(&chunk, Guarantee::Agreed);
         }
     }
 
-    /// Begins to coordinate, or ends it.
-    fn take_part(&mut self) {
+    /// Creates the controller if this node has become the coordinator, and drops it otherwise.
+    fn update_role(&mut self) {
         let before = self.role();
-        let coordinates = self.coordinator == Some(self.id) && !self.replica.waits();
+        let coordinates = self.coordinator == Some(self.id) && !self.replica.is_awaiting_snapshot();
         if !coordinates {
             self.controller = None;
-            self.plan = None;
+            self.requested_plan = None;
         } else if self.controller.is_none() {
-            // Numbers of orders are never used twice: rings only grow.
-            self.controller = Some(Controller::new(self.ring().0 << 24, self.releasing()));
+            // Call ids are never reused, because ring sequence numbers only grow.
+            self.controller =
+                Some(Controller::new(self.ring_state().seq << 24, self.releasing_tickets()));
         }
         if self.role() != before {
-            self.effects.push_back(Effect::Role(self.role()));
+            self.effects.push_back(Effect::RoleChanged(self.role()));
         }
     }
 
-    fn tell_quorum(&mut self) {
-        let (_, quorate) = self.ring();
-        let known = is_true(self.replica.doc().root().attr("have-quorum"));
+    fn publish_quorum(&mut self) {
+        let quorate = self.ring_state().is_quorate;
+        let known = is_true(self.replica.cib().root().attr("have-quorum"));
         if self.controller.is_some() && known != quorate {
-            let quorum = Message::Status(vec![Change::Quorum(quorate)]);
+            let quorum = Message::Status(vec![StatusChange::Quorum(quorate)]);
             // Do not plan until this is delivered: without quorum, no node may be fenced.
             let tag = self.submit(&quorum, Guarantee::Agreed);
-            self.writes.insert(tag);
+            self.controller_writes.insert(tag);
         }
     }
 
     // ---- messages -----------------------------------------------------------------------------
 
-    fn delivered(&mut self, clock: Clock, delivery: &Delivery) {
-        if let Some(tag) = delivery.own {
-            self.sent.remove(&tag);
-            self.seeking = self.seeking.filter(|seeking| *seeking != tag);
+    fn handle_delivery(&mut self, clock: ClockReading, delivery: &Delivery) {
+        if let Some(tag) = delivery.local_tag {
+            self.undelivered.remove(&tag);
+            self.pending_claim = self.pending_claim.filter(|seeking| *seeking != tag);
         }
-        for (tag, (payload, guarantee)) in std::mem::take(&mut self.again) {
-            self.send(tag, payload, guarantee);
+        for (tag, (payload, guarantee)) in std::mem::take(&mut self.retry_queue) {
+            self.submit_encoded(tag, payload, guarantee);
         }
         let message = match postcard::from_bytes::<Message>(&delivery.payload) {
             Ok(message) => message,
-            Err(e) => return self.alarm(format!("node {} talks oddly: {e}", delivery.sender)),
+            Err(e) => {
+                return self.raise_alarm(format!(
+                    "node {} sent an undecodable message: {e}",
+                    delivery.sender
+                ));
+            }
         };
-        let ring = self.ring();
-        let sure = ring.1 && !delivery.transitional;
-        let held = Held { message, own: delivery.own, ring, sure };
-        // These messages change nothing, so they need not wait for a copy.
-        let held = match held.message {
-            Message::Copy { ring, bytes, last, stamp } => {
-                if ring == held.ring.0 {
-                    self.copied(clock, &bytes, last, stamp, held.own.is_some());
+        let ring = self.ring_state();
+        let is_safe = ring.is_quorate && !delivery.transitional;
+        let received = DeliveredMessage { message, local_tag: delivery.local_tag, ring, is_safe };
+        // Snapshot chunks and lease messages are handled at once, even while the node waits for a
+        // snapshot.
+        let received = match received.message {
+            Message::SnapshotChunk { ring_seq: ring, bytes, is_last, stamp } => {
+                if ring == received.ring.seq {
+                    self.handle_snapshot_chunk(
+                        clock,
+                        &bytes,
+                        is_last,
+                        stamp,
+                        received.local_tag.is_some(),
+                    );
                 }
                 return;
             }
-            Message::Pull { node, question } => {
-                let left = self.leases.left(clock.since);
-                if !left.is_empty() {
-                    let answer = Message::Remaining { to: node, question, left };
-                    self.submit(&answer, Guarantee::Agreed);
+            Message::LeasePull { node, pull_id } => {
+                let leases = self.leases.remaining_local(clock.monotonic);
+                if !leases.is_empty() {
+                    let response = Message::LeaseResponse { to: node, pull_id, leases };
+                    self.submit(&response, Guarantee::Agreed);
                 }
                 return;
             }
-            Message::Remaining { to, question, left } => {
+            Message::LeaseResponse { to, pull_id, leases } => {
                 if to == self.name {
-                    self.leases.answered(question, left);
+                    self.leases.handle_pull_response(pull_id, leases);
                 }
                 return;
             }
-            message => Held { message, ..held },
+            message => DeliveredMessage { message, ..received },
         };
-        if !self.replica.waits() {
-            self.apply(clock, held);
-        } else if !self.replica.hold(held) {
-            self.alarm("too much was told before the copy of the CIB had come".to_owned());
+        if !self.replica.is_awaiting_snapshot() {
+            self.apply_message(clock, received);
+        } else if !self.replica.buffer_message(received) {
+            self.raise_alarm(
+                "too many messages arrived while waiting for a copy of the CIB".to_owned(),
+            );
         }
-        self.tell_card();
+        self.publish_card();
     }
 
-    fn copied(&mut self, clock: Clock, bytes: &[u8], last: bool, stamp: Stamp, own: bool) {
-        if own {
-            return self.next_piece();
+    fn handle_snapshot_chunk(
+        &mut self,
+        clock: ClockReading,
+        bytes: &[u8],
+        is_last: bool,
+        stamp: ReplicaStamp,
+        is_local: bool,
+    ) {
+        if is_local {
+            return self.send_next_snapshot_chunk();
         }
-        if !self.replica.waits() {
+        if !self.replica.is_awaiting_snapshot() {
             return;
         }
-        self.pieces.extend_from_slice(bytes);
-        if !last {
+        self.incoming_snapshot.extend_from_slice(bytes);
+        if !is_last {
             return;
         }
-        let before = self.replica.to_plan();
-        match self.replica.replace(&std::mem::take(&mut self.pieces), stamp) {
-            Err(e) => self.alarm(format!("the copy of the CIB is damaged: {e}")),
-            Ok(waited) => {
-                self.remind(&before);
-                self.present();
-                self.read_tickets();
-                self.effects.push_back(Effect::Store);
+        let before = self.replica.clone_cib();
+        match self.replica.install_snapshot(&std::mem::take(&mut self.incoming_snapshot), stamp) {
+            Err(e) => self.raise_alarm(format!("the copy of the CIB is damaged: {e}")),
+            Ok(buffered) => {
+                self.resubmit_missing_fencings(&before);
+                self.record_membership();
+                self.refresh_granted_tickets();
+                self.effects.push_back(Effect::PersistCib);
                 let records = self.journal().records.clone();
-                self.keep(Write { checkpoint: true, records });
-                self.effects.push_back(Effect::Role(self.role()));
-                for held in waited {
-                    self.apply(clock, held);
+                self.persist_journal(JournalWrite { is_checkpoint: true, records });
+                self.effects.push_back(Effect::RoleChanged(self.role()));
+                for received in buffered {
+                    self.apply_message(clock, received);
                 }
-                self.tell_card();
+                self.publish_card();
             }
         }
     }
 
-    fn apply(&mut self, clock: Clock, held: Held) {
-        let Held { message, own, ring, sure } = held;
-        let ours = own.is_some_and(|tag| self.writes.remove(&tag));
-        self.changes += 1;
+    fn apply_message(&mut self, clock: ClockReading, received: DeliveredMessage) {
+        let DeliveredMessage { message, local_tag, ring, is_safe } = received;
+        let is_controller_write = local_tag.is_some_and(|tag| self.controller_writes.remove(&tag));
+        self.messages_since_digest += 1;
         match message {
-            Message::Copy { .. } | Message::Pull { .. } | Message::Remaining { .. } => {}
-            Message::Nodes(node_list) => {
-                self.replica.fit(&node_list, ring);
-                self.effects.push_back(Effect::Store);
+            Message::SnapshotChunk { .. }
+            | Message::LeasePull { .. }
+            | Message::LeaseResponse { .. } => {}
+            Message::ReconcileNodes(node_list) => {
+                self.replica.reconcile_nodes(&node_list, ring);
+                self.effects.push_back(Effect::PersistCib);
             }
-            Message::Spares(spared) => self.fences.spared = spared,
-            Message::Released { ticket, result } => {
-                self.released(&ticket, &result.map_err(Refused::StillActive), ring);
+            Message::WithheldFencings(withheld) => self.fencing.withheld = withheld,
+            Message::ReleaseFinished { ticket, result } => {
+                self.finish_release(&ticket, &result.map_err(ChangeError::StillActive), ring);
             }
-            message @ (Message::Acts { .. }
-            | Message::Write { .. }
-            | Message::Whole { .. }
-            | Message::Rests { .. }
-            | Message::Forget) => self.told_of_agent(message, own, ring, sure),
+            message @ (Message::AgentClaim { .. }
+            | Message::JournalChunk { .. }
+            | Message::JournalComplete { .. }
+            | Message::AgentResigned { .. }
+            | Message::DiscardJournal) => {
+                self.apply_agent_message(message, local_tag, ring, is_safe);
+            }
             Message::Status(changes) => {
-                self.off(&changes);
-                for ticket in self.apply_status(&changes, ring) {
-                    self.control(clock, controller::Input::TicketLost { ticket });
-                }
-                // Quorum may have changed back while the message was in flight.
-                if changes.iter().any(|change| matches!(change, Change::Quorum(_))) {
-                    self.tell_quorum();
-                }
-                if let Some(number) = own.and_then(|tag| self.asked.remove(&tag)) {
-                    self.answer(number, Ok(()));
-                }
-                // A fencing record is only informational and does not invalidate a plan. So the
-                // actions that follow the fencing begin at once.
-                let (told, others): (Vec<_>, Vec<_>) =
-                    changes.iter().partition(|change| matches!(change, Change::Fencing(_)));
-                if !told.is_empty() {
-                    self.effects.push_back(Effect::Store);
-                }
-                if !ours && !others.is_empty() {
-                    self.changed(clock, "the status has changed".to_owned());
-                }
+                self.apply_status_message(clock, &changes, local_tag, ring, is_controller_write);
             }
             Message::Patch(text) => {
                 let result = self
                     .replica
-                    .patch(&text, ring)
-                    .map_err(|e| Refused::PatchRejected(e.to_string()));
+                    .apply_patch(&text, ring)
+                    .map_err(|e| ChangeError::PatchRejected(e.to_string()));
                 if result.is_ok() {
-                    self.effects.push_back(Effect::Store);
-                    self.keep(Write::default());
-                    self.changed(clock, "the configuration has changed".to_owned());
+                    self.effects.push_back(Effect::PersistCib);
+                    self.persist_journal(JournalWrite::default());
+                    self.request_replan(clock, "the configuration has changed".to_owned());
                 }
-                self.patched(clock, own, sure, result);
+                self.handle_patch_delivered(clock, local_tag, is_safe, result);
             }
-            Message::Order { call, to, order, pending } => {
-                self.replica.status(pending.as_deref().map_or(&[][..], std::slice::from_ref), ring);
-                match order {
+            Message::Command { call, to, command, pending_change: pending } => {
+                self.replica
+                    .apply_status(pending.as_deref().map_or(&[][..], std::slice::from_ref), ring);
+                match command {
                     _ if to != self.name => {}
-                    Order::Operation(operation) => {
-                        self.begin(call, operation, clock.since, clock.since + UNTIMELY);
+                    NodeCommand::Operation(operation) => {
+                        self.start_or_defer_operation(
+                            call,
+                            operation,
+                            clock.monotonic,
+                            clock.monotonic + LEASE_WAIT_TIMEOUT,
+                        );
                     }
-                    order => self.effects.push_back(Effect::Order { call, order }),
+                    command => self.effects.push_back(Effect::Execute { call, command }),
                 }
             }
-            Message::Answer { call, ok, changes } => {
-                self.replica.status(&changes, ring);
-                self.control(clock, controller::Input::Ended { call: CallId(call), ok });
+            Message::CommandResult { call, succeeded, changes } => {
+                self.replica.apply_status(&changes, ring);
+                self.step_controller(
+                    clock,
+                    controller::Input::CallFinished { call: CallId(call), succeeded },
+                );
             }
-            Message::News { what, changes } => {
-                self.replica.status(&changes, ring);
-                self.changed(clock, what);
+            Message::MonitorChanged { description, changes } => {
+                self.replica.apply_status(&changes, ring);
+                self.request_replan(clock, description);
             }
-            Message::Mark => {
-                let digest = self.digest();
+            Message::DigestMark => {
+                let digest = self.cib_digest();
                 if self.controller.is_some() {
                     self.submit(&Message::Digest(digest.clone()), Guarantee::Agreed);
                 }
-                self.marked = Some(digest);
+                self.digest_at_mark = Some(digest);
             }
             Message::Digest(digest) => {
-                if self.marked.take().is_some_and(|ours| ours != digest) {
-                    self.alarm(
-                        "this node's CIB is not like the others': it takes a copy".to_owned(),
+                if self.digest_at_mark.take().is_some_and(|local| local != digest) {
+                    self.raise_alarm(
+                        "this node's CIB differs from the coordinator's: requesting a copy"
+                            .to_owned(),
                     );
-                    let wants = Message::Wants { node: self.name.clone() };
-                    self.submit(&wants, Guarantee::Agreed);
+                    let request = Message::SnapshotRequest { node: self.name.clone() };
+                    self.submit(&request, Guarantee::Agreed);
                 }
             }
-            Message::Wants { node } => {
+            Message::SnapshotRequest { node } => {
                 if node == self.name {
-                    // No node is new in this ring, so the copy's view of the members is correct.
-                    self.takers.clear();
-                    self.pieces.clear();
-                    self.replica.await_copy();
-                    self.take_part();
+                    // No node is new in this ring, so the membership in the snapshot is correct.
+                    self.joiners.clear();
+                    self.incoming_snapshot.clear();
+                    self.replica.await_snapshot();
+                    self.update_role();
                 } else if self.controller.is_some() {
-                    self.give_copy();
+                    self.send_snapshot();
                 }
             }
-            Message::Leaves { node } => {
-                self.left |= node == self.name;
-                let presence = tierce_scheduler::history::Presence::Left;
-                self.replica.status(&[Change::Node { node, presence }], ring);
+            Message::Leaving { node } => {
+                self.has_left |= node == self.name;
+                let presence = tierce_scheduler::history::NodePresence::Left;
+                self.replica.apply_status(&[StatusChange::NodePresence { node, presence }], ring);
             }
         }
-        if self.controller.is_some() && self.changes >= DIGEST_EVERY {
-            self.changes = 0;
-            self.submit(&Message::Mark, Guarantee::Agreed);
+        if self.controller.is_some() && self.messages_since_digest >= MESSAGES_PER_DIGEST_CHECK {
+            self.messages_since_digest = 0;
+            self.submit(&Message::DigestMark, Guarantee::Agreed);
         }
     }
 
-    fn digest(&self) -> String {
-        tierce_cib::canonical::patch_digest(self.replica.doc().root())
+    fn apply_status_message(
+        &mut self,
+        clock: ClockReading,
+        changes: &[StatusChange],
+        local_tag: Option<u64>,
+        ring: RingState,
+        is_controller_write: bool,
+    ) {
+        self.deactivate_agent_if_down(changes);
+        for ticket in self.apply_status(changes, ring) {
+            self.step_controller(clock, controller::Input::TicketLost { ticket });
+        }
+        // Quorum may have changed back while the message was in flight.
+        if changes.iter().any(|change| matches!(change, StatusChange::Quorum(_))) {
+            self.publish_quorum();
+        }
+        if let Some(request_id) = local_tag.and_then(|tag| self.pending_requests.remove(&tag)) {
+            self.respond(request_id, Ok(()));
+        }
+        // A fencing record is only informational and does not invalidate a plan. So the
+        // actions that follow the fencing begin at once.
+        let (history, joiners): (Vec<_>, Vec<_>) = changes
+            .iter()
+            .partition(|change| matches!(change, StatusChange::FencingHistoryEntry(_)));
+        if !history.is_empty() {
+            self.effects.push_back(Effect::PersistCib);
+        }
+        if !is_controller_write && !joiners.is_empty() {
+            self.request_replan(clock, "the status has changed".to_owned());
+        }
+    }
+
+    fn cib_digest(&self) -> String {
+        tierce_cib::canonical::patch_digest(self.replica.cib().root())
     }
 
     // ---- the coordinator ----------------------------------------------------------------------
 
-    fn changed(&mut self, clock: Clock, why: String) {
-        self.control(clock, controller::Input::Changed { why });
+    fn request_replan(&mut self, clock: ClockReading, reason: String) {
+        self.step_controller(clock, controller::Input::ClusterChanged { reason });
     }
 
-    fn control(&mut self, clock: Clock, input: controller::Input) {
+    fn step_controller(&mut self, clock: ClockReading, input: controller::Input) {
         let Some(controller) = &mut self.controller else { return };
-        controller.step(clock.since, input);
+        controller.step(clock.monotonic, input);
         let effects: Vec<_> = std::iter::from_fn(|| controller.poll_effect()).collect();
         for effect in effects {
-            self.carry_out(clock, effect);
+            self.apply_controller_effect(clock, effect);
         }
     }
 
-    fn carry_out(&mut self, clock: Clock, effect: controller::Effect) {
+    fn apply_controller_effect(&mut self, clock: ClockReading, effect: controller::Effect) {
         use controller::Effect as Wanted;
-        let (call, to, order) = match effect {
-            Wanted::Plan { lost, .. } => return self.plan = Some(lost),
-            Wanted::Write(change) => {
+        let (call, to, command) = match effect {
+            Wanted::RequestPlan { lost_tickets: lost, .. } => {
+                return self.requested_plan = Some(lost);
+            }
+            Wanted::WriteStatus(change) => {
                 let tag = self.submit(&Message::Status(vec![change]), Guarantee::Agreed);
-                self.writes.insert(tag);
+                self.controller_writes.insert(tag);
                 return;
             }
-            Wanted::Tell(told) => {
-                if let Told::GaveUp { node, attempts } = &told {
-                    self.not_fenced(node, *attempts);
+            Wanted::Notify(event) => {
+                if let ControllerEvent::FencingAbandoned { node, attempts } = &event {
+                    self.handle_fencing_abandoned(node, *attempts);
                 }
-                let ended = match &told {
-                    Told::Released { ticket } => Some((ticket.clone(), Ok(()))),
-                    Told::Remains { ticket, remains } => {
+                let release = match &event {
+                    ControllerEvent::TicketReleased { ticket } => Some((ticket.clone(), Ok(()))),
+                    ControllerEvent::ReleaseFailed { ticket, still_active: remains } => {
                         Some((ticket.clone(), Err(remains.clone())))
                     }
                     _ => None,
                 };
-                if let Some((ticket, result)) = ended {
-                    self.submit(&Message::Released { ticket, result }, Guarantee::Agreed);
+                if let Some((ticket, result)) = release {
+                    self.submit(&Message::ReleaseFinished { ticket, result }, Guarantee::Agreed);
                 }
-                return self.effects.push_back(Effect::Tell(told));
+                return self.effects.push_back(Effect::ControllerEvent(event));
             }
             Wanted::Fence { call, node, action } => {
-                return self.fence(clock, call.0, node, action);
+                return self.start_fencing(clock, call.0, node, action);
             }
-            Wanted::Execute { call, node, operation } => (call, node, Order::Operation(operation)),
-            Wanted::Cancel { call, node, rsc, task, interval } => {
-                (call, node, Order::Cancel { rsc, task, interval })
+            Wanted::Execute { call, node, operation } => {
+                (call, node, NodeCommand::Operation(operation))
             }
-            Wanted::Interrupt { call, node } => (call, node, Order::Interrupt { call: call.0 }),
-            Wanted::Leave { call, node } => (call, node, Order::Leave),
+            Wanted::CancelRecurring { call, node, rsc, task, interval_ms: interval } => {
+                (call, node, NodeCommand::CancelRecurring { rsc, task, interval_ms: interval })
+            }
+            Wanted::Interrupt { call, node } => {
+                (call, node, NodeCommand::Interrupt { call: call.0 })
+            }
+            Wanted::Leave { call, node } => (call, node, NodeCommand::Leave),
         };
         // Remove a cancelled operation from the history, or the next plan would count it as done.
-        let pending = match &order {
-            Order::Operation(operation) => operation.pending(clock.moment.epoch()),
-            Order::Cancel { rsc, task, interval } => {
+        let pending = match &command {
+            NodeCommand::Operation(operation) => {
+                operation.pending_change(clock.wall.epoch_seconds())
+            }
+            NodeCommand::CancelRecurring { rsc, task, interval_ms: interval } => {
                 let (node, rsc, task) = (to.clone(), rsc.clone(), task.clone());
-                Some(Change::Cancelled { node, rsc, task, interval: *interval })
+                Some(StatusChange::Cancelled { node, rsc, task, interval_ms: *interval })
             }
             _ => None,
         };
         let pending = pending.map(Box::new);
-        self.submit(&Message::Order { call: call.0, to, order, pending }, Guarantee::Agreed);
+        self.submit(
+            &Message::Command { call: call.0, to, command, pending_change: pending },
+            Guarantee::Agreed,
+        );
     }
 }

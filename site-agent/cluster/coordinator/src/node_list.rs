@@ -1,17 +1,17 @@
-//! The nodes of a site, and how the CIB is kept in line with them.
+//! Reconciles the CIB with the site's actual nodes.
 //!
-//! The nodes' own files say who belongs to the site, and the ring knows who is present. A
-//! configuration can disagree, if somebody has pushed another site's or lost a line. The
-//! configuration is then the one that is wrong. Nothing is planned for a node that does not exist,
-//! and no node's history is mistaken for another's.
+//! The nodes' settings define who belongs to the site, and the ring knows who is present. A
+//! configuration can disagree, if it comes from another site or has lost a line. The configuration
+//! is then corrected, so that nothing is planned for a node that does not exist, and no node's
+//! history is mistaken for another's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tierce_cib::refs::remote_names;
+use tierce_cib::refs::remote_node_names;
 use tierce_cib::xml::{Document, Element, NodeId};
 
-/// The names of a site's nodes, by their numbers.
+/// Maps node ids to node names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeList(BTreeMap<u32, String>);
 
@@ -22,126 +22,126 @@ impl FromIterator<(u32, String)> for NodeList {
 }
 
 impl NodeList {
-    /// With the names that members of the ring go by.
-    pub(crate) fn with(&self, members: BTreeMap<u32, String>) -> Self {
-        let mut all = self.0.clone();
-        all.extend(members);
-        Self(all)
+    /// The names in `members` override the configured ones.
+    pub(crate) fn merged_with(&self, members: BTreeMap<u32, String>) -> Self {
+        let mut merged = self.0.clone();
+        merged.extend(members);
+        Self(merged)
     }
 
-    pub(crate) fn number(&self, name: &str) -> Option<u32> {
+    pub(crate) fn id_of(&self, name: &str) -> Option<u32> {
         self.0.iter().find(|(_, known)| *known == name).map(|(number, _)| *number)
     }
 
-    /// In the order of their numbers.
+    /// Ordered by node id.
     pub(crate) fn names(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.0.values().map(String::as_str)
     }
 
-    /// Whether this is the number of another node than the one with this name.
-    pub(crate) fn is_anothers(&self, number: &str, name: &str) -> bool {
-        let known = number.parse().ok().and_then(|number: u32| self.0.get(&number));
+    /// False if `id` is not numeric, or belongs to no node.
+    pub(crate) fn is_id_of_other_node(&self, id: &str, name: &str) -> bool {
+        let known = id.parse().ok().and_then(|id: u32| self.0.get(&id));
         known.is_some_and(|known| known != name)
     }
 }
 
-/// The nodes in the configuration that are ring members. Resources provide the other nodes.
-pub(crate) fn members(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
+/// Yields the name and `node` element of each cluster node. Skips remote and ping nodes.
+pub(crate) fn configured_nodes(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     let nodes = nodes.into_iter().flat_map(|nodes| nodes.children_named("node"));
     let member = |node: &Element<'_>| !matches!(node.attr("type"), Some("remote" | "ping"));
     nodes.filter(member).map(|node| (node.attr("uname").unwrap_or_default(), node))
 }
 
-/// What the status says of members.
-pub(crate) fn states(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
+/// Yields the name and `node_state` element of each node, except remote nodes.
+pub(crate) fn node_states(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
     let status = doc.root().child("status").into_iter();
     let states = status.flat_map(|status| status.children_named("node_state"));
     let states = states.filter(|state| state.attr("remote_node").is_none());
     states.filter_map(|state| Some((state.attr("uname")?, state)))
 }
 
-/// Whether a node was in the ring since the site has begun.
+/// True if the node has been in the ring since the site started.
 pub(crate) fn was_seen(state: Element<'_>) -> bool {
     state.attr("in_ccm").is_some()
 }
 
-/// Names that are neither nodes of the site nor provided by resources. A member that vanished
-/// without leaving is never one of them, whatever the files say now: nobody knows what it runs.
-pub(crate) fn strangers<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet<&'a str> {
-    let remote = doc.root().child("configuration").map(remote_names).unwrap_or_default();
-    let owed = |state: Element<'_>| was_seen(state) && state.attr("expected") == Some("member");
-    let owed: BTreeSet<&str> =
-        states(doc).filter(|(_, state)| owed(*state)).map(|(name, _)| name).collect();
-    let names = members(doc).chain(states(doc)).map(|(name, _)| name);
-    let known = |name: &str| node_list.number(name).is_some() || owed.contains(name);
+/// Finds names that are neither nodes of the site nor remote nodes. A member that vanished without
+/// leaving is never included, even if the settings no longer list it, because it may still run
+/// resources.
+pub(crate) fn unknown_node_names<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet<&'a str> {
+    let remote = doc.root().child("configuration").map(remote_node_names).unwrap_or_default();
+    let expected_up =
+        |state: Element<'_>| was_seen(state) && state.attr("expected") == Some("member");
+    let expected_up: BTreeSet<&str> =
+        node_states(doc).filter(|(_, state)| expected_up(*state)).map(|(name, _)| name).collect();
+    let names = configured_nodes(doc).chain(node_states(doc)).map(|(name, _)| name);
+    let known = |name: &str| node_list.id_of(name).is_some() || expected_up.contains(name);
     names.filter(|name| !known(name) && !remote.iter().any(|remote| remote == name)).collect()
 }
 
 /// A difference between a CIB and the site's real nodes.
 #[derive(Debug)]
-enum Wrong {
+enum NodeMismatch {
     /// The element names no real node, or is a duplicate.
-    Spare(NodeId),
-    /// A node goes by another one's number.
-    Number(NodeId, u32),
-    /// A node is missing.
+    Superfluous(NodeId),
+    /// The element has another node's id. Carries the correct one.
+    WrongId(NodeId, u32),
+    /// A node that has been in the ring has no `node` element.
     Missing(u32, String),
 }
 
-fn wrong(doc: &Document, node_list: &NodeList) -> Vec<Wrong> {
-    let strangers = strangers(doc, node_list);
-    let (mut found, mut named) = (Vec::new(), BTreeSet::new());
-    for (name, node) in members(doc) {
-        if strangers.contains(name) || !named.insert(name) {
-            found.push(Wrong::Spare(node.node_id()));
-        } else if let Some(number) = node_list.number(name)
-            && node.id().is_some_and(|id| node_list.is_anothers(id, name))
+fn find_mismatches(doc: &Document, node_list: &NodeList) -> Vec<NodeMismatch> {
+    let unknown = unknown_node_names(doc, node_list);
+    let (mut mismatches, mut named) = (Vec::new(), BTreeSet::new());
+    for (name, node) in configured_nodes(doc) {
+        if unknown.contains(name) || !named.insert(name) {
+            mismatches.push(NodeMismatch::Superfluous(node.node_id()));
+        } else if let Some(number) = node_list.id_of(name)
+            && node.id().is_some_and(|id| node_list.is_id_of_other_node(id, name))
         {
-            found.push(Wrong::Number(node.node_id(), number));
+            mismatches.push(NodeMismatch::WrongId(node.node_id(), number));
         }
     }
-    for (name, state) in states(doc) {
-        if strangers.contains(name) {
-            found.push(Wrong::Spare(state.node_id()));
-        } else if let Some(number) = node_list.number(name)
+    for (name, state) in node_states(doc) {
+        if unknown.contains(name) {
+            mismatches.push(NodeMismatch::Superfluous(state.node_id()));
+        } else if let Some(number) = node_list.id_of(name)
             && was_seen(state)
             && named.insert(name)
         {
-            // One that was never there is not expected: it may not even be installed yet.
-            found.push(Wrong::Missing(number, name.to_owned()));
+            // A node that was never seen is not added, because it may not even be installed yet.
+            mismatches.push(NodeMismatch::Missing(number, name.to_owned()));
         }
     }
-    found
+    mismatches
 }
 
-/// Whether a CIB matches the site's nodes.
-pub(crate) fn fits(doc: &Document, node_list: &NodeList) -> bool {
-    wrong(doc, node_list).is_empty()
+pub(crate) fn matches_node_list(doc: &Document, node_list: &NodeList) -> bool {
+    find_mismatches(doc, node_list).is_empty()
 }
 
 /// Corrects a CIB's nodes. The result is the same on every node, because it depends only on the
 /// copy and the node list.
-pub(crate) fn fit(doc: &mut Document, node_list: &NodeList) {
-    for wrong in wrong(doc, node_list) {
-        match wrong {
-            Wrong::Spare(element) => doc.remove(element),
-            Wrong::Number(node, number) => doc.set(node, "id", &number.to_string()),
-            Wrong::Missing(number, name) => {
-                let nodes = nodes(doc);
-                let node = doc.create(nodes, "node");
-                doc.set(node, "id", &number.to_string());
-                doc.set(node, "uname", &name);
+pub(crate) fn reconcile_nodes(doc: &mut Document, node_list: &NodeList) {
+    for mismatch in find_mismatches(doc, node_list) {
+        match mismatch {
+            NodeMismatch::Superfluous(element) => doc.remove(element),
+            NodeMismatch::WrongId(node, number) => doc.set_attr(node, "id", &number.to_string()),
+            NodeMismatch::Missing(number, name) => {
+                let nodes = ensure_nodes_section(doc);
+                let node = doc.append_element(nodes, "node");
+                doc.set_attr(node, "id", &number.to_string());
+                doc.set_attr(node, "uname", &name);
             }
         }
     }
 }
 
-/// The section of the nodes, made if it is not there.
-pub(crate) fn nodes(doc: &mut Document) -> NodeId {
+pub(crate) fn ensure_nodes_section(doc: &mut Document) -> NodeId {
     let child = |doc: &mut Document, parent, name: &str| {
         let found = doc.element(parent).child(name).map(Element::node_id);
-        found.unwrap_or_else(|| doc.create(parent, name))
+        found.unwrap_or_else(|| doc.append_element(parent, name))
     };
     let root = doc.root().node_id();
     let configuration = child(doc, root, "configuration");
@@ -159,48 +159,57 @@ mod tests {
             .collect()
     }
 
-    fn fitted(nodes: &str, status: &str) -> String {
+    fn reconcile_and_summarize(nodes: &str, status: &str) -> String {
         let text = format!(
             "<cib><configuration><nodes>{nodes}</nodes><resources>\
              <primitive id='far' class='ocf' provider='pacemaker' type='remote'/></resources>\
              </configuration><status>{status}</status></cib>"
         );
         let mut doc = Document::parse(text).unwrap();
-        let fitted_before = fits(&doc, &node_list());
-        let before = doc.write();
-        fit(&mut doc, &node_list());
-        assert_eq!(fitted_before, before == doc.write());
-        assert!(fits(&doc, &node_list()), "once is enough: {}", doc.write());
-        let names = members(&doc).map(|(name, node)| format!("{}={name}", node.id().unwrap()));
-        let states = states(&doc).map(|(name, _)| name.to_owned());
+        let matched_before = matches_node_list(&doc, &node_list());
+        let before = doc.to_xml();
+        reconcile_nodes(&mut doc, &node_list());
+        assert_eq!(matched_before, before == doc.to_xml());
+        assert!(matches_node_list(&doc, &node_list()), "one pass must suffice: {}", doc.to_xml());
+        let names =
+            configured_nodes(&doc).map(|(name, node)| format!("{}={name}", node.id().unwrap()));
+        let states = node_states(&doc).map(|(name, _)| name.to_owned());
         names.chain(std::iter::once(";".to_owned())).chain(states).collect::<Vec<_>>().join(" ")
     }
 
-    fn state(name: &str, expected: &str) -> String {
+    fn node_state_xml(name: &str, expected: &str) -> String {
         format!("<node_state uname='{name}' in_ccm='false' expected='{expected}'/>")
     }
 
     #[test]
-    fn the_nodes_of_another_site_give_way_to_those_that_are_here() {
+    fn foreign_nodes_are_replaced_by_site_nodes() {
         let foreign = "<node id='1' uname='r1'/><node id='2' uname='r2'/>";
-        let here = state("p1", "member") + &state("p2", "member") + "<node_state uname='r1'/>";
-        assert_eq!(fitted(foreign, &here), "1=p1 2=p2 ; p1 p2");
-        assert_eq!(fitted("", ""), ";", "who was never there is not expected");
+        let status = node_state_xml("p1", "member")
+            + &node_state_xml("p2", "member")
+            + "<node_state uname='r1'/>";
+        assert_eq!(reconcile_and_summarize(foreign, &status), "1=p1 2=p2 ; p1 p2");
+        assert_eq!(reconcile_and_summarize("", ""), ";", "unseen nodes are not added");
     }
 
     #[test]
-    fn names_keep_what_is_theirs_when_numbers_were_swapped_or_written_twice() {
+    fn swapped_ids_and_duplicate_nodes_are_corrected() {
         let swapped = "<node id='2' uname='p1'/><node id='1' uname='p2'/><node id='7' uname='p3'/>";
-        assert_eq!(fitted(swapped, ""), "1=p1 2=p2 7=p3 ;", "7 is nobody's: it may stay");
+        assert_eq!(
+            reconcile_and_summarize(swapped, ""),
+            "1=p1 2=p2 7=p3 ;",
+            "the unused id 7 is kept"
+        );
         let twice = "<node id='1' uname='p1'/><node id='4' uname='p1'/>";
-        assert_eq!(fitted(twice, ""), "1=p1 ;");
+        assert_eq!(reconcile_and_summarize(twice, ""), "1=p1 ;");
     }
 
     #[test]
-    fn who_may_still_run_something_is_no_stranger() {
+    fn unlisted_node_is_kept_while_it_may_run_resources() {
         let nodes = "<node id='4' uname='p4'/><node id='5' uname='p5'/>\
                      <node id='far' uname='far' type='remote'/>";
-        let states = state("p4", "member") + &state("p5", "down") + "<node_state uname='far'/>";
-        assert_eq!(fitted(nodes, &states), "4=p4 ; p4 far");
+        let states = node_state_xml("p4", "member")
+            + &node_state_xml("p5", "down")
+            + "<node_state uname='far'/>";
+        assert_eq!(reconcile_and_summarize(nodes, &states), "4=p4 ; p4 far");
     }
 }

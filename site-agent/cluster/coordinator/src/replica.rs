@@ -1,19 +1,18 @@
-//! This node's copy of the CIB.
+//! This node's replica of the CIB and of the agent's state.
 //!
-//! Only messages change it. A node that is new, or comes from another partition, waits for a copy.
-//! Messages that arrive meanwhile are held, and applied on top of that copy.
+//! Only ring deliveries change it. A node that is new, or comes from another partition, waits for a
+//! snapshot. Messages that arrive meanwhile are buffered, and applied on top of that snapshot.
 
 use tierce_cib::patch::{ApplyError, apply};
-use tierce_cib::version::{Change as Part, Version};
+use tierce_cib::version::{ChangeScope as Part, Version};
 use tierce_cib::xml::{Document, Element, ParseError};
-use tierce_scheduler::history::{self, Change, Presence};
+use tierce_scheduler::history::{self, NodePresence, StatusChange};
 
-use crate::journal::Agency;
-use crate::limits::MAX_HELD;
-use crate::message::{Message, Stamp};
-use crate::node_list::{NodeList, fit, members, nodes};
+use crate::journal::AgentState;
+use crate::limits::MAX_BUFFERED_MESSAGES;
+use crate::message::{Message, ReplicaStamp};
+use crate::node_list::{NodeList, configured_nodes, ensure_nodes_section, reconcile_nodes};
 
-/// The reason why a copy or a patch was not taken.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplicaError {
     #[error(transparent)]
@@ -24,247 +23,268 @@ pub(crate) enum ReplicaError {
     Apply(#[from] ApplyError),
 }
 
-/// See the module.
-#[derive(Debug)]
-pub(crate) struct Replica {
-    doc: Document,
-    agency: Agency,
-    stamp: Stamp,
-    /// Messages that wait for the copy; none: it is here.
-    held: Option<Vec<Held>>,
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RingState {
+    pub(crate) seq: u64,
+    pub(crate) is_quorate: bool,
 }
 
-/// A message with what is needed to answer whoever sent it.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    cib: Document,
+    agent_state: AgentState,
+    stamp: ReplicaStamp,
+    /// `Some` while the node waits for a snapshot.
+    buffered: Option<Vec<DeliveredMessage>>,
+}
+
+/// Keeps the circumstances of the delivery, because a buffered message is applied later.
 #[derive(Debug, Clone)]
-pub(crate) struct Held {
+pub(crate) struct DeliveredMessage {
     pub(crate) message: Message,
-    /// The tag, when this node sent it.
-    pub(crate) own: Option<u64>,
-    /// The ring's number and whether it is quorate.
-    pub(crate) ring: (u64, bool),
-    /// Whether that ring is quorate and all its members have the message.
-    pub(crate) sure: bool,
+    /// `Some` if this node submitted the message.
+    pub(crate) local_tag: Option<u64>,
+    pub(crate) ring: RingState,
+    /// True if the ring is quorate and all its members have the message.
+    pub(crate) is_safe: bool,
 }
 
 impl Replica {
-    /// From disk.
-    pub(crate) fn new(doc: Document, agency: Agency) -> Self {
-        let mut replica = Self { doc, agency, stamp: Stamp::default(), held: None };
-        let (version, journal) = (replica.version(), replica.age());
-        let quorate = replica.agency.journal.head.ring;
-        replica.stamp = Stamp { quorate, version, journal, ..Stamp::default() };
+    /// Derives the stamp from the state that was loaded from disk.
+    pub(crate) fn new(doc: Document, agent_state: AgentState) -> Self {
+        let mut replica =
+            Self { cib: doc, agent_state, stamp: ReplicaStamp::default(), buffered: None };
+        let (version, journal) = (replica.cib_version(), replica.journal_position());
+        let last_quorate_ring = replica.agent_state.journal.head.last_quorate_ring;
+        replica.stamp = ReplicaStamp {
+            last_quorate_ring,
+            cib_version: version,
+            journal_position: journal,
+            ..ReplicaStamp::default()
+        };
         replica
     }
 
-    /// Notes that the copy changes in this ring.
-    pub(crate) fn goes_on_in(&mut self, (ring, quorate): (u64, bool)) {
-        if quorate {
-            self.stamp.quorate = ring;
+    /// Records `ring` in the stamp, unless it lacks quorum.
+    pub(crate) fn record_quorate_ring(&mut self, ring: RingState) {
+        if ring.is_quorate {
+            self.stamp.last_quorate_ring = ring.seq;
         }
     }
 
-    /// What is kept says in which quorate ring it was changed last.
-    pub(crate) fn note_ring(&mut self) {
-        self.agency.journal.head.ring = self.stamp.quorate;
+    /// Copies the last quorate ring from the stamp into the journal head, which is persisted.
+    pub(crate) fn copy_ring_to_journal(&mut self) {
+        self.agent_state.journal.head.last_quorate_ring = self.stamp.last_quorate_ring;
     }
 
-    fn age(&self) -> (u64, u64) {
-        let head = self.agency.journal.head;
-        (head.opened, head.written)
+    fn journal_position(&self) -> (u64, u64) {
+        let head = self.agent_state.journal.head;
+        (head.open_count, head.records_written)
     }
 
-    pub(crate) fn agency(&self) -> &Agency {
-        &self.agency
+    pub(crate) fn agent_state(&self) -> &AgentState {
+        &self.agent_state
     }
 
-    pub(crate) fn agency_mut(&mut self) -> &mut Agency {
-        &mut self.agency
+    pub(crate) fn agent_state_mut(&mut self) -> &mut AgentState {
+        &mut self.agent_state
     }
 
-    /// All of it, for those who have none.
-    pub(crate) fn write(&self) -> Result<Vec<u8>, postcard::Error> {
-        postcard::to_allocvec(&(self.doc.write(), &self.agency))
+    /// Serializes the CIB and the agent's state for joining nodes.
+    pub(crate) fn encode_snapshot(&self) -> Result<Vec<u8>, postcard::Error> {
+        postcard::to_allocvec(&(self.cib.to_xml(), &self.agent_state))
     }
 
-    pub(crate) fn doc(&self) -> &Document {
-        &self.doc
+    pub(crate) fn cib(&self) -> &Document {
+        &self.cib
     }
 
-    /// For the scheduler, which writes out what the configuration implies; so it gets a copy.
-    pub(crate) fn to_plan(&self) -> Document {
-        self.doc.clone()
+    /// The scheduler needs its own clone, because it writes implied configuration into the
+    /// document.
+    pub(crate) fn clone_cib(&self) -> Document {
+        self.cib.clone()
     }
 
-    pub(crate) fn stamp(&self) -> Option<Stamp> {
-        self.held.is_none().then_some(self.stamp)
+    pub(crate) fn stamp(&self) -> Option<ReplicaStamp> {
+        self.buffered.is_none().then_some(self.stamp)
     }
 
-    fn version(&self) -> [u64; 3] {
-        Version::of(self.doc.root()).map(|v| v.numbers().map(|(_, n)| n)).unwrap_or_default()
+    fn cib_version(&self) -> [u64; 3] {
+        Version::from_element(self.cib.root())
+            .map(|v| v.to_attributes().map(|(_, n)| n))
+            .unwrap_or_default()
     }
 
-    /// From now on everything waits for a copy.
-    pub(crate) fn await_copy(&mut self) {
-        self.held = Some(Vec::new());
+    /// Starts to buffer messages, and discards any that were buffered before.
+    pub(crate) fn await_snapshot(&mut self) {
+        self.buffered = Some(Vec::new());
     }
 
-    /// Whether it waits.
-    pub(crate) fn waits(&self) -> bool {
-        self.held.is_some()
+    pub(crate) fn is_awaiting_snapshot(&self) -> bool {
+        self.buffered.is_some()
     }
 
-    /// Keeps a message until the copy is here; false: there are too many.
-    pub(crate) fn hold(&mut self, held: Held) -> bool {
-        let Some(list) = &mut self.held else { return true };
-        list.push(held);
-        list.len() <= MAX_HELD
+    /// Returns false if the buffer now exceeds `MAX_BUFFERED_MESSAGES`. The message is kept anyway.
+    pub(crate) fn buffer_message(&mut self, message: DeliveredMessage) -> bool {
+        let Some(list) = &mut self.buffered else { return true };
+        list.push(message);
+        list.len() <= MAX_BUFFERED_MESSAGES
     }
 
-    /// The copy has come; returns what has waited for it.
-    pub(crate) fn replace(
+    /// Returns the buffered messages, which the caller must apply next.
+    pub(crate) fn install_snapshot(
         &mut self,
         bytes: &[u8],
-        stamp: Stamp,
-    ) -> Result<Vec<Held>, ReplicaError> {
-        let (text, agency): (String, Agency) = postcard::from_bytes(bytes)?;
-        self.doc = Document::parse(text)?;
-        self.agency = agency;
+        stamp: ReplicaStamp,
+    ) -> Result<Vec<DeliveredMessage>, ReplicaError> {
+        let (text, agent_state): (String, AgentState) = postcard::from_bytes(bytes)?;
+        self.cib = Document::parse(text)?;
+        self.agent_state = agent_state;
         self.stamp = stamp;
-        Ok(self.held.take().unwrap_or_default())
+        Ok(self.buffered.take().unwrap_or_default())
     }
 
-    /// Writes changes of the status.
-    pub(crate) fn status(&mut self, changes: &[Change], ring: (u64, bool)) {
+    /// Also increments `num_updates`, unless `changes` is empty.
+    pub(crate) fn apply_status(&mut self, changes: &[StatusChange], ring: RingState) {
         if changes.is_empty() {
             return;
         }
-        if changes.iter().any(|change| matches!(change, Change::Fencing(_))) {
-            // Several nodes may remember the same fencing.
-            let known = fencings(&self.doc);
-            let known = |change: &Change| known.iter().any(|(_, known)| known == change);
-            let new: Vec<Change> = changes.iter().filter(|c| !known(c)).cloned().collect();
-            history::write(&mut self.doc, &new);
+        if changes.iter().any(|change| matches!(change, StatusChange::FencingHistoryEntry(_))) {
+            // Skip duplicates, because several nodes may resubmit the same fencing.
+            let known = fencing_history(&self.cib);
+            let known = |change: &StatusChange| known.iter().any(|(_, known)| known == change);
+            let new: Vec<StatusChange> = changes.iter().filter(|c| !known(c)).cloned().collect();
+            history::apply_status_changes(&mut self.cib, &new);
         } else {
-            history::write(&mut self.doc, changes);
+            history::apply_status_changes(&mut self.cib, changes);
         }
-        if let Ok(version) = Version::of(self.doc.root()) {
-            version.bumped(Part::Status).set(&mut self.doc);
+        if let Ok(version) = Version::from_element(self.cib.root()) {
+            version.bumped(Part::Status).write_to(&mut self.cib);
         }
-        self.changed(ring);
+        self.update_stamp(ring);
     }
 
-    /// Corrects the CIB's list of nodes.
-    pub(crate) fn fit(&mut self, node_list: &NodeList, ring: (u64, bool)) {
-        fit(&mut self.doc, node_list);
-        if let Ok(version) = Version::of(self.doc.root()) {
-            version.bumped(Part::Status).set(&mut self.doc);
+    pub(crate) fn reconcile_nodes(&mut self, node_list: &NodeList, ring: RingState) {
+        reconcile_nodes(&mut self.cib, node_list);
+        if let Ok(version) = Version::from_element(self.cib.root()) {
+            version.bumped(Part::Status).write_to(&mut self.cib);
         }
-        self.changed(ring);
+        self.update_stamp(ring);
     }
 
-    /// Applies a patchset, or says why not; then nothing has changed.
-    pub(crate) fn patch(&mut self, patch: &str, ring: (u64, bool)) -> Result<(), ReplicaError> {
+    /// Leaves the replica unchanged on error.
+    pub(crate) fn apply_patch(&mut self, patch: &str, ring: RingState) -> Result<(), ReplicaError> {
         let patch = Document::parse(patch)?;
-        self.doc = apply(&self.doc, &patch)?;
-        self.changed(ring);
+        self.cib = apply(&self.cib, &patch)?;
+        self.update_stamp(ring);
         Ok(())
     }
 
-    /// After every change of the copy.
-    pub(crate) fn changed(&mut self, (ring, quorate): (u64, bool)) {
-        self.stamp.version = self.version();
-        self.stamp.journal = self.age();
-        self.goes_on_in((ring, quorate));
-        // FNV-1a over the versions that it has gone through: short, and the same everywhere.
-        let (opened, written) = self.stamp.journal;
-        let numbers = self.stamp.version.into_iter().chain([opened, written]);
+    /// Must be called after every change of the replica.
+    pub(crate) fn update_stamp(&mut self, ring: RingState) {
+        self.stamp.cib_version = self.cib_version();
+        self.stamp.journal_position = self.journal_position();
+        self.record_quorate_ring(ring);
+        // FNV-1a over the sequence of versions: compact, and identical on all nodes.
+        let (opened, written) = self.stamp.journal_position;
+        let numbers = self.stamp.cib_version.into_iter().chain([opened, written]);
         let numbers = numbers.flat_map(u64::to_le_bytes);
-        self.stamp.chain = numbers.fold(self.stamp.chain ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        self.stamp.history_hash = numbers
+            .fold(self.stamp.history_hash ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
+                (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+            });
     }
 
     /// Writes the ring's members into the status. The result is the same on every node, because it
-    /// depends only on the members and the copy. `others` are members that come from elsewhere,
-    /// whose state is unknown.
-    pub(crate) fn presence(
+    /// depends only on the members and the replica. `joiners` come from another lineage, so their
+    /// state is unknown.
+    pub(crate) fn record_membership(
         &mut self,
         members: &[(u32, String)],
-        others: &[u32],
-        ring: (u64, bool),
+        joiners: &[u32],
+        ring: RingState,
     ) {
-        self.know(members);
+        self.add_missing_nodes(members);
         let state = |name: &str| {
-            let status = self.doc.root().child("status")?;
+            let status = self.cib.root().child("status")?;
             let mut states = status.children_named("node_state");
             states.find(|s| s.attr("uname") == Some(name))?.attr("in_ccm")
         };
-        let here = |name: &str| state(name).is_some_and(|word| word != "false" && word != "0");
+        let is_online =
+            |name: &str| state(name).is_some_and(|value| value != "false" && value != "0");
         let mut changes = Vec::new();
         for (id, name) in members {
             let node = name.clone();
-            if others.contains(id) {
-                // Probe again whatever it ran under another CIB.
-                changes.push(Change::Node { node: node.clone(), presence: Presence::Left });
+            if joiners.contains(id) {
+                // Mark a joiner as left first, so that whatever it ran under another CIB is probed
+                // again.
+                changes.push(StatusChange::NodePresence {
+                    node: node.clone(),
+                    presence: NodePresence::Left,
+                });
             }
-            if others.contains(id) || !here(name) {
-                changes.push(Change::Node { node, presence: Presence::Member });
+            if joiners.contains(id) || !is_online(name) {
+                changes.push(StatusChange::NodePresence { node, presence: NodePresence::Member });
             }
         }
-        let status = self.doc.root().child("status");
+        let status = self.cib.root().child("status");
         let states = status.iter().flat_map(|s| s.children_named("node_state"));
         for name in
             states.filter(|s| s.attr("remote_node").is_none()).filter_map(|s| s.attr("uname"))
         {
-            if here(name) && !members.iter().any(|(_, member)| member == name) {
-                changes.push(Change::Node { node: name.to_owned(), presence: Presence::Lost });
+            if is_online(name) && !members.iter().any(|(_, member)| member == name) {
+                changes.push(StatusChange::NodePresence {
+                    node: name.to_owned(),
+                    presence: NodePresence::Lost,
+                });
             }
         }
-        self.status(&changes, ring);
+        self.apply_status(&changes, ring);
     }
 
     /// Members that the configuration does not name are added, as Pacemaker does.
-    fn know(&mut self, here: &[(u32, String)]) {
-        for (id, name) in here {
-            if members(&self.doc).any(|(known, _)| known == name) {
+    fn add_missing_nodes(&mut self, ring_members: &[(u32, String)]) {
+        for (id, name) in ring_members {
+            if configured_nodes(&self.cib).any(|(known, _)| known == name) {
                 continue;
             }
-            let nodes = nodes(&mut self.doc);
-            let node = self.doc.create(nodes, "node");
-            self.doc.set(node, "id", &id.to_string());
-            self.doc.set(node, "uname", name);
+            let nodes = ensure_nodes_section(&mut self.cib);
+            let node = self.cib.append_element(nodes, "node");
+            self.cib.set_attr(node, "id", &id.to_string());
+            self.cib.set_attr(node, "uname", name);
         }
     }
 }
 
-/// The fencings that a CIB remembers, and when they were over.
-pub(crate) fn fencings(doc: &Document) -> Vec<(i64, Change)> {
+/// Returns each entry with its `ended-at` time in Unix seconds.
+pub(crate) fn fencing_history(doc: &Document) -> Vec<(i64, StatusChange)> {
     let list = doc.root().child("status").and_then(|status| status.child("fencings"));
     let list = list.into_iter().flat_map(|list| list.children_named("fencing"));
-    let said = |entry: Element<'_>| {
-        let at = entry.attr("ended-at").and_then(|at| at.parse().ok()).unwrap_or(0);
-        let said = entry.attrs().map(|(name, value)| (name.to_owned(), value.to_owned()));
-        (at, Change::Fencing(said.collect()))
+    let parse_entry = |entry: Element<'_>| {
+        let ended_at =
+            entry.attr("ended-at").and_then(|ended_at| ended_at.parse().ok()).unwrap_or(0);
+        let attributes = entry.attrs().map(|(name, value)| (name.to_owned(), value.to_owned()));
+        (ended_at, StatusChange::FencingHistoryEntry(attributes.collect()))
     };
-    list.map(said).collect()
+    list.map(parse_entry).collect()
 }
 
 /// The part of a CIB that survives a restart of all nodes: the configuration and the fencing
 /// history. The rest of the status starts afresh with the site.
-pub fn to_keep(doc: &Document) -> Document {
+pub fn strip_transient_status(doc: &Document) -> Document {
     let mut doc = doc.clone();
     let root = doc.root();
     let (id, status) = (root.node_id(), root.child("status"));
-    let (status, remembered) =
+    let (status, has_history) =
         (status.map(Element::node_id), status.and_then(|s| s.child("fencings")).is_some());
     if let Some(status) = status {
         let parts = doc.element(status).children().filter(|part| part.name() != "fencings");
         let parts: Vec<_> = parts.map(Element::node_id).collect();
-        let gone = if remembered { parts } else { vec![status] };
-        for part in gone {
+        let transient = if has_history { parts } else { vec![status] };
+        for part in transient {
             doc.remove(part);
         }
     }
-    doc.set(id, "num_updates", "0");
+    doc.set_attr(id, "num_updates", "0");
     doc
 }

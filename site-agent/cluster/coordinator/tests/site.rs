@@ -1,384 +1,456 @@
-//! Nodes fail and are fenced, resources run on the next node,
-//! and nobody forgets what was acknowledged.
+//! Whole-site tests on virtual time: failed nodes are fenced, their resources are recovered, and no
+//! acknowledged change is lost.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
+mod config_mistakes;
 mod drain;
-mod fences;
-mod mistakes;
+mod fencing;
 mod push;
-mod world;
+mod sim;
 
 use std::time::Duration;
 
-use tierce_coordinator::{Held, Input};
-use tierce_scheduler::history::Change;
+use sim::{SimSite, cib_xml, patch_adding_resource, patch_replacing_text};
+use tierce_coordinator::{HeldLease, Input};
+use tierce_scheduler::history::StatusChange;
 use tierce_tests::random::Random;
-use world::{World, adding, cib, replacing};
 
 #[test]
-fn a_site_comes_up_with_one_coordinator_one_cib_and_each_resource_once() {
-    let mut site = World::new(3, 4);
-    let took = site.settle(20_000);
+fn new_site_elects_one_coordinator_and_starts_all_resources() {
+    let mut site = SimSite::new(3, 4);
+    let settle_ms = site.run_until_settled(20_000);
     for rsc in ["r1", "r2", "r3", "r4", "power"] {
-        assert!(site.place(rsc).is_some(), "{rsc}: {:#?}", site.log);
+        assert!(site.resource_host(rsc).is_some(), "{rsc}: {:#?}", site.log);
     }
-    eprintln!("settled after {took} ms; alarms: {:?}", site.alarms);
+    eprintln!("settled after {settle_ms} ms; alarms: {:?}", site.alarms);
     assert_eq!(site.alarms, [""; 0]);
 }
 
 #[test]
-fn a_dead_nodes_resources_run_elsewhere_after_it_was_fenced() {
-    let mut site = World::new(3, 3);
-    site.settle(20_000);
-    let victim = site.place("r1").unwrap();
-    let begun = site.now / 1_000_000;
+fn resources_of_dead_node_are_recovered_after_fencing() {
+    let mut site = SimSite::new(3, 3);
+    site.run_until_settled(20_000);
+    let victim = site.resource_host("r1").unwrap();
+    let failed_at_ms = site.now / 1_000_000;
     site.power_off(victim);
-    let mut after = 0;
-    while site.place("r1").is_none() {
+    let mut elapsed_ms = 0;
+    while site.resource_host("r1").is_none() {
         site.run_for(10);
-        after += 10;
-        assert!(after < 10_000, "{:#?}", site.log);
+        elapsed_ms += 10;
+        assert!(elapsed_ms < 10_000, "{:#?}", site.log);
     }
     let lines = site.log.iter().filter(|l| {
-        l.split(' ').next().and_then(|t| t.parse::<u64>().ok()).is_some_and(|t| t >= begun)
+        l.split(' ').next().and_then(|t| t.parse::<u64>().ok()).is_some_and(|t| t >= failed_at_ms)
     });
-    eprintln!("r1 is back after {after} ms\n{}", lines.cloned().collect::<Vec<_>>().join("\n"));
-    // Detection, fencing and start, and what a loaded machine is allowed.
-    assert!(after < 2_000, "{after} ms");
-    site.settle(20_000);
+    eprintln!(
+        "r1 is back after {elapsed_ms} ms\n{}",
+        lines.cloned().collect::<Vec<_>>().join("\n")
+    );
+    // The limit covers detection, fencing and the start, plus a margin.
+    assert!(elapsed_ms < 2_000, "{elapsed_ms} ms");
+    site.run_until_settled(20_000);
 }
 
 #[test]
-fn a_node_that_is_back_before_a_ring_without_it_has_forgotten_its_orders() {
-    // At some of these moments an order is under way to it.
-    for after in (0..40).step_by(2) {
-        let mut site = World::new(3, 3);
-        site.settle(20_000);
+fn quick_reboot_with_action_in_flight_does_not_stall_transition() {
+    // For some of these delays, an action is in flight to the rebooting node.
+    for elapsed_ms in (0..40).step_by(2) {
+        let mut site = SimSite::new(3, 3);
+        site.run_until_settled(20_000);
         let coordinator = site.coordinator().unwrap();
-        let text = adding(&site.text(coordinator), "new");
-        site.input(coordinator, Input::Patch { number: 1, text });
-        site.run_for(after);
+        let text = patch_adding_resource(&site.cib_text(coordinator), "new");
+        site.send_input(coordinator, Input::Patch { request_id: 1, patchset: text });
+        site.run_for(elapsed_ms);
         let other = (coordinator + 1) % 3;
         site.power_off(other);
         site.power_on(other);
-        let took = site.settle(60_000);
-        assert!(took < 10_000, "{took} ms, {after} ms after the change: {:#?}", site.log);
+        let settle_ms = site.run_until_settled(60_000);
+        assert!(
+            settle_ms < 10_000,
+            "{settle_ms} ms, {elapsed_ms} ms after the change: {:#?}",
+            site.log
+        );
     }
 }
 
 #[test]
-fn what_is_watched_no_more_is_watched_again_when_it_is_to_be() {
+fn changing_monitor_interval_back_and_forth_restarts_monitor() {
     let op = |interval: &str| format!(r#"<op id="w" name="monitor" interval="{interval}"/>"#);
     let plain = r#"id="r1" class="ocf" provider="pacemaker" type="Dummy"/>"#;
-    let watched =
+    let monitored =
         plain.replace("/>", ">") + "<operations>" + &op("10s") + "</operations></primitive>";
-    let mut site = World::with(3, &cib(3, 1).replace(plain, &watched));
-    site.settle(20_000);
+    let mut site = SimSite::with_cib(3, &cib_xml(3, 1).replace(plain, &monitored));
+    site.run_until_settled(20_000);
     for (from, to) in [("10s", "20s"), ("20s", "10s"), ("10s", "20s")] {
         let coordinator = site.coordinator().unwrap();
-        let (text, begun) = (site.text(coordinator), site.log.len());
-        let text = replacing(&text, &op(from), &op(to));
-        site.input(coordinator, Input::Patch { number: 1, text });
-        site.settle(20_000);
-        let again = |line: &String| line.contains("monitor r1 on ");
-        assert!(site.log[begun..].iter().any(again), "{to}: {:#?}", &site.log[begun..]);
+        let (text, log_start) = (site.cib_text(coordinator), site.log.len());
+        let text = patch_replacing_text(&text, &op(from), &op(to));
+        site.send_input(coordinator, Input::Patch { request_id: 1, patchset: text });
+        site.run_until_settled(20_000);
+        let is_monitor = |line: &String| line.contains("monitor r1 on ");
+        assert!(
+            site.log[log_start..].iter().any(is_monitor),
+            "{to}: {:#?}",
+            &site.log[log_start..]
+        );
         let (old, new) = (from.replace('s', "000"), to.replace('s', "000"));
-        let history = site.text(coordinator);
-        let has = |interval: &str| history.contains(&format!("r1_monitor_{interval}"));
-        assert!(has(&new) && !has(&old), "{history}");
+        let history = site.cib_text(coordinator);
+        let has_monitor = |interval: &str| history.contains(&format!("r1_monitor_{interval}"));
+        assert!(has_monitor(&new) && !has_monitor(&old), "{history}");
     }
 }
 
 #[test]
-fn the_coordinators_death_delays_the_next_transition_by_less_than_a_second_and_a_half() {
-    let mut site = World::new(5, 5);
-    site.settle(20_000);
+fn next_coordinator_fences_dead_coordinator_within_1500_ms() {
+    let mut site = SimSite::new(5, 5);
+    site.run_until_settled(20_000);
     let coordinator = site.coordinator().unwrap();
     site.power_off(coordinator);
-    let mut after = 0;
-    let begun = site.log.len();
-    while !site.log[begun..].iter().any(|line| line.contains(" fences ")) {
+    let mut elapsed_ms = 0;
+    let log_start = site.log.len();
+    while !site.log[log_start..].iter().any(|line| line.contains(" fences ")) {
         site.run_for(10);
-        after += 10;
-        assert!(after <= 1_500, "{:#?}", site.log);
+        elapsed_ms += 10;
+        assert!(elapsed_ms <= 1_500, "{:#?}", site.log);
     }
-    eprintln!("the next coordinator acts after {after} ms");
-    site.settle(20_000);
+    eprintln!("the next coordinator acts after {elapsed_ms} ms");
+    site.run_until_settled(20_000);
 }
 
 #[test]
-fn quorum_that_was_away_for_a_moment_is_back_for_everybody() {
-    let mut site = World::new(3, 2);
-    site.settle(20_000);
+fn brief_quorum_loss_leaves_cib_quorate_and_writable() {
+    let mut site = SimSite::new(3, 2);
+    site.run_until_settled(20_000);
     let coordinator = site.coordinator().unwrap();
-    let view = site.view(coordinator);
-    let mut lost = view.clone();
-    lost.quorum.quorate = false;
-    site.input(coordinator, Input::View(lost));
-    site.input(coordinator, Input::View(view));
+    let view = site.ring_view(coordinator);
+    let mut inquorate = view.clone();
+    inquorate.quorum.quorate = false;
+    site.send_input(coordinator, Input::ViewChanged(inquorate));
+    site.send_input(coordinator, Input::ViewChanged(view));
     site.run_for(200);
-    let text = site.text(coordinator);
+    let text = site.cib_text(coordinator);
     assert!(text.contains("have-quorum=\"1\""), "{text}");
-    site.input(coordinator, Input::Patch { number: 1, text: adding(&text, "new") });
-    site.settle(20_000);
-    assert!(site.place("new").is_some(), "{:#?}", site.log);
+    site.send_input(
+        coordinator,
+        Input::Patch { request_id: 1, patchset: patch_adding_resource(&text, "new") },
+    );
+    site.run_until_settled(20_000);
+    assert!(site.resource_host("new").is_some(), "{:#?}", site.log);
 }
 
 #[test]
-fn a_part_without_quorum_stops_and_takes_the_others_copy_when_it_is_back() {
-    let mut site = World::new(5, 6);
-    site.settle(20_000);
+fn minority_partition_adopts_majority_cib_after_healing() {
+    let mut site = SimSite::new(5, 6);
+    site.run_until_settled(20_000);
     let minority = [0, 1];
-    site.cut(&minority, true);
+    site.set_partitioned(&minority, true);
     site.run_for(400);
-    site.input(4, Input::Patch { number: 1, text: adding(&site.text(4), "new") });
+    site.send_input(
+        4,
+        Input::Patch { request_id: 1, patchset: patch_adding_resource(&site.cib_text(4), "new") },
+    );
     site.run_for(6_000);
-    site.cut(&minority, false);
-    site.settle(30_000);
-    assert!(site.place("new").is_some() || site.answers[&1].is_err(), "{:?}", site.answers);
+    site.set_partitioned(&minority, false);
+    site.run_until_settled(30_000);
+    assert!(
+        site.resource_host("new").is_some() || site.responses[&1].is_err(),
+        "{:?}",
+        site.responses
+    );
     for n in 1..=6 {
-        assert!(site.place(&format!("r{n}")).is_some(), "r{n}: {:#?}", site.log);
+        assert!(site.resource_host(&format!("r{n}")).is_some(), "r{n}: {:#?}", site.log);
     }
 }
 
 #[test]
-fn who_was_cut_off_all_the_time_does_not_bring_an_older_copy_to_those_who_were_off() {
-    let mut site = World::new(5, 2);
-    site.settle(20_000);
-    site.cut(&[3], true);
+fn stale_cib_of_isolated_node_does_not_win_after_power_loss() {
+    let mut site = SimSite::new(5, 2);
+    site.run_until_settled(20_000);
+    site.set_partitioned(&[3], true);
     for n in [0, 1, 2, 4] {
         site.power_off(n);
     }
     (0..3).for_each(|n| site.power_on(n));
     site.run_for(3_000);
-    site.input(0, Input::Patch { number: 1, text: adding(&site.text(0), "new") });
+    site.send_input(
+        0,
+        Input::Patch { request_id: 1, patchset: patch_adding_resource(&site.cib_text(0), "new") },
+    );
     site.run_for(500);
-    assert_eq!(site.answers.get(&1), Some(&Ok(())), "{:#?}", site.log);
+    assert_eq!(site.responses.get(&1), Some(&Ok(())), "{:#?}", site.log);
     (0..3).for_each(|n| site.power_off(n));
-    site.cut(&[3], false);
+    site.set_partitioned(&[3], false);
     for n in [1, 2, 4] {
         site.power_on(n);
     }
-    site.settle(20_000);
-    assert!(site.text(3).contains(r#"id="new""#), "{:#?}", site.log);
+    site.run_until_settled(20_000);
+    assert!(site.cib_text(3).contains(r#"id="new""#), "{:#?}", site.log);
 }
 
 #[test]
-fn a_copy_that_is_not_like_the_others_is_found_and_replaced() {
-    let mut site = World::new(3, 2);
-    site.settle(20_000);
+fn diverged_cib_replica_is_detected_and_replaced() {
+    let mut site = SimSite::new(3, 2);
+    site.run_until_settled(20_000);
     let other = (0..3).find(|n| Some(*n) != site.coordinator()).unwrap();
-    site.damage(other);
+    site.corrupt_cib(other);
     assert!(!site.is_settled(), "the copies differ now");
     for value in 0..600 {
         let (node, name) = ("n1".to_owned(), "load".to_owned());
-        let change = Change::Attribute { node, name, value: Some(value.to_string()) };
-        site.input(0, Input::Status { number: 0, changes: vec![change] });
+        let change =
+            StatusChange::TransientAttribute { node, name, value: Some(value.to_string()) };
+        site.send_input(0, Input::UpdateStatus { request_id: 0, changes: vec![change] });
         site.run_for(2);
     }
-    site.settle(20_000);
-    assert!(site.alarms.iter().any(|a| a.contains("not like the others'")), "{:?}", site.alarms);
+    site.run_until_settled(20_000);
+    assert!(
+        site.alarms.iter().any(|a| a.contains("differs from the coordinator's")),
+        "{:?}",
+        site.alarms
+    );
 }
 
 #[test]
-fn the_sites_agent_acts_on_one_node_and_goes_on_on_the_next_with_all_that_was_durable() {
-    let mut site = World::new(3, 2);
-    site.settle(20_000);
+fn site_agent_fails_over_with_all_durable_writes() {
+    let mut site = SimSite::new(3, 2);
+    site.run_until_settled(20_000);
     site.run_for(200);
-    let [first] = site.acting()[..] else { panic!("nobody acts: {:#?}", site.log) };
-    assert_eq!(site.turns.0, 1, "one has begun, and goes on: {:#?}", site.log);
+    let [first] = site.active_agents()[..] else { panic!("nobody acts: {:#?}", site.log) };
+    assert_eq!(site.agent_activations, 1, "expected a single activation: {:#?}", site.log);
     site.power_off(first);
-    let (off, mut gap) = (site.now / 1_000_000, 0);
-    while site.acting().is_empty() || site.turns.0 < 2 {
+    let (failed_at_ms, mut gap) = (site.now / 1_000_000, 0);
+    while site.active_agents().is_empty() || site.agent_activations < 2 {
         site.run_for(10);
-        gap = site.now / 1_000_000 - off;
+        gap = site.now / 1_000_000 - failed_at_ms;
         assert!(gap < 3_000, "{:#?}", site.log);
     }
     eprintln!("the next agent acts {gap} ms after the node of the first one had lost its power");
     assert!(gap <= 1_000, "{gap} ms");
 
-    // One that is asked to end gives its place to another one at once.
-    let [second] = site.acting()[..] else { panic!("nobody acts: {:#?}", site.log) };
-    site.end_agent(second);
+    // After a clean stop, another agent takes over without waiting for the lease.
+    let [second] = site.active_agents()[..] else { panic!("nobody acts: {:#?}", site.log) };
+    site.restart_agent(second);
     site.run_for(20);
-    assert_eq!(site.turns.0, 3, "{:#?}", site.log);
+    assert_eq!(site.agent_activations, 3, "{:#?}", site.log);
 }
 
-/// A holder says so often that it may go on, and for so long, ms.
-const RENEWAL: u64 = 200;
-const TIME: u64 = 2_000;
-/// What time has allowed has ended so long after it: the ring may have to form anew first.
-const ENDS: u64 = 1_500;
+const RENEWAL_INTERVAL_MS: u64 = 200;
+const LEASE_MS: u64 = 2_000;
+/// How long a resource may outlive its lease. The ring may have to re-form before the stop.
+const STOP_GRACE_MS: u64 = 1_500;
 
-/// `r1` runs under the ticket `t`.
-fn with_ticket(nodes: usize) -> World {
+/// `r1` depends on the ticket `t`, which is not granted yet.
+fn site_with_ticket(nodes: usize) -> SimSite {
     let ticket = r#"<rsc_ticket id="c" rsc="r1" ticket="t" loss-policy="stop"/>"#;
-    let stays = r#"<nvpair id="d1" name="resource-stickiness" value="100"/>"#;
-    let stays = format!(
-        r#"<rsc_defaults><meta_attributes id="d">{stays}</meta_attributes></rsc_defaults>"#
+    let stickiness = r#"<nvpair id="d1" name="resource-stickiness" value="100"/>"#;
+    let stickiness = format!(
+        r#"<rsc_defaults><meta_attributes id="d">{stickiness}</meta_attributes></rsc_defaults>"#
     );
-    let constraints = format!("<constraints>{ticket}</constraints>{stays}");
-    World::with(nodes, &cib(nodes, 2).replace("<constraints/>", &constraints))
+    let constraints = format!("<constraints>{ticket}</constraints>{stickiness}");
+    SimSite::with_cib(nodes, &cib_xml(nodes, 2).replace("<constraints/>", &constraints))
 }
 
-fn held(term: u64, until: Duration) -> Held {
-    Held { ticket: "t".to_owned(), term, until, rest: Duration::from_secs(1), rho_ppm: 10_000 }
+fn ticket_lease(term: u64, until: Duration) -> HeldLease {
+    HeldLease {
+        ticket: "t".to_owned(),
+        term,
+        stop_at: until,
+        stop_window: Duration::from_secs(1),
+        max_drift_ppm: 10_000,
+    }
 }
 
-/// A process on this machine holds the ticket; returns when its time is over, ms.
-fn hold(site: &mut World, machine: usize, term: u64) -> u64 {
-    let until = Duration::from_nanos(site.now) + Duration::from_millis(TIME);
-    site.input(machine, Input::Hold { number: 900, held: held(term, until) });
-    site.now / 1_000_000 + TIME
+/// Acquires or renews the ticket from `machine`. Returns the lease's expiry time in ms.
+fn hold_ticket(site: &mut SimSite, machine: usize, term: u64) -> u64 {
+    let until = Duration::from_nanos(site.now) + Duration::from_millis(LEASE_MS);
+    site.send_input(
+        machine,
+        Input::HoldTicket { request_id: 900, lease: ticket_lease(term, until) },
+    );
+    site.now / 1_000_000 + LEASE_MS
 }
 
 #[test]
-fn what_a_ticket_allows_ends_everywhere_when_nobody_prolongs_it() {
-    let mut site = with_ticket(3);
-    site.settle(20_000);
-    assert_eq!(site.place("r1"), None, "nobody has the ticket");
+fn resource_stops_when_ticket_lease_is_not_renewed() {
+    let mut site = site_with_ticket(3);
+    site.run_until_settled(20_000);
+    assert_eq!(site.resource_host("r1"), None, "nobody has the ticket");
     for _ in 0..20 {
-        hold(&mut site, 0, 7);
-        site.run_for(RENEWAL);
+        hold_ticket(&mut site, 0, 7);
+        site.run_for(RENEWAL_INTERVAL_MS);
     }
-    let place = site.place("r1").expect("it runs under the ticket");
-    // Another machine goes on to hold it, and the first one dies with all that it knew.
-    let holder = (0..3).find(|n| *n != place).unwrap();
+    let host = site.resource_host("r1").expect("r1 runs under the ticket");
+    // Renew from a machine that does not run `r1`, and then power that machine off.
+    let holder = (0..3).find(|n| *n != host).unwrap();
     for _ in 0..20 {
-        hold(&mut site, holder, 7);
-        site.run_for(RENEWAL);
+        hold_ticket(&mut site, holder, 7);
+        site.run_for(RENEWAL_INTERVAL_MS);
     }
-    assert_eq!(site.place("r1"), Some(place), "{:#?}", site.log);
-    let over = hold(&mut site, holder, 7);
+    assert_eq!(site.resource_host("r1"), Some(host), "{:#?}", site.log);
+    let expires_at_ms = hold_ticket(&mut site, holder, 7);
     site.power_off(holder);
-    site.run_for(TIME / 2);
-    assert_eq!(site.place("r1"), Some(place), "there is time left: {:#?}", site.log);
-    site.run_for(TIME / 2 + ENDS);
-    assert!(site.now / 1_000_000 >= over && site.place("r1").is_none(), "{:#?}", site.log);
+    site.run_for(LEASE_MS / 2);
+    assert_eq!(site.resource_host("r1"), Some(host), "there is time left: {:#?}", site.log);
+    site.run_for(LEASE_MS / 2 + STOP_GRACE_MS);
+    assert!(
+        site.now / 1_000_000 >= expires_at_ms && site.resource_host("r1").is_none(),
+        "{:#?}",
+        site.log
+    );
 }
 
 #[test]
-fn a_ticket_is_given_back_when_nothing_runs_under_it_whoever_coordinates() {
-    for dies in [false, true] {
-        let mut site = with_ticket(4);
-        site.settle(20_000);
+fn release_completes_after_stop_even_if_coordinator_dies() {
+    for coordinator_dies in [false, true] {
+        let mut site = site_with_ticket(4);
+        site.run_until_settled(20_000);
         let coordinator = site.coordinator().unwrap();
         let holder = (0..4).find(|n| *n != coordinator).unwrap();
         for _ in 0..10 {
-            hold(&mut site, holder, 3);
-            site.run_for(RENEWAL);
+            hold_ticket(&mut site, holder, 3);
+            site.run_for(RENEWAL_INTERVAL_MS);
         }
-        assert!(site.place("r1").is_some(), "{:#?}", site.log);
-        // Somebody who has not heard of this term is too late to end it.
-        site.input(holder, Input::Release { number: 4, ticket: "t".to_owned(), term: Some(2) });
-        assert_eq!(site.answers[&4], Ok(()));
+        assert!(site.resource_host("r1").is_some(), "{:#?}", site.log);
+        // A release for an older term must have no effect.
+        site.send_input(
+            holder,
+            Input::ReleaseTicket { request_id: 4, ticket: "t".to_owned(), term: Some(2) },
+        );
+        assert_eq!(site.responses[&4], Ok(()));
         site.run_for(300);
-        assert!(site.place("r1").is_some(), "{:#?}", site.log);
-        hold(&mut site, holder, 3);
-        site.input(holder, Input::Release { number: 5, ticket: "t".to_owned(), term: Some(3) });
-        if dies {
+        assert!(site.resource_host("r1").is_some(), "{:#?}", site.log);
+        hold_ticket(&mut site, holder, 3);
+        site.send_input(
+            holder,
+            Input::ReleaseTicket { request_id: 5, ticket: "t".to_owned(), term: Some(3) },
+        );
+        if coordinator_dies {
             site.run_for(2);
             site.power_off(coordinator);
         }
         let mut waited = 0;
-        while !site.answers.contains_key(&5) {
+        while !site.responses.contains_key(&5) {
             site.run_for(10);
             waited += 10;
             assert!(waited < 10_000, "{:#?}", site.log);
         }
-        assert_eq!((site.answers[&5].clone(), site.place("r1")), (Ok(()), None), "{:#?}", site.log);
-        site.input(holder, Input::Release { number: 6, ticket: "t".to_owned(), term: None });
+        assert_eq!(
+            (site.responses[&5].clone(), site.resource_host("r1")),
+            (Ok(()), None),
+            "{:#?}",
+            site.log
+        );
+        site.send_input(
+            holder,
+            Input::ReleaseTicket { request_id: 6, ticket: "t".to_owned(), term: None },
+        );
         site.run_for(2_000);
-        assert_eq!(site.answers[&6], Ok(()), "what is over is over");
-        site.input(holder, Input::Hold { number: 7, held: held(2, Duration::MAX) });
-        assert!(site.answers[&7].clone().unwrap_err().to_string().contains("term 2 is over"));
+        assert_eq!(site.responses[&6], Ok(()), "a repeated release must succeed");
+        site.send_input(
+            holder,
+            Input::HoldTicket { request_id: 7, lease: ticket_lease(2, Duration::MAX) },
+        );
+        assert!(site.responses[&7].clone().unwrap_err().to_string().contains("term 2 is outdated"));
 
-        // Somebody grants it by hand: that is for no time.
+        // A manual grant does not expire.
         let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
-        let grant = Change::Ticket { ticket, attribute, value: Some("true".to_owned()) };
-        site.input(holder, Input::Status { number: 8, changes: vec![grant] });
-        site.run_for(2 * TIME);
-        assert!(site.place("r1").is_some(), "{:#?} {:#?}", site.log, site.alarms);
+        let grant =
+            StatusChange::TicketAttribute { ticket, attribute, value: Some("true".to_owned()) };
+        site.send_input(holder, Input::UpdateStatus { request_id: 8, changes: vec![grant] });
+        site.run_for(2 * LEASE_MS);
+        assert!(site.resource_host("r1").is_some(), "{:#?} {:#?}", site.log, site.alarms);
     }
 }
 
 #[test]
-fn a_cleanup_before_a_release_does_not_free_the_ticket_while_its_resource_runs() {
+fn release_after_cleanup_still_waits_for_resource_to_stop() {
     // The release comes before, during and after the probe.
     for (pause, cut) in [(0, false), (4, false), (12, false), (60, false), (0, true)] {
-        let mut site = with_ticket(3);
-        site.settle(20_000);
-        site.grant("t", true);
+        let mut site = site_with_ticket(3);
+        site.run_until_settled(20_000);
+        site.set_ticket_granted("t", true);
         site.run_for(1_000);
-        let place = site.place("r1").unwrap();
-        let other = (place + 1) % 3;
-        site.cut(&[place], cut);
-        let (node, rsc, instance) = (format!("n{}", place + 1), "r1".into(), "r1".into());
-        let changes = vec![Change::Forget { node, rsc, instance }];
-        site.input(other, Input::Status { number: 1, changes });
+        let host = site.resource_host("r1").unwrap();
+        let other = (host + 1) % 3;
+        site.set_partitioned(&[host], cut);
+        let (node, rsc, instance) = (format!("n{}", host + 1), "r1".into(), "r1".into());
+        let changes = vec![StatusChange::DeleteHistory { node, rsc, instance }];
+        site.send_input(other, Input::UpdateStatus { request_id: 1, changes });
         site.run_for(pause);
-        site.input(other, Input::Release { number: 2, ticket: "t".to_owned(), term: None });
-        let answered = (0..10_000).find_map(|_| {
+        site.send_input(
+            other,
+            Input::ReleaseTicket { request_id: 2, ticket: "t".to_owned(), term: None },
+        );
+        let response = (0..10_000).find_map(|_| {
             site.run_for(1);
-            site.answers.get(&2).cloned()
+            site.responses.get(&2).cloned()
         });
-        let found = (answered, site.place("r1"));
-        assert_eq!(found, (Some(Ok(())), None), "{pause} ms, cut: {cut}: {:#?}", site.log);
+        let actual = (response, site.resource_host("r1"));
+        assert_eq!(actual, (Some(Ok(())), None), "{pause} ms, cut: {cut}: {:#?}", site.log);
     }
 }
 
 #[test]
-fn a_patch_grants_no_ticket() {
-    let mut site = with_ticket(3);
-    site.settle(20_000);
+fn patch_cannot_grant_ticket() {
+    let mut site = site_with_ticket(3);
+    site.run_until_settled(20_000);
     let granted = r#"<tickets><ticket_state id="t" granted="true"/></tickets></status>"#;
-    let text = replacing(&site.text(0), "</status>", granted);
-    site.input(0, Input::Patch { number: 1, text });
+    let text = patch_replacing_text(&site.cib_text(0), "</status>", granted);
+    site.send_input(0, Input::Patch { request_id: 1, patchset: text });
     site.run_for(100);
-    assert!(site.answers[&1].is_err() && !site.text(1).contains("granted"), "{:?}", site.answers);
+    assert!(
+        site.responses[&1].is_err() && !site.cib_text(1).contains("granted"),
+        "{:?}",
+        site.responses
+    );
 }
 
-/// Machines die and are cut off while one of them holds the ticket; nothing outlives its time.
-/// Whether anything ran at all.
-fn timed(seed: u64) -> bool {
+/// Injects power failures and partitions, and asserts that `r1` never outlives the ticket's lease.
+/// Returns whether `r1` ran at all.
+fn run_lease_faults(seed: u64) -> bool {
     let mut random = Random::new(seed);
-    let mut site = with_ticket(5);
-    site.settle(20_000);
-    let (mut holder, mut over, mut ran) = (0, 0, false);
+    let mut site = site_with_ticket(5);
+    site.run_until_settled(20_000);
+    let (mut holder, mut expires_at_ms, mut ran) = (0, 0, false);
     for round in 0..80 {
         match random.index(12) {
             0 => holder = random.index(5),
             1 => site.power_off(random.index(5)),
             2 => (0..5).for_each(|n| site.power_on(n)),
             3 => {
-                let some = [random.index(5), random.index(5)];
-                site.cut(&some, true);
+                let isolated = [random.index(5), random.index(5)];
+                site.set_partitioned(&isolated, true);
             }
-            4 => (0..5).for_each(|n| site.cut(&[n], false)),
+            4 => (0..5).for_each(|n| site.set_partitioned(&[n], false)),
             _ => {}
         }
         if round % 20 < 14 {
-            over = over.max(hold(&mut site, holder, 1 + round / 20));
+            expires_at_ms = expires_at_ms.max(hold_ticket(&mut site, holder, 1 + round / 20));
         }
         for _ in 0..10 {
-            site.run_for(RENEWAL / 10);
+            site.run_for(RENEWAL_INTERVAL_MS / 10);
             let now = site.now / 1_000_000;
-            ran |= site.place("r1").is_some();
-            let late = site.place("r1").is_some() && now > over + ENDS;
-            assert!(!late, "r1 runs {} ms after its time\n{:#?}", now - over, site.log);
+            ran |= site.resource_host("r1").is_some();
+            let is_overdue =
+                site.resource_host("r1").is_some() && now > expires_at_ms + STOP_GRACE_MS;
+            assert!(
+                !is_overdue,
+                "r1 runs {} ms after the lease expired\n{:#?}",
+                now - expires_at_ms,
+                site.log
+            );
         }
     }
     ran
 }
 
-/// Kills, cuts and changes at random; then everything that was acknowledged is there, once.
-fn trial(seed: u64) {
+/// Mixes random faults with CIB changes, and asserts that every acknowledged change survives.
+fn run_durability_faults(seed: u64) {
     let mut random = Random::new(seed);
-    let mut site = World::new(5, 4);
-    site.settle(20_000);
+    let mut site = SimSite::new(5, 4);
+    site.run_until_settled(20_000);
     for number in 0..12 {
         match random.index(6) {
-            // Three of five at a time: all but a majority.
+            // Power off a majority: three of the five nodes.
             0 => {
                 let first = random.index(5);
                 (0..3).for_each(|n| site.power_off((first + n) % 5));
@@ -392,76 +464,82 @@ fn trial(seed: u64) {
                 site.power_on(victim);
             }
             2 => {
-                let some: Vec<usize> = (0..=random.index(2)).map(|_| random.index(5)).collect();
-                site.cut(&some, true);
-                // Who is cut off does not know it at once, and goes on changing things.
+                let isolated: Vec<usize> = (0..=random.index(2)).map(|_| random.index(5)).collect();
+                site.set_partitioned(&isolated, true);
+                // A partitioned node accepts changes until it notices the partition.
                 site.run_for(random.below(1_000));
-                let text = adding(&site.text(some[0]), &format!("x{number}"));
-                site.input(some[0], Input::Patch { number, text });
+                let text =
+                    patch_adding_resource(&site.cib_text(isolated[0]), &format!("x{number}"));
+                site.send_input(isolated[0], Input::Patch { request_id: number, patchset: text });
                 site.run_for(random.below(4_000));
-                site.cut(&some, false);
+                site.set_partitioned(&isolated, false);
             }
-            3 => site.end_agent(random.index(5)),
+            3 => site.restart_agent(random.index(5)),
             _ => {
                 let node = random.index(5);
-                let text = adding(&site.text(node), &format!("x{number}"));
-                site.input(node, Input::Patch { number, text });
+                let text = patch_adding_resource(&site.cib_text(node), &format!("x{number}"));
+                site.send_input(node, Input::Patch { request_id: number, patchset: text });
             }
         }
         site.run_for(random.below(1_000));
     }
     (0..5).for_each(|n| site.power_on(n));
-    site.settle(60_000);
-    let text = site.text(0);
-    for (number, answer) in &site.answers {
+    site.run_until_settled(60_000);
+    let text = site.cib_text(0);
+    for (number, response) in &site.responses {
         let kept = text.contains(&format!("id=\"x{number}\""));
-        assert!(answer.is_err() || kept, "x{number} was acknowledged and is lost: {:#?}", site.log);
+        assert!(
+            response.is_err() || kept,
+            "x{number} was acknowledged and is lost: {:#?}",
+            site.log
+        );
     }
     assert!(!site.alarms.iter().any(|a| a.contains("differs")), "{:?}", site.alarms);
 }
 
-/// More of them: `TIERCE_SEEDS=1..1000`.
+/// Set `TIERCE_SEEDS=1..1000` to run more seeds.
 #[test]
-fn whatever_is_killed_and_cut_nothing_runs_twice_and_nothing_acknowledged_is_lost() {
+fn random_faults_cause_no_double_start_or_lost_change() {
     let range = std::env::var("TIERCE_SEEDS").unwrap_or_else(|_| "1..40".to_owned());
     let (from, to) = range.split_once("..").expect("TIERCE_SEEDS is A..B");
     let seeds = from.parse::<u64>().unwrap()..to.parse().unwrap();
-    let (all, mut ran) = (seeds.end - seeds.start, 0);
+    let (total, mut ran) = (seeds.end - seeds.start, 0);
     for seed in seeds {
         let run = std::panic::catch_unwind(|| {
-            trial(seed);
-            timed(seed)
+            run_durability_faults(seed);
+            run_lease_faults(seed)
         });
         match run {
-            Ok(something) => ran += u64::from(something),
+            Ok(has_run) => ran += u64::from(has_run),
             Err(panic) => {
                 eprintln!(
-                    "again: TIERCE_SEEDS={seed}..{} cargo test -p tierce-coordinator",
+                    "to reproduce: TIERCE_SEEDS={seed}..{} cargo test -p tierce-coordinator",
                     seed + 1
                 );
                 std::panic::resume_unwind(panic);
             }
         }
     }
-    assert!(ran * 10 >= all * 9, "runs in which nothing runs say nothing: {ran} of {all}");
+    assert!(ran * 10 >= total * 9, "r1 started in too few runs: {ran} of {total}");
 }
 
 #[test]
-fn a_resource_moves_only_from_the_node_that_is_restarted() {
-    // What a new site has: without it, resources move for balance.
+fn rolling_restart_moves_resource_only_off_the_restarted_node() {
+    // A new site has this stickiness by default. Without it, resources move to balance the load.
     let sticky = r#"<constraints/><rsc_defaults><meta_attributes id="d">
         <nvpair id="d1" name="resource-stickiness" value="1"/></meta_attributes></rsc_defaults>"#;
-    let disk = cib(3, 1).replace("<constraints/>", sticky);
+    let disk = cib_xml(3, 1).replace("<constraints/>", sticky);
     for pause in [100, 200, 300, 500, 1_000, 3_000] {
-        let mut site = World::with(3, &disk);
-        site.settle(20_000);
+        let mut site = SimSite::with_cib(3, &disk);
+        site.run_until_settled(20_000);
         for n in [0, 1, 2, 0, 1, 2, 2, 1, 0] {
-            let (place, begun) = (site.place("r1"), site.log.len());
-            site.restart(n);
+            let (host, log_start) = (site.resource_host("r1"), site.log.len());
+            site.restart_gracefully(n);
             site.run_for(pause);
-            let stops = site.log[begun..].iter().filter(|line| line.contains("stop r1")).count();
-            let moves = usize::from(place == Some(n));
-            assert_eq!(stops, moves, "{pause} ms: {:#?}", &site.log[begun..]);
+            let stops =
+                site.log[log_start..].iter().filter(|line| line.contains("stop r1")).count();
+            let moves = usize::from(host == Some(n));
+            assert_eq!(stops, moves, "{pause} ms: {:#?}", &site.log[log_start..]);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Operations through the executor.
+//! Runs the scheduler's operations through the executor, and converts the outcomes to history
+//! entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,92 +7,102 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use tierce_cib::canonical::parameters_digest;
-use tierce_coordinator::Held;
-use tierce_executor::{Action, Context, Executor, Outcome, Reload, ResourceSpec, Status};
-use tierce_scheduler::history::Ended;
-use tierce_scheduler::{Ending, Operation, Task};
+use tierce_coordinator::HeldLease;
+use tierce_executor::{
+    Action, ActionContext, Executor, Outcome, ReloadSupport, ResourceSpec, Status,
+};
+use tierce_scheduler::history::OpStatus;
+use tierce_scheduler::{Operation, OperationResult, Task};
 use tokio::time::sleep;
 
-use crate::error::SiteError;
-use crate::limits::SHORTEST_INTERVAL;
-use crate::settings::File;
+use crate::error::NodeRuntimeError;
+use crate::limits::MIN_RECURRING_INTERVAL;
+use crate::settings::NodeSettings;
 
 /// The feature set reported to resource agents. They use it to know which options the commands
 /// have.
-const FEATURES: &str = "3.19.0";
+const CRM_FEATURE_SET: &str = "3.19.0";
 
-/// How agents are run on this node.
+/// The executor, with the environment and tickets under which it runs resource agents.
 #[derive(Clone)]
-pub(crate) struct Agents {
+pub(crate) struct ActionExecutor {
     pub(crate) executor: Executor,
-    /// What they are told besides: where the cluster's commands are.
-    pub(crate) env: Arc<BTreeMap<String, String>>,
+    /// Points resource agents to the Pacemaker-compatible commands and to the control socket.
+    pub(crate) extra_env: Arc<BTreeMap<String, String>>,
     /// The timed tickets that cover the operation.
     tickets: Vec<String>,
 }
 
-impl Agents {
+impl ActionExecutor {
     /// Creates the commands that resource agents call, and tells the agents where they are. Only
     /// the node's own process may call this, because the commands are links to the calling program.
-    pub(crate) fn new(file: &File) -> Result<Self, SiteError> {
-        let folder = file.folder.join("commands");
-        let made = crate::commands::link(&folder);
-        made.map_err(|source| SiteError::Commands { folder, source })?;
+    pub(crate) fn new(file: &NodeSettings) -> Result<Self, NodeRuntimeError> {
+        let dir = file.state_dir.join("commands");
+        let result = crate::commands::create_command_links(&dir);
+        result.map_err(|source| NodeRuntimeError::CommandLinks { dir, source })?;
         Self::resume(file, Duration::MAX)
     }
 
-    /// Takes over from the node's process, whose actions may continue for `patience`.
-    pub(crate) fn resume(file: &File, patience: Duration) -> Result<Self, SiteError> {
-        Self::with(file, |settings| Executor::resume(settings, patience))
+    /// Takes over from an earlier process of the node, whose actions may continue for
+    /// `grace_period`.
+    pub(crate) fn resume(
+        file: &NodeSettings,
+        grace_period: Duration,
+    ) -> Result<Self, NodeRuntimeError> {
+        Self::with_executor(file, |settings| Executor::resume_after_restart(settings, grace_period))
     }
 
-    /// The same beside the node, whose commands are there.
-    pub(crate) fn beside(file: &File) -> Result<Self, SiteError> {
-        Self::with(file, Executor::new)
+    /// For use alongside a running node, which has already created the command links.
+    pub(crate) fn for_external_process(file: &NodeSettings) -> Result<Self, NodeRuntimeError> {
+        Self::with_executor(file, Executor::new)
     }
 
-    fn with(
-        file: &File,
+    fn with_executor(
+        file: &NodeSettings,
         executor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
-    ) -> Result<Self, SiteError> {
+    ) -> Result<Self, NodeRuntimeError> {
         let mut settings = tierce_executor::Settings::new(&file.node);
-        settings.owner = file.folder.display().to_string();
-        settings.max_parallel = crate::limits::PARALLEL;
+        settings.owner = file.state_dir.display().to_string();
+        settings.max_parallel_actions = crate::limits::MAX_PARALLEL_ACTIONS;
         if let Some(root) = &file.ocf_root {
             settings.ocf_root.clone_from(root);
         }
-        let folder = file.folder.join("commands").display().to_string();
-        settings.path = format!("{folder}:{}", settings.path);
+        let dir = file.state_dir.join("commands").display().to_string();
+        settings.search_path = format!("{dir}:{}", settings.search_path);
         let env = [
-            ("HA_SBIN_DIR", folder),
-            (crate::commands::SOCKET, file.control.display().to_string()),
-            ("OCF_RESKEY_crm_feature_set", FEATURES.to_owned()),
+            ("HA_SBIN_DIR", dir),
+            (crate::commands::SOCKET_ENV_VAR, file.control_socket.display().to_string()),
+            ("OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned()),
         ];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Ok(Self { executor: executor(settings)?, env: Arc::new(env), tickets: Vec::new() })
+        Ok(Self { executor: executor(settings)?, extra_env: Arc::new(env), tickets: Vec::new() })
     }
 }
 
-/// Runs an action once, as this file's node would, so that an operator can see what an agent does.
-/// The node is not told.
-pub async fn attempt(
-    file: &File,
+/// Runs one action in the node's environment, so that an operator can debug a resource agent. The
+/// node is not notified.
+///
+/// # Errors
+///
+/// Fails if the executor cannot be created. A failed action is reported in the `Ok` value.
+pub async fn run_manual_action(
+    file: &NodeSettings,
     spec: &ResourceSpec,
     action: Action,
-    mut context: Context,
-) -> Result<Outcome, SiteError> {
-    let agents = Agents::beside(file)?;
-    context.env.extend(agents.env.iter().map(|(name, value)| (name.clone(), value.clone())));
+    mut context: ActionContext,
+) -> Result<Outcome, NodeRuntimeError> {
+    let agents = ActionExecutor::for_external_process(file)?;
+    context.env.extend(agents.extra_env.iter().map(|(name, value)| (name.clone(), value.clone())));
     Ok(agents.executor.run(spec, action, &context).await)
 }
 
-impl Agents {
-    /// The same for what begins under a ticket: it is told which, and the term (R18).
-    pub(crate) fn under(&self, held: &[Held]) -> Self {
+impl ActionExecutor {
+    /// Returns a copy that passes the first lease's ticket and term to resource agents (R18).
+    pub(crate) fn with_tickets(&self, held: &[HeldLease]) -> Self {
         let mut agents = self.clone();
         agents.tickets = held.iter().map(|held| held.ticket.clone()).collect();
         if let Some(held) = held.first() {
-            let env = Arc::make_mut(&mut agents.env);
+            let env = Arc::make_mut(&mut agents.extra_env);
             env.insert("TIERCE_TICKET".to_owned(), held.ticket.clone());
             env.insert("TIERCE_TERM".to_owned(), held.term.to_string());
         }
@@ -99,43 +110,64 @@ impl Agents {
     }
 }
 
-/// Runs an operation once.
-pub(crate) async fn run(agents: &Agents, operation: &Operation) -> Ending {
-    let (spec, action, context) = match described(operation, agents) {
-        Ok(described) => described,
+pub(crate) async fn run_operation(
+    agents: &ActionExecutor,
+    operation: &Operation,
+) -> OperationResult {
+    let (spec, action, context) = match prepare_action(operation, agents) {
+        Ok(prepared) => prepared,
         // A resource that has run may still be running, even if its agent is now misconfigured.
-        Err(why) if agents.executor.has_run(&operation.record.rsc) => {
-            return ending(1, Some(Ended::Failed), why.to_string(), Duration::ZERO);
+        Err(error) if agents.executor.may_be_running(&operation.record.rsc) => {
+            return build_result(1, Some(OpStatus::Failed), error.to_string(), Duration::ZERO);
         }
-        Err(why) => return ending(5, Some(Ended::NotInstalled), why.to_string(), Duration::ZERO),
+        Err(error) => {
+            return build_result(
+                5,
+                Some(OpStatus::NotInstalled),
+                error.to_string(),
+                Duration::ZERO,
+            );
+        }
     };
     let executor = &agents.executor;
-    // Asked along with the probe, so that no start waits for it.
-    let about = async {
-        let asked = context.probe || matches!(action, Action::Start | Action::Reload);
-        if asked { executor.described(&spec).await } else { None }
+    // Fetch the metadata during the probe, so that a later start need not wait for it.
+    let metadata = async {
+        let needs_metadata = context.is_probe || matches!(action, Action::Start | Action::Reload);
+        if needs_metadata { executor.cached_metadata(&spec).await } else { None }
     };
-    let (outcome, about) = if action == Action::Reload {
-        let about = about.await;
-        let action = about.as_ref().and_then(|a| a.reload()).map_or(action, |r| r.action);
-        (executor.run(&spec, action, &context).await, about)
+    let (outcome, metadata) = if action == Action::Reload {
+        let metadata = metadata.await;
+        let action =
+            metadata.as_ref().and_then(|a| a.reload_support()).map_or(action, |r| r.action);
+        (executor.run(&spec, action, &context).await, metadata)
     } else {
-        tokio::join!(executor.run(&spec, action, &context), about)
+        tokio::join!(executor.run(&spec, action, &context), metadata)
     };
-    let reload = about.as_ref().filter(|_| !context.probe).and_then(|about| about.reload());
-    let noted = reload.map(|reload| takes_a_restart(operation, &reload)).unwrap_or_default();
-    // Nobody else cancels than who has to release a ticket.
-    Ending { noted, blameless: outcome.cancelled, ..told(&outcome) }
+    let reload = metadata
+        .as_ref()
+        .filter(|_| !context.is_probe)
+        .and_then(|metadata| metadata.reload_support());
+    let attributes =
+        reload.map(|reload| restart_digest_attributes(operation, &reload)).unwrap_or_default();
+    // Only a ticket release cancels actions, so a cancellation is not the resource's fault.
+    OperationResult {
+        extra_attributes: attributes,
+        exempt_from_fail_count: outcome.cancelled,
+        ..result_from_outcome(&outcome)
+    }
 }
 
 /// The history has a second digest, of the parameters whose change needs a restart. The other
 /// parameters can then change while the resource runs.
-fn takes_a_restart(operation: &Operation, reload: &Reload<'_>) -> Vec<(String, String)> {
+fn restart_digest_attributes(
+    operation: &Operation,
+    reload: &ReloadSupport<'_>,
+) -> Vec<(String, String)> {
     let parameters =
         operation.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let restart = parameters.filter(|(name, _)| reload.restart.contains(name));
-    // With a blank at both ends, as its readers look for it.
-    let names = reload.restart.iter().fold(" ".to_owned(), |names, name| names + name + " ");
+    let restart = parameters.filter(|(name, _)| reload.restart_params.contains(name));
+    // Readers of `op-force-restart` expect a space before and after each name.
+    let names = reload.restart_params.iter().fold(" ".to_owned(), |names, name| names + name + " ");
     vec![
         ("op-force-restart".to_owned(), names),
         ("op-restart-digest".to_owned(), parameters_digest(restart)),
@@ -143,19 +175,23 @@ fn takes_a_restart(operation: &Operation, reload: &Reload<'_>) -> Vec<(String, S
 }
 
 /// Repeats a recurring operation, and returns when its result changes.
-pub(crate) async fn watch(agents: Agents, operation: Arc<Operation>, mut last: i32) -> Ending {
-    let interval = Duration::from_millis(operation.record.interval).max(SHORTEST_INTERVAL);
+pub(crate) async fn repeat_until_changed(
+    agents: ActionExecutor,
+    operation: Arc<Operation>,
+    mut last_rc: i32,
+) -> OperationResult {
+    let interval = Duration::from_millis(operation.record.interval_ms).max(MIN_RECURRING_INTERVAL);
     loop {
         sleep(interval).await;
-        let ending = run(&agents, &operation).await;
-        if ending.rc != last || ending.ended.is_some() {
+        let ending = run_operation(&agents, &operation).await;
+        if ending.rc != last_rc || ending.execution_status.is_some() {
             return ending;
         }
-        last = ending.rc;
+        last_rc = ending.rc;
     }
 }
 
-/// The full name of an operation's resource agent.
+/// Returns `class:agent` or `class:provider:agent`.
 pub(crate) fn agent_name(Operation { record, .. }: &Operation) -> String {
     match record.provider.as_str() {
         "" => format!("{}:{}", record.class, record.agent),
@@ -165,16 +201,16 @@ pub(crate) fn agent_name(Operation { record, .. }: &Operation) -> String {
 
 #[derive(Debug, thiserror::Error)]
 enum InvalidOperation {
-    #[error("{0} is no action that an agent knows")]
-    Action(Task),
+    #[error("{0} is not a resource agent action")]
+    UnsupportedTask(Task),
     #[error(transparent)]
     Resource(#[from] tierce_executor::Error),
 }
 
-fn described(
+fn prepare_action(
     operation: &Operation,
-    agents: &Agents,
-) -> Result<(ResourceSpec, Action, Context), InvalidOperation> {
+    agents: &ActionExecutor,
+) -> Result<(ResourceSpec, Action, ActionContext), InvalidOperation> {
     let record = &operation.record;
     let agent = agent_name(operation);
     let action = match record.task {
@@ -187,39 +223,52 @@ fn described(
         Task::Notify => Action::Notify,
         Task::MigrateTo => Action::MigrateTo,
         Task::MigrateFrom => Action::MigrateFrom,
-        other => return Err(InvalidOperation::Action(other)),
+        other => return Err(InvalidOperation::UnsupportedTask(other)),
     };
     let mut spec = ResourceSpec::new(&record.rsc, &agent)?;
     spec.contained = operation.contained;
     spec.params = operation.parameters.iter().cloned().collect();
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
-    let context = Context {
-        env: (*agents.env).clone(),
+    let context = ActionContext {
+        env: (*agents.extra_env).clone(),
         tickets: agents.tickets.clone(),
         check_level: level,
-        probe: action == Action::Monitor && record.interval == 0,
+        is_probe: action == Action::Monitor && record.interval_ms == 0,
         timeout: Some(Duration::from_millis(operation.timeout)),
-        by_hand: false,
+        is_manual: false,
     };
     Ok((spec, action, context))
 }
 
-fn told(outcome: &Outcome) -> Ending {
+fn result_from_outcome(outcome: &Outcome) -> OperationResult {
     let ended = match outcome.status {
-        _ if outcome.timed_out => Some(Ended::TimedOut),
-        _ if outcome.cancelled => Some(Ended::Failed),
-        Status::NotInstalled => Some(Ended::NotInstalled),
+        _ if outcome.timed_out => Some(OpStatus::TimedOut),
+        _ if outcome.cancelled => Some(OpStatus::Failed),
+        Status::NotInstalled => Some(OpStatus::NotInstalled),
         _ => None,
     };
     let rc = match (ended, outcome.status) {
-        (Some(Ended::TimedOut | Ended::Failed), _) => 1,
-        (_, status) => status.code(),
+        (Some(OpStatus::TimedOut | OpStatus::Failed), _) => 1,
+        (_, status) => status.ocf_code(),
     };
-    ending(rc, ended, outcome.exit_reason(), outcome.duration)
+    build_result(rc, ended, outcome.exit_reason(), outcome.duration)
 }
 
-pub(crate) fn ending(rc: i32, ended: Option<Ended>, reason: String, took: Duration) -> Ending {
+pub(crate) fn build_result(
+    rc: i32,
+    ended: Option<OpStatus>,
+    reason: String,
+    elapsed: Duration,
+) -> OperationResult {
     let now = Timestamp::now().as_second();
-    let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-    Ending { rc, ended, reason, took, now, noted: Vec::new(), blameless: false }
+    let elapsed = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+    OperationResult {
+        rc,
+        execution_status: ended,
+        exit_reason: reason,
+        duration_ms: elapsed,
+        finished_at: now,
+        extra_attributes: Vec::new(),
+        exempt_from_fail_count: false,
+    }
 }

@@ -1,10 +1,9 @@
 //! The connection on which a node lets its agent act for the site.
 //!
-//! Each node may have an agent, which is a separate process. One of these agents acts for the site.
-//! An agent connects and waits until its node sends [`FromNode::Acts`] with the site's journal. It
-//! may then act until the latest time that it was given ([`FromNode::Until`]), and no longer. A
-//! write to its journal is durable when the node says so ([`FromNode::Written`]). When the
-//! connection ends, the agent must end too, and start again.
+//! Each node may have an agent, which is a separate process, and one of these is active for the
+//! site. An agent connects and waits until its node sends `Activate` with the site's journal. It
+//! may then act until the latest `ActiveUntil`, and no longer. A journal write is durable once the
+//! node sends `WriteDurable`. When the connection ends, the agent must exit and restart.
 //!
 //! The connection begins as a request on the control socket. It then carries binary frames, because
 //! a takeover waits for the whole journal, which JSON would spell out as a list of numbers.
@@ -23,100 +22,107 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-pub use tierce_coordinator::{Head, Journal, Record, Write};
+pub use tierce_coordinator::{Journal, JournalHead, JournalWrite, Record};
 use tierce_rpc::Client;
-use tierce_store::secret::lock_file;
+use tierce_store::secret::open_lock_file;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::ControlError;
-use crate::limits::{AGENT_LOOK, ANSWER, MAX_FRAME};
+use crate::limits::{AGENT_EXIT_POLL_INTERVAL, CONTROL_TIMEOUT, MAX_FRAME_BYTES};
 use crate::request::AttachAgent;
 
-/// What an agent hears.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FromNode {
-    /// It acts for the site from now on, by this journal.
-    Acts(Box<Journal>),
-    /// It may until then, on `CLOCK_BOOTTIME`.
-    Until(Duration),
-    /// A write is durable.
-    Written {
-        /// Its number.
-        write: u64,
-        /// The journal's last record with it.
-        last: u64,
+pub enum NodeToAgent {
+    /// The agent acts for the site from now on, starting from this journal.
+    Activate(Box<Journal>),
+    /// The agent must stop acting at this `CLOCK_BOOTTIME` instant, unless a later one follows.
+    ActiveUntil(Duration),
+    WriteDurable {
+        write_id: u64,
+        /// The number of the journal's last record after this write.
+        last_record: u64,
     },
-    /// It must end, and why.
-    Ends(String),
+    /// The agent must exit. Carries the reason.
+    Terminate(String),
 }
 
-/// What an agent says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ToNode {
-    /// It writes to its journal.
-    Write {
-        /// Its number of the write.
-        number: u64,
-        /// What.
-        write: Write,
+pub enum AgentToNode {
+    WriteJournal {
+        /// Chosen by the agent, and echoed in `WriteDurable`.
+        write_id: u64,
+        write: JournalWrite,
     },
     /// The ledger's other members have confirmed the journal.
-    Whole,
+    JournalConfirmed,
 }
 
 /// An agent's connection to its node.
 #[derive(Debug)]
 pub struct AgentConnection {
-    from: BufReader<OwnedReadHalf>,
-    to: OwnedWriteHalf,
+    reader: BufReader<OwnedReadHalf>,
+    writer: OwnedWriteHalf,
     /// Held until the process ends.
     lock: Flock<File>,
 }
 
-/// The half that says something.
+/// The write half of an [`AgentConnection`]. Owns the agent lock.
 #[derive(Debug)]
-pub struct Speaker {
-    to: OwnedWriteHalf,
+pub struct AgentWriteHalf {
+    writer: OwnedWriteHalf,
     _lock: Flock<File>,
 }
 
-/// The half that hears.
 #[derive(Debug)]
-pub struct Listener(BufReader<OwnedReadHalf>);
+pub struct AgentReadHalf(BufReader<OwnedReadHalf>);
 
 impl AgentConnection {
-    /// Connects to the node at a socket.
+    /// Takes the node's agent lock and attaches to the node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another agent holds the lock, the lock file cannot be opened, or the node is
+    /// unreachable.
     pub async fn connect(socket: &Path) -> Result<Self, ControlError> {
-        let nobody = |e: io::Error| ControlError::Nobody {
+        let connect_error = |e: io::Error| ControlError::Unreachable {
             path: socket.display().to_string(),
-            why: e.to_string(),
+            reason: e.to_string(),
         };
-        let lock = lock(socket).map_err(nobody)?.ok_or(ControlError::AgentRunning)?;
-        let client = Client::connect(socket).await.map_err(nobody)?;
-        let (from, to) = client.upgrade(AttachAgent).await.map_err(nobody)?;
-        Ok(Self { from, to, lock })
+        let lock = try_lock_agent(socket)
+            .map_err(connect_error)?
+            .ok_or(ControlError::AgentAlreadyRunning)?;
+        let client = Client::connect(socket).await.map_err(connect_error)?;
+        let (reader, writer) = client.upgrade(AttachAgent).await.map_err(connect_error)?;
+        Ok(Self { reader, writer, lock })
     }
 
-    /// Splits it into both halves. Other agents count this one as alive while the first half
-    /// exists.
-    pub fn split(self) -> (Speaker, Listener) {
-        (Speaker { to: self.to, _lock: self.lock }, Listener(self.from))
-    }
-}
-
-impl Speaker {
-    /// Says something.
-    pub async fn say(&mut self, what: &ToNode) -> io::Result<()> {
-        send(&mut self.to, what).await
+    /// Other processes consider this agent alive for as long as the write half exists.
+    pub fn split(self) -> (AgentWriteHalf, AgentReadHalf) {
+        (AgentWriteHalf { writer: self.writer, _lock: self.lock }, AgentReadHalf(self.reader))
     }
 }
 
-impl Listener {
-    /// The next word; an error when the node is gone.
-    pub async fn hear(&mut self) -> io::Result<FromNode> {
-        receive(&mut self.0).await
+impl AgentWriteHalf {
+    /// Sends one length-prefixed postcard frame.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the message cannot be encoded, the connection is closed, or the write times out.
+    pub async fn send(&mut self, message: &AgentToNode) -> io::Result<()> {
+        write_frame(&mut self.writer, message).await
+    }
+}
+
+impl AgentReadHalf {
+    /// Waits for the next message, without a timeout.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has closed the connection, or the frame is oversized or malformed.
+    pub async fn receive(&mut self) -> io::Result<NodeToAgent> {
+        read_frame(&mut self.0).await
     }
 }
 
@@ -126,9 +132,9 @@ fn lock_path(socket: &Path) -> PathBuf {
     path.into()
 }
 
-/// The lock of the node's agent; none: one lives.
-fn lock(socket: &Path) -> io::Result<Option<Flock<File>>> {
-    let file = lock_file(&lock_path(socket))?;
+/// Returns `None` if a running agent holds the lock.
+fn try_lock_agent(socket: &Path) -> io::Result<Option<Flock<File>>> {
+    let file = open_lock_file(&lock_path(socket))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Some(lock)),
         Err((_, Errno::EAGAIN)) => Ok(None),
@@ -136,33 +142,33 @@ fn lock(socket: &Path) -> io::Result<Option<Flock<File>>> {
     }
 }
 
-/// Waits until no agent runs here, or until its last granted time must be over. An error does not
-/// prove that none runs.
-pub(crate) async fn wait_for_end(socket: &Path, longest: Duration) {
-    let until = Instant::now() + longest;
-    while !matches!(lock(socket), Ok(Some(_))) && Instant::now() < until {
-        sleep(AGENT_LOOK.min(until - Instant::now())).await;
+/// Waits until the agent lock is free, or for `max_wait`, by which time the agent's permission to
+/// act has expired. A locking error does not prove that no agent runs.
+pub(crate) async fn wait_for_agent_exit(socket: &Path, max_wait: Duration) {
+    let deadline = Instant::now() + max_wait;
+    while !matches!(try_lock_agent(socket), Ok(Some(_))) && Instant::now() < deadline {
+        sleep(AGENT_EXIT_POLL_INTERVAL.min(deadline - Instant::now())).await;
     }
 }
 
-pub(crate) async fn send(
-    to: &mut (impl AsyncWrite + Unpin),
-    what: &impl Serialize,
+pub(crate) async fn write_frame(
+    writer: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
 ) -> io::Result<()> {
-    let bytes = postcard::to_allocvec(what).map_err(io::Error::other)?;
+    let bytes = postcard::to_allocvec(message).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    let whole = [&length.to_le_bytes()[..], &bytes].concat();
-    timeout(ANSWER, to.write_all(&whole)).await?
+    let frame = [&length.to_le_bytes()[..], &bytes].concat();
+    timeout(CONTROL_TIMEOUT, writer.write_all(&frame)).await?
 }
 
-pub(crate) async fn receive<T: DeserializeOwned>(
-    from: &mut (impl AsyncRead + Unpin),
+pub(crate) async fn read_frame<T: DeserializeOwned>(
+    reader: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<T> {
-    let length = from.read_u32_le().await? as usize;
-    if length > MAX_FRAME {
-        return Err(io::Error::other(format!("a word of {length} bytes")));
+    let length = reader.read_u32_le().await? as usize;
+    if length > MAX_FRAME_BYTES {
+        return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit")));
     }
     let mut bytes = vec![0; length];
-    from.read_exact(&mut bytes).await?;
+    reader.read_exact(&mut bytes).await?;
     postcard::from_bytes(&bytes).map_err(io::Error::other)
 }

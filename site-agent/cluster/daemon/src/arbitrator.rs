@@ -5,44 +5,48 @@ use std::future::pending;
 
 use tierce_link::Name;
 use tierce_link::pki::KEY_FILE;
-use tierce_link::verdict::{Arbiter, LEASE, Verdict};
-use tierce_ring::{Input, RingId, Time, View, Why};
+use tierce_link::verdict::{VERDICT_LEASE, Verdict, VerdictClient};
+use tierce_ring::{Input, QuorumReason, RingId, Time, View};
 use tierce_store::secret;
 use tierce_sys::clock::boottime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use crate::limits::ARBITRATOR_AGAIN;
+use crate::limits::ARBITRATOR_RETRY_DELAY;
 use crate::settings::ArbitratorSettings;
 
-/// The questions; they end when this is dropped.
+/// Handle to the task that requests verdicts. Dropping it stops the task.
 #[derive(Debug)]
-pub(crate) struct Arbitrator {
-    /// The ring that needs a verdict.
-    wanted: watch::Sender<Option<RingId>>,
+pub(crate) struct ArbitratorClient {
+    /// The ring that needs a verdict, if any.
+    tied_ring: watch::Sender<Option<RingId>>,
     verdicts: mpsc::Receiver<Input>,
 }
 
-impl Arbitrator {
-    /// Asks nobody without settings. Needs a tokio runtime.
+impl ArbitratorClient {
+    /// Without settings, the client never yields a verdict. Must be called inside a tokio runtime.
     pub(crate) fn new(settings: Option<ArbitratorSettings>) -> Self {
-        let (wanted, told) = watch::channel(None);
-        let (tell, verdicts) = mpsc::channel(1);
+        let (tied_ring, ring_rx) = watch::channel(None);
+        let (verdict_tx, verdicts) = mpsc::channel(1);
         if let Some(settings) = settings {
-            tokio::spawn(ask(settings, told, tell));
+            tokio::spawn(run_verdict_loop(settings, ring_rx, verdict_tx));
         }
-        Self { wanted, verdicts }
+        Self { tied_ring, verdicts }
     }
 
-    /// The ring is another one, or its votes are.
-    pub(crate) fn viewed(&self, view: &View) {
-        let asks = matches!(view.quorum.why, Why::AskArbitrator | Why::Arbitrator(_));
-        let ring = asks.then_some(view.ring);
-        self.wanted.send_if_modified(|wanted| std::mem::replace(wanted, ring) != ring);
+    /// Starts or stops the requests, depending on whether the view's quorum relies on the
+    /// arbitrator.
+    pub(crate) fn handle_view_change(&self, view: &View) {
+        let needs_verdict = matches!(
+            view.quorum.reason,
+            QuorumReason::NeedsArbitrator | QuorumReason::Arbitrator(_)
+        );
+        let ring = needs_verdict.then_some(view.ring);
+        self.tied_ring.send_if_modified(|tied_ring| std::mem::replace(tied_ring, ring) != ring);
     }
 
-    /// What the membership is to be told.
-    pub(crate) async fn next(&mut self) -> Input {
+    /// Waits for the next positive verdict, as an input for the ring.
+    pub(crate) async fn next_verdict(&mut self) -> Input {
         match self.verdicts.recv().await {
             Some(verdict) => verdict,
             None => pending().await,
@@ -50,61 +54,66 @@ impl Arbitrator {
     }
 }
 
-async fn ask(
+async fn run_verdict_loop(
     settings: ArbitratorSettings,
-    mut wanted: watch::Receiver<Option<RingId>>,
-    tell: mpsc::Sender<Input>,
+    mut tied_ring: watch::Receiver<Option<RingId>>,
+    verdict_tx: mpsc::Sender<Input>,
 ) {
     let open = || {
         let name = Name::new(&settings.name).map_err(|e| e.to_string())?;
         let addresses = settings.addresses.clone();
-        secret::check(&settings.pki.join(KEY_FILE)).map_err(|e| e.to_string())?;
-        Arbiter::open(&settings.pki, name, addresses).map_err(|e| e.to_string())
+        secret::check_permissions(&settings.pki_dir.join(KEY_FILE)).map_err(|e| e.to_string())?;
+        VerdictClient::new(&settings.pki_dir, name, addresses).map_err(|e| e.to_string())
     };
-    let (mut arbiter, mut held, mut silent) = (None, None, false);
+    let (mut arbiter, mut current_lease, mut is_failing) = (None, None, false);
     loop {
-        let ring = *wanted.borrow_and_update();
+        let ring = *tied_ring.borrow_and_update();
         let Some(ring) = ring else {
-            match wanted.changed().await {
+            match tied_ring.changed().await {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         };
-        let (asked, name) = (boottime(), ring.to_string());
-        let renews = || held.is_some_and(|(had, until)| had == ring && boottime() < until);
+        let (sent_at, name) = (boottime(), ring.to_string());
+        let is_renewal = || {
+            current_lease
+                .is_some_and(|(leased_ring, until)| leased_ring == ring && boottime() < until)
+        };
         let verdict = match arbiter.take().map_or_else(&open, Ok) {
             Ok(mut opened) => {
-                let verdict = opened.ask(&name, renews).await.map_err(|e| e.to_string());
-                // After a failure its certificate is read again: it may have been renewed.
+                let verdict =
+                    opened.request_verdict(&name, is_renewal).await.map_err(|e| e.to_string());
+                // After a failure, reload the certificate, because it may have been renewed.
                 arbiter = Some(opened).filter(|_| verdict.is_ok());
                 verdict
             }
             Err(why) => Err(why),
         };
-        let pause = match &verdict {
-            Ok(Verdict::Yes(_)) => LEASE / 3,
-            Ok(Verdict::No(time)) => *time.min(&(LEASE / 3)),
+        let delay = match &verdict {
+            Ok(Verdict::Granted(_)) => VERDICT_LEASE / 3,
+            Ok(Verdict::Denied(time)) => *time.min(&(VERDICT_LEASE / 3)),
             Err(why) => {
-                if !silent {
+                if !is_failing {
                     tracing::warn!(
-                        %why,
-                        "half of the site is here, and nobody says whether it goes on"
+                        reason = %why,
+                        "only half of the site is reachable, and the arbitrator does not answer \
+                         to break the tie"
                     );
                 }
-                ARBITRATOR_AGAIN
+                ARBITRATOR_RETRY_DELAY
             }
         };
-        silent = verdict.is_err();
-        if let Some(until) = verdict.ok().and_then(|verdict| verdict.until(asked)) {
-            held = Some((ring, until));
+        is_failing = verdict.is_err();
+        if let Some(until) = verdict.ok().and_then(|verdict| verdict.valid_until(sent_at)) {
+            current_lease = Some((ring, until));
             let until = Time::from_nanos(u64::try_from(until.as_nanos()).unwrap_or(u64::MAX));
-            if tell.send(Input::Verdict { ring, until }).await.is_err() {
+            if verdict_tx.send(Input::ArbitratorVote { ring, expires_at: until }).await.is_err() {
                 return;
             }
         }
         tokio::select! {
-            changed = wanted.changed() => if changed.is_err() { return },
-            () = sleep(pause) => {}
+            changed = tied_ring.changed() => if changed.is_err() { return },
+            () = sleep(delay) => {}
         }
     }
 }

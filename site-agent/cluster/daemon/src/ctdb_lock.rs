@@ -8,15 +8,15 @@ use std::time::Duration;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
-use tierce_lock::wire::{Acquire, Denied, HELPER, Name, socket};
+use tierce_lock::wire::{Acquire, CTDB_HELPER_NAME, Denied, LockName, lock_socket_path};
 use tierce_remedy::Tierce;
 use tierce_rpc::CallError;
 use tierce_rpc::blocking::Client;
 
-use crate::commands::SOCKET;
-use crate::limits::{LOCK_ANSWER, LOCK_RENEWAL};
-use crate::locks::now;
-use crate::settings::USUAL_SOCKET;
+use crate::commands::SOCKET_ENV_VAR;
+use crate::limits::{LOCK_RESPONSE_TIMEOUT, MAX_LOCK_RENEWAL_INTERVAL};
+use crate::locks::time_since_boot;
+use crate::settings::DEFAULT_CONTROL_SOCKET;
 
 const HELP: &str = "\
 tierce-ctdb-lock: CTDB's cluster lock, held on the quorum of a site's nodes
@@ -36,75 +36,85 @@ usage: tierce-ctdb-lock NAME
   TIERCE_SITE_SOCKET names the node's control socket, if that is not the usual one.
 ";
 
-/// Runs the helper with these arguments.
-pub fn ctdb_lock(words: &[String]) -> ExitCode {
-    let name = match words {
-        [word] if word == "--help" || word == "-h" => return say(HELP),
-        [word] if word == "--version" => {
-            return say(&format!("{HELPER} {}\n", env!("CARGO_PKG_VERSION")));
+/// Entry point of the helper. Once it has the lock, it returns only when the lock is lost.
+pub fn run_ctdb_lock_helper(args: &[String]) -> ExitCode {
+    let name = match args {
+        [arg] if arg == "--help" || arg == "-h" => return print_and_flush(HELP),
+        [arg] if arg == "--version" => {
+            return print_and_flush(&format!("{CTDB_HELPER_NAME} {}\n", env!("CARGO_PKG_VERSION")));
         }
-        [name] => Name::try_from(name.clone()).map_err(|e| e.to_string()),
-        _ => Err(format!("it takes the name of one lock; see {HELPER} --help")),
+        [name] => LockName::try_from(name.clone()).map_err(|e| e.to_string()),
+        _ => Err(format!("expected exactly one lock name; see {CTDB_HELPER_NAME} --help")),
     };
-    let control = std::env::var_os(SOCKET).map_or_else(|| USUAL_SOCKET.into(), PathBuf::from);
-    let path = socket(&control);
-    let (answer, why) = match name.map(|name| take(&path, name)) {
-        Ok(Ok((link, until))) if now() < until => {
-            say("0");
-            ("", format!("the lock is lost: {}", link.hold(until)))
+    let control = std::env::var_os(SOCKET_ENV_VAR)
+        .map_or_else(|| DEFAULT_CONTROL_SOCKET.into(), PathBuf::from);
+    let path = lock_socket_path(&control);
+    let (status, reason) = match name.map(|name| connect_and_acquire(&path, name)) {
+        Ok(Ok((connection, lease_end))) if time_since_boot() < lease_end => {
+            print_and_flush("0");
+            ("", format!("the lock is lost: {}", connection.renew_until_lost(lease_end)))
         }
-        Ok(Err(CallError::Refused(why @ Denied::NoQuorum))) => ("1", why.to_string()),
-        Ok(Ok(_) | Err(CallError::Refused(Denied::Contended))) => return say("1"),
+        Ok(Err(CallError::Refused(reason @ Denied::NoQuorum))) => ("1", reason.to_string()),
+        Ok(Ok(_) | Err(CallError::Refused(Denied::Contended))) => return print_and_flush("1"),
         Ok(Err(error)) if error.is_timeout() => {
             ("2", format!("the node does not answer; see {}", Tierce::Nodes))
         }
         Ok(Err(error)) => ("3", format!("{}: {error}; see {}", path.display(), Tierce::Nodes)),
-        Err(why) => ("3", why),
+        Err(reason) => ("3", reason),
     };
-    let _ = writeln!(io::stderr(), "{HELPER}: {why}");
-    say(answer);
+    let _ = writeln!(io::stderr(), "{CTDB_HELPER_NAME}: {reason}");
+    print_and_flush(status);
     ExitCode::FAILURE
 }
 
-fn say(text: &str) -> ExitCode {
-    let said = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
-    if said.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn print_and_flush(text: &str) -> ExitCode {
+    let result = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
+    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Returns the connection that holds the lock, and the end of the first lease.
-fn take(path: &Path, name: Name) -> Result<(Link, Duration), CallError<Denied>> {
-    let client = die_with_parent().and_then(|()| Client::connect(path, LOCK_ANSWER));
-    let mut link = Link { client: client.map_err(CallError::NotSent)?, name };
-    let until = link.acquire(LOCK_ANSWER)?;
-    Ok((link, until))
+fn connect_and_acquire(
+    path: &Path,
+    name: LockName,
+) -> Result<(LockConnection, Duration), CallError<Denied>> {
+    let client = die_with_parent().and_then(|()| Client::connect(path, LOCK_RESPONSE_TIMEOUT));
+    let mut connection =
+        LockConnection { client: client.map_err(CallError::NotSent)?, lock_name: name };
+    let lease_end = connection.acquire_or_renew(LOCK_RESPONSE_TIMEOUT)?;
+    Ok((connection, lease_end))
 }
 
 fn die_with_parent() -> io::Result<()> {
     let parent = getppid();
     set_pdeathsig(Signal::SIGKILL)?;
     if parent.as_raw() == 1 || parent != getppid() {
-        return Err(io::Error::other("the process that wanted the lock has ended"));
+        return Err(io::Error::other("the parent process has exited"));
     }
     Ok(())
 }
 
-struct Link {
+struct LockConnection {
     client: Client,
-    name: Name,
+    lock_name: LockName,
 }
 
-impl Link {
-    fn acquire(&mut self, timeout: Duration) -> Result<Duration, CallError<Denied>> {
-        self.client.call(Acquire(self.name.clone()), timeout)
+impl LockConnection {
+    fn acquire_or_renew(&mut self, timeout: Duration) -> Result<Duration, CallError<Denied>> {
+        self.client.call(Acquire(self.lock_name.clone()), timeout)
     }
 
-    /// Renews the lease for as long as possible, and says what ended it.
-    fn hold(mut self, mut until: Duration) -> &'static str {
+    /// Returns the reason why the lock was lost.
+    fn renew_until_lost(mut self, mut lease_end: Duration) -> &'static str {
         loop {
             // When another node dies, the next ring extends the lease only just before its end.
-            std::thread::sleep((until.saturating_sub(now()) / 4).min(LOCK_RENEWAL));
-            match until.checked_sub(now()).map(|left| self.acquire(left)) {
-                Some(Ok(next)) => until = next,
+            std::thread::sleep(
+                (lease_end.saturating_sub(time_since_boot()) / 4).min(MAX_LOCK_RENEWAL_INTERVAL),
+            );
+            match lease_end
+                .checked_sub(time_since_boot())
+                .map(|remaining| self.acquire_or_renew(remaining))
+            {
+                Some(Ok(next)) => lease_end = next,
                 None | Some(Err(CallError::Refused(_))) => {
                     return "the ring has not confirmed its quorum in time";
                 }

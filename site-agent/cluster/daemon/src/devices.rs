@@ -1,10 +1,10 @@
-//! Fence devices and topology, as the CIB has them.
+//! Parses the fence devices and the fencing topology of a CIB, and tests the devices.
 
 use std::collections::BTreeMap;
 
-use tierce_cib::ids::Ids;
-use tierce_cib::nvset::Pairs;
-use tierce_cib::rules::Situation;
+use tierce_cib::ids::IdIndex;
+use tierce_cib::nvset::NvPairs;
+use tierce_cib::rules::RuleContext;
 use tierce_cib::values::is_true;
 use tierce_cib::xml::{Document, Element};
 use tierce_fencing::{
@@ -13,62 +13,69 @@ use tierce_fencing::{
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::limits::BY_HAND;
-use crate::view::{Trial, TrialSubject};
+use crate::limits::MANUAL_DEVICE_TIMEOUT;
+use crate::view::{FenceTestResult, FenceTestSubject};
 
-/// All devices that can be used, the topology, and what is wrong with the others.
-pub(crate) fn of(doc: &Document) -> (Vec<Device>, Vec<Level>, Vec<String>) {
-    let ids = Ids::of(doc);
+pub(crate) struct CibFencing {
+    pub(crate) devices: Vec<Device>,
+    pub(crate) levels: Vec<Level>,
+    /// One message for each invalid device or level, which the other fields omit.
+    pub(crate) errors: Vec<String>,
+}
+
+pub(crate) fn parse_fencing(doc: &Document) -> CibFencing {
+    let ids = IdIndex::new(doc);
     let configuration = doc.root().child("configuration");
     let resources = configuration.and_then(|c| c.child("resources"));
-    let all = resources.iter().flat_map(|r| r.descendants());
-    let stonith = { all }.filter(|e| e.name() == "primitive" && e.attr("class") == Some("stonith"));
-    let (mut devices, mut wrong) = (Vec::new(), Vec::new());
+    let elements = resources.iter().flat_map(|r| r.descendants());
+    let stonith =
+        { elements }.filter(|e| e.name() == "primitive" && e.attr("class") == Some("stonith"));
+    let (mut devices, mut errors) = (Vec::new(), Vec::new());
     for primitive in stonith {
-        match device(primitive, &ids) {
+        match parse_device(primitive, &ids) {
             Ok(device) => devices.push(device),
-            Err(e) => wrong.push(e.to_string()),
+            Err(e) => errors.push(e.to_string()),
         }
     }
     let levels = configuration.and_then(|c| c.child("fencing-topology"));
     let levels = levels.iter().flat_map(|t| t.children_named("fencing-level"));
     let levels = levels.filter_map(|level| {
-        let read = read_level(level);
-        if read.is_none() {
+        let parsed = parse_level(level);
+        if parsed.is_none() {
             let id = level.id().unwrap_or_default();
-            wrong.push(format!("fencing-level {id} needs an index, and target or target-pattern"));
+            errors.push(format!("fencing-level {id} needs an index, and target or target-pattern"));
         }
-        read
+        parsed
     });
     let levels = levels.collect();
-    (devices, levels, wrong)
+    CibFencing { devices, levels, errors }
 }
 
-/// The fence devices of a CIB. One with a mistake in its parameters is left out.
+/// Omits devices with invalid parameters.
 pub fn fence_devices(doc: &Document) -> Vec<Device> {
-    of(doc).0
+    parse_fencing(doc).devices
 }
 
-/// The mistakes in the fence devices and the topology of a CIB. No device is asked.
+/// Validates the devices and the topology without contacting any device.
 pub fn fencing_errors(doc: &Document) -> Vec<String> {
-    let (devices, levels, mut wrong) = of(doc);
-    let refused = devices.iter().filter_map(|device| {
-        let failure = tierce_fencing::validate(device).err()?;
-        Some(format!("fence device {}: {}", device.name(), failure.said))
+    let CibFencing { devices, levels, mut errors } = parse_fencing(doc);
+    let invalid = devices.iter().filter_map(|device| {
+        let failure = tierce_fencing::validate_device(device).err()?;
+        Some(format!("fence device {}: {}", device.name(), failure.message))
     });
-    wrong.extend(refused);
-    wrong.extend(tierce_fencing::plans(devices, levels, &[]).err().map(|e| e.to_string()));
-    wrong
+    errors.extend(invalid);
+    errors.extend(tierce_fencing::plan_fencings(devices, levels, &[]).err().map(|e| e.to_string()));
+    errors
 }
 
-fn device<'a>(primitive: Element<'a>, ids: &Ids<'a>) -> Result<Device, FencingError> {
-    let at = Situation::default();
-    let pairs = Pairs::of(primitive, "instance_attributes", ids, &at);
+fn parse_device<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Result<Device, FencingError> {
+    let situation = RuleContext::default();
+    let pairs = NvPairs::from_element(primitive, "instance_attributes", ids, &situation);
     let parameters: BTreeMap<&str, &str> = pairs.iter().collect();
     Device::new(primitive.id().unwrap_or(""), primitive.attr("type").unwrap_or(""), parameters)
 }
 
-fn read_level(level: Element<'_>) -> Option<Level> {
+fn parse_level(level: Element<'_>) -> Option<Level> {
     let target = match (level.attr("target"), level.attr("target-pattern")) {
         (Some(node), None) => Target::Node(node.to_owned()),
         (None, Some(pattern)) => Target::Pattern(pattern.to_owned()),
@@ -78,74 +85,80 @@ fn read_level(level: Element<'_>) -> Option<Level> {
     Some(Level { target, index: level.attr("index")?.parse().ok()?, devices })
 }
 
-/// Whether the configuration wants fencing at all.
-pub(crate) fn wanted(doc: &Document) -> bool {
+/// Reads `stonith-enabled` or `fencing-enabled`. The default is true.
+pub(crate) fn is_fencing_enabled(doc: &Document) -> bool {
     let configuration = doc.root().child("configuration");
     let options = configuration.and_then(|c| c.child("crm_config"));
     let mut pairs = options.iter().flat_map(|o| o.descendants()).filter(|e| e.name() == "nvpair");
-    let named =
+    let is_option =
         |e: &Element<'_>| matches!(e.attr("name"), Some("stonith-enabled" | "fencing-enabled"));
-    pairs.find(named).is_none_or(|pair| is_true(pair.attr("value")))
+    pairs.find(is_option).is_none_or(|pair| is_true(pair.attr("value")))
 }
 
-/// Asks each device whether it works, and for the power of each node. `nodes`: their names, and
-/// whether they run. It uses fencers of its own, so that no real fencing waits behind it.
-pub(crate) async fn try_all(
+/// Monitors each device and queries the power state of each node. `nodes` pairs each name with
+/// whether that node is running. Uses separate fencers, so that it never delays a real fencing.
+pub(crate) async fn test_devices_and_nodes(
     settings: Settings,
     doc: Document,
     nodes: Vec<(String, bool)>,
-) -> Vec<Trial> {
-    let (devices, levels, wrong) = of(&doc);
-    let mut all: Vec<Trial> =
-        wrong.into_iter().map(|why| Trial::failed(TrialSubject::Configuration, &why)).collect();
+) -> Vec<FenceTestResult> {
+    let CibFencing { devices, levels, errors } = parse_fencing(&doc);
+    let mut results: Vec<FenceTestResult> = errors
+        .into_iter()
+        .map(|reason| FenceTestResult::failed(FenceTestSubject::Configuration, &reason))
+        .collect();
     let fencer = || Fencer::new(settings.clone(), devices.clone(), levels.clone());
-    // Two, because a question about power would interrupt a monitor.
-    let (monitors, plugs) = match (fencer(), fencer()) {
-        (Ok(monitors), Ok(plugs)) => (monitors, plugs),
+    // Two fencers, because a power query would interrupt a monitor.
+    let (monitor_fencer, power_fencer) = match (fencer(), fencer()) {
+        (Ok(monitor_fencer), Ok(power_fencer)) => (monitor_fencer, power_fencer),
         (Err(e), _) | (_, Err(e)) => {
-            return vec![Trial::failed(TrialSubject::Configuration, &e)];
+            return vec![FenceTestResult::failed(FenceTestSubject::Configuration, &e)];
         }
     };
-    let mut tries = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for device in &devices {
-        let (fencer, name) = (monitors.clone(), device.name().to_owned());
-        tries.spawn(async move {
-            let subject = TrialSubject::Device(name.clone());
-            match timeout(BY_HAND, fencer.monitor(&name)).await {
-                Ok(Ok(Ok(()))) => Trial::passed(subject, "it answers"),
-                Ok(Ok(Err(failure))) => Trial::failed(subject, &failure),
-                Ok(Err(e)) => Trial::failed(subject, &e),
-                Err(_) => Trial::failed(subject, &format!("no answer within {BY_HAND:?}")),
+        let (fencer, name) = (monitor_fencer.clone(), device.name().to_owned());
+        tasks.spawn(async move {
+            let subject = FenceTestSubject::Device(name.clone());
+            match timeout(MANUAL_DEVICE_TIMEOUT, fencer.monitor(&name)).await {
+                Ok(Ok(Ok(()))) => FenceTestResult::passed(subject, "it answers"),
+                Ok(Ok(Err(failure))) => FenceTestResult::failed(subject, &failure),
+                Ok(Err(e)) => FenceTestResult::failed(subject, &e),
+                Err(_) => FenceTestResult::failed(
+                    subject,
+                    &format!("no answer within {MANUAL_DEVICE_TIMEOUT:?}"),
+                ),
             }
         });
     }
-    for (node, runs) in nodes {
-        let fencer = plugs.clone();
-        tries.spawn(async move { test_power(&fencer, &node, runs).await });
+    for (node, is_running) in nodes {
+        let fencer = power_fencer.clone();
+        tasks.spawn(async move { test_power_query(&fencer, &node, is_running).await });
     }
-    all.extend(tries.join_all().await);
-    all.sort_by(|a, b| a.of.cmp(&b.of));
-    all
+    results.extend(tasks.join_all().await);
+    results.sort_by(|a, b| a.subject.cmp(&b.subject));
+    results
 }
 
-async fn test_power(fencer: &Fencer, node: &str, runs: bool) -> Trial {
-    let subject = TrialSubject::Node(node.to_owned());
-    if !fencer.plan(node).proves {
-        return Trial::failed(subject, "no device could prove that it is off");
+async fn test_power_query(fencer: &Fencer, node: &str, is_running: bool) -> FenceTestResult {
+    let subject = FenceTestSubject::Node(node.to_owned());
+    if !fencer.plan(node).can_prove {
+        return FenceTestResult::failed(subject, "no device could prove that it is off");
     }
-    let outcome = fencer.fence(Request::new(node, Action::Status, "a test", BY_HAND)).await;
+    let outcome =
+        fencer.fence(Request::new(node, Action::Status, "a test", MANUAL_DEVICE_TIMEOUT)).await;
     match outcome.verdict {
-        Verdict::Alive(seen) => {
-            Trial::passed(subject, &format!("it has power, says {}", seen.device))
+        Verdict::Alive(observation) => {
+            FenceTestResult::passed(subject, &format!("it has power, says {}", observation.device))
         }
-        Verdict::Dead(_) if runs => Trial::failed(
+        Verdict::Dead(_) if is_running => FenceTestResult::failed(
             subject,
             "it runs, but its plug is off: the device is for another machine",
         ),
-        Verdict::Dead(_) => Trial::passed(subject, "it is off"),
-        Verdict::Unknown(_) => match outcome.tries.iter().rfind(|tried| tried.said.is_err()) {
-            Some(attempt) => Trial::failed(subject, attempt),
-            None => Trial::failed(subject, "no device tells its power"),
+        Verdict::Dead(_) => FenceTestResult::passed(subject, "it is off"),
+        Verdict::Unknown(_) => match outcome.attempts.iter().rfind(|tried| tried.result.is_err()) {
+            Some(attempt) => FenceTestResult::failed(subject, attempt),
+            None => FenceTestResult::failed(subject, "no device reports its power state"),
         },
     }
 }
@@ -156,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_and_levels_are_read_and_what_is_not_understood_is_named() {
+    fn valid_devices_and_levels_parse_and_invalid_ones_are_reported() {
         let text = concat!(
             r#"<cib><configuration><crm_config/><resources>
 <primitive id="ipmi1" class="stonith" type="fence_ipmilan"><instance_attributes id="a">
@@ -169,13 +182,13 @@ mod tests {
 </configuration></cib>",
         );
         let doc = Document::parse(text).unwrap();
-        let (devices, levels, wrong) = of(&doc);
+        let CibFencing { devices, levels, errors } = parse_fencing(&doc);
         assert_eq!(devices.iter().map(Device::name).collect::<Vec<_>>(), ["ipmi1"]);
         assert_eq!(levels.len(), 1);
         assert!(
-            wrong.len() == 2 && wrong[0].contains("odd") && wrong[1].contains("level m"),
-            "{wrong:?}"
+            errors.len() == 2 && errors[0].contains("odd") && errors[1].contains("level m"),
+            "{errors:?}"
         );
-        assert!(wanted(&doc));
+        assert!(is_fencing_enabled(&doc));
     }
 }

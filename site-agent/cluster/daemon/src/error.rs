@@ -1,80 +1,69 @@
-//! Why a node does not run, or does not answer.
+//! Errors of the node process and of its control socket.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use tierce_coordinator::Refused;
-use tierce_fencing::sbd::Obstacle;
+use tierce_coordinator::ChangeError;
+use tierce_fencing::sbd::SbdObstacle;
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_transport::MembershipError;
 
-use crate::limits::ANSWER;
+use crate::limits::CONTROL_TIMEOUT;
 use crate::settings::SettingsError;
 use crate::store::StoreError;
 
-/// Why a node does not run.
+/// A failure to start, reload or reach the node's task, or to stop a ticket's resources.
 #[derive(Debug, Error)]
-pub enum SiteError {
-    /// The socket for locks cannot be opened.
+pub enum NodeRuntimeError {
     #[error("the lock socket cannot be opened beside the control socket: {0}")]
-    Locks(std::io::Error),
-    /// Its file is wrong.
+    LockSocket(std::io::Error),
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// Its CIB cannot be read or kept.
+    /// The CIB cannot be loaded from or saved to disk.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The journal of the site's agent cannot be read.
     #[error(
-        "{0}; nothing was started; move the folder \"journal\" away, and this node takes the \
-         others' copy"
+        "{0}; nothing was started; move the directory \"journal\" away, and this node will copy \
+         the journal from the others"
     )]
     Journal(tierce_store::StoreError),
-    /// It cannot join the ring.
+    /// The node cannot join the ring.
     #[error(transparent)]
     Membership(#[from] MembershipError),
-    /// Agents cannot be run.
+    /// The executor for resource agents cannot be created.
     #[error("{0}; nothing was started")]
     Executor(#[from] tierce_executor::Error),
-    /// The node's guard cannot be spoken to.
+    /// The link to the guard cannot be set up, or the guard has not started SBD.
     #[error("the guard: {0}; nothing was started")]
     Guard(std::io::Error),
-    /// The commands that agents call cannot be made.
+    /// The symlinks for the Pacemaker commands cannot be created.
     #[error(
-        "{}: {source}; agents could not speak to the cluster, so nothing was started",
-        .folder.display()
+        "{}: {source}; cannot create the commands for resource agents, so nothing was started",
+        .dir.display()
     )]
-    Commands {
-        /// Where they should be.
-        folder: PathBuf,
-        /// What the system said.
-        source: std::io::Error,
-    },
+    CommandLinks { dir: PathBuf, source: std::io::Error },
     /// These resources may still run. Each entry names one, with the result of its stop.
     #[error("not stopped: {0}")]
-    NotStopped(tierce_executor::emergency::MayStillRun),
-    /// It has ended.
-    #[error("{}", NodeError::Ended)]
-    Ended,
+    ResourcesNotStopped(tierce_executor::emergency::UnconfirmedStopError),
+    #[error("{}", NodeError::TaskExited)]
+    TaskExited,
 }
 
-/// Why there is no answer.
+/// A failed call on the control socket, as the client sees it.
 #[derive(Debug, Error)]
 #[error("{}", self.diagnose())]
 pub enum ControlError {
-    /// Nobody answers.
-    Nobody {
-        /// The socket.
+    Unreachable {
         path: String,
-        /// What the system said.
-        why: String,
+        reason: String,
     },
     /// The node has not answered within this time. It may still carry the request out.
     TimedOut(Duration),
     /// Another process holds the lock of this node's agent.
-    AgentRunning,
+    AgentAlreadyRunning,
     /// The node has answered with an error.
     #[error(transparent)]
     Refused(NodeError),
@@ -83,18 +72,20 @@ pub enum ControlError {
 impl Diagnose for ControlError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Nobody { path, why } => {
-                Diagnosis::unchanged(format!("no node of a site answers at {path}: {why}"))
-                    .remedy(remedy!("is it running?"))
+            Self::Unreachable { path, reason: why } => {
+                Diagnosis::nothing_changed(format!("no node of a site answers at {path}: {why}"))
+                    .with_remedy(remedy!("is it running?"))
             }
             Self::TimedOut(timeout) => {
                 Diagnosis::new(format!("the node did not answer within {timeout:?}"))
-                    .effect("it may still carry the request out")
-                    .remedy(remedy!("ask for its state"))
+                    .with_effect("it may still carry the request out")
+                    .with_remedy(remedy!("check the node's state"))
             }
-            Self::AgentRunning => Diagnosis::new("another agent of the site runs on this node")
-                .effect("nothing was done")
-                .remedy(remedy!("stop it first")),
+            Self::AgentAlreadyRunning => {
+                Diagnosis::new("another agent of the site runs on this node")
+                    .with_effect("nothing was done")
+                    .with_remedy(remedy!("stop it first"))
+            }
             Self::Refused(error) => error.diagnose(),
         }
     }
@@ -104,103 +95,104 @@ impl Diagnose for ControlError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Error)]
 #[error("{}", self.diagnose())]
 pub enum NodeError {
-    /// The request cannot be decoded.
-    Malformed(String),
+    MalformedRequest(String),
     /// The request's XML cannot be parsed.
     InvalidCib(String),
-    /// The node cannot evaluate its CIB, for this reason.
-    Observation(String),
+    /// The node cannot evaluate its CIB.
+    ObservationFailed(String),
     /// The site has not finished the request in time.
     TimedOut,
-    /// The node's task has ended.
-    Ended,
-    /// The node keeps its old settings, for this reason.
-    Reload(String),
-    /// The site has refused a change.
+    TaskExited,
+    /// The node keeps its old settings.
+    ReloadFailed(String),
     #[error(transparent)]
-    Change(#[from] Refused),
+    ChangeRefused(#[from] ChangeError),
     /// The site has refused the lease of this ticket.
-    Lease(String, Refused),
+    LeaseRefused(String, ChangeError),
     /// The site has no node of this name.
     UnknownNode(String),
     /// The node that an operator has confirmed as down is a member of the ring.
-    InRing(String),
+    StillInRing(String),
     /// The fencer has rejected an operator's confirmation, for this reason.
     ConfirmationRejected(Diagnosis),
     /// The site cannot fence any node.
     FencingDisabled,
-    /// An SBD device could give no proof.
+    /// The SBD device could not prove a fencing of the node.
     SbdUnusable {
-        /// The device's name.
         device: String,
         /// The node that was to be fenced.
         node: String,
         /// The missing precondition.
-        obstacle: Obstacle,
+        obstacle: SbdObstacle,
     },
-    /// No fence device covers this node.
-    NoDeviceFor(String),
+    /// Carries the name of the node that no device covers.
+    NoFenceDevice(String),
     /// The node's devices can switch it, but cannot prove the result.
     NoProof {
         /// The node that was to be fenced.
         node: String,
-        /// The names of its devices.
         devices: Vec<String>,
     },
     /// The site has no device that could switch a node on.
     NoPowerSwitch,
-    /// Power for this node could falsify the proof of a running fencing.
+    /// Powering this node on could invalidate the proof of a fencing in progress.
     NotKnownOff(String),
-    /// The devices have failed to switch this node.
-    NotSwitched(String),
+    /// No device succeeded in powering this node on.
+    PowerOnFailed(String),
 }
 
 impl Diagnose for NodeError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Malformed(reason) => {
-                Diagnosis::unchanged(format!("the request cannot be read: {reason}"))
+            Self::MalformedRequest(reason) => {
+                Diagnosis::nothing_changed(format!("the request cannot be read: {reason}"))
             }
-            Self::InvalidCib(reason) => Diagnosis::unchanged(format!("this is no CIB: {reason}")),
-            Self::Observation(reason) | Self::Reload(reason) => Diagnosis::new(reason),
-            Self::TimedOut => Diagnosis::new(format!("not answered within {ANSWER:?}"))
-                .effect("the site may still do it")
-                .remedy(remedy!("ask for its state")),
-            Self::Ended => {
-                Diagnosis::new("this node of the site has ended").remedy(remedy!("see its log"))
+            Self::InvalidCib(reason) => {
+                Diagnosis::nothing_changed(format!("invalid CIB: {reason}"))
             }
-            Self::Change(error) => error.diagnose(),
-            Self::Lease(ticket, refusal) => refusal.diagnose().context(format!("ticket {ticket}")),
-            Self::UnknownNode(node) => Diagnosis::unchanged(format!("there is no node {node}")),
-            Self::InRing(node) => {
-                Diagnosis::unchanged(format!("{node} is in the ring: it is not down"))
+            Self::ObservationFailed(reason) | Self::ReloadFailed(reason) => Diagnosis::new(reason),
+            Self::TimedOut => Diagnosis::new(format!("not answered within {CONTROL_TIMEOUT:?}"))
+                .with_effect("the site may still do it")
+                .with_remedy(remedy!("check the site's state")),
+            Self::TaskExited => {
+                Diagnosis::new("the node process has stopped").with_remedy(remedy!("see its log"))
+            }
+            Self::ChangeRefused(error) => error.diagnose(),
+            Self::LeaseRefused(ticket, refusal) => {
+                refusal.diagnose().context(format!("ticket {ticket}"))
+            }
+            Self::UnknownNode(node) => {
+                Diagnosis::nothing_changed(format!("there is no node {node}"))
+            }
+            Self::StillInRing(node) => {
+                Diagnosis::nothing_changed(format!("{node} is in the ring: it is not down"))
             }
             Self::ConfirmationRejected(diagnosis) => diagnosis.clone(),
-            Self::FencingDisabled => {
-                Diagnosis::unchanged("fencing is off, or no fence device is configured rightly")
-            }
+            Self::FencingDisabled => Diagnosis::nothing_changed(
+                "fencing is off, or no fence device is configured correctly",
+            ),
             Self::SbdUnusable { device, node, obstacle } => {
-                Diagnosis::unchanged(format!("{device} cannot fence {node}: {obstacle}"))
-                    .remedy(obstacle.next_step(device))
+                Diagnosis::nothing_changed(format!("{device} cannot fence {node}: {obstacle}"))
+                    .with_remedy(obstacle.remedy(device))
             }
-            Self::NoDeviceFor(node) => {
-                Diagnosis::unchanged(format!("no fence device is for {node}"))
-                    .remedy(remedy!("docs/fencing.md says which devices can"))
+            Self::NoFenceDevice(node) => {
+                Diagnosis::nothing_changed(format!("no fence device covers {node}"))
+                    .with_remedy(remedy!("docs/fencing.md lists suitable devices"))
             }
-            Self::NoProof { node, devices } => Diagnosis::unchanged(format!(
+            Self::NoProof { node, devices } => Diagnosis::nothing_changed(format!(
                 "{} cannot prove that {node} is off",
                 devices.join(" and ")
             ))
-            .remedy(remedy!("docs/fencing.md says which devices can")),
-            Self::NoPowerSwitch => Diagnosis::unchanged("this site has no fence device")
-                .remedy(remedy!("press the power button")),
+            .with_remedy(remedy!("docs/fencing.md lists suitable devices")),
+            Self::NoPowerSwitch => Diagnosis::nothing_changed("this site has no fence device")
+                .with_remedy(remedy!("press the power button")),
             Self::NotKnownOff(node) => {
-                Diagnosis::unchanged(format!("{node} is not known to be off"))
-                    .remedy(remedy!("see {}", Tierce::Cluster))
+                Diagnosis::nothing_changed(format!("{node} is not known to be off"))
+                    .with_remedy(remedy!("see {}", Tierce::Cluster))
             }
-            Self::NotSwitched(node) => Diagnosis::new(format!("no device has switched {node}"))
-                .effect("it may still be off")
-                .remedy(remedy!("{} says why", Tierce::FenceTest)),
+            Self::PowerOnFailed(node) => Diagnosis::new(format!("no device has switched {node}"))
+                .with_effect("it may still be off")
+                .with_remedy(remedy!("{} says why", Tierce::FenceTest)),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Tells this node's guard (`tierce-guard`) which tickets are in use here, and until when.
+//! Keeps this node's guard (`tierce-guard`) informed of the tickets in use and their lease
+//! deadlines.
 //!
 //! The node stops its resources before their lease ends. If it is killed, frozen or starved, the
 //! guard runs `tierce-agent stop-ticket` instead. If that does not help in time, the guard
@@ -15,427 +16,498 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tierce_containment::{Lease, Registry};
-use tierce_coordinator::Held;
-use tierce_executor::record::Records;
+use tierce_coordinator::HeldLease;
+use tierce_executor::record::ResourceRecordStore;
 use tierce_executor::tag::{self, Tag};
 use tierce_fencing::Watchdog;
-use tierce_guard::limits::MAX_GROUPS;
-use tierce_guard::{BootTime, Code, Ring, Term, Ticket, boot_now};
-use tierce_guard_client::limits::ANSWER;
-use tierce_guard_client::{Arming, GuardLink, News, Settings, Times, Watch};
+use tierce_guard::limits::MAX_PROCESS_GROUPS;
+use tierce_guard::{AckCode, BootTime, SbdRingReport, Term, Ticket, boottime_now};
+use tierce_guard_client::limits::GUARD_RESPONSE_TIMEOUT;
+use tierce_guard_client::{
+    ArmState, GuardLink, GuardLinkEvent, GuardTiming, Settings, TicketWatch,
+};
 use tierce_remedy::Tierce;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{GUARD_ARMS, GUARD_REQUESTS, SBD_START, SEARCH_DELAY, SEARCHES};
-use crate::settings::{FILE_NAME, File, GuardSettings};
+use crate::limits::{
+    GUARD_ARM_TIMEOUT, GUARD_QUEUE_CAPACITY, PROCESS_SCAN_DELAY, PROCESS_SCANS_PER_ACTION,
+    SBD_START_TIMEOUT,
+};
+use crate::settings::{FILE_NAME, GuardSettings, NodeSettings};
 
-/// Why nothing may start under a ticket.
+/// The ticket could not be armed, so no operation may start under it.
 #[derive(Debug, Error)]
-pub(crate) enum Unguarded {
-    #[error("the guard is stopping what ran under the ticket before")]
-    Stopping,
+pub(crate) enum ArmError {
+    #[error("the guard is stopping the ticket's previous resources")]
+    StopInProgress,
     #[error("a stop has ended the ticket's use on this node")]
     Disarmed,
     #[error("the guard refuses: {0:?}")]
-    Refused(Code),
+    Refused(AckCode),
     #[error("{0}")]
-    Missing(String),
+    GuardUnavailable(String),
     /// The stop command would not find the resource.
     #[error(transparent)]
-    NotRecorded(io::Error),
+    RecordWriteFailed(io::Error),
 }
 
 /// Resolves when the guard has armed a ticket, or has failed to.
-pub(crate) type Armed = oneshot::Receiver<Result<(), Unguarded>>;
+pub(crate) type ArmReceiver = oneshot::Receiver<Result<(), ArmError>>;
 
-/// The handle that the node's task uses.
 #[derive(Debug)]
-pub(crate) struct Guard {
-    requests: mpsc::Sender<Request>,
-    records: Records,
-    /// The tickets under which something may run here.
-    used: BTreeSet<String>,
+pub(crate) struct GuardHandle {
+    requests: mpsc::Sender<GuardCommand>,
+    records: ResourceRecordStore,
+    /// The tickets under which a resource may be running on this node.
+    tickets_in_use: BTreeSet<String>,
     /// A record is unreadable, so every ticket of the site counts as used.
     has_unreadable_record: bool,
-    told: Vec<Held>,
-    /// What the guard has said about SBD.
-    sbd: watch::Receiver<Option<Sbd>>,
+    last_sent_leases: Vec<HeldLease>,
+    /// `None` until the guard reports that it runs SBD.
+    sbd_status: watch::Receiver<Option<SbdStatus>>,
 }
 
-/// A guard that runs SBD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Sbd {
+struct SbdStatus {
     watchdog: Watchdog,
-    /// It has had a report of quorum. Without disks, it pets regardless until then.
-    is_member: bool,
+    /// A diskless guard pets the watchdog unconditionally until it receives its first quorum
+    /// report.
+    is_enforcing: bool,
 }
 
 #[derive(Debug)]
-enum Request {
-    /// Something is about to start under this ticket.
-    Begin(Held, oneshot::Sender<Result<(), Unguarded>>),
-    Prolong(Vec<Held>),
-    /// Nothing runs under this ticket any more.
-    Over(String),
-    /// An action has ended, and may have left a daemon.
-    Acted,
-    Ring(Ring),
+enum GuardCommand {
+    /// An operation is about to start under this ticket.
+    Arm(HeldLease, oneshot::Sender<Result<(), ArmError>>),
+    RenewLeases(Vec<HeldLease>),
+    /// No resource runs under this ticket any more.
+    Disarm(String),
+    /// Triggers a process scan, because the action may have spawned a daemon.
+    ActionFinished,
+    UpdateRing(SbdRingReport),
 }
 
-impl Guard {
+impl GuardHandle {
     /// Starts the thread that talks to the guard. The guard itself starts with the first ticket,
     /// or at once with SBD.
     pub(crate) fn new(
         settings: GuardSettings,
-        file: &File,
+        file: &NodeSettings,
         executor: tierce_executor::Settings,
     ) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(file.runtime_dir())?;
         // A reload changes none of the settings that the stop command uses.
         let path = file.runtime_dir().join(FILE_NAME);
         file.write(&path)?;
-        let (requests, receiver) = mpsc::channel(GUARD_REQUESTS);
+        let (requests, receiver) = mpsc::channel(GUARD_QUEUE_CAPACITY);
         let program = std::env::current_exe()?;
         let agent = program.with_file_name("tierce-agent").display().to_string();
-        let mut words = vec![program.with_file_name("tierce-guard").into()];
-        words.extend(file.sbd_options().map_err(io::Error::other)?);
-        let (tell_sbd, sbd) = watch::channel(None);
+        let mut argv = vec![program.with_file_name("tierce-guard").into()];
+        argv.extend(file.sbd_guard_args().map_err(io::Error::other)?);
+        let (sbd_tx, sbd) = watch::channel(None);
         let link = Settings {
-            socket: file.folder.join("guard.sock"),
+            socket: file.state_dir.join("guard.sock"),
             last_resort: settings.last_resort.clone(),
-            program: Some(words),
+            program: Some(argv),
         };
-        // `Held::rest` includes the margin, and each ticket has its own deadline.
-        let (margin, none) = (settings.margin(), Duration::ZERO);
-        let times = Times { margin, stretched: none, budget: none, answer: ANSWER };
-        let records = Records::new(&executor);
-        let thread = Thread {
+        // `HeldLease::stop_window` includes the margin, and each ticket has its own deadline.
+        let (margin, zero) = (settings.margin(), Duration::ZERO);
+        let times = GuardTiming {
+            last_resort_margin: margin,
+            stop_margin: zero,
+            stop_budget: zero,
+            response_timeout: GUARD_RESPONSE_TIMEOUT,
+        };
+        let records = ResourceRecordStore::new(&executor);
+        let worker = GuardWorker {
             link: GuardLink::new(link, times),
             settings,
             // A guard keeps this command across an upgrade, so its form must not change.
-            stop: vec![
+            stop_command: vec![
                 agent,
                 "stop-ticket".to_owned(),
                 "--node".to_owned(),
                 std::path::absolute(path)?.display().to_string(),
             ],
-            held: BTreeMap::new(),
-            waiting: Vec::new(),
-            executor,
-            searches: 0,
-            search_at: None,
-            sbd: tell_sbd,
-            ring: file.timing().bound(),
+            leases: BTreeMap::new(),
+            pending_arms: Vec::new(),
+            executor_settings: executor,
+            remaining_scans: 0,
+            next_scan_at: None,
+            sbd_status: sbd_tx,
+            quorum_loss_bound: file.ring_timing().vote_binding(),
         };
         // Built on its own thread: a runtime must not be dropped inside another one.
         std::thread::Builder::new().name("guard".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(thread.run(receiver)),
-                Err(error) => tracing::error!(%error, "no guard: nothing starts under a ticket"),
+                Ok(runtime) => runtime.block_on(worker.run(receiver)),
+                Err(error) => tracing::error!(
+                    %error,
+                    "cannot run the guard client; resources that need a ticket will not start"
+                ),
             }
         })?;
-        let used = used_tickets(&records);
+        let used = read_tickets_in_use(&records);
         Ok(Self {
             records,
             requests,
             has_unreadable_record: used.is_none(),
-            used: used.unwrap_or_default(),
-            told: Vec::new(),
-            sbd,
+            tickets_in_use: used.unwrap_or_default(),
+            last_sent_leases: Vec::new(),
+            sbd_status: sbd,
         })
     }
 
-    /// Waits until the guard runs SBD with these settings. A node must not join before: others
-    /// would take the slot of its last boot for a proof.
-    pub(crate) async fn armed(&mut self, settings: &GuardSettings) -> io::Result<()> {
-        let Some(disks) = &settings.sbd else { return Ok(()) };
-        let said = timeout(SBD_START, self.sbd.wait_for(Option::is_some)).await;
-        let watchdog = said.ok().and_then(|sbd| Some((*sbd.ok()?)?.watchdog));
-        match watchdog.map(|watchdog| (usize::from(watchdog.disks), watchdog.timeout)) {
-            Some(has) if has == (disks.len(), settings.margin()) => Ok(()),
-            Some(_) => Err(io::Error::other("it runs with other settings of SBD; reboot the node")),
+    /// Waits until the guard runs SBD with these settings. The node must not join earlier, because
+    /// its peers would accept the slot of its previous boot as proof of a fencing.
+    pub(crate) async fn wait_for_sbd(&mut self, settings: &GuardSettings) -> io::Result<()> {
+        let Some(disks) = &settings.sbd_disks else { return Ok(()) };
+        let status = timeout(SBD_START_TIMEOUT, self.sbd_status.wait_for(Option::is_some)).await;
+        let watchdog = status.ok().and_then(|sbd| Some((*sbd.ok()?)?.watchdog));
+        match watchdog.map(|watchdog| (usize::from(watchdog.disk_count), watchdog.timeout)) {
+            Some(actual) if actual == (disks.len(), settings.margin()) => Ok(()),
+            Some(_) => {
+                Err(io::Error::other("it is running with different SBD settings; reboot the node"))
+            }
             None => Err(io::Error::other(format!(
-                "it has not started SBD; its own error in this log says why; see {}",
+                "it has not started SBD; the reason is earlier in this log; see {}",
                 Tierce::SbdList
             ))),
         }
     }
 
     /// The watchdog on which other nodes may rely.
-    pub(crate) fn watchdog(&self) -> Option<Watchdog> {
-        self.sbd.borrow().filter(|sbd| sbd.is_member).map(|sbd| sbd.watchdog)
+    pub(crate) fn sbd_watchdog(&self) -> Option<Watchdog> {
+        self.sbd_status.borrow().filter(|sbd| sbd.is_enforcing).map(|sbd| sbd.watchdog)
     }
 
-    /// Tells a guard with SBD about the ring.
-    pub(crate) fn tell(&self, ring: Ring) {
-        let _ = self.requests.try_send(Request::Ring(ring));
+    /// Needed only for SBD. The update is dropped if the queue is full.
+    pub(crate) fn report_ring_state(&self, ring: SbdRingReport) {
+        let _ = self.requests.try_send(GuardCommand::UpdateRing(ring));
     }
 
-    /// Lets a guard with SBD stop its watchdog and end. The node has left its ring in order.
-    pub(crate) async fn left(self) {
-        let Self { requests, mut sbd, .. } = self;
-        if sbd.borrow().is_some() && requests.send(Request::Ring(Ring::Left)).await.is_ok() {
+    /// After a clean departure from the ring, lets a guard with SBD stop its watchdog and exit.
+    pub(crate) async fn shut_down_after_leave(self) {
+        let Self { requests, sbd_status: mut sbd, .. } = self;
+        if sbd.borrow().is_some()
+            && requests.send(GuardCommand::UpdateRing(SbdRingReport::Left)).await.is_ok()
+        {
             drop(requests);
             // The thread drops the sender after it has told the guard to end.
-            let _ = timeout(2 * ANSWER, sbd.wait_for(|_| false)).await;
+            let _ = timeout(2 * GUARD_RESPONSE_TIMEOUT, sbd.wait_for(|_| false)).await;
         }
     }
 
-    /// Arms a ticket, because something is about to start under it.
-    pub(crate) fn begin(&mut self, held: Held) -> Armed {
-        let (tell, told) = oneshot::channel();
-        self.used.insert(held.ticket.clone());
+    /// An operation may start under the ticket only after the receiver yields `Ok`.
+    pub(crate) fn arm_ticket(&mut self, lease: HeldLease) -> ArmReceiver {
+        let (reply, response) = oneshot::channel();
+        self.tickets_in_use.insert(lease.ticket.clone());
         // If the queue is full, the receiver gets an error and nothing starts.
-        let _ = self.requests.try_send(Request::Begin(held, tell));
-        told
+        let _ = self.requests.try_send(GuardCommand::Arm(lease, reply));
+        response
     }
 
-    /// Passes on the leases of the tickets that are in use here.
-    pub(crate) fn prolong(&mut self, mut held: Vec<Held>) {
+    /// Forwards only the leases of tickets in use on this node, and only if they have changed.
+    pub(crate) fn renew_leases(&mut self, mut lease: Vec<HeldLease>) {
         if self.has_unreadable_record {
-            self.used.extend(held.iter().map(|held| held.ticket.clone()));
+            self.tickets_in_use.extend(lease.iter().map(|lease| lease.ticket.clone()));
         }
-        held.retain(|held| self.used.contains(&held.ticket));
-        if held != self.told && self.requests.try_send(Request::Prolong(held.clone())).is_ok() {
-            self.told = held;
+        lease.retain(|lease| self.tickets_in_use.contains(&lease.ticket));
+        if lease != self.last_sent_leases
+            && self.requests.try_send(GuardCommand::RenewLeases(lease.clone())).is_ok()
+        {
+            self.last_sent_leases = lease;
         }
     }
 
-    /// Whether the last look has found an unreadable record.
     pub(crate) fn has_unreadable_record(&self) -> bool {
         self.has_unreadable_record
     }
 
-    /// Disarms the tickets under which nothing runs here any more.
-    pub(crate) fn look(&mut self) {
-        let now = used_tickets(&self.records);
-        self.has_unreadable_record = now.is_none();
-        let now = now.unwrap_or_else(|| self.used.clone());
-        for over in self.used.difference(&now) {
-            let _ = self.requests.try_send(Request::Over(over.clone()));
+    /// Rereads the resource records to find unused tickets, and schedules a process scan.
+    pub(crate) fn disarm_unused_tickets(&mut self) {
+        let in_use = read_tickets_in_use(&self.records);
+        self.has_unreadable_record = in_use.is_none();
+        let in_use = in_use.unwrap_or_else(|| self.tickets_in_use.clone());
+        for ticket in self.tickets_in_use.difference(&in_use) {
+            let _ = self.requests.try_send(GuardCommand::Disarm(ticket.clone()));
         }
-        self.used = now;
-        let _ = self.requests.try_send(Request::Acted);
+        self.tickets_in_use = in_use;
+        let _ = self.requests.try_send(GuardCommand::ActionFinished);
     }
 }
 
-/// The tickets under which something may run here. `None` if that may be any ticket.
-fn used_tickets(records: &Records) -> Option<BTreeSet<String>> {
-    let (all, unreadable) = records.list();
-    unreadable.is_empty().then(|| all.into_iter().flat_map(|record| record.tickets).collect())
+/// Returns `None` if a record is unreadable, because any ticket may then be in use.
+fn read_tickets_in_use(records: &ResourceRecordStore) -> Option<BTreeSet<String>> {
+    let (readable, unreadable) = records.list();
+    unreadable.is_empty().then(|| readable.into_iter().flat_map(|record| record.tickets).collect())
 }
 
-/// Drives the link. It has its own thread, so that a slow disk does not delay a renewal that is
-/// on its way, and a search for processes does not delay the node.
-struct Thread {
+/// Drives the link on a dedicated thread, so that a slow disk does not delay a renewal and a
+/// process scan does not delay the node.
+struct GuardWorker {
     link: GuardLink,
     settings: GuardSettings,
-    /// The stop command, without ticket and patience.
-    stop: Vec<String>,
-    held: BTreeMap<String, Held>,
-    waiting: Vec<Waiting>,
-    executor: tierce_executor::Settings,
-    /// This many more renewals search for the processes of the tickets.
-    searches: u32,
-    /// When to search after an action. The node may freeze before its next renewal.
-    search_at: Option<BootTime>,
-    sbd: watch::Sender<Option<Sbd>>,
-    /// How long this node can believe in a quorum that it has lost.
-    ring: Duration,
+    /// `--ticket` and `--patience-ms` are appended for each ticket.
+    stop_command: Vec<String>,
+    leases: BTreeMap<String, HeldLease>,
+    pending_arms: Vec<PendingArm>,
+    executor_settings: tierce_executor::Settings,
+    /// Each renewal triggers one process scan while this is above zero.
+    remaining_scans: u32,
+    /// Set after an action, because the node may freeze before its next renewal.
+    next_scan_at: Option<BootTime>,
+    sbd_status: watch::Sender<Option<SbdStatus>>,
+    /// The longest time for which this node can be unaware that it has lost quorum.
+    quorum_loss_bound: Duration,
 }
 
 /// An operation that waits until its ticket is armed.
-struct Waiting {
+struct PendingArm {
     ticket: Ticket,
-    tell: oneshot::Sender<Result<(), Unguarded>>,
-    /// The guard must answer by then.
-    answer_by: BootTime,
-    /// The guard must end its own stop of the ticket by then.
-    stopped_by: BootTime,
+    reply: oneshot::Sender<Result<(), ArmError>>,
+    /// The request fails after this instant if the guard is unavailable.
+    response_deadline: BootTime,
+    /// If the guard is still stopping the ticket, the request waits until this instant.
+    stop_deadline: BootTime,
 }
 
-/// The guard's number for a ticket. It must never change, because the guard outlives this process.
-fn number(ticket: &str) -> Ticket {
+/// The FNV-1a hash of the name. The mapping must never change, because the guard outlives this
+/// process.
+fn guard_ticket_id(ticket: &str) -> Ticket {
     let hash = ticket
         .bytes()
         .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     Ticket(hash)
 }
 
-fn deadline(held: &Held) -> BootTime {
-    BootTime(0).after(held.until).after(held.rest)
+fn lease_deadline(lease: &HeldLease) -> BootTime {
+    BootTime(0).saturating_add(lease.stop_at).saturating_add(lease.stop_window)
 }
 
 /// The guard takes its last resort this long before a lease ends. A watchdog device needs the
 /// whole configured margin.
-fn margin(settings: &GuardSettings, held: &Held) -> Duration {
-    let has_device = settings.last_resort.watchdog_device().is_some() || settings.sbd.is_some();
-    if has_device { settings.margin() } else { settings.margin().min(held.rest / 3) }
+fn last_resort_margin(settings: &GuardSettings, lease: &HeldLease) -> Duration {
+    let has_device =
+        settings.last_resort.watchdog_device().is_some() || settings.sbd_disks.is_some();
+    if has_device { settings.margin() } else { settings.margin().min(lease.stop_window / 3) }
 }
 
-/// The same instants as the guard's, for the kernel.
-pub(crate) fn kernel_lease(settings: &GuardSettings, held: &Held, has_non_members: bool) -> Lease {
-    let cut_at = held.until.saturating_add(held.rest.saturating_sub(margin(settings, held)));
-    Lease { term: held.term, stop_at: held.until, cut_at, has_non_members }
+/// Computes the deadlines that the kernel enforces, which equal those of the guard.
+pub(crate) fn kernel_lease(
+    settings: &GuardSettings,
+    lease: &HeldLease,
+    has_non_members: bool,
+) -> Lease {
+    let cut_at = lease
+        .stop_at
+        .saturating_add(lease.stop_window.saturating_sub(last_resort_margin(settings, lease)));
+    Lease {
+        term: lease.term,
+        stop_at: lease.stop_at,
+        egress_cutoff_at: cut_at,
+        has_unenrolled_dependents: has_non_members,
+    }
 }
 
-impl Thread {
-    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+impl GuardWorker {
+    async fn run(mut self, mut requests: mpsc::Receiver<GuardCommand>) {
         loop {
-            let wake = self.step(boot_now());
-            let pause =
-                Duration::from_nanos(wake.unwrap_or_default().0.saturating_sub(boot_now().0));
+            let wake_at = self.poll_link(boottime_now());
+            let delay = Duration::from_nanos(
+                wake_at.unwrap_or_default().0.saturating_sub(boottime_now().0),
+            );
             tokio::select! {
                 request = requests.recv() => match request {
-                    Some(request) => self.request(request),
+                    Some(request) => self.handle_command(request),
                     None => break,
                 },
                 () = self.link.readable() => {}
-                () = sleep(pause), if wake.is_some() => {}
+                () = sleep(delay), if wake_at.is_some() => {}
             }
         }
-        // The guard refuses to end until it has read the last disarming.
-        let answered = async {
-            while !self.link.is_quiet() {
+        // The guard refuses to exit until it has read the last disarm request.
+        let drained = async {
+            while !self.link.is_idle() {
                 self.link.readable().await;
-                self.link.read(boot_now());
+                self.link.receive_replies(boottime_now());
             }
         };
-        let _ = timeout(ANSWER, answered).await;
-        self.link.shut_down();
+        let _ = timeout(GUARD_RESPONSE_TIMEOUT, drained).await;
+        self.link.shut_down_guard();
     }
 
-    /// Does what is due, and returns when to call it again.
-    fn step(&mut self, now: BootTime) -> Option<BootTime> {
-        self.link.read(now);
-        if self.search_at.take_if(|at| *at <= now).is_some() {
-            self.tell_groups();
+    /// Processes responses and expired timers, and returns the next wake-up time.
+    fn poll_link(&mut self, now: BootTime) -> Option<BootTime> {
+        self.link.receive_replies(now);
+        if self.next_scan_at.take_if(|at| *at <= now).is_some() {
+            self.report_process_groups();
         }
         // A node without tickets and without SBD needs no guard.
-        let needed = !self.held.is_empty() || self.settings.sbd.is_some();
-        if needed {
+        let is_needed = !self.leases.is_empty() || self.settings.sbd_disks.is_some();
+        if is_needed {
             self.link.tick(now);
         }
-        if self.settings.sbd.is_some() {
-            let sbd = self.sbd_of_guard();
-            self.sbd.send_replace(sbd);
+        if self.settings.sbd_disks.is_some() {
+            let sbd = self.read_sbd_status();
+            self.sbd_status.send_replace(sbd);
         }
-        while let Some(news) = self.link.poll_news() {
-            if let News::Acted { ticket, what } = news {
-                tracing::warn!(ticket = ticket.0, what, "the guard acts");
+        while let Some(event) = self.link.poll_event() {
+            if let GuardLinkEvent::Intervened { ticket, description: what } = event {
+                tracing::warn!(ticket_id = ticket.0, "{what}");
             }
         }
-        for one in std::mem::take(&mut self.waiting) {
-            match self.outcome(&one, now) {
-                Some(outcome) => drop(one.tell.send(outcome)),
-                None => self.waiting.push(one),
+        for pending in std::mem::take(&mut self.pending_arms) {
+            match self.arm_result(&pending, now) {
+                Some(outcome) => drop(pending.reply.send(outcome)),
+                None => self.pending_arms.push(pending),
             }
         }
-        let limits = self.waiting.iter().flat_map(|one| [one.answer_by, one.stopped_by]);
-        let limits = limits.filter(|at| *at > now).chain(self.search_at);
-        limits.chain(self.link.poll_deadline().filter(|_| needed)).min()
+        let deadlines = self
+            .pending_arms
+            .iter()
+            .flat_map(|pending| [pending.response_deadline, pending.stop_deadline]);
+        let deadlines = deadlines.filter(|at| *at > now).chain(self.next_scan_at);
+        deadlines.chain(self.link.poll_deadline().filter(|_| is_needed)).min()
     }
 
-    fn sbd_of_guard(&mut self) -> Option<Sbd> {
-        let status = self.link.status()?;
-        let (sbd, timeout) = (status.sbd?, Duration::from_millis(status.watchdog_ms.into()));
-        let grace = tierce_sbd::core::times::Times::new(timeout, self.ring).grace;
-        let watchdog = Watchdog { timeout, grace, disks: sbd.disks, hardware: sbd.hardware };
-        Some(Sbd { watchdog, is_member: sbd.disks > 0 || self.link.is_member() })
+    fn read_sbd_status(&mut self) -> Option<SbdStatus> {
+        let status = self.link.poll_status()?;
+        let (sbd, timeout) =
+            (status.sbd?, Duration::from_millis(status.watchdog_timeout_ms.into()));
+        let grace =
+            tierce_sbd::core::timeouts::SbdTimeouts::new(timeout, self.quorum_loss_bound).grace;
+        let watchdog = Watchdog {
+            timeout,
+            grace,
+            disk_count: sbd.disk_count,
+            is_hardware: sbd.has_hardware_watchdog,
+        };
+        Some(SbdStatus { watchdog, is_enforcing: sbd.disk_count > 0 || self.link.is_ring_member() })
     }
 
-    /// Whether the operation may start. `None`: it waits on.
-    fn outcome(&self, one: &Waiting, now: BootTime) -> Option<Result<(), Unguarded>> {
-        match self.link.arming(one.ticket) {
-            None => Some(Err(Unguarded::Disarmed)),
-            // Until the link is quiet, the answer may be the one to an earlier request.
-            Some(Arming::Armed) if self.link.is_quiet() => Some(Ok(())),
-            Some(Arming::Refused(Code::Stopping)) => {
-                (now >= one.stopped_by).then_some(Err(Unguarded::Stopping))
+    /// Returns `None` while the operation must keep waiting.
+    fn arm_result(&self, pending: &PendingArm, now: BootTime) -> Option<Result<(), ArmError>> {
+        match self.link.arm_state(pending.ticket) {
+            None => Some(Err(ArmError::Disarmed)),
+            // While requests are outstanding, `Armed` may be the response to an earlier one.
+            Some(ArmState::Armed) if self.link.is_idle() => Some(Ok(())),
+            Some(ArmState::Refused(AckCode::StopInProgress)) => {
+                (now >= pending.stop_deadline).then_some(Err(ArmError::StopInProgress))
             }
-            Some(Arming::Refused(code)) if code != Code::NoStopCommand && self.link.is_quiet() => {
-                Some(Err(Unguarded::Refused(code)))
+            Some(ArmState::Refused(code))
+                if code != AckCode::NoStopCommand && self.link.is_idle() =>
+            {
+                Some(Err(ArmError::Refused(code)))
             }
             // The link reports the end of the guard's stop before it arms the ticket again.
-            Some(_) if self.link.missing().is_none() && now < one.stopped_by => None,
-            Some(_) => (now >= one.answer_by).then(|| {
-                let why = self.link.missing().unwrap_or("the guard has not armed the ticket");
-                Err(Unguarded::Missing(why.to_owned()))
+            Some(_) if self.link.unavailable_reason().is_none() && now < pending.stop_deadline => {
+                None
+            }
+            Some(_) => (now >= pending.response_deadline).then(|| {
+                let reason =
+                    self.link.unavailable_reason().unwrap_or("the guard has not armed the ticket");
+                Err(ArmError::GuardUnavailable(reason.to_owned()))
             }),
         }
     }
 
-    fn request(&mut self, request: Request) {
+    fn handle_command(&mut self, request: GuardCommand) {
         match request {
-            Request::Begin(held, tell) => {
-                let now = boot_now();
-                let (answer_by, stopped_by) = (now.after(GUARD_ARMS), now.after(held.rest));
-                let ticket = number(&held.ticket);
-                self.waiting.push(Waiting { ticket, tell, answer_by, stopped_by });
-                self.want(held);
+            GuardCommand::Arm(lease, reply) => {
+                let now = boottime_now();
+                let (response_deadline, stop_deadline) =
+                    (now.saturating_add(GUARD_ARM_TIMEOUT), now.saturating_add(lease.stop_window));
+                let ticket = guard_ticket_id(&lease.ticket);
+                self.pending_arms.push(PendingArm {
+                    ticket,
+                    reply,
+                    response_deadline,
+                    stop_deadline,
+                });
+                self.arm_ticket(lease);
             }
-            Request::Prolong(all) => {
-                for held in all {
-                    match self.held.get_mut(&held.ticket) {
-                        Some(old) if *old == held => {}
-                        Some(old) if (old.term, old.rest) == (held.term, held.rest) => {
-                            self.link.renew(number(&held.ticket), deadline(&held));
-                            *old = held;
+            GuardCommand::RenewLeases(leases) => {
+                for lease in leases {
+                    match self.leases.get_mut(&lease.ticket) {
+                        Some(old) if *old == lease => {}
+                        Some(old)
+                            if (old.term, old.stop_window) == (lease.term, lease.stop_window) =>
+                        {
+                            self.link.renew_ticket(
+                                guard_ticket_id(&lease.ticket),
+                                lease_deadline(&lease),
+                            );
+                            *old = lease;
                         }
-                        _ => self.want(held),
+                        _ => self.arm_ticket(lease),
                     }
                 }
-                if self.searches > 0 {
-                    self.searches -= 1;
-                    self.tell_groups();
+                if self.remaining_scans > 0 {
+                    self.remaining_scans -= 1;
+                    self.report_process_groups();
                 }
             }
-            Request::Ring(ring) => self.link.ring(ring),
-            Request::Acted => {
-                self.searches = SEARCHES;
-                self.search_at.get_or_insert(boot_now().after(SEARCH_DELAY));
+            GuardCommand::UpdateRing(ring) => self.link.report_ring(ring),
+            GuardCommand::ActionFinished => {
+                self.remaining_scans = PROCESS_SCANS_PER_ACTION;
+                self.next_scan_at.get_or_insert(boottime_now().saturating_add(PROCESS_SCAN_DELAY));
             }
-            Request::Over(ticket) => {
-                if let Some(held) = self.held.remove(&ticket) {
-                    self.link.release(number(&ticket), Term(held.term));
+            GuardCommand::Disarm(ticket) => {
+                if let Some(lease) = self.leases.remove(&ticket) {
+                    self.link.disarm(guard_ticket_id(&ticket), Term(lease.term));
                 }
             }
         }
     }
 
-    fn want(&mut self, held: Held) {
-        let ticket = format!("--ticket={}", held.ticket);
-        let patience = format!("--patience-ms={}", (held.rest / 3).as_millis());
-        let watch = Watch {
-            term: Term(held.term),
-            stop: [&self.stop[..], &[ticket, patience]].concat(),
-            budget: held.rest,
-            deadline: Some(deadline(&held)),
-            directory: Some(Registry::new(&self.executor.owner).ticket(&held.ticket)),
+    fn arm_ticket(&mut self, lease: HeldLease) {
+        let ticket = format!("--ticket={}", lease.ticket);
+        let patience = format!("--patience-ms={}", (lease.stop_window / 3).as_millis());
+        let watch = TicketWatch {
+            term: Term(lease.term),
+            stop_command: [&self.stop_command[..], &[ticket, patience]].concat(),
+            stop_budget: lease.stop_window,
+            deadline: Some(lease_deadline(&lease)),
+            directory: Some(Registry::new(&self.executor_settings.owner).ticket_dir(&lease.ticket)),
         };
-        let (ticket, times) = (number(&held.ticket), self.link.times());
-        // A new margin costs a new connection. The guard refuses a lease that is shorter than it.
-        let new_margin = self.link.missing().is_some() || held.rest < times.margin;
-        self.held.insert(held.ticket.clone(), held);
+        let (ticket, times) = (guard_ticket_id(&lease.ticket), self.link.timing());
+        // Changing the margin requires a reconnect, but the guard refuses a lease shorter than its
+        // margin.
+        let new_margin = self.link.unavailable_reason().is_some()
+            || lease.stop_window < times.last_resort_margin;
+        self.leases.insert(lease.ticket.clone(), lease);
         if new_margin {
-            let shortest = self.held.values().map(|held| margin(&self.settings, held)).min();
-            self.link.follow(Times { margin: shortest.unwrap_or(times.margin), ..times });
+            let shortest =
+                self.leases.values().map(|lease| last_resort_margin(&self.settings, lease)).min();
+            self.link.set_timing(GuardTiming {
+                last_resort_margin: shortest.unwrap_or(times.last_resort_margin),
+                ..times
+            });
         }
-        self.link.want(ticket, watch);
-        self.searches = SEARCHES;
+        self.link.arm(ticket, watch);
+        self.remaining_scans = PROCESS_SCANS_PER_ACTION;
     }
 
-    /// Tells the guard which process groups its last resort `kill` must end.
-    fn tell_groups(&mut self) {
-        let is_tagged = |ticket: &String| tag::is_needed(&self.executor, ticket);
-        if !self.link.wants_groups() || !self.held.keys().any(is_tagged) {
+    /// Sends the guard the process groups that its last resort `kill` must terminate.
+    fn report_process_groups(&mut self) {
+        let is_tagged = |ticket: &String| tag::needs_process_scan(&self.executor_settings, ticket);
+        if !self.link.needs_process_groups() || !self.leases.keys().any(is_tagged) {
             return;
         }
-        let tags: BTreeMap<_, _> =
-            self.held.keys().map(|t| (self.executor.tag(t), number(t))).collect();
-        for (tag, processes) in tag::find(|pid| Tag::of(pid).filter(|tag| tags.contains_key(tag))) {
-            self.link.groups(tags[&tag], tag::groups(&processes, MAX_GROUPS));
+        let tags: BTreeMap<_, _> = self
+            .leases
+            .keys()
+            .map(|t| (self.executor_settings.process_tag(t), guard_ticket_id(t)))
+            .collect();
+        for (tag, processes) in tag::collect_processes_by_key(|pid| {
+            Tag::from_pid(pid).filter(|tag| tags.contains_key(tag))
+        }) {
+            self.link.set_process_groups(
+                tags[&tag],
+                tag::prioritized_pgids(&processes, MAX_PROCESS_GROUPS),
+            );
         }
     }
 }
@@ -445,53 +517,70 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_does_not_go_on_when_its_ticket_is_disarmed_while_it_waits() {
-        let none = Duration::ZERO;
+    fn pending_arm_fails_when_ticket_is_disarmed() {
+        let zero = Duration::ZERO;
         let link = Settings {
             socket: "/none".into(),
             last_resort: tierce_guard_client::GuardMode::KILL,
             program: None,
         };
-        let times = Times { margin: none, stretched: none, budget: none, answer: ANSWER };
-        let mut thread = Thread {
+        let times = GuardTiming {
+            last_resort_margin: zero,
+            stop_margin: zero,
+            stop_budget: zero,
+            response_timeout: GUARD_RESPONSE_TIMEOUT,
+        };
+        let mut worker = GuardWorker {
             link: GuardLink::new(link, times),
             settings: toml::from_str("last-resort = \"kill\"").unwrap(),
-            stop: Vec::new(),
-            held: BTreeMap::new(),
-            waiting: Vec::new(),
-            executor: tierce_executor::Settings::new("test"),
-            searches: 0,
-            search_at: None,
-            sbd: watch::channel(None).0,
-            ring: none,
+            stop_command: Vec::new(),
+            leases: BTreeMap::new(),
+            pending_arms: Vec::new(),
+            executor_settings: tierce_executor::Settings::new("test"),
+            remaining_scans: 0,
+            next_scan_at: None,
+            sbd_status: watch::channel(None).0,
+            quorum_loss_bound: zero,
         };
         let rest = Duration::from_secs(9);
-        let held = Held { ticket: "web".to_owned(), term: 1, until: rest, rest, rho_ppm: 0 };
-        let (tell, mut told) = oneshot::channel();
-        thread.request(Request::Begin(held, tell));
-        thread.request(Request::Over("web".to_owned()));
-        thread.step(boot_now());
-        assert!(matches!(told.try_recv(), Ok(Err(Unguarded::Disarmed))));
+        let lease = HeldLease {
+            ticket: "web".to_owned(),
+            term: 1,
+            stop_at: rest,
+            stop_window: rest,
+            max_drift_ppm: 0,
+        };
+        let (reply, mut response) = oneshot::channel();
+        worker.handle_command(GuardCommand::Arm(lease, reply));
+        worker.handle_command(GuardCommand::Disarm("web".to_owned()));
+        worker.poll_link(boottime_now());
+        assert!(matches!(response.try_recv(), Ok(Err(ArmError::Disarmed))));
     }
 
     #[test]
-    fn no_ticket_is_disarmed_while_the_notes_are_unreadable() {
-        let folder = tempfile::tempdir().unwrap();
+    fn no_ticket_is_disarmed_while_records_are_unreadable() {
+        let dir = tempfile::tempdir().unwrap();
         let (requests, mut receiver) = mpsc::channel(8);
         let (used, sbd) = (["web".to_owned()].into(), watch::channel(None).1);
         let mut settings = tierce_executor::Settings::new("test");
-        settings.rsctmp = folder.path().into();
-        let records = Records::new(&settings);
-        let mut guard =
-            Guard { requests, records, used, has_unreadable_record: false, told: Vec::new(), sbd };
-        let mut disarms = || {
-            guard.look();
-            matches!(receiver.try_recv(), Ok(Request::Over(_)))
+        settings.agent_state_dir = dir.path().into();
+        let records = ResourceRecordStore::new(&settings);
+        let mut guard = GuardHandle {
+            requests,
+            records,
+            tickets_in_use: used,
+            has_unreadable_record: false,
+            last_sent_leases: Vec::new(),
+            sbd_status: sbd,
         };
-        let notes = folder.path().join("tierce-records");
-        std::fs::write(&notes, "no directory").unwrap();
+        let mut disarms = || {
+            guard.disarm_unused_tickets();
+            matches!(receiver.try_recv(), Ok(GuardCommand::Disarm(_)))
+        };
+        let records_path = dir.path().join("tierce-records");
+        std::fs::write(&records_path, "no directory").unwrap();
         assert!(!disarms());
-        std::fs::remove_file(notes).unwrap();
+        std::fs::remove_file(records_path).unwrap();
         assert!(disarms());
     }
 }

@@ -1,84 +1,77 @@
-//! The handle of a running node, and the requests that go through it to the node's task.
+//! The handle of a running node, and the commands that it sends to the node's task.
 
 use std::io;
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
-use tierce_coordinator::{Consequence, Held};
+use tierce_coordinator::{Consequence, HeldLease};
 use tierce_fencing::Confirmation;
 use tierce_rpc::Connection;
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::agent::{FromNode, ToNode, receive, send};
-use crate::error::{NodeError, SiteError};
-use crate::limits::MAX_WRITES;
-use crate::request::{State, TicketUse};
-use crate::settings::File;
-use crate::view::{FencingView, Fencings, MembershipView, Trial};
+use crate::agent::{AgentToNode, NodeToAgent, read_frame, write_frame};
+use crate::error::{NodeError, NodeRuntimeError};
+use crate::limits::MAX_PENDING_WRITES;
+use crate::request::{NodeState, TicketUse};
+use crate::settings::NodeSettings;
+use crate::view::{FenceTestResult, FencingCounts, FencingView, MembershipView};
 
 /// Receives the result of a change.
 pub(crate) type Ack = oneshot::Sender<Result<(), NodeError>>;
 
-/// A request to the node's task.
 #[derive(Debug)]
-pub enum Ask {
-    /// The CIB as it is here, status included.
-    Cib(oneshot::Sender<String>),
-    /// The same, unless it still has this version; then nothing.
-    NewCib(Option<String>, oneshot::Sender<Option<Document>>),
-    /// How the node is.
-    State(oneshot::Sender<State>),
-    /// Who is in the ring, who is not, and why.
-    Membership(oneshot::Sender<MembershipView>),
-    /// For a scraper: the CIB, and the fencings of this node.
-    Scraped(oneshot::Sender<(Document, Fencings, tierce_reconciler::RepairCounts)>),
-    /// Another configuration, as a v2 patchset; answered when every member has it.
-    Patch(String, Ack),
-    /// What speaks against another configuration.
-    Compare(Box<Document>, oneshot::Sender<Vec<Consequence>>),
-    /// Another configuration as a whole, forced or not; answered when every member has it.
-    Push(Box<Document>, bool, Ack),
-    /// Something that belongs into the status: tickets, attributes; answered when it is there.
-    Status(Vec<Change>, Ack),
-    /// Somebody requests the fencing of a node. Answered when the site knows it,
-    /// or with the reason why not.
-    Fence(String, Ack),
-    /// Switch a node on. Answered when a device has done it.
-    PowerOn(String, Ack),
-    /// Try all fence devices. Nothing is switched.
-    TryDevices(oneshot::Sender<Vec<Trial>>),
+pub enum NodeCommand {
+    /// Responds with the XML of the local copy, including the status section.
+    GetCib(oneshot::Sender<String>),
+    /// Responds with `None` if the CIB still has the given version.
+    GetCibIfChanged(Option<String>, oneshot::Sender<Option<Document>>),
+    GetState(oneshot::Sender<NodeState>),
+    /// The response also lists the absent nodes, with reasons.
+    GetMembership(oneshot::Sender<MembershipView>),
+    GetMetricsData(oneshot::Sender<(Document, FencingCounts, tierce_reconciler::RepairCounts)>),
+    /// Applies a v2 patchset. Acknowledged once every member has it.
+    PatchCib(String, Ack),
+    /// Lists the consequences of this configuration without applying it.
+    CompareCib(Box<Document>, oneshot::Sender<Vec<Consequence>>),
+    /// Replaces the configuration; `true` forces the change. Acknowledged once every member has it.
+    PushCib(Box<Document>, bool, Ack),
+    /// Changes tickets or attributes in the status section. Acknowledged once the CIB has them.
+    UpdateStatus(Vec<StatusChange>, Ack),
+    /// Acknowledged once the site has accepted the request.
+    FenceNode(String, Ack),
+    /// Acknowledged once a device has powered the node on.
+    PowerOnNode(String, Ack),
+    /// Switches no power.
+    TestFenceDevices(oneshot::Sender<Vec<FenceTestResult>>),
     /// The guard has stopped these resources on this node.
-    Stopped(Vec<String>),
-    /// A process here holds a ticket for the site. Answered when the site has it.
-    Hold(Held, Ack),
-    /// Whether anything may run under a ticket, or still does.
-    Uses(String, oneshot::Sender<TicketUse>),
-    /// The site gives a ticket back. Answered when nothing runs under it any more.
-    Release(String, Option<u64>, Ack),
-    /// The same as a planned stop, under this term.
-    Drain(String, u64, Ack),
+    ReportStopped(Vec<String>),
+    /// Passes a ticket's lease to the site. Acknowledged once the site has it.
+    HoldTicket(HeldLease, Ack),
+    /// Queries whether resources may run under the ticket, or are still running.
+    GetTicketUse(String, oneshot::Sender<TicketUse>),
+    /// Ticket and term. Acknowledged once no resource runs under the ticket.
+    ReleaseTicket(String, Option<u64>, Ack),
+    /// Like `ReleaseTicket`, but as a planned stop under the given term.
+    DrainTicket(String, u64, Ack),
     /// Renews the leases of tickets that are still granted.
-    Extend(Vec<Held>),
-    /// The agent asked at this time to use a released term again.
-    Reopen(String, Duration, Ack),
-    /// The site's agent has connected, with this channel. Answered with a number for its
-    /// connection.
-    Agent(mpsc::Sender<FromNode>, oneshot::Sender<u64>),
-    /// It has said something.
-    Said(u64, ToNode),
-    /// That connection has ended.
-    Gone(u64),
-    /// The state of the CIB's alert agents. `true` tests them first.
-    Alerts(bool, oneshot::Sender<Vec<tierce_hooks::HookView>>),
-    /// Which nodes this one has switched off.
-    Fencings(oneshot::Sender<Vec<FencingView>>),
-    /// A person has looked at a machine: it is off. Answered when the site knows it.
-    Down(Confirmation, Ack),
-    /// The journal of the site's agent is given up.
-    Forget(Ack),
-    /// Its file has changed: other nodes, other keys.
-    Reload(Box<File>, oneshot::Sender<Result<(), SiteError>>),
+    ExtendLeases(Vec<HeldLease>),
+    /// Allows a released term to be used again. Carries the time of the agent's request.
+    ReopenTicket(String, Duration, Ack),
+    /// Carries the channel to the agent. The response is an id for the connection.
+    AgentConnected(mpsc::Sender<NodeToAgent>, oneshot::Sender<u64>),
+    /// The number is the connection id that `AgentConnected` returned.
+    AgentMessage(u64, AgentToNode),
+    AgentDisconnected(u64),
+    /// `true` first sends each alert agent a test event.
+    GetAlertAgents(bool, oneshot::Sender<Vec<tierce_hooks::AlertHookView>>),
+    GetFencings(oneshot::Sender<Vec<FencingView>>),
+    /// An operator has verified that a machine is off. Acknowledged once the site has recorded
+    /// that.
+    ConfirmNodeDown(Confirmation, Ack),
+    DiscardJournal(Ack),
+    /// Applies a changed node list or new keys.
+    ReloadSettings(Box<NodeSettings>, oneshot::Sender<Result<(), NodeRuntimeError>>),
     /// Stops everything here and leaves the site. The sender is dropped when the node has left.
     Leave(oneshot::Sender<()>),
 }
@@ -86,46 +79,64 @@ pub enum Ask {
 /// A running node. It leaves the ring when all its handles are dropped. The other nodes must then
 /// fence it or find what it still runs.
 #[derive(Clone, Debug)]
-pub struct Site {
-    pub(crate) asks: mpsc::Sender<Ask>,
+pub struct NodeHandle {
+    pub(crate) commands: mpsc::Sender<NodeCommand>,
 }
 
-impl Site {
-    /// Sends a request. The answer comes through the request's own channel.
-    pub async fn ask(&self, ask: Ask) -> Result<(), SiteError> {
-        self.asks.send(ask).await.map_err(|_| SiteError::Ended)
+impl NodeHandle {
+    /// Queues a command. Any response arrives on the channel inside it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node's task has exited.
+    pub async fn send(&self, command: NodeCommand) -> Result<(), NodeRuntimeError> {
+        self.commands.send(command).await.map_err(|_| NodeRuntimeError::TaskExited)
     }
 
-    /// Asks and waits.
-    pub async fn answer<T>(
+    /// Builds a command around a response channel, sends it, and waits for the response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node's task has exited, or drops the channel without responding.
+    pub async fn request<T>(
         &self,
-        ask: impl FnOnce(oneshot::Sender<T>) -> Ask,
-    ) -> Result<T, SiteError> {
-        let (tell, told) = oneshot::channel();
-        self.ask(ask(tell)).await?;
-        told.await.map_err(|_| SiteError::Ended)
+        command: impl FnOnce(oneshot::Sender<T>) -> NodeCommand,
+    ) -> Result<T, NodeRuntimeError> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(command(sender)).await?;
+        receiver.await.map_err(|_| NodeRuntimeError::TaskExited)
     }
 }
 
-/// Carries messages between the node and its agent until the agent is gone.
-pub(crate) async fn serve_agent(site: &Site, connection: &mut Connection) -> io::Result<()> {
-    let (tell, mut told) = mpsc::channel(MAX_WRITES);
-    let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-    let number = site.answer(|number| Ask::Agent(tell, number)).await.map_err(gone)?;
-    let (from, to) = connection.upgrade();
-    let hear = async {
+/// Relays messages between the node's task and its agent until either side closes.
+pub(crate) async fn serve_agent(
+    handle: &NodeHandle,
+    connection: &mut Connection,
+) -> io::Result<()> {
+    let (sender, mut receiver) = mpsc::channel(MAX_PENDING_WRITES);
+    let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+    let connection_id = handle
+        .request(|connection_id| NodeCommand::AgentConnected(sender, connection_id))
+        .await
+        .map_err(broken_pipe)?;
+    let (reader, writer) = connection.upgrade();
+    let inbound = async {
         loop {
-            let said = receive(from).await?;
-            site.ask(Ask::Said(number, said)).await.map_err(gone)?;
+            let incoming = read_frame(reader).await?;
+            handle
+                .send(NodeCommand::AgentMessage(connection_id, incoming))
+                .await
+                .map_err(broken_pipe)?;
         }
     };
-    let speak = async {
-        while let Some(what) = told.recv().await {
-            send(to, &what).await?;
+    let outbound = async {
+        while let Some(outgoing) = receiver.recv().await {
+            write_frame(writer, &outgoing).await?;
         }
         Ok(())
     };
-    let ended: io::Result<()> = tokio::select! { ended = hear => ended, ended = speak => ended };
-    site.ask(Ask::Gone(number)).await.map_err(gone)?;
-    ended
+    let result: io::Result<()> =
+        tokio::select! { result = inbound => result, result = outbound => result };
+    handle.send(NodeCommand::AgentDisconnected(connection_id)).await.map_err(broken_pipe)?;
+    result
 }

@@ -1,4 +1,4 @@
-//! The journal of the site's agent on this node's disk.
+//! Persists the site agent's journal on this node's disk.
 //!
 //! Every node keeps a copy, so a site is still the same voter after it has lost all power. Each
 //! write is a batch in the node's own store (`tierce-store`). The batch begins with the journal's
@@ -6,46 +6,48 @@
 //!
 //! A failed write closes the store (R6) and ends the agent on this node. Like all nodes, this one
 //! still has the journal in memory. It rewrites the whole journal as soon as the disk accepts it
-//! ([`Disk::mend`]).
+//! ([`JournalStore::repair`]).
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tierce_coordinator::{Head, Journal, Record, Write};
+use tierce_coordinator::{Journal, JournalHead, JournalWrite, Record};
 use tierce_store::{
-    Completion, OwnedRecord, Owner, Store, StoreError, StoreKey, SubmitError, Writer, check_room,
+    Completion, OwnedRecord, Owner, Store, StoreError, StoreKey, SubmitError, Writer,
+    check_free_space,
 };
 use tokio::sync::mpsc;
 
-use crate::limits::MAX_WRITES;
+use crate::limits::MAX_PENDING_WRITES;
 
 /// The kind of the record that begins a batch. The agent's records have other kinds.
-const HEAD: u8 = u8::MAX;
+const HEAD_RECORD_KIND: u8 = u8::MAX;
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Disk {
-    folder: PathBuf,
+pub(crate) struct JournalStore {
+    dir: PathBuf,
     owner: Owner,
-    done: mpsc::Sender<Completion>,
-    /// None: it takes nothing more until it is mended.
+    completion_tx: mpsc::Sender<Completion>,
+    /// `None` after a write failure, until `repair` succeeds.
     writer: Option<(Writer, StoreKey)>,
-    /// Batches up to this one were given to a store that has ended.
-    ended: u64,
-    /// The last batch that was given to the disk, and the last one that is on it.
-    given: u64,
-    durable: u64,
-    /// Writes to acknowledge to the agent once all earlier batches are on disk.
-    owed: VecDeque<(u64, Told)>,
+    /// Completions up to this batch id belong to a closed store, and are ignored.
+    last_abandoned_batch: u64,
+    last_submitted_batch: u64,
+    last_durable_batch: u64,
+    /// Each acknowledgement is released once the batch id paired with it is durable.
+    pending_acks: VecDeque<(u64, WriteAck)>,
 }
 
-/// What the agent is told: its number of a write, and the journal's last record with it.
-pub(crate) type Told = (u64, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WriteAck {
+    pub(crate) write_id: u64,
+    /// The number of the journal's last record after this write.
+    pub(crate) last_record: u64,
+}
 
-/// The reason why the disk no longer keeps the journal.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DiskError {
+pub(crate) enum JournalStoreError {
     #[error(transparent)]
     Encode(#[from] postcard::Error),
     #[error(transparent)]
@@ -54,52 +56,53 @@ pub(crate) enum DiskError {
     Store(#[from] StoreError),
 }
 
-impl Disk {
-    /// Opens it, or makes it. What comes of writes goes to `done`.
+impl JournalStore {
+    /// Opens or creates the store and recovers the journal. Write results arrive on
+    /// `completion_tx`.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         node: &str,
-        done: mpsc::Sender<Completion>,
+        completion_tx: mpsc::Sender<Completion>,
     ) -> Result<(Self, Journal), StoreError> {
         let owner = Owner { tenant: "site".to_owned(), member: node.to_owned() };
         let mut disk = Self {
-            folder: folder.join(crate::settings::JOURNAL_DIR),
+            dir: dir.join(crate::settings::JOURNAL_DIR),
             owner,
-            done,
+            completion_tx,
             writer: None,
-            ended: 0,
-            given: 0,
-            durable: 0,
-            owed: VecDeque::new(),
+            last_abandoned_batch: 0,
+            last_submitted_batch: 0,
+            last_durable_batch: 0,
+            pending_acks: VecDeque::new(),
         };
-        let journal = disk.begin()?;
+        let journal = disk.recover_and_start_writer()?;
         Ok((disk, journal))
     }
 
-    fn begin(&mut self) -> Result<Journal, StoreError> {
-        let (store, recovered) = Store::open_or_create(&self.folder, &self.owner)?;
+    fn recover_and_start_writer(&mut self) -> Result<Journal, StoreError> {
+        let (store, recovered) = Store::open_or_create(&self.dir, &self.owner)?;
         let mut journal = Journal::default();
         for OwnedRecord { kind, payload } in recovered.records {
-            if kind == HEAD {
+            if kind == HEAD_RECORD_KIND {
                 let (head, ring) =
                     postcard::from_bytes(&payload).map_err(|e| StoreError::Damaged {
-                        file: self.folder.clone(),
+                        file: self.dir.clone(),
                         offset: 0,
-                        what: format!("the head of a batch is unreadable: {e}"),
+                        reason: format!("the head of a batch is unreadable: {e}"),
                     })?;
-                journal.head = Head { ring, ..head };
+                journal.head = JournalHead { last_quorate_ring: ring, ..head };
             } else {
                 journal.records.push(Record { kind, payload });
             }
         }
-        let done = self.done.clone();
-        let writer = Writer::spawn(MAX_WRITES, move |completion| {
-            // There is room for as many as can be under way.
-            let _ = done.try_send(completion);
+        let completion_tx = self.completion_tx.clone();
+        let writer = Writer::spawn(MAX_PENDING_WRITES, move |completion| {
+            // The channel has capacity for every write that can be in flight.
+            let _ = completion_tx.try_send(completion);
         });
         let failed = |source: std::io::Error| StoreError::Io {
-            doing: "starting a thread for",
-            file: self.folder.clone(),
+            operation: "starting a thread for",
+            file: self.dir.clone(),
             source: Arc::new(source),
         };
         let writer = writer.map_err(failed)?;
@@ -108,129 +111,150 @@ impl Disk {
         Ok(journal)
     }
 
-    /// Whether it takes nothing more.
     pub(crate) fn is_broken(&self) -> bool {
         self.writer.is_none()
     }
 
-    /// Nothing more is written until it is mended.
-    pub(crate) fn give_up(&mut self) {
-        self.writer = None; // waits for its thread, which has nothing left to do
-        self.ended = self.given;
-        self.owed.clear();
+    /// Drops the pending acknowledgements. Writes are discarded until `repair` succeeds.
+    pub(crate) fn close_after_failure(&mut self) {
+        self.writer = None; // Joins the writer thread, which is idle.
+        self.last_abandoned_batch = self.last_submitted_batch;
+        self.pending_acks.clear();
     }
 
-    /// Opens it again, if there is room, and writes the whole journal.
-    pub(crate) fn mend(&mut self, journal: &Journal) -> Result<(), DiskError> {
-        check_room(&self.folder).and_then(|()| self.begin())?;
-        let whole = Write { checkpoint: true, records: journal.records.clone() };
-        self.write(journal.head, whole).inspect_err(|_| self.writer = None)
+    /// Reopens the store if the disk has free space, and writes the whole journal as a checkpoint.
+    pub(crate) fn repair(&mut self, journal: &Journal) -> Result<(), JournalStoreError> {
+        check_free_space(&self.dir).and_then(|()| self.recover_and_start_writer())?;
+        let checkpoint = JournalWrite { is_checkpoint: true, records: journal.records.clone() };
+        self.submit_write(journal.head, checkpoint).inspect_err(|_| self.writer = None)
     }
 
-    /// Writes a change; the error says why nothing more can be kept here.
-    pub(crate) fn write(&mut self, head: Head, write: Write) -> Result<(), DiskError> {
-        let payload = postcard::to_allocvec(&(head, head.ring))?;
-        let own = write.records.into_iter();
-        let own = own.map(|Record { kind, payload }| OwnedRecord { kind, payload });
-        let records = std::iter::once(OwnedRecord { kind: HEAD, payload }).chain(own).collect();
-        self.given += 1;
-        // Mended, it begins with all of it.
+    /// Queues a batch without waiting for the disk. An error means that the store is no longer
+    /// usable.
+    pub(crate) fn submit_write(
+        &mut self,
+        head: JournalHead,
+        write: JournalWrite,
+    ) -> Result<(), JournalStoreError> {
+        let payload = postcard::to_allocvec(&(head, head.last_quorate_ring))?;
+        let agent_records = write.records.into_iter();
+        let agent_records =
+            agent_records.map(|Record { kind, payload }| OwnedRecord { kind, payload });
+        let records = std::iter::once(OwnedRecord { kind: HEAD_RECORD_KIND, payload })
+            .chain(agent_records)
+            .collect();
+        self.last_submitted_batch += 1;
+        // A closed store can skip the write, because `repair` rewrites the whole journal.
         let Some((writer, key)) = &self.writer else { return Ok(()) };
-        let given = if write.checkpoint {
-            writer.submit_checkpoint(*key, self.given, records)
+        let result = if write.is_checkpoint {
+            writer.submit_checkpoint(*key, self.last_submitted_batch, records)
         } else {
-            writer.submit(*key, self.given, records)
+            writer.submit_append(*key, self.last_submitted_batch, records)
         };
-        Ok(given?)
+        Ok(result?)
     }
 
-    /// The agent is to be told when all that was given so far is on the disk.
-    pub(crate) fn owe(&mut self, told: Told) {
-        self.owed.push_back((self.given, told));
+    /// `poll_ack` returns `ack` once every batch submitted so far is durable.
+    pub(crate) fn defer_ack(&mut self, ack: WriteAck) {
+        self.pending_acks.push_back((self.last_submitted_batch, ack));
     }
 
-    /// A batch is on the disk, or why not.
-    pub(crate) fn done(&mut self, completion: &Completion) -> Result<(), DiskError> {
-        if completion.batch_id <= self.ended {
+    /// Marks a batch as durable, or returns its write error.
+    pub(crate) fn handle_completion(
+        &mut self,
+        completion: &Completion,
+    ) -> Result<(), JournalStoreError> {
+        if completion.batch_id <= self.last_abandoned_batch {
             return Ok(());
         }
         completion.result.as_ref().map_err(Clone::clone)?;
-        self.durable = self.durable.max(completion.batch_id);
+        self.last_durable_batch = self.last_durable_batch.max(completion.batch_id);
         Ok(())
     }
 
-    /// What the agent can be told now.
-    pub(crate) fn poll_told(&mut self) -> Option<Told> {
-        let (_, told) = self.owed.pop_front_if(|(after, _)| *after <= self.durable)?;
-        Some(told)
+    /// Returns the oldest acknowledgement whose batches are durable.
+    pub(crate) fn poll_ack(&mut self) -> Option<WriteAck> {
+        let (_, ack) =
+            self.pending_acks.pop_front_if(|(batch_id, _)| *batch_id <= self.last_durable_batch)?;
+        Some(ack)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tierce_tests::stores::{contents, control_of_version};
+    use tierce_tests::stores::{control_file_with_version, read_files_recursively};
 
     use super::*;
 
-    fn record(byte: u8) -> Record {
+    fn one_byte_record(byte: u8) -> Record {
         Record { kind: 1, payload: vec![byte] }
     }
 
     #[test]
-    fn a_journal_whose_creation_was_interrupted_is_created_again() {
+    fn interrupted_creation_yields_empty_journal() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("journal")).unwrap();
         std::fs::write(dir.path().join("journal/creating"), "").unwrap();
-        let (_, journal) = Disk::open(dir.path(), "n1", mpsc::channel(1).0).unwrap();
+        let (_, journal) = JournalStore::open(dir.path(), "n1", mpsc::channel(1).0).unwrap();
         assert_eq!(journal, Journal::default());
     }
 
     #[tokio::test]
-    async fn what_was_written_is_there_again_with_how_far_it_had_come() {
+    async fn records_and_head_survive_reopen_and_repair() {
         let dir = tempfile::tempdir().unwrap();
-        let (done, mut completions) = mpsc::channel(MAX_WRITES);
-        let (mut disk, journal) = Disk::open(dir.path(), "n1", done.clone()).unwrap();
+        let (completion_tx, mut completions) = mpsc::channel(MAX_PENDING_WRITES);
+        let (mut disk, journal) =
+            JournalStore::open(dir.path(), "n1", completion_tx.clone()).unwrap();
         assert_eq!(journal, Journal::default());
-        let head = |opened, written| Head { store: [7; 16], opened, written, ring: 10 * opened };
-        let write = |checkpoint, bytes: &[u8]| Write {
-            checkpoint,
-            records: bytes.iter().copied().map(record).collect(),
+        let head = |opened, written| JournalHead {
+            store_id: [7; 16],
+            open_count: opened,
+            records_written: written,
+            last_quorate_ring: 10 * opened,
         };
-        disk.write(head(1, 0), Write::default()).unwrap();
-        disk.write(head(1, 2), write(false, &[1, 2])).unwrap();
-        disk.owe((5, 2));
-        disk.write(head(1, 3), write(true, &[9])).unwrap();
-        disk.write(head(2, 4), write(false, &[10])).unwrap();
-        while disk.durable < 4 {
-            disk.done(&completions.recv().await.unwrap()).unwrap();
+        let write = |checkpoint, bytes: &[u8]| JournalWrite {
+            is_checkpoint: checkpoint,
+            records: bytes.iter().copied().map(one_byte_record).collect(),
+        };
+        disk.submit_write(head(1, 0), JournalWrite::default()).unwrap();
+        disk.submit_write(head(1, 2), write(false, &[1, 2])).unwrap();
+        let ack = WriteAck { write_id: 5, last_record: 2 };
+        disk.defer_ack(ack);
+        disk.submit_write(head(1, 3), write(true, &[9])).unwrap();
+        disk.submit_write(head(2, 4), write(false, &[10])).unwrap();
+        while disk.last_durable_batch < 4 {
+            disk.handle_completion(&completions.recv().await.unwrap()).unwrap();
         }
-        assert_eq!((disk.poll_told(), disk.poll_told()), (Some((5, 2)), None));
+        assert_eq!((disk.poll_ack(), disk.poll_ack()), (Some(ack), None));
         drop(disk);
-        let (mut disk, journal) = Disk::open(dir.path(), "n1", done.clone()).unwrap();
-        assert_eq!((journal.head, journal.whole), (head(2, 4), false));
-        assert_eq!(journal.records, [record(9), record(10)]);
+        let (mut disk, journal) =
+            JournalStore::open(dir.path(), "n1", completion_tx.clone()).unwrap();
+        assert_eq!((journal.head, journal.is_complete), (head(2, 4), false));
+        assert_eq!(journal.records, [one_byte_record(9), one_byte_record(10)]);
 
-        // What comes while it takes nothing is in the node's own copy.
-        disk.give_up();
-        disk.write(head(2, 5), write(false, &[11])).unwrap();
-        let records = [9, 10, 11].map(record).to_vec();
-        disk.mend(&Journal { head: head(2, 5), whole: true, records: records.clone() }).unwrap();
-        while disk.durable < disk.given {
-            disk.done(&completions.recv().await.unwrap()).unwrap();
+        // A write to the closed store is restored from the node's in-memory journal.
+        disk.close_after_failure();
+        disk.submit_write(head(2, 5), write(false, &[11])).unwrap();
+        let records = [9, 10, 11].map(one_byte_record).to_vec();
+        disk.repair(&Journal { head: head(2, 5), is_complete: true, records: records.clone() })
+            .unwrap();
+        while disk.last_durable_batch < disk.last_submitted_batch {
+            disk.handle_completion(&completions.recv().await.unwrap()).unwrap();
         }
         drop(disk);
-        let (_, journal) = Disk::open(dir.path(), "n1", done).unwrap();
+        let (_, journal) = JournalStore::open(dir.path(), "n1", completion_tx).unwrap();
         assert_eq!((journal.head, journal.records), (head(2, 5), records));
     }
 
     #[test]
-    fn a_journal_of_an_unknown_version_is_refused_and_left_untouched() {
-        let (dir, (done, _completions)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
-        drop(Disk::open(dir.path(), "n1", done.clone()).unwrap());
-        std::fs::write(dir.path().join("journal/control.0"), control_of_version(99)).unwrap();
-        let before = contents(dir.path());
-        let refused = Disk::open(dir.path(), "n1", done).unwrap_err();
-        assert!(matches!(refused, StoreError::UnknownFormat { found: 99 }), "{refused}");
-        assert_eq!(contents(dir.path()), before);
+    fn unknown_format_version_is_refused_without_modification() {
+        let (dir, (completion_tx, _completions)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
+        drop(JournalStore::open(dir.path(), "n1", completion_tx.clone()).unwrap());
+        std::fs::write(dir.path().join("journal/control.0"), control_file_with_version(99))
+            .unwrap();
+        let before = read_files_recursively(dir.path());
+        let error = JournalStore::open(dir.path(), "n1", completion_tx).unwrap_err();
+        assert!(matches!(error, StoreError::UnknownFormat { found: 99 }), "{error}");
+        assert_eq!(read_files_recursively(dir.path()), before);
     }
 }

@@ -1,6 +1,7 @@
 //! Serves the site's locks ([`tierce_lock`]) to the processes of this node.
 //!
-//! It has a socket and a thread of its own, so that no plan and no disk delays an answer.
+//! The server has a dedicated socket and thread, so that neither scheduling nor disk I/O delays a
+//! response.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -11,174 +12,187 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_coordinator::Held;
-use tierce_executor::record::Records;
-use tierce_lock::wire::{Denied, GetStanding, MAX_LINE, Name, Request, Standing, socket};
-use tierce_lock::{Claim, Locks};
+use tierce_coordinator::HeldLease;
+use tierce_executor::record::ResourceRecordStore;
+use tierce_lock::wire::{
+    Denied, GetLockStatus, LockName, LockStatus, MAX_LINE_BYTES, Request, lock_socket_path,
+};
+use tierce_lock::{ClaimId, LockTable};
 use tierce_ring::{NodeId, RingId};
 use tierce_rpc::{Connection, FrameError, Limits, Listener};
-use tierce_transport::{Event, Events, Membership};
+use tierce_transport::{Event, EventStream, Membership};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{ANSWER, LOCK_CLIENTS, LOCK_ORDERED};
-use crate::settings::File;
+use crate::limits::{CONTROL_TIMEOUT, LOCK_CLAIM_TIMEOUT, MAX_LOCK_CLIENTS};
+use crate::settings::NodeSettings;
 
-pub(crate) fn now() -> Duration {
-    Duration::from_nanos(tierce_guard::boot_now().0)
+pub(crate) fn time_since_boot() -> Duration {
+    Duration::from_nanos(tierce_guard::boottime_now().0)
 }
 
-/// This file exists if the node's process has lent its quorum to a client.
-fn mark(file: &File) -> PathBuf {
-    file.control.with_extension("lent")
+/// The marker exists once the node process has given a client a quorum lease.
+fn lease_marker_path(settings: &NodeSettings) -> PathBuf {
+    settings.control_socket.with_extension("lent")
 }
 
-/// Waits until the leases of this node's last process are over. The ring would forget them.
-pub(crate) async fn outwait(file: &File) {
-    if mark(file).exists() {
-        sleep(file.timing().bound()).await;
-        let _ = fs::remove_file(mark(file));
+/// Waits for the quorum leases of this node's previous process to expire, because the ring would
+/// forget them.
+pub(crate) async fn wait_for_previous_leases(settings: &NodeSettings) {
+    if lease_marker_path(settings).exists() {
+        sleep(settings.ring_timing().vote_binding()).await;
+        let _ = fs::remove_file(lease_marker_path(settings));
     }
 }
 
-/// What the node's task knows.
-struct Facts {
-    /// The end of each ticket that this node has held for a time. One granted by hand has none.
-    tickets: BTreeMap<String, Duration>,
-    token: Duration,
+/// Published by the node's task for the server thread.
+struct NodeTiming {
+    /// Zero for a ticket that is no longer held. Tickets granted manually have no entry.
+    ticket_deadlines: BTreeMap<String, Duration>,
+    token_timeout: Duration,
 }
 
-/// The handle that the node's task uses. The thread ends when it is dropped.
-pub(crate) struct Lender {
-    facts: watch::Sender<Facts>,
-    /// The end of the last lease that a client got.
-    lent: Arc<Mutex<Option<Duration>>>,
+/// Dropping this handle stops the server thread.
+pub(crate) struct LockServerHandle {
+    timing: watch::Sender<NodeTiming>,
+    /// The expiry of the latest quorum lease that a client received.
+    last_lease_end: Arc<Mutex<Option<Duration>>>,
 }
 
-impl Lender {
-    pub(crate) async fn start(file: &File, me: NodeId, ring: Arc<Membership>) -> io::Result<Self> {
+impl LockServerHandle {
+    pub(crate) async fn start(
+        settings: &NodeSettings,
+        local_id: NodeId,
+        ring: Arc<Membership>,
+    ) -> io::Result<Self> {
         let events = ring.subscribe().await.map_err(io::Error::other)?;
-        let listener = Listener::bind(&socket(&file.control))?;
-        let (facts, told) =
-            watch::channel(Facts { tickets: BTreeMap::new(), token: file.timing().token });
-        let lent = Arc::default();
-        let server = Server {
-            locks: RefCell::new(Locks::new(me)),
-            viewed: Cell::new(None),
-            changed: Notify::new(),
+        let listener = Listener::bind(&lock_socket_path(&settings.control_socket))?;
+        let (timing, timing_rx) = watch::channel(NodeTiming {
+            ticket_deadlines: BTreeMap::new(),
+            token_timeout: settings.ring_timing().token_timeout,
+        });
+        let quorum_lease = Arc::default();
+        let server = LockServer {
+            locks: RefCell::new(LockTable::new(local_id)),
+            current_ring: Cell::new(None),
+            view_changed: Notify::new(),
             ring,
-            facts: told,
-            lent: Arc::clone(&lent),
-            file: file.clone(),
+            timing: timing_rx,
+            last_lease_end: Arc::clone(&quorum_lease),
+            settings: settings.clone(),
         };
         std::thread::Builder::new().name("locks".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let work = Rc::new(server).run(listener, events);
-            if let Err(error) = runtime.and_then(|it| LocalSet::new().block_on(&it, work)) {
-                tracing::error!(%error, "this node serves no locks");
+            if let Err(error) = runtime.and_then(|rt| LocalSet::new().block_on(&rt, work)) {
+                tracing::error!(%error, "cluster lock service failed");
             }
         })?;
-        Ok(Self { facts, lent })
+        Ok(Self { timing, last_lease_end: quorum_lease })
     }
 
-    pub(crate) fn tell(&self, held: Vec<Held>, token: Duration) {
-        // The thread reads them when it is asked, so it is not woken.
-        self.facts.send_if_modified(|facts| {
-            facts.tickets.values_mut().for_each(|end| *end = Duration::ZERO);
-            facts.tickets.extend(held.into_iter().map(|held| (held.ticket, held.until)));
-            facts.token = token;
+    pub(crate) fn update_timing(&self, held: Vec<HeldLease>, token: Duration) {
+        // The server reads these values on demand, so it need not be woken.
+        self.timing.send_if_modified(|timing| {
+            timing.ticket_deadlines.values_mut().for_each(|end| *end = Duration::ZERO);
+            timing
+                .ticket_deadlines
+                .extend(held.into_iter().map(|held| (held.ticket, held.stop_at)));
+            timing.token_timeout = token;
             false
         });
     }
 
-    /// Takes back the quorum that the site's agent had, unless a client relies on it too.
-    pub(crate) async fn redeem(&self, ring: &Membership) {
-        let lent = self.lent.lock().await;
-        if lent.is_none_or(|until| until <= now()) {
-            let _ = ring.redeem().await;
+    /// Ends the quorum lease of the site's agent early, unless a lock client still has one.
+    pub(crate) async fn reclaim_quorum_lease(&self, ring: &Membership) {
+        let quorum_lease = self.last_lease_end.lock().await;
+        if quorum_lease.is_none_or(|until| until <= time_since_boot()) {
+            let _ = ring.reclaim_lease().await;
         }
     }
 }
 
-struct Server {
-    locks: RefCell<Locks>,
+struct LockServer {
+    locks: RefCell<LockTable>,
     /// The ring that `locks` describes.
-    viewed: Cell<Option<RingId>>,
-    changed: Notify,
+    current_ring: Cell<Option<RingId>>,
+    view_changed: Notify,
     ring: Arc<Membership>,
-    facts: watch::Receiver<Facts>,
-    lent: Arc<Mutex<Option<Duration>>>,
-    file: File,
+    timing: watch::Receiver<NodeTiming>,
+    last_lease_end: Arc<Mutex<Option<Duration>>>,
+    settings: NodeSettings,
 }
 
-/// What ends with a connection.
+/// The state to release when the connection closes.
 #[derive(Default)]
-struct Client {
-    claim: Option<(Name, Claim)>,
-    user: Option<(Name, u32)>,
+struct ClientState {
+    claim: Option<(LockName, ClaimId)>,
+    published_number: Option<(LockName, u32)>,
 }
 
-impl Server {
-    async fn run(self: Rc<Self>, listener: Listener, mut events: Events) -> io::Result<()> {
+impl LockServer {
+    async fn run(self: Rc<Self>, listener: Listener, mut events: EventStream) -> io::Result<()> {
         let limits = Limits {
-            connections: LOCK_CLIENTS,
-            request_bytes: MAX_LINE,
+            max_connections: MAX_LOCK_CLIENTS,
+            max_request_bytes: MAX_LINE_BYTES,
             // A claim lasts as long as its connection.
             request_timeout: Duration::MAX,
-            reply_timeout: ANSWER,
+            reply_timeout: CONTROL_TIMEOUT,
         };
         let server = tierce_rpc::Server::new(listener, limits)?;
-        let (mut clients, mut handle) = (JoinSet::new(), self.facts.clone());
+        let (mut clients, mut handle) = (JoinSet::new(), self.timing.clone());
         loop {
             tokio::select! {
                 biased;
                 event = events.next() => match event {
                     Some(Event::GroupView(view)) => {
-                        self.locks.borrow_mut().viewed(&view);
-                        self.changed.notify_waiters();
+                        self.locks.borrow_mut().handle_group_view(&view);
+                        self.view_changed.notify_waiters();
                     }
-                    Some(Event::View(view)) => self.viewed.set(Some(view.ring)),
+                    Some(Event::View(view)) => self.current_ring.set(Some(view.ring)),
                     Some(_) => {}
                     None if self.ring.status().await.is_err() => return Ok(()),
-                    None => return Err(io::Error::other("it was too slow for the ring")),
+                    None => return Err(io::Error::other("the lock server fell behind the ring's \
+                         events")),
                 },
                 Err(_) = handle.changed() => return Ok(()),
                 Some(_) = clients.join_next() => {}
                 connection = server.accept() => {
-                    clients.spawn_local(Rc::clone(&self).serve(connection));
+                    clients.spawn_local(Rc::clone(&self).serve_connection(connection));
                 }
             }
         }
     }
 
-    async fn serve(self: Rc<Self>, mut connection: Connection) {
-        let mut client = Client::default();
-        while self.answer(&mut client, &mut connection).await.is_ok() {}
-        if let Some((name, number)) = client.user {
-            self.change(|locks| locks.publish(&name, number, false)).await;
+    async fn serve_connection(self: Rc<Self>, mut connection: Connection) {
+        let mut client = ClientState::default();
+        while self.handle_request(&mut client, &mut connection).await.is_ok() {}
+        if let Some((name, number)) = client.published_number {
+            self.update_locks(|locks| locks.set_published_number(&name, number, false)).await;
         }
         if let Some((_, claim)) = client.claim {
-            self.change(|locks| locks.release(claim)).await;
+            self.update_locks(|locks| locks.release(claim)).await;
         }
     }
 
-    async fn answer(
+    async fn handle_request(
         &self,
-        client: &mut Client,
+        client: &mut ClientState,
         connection: &mut Connection,
     ) -> Result<(), FrameError> {
         match connection.receive().await? {
             Request::Acquire(call) => {
-                connection.respond(call, |call| self.take(client, call.0)).await?;
+                connection.respond(call, |call| self.acquire_or_renew(client, call.0)).await?;
             }
-            Request::GetStanding(call) => {
-                let handler = |GetStanding { name, publish }| async move {
-                    if let (Some(number), None) = (publish, &client.user) {
-                        self.change(|locks| locks.publish(&name, number, true)).await;
-                        client.user = Some((name.clone(), number));
+            Request::GetLockStatus(call) => {
+                let handler = |GetLockStatus { name, publish }| async move {
+                    if let (Some(number), None) = (publish, &client.published_number) {
+                        self.update_locks(|locks| locks.set_published_number(&name, number, true))
+                            .await;
+                        client.published_number = Some((name.clone(), number));
                     }
-                    Ok(self.look(&name).await)
+                    Ok(self.lock_status(&name).await)
                 };
                 connection.respond(call, handler).await?;
             }
@@ -186,57 +200,72 @@ impl Server {
         Ok(())
     }
 
-    async fn take(&self, client: &mut Client, name: Name) -> Result<Duration, Denied> {
-        if client.claim.is_none() && self.ring.quorate() {
-            let claim = self.change(|locks| locks.claim(&name)).await;
+    async fn acquire_or_renew(
+        &self,
+        client: &mut ClientState,
+        name: LockName,
+    ) -> Result<Duration, Denied> {
+        if client.claim.is_none() && self.ring.is_quorate() {
+            let claim = self.update_locks(|locks| locks.try_claim(&name)).await;
             client.claim = claim.map(|claim| (name.clone(), claim));
         }
         if let Some((_, claim)) = client.claim.as_ref().filter(|(claimed, _)| *claimed == name) {
             let ordered = async {
                 while self.locks.borrow().is_pending(*claim) {
-                    self.changed.notified().await;
+                    self.view_changed.notified().await;
                 }
             };
-            let ordered = timeout(LOCK_ORDERED, ordered).await.is_ok();
-            let lent = if ordered { self.lend().await } else { None };
-            if let Some(until) = self.locks.borrow_mut().renew(*claim, now(), lent) {
+            let ordered = timeout(LOCK_CLAIM_TIMEOUT, ordered).await.is_ok();
+            let quorum_lease = if ordered { self.grant_quorum_lease().await } else { None };
+            if let Some(until) =
+                self.locks.borrow_mut().renew(*claim, time_since_boot(), quorum_lease)
+            {
                 return Ok(until);
             }
         }
-        Err(if self.ring.quorate() { Denied::Contended } else { Denied::NoQuorum })
+        Err(if self.ring.is_quorate() { Denied::Contended } else { Denied::NoQuorum })
     }
 
-    async fn look(&self, name: &Name) -> Standing {
-        let records = Records::new(&tierce_executor::Settings::new(&self.file.node));
+    async fn lock_status(&self, name: &LockName) -> LockStatus {
+        let records =
+            ResourceRecordStore::new(&tierce_executor::Settings::new(&self.settings.node));
         let record = records.get(&name.to_string(), false);
-        let needed = record.map(|record| record.map(|record| record.tickets).unwrap_or_default());
-        let lent = self.lend().await.filter(|(ring, _)| Some(*ring) == self.viewed.get());
-        let Facts { tickets, token } = &*self.facts.borrow();
-        let needed = needed.unwrap_or_else(|_| tickets.keys().cloned().collect());
-        Standing {
-            quorum: lent.map(|(_, until)| until),
-            ticket: needed.iter().filter_map(|ticket| tickets.get(ticket).copied()).min(),
+        let required_tickets =
+            record.map(|record| record.map(|record| record.tickets).unwrap_or_default());
+        let quorum_lease = self
+            .grant_quorum_lease()
+            .await
+            .filter(|(ring, _)| Some(*ring) == self.current_ring.get());
+        let NodeTiming { ticket_deadlines: tickets, token_timeout: token } = &*self.timing.borrow();
+        let required_tickets =
+            required_tickets.unwrap_or_else(|_| tickets.keys().cloned().collect());
+        LockStatus {
+            quorum_deadline: quorum_lease.map(|(_, until)| until),
+            ticket_deadline: required_tickets
+                .iter()
+                .filter_map(|ticket| tickets.get(ticket).copied())
+                .min(),
             holder: self.locks.borrow().holder(name),
-            token: *token,
+            token_timeout: *token,
         }
     }
 
-    async fn lend(&self) -> Option<(RingId, Duration)> {
-        let mut last = self.lent.lock().await;
-        if last.is_none() {
-            fs::write(mark(&self.file), "").ok()?;
+    async fn grant_quorum_lease(&self) -> Option<(RingId, Duration)> {
+        let mut last_lease_end = self.last_lease_end.lock().await;
+        if last_lease_end.is_none() {
+            fs::write(lease_marker_path(&self.settings), "").ok()?;
         }
-        let (ring, until) = self.ring.lend().await.ok()??;
-        *last = Some(until);
+        let (ring, until) = self.ring.lend_lease().await.ok()??;
+        *last_lease_end = Some(until);
         Some((ring, until))
     }
 
-    /// Changes the locks, and tells the ring.
-    async fn change<T>(&self, change: impl FnOnce(&mut Locks) -> T) -> T {
+    /// Applies `change`, and forwards the resulting effects to the ring.
+    async fn update_locks<T>(&self, change: impl FnOnce(&mut LockTable) -> T) -> T {
         let result = change(&mut self.locks.borrow_mut());
-        let next = || self.locks.borrow_mut().poll_effect();
+        let next = || self.locks.borrow_mut().poll_ring_input();
         while let Some(input) = next() {
-            let _ = self.ring.tell(input).await;
+            let _ = self.ring.send_input(input).await;
         }
         result
     }

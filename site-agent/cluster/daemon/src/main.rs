@@ -1,4 +1,4 @@
-//! `tierce-site-node`: one node of a site, by hand.
+//! `tierce-site-node`: the node process of a multi-node site.
 //!
 //! - `run FILE` runs the node until SIGTERM, which stops everything here and leaves the site
 //!   cleanly. SIGHUP rereads the file, for new nodes and keys.
@@ -21,22 +21,24 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
 use serde::Serialize;
-use tierce_cluster::commands::{Command, called};
-use tierce_cluster::control::{Held, NodeError, bind, call_node, reload, serve};
+use tierce_cluster::commands::{PacemakerCommand, run_as_main};
+use tierce_cluster::control::{
+    HeldLease, NodeError, bind_control_socket, call_node, reload_settings, serve_connection,
+};
 use tierce_cluster::request::{
     ForgetJournal, GetCib, GetMembership, GetState, HoldTickets, PatchCib, ReleaseTicket,
     ReloadSettings,
 };
-use tierce_cluster::settings::File;
-use tierce_cluster::{Ask, Site, metrics};
+use tierce_cluster::settings::NodeSettings;
+use tierce_cluster::{NodeCommand, NodeHandle, metrics};
 use tierce_rpc::Call;
 use tierce_store::secret;
 use tierce_sys::clock::boottime;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Exit code for a wrong command line.
-const USAGE: u8 = 64;
+/// `EX_USAGE` of sysexits.h.
+const EXIT_USAGE: u8 = 64;
 
 const HELP: &str = "\
 tierce-site-node: the node process of a site with many nodes
@@ -56,33 +58,33 @@ usage: tierce-site-node run FILE           runs until SIGTERM, then hands its re
                             have found that it is an older copy
 ";
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
-    let mut words = std::env::args();
-    let program = words.next().unwrap_or_default();
-    if let Some(command) = Command::named(&program) {
-        return called(command, words);
+    let mut args = std::env::args();
+    let program = args.next().unwrap_or_default();
+    if let Some(command) = PacemakerCommand::from_program_name(&program) {
+        return run_as_main(command, args);
     }
-    let words: Vec<String> = words.collect();
-    if Path::new(&program).ends_with(tierce_lock::wire::HELPER) {
-        return tierce_cluster::ctdb_lock(&words);
+    let args: Vec<String> = args.collect();
+    if Path::new(&program).ends_with(tierce_lock::wire::CTDB_HELPER_NAME) {
+        return tierce_cluster::run_ctdb_lock_helper(&args);
     }
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let done = match words[..] {
-        ["run", file] => run(Path::new(file)),
-        ["ask", file, "cib"] => call(file, GetCib).map(|xml| println!("{xml}")),
-        ["ask", file, "state"] => print_json(file, GetState),
-        ["ask", file, "membership"] => print_json(file, GetMembership),
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let result = match args[..] {
+        ["run", file] => run_node(Path::new(file)),
+        ["ask", file, "cib"] => call_configured_node(file, GetCib).map(|xml| println!("{xml}")),
+        ["ask", file, "state"] => print_response_as_json(file, GetState),
+        ["ask", file, "membership"] => print_response_as_json(file, GetMembership),
         ["ask", file, "patch", patch] => std::fs::read_to_string(patch)
-            .map_err(Failure::from)
-            .and_then(|text| change(file, PatchCib(text))),
-        ["ask", file, "forget-journal"] => change(file, ForgetJournal),
+            .map_err(BoxError::from)
+            .and_then(|text| submit_change(file, PatchCib(text))),
+        ["ask", file, "forget-journal"] => submit_change(file, ForgetJournal),
         ["ask", file, "ticket", name, "release"] => {
-            change(file, ReleaseTicket { ticket: name.to_owned(), term: None })
+            submit_change(file, ReleaseTicket { ticket: name.to_owned(), term: None })
         }
-        ["ask", file, "ticket", name, "hold", term, ms] => hold(file, name, term, ms),
+        ["ask", file, "ticket", name, "hold", term, ms] => hold_ticket(file, name, term, ms),
         ["--help" | "-h"] => {
             print!("{HELP}");
             Ok(())
@@ -93,101 +95,117 @@ fn main() -> ExitCode {
         }
         _ => {
             eprintln!(
-                "error: it was not understood; nothing was done\ninspect: tierce-site-node --help"
+                "error: invalid arguments; nothing was done\ninspect: tierce-site-node --help"
             );
-            return ExitCode::from(USAGE);
+            return ExitCode::from(EXIT_USAGE);
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("error: {why}");
+        Err(error) => {
+            eprintln!("error: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn run(path: &Path) -> Result<(), Failure> {
-    let file = File::read(path)?;
-    let _alone = lock(&file.control.with_extension("lock"))?;
-    let _log = tierce_trace::init(tierce_trace::Options {
-        owner: file.control.display().to_string(),
-        ..tierce_trace::Options::daemon(format!("site@{}", file.node))
+fn run_node(path: &Path) -> Result<(), BoxError> {
+    let file = NodeSettings::read(path)?;
+    let _instance_lock = acquire_instance_lock(&file.control_socket.with_extension("lock"))?;
+    let _log = tierce_trace::init(tierce_trace::TraceOptions {
+        owner: file.control_socket.display().to_string(),
+        ..tierce_trace::TraceOptions::for_daemon(format!("site@{}", file.node))
     })?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let server = bind(&file.control)?;
-        let scraped = match file.metrics {
-            Some(at) => {
-                Some(TcpListener::bind(at).await.map_err(|e| format!("metrics at {at}: {e}"))?)
+        let server = bind_control_socket(&file.control_socket)?;
+        let metrics_listener = match file.metrics_address {
+            Some(address) => {
+                Some(TcpListener::bind(address).await.map_err(|e| format!("metrics at {address}: \
+                     {e}"))?)
             }
             None => None,
         };
-        let site = Site::start(&file).await?;
-        if let Some(listener) = scraped {
-            tokio::spawn(metrics::serve(listener, site.clone(), file.clone()));
+        let handle = NodeHandle::start(&file).await?;
+        if let Some(listener) = metrics_listener {
+            tokio::spawn(metrics::serve(listener, handle.clone(), file.clone()));
         }
         let (mut terminate, mut hangup) =
             (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
         // The socket is served until the end: the agent renews leases, and stop actions call it.
-        let mut left = std::pin::pin!(async {
+        let mut shutdown = std::pin::pin!(async {
             terminate.recv().await;
-            notify(NotifyState::Stopping);
-            let _ = site.answer(Ask::Leave).await;
+            notify_systemd(NotifyState::Stopping);
+            let _ = handle.request(NodeCommand::Leave).await;
         });
-        notify(NotifyState::Ready);
+        notify_systemd(NotifyState::Ready);
         loop {
             tokio::select! {
-                connection = server.accept() => drop(tokio::spawn(serve(site.clone(), connection))),
-                _ = hangup.recv() => match reload(&site, ReloadSettings(path.to_owned())).await {
-                    Ok(()) => tracing::info!("the file was read again"),
-                    Err(error) => tracing::error!(%error, "the file was not taken in"),
+                connection = server.accept() => drop(tokio::spawn(serve_connection(handle.clone(), connection))),
+                _ = hangup.recv() => match reload_settings(&handle, ReloadSettings(path.to_owned())).await {
+                    Ok(()) => tracing::info!("node configuration reloaded"),
+                    Err(error) => tracing::error!(%error, "cannot reload the node configuration"),
                 },
-                () = &mut left => return Ok(()),
+                () = &mut shutdown => return Ok(()),
             }
         }
     })
 }
 
 /// Keeps a second process of this node from taking the socket of the first.
-fn lock(path: &Path) -> Result<Flock<std::fs::File>, Failure> {
+fn acquire_instance_lock(path: &Path) -> Result<Flock<std::fs::File>, BoxError> {
     // A process that was killed just now holds the lock for some more milliseconds.
     for _ in 0..50 {
-        let file = secret::lock_file(path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let file = secret::open_lock_file(path).map_err(|e| format!("{}: {e}", path.display()))?;
         if let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             return Ok(lock);
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    Err(format!("this node runs already: another process holds {}", path.display()).into())
+    Err(format!("this node is already running: another process holds {}", path.display()).into())
 }
 
-/// Tells the service manager, if there is one.
-fn notify(state: NotifyState<'_>) {
+/// Does nothing outside a systemd service.
+fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "the service manager was not told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 
-fn hold(file: &str, ticket: &str, term: &str, ms: &str) -> Result<(), Failure> {
+fn hold_ticket(file: &str, ticket: &str, term: &str, ms: &str) -> Result<(), BoxError> {
     let (ticket, term) = (ticket.to_owned(), term.parse()?);
     let until = boottime() + Duration::from_millis(ms.parse()?);
     let rest = Duration::from_secs(2);
-    change(file, HoldTickets(vec![Held { ticket, term, until, rest, rho_ppm: 10_000 }]))
+    submit_change(
+        file,
+        HoldTickets(vec![HeldLease {
+            ticket,
+            term,
+            stop_at: until,
+            stop_window: rest,
+            max_drift_ppm: 10_000,
+        }]),
+    )
 }
 
-fn call<C: Call<Error = NodeError>>(file: &str, call: C) -> Result<C::Response, Failure> {
-    Ok(call_node(&File::read(Path::new(file))?.control, call)?)
+fn call_configured_node<C: Call<Error = NodeError>>(
+    file: &str,
+    call: C,
+) -> Result<C::Response, BoxError> {
+    Ok(call_node(&NodeSettings::read(Path::new(file))?.control_socket, call)?)
 }
 
-fn print_json(
+fn print_response_as_json(
     file: &str,
     query: impl Call<Error = NodeError, Response: Serialize>,
-) -> Result<(), Failure> {
-    println!("{}", serde_json::to_string(&call(file, query)?)?);
+) -> Result<(), BoxError> {
+    println!("{}", serde_json::to_string(&call_configured_node(file, query)?)?);
     Ok(())
 }
 
-fn change(file: &str, change: impl Call<Error = NodeError, Response = ()>) -> Result<(), Failure> {
-    call(file, change).map(|()| println!("done"))
+fn submit_change(
+    file: &str,
+    change: impl Call<Error = NodeError, Response = ()>,
+) -> Result<(), BoxError> {
+    call_configured_node(file, change).map(|()| println!("done"))
 }

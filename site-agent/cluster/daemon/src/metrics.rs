@@ -9,196 +9,200 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_cib::time::Moment;
-use tierce_cib::values::{INFINITY, score};
+use tierce_cib::values::{INFINITY, parse_score};
 use tierce_cib::xml::{Document, Element};
-use tierce_metrics::http::{self, Answer, Request};
-use tierce_metrics::{CONTENT_TYPE, Page, node as list};
-use tierce_scheduler::simulate::monitor;
+use tierce_metrics::http::{self, HttpResponse, Request};
+use tierce_metrics::{CONTENT_TYPE, MetricsPage, node as list};
+use tierce_scheduler::simulate::crm_mon_xml;
 use tierce_sys::clock::unix_time;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
-use crate::limits::SCRAPE_LIFE;
-use crate::settings::File;
-use crate::view::{Fencings, MembershipView, PathCondition, PathView};
-use crate::{Ask, Site, SiteError, State, devices};
+use crate::limits::METRICS_CACHE_TTL;
+use crate::settings::NodeSettings;
+use crate::view::{FencingCounts, MembershipView, PathCondition, PathView};
+use crate::{NodeCommand, NodeHandle, NodeRuntimeError, NodeState, devices};
 
-/// What is told, as it was at one moment.
-struct Scene {
-    state: State,
+struct MetricsSnapshot {
+    state: NodeState,
     membership: MembershipView,
     cib: Document,
-    fencings: Fencings,
+    fencings: FencingCounts,
     repairs: tierce_reconciler::RepairCounts,
 }
 
-struct Served {
-    site: Site,
-    file: File,
-    last: Mutex<Option<(Instant, String)>>,
+struct ExporterState {
+    node: NodeHandle,
+    settings: NodeSettings,
+    cached_page: Mutex<Option<(Instant, String)>>,
 }
 
-/// Serves until the runtime ends.
-pub async fn serve(listener: TcpListener, site: Site, file: File) {
-    let served = Arc::new(Served { site, file, last: Mutex::new(None) });
-    let answer = move |request: Request| {
-        let served = served.clone();
+/// Serves `/metrics` and `/healthz` until the runtime shuts down.
+pub async fn serve(listener: TcpListener, handle: NodeHandle, settings: NodeSettings) {
+    let exporter =
+        Arc::new(ExporterState { node: handle, settings, cached_page: Mutex::new(None) });
+    let handler = move |request: Request| {
+        let exporter = exporter.clone();
         async move {
             match &*request.path {
-                "/metrics" => metrics(&served).await,
-                "/healthz" => health(&served).await,
-                _ => Answer::missing(),
+                "/metrics" => handle_scrape(&exporter).await,
+                "/healthz" => handle_health_check(&exporter).await,
+                _ => HttpResponse::not_found(),
             }
         }
     };
-    if let Err(error) = http::serve(listener, Vec::new(), answer).await {
-        tracing::error!(%error, "metrics and health checks are not served");
+    if let Err(error) = http::serve(listener, Vec::new(), handler).await {
+        tracing::error!(%error, "cannot serve metrics and health checks");
     }
 }
 
-async fn health(served: &Served) -> Answer {
-    match served.site.answer(Ask::State).await {
-        Ok(_) => Answer::plain(200, "ok\n"),
-        Err(e) => Answer::plain(503, format!("{e}\n")),
+async fn handle_health_check(exporter: &ExporterState) -> HttpResponse {
+    match exporter.node.request(NodeCommand::GetState).await {
+        Ok(_) => HttpResponse::plain_text(200, "ok\n"),
+        Err(e) => HttpResponse::plain_text(503, format!("{e}\n")),
     }
 }
 
-async fn metrics(served: &Served) -> Answer {
-    let mut last = served.last.lock().await;
-    if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= SCRAPE_LIFE) {
-        let scene = match look(&served.site).await {
-            Ok(scene) => scene,
-            Err(e) => return Answer::plain(503, format!("{e}\n")),
+async fn handle_scrape(exporter: &ExporterState) -> HttpResponse {
+    let mut cache = exporter.cached_page.lock().await;
+    if cache.as_ref().is_none_or(|(rendered_at, _)| rendered_at.elapsed() >= METRICS_CACHE_TTL) {
+        let snapshot = match take_snapshot(&exporter.node).await {
+            Ok(snapshot) => snapshot,
+            Err(e) => return HttpResponse::plain_text(503, format!("{e}\n")),
         };
-        let file = served.file.clone();
-        let made = tokio::task::spawn_blocking(move || text(&file, scene));
-        let Ok(text) = made.await else { return Answer::plain(500, "no text was made\n") };
-        *last = Some((Instant::now(), text));
+        let settings = exporter.settings.clone();
+        let rendering = tokio::task::spawn_blocking(move || render_metrics(&settings, snapshot));
+        let Ok(text) = rendering.await else {
+            return HttpResponse::plain_text(500, "cannot render the metrics\n");
+        };
+        *cache = Some((Instant::now(), text));
     }
-    let text = last.as_ref().map(|(_, text)| text.as_str()).unwrap_or_default();
-    Answer::ok(CONTENT_TYPE, text)
+    let text = cache.as_ref().map(|(_, text)| text.as_str()).unwrap_or_default();
+    HttpResponse::ok(CONTENT_TYPE, text)
 }
 
-async fn look(site: &Site) -> Result<Scene, SiteError> {
-    let membership = site.answer(Ask::Membership).await?;
-    let state = site.answer(Ask::State).await?;
-    let (cib, fencings, repairs) = site.answer(Ask::Scraped).await?;
-    Ok(Scene { state, membership, cib, fencings, repairs })
+async fn take_snapshot(handle: &NodeHandle) -> Result<MetricsSnapshot, NodeRuntimeError> {
+    let membership = handle.request(NodeCommand::GetMembership).await?;
+    let state = handle.request(NodeCommand::GetState).await?;
+    let (cib, fencings, repairs) = handle.request(NodeCommand::GetMetricsData).await?;
+    Ok(MetricsSnapshot { state, membership, cib, fencings, repairs })
 }
 
-fn text(file: &File, scene: Scene) -> String {
-    let mut page = Page::default();
-    let node = file.node.as_str();
-    page.add(&list::BUILD, &[node, env!("CARGO_PKG_VERSION")], 1.0);
-    page.flag(&list::ACTS, &[node], scene.state.acting.as_deref() == Some(node));
-    page.add(&list::FENCINGS, &[node, "proved"], scene.fencings.proved as f64);
-    page.add(&list::FENCINGS, &[node, "failed"], scene.fencings.failed as f64);
-    for (kind, count) in &scene.repairs {
-        page.add(&list::REPAIRS, &[node, kind], *count as f64);
+fn render_metrics(settings: &NodeSettings, snapshot: MetricsSnapshot) -> String {
+    let mut page = MetricsPage::default();
+    let node = settings.node.as_str();
+    page.add_sample(&list::BUILD_INFO, &[node, env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_flag(
+        &list::AGENT_ACTIVE,
+        &[node],
+        snapshot.state.active_agent_node.as_deref() == Some(node),
+    );
+    page.add_sample(&list::FENCINGS, &[node, "proved"], snapshot.fencings.proved as f64);
+    page.add_sample(&list::FENCINGS, &[node, "failed"], snapshot.fencings.failed as f64);
+    for (kind, count) in &snapshot.repairs {
+        page.add_sample(&list::REPAIRS, &[node, kind], *count as f64);
     }
-    votes(&mut page, &scene.membership);
-    networks(&mut page, file, &scene.membership);
-    let told = cluster(&mut page, scene.cib, scene.state.coordinator);
-    if let Err(why) = &told {
-        tracing::warn!("nodes and resources are not told to the scraper: {why}");
+    add_quorum_metrics(&mut page, &snapshot.membership);
+    add_network_metrics(&mut page, settings, &snapshot.membership);
+    let result = add_cib_metrics(&mut page, snapshot.cib, snapshot.state.coordinator);
+    if let Err(why) = &result {
+        tracing::warn!("cannot collect node and resource metrics: {why}");
     }
-    page.flag(&list::SCRAPE, &["corosync"], true);
-    page.flag(&list::SCRAPE, &["pacemaker"], told.is_ok());
-    page.text()
+    page.add_flag(&list::SCRAPE_SUCCESS, &["corosync"], true);
+    page.add_flag(&list::SCRAPE_SUCCESS, &["pacemaker"], result.is_ok());
+    page.render()
 }
 
-// ---- the ring
-// ---------------------------------------------------------------------------------------
-
-fn votes(page: &mut Page, view: &MembershipView) {
-    page.flag(&list::QUORATE, &[], view.quorate);
+fn add_quorum_metrics(page: &mut MetricsPage, view: &MembershipView) {
+    page.add_flag(&list::QUORATE, &[], view.quorate);
     for (kind, votes) in [
-        ("expected_votes", view.expected),
-        ("highest_expected", view.expected),
-        ("total_votes", view.votes),
-        ("quorum", view.needed),
+        ("expected_votes", view.expected_votes),
+        ("highest_expected", view.expected_votes),
+        ("total_votes", view.present_votes),
+        ("quorum", view.required_votes),
     ] {
-        page.add(&list::VOTES, &[kind], votes.into());
+        page.add_sample(&list::VOTES, &[kind], votes.into());
     }
-    for node in view.nodes.iter().filter(|node| node.absent.is_none()) {
+    for node in view.nodes.iter().filter(|node| node.absence_reason.is_none()) {
         let local = if node.name == view.node { "true" } else { "false" };
         let labels = [&*node.id.to_string(), &node.name, local];
-        page.add(&list::MEMBER_VOTES, &labels, node.votes.into());
+        page.add_sample(&list::MEMBER_VOTES, &labels, node.votes.into());
     }
 }
 
-fn works(path: &PathView) -> bool {
+fn is_path_up(path: &PathView) -> bool {
     path.condition == PathCondition::Up
 }
 
-/// A network is faulty when somebody who is present cannot be reached over it.
-fn networks(page: &mut Page, file: &File, view: &MembershipView) {
+/// A ring network counts as faulty if any current member is unreachable over it.
+fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &MembershipView) {
     for node in &view.nodes {
         for (network, path) in node.paths.iter().enumerate() {
-            let labels = [&*file.node, &node.name, &network.to_string()];
-            page.flag(&list::PATH, &labels, works(path));
-            if let Some(us) = path.round_trip_us.filter(|_| works(path)) {
-                page.add(&list::PATH_RTT, &labels, us as f64 / 1e6);
+            let labels = [&*settings.node, &node.name, &network.to_string()];
+            page.add_flag(&list::PATH_UP, &labels, is_path_up(path));
+            if let Some(us) = path.round_trip_us.filter(|_| is_path_up(path)) {
+                page.add_sample(&list::PATH_RTT, &labels, us as f64 / 1e6);
             }
         }
     }
-    let Some(own) = file.nodes.iter().find(|one| one.name == file.node) else { return };
-    let present = || view.nodes.iter().filter(|node| node.absent.is_none());
+    let Some(local) = settings.nodes.iter().find(|peer| peer.name == settings.node) else { return };
+    let present = || view.nodes.iter().filter(|node| node.absence_reason.is_none());
     let mut faulty = 0;
-    for (number, address) in own.addresses.iter().enumerate() {
-        let well = present().all(|node| node.paths.get(number).is_none_or(works));
-        faulty += u32::from(!well);
+    for (number, address) in local.addresses.iter().enumerate() {
+        let is_healthy = present().all(|node| node.paths.get(number).is_none_or(is_path_up));
+        faulty += u32::from(!is_healthy);
         let ring = view.ring.as_deref().unwrap_or_default();
-        let labels = [ring, &own.id.to_string(), &number.to_string(), &address.ip().to_string()];
-        page.flag(&list::RINGS, &labels, well);
+        let labels = [ring, &local.id.to_string(), &number.to_string(), &address.ip().to_string()];
+        page.add_flag(&list::RINGS, &labels, is_healthy);
     }
-    page.add(&list::RING_ERRORS, &[], faulty.into());
+    page.add_sample(&list::RING_ERRORS, &[], faulty.into());
 }
-
-// ---- nodes and resources
-// ----------------------------------------------------------------------------
 
 #[derive(Debug, thiserror::Error)]
 enum ScrapeError {
     #[error("this node's clock is out of range")]
-    Clock,
+    ClockOutOfRange,
     #[error(transparent)]
     Scheduler(#[from] tierce_scheduler::Error),
 }
 
-fn cluster(page: &mut Page, mut cib: Document, dc: Option<u32>) -> Result<(), ScrapeError> {
-    page.flag(&list::STONITH, &[], devices::wanted(&cib));
-    locations(page, &cib);
+fn add_cib_metrics(
+    page: &mut MetricsPage,
+    mut cib: Document,
+    dc: Option<u32>,
+) -> Result<(), ScrapeError> {
+    page.add_flag(&list::STONITH_ENABLED, &[], devices::is_fencing_enabled(&cib));
+    add_location_metrics(page, &cib);
     if let Some(dc) = dc {
         let root = cib.root().node_id();
-        cib.set(root, "dc-uuid", &dc.to_string());
+        cib.set_attr(root, "dc-uuid", &dc.to_string());
     }
     let now = unix_time().as_secs();
     let now = i64::try_from(now).ok().and_then(|now| Moment::from_epoch(now, 0));
-    let now = now.ok_or(ScrapeError::Clock)?;
-    let shown = monitor(cib, now)?;
-    for part in shown.root().children() {
+    let now = now.ok_or(ScrapeError::ClockOutOfRange)?;
+    let report = crm_mon_xml(cib, now)?;
+    for part in report.root().children() {
         match part.name() {
-            "nodes" => part.children().for_each(|node| tell_node(page, node)),
+            "nodes" => part.children().for_each(|node| add_node_metrics(page, node)),
             "resources" => {
                 let mut flags = ResourceFlags::new();
-                resources(&mut flags, part, "", "");
+                collect_resource_flags(&mut flags, part, "", "");
                 for (labels, value) in flags {
-                    page.flag(&list::RESOURCES, &labels.each_ref().map(String::as_str), value);
+                    page.add_flag(&list::RESOURCES, &labels.each_ref().map(String::as_str), value);
                 }
             }
-            "node_history" => part.children().for_each(|node| history(page, node)),
+            "node_history" => part.children().for_each(|node| add_fail_count_metrics(page, node)),
             _ => {}
         }
     }
     Ok(())
 }
 
-fn word<'a>(e: Element<'a>, name: &str) -> &'a str {
+fn attr_or_empty<'a>(e: Element<'a>, name: &str) -> &'a str {
     e.attr(name).unwrap_or_default()
 }
 
-fn tell_node(page: &mut Page, node: Element<'_>) {
+fn add_node_metrics(page: &mut MetricsPage, node: Element<'_>) {
     for status in [
         "online",
         "standby",
@@ -210,8 +214,12 @@ fn tell_node(page: &mut Page, node: Element<'_>) {
         "expected_up",
         "dc",
     ] {
-        let is = word(node, if status == "dc" { "is_dc" } else { status }) == "true";
-        page.flag(&list::NODES, &[word(node, "name"), word(node, "type"), status], is);
+        let is_set = attr_or_empty(node, if status == "dc" { "is_dc" } else { status }) == "true";
+        page.add_flag(
+            &list::NODES,
+            &[attr_or_empty(node, "name"), attr_or_empty(node, "type"), status],
+            is_set,
+        );
     }
 }
 
@@ -219,56 +227,64 @@ fn tell_node(page: &mut Page, node: Element<'_>) {
 /// accepts each series only once.
 type ResourceFlags = BTreeMap<[String; 8], bool>;
 
-fn resources(flags: &mut ResourceFlags, within: Element<'_>, group: &str, clone: &str) {
-    for e in within.children() {
+fn collect_resource_flags(
+    flags: &mut ResourceFlags,
+    parent: Element<'_>,
+    group: &str,
+    clone: &str,
+) {
+    for e in parent.children() {
         match e.name() {
-            "group" => resources(flags, e, word(e, "id"), clone),
-            "clone" | "bundle" => resources(flags, e, group, word(e, "id")),
-            "resource" => resource(flags, e, group, clone),
-            _ => resources(flags, e, group, clone),
+            "group" => collect_resource_flags(flags, e, attr_or_empty(e, "id"), clone),
+            "clone" | "bundle" => collect_resource_flags(flags, e, group, attr_or_empty(e, "id")),
+            "resource" => collect_primitive_flags(flags, e, group, clone),
+            _ => collect_resource_flags(flags, e, group, clone),
         }
     }
 }
 
-fn resource(flags: &mut ResourceFlags, rsc: Element<'_>, group: &str, clone: &str) {
-    let mut nodes: Vec<&str> = rsc.children_named("node").map(|node| word(node, "name")).collect();
+fn collect_primitive_flags(flags: &mut ResourceFlags, rsc: Element<'_>, group: &str, clone: &str) {
+    let mut nodes: Vec<&str> =
+        rsc.children_named("node").map(|node| attr_or_empty(node, "name")).collect();
     if nodes.is_empty() {
         nodes.push("");
     }
-    let role = word(rsc, "role").to_lowercase();
+    let role = attr_or_empty(rsc, "role").to_lowercase();
     for node in nodes {
         for status in ["active", "orphaned", "blocked", "failed", "failure_ignored"] {
-            let (id, managed) = (word(rsc, "id"), word(rsc, "managed"));
-            let agent = word(rsc, "resource_agent");
+            let (id, managed) = (attr_or_empty(rsc, "id"), attr_or_empty(rsc, "managed"));
+            let agent = attr_or_empty(rsc, "resource_agent");
             let labels = [node, id, &role, managed, status, agent, group, clone];
-            *flags.entry(labels.map(str::to_owned)).or_default() |= word(rsc, status) == "true";
+            *flags.entry(labels.map(str::to_owned)).or_default() |=
+                attr_or_empty(rsc, status) == "true";
         }
     }
 }
 
-fn history(page: &mut Page, node: Element<'_>) {
+fn add_fail_count_metrics(page: &mut MetricsPage, node: Element<'_>) {
     for rsc in node.children_named("resource_history") {
-        let labels = [word(node, "name"), word(rsc, "id")];
-        let number = |name: &str| score(word(rsc, name)).unwrap_or(0);
-        page.add(&list::FAIL_COUNT, &labels, endless(number("fail-count")));
-        page.add(&list::THRESHOLD, &labels, number("migration-threshold").into());
+        let labels = [attr_or_empty(node, "name"), attr_or_empty(rsc, "id")];
+        let number = |name: &str| parse_score(attr_or_empty(rsc, name)).unwrap_or(0);
+        page.add_sample(&list::FAIL_COUNT, &labels, score_to_f64(number("fail-count")));
+        page.add_sample(&list::MIGRATION_THRESHOLD, &labels, number("migration-threshold").into());
     }
 }
 
-fn locations(page: &mut Page, cib: &Document) {
+fn add_location_metrics(page: &mut MetricsPage, cib: &Document) {
     let configuration = cib.root().child("configuration");
     let constraints = configuration.and_then(|c| c.child("constraints"));
     for e in constraints.into_iter().flat_map(|c| c.children_named("rsc_location")) {
-        let (Some(node), Some(value)) = (e.attr("node"), e.attr("score").and_then(score)) else {
+        let (Some(node), Some(value)) = (e.attr("node"), e.attr("score").and_then(parse_score))
+        else {
             continue;
         };
-        let role = word(e, "role").to_lowercase();
-        let labels = [word(e, "id"), node, word(e, "rsc"), &role];
-        page.add(&list::LOCATIONS, &labels, endless(value));
+        let role = attr_or_empty(e, "role").to_lowercase();
+        let labels = [attr_or_empty(e, "id"), node, attr_or_empty(e, "rsc"), &role];
+        page.add_sample(&list::LOCATION_CONSTRAINTS, &labels, score_to_f64(value));
     }
 }
 
-/// Pacemaker's scores end at a million, which means infinity.
-fn endless(score: i32) -> f64 {
+/// Pacemaker treats a score of one million as infinity.
+fn score_to_f64(score: i32) -> f64 {
     if score.abs() >= INFINITY { f64::INFINITY.copysign(score.into()) } else { score.into() }
 }

@@ -4,25 +4,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_coordinator::{Consequence, Held};
-use tierce_hooks::HookView;
-use tierce_scheduler::history::Change;
+use tierce_coordinator::{Consequence, HeldLease};
+use tierce_hooks::AlertHookView;
+use tierce_scheduler::history::StatusChange;
 
 use crate::error::NodeError;
-use crate::limits::MAX_FRAME;
+use crate::limits::MAX_FRAME_BYTES;
 use crate::observation::SiteObservation;
-use crate::view::{FencingView, MembershipView, NodeRole, Trial};
+use crate::view::{FenceTestResult, FencingView, MembershipView, NodeRole};
 
 tierce_rpc::protocol! {
-    /// A request to a node.
-    pub enum Request: error = NodeError, max_reply_bytes = MAX_FRAME;
+    pub enum Request: error = NodeError, max_reply_bytes = MAX_FRAME_BYTES;
     GetCib => String,
     GetChangedCib => Option<String>,
     ObserveTickets => Option<SiteObservation>,
-    GetState => State,
+    GetState => NodeState,
     GetMembership => MembershipView,
     GetFencings => Vec<FencingView>,
-    GetAlertAgents => Vec<HookView>,
+    GetAlertAgents => Vec<AlertHookView>,
     GetTicketUse => TicketUse,
     CompareCib => Vec<Consequence>,
     PatchCib => (),
@@ -31,7 +30,7 @@ tierce_rpc::protocol! {
     FenceNode => (),
     PowerOnNode => (),
     ConfirmNodeDown => (),
-    TestDevices => Vec<Trial>,
+    TestDevices => Vec<FenceTestResult>,
     ReportStopped => (),
     HoldTickets => (),
     ExtendLeases => (),
@@ -54,7 +53,6 @@ pub struct GetChangedCib(pub Option<String>);
 /// Evaluates this node's CIB for the site's agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ObserveTickets {
-    /// The names of the site's tickets.
     pub tickets: Vec<String>,
     /// The response is `None` if the CIB still has this version (`0.12.3`).
     pub unless_version: Option<String>,
@@ -64,7 +62,7 @@ pub struct ObserveTickets {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetState;
 
-/// Reads who is in the ring, who is not, and why.
+/// Reads the ring's members and quorum, and the reason why each other node is absent.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetMembership;
 
@@ -75,15 +73,15 @@ pub struct GetFencings;
 /// Reads the state of the CIB's alert agents on this node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetAlertAgents {
-    /// Queue a test event for each of them first.
-    pub test: bool,
+    /// Queue a test event for each alert agent first.
+    pub send_test_event: bool,
 }
 
 /// Asks whether anything may run under this ticket.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetTicketUse(pub String);
 
-/// Lists the findings against the configuration in this XML. It changes nothing.
+/// Lists the consequences of replacing the configuration with this XML, without applying it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CompareCib(pub String);
 
@@ -96,32 +94,30 @@ pub struct PatchCib(pub String);
 pub struct PushCib {
     /// The new CIB as XML. Its status is ignored.
     pub cib: String,
-    /// Apply it despite any findings.
+    /// Apply the configuration despite consequences that would otherwise block it.
     pub force: bool,
 }
 
 /// Changes the CIB's status. The response comes when this node's copy has the changes.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct UpdateStatus(pub Vec<Change>);
+pub struct UpdateStatus(pub Vec<StatusChange>);
 
-/// Requests a power cycle of this node. The response does not prove that it is off.
+/// Requests a power cycle of the named node. The response does not prove that the node is off.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FenceNode(pub String);
 
-/// Switches this node on. It must be known to be off.
+/// Powers on the named node, which must be known to be off.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PowerOnNode(pub String);
 
 /// Records an operator's confirmation that a machine is off.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ConfirmNodeDown {
-    /// The node's name.
     pub node: String,
-    /// The operator's name.
-    pub by: String,
-    /// How the operator knows.
+    pub operator: String,
+    /// The operator's justification, stored as the reason in the fencing history.
     pub note: String,
-    /// Accept it even if a device reports that the machine has power.
+    /// Accept the confirmation even if a fence device reports that the machine has power.
     pub ignore_power_state: bool,
 }
 
@@ -133,43 +129,42 @@ pub struct TestDevices;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReportStopped(pub Vec<String>);
 
-/// Begins or extends these leases, up to the first refusal. Times are on `CLOCK_BOOTTIME`.
+/// Starts or extends these leases in order, and stops at the first refusal. Times are on
+/// `CLOCK_BOOTTIME`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct HoldTickets(pub Vec<Held>);
+pub struct HoldTickets(pub Vec<HeldLease>);
 
 /// Extends these leases if their tickets are still granted. Times are on `CLOCK_BOOTTIME`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ExtendLeases(pub Vec<Held>);
+pub struct ExtendLeases(pub Vec<HeldLease>);
 
 /// Like [`ReleaseTicket`], but the ticket stays on standby until its resources have stopped. The
 /// caller sends [`ExtendLeases`] meanwhile, and repeats this request if it times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DrainTicket {
-    /// The ticket's name.
     pub ticket: String,
-    /// A newer term than this is left alone.
+    /// The request has no effect if the ticket is held under a newer term.
     pub term: u64,
 }
 
 /// Releases a ticket. The response comes when nothing runs under it any more.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReleaseTicket {
-    /// The ticket's name.
     pub ticket: String,
-    /// A newer term than this is left alone. `None` releases any term.
+    /// The request has no effect if the ticket is held under a newer term. `None` releases any
+    /// term.
     pub term: Option<u64>,
 }
 
 /// Lets the acting agent hold a ticket again under the term that it has released.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReopenTicket {
-    /// The ticket's name.
     pub ticket: String,
     /// The time of the request, on `CLOCK_BOOTTIME`.
     pub requested_at: Duration,
 }
 
-/// Makes the node take its nodes and keys from this file.
+/// Reloads the node list and the site keys from this settings file.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReloadSettings(pub PathBuf);
 
@@ -193,25 +188,23 @@ pub enum TicketUse {
 /// The response to [`GetState`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct State {
-    /// Its name.
+pub struct NodeState {
     pub node: String,
-    /// Its part in the site.
     pub role: NodeRole,
-    /// Number of the node that coordinates.
+    /// The coordinator's node id, if known.
     pub coordinator: Option<u32>,
-    /// Whether it belongs to a quorate partition.
     pub quorate: bool,
-    /// The ring, as corosync's tools write it.
+    /// The ring id in corosync's notation. `None` until the first ring has formed.
     pub ring: Option<String>,
-    /// Names of its members.
     pub members: Vec<String>,
-    /// Whether nothing is left to do; known to the coordinator alone.
+    /// True if the coordinator has no work left. `None` on all other nodes.
     pub settled: Option<bool>,
-    /// What somebody should look at, the newest last.
+    /// Recent problems that need an operator's attention, newest last.
     pub alarms: Vec<String>,
     /// The node whose agent acts for the site.
-    pub acting: Option<String>,
-    /// Nodes that are not switched off, although that was asked for, and why.
-    pub spared: Vec<String>,
+    #[serde(rename = "acting")]
+    pub active_agent_node: Option<String>,
+    /// One message for each node whose fencing the coordinator withholds, with the reason.
+    #[serde(rename = "spared")]
+    pub withheld_fencings: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! A folder that always holds one complete CIB.
+//! Crash-safe storage of the CIB in a directory.
 //!
 //! A crash at any moment leaves either the old CIB or the new one. It never leaves a partial CIB,
 //! or one that looks edited by hand. A write has four steps:
@@ -9,7 +9,7 @@
 //!
 //! Opening accepts the CIB if it matches either digest, and finishes an interrupted write. Any
 //! other digest means that somebody edited the file directly. That is refused, because no other
-//! node would ever learn of the edit. A lock on the folder admits one process at a time.
+//! node would ever learn of the edit. A lock on the directory admits one process at a time.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -18,56 +18,42 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 use tierce_cib::canonical::{self, disk_digest};
-use tierce_cib::version::{NoVersion, Version};
+use tierce_cib::version::{InvalidVersion, Version};
 use tierce_cib::xml::{Document, ParseError};
-use tierce_coordinator::to_keep;
+use tierce_coordinator::strip_transient_status;
 use tierce_remedy::{Diagnose, Diagnosis, Verb, remedy};
 
-/// How many versions before the last are kept.
-pub const KEPT: usize = 10;
+pub const MAX_ARCHIVED_VERSIONS: usize = 10;
 
-const CIB: &str = "cib.xml";
-const DIGEST: &str = "cib.xml.sig";
-const DIGEST_NEXT: &str = "cib.xml.sig.next";
-const NEW: &str = "cib.xml.new";
-const LOCK: &str = "cib.lock";
+const CIB_FILE: &str = "cib.xml";
+const DIGEST_FILE: &str = "cib.xml.sig";
+const NEXT_DIGEST_FILE: &str = "cib.xml.sig.next";
+const NEW_CIB_FILE: &str = "cib.xml.new";
+const LOCK_FILE: &str = "cib.lock";
 
-/// Why a store is not opened or written: what happened; what follows; what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum StoreError {
-    /// A file could not be read or written.
     Io {
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         error: io::Error,
     },
-    /// Another process has it.
+    /// Another process holds the lock on this directory.
     Locked(PathBuf),
-    /// The file is not what was written.
-    Edited {
-        /// The file.
+    /// The file was modified outside the store, presumably by hand.
+    DigestMismatch {
         path: PathBuf,
-        /// The digest that was written.
         expected: String,
-        /// The digest that it has.
         found: String,
     },
-    /// The file is no XML.
-    Unreadable {
-        /// The file.
+    InvalidXml {
         path: PathBuf,
-        /// Why it can not be read.
         error: ParseError,
     },
-    /// A CIB without version.
-    NoVersion(#[from] NoVersion),
-    /// The new version is not newer.
+    /// The CIB lacks a valid `admin_epoch`, `epoch` or `num_updates`.
+    NoVersion(#[from] InvalidVersion),
     NotNewer {
-        /// What is stored.
         stored: Version,
-        /// What was to be written.
         new: Version,
     },
 }
@@ -76,39 +62,42 @@ impl Diagnose for StoreError {
     fn diagnose(&self) -> Diagnosis {
         match self {
             Self::Io { path, error } => Diagnosis::new(format!("{}: {error}", path.display()))
-                .effect("the CIB on disk is as it was")
-                .remedy(remedy!("see to the disk and try again")),
+                .with_effect("the CIB on disk is unchanged")
+                .with_remedy(remedy!("check the disk and try again")),
             Self::Locked(path) => {
                 Diagnosis::new(format!("{} is in use by another process", path.display()))
-                    .effect("nothing was done")
-                    .remedy(remedy!("wait for it, or stop it first"))
+                    .with_effect("nothing was done")
+                    .with_remedy(remedy!("wait for it, or stop it first"))
             }
-            Self::Edited { path, expected, found } => Diagnosis::new(format!(
-                "{} was edited by hand: its digest is {found}, {expected} was written",
+            Self::DigestMismatch { path, expected, found } => Diagnosis::new(format!(
+                "{} was edited by hand: its digest is {found}, expected {expected}",
                 path.display()
             ))
-            .effect("it is not used, because no other node would hear of the change")
-            .remedy(remedy!(
+            .with_effect(
+                "the file is not loaded, because the other nodes would never receive the change",
+            )
+            .with_remedy(remedy!(
                 "move the file away, put the newest cib-N.raw in its place, and make the \
                      change with {}",
                 Verb::ClusterPush
             )),
-            Self::Unreadable { path, error } => {
+            Self::InvalidXml { path, error } => {
                 Diagnosis::new(format!("{}: {error}", path.display()))
-                    .effect("it is not used")
-                    .remedy(remedy!("move the file away and put the newest cib-N.raw in its place"))
-            }
-            Self::NoVersion(reason) => Diagnosis::new(reason.to_string())
-                .effect("nothing was written")
-                .remedy(remedy!("write all three numbers")),
-            Self::NotNewer { stored, new } => {
-                Diagnosis::new(format!("the store has version {stored}, the new one is {new}"))
-                    .effect("nothing was written")
-                    .remedy(remedy!(
-                        "begin at the newest CIB and raise epoch (or admin_epoch, to have the last \
-                     word)"
+                    .with_effect("the file is not loaded")
+                    .with_remedy(remedy!(
+                        "move the file away and put the newest cib-N.raw in its place"
                     ))
             }
+            Self::NoVersion(reason) => Diagnosis::new(reason.to_string())
+                .with_effect("nothing was written")
+                .with_remedy(remedy!("set admin_epoch, epoch and num_updates")),
+            Self::NotNewer { stored, new } => Diagnosis::new(format!(
+                "the store has version {stored}, the new one is {new}"
+            ))
+            .with_effect("nothing was written")
+            .with_remedy(remedy!(
+                "start from the newest CIB and raise epoch (or admin_epoch, which takes precedence)"
+            )),
         }
     }
 }
@@ -119,57 +108,58 @@ impl StoreError {
     }
 }
 
-/// Which versions may follow the one that is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
-    /// Only higher ones.
-    Newer,
-    /// Any: an operator's word.
-    Any,
+pub enum VersionPolicy {
+    /// `(admin_epoch, epoch)` must exceed that of the stored CIB.
+    RequireNewer,
+    AllowAny,
 }
 
-/// A version that was kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
-    /// Its number: the highest is the newest.
-    pub number: u64,
-    /// Its file.
+pub struct ArchivedVersion {
+    /// The N in `cib-N.raw`. The highest is the newest.
+    pub sequence: u64,
     pub path: PathBuf,
 }
 
-/// Reads the CIB of a folder that another process may be writing to. `None` if there is no CIB.
-pub fn peek(folder: &Path) -> Result<Option<Document>, StoreError> {
+/// Reads the CIB from a directory that another process may be writing to. `None` if there is no
+/// CIB.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read, or the CIB is malformed or does not match its digest.
+pub fn read_unlocked(dir: &Path) -> Result<Option<Document>, StoreError> {
     // A writer can briefly cause a mismatch with the digest, but not three times in a row.
-    let mut found = read_at(folder, &[DIGEST, DIGEST_NEXT]);
+    let mut result = read_verified(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
     for _ in 0..2 {
-        if !matches!(found, Err(StoreError::Edited { .. })) {
+        if !matches!(result, Err(StoreError::DigestMismatch { .. })) {
             break;
         }
-        found = read_at(folder, &[DIGEST, DIGEST_NEXT]);
+        result = read_verified(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
     }
-    found
+    result
 }
 
-/// The CIB of a folder, if its digest is in one of the files.
-fn read_at(folder: &Path, digests: &[&str]) -> Result<Option<Document>, StoreError> {
-    let Some(doc) = parse_at(folder, CIB)? else {
+/// Accepts the CIB if its digest matches any of `digest_files`.
+fn read_verified(dir: &Path, digest_files: &[&str]) -> Result<Option<Document>, StoreError> {
+    let Some(doc) = parse_optional_file(dir, CIB_FILE)? else {
         return Ok(None);
     };
     let found = disk_digest(doc.root());
     let mut expected = None;
-    for name in digests {
-        let digest = text_at(folder, name)?.map(|text| text.trim().to_owned());
+    for name in digest_files {
+        let digest = read_optional_file(dir, name)?.map(|text| text.trim().to_owned());
         if digest.as_ref() == Some(&found) {
             return Ok(Some(doc));
         }
         expected = expected.or(digest);
     }
     let expected = expected.unwrap_or_else(|| "none".to_owned());
-    Err(StoreError::Edited { path: folder.join(CIB), expected, found })
+    Err(StoreError::DigestMismatch { path: dir.join(CIB_FILE), expected, found })
 }
 
-fn text_at(folder: &Path, name: &str) -> Result<Option<String>, StoreError> {
-    let path = folder.join(name);
+fn read_optional_file(dir: &Path, name: &str) -> Result<Option<String>, StoreError> {
+    let path = dir.join(name);
     match fs::read_to_string(&path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -177,132 +167,151 @@ fn text_at(folder: &Path, name: &str) -> Result<Option<String>, StoreError> {
     }
 }
 
-fn parse_at(folder: &Path, name: &str) -> Result<Option<Document>, StoreError> {
-    let Some(text) = text_at(folder, name)? else {
+fn parse_optional_file(dir: &Path, name: &str) -> Result<Option<Document>, StoreError> {
+    let Some(text) = read_optional_file(dir, name)? else {
         return Ok(None);
     };
-    let path = folder.join(name);
-    Document::parse(text).map(Some).map_err(|error| StoreError::Unreadable { path, error })
+    let path = dir.join(name);
+    Document::parse(text).map(Some).map_err(|error| StoreError::InvalidXml { path, error })
 }
 
-/// The folder of a CIB, locked.
+/// Holds an exclusive lock on the directory until it is dropped.
 #[derive(Debug)]
-pub struct Store {
-    folder: PathBuf,
+pub struct CibStore {
+    dir: PathBuf,
     _lock: Flock<File>,
 }
 
-impl Store {
-    /// Opens a folder, makes it if it is not there, and finishes a write that was interrupted.
-    pub fn open(folder: &Path) -> Result<Store, StoreError> {
-        fs::create_dir_all(folder).map_err(StoreError::io(folder))?;
-        let path = folder.join(LOCK);
-        let file = private().create(true).truncate(false).open(&path);
+impl CibStore {
+    /// Creates the directory if necessary, locks it, and recovers from an interrupted write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process holds the lock, on an I/O error, or if recovery finds malformed
+    /// XML.
+    pub fn open(dir: &Path) -> Result<CibStore, StoreError> {
+        fs::create_dir_all(dir).map_err(StoreError::io(dir))?;
+        let path = dir.join(LOCK_FILE);
+        let file = owner_only_options().create(true).truncate(false).open(&path);
         let file = file.map_err(StoreError::io(&path))?;
         let lock = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => lock,
             Err((_, nix::errno::Errno::EWOULDBLOCK)) => {
-                return Err(StoreError::Locked(folder.to_owned()));
+                return Err(StoreError::Locked(dir.to_owned()));
             }
             Err((_, error)) => return Err(StoreError::Io { path, error: error.into() }),
         };
-        let store = Store { folder: folder.to_owned(), _lock: lock };
-        store.finish()?;
+        let store = CibStore { dir: dir.to_owned(), _lock: lock };
+        store.recover_interrupted_write()?;
         Ok(store)
     }
 
-    /// The CIB that is stored; nothing if there is none yet.
+    /// Returns `None` if no CIB has been written yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read, or the CIB is malformed or does not match its digest.
     pub fn read(&self) -> Result<Option<Document>, StoreError> {
-        read_at(&self.folder, &[DIGEST])
+        read_verified(&self.dir, &[DIGEST_FILE])
     }
 
-    /// Writes a CIB, durably, without its status.
-    pub fn write(&self, doc: &Document, rule: Rule) -> Result<Version, StoreError> {
+    /// Writes the CIB durably. Of its status section, only the fencing history is stored.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stored CIB cannot be read, a version is missing, `policy` rejects the new
+    /// version, or on an I/O error.
+    pub fn write(&self, doc: &Document, policy: VersionPolicy) -> Result<Version, StoreError> {
         let stored = self.read()?;
-        let new = Version::of(doc.root())?;
-        let before = stored.as_ref().map(|stored| Version::of(stored.root())).transpose()?;
-        if let Some(stored) = before
-            && rule == Rule::Newer
+        let new = Version::from_element(doc.root())?;
+        let stored_version =
+            stored.as_ref().map(|stored| Version::from_element(stored.root())).transpose()?;
+        if let Some(stored) = stored_version
+            && policy == VersionPolicy::RequireNewer
             && (new.admin_epoch, new.epoch) <= (stored.admin_epoch, stored.epoch)
         {
             return Err(StoreError::NotNewer { stored, new });
         }
-        let text = to_keep(doc).write();
-        let path = self.folder.join(NEW);
-        let read = Document::parse(text.clone())
-            .map_err(|error| StoreError::Unreadable { path, error })?;
-        self.create(DIGEST_NEXT, &format!("{}\n", disk_digest(read.root())))?;
-        self.create(NEW, &text)?;
-        self.sync()?;
+        let text = strip_transient_status(doc).to_xml();
+        let path = self.dir.join(NEW_CIB_FILE);
+        let reparsed = Document::parse(text.clone())
+            .map_err(|error| StoreError::InvalidXml { path, error })?;
+        self.write_synced_file(NEXT_DIGEST_FILE, &format!("{}\n", disk_digest(reparsed.root())))?;
+        self.write_synced_file(NEW_CIB_FILE, &text)?;
+        self.sync_dir()?;
         // The fencing history is stored with the CIB, but does not make a new version.
-        if stored.as_ref().is_some_and(|stored| !same(stored, &read)) {
-            self.keep()?;
+        if stored.as_ref().is_some_and(|stored| !has_same_configuration(stored, &reparsed)) {
+            self.archive_current()?;
         }
-        self.rename(NEW, CIB)?;
-        self.sync()?;
-        self.rename(DIGEST_NEXT, DIGEST)?;
-        self.forget()?;
-        self.sync()?;
-        Version::of(read.root()).map_err(StoreError::from)
+        self.rename_file(NEW_CIB_FILE, CIB_FILE)?;
+        self.sync_dir()?;
+        self.rename_file(NEXT_DIGEST_FILE, DIGEST_FILE)?;
+        self.prune_archive()?;
+        self.sync_dir()?;
+        Version::from_element(reparsed.root()).map_err(StoreError::from)
     }
 
-    /// The versions before, the newest first.
-    pub fn kept(&self) -> Result<Vec<Kept>, StoreError> {
-        let mut kept = Vec::new();
-        let entries = fs::read_dir(&self.folder).map_err(StoreError::io(&self.folder))?;
+    /// Lists the archived versions, newest first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be read.
+    pub fn archived_versions(&self) -> Result<Vec<ArchivedVersion>, StoreError> {
+        let mut archived = Vec::new();
+        let entries = fs::read_dir(&self.dir).map_err(StoreError::io(&self.dir))?;
         for entry in entries {
-            let path = entry.map_err(StoreError::io(&self.folder))?.path();
+            let path = entry.map_err(StoreError::io(&self.dir))?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("");
             let number = name.strip_prefix("cib-").and_then(|rest| rest.strip_suffix(".raw"));
             if let Some(number) = number.and_then(|text| text.parse().ok()) {
-                kept.push(Kept { number, path });
+                archived.push(ArchivedVersion { sequence: number, path });
             }
         }
-        kept.sort_by_key(|kept| std::cmp::Reverse(kept.number));
-        Ok(kept)
+        archived.sort_by_key(|archived| std::cmp::Reverse(archived.sequence));
+        Ok(archived)
     }
 
     /// Finishes a write that reached its commit point, and discards one that did not.
-    fn finish(&self) -> Result<(), StoreError> {
-        let Some(next) = text_at(&self.folder, DIGEST_NEXT)? else {
-            return self.remove(NEW);
+    fn recover_interrupted_write(&self) -> Result<(), StoreError> {
+        let Some(next) = read_optional_file(&self.dir, NEXT_DIGEST_FILE)? else {
+            return self.remove_file(NEW_CIB_FILE);
         };
-        if let Some(doc) = parse_at(&self.folder, CIB)?
+        if let Some(doc) = parse_optional_file(&self.dir, CIB_FILE)?
             && disk_digest(doc.root()) == next.trim()
         {
-            self.rename(DIGEST_NEXT, DIGEST)?;
+            self.rename_file(NEXT_DIGEST_FILE, DIGEST_FILE)?;
         } else {
-            self.remove(DIGEST_NEXT)?;
+            self.remove_file(NEXT_DIGEST_FILE)?;
         }
-        self.remove(NEW)?;
-        self.sync()
+        self.remove_file(NEW_CIB_FILE)?;
+        self.sync_dir()
     }
 
-    /// Gives the stored CIB a second name, under the next number.
-    fn keep(&self) -> Result<(), StoreError> {
-        let number = self.kept()?.first().map_or(0, |newest| newest.number) + 1;
+    /// Hard-links the stored CIB and its digest under the next archive number.
+    fn archive_current(&self) -> Result<(), StoreError> {
+        let number = self.archived_versions()?.first().map_or(0, |newest| newest.sequence) + 1;
         let name = format!("cib-{number}.raw");
         // The digest goes first, because a version without one looks edited.
-        for (from, to) in [(DIGEST, format!("{name}.sig")), (CIB, name)] {
-            let to = self.folder.join(to);
+        for (from, to) in [(DIGEST_FILE, format!("{name}.sig")), (CIB_FILE, name)] {
+            let to = self.dir.join(to);
             self.remove_path(&to)?;
-            fs::hard_link(self.folder.join(from), &to).map_err(StoreError::io(&to))?;
+            fs::hard_link(self.dir.join(from), &to).map_err(StoreError::io(&to))?;
         }
         Ok(())
     }
 
-    fn forget(&self) -> Result<(), StoreError> {
-        for old in self.kept()?.into_iter().skip(KEPT) {
+    fn prune_archive(&self) -> Result<(), StoreError> {
+        for old in self.archived_versions()?.into_iter().skip(MAX_ARCHIVED_VERSIONS) {
             self.remove_path(&old.path)?;
             self.remove_path(&old.path.with_extension("raw.sig"))?;
         }
         Ok(())
     }
 
-    fn create(&self, name: &str, text: &str) -> Result<(), StoreError> {
-        let path = self.folder.join(name);
+    fn write_synced_file(&self, name: &str, text: &str) -> Result<(), StoreError> {
+        let path = self.dir.join(name);
         let write = || {
-            let mut file = private().create(true).truncate(true).open(&path)?;
+            let mut file = owner_only_options().create(true).truncate(true).open(&path)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
@@ -310,13 +319,13 @@ impl Store {
     }
 
     #[expect(clippy::disallowed_methods, reason = "commits the CIB and its digest together")]
-    fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
-        let to = self.folder.join(to);
-        fs::rename(self.folder.join(from), &to).map_err(StoreError::io(&to))
+    fn rename_file(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        let to = self.dir.join(to);
+        fs::rename(self.dir.join(from), &to).map_err(StoreError::io(&to))
     }
 
-    fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.remove_path(&self.folder.join(name))
+    fn remove_file(&self, name: &str) -> Result<(), StoreError> {
+        self.remove_path(&self.dir.join(name))
     }
 
     #[expect(clippy::unused_self, reason = "only an open store removes files")]
@@ -329,33 +338,34 @@ impl Store {
         }
     }
 
-    /// Names are durable only once the folder is.
-    fn sync(&self) -> Result<(), StoreError> {
-        tierce_sys::fs::sync_dir(&self.folder).map_err(StoreError::io(&self.folder))
+    /// Created and renamed files are durable only after their directory is synced.
+    fn sync_dir(&self) -> Result<(), StoreError> {
+        tierce_sys::fs::sync_dir(&self.dir).map_err(StoreError::io(&self.dir))
     }
 }
 
-/// Files that only the owner reads: a CIB has passwords of fencing devices in it.
-fn private() -> OpenOptions {
+/// A CIB contains the passwords of fence devices, so only the owner may read it.
+fn owner_only_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
 }
 
-/// Whether two CIBs are one version with one configuration.
-fn same(one: &Document, other: &Document) -> bool {
-    let configuration = |doc: &Document| doc.root().child("configuration").map(canonical::text);
+/// Also compares the root attributes, which include the version.
+fn has_same_configuration(left: &Document, right: &Document) -> bool {
+    let configuration =
+        |doc: &Document| doc.root().child("configuration").map(canonical::serialize);
     let attributes = |doc: &Document| -> Vec<(String, String)> {
         doc.root().attrs().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     };
-    attributes(one) == attributes(other) && configuration(one) == configuration(other)
+    attributes(left) == attributes(right) && configuration(left) == configuration(right)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn cib(epoch: u64) -> Document {
+    fn cib_with_epoch(epoch: u64) -> Document {
         let text = format!(
             "<cib admin_epoch=\"0\" epoch=\"{epoch}\" num_updates=\"7\">\n  <!-- ours -->\n  \
              <configuration/>\n  <status><node_state id=\"1\"/></status>\n</cib>\n"
@@ -363,115 +373,123 @@ mod tests {
         Document::parse(text).unwrap()
     }
 
-    fn epoch(store: &Store) -> Option<u64> {
+    fn stored_epoch(store: &CibStore) -> Option<u64> {
         let doc = store.read().unwrap()?;
-        Some(Version::of(doc.root()).unwrap().epoch)
+        Some(Version::from_element(doc.root()).unwrap().epoch)
     }
 
     #[test]
-    fn what_is_written_is_read_without_status_and_the_last_ten_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
-        assert_eq!(epoch(&store), None);
+    fn write_strips_status_and_archives_last_ten_versions() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = CibStore::open(dir.path()).unwrap();
+        assert_eq!(stored_epoch(&store), None);
         for number in 1..=15 {
-            store.write(&cib(number), Rule::Newer).unwrap();
+            store.write(&cib_with_epoch(number), VersionPolicy::RequireNewer).unwrap();
         }
-        assert_eq!(epoch(&store), Some(15));
-        let text = fs::read_to_string(folder.path().join(CIB)).unwrap();
+        assert_eq!(stored_epoch(&store), Some(15));
+        let text = fs::read_to_string(dir.path().join(CIB_FILE)).unwrap();
         assert!(text.contains("num_updates=\"0\"") && !text.contains("status"), "{text}");
         assert!(text.contains("  <!-- ours -->"), "{text}");
-        let kept = store.kept().unwrap();
+        let archived = store.archived_versions().unwrap();
         assert_eq!(
-            kept.iter().map(|kept| kept.number).collect::<Vec<_>>(),
+            archived.iter().map(|archived| archived.sequence).collect::<Vec<_>>(),
             (5..15).rev().collect::<Vec<_>>()
         );
-        let oldest = fs::read_to_string(&kept[9].path).unwrap();
+        let oldest = fs::read_to_string(&archived[9].path).unwrap();
         assert!(oldest.contains("epoch=\"5\""), "{oldest}");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3 + 2 * KEPT);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3 + 2 * MAX_ARCHIVED_VERSIONS);
     }
 
     #[test]
-    fn who_was_switched_off_is_kept_and_is_no_version_of_its_own() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+    fn fencing_history_is_stored_without_archiving_a_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = CibStore::open(dir.path()).unwrap();
         let fenced = |times: usize| {
             let list = format!("<status><fencings>{}</fencings>", "<fencing/>".repeat(times));
-            Document::parse(cib(5).write().replace("<status>", &list)).unwrap()
+            Document::parse(cib_with_epoch(5).to_xml().replace("<status>", &list)).unwrap()
         };
         for times in 0..3 {
-            store.write(&fenced(times), Rule::Any).unwrap();
+            store.write(&fenced(times), VersionPolicy::AllowAny).unwrap();
         }
-        let text = store.read().unwrap().unwrap().write();
+        let text = store.read().unwrap().unwrap().to_xml();
         assert!(text.matches("<fencing/>").count() == 2 && !text.contains("node_state"), "{text}");
-        assert_eq!(store.kept().unwrap(), []);
+        assert_eq!(store.archived_versions().unwrap(), []);
     }
 
     #[test]
-    fn an_older_version_is_refused_unless_somebody_says_so() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
-        store.write(&cib(5), Rule::Newer).unwrap();
+    fn older_version_is_rejected_unless_policy_allows_any() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = CibStore::open(dir.path()).unwrap();
+        store.write(&cib_with_epoch(5), VersionPolicy::RequireNewer).unwrap();
         for number in [4, 5] {
-            let error = store.write(&cib(number), Rule::Newer).unwrap_err();
+            let error =
+                store.write(&cib_with_epoch(number), VersionPolicy::RequireNewer).unwrap_err();
             assert!(matches!(error, StoreError::NotNewer { .. }), "{error}");
         }
-        assert_eq!(epoch(&store), Some(5));
-        store.write(&cib(4), Rule::Any).unwrap();
-        assert_eq!(epoch(&store), Some(4));
+        assert_eq!(stored_epoch(&store), Some(5));
+        store.write(&cib_with_epoch(4), VersionPolicy::AllowAny).unwrap();
+        assert_eq!(stored_epoch(&store), Some(4));
     }
 
     #[test]
-    fn a_file_that_was_edited_by_hand_is_refused_with_the_way_out() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
-        store.write(&cib(5), Rule::Newer).unwrap();
-        let path = folder.path().join(CIB);
+    fn hand_edited_file_is_rejected_with_remedy() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = CibStore::open(dir.path()).unwrap();
+        store.write(&cib_with_epoch(5), VersionPolicy::RequireNewer).unwrap();
+        let path = dir.path().join(CIB_FILE);
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("epoch=\"5\"", "epoch=\"6\"")).unwrap();
         let error = store.read().unwrap_err();
-        assert!(matches!(error, StoreError::Edited { .. }), "{error}");
+        assert!(matches!(error, StoreError::DigestMismatch { .. }), "{error}");
         assert_eq!(error.to_string().split("; ").count(), 3, "{error}");
-        assert!(store.write(&cib(9), Rule::Any).is_err(), "it is not written over either");
-        // Blanks and line breaks are no change.
+        assert!(
+            store.write(&cib_with_epoch(9), VersionPolicy::AllowAny).is_err(),
+            "an edited file must not be overwritten"
+        );
+        // Whitespace does not affect the digest.
         fs::write(&path, text.replace("\n  ", "\n")).unwrap();
-        assert_eq!(epoch(&store), Some(5));
+        assert_eq!(stored_epoch(&store), Some(5));
     }
 
     #[test]
-    fn two_processes_do_not_share_a_store() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = Store::open(folder.path()).unwrap();
-        assert!(matches!(Store::open(folder.path()), Err(StoreError::Locked(_))));
-        assert!(peek(folder.path()).unwrap().is_none(), "reading needs no lock");
-        first.write(&cib(5), Rule::Newer).unwrap();
-        assert!(peek(folder.path()).unwrap().is_some());
+    fn second_open_fails_while_store_is_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = CibStore::open(dir.path()).unwrap();
+        assert!(matches!(CibStore::open(dir.path()), Err(StoreError::Locked(_))));
+        assert!(read_unlocked(dir.path()).unwrap().is_none(), "reading needs no lock");
+        first.write(&cib_with_epoch(5), VersionPolicy::RequireNewer).unwrap();
+        assert!(read_unlocked(dir.path()).unwrap().is_some());
         drop(first);
-        assert!(Store::open(folder.path()).is_ok());
+        assert!(CibStore::open(dir.path()).is_ok());
     }
 
     #[test]
-    fn an_interrupted_write_is_finished_or_forgotten() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
-        let store = Store::open(folder.path()).unwrap();
-        store.write(&cib(1), Rule::Newer).unwrap();
-        let (old, old_digest) = (fs::read(at(CIB)).unwrap(), fs::read(at(DIGEST)).unwrap());
-        store.write(&cib(2), Rule::Newer).unwrap();
-        let (new, new_digest) = (fs::read(at(CIB)).unwrap(), fs::read(at(DIGEST)).unwrap());
+    fn interrupted_write_is_completed_or_rolled_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let store = CibStore::open(dir.path()).unwrap();
+        store.write(&cib_with_epoch(1), VersionPolicy::RequireNewer).unwrap();
+        let (old, old_digest) =
+            (fs::read(path(CIB_FILE)).unwrap(), fs::read(path(DIGEST_FILE)).unwrap());
+        store.write(&cib_with_epoch(2), VersionPolicy::RequireNewer).unwrap();
+        let (new, new_digest) =
+            (fs::read(path(CIB_FILE)).unwrap(), fs::read(path(DIGEST_FILE)).unwrap());
         drop(store);
-        let seen = || Version::of(peek(folder.path()).unwrap().unwrap().root()).unwrap().epoch;
-        // Before the moment: the new one is only beside.
-        fs::write(at(CIB), &old).unwrap();
-        fs::write(at(DIGEST), &old_digest).unwrap();
-        fs::write(at(DIGEST_NEXT), &new_digest).unwrap();
-        assert_eq!(seen(), 1);
-        fs::write(at(NEW), &new[..new.len() / 2]).unwrap();
-        assert_eq!(epoch(&Store::open(folder.path()).unwrap()), Some(1));
-        assert!(!at(NEW).exists() && !at(DIGEST_NEXT).exists());
-        // After it: only its digest has not taken its name.
-        fs::write(at(CIB), &new).unwrap();
-        fs::write(at(DIGEST_NEXT), &new_digest).unwrap();
-        assert_eq!(seen(), 2);
-        assert_eq!(epoch(&Store::open(folder.path()).unwrap()), Some(2));
+        let unlocked_epoch = || {
+            Version::from_element(read_unlocked(dir.path()).unwrap().unwrap().root()).unwrap().epoch
+        };
+        // Crash before the commit point: the new CIB is only in the temporary file.
+        fs::write(path(CIB_FILE), &old).unwrap();
+        fs::write(path(DIGEST_FILE), &old_digest).unwrap();
+        fs::write(path(NEXT_DIGEST_FILE), &new_digest).unwrap();
+        assert_eq!(unlocked_epoch(), 1);
+        fs::write(path(NEW_CIB_FILE), &new[..new.len() / 2]).unwrap();
+        assert_eq!(stored_epoch(&CibStore::open(dir.path()).unwrap()), Some(1));
+        assert!(!path(NEW_CIB_FILE).exists() && !path(NEXT_DIGEST_FILE).exists());
+        // Crash after the commit point: only the rename of the digest is missing.
+        fs::write(path(CIB_FILE), &new).unwrap();
+        fs::write(path(NEXT_DIGEST_FILE), &new_digest).unwrap();
+        assert_eq!(unlocked_epoch(), 2);
+        assert_eq!(stored_epoch(&CibStore::open(dir.path()).unwrap()), Some(2));
     }
 }

@@ -1,21 +1,22 @@
-//! Carries out the node's effects, and returns the results to it.
+//! The node's event loop. It executes the effects of the sans-I/O `Node` and feeds the results
+//! back.
 
-mod acting;
 mod adopt;
-mod asks;
 mod cib_writer;
-mod done;
 mod dump;
 mod fencing;
 mod health;
-mod leaving;
+mod in_flight;
+mod local_agent;
 mod members;
-mod orders;
+mod operations;
+mod outcome;
 mod protection;
+mod requests;
 mod sbd;
+mod shutdown;
 mod start;
 mod strays;
-mod underway;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,328 +24,344 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use tierce_cib::time::Moment;
-use tierce_coordinator::{Clock, Effect, Input, Node};
-use tierce_fencing::{Boot, Device, Fencer, Level, Members};
-use tierce_scheduler::history::Change;
+use tierce_coordinator::{ClockReading, Effect, Input, Node};
+use tierce_fencing::{BootInfo, Device, Fencer, Level, Members};
+use tierce_scheduler::history::StatusChange;
 use tierce_store::Completion;
 use tierce_sys::clock::boottime;
-use tierce_transport::{Event, Events, Membership, Message};
+use tierce_transport::{Event, EventStream, Membership, Message};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use crate::actions::Agents;
-use crate::agent::FromNode;
-use crate::alerts::Alerts;
-use crate::arbitrator::Arbitrator;
-use crate::error::SiteError;
-use crate::guard::Guard;
-use crate::handle::{Ack, Ask};
-use crate::journal::Disk;
-use crate::limits::{AGENT_NEWS, HEALTH, IDLE};
-use crate::locks::Lender;
-use crate::settings::File;
-use crate::view::{Fencings, MembershipView};
-use adopt::Running;
+use crate::actions::ActionExecutor;
+use crate::agent::NodeToAgent;
+use crate::alerts::AlertDispatcher;
+use crate::arbitrator::ArbitratorClient;
+use crate::error::NodeRuntimeError;
+use crate::guard::GuardHandle;
+use crate::handle::{Ack, NodeCommand};
+use crate::journal::{JournalStore, WriteAck};
+use crate::limits::{AGENT_DEADLINE_UPDATE_INTERVAL, HEALTH_CHECK_INTERVAL, MAX_IDLE_SLEEP};
+use crate::locks::LockServerHandle;
+use crate::settings::NodeSettings;
+use crate::view::{FencingCounts, MembershipView};
+use adopt::RunningResources;
 use cib_writer::CibWriter;
-use done::Done;
-use dump::Dumps;
-use health::Health;
-use leaving::Leaving;
-use strays::Strays;
-use underway::Underway;
+use dump::CrashDumpState;
+use health::HealthState;
+use in_flight::InFlightOperations;
+use outcome::TaskOutcome;
+use shutdown::ShutdownState;
+use strays::StraySearch;
 
-/// A recurring operation: resource, task, interval.
-type Key = (String, String, u64);
-
-/// Fence devices and topology.
-type Devices = (Vec<Device>, Vec<Level>);
-
-/// The site's agent on this node.
-struct Agent {
-    tell: mpsc::Sender<FromNode>,
-    /// Number of its connection.
-    number: u64,
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RecurringKey {
+    rsc: String,
+    task: String,
+    interval_ms: u64,
 }
 
-struct Task {
+/// Remembers the devices and topology, so that the fencer is rebuilt only when they change.
+struct ConfiguredFencer {
+    fencer: Fencer,
+    devices: Vec<Device>,
+    levels: Vec<Level>,
+}
+
+struct AgentConnection {
+    sender: mpsc::Sender<NodeToAgent>,
+    /// Distinguishes this connection from those of earlier agent processes.
+    id: u64,
+}
+
+struct NodeTask {
     node: Node,
-    disk: Disk,
-    agent: Option<Agent>,
-    guard: Option<Guard>,
-    kernel: tierce_guard_client::KernelLeases,
-    arbitrator: Arbitrator,
-    file: File,
-    /// How long the agent here may act without news at the most.
-    belief: Duration,
+    journal_disk: JournalStore,
+    agent: Option<AgentConnection>,
+    guard: Option<GuardHandle>,
+    kernel_leases: tierce_guard_client::KernelLeases,
+    arbitrator: ArbitratorClient,
+    settings: NodeSettings,
+    /// The longest time that the local agent may stay active without an extension from this node.
+    agent_lease_bound: Duration,
     membership: Arc<Membership>,
-    lender: Lender,
+    lock_lender: LockServerHandle,
     cib_writer: CibWriter,
-    agents: Agents,
+    resource_agents: ActionExecutor,
     reconciler: tierce_reconciler::Reconciler,
-    /// The reconciler does not have the present configuration yet.
-    units_changed: bool,
-    /// The fencer with its devices and levels. It is rebuilt when these change.
-    fencer: Option<(Fencer, Devices)>,
-    /// The configuration has changed since they were read.
-    devices_due: bool,
-    /// Fence devices that are started here: watched, not owned.
-    started: BTreeSet<String>,
-    work: JoinSet<Done>,
-    recurring: BTreeMap<Key, AbortHandle>,
-    underway: Underway,
-    running: Running,
-    strays: Strays,
-    /// The membership's numbers of messages, and the node's.
-    tags: BTreeMap<u64, u64>,
-    /// Who waits for a change.
-    changes: BTreeMap<u64, Ack>,
-    last_change: u64,
+    /// The reconciler has not received the current configuration yet.
+    units_stale: bool,
+    fencer: Option<ConfiguredFencer>,
+    /// The CIB has changed since the fence devices were last read from it.
+    fence_devices_stale: bool,
+    /// This node monitors these devices, but any node may use them.
+    started_fence_devices: BTreeSet<String>,
+    background_tasks: JoinSet<TaskOutcome>,
+    recurring_tasks: BTreeMap<RecurringKey, AbortHandle>,
+    in_flight: InFlightOperations,
+    running: RunningResources,
+    stray_search: StraySearch,
+    /// Maps the transport's tag of each undelivered message to the tag that `node` assigned.
+    submission_tags: BTreeMap<u64, u64>,
+    /// Reply channels, by request id.
+    pending_requests: BTreeMap<u64, Ack>,
+    last_request_id: u64,
     view: Option<tierce_ring::View>,
     alarms: Vec<String>,
-    alerts: Alerts,
-    fencings: Fencings,
-    /// The disk does not have the newest CIB.
-    unkept: bool,
-    /// When a disk that took something not is tried again.
-    mend_at: Duration,
-    leaving: Option<Leaving>,
-    health: Health,
-    dumps: Dumps,
-    /// The nodes that this one is fencing, by the number of the order.
-    fencing: BTreeMap<u64, String>,
-    /// What this node promises for its present boot.
-    boot: Boot,
-    /// What the fencer knows of all nodes.
+    alerts: AlertDispatcher,
+    fencing_counts: FencingCounts,
+    cib_write_failed: bool,
+    /// The earliest retry of a failed CIB or journal write, on `CLOCK_BOOTTIME`.
+    disk_retry_at: Duration,
+    shutdown: Option<ShutdownState>,
+    health: HealthState,
+    crash_dumps: CrashDumpState,
+    /// The nodes that this node is fencing, by call id.
+    fencing_targets: BTreeMap<u64, String>,
+    /// The boot id, watchdog timeout and crash-kernel key on which other nodes rely to fence this
+    /// one.
+    boot: BootInfo,
+    /// Per-node state, shared with the fencer.
     members: Members,
-    watchers: tierce_fencing::sbd::Watchers,
+    sbd_watchers: tierce_fencing::sbd::DiskWatchers,
 }
 
-fn clock() -> Clock {
-    // This clock counts through suspend, because a deadline does not wait for the machine.
-    let since = boottime();
+fn read_clock() -> ClockReading {
+    // `CLOCK_BOOTTIME` advances during suspend, which is necessary because leases keep expiring.
+    let monotonic = boottime();
     let now = Timestamp::now().as_second();
-    let moment = Moment::from_epoch(now, 0).expect("the calendar's own seconds are a date");
-    Clock { since, moment }
+    let moment = Moment::from_epoch(now, 0).expect("the system time is a valid date");
+    ClockReading { monotonic, wall: moment }
 }
 
-impl Task {
+impl NodeTask {
     async fn run(
         mut self,
-        mut events: Events,
-        mut asked: mpsc::Receiver<Ask>,
-        mut writes: mpsc::Receiver<Completion>,
+        mut events: EventStream,
+        mut requests: mpsc::Receiver<NodeCommand>,
+        mut journal_writes: mpsc::Receiver<Completion>,
     ) {
-        let mut news = interval(AGENT_NEWS);
-        news.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut health = interval(HEALTH);
-        health.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut quorum = interval(tierce_sbd::core::times::LOOP);
-        quorum.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut agent_timer = interval(AGENT_DEADLINE_UPDATE_INTERVAL);
+        agent_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut health_timer = interval(HEALTH_CHECK_INTERVAL);
+        health_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut quorum_timer = interval(tierce_sbd::core::timeouts::RECEIVER_POLL_INTERVAL);
+        quorum_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            self.go_on_leaving();
-            self.carry_out().await;
-            self.mend_disk();
-            let now = clock().since;
-            let until =
-                self.node.poll_deadline().map_or(IDLE, |at| at.saturating_sub(now)).min(IDLE);
+            self.advance_shutdown();
+            self.drain_effects().await;
+            self.retry_failed_writes();
+            let now = read_clock().monotonic;
+            let sleep_time = self
+                .node
+                .poll_deadline()
+                .map_or(MAX_IDLE_SLEEP, |deadline| deadline.saturating_sub(now))
+                .min(MAX_IDLE_SLEEP);
             tokio::select! {
                 event = events.next() => match event {
-                    Some(event) => self.event(event),
+                    Some(event) => self.handle_ring_event(event),
                     None => return tracing::error!(
-                        "the ring has ended, or this node was too slow for it"
+                        "node stopping: the membership service has exited, or its event queue \
+                         overflowed"
                     ),
                 },
-                Some(done) = self.work.join_next() => match done {
-                    Ok(Done::AgentEnded { number }) => self.agent_has_ended(number).await,
-                    Ok(done) => self.done(done),
-                    Err(_) => {} // it was ended
+                Some(outcome) = self.background_tasks.join_next() => match outcome {
+                    Ok(TaskOutcome::AgentExited { connection_id }) => self.handle_agent_exited(connection_id).await,
+                    Ok(outcome) => self.handle_task_outcome(outcome),
+                    Err(_) => {} // the task was aborted
                 },
-                ask = asked.recv() => match ask {
-                    Some(Ask::Membership(tell)) => {
-                        // Its thread waits for nobody.
+                request = requests.recv() => match request {
+                    Some(NodeCommand::GetMembership(reply)) => {
+                        // Awaiting here is safe, because the membership thread never blocks.
                         if let Ok(status) = self.membership.status().await {
-                            let _ = tell.send(
-                                MembershipView::new(&self.file.node, &self.file.nodes, &status),
+                            let _ = reply.send(
+                                MembershipView::new(&self.settings.node, &self.settings.nodes, &status),
                             );
                         }
                     }
-                    Some(Ask::Agent(tell, number)) => self.agent_is_here(tell, number).await,
-                    Some(Ask::Reload(file, tell)) => drop(tell.send(self.reload(*file).await)),
-                    Some(ask) => self.ask(ask),
+                    Some(NodeCommand::AgentConnected(reply, connection_id)) => self.handle_agent_connected(reply, connection_id).await,
+                    Some(NodeCommand::ReloadSettings(file, reply)) => drop(reply.send(self.reload_settings(*file).await)),
+                    Some(request) => self.request(request),
                     None => return self.membership.leave().await,
                 },
-                Some(write) = writes.recv() => self.written(&write),
-                Some(result) = self.cib_writer.completion() => self.cib_written(result).await,
-                repairs = self.reconciler.changed() => for repair in repairs {
-                    self.keep_alarm(repair.to_string());
+                Some(write) = journal_writes.recv() => self.handle_journal_written(&write),
+                Some(result) = self.cib_writer.wait_for_write() => self.handle_cib_written(result).await,
+                repairs = self.reconciler.wait_for_repairs() => for repair in repairs {
+                    self.record_alarm(repair.to_string());
                     self.record_repair(repair);
                 },
-                verdict = self.arbitrator.next() => drop(self.membership.tell(verdict).await),
-                _ = news.tick(), if self.node.acts() => self.prolong().await,
-                _ = quorum.tick(), if self.file.guard.sbd.is_some() => self.tell_quorum().await,
-                _ = health.tick() => {
-                    self.pass_resets_on();
-                    self.read_boots();
-                    self.tell_health().await;
-                    self.search_strays();
-                    self.update_units();
+                verdict = self.arbitrator.next_verdict() => drop(self.membership.send_input(verdict).await),
+                _ = agent_timer.tick(), if self.node.is_local_agent_active() => self.extend_agent_lease().await,
+                _ = quorum_timer.tick(), if self.settings.guard.sbd_disks.is_some() => self.report_quorum_to_guard().await,
+                _ = health_timer.tick() => {
+                    self.publish_reset_requests();
+                    self.read_boot_attributes();
+                    self.publish_health().await;
+                    self.start_stray_search_if_due();
+                    self.update_reconciler_units();
                 }
-                () = sleep(until) => self.node.step(clock(), Input::Tick),
+                () = sleep(sleep_time) => self.node.step(read_clock(), Input::Tick),
             }
             if self.node.has_left() {
-                self.carry_out().await;
-                tracing::info!("nothing runs here any more: this node leaves the site");
+                self.drain_effects().await;
+                tracing::info!("all resources stopped; this node is leaving the cluster");
                 if let Some(guard) = self.guard.take() {
-                    guard.left().await;
+                    guard.shut_down_after_leave().await;
                 }
                 self.membership.leave().await;
                 self.flush_cib().await;
-                return self.alerts.hooks.finish().await;
+                return self.alerts.hooks.flush().await;
             }
         }
     }
 
-    // ---- what comes in ------------------------------------------------------------------------
-
-    fn event(&mut self, event: Event) {
+    fn handle_ring_event(&mut self, event: Event) {
         let input = match event {
             Event::Delivery(mut delivery) => {
-                delivery.own = delivery.own.and_then(|tag| self.tags.remove(&tag));
+                delivery.local_tag =
+                    delivery.local_tag.and_then(|tag| self.submission_tags.remove(&tag));
                 Input::Delivered(delivery)
             }
             Event::View(view) => {
-                tracing::info!(
+                tracing::debug!(
                     ring = %view.ring,
                     members = view.members.len(),
                     quorate = view.quorum.quorate,
-                    why = %view.quorum.why,
+                    why = %view.quorum.reason,
                     "view"
                 );
-                self.arbitrator.viewed(&view);
-                self.members_viewed(&view);
-                self.alerts
-                    .viewed(view.members.iter().map(|m| m.node.0).collect(), &self.file.nodes);
+                self.arbitrator.handle_view_change(&view);
+                self.update_fencer_members(&view);
+                self.alerts.handle_membership_change(
+                    view.members.iter().map(|m| m.node.0).collect(),
+                    &self.settings.nodes,
+                );
                 self.view = Some(view.clone());
-                Input::View(view)
+                Input::ViewChanged(view)
             }
-            Event::Refused { tag, why } => match self.tags.remove(&tag) {
-                Some(tag) => Input::Refused { tag, why },
+            Event::Refused { tag, reason } => match self.submission_tags.remove(&tag) {
+                Some(tag) => Input::SubmitRefused { tag, reason },
                 None => return,
             },
             Event::GroupView(_) => return,
         };
-        self.node.step(clock(), input);
+        self.node.step(read_clock(), input);
     }
 
-    async fn reload(&mut self, file: File) -> Result<(), SiteError> {
+    async fn reload_settings(
+        &mut self,
+        new_settings: NodeSettings,
+    ) -> Result<(), NodeRuntimeError> {
         let ring = self.view.iter().flat_map(|view| &view.members).map(|member| member.node);
-        self.file.may_become(&file, &ring.collect::<Vec<_>>())?;
-        let settings = file.membership()?;
-        let votes = settings.ring.votes.clone();
-        self.membership.change(settings).await?;
-        self.node.step(clock(), Input::Nodes(file.node_list(), votes));
-        self.file = file;
+        self.settings.check_reload(&new_settings, &ring.collect::<Vec<_>>())?;
+        let settings = new_settings.membership_settings()?;
+        let votes = settings.ring.vote_rules.clone();
+        self.membership.reconfigure(settings).await?;
+        self.node.step(read_clock(), Input::NodeListChanged(new_settings.node_list(), votes));
+        self.settings = new_settings;
         self.health.protection = protection::ProtectionCache::default();
         Ok(())
     }
 
-    /// A new number for a change, and who waits for it.
-    fn awaited(&mut self, tell: Option<Ack>) -> u64 {
-        self.last_change += 1;
-        if let Some(tell) = tell {
-            self.changes.insert(self.last_change, tell);
+    /// Allocates a request id. If `reply` is given, it receives the response with that id.
+    fn register_request(&mut self, reply: Option<Ack>) -> u64 {
+        self.last_request_id += 1;
+        if let Some(reply) = reply {
+            self.pending_requests.insert(self.last_request_id, reply);
         }
-        self.last_change
+        self.last_request_id
     }
 
-    /// Submits changes of the CIB's status. Nobody waits for them.
-    fn submit_status(&mut self, changes: Vec<Change>) {
-        let number = self.awaited(None);
-        self.node.step(clock(), Input::Status { number, changes });
+    /// Submits the changes without waiting for a response.
+    fn submit_status(&mut self, changes: Vec<StatusChange>) {
+        let request_id = self.register_request(None);
+        self.node.step(read_clock(), Input::UpdateStatus { request_id, changes });
     }
 
-    // ---- what goes out ------------------------------------------------------------------------
-
-    async fn carry_out(&mut self) {
+    async fn drain_effects(&mut self) {
         while let Some(effect) = self.node.poll_effect() {
-            if let Some(effect) = self.cib_writer.admit(effect) {
-                self.apply(effect).await;
+            if let Some(effect) = self.cib_writer.pass_or_defer(effect) {
+                self.apply_effect(effect).await;
             }
-            if self.cib_writer.is_full() {
+            if self.cib_writer.is_backlog_full() {
                 self.flush_cib().await;
             }
         }
-        self.lender.tell(self.node.held(), self.file.timing().token);
-        self.tell_guard();
-        self.alerts.look_at_attributes(self.node.cib());
+        self.lock_lender
+            .update_timing(self.node.held_leases(), self.settings.ring_timing().token_timeout);
+        self.sync_guard();
+        self.alerts.report_attribute_changes(self.node.cib());
     }
 
-    async fn apply(&mut self, effect: Effect) {
+    async fn apply_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Submit { tag, payload, guarantee } => {
                 let message = Message { group: None, payload, guarantee };
-                if let Ok(number) = self.membership.submit(message).await {
-                    self.tags.insert(number, tag);
+                if let Ok(id) = self.membership.submit(message).await {
+                    self.submission_tags.insert(id, tag);
                 }
             }
-            Effect::Card(card) => {
-                let _ = self.membership.tell(tierce_ring::Input::Card(card)).await;
+            Effect::SetCard(card) => {
+                let _ = self.membership.send_input(tierce_ring::Input::SetAppState(card)).await;
             }
-            Effect::Order { call, order } => self.order(call, order),
-            Effect::Fence { call, node, action, why } => self.fence(call, node, &action, why),
-            Effect::Store => self.keep(),
-            Effect::Answer { number, result } => {
-                if let Some(tell) = self.changes.remove(&number) {
-                    let _ = tell.send(result.map_err(Into::into));
+            Effect::Execute { call, command: order } => self.execute_command(call, order),
+            Effect::Fence { call, node, action, reason } => {
+                self.start_fencing(call, node, &action, reason)
+            }
+            Effect::PersistCib => self.handle_cib_change(),
+            Effect::Respond { request_id: id, result } => {
+                if let Some(reply) = self.pending_requests.remove(&id) {
+                    let _ = reply.send(result.map_err(Into::into));
                 }
             }
-            Effect::Tell(told) => tracing::info!(?told, "controller"),
-            Effect::Act(journal) => self.begin_agent(journal),
-            Effect::Rest(why) => self.end_agent(&why),
-            Effect::Keep(head, write) => {
-                if let Err(why) = self.disk.write(head, write) {
-                    self.journal_fails(&why);
+            Effect::ControllerEvent(event) if event.is_failure() => tracing::warn!("{event}"),
+            Effect::ControllerEvent(event) => tracing::debug!(told = %event, "controller"),
+            Effect::ActivateAgent(journal) => self.activate_agent(journal),
+            Effect::StopAgent(reason) => self.stop_agent(&reason),
+            Effect::PersistJournal(head, write) => {
+                if let Err(reason) = self.journal_disk.submit_write(head, write) {
+                    self.handle_journal_error(&reason);
                 }
             }
-            Effect::Written { write, last } => {
-                self.disk.owe((write, last));
-                self.tell_written();
+            Effect::JournalReplicated { write_id: write, last_record: last } => {
+                self.journal_disk.defer_ack(WriteAck { write_id: write, last_record: last });
+                self.acknowledge_journal_writes();
             }
-            Effect::Reset => self.reset(),
-            Effect::Role(role) => tracing::info!(?role, "this node's part"),
-            Effect::Alarm(what) => self.alarm(what),
+            Effect::CancelOperations => self.cancel_operations(),
+            Effect::RoleChanged(role) => tracing::info!(role = role.as_str(), "node role changed"),
+            Effect::Alarm(text) => self.raise_alarm(text),
         }
     }
 
-    fn alarm(&mut self, what: String) {
-        tracing::warn!(alarm = %what, "alarm");
-        self.keep_alarm(what);
+    fn raise_alarm(&mut self, message: String) {
+        tracing::warn!("{message}");
+        self.record_alarm(message);
     }
 
-    fn keep_alarm(&mut self, what: String) {
-        const KEPT: usize = 20;
-        self.alarms.retain(|said| *said != what);
-        self.alarms.push(what);
-        let old = self.alarms.len().saturating_sub(KEPT);
-        self.alarms.drain(..old);
+    fn record_alarm(&mut self, message: String) {
+        const MAX_ALARMS: usize = 20;
+        self.alarms.retain(|existing| *existing != message);
+        self.alarms.push(message);
+        let excess = self.alarms.len().saturating_sub(MAX_ALARMS);
+        self.alarms.drain(..excess);
     }
 
-    fn keep(&mut self) {
-        self.end_needless_fencings();
-        self.alerts.stored(self.node.cib());
-        self.devices_due = true;
-        self.running.needs = None;
-        self.units_changed = true;
-        self.strays.search_soon();
-        self.write_cib();
+    fn handle_cib_change(&mut self) {
+        self.cancel_confirmed_fencings();
+        self.alerts.handle_cib_change(self.node.cib());
+        self.fence_devices_stale = true;
+        self.running.ticket_requirements = None;
+        self.units_stale = true;
+        self.stray_search.schedule_now();
+        self.schedule_cib_write();
     }
 
-    fn reset(&mut self) {
-        self.alerts.reset();
-        for (_, task) in std::mem::take(&mut self.recurring) {
+    fn cancel_operations(&mut self) {
+        self.alerts.reset_baseline();
+        for (_, task) in std::mem::take(&mut self.recurring_tasks) {
             task.abort();
         }
-        self.underway.take_all_back();
+        self.in_flight.cancel_activations();
     }
 }

@@ -1,8 +1,8 @@
-//! Lets the node and the guard's stop command take turns on the resources under tickets.
+//! Serializes the node's operations and the guard's stop command on resources under tickets.
 //!
-//! A resource is recorded before it starts. When a ticket's time is over, the node's process
-//! stops the resource, and the guard's `stop-ticket` checks that. It waits a while for the action
-//! under way, and then stops whatever is left.
+//! A resource is recorded before it starts. When a ticket's lease expires, the node process stops
+//! the resource, and the guard's `stop-ticket` verifies that. The command waits a limited time for
+//! the action in progress, and then stops whatever still runs.
 //!
 //! A resource agent can hang for ever if another process stops its resource, for example while it
 //! waits for a stopped database to follow another. So the node ends its own action in that case.
@@ -12,17 +12,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use tierce_executor::emergency::EmergencyStop;
+use tierce_executor::lock_with_timeout;
 use tierce_executor::record::ResourceRecord;
-use tierce_executor::turn;
-use tierce_scheduler::{Ending, Operation, Task};
+use tierce_scheduler::{Operation, OperationResult, Task};
 use tokio::time::sleep;
 
-use crate::actions::{self, Agents};
+use crate::actions::{self, ActionExecutor};
 use crate::control::call_node_async;
-use crate::error::SiteError;
-use crate::limits::{GONE_LOOK, TELL_NODE};
+use crate::error::NodeRuntimeError;
+use crate::limits::{GUARD_STOP_POLL_INTERVAL, STOP_REPORT_TIMEOUT};
 use crate::request::ReportStopped;
-use crate::settings::File;
+use crate::settings::NodeSettings;
 
 /// The record of the resource that `operation` acts on. A promotion or a demotion gives the record
 /// of the promoted role.
@@ -32,95 +32,109 @@ pub fn resource_record(operation: &Operation) -> ResourceRecord {
         id: operation.record.rsc.clone(),
         agent: actions::agent_name(operation),
         params: params.cloned().collect(),
-        tickets: operation.tickets.clone(),
+        tickets: operation.required_tickets.clone(),
         promoted: matches!(operation.record.task, Task::Promote | Task::Demote),
         active: true,
-        sequence: 0,
+        start_sequence: 0,
         stop_timeout: Duration::from_millis(operation.timeout),
         contained: operation.contained,
     }
 }
 
-async fn alone(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Sized> {
-    let turns = folder.join("turns");
-    fs::create_dir_all(&turns).ok()?;
-    turn(&turns.join(rsc), patience).await
+async fn lock_resource(runtime_dir: &Path, rsc: &str, timeout: Duration) -> Option<impl Sized> {
+    let lock_dir = runtime_dir.join("turns");
+    fs::create_dir_all(&lock_dir).ok()?;
+    lock_with_timeout(&lock_dir.join(rsc), timeout).await
 }
 
 /// The guard's stop command holds this lock until it has probed the resource.
-async fn lock_emergency_stop(folder: &Path, rsc: &str, patience: Duration) -> Option<impl Sized> {
-    let locks = folder.join("emergency-stops");
+async fn lock_emergency_stop(
+    runtime_dir: &Path,
+    rsc: &str,
+    timeout: Duration,
+) -> Option<impl Sized> {
+    let locks = runtime_dir.join("emergency-stops");
     fs::create_dir_all(&locks).ok()?;
-    turn(&locks.join(rsc), patience).await
+    lock_with_timeout(&locks.join(rsc), timeout).await
 }
 
 /// Runs an operation once for the node's process. `None` if it was cancelled before it began.
-pub(crate) async fn run(
-    folder: &Path,
-    agents: &Agents,
+pub(crate) async fn run_operation(
+    runtime_dir: &Path,
+    agents: &ActionExecutor,
     operation: &Operation,
-    is_void: impl Fn() -> bool,
-) -> Option<Ending> {
+    is_cancelled: impl Fn() -> bool,
+) -> Option<OperationResult> {
     let record = &operation.record;
-    let watched =
+    let is_guarded =
         record.task != Task::Monitor && agents.executor.records().is_under_ticket(&record.rsc);
-    let patience = Duration::from_millis(operation.timeout);
-    let own_turn = if watched { alone(folder, &record.rsc, patience).await } else { None };
+    let timeout = Duration::from_millis(operation.timeout);
+    let lock =
+        if is_guarded { lock_resource(runtime_dir, &record.rsc, timeout).await } else { None };
     // Check after the wait: a later stop has either run already or is waiting for this one.
-    if is_void() {
+    if is_cancelled() {
         return None;
     }
-    if !watched {
-        return Some(actions::run(agents, operation).await);
+    if !is_guarded {
+        return Some(actions::run_operation(agents, operation).await);
     }
-    let ending = until_gone(agents, operation).await;
-    drop(own_turn);
+    let ending = run_until_guard_stops(agents, operation).await;
+    drop(lock);
     // The guard's stop command kills a slow stop of the node, and repeats it. Only the result of
     // that attempt counts, because a failed stop gets the node fenced.
     if record.task == Task::Stop && !operation.succeeded(&ending) {
-        let took = Duration::from_millis(ending.took);
-        drop(lock_emergency_stop(folder, &record.rsc, patience.saturating_sub(took)).await);
+        let elapsed = Duration::from_millis(ending.duration_ms);
+        drop(lock_emergency_stop(runtime_dir, &record.rsc, timeout.saturating_sub(elapsed)).await);
         if !agents.executor.records().is_under_ticket(&record.rsc) {
-            return Some(actions::ending(0, None, String::new(), took));
+            return Some(actions::build_result(0, None, String::new(), elapsed));
         }
     }
     Some(ending)
 }
 
-async fn until_gone(agents: &Agents, operation: &Operation) -> Ending {
+async fn run_until_guard_stops(agents: &ActionExecutor, operation: &Operation) -> OperationResult {
     let record = &operation.record;
-    let gone = async {
+    let record_removed = async {
         while record.task == Task::Stop || agents.executor.records().is_under_ticket(&record.rsc) {
-            sleep(GONE_LOOK).await;
+            sleep(GUARD_STOP_POLL_INTERVAL).await;
         }
     };
     tokio::select! {
         biased;
-        () = gone => {
-            let why = "the node's guard has stopped it: its ticket's time was over";
-            let ending = actions::ending(7, None, why.to_owned(), Duration::ZERO);
-            Ending { blameless: true, ..ending }
+        () = record_removed => {
+            let reason = "stopped by the node's guard: the ticket's lease expired";
+            let ending = actions::build_result(7, None, reason.to_owned(), Duration::ZERO);
+            OperationResult { exempt_from_fail_count: true, ..ending }
         }
-        ending = actions::run(agents, operation) => ending,
+        ending = actions::run_operation(agents, operation) => ending,
     }
 }
 
-/// Stops all of a ticket's resources on this node, without the node's process. An action of the
-/// node that is under way gets `patience` to finish. The error says what may still run.
-pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Result<(), SiteError> {
-    let agents = Agents::resume(file, patience)?;
-    let folder = file.runtime_dir();
+/// Stops all of a ticket's resources on this node, independently of the node process. An action
+/// that the node has in progress gets `timeout` to finish.
+///
+/// # Errors
+///
+/// Fails if the executor cannot be set up, or a stop cannot be confirmed. The error then names what
+/// may still be running.
+pub async fn stop_ticket(
+    settings: &NodeSettings,
+    ticket: &str,
+    timeout: Duration,
+) -> Result<(), NodeRuntimeError> {
+    let agents = ActionExecutor::resume(settings, timeout)?;
+    let runtime_dir = settings.runtime_dir();
     let records = agents.executor.records();
-    let (all, unreadable) = records.list();
-    let (until, env) = (tokio::time::Instant::now() + patience, (*agents.env).clone());
-    let mut stop = EmergencyStop::new(&agents.executor, until, env, unreadable)
-        .with_probe_budget(patience / 4);
+    let (readable, unreadable) = records.list();
+    let (deadline, env) = (tokio::time::Instant::now() + timeout, (*agents.extra_env).clone());
+    let mut stop = EmergencyStop::new(&agents.executor, deadline, env, unreadable)
+        .with_probe_budget(timeout / 4);
     let (mut stopped, mut locks) = (Vec::new(), Vec::new());
-    for record in all.iter().filter(|record| record.has_ticket(ticket)) {
-        let patience = until.saturating_duration_since(tokio::time::Instant::now());
-        locks.push(lock_emergency_stop(&folder, &record.id, Duration::ZERO).await);
-        let _turn = alone(&folder, &record.id, patience).await;
-        // The node's process may have stopped it meanwhile.
+    for record in readable.iter().filter(|record| record.has_ticket(ticket)) {
+        let timeout = deadline.saturating_duration_since(tokio::time::Instant::now());
+        locks.push(lock_emergency_stop(&runtime_dir, &record.id, Duration::ZERO).await);
+        let _lock = lock_resource(&runtime_dir, &record.id, timeout).await;
+        // The node process may have stopped the resource while this command waited for the lock.
         if records.get(&record.id, record.promoted) != Ok(None) {
             stopped.push(record.id.clone());
             stop.stop(record.clone()).await;
@@ -130,8 +144,11 @@ pub async fn stop_ticket(file: &File, ticket: &str, patience: Duration) -> Resul
     drop(locks);
     stopped.retain(|id| !records.is_under_ticket(id));
     if !stopped.is_empty() {
-        // A frozen node reads it when it wakes. A dead one probes everything at its start.
-        let _ = call_node_async(&file.control, ReportStopped(stopped), TELL_NODE).await;
+        // Best effort: a frozen node reads the report when it resumes, and a dead one probes
+        // everything at startup.
+        let _ =
+            call_node_async(&settings.control_socket, ReportStopped(stopped), STOP_REPORT_TIMEOUT)
+                .await;
     }
-    result.map_err(SiteError::NotStopped)
+    result.map_err(NodeRuntimeError::ResourcesNotStopped)
 }

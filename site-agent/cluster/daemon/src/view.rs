@@ -1,5 +1,5 @@
-//! Views for people and programs: which nodes are in the ring and over which paths, which are not
-//! and why, and which were switched off.
+//! Serializable status reports: ring membership, network paths, fencing history and fence device
+//! tests.
 
 use std::fmt;
 
@@ -7,84 +7,81 @@ use serde::{Deserialize, Serialize};
 use tierce_cib::xml::{Document, Element};
 use tierce_fencing::{Confirmation, Outcome, Verdict};
 use tierce_ring::NodeId;
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 use tierce_sys::clock::unix_time;
 use tierce_transport::Status;
-use tierce_transport::link::{Condition, PathStatus};
+use tierce_transport::link::{PathHealth, PathStatus};
 
-use crate::settings::One;
+use crate::settings::NodeEntry;
 
 /// Marks an entry in the fencing list that is not a fencing. It says that the node has run again
 /// since the fencing at that time.
-const REJOINED: &str = "rejoined";
+const REJOINED_ATTRIBUTE: &str = "rejoined";
 
-/// What one node knows of its site's membership.
+/// The site's membership as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MembershipView {
-    /// Who says so.
+    /// The reporting node.
     pub node: String,
-    /// The ring, as corosync's tools write it.
+    /// The ring id in corosync's notation. `None` until the first ring has formed.
     pub ring: Option<String>,
-    /// Whether this node may act as a part of a site with quorum.
     pub quorate: bool,
-    /// Why, or why not.
-    pub why: String,
-    /// Votes in the ring.
-    pub votes: u32,
-    /// Votes that suffice.
-    pub needed: u32,
-    /// Votes of the whole site.
-    pub expected: u32,
-    /// All nodes of the site.
+    #[serde(rename = "why")]
+    pub quorum_reason: String,
+    #[serde(rename = "votes")]
+    pub present_votes: u32,
+    #[serde(rename = "needed")]
+    pub required_votes: u32,
+    #[serde(rename = "expected")]
+    pub expected_votes: u32,
     pub nodes: Vec<NodeView>,
-    /// The key that seals what it sends: the newest that all nodes in reach have.
-    pub key: String,
-    /// What keeps nodes apart, as seen within the last minute.
+    /// Identifies the key that seals outgoing packets: the newest one that all reachable nodes
+    /// have.
+    #[serde(rename = "key")]
+    pub active_key: String,
+    /// Problems that kept nodes from communicating during the last minute.
     pub findings: Vec<String>,
 }
 
-/// A node as another one sees it.
+/// A configured node, as the reporting node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeView {
-    /// Its name.
     pub name: String,
-    /// Its number.
     pub id: u32,
-    /// Its votes.
     pub votes: u32,
-    /// Why it is not in the ring; none: it is.
-    pub absent: Option<String>,
-    /// The ways to it; none for the node that is asked.
+    /// `None` if the node is in the ring.
+    #[serde(rename = "absent")]
+    pub absence_reason: Option<String>,
+    /// Empty for the reporting node itself.
     pub paths: Vec<PathView>,
 }
 
-/// A way to a node.
+/// The connection to a peer over one of the ring's networks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathView {
-    /// Where it leads.
-    pub remote: String,
-    /// Whether it works.
+    #[serde(rename = "remote")]
+    pub remote_address: String,
     pub condition: PathCondition,
-    /// Whether messages take it.
+    /// True if ring traffic is currently sent over this path.
     pub in_use: bool,
-    /// Round trip in microseconds, averaged.
+    /// An average over recent measurements.
     pub round_trip_us: Option<u64>,
 }
 
-/// Whether a path to a node works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PathCondition {
-    /// Both ends hear each other.
+    /// Packets arrive in both directions.
     Up,
-    /// Answers are overdue.
+    /// Responses from the peer are overdue.
     Late,
-    /// The other node does not hear this one.
-    Deaf,
-    /// Nothing arrives.
+    /// The peer does not receive this node's packets.
+    #[serde(rename = "deaf")]
+    ReceiveOnly,
+    /// No packets arrive from the peer.
     Down,
 }
 
@@ -94,66 +91,66 @@ impl fmt::Display for PathCondition {
     }
 }
 
-/// The part that a node has in its site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeRole {
-    /// It has no copy of the CIB yet.
+    /// The node has not received the site's CIB yet.
     Joining,
-    /// It follows the coordinator.
+    /// The node executes the coordinator's commands.
     Member,
-    /// It plans for the whole site.
+    /// The node runs the scheduler for the whole site (Pacemaker's DC).
     Coordinator,
 }
 
-/// A fencing that is over.
+/// An entry of the fencing history in the CIB's status section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FencingView {
-    /// The node.
-    pub node: String,
-    /// The node that had it done.
-    pub by: String,
-    /// When it was over, in seconds since 1970.
+    #[serde(rename = "node")]
+    pub target: String,
+    #[serde(rename = "by")]
+    pub executed_by: String,
+    /// Unix time in seconds.
     pub ended_at: u64,
-    /// Whether the node is known to be dead.
-    pub dead: bool,
-    /// Whether it failed because a device said that the node still has power.
-    pub powered: bool,
-    /// Whether the proof is a crash. The node then keeps its power until its dump has ended.
+    #[serde(rename = "dead")]
+    pub is_proven_dead: bool,
+    /// The fencing failed because a device reported that the node still has power.
+    #[serde(rename = "powered")]
+    pub still_powered: bool,
+    /// The proof is a kernel crash. The node then keeps its power until its dump is complete.
     pub crashed: bool,
-    /// What was asked for, and what is known of the node, with what proves it.
+    /// A message with the requested action, the verdict and its proof.
     pub result: String,
-    /// Why it was asked for.
     pub reason: String,
-    /// What was tried, one device after the other.
-    pub tries: Vec<String>,
+    /// One line for each call of a fence device, in order.
+    #[serde(rename = "tries")]
+    pub attempts: Vec<String>,
 }
 
-/// The result of one harmless test of fencing.
+/// The result of one fencing test. A test never switches power.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
-    /// What was tested.
-    pub of: TrialSubject,
-    /// Whether it works.
-    pub works: bool,
-    /// What was found.
-    pub found: String,
+pub struct FenceTestResult {
+    #[serde(rename = "of")]
+    pub subject: FenceTestSubject,
+    #[serde(rename = "works")]
+    pub passed: bool,
+    #[serde(rename = "found")]
+    pub detail: String,
 }
 
-/// What a [`Trial`] tested. In JSON it is `device NAME`, `node NAME` or `configuration`.
+/// Serialized as `device NAME`, `node NAME` or `configuration`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub enum TrialSubject {
+pub enum FenceTestSubject {
     /// The fence devices in the CIB as a whole.
     Configuration,
-    /// Whether this device answers.
+    /// Tests that the device responds.
     Device(String),
-    /// Whether a device knows the power state of this node.
+    /// Tests that some device can report the node's power state.
     Node(String),
 }
 
-impl fmt::Display for TrialSubject {
+impl fmt::Display for FenceTestSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Configuration => f.write_str("configuration"),
@@ -163,13 +160,13 @@ impl fmt::Display for TrialSubject {
     }
 }
 
-impl From<TrialSubject> for String {
-    fn from(subject: TrialSubject) -> Self {
+impl From<FenceTestSubject> for String {
+    fn from(subject: FenceTestSubject) -> Self {
         subject.to_string()
     }
 }
 
-impl From<String> for TrialSubject {
+impl From<String> for FenceTestSubject {
     fn from(text: String) -> Self {
         match text.split_once(' ') {
             Some(("device", name)) => Self::Device(name.to_owned()),
@@ -179,208 +176,221 @@ impl From<String> for TrialSubject {
     }
 }
 
-impl Trial {
-    /// The device that this trial found working, if it was a trial of a device.
+impl FenceTestResult {
+    /// Returns the device's name if this is a passed device test.
     pub fn working_device(&self) -> Option<&str> {
-        match &self.of {
-            TrialSubject::Device(name) if self.works => Some(name),
+        match &self.subject {
+            FenceTestSubject::Device(name) if self.passed => Some(name),
             _ => None,
         }
     }
 
-    pub(crate) fn passed(of: TrialSubject, observation: &str) -> Self {
-        Self { of, works: true, found: observation.to_owned() }
+    pub(crate) fn passed(subject: FenceTestSubject, observation: &str) -> Self {
+        Self { subject, passed: true, detail: observation.to_owned() }
     }
 
-    pub(crate) fn failed(of: TrialSubject, reason: &(impl ToString + ?Sized)) -> Self {
-        Self { of, works: false, found: reason.to_string() }
+    pub(crate) fn failed(subject: FenceTestSubject, reason: &(impl ToString + ?Sized)) -> Self {
+        Self { subject, passed: false, detail: reason.to_string() }
     }
 }
 
 impl FencingView {
-    /// Of the node `by`, now.
-    pub(crate) fn new(by: &str, outcome: &Outcome, reason: &str) -> Self {
+    /// Records an outcome that has just arrived: `ended_at` is the current time.
+    pub(crate) fn from_outcome(executed_by: &str, outcome: &Outcome, reason: &str) -> Self {
         Self {
-            node: outcome.node.clone(),
-            by: by.to_owned(),
-            ended_at: seconds(),
-            dead: outcome.verdict.proof().is_some(),
-            powered: matches!(outcome.verdict, Verdict::Alive(_)),
+            target: outcome.node.clone(),
+            executed_by: executed_by.to_owned(),
+            ended_at: unix_seconds(),
+            is_proven_dead: outcome.verdict.proof().is_some(),
+            still_powered: matches!(outcome.verdict, Verdict::Alive(_)),
             crashed: matches!(
                 outcome.verdict,
                 Verdict::Dead(tierce_fencing::Proof::Crashed { .. })
             ),
             result: outcome.to_string(),
             reason: reason.to_owned(),
-            tries: outcome.tries.iter().map(ToString::to_string).collect(),
+            attempts: outcome.attempts.iter().map(ToString::to_string).collect(),
         }
     }
 
-    /// The node `by` has no device to try.
-    pub(crate) fn without_device(by: &str, node: String, reason: String) -> Self {
+    /// Records a fencing that failed because no fence device is usable.
+    pub(crate) fn without_device(executed_by: &str, node: String, reason: String) -> Self {
         Self {
-            node,
-            by: by.to_owned(),
-            ended_at: seconds(),
-            dead: false,
-            powered: false,
+            target: node,
+            executed_by: executed_by.to_owned(),
+            ended_at: unix_seconds(),
+            is_proven_dead: false,
+            still_powered: false,
             crashed: false,
             result: "no fence device can be used".to_owned(),
             reason,
-            tries: Vec::new(),
+            attempts: Vec::new(),
         }
     }
 
-    /// Whether its result is known.
     pub fn has_ended(&self) -> bool {
-        !self.result.ends_with(tierce_coordinator::FENCING_BEGUN)
+        !self.result.ends_with(tierce_coordinator::FENCING_PENDING_SUFFIX)
     }
 
-    /// Its result as one word, for alerts.
-    pub fn word_of_result(&self) -> &'static str {
-        if self.dead { "fenced" } else { "failed" }
+    /// Returns `fenced` or `failed`, for alerts.
+    pub fn result_label(&self) -> &'static str {
+        if self.is_proven_dead { "fenced" } else { "failed" }
     }
 
-    /// Its result as one sentence, for alerts.
-    pub fn sentence(&self) -> String {
-        let has = if self.dead { "has fenced" } else { "has failed to fence" };
-        format!("{} {has} {} ({}): {}", self.by, self.node, self.reason, self.result)
+    /// Describes the fencing in one sentence, for alerts.
+    pub fn summary(&self) -> String {
+        let has = if self.is_proven_dead { "has fenced" } else { "has failed to fence" };
+        format!("{} {has} {} ({}): {}", self.executed_by, self.target, self.reason, self.result)
     }
 
-    /// A person's word, which the node `by` has taken.
-    pub(crate) fn word(by: &str, said: &Confirmation) -> Self {
+    /// Records an operator's confirmation, which the node `executed_by` has accepted.
+    pub(crate) fn from_confirmation(executed_by: &str, confirmation: &Confirmation) -> Self {
         Self {
-            node: said.node.clone(),
-            by: by.to_owned(),
-            ended_at: seconds(),
-            dead: true,
-            powered: false,
+            target: confirmation.node.clone(),
+            executed_by: executed_by.to_owned(),
+            ended_at: unix_seconds(),
+            is_proven_dead: true,
+            still_powered: false,
             crashed: false,
-            result: format!("{} says that it is down", said.by),
-            reason: said.note.clone(),
-            tries: Vec::new(),
+            result: format!("{} confirmed that the node is down", confirmation.operator),
+            reason: confirmation.note.clone(),
+            attempts: Vec::new(),
         }
     }
 
-    /// For the CIB's status, from which every node reads it. `call`: the order that it answers.
-    pub(crate) fn change(&self, call: Option<u64>) -> Change {
+    /// Builds the status change that adds this entry to the history. `call` links it to the entry
+    /// that marked the start of the fencing.
+    pub(crate) fn to_change(&self, call: Option<u64>) -> StatusChange {
         let call = call.map(|call| ("call", call.to_string()));
-        let said = [
-            ("node", self.node.clone()),
-            ("by", self.by.clone()),
+        let attributes = [
+            ("node", self.target.clone()),
+            ("by", self.executed_by.clone()),
             ("ended-at", self.ended_at.to_string()),
-            ("dead", self.dead.to_string()),
-            ("powered", self.powered.to_string()),
+            ("dead", self.is_proven_dead.to_string()),
+            ("powered", self.still_powered.to_string()),
             ("crashed", self.crashed.to_string()),
             ("result", self.result.clone()),
             ("reason", self.reason.clone()),
-            ("tries", self.tries.join("\n")),
+            ("tries", self.attempts.join("\n")),
         ];
-        let said = call.into_iter().chain(said);
-        Change::Fencing(said.map(|(name, value)| (name.to_owned(), value)).collect())
+        let attributes = call.into_iter().chain(attributes);
+        StatusChange::FencingHistoryEntry(
+            attributes.map(|(name, value)| (name.to_owned(), value)).collect(),
+        )
     }
 
-    /// The last proved fencing of a node, unless the node has left in order since.
-    pub(crate) fn in_force(cib: &Document, node: &str) -> Option<Self> {
-        let last = Self::all(cib).into_iter().rfind(|one| one.node == node && one.dead)?;
-        let (list, at) =
+    /// Returns the node's last proven fencing, unless the node has since run and shut down cleanly.
+    pub(crate) fn latest_in_effect(cib: &Document, node: &str) -> Option<Self> {
+        let last = Self::read_history(cib)
+            .into_iter()
+            .rfind(|fencing| fencing.target == node && fencing.is_proven_dead)?;
+        let (list, ended_at) =
             (cib.root().child("status")?.child("fencings")?, last.ended_at.to_string());
-        let over = list
-            .children()
-            .any(|e| e.attr(REJOINED) == Some(node) && e.attr("ended-at") == Some(&at));
-        (!over).then_some(last)
+        let has_rejoined = list.children().any(|e| {
+            e.attr(REJOINED_ATTRIBUTE) == Some(node) && e.attr("ended-at") == Some(&ended_at)
+        });
+        (!has_rejoined).then_some(last)
     }
 
-    /// Notes that the node has run since.
-    pub(crate) fn outlived(self) -> Change {
-        let said = [(REJOINED, self.node), ("ended-at", self.ended_at.to_string())];
-        Change::Fencing(said.map(|(name, value)| (name.to_owned(), value)).into())
+    /// Builds the marker that tells `latest_in_effect` that the node has run again since this
+    /// fencing.
+    pub(crate) fn into_rejoin_marker(self) -> StatusChange {
+        let attributes =
+            [(REJOINED_ATTRIBUTE, self.target), ("ended-at", self.ended_at.to_string())];
+        StatusChange::FencingHistoryEntry(
+            attributes.map(|(name, value)| (name.to_owned(), value)).into(),
+        )
     }
 
     /// The site's recent fencings, newest last. A record that a fencing has begun is omitted once
     /// its result is known.
-    pub(crate) fn all(cib: &Document) -> Vec<Self> {
+    pub(crate) fn read_history(cib: &Document) -> Vec<Self> {
         let status = cib.root().child("status");
         let list = status.and_then(|status| status.child("fencings")).into_iter();
         let view = |entry: Element<'_>| {
             let text = |name| entry.attr(name).unwrap_or_default().to_owned();
             Self {
-                node: text("node"),
-                by: text("by"),
+                target: text("node"),
+                executed_by: text("by"),
                 ended_at: text("ended-at").parse().unwrap_or_default(),
-                dead: text("dead") == "true",
+                is_proven_dead: text("dead") == "true",
                 crashed: entry.attr("crashed") == Some("true"),
-                powered: entry.attr("powered") == Some("true"),
+                still_powered: entry.attr("powered") == Some("true"),
                 result: text("result"),
                 reason: text("reason"),
-                tries: text("tries").lines().map(str::to_owned).collect(),
+                attempts: text("tries").lines().map(str::to_owned).collect(),
             }
         };
         let list = list.flat_map(|list| list.children_named("fencing"));
-        let mut all: Vec<(Option<&str>, Self)> = Vec::new();
-        for entry in list.filter(|entry| entry.attr(REJOINED).is_none()) {
+        let mut history: Vec<(Option<&str>, Self)> = Vec::new();
+        for entry in list.filter(|entry| entry.attr(REJOINED_ATTRIBUTE).is_none()) {
             let call = entry.attr("call");
-            all.retain(|(known, _)| call.is_none() || *known != call);
-            all.push((call, view(entry)));
+            history.retain(|(known, _)| call.is_none() || *known != call);
+            history.push((call, view(entry)));
         }
-        let mut all: Vec<Self> = all.into_iter().map(|(_, view)| view).collect();
-        all.sort_by_key(|view| view.ended_at);
-        all
+        let mut history: Vec<Self> = history.into_iter().map(|(_, view)| view).collect();
+        history.sort_by_key(|view| view.ended_at);
+        history
     }
 }
 
-fn seconds() -> u64 {
+fn unix_seconds() -> u64 {
     unix_time().as_secs()
 }
 
 impl MembershipView {
-    pub(crate) fn new(node: &str, nodes: &[One], status: &Status) -> Self {
+    pub(crate) fn new(node: &str, nodes: &[NodeEntry], status: &Status) -> Self {
         let view = status.ring.view.as_ref();
         let quorum = view.map(|view| view.quorum);
-        let absent = |id: NodeId| match view {
-            None => Some("this node is in no ring yet".to_owned()),
-            Some(view) if view.members.iter().any(|m| m.node == id) => None,
-            Some(view) => {
-                let why = view.absent.iter().find(|(absent, _)| *absent == id);
-                Some(
-                    why.map_or_else(|| "nobody has seen it yet".to_owned(), |(_, w)| w.to_string()),
-                )
-            }
-        };
+        let absent =
+            |id: NodeId| match view {
+                None => Some("this node has not joined a ring yet".to_owned()),
+                Some(view) if view.members.iter().any(|m| m.node == id) => None,
+                Some(view) => {
+                    let reason = view.absent.iter().find(|(absent, _)| *absent == id);
+                    Some(reason.map_or_else(
+                        || "not seen by any node yet".to_owned(),
+                        |(_, w)| w.to_string(),
+                    ))
+                }
+            };
         let paths = |id: NodeId| {
-            let peer = status.links.iter().find(|peer| peer.node == id);
-            peer.map_or_else(Vec::new, |peer| peer.paths.iter().map(PathView::of).collect())
+            let peer = status.peers.iter().find(|peer| peer.node == id);
+            peer.map_or_else(Vec::new, |peer| {
+                peer.paths.iter().map(PathView::from_status).collect()
+            })
         };
-        let nodes = nodes.iter().map(|one| {
-            let id = NodeId(one.id);
-            let (name, votes) = (one.name.clone(), one.votes);
-            NodeView { name, id: one.id, votes, absent: absent(id), paths: paths(id) }
+        let nodes = nodes.iter().map(|entry| {
+            let id = NodeId(entry.id);
+            let (name, votes) = (entry.name.clone(), entry.votes);
+            NodeView { name, id: entry.id, votes, absence_reason: absent(id), paths: paths(id) }
         });
         Self {
             node: node.to_owned(),
             ring: view.map(|view| view.ring.to_string()),
             quorate: status.quorate,
-            why: quorum.map_or_else(|| "there is no ring yet".to_owned(), |q| q.why.to_string()),
-            votes: quorum.map_or(0, |q| q.votes),
-            needed: quorum.map_or(0, |q| q.needed),
-            expected: quorum.map_or(0, |q| q.expected),
+            quorum_reason: quorum
+                .map_or_else(|| "there is no ring yet".to_owned(), |q| q.reason.to_string()),
+            present_votes: quorum.map_or(0, |q| q.votes),
+            required_votes: quorum.map_or(0, |q| q.needed_votes),
+            expected_votes: quorum.map_or(0, |q| q.expected_votes),
             nodes: nodes.collect(),
-            key: status.key.to_string(),
-            findings: status.findings.iter().map(ToString::to_string).collect(),
+            active_key: status.active_key.to_string(),
+            findings: status.link_faults.iter().map(ToString::to_string).collect(),
         }
     }
 }
 
 impl PathView {
-    fn of(path: &PathStatus) -> Self {
+    fn from_status(path: &PathStatus) -> Self {
         let condition = match path.condition {
-            Condition::Up => PathCondition::Up,
-            Condition::Late => PathCondition::Late,
-            Condition::Deaf => PathCondition::Deaf,
-            Condition::Down => PathCondition::Down,
+            PathHealth::Up => PathCondition::Up,
+            PathHealth::Late => PathCondition::Late,
+            PathHealth::ReceiveOnly => PathCondition::ReceiveOnly,
+            PathHealth::Down => PathCondition::Down,
         };
         Self {
-            remote: path.remote.to_string(),
+            remote_address: path.remote.to_string(),
             condition,
             in_use: path.in_use,
             round_trip_us: path.round_trip.and_then(|t| u64::try_from(t.as_micros()).ok()),
@@ -388,17 +398,16 @@ impl PathView {
     }
 }
 
-/// Fencings that this node ordered, by what became of them.
+/// Covers only the fencings that this node executed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fencings {
+pub struct FencingCounts {
     /// A device has proved that the machine has stopped.
     pub proved: u64,
-    /// Nothing has.
     pub failed: u64,
 }
 
-impl Fencings {
-    pub(crate) fn count(&mut self, proved: bool) {
+impl FencingCounts {
+    pub(crate) fn record(&mut self, proved: bool) {
         *(if proved { &mut self.proved } else { &mut self.failed }) += 1;
     }
 }
@@ -410,34 +419,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_reads_a_fencing_as_it_was_told() {
-        let told = FencingView {
-            node: "n2".to_owned(),
-            by: "n1".to_owned(),
+    fn fencing_history_round_trips_through_cib() {
+        let fencing = FencingView {
+            target: "n2".to_owned(),
+            executed_by: "n1".to_owned(),
             ended_at: 1_798_000_000,
-            dead: true,
+            is_proven_dead: true,
             crashed: false,
-            powered: false,
+            still_powered: false,
             result: "off of n2: dead, \"pdu\" says <off>".to_owned(),
             reason: "lost".to_owned(),
-            tries: vec!["pdu: no answer".to_owned(), "pdu: off".to_owned()],
+            attempts: vec!["pdu: no answer".to_owned(), "pdu: off".to_owned()],
         };
         let mut cib = Document::parse("<cib><status/></cib>".to_owned()).unwrap();
-        let begun = FencingView { result: "begun".to_owned(), dead: false, ..told.clone() };
-        history::write(&mut cib, &[begun.change(Some(7)), told.change(Some(7))]);
-        let copy = Document::parse(cib.write()).unwrap();
-        assert_eq!(FencingView::all(&copy), std::slice::from_ref(&told));
+        let begun =
+            FencingView { result: "begun".to_owned(), is_proven_dead: false, ..fencing.clone() };
+        history::apply_status_changes(
+            &mut cib,
+            &[begun.to_change(Some(7)), fencing.to_change(Some(7))],
+        );
+        let copy = Document::parse(cib.to_xml()).unwrap();
+        assert_eq!(FencingView::read_history(&copy), std::slice::from_ref(&fencing));
 
-        let back = FencingView::in_force(&cib, "n2").unwrap().outlived();
-        history::write(&mut cib, &[back]);
-        assert_eq!((FencingView::in_force(&cib, "n2"), FencingView::all(&cib).len()), (None, 1));
-        let again = FencingView { ended_at: told.ended_at + 60, ..told.clone() };
-        history::write(&mut cib, &[again.change(None)]);
-        assert_eq!(FencingView::in_force(&cib, "n2"), Some(again));
+        let rejoined = FencingView::latest_in_effect(&cib, "n2").unwrap().into_rejoin_marker();
+        history::apply_status_changes(&mut cib, &[rejoined]);
+        assert_eq!(
+            (FencingView::latest_in_effect(&cib, "n2"), FencingView::read_history(&cib).len()),
+            (None, 1)
+        );
+        let later = FencingView { ended_at: fencing.ended_at + 60, ..fencing.clone() };
+        history::apply_status_changes(&mut cib, &[later.to_change(None)]);
+        assert_eq!(FencingView::latest_in_effect(&cib, "n2"), Some(later));
 
         for _ in 0..100 {
-            history::write(&mut cib, &[told.change(None)]);
+            history::apply_status_changes(&mut cib, &[fencing.to_change(None)]);
         }
-        assert_eq!(FencingView::all(&cib).len(), 64, "the last ones");
+        assert_eq!(FencingView::read_history(&cib).len(), 64, "the history is bounded");
     }
 }

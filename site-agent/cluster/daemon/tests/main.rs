@@ -1,4 +1,4 @@
-//! Whole sites with real resource agents, and what a scraper hears of them.
+//! Integration tests of whole sites with real resource agents, and of their metrics.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod cluster;

@@ -1,4 +1,4 @@
-//! Two nodes on loopback and a service of Debian's resource agents: what a scraper hears of them.
+//! Scrapes the metrics of two nodes on loopback that run a Dummy resource.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -6,99 +6,103 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tierce_cib::version::{Change, Version};
+use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::Document;
 use tierce_guard_client::GuardMode;
 use tierce_rig::cluster::node_settings;
-use tierce_tests::skip::may_run;
+use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::Wait;
 
-const DUMMY: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
-const SOON: Duration = Duration::from_mins(1);
+const DUMMY_AGENT: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A service that only n1 may have: both nodes share this machine, and its state.
-const SERVICE: &str = r#"<primitive id="web" class="ocf" provider="heartbeat" type="Dummy">
+/// The service must be banned from n2, because both nodes share this machine and thus the state
+/// file.
+const SERVICE_XML: &str = r#"<primitive id="web" class="ocf" provider="heartbeat" type="Dummy">
 <instance_attributes id="web-p"><nvpair id="web-state" name="state" value="STATE"/>
 </instance_attributes>
 <operations><op id="web-m" name="monitor" interval="1s" timeout="20s"/></operations></primitive>"#;
-const ONLY_N1: &str = r#"<rsc_location id="not-n2" rsc="web" node="n2" score="-INFINITY"
+const BAN_N2_XML: &str = r#"<rsc_location id="not-n2" rsc="web" node="n2" score="-INFINITY"
       resource-discovery="never"/>"#;
-const NO_FENCING: &str = r#"<cluster_property_set id="o">
+const NO_FENCING_XML: &str = r#"<cluster_property_set id="o">
 <nvpair id="o-s" name="stonith-enabled" value="false"/></cluster_property_set>"#;
 
-struct Node {
-    file: PathBuf,
-    log: PathBuf,
+struct NodeProcess {
+    settings_path: PathBuf,
+    log_path: PathBuf,
     child: Child,
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Node {
+impl NodeProcess {
     fn start(dir: &Path, n: usize, ports: [u16; 2], metrics: &str) -> Self {
-        let folder = dir.join(format!("n{n}"));
-        std::fs::create_dir(&folder).unwrap();
-        let mut settings = node_settings(n - 1, 0..2, &folder, &dir.join("key"));
+        let node_dir = dir.join(format!("n{n}"));
+        std::fs::create_dir(&node_dir).unwrap();
+        let mut settings = node_settings(n - 1, 0..2, &node_dir, &dir.join("key"));
         for (node, port) in settings.nodes.iter_mut().zip(ports) {
             node.name = format!("n{}", node.id);
             node.addresses = vec![([127, 0, 0, 1], port).into()];
         }
         settings.node = format!("n{n}");
-        settings.control = folder.join("site.sock");
-        settings.metrics = Some(metrics.parse().unwrap());
+        settings.control_socket = node_dir.join("site.sock");
+        settings.metrics_address = Some(metrics.parse().unwrap());
         settings.guard.last_resort = GuardMode::Off;
-        let (file, log) = (folder.join("node.toml"), folder.join("log"));
+        let (file, log) = (node_dir.join("node.toml"), node_dir.join("log"));
         settings.write(&file).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_tierce-site-node"))
             .arg("run")
             .arg(&file)
-            .env("RUNTIME_DIRECTORY", &folder)
+            .env("RUNTIME_DIRECTORY", &node_dir)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(&log).unwrap())
             .spawn()
             .unwrap();
-        Self { file, log, child }
+        Self { settings_path: file, log_path: log, child }
     }
 
-    fn ask(&self, words: &[&str]) -> Option<String> {
-        let mut ask = Command::new(env!("CARGO_BIN_EXE_tierce-site-node"));
-        let out = ask.arg("ask").arg(&self.file).args(words).output().unwrap();
+    fn request(&self, args: &[&str]) -> Option<String> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tierce-site-node"));
+        let out = command.arg("ask").arg(&self.settings_path).args(args).output().unwrap();
         out.status.success().then(|| String::from_utf8(out.stdout).unwrap())
     }
 
-    /// Waits until there is an answer that will do.
-    fn until<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> T {
-        Wait::new(what, SOON)
-            .every(Duration::from_millis(100))
-            .diagnostics(|| std::fs::read_to_string(&self.log).unwrap_or_default())
+    /// Panics with the node's log on timeout.
+    fn wait_until<T>(&self, description: &str, poll: impl FnMut() -> Option<T>) -> T {
+        Wait::new(description, WAIT_TIMEOUT)
+            .with_interval(Duration::from_millis(100))
+            .with_diagnostics(|| std::fs::read_to_string(&self.log_path).unwrap_or_default())
             .until(poll)
     }
 
-    /// Another configuration: each part of it filled.
+    /// Appends each XML fragment to the named section of the configuration.
     fn configure(&self, dir: &Path, parts: &[(&str, &str)]) {
-        let old = Document::parse(self.ask(&["cib"]).unwrap()).unwrap();
+        let old = Document::parse(self.request(&["cib"]).unwrap()).unwrap();
         let mut new = old.clone();
-        for (place, text) in parts {
+        for (section, text) in parts {
             let part = Document::parse(*text).unwrap();
             let configuration = new.root().child("configuration").unwrap();
-            let at = configuration.child(place).unwrap().node_id();
-            new.copy(at, None, part.root());
+            let parent = configuration.child(section).unwrap().node_id();
+            new.insert_copy(parent, None, part.root());
         }
-        Version::of(old.root()).unwrap().bumped(Change::Configuration).set(&mut new);
+        Version::from_element(old.root())
+            .unwrap()
+            .bumped(ChangeScope::Configuration)
+            .write_to(&mut new);
         let file = dir.join("patch");
-        std::fs::write(&file, tierce_cib::patch::make(&old, &new).unwrap().write()).unwrap();
-        self.ask(&["patch", &file.display().to_string()]).unwrap();
+        std::fs::write(&file, tierce_cib::patch::diff(&old, &new).unwrap().to_xml()).unwrap();
+        self.request(&["patch", &file.display().to_string()]).unwrap();
     }
 }
 
-fn scrape(at: &str) -> String {
-    let mut stream = TcpStream::connect(at).unwrap();
+fn scrape_metrics(address: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .unwrap();
     let mut text = String::new();
@@ -107,28 +111,29 @@ fn scrape(at: &str) -> String {
 }
 
 #[test]
-fn a_board_for_pacemaker_finds_nodes_resources_and_votes_under_the_names_it_knows() {
-    if !may_run(&[DUMMY]) {
+fn metrics_use_ha_cluster_exporter_names() {
+    if !has_root_and_programs(&[DUMMY_AGENT]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    tierce_rig::sites::secret(&dir.path().join("key"), [7; 32]).unwrap();
-    let open = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let ports = open.each_ref().map(|s| s.local_addr().unwrap().port());
-    let served = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let at = served.each_ref().map(|s| s.local_addr().unwrap().to_string());
-    drop((open, served));
-    let [first, _second] = [1, 2].map(|n| Node::start(dir.path(), n, ports, &at[n - 1]));
-    first.until("the ring", || {
-        let state: serde_json::Value = serde_json::from_str(&first.ask(&["state"])?).unwrap();
+    tierce_rig::sites::write_secret_key(&dir.path().join("key"), [7; 32]).unwrap();
+    let ring_sockets = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let ports = ring_sockets.each_ref().map(|s| s.local_addr().unwrap().port());
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let addresses = listeners.each_ref().map(|s| s.local_addr().unwrap().to_string());
+    drop((ring_sockets, listeners));
+    let [first, _second] =
+        [1, 2].map(|n| NodeProcess::start(dir.path(), n, ports, &addresses[n - 1]));
+    first.wait_until("the ring", || {
+        let state: serde_json::Value = serde_json::from_str(&first.request(&["state"])?).unwrap();
         (state["members"].as_array()?.len() == 2).then_some(())
     });
-    let service = SERVICE.replace("STATE", &dir.path().join("web").display().to_string());
+    let service = SERVICE_XML.replace("STATE", &dir.path().join("web").display().to_string());
     first.configure(
         dir.path(),
-        &[("crm_config", NO_FENCING), ("resources", &service), ("constraints", ONLY_N1)],
+        &[("crm_config", NO_FENCING_XML), ("resources", &service), ("constraints", BAN_N2_XML)],
     );
-    let wanted = [
+    let expected = [
         r#"ha_cluster_pacemaker_nodes{node="n2",type="member",status="online"} 1"#,
         r#"ha_cluster_pacemaker_nodes{node="n2",type="member",status="unclean"} 0"#,
         concat!(
@@ -149,9 +154,9 @@ fn a_board_for_pacemaker_finds_nodes_resources_and_votes_under_the_names_it_know
         r#"tierce_path_up{node="n1",peer="n2",network="0"} 1"#,
     ];
     let mut last = "";
-    let told = first.until("the service", || {
-        let text = scrape(&at[0]);
-        let missing = wanted.iter().find(|line| !text.lines().any(|l| l == **line));
+    let metrics = first.wait_until("the service", || {
+        let text = scrape_metrics(&addresses[0]);
+        let missing = expected.iter().find(|line| !text.lines().any(|l| l == **line));
         let Some(missing) = missing else { return Some(text) };
         if last != *missing {
             eprintln!("not yet: {missing}");
@@ -159,5 +164,8 @@ fn a_board_for_pacemaker_finds_nodes_resources_and_votes_under_the_names_it_know
         last = missing;
         None
     });
-    tierce_tests::scrape::judge(&told, tierce_metrics::node::ALL.iter().map(|m| m.name));
+    tierce_tests::scrape::assert_valid_metrics(
+        &metrics,
+        tierce_metrics::node::ALL.iter().map(|m| m.name),
+    );
 }

@@ -1,8 +1,8 @@
-//! Computes which nodes form a ring, from which nodes each of them hears.
+//! Computes the membership of the next ring from the connectivity that the nodes report.
 //!
 //! A ring needs a path between any two of its members. If a path is missing, the nodes are split
-//! into parts: first the best fully connected set, then the best set among the rest, and so on. All
-//! nodes compute this from the same rows. So one missing path excludes one node and stops nobody.
+//! into cliques: first the best fully connected set, then the best set among the rest, and so on.
+//! All nodes compute this from the same reports, so one missing path excludes only one node.
 //!
 //! Sets are ranked by these criteria, in order: quorate, larger, more members from the same
 //! previous ring, lower node numbers. The search is exact. A set of up to 32 nodes fits into 32
@@ -11,120 +11,129 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{NodeId, NodeSet, RingId};
-use crate::limits::{MAX_NODES, MAX_SEARCH};
-use crate::wire::Row;
+use crate::limits::{MAX_CLIQUE_SEARCH_STEPS, MAX_NODES};
+use crate::wire::NodeReport;
 
-/// The part that `me` belongs to.
-pub(crate) fn part(rows: &BTreeMap<NodeId, Row>, me: NodeId) -> NodeSet {
-    let graph = Graph::new(rows);
-    let Some(at) = graph.nodes.iter().position(|r| r.node == me) else {
-        return NodeSet::from([me]);
+/// Returns just `local_id` if that node has no report or has left.
+pub(crate) fn local_clique(reports: &BTreeMap<NodeId, NodeReport>, local_id: NodeId) -> NodeSet {
+    let graph = ConnectivityGraph::new(reports);
+    let Some(index) = graph.nodes.iter().position(|r| r.node == local_id) else {
+        return NodeSet::from([local_id]);
     };
-    let mut left = graph.all();
+    let mut remaining = graph.full_mask();
     loop {
-        let best = graph.best(left);
-        if best >> at & 1 == 1 {
-            return graph.set(best);
+        let best = graph.best_clique(remaining);
+        if best >> index & 1 == 1 {
+            return graph.node_set(best);
         }
-        assert!(best & left != 0, "the best part has a node");
-        left &= !best;
+        assert!(best & remaining != 0, "the best clique must not be empty");
+        remaining &= !best;
     }
 }
 
-struct Graph<'a> {
-    nodes: Vec<&'a Row>,
-    /// For each node, the nodes with which it has a path in both directions.
-    paths: Vec<u32>,
+struct ConnectivityGraph<'a> {
+    nodes: Vec<&'a NodeReport>,
+    /// For each node, a bit mask of the nodes with which it has a path in both directions.
+    adjacency: Vec<u32>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Score {
+struct CliqueRank {
     quorate: bool,
     size: u32,
-    together: usize,
-    /// Bits reversed: the set with the lowest differing number is larger.
-    lowest: u32,
+    from_same_ring: usize,
+    /// The reversed bit mask, so that the set with the lowest differing node id ranks higher.
+    low_id_preference: u32,
 }
 
-impl<'a> Graph<'a> {
-    fn new(rows: &'a BTreeMap<NodeId, Row>) -> Self {
-        let nodes: Vec<&Row> = rows.values().filter(|r| !r.left).take(MAX_NODES).collect();
+impl<'a> ConnectivityGraph<'a> {
+    fn new(reports: &'a BTreeMap<NodeId, NodeReport>) -> Self {
+        let nodes: Vec<&NodeReport> =
+            reports.values().filter(|r| !r.has_left).take(MAX_NODES).collect();
         let bit = |n: &NodeId| nodes.binary_search_by_key(n, |r| r.node).map_or(0, |i| 1u32 << i);
-        let hears: Vec<u32> = nodes.iter().map(|r| r.hears.iter().map(bit).sum()).collect();
-        let both = |a: usize, b: usize| a != b && hears[a] >> b & 1 == 1 && hears[b] >> a & 1 == 1;
-        let paths = |a| (0..nodes.len()).filter(|b| both(a, *b)).map(|b| 1 << b).sum();
-        let paths = (0..nodes.len()).map(paths).collect();
-        Self { nodes, paths }
+        let reachable: Vec<u32> = nodes.iter().map(|r| r.reachable.iter().map(bit).sum()).collect();
+        let is_connected =
+            |a: usize, b: usize| a != b && reachable[a] >> b & 1 == 1 && reachable[b] >> a & 1 == 1;
+        let neighbors = |a| (0..nodes.len()).filter(|b| is_connected(a, *b)).map(|b| 1 << b).sum();
+        let neighbors = (0..nodes.len()).map(neighbors).collect();
+        Self { nodes, adjacency: neighbors }
     }
 
-    fn all(&self) -> u32 {
+    fn full_mask(&self) -> u32 {
         (0..self.nodes.len()).map(|i| 1 << i).sum()
     }
 
-    fn members(&self, set: u32) -> impl Iterator<Item = &'a Row> + Clone {
-        self.nodes.iter().enumerate().filter(move |(i, _)| set >> i & 1 == 1).map(|(_, r)| *r)
+    fn members(&self, mask: u32) -> impl Iterator<Item = &'a NodeReport> + Clone {
+        self.nodes.iter().enumerate().filter(move |(i, _)| mask >> i & 1 == 1).map(|(_, r)| *r)
     }
 
-    fn set(&self, set: u32) -> NodeSet {
-        self.members(set).map(|r| r.node).collect()
+    fn node_set(&self, mask: u32) -> NodeSet {
+        self.members(mask).map(|r| r.node).collect()
     }
 
-    fn score(&self, set: u32) -> Score {
-        let members = self.members(set);
+    fn rank(&self, mask: u32) -> CliqueRank {
+        let members = self.members(mask);
         let votes: u32 = members.clone().map(|r| r.votes).sum();
-        let expected = members.clone().map(|r| r.expected).max().unwrap_or(0);
+        let expected = members.clone().map(|r| r.expected_votes).max().unwrap_or(0);
         let mut rings: BTreeMap<RingId, usize> = BTreeMap::new();
         members.for_each(|r| *rings.entry(r.ring).or_default() += 1);
-        Score {
+        CliqueRank {
             quorate: votes * 2 > expected,
-            size: set.count_ones(),
-            together: rings.into_values().max().unwrap_or(0),
-            lowest: set.reverse_bits(),
+            size: mask.count_ones(),
+            from_same_ring: rings.into_values().max().unwrap_or(0),
+            low_id_preference: mask.reverse_bits(),
         }
     }
 
-    /// The best fully connected set among these.
-    fn best(&self, among: u32) -> u32 {
+    /// Argument and result are bit masks over `nodes`.
+    fn best_clique(&self, candidates: u32) -> u32 {
         let mut found = (None, 0);
-        let mut steps = MAX_SEARCH;
-        self.extend(0, among, 0, &mut found, &mut steps);
+        let mut steps_remaining = MAX_CLIQUE_SEARCH_STEPS;
+        self.bron_kerbosch(0, candidates, 0, &mut found, &mut steps_remaining);
         found.1
     }
 
-    /// Bron and Kerbosch, with a pivot: sets that contain `set`, may take from `open`, and were
-    /// seen already when they could take from `seen`.
-    fn extend(
+    /// Visits, with pivoting, the maximal cliques that contain `mask`, some of `candidates` and
+    /// none of `excluded`. Keeps the best in `found`, and stops when `steps_remaining` runs out.
+    fn bron_kerbosch(
         &self,
-        set: u32,
-        mut open: u32,
-        mut seen: u32,
-        found: &mut (Option<Score>, u32),
-        steps: &mut u32,
+        mask: u32,
+        mut candidates: u32,
+        mut excluded: u32,
+        found: &mut (Option<CliqueRank>, u32),
+        steps_remaining: &mut u32,
     ) {
-        if open | seen == 0 {
-            let score = self.score(set);
-            if found.0.as_ref().is_none_or(|best| score > *best) {
-                *found = (Some(score), set);
+        if candidates | excluded == 0 {
+            let rank = self.rank(mask);
+            if found.0.as_ref().is_none_or(|best| rank > *best) {
+                *found = (Some(rank), mask);
             }
             return;
         }
-        let pivot = bits(open | seen).max_by_key(|i| (self.paths[*i] & open).count_ones());
-        let skip = pivot.map_or(0, |p| self.paths[p]);
-        for i in bits(open & !skip) {
-            if *steps == 0 && found.0.is_some() {
+        let pivot = set_bit_indices(candidates | excluded)
+            .max_by_key(|i| (self.adjacency[*i] & candidates).count_ones());
+        let skip = pivot.map_or(0, |p| self.adjacency[p]);
+        for i in set_bit_indices(candidates & !skip) {
+            if *steps_remaining == 0 && found.0.is_some() {
                 return;
             }
-            *steps = steps.saturating_sub(1);
-            let paths = self.paths[i];
-            self.extend(set | 1 << i, open & paths, seen & paths, found, steps);
-            open &= !(1 << i);
-            seen |= 1 << i;
+            *steps_remaining = steps_remaining.saturating_sub(1);
+            let neighbors = self.adjacency[i];
+            self.bron_kerbosch(
+                mask | 1 << i,
+                candidates & neighbors,
+                excluded & neighbors,
+                found,
+                steps_remaining,
+            );
+            candidates &= !(1 << i);
+            excluded |= 1 << i;
         }
     }
 }
 
-fn bits(set: u32) -> impl Iterator<Item = usize> {
-    (0..32).filter(move |i| set >> i & 1 == 1)
+fn set_bit_indices(mask: u32) -> impl Iterator<Item = usize> {
+    (0..32).filter(move |i| mask >> i & 1 == 1)
 }
 
 #[cfg(test)]
@@ -133,74 +142,78 @@ mod tests {
 
     use super::*;
 
-    /// Rows of nodes 1.. from missing paths; all come from ring 1 unless said.
-    fn rows(n: u32, cuts: &[(u32, u32)], rings: &[(u32, u64)]) -> BTreeMap<NodeId, Row> {
+    /// Nodes `1..=n` are fully connected except for `cuts`. Their previous ring is 1 unless `rings`
+    /// lists another.
+    fn build_reports(
+        n: u32,
+        cuts: &[(u32, u32)],
+        rings: &[(u32, u64)],
+    ) -> BTreeMap<NodeId, NodeReport> {
         let cut = |a, b| cuts.contains(&(a, b)) || cuts.contains(&(b, a));
-        let row = |a| {
+        let report = |a| {
             let seq = rings.iter().find(|r| r.0 == a).map_or(1, |r| r.1);
-            let row = Row {
+            let report = NodeReport {
                 node: NodeId(a),
-                stamp: (1, 1),
-                hears: (1..=n).filter(|b| !cut(a, *b)).map(NodeId).collect(),
+                version: crate::wire::ReportVersion { incarnation: 1, counter: 1 },
+                reachable: (1..=n).filter(|b| !cut(a, *b)).map(NodeId).collect(),
                 proposal: None,
                 ring: RingId { seq, representative: NodeId(1) },
-                seq,
-                free: 0,
+                highest_ring_seq: seq,
+                lease_released_up_to: 0,
                 votes: 1,
-                expected: n,
-                left: false,
+                expected_votes: n,
+                has_left: false,
             };
-            (NodeId(a), row)
+            (NodeId(a), report)
         };
-        (1..=n).map(row).collect()
+        (1..=n).map(report).collect()
     }
 
-    fn parts(rows: &BTreeMap<NodeId, Row>) -> Vec<Vec<u32>> {
-        let of = |n: &NodeId| part(rows, *n).into_iter().map(|n| n.0).collect();
-        let mut all: Vec<Vec<u32>> = rows.keys().map(of).collect();
-        all.sort();
-        all.dedup();
-        all
-    }
-
-    #[test]
-    fn one_missing_path_costs_one_node_and_the_lower_number_stays() {
-        assert_eq!(parts(&rows(3, &[(1, 2)], &[])), [vec![1, 3], vec![2]]);
-        assert_eq!(parts(&rows(5, &[(1, 2)], &[])), [vec![1, 3, 4, 5], vec![2]]);
+    fn all_cliques(reports: &BTreeMap<NodeId, NodeReport>) -> Vec<Vec<u32>> {
+        let clique_of = |n: &NodeId| local_clique(reports, *n).into_iter().map(|n| n.0).collect();
+        let mut cliques: Vec<Vec<u32>> = reports.keys().map(clique_of).collect();
+        cliques.sort();
+        cliques.dedup();
+        cliques
     }
 
     #[test]
-    fn who_was_in_the_ring_stays_before_a_newcomer_with_a_lower_number() {
-        assert_eq!(parts(&rows(3, &[(1, 2)], &[(1, 7)])), [vec![1], vec![2, 3]]);
+    fn one_missing_path_excludes_the_higher_node_id() {
+        assert_eq!(all_cliques(&build_reports(3, &[(1, 2)], &[])), [vec![1, 3], vec![2]]);
+        assert_eq!(all_cliques(&build_reports(5, &[(1, 2)], &[])), [vec![1, 3, 4, 5], vec![2]]);
     }
 
     #[test]
-    fn two_sides_are_two_parts() {
+    fn existing_member_is_preferred_to_newcomer_with_lower_id() {
+        assert_eq!(all_cliques(&build_reports(3, &[(1, 2)], &[(1, 7)])), [vec![1], vec![2, 3]]);
+    }
+
+    #[test]
+    fn partition_yields_two_cliques() {
         let cuts = [(1, 3), (1, 4), (1, 5), (2, 3), (2, 4), (2, 5)];
-        assert_eq!(parts(&rows(5, &cuts, &[])), [vec![1, 2], vec![3, 4, 5]]);
+        assert_eq!(all_cliques(&build_reports(5, &cuts, &[])), [vec![1, 2], vec![3, 4, 5]]);
     }
 
     #[test]
-    fn thirty_two_nodes_with_the_most_sets_there_can_be_take_a_bounded_search() {
-        // Groups of three without paths inside them: 3^10 and more largest sets.
+    fn worst_case_graph_of_32_nodes_yields_maximum_clique() {
+        // Triples without internal paths give more than 3^10 maximal cliques.
         let cuts: Vec<_> = (1..=32u32)
             .flat_map(|a| (a + 1..=32).map(move |b| (a, b)))
             .filter(|(a, b)| (a - 1) / 3 == (b - 1) / 3)
             .collect();
-        assert_eq!(part(&rows(32, &cuts, &[]), NodeId(1)).len(), 11);
+        assert_eq!(local_clique(&build_reports(32, &cuts, &[]), NodeId(1)).len(), 11);
     }
 
     proptest! {
-        /// A twin that tries all sets.
         #[test]
-        fn the_first_part_is_the_best_of_all_sets(
+        fn best_clique_matches_brute_force(
             cuts in proptest::collection::vec((1..=7u32, 1..=7u32), 0..14)
         ) {
-            let rows = rows(7, &cuts.into_iter().filter(|(a, b)| a != b).collect::<Vec<_>>(), &[]);
-            let graph = Graph::new(&rows);
-            let whole = |set: &u32| bits(*set).all(|i| set & !(1 << i) & !graph.paths[i] == 0);
-            let best = (1..1u32 << 7).filter(whole).max_by_key(|s| graph.score(*s));
-            prop_assert_eq!(Some(graph.best(graph.all())), best);
+            let reports = build_reports(7, &cuts.into_iter().filter(|(a, b)| a != b).collect::<Vec<_>>(), &[]);
+            let graph = ConnectivityGraph::new(&reports);
+            let whole = |mask: &u32| set_bit_indices(*mask).all(|i| mask & !(1 << i) & !graph.adjacency[i] == 0);
+            let best = (1..1u32 << 7).filter(whole).max_by_key(|s| graph.rank(*s));
+            prop_assert_eq!(Some(graph.best_clique(graph.full_mask())), best);
         }
     }
 }

@@ -6,78 +6,87 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, RingId};
-use crate::io::{GroupName, GroupView, Seat};
-use crate::limits::MAX_LOCAL_SEATS;
+use crate::io::{GroupMember, GroupName, GroupView};
+use crate::limits::MAX_LOCAL_GROUP_MEMBERS;
 
-/// The groups.
 #[derive(Debug, Default)]
-pub(crate) struct Groups {
-    seats: BTreeMap<GroupName, BTreeSet<Seat>>,
-    /// What this node's processes asked for, though the ring may not know yet.
-    local: BTreeMap<GroupName, BTreeSet<u32>>,
+pub(crate) struct ProcessGroups {
+    members: BTreeMap<GroupName, BTreeSet<GroupMember>>,
+    /// Includes the joins and leaves that the ring has not delivered yet.
+    local_members: BTreeMap<GroupName, BTreeSet<u32>>,
 }
 
-impl Groups {
-    /// Records a request of a local process. Returns false if there are too many.
-    pub(crate) fn ask(&mut self, group: &GroupName, process: u32, joins: bool) -> bool {
-        if joins {
-            let seats: usize = self.local.values().map(BTreeSet::len).sum();
-            if seats >= MAX_LOCAL_SEATS {
+impl ProcessGroups {
+    /// Returns false if a join would exceed `MAX_LOCAL_GROUP_MEMBERS`.
+    pub(crate) fn record_local_change(
+        &mut self,
+        group: &GroupName,
+        process: u32,
+        is_join: bool,
+    ) -> bool {
+        if is_join {
+            let count: usize = self.local_members.values().map(BTreeSet::len).sum();
+            if count >= MAX_LOCAL_GROUP_MEMBERS {
                 return false;
             }
-            self.local.entry(group.clone()).or_default().insert(process);
-        } else if let Some(seats) = self.local.get_mut(group) {
-            seats.remove(&process);
-            if seats.is_empty() {
-                self.local.remove(group);
+            self.local_members.entry(group.clone()).or_default().insert(process);
+        } else if let Some(count) = self.local_members.get_mut(group) {
+            count.remove(&process);
+            if count.is_empty() {
+                self.local_members.remove(group);
             }
         }
         true
     }
 
-    /// What this node tells the next ring.
-    pub(crate) fn local(&self) -> BTreeMap<GroupName, Vec<u32>> {
-        self.local.iter().map(|(g, p)| (g.clone(), p.iter().copied().collect())).collect()
+    /// This node announces these memberships whenever a ring forms.
+    pub(crate) fn local_memberships(&self) -> BTreeMap<GroupName, Vec<u32>> {
+        self.local_members.iter().map(|(g, p)| (g.clone(), p.iter().copied().collect())).collect()
     }
 
-    /// Whether a process of this node is in the group.
-    pub(crate) fn concerns(&self, group: &GroupName, me: NodeId) -> bool {
-        self.seats.get(group).is_some_and(|s| s.iter().any(|s| s.node == me))
+    pub(crate) fn has_member_on(&self, group: &GroupName, node: NodeId) -> bool {
+        self.members.get(group).is_some_and(|s| s.iter().any(|s| s.node == node))
     }
 
-    /// A message of the ring.
-    pub(crate) fn change(
+    /// Applies a delivered join or leave. Returns `None` if the group is unchanged.
+    pub(crate) fn apply_change(
         &mut self,
         ring: RingId,
         group: GroupName,
-        seat: Seat,
-        joins: bool,
+        member: GroupMember,
+        is_join: bool,
     ) -> Option<GroupView> {
-        let mut seats = self.seats.get(&group).cloned().unwrap_or_default();
-        if joins { seats.insert(seat) } else { seats.remove(&seat) }.then_some(())?;
-        self.set(ring, group, seats)
+        let mut members = self.members.get(&group).cloned().unwrap_or_default();
+        if is_join { members.insert(member) } else { members.remove(&member) }.then_some(())?;
+        self.set_members(ring, group, members)
     }
 
-    /// A new ring: these are all there are.
-    pub(crate) fn replace(
+    /// Adopts the memberships announced for a new ring. Returns a view for each group that changed.
+    pub(crate) fn replace_all(
         &mut self,
         ring: RingId,
-        all: &BTreeMap<GroupName, BTreeSet<Seat>>,
+        announced: &BTreeMap<GroupName, BTreeSet<GroupMember>>,
     ) -> Vec<GroupView> {
-        let names: BTreeSet<GroupName> = self.seats.keys().chain(all.keys()).cloned().collect();
-        let new = |g: GroupName| (all.get(&g).cloned().unwrap_or_default(), g);
-        names.into_iter().map(new).filter_map(|(s, g)| self.set(ring, g, s)).collect()
+        let names: BTreeSet<GroupName> =
+            self.members.keys().chain(announced.keys()).cloned().collect();
+        let new = |g: GroupName| (announced.get(&g).cloned().unwrap_or_default(), g);
+        names.into_iter().map(new).filter_map(|(s, g)| self.set_members(ring, g, s)).collect()
     }
 
-    fn set(&mut self, ring: RingId, group: GroupName, seats: BTreeSet<Seat>) -> Option<GroupView> {
-        let before = self.seats.remove(&group).unwrap_or_default();
+    fn set_members(
+        &mut self,
+        ring: RingId,
+        group: GroupName,
+        current: BTreeSet<GroupMember>,
+    ) -> Option<GroupView> {
+        let before = self.members.remove(&group).unwrap_or_default();
         let (joined, left): (Vec<_>, Vec<_>) = (
-            seats.difference(&before).copied().collect(),
-            before.difference(&seats).copied().collect(),
+            current.difference(&before).copied().collect(),
+            before.difference(&current).copied().collect(),
         );
-        let members = seats.iter().copied().collect();
-        if !seats.is_empty() {
-            self.seats.insert(group.clone(), seats);
+        let members = current.iter().copied().collect();
+        if !current.is_empty() {
+            self.members.insert(group.clone(), current);
         }
         let changed = !(joined.is_empty() && left.is_empty());
         changed.then_some(GroupView { group, ring, members, joined, left })

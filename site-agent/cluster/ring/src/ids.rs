@@ -5,7 +5,7 @@ use core::ops::Add;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-/// A node of the site, by the number that its configuration gives it.
+/// Assigned in the site's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
@@ -15,20 +15,19 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Some nodes.
 pub type NodeSet = BTreeSet<NodeId>;
 
-/// One configuration of the ring. Never used twice: the number only grows, also over restarts.
+/// Identifies one configuration of the ring. Never reused: `seq` only grows, even across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RingId {
     /// Larger than that of every ring which a member was in before.
     pub seq: u64,
-    /// The member that formed it: the one with the lowest number.
+    /// The member with the lowest node id, which formed the ring.
     pub representative: NodeId,
 }
 
 impl fmt::Display for RingId {
-    /// As corosync's tools write it.
+    /// Uses the format of corosync's tools.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:x}", self.representative, self.seq)
     }
@@ -42,16 +41,14 @@ impl fmt::Display for RingId {
 pub struct Time(u64);
 
 impl Time {
-    /// From nanoseconds of the clock.
     pub const fn from_nanos(ns: u64) -> Self {
         Self(ns)
     }
-    /// Nanoseconds of the clock.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
-    /// Time since `earlier`; zero when that lies ahead.
-    pub fn since(self, earlier: Self) -> Duration {
+    /// Returns zero if `earlier` is later than `self`.
+    pub fn duration_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }

@@ -26,8 +26,8 @@ mod wire;
 
 pub use ids::{NodeId, NodeSet, RingId, Time};
 pub use io::{
-    Absence, Alarm, Counters, Delivery, Effect, GroupName, GroupView, Guarantee, Input, Member,
-    Phase, Quorum, Refusal, Seat, Status, To, View, Why,
+    AbsenceReason, Alarm, Counters, Delivery, Effect, GroupMember, GroupName, GroupView, Guarantee,
+    Input, Member, Phase, Quorum, QuorumReason, Recipients, Status, SubmitRefusal, View,
 };
 pub use ring::Ring;
 pub use settings::{Settings, SettingsError, TieBreaker, Timing, VoteRules};

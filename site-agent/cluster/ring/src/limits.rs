@@ -2,34 +2,31 @@
 
 /// Nodes of one site. Sets of nodes are 32 bits on the wire, and the best set is searched exactly.
 pub const MAX_NODES: usize = 32;
-/// Longest payload of one submission: a whole CIB of some thousand resources.
+/// Large enough for a whole CIB with a few thousand resources.
 pub const MAX_PAYLOAD_BYTES: usize = 4 << 20;
-/// Bytes that wait for the token at one node, before submissions are refused.
+/// Submissions are refused once this many bytes wait for the token at one node.
 pub const MAX_QUEUE_BYTES: usize = 16 << 20;
-/// Submissions that wait for the token at one node.
-pub const MAX_QUEUE: usize = 16_384;
-/// The most messages of one ring that some member lacks. Beyond this, senders wait.
-pub const MAX_IN_FLIGHT: u64 = 8_192;
-/// The most missing frames that a token lists. The rest follow on its next visit.
-pub const MAX_HOLES: usize = 64;
-/// Longest group name: corosync's bound.
-pub const GROUP_NAME_BYTES: usize = 128;
-/// The most local processes in groups. All of them are announced at every change of the ring.
-pub const MAX_LOCAL_SEATS: usize = 4_096;
-/// Longest card (what an application tells of its state at every change of the ring).
-pub const CARD_BYTES: usize = 1_024;
-/// Smallest datagram that may be asked for: IPv6's minimum, less headers and seal.
+pub const MAX_QUEUED_MESSAGES: usize = 16_384;
+/// Senders wait while the slowest member is this many frames behind.
+pub const MAX_FRAMES_IN_FLIGHT: u64 = 8_192;
+/// Per token. Further missing frames are requested on the token's next visit.
+pub const MAX_RETRANSMIT_REQUESTS: usize = 64;
+/// The same limit as in corosync.
+pub const MAX_GROUP_NAME_BYTES: usize = 128;
+/// Bounded because a node announces all its group members whenever a ring forms.
+pub const MAX_LOCAL_GROUP_MEMBERS: usize = 4_096;
+/// A longer `Input::SetAppState` is truncated.
+pub const MAX_APP_STATE_BYTES: usize = 1_024;
+/// IPv6's minimum MTU, less headers and encryption overhead.
 pub const MIN_DATAGRAM_BYTES: usize = 1_100;
 /// Largest packet that the ring ever hands to the links or takes from them.
 pub const MAX_PACKET_BYTES: usize = 60_000;
 /// Ring numbers that one write to disk reserves, so that no ring waits for a disk.
-pub const SEQ_STRIDE: u64 = 1 << 16;
+pub const SEQ_RESERVATION_SIZE: u64 = 1 << 16;
 /// Larger ring numbers are refused. No correct node gets there, and sums stay in range.
 pub const MAX_SEQ: u64 = 1 << 60;
 /// A node whose ring numbers are this far ahead is ignored. That would take 65,000 restarts.
 pub const MAX_SEQ_AHEAD: u64 = 1 << 32;
-/// Votes of one node.
-pub const MAX_VOTES: u32 = 1_000;
-/// The most steps in the search for the best set of nodes. After that, the best set so far wins,
-/// and it is the same at every node.
-pub const MAX_SEARCH: u32 = 200_000;
+pub const MAX_VOTES_PER_NODE: u32 = 1_000;
+/// After this many steps the best clique so far wins. The result is the same on every node.
+pub const MAX_CLIQUE_SEARCH_STEPS: u32 = 200_000;

@@ -5,68 +5,73 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::ids::NodeId;
-use crate::wire::{Frame, Old};
+use crate::wire::{Frame, FrameOrigin};
 
-/// Messages to be cut into frames, and old frames as they are.
+/// Fragments queued messages into frames. Frames recovered from an old ring pass through whole.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    waiting: VecDeque<Waiting>,
-    bytes: usize,
+    queue: VecDeque<OutboxEntry>,
+    unsent_bytes: usize,
 }
 
 #[derive(Debug)]
-enum Waiting {
-    Message { body: Bytes, safe: bool, sent: usize },
-    Old(Frame),
+enum OutboxEntry {
+    Message { body: Bytes, is_safe: bool, sent_bytes: usize },
+    Recovered(Frame),
 }
 
 impl Outbox {
     pub(crate) fn len(&self) -> usize {
-        self.waiting.len()
+        self.queue.len()
     }
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
     }
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.queue.is_empty()
     }
 
-    pub(crate) fn push(&mut self, body: Bytes, safe: bool) {
-        self.bytes += body.len();
-        self.waiting.push_back(Waiting::Message { body, safe, sent: 0 });
+    pub(crate) fn push(&mut self, body: Bytes, is_safe: bool) {
+        self.unsent_bytes += body.len();
+        self.queue.push_back(OutboxEntry::Message { body, is_safe, sent_bytes: 0 });
     }
 
-    /// A frame of an old ring, for those who lack it.
-    pub(crate) fn push_old(&mut self, ring: crate::ids::RingId, frame: &Frame) {
-        let old = Some(Old { ring, seq: frame.seq, sender: frame.sender });
-        self.bytes += frame.piece.len();
-        self.waiting.push_back(Waiting::Old(Frame { old, ..frame.clone() }));
+    /// Queues a frame of the old ring `ring` for the members that lack it.
+    pub(crate) fn push_recovered(&mut self, ring: crate::ids::RingId, frame: &Frame) {
+        let origin = Some(FrameOrigin { ring, seq: frame.seq, sender: frame.sender });
+        self.unsent_bytes += frame.fragment.len();
+        self.queue.push_back(OutboxEntry::Recovered(Frame { origin, ..frame.clone() }));
     }
 
-    /// The next frame, with at most `room` bytes of a message.
-    pub(crate) fn next(&mut self, seq: u64, sender: NodeId, room: usize) -> Option<Frame> {
-        let frame = match self.waiting.front_mut()? {
-            Waiting::Message { body, safe, sent } => {
-                let end = body.len().min(*sent + room);
-                let (first, last) = (*sent == 0, end == body.len());
-                let piece = body.slice(*sent..end);
-                *sent = end;
-                Frame { seq, sender, safe: *safe, first, last, old: None, piece }
+    /// `max_bytes` limits new fragments, but not recovered frames.
+    pub(crate) fn next_frame(
+        &mut self,
+        seq: u64,
+        sender: NodeId,
+        max_bytes: usize,
+    ) -> Option<Frame> {
+        let frame = match self.queue.front_mut()? {
+            OutboxEntry::Message { body, is_safe, sent_bytes } => {
+                let end = body.len().min(*sent_bytes + max_bytes);
+                let (is_first, is_last) = (*sent_bytes == 0, end == body.len());
+                let fragment = body.slice(*sent_bytes..end);
+                *sent_bytes = end;
+                Frame { seq, sender, is_safe: *is_safe, is_first, is_last, origin: None, fragment }
             }
-            Waiting::Old(frame) => Frame { seq, sender, ..frame.clone() },
+            OutboxEntry::Recovered(frame) => Frame { seq, sender, ..frame.clone() },
         };
-        if frame.last || frame.old.is_some() {
-            self.waiting.pop_front();
+        if frame.is_last || frame.origin.is_some() {
+            self.queue.pop_front();
         }
-        self.bytes -= frame.piece.len();
+        self.unsent_bytes -= frame.fragment.len();
         Some(frame)
     }
 
-    /// The ring is gone. A partly sent message starts again in the next ring.
-    pub(crate) fn rewind(&mut self) {
-        if let Some(Waiting::Message { sent, .. }) = self.waiting.front_mut() {
-            self.bytes += *sent;
-            *sent = 0;
+    /// Called when the ring breaks, because a message cannot span two rings.
+    pub(crate) fn restart_partial_message(&mut self) {
+        if let Some(OutboxEntry::Message { sent_bytes, .. }) = self.queue.front_mut() {
+            self.unsent_bytes += *sent_bytes;
+            *sent_bytes = 0;
         }
     }
 }

@@ -3,20 +3,21 @@
 //! A node that is cut off does not notice at once, and still believes that its ring is quorate. So
 //! that belief is a lease, and the other nodes wait until it has ended:
 //!
-//! - **BELIEF** A node treats its ring as quorate for the time `belief`, counted from when it
+//! - **BELIEF** A node treats its ring as quorate for `Timing::quorum_lease`, counted from when it
 //!   passed the token on at the visit before last. The token's return proves that all members were
 //!   present since then.
 //! - **BOUND** A vote counts in one ring at a time. Each visit of the token binds a node to all
-//!   members of that ring for the time `bound`, which is longer than `belief`. Its vote counts in a
-//!   ring without some of them only after that time, or after they have given up their lease.
+//!   members of that ring for `Timing::vote_binding`, which is longer than the lease. Its vote
+//!   counts in a ring without some of them only after that time, or after they have given up their
+//!   lease.
 //!
 //! By the rules of votes, two quorate rings share a member. Its vote counts in the second ring only
 //! when no node outside that ring still has a lease on the first. This relies on the rates of the
 //! clocks, not on their values. `two_node`, `last_man_standing` and lists of tie breakers give up
 //! this guarantee, so they are for sites with fencing.
 //!
-//! A node may lend its lease (`Ring::lend`) to a process that would not learn of its end in time.
-//! The node then cannot give the lease up before the lent time is over.
+//! A node may lend its lease (`Ring::lend_lease`) to a process that would not learn of its end in
+//! time. The node then cannot give the lease up before the lent time is over.
 //!
 //! While the next ring is forming, the lease on the previous one continues, if the members of the
 //! new ring would be quorate by themselves. The same argument applies, because the token of a
@@ -26,71 +27,84 @@ use std::collections::BTreeMap;
 
 use crate::ids::{NodeId, NodeSet, Time};
 use crate::settings::Timing;
-use crate::wire::Row;
+use crate::wire::NodeReport;
 
 /// This node's quorum lease, and the nodes to which its vote is bound.
 #[derive(Debug, Default)]
 pub(crate) struct QuorumLease {
-    /// The last view said that its ring is quorate, and nothing has ended that yet.
-    belief: Option<Time>,
-    /// The nodes to which the vote is bound, each with the highest ring number and the end time.
-    bound: BTreeMap<NodeId, (u64, Time)>,
+    /// `None` while this node does not consider its ring quorate.
+    deadline: Option<Time>,
+    vote_bindings: BTreeMap<NodeId, VoteBinding>,
+}
+
+/// While a binding lasts, the peer may count this node's vote in the ring `ring_seq`.
+#[derive(Clone, Copy, Debug)]
+struct VoteBinding {
+    ring_seq: u64,
+    expires_at: Time,
 }
 
 impl QuorumLease {
-    /// A node that has just started does not know what it did before.
-    pub(crate) fn new(nodes: &NodeSet, kept: u64, now: Time, timing: Timing) -> Self {
-        let until = now + timing.bound();
-        let bound = if kept == 0 { NodeSet::new() } else { nodes.clone() };
-        Self { belief: None, bound: bound.into_iter().map(|n| (n, (kept, until))).collect() }
+    /// A restarted node has forgotten its bindings, so its vote starts out bound to all `nodes`.
+    pub(crate) fn new(nodes: &NodeSet, persisted_seq: u64, now: Time, timing: Timing) -> Self {
+        let binding =
+            VoteBinding { ring_seq: persisted_seq, expires_at: now + timing.vote_binding() };
+        let bound = if persisted_seq == 0 { NodeSet::new() } else { nodes.clone() };
+        Self { deadline: None, vote_bindings: bound.into_iter().map(|n| (n, binding)).collect() }
     }
 
-    pub(crate) fn until(&self) -> Option<Time> {
-        self.belief
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.deadline
     }
 
-    /// The token is here. `passed` is when it was passed on the last time, in the same ring.
-    pub(crate) fn visit(
+    /// Binds the vote to `members` and, if `quorate`, extends an existing lease. `forwarded_at` is
+    /// when this node last forwarded the token of the same ring.
+    pub(crate) fn handle_token_visit(
         &mut self,
         now: Time,
         (ring, members): (u64, &[NodeId]),
-        passed: Option<Time>,
+        forwarded_at: Option<Time>,
         quorate: bool,
         timing: Timing,
     ) {
         for m in members {
-            self.bound.insert(*m, (ring, now + timing.bound()));
+            self.vote_bindings.insert(
+                *m,
+                VoteBinding { ring_seq: ring, expires_at: now + timing.vote_binding() },
+            );
         }
-        if let (Some(belief), Some(passed)) = (&mut self.belief, passed)
+        if let (Some(deadline), Some(forwarded_at)) = (&mut self.deadline, forwarded_at)
             && quorate
         {
-            *belief = (*belief).max(passed + timing.belief());
+            *deadline = (*deadline).max(forwarded_at + timing.quorum_lease());
         }
     }
 
-    /// The ring is quorate, and all members were present at `proven`. Returns false if that is too
-    /// long ago.
-    pub(crate) fn believe(&mut self, now: Time, proven: Time, timing: Timing) -> bool {
-        let until = proven + timing.belief();
-        self.belief = Some(self.belief.map_or(until, |b| b.max(until))).filter(|b| *b > now);
-        self.belief.is_some()
+    /// Starts or extends the lease from `confirmed_at`, when all members of the quorate ring were
+    /// present. Returns false if that lease has already expired.
+    pub(crate) fn acquire(&mut self, now: Time, confirmed_at: Time, timing: Timing) -> bool {
+        let until = confirmed_at + timing.quorum_lease();
+        self.deadline = Some(self.deadline.map_or(until, |b| b.max(until))).filter(|b| *b > now);
+        self.deadline.is_some()
     }
 
-    /// Whether there was a belief to end.
-    pub(crate) fn disbelieve(&mut self) -> bool {
-        self.belief.take().is_some()
+    /// Returns whether a lease was held.
+    pub(crate) fn release(&mut self) -> bool {
+        self.deadline.take().is_some()
     }
 
-    /// Whether the vote may count in a ring of these members.
-    pub(crate) fn free(
+    /// True if every node to which the vote is bound is among `members` or has released its lease.
+    /// Also drops expired bindings.
+    pub(crate) fn is_vote_free(
         &mut self,
         now: Time,
         members: &[NodeId],
-        rows: &BTreeMap<NodeId, Row>,
+        reports: &BTreeMap<NodeId, NodeReport>,
     ) -> bool {
-        self.bound.retain(|_, (_, until)| *until > now);
-        self.bound.iter().all(|(n, (ring, _))| {
-            members.contains(n) || rows.get(n).is_some_and(|r| r.free >= *ring)
+        self.vote_bindings.retain(|_, binding| binding.expires_at > now);
+        self.vote_bindings.iter().all(|(n, binding)| {
+            members.contains(n)
+                || reports.get(n).is_some_and(|r| r.lease_released_up_to >= binding.ring_seq)
         })
     }
 }

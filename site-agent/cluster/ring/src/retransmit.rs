@@ -5,98 +5,98 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::ids::NodeId;
-use crate::limits::{MAX_IN_FLIGHT, MAX_PAYLOAD_BYTES};
+use crate::limits::{MAX_FRAMES_IN_FLIGHT, MAX_PAYLOAD_BYTES};
 use crate::wire::Frame;
 
-/// Frames by number.
 #[derive(Debug, Default)]
 pub(crate) struct RetransmitBuffer {
-    /// Frames up to here have left the buffer: all members have them, and they were used here.
-    gone: u64,
+    /// Frames up to this number were dropped, because they are both stable and processed.
+    discarded_up_to: u64,
     frames: VecDeque<Option<Frame>>,
-    /// All frames up to this one are, or were, here.
-    has: u64,
-    /// Those up to this one were used.
-    pub(crate) used: u64,
-    /// Every member has those up to this one.
-    stable: u64,
+    /// All frames up to this number were received (Totem's `aru`).
+    received_up_to: u64,
+    /// Frames up to this number were delivered, or consumed during recovery.
+    pub(crate) processed_up_to: u64,
+    /// Every member has received all frames up to this number.
+    stable_up_to: u64,
 }
 
 impl RetransmitBuffer {
-    pub(crate) fn has(&self) -> u64 {
-        self.has
+    pub(crate) fn received_up_to(&self) -> u64 {
+        self.received_up_to
     }
-    pub(crate) fn stable(&self) -> u64 {
-        self.stable
+    pub(crate) fn stable_up_to(&self) -> u64 {
+        self.stable_up_to
     }
-    /// The lowest number that may be here.
-    pub(crate) fn lowest(&self) -> u64 {
-        self.gone + 1
+    /// The first number that was not discarded. That frame may still be missing.
+    pub(crate) fn lowest_seq(&self) -> u64 {
+        self.discarded_up_to + 1
     }
-    /// The highest number that is here.
-    pub(crate) fn highest(&self) -> u64 {
-        self.gone + self.frames.len() as u64
+    pub(crate) fn highest_seq(&self) -> u64 {
+        self.discarded_up_to + self.frames.len() as u64
     }
     pub(crate) fn get(&self, seq: u64) -> Option<&Frame> {
-        let at = seq.checked_sub(self.gone + 1)?;
-        self.frames.get(usize::try_from(at).ok()?)?.as_ref()
+        let index = seq.checked_sub(self.discarded_up_to + 1)?;
+        self.frames.get(usize::try_from(index).ok()?)?.as_ref()
     }
 
     /// Stores a frame. Duplicates are ignored. A frame beyond the window is dropped, and requested
     /// again later.
-    pub(crate) fn put(&mut self, frame: Frame) {
-        let Some(at) = frame.seq.checked_sub(self.gone + 1).filter(|at| *at < 2 * MAX_IN_FLIGHT)
+    pub(crate) fn insert(&mut self, frame: Frame) {
+        let Some(index) = frame
+            .seq
+            .checked_sub(self.discarded_up_to + 1)
+            .filter(|index| *index < 2 * MAX_FRAMES_IN_FLIGHT)
         else {
             return;
         };
-        let at = at as usize;
-        if self.frames.len() <= at {
-            self.frames.resize(at + 1, None);
+        let index = index as usize;
+        if self.frames.len() <= index {
+            self.frames.resize(index + 1, None);
         }
-        if self.frames[at].is_none() {
-            self.frames[at] = Some(frame);
+        if self.frames[index].is_none() {
+            self.frames[index] = Some(frame);
         }
-        while self.get(self.has + 1).is_some() {
-            self.has += 1;
+        while self.get(self.received_up_to + 1).is_some() {
+            self.received_up_to += 1;
         }
     }
 
-    /// Numbers up to `to` that are missing here.
-    pub(crate) fn holes(&self, to: u64) -> impl Iterator<Item = u64> {
-        (self.has + 1..=to).filter(|s| self.get(*s).is_none())
+    /// The range includes `up_to`.
+    pub(crate) fn missing_seqs(&self, up_to: u64) -> impl Iterator<Item = u64> {
+        (self.received_up_to + 1..=up_to).filter(|s| self.get(*s).is_none())
     }
 
-    /// Every member has all frames up to this one. Those that were also used here are dropped.
-    pub(crate) fn stable_to(&mut self, seq: u64) {
-        self.stable = self.stable.max(seq.min(self.has));
-        let done = self.stable.min(self.used);
-        while self.gone < done && self.frames.pop_front().is_some() {
-            self.gone += 1;
+    /// Records that every member has all frames up to `seq`, and drops those already processed.
+    pub(crate) fn advance_stable(&mut self, seq: u64) {
+        self.stable_up_to = self.stable_up_to.max(seq.min(self.received_up_to));
+        let discard_up_to = self.stable_up_to.min(self.processed_up_to);
+        while self.discarded_up_to < discard_up_to && self.frames.pop_front().is_some() {
+            self.discarded_up_to += 1;
         }
     }
 }
 
-/// Puts pieces of messages together.
 #[derive(Debug, Default)]
-pub(crate) struct Joiner(BTreeMap<NodeId, Vec<u8>>);
+pub(crate) struct Reassembler(BTreeMap<NodeId, Vec<u8>>);
 
-impl Joiner {
+impl Reassembler {
     /// Takes the next frame in order. Returns the whole message if this was its last fragment.
     pub(crate) fn push(&mut self, frame: &Frame) -> Option<Bytes> {
-        if frame.first && frame.last {
+        if frame.is_first && frame.is_last {
             self.0.remove(&frame.sender);
-            return Some(frame.piece.clone());
+            return Some(frame.fragment.clone());
         }
-        if frame.first {
+        if frame.is_first {
             self.0.insert(frame.sender, Vec::new());
         }
         // If the beginning of a message is lost, the rest is dropped too.
-        let begun = self.0.get_mut(&frame.sender)?;
-        begun.extend_from_slice(&frame.piece);
-        if begun.len() > MAX_PAYLOAD_BYTES + 1_024 {
+        let partial = self.0.get_mut(&frame.sender)?;
+        partial.extend_from_slice(&frame.fragment);
+        if partial.len() > MAX_PAYLOAD_BYTES + 1_024 {
             self.0.remove(&frame.sender);
             return None;
         }
-        if frame.last { self.0.remove(&frame.sender).map(Bytes::from) } else { None }
+        if frame.is_last { self.0.remove(&frame.sender).map(Bytes::from) } else { None }
     }
 }

@@ -3,187 +3,180 @@
 use core::time::Duration;
 
 use crate::ids::{NodeId, NodeSet};
-use crate::limits::{MAX_NODES, MAX_PACKET_BYTES, MAX_VOTES, MIN_DATAGRAM_BYTES};
+use crate::limits::{MAX_NODES, MAX_PACKET_BYTES, MAX_VOTES_PER_NODE, MIN_DATAGRAM_BYTES};
 
-/// A node's settings. They may change while the ring runs ([`crate::Input::Settings`]). All nodes
-/// should have the same. A difference is reported, but has no other effect.
+/// A node's settings. They may change while the ring runs ([`crate::Input::Reconfigure`]). All
+/// nodes should have the same. A difference is reported, but has no other effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// This node; never changes.
-    pub me: NodeId,
+    /// Must not change while the ring runs.
+    pub local_id: NodeId,
     /// All nodes of the site, this one included, and their votes.
     pub nodes: Vec<(NodeId, u32)>,
-    /// Times.
     pub timing: Timing,
-    /// When the ring is quorate.
-    pub votes: VoteRules,
+    pub vote_rules: VoteRules,
     /// The size of a data packet in bytes, chosen so that the links need not fragment it. Other
     /// packets are small, except while a ring is forming: up to 3 KiB with 32 nodes.
-    pub datagram: usize,
+    pub datagram_bytes: usize,
     /// Bytes that all members together send while the token goes round once.
-    pub window: usize,
+    pub window_bytes: usize,
 }
 
 impl Settings {
     /// Settings with the defaults: one vote for each node, a token timeout of 600 ms.
-    pub fn new(me: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+    pub fn new(local_id: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
-            me,
+            local_id,
             nodes: nodes.into_iter().map(|n| (n, 1)).collect(),
             timing: Timing::default(),
-            votes: VoteRules::default(),
-            datagram: 1_350,
-            window: 128 << 10,
+            vote_rules: VoteRules::default(),
+            datagram_bytes: 1_350,
+            window_bytes: 128 << 10,
         }
     }
 
-    /// Whether the ring can run with these.
-    pub fn check(&self) -> Result<(), SettingsError> {
+    /// Checks that a ring can run with these settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the local node is not listed, a node id is repeated, a value is out of range, or
+    /// the vote rules conflict with each other or with the nodes' votes.
+    pub fn validate(&self) -> Result<(), SettingsError> {
         let ids: NodeSet = self.nodes.iter().map(|n| n.0).collect();
-        let two = ids.len() == 2 && self.nodes.iter().all(|n| n.1 == 1);
-        let rules = &self.votes;
-        if !ids.contains(&self.me) {
-            Err(SettingsError::NotListed(self.me))
+        let is_two_node = ids.len() == 2 && self.nodes.iter().all(|n| n.1 == 1);
+        let rules = &self.vote_rules;
+        if !ids.contains(&self.local_id) {
+            Err(SettingsError::LocalNodeNotListed(self.local_id))
         } else if ids.len() != self.nodes.len() {
-            Err(SettingsError::Twice)
+            Err(SettingsError::DuplicateNodeId)
         } else if ids.len() > MAX_NODES {
-            Err(SettingsError::TooMany(ids.len()))
-        } else if let Some(n) = self.nodes.iter().find(|n| n.1 > MAX_VOTES) {
-            Err(SettingsError::Votes(n.0))
-        } else if self.timing.token < Timing::SHORTEST || self.timing.token > Timing::LONGEST {
-            Err(SettingsError::Token(self.timing.token))
-        } else if !(MIN_DATAGRAM_BYTES..=MAX_PACKET_BYTES - 1_000).contains(&self.datagram)
-            || self.window < self.datagram
+            Err(SettingsError::TooManyNodes(ids.len()))
+        } else if let Some(n) = self.nodes.iter().find(|n| n.1 > MAX_VOTES_PER_NODE) {
+            Err(SettingsError::TooManyVotes(n.0))
+        } else if self.timing.token_timeout < Timing::MIN_TOKEN_TIMEOUT
+            || self.timing.token_timeout > Timing::MAX_TOKEN_TIMEOUT
         {
-            Err(SettingsError::Datagram)
-        } else if rules.two_node && !two {
-            Err(SettingsError::TwoNode)
+            Err(SettingsError::TokenTimeoutOutOfRange(self.timing.token_timeout))
+        } else if !(MIN_DATAGRAM_BYTES..=MAX_PACKET_BYTES - 1_000).contains(&self.datagram_bytes)
+            || self.window_bytes < self.datagram_bytes
+        {
+            Err(SettingsError::InvalidDatagramSize)
+        } else if rules.two_node && !is_two_node {
+            Err(SettingsError::InvalidTwoNode)
         } else if rules.last_man_standing.is_some() && self.nodes.iter().any(|n| n.1 != 1) {
-            Err(SettingsError::LastManStanding)
-        } else if rules.arbitrator > 0
+            Err(SettingsError::InvalidLastManStanding)
+        } else if rules.arbitrator_votes > 0
             && (rules.last_man_standing.is_some() || rules.tie_breaker.is_some() || rules.two_node)
         {
-            Err(SettingsError::Arbitrator)
+            Err(SettingsError::ArbitratorConflict)
         } else {
             Ok(())
         }
     }
 
-    /// The configured nodes.
-    pub fn ids(&self) -> NodeSet {
+    pub fn node_ids(&self) -> NodeSet {
         self.nodes.iter().map(|n| n.0).collect()
     }
 
-    /// Votes of a node; none when it is not configured.
+    /// Returns zero for a node that is not configured.
     pub fn votes_of(&self, node: NodeId) -> u32 {
         self.nodes.iter().find(|n| n.0 == node).map_or(0, |n| n.1)
     }
 }
 
-/// Why settings were refused. The previous settings stay in effect.
+/// After a rejected reconfiguration, the previous settings stay in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// This node is not among the nodes.
-    #[error("node {0} is this node, but not in the list of nodes; add it")]
-    NotListed(NodeId),
-    /// A number is there twice.
+    #[error("the local node {0} is not in the list of nodes; add it")]
+    LocalNodeNotListed(NodeId),
     #[error("two nodes have the same number; give each its own")]
-    Twice,
-    /// More nodes than a ring takes.
-    #[error("{0} nodes are configured, and a ring takes {MAX_NODES}; make two sites of them")]
-    TooMany(usize),
-    /// A node has more votes than it may.
-    #[error("node {0} has more than {MAX_VOTES} votes")]
-    Votes(NodeId),
-    /// The token timeout is out of range.
+    DuplicateNodeId,
+    #[error("{0} nodes are configured, but the limit is {MAX_NODES}; split them into two sites")]
+    TooManyNodes(usize),
+    #[error("node {0} has more than {MAX_VOTES_PER_NODE} votes")]
+    TooManyVotes(NodeId),
     #[error("a token timeout of {0:?} is not between 50 ms and 60 s")]
-    Token(Duration),
-    /// Datagram or window do not fit.
-    #[error("datagram is between {MIN_DATAGRAM_BYTES} and 59,000 bytes, window at least as much")]
-    Datagram,
-    /// `two_node` is for two.
+    TokenTimeoutOutOfRange(Duration),
+    #[error("datagram must be {MIN_DATAGRAM_BYTES} to 59,000 bytes, and no larger than window")]
+    InvalidDatagramSize,
     #[error("two_node is for exactly two nodes with one vote each; remove it")]
-    TwoNode,
-    /// `last_man_standing` counts nodes.
+    InvalidTwoNode,
     #[error("last_man_standing needs one vote for each node")]
-    LastManStanding,
-    /// The arbitrator decides alone.
+    InvalidLastManStanding,
     #[error(
-        "an arbitrator can not be combined with two_node, last_man_standing or auto_tie_breaker: \
+        "an arbitrator cannot be combined with two_node, last_man_standing or auto_tie_breaker: \
          two rules could favour two sides"
     )]
-    Arbitrator,
-    /// A node does not become another one.
-    #[error("a running node can not change its number; restart it")]
-    Me,
+    ArbitratorConflict,
+    #[error("a running node cannot change its number; restart it")]
+    LocalIdChanged,
 }
 
-/// Times of the ring. All follow from the token timeout.
+/// The ring's timeouts, all derived from the token timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// After this long without the token, a node treats the ring as broken. A node may pause for
     /// nine tenths of it without any effect. After a node dies, a new quorate view takes at most
     /// 1.5 times as long.
-    pub token: Duration,
+    pub token_timeout: Duration,
 }
 
 impl Default for Timing {
     /// Long enough for a busy machine without real-time priority. Short enough that all nodes know
     /// of a death within a second, with any number of nodes.
     fn default() -> Self {
-        Self { token: Duration::from_millis(600) }
+        Self { token_timeout: Duration::from_millis(600) }
     }
 }
 
 impl Timing {
-    /// Below, ordinary scheduling is a failure.
-    pub const SHORTEST: Duration = Duration::from_millis(50);
-    /// Above, nobody waits for it.
-    pub const LONGEST: Duration = Duration::from_mins(1);
+    /// With a shorter timeout, ordinary scheduling delays would look like failures.
+    pub const MIN_TOKEN_TIMEOUT: Duration = Duration::from_millis(50);
+    /// With a longer timeout, failure detection would be too slow to be useful.
+    pub const MAX_TOKEN_TIMEOUT: Duration = Duration::from_mins(1);
 
     /// How long the representative holds the token of an idle ring. An idle node wakes once in this
     /// time, which is most of its cost.
-    pub fn hold(self) -> Duration {
-        self.token * 3 / 20
+    pub fn token_hold_time(self) -> Duration {
+        self.token_timeout * 3 / 20
     }
     /// How long after passing the token on a node treats it as lost. This allows for the token
     /// having been held before another node paused.
-    pub fn missed(self) -> Duration {
-        self.token + self.hold() / 2
+    pub fn token_loss_timeout(self) -> Duration {
+        self.token_timeout + self.token_hold_time() / 2
     }
-    /// After how long without progress a token is sent again.
-    pub fn resend(self) -> Duration {
-        self.token / 30
+    pub fn token_resend_interval(self) -> Duration {
+        self.token_timeout / 30
     }
     /// How long a forming ring waits for a node that is reachable but silent.
-    pub fn consensus(self) -> Duration {
-        self.token / 5
+    pub fn consensus_timeout(self) -> Duration {
+        self.token_timeout / 5
     }
-    /// How often a node without a ring repeats what it proposes.
-    pub fn call(self) -> Duration {
-        self.token / 20
+    /// How often a gathering node repeats its proposal.
+    pub fn join_interval(self) -> Duration {
+        self.token_timeout / 20
     }
-    /// How long paths must have been the same before a working ring is given up for a better one.
-    pub fn settle(self) -> Duration {
-        self.token / 10
+    /// How long connectivity must be stable before an operational ring is replaced by a better one.
+    pub fn settle_time(self) -> Duration {
+        self.token_timeout / 10
     }
     /// The quorum lease: how long a node may treat its ring as quorate after it last passed the
     /// token on. It is long enough to notice a loss, agree, and form the next ring.
-    pub fn belief(self) -> Duration {
-        self.token * 21 / 16
+    pub fn quorum_lease(self) -> Duration {
+        self.token_timeout * 21 / 16
     }
     /// How long a node's vote stays bound to the members of its last ring. It is a little longer
     /// than the lease, so that clock rates may differ by a percent.
-    pub fn bound(self) -> Duration {
-        self.belief() + self.belief() / 64
+    pub fn vote_binding(self) -> Duration {
+        self.quorum_lease() + self.quorum_lease() / 64
     }
 }
 
-/// When a ring is quorate; the rules of votequorum under its names.
+/// The quorum options of corosync's votequorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoteRules {
-    /// Votes of the whole site; `None`: as many as the nodes have.
-    pub expected: Option<u32>,
+    /// The total for the site. `None` means the sum of the configured votes.
+    pub expected_votes: Option<u32>,
     /// One of two nodes is enough. Both continue after a split, so this needs fencing. Implies
     /// `wait_for_all`.
     pub two_node: bool,
@@ -195,30 +188,25 @@ pub struct VoteRules {
     /// With exactly half of the votes, the side with this node is quorate.
     pub tie_breaker: Option<TieBreaker>,
     /// Votes of the arbitrator: none, or one for an even number of nodes.
-    pub arbitrator: u32,
+    pub arbitrator_votes: u32,
 }
 
 impl VoteRules {
-    /// Whether two rings are never quorate at the same time. That is so unless a rule relies on
-    /// fencing.
-    pub fn is_exclusive(&self) -> bool {
+    /// False if a rule allows two quorate rings at once, and therefore relies on fencing.
+    pub fn guarantees_single_quorum(&self) -> bool {
         let listed = matches!(self.tie_breaker, Some(TieBreaker::List(_)));
         !self.two_node && self.last_man_standing.is_none() && !listed
     }
 
-    /// Whether all nodes have to be seen first.
     pub(crate) fn waits_for_all(&self) -> bool {
         self.wait_for_all || self.two_node
     }
 }
 
-/// Which node breaks a tie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TieBreaker {
-    /// The one with the lowest number.
-    Lowest,
-    /// The one with the highest.
-    Highest,
-    /// The first of these that was in the last quorate ring.
+    LowestId,
+    HighestId,
+    /// The first listed node that was in the last quorate ring.
     List(Vec<NodeId>),
 }

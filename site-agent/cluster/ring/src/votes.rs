@@ -2,80 +2,92 @@
 //! states.
 
 use crate::ids::{NodeId, NodeSet, Time};
-use crate::io::{Quorum, Why};
+use crate::io::{Quorum, QuorumReason};
 use crate::settings::{TieBreaker, VoteRules};
 
-/// What a member brings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Voter {
     pub(crate) node: NodeId,
     pub(crate) votes: u32,
-    pub(crate) expected: u32,
-    /// It has not seen all nodes since its start, or since it lost quorum.
-    pub(crate) waiting: bool,
-    /// Its vote is bound to nobody outside (see `quorum_lease`).
-    pub(crate) free: bool,
+    pub(crate) expected_votes: u32,
+    /// The member has not seen all nodes since it started or lost quorum.
+    pub(crate) is_waiting_for_all: bool,
+    /// The member's vote is not bound to any node outside this ring (see `quorum_lease`).
+    pub(crate) is_vote_free: bool,
 }
 
-/// What the ring is judged by, beside its members.
 #[derive(Clone, Debug)]
-pub(crate) struct Scene<'a> {
+pub(crate) struct QuorumContext<'a> {
     pub(crate) rules: &'a VoteRules,
-    /// All nodes of the site.
-    pub(crate) nodes: &'a NodeSet,
-    /// Members of the last quorate ring, as far as a member knows.
-    pub(crate) last: &'a NodeSet,
-    /// Until when the arbitrator's verdict holds.
-    pub(crate) verdict: Option<Time>,
+    pub(crate) configured_nodes: &'a NodeSet,
+    /// Empty if no member has been in a quorate ring.
+    pub(crate) last_quorate_members: &'a NodeSet,
+    /// `None` if the arbitrator has not voted for this ring.
+    pub(crate) arbitrator_vote_deadline: Option<Time>,
 }
 
-/// Whether these members are quorate together.
-pub(crate) fn judge(scene: &Scene<'_>, members: &[Voter]) -> Quorum {
-    let rules = scene.rules;
+pub(crate) fn evaluate_quorum(context: &QuorumContext<'_>, members: &[Voter]) -> Quorum {
+    let rules = context.rules;
     let present: u32 = members.iter().map(|m| m.votes).sum();
-    let expected = members.iter().map(|m| m.expected).max().unwrap_or(0).max(present);
+    let expected = members.iter().map(|m| m.expected_votes).max().unwrap_or(0).max(present);
     let needed = if rules.two_node && expected <= 2 { 1 } else { expected / 2 + 1 };
-    let judged = |votes, quorate, why| Quorum { quorate, votes, expected, needed, why };
+    let outcome = |votes, quorate, reason| Quorum {
+        quorate,
+        votes,
+        expected_votes: expected,
+        needed_votes: needed,
+        reason,
+    };
 
-    let free: u32 = members.iter().filter(|m| m.free).map(|m| m.votes).sum();
-    let arbitrator = if scene.verdict.is_some() { rules.arbitrator } else { 0 };
+    let free: u32 = members.iter().filter(|m| m.is_vote_free).map(|m| m.votes).sum();
+    let arbitrator =
+        if context.arbitrator_vote_deadline.is_some() { rules.arbitrator_votes } else { 0 };
     // The tie breaker's own vote must be free. While it is bound, it may break a tie elsewhere.
     let tie = |votes: u32, counts: fn(&Voter) -> bool| {
-        let there = |node: &NodeId| members.iter().any(|m| m.node == *node && counts(m));
-        breaker(scene).filter(|node| votes > 0 && votes * 2 == expected && there(node))
+        let is_present = |node: &NodeId| members.iter().any(|m| m.node == *node && counts(m));
+        tie_breaker_node(context)
+            .filter(|node| votes > 0 && votes * 2 == expected && is_present(node))
     };
     // A node that has seen all nodes does not wait, and one such member is enough.
     if rules.waits_for_all()
-        && present + rules.arbitrator < expected
-        && members.iter().all(|m| m.waiting)
+        && present + rules.arbitrator_votes < expected
+        && members.iter().all(|m| m.is_waiting_for_all)
     {
-        return judged(present, false, Why::WaitingForAll);
+        return outcome(present, false, QuorumReason::WaitingForAll);
     }
     if free >= needed {
-        let why = if needed == 1 && expected == 2 { Why::TwoNode } else { Why::Majority };
-        judged(free, true, why)
-    } else if let Some(node) = tie(free, |m| m.free) {
-        judged(free, true, Why::TieBreaker(node))
-    } else if let Some(until) = scene.verdict.filter(|_| free + arbitrator >= needed) {
-        judged(free + arbitrator, true, Why::Arbitrator(until))
+        let reason = if needed == 1 && expected == 2 {
+            QuorumReason::TwoNode
+        } else {
+            QuorumReason::Majority
+        };
+        outcome(free, true, reason)
+    } else if let Some(node) = tie(free, |m| m.is_vote_free) {
+        outcome(free, true, QuorumReason::TieBreaker(node))
+    } else if let Some(until) =
+        context.arbitrator_vote_deadline.filter(|_| free + arbitrator >= needed)
+    {
+        outcome(free + arbitrator, true, QuorumReason::Arbitrator(until))
     } else if present + arbitrator >= needed || tie(present, |_| true).is_some() {
-        judged(free, false, Why::VotesBound)
-    } else if present + rules.arbitrator >= needed {
-        judged(present, false, Why::AskArbitrator)
+        outcome(free, false, QuorumReason::VotesBound)
+    } else if present + rules.arbitrator_votes >= needed {
+        outcome(present, false, QuorumReason::NeedsArbitrator)
     } else {
-        judged(present, false, Why::TooFewVotes)
+        outcome(present, false, QuorumReason::TooFewVotes)
     }
 }
 
 /// The node that breaks a tie. With a list, it is the first that was in the last quorate ring. A
 /// side without that node must assume that it continues elsewhere.
-fn breaker(scene: &Scene<'_>) -> Option<NodeId> {
-    match scene.rules.tie_breaker.as_ref()? {
-        TieBreaker::Lowest => scene.nodes.first().copied(),
-        TieBreaker::Highest => scene.nodes.last().copied(),
+fn tie_breaker_node(context: &QuorumContext<'_>) -> Option<NodeId> {
+    match context.rules.tie_breaker.as_ref()? {
+        TieBreaker::LowestId => context.configured_nodes.first().copied(),
+        TieBreaker::HighestId => context.configured_nodes.last().copied(),
         TieBreaker::List(list) => {
-            let there = |n: &&NodeId| scene.last.is_empty() || scene.last.contains(n);
-            list.iter().find(there).copied()
+            let is_present = |n: &&NodeId| {
+                context.last_quorate_members.is_empty() || context.last_quorate_members.contains(n)
+            };
+            list.iter().find(is_present).copied()
         }
     }
 }
@@ -84,26 +96,38 @@ fn breaker(scene: &Scene<'_>) -> Option<NodeId> {
 mod tests {
     use super::*;
 
-    fn site(n: u32) -> NodeSet {
+    fn node_set(n: u32) -> NodeSet {
         (1..=n).map(NodeId).collect()
     }
 
     fn voter(node: u32, expected: u32) -> Voter {
-        Voter { node: NodeId(node), votes: 1, expected, waiting: false, free: true }
+        Voter {
+            node: NodeId(node),
+            votes: 1,
+            expected_votes: expected,
+            is_waiting_for_all: false,
+            is_vote_free: true,
+        }
     }
 
-    /// Members with one vote each, of a site of `n`.
-    fn with(rules: &VoteRules, n: u32, members: &[u32]) -> (bool, u32, Why) {
-        let nodes = site(n);
-        let scene = Scene { rules, nodes: &nodes, last: &nodes, verdict: None };
-        let expected = rules.expected.unwrap_or(n + rules.arbitrator);
+    /// Returns (quorate, needed votes, reason) for `members` of a site of `n` nodes with one vote
+    /// each.
+    fn quorum_outcome(rules: &VoteRules, n: u32, members: &[u32]) -> (bool, u32, QuorumReason) {
+        let nodes = node_set(n);
+        let context = QuorumContext {
+            rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: None,
+        };
+        let expected = rules.expected_votes.unwrap_or(n + rules.arbitrator_votes);
         let members: Vec<Voter> = members.iter().map(|m| voter(*m, expected)).collect();
-        let q = judge(&scene, &members);
-        (q.quorate, q.needed, q.why)
+        let quorum = evaluate_quorum(&context, &members);
+        (quorum.quorate, quorum.needed_votes, quorum.reason)
     }
 
     #[test]
-    fn a_majority_decides_and_half_is_none() {
+    fn quorum_needs_strict_majority() {
         let rules = VoteRules::default();
         for (n, members, quorate, needed) in [
             (1, vec![1], true, 1),
@@ -114,91 +138,149 @@ mod tests {
             (5, vec![1, 2, 3], true, 3),
             (32, (1..=16).collect(), false, 17),
         ] {
-            let why = if quorate { Why::Majority } else { Why::TooFewVotes };
-            assert_eq!(with(&rules, n, &members), (quorate, needed, why), "{members:?} of {n}");
+            let reason = if quorate { QuorumReason::Majority } else { QuorumReason::TooFewVotes };
+            assert_eq!(
+                quorum_outcome(&rules, n, &members),
+                (quorate, needed, reason),
+                "{members:?} of {n}"
+            );
         }
     }
 
     #[test]
-    fn expected_votes_are_the_most_that_a_member_expects_and_never_less_than_are_there() {
+    fn expected_votes_are_max_of_expectations_and_present_votes() {
         let rules = VoteRules::default();
-        let nodes = site(5);
-        let scene = Scene { rules: &rules, nodes: &nodes, last: &nodes, verdict: None };
-        let q = judge(&scene, &[voter(1, 3), voter(2, 5)]);
-        assert_eq!((q.quorate, q.expected, q.needed), (false, 5, 3));
-        let q = judge(&scene, &[voter(1, 1), voter(2, 1), voter(3, 1), voter(4, 1)]);
-        assert_eq!((q.quorate, q.expected, q.needed), (true, 4, 3));
+        let nodes = node_set(5);
+        let context = QuorumContext {
+            rules: &rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: None,
+        };
+        let quorum = evaluate_quorum(&context, &[voter(1, 3), voter(2, 5)]);
+        assert_eq!((quorum.quorate, quorum.expected_votes, quorum.needed_votes), (false, 5, 3));
+        let quorum =
+            evaluate_quorum(&context, &[voter(1, 1), voter(2, 1), voter(3, 1), voter(4, 1)]);
+        assert_eq!((quorum.quorate, quorum.expected_votes, quorum.needed_votes), (true, 4, 3));
     }
 
     #[test]
-    fn one_of_two_nodes_suffices_with_two_node_once_both_were_seen() {
+    fn two_node_is_quorate_alone_after_both_were_seen() {
         let rules = VoteRules { two_node: true, ..VoteRules::default() };
-        assert_eq!(with(&rules, 2, &[2]), (true, 1, Why::TwoNode));
-        let nodes = site(2);
-        let scene = Scene { rules: &rules, nodes: &nodes, last: &nodes, verdict: None };
-        let new = Voter { waiting: true, ..voter(2, 2) };
-        assert_eq!(judge(&scene, std::slice::from_ref(&new)).why, Why::WaitingForAll);
-        let both = [Voter { node: NodeId(1), ..new.clone() }, new];
-        assert!(judge(&scene, &both).quorate);
+        assert_eq!(quorum_outcome(&rules, 2, &[2]), (true, 1, QuorumReason::TwoNode));
+        let nodes = node_set(2);
+        let context = QuorumContext {
+            rules: &rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: None,
+        };
+        let waiting = Voter { is_waiting_for_all: true, ..voter(2, 2) };
+        assert_eq!(
+            evaluate_quorum(&context, std::slice::from_ref(&waiting)).reason,
+            QuorumReason::WaitingForAll
+        );
+        let both = [Voter { node: NodeId(1), ..waiting.clone() }, waiting];
+        assert!(evaluate_quorum(&context, &both).quorate);
     }
 
     #[test]
-    fn waiting_for_all_ends_with_one_member_that_has_seen_all() {
+    fn wait_for_all_ends_if_one_member_has_seen_all_nodes() {
         let rules = VoteRules { wait_for_all: true, ..VoteRules::default() };
-        let nodes = site(3);
-        let scene = Scene { rules: &rules, nodes: &nodes, last: &nodes, verdict: None };
-        let new = |n| Voter { waiting: true, ..voter(n, 3) };
-        assert_eq!(judge(&scene, &[new(1), new(2)]).why, Why::WaitingForAll);
-        assert!(judge(&scene, &[new(1), voter(2, 3)]).quorate);
-        assert!(judge(&scene, &[new(1), new(2), new(3)]).quorate);
+        let nodes = node_set(3);
+        let context = QuorumContext {
+            rules: &rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: None,
+        };
+        let waiting = |n| Voter { is_waiting_for_all: true, ..voter(n, 3) };
+        assert_eq!(
+            evaluate_quorum(&context, &[waiting(1), waiting(2)]).reason,
+            QuorumReason::WaitingForAll
+        );
+        assert!(evaluate_quorum(&context, &[waiting(1), voter(2, 3)]).quorate);
+        assert!(evaluate_quorum(&context, &[waiting(1), waiting(2), waiting(3)]).quorate);
     }
 
     #[test]
-    fn half_of_the_votes_is_enough_with_the_node_that_breaks_ties() {
+    fn half_of_votes_is_quorate_with_tie_breaker() {
         let list = || TieBreaker::List(vec![NodeId(3), NodeId(1)]);
         for (breaker, members, node) in [
-            (TieBreaker::Lowest, [1, 4], Some(1)),
-            (TieBreaker::Lowest, [2, 3], None),
-            (TieBreaker::Highest, [1, 4], Some(4)),
+            (TieBreaker::LowestId, [1, 4], Some(1)),
+            (TieBreaker::LowestId, [2, 3], None),
+            (TieBreaker::HighestId, [1, 4], Some(4)),
             (list(), [2, 3], Some(3)),
-            (list(), [1, 2], None), // 3 was there the last time: it goes on without these
+            (list(), [1, 2], None), // node 3 was in the last quorate ring, so its side wins
         ] {
             let rules = VoteRules { tie_breaker: Some(breaker), ..VoteRules::default() };
-            let why = node.map_or(Why::TooFewVotes, |n| Why::TieBreaker(NodeId(n)));
-            assert_eq!(with(&rules, 4, &members), (node.is_some(), 3, why), "{members:?}");
+            let reason =
+                node.map_or(QuorumReason::TooFewVotes, |n| QuorumReason::TieBreaker(NodeId(n)));
+            assert_eq!(
+                quorum_outcome(&rules, 4, &members),
+                (node.is_some(), 3, reason),
+                "{members:?}"
+            );
         }
     }
 
     #[test]
-    fn the_arbitrator_decides_between_halves_and_only_while_its_verdict_holds() {
-        let rules = VoteRules { arbitrator: 1, ..VoteRules::default() };
-        assert_eq!(with(&rules, 4, &[1, 2]).2, Why::AskArbitrator);
-        assert_eq!(with(&rules, 4, &[1]).2, Why::TooFewVotes);
-        assert_eq!(with(&rules, 4, &[1, 2, 3]).2, Why::Majority);
-        let (nodes, until) = (site(4), Time::from_nanos(9));
-        let scene = Scene { rules: &rules, nodes: &nodes, last: &nodes, verdict: Some(until) };
-        let q = judge(&scene, &[voter(1, 5), voter(2, 5)]);
-        assert_eq!((q.quorate, q.votes, q.why), (true, 3, Why::Arbitrator(until)));
+    fn half_of_votes_is_quorate_only_with_arbitrator_vote() {
+        let rules = VoteRules { arbitrator_votes: 1, ..VoteRules::default() };
+        assert_eq!(quorum_outcome(&rules, 4, &[1, 2]).2, QuorumReason::NeedsArbitrator);
+        assert_eq!(quorum_outcome(&rules, 4, &[1]).2, QuorumReason::TooFewVotes);
+        assert_eq!(quorum_outcome(&rules, 4, &[1, 2, 3]).2, QuorumReason::Majority);
+        let (nodes, until) = (node_set(4), Time::from_nanos(9));
+        let context = QuorumContext {
+            rules: &rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: Some(until),
+        };
+        let quorum = evaluate_quorum(&context, &[voter(1, 5), voter(2, 5)]);
+        assert_eq!(
+            (quorum.quorate, quorum.votes, quorum.reason),
+            (true, 3, QuorumReason::Arbitrator(until))
+        );
     }
 
     #[test]
-    fn a_vote_that_is_bound_elsewhere_does_not_count_yet() {
+    fn bound_vote_does_not_count() {
         let rules = VoteRules::default();
-        let nodes = site(3);
-        let scene = Scene { rules: &rules, nodes: &nodes, last: &nodes, verdict: None };
-        let bound = Voter { free: false, ..voter(2, 3) };
-        assert_eq!(judge(&scene, &[voter(1, 3), bound]).why, Why::VotesBound);
+        let nodes = node_set(3);
+        let context = QuorumContext {
+            rules: &rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: None,
+        };
+        let bound = Voter { is_vote_free: false, ..voter(2, 3) };
+        assert_eq!(
+            evaluate_quorum(&context, &[voter(1, 3), bound]).reason,
+            QuorumReason::VotesBound
+        );
     }
 
     #[test]
-    fn who_may_break_a_tie_elsewhere_breaks_none_here() {
-        let rules = VoteRules { tie_breaker: Some(TieBreaker::Lowest), ..VoteRules::default() };
-        let nodes = site(4);
-        let scene = Scene { rules: &rules, nodes: &nodes, last: &nodes, verdict: None };
-        let bound = Voter { free: false, ..voter(1, 4) };
-        let q = judge(&scene, &[bound.clone(), voter(2, 4), voter(3, 4)]);
-        assert!(!q.quorate, "1 and 4 may be quorate with the same word: {q:?}");
-        let free = Voter { free: true, ..bound };
-        assert!(judge(&scene, &[free, voter(2, 4), Voter { free: false, ..voter(3, 4) }]).quorate);
+    fn tie_breaker_with_bound_vote_does_not_break_tie() {
+        let rules = VoteRules { tie_breaker: Some(TieBreaker::LowestId), ..VoteRules::default() };
+        let nodes = node_set(4);
+        let context = QuorumContext {
+            rules: &rules,
+            configured_nodes: &nodes,
+            last_quorate_members: &nodes,
+            arbitrator_vote_deadline: None,
+        };
+        let bound = Voter { is_vote_free: false, ..voter(1, 4) };
+        let quorum = evaluate_quorum(&context, &[bound.clone(), voter(2, 4), voter(3, 4)]);
+        assert!(!quorum.quorate, "1 and 4 may be quorate through the same tie breaker: {quorum:?}");
+        let free = Voter { is_vote_free: true, ..bound };
+        assert!(
+            evaluate_quorum(
+                &context,
+                &[free, voter(2, 4), Voter { is_vote_free: false, ..voter(3, 4) }]
+            )
+            .quorate
+        );
     }
 }

@@ -4,51 +4,57 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use tierce_ring::{Effect, Input, NodeId, Phase, Ring, Settings, Time, To};
+use tierce_ring::{Effect, Input, NodeId, Phase, Recipients, Ring, Settings, Time};
 use tierce_tests::fuzz;
 
-const ME: NodeId = NodeId(1);
-const OTHER: NodeId = NodeId(2);
+const VICTIM: NodeId = NodeId(1);
+const ATTACKER: NodeId = NodeId(2);
 
-/// Two nodes with a wire between them that takes no time.
-struct Pair {
+/// Two nodes connected without latency or loss.
+struct NodePair {
     now: u64,
     rings: [Ring; 2],
-    wire: VecDeque<(usize, Input)>,
-    /// What the second one sent.
-    sent: Vec<Bytes>,
+    pending_inputs: VecDeque<(usize, Input)>,
+    /// Everything that `ATTACKER` has sent.
+    captured_packets: Vec<Bytes>,
 }
 
-impl Pair {
+impl NodePair {
     fn new() -> Self {
-        let ring = |me| {
-            let settings = Settings::new(me, [ME, OTHER]);
+        let ring = |local_id| {
+            let settings = Settings::new(local_id, [VICTIM, ATTACKER]);
             Ring::new(settings, 0, Time::from_nanos(1)).expect("good settings")
         };
-        let mut pair =
-            Self { now: 1, rings: [ring(ME), ring(OTHER)], wire: VecDeque::new(), sent: vec![] };
-        pair.drain();
-        pair.wire.extend([
-            (0, Input::Reach { node: OTHER, both_ways: true }),
-            (1, Input::Reach { node: ME, both_ways: true }),
+        let mut pair = Self {
+            now: 1,
+            rings: [ring(VICTIM), ring(ATTACKER)],
+            pending_inputs: VecDeque::new(),
+            captured_packets: vec![],
+        };
+        pair.drain_effects();
+        pair.pending_inputs.extend([
+            (0, Input::Reachability { node: ATTACKER, is_reachable: true }),
+            (1, Input::Reachability { node: VICTIM, is_reachable: true }),
         ]);
         pair
     }
 
-    fn drain(&mut self) {
-        for at in 0..2 {
-            while let Some(effect) = self.rings[at].poll_effect() {
+    fn drain_effects(&mut self) {
+        for index in 0..2 {
+            while let Some(effect) = self.rings[index].poll_effect() {
                 match effect {
                     Effect::Send { to, bytes } => {
-                        let to = if let To::One(n) = to { n } else { [OTHER, ME][at] };
-                        if at == 1 {
-                            self.sent.push(bytes.clone());
+                        let to =
+                            if let Recipients::One(n) = to { n } else { [ATTACKER, VICTIM][index] };
+                        if index == 1 {
+                            self.captured_packets.push(bytes.clone());
                         }
-                        let from = [ME, OTHER][at];
-                        self.wire.push_back((to.0 as usize - 1, Input::Received { from, bytes }));
+                        let from = [VICTIM, ATTACKER][index];
+                        self.pending_inputs
+                            .push_back((to.0 as usize - 1, Input::Received { from, bytes }));
                     }
                     Effect::Persist { seq } => {
-                        self.wire.push_back((at, Input::Persisted { seq }));
+                        self.pending_inputs.push_back((index, Input::Persisted { seq }));
                     }
                     _ => {}
                 }
@@ -56,52 +62,52 @@ impl Pair {
         }
     }
 
-    /// One event: a packet, or the next deadline.
-    fn event(&mut self) {
+    /// Delivers one pending input or, if there is none, advances to the next deadline.
+    fn step(&mut self) {
         let now = Time::from_nanos(self.now);
-        if let Some((at, input)) = self.wire.pop_front() {
-            self.rings[at].step(now, input);
+        if let Some((index, input)) = self.pending_inputs.pop_front() {
+            self.rings[index].step(now, input);
         } else {
             let next = self.rings.iter().filter_map(Ring::poll_deadline).min();
             self.now = self.now.max(next.map_or(0, Time::as_nanos)) + 1_000;
             let now = Time::from_nanos(self.now);
             self.rings.iter_mut().for_each(|r| r.step(now, Input::Tick));
         }
-        self.drain();
+        self.drain_effects();
     }
 
-    fn phase(&self) -> Phase {
+    fn victim_phase(&self) -> Phase {
         self.rings[0].status(Time::from_nanos(self.now)).phase
     }
 }
 
 #[test]
-fn no_packet_of_a_member_makes_a_node_panic_or_stay_away() {
-    // Every packet of a start and some messages is a sample.
-    let mut pair = Pair::new();
-    (0..120).for_each(|_| pair.event());
-    assert_eq!(pair.phase(), Phase::Operational);
+fn ring_recovers_from_fuzzed_packets_without_panic() {
+    // Seed the fuzzer with the packets of a normal start and one fragmented message.
+    let mut pair = NodePair::new();
+    (0..120).for_each(|_| pair.step());
+    assert_eq!(pair.victim_phase(), Phase::Operational);
     let payload = Bytes::from_static(&[7; 3_000]);
     let guarantee = tierce_ring::Guarantee::Safe;
     let submit = Input::Submit { tag: 1, group: None, payload, guarantee };
     pair.rings[1].step(Time::from_nanos(pair.now), submit);
-    (0..60).for_each(|_| pair.event());
-    let samples: Vec<Vec<u8>> = pair.sent.iter().map(|b| b.to_vec()).collect();
+    (0..60).for_each(|_| pair.step());
+    let samples: Vec<Vec<u8>> = pair.captured_packets.iter().map(|b| b.to_vec()).collect();
 
     bolero::check!().for_each(|bytes: &[u8]| {
         let events = bytes.first().map_or(0, |b| usize::from(*b) / 2);
-        let mut pair = Pair::new();
-        (0..events).for_each(|_| pair.event());
-        for input in fuzz::inputs(&samples, bytes.get(1..).unwrap_or_default()) {
-            let hostile = Input::Received { from: OTHER, bytes: input.into() };
+        let mut pair = NodePair::new();
+        (0..events).for_each(|_| pair.step());
+        for input in fuzz::raw_and_mutated(&samples, bytes.get(1..).unwrap_or_default()) {
+            let hostile = Input::Received { from: ATTACKER, bytes: input.into() };
             pair.rings[0].step(Time::from_nanos(pair.now), hostile);
-            pair.drain();
-            pair.event();
+            pair.drain_effects();
+            pair.step();
         }
-        let working = (0..3_000).any(|_| {
-            pair.event();
-            pair.phase() == Phase::Operational
+        let has_recovered = (0..3_000).any(|_| {
+            pair.step();
+            pair.victim_phase() == Phase::Operational
         });
-        assert!(working, "a ring works again");
+        assert!(has_recovered, "the ring did not recover");
     });
 }

@@ -1,7 +1,7 @@
-//! Random faults on whole rings, judged after every event. One seed, one run.
+//! Injects random faults into whole rings, and checks the invariants after every event.
 //!
 //! ```text
-//! cargo test --release -p tierce-ring simulator::            # what every run can afford
+//! cargo test --release -p tierce-ring simulator::            # the default seeds
 //! RING_SEEDS=0..20000 cargo test --release -p tierce-ring simulator::
 //! RING_TRACE=1 RING_SEEDS=17..18 cargo test --release -p tierce-ring simulator:: -- --nocapture
 //! ```
@@ -9,14 +9,13 @@
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 
-use crate::sim::{MS, Plan, World};
+use crate::sim::{MS, SimConfig, Simulation};
 use tierce_ring::{GroupName, Input, NodeId, TieBreaker, VoteRules};
 use tierce_tests::random::Random;
 
-/// Seeds of an ordinary run.
-const SEEDS: std::ops::Range<u64> = 0..300;
+const DEFAULT_SEEDS: std::ops::Range<u64> = 0..300;
 
-fn plan(seed: u64) -> Plan {
+fn random_config(seed: u64) -> SimConfig {
     let mut rng = Random::new(seed ^ 0xabcd);
     let nodes = match rng.range(0, 20) {
         0 => 1,
@@ -29,118 +28,120 @@ fn plan(seed: u64) -> Plan {
     } as u32;
     let mut votes = VoteRules::default();
     match rng.range(0, 8) {
-        0 if nodes.is_multiple_of(2) => votes.arbitrator = 1,
-        1 => votes.tie_breaker = Some(TieBreaker::Lowest),
+        0 if nodes.is_multiple_of(2) => votes.arbitrator_votes = 1,
+        1 => votes.tie_breaker = Some(TieBreaker::LowestId),
         2 => votes.wait_for_all = true,
         _ => {}
     }
-    let least = rng.range(50, 1_000);
-    Plan {
+    let min_latency = rng.range(50, 1_000);
+    SimConfig {
         seed,
-        nodes,
-        token_ms: if rng.per_mille(300) { 200 } else { 600 },
-        votes,
-        datagram: 1_100 + rng.range(0, 3) as usize * 4_000,
-        latency: (least, least + rng.range(50, 2_000)),
-        loss: if rng.per_mille(500) { rng.range(0, 100) } else { 0 },
-        twice: if rng.per_mille(300) { 100 } else { 0 },
-        late: if rng.per_mille(400) { rng.range(1, 40) } else { 0 },
-        drift: rng.per_mille(500),
-        pings: rng.range(3, 13) as u8,
+        node_count: nodes,
+        token_timeout_ms: if rng.chance_per_mille(300) { 200 } else { 600 },
+        vote_rules: votes,
+        datagram_bytes: 1_100 + rng.range(0, 3) as usize * 4_000,
+        latency_range_us: (min_latency, min_latency + rng.range(50, 2_000)),
+        loss_per_mille: if rng.chance_per_mille(500) { rng.range(0, 100) } else { 0 },
+        duplicate_per_mille: if rng.chance_per_mille(300) { 100 } else { 0 },
+        delay_per_mille: if rng.chance_per_mille(400) { rng.range(1, 40) } else { 0 },
+        has_clock_drift: rng.chance_per_mille(500),
+        pings_until_down: rng.range(3, 13) as u8,
     }
 }
 
-/// What happened, for a run that exercised nothing proves nothing.
-type Seen = BTreeMap<&'static str, u64>;
+/// Counts events by kind, to show that the runs exercised each fault.
+type Coverage = BTreeMap<&'static str, u64>;
 
-fn disturb(w: &mut World, changed: &mut bool) -> &'static str {
-    // With half of the votes and a tie breaker, the sides before and after a change need not share
-    // a node: nodes come and go only where a majority decides.
-    *changed |= w.plan.votes.tie_breaker.is_some() || w.plan.votes.arbitrator > 0;
-    let all = w.all();
-    let node = *w.rng.choose(&all).expect("there is a node");
-    let other = *w.rng.choose(&all).expect("there is a node");
-    let runs = w.nodes[&node].ring.is_some();
-    match w.rng.range(0, 15) {
-        0 | 1 if runs => {
-            w.crash(node);
+fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'static str {
+    // Add or remove nodes only under plain majority rules. With a tie breaker or an arbitrator, the
+    // quorate halves before and after the change need not share a node.
+    *is_config_fixed |=
+        sim.config.vote_rules.tie_breaker.is_some() || sim.config.vote_rules.arbitrator_votes > 0;
+    let node_ids = sim.node_ids();
+    let node = *sim.rng.choose(&node_ids).expect("there is a node");
+    let other = *sim.rng.choose(&node_ids).expect("there is a node");
+    let is_running = sim.nodes[&node].ring.is_some();
+    match sim.rng.range(0, 15) {
+        0 | 1 if is_running => {
+            sim.crash(node);
             "crash"
         }
-        2..=4 if !runs => {
-            w.start(node);
+        2..=4 if !is_running => {
+            sim.start_node(node);
             "restart"
         }
-        2 if runs => {
-            w.crash(node);
-            w.start(node);
+        2 if is_running => {
+            sim.crash(node);
+            sim.start_node(node);
             "restart at once"
         }
         5 | 6 => {
-            let side: Vec<NodeId> = all.into_iter().filter(|_| w.rng.per_mille(500)).collect();
-            w.split(&side);
+            let side: Vec<NodeId> =
+                node_ids.into_iter().filter(|_| sim.rng.chance_per_mille(500)).collect();
+            sim.partition(&side);
             "split"
         }
         7 => {
-            w.cut(node, other);
+            sim.cut_link(node, other);
             "path cut"
         }
         8 => {
-            w.cuts.insert((node, other));
+            sim.cut_links.insert((node, other));
             "path cut one way"
         }
         9..=11 => {
-            w.cuts.clear();
+            sim.cut_links.clear();
             "heal"
         }
         12 => {
-            let time = w.rng.range(10, 2 * w.plan.token_ms) * MS;
-            w.pause(node, time);
+            let time = sim.rng.range(10, 2 * sim.config.token_timeout_ms) * MS;
+            sim.pause(node, time);
             "pause"
         }
-        13 if runs && w.rng.per_mille(500) => {
-            w.input(node, Input::Leave);
+        13 if is_running && sim.rng.chance_per_mille(500) => {
+            sim.send_input(node, Input::Leave);
             "leave"
         }
-        13 if runs => {
-            w.node(node).disk = 2_000 * MS;
+        13 if is_running => {
+            sim.node_mut(node).max_disk_latency = 2_000 * MS;
             "slow disk"
         }
-        14 if !*changed && w.rng.per_mille(300) && all.len() < 32 => {
-            *changed = true;
-            let new = NodeId(w.site.last().map_or(1, |n| n.0 + 1));
-            w.site.insert(new);
-            w.start(new);
-            w.reconfigure();
+        14 if !*is_config_fixed && sim.rng.chance_per_mille(300) && node_ids.len() < 32 => {
+            *is_config_fixed = true;
+            let new = NodeId(sim.configured_nodes.last().map_or(1, |n| n.0 + 1));
+            sim.configured_nodes.insert(new);
+            sim.start_node(new);
+            sim.reconfigure();
             "node added"
         }
-        14 if !*changed && w.rng.per_mille(300) && all.len() > 2 => {
-            *changed = true;
-            if runs {
-                w.crash(node);
+        14 if !*is_config_fixed && sim.rng.chance_per_mille(300) && node_ids.len() > 2 => {
+            *is_config_fixed = true;
+            if is_running {
+                sim.crash(node);
             }
-            w.site.remove(&node);
-            w.reconfigure();
+            sim.configured_nodes.remove(&node);
+            sim.reconfigure();
             "node removed"
         }
         _ => "nothing",
     }
 }
 
-fn load(w: &mut World) {
-    let all = w.all();
-    for _ in 0..w.rng.range(0, 12) {
-        let node = *w.rng.choose(&all).expect("there is a node");
-        let bytes = if w.rng.per_mille(50) { 9_000 } else { w.rng.range(20, 200) };
-        w.submit(node, bytes as usize);
+fn submit_random_load(sim: &mut Simulation) {
+    let node_ids = sim.node_ids();
+    for _ in 0..sim.rng.range(0, 12) {
+        let node = *sim.rng.choose(&node_ids).expect("there is a node");
+        let bytes = if sim.rng.chance_per_mille(50) { 9_000 } else { sim.rng.range(20, 200) };
+        sim.submit(node, bytes as usize);
     }
-    if w.rng.per_mille(200) {
-        let node = *w.rng.choose(&all).expect("there is a node");
-        let group = GroupName::new(["a", "b"][w.rng.range(0, 2) as usize]).expect("a name");
-        let process = w.rng.range(1, 3) as u32;
-        let joins = w.rng.per_mille(600);
-        w.input(
+    if sim.rng.chance_per_mille(200) {
+        let node = *sim.rng.choose(&node_ids).expect("there is a node");
+        let group = GroupName::new(["a", "b"][sim.rng.range(0, 2) as usize]).expect("a name");
+        let process = sim.rng.range(1, 3) as u32;
+        let is_join = sim.rng.chance_per_mille(600);
+        sim.send_input(
             node,
-            if joins {
+            if is_join {
                 Input::JoinGroup { group, process }
             } else {
                 Input::LeaveGroup { group, process }
@@ -149,84 +150,91 @@ fn load(w: &mut World) {
     }
 }
 
-fn run(seed: u64, seen: &mut Seen) {
-    let mut w = World::new(plan(seed));
-    // Many nodes cost much time, and hardly find what few do not.
-    let rounds = if w.plan.nodes > 9 { 5 } else { 10 + w.rng.range(0, 25) };
-    let mut changed = false;
+fn run_seed(seed: u64, coverage: &mut Coverage) {
+    let mut sim = Simulation::new(random_config(seed));
+    // Large rings are slow to simulate, and rarely find bugs that small rings miss.
+    let rounds = if sim.config.node_count > 9 { 5 } else { 10 + sim.rng.range(0, 25) };
+    let mut is_config_fixed = false;
     for _ in 0..rounds {
-        // Many faults strike while a ring is being formed.
-        let longest = if w.rng.per_mille(400) { 60 } else { 1_200 };
-        let until = w.now + w.rng.range(1, longest) * MS;
-        while w.now < until {
-            load(&mut w);
-            let pause = w.rng.range(1, 2 + longest / 10) * MS;
-            w.run_for(pause);
+        // Short intervals make many faults hit while a ring is forming.
+        let max_interval_ms = if sim.rng.chance_per_mille(400) { 60 } else { 1_200 };
+        let until = sim.now + sim.rng.range(1, max_interval_ms) * MS;
+        while sim.now < until {
+            submit_random_load(&mut sim);
+            let pause = sim.rng.range(1, 2 + max_interval_ms / 10) * MS;
+            sim.run_for(pause);
         }
-        *seen.entry(disturb(&mut w, &mut changed)).or_default() += 1;
+        *coverage.entry(inject_random_fault(&mut sim, &mut is_config_fixed)).or_default() += 1;
     }
-    finish(&mut w);
-    *seen.entry("deliveries").or_default() += w.oracle.deliveries;
-    *seen.entry("deliveries in a transition").or_default() += w.oracle.transitional;
-    *seen.entry("rings").or_default() += w.oracle.views;
+    heal_and_verify(&mut sim);
+    *coverage.entry("deliveries").or_default() += sim.oracle.delivery_count;
+    *coverage.entry("deliveries in a transition").or_default() += sim.oracle.transitional_count;
+    *coverage.entry("rings").or_default() += sim.oracle.view_count;
 }
 
-/// All is well again: one ring, quorate, and nothing was lost or happens any more.
-fn finish(w: &mut World) {
-    w.cuts.clear();
-    (w.plan.loss, w.plan.late, w.plan.twice) = (0, 0, 0);
-    for n in w.all() {
-        if w.nodes[&n].leaving && w.nodes[&n].ring.is_some() {
-            w.crash(n);
+/// After healing, all nodes must form one stable quorate ring, and no message may be lost.
+fn heal_and_verify(sim: &mut Simulation) {
+    sim.cut_links.clear();
+    (sim.config.loss_per_mille, sim.config.delay_per_mille, sim.config.duplicate_per_mille) =
+        (0, 0, 0);
+    for n in sim.node_ids() {
+        if sim.nodes[&n].is_leaving && sim.nodes[&n].ring.is_some() {
+            sim.crash(n);
         }
-        if w.nodes[&n].ring.is_none() {
-            w.start(n);
+        if sim.nodes[&n].ring.is_none() {
+            sim.start_node(n);
         }
-        w.node(n).disk = 5 * MS;
-        let settings = w.settings(n);
-        w.input(n, Input::Settings(settings));
+        sim.node_mut(n).max_disk_latency = 5 * MS;
+        let settings = sim.settings(n);
+        sim.send_input(n, Input::Reconfigure(settings));
     }
-    w.log(NodeId(0), "all is well");
-    let (all, from, token) = (w.all(), w.now, w.plan.token_ms * MS);
+    sim.log(NodeId(0), "all faults healed");
+    let (node_ids, from, token) = (sim.node_ids(), sim.now, sim.config.token_timeout_ms * MS);
     // Pauses and slow disks may still last for three seconds.
-    let one = w.run_until(from + 3_000 * MS + 4 * token, |w| w.together(&all));
-    assert!(one.is_some(), "{} nodes do not find each other: {:?}", all.len(), w.parts());
-    w.run_for(3_000 * MS);
-    assert!(w.together(&all), "they are still together: {:?}", w.parts());
-    let views: usize = w.nodes.values().map(|n| n.views.len()).sum();
-    let mut lost = w.oracle.undelivered();
-    lost.retain(|m| w.site.contains(&m.0));
+    let formed_at =
+        sim.run_until(from + 3_000 * MS + 4 * token, |sim| sim.is_ring_formed(&node_ids));
+    assert!(
+        formed_at.is_some(),
+        "{} nodes do not find each other: {:?}",
+        node_ids.len(),
+        sim.describe_nodes()
+    );
+    sim.run_for(3_000 * MS);
+    assert!(sim.is_ring_formed(&node_ids), "the ring broke up again: {:?}", sim.describe_nodes());
+    let views: usize = sim.nodes.values().map(|n| n.views.len()).sum();
+    let mut lost = sim.oracle.undelivered();
+    lost.retain(|m| sim.configured_nodes.contains(&m.0));
     assert!(lost.is_empty(), "never delivered to their own senders: {lost:?}");
-    let quorate = |n: &NodeId| w.nodes[n].views.last().is_some_and(|v| v.1.quorum.quorate);
-    assert!(all.iter().all(quorate), "they are quorate");
+    let quorate = |n: &NodeId| sim.nodes[n].views.last().is_some_and(|v| v.1.quorum.quorate);
+    assert!(node_ids.iter().all(quorate), "all nodes must be quorate");
     let groups = |n: &NodeId| {
-        let groups = &w.nodes[n].groups;
+        let groups = &sim.nodes[n].groups;
         groups.iter().filter(|g| !g.1.is_empty()).map(|(g, m)| (g.clone(), m.clone())).collect()
     };
-    let first: Vec<_> = groups(&all[0]);
-    assert!(all.iter().all(|n| groups(n) == first), "groups are the same everywhere");
-    w.run_for(2_000 * MS);
-    let now: usize = w.nodes.values().map(|n| n.views.len()).sum();
-    assert_eq!(views, now, "nothing changes when nothing happens");
+    let first: Vec<_> = groups(&node_ids[0]);
+    assert!(node_ids.iter().all(|n| groups(n) == first), "groups are the same everywhere");
+    sim.run_for(2_000 * MS);
+    let views_after: usize = sim.nodes.values().map(|n| n.views.len()).sum();
+    assert_eq!(views, views_after, "the view changed without a fault");
 }
 
 #[test]
-fn whatever_happens_the_order_holds_and_everybody_comes_back() {
-    let seeds = std::env::var("RING_SEEDS").map_or(SEEDS, |text| {
+fn random_faults_preserve_total_order_and_ring_recovers() {
+    let seeds = std::env::var("RING_SEEDS").map_or(DEFAULT_SEEDS, |text| {
         let (a, b) = text.split_once("..").expect("RING_SEEDS=A..B");
         a.parse().expect("a number")..b.parse().expect("a number")
     });
-    let ordinary = seeds == SEEDS;
-    let (mut seen, mut failed) = (Seen::new(), Vec::new());
+    let is_default_run = seeds == DEFAULT_SEEDS;
+    let (mut coverage, mut failed) = (Coverage::new(), Vec::new());
     for seed in seeds {
-        let run = catch_unwind(|| {
-            let mut seen = Seen::from([("runs", 1)]);
-            run(seed, &mut seen);
-            seen
+        let result = catch_unwind(|| {
+            let mut coverage = Coverage::from([("runs", 1)]);
+            run_seed(seed, &mut coverage);
+            coverage
         });
-        let Ok(more) = run else {
+        let Ok(run_coverage) = result else {
             eprintln!(
-                "again: RING_TRACE=1 RING_SEEDS={seed}..{} cargo test --release \
+                "to reproduce: RING_TRACE=1 RING_SEEDS={seed}..{} cargo test --release \
                  -p tierce-ring simulator:: -- --nocapture",
                 seed + 1
             );
@@ -236,13 +244,13 @@ fn whatever_happens_the_order_holds_and_everybody_comes_back() {
             }
             continue;
         };
-        for (what, n) in more {
-            *seen.entry(what).or_default() += n;
+        for (kind, n) in run_coverage {
+            *coverage.entry(kind).or_default() += n;
         }
     }
-    eprintln!("{seen:?}");
+    eprintln!("{coverage:?}");
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
-    for what in ["crash", "restart", "split", "path cut", "pause", "leave", "node added"] {
-        assert!(!ordinary || seen.contains_key(what), "no run had this: {what}");
+    for kind in ["crash", "restart", "split", "path cut", "pause", "leave", "node added"] {
+        assert!(!is_default_run || coverage.contains_key(kind), "fault never injected: {kind}");
     }
 }

@@ -1,8 +1,8 @@
-//! Actions and orderings: what may be done, and what must come before what.
+//! Actions and the orderings between them.
 //!
-//! An action is *optional* until something requires it, and *runnable* until something forbids it.
-//! Orderings carry flags that say which of the two travels from one end to the other. Names of
-//! tasks are Pacemaker's.
+//! An action is *optional* until something requires it, and *runnable* until something blocks it.
+//! An ordering's flags say which of these properties propagate between its `first` and `then`
+//! actions. Task names are Pacemaker's.
 
 use std::borrow::Cow;
 
@@ -10,44 +10,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::arena::{ActIx, ColIx, NodeIx, OrdIx, RscIx};
 
-/// Why something stops that no node is left for.
-pub(crate) const NOWHERE: &str = "node availability";
+/// Pacemaker's stop reason for a resource that could not be assigned to any node.
+pub(crate) const NO_NODE_REASON: &str = "node availability";
 
-/// What an action does.
+/// The kind of an action. `Running`, `Stopped`, `Promoted` and `Demoted` are pseudo actions that
+/// mark the completion of a collective's operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
-    /// Starts a resource.
     Start,
-    /// Marks that all members of a collective have started.
     Running,
-    /// Stops a resource.
     Stop,
-    /// Marks that all members of a collective have stopped.
     Stopped,
-    /// Promotes an instance.
     Promote,
-    /// Marks the end of a clone's promotions.
     Promoted,
-    /// Demotes an instance.
     Demote,
-    /// Marks the end of a clone's demotions.
     Demoted,
     /// Checks a resource. With an interval of zero, it is a probe.
     Monitor,
     /// Applies changed parameters without a restart.
     Reload,
-    /// Ends a recurring operation.
+    /// Cancels a recurring operation.
     Cancel,
-    /// Removes a resource from a node.
+    /// Removes a resource and its history from an online node.
     Delete,
-    /// Resets a resource's failure count on a node.
     ClearFailcount,
     /// Runs a live migration on its source node.
     MigrateTo,
     /// Completes a live migration on its target node.
     MigrateFrom,
-    /// Tells an instance about its clone's actions.
+    /// Notifies an instance before or after an operation of its clone.
     Notify,
     /// Marks the end of a round of notifications.
     Notified,
@@ -55,25 +47,25 @@ pub enum Task {
     Fence,
     /// Lets a node leave the cluster.
     Shutdown,
-    /// Forgets what the status says of a resource on a node.
+    /// Deletes a resource's history on a node directly in the CIB, even if the node is down.
     ForgetHistory,
-    /// A pseudo action whose key says all.
+    /// A cluster-wide pseudo action, identified only by its key.
     Pseudo,
-    /// A failure that was reported from outside. Only histories have it.
+    /// An externally reported failure. Occurs only in operation history.
     AsyncMonitor,
-    /// An operation in a CIB that does not affect its resource's state. Plans never have it.
+    /// A configured or recorded operation that does not affect resource state. Never scheduled.
     Other,
 }
 
 impl std::fmt::Display for Task {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(self.word())
+        f.pad(self.as_str())
     }
 }
 
 impl Task {
-    /// The word in the graph.
-    pub fn word(self) -> &'static str {
+    /// The operation name that Pacemaker uses in transition graphs.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Running => "running",
@@ -101,8 +93,8 @@ impl Task {
         }
     }
 
-    /// The task of a configured or recorded operation. A CIB may use any name there.
-    pub(crate) fn of_operation(name: &str) -> Self {
+    /// Unknown names map to `Other`, because a CIB may use any operation name.
+    pub(crate) fn from_operation_name(name: &str) -> Self {
         match name {
             "start" => Self::Start,
             "stop" => Self::Stop,
@@ -116,12 +108,12 @@ impl Task {
         }
     }
 
-    /// The task that a word of a constraint names.
-    pub(crate) fn parse(word: &str) -> Option<Self> {
-        Some(Self::of_operation(word)).filter(|task| task.inverse().is_some())
+    /// Accepts only `start`, `stop`, `promote` and `demote`.
+    pub(crate) fn from_constraint_action(name: &str) -> Option<Self> {
+        Some(Self::from_operation_name(name)).filter(|task| task.inverse().is_some())
     }
 
-    /// What undoes it.
+    /// The task that a symmetrical ordering uses in its reverse direction.
     pub(crate) fn inverse(self) -> Option<Self> {
         Some(match self {
             Self::Start => Self::Stop,
@@ -132,8 +124,8 @@ impl Task {
         })
     }
 
-    /// The end of it, for a collective.
-    pub(crate) fn completion(self) -> Self {
+    /// Maps `Start` to `Running` and so on. Tasks without a completion marker map to themselves.
+    pub(crate) fn completion_task(self) -> Self {
         match self {
             Self::Start => Self::Running,
             Self::Stop => Self::Stopped,
@@ -143,8 +135,8 @@ impl Task {
         }
     }
 
-    /// What it is the end of.
-    pub(crate) fn beginning(self) -> Self {
+    /// The inverse of `completion_task`.
+    pub(crate) fn initiating_task(self) -> Self {
         match self {
             Self::Running => Self::Start,
             Self::Stopped => Self::Stop,
@@ -155,150 +147,137 @@ impl Task {
     }
 }
 
-/// Flags of an ordering.
+/// Bits of an ordering's `flags`. `first` and `then` are the earlier and the later action.
 pub(crate) mod flag {
-    /// If both happen, in this order.
+    /// Only sequences the actions. Neither requires or blocks the other.
     pub(crate) const ORDERED: u32 = 1;
-    /// A required first requires the then.
+    /// If `first` is required, `then` becomes required.
     pub(crate) const FIRST_IMPLIES_THEN: u32 = 1 << 1;
-    /// A required then requires the first.
+    /// If `then` is required, `first` becomes required.
     pub(crate) const THEN_IMPLIES_FIRST: u32 = 1 << 2;
-    /// A first that can not run blocks the then.
+    /// If `first` is unrunnable, `then` becomes unrunnable.
     pub(crate) const UNRUNNABLE_BLOCKS: u32 = 1 << 3;
-    /// As `THEN_IMPLIES_FIRST`, if the resource of then is promoted now.
+    /// Like `THEN_IMPLIES_FIRST`, but only while the resource of `then` is promoted.
     pub(crate) const PROMOTED_IMPLIES_FIRST: u32 = 1 << 4;
-    /// A restart: a start that is needed or can not run asks for the stop.
+    /// Links a resource's stop to its start. A required or unrunnable start requires the stop.
     pub(crate) const RESTART: u32 = 1 << 5;
-    /// One direction only.
+    /// Comes from a mandatory ordering with `symmetrical="false"`.
     pub(crate) const ASYMMETRIC: u32 = 1 << 6;
-    /// Only if both are on one node.
+    /// The ordering is ignored if the actions are on different nodes.
     pub(crate) const SAME_NODE: u32 = 1 << 7;
-    /// One of several that the then waits for: enough of them must be able to run.
+    /// `first` counts towards the `min_runnable_inputs` of `then`.
     pub(crate) const MIN_RUNNABLE: u32 = 1 << 8;
-    /// A required first shows the then.
-    pub(crate) const SHOWS_THEN: u32 = 1 << 9;
-    /// A required then shows the first.
-    pub(crate) const SHOWS_FIRST: u32 = 1 << 10;
-    /// A then that is required takes the place of the first.
+    /// If `first` is required, `then` appears in the graph even if optional.
+    pub(crate) const FIRST_IMPLIES_THEN_GRAPHED: u32 = 1 << 9;
+    /// If `then` is required, `first` appears in the graph even if optional.
+    pub(crate) const THEN_IMPLIES_FIRST_GRAPHED: u32 = 1 << 10;
+    /// A required `then` supersedes `first`, as a stop supersedes a reload.
     pub(crate) const THEN_CANCELS_FIRST: u32 = 1 << 11;
-    /// Only if both are in the graph on one node, and the first is no migration (free capacity).
-    pub(crate) const LOAD: u32 = 1 << 12;
-    /// Not both at once.
+    /// Makes starts and migrations wait for the stops that free capacity on their target node.
+    /// Dropped if it would form a cycle.
+    pub(crate) const WAIT_FOR_CAPACITY: u32 = 1 << 12;
+    /// Keeps the actions from running concurrently. Dropped if it would form a cycle.
     pub(crate) const SERIALIZE: u32 = 1 << 13;
-    /// A required first requires the then on the same node.
+    /// Like `FIRST_IMPLIES_THEN`, but only if both actions are on the same node.
     pub(crate) const FIRST_IMPLIES_SAME_NODE_THEN: u32 = 1 << 14;
-    /// A migration that became impossible blocks what comes first.
+    /// `first` becomes unrunnable if `then` can no longer be part of a live migration.
     pub(crate) const UNMIGRATABLE_BLOCKS: u32 = 1 << 15;
-    /// A probe on a node that a resource brings.
+    /// Orders a container's start before the probe of its connection. An unrunnable start blocks
+    /// the probe unless the container is already running.
     pub(crate) const NESTED_PROBE: u32 = 1 << 16;
-    /// The edge stays, whatever becomes of the ends.
+    /// Keeps an edge from an action on a guest node to its container, which is otherwise dropped.
     pub(crate) const PRESERVE: u32 = 1 << 17;
-    /// The then is a pseudo action only while the first can run: the start of a live migration.
-    pub(crate) const PSEUDO_LEFT: u32 = 1 << 18;
-    /// Only if the first is not a part of a live migration.
+    /// If the migration in `first` is unrunnable, the pseudo start in `then` becomes a real start.
+    pub(crate) const MIGRATION_FALLBACK: u32 = 1 << 18;
+    /// The ordering is ignored if `first` is part of a live migration.
     pub(crate) const FIRST_NOT_MIGRATABLE: u32 = 1 << 19;
 }
 
 /// One end of an ordering that is not resolved yet. Constraints come before all actions, so they
 /// name a gate (`End<GateIx>`) where later stages name an action.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum End<A = ActIx> {
-    /// This action.
+pub(crate) enum OrderEndpoint<A = ActIx> {
     Action(A),
-    /// The operations of a resource.
-    Op(RscIx, Task, u64),
+    /// All actions of a resource with this task and interval in milliseconds.
+    Operation(RscIx, Task, u64),
 }
 
-/// An ordering before actions are known.
+/// An ordering whose endpoints have not been resolved to edges yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Order<A = ActIx> {
-    /// What comes first.
-    pub first: End<A>,
-    /// What comes then.
-    pub then: End<A>,
-    /// How they hang together.
+pub(crate) struct PendingOrder<A = ActIx> {
+    pub first: OrderEndpoint<A>,
+    pub then: OrderEndpoint<A>,
+    /// Bits from the `flag` module.
     pub flags: u32,
-    /// The constraint that asks for it, if one does.
-    pub origin: Option<OrdIx>,
+    /// `None` for an implicit ordering.
+    pub constraint: Option<OrdIx>,
 }
 
-/// An edge between actions.
+/// An incoming edge, stored in the later action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Edge {
-    /// The other end.
-    pub other: ActIx,
-    /// Flags.
+    pub first: ActIx,
+    /// Bits from the `flag` module.
     pub flags: u32,
-    /// The constraint that asks for it, if one does.
-    pub origin: Option<OrdIx>,
+    /// `None` for an implicit ordering.
+    pub constraint: Option<OrdIx>,
 }
 
-/// What made an action required, or kept it from running.
+/// The other action that made an action required or unrunnable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Because {
-    /// The other action.
-    pub by: ActIx,
-    /// The ordering or colocation between the two; without one they belong together by themselves.
-    pub constraint: Option<Bond>,
+pub(crate) struct ActionCause {
+    pub action: ActIx,
+    /// `None` if an implicit ordering links the two actions.
+    pub constraint: Option<ConstraintRef>,
 }
 
-/// A constraint between two resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Bond {
-    /// An ordering.
+pub(crate) enum ConstraintRef {
     Order(OrdIx),
-    /// A colocation.
     Colocation(ColIx),
 }
 
-/// An action.
 #[derive(Debug, Clone)]
 pub(crate) struct Action<'a> {
-    /// Of which resource.
+    /// `None` for node actions and cluster-wide pseudo actions.
     pub rsc: Option<RscIx>,
-    /// On which node.
+    /// `None` for most pseudo actions, and for operations of an unassigned resource.
     pub node: Option<NodeIx>,
-    /// What.
     pub task: Task,
-    /// Milliseconds.
-    pub interval: u64,
-    /// The key in the graph.
+    pub interval_ms: u64,
+    /// Identifies the operation in the graph, for example `db_monitor_10000`.
     pub key: Cow<'a, str>,
-    /// Nothing requires it.
+    /// An optional action is left out of the graph unless `always_in_graph` is set.
     pub optional: bool,
-    /// Nothing forbids it.
+    /// An unrunnable action is always left out of the graph.
     pub runnable: bool,
-    /// It does nothing but order others.
+    /// A pseudo action executes nothing and only orders other actions.
     pub pseudo: bool,
-    /// It may stand for a part of a live migration.
+    /// The action is compatible with a live migration. Orderings may clear this.
     pub migratable: bool,
-    /// It is shown though optional.
-    pub shown: bool,
-    /// It could be run by fewer than all of its firsts.
-    pub requires_any: bool,
-    /// How many firsts must be runnable.
-    pub required_before: u32,
-    /// The expected return code, for probes.
+    /// Includes a runnable action in the graph even while it is optional.
+    pub always_in_graph: bool,
+    /// The action needs only `min_runnable_inputs` of its predecessors to be runnable.
+    pub is_gate: bool,
+    pub min_runnable_inputs: u32,
+    /// The expected OCF exit code of a probe or monitor. `None` means success.
     pub target_rc: Option<i32>,
-    /// Further attributes in the graph.
+    /// Written to the graph as `CRM_meta_*` attributes.
     pub meta: Vec<(Cow<'static, str>, String)>,
-    /// Priority of its synapse.
     pub priority: i32,
-    /// Why, for the summary.
+    /// Printed in the transition summary.
     pub reason: Option<String>,
-    /// The action that the reason speaks of.
-    pub because: Option<Because>,
-    /// It must be repeated (a recurring operation whose definition changed).
+    /// The machine-readable counterpart of `reason`.
+    pub cause: Option<ActionCause>,
+    /// The recurring operation in the history does not count as running, for example because its
+    /// definition changed.
     pub reschedule: bool,
-    /// Whether fencing is what makes it a pseudo action.
-    pub by_fencing: bool,
-    /// It only stands for something that is not going to happen,
-    /// so that others do not wait for it in vain.
-    pub phantom: bool,
-    /// Whether it is a part of a migration.
-    pub migration: bool,
-    /// What comes before.
-    pub before: Vec<Edge>,
-    /// What comes after.
-    pub after: Vec<ActIx>,
+    /// The stop became a pseudo action because its node is being fenced.
+    pub implied_by_fencing: bool,
+    /// Stands in for an operation that an ordering names but that will not happen.
+    pub is_placeholder: bool,
+    pub is_migration_step: bool,
+    pub predecessors: Vec<Edge>,
+    /// Reverse index of `predecessors`, which holds the edge flags.
+    pub successors: Vec<ActIx>,
 }

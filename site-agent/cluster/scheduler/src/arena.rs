@@ -3,11 +3,8 @@
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
-/// An index of one kind of thing.
-pub(crate) trait Key: Copy {
-    /// The index that stands for a position.
+pub(crate) trait ArenaKey: Copy {
     fn new(position: usize) -> Self;
-    /// The position that an index stands for.
     fn position(self) -> usize;
 }
 
@@ -17,7 +14,7 @@ macro_rules! key {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub(crate) struct $name(pub(crate) u32);
 
-        impl Key for $name {
+        impl ArenaKey for $name {
             fn new(position: usize) -> Self {
                 Self(position as u32)
             }
@@ -29,11 +26,9 @@ macro_rules! key {
 }
 
 key! {
-    /// A node of the cluster.
     NodeIx;
     /// A resource: primitive, group, clone, instance or bundle.
     RscIx;
-    /// An action of the transition.
     ActIx;
     /// A location constraint.
     LocIx;
@@ -45,7 +40,7 @@ key! {
     GateIx;
 }
 
-/// A vector that only its own kind of index reads.
+/// An append-only vector whose index type prevents mixing up indices of different arenas.
 #[derive(Debug, Clone)]
 pub(crate) struct Arena<K, T> {
     items: Vec<T>,
@@ -58,19 +53,17 @@ impl<K, T> Default for Arena<K, T> {
     }
 }
 
-impl<K: Key, T> Arena<K, T> {
-    /// Adds an item and gives its index.
+impl<K: ArenaKey, T> Arena<K, T> {
     pub(crate) fn push(&mut self, item: T) -> K {
         self.items.push(item);
         K::new(self.items.len() - 1)
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// All indices, in order.
+    /// The iterator does not borrow the arena, so a loop may modify the items.
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = K> + use<K, T> {
         (0..self.items.len()).map(K::new)
     }
@@ -101,14 +94,14 @@ macro_rules! index_by {
 }
 pub(crate) use index_by;
 
-impl<K: Key, T> Index<K> for Arena<K, T> {
+impl<K: ArenaKey, T> Index<K> for Arena<K, T> {
     type Output = T;
     fn index(&self, key: K) -> &T {
         &self.items[key.position()]
     }
 }
 
-impl<K: Key, T> IndexMut<K> for Arena<K, T> {
+impl<K: ArenaKey, T> IndexMut<K> for Arena<K, T> {
     fn index_mut(&mut self, key: K) -> &mut T {
         &mut self.items[key.position()]
     }

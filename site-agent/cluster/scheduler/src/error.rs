@@ -1,70 +1,71 @@
-//! What can go wrong before anything is decided.
+//! Errors that prevent the scheduler from producing a plan.
 
 use tierce_remedy::{Diagnose, Diagnosis, remedy};
 
-/// Why there is no plan.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum Error {
-    /// The text is no XML.
-    Xml(String),
-    /// The root is something else.
+    MalformedXml(String),
+    /// Carries the name of the actual root element.
     NotACib(String),
-    /// Something that this scheduler does not do yet.
+    /// A Pacemaker feature that this scheduler does not implement.
     Unsupported {
-        /// What it is.
-        what: &'static str,
-        /// Which element has it.
-        place: String,
+        feature: &'static str,
+        /// Identifies the offending element.
+        location: String,
     },
-    /// Orderings contradict each other without end: a mistake of the scheduler.
-    Unsettled {
-        /// One of the actions.
+    /// Propagating the ordering flags did not reach a fixed point. This is a scheduler bug.
+    NoConvergence {
+        /// One of the actions that kept changing.
         action: String,
     },
-    /// A configuration of an old schema that does not mean the same by a newer one.
-    TooOld {
-        /// The schema that it declares.
+    /// The configuration cannot be upgraded to schema 3.0 without changing its meaning.
+    SchemaTooOld {
         schema: String,
-        /// What schema 3.0 says of it.
+        /// The violation of schema 3.0.
         problem: String,
     },
-    /// Something that can not be understood.
-    Invalid {
-        /// What is wrong.
-        what: String,
-        /// Which element has it.
-        place: String,
+    InvalidConfig {
+        reason: String,
+        /// Identifies the offending element.
+        location: String,
     },
 }
 
 impl Diagnose for Error {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Xml(reason) => Diagnosis::new(format!("the CIB can not be read: {reason}"))
-                .remedy(remedy!("look at the line that it names")),
+            Self::MalformedXml(reason) => Diagnosis::new(format!(
+                "the CIB can not be read: \
+                 {reason}"
+            ))
+            .with_remedy(remedy!("correct the XML at that line")),
             Self::NotACib(root) => {
                 Diagnosis::new(format!("the root element is <{root}>, not <cib>"))
-                    .remedy(remedy!("give a whole CIB, as `cibadmin --query` prints it"))
+                    .with_remedy(remedy!("give a whole CIB, as `cibadmin --query` prints it"))
             }
-            Self::Unsupported { what, place } => {
-                Diagnosis::new(format!("unsupported: {what} ({place})")).remedy(remedy!(
-                    "take it out of the configuration or keep Pacemaker's own scheduler for this \
+            Self::Unsupported { feature: description, location } => Diagnosis::new(format!(
+                "unsupported: {description} \
+                     ({location})"
+            ))
+            .with_remedy(remedy!(
+                "remove it from the configuration or keep Pacemaker's own scheduler for this \
                      cluster"
-                ))
-            }
-            Self::Unsettled { action } => Diagnosis::new(format!(
-                "the orderings around {action} do not come to rest, so there is no plan and \
+            )),
+            Self::NoConvergence { action } => Diagnosis::new(format!(
+                "the orderings around {action} do not converge, so there is no plan and \
                      nothing is changed"
             ))
-            .remedy(remedy!("this is a mistake in tierce: report it with this CIB")),
-            Self::TooOld { schema, problem } => Diagnosis::new(format!(
-                "schema {schema} is older than 3.0, and this configuration means something \
-                     else by 3.0: {problem}"
+            .with_remedy(remedy!("this is a bug in tierce: report it with this CIB")),
+            Self::SchemaTooOld { schema, problem } => Diagnosis::new(format!(
+                "schema {schema} is older than 3.0, and this configuration cannot be upgraded \
+                 automatically: {problem}"
             ))
-            .remedy(remedy!("raise it with cibadmin --upgrade on a cluster of Pacemaker 2.1")),
-            Self::Invalid { what, place } => Diagnosis::new(format!("{what} ({place})"))
-                .remedy(remedy!("correct it and try again")),
+            .with_remedy(remedy!("run cibadmin --upgrade on a Pacemaker 2.1 cluster")),
+            Self::InvalidConfig { reason: description, location } => {
+                Diagnosis::new(format!("{description} ({location})"))
+                    .with_remedy(remedy!("correct it and try again"))
+            }
         }
     }
 }

@@ -1,101 +1,90 @@
-//! The facts: what the CIB says, apart from its constraints.
+//! The unpacked CIB, apart from its constraints.
 //!
-//! `unpack` writes them and `Frozen` keeps every later stage from doing so. Everything is held by
-//! index, so a pass never searches a list by name.
+//! `unpack` writes the facts, and `FrozenFacts` makes them read-only for later stages. Nodes and
+//! resources refer to each other by index, so no pass searches by name.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Deref;
 
-use tierce_cib::ids::Ids;
-use tierce_cib::rules::Situation;
+use tierce_cib::ids::IdIndex;
+use tierce_cib::rules::RuleContext;
 use tierce_cib::time::Moment;
-use tierce_cib::views::ties::{Hold, Tied, ties};
+use tierce_cib::views::ticket_deps::{LossEffect, TicketDependencies, ticket_dependencies};
 use tierce_cib::xml::{Document, Element};
 
 use crate::action::Task;
 use crate::arena::{Arena, NodeIx, RscIx};
-use crate::model::{Kind, Location, Node, Resource, Role, Ticket};
-use crate::options::Options;
+use crate::model::{Location, Node, Resource, ResourceKind, Role, Ticket};
+use crate::options::ClusterOptions;
 
-/// What one CIB says at one moment.
+/// The configuration and status of one CIB, evaluated at the time `now`.
 #[derive(Clone)]
 pub(crate) struct Facts<'a> {
-    /// The document.
     pub doc: &'a Document,
-    /// What its references stand for.
-    pub ids: Ids<'a>,
-    /// The moment that counts as now.
+    /// Resolves `id-ref` references.
+    pub ids: IdIndex<'a>,
+    /// Supplied by the caller, because the scheduler reads no clock.
     pub now: Moment,
     /// When to plan again at the latest, seconds since 1970. Any stage that evaluates a date rule
     /// or a timeout may bring it forward. No decision depends on it.
-    pub next_change: Cell<Option<i64>>,
-    /// For [`Self::needed_tickets`]. No stage reads it.
-    pub ties: OnceCell<BTreeMap<&'a str, Tied<'a>>>,
-    /// Cluster options.
-    pub options: Options<'a>,
-    /// Whether this partition has quorum.
+    pub recheck_at: Cell<Option<i64>>,
+    /// Lazy cache for `needed_tickets`. No scheduling stage reads it.
+    pub ticket_dependencies: OnceCell<BTreeMap<&'a str, TicketDependencies<'a>>>,
+    pub options: ClusterOptions<'a>,
     pub quorate: bool,
-    /// Whether there is a fence device, or a watchdog in its place.
-    pub has_fencing: bool,
-    /// Nodes in the order of their names.
+    /// A watchdog counts as a fence device.
+    pub has_fence_device: bool,
+    /// Sorted by name.
     pub nodes: Arena<NodeIx, Node<'a>>,
-    /// Nodes by name.
     pub node_by_name: HashMap<String, NodeIx>,
-    /// Nodes by id.
     pub node_by_id: HashMap<String, NodeIx>,
-    /// All resources.
+    /// Includes collectives, their members and clone instances.
     pub rscs: Arena<RscIx, Resource<'a>>,
-    /// The outermost, by priority, else as configured.
-    pub top: Vec<RscIx>,
-    /// Resources by id.
+    /// Sorted by priority, then in configuration order.
+    pub top_level: Vec<RscIx>,
     pub rsc_by_id: HashMap<String, RscIx>,
-    /// The outermost clone by the name of something in it.
-    pub clone_of: HashMap<&'a str, RscIx>,
-    /// Templates by id, with the resources made of them.
-    pub templates: HashMap<&'a str, Vec<&'a str>>,
-    /// Tags with what they name.
-    pub tags: HashMap<&'a str, Vec<&'a str>>,
-    /// Tickets by name.
+    /// Maps the configured id of a cloned resource to its outermost clone.
+    pub clone_by_member_id: HashMap<&'a str, RscIx>,
+    /// Maps a template's id to the ids of the resources that reference it.
+    pub template_users: HashMap<&'a str, Vec<&'a str>>,
+    pub tag_members: HashMap<&'a str, Vec<&'a str>>,
     pub tickets: HashMap<Cow<'a, str>, Ticket>,
-    /// Defaults of resources.
     pub rsc_defaults: Option<Element<'a>>,
-    /// Defaults of operations.
     pub op_defaults: Option<Element<'a>>,
-    /// Whether fencing is on and a device asks for unfencing.
-    pub unfencing: bool,
-    /// Shutdown locks that are over.
+    /// Fencing is enabled and some device provides unfencing.
+    pub unfencing_enabled: bool,
+    /// Shutdown locks older than `shutdown-lock-limit`.
     pub expired_locks: Vec<(RscIx, NodeIx)>,
     /// Recurring operations that are running, according to the history.
-    pub stale_recurring: Vec<StaleOp>,
-    /// Fail counts that are to be cleared: resource, node, why.
-    pub clear_failures: Vec<(RscIx, NodeIx, &'static str)>,
-    /// Failed operations for the display.
+    pub active_recurring_ops: Vec<ActiveRecurringOp>,
+    /// Each becomes a `clear_failcount` action if its node can run one.
+    pub fail_count_resets: Vec<FailCountReset>,
+    /// History entries for the list of failed actions in status output.
     pub failed_ops: Vec<(NodeIx, RscIx, Element<'a>)>,
-    /// Where a failure that blocks keeps the failures of a resource from expiring.
+    /// A blocking failure keeps the resource's other failures on that node from expiring.
     pub blocking_failures: Vec<(RscIx, NodeIx)>,
-    /// Recurring operations that failed so long ago that they begin anew.
-    pub expired_recurring: Vec<(RscIx, NodeIx, u64, i64)>,
+    /// These monitors are rescheduled because their failures have expired.
+    pub expired_monitor_failures: Vec<ExpiredMonitorFailure>,
     /// Scores that follow from the history, such as the ban after a failed stop.
     pub history_scores: Vec<(RscIx, Location<'a>)>,
     /// Containers that may have been left behind where their connection failed.
-    pub strays: Vec<Stray>,
-    /// Where the DC runs.
+    pub stray_containers: Vec<StrayContainer>,
     pub dc: Option<NodeIx>,
 }
 
-/// Facts that can only be read.
-pub(crate) struct Frozen<'a>(Facts<'a>);
+/// A read-only wrapper that keeps later stages from modifying the facts.
+pub(crate) struct FrozenFacts<'a>(Facts<'a>);
 
 impl<'a> Facts<'a> {
-    /// Ends unpacking. There is no way back.
-    pub(crate) fn freeze(self) -> Frozen<'a> {
-        Frozen(self)
+    /// Ends the unpack stage. The facts cannot be made mutable again.
+    pub(crate) fn freeze(self) -> FrozenFacts<'a> {
+        FrozenFacts(self)
     }
 }
 
-impl<'a> Deref for Frozen<'a> {
+impl<'a> Deref for FrozenFacts<'a> {
     type Target = Facts<'a>;
 
     fn deref(&self) -> &Facts<'a> {
@@ -105,33 +94,42 @@ impl<'a> Deref for Frozen<'a> {
 
 /// A container that must be stopped on a node although no history shows it running there.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stray {
-    /// The container.
+pub(crate) struct StrayContainer {
     pub container: RscIx,
     /// The node on which its connection failed.
     pub node: NodeIx,
-    /// Whether the node can run the stop.
     pub can_stop: bool,
 }
 
-/// A recurring operation in a history.
 #[derive(Debug, Clone)]
-pub(crate) struct StaleOp {
-    /// Of what.
+pub(crate) struct ActiveRecurringOp {
     pub rsc: RscIx,
-    /// Where.
     pub node: NodeIx,
-    /// The task and interval.
     pub task: Task,
-    /// Milliseconds.
-    pub interval: u64,
+    pub interval_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FailCountReset {
+    pub rsc: RscIx,
+    pub node: NodeIx,
+    pub reason: &'static str,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ExpiredMonitorFailure {
+    pub rsc: RscIx,
+    pub node: NodeIx,
+    pub interval_ms: u64,
+    /// Orders the failure relative to the resource's other history entries.
+    pub call_id: i64,
 }
 
 impl Facts<'_> {
-    /// The outermost resource that a resource is in.
-    pub(crate) fn top_of(&self, mut rsc: RscIx) -> RscIx {
+    /// Stops below a bundle, so a bundled instance yields the inner clone.
+    pub(crate) fn top_level_of(&self, mut rsc: RscIx) -> RscIx {
         while let Some(parent) = self.rscs[rsc].parent {
-            if self.rscs[parent].kind == Kind::Bundle {
+            if self.rscs[parent].kind == ResourceKind::Bundle {
                 break;
             }
             rsc = parent;
@@ -139,110 +137,109 @@ impl Facts<'_> {
         rsc
     }
 
-    /// Whether a resource is, or is in, an anonymous clone.
-    pub(crate) fn anonymous(&self, rsc: RscIx) -> bool {
-        let mut at = Some(rsc);
-        while let Some(ix) = at {
-            let r = &self.rscs[ix];
-            if r.kind == Kind::Clone {
-                return !r.unique;
+    /// Also true for the clone itself.
+    pub(crate) fn is_in_anonymous_clone(&self, rsc: RscIx) -> bool {
+        let mut current = Some(rsc);
+        while let Some(ix) = current {
+            let resource = &self.rscs[ix];
+            if resource.kind == ResourceKind::Clone {
+                return !resource.unique;
             }
-            at = r.parent;
+            current = resource.parent;
         }
         false
     }
 
-    /// The clone that a resource is in, or is.
-    pub(crate) fn clone_above(&self, rsc: RscIx) -> Option<RscIx> {
-        let mut at = Some(rsc);
-        while let Some(ix) = at {
-            if self.rscs[ix].kind == Kind::Clone {
+    /// Returns `rsc` itself if it is a clone.
+    pub(crate) fn enclosing_clone(&self, rsc: RscIx) -> Option<RscIx> {
+        let mut current = Some(rsc);
+        while let Some(ix) = current {
+            if self.rscs[ix].kind == ResourceKind::Clone {
                 return Some(ix);
             }
-            at = self.rscs[ix].parent;
+            current = self.rscs[ix].parent;
         }
         None
     }
 
-    /// Whether a resource is in a promotable clone, or is one.
-    pub(crate) fn promotable(&self, rsc: RscIx) -> bool {
-        self.clone_above(rsc).is_some_and(|c| self.rscs[c].promotable)
+    /// Also true for the clone itself.
+    pub(crate) fn is_in_promotable_clone(&self, rsc: RscIx) -> bool {
+        self.enclosing_clone(rsc).is_some_and(|c| self.rscs[c].promotable)
     }
 
-    /// Notes a moment at which the plan may change, in seconds since 1970.
-    pub(crate) fn look_again(&self, at: i64) {
-        if at > self.now.epoch() && self.next_change.get().is_none_or(|next| at < next) {
-            self.next_change.set(Some(at));
+    /// `time` is in Unix seconds. The earliest future time wins.
+    pub(crate) fn request_recheck(&self, time: i64) {
+        if time > self.now.epoch_seconds() && self.recheck_at.get().is_none_or(|next| time < next) {
+            self.recheck_at.set(Some(time));
         }
     }
 
-    /// Whether fencing is on.
-    pub(crate) fn fencing(&self) -> bool {
+    pub(crate) fn is_fencing_enabled(&self) -> bool {
         self.options.fencing_enabled
     }
 
-    /// A node attribute, with the built-in ones.
+    /// Includes built-in attributes such as `#uname`.
     pub(crate) fn node_attribute(&self, node: NodeIx, name: &str) -> Option<&str> {
         self.nodes[node].attributes.get(name).map(AsRef::as_ref)
     }
 
-    /// All primitives beneath a resource, itself included.
-    pub(crate) fn primitives(&self, rsc: RscIx, into: &mut Vec<RscIx>) {
-        if self.rscs[rsc].kind == Kind::Primitive {
-            into.push(rsc);
+    /// Appends the primitives under `rsc`, or `rsc` itself if it is one.
+    pub(crate) fn collect_primitives(&self, rsc: RscIx, out: &mut Vec<RscIx>) {
+        if self.rscs[rsc].kind == ResourceKind::Primitive {
+            out.push(rsc);
         }
         for i in 0..self.rscs[rsc].children.len() {
-            self.primitives(self.rscs[rsc].children[i], into);
+            self.collect_primitives(self.rscs[rsc].children[i], out);
         }
     }
 
-    /// The tickets whose loss ends a primitive, also through its group, an order or a colocation.
-    /// With each: whether only its promotion ends.
+    /// The tickets whose loss stops or demotes a primitive, directly or through a group, ordering
+    /// or colocation. The flag is true if the loss only demotes it.
     pub(crate) fn needed_tickets(&self, rsc: RscIx) -> impl Iterator<Item = (&str, bool)> {
-        let all = self.ties.get_or_init(|| ties(self.doc));
-        let mut family = std::iter::successors(Some(rsc), |rsc| self.rscs[*rsc].parent);
-        let tied = family.find_map(|rsc| all.get(self.rscs[rsc].base));
-        let holds = tied.into_iter().flat_map(|tied| &tied.tickets);
-        let holds = holds.filter(|(_, hold)| **hold != Hold::Frozen);
-        holds.map(|(ticket, hold)| (*ticket, *hold == Hold::Promoted))
+        let dependencies = self.ticket_dependencies.get_or_init(|| ticket_dependencies(self.doc));
+        let mut ancestors = std::iter::successors(Some(rsc), |rsc| self.rscs[*rsc].parent);
+        let entry = ancestors.find_map(|rsc| dependencies.get(self.rscs[rsc].base_id));
+        let effects = entry.into_iter().flat_map(|entry| &entry.tickets);
+        let effects = effects.filter(|(_, effect)| **effect != LossEffect::Freeze);
+        effects.map(|(ticket, effect)| (*ticket, *effect == LossEffect::Demote))
     }
 
     /// The current role of a resource. A collective has the highest role of its members.
-    pub(crate) fn role_of(&self, rsc: RscIx) -> Role {
-        let r = &self.rscs[rsc];
-        if r.kind == Kind::Primitive {
-            return r.role;
+    pub(crate) fn current_role_of(&self, rsc: RscIx) -> Role {
+        let resource = &self.rscs[rsc];
+        if resource.kind == ResourceKind::Primitive {
+            return resource.role;
         }
-        r.children.iter().map(|c| self.role_of(*c)).max().unwrap_or_default()
+        resource.children.iter().map(|c| self.current_role_of(*c)).max().unwrap_or_default()
     }
 
-    /// Where a resource runs; a collective where any member runs.
+    /// For a collective, the union of its members' nodes.
     pub(crate) fn running_nodes(&self, rsc: RscIx) -> Vec<NodeIx> {
-        let r = &self.rscs[rsc];
-        if r.kind == Kind::Primitive {
-            return r.running_on.clone();
+        let resource = &self.rscs[rsc];
+        if resource.kind == ResourceKind::Primitive {
+            return resource.running_on.clone();
         }
-        let mut all = Vec::new();
-        for c in &r.children {
+        let mut nodes = Vec::new();
+        for c in &resource.children {
             for n in self.running_nodes(*c) {
-                if !all.contains(&n) {
-                    all.push(n);
+                if !nodes.contains(&n) {
+                    nodes.push(n);
                 }
             }
         }
-        all
+        nodes
     }
 
     /// The context for a rule that concerns no node, resource or operation.
-    pub(crate) fn situation(&self) -> Situation<'_> {
-        Situation {
+    pub(crate) fn rule_context(&self) -> RuleContext<'_> {
+        RuleContext {
             now: Some(self.now),
-            next_change: Some(&self.next_change),
-            ..Situation::default()
+            next_change: Some(&self.recheck_at),
+            ..RuleContext::default()
         }
     }
 
-    /// A node by its name.
+    /// Falls back to a case-insensitive match.
     pub(crate) fn find_node(&self, name: &str) -> Option<NodeIx> {
         self.node_by_name
             .get(name)
@@ -250,30 +247,29 @@ impl Facts<'_> {
             .or_else(|| self.nodes.keys().find(|n| self.nodes[*n].name.eq_ignore_ascii_case(name)))
     }
 
-    /// Whether fencing is enabled without a fence device. Nothing may start then.
-    pub(crate) fn start_disabled(&self) -> bool {
-        self.fencing() && !self.has_fencing
+    /// Nothing may start while fencing is enabled without a fence device.
+    pub(crate) fn are_starts_disabled(&self) -> bool {
+        self.is_fencing_enabled() && !self.has_fence_device
     }
 
-    /// The same resource in all instances.
+    /// The counterpart of `rsc` in each instance of `clone`, including `rsc` itself.
     pub(crate) fn sibling_primitives(&self, clone: RscIx, rsc: RscIx) -> Vec<RscIx> {
-        let base = self.rscs[rsc].base;
+        let base = self.rscs[rsc].base_id;
         self.rscs[clone]
             .children
             .iter()
             .filter_map(|i| {
-                if self.rscs[*i].base == base {
+                if self.rscs[*i].base_id == base {
                     return Some(*i);
                 }
-                self.rscs[*i].children.iter().copied().find(|m| self.rscs[*m].base == base)
+                self.rscs[*i].children.iter().copied().find(|m| self.rscs[*m].base_id == base)
             })
             .collect()
     }
 
-    /// All primitives in a resource, as a new list.
-    pub(crate) fn parts(&self, rsc: RscIx) -> Vec<RscIx> {
-        let mut parts = Vec::new();
-        self.primitives(rsc, &mut parts);
-        parts
+    pub(crate) fn primitives_in(&self, rsc: RscIx) -> Vec<RscIx> {
+        let mut found = Vec::new();
+        self.collect_primitives(rsc, &mut found);
+        found
     }
 }

@@ -13,16 +13,15 @@ use std::ops::Deref;
 use tierce_cib::values::INFINITY;
 
 use crate::actions::Transition;
-use crate::arena::{Key as _, NodeIx, RscIx};
+use crate::arena::{ArenaKey as _, NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::constraints::Constrainer;
+use crate::constraints::ConstraintBuilder;
 use crate::model::{Colocation, Role};
 
-/// The result of a finished stage.
+/// The result of a finished stage, which only this module can modify.
 pub(crate) struct Sealed<T>(T);
 
 impl<T> Sealed<T> {
-    /// Seals a result. There is no way back.
     pub(crate) fn new(result: T) -> Self {
         Self(result)
     }
@@ -37,7 +36,7 @@ impl<T> Deref for Sealed<T> {
 }
 
 /// Constraints revise the status. The other constraints, and all later stages, see the revision.
-impl Constrainer<'_, '_> {
+impl ConstraintBuilder<'_, '_> {
     /// `loss-policy="fence"`: a node runs a resource without its ticket.
     pub(crate) fn fence_for_lost_ticket(&mut self, node: NodeIx) {
         self.status.0.mark_for_fencing(self.facts, node, "deadman ticket was lost");
@@ -45,15 +44,15 @@ impl Constrainer<'_, '_> {
 
     /// `loss-policy="freeze"`: the cluster leaves the resource alone.
     pub(crate) fn freeze_without_ticket(&mut self, rsc: RscIx) {
-        let r = &mut self.status.0[rsc];
-        (r.managed, r.blocked) = (false, true);
+        let status = &mut self.status.0[rsc];
+        (status.managed, status.blocked) = (false, true);
     }
 
     /// Fencing is enabled without a device, so the cluster leaves the resource alone. This has to
     /// wait for the constraints, because a resource that has lost its ticket still stops.
-    pub(crate) fn hold(&mut self, rsc: RscIx) {
-        let r = &mut self.status.0[rsc];
-        (r.managed, r.held) = (false, true);
+    pub(crate) fn hold_unmanaged(&mut self, rsc: RscIx) {
+        let status = &mut self.status.0[rsc];
+        (status.managed, status.awaits_fence_device) = (false, true);
     }
 }
 
@@ -61,25 +60,25 @@ impl Constrainer<'_, '_> {
 impl Placer<'_, '_> {
     /// A remote or guest node follows its connection. It counts as online if the connection got a
     /// node, and as shutting down if it did not.
-    pub(crate) fn connection_assigned(&mut self, rsc: RscIx) {
+    pub(crate) fn update_remote_node_status(&mut self, rsc: RscIx) {
         let Some(node) = self.rscs[rsc].remote_node else { return };
         let (n, status) = (&self.facts.nodes[node], &mut self.status.0[node]);
         let connection = &self.placement[rsc];
-        if connection.assigned.is_some() && connection.next_role != Role::Stopped {
+        if connection.assigned_node.is_some() && connection.next_role != Role::Stopped {
             status.online = true;
             status.unclean &= !n.unseen;
         } else {
             // The instance in a bundle keeps its node. The orderings block its start later.
-            status.shutdown |= !n.bundled;
+            status.shutdown |= !n.is_bundle_node;
         }
     }
 
     /// Changes which of a clone's unmanaged instances count as beyond `clone-max`. That depends on
     /// their scores. A held instance may then stop, because the clone keeps enough others.
     pub(crate) fn mark_surplus(&mut self, rsc: RscIx, surplus: bool) {
-        let r = &mut self.status.0[rsc];
-        r.removed = surplus;
-        r.managed |= surplus && r.held;
+        let status = &mut self.status.0[rsc];
+        status.removed = surplus;
+        status.managed |= surplus && status.awaits_fence_device;
         for child in &self.facts.rscs[rsc].children {
             self.mark_surplus(*child, surplus);
         }
@@ -94,7 +93,7 @@ impl Placer<'_, '_> {
             primary: outer,
             dependent_role: None,
             primary_role: None,
-            attribute: "#uname",
+            node_attribute: "#uname",
             score: INFINITY,
             influence: true,
         });
@@ -109,7 +108,7 @@ impl Transition<'_> {
         self.status.0.mark_for_fencing(&self.facts, node, reason);
     }
 
-    /// A resource has a stop on a node that is not reachable.
+    /// Marks an unreachable node for fencing, which is the only way to stop a resource there.
     pub(crate) fn stop_by_fencing(&mut self, rsc: RscIx, node: NodeIx) {
         self.status.0.stop_by_fencing(&self.facts, rsc, node);
     }
@@ -117,15 +116,15 @@ impl Transition<'_> {
     /// A resource must stop and start instead of migrating. It is active on several nodes, or its
     /// migration in progress does not fit the placement.
     pub(crate) fn forbid_migration(&mut self, rsc: RscIx) {
-        let r = &mut self.status.0[rsc];
-        (r.allow_migrate, r.partial) = (false, None);
+        let status = &mut self.status.0[rsc];
+        (status.allow_migrate, status.partial_migration) = (false, None);
     }
 
     /// `resource-discovery="exclusive"` keeps a clone from being probed on a node. Its instances
     /// drop that node from their scores, so they do not wait for its fencing or unfencing.
-    pub(crate) fn unlist_instances(&mut self, clone: RscIx, node: NodeIx) {
+    pub(crate) fn disallow_instances_on_node(&mut self, clone: RscIx, node: NodeIx) {
         for instance in &self.facts.rscs[clone].children {
-            self.placement.0[*instance].allowed[node.position()].listed = false;
+            self.placement.0[*instance].scores[node.position()].is_allowed = false;
         }
     }
 
@@ -134,17 +133,17 @@ impl Transition<'_> {
     ///
     /// This is the only change of `assigned` and `next_role` after placement. It can only stop a
     /// resource: it never starts, moves or promotes one.
-    pub(crate) fn withdraw(&mut self, instance: RscIx) -> Vec<RscIx> {
-        let mut parts = self.parts(instance);
+    pub(crate) fn unassign_instance(&mut self, instance: RscIx) -> Vec<RscIx> {
+        let mut primitives = self.primitives_in(instance);
         let placement = &mut self.placement.0;
-        parts.retain(|part| placement[*part].assigned.is_some());
-        for part in &parts {
-            placement.unassign(&self.facts, *part);
-            placement[*part].provisional = false;
-            placement[*part].next_role = Role::Stopped;
+        primitives.retain(|primitive| placement[*primitive].assigned_node.is_some());
+        for primitive in &primitives {
+            placement.unassign(&self.facts, *primitive);
+            placement[*primitive].provisional = false;
+            placement[*primitive].next_role = Role::Stopped;
         }
-        placement[instance].assigned = None;
-        placement[instance].assigned_all.clear();
-        parts
+        placement[instance].assigned_node = None;
+        placement[instance].member_nodes.clear();
+        primitives
     }
 }

@@ -1,38 +1,34 @@
-//! What the status of a CIB says of nodes, operations and failures, written as changes.
+//! Writes operation results, membership and failures into the status section of a CIB.
 //!
-//! A cluster has one status and many who add to it: nodes that have carried operations out, whoever
-//! sees nodes come and go, people. Each says what it knows as a [`Change`], and the same changes in
-//! the same order give the same bytes on every node.
-//! The simulator writes its results with the same words.
+//! Executors, the membership layer and administrators all express their updates as a
+//! `StatusChange`. Applying the same changes in the same order gives identical bytes on every node.
+//! The simulator records its results the same way.
 
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
-use tierce_cib::values::{add_scores, score, show_score};
+use tierce_cib::values::{add_scores, format_score, parse_score};
 use tierce_cib::xml::{Document, NodeId};
 
 use crate::action::Task;
 
-/// So many fencings stay in the status.
-const MAX_FENCINGS: usize = 64;
+/// Older entries are dropped from the status.
+const MAX_FENCING_HISTORY: usize = 64;
 
-/// How an operation ended, as `op-status` has it.
+/// The `op-status` of a history entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ended {
-    /// It has not: it is under way.
+pub enum OpStatus {
     Pending,
-    /// The agent answered; `rc-code` says what.
+    /// The agent exited, and `rc-code` holds its result.
     Done,
-    /// Its time was up.
     TimedOut,
-    /// The agent answered with an error.
+    /// The agent reported an error, or the operation was cancelled.
     Failed,
-    /// There is no such agent on the node.
     NotInstalled,
 }
 
-impl Ended {
-    fn word(self) -> &'static str {
+impl OpStatus {
+    fn status_code(self) -> &'static str {
         match self {
             Self::Pending => "-1",
             Self::Done => "0",
@@ -43,280 +39,269 @@ impl Ended {
     }
 }
 
-/// One result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
-    /// Name of the node.
+pub struct OperationRecord {
     pub node: String,
-    /// Its id.
+    /// The node's id in the CIB.
     pub node_id: String,
-    /// Whether it is no member of its own.
-    pub remote: bool,
-    /// Name of the resource in the history.
+    pub is_remote_node: bool,
+    /// The id under which the history is stored. Anonymous instances omit their number.
     pub rsc: String,
-    /// Name of the instance; older histories go by it.
+    /// The id with the instance number, which older histories use as their key.
     pub instance: String,
     /// `ocf`, `systemd`, …
     pub class: String,
-    /// Of an OCF agent.
+    /// Empty unless the class is `ocf`.
     pub provider: String,
-    /// Name of the agent.
     pub agent: String,
-    /// The container that the resource stands for.
+    /// Written as the `container` attribute of a new `<lrm_resource>`.
     pub container: Option<String>,
-    /// `start`, `stop`, `monitor`, …
     pub task: Task,
-    /// Milliseconds between two; 0: once.
-    pub interval: u64,
-    /// Exit code, as OCF has them.
+    /// 0 for a non-recurring operation.
+    pub interval_ms: u64,
+    /// An OCF exit code. Any value other than `target_rc` is a failure.
     pub rc: i32,
-    /// The exit code that was expected.
     pub target_rc: i32,
-    /// How it ended; none: as the codes say.
-    pub ended: Option<Ended>,
-    /// Further attributes.
-    pub extra: Vec<(String, String)>,
-    /// Digest of the parameters.
+    /// `None` derives the status from `rc` and `target_rc`.
+    pub op_status: Option<OpStatus>,
+    /// Copied to the `<lrm_rsc_op>` element.
+    pub extra_attributes: Vec<(String, String)>,
+    /// Digest of the parameters, which later plans use to detect a changed definition.
     pub digest: Option<String>,
-    /// When, seconds since 1970.
-    pub now: i64,
+    /// Unix seconds.
+    pub timestamp: i64,
 }
 
-/// What is known of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Presence {
-    /// It takes part.
+pub enum NodePresence {
     Member,
-    /// It is there and has not joined yet.
+    /// The node is in the membership but has not completed its join.
     Joining,
-    /// It is gone without a word: nobody knows what it does.
+    /// The node vanished without shutting down, so its resources may still be running.
     Lost,
-    /// It has left in order: nothing runs there.
+    /// The node shut down cleanly and runs no resources.
     Left,
 }
 
-/// One change of the status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
-    /// An operation has ended, or begins.
-    Result(Box<Record>),
-    /// A node was switched off: nothing runs there.
+pub enum StatusChange {
+    /// Also records a pending operation.
+    OperationResult(Box<OperationRecord>),
+    /// Marks the node as down and deletes its history and transient attributes.
     Fenced {
-        /// Its name.
         node: String,
     },
-    /// A fencing is over, for people: what the entry in the list of the last ones says.
-    Fencing(Vec<(String, String)>),
-    /// A node was let back to what it had been cut off from.
+    /// The attributes of a completed fencing, kept only for display.
+    FencingHistoryEntry(Vec<(String, String)>),
+    /// Sets the `#node-unfenced` attribute.
     Unfenced {
-        /// Its name.
         node: String,
     },
-    /// Nothing is known of a resource on a node any more.
-    Forget {
-        /// The node.
+    /// Makes the resource's state on the node unknown, so that it is probed again.
+    DeleteHistory {
         node: String,
         /// The resource's name in the history.
         rsc: String,
-        /// And its instance's.
+        /// The id with the instance number, which older histories use.
         instance: String,
     },
-    /// A recurring operation has ended for good.
+    /// Removes a recurring operation from the history, but keeps its last failure.
     Cancelled {
-        /// The node.
         node: String,
         /// The resource's name in the history.
         rsc: String,
-        /// The operation.
         task: String,
-        /// Its interval, milliseconds.
-        interval: u64,
+        interval_ms: u64,
     },
-    /// A failure counts.
+    /// Updates the `fail-count-*` and `last-failure-*` node attributes.
     CountFailure {
-        /// Where.
         node: String,
-        /// Of which resource.
         rsc: String,
         /// `monitor_10000`, …
         op: String,
-        /// When, seconds since 1970.
-        now: i64,
-        /// What is added to those before; none: it is set, as the simulator does.
-        add: Option<i32>,
+        /// Unix seconds.
+        timestamp: i64,
+        /// `None`, used by the simulator, sets the count to INFINITY for a start or stop, and
+        /// otherwise to 1.
+        increment: Option<i32>,
     },
-    /// Failures are forgotten.
+    /// Removes the fail counts and the last-failure history entry.
     ClearFailures {
-        /// Where.
         node: String,
-        /// Of which resource.
         rsc: String,
-        /// Of this operation only.
+        /// `None` clears the failures of all operations.
         op: Option<String>,
     },
-    /// A node comes or goes.
-    Node {
-        /// Its name.
+    NodePresence {
         node: String,
-        /// What is known of it.
-        presence: Presence,
+        presence: NodePresence,
     },
-    /// A ticket is granted, lost, or set aside.
-    Ticket {
-        /// Its name.
+    TicketAttribute {
         ticket: String,
-        /// `granted`, `standby`, `last-granted`, or an attribute of its own.
+        /// `granted`, `standby`, `last-granted` or a custom name.
         attribute: String,
-        /// Its value; none: taken away.
+        /// `None` removes the attribute.
         value: Option<String>,
     },
-    /// An attribute of a node that ends with its membership.
-    Attribute {
-        /// The node.
+    /// A node attribute that is discarded when the node leaves or is fenced.
+    TransientAttribute {
         node: String,
-        /// Name.
         name: String,
-        /// Value; none: taken away.
+        /// `None` removes the attribute.
         value: Option<String>,
     },
-    /// Whether the site has quorum.
     Quorum(bool),
 }
 
-/// Where things stand in the status of a document, found once.
+/// Caches element lookups, by node name, during one `apply_status_changes` call.
 #[derive(Default)]
-struct Places {
-    states: HashMap<String, NodeId>,
-    resources: HashMap<(String, String), NodeId>,
-    lists: HashMap<String, NodeId>,
-    calls: HashMap<String, i64>,
+struct StatusIndex {
+    node_states: HashMap<String, NodeId>,
+    resource_histories: HashMap<(String, String), NodeId>,
+    resource_lists: HashMap<String, NodeId>,
+    last_call_ids: HashMap<String, i64>,
 }
 
-/// Writes changes into the status.
-pub fn write(doc: &mut Document, changes: &[Change]) {
+/// Applies the changes in order, creating `<status>` if it is missing.
+pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
     let status = if let Some(s) = doc.root().child("status") {
         s.node_id()
     } else {
         let root = doc.root().node_id();
-        doc.create(root, "status")
+        doc.append_element(root, "status")
     };
-    let mut places = Places::default();
+    let mut index = StatusIndex::default();
     for change in changes {
         match change {
-            Change::Result(record) => write_record(doc, status, &mut places, record),
-            Change::Fenced { node } => write_fenced(doc, status, &mut places, node),
-            Change::Fencing(said) => write_fencing(doc, status, said),
-            Change::Unfenced { node } => {
-                if let Some(state) = find_state(doc, status, &mut places, node) {
-                    let set = attribute_set(doc, state);
+            StatusChange::OperationResult(record) => write_record(doc, status, &mut index, record),
+            StatusChange::Fenced { node } => reset_node_state(doc, status, &mut index, node),
+            StatusChange::FencingHistoryEntry(attributes) => {
+                append_fencing_history(doc, status, attributes);
+            }
+            StatusChange::Unfenced { node } => {
+                if let Some(state) = find_node_state(doc, status, &mut index, node) {
+                    let set = ensure_transient_attributes(doc, state);
                     set_attribute(doc, set, "#node-unfenced", "1");
                 }
             }
-            Change::Forget { node, rsc, instance } => {
-                if let Some(found) = find_resource(doc, status, &mut places, node, (rsc, instance))
+            StatusChange::DeleteHistory { node, rsc, instance } => {
+                if let Some(found) =
+                    find_resource_history(doc, status, &mut index, node, (rsc, instance))
                 {
                     doc.remove(found);
-                    places.resources.retain(|_, r| *r != found);
+                    index.resource_histories.retain(|_, r| *r != found);
                 }
             }
-            Change::Cancelled { node, rsc, task, interval } => {
-                if let Some(entry) = find_resource(doc, status, &mut places, node, (rsc, rsc)) {
-                    remove_operation(doc, entry, task, *interval);
+            StatusChange::Cancelled { node, rsc, task, interval_ms } => {
+                if let Some(entry) =
+                    find_resource_history(doc, status, &mut index, node, (rsc, rsc))
+                {
+                    remove_operation(doc, entry, task, *interval_ms);
                 }
             }
-            Change::CountFailure { node, rsc, op, now, add } => {
-                if let Some(state) = find_state(doc, status, &mut places, node) {
-                    let set = attribute_set(doc, state);
+            StatusChange::CountFailure { node, rsc, op, timestamp, increment } => {
+                if let Some(state) = find_node_state(doc, status, &mut index, node) {
+                    let set = ensure_transient_attributes(doc, state);
                     let name = format!("fail-count-{rsc}#{op}");
-                    let before = doc.element(set).children_named("nvpair");
-                    let before = before.filter(|p| p.attr("name") == Some(&name)).last();
-                    let before = before.and_then(|p| score(p.attr("value")?)).unwrap_or(0);
-                    let value = match add {
-                        Some(add) => show_score(add_scores(before, *add)),
+                    let previous = doc.element(set).children_named("nvpair");
+                    let previous = previous.filter(|p| p.attr("name") == Some(&name)).last();
+                    let previous =
+                        previous.and_then(|p| parse_score(p.attr("value")?)).unwrap_or(0);
+                    let value = match increment {
+                        Some(increment) => format_score(add_scores(previous, *increment)),
                         None if op.starts_with("start") || op.starts_with("stop") => {
                             "INFINITY".to_owned()
                         }
                         None => "1".to_owned(),
                     };
                     set_attribute(doc, set, &name, &value);
-                    set_attribute(doc, set, &format!("last-failure-{rsc}#{op}"), &now.to_string());
+                    set_attribute(
+                        doc,
+                        set,
+                        &format!("last-failure-{rsc}#{op}"),
+                        &timestamp.to_string(),
+                    );
                 }
             }
-            Change::ClearFailures { node, rsc, op } => {
-                if let Some(state) = find_state(doc, status, &mut places, node) {
+            StatusChange::ClearFailures { node, rsc, op } => {
+                if let Some(state) = find_node_state(doc, status, &mut index, node) {
                     clear_failures(doc, state, rsc, op.as_deref());
                 }
             }
-            Change::Node { node, presence } => {
-                let state = state_of(doc, status, &mut places, node);
+            StatusChange::NodePresence { node, presence } => {
+                let state = ensure_node_state(doc, status, &mut index, node);
                 set_presence(doc, state, *presence);
-                if *presence == Presence::Left {
-                    write_fenced(doc, status, &mut places, node);
+                if *presence == NodePresence::Left {
+                    reset_node_state(doc, status, &mut index, node);
                 }
             }
-            Change::Ticket { ticket, attribute, value } => {
-                set_ticket(doc, status, ticket, attribute, value.as_deref());
+            StatusChange::TicketAttribute { ticket, attribute, value } => {
+                set_ticket_attribute(doc, status, ticket, attribute, value.as_deref());
             }
-            Change::Attribute { node, name, value } => {
-                let state = state_of(doc, status, &mut places, node);
-                let set = attribute_set(doc, state);
+            StatusChange::TransientAttribute { node, name, value } => {
+                let state = ensure_node_state(doc, status, &mut index, node);
+                let set = ensure_transient_attributes(doc, state);
                 match value {
                     Some(value) => set_attribute(doc, set, name, value),
                     None => remove_attributes(doc, set, |known| known == name),
                 }
             }
-            Change::Quorum(have) => {
+            StatusChange::Quorum(has_quorum) => {
                 let root = doc.root().node_id();
-                doc.set(root, "have-quorum", if *have { "1" } else { "0" });
+                doc.set_attr(root, "have-quorum", if *has_quorum { "1" } else { "0" });
             }
         }
     }
 }
 
-/// Beside what Pacemaker has there: its own history of fencings is no part of a CIB.
-fn write_fencing(doc: &mut Document, status: NodeId, said: &[(String, String)]) {
+/// `<fencings>` is a Tierce extension. Pacemaker keeps its fencing history outside the CIB.
+fn append_fencing_history(doc: &mut Document, status: NodeId, attributes: &[(String, String)]) {
     let list = doc.element(status).child("fencings").map(tierce_cib::xml::Element::node_id);
-    let list = list.unwrap_or_else(|| doc.create(status, "fencings"));
-    let entry = doc.create(list, "fencing");
-    for (name, value) in said {
-        doc.set(entry, name, value);
+    let list = list.unwrap_or_else(|| doc.append_element(status, "fencings"));
+    let entry = doc.append_element(list, "fencing");
+    for (name, value) in attributes {
+        doc.set_attr(entry, name, value);
     }
-    let all: Vec<NodeId> =
+    let entries: Vec<NodeId> =
         doc.element(list).children().map(tierce_cib::xml::Element::node_id).collect();
-    for old in all.iter().rev().skip(MAX_FENCINGS) {
+    for old in entries.iter().rev().skip(MAX_FENCING_HISTORY) {
         doc.remove(*old);
     }
 }
 
-fn state_of(doc: &mut Document, status: NodeId, places: &mut Places, node: &str) -> NodeId {
-    if let Some(found) = find_state(doc, status, places, node) {
+fn ensure_node_state(
+    doc: &mut Document,
+    status: NodeId,
+    index: &mut StatusIndex,
+    node: &str,
+) -> NodeId {
+    if let Some(found) = find_node_state(doc, status, index, node) {
         return found;
     }
-    let state = doc.create(status, "node_state");
-    let id = node_id_of(doc, node);
-    doc.set(state, "id", &id);
-    doc.set(state, "uname", node);
-    places.states.insert(node.to_owned(), state);
+    let state = doc.append_element(status, "node_state");
+    let id = configured_node_id(doc, node);
+    doc.set_attr(state, "id", &id);
+    doc.set_attr(state, "uname", node);
+    index.node_states.insert(node.to_owned(), state);
     state
 }
 
-fn set_presence(doc: &mut Document, state: NodeId, presence: Presence) {
-    let words = match presence {
-        Presence::Member => ["true", "online", "member", "member"],
-        Presence::Joining => ["true", "online", "down", "member"],
-        // What was expected of it stays: that is what makes it unclean.
-        Presence::Lost => ["false", "offline", "down", ""],
-        Presence::Left => ["false", "offline", "down", "down"],
+fn set_presence(doc: &mut Document, state: NodeId, presence: NodePresence) {
+    let values = match presence {
+        NodePresence::Member => ["true", "online", "member", "member"],
+        NodePresence::Joining => ["true", "online", "down", "member"],
+        // `expected` keeps its value. The mismatch is what makes the node unclean.
+        NodePresence::Lost => ["false", "offline", "down", ""],
+        NodePresence::Left => ["false", "offline", "down", "down"],
     };
-    for (name, word) in ["in_ccm", "crmd", "join", "expected"].into_iter().zip(words) {
-        if !word.is_empty() {
-            doc.set(state, name, word);
+    for (name, value) in ["in_ccm", "crmd", "join", "expected"].into_iter().zip(values) {
+        if !value.is_empty() {
+            doc.set_attr(state, name, value);
         }
     }
 }
 
-/// Sets or removes an attribute of a ticket's state.
-pub(crate) fn set_ticket(
+pub(crate) fn set_ticket_attribute(
     doc: &mut Document,
     status: NodeId,
     ticket: &str,
@@ -325,7 +310,7 @@ pub(crate) fn set_ticket(
 ) {
     let child = |doc: &mut Document, parent: NodeId, name: &str| {
         let found = doc.element(parent).child(name).map(tierce_cib::xml::Element::node_id);
-        found.unwrap_or_else(|| doc.create(parent, name))
+        found.unwrap_or_else(|| doc.append_element(parent, name))
     };
     let tickets = child(doc, status, "tickets");
     let found = doc
@@ -334,58 +319,65 @@ pub(crate) fn set_ticket(
         .find(|t| t.id() == Some(ticket))
         .map(tierce_cib::xml::Element::node_id);
     let state = found.unwrap_or_else(|| {
-        let t = doc.create(tickets, "ticket_state");
-        doc.set(t, "id", ticket);
+        let t = doc.append_element(tickets, "ticket_state");
+        doc.set_attr(t, "id", ticket);
         t
     });
     match value {
-        Some(value) => doc.set(state, attribute, value),
+        Some(value) => doc.set_attr(state, attribute, value),
         None => {
-            doc.unset(state, attribute);
+            doc.remove_attr(state, attribute);
         }
     }
 }
 
-fn remove_attributes(doc: &mut Document, set: NodeId, which: impl Fn(&str) -> bool) {
-    let gone: Vec<NodeId> = doc
+fn remove_attributes(doc: &mut Document, set: NodeId, matches_name: impl Fn(&str) -> bool) {
+    let obsolete: Vec<NodeId> = doc
         .element(set)
         .children_named("nvpair")
-        .filter(|p| p.attr("name").is_some_and(&which))
+        .filter(|p| p.attr("name").is_some_and(&matches_name))
         .map(tierce_cib::xml::Element::node_id)
         .collect();
-    for pair in gone {
+    for pair in obsolete {
         doc.remove(pair);
     }
 }
 
 fn clear_failures(doc: &mut Document, state: NodeId, rsc: &str, op: Option<&str>) {
-    let set = attribute_set(doc, state);
+    let set = ensure_transient_attributes(doc, state);
     remove_attributes(doc, set, |name| {
         let rest = name.strip_prefix("fail-count-").or_else(|| name.strip_prefix("last-failure-"));
-        let (of, which) = match rest {
+        let (subject, failed_op) = match rest {
             Some(rest) => rest.split_once('#').unwrap_or((rest, "")),
             None => return false,
         };
-        of == rsc && op.is_none_or(|op| op == which)
+        subject == rsc && op.is_none_or(|op| op == failed_op)
     });
-    // The history keeps the last failure beside what came after it. If it stayed, a plan would find
-    // it again, with parameters that have changed since, and forget and try anew without end.
-    let last = format!("{rsc}_last_failure_0");
-    let of = op.map(|op| format!("{rsc}_{op}"));
-    let gone: Vec<NodeId> = doc
+    // Remove the last-failure entry too. Otherwise each plan would find it with outdated parameters
+    // and schedule another cleanup, forever.
+    let last_failure_id = format!("{rsc}_last_failure_0");
+    let subject = op.map(|op| format!("{rsc}_{op}"));
+    let obsolete: Vec<NodeId> = doc
         .element(state)
         .descendants()
-        .filter(|e| e.name() == "lrm_rsc_op" && e.id() == Some(&last))
-        .filter(|e| of.as_deref().is_none_or(|of| e.attr("operation_key") == Some(of)))
+        .filter(|e| e.name() == "lrm_rsc_op" && e.id() == Some(&last_failure_id))
+        .filter(|e| {
+            subject.as_deref().is_none_or(|subject| e.attr("operation_key") == Some(subject))
+        })
         .map(tierce_cib::xml::Element::node_id)
         .collect();
-    for entry in gone {
+    for entry in obsolete {
         doc.remove(entry);
     }
 }
 
-fn find_state(doc: &Document, status: NodeId, places: &mut Places, node: &str) -> Option<NodeId> {
-    if let Some(found) = places.states.get(node) {
+fn find_node_state(
+    doc: &Document,
+    status: NodeId,
+    index: &mut StatusIndex,
+    node: &str,
+) -> Option<NodeId> {
+    if let Some(found) = index.node_states.get(node) {
         return Some(*found);
     }
     let found = doc
@@ -393,78 +385,77 @@ fn find_state(doc: &Document, status: NodeId, places: &mut Places, node: &str) -
         .children_named("node_state")
         .find(|s| match s.attr("uname") {
             Some(name) => name == node,
-            None => s.id() == Some(&node_id_of(doc, node)),
+            None => s.id() == Some(&configured_node_id(doc, node)),
         })
         .map(tierce_cib::xml::Element::node_id)?;
-    places.states.insert(node.to_owned(), found);
+    index.node_states.insert(node.to_owned(), found);
     Some(found)
 }
 
-fn resource_list(
+fn ensure_resource_list(
     doc: &mut Document,
     status: NodeId,
-    places: &mut Places,
-    record: &Record,
+    index: &mut StatusIndex,
+    record: &OperationRecord,
 ) -> NodeId {
-    if let Some(list) = places.lists.get(&record.node) {
+    if let Some(list) = index.resource_lists.get(&record.node) {
         return *list;
     }
-    let state = find_state(doc, status, places, &record.node).unwrap_or_else(|| {
-        let state = doc.create(status, "node_state");
-        doc.set(state, "id", &record.node_id);
-        doc.set(state, "uname", &record.node);
-        if record.remote {
-            doc.set(state, "remote_node", "true");
+    let state = find_node_state(doc, status, index, &record.node).unwrap_or_else(|| {
+        let state = doc.append_element(status, "node_state");
+        doc.set_attr(state, "id", &record.node_id);
+        doc.set_attr(state, "uname", &record.node);
+        if record.is_remote_node {
+            doc.set_attr(state, "remote_node", "true");
         }
-        places.states.insert(record.node.clone(), state);
+        index.node_states.insert(record.node.clone(), state);
         state
     });
     let lrm =
         if let Some(l) = doc.element(state).child("lrm").map(tierce_cib::xml::Element::node_id) {
             l
         } else {
-            let l = doc.create(state, "lrm");
-            doc.set(l, "id", &record.node_id);
+            let l = doc.append_element(state, "lrm");
+            doc.set_attr(l, "id", &record.node_id);
             l
         };
     let list = match doc.element(lrm).child("lrm_resources").map(tierce_cib::xml::Element::node_id)
     {
         Some(l) => l,
-        None => doc.create(lrm, "lrm_resources"),
+        None => doc.append_element(lrm, "lrm_resources"),
     };
-    places.lists.insert(record.node.clone(), list);
+    index.resource_lists.insert(record.node.clone(), list);
     let entries: Vec<(String, NodeId)> = doc
         .element(list)
         .children_named("lrm_resource")
         .filter_map(|r| r.id().map(|id| (id.to_owned(), r.node_id())))
         .collect();
     for (id, found) in entries {
-        places.resources.entry((record.node.clone(), id)).or_insert(found);
+        index.resource_histories.entry((record.node.clone(), id)).or_insert(found);
     }
     list
 }
 
-/// The history of a resource on a node: old ones go by the name of the instance,
-/// newer ones without its number.
-fn find_resource(
+/// Older histories are keyed by `instance`, and newer ones by `rsc`, without the instance number.
+fn find_resource_history(
     doc: &Document,
     status: NodeId,
-    places: &mut Places,
+    index: &mut StatusIndex,
     node: &str,
     (rsc, instance): (&str, &str),
 ) -> Option<NodeId> {
     for name in [instance, rsc] {
-        if let Some(found) = places.resources.get(&(node.to_owned(), name.to_owned())) {
+        if let Some(found) = index.resource_histories.get(&(node.to_owned(), name.to_owned())) {
             return Some(*found);
         }
     }
-    let state = find_state(doc, status, places, node)?;
+    let state = find_node_state(doc, status, index, node)?;
     let find = |name: &str| {
         doc.element(state)
             .children_named("lrm")
             .flat_map(|l| l.children_named("lrm_resources"))
             .flat_map(|l| l.children_named("lrm_resource"))
-            // Of several by one name the last is the one that is written to.
+            // If ids are duplicated, the last element is the one that gets updated.
             .filter(|r| r.id() == Some(name))
             .last()
             .map(tierce_cib::xml::Element::node_id)
@@ -472,97 +463,109 @@ fn find_resource(
     find(instance).or_else(|| find(rsc))
 }
 
-fn write_record(doc: &mut Document, status: NodeId, places: &mut Places, record: &Record) {
-    let list = resource_list(doc, status, places, record);
-    let found = find_resource(doc, status, places, &record.node, (&record.rsc, &record.instance));
+fn write_record(
+    doc: &mut Document,
+    status: NodeId,
+    index: &mut StatusIndex,
+    record: &OperationRecord,
+) {
+    let list = ensure_resource_list(doc, status, index, record);
+    let found =
+        find_resource_history(doc, status, index, &record.node, (&record.rsc, &record.instance));
     let entry = found.unwrap_or_else(|| {
-        let entry = doc.create(list, "lrm_resource");
-        doc.set(entry, "id", &record.rsc);
-        doc.set(entry, "class", &record.class);
+        let entry = doc.append_element(list, "lrm_resource");
+        doc.set_attr(entry, "id", &record.rsc);
+        doc.set_attr(entry, "class", &record.class);
         if !record.provider.is_empty() {
-            doc.set(entry, "provider", &record.provider);
+            doc.set_attr(entry, "provider", &record.provider);
         }
-        doc.set(entry, "type", &record.agent);
+        doc.set_attr(entry, "type", &record.agent);
         if let Some(container) = &record.container {
-            doc.set(entry, "container", container);
+            doc.set_attr(entry, "container", container);
         }
         entry
     });
     if found.is_none() {
-        places.resources.insert((record.node.clone(), record.rsc.clone()), entry);
+        index.resource_histories.insert((record.node.clone(), record.rsc.clone()), entry);
     }
-    let failed = record.rc != record.target_rc && record.ended != Some(Ended::Pending);
-    let id = if failed && record.task != Task::Stop && record.interval > 0
+    let failed = record.rc != record.target_rc && record.op_status != Some(OpStatus::Pending);
+    let id = if failed && record.task != Task::Stop && record.interval_ms > 0
         || failed && record.task == Task::Monitor
     {
         format!("{}_last_failure_0", record.rsc)
-    } else if record.interval == 0 && record.task != Task::Monitor {
+    } else if record.interval_ms == 0 && record.task != Task::Monitor {
         format!("{}_last_0", record.rsc)
     } else {
-        key(record)
+        operation_key(record)
     };
-    let last = doc
+    let last_call_id = doc
         .element(entry)
         .children()
-        .filter_map(|o| o.attr("call-id").and_then(tierce_cib::values::leading_integer))
+        .filter_map(|o| o.attr("call-id").and_then(tierce_cib::values::parse_leading_integer))
         .max()
         .unwrap_or(0);
-    let call = places.calls.entry(record.node.clone()).or_insert(0);
-    *call = (*call).max(last) + 1;
-    let call = *call;
-    remove_operation(doc, entry, record.task.word(), record.interval);
+    let call_id = index.last_call_ids.entry(record.node.clone()).or_insert(0);
+    *call_id = (*call_id).max(last_call_id) + 1;
+    let call_id = *call_id;
+    remove_operation(doc, entry, record.task.as_str(), record.interval_ms);
     // The stop that follows replaces the last action, so a failure gets a second entry. Its reason,
     // its on-fail and its failure-timeout need that. A cancelled action has not failed.
-    let is_cancelled = record.ended == Some(Ended::Failed);
+    let is_cancelled = record.op_status == Some(OpStatus::Failed);
     if failed && !is_cancelled && matches!(record.task, Task::Start | Task::Promote) {
-        write_entry(doc, entry, &format!("{}_last_failure_0", record.rsc), call, record);
+        write_history_entry(doc, entry, &format!("{}_last_failure_0", record.rsc), call_id, record);
     }
-    write_entry(doc, entry, &id, call, record);
+    write_history_entry(doc, entry, &id, call_id, record);
 }
 
-fn key(record: &Record) -> String {
-    format!("{}_{}_{}", record.rsc, record.task, record.interval)
+fn operation_key(record: &OperationRecord) -> String {
+    format!("{}_{}_{}", record.rsc, record.task, record.interval_ms)
 }
 
 /// Writes one `lrm_rsc_op`, in place of an older one with that id.
-fn write_entry(doc: &mut Document, entry: NodeId, id: &str, call: i64, record: &Record) {
+fn write_history_entry(
+    doc: &mut Document,
+    entry: NodeId,
+    id: &str,
+    call_id: i64,
+    record: &OperationRecord,
+) {
     let old = doc.element(entry).children_named("lrm_rsc_op").filter(|o| o.id() == Some(id));
     let old: Vec<NodeId> = old.map(tierce_cib::xml::Element::node_id).collect();
     for o in old {
         doc.remove(o);
     }
-    let op = doc.create(entry, "lrm_rsc_op");
-    doc.set(op, "id", id);
-    doc.set(op, "operation_key", &key(record));
-    doc.set(op, "operation", record.task.word());
-    let key = format!("-1:0:{}:xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", record.target_rc);
-    let probe = record.task == Task::Monitor && record.interval == 0;
-    let as_codes_say =
-        if record.rc != record.target_rc && !probe { Ended::Failed } else { Ended::Done };
-    let status_word = record.ended.unwrap_or(as_codes_say).word();
-    doc.set(op, "transition-key", &key);
-    doc.set(op, "transition-magic", &format!("{status_word}:{};{key}", record.rc));
-    doc.set(op, "call-id", &call.to_string());
-    doc.set(op, "rc-code", &record.rc.to_string());
-    doc.set(op, "op-status", status_word);
-    doc.set(op, "interval", &record.interval.to_string());
-    doc.set(op, "last-rc-change", &record.now.to_string());
+    let op = doc.append_element(entry, "lrm_rsc_op");
+    doc.set_attr(op, "id", id);
+    doc.set_attr(op, "operation_key", &operation_key(record));
+    doc.set_attr(op, "operation", record.task.as_str());
+    let transition_key = format!("-1:0:{}:xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", record.target_rc);
+    let probe = record.task == Task::Monitor && record.interval_ms == 0;
+    let derived_status =
+        if record.rc != record.target_rc && !probe { OpStatus::Failed } else { OpStatus::Done };
+    let status_code = record.op_status.unwrap_or(derived_status).status_code();
+    doc.set_attr(op, "transition-key", &transition_key);
+    doc.set_attr(op, "transition-magic", &format!("{status_code}:{};{transition_key}", record.rc));
+    doc.set_attr(op, "call-id", &call_id.to_string());
+    doc.set_attr(op, "rc-code", &record.rc.to_string());
+    doc.set_attr(op, "op-status", status_code);
+    doc.set_attr(op, "interval", &record.interval_ms.to_string());
+    doc.set_attr(op, "last-rc-change", &record.timestamp.to_string());
     if let Some(digest) = &record.digest {
-        doc.set(op, "op-digest", digest);
+        doc.set_attr(op, "op-digest", digest);
     }
-    doc.set(op, "on_node", &record.node);
-    for (k, v) in &record.extra {
-        doc.set(op, k, v);
+    doc.set_attr(op, "on_node", &record.node);
+    for (k, v) in &record.extra_attributes {
+        doc.set_attr(op, k, v);
     }
 }
 
-/// Takes an operation's last result out; the entry of its last failure stays.
-fn remove_operation(doc: &mut Document, entry: NodeId, task: &str, interval: u64) {
+/// Keeps the operation's last-failure entry.
+fn remove_operation(doc: &mut Document, entry: NodeId, task: &str, interval_ms: u64) {
     let same = |o: &tierce_cib::xml::Element<'_>| {
         o.attr("operation") == Some(task)
             && !o.id().is_some_and(|id| id.ends_with("_last_failure_0"))
-            && o.attr("interval").and_then(tierce_cib::values::leading_integer)
-                == Some(interval.cast_signed())
+            && o.attr("interval").and_then(tierce_cib::values::parse_leading_integer)
+                == Some(interval_ms.cast_signed())
     };
     let old = doc.element(entry).children_named("lrm_rsc_op").filter(same);
     let old: Vec<NodeId> = old.map(tierce_cib::xml::Element::node_id).collect();
@@ -571,30 +574,30 @@ fn remove_operation(doc: &mut Document, entry: NodeId, task: &str, interval: u64
     }
 }
 
-fn write_fenced(doc: &mut Document, status: NodeId, places: &mut Places, node: &str) {
-    let Some(state) = find_state(doc, status, places, node) else {
-        let state = doc.create(status, "node_state");
-        let id = node_id_of(doc, node);
-        doc.set(state, "id", &id);
-        doc.set(state, "uname", node);
-        set_down(doc, state);
+fn reset_node_state(doc: &mut Document, status: NodeId, index: &mut StatusIndex, node: &str) {
+    let Some(state) = find_node_state(doc, status, index, node) else {
+        let state = doc.append_element(status, "node_state");
+        let id = configured_node_id(doc, node);
+        doc.set_attr(state, "id", &id);
+        doc.set_attr(state, "uname", node);
+        mark_node_down(doc, state);
         return;
     };
-    let gone: Vec<NodeId> = doc
+    let obsolete: Vec<NodeId> = doc
         .element(state)
         .children()
         .filter(|c| matches!(c.name(), "lrm" | "transient_attributes"))
         .map(tierce_cib::xml::Element::node_id)
         .collect();
-    for g in gone {
-        doc.remove(g);
+    for child in obsolete {
+        doc.remove(child);
     }
-    places.lists.remove(node);
-    places.resources.retain(|(n, _), _| n != node);
-    set_down(doc, state);
+    index.resource_lists.remove(node);
+    index.resource_histories.retain(|(n, _), _| n != node);
+    mark_node_down(doc, state);
 }
 
-fn node_id_of(doc: &Document, name: &str) -> String {
+fn configured_node_id(doc: &Document, name: &str) -> String {
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     nodes
         .iter()
@@ -605,42 +608,42 @@ fn node_id_of(doc: &Document, name: &str) -> String {
         .to_owned()
 }
 
-pub(crate) fn set_down(doc: &mut Document, state: NodeId) {
+pub(crate) fn mark_node_down(doc: &mut Document, state: NodeId) {
     let remote = doc.element(state).attr("remote_node").is_some();
-    doc.set(state, "in_ccm", "false");
-    doc.set(state, "crmd", "offline");
-    doc.set(state, "join", "down");
-    doc.set(state, "expected", "down");
+    doc.set_attr(state, "in_ccm", "false");
+    doc.set_attr(state, "crmd", "offline");
+    doc.set_attr(state, "join", "down");
+    doc.set_attr(state, "expected", "down");
     if remote {
-        doc.set(state, "node_fenced", "1");
+        doc.set_attr(state, "node_fenced", "1");
     }
 }
 
-/// The set of transient attributes of a node, made if it is not there.
-pub(crate) fn attribute_set(doc: &mut Document, state: NodeId) -> NodeId {
-    let holder = if let Some(h) =
+/// Returns the `<instance_attributes>` inside the node's `<transient_attributes>`.
+pub(crate) fn ensure_transient_attributes(doc: &mut Document, state: NodeId) -> NodeId {
+    let transient = if let Some(h) =
         doc.element(state).child("transient_attributes").map(tierce_cib::xml::Element::node_id)
     {
         h
     } else {
         let id = doc.element(state).id().unwrap_or("").to_owned();
-        let h = doc.create(state, "transient_attributes");
-        doc.set(h, "id", &id);
+        let h = doc.append_element(state, "transient_attributes");
+        doc.set_attr(h, "id", &id);
         h
     };
     if let Some(s) =
-        doc.element(holder).child("instance_attributes").map(tierce_cib::xml::Element::node_id)
+        doc.element(transient).child("instance_attributes").map(tierce_cib::xml::Element::node_id)
     {
         s
     } else {
-        let id = format!("status-{}", doc.element(holder).id().unwrap_or(""));
-        let s = doc.create(holder, "instance_attributes");
-        doc.set(s, "id", &id);
+        let id = format!("status-{}", doc.element(transient).id().unwrap_or(""));
+        let s = doc.append_element(transient, "instance_attributes");
+        doc.set_attr(s, "id", &id);
         s
     }
 }
 
-/// Sets one attribute in a set.
+/// Updates the `<nvpair>` with this name, or creates it.
 pub(crate) fn set_attribute(doc: &mut Document, set: NodeId, name: &str, value: &str) {
     let found = doc
         .element(set)
@@ -649,10 +652,10 @@ pub(crate) fn set_attribute(doc: &mut Document, set: NodeId, name: &str, value: 
         .map(tierce_cib::xml::Element::node_id);
     let pair = found.unwrap_or_else(|| {
         let id = format!("{}-{name}", doc.element(set).id().unwrap_or(""));
-        let p = doc.create(set, "nvpair");
-        doc.set(p, "id", &id);
-        doc.set(p, "name", name);
+        let p = doc.append_element(set, "nvpair");
+        doc.set_attr(p, "id", &id);
+        doc.set_attr(p, "name", name);
         p
     });
-    doc.set(pair, "value", value);
+    doc.set_attr(pair, "value", value);
 }

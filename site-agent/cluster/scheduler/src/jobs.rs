@@ -1,243 +1,259 @@
-//! The graph for whoever carries it out: owned, so that the document may change meanwhile.
+//! The transition graph as jobs for the controller. Jobs own their data, so the CIB can change
+//! while they run.
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::values::INFINITY;
-use tierce_cib::views::endings::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE, has_service_timeout};
-use tierce_cib::views::ties::CONTAINED;
+use tierce_cib::views::teardown::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE_PREFIX, has_service_timeout};
+use tierce_cib::views::ticket_deps::CONTAINED_META_ATTRIBUTE;
 
 use crate::action::{Action, Task};
 use crate::actions::Transition;
-use crate::arena::{ActIx, Key as _, NodeIx, RscIx};
-use crate::history::{Change, Ended, Record};
+use crate::arena::{ActIx, ArenaKey as _, NodeIx, RscIx};
+use crate::history::{OpStatus, OperationRecord, StatusChange};
 use crate::model::NodeKind;
 use crate::plan::Plan;
 
 /// One action of the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
-    /// Positions of the jobs that must be done before; all are earlier in the list.
-    pub after: Vec<usize>,
-    /// In words: `start web on n1`.
-    pub what: String,
-    /// Where.
+    /// Indices of the jobs that must finish first. All are lower than this job's index.
+    pub prerequisites: Vec<usize>,
+    /// For example `start web on n1`.
+    pub description: String,
     pub node: Option<String>,
-    /// Of which resource.
     pub resource: Option<String>,
-    /// Of several that could begin, the greatest does.
+    /// Among ready jobs, the highest priority runs first.
     pub priority: i32,
-    /// What there is to do.
-    pub work: Work,
+    pub kind: JobKind,
 }
 
-/// What there is to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Work {
-    /// Nothing: it holds an order.
-    Nothing,
-    /// The job's node is to be `off`, `reboot`ed, or let back `on`.
+pub enum JobKind {
+    /// Nothing is executed. The job exists only to order other jobs.
+    Pseudo,
     Fence {
-        /// Which of them.
+        /// `off`, `reboot`, or `on` for unfencing.
         action: String,
     },
-    /// The job's node is to leave.
     Shutdown,
-    /// Only the status changes.
-    Note(Change),
-    /// A recurring operation ends.
+    /// Changes the status section without running an agent.
+    UpdateStatus(StatusChange),
+    /// Cancels a recurring operation.
     Cancel {
         /// The resource's name in the history.
         rsc: String,
-        /// The operation.
         task: String,
-        /// Its interval, milliseconds.
+        /// Milliseconds.
         interval: u64,
     },
-    /// An agent is asked.
     Operation(Box<Operation>),
 }
 
-/// What an agent is asked, and what the history will say of it.
+/// A call of a resource agent, with the history entry that will record its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// The history's entry; its code is the one that is expected.
-    pub record: Record,
+    /// A template for the history entry. Its `rc` is the expected exit code.
+    pub record: OperationRecord,
     /// Parameters as the agent gets them, `CRM_meta_` ones included.
     pub parameters: Vec<(String, String)>,
-    /// The agent takes changed parameters in while the resource runs. The history has it as the
-    /// start that it makes up for.
+    /// The agent applies changed parameters without a restart. The history records this as a start.
     pub reload: bool,
     /// Milliseconds.
     pub timeout: u64,
-    /// What a failure adds to the count; none: it does not count.
-    pub failure: Option<i32>,
-    /// Tickets without which it must not begin: of starts and promotions.
-    pub tickets: Vec<String>,
-    /// The meta-attribute [`CONTAINED`] of the resource.
+    /// `None` if a failure is not counted.
+    pub fail_count_increment: Option<i32>,
+    /// The tickets that must be granted before a start or promotion runs.
+    pub required_tickets: Vec<String>,
+    /// The meta-attribute [`CONTAINED_META_ATTRIBUTE`] of the resource.
     pub contained: Option<bool>,
 }
 
-/// How an operation ended, for the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ending {
-    /// Exit code, as OCF has them.
+pub struct OperationResult {
+    /// OCF exit code.
     pub rc: i32,
-    /// How it ended; none: as the codes say.
-    pub ended: Option<Ended>,
-    /// What the agent said of a failure.
-    pub reason: String,
-    /// How long it took, milliseconds.
-    pub took: u64,
-    /// When it ended, seconds since 1970.
-    pub now: i64,
-    /// What else the history says of it.
-    pub noted: Vec<(String, String)>,
-    /// It failed because a ticket's time was over. That speaks neither against the resource nor
-    /// against the node, and is not counted.
-    pub blameless: bool,
+    /// `None` derives the status from the actual and expected exit codes.
+    pub execution_status: Option<OpStatus>,
+    pub exit_reason: String,
+    pub duration_ms: u64,
+    /// Seconds since the Unix epoch.
+    pub finished_at: i64,
+    /// Additional XML attributes for the history entry.
+    pub extra_attributes: Vec<(String, String)>,
+    /// The operation failed because a ticket's lease expired. Neither the resource nor the node is
+    /// at fault, so the fail count does not rise.
+    pub exempt_from_fail_count: bool,
 }
 
 impl Operation {
-    /// What the history says while it is under way. Notifications leave no trace in it.
-    pub fn pending(&self, now: i64) -> Option<Change> {
-        let record = Record { rc: 193, ended: Some(Ended::Pending), now, ..self.record.clone() };
-        (record.task != Task::Notify).then(|| Change::Result(Box::new(record)))
+    /// Returns `None` for notifications, which the history does not record.
+    pub fn pending_change(&self, now: i64) -> Option<StatusChange> {
+        let record = OperationRecord {
+            rc: 193,
+            op_status: Some(OpStatus::Pending),
+            timestamp: now,
+            ..self.record.clone()
+        };
+        (record.task != Task::Notify).then(|| StatusChange::OperationResult(Box::new(record)))
     }
 
-    /// Whether it ended as it was expected to. A probe that finds something else has done its work,
-    /// but the plan that it belongs to does not hold any more.
-    pub fn succeeded(&self, ending: &Ending) -> bool {
-        matches!(ending.ended, None | Some(Ended::Done)) && ending.rc == self.record.target_rc
+    /// A probe with an unexpected exit code counts as unsuccessful, because its result invalidates
+    /// the plan.
+    pub fn succeeded(&self, result: &OperationResult) -> bool {
+        matches!(result.execution_status, None | Some(OpStatus::Done))
+            && result.rc == self.record.target_rc
     }
 
-    /// What the status says when it has ended.
-    pub fn ended(&self, ending: &Ending) -> Vec<Change> {
+    /// Returns the history entry, followed by a fail count update if the failure counts. Empty for
+    /// notifications.
+    pub fn completion_changes(&self, result: &OperationResult) -> Vec<StatusChange> {
         let mut record = self.record.clone();
-        (record.rc, record.ended, record.now) = (ending.rc, ending.ended, ending.now);
-        record.extra.push(("exec-time".to_owned(), ending.took.to_string()));
-        record.extra.extend(ending.noted.iter().cloned());
-        if !ending.reason.is_empty() {
-            record.extra.push(("exit-reason".to_owned(), ending.reason.clone()));
+        (record.rc, record.op_status, record.timestamp) =
+            (result.rc, result.execution_status, result.finished_at);
+        record.extra_attributes.push(("exec-time".to_owned(), result.duration_ms.to_string()));
+        record.extra_attributes.extend(result.extra_attributes.iter().cloned());
+        if !result.exit_reason.is_empty() {
+            record.extra_attributes.push(("exit-reason".to_owned(), result.exit_reason.clone()));
         }
         if record.task == Task::Notify {
             return Vec::new();
         }
         let (node, rsc) = (record.node.clone(), record.rsc.clone());
-        let op = format!("{}_{}", record.task, record.interval);
-        let mut changes = vec![Change::Result(Box::new(record))];
+        let op = format!("{}_{}", record.task, record.interval_ms);
+        let mut changes = vec![StatusChange::OperationResult(Box::new(record))];
         // A degraded resource still works, so it must not reach its migration-threshold.
-        let degraded = matches!((self.record.target_rc, ending.rc), (0, 190) | (8, 191));
-        let failed = !ending.blameless && !degraded && !self.succeeded(ending);
-        if let Some(add) = self.failure.filter(|_| failed) {
-            changes.push(Change::CountFailure { node, rsc, op, now: ending.now, add: Some(add) });
+        let degraded = matches!((self.record.target_rc, result.rc), (0, 190) | (8, 191));
+        let failed = !result.exempt_from_fail_count && !degraded && !self.succeeded(result);
+        if let Some(add) = self.fail_count_increment.filter(|_| failed) {
+            changes.push(StatusChange::CountFailure {
+                node,
+                rsc,
+                op,
+                timestamp: result.finished_at,
+                increment: Some(add),
+            });
         }
         changes
     }
 }
 
 impl Plan<'_> {
-    /// All actions, each after those that it waits for.
+    /// Returns the jobs in topological order.
     pub fn jobs(&self) -> Vec<Job> {
-        let order = self.order();
-        let mut place = vec![usize::MAX; self.transition.actions.len()];
+        let order = self.topological_order();
+        let mut job_index = vec![usize::MAX; self.transition.actions.len()];
         for (i, synapse) in order.iter().enumerate() {
-            place[self.graph.synapses[*synapse].action.position()] = i;
+            job_index[self.graph.synapses[*synapse].action.position()] = i;
         }
         let job = |synapse: &usize| {
             let synapse = &self.graph.synapses[*synapse];
-            let after = synapse.inputs.iter().map(|a| place[a.position()]);
-            let after = after.filter(|at| *at != usize::MAX).collect();
-            self.transition.job(synapse.action, after)
+            let prerequisites = synapse.inputs.iter().map(|action| job_index[action.position()]);
+            let prerequisites = prerequisites.filter(|index| *index != usize::MAX).collect();
+            self.transition.build_job(synapse.action, prerequisites)
         };
         order.iter().map(job).collect()
     }
 
-    /// An option of the cluster as it is set, such as `batch-limit`.
-    pub fn option(&self, name: &str) -> Option<&str> {
+    /// Returns the configured value of an option such as `batch-limit`, without applying defaults.
+    pub fn cluster_option(&self, name: &str) -> Option<&str> {
         self.transition.options.raw.get(name)
     }
 }
 
 impl Transition<'_> {
-    fn job(&self, ix: ActIx, after: Vec<usize>) -> Job {
-        let a = &self.actions[ix];
+    fn build_job(&self, ix: ActIx, prerequisites: Vec<usize>) -> Job {
+        let action = &self.actions[ix];
         Job {
-            after,
-            what: self.in_words(ix),
-            node: a.node.map(|n| self.nodes[n].name.to_string()),
-            resource: a.rsc.map(|r| self.rscs[r].id.clone()),
-            priority: a.priority,
-            work: if a.pseudo { Work::Nothing } else { self.work(ix) },
+            prerequisites,
+            description: self.describe_action(ix),
+            node: action.node.map(|n| self.nodes[n].name.to_string()),
+            resource: action.rsc.map(|r| self.rscs[r].id.clone()),
+            priority: action.priority,
+            kind: if action.pseudo { JobKind::Pseudo } else { self.job_kind(ix) },
         }
     }
 
-    /// What a failure of an action adds to the count.
-    fn counts(&self, a: &Action<'_>) -> Option<i32> {
-        let ignored = a.meta.iter().any(|(k, v)| k == "on_fail" && v == "ignore");
-        match a.task {
+    fn fail_count_increment(&self, action: &Action<'_>) -> Option<i32> {
+        let ignored = action.meta.iter().any(|(k, v)| k == "on_fail" && v == "ignore");
+        match action.task {
             _ if ignored => None,
             Task::Notify => None,
-            Task::Monitor if a.interval == 0 => None,
+            Task::Monitor if action.interval_ms == 0 => None,
             Task::Stop => Some(INFINITY),
             Task::Start if self.options.start_failure_fatal => Some(INFINITY),
             _ => Some(1),
         }
     }
 
-    fn work(&self, ix: ActIx) -> Work {
-        let a = &self.actions[ix];
-        let meta = |name: &str| a.meta.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
-        let node = self.node_name(a.node).to_owned();
-        match (a.task, a.rsc) {
+    fn job_kind(&self, ix: ActIx) -> JobKind {
+        let action = &self.actions[ix];
+        let meta = |name: &str| action.meta.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
+        let node = self.node_name(action.node).to_owned();
+        match (action.task, action.rsc) {
             (Task::Fence, _) => {
-                Work::Fence { action: meta("stonith_action").unwrap_or_else(|| "reboot".into()) }
+                JobKind::Fence { action: meta("stonith_action").unwrap_or_else(|| "reboot".into()) }
             }
-            (Task::Shutdown, _) => Work::Shutdown,
-            (_, None) => Work::Nothing,
+            (Task::Shutdown, _) => JobKind::Shutdown,
+            (_, None) => JobKind::Pseudo,
             (Task::ClearFailcount, Some(rsc)) => {
-                let rsc = self.history_id(rsc, a.node);
-                Work::Note(Change::ClearFailures { node, rsc, op: None })
+                let rsc = self.history_id(rsc, action.node);
+                JobKind::UpdateStatus(StatusChange::ClearFailures { node, rsc, op: None })
             }
             (Task::ForgetHistory | Task::Delete, Some(rsc)) => {
                 let instance = self.rscs[rsc].id.clone();
-                Work::Note(Change::Forget { node, rsc: self.history_id(rsc, a.node), instance })
+                JobKind::UpdateStatus(StatusChange::DeleteHistory {
+                    node,
+                    rsc: self.history_id(rsc, action.node),
+                    instance,
+                })
             }
-            (Task::Cancel, Some(rsc)) => Work::Cancel {
-                rsc: self.history_id(rsc, a.node),
+            (Task::Cancel, Some(rsc)) => JobKind::Cancel {
+                rsc: self.history_id(rsc, action.node),
                 task: meta("operation").unwrap_or_else(|| "monitor".into()),
-                interval: meta("interval").and_then(|i| i.parse().ok()).unwrap_or(a.interval),
+                interval: meta("interval")
+                    .and_then(|i| i.parse().ok())
+                    .unwrap_or(action.interval_ms),
             },
-            _ => Work::Operation(Box::new(Operation {
-                record: self.record(ix, a.target_rc.unwrap_or(0)),
-                parameters: self.attributes(a),
-                reload: a.task == Task::Reload,
-                timeout: self.timeout(a),
-                failure: self.counts(a),
-                tickets: self.constraints.tickets_for(self, a.rsc, a.task),
-                contained: a.rsc.and_then(|rsc| self.declared_containment(rsc)),
+            _ => JobKind::Operation(Box::new(Operation {
+                record: self.history_record(ix, action.target_rc.unwrap_or(0)),
+                parameters: self.action_attributes(action),
+                reload: action.task == Task::Reload,
+                timeout: self.action_timeout_ms(action),
+                fail_count_increment: self.fail_count_increment(action),
+                required_tickets: self.constraints.tickets_required_for(
+                    self,
+                    action.rsc,
+                    action.task,
+                ),
+                contained: action.rsc.and_then(|rsc| self.declared_containment(rsc)),
             })),
         }
     }
 
-    /// Milliseconds.
-    fn timeout(&self, action: &Action<'_>) -> u64 {
+    fn action_timeout_ms(&self, action: &Action<'_>) -> u64 {
         let Some(rsc) = action.rsc else { return 20_000 };
-        let options = self.op_options(rsc, action.task.word(), action.interval);
+        let options = self.op_options(rsc, action.task.as_str(), action.interval_ms);
         if options.has_timeout
             || !matches!(action.task, Task::Start | Task::Stop)
             || !has_service_timeout(self.rscs[rsc].class, self.declared_containment(rsc))
         {
             return options.timeout;
         }
-        let name = format!("{TIMEOUT_ATTRIBUTE}{}-{}", action.task.word(), self.rscs[rsc].base);
+        let name = format!(
+            "{TIMEOUT_ATTRIBUTE_PREFIX}{}-{}",
+            action.task.as_str(),
+            self.rscs[rsc].base_id
+        );
         let reported = action.node.and_then(|node| self.nodes[node].attributes.get(name.as_str()));
         reported.and_then(|value| value.parse().ok()).unwrap_or(SERVICE_TIMEOUT.as_secs() * 1000)
     }
 
     fn declared_containment(&self, rsc: RscIx) -> Option<bool> {
-        self.rscs[rsc].meta.get(CONTAINED).and_then(tierce_cib::values::boolean)
+        self.rscs[rsc].meta.get(CONTAINED_META_ATTRIBUTE).and_then(tierce_cib::values::parse_bool)
     }
 
-    /// The name by which a resource goes in the history of a node.
+    /// Instances of an anonymous clone are normally recorded without their number, but an id that
+    /// the history already uses is kept.
     pub(crate) fn history_id(&self, rsc: RscIx, node: Option<NodeIx>) -> String {
         if let Some(id) = self.rscs[rsc].history_name {
             return id.to_owned();
@@ -250,58 +266,75 @@ impl Transition<'_> {
         {
             return self.rscs[rsc].id.clone();
         }
-        if self.anonymous(rsc) { self.rscs[rsc].base.to_owned() } else { self.rscs[rsc].id.clone() }
-    }
-
-    /// What the history will say of an operation that ends with this code.
-    pub(crate) fn record(&self, ix: ActIx, rc: i32) -> Record {
-        let a = &self.actions[ix];
-        let rsc = a.rsc.expect("an operation has a resource");
-        let node = a.node.expect("an operation runs on a node");
-        let moves = a.meta.iter().filter(|(k, _)| k == "migrate_source" || k == "migrate_target");
-        Record {
-            rc,
-            target_rc: a.target_rc.unwrap_or(0),
-            extra: moves.map(|(k, v)| (k.to_string(), v.clone())).collect(),
-            ..self.record_of(rsc, node, a.task, a.interval)
+        if self.is_in_anonymous_clone(rsc) {
+            self.rscs[rsc].base_id.to_owned()
+        } else {
+            self.rscs[rsc].id.clone()
         }
     }
 
-    fn record_of(&self, rsc: RscIx, node: NodeIx, task: Task, interval: u64) -> Record {
+    pub(crate) fn history_record(&self, ix: ActIx, rc: i32) -> OperationRecord {
+        let action = &self.actions[ix];
+        let rsc = action.rsc.expect("an operation has a resource");
+        let node = action.node.expect("an operation runs on a node");
+        let migration_attributes =
+            action.meta.iter().filter(|(k, _)| k == "migrate_source" || k == "migrate_target");
+        OperationRecord {
+            rc,
+            target_rc: action.target_rc.unwrap_or(0),
+            extra_attributes: migration_attributes
+                .map(|(k, v)| (k.to_string(), v.clone()))
+                .collect(),
+            ..self.base_history_record(rsc, node, action.task, action.interval_ms)
+        }
+    }
+
+    fn base_history_record(
+        &self,
+        rsc: RscIx,
+        node: NodeIx,
+        task: Task,
+        interval: u64,
+    ) -> OperationRecord {
         let (r, n) = (&self.rscs[rsc], &self.nodes[node]);
-        let params = self.digest_parameters(rsc, node, task.word(), interval);
-        Record {
+        let params = self.digest_parameters(rsc, node, task.as_str(), interval);
+        OperationRecord {
             node: n.name.to_string(),
             node_id: n.id.to_string(),
-            remote: n.kind != NodeKind::Member,
+            is_remote_node: n.kind != NodeKind::Member,
             rsc: self.history_id(rsc, Some(node)),
             instance: self.history_id(rsc, Some(node)),
             class: r.class.to_owned(),
             provider: r.provider.to_owned(),
             agent: r.agent.to_owned(),
             container: r.container.map(|x| self.rscs[x].id.clone()),
-            // A reload stands in the history as the start that it makes up for.
+            // A reload is recorded as the start that it replaces.
             task: if task == Task::Reload { Task::Start } else { task },
-            interval,
+            interval_ms: interval,
             rc: 0,
             target_rc: 0,
-            ended: None,
-            extra: Vec::new(),
+            op_status: None,
+            extra_attributes: Vec::new(),
             digest: Some(crate::params::digest(&params)),
-            now: self.now.epoch(),
+            timestamp: self.now.epoch_seconds(),
         }
     }
 
-    /// How a resource (or its promotion) is ended on a node, whatever the graph says.
-    pub(crate) fn end_of(&self, rsc: RscIx, node: NodeIx, promoted: bool) -> Operation {
-        let task = if promoted { Task::Demote } else { Task::Stop };
+    /// Builds the operation from the configuration alone, even if the graph has no such action.
+    pub(crate) fn stop_or_demote_operation(
+        &self,
+        rsc: RscIx,
+        node: NodeIx,
+        demote_only: bool,
+    ) -> Operation {
+        let task = if demote_only { Task::Demote } else { Task::Stop };
         Operation {
-            record: self.record_of(rsc, node, task, 0),
-            parameters: self.digest_parameters(rsc, node, task.word(), 0).into_iter().collect(),
+            record: self.base_history_record(rsc, node, task, 0),
+            parameters: self.digest_parameters(rsc, node, task.as_str(), 0).into_iter().collect(),
             reload: false,
-            timeout: self.op_options(rsc, task.word(), 0).timeout,
-            failure: None,
-            tickets: Vec::new(),
+            timeout: self.op_options(rsc, task.as_str(), 0).timeout,
+            fail_count_increment: None,
+            required_tickets: Vec::new(),
             contained: self.declared_containment(rsc),
         }
     }

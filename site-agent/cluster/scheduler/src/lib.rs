@@ -1,8 +1,8 @@
 //! The scheduler: a pure function from a CIB to a plan.
 //!
-//! [`schedule`] takes a document and a moment. It returns a [`Plan`]: the transition graph and the
-//! reason for every decision. It does no I/O and reads no clock. The same input therefore gives
-//! the same plan on every node, and a recorded CIB can be planned again later.
+//! [`schedule`] takes a document and the current time. It returns a [`Plan`]: the transition graph
+//! and the reason for every decision. It does no I/O and reads no clock. The same input therefore
+//! gives the same plan on every node, and a recorded CIB can be replayed later.
 //!
 //! # Stages
 //!
@@ -12,7 +12,7 @@
 //! | stage | working type | result | decides |
 //! |---|---|---|---|
 //! | `unpack` | `Cluster` | `Facts`, `Status` | what is configured, and what runs where |
-//! | `constraints` | `Constrainer` | `Constraints` | scores, colocations, orderings, tickets |
+//! | `constraints` | `ConstraintBuilder` | `Constraints` | scores, colocations, orderings, tickets |
 //! | `assign` | `Placer` | `Placement` | the node and next role of each resource |
 //! | `actions`, `order` | `Transition` | itself | which actions run, and in which order |
 //!
@@ -49,9 +49,9 @@
 //!
 //! # Invariants
 //!
-//! - The same document and moment give the same bytes on every machine.
-//! - A graph has no cycle. Orderings that only spread load give way, and any other cycle is an
-//!   error.
+//! - The same document and time give the same bytes on every machine.
+//! - A graph has no cycle. Orderings that only spread load are dropped to break one, and any other
+//!   cycle is an error.
 //! - A stop on a fenced node comes after the fencing. So does a start that requires fencing.
 //! - No configuration or status causes a panic or an endless loop.
 //! - An unsupported feature is refused by name ([`Error::Unsupported`]). The scheduler never
@@ -80,23 +80,25 @@ mod params;
 mod placement;
 mod plan;
 mod prepared;
-mod raise;
 mod reasons;
 mod release;
-mod row;
+mod score_row;
 pub mod simulate;
 mod status;
 mod steps;
 mod unpack;
+mod upgrade;
 
 pub use action::Task;
 pub use error::Error;
-pub use families::{Families, Family};
-pub use jobs::{Ending, Job, Operation, Work};
-pub use model::Unusable;
+pub use families::{FamilyId, ResourceFamilies};
+pub use jobs::{Job, JobKind, Operation, OperationResult};
+pub use model::UnusableReason;
 pub use plan::{Plan, schedule};
-pub use prepared::{Needs, Prepared};
-pub use reasons::{ActionReason, Explanation, Fate, NodeReason, Part, Why};
-pub use release::{End, Release, Remains};
-pub use row::Own;
+pub use prepared::{PreparedCluster, TicketRequirements};
+pub use reasons::{
+    ActionExplanation, Explanation, NodeExplanation, NodeOutcome, ScoreContribution, ScoreSource,
+};
+pub use release::{ReleasePlan, RemainingResource, StopOperation};
+pub use score_row::BuiltinScoreRule;
 pub use steps::Step;

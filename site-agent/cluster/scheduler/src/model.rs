@@ -6,34 +6,31 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use tierce_cib::nvset::Pairs;
+use tierce_cib::nvset::NvPairs;
 use tierce_cib::xml::Element;
 
 use crate::action::Task;
 use crate::arena::{NodeIx, RscIx};
-pub(crate) use crate::row::{Choice, Discover, Place, Promotion, Row};
+pub(crate) use crate::score_row::{
+    NodeChoice, NodeScore, PromotionDecision, ResourceDiscovery, ScoreRow,
+};
 use crate::status::NodeStatus;
 
-/// What a resource is or will be on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) enum Role {
-    /// Nothing is known.
     #[default]
     Unknown,
-    /// Not active.
     Stopped,
-    /// Active, of a resource that has no further role.
+    /// Active. Used for resources that are not promotable.
     Started,
-    /// Active, not promoted.
     Unpromoted,
-    /// Active and promoted.
     Promoted,
 }
 
 impl Role {
-    /// The role that a word of the CIB names.
-    pub(crate) fn parse(word: &str) -> Option<Self> {
-        let is = |w: &str| word.eq_ignore_ascii_case(w);
+    /// Ignores case, and accepts the legacy names `Master` and `Slave`.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let is = |w: &str| name.eq_ignore_ascii_case(w);
         Some(match () {
             () if is("Stopped") => Self::Stopped,
             () if is("Started") => Self::Started,
@@ -43,8 +40,7 @@ impl Role {
         })
     }
 
-    /// The word that the tools print.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "Unknown",
             Self::Stopped => "Stopped",
@@ -54,150 +50,126 @@ impl Role {
         }
     }
 
-    /// Whether this is a role in which the resource is active.
-    pub(crate) fn active(self) -> bool {
+    pub(crate) fn is_active(self) -> bool {
         self > Self::Stopped
     }
 }
 
-/// What follows from a failure; of several failures the greatest decides.
+/// The recovery after a failed operation. Variants are ordered by severity, and the most severe of
+/// several failures wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) enum OnFail {
-    /// Nothing.
     #[default]
     Ignore,
-    /// Demote, and leave it there.
+    /// Demote the instance without stopping it.
     Demote,
-    /// Stop and start again.
     Restart,
     /// Fence or restart the remote connection.
     ResetRemote,
-    /// Restart the container.
     RestartContainer,
-    /// Move away.
+    /// Ban the resource from the node (`on-fail=migrate`).
     Ban,
-    /// Leave as it is.
+    /// Take no further action on the resource.
     Block,
-    /// Stop, everywhere.
+    /// Stop the resource and ban it from all nodes.
     Stop,
-    /// Put the node into standby.
     Standby,
-    /// Fence the node.
     Fence,
 }
 
-/// Kinds of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeKind {
-    /// A full member.
     Member,
     /// Reached by a connection resource.
     Remote,
-    /// A remote node inside of a resource of the cluster.
+    /// A remote node that runs inside a cluster resource, such as a virtual machine.
     Guest,
 }
 
-/// Health of a node by its attributes.
+/// Ordered from worst to best, so `min` gives the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
-    /// Red.
     Red,
-    /// Yellow.
     Yellow,
-    /// Green, or nothing known.
+    /// Also used if the node has no health attributes.
     Green,
 }
 
-/// A node.
 #[derive(Debug, Clone)]
 pub(crate) struct Node<'a> {
-    /// The id in the CIB.
     pub id: Cow<'a, str>,
-    /// The name.
     pub name: Cow<'a, str>,
-    /// What kind.
     pub kind: NodeKind,
-    /// The membership has it.
-    pub member: bool,
-    /// No state was ever seen.
+    /// `in_ccm` of the node's `node_state`.
+    pub in_membership: bool,
+    /// The status section has no usable state for this node.
     pub unseen: bool,
-    /// It is joining.
+    /// The node has not finished joining the cluster.
     pub pending: bool,
-    /// It is known to be expected up.
     pub expected_up: bool,
-    /// Nothing may run there.
+    /// Also set for a pending node, and by `on-fail=standby`.
     pub standby: bool,
-    /// Standby because of a failure.
+    /// An operation with `on-fail=standby` failed on this node.
     pub standby_on_fail: bool,
-    /// Nothing there is managed.
+    /// Resources that are active on this node are unmanaged.
     pub maintenance: bool,
-    /// It is the DC.
     pub is_dc: bool,
-    /// The worst of its health attributes.
+    /// The worst value among the node's `#health*` attributes.
     pub health: Health,
-    /// Whether probes may run there.
-    pub discovery: bool,
-    /// It is inside a replica of a bundle: only what belongs there may run there.
-    pub bundled: bool,
-    /// The `nodes` section lists it.
+    pub discovery_enabled: bool,
+    /// The guest node of a bundle replica. Only the bundle's inner resource may run on it.
+    pub is_bundle_node: bool,
+    /// The node is listed in the `nodes` section.
     pub configured: bool,
-    /// Its connection is in the history, no longer in the configuration.
+    /// The node's connection resource appears in the history but is no longer configured.
     pub removed: bool,
-    /// It was fenced, and has not been seen since.
+    /// The node has been fenced and has not rejoined since.
     pub was_fenced: bool,
     /// The connection resource of a remote node.
     pub connection: Option<RscIx>,
-    /// Attributes: transient over permanent.
+    /// Transient attributes override permanent ones.
     pub attributes: HashMap<&'a str, Cow<'a, str>>,
     /// Total capacity by name.
     pub utilization: HashMap<&'a str, i64>,
-    /// Resources that are active here.
-    pub running: Vec<RscIx>,
+    pub active_resources: Vec<RscIx>,
     /// Priority of the resources that are active here.
     pub priority: i32,
-    /// The fencing waits `priority-fencing-delay`.
+    /// `priority-fencing-delay` applies, because the node dropped out of the membership.
     pub fence_priority_delay: bool,
-    /// Fail counts found in the attributes.
     pub fail_counts: Vec<FailCount<'a>>,
 }
 
-/// Why a node can take nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unusable {
-    /// Its state is not known.
+pub enum UnusableReason {
+    /// The node's state is unknown until it is fenced.
     Unclean,
-    /// It is not there.
     Offline,
-    /// It asked for a shutdown.
     ShuttingDown,
-    /// It is joining.
+    /// The node has not finished joining the cluster.
     Pending,
-    /// Nothing may run there.
     Standby,
-    /// Something failed there, and nothing may run there since.
+    /// An operation with `on-fail=standby` failed on the node.
     StandbyOnFail,
-    /// Nothing there is managed.
     Maintenance,
 }
 
 impl Node<'_> {
-    /// Why it cannot take any resource. `None` if it can.
-    pub(crate) fn unusable(&self, status: &NodeStatus) -> Option<Unusable> {
+    pub(crate) fn unusable_reason(&self, status: &NodeStatus) -> Option<UnusableReason> {
         Some(if status.unclean {
-            Unusable::Unclean
+            UnusableReason::Unclean
         } else if !status.online {
-            Unusable::Offline
+            UnusableReason::Offline
         } else if status.shutdown {
-            Unusable::ShuttingDown
+            UnusableReason::ShuttingDown
         } else if self.standby && self.pending {
-            Unusable::Pending
+            UnusableReason::Pending
         } else if self.standby_on_fail {
-            Unusable::StandbyOnFail
-        } else if self.standby && !self.bundled {
-            // The node inside a container takes what its bundle brings, on standby or not.
-            Unusable::Standby
+            UnusableReason::StandbyOnFail
+        } else if self.standby && !self.is_bundle_node {
+            // A bundle's guest node runs the inner resource even in standby.
+            UnusableReason::Standby
         } else if self.maintenance {
-            Unusable::Maintenance
+            UnusableReason::Maintenance
         } else {
             return None;
         })
@@ -211,300 +183,239 @@ pub(crate) struct FailCount<'a> {
     pub resource: &'a str,
     /// The operation (`monitor_10000`).
     pub operation: &'a str,
-    /// How many.
     pub count: i32,
 }
 
-/// Kinds of resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// One resource.
+pub(crate) enum ResourceKind {
     Primitive,
-    /// A group.
     Group,
     /// A clone, promotable or not.
     Clone,
-    /// A container bundle.
     Bundle,
 }
 
-/// What a resource needs before it may start.
+/// The precondition for starting a resource (`requires`), ordered from weakest to strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Requires {
-    /// Nothing.
     Nothing,
-    /// Quorum.
     Quorum,
-    /// Lost nodes are fenced.
+    /// Lost nodes must be fenced first.
     Fencing,
-    /// Its node is unfenced.
+    /// The resource's node must also be unfenced first.
     Unfencing,
 }
 
-/// What to do with a resource that is active more than once.
+/// The recovery for a resource that is found active on several nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MultipleActive {
-    /// Stop all, start one.
+    /// Stop the resource on all nodes, then start it on one.
     StopStart,
-    /// Stop all.
+    /// Stop the resource on all nodes and leave it stopped.
     StopOnly,
-    /// Touch none.
+    /// Leave the resource running on all nodes, unmanaged.
     Block,
-    /// Stop those that should not be.
+    /// Stop the resource everywhere except on its assigned node.
     StopUnexpected,
 }
 
-/// One configured operation.
 #[derive(Debug, Clone)]
 pub(crate) struct OpConfig<'a> {
-    /// Where it stands.
     pub xml: Element<'a>,
-    /// Its name.
     pub name: &'a str,
-    /// The task of that name.
     pub task: Task,
-    /// Its interval in milliseconds.
+    /// Milliseconds. 0 for a non-recurring operation.
     pub interval: u64,
-    /// Its role, if it says.
     pub role: Option<Role>,
-    /// Whether it may run.
     pub enabled: bool,
 }
 
-/// A running or failed migration as the history tells.
+/// A live migration whose `migrate_to` has succeeded and whose `migrate_from` has not finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Partial {
-    /// From where.
+pub(crate) struct PartialMigration {
     pub source: NodeIx,
-    /// To where.
     pub target: NodeIx,
 }
 
-/// A resource.
 #[derive(Debug, Clone)]
 pub(crate) struct Resource<'a> {
-    /// Its name, with the instance number for an instance of a clone.
+    /// Includes the instance number for a clone instance, as in `db:0`.
     pub id: String,
-    /// Its name in the CIB, by which histories of anonymous instances go.
-    pub base: &'a str,
-    /// Where it stands.
+    /// The id without an instance number. The history records anonymous instances under this id.
+    pub base_id: &'a str,
     pub xml: Element<'a>,
-    /// Its template, if it has one.
     pub template: Option<Element<'a>>,
-    /// What kind.
-    pub kind: Kind,
-    /// The collective that it is in.
+    pub kind: ResourceKind,
+    /// The enclosing group, clone or bundle.
     pub parent: Option<RscIx>,
-    /// Its members or instances.
+    /// The members of a group or the instances of a clone.
     pub children: Vec<RscIx>,
-    /// Number of the instance that it is, or is in.
+    /// The clone instance number. Members of a cloned group share the number of their group.
     pub instance: Option<u32>,
     /// Standard, such as `ocf`.
     pub class: &'a str,
     /// Provider, such as `pacemaker`, or empty.
     pub provider: &'a str,
-    /// Name of the agent.
     pub agent: &'a str,
-    /// Meta-attributes after precedence.
-    pub meta: Pairs<'a>,
-    /// Configured operations.
+    /// Effective meta-attributes, including inherited values and defaults.
+    pub meta: NvPairs<'a>,
     pub ops: Vec<OpConfig<'a>>,
 
-    /// Its node or itself is in maintenance.
+    /// Also set if the cluster, or a node that runs the resource, is in maintenance.
     pub maintenance: bool,
-    /// A demotion is all that recovery takes.
+    /// An operation with `on-fail=demote` failed, so recovery needs no stop.
     pub demote_only: bool,
-    /// A failure is ignored.
     pub failure_ignored: bool,
-    /// A stop failed.
     pub stop_failed: bool,
-    /// A start or other operation is in flight.
     pub start_pending: bool,
-    /// Name of the operation in flight, for the display.
-    pub pending: Option<&'static str>,
-    /// It is a container, and a failure inside requires a restart.
-    pub failed_inside: bool,
+    /// Describes the operation in flight for status output, such as `Starting`.
+    pub pending_label: Option<&'static str>,
+    /// This container must restart because a resource inside it failed.
+    pub has_inner_failure: bool,
     /// `multiple-active="stop_unexpected"`.
     pub stop_unexpected: bool,
-    /// The default of `influence` in its colocations.
+    /// The default `influence` of this resource's colocations.
     pub critical: bool,
-    /// Instances are distinct.
+    /// `globally-unique`: the clone's instances are not interchangeable.
     pub unique: bool,
-    /// Instances are told of each other's changes.
+    /// Clone instances receive `notify` operations around each other's role changes.
     pub notify: bool,
     /// Instances start one after another.
     pub ordered: bool,
-    /// Orders with other clones go by node.
+    /// Orderings with another clone apply only between instances on the same node.
     pub interleave: bool,
-    /// Instances can be promoted.
     pub promotable: bool,
-    /// It is a fence device.
-    pub fence_device: bool,
-    /// What must hold before it starts.
+    pub is_fence_device: bool,
     pub requires: Requires,
-    /// Priority.
     pub priority: i32,
-    /// Score for staying.
+    /// Added to the score of the node that runs the resource.
     pub stickiness: i32,
-    /// Failures until it moves.
+    /// The fail count at which the resource is banned from a node. 0 disables the ban.
     pub migration_threshold: i32,
-    /// Seconds until failures are forgotten; 0 is never.
+    /// Seconds until failures expire. 0 means never.
     pub failure_timeout: i64,
-    /// A connection that waits for its failure to expire before it is tried again
-    /// (`reconnect_interval`).
-    pub reconnects: bool,
-    /// When it is active more than once.
+    /// After a failure, this connection is not retried until the failure has expired.
+    pub has_reconnect_interval: bool,
     pub multiple_active: MultipleActive,
-    /// Clone: how many instances.
     pub clone_max: u32,
-    /// Clone: how many instances on one node.
     pub clone_node_max: u32,
-    /// Clone: how many make it useful.
+    /// The number of instances that must be runnable before resources ordered after the clone can
+    /// start.
     pub clone_min: u32,
-    /// Clone: how many are promoted.
     pub promoted_max: u32,
-    /// Clone: how many are promoted on one node.
     pub promoted_node_max: u32,
-    /// What it needs of a node.
+    /// Required capacity by name.
     pub utilization: HashMap<&'a str, i64>,
-    /// The resource in which it runs, for nodes inside of resources.
+    /// The resource that hosts this one, from the `container` meta-attribute.
     pub container: Option<RscIx>,
-    /// Resources that run inside.
-    pub fillers: Vec<RscIx>,
-    /// It is the connection of a remote or guest node.
+    /// The resources whose `container` is this one.
+    pub hosted_resources: Vec<RscIx>,
+    /// Set if this resource is the connection of a remote or guest node.
     pub remote_node: Option<NodeIx>,
-    /// A bundle: its replicas.
     pub replicas: Vec<Replica>,
-    /// A bundle: the clone of what runs inside.
-    pub inner: Option<RscIx>,
-    /// The shutdown lock that the history records: the node, and seconds since 1970.
+    /// Set only for a bundle that contains a primitive.
+    pub inner_clone: Option<RscIx>,
+    /// The shutdown lock from the history: the node, and the lock time in seconds since the Unix
+    /// epoch.
     pub recorded_lock: Option<(NodeIx, i64)>,
 
-    /// What it is now.
     pub role: Role,
     /// The role that `target-role` and past failures ask for; `Unknown` leaves it to placement.
     pub requested_role: Role,
-    /// The role that `target-role` limits it to; `Unknown` if it does not.
+    /// `Unknown` if `target-role` imposes no limit.
     pub target_role: Role,
-    /// Where it is active.
     pub running_on: Vec<NodeIx>,
-    /// Where its state is known.
+    /// The nodes whose history establishes the resource's state, active or not.
     pub known_on: Vec<NodeIx>,
-    /// Sources of migrations that left something behind.
-    pub dangling: Vec<NodeIx>,
-    /// History entries by node that matter later.
+    /// The nodes on which an unfinished migration still requires a stop.
+    pub dangling_migrations: Vec<NodeIx>,
+    /// The resource's `lrm_resource` element on each node.
     pub history: Vec<(NodeIx, Element<'a>)>,
 
-    /// The name by which it goes in the history, where that is not its own.
+    /// The id in the history, if it differs from `id`.
     pub history_name: Option<&'a str>,
 }
 
-/// One replica of a bundle.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replica {
-    /// Its address.
     pub ip: Option<RscIx>,
-    /// The container.
     pub container: RscIx,
-    /// The connection to what is inside.
-    pub remote: Option<RscIx>,
-    /// What runs inside.
-    pub child: Option<RscIx>,
-    /// The node that is inside.
-    pub node: Option<NodeIx>,
+    pub connection: Option<RscIx>,
+    /// The instance of the bundle's inner clone that runs in this container.
+    pub inner_instance: Option<RscIx>,
+    pub guest_node: Option<NodeIx>,
 }
 
-/// Where a score for nodes comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// A constraint of the configuration; the id is its own.
+pub(crate) enum LocationOrigin {
+    /// An `rsc_location` element of the configuration.
     Constraint,
-    /// A ticket that is missing or aside: the use of it, by position.
+    /// A ticket that is not granted or is in standby. Holds the index of the ticket constraint.
     Ticket(usize),
-    /// The status: the id says what of it.
+    /// Derived from the status section. The location's id identifies the cause.
     Status,
 }
 
-/// A location constraint, evaluated.
+/// A location constraint with its rules evaluated to node scores.
 #[derive(Debug, Clone)]
 pub(crate) struct Location<'a> {
-    /// Its id, for reasons.
+    /// Shown in explanations.
     pub id: Cow<'a, str>,
-    /// Where it comes from.
-    pub origin: Origin,
-    /// For which role only.
+    pub origin: LocationOrigin,
+    /// `None` applies to all roles.
     pub role: Option<Role>,
-    /// Scores by node.
-    pub nodes: Vec<(NodeIx, i32)>,
-    /// Whether probes are made there.
-    pub discover: Discover,
+    pub node_scores: Vec<(NodeIx, i32)>,
+    pub discovery: ResourceDiscovery,
 }
 
 impl<'a> Location<'a> {
-    /// Scores that follow from the status. `why` is a key of `reasons::status_words`.
-    pub(crate) fn of_status(why: &'a str, nodes: Vec<(NodeIx, i32)>) -> Self {
+    /// `reason` is a key of `reasons::describe_status_cause`.
+    pub(crate) fn from_status(reason: &'a str, node_scores: Vec<(NodeIx, i32)>) -> Self {
         Self {
-            id: why.into(),
-            origin: Origin::Status,
+            id: reason.into(),
+            origin: LocationOrigin::Status,
             role: None,
-            nodes,
-            discover: Discover::Always,
+            node_scores,
+            discovery: ResourceDiscovery::Always,
         }
     }
 }
 
-/// A colocation constraint.
 #[derive(Debug, Clone)]
 pub(crate) struct Colocation<'a> {
-    /// Its id.
     pub id: Cow<'a, str>,
-    /// The resource that follows.
     pub dependent: RscIx,
-    /// The resource that it follows.
     pub primary: RscIx,
-    /// Role of the dependent.
     pub dependent_role: Option<Role>,
-    /// Role of the primary.
     pub primary_role: Option<Role>,
-    /// The attribute that must be equal.
-    pub attribute: &'a str,
-    /// How much.
+    /// The node attribute whose value must be equal on the nodes of both resources.
+    pub node_attribute: &'a str,
     pub score: i32,
-    /// Whether the dependent's wishes count for the primary.
+    /// If set, the dependent's node preferences affect the primary's placement.
     pub influence: bool,
 }
 
-/// What losing a ticket means.
+/// The `loss-policy` of an `rsc_ticket` constraint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LossPolicy {
-    /// Stop.
     Stop,
-    /// Demote.
     Demote,
-    /// Fence.
     Fence,
-    /// Leave as it is.
+    /// Leave active resources running and block actions on them.
     Freeze,
 }
 
-/// A ticket as the status tells.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ticket {
-    /// Whether this site has it.
     pub granted: bool,
-    /// Whether it is on standby.
     pub standby: bool,
 }
 
-/// A ticket constraint.
 #[derive(Debug, Clone)]
-pub(crate) struct TicketUse<'a> {
-    /// The constraint's id.
+pub(crate) struct TicketConstraint<'a> {
     pub id: &'a str,
-    /// The ticket's name.
     pub ticket: &'a str,
-    /// In which role.
+    /// With `Promoted`, only promotion needs the ticket.
     pub role: Option<Role>,
-    /// What its loss means.
-    pub policy: LossPolicy,
+    pub loss_policy: LossPolicy,
 }

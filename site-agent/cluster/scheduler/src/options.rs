@@ -1,91 +1,69 @@
-//! Cluster options: names, defaults, and both names of those that were renamed.
+//! Cluster options and their defaults. Options that Pacemaker has renamed are accepted under both
+//! names.
 
-use tierce_cib::nvset::Pairs;
+use tierce_cib::nvset::NvPairs;
 use tierce_cib::values;
 
-/// What a partition without quorum does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoQuorum {
-    /// Stop everything.
+pub(crate) enum NoQuorumPolicy {
     Stop,
-    /// Start nothing.
+    /// Keep active resources running, but start no others.
     Freeze,
-    /// Carry on.
     Ignore,
-    /// Demote, then as `Stop` for what can not be demoted.
+    /// Demote promotable resources and stop all others.
     Demote,
     /// Fence the nodes of this partition.
     Fence,
 }
 
-/// How capacity counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Strategy {
-    /// Not at all.
+pub(crate) enum PlacementStrategy {
+    /// Ignores utilization.
     Default,
-    /// As a limit.
+    /// Excludes nodes with too little free capacity.
     Utilization,
-    /// As a limit, on few nodes.
+    /// Like `Utilization`, and packs resources onto few nodes.
     Minimal,
-    /// As a limit, spread.
+    /// Like `Utilization`, and prefers the node with the most free capacity.
     Balanced,
 }
 
-/// Cluster options.
 #[derive(Debug, Clone)]
-pub(crate) struct Options<'a> {
-    /// Every option as written.
-    pub raw: Pairs<'a>,
-    /// `fencing-enabled`.
+pub(crate) struct ClusterOptions<'a> {
+    /// All configured options, including those without a field here.
+    pub raw: NvPairs<'a>,
     pub fencing_enabled: bool,
-    /// `fencing-action`.
     pub fencing_action: &'a str,
-    /// `have-watchdog`.
     pub have_watchdog: bool,
-    /// `startup-fencing`.
     pub startup_fencing: bool,
-    /// `concurrent-fencing`.
     pub concurrent_fencing: bool,
-    /// `priority-fencing-delay`, milliseconds.
-    pub priority_fencing_delay: u64,
-    /// `fence-remote-without-quorum`.
+    pub priority_fencing_delay_ms: u64,
     pub fence_remote_without_quorum: bool,
-    /// `no-quorum-policy`.
-    pub no_quorum: NoQuorum,
-    /// `symmetric-cluster`.
-    pub symmetric: bool,
-    /// `maintenance-mode`.
-    pub maintenance: bool,
-    /// `stop-all-resources`.
+    pub no_quorum_policy: NoQuorumPolicy,
+    pub symmetric_cluster: bool,
+    pub maintenance_mode: bool,
     pub stop_all: bool,
-    /// `stop-removed-resources`.
-    pub stop_removed: bool,
-    /// `cancel-removed-actions`.
-    pub cancel_removed: bool,
-    /// `start-failure-is-fatal`.
+    pub stop_removed_resources: bool,
+    pub cancel_removed_actions: bool,
     pub start_failure_fatal: bool,
-    /// `enable-startup-probes`.
     pub startup_probes: bool,
-    /// `shutdown-lock`.
     pub shutdown_lock: bool,
-    /// `shutdown-lock-limit`, seconds; 0 is without end.
+    /// Seconds. 0 means that locks never expire.
     pub shutdown_lock_limit: i64,
-    /// `placement-strategy`.
-    pub placement: Strategy,
-    /// `node-pending-timeout`, milliseconds.
-    pub node_pending_timeout: u64,
-    /// `remove-after-stop`.
+    pub placement_strategy: PlacementStrategy,
+    pub node_pending_timeout_ms: u64,
     pub remove_after_stop: bool,
 }
 
-impl<'a> Options<'a> {
-    /// Reads the options from their raw words.
-    pub(crate) fn new(raw: Pairs<'a>) -> Self {
+impl<'a> ClusterOptions<'a> {
+    /// Missing and unparsable values fall back to the defaults.
+    pub(crate) fn new(raw: NvPairs<'a>) -> Self {
         let get = |names: &[&str]| names.iter().find_map(|n| raw.get(n));
-        let flag =
-            |names: &[&str], default: bool| get(names).and_then(values::boolean).unwrap_or(default);
-        let span = |names: &[&str], default: u64| {
-            get(names).and_then(values::duration_ms).unwrap_or(default)
+        let flag = |names: &[&str], default: bool| {
+            get(names).and_then(values::parse_bool).unwrap_or(default)
+        };
+        let millis = |names: &[&str], default: u64| {
+            get(names).and_then(values::parse_duration_ms).unwrap_or(default)
         };
         let fencing_enabled = flag(&["fencing-enabled", "stonith-enabled"], true);
         let action = get(&["fencing-action", "stonith-action"]).unwrap_or("reboot");
@@ -95,34 +73,37 @@ impl<'a> Options<'a> {
             have_watchdog: flag(&["have-watchdog"], false),
             startup_fencing: flag(&["startup-fencing", "startup_fencing"], true),
             concurrent_fencing: flag(&["concurrent-fencing"], true),
-            priority_fencing_delay: span(&["priority-fencing-delay"], 0),
+            priority_fencing_delay_ms: millis(&["priority-fencing-delay"], 0),
             fence_remote_without_quorum: flag(&["fence-remote-without-quorum"], false),
-            no_quorum: match get(&["no-quorum-policy", "no_quorum_policy"])
+            no_quorum_policy: match get(&["no-quorum-policy", "no_quorum_policy"])
                 .map(str::to_ascii_lowercase)
                 .as_deref()
             {
-                Some("ignore") => NoQuorum::Ignore,
-                Some("freeze") => NoQuorum::Freeze,
-                Some("demote") => NoQuorum::Demote,
-                Some("suicide" | "fence") if fencing_enabled => NoQuorum::Fence,
-                _ => NoQuorum::Stop,
+                Some("ignore") => NoQuorumPolicy::Ignore,
+                Some("freeze") => NoQuorumPolicy::Freeze,
+                Some("demote") => NoQuorumPolicy::Demote,
+                Some("suicide" | "fence") if fencing_enabled => NoQuorumPolicy::Fence,
+                _ => NoQuorumPolicy::Stop,
             },
-            symmetric: flag(&["symmetric-cluster", "symmetric_cluster"], true),
-            maintenance: flag(&["maintenance-mode"], false),
+            symmetric_cluster: flag(&["symmetric-cluster", "symmetric_cluster"], true),
+            maintenance_mode: flag(&["maintenance-mode"], false),
             stop_all: flag(&["stop-all-resources"], false),
-            stop_removed: flag(&["stop-removed-resources", "stop-orphan-resources"], true),
-            cancel_removed: flag(&["cancel-removed-actions", "stop-orphan-actions"], true),
+            stop_removed_resources: flag(
+                &["stop-removed-resources", "stop-orphan-resources"],
+                true,
+            ),
+            cancel_removed_actions: flag(&["cancel-removed-actions", "stop-orphan-actions"], true),
             start_failure_fatal: flag(&["start-failure-is-fatal"], true),
             startup_probes: flag(&["enable-startup-probes"], true),
             shutdown_lock: flag(&["shutdown-lock"], false),
-            shutdown_lock_limit: (span(&["shutdown-lock-limit"], 0) / 1000).cast_signed(),
-            placement: match get(&["placement-strategy"]) {
-                Some("utilization") => Strategy::Utilization,
-                Some("minimal") => Strategy::Minimal,
-                Some("balanced") => Strategy::Balanced,
-                _ => Strategy::Default,
+            shutdown_lock_limit: (millis(&["shutdown-lock-limit"], 0) / 1000).cast_signed(),
+            placement_strategy: match get(&["placement-strategy"]) {
+                Some("utilization") => PlacementStrategy::Utilization,
+                Some("minimal") => PlacementStrategy::Minimal,
+                Some("balanced") => PlacementStrategy::Balanced,
+                _ => PlacementStrategy::Default,
             },
-            node_pending_timeout: span(&["node-pending-timeout"], 0),
+            node_pending_timeout_ms: millis(&["node-pending-timeout"], 0),
             remove_after_stop: flag(&["remove-after-stop"], false),
             raw,
         }

@@ -1,4 +1,4 @@
-//! Parameters of a resource on a node, and the digests by which a change of them is noticed.
+//! Resource parameters per node, and the digests that detect changes to them.
 //!
 //! A digest is the MD5 of one element with the parameters in the order of their names. For a
 //! recurring operation its timeout counts as well.
@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use tierce_cib::canonical::parameters_digest;
-use tierce_cib::nvset::Pairs;
-use tierce_cib::rules::Situation;
-use tierce_cib::views::resources::sets;
+use tierce_cib::nvset::NvPairs;
+use tierce_cib::rules::RuleContext;
+use tierce_cib::views::resources::attribute_sets;
 
 use crate::arena::{NodeIx, RscIx};
 use crate::facts::Facts;
 
-/// Parameters by name.
 pub(crate) type Params = BTreeMap<String, String>;
 
 impl<'a> Facts<'a> {
@@ -25,48 +24,60 @@ impl<'a> Facts<'a> {
         node: Option<NodeIx>,
         host: Option<NodeIx>,
     ) -> Params {
-        let mut all = owned(&self.parameter_pairs(rsc, node));
+        let mut params = to_params(&self.parameter_pairs(rsc, node));
         if let Some(container) = self.rscs[rsc].container
-            && all.get("addr").is_some_and(|a| a == "#uname")
+            && params.get("addr").is_some_and(|a| a == "#uname")
         {
-            // The connection to a container without an address goes to where that runs.
+            // A container without its own address is reached through its host.
             let c = &self.rscs[container];
             if let Some(host) = host.or(c.running_on.first().copied()) {
-                all.insert("addr".to_owned(), self.nodes[host].name.to_string());
+                params.insert("addr".to_owned(), self.nodes[host].name.to_string());
             }
         }
-        all
+        params
     }
 
-    fn parameter_pairs(&self, rsc: RscIx, node: Option<NodeIx>) -> Pairs<'a> {
+    fn parameter_pairs(&self, rsc: RscIx, node: Option<NodeIx>) -> NvPairs<'a> {
         let r = &self.rscs[rsc];
         let lookup = |name: &str| node.and_then(|n| self.node_attribute(n, name));
-        let at = Situation { node: Some(&lookup), agent: Some(r.agent()), ..self.situation() };
-        let mut pairs = Pairs::default();
-        pairs.add(sets(r.xml, r.template, "instance_attributes"), &self.ids, &at);
-        let mut above = r.parent;
-        while let Some(parent) = above {
+        let context = RuleContext {
+            node_attributes: Some(&lookup),
+            agent: Some(r.agent_spec()),
+            ..self.rule_context()
+        };
+        let mut pairs = NvPairs::default();
+        pairs.merge_sets(
+            attribute_sets(r.xml, r.template, "instance_attributes"),
+            &self.ids,
+            &context,
+        );
+        let mut ancestor = r.parent;
+        while let Some(parent) = ancestor {
             let sets = self.rscs[parent].xml.children_named("instance_attributes");
-            pairs.add(sets, &self.ids, &at);
-            above = self.rscs[parent].parent;
+            pairs.merge_sets(sets, &self.ids, &context);
+            ancestor = self.rscs[parent].parent;
         }
         pairs
     }
 
-    /// One parameter, for rules.
     pub(crate) fn parameter(&self, rsc: RscIx, node: NodeIx, name: &str) -> Option<&'a str> {
         self.parameter_pairs(rsc, Some(node)).get(name)
     }
 
-    /// Parameters that an operation brings itself.
+    /// Returns the `instance_attributes` of the `op` element, even if the operation is disabled.
     pub(crate) fn op_parameters(&self, rsc: RscIx, task: &str, interval: u64) -> Params {
         let op = self.op_config(rsc, task, interval, true);
         op.map_or_else(Params::new, |op| {
-            owned(&Pairs::of(op.xml, "instance_attributes", &self.ids, &self.situation()))
+            to_params(&NvPairs::from_element(
+                op.xml,
+                "instance_attributes",
+                &self.ids,
+                &self.rule_context(),
+            ))
         })
     }
 
-    /// What the digest of an operation is made of. `host` is as for `parameters`.
+    /// Returns the input of an operation's digest. `host` is as for `parameters`.
     pub(crate) fn digest_parameters(
         &self,
         rsc: RscIx,
@@ -75,28 +86,26 @@ impl<'a> Facts<'a> {
         interval: u64,
         host: Option<NodeIx>,
     ) -> Params {
-        let mut all = self.parameters(rsc, Some(node), host);
-        all.extend(self.op_parameters(rsc, task, interval));
-        all.retain(|name, _| visible(name));
+        let mut params = self.parameters(rsc, Some(node), host);
+        params.extend(self.op_parameters(rsc, task, interval));
+        params.retain(|name, _| is_agent_parameter(name));
         if interval > 0 {
             let timeout = self.op_options(rsc, task, interval).timeout;
-            all.insert("CRM_meta_timeout".to_owned(), timeout.to_string());
+            params.insert("CRM_meta_timeout".to_owned(), timeout.to_string());
         }
-        all
+        params
     }
 }
 
-fn owned(pairs: &Pairs<'_>) -> Params {
+fn to_params(pairs: &NvPairs<'_>) -> Params {
     pairs.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// Whether an agent sees a parameter of that name.
-fn visible(name: &str) -> bool {
+fn is_agent_parameter(name: &str) -> bool {
     !name.starts_with("CRM_meta_")
         && !matches!(name, "id" | "crm_feature_set" | "op-digest" | "on_node")
 }
 
-/// The digest of parameters.
 pub(crate) fn digest(params: &Params) -> String {
     parameters_digest(params.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }

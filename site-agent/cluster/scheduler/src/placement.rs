@@ -10,9 +10,11 @@ use tierce_cib::values::INFINITY;
 
 use crate::arena::{Arena, NodeIx, RscIx, index_by};
 use crate::facts::Facts;
-use crate::model::{Choice, Kind, Place, Promotion, Requires, Role, Row};
-use crate::options::Strategy;
-use crate::row::Criterion;
+use crate::model::{
+    NodeChoice, NodeScore, PromotionDecision, Requires, ResourceKind, Role, ScoreRow,
+};
+use crate::options::PlacementStrategy;
+use crate::score_row::RankCriterion;
 use crate::status::Status;
 
 /// The placement of all resources: `placement[rsc]`, `placement[node]`.
@@ -20,7 +22,7 @@ pub(crate) struct Placement<'a> {
     rscs: Arena<RscIx, RscPlacement>,
     nodes: Arena<NodeIx, NodeLoad<'a>>,
     /// The outermost resources, in the order in which they are assigned.
-    pub order: Vec<RscIx>,
+    pub assignment_order: Vec<RscIx>,
 }
 
 index_by!(Placement<'_>, rscs, RscIx, RscPlacement);
@@ -33,41 +35,37 @@ impl<'a> Index<NodeIx> for Placement<'a> {
     }
 }
 
-/// The placement of one resource.
 #[derive(Default)]
 pub(crate) struct RscPlacement {
-    /// Its node. A group has the node of its first member that got one.
-    pub assigned: Option<NodeIx>,
+    /// A group takes the node of its first assigned member.
+    pub assigned_node: Option<NodeIx>,
     /// The nodes of the members or instances of a collective.
-    pub assigned_all: Vec<NodeIx>,
-    /// The role that it will have.
+    pub member_nodes: Vec<NodeIx>,
     pub next_role: Role,
     /// `next_role` became `Started` only because the resource got a node.
-    pub role_from_node: bool,
-    /// Its scores: those of the constraints, plus colocations, capacity and instance limits.
-    pub allowed: Row,
-    /// Why it got its node, or none.
-    pub choice: Option<Choice>,
-    /// Whether an instance of a promotable clone is promoted, or why not.
-    pub promotion: Option<Promotion>,
+    pub role_set_by_assignment: bool,
+    /// Constraint scores, adjusted for colocations, capacity and instance limits.
+    pub scores: ScoreRow,
+    /// Kept for explanations.
+    pub choice: Option<NodeChoice>,
+    /// Set only for instances of a promotable clone.
+    pub promotion: Option<PromotionDecision>,
     /// The configured priority. For an instance, promotion scores change it.
     pub priority: i32,
     /// The final promotion score, by which instances are sorted.
-    pub sort_weight: i32,
-    /// It is not assigned yet.
+    pub promotion_score: i32,
+    /// True until placement has decided on this resource.
     pub provisional: bool,
-    /// It is being assigned. This ends a cycle of colocations.
+    /// Set during the resource's assignment, to break colocation cycles.
     pub assigning: bool,
-    /// A chain of colocations is being followed through it.
-    pub merging: bool,
+    /// Set while colocation scores are merged through this resource, to break cycles.
+    pub merging_scores: bool,
 }
 
-/// What is assigned to one node.
 pub(crate) struct NodeLoad<'a> {
-    /// The number of primitives.
-    pub assigned: u32,
-    /// The capacity that is left, by name.
-    pub free: HashMap<&'a str, i64>,
+    pub primitive_count: u32,
+    /// Keyed by utilization attribute name.
+    pub free_capacity: HashMap<&'a str, i64>,
 }
 
 impl<'a> Placement<'a> {
@@ -79,24 +77,26 @@ impl<'a> Placement<'a> {
             provisional: true,
             ..RscPlacement::default()
         });
-        let load = |node| NodeLoad { assigned: 0, free: facts.nodes[node].utilization.clone() };
+        let load = |node| NodeLoad {
+            primitive_count: 0,
+            free_capacity: facts.nodes[node].utilization.clone(),
+        };
         Self {
             rscs: rscs.collect(),
             nodes: facts.nodes.keys().map(load).collect(),
-            order: facts.top.clone(),
+            assignment_order: facts.top_level.clone(),
         }
     }
 
-    /// Puts a primitive on a node.
     pub(crate) fn assign(&mut self, facts: &Facts<'a>, rsc: RscIx, node: NodeIx) {
         let r = &mut self[rsc];
-        r.assigned = Some(node);
+        r.assigned_node = Some(node);
         if r.next_role == Role::Unknown {
             r.next_role = Role::Started;
-            r.role_from_node = true;
+            r.role_set_by_assignment = true;
         }
-        self.nodes[node].assigned += 1;
-        self.shift_capacity(facts, rsc, node, -1);
+        self.nodes[node].primitive_count += 1;
+        self.adjust_free_capacity(facts, rsc, node, -1);
     }
 
     /// Undoes the assignment of a resource and of everything in it.
@@ -106,28 +106,28 @@ impl<'a> Placement<'a> {
         }
         let r = &mut self[rsc];
         r.provisional = true;
-        r.assigned_all.clear();
-        let Some(node) = r.assigned.take() else { return };
-        if r.role_from_node || r.next_role == Role::Stopped {
+        r.member_nodes.clear();
+        let Some(node) = r.assigned_node.take() else { return };
+        if r.role_set_by_assignment || r.next_role == Role::Stopped {
             r.next_role = facts.rscs[rsc].target_role;
-            r.role_from_node = false;
+            r.role_set_by_assignment = false;
         }
-        if facts.rscs[rsc].kind == Kind::Primitive {
-            self.nodes[node].assigned = self.nodes[node].assigned.saturating_sub(1);
-            self.shift_capacity(facts, rsc, node, 1);
+        if facts.rscs[rsc].kind == ResourceKind::Primitive {
+            self.nodes[node].primitive_count = self.nodes[node].primitive_count.saturating_sub(1);
+            self.adjust_free_capacity(facts, rsc, node, 1);
         }
     }
 
-    fn shift_capacity(&mut self, facts: &Facts<'a>, rsc: RscIx, node: NodeIx, sign: i64) {
+    fn adjust_free_capacity(&mut self, facts: &Facts<'a>, rsc: RscIx, node: NodeIx, sign: i64) {
         for (name, need) in &facts.rscs[rsc].utilization {
-            if let Some(free) = self.nodes[node].free.get_mut(name) {
+            if let Some(free) = self.nodes[node].free_capacity.get_mut(name) {
                 *free += sign * need;
             }
         }
     }
 }
 
-/// Questions about a placement that both `assign` and the later stages ask.
+/// Read-only placement queries, shared by `assign` and the later stages.
 #[derive(Clone, Copy)]
 pub(crate) struct PlacementView<'s, 'a> {
     pub facts: &'s Facts<'a>,
@@ -144,110 +144,111 @@ impl<'a> Deref for PlacementView<'_, 'a> {
 }
 
 impl PlacementView<'_, '_> {
-    fn usable(&self, node: NodeIx) -> bool {
-        self.status.usable(self.facts, node)
+    fn is_node_usable(&self, node: NodeIx) -> bool {
+        self.status.is_usable(self.facts, node)
     }
 
     /// The next role of a resource. A collective has the highest role of its members.
     pub(crate) fn next_role_of(&self, rsc: RscIx) -> Role {
         let r = &self.rscs[rsc];
-        if r.kind == Kind::Primitive {
+        if r.kind == ResourceKind::Primitive {
             return self.placement[rsc].next_role;
         }
         r.children.iter().map(|c| self.next_role_of(*c)).max().unwrap_or_default()
     }
 
-    /// Whether a row allows a node, and the node can take resources.
-    pub(crate) fn available(&self, row: &[Place], node: NodeIx) -> bool {
-        let place = row[node.0 as usize];
-        place.listed && place.score >= 0 && self.usable(node)
+    /// A node is available if it is allowed, has a non-negative score and can run resources.
+    pub(crate) fn is_node_available(&self, scores: &[NodeScore], node: NodeIx) -> bool {
+        let entry = scores[node.0 as usize];
+        entry.is_allowed && entry.score >= 0 && self.is_node_usable(node)
     }
 
-    /// Whether any node of a row is available.
-    pub(crate) fn any_available(&self, row: &[Place]) -> bool {
-        self.nodes.keys().any(|n| self.available(row, n))
+    pub(crate) fn has_available_node(&self, scores: &[NodeScore]) -> bool {
+        self.nodes.keys().any(|n| self.is_node_available(scores, n))
     }
 
-    /// Nodes that a resource lists, best first.
-    pub(crate) fn sorted_nodes(&self, row: &[Place], active: Option<NodeIx>) -> Vec<NodeIx> {
+    /// Returns the allowed nodes, best first. The `active` node wins ties, except under the
+    /// `minimal` strategy.
+    pub(crate) fn sorted_nodes(&self, scores: &[NodeScore], active: Option<NodeIx>) -> Vec<NodeIx> {
         let mut nodes: Vec<NodeIx> =
-            self.nodes.keys().filter(|n| row[n.0 as usize].listed).collect();
-        nodes.sort_by(|a, b| self.compare_nodes(row, active, *a, *b).0);
+            self.nodes.keys().filter(|n| scores[n.0 as usize].is_allowed).collect();
+        nodes.sort_by(|a, b| self.compare_nodes(scores, active, *a, *b).0);
         nodes
     }
 
-    /// Which of two nodes comes first, and by which criterion.
+    /// Orders the better node first, and returns the criterion that decided.
     pub(crate) fn compare_nodes(
         &self,
-        row: &[Place],
+        scores: &[NodeScore],
         active: Option<NodeIx>,
         a: NodeIx,
         b: NodeIx,
-    ) -> (Ordering, Criterion) {
-        let weight = |n: NodeIx| if self.usable(n) { row[n.0 as usize].score } else { -INFINITY };
+    ) -> (Ordering, RankCriterion) {
+        let weight =
+            |n: NodeIx| if self.is_node_usable(n) { scores[n.0 as usize].score } else { -INFINITY };
         let by_weight = weight(b).cmp(&weight(a));
         if by_weight != Ordering::Equal {
-            return (by_weight, Criterion::Score);
+            return (by_weight, RankCriterion::Score);
         }
-        let by_name = (self.nodes[a].name.cmp(&self.nodes[b].name), Criterion::Name);
+        let by_name = (self.nodes[a].name.cmp(&self.nodes[b].name), RankCriterion::Name);
         // `minimal` packs resources onto the same nodes, wherever they run now.
-        if self.options.placement == Strategy::Minimal {
+        if self.options.placement_strategy == PlacementStrategy::Minimal {
             return by_name;
         }
-        if self.options.placement == Strategy::Balanced {
+        if self.options.placement_strategy == PlacementStrategy::Balanced {
             let order = self.compare_capacity(a, b);
             if order != Ordering::Equal {
-                return (order, Criterion::Capacity);
+                return (order, RankCriterion::FreeCapacity);
             }
         }
-        let by_count = self.placement[a].assigned.cmp(&self.placement[b].assigned);
+        let by_count = self.placement[a].primitive_count.cmp(&self.placement[b].primitive_count);
         if by_count != Ordering::Equal {
-            return (by_count, Criterion::Fewer);
+            return (by_count, RankCriterion::FewerResources);
         }
         match active {
-            Some(node) if node == a => (Ordering::Less, Criterion::Runs),
-            Some(node) if node == b => (Ordering::Greater, Criterion::Runs),
+            Some(node) if node == a => (Ordering::Less, RankCriterion::CurrentNode),
+            Some(node) if node == b => (Ordering::Greater, RankCriterion::CurrentNode),
             _ => by_name,
         }
     }
 
     /// Compares free capacity. The node that leads in more kinds of capacity comes first.
     pub(crate) fn compare_capacity(&self, a: NodeIx, b: NodeIx) -> Ordering {
-        let (x, y) = (&self.placement[a].free, &self.placement[b].free);
+        let (x, y) = (&self.placement[a].free_capacity, &self.placement[b].free_capacity);
         let mut result = 0_i32;
-        for (name, have) in x {
-            match have.cmp(&y.get(name).copied().unwrap_or(0)) {
+        for (name, amount) in x {
+            match amount.cmp(&y.get(name).copied().unwrap_or(0)) {
                 Ordering::Greater => result -= 1,
                 Ordering::Less => result += 1,
                 Ordering::Equal => {}
             }
         }
-        for (name, have) in y {
-            if !x.contains_key(name) && *have > 0 {
+        for (name, amount) in y {
+            if !x.contains_key(name) && *amount > 0 {
                 result += 1;
             }
         }
         result.cmp(&0)
     }
 
-    /// The node that counts as the present one.
+    /// Picks one of the nodes that run the resource. During a partial migration this is the source.
     pub(crate) fn current_node(&self, rsc: RscIx) -> Option<NodeIx> {
         let r = &self.rscs[rsc];
-        if let Some(p) = self.status[rsc].partial {
+        if let Some(p) = self.status[rsc].partial_migration {
             return Some(p.source);
         }
         if r.stop_unexpected
             && r.running_on.len() > 1
-            && let Some(n) = self.placement[rsc].assigned.filter(|n| r.running_on.contains(n))
+            && let Some(n) = self.placement[rsc].assigned_node.filter(|n| r.running_on.contains(n))
         {
             return Some(n);
         }
-        // Of several, one that can be reached comes first.
+        // Prefer a node that is online and clean.
         if r.running_on.len() > 1 && r.requires <= Requires::Quorum {
             return r
                 .running_on
                 .iter()
-                .find(|n| self.status.sound(**n))
+                .find(|n| self.status.is_online_and_clean(**n))
                 .or(r.running_on.first())
                 .copied();
         }

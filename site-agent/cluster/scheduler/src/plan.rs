@@ -1,4 +1,4 @@
-//! The stages, one after the other.
+//! The scheduler's entry point, which runs the stages in order.
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
@@ -7,66 +7,71 @@ use crate::Error;
 use crate::actions::Transition;
 use crate::assign;
 use crate::constraints;
-use crate::graph::Graph;
+use crate::graph::TransitionGraph;
 use crate::implied;
-use crate::raise;
-use crate::unpack::{self, Cluster};
+use crate::unpack::{self, UnpackedCluster};
+use crate::upgrade;
 
-/// What is to be done, with everything that led to it.
+/// The transition graph, with the intermediate results needed to explain it.
 pub struct Plan<'a> {
     pub(crate) transition: Transition<'a>,
-    pub(crate) graph: Graph,
+    pub(crate) graph: TransitionGraph,
 }
 
-/// Makes the plan for a CIB at a moment. Dates without an offset are in the local time of `now`.
-/// What the configuration only implies is written into the document.
+/// Computes the plan for a CIB at `now`. Dates without an offset use the local time of `now`.
+///
+/// Modifies `doc`: an old schema is upgraded, and implied resources are added.
+///
+/// # Errors
+///
+/// Fails if `doc` is not a valid CIB, uses an unsupported feature or a schema that cannot be
+/// upgraded, or has orderings that form a cycle or do not converge.
 pub fn schedule(doc: &mut Document, now: Moment) -> Result<Plan<'_>, Error> {
-    make_ready(doc)?;
-    decide(unpack::unpack(doc, now)?)
+    normalize_cib(doc)?;
+    compute_plan(unpack::unpack(doc, now)?)
 }
 
-/// Raises an old schema, and writes out what the configuration only implies.
-pub(crate) fn make_ready(doc: &mut Document) -> Result<(), Error> {
-    raise::raise(doc)?;
-    implied::write_out(doc)
+/// Upgrades an old schema and adds the implied resources.
+pub(crate) fn normalize_cib(doc: &mut Document) -> Result<(), Error> {
+    upgrade::upgrade_schema(doc)?;
+    implied::add_resources(doc)
 }
 
 /// Runs every stage after unpacking. Only `feedback` can write through a `&mut Sealed`.
-pub(crate) fn decide(cluster: Cluster<'_>) -> Result<Plan<'_>, Error> {
-    let (facts, mut status) = cluster.finish();
-    let constraints = constraints::evaluate(&facts, &mut status);
-    let mut begun = Transition::begin(facts, constraints, status);
-    let placement = assign::place(&begun.facts, &mut begun.constraints, &mut begun.status);
-    let transition = begun.complete(placement)?;
-    let graph = transition.make_graph();
+pub(crate) fn compute_plan(cluster: UnpackedCluster<'_>) -> Result<Plan<'_>, Error> {
+    let (facts, mut status) = cluster.into_sealed_parts();
+    let constraints = constraints::evaluate_constraints(&facts, &mut status);
+    let mut partial = Transition::before_placement(facts, constraints, status);
+    let placement =
+        assign::place_resources(&partial.facts, &mut partial.constraints, &mut partial.status);
+    let transition = partial.schedule_actions(placement)?;
+    let graph = transition.build_graph();
     let plan = Plan { transition, graph };
-    plan.refuse_loops()?;
+    plan.check_acyclic()?;
     Ok(plan)
 }
 
 impl Plan<'_> {
-    /// The graph as the controller reads it.
+    /// Renders the graph in Pacemaker's transition graph format.
     pub fn graph_xml(&self) -> String {
-        self.transition.graph_xml(&self.graph)
+        self.transition.render_graph_xml(&self.graph)
     }
 
-    /// The graph as `dot` reads it; with `all`, what is optional as well.
-    pub fn graph_dot(&self, all: bool) -> String {
-        self.transition.graph_dot(all)
+    /// Renders the graph for Graphviz.
+    pub fn graph_dot(&self, include_optional: bool) -> String {
+        self.transition.render_dot(include_optional)
     }
 
-    /// The graph drawn as SVG.
     pub fn graph_svg(&self) -> String {
-        self.transition.graph_svg()
+        self.transition.render_svg()
     }
 
-    /// Scores by resource and node.
-    pub fn scores(&self) -> String {
-        self.transition.scores()
+    /// Uses the format of `crm_simulate --show-scores`.
+    pub fn format_scores(&self) -> String {
+        self.transition.format_scores()
     }
 
-    /// How many actions there are in the graph.
-    pub fn actions(&self) -> usize {
+    pub fn action_count(&self) -> usize {
         self.graph.synapses.len()
     }
 }

@@ -1,11 +1,11 @@
-//! A cluster that is read once and planned again whenever a ticket changes.
+//! A cluster that is unpacked once and replanned whenever a ticket changes.
 //!
-//! Reading the CIB takes most of the time of a pass, and its result does not depend on tickets.
-//! `Prepared` keeps that result and runs only the later stages. The plan is the same, byte for
-//! byte, as the plan for a CIB with that ticket changed.
+//! Unpacking takes most of the time of a pass and does not depend on tickets. `PreparedCluster`
+//! keeps its result and runs only the later stages. The plan is byte for byte the same as that for
+//! a CIB with the ticket changed.
 //!
-//! The result holds for one moment. Read the CIB again when it changes, and when
-//! [`Plan::look_again`] says so.
+//! The result is valid for one point in time. Unpack again when the CIB changes, and at
+//! `Plan::recheck_at`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,60 +17,72 @@ use crate::Error;
 use crate::action::Task;
 use crate::constraints;
 use crate::model::Ticket;
-use crate::plan::{Plan, decide, make_ready};
-use crate::unpack::{self, Cluster};
+use crate::plan::{Plan, compute_plan, normalize_cib};
+use crate::unpack::{self, UnpackedCluster};
 
-/// The tickets that a resource needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Needs {
-    /// To run.
-    pub start: Vec<String>,
-    /// To be promoted.
-    pub promote: Vec<String>,
-    /// Its position in the configuration.
+pub struct TicketRequirements {
+    pub start_tickets: Vec<String>,
+    pub promote_tickets: Vec<String>,
+    /// The resource's position in configuration order.
     pub position: u64,
-    /// The full name of its agent, such as `systemd:nginx`. Empty for a collective.
+    /// The full agent name, such as `systemd:nginx`. Empty for a collective.
     pub agent: String,
 }
 
-/// See the module.
-pub struct Prepared<'a> {
-    cluster: Cluster<'a>,
+/// An unpacked CIB that can be planned repeatedly with different ticket states.
+pub struct PreparedCluster<'a> {
+    cluster: UnpackedCluster<'a>,
 }
 
-impl<'a> Prepared<'a> {
-    /// Reads a CIB at a moment. What the configuration only implies is written into the document.
-    pub fn read(doc: &'a mut Document, now: Moment) -> Result<Self, Error> {
-        make_ready(doc)?;
+impl<'a> PreparedCluster<'a> {
+    /// Unpacks a CIB at `now`. Upgrades an old schema and adds implied resources in `doc`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `doc` is not a valid CIB, or uses an unsupported feature or a schema that cannot be
+    /// upgraded.
+    pub fn from_cib(doc: &'a mut Document, now: Moment) -> Result<Self, Error> {
+        normalize_cib(doc)?;
         Ok(Self { cluster: unpack::unpack(doc, now)? })
     }
 
-    /// Changes a ticket: whether this site has it, and whether it is on standby.
     pub fn set_ticket(&mut self, name: &str, granted: bool, standby: bool) {
         self.cluster.tickets.insert(Cow::Owned(name.to_owned()), Ticket { granted, standby });
     }
 
-    /// What each configured resource needs, by the names that its operations can have.
-    pub fn needs(self) -> BTreeMap<String, Needs> {
-        let (c, mut status) = self.cluster.finish();
-        let constraints = constraints::evaluate(&c, &mut status);
-        let mut all = BTreeMap::new();
-        for (position, rsc) in (0..).zip(c.rscs.keys()).filter(|(_, r)| !status[*r].removed) {
-            let [start, promote] =
-                [Task::Start, Task::Promote].map(|t| constraints.tickets_for(&c, Some(rsc), t));
-            let mut agent = vec![c.rscs[rsc].class, c.rscs[rsc].provider, c.rscs[rsc].agent];
+    /// Keyed by resource id. Anonymous clone instances also appear without their number, as they do
+    /// in operations.
+    pub fn into_ticket_requirements(self) -> BTreeMap<String, TicketRequirements> {
+        let (facts, mut status) = self.cluster.into_sealed_parts();
+        let constraints = constraints::evaluate_constraints(&facts, &mut status);
+        let mut by_resource = BTreeMap::new();
+        for (position, rsc) in (0..).zip(facts.rscs.keys()).filter(|(_, r)| !status[*r].removed) {
+            let [start, promote] = [Task::Start, Task::Promote]
+                .map(|t| constraints.tickets_required_for(&facts, Some(rsc), t));
+            let mut agent =
+                vec![facts.rscs[rsc].class, facts.rscs[rsc].provider, facts.rscs[rsc].agent];
             agent.retain(|part| !part.is_empty());
-            let needs = Needs { start, promote, position, agent: agent.join(":") };
-            if c.anonymous(rsc) {
-                all.insert(c.rscs[rsc].base.to_owned(), needs.clone());
+            let requirements = TicketRequirements {
+                start_tickets: start,
+                promote_tickets: promote,
+                position,
+                agent: agent.join(":"),
+            };
+            if facts.is_in_anonymous_clone(rsc) {
+                by_resource.insert(facts.rscs[rsc].base_id.to_owned(), requirements.clone());
             }
-            all.insert(c.rscs[rsc].id.clone(), needs);
+            by_resource.insert(facts.rscs[rsc].id.clone(), requirements);
         }
-        all
+        by_resource
     }
 
-    /// The plan for the tickets as they are now.
+    /// Plans with the ticket states as modified by `set_ticket`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the orderings form a cycle or do not converge.
     pub fn plan(&self) -> Result<Plan<'a>, Error> {
-        decide(self.cluster.clone())
+        compute_plan(self.cluster.clone())
     }
 }

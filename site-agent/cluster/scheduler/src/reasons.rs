@@ -1,184 +1,164 @@
-//! Why a resource is where it is, and why not elsewhere: what the pass itself noted,
-//! put into words.
+//! Explanations of placement decisions and actions.
 //!
-//! Nothing is worked out anew here. Scores come with the parts that they were made of (`row.rs`),
-//! the choice of a node with what put it before the others, an action with the action and the
-//! constraint that asked for it or held it. The parts of a node add up to the score by which it was
-//! compared.
+//! Nothing is recomputed here. The scheduling pass records the contributions to each score, the
+//! criterion that chose each node, and the action and constraint that required or blocked each
+//! action. This module only formats those records.
 
 use std::fmt;
 
 use tierce_cib::values::add_scores;
 
-use crate::action::{Bond, NOWHERE, Task};
+use crate::action::{ConstraintRef, NO_NODE_REASON, Task};
 use crate::actions::Transition;
 use crate::arena::{ActIx, LocIx, NodeIx, RscIx};
-use crate::model::{Origin, Place, Promotion, Unusable};
+use crate::model::{LocationOrigin, NodeScore, PromotionDecision, UnusableReason};
 use crate::plan::Plan;
-use crate::row::{Cause, Choice, Criterion, Own, Verdict};
+use crate::score_row::{BuiltinScoreRule, ChoiceReason, NodeChoice, RankCriterion, ScoreCause};
 
-/// All that decided about one resource.
+/// The decisions about one resource and their reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Its id, with the number of the instance for one of a clone.
+    /// Includes the instance number for a clone instance.
     pub resource: String,
-    /// The nodes on which it is active now.
     pub active_on: Vec<String>,
-    /// What it is now: `Stopped`, `Started`, `Unpromoted`, `Promoted`.
+    /// The current role: `Stopped`, `Started`, `Unpromoted` or `Promoted`.
     pub role: &'static str,
-    /// Whether the cluster starts and stops it. In maintenance it does not.
+    /// Also false during maintenance.
     pub managed: bool,
-    /// Whether it has failed and is not recovered yet.
+    /// The resource has failed and has not been recovered yet.
     pub failed: bool,
-    /// What it will be.
     pub next_role: &'static str,
-    /// The node that it was assigned to.
-    pub assigned: Option<String>,
-    /// Why it was assigned there, or nowhere, in a sentence.
-    pub verdict: &'static str,
-    /// Of an instance of a promotable clone: its promotion score, and whether it is promoted or why
-    /// not, in a sentence.
+    pub assigned_node: Option<String>,
+    /// A sentence that explains why the resource got its node, or no node.
+    pub placement_reason: &'static str,
+    /// For an instance of a promotable clone: its promotion score, and a sentence that explains the
+    /// decision.
     pub promotion: Option<(i32, &'static str)>,
-    /// Every node, in the order of their names.
-    pub nodes: Vec<NodeReason>,
-    /// Its actions that happen, or should and can not.
-    pub actions: Vec<ActionReason>,
+    /// All nodes, sorted by name.
+    pub nodes: Vec<NodeExplanation>,
+    /// The scheduled actions, and those that are required but blocked.
+    pub actions: Vec<ActionExplanation>,
 }
 
-/// What a resource thinks of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeReason {
-    /// The node's name.
+pub struct NodeExplanation {
     pub node: String,
-    /// Whether the resource may use it at all: in a cluster that is not symmetrical only where a
-    /// constraint says so.
-    pub listed: bool,
-    /// The score that decided; a million is INFINITY.
+    /// In an asymmetric cluster, a node is allowed only if a constraint names it.
+    pub is_allowed: bool,
+    /// The final score. 1,000,000 is INFINITY.
     pub score: i32,
-    /// What it is the sum of.
-    pub parts: Vec<Part>,
-    /// What became of it.
-    pub fate: Fate,
+    pub contributions: Vec<ScoreContribution>,
+    pub outcome: NodeOutcome,
 }
 
-impl NodeReason {
-    /// What the parts add up to: the score. `None` if one does not follow from those before it,
-    /// which would be a mistake in here.
-    pub fn sum(&self) -> Option<i32> {
-        self.parts.iter().try_fold(0, |sum, part| {
-            let left = matches!(part.why, Why::Wanted { .. }) && part.after == 1;
-            let set = part.why == Why::Own(Own::Inside);
-            (left || set || add_scores(sum, part.score) == part.after).then_some(part.after)
+impl NodeExplanation {
+    /// Should equal `score`. Returns `None` if a running total is inconsistent, which indicates a
+    /// scheduler bug.
+    pub fn sum_contributions(&self) -> Option<i32> {
+        self.contributions.iter().try_fold(0, |sum, part| {
+            let is_clamped = matches!(part.source, ScoreSource::ColocationDependent { .. })
+                && part.running_total == 1;
+            let is_pinned =
+                part.source == ScoreSource::Builtin(BuiltinScoreRule::PinnedToContainer);
+            (is_clamped || is_pinned || add_scores(sum, part.score) == part.running_total)
+                .then_some(part.running_total)
         })
     }
 }
 
-/// What became of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// The resource was assigned to it.
+pub enum NodeOutcome {
     Chosen,
-    /// Another came before it, because of this.
-    Lost(&'static str),
-    /// A score below zero.
+    /// Another node ranked higher. Holds a description of the deciding criterion.
+    Outranked(&'static str),
+    /// The node's score is negative.
     Banned,
-    /// The node can take nothing, because of this.
-    Unusable(Unusable),
-    /// No constraint lists it.
-    NotListed,
-    /// It was not asked: the resource stays as it is, or all are stopped.
-    NotAsked,
+    /// The node cannot run any resource.
+    Unusable(UnusableReason),
+    /// The cluster is asymmetric and no constraint names the node.
+    NotAllowed,
+    /// No nodes were compared, for example because the resource is unmanaged or all resources must
+    /// stop.
+    NotConsidered,
 }
 
-impl fmt::Display for Fate {
+impl fmt::Display for NodeOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Chosen => f.write_str("chosen"),
-            Self::Lost(why) => write!(f, "not chosen: {why}"),
+            Self::Outranked(reason) => write!(f, "not chosen: {reason}"),
             Self::Banned => f.write_str("can not be used: its score is below zero"),
-            Self::Unusable(why) => write!(f, "can not be used: {why}"),
-            Self::NotListed => f.write_str("can not be used: no constraint allows it"),
-            Self::NotAsked => f.write_str("was not asked"),
+            Self::Unusable(reason) => write!(f, "can not be used: {reason}"),
+            Self::NotAllowed => f.write_str("can not be used: no constraint allows it"),
+            Self::NotConsidered => f.write_str("not considered"),
         }
     }
 }
 
-/// One part of a score.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
-    /// How much.
+pub struct ScoreContribution {
     pub score: i32,
-    /// What the score was then: the sum so far. Two kinds set it instead: a wish of another never
-    /// takes a node away that is wanted (it leaves 1), and what is inside of a container has no
-    /// choice.
-    pub after: i32,
-    /// Why.
-    pub why: Why,
+    /// Normally the sum so far. Two sources set the total instead: a dependent's preference never
+    /// bans a preferred node (it leaves 1), and a bundle's inner resource is pinned to its
+    /// container.
+    pub running_total: i32,
+    pub source: ScoreSource,
 }
 
-/// What a part of a score comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Why {
-    /// A location constraint.
+pub enum ScoreSource {
     Location {
-        /// The constraint's id.
         id: String,
     },
-    /// A ticket that is missing or aside.
+    /// A required ticket is not granted or is in standby.
     Ticket {
-        /// The constraint's id.
         id: String,
-        /// The ticket.
         ticket: String,
-        /// Whether this site has it, though it is put aside.
+        /// True if the ticket is granted but in standby, false if it is not granted.
         standby: bool,
     },
-    /// Something in the status: an earlier failure, its node's health.
+    /// A cause in the status section, such as an earlier failure or node health.
     Status(&'static str),
-    /// It must be, or would like to be, with another (or without it), which was assigned.
-    With {
-        /// The colocation's id; of members of a group `#group-members`.
+    /// The placement of a resource that this one is colocated or anti-colocated with.
+    ColocationPrimary {
+        /// The constraint id, or `#group-members` within a group.
         id: String,
-        /// The other.
         resource: String,
     },
-    /// Another wants to be with it (or without it).
-    Wanted {
-        /// The colocation's id; of members of a group `#group-members`.
+    /// The node preferences of a resource that is colocated or anti-colocated with this one.
+    ColocationDependent {
         id: String,
-        /// The other.
         resource: String,
     },
-    /// Nothing that is written in a constraint.
-    Own(Own),
+    /// A scheduler rule that needs no constraint.
+    Builtin(BuiltinScoreRule),
 }
 
-impl Why {
-    /// What kind of reason it is, in one word.
+impl ScoreSource {
+    /// Returns a one-word category for machine-readable output.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Location { .. } => "location",
             Self::Ticket { .. } => "ticket",
             Self::Status(_) => "status",
-            Self::With { .. } => "colocation",
-            Self::Wanted { .. } => "wanted",
-            Self::Own(own) => own.kind(),
+            Self::ColocationPrimary { .. } => "colocation",
+            Self::ColocationDependent { .. } => "wanted",
+            Self::Builtin(rule) => rule.kind(),
         }
     }
 
-    /// The constraint that it comes from.
-    pub fn constraint(&self) -> Option<&str> {
+    pub fn constraint_id(&self) -> Option<&str> {
         match self {
             Self::Location { id }
             | Self::Ticket { id, .. }
-            | Self::With { id, .. }
-            | Self::Wanted { id, .. } => Some(id),
+            | Self::ColocationPrimary { id, .. }
+            | Self::ColocationDependent { id, .. } => Some(id),
             _ => None,
         }
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for ScoreSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Location { id } => write!(f, "location constraint {id}"),
@@ -188,168 +168,179 @@ impl fmt::Display for Why {
             Self::Ticket { id, ticket, standby: false } => {
                 write!(f, "ticket {ticket} is not granted to this site (constraint {id})")
             }
-            Self::Status(what) => f.write_str(what),
-            Self::With { id, resource } if id == GROUP => {
-                write!(f, "it goes where the member {resource} of its group is")
+            Self::Status(description) => f.write_str(description),
+            Self::ColocationPrimary { id, resource } if id == GROUP_COLOCATION_ID => {
+                write!(f, "follows group member {resource}")
             }
-            Self::With { id, resource } => {
-                write!(f, "colocation {id}: where {resource} is decides")
+            Self::ColocationPrimary { id, resource } => {
+                write!(f, "colocation {id}: depends on the placement of {resource}")
             }
-            Self::Wanted { id, resource } if id == GROUP => {
-                write!(f, "what the member {resource} of its group thinks of the node")
+            Self::ColocationDependent { id, resource } if id == GROUP_COLOCATION_ID => {
+                write!(f, "node preference of group member {resource}")
             }
-            Self::Wanted { id, resource } => {
-                write!(f, "colocation {id}: what {resource} thinks of the node")
+            Self::ColocationDependent { id, resource } => {
+                write!(f, "colocation {id}: node preference of {resource}")
             }
-            Self::Own(own) => own.fmt(f),
+            Self::Builtin(rule) => rule.fmt(f),
         }
     }
 }
 
-impl Own {
+impl BuiltinScoreRule {
     fn kind(self) -> &'static str {
         match self {
             Self::Stickiness => "stickiness",
-            Self::Threshold => "failures",
+            Self::MigrationThreshold => "failures",
             Self::Promotion => "promotion",
-            Self::Full => "instances",
-            Self::Surplus => "surplus",
-            Self::Capacity => "capacity",
-            Self::Stopped => "target-role",
-            Self::Discovery => "discovery",
-            Self::Inside => "container",
+            Self::NodeInstanceLimit => "instances",
+            Self::SurplusInstance => "surplus",
+            Self::InsufficientCapacity => "capacity",
+            Self::StopRequested => "target-role",
+            Self::ExclusiveDiscovery => "discovery",
+            Self::PinnedToContainer => "container",
         }
     }
 }
 
-impl fmt::Display for Own {
+impl fmt::Display for BuiltinScoreRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stickiness => "resource-stickiness: it runs there",
-            Self::Threshold => "it failed there as often as migration-threshold allows",
+            Self::MigrationThreshold => "it failed there as often as migration-threshold allows",
             Self::Promotion => "promotion score",
-            Self::Full => "the node has as many instances as it may have",
-            Self::Surplus => "enough other instances have a place",
-            Self::Capacity => "the node has too little free capacity",
-            Self::Stopped => "it is to be stopped: target-role, or a failure that stops it",
-            Self::Discovery => "resource-discovery is exclusive, and not there",
-            Self::Inside => "what a container brings runs inside of it, and nothing else does",
+            Self::NodeInstanceLimit => "the node has reached its instance limit",
+            Self::SurplusInstance => "enough other instances are already placed",
+            Self::InsufficientCapacity => "the node has too little free capacity",
+            Self::StopRequested => "it is to be stopped: target-role, or a failure that stops it",
+            Self::ExclusiveDiscovery => "resource-discovery is exclusive to other nodes",
+            Self::PinnedToContainer => "a bundle's container runs only its own inner resource",
         })
     }
 }
 
-/// The name of colocations between members of a group.
-const GROUP: &str = "#group-members";
+const GROUP_COLOCATION_ID: &str = "#group-members";
 
-/// One action of a resource, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ActionReason {
-    /// The operation's key.
+pub struct ActionExplanation {
+    /// For example `web_start_0`.
     pub key: String,
-    /// Where it runs.
     pub node: Option<String>,
-    /// Whether it happens; else it should and can not.
-    pub happens: bool,
-    /// Why, in words.
-    pub why: Option<String>,
-    /// The action that asked for it or holds it.
-    pub by: Option<String>,
-    /// The constraint that ties the two.
+    /// False if the action is required but blocked.
+    pub is_scheduled: bool,
+    pub reason: Option<String>,
+    /// The key of the action that required or blocked this one.
+    pub caused_by: Option<String>,
+    /// The id of the constraint that links this action to `caused_by`.
     pub constraint: Option<String>,
 }
 
 impl Plan<'_> {
-    /// Why a resource is where it is. `None` if there is no such resource. Of a clone, group or
-    /// bundle the parts tell: see [`Plan::parts`].
+    /// Returns `None` for an unknown resource. For a clone, group or bundle, explain each of its
+    /// `primitive_ids`.
     pub fn explain(&self, resource: &str) -> Option<Explanation> {
-        let c = &self.transition;
-        let rsc = c.rsc_by_id.get(resource).copied()?;
-        let r = &c.rscs[rsc];
-        let name = |n: &NodeIx| c.nodes[*n].name.to_string();
-        let verdict = match c.placement[rsc].choice.as_ref().map(|choice| choice.verdict) {
-            Some(Verdict::Unmanaged) if c.status[rsc].held => HELD,
-            verdict => verdict.map_or(NOT_CHOSEN, sentence),
+        let transition = &self.transition;
+        let rsc = transition.rsc_by_id.get(resource).copied()?;
+        let r = &transition.rscs[rsc];
+        let name = |n: &NodeIx| transition.nodes[*n].name.to_string();
+        let verdict = match transition.placement[rsc].choice.as_ref().map(|choice| choice.reason) {
+            Some(ChoiceReason::Unmanaged) if transition.status[rsc].awaits_fence_device => {
+                NO_FENCE_DEVICE_REASON
+            }
+            verdict => verdict.map_or(COLLECTIVE_REASON, describe_choice),
         };
-        let assigned = c.placement[rsc].assigned.filter(|_| c.placement[rsc].next_role.active());
+        let assigned = transition.placement[rsc]
+            .assigned_node
+            .filter(|_| transition.placement[rsc].next_role.is_active());
         Some(Explanation {
             resource: r.id.clone(),
-            active_on: c.running_nodes(rsc).iter().map(name).collect(),
-            role: c.role_of(rsc).word(),
-            managed: c.status[rsc].managed,
-            failed: c.status[rsc].failed,
-            next_role: c.view().next_role_of(rsc).word(),
-            assigned: assigned.as_ref().map(name),
-            verdict,
-            promotion: c.promotion_of(rsc),
-            nodes: c.nodes.keys().map(|n| c.node_reason(rsc, n, assigned)).collect(),
-            actions: c.rsc_actions[rsc.0 as usize]
+            active_on: transition.running_nodes(rsc).iter().map(name).collect(),
+            role: transition.current_role_of(rsc).as_str(),
+            managed: transition.status[rsc].managed,
+            failed: transition.status[rsc].failed,
+            next_role: transition.placement_view().next_role_of(rsc).as_str(),
+            assigned_node: assigned.as_ref().map(name),
+            placement_reason: verdict,
+            promotion: transition.explain_promotion(rsc),
+            nodes: transition
+                .nodes
+                .keys()
+                .map(|n| transition.explain_node(rsc, n, assigned))
+                .collect(),
+            actions: transition.rsc_actions[rsc.0 as usize]
                 .iter()
-                .filter_map(|ix| c.action_reason(*ix))
+                .filter_map(|ix| transition.explain_action_if_required(*ix))
                 .collect(),
         })
     }
 
-    /// The resources that a name stands for: itself if it is a primitive, else what is in it; of
-    /// what is in a clone each instance.
-    pub fn parts(&self, resource: &str) -> Vec<String> {
-        let c = &self.transition;
-        let mut found = Vec::new();
-        if let Some(rsc) = c.rsc_by_id.get(resource) {
-            c.primitives(*rsc, &mut found);
-        } else if let Some(clone) = c.clone_of.get(resource) {
-            c.primitives(*clone, &mut found);
-            found.retain(|p| c.rscs[*p].base == resource);
+    /// Expands a collective into its primitives, and the id of a cloned primitive into its
+    /// instances. Empty for an unknown id.
+    pub fn primitive_ids(&self, resource: &str) -> Vec<String> {
+        let transition = &self.transition;
+        let mut primitives = Vec::new();
+        if let Some(rsc) = transition.rsc_by_id.get(resource) {
+            transition.collect_primitives(*rsc, &mut primitives);
+        } else if let Some(clone) = transition.clone_by_member_id.get(resource) {
+            transition.collect_primitives(*clone, &mut primitives);
+            primitives.retain(|p| transition.rscs[*p].base_id == resource);
         }
-        found.iter().map(|p| c.rscs[*p].id.clone()).collect()
+        primitives.iter().map(|p| transition.rscs[*p].id.clone()).collect()
     }
 
-    /// All resources: primitives, groups, clones, instances.
-    pub fn resources(&self) -> impl Iterator<Item = &str> {
+    /// Includes collectives and clone instances.
+    pub fn resource_ids(&self) -> impl Iterator<Item = &str> {
         self.transition.rscs.keys().map(|r| self.transition.rscs[r].id.as_str())
     }
 }
 
-const NOT_CHOSEN: &str = "what is in it is assigned by itself";
-const HELD: &str = "fencing is enabled and there is no fence device: it is left as it is";
+const COLLECTIVE_REASON: &str = "its members are placed individually";
+const NO_FENCE_DEVICE_REASON: &str =
+    "fencing is enabled and there is no fence device: it is left as it is";
 
-fn sentence(verdict: Verdict) -> &'static str {
+fn describe_choice(verdict: ChoiceReason) -> &'static str {
     match verdict {
-        Verdict::Best => "the node with the best score",
-        Verdict::Stays => "it runs there, and no node is better",
-        Verdict::Kept => "the instance runs there and is kept",
-        Verdict::Unmanaged => "it is not managed: it is left as it is",
-        Verdict::StopAll => "stop-all-resources is set",
-        Verdict::NoNode => "no node can take it",
+        ChoiceReason::BestRanked => "the node with the best score",
+        ChoiceReason::CurrentNode => "it runs there, and no node is better",
+        ChoiceReason::InstanceKept => "the instance runs there and is kept",
+        ChoiceReason::Unmanaged => "it is not managed: it is left as it is",
+        ChoiceReason::StopAll => "stop-all-resources is set",
+        ChoiceReason::NoNodeAvailable => "no node can take it",
     }
 }
 
-fn lost_by(criterion: Criterion) -> &'static str {
+fn describe_criterion(criterion: RankCriterion) -> &'static str {
     match criterion {
-        Criterion::Score => "a lower score",
-        Criterion::Capacity => "less free capacity",
-        Criterion::Fewer => "more resources are there already",
-        Criterion::Runs => "it runs on the other",
-        Criterion::Name => "the order of names, all else being equal",
+        RankCriterion::Score => "a lower score",
+        RankCriterion::FreeCapacity => "less free capacity",
+        RankCriterion::FewerResources => "more resources are there already",
+        RankCriterion::CurrentNode => "it already runs on the chosen node",
+        RankCriterion::Name => "tie broken by node name",
     }
 }
 
-fn promoted_for(why: Promotion) -> &'static str {
-    match why {
-        Promotion::Chosen => "it is promoted",
-        Promotion::Enough => "not promoted: others come first, and they are enough",
-        Promotion::NoneAllowed => {
-            "not promoted: none may be, by promoted-max or for want of quorum"
+fn describe_promotion(decision: PromotionDecision) -> &'static str {
+    match decision {
+        PromotionDecision::Promoted => "it is promoted",
+        PromotionDecision::LimitReached => {
+            "not promoted: higher-ranked instances already fill promoted-max"
         }
-        Promotion::NoNode => "not promoted: it has no node, or something in it has none",
-        Promotion::Unmanaged => "not promoted: it is not managed",
-        Promotion::Score => "not promoted: its promotion score is below zero",
-        Promotion::Ticket => "not promoted: its ticket is not granted, or on standby",
-        Promotion::Node => "not promoted: its node can take nothing",
-        Promotion::Full => "not promoted: its node has as many as it may have",
+        PromotionDecision::NoneAllowed => {
+            "not promoted: promoted-max or the loss of quorum forbids any promotion"
+        }
+        PromotionDecision::NoNode => "not promoted: the instance or one of its members has no node",
+        PromotionDecision::Unmanaged => "not promoted: it is not managed",
+        PromotionDecision::NegativeScore => "not promoted: its promotion score is below zero",
+        PromotionDecision::TicketMissing => {
+            "not promoted: its ticket is not granted, or on standby"
+        }
+        PromotionDecision::NodeUnusable => "not promoted: its node cannot run resources",
+        PromotionDecision::NodeLimitReached => {
+            "not promoted: its node has reached promoted-node-max"
+        }
     }
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for UnusableReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unclean => "the node's state is not known, it is to be fenced",
@@ -363,139 +354,152 @@ impl fmt::Display for Unusable {
     }
 }
 
-/// The words for what the status asks for.
-fn status_words(id: &str) -> &'static str {
+fn describe_status_cause(id: &str) -> &'static str {
     match id {
         "node-health" => "health of the node",
-        "not_managed_default" => "it is not managed, and is there",
+        "not_managed_default" => "it is not managed and is active on this node",
         "multiple-active" => "it is active on several nodes, and is to be stopped on all",
         "__orphan_do_not_run__" => "it is not in the configuration any more",
         "on-fail" => "an operation failed whose on-fail is stop",
-        "hard-error" => "it can not work on this node: an operation said so",
-        "fatal-error" => "it can not work anywhere: an operation said so",
-        "__no_fencing__" => "there is nothing to fence with, so it begins nowhere",
+        "hard-error" => "an operation returned a hard error on this node",
+        "fatal-error" => "an operation returned a fatal error, which bans it from all nodes",
+        "__no_fencing__" => "it cannot start because there is no fence device",
         "__stop_fail__" => "a stop failed there",
         "__action_migration_auto__" => "an operation failed there whose on-fail is migrate",
-        _ => "an earlier result",
+        _ => "the result of an earlier operation",
     }
 }
 
 impl Transition<'_> {
-    fn node_reason(&self, rsc: RscIx, node: NodeIx, assigned: Option<NodeIx>) -> NodeReason {
+    fn explain_node(&self, rsc: RscIx, node: NodeIx, assigned: Option<NodeIx>) -> NodeExplanation {
         let r = &self.placement[rsc];
-        let place = r.allowed[node.0 as usize];
-        let parts = r.allowed.parts.iter().filter(|p| p.node == node);
-        NodeReason {
+        let entry = r.scores[node.0 as usize];
+        let parts = r.scores.contributions.iter().filter(|p| p.node == node);
+        NodeExplanation {
             node: self.nodes[node].name.to_string(),
-            listed: place.listed,
-            score: place.score,
-            parts: parts
-                .map(|p| Part { score: p.score, after: p.after, why: self.why(p.cause) })
+            is_allowed: entry.is_allowed,
+            score: entry.score,
+            contributions: parts
+                .map(|p| ScoreContribution {
+                    score: p.score,
+                    running_total: p.running_total,
+                    source: self.score_source(p.cause),
+                })
                 .collect(),
-            fate: self.fate(node, place, r.choice.as_ref(), assigned),
+            outcome: self.node_outcome(node, entry, r.choice.as_ref(), assigned),
         }
     }
 
-    fn fate(
+    fn node_outcome(
         &self,
         node: NodeIx,
-        place: Place,
-        choice: Option<&Choice>,
+        entry: NodeScore,
+        choice: Option<&NodeChoice>,
         assigned: Option<NodeIx>,
-    ) -> Fate {
+    ) -> NodeOutcome {
         if assigned == Some(node) {
-            return Fate::Chosen;
+            return NodeOutcome::Chosen;
         }
-        if let Some(why) = self.nodes[node].unusable(&self.status[node]) {
-            return Fate::Unusable(why);
+        if let Some(reason) = self.nodes[node].unusable_reason(&self.status[node]) {
+            return NodeOutcome::Unusable(reason);
         }
-        if !place.listed {
-            return Fate::NotListed;
+        if !entry.is_allowed {
+            return NodeOutcome::NotAllowed;
         }
-        if place.score < 0 {
-            return Fate::Banned;
+        if entry.score < 0 {
+            return NodeOutcome::Banned;
         }
-        let lost = choice.and_then(|c| c.lost.iter().find(|(n, _)| *n == node));
-        lost.map_or(Fate::NotAsked, |(_, criterion)| Fate::Lost(lost_by(*criterion)))
-    }
-
-    /// Whether an instance (or what is in it) is promoted, and with what score.
-    fn promotion_of(&self, rsc: RscIx) -> Option<(i32, &'static str)> {
-        std::iter::successors(Some(rsc), |at| self.rscs[*at].parent).find_map(|at| {
-            let r = &self.placement[at];
-            r.promotion.map(|why| (r.sort_weight, promoted_for(why)))
+        let lost = choice.and_then(|c| c.outranked_nodes.iter().find(|(n, _)| *n == node));
+        lost.map_or(NodeOutcome::NotConsidered, |(_, criterion)| {
+            NodeOutcome::Outranked(describe_criterion(*criterion))
         })
     }
 
-    fn why(&self, cause: Cause) -> Why {
+    /// A member of a cloned group reports the score and decision of its instance.
+    fn explain_promotion(&self, rsc: RscIx) -> Option<(i32, &'static str)> {
+        std::iter::successors(Some(rsc), |ancestor| self.rscs[*ancestor].parent).find_map(
+            |ancestor| {
+                let r = &self.placement[ancestor];
+                r.promotion.map(|reason| (r.promotion_score, describe_promotion(reason)))
+            },
+        )
+    }
+
+    fn score_source(&self, cause: ScoreCause) -> ScoreSource {
         match cause {
-            Cause::Location(ix) => self.why_location(ix),
-            Cause::With(ix) => {
+            ScoreCause::Location(ix) => self.location_score_source(ix),
+            ScoreCause::ColocationPrimary(ix) => {
                 let col = &self.constraints.colocations[ix];
                 let resource = self.rscs[col.primary].id.clone();
-                Why::With { id: col.id.to_string(), resource }
+                ScoreSource::ColocationPrimary { id: col.id.to_string(), resource }
             }
-            Cause::Wanted(ix) => {
+            ScoreCause::ColocationDependent(ix) => {
                 let col = &self.constraints.colocations[ix];
                 let resource = self.rscs[col.dependent].id.clone();
-                Why::Wanted { id: col.id.to_string(), resource }
+                ScoreSource::ColocationDependent { id: col.id.to_string(), resource }
             }
-            Cause::Own(own) => Why::Own(own),
+            ScoreCause::Builtin(rule) => ScoreSource::Builtin(rule),
         }
     }
 
-    fn why_location(&self, ix: LocIx) -> Why {
+    fn location_score_source(&self, ix: LocIx) -> ScoreSource {
         let location = &self.constraints.locations[ix];
         match location.origin {
-            Origin::Constraint => Why::Location { id: location.id.to_string() },
-            Origin::Status => Why::Status(status_words(&location.id)),
-            Origin::Ticket(position) => {
-                let used = &self.constraints.ticket_uses[position];
-                let (id, ticket) = (used.id.to_owned(), used.ticket.to_owned());
-                let standby = self.tickets.get(used.ticket).is_some_and(|t| t.granted);
-                Why::Ticket { id, ticket, standby }
+            LocationOrigin::Constraint => ScoreSource::Location { id: location.id.to_string() },
+            LocationOrigin::Status => ScoreSource::Status(describe_status_cause(&location.id)),
+            LocationOrigin::Ticket(position) => {
+                let constraint = &self.constraints.ticket_constraints[position];
+                let (id, ticket) = (constraint.id.to_owned(), constraint.ticket.to_owned());
+                let standby = self.tickets.get(constraint.ticket).is_some_and(|t| t.granted);
+                ScoreSource::Ticket { id, ticket, standby }
             }
         }
     }
 
-    /// Why an action happens, or should and can not; `None` for what nothing asks for.
-    pub(crate) fn action_reason(&self, ix: ActIx) -> Option<ActionReason> {
+    /// Returns `None` for an action that is neither scheduled nor required.
+    pub(crate) fn explain_action_if_required(&self, ix: ActIx) -> Option<ActionExplanation> {
         let a = &self.actions[ix];
-        let happens = self.in_graph(ix);
-        if !happens && (a.optional || a.phantom) {
+        let is_scheduled = self.is_in_graph(ix);
+        if !is_scheduled && (a.optional || a.is_placeholder) {
             return None;
         }
-        // A monitor that goes on as it is was asked for by nobody.
+        // An optional monitor is already running and needs no explanation.
         if a.task == Task::Monitor && a.optional {
             return None;
         }
-        Some(self.reason_of(ix))
+        Some(self.explain_action(ix))
     }
 
-    /// The ticket, if it is for that that a resource, or what it is in, may be nowhere.
-    pub(crate) fn lacks_ticket(&self, rsc: RscIx) -> Option<Why> {
-        let mut around = std::iter::successors(Some(rsc), |r| self.rscs[*r].parent);
-        around.find_map(|r| {
-            let of_ticket =
-                |ix: &&LocIx| matches!(self.constraints.locations[**ix].origin, Origin::Ticket(_));
-            self.constraints[r].locations.iter().find(of_ticket).map(|ix| self.why_location(*ix))
+    /// Returns the ticket constraint that bans the resource or one of its ancestors.
+    pub(crate) fn find_ticket_ban(&self, rsc: RscIx) -> Option<ScoreSource> {
+        let mut ancestors = std::iter::successors(Some(rsc), |r| self.rscs[*r].parent);
+        ancestors.find_map(|r| {
+            let of_ticket = |ix: &&LocIx| {
+                matches!(self.constraints.locations[**ix].origin, LocationOrigin::Ticket(_))
+            };
+            self.constraints[r]
+                .locations
+                .iter()
+                .find(of_ticket)
+                .map(|ix| self.location_score_source(*ix))
         })
     }
 
-    /// What was noted of an action.
-    pub(crate) fn reason_of(&self, ix: ActIx) -> ActionReason {
+    pub(crate) fn explain_action(&self, ix: ActIx) -> ActionExplanation {
         let a = &self.actions[ix];
-        let nowhere = a.reason.as_deref() == Some(NOWHERE);
-        let ticket = a.rsc.filter(|_| nowhere).and_then(|r| self.lacks_ticket(r));
-        ActionReason {
+        let nowhere = a.reason.as_deref() == Some(NO_NODE_REASON);
+        let ticket = a.rsc.filter(|_| nowhere).and_then(|r| self.find_ticket_ban(r));
+        ActionExplanation {
             key: a.key.to_string(),
             node: a.node.map(|n| self.nodes[n].name.to_string()),
-            happens: self.in_graph(ix),
-            why: ticket.map(|t| t.to_string()).or_else(|| a.reason.clone()),
-            by: a.because.map(|b| self.actions[b.by].key.to_string()),
-            constraint: a.because.and_then(|b| b.constraint).map(|bond| match bond {
-                Bond::Order(ix) => self.constraints.order_xml[ix].id().unwrap_or("").to_owned(),
-                Bond::Colocation(ix) => self.constraints.colocations[ix].id.to_string(),
+            is_scheduled: self.is_in_graph(ix),
+            reason: ticket.map(|t| t.to_string()).or_else(|| a.reason.clone()),
+            caused_by: a.cause.map(|b| self.actions[b.action].key.to_string()),
+            constraint: a.cause.and_then(|b| b.constraint).map(|bond| match bond {
+                ConstraintRef::Order(ix) => {
+                    self.constraints.order_xml[ix].id().unwrap_or("").to_owned()
+                }
+                ConstraintRef::Colocation(ix) => self.constraints.colocations[ix].id.to_string(),
             }),
         }
     }

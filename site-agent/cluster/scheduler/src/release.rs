@@ -10,131 +10,141 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::Task;
 use crate::actions::Transition;
-use crate::arena::{ActIx, Key as _, NodeIx, RscIx};
+use crate::arena::{ActIx, ArenaKey as _, NodeIx, RscIx};
 use crate::jobs::Operation;
-use crate::model::{Kind, Role};
+use crate::model::{ResourceKind, Role};
 use crate::plan::Plan;
 
-/// See the module.
+/// The part of a plan that stops a ticket's resources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Release {
-    /// Numbers of the steps ([`Plan::steps`]) that end it, with all that must be done before them.
-    pub steps: Vec<usize>,
-    /// What is active under the ticket and stays so when these steps are done.
-    pub remains: Vec<Remains>,
+pub struct ReleasePlan {
+    /// The numbers (see `Plan::steps`) of the stopping steps and all their prerequisites.
+    pub step_numbers: Vec<usize>,
+    /// The ticket's resources that may still be active after these steps.
+    pub remaining: Vec<RemainingResource>,
 }
 
-/// Something that no step ends.
+/// A resource that the plan cannot stop, and which therefore prevents the release of its ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remains {
-    /// The resource.
+pub struct RemainingResource {
     pub resource: String,
-    /// Where.
     pub node: String,
-    /// Why no step ends it.
-    pub why: String,
+    pub reason: String,
 }
 
-/// How something ends on a node; see [`Plan::ends`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct End {
-    /// Whether it is active there.
+pub struct StopOperation {
     pub active: bool,
-    /// The stop, or the demotion where the ticket is for that role alone.
+    /// A stop, or a demotion if only the promoted role needs the ticket.
     pub operation: Operation,
 }
 
 impl Plan<'_> {
-    /// What a ticket's loss comes to by this plan.
-    pub fn release(&self, ticket: &str) -> Release {
-        let c = &self.transition;
-        let mut ends = Vec::new();
-        let mut release = Release::default();
-        for (part, promoted) in c.under(ticket) {
-            self.end_all(part, promoted, &mut ends, &mut release.remains);
+    pub fn release_plan(&self, ticket: &str) -> ReleasePlan {
+        let transition = &self.transition;
+        let mut pending = Vec::new();
+        let mut release = ReleasePlan::default();
+        for (primitive, demote_only) in transition.primitives_needing_ticket(ticket) {
+            self.collect_stop_actions(primitive, demote_only, &mut pending, &mut release.remaining);
         }
-        release.remains.sort_by(|a, b| (&a.resource, &a.node).cmp(&(&b.resource, &b.node)));
-        release.remains.dedup();
-        let mut wanted = vec![false; c.actions.len()];
-        while let Some(at) = ends.pop() {
-            if !std::mem::replace(&mut wanted[at.position()], true) {
-                ends.extend(self.inputs(at));
+        release.remaining.sort_by(|a, b| (&a.resource, &a.node).cmp(&(&b.resource, &b.node)));
+        release.remaining.dedup();
+        let mut needed = vec![false; transition.actions.len()];
+        while let Some(action) = pending.pop() {
+            if !std::mem::replace(&mut needed[action.position()], true) {
+                pending.extend(self.action_inputs(action));
             }
         }
-        for (i, synapse) in self.order().into_iter().enumerate() {
-            if wanted[self.graph.synapses[synapse].action.position()] {
-                release.steps.push(i + 1);
+        for (i, synapse) in self.topological_order().into_iter().enumerate() {
+            if needed[self.graph.synapses[synapse].action.position()] {
+                release.step_numbers.push(i + 1);
             }
         }
         release
     }
 
-    /// Whether something runs under a ticket that the cluster leaves alone, as in maintenance.
-    pub fn runs_unmanaged(&self, ticket: &str) -> bool {
-        let c = &self.transition;
-        c.under(ticket).into_iter().any(|(part, promoted)| {
-            let r = &c.rscs[part];
-            let active = !r.running_on.is_empty() && (!promoted || r.role == Role::Promoted);
-            active && !c.status[part].managed
+    /// Considers only active resources that need `ticket`. Resources in maintenance count as
+    /// unmanaged.
+    pub fn has_active_unmanaged_resource(&self, ticket: &str) -> bool {
+        let transition = &self.transition;
+        transition.primitives_needing_ticket(ticket).into_iter().any(|(primitive, demote_only)| {
+            let resource = &transition.rscs[primitive];
+            let active = !resource.running_on.is_empty()
+                && (!demote_only || resource.role == Role::Promoted);
+            active && !transition.status[primitive].managed
         })
     }
 
-    /// How everything under a ticket ends on a node without the cluster, the last one first: for
-    /// whoever has no time to wait for it. What the cluster leaves alone (maintenance, a failed
-    /// stop) is among it, and what is not active there.
-    pub fn ends(&self, ticket: &str, node: &str) -> Vec<End> {
-        let c = &self.transition;
-        let Some(here) = c.nodes.keys().find(|n| c.nodes[*n].name == node) else {
+    /// Returns the operations that stop a ticket's resources on `node`, for a caller that cannot
+    /// wait for the cluster.
+    ///
+    /// Active resources come first, in reverse order. Inactive, unmanaged and blocked resources are
+    /// included. Empty for an unknown node.
+    pub fn stop_operations(&self, ticket: &str, node: &str) -> Vec<StopOperation> {
+        let transition = &self.transition;
+        let Some(node_ix) = transition.nodes.keys().find(|n| transition.nodes[*n].name == node)
+        else {
             return Vec::new();
         };
-        let mut ends: Vec<End> = Vec::new();
-        for (part, promoted) in c.under(ticket).into_iter().rev() {
-            let r = &c.rscs[part];
-            let active = r.running_on.contains(&here) && (!promoted || r.role == Role::Promoted);
-            ends.push(End { active, operation: c.end_of(part, here, promoted) });
+        let mut stops: Vec<StopOperation> = Vec::new();
+        for (primitive, demote_only) in
+            transition.primitives_needing_ticket(ticket).into_iter().rev()
+        {
+            let resource = &transition.rscs[primitive];
+            let active = resource.running_on.contains(&node_ix)
+                && (!demote_only || resource.role == Role::Promoted);
+            stops.push(StopOperation {
+                active,
+                operation: transition.stop_or_demote_operation(primitive, node_ix, demote_only),
+            });
         }
-        // Instances of a clone go by one name where they are alike.
-        ends.sort_by_key(|end| !end.active);
+        // Anonymous clone instances share a history id. Sort so that deduplication keeps the active
+        // one.
+        stops.sort_by_key(|stop| !stop.active);
         let mut seen = BTreeSet::new();
-        ends.retain(|end| seen.insert(end.operation.record.rsc.clone()));
-        ends
+        stops.retain(|stop| seen.insert(stop.operation.record.rsc.clone()));
+        stops
     }
 
-    /// What an action of the graph waits for.
-    pub(crate) fn inputs(&self, ix: ActIx) -> &[ActIx] {
+    pub(crate) fn action_inputs(&self, ix: ActIx) -> &[ActIx] {
         let found = self.graph.synapses.binary_search_by_key(&ix, |s| s.action);
-        found.map_or(&[], |at| &self.graph.synapses[at].inputs)
+        found.map_or(&[], |index| &self.graph.synapses[index].inputs)
     }
 
-    /// Ends a primitive, or only its promotion, wherever it is or may be active.
-    fn end_all(
+    /// Adds either an action or a remaining resource for each node on which the primitive is or may
+    /// be active.
+    fn collect_stop_actions(
         &self,
-        part: RscIx,
-        promoted: bool,
-        ends: &mut Vec<ActIx>,
-        remains: &mut Vec<Remains>,
+        primitive: RscIx,
+        demote_only: bool,
+        actions: &mut Vec<ActIx>,
+        remaining: &mut Vec<RemainingResource>,
     ) {
-        let c = &self.transition;
-        let r = &c.rscs[part];
-        let active = r.running_on.iter().filter(|_| !promoted || r.role == Role::Promoted);
-        let active = active.map(|node| (*node, c.end(part, *node, promoted)));
-        let unknown = c.nodes.keys().filter_map(|node| Some((node, c.find_out(part, node)?)));
+        let transition = &self.transition;
+        let resource = &transition.rscs[primitive];
+        let active =
+            resource.running_on.iter().filter(|_| !demote_only || resource.role == Role::Promoted);
+        let active = active
+            .map(|node| (*node, transition.find_stopping_action(primitive, *node, demote_only)));
+        let unknown = transition
+            .nodes
+            .keys()
+            .filter_map(|node| Some((node, transition.find_probe_or_fencing(primitive, node)?)));
         for (node, step) in active.chain(unknown) {
             match step {
-                Ok(ix) => ends.push(ix),
-                Err(why) => remains.push(Remains {
-                    resource: r.id.clone(),
-                    node: c.nodes[node].name.to_string(),
-                    why: why.to_string(),
+                Ok(ix) => actions.push(ix),
+                Err(reason) => remaining.push(RemainingResource {
+                    resource: resource.id.clone(),
+                    node: transition.nodes[node].name.to_string(),
+                    reason: reason.to_string(),
                 }),
             }
         }
     }
 }
 
-/// Why no action of the graph ends a resource or its promotion.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoEnd<'t> {
+pub(crate) enum NoStopReason<'t> {
     #[error("its stop failed, and it is blocked")]
     StopFailed,
     #[error("it is in maintenance")]
@@ -143,79 +153,98 @@ pub(crate) enum NoEnd<'t> {
     Blocked,
     #[error("it is not managed")]
     Unmanaged,
-    /// The action is required and cannot run. This is its reason, if it has one.
+    /// The action is required but cannot run. Holds the recorded reason, if any.
     #[error("it can not be stopped: {}", .0.unwrap_or("its node can not be reached"))]
     Unrunnable(Option<&'t str>),
-    #[error("it is not to be stopped")]
-    NotWanted,
+    #[error("no stop is scheduled for it")]
+    NotScheduled,
     #[error("it has no history there, and neither a probe nor a fencing is possible")]
-    Unknown,
+    StateUnknown,
 }
 
 impl Transition<'_> {
-    /// The primitives that need a ticket, and whether only their promotion does. Those that a
-    /// constraint names come before those that depend on them.
-    fn under(&self, ticket: &str) -> Vec<(RscIx, bool)> {
-        let mut all = Vec::new();
+    /// Each flag is true if only promotion needs the ticket. Primitives that a constraint names
+    /// come before those that depend on them.
+    fn primitives_needing_ticket(&self, ticket: &str) -> Vec<(RscIx, bool)> {
+        let mut dependents = Vec::new();
         for rsc in self.rscs.keys() {
             let uses = self.constraints[rsc].tickets.iter();
-            let uses = uses.map(|at| &self.constraints.ticket_uses[*at]);
-            for used in uses.filter(|used| used.ticket == ticket) {
+            let uses = uses.map(|index| &self.constraints.ticket_constraints[*index]);
+            for constraint in uses.filter(|constraint| constraint.ticket == ticket) {
                 let mut parts = Vec::new();
-                self.primitives(rsc, &mut parts);
-                all.extend(parts.into_iter().map(|part| (part, used.role == Some(Role::Promoted))));
+                self.collect_primitives(rsc, &mut parts);
+                dependents.extend(
+                    parts
+                        .into_iter()
+                        .map(|primitive| (primitive, constraint.role == Some(Role::Promoted))),
+                );
             }
         }
-        let named: BTreeSet<_> = all.iter().copied().collect();
-        for part in self.rscs.keys().filter(|rsc| self.rscs[*rsc].kind == Kind::Primitive) {
-            let needed = self.needed_tickets(part).find(|(name, _)| *name == ticket);
-            all.extend(needed.map(|(_, promoted)| (part, promoted)).filter(|n| !named.contains(n)));
+        let named: BTreeSet<_> = dependents.iter().copied().collect();
+        for primitive in
+            self.rscs.keys().filter(|rsc| self.rscs[*rsc].kind == ResourceKind::Primitive)
+        {
+            let needed = self.needed_tickets(primitive).find(|(name, _)| *name == ticket);
+            dependents.extend(
+                needed
+                    .map(|(_, demote_only)| (primitive, demote_only))
+                    .filter(|n| !named.contains(n)),
+            );
         }
-        all
+        dependents
     }
 
-    /// The action that shows that a resource without a history does not run on a node. A cleanup
-    /// deletes the history of a running resource. `None` if there is no such doubt.
-    fn find_out(&self, rsc: RscIx, node: NodeIx) -> Option<Result<ActIx, NoEnd<'_>>> {
+    /// Finds the probe or fencing that proves a resource without history inactive on `node`.
+    /// Missing history is no proof, because a cleanup deletes it. Returns `None` if the state is
+    /// not in doubt.
+    fn find_probe_or_fencing(
+        &self,
+        rsc: RscIx,
+        node: NodeIx,
+    ) -> Option<Result<ActIx, NoStopReason<'_>>> {
         if self.rscs[rsc].running_on.contains(&node) {
             return None;
         }
         let lost = self.status[node].unclean && !self.nodes[node].unseen;
-        let action = if lost && self.may_probe(rsc, node) {
+        let action = if lost && self.needs_probe(rsc, node) {
             self.fence_actions.get(node.0 as usize).copied().flatten()
         } else {
             Some(self.find_action(rsc, Task::Monitor, Some(node))?)
         };
-        Some(action.filter(|ix| self.in_graph(*ix)).ok_or(NoEnd::Unknown))
+        Some(action.filter(|ix| self.is_in_graph(*ix)).ok_or(NoStopReason::StateUnknown))
     }
 
-    /// The action of the graph that ends a resource (or its promotion) on a node;
-    /// else why there is none.
-    pub(crate) fn end(&self, rsc: RscIx, node: NodeIx, promoted: bool) -> Result<ActIx, NoEnd<'_>> {
-        let task = if promoted { Task::Demote } else { Task::Stop };
+    /// Falls back to the fencing of `node` if the graph has no stop or demotion there.
+    pub(crate) fn find_stopping_action(
+        &self,
+        rsc: RscIx,
+        node: NodeIx,
+        demote_only: bool,
+    ) -> Result<ActIx, NoStopReason<'_>> {
+        let task = if demote_only { Task::Demote } else { Task::Stop };
         let action = self.find_action(rsc, task, Some(node));
-        if let Some(ix) = action.filter(|ix| self.in_graph(*ix)) {
+        if let Some(ix) = action.filter(|ix| self.is_in_graph(*ix)) {
             return Ok(ix);
         }
         if let Some(fence) = self.fence_actions.get(node.0 as usize).copied().flatten()
-            && self.in_graph(fence)
+            && self.is_in_graph(fence)
         {
             return Ok(fence);
         }
-        let r = &self.rscs[rsc];
-        let wanted = action.filter(|ix| !self.actions[*ix].optional);
-        Err(if r.stop_failed && self.status[rsc].blocked {
-            NoEnd::StopFailed
-        } else if r.maintenance || self.nodes[node].maintenance {
-            NoEnd::Maintenance
+        let resource = &self.rscs[rsc];
+        let required = action.filter(|ix| !self.actions[*ix].optional);
+        Err(if resource.stop_failed && self.status[rsc].blocked {
+            NoStopReason::StopFailed
+        } else if resource.maintenance || self.nodes[node].maintenance {
+            NoStopReason::Maintenance
         } else if self.status[rsc].blocked {
-            NoEnd::Blocked
+            NoStopReason::Blocked
         } else if !self.status[rsc].managed {
-            NoEnd::Unmanaged
-        } else if let Some(ix) = wanted {
-            NoEnd::Unrunnable(self.actions[ix].reason.as_deref())
+            NoStopReason::Unmanaged
+        } else if let Some(ix) = required {
+            NoStopReason::Unrunnable(self.actions[ix].reason.as_deref())
         } else {
-            NoEnd::NotWanted
+            NoStopReason::NotScheduled
         })
     }
 }

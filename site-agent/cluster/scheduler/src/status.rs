@@ -6,8 +6,8 @@
 
 use crate::arena::{Arena, NodeIx, RscIx, index_by};
 use crate::facts::Facts;
-use crate::model::{Kind, NodeKind, Partial};
-use crate::options::NoQuorum;
+use crate::model::{NodeKind, PartialMigration, ResourceKind};
+use crate::options::NoQuorumPolicy;
 
 /// The status of all nodes and resources: `status[node]`, `status[rsc]`.
 #[derive(Clone, Default)]
@@ -21,58 +21,54 @@ pub(crate) struct Status {
 index_by!(Status, nodes, NodeIx, NodeStatus);
 index_by!(Status, rscs, RscIx, RscStatus);
 
-/// The status of a node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeStatus {
-    /// It can run resources now, or its connection is about to start.
+    /// Also true for a remote node whose connection is about to start.
     pub online: bool,
-    /// Its state is unknown, so it must be fenced.
+    /// The node's state is unknown, so it must be fenced.
     pub unclean: bool,
-    /// It is shutting down.
     pub shutdown: bool,
-    /// It is a remote or guest node that must be fenced before it is used again.
-    pub remote_reset: bool,
-    /// The first reason why it must be fenced.
+    /// This remote or guest node must be fenced before it is used again.
+    pub requires_remote_reset: bool,
+    /// Only the first reason is kept.
     pub fence_reason: Option<String>,
 }
 
-/// The status of a resource.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RscStatus {
-    /// The cluster starts and stops it.
+    /// The cluster may start and stop the resource.
     pub managed: bool,
-    /// It is unmanaged only because the cluster has no fence device.
-    pub held: bool,
-    /// A failure or a lost ticket forbids any action on it.
+    /// The resource is unmanaged only because the cluster has no fence device.
+    pub awaits_fence_device: bool,
+    /// A failure or a lost ticket forbids any action on the resource.
     pub blocked: bool,
-    /// It is no longer configured, or it is an instance beyond `clone-max`.
+    /// The resource is no longer configured, or is an instance beyond `clone-max`.
     pub removed: bool,
-    /// It needs recovery.
+    /// The resource needs recovery.
     pub failed: bool,
-    /// It may migrate live.
+    /// Starts as `allow-migrate`, and is cleared when live migration becomes impossible.
     pub allow_migrate: bool,
-    /// A live migration that is under way.
-    pub partial: Option<Partial>,
+    pub partial_migration: Option<PartialMigration>,
 }
 
 impl Status {
-    /// Whether a node can take resources.
-    pub(crate) fn usable(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
-        facts.nodes[node].unusable(&self[node]).is_none()
+    pub(crate) fn is_usable(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
+        facts.nodes[node].unusable_reason(&self[node]).is_none()
     }
 
-    /// Whether a node is online and clean.
-    pub(crate) fn sound(&self, node: NodeIx) -> bool {
+    pub(crate) fn is_online_and_clean(&self, node: NodeIx) -> bool {
         self[node].online && !self[node].unclean
     }
 
-    /// Whether an operation can be sent to a node. An offline guest counts unless it must be
-    /// fenced, because its container may start first.
-    pub(crate) fn reachable(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
-        self[node].online || facts.nodes[node].kind == NodeKind::Guest && !self[node].remote_reset
+    /// An offline guest counts as reachable unless it must be fenced, because its container may
+    /// start first.
+    pub(crate) fn is_reachable(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
+        self[node].online
+            || facts.nodes[node].kind == NodeKind::Guest && !self[node].requires_remote_reset
     }
 
-    /// Whether this partition may fence a node.
+    /// Without quorum, a partition may fence only its own nodes, unless `no-quorum-policy=ignore`
+    /// or `fence-remote-without-quorum` applies.
     pub(crate) fn can_fence(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
         let n = &facts.nodes[node];
         if n.kind == NodeKind::Guest {
@@ -81,10 +77,10 @@ impl Status {
                 hosts.iter().all(|h| self[*h].online || self.can_fence(facts, *h))
             });
         }
-        if !facts.fencing() || !facts.has_fencing {
+        if !facts.is_fencing_enabled() || !facts.has_fence_device {
             return false;
         }
-        if facts.quorate || facts.options.no_quorum == NoQuorum::Ignore {
+        if facts.quorate || facts.options.no_quorum_policy == NoQuorumPolicy::Ignore {
             return true;
         }
         if n.kind == NodeKind::Remote && facts.options.fence_remote_without_quorum {
@@ -101,7 +97,7 @@ impl Status {
             let container = n.connection.and_then(|c| facts.rscs[c].container);
             if let Some(container) = container.filter(|c| !self[*c].failed && self[*c].managed) {
                 self[container].failed = true;
-                self[node].remote_reset = true;
+                self[node].requires_remote_reset = true;
             }
             return;
         }
@@ -110,14 +106,17 @@ impl Status {
             return;
         }
         let status = &mut self[node];
-        status.remote_reset |= n.kind == NodeKind::Remote;
+        status.requires_remote_reset |= n.kind == NodeKind::Remote;
         status.unclean = true;
         status.fence_reason.get_or_insert_with(|| reason.to_owned());
     }
 
-    /// A resource must stop on a node that is not reachable. Only fencing can stop it there.
+    /// Marks an unreachable node for fencing if a managed primitive must stop there.
     pub(crate) fn stop_by_fencing(&mut self, facts: &Facts<'_>, rsc: RscIx, node: NodeIx) {
-        if self[rsc].managed && !self[node].unclean && facts.rscs[rsc].kind == Kind::Primitive {
+        if self[rsc].managed
+            && !self[node].unclean
+            && facts.rscs[rsc].kind == ResourceKind::Primitive
+        {
             self.mark_for_fencing(facts, node, "stop is unrunnable");
         }
     }

@@ -1,163 +1,171 @@
-//! A plan as steps: what is done, in an order in which it can be done, and why.
+//! A plan as numbered steps in execution order, with descriptions and reasons.
 
 use crate::action::Task;
-use crate::arena::{ActIx, Key as _};
+use crate::arena::{ActIx, ArenaKey as _};
 use crate::plan::Plan;
-use crate::reasons::ActionReason;
-use crate::simulate::summary::{self, Change};
+use crate::reasons::ActionExplanation;
+use crate::simulate::summary::{self, PlannedChange};
 
 /// One action of the graph.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// Its number, from 1, in the order in which it can be done.
+    /// The position in execution order, starting at 1.
     pub number: usize,
-    /// In words: `start web on n1`.
-    pub what: String,
-    /// The kind of action.
+    /// For example `start web on n1`.
+    pub description: String,
     pub task: Task,
-    /// The task's word, or the action's key for [`Task::Pseudo`].
+    /// For a pseudo task, the action's key.
     pub task_name: String,
-    /// The resource.
     pub resource: Option<String>,
-    /// The node.
     pub node: Option<String>,
-    /// It does nothing but hold an order, or is done by something else (a stop on a node that is
-    /// fenced).
+    /// The step only orders other steps, or is implied by one, like a stop on a fenced node.
     pub pseudo: bool,
-    /// Numbers of the steps that must be done before.
-    pub after: Vec<usize>,
-    /// Why.
-    pub reason: ActionReason,
+    /// The numbers of the steps that must finish first, ascending.
+    pub prerequisites: Vec<usize>,
+    pub explanation: ActionExplanation,
 }
 
 impl Plan<'_> {
-    /// All steps. Each stands after those that it waits for.
+    /// Returns the steps in topological order.
     pub fn steps(&self) -> Vec<Step> {
-        let order = self.order();
+        let order = self.topological_order();
         let mut number = vec![0; self.transition.actions.len()];
         for (i, synapse) in order.iter().enumerate() {
             number[self.graph.synapses[*synapse].action.position()] = i + 1;
         }
         let step = |(i, synapse): (usize, &usize)| {
             let synapse = &self.graph.synapses[*synapse];
-            let mut after: Vec<usize> =
-                synapse.inputs.iter().map(|a| number[a.position()]).filter(|n| *n > 0).collect();
-            after.sort_unstable();
-            self.step(i + 1, synapse.action, after)
+            let mut prerequisites: Vec<usize> = synapse
+                .inputs
+                .iter()
+                .map(|action| number[action.position()])
+                .filter(|n| *n > 0)
+                .collect();
+            prerequisites.sort_unstable();
+            self.build_step(i + 1, synapse.action, prerequisites)
         };
         order.iter().enumerate().map(step).collect()
     }
 
-    /// What should be done and can not.
-    pub fn blocked(&self) -> Vec<ActionReason> {
-        let c = &self.transition;
-        let mut found = Vec::new();
-        for ix in c.actions.keys() {
-            let a = &c.actions[ix];
-            let managed =
-                a.rsc.is_none_or(|r| c.status[r].managed || !c.rscs[r].children.is_empty());
-            if !a.optional && !a.pseudo && managed && !c.in_graph(ix) {
-                found.extend(c.action_reason(ix));
+    /// Returns the actions that are required but cannot run, except those of unmanaged primitives.
+    pub fn blocked_actions(&self) -> Vec<ActionExplanation> {
+        let transition = &self.transition;
+        let mut blocked = Vec::new();
+        for ix in transition.actions.keys() {
+            let action = &transition.actions[ix];
+            let managed = action.rsc.is_none_or(|r| {
+                transition.status[r].managed || !transition.rscs[r].children.is_empty()
+            });
+            if !action.optional && !action.pseudo && managed && !transition.is_in_graph(ix) {
+                blocked.extend(transition.explain_action_if_required(ix));
             }
         }
-        found
+        blocked
     }
 
-    /// What happens to nodes and resources, in a line each.
-    pub fn changes(&self) -> Vec<Change> {
-        summary::changes(self)
+    /// Returns one entry per fenced node and per changed resource.
+    pub fn changes(&self) -> Vec<PlannedChange> {
+        summary::planned_changes(self)
     }
 
-    /// When to plan again at the latest, seconds since 1970.
-    pub fn look_again(&self) -> Option<i64> {
-        self.transition.next_change.get()
+    /// The latest time for the next scheduler run, in seconds since the Unix epoch.
+    pub fn recheck_at(&self) -> Option<i64> {
+        self.transition.recheck_at.get()
     }
 
-    /// Positions of synapses so that each comes after those that it waits for.
-    pub(crate) fn order(&self) -> Vec<usize> {
+    /// Returns synapse indices, by Kahn's algorithm. Synapses in or after a cycle are omitted.
+    pub(crate) fn topological_order(&self) -> Vec<usize> {
         let synapses = &self.graph.synapses;
-        let mut place = vec![usize::MAX; self.transition.actions.len()];
+        let mut synapse_index = vec![usize::MAX; self.transition.actions.len()];
         for (i, s) in synapses.iter().enumerate() {
-            place[s.action.position()] = i;
+            synapse_index[s.action.position()] = i;
         }
-        let mut waits = vec![0_usize; synapses.len()];
-        let mut next: Vec<Vec<usize>> = vec![Vec::new(); synapses.len()];
+        let mut pending_inputs = vec![0_usize; synapses.len()];
+        let mut successors: Vec<Vec<usize>> = vec![Vec::new(); synapses.len()];
         for (i, s) in synapses.iter().enumerate() {
-            for input in s.inputs.iter().map(|a| place[a.position()]).filter(|p| *p != usize::MAX) {
-                waits[i] += 1;
-                next[input].push(i);
+            for input in s
+                .inputs
+                .iter()
+                .map(|action| synapse_index[action.position()])
+                .filter(|p| *p != usize::MAX)
+            {
+                pending_inputs[i] += 1;
+                successors[input].push(i);
             }
         }
         let mut ready: std::collections::BTreeSet<usize> =
-            (0..synapses.len()).filter(|i| waits[*i] == 0).collect();
+            (0..synapses.len()).filter(|i| pending_inputs[*i] == 0).collect();
         let mut order = Vec::with_capacity(synapses.len());
-        while let Some(at) = ready.pop_first() {
-            order.push(at);
-            for then in &next[at] {
-                waits[*then] -= 1;
-                if waits[*then] == 0 {
-                    ready.insert(*then);
+        while let Some(index) = ready.pop_first() {
+            order.push(index);
+            for successor in &successors[index] {
+                pending_inputs[*successor] -= 1;
+                if pending_inputs[*successor] == 0 {
+                    ready.insert(*successor);
                 }
             }
         }
         order
     }
 
-    fn step(&self, number: usize, ix: ActIx, after: Vec<usize>) -> Step {
-        let c = &self.transition;
-        let a = &c.actions[ix];
-        let node = a.node.map(|n| c.nodes[n].name.to_string());
-        let resource = a.rsc.map(|r| c.rscs[r].id.clone());
-        let task_name =
-            if a.task == Task::Pseudo { a.key.to_string() } else { a.task.word().to_owned() };
-        let reason = c.reason_of(ix);
+    fn build_step(&self, number: usize, ix: ActIx, prerequisites: Vec<usize>) -> Step {
+        let transition = &self.transition;
+        let action = &transition.actions[ix];
+        let node = action.node.map(|n| transition.nodes[n].name.to_string());
+        let resource = action.rsc.map(|r| transition.rscs[r].id.clone());
+        let task_name = if action.task == Task::Pseudo {
+            action.key.to_string()
+        } else {
+            action.task.as_str().to_owned()
+        };
+        let explanation = transition.explain_action(ix);
         Step {
             number,
-            what: c.in_words(ix),
-            task: a.task,
+            description: transition.describe_action(ix),
+            task: action.task,
             task_name,
             resource,
             node,
-            pseudo: a.pseudo,
-            after,
-            reason,
+            pseudo: action.pseudo,
+            prerequisites,
+            explanation,
         }
     }
 }
 
 impl crate::actions::Transition<'_> {
-    /// An action in words.
-    pub(crate) fn in_words(&self, ix: ActIx) -> String {
-        let a = &self.actions[ix];
-        let on = a.node.map_or(String::new(), |n| format!(" on {}", self.nodes[n].name));
-        let name = a.rsc.map_or("", |r| self.rscs[r].id.as_str());
-        let meta = |name: &str| a.meta.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str());
-        match a.task {
+    pub(crate) fn describe_action(&self, ix: ActIx) -> String {
+        let action = &self.actions[ix];
+        let on = action.node.map_or(String::new(), |n| format!(" on {}", self.nodes[n].name));
+        let name = action.rsc.map_or("", |r| self.rscs[r].id.as_str());
+        let meta =
+            |name: &str| action.meta.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str());
+        match action.task {
             Task::Fence => {
-                let node = self.node_name(a.node);
+                let node = self.node_name(action.node);
                 format!("fence {node} ({})", meta("stonith_action").unwrap_or("reboot"))
             }
-            Task::Shutdown => format!("shut {} down", self.node_name(a.node)),
-            Task::Pseudo => a.key.to_string(),
+            Task::Shutdown => format!("shut {} down", self.node_name(action.node)),
+            Task::Pseudo => action.key.to_string(),
             Task::ClearFailcount => format!("forget failures of {name}{on}"),
             Task::Delete => format!("forget history of {name}{on}"),
-            Task::Cancel => format!("end recurring operation {}{on}", a.key),
-            Task::Monitor if a.interval == 0 => format!("probe {name}{on}"),
-            Task::Monitor => format!("monitor {name} every {} ms{on}", a.interval),
+            Task::Cancel => format!("end recurring operation {}{on}", action.key),
+            Task::Monitor if action.interval_ms == 0 => format!("probe {name}{on}"),
+            Task::Monitor => format!("monitor {name} every {} ms{on}", action.interval_ms),
             Task::MigrateTo => {
                 format!("migrate {name}{on} to {}", meta("migrate_target").unwrap_or("?"))
             }
             Task::MigrateFrom => {
                 format!("take {name} over{on} from {}", meta("migrate_source").unwrap_or("?"))
             }
-            Task::Stop if a.migration && a.migratable => {
-                let there = a.rsc.and_then(|r| self.placement[r].assigned);
+            Task::Stop if action.is_migration_step && action.migratable => {
+                let target = action.rsc.and_then(|r| self.placement[r].assigned_node);
                 format!(
                     "stop {name}{on} (moved live: it runs on {} by then)",
-                    self.node_name(there)
+                    self.node_name(target)
                 )
             }
-            task => format!("{} {name}{on}", task.word()),
+            task => format!("{} {name}{on}", task.as_str()),
         }
     }
 }

@@ -1,13 +1,14 @@
-//! What is planned, and why: the shared regression cases, small clusters, bad input.
+//! Scheduler integration tests: the shared regression cases, small hand-built clusters and
+//! malformed input.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod bad_input;
 mod cases;
 mod monitor;
 mod nodes;
+mod optional_sections;
 mod placement;
 mod promoted;
 mod reasons;
 mod rules;
-mod shown;
 mod tickets;

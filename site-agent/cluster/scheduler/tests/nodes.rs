@@ -1,32 +1,32 @@
-//! Nodes behind connections, bundles, unfencing, shutdown locks and old schemas,
-//! told by small clusters.
+//! Tests of remote and guest nodes, bundles, unfencing, shutdown locks, failure expiry and old
+//! schemas.
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_scheduler::history::{self, Change};
-use tierce_scheduler::simulate::{self, Outcome, Request};
+use tierce_scheduler::history::{self, StatusChange};
+use tierce_scheduler::simulate::{self, SimulationOutput, SimulationRequest};
 use tierce_scheduler::{Error, schedule};
 
 const NOW: i64 = 1_700_000_000;
 
-/// A cluster of two members, built up by what is special about it.
-struct Cluster {
+/// Builds the CIB of a cluster with the members `n1` and `n2`.
+struct CibBuilder {
     schema: &'static str,
     options: String,
     resources: String,
     constraints: String,
-    /// Attributes, histories; `None` is a member that has left without a word.
+    /// The transient attributes and history of each member. `None` is a member that left
+    /// unexpectedly.
     members: [Option<(String, String)>; 2],
-    /// Histories of nodes behind connections, by name.
-    others: Vec<(&'static str, String)>,
+    remote_histories: Vec<(&'static str, String)>,
 }
 
-fn pair(name: &str, value: &str) -> String {
+fn nvpair(name: &str, value: &str) -> String {
     format!(r#"<nvpair id="{name}-{value}" name="{name}" value="{value}"/>"#)
 }
 
-impl Cluster {
-    fn of(resources: &str) -> Self {
+impl CibBuilder {
+    fn new(resources: &str) -> Self {
         let up = || Some((String::new(), String::new()));
         Self {
             schema: "pacemaker-3.9",
@@ -34,41 +34,41 @@ impl Cluster {
             resources: resources.to_owned(),
             constraints: String::new(),
             members: [up(), up()],
-            others: Vec::new(),
+            remote_histories: Vec::new(),
         }
     }
 
     fn without_fencing(mut self) -> Self {
-        self.options += &pair("stonith-enabled", "false");
+        self.options += &nvpair("stonith-enabled", "false");
         self
     }
 
-    fn history(mut self, member: usize, history: &str) -> Self {
+    fn with_history(mut self, member: usize, history: &str) -> Self {
         self.members[member - 1].as_mut().expect("the member is there").1 += history;
         self
     }
 
-    fn attribute(mut self, member: usize, name: &str, value: &str) -> Self {
-        self.members[member - 1].as_mut().expect("the member is there").0 += &pair(name, value);
+    fn with_attribute(mut self, member: usize, name: &str, value: &str) -> Self {
+        self.members[member - 1].as_mut().expect("the member is there").0 += &nvpair(name, value);
         self
     }
 
-    fn text(&self) -> String {
+    fn to_xml(&self) -> String {
         let mut status = String::new();
         for (i, member) in self.members.iter().enumerate() {
             let n = i + 1;
-            let (seen, process) =
+            let (in_ccm, crmd) =
                 if member.is_some() { ("true", "online") } else { ("false", "offline") };
             let (attributes, history) = member.clone().unwrap_or_default();
             status.extend([format!(
                 r#"<node_state id="{n}"
-uname="n{n}" in_ccm="{seen}" crmd="{process}" join="member" expected="member">
+uname="n{n}" in_ccm="{in_ccm}" crmd="{crmd}" join="member" expected="member">
 <transient_attributes id="{n}">
 <instance_attributes id="s{n}">{attributes}</instance_attributes></transient_attributes>
 <lrm id="{n}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
             )]);
         }
-        for (name, history) in &self.others {
+        for (name, history) in &self.remote_histories {
             status.extend([format!(
                 r#"<node_state id="{name}" uname="{name}" remote_node="true" in_ccm="true">
 <lrm id="{name}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
@@ -85,213 +85,238 @@ validate-with="{}"><configuration><crm_config>
         )
     }
 
-    fn try_run(&self) -> Result<Outcome, Error> {
-        let words = ["-x", "-", "-S", "-O", "out"].map(str::to_owned);
-        let request = Request::parse(words).expect("the options are known");
+    fn try_simulate(&self) -> Result<SimulationOutput, Error> {
+        let args = ["-x", "-", "-S", "-O", "out"].map(str::to_owned);
+        let request = SimulationRequest::parse(args).expect("the options are known");
         let now = Moment::from_epoch(NOW, 0).expect("a moment");
-        simulate::run(self.text(), &request, now)
+        simulate::run(self.to_xml(), &request, now)
     }
 
-    fn run(&self) -> Story {
-        let outcome = self.try_run().expect("it can be scheduled");
-        let block = outcome.text.split("Executing Cluster Transition:").nth(1).unwrap_or("");
+    fn simulate(&self) -> ExecutionTrace {
+        let outcome = self.try_simulate().expect("it can be scheduled");
+        let block = outcome.stdout.split("Executing Cluster Transition:").nth(1).unwrap_or("");
         let block = block.split("Revised Cluster Status:").next().unwrap_or("");
         let lines = block.lines().filter_map(|l| l.trim().strip_prefix("* "));
-        let done = lines.map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        Story { done, outcome }
+        let actions = lines.map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+        ExecutionTrace { actions, outcome }
     }
 }
 
-/// What was done, in order.
-struct Story {
-    done: Vec<String>,
-    outcome: Outcome,
+struct ExecutionTrace {
+    actions: Vec<String>,
+    outcome: SimulationOutput,
 }
 
-impl Story {
-    fn at(&self, what: &str) -> usize {
-        self.done
+impl ExecutionTrace {
+    fn expect_action(&self, action: &str) -> usize {
+        self.actions
             .iter()
-            .position(|l| l == what)
-            .unwrap_or_else(|| panic!("{what} is not in {:#?}", self.done))
+            .position(|l| l == action)
+            .unwrap_or_else(|| panic!("{action} is not in {:#?}", self.actions))
     }
 
-    fn in_order(&self, steps: &[&str]) {
-        for two in steps.windows(2) {
-            assert!(self.at(two[0]) < self.at(two[1]), "{two:?} in {:#?}", self.done);
+    fn assert_order(&self, steps: &[&str]) {
+        for pair in steps.windows(2) {
+            assert!(
+                self.expect_action(pair[0]) < self.expect_action(pair[1]),
+                "{pair:?} in {:#?}",
+                self.actions
+            );
         }
     }
 
-    fn never(&self, what: &str) {
-        assert!(!self.done.iter().any(|l| l.contains(what)), "{what} in {:#?}", self.done);
+    fn assert_no_action(&self, action: &str) {
+        assert!(
+            !self.actions.iter().any(|l| l.contains(action)),
+            "{action} in {:#?}",
+            self.actions
+        );
     }
 
-    fn ends_with(&self, line: &str) {
-        let end = self.outcome.text.split("Revised Cluster Status:").nth(1).unwrap_or("");
+    fn assert_final_status_contains(&self, line: &str) {
+        let end = self.outcome.stdout.split("Revised Cluster Status:").nth(1).unwrap_or("");
         assert!(end.contains(line), "{line} is not in {end}");
     }
 }
 
-fn resource(id: &str, class: &str, agent: &str, inside: &str) -> String {
+fn primitive_xml(id: &str, class: &str, agent: &str, children: &str) -> String {
     let provider = if class == "ocf" { r#" provider="pacemaker""# } else { "" };
-    format!(r#"<primitive id="{id}" class="{class}"{provider} type="{agent}">{inside}</primitive>"#)
+    format!(
+        r#"<primitive id="{id}" class="{class}"{provider} type="{agent}">{children}</primitive>"#
+    )
 }
 
-fn dummy(id: &str, inside: &str) -> String {
-    resource(id, "ocf", "Dummy", inside)
+fn dummy_xml(id: &str, children: &str) -> String {
+    primitive_xml(id, "ocf", "Dummy", children)
 }
 
-fn meta(id: &str, name: &str, value: &str) -> String {
-    format!(r#"<meta_attributes id="{id}-meta">{}</meta_attributes>"#, pair(name, value))
+fn meta_xml(id: &str, name: &str, value: &str) -> String {
+    format!(r#"<meta_attributes id="{id}-meta">{}</meta_attributes>"#, nvpair(name, value))
 }
 
-/// A history of one operation.
-fn op(id: &str, class: &str, agent: &str, task: &str, rc: i32, wanted: i32) -> String {
+fn single_op_history(
+    id: &str,
+    class: &str,
+    agent: &str,
+    task: &str,
+    rc: i32,
+    target_rc: i32,
+) -> String {
     let provider = if class == "ocf" { r#" provider="pacemaker""# } else { "" };
     format!(
         r#"<lrm_resource id="{id}" class="{class}"{provider} type="{agent}">
 <lrm_rsc_op id="{id}_{task}_0" operation="{task}"
 interval="0" call-id="1" rc-code="{rc}" op-status="0"
-transition-key="1:1:{wanted}:x"/></lrm_resource>"#
+transition-key="1:1:{target_rc}:x"/></lrm_resource>"#
     )
 }
 
-fn started(id: &str) -> String {
-    op(id, "ocf", "Dummy", "start", 0, 0)
+fn started_history(id: &str) -> String {
+    single_op_history(id, "ocf", "Dummy", "start", 0, 0)
 }
 
-fn stopped(id: &str) -> String {
-    op(id, "ocf", "Dummy", "monitor", 7, 7)
+fn stopped_history(id: &str) -> String {
+    single_op_history(id, "ocf", "Dummy", "monitor", 7, 7)
 }
 
-/// What each member knows of a connection or other resource that is stopped there.
-fn known(cluster: Cluster, id: &str, class: &str, agent: &str) -> Cluster {
-    let history = op(id, class, agent, "monitor", 7, 7);
-    cluster.history(1, &history).history(2, &history)
+/// Records a probe on both members that found the resource stopped.
+fn with_stopped_probes(cluster: CibBuilder, id: &str, class: &str, agent: &str) -> CibBuilder {
+    let history = single_op_history(id, class, agent, "monitor", 7, 7);
+    cluster.with_history(1, &history).with_history(2, &history)
 }
 
-const ONLY_REMOTE: &str = r#"<rsc_location id="there" rsc="a" node="r" score="INFINITY"/>"#;
+const PIN_TO_REMOTE_XML: &str = r#"<rsc_location id="there" rsc="a" node="r" score="INFINITY"/>"#;
 
 #[test]
-fn what_runs_on_a_remote_node_waits_for_the_connection() {
-    let resources = resource("r", "ocf", "remote", "") + &dummy("a", "");
-    let mut cluster = Cluster::of(&resources).without_fencing();
-    cluster.constraints = ONLY_REMOTE.to_owned();
-    let cluster = known(known(cluster, "r", "ocf", "remote"), "a", "ocf", "Dummy");
-    let story = cluster.run();
-    story.in_order(&[
+fn remote_resource_starts_after_connection() {
+    let resources = primitive_xml("r", "ocf", "remote", "") + &dummy_xml("a", "");
+    let mut cluster = CibBuilder::new(&resources).without_fencing();
+    cluster.constraints = PIN_TO_REMOTE_XML.to_owned();
+    let cluster = with_stopped_probes(
+        with_stopped_probes(cluster, "r", "ocf", "remote"),
+        "a",
+        "ocf",
+        "Dummy",
+    );
+    let trace = cluster.simulate();
+    trace.assert_order(&[
         "Resource action: r start on n1",
         "Resource action: a monitor on r",
         "Resource action: a start on r",
     ]);
-    story.ends_with("RemoteOnline: [ r ]");
+    trace.assert_final_status_contains("RemoteOnline: [ r ]");
 }
 
 #[test]
-fn a_connection_goes_down_after_what_runs_behind_it() {
-    let resources =
-        resource("r", "ocf", "remote", &meta("r", "target-role", "Stopped")) + &dummy("a", "");
-    let mut cluster = Cluster::of(&resources)
+fn connection_stops_after_remote_resources() {
+    let resources = primitive_xml("r", "ocf", "remote", &meta_xml("r", "target-role", "Stopped"))
+        + &dummy_xml("a", "");
+    let mut cluster = CibBuilder::new(&resources)
         .without_fencing()
-        .history(1, &op("r", "ocf", "remote", "start", 0, 0))
-        .history(2, &op("r", "ocf", "remote", "monitor", 7, 7))
-        .history(1, &stopped("a"))
-        .history(2, &stopped("a"));
-    cluster.others.push(("r", started("a")));
-    let story = cluster.run();
-    story.in_order(&["Resource action: a stop on r", "Resource action: r stop on n1"]);
+        .with_history(1, &single_op_history("r", "ocf", "remote", "start", 0, 0))
+        .with_history(2, &single_op_history("r", "ocf", "remote", "monitor", 7, 7))
+        .with_history(1, &stopped_history("a"))
+        .with_history(2, &stopped_history("a"));
+    cluster.remote_histories.push(("r", started_history("a")));
+    let trace = cluster.simulate();
+    trace.assert_order(&["Resource action: a stop on r", "Resource action: r stop on n1"]);
 }
 
 #[test]
-fn a_remote_node_that_can_not_be_reached_any_more_is_fenced_before_its_resources_move() {
-    let resources = resource("f", "stonith", "fence_x", "")
-        + &resource("r", "ocf", "remote", "")
-        + &dummy("a", "");
-    let mut cluster = known(Cluster::of(&resources), "f", "stonith", "fence_x")
-        .history(1, &op("r", "ocf", "remote", "start", 1, 0))
-        .history(2, &op("r", "ocf", "remote", "monitor", 7, 7))
-        .history(1, &stopped("a"))
-        .history(2, &stopped("a"));
-    cluster.others.push(("r", started("a")));
-    let story = cluster.run();
-    story.in_order(&["Fencing r (reboot)", "Pseudo action: a_stop_0"]);
-    let fence = story.at("Fencing r (reboot)");
-    let start = story.done.iter().position(|l| l.starts_with("Resource action: a start on"));
-    assert!(start.is_some_and(|s| fence < s), "{:#?}", story.done);
+fn unreachable_remote_is_fenced_before_resources_move() {
+    let resources = primitive_xml("f", "stonith", "fence_x", "")
+        + &primitive_xml("r", "ocf", "remote", "")
+        + &dummy_xml("a", "");
+    let mut cluster = with_stopped_probes(CibBuilder::new(&resources), "f", "stonith", "fence_x")
+        .with_history(1, &single_op_history("r", "ocf", "remote", "start", 1, 0))
+        .with_history(2, &single_op_history("r", "ocf", "remote", "monitor", 7, 7))
+        .with_history(1, &stopped_history("a"))
+        .with_history(2, &stopped_history("a"));
+    cluster.remote_histories.push(("r", started_history("a")));
+    let trace = cluster.simulate();
+    trace.assert_order(&["Fencing r (reboot)", "Pseudo action: a_stop_0"]);
+    let fence = trace.expect_action("Fencing r (reboot)");
+    let start = trace.actions.iter().position(|l| l.starts_with("Resource action: a start on"));
+    assert!(start.is_some_and(|s| fence < s), "{:#?}", trace.actions);
 }
 
-fn guest() -> String {
-    dummy("vm", &meta("vm", "remote-node", "g")) + &dummy("a", "")
+fn guest_resources_xml() -> String {
+    dummy_xml("vm", &meta_xml("vm", "remote-node", "g")) + &dummy_xml("a", "")
 }
 
 #[test]
-fn a_guest_comes_up_as_container_then_connection_then_what_runs_there() {
-    let mut cluster = Cluster::of(&guest()).without_fencing();
-    cluster.constraints = ONLY_REMOTE.replace(r#"node="r""#, r#"node="g""#);
-    let cluster = known(cluster, "vm", "ocf", "Dummy");
-    let cluster = known(known(cluster, "g", "ocf", "remote"), "a", "ocf", "Dummy");
-    let story = cluster.run();
-    story.in_order(&[
+fn guest_starts_container_then_connection_then_resource() {
+    let mut cluster = CibBuilder::new(&guest_resources_xml()).without_fencing();
+    cluster.constraints = PIN_TO_REMOTE_XML.replace(r#"node="r""#, r#"node="g""#);
+    let cluster = with_stopped_probes(cluster, "vm", "ocf", "Dummy");
+    let cluster = with_stopped_probes(
+        with_stopped_probes(cluster, "g", "ocf", "remote"),
+        "a",
+        "ocf",
+        "Dummy",
+    );
+    let trace = cluster.simulate();
+    trace.assert_order(&[
         "Resource action: vm start on n1",
         "Resource action: g start on n1",
         "Resource action: a start on g",
     ]);
-    // A guest that comes up has nothing on it.
-    story.never("a monitor on g");
-    story.ends_with("GuestOnline: [ g ]");
+    // A freshly started guest runs nothing, so it needs no probe.
+    trace.assert_no_action("a monitor on g");
+    trace.assert_final_status_contains("GuestOnline: [ g ]");
 }
 
 #[test]
 fn a_guest_is_fenced_by_recovering_its_container() {
-    let resources = resource("f", "stonith", "fence_x", "") + &guest();
-    let failed = op("vm", "ocf", "Dummy", "start", 0, 0).replace(
+    let resources = primitive_xml("f", "stonith", "fence_x", "") + &guest_resources_xml();
+    let failed = single_op_history("vm", "ocf", "Dummy", "start", 0, 0).replace(
         "</lrm_resource>",
         r#"<lrm_rsc_op id="vm_last_failure_0" operation="monitor" interval="10000" call-id="2"
 rc-code="1" op-status="0"
 transition-key="1:1:0:x"/></lrm_resource>"#,
     );
-    let mut cluster = known(Cluster::of(&resources), "f", "stonith", "fence_x")
-        .history(1, &failed)
-        .history(2, &stopped("vm"))
-        .history(1, &op("g", "ocf", "remote", "start", 0, 0))
-        .history(2, &op("g", "ocf", "remote", "monitor", 7, 7));
-    let location = ONLY_REMOTE.replace(r#"node="r""#, r#"node="g""#);
+    let mut cluster = with_stopped_probes(CibBuilder::new(&resources), "f", "stonith", "fence_x")
+        .with_history(1, &failed)
+        .with_history(2, &stopped_history("vm"))
+        .with_history(1, &single_op_history("g", "ocf", "remote", "start", 0, 0))
+        .with_history(2, &single_op_history("g", "ocf", "remote", "monitor", 7, 7));
+    let location = PIN_TO_REMOTE_XML.replace(r#"node="r""#, r#"node="g""#);
     cluster.constraints = location;
-    cluster = known(cluster, "a", "ocf", "Dummy");
-    cluster.others.push(("g", started("a")));
-    let story = cluster.run();
-    story.in_order(&[
+    cluster = with_stopped_probes(cluster, "a", "ocf", "Dummy");
+    cluster.remote_histories.push(("g", started_history("a")));
+    let trace = cluster.simulate();
+    trace.assert_order(&[
         "Resource action: g stop on n1",
         "Resource action: vm stop on n1",
         "Pseudo action: stonith-g-reboot on g",
         "Pseudo action: a_stop_0",
         "Resource action: a start on g",
     ]);
-    story.never("a stop on g");
+    trace.assert_no_action("a stop on g");
 }
 
 #[test]
-fn what_is_in_a_container_follows_it() {
-    let resources = dummy("box", "") + &dummy("a", &meta("a", "container", "box"));
-    let mut cluster = Cluster::of(&resources).without_fencing();
+fn contained_resource_starts_after_container_on_same_node() {
+    let resources = dummy_xml("box", "") + &dummy_xml("a", &meta_xml("a", "container", "box"));
+    let mut cluster = CibBuilder::new(&resources).without_fencing();
     cluster.constraints = r#"<rsc_location id="h" rsc="box" node="n2" score="5"/>"#.to_owned();
-    let story = known(cluster, "box", "ocf", "Dummy").run();
-    story.in_order(&["Resource action: box start on n2", "Resource action: a start on n2"]);
-    story.never("a monitor on");
+    let trace = with_stopped_probes(cluster, "box", "ocf", "Dummy").simulate();
+    trace.assert_order(&["Resource action: box start on n2", "Resource action: a start on n2"]);
+    trace.assert_no_action("a monitor on");
 }
 
-fn bundle(more: &str) -> String {
+fn bundle_xml(docker_attrs: &str) -> String {
     format!(
-        r#"<bundle id="b"><docker image="i" replicas="2" {more}/>
+        r#"<bundle id="b"><docker image="i" replicas="2" {docker_attrs}/>
 <network control-port="9"/>{}</bundle>"#,
-        dummy("a", "")
+        dummy_xml("a", "")
     )
 }
 
 #[test]
-fn a_bundle_comes_up_from_the_outside_to_the_inside() {
-    let story = Cluster::of(&bundle("")).without_fencing().run();
-    story.in_order(&[
+fn bundle_starts_container_then_connection_then_primitive() {
+    let trace = CibBuilder::new(&bundle_xml("")).without_fencing().simulate();
+    trace.assert_order(&[
         "Resource action: b-docker-0 monitor on n2",
         "Resource action: b-docker-0 start on n1",
         "Resource action: b-0 monitor on n1",
@@ -299,89 +324,90 @@ fn a_bundle_comes_up_from_the_outside_to_the_inside() {
         "Resource action: a start on b-0",
         "Pseudo action: b_running_0",
     ]);
-    // Where one replica may be, none starts before it is known whether another is there.
-    story.in_order(&[
+    // No replica starts on a node until the other replicas have been probed there.
+    trace.assert_order(&[
         "Resource action: b-docker-1 monitor on n1",
         "Resource action: b-docker-0 start on n1",
     ]);
-    story.ends_with("* b-1\t(ocf:pacemaker:Dummy):\t Started n2");
+    trace.assert_final_status_contains("* b-1\t(ocf:pacemaker:Dummy):\t Started n2");
 }
 
 #[test]
-fn what_a_bundle_implies_does_not_leave_the_house() {
-    let story = Cluster::of(&bundle("")).without_fencing().run();
-    assert!(!story.outcome.output.contains("implied"));
-    let configuration = story.outcome.output.split("<status").next().unwrap_or("");
+fn saved_cib_omits_implied_bundle_resources() {
+    let trace = CibBuilder::new(&bundle_xml("")).without_fencing().simulate();
+    assert!(!trace.outcome.output_cib.contains("implied"));
+    let configuration = trace.outcome.output_cib.split("<status").next().unwrap_or("");
     assert!(!configuration.contains("b-docker-0"));
 }
 
 #[test]
-fn a_promotable_bundle_promotes_what_is_inside() {
-    let resources = bundle(r#"promoted-max="1""#).replace("Dummy", "Stateful");
-    let mut cluster = Cluster::of(&resources).without_fencing();
+fn promotable_bundle_promotes_inner_resource() {
+    let resources = bundle_xml(r#"promoted-max="1""#).replace("Dummy", "Stateful");
+    let mut cluster = CibBuilder::new(&resources).without_fencing();
     cluster.constraints =
         r#"<rsc_location id="p" rsc="b" node="b-1" role="Promoted" score="10"/>"#.to_owned();
-    let story = cluster.run();
-    story.in_order(&["Resource action: a start on b-1", "Resource action: a promote on b-1"]);
-    story.never("promote on b-0");
+    let trace = cluster.simulate();
+    trace.assert_order(&["Resource action: a start on b-1", "Resource action: a promote on b-1"]);
+    trace.assert_no_action("promote on b-0");
 }
 
 #[test]
-fn a_bundle_without_a_way_inside_is_an_error() {
-    let resources = bundle("").replace(r#"<network control-port="9"/>"#, "");
-    let error = Cluster::of(&resources).try_run().expect_err("nothing can reach what is inside");
+fn bundle_without_address_or_control_port_is_rejected() {
+    let resources = bundle_xml("").replace(r#"<network control-port="9"/>"#, "");
+    let error =
+        CibBuilder::new(&resources).try_simulate().expect_err("the inner resource is unreachable");
     assert!(error.to_string().contains("control-port"), "{error}");
 }
 
-fn unfencing() -> Cluster {
+fn cluster_with_unfencing() -> CibBuilder {
     let resources =
-        resource("f", "stonith", "fence_x", &meta("f", "provides", "unfencing")) + &dummy("a", "");
-    let cluster = Cluster {
+        primitive_xml("f", "stonith", "fence_x", &meta_xml("f", "provides", "unfencing"))
+            + &dummy_xml("a", "");
+    let cluster = CibBuilder {
         constraints: r#"<rsc_location id="h" rsc="a" node="n2" score="5"/>"#.to_owned(),
-        ..Cluster::of(&resources)
+        ..CibBuilder::new(&resources)
     };
-    known(cluster, "a", "ocf", "Dummy")
+    with_stopped_probes(cluster, "a", "ocf", "Dummy")
 }
 
 #[test]
-fn a_node_is_let_in_before_anything_starts_there() {
-    let story = unfencing().attribute(1, "#node-unfenced", "1").run();
-    story.in_order(&["Fencing n2 (on)", "Resource action: a start on n2"]);
-    story.in_order(&["Fencing n2 (on)", "Resource action: f monitor on n2"]);
-    story.never("Fencing n1");
+fn node_is_unfenced_before_starts_and_probes() {
+    let trace = cluster_with_unfencing().with_attribute(1, "#node-unfenced", "1").simulate();
+    trace.assert_order(&["Fencing n2 (on)", "Resource action: a start on n2"]);
+    trace.assert_order(&["Fencing n2 (on)", "Resource action: f monitor on n2"]);
+    trace.assert_no_action("Fencing n1");
 }
 
 #[test]
-fn a_device_that_changed_lets_a_node_in_again_around_a_restart() {
+fn changed_device_unfences_node_between_stop_and_start() {
     let resources =
-        resource("f", "stonith", "fence_x", &meta("f", "provides", "unfencing")) + &dummy("a", "");
-    let mut cluster = known(Cluster::of(&resources), "f", "stonith", "fence_x")
-        .attribute(1, "#node-unfenced", "1")
-        .attribute(2, "#node-unfenced", "1")
-        .attribute(1, "#digests-all", "f:fence_x:0123,")
-        .history(1, &started("a"))
-        .history(2, &stopped("a"));
+        primitive_xml("f", "stonith", "fence_x", &meta_xml("f", "provides", "unfencing"))
+            + &dummy_xml("a", "");
+    let mut cluster = with_stopped_probes(CibBuilder::new(&resources), "f", "stonith", "fence_x")
+        .with_attribute(1, "#node-unfenced", "1")
+        .with_attribute(2, "#node-unfenced", "1")
+        .with_attribute(1, "#digests-all", "f:fence_x:0123,")
+        .with_history(1, &started_history("a"))
+        .with_history(2, &stopped_history("a"));
     cluster.constraints = r#"<rsc_location id="h" rsc="a" node="n1" score="5"/>"#.to_owned();
-    cluster.run().in_order(&[
+    cluster.simulate().assert_order(&[
         "Resource action: a stop on n1",
         "Fencing n1 (on)",
         "Resource action: a start on n1",
     ]);
 }
 
-fn locks(limit: &str, since: i64) -> Cluster {
-    let mut cluster = Cluster::of(&dummy("a", "")).without_fencing();
-    cluster.options += &(pair("shutdown-lock", "true") + &pair("shutdown-lock-limit", limit));
-    let locked = op("a", "ocf", "Dummy", "stop", 0, 0)
+fn cluster_with_shutdown_lock(limit: &str, since: i64) -> CibBuilder {
+    let mut cluster = CibBuilder::new(&dummy_xml("a", "")).without_fencing();
+    cluster.options += &(nvpair("shutdown-lock", "true") + &nvpair("shutdown-lock-limit", limit));
+    let locked = single_op_history("a", "ocf", "Dummy", "stop", 0, 0)
         .replace("type=", &format!(r#"shutdown-lock="{since}" type="#));
-    let mut cluster = cluster.history(1, &locked).history(2, &stopped("a"));
-    // It was shut down in good order.
-    cluster.options += &pair("symmetric-cluster", "true");
+    let mut cluster = cluster.with_history(1, &locked).with_history(2, &stopped_history("a"));
+    cluster.options += &nvpair("symmetric-cluster", "true");
     cluster
 }
 
-/// The first member has left as it was asked to.
-fn shut_down(text: &str) -> String {
+fn mark_first_node_shut_down(text: &str) -> String {
     text.replacen(
         r#"uname="n1" in_ccm="true" crmd="online" join="member" expected="member""#,
         r#"uname="n1" in_ccm="false" crmd="offline" join="down" expected="down""#,
@@ -389,50 +415,56 @@ fn shut_down(text: &str) -> String {
     )
 }
 
-fn run_text(text: String) -> Outcome {
-    let words = ["-x", "-", "-S", "-G", "graph"].map(str::to_owned);
-    let request = Request::parse(words).expect("the options are known");
+fn simulate_cib(text: String) -> SimulationOutput {
+    let args = ["-x", "-", "-S", "-G", "graph"].map(str::to_owned);
+    let request = SimulationRequest::parse(args).expect("the options are known");
     simulate::run(text, &request, Moment::from_epoch(NOW, 0).expect("a moment"))
         .expect("it can be scheduled")
 }
 
 #[test]
-fn what_ran_on_a_node_that_was_shut_down_waits_for_it() {
-    let outcome = run_text(shut_down(&locks("10min", NOW - 60).text()));
-    assert!(outcome.text.contains("Stopped n1 (LOCKED)"), "{}", outcome.text);
-    assert!(!outcome.text.contains("start on"), "{}", outcome.text);
-    // One second after the lock ends there is something to decide.
-    assert!(outcome.graph.contains(&format!(r#"recheck-by="{}""#, NOW - 60 + 601)));
+fn shutdown_lock_prevents_start_on_other_node() {
+    let outcome = simulate_cib(mark_first_node_shut_down(
+        &cluster_with_shutdown_lock("10min", NOW - 60).to_xml(),
+    ));
+    assert!(outcome.stdout.contains("Stopped n1 (LOCKED)"), "{}", outcome.stdout);
+    assert!(!outcome.stdout.contains("start on"), "{}", outcome.stdout);
+    // The recheck is due one second after the lock expires.
+    assert!(outcome.graph_xml.contains(&format!(r#"recheck-by="{}""#, NOW - 60 + 601)));
 }
 
 #[test]
-fn a_lock_that_is_over_is_forgotten() {
-    let outcome = run_text(shut_down(&locks("10min", NOW - 6000).text()));
-    assert!(outcome.text.contains("lrm_delete for a on n1"), "{}", outcome.text);
-    assert!(outcome.text.contains("Started n2"), "{}", outcome.text);
+fn expired_shutdown_lock_is_cleared_and_resource_moves() {
+    let outcome = simulate_cib(mark_first_node_shut_down(
+        &cluster_with_shutdown_lock("10min", NOW - 6000).to_xml(),
+    ));
+    assert!(outcome.stdout.contains("lrm_delete for a on n1"), "{}", outcome.stdout);
+    assert!(outcome.stdout.contains("Started n2"), "{}", outcome.stdout);
 }
 
 #[test]
-fn an_old_schema_is_raised_or_refused_by_line() {
-    let mut cluster = Cluster::of(&dummy("a", "")).without_fencing();
+fn old_schema_is_upgraded_and_invalid_schema_is_rejected() {
+    let mut cluster = CibBuilder::new(&dummy_xml("a", "")).without_fencing();
     cluster.schema = "pacemaker-2.10";
-    let story = cluster.run();
-    story.at("Resource action: a start on n1");
-    assert!(story.outcome.output.contains(r#"validate-with="pacemaker-3.0""#));
+    let trace = cluster.simulate();
+    trace.expect_action("Resource action: a start on n1");
+    assert!(trace.outcome.output_cib.contains(r#"validate-with="pacemaker-3.0""#));
 
-    cluster.resources =
-        dummy("a", r#"<operations><op id="s" name="start" interval="0" bogus="1"/></operations>"#);
-    let error = cluster.try_run().expect_err("that no schema knows it");
-    assert!(matches!(error, Error::TooOld { .. }), "{error}");
+    cluster.resources = dummy_xml(
+        "a",
+        r#"<operations><op id="s" name="start" interval="0" bogus="1"/></operations>"#,
+    );
+    let error = cluster.try_simulate().expect_err("no schema allows this attribute");
+    assert!(matches!(error, Error::SchemaTooOld { .. }), "{error}");
     assert!(error.to_string().contains("bogus"), "{error}");
 
     cluster.schema = "pacemaker-9.0";
-    let error = cluster.try_run().expect_err("nobody knows that schema");
+    let error = cluster.try_simulate().expect_err("the schema is unknown");
     assert!(error.to_string().contains("pacemaker-9.0"), "{error}");
 }
 
 #[test]
-fn an_old_failure_that_a_newer_one_keeps_alive_is_looked_at_again_when_that_expires() {
+fn recheck_is_due_when_newest_failure_expires() {
     let resource = r#"<primitive id="a" class="ocf" provider="pacemaker" type="Dummy">
 <meta_attributes id="a-m">
 <nvpair id="a-f" name="failure-timeout" value="10s"/></meta_attributes></primitive>"#;
@@ -443,139 +475,143 @@ fn an_old_failure_that_a_newer_one_keeps_alive_is_looked_at_again_when_that_expi
 operation="monitor" interval="10000" call-id="2" rc-code="7" op-status="4" last-rc-change="{old}"
 transition-key="1:1:0:x"/></lrm_resource>"#
     );
-    let cluster = Cluster::of(resource)
+    let cluster = CibBuilder::new(resource)
         .without_fencing()
-        .history(1, &history)
-        .attribute(1, "fail-count-a#monitor_10000", "2")
-        .attribute(1, "last-failure-a#monitor_10000", &newer.to_string());
-    let mut doc = Document::parse(cluster.text()).expect("it is XML");
+        .with_history(1, &history)
+        .with_attribute(1, "fail-count-a#monitor_10000", "2")
+        .with_attribute(1, "last-failure-a#monitor_10000", &newer.to_string());
+    let mut doc = Document::parse(cluster.to_xml()).expect("it is XML");
     let plan = schedule(&mut doc, Moment::from_epoch(NOW, 0).expect("a moment"));
-    assert_eq!(plan.expect("it can be scheduled").look_again(), Some(newer + 11));
+    assert_eq!(plan.expect("it can be scheduled").recheck_at(), Some(newer + 11));
 }
 
-/// A resource whose stop failed an hour ago on the first member; a minute is what failures last.
-fn stop_failed(operations: &str) -> Cluster {
-    let inside =
-        meta("a", "failure-timeout", "60s") + &format!("<operations>{operations}</operations>");
-    let failed = op("a", "ocf", "Dummy", "stop", 1, 0)
+/// The stop of `a` failed on `n1` an hour ago, and `failure-timeout` is one minute.
+fn cluster_with_failed_stop(operations: &str) -> CibBuilder {
+    let children =
+        meta_xml("a", "failure-timeout", "60s") + &format!("<operations>{operations}</operations>");
+    let failed = single_op_history("a", "ocf", "Dummy", "stop", 1, 0)
         .replace("call-id", &format!(r#"last-rc-change="{}" call-id"#, NOW - 3600));
-    Cluster::of(&dummy("a", &inside))
+    CibBuilder::new(&dummy_xml("a", &children))
         .without_fencing()
-        .history(1, &failed)
-        .history(2, &stopped("a"))
-        .attribute(1, "fail-count-a#stop_0", "INFINITY")
-        .attribute(1, "last-failure-a#stop_0", &(NOW - 3600).to_string())
+        .with_history(1, &failed)
+        .with_history(2, &stopped_history("a"))
+        .with_attribute(1, "fail-count-a#stop_0", "INFINITY")
+        .with_attribute(1, "last-failure-a#stop_0", &(NOW - 3600).to_string())
 }
 
 #[test]
-fn a_failed_stop_expires_unless_somebody_wrote_that_it_blocks() {
-    let story = stop_failed("").run();
-    story.in_order(&["Resource action: a monitor on n1", "Resource action: a start on n1"]);
-    story.at("Cluster action: clear_failcount for a on n1");
+fn failed_stop_expires_unless_on_fail_is_block() {
+    let trace = cluster_with_failed_stop("").simulate();
+    trace.assert_order(&["Resource action: a monitor on n1", "Resource action: a start on n1"]);
+    trace.expect_action("Cluster action: clear_failcount for a on n1");
     let blocks = r#"<op id="a-s" name="stop" interval="0" on-fail="block"/>"#;
-    assert_eq!(stop_failed(blocks).run().done, [""; 0]);
+    assert_eq!(cluster_with_failed_stop(blocks).simulate().actions, [""; 0]);
 }
 
 #[test]
-fn what_is_no_more_configured_takes_its_fail_count_along() {
-    let story = Cluster::of("")
+fn removed_resource_has_fail_count_and_history_cleared() {
+    let trace = CibBuilder::new("")
         .without_fencing()
-        .history(1, &stopped("gone"))
-        .attribute(1, "fail-count-gone#start_0", "3")
-        .run();
-    story.at("Cluster action: clear_failcount for gone on n1");
-    story.at("Resource action: gone delete on n1");
+        .with_history(1, &stopped_history("gone"))
+        .with_attribute(1, "fail-count-gone#start_0", "3")
+        .simulate();
+    trace.expect_action("Cluster action: clear_failcount for gone on n1");
+    trace.expect_action("Resource action: gone delete on n1");
 }
 
-/// A probe found the resource running, and its parameters were changed since. If the record of that
-/// stayed, a failed start would be tried again without end.
+/// A probe found the resource running, and its parameters have changed since. If clearing kept that
+/// entry, a failed start would be retried forever.
 #[test]
-fn a_failure_that_was_forgotten_is_not_found_again() {
+fn cleared_failure_is_not_cleared_again() {
     let found = r#"<lrm_rsc_op id="a_last_failure_0" operation_key="a_monitor_0" operation="monitor"
 interval="0" call-id="1" rc-code="0" op-status="0" transition-key="1:1:7:x"
 op-digest="old"/></lrm_resource>"#;
-    let history = started("a").replace(r#"call-id="1""#, r#"call-id="2""#);
-    let cluster = Cluster::of(&dummy("a", ""))
+    let history = started_history("a").replace(r#"call-id="1""#, r#"call-id="2""#);
+    let cluster = CibBuilder::new(&dummy_xml("a", ""))
         .without_fencing()
-        .history(1, &history.replace("</lrm_resource>", found))
-        .history(2, &stopped("a"));
-    let mut doc = Document::parse(cluster.text()).expect("it is XML");
-    let forgets = |doc: &mut Document| {
+        .with_history(1, &history.replace("</lrm_resource>", found))
+        .with_history(2, &stopped_history("a"));
+    let mut doc = Document::parse(cluster.to_xml()).expect("it is XML");
+    let clears_fail_count = |doc: &mut Document| {
         let plan = schedule(doc, Moment::from_epoch(NOW, 0).expect("a moment"));
         plan.expect("it can be scheduled").graph_xml().contains("clear_failcount")
     };
-    assert!(forgets(&mut doc));
+    assert!(clears_fail_count(&mut doc));
     let (node, rsc) = ("n1".to_owned(), "a".to_owned());
-    history::write(&mut doc, &[Change::ClearFailures { node, rsc, op: None }]);
-    assert!(!forgets(&mut doc));
+    history::apply_status_changes(&mut doc, &[StatusChange::ClearFailures { node, rsc, op: None }]);
+    assert!(!clears_fail_count(&mut doc));
 }
 
 /// A remote node `r`, connected from the first member, with a resource that has failed there.
-fn behind_a_connection(connection: &str, told: &str) -> Cluster {
-    let resources = resource("r", "ocf", "remote", connection) + &dummy("a", "");
-    let mut cluster = Cluster::of(&resources)
+fn cluster_with_failure_on_remote(connection: &str, connection_history: &str) -> CibBuilder {
+    let resources = primitive_xml("r", "ocf", "remote", connection) + &dummy_xml("a", "");
+    let mut cluster = CibBuilder::new(&resources)
         .without_fencing()
-        .history(1, told)
-        .history(2, &op("r", "ocf", "remote", "monitor", 7, 7));
-    ONLY_REMOTE.clone_into(&mut cluster.constraints);
-    cluster = known(cluster, "a", "ocf", "Dummy");
-    let failed = started("a").replace(
+        .with_history(1, connection_history)
+        .with_history(2, &single_op_history("r", "ocf", "remote", "monitor", 7, 7));
+    PIN_TO_REMOTE_XML.clone_into(&mut cluster.constraints);
+    cluster = with_stopped_probes(cluster, "a", "ocf", "Dummy");
+    let failed = started_history("a").replace(
         "</lrm_resource>",
         r#"<lrm_rsc_op id="a_last_failure_0" operation="monitor" interval="10000" call-id="2"
 rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
     );
-    cluster.others.push(("r", failed));
+    cluster.remote_histories.push(("r", failed));
     cluster
 }
 
 #[test]
-fn maintenance_reaches_what_runs_behind_a_connection() {
-    let connected = op("r", "ocf", "remote", "start", 0, 0);
-    let recovered = behind_a_connection("", &connected).run();
-    recovered.at("Resource action: a stop on r");
-    let resting = [
-        behind_a_connection("", &connected).attribute(1, "maintenance", "true"),
-        behind_a_connection(&meta("r", "is-managed", "false"), &connected),
+fn unmanaged_connection_puts_remote_node_in_maintenance() {
+    let connected = single_op_history("r", "ocf", "remote", "start", 0, 0);
+    let recovered = cluster_with_failure_on_remote("", &connected).simulate();
+    recovered.expect_action("Resource action: a stop on r");
+    let in_maintenance = [
+        cluster_with_failure_on_remote("", &connected).with_attribute(1, "maintenance", "true"),
+        cluster_with_failure_on_remote(&meta_xml("r", "is-managed", "false"), &connected),
     ];
-    for cluster in resting {
-        let story = cluster.run();
-        story.never("Resource action: a st");
-        story.ends_with("RemoteNode r: maintenance");
+    for cluster in in_maintenance {
+        let trace = cluster.simulate();
+        trace.assert_no_action("Resource action: a st");
+        trace.assert_final_status_contains("RemoteNode r: maintenance");
     }
 }
 
 #[test]
-fn a_connection_that_could_not_be_ended_is_made_anew() {
-    let story = behind_a_connection("", &op("r", "ocf", "remote", "stop", 1, 0)).run();
-    story.in_order(&["Resource action: r stop on n1", "Resource action: r start on n2"]);
+fn connection_with_failed_stop_restarts_on_other_node() {
+    let trace =
+        cluster_with_failure_on_remote("", &single_op_history("r", "ocf", "remote", "stop", 1, 0))
+            .simulate();
+    trace.assert_order(&["Resource action: r stop on n1", "Resource action: r start on n2"]);
 }
 
 #[test]
-fn nobody_is_promoted_while_a_node_out_of_reach_may_have_the_one_that_is() {
+fn promoted_instance_on_unreachable_remote_blocks_promotion() {
     let clone = format!(
         r#"<clone id="k">{}{}</clone>"#,
-        meta("k", "promotable", "true"),
-        resource("db", "ocf", "Stateful", "")
+        meta_xml("k", "promotable", "true"),
+        primitive_xml("db", "ocf", "Stateful", "")
     );
-    let gone = meta("r", "target-role", "Stopped");
-    let lost = op("r", "ocf", "remote", "start", 0, 0).replace(
+    let gone = meta_xml("r", "target-role", "Stopped");
+    let lost = single_op_history("r", "ocf", "remote", "start", 0, 0).replace(
         "</lrm_resource>",
         r#"<lrm_rsc_op id="r_last_failure_0" operation="monitor" interval="10000" call-id="2"
 rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
     );
-    let mut cluster = Cluster::of(&(resource("r", "ocf", "remote", &gone) + &clone))
+    let mut cluster = CibBuilder::new(&(primitive_xml("r", "ocf", "remote", &gone) + &clone))
         .without_fencing()
-        .history(1, &lost)
-        .history(2, &op("r", "ocf", "remote", "monitor", 7, 7))
-        .history(2, &op("db", "ocf", "Stateful", "start", 0, 0))
-        .attribute(2, "master-db", "10");
-    cluster.others.push(("r", op("db", "ocf", "Stateful", "promote", 0, 0)));
-    cluster.run().never("promote");
+        .with_history(1, &lost)
+        .with_history(2, &single_op_history("r", "ocf", "remote", "monitor", 7, 7))
+        .with_history(2, &single_op_history("db", "ocf", "Stateful", "start", 0, 0))
+        .with_attribute(2, "master-db", "10");
+    cluster
+        .remote_histories
+        .push(("r", single_op_history("db", "ocf", "Stateful", "promote", 0, 0)));
+    cluster.simulate().assert_no_action("promote");
 }
 
 #[test]
-fn without_fencing_nobody_is_let_in() {
-    let story = unfencing().without_fencing().run();
-    story.never("Fencing");
-    story.at("Resource action: a start on n2");
+fn disabled_fencing_skips_unfencing() {
+    let trace = cluster_with_unfencing().without_fencing().simulate();
+    trace.assert_no_action("Fencing");
+    trace.expect_action("Resource action: a start on n2");
 }

@@ -1,78 +1,87 @@
-//! Who is promoted: never more than may be, whatever keeps the others where they are.
+//! Tests that promotions never exceed `promoted-max`, even if a promoted instance cannot be
+//! demoted.
 
 use tierce_cib::time::Moment;
-use tierce_scheduler::simulate::{self, Request};
+use tierce_scheduler::simulate::{self, SimulationRequest};
 
-/// Two members with a database that is promoted on the first, while the second is wanted more.
+/// A database is promoted on `n1`. By default, `n2` has the higher promotion score.
 #[derive(Clone)]
-struct Database {
-    /// Attributes of the first node.
-    node: String,
-    /// Meta-attributes of the clone.
-    clone: String,
+struct PromotionScenario {
+    first_node_attributes: String,
+    clone_meta: String,
     operations: &'static str,
-    /// What has happened to it on the first node since its promotion.
-    since: String,
-    wanted: [&'static str; 2],
-    /// What there is beside it.
-    resources: &'static str,
+    /// History entries on `n1`.
+    ops_after_promotion: String,
+    promotion_scores: [&'static str; 2],
+    extra_resources: &'static str,
     constraints: &'static str,
-    histories: [String; 2],
+    extra_histories: [String; 2],
 }
 
-impl Default for Database {
+impl Default for PromotionScenario {
     fn default() -> Self {
         Self {
-            node: String::new(),
-            clone: String::new(),
+            first_node_attributes: String::new(),
+            clone_meta: String::new(),
             operations: "",
-            since: String::new(),
-            wanted: ["5", "10"],
-            resources: "",
+            ops_after_promotion: String::new(),
+            promotion_scores: ["5", "10"],
+            extra_resources: "",
             constraints: "",
-            histories: [String::new(), String::new()],
+            extra_histories: [String::new(), String::new()],
         }
     }
 }
 
-fn pair(name: &str, value: &str) -> String {
+fn nvpair(name: &str, value: &str) -> String {
     format!(r#"<nvpair id="{name}-{value}" name="{name}" value="{value}"/>"#)
 }
 
-/// A result of an operation: its interval, its exit code and the one that was expected.
-fn result(call: u32, task: &str, interval: u32, rc: i32, wanted: i32) -> String {
+fn op_result_xml(call: u32, task: &str, interval: u32, rc: i32, target_rc: i32) -> String {
     format!(
         r#"<lrm_rsc_op id="{task}-{call}" operation="{task}" interval="{interval}"
 call-id="{call}" rc-code="{rc}" op-status="0" last-rc-change="1600000000"
-transition-key="1:1:{wanted}:x"/>"#
+transition-key="1:1:{target_rc}:x"/>"#
     )
 }
 
-fn history(rsc: &str, agent: &str, results: &str) -> String {
+fn history_xml(rsc: &str, agent: &str, results: &str) -> String {
     format!(
         r#"<lrm_resource id="{rsc}" class="ocf" provider="pacemaker"
 type="{agent}">{results}</lrm_resource>"#
     )
 }
 
-impl Database {
-    fn cib(&self) -> String {
-        let up = result(1, "start", 0, 0, 0);
-        let promoted = format!("{up}{}{}", result(2, "promote", 0, 0, 0), self.since);
+impl PromotionScenario {
+    fn cib_xml(&self) -> String {
+        let started = op_result_xml(1, "start", 0, 0, 0);
+        let promoted = format!(
+            "{started}{}{}",
+            op_result_xml(2, "promote", 0, 0, 0),
+            self.ops_after_promotion
+        );
         let mut status = String::new();
-        for (i, results) in [promoted, up].iter().enumerate() {
-            let (n, wanted) = (i + 1, pair("master-db", self.wanted[i]));
-            let history = history("db", "Stateful", results) + &self.histories[i];
+        for (i, results) in [promoted, started].iter().enumerate() {
+            let (n, score) = (i + 1, nvpair("master-db", self.promotion_scores[i]));
+            let history = history_xml("db", "Stateful", results) + &self.extra_histories[i];
             status.extend([format!(
                 r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
 expected="member">
 <transient_attributes id="{n}">
-<instance_attributes id="s{n}">{wanted}</instance_attributes></transient_attributes>
+<instance_attributes id="s{n}">{score}</instance_attributes></transient_attributes>
 <lrm id="{n}"><lrm_resources>{history}</lrm_resources></lrm></node_state>"#
             )]);
         }
-        let options = pair("stonith-enabled", "false") + &pair("enable-startup-probes", "false");
-        let Self { node, clone, operations, resources, constraints, .. } = self;
+        let options =
+            nvpair("stonith-enabled", "false") + &nvpair("enable-startup-probes", "false");
+        let Self {
+            first_node_attributes: node,
+            clone_meta: clone,
+            operations,
+            extra_resources: resources,
+            constraints,
+            ..
+        } = self;
         format!(
             r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration>
 <crm_config>
@@ -84,81 +93,89 @@ expected="member">
 <operations>{operations}</operations></primitive></clone>
 {resources}</resources><constraints>{constraints}</constraints></configuration>
 <status>{status}</status></cib>"#,
-            promotable = pair("promotable", "true"),
+            promotable = nvpair("promotable", "true"),
         )
     }
 
-    /// What is done, in order: `db promote on n2`.
-    fn steps(&self) -> Vec<String> {
-        let words = ["-x", "-", "-S"].map(str::to_owned);
-        let request = Request::parse(words).expect("the options are known");
+    /// Returns lines such as `db promote on n2`, in execution order.
+    fn executed_actions(&self) -> Vec<String> {
+        let args = ["-x", "-", "-S"].map(str::to_owned);
+        let request = SimulationRequest::parse(args).expect("the options are known");
         let now = Moment::from_epoch(1_700_000_000, 0).expect("it is in range");
-        let text = simulate::run(self.cib(), &request, now).expect("it can be scheduled").text;
+        let text =
+            simulate::run(self.cib_xml(), &request, now).expect("it can be scheduled").stdout;
         let lines = text.lines().filter_map(|l| l.trim().strip_prefix("* Resource action: "));
         lines.map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     }
 
-    fn promotions(&self) -> usize {
-        self.steps().iter().filter(|step| step.contains(" promote ")).count()
+    fn promotion_count(&self) -> usize {
+        self.executed_actions().iter().filter(|step| step.contains(" promote ")).count()
     }
 }
 
 #[test]
-fn the_one_that_is_wanted_more_takes_over() {
-    assert_eq!(Database::default().steps(), ["db demote on n1", "db promote on n2"]);
+fn higher_promotion_score_takes_over_promoted_role() {
+    assert_eq!(
+        PromotionScenario::default().executed_actions(),
+        ["db demote on n1", "db promote on n2"]
+    );
 }
 
 #[test]
-fn what_keeps_a_promoted_instance_where_it_is_leaves_its_place_taken() {
-    let of_promoted =
+fn stuck_promoted_instance_counts_towards_promoted_max() {
+    let blocking_monitor =
         r#"<op id="w" name="monitor" interval="10s" role="Promoted" on-fail="block"/>"#;
-    let of_demotion = r#"<op id="d" name="demote" interval="0" on-fail="block"/>"#;
-    let plain = Database::default();
-    let kept = [
-        Database { node: pair("maintenance", "true"), ..plain.clone() },
-        Database {
-            operations: of_promoted,
-            since: result(3, "monitor", 10_000, 1, 8),
-            ..plain.clone()
+    let blocking_demote = r#"<op id="d" name="demote" interval="0" on-fail="block"/>"#;
+    let base = PromotionScenario::default();
+    let scenarios = [
+        PromotionScenario { first_node_attributes: nvpair("maintenance", "true"), ..base.clone() },
+        PromotionScenario {
+            operations: blocking_monitor,
+            ops_after_promotion: op_result_xml(3, "monitor", 10_000, 1, 8),
+            ..base.clone()
         },
-        Database { operations: of_demotion, since: result(3, "demote", 0, 1, 0), ..plain.clone() },
+        PromotionScenario {
+            operations: blocking_demote,
+            ops_after_promotion: op_result_xml(3, "demote", 0, 1, 0),
+            ..base.clone()
+        },
     ];
-    for mut database in kept {
-        assert_eq!(database.promotions(), 0, "{:#?}", database.steps());
-        // A second place is free.
-        database.clone = pair("promoted-max", "2");
-        assert_eq!(database.promotions(), 1, "{:#?}", database.steps());
+    for mut scenario in scenarios {
+        assert_eq!(scenario.promotion_count(), 0, "{:#?}", scenario.executed_actions());
+        // The stuck instance occupies only one of two promotion slots.
+        scenario.clone_meta = nvpair("promoted-max", "2");
+        assert_eq!(scenario.promotion_count(), 1, "{:#?}", scenario.executed_actions());
     }
 }
 
 #[test]
-fn a_wish_for_another_node_makes_no_second_one() {
+fn location_preference_does_not_promote_second_instance() {
     let elsewhere = r#"<rsc_location id="l" rsc="db-clone" role="Promoted" node="n2"
 score="INFINITY"/><rsc_location id="k" rsc="db-clone" node="n1" score="-INFINITY"/>"#;
-    let kept = Database {
-        node: pair("maintenance", "true"),
+    let scenario = PromotionScenario {
+        first_node_attributes: nvpair("maintenance", "true"),
         constraints: elsewhere,
-        ..Database::default()
+        ..PromotionScenario::default()
     };
-    assert_eq!(kept.steps(), [""; 0]);
+    assert_eq!(scenario.executed_actions(), [""; 0]);
 }
 
 #[test]
-fn an_address_that_could_not_start_moves_without_the_database() {
-    let there = Database {
-        wanted: ["150", "100"],
-        resources: r#"<primitive id="ip" class="ocf" provider="pacemaker" type="Dummy"/>
+fn failed_address_moves_without_moving_promoted_database() {
+    let scenario = PromotionScenario {
+        promotion_scores: ["150", "100"],
+        extra_resources: r#"<primitive id="ip" class="ocf" provider="pacemaker" type="Dummy"/>
 <primitive id="test" class="ocf" provider="pacemaker" type="Dummy"/>"#,
         constraints: r#"<rsc_colocation id="c1" rsc="ip" with-rsc="db-clone"
 with-rsc-role="Promoted" score="2000"/>
 <rsc_colocation id="c2" rsc="test" with-rsc="ip" score="-INFINITY"/>
 <rsc_location id="i" rsc="ip" node="n1" score="-INFINITY"/>
 <rsc_location id="t" rsc="test" node="n1" score="-INFINITY"/>"#,
-        histories: [
-            history("ip", "Dummy", &result(5, "start", 0, 1, 0)),
-            history("test", "Dummy", &result(5, "start", 0, 0, 0)),
+        extra_histories: [
+            history_xml("ip", "Dummy", &op_result_xml(5, "start", 0, 1, 0)),
+            history_xml("test", "Dummy", &op_result_xml(5, "start", 0, 0, 0)),
         ],
-        ..Database::default()
+        ..PromotionScenario::default()
     };
-    assert_eq!(there.steps(), ["ip stop on n1", "test stop on n2", "ip start on n2"]);
+    assert_eq!(scenario.executed_actions(), ["ip stop on n1", "test stop on n2", "ip start on n2"]);
 }

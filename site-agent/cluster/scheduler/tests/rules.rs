@@ -1,16 +1,16 @@
-//! The rules, told by small clusters: what is configured, what happened, and what is to be done.
+//! Tests of the basic scheduling rules on two-node clusters.
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_scheduler::simulate::{self, Request};
+use tierce_scheduler::simulate::{self, SimulationRequest};
 use tierce_scheduler::{Error, schedule};
 
-fn now() -> Moment {
+fn fixed_time() -> Moment {
     Moment::from_epoch(1_700_000_000, 0).expect("a moment")
 }
 
-/// A cluster of two nodes; `lost` nodes have left it without a word.
-fn cluster(
+/// The nodes named in `lost` have left the cluster unexpectedly.
+fn two_node_cib(
     options: &str,
     resources: &str,
     constraints: &str,
@@ -40,23 +40,23 @@ expected="member">
     text
 }
 
-fn option(name: &str, value: &str) -> String {
+fn option_xml(name: &str, value: &str) -> String {
     format!(r#"<nvpair id="o-{name}" name="{name}" value="{value}"/>"#)
 }
 
-fn primitive(id: &str) -> String {
+fn primitive_xml(id: &str) -> String {
     format!(r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="Dummy"/>"#)
 }
 
-/// A history: operation, return code, expected return code.
-fn history(id: &str, ops: &[(&str, i32, i32)]) -> String {
+/// Each entry of `ops` is an operation name, its exit code and the expected exit code.
+fn history_xml(id: &str, ops: &[(&str, i32, i32)]) -> String {
     let mut text =
         format!(r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="Dummy">"#);
-    for (call, (task, rc, wanted)) in ops.iter().enumerate() {
+    for (call, (task, rc, target_rc)) in ops.iter().enumerate() {
         text.extend([format!(
             r#"<lrm_rsc_op id="{id}_{task}_0" operation="{task}" interval="0" call-id="{}"
 rc-code="{rc}" op-status="0"
-transition-key="1:1:{wanted}:x"/>"#,
+transition-key="1:1:{target_rc}:x"/>"#,
             call + 1
         )]);
     }
@@ -64,193 +64,246 @@ transition-key="1:1:{wanted}:x"/>"#,
     text
 }
 
-fn runs(id: &str) -> String {
-    history(id, &[("start", 0, 0)])
+fn started_history(id: &str) -> String {
+    history_xml(id, &[("start", 0, 0)])
 }
 
-fn probed(id: &str) -> String {
-    history(id, &[("monitor", 7, 7)])
+fn stopped_history(id: &str) -> String {
+    history_xml(id, &[("monitor", 7, 7)])
 }
 
-/// The same history, of a fence device.
-fn device(history: &str) -> String {
+fn to_device_history(history: &str) -> String {
     history.replace(
         r#"class="ocf" provider="pacemaker" type="Dummy""#,
         r#"class="stonith" type="fence_x""#,
     )
 }
 
-fn simulate(cib: String, more: &[&str]) -> simulate::Outcome {
-    let words = ["-x", "-", "-S"].iter().chain(more).map(ToString::to_string);
-    let request = Request::parse(words).expect("the options are known");
-    simulate::run(cib, &request, now()).expect("the cluster can be scheduled")
+fn simulate(cib: String, extra_args: &[&str]) -> simulate::SimulationOutput {
+    let args = ["-x", "-", "-S"].iter().chain(extra_args).map(ToString::to_string);
+    let request = SimulationRequest::parse(args).expect("the options are known");
+    simulate::run(cib, &request, fixed_time()).expect("the cluster can be scheduled")
 }
 
-/// What is executed, in order.
-fn executed(outcome: &simulate::Outcome) -> Vec<String> {
-    let block = outcome.text.split("Executing Cluster Transition:").nth(1).unwrap_or("");
+fn executed_actions(outcome: &simulate::SimulationOutput) -> Vec<String> {
+    let block = outcome.stdout.split("Executing Cluster Transition:").nth(1).unwrap_or("");
     let block = block.split("Revised Cluster Status:").next().unwrap_or("");
     let lines = block.lines().filter(|l| l.contains('*'));
     lines.map(|l| l.split_whitespace().skip(1).collect::<Vec<_>>().join(" ")).collect()
 }
 
-fn position(list: &[String], what: &str) -> usize {
-    list.iter().position(|l| l == what).unwrap_or_else(|| panic!("{what} is not in {list:#?}"))
+fn action_index(list: &[String], action: &str) -> usize {
+    list.iter().position(|l| l == action).unwrap_or_else(|| panic!("{action} is not in {list:#?}"))
 }
 
-fn no_fencing() -> String {
-    option("stonith-enabled", "false")
+fn no_fencing_option() -> String {
+    option_xml("stonith-enabled", "false")
 }
 
 #[test]
 fn a_resource_is_probed_everywhere_before_it_is_started() {
-    let outcome = simulate(cluster(&no_fencing(), &primitive("a"), "", ["", ""], &[]), &[]);
-    let done = executed(&outcome);
-    let start = position(&done, "Resource action: a start on n1");
-    assert!(position(&done, "Resource action: a monitor on n1") < start);
-    assert!(position(&done, "Resource action: a monitor on n2") < start);
-    assert!(outcome.text.contains("a\t(ocf:pacemaker:Dummy):\t Started n1"));
+    let outcome =
+        simulate(two_node_cib(&no_fencing_option(), &primitive_xml("a"), "", ["", ""], &[]), &[]);
+    let actions = executed_actions(&outcome);
+    let start = action_index(&actions, "Resource action: a start on n1");
+    assert!(action_index(&actions, "Resource action: a monitor on n1") < start);
+    assert!(action_index(&actions, "Resource action: a monitor on n2") < start);
+    assert!(outcome.stdout.contains("a\t(ocf:pacemaker:Dummy):\t Started n1"));
 }
 
 #[test]
 fn a_lost_node_is_fenced_before_its_resource_starts_elsewhere() {
     let resources =
-        format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive("a"));
-    let status = [&*(runs("a") + &device(&probed("f"))), &*(probed("a") + &device(&probed("f")))];
-    let done = executed(&simulate(cluster("", &resources, "", status, &["n1"]), &[]));
-    let fence = position(&done, "Fencing n1 (reboot)");
-    assert!(fence < position(&done, "Pseudo action: a_stop_0"));
-    assert!(fence < position(&done, "Resource action: a start on n2"));
+        format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive_xml("a"));
+    let status = [
+        &*(started_history("a") + &to_device_history(&stopped_history("f"))),
+        &*(stopped_history("a") + &to_device_history(&stopped_history("f"))),
+    ];
+    let actions =
+        executed_actions(&simulate(two_node_cib("", &resources, "", status, &["n1"]), &[]));
+    let fence = action_index(&actions, "Fencing n1 (reboot)");
+    assert!(fence < action_index(&actions, "Pseudo action: a_stop_0"));
+    assert!(fence < action_index(&actions, "Resource action: a start on n2"));
 }
 
 #[test]
-fn without_quorum_a_lost_node_is_neither_fenced_nor_is_anything_started() {
+fn inquorate_partition_neither_fences_nor_starts() {
     let resources =
-        format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive("a"));
-    let status = [&*(runs("a") + &device(&probed("f"))), &*(probed("a") + &device(&probed("f")))];
-    let cib = cluster("", &resources, "", status, &["n1"]);
-    let done = executed(&simulate(cib, &["-q", "false"]));
-    assert!(done.is_empty(), "{done:?}");
+        format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive_xml("a"));
+    let status = [
+        &*(started_history("a") + &to_device_history(&stopped_history("f"))),
+        &*(stopped_history("a") + &to_device_history(&stopped_history("f"))),
+    ];
+    let cib = two_node_cib("", &resources, "", status, &["n1"]);
+    let actions = executed_actions(&simulate(cib, &["-q", "false"]));
+    assert!(actions.is_empty(), "{actions:?}");
 }
 
 #[test]
-fn a_missing_ticket_stops_what_depends_on_it_and_a_granted_one_starts_it() {
+fn resource_stops_without_ticket_and_keeps_running_with_it() {
     let ticket = r#"<rsc_ticket id="t" rsc="a" ticket="T" loss-policy="stop"/>"#;
-    let cib = || cluster(&no_fencing(), &primitive("a"), ticket, [&*runs("a"), &*probed("a")], &[]);
-    assert_eq!(executed(&simulate(cib(), &[])), ["Resource action: a stop on n1"]);
-    assert_eq!(executed(&simulate(cib(), &["--ticket-grant=T"])), Vec::<String>::new());
+    let cib = || {
+        two_node_cib(
+            &no_fencing_option(),
+            &primitive_xml("a"),
+            ticket,
+            [&*started_history("a"), &*stopped_history("a")],
+            &[],
+        )
+    };
+    assert_eq!(executed_actions(&simulate(cib(), &[])), ["Resource action: a stop on n1"]);
+    assert_eq!(executed_actions(&simulate(cib(), &["--ticket-grant=T"])), Vec::<String>::new());
 }
 
 #[test]
-fn a_deadman_ticket_fences_the_node_that_runs_what_depends_on_it() {
+fn loss_policy_fence_fences_node_running_the_resource() {
     let ticket = r#"<rsc_ticket id="t" rsc="a" ticket="T" loss-policy="fence"/>"#;
     let resources =
-        format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive("a"));
-    let status = [&*(probed("a") + &device(&runs("f"))), &*(runs("a") + &device(&probed("f")))];
-    let outcome = simulate(cluster("", &resources, ticket, status, &[]), &[]);
-    assert_eq!(executed(&outcome), ["Fencing n2 (reboot)", "Pseudo action: a_stop_0"]);
-    assert!(outcome.text.contains("Fence (reboot) n2 'deadman ticket was lost'"));
+        format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive_xml("a"));
+    let status = [
+        &*(stopped_history("a") + &to_device_history(&started_history("f"))),
+        &*(started_history("a") + &to_device_history(&stopped_history("f"))),
+    ];
+    let outcome = simulate(two_node_cib("", &resources, ticket, status, &[]), &[]);
+    assert_eq!(executed_actions(&outcome), ["Fencing n2 (reboot)", "Pseudo action: a_stop_0"]);
+    assert!(outcome.stdout.contains("Fence (reboot) n2 'deadman ticket was lost'"));
 }
 
 #[test]
-fn an_ordering_holds_in_both_directions() {
+fn symmetric_ordering_reverses_for_stops() {
     let order = r#"<rsc_order id="x" first="a" then="b"/>"#;
-    let resources = primitive("a") + &primitive("b");
-    let up = cluster(&no_fencing(), &resources, order, ["", ""], &[]);
-    let done = executed(&simulate(up, &[]));
+    let resources = primitive_xml("a") + &primitive_xml("b");
+    let up = two_node_cib(&no_fencing_option(), &resources, order, ["", ""], &[]);
+    let actions = executed_actions(&simulate(up, &[]));
     assert!(
-        position(&done, "Resource action: a start on n1")
-            < position(&done, "Resource action: b start on n2")
+        action_index(&actions, "Resource action: a start on n1")
+            < action_index(&actions, "Resource action: b start on n2")
     );
-    let both = [&*(runs("a") + &runs("b")), &*(probed("a") + &probed("b"))];
-    let down = cluster(
-        &(no_fencing() + &option("stop-all-resources", "true")),
+    let both = [
+        &*(started_history("a") + &started_history("b")),
+        &*(stopped_history("a") + &stopped_history("b")),
+    ];
+    let down = two_node_cib(
+        &(no_fencing_option() + &option_xml("stop-all-resources", "true")),
         &resources,
         order,
         both,
         &[],
     );
-    let done = executed(&simulate(down, &[]));
-    assert_eq!(done, ["Resource action: b stop on n1", "Resource action: a stop on n1"]);
+    let actions = executed_actions(&simulate(down, &[]));
+    assert_eq!(actions, ["Resource action: b stop on n1", "Resource action: a stop on n1"]);
 }
 
 #[test]
-fn what_must_be_together_goes_where_both_may_be() {
+fn colocated_resources_avoid_node_banned_for_dependent() {
     let constraints = r#"<rsc_colocation id="c" rsc="b" with-rsc="a" score="INFINITY"/>
 <rsc_location id="l" rsc="b" node="n1" score="-INFINITY"/>"#;
-    let resources = primitive("a") + &primitive("b");
-    let outcome = simulate(cluster(&no_fencing(), &resources, constraints, ["", ""], &[]), &[]);
-    assert!(outcome.text.contains("a\t(ocf:pacemaker:Dummy):\t Started n2"), "{}", outcome.text);
-    assert!(outcome.text.contains("b\t(ocf:pacemaker:Dummy):\t Started n2"), "{}", outcome.text);
-}
-
-#[test]
-fn a_failed_stop_without_fencing_is_left_alone() {
-    let failed = history("a", &[("start", 0, 0), ("stop", 1, 0)]);
+    let resources = primitive_xml("a") + &primitive_xml("b");
     let outcome =
-        simulate(cluster(&no_fencing(), &primitive("a"), "", [&*failed, &*probed("a")], &[]), &[]);
-    assert_eq!(executed(&outcome), Vec::<String>::new());
-    assert!(outcome.text.contains("FAILED n1 (blocked)"));
+        simulate(two_node_cib(&no_fencing_option(), &resources, constraints, ["", ""], &[]), &[]);
+    assert!(
+        outcome.stdout.contains("a\t(ocf:pacemaker:Dummy):\t Started n2"),
+        "{}",
+        outcome.stdout
+    );
+    assert!(
+        outcome.stdout.contains("b\t(ocf:pacemaker:Dummy):\t Started n2"),
+        "{}",
+        outcome.stdout
+    );
 }
 
 #[test]
-fn members_of_a_group_start_in_order_and_the_operation_that_fails_ends_it() {
-    let group = format!(r#"<group id="g">{}{}</group>"#, primitive("a"), primitive("b"));
-    let cib = cluster(&no_fencing(), &group, "", ["", ""], &[]);
+fn failed_stop_without_fencing_blocks_resource() {
+    let failed = history_xml("a", &[("start", 0, 0), ("stop", 1, 0)]);
+    let outcome = simulate(
+        two_node_cib(
+            &no_fencing_option(),
+            &primitive_xml("a"),
+            "",
+            [&*failed, &*stopped_history("a")],
+            &[],
+        ),
+        &[],
+    );
+    assert_eq!(executed_actions(&outcome), Vec::<String>::new());
+    assert!(outcome.stdout.contains("FAILED n1 (blocked)"));
+}
+
+#[test]
+fn failed_group_member_start_prevents_later_starts() {
+    let group = format!(r#"<group id="g">{}{}</group>"#, primitive_xml("a"), primitive_xml("b"));
+    let cib = two_node_cib(&no_fencing_option(), &group, "", ["", ""], &[]);
     let outcome = simulate(cib, &["-F", "a_start_0@n1=1"]);
-    let done = executed(&outcome);
+    let actions = executed_actions(&outcome);
     assert!(outcome.failed);
-    assert!(done.iter().any(|l| l == "Resource action: a start on n1"));
-    assert!(!done.iter().any(|l| l.starts_with("Resource action: b start")));
+    assert!(actions.iter().any(|l| l == "Resource action: a start on n1"));
+    assert!(!actions.iter().any(|l| l.starts_with("Resource action: b start")));
 }
 
 #[test]
-fn a_clone_runs_on_every_node_and_instances_stay_where_they_are() {
-    let clone = format!(r#"<clone id="c">{}</clone>"#, primitive("a"));
-    let outcome =
-        simulate(cluster(&no_fencing(), &clone, "", [&*probed("a"), &*runs("a")], &[]), &[]);
-    let done = executed(&outcome);
-    assert!(done.contains(&"Resource action: a start on n1".to_owned()), "{done:?}");
-    assert!(outcome.text.contains("* Started: [ n1 n2 ]"));
+fn clone_starts_missing_instance_on_free_node() {
+    let clone = format!(r#"<clone id="c">{}</clone>"#, primitive_xml("a"));
+    let outcome = simulate(
+        two_node_cib(
+            &no_fencing_option(),
+            &clone,
+            "",
+            [&*stopped_history("a"), &*started_history("a")],
+            &[],
+        ),
+        &[],
+    );
+    let actions = executed_actions(&outcome);
+    assert!(actions.contains(&"Resource action: a start on n1".to_owned()), "{actions:?}");
+    assert!(outcome.stdout.contains("* Started: [ n1 n2 ]"));
 }
 
 #[test]
-fn what_is_not_supported_is_refused_by_name() {
+fn rkt_bundle_is_rejected_as_unsupported() {
     let bundle = r#"<bundle id="b"><rkt image="i"/></bundle>"#;
-    let mut doc = Document::parse(cluster("", bundle, "", ["", ""], &[])).expect("it is XML");
-    let Err(error) = schedule(&mut doc, now()) else { panic!("a container of rkt was accepted") };
-    assert!(matches!(error, Error::Unsupported { what: "rkt containers", .. }), "{error}");
+    let mut doc = Document::parse(two_node_cib("", bundle, "", ["", ""], &[])).expect("it is XML");
+    let Err(error) = schedule(&mut doc, fixed_time()) else {
+        panic!("a container of rkt was accepted")
+    };
+    assert!(matches!(error, Error::Unsupported { feature: "rkt containers", .. }), "{error}");
 }
 
-/// A primitive whose sets of meta-attributes are given.
-fn with_meta(sets: &str) -> String {
+fn primitive_with_children(sets: &str) -> String {
     format!(r#"<primitive id="a" class="ocf" provider="pacemaker" type="Dummy">{sets}</primitive>"#)
 }
 
-fn role(set: &str, rules: &str, role: &str) -> String {
+fn target_role_xml(set: &str, rules: &str, role: &str) -> String {
     format!(
         r#"<meta_attributes id="{set}">{rules}<nvpair id="{set}-r" name="target-role"
 value="{role}"/></meta_attributes>"#
     )
 }
 
-fn starts_with(sets: &str, clock: Moment) -> bool {
-    let cib = cluster(&no_fencing(), &with_meta(sets), "", [&*probed("a"), &*probed("a")], &[]);
-    let request = Request::parse(["-x", "-", "-S"].map(str::to_owned)).expect("known options");
+fn resource_starts_with_meta(sets: &str, clock: Moment) -> bool {
+    let cib = two_node_cib(
+        &no_fencing_option(),
+        &primitive_with_children(sets),
+        "",
+        [&*stopped_history("a"), &*stopped_history("a")],
+        &[],
+    );
+    let request =
+        SimulationRequest::parse(["-x", "-", "-S"].map(str::to_owned)).expect("known options");
     let outcome = simulate::run(cib, &request, clock).expect("the cluster can be scheduled");
-    executed(&outcome).contains(&"Resource action: a start on n1".to_owned())
+    executed_actions(&outcome).contains(&"Resource action: a start on n1".to_owned())
 }
 
 #[test]
-fn of_two_sets_that_weigh_the_same_the_last_counts() {
-    let sets = [role("x", "", "Started"), role("y", "", "Stopped")];
-    assert!(!starts_with(&sets.concat(), now()));
-    let sets = [role("y", "", "Stopped"), role("x", "", "Started")];
-    assert!(starts_with(&sets.concat(), now()));
+fn last_meta_set_wins_on_equal_score() {
+    let sets = [target_role_xml("x", "", "Started"), target_role_xml("y", "", "Stopped")];
+    assert!(!resource_starts_with_meta(&sets.concat(), fixed_time()));
+    let sets = [target_role_xml("y", "", "Stopped"), target_role_xml("x", "", "Started")];
+    assert!(resource_starts_with_meta(&sets.concat(), fixed_time()));
 }
 
 #[test]
-fn of_several_rules_of_a_set_one_that_holds_is_enough() {
+fn meta_set_applies_if_any_rule_matches() {
     let rule = |id: &str, start: &str| {
         format!(
             r#"<rule id="{id}"><date_expression id="{id}-d" operation="gt"
@@ -258,8 +311,11 @@ start="{start}"/></rule>"#
         )
     };
     let (past, future) = (rule("p", "2001-01-01"), rule("f", "2101-01-01"));
-    assert!(!starts_with(&role("x", &(past + &future), "Stopped"), now()));
-    assert!(starts_with(&role("x", &future, "Stopped"), now()));
+    assert!(!resource_starts_with_meta(
+        &target_role_xml("x", &(past + &future), "Stopped"),
+        fixed_time()
+    ));
+    assert!(resource_starts_with_meta(&target_role_xml("x", &future, "Stopped"), fixed_time()));
 }
 
 #[test]
@@ -267,73 +323,86 @@ fn a_date_without_an_offset_is_local_time() {
     // 22:13:20 of 14 November 2023 in UTC: in local time, an hour to the east, 23:13:20.
     let rule = r#"<rule id="r"><date_expression id="d" operation="gt"
 start="2023-11-14 23:00:00"/></rule>"#;
-    let east = Moment::from_epoch(now().epoch(), 3600).expect("a moment");
-    assert!(starts_with(&role("x", rule, "Stopped"), now()));
-    assert!(!starts_with(&role("x", rule, "Stopped"), east));
+    let east = Moment::from_epoch(fixed_time().epoch_seconds(), 3600).expect("a moment");
+    assert!(resource_starts_with_meta(&target_role_xml("x", rule, "Stopped"), fixed_time()));
+    assert!(!resource_starts_with_meta(&target_role_xml("x", rule, "Stopped"), east));
 }
 
-/// A primitive with the fence device that a cluster needs before it begins anything.
-fn with_device(resources: &str) -> String {
+/// With fencing enabled, no resource starts unless a fence device is configured.
+fn with_fence_device(resources: &str) -> String {
     format!(r#"{resources}<primitive id="f" class="stonith" type="fence_x"/>"#)
 }
 
-fn no_device() -> String {
-    device(&probed("f"))
+fn stopped_device_history() -> String {
+    to_device_history(&stopped_history("f"))
 }
 
 #[test]
-fn without_anything_to_fence_with_nothing_begins_and_nothing_moves() {
-    let standby = |options: &str| {
+fn missing_fence_device_prevents_starts_and_moves() {
+    let run = |options: &str| {
         let ban = r#"<rsc_location id="l" rsc="b" node="n1" score="-INFINITY"/>"#;
-        let status = [&*(probed("a") + &runs("b")), &*(probed("a") + &probed("b"))];
-        let resources = primitive("a") + &primitive("b");
-        executed(&simulate(cluster(options, &resources, ban, status, &[]), &[]))
+        let status = [
+            &*(stopped_history("a") + &started_history("b")),
+            &*(stopped_history("a") + &stopped_history("b")),
+        ];
+        let resources = primitive_xml("a") + &primitive_xml("b");
+        executed_actions(&simulate(two_node_cib(options, &resources, ban, status, &[]), &[]))
     };
-    assert_eq!(standby(""), Vec::<String>::new());
-    assert!(standby(&no_fencing()).contains(&"Resource action: a start on n1".to_owned()));
-    let watchdog = standby(&option("have-watchdog", "true"));
+    assert_eq!(run(""), Vec::<String>::new());
+    assert!(run(&no_fencing_option()).contains(&"Resource action: a start on n1".to_owned()));
+    let watchdog = run(&option_xml("have-watchdog", "true"));
     assert!(watchdog.contains(&"Resource action: b start on n2".to_owned()), "{watchdog:?}");
 }
 
 #[test]
-fn without_anything_to_fence_with_what_is_not_known_is_still_found_out() {
-    let done = executed(&simulate(cluster("", &primitive("a"), "", ["", ""], &[]), &[]));
-    assert_eq!(done, ["Resource action: a monitor on n1", "Resource action: a monitor on n2"]);
+fn probes_run_without_fence_device() {
+    let actions =
+        executed_actions(&simulate(two_node_cib("", &primitive_xml("a"), "", ["", ""], &[]), &[]));
+    assert_eq!(actions, ["Resource action: a monitor on n1", "Resource action: a monitor on n2"]);
 }
 
 #[test]
-fn a_lost_ticket_ends_what_needs_it_and_what_is_in_the_way_even_without_anything_to_fence_with() {
+fn lost_ticket_stops_dependents_without_fence_device() {
     let constraints = r#"<rsc_ticket id="t" rsc="a" ticket="T" loss-policy="stop"/>
 <rsc_order id="x" first="a" then="b"/>"#;
-    let resources = primitive("a") + &primitive("b") + &primitive("c");
-    let status =
-        [&*(runs("a") + &runs("b") + &runs("c")), &*(probed("a") + &probed("b") + &probed("c"))];
-    let done = executed(&simulate(cluster("", &resources, constraints, status, &[]), &[]));
-    assert_eq!(done, ["Resource action: b stop on n1", "Resource action: a stop on n1"]);
+    let resources = primitive_xml("a") + &primitive_xml("b") + &primitive_xml("c");
+    let status = [
+        &*(started_history("a") + &started_history("b") + &started_history("c")),
+        &*(stopped_history("a") + &stopped_history("b") + &stopped_history("c")),
+    ];
+    let actions =
+        executed_actions(&simulate(two_node_cib("", &resources, constraints, status, &[]), &[]));
+    assert_eq!(actions, ["Resource action: b stop on n1", "Resource action: a stop on n1"]);
 }
 
 #[test]
-fn a_fence_device_stops_with_all_resources() {
-    let status = [&*device(&runs("f")), &*no_device()];
-    let cib = cluster(&option("stop-all-resources", "true"), &with_device(""), "", status, &[]);
-    assert_eq!(executed(&simulate(cib, &[])), ["Resource action: f stop on n1"]);
+fn stop_all_resources_stops_fence_device() {
+    let status = [&*to_device_history(&started_history("f")), &*stopped_device_history()];
+    let cib = two_node_cib(
+        &option_xml("stop-all-resources", "true"),
+        &with_fence_device(""),
+        "",
+        status,
+        &[],
+    );
+    assert_eq!(executed_actions(&simulate(cib, &[])), ["Resource action: f stop on n1"]);
 }
 
-/// A history that ends with a start in flight.
-fn starting(id: &str) -> String {
-    let start = history(id, &[("start", 193, 0)]);
+fn pending_start_history(id: &str) -> String {
+    let start = history_xml(id, &[("start", 193, 0)]);
     start
         .replace(r#"op-status="0""#, r#"op-status="-1""#)
         .replace(r#"call-id="1""#, r#"call-id="-1""#)
 }
 
 #[test]
-fn a_start_in_flight_is_asked_for_again_where_the_resource_stays_and_only_there() {
-    let status = || [starting("a"), probed("a")];
+fn pending_start_is_reissued_unless_resource_moves() {
+    let status = || [pending_start_history("a"), stopped_history("a")];
     let run = |constraints: &str| {
         let [n1, n2] = status();
-        let cib = cluster(&no_fencing(), &primitive("a"), constraints, [&n1, &n2], &[]);
-        executed(&simulate(cib, &[]))
+        let cib =
+            two_node_cib(&no_fencing_option(), &primitive_xml("a"), constraints, [&n1, &n2], &[]);
+        executed_actions(&simulate(cib, &[]))
     };
     assert_eq!(run(""), ["Resource action: a start on n1"]);
     let away = run(r#"<rsc_location id="l" rsc="a" node="n1" score="-INFINITY"/>"#);
@@ -341,55 +410,68 @@ fn a_start_in_flight_is_asked_for_again_where_the_resource_stays_and_only_there(
 }
 
 #[test]
-fn a_failure_that_is_ignored_bans_from_nowhere() {
+fn ignored_failure_does_not_ban_node() {
     let op = r#"<operations><op id="s" name="stop" interval="0" on-fail="ignore"/></operations>"#;
-    let resource = with_meta(op);
-    let failed = history("a", &[("start", 0, 0), ("stop", 1, 0)]);
+    let resource = primitive_with_children(op);
+    let failed = history_xml("a", &[("start", 0, 0), ("stop", 1, 0)]);
     let count = r#"</lrm_resources></lrm><transient_attributes id="1"><instance_attributes id="i">
 <nvpair id="fc" name="fail-count-a#stop_0" value="INFINITY"/></instance_attributes>
 </transient_attributes></node_state>"#;
-    let cib = cluster(&no_fencing(), &resource, "", [&*failed, &*probed("a")], &[]);
+    let cib =
+        two_node_cib(&no_fencing_option(), &resource, "", [&*failed, &*stopped_history("a")], &[]);
     let cib = cib.replacen("</lrm_resources></lrm></node_state>", count, 1);
-    assert_eq!(executed(&simulate(cib, &[])), ["Resource action: a start on n1"]);
+    assert_eq!(executed_actions(&simulate(cib, &[])), ["Resource action: a start on n1"]);
 }
 
 #[test]
-fn what_comes_up_asks_nothing_to_go_down_for_a_stop_that_comes_first() {
+fn stop_then_start_ordering_does_not_force_a_stop() {
     let order = r#"<rsc_order id="x" first="a" first-action="stop" then="b" then-action="start"/>"#;
-    let resources = primitive("a") + &primitive("b");
-    let status = [&*(probed("a") + &runs("b")), &*(probed("a") + &probed("b"))];
+    let resources = primitive_xml("a") + &primitive_xml("b");
+    let status = [
+        &*(stopped_history("a") + &started_history("b")),
+        &*(stopped_history("a") + &stopped_history("b")),
+    ];
     let stay = r#"<rsc_location id="l" rsc="b" node="n1" score="100"/>"#;
-    let cib = cluster(&no_fencing(), &resources, &format!("{order}{stay}"), status, &[]);
-    assert_eq!(executed(&simulate(cib, &[])), ["Resource action: a start on n1"]);
+    let cib =
+        two_node_cib(&no_fencing_option(), &resources, &format!("{order}{stay}"), status, &[]);
+    assert_eq!(executed_actions(&simulate(cib, &[])), ["Resource action: a start on n1"]);
 }
 
 #[test]
-fn a_device_on_a_lost_node_is_not_restarted_where_it_runs_as_well() {
-    let status = [&*device(&runs("f")), &*device(&runs("f"))];
-    let done = executed(&simulate(cluster("", &with_device(""), "", status, &["n2"]), &[]));
-    assert_eq!(done, ["Fencing n2 (reboot)"]);
+fn device_also_active_on_lost_node_is_not_restarted() {
+    let status =
+        [&*to_device_history(&started_history("f")), &*to_device_history(&started_history("f"))];
+    let actions = executed_actions(&simulate(
+        two_node_cib("", &with_fence_device(""), "", status, &["n2"]),
+        &[],
+    ));
+    assert_eq!(actions, ["Fencing n2 (reboot)"]);
 }
 
 #[test]
-fn what_fencing_ends_is_not_held_by_a_dependent_that_nobody_manages() {
+fn unmanaged_dependent_does_not_block_recovery_after_fencing() {
     let order = r#"<rsc_order id="x" first="a" then="b"/>"#;
-    let unmanaged = primitive("b").replace(
+    let unmanaged = primitive_xml("b").replace(
         "/>",
         r#"><meta_attributes id="m"><nvpair id="m-1" name="is-managed"
 value="false"/></meta_attributes></primitive>"#,
     );
-    let status =
-        [&*(runs("a") + &probed("b") + &no_device()), &*(probed("a") + &runs("b") + &no_device())];
-    let resources = with_device(&(primitive("a") + &unmanaged));
-    let done = executed(&simulate(cluster("", &resources, order, status, &["n1"]), &[]));
+    let status = [
+        &*(started_history("a") + &stopped_history("b") + &stopped_device_history()),
+        &*(stopped_history("a") + &started_history("b") + &stopped_device_history()),
+    ];
+    let resources = with_fence_device(&(primitive_xml("a") + &unmanaged));
+    let actions =
+        executed_actions(&simulate(two_node_cib("", &resources, order, status, &["n1"]), &[]));
     assert!(
-        position(&done, "Fencing n1 (reboot)") < position(&done, "Resource action: a start on n2"),
-        "{done:?}"
+        action_index(&actions, "Fencing n1 (reboot)")
+            < action_index(&actions, "Resource action: a start on n2"),
+        "{actions:?}"
     );
 }
 
-fn unmanaged(id: &str) -> String {
-    primitive(id).replace(
+fn unmanaged_primitive_xml(id: &str) -> String {
+    primitive_xml(id).replace(
         "/>",
         &format!(
             r#"><meta_attributes id="{id}-m">
@@ -398,126 +480,170 @@ fn unmanaged(id: &str) -> String {
     )
 }
 
-/// A resource whose failed stop is to be left as it is, and a history in which it failed.
-fn stuck(id: &str) -> (String, String) {
+/// Returns a primitive with `on-fail=block` for its stop, and a history in which that stop failed.
+fn blocked_stop_fixture(id: &str) -> (String, String) {
     let op = r#"<operations><op id="s" name="stop" interval="0" on-fail="block"/></operations>"#;
     let resource = format!(
         r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="Dummy">{op}</primitive>"#
     );
-    (resource, history(id, &[("start", 0, 0), ("stop", 1, 0)]))
+    (resource, history_xml(id, &[("start", 0, 0), ("stop", 1, 0)]))
 }
 
 #[test]
-fn a_dependent_that_is_stuck_holds_a_stop_and_one_that_nobody_manages_does_not() {
+fn blocked_dependent_prevents_stop_but_unmanaged_does_not() {
     let constraints = r#"<rsc_order id="x" first="a" then="b"/>
 <rsc_location id="l" rsc="a" node="n1" score="-INFINITY"/>"#;
-    let run = |dependent: &str, its: &str| {
-        let status = [&*(runs("a") + its), &*(probed("a") + &probed("b"))];
-        let resources = primitive("a") + dependent;
-        executed(&simulate(cluster(&no_fencing(), &resources, constraints, status, &[]), &[]))
+    let run = |dependent: &str, history: &str| {
+        let status =
+            [&*(started_history("a") + history), &*(stopped_history("a") + &stopped_history("b"))];
+        let resources = primitive_xml("a") + dependent;
+        executed_actions(&simulate(
+            two_node_cib(&no_fencing_option(), &resources, constraints, status, &[]),
+            &[],
+        ))
     };
-    let (resource, failed) = stuck("b");
+    let (resource, failed) = blocked_stop_fixture("b");
     assert_eq!(run(&resource, &failed), Vec::<String>::new());
-    let done = run(&unmanaged("b"), &runs("b"));
-    assert_eq!(done, ["Resource action: a stop on n1", "Resource action: a start on n2"]);
+    let actions = run(&unmanaged_primitive_xml("b"), &started_history("b"));
+    assert_eq!(actions, ["Resource action: a stop on n1", "Resource action: a start on n2"]);
 }
 
 #[test]
-fn what_starts_after_a_stop_does_not_start_while_the_stop_is_stuck() {
+fn blocked_stop_prevents_start_ordered_after_it() {
     let order = r#"<rsc_order id="x" first="a" first-action="stop" then="b" then-action="start"/>"#;
-    let (resource, failed) = stuck("a");
-    let run = |its: &str| {
-        let status = [&*(its.to_owned() + &probed("b")), &*(probed("a") + &probed("b"))];
-        let resources = resource.clone() + &primitive("b");
-        executed(&simulate(cluster(&no_fencing(), &resources, order, status, &[]), &[]))
+    let (resource, failed) = blocked_stop_fixture("a");
+    let run = |history: &str| {
+        let status = [
+            &*(history.to_owned() + &stopped_history("b")),
+            &*(stopped_history("a") + &stopped_history("b")),
+        ];
+        let resources = resource.clone() + &primitive_xml("b");
+        executed_actions(&simulate(
+            two_node_cib(&no_fencing_option(), &resources, order, status, &[]),
+            &[],
+        ))
     };
     assert_eq!(run(&failed), Vec::<String>::new());
-    assert_eq!(run(&runs("a")), ["Resource action: b start on n2"]);
+    assert_eq!(run(&started_history("a")), ["Resource action: b start on n2"]);
 }
 
 #[test]
-fn a_dependent_without_influence_has_a_say_only_where_the_primary_is_to_begin() {
+fn dependent_without_influence_affects_only_inactive_primary() {
     let constraints = r#"<rsc_colocation id="c" rsc="b" with-rsc="a" score="100" influence="false"/>
 <rsc_location id="l" rsc="b" node="n2" score="50"/>"#;
     let run = |primary: &str, dependent: &str| {
-        let status = [&*(primary.to_owned() + dependent), &*(probed("a") + &probed("b"))];
-        let resources = primitive("a") + &primitive("b");
-        executed(&simulate(cluster(&no_fencing(), &resources, constraints, status, &[]), &[]))
+        let status =
+            [&*(primary.to_owned() + dependent), &*(stopped_history("a") + &stopped_history("b"))];
+        let resources = primitive_xml("a") + &primitive_xml("b");
+        executed_actions(&simulate(
+            two_node_cib(&no_fencing_option(), &resources, constraints, status, &[]),
+            &[],
+        ))
     };
-    assert_eq!(run(&runs("a"), &probed("b")), ["Resource action: b start on n1"]);
-    let begun = run(&probed("a"), &runs("b"));
+    assert_eq!(
+        run(&started_history("a"), &stopped_history("b")),
+        ["Resource action: b start on n1"]
+    );
+    let begun = run(&stopped_history("a"), &started_history("b"));
     assert!(begun.contains(&"Resource action: a start on n2".to_owned()), "{begun:?}");
 }
 
 #[test]
-fn of_two_places_that_are_wanted_alike_a_resource_that_runs_in_both_keeps_the_first() {
-    // Another resource makes the first node the fuller one.
+fn multiply_active_resource_keeps_first_node_on_equal_scores() {
+    // `first` gives n1 the higher resource count, which would otherwise favour n2.
     let constraints = r#"<rsc_location id="f" rsc="first" node="n1" score="INFINITY"/>
 <rsc_location id="l1" rsc="a" node="n1" score="5"/>
 <rsc_location id="l2" rsc="a" node="n2" score="5"/>"#;
-    let resources = primitive("first") + &primitive("a");
-    let status = [&*(runs("first") + &runs("a")), &*(probed("first") + &runs("a"))];
-    let done =
-        executed(&simulate(cluster(&no_fencing(), &resources, constraints, status, &[]), &[]));
-    assert!(done.contains(&"Resource action: a start on n1".to_owned()), "{done:?}");
+    let resources = primitive_xml("first") + &primitive_xml("a");
+    let status = [
+        &*(started_history("first") + &started_history("a")),
+        &*(stopped_history("first") + &started_history("a")),
+    ];
+    let actions = executed_actions(&simulate(
+        two_node_cib(&no_fencing_option(), &resources, constraints, status, &[]),
+        &[],
+    ));
+    assert!(actions.contains(&"Resource action: a start on n1".to_owned()), "{actions:?}");
 }
 
 #[test]
-fn a_start_in_flight_is_the_newest_of_its_history() {
-    // The probe before it ran with other parameters: that is over.
-    let before = history("a", &[("monitor", 7, 7)])
+fn pending_start_supersedes_probe_with_stale_digest() {
+    // The earlier probe has a stale digest, which must not cause a restart.
+    let before = history_xml("a", &[("monitor", 7, 7)])
         .replace("/></lrm_resource>", r#" op-digest="0123456789abcdef0123456789abcdef"/>"#);
-    let start = starting("a");
-    let at = start.find("<lrm_rsc_op").expect("it has an operation");
-    let its = before + &start[at..];
-    let cib = cluster(&no_fencing(), &primitive("a"), "", [&*its, &*probed("a")], &[]);
-    assert_eq!(executed(&simulate(cib, &[])), ["Resource action: a start on n1"]);
+    let start = pending_start_history("a");
+    let offset = start.find("<lrm_rsc_op").expect("it has an operation");
+    let history = before + &start[offset..];
+    let cib = two_node_cib(
+        &no_fencing_option(),
+        &primitive_xml("a"),
+        "",
+        [&*history, &*stopped_history("a")],
+        &[],
+    );
+    assert_eq!(executed_actions(&simulate(cib, &[])), ["Resource action: a start on n1"]);
 }
 
 #[test]
-fn of_several_stops_the_last_waits_for_the_fencing_of_where_it_runs_as_well() {
-    let resources = with_device(&primitive("a"));
-    let here = runs("a") + &no_device();
-    let cib = cluster("", &resources, "", [&here, &here], &["n1"]);
-    let done = executed(&simulate(cib, &[]));
-    let stop = position(&done, "Resource action: a stop on n2");
-    assert!(position(&done, "Fencing n1 (reboot)") < stop, "{done:?}");
+fn multiply_active_stop_waits_for_fencing_of_lost_node() {
+    let resources = with_fence_device(&primitive_xml("a"));
+    let history = started_history("a") + &stopped_device_history();
+    let cib = two_node_cib("", &resources, "", [&history, &history], &["n1"]);
+    let actions = executed_actions(&simulate(cib, &[]));
+    let stop = action_index(&actions, "Resource action: a stop on n2");
+    assert!(action_index(&actions, "Fencing n1 (reboot)") < stop, "{actions:?}");
 }
 
 #[test]
-fn a_constraint_counts_only_in_its_lifetime() {
+fn constraint_applies_only_during_its_lifetime() {
     let starts_on = |condition: &str| {
         let constraint = format!(
             r#"<rsc_location id="l" rsc="a" node="n2" score="100"><lifetime>
 <rule id="r" score="0">{condition}</rule>
 </lifetime></rsc_location>"#
         );
-        let cib = cluster(&no_fencing(), &primitive("a"), &constraint, ["", ""], &[]);
-        let done = executed(&simulate(cib, &[]));
-        done.into_iter().find_map(|line| Some(line.split_once("a start on ")?.1.to_owned()))
+        let cib =
+            two_node_cib(&no_fencing_option(), &primitive_xml("a"), &constraint, ["", ""], &[]);
+        let actions = executed_actions(&simulate(cib, &[]));
+        actions.into_iter().find_map(|line| Some(line.split_once("a start on ")?.1.to_owned()))
     };
-    let date = |words: &str| starts_on(&format!(r#"<date_expression id="d" {words}/>"#));
+    let date = |attrs: &str| starts_on(&format!(r#"<date_expression id="d" {attrs}/>"#));
     assert_eq!(date(r#"operation="gt" start="2020-01-01""#).as_deref(), Some("n2"));
-    assert_eq!(date(r#"operation="lt" end="2020-01-01""#).as_deref(), Some("n1"), "it is over");
+    assert_eq!(
+        date(r#"operation="lt" end="2020-01-01""#).as_deref(),
+        Some("n1"),
+        "the lifetime has ended"
+    );
     assert_eq!(
         date(r#"operation="gt" start="2040-01-01""#).as_deref(),
         Some("n1"),
-        "it is to come"
+        "the lifetime has not started"
     );
     let node = r##"<expression id="e" attribute="#uname" operation="eq" value="n2"/>"##;
-    assert_eq!(starts_on(node).as_deref(), Some("n1"), "a lifetime is about no node");
+    assert_eq!(
+        starts_on(node).as_deref(),
+        Some("n1"),
+        "lifetime rules cannot match node attributes"
+    );
 }
 
 #[test]
-fn what_a_live_migration_leaves_is_no_outage() {
-    let able = r#"><meta_attributes id="m"><nvpair id="m1" name="allow-migrate"
+fn stop_after_live_migration_is_described_as_a_move() {
+    let allow_migrate = r#"><meta_attributes id="m"><nvpair id="m1" name="allow-migrate"
 value="true"/></meta_attributes></primitive>"#;
-    let resource = primitive("a").replace("/>", able);
+    let resource = primitive_xml("a").replace("/>", allow_migrate);
     let away = r#"<rsc_location id="l" rsc="a" node="n2" score="INFINITY"/>"#;
-    let cib = cluster(&no_fencing(), &resource, away, [&*runs("a"), &*probed("a")], &[]);
+    let cib = two_node_cib(
+        &no_fencing_option(),
+        &resource,
+        away,
+        [&*started_history("a"), &*stopped_history("a")],
+        &[],
+    );
     let mut doc = Document::parse(cib).expect("it is XML");
-    let steps = schedule(&mut doc, now()).expect("it can be planned").steps();
-    let said: Vec<&str> = steps.iter().filter(|s| !s.pseudo).map(|s| s.what.as_str()).collect();
+    let steps = schedule(&mut doc, fixed_time()).expect("it can be planned").steps();
+    let descriptions: Vec<&str> =
+        steps.iter().filter(|s| !s.pseudo).map(|s| s.description.as_str()).collect();
     let stop = "stop a on n1 (moved live: it runs on n2 by then)";
-    assert_eq!(said, ["migrate a on n1 to n2", "take a over on n2 from n1", stop]);
+    assert_eq!(descriptions, ["migrate a on n1 to n2", "take a over on n2 from n1", stop]);
 }

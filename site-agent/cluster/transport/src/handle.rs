@@ -1,4 +1,4 @@
-//! How a program talks to its membership.
+//! The public handle of the membership thread, and its event stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,99 +7,92 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tierce_ring::{Alarm, Delivery, GroupName, GroupView, Guarantee, Refusal, RingId, View};
+use tierce_ring::{Alarm, Delivery, GroupName, GroupView, Guarantee, RingId, SubmitRefusal, View};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::MembershipError;
-use crate::limits::ORDERS;
-use crate::link::{Dropped, KeyId, LinkFault, PeerStatus};
+use crate::limits::TASK_CHANNEL_CAPACITY;
+use crate::link::{DropCounters, KeyId, LinkFault, PeerStatus};
 use crate::settings::Settings;
-use crate::task::{Task, now};
+use crate::task::{MembershipTask, now};
 
-/// What happens in the ring, in its order.
+/// Subscribers receive events in the ring's total order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A message.
     Delivery(Delivery),
-    /// Who is in the ring, and whether it may act.
+    /// The ring's membership or quorum has changed.
     View(View),
-    /// Who is in a group.
     GroupView(GroupView),
-    /// A submission of this node was not taken.
     Refused {
-        /// What [`Membership::submit`] gave for it.
+        /// The tag that `Membership::submit` returned.
         tag: u64,
-        /// Why.
-        why: Refusal,
+        reason: SubmitRefusal,
     },
 }
 
-/// A message for the ring.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// For whom; nothing: all nodes.
+    /// `None` addresses all nodes.
     pub group: Option<GroupName>,
-    /// What.
     pub payload: Bytes,
-    /// When it is delivered.
     pub guarantee: Guarantee,
 }
 
-/// All that people may want to know.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The ring.
     pub ring: tierce_ring::Status,
-    /// Whether this node is in a quorate ring right now.
     pub quorate: bool,
-    /// The ways to the other nodes.
-    pub links: Vec<PeerStatus>,
-    /// The key in use.
-    pub key: KeyId,
-    /// What keeps nodes apart, as seen within the last minute.
-    pub findings: Vec<LinkFault>,
-    /// What the ring has complained of last.
+    pub peers: Vec<PeerStatus>,
+    pub active_key: KeyId,
+    /// Faults observed within the last minute.
+    pub link_faults: Vec<LinkFault>,
+    /// The ring's most recent alarms, oldest first.
     pub alarms: Vec<Alarm>,
-    /// Datagrams that were dropped.
-    pub dropped: Dropped,
+    pub dropped: DropCounters,
 }
 
-/// What the task is asked to do.
-pub(crate) enum Order {
-    Listen(mpsc::Sender<Vec<Event>>),
-    Status(oneshot::Sender<Status>),
-    Change(Box<Settings>, oneshot::Sender<Result<(), MembershipError>>),
-    /// An input of the ring that needs no answer.
-    Ring(tierce_ring::Input),
-    Lend(oneshot::Sender<Option<(RingId, Duration)>>),
-    Redeem,
+pub(crate) enum TaskCommand {
+    Subscribe(mpsc::Sender<Vec<Event>>),
+    GetStatus(oneshot::Sender<Status>),
+    Reconfigure(Box<Settings>, oneshot::Sender<Result<(), MembershipError>>),
+    RingInput(tierce_ring::Input),
+    LendLease(oneshot::Sender<Option<(RingId, Duration)>>),
+    ReclaimLease,
     Leave,
 }
 
-/// A node's membership; see the crate's page. It leaves the ring when dropped.
+/// A handle to the thread that runs this node's ring. Dropping it leaves the ring, and blocks until
+/// the thread has exited.
 #[derive(Debug)]
 pub struct Membership {
     submissions: mpsc::Sender<(u64, Message)>,
-    orders: mpsc::Sender<Order>,
-    tags: AtomicU64,
-    /// Until when the ring is quorate, in nanoseconds of [`now`].
-    quorate: Arc<AtomicU64>,
+    commands: mpsc::Sender<TaskCommand>,
+    next_tag: AtomicU64,
+    /// On `CLOCK_BOOTTIME`; zero without quorum. Written by the membership thread.
+    quorate_until_ns: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Membership {
-    /// Joins the site's ring, on a new thread. `card` is the application's state that the others
-    /// get with the first ring; see [`tierce_ring::Input::Card`].
-    pub fn start(settings: Settings, card: Bytes) -> Result<Self, MembershipError> {
-        let (submissions, submitted) = mpsc::channel(ORDERS);
-        let (orders, ordered) = mpsc::channel(ORDERS);
-        let quorate = Arc::new(AtomicU64::new(0));
-        let told = Arc::clone(&quorate);
+    /// Joins the site's ring on a new thread. The other nodes receive `app_state` with the first
+    /// view.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid, the ring number store is locked, corrupt or unreadable,
+    /// no local address can be bound, or a system resource such as a thread is unavailable.
+    pub fn start(settings: Settings, app_state: Bytes) -> Result<Self, MembershipError> {
+        let (submissions, submission_rx) = mpsc::channel(TASK_CHANNEL_CAPACITY);
+        let (commands, command_rx) = mpsc::channel(TASK_CHANNEL_CAPACITY);
+        let quorate_until_ns = Arc::new(AtomicU64::new(0));
+        let shared_deadline = Arc::clone(&quorate_until_ns);
         let (ready, started) = std::sync::mpsc::channel();
         let run = move || {
-            // Create and drop the runtime on this thread, because the caller may be in another one.
-            let opened = open(settings, card, submitted, ordered, told);
+            // Create and drop the runtime on this thread, because the caller may be inside another
+            // runtime.
+            let opened =
+                build_task(settings, app_state, submission_rx, command_rx, shared_deadline);
             let _ = match opened {
                 Ok((runtime, task)) => {
                     let sent = ready.send(Ok(()));
@@ -110,123 +103,154 @@ impl Membership {
             };
         };
         let thread = std::thread::Builder::new().name("membership".to_owned()).spawn(run);
-        let thread = thread.map_err(system("the system gives no thread"))?;
-        started.recv().map_err(|_| MembershipError::Ended)??;
-        let (tags, thread) = (AtomicU64::new(1), Some(thread));
-        Ok(Self { submissions, orders, tags, quorate, thread })
+        let thread = thread.map_err(system_error("cannot spawn the membership thread"))?;
+        started.recv().map_err(|_| MembershipError::Stopped)??;
+        let (next_tag, thread) = (AtomicU64::new(1), Some(thread));
+        Ok(Self { submissions, commands, next_tag, quorate_until_ns, thread })
     }
 
-    /// Deliveries and views from now on. The present views of the ring and its groups come first.
-    pub async fn subscribe(&self) -> Result<Events, MembershipError> {
-        let (send, batches) = mpsc::channel(crate::limits::MAX_UNREAD);
-        self.order(Order::Listen(send)).await?;
-        Ok(Events { batches, waiting: VecDeque::new() })
+    /// The stream starts with the current views of the ring and its groups.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the membership thread has stopped.
+    pub async fn subscribe(&self) -> Result<EventStream, MembershipError> {
+        let (sender, batches) = mpsc::channel(crate::limits::MAX_UNREAD_BATCHES);
+        self.send_command(TaskCommand::Subscribe(sender)).await?;
+        Ok(EventStream { batches, buffered: VecDeque::new() })
     }
 
-    /// Sends a message to the ring, and returns the number with which it will be delivered. Waits
+    /// Queues a message for the ring, and returns the tag that its local delivery will carry. Waits
     /// while too many messages are queued.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the membership thread has stopped.
     pub async fn submit(&self, message: Message) -> Result<u64, MembershipError> {
-        let tag = self.tags.fetch_add(1, Ordering::Relaxed);
+        let tag = self.next_tag.fetch_add(1, Ordering::Relaxed);
         let sent = self.submissions.send((tag, message)).await;
-        sent.map(|()| tag).map_err(|_| MembershipError::Ended)
+        sent.map(|()| tag).map_err(|_| MembershipError::Stopped)
     }
 
-    /// Whether this node may act for its site now. The call is cheap. It returns false if this
-    /// process has paused for long enough that the others may have gone on without it. Call it
-    /// right before anything that must not happen twice: a view may be outdated, but this is not.
-    pub fn quorate(&self) -> bool {
-        now().as_nanos() < self.quorate.load(Ordering::Acquire)
+    /// Checks the quorum lease against the clock, without blocking.
+    ///
+    /// Returns false if this process has paused for so long that the others may have excluded it.
+    /// Call it right before any action that must not happen twice, because the last view may be
+    /// outdated.
+    pub fn is_quorate(&self) -> bool {
+        now().as_nanos() < self.quorate_until_ns.load(Ordering::Acquire)
     }
 
-    /// Until when (on `CLOCK_BOOTTIME`) another process on this machine may act for the site, and
-    /// in which ring. The other nodes wait for that time, whatever happens to this node. See
-    /// [`tierce_ring::Ring::lend`].
-    pub async fn lend(&self) -> Result<Option<(RingId, Duration)>, MembershipError> {
-        let (answer, lent) = oneshot::channel();
-        self.order(Order::Lend(answer)).await?;
-        lent.await.map_err(|_| MembershipError::Ended)
+    /// Lends the quorum lease to another process on this machine.
+    ///
+    /// Returns the ring and the lease's end on `CLOCK_BOOTTIME`, or `None` without quorum. The
+    /// other nodes wait for that time, whatever happens to this node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the membership thread has stopped.
+    pub async fn lend_lease(&self) -> Result<Option<(RingId, Duration)>, MembershipError> {
+        let (reply, lent) = oneshot::channel();
+        self.send_command(TaskCommand::LendLease(reply)).await?;
+        lent.await.map_err(|_| MembershipError::Stopped)
     }
 
-    /// That process has ended.
-    pub async fn redeem(&self) -> Result<(), MembershipError> {
-        self.order(Order::Redeem).await
+    /// Call only when no process relies on a lease from `lend_lease` any more.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the membership thread has stopped.
+    pub async fn reclaim_lease(&self) -> Result<(), MembershipError> {
+        self.send_command(TaskCommand::ReclaimLease).await
     }
 
-    /// An input of the ring: groups, the arbitrator's verdict, the application's card.
-    pub async fn tell(&self, input: tierce_ring::Input) -> Result<(), MembershipError> {
-        self.order(Order::Ring(input)).await
+    /// Queues an input for the ring, such as a group change or the arbitrator's vote.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the membership thread has stopped.
+    pub async fn send_input(&self, input: tierce_ring::Input) -> Result<(), MembershipError> {
+        self.send_command(TaskCommand::RingInput(input)).await
     }
 
-    /// How things are.
+    /// Returns a snapshot of the ring and its links.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the membership thread has stopped.
     pub async fn status(&self) -> Result<Status, MembershipError> {
-        let (answer, status) = oneshot::channel();
-        self.order(Order::Status(answer)).await?;
-        status.await.map_err(|_| MembershipError::Ended)
+        let (reply, status) = oneshot::channel();
+        self.send_command(TaskCommand::GetStatus(reply)).await?;
+        status.await.map_err(|_| MembershipError::Stopped)
     }
 
-    /// Changes nodes, addresses, keys or times. If the new settings are refused, the old ones stay.
-    pub async fn change(&self, settings: Settings) -> Result<(), MembershipError> {
-        let (answer, changed) = oneshot::channel();
-        self.order(Order::Change(Box::new(settings), answer)).await?;
-        changed.await.map_err(|_| MembershipError::Ended)?
+    /// Changes nodes, addresses, keys or timeouts. On error, the old settings stay in effect.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid or change the local node id, if no local address can be
+    /// bound, or if the membership thread has stopped.
+    pub async fn reconfigure(&self, settings: Settings) -> Result<(), MembershipError> {
+        let (reply, changed) = oneshot::channel();
+        self.send_command(TaskCommand::Reconfigure(Box::new(settings), reply)).await?;
+        changed.await.map_err(|_| MembershipError::Stopped)?
     }
 
     /// Leaves the ring, and waits until the others know it or a second has passed.
     pub async fn leave(&self) {
-        if self.order(Order::Leave).await.is_ok() {
-            self.orders.closed().await;
+        if self.send_command(TaskCommand::Leave).await.is_ok() {
+            self.commands.closed().await;
         }
     }
 
-    async fn order(&self, order: Order) -> Result<(), MembershipError> {
-        self.orders.send(order).await.map_err(|_| MembershipError::Ended)
+    async fn send_command(&self, command: TaskCommand) -> Result<(), MembershipError> {
+        self.commands.send(command).await.map_err(|_| MembershipError::Stopped)
     }
 }
 
-fn system(what: &'static str) -> impl Fn(std::io::Error) -> MembershipError {
-    move |why| MembershipError::System { what, why }
+fn system_error(context: &'static str) -> impl Fn(std::io::Error) -> MembershipError {
+    move |cause| MembershipError::System { context, cause }
 }
 
-fn open(
+fn build_task(
     settings: Settings,
-    card: Bytes,
-    submitted: mpsc::Receiver<(u64, Message)>,
-    orders: mpsc::Receiver<Order>,
-    quorate: Arc<AtomicU64>,
-) -> Result<(Runtime, Task), MembershipError> {
+    app_state: Bytes,
+    submission_rx: mpsc::Receiver<(u64, Message)>,
+    commands: mpsc::Receiver<TaskCommand>,
+    quorate_until_ns: Arc<AtomicU64>,
+) -> Result<(Runtime, MembershipTask), MembershipError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-    let runtime = runtime.map_err(system("the system gives no event queue"))?;
-    let inside = runtime.enter();
-    let task = Task::new(settings, card, submitted, orders, quorate)?;
-    drop(inside);
+    let runtime = runtime.map_err(system_error("cannot create the async runtime"))?;
+    let guard = runtime.enter();
+    let task = MembershipTask::new(settings, app_state, submission_rx, commands, quorate_until_ns)?;
+    drop(guard);
     Ok((runtime, task))
 }
 
 impl Drop for Membership {
     fn drop(&mut self) {
-        // The thread sees that nobody is there any more, and leaves the ring.
+        // Closing the command channel makes the thread leave the ring.
         let closed = mpsc::channel(1).0;
-        self.orders = closed;
+        self.commands = closed;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-/// Events in the ring's order.
 #[derive(Debug)]
-pub struct Events {
+pub struct EventStream {
     batches: mpsc::Receiver<Vec<Event>>,
-    waiting: VecDeque<Event>,
+    buffered: VecDeque<Event>,
 }
 
-impl Events {
-    /// The next event. `None` means that the membership has ended, or that this listener was too
-    /// slow and missed events. It must then learn the ring's state again.
+impl EventStream {
+    /// Returns `None` if the membership has stopped, or if this subscriber was dropped for being
+    /// too slow. A dropped subscriber has missed events, and must resynchronize.
     pub async fn next(&mut self) -> Option<Event> {
-        while self.waiting.is_empty() {
-            self.waiting = self.batches.recv().await?.into();
+        while self.buffered.is_empty() {
+            self.buffered = self.batches.recv().await?.into();
         }
-        self.waiting.pop_front()
+        self.buffered.pop_front()
     }
 }

@@ -11,8 +11,8 @@
 //!
 //! - [`link`] (core): authenticated datagrams over one to eight networks. No I/O, no clock.
 //! - `store`: the ring number on disk. `sockets`: UDP.
-//! - `task`: carries out the effects of the two cores, in order.
-//! - [`Membership`]: the handle. [`Events`]: deliveries and views, in one order.
+//! - `task`: executes the effects of the links and the ring, in order.
+//! - [`Membership`]: the handle. [`EventStream`]: deliveries and views, in one order.
 //!
 //! Invariants:
 //! - `nothing-waits`: there is no sleep, disk write or lock between a datagram and its answer.
@@ -29,13 +29,13 @@ pub mod link;
 
 mod error;
 mod handle;
+mod readiness;
 mod settings;
 mod sockets;
 mod store;
 mod task;
-mod waiting;
 
 pub use error::MembershipError;
-pub use handle::{Event, Events, Membership, Message, Status};
+pub use handle::{Event, EventStream, Membership, Message, Status};
 pub use link::SiteKey;
 pub use settings::Settings;

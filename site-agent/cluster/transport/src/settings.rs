@@ -8,67 +8,74 @@ use tierce_ring::NodeId;
 
 use crate::error::MembershipError;
 use crate::limits::{MAX_KEYS, MAX_PATHS};
-use crate::link::{LinkSettings, SiteKey, Timing};
+use crate::link::{LinkSettings, LinkTiming, SiteKey};
 
-/// Settings. Nodes, addresses, keys and times may change while the membership runs
-/// ([`Membership::change`](crate::Membership::change)).
+/// Nodes, addresses, keys and timeouts may change at run time (`Membership::reconfigure`).
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The ring's: this node, all nodes with their votes, times, rules of votes.
     pub ring: tierce_ring::Settings,
     /// Addresses of all nodes, this one included: one for each network, in the same order.
     pub addresses: BTreeMap<NodeId, Vec<SocketAddr>>,
     /// The site's keys, the newest last. To change keys, add the new one on each node, then remove
     /// the old one on each: a key is used as soon as all nodes that can be reached know it.
     pub keys: Vec<SiteKey>,
-    /// Where the ring's number is kept.
-    pub folder: PathBuf,
+    /// Holds the ring sequence number. Locked while the membership runs.
+    pub state_dir: PathBuf,
 }
 
 impl Settings {
-    /// Whether these can work.
-    pub fn check(&self) -> Result<(), MembershipError> {
-        self.ring.check()?;
+    /// Checks the settings without touching the network or the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ring settings are invalid, the number of keys or of a node's addresses is out
+    /// of range, or an address is duplicated, unspecified or of the wrong family for its network.
+    pub fn validate(&self) -> Result<(), MembershipError> {
+        self.ring.validate()?;
         if !(1..=MAX_KEYS).contains(&self.keys.len()) {
-            return Err(MembershipError::Keys(self.keys.len()));
+            return Err(MembershipError::InvalidKeyCount(self.keys.len()));
         }
-        let ours = self.ours();
+        let local = self.local_addresses();
         let mut seen = Vec::new();
-        for node in self.ring.ids() {
+        for node in self.ring.node_ids() {
             let addresses = self.addresses.get(&node).map_or(&[][..], Vec::as_slice);
             if !(1..=MAX_PATHS).contains(&addresses.len()) {
-                return Err(MembershipError::Paths { node, paths: addresses.len() });
+                return Err(MembershipError::InvalidAddressCount { node, count: addresses.len() });
             }
-            let wrong = |what| Err(MembershipError::Addresses { node, what });
-            if addresses.iter().zip(ours).any(|(a, b)| a.is_ipv4() != b.is_ipv4()) {
-                return wrong("in one network some nodes have IPv4 and some IPv6 addresses");
+            let invalid = |reason| Err(MembershipError::InvalidAddresses { node, reason });
+            if addresses.iter().zip(local).any(|(a, b)| a.is_ipv4() != b.is_ipv4()) {
+                return invalid("in one network some nodes have IPv4 and some IPv6 addresses");
             }
             if addresses.iter().any(|address| seen.contains(address)) {
-                return wrong("an address is there twice");
+                return invalid("an address is listed twice");
             }
             if addresses.iter().any(|a| a.ip().is_unspecified() || a.port() == 0) {
-                return wrong("an address or port is 0, which the others cannot reach");
+                return invalid("an address or port is 0, which the others cannot reach");
             }
             seen.extend(addresses);
         }
         Ok(())
     }
 
-    /// This node's addresses.
-    pub(crate) fn ours(&self) -> &[SocketAddr] {
-        self.addresses.get(&self.ring.me).map_or(&[], Vec::as_slice)
+    pub(crate) fn local_addresses(&self) -> &[SocketAddr] {
+        self.addresses.get(&self.ring.local_id).map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn links(&self) -> LinkSettings {
-        let me = self.ring.me;
-        let networks = self.ours().len();
-        let others = self.ring.ids().into_iter().filter(|node| *node != me);
+    pub(crate) fn link_settings(&self) -> LinkSettings {
+        let local_id = self.ring.local_id;
+        let networks = self.local_addresses().len();
+        let others = self.ring.node_ids().into_iter().filter(|node| *node != local_id);
         let peer = |node| {
-            let all = self.addresses.get(&node).into_iter().flatten();
-            (node, all.take(networks).copied().collect())
+            let list = self.addresses.get(&node).into_iter().flatten();
+            (node, list.take(networks).copied().collect())
         };
-        let timing = Timing::of_token(self.ring.timing.token);
-        LinkSettings { me, peers: others.map(peer).collect(), keys: self.keys.clone(), timing }
+        let timing = LinkTiming::from_token_timeout(self.ring.timing.token_timeout);
+        LinkSettings {
+            local_id,
+            peers: others.map(peer).collect(),
+            keys: self.keys.clone(),
+            timing,
+        }
     }
 }
 
@@ -77,28 +84,31 @@ impl Settings {
 mod tests {
     use super::*;
 
-    fn settings(addresses: [&[&str]; 2]) -> Settings {
-        let parse = |all: &[&str]| all.iter().map(|a| a.parse().unwrap()).collect();
+    fn two_node_settings(addresses: [&[&str]; 2]) -> Settings {
+        let parse = |list: &[&str]| list.iter().map(|a| a.parse().unwrap()).collect();
         let nodes = [NodeId(1), NodeId(2)];
         Settings {
             ring: tierce_ring::Settings::new(NodeId(1), nodes),
             addresses: nodes.into_iter().zip(addresses.map(parse)).collect(),
             keys: vec![SiteKey::new(&[1; 32]).unwrap()],
-            folder: "/nowhere".into(),
+            state_dir: "/nowhere".into(),
         }
     }
 
     #[test]
-    fn addresses_that_cannot_work_are_refused_with_the_node_that_has_them() {
-        settings([&["10.0.0.1:5411", "[fd00::1]:5411"], &["10.0.0.2:5411"]]).check().unwrap();
-        for (second, word) in [
+    fn invalid_addresses_are_rejected_naming_the_node() {
+        two_node_settings([&["10.0.0.1:5411", "[fd00::1]:5411"], &["10.0.0.2:5411"]])
+            .validate()
+            .unwrap();
+        for (second, expected) in [
             (&[][..], "0 addresses"),
             (&["[fd00::1]:5411"], "IPv6"),
             (&["10.0.0.1:5411"], "twice"),
             (&["0.0.0.0:5411"], "cannot reach"),
         ] {
-            let said = settings([&["10.0.0.1:5411"], second]).check().unwrap_err().to_string();
-            assert!(said.contains("node 2") && said.contains(word), "{said}");
+            let error =
+                two_node_settings([&["10.0.0.1:5411"], second]).validate().unwrap_err().to_string();
+            assert!(error.contains("node 2") && error.contains(expected), "{error}");
         }
     }
 }

@@ -17,19 +17,20 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::error::MembershipError;
-use crate::limits::{BUFFER, BUFFERS, MAX_SEGMENTS, SOCKET_AGAIN, SOCKET_BUFFER};
+use crate::limits::{
+    BIND_RETRY_INTERVAL, MAX_GSO_SEGMENTS, RECV_BUFFER_BYTES, RECV_BUFFER_COUNT,
+    SOCKET_BUFFER_BYTES,
+};
 use crate::link::Transmit;
-use crate::waiting::readable;
+use crate::readiness::register_readable;
 
-/// See the module.
 pub(crate) struct Sockets {
-    paths: Vec<Slot>,
-    buffers: [Box<[u8]>; BUFFERS],
-    /// When missing ones are tried again.
-    again: Time,
+    slots: Vec<SocketSlot>,
+    recv_buffers: [Box<[u8]>; RECV_BUFFER_COUNT],
+    next_bind_at: Time,
 }
 
-struct Slot {
+struct SocketSlot {
     address: SocketAddr,
     socket: Option<Socket>,
 }
@@ -39,70 +40,73 @@ struct Socket {
     state: UdpSocketState,
 }
 
-/// What became of datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sent {
-    /// They were sent or lost. The ring retransmits lost ones.
-    Gone,
-    /// Our interface does not take them.
+pub(crate) enum SendOutcome {
+    /// Sent or dropped. The ring retransmits lost packets.
+    SentOrDropped,
+    /// The local interface returned `EMSGSIZE`.
     TooLarge,
 }
 
 impl Sockets {
-    /// At least one address must be there.
-    pub(crate) fn open(addresses: &[SocketAddr], now: Time) -> Result<Self, MembershipError> {
-        let buffers = std::array::from_fn(|_| vec![0; BUFFER].into_boxed_slice());
-        let mut sockets = Self { paths: Vec::new(), buffers, again: now };
-        sockets.change(addresses)?;
+    /// Fails only if none of the addresses can be bound.
+    pub(crate) fn bind(addresses: &[SocketAddr], now: Time) -> Result<Self, MembershipError> {
+        let buffers = std::array::from_fn(|_| vec![0; RECV_BUFFER_BYTES].into_boxed_slice());
+        let mut sockets = Self { slots: Vec::new(), recv_buffers: buffers, next_bind_at: now };
+        sockets.rebind(addresses)?;
         Ok(sockets)
     }
 
     /// Switches to other addresses, and keeps the sockets that stay. An error changes nothing.
-    pub(crate) fn change(&mut self, addresses: &[SocketAddr]) -> Result<(), MembershipError> {
-        let mut paths = Vec::new();
-        let mut refused = None;
+    pub(crate) fn rebind(&mut self, addresses: &[SocketAddr]) -> Result<(), MembershipError> {
+        let mut slots = Vec::new();
+        let mut last_error = None;
         for address in addresses {
-            let old = self.paths.iter_mut().find(|slot| slot.address == *address);
+            let old = self.slots.iter_mut().find(|slot| slot.address == *address);
             let socket = match old.and_then(|slot| slot.socket.take()) {
                 Some(socket) => Some(socket),
-                None => match Socket::open(*address) {
+                None => match Socket::bind(*address) {
                     Ok(socket) => Some(socket),
-                    Err(why) => {
-                        tracing::warn!(%address, %why, "this network cannot be used yet");
-                        refused = Some(MembershipError::Socket { address: *address, why });
+                    Err(cause) => {
+                        tracing::warn!(
+                            %address,
+                            reason = %cause,
+                            "cannot bind the cluster address yet"
+                        );
+                        last_error = Some(MembershipError::OpenSocket { address: *address, cause });
                         None
                     }
                 },
             };
-            paths.push(Slot { address: *address, socket });
+            slots.push(SocketSlot { address: *address, socket });
         }
-        if let Some(refused) = refused.filter(|_| paths.iter().all(|slot| slot.socket.is_none())) {
-            return Err(refused);
+        if let Some(last_error) =
+            last_error.filter(|_| slots.iter().all(|slot| slot.socket.is_none()))
+        {
+            return Err(last_error);
         }
-        self.paths = paths;
+        self.slots = slots;
         Ok(())
     }
 
-    /// Tries what is missing.
-    pub(crate) fn complete(&mut self, now: Time) {
-        if now < self.again {
+    /// Does nothing until `BIND_RETRY_INTERVAL` has passed since the last attempt.
+    pub(crate) fn retry_unbound(&mut self, now: Time) {
+        if now < self.next_bind_at {
             return;
         }
-        self.again = now + SOCKET_AGAIN;
-        for slot in self.paths.iter_mut().filter(|slot| slot.socket.is_none()) {
-            slot.socket = Socket::open(slot.address).ok();
+        self.next_bind_at = now + BIND_RETRY_INTERVAL;
+        for slot in self.slots.iter_mut().filter(|slot| slot.socket.is_none()) {
+            slot.socket = Socket::bind(slot.address).ok();
         }
     }
 
-    /// How many networks there are.
-    pub(crate) fn count(&self) -> usize {
-        self.paths.len()
+    pub(crate) fn path_count(&self) -> usize {
+        self.slots.len()
     }
 
-    /// Waits until something has come.
-    pub(crate) async fn readable(&self) {
+    pub(crate) async fn wait_readable(&self) {
         poll_fn(|context| {
-            let mut sockets = self.paths.iter().filter_map(|slot| slot.socket.as_ref());
+            let mut sockets = self.slots.iter().filter_map(|slot| slot.socket.as_ref());
             if sockets.any(|socket| socket.io.poll_read_ready(context).is_ready()) {
                 Poll::Ready(())
             } else {
@@ -112,64 +116,68 @@ impl Sockets {
         .await;
     }
 
-    /// Hands over what one system call gives; whether there may be more.
+    /// Makes one receive call, and passes each datagram to `on_datagram`. Returns false once the
+    /// socket is drained.
     pub(crate) fn receive(
         &mut self,
         path: usize,
-        mut each: impl FnMut(SocketAddr, &mut [u8]),
+        mut on_datagram: impl FnMut(SocketAddr, &mut [u8]),
     ) -> bool {
-        let Some(socket) = &self.paths[path].socket else { return false };
-        let mut all = [RecvMeta::default(); BUFFERS];
-        let mut parts = self.buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
-        let got = socket
+        let Some(socket) = &self.slots[path].socket else { return false };
+        let mut metas = [RecvMeta::default(); RECV_BUFFER_COUNT];
+        let mut slices = self.recv_buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
+        let received = socket
             .io
-            .try_io(Interest::READABLE, |io| socket.state.recv(io.into(), &mut parts, &mut all));
-        let got = match got {
-            Ok(got) => got,
-            // Waits again, or was told something that only concerns one datagram.
-            Err(why) => return why.kind() != ErrorKind::WouldBlock,
+            .try_io(Interest::READABLE, |io| socket.state.recv(io.into(), &mut slices, &mut metas));
+        let received = match received {
+            Ok(received) => received,
+            // Any error other than `WouldBlock` concerns a single datagram, so keep reading.
+            Err(cause) => return cause.kind() != ErrorKind::WouldBlock,
         };
-        for (buffer, meta) in self.buffers.iter_mut().zip(&all[..got]) {
+        for (buffer, meta) in self.recv_buffers.iter_mut().zip(&metas[..received]) {
             for datagram in buffer[..meta.len].chunks_mut(meta.stride.max(1)) {
-                each(meta.addr, datagram);
+                on_datagram(meta.addr, datagram);
             }
         }
         true
     }
 
-    pub(crate) fn send(&self, transmit: &Transmit) -> Sent {
-        let slot = self.paths.get(transmit.path);
-        let Some(socket) = slot.and_then(|slot| slot.socket.as_ref()) else { return Sent::Gone };
-        let mut rest = &transmit.octets[..];
+    pub(crate) fn send(&self, transmit: &Transmit) -> SendOutcome {
+        let slot = self.slots.get(transmit.path);
+        let Some(socket) = slot.and_then(|slot| slot.socket.as_ref()) else {
+            return SendOutcome::SentOrDropped;
+        };
+        let mut rest = &transmit.bytes[..];
         while !rest.is_empty() {
-            let most = socket.state.max_gso_segments().min(MAX_SEGMENTS);
-            let (now, later) = rest.split_at(rest.len().min(transmit.segment * most));
-            let several = now.len() > transmit.segment;
+            let max_segments = socket.state.max_gso_segments().min(MAX_GSO_SEGMENTS);
+            let (batch, later) =
+                rest.split_at(rest.len().min(transmit.segment_size * max_segments));
+            let is_segmented = batch.len() > transmit.segment_size;
             let sent = socket.state.try_send(
                 socket.io.get_ref().into(),
                 &quinn_udp::Transmit {
                     destination: transmit.remote,
                     ecn: None,
-                    contents: now,
-                    segment_size: several.then_some(transmit.segment),
+                    contents: batch,
+                    segment_size: is_segmented.then_some(transmit.segment_size),
                     src_ip: None,
                 },
             );
             match sent {
-                Err(why) if why.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
-                    return Sent::TooLarge;
+                Err(cause) if cause.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
+                    return SendOutcome::TooLarge;
                 }
                 // The interface cannot segment batches, so send datagrams one by one from now on.
-                Err(_) if several && socket.state.max_gso_segments() < most => {}
+                Err(_) if is_segmented && socket.state.max_gso_segments() < max_segments => {}
                 _ => rest = later,
             }
         }
-        Sent::Gone
+        SendOutcome::SentOrDropped
     }
 }
 
 impl Socket {
-    fn open(address: SocketAddr) -> io::Result<Self> {
+    fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = socket2::Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
         socket.set_nonblocking(true)?;
         if address.is_ipv6() {
@@ -177,15 +185,15 @@ impl Socket {
         }
         socket.bind(&address.into())?;
         // Exceeding the system's limit needs privileges. Without them, we take what we can get.
-        if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER).is_err() {
-            let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
+        if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES).is_err() {
+            let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         }
-        if setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BUFFER).is_err() {
-            let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
+        if setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES).is_err() {
+            let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         }
         let socket = UdpSocket::from(socket);
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { io: readable(socket)?, state })
+        Ok(Self { io: register_readable(socket)?, state })
     }
 }
 
@@ -195,10 +203,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_refused_change_keeps_the_old_sockets() {
-        let [own, foreign] = ["127.0.0.1:0", "192.0.2.1:5411"].map(|text| text.parse().unwrap());
-        let mut sockets = Sockets::open(&[own], Time::default()).unwrap();
-        assert!(sockets.change(&[foreign]).is_err());
-        assert!(sockets.paths[0].socket.is_some());
+    async fn failed_rebind_keeps_old_sockets() {
+        let [local, foreign] = ["127.0.0.1:0", "192.0.2.1:5411"].map(|text| text.parse().unwrap());
+        let mut sockets = Sockets::bind(&[local], Time::default()).unwrap();
+        assert!(sockets.rebind(&[foreign]).is_err());
+        assert!(sockets.slots[0].socket.is_some());
     }
 }

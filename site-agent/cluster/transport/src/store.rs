@@ -2,7 +2,7 @@
 //!
 //! Each ring has a number that only grows, even when all nodes restart. Otherwise the messages of
 //! two rings could be confused. The ring reserves many numbers at once, so writes are rare. A
-//! separate thread does them: corosync once stalled for seconds because it wrote eight octets in
+//! separate thread does them: corosync once stalled for seconds because it wrote eight bytes in
 //! its main loop.
 //!
 //! A write creates a new file, syncs it, and renames it over the old one. The file has one line of
@@ -20,84 +20,87 @@ use tokio::sync::mpsc;
 
 use crate::error::MembershipError;
 
-const FILE: &str = "ring-number";
-const FIRST: &str = "tierce-ring-number-1";
-/// A disk that fails is tried again after this; the ring goes on meanwhile with what it has.
-const AGAIN: Duration = Duration::from_secs(1);
+const FILE_NAME: &str = "ring-number";
+const FORMAT_TAG: &str = "tierce-ring-number-1";
+/// Meanwhile the ring continues with the numbers that are already reserved.
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The folder, which is this process's alone.
 #[derive(Debug)]
-pub(crate) struct Store {
-    folder: PathBuf,
-    /// The folder itself is locked: two processes must not count in it.
+pub(crate) struct RingSeqStore {
+    dir: PathBuf,
+    /// An exclusive lock on the directory, so that two processes cannot reserve the same numbers.
     _lock: Flock<File>,
 }
 
-/// What became of a write: durable, or not yet.
-pub(crate) type Kept = Result<u64, io::Error>;
+/// The number that is now durable, or the error of one attempt.
+pub(crate) type PersistResult = Result<u64, io::Error>;
 
-impl Store {
-    /// Opens the folder, and creates it if necessary. Also returns its number, which starts at 0.
-    pub(crate) fn open(folder: &Path) -> Result<(Self, u64), MembershipError> {
-        let refused = |what| {
-            let path = folder.to_owned();
-            move |why| MembershipError::Store { path, what, why }
+impl RingSeqStore {
+    /// Creates and locks the directory. Also returns the stored number, or 0 if there is none.
+    pub(crate) fn open(dir: &Path) -> Result<(Self, u64), MembershipError> {
+        let store_error = |operation| {
+            let path = dir.to_owned();
+            move |cause| MembershipError::StoreIo { path, operation, cause }
         };
-        fs::create_dir_all(folder).map_err(refused("made"))?;
-        let handle = File::open(folder).map_err(refused("opened"))?;
+        fs::create_dir_all(dir).map_err(store_error("created"))?;
+        let handle = File::open(dir).map_err(store_error("opened"))?;
         let lock = Flock::lock(handle, FlockArg::LockExclusiveNonblock);
-        let lock = lock.map_err(|(_, why)| refused("locked by this process alone")(why.into()))?;
-        let number = match fs::read_to_string(folder.join(FILE)) {
-            Ok(text) => read(&text).map_err(|why| {
-                let path = folder.join(FILE);
-                MembershipError::Damaged { path, why }
+        let lock = lock.map_err(|(_, cause)| store_error("locked exclusively")(cause.into()))?;
+        let seq = match fs::read_to_string(dir.join(FILE_NAME)) {
+            Ok(text) => parse_record(&text).map_err(|cause| {
+                let path = dir.join(FILE_NAME);
+                MembershipError::CorruptStore { path, reason: cause }
             })?,
-            Err(why) if why.kind() == ErrorKind::NotFound => 0,
-            Err(why) if why.kind() == ErrorKind::InvalidData => {
-                let path = folder.join(FILE);
-                return Err(MembershipError::Damaged { path, why: "it is no text" });
+            Err(cause) if cause.kind() == ErrorKind::NotFound => 0,
+            Err(cause) if cause.kind() == ErrorKind::InvalidData => {
+                let path = dir.join(FILE_NAME);
+                return Err(MembershipError::CorruptStore { path, reason: "invalid UTF-8" });
             }
-            Err(why) => return Err(refused("read")(why)),
+            Err(cause) => return Err(store_error("read")(cause)),
         };
-        Ok((Self { folder: folder.to_owned(), _lock: lock }, number))
+        Ok((Self { dir: dir.to_owned(), _lock: lock }, seq))
     }
 
-    /// Makes a number durable, however long that takes, and then reports it.
-    pub(crate) fn keep(self: &Arc<Self>, number: u64, told: mpsc::Sender<Kept>) -> io::Result<()> {
+    /// Retries until the write succeeds, and sends the result of each attempt to `results`.
+    pub(crate) fn persist_in_background(
+        self: &Arc<Self>,
+        seq: u64,
+        results: mpsc::Sender<PersistResult>,
+    ) -> io::Result<()> {
         let store = Arc::clone(self);
         let thread = std::thread::Builder::new().name("ring-number".to_owned());
         thread.spawn(move || {
             loop {
-                let kept = store.write(number).map(|()| number);
-                let done = kept.is_ok();
-                // Nobody waits for it any more when the membership has ended.
-                if told.blocking_send(kept).is_err() || done {
+                let result = store.write(seq).map(|()| seq);
+                let done = result.is_ok();
+                // A closed channel means that the membership has stopped.
+                if results.blocking_send(result).is_err() || done {
                     return;
                 }
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(WRITE_RETRY_INTERVAL);
             }
         })?;
         Ok(())
     }
 
-    fn write(&self, number: u64) -> io::Result<()> {
-        AtomicWrite::durable().write(&self.folder.join(FILE), text(number))
+    fn write(&self, seq: u64) -> io::Result<()> {
+        AtomicWrite::durable().write(&self.dir.join(FILE_NAME), format_record(seq))
     }
 }
 
-fn text(number: u64) -> String {
-    format!("{FIRST} {number} {:08x}\n", crc32c::crc32c(number.to_string().as_bytes()))
+fn format_record(seq: u64) -> String {
+    format!("{FORMAT_TAG} {seq} {:08x}\n", crc32c::crc32c(seq.to_string().as_bytes()))
 }
 
-fn read(octets: &str) -> Result<u64, &'static str> {
-    let [first, number, _] = octets.split(' ').collect::<Vec<_>>()[..] else {
-        return Err("it is not one line of three words");
+fn parse_record(record: &str) -> Result<u64, &'static str> {
+    let [tag, seq, _] = record.split(' ').collect::<Vec<_>>()[..] else {
+        return Err("expected one line with three fields");
     };
-    if first != FIRST {
-        return Err("it is of another version, or no such file");
+    if tag != FORMAT_TAG {
+        return Err("unknown format or version");
     }
-    let number = number.parse().map_err(|_| "its number is none")?;
-    if octets == text(number) { Ok(number) } else { Err("its sum is wrong") }
+    let seq = seq.parse().map_err(|_| "invalid ring number")?;
+    if record == format_record(seq) { Ok(seq) } else { Err("checksum mismatch") }
 }
 
 #[cfg(test)]
@@ -106,25 +109,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_there_after_a_restart_and_a_second_process_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let (store, number) = Store::open(folder.path()).unwrap();
-        assert_eq!(number, 0);
+    fn seq_survives_reopen_and_second_open_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, seq) = RingSeqStore::open(dir.path()).unwrap();
+        assert_eq!(seq, 0);
         store.write(65_536).unwrap();
-        let second = Store::open(folder.path()).unwrap_err().to_string();
+        let second = RingSeqStore::open(dir.path()).unwrap_err().to_string();
         assert!(second.contains("locked"), "{second}");
         drop(store);
-        assert_eq!(Store::open(folder.path()).unwrap().1, 65_536);
+        assert_eq!(RingSeqStore::open(dir.path()).unwrap().1, 65_536);
     }
 
     #[test]
-    fn a_damaged_file_is_refused_and_never_taken_for_a_smaller_number() {
-        for at in 0..text(65_536).len() {
-            let mut octets = text(65_536).into_bytes();
-            octets[at] ^= 1;
-            let damaged = String::from_utf8(octets).unwrap();
-            assert!(read(&damaged).is_err(), "{damaged}");
-            assert!(read(&text(65_536)[..at]).is_err());
+    fn corrupt_or_truncated_record_is_rejected() {
+        for index in 0..format_record(65_536).len() {
+            let mut bytes = format_record(65_536).into_bytes();
+            bytes[index] ^= 1;
+            let damaged = String::from_utf8(bytes).unwrap();
+            assert!(parse_record(&damaged).is_err(), "{damaged}");
+            assert!(parse_record(&format_record(65_536)[..index]).is_err());
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The task that connects the two cores, the sockets and the callers.
+//! The event loop that connects the links, the ring, the sockets and the handle.
 //!
-//! Each iteration reads the incoming datagrams, advances the time, carries out all effects of the
-//! cores, and hands events over. Its datagrams are sent together, before any event is handed over.
+//! Each iteration reads the incoming datagrams, fires due timers, executes all effects, and
+//! publishes events. Its datagrams are sent before any event is published.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -18,192 +18,197 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::MembershipError;
-use crate::handle::{Event, Message, Order, Status};
+use crate::handle::{Event, Message, Status, TaskCommand};
 use crate::limits::{
-    LEAVE, MAX_FINDINGS, MAX_LISTENERS, MAX_SUBMITTED, MAX_SUBMITTED_BYTES, QUORUM_NEWS, READS,
+    LEAVE_TIMEOUT, MAX_CONSECUTIVE_READS, MAX_PENDING_SUBMISSION_BYTES, MAX_PENDING_SUBMISSIONS,
+    MAX_RECENT_FAULTS, MAX_SUBSCRIBERS, QUORUM_PUBLISH_INTERVAL,
 };
-use crate::link::{self, Links, Reach};
+use crate::link::{self, Links, Reachability};
+use crate::readiness::{Timer, register_readable};
 use crate::settings::Settings;
-use crate::sockets::{Sent, Sockets};
-use crate::store::{Kept, Store};
-use crate::waiting::{Timer, readable};
+use crate::sockets::{SendOutcome, Sockets};
+use crate::store::{PersistResult, RingSeqStore};
 
-/// The clock that counts suspend: a node that slept must see that it did.
+/// Uses `CLOCK_BOOTTIME`, so that leases also expire while the machine is suspended.
 pub(crate) fn now() -> Time {
     Time::from_nanos(boottime().as_nanos() as u64)
 }
 
-/// See the module.
-pub(crate) struct Task {
+pub(crate) struct MembershipTask {
     settings: Settings,
     ring: Ring,
     links: Links,
     sockets: Sockets,
-    alarm: Alarm,
-    store: Arc<Store>,
-    keep: mpsc::Sender<Kept>,
-    kept: mpsc::Receiver<Kept>,
-    submitted: mpsc::Receiver<(u64, Message)>,
-    orders: mpsc::Receiver<Order>,
-    /// Own messages that have not come back, with their lengths.
-    waiting: VecDeque<(u64, usize)>,
-    waiting_bytes: usize,
-    listeners: Vec<mpsc::Sender<Vec<Event>>>,
-    events: Vec<Event>,
+    timer: DeadlineTimer,
+    store: Arc<RingSeqStore>,
+    persist_tx: mpsc::Sender<PersistResult>,
+    persist_rx: mpsc::Receiver<PersistResult>,
+    submissions: mpsc::Receiver<(u64, Message)>,
+    commands: mpsc::Receiver<TaskCommand>,
+    /// Local messages that the ring has neither delivered nor refused yet.
+    pending_submissions: VecDeque<PendingSubmission>,
+    pending_bytes: usize,
+    subscribers: Vec<mpsc::Sender<Vec<Event>>>,
+    unpublished_events: Vec<Event>,
     view: Option<View>,
-    /// The groups that have members, for new listeners.
+    /// The views of non-empty groups, which are replayed to new subscribers.
     groups: BTreeMap<GroupName, GroupView>,
-    /// The end of the quorum lease, for callers that cannot wait, and when it was last updated.
-    quorate: Arc<AtomicU64>,
-    told: Time,
-    alarms: VecDeque<tierce_ring::Alarm>,
-    /// When leaving ends, whether or not the others have answered.
-    leaves_by: Option<Time>,
-    left: bool,
+    /// Shared with `Membership::is_quorate`, which must not wait for this thread.
+    quorate_until_ns: Arc<AtomicU64>,
+    quorum_published_at: Time,
+    recent_alarms: VecDeque<tierce_ring::Alarm>,
+    /// The task exits at this time, even if the ring has not completed the leave.
+    leave_deadline: Option<Time>,
+    has_left: bool,
 }
 
-/// Why the task is awake.
-enum Woken {
+struct PendingSubmission {
+    tag: u64,
+    payload_bytes: usize,
+}
+
+enum Wakeup {
     Datagrams,
     Submission(u64, Message),
-    Order(Option<Order>),
-    Kept(Kept),
-    Time,
+    Command(Option<TaskCommand>),
+    Persisted(PersistResult),
+    TimerExpired,
 }
 
-impl Task {
-    /// Opens everything; nothing is sent yet. Within a runtime.
+impl MembershipTask {
+    /// Opens the store, sockets and timer, but sends nothing. Must be called inside a Tokio
+    /// runtime.
     pub(crate) fn new(
         settings: Settings,
-        card: Bytes,
-        submitted: mpsc::Receiver<(u64, Message)>,
-        orders: mpsc::Receiver<Order>,
-        quorate: Arc<AtomicU64>,
+        app_state: Bytes,
+        submissions: mpsc::Receiver<(u64, Message)>,
+        commands: mpsc::Receiver<TaskCommand>,
+        quorate_until_ns: Arc<AtomicU64>,
     ) -> Result<Self, MembershipError> {
-        settings.check()?;
+        settings.validate()?;
         let now = now();
-        let (store, number) = Store::open(&settings.folder)?;
-        let sockets = Sockets::open(settings.ours(), now)?;
-        let alarm = Alarm::new()
-            .map_err(|why| MembershipError::System { what: "the system gives no timer", why })?;
-        let mut instance = [0; 8];
-        aws_lc_rs::rand::fill(&mut instance).map_err(|_| MembershipError::System {
-            what: "the system gives no random numbers",
-            why: io::ErrorKind::Other.into(),
+        let (store, persisted_seq) = RingSeqStore::open(&settings.state_dir)?;
+        let sockets = Sockets::bind(settings.local_addresses(), now)?;
+        let timer = DeadlineTimer::new()
+            .map_err(|cause| MembershipError::System { context: "cannot create a timer", cause })?;
+        let mut incarnation = [0; 8];
+        aws_lc_rs::rand::fill(&mut incarnation).map_err(|_| MembershipError::System {
+            context: "cannot generate random numbers",
+            cause: io::ErrorKind::Other.into(),
         })?;
-        let links = Links::new(&settings.links(), u64::from_ne_bytes(instance), now);
-        let mut ring = Ring::new(settings.ring.clone(), number, now)?;
-        ring.step(now, Input::Card(card));
-        // One answer at a time: the next number is asked for when the last one is durable.
-        let (keep, kept) = mpsc::channel(1);
+        let links = Links::new(&settings.link_settings(), u64::from_ne_bytes(incarnation), now);
+        let mut ring = Ring::new(settings.ring.clone(), persisted_seq, now)?;
+        ring.step(now, Input::SetAppState(app_state));
+        // One slot is enough, because reservations are rare and the writer thread may block.
+        let (persist_tx, persist_rx) = mpsc::channel(1);
         Ok(Self {
             settings,
             ring,
             links,
             sockets,
-            alarm,
+            timer,
             store: Arc::new(store),
-            keep,
-            kept,
-            submitted,
-            orders,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            listeners: Vec::new(),
-            events: Vec::new(),
+            persist_tx,
+            persist_rx,
+            submissions,
+            commands,
+            pending_submissions: VecDeque::new(),
+            pending_bytes: 0,
+            subscribers: Vec::new(),
+            unpublished_events: Vec::new(),
             view: None,
             groups: BTreeMap::new(),
-            quorate,
-            told: now,
-            alarms: VecDeque::new(),
-            leaves_by: None,
-            left: false,
+            quorate_until_ns,
+            quorum_published_at: now,
+            recent_alarms: VecDeque::new(),
+            leave_deadline: None,
+            has_left: false,
         })
     }
 
     pub(crate) async fn run(mut self) {
         loop {
-            self.turn();
-            if self.left || self.leaves_by.is_some_and(|by| now() >= by) {
-                return self.end();
+            self.process_io_and_timers();
+            if self.has_left || self.leave_deadline.is_some_and(|deadline| now() >= deadline) {
+                return self.shut_down();
             }
-            self.alarm.set(self.deadline());
-            match self.wait().await {
-                Woken::Datagrams | Woken::Time => {}
-                Woken::Submission(tag, message) => self.submit(tag, message),
-                Woken::Order(order) => self.obey(order.unwrap_or(Order::Leave)),
-                Woken::Kept(kept) => self.kept(kept),
+            self.timer.arm(self.next_deadline());
+            match self.next_wakeup().await {
+                Wakeup::Datagrams | Wakeup::TimerExpired => {}
+                Wakeup::Submission(tag, message) => self.submit_batch(tag, message),
+                Wakeup::Command(command) => {
+                    self.handle_command(command.unwrap_or(TaskCommand::Leave));
+                }
+                Wakeup::Persisted(result) => self.handle_persist_result(result),
             }
         }
     }
 
-    async fn wait(&mut self) -> Woken {
-        let room = self.waiting.len() < MAX_SUBMITTED && self.waiting_bytes < MAX_SUBMITTED_BYTES;
-        let leaving = self.leaves_by.is_some();
+    async fn next_wakeup(&mut self) -> Wakeup {
+        let has_capacity = self.pending_submissions.len() < MAX_PENDING_SUBMISSIONS
+            && self.pending_bytes < MAX_PENDING_SUBMISSION_BYTES;
+        let leaving = self.leave_deadline.is_some();
         // Datagrams come first, so that the token never waits for this node's other work.
         tokio::select! {
             biased;
-            () = self.sockets.readable() => Woken::Datagrams,
-            Some(kept) = self.kept.recv() => Woken::Kept(kept),
-            order = self.orders.recv(), if !leaving => Woken::Order(order),
-            Some((tag, message)) = self.submitted.recv(), if room => {
-                Woken::Submission(tag, message)
+            () = self.sockets.wait_readable() => Wakeup::Datagrams,
+            Some(result) = self.persist_rx.recv() => Wakeup::Persisted(result),
+            command = self.commands.recv(), if !leaving => Wakeup::Command(command),
+            Some((tag, message)) = self.submissions.recv(), if has_capacity => {
+                Wakeup::Submission(tag, message)
             }
-            () = self.alarm.rings() => Woken::Time,
+            () = self.timer.wait_for_expiry() => Wakeup::TimerExpired,
         }
     }
 
-    fn deadline(&self) -> Time {
+    fn next_deadline(&self) -> Time {
         let links = self.links.poll_deadline();
         let ring = self.ring.poll_deadline().unwrap_or(links);
-        links.min(ring).min(self.leaves_by.unwrap_or(links))
+        links.min(ring).min(self.leave_deadline.unwrap_or(links))
     }
 
-    // ---- a turn
-    // -----------------------------------------------------------------------------------
-
-    fn turn(&mut self) {
-        self.carry_out();
-        for path in 0..self.sockets.count() {
-            for _ in 0..READS {
+    fn process_io_and_timers(&mut self) {
+        self.drain_effects();
+        for path in 0..self.sockets.path_count() {
+            for _ in 0..MAX_CONSECUTIVE_READS {
                 let (links, at) = (&mut self.links, now());
                 let more = self.sockets.receive(path, |source, octets| {
-                    links.step(at, link::Input::Datagram { path, source, octets });
+                    links.step(at, link::Input::Datagram { path, source, bytes: octets });
                 });
                 if !more {
                     break;
                 }
-                self.carry_out();
+                self.drain_effects();
             }
         }
         let now = now();
         if self.links.poll_deadline() <= now {
-            self.sockets.complete(now);
+            self.sockets.retry_unbound(now);
             self.links.step(now, link::Input::Tick);
-            self.carry_out();
+            self.drain_effects();
         }
         if self.ring.poll_deadline().is_some_and(|at| at <= now) {
             self.ring.step(now, Input::Tick);
-            self.carry_out();
+            self.drain_effects();
         }
-        if now.since(self.told) >= QUORUM_NEWS {
-            self.tell_quorum(now);
+        if now.duration_since(self.quorum_published_at) >= QUORUM_PUBLISH_INTERVAL {
+            self.publish_quorum_deadline(now);
         }
-        self.publish();
+        self.publish_events();
     }
 
-    fn tell_quorum(&mut self, now: Time) {
+    fn publish_quorum_deadline(&mut self, now: Time) {
         let until = self.ring.quorate_until(now).map_or(0, Time::as_nanos);
-        self.quorate.store(until, Ordering::Release);
-        self.told = now;
+        self.quorate_until_ns.store(until, Ordering::Release);
+        self.quorum_published_at = now;
     }
 
-    /// What the cores want, until they want nothing more.
-    fn carry_out(&mut self) {
+    /// Loops because the effects of the links and the ring are each other's inputs.
+    fn drain_effects(&mut self) {
         loop {
             let now = now();
             while let Some(effect) = self.links.poll_effect() {
-                self.link_effect(now, effect);
+                self.handle_link_effect(now, effect);
             }
             let mut sent = false;
             while let Some(effect) = self.ring.poll_effect() {
@@ -211,7 +216,7 @@ impl Task {
                     self.links.step(now, link::Input::Send { to: &to, message: &bytes });
                     sent = true;
                 } else {
-                    self.ring_effect(effect);
+                    self.handle_ring_effect(effect);
                 }
             }
             if !sent {
@@ -221,163 +226,173 @@ impl Task {
         }
     }
 
-    fn link_effect(&mut self, now: Time, effect: link::Effect) {
+    fn handle_link_effect(&mut self, now: Time, effect: link::Effect) {
         match effect {
             link::Effect::Transmit(transmit) => {
-                if self.sockets.send(&transmit) == Sent::TooLarge {
-                    let link::Transmit { path, remote, segment: size, .. } = transmit;
+                if self.sockets.send(&transmit) == SendOutcome::TooLarge {
+                    let link::Transmit { path, remote, segment_size: size, .. } = transmit;
                     self.links.step(now, link::Input::TooLarge { path, remote, size });
                 }
             }
             link::Effect::Message { from, message } => {
                 self.ring.step(now, Input::Received { from, bytes: message });
             }
-            link::Effect::Reach { node, reach } => {
-                tracing::info!(%node, ?reach, "links");
-                self.ring.step(now, Input::Reach { node, both_ways: reach == Reach::Both });
+            link::Effect::ReachabilityChanged { node, reachability: reach } => {
+                tracing::info!(node_id = %node, state = reach.as_str(), "link to node changed");
+                self.ring.step(
+                    now,
+                    Input::Reachability {
+                        node,
+                        is_reachable: reach == Reachability::Bidirectional,
+                    },
+                );
             }
-            link::Effect::Found(finding) => tracing::warn!("{finding}"),
+            link::Effect::FaultDetected(fault) => tracing::warn!("{fault}"),
         }
     }
 
-    fn ring_effect(&mut self, effect: Effect) {
+    fn handle_ring_effect(&mut self, effect: Effect) {
         match effect {
-            // Taken before this is called.
+            // Handled by `drain_effects`.
             Effect::Send { .. } => {}
             Effect::Persist { seq } => {
-                if let Err(why) = self.store.keep(seq, self.keep.clone()) {
-                    self.kept(Err(why));
+                if let Err(reason) = self.store.persist_in_background(seq, self.persist_tx.clone())
+                {
+                    self.handle_persist_result(Err(reason));
                 }
             }
             Effect::Deliver(delivery) => {
-                if let Some(tag) = delivery.own {
-                    self.is_back(tag);
+                if let Some(tag) = delivery.local_tag {
+                    self.complete_submission(tag);
                 }
-                self.events.push(Event::Delivery(delivery));
+                self.unpublished_events.push(Event::Delivery(delivery));
             }
             Effect::View(view) => {
-                let (members, quorum) = (view.ids(), &view.quorum);
+                let (members, quorum) = (view.member_ids(), &view.quorum);
+                let node_ids: Vec<_> = members.iter().map(ToString::to_string).collect();
                 tracing::info!(
                     ring = %view.ring,
-                    ?members,
+                    node_ids = node_ids.join(","),
                     quorate = quorum.quorate,
-                    why = %quorum.why,
-                    "view"
+                    reason = %quorum.reason,
+                    "cluster membership changed"
                 );
-                self.tell_quorum(now());
+                self.publish_quorum_deadline(now());
                 self.view = Some(view.clone());
-                self.events.push(Event::View(view));
+                self.unpublished_events.push(Event::View(view));
             }
             Effect::GroupView(view) => {
                 self.groups.insert(view.group.clone(), view.clone());
                 self.groups.retain(|_, view| !view.members.is_empty());
-                self.events.push(Event::GroupView(view));
+                self.unpublished_events.push(Event::GroupView(view));
             }
-            Effect::Refused { tag, why } => {
-                self.is_back(tag);
-                self.events.push(Event::Refused { tag, why });
+            Effect::Refused { tag, reason } => {
+                self.complete_submission(tag);
+                self.unpublished_events.push(Event::Refused { tag, reason });
             }
             Effect::Alarm(alarm) => {
-                tracing::warn!(?alarm, "ring");
-                if self.alarms.len() >= MAX_FINDINGS {
-                    self.alarms.pop_front();
+                tracing::warn!("{alarm}");
+                if self.recent_alarms.len() >= MAX_RECENT_FAULTS {
+                    self.recent_alarms.pop_front();
                 }
-                self.alarms.push_back(alarm);
+                self.recent_alarms.push_back(alarm);
             }
-            Effect::Left => self.left = true,
+            Effect::Left => self.has_left = true,
         }
     }
 
-    fn publish(&mut self) {
-        if self.events.is_empty() {
+    fn publish_events(&mut self) {
+        if self.unpublished_events.is_empty() {
             return;
         }
-        let events = std::mem::take(&mut self.events);
-        // A listener that cannot keep up is dropped, and its stream of events ends.
-        self.listeners.retain(|listener| {
-            let sent = listener.try_send(events.clone());
+        let events = std::mem::take(&mut self.unpublished_events);
+        // A subscriber that cannot keep up is dropped, which ends its event stream.
+        self.subscribers.retain(|subscriber| {
+            let sent = subscriber.try_send(events.clone());
             if let Err(mpsc::error::TrySendError::Full(_)) = sent {
-                tracing::warn!("a listener was too slow for the ring and is not served any more");
+                tracing::warn!("dropped a subscriber to membership events: its queue is full");
             }
             sent.is_ok()
         });
     }
 
-    // ---- orders
-    // -----------------------------------------------------------------------------------
-
-    fn submit(&mut self, tag: u64, Message { group, payload, guarantee }: Message) {
+    fn submit_batch(&mut self, tag: u64, Message { group, payload, guarantee }: Message) {
         let mut next = Some((tag, Message { group, payload, guarantee }));
         while let Some((tag, Message { group, payload, guarantee })) = next {
-            self.waiting.push_back((tag, payload.len()));
-            self.waiting_bytes += payload.len();
+            self.pending_submissions
+                .push_back(PendingSubmission { tag, payload_bytes: payload.len() });
+            self.pending_bytes += payload.len();
             self.ring.step(now(), Input::Submit { tag, group, payload, guarantee });
-            let room =
-                self.waiting.len() < MAX_SUBMITTED && self.waiting_bytes < MAX_SUBMITTED_BYTES;
-            next = if room { self.submitted.try_recv().ok() } else { None };
+            let has_capacity = self.pending_submissions.len() < MAX_PENDING_SUBMISSIONS
+                && self.pending_bytes < MAX_PENDING_SUBMISSION_BYTES;
+            next = if has_capacity { self.submissions.try_recv().ok() } else { None };
         }
     }
 
-    fn is_back(&mut self, tag: u64) {
-        // Messages come back in order, so it is the first one unless it was refused.
-        if let Some(place) = self.waiting.iter().position(|(waits, _)| *waits == tag)
-            && let Some((_, bytes)) = self.waiting.remove(place)
+    fn complete_submission(&mut self, tag: u64) {
+        // Messages are delivered in order, so the match is the first entry unless it was refused.
+        if let Some(index) = self.pending_submissions.iter().position(|pending| pending.tag == tag)
+            && let Some(completed) = self.pending_submissions.remove(index)
         {
-            self.waiting_bytes -= bytes;
+            self.pending_bytes -= completed.payload_bytes;
         }
     }
 
-    fn obey(&mut self, order: Order) {
-        match order {
-            Order::Listen(listener) => {
+    fn handle_command(&mut self, command: TaskCommand) {
+        match command {
+            TaskCommand::Subscribe(subscriber) => {
                 let view = self.view.iter().cloned().map(Event::View);
                 let views: Vec<_> =
                     view.chain(self.groups.values().cloned().map(Event::GroupView)).collect();
-                if self.listeners.len() < MAX_LISTENERS
-                    && (views.is_empty() || listener.try_send(views).is_ok())
+                if self.subscribers.len() < MAX_SUBSCRIBERS
+                    && (views.is_empty() || subscriber.try_send(views).is_ok())
                 {
-                    self.listeners.push(listener);
+                    self.subscribers.push(subscriber);
                 }
             }
-            Order::Status(answer) => drop(answer.send(self.status())),
-            Order::Change(settings, answer) => self.change(*settings, answer),
-            Order::Ring(input) => self.ring.step(now(), input),
-            Order::Lend(answer) => {
-                let lent = self.ring.lend(now());
+            TaskCommand::GetStatus(reply) => drop(reply.send(self.status())),
+            TaskCommand::Reconfigure(settings, reply) => self.reconfigure(*settings, reply),
+            TaskCommand::RingInput(input) => self.ring.step(now(), input),
+            TaskCommand::LendLease(reply) => {
+                let lent = self.ring.lend_lease(now());
                 let _ =
-                    answer.send(lent.map(|(ring, at)| (ring, Duration::from_nanos(at.as_nanos()))));
+                    reply.send(lent.map(|(ring, at)| (ring, Duration::from_nanos(at.as_nanos()))));
             }
-            Order::Redeem => self.ring.redeem(),
-            Order::Leave => {
+            TaskCommand::ReclaimLease => self.ring.reclaim_lease(),
+            TaskCommand::Leave => {
                 let now = now();
-                self.leaves_by = Some(now + LEAVE);
+                self.leave_deadline = Some(now + LEAVE_TIMEOUT);
                 self.ring.step(now, Input::Leave);
             }
         }
     }
 
-    fn change(&mut self, settings: Settings, answer: oneshot::Sender<Result<(), MembershipError>>) {
-        let checked = settings.check().and_then(|()| {
-            if settings.ring.me != self.settings.ring.me {
-                return Err(tierce_ring::SettingsError::Me.into());
+    fn reconfigure(
+        &mut self,
+        settings: Settings,
+        reply: oneshot::Sender<Result<(), MembershipError>>,
+    ) {
+        let result = settings.validate().and_then(|()| {
+            if settings.ring.local_id != self.settings.ring.local_id {
+                return Err(tierce_ring::SettingsError::LocalIdChanged.into());
             }
-            self.sockets.change(settings.ours())
+            self.sockets.rebind(settings.local_addresses())
         });
-        if checked.is_ok() {
+        if result.is_ok() {
             let now = now();
-            self.links.change(now, &settings.links());
-            self.ring.step(now, Input::Settings(settings.ring.clone()));
+            self.links.reconfigure(now, &settings.link_settings());
+            self.ring.step(now, Input::Reconfigure(settings.ring.clone()));
             self.settings = settings;
         }
-        let _ = answer.send(checked);
+        let _ = reply.send(result);
     }
 
-    fn kept(&mut self, kept: Kept) {
-        match kept {
+    fn handle_persist_result(&mut self, result: PersistResult) {
+        match result {
             Ok(seq) => self.ring.step(now(), Input::Persisted { seq }),
-            Err(why) => {
-                let path = self.settings.folder.clone();
-                let error = MembershipError::Store { path, what: "written", why };
+            Err(cause) => {
+                let path = self.settings.state_dir.clone();
+                let error = MembershipError::StoreIo { path, operation: "written", cause };
                 tracing::error!("{error}");
             }
         }
@@ -387,59 +402,59 @@ impl Task {
         let now = now();
         Status {
             ring: self.ring.status(now),
-            quorate: self.ring.quorate(now),
-            links: self.links.peers(now),
-            key: self.links.seals_with(),
-            findings: self.links.findings(now),
-            alarms: self.alarms.iter().cloned().collect(),
-            dropped: self.links.dropped(),
+            quorate: self.ring.is_quorate(now),
+            peers: self.links.peer_statuses(now),
+            active_key: self.links.active_key(),
+            link_faults: self.links.recent_faults(now),
+            alarms: self.recent_alarms.iter().cloned().collect(),
+            dropped: self.links.drop_counters(),
         }
     }
 
-    /// The others need not wait until our pings are missing.
-    fn end(&mut self) {
-        self.quorate.store(0, Ordering::Release);
+    /// Sends a final ping with the leaving flag, so that peers need not wait for a timeout.
+    fn shut_down(&mut self) {
+        self.quorate_until_ns.store(0, Ordering::Release);
         self.links.step(now(), link::Input::Leave);
         while let Some(effect) = self.links.poll_effect() {
             if let link::Effect::Transmit(transmit) = effect {
                 self.sockets.send(&transmit);
             }
         }
-        self.publish();
+        self.publish_events();
     }
 }
 
-/// The moment at which time matters next, on the clock of [`now`].
-struct Alarm {
-    at: Time,
+/// A one-shot timer with an absolute deadline on `CLOCK_BOOTTIME`.
+struct DeadlineTimer {
+    deadline: Time,
     timer: AsyncFd<Timer>,
 }
 
-impl Alarm {
+impl DeadlineTimer {
     fn new() -> io::Result<Self> {
         let flags = TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK;
         let timer = TimerFd::new(timerfd::ClockId::CLOCK_BOOTTIME, flags)?;
-        Ok(Self { at: Time::default(), timer: readable(Timer(timer))? })
+        Ok(Self { deadline: Time::default(), timer: register_readable(Timer(timer))? })
     }
 
-    fn set(&mut self, deadline: Time) {
-        if self.at == deadline {
+    fn arm(&mut self, deadline: Time) {
+        if self.deadline == deadline {
             return;
         }
-        // A moment that has passed rings at once; zero would mean never.
+        // A deadline in the past fires at once, but zero would disarm the timer.
         let at = TimeSpec::from_duration(Duration::from_nanos(deadline.as_nanos().max(1)));
         let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME;
-        if let Err(why) = self.timer.get_ref().0.set(Expiration::OneShot(at), flags) {
-            tracing::error!(%why, "the timer cannot be set");
+        if let Err(cause) = self.timer.get_ref().0.set(Expiration::OneShot(at), flags) {
+            tracing::error!(reason = %cause, "cannot set the membership timer");
         }
-        self.at = deadline;
+        self.deadline = deadline;
     }
 
-    /// Waits for it. It has to be set again then.
-    async fn rings(&mut self) {
+    /// The timer must be armed again afterwards.
+    async fn wait_for_expiry(&mut self) {
         if let Ok(mut ready) = self.timer.readable().await {
             ready.clear_ready();
         }
-        self.at = Time::default();
+        self.deadline = Time::default();
     }
 }

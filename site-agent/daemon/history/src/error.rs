@@ -3,61 +3,40 @@
 use std::io;
 use std::path::PathBuf;
 
-/// Why the index is unusable. The journal is not affected.
+/// A failure of the history index. The journal is never affected.
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    /// Another process has it open.
     #[error("the index in {dir} is in use by another process", dir = .dir.display())]
-    Locked {
-        /// Where.
-        dir: PathBuf,
-    },
-    /// Damage was met while it was open. It is marked and will be set aside at the next opening.
-    #[error("the index in {dir} is damaged ({what}); open it again and rebuild it",
+    Locked { dir: PathBuf },
+    /// Damage found during use is recorded, and the next open quarantines the database.
+    #[error("the index in {dir} is damaged ({damage}); open it again and rebuild it",
             dir = .dir.display())]
-    Damaged {
-        /// Where.
-        dir: PathBuf,
-        /// How the damage showed.
-        what: Damage,
-    },
-    /// Another release wrote it. Nothing was changed.
+    Damaged { dir: PathBuf, damage: Damage },
     #[error(
         "the index in {dir} has the unknown format {found}; nothing was changed; run the release \
          that wrote it, or move that directory away",
         dir = .dir.display()
     )]
     UnknownFormat {
-        /// The directory of the index.
         dir: PathBuf,
-        /// The version in the name of its marker file.
+        /// The version in the name of the marker file.
         found: String,
     },
-    /// The system refused.
-    #[error("the index in {dir} failed while {doing}: {source}", dir = .dir.display())]
-    Io {
-        /// The step that failed.
-        doing: &'static str,
-        /// Where.
-        dir: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A row of this many bytes exceeds the limit. Nothing was written.
-    #[error("a row of {0} bytes is over the bound of {max}", max = crate::limits::ROW_MAX_BYTES)]
-    TooLarge(usize),
+    #[error("the index in {dir} failed while {operation}: {source}", dir = .dir.display())]
+    Io { operation: &'static str, dir: PathBuf, source: io::Error },
+    /// Nothing was written.
+    #[error("a row of {0} bytes exceeds the limit of {max}", max = crate::limits::MAX_ROW_BYTES)]
+    RowTooLarge(usize),
 }
 
-/// Why a database counts as damaged.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // the messages document the variants
 pub enum Damage {
-    #[error("the last session ended in it")]
-    LastSession,
+    #[error("an earlier run found damage or crashed while opening it")]
+    PreviousSessionFailed,
     #[error("its files have changed since it was closed")]
-    Checksum,
-    #[error("it was used and is empty")]
-    Emptied,
+    ChecksumMismatch,
+    #[error("it is empty although it has been used")]
+    UnexpectedlyEmpty,
     #[error("sled panicked while opening it")]
     Panicked,
     #[error(transparent)]

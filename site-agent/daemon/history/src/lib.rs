@@ -20,10 +20,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 pub use crate::error::{Damage, IndexError};
-use crate::session::{Session, State};
+use crate::session::{SessionFile, SessionState};
 
-const SLED: &str = "index";
-const DAMAGED: &str = "index.damaged-";
+const SLED_DIR: &str = "index";
+const DAMAGED_DIR_PREFIX: &str = "index.damaged-";
 /// The version is in a file's name, because sled writes to a database when it opens it.
 const FORMAT_PREFIX: &str = "format-";
 /// The version of the keys and of the caller's rows.
@@ -31,136 +31,157 @@ const FORMAT_VERSION: &str = "1";
 /// The key of the mark. Every database has it from its first opening. It sorts before all rows.
 const MARK_KEY: &[u8] = &[0];
 
-/// Place of a row of history: log index, then a number within it.
+/// The key of a history row. Keys sort in ledger order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryKey {
-    /// Index in the ledger.
     pub log_index: u64,
-    /// Which of several rows of that entry.
-    pub sub: u32,
+    /// Counts from zero within one ledger entry.
+    pub row_number: u32,
 }
 
 impl HistoryKey {
-    fn bytes(self) -> [u8; 12] {
+    fn to_bytes(self) -> [u8; 12] {
         let mut key = [0; 12];
         key[..8].copy_from_slice(&self.log_index.to_be_bytes());
-        key[8..].copy_from_slice(&self.sub.to_be_bytes());
+        key[8..].copy_from_slice(&self.row_number.to_be_bytes());
         key
     }
 
     fn from_bytes(key: &[u8]) -> Option<HistoryKey> {
-        let (log_index, sub) = key.split_first_chunk::<8>()?;
-        let sub = sub.try_into().ok().map(u32::from_be_bytes)?;
-        Some(HistoryKey { log_index: u64::from_be_bytes(*log_index), sub })
+        let (log_index, row_number) = key.split_first_chunk::<8>()?;
+        let row_number = row_number.try_into().ok().map(u32::from_be_bytes)?;
+        Some(HistoryKey { log_index: u64::from_be_bytes(*log_index), row_number })
     }
 }
 
-/// An opened index and what to do about it.
 #[derive(Debug)]
 pub struct OpenedIndex {
-    /// The index.
     pub index: Index,
     /// The mark is zero, so the caller must add all entries that its journal still has.
     pub needs_rebuild: bool,
-    /// Where a damaged one was put.
-    pub set_aside: Option<PathBuf>,
+    /// The new location of the previous database, if it was found damaged.
+    pub quarantine_path: Option<PathBuf>,
 }
 
-/// The open index.
 #[derive(Debug)]
 pub struct Index {
     dir: PathBuf,
-    session: Session,
+    session: SessionFile,
     db: sled::Db,
 }
 
 // --- opening ------------------------------------------------------------------------------------
 
 impl Index {
-    /// Opens the index in `dir`, sets a damaged one aside, makes a new one where there is none.
+    /// Opens or creates the index in `dir`. A damaged database is quarantined and replaced.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process has the index open, its format is unknown, an I/O operation fails,
+    /// or the replacement database is damaged too.
     pub fn open(dir: &Path) -> Result<OpenedIndex, IndexError> {
-        let io = |doing| move |source| IndexError::Io { doing, dir: dir.to_path_buf(), source };
-        std::fs::create_dir_all(dir).map_err(io("creating its directory"))?;
-        if let Some(found) = unknown_format(dir).map_err(io("listing its directory"))? {
+        let io_error =
+            |operation| move |source| IndexError::Io { operation, dir: dir.to_path_buf(), source };
+        std::fs::create_dir_all(dir).map_err(io_error("creating its directory"))?;
+        if let Some(found) = find_unknown_format(dir).map_err(io_error("listing its directory"))? {
             return Err(IndexError::UnknownFormat { dir: dir.to_path_buf(), found });
         }
         File::create(dir.join([FORMAT_PREFIX, FORMAT_VERSION].concat()))
-            .map_err(io("noting its format"))?;
-        let session = Session::open(&dir.join("session")).map_err(io("opening its session"))?;
+            .map_err(io_error("writing its format marker"))?;
+        let session =
+            SessionFile::open(&dir.join("session")).map_err(io_error("opening its session"))?;
         let Some(mut session) = session else {
             return Err(IndexError::Locked { dir: dir.to_path_buf() });
         };
-        let last = session.last().map_err(io("reading its session"))?;
+        let record = session.read_record().map_err(io_error("reading its session file"))?;
+        let last = record.map(|record| record.state);
+        let is_same_boot = record.is_some_and(|record| record.is_same_boot);
         let attempts = match last {
-            Some((State::Opening(attempts), _)) => attempts,
+            Some(SessionState::Opening(attempts)) => attempts,
             _ => 0,
         };
-        let existed = dir.join(SLED).exists();
-        let doomed = matches!(last, Some((State::Damaged, _))) || attempts >= limits::OPEN_ATTEMPTS;
-        let mut set_aside = None;
-        if existed && doomed {
-            set_aside = Some(put_aside(dir, &Damage::LastSession)?);
+        let existed = dir.join(SLED_DIR).exists();
+        let is_damaged =
+            matches!(last, Some(SessionState::Damaged)) || attempts >= limits::MAX_OPEN_ATTEMPTS;
+        let mut quarantine_path = None;
+        if existed && is_damaged {
+            quarantine_path = Some(quarantine_database(dir, &Damage::PreviousSessionFailed)?);
         }
-        let attempts = if doomed { 1 } else { attempts + 1 };
-        session.note(State::Opening(attempts)).map_err(io("noting its session"))?;
+        let attempts = if is_damaged { 1 } else { attempts + 1 };
+        session
+            .write_state(SessionState::Opening(attempts))
+            .map_err(io_error("writing its session file"))?;
 
-        let closed_whole = match last {
-            Some((State::Closed(checksum), _)) if existed && set_aside.is_none() => {
-                let found = checksum_of(&dir.join(SLED)).map_err(io("reading it"))?;
+        let closed_cleanly = match last {
+            Some(SessionState::Closed(checksum)) if existed && quarantine_path.is_none() => {
+                let found = checksum_dir(&dir.join(SLED_DIR)).map_err(io_error("reading it"))?;
                 if found != checksum {
-                    set_aside = Some(put_aside(dir, &Damage::Checksum)?);
+                    quarantine_path = Some(quarantine_database(dir, &Damage::ChecksumMismatch)?);
                 }
                 found == checksum
             }
             _ => false,
         };
         let expected = match last {
-            _ if !existed || set_aside.is_some() => Expected::Nothing,
-            _ if closed_whole => Expected::Whole,
-            Some((State::Open, _)) => Expected::Used,
-            _ => Expected::Anything,
+            _ if !existed || quarantine_path.is_some() => ExpectedState::New,
+            _ if closed_cleanly => ExpectedState::CleanShutdown,
+            Some(SessionState::Open) => ExpectedState::UncleanShutdown,
+            _ => ExpectedState::OpenInterrupted,
         };
         // A system error, such as a lock that is still held, does not count as a crash.
         let opened = open_sled(dir, expected)
-            .inspect_err(|_| drop(session.note(State::Opening(attempts - 1))));
+            .inspect_err(|_| drop(session.write_state(SessionState::Opening(attempts - 1))));
         let db = match opened? {
             Ok(db) => db,
-            Err(what) => {
-                set_aside = Some(put_aside(dir, &what)?);
-                open_sled(dir, Expected::Nothing)?
-                    .map_err(|what| IndexError::Damaged { dir: dir.to_path_buf(), what })?
+            Err(damage) => {
+                quarantine_path = Some(quarantine_database(dir, &damage)?);
+                open_sled(dir, ExpectedState::New)?
+                    .map_err(|damage| IndexError::Damaged { dir: dir.to_path_buf(), damage })?
             }
         };
         let trusted = existed
-            && set_aside.is_none()
+            && quarantine_path.is_none()
             && matches!(
-                last,
-                Some((State::Closed(_), _) | (State::Open | State::Opening(_), true))
+                (last, is_same_boot),
+                (Some(SessionState::Closed(_)), _)
+                    | (Some(SessionState::Open | SessionState::Opening(_)), true)
             );
         let index = Index { dir: dir.to_path_buf(), session, db };
         if !trusted {
-            index.apply(0, &[])?;
+            index.insert_entry(0, &[])?;
             index.sync()?;
         }
-        index.session.note(State::Open).map_err(io("noting its session"))?;
-        Ok(OpenedIndex { index, needs_rebuild: !trusted, set_aside })
+        index
+            .session
+            .write_state(SessionState::Open)
+            .map_err(io_error("writing its session file"))?;
+        Ok(OpenedIndex { index, needs_rebuild: !trusted, quarantine_path })
     }
 
     /// Syncs everything and closes cleanly, so that the next opening can trust it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the database cannot be synced or checksummed, or the session file cannot be
+    /// written.
     pub fn close(self) -> Result<(), IndexError> {
         self.sync()?;
         let Index { dir, session, db } = self;
-        // sled writes its last bytes when the last handle goes.
+        // sled writes its last bytes when the last handle is dropped.
         drop(db);
-        wait_for_sled(&dir);
-        let noted = checksum_of(&dir.join(SLED)).and_then(|sum| session.note(State::Closed(sum)));
-        noted.map_err(|source| IndexError::Io { doing: "closing it", dir, source })
+        wait_for_sled_unlock(&dir);
+        let recorded = checksum_dir(&dir.join(SLED_DIR))
+            .and_then(|sum| session.write_state(SessionState::Closed(sum)));
+        recorded.map_err(|source| IndexError::Io { operation: "closing it", dir, source })
     }
 }
 
-/// Returns the version of the index in `dir` if this release does not know it. It fails if `dir`
-/// cannot be listed.
-pub fn unknown_format(dir: &Path) -> io::Result<Option<String>> {
+/// Returns the format version of the index in `dir` if this release does not support it.
+///
+/// # Errors
+///
+/// Fails if `dir` cannot be listed.
+pub fn find_unknown_format(dir: &Path) -> io::Result<Option<String>> {
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
         let version = name.to_str().and_then(|name| name.strip_prefix(FORMAT_PREFIX));
@@ -171,10 +192,10 @@ pub fn unknown_format(dir: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Waits a second at most until sled's threads have let go of its file. Until then they may still
-/// write, and the next opening would find it locked.
-fn wait_for_sled(dir: &Path) {
-    let Ok(file) = File::open(dir.join(SLED).join("db")) else { return };
+/// Waits up to a second for sled's threads to unlock the database file. Until then they may still
+/// write, and the next open would fail on the lock.
+fn wait_for_sled_unlock(dir: &Path) {
+    let Ok(file) = File::open(dir.join(SLED_DIR).join("db")) else { return };
     for _ in 0..200 {
         if file.try_lock().is_ok() {
             return;
@@ -183,22 +204,20 @@ fn wait_for_sled(dir: &Path) {
     }
 }
 
-/// What must be found in the database.
 #[derive(Clone, Copy)]
-enum Expected {
-    /// It is new.
-    Nothing,
-    /// Opening it was interrupted: it may not even have been begun.
-    Anything,
-    /// It was in use and not closed.
-    Used,
-    /// It was closed, and its files are as they were.
-    Whole,
+enum ExpectedState {
+    New,
+    /// The database may not have been initialized, so the mark may be missing.
+    OpenInterrupted,
+    /// The mark must exist. There is no checksum, so all rows must be read.
+    UncleanShutdown,
+    /// The checksum matched, so the rows need not be read.
+    CleanShutdown,
 }
 
 /// One checksum over all files of the database, including their names. With damaged files, sled
 /// either panics or silently loses data. So it never sees files that have changed.
-fn checksum_of(dir: &Path) -> io::Result<u32> {
+fn checksum_dir(dir: &Path) -> io::Result<u32> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
@@ -208,17 +227,17 @@ fn checksum_of(dir: &Path) -> io::Result<u32> {
     }
     files.sort_unstable();
     let mut sum = 0;
-    let mut piece = vec![0; 64 * 1024];
+    let mut buffer = vec![0; 64 * 1024];
     for path in files {
         let name = path.file_name().map(std::ffi::OsStr::as_encoded_bytes).unwrap_or_default();
         sum = crc32c::crc32c_append(sum, name);
         let mut file = File::open(&path)?;
         loop {
-            let got = file.read(&mut piece)?;
-            if got == 0 {
+            let len = file.read(&mut buffer)?;
+            if len == 0 {
                 break;
             }
-            sum = crc32c::crc32c_append(sum, &piece[..got]);
+            sum = crc32c::crc32c_append(sum, &buffer[..len]);
         }
     }
     Ok(sum)
@@ -226,34 +245,34 @@ fn checksum_of(dir: &Path) -> io::Result<u32> {
 
 /// After an unclean shutdown there is no checksum, and sled finds damage only when it reads that
 /// part. So we read everything once here, where a crash is counted.
-fn verify(db: &sled::Db, expected: Expected) -> Result<(), Damage> {
+fn verify_database(db: &sled::Db, expected: ExpectedState) -> Result<(), Damage> {
     if !db.contains_key(MARK_KEY)? {
-        if matches!(expected, Expected::Used | Expected::Whole) {
-            return Err(Damage::Emptied);
+        if matches!(expected, ExpectedState::UncleanShutdown | ExpectedState::CleanShutdown) {
+            return Err(Damage::UnexpectedlyEmpty);
         }
         db.insert(MARK_KEY, &0_u64.to_be_bytes())?;
     }
-    if matches!(expected, Expected::Used | Expected::Anything) {
+    if matches!(expected, ExpectedState::UncleanShutdown | ExpectedState::OpenInterrupted) {
         db.iter().try_for_each(|row| row.map(drop))?;
     }
     Ok(())
 }
 
-/// Opens sled. The outer error is the system's and says nothing about the database; the inner one
-/// is damage.
-fn open_sled(dir: &Path, expected: Expected) -> Result<Result<sled::Db, Damage>, IndexError> {
+/// The outer error comes from the operating system and says nothing about the database. The inner
+/// error is damage.
+fn open_sled(dir: &Path, expected: ExpectedState) -> Result<Result<sled::Db, Damage>, IndexError> {
     let opened = catch_unwind(AssertUnwindSafe(|| {
         let db = sled::Config::new()
-            .path(dir.join(SLED))
+            .path(dir.join(SLED_DIR))
             .cache_capacity(limits::CACHE_BYTES)
             .flush_every_ms(None)
             .use_compression(false)
             .open()?;
-        verify(&db, expected).map(|()| db)
+        verify_database(&db, expected).map(|()| db)
     }));
     match opened {
-        Ok(Err(Damage::Sled(sled::Error::Io(source)))) if is_the_systems(&source) => {
-            Err(IndexError::Io { doing: "opening it", dir: dir.to_path_buf(), source })
+        Ok(Err(Damage::Sled(sled::Error::Io(source)))) if is_os_error(&source) => {
+            Err(IndexError::Io { operation: "opening it", dir: dir.to_path_buf(), source })
         }
         Ok(result) => Ok(result),
         Err(_) => Ok(Err(Damage::Panicked)),
@@ -261,31 +280,37 @@ fn open_sled(dir: &Path, expected: Expected) -> Result<Result<sled::Db, Damage>,
 }
 
 /// A system error has an error number. The errors that sled creates for bad data do not.
-fn is_the_systems(error: &io::Error) -> bool {
+fn is_os_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some() || error.to_string().contains("acquire lock")
 }
 
-/// Renames the database and deletes the oldest renamed ones beyond the bound.
+/// Renames the database directory and returns its new path. Deletes the oldest quarantined
+/// databases beyond `MAX_QUARANTINED_INDEXES`.
 #[expect(clippy::disallowed_methods, reason = "moves a directory that may be lost")]
-fn put_aside(dir: &Path, why: &Damage) -> Result<PathBuf, IndexError> {
-    let io = |source| IndexError::Io {
-        doing: "setting the damaged one aside",
+fn quarantine_database(dir: &Path, damage: &Damage) -> Result<PathBuf, IndexError> {
+    let io_error = |source| IndexError::Io {
+        operation: "renaming the damaged database",
         dir: dir.to_path_buf(),
         source,
     };
-    let mut kept: Vec<u64> = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(io)? {
-        let name = entry.map_err(io)?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix(DAMAGED));
-        kept.extend(number.and_then(|number| number.parse::<u64>().ok()));
+    let mut numbers: Vec<u64> = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(io_error)? {
+        let name = entry.map_err(io_error)?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_prefix(DAMAGED_DIR_PREFIX));
+        numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
     }
-    kept.sort_unstable();
-    let to = dir.join(format!("{DAMAGED}{}", kept.last().map_or(1, |last| last + 1)));
-    tracing::warn!(to = %to.display(), %why, "the index is damaged; it is set aside and rebuilt");
-    std::fs::rename(dir.join(SLED), &to).map_err(io)?;
-    let beyond = (kept.len() + 1).saturating_sub(limits::DAMAGED_KEPT);
-    for number in &kept[..beyond] {
-        std::fs::remove_dir_all(dir.join(format!("{DAMAGED}{number}"))).map_err(io)?;
+    numbers.sort_unstable();
+    let to = dir.join(format!("{DAMAGED_DIR_PREFIX}{}", numbers.last().map_or(1, |last| last + 1)));
+    tracing::warn!(
+        to = %to.display(),
+        reason = %damage,
+        "history index is damaged; moving it aside and rebuilding it"
+    );
+    std::fs::rename(dir.join(SLED_DIR), &to).map_err(io_error)?;
+    let excess = (numbers.len() + 1).saturating_sub(limits::MAX_QUARANTINED_INDEXES);
+    for number in &numbers[..excess] {
+        std::fs::remove_dir_all(dir.join(format!("{DAMAGED_DIR_PREFIX}{number}")))
+            .map_err(io_error)?;
     }
     Ok(to)
 }
@@ -295,40 +320,53 @@ fn put_aside(dir: &Path, why: &Damage) -> Result<PathBuf, IndexError> {
 impl Index {
     /// Stores the rows of one ledger entry and moves the mark to it, atomically. The change is
     /// durable after [`Index::sync`].
-    pub fn apply(&self, log_index: u64, rows: &[Vec<u8>]) -> Result<(), IndexError> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if a row is too large, an I/O operation fails, or the database is damaged.
+    pub fn insert_entry(&self, log_index: u64, rows: &[Vec<u8>]) -> Result<(), IndexError> {
         let mut batch = sled::Batch::default();
-        for (sub, row) in (0..).zip(rows) {
-            if row.len() > limits::ROW_MAX_BYTES {
-                return Err(IndexError::TooLarge(row.len()));
+        for (row_number, row) in (0..).zip(rows) {
+            if row.len() > limits::MAX_ROW_BYTES {
+                return Err(IndexError::RowTooLarge(row.len()));
             }
-            batch.insert(&HistoryKey { log_index, sub }.bytes(), row.as_slice());
+            batch.insert(&HistoryKey { log_index, row_number }.to_bytes(), row.as_slice());
         }
         batch.insert(MARK_KEY, &log_index.to_be_bytes());
-        self.met(self.db.apply_batch(batch))
+        self.check_sled_result(self.db.apply_batch(batch))
     }
 
-    /// Adds a row to those of the last applied entry. Only the caller of [`Index::apply`] may.
-    pub fn append(&self, row: &[u8]) -> Result<(), IndexError> {
-        if row.len() > limits::ROW_MAX_BYTES {
-            return Err(IndexError::TooLarge(row.len()));
+    /// Adds a row to the last applied entry. Must not run concurrently with `insert_entry`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row is too large, an I/O operation fails, or the database is damaged.
+    pub fn append_row(&self, row: &[u8]) -> Result<(), IndexError> {
+        if row.len() > limits::MAX_ROW_BYTES {
+            return Err(IndexError::RowTooLarge(row.len()));
         }
-        let log_index = self.applied_mark()?;
-        let last = self.newest(None, 1)?.pop().filter(|(key, _)| key.log_index == log_index);
-        let sub = last.map_or(0, |(key, _)| key.sub.saturating_add(1));
-        self.met(self.db.insert(HistoryKey { log_index, sub }.bytes(), row)).map(drop)
+        let log_index = self.last_applied_index()?;
+        let last = self.newest_rows(None, 1)?.pop().filter(|(key, _)| key.log_index == log_index);
+        let row_number = last.map_or(0, |(key, _)| key.row_number.saturating_add(1));
+        self.check_sled_result(self.db.insert(HistoryKey { log_index, row_number }.to_bytes(), row))
+            .map(drop)
     }
 
-    /// Rows of history, newest first, older than `before` (or the newest), at most `limit`.
-    pub fn newest(
+    /// Returns up to `limit` rows, newest first. With `before`, only rows older than that key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an I/O operation fails or the database is damaged.
+    pub fn newest_rows(
         &self,
         before: Option<HistoryKey>,
         limit: usize,
     ) -> Result<Vec<(HistoryKey, Vec<u8>)>, IndexError> {
-        let to = before.map_or([u8::MAX; 12], HistoryKey::bytes);
+        let to = before.map_or([u8::MAX; 12], HistoryKey::to_bytes);
         let mut rows = Vec::new();
         let range = self.db.range(..to).rev();
-        for row in range.take(limit.min(limits::ROWS_MAX)) {
-            let (key, value) = self.met(row)?;
+        for row in range.take(limit.min(limits::MAX_ROWS_PER_QUERY)) {
+            let (key, value) = self.check_sled_result(row)?;
             if let Some(key) = HistoryKey::from_bytes(&key) {
                 rows.push((key, value.to_vec()));
             }
@@ -336,39 +374,52 @@ impl Index {
         Ok(rows)
     }
 
-    /// The last ledger index that was applied, or zero.
-    pub fn applied_mark(&self) -> Result<u64, IndexError> {
-        let mark = self.met(self.db.get(MARK_KEY))?;
+    /// Returns the mark, which is zero for a new or untrusted index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an I/O operation fails or the database is damaged.
+    pub fn last_applied_index(&self) -> Result<u64, IndexError> {
+        let mark = self.check_sled_result(self.db.get(MARK_KEY))?;
         Ok(mark.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
     }
 
     /// Makes everything durable. sled's own flush never calls fsync, so we sync its file here. Call
     /// it about once a minute, to limit what a power cut forces us to rebuild.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the flush or the fsync fails, or the database is damaged.
     pub fn sync(&self) -> Result<(), IndexError> {
-        self.met(self.db.flush())?;
-        let synced = File::open(self.dir.join(SLED).join("db")).and_then(|file| file.sync_data());
+        self.check_sled_result(self.db.flush())?;
+        let synced =
+            File::open(self.dir.join(SLED_DIR).join("db")).and_then(|file| file.sync_data());
         let dir = self.dir.clone();
-        synced.map_err(|source| IndexError::Io { doing: "syncing it", dir, source })?;
+        synced.map_err(|source| IndexError::Io { operation: "syncing it", dir, source })?;
         Ok(())
     }
 
-    fn note(&self, state: State) -> Result<(), IndexError> {
+    fn record_session_state(&self, state: SessionState) -> Result<(), IndexError> {
         let dir = self.dir.clone();
-        let noted = self.session.note(state);
-        noted.map_err(|source| IndexError::Io { doing: "noting its session", dir, source })
+        let recorded = self.session.write_state(state);
+        recorded.map_err(|source| IndexError::Io {
+            operation: "writing its session file",
+            dir,
+            source,
+        })
     }
 
-    /// Converts sled's result. Damage is recorded, so that the next opening sets the index aside.
-    fn met<T>(&self, result: sled::Result<T>) -> Result<T, IndexError> {
+    /// Converts a sled error. Damage is recorded, so that the next open quarantines the database.
+    fn check_sled_result<T>(&self, result: sled::Result<T>) -> Result<T, IndexError> {
         let dir = self.dir.clone();
         match result {
             Ok(value) => Ok(value),
-            Err(sled::Error::Io(source)) if is_the_systems(&source) => {
-                Err(IndexError::Io { doing: "using it", dir, source })
+            Err(sled::Error::Io(source)) if is_os_error(&source) => {
+                Err(IndexError::Io { operation: "accessing the database", dir, source })
             }
             Err(error) => {
-                self.note(State::Damaged)?;
-                Err(IndexError::Damaged { dir, what: error.into() })
+                self.record_session_state(SessionState::Damaged)?;
+                Err(IndexError::Damaged { dir, damage: error.into() })
             }
         }
     }

@@ -1,16 +1,15 @@
-//! The bounds of the index.
+//! Size and retry limits of the history index.
 
-/// How many damaged indexes are kept for inspection. Older ones are deleted.
-pub const DAMAGED_KEPT: usize = 3;
+/// Damaged indexes are kept for inspection. The oldest beyond this number are deleted.
+pub const MAX_QUARANTINED_INDEXES: usize = 3;
 
-/// Attempts to open an index that may die half-way before it is set aside.
-pub const OPEN_ATTEMPTS: u32 = 2;
+/// An index is quarantined after this many consecutive crashes while opening it.
+pub const MAX_OPEN_ATTEMPTS: u32 = 2;
 
-/// Page cache of the index: it answers operators, not machines.
+/// sled's page cache can be small, because only operators query the history.
 pub const CACHE_BYTES: u64 = 256 * 1024;
 
-/// One value in the index; larger ones would land in files that our own sync does not reach.
-pub const ROW_MAX_BYTES: usize = 64 * 1024;
+/// sled would store larger values in separate files, which `Index::sync` does not sync.
+pub const MAX_ROW_BYTES: usize = 64 * 1024;
 
-/// Rows that one question to the index may return.
-pub const ROWS_MAX: usize = 10_000;
+pub const MAX_ROWS_PER_QUERY: usize = 10_000;

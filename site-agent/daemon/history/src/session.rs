@@ -13,72 +13,77 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use tierce_store::secret::lock_file;
+use tierce_store::secret::open_lock_file;
 
-/// Where the last session got to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
-    /// Closed in order and synced, with this checksum over its files.
+pub(crate) enum SessionState {
+    /// Closed cleanly and synced. Holds the checksum of the database files.
     Closed(u32),
-    /// It was open and was not closed.
+    /// Found at startup, this state means an unclean shutdown.
     Open,
-    /// So many attempts to open it did not return.
+    /// Holds the number of open attempts that have not completed.
     Opening(u32),
-    /// Damage was met.
     Damaged,
 }
 
-/// The open, locked session file.
-#[derive(Debug)]
-pub(crate) struct Session {
-    file: File,
-    boot: String,
+/// The content of the session file, as the previous run left it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SessionRecord {
+    pub(crate) state: SessionState,
+    pub(crate) is_same_boot: bool,
 }
 
-impl Session {
+/// Holds an exclusive lock on the session file until dropped.
+#[derive(Debug)]
+pub(crate) struct SessionFile {
+    file: File,
+    boot_id: String,
+}
+
+impl SessionFile {
     /// Opens and locks the file. `None` when another process holds it.
-    pub(crate) fn open(path: &Path) -> io::Result<Option<Session>> {
-        let file = lock_file(path)?;
+    pub(crate) fn open(path: &Path) -> io::Result<Option<SessionFile>> {
+        let file = open_lock_file(path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(e)) => return Err(e),
         }
         // Without a boot id, every start looks like one after a power cut. That only costs time.
-        let boot = tierce_sys::boot_id().unwrap_or_default();
-        Ok(Some(Session { file, boot }))
+        let boot_id = tierce_sys::boot_id().unwrap_or_default();
+        Ok(Some(SessionFile { file, boot_id }))
     }
 
-    /// Its last state, and whether that is from the current boot. `None` if it is unreadable.
-    pub(crate) fn last(&mut self) -> io::Result<Option<(State, bool)>> {
+    /// Returns `None` if the file is empty or malformed.
+    pub(crate) fn read_record(&mut self) -> io::Result<Option<SessionRecord>> {
         let mut text = String::new();
         match self.file.read_to_string(&mut text) {
             Ok(_) => {}
             Err(e) if e.kind() == io::ErrorKind::InvalidData => return Ok(None),
             Err(e) => return Err(e),
         }
-        let mut words = text.split_whitespace();
-        let state = match (words.next(), words.next().and_then(|n| n.parse().ok())) {
-            (Some("closed"), Some(checksum)) => State::Closed(checksum),
-            (Some("open"), _) => State::Open,
-            (Some("opening"), Some(attempts)) => State::Opening(attempts),
-            (Some("damaged"), _) => State::Damaged,
+        let mut fields = text.split_whitespace();
+        let state = match (fields.next(), fields.next().and_then(|n| n.parse().ok())) {
+            (Some("closed"), Some(checksum)) => SessionState::Closed(checksum),
+            (Some("open"), _) => SessionState::Open,
+            (Some("opening"), Some(attempts)) => SessionState::Opening(attempts),
+            (Some("damaged"), _) => SessionState::Damaged,
             _ => return Ok(None),
         };
-        let same_boot = !self.boot.is_empty() && words.next() == Some(self.boot.as_str());
-        Ok(Some((state, same_boot)))
+        let same_boot = !self.boot_id.is_empty() && fields.next() == Some(self.boot_id.as_str());
+        Ok(Some(SessionRecord { state, is_same_boot: same_boot }))
     }
 
-    /// Notes a state, durably.
-    pub(crate) fn note(&self, state: State) -> io::Result<()> {
-        let (word, number) = match state {
-            State::Closed(checksum) => ("closed", checksum),
-            State::Open => ("open", 0),
-            State::Opening(attempts) => ("opening", attempts),
-            State::Damaged => ("damaged", 0),
+    /// The state is durable when this returns.
+    pub(crate) fn write_state(&self, state: SessionState) -> io::Result<()> {
+        let (keyword, number) = match state {
+            SessionState::Closed(checksum) => ("closed", checksum),
+            SessionState::Open => ("open", 0),
+            SessionState::Opening(attempts) => ("opening", attempts),
+            SessionState::Damaged => ("damaged", 0),
         };
-        // Fixed width: an older, longer text never shows through.
-        let text = format!("{word:<8} {number:>10} {:<40}\n", self.boot);
+        // The record has a fixed width, so it overwrites the previous one completely.
+        let text = format!("{keyword:<8} {number:>10} {:<40}\n", self.boot_id);
         self.file.write_all_at(text.as_bytes(), 0)?;
         self.file.sync_all()
     }

@@ -2,7 +2,8 @@
 //!
 //! The agent renews the certificate when a third of its lifetime is left, and raises an alarm if
 //! that fails. Every node does this, so a node that stands by for months still has a valid
-//! certificate when its turn comes. The agent refuses any peer that presents a revoked certificate.
+//! certificate when it is activated. The agent refuses any peer that presents a revoked
+//! certificate.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,128 +15,144 @@ use tierce_ticket::member::Input;
 use tokio::time::{Instant, sleep};
 
 use super::Agent;
-use crate::authority::{CertificateError, others, take_up_revocations, tenant};
-use crate::shared::Shared;
+use crate::authority::{
+    CertificateError, other_member_addresses, parse_tenant, update_revocation_list,
+};
+use crate::shared::AgentContext;
 
-/// How often the certificate is checked.
-const EVERY: Duration = Duration::from_hours(1);
-/// How often the agent fetches the authority's revocation list.
-const REVOKED_EVERY: Duration = Duration::from_mins(10);
-/// The delay of that fetch after a refusal, or a change of members that may revoke certificates.
-const REVOKED_AFTER_CHANGE: Duration = Duration::from_secs(10);
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_hours(1);
+const REVOCATION_FETCH_INTERVAL: Duration = Duration::from_mins(10);
+/// Applies after a peer refused our certificate, and after a membership change, which may revoke
+/// certificates.
+const REVOCATION_FETCH_DELAY: Duration = Duration::from_secs(10);
 
 impl Agent {
-    /// Checks the certificate periodically. A renewal runs in its own task.
-    pub(super) fn look_at_certificate(&mut self) {
-        if self.certificate_looked.is_some_and(|at| at.elapsed() < EVERY) {
+    /// Does not block: the check and any renewal run in their own task.
+    pub(super) fn check_certificate_if_due(&mut self) {
+        if self.certificate_checked_at.is_some_and(|at| at.elapsed() < CERTIFICATE_CHECK_INTERVAL) {
             return;
         }
-        self.certificate_looked = Some(Instant::now());
+        self.certificate_checked_at = Some(Instant::now());
         let shared = self.shared.clone();
         tokio::spawn(async move {
-            if let Err(why) = renew_if_due(shared.host.link(), &shared.config()).await {
-                shared.alarm(why.to_string());
+            if let Err(error) = renew_if_due(shared.host.link(), &shared.config()).await {
+                shared.raise_alarm(error.to_string());
             }
         });
     }
 }
 
 impl Agent {
-    /// Revokes the certificates of a removed member, if the authority's folder is here.
-    pub(super) fn revoke_removed(&self, member: MemberName, wall_ms: u64) {
+    /// Revokes the member's certificates if this machine has the authority's directory, unless the
+    /// member has been admitted again.
+    pub(super) fn revoke_removed_member(&self, member: MemberName, wall_ms: u64) {
         let shared = self.shared.clone();
-        let (Some(dir), Ok(name)) = (shared.config().ca.clone(), Name::new(member.as_str())) else {
+        let (Some(dir), Ok(name)) = (shared.config().ca_dir.clone(), Name::new(member.as_str()))
+        else {
             return;
         };
-        let when = SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms);
-        let next = Tierce::PkiRevoke(&dir.display(), &name.as_str()).to_string();
+        let removed_at = SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms);
+        let remedy = Tierce::PkiRevoke(&dir.display(), &name.as_str()).to_string();
         tokio::spawn(async move {
-            let back = shared.member.read(move |m, _| m.ledger()?.configuration().0.id_of(&member));
-            if back.await.flatten().is_some() {
+            let readmitted_id =
+                shared.member.inspect(move |m, _| m.ledger()?.configuration().0.member_id(&member));
+            if readmitted_id.await.flatten().is_some() {
                 return;
             }
-            let revoked =
-                tokio::task::spawn_blocking(move || Ca::open(&dir)?.revoke_removed(&name, when));
+            let revoked = tokio::task::spawn_blocking(move || {
+                Ca::open(&dir)?.revoke_removed_member(&name, removed_at)
+            });
             if let Ok(Err(e)) = revoked.await {
-                shared.alarm(format!("a removed member keeps its certificates: {e}; next: {next}"));
-            } else if let Err(why) = take_up_revocations(shared.host.link(), &shared.config()).await
+                shared.raise_alarm(format!(
+                    "cannot revoke the certificates of a removed member: {e}; next: {remedy}"
+                ));
+            } else if let Err(error) =
+                update_revocation_list(shared.host.link(), &shared.config()).await
             {
-                shared.alarm(why.to_string());
+                shared.raise_alarm(error.to_string());
             }
         });
     }
 
-    /// Members have changed: the authority is asked soon.
-    pub(super) fn look_at_revocations_soon(&mut self) {
-        self.revocations_at = Instant::now() + REVOKED_AFTER_CHANGE;
+    /// Call after a membership change, which may revoke certificates.
+    pub(super) fn schedule_revocation_fetch(&mut self) {
+        self.next_revocation_fetch = Instant::now() + REVOCATION_FETCH_DELAY;
     }
 
     /// Another member refuses our certificate. We trust only the authority's own list, so fetch
     /// that, but at most once in ten seconds.
-    pub(super) fn is_said_to_be_revoked(&mut self) {
-        self.revocations_at = self.revocations_at.min(Instant::now() + REVOKED_AFTER_CHANGE);
+    pub(super) fn handle_revocation_notice(&mut self) {
+        self.next_revocation_fetch =
+            self.next_revocation_fetch.min(Instant::now() + REVOCATION_FETCH_DELAY);
     }
 
-    pub(super) fn look_at_revocations(&mut self) {
-        if Instant::now() < self.revocations_at {
+    pub(super) fn fetch_revocations_if_due(&mut self) {
+        if Instant::now() < self.next_revocation_fetch {
             return;
         }
-        self.revocations_at = Instant::now() + REVOKED_EVERY;
+        self.next_revocation_fetch = Instant::now() + REVOCATION_FETCH_INTERVAL;
         let shared = self.shared.clone();
         tokio::spawn(async move {
-            if let Err(why) = take_up_revocations(shared.host.link(), &shared.config()).await {
-                shared.alarm(why.to_string());
+            if let Err(error) = update_revocation_list(shared.host.link(), &shared.config()).await {
+                shared.raise_alarm(error.to_string());
             }
             stop_if_revoked(&shared);
         });
     }
 }
 
-fn stop_if_revoked(shared: &Shared) {
-    let revoked = tenant(&shared.config()).is_ok_and(|t| shared.host.link().is_revoked(&t));
-    if revoked && shared.member.input(Input::Revoked).is_err() {
-        tracing::warn!("the member is busy; its certificate was taken back, which it hears later");
+fn stop_if_revoked(shared: &AgentContext) {
+    let revoked = parse_tenant(&shared.config())
+        .is_ok_and(|t| shared.host.link().is_local_certificate_revoked(&t));
+    if revoked && shared.member.try_send_input(Input::CertificatesRevoked).is_err() {
+        tracing::warn!("this member's certificate is revoked; handling is delayed by a full queue");
     }
 }
 
 /// Keeps the certificate valid while the agent stands by. Also loads one that an operator replaced.
-pub(super) async fn keep(link: &Link, config: &Config) {
+pub(super) async fn run_renewal_loop(link: &Link, config: &Config) {
     loop {
-        let renewed = match tenant(config).map(|tenant| link.reload_tenant(&tenant)) {
+        let renewed = match parse_tenant(config).map(|tenant| link.reload_tenant(&tenant)) {
             Ok(Ok(_)) => renew_if_due(link, config).await,
             Ok(Err(e)) => Err(e.into()),
             Err(e) => Err(e.into()),
         };
-        if let Err(why) = renewed {
-            tracing::warn!("{why}");
+        if let Err(error) = renewed {
+            tracing::warn!("certificate renewal failed: {error}");
         }
-        if let Err(why) = take_up_revocations(link, config).await {
-            tracing::warn!("{why}");
+        if let Err(error) = update_revocation_list(link, config).await {
+            tracing::warn!("cannot update the revocation list: {error}");
         }
-        sleep(EVERY).await;
+        sleep(CERTIFICATE_CHECK_INTERVAL).await;
     }
 }
 
 async fn renew_if_due(link: &Link, config: &Config) -> Result<(), CertificateError> {
-    let (tenant, now) = (tenant(config)?, SystemTime::now());
-    let shown = link.tenants().into_iter().find(|c| c.identity.tenant == tenant);
-    let Some(info) = shown.filter(|c| c.is_expiring(now)) else { return Ok(()) };
-    if link.is_revoked(&tenant) {
-        return Ok(()); // with the authority's folder at hand it would let itself in again
+    let (tenant, now) = (parse_tenant(config)?, SystemTime::now());
+    let certificate = link.local_certificates().into_iter().find(|c| c.identity.tenant == tenant);
+    let Some(info) = certificate.filter(|c| c.is_expiring(now)) else { return Ok(()) };
+    if link.is_local_certificate_revoked(&tenant) {
+        return Ok(()); // a revoked member with the CA directory could readmit itself
     }
-    renew(link, config, &tenant)
-        .await
-        .map_err(|cause| CertificateError::NotRenewed { left: info.left(now), cause: cause.into() })
+    renew_certificate(link, config, &tenant).await.map_err(|cause| CertificateError::NotRenewed {
+        remaining: info.remaining_lifetime(now),
+        cause: cause.into(),
+    })
 }
 
-async fn renew(link: &Link, config: &Config, tenant: &Tenant) -> Result<(), CertificateError> {
-    if let Some(dir) = config.ca.clone() {
+async fn renew_certificate(
+    link: &Link,
+    config: &Config,
+    tenant: &Tenant,
+) -> Result<(), CertificateError> {
+    if let Some(dir) = config.ca_dir.clone() {
         let pki = config.pki_dir();
-        tokio::task::spawn_blocking(move || Ca::open(&dir)?.rotate(&pki)).await??;
+        tokio::task::spawn_blocking(move || Ca::open(&dir)?.rotate_member_credentials(&pki))
+            .await??;
         link.reload_tenant(tenant)?;
     } else {
-        link.renew_tenant(tenant, &others(config)).await?;
+        link.renew_certificate(tenant, &other_member_addresses(config)).await?;
     }
-    tracing::info!("the certificate was renewed");
+    tracing::info!("certificate renewed");
     Ok(())
 }

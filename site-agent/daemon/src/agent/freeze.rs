@@ -1,8 +1,4 @@
-//! Keeps the loss policy of the file from undercutting that of the ledger.
-//!
-//! The runner arms no guard for a ticket whose file says `freeze`. If the ledger says otherwise,
-//! another site may take the ticket over while it still runs here. So such a ticket does not start,
-//! and a reload changes `freeze` only for a ticket that is stopped.
+//! Prevents the configured loss policy from weakening the one in the ledger.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +6,17 @@ use tierce_api::control::ResourceState;
 use tierce_config::Config;
 use tierce_remedy::Verb;
 use tierce_ticket::entry::LossPolicy;
-use tierce_ticket::holder::Order;
+use tierce_ticket::holder::HolderCommand;
 
 use super::Agent;
 use crate::backend::ReloadError;
-use crate::runner::{RunPhase, TicketRun};
-use crate::shared::Shared;
+use crate::runner::{LocalTicketStatus, RunPhase};
+use crate::shared::AgentContext;
 
-/// Why a ticket whose file says `freeze` must not start, if the ledger has another loss policy.
-pub(super) async fn conflict(shared: &Shared, ticket: &str) -> Option<String> {
-    let (loss, _) = ledger_state(shared, ticket).await?;
+/// For a ticket configured with `freeze`, returns the reason to refuse its start if the ledger has
+/// another loss policy.
+pub(super) async fn loss_policy_conflict(shared: &AgentContext, ticket: &str) -> Option<String> {
+    let (loss, _) = read_ledger_loss_policy(shared, ticket).await?;
     (loss != LossPolicy::Freeze).then(|| {
         format!(
             "loss-policy is freeze in agent.toml, but {loss} in the ledger; correct the file and \
@@ -29,12 +26,15 @@ pub(super) async fn conflict(shared: &Shared, ticket: &str) -> Option<String> {
     })
 }
 
-/// A ticket's loss policy in the ledger, and whether a site holds it.
-async fn ledger_state(shared: &Shared, ticket: &str) -> Option<(LossPolicy, bool)> {
+/// The flag is true if a site holds the ticket.
+async fn read_ledger_loss_policy(
+    shared: &AgentContext,
+    ticket: &str,
+) -> Option<(LossPolicy, bool)> {
     let name = ticket.parse().ok()?;
-    let read = shared.member.read(move |m, _| {
-        let t = m.registry()?.ticket_named(&name)?;
-        Some((t.policy.loss, t.holder().is_some()))
+    let read = shared.member.inspect(move |member, _| {
+        let t = member.registry()?.ticket_by_name(&name)?;
+        Some((t.policy.on_loss, t.holder().is_some()))
     });
     read.await.flatten()
 }
@@ -44,36 +44,43 @@ impl Agent {
     pub(super) async fn check_freeze_changes(
         &self,
         new: &Config,
-        runs: &BTreeMap<String, TicketRun>,
+        runs: &BTreeMap<String, LocalTicketStatus>,
     ) -> Result<(), ReloadError> {
-        for ticket in new.tickets.iter().filter(|t| t.freezes() != self.frozen.contains(&t.name)) {
+        for ticket in new
+            .tickets
+            .iter()
+            .filter(|t| t.has_freeze_policy() != self.freeze_policy_tickets.contains(&t.name))
+        {
             let name = &ticket.name;
             let conflicts_with_ledger =
-                ledger_state(&self.shared, name).await.is_some_and(|(loss, held)| {
-                    held && (loss == LossPolicy::Freeze) != ticket.freezes()
+                read_ledger_loss_policy(&self.shared, name).await.is_some_and(|(loss, held)| {
+                    held && (loss == LossPolicy::Freeze) != ticket.has_freeze_policy()
                 });
-            let idle =
-                |run: &TicketRun| run.resources.iter().all(|r| r.state == ResourceState::Stopped);
-            let why = match runs.get(name).map(|run| (run.phase, idle(run))) {
-                Some((RunPhase::Looking, false)) => ReloadError::PolicyDuringProbe(name.clone()),
-                None | Some((RunPhase::Stopped | RunPhase::Looking, _))
+            let idle = |run: &LocalTicketStatus| {
+                run.resources.iter().all(|r| r.state == ResourceState::Stopped)
+            };
+            let error = match runs.get(name).map(|run| (run.phase, idle(run))) {
+                Some((RunPhase::Probing, false)) => {
+                    ReloadError::LossPolicyChangedDuringProbe(name.clone())
+                }
+                None | Some((RunPhase::Stopped | RunPhase::Probing, _))
                     if !conflicts_with_ledger =>
                 {
                     continue;
                 }
-                _ => ReloadError::PolicyInUse(name.clone()),
+                _ => ReloadError::LossPolicyChangedInUse(name.clone()),
             };
-            return Err(why);
+            return Err(error);
         }
         Ok(())
     }
 
-    /// Repeats the orders that a [`conflict`] has kept from the runner, once their wait is over.
+    /// Retries the starts that a loss policy conflict prevented, once their backoff has elapsed.
     pub(super) async fn retry_refused_starts(&mut self) {
         for (ticket, term) in self.refused_starts.clone() {
-            let is_blocked = self.shared.state().blocked.contains_key(&ticket);
-            if !is_blocked && crate::runner::now() < self.deadline {
-                self.order(Order::Run { ticket, term }).await;
+            let is_blocked = self.shared.state().ticket_failures.contains_key(&ticket);
+            if !is_blocked && crate::runner::now() < self.lease_deadline {
+                self.handle_holder_command(HolderCommand::Run { ticket, term }).await;
             }
         }
     }

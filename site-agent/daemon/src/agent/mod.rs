@@ -1,43 +1,44 @@
 //! The agent's main loop. It connects the member, which decides, to the runner, which acts.
 //!
-//! The holder's orders go to the runner, and the runner's results go to the member. Decisions go
+//! The holder's commands go to the runner, and the runner's results go to the member. Decisions go
 //! into the history. A failure produces an alarm and a dump of the flight recorder. The loop never
 //! waits for anything slow: commands to the ledger run in their own tasks.
 //!
 //! Reading order:
-//! - `start`: starts the parts in order.
+//! - `startup`: starts the components in order.
 //! - This file: the loop.
-//! - `orders`: holder → runner → member.
-//! - `decided`: what the ledger's entries mean for this site.
-//! - `tickets`: the tickets in the file.
-//! - `standby`, `uplink`, `report_listener` and `follow`: a site of many nodes.
-//! - `power`: switches off other sites' machines.
+//! - `runner_bridge`: holder → runner → member.
+//! - `ledger_events`: reacts to applied ledger entries.
+//! - `config_sync`: reloads the configuration and writes its tickets to the ledger.
+//! - `standby`, `uplink`, `report_listener` and `follower`: a multi-node site.
+//! - `site_fencing`: powers off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
-//! - `boot`: what a machine with a root ticket waits for.
-//! - `failed`: hands over what this site cannot serve.
-//! - `publish`: tells the other sites about faults.
-//! - `trouble`: alarms and dumps.
-//! - `losses`: many tickets lost at once.
-//! - `leave`: how the agent ends.
+//! - `boot_status`: reports why the boot waits for the root ticket.
+//! - `start_failure`: hands over tickets that this site cannot serve.
+//! - `health_publisher`: publishes faults to the other sites.
+//! - `alarms`: alarms and dumps.
+//! - `ticket_losses`: combines the alarms for tickets lost together.
+//! - `shutdown`: stops the components in order.
 
-mod boot;
+mod alarms;
+mod boot_status;
 mod certificate;
+mod config_sync;
 mod copies;
-mod decided;
-mod failed;
-mod follow;
-mod former;
+mod decision_log;
+mod follower;
 mod freeze;
-mod leave;
-mod losses;
-mod orders;
-mod power;
-mod publish;
+mod health_publisher;
+mod known_sites;
+mod ledger_events;
 mod report_listener;
+mod runner_bridge;
+mod shutdown;
+mod site_fencing;
 mod standby;
-mod start;
-mod tickets;
-mod trouble;
+mod start_failure;
+mod startup;
+mod ticket_losses;
 mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -63,126 +64,117 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::backend::{AgentRole, SiteBackend};
-use crate::limits::{FILES_AGAIN, GATHER, LOOK_AROUND, OWN_COMMANDS};
-use crate::report::redactor;
+use crate::limits::{BATCH_DELAY, MAX_COMMANDS_IN_FLIGHT, TICK_INTERVAL, TIMING_RECHECK_INTERVAL};
+use crate::report::build_redactor;
 use crate::runner::RunnerEvent;
-use crate::shared::{InForce, LoopRequest, Shared};
-pub(crate) use start::{StartError, lock};
+use crate::shared::{AgentContext, LoopRequest, SharedConfig};
+pub(crate) use startup::{StartError, lock_data_dir};
 
 /// The wait before an input is retried after the member's queue was full.
-const GIVE_AGAIN: Duration = Duration::from_millis(5);
+const INPUT_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// How the loop ends.
-enum End {
-    /// Everything was given up, or nothing had to be.
-    InOrder,
-    /// At once: the services are left to the guard.
-    AtOnce { asked: bool },
-    /// The member cannot go on (R6).
+enum ShutdownKind {
+    /// All tickets were released, or none was held.
+    Graceful,
+    /// Running services are left to the guard. `is_success` selects the exit code.
+    Immediate { is_success: bool },
+    /// The member cannot continue (R6).
     Fatal(String),
-    /// Another node acts for the site, or will.
-    Moved(String),
+    /// The agent of another node is, or will become, the site's active agent.
+    Deactivated(String),
 }
 
-/// What comes after the end.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum After {
-    /// The process ends.
+pub(crate) enum ExitAction {
     Exit(ExitCode),
-    /// It begins anew, and waits for its next turn.
-    Again,
+    /// The process restarts itself and stands by until it is activated again.
+    Restart,
 }
 
-/// The agent; see the module.
 struct Agent {
-    shared: Arc<Shared>,
+    shared: Arc<AgentContext>,
     member_events: mpsc::Receiver<MemberEvent>,
     runner_events: mpsc::Receiver<RunnerEvent>,
     requests: mpsc::Receiver<LoopRequest>,
-    /// Lease times that the runner keeps to.
+    /// The lease timing that the runner uses. It follows the ledger and may differ from the file.
     timing: Timing,
-    /// When to compare the files again, while this file's lease times are not in force.
-    files_at: Instant,
+    /// Used only while the configured lease timing differs from the ledger's.
+    next_timing_check: Instant,
     /// Entries up to this index were decided before this agent started.
-    known: LogIndex,
+    startup_log_index: LogIndex,
     /// Grants that an operator asked for, and whose result must be reported.
-    owed: BTreeMap<TicketId, Term>,
-    /// The sites from which tickets were moved here, until they run.
-    moved_from: BTreeMap<TicketId, MemberName>,
+    unreported_grants: BTreeMap<TicketId, Term>,
+    /// The previous holder of each ticket that was moved here and is not running yet.
+    move_sources: BTreeMap<TicketId, MemberName>,
     /// The tickets that the runner would start with loss policy freeze.
-    frozen: BTreeSet<String>,
-    /// The orders to run that are in force, but that the runner has not got (see `freeze`).
+    freeze_policy_tickets: BTreeSet<String>,
+    /// Run commands of the holder that were withheld from the runner (see `freeze`).
     refused_starts: BTreeMap<TicketId, Term>,
-    /// When the runner hears of changed tickets and sessions.
-    refresh_at: Option<Instant>,
-    /// How long the last refresh took. A slow one delays the next.
-    refresh_cost: Duration,
-    /// The file's tickets are to be compared with the registry's.
-    sync_due: bool,
-    syncing: Arc<AtomicBool>,
-    sync_again: Arc<AtomicBool>,
-    /// Policy differences that were reported.
-    differing: Arc<std::sync::Mutex<BTreeSet<String>>>,
-    /// Tickets that were lost just now, and when that is told.
-    losses: losses::Losses,
-    losses_at: Option<Instant>,
-    /// Reasons for copies of the recorder.
-    dumps: mpsc::Sender<String>,
+    /// The time at which the runner is next sent the ledger's tickets and the session.
+    next_runner_refresh: Option<Instant>,
+    /// A slow refresh delays the next one in proportion.
+    last_refresh_duration: Duration,
+    is_ticket_sync_due: bool,
+    is_ticket_sync_running: Arc<AtomicBool>,
+    needs_ticket_sync_retry: Arc<AtomicBool>,
+    /// Names of tickets, so that each mismatch raises only one alarm.
+    reported_policy_mismatches: Arc<std::sync::Mutex<BTreeSet<String>>>,
+    pending_losses: ticket_losses::PendingLosses,
+    next_loss_report: Option<Instant>,
+    /// Each string is the reason for one dump of the flight recorder.
+    dump_requests: mpsc::Sender<String>,
     /// Inputs that did not fit into the member's queue.
-    ungiven: VecDeque<Input>,
-    own_commands: Arc<Semaphore>,
-    /// D as last told.
-    deadline: HolderTime,
-    leave_by: Option<Instant>,
-    /// A session was open since this agent began.
-    has_session: bool,
-    certificate_looked: Option<Instant>,
-    /// When to fetch the authority's revocation list next.
-    revocations_at: Instant,
-    /// Fence devices of other sites.
-    devices: Vec<power::Devices>,
+    pending_inputs: VecDeque<Input>,
+    ledger_command_permits: Arc<Semaphore>,
+    /// The holder's deadline D, as last sent to the runner.
+    lease_deadline: HolderTime,
+    shutdown_deadline: Option<Instant>,
+    /// Stays true after the session has ended.
+    has_opened_session: bool,
+    certificate_checked_at: Option<Instant>,
+    next_revocation_fetch: Instant,
+    site_fencers: Vec<site_fencing::SiteFencer>,
     /// Removes secrets from reasons that other members read. It holds every ticket's name, so it is
     /// cloned only when there is a reason to redact.
     redactor: Arc<Redactor>,
-    /// This agent's turn, at a site of many nodes.
-    turn: Option<standby::Acting>,
+    /// Set only at a multi-node site.
+    active_role: Option<standby::ActiveRole>,
 }
 
-/// The signals that are heard.
 struct Signals {
-    term: Signal,
-    int: Signal,
-    hup: Signal,
+    sigterm: Signal,
+    sigint: Signal,
+    sighup: Signal,
 }
 
 /// How long a signal may take to get from its handler to the listener.
-const UNDER_WAY: Duration = Duration::from_millis(20);
+const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
 
-enum Heard {
-    End,
+enum SignalAction {
+    Terminate,
     Reload,
 }
 
 impl Signals {
     fn new() -> std::io::Result<Self> {
         Ok(Self {
-            term: signal(SignalKind::terminate())?,
-            int: signal(SignalKind::interrupt())?,
-            hup: signal(SignalKind::hangup())?,
+            sigterm: signal(SignalKind::terminate())?,
+            sigint: signal(SignalKind::interrupt())?,
+            sighup: signal(SignalKind::hangup())?,
         })
     }
 
-    async fn next(&mut self) -> Heard {
+    async fn recv(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.term.recv() => Heard::End,
-            _ = self.int.recv() => Heard::End,
-            _ = self.hup.recv() => Heard::Reload,
+            _ = self.sigterm.recv() => SignalAction::Terminate,
+            _ = self.sigint.recv() => SignalAction::Terminate,
+            _ = self.sighup.recv() => SignalAction::Reload,
         }
     }
 
-    /// Call this before the process restarts itself and rereads its file. Returns true if it was
-    /// told to end instead. From now on, such a signal ends it at once.
-    async fn end_instead(mut self) -> bool {
+    /// Call this before the process restarts itself. Returns true if a termination signal is
+    /// pending. Afterwards SIGTERM and SIGINT kill the process, and SIGHUP is ignored.
+    async fn reset_and_check_termination(mut self) -> bool {
         for (signal, handler) in [
             (SIGTERM, SigHandler::SigDfl),
             (SIGINT, SigHandler::SigDfl),
@@ -191,8 +183,8 @@ impl Signals {
             // SAFETY: neither handler runs any code of this process.
             let _ = unsafe { nix::sys::signal::signal(signal, handler) };
         }
-        while let Ok(heard) = timeout(UNDER_WAY, self.next()).await {
-            if let Heard::End = heard {
+        while let Ok(action) = timeout(SIGNAL_DELIVERY_TIMEOUT, self.recv()).await {
+            if let SignalAction::Terminate = action {
                 return true;
             }
         }
@@ -206,229 +198,251 @@ pub(crate) async fn run(
     config: Config,
     path: PathBuf,
     stop_command: Option<Vec<String>>,
-) -> Result<After, StartError> {
+) -> Result<ExitAction, StartError> {
     let mut signals = Signals::new().map_err(StartError::io("listening for signals"))?;
     if backend.is_clustered() {
-        start::certified(&config)?;
+        startup::check_site_certificate(&config)?;
     }
-    let in_force = InForce::new(config.clone());
-    let turn = match backend.agent_role() {
+    let active_config = SharedConfig::new(config.clone());
+    let activation = match backend.agent_role() {
         AgentRole::Elected(socket) => {
-            copies::node::start(&in_force, socket)?;
-            match standby::wait(&backend, &in_force, &path, socket, &mut signals).await? {
-                Some(turn) => {
-                    in_force.set(start::newest(Config::clone(&in_force.get()), &path));
-                    Some(turn)
+            copies::node::start_copy_host(&active_config, socket)?;
+            match standby::stand_by_until_activated(
+                &backend,
+                &active_config,
+                &path,
+                socket,
+                &mut signals,
+            )
+            .await?
+            {
+                Some(activation) => {
+                    active_config.set(startup::reload_or_keep_config(
+                        Config::clone(&active_config.get()),
+                        &path,
+                    ));
+                    Some(activation)
                 }
-                None => return Ok(After::Exit(ExitCode::SUCCESS)),
+                None => return Ok(ExitAction::Exit(ExitCode::SUCCESS)),
             }
         }
         AgentRole::Follower => {
-            return follow::run(backend, config, path, stop_command, signals).await;
+            return follower::run(backend, config, path, stop_command, signals).await;
         }
-        AgentRole::Permanent if start::room(&config, &mut signals).await => None,
-        AgentRole::Permanent => return Ok(After::Exit(ExitCode::SUCCESS)),
+        AgentRole::Permanent if startup::wait_for_disk_space(&config, &mut signals).await => None,
+        AgentRole::Permanent => return Ok(ExitAction::Exit(ExitCode::SUCCESS)),
     };
     drop(config);
-    let mut agent = start::start(backend, in_force, path, stop_command, turn).await?;
-    start::notify(&[sd_notify::NotifyState::Ready]);
-    let end = agent.work(&mut signals).await;
-    start::notify(&[sd_notify::NotifyState::Stopping]);
-    match agent.finish(end).await {
-        After::Again if signals.end_instead().await => Ok(After::Exit(ExitCode::SUCCESS)),
-        after => Ok(after),
+    let mut agent =
+        startup::start_agent(backend, active_config, path, stop_command, activation).await?;
+    startup::notify_systemd(&[sd_notify::NotifyState::Ready]);
+    let shutdown = agent.run_event_loop(&mut signals).await;
+    startup::notify_systemd(&[sd_notify::NotifyState::Stopping]);
+    match agent.shut_down(shutdown).await {
+        ExitAction::Restart if signals.reset_and_check_termination().await => {
+            Ok(ExitAction::Exit(ExitCode::SUCCESS))
+        }
+        exit_action => Ok(exit_action),
     }
 }
 
-/// Returns when the turn ends. Never returns if there is no turn.
-async fn over(turn: &mut Option<standby::Acting>) -> End {
-    let Some(turn) = turn else { return std::future::pending().await };
-    let Some(at) = turn.ends_at else {
-        return End::Moved((&mut turn.ended).await.unwrap_or_default());
+/// Never completes if `role` is `None`.
+async fn wait_for_deactivation(role: &mut Option<standby::ActiveRole>) -> ShutdownKind {
+    let Some(role) = role else { return std::future::pending().await };
+    let Some(deadline) = role.resign_at else {
+        return ShutdownKind::Deactivated(
+            (&mut role.deactivation_reason).await.unwrap_or_default(),
+        );
     };
-    let _ = tokio::time::timeout_at(at, &mut turn.ended).await;
-    End::AtOnce { asked: true }
+    let _ = tokio::time::timeout_at(deadline, &mut role.deactivation_reason).await;
+    ShutdownKind::Immediate { is_success: true }
 }
 
 impl Agent {
     fn new(
-        shared: Arc<Shared>,
+        shared: Arc<AgentContext>,
         member_events: mpsc::Receiver<MemberEvent>,
         runner_events: mpsc::Receiver<RunnerEvent>,
         requests: mpsc::Receiver<LoopRequest>,
     ) -> Self {
         let (config, dumps) =
-            (shared.config(), trouble::dumper(shared.config().data.join("dumps")));
+            (shared.config(), alarms::spawn_dump_task(shared.config().data.join("dumps")));
         Self {
             timing: config.timing(),
-            known: LogIndex(0),
-            files_at: Instant::now(),
+            startup_log_index: LogIndex(0),
+            next_timing_check: Instant::now(),
             shared,
             member_events,
             runner_events,
             requests,
-            owed: BTreeMap::new(),
-            moved_from: BTreeMap::new(),
-            frozen: config.freeze_policy_tickets(),
+            unreported_grants: BTreeMap::new(),
+            move_sources: BTreeMap::new(),
+            freeze_policy_tickets: config.freeze_policy_tickets(),
             refused_starts: BTreeMap::new(),
-            refresh_at: Some(Instant::now()),
-            refresh_cost: Duration::ZERO,
-            sync_due: true,
-            syncing: Arc::default(),
-            sync_again: Arc::default(),
-            differing: Arc::default(),
-            losses: losses::Losses::default(),
-            losses_at: None,
-            dumps,
-            ungiven: VecDeque::new(),
-            own_commands: Arc::new(Semaphore::new(OWN_COMMANDS)),
-            deadline: HolderTime::default(),
-            leave_by: None,
-            has_session: false,
-            certificate_looked: None,
-            revocations_at: Instant::now(),
-            devices: Vec::new(),
-            redactor: Arc::new(redactor(&config)),
-            turn: None,
+            next_runner_refresh: Some(Instant::now()),
+            last_refresh_duration: Duration::ZERO,
+            is_ticket_sync_due: true,
+            is_ticket_sync_running: Arc::default(),
+            needs_ticket_sync_retry: Arc::default(),
+            reported_policy_mismatches: Arc::default(),
+            pending_losses: ticket_losses::PendingLosses::default(),
+            next_loss_report: None,
+            dump_requests: dumps,
+            pending_inputs: VecDeque::new(),
+            ledger_command_permits: Arc::new(Semaphore::new(MAX_COMMANDS_IN_FLIGHT)),
+            lease_deadline: HolderTime::default(),
+            shutdown_deadline: None,
+            has_opened_session: false,
+            certificate_checked_at: None,
+            next_revocation_fetch: Instant::now(),
+            site_fencers: Vec::new(),
+            redactor: Arc::new(build_redactor(&config)),
+            active_role: None,
         }
     }
 
-    async fn work(&mut self, signals: &mut Signals) -> End {
-        let fed = sd_notify::watchdog_enabled().map_or(LOOK_AROUND, |w| (w / 3).min(LOOK_AROUND));
-        let mut tick = tokio::time::interval(fed);
+    async fn run_event_loop(&mut self, signals: &mut Signals) -> ShutdownKind {
+        let tick_interval =
+            sd_notify::watchdog_enabled().map_or(TICK_INTERVAL, |w| (w / 3).min(TICK_INTERVAL));
+        let mut tick = tokio::time::interval(tick_interval);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let far = Instant::now() + Duration::from_hours(1);
-            let again = Instant::now() + GIVE_AGAIN;
+            let far_future = Instant::now() + Duration::from_hours(1);
+            let retry_at = Instant::now() + INPUT_RETRY_DELAY;
             tokio::select! {
                 biased;
-                heard = signals.next() => match heard {
-                    // Another node goes on, with the tickets.
-                    Heard::End if self.turn.is_some() => {
-                        self.turn.iter_mut().for_each(standby::Acting::end_soon);
+                action = signals.recv() => match action {
+                    // The agent of another node takes over, so the site keeps its tickets.
+                    SignalAction::Terminate if self.active_role.is_some() => {
+                        self.active_role.iter_mut().for_each(standby::ActiveRole::resign_after_renewal);
                     }
-                    Heard::End if self.has_keeper() => return End::AtOnce { asked: true },
-                    Heard::End if self.leave_by.is_some() => return End::AtOnce { asked: false },
-                    Heard::End => self.begin_leaving(),
-                    Heard::Reload => match self.reload().await {
+                    SignalAction::Terminate if self.has_root_ticket() => return ShutdownKind::Immediate { is_success: true },
+                    SignalAction::Terminate if self.shutdown_deadline.is_some() => return ShutdownKind::Immediate { is_success: false },
+                    SignalAction::Terminate => self.start_graceful_shutdown(),
+                    SignalAction::Reload => match self.reload_config().await {
                         Ok(text) => tracing::info!("{text}"),
-                        Err(why) => self.shared.alarm(format!("the reload was refused: {why}")),
+                        Err(reason) => self.shared.raise_alarm(format!("the reload was refused: \
+                             {reason}")),
                     },
                 },
-                end = over(&mut self.turn) => return end,
+                shutdown = wait_for_deactivation(&mut self.active_role) => return shutdown,
                 event = self.member_events.recv() => match event {
-                    Some(MemberEvent::Fatal(why)) => return End::Fatal(why),
-                    Some(event) => self.member_event(event).await,
-                    None => return End::Fatal("the member's task has ended".to_owned()),
+                    Some(MemberEvent::Fatal(reason)) => return ShutdownKind::Fatal(reason),
+                    Some(event) => self.handle_member_event(event).await,
+                    None => return ShutdownKind::Fatal("the member's task has ended".to_owned()),
                 },
                 event = self.runner_events.recv() => match event {
-                    Some(event) => self.runner_event(event),
-                    None => return End::Fatal("the runner has ended".to_owned()),
+                    Some(event) => self.handle_runner_event(event),
+                    None => return ShutdownKind::Fatal("the runner has ended".to_owned()),
                 },
                 Some(request) = self.requests.recv() => match request {
-                    LoopRequest::Reload(reply) => {
-                        let _ = reply.send(self.reload().await);
+                    LoopRequest::ReloadConfig(reply) => {
+                        let _ = reply.send(self.reload_config().await);
                     }
-                    LoopRequest::Stop { release, reply } => {
+                    LoopRequest::Shutdown { release_tickets: release, reply } => {
                         let _ = reply.send(());
-                        if !release || self.has_keeper() {
-                            return End::AtOnce { asked: true };
+                        if !release || self.has_root_ticket() {
+                            return ShutdownKind::Immediate { is_success: true };
                         }
-                        self.begin_leaving();
+                        self.start_graceful_shutdown();
                     }
                 },
-                () = sleep_until(again), if !self.ungiven.is_empty() => self.give_again(),
-                () = sleep_until(self.losses_at.unwrap_or(far)), if self.losses_at.is_some() => {
-                    self.tell_losses();
+                () = sleep_until(retry_at), if !self.pending_inputs.is_empty() => self.flush_pending_inputs(),
+                () = sleep_until(self.next_loss_report.unwrap_or(far_future)), if self.next_loss_report.is_some() => {
+                    self.raise_loss_alarms();
                 }
-                () = sleep_until(self.refresh_at.unwrap_or(far)), if self.refresh_at.is_some() => {
-                    self.refresh().await;
+                () = sleep_until(self.next_runner_refresh.unwrap_or(far_future)), if self.next_runner_refresh.is_some() => {
+                    self.refresh_runner().await;
                 }
                 _ = tick.tick() => {
                     self.feed_watchdog();
-                    if let Some(end) = self.look_around().await {
-                        return end;
+                    if let Some(shutdown) = self.handle_tick().await {
+                        return shutdown;
                     }
                 }
             }
         }
     }
 
-    async fn member_event(&mut self, event: MemberEvent) {
+    async fn handle_member_event(&mut self, event: MemberEvent) {
         match event {
-            MemberEvent::Order(order) => self.order(order).await,
-            MemberEvent::Decided { index, wall_ms, events } => {
-                self.decided(index, wall_ms, events).await;
-                self.shared.tell_changed();
+            MemberEvent::HolderCommand(order) => self.handle_holder_command(order).await,
+            MemberEvent::EntryApplied { index, wall_ms, events } => {
+                self.handle_applied_entry(index, wall_ms, events).await;
+                self.shared.notify_changed();
             }
-            MemberEvent::Alarm(alarm) => self.member_alarm(&alarm),
-            MemberEvent::RegistryReplaced => self.registry_replaced().await,
-            MemberEvent::SwitchOff { site, sessions } => self.switch_off(site, sessions),
+            MemberEvent::Alarm(alarm) => self.handle_member_alarm(&alarm),
+            MemberEvent::RegistryReplaced => self.handle_registry_replaced().await,
+            MemberEvent::FenceSite { site, sessions } => self.start_site_fencing(site, sessions),
             MemberEvent::Reconfigured => {
-                self.follow_timing().await;
-                self.report_readiness(); // a new voter has not heard it yet
-                self.note_sites().await;
-                self.refresh_soon();
-                self.look_at_revocations_soon();
-                self.shared.tell_changed();
+                self.apply_ledger_timing().await;
+                self.report_readiness(); // a new voter has not received it yet
+                self.persist_known_sites().await;
+                self.schedule_runner_refresh();
+                self.schedule_revocation_fetch();
+                self.shared.notify_changed();
             }
-            MemberEvent::SaidToBeRevoked => self.is_said_to_be_revoked(),
-            MemberEvent::Leader(_) => {
-                self.sync_due = true;
-                self.shared.tell_changed();
+            MemberEvent::RevocationReported => self.handle_revocation_notice(),
+            MemberEvent::LeaderChanged(_) => {
+                self.is_ticket_sync_due = true;
+                self.shared.notify_changed();
             }
             MemberEvent::PeerUp { .. } | MemberEvent::PeerDown { .. } => {
-                self.shared.tell_changed();
+                self.shared.notify_changed();
             }
-            MemberEvent::Fatal(why) => tracing::error!("{why}"), // taken by the loop
+            MemberEvent::Fatal(reason) => tracing::debug!("{reason}"), // handled by the event loop
         }
     }
 
     /// Passes an input to the member, now or when its queue has room. Never waits.
-    fn give(&mut self, input: Input) {
-        if !self.ungiven.is_empty() || self.shared.member.input(input.clone()).is_err() {
-            // Only the newest readiness counts; results are bounded by the tickets.
+    fn send_to_member(&mut self, input: Input) {
+        if !self.pending_inputs.is_empty()
+            || self.shared.member.try_send_input(input.clone()).is_err()
+        {
+            // The queue stays bounded: only the newest readiness is kept, and the number of tickets
+            // limits the results.
             if matches!(input, Input::Readiness(_)) {
-                self.ungiven.retain(|i| !matches!(i, Input::Readiness(_)));
+                self.pending_inputs.retain(|i| !matches!(i, Input::Readiness(_)));
             }
-            self.ungiven.push_back(input);
+            self.pending_inputs.push_back(input);
         }
     }
 
-    fn give_again(&mut self) {
-        while let Some(input) = self.ungiven.pop_front() {
-            if self.shared.member.input(input.clone()).is_err() {
-                self.ungiven.push_front(input);
+    fn flush_pending_inputs(&mut self) {
+        while let Some(input) = self.pending_inputs.pop_front() {
+            if self.shared.member.try_send_input(input.clone()).is_err() {
+                self.pending_inputs.push_front(input);
                 return;
             }
         }
     }
 
-    /// The runner hears of changed tickets and sessions shortly.
-    fn refresh_soon(&mut self) {
-        let distance = GATHER.max(self.refresh_cost * 10);
-        self.refresh_at.get_or_insert(Instant::now() + distance);
+    /// Batches changes, and keeps refreshes below about a tenth of the loop's time.
+    fn schedule_runner_refresh(&mut self) {
+        let delay = BATCH_DELAY.max(self.last_refresh_duration * 10);
+        self.next_runner_refresh.get_or_insert(Instant::now() + delay);
     }
 
-    async fn look_around(&mut self) -> Option<End> {
-        if let Some(by) = self.leave_by {
-            return self.has_left(by).await;
+    async fn handle_tick(&mut self) -> Option<ShutdownKind> {
+        if let Some(deadline) = self.shutdown_deadline {
+            return self.poll_graceful_shutdown(deadline).await;
         }
         // The other sites' files may have the same lease times by now.
-        if self.timing != self.shared.config().timing() && self.files_at <= Instant::now() {
-            self.files_at = Instant::now() + FILES_AGAIN;
-            self.sync_due = true;
+        if self.timing != self.shared.config().timing() && self.next_timing_check <= Instant::now()
+        {
+            self.next_timing_check = Instant::now() + TIMING_RECHECK_INTERVAL;
+            self.is_ticket_sync_due = true;
         }
-        if self.sync_due || self.sync_again.swap(false, Ordering::AcqRel) {
+        if self.is_ticket_sync_due || self.needs_ticket_sync_retry.swap(false, Ordering::AcqRel) {
             self.sync_tickets();
         }
-        self.fail_unreached().await;
-        self.retry_failed();
+        self.fail_unreachable_services().await;
+        self.retry_due_tickets();
         self.retry_refused_starts().await;
-        self.offer_failed();
-        self.monitor_devices();
-        self.look_at_certificate();
-        self.look_at_revocations();
+        self.hand_over_blocked_tickets();
+        self.monitor_fence_devices();
+        self.check_certificate_if_due();
+        self.fetch_revocations_if_due();
         None
     }
 }

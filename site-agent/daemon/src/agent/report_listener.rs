@@ -12,26 +12,28 @@ use crate::report;
 /// Listens on the address that the member uses when this agent acts. It has its own thread and
 /// runtime, so dropping it ends all its tasks and frees the address.
 pub(super) struct ReportListener {
-    end: Option<oneshot::Sender<()>>,
+    shutdown_tx: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl ReportListener {
     /// A failure to open is logged, and does not keep the agent from standing by.
-    pub(super) fn open(config: &Config) -> Self {
+    pub(super) fn spawn(config: &Config) -> Self {
         let config = config.clone();
-        let (end, ended) = oneshot::channel();
+        let (shutdown_tx, shutdown_rx) = oneshot::channel();
         let serve = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let (listen, pki) = (config.listen, config.pki_dir());
             let link = runtime.block_on(async move {
-                let told = config.clone();
-                let teller = std::sync::Arc::new(move |_: &_| report::packed(&told));
-                let link = Link::stand_by(listen, &pki, teller).map_err(std::io::Error::other)?;
-                crate::authority::serve_newcomers(&link, &config);
+                let report_config = config.clone();
+                let report_provider =
+                    std::sync::Arc::new(move |_: &_| report::collect_archive(&report_config));
+                let link = Link::bind_standby(listen, &pki, report_provider)
+                    .map_err(std::io::Error::other)?;
+                crate::authority::serve_invitations_and_joins(&link, &config);
                 tokio::select! {
-                    _ = ended => {}
-                    () = certificate::keep(&link, &config) => {}
+                    _ = shutdown_rx => {}
+                    () = certificate::run_renewal_loop(&link, &config) => {}
                 }
                 std::io::Result::Ok(link)
             });
@@ -40,19 +42,17 @@ impl ReportListener {
             link.map(drop)
         };
         let thread = std::thread::Builder::new().name("standby".to_owned()).spawn(move || {
-            if let Err(why) = serve() {
-                tracing::warn!(
-                    "while this agent stands by, it answers nobody who wants a report: {why}"
-                );
+            if let Err(error) = serve() {
+                tracing::warn!("cannot serve report requests during standby: {error}");
             }
         });
-        Self { end: Some(end), thread: thread.ok() }
+        Self { shutdown_tx: Some(shutdown_tx), thread: thread.ok() }
     }
 }
 
 impl Drop for ReportListener {
     fn drop(&mut self) {
-        drop(self.end.take());
+        drop(self.shutdown_tx.take());
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -63,14 +63,14 @@ impl Drop for ReportListener {
 mod tests {
     use std::time::{Duration, SystemTime};
 
-    use tierce_link::pki::MemberDir;
+    use tierce_link::pki::MemberCredentials;
     use tierce_link::{Ca, Name, Role, Tenant};
     use tierce_tests::wait::Wait;
 
     use super::*;
 
     #[test]
-    fn who_stands_by_for_long_has_a_good_certificate_when_its_turn_comes() {
+    fn standby_agent_renews_expiring_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let (ca, data) = (dir.path().join("ca"), dir.path().join("data"));
         let text = format!(
@@ -85,16 +85,23 @@ mod tests {
         );
         let mut config = Config::parse(&text, &dir.path().join("agent.toml")).unwrap();
         config.listen = "127.0.0.1:0".parse().unwrap();
-        let brief = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
-        let brief = brief.with_certificate_life(Duration::from_secs(5));
-        brief.issue_to(Role::Site, &Name::new("paris").unwrap(), &config.pki_dir()).unwrap();
-        let left = || MemberDir::load(&config.pki_dir()).unwrap().info.left(SystemTime::now());
-        assert!(left() < Duration::from_secs(6));
+        let short_lived_ca = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
+        let short_lived_ca = short_lived_ca.with_certificate_lifetime(Duration::from_secs(5));
+        short_lived_ca
+            .issue_to_dir(Role::Site, &Name::new("paris").unwrap(), &config.pki_dir())
+            .unwrap();
+        let remaining = || {
+            MemberCredentials::load(&config.pki_dir())
+                .unwrap()
+                .info
+                .remaining_lifetime(SystemTime::now())
+        };
+        assert!(remaining() < Duration::from_secs(6));
 
-        let reports = ReportListener::open(&config);
+        let reports = ReportListener::spawn(&config);
         Wait::new("the renewal", Duration::from_secs(20))
-            .every(Duration::from_millis(50))
-            .until(|| left() >= Duration::from_hours(24));
+            .with_interval(Duration::from_millis(50))
+            .until(|| remaining() >= Duration::from_hours(24));
         drop(reports);
     }
 }

@@ -1,21 +1,21 @@
-//! A site of many nodes has an agent on each of them, and one of these acts for the site.
+//! Activation of an agent at a multi-node site. Each node runs an agent, and one of them is active.
 //!
-//! While it waits for its turn, an agent has no session and no member. It listens only to its node
-//! and to operators. When its turn comes, it starts as after a restart, from the journal that the
-//! nodes have kept. When the turn ends, the process restarts itself, so no state of that turn
-//! remains.
+//! A standby agent has no session and no member. It listens only to its node and to operators. On
+//! activation it starts as after a restart, from the journal that the nodes have kept. On
+//! deactivation the process restarts itself, so no state remains.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tierce_cluster::agent::{
-    AgentConnection, FromNode, Journal, Listener, Record, Speaker, ToNode, Write,
+    AgentConnection, AgentReadHalf, AgentToNode, AgentWriteHalf, Journal, JournalWrite,
+    NodeToAgent, Record,
 };
 use tierce_config::Config;
-use tierce_member::{MemberHandle, SiteJournal, SiteWritten, ToSite};
+use tierce_member::{MemberHandle, SiteJournal, SiteJournalRequest, SiteWriteAck};
 use tierce_remedy::Tierce;
 use tierce_store::OwnedRecord;
-use tierce_ticket::durable::Age;
+use tierce_ticket::durable::StoreAge;
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 use tokio::sync::{mpsc, oneshot};
@@ -23,254 +23,278 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::report_listener::ReportListener;
-use super::start::{StartError, bind_metrics, notify};
-use super::uplink::{CUT_OFF, Uplink};
-use super::{Heard, Signals};
+use super::startup::{StartError, bind_metrics, notify_systemd};
+use super::uplink::{CUT_OFF_REASON, UplinkMonitor};
+use super::{SignalAction, Signals};
 use crate::backend::SiteBackend;
 use crate::control::{self, relay};
-use crate::limits::{LAST_RENEWAL, TURN_QUEUE, TURN_RETRY};
+use crate::limits::{FINAL_RENEWAL_TIMEOUT, MAX_PENDING_JOURNAL_WRITES, RECONNECT_DELAY};
 use crate::metrics;
-use crate::shared::InForce;
+use crate::shared::SharedConfig;
 
-/// The site's journal, and the connection on which it is kept.
-pub(super) struct Turn {
-    uplink: Uplink,
+/// The site's journal and the node connection, which an agent receives when it becomes active.
+pub(super) struct Activation {
+    uplink: UplinkMonitor,
     pub(super) journal: SiteJournal,
-    speaker: Speaker,
-    listener: Listener,
-    writes: mpsc::Receiver<ToSite>,
-    written: mpsc::Sender<SiteWritten>,
+    node_writer: AgentWriteHalf,
+    node_reader: AgentReadHalf,
+    journal_writes: mpsc::Receiver<SiteJournalRequest>,
+    write_acks: mpsc::Sender<SiteWriteAck>,
 }
 
-/// Waits for this agent's turn. Returns `None` if it was told to end.
-pub(super) async fn wait(
+/// Returns `None` if a termination signal arrives first.
+pub(super) async fn stand_by_until_activated(
     backend: &Arc<dyn SiteBackend>,
-    in_force: &InForce,
+    active_config: &SharedConfig,
     path: &Path,
     socket: &Path,
     signals: &mut Signals,
-) -> Result<Option<Turn>, StartError> {
-    let begin = async |config: &Config| {
-        Standby::begin(backend.clone(), config, Tierce::Nodes.to_string(), Some(path.to_owned()))
-            .await
+) -> Result<Option<Activation>, StartError> {
+    let start_services = async |config: &Config| {
+        StandbyServices::start(
+            backend.clone(),
+            config,
+            Tierce::Nodes.to_string(),
+            Some(path.to_owned()),
+        )
+        .await
     };
-    let config = in_force.get();
-    let mut standby = begin(&config).await?;
-    // It lasts through a reload: a turn that the node has just given must not get lost.
-    let mut next = std::pin::pin!(next(socket, Uplink::watch(&config, socket)));
-    let turn = loop {
-        let heard = tokio::select! {
-            turn = &mut next => break Some(turn),
-            heard = signals.next() => heard,
+    let config = active_config.get();
+    let mut standby = start_services(&config).await?;
+    // This future survives a reload, so that an activation in flight is not lost.
+    let mut pending_activation =
+        std::pin::pin!(wait_for_activation(socket, UplinkMonitor::spawn(&config, socket)));
+    let activation = loop {
+        let action = tokio::select! {
+            activation = &mut pending_activation => break Some(activation),
+            action = signals.recv() => action,
         };
-        let Heard::Reload = heard else { break None };
-        let config = in_force.get();
+        let SignalAction::Reload = action else { break None };
+        let config = active_config.get();
         match relay::reload_standby(&**backend, &config, path).await {
             Ok(new) if new == *config => {}
             Ok(new) => {
-                in_force.set(new);
-                standby.end().await;
-                standby = begin(&in_force.get()).await?;
+                active_config.set(new);
+                standby.stop().await;
+                standby = start_services(&active_config.get()).await?;
             }
-            Err(why) => tracing::error!("the reload was refused: {why}"),
+            Err(reason) => tracing::error!("reload failed: {reason}"),
         }
     };
-    standby.end().await;
-    Ok(turn)
+    standby.stop().await;
+    Ok(activation)
 }
 
-/// Tells the service manager that this agent lives. It would kill one that says nothing.
+/// The service manager kills an agent that misses its watchdog, even on standby.
 async fn feed_watchdog() {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     loop {
-        notify(&[sd_notify::NotifyState::Watchdog]);
+        notify_systemd(&[sd_notify::NotifyState::Watchdog]);
         sleep(limit / 3).await;
     }
 }
 
 /// Serves operators while another node acts for the site. It forwards their commands and
 /// contributes to reports.
-pub(super) struct Standby {
-    reports: ReportListener,
-    serving: Vec<JoinHandle<()>>,
+pub(super) struct StandbyServices {
+    report_listener: ReportListener,
+    tasks: Vec<JoinHandle<()>>,
 }
 
-impl Standby {
-    /// `inspect`: the command that shows which node acts.
-    /// `file`: the agent's file, if `tierce config reload` may read it again here.
-    pub(super) async fn begin(
+impl StandbyServices {
+    /// `inspect_command` shows an operator which node is active. `config_path` is set if `tierce
+    /// config reload` is allowed on this node.
+    pub(super) async fn start(
         backend: Arc<dyn SiteBackend>,
         config: &Config,
-        inspect: String,
-        file: Option<PathBuf>,
+        inspect_command: String,
+        config_path: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        let path = config.control_path();
+        let path = config.control_socket();
         let bound = control::bind(&path);
         let bound = bound.map_err(StartError::io(format!("binding {}", path.display())))?;
         let status = format!("standing by: another node may act for {}", config.site);
-        notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status(&status)]);
-        tracing::info!(site = config.site, "standing by");
-        let relay = relay::serve(bound, backend, config.clone(), inspect, file);
-        let mut serving = vec![tokio::spawn(relay), tokio::spawn(feed_watchdog())];
+        notify_systemd(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status(&status)]);
+        tracing::info!(
+            site = config.site,
+            "agent is on standby until this node is chosen to represent the site"
+        );
+        let relay = relay::serve(bound, backend, config.clone(), inspect_command, config_path);
+        let mut tasks = vec![tokio::spawn(relay), tokio::spawn(feed_watchdog())];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());
-        let scraped = bind_metrics(config).await?;
-        serving.extend(scraped.map(|at| tokio::spawn(metrics::stand_by(at, tenant, site))));
-        Ok(Self { reports: ReportListener::open(config), serving })
+        let metrics_listener = bind_metrics(config).await?;
+        tasks.extend(
+            metrics_listener
+                .map(|listener| tokio::spawn(metrics::serve_standby(listener, tenant, site))),
+        );
+        Ok(Self { report_listener: ReportListener::spawn(config), tasks })
     }
 
-    pub(super) async fn end(self) {
-        drop(self.reports);
-        for served in self.serving {
-            served.abort();
-            let _ = served.await;
+    pub(super) async fn stop(self) {
+        drop(self.report_listener);
+        for task in self.tasks {
+            task.abort();
+            let _ = task.await;
         }
-        notify(&[sd_notify::NotifyState::Status("")]);
+        notify_systemd(&[sd_notify::NotifyState::Status("")]);
     }
 }
 
-async fn next(socket: &Path, mut uplink: Uplink) -> Turn {
-    let mut said = String::new();
+async fn wait_for_activation(socket: &Path, mut uplink: UplinkMonitor) -> Activation {
+    let mut last_reason = String::new();
     loop {
-        uplink.useful().await;
-        let why = match AgentConnection::connect(socket).await {
+        uplink.wait_until_eligible().await;
+        let reason = match AgentConnection::connect(socket).await {
             Err(e) => e.to_string(),
-            Ok(place) => {
-                let (speaker, mut listener) = place.split();
-                let heard = tokio::select! {
-                    heard = listener.hear() => heard,
-                    () = uplink.useless() => Ok(FromNode::Ends(CUT_OFF.to_owned())),
+            Ok(connection) => {
+                let (node_writer, mut node_reader) = connection.split();
+                let message = tokio::select! {
+                    message = node_reader.receive() => message,
+                    () = uplink.wait_until_ineligible() => Ok(NodeToAgent::Terminate(CUT_OFF_REASON.to_owned())),
                 };
-                match heard {
-                    Ok(FromNode::Acts(journal)) => {
-                        return begin(*journal, speaker, listener, uplink);
+                match message {
+                    Ok(NodeToAgent::Activate(journal)) => {
+                        return build_activation(*journal, node_writer, node_reader, uplink);
                     }
-                    Ok(FromNode::Ends(why)) => why,
-                    Ok(_) => "its node says what is meant for an agent that acts".to_owned(),
-                    Err(e) => format!("its node is gone: {e}"),
+                    Ok(NodeToAgent::Terminate(reason)) => reason,
+                    Ok(_) => "the node sent a message meant for the active agent".to_owned(),
+                    Err(e) => format!("lost the connection to the node: {e}"),
                 }
             }
         };
-        if why != said {
-            tracing::warn!("no turn for this agent yet: {why}");
-            said = why;
+        if reason != last_reason {
+            tracing::warn!("agent cannot become active yet: {reason}");
+            last_reason = reason;
         }
-        sleep(TURN_RETRY).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-fn begin(journal: Journal, speaker: Speaker, listener: Listener, uplink: Uplink) -> Turn {
-    let (to_site, writes) = mpsc::channel(TURN_QUEUE);
-    let (written, done) = mpsc::channel(TURN_QUEUE);
-    let Journal { head, whole, records } = journal;
+fn build_activation(
+    journal: Journal,
+    node_writer: AgentWriteHalf,
+    node_reader: AgentReadHalf,
+    uplink: UplinkMonitor,
+) -> Activation {
+    let (to_site, journal_writes) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
+    let (write_acks, ack_rx) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
+    let Journal { head, is_complete: whole, records } = journal;
     let records = records.into_iter().map(|Record { kind, payload }| OwnedRecord { kind, payload });
     let journal = SiteJournal {
-        store: head.store,
-        age: Age { opened: head.opened, written: head.written },
-        whole,
+        store_id: head.store_id,
+        age: StoreAge { open_count: head.open_count, record_count: head.records_written },
+        is_known_complete: whole,
         records: records.collect(),
-        writes: to_site,
-        written: done,
+        requests: to_site,
+        acks: ack_rx,
     };
-    Turn { uplink, journal, speaker, listener, writes, written }
+    Activation { uplink, journal, node_writer, node_reader, journal_writes, write_acks }
 }
 
-impl Turn {
-    /// Both ends of the journal, of which the member gets one.
-    pub(super) fn split(self) -> (SiteJournal, Carrier) {
-        let Self { uplink, journal, speaker, listener, writes, written } = self;
-        (journal, Carrier { uplink, speaker, listener, writes, written })
+impl Activation {
+    /// Returns the member's end of the journal, and the bridge that connects it to the node.
+    pub(super) fn split(self) -> (SiteJournal, NodeBridge) {
+        let Self { uplink, journal, node_writer, node_reader, journal_writes, write_acks } = self;
+        (journal, NodeBridge { uplink, node_writer, node_reader, journal_writes, write_acks })
     }
 }
 
 /// Carries messages between the member and the node.
-pub(super) struct Carrier {
-    uplink: Uplink,
-    speaker: Speaker,
-    listener: Listener,
-    writes: mpsc::Receiver<ToSite>,
-    written: mpsc::Sender<SiteWritten>,
+pub(super) struct NodeBridge {
+    uplink: UplinkMonitor,
+    node_writer: AgentWriteHalf,
+    node_reader: AgentReadHalf,
+    journal_writes: mpsc::Receiver<SiteJournalRequest>,
+    write_acks: mpsc::Sender<SiteWriteAck>,
 }
 
-/// This agent acts for its site.
-pub(super) struct Acting {
-    /// Why its turn has ended.
-    pub(super) ended: oneshot::Receiver<String>,
-    /// It was told to end, and does so then.
-    pub(super) ends_at: Option<Instant>,
-    /// Holds the turn until it is aborted or the process ends.
-    carrier: JoinHandle<()>,
+/// Held while this agent acts for its site.
+pub(super) struct ActiveRole {
+    pub(super) deactivation_reason: oneshot::Receiver<String>,
+    /// Set after a termination signal.
+    pub(super) resign_at: Option<Instant>,
+    /// The node keeps this agent active until this task is aborted or the process exits.
+    bridge_task: JoinHandle<()>,
 }
 
-impl Acting {
-    /// Ends right after the next renewal, which leaves the next agent the most time.
-    pub(super) fn end_soon(&mut self) {
-        self.ends_at.get_or_insert(Instant::now() + LAST_RENEWAL);
+impl ActiveRole {
+    /// Resigning right after a renewal leaves the next agent the most lease time.
+    pub(super) fn resign_after_renewal(&mut self) {
+        self.resign_at.get_or_insert(Instant::now() + FINAL_RENEWAL_TIMEOUT);
     }
 
-    pub(super) fn renewed(&mut self) {
-        self.ends_at = self.ends_at.map(|_| Instant::now());
+    pub(super) fn handle_lease_renewal(&mut self) {
+        self.resign_at = self.resign_at.map(|_| Instant::now());
     }
 
-    /// Lets the next agent begin. Member and runner must have ended.
-    pub(super) fn give_up(self) {
-        self.carrier.abort();
+    /// Lets another agent become active. The member and the runner must have shut down.
+    pub(super) fn resign(self) {
+        self.bridge_task.abort();
     }
 }
 
-impl Carrier {
-    /// Goes on until the turn ends; then it tells why.
-    pub(super) fn run(self, member: MemberHandle) -> Acting {
-        let Self { uplink, mut speaker, mut listener, mut writes, written } = self;
-        let (tell, ended) = oneshot::channel();
-        let carrier = tokio::spawn(async move {
-            let speak = async {
-                while let Some(what) = writes.recv().await {
-                    if let Err(e) = speaker.say(&to_node(what)).await {
-                        return format!("its node is gone: {e}");
+impl NodeBridge {
+    /// Forwards messages until this agent is deactivated, then sends the reason.
+    pub(super) fn spawn(self, member: MemberHandle) -> ActiveRole {
+        let Self { uplink, mut node_writer, mut node_reader, mut journal_writes, write_acks } =
+            self;
+        let (reason_tx, reason_rx) = oneshot::channel();
+        let bridge_task = tokio::spawn(async move {
+            let send_loop = async {
+                while let Some(message) = journal_writes.recv().await {
+                    if let Err(e) = node_writer.send(&into_node_message(message)).await {
+                        return format!("lost the connection to the node: {e}");
                     }
                 }
-                std::future::pending().await // the member has ended: whoever ended it goes on
+                std::future::pending().await // the member has stopped; the main loop shuts down
             };
-            let hear = async {
+            let receive_loop = async {
                 loop {
-                    match listener.hear().await {
-                        Ok(FromNode::Until(until)) => {
+                    match node_reader.receive().await {
+                        Ok(NodeToAgent::ActiveUntil(until)) => {
                             let until = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
-                            // If the queue is full, drop it. Another one follows.
-                            let _ = member.input(Input::Until(HolderTime::from_nanos(until)));
+                            // A full queue may drop this deadline, because another one follows.
+                            let _ = member
+                                .try_send_input(Input::ActiveUntil(HolderTime::from_nanos(until)));
                         }
-                        Ok(FromNode::Written { write: number, last }) => {
-                            let _ = written.send(SiteWritten { number, last }).await;
+                        Ok(NodeToAgent::WriteDurable { write_id: number, last_record: last }) => {
+                            let _ = write_acks
+                                .send(SiteWriteAck { write_id: number, last_seq: last })
+                                .await;
                         }
-                        Ok(FromNode::Ends(why)) => return why,
-                        Ok(FromNode::Acts(_)) => {
-                            return "its node gives it another turn".to_owned();
+                        Ok(NodeToAgent::Terminate(reason)) => return reason,
+                        Ok(NodeToAgent::Activate(_)) => {
+                            return "the node activated this agent a second time".to_owned();
                         }
-                        Err(e) => return format!("its node is gone: {e}"),
+                        Err(e) => return format!("lost the connection to the node: {e}"),
                     }
                 }
             };
-            let why = tokio::select! {
-                why = speak => why,
-                why = hear => why,
-                why = uplink.yields(&member) => why,
+            let reason = tokio::select! {
+                reason = send_loop => reason,
+                reason = receive_loop => reason,
+                reason = uplink.wait_until_should_yield(&member) => reason,
             };
-            let _ = tell.send(why);
-            // Keep the turn until this agent has stopped all its work.
-            let _speaker = speaker;
+            let _ = reason_tx.send(reason);
+            // Keep the connection, and thus the active role, until this agent has stopped all its
+            // work.
+            let _node_writer = node_writer;
             std::future::pending::<()>().await;
         });
-        Acting { ended, ends_at: None, carrier }
+        ActiveRole { deactivation_reason: reason_rx, resign_at: None, bridge_task }
     }
 }
 
-fn to_node(what: ToSite) -> ToNode {
-    match what {
-        ToSite::Whole => ToNode::Whole,
-        ToSite::Write { number, checkpoint, records } => {
+fn into_node_message(message: SiteJournalRequest) -> AgentToNode {
+    match message {
+        SiteJournalRequest::MarkComplete => AgentToNode::JournalConfirmed,
+        SiteJournalRequest::Write { write_id: number, is_checkpoint: checkpoint, records } => {
             let records = records.into_iter();
             let records = records.map(|OwnedRecord { kind, payload }| Record { kind, payload });
-            ToNode::Write { number, write: Write { checkpoint, records: records.collect() } }
+            AgentToNode::WriteJournal {
+                write_id: number,
+                write: JournalWrite { is_checkpoint: checkpoint, records: records.collect() },
+            }
         }
     }
 }

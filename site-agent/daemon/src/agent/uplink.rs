@@ -1,7 +1,7 @@
-//! A node without a link to the other members leaves the site's turn to a node that has one.
+//! Moves the active role from a node that has no link to the other members to a node that has one.
 //!
-//! An agent that is cut off stops standing by, and its node reports that in the CIB. The acting
-//! agent yields only to an agent that still stands by. So the turn does not keep rotating when all
+//! An agent that is cut off stops standing by, and its node reports that in the CIB. The active
+//! agent yields only to an agent that still stands by, so the role does not keep rotating when all
 //! nodes are cut off.
 
 use std::future::pending;
@@ -11,25 +11,27 @@ use std::path::{Path, PathBuf};
 use tierce_cib::xml::Document;
 use tierce_cluster::control::{CALL_TIMEOUT, call_node_async};
 use tierce_cluster::request::{GetCib, GetState};
-use tierce_cluster::{State, concerns, links};
+use tierce_cluster::{NodeState, carrier, findings};
 use tierce_config::Config;
 use tierce_member::MemberHandle;
 use tierce_ticket::entry::LossPolicy;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::limits::{LOOK_AROUND, RESOLVE_AGAIN, SHORTEST_TURN, UPLINK_LOOK, UPLINK_LOOKS};
+use crate::limits::{
+    MIN_ACTIVE_DURATION, TICK_INTERVAL, UPLINK_PROBE_INTERVAL, UPLINK_PROBE_THRESHOLD,
+    UPLINK_RESOLVE_INTERVAL,
+};
 
-/// Knows whether this node is cut off.
 #[derive(Clone)]
-pub(super) struct Uplink {
-    cut: watch::Receiver<bool>,
+pub(super) struct UplinkMonitor {
+    is_cut_off: watch::Receiver<bool>,
     socket: PathBuf,
 }
 
-impl Uplink {
-    pub(super) fn watch(config: &Config, socket: &Path) -> Self {
-        let (tell, cut) = watch::channel(false);
+impl UplinkMonitor {
+    pub(super) fn spawn(config: &Config, socket: &Path) -> Self {
+        let (cut_off_tx, is_cut_off) = watch::channel(false);
         let others = config.members.iter().filter(|member| member.name != config.site);
         let names: Vec<String> = others.flat_map(|member| member.addresses.clone()).collect();
         let source = config.listen.ip();
@@ -37,97 +39,102 @@ impl Uplink {
         let (resolved, targets) = watch::channel(Vec::new());
         let resolve = move || {
             while !resolved.is_closed() {
-                let all: Result<Vec<_>, _> = names.iter().map(String::to_socket_addrs).collect();
-                if let Ok(all) = all {
-                    resolved.send_replace(all.into_iter().flatten().collect());
+                let addresses: Result<Vec<_>, _> =
+                    names.iter().map(String::to_socket_addrs).collect();
+                if let Ok(addresses) = addresses {
+                    resolved.send_replace(addresses.into_iter().flatten().collect());
                 }
-                std::thread::sleep(RESOLVE_AGAIN);
+                std::thread::sleep(UPLINK_RESOLVE_INTERVAL);
             }
         };
-        let look = move || {
-            let mut looks = 0;
-            while !tell.is_closed() {
-                looks = if links::cut_off(source, &targets.borrow()) {
-                    UPLINK_LOOKS.min(looks + 1)
+        let probe = move || {
+            let mut failed_probes = 0;
+            while !cut_off_tx.is_closed() {
+                failed_probes = if carrier::are_all_unreachable(source, &targets.borrow()) {
+                    UPLINK_PROBE_THRESHOLD.min(failed_probes + 1)
                 } else {
                     0
                 };
-                let now = looks == UPLINK_LOOKS;
-                tell.send_if_modified(|cut| std::mem::replace(cut, now) != now);
-                std::thread::sleep(UPLINK_LOOK);
+                let is_down = failed_probes == UPLINK_PROBE_THRESHOLD;
+                cut_off_tx.send_if_modified(|is_cut_off| {
+                    std::mem::replace(is_cut_off, is_down) != is_down
+                });
+                std::thread::sleep(UPLINK_PROBE_INTERVAL);
             }
         };
         let thread = || std::thread::Builder::new().name("uplink".to_owned());
-        // A frozen ticket runs on without a link. A change of agents could only stop it.
-        if config.policies().iter().all(|(_, policy)| policy.loss != LossPolicy::Freeze)
-            && let Err(e) = thread().spawn(resolve).and_then(|_| thread().spawn(look))
+        // A frozen ticket keeps running without a link, so a change of agents could only stop it.
+        if config.ticket_policies().iter().all(|(_, policy)| policy.on_loss != LossPolicy::Freeze)
+            && let Err(e) = thread().spawn(resolve).and_then(|_| thread().spawn(probe))
         {
-            tracing::warn!("this node's link is not watched: {e}");
+            tracing::warn!("cannot monitor this node's uplink: {e}");
         }
-        Self { cut, socket: socket.to_owned() }
+        Self { is_cut_off, socket: socket.to_owned() }
     }
 
-    async fn lost(&mut self) {
-        if self.cut.wait_for(|cut| *cut).await.is_err() {
+    async fn wait_until_cut_off(&mut self) {
+        if self.is_cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_err() {
             pending::<()>().await;
         }
     }
 
-    async fn state(&self) -> Option<State> {
+    async fn query_node_state(&self) -> Option<NodeState> {
         call_node_async(&self.socket, GetState, CALL_TIMEOUT).await.ok()
     }
 
-    async fn another_acts(&self) -> bool {
-        let state = self.state().await;
+    async fn is_other_agent_active(&self) -> bool {
+        let state = self.query_node_state().await;
         state.is_some_and(|s| {
-            s.acting.is_some_and(|node| node != s.node && s.members.contains(&node))
+            s.active_agent_node.is_some_and(|node| node != s.node && s.members.contains(&node))
         })
     }
 
-    /// Returns when this agent should stop standing by.
-    pub(super) async fn useless(&mut self) {
+    /// Completes when this node is cut off while another node's agent is active.
+    pub(super) async fn wait_until_ineligible(&mut self) {
         loop {
-            self.lost().await;
-            if self.another_acts().await {
+            self.wait_until_cut_off().await;
+            if self.is_other_agent_active().await {
                 return;
             }
-            sleep(LOOK_AROUND).await;
+            sleep(TICK_INTERVAL).await;
         }
     }
 
-    /// Returns when the link is back, or when no other agent takes the turn.
-    pub(super) async fn useful(&self) {
-        let mut vacant = 0;
-        while vacant < UPLINK_LOOKS && *self.cut.borrow() {
-            vacant = if self.another_acts().await { 0 } else { vacant + 1 };
-            sleep(UPLINK_LOOK).await;
+    /// Completes when the link is back, or when no other agent becomes active.
+    pub(super) async fn wait_until_eligible(&self) {
+        let mut vacant_polls = 0;
+        while vacant_polls < UPLINK_PROBE_THRESHOLD && *self.is_cut_off.borrow() {
+            vacant_polls = if self.is_other_agent_active().await { 0 } else { vacant_polls + 1 };
+            sleep(UPLINK_PROBE_INTERVAL).await;
         }
     }
 
-    /// Returns when the agent that acts should yield, with the reason.
-    pub(super) async fn yields(mut self, member: &MemberHandle) -> String {
-        sleep(SHORTEST_TURN).await;
+    /// Completes with the reason when this node is cut off, no ticket freezes, and another agent
+    /// stands by.
+    pub(super) async fn wait_until_should_yield(mut self, member: &MemberHandle) -> String {
+        sleep(MIN_ACTIVE_DURATION).await;
         loop {
-            self.lost().await;
-            let freezes = member.read(|m, _| {
-                m.registry()
-                    .is_some_and(|d| d.tickets().any(|t| t.policy.loss == LossPolicy::Freeze))
+            self.wait_until_cut_off().await;
+            let freezes = member.inspect(|m, _| {
+                m.registry().is_some_and(|registry| {
+                    registry.tickets().any(|t| t.policy.on_loss == LossPolicy::Freeze)
+                })
             });
             if freezes.await == Some(false) && self.has_successor().await == Some(true) {
-                return CUT_OFF.to_owned();
+                return CUT_OFF_REASON.to_owned();
             }
-            sleep(LOOK_AROUND).await;
+            sleep(TICK_INTERVAL).await;
         }
     }
 
     async fn has_successor(&self) -> Option<bool> {
-        let state = self.state().await?;
+        let state = self.query_node_state().await?;
         let doc = Document::parse(call_node_async(&self.socket, GetCib, CALL_TIMEOUT).await.ok()?)
             .ok()?;
         let mut others = state.members.iter().filter(|node| **node != state.node);
-        Some(state.quorate && others.any(|node| concerns::has_agent(&doc, node)))
+        Some(state.quorate && others.any(|node| findings::has_agent(&doc, node)))
     }
 }
 
-/// For the log.
-pub(super) const CUT_OFF: &str = "this node has no link to any other member; check its cables";
+pub(super) const CUT_OFF_REASON: &str =
+    "this node has no link to any other member; check its cables";

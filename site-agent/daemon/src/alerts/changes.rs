@@ -1,4 +1,4 @@
-//! Compares each look at the cluster with the previous ones.
+//! Derives alert events by comparing successive polls of the cluster.
 
 use std::collections::BTreeMap;
 
@@ -8,105 +8,132 @@ use tierce_cluster::view::FencingView;
 use tierce_config::AlertKind::{Data, Fencing, Status};
 use tierce_hooks::Event;
 
-/// A finding counts after this many looks in a row, and so does its end. A quick move has none.
-const LOOKS: u8 = 3;
+/// A finding is raised or resolved only after this many consecutive polls, so a quick move raises
+/// none.
+const DEBOUNCE_POLLS: u8 = 3;
 
-/// What makes two findings the same. Other texts have times and amounts that keep changing.
-type Key = (Severity, Cause, String);
+/// Identifies a finding across polls.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct FindingKey {
+    severity: Severity,
+    cause: Cause,
+    /// The ticket name if there is one, because texts contain changing times and amounts.
+    subject: String,
+}
 
-fn key(finding: &Finding) -> Key {
+fn finding_key(finding: &Finding) -> FindingKey {
     let subject = match &finding.ticket {
         Some(ticket) => ticket.clone(),
         None if finding.cause == Cause::NoMajority => String::new(),
         None => finding.text.clone(),
     };
-    (finding.severity, finding.cause, subject)
+    FindingKey { severity: finding.severity, cause: finding.cause, subject }
 }
 
-struct Known {
+struct TrackedFinding {
     finding: Finding,
-    raised: bool,
-    /// The looks in a row that have contradicted `raised`.
-    against: u8,
+    is_raised: bool,
+    /// Reset by any poll that agrees with `is_raised`.
+    contradicting_polls: u8,
 }
 
-/// What the hooks have been told.
+/// Remembers the state that was last reported to the hooks.
 #[derive(Default)]
-pub(super) struct Changes {
-    findings: BTreeMap<Key, Known>,
-    copies: BTreeMap<(String, String), CopyState>,
+pub(super) struct ChangeDetector {
+    findings: BTreeMap<FindingKey, TrackedFinding>,
+    copy_states: BTreeMap<(String, String), CopyState>,
     fencings: Option<Vec<FencingView>>,
 }
 
-impl Changes {
-    /// Without a majority, a site does not see most findings. That resolves none of them.
-    pub(super) fn findings(&mut self, all: Vec<Finding>, quorate: bool) -> Vec<Event> {
-        let now: BTreeMap<_, _> = all.into_iter().map(|one| (key(&one), one)).collect();
-        for (key, finding) in &now {
-            let new = || Known { finding: finding.clone(), raised: false, against: 0 };
+impl ChangeDetector {
+    /// Resolves nothing without a majority, because the site then cannot see most findings.
+    pub(super) fn update_findings(&mut self, observed: Vec<Finding>, quorate: bool) -> Vec<Event> {
+        let current: BTreeMap<_, _> = observed
+            .into_iter()
+            .map(|current_finding| (finding_key(&current_finding), current_finding))
+            .collect();
+        for (key, finding) in &current {
+            let new = || TrackedFinding {
+                finding: finding.clone(),
+                is_raised: false,
+                contradicting_polls: 0,
+            };
             self.findings.entry(key.clone()).or_insert_with(new).finding.clone_from(finding);
         }
         let mut events = Vec::new();
-        self.findings.retain(|key, known| {
-            let present = now.contains_key(key) || known.raised && !quorate;
-            known.against = if present == known.raised { 0 } else { known.against + 1 };
-            if known.against == LOOKS {
-                (known.raised, known.against) = (present, 0);
-                events.push(known.event());
+        self.findings.retain(|key, tracked| {
+            let present = current.contains_key(key) || tracked.is_raised && !quorate;
+            tracked.contradicting_polls =
+                if present == tracked.is_raised { 0 } else { tracked.contradicting_polls + 1 };
+            if tracked.contradicting_polls == DEBOUNCE_POLLS {
+                (tracked.is_raised, tracked.contradicting_polls) = (present, 0);
+                events.push(tracked.to_event());
             }
-            present || known.raised
+            present || tracked.is_raised
         });
         events
     }
 
-    /// The first state of a copy is no change.
-    pub(super) fn copies<'a>(
+    /// The first observed state of a copy produces no event.
+    pub(super) fn update_copies<'a>(
         &mut self,
         tickets: impl Iterator<Item = (&'a str, Vec<CopyView>)>,
     ) -> Vec<Event> {
-        let (before, mut events) = (std::mem::take(&mut self.copies), Vec::new());
+        let (before, mut events) = (std::mem::take(&mut self.copy_states), Vec::new());
         for (ticket, copies) in tickets {
             for CopyView { site: copy, state, .. } in copies {
                 let key = (ticket.to_owned(), copy.clone());
-                if let Some(was) = before.get(&key).filter(|was| **was != state) {
-                    let text = format!("{ticket}: the copy at {copy} was {was}, and is {state}");
-                    let event = Event::new(Data.word(), "state", &text).with("ticket", ticket);
-                    events.push(event.with("copy", copy).with("state", state.word()));
+                if let Some(previous) = before.get(&key).filter(|previous| **previous != state) {
+                    let text =
+                        format!("{ticket}: the copy at {copy} was {previous}, and is {state}");
+                    let event =
+                        Event::new(Data.word(), "state", &text).with_field("ticket", ticket);
+                    events.push(event.with_field("copy", copy).with_field("state", state.word()));
                 }
-                self.copies.insert(key, state);
+                self.copy_states.insert(key, state);
             }
         }
         events
     }
 
-    /// The first look reports the fencings from `since` on, in seconds since 1970. One of them may
-    /// have hit the node whose agent acted before this one.
-    pub(super) fn fencings(&mut self, all: Vec<FencingView>, since: u64) -> Vec<Event> {
-        let is_new = |one: &&FencingView| {
-            self.fencings.as_ref().map_or(one.ended_at >= since, |known| !known.contains(one))
+    /// The first call reports the fencings from `since` on, in Unix seconds. One of them may have
+    /// hit the node of the previously active agent.
+    pub(super) fn update_fencings(&mut self, observed: Vec<FencingView>, since: u64) -> Vec<Event> {
+        let is_new = |fencing: &&FencingView| {
+            self.fencings
+                .as_ref()
+                .map_or(fencing.ended_at >= since, |tracked| !tracked.contains(fencing))
         };
-        let event = |one: &FencingView| {
-            Event::new(Fencing.word(), one.word_of_result(), &one.sentence())
-                .with("node", &one.node)
-                .with("id", format!("{}.{}.{}", one.node, one.ended_at, one.word_of_result()))
+        let event = |fencing: &FencingView| {
+            Event::new(Fencing.word(), fencing.result_label(), &fencing.summary())
+                .with_field("node", &fencing.target)
+                .with_field(
+                    "id",
+                    format!("{}.{}.{}", fencing.target, fencing.ended_at, fencing.result_label()),
+                )
         };
-        let events = all.iter().filter(|one| one.has_ended()).filter(is_new).map(event).collect();
-        self.fencings = Some(all);
+        let events = observed
+            .iter()
+            .filter(|fencing| fencing.has_ended())
+            .filter(is_new)
+            .map(event)
+            .collect();
+        self.fencings = Some(observed);
         events
     }
 }
 
-impl Known {
-    fn event(&self) -> Event {
-        let Finding { severity, cause, ticket, text, next } = &self.finding;
-        let event = if self.raised {
+impl TrackedFinding {
+    fn to_event(&self) -> Event {
+        let Finding { severity, cause, ticket, text, remedy: next } = &self.finding;
+        let event = if self.is_raised {
             Event::new(Status.word(), "raised", &format!("{severity}: {text}"))
-                .with("next", next.to_string())
+                .with_field("next", next.to_string())
         } else {
             Event::new(Status.word(), "resolved", &format!("resolved: {text}"))
         };
-        let event = event.with("severity", severity.word()).with("cause", cause.word());
-        ticket.iter().fold(event, |event, ticket| event.with("ticket", ticket))
+        let event = event.with_field("severity", severity.word()).with_field("cause", cause.word());
+        ticket.iter().fold(event, |event, ticket| event.with_field("ticket", ticket))
     }
 }
 
@@ -116,28 +143,28 @@ mod tests {
 
     use super::*;
 
-    /// A look sees the finding (x), does not see it (.), or has no majority (?).
-    fn told(looks: &str) -> Vec<String> {
-        let (mut changes, mut told) = (Changes::default(), Vec::new());
-        for (n, look) in looks.chars().enumerate() {
+    /// Each character is one poll: finding present (x), finding absent (.), or no majority (?).
+    fn events_for_polls(polls: &str) -> Vec<String> {
+        let (mut changes, mut reported) = (ChangeDetector::default(), Vec::new());
+        for (n, poll) in polls.chars().enumerate() {
             let finding = Finding {
                 severity: Severity::Critical,
                 cause: Cause::NoHolder,
                 ticket: Some("web".into()),
                 text: format!("for {n} seconds"),
-                next: Remedy::default(),
+                remedy: Remedy::default(),
             };
-            let seen = if look == 'x' { vec![finding] } else { Vec::new() };
-            let events = changes.findings(seen, look != '?');
-            told.extend(events.iter().map(|event| format!("{n} {}", event.get("change"))));
+            let findings = if poll == 'x' { vec![finding] } else { Vec::new() };
+            let events = changes.update_findings(findings, poll != '?');
+            reported.extend(events.iter().map(|event| format!("{n} {}", event.field("change"))));
         }
-        told
+        reported
     }
 
     #[test]
-    fn only_what_lasts_is_told_and_only_a_majority_resolves_it() {
-        assert_eq!(told("xx.xx.xxx"), ["8 raised"]);
-        assert_eq!(told("xxxxx..x...."), ["2 raised", "10 resolved"]);
-        assert_eq!(told("xxx????xxx"), ["2 raised"]);
+    fn findings_are_debounced_and_resolved_only_with_majority() {
+        assert_eq!(events_for_polls("xx.xx.xxx"), ["8 raised"]);
+        assert_eq!(events_for_polls("xxxxx..x...."), ["2 raised", "10 resolved"]);
+        assert_eq!(events_for_polls("xxx????xxx"), ["2 raised"]);
     }
 }

@@ -1,12 +1,16 @@
-//! The event for each decision of the ledger. Scripts rely on these words.
+//! Maps ledger decisions to alert events. Users' scripts rely on the `change` strings.
 
 use tierce_config::AlertKind::{Data, Fencing, Site, Ticket};
 use tierce_hooks::Event;
 use tierce_ticket::data::DataEvent;
-use tierce_ticket::registry::Event as Decision;
+use tierce_ticket::registry::RegistryEvent as Decision;
 
-/// `ticket` and `text` are those of the history. `None`: the decision is only bookkeeping.
-pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> Option<Event> {
+/// `ticket` and `text` come from the history row. Returns `None` for bookkeeping decisions.
+pub(super) fn event_for_decision(
+    decision: &Decision,
+    ticket: Option<String>,
+    text: &str,
+) -> Option<Event> {
     let (kind, change, site, term) = match decision {
         Decision::Granted { site, term, .. } => {
             (Ticket, "granted", Some(site.as_str()), Some(term))
@@ -17,9 +21,11 @@ pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> 
         Decision::TicketLost { site, term, .. } => {
             (Ticket, "taken-back", Some(site.as_str()), Some(term))
         }
-        Decision::HandoverBegun { to: Some(to), .. } => (Ticket, "moving", Some(to.as_str()), None),
-        Decision::HandoverBegun { from, .. } => (Ticket, "revoking", Some(from.as_str()), None),
-        Decision::ForcedRevokeBegun { term, .. } => (Ticket, "revoking", None, Some(term)),
+        Decision::HandoverStarted { to: Some(to), .. } => {
+            (Ticket, "moving", Some(to.as_str()), None)
+        }
+        Decision::HandoverStarted { from, .. } => (Ticket, "revoking", Some(from.as_str()), None),
+        Decision::ForcedRevokeStarted { term, .. } => (Ticket, "revoking", None, Some(term)),
         Decision::HandoverCancelled { .. } => (Ticket, "cancelled", None, None),
         Decision::Proposed { to, .. } => (Ticket, "proposed", Some(to.as_str()), None),
         Decision::HoldChanged { .. } => (Ticket, "hold", None, None),
@@ -33,7 +39,7 @@ pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> 
         Decision::ConfigurationChanged { .. } => (Site, "reconfigured", None, None),
         Decision::Forged { .. } => (Site, "forged", None, None),
         Decision::ProofImproved { .. } => (Fencing, "proved", None, None),
-        Decision::Data { what, .. } => match what {
+        Decision::Data { event: what, .. } => match what {
             DataEvent::Promoted { fork, .. } => (Data, "promoted", Some(fork.copy.site()), None),
             DataEvent::Diverged { copy, .. } => (Data, "diverged", Some(copy.site()), None),
             DataEvent::Rejoined { copy, .. } => (Data, "rejoined", Some(copy.site()), None),
@@ -45,7 +51,7 @@ pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> 
         },
         Decision::KeyAdded { .. }
         | Decision::AttributeSet { .. }
-        | Decision::Recorded { .. }
+        | Decision::RecordUpdated { .. }
         | Decision::StartCleared { .. }
         | Decision::Skipped { .. } => {
             return None;
@@ -56,7 +62,7 @@ pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> 
     let (site, term) = (site.map(ToString::to_string), term.map(ToString::to_string));
     for (name, value) in [("ticket", ticket), ("site", site), ("term", term)] {
         if let Some(value) = value {
-            event = event.with(name, value);
+            event = event.with_field(name, value);
         }
     }
     Some(event)

@@ -3,20 +3,20 @@
 use std::io;
 
 use tierce_cluster::control::{ControlError, NodeError};
-use tierce_executor::emergency::MayStillRun;
+use tierce_executor::emergency::UnconfirmedStopError;
 use tierce_remedy::Tierce;
 
-/// Why a backend has not carried a request out. The resources may run after any of these.
+/// A failed backend request. Resources may still be running after any of these errors.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackendError {
     #[error("the first check of the cluster has not finished")]
     NotObserved,
     #[error(transparent)]
     Node(#[from] ControlError),
-    #[error("the CIB: {0}")]
-    Cib(Box<dyn std::error::Error + Send + Sync>),
+    #[error("cannot evaluate the CIB: {0}")]
+    InvalidCib(Box<dyn std::error::Error + Send + Sync>),
     #[error("this node's clock is out of range")]
-    Clock,
+    ClockOutOfRange,
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
     #[error("{0} is still starting it")]
@@ -29,10 +29,10 @@ pub(crate) enum BackendError {
     Unstartable(String),
     #[error("still active: {}", .0.join(", "))]
     StillActive(Vec<String>),
-    #[error("without the ticket, {}", .0.join(", "))]
+    #[error("active without the ticket: {}", .0.join(", "))]
     ActiveWithoutTicket(Vec<String>),
-    #[error("not heard from {}, which may still run it", .0.join(", "))]
-    SilentFollowers(Vec<String>),
+    #[error("no response from {}, which may still run it", .0.join(", "))]
+    UnresponsiveFollowers(Vec<String>),
     #[error("Pacemaker has not stopped it yet: {}", .0.join(", "))]
     StopPending(Vec<String>),
     #[error("{0} does not answer")]
@@ -46,21 +46,21 @@ pub(crate) enum BackendError {
     #[error("agent.toml and the CIB both have a resource {0}; rename one")]
     DuplicateId(String),
     #[error("Pacemaker has never listed its resources, so they may still run; start Pacemaker")]
-    NoRecord,
+    ResourcesNeverListed,
     #[error(transparent)]
     Executor(#[from] tierce_executor::Error),
     #[error(transparent)]
-    MayStillRun(#[from] MayStillRun),
+    MayStillRun(#[from] UnconfirmedStopError),
 }
 
 impl BackendError {
     /// Wraps an error of parsing a CIB, or of planning with it.
-    pub(super) fn cib(error: impl std::error::Error + Send + Sync + 'static) -> Self {
-        Self::Cib(Box::new(error))
+    pub(super) fn invalid_cib(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::InvalidCib(Box::new(error))
     }
 }
 
-/// Why an agent keeps its old settings.
+/// A failed configuration reload. The agent keeps its previous configuration.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReloadError {
     #[error(transparent)]
@@ -69,7 +69,7 @@ pub(crate) enum ReloadError {
     Tenant(#[from] tierce_link::IdentityError),
     /// Each entry explains a change that a running agent cannot apply.
     #[error("{}", .0.join("\n"))]
-    Refused(Vec<String>),
+    UnsupportedChanges(Vec<String>),
     #[error(
         "{0} runs here, and the file does not have this ticket any more; stop it first: {next}",
         next = Tierce::TicketsRevoke(.0)
@@ -93,20 +93,20 @@ pub(crate) enum ReloadError {
     #[error("{0}")]
     Unprotected(tierce_api::finding::Finding),
     #[error("loss-policy may not change while {0} is being probed; try again")]
-    PolicyDuringProbe(String),
+    LossPolicyChangedDuringProbe(String),
     #[error(
         "loss-policy may not change while {0} is in use; stop it first: {next}",
         next = Tierce::TicketsRevoke(.0)
     )]
-    PolicyInUse(String),
+    LossPolicyChangedInUse(String),
     #[error("{0}: {1}")]
     Write(std::path::PathBuf, io::Error),
     #[error("the node keeps its settings: {0}")]
     NodeRefused(NodeError),
     #[error(transparent)]
     Node(ControlError),
-    #[error("the member is busy; nothing was changed, ask again")]
-    Busy,
-    #[error("the member is busy; ask again")]
+    #[error("the member is busy; nothing was changed, try again")]
+    MemberBusy,
+    #[error("the member is busy; try again")]
     AddressesNotApplied,
 }

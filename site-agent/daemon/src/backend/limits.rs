@@ -1,20 +1,19 @@
-//! Every bound of the backends, with its reason.
+//! Timeouts and intervals of the backends.
 
 use std::time::Duration;
 
-/// The site's cluster takes the news of a lease within this time.
-pub(crate) const CLUSTER_ANSWER: Duration = Duration::from_secs(1);
-/// A cluster that is idle and has started nothing for this long is not going to.
-pub(crate) const CLUSTER_IDLE: Duration = Duration::from_secs(5);
-/// So long a grant waits until the other nodes let the service run, too.
-pub(crate) const NODES_JOIN: Duration = Duration::from_secs(1);
-/// A node that follows asks at least this often what may run.
-pub(crate) const NODE_ASKS: Duration = Duration::from_millis(200);
-/// A node that was not heard for so long is not waited for.
-pub(crate) const NODE_SILENT: Duration = Duration::from_secs(1);
-/// Pause between two looks whether a cluster has started or stopped something.
-pub(crate) const CLUSTER_LOOK: Duration = Duration::from_millis(100);
+/// Applies to cheap requests, such as a lease update.
+pub(crate) const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// A start fails if the cluster stays idle this long without running the service.
+pub(crate) const CLUSTER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A grant waits this long for the followers to allow the service on their nodes.
+pub(crate) const FOLLOWER_JOIN_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const MAX_FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A grant does not wait for a follower that has sent no request for this long.
+pub(crate) const FOLLOWER_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Used while waiting for the cluster to start or stop resources.
+pub(crate) const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two observations of Pacemaker's units while its CIB stays the same.
-pub(crate) const UNIT_CHECK: Duration = Duration::from_secs(5);
+pub(crate) const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for all nodes to remove the drop-ins of a unit that has left its ticket.
-pub(crate) const UNIT_UNBIND: Duration = Duration::from_secs(3);
+pub(crate) const UNIT_UNBIND_DELAY: Duration = Duration::from_secs(3);

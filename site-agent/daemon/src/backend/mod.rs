@@ -1,4 +1,4 @@
-//! What differs between the kinds of site, behind the trait [`SiteBackend`].
+//! Hides the differences between the kinds of site behind the trait [`SiteBackend`].
 //!
 //! | backend | who runs the services | who enforces the lease |
 //! |---|---|---|
@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tierce_cluster::control::Held;
+use tierce_cluster::control::HeldLease;
 use tierce_cluster::view::FencingView;
 use tierce_config::{Config, SiteKind};
-use tierce_ticket::data::Rejoin;
-use tierce_trace::Parcel;
+use tierce_ticket::data::RejoinPolicy;
+use tierce_trace::ReportArchive;
 
 pub(crate) use error::{BackendError, ReloadError};
 use pacemaker::followers::Followers;
@@ -33,14 +33,16 @@ pub(crate) use tierce_cluster::observation::SiteObservation;
 pub(crate) use tierce_cluster::observation::tickets::ServiceState;
 
 use crate::data::CopyError;
-use crate::data::driver::{Copies, CopyRequest};
+use crate::data::driver::{CopyRequest, CopyTasks};
 
-/// Chooses the backend for a file. A reload cannot change the kind of a site.
-pub(crate) fn select(config: &Config) -> Arc<dyn SiteBackend> {
+/// Called once per process, because a reload cannot change the kind of a site.
+pub(crate) fn select_backend(config: &Config) -> Arc<dyn SiteBackend> {
     match config.site_kind() {
         SiteKind::Standalone => Arc::new(Standalone),
         SiteKind::Nodes(socket) => Arc::new(cluster::NativeCluster { socket }),
-        SiteKind::Pacemaker { follows } => Arc::new(pacemaker::Pacemaker::new(config, follows)),
+        SiteKind::Pacemaker { is_follower: follows } => {
+            Arc::new(pacemaker::Pacemaker::new(config, follows))
+        }
     }
 }
 
@@ -52,37 +54,45 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// The name of the site's resource manager in status. `None` for a single machine.
     fn manager_name(&self) -> Option<String>;
 
-    /// Whether the site may have other nodes, and a resource manager that places the services.
+    /// Returns true if the site may have other nodes, and a resource manager that places the
+    /// services.
     fn is_clustered(&self) -> bool;
 
-    /// How this agent comes to act for the site.
     fn agent_role(&self) -> AgentRole<'_>;
 
-    /// Whether the nodes stop the resources at the end of a lease, with guards of their own.
-    /// Otherwise this agent's guard must do it.
+    /// Returns true if the nodes stop the resources at the end of a lease, with guards of their
+    /// own. Otherwise this agent's guard must do it.
     fn enforces_leases(&self) -> bool;
 
-    /// Lets the ticket's resources run, and returns when they do.
-    async fn start(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError>;
+    /// Allows the ticket's resources to run, and waits until they have started.
+    async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError>;
 
     /// Puts the ticket on standby and waits for its resources to stop, so that no `loss-policy`
     /// applies. The caller renews the nodes' lease meanwhile, also after an error.
-    async fn drain(&self, _lease: &Held, _timeout: Duration) -> Result<Drained, BackendError> {
-        Ok(Drained::NeedsStop)
+    async fn drain_ticket(
+        &self,
+        _lease: &HeldLease,
+        _timeout: Duration,
+    ) -> Result<DrainOutcome, BackendError> {
+        Ok(DrainOutcome::NeedsStop)
     }
 
-    /// Stops the ticket's resources. `Ok` proves that none runs on a node that this agent answers
-    /// for. Term 0 stands for any term.
-    async fn stop(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError>;
+    /// `Ok` proves that no resource of the ticket runs on a node for which this agent is
+    /// responsible. Term 0 matches any term.
+    async fn stop_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError>;
 
     /// Stops the ticket's resources for the guard, in a process without the agent's state.
     async fn emergency_stop(&self, ticket: &str, timeout: Duration) -> Result<(), BackendError>;
 
-    /// Whether the ticket's resources may run. An error means that this is unknown.
-    async fn activity(&self, ticket: &str, timeout: Duration) -> Result<Activity, BackendError>;
+    /// An error means that the activity is unknown, so resources may be running.
+    async fn probe_activity(
+        &self,
+        ticket: &str,
+        timeout: Duration,
+    ) -> Result<Activity, BackendError>;
 
     /// Reads the state of `tickets`. Returns `previous` if nothing has changed since.
-    async fn observe(
+    async fn observe_site(
         &self,
         tickets: &[String],
         previous: SiteObservation,
@@ -90,19 +100,24 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
 
     /// Passes renewed leases to a backend that [enforces](Self::enforces_leases) them. A lease in
     /// `draining` never grants its ticket, because it may arrive after the release.
-    async fn extend(&self, _running: Vec<Held>, _draining: Vec<Held>) -> Result<(), BackendError> {
+    async fn extend_leases(
+        &self,
+        _running: Vec<HeldLease>,
+        _draining: Vec<HeldLease>,
+    ) -> Result<(), BackendError> {
         Ok(())
     }
 
     /// Adds the protections of the backend's resources, unless it has its own reconciler.
-    fn add_targets(&self, _reconciler: &mut tierce_reconciler::Reconciler) {}
+    fn add_reconciler_targets(&self, _reconciler: &mut tierce_reconciler::Reconciler) {}
 
-    /// What the runner must do about a ticket that it has started, and that is now in `state`.
-    fn check_running(&self, _state: &ServiceState) -> Option<Correction> {
+    /// Returns `None` if `state` needs no action. The runner calls this for each ticket that it has
+    /// started.
+    fn correction_for_running_ticket(&self, _state: &ServiceState) -> Option<Correction> {
         None
     }
 
-    /// Whether a ticket that the runner has stopped needs [`Self::revoke_manual_grant`].
+    /// Returns true if a ticket that the runner has stopped needs `revoke_manual_grant`.
     fn has_manual_grant(&self, _state: &ServiceState) -> bool {
         false
     }
@@ -112,12 +127,11 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// How the site treats a ticket on which none of the backend's resources depends.
-    fn unused_ticket_policy(&self) -> UnusedTicket {
-        UnusedTicket::Ignore
+    fn unused_ticket_policy(&self) -> UnusedTicketPolicy {
+        UnusedTicketPolicy::Ignore
     }
 
-    /// Why the site can take no ticket after [`Self::observe`] has failed. `None` if it can.
+    /// Called after `observe_site` has failed. Returns `None` if the site can still take tickets.
     fn not_ready_reason(&self, _error: &BackendError) -> Option<String> {
         None
     }
@@ -134,7 +148,7 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
 
     /// Applies the backend's part of a reloaded file, or refuses the file. `active` lists the
     /// tickets under which this agent may run something.
-    async fn reload(
+    async fn reload_config(
         &self,
         _old: &Config,
         _new: &Config,
@@ -147,23 +161,26 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// `copies` are the tasks beside the runner, if this agent has one.
     async fn rejoin_copy(
         &self,
-        copies: Option<&Copies>,
+        copies: Option<&CopyTasks>,
         ticket: &str,
-        how: Rejoin,
+        method: RejoinPolicy,
     ) -> Result<String, CopyError> {
-        copies.ok_or(CopyError::NoTask)?.ask(ticket, |reply| CopyRequest::Rejoin(how, reply)).await
+        copies
+            .ok_or(CopyError::NoTask)?
+            .send_request(ticket, |reply| CopyRequest::Rejoin(method, reply))
+            .await
     }
 
     /// The fencings of the site's nodes, the newest last. `None` if they are unknown.
-    async fn fencings(&self, _timeout: Duration) -> Option<Vec<FencingView>> {
+    async fn fencing_history(&self, _timeout: Duration) -> Option<Vec<FencingView>> {
         None
     }
 
-    /// Adds the cluster's state to a report, and returns its CIB, which is not redacted yet. It
-    /// blocks. `run` returns the output of a command line.
+    /// Adds the cluster's state to a report, and returns the unredacted CIB. Blocks. `run` executes
+    /// a command line and returns its output.
     fn add_diagnostics(
         &self,
-        _parcel: &mut Parcel,
+        _parcel: &mut ReportArchive,
         _run: fn(&[&str]) -> Vec<u8>,
     ) -> Option<Vec<u8>> {
         None
@@ -174,45 +191,44 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// Whether a resource of `ticket` runs at this moment that the site would not stop for a move.
-    /// It is false if the cluster does not answer, so that a ticket can leave a broken site.
-    async fn runs_unmanaged(&self, _ticket: &str) -> bool {
+    /// Returns true if a move would leave a resource of `ticket` running. Returns false if the
+    /// cluster does not respond, so that a ticket can leave a broken site.
+    async fn has_running_unmanaged_resource(&self, _ticket: &str) -> bool {
         false
     }
 }
 
-/// The result of [`SiteBackend::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Drained {
+pub(crate) enum DrainOutcome {
     /// The nodes have given the ticket up, which proves that nothing runs.
     Released,
-    /// Only [`SiteBackend::stop`] gives that proof.
+    /// Only `stop_ticket` can prove that nothing runs.
     NeedsStop,
 }
 
-/// Whether a cluster may run resources under a ticket.
+/// The state of a ticket's resources in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Activity {
-    /// They are allowed to run.
     Allowed,
-    /// This node no longer allows them, but some have not stopped.
+    /// This node no longer allows the resources to run, but some have not stopped.
     Lingering,
-    /// None runs, and none is allowed to.
+    /// No resource runs or is allowed to.
     Stopped,
 }
 
-/// How an agent comes to act for its site.
+/// Determines when an agent is the active one of its site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AgentRole<'a> {
-    /// It always acts, and keeps the site's journal on its own disk.
+    /// The agent is always active, and keeps the site's journal on its own disk.
     Permanent,
-    /// The nodes elect it, and keep the journal. The local node listens on this socket.
+    /// The nodes elect the active agent, and keep the journal. The local node listens on this
+    /// socket.
     Elected(&'a Path),
-    /// It never acts, and asks the acting agent for leases.
+    /// The agent is never active, and requests leases from the active agent.
     Follower,
 }
 
-/// The response to a running ticket whose resources are not as they should be.
+/// The runner's reaction when the resources of a running ticket deviate from the desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Correction {
     /// The site gives the ticket up, for this reason.
@@ -225,11 +241,11 @@ pub(crate) enum Correction {
 
 /// The treatment of a ticket on which no resource of a cluster depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UnusedTicket {
-    /// This agent does not judge it.
+pub(crate) enum UnusedTicketPolicy {
+    /// The ticket affects neither readiness nor status.
     Ignore,
-    /// The site may hold it, and status says that nothing runs.
+    /// The site may hold the ticket, and status reports that nothing runs.
     Report,
-    /// The site is not ready for it.
+    /// The site reports itself as not ready for the ticket.
     Block,
 }

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tierce_cluster::control::Held;
+use tierce_cluster::control::HeldLease;
 use tierce_config::Config;
 
 use super::{Activity, AgentRole, BackendError, ReloadError, SiteBackend, SiteObservation};
 
-/// The backend of a single machine.
 #[derive(Debug)]
 pub(crate) struct Standalone;
 
@@ -31,11 +30,11 @@ impl SiteBackend for Standalone {
         false
     }
 
-    async fn start(&self, _: &Held, _: Duration) -> Result<(), BackendError> {
+    async fn start_ticket(&self, _: &HeldLease, _: Duration) -> Result<(), BackendError> {
         Ok(())
     }
 
-    async fn stop(&self, _: &Held, _: Duration) -> Result<(), BackendError> {
+    async fn stop_ticket(&self, _: &HeldLease, _: Duration) -> Result<(), BackendError> {
         Ok(())
     }
 
@@ -43,24 +42,25 @@ impl SiteBackend for Standalone {
         Ok(())
     }
 
-    async fn activity(&self, _: &str, _: Duration) -> Result<Activity, BackendError> {
+    async fn probe_activity(&self, _: &str, _: Duration) -> Result<Activity, BackendError> {
         Ok(Activity::Stopped)
     }
 
-    async fn reload(
+    async fn reload_config(
         &self,
         old: &Config,
         new: &Config,
         active: &[String],
     ) -> Result<(), ReloadError> {
-        let store = |c, name| Config::ticket(c, name)?.data.as_ref().map(|data| data.store());
+        let store =
+            |c, name| Config::ticket(c, name)?.data.as_ref().map(|data| data.store_identity());
         match active.iter().find(|name| store(old, name) != store(new, name)) {
             Some(name) => Err(ReloadError::StoreChanged(name.clone())),
             None => Ok(()),
         }
     }
 
-    async fn observe(
+    async fn observe_site(
         &self,
         _: &[String],
         previous: SiteObservation,

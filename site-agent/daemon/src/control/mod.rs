@@ -1,81 +1,82 @@
-//! The control socket: local clients ask, the agent answers. One JSON object a line.
+//! The control socket for local clients. Each message is one line of JSON.
 //!
 //! The socket has mode 0600. It admits only root and the agent's own user, by the peer credentials
 //! from the kernel, because whoever may move a service has full control of it. The number of
 //! clients is bounded, and so are the size and duration of a request. The agent does not wait for a
 //! client that disconnects.
 
-pub(crate) mod answer;
-mod ask;
+mod handlers;
 pub(crate) mod relay;
+pub(crate) mod response;
 mod wait;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use tierce_api::control::{API_VERSION, Ask, ErrorView, Reply, Request};
+use tierce_api::control::{API_VERSION, ControlOp, ErrorView, Reply, Request};
 use tierce_remedy::remedy;
 use tierce_rpc::{Connection, FrameError, Limits, Server};
 
-use self::answer::{Failure, code};
-use crate::limits::{ANSWER_WAIT, MAX_CLIENTS, MAX_REQUEST_BYTES, REQUEST_WAIT};
-use crate::shared::Shared;
+use self::response::{RequestError, exit_code};
+use crate::limits::{MAX_CLIENTS, MAX_REQUEST_BYTES, REPLY_WRITE_TIMEOUT, REQUEST_READ_TIMEOUT};
+use crate::shared::AgentContext;
 
-/// The bounds of the agent's sockets.
-pub(crate) const LIMITS: Limits = Limits {
-    connections: MAX_CLIENTS,
-    request_bytes: MAX_REQUEST_BYTES,
-    request_timeout: REQUEST_WAIT,
-    reply_timeout: ANSWER_WAIT,
+pub(crate) const SOCKET_LIMITS: Limits = Limits {
+    max_connections: MAX_CLIENTS,
+    max_request_bytes: MAX_REQUEST_BYTES,
+    request_timeout: REQUEST_READ_TIMEOUT,
+    reply_timeout: REPLY_WRITE_TIMEOUT,
 };
 
 /// Binds the socket. The caller holds the lock on the data directory, so a socket that is there
 /// belongs to a process that is gone.
 pub(crate) fn bind(path: &Path) -> std::io::Result<Server> {
-    let busy = answer::error(
-        code::RETRY,
-        format!("{MAX_CLIENTS} clients are served already"),
+    let busy = response::error_view(
+        exit_code::RETRY,
+        format!("{MAX_CLIENTS} clients are already connected"),
         "nothing has changed",
-        remedy!("ps: which {} commands wait", tierce_remedy::PROGRAM),
+        remedy!("ps: which {} commands wait", tierce_remedy::PROGRAM_NAME),
         remedy!("try again when one of them has ended"),
     );
-    Server::bind(path, LIMITS)?.with_busy_reply(&Reply::Error(busy))
+    Server::bind(path, SOCKET_LIMITS)?.with_busy_reply(&Reply::Error(busy))
 }
 
 /// Serves clients until the runtime ends.
-pub(crate) async fn serve(server: Server, shared: Arc<Shared>) {
-    server.serve(|connection| client(connection, shared.clone())).await;
+pub(crate) async fn serve(server: Server, shared: Arc<AgentContext>) {
+    server.serve(|connection| handle_connection(connection, shared.clone())).await;
 }
 
-/// Tells each client why the agent does not work yet.
-pub(crate) async fn refuse(server: Server, why: ErrorView) {
+/// Serves clients while the agent cannot start, so that they learn the reason.
+pub(crate) async fn refuse_all_requests(server: Server, refusal: ErrorView) {
     let handler = |mut connection| {
-        let mut why = why.clone();
+        let mut refusal = refusal.clone();
         async move {
-            let Some(ask) = receive(&mut connection).await else { return };
-            if matches!(ask, Ask::Status { .. }) {
-                why.code = code::UNKNOWN;
+            let Some(request) = receive_request(&mut connection).await else { return };
+            if matches!(request, ControlOp::Status { .. }) {
+                refusal.exit_code = exit_code::OUTCOME_UNKNOWN;
             }
-            let _ = connection.send(Reply::Error(why)).await;
+            let _ = connection.send(Reply::Error(refusal)).await;
         }
     };
     server.serve(handler).await;
 }
 
 /// Answers one request. If the client hangs up, the wait ends, but a decision stays in force.
-async fn client(mut connection: Connection, shared: Arc<Shared>) {
-    let Some(ask) = receive(&mut connection).await else { return };
-    let _ = connection.respond_with_progress(|progress| ask::answer(&shared, ask, progress)).await;
+async fn handle_connection(mut connection: Connection, shared: Arc<AgentContext>) {
+    let Some(request) = receive_request(&mut connection).await else { return };
+    let _ = connection
+        .respond_with_progress(|progress| handlers::handle_request(&shared, request, progress))
+        .await;
 }
 
-/// Reads a client's request. A bad one is answered here.
-async fn receive(connection: &mut Connection) -> Option<Ask> {
+/// Returns `None` if the connection fails, or after replying to an invalid request.
+async fn receive_request(connection: &mut Connection) -> Option<ControlOp> {
     let received = connection.receive().await;
     if matches!(received, Err(FrameError::Closed | FrameError::TimedOut | FrameError::Io(_))) {
         return None;
     }
-    match validate(received) {
-        Ok(ask) => Some(ask),
+    match validate_request(received) {
+        Ok(request) => Some(request),
         Err(e) => {
             let _ = connection.send(Reply::Error(*e.0)).await;
             None
@@ -83,9 +84,9 @@ async fn receive(connection: &mut Connection) -> Option<Ask> {
     }
 }
 
-fn validate(received: Result<Request, FrameError>) -> Result<Ask, Failure> {
+fn validate_request(received: Result<Request, FrameError>) -> Result<ControlOp, RequestError> {
     let request = received.map_err(|error| {
-        answer::usage(match error {
+        response::usage_error(match error {
             FrameError::Truncated | FrameError::TooLong(_) => {
                 format!("the request does not end within {MAX_REQUEST_BYTES} bytes")
             }
@@ -93,37 +94,37 @@ fn validate(received: Result<Request, FrameError>) -> Result<Ask, Failure> {
         })
     })?;
     if request.api_version != API_VERSION {
-        let other = request.api_version.chars().take(40).collect::<String>();
-        return Err(answer::usage(format!("apiVersion {other:?} is not {API_VERSION}")));
+        let version = request.api_version.chars().take(40).collect::<String>();
+        return Err(response::usage_error(format!("apiVersion {version:?} is not {API_VERSION}")));
     }
-    Ok(request.ask)
+    Ok(request.operation)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    async fn parse(line: &[u8]) -> Result<Ask, Failure> {
+    async fn parse_request(line: &[u8]) -> Result<ControlOp, RequestError> {
         let frame = tierce_rpc::FrameReader::new(line).read(MAX_REQUEST_BYTES).await;
-        validate(frame.and_then(|frame| frame.decode()))
+        validate_request(frame.and_then(|frame| frame.decode()))
     }
 
     #[tokio::test]
-    async fn requests_are_read_and_bad_ones_are_refused_with_the_reason() {
+    async fn invalid_requests_are_rejected_with_usage_error() {
         let good = br#"{"apiVersion":"tierce/v1","ask":"status","linear":false}"#;
         assert!(matches!(
-            parse(&[good, &b"\n"[..]].concat()).await.unwrap(),
-            Ask::Status { linear: false, .. }
+            parse_request(&[good, &b"\n"[..]].concat()).await.unwrap(),
+            ControlOp::Status { linear: false, .. }
         ));
-        for (bad, word) in [
+        for (bad, expected) in [
             (&b"{}\n"[..], "cannot be read"),
             (b"\xff\n", "cannot be read"),
             (b"{\"apiVersion\":\"tierce/v9\",\"ask\":\"reload\"}\n", "is not tierce/v1"),
             (b"{\"apiVersion\":\"tierce/v1\",\"ask\":\"explode\"}\n", "cannot be read"),
             (b"{\"apiVersion\":\"tierce/v1\"", "does not end"),
         ] {
-            let e = parse(bad).await.unwrap_err();
-            assert!(e.0.code == 64 && e.0.error.contains(word), "{e:?}");
+            let e = parse_request(bad).await.unwrap_err();
+            assert!(e.0.exit_code == 64 && e.0.error.contains(expected), "{e:?}");
         }
     }
 }

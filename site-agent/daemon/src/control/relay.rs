@@ -1,94 +1,107 @@
-//! The control socket of an agent that does not act: it passes requests on to the one that does.
+//! The control socket of a standby agent, which forwards requests to the active agent.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::sys::signal::{Signal, raise};
-use tierce_api::control::{Ask, Done, MAX_LINE_BYTES, Reply, Request};
+use tierce_api::control::{CommandSuccess, ControlOp, MAX_LINE_BYTES, Reply, Request};
 use tierce_config::Config;
-use tierce_link::relay::{Relay, RelayError};
+use tierce_link::relay::{RelayConnection, RelayError};
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_rpc::{Connection, Frame, FrameError, FrameReader, Server};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::answer::{self, code, error};
-use super::ask::data::rejoin;
-use super::receive;
-use crate::authority::withdraw_invitations;
+use super::handlers::data::rejoin_local_copy;
+use super::receive_request;
+use super::response::{self, error_view, exit_code};
+use crate::authority::withdraw_stale_invitations;
 use crate::backend::{ReloadError, SiteBackend};
-use crate::limits::{RELAY_AGAIN, RELAY_PATIENCE, TURN_RETRY};
+use crate::limits::{RECONNECT_DELAY, RELAY_CONNECT_TIMEOUT, RELAY_LAST_ACTIVE_TIMEOUT};
 
-struct Site {
+struct RelayServer {
     backend: Arc<dyn SiteBackend>,
     config: Config,
     /// The command that shows the site's nodes.
-    inspect: String,
-    /// The file that a reload reads, if this agent takes reloads.
-    file: Option<PathBuf>,
-    /// The address at which an agent last acted.
-    acting: watch::Sender<Option<String>>,
+    inspect_command: String,
+    /// `None` if this agent does not accept reloads.
+    config_path: Option<PathBuf>,
+    last_active_address: watch::Sender<Option<String>>,
 }
 
-/// Serves clients until it is dropped. Requests under way go on.
+/// Serves clients until the future is dropped. Requests in flight then still complete.
 pub(crate) async fn serve(
     server: Server,
     backend: Arc<dyn SiteBackend>,
     config: Config,
-    inspect: String,
-    file: Option<PathBuf>,
+    inspect_command: String,
+    config_path: Option<PathBuf>,
 ) {
-    let site = Arc::new(Site { backend, config, inspect, file, acting: watch::Sender::new(None) });
-    server.serve(|connection| client(connection, site.clone())).await;
+    let site = Arc::new(RelayServer {
+        backend,
+        config,
+        inspect_command,
+        config_path,
+        last_active_address: watch::Sender::new(None),
+    });
+    server.serve(|connection| handle_connection(connection, site.clone())).await;
 }
 
-/// Reads the file again on a node whose agent stands by. `Err` says why nothing has changed.
+/// Validates the file and applies it to the backend. The caller must adopt the returned
+/// configuration.
 pub(crate) async fn reload_standby(
     backend: &dyn SiteBackend,
     old: &Config,
     path: &Path,
 ) -> Result<Config, ReloadError> {
     let new = Config::load(path).map_err(Box::new)?;
-    let refused = old.refused_changes(&new);
+    let refused = old.non_reloadable_changes(&new);
     if !refused.is_empty() {
-        return Err(ReloadError::Refused(refused));
+        return Err(ReloadError::UnsupportedChanges(refused));
     }
-    backend.reload(old, &new, &[]).await?;
-    withdraw_invitations(&new);
+    backend.reload_config(old, &new, &[]).await?;
+    withdraw_stale_invitations(&new);
     Ok(new)
 }
 
-async fn client(mut connection: Connection, site: Arc<Site>) -> std::io::Result<()> {
-    let Some(ask) = receive(&mut connection).await else { return Ok(()) };
+async fn handle_connection(
+    mut connection: Connection,
+    site: Arc<RelayServer>,
+) -> std::io::Result<()> {
+    let Some(request) = receive_request(&mut connection).await else { return Ok(()) };
     let (backend, config) = (&*site.backend, &site.config);
-    match (&ask, &site.file) {
-        (Ask::Reload, Some(file)) => connection.send(site.reload(file).await).await,
+    match (&request, &site.config_path) {
+        (ControlOp::Reload, Some(config_path)) => {
+            connection.send(site.reload_config(config_path).await).await
+        }
         // Each node manages its own copy.
-        (Ask::Rejoin { name, how }, Some(_)) => {
+        (ControlOp::Rejoin { name, how: method }, Some(_)) => {
             let handler = |progress| async move {
-                answer::reply(
-                    rejoin(backend, config, None, name, *how, &progress).await.map(Reply::Done),
+                response::into_reply(
+                    rejoin_local_copy(backend, config, None, name, *method, &progress)
+                        .await
+                        .map(Reply::Done),
                 )
             };
             connection.respond_with_progress(handler).await
         }
-        _ => match site.pass_on(&ask, &mut connection).await {
+        _ => match site.forward_request(&request, &mut connection).await {
             Some(refusal) => connection.send(refusal).await,
             None => Ok(()),
         },
     }
 }
 
-impl Site {
-    /// Reloads the node here, and then the rest of this agent by its own signal.
-    async fn reload(&self, file: &Path) -> Reply {
-        let begun = Instant::now();
-        if let Err(why) = reload_standby(&*self.backend, &self.config, file).await {
+impl RelayServer {
+    /// Reloads the node, then raises SIGHUP so that the rest of this agent reloads too.
+    async fn reload_config(&self, config_path: &Path) -> Reply {
+        let started_at = Instant::now();
+        if let Err(reason) = reload_standby(&*self.backend, &self.config, config_path).await {
             let (effect, next) =
                 ("the old settings stay", remedy!("correct the file, and reload again"));
-            return Reply::Error(error(
-                code::CONFIG,
-                why.to_string(),
+            return Reply::Error(error_view(
+                exit_code::CONFIG,
+                reason.to_string(),
                 effect,
                 Tierce::ConfigCheck,
                 next,
@@ -97,86 +110,101 @@ impl Site {
         let _ = raise(Signal::SIGHUP);
         let text = "this node has read its file again; its agent stands by, so tickets change only \
                     when you reload the node that acts";
-        let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        Reply::Done(Done { text: text.to_owned(), term: None, index: None, took_ms })
+        let took_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Reply::Done(CommandSuccess { text: text.to_owned(), term: None, index: None, took_ms })
     }
 
-    /// Tries the node that acted last, and then all. Each node that stands by logs a refusal.
-    async fn open(&self, addresses: &[String]) -> Result<Relay, RelayError> {
-        let (pki, last) = (self.config.pki_dir(), self.acting.borrow().clone());
+    /// Tries the last active node before all others, because each standby node logs a refusal.
+    async fn connect_to_active_agent(
+        &self,
+        addresses: &[String],
+    ) -> Result<RelayConnection, RelayError> {
+        let (pki, last) = (self.config.pki_dir(), self.last_active_address.borrow().clone());
         if let Some(last) = last
-            && let Ok(Ok(relay)) = timeout(RELAY_AGAIN, Relay::open(&pki, &[last])).await
+            && let Ok(Ok(relay)) =
+                timeout(RELAY_LAST_ACTIVE_TIMEOUT, RelayConnection::connect(&pki, &[last])).await
         {
             return Ok(relay);
         }
-        let relay = Relay::open(&pki, addresses).await;
-        self.acting.send_replace(relay.as_ref().ok().map(|relay| relay.address().to_owned()));
+        let relay = RelayConnection::connect(&pki, addresses).await;
+        self.last_active_address
+            .send_replace(relay.as_ref().ok().map(|relay| relay.address().to_owned()));
         relay
     }
 
-    /// Returns the reply for a client that the acting agent has not answered.
-    async fn pass_on(&self, ask: &Ask, client: &mut Connection) -> Option<Reply> {
+    /// Returns an error reply if the request was not forwarded or the active agent did not respond.
+    async fn forward_request(&self, request: &ControlOp, client: &mut Connection) -> Option<Reply> {
         let site = &self.config.site;
-        let refuse = |what: String, effect: &str, next: Remedy| {
-            Some(Reply::Error(error(
-                code::UNAVAILABLE,
-                what,
+        let refuse = |message: String, effect: &str, next: Remedy| {
+            Some(Reply::Error(error_view(
+                exit_code::UNAVAILABLE,
+                message,
                 effect,
-                remedy!("{}", self.inspect),
+                remedy!("{}", self.inspect_command),
                 next,
             )))
         };
-        // These mean the process and the file of this machine.
-        if matches!(ask, Ask::Reload | Ask::Stop { .. }) {
+        // These requests refer to this machine's process and configuration.
+        if matches!(request, ControlOp::Reload | ControlOp::Stop { .. }) {
             return refuse(
                 format!("the agent of this node stands by: another node acts for {site}"),
                 "nothing has changed",
                 remedy!("type it on the node that acts; restart or stop this agent with systemctl"),
             );
         }
-        let reads = matches!(
-            ask,
-            Ask::Status { .. } | Ask::Ticket { .. } | Ask::Plan { .. } | Ask::History { .. }
+        let is_read_only = matches!(
+            request,
+            ControlOp::Status { .. }
+                | ControlOp::Ticket { .. }
+                | ControlOp::Plan { .. }
+                | ControlOp::History { .. }
         );
-        let own = self.config.members.iter().filter(|member| member.name == *site);
-        let addresses: Vec<String> = own.flat_map(|member| member.addresses.clone()).collect();
-        let until = Instant::now() + RELAY_PATIENCE;
+        let local_member = self.config.members.iter().filter(|member| member.name == *site);
+        let addresses: Vec<String> =
+            local_member.flat_map(|member| member.addresses.clone()).collect();
+        let deadline = Instant::now() + RELAY_CONNECT_TIMEOUT;
         loop {
-            let why = match client.while_open(self.open(&addresses)).await? {
-                Err(why) => why.to_string(),
-                Ok(relay) => match copy(relay, ask, client).await {
-                    Ok(()) => return None,
-                    Err(e) if reads => e.to_string(),
-                    // A command is never sent twice.
-                    Err(e) => {
-                        return refuse(
-                            format!("the agent that acts for {site} stopped answering: {e}"),
-                            "the command may have been carried out",
-                            remedy!("look at {} before you repeat it", Tierce::Status),
-                        );
-                    }
-                },
-            };
-            if Instant::now() >= until {
+            let reason =
+                match client.run_until_closed(self.connect_to_active_agent(&addresses)).await? {
+                    Err(reason) => reason.to_string(),
+                    Ok(relay) => match relay_exchange(relay, request, client).await {
+                        Ok(()) => return None,
+                        Err(e) if is_read_only => e.to_string(),
+                        // A command is never sent twice.
+                        Err(e) => {
+                            return refuse(
+                                format!("the agent that acts for {site} stopped answering: {e}"),
+                                "the command may have been carried out",
+                                remedy!("look at {} before you repeat it", Tierce::Status),
+                            );
+                        }
+                    },
+                };
+            if Instant::now() >= deadline {
                 return refuse(
-                    format!("this node reaches no agent that acts for {site} ({why})"),
+                    format!("this node reaches no agent that acts for {site} ({reason})"),
                     "nothing has changed",
                     remedy!("start the nodes and agents that are missing, or ask at another site"),
                 );
             }
-            sleep(TURN_RETRY).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 }
 
-/// Copies whole lines up to the final reply. They go unchanged, for they may be of a newer release.
-async fn copy(mut relay: Relay, ask: &Ask, client: &mut Connection) -> Result<(), FrameError> {
-    let request = Frame::encode(&Request::from(ask.clone()))?;
-    let mut replies = FrameReader::new(relay.ask(request.as_bytes()).await?);
+/// Sends the request and forwards the replies up to the final one. They pass unchanged, because
+/// they may come from a newer release.
+async fn relay_exchange(
+    mut relay: RelayConnection,
+    request: &ControlOp,
+    client: &mut Connection,
+) -> Result<(), FrameError> {
+    let frame = Frame::encode(&Request::from(request.clone()))?;
+    let mut replies = FrameReader::new(relay.send_request(frame.as_bytes()).await?);
     loop {
-        let reply = client.while_open(replies.read(MAX_LINE_BYTES)).await;
+        let reply = client.run_until_closed(replies.read(MAX_LINE_BYTES)).await;
         let Some(reply) = reply.transpose()? else { return Ok(()) };
-        client.forward(&reply).await?;
+        client.send_frame(&reply).await?;
         if !matches!(reply.decode(), Ok(Reply::Progress { .. })) {
             return Ok(());
         }

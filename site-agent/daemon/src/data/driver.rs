@@ -1,8 +1,9 @@
 //! Runs the data driver of a ticket. docs/data-drivers.md has the contract.
 //!
 //! The runner promotes and demotes the copy, so both follow the lease like any resource. All other
-//! actions belong to the copy's task in `agent/copies`. The runner asks that task for a [`Permit`]
-//! before it promotes. At a site of many nodes, `primary` does that in place of the runner.
+//! actions belong to the copy's task in `agent/copies`. The runner asks that task for a
+//! [`PromotionPermit`] before it promotes. At a site of many nodes, `primary` does that in place of
+//! the runner.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,254 +15,264 @@ use serde::{Deserialize, Serialize};
 use tierce_config::{Config, DataConfig};
 use tierce_containment::Registry;
 use tierce_executor::tag::Tag;
-use tierce_executor::{Admission, Executor, Settings};
-use tierce_ticket::data::{CopyRole, CopyStep, Observation, Rejoin};
-use tierce_ticket::limits::SYSTEM_BYTES;
+use tierce_executor::{CgroupPlacement, Executor, Settings};
+use tierce_ticket::data::{CopyRole, CopyStep, RejoinPolicy, StoreObservation};
+use tierce_ticket::limits::MAX_SYSTEM_ID_BYTES;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::role::RegistryKey;
+use super::promotion::RegistryKey;
 use super::{CopyError, DriverError};
 use crate::handler;
-use crate::limits::{COPY_REQUESTS, COPY_TASK_LOOK};
-use crate::processes::{HANDLER_MARK, Owner, executor_settings};
+use crate::limits::{COPY_TASK_START_POLL_INTERVAL, MAX_PENDING_COPY_REQUESTS};
+use crate::processes::{HANDLER_ENV_VAR, ProcessOwner, executor_settings};
 
-/// A ticket's driver, ready to be called.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[expect(clippy::unsafe_derive_deserialize, reason = "only `select!` expands to unsafe code")]
-pub(crate) struct Driver {
-    words: Vec<String>,
+pub(crate) struct DataDriver {
+    argv: Vec<String>,
     env: BTreeMap<String, String>,
-    /// They may have passwords, and a resource agent needs none of them.
+    /// Not serialized: addresses may contain passwords, and a resource agent does not need them.
     #[serde(skip)]
-    addresses: BTreeMap<String, String>,
+    copy_addresses: BTreeMap<String, String>,
     /// Lets the guard of a node find a store that has no cgroup.
     #[serde(skip)]
     tag: Option<Tag>,
     /// For starting the server in its cgroup. A resource agent never starts it.
     #[serde(skip)]
-    executor: Option<Box<Settings>>,
+    executor_settings: Option<Box<Settings>>,
     pub(super) registry_key: Option<RegistryKey>,
 }
 
-impl Driver {
+impl DataDriver {
     pub(crate) fn new(config: &Config, ticket: &str, data: &DataConfig) -> Self {
-        let words = match data.shipped() {
+        let argv = match data.builtin_driver() {
             Some(driver) => vec!["bash", "-c", driver.script, data.driver.as_str()],
             None => vec![data.driver.as_str()],
         };
-        let mut env = Owner::of(config).marks(ticket);
+        let mut env = ProcessOwner::from_config(config).ticket_env(ticket);
         let sites: Vec<&str> = data.sites.keys().map(String::as_str).collect();
         let mut settings = Box::new(executor_settings(config));
-        env.insert("PATH".to_owned(), settings.path.clone());
+        env.insert("PATH".to_owned(), settings.search_path.clone());
         env.insert("TIERCE_SITES".to_owned(), sites.join(" "));
         for (name, value) in &data.params {
             env.insert(format!("TIERCE_PARAM_{}", name.replace('-', "_")), value.clone());
         }
-        env.extend(data.own_copy(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())));
-        let node = config.node_settings().map(|node| node.folder.display().to_string());
+        env.extend(data.local_copy(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())));
+        let node = config.node_settings().map(|node| node.state_dir.display().to_string());
         let tag = node.as_ref().map(|owner| Tag::new(owner, ticket));
         settings.owner = node.unwrap_or(settings.owner);
         let registry_key = Registry::is_available()
             .then(|| RegistryKey { owner: settings.owner.clone(), ticket: ticket.to_owned() });
-        let words = words.into_iter().map(str::to_owned).collect();
+        let argv = argv.into_iter().map(str::to_owned).collect();
         Self {
-            words,
+            argv,
             env,
-            addresses: data.sites.clone(),
+            copy_addresses: data.sites.clone(),
             tag,
-            executor: Some(settings),
+            executor_settings: Some(settings),
             registry_key,
         }
     }
 
-    /// The same for a trial, whose server must stay out of the store's cgroup.
-    pub(crate) fn unregistered(self) -> Self {
+    /// For a trial, whose server must stay out of the store's cgroup.
+    pub(crate) fn without_containment(self) -> Self {
         Self { registry_key: None, ..self }
     }
 
-    /// The server's processes. The list is empty if the driver lacks this optional action.
-    pub(super) async fn processes(&self, time: Duration) -> Vec<i32> {
-        let output = self.call("processes", Vec::new(), None, time).await.unwrap_or_default();
+    /// The list is empty if the driver fails or lacks the optional `processes` action.
+    pub(super) async fn server_pids(&self, time_limit: Duration) -> Vec<i32> {
+        let output =
+            self.run_action("processes", Vec::new(), None, time_limit).await.unwrap_or_default();
         output.split_whitespace().flat_map(str::parse).collect()
     }
 
-    /// The same with further variables.
-    pub(crate) fn with(mut self, env: BTreeMap<String, String>) -> Self {
+    pub(crate) fn with_env(mut self, env: BTreeMap<String, String>) -> Self {
         self.env.extend(env);
         self
     }
 
-    /// Copies the standby below a folder, for a trial. Returns what the driver has printed.
-    pub(crate) async fn snapshot(
+    /// Copies the standby into `dir` for a trial. Returns the driver's output.
+    pub(crate) async fn create_snapshot(
         &self,
-        folder: &Path,
-        time: Duration,
+        dir: &Path,
+        time_limit: Duration,
     ) -> Result<String, DriverError> {
-        self.call("snapshot", vec![folder.display().to_string()], None, time).await
+        self.run_action("snapshot", vec![dir.display().to_string()], None, time_limit).await
     }
 
     /// Makes this copy the leader of the store's own cluster, as a standby.
-    pub(crate) async fn elect(&self, time: Duration) -> Result<(), DriverError> {
-        self.call("elect", Vec::new(), None, time).await.map(drop)
+    pub(crate) async fn elect_as_leader(&self, time_limit: Duration) -> Result<(), DriverError> {
+        self.run_action("elect", Vec::new(), None, time_limit).await.map(drop)
     }
 
-    /// Asks the store what it is doing.
-    pub(crate) async fn position(&self, time: Duration) -> Result<Observation, DriverError> {
-        let said = self.call("position", Vec::new(), None, time).await?;
-        let seen: Observation = serde_json::from_str(&said)?;
-        let runs = matches!(seen.role, CopyRole::Primary | CopyRole::Standby);
-        if seen.role == CopyRole::Unknown {
-            Err(DriverError::Inconsistent("it has no role"))
-        } else if runs != seen.position.is_some() || runs == seen.system.is_empty() {
-            Err(DriverError::Inconsistent(
+    /// Runs the `position` action and validates its output.
+    pub(crate) async fn observe_store(
+        &self,
+        time_limit: Duration,
+    ) -> Result<StoreObservation, DriverError> {
+        let output = self.run_action("position", Vec::new(), None, time_limit).await?;
+        let observation: StoreObservation = serde_json::from_str(&output)?;
+        let is_running = matches!(observation.role, CopyRole::Primary | CopyRole::Standby);
+        if observation.role == CopyRole::Unknown {
+            Err(DriverError::InconsistentPosition("it has no role"))
+        } else if is_running != observation.position.is_some()
+            || is_running == observation.system_id.is_empty()
+        {
+            Err(DriverError::InconsistentPosition(
                 "a primary or a standby has a system and a position, and no other role",
             ))
-        } else if seen.system.len() > SYSTEM_BYTES {
-            Err(DriverError::Inconsistent("the system is too long"))
+        } else if observation.system_id.len() > MAX_SYSTEM_ID_BYTES {
+            Err(DriverError::InconsistentPosition("the system id is too long"))
         } else {
-            Ok(seen)
+            Ok(observation)
         }
     }
 
-    /// Carries a step out, and returns what the driver has printed.
-    pub(crate) async fn run(&self, step: &CopyStep, time: Duration) -> Result<String, DriverError> {
+    /// Returns the driver's output. Fails for a `Commit` step, which belongs to the ledger.
+    pub(crate) async fn run_step(
+        &self,
+        step: &CopyStep,
+        time_limit: Duration,
+    ) -> Result<String, DriverError> {
         let (action, site, number) = match step {
-            CopyStep::Commit(_) => return Err(DriverError::LedgerStep),
-            CopyStep::Synchronize(sites) => {
+            CopyStep::Commit(_) => return Err(DriverError::NotADriverStep),
+            CopyStep::SetSynchronous(sites) => {
                 let sites = sites.iter().map(ToString::to_string).collect();
-                return self.call("synchronize", sites, None, time).await;
+                return self.run_action("synchronize", sites, None, time_limit).await;
             }
             CopyStep::Start => ("start", None, None),
             CopyStep::Follow(site) => ("follow", Some(site), None),
             CopyStep::Detach => ("detach", None, None),
-            CopyStep::Limit(offset) => ("limit", None, Some(*offset)),
+            CopyStep::SetWriteLimit(offset) => ("limit", None, Some(*offset)),
             CopyStep::Promote(timeline) => ("promote", None, Some(u64::from(*timeline))),
             CopyStep::Demote => ("demote", None, None),
-            CopyStep::Rewind { from, shared } => ("rewind", Some(from), Some(*shared)),
+            CopyStep::Rewind { from, shared_offset: shared } => {
+                ("rewind", Some(from), Some(*shared))
+            }
             CopyStep::Seed(site) => ("seed", Some(site), None),
         };
         let address = site.map(|site| {
             let missing = || DriverError::NoAddress(site.clone());
-            self.addresses.get(site.as_str()).ok_or_else(missing)
+            self.copy_addresses.get(site.as_str()).ok_or_else(missing)
         });
         let arguments = site.map(ToString::to_string).into_iter();
         let arguments = arguments.chain(number.map(|n| n.to_string())).collect();
-        self.call(action, arguments, address.transpose()?, time).await
+        self.run_action(action, arguments, address.transpose()?, time_limit).await
     }
 
-    /// Chooses the cgroup of an action. Returns the admission if that is the server's.
-    async fn confine(
+    /// Returns the admission only if the action runs in the server's cgroup.
+    async fn assign_cgroup(
         &self,
         action: &str,
         command: &mut Command,
         env: &mut BTreeMap<String, String>,
-    ) -> Option<Admission> {
+    ) -> Option<CgroupPlacement> {
         let replica = self.replica()?;
         let mut admission = None;
         if matches!(action, "start" | "rewind" | "seed") {
-            let executor = Executor::new(self.executor.as_deref()?.clone()).ok()?;
+            let executor = Executor::new(self.executor_settings.as_deref()?.clone()).ok()?;
             admission = Some(executor.confine_replica(&replica, command).await?);
             // A search for the ticket's processes must not find a follower.
-            env.insert(HANDLER_MARK.to_owned(), "1".to_owned());
+            env.insert(HANDLER_ENV_VAR.to_owned(), "1".to_owned());
         } else if action == "promote" || replica.is_muted() {
-            Admission::direct(&replica.open_control_cgroup().ok()?).ok()?.apply(command);
+            CgroupPlacement::without_scope(&replica.create_control_cgroup().ok()?)
+                .ok()?
+                .apply_to_command(command);
         }
-        let armed = replica.member().and_then(|member| member.cgroup);
+        let armed = replica.load_member().and_then(|member| member.cgroup);
         if let Some(cgroup) = armed.or_else(|| replica.cgroup().ok()) {
             env.insert("TIERCE_CGROUP".to_owned(), cgroup.path().display().to_string());
         }
         admission
     }
 
-    async fn call(
+    async fn run_action(
         &self,
         action: &'static str,
         arguments: Vec<String>,
         address: Option<&String>,
-        time: Duration,
+        time_limit: Duration,
     ) -> Result<String, DriverError> {
         let mut env = self.env.clone();
-        env.insert("TIERCE_TIMEOUT_MS".to_owned(), time.as_millis().to_string());
+        env.insert("TIERCE_TIMEOUT_MS".to_owned(), time_limit.as_millis().to_string());
         env.extend(address.map(|address| ("TIERCE_ADDRESS".to_owned(), address.clone())));
-        let arguments = [&self.words[1..], &[action.to_owned()], &arguments].concat();
-        let mut command = Command::new(&self.words[0]);
-        let admission = self.confine(action, &mut command, &mut env).await;
+        let arguments = [&self.argv[1..], &[action.to_owned()], &arguments].concat();
+        let mut command = Command::new(&self.argv[0]);
+        let admission = self.assign_cgroup(action, &mut command, &mut env).await;
         if let Some(tag) = self.tag.filter(|_| admission.is_none()) {
-            tag.give(&mut command);
+            tag.apply_to_command(&mut command);
         }
-        let called = handler::one(command, &arguments, &env);
-        match timeout(time, called).await {
-            Ok(done) => done.map_err(|why| DriverError::Failed(action, why)),
-            Err(_) => Err(DriverError::Timeout(action, time)),
+        let execution = handler::run_program(command, &arguments, &env);
+        match timeout(time_limit, execution).await {
+            Ok(result) => result.map_err(|error| DriverError::ActionFailed(action, error)),
+            Err(_) => Err(DriverError::Timeout(action, time_limit)),
         }
     }
 }
 
 /// The ledger lets this site promote its copy. The copy's task waits until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub(crate) struct PromotionPermit {
     pub(crate) timeline: u32,
     /// The store has a cluster of its own, which has elected this copy.
-    pub(crate) elected: bool,
-    pub(crate) _held: oneshot::Sender<()>,
+    pub(crate) is_elected: bool,
+    pub(crate) _release_on_drop: oneshot::Sender<()>,
 }
 
-/// What a copy's task is asked to do.
 #[derive(Debug)]
 pub(crate) enum CopyRequest {
-    /// Prepares the promotion.
-    Promote(oneshot::Sender<Result<Permit, CopyError>>),
+    /// Commits the fork in the ledger. The requester then promotes the store.
+    Promote(oneshot::Sender<Result<PromotionPermit, CopyError>>),
     /// Observes the store at once, because it was demoted.
-    Look,
-    /// Brings a diverged or broken copy back. The answer says what was saved.
-    Rejoin(Rejoin, oneshot::Sender<Result<String, CopyError>>),
+    Observe,
+    /// Rewinds or reseeds the copy. The response describes the data that was saved.
+    Rejoin(RejoinPolicy, oneshot::Sender<Result<String, CopyError>>),
 }
 
 /// The queues of the copies' tasks, by the name of the ticket.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Copies(Arc<Mutex<BTreeMap<String, mpsc::Sender<CopyRequest>>>>);
+pub(crate) struct CopyTasks(Arc<Mutex<BTreeMap<String, mpsc::Sender<CopyRequest>>>>);
 
-impl Copies {
-    /// The queue for a new task. `None` if the ticket has a task.
-    pub(crate) fn open(&self, ticket: &str) -> Option<mpsc::Receiver<CopyRequest>> {
-        let (queue, requests) = mpsc::channel(COPY_REQUESTS);
-        (!self.has(ticket)).then(|| {
+impl CopyTasks {
+    /// Returns the request queue for a new task, or `None` if the ticket already has a task.
+    pub(crate) fn register(&self, ticket: &str) -> Option<mpsc::Receiver<CopyRequest>> {
+        let (queue, requests) = mpsc::channel(MAX_PENDING_COPY_REQUESTS);
+        (!self.has_task(ticket)).then(|| {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket.to_owned(), queue);
             requests
         })
     }
 
-    /// Whether the ticket has a copy at this site.
-    pub(crate) fn has(&self, ticket: &str) -> bool {
-        self.queue(ticket).is_some()
+    pub(crate) fn has_task(&self, ticket: &str) -> bool {
+        self.request_sender(ticket).is_some()
     }
 
-    fn queue(&self, ticket: &str) -> Option<mpsc::Sender<CopyRequest>> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(ticket).filter(|queue| !queue.is_closed()).cloned()
+    fn request_sender(&self, ticket: &str) -> Option<mpsc::Sender<CopyRequest>> {
+        let senders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        senders.get(ticket).filter(|queue| !queue.is_closed()).cloned()
     }
 
     /// Makes the task observe its store at once.
     pub(crate) fn wake(&self, ticket: &str) {
-        let _ = self.queue(ticket).map(|queue| queue.try_send(CopyRequest::Look));
+        let _ = self.request_sender(ticket).map(|queue| queue.try_send(CopyRequest::Observe));
     }
 
-    /// Sends a request and waits for the answer. It also waits for a task that does not run yet.
-    pub(crate) async fn ask<T>(
+    /// Waits for the response, and first for the task if it has not started yet.
+    pub(crate) async fn send_request<T>(
         &self,
         ticket: &str,
         request: impl FnOnce(oneshot::Sender<Result<T, CopyError>>) -> CopyRequest,
     ) -> Result<T, CopyError> {
         let queue = loop {
-            match self.queue(ticket) {
+            match self.request_sender(ticket) {
                 Some(queue) => break queue,
-                None => sleep(COPY_TASK_LOOK).await,
+                None => sleep(COPY_TASK_START_POLL_INTERVAL).await,
             }
         };
-        let (tell, told) = oneshot::channel();
-        let _ = queue.send(request(tell)).await; // if the task has ended, `told` says so
-        told.await.unwrap_or(Err(CopyError::NotConfigured))
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let _ = queue.send(request(reply_tx)).await; // a failure shows on `reply_rx`
+        reply_rx.await.unwrap_or(Err(CopyError::NotConfigured))
     }
 }
 
@@ -269,15 +280,15 @@ impl Copies {
 mod tests {
     use super::*;
 
-    async fn position(script: &str) -> Result<Observation, DriverError> {
-        let words = ["sh", "-c", script, "driver"].map(str::to_owned).to_vec();
-        let driver = Driver { words, ..Driver::default() };
-        driver.position(Duration::from_secs(2)).await
+    async fn observe_with_script(script: &str) -> Result<StoreObservation, DriverError> {
+        let argv = ["sh", "-c", script, "driver"].map(str::to_owned).to_vec();
+        let driver = DataDriver { argv, ..DataDriver::default() };
+        driver.observe_store(Duration::from_secs(2)).await
     }
 
     #[tokio::test]
-    async fn a_driver_that_hangs_or_prints_nonsense_is_not_believed() {
-        for (script, said) in [
+    async fn hanging_or_invalid_driver_output_is_rejected() {
+        for (script, expected) in [
             ("sleep 60", "still running"),
             ("echo no disk >&2; exit 3", "position failed: no disk (3)"),
             ("echo primary", "not valid"),
@@ -285,10 +296,10 @@ mod tests {
             (r#"echo '{"role": "standby"}'"#, "has a system and a position"),
             (r#"echo '{"role": "stopped", "lag": 3}'"#, "unknown field"),
         ] {
-            let why = position(script).await.unwrap_err().to_string();
-            assert!(why.contains(said), "{script}: {why}");
+            let error = observe_with_script(script).await.unwrap_err().to_string();
+            assert!(error.contains(expected), "{script}: {error}");
         }
-        let empty = position(r#"echo '{"role": "empty"}'"#).await;
+        let empty = observe_with_script(r#"echo '{"role": "empty"}'"#).await;
         assert_eq!(empty.unwrap().role, CopyRole::Empty);
     }
 }

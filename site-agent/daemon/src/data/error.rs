@@ -9,26 +9,24 @@ use tierce_ticket::ids::CopyName;
 use super::primary::request::AgentError;
 use crate::handler::ProgramError;
 
-/// Why a data driver has not carried an action out.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DriverError {
     #[error("{0} failed: {1}")]
-    Failed(&'static str, ProgramError),
+    ActionFailed(&'static str, ProgramError),
     #[error("{0} was still running after {1:?}")]
     Timeout(&'static str, Duration),
     #[error("the driver's answer to position is not valid: {0}")]
-    Malformed(#[from] serde_json::Error),
+    MalformedPosition(#[from] serde_json::Error),
     #[error("the driver's answer to position is not valid: {0}")]
-    Inconsistent(&'static str),
+    InconsistentPosition(&'static str),
     #[error("[ticket.data.sites] has no address for {0}")]
     NoAddress(CopyName),
-    #[error("the ledger is not the driver's")]
-    LedgerStep,
+    #[error("a driver cannot commit to the ledger")]
+    NotADriverStep,
     #[error("cannot update the store's containment: {0}")]
     Containment(#[from] tierce_containment::Error),
 }
 
-/// Why a copy's task has not carried a step or a request out.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
     #[error(transparent)]
@@ -37,7 +35,7 @@ pub(crate) enum CopyError {
     LocalAgent(#[from] AgentError),
     #[error("the site's agent does not answer: {0}")]
     SiteUnreachable(Box<dyn std::error::Error + Send + Sync>),
-    /// The ledger's own explanation.
+    /// Holds the ledger's reason for a refusal or an unknown outcome.
     #[error("{0}")]
     NotCommitted(String),
     #[error("the ledger has not answered")]

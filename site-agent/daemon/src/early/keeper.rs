@@ -14,59 +14,61 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, chdir, chroot, setsid};
-use tierce_config::{Config, IN_USE, ROOT_DATA};
+use tierce_config::{Config, IN_USE_FILE_NAME, INITRAMFS_DATA_DIR};
 
-use super::{EarlyError, FILES, LOOK, Note, identity, may_be_mounted, own_file};
+use super::{
+    EarlyError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity, is_root_mount_allowed,
+    local_config_path,
+};
 
-/// The process name of the early agent.
-pub(super) const AGENT: &str = "@tierce-agent";
-/// An early agent that fails is started at most this often.
-const RESTART: Duration = Duration::from_secs(1);
-/// Init is asked again after this long, because an initramfs may ignore the request.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+pub(super) const EARLY_AGENT_PROCESS_NAME: &str = "@tierce-agent";
+const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
+/// The request to init is repeated, because an initramfs may ignore it.
+const REBOOT_REQUEST_INTERVAL: Duration = Duration::from_secs(10);
 /// A reboot that takes longer becomes a reset.
-const REBOOT_WITHIN: Duration = Duration::from_mins(5);
-/// The log is in memory. It starts anew at this size.
-const LOG_BYTES: u64 = 1 << 20;
+const REBOOT_TIMEOUT: Duration = Duration::from_mins(5);
+/// The log is on tmpfs, so it is truncated at this size.
+const MAX_LOG_BYTES: u64 = 1 << 20;
 
-/// Runs until the machine ends. It returns only with an error.
-pub(crate) fn keep() -> Result<(), EarlyError> {
-    let _lock = Note::Keeper.lock().ok_or(EarlyError::KeeperRuns)?;
+/// Runs until power-off, and returns only with an error.
+pub(crate) fn run_keeper() -> Result<(), EarlyError> {
+    let _lock = StateFile::KeeperLock.try_lock().ok_or(EarlyError::KeeperAlreadyRunning)?;
     leave_initramfs()
-        .map_err(|e| EarlyError::Io("the keeper got no root directory of its own", e))?;
-    let config = Config::load(&own_file()).map_err(Box::new)?;
+        .map_err(|e| EarlyError::Io("cannot set up the keeper's root directory", e))?;
+    let config = Config::load(&local_config_path()).map_err(Box::new)?;
     let mut guard =
         start_guard(&config).map_err(|e| EarlyError::Io("the guard did not start", e))?;
-    let (mut agent, mut reboot) = (EarlyAgent::default(), Reboot::default());
+    let (mut agent, mut reboot) = (EarlyAgent::default(), PendingReboot::default());
     while matches!(guard.try_wait(), Ok(None)) {
-        if Note::Successor.lock().is_some() {
-            agent.run();
+        if StateFile::SuccessorLock.try_lock().is_some() {
+            agent.ensure_running();
         } else {
-            agent.end();
+            agent.kill();
         }
-        if Note::Reboot.exists() {
-            reboot.pursue(&mut guard);
+        if StateFile::RebootRequested.exists() {
+            reboot.request_or_escalate(&mut guard);
         }
-        if fs::metadata(Note::Log.path()).is_ok_and(|log| log.len() > LOG_BYTES) {
-            let _ = fs::write(Note::Log.path(), "");
+        if fs::metadata(StateFile::Log.path()).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
+            let _ = fs::write(StateFile::Log.path(), "");
         }
-        std::thread::sleep(LOOK * 2);
+        std::thread::sleep(POLL_INTERVAL * 2);
     }
     // A new guard would feed the watchdog without knowing the deadline.
-    agent.end();
-    if may_be_mounted() {
+    agent.kill();
+    if is_root_mount_allowed() {
         // Without sysrq, the watchdog fires. reboot(2) may stop the watchdog and then hang.
         let _ = fs::write("/proc/sysrq-trigger", "b");
     }
-    Err(EarlyError::GuardEnded)
+    Err(EarlyError::GuardExited)
 }
 
 fn leave_initramfs() -> io::Result<()> {
     const NONE: Option<&str> = None;
-    let (files, root) = (fs::read_to_string(FILES)?, Path::new("/tierce-keeper"));
-    let inside = |path: &str| root.join(path.trim_start_matches('/'));
+    let (files, root) = (fs::read_to_string(KEEPER_FILE_LIST)?, Path::new("/tierce-keeper"));
+    let in_new_root = |path: &str| root.join(path.trim_start_matches('/'));
     setsid()?;
-    // The end of the unit that started the keeper must not end it. Not every initramfs has units.
+    // Leave the cgroup of the starting unit, so that stopping the unit does not kill the keeper.
+    // Not every initramfs has cgroups.
     for hierarchy in ["", "/unified", "/systemd"] {
         let procs = format!("/sys/fs/cgroup{hierarchy}/cgroup.procs");
         if Path::new(&procs).exists() {
@@ -79,13 +81,13 @@ fn leave_initramfs() -> io::Result<()> {
     fs::create_dir_all(root)?;
     mount(Some("tierce"), root, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
     for file in files.lines() {
-        let copy = inside(file);
+        let copy = in_new_root(file);
         fs::create_dir_all(copy.parent().unwrap_or(root))?;
         fs::copy(file, copy)?;
     }
-    for dir in ["/dev", "/proc", "/sys", "/run", ROOT_DATA] {
-        fs::create_dir_all(inside(dir))?;
-        mount(Some(dir), &inside(dir), NONE, MsFlags::MS_BIND, NONE)?;
+    for dir in ["/dev", "/proc", "/sys", "/run", INITRAMFS_DATA_DIR] {
+        fs::create_dir_all(in_new_root(dir))?;
+        mount(Some(dir), &in_new_root(dir), NONE, MsFlags::MS_BIND, NONE)?;
     }
     // Deleting the initramfs detaches the mounts on its directories, in every namespace.
     chdir(root)?;
@@ -93,21 +95,21 @@ fn leave_initramfs() -> io::Result<()> {
     Ok(chroot(".")?)
 }
 
-fn command(program: &str, name: &str) -> io::Result<Command> {
+fn logged_command(program: &str, name: &str) -> io::Result<Command> {
     let mut command = Command::new(program);
     command.arg0(name).env_clear().env("PATH", "/usr/sbin:/usr/bin").stdin(Stdio::null());
-    command.stdout(Note::Log.open()?).stderr(Note::Log.open()?);
+    command.stdout(StateFile::Log.open_or_create()?).stderr(StateFile::Log.open_or_create()?);
     Ok(command)
 }
 
 /// `tierce-agent` under another process name, with its output in the log.
-pub(super) fn named(name: &str) -> io::Result<Command> {
-    command("/usr/bin/tierce-agent", name)
+pub(super) fn agent_command(name: &str) -> io::Result<Command> {
+    logged_command("/usr/bin/tierce-agent", name)
 }
 
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
 fn start_guard(config: &Config) -> io::Result<Child> {
-    command("/usr/bin/tierce-guard", "@tierce-guard")?
+    logged_command("/usr/bin/tierce-guard", "@tierce-guard")?
         .arg("--socket")
         .arg(config.guard_socket())
         .arg("--events")
@@ -117,9 +119,8 @@ fn start_guard(config: &Config) -> io::Result<Child> {
         .spawn()
 }
 
-/// The end of the log.
-pub(super) fn last_words() -> String {
-    let log = Note::Log.read();
+pub(super) fn log_tail() -> String {
+    let log = StateFile::Log.read();
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(10)..].join("\n")
 }
@@ -127,57 +128,66 @@ pub(super) fn last_words() -> String {
 #[derive(Default)]
 struct EarlyAgent {
     process: Option<Child>,
-    started: Option<Instant>,
+    started_at: Option<Instant>,
 }
 
 impl EarlyAgent {
     #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
-    fn run(&mut self) {
+    fn ensure_running(&mut self) {
         if self.process.take_if(|process| !matches!(process.try_wait(), Ok(None))).is_some() {
-            let log = last_words();
+            let log = log_tail();
             let error = log.lines().rev().find_map(|line| line.strip_prefix("error: "));
-            super::tell(&format!("the agent has ended: {}", error.unwrap_or(&log)));
+            super::write_boot_status(&format!("the agent has ended: {}", error.unwrap_or(&log)));
         }
-        if self.process.is_some() || self.started.is_some_and(|at| at.elapsed() < RESTART) {
+        if self.process.is_some()
+            || self.started_at.is_some_and(|at| at.elapsed() < MIN_RESTART_INTERVAL)
+        {
             return;
         }
-        self.started = Some(Instant::now());
-        let words = ["run", "--foreground", "--config"];
-        match named(AGENT).and_then(|mut agent| agent.args(words).arg(usable_file()).spawn()) {
+        self.started_at = Some(Instant::now());
+        let args = ["run", "--foreground", "--config"];
+        match agent_command(EARLY_AGENT_PROCESS_NAME)
+            .and_then(|mut agent| agent.args(args).arg(select_config_path()).spawn())
+        {
             Ok(process) => self.process = Some(process),
-            Err(e) => super::tell(&format!("the agent did not start: {e}")),
+            Err(e) => super::write_boot_status(&format!("the agent did not start: {e}")),
         }
     }
 
     /// The next agent takes over the session, with the ticket and its term.
-    fn end(&mut self) {
+    fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
             let _ = process.wait();
-            self.started = None;
+            self.started_at = None;
         }
     }
 }
 
 /// A mistake in the file must not cost the lease, so the last settings in use replace a bad file.
-fn usable_file() -> PathBuf {
-    let now = Config::load(&own_file()).ok().and_then(|config| identity(&config));
-    if now == Some(Note::Identity.read()) { own_file() } else { Path::new(ROOT_DATA).join(IN_USE) }
+fn select_config_path() -> PathBuf {
+    let configured =
+        Config::load(&local_config_path()).ok().and_then(|config| boot_identity(&config));
+    if configured == Some(StateFile::BootIdentity.read()) {
+        local_config_path()
+    } else {
+        Path::new(INITRAMFS_DATA_DIR).join(IN_USE_FILE_NAME)
+    }
 }
 
 #[derive(Default)]
-struct Reboot {
-    begun: Option<Instant>,
-    asked: Option<Instant>,
+struct PendingReboot {
+    started_at: Option<Instant>,
+    last_requested_at: Option<Instant>,
 }
 
-impl Reboot {
-    fn pursue(&mut self, guard: &mut Child) {
-        if self.begun.get_or_insert_with(Instant::now).elapsed() >= REBOOT_WITHIN {
+impl PendingReboot {
+    fn request_or_escalate(&mut self, guard: &mut Child) {
+        if self.started_at.get_or_insert_with(Instant::now).elapsed() >= REBOOT_TIMEOUT {
             let _ = guard.kill(); // a reset follows
         }
-        if self.asked.is_none_or(|at| at.elapsed() >= ASK_AGAIN) {
-            self.asked = Some(Instant::now());
+        if self.last_requested_at.is_none_or(|at| at.elapsed() >= REBOOT_REQUEST_INTERVAL) {
+            self.last_requested_at = Some(Instant::now());
             let _ = fs::write("/dev/kmsg", "<2>tierce: rebooting to give the root ticket up\n");
             let _ = kill(Pid::from_raw(1), Signal::SIGINT); // as for Ctrl-Alt-Del
         }

@@ -1,9 +1,9 @@
 //! Early start: a machine mounts its root file system only with a ticket (docs/early-start.md).
 //!
 //! - `wait` runs in the initramfs. It starts the keeper, and returns when root may be mounted.
-//! - `keeper` runs until the machine ends. It starts the guard once. It runs the *early agent*
+//! - `keeper` runs until power-off. It starts the guard once. It runs the *early agent*
 //!   whenever the agent of the real root does not run.
-//! - This file has what these processes share: a few files on a tmpfs.
+//! - This file has the state that these processes share: a few files on a tmpfs.
 
 mod keeper;
 mod wait;
@@ -15,19 +15,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
-use tierce_config::{Config, ROOT_DATA};
+use tierce_config::{Config, INITRAMFS_DATA_DIR};
 
-pub(crate) use keeper::keep;
-pub(crate) use wait::wait;
+pub(crate) use keeper::run_keeper;
+pub(crate) use wait::wait_for_root_ticket;
 
 /// The programs and libraries that the keeper needs, one path a line. Only an initramfs has it.
-const FILES: &str = "/etc/tierce-early.files";
-/// How often a process looks at the shared files.
-const LOOK: Duration = Duration::from_millis(50);
+const KEEPER_FILE_LIST: &str = "/etc/tierce-early.files";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The agent of the real root waits this long for the early agent to end.
-const HAND_OVER: Duration = Duration::from_secs(10);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why root may not be mounted, or an agent may not take over from the early one.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EarlyError {
     #[error("this command runs only in an initramfs: docs/early-start.md")]
@@ -37,17 +35,17 @@ pub(crate) enum EarlyError {
     #[error("{0} has no ticket with `root = true`")]
     NoRootTicket(PathBuf),
     #[error("ticket {0} has `root = true`, but the initramfs did not wait for it")]
-    NotAwaited(String),
-    #[error("this machine booted with {booted}; the file has {now}")]
-    IdentityChanged { booted: String, now: String },
-    #[error("another agent runs on this machine, and does not end")]
-    AgentRuns,
-    #[error("a keeper runs already, or this is no initramfs")]
-    KeeperRuns,
+    BootedWithoutTicket(String),
+    #[error("this machine booted with {booted}; the file has {configured}")]
+    IdentityChanged { booted: String, configured: String },
+    #[error("another agent runs on this machine, and did not exit")]
+    AgentStillRunning,
+    #[error("a keeper is already running, or this is not an initramfs")]
+    KeeperAlreadyRunning,
     #[error("the keeper has ended:\n{0}")]
-    KeeperEnded(String),
+    KeeperExited(String),
     #[error("the guard has ended")]
-    GuardEnded,
+    GuardExited,
     #[error("{site} did not get ticket {ticket} in time: {reason}")]
     Timeout { site: String, ticket: String, reason: String },
     #[error("{site} must give ticket {ticket} up; reboot this machine")]
@@ -58,37 +56,36 @@ pub(crate) enum EarlyError {
 
 /// A file that the processes share.
 #[derive(Clone, Copy)]
-enum Note {
-    /// Nobody has allowed the mount in this boot. So a deleted file never releases the ticket.
-    Unmounted,
-    /// The same file, after the agent has allowed the mount.
-    Allowed,
+enum StateFile {
+    /// Exists until the mount is allowed. Its absence means that root may be mounted, so deleting a
+    /// file never releases the ticket.
+    MountPending,
+    /// `MountPending` is renamed to this when the agent allows the mount.
+    MountAllowed,
     /// The machine must reboot to give the ticket up.
-    Reboot,
-    /// What the boot waits for, in words.
-    Waits,
-    /// The result of [`identity`] at boot.
-    Identity,
-    /// The keeper locks it.
-    Keeper,
-    /// The agent of the real root locks it.
-    Successor,
+    RebootRequested,
+    /// The text that the console shows while the boot waits.
+    BootStatus,
+    BootIdentity,
+    KeeperLock,
+    /// Held by the agent of the real root.
+    SuccessorLock,
     /// The output of the keeper, the guard and the early agent.
     Log,
 }
 
-impl Note {
+impl StateFile {
     const DIR: &str = "/run/tierce/early";
 
     fn path(self) -> PathBuf {
         Path::new(Self::DIR).join(match self {
-            Self::Unmounted => "unmounted",
-            Self::Allowed => "allowed",
-            Self::Reboot => "reboot",
-            Self::Waits => "waits",
-            Self::Identity => "identity",
-            Self::Keeper => "keeper.lock",
-            Self::Successor => "successor.lock",
+            Self::MountPending => "unmounted",
+            Self::MountAllowed => "allowed",
+            Self::RebootRequested => "reboot",
+            Self::BootStatus => "waits",
+            Self::BootIdentity => "identity",
+            Self::KeeperLock => "keeper.lock",
+            Self::SuccessorLock => "successor.lock",
             Self::Log => "log",
         })
     }
@@ -101,78 +98,83 @@ impl Note {
         fs::read_to_string(self.path()).unwrap_or_default()
     }
 
-    fn open(self) -> io::Result<File> {
+    fn open_or_create(self) -> io::Result<File> {
         File::options().create(true).append(true).open(self.path())
     }
 
-    fn lock(self) -> Option<Flock<File>> {
-        Flock::lock(self.open().ok()?, FlockArg::LockExclusiveNonblock).ok()
+    fn try_lock(self) -> Option<Flock<File>> {
+        Flock::lock(self.open_or_create().ok()?, FlockArg::LockExclusiveNonblock).ok()
     }
 }
 
-/// Whether root may be mounted. Only a new boot makes this false again.
-pub(crate) fn may_be_mounted() -> bool {
-    !Note::Unmounted.exists()
+/// Once true, this stays true until the next boot.
+pub(crate) fn is_root_mount_allowed() -> bool {
+    !StateFile::MountPending.exists()
 }
 
 /// Lets the initramfs mount root. The guard must watch the ticket already.
 #[expect(clippy::disallowed_methods, reason = "the name of the file is the state")]
-pub(crate) fn allow_mount() -> io::Result<()> {
-    fs::rename(Note::Unmounted.path(), Note::Allowed.path())
+pub(crate) fn allow_root_mount() -> io::Result<()> {
+    fs::rename(StateFile::MountPending.path(), StateFile::MountAllowed.path())
 }
 
 /// Asks the keeper to reboot the machine.
 pub(crate) fn request_reboot() {
-    if let Err(e) = Note::Reboot.open() {
-        tracing::error!("the reboot was not requested: {e}; reboot this machine by hand");
+    if let Err(e) = StateFile::RebootRequested.open_or_create() {
+        tracing::error!("cannot request a reboot: {e}; reboot this machine manually");
     }
 }
 
-/// Tells the console what the boot waits for.
-pub(crate) fn tell(waits: &str) {
-    let _ = fs::write(Note::Waits.path(), waits); // only people read it
+/// The waiting process in the initramfs prints the status on the console.
+pub(crate) fn write_boot_status(status: &str) {
+    let _ = fs::write(StateFile::BootStatus.path(), status); // informational only
 }
 
-/// What all agents of one boot must agree on. `None`: the file has no root ticket.
-fn identity(config: &Config) -> Option<String> {
-    let (ticket, disk) = (&config.root_ticket()?.name, fs::metadata(&config.data).ok()?.dev());
+/// Describes the settings that all agents of one boot must share. Returns `None` without a root
+/// ticket or a data directory.
+fn boot_identity(config: &Config) -> Option<String> {
+    let (ticket, device) = (&config.root_ticket()?.name, fs::metadata(&config.data).ok()?.dev());
     let (site, guard) = (&config.site, config.guard_socket());
-    Some(format!("site {site}, ticket {ticket}, guard {}, data on device {disk}", guard.display()))
+    Some(format!(
+        "site {site}, ticket {ticket}, guard {}, data on device {device}",
+        guard.display()
+    ))
 }
 
-/// The file on the machine's own disk.
-fn own_file() -> PathBuf {
-    Path::new(ROOT_DATA).join("agent.toml")
+/// The file is on the machine's own disk, so it is readable before root is mounted.
+fn local_config_path() -> PathBuf {
+    Path::new(INITRAMFS_DATA_DIR).join("agent.toml")
 }
 
-/// Checks that the file fits this boot, and ends the early agent. The keeper starts that one again
-/// when the returned lock is dropped. `is_free` says whether the data directory is unlocked.
-pub(crate) fn take_over(
+/// Checks that the configuration matches this boot, and waits for the early agent to exit. The
+/// keeper restarts the early agent when the returned lock is dropped. `is_free` returns true if the
+/// data directory is unlocked.
+pub(crate) fn take_over_from_early_agent(
     config: &Config,
     is_free: impl Fn() -> bool,
 ) -> Result<Option<Flock<File>>, EarlyError> {
-    let booted = Note::Identity.read();
+    let booted = StateFile::BootIdentity.read();
     match (booted.is_empty(), config.root_ticket()) {
         (true, None) => return Ok(None),
         (true, Some(ticket)) => {
-            return Err(EarlyError::NotAwaited(ticket.name.clone()));
+            return Err(EarlyError::BootedWithoutTicket(ticket.name.clone()));
         }
-        (false, _) if identity(config).as_ref() == Some(&booted) => {}
+        (false, _) if boot_identity(config).as_ref() == Some(&booted) => {}
         (false, _) => {
-            let now = identity(config).unwrap_or_else(|| "no root ticket".to_owned());
-            return Err(EarlyError::IdentityChanged { booted, now });
+            let configured = boot_identity(config).unwrap_or_else(|| "no root ticket".to_owned());
+            return Err(EarlyError::IdentityChanged { booted, configured });
         }
     }
-    if std::env::args_os().next().is_some_and(|name| name == keeper::AGENT) {
+    if std::env::args_os().next().is_some_and(|name| name == keeper::EARLY_AGENT_PROCESS_NAME) {
         return Ok(None);
     }
-    let (begun, mut lock) = (Instant::now(), None);
-    while begun.elapsed() < HAND_OVER {
-        lock = lock.or_else(|| Note::Successor.lock());
+    let (started_at, mut lock) = (Instant::now(), None);
+    while started_at.elapsed() < TAKEOVER_TIMEOUT {
+        lock = lock.or_else(|| StateFile::SuccessorLock.try_lock());
         if lock.is_some() && is_free() {
             return Ok(lock);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    Err(EarlyError::AgentRuns)
+    Err(EarlyError::AgentStillRunning)
 }

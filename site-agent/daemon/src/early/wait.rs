@@ -1,4 +1,4 @@
-//! Holds the boot until root may be mounted, and tells the console why.
+//! Blocks the boot until root may be mounted, and prints the reason on the console.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -7,40 +7,46 @@ use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use super::{EarlyError, FILES, LOOK, Note, identity, keeper, may_be_mounted, own_file};
+use super::{
+    EarlyError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity, is_root_mount_allowed,
+    keeper, local_config_path,
+};
 use tierce_config::Config;
 
-/// The console repeats what it waits for, because somebody may connect to it later.
-const REPEAT: Duration = Duration::from_mins(1);
+/// The status is repeated, because an operator may connect to the console later.
+const STATUS_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Returns `Ok` only when this site holds the ticket and the guard watches it.
-pub(crate) fn wait(timeout: Option<Duration>) -> Result<(), EarlyError> {
-    if !Path::new(FILES).exists() {
+pub(crate) fn wait_for_root_ticket(timeout: Option<Duration>) -> Result<(), EarlyError> {
+    if !Path::new(KEEPER_FILE_LIST).exists() {
         return Err(EarlyError::NoInitramfs);
     }
-    let config = Config::load(&own_file()).map_err(Box::new)?;
-    let (Some(ticket), Some(identity)) = (config.root_ticket(), identity(&config)) else {
-        return Err(EarlyError::NoRootTicket(own_file()));
+    let config = Config::load(&local_config_path()).map_err(Box::new)?;
+    let (Some(ticket), Some(identity)) = (config.root_ticket(), boot_identity(&config)) else {
+        return Err(EarlyError::NoRootTicket(local_config_path()));
     };
     let (site, ticket) = (config.site.clone(), ticket.name.clone());
-    let mut keeper = start(&identity).map_err(|e| EarlyError::Io("the keeper did not start", e))?;
-    let begun = Instant::now();
-    let (mut said, mut said_at) = (String::new(), begun);
-    while !Note::Allowed.exists() {
+    let mut keeper =
+        start_keeper(&identity).map_err(|e| EarlyError::Io("the keeper did not start", e))?;
+    let started_at = Instant::now();
+    let (mut last_status, mut printed_at) = (String::new(), started_at);
+    while !StateFile::MountAllowed.exists() {
         if keeper.as_mut().is_some_and(|keeper| !matches!(keeper.try_wait(), Ok(None))) {
-            return Err(EarlyError::KeeperEnded(keeper::last_words()));
+            return Err(EarlyError::KeeperExited(keeper::log_tail()));
         }
-        if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
-            return Err(EarlyError::Timeout { site, ticket, reason: said });
+        if timeout.is_some_and(|timeout| started_at.elapsed() >= timeout) {
+            return Err(EarlyError::Timeout { site, ticket, reason: last_status });
         }
-        let waits = Note::Waits.read();
-        if !waits.is_empty() && (waits != said || said_at.elapsed() >= REPEAT) {
-            println!("tierce: {site} waits for ticket {ticket}: {waits}");
-            (said, said_at) = (waits, Instant::now());
+        let status = StateFile::BootStatus.read();
+        if !status.is_empty()
+            && (status != last_status || printed_at.elapsed() >= STATUS_REPEAT_INTERVAL)
+        {
+            println!("tierce: {site} waits for ticket {ticket}: {status}");
+            (last_status, printed_at) = (status, Instant::now());
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    if Note::Reboot.exists() {
+    if StateFile::RebootRequested.exists() {
         return Err(EarlyError::MustReboot { site, ticket });
     }
     // Another machine may have written to blocks that this one has read while it waited.
@@ -49,17 +55,17 @@ pub(crate) fn wait(timeout: Option<Duration>) -> Result<(), EarlyError> {
     Ok(())
 }
 
-/// Starts the keeper, unless an earlier call has done so.
+/// Returns `None` if an earlier call has started the keeper.
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
-fn start(identity: &str) -> io::Result<Option<Child>> {
-    if !Path::new(Note::DIR).exists() {
-        DirBuilder::new().recursive(true).mode(0o700).create(Note::DIR)?;
-        Note::Unmounted.open()?;
+fn start_keeper(identity: &str) -> io::Result<Option<Child>> {
+    if !Path::new(StateFile::DIR).exists() {
+        DirBuilder::new().recursive(true).mode(0o700).create(StateFile::DIR)?;
+        StateFile::MountPending.open_or_create()?;
     }
-    if may_be_mounted() || Note::Keeper.lock().is_none() {
+    if is_root_mount_allowed() || StateFile::KeeperLock.try_lock().is_none() {
         return Ok(None);
     }
-    fs::write(Note::Identity.path(), identity)?;
-    super::tell("the agent starts");
-    keeper::named("@tierce-keeper")?.arg("early-keeper").spawn().map(Some)
+    fs::write(StateFile::BootIdentity.path(), identity)?;
+    super::write_boot_status("the agent starts");
+    keeper::agent_command("@tierce-keeper")?.arg("early-keeper").spawn().map(Some)
 }

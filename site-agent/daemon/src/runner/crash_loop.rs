@@ -1,25 +1,25 @@
-//! Notices that a cluster restarts a resource in vain.
+//! Detects cluster resources that fail again after every restart.
 //!
 //! Without a `migration-threshold`, a cluster restarts a failed resource on its node for ever. This
 //! module applies the limit of a single machine to the cluster's fail counts.
 
 use std::collections::BTreeMap;
 
-use tierce_enforcement::limits::FORGIVE_AFTER;
+use tierce_enforcement::limits::FAILURE_EXPIRY;
 use tierce_ticket::time::HolderTime;
 
-use super::limits::RESTARTS;
+use super::limits::DEFAULT_MAX_RESTARTS;
 
 /// The recent failures of one ticket's resources, since the ticket has started.
 #[derive(Debug, Default)]
-pub(super) struct CrashLoopDetector(BTreeMap<String, Failures>);
+pub(super) struct CrashLoopDetector(BTreeMap<String, FailureCounts>);
 
 #[derive(Debug)]
-struct Failures {
+struct FailureCounts {
     /// The last fail count in the CIB.
     total: u32,
     recent: u32,
-    last_at: HolderTime,
+    last_failure_at: HolderTime,
 }
 
 impl CrashLoopDetector {
@@ -30,16 +30,16 @@ impl CrashLoopDetector {
         fail_counts: &'a BTreeMap<String, u32>,
     ) -> Option<&'a str> {
         for (resource, &total) in fail_counts {
-            let first = Failures { total, recent: 0, last_at: now };
-            let failures = self.0.entry(resource.clone()).or_insert(first);
+            let initial = FailureCounts { total, recent: 0, last_failure_at: now };
+            let failures = self.0.entry(resource.clone()).or_insert(initial);
             // A lower count follows a cleanup or a `failure-timeout`.
-            if total < failures.total || now.since(failures.last_at) >= FORGIVE_AFTER {
+            if total < failures.total || now.since(failures.last_failure_at) >= FAILURE_EXPIRY {
                 failures.recent = 0;
             }
             if total > std::mem::replace(&mut failures.total, total) {
-                (failures.recent, failures.last_at) = (failures.recent + 1, now);
+                (failures.recent, failures.last_failure_at) = (failures.recent + 1, now);
             }
-            if failures.recent > RESTARTS {
+            if failures.recent > DEFAULT_MAX_RESTARTS {
                 return Some(resource);
             }
         }

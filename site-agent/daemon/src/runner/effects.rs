@@ -1,13 +1,17 @@
-//! Carries out what the machines want: actions, endpoints, names, and what the agent is told.
+//! Executes the effects of the ticket state machines: resource actions, endpoint changes, DNS
+//! updates and events for the agent.
 
 use std::mem::discriminant;
+use std::path::Path;
 use std::time::Duration;
 
-use tierce_cluster::control::Held;
-use tierce_dns::{Peer, Sight};
-use tierce_enforcement::runner::{Action, Effect, Input, Telling, Verdict};
-use tierce_executor::{self as executor, Context, Outcome, Status, turn};
-use tierce_guard_client::Watch;
+use tierce_cluster::control::HeldLease;
+use tierce_dns::{Peer, PropagationResult};
+use tierce_enforcement::runner::{Action, Effect, Input, LifecycleEvent, ResourceActionResult};
+use tierce_executor::{
+    self as executor, ActionContext, ActionLogEntry, Outcome, Status, file_lock,
+};
+use tierce_guard_client::TicketWatch;
 use tierce_ticket::data::CopyRole;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
@@ -15,75 +19,96 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::endpoints::{EndpointError, Endpoints};
+use super::event_loop::{ManagedTicket, RunnerTask, TaskResult};
 use super::limits::{
-    DNS_FOLLOW, DNS_RETRY, DNS_TIMEOUT, LOCK_WAIT, MAX_EVENTS, MAX_NOTES, ROUTE53_TIMEOUT, SETTLED,
+    DNS_RETRY_INTERVAL, DNS_TIMEOUT, DNS_VERIFY_TIMEOUT, LOCK_TIMEOUT, MAX_QUEUED_EVENTS,
+    MAX_QUEUED_HISTORY_LINES, PROCESS_RESCAN_DELAY, ROUTE53_RETRY_TIMEOUT,
 };
-use super::service::{Done, Full, Service};
-use super::settings::{Work, emergency_lock_path, lock_path};
+use super::settings::{PartSpec, emergency_lock_path, lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
-use crate::backend::{Activity, BackendError, Drained, SiteBackend};
+use crate::backend::{Activity, BackendError, DrainOutcome, SiteBackend};
 use crate::data::CopyError;
-use crate::data::driver::{CopyRequest, Driver, Permit};
-use crate::processes::Owner;
+use crate::data::driver::{CopyRequest, DataDriver, PromotionPermit};
+use crate::processes::ProcessOwner;
 
-impl Service {
-    /// Effects of every machine that was touched, and of those that these touch.
-    pub(super) fn carry_out(&mut self, now: HolderTime) {
-        while let Some(index) = self.touched.pop_first() {
-            self.exchange(now, index);
-            self.publish_lease(index);
-            while let Some(effect) = self.full[index].machine.poll_effect() {
-                self.effect(now, index, effect);
+impl RunnerTask {
+    /// Executes the effects of all dirty tickets, including tickets that become dirty meanwhile.
+    pub(super) fn execute_pending_effects(&mut self, now: HolderTime) {
+        while let Some(index) = self.dirty_tickets.pop_first() {
+            self.apply_pending_settings(now, index);
+            self.publish_kernel_lease(index);
+            while let Some(effect) = self.tickets[index].machine.poll_effect() {
+                self.execute_effect(now, index, effect);
             }
-            self.set_timer(index);
+            self.reschedule_timer(index);
         }
     }
 
-    fn effect(&mut self, now: HolderTime, index: usize, effect: Effect) {
+    fn execute_effect(&mut self, now: HolderTime, index: usize, effect: Effect) {
         match effect {
-            Effect::Act { part, serial, action, timeout, term } => {
-                self.act(index, part, serial, action, timeout, term);
+            Effect::RunAction { resource_index: part, serial, action, timeout, term } => {
+                self.spawn_action(index, part, serial, action, timeout, term);
             }
-            Effect::Cancel { part } => {
-                if let Some(cancel) = self.full[index].cancels.get_mut(part) {
-                    *cancel = None; // the task sees its end dropped
+            Effect::CancelAction { resource_index: part } => {
+                if let Some(cancel) = self.tickets[index].cancel_senders.get_mut(part) {
+                    *cancel = None; // dropping the sender cancels the action
                 }
             }
-            Effect::Open { serial, term } => self.open(now, index, serial, term),
-            Effect::Shut { serial } => {
-                self.forget_names(index);
-                self.full[index].announce.clear();
-                let outcome = self.endpoints.shut(&self.full[index].setting);
+            Effect::OpenEndpoints { serial, term } => self.open_endpoints(now, index, serial, term),
+            Effect::CloseEndpoints { serial } => {
+                self.cancel_dns_update(index);
+                self.tickets[index].reannounce_times.clear();
+                let outcome = self.endpoints.shut(&self.tickets[index].settings);
                 let outcome = outcome.map_err(|error| error.to_string());
-                self.step(now, index, Input::Shut { serial, outcome });
+                self.step_machine(now, index, Input::EndpointsClosed { serial, outcome });
             }
-            Effect::Withdraw => self.endpoints.withdraw(&self.full[index].setting),
-            Effect::Arm(term) => {
-                let full = &self.full[index];
-                if let Some(id) = full.id {
-                    let watch = Watch {
-                        term: guard::term(term),
-                        stop: self.stop_command(&full.setting.name),
-                        budget: full.setting.plan.stop_budget,
+            Effect::WithdrawRoute => self.endpoints.withdraw_routes(&self.tickets[index].settings),
+            Effect::ArmGuard(term) => {
+                let entry = &self.tickets[index];
+                if let Some(id) = entry.id {
+                    let watch = TicketWatch {
+                        term: guard::to_guard_term(term),
+                        stop_command: self.build_stop_command(&entry.settings.name),
+                        stop_budget: entry.settings.plan.stop_budget,
                         deadline: None,
                         directory: self.ticket_directory(index),
                     };
-                    self.guard.want(guard::ticket(id), watch);
+                    self.guard.arm(guard::to_guard_ticket(id), watch);
                 }
             }
-            Effect::Disarm(term) => {
-                self.full[index].own_deadline = None;
-                if let Some(id) = self.full[index].id {
-                    self.guard.release(guard::ticket(id), guard::term(term));
+            Effect::DisarmGuard(term) => {
+                self.tickets[index].pinned_deadline = None;
+                if let Some(id) = self.tickets[index].id {
+                    self.guard.disarm(guard::to_guard_ticket(id), guard::to_guard_term(term));
                 }
             }
-            Effect::Tell(telling) => self.telling(index, telling),
+            Effect::NotifyAgent(notification) => self.handle_notification(index, notification),
         }
     }
 
     // ---- actions ------------------------------------------------------------------------------
 
-    fn act(
+    /// Raises a default start timeout to that of the resource's systemd unit, if it has one.
+    fn extend_start_timeout(
+        &self,
+        index: usize,
+        part: usize,
+        action: Action,
+        timeout: Duration,
+    ) -> Duration {
+        let settings = &self.tickets[index].settings;
+        match (settings.part_specs.get(part), action) {
+            (Some(PartSpec::Resource(spec)), Action::Start)
+                if !settings.explicit_start_timeouts.contains(&spec.id) =>
+            {
+                let unit_timeout = self.executor.unit_action_timeout(spec, executor::Action::Start);
+                timeout.max(unit_timeout.unwrap_or_default())
+            }
+            _ => timeout,
+        }
+    }
+
+    fn spawn_action(
         &mut self,
         index: usize,
         part: usize,
@@ -93,443 +118,605 @@ impl Service {
         term: Term,
     ) {
         if matches!(action, Action::Start | Action::Stop) {
-            super::trial::end(&self.options.config);
+            super::trial::abort_running_trial(&self.options.config);
         }
         if action == Action::Start {
-            self.ready_names(index);
+            self.preconnect_dns(index);
         }
-        let full = &mut self.full[index];
-        let Some(work) = full.setting.specs.get(part).cloned() else { return };
-        let name = full.setting.name.clone();
-        let mut env = Owner::of(&self.options.config).marks(&name);
+        let timeout = self.extend_start_timeout(index, part, action, timeout);
+        let managed = &mut self.tickets[index];
+        let Some(kind) = managed.settings.part_specs.get(part).cloned() else { return };
+        let name = managed.settings.name.clone();
+        let mut env = ProcessOwner::from_config(&self.options.config).ticket_env(&name);
         if term > Term(0) {
             env.insert("TIERCE_TERM".to_owned(), term.to_string()); // R18
         }
-        let (probe, behind_mount) = (action == Action::Probe, full.setting.is_behind_mount(part));
+        let (is_probe, behind_mount) =
+            (action == Action::Probe, managed.settings.is_behind_mount(part));
         let tickets = vec![name.clone()];
-        let timeout = match (&work, action) {
-            (Work::Resource(spec), Action::Start)
-                if !full.setting.explicit_start_timeouts.contains(&spec.id) =>
-            {
-                let unit = self.executor.unit_action_timeout(spec, tierce_executor::Action::Start);
-                timeout.max(unit.unwrap_or_default())
-            }
-            _ => timeout,
+        let context = ActionContext {
+            env,
+            tickets,
+            is_probe,
+            timeout: Some(timeout),
+            ..ActionContext::default()
         };
-        let context = Context { env, tickets, probe, timeout: Some(timeout), ..Context::default() };
         let (cancel, cancelled) = oneshot::channel::<()>();
-        full.cancels[part] = Some(cancel);
+        managed.cancel_senders[part] = Some(cancel);
         let executor = self.executor.clone();
-        let stops = self.stops.clone();
+        let stop_permits = self.stop_permits.clone();
         let lock_path = lock_path(executor.settings(), &name);
         let emergency_lock = emergency_lock_path(executor.settings(), &name);
         let (backend, lease) = (self.backend.clone(), self.cluster_lease(index, term));
-        let budget = self.full[index].setting.plan.stop_budget;
-        let is_restart = self.full[index].machine.wanted_up();
-        // The part's own timeout is the allowance for other work of the cluster.
+        let budget = self.tickets[index].settings.plan.stop_budget;
+        let is_restart = self.tickets[index].machine.should_run();
+        // A drain gets the cluster's stop timeouts, plus the part's own timeout as an allowance for
+        // other work that the cluster may be doing.
         let timeout = match action {
-            Action::Drain => timeout + self.monitor.stop_timeout(&name),
-            // Patience with a primary that has failed would only add to the outage.
-            Action::Stop if is_restart && matches!(work, Work::Data(_)) => timeout.min(budget),
+            Action::Drain => timeout + self.site_monitor.stop_timeout(&name),
+            // Waiting longer for a failed primary would only prolong the outage.
+            Action::Stop if is_restart && matches!(kind, PartSpec::DataPrimary(_)) => {
+                timeout.min(budget)
+            }
             _ => timeout,
         };
-        let (copies, phase) = (self.mailbox.copies.clone(), self.full[index].machine.phase());
-        let driver = match &work {
-            Work::Data(data) => Some(Driver::new(&self.options.config, &name, data)),
+        let (copies, phase) =
+            (self.mailbox.copy_queues.clone(), self.tickets[index].machine.phase());
+        let driver = match &kind {
+            PartSpec::DataPrimary(data) => Some(DataDriver::new(&self.options.config, &name, data)),
             _ => None,
         };
+        let (resource, is_cluster) = (kind.id().to_owned(), matches!(kind, PartSpec::Cluster(_)));
         self.tasks.spawn(async move {
-            let done = async {
+            let started_at = Instant::now();
+            let execution = async {
                 let _permit = match action {
-                    Action::Stop => stops.acquire().await.ok(),
+                    Action::Stop => stop_permits.acquire().await.ok(),
                     _ => None,
                 };
-                // The guard's stop of the same ticket and ours take turns, within a bound.
-                let _turn = match action {
-                    Action::Start | Action::Stop => turn(&lock_path, LOCK_WAIT).await,
+                // Serialize with the guard's stop command for this ticket, but wait at most
+                // `LOCK_TIMEOUT`.
+                let _lock = match action {
+                    Action::Start | Action::Stop => {
+                        lock_with_timeout(&lock_path, LOCK_TIMEOUT).await
+                    }
                     Action::Probe | Action::Monitor | Action::Drain => None,
                 };
-                let spec = match (work, driver) {
-                    (Work::Resource(spec), _) => spec,
-                    // The copy's task watches a standby. It also tells the ledger what it finds.
-                    (Work::Data(_), Some(driver)) if !probe || phase != RunPhase::Stopped => {
-                        let permit = copies.ask(&name, CopyRequest::Promote);
-                        let driver = driver.with(context.env);
-                        return Box::pin(act_on_copy(driver, action, permit, timeout, budget))
+                let spec = match (kind, driver) {
+                    (PartSpec::Resource(spec), _) => spec,
+                    // A standby is not probed here, because the copy's task monitors it and reports
+                    // to the ledger.
+                    (PartSpec::DataPrimary(_), Some(driver))
+                        if !is_probe || phase != RunPhase::Stopped =>
+                    {
+                        let permit = copies.send_request(&name, CopyRequest::Promote);
+                        let driver = driver.with_env(context.env);
+                        return Box::pin(run_copy_action(driver, action, permit, timeout, budget))
                             .await;
                     }
-                    (Work::Data(_), _) => return Verdict::NotRunning,
-                    (Work::Root, _) => return super::root::act(action),
-                    (Work::Removed(removed), _) => {
-                        return removed.act(&executor, action, &context).await;
+                    (PartSpec::DataPrimary(_), _) => return ResourceActionResult::NotRunning,
+                    (PartSpec::RootFs, _) => return super::root_fs::run_action(action),
+                    (PartSpec::Removed(removed), _) => {
+                        return removed.run_action(&executor, action, &context).await;
                     }
-                    (Work::Cluster(_), _) => {
-                        return act_on_cluster(&*backend, action, &lease, timeout).await;
+                    (PartSpec::Cluster(_), _) => {
+                        return run_cluster_action(&*backend, action, &lease, timeout).await;
                     }
                 };
-                let asked = match action {
-                    Action::Probe | Action::Monitor => executor::Action::Monitor,
-                    Action::Start => executor::Action::Start,
-                    Action::Stop | Action::Drain => executor::Action::Stop,
-                };
-                let mut outcome = executor.run(&spec, asked, &context).await;
-                // The guard's command may have run the same stop. Of two unmounts, one fails.
-                if action == Action::Stop
-                    && outcome.status == Status::Error
-                    && turn(&emergency_lock, Duration::ZERO).await.is_none()
+                let outcome =
+                    run_resource_action(&executor, &spec, action, &context, &emergency_lock).await;
+                match (is_probe || action == Action::Stop) && executor.is_unusable(&spec, &outcome)
                 {
-                    outcome = executor.run(&spec, asked, &context).await;
-                }
-                match (probe || action == Action::Stop) && executor.is_unusable(&spec, &outcome) {
-                    true if behind_mount => Verdict::NotRunning,
-                    true => Verdict::Unusable(outcome.summary()),
-                    false => verdict(action, &outcome),
+                    true if behind_mount => ResourceActionResult::NotRunning,
+                    true => ResourceActionResult::Unusable(outcome.summary()),
+                    false => classify_outcome(action, &outcome),
                 }
             };
             let verdict = tokio::select! {
                 biased;
-                // Dropping the run ends it; the next one waits for that.
-                _ = cancelled => Verdict::Cancelled,
-                verdict = done => verdict,
+                // Dropping the future aborts the action. The resource's next action waits for the
+                // abort.
+                _ = cancelled => ResourceActionResult::Cancelled,
+                verdict = execution => verdict,
             };
-            Done::Acted { ticket: index, part, serial, verdict }
+            // A cluster's resources are logged one by one.
+            if !is_cluster || matches!(verdict, ResourceActionResult::Failed { .. }) {
+                let entry = ActionLogEntry {
+                    action: &action.to_string(),
+                    resource: &resource,
+                    node: &executor.settings().node_name,
+                    ticket: Some(&name),
+                    duration_ms: started_at.elapsed().as_millis() as u64,
+                };
+                log_action(entry, action, &verdict, is_restart);
+            }
+            TaskResult::ActionFinished { ticket_index: index, part_index: part, serial, verdict }
         });
     }
 
-    pub(super) fn acted(
+    pub(super) fn handle_action_result(
         &mut self,
         now: HolderTime,
         index: usize,
         part: usize,
         serial: u64,
-        verdict: Verdict,
+        verdict: ResourceActionResult,
     ) {
-        let up = self.full[index].machine.wanted_up();
-        self.full[index].acted_at = now;
-        if verdict == Verdict::Ok && up && self.guard.wants_groups() {
-            self.scan_wanted.insert(self.full[index].setting.name.clone());
+        let should_run = self.tickets[index].machine.should_run();
+        self.tickets[index].last_action_at = now;
+        if verdict == ResourceActionResult::Ok && should_run && self.guard.needs_process_groups() {
+            self.tickets_to_scan.insert(self.tickets[index].settings.name.clone());
         }
-        if let Some(Work::Resource(spec)) = self.full[index].setting.specs.get(part)
+        if let Some(PartSpec::Resource(spec)) = self.tickets[index].settings.part_specs.get(part)
             && let Some(timeout) = self.executor.unit_stop_timeout(spec)
         {
-            self.full[index].machine.set_unit_stop_timeout(part, timeout);
+            self.tickets[index].machine.set_unit_stop_timeout(part, timeout);
         }
-        self.step(now, index, Input::Acted { part, serial, verdict });
+        self.step_machine(
+            now,
+            index,
+            Input::ActionFinished { resource_index: part, serial, result: verdict },
+        );
     }
 
-    fn stop_command(&self, name: &str) -> Vec<String> {
-        let mut words = self.options.stop_command.clone().unwrap_or_else(own_stop_command);
-        let config = self.stop_config.to_string_lossy().into_owned();
-        words.extend(["--config".to_owned(), config, "--ticket".to_owned(), name.to_owned()]);
-        words
+    fn build_stop_command(&self, name: &str) -> Vec<String> {
+        let mut argv = self.options.stop_command.clone().unwrap_or_else(default_stop_command);
+        let config = self.stop_config_path.to_string_lossy().into_owned();
+        argv.extend(["--config".to_owned(), config, "--ticket".to_owned(), name.to_owned()]);
+        argv
     }
 
-    // ---- endpoints and names
-    // ----------------------------------------------------------------------
+    // ---- endpoints and DNS --------------------------------------------------------------------
 
-    fn open(&mut self, now: HolderTime, index: usize, serial: u64, term: Term) {
-        let ready = self.full[index].dns.ready.take();
-        self.forget_names(index);
-        self.full[index].dns.ready = ready;
-        let until = self.endpoint_deadline(index);
-        let setting = &self.full[index].setting;
-        let names =
-            self.endpoints.open(setting, term, until).and_then(|()| self.endpoints.names(setting));
-        match names {
+    fn open_endpoints(&mut self, now: HolderTime, index: usize, serial: u64, term: Term) {
+        let preconnect = self.tickets[index].dns.preconnect_task.take();
+        self.cancel_dns_update(index);
+        self.tickets[index].dns.preconnect_task = preconnect;
+        let deadline = self.endpoint_deadline(index);
+        let config = &self.tickets[index].settings;
+        let dns_client = self
+            .endpoints
+            .open(config, term, deadline)
+            .and_then(|()| self.endpoints.dns_client(config));
+        match dns_client {
             Ok(Some(_)) => {
-                self.full[index].announce =
-                    Endpoints::announce_times(&self.full[index].setting, now);
-                self.full[index].dns.opening = Some(serial);
-                self.full[index].dns.term = term;
-                self.write_names(index);
+                self.tickets[index].reannounce_times =
+                    Endpoints::reannounce_times(&self.tickets[index].settings, now);
+                self.tickets[index].dns.pending_open_serial = Some(serial);
+                self.tickets[index].dns.term = term;
+                self.spawn_dns_update(index);
             }
             Ok(None) => {
-                self.full[index].announce =
-                    Endpoints::announce_times(&self.full[index].setting, now);
-                self.step(now, index, Input::Opened { serial, outcome: Ok(()) });
+                self.tickets[index].reannounce_times =
+                    Endpoints::reannounce_times(&self.tickets[index].settings, now);
+                self.step_machine(now, index, Input::EndpointsOpened { serial, outcome: Ok(()) });
             }
-            Err(e) => self.step(now, index, Input::Opened { serial, outcome: Err(e.to_string()) }),
+            Err(e) => self.step_machine(
+                now,
+                index,
+                Input::EndpointsOpened { serial, outcome: Err(e.to_string()) },
+            ),
         }
     }
 
     /// Connects to the name server and reads the fence while the resources start. Opening the
     /// endpoints then takes only one round trip.
-    fn ready_names(&mut self, index: usize) {
-        let full = &self.full[index];
-        if full.dns.ready.is_some() || full.machine.open() {
+    fn preconnect_dns(&mut self, index: usize) {
+        let entry = &self.tickets[index];
+        if entry.dns.preconnect_task.is_some() || entry.machine.are_endpoints_open() {
             return;
         }
-        let Ok(Some(mut names)) = self.endpoints.names(&full.setting) else { return };
-        self.full[index].dns.ready = Some(tokio::spawn(async move {
-            // What fails here is tried again, and told, when the names are written.
-            let _ = names.connect(Instant::now() + DNS_TIMEOUT).await;
-            names
+        let Ok(Some(mut client)) = self.endpoints.dns_client(&entry.settings) else { return };
+        self.tickets[index].dns.preconnect_task = Some(tokio::spawn(async move {
+            // The update itself reconnects, and reports any error.
+            let _ = client.connect(Instant::now() + DNS_TIMEOUT).await;
+            client
         }));
     }
 
-    pub(super) fn write_names(&mut self, index: usize) {
-        let term = self.full[index].dns.term;
-        self.full[index].dns.retry_at = None;
+    pub(super) fn spawn_dns_update(&mut self, index: usize) {
+        let term = self.tickets[index].dns.term;
+        self.tickets[index].dns.retry_at = None;
         // A key file that has become unusable fails this attempt like any other error.
-        let Some(fresh) = self.endpoints.names(&self.full[index].setting).transpose() else {
+        let Some(new_client) = self.endpoints.dns_client(&self.tickets[index].settings).transpose()
+        else {
             return;
         };
-        let ready = self.full[index].dns.ready.take();
-        let again = self.full[index].dns.opening.is_none();
+        let preconnect = self.tickets[index].dns.preconnect_task.take();
+        let is_retry = self.tickets[index].dns.pending_open_serial.is_none();
         let write = async move {
-            let fresh = fresh?;
-            let patient = again && fresh.settings().primary.peer() == Peer::Route53;
-            let until = Instant::now() + if patient { ROUTE53_TIMEOUT } else { DNS_TIMEOUT };
-            let mut names = match ready {
-                Some(ready) => ready.await.unwrap_or(fresh),
-                None => fresh,
+            let new_client = new_client?;
+            let needs_long_timeout =
+                is_retry && new_client.settings().primary.peer() == Peer::Route53;
+            let deadline = Instant::now()
+                + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_TIMEOUT };
+            let mut client = match preconnect {
+                Some(preconnect) => preconnect.await.unwrap_or(new_client),
+                None => new_client,
             };
-            let outcome = names.write(tierce_dns::DnsTerm(term.0), until).await;
+            let outcome = client.write(tierce_dns::DnsTerm(term.0), deadline).await;
             outcome.map(drop).map_err(EndpointError::Dns)
         };
         let task = self.tasks.spawn(async move {
             let outcome = write.await;
-            Done::Named { ticket: index, term, outcome }
+            TaskResult::DnsUpdated { ticket_index: index, term, outcome }
         });
-        self.full[index].dns.task = Some(task);
+        self.tickets[index].dns.update_task = Some(task);
     }
 
-    pub(super) fn named(
+    pub(super) fn handle_dns_update_result(
         &mut self,
         now: HolderTime,
         index: usize,
         term: Term,
         outcome: Result<(), EndpointError>,
     ) {
-        let Full { dns: names, setting, .. } = &mut self.full[index];
-        if names.task.is_none() || names.term != term {
-            return; // of an opening that is over
+        let ManagedTicket { dns: update, settings: config, .. } = &mut self.tickets[index];
+        if update.update_task.is_none() || update.term != term {
+            return; // the result of a cancelled or superseded update
         }
-        names.task = None;
-        names.seen.extend(setting.dns.iter().map(|dns| (dns.peer(), outcome.is_ok())));
-        let opening = names.opening.take();
-        names.trouble = outcome.as_ref().err().map(ToString::to_string);
-        let what = match &outcome {
-            Ok(()) => "names written".to_owned(),
-            Err(trouble) => format!("names not written: {trouble}"),
+        update.update_task = None;
+        update.in_sync.extend(config.dns.iter().map(|dns| (dns.update_target(), outcome.is_ok())));
+        let opening = update.pending_open_serial.take();
+        update.last_error = outcome.as_ref().err().map(ToString::to_string);
+        if let Some(reason) = &update.last_error {
+            tracing::warn!(ticket = config.name, reason, "DNS update failed");
+        } else {
+            tracing::info!(ticket = config.name, "DNS records updated");
+        }
+        let message = match &outcome {
+            Ok(()) => "DNS updated".to_owned(),
+            Err(error) => format!("DNS update failed: {error}"),
         };
         match (outcome, opening) {
-            (Err(why), Some(serial)) if why.is_superseded() => {
-                self.step(now, index, Input::Opened { serial, outcome: Err(why.to_string()) });
+            (Err(failure), Some(serial)) if failure.is_superseded() => {
+                self.step_machine(
+                    now,
+                    index,
+                    Input::EndpointsOpened { serial, outcome: Err(failure.to_string()) },
+                );
             }
-            (Err(why), None) if why.is_superseded() => {
-                self.step(now, index, Input::Hopeless(why.to_string()));
+            (Err(failure), None) if failure.is_superseded() => {
+                self.step_machine(now, index, Input::AbandonStart(failure.to_string()));
             }
             (outcome, opening) => {
-                // A name server that is away does not keep the service down: it is tried again.
-                names.retry_at = outcome.is_err().then(|| now + DNS_RETRY);
+                // An unreachable name server must not keep the service down, so retry in the
+                // background.
+                update.retry_at = outcome.is_err().then(|| now + DNS_RETRY_INTERVAL);
                 if outcome.is_ok() {
-                    self.follow_names(index, term);
+                    self.spawn_dns_verification(index, term);
                 }
                 if let Some(serial) = opening {
-                    self.step(now, index, Input::Opened { serial, outcome: Ok(()) });
+                    self.step_machine(
+                        now,
+                        index,
+                        Input::EndpointsOpened { serial, outcome: Ok(()) },
+                    );
                 }
-                self.touched.insert(index);
+                self.dirty_tickets.insert(index);
             }
         }
-        self.note(index, None, &what);
+        self.record_history(index, None, &message);
     }
 
-    /// The primary has the names; when the other authorities have them goes into the history.
-    fn follow_names(&mut self, index: usize, term: Term) {
-        let Ok(Some(names)) = self.endpoints.names(&self.full[index].setting) else { return };
-        let settings = names.settings().clone();
-        if settings.verify.is_empty() {
+    /// Polls the other authoritative servers after the primary has accepted the update. The result
+    /// is only reported, and does not affect the service.
+    fn spawn_dns_verification(&mut self, index: usize, term: Term) {
+        let Ok(Some(client)) = self.endpoints.dns_client(&self.tickets[index].settings) else {
+            return;
+        };
+        let settings = client.settings().clone();
+        if settings.verify_servers.is_empty() {
             return;
         }
         self.tasks.spawn(async move {
-            let until = Instant::now() + DNS_FOLLOW + settings.primary.propagation();
-            let seen = tierce_dns::verify(&settings, tierce_dns::DnsTerm(term.0), until).await;
-            Done::Followed { ticket: index, term, seen }
+            let deadline =
+                Instant::now() + DNS_VERIFY_TIMEOUT + settings.primary.propagation_delay();
+            let observations =
+                tierce_dns::verify_propagation(&settings, tierce_dns::DnsTerm(term.0), deadline)
+                    .await;
+            TaskResult::DnsVerified { ticket_index: index, term, observations }
         });
     }
 
-    pub(super) fn followed(&mut self, index: usize, term: Term, seen: &[Sight]) {
-        let names = &mut self.full[index].dns;
-        if names.term == term {
-            names
-                .seen
-                .extend(seen.iter().map(|sight| (sight.server.into(), sight.outcome.is_ok())));
+    pub(super) fn handle_dns_verification(
+        &mut self,
+        index: usize,
+        term: Term,
+        observations: &[PropagationResult],
+    ) {
+        let update = &mut self.tickets[index].dns;
+        if update.term == term {
+            update.in_sync.extend(
+                observations
+                    .iter()
+                    .map(|observation| (observation.server.into(), observation.outcome.is_ok())),
+            );
         }
-        let said: Vec<String> = seen.iter().map(ToString::to_string).collect();
-        self.note(index, None, &format!("names: {}", said.join(", ")));
+        let lines: Vec<String> = observations.iter().map(ToString::to_string).collect();
+        let ticket = &self.tickets[index].settings.name;
+        tracing::info!(ticket, result = lines.join(", "), "DNS propagation checked");
+        self.record_history(index, None, &format!("DNS propagation: {}", lines.join(", ")));
     }
 
-    pub(super) fn forget_names(&mut self, index: usize) {
-        let names = std::mem::take(&mut self.full[index].dns);
-        if let Some(task) = names.task {
+    pub(super) fn cancel_dns_update(&mut self, index: usize) {
+        let update = std::mem::take(&mut self.tickets[index].dns);
+        if let Some(task) = update.update_task {
             task.abort();
         }
     }
 
-    // ---- telling ------------------------------------------------------------------------------
+    // ---- events -------------------------------------------------------------------------------
 
-    fn telling(&mut self, index: usize, telling: Telling) {
-        let (telling, what) = match telling {
-            Telling::Note { part, what } => return self.note(index, Some(part), &what),
-            Telling::Started { took, .. } => {
-                // The lease for what another agent started may run out before the next renewal.
-                self.prolong();
-                (telling, format!("started in {took:?}"))
+    fn handle_notification(&mut self, index: usize, notification: LifecycleEvent) {
+        self.log_transition(index, &notification);
+        let (notification, message) = match notification {
+            LifecycleEvent::ResourceMessage { resource_index: part, message, .. } => {
+                return self.record_history(index, Some(part), &message);
             }
-            Telling::Stopped { took, .. } => (telling, format!("stopped in {took:?}")),
-            Telling::StopRecovered => (telling, "stopped at last".to_owned()),
-            Telling::StartFailed { ref why, .. } => {
-                (telling.clone(), format!("start failed: {why}"))
+            LifecycleEvent::Started { elapsed, .. } => {
+                // Adopted resources still have the previous agent's lease, which may expire before
+                // the next renewal.
+                self.extend_cluster_leases();
+                (notification, format!("started in {elapsed:?}"))
             }
-            Telling::StopFailed { ref why, .. } => (telling.clone(), format!("stop failed: {why}")),
+            LifecycleEvent::Stopped { elapsed, .. } => {
+                (notification, format!("stopped in {elapsed:?}"))
+            }
+            LifecycleEvent::StopRecovered => {
+                (notification, "stopped after an earlier failure".to_owned())
+            }
+            LifecycleEvent::StartFailed { ref reason, .. } => {
+                (notification.clone(), format!("start failed: {reason}"))
+            }
+            LifecycleEvent::StopFailed { ref reason, .. } => {
+                (notification.clone(), format!("stop failed: {reason}"))
+            }
         };
-        self.note(index, None, &what);
-        let started = matches!(telling, Telling::Started { .. });
-        if self.guard.wants_groups() && (started || matches!(telling, Telling::StopFailed { .. })) {
-            self.scan_wanted.insert(self.full[index].setting.name.clone());
+        self.record_history(index, None, &message);
+        let started = matches!(notification, LifecycleEvent::Started { .. });
+        if self.guard.needs_process_groups()
+            && (started || matches!(notification, LifecycleEvent::StopFailed { .. }))
+        {
+            self.tickets_to_scan.insert(self.tickets[index].settings.name.clone());
         }
-        if self.guard.wants_groups() && started {
-            // Right after a start a daemon may not have the group yet that the last resort must
-            // reach.
+        if self.guard.needs_process_groups() && started {
+            // Scan again later: a daemon that has just started may still move to a new process
+            // group, which the guard's last resort must reach.
             self.tasks.spawn(async move {
-                tokio::time::sleep(SETTLED).await;
-                Done::Settled { ticket: index }
+                tokio::time::sleep(PROCESS_RESCAN_DELAY).await;
+                TaskResult::RescanDue { ticket_index: index }
             });
         }
-        let Some(ticket) = self.full[index].id else { return };
-        let event = match telling {
-            Telling::Started { term, took } => RunnerEvent::Started { ticket, term, took },
-            Telling::StartFailed { term, why } => RunnerEvent::StartFailed { ticket, term, why },
-            Telling::Stopped { term, took } => RunnerEvent::Stopped { ticket, term, took },
-            Telling::StopFailed { term, why } => RunnerEvent::StopFailed { ticket, term, why },
-            Telling::StopRecovered => RunnerEvent::StopRecovered { ticket },
-            Telling::Note { .. } => return,
+        let Some(ticket) = self.tickets[index].id else { return };
+        let event = match notification {
+            LifecycleEvent::Started { term, elapsed } => {
+                RunnerEvent::Started { ticket, term, elapsed }
+            }
+            LifecycleEvent::StartFailed { term, reason } => {
+                RunnerEvent::StartFailed { ticket, term, reason }
+            }
+            LifecycleEvent::Stopped { term, elapsed } => {
+                RunnerEvent::Stopped { ticket, term, elapsed }
+            }
+            LifecycleEvent::StopFailed { term, reason } => {
+                RunnerEvent::StopFailed { ticket, term, reason }
+            }
+            LifecycleEvent::StopRecovered => RunnerEvent::StopRecovered { ticket },
+            LifecycleEvent::ResourceMessage { .. } => return,
         };
-        self.tell(event);
+        self.queue_event(event);
     }
 
-    pub(super) fn note(&mut self, index: usize, part: Option<usize>, what: &str) {
-        let setting = &self.full[index].setting;
-        let resource = part.and_then(|p| setting.specs.get(p)).map_or("", Work::id).to_owned();
-        tracing::info!(ticket = %setting.name, %resource, %what, "runner");
-        let name = setting.name.clone();
-        self.tell(RunnerEvent::Resource { name, resource, what: what.to_owned() });
+    fn log_transition(&self, index: usize, transition: &LifecycleEvent) {
+        let config = &self.tickets[index].settings;
+        let (ticket, site) = (&config.name, &self.options.config.site);
+        match transition {
+            LifecycleEvent::Started { term, elapsed } => {
+                let duration_ms = elapsed.as_micros() as f64 / 1e3;
+                tracing::info!(ticket, site, %term, duration_ms, "service started");
+            }
+            LifecycleEvent::Stopped { term, elapsed } => {
+                let duration_ms = elapsed.as_micros() as f64 / 1e3;
+                tracing::info!(ticket, site, %term, duration_ms, "service stopped");
+            }
+            LifecycleEvent::StartFailed { term, reason: why } => {
+                tracing::error!(ticket, site, %term, reason = why, "service cannot run here");
+            }
+            LifecycleEvent::StopFailed { term, reason: why } => {
+                tracing::error!(ticket, site, %term, reason = why, "service stop failed; retrying");
+            }
+            LifecycleEvent::StopRecovered => {
+                tracing::info!(ticket, site, "service stopped after a retry")
+            }
+            LifecycleEvent::ResourceMessage {
+                resource_index: part,
+                message,
+                is_probe_fault: true,
+            } => {
+                let resource = config.part_specs.get(*part).map(PartSpec::id);
+                tracing::warn!(
+                    resource,
+                    node = self.executor.settings().node_name,
+                    ticket,
+                    "{message}"
+                );
+            }
+            LifecycleEvent::ResourceMessage { .. } => {}
+        }
+    }
+
+    pub(super) fn report_warning(&mut self, index: usize, message: &str) {
+        tracing::warn!(ticket = self.tickets[index].settings.name, "{message}");
+        self.record_history(index, None, message);
+    }
+
+    pub(super) fn record_history(&mut self, index: usize, part: Option<usize>, message: &str) {
+        let config = &self.tickets[index].settings;
+        let resource =
+            part.and_then(|p| config.part_specs.get(p)).map_or("", PartSpec::id).to_owned();
+        tracing::debug!(ticket = %config.name, %resource, what = %message, "runner");
+        let name = config.name.clone();
+        self.queue_event(RunnerEvent::HistoryLine {
+            ticket_name: name,
+            resource,
+            message: message.to_owned(),
+        });
     }
 
     /// Queues an event for the agent. When the queue is over its bound, history lines are dropped,
     /// and a newer event about a ticket replaces an older one that is still queued.
-    pub(super) fn tell(&mut self, event: RunnerEvent) {
-        if matches!(event, RunnerEvent::Resource { .. }) {
-            if self.notes >= MAX_NOTES {
+    pub(super) fn queue_event(&mut self, event: RunnerEvent) {
+        if matches!(event, RunnerEvent::HistoryLine { .. }) {
+            if self.queued_history_lines >= MAX_QUEUED_HISTORY_LINES {
                 return;
             }
-            self.notes += 1;
-        } else if self.outbox.len() >= MAX_EVENTS {
-            match subject(&event) {
-                Some(of) => self.outbox.retain(|e| subject(e) != Some(of)),
+            self.queued_history_lines += 1;
+        } else if self.outbox.len() >= MAX_QUEUED_EVENTS {
+            match event_ticket_id(&event) {
+                Some(ticket) => self.outbox.retain(|e| event_ticket_id(e) != Some(ticket)),
                 None => self.outbox.retain(|e| discriminant(e) != discriminant(&event)),
             }
         }
         self.outbox.push_back(event);
     }
 
-    pub(super) fn take_event(&mut self) -> Option<RunnerEvent> {
+    pub(super) fn pop_event(&mut self) -> Option<RunnerEvent> {
         let event = self.outbox.pop_front();
-        if matches!(event, Some(RunnerEvent::Resource { .. })) {
-            self.notes -= 1;
+        if matches!(event, Some(RunnerEvent::HistoryLine { .. })) {
+            self.queued_history_lines -= 1;
         }
         event
     }
 
-    // ---- the end ------------------------------------------------------------------------------
+    // ---- shutdown -----------------------------------------------------------------------------
 
     /// Shuts down cleanly: waits until the guard knows what was disarmed, and closes the sessions.
     /// Running resources are left to the guard.
-    pub(super) async fn end(&mut self) {
-        let until = tokio::time::Instant::now() + tierce_guard_client::limits::ANSWER;
-        while !self.guard.is_quiet() {
+    pub(super) async fn shutdown(&mut self) {
+        let deadline =
+            tokio::time::Instant::now() + tierce_guard_client::limits::GUARD_RESPONSE_TIMEOUT;
+        while !self.guard.is_idle() {
             tokio::select! {
-                () = self.guard.readable() => self.guard.read(guard::at(clock::now())),
-                () = tokio::time::sleep_until(until) => break,
+                () = self.guard.readable() => self.guard.receive_replies(guard::to_boot_time(clock::now())),
+                () = tokio::time::sleep_until(deadline) => break,
             }
         }
         self.tasks.abort_all();
-        // The nodes of a site go on without this agent, so they must have its last lease.
-        self.prolonging = false;
-        self.prolong();
+        // The site's nodes keep running without this agent, so send them its last lease.
+        self.is_extending_leases = false;
+        self.extend_cluster_leases();
         while self.tasks.join_next().await.is_some() {}
-        while let Some(event) = self.take_event() {
-            if self.events.try_send(event).is_err() {
+        while let Some(event) = self.pop_event() {
+            if self.event_tx.try_send(event).is_err() {
                 break;
             }
         }
-        self.endpoints.shut_down().await;
-        self.guard.shut_down();
+        self.endpoints.close_router_sessions().await;
+        self.guard.shut_down_guard();
     }
 }
 
-/// Carries out an action on a copy of the data. The copy counts as running while it is the primary.
-async fn act_on_copy(
-    driver: Driver,
+async fn run_resource_action(
+    executor: &executor::Executor,
+    spec: &executor::ResourceSpec,
     action: Action,
-    copy: impl Future<Output = Result<Permit, CopyError>>,
-    time: Duration,
+    context: &ActionContext,
+    emergency_lock: &Path,
+) -> Outcome {
+    let agent_action = match action {
+        Action::Probe | Action::Monitor => executor::Action::Monitor,
+        Action::Start => executor::Action::Start,
+        Action::Stop | Action::Drain => executor::Action::Stop,
+    };
+    let mut outcome = executor.run(spec, agent_action, context).await;
+    // Retry if the guard's command runs the same stop: one of two concurrent unmounts fails.
+    if action == Action::Stop
+        && outcome.status == Status::Error
+        && lock_with_timeout(emergency_lock, Duration::ZERO).await.is_none()
+    {
+        outcome = executor.run(spec, agent_action, context).await;
+    }
+    outcome
+}
+
+/// Maps a start to a promotion and a stop to a demotion. A copy "runs" while it is the primary.
+async fn run_copy_action(
+    driver: DataDriver,
+    action: Action,
+    copy: impl Future<Output = Result<PromotionPermit, CopyError>>,
+    timeout: Duration,
     stop_budget: Duration,
-) -> Verdict {
+) -> ResourceActionResult {
     let result = match action {
-        Action::Probe | Action::Monitor => driver.position(time).await.map(|copy| {
-            if copy.role == CopyRole::Primary { Verdict::Ok } else { Verdict::NotRunning }
+        Action::Probe | Action::Monitor => driver.observe_store(timeout).await.map(|copy| {
+            if copy.role == CopyRole::Primary {
+                ResourceActionResult::Ok
+            } else {
+                ResourceActionResult::NotRunning
+            }
         }),
         Action::Stop | Action::Drain => {
-            driver.demote(time, stop_budget).await.map(|()| Verdict::Ok)
+            driver.demote(timeout, stop_budget).await.map(|()| ResourceActionResult::Ok)
         }
         Action::Start => {
-            let until = Instant::now() + time;
-            let permit = tokio::time::timeout(time, copy).await;
-            let permit = match permit.unwrap_or(Err(CopyError::NotReady(time))) {
+            let deadline = Instant::now() + timeout;
+            let permit = tokio::time::timeout(timeout, copy).await;
+            let permit = match permit.unwrap_or(Err(CopyError::NotReady(timeout))) {
                 Ok(permit) => permit,
-                Err(error) => return Verdict::Failed { why: error.to_string(), fatal: true },
+                Err(error) => {
+                    return ResourceActionResult::Failed {
+                        reason: error.to_string(),
+                        is_fatal: true,
+                    };
+                }
             };
-            let left = until.saturating_duration_since(Instant::now());
-            driver.promote(permit.timeline, left).await.map(|()| Verdict::Ok)
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            driver.promote(permit.timeline, remaining).await.map(|()| ResourceActionResult::Ok)
         }
     };
-    if action == Action::Monitor && matches!(result, Ok(Verdict::Ok)) {
-        driver.rearm(time).await;
+    if action == Action::Monitor && matches!(result, Ok(ResourceActionResult::Ok)) {
+        driver.rearm_egress_rule(timeout).await;
     }
-    result.unwrap_or_else(|error| Verdict::Failed { why: error.to_string(), fatal: false })
-}
-
-/// Carries out an action on all that the site's cluster runs under a ticket.
-async fn act_on_cluster(
-    backend: &dyn SiteBackend,
-    action: Action,
-    lease: &Held,
-    timeout: Duration,
-) -> Verdict {
-    let result = match action {
-        Action::Start => backend.start(lease, timeout).await.map(|()| Verdict::Ok),
-        Action::Drain => backend.drain(lease, timeout).await.map(|drained| match drained {
-            Drained::Released => Verdict::NotRunning,
-            Drained::NeedsStop => Verdict::Ok,
-        }),
-        Action::Stop => backend.stop(lease, timeout).await.map(|()| Verdict::Ok),
-        Action::Probe | Action::Monitor => {
-            backend.activity(&lease.ticket, timeout).await.map(|activity| match activity {
-                Activity::Allowed => Verdict::Ok,
-                Activity::Lingering => Verdict::Lingering,
-                Activity::Stopped => Verdict::NotRunning,
-            })
-        }
-    };
-    result.unwrap_or_else(|error| Verdict::Failed {
-        why: error.to_string(),
-        fatal: matches!(error, BackendError::Unstartable(_)),
+    result.unwrap_or_else(|error| ResourceActionResult::Failed {
+        reason: error.to_string(),
+        is_fatal: false,
     })
 }
 
-fn subject(event: &RunnerEvent) -> Option<tierce_ticket::ids::TicketId> {
+/// Applies an action to all resources that the site's cluster runs under a ticket.
+async fn run_cluster_action(
+    backend: &dyn SiteBackend,
+    action: Action,
+    lease: &HeldLease,
+    timeout: Duration,
+) -> ResourceActionResult {
+    let result = match action {
+        Action::Start => {
+            backend.start_ticket(lease, timeout).await.map(|()| ResourceActionResult::Ok)
+        }
+        Action::Drain => backend.drain_ticket(lease, timeout).await.map(|drained| match drained {
+            DrainOutcome::Released => ResourceActionResult::NotRunning,
+            DrainOutcome::NeedsStop => ResourceActionResult::Ok,
+        }),
+        Action::Stop => {
+            backend.stop_ticket(lease, timeout).await.map(|()| ResourceActionResult::Ok)
+        }
+        Action::Probe | Action::Monitor => {
+            backend.probe_activity(&lease.ticket, timeout).await.map(|activity| match activity {
+                Activity::Allowed => ResourceActionResult::Ok,
+                Activity::Lingering => ResourceActionResult::PartiallyRunning,
+                Activity::Stopped => ResourceActionResult::NotRunning,
+            })
+        }
+    };
+    result.unwrap_or_else(|error| ResourceActionResult::Failed {
+        reason: error.to_string(),
+        is_fatal: matches!(error, BackendError::Unstartable(_)),
+    })
+}
+
+fn event_ticket_id(event: &RunnerEvent) -> Option<tierce_ticket::ids::TicketId> {
     match event {
         RunnerEvent::Started { ticket, .. }
         | RunnerEvent::StartFailed { ticket, .. }
@@ -539,22 +726,24 @@ fn subject(event: &RunnerEvent) -> Option<tierce_ticket::ids::TicketId> {
     }
 }
 
-fn verdict(action: Action, outcome: &Outcome) -> Verdict {
-    let failed = |fatal| Verdict::Failed { why: outcome.summary(), fatal };
-    let monitor = matches!(action, Action::Probe | Action::Monitor);
+fn classify_outcome(action: Action, outcome: &Outcome) -> ResourceActionResult {
+    let failed =
+        |fatal| ResourceActionResult::Failed { reason: outcome.summary(), is_fatal: fatal };
+    let is_monitor = matches!(action, Action::Probe | Action::Monitor);
     match outcome.status {
-        _ if outcome.cancelled => Verdict::Cancelled,
+        _ if outcome.cancelled => ResourceActionResult::Cancelled,
         // Each restart would cost the whole timeout again, while another site could serve.
         _ if outcome.timed_out && action == Action::Start => {
-            let why = format!("{}; a slow start needs a longer start-timeout", outcome.summary());
-            Verdict::Failed { why, fatal: true }
+            let reason =
+                format!("{}; a slow start needs a longer start-timeout", outcome.summary());
+            ResourceActionResult::Failed { reason, is_fatal: true }
         }
-        status if monitor && status.is_running() => Verdict::Ok,
-        Status::Ok => Verdict::Ok,
+        status if is_monitor && status.is_running() => ResourceActionResult::Ok,
+        Status::Ok => ResourceActionResult::Ok,
         Status::NotRunning if action == Action::Monitor && !outcome.reason.is_empty() => {
             failed(false)
         }
-        Status::NotRunning => Verdict::NotRunning,
+        Status::NotRunning => ResourceActionResult::NotRunning,
         Status::BadArguments
         | Status::Unimplemented
         | Status::InsufficientPermissions
@@ -564,14 +753,41 @@ fn verdict(action: Action, outcome: &Outcome) -> Verdict {
     }
 }
 
-/// This program acting as `stop-ticket`: by its own name, or as one of the multi-call binary's.
-fn own_stop_command() -> Vec<String> {
+/// Invokes this executable's `stop-ticket`. The multi-call binaries need the subcommand `agent`
+/// first.
+fn default_stop_command() -> Vec<String> {
     let exe = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/tierce-agent".into());
     let multi_call = exe.file_name().is_some_and(|name| name == "tierce" || name == "tierce-lab");
-    let mut words = vec![exe.to_string_lossy().into_owned()];
+    let mut argv = vec![exe.to_string_lossy().into_owned()];
     if multi_call {
-        words.push("agent".to_owned());
+        argv.push("agent".to_owned());
     }
-    words.push("stop-ticket".to_owned());
-    words
+    argv.push("stop-ticket".to_owned());
+    argv
+}
+
+/// Skips probes: a standby repeats them, and only the state machine knows which result is new.
+fn log_action(
+    entry: ActionLogEntry<'_>,
+    action: Action,
+    verdict: &ResourceActionResult,
+    should_run: bool,
+) {
+    if action == Action::Probe {
+        return;
+    }
+    match (action, verdict) {
+        (_, ResourceActionResult::Failed { reason: why, .. }) => entry.log_failure(why),
+        (Action::Start | Action::Monitor, ResourceActionResult::NotRunning) => {
+            entry.log_failure("not running")
+        }
+        (Action::Start, ResourceActionResult::Ok) => {
+            entry.log_success("this site holds the ticket")
+        }
+        (Action::Stop, ResourceActionResult::Ok | ResourceActionResult::NotRunning) => {
+            entry.log_success(if should_run { "recovery" } else { "the service is stopping" });
+        }
+        (Action::Start | Action::Stop, ResourceActionResult::Cancelled) => entry.log_cancellation(),
+        _ => {}
+    }
 }

@@ -1,9 +1,9 @@
-//! The endpoints of a ticket: what makes the service reachable here, and nowhere else.
+//! Opens and shuts a ticket's endpoints: kernel gate, service address, routes and DNS records.
 //!
 //! The gate and the address are opened first and shut last. They are this node's own data plane,
-//! and take effect whatever stale routes and caches say (the first rule in switchover.md). The
-//! route and the names follow. Both carry the term, so a newer holder automatically overrules an
-//! older one (the second rule). Names are never emptied: a site that leaves changes no record.
+//! and take effect regardless of stale routes and caches (the first rule in switchover.md). Routes
+//! and DNS records follow. Both carry the term, so a newer holder automatically overrules an older
+//! one (the second rule). A site that releases a ticket leaves the DNS records unchanged.
 //!
 //! Sockets and BGP sessions are opened when the settings are read, long before a grant. So opening
 //! the endpoints takes a few system calls and no fork.
@@ -15,19 +15,18 @@ use std::time::Duration;
 use tierce_api::control::RouteView;
 use tierce_config::GateMode;
 use tierce_config::{AddressConfig, Config, DnsConfig, RouteConfig};
-use tierce_dns::Prepared;
-use tierce_gate::vip::{ANNOUNCE_AT, Link, Vip, VipError};
-use tierce_gate::{Deadline, Gate, GateError, Intents, forget_flows};
+use tierce_dns::PreparedUpdate;
+use tierce_gate::vip::{ANNOUNCE_SCHEDULE, Link, VipError, VipManager};
+use tierce_gate::{Deadline, Gate, GateError, IntentStore, flush_conntrack};
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::settings::{Loss, Setting};
-use crate::routes::Routes;
+use super::settings::{LeaseLossAction, TicketSettings};
+use crate::routes::RouteAnnouncers;
 
-/// An address without a lifetime: for `freeze`, which outlives its lease on purpose.
-const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
+/// The address lifetime under loss policy `freeze`, where the address must outlive the lease.
+const INFINITE_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// Why an endpoint was not opened or shut.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EndpointError {
     #[error(transparent)]
@@ -35,7 +34,7 @@ pub(crate) enum EndpointError {
     #[error(transparent)]
     Address(#[from] VipError),
     #[error(transparent)]
-    Route(#[from] crate::routes::UpdateError),
+    Route(#[from] crate::routes::RouteUpdateError),
     #[error(transparent)]
     Dns(#[from] tierce_dns::DnsError),
     /// The gate or the address sockets could not be opened, for this reason.
@@ -52,213 +51,227 @@ pub(crate) enum EndpointError {
 impl EndpointError {
     /// Returns true if another holder has written the name, so that this site must not serve.
     pub(super) fn is_superseded(&self) -> bool {
-        use tierce_dns::DnsError::{Superseded, TermTaken};
-        matches!(self, Self::Dns(Superseded { .. } | TermTaken { .. }))
+        use tierce_dns::DnsError::{Superseded, TermConflict};
+        matches!(self, Self::Dns(Superseded { .. } | TermConflict { .. }))
     }
 }
 
-enum Kernel<T> {
-    Unused,
+enum LazyHandle<T> {
+    Unopened,
     Ready(T),
-    Missing(String),
+    Unavailable(String),
 }
 
-/// Everything behind the endpoints of this node.
+/// The kernel handles and router sessions that the endpoints of all tickets share.
 pub(crate) struct Endpoints {
     site: String,
-    gate: Kernel<Gate>,
-    intents: Intents,
-    vip: Kernel<Vip>,
-    routes: Routes,
-    /// What went wrong with the gate last, if it did: it is said in every status line.
-    trouble: Option<String>,
+    gate: LazyHandle<Gate>,
+    intents: IntentStore,
+    vip: LazyHandle<VipManager>,
+    routes: RouteAnnouncers,
+    /// The error of the last gate renewal. Status shows it for every gated ticket.
+    gate_error: Option<String>,
 }
 
 impl Endpoints {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             site: config.site.clone(),
-            intents: Intents::new(&config.runtime_dir()),
-            gate: Kernel::Unused,
-            vip: Kernel::Unused,
-            routes: Routes::default(),
-            trouble: None,
+            intents: IntentStore::new(&config.runtime_dir()),
+            gate: LazyHandle::Unopened,
+            vip: LazyHandle::Unopened,
+            routes: RouteAnnouncers::default(),
+            gate_error: None,
         }
     }
 
-    /// Makes ready what the setting needs. Returns why nothing may start under it, if so.
-    pub(crate) fn prepare(&mut self, setting: &Setting) -> Option<String> {
-        let mut forbidden = None;
-        if let Some(address) = &setting.address {
-            if gated(setting, address) {
-                let ready = self.protect(address);
-                if let Err(why) = ready
+    /// Opens the sockets and sessions that a ticket needs. Returns a reason if the ticket must not
+    /// start.
+    pub(crate) fn prepare(&mut self, settings: &TicketSettings) -> Option<String> {
+        let mut start_blocker = None;
+        if let Some(address) = &settings.address {
+            if is_gated(settings, address) {
+                let result = self.add_to_gate(address);
+                if let Err(reason) = result
                     && address.gate == GateMode::Required
                 {
-                    forbidden = Some(format!("gate = \"required\" for {}: {why}", address.ip));
+                    start_blocker =
+                        Some(format!("gate = \"required\" for {}: {reason}", address.ip));
                 }
             }
-            if address.interface.is_some() && matches!(self.vip, Kernel::Unused) {
-                self.vip = match Vip::open() {
-                    Ok(vip) => Kernel::Ready(vip),
-                    Err(error) => Kernel::Missing(error.to_string()),
+            if address.interface.is_some() && matches!(self.vip, LazyHandle::Unopened) {
+                self.vip = match VipManager::open() {
+                    Ok(vip) => LazyHandle::Ready(vip),
+                    Err(error) => LazyHandle::Unavailable(error.to_string()),
                 };
             }
         }
-        for route in &setting.routes {
-            if let Err(why) = self.routes.prepare(route) {
-                forbidden = forbidden.or(Some(format!("route: {why}")));
+        for route in &settings.routes {
+            if let Err(reason) = self.routes.prepare(route) {
+                start_blocker = start_blocker.or(Some(format!("route: {reason}")));
             }
         }
-        if let Some(dns) = &setting.dns
-            && let Err(why) = names(dns, &self.site)
+        if let Some(dns) = &settings.dns
+            && let Err(reason) = build_dns_client(dns, &self.site)
         {
-            forbidden = forbidden.or(Some(format!("dns: {why}")));
+            start_blocker = start_blocker.or(Some(format!("dns: {reason}")));
         }
-        forbidden
+        start_blocker
     }
 
-    fn protect(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
-        if matches!(self.gate, Kernel::Unused) {
-            self.gate = match Gate::open_recorded(self.intents.clone()) {
-                Ok(gate) => Kernel::Ready(gate),
-                Err(error) => Kernel::Missing(error.to_string()),
+    fn add_to_gate(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
+        if matches!(self.gate, LazyHandle::Unopened) {
+            self.gate = match Gate::install_with_intents(self.intents.clone()) {
+                Ok(gate) => LazyHandle::Ready(gate),
+                Err(error) => LazyHandle::Unavailable(error.to_string()),
             };
         }
         match &mut self.gate {
-            Kernel::Ready(gate) => {
+            LazyHandle::Ready(gate) => {
                 let guarded = gate.protect(address.ip);
                 guarded
-                    .and_then(|()| gate.when_shut(address.ip, address.when_shut))
+                    .and_then(|()| gate.set_shut_policy(address.ip, address.when_shut))
                     .map_err(EndpointError::from)
             }
-            Kernel::Missing(why) => Err(EndpointError::Unavailable(why.clone())),
-            Kernel::Unused => Ok(()),
+            LazyHandle::Unavailable(reason) => Err(EndpointError::Unavailable(reason.clone())),
+            LazyHandle::Unopened => Ok(()),
         }
     }
 
     /// Removes an address from the gate, which would otherwise drop its packets for ever.
-    pub(crate) fn unguard(&mut self, address: IpAddr) {
+    pub(crate) fn remove_from_gate(&mut self, address: IpAddr) {
         self.intents.remove(address);
-        if matches!(self.gate, Kernel::Unused)
-            && let Ok(Some(_)) = Gate::look()
-            && let Ok(gate) = Gate::open_recorded(self.intents.clone())
+        if matches!(self.gate, LazyHandle::Unopened)
+            && let Ok(Some(_)) = Gate::read_status()
+            && let Ok(gate) = Gate::install_with_intents(self.intents.clone())
         {
-            self.gate = Kernel::Ready(gate);
+            self.gate = LazyHandle::Ready(gate);
         }
-        if let Kernel::Ready(gate) = &mut self.gate
-            && let Err(why) = gate.unprotect(address)
+        if let LazyHandle::Ready(gate) = &mut self.gate
+            && let Err(reason) = gate.unprotect(address)
         {
-            tracing::warn!(%address, %why, "the gate may still drop its packets");
+            tracing::warn!(
+                %address,
+                reason = %reason,
+                "cannot remove the gate; it may still drop packets"
+            );
         }
     }
 
-    /// Gate, address and route; `until`: when the kernel shuts by itself.
+    /// Opens the gate, adds the address and announces the routes. The kernel shuts the gate and
+    /// removes the address at `deadline` unless they are renewed.
     pub(crate) fn open(
         &mut self,
-        setting: &Setting,
+        settings: &TicketSettings,
         term: Term,
-        until: Option<HolderTime>,
+        deadline: Option<HolderTime>,
     ) -> Result<(), EndpointError> {
-        if let Some(address) = &setting.address {
-            let until = if setting.loss == Loss::Freeze {
+        if let Some(address) = &settings.address {
+            let deadline = if settings.loss_action == LeaseLossAction::Freeze {
                 None
             } else {
-                Some(until.ok_or(EndpointError::NoLease)?)
+                Some(deadline.ok_or(EndpointError::NoLease)?)
             };
-            self.open_gate(setting, address, until)?;
-            self.set_address(address, until)?;
-            self.announce(setting);
+            self.open_gate(settings, address, deadline)?;
+            self.set_address(address, deadline)?;
+            self.announce_address(settings);
         }
-        tracing::debug!(ticket = %setting.name, %term, "address open");
-        for route in &setting.routes {
+        tracing::debug!(ticket = %settings.name, %term, "address open");
+        for route in &settings.routes {
             self.routes.announce(route, term)?;
         }
-        tracing::debug!(ticket = %setting.name, %term, "routes announced");
+        tracing::debug!(ticket = %settings.name, %term, "routes announced");
         Ok(())
     }
 
     fn open_gate(
         &mut self,
-        setting: &Setting,
+        settings: &TicketSettings,
         address: &AddressConfig,
-        until: Option<HolderTime>,
+        deadline: Option<HolderTime>,
     ) -> Result<(), EndpointError> {
         let required = address.gate == GateMode::Required;
-        let (true, Some(until)) = (gated(setting, address), until) else { return Ok(()) };
-        let Kernel::Ready(gate) = &mut self.gate else {
+        let (true, Some(deadline)) = (is_gated(settings, address), deadline) else { return Ok(()) };
+        let LazyHandle::Ready(gate) = &mut self.gate else {
             // If the gate is required, `prepare` has already forbidden the start.
             return if required { Err(EndpointError::NoGate) } else { Ok(()) };
         };
-        let opened = gate.renew(address.ip, Deadline(until.as_nanos()));
-        self.trouble = None;
+        let opened = gate.renew(address.ip, Deadline(deadline.as_nanos()));
+        self.gate_error = None;
         opened.map_err(EndpointError::from)
     }
 
     fn set_address(
         &mut self,
-        a: &AddressConfig,
-        until: Option<HolderTime>,
+        address: &AddressConfig,
+        deadline: Option<HolderTime>,
     ) -> Result<(), EndpointError> {
-        let Some(name) = &a.interface else { return Ok(()) };
-        let lifetime = until.map_or(FOR_EVER, |until| until.since(super::clock::now()));
-        let vip = self.vip()?;
-        let link = vip.link(name)?;
-        vip.add(link, a.ip, prefix_length(a), lifetime).map_err(EndpointError::from)
+        let Some(name) = &address.interface else { return Ok(()) };
+        let lifetime =
+            deadline.map_or(INFINITE_LIFETIME, |deadline| deadline.since(super::clock::now()));
+        let vip = self.vip_sockets()?;
+        let link = vip.find_link(name)?;
+        vip.add_address(link, address.ip, prefix_length(address), lifetime)
+            .map_err(EndpointError::from)
     }
 
-    fn vip(&mut self) -> Result<&mut Vip, EndpointError> {
+    fn vip_sockets(&mut self) -> Result<&mut VipManager, EndpointError> {
         match &mut self.vip {
-            Kernel::Ready(vip) => Ok(vip),
-            Kernel::Missing(why) => Err(EndpointError::Unavailable(why.clone())),
-            Kernel::Unused => Err(EndpointError::NoSockets),
+            LazyHandle::Ready(vip) => Ok(vip),
+            LazyHandle::Unavailable(reason) => Err(EndpointError::Unavailable(reason.clone())),
+            LazyHandle::Unopened => Err(EndpointError::NoSockets),
         }
     }
 
-    /// When to announce the address again, after an opening.
-    pub(crate) fn announce_times(setting: &Setting, now: HolderTime) -> Vec<HolderTime> {
-        let set = setting.address.as_ref().is_some_and(|a| a.interface.is_some());
-        if set { ANNOUNCE_AT.iter().skip(1).map(|d| now + *d).collect() } else { Vec::new() }
+    /// Omits the first announcement, which `open` sends. Empty if the address has no interface.
+    pub(crate) fn reannounce_times(settings: &TicketSettings, now: HolderTime) -> Vec<HolderTime> {
+        let has_interface = settings.address.as_ref().is_some_and(|a| a.interface.is_some());
+        if has_interface {
+            ANNOUNCE_SCHEDULE.iter().skip(1).map(|d| now + *d).collect()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Announces the address to the neighbours. A lost announcement is repeated, and a missing
     /// permission shows in status.
-    pub(crate) fn announce(&mut self, setting: &Setting) {
-        let Some(address) = &setting.address else { return };
+    pub(crate) fn announce_address(&mut self, settings: &TicketSettings) {
+        let Some(address) = &settings.address else { return };
         let Some(name) = &address.interface else { return };
         let ip = address.ip;
-        let told = self.vip().and_then(|vip| {
-            let link: Result<Link, VipError> = vip.link(name);
+        let result = self.vip_sockets().and_then(|vip| {
+            let link: Result<Link, VipError> = vip.find_link(name);
             link.and_then(|link| vip.announce(link, ip)).map_err(EndpointError::from)
         });
-        if let Err(why) = told {
-            tracing::warn!(%ip, %why, "the address was not announced to its neighbours");
+        if let Err(reason) = result {
+            tracing::warn!(%ip, reason = %reason, "cannot announce the address to its neighbours");
         }
     }
 
     /// Shuts the gate and removes the address. Tries both, and returns the first failure.
-    pub(crate) fn shut(&mut self, setting: &Setting) -> Result<(), EndpointError> {
-        let Some(address) = &setting.address else { return Ok(()) };
+    pub(crate) fn shut(&mut self, settings: &TicketSettings) -> Result<(), EndpointError> {
+        let Some(address) = &settings.address else { return Ok(()) };
         let mut result = Ok(());
-        if gated(setting, address)
-            && let Kernel::Ready(gate) = &mut self.gate
+        if is_gated(settings, address)
+            && let LazyHandle::Ready(gate) = &mut self.gate
         {
             result = match gate.shut(address.ip) {
                 Ok(()) | Err(GateError::NotGuarded(_)) => Ok(()),
                 Err(error) => Err(error.into()),
             };
-            tracing::debug!(ticket = %setting.name, "address shut");
+            tracing::debug!(ticket = %settings.name, "address shut");
             // Safety does not depend on this: the remaining flows time out by themselves.
-            if let Err(why) = forget_flows(address.ip) {
-                tracing::warn!(ip = %address.ip, %why, "old connections are still tracked");
+            if let Err(reason) = flush_conntrack(address.ip) {
+                tracing::warn!(ip = %address.ip, reason = %reason, "cannot flush tracked \
+                     connections");
             }
         }
         if let Some(name) = &address.interface
-            && let Ok(vip) = self.vip()
+            && let Ok(vip) = self.vip_sockets()
         {
-            let removed = match vip.link(name) {
-                Ok(link) => vip.delete(link, address.ip, prefix_length(address)),
-                Err(VipError::NoInterface(_)) => Ok(()), // and so no address on it
+            let removed = match vip.find_link(name) {
+                Ok(link) => vip.delete_address(link, address.ip, prefix_length(address)),
+                Err(VipError::NoInterface(_)) => Ok(()), // the address vanished with it
                 Err(error) => Err(error),
             };
             result = result.and(removed.map_err(EndpointError::from));
@@ -266,117 +279,132 @@ impl Endpoints {
         result
     }
 
-    /// Withdraws the route. Safety does not depend on that, because a newer term overrules it.
-    pub(crate) fn withdraw(&mut self, setting: &Setting) {
-        for route in &setting.routes {
-            if let Err(why) = self.routes.withdraw(route) {
-                tracing::warn!(ticket = %setting.name, %why, "the route was not withdrawn");
+    /// Only logs failures: safety does not depend on a withdrawal, because a newer term takes
+    /// precedence.
+    pub(crate) fn withdraw_routes(&mut self, settings: &TicketSettings) {
+        for route in &settings.routes {
+            if let Err(reason) = self.routes.withdraw(route) {
+                tracing::warn!(ticket = %settings.name, reason = %reason, "cannot withdraw the \
+                     route");
             }
         }
     }
 
-    /// Renews open endpoints. Those on the session's lease share one transaction; others get their
-    /// own.
-    pub(crate) fn renew(&mut self, open: &[(&Setting, HolderTime)]) {
-        let mut by_time: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
-        for (setting, until) in open {
-            let Some(address) = &setting.address else { continue };
-            if setting.loss == Loss::Freeze {
+    /// Extends gates and address lifetimes. Gates with the same deadline share one transaction.
+    pub(crate) fn renew(&mut self, open: &[(&TicketSettings, HolderTime)]) {
+        let mut by_deadline: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
+        for (settings, deadline) in open {
+            let Some(address) = &settings.address else { continue };
+            if settings.loss_action == LeaseLossAction::Freeze {
                 continue;
             }
-            if gated(setting, address) {
-                by_time.entry(until.as_nanos()).or_default().push(address);
+            if is_gated(settings, address) {
+                by_deadline.entry(deadline.as_nanos()).or_default().push(address);
             }
-            if let Err(why) = self.set_address(address, Some(*until)) {
-                tracing::warn!(ip = %address.ip, %why, "the address was not renewed");
+            if let Err(reason) = self.set_address(address, Some(*deadline)) {
+                tracing::warn!(
+                    ip = %address.ip,
+                    reason = %reason,
+                    "cannot renew the address lifetime"
+                );
             }
         }
-        for (until, addresses) in by_time {
-            self.renew_gate(&addresses, Deadline(until));
+        for (deadline, addresses) in by_deadline {
+            self.renew_gate(&addresses, Deadline(deadline));
         }
     }
 
-    fn renew_gate(&mut self, addresses: &[&AddressConfig], until: Deadline) {
-        let Kernel::Ready(gate) = &mut self.gate else { return };
+    fn renew_gate(&mut self, addresses: &[&AddressConfig], deadline: Deadline) {
+        let LazyHandle::Ready(gate) = &mut self.gate else { return };
         let ips: Vec<IpAddr> = addresses.iter().map(|address| address.ip).collect();
-        let result = gate.renew_many(&ips, until);
-        if let Err(why) = &result {
-            tracing::error!(%why, "the gate was not renewed");
+        let result = gate.renew_many(&ips, deadline);
+        if let Err(reason) = &result {
+            tracing::error!(reason = %reason, "cannot renew the gate");
         }
-        self.trouble = result.err().map(|error| error.to_string());
+        self.gate_error = result.err().map(|error| error.to_string());
     }
 
-    /// The layers that really protect an address at this moment.
-    pub(crate) fn lines(&self, setting: &Setting, open: bool) -> Vec<String> {
+    /// Describes the layers L1, L3 and L4 as they currently work, which may differ from the
+    /// configuration.
+    pub(crate) fn protection_lines(&self, settings: &TicketSettings, is_open: bool) -> Vec<String> {
         let mut lines = Vec::new();
-        if let Some(address) = &setting.address {
-            match (&self.gate, &self.trouble) {
-                _ if setting.loss == Loss::Freeze => {}
-                _ if !gated(setting, address) => lines.push("no L1 kernel gate: it is off".into()),
-                (Kernel::Ready(_), Some(why)) | (Kernel::Missing(why), _) => {
-                    lines.push(format!("no L1 kernel gate: {why}"));
+        if let Some(address) = &settings.address {
+            match (&self.gate, &self.gate_error) {
+                _ if settings.loss_action == LeaseLossAction::Freeze => {}
+                _ if !is_gated(settings, address) => {
+                    lines.push("no L1 kernel gate: it is off".into())
                 }
-                (Kernel::Ready(_), None) if open => lines.push("L1 kernel gate".into()),
+                (LazyHandle::Ready(_), Some(reason)) | (LazyHandle::Unavailable(reason), _) => {
+                    lines.push(format!("no L1 kernel gate: {reason}"));
+                }
+                (LazyHandle::Ready(_), None) if is_open => lines.push("L1 kernel gate".into()),
                 _ => {}
             }
-            if address.interface.is_some() && setting.loss != Loss::Freeze && open {
+            if address.interface.is_some()
+                && settings.loss_action != LeaseLossAction::Freeze
+                && is_open
+            {
                 lines.push("L1 address lifetime".into());
             }
         }
-        for route in setting.routes.iter().filter(|_| open) {
-            lines.extend(self.routes.lines(route));
+        for route in settings.routes.iter().filter(|_| is_open) {
+            lines.extend(self.routes.protection_lines(route));
         }
-        if setting.dns.is_some() && open {
+        if settings.dns.is_some() && is_open {
             lines.push("L4 newer term wins (DNS)".into());
         }
         lines
     }
 
-    /// What writes this site's records, if the ticket has a name.
-    pub(crate) fn names(&self, setting: &Setting) -> Result<Option<Prepared>, EndpointError> {
-        setting.dns.as_ref().map(|dns| names(dns, &self.site)).transpose()
+    /// Returns `None` if the ticket has no `[ticket.dns]`.
+    pub(crate) fn dns_client(
+        &self,
+        settings: &TicketSettings,
+    ) -> Result<Option<PreparedUpdate>, EndpointError> {
+        settings.dns.as_ref().map(|dns| build_dns_client(dns, &self.site)).transpose()
     }
 
-    /// Settings have changed: see [`Routes::leave`].
-    pub(crate) fn leave(&mut self, gone: &[RouteConfig], used: &[&RouteConfig]) {
-        self.routes.leave(gone, used);
+    pub(crate) fn remove_unused_routes(
+        &mut self,
+        old_routes: &[RouteConfig],
+        in_use: &[&RouteConfig],
+    ) {
+        self.routes.remove_unused(old_routes, in_use);
     }
 
-    /// What became of a ticket's routes.
-    pub(crate) fn routes(&self, setting: &Setting) -> Vec<RouteView> {
-        setting.routes.iter().map(|route| self.routes.view(route)).collect()
+    pub(crate) fn route_views(&self, settings: &TicketSettings) -> Vec<RouteView> {
+        settings.routes.iter().map(|route| self.routes.view(route)).collect()
     }
 
-    /// Ends the sessions with routers in order.
-    pub(crate) async fn shut_down(&mut self) {
-        self.routes.end().await;
+    pub(crate) async fn close_router_sessions(&mut self) {
+        self.routes.shutdown().await;
     }
 }
 
 /// Puts the addresses of all tickets behind the gate, as a starting agent does. An address that an
 /// agent holds open stays open.
-pub(crate) fn shut(config: &Config) -> Result<Vec<IpAddr>, EndpointError> {
+pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, EndpointError> {
     let (mut endpoints, timing) = (Endpoints::new(config), config.timing());
-    let mut shut = Vec::new();
+    let mut addresses = Vec::new();
     for ticket in &config.tickets {
-        let setting = Setting::new(ticket, &timing, true, &crate::backend::Standalone);
-        if let Some(address) = setting.address.as_ref().filter(|a| gated(&setting, a)) {
-            endpoints.protect(address)?;
-            shut.push(address.ip);
+        let settings = TicketSettings::new(ticket, &timing, true, &crate::backend::Standalone);
+        if let Some(address) = settings.address.as_ref().filter(|a| is_gated(&settings, a)) {
+            endpoints.add_to_gate(address)?;
+            addresses.push(address.ip);
         }
     }
-    Ok(shut)
+    Ok(addresses)
 }
 
-fn gated(setting: &Setting, address: &AddressConfig) -> bool {
-    // A gate that ends with the lease would contradict freeze, which is to outlive it.
-    address.gate != GateMode::Off && setting.loss != Loss::Freeze
+fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bool {
+    // A gate shuts when the lease expires, but `freeze` must keep serving after that.
+    address.gate != GateMode::Off && settings.loss_action != LeaseLossAction::Freeze
 }
 
 fn prefix_length(address: &AddressConfig) -> u8 {
-    address.prefix.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
+    address.prefix_len.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
 }
 
-fn names(dns: &DnsConfig, site: &str) -> Result<Prepared, EndpointError> {
-    dns.settings(site).and_then(Prepared::new).map_err(EndpointError::from)
+fn build_dns_client(dns: &DnsConfig, site: &str) -> Result<PreparedUpdate, EndpointError> {
+    dns.load_settings(site).and_then(PreparedUpdate::new).map_err(EndpointError::from)
 }

@@ -4,47 +4,47 @@ use std::ffi::OsString;
 
 use tierce_config::Config;
 use tierce_guard::{BootTime, Ticket};
-use tierce_guard_client::limits::ANSWER;
-use tierce_guard_client::{GuardLink, Settings, Times};
+use tierce_guard_client::limits::GUARD_RESPONSE_TIMEOUT;
+use tierce_guard_client::{GuardLink, GuardTiming, Settings};
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 
-pub(super) fn link(config: &Config, timing: &Timing) -> GuardLink {
+pub(super) fn build_link(config: &Config, timing: &Timing) -> GuardLink {
     let settings = Settings {
         socket: config.guard_socket(),
         last_resort: config.guard.mode(),
-        program: config.guard.spawn.unwrap_or(true).then(|| guard_program(config)),
+        program: config.guard.spawn.unwrap_or(true).then(|| guard_command(config)),
     };
-    GuardLink::new(settings, times(timing))
+    GuardLink::new(settings, to_guard_times(timing))
 }
 
-pub(super) fn times(timing: &Timing) -> Times {
-    Times {
-        margin: timing.watchdog,
-        stretched: timing.watchdog_stretched(),
-        budget: timing.stop_budget,
-        answer: ANSWER.max(timing.renew_every * 2),
+pub(super) fn to_guard_times(timing: &Timing) -> GuardTiming {
+    GuardTiming {
+        last_resort_margin: timing.watchdog,
+        stop_margin: timing.watchdog_with_drift(),
+        stop_budget: timing.stop_budget,
+        response_timeout: GUARD_RESPONSE_TIMEOUT.max(timing.renew_interval * 2),
     }
 }
 
-pub(super) fn ticket(id: TicketId) -> Ticket {
+pub(super) fn to_guard_ticket(id: TicketId) -> Ticket {
     Ticket(id.0)
 }
 
-pub(super) fn term(term: Term) -> tierce_guard::Term {
+pub(super) fn to_guard_term(term: Term) -> tierce_guard::Term {
     tierce_guard::Term(term.0)
 }
 
-/// The holder and the guard both read `CLOCK_BOOTTIME`.
-pub(super) fn at(time: HolderTime) -> BootTime {
+/// Needs no offset, because the holder and the guard both read `CLOCK_BOOTTIME`.
+pub(super) fn to_boot_time(time: HolderTime) -> BootTime {
     BootTime(time.as_nanos())
 }
 
-/// The configured program, or else `tierce-guard` beside this one.
-fn guard_program(config: &Config) -> Vec<OsString> {
-    if let Some(words) = &config.guard.program {
-        return words.iter().map(OsString::from).collect();
+/// Defaults to `tierce-guard` in the directory of the current executable.
+fn guard_command(config: &Config) -> Vec<OsString> {
+    if let Some(argv) = &config.guard.program {
+        return argv.iter().map(OsString::from).collect();
     }
     let exe = std::env::current_exe().unwrap_or_default();
     vec![exe.with_file_name("tierce-guard").into()]

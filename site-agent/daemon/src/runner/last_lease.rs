@@ -1,6 +1,6 @@
 //! The only state that the runner keeps across a restart: the deadline of its lease.
 //!
-//! A restarted agent leaves running services alone for a while, expecting an order to run them.
+//! A restarted agent leaves running services alone for a while, expecting a command to run them.
 //! That grace period must not outlast the previous agent's lease, with or without a guard. The file
 //! is written at every renewal and never synced. It must survive the process but not a reboot, and
 //! the boot ID in it shows whether the machine has rebooted.
@@ -14,54 +14,58 @@ use tierce_ticket::timing::Timing;
 
 use crate::backend::AgentRole;
 
-/// Digits of the largest instant.
-const WIDTH: usize = 20;
+/// The digits of `u64::MAX_DURATION`. With a fixed width, each write fully overwrites the previous
+/// one.
+const DEADLINE_DIGITS: usize = 20;
 
-/// The file.
-pub(crate) struct Memory {
+pub(crate) struct LeaseFile {
     file: Option<File>,
-    boot: String,
+    boot_id: String,
 }
 
-impl Memory {
-    /// Opens it and says what the agent before had: the deadline of its last lease in this boot.
+impl LeaseFile {
+    /// Also returns the previous agent's last deadline, if that was written during this boot.
     pub(crate) fn open(runtime_dir: &Path) -> (Self, Option<HolderTime>) {
         let path = runtime_dir.join("runner.lease");
-        let boot = tierce_sys::boot_id().unwrap_or_default();
-        let before = std::fs::read_to_string(&path).ok().and_then(|text| {
-            let (of, at) = text.trim().split_once(' ')?;
-            (of == boot && !boot.is_empty()).then(|| at.parse().ok())?
+        let boot_id = tierce_sys::boot_id().unwrap_or_default();
+        let previous_deadline = std::fs::read_to_string(&path).ok().and_then(|text| {
+            let (recorded_boot_id, nanos) = text.trim().split_once(' ')?;
+            (recorded_boot_id == boot_id && !boot_id.is_empty()).then(|| nanos.parse().ok())?
         });
         let open = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
         if let Err(error) = &open {
-            tracing::warn!(path = %path.display(), %error, "the lease is not remembered");
+            tracing::warn!(path = %path.display(), %error, "cannot save the lease deadline");
         }
-        (Self { file: open.ok(), boot }, before.map(HolderTime::from_nanos))
+        (Self { file: open.ok(), boot_id }, previous_deadline.map(HolderTime::from_nanos))
     }
 
-    /// Remembers the deadline in force.
-    pub(crate) fn keep(&self, deadline: HolderTime) {
+    pub(crate) fn write_deadline(&self, deadline: HolderTime) {
         if let Some(file) = &self.file {
-            let line = format!("{} {:0WIDTH$}\n", self.boot, deadline.as_nanos());
-            let _ = file.write_all_at(line.as_bytes(), 0); // the guard is what enforces
+            let line = format!(
+                "{} {:0width$}\n",
+                self.boot_id,
+                deadline.as_nanos(),
+                width = DEADLINE_DIGITS
+            );
+            let _ = file.write_all_at(line.as_bytes(), 0); // best effort: the guard enforces it
         }
     }
 }
 
-/// Until when running services are left alone without an order. This never exceeds `before`, the
-/// previous agent's lease (R13). That limit does not apply at a site of many nodes: the previous
-/// agent ran on another machine, and the nodes themselves stop what has no lease.
-pub(super) fn grace(
+/// Returns the time until which services may keep running without a command. It never exceeds the
+/// previous agent's lease (R13), except at a site with an elected agent. There the previous agent
+/// ran on another machine, and the nodes enforce the lease themselves.
+pub(super) fn grace_deadline(
     role: AgentRole<'_>,
     timing: &Timing,
     now: HolderTime,
-    before: Option<HolderTime>,
+    previous_deadline: Option<HolderTime>,
 ) -> HolderTime {
-    let longest = now + timing.promise;
-    match (role, before) {
-        (AgentRole::Elected(_), _) | (_, None) => longest,
+    let latest = now + timing.promise;
+    match (role, previous_deadline) {
+        (AgentRole::Elected(_), _) | (_, None) => latest,
         (_, Some(deadline)) => {
-            deadline.minus(timing.watchdog_stretched()).minus(timing.stop_budget).min(longest)
+            deadline.minus(timing.watchdog_with_drift()).minus(timing.stop_budget).min(latest)
         }
     }
 }
@@ -73,28 +77,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_lease_is_remembered_within_a_boot_and_not_beyond() {
+    fn deadline_survives_restart_but_not_reboot() {
         let dir = tempfile::tempdir().unwrap();
-        let (memory, before) = Memory::open(dir.path());
-        assert_eq!(before, None);
-        memory.keep(HolderTime::from_nanos(5_000_000_000));
-        memory.keep(HolderTime::from_nanos(17));
-        assert_eq!(Memory::open(dir.path()).1, Some(HolderTime::from_nanos(17)));
+        let (file, previous_deadline) = LeaseFile::open(dir.path());
+        assert_eq!(previous_deadline, None);
+        file.write_deadline(HolderTime::from_nanos(5_000_000_000));
+        file.write_deadline(HolderTime::from_nanos(17));
+        assert_eq!(LeaseFile::open(dir.path()).1, Some(HolderTime::from_nanos(17)));
         std::fs::write(dir.path().join("runner.lease"), "another-boot 00000000000000000017\n")
             .unwrap();
-        assert_eq!(Memory::open(dir.path()).1, None);
+        assert_eq!(LeaseFile::open(dir.path()).1, None);
         std::fs::write(dir.path().join("runner.lease"), "garbage").unwrap();
-        assert_eq!(Memory::open(dir.path()).1, None);
+        assert_eq!(LeaseFile::open(dir.path()).1, None);
     }
 
     #[test]
-    fn what_an_agent_on_another_machine_has_left_is_not_ended_by_an_old_memory() {
+    fn only_elected_agent_ignores_stale_deadline() {
         let timing = Profile::Lan.timing();
         let (now, old) =
             (HolderTime::from_nanos(900_000_000_000), HolderTime::from_nanos(100_000_000_000));
-        let at = |role| grace(role, &timing, now, Some(old));
-        assert!(at(AgentRole::Permanent) < now, "its lease is long over");
-        assert!(at(AgentRole::Follower) < now, "each node has its own agent and guard");
-        assert_eq!(at(AgentRole::Elected(Path::new("site.sock"))), now + timing.promise);
+        let deadline_for = |role| grace_deadline(role, &timing, now, Some(old));
+        assert!(deadline_for(AgentRole::Permanent) < now, "its lease is long over");
+        assert!(deadline_for(AgentRole::Follower) < now, "each node has its own agent and guard");
+        assert_eq!(deadline_for(AgentRole::Elected(Path::new("site.sock"))), now + timing.promise);
     }
 }

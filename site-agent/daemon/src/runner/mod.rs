@@ -1,38 +1,38 @@
-//! The runner: carries out the holder's orders on this node.
+//! The runner executes the holder's commands on this node.
 //!
-//! The protocol decides who may run a service, and this module applies the decision on this node.
-//! It starts and stops each ticket's resources, and opens and shuts the service address. It keeps
-//! the node guard and the kernel gate in step with the lease. It asks the handlers whether this
-//! site could hold a ticket, and reports all results. It never decides by itself that something may
-//! run (R13). It reports `Stopped` only for what it has seen stopped (R17).
+//! The protocol decides which site may run a service, and the runner applies that decision. It
+//! starts and stops each ticket's resources, and opens and shuts the service address. It passes
+//! each lease renewal to the node guard and the kernel gate, and runs the readiness handlers. It
+//! never starts a service without a command (R13), and reports only confirmed stops (R17).
 //!
-//! | part | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | [`tierce_enforcement::runner`] | one ticket as a state machine (core, no I/O) |
-//! | `readiness` | what handlers add up to (core, no I/O) |
-//! | `crash_loop` | notices that a cluster restarts a resource in vain (core, no I/O) |
-//! | `service` | the loop: orders, results and time into the machines, their effects outward |
-//! | `effects` | carries the machines' effects out: actions, endpoints, names, what is told |
-//! | `periodic` | checks, renewals, evidence of life: what is done without an order |
-//! | `protection` | what ends each resource if its stop does not |
-//! | `guard` | settings and ids for the link to the node guard (L2) |
+//! | [`tierce_enforcement::runner`] | the state machine of one ticket (no I/O) |
+//! | `readiness` | schedules handlers and combines their results (no I/O) |
+//! | `crash_loop` | detects cluster resources that fail after every restart (no I/O) |
+//! | `event_loop` | feeds commands, task results and time into the state machines |
+//! | `effects` | executes their effects: actions, endpoints, DNS updates and events |
+//! | `periodic` | timers, lease renewals, liveness probes, readiness reports and views |
+//! | `protection` | assesses what would terminate each resource if its stop failed |
+//! | `guard` | converts settings and ids for the link to the node guard (L2) |
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `reconcile` | connects the reconciler, which restores gates, drop-ins and egress rules |
-//! | `site_monitor` | compares the backend's observations with what should run |
+//! | `site_monitor` | compares the backend's observations with the desired state |
 //! | `last_lease` | keeps the lease's deadline across a restart |
-//! | `removed` | stops resources that have left the file |
-//! | `stop_ticket` | what the guard runs when this process cannot |
-//! | `trial` | starts a ticket for the drill `rehearse`, and ends such a trial |
-//! | `settings` | a ticket's settings with defaults filled in |
+//! | `removed` | stops resources that were removed from the configuration |
+//! | `stop_ticket` | the emergency stop that the guard runs in place of the agent |
+//! | `trial` | starts and aborts trials for the drill `rehearse` |
+//! | `settings` | resolves a ticket's settings and defaults |
 //!
-//! A ticket with nothing to run at this site is a plain entry. 10,000 of them cost one map, and no
-//! task or timer.
+//! A ticket with nothing to run at this site is a *bare* ticket. It costs one map entry and no task
+//! or timer, so a site can hold 10,000 of them.
 
 mod crash_loop;
 mod effects;
 mod endpoints;
+mod event_loop;
 mod guard;
-mod kernel;
+mod kernel_lease;
 mod last_lease;
 pub mod limits;
 mod periodic;
@@ -40,8 +40,7 @@ mod protection;
 mod readiness;
 mod reconcile;
 mod removed;
-mod root;
-mod service;
+mod root_fs;
 mod settings;
 mod site_monitor;
 mod stop_ticket;
@@ -56,8 +55,8 @@ use tierce_api::control::{ResourceView, RouteView};
 use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
 pub use tierce_enforcement::runner::RunPhase;
-use tierce_executor::protection::Assessment;
-use tierce_ticket::entry::{Mode, Regrant};
+use tierce_executor::protection::ProtectionAssessment;
+use tierce_ticket::entry::{FailoverMode, RegrantCondition};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{SessionId, Term, TicketId};
 use tierce_ticket::message::Readiness;
@@ -67,207 +66,167 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub use crate::processes::executor_settings;
 pub(crate) use clock::now;
-pub(crate) use endpoints::shut;
+pub(crate) use endpoints::gate_all_addresses;
 pub use stop_ticket::{StopTicketError, stop_ticket};
 
 use crate::backend::{self, SiteBackend};
 use crate::clock;
 use crate::data::driver;
 
-/// What the agent tells the runner. Orders of one ticket are carried out in the order given; a
-/// newer one supersedes an older one that is still under way; a lower term changes nothing (R18).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RunnerOrder {
-    /// Dependents may run.
-    Run {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Its name.
-        name: String,
-        /// Its term.
-        term: Term,
-    },
-    /// Dependents must stop.
-    Stop {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Its name.
-        name: String,
-        /// Its term.
-        term: Term,
-        /// Why.
-        why: StopReason,
-        /// When the guard steps in.
-        by: HolderTime,
-    },
-    /// The ticket is not this site's any more.
-    Forget {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Its name.
-        name: String,
-        /// The term that ended.
-        term: Term,
-    },
-    /// This site is named as successor: prepare, start nothing.
-    Prepare {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Its name.
-        name: String,
-    },
-    /// A start that was given up is tried again. It changes nothing unless `Run` is in force.
-    Retry {
-        /// Which ticket.
-        ticket: TicketId,
-    },
-    /// The session's deadline moved.
-    Lease {
-        /// D.
-        deadline: HolderTime,
-    },
-    /// A ticket's own deadline: it is being revoked by force.
-    TicketLease {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Its name.
-        name: String,
-        /// Its own D.
-        deadline: HolderTime,
-    },
-    /// The session that readiness is reported for; it is reported at once.
-    Session(SessionId),
-    /// The tickets of the ledger, by number and name; replaces the list before.
-    KnownTickets(Vec<(TicketId, String)>),
-    /// The ledger's rules for the takeover of each ticket.
-    Policies(BTreeMap<TicketId, (Mode, Regrant)>),
+/// The part of a ticket's policy that decides when another site may take over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TakeoverPolicy {
+    pub mode: FailoverMode,
+    pub regrant: RegrantCondition,
 }
 
-/// What the runner tells the agent.
+/// A command from the agent. Commands for one ticket run in order, and a newer one supersedes one
+/// that is still in progress. A command with a lower term is ignored (R18).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RunnerCommand {
+    Run {
+        ticket: TicketId,
+        name: String,
+        term: Term,
+    },
+    Stop {
+        ticket: TicketId,
+        name: String,
+        term: Term,
+        reason: StopReason,
+        /// The guard intervenes if the stop is not confirmed by this time.
+        deadline: HolderTime,
+    },
+    /// This site no longer holds the ticket under `term`.
+    Forget {
+        ticket: TicketId,
+        name: String,
+        term: Term,
+    },
+    /// This site is the designated successor. The runner repeats its checks, but starts nothing.
+    Prepare {
+        ticket: TicketId,
+        name: String,
+    },
+    /// Retries an abandoned start. Ignored unless a `Run` command is in force.
+    RetryStart {
+        ticket: TicketId,
+    },
+    /// Sets the session's deadline D, which applies to every ticket without a pinned deadline.
+    RenewLease {
+        deadline: HolderTime,
+    },
+    /// Gives a ticket under a forced revoke its own deadline, which session renewals do not extend.
+    PinTicketDeadline {
+        ticket: TicketId,
+        name: String,
+        deadline: HolderTime,
+    },
+    /// Sets the session that readiness reports refer to, and triggers a report.
+    SetSession(SessionId),
+    /// Replaces the list of the ids and names of the ledger's tickets.
+    SetKnownTickets(Vec<(TicketId, String)>),
+    /// Replaces the policies from the ledger, which override those in the configuration file.
+    SetPolicies(BTreeMap<TicketId, TakeoverPolicy>),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunnerEvent {
-    /// Everything of the ticket runs and its endpoints are open.
+    /// All of the ticket's resources run, and its endpoints are open.
     Started {
-        /// Which ticket.
         ticket: TicketId,
-        /// Under which term.
         term: Term,
-        /// Since the order.
-        took: Duration,
+        /// Measured from the `Run` command.
+        elapsed: Duration,
     },
-    /// It does not run, and will not without a new order. The site should give the ticket up.
-    StartFailed {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Under which term.
-        term: Term,
-        /// Why.
-        why: String,
-    },
-    /// Nothing of the ticket runs, confirmed (R17).
+    /// The runner has abandoned the start until a new command arrives. The site should release the
+    /// ticket.
+    StartFailed { ticket: TicketId, term: Term, reason: String },
+    /// All of the ticket's resources are confirmed to have stopped (R17).
     Stopped {
-        /// Which ticket.
         ticket: TicketId,
-        /// Under which term.
         term: Term,
-        /// Since the order.
-        took: Duration,
+        /// Measured from the `Stop` command.
+        elapsed: Duration,
     },
-    /// Part of it may still run. The runner keeps trying, and the guard enforces the deadline.
-    StopFailed {
-        /// Which ticket.
-        ticket: TicketId,
-        /// Under which term.
-        term: Term,
-        /// Why.
-        why: String,
-    },
-    /// A stop that nobody had ordered has failed before, and has worked now.
-    StopRecovered {
-        /// Which ticket.
-        ticket: TicketId,
-    },
-    /// Whether this site could hold tickets; told on change and for each `Session` order.
+    /// A resource may still run. The runner keeps trying, and the guard enforces the deadline.
+    StopFailed { ticket: TicketId, term: Term, reason: String },
+    /// A stop that the runner began without a command has succeeded after an earlier failure.
+    StopRecovered { ticket: TicketId },
+    /// Sent whenever the readiness changes, and after each `SetSession` command.
     Readiness(Readiness),
-    /// R15: the loop and the executor answer.
+    /// Evidence that the event loop and the executor still respond (R15).
     Alive,
-    /// The node guard is lost: nothing new is started.
+    /// The node guard is unreachable for the given reason. Nothing new starts until it returns.
     GuardLost(String),
-    /// It is back, and knows every ticket again.
-    GuardBack,
+    /// The guard has reconnected and knows every ticket again.
+    GuardRestored,
     /// A reconciler has made these repairs, or its findings have changed.
     Reconciled(Vec<tierce_cluster::repairs::RepairEvent>),
-    /// A line for the history.
-    Resource {
-        /// Which ticket, by name.
-        name: String,
-        /// Which resource; empty: the ticket as a whole.
+    HistoryLine {
+        ticket_name: String,
+        /// Empty if the line concerns the whole ticket.
         resource: String,
-        /// What happened.
-        what: String,
+        message: String,
     },
 }
 
-/// What runs on this node.
+/// A snapshot of the runner's state, for status and metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RunnerView {
-    /// Tickets that have something to run here, by name.
-    pub tickets: BTreeMap<String, TicketRun>,
-    /// Tickets held here that have nothing to run.
-    pub bare: u32,
-    /// Why there is no node guard, if so.
-    pub no_guard: Option<String>,
-    /// What is wrong in the cluster of the site's nodes.
-    pub concerns: Vec<Finding>,
-    /// The reconciler's repairs since the start.
-    pub repairs: tierce_reconciler::RepairCounts,
-    /// The names of that cluster's nodes and resources.
-    pub names: Vec<String>,
-    /// The tickets that no resource of that cluster depends on.
-    pub unused: Vec<String>,
-    /// The Samba server of each ticket that has one.
-    pub samba: BTreeMap<String, crate::samba::Server>,
+    /// Keyed by ticket name. Omits bare tickets, which have nothing to run at this site.
+    pub tickets: BTreeMap<String, LocalTicketStatus>,
+    /// Counts the held tickets that have nothing to run at this site.
+    pub bare_ticket_count: u32,
+    pub guard_error: Option<String>,
+    /// Problems with the site's cluster, removed resources, containment and the reconciler.
+    pub findings: Vec<Finding>,
+    /// Cumulative since the runner started.
+    pub repair_counts: tierce_reconciler::RepairCounts,
+    /// Node and resource names, which redaction must keep.
+    pub cluster_object_names: Vec<String>,
+    /// Tickets that no resource of the site's cluster depends on.
+    pub unused_tickets: Vec<String>,
+    /// Keyed by ticket name.
+    pub samba_servers: BTreeMap<String, crate::samba::SambaPaths>,
     /// The tickets under which a resource runs that the cluster would not stop.
-    pub unmanaged: Vec<String>,
+    pub unmanaged_tickets: Vec<String>,
 }
 
-/// One ticket on this node.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct TicketRun {
-    /// What its resources are doing.
+pub struct LocalTicketStatus {
     pub phase: RunPhase,
-    /// Why it is so, where there is something to say.
-    pub why: Option<String>,
-    /// Why nothing runs although it may: the site's cluster does not start it.
-    pub idle: Option<Finding>,
-    /// Newest term seen.
+    /// The current failure, or else the reason that the settings forbid a start.
+    pub failure_reason: Option<String>,
+    /// Set if the service is allowed to run, but the site's cluster does not start it.
+    pub idle_finding: Option<Finding>,
+    /// The highest term that the runner has received for this ticket.
     pub term: Term,
     /// The sum of the timeouts along the longest chain of a planned stop.
     pub stop_timeout: Duration,
-    /// Its resources, in order of start.
+    /// In start order.
     pub resources: Vec<ResourceView>,
-    /// The layers that protect it now, and those that are missing ("no L2 …").
-    pub protection: Vec<String>,
-    /// Whether no guard would end it.
+    /// One line for each active protection layer, and for each missing one ("no L2 …").
+    pub protection_lines: Vec<String>,
+    /// The service should run, but this node or another online node has no guard that would stop
+    /// it.
     pub lacks_guard: bool,
-    /// Its resources at this site, under the policy in force.
-    pub assessment: Assessment,
-    /// Its stop has failed, but the end of the lease is certain to end all of its resources.
+    /// The containment of this site's resources, evaluated under the policy in force.
+    pub assessment: ProtectionAssessment,
+    /// The stop has failed, but the lease's expiry is certain to terminate all resources.
     pub ends_with_lease: bool,
     /// This standby has yet to probe new resources, or to stop one that it has found running.
     pub may_have_strays: bool,
-    /// What became of its routes.
     pub routes: Vec<RouteView>,
-    /// Name servers, and whether they had this site's records when they were last asked.
-    pub names: BTreeMap<tierce_dns::Peer, bool>,
-    /// Why its name was not written, if so.
-    pub name_error: Option<String>,
-    /// Whether the name has other addresses at each site, so that clients need the update.
-    pub name_moves: bool,
+    /// For each name server, true if it had this site's records at the last update or query.
+    pub dns_in_sync: BTreeMap<tierce_dns::Peer, bool>,
+    pub dns_error: Option<String>,
+    /// The DNS name has different addresses at each site, so clients depend on the update.
+    pub needs_dns_update: bool,
 }
 
-impl TicketRun {
-    /// Whether something may run under it here.
+impl LocalTicketStatus {
+    /// Returns true if a resource may be running, which includes starts, stops and failed stops.
     pub fn is_active(&self) -> bool {
         use RunPhase::{Running, Starting, StopFailed, Stopping};
         matches!(self.phase, Starting | Running | Stopping | StopFailed)
@@ -275,36 +234,31 @@ impl TicketRun {
 }
 
 impl RunnerView {
-    /// The layers that protect a ticket that is held here, also of one with nothing to run.
-    pub fn protection(&self, name: &str) -> Vec<String> {
+    /// Describes the protection layers of a locally held ticket. A bare ticket has only L0.
+    pub fn protection_lines(&self, name: &str) -> Vec<String> {
         match self.tickets.get(name) {
-            Some(run) => run.protection.clone(),
+            Some(run) => run.protection_lines.clone(),
             None => vec!["L0 agent timer".to_owned()],
         }
     }
 }
 
-/// What a runner is made from.
 #[derive(Clone, Debug)]
 pub struct RunnerOptions {
-    /// The whole file.
     pub config: Config,
-    /// Its path: handlers and the guard's stop command are told.
+    /// Passed to handlers and to the guard's stop command.
     pub config_path: PathBuf,
-    /// Lease times in force.
     pub timing: Timing,
-    /// How agents are run.
     pub executor: tierce_executor::Settings,
-    /// Program and words before `--config PATH --ticket NAME` of the guard's stop command; none:
-    /// this program's own `stop-ticket`.
+    /// The guard's stop command, to which `--config PATH --ticket NAME` is appended. Defaults to
+    /// this executable's `stop-ticket`.
     pub stop_command: Option<Vec<String>>,
     backend: Arc<dyn SiteBackend>,
 }
 
 impl RunnerOptions {
-    /// As the file says.
     pub fn new(config: Config, config_path: PathBuf) -> Self {
-        Self::with_backend(backend::select(&config), config, config_path)
+        Self::with_backend(backend::select_backend(&config), config, config_path)
     }
 
     pub(crate) fn with_backend(
@@ -317,75 +271,81 @@ impl RunnerOptions {
     }
 }
 
-/// Why a runner does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunnerError {
-    /// The executor cannot be set up.
     #[error("{0}; this site can run nothing; correct it and start the agent again")]
     Executor(#[from] tierce_executor::Error),
 }
 
-/// The runner itself is a task; this is how it begins.
+/// The entry point for spawning the runner's task, which a `RunnerHandle` then controls.
 #[derive(Debug)]
 pub struct Runner;
 
 impl Runner {
-    /// Starts the runner on the current runtime. It first probes every resource. A resource that
-    /// runs without an order is stopped after the promise time T, or when the previous agent's last
-    /// lease ends, whichever comes first.
-    pub fn start(
+    /// Spawns the runner on the current runtime. It first probes every resource. A resource that
+    /// runs without a command is stopped after the promise time T, or when the previous agent's
+    /// last lease ends, whichever comes first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the executor cannot be initialized from `options.executor`.
+    pub fn spawn(
         options: RunnerOptions,
     ) -> Result<(RunnerHandle, mpsc::Receiver<RunnerEvent>), RunnerError> {
-        let executor = tierce_executor::Executor::resume(options.executor.clone(), Duration::MAX)?;
-        let (events, receiver) = mpsc::channel(limits::EVENT_CHANNEL);
+        let executor = tierce_executor::Executor::resume_after_restart(
+            options.executor.clone(),
+            Duration::MAX,
+        )?;
+        let (events, receiver) = mpsc::channel(limits::EVENT_CHANNEL_CAPACITY);
         let handle = RunnerHandle { mailbox: Arc::default(), backend: options.backend.clone() };
         let mailbox = Arc::clone(&handle.mailbox);
-        let gone = options.config.addresses_before();
-        let stop_config = options.config.keep().unwrap_or_else(|why| {
-            tracing::warn!(%why, "the guard reads the agent's file when it stops something");
+        let stale_addresses = options.config.removed_addresses();
+        let stop_config = options.config.save_in_use_copy().unwrap_or_else(|error| {
+            tracing::warn!(
+                reason = %error,
+                "cannot save the active configuration; emergency stops will read the original"
+            );
             options.config_path.clone()
         });
-        let mut service = service::Service::new(options, executor, mailbox, events);
-        service.stop_config = stop_config;
-        for address in gone {
-            service.endpoints.unguard(address);
+        let mut task = event_loop::RunnerTask::new(options, executor, mailbox, events);
+        task.stop_config_path = stop_config;
+        for address in stale_addresses {
+            task.endpoints.remove_from_gate(address);
         }
-        tokio::spawn(service.run());
+        tokio::spawn(task.run());
         Ok((handle, receiver))
     }
 }
 
-/// What a client waits for.
-pub(crate) enum Ask {
+pub(crate) enum RunnerRequest {
     View(oneshot::Sender<RunnerView>),
-    ViewOf(String, oneshot::Sender<Option<TicketRun>>),
+    TicketStatus(String, oneshot::Sender<Option<LocalTicketStatus>>),
     Reconfigure(Vec<TicketConfig>, Timing),
     Shutdown(oneshot::Sender<()>),
 }
 
 #[derive(Default)]
 pub(crate) struct Inbox {
-    pub(crate) orders: VecDeque<RunnerOrder>,
-    pub(crate) asks: VecDeque<Ask>,
-    /// Orders were dropped because the loop is stuck: it is not alive any more (R15), so that the
-    /// lease ends and the guard stops everything.
-    pub(crate) overflowed: bool,
+    pub(crate) commands: VecDeque<RunnerCommand>,
+    pub(crate) requests: VecDeque<RunnerRequest>,
+    /// Commands were dropped because the loop is stuck. The runner then stops reporting liveness
+    /// (R15), so the lease expires and the guard stops everything.
+    pub(crate) has_overflowed: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
-    pub(crate) bell: Notify,
-    pub(crate) copies: driver::Copies,
+    pub(crate) wakeup: Notify,
+    pub(crate) copy_queues: driver::CopyTasks,
 }
 
 impl Mailbox {
-    pub(crate) fn with<R>(&self, f: impl FnOnce(&mut Inbox) -> R) -> R {
+    pub(crate) fn with_inbox<R>(&self, f: impl FnOnce(&mut Inbox) -> R) -> R {
         f(&mut self.inbox.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// How the agent speaks to its runner.
 #[derive(Clone)]
 pub struct RunnerHandle {
     mailbox: Arc<Mailbox>,
@@ -399,62 +359,61 @@ impl std::fmt::Debug for RunnerHandle {
 }
 
 impl RunnerHandle {
-    /// Gives an order. Never waits.
-    pub fn order(&self, order: RunnerOrder) {
-        self.mailbox.with(|inbox| {
-            if matches!(order, RunnerOrder::Lease { .. })
-                && let Some(last @ RunnerOrder::Lease { .. }) = inbox.orders.back_mut()
+    /// Queues a command without blocking. If the queue is full, the command is dropped and the
+    /// runner stops reporting liveness (R15).
+    pub fn send_command(&self, command: RunnerCommand) {
+        self.mailbox.with_inbox(|inbox| {
+            if matches!(command, RunnerCommand::RenewLease { .. })
+                && let Some(last @ RunnerCommand::RenewLease { .. }) = inbox.commands.back_mut()
             {
-                *last = order; // only the newest counts
-            } else if inbox.orders.len() < limits::MAX_ORDERS {
-                inbox.orders.push_back(order);
+                *last = command; // a renewal supersedes the previous one
+            } else if inbox.commands.len() < limits::MAX_QUEUED_COMMANDS {
+                inbox.commands.push_back(command);
             } else {
-                inbox.overflowed = true;
+                inbox.has_overflowed = true;
             }
         });
-        self.mailbox.bell.notify_one();
+        self.mailbox.wakeup.notify_one();
     }
 
-    /// The backend that the runner was started with.
     pub(crate) fn backend(&self) -> &dyn SiteBackend {
         &*self.backend
     }
 
-    /// The queues of the copies' tasks.
-    pub(crate) fn copies(&self) -> &driver::Copies {
-        &self.mailbox.copies
+    pub(crate) fn copy_queues(&self) -> &driver::CopyTasks {
+        &self.mailbox.copy_queues
     }
 
-    /// What runs here now; empty when the runner has ended.
+    /// Returns an empty view if the runner drops the request.
     pub async fn view(&self) -> RunnerView {
-        let (answer, wait) = oneshot::channel();
-        self.ask(Ask::View(answer));
-        wait.await.unwrap_or_default()
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.send_request(RunnerRequest::View(reply_tx));
+        reply_rx.await.unwrap_or_default()
     }
 
-    /// The same of one ticket; none if it has nothing to run here.
-    pub async fn view_of(&self, ticket: &str) -> Option<TicketRun> {
-        let (answer, wait) = oneshot::channel();
-        self.ask(Ask::ViewOf(ticket.to_owned(), answer));
-        wait.await.ok()?
+    /// Returns `None` if the ticket has nothing to run at this site.
+    pub async fn ticket_status(&self, ticket: &str) -> Option<LocalTicketStatus> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.send_request(RunnerRequest::TicketStatus(ticket.to_owned(), reply_tx));
+        reply_rx.await.ok()?
     }
 
     /// Sets new ticket settings and lease times. A running ticket gets its new settings at its next
     /// start.
     pub fn reconfigure(&self, tickets: Vec<TicketConfig>, timing: Timing) {
-        self.ask(Ask::Reconfigure(tickets, timing));
+        self.send_request(RunnerRequest::Reconfigure(tickets, timing));
     }
 
-    /// Ends the runner. What still runs is left to the guard, which stops it when the lease ends;
-    /// a guard with nothing left to guard ends too.
+    /// Stops the runner. Running resources are left to the guard, which stops them when the lease
+    /// expires. A guard without armed tickets exits too.
     pub async fn shutdown(&self) {
-        let (answer, wait) = oneshot::channel();
-        self.ask(Ask::Shutdown(answer));
-        let _ = wait.await; // an error says that it has ended already
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.send_request(RunnerRequest::Shutdown(reply_tx));
+        let _ = reply_rx.await; // an error means that the runner has already exited
     }
 
-    fn ask(&self, ask: Ask) {
-        self.mailbox.with(|inbox| inbox.asks.push_back(ask));
-        self.mailbox.bell.notify_one();
+    fn send_request(&self, request: RunnerRequest) {
+        self.mailbox.with_inbox(|inbox| inbox.requests.push_back(request));
+        self.mailbox.wakeup.notify_one();
     }
 }

@@ -1,407 +1,456 @@
-//! The work that needs no order: timers, checks, renewals, evidence of life, and views.
+//! The runner's recurring work: timers, lease renewals, liveness probes, process scans, readiness
+//! reports and views.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_api::control::{ResourceState, ResourceView};
-use tierce_cluster::control::Held;
-use tierce_enforcement::runner::{Action, Input, Part, PartState};
+use tierce_cluster::control::HeldLease;
+use tierce_enforcement::runner::{Action, Input, ResourceRunState, TrackedResource};
 use tierce_executor::tag;
 use tierce_ticket::ids::Term;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;
 
-use super::service::{Done, Service};
-use super::settings::{Loss, Work};
-use super::{RunnerEvent, RunnerView, TicketRun, clock, guard};
+use super::event_loop::{RunnerTask, TaskResult};
+use super::settings::{LeaseLossAction, PartSpec};
+use super::{LocalTicketStatus, RunnerEvent, RunnerView, clock, guard};
 use crate::backend::BackendError;
 use crate::handler;
-use crate::processes::{self, HANDLER_MARK, Owner, Process};
+use crate::processes::{self, HANDLER_ENV_VAR, Process, ProcessOwner};
 use crate::runner::RunPhase;
 
-impl Service {
+impl RunnerTask {
     // ---- time ---------------------------------------------------------------------------------
 
-    /// Everything whose time has come.
-    pub(super) fn tick(&mut self, now: HolderTime) {
+    pub(super) fn run_due_work(&mut self, now: HolderTime) {
         while let Some((at, index)) = self.timers.first().copied()
             && now >= at
         {
             self.timers.pop_first();
-            self.full[index].due = None;
-            self.due(now, index);
+            self.tickets[index].timer_at = None;
+            self.handle_ticket_timer(now, index);
         }
-        if now >= self.next_pulse {
-            self.next_pulse = now + self.timing.renew_every / 2;
-            self.pulse();
+        if now >= self.next_liveness_probe_at {
+            self.next_liveness_probe_at = now + self.timing.renew_interval / 2;
+            self.spawn_liveness_probe();
         }
-        self.scan();
-        self.watch_cluster(now);
+        self.spawn_process_scan();
+        self.poll_cluster(now);
     }
 
-    fn due(&mut self, now: HolderTime, index: usize) {
-        let asks = self.full[index].checks.due(now);
-        for ask in asks {
+    fn handle_ticket_timer(&mut self, now: HolderTime, index: usize) {
+        let due_checks = self.tickets[index].readiness_checks.take_due(now);
+        for check in due_checks {
             let env = self.handler_env(index);
-            let permits = self.handlers.clone();
+            let permits = self.handler_permits.clone();
             self.tasks.spawn(async move {
                 let _permit = permits.acquire().await;
-                let said = handler::run(ask.words, env, ask.timeout).await;
-                Done::Asked { ticket: index, check: ask.check, said }
+                let result = handler::run_handler(check.argv, env, check.timeout).await;
+                TaskResult::HandlerFinished {
+                    ticket_index: index,
+                    check_index: check.index,
+                    result,
+                }
             });
         }
-        let full = &mut self.full[index];
-        let before = full.announce.len();
-        full.announce.retain(|at| now < *at);
-        if full.announce.len() < before && full.machine.open() {
-            self.endpoints.announce(&self.full[index].setting);
+        let entry = &mut self.tickets[index];
+        let pending_count = entry.reannounce_times.len();
+        entry.reannounce_times.retain(|at| now < *at);
+        if entry.reannounce_times.len() < pending_count && entry.machine.are_endpoints_open() {
+            self.endpoints.announce_address(&self.tickets[index].settings);
         }
-        if self.full[index].dns.retry_at.is_some_and(|at| now >= at) {
-            self.write_names(index);
+        if self.tickets[index].dns.retry_at.is_some_and(|at| now >= at) {
+            self.spawn_dns_update(index);
         }
-        self.step(now, index, Input::Tick);
+        self.step_machine(now, index, Input::Tick);
     }
 
-    pub(super) fn set_timer(&mut self, index: usize) {
-        let full = &mut self.full[index];
-        let own = [full.machine.poll_deadline(), full.checks.poll_deadline(), full.dns.retry_at];
-        let next = own.into_iter().flatten().chain(full.announce.iter().copied()).min();
-        if next != full.due {
-            if let Some(old) = full.due {
+    pub(super) fn reschedule_timer(&mut self, index: usize) {
+        let entry = &mut self.tickets[index];
+        let deadlines = [
+            entry.machine.poll_deadline(),
+            entry.readiness_checks.poll_deadline(),
+            entry.dns.retry_at,
+        ];
+        let next =
+            deadlines.into_iter().flatten().chain(entry.reannounce_times.iter().copied()).min();
+        if next != entry.timer_at {
+            if let Some(old) = entry.timer_at {
                 self.timers.remove(&(old, index));
             }
-            full.due = next;
+            entry.timer_at = next;
             self.timers.extend(next.map(|at| (at, index)));
         }
     }
 
     // ---- the lease ----------------------------------------------------------------------------
 
-    /// One renewal: guard, gate and addresses, and the memory of it.
-    pub(super) fn renewed(&mut self, deadline: HolderTime) {
-        if self.lease == Some(deadline) {
+    /// Passes a new deadline to the guard, the kernel, the endpoints, the cluster and the lease
+    /// file.
+    pub(super) fn handle_lease_renewal(&mut self, deadline: HolderTime) {
+        if self.lease_deadline == Some(deadline) {
             return;
         }
-        self.lease = Some(deadline);
-        self.guard.lease(guard::at(deadline));
+        self.lease_deadline = Some(deadline);
+        self.guard.renew_site_lease(guard::to_boot_time(deadline));
         let now = clock::now();
-        for index in 0..self.full.len() {
-            if self.full[index].machine.awaits_renewal(now) {
-                self.step(now, index, Input::Tick);
+        for index in 0..self.tickets.len() {
+            if self.tickets[index].machine.awaits_renewal(now) {
+                self.step_machine(now, index, Input::Tick);
             }
-            if self.full[index].machine.needs_lease() {
-                self.publish_lease(index);
+            if self.tickets[index].machine.needs_renewals() {
+                self.publish_kernel_lease(index);
             }
         }
         self.renew_endpoints();
-        self.prolong();
-        self.memory.keep(deadline);
+        self.extend_cluster_leases();
+        self.lease_file.write_deadline(deadline);
     }
 
     pub(super) fn renew_endpoints(&mut self) {
-        let open: Vec<(usize, HolderTime)> = (0..self.full.len())
-            .filter(|index| self.full[*index].setting.address.is_some())
-            .filter(|index| self.full[*index].machine.open())
+        let open: Vec<(usize, HolderTime)> = (0..self.tickets.len())
+            .filter(|index| self.tickets[*index].settings.address.is_some())
+            .filter(|index| self.tickets[*index].machine.are_endpoints_open())
             .filter_map(|index| Some((index, self.endpoint_deadline(index)?)))
             .collect();
         if open.is_empty() {
             return;
         }
-        let list: Vec<_> = open.iter().map(|(i, at)| (&self.full[*i].setting, *at)).collect();
+        let list: Vec<_> = open.iter().map(|(i, at)| (&self.tickets[*i].settings, *at)).collect();
         self.endpoints.renew(&list);
     }
 
-    /// The cluster of a site of many nodes hears until when it may run what depends on the tickets.
-    pub(super) fn prolong(&mut self) {
+    /// Sends the leases of running and draining tickets to the site's nodes, if those enforce
+    /// leases.
+    pub(super) fn extend_cluster_leases(&mut self) {
         if !self.backend.enforces_leases() {
             return;
         }
-        let runs = |full: &&usize| {
-            let machine = &self.full[**full].machine;
-            let up = |part: &Part| {
+        let is_running = |position: &&usize| {
+            let machine = &self.tickets[**position].machine;
+            let is_up = |part: &TrackedResource| {
                 matches!(resource_state(part), ResourceState::Starting | ResourceState::Running)
             };
-            machine.wanted_up() && machine.parts().iter().any(up)
+            machine.should_run() && machine.resources().iter().any(is_up)
         };
-        let indices: Vec<usize> = (0..self.full.len()).collect();
-        let lease = |index: &usize| self.cluster_lease(*index, self.full[*index].machine.term());
-        let held: Vec<_> = indices.iter().filter(runs).map(lease).collect();
-        let drains = |index: &&usize| self.full[**index].machine.is_draining();
-        let draining: Vec<_> = indices.iter().filter(drains).map(lease).collect();
+        let indices: Vec<usize> = (0..self.tickets.len()).collect();
+        let lease = |index: &usize| self.cluster_lease(*index, self.tickets[*index].machine.term());
+        let held: Vec<_> = indices.iter().filter(is_running).map(lease).collect();
+        let is_draining = |index: &&usize| self.tickets[**index].machine.is_draining();
+        let draining: Vec<_> = indices.iter().filter(is_draining).map(lease).collect();
         // One request at a time. The next renewal carries the same information.
-        if (held.is_empty() && draining.is_empty()) || std::mem::replace(&mut self.prolonging, true)
+        if (held.is_empty() && draining.is_empty())
+            || std::mem::replace(&mut self.is_extending_leases, true)
         {
             return;
         }
         let backend = self.backend.clone();
-        self.tasks.spawn(async move { Done::Prolonged(backend.extend(held, draining).await) });
-    }
-
-    pub(super) fn prolonged(&mut self, result: Result<(), BackendError>) {
-        self.prolonging = false;
-        if let Err(why) = result {
-            tracing::warn!("the cluster was not told of the lease: {why}");
-        }
-    }
-
-    /// A ticket's lease for the cluster. Its dependents begin to stop at `until` (R14), and the
-    /// lease ends `rest` later.
-    pub(super) fn cluster_lease(&self, index: usize, term: Term) -> Held {
-        let setting = &self.full[index].setting;
-        let budget = setting.plan.stop_budget;
-        let until = self.stop_at(index);
-        Held {
-            ticket: setting.name.clone(),
-            term: term.0,
-            until: Duration::from_nanos(until.as_nanos()),
-            rest: budget + self.timing.watchdog_stretched(),
-            rho_ppm: self.timing.rho_ppm,
-        }
-    }
-
-    /// When a ticket's dependents must begin to stop, unless its lease is renewed (R14).
-    pub(super) fn stop_at(&self, index: usize) -> HolderTime {
-        let setting = &self.full[index].setting;
-        if setting.loss == Loss::Freeze {
-            return HolderTime::from_nanos(u64::MAX);
-        }
-        self.endpoint_deadline(index).unwrap_or_default().minus(setting.plan.stop_budget)
-    }
-
-    /// When the kernel shuts a ticket's endpoints by itself: with the last resort, before D.
-    pub(super) fn endpoint_deadline(&self, index: usize) -> Option<HolderTime> {
-        let deadline = self.full[index].own_deadline.or(self.lease)?;
-        Some(deadline.minus(self.timing.watchdog_stretched()))
-    }
-
-    // ---- evidence of life (R15) ---------------------------------------------------------------
-
-    /// Sends a round trip through the runtime and the executor; only its return is evidence.
-    fn pulse(&mut self) {
-        if self.pulsing || self.mailbox.with(|inbox| inbox.overflowed) {
-            return;
-        }
-        self.pulsing = true;
-        let executor = self.executor.clone();
         self.tasks.spawn(async move {
-            executor.cancel(""); // no resource has this name: its tables answer, nothing ends
-            Done::Pong
+            TaskResult::LeasesExtended(backend.extend_leases(held, draining).await)
         });
     }
 
-    pub(super) fn pong(&mut self) {
-        self.pulsing = false;
-        // A full channel means that the agent does not listen: it is not able to stop things.
-        let _ = self.events.try_send(RunnerEvent::Alive);
+    pub(super) fn handle_lease_extension_result(&mut self, result: Result<(), BackendError>) {
+        self.is_extending_leases = false;
+        if let Err(reason) = result {
+            tracing::warn!("cannot pass the renewed lease to the local cluster: {reason}");
+        }
+    }
+
+    /// Builds the lease that the site's nodes enforce. Dependents begin to stop at `begin_stop_at`
+    /// (R14), and the lease expires after a further stop budget and watchdog margin.
+    pub(super) fn cluster_lease(&self, index: usize, term: Term) -> HeldLease {
+        let settings = &self.tickets[index].settings;
+        let budget = settings.plan.stop_budget;
+        let until = self.begin_stop_at(index);
+        HeldLease {
+            ticket: settings.name.clone(),
+            term: term.0,
+            stop_at: Duration::from_nanos(until.as_nanos()),
+            stop_window: budget + self.timing.watchdog_with_drift(),
+            max_drift_ppm: self.timing.rho_ppm,
+        }
+    }
+
+    /// Returns the time at which a ticket's dependents must begin to stop, unless the lease is
+    /// renewed (R14).
+    pub(super) fn begin_stop_at(&self, index: usize) -> HolderTime {
+        let settings = &self.tickets[index].settings;
+        if settings.loss_action == LeaseLossAction::Freeze {
+            return HolderTime::from_nanos(u64::MAX);
+        }
+        self.endpoint_deadline(index).unwrap_or_default().minus(settings.plan.stop_budget)
+    }
+
+    /// Returns the time at which the kernel shuts a ticket's endpoints. Like the guard's last
+    /// resort, it comes one watchdog margin before the deadline D.
+    pub(super) fn endpoint_deadline(&self, index: usize) -> Option<HolderTime> {
+        let deadline = self.tickets[index].pinned_deadline.or(self.lease_deadline)?;
+        Some(deadline.minus(self.timing.watchdog_with_drift()))
+    }
+
+    // ---- liveness (R15) -----------------------------------------------------------------------
+
+    /// Sends a round trip through the runtime and the executor. Liveness is reported only when the
+    /// probe returns.
+    fn spawn_liveness_probe(&mut self) {
+        if self.is_probing_liveness || self.mailbox.with_inbox(|inbox| inbox.has_overflowed) {
+            return;
+        }
+        self.is_probing_liveness = true;
+        let executor = self.executor.clone();
+        self.tasks.spawn(async move {
+            executor.cancel_actions(""); // cancels nothing, but shows that the executor responds
+            TaskResult::LivenessProbed
+        });
+    }
+
+    pub(super) fn report_alive(&mut self) {
+        self.is_probing_liveness = false;
+        // Never queued: an agent that leaves the channel full could not stop services either.
+        let _ = self.event_tx.try_send(RunnerEvent::Alive);
     }
 
     // ---- processes of a ticket, for the last resort `kill` ------------------------------------
 
-    fn scan(&mut self) {
-        if self.scanning || self.scan_wanted.is_empty() {
+    fn spawn_process_scan(&mut self) {
+        if self.is_scanning_processes || self.tickets_to_scan.is_empty() {
             return;
         }
-        self.scanning = true;
-        let mut names = std::mem::take(&mut self.scan_wanted);
+        self.is_scanning_processes = true;
+        let mut names = std::mem::take(&mut self.tickets_to_scan);
         let (config, executor) = (self.options.config.clone(), self.executor.clone());
         self.tasks.spawn_blocking(move || {
-            names.retain(|name| tag::is_needed(executor.settings(), name));
-            Done::Processes(processes::of_tickets(&config, &names))
+            names.retain(|name| tag::needs_process_scan(executor.settings(), name));
+            TaskResult::ProcessesScanned(processes::find_by_ticket(&config, &names))
         });
     }
 
-    pub(super) fn processes(&mut self, found: &BTreeMap<String, Vec<Process>>) {
-        self.scanning = false;
+    pub(super) fn handle_process_scan(&mut self, found: &BTreeMap<String, Vec<Process>>) {
+        self.is_scanning_processes = false;
         for (name, list) in found {
-            let id = self.names.get(name).and_then(|index| self.full[*index].id);
+            let id = self.index_by_name.get(name).and_then(|index| self.tickets[*index].id);
             if let Some(id) = id {
-                self.guard.groups(guard::ticket(id), processes::groups(list));
+                self.guard
+                    .set_process_groups(guard::to_guard_ticket(id), processes::group_ids(list));
             }
         }
     }
 
     // ---- readiness ----------------------------------------------------------------------------
 
-    /// booth's names, so that its handlers run unchanged, and ours.
+    /// Includes the `BOOTH_*` variables, so that booth's handlers run unchanged.
     fn handler_env(&self, index: usize) -> BTreeMap<String, String> {
-        let full = &self.full[index];
-        let held = full.machine.wanted_up();
-        let deadline = full.own_deadline.or(self.lease).filter(|_| held);
-        let expires = deadline.map_or(0, clock::wall_seconds);
+        let entry = &self.tickets[index];
+        let is_held = entry.machine.should_run();
+        let deadline = entry.pinned_deadline.or(self.lease_deadline).filter(|_| is_held);
+        let expires = deadline.map_or(0, clock::to_unix_seconds);
         let config = self.options.config_path.to_string_lossy().into_owned();
         [
-            ("PATH", self.options.executor.path.clone()),
-            ("BOOTH_TICKET", full.setting.name.clone()),
+            ("PATH", self.options.executor.search_path.clone()),
+            ("BOOTH_TICKET", entry.settings.name.clone()),
             ("BOOTH_LOCAL", self.site.clone()),
             ("BOOTH_CONF_PATH", config),
             ("BOOTH_CONF_NAME", self.options.config.tenant.clone()),
             ("BOOTH_TICKET_EXPIRES", expires.to_string()),
-            ("TIERCE_TERM", full.machine.term().to_string()),
-            (HANDLER_MARK, "1".to_owned()),
+            ("TIERCE_TERM", entry.machine.term().to_string()),
+            (HANDLER_ENV_VAR, "1".to_owned()),
         ]
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
-        .chain(Owner::of(&self.options.config).marks(&full.setting.name))
+        .chain(ProcessOwner::from_config(&self.options.config).ticket_env(&entry.settings.name))
         .collect()
     }
 
-    /// Reports readiness if it differs from what was told.
-    pub(super) fn tell_readiness(&mut self) {
+    /// Sends nothing if the readiness equals the last report.
+    pub(super) fn report_readiness(&mut self) {
         let mut tickets = Vec::new();
-        for full in &self.full {
-            let Some(id) = full.id else { continue };
-            let mut found = full.checks.readiness();
-            let obstacle =
-                self.monitor.blocked(&full.setting).or_else(|| self.assess(full).grant_refusal());
-            if let Some(why) = full.setting.plan.forbidden.as_ref().or(obstacle.as_ref()) {
-                found.get_or_insert_with(TicketReadiness::default).blocked = Some(why.clone());
+        for entry in &self.tickets {
+            let Some(id) = entry.id else { continue };
+            let mut readiness = entry.readiness_checks.readiness();
+            let obstacle = self
+                .site_monitor
+                .blocked_reason(&entry.settings)
+                .or_else(|| self.assess_protection(entry).grant_refusal());
+            if let Some(reason) = entry.settings.plan.start_refusal.as_ref().or(obstacle.as_ref()) {
+                readiness.get_or_insert_with(TicketReadiness::default).blocked_reason =
+                    Some(reason.clone());
             }
-            tickets.extend(found.map(|found| (id, found)));
+            tickets.extend(readiness.map(|readiness| (id, readiness)));
         }
         tickets.sort_by_key(|(id, _)| *id);
-        let guarded = self.full.iter().any(|f| f.setting.plan.guarded);
-        let missing = self.guard.missing().filter(|_| guarded && self.guard.is_on());
-        let not_ready = missing.map(|why| format!("no node guard: {why}"));
-        let not_ready = not_ready.or_else(|| self.monitor.trouble());
+        let guarded = self.tickets.iter().any(|f| f.settings.plan.requires_guard);
+        let missing =
+            self.guard.unavailable_reason().filter(|_| guarded && self.guard.is_enabled());
+        let not_ready = missing.map(|reason| format!("no node guard: {reason}"));
+        let not_ready = not_ready.or_else(|| self.site_monitor.not_ready_reason());
         let session = self.session;
-        let now = Readiness { session, not_ready, tickets };
-        if self.told.as_ref().is_none_or(|told| changed(told, &now)) {
-            self.told = Some(now.clone());
-            self.tell(RunnerEvent::Readiness(now));
+        let current = Readiness { session, not_ready_reason: not_ready, tickets };
+        if self
+            .reported_readiness
+            .as_ref()
+            .is_none_or(|previous| has_readiness_changed(previous, &current))
+        {
+            self.reported_readiness = Some(current.clone());
+            self.queue_event(RunnerEvent::Readiness(current));
         }
     }
 
     // ---- views --------------------------------------------------------------------------------
 
     pub(super) fn view(&self) -> RunnerView {
-        let mut concerns = self.monitor.concerns(self.full.iter().map(|full| &full.setting));
-        concerns.extend(self.removed_findings());
-        self.add_missing_choices(&mut concerns);
+        let mut concerns =
+            self.site_monitor.findings(self.tickets.iter().map(|entry| &entry.settings));
+        concerns.extend(self.removed_resource_findings());
+        self.add_uncontained_findings(&mut concerns);
         concerns.extend(self.reconciler.findings().cloned());
         RunnerView {
-            tickets: self.names.iter().map(|(name, i)| (name.clone(), self.view_of(*i))).collect(),
-            bare: self.bare.values().filter(|b| b.up).count() as u32,
+            tickets: self
+                .index_by_name
+                .iter()
+                .map(|(name, i)| (name.clone(), self.ticket_status(*i)))
+                .collect(),
+            bare_ticket_count: self.bare_tickets.values().filter(|b| b.is_held).count() as u32,
             // The nodes of a site have guards of their own.
-            no_guard: self
+            guard_error: self
                 .guard
-                .missing()
+                .unavailable_reason()
                 .filter(|_| !self.backend.enforces_leases())
                 .map(str::to_owned),
-            names: self.monitor.names().to_vec(),
-            samba: self.monitor.samba().clone(),
-            concerns,
-            repairs: self.reconciler.counts(),
-            unused: self.monitor.tickets(|state| !state.has_dependents),
-            unmanaged: self.monitor.tickets(|seen| seen.unmanaged),
+            cluster_object_names: self.site_monitor.cluster_object_names().to_vec(),
+            samba_servers: self.site_monitor.samba_servers().clone(),
+            findings: concerns,
+            repair_counts: self.reconciler.repair_counts(),
+            unused_tickets: self.site_monitor.tickets_matching(|state| !state.has_dependents),
+            unmanaged_tickets: self
+                .site_monitor
+                .tickets_matching(|service| service.has_unmanaged_resource),
         }
     }
 
-    pub(super) fn view_of(&self, index: usize) -> TicketRun {
-        let full = &self.full[index];
-        let idle = self.monitor.idle(&full.setting, full.acted_at);
-        let idle = idle.filter(|_| full.machine.phase() == RunPhase::Running);
-        let resource = |(part, work): (&Part, &Work)| {
-            let idle = idle.as_ref().filter(|_| matches!(work, Work::Cluster(_)));
+    pub(super) fn ticket_status(&self, index: usize) -> LocalTicketStatus {
+        let entry = &self.tickets[index];
+        let idle = self.site_monitor.idle_finding(&entry.settings, entry.last_action_at);
+        let idle = idle.filter(|_| entry.machine.phase() == RunPhase::Running);
+        let resource = |(part, kind): (&TrackedResource, &PartSpec)| {
+            let idle = idle.as_ref().filter(|_| matches!(kind, PartSpec::Cluster(_)));
             ResourceView {
-                id: work.id().to_owned(),
-                agent: work.agent(),
+                id: kind.id().to_owned(),
+                agent: kind.agent_name(),
                 state: if idle.is_some() { ResourceState::Stopped } else { resource_state(part) },
-                last: idle.map_or_else(|| part.last.clone(), ToString::to_string),
-                failures: part.failures,
+                last_result: idle.map_or_else(|| part.last_result.clone(), ToString::to_string),
+                failures: part.failure_count,
             }
         };
-        let why = full.machine.trouble().or(full.setting.plan.forbidden.as_deref());
-        TicketRun {
-            phase: full.machine.phase(),
-            why: why.map(str::to_owned),
-            idle: idle.clone(),
-            term: full.machine.term(),
-            stop_timeout: full
+        let reason =
+            entry.machine.failure_reason().or(entry.settings.plan.start_refusal.as_deref());
+        LocalTicketStatus {
+            phase: entry.machine.phase(),
+            failure_reason: reason.map(str::to_owned),
+            idle_finding: idle.clone(),
+            term: entry.machine.term(),
+            stop_timeout: entry
                 .machine
-                .total_stop_timeout(self.monitor.stop_timeout(&full.setting.name)),
-            resources: full.machine.parts().iter().zip(&full.setting.specs).map(resource).collect(),
-            protection: self.protection(index),
+                .total_stop_timeout(self.site_monitor.stop_timeout(&entry.settings.name)),
+            resources: entry
+                .machine
+                .resources()
+                .iter()
+                .zip(&entry.settings.part_specs)
+                .map(resource)
+                .collect(),
+            protection_lines: self.protection_lines(index),
             lacks_guard: self.lacks_guard(index),
-            assessment: self.assess(full),
-            ends_with_lease: full.machine.phase() == RunPhase::StopFailed
+            assessment: self.assess_protection(entry),
+            ends_with_lease: entry.machine.phase() == RunPhase::StopFailed
                 && self.ends_with_lease(index),
-            may_have_strays: full.machine.may_have_strays()
-                || full.next.is_some() && full.machine.phase() == RunPhase::Stopped,
-            routes: self.endpoints.routes(&full.setting),
-            names: full.dns.seen.clone(),
-            name_error: full.dns.trouble.clone(),
-            name_moves: full.setting.name_moves(),
+            may_have_strays: entry.machine.may_run_without_ticket()
+                || entry.pending_settings.is_some() && entry.machine.phase() == RunPhase::Stopped,
+            routes: self.endpoints.route_views(&entry.settings),
+            dns_in_sync: entry.dns.in_sync.clone(),
+            dns_error: entry.dns.last_error.clone(),
+            needs_dns_update: entry.settings.needs_dns_update(),
         }
     }
 
     fn ends_with_lease(&self, index: usize) -> bool {
-        let full = &self.full[index];
-        let resets = self.guard.resort().resets_machine();
-        let ends = |(part, work): (&Part, &Work)| match work {
+        let entry = &self.tickets[index];
+        let resets = self.guard.last_resort().resets_machine();
+        let ends = |(part, kind): (&TrackedResource, &PartSpec)| match kind {
             _ if resource_state(part) == ResourceState::Stopped => true,
             // The nodes have their own guards.
-            Work::Cluster(_) => self.monitor.ends_with_lease(&full.setting.name),
-            _ if !full.machine.armed() => false,
-            Work::Resource(spec) => resets || self.executor.is_contained(&spec.id),
+            PartSpec::Cluster(_) => self.site_monitor.ends_with_lease(&entry.settings.name),
+            _ if !entry.machine.is_guard_armed() => false,
+            PartSpec::Resource(spec) => resets || self.executor.is_contained(&spec.id),
             _ => resets,
         };
-        (full.machine.armed() || self.backend.enforces_leases())
-            && full.machine.parts().iter().zip(&full.setting.specs).all(ends)
+        (entry.machine.is_guard_armed() || self.backend.enforces_leases())
+            && entry.machine.resources().iter().zip(&entry.settings.part_specs).all(ends)
     }
 
     fn lacks_guard(&self, index: usize) -> bool {
-        let full = &self.full[index];
-        let lacks = if full.setting.plan.guarded {
-            !full.machine.armed()
+        let entry = &self.tickets[index];
+        let lacks = if entry.settings.plan.requires_guard {
+            !entry.machine.is_guard_armed()
         } else {
-            !self.guard.is_on() && !self.backend.enforces_leases()
+            !self.guard.is_enabled() && !self.backend.enforces_leases()
         };
-        full.machine.wanted_up() && (lacks || self.monitor.lacks_guard())
+        entry.machine.should_run() && (lacks || self.site_monitor.has_unguarded_node())
     }
 
-    /// The layers that protect a ticket now, as really active, and those that are missing.
-    fn protection(&self, index: usize) -> Vec<String> {
-        let full = &self.full[index];
-        if !full.machine.wanted_up() {
+    /// Describes the active and the missing protection layers. Empty unless the service should run
+    /// here.
+    fn protection_lines(&self, index: usize) -> Vec<String> {
+        let entry = &self.tickets[index];
+        if !entry.machine.should_run() {
             return Vec::new();
         }
         let mut lines = Vec::new();
-        if full.setting.loss == Loss::Freeze {
+        if entry.settings.loss_action == LeaseLossAction::Freeze {
             let line = "FREEZE: when the lease ends it keeps running without a ticket";
             lines.push(line.to_owned());
         } else {
             lines.push("L0 agent timer".to_owned());
         }
-        lines.extend(self.endpoints.lines(&full.setting, full.machine.open()));
-        let resort = self.guard.resort().name();
-        if full.setting.plan.guarded {
-            match self.guard.missing() {
-                _ if full.machine.armed() => lines.push(format!("L2 guard ({resort})")),
-                Some(why) => lines.push(format!("no L2 guard: {why}")),
+        lines.extend(
+            self.endpoints.protection_lines(&entry.settings, entry.machine.are_endpoints_open()),
+        );
+        let last_resort = self.guard.last_resort().name();
+        if entry.settings.plan.requires_guard {
+            match self.guard.unavailable_reason() {
+                _ if entry.machine.is_guard_armed() => {
+                    lines.push(format!("L2 guard ({last_resort})"))
+                }
+                Some(reason) => lines.push(format!("no L2 guard: {reason}")),
                 None => lines.push("no L2 guard: not armed yet".to_owned()),
             }
         } else if self.backend.enforces_leases() {
             lines.push("L2 guards of the site's nodes".to_owned());
-        } else if !self.guard.is_on() {
+        } else if !self.guard.is_enabled() {
             lines.push("no L2 guard: it is off".to_owned());
         }
-        lines.extend(self.monitor.lines());
-        lines.extend(full.dns.trouble.as_ref().map(|why| format!("no L4 (DNS): {why}")));
+        lines.extend(self.site_monitor.protection_lines());
+        lines.extend(entry.dns.last_error.as_ref().map(|reason| format!("no L4 (DNS): {reason}")));
         lines
     }
 }
 
-fn resource_state(part: &Part) -> ResourceState {
-    match (part.action(), part.state) {
+fn resource_state(part: &TrackedResource) -> ResourceState {
+    match (part.current_action(), part.state) {
         (Some(Action::Start), _) => ResourceState::Starting,
         (Some(Action::Stop | Action::Drain), _) => ResourceState::Stopping,
-        (_, PartState::Running) => ResourceState::Running,
-        (_, PartState::Stopped) => ResourceState::Stopped,
-        (_, PartState::Failed) => ResourceState::Failed,
-        (_, PartState::Unknown | PartState::Lingering) => ResourceState::Unknown,
+        (_, ResourceRunState::Running) => ResourceState::Running,
+        (_, ResourceRunState::Stopped) => ResourceState::Stopped,
+        (_, ResourceRunState::Failed) => ResourceState::Failed,
+        (_, ResourceRunState::Unknown | ResourceRunState::PartiallyRunning) => {
+            ResourceState::Unknown
+        }
     }
 }
 
-fn changed(told: &Readiness, now: &Readiness) -> bool {
-    told.session != now.session || told.not_ready != now.not_ready || told.tickets != now.tickets
+fn has_readiness_changed(previous: &Readiness, current: &Readiness) -> bool {
+    previous.session != current.session
+        || previous.not_ready_reason != current.not_ready_reason
+        || previous.tickets != current.tickets
 }

@@ -1,7 +1,7 @@
-//! Whether this site could hold a ticket: what its handlers say.
+//! Schedules a ticket's handlers, whose results decide whether this site is ready to hold it.
 //!
-//! A ticket without handlers is ready and costs nothing. A handler that has not run yet, hangs,
-//! fails or cannot be started counts as a refusal, with a reason. Silence never counts as consent.
+//! A ticket without handlers is always ready. A handler that has not run yet, hangs, fails or
+//! cannot be started blocks the ticket, with a reason.
 
 use std::time::Duration;
 
@@ -9,110 +9,109 @@ use tierce_config::Span;
 use tierce_ticket::message::TicketReadiness;
 use tierce_ticket::time::HolderTime;
 
-use super::limits::{HANDLER_INTERVAL, HANDLER_TIMEOUT};
-use super::settings::Setting;
+use super::limits::{DEFAULT_HANDLER_INTERVAL, DEFAULT_HANDLER_TIMEOUT};
+use super::settings::TicketSettings;
 use crate::handler::HandlerError;
 
-/// A check that runs repeatedly.
 #[derive(Debug)]
-struct Check {
-    words: Vec<String>,
+struct HandlerCheck {
+    argv: Vec<String>,
     timeout: Duration,
     interval: Duration,
-    due: HolderTime,
-    running: bool,
-    result: Result<String, HandlerError>,
+    due_at: HolderTime,
+    is_running: bool,
+    last_result: Result<String, HandlerError>,
 }
 
-impl Check {
+impl HandlerCheck {
     fn new(
-        words: &[String],
+        argv: &[String],
         timeout: Option<Span>,
         interval: Option<Span>,
         now: HolderTime,
     ) -> Self {
         Self {
-            words: words.to_vec(),
-            timeout: timeout.map_or(HANDLER_TIMEOUT, Duration::from),
-            interval: interval.map_or(HANDLER_INTERVAL, Duration::from),
-            due: now,
-            running: false,
-            result: Err(HandlerError::Pending(name(words).to_owned())),
+            argv: argv.to_vec(),
+            timeout: timeout.map_or(DEFAULT_HANDLER_TIMEOUT, Duration::from),
+            interval: interval.map_or(DEFAULT_HANDLER_INTERVAL, Duration::from),
+            due_at: now,
+            is_running: false,
+            last_result: Err(HandlerError::Pending(handler_name(argv).to_owned())),
         }
     }
 }
 
-fn name(words: &[String]) -> &str {
-    words.first().map_or("the handler", |w| w.rsplit('/').next().unwrap_or(w))
+fn handler_name(argv: &[String]) -> &str {
+    argv.first().map_or("the handler", |w| w.rsplit('/').next().unwrap_or(w))
 }
 
-/// All checks of one ticket.
 #[derive(Debug, Default)]
-pub(crate) struct Checks {
-    all: Vec<Check>,
+pub(crate) struct ReadinessChecks {
+    checks: Vec<HandlerCheck>,
 }
 
-/// A check that is to be run now.
-pub(crate) struct Ask {
-    /// Which.
-    pub(crate) check: usize,
-    /// Program and arguments.
-    pub(crate) words: Vec<String>,
-    /// Within.
+pub(crate) struct DueCheck {
+    pub(crate) index: usize,
+    pub(crate) argv: Vec<String>,
     pub(crate) timeout: Duration,
 }
 
-impl Checks {
-    pub(crate) fn new(setting: &Setting, now: HolderTime) -> Self {
-        let gate =
-            |g: &tierce_config::GateConfig| Check::new(&g.handler, g.timeout, g.interval, now);
-        Self { all: setting.gates.iter().map(gate).collect() }
+impl ReadinessChecks {
+    pub(crate) fn new(settings: &TicketSettings, now: HolderTime) -> Self {
+        let gate = |g: &tierce_config::GateConfig| {
+            HandlerCheck::new(&g.handler, g.timeout, g.interval, now)
+        };
+        Self { checks: settings.readiness_handlers.iter().map(gate).collect() }
     }
 
-    /// When something is to be asked next.
+    /// Returns the earliest due time among the checks that are not running.
     pub(crate) fn poll_deadline(&self) -> Option<HolderTime> {
-        self.all.iter().filter(|c| !c.running).map(|c| c.due).min()
+        self.checks.iter().filter(|c| !c.is_running).map(|c| c.due_at).min()
     }
 
-    /// Everything is asked again at once.
-    pub(crate) fn hurry(&mut self, now: HolderTime) {
-        for check in &mut self.all {
-            check.due = now;
+    pub(crate) fn schedule_all_now(&mut self, now: HolderTime) {
+        for check in &mut self.checks {
+            check.due_at = now;
         }
     }
 
-    /// What is due. Each check runs once at a time.
-    pub(crate) fn due(&mut self, now: HolderTime) -> Vec<Ask> {
-        let mut asks = Vec::new();
-        for (index, check) in self.all.iter_mut().enumerate() {
-            if !check.running && now >= check.due {
-                check.running = true;
-                check.due = now + check.interval;
-                asks.push(Ask { check: index, words: check.words.clone(), timeout: check.timeout });
+    /// Marks the due checks as running and returns them. A check never runs concurrently with
+    /// itself.
+    pub(crate) fn take_due(&mut self, now: HolderTime) -> Vec<DueCheck> {
+        let mut due_checks = Vec::new();
+        for (index, check) in self.checks.iter_mut().enumerate() {
+            if !check.is_running && now >= check.due_at {
+                check.is_running = true;
+                check.due_at = now + check.interval;
+                due_checks.push(DueCheck {
+                    index,
+                    argv: check.argv.clone(),
+                    timeout: check.timeout,
+                });
             }
         }
-        asks
+        due_checks
     }
 
-    /// What one of them said.
-    pub(crate) fn answered(
+    pub(crate) fn record_result(
         &mut self,
         now: HolderTime,
         index: usize,
-        said: Result<String, HandlerError>,
+        result: Result<String, HandlerError>,
     ) {
-        if let Some(check) = self.all.get_mut(index) {
-            check.running = false;
-            check.due = check.due.max(now); // a slow one is not run twice in a row
-            check.result = said;
+        if let Some(check) = self.checks.get_mut(index) {
+            check.is_running = false;
+            check.due_at = check.due_at.max(now); // missed runs are not made up
+            check.last_result = result;
         }
     }
 
-    /// The ticket's readiness; `None`: nothing to say, it is ready.
+    /// Reports the first failing handler. `None` means that the ticket is ready.
     pub(crate) fn readiness(&self) -> Option<TicketReadiness> {
-        self.all.iter().find_map(|c| {
-            let why = format!("handler {}: {}", name(&c.words), c.result.as_ref().err()?);
-            Some(TicketReadiness { blocked: Some(why) })
+        self.checks.iter().find_map(|c| {
+            let reason =
+                format!("handler {}: {}", handler_name(&c.argv), c.last_result.as_ref().err()?);
+            Some(TicketReadiness { blocked_reason: Some(reason) })
         })
     }
 }
@@ -123,11 +122,11 @@ mod tests {
     use tierce_config::{GateConfig, TicketConfig};
     use tierce_ticket::timing::Profile;
 
-    fn at(ms: u64) -> HolderTime {
+    fn at_ms(ms: u64) -> HolderTime {
         HolderTime::from_nanos(ms * 1_000_000)
     }
 
-    fn checks(handlers: &[&str]) -> Checks {
+    fn build_checks(handlers: &[&str]) -> ReadinessChecks {
         let gates = handlers.iter().map(|h| GateConfig {
             handler: vec![(*h).to_owned()],
             timeout: None,
@@ -136,30 +135,36 @@ mod tests {
         let text = "name = \"web\"";
         let mut ticket: TicketConfig = toml::from_str(text).unwrap();
         ticket.gates = gates.collect();
-        Checks::new(
-            &Setting::new(&ticket, &Profile::Lan.timing(), true, &crate::backend::Standalone),
-            at(0),
+        ReadinessChecks::new(
+            &TicketSettings::new(
+                &ticket,
+                &Profile::Lan.timing(),
+                true,
+                &crate::backend::Standalone,
+            ),
+            at_ms(0),
         )
     }
 
     #[test]
     fn a_ticket_without_handlers_is_ready_and_never_due() {
-        let c = checks(&[]);
+        let c = build_checks(&[]);
         assert_eq!((c.readiness(), c.poll_deadline()), (None, None));
     }
 
     #[test]
-    fn silence_is_a_refusal_and_the_first_refusal_names_its_handler() {
-        let mut c = checks(&["/bin/a", "/bin/b"]);
-        let blocked = |c: &Checks| c.readiness().and_then(|r| r.blocked).unwrap_or_default();
+    fn pending_or_failed_handler_blocks_ticket_and_is_named() {
+        let mut c = build_checks(&["/bin/a", "/bin/b"]);
+        let blocked =
+            |c: &ReadinessChecks| c.readiness().and_then(|r| r.blocked_reason).unwrap_or_default();
         assert!(blocked(&c).contains("handler a: a has not answered yet"));
-        assert_eq!(c.due(at(0)).len(), 2);
-        assert_eq!(c.due(at(5_000)).len(), 0, "each runs once at a time");
-        c.answered(at(10), 0, Ok(String::new()));
-        c.answered(at(10), 1, Err(HandlerError::EmptyFolder("/bin/b".into())));
+        assert_eq!(c.take_due(at_ms(0)).len(), 2);
+        assert_eq!(c.take_due(at_ms(5_000)).len(), 0, "each runs once at a time");
+        c.record_result(at_ms(10), 0, Ok(String::new()));
+        c.record_result(at_ms(10), 1, Err(HandlerError::EmptyDir("/bin/b".into())));
         assert_eq!(blocked(&c), "handler b: /bin/b has no program in it");
-        c.answered(at(20), 1, Ok(String::new()));
+        c.record_result(at_ms(20), 1, Ok(String::new()));
         assert_eq!(c.readiness(), None);
-        assert_eq!(c.poll_deadline(), Some(at(1_000)));
+        assert_eq!(c.poll_deadline(), Some(at_ms(1_000)));
     }
 }

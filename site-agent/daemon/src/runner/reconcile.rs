@@ -1,46 +1,46 @@
-//! Tells the reconciler what is configured, and passes its repairs on to the history.
+//! Passes the configured units to the reconciler, and forwards its repairs to the history.
 
 use tierce_cluster::repairs::RepairEvent;
 use tierce_executor::{Executor, ManagedUnit};
-use tierce_reconciler::{Reconciler, Repair, Subject};
+use tierce_reconciler::{Reconciler, Repair, RepairSubject};
 
 use super::RunnerEvent;
-use super::service::Service;
-use super::settings::Work;
+use super::event_loop::RunnerTask;
+use super::settings::PartSpec;
 use crate::backend::SiteBackend;
 
-pub(super) fn start(executor: &Executor, backend: &dyn SiteBackend) -> Reconciler {
+pub(super) fn build_reconciler(executor: &Executor, backend: &dyn SiteBackend) -> Reconciler {
     let mut reconciler = Reconciler::new(executor);
-    backend.add_targets(&mut reconciler);
+    backend.add_reconciler_targets(&mut reconciler);
     reconciler
 }
 
-impl Service {
-    pub(super) fn update_units(&mut self) {
+impl RunnerTask {
+    pub(super) fn sync_reconciler_units(&mut self) {
         if !std::mem::take(&mut self.units_changed) {
             return;
         }
         let mut units = Vec::new();
-        for setting in self.full.iter().map(|full| &full.setting) {
-            for work in &setting.specs {
-                if let Work::Resource(spec) = work {
+        for setting in self.tickets.iter().map(|entry| &entry.settings) {
+            for kind in &setting.part_specs {
+                if let PartSpec::Resource(spec) = kind {
                     let tickets = vec![setting.name.clone()];
                     units.push(ManagedUnit { agent: spec.agent.clone(), tickets });
                 }
             }
         }
-        self.reconciler.set_units(units);
+        self.reconciler.set_managed_units(units);
     }
 
-    pub(super) fn reconciled(&mut self, mut repairs: Vec<Repair>) {
+    pub(super) fn report_repairs(&mut self, mut repairs: Vec<Repair>) {
         for repair in &mut repairs {
-            let Subject::Gate(ip) = repair.subject else { continue };
-            let settings = self.full.iter().map(|full| &full.setting);
+            let RepairSubject::Gate(ip) = repair.subject else { continue };
+            let settings = self.tickets.iter().map(|entry| &entry.settings);
             let owners = settings.filter(|s| s.address.as_ref().is_some_and(|a| a.ip == ip));
             repair.tickets.extend(owners.map(|setting| setting.name.clone()));
         }
         let site = &self.options.config.site;
         let events = repairs.iter().map(|repair| RepairEvent::new(site, repair)).collect();
-        self.tell(RunnerEvent::Reconciled(events));
+        self.queue_event(RunnerEvent::Reconciled(events));
     }
 }

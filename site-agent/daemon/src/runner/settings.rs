@@ -8,83 +8,81 @@ use tierce_config::{
     TicketConfig,
 };
 use tierce_containment::Registry;
-use tierce_enforcement::limits::STOP_TIMEOUT;
-use tierce_enforcement::runner::{PartPlan, Plan};
+use tierce_enforcement::limits::DEFAULT_STOP_TIMEOUT;
+use tierce_enforcement::runner::{ResourceRunPlan, TicketRunPlan};
 use tierce_executor::{ResourceSpec, Settings as ExecutorSettings};
 use tierce_ticket::entry::LossPolicy;
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::timing::Timing;
 
 use super::limits;
-use super::removed::Removed;
+use super::removed::RemovedResource;
 use crate::backend::SiteBackend;
 
-/// What happens with the dependents when the lease ends.
+/// The effective loss policy on this node. With a cluster backend, `freeze` becomes `Stop`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum LeaseLossAction {
     #[default]
     Stop,
     Fence,
     Freeze,
 }
 
-/// What a part of a ticket is.
+/// One unit that a ticket's state machine starts, monitors and stops.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Work {
+pub(crate) enum PartSpec {
     /// This site's copy of the ticket's data, in the role of the primary.
-    Data(Box<DataConfig>),
-    /// A resource on this node.
+    DataPrimary(Box<DataConfig>),
     Resource(ResourceSpec),
-    /// All that the resource manager of this name runs under the ticket.
+    /// All resources that the named resource manager runs under the ticket.
     Cluster(String),
-    /// This machine's root file system.
-    Root,
-    /// A resource that has left the file, and has not stopped.
-    Removed(Removed),
+    RootFs,
+    /// A resource that is no longer configured, but has not stopped yet.
+    Removed(RemovedResource),
 }
 
-impl Work {
+impl PartSpec {
     pub(crate) fn id(&self) -> &str {
         match self {
-            Self::Data(_) => "primary",
+            Self::DataPrimary(_) => "primary",
             Self::Resource(spec) => &spec.id,
             Self::Cluster(_) => "cluster",
-            Self::Root => "root",
+            Self::RootFs => "root",
             Self::Removed(removed) => removed.id(),
         }
     }
 
-    /// The agent, as an operator writes it.
-    pub(crate) fn agent(&self) -> String {
+    /// Uses the notation of the configuration file, such as `ocf:heartbeat:pgsql`.
+    pub(crate) fn agent_name(&self) -> String {
         match self {
-            Self::Data(data) => data.driver.to_string(),
+            Self::DataPrimary(data) => data.driver.to_string(),
             Self::Resource(spec) => spec.agent.to_string(),
             Self::Cluster(manager) => manager.clone(),
-            Self::Root => "initramfs".to_owned(),
+            Self::RootFs => "initramfs".to_owned(),
             Self::Removed(_) => "removed".to_owned(),
         }
     }
 }
 
-/// One ticket at this site.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Setting {
+pub(crate) struct TicketSettings {
     pub(crate) name: String,
-    pub(crate) plan: Plan,
-    pub(crate) specs: Vec<Work>,
+    pub(crate) plan: TicketRunPlan,
+    /// In the same order as the parts of `plan`.
+    pub(crate) part_specs: Vec<PartSpec>,
     /// The ids of the resources whose start timeout the operator has set.
     pub(crate) explicit_start_timeouts: Vec<String>,
-    /// The copies of its data, at all sites.
+    /// Includes the copies at other sites.
     pub(crate) copies: Vec<CopyName>,
-    pub(crate) loss: Loss,
-    pub(crate) gates: Vec<GateConfig>,
+    pub(crate) loss_action: LeaseLossAction,
+    pub(crate) readiness_handlers: Vec<GateConfig>,
     pub(crate) address: Option<AddressConfig>,
     pub(crate) dns: Option<DnsConfig>,
     pub(crate) routes: Vec<RouteConfig>,
 }
 
-impl Setting {
-    /// Whether the runner has anything to do for it; most of many tickets have not.
+impl TicketSettings {
+    /// Returns false for a bare ticket, which has nothing to run or check at this site.
     pub(crate) fn has_work(ticket: &TicketConfig) -> bool {
         !ticket.resources.is_empty()
             || ticket.is_root()
@@ -95,129 +93,106 @@ impl Setting {
             || !ticket.routes().is_empty()
     }
 
-    /// Whether clients need the DNS update. They do not if the name has only the service address.
-    pub(crate) fn name_moves(&self) -> bool {
+    /// Returns false if the DNS name resolves only to the service address, which moves with the
+    /// ticket.
+    pub(crate) fn needs_dns_update(&self) -> bool {
         let floating = self.address.as_ref().map(|address| address.ip);
         self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| Some(*ip) != floating)
     }
 
-    /// Whether an earlier resource mounts a file system. A standby may lack this one's files then.
+    /// Returns true if an earlier part mounts a file system, so that a standby may lack this part's
+    /// files.
     pub(crate) fn is_behind_mount(&self, part: usize) -> bool {
         let mounts =
             |agent: String| [":Filesystem", ".mount"].iter().any(|end| agent.ends_with(end));
-        self.specs[..part].iter().map(Work::agent).any(mounts)
+        self.part_specs[..part].iter().map(PartSpec::agent_name).any(mounts)
     }
 
-    /// Of a ticket that left the file.
-    pub(crate) fn nothing(name: &str) -> Self {
+    /// Stands in for a ticket that is no longer configured.
+    pub(crate) fn empty(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            plan: Plan::default(),
-            specs: Vec::new(),
+            plan: TicketRunPlan::default(),
+            part_specs: Vec::new(),
             explicit_start_timeouts: Vec::new(),
             copies: Vec::new(),
-            loss: Loss::Stop,
-            gates: Vec::new(),
+            loss_action: LeaseLossAction::Stop,
+            readiness_handlers: Vec::new(),
             address: None,
             dns: None,
             routes: Vec::new(),
         }
     }
 
-    /// Builds it from the file. `guard` says that this node has a guard. A resource with an invalid
-    /// agent name forbids the whole start, with a reason.
+    /// Resolves the defaults. An invalid resource forbids the start of the whole ticket, and the
+    /// plan records the reason.
     pub(crate) fn new(
         ticket: &TicketConfig,
         timing: &Timing,
-        guard: bool,
+        has_guard: bool,
         backend: &dyn SiteBackend,
     ) -> Self {
         let cluster = backend.manager_name();
-        let own = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
-        let stop_budget = own.min(timing.stop_budget);
+        let ticket_budget = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
+        let stop_budget = ticket_budget.min(timing.stop_budget);
         let loss = match ticket.loss_policy {
             // A cluster stays guarded: the agent renews its lease by itself.
-            LossPolicy::Freeze if cluster.is_none() => Loss::Freeze,
-            LossPolicy::Fence => Loss::Fence,
-            _ => Loss::Stop,
+            LossPolicy::Freeze if cluster.is_none() => LeaseLossAction::Freeze,
+            LossPolicy::Fence => LeaseLossAction::Fence,
+            _ => LeaseLossAction::Stop,
         };
-        let mut forbidden = None;
+        let mut start_blocker = None;
         let mut specs = Vec::new();
         for resource in &ticket.resources {
-            match spec(resource) {
-                Ok(spec) => specs.push(Work::Resource(spec)),
-                Err(why) => forbidden = forbidden.or(Some(format!("{}: {why}", resource.id))),
+            match build_resource_spec(resource) {
+                Ok(spec) => specs.push(PartSpec::Resource(spec)),
+                Err(error) => {
+                    start_blocker = start_blocker.or(Some(format!("{}: {error}", resource.id)))
+                }
             }
         }
-        if forbidden.is_some() {
+        if start_blocker.is_some() {
             specs.clear();
         }
-        if loss == Loss::Fence && !guard {
-            forbidden = Some("loss-policy fence needs the node guard, which is off".to_owned());
+        if loss == LeaseLossAction::Fence && !has_guard {
+            start_blocker = Some("loss-policy fence needs the node guard, which is off".to_owned());
         }
         let routes = ticket.routes();
-        let endpoints = ticket.has_endpoint();
-        let dependents = !specs.is_empty() || ticket.data.is_some() || ticket.address.is_some();
-        // Tierce's own nodes have guards of their own; Pacemaker would go on for ever.
-        let unwatched = cluster.is_some() && !backend.enforces_leases();
+        let has_endpoints = ticket.has_endpoint();
+        let has_dependents = !specs.is_empty() || ticket.data.is_some() || ticket.address.is_some();
+        // Tierce's own nodes have their own guards, but Pacemaker would keep running after the
+        // lease.
+        let cluster_needs_guard = cluster.is_some() && !backend.enforces_leases();
         let parts = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
-        let mut parts: Vec<PartPlan> = parts.iter().map(part).collect();
+        let mut parts: Vec<ResourceRunPlan> = parts.iter().map(resource_plan).collect();
         // A cluster runs the primary as one of its resources.
         if let Some(data) = ticket.data.as_ref().filter(|_| cluster.is_none()) {
-            specs.insert(0, Work::Data(data.clone()));
-            let plan = PartPlan {
-                name: "the primary".to_owned(),
-                start_timeout: data.start_timeout.map_or(limits::PROMOTE_TIMEOUT, Duration::from),
-                // Only the registry tells a slow demotion that its lease runs out.
-                stop_timeout: if Registry::is_available() {
-                    data.demote_timeout()
-                } else {
-                    stop_budget
-                },
-                monitor_timeout: limits::MONITOR_TIMEOUT,
-                monitor_interval: Some(limits::PRIMARY_MONITOR),
-                is_cluster: false,
-                restarts: limits::RESTARTS,
-            };
-            parts.insert(0, plan);
+            specs.insert(0, PartSpec::DataPrimary(data.clone()));
+            parts.insert(0, primary_plan(data, stop_budget));
         }
         if let Some(cluster) = cluster {
-            specs.push(Work::Cluster(cluster));
-            parts.push(PartPlan {
-                name: "cluster".to_owned(),
-                start_timeout: limits::CLUSTER_START,
-                stop_timeout: STOP_TIMEOUT,
-                is_cluster: true,
-                monitor_timeout: limits::MONITOR_TIMEOUT,
-                monitor_interval: None, // each renewal of the lease is told, and answered
-                restarts: limits::RESTARTS,
-            });
+            specs.push(PartSpec::Cluster(cluster));
+            parts.push(cluster_plan());
         }
         if ticket.is_root() {
-            specs.push(Work::Root);
-            parts.push(PartPlan {
-                name: "the root file system".to_owned(),
-                start_timeout: limits::START_TIMEOUT,
-                stop_timeout: stop_budget,
-                monitor_timeout: limits::MONITOR_TIMEOUT,
-                monitor_interval: None,
-                restarts: 0,
-                is_cluster: false,
-            });
+            specs.push(PartSpec::RootFs);
+            parts.push(root_fs_plan(stop_budget));
         }
         let explicit = ticket.resources.iter().filter(|r| r.stop_timeout.is_some());
-        let plan = Plan {
+        let plan = TicketRunPlan {
             explicit_stop_timeouts: explicit.map(|r| r.id.clone()).collect(),
-            parts,
-            endpoints,
-            guarded: guard && (dependents || unwatched || ticket.is_root()) && loss != Loss::Freeze,
-            forbidden,
+            resources: parts,
+            has_endpoints,
+            requires_guard: has_guard
+                && (has_dependents || cluster_needs_guard || ticket.is_root())
+                && loss != LeaseLossAction::Freeze,
+            start_refusal: start_blocker,
             stop_budget,
         };
         Self {
             name: ticket.name.clone(),
             plan,
-            specs,
+            part_specs: specs,
             explicit_start_timeouts: ticket
                 .resources
                 .iter()
@@ -229,8 +204,8 @@ impl Setting {
                 .flat_map(|d| d.sites.keys())
                 .flat_map(|k| k.parse())
                 .collect(),
-            loss,
-            gates: ticket.gates.clone(),
+            loss_action: loss,
+            readiness_handlers: ticket.gates.clone(),
             address: ticket.address.clone(),
             dns: ticket.dns.as_deref().cloned(),
             routes,
@@ -238,37 +213,75 @@ impl Setting {
     }
 }
 
-fn spec(resource: &ResourceConfig) -> Result<ResourceSpec, tierce_executor::Error> {
+fn build_resource_spec(resource: &ResourceConfig) -> Result<ResourceSpec, tierce_executor::Error> {
     let mut spec = ResourceSpec::new(&resource.id, &resource.agent)?;
     spec.params.clone_from(&resource.params);
     spec.contained = resource.contained;
-    spec.monitor_interval = interval(resource).unwrap_or(Duration::ZERO);
-    spec.check()?;
+    spec.monitor_interval = monitor_interval(resource).unwrap_or(Duration::ZERO);
+    spec.validate()?;
     Ok(spec)
 }
 
-fn interval(resource: &ResourceConfig) -> Option<Duration> {
-    let interval = resource.monitor_interval.map_or(limits::MONITOR_INTERVAL, Duration::from);
+fn monitor_interval(resource: &ResourceConfig) -> Option<Duration> {
+    let interval =
+        resource.monitor_interval.map_or(limits::DEFAULT_MONITOR_INTERVAL, Duration::from);
     (!interval.is_zero()).then_some(interval)
 }
 
-fn part(resource: &ResourceConfig) -> PartPlan {
-    let span = |given: Option<Span>, default| given.map_or(default, Duration::from);
-    PartPlan {
+fn resource_plan(resource: &ResourceConfig) -> ResourceRunPlan {
+    let or_default = |configured: Option<Span>, default| configured.map_or(default, Duration::from);
+    ResourceRunPlan {
         name: resource.id.clone(),
-        start_timeout: span(resource.start_timeout, limits::START_TIMEOUT),
-        stop_timeout: span(resource.stop_timeout, STOP_TIMEOUT),
-        monitor_timeout: span(resource.monitor_timeout, limits::MONITOR_TIMEOUT),
-        monitor_interval: interval(resource),
-        restarts: resource.restarts.unwrap_or(limits::RESTARTS),
+        start_timeout: or_default(resource.start_timeout, limits::DEFAULT_START_TIMEOUT),
+        stop_timeout: or_default(resource.stop_timeout, DEFAULT_STOP_TIMEOUT),
+        monitor_timeout: or_default(resource.monitor_timeout, limits::DEFAULT_MONITOR_TIMEOUT),
+        monitor_interval: monitor_interval(resource),
+        max_restarts: resource.max_restarts.unwrap_or(limits::DEFAULT_MAX_RESTARTS),
         is_cluster: false,
     }
 }
 
-/// Path of the file that agent and `stop-ticket` lock while they act on a ticket. For root it
-/// is in /run, because a stop must not wait for a frozen disk.
+fn primary_plan(data: &DataConfig, stop_budget: Duration) -> ResourceRunPlan {
+    ResourceRunPlan {
+        name: "the primary".to_owned(),
+        start_timeout: data.start_timeout.map_or(limits::DEFAULT_PROMOTE_TIMEOUT, Duration::from),
+        // Without the registry, a slow demotion would not notice that its lease is expiring.
+        stop_timeout: if Registry::is_available() { data.demote_timeout() } else { stop_budget },
+        monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
+        monitor_interval: Some(limits::PRIMARY_MONITOR_INTERVAL),
+        max_restarts: limits::DEFAULT_MAX_RESTARTS,
+        is_cluster: false,
+    }
+}
+
+fn cluster_plan() -> ResourceRunPlan {
+    ResourceRunPlan {
+        name: "cluster".to_owned(),
+        start_timeout: limits::CLUSTER_START_TIMEOUT,
+        stop_timeout: DEFAULT_STOP_TIMEOUT,
+        monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
+        monitor_interval: None, // the cluster already responds to each lease renewal
+        max_restarts: limits::DEFAULT_MAX_RESTARTS,
+        is_cluster: true,
+    }
+}
+
+fn root_fs_plan(stop_budget: Duration) -> ResourceRunPlan {
+    ResourceRunPlan {
+        name: "the root file system".to_owned(),
+        start_timeout: limits::DEFAULT_START_TIMEOUT,
+        stop_timeout: stop_budget,
+        monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
+        monitor_interval: None,
+        max_restarts: 0,
+        is_cluster: false,
+    }
+}
+
+/// The agent and `stop-ticket` lock this file while they act on a ticket. For the root user it is
+/// in `/run`, because a stop must not wait for a frozen disk.
 pub(crate) fn lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
-    settings.rsctmp.join(format!("tierce-{}.lock", ticket.replace('/', "%")))
+    settings.agent_state_dir.join(format!("tierce-{}.lock", ticket.replace('/', "%")))
 }
 
 /// The guard's stop command holds this lock while it runs, with or without [`lock_path`].

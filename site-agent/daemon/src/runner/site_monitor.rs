@@ -1,13 +1,13 @@
-//! Checks the cluster of the site's nodes twice a second. Services fail there, and people stop
-//! them. With Pacemaker, people also grant and revoke tickets by hand, and nodes start without a
-//! guard.
+//! Polls the site's cluster twice a second, to detect services that have failed or that an operator
+//! has stopped. With Pacemaker it also detects manual grants and revokes, and nodes that started
+//! without a guard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_api::finding::Finding;
-use tierce_cluster::observation::read_node_log;
+use tierce_cluster::observation::node_log_remedy;
 use tierce_config::Config;
 use tierce_enforcement::runner::Input;
 use tierce_executor::inventory::Inventory;
@@ -17,198 +17,224 @@ use tierce_ticket::time::HolderTime;
 use super::RunPhase;
 use super::clock;
 use super::crash_loop::CrashLoopDetector;
-use super::limits::CLUSTER_WATCH;
-use super::service::{Done, Service};
-use super::settings::Setting;
+use super::event_loop::{RunnerTask, TaskResult};
+use super::limits::CLUSTER_POLL_INTERVAL;
+use super::settings::TicketSettings;
+use crate::backend::pacemaker::followers::PublishedTicket;
 use crate::backend::{
-    AgentRole, BackendError, Correction, ServiceState, SiteBackend, SiteObservation, UnusedTicket,
+    AgentRole, BackendError, Correction, ServiceState, SiteBackend, SiteObservation,
+    UnusedTicketPolicy,
 };
 
-/// What is known of the cluster of the site's nodes.
 pub(super) struct SiteMonitor {
     backend: Arc<dyn SiteBackend>,
     site: String,
-    look: SiteObservation,
-    /// When the question that `look` answers was asked.
-    as_of: HolderTime,
-    /// When the look under way, or the last one, began.
-    begun: HolderTime,
-    looking: bool,
-    /// By the name of the ticket.
-    crash_loops: BTreeMap<String, CrashLoopDetector>,
-    trouble: Option<BackendError>,
-    /// A node that was not heard for so long does not follow.
-    patience: Duration,
+    observation: SiteObservation,
+    /// The start of the poll that produced `observation`, which is at least this recent.
+    observed_at: HolderTime,
+    poll_started_at: HolderTime,
+    is_polling: bool,
+    /// Keyed by ticket name.
+    crash_loop_detectors: BTreeMap<String, CrashLoopDetector>,
+    poll_error: Option<BackendError>,
+    /// A follower that has been silent for this long counts as having no guard.
+    follower_timeout: Duration,
 }
 
 impl SiteMonitor {
     pub(super) fn new(config: &Config, backend: Arc<dyn SiteBackend>) -> Self {
-        let patience = config.timing().promise;
-        let trouble = Some(BackendError::NotObserved);
-        let (look, begun) = (SiteObservation::default(), HolderTime::default());
+        let follower_timeout = config.timing().promise;
+        let poll_error = Some(BackendError::NotObserved);
+        let (observation, poll_started_at) = (SiteObservation::default(), HolderTime::default());
         Self {
             backend,
             site: config.site.clone(),
-            look,
-            as_of: begun,
-            begun,
-            looking: false,
-            crash_loops: BTreeMap::new(),
-            trouble,
-            patience,
+            observation,
+            observed_at: poll_started_at,
+            poll_started_at,
+            is_polling: false,
+            crash_loop_detectors: BTreeMap::new(),
+            poll_error,
+            follower_timeout,
         }
     }
 
-    /// Why nothing can run in this cluster now.
-    pub(super) fn trouble(&self) -> Option<String> {
-        self.backend.not_ready_reason(self.trouble.as_ref()?)
+    pub(super) fn not_ready_reason(&self) -> Option<String> {
+        self.backend.not_ready_reason(self.poll_error.as_ref()?)
     }
 
-    /// Why nothing runs under a ticket that this site holds, if its cluster does not intend to
-    /// start it. `since` is when this agent last acted on the ticket.
-    pub(super) fn idle(&self, setting: &Setting, since: HolderTime) -> Option<Finding> {
-        let state = self.look.tickets.get(&setting.name).filter(|_| self.as_of > since)?;
-        if let Some(Finding { text, next, .. }) =
-            self.no_primary(setting).filter(|_| !state.has_dependents || state.stranded)
+    /// Explains why the cluster does not start the service of a held ticket. Ignores an observation
+    /// from before this agent's last action on the ticket.
+    pub(super) fn idle_finding(
+        &self,
+        settings: &TicketSettings,
+        last_action_at: HolderTime,
+    ) -> Option<Finding> {
+        let state = self
+            .observation
+            .tickets
+            .get(&settings.name)
+            .filter(|_| self.observed_at > last_action_at)?;
+        if let Some(Finding { text, remedy, .. }) = self
+            .promotion_finding(settings)
+            .filter(|_| !state.has_dependents || state.is_stuck_down)
         {
-            return Some(Finding::not_running(text, next));
+            return Some(Finding::not_running(text, remedy));
         }
-        if self.backend.unused_ticket_policy() == UnusedTicket::Report
+        if self.backend.unused_ticket_policy() == UnusedTicketPolicy::Report
             && !state.has_dependents
-            && !setting.plan.endpoints
+            && !settings.plan.has_endpoints
         {
-            let name = &setting.name;
-            let next = Remedy::from(Tierce::ClusterSetTicket(&"RESOURCE", &name));
-            return Some(Finding::not_running("no resource depends on it", next));
+            let name = &settings.name;
+            let remedy = Remedy::from(Tierce::ClusterSetTicket(&"RESOURCE", &name));
+            return Some(Finding::not_running("no resource depends on it", remedy));
         }
         let revoked = || {
-            (state.has_dependents && !state.granted).then(|| {
-                Finding::not_running("the site's nodes do not have the ticket", read_node_log())
+            (state.has_dependents && !state.is_granted).then(|| {
+                Finding::not_running("the site's nodes do not have the ticket", node_log_remedy())
             })
         };
-        state.idle.clone().or_else(|| state.missing.clone()).or_else(revoked)
+        state
+            .idle_finding
+            .clone()
+            .or_else(|| state.missing_resource_finding.clone())
+            .or_else(revoked)
     }
 
-    /// Why this cluster cannot promote a copy of a ticket's data, and what helps.
-    fn no_primary(&self, Setting { name, copies, .. }: &Setting) -> Option<Finding> {
-        let here = copies.iter().filter(|copy| copy.site() == self.site);
-        let nodes: Vec<&str> = here.filter_map(|copy| copy.node()).collect();
-        let first = nodes.first().filter(|_| self.look.tickets.contains_key(name))?;
-        let has_node = self.look.in_service.iter().any(|node| nodes.contains(&node.as_str()));
-        match self.look.primaries.get(name) {
-            None => Some(Finding::site(
+    /// Returns a finding unless exactly one resource promotes the ticket's data and a node with a
+    /// copy is in service.
+    fn promotion_finding(
+        &self,
+        TicketSettings { name, copies, .. }: &TicketSettings,
+    ) -> Option<Finding> {
+        let local_copies = copies.iter().filter(|copy| copy.site() == self.site);
+        let nodes: Vec<&str> = local_copies.filter_map(|copy| copy.node()).collect();
+        let first = nodes.first().filter(|_| self.observation.tickets.contains_key(name))?;
+        let has_node =
+            self.observation.nodes_in_service.iter().any(|node| nodes.contains(&node.as_str()));
+        match self.observation.primary_counts.get(name) {
+            None => Some(Finding::site_fault(
                 format!("no resource promotes the data of {name}"),
                 Tierce::ClusterAddPrimary(&name),
             )),
             Some(1) if has_node => None,
-            Some(1) => Some(Finding::site(
+            Some(1) => Some(Finding::site_fault(
                 format!("each node with a copy of {name} is down or on standby"),
                 remedy!("start one, or: {}", Tierce::NodesOnline(&first)),
             )),
-            Some(count) => Some(Finding::site(
+            Some(count) => Some(Finding::site_fault(
                 format!("{count} resources promote the data of {name}, so none may start"),
                 remedy!("keep one ocf:tierce:primary: {}", Tierce::CibShowResources),
             )),
         }
     }
 
-    /// What is wrong in the cluster.
-    pub(super) fn concerns<'a>(&self, tickets: impl Iterator<Item = &'a Setting>) -> Vec<Finding> {
-        let primaries = tickets.filter_map(|setting| self.no_primary(setting));
-        let mut all: Vec<_> = primaries.chain(self.look.concerns.clone()).collect();
+    pub(super) fn findings<'a>(
+        &self,
+        tickets: impl Iterator<Item = &'a TicketSettings>,
+    ) -> Vec<Finding> {
+        let primaries = tickets.filter_map(|settings| self.promotion_finding(settings));
+        let mut findings: Vec<_> = primaries.chain(self.observation.findings.clone()).collect();
         if let Some(followers) = self.backend.followers() {
-            let heard = followers.heard(self.patience, clock::now());
-            let others = self.other_nodes();
-            all.extend(others.filter(|node| heard.get(*node) != Some(&None)).map(|node| {
-                let next =
-                    remedy!("on {node}: {}; systemctl restart tierce-agent", Tierce::ConfigCheck);
-                let text =
-                    format!("node {node} has no agent with a guard, so no service runs there");
-                Finding::site(text, next)
-            }));
+            let guard_errors = followers.recent_guard_status(self.follower_timeout, clock::now());
+            let others = self.other_online_nodes();
+            findings.extend(others.filter(|node| guard_errors.get(*node) != Some(&None)).map(
+                |node| {
+                    let remedy = remedy!(
+                        "on {node}: {}; systemctl restart tierce-agent",
+                        Tierce::ConfigCheck
+                    );
+                    let text =
+                        format!("node {node} has no agent with a guard, so no service runs there");
+                    Finding::site_fault(text, remedy)
+                },
+            ));
         }
-        all
+        findings
     }
 
-    /// The resources that the cluster runs under a ticket.
     pub(super) fn inventory(&self, ticket: &str) -> Option<&Inventory> {
-        self.look.inventories.get(ticket)
+        self.observation.inventories.get(ticket)
     }
 
-    /// The Samba server of each ticket that has one.
-    pub(super) fn samba(&self) -> &BTreeMap<String, crate::samba::Server> {
-        &self.look.samba
+    pub(super) fn samba_servers(&self) -> &BTreeMap<String, crate::samba::SambaPaths> {
+        &self.observation.samba_servers
     }
 
-    /// The names of the cluster's nodes and resources.
-    pub(super) fn names(&self) -> &[String] {
-        &self.look.names
+    pub(super) fn cluster_object_names(&self) -> &[String] {
+        &self.observation.identifiers
     }
 
-    /// The tickets that have such a state in the cluster.
-    pub(super) fn tickets(&self, fits: impl Fn(&ServiceState) -> bool) -> Vec<String> {
-        self.look
+    pub(super) fn tickets_matching(
+        &self,
+        predicate: impl Fn(&ServiceState) -> bool,
+    ) -> Vec<String> {
+        self.observation
             .tickets
             .iter()
-            .filter(|(_, state)| fits(state))
+            .filter(|(_, state)| predicate(state))
             .map(|(name, _)| name.clone())
             .collect()
     }
 
-    /// Whether a resource runs under the ticket that the cluster would not stop.
+    /// Returns true if a resource runs under the ticket that the cluster would not stop.
     pub(super) fn is_unmanaged(&self, ticket: &str) -> bool {
-        self.look.tickets.get(ticket).is_some_and(|state| state.unmanaged)
+        self.observation.tickets.get(ticket).is_some_and(|state| state.has_unmanaged_resource)
     }
 
-    /// Whether the cluster answers, and the end of the lease ends all of a ticket's resources.
+    /// Returns true if the last poll succeeded, and the lease's expiry terminates all of the
+    /// ticket's resources.
     pub(super) fn ends_with_lease(&self, ticket: &str) -> bool {
-        self.trouble.is_none()
-            && self.look.tickets.get(ticket).is_some_and(|state| state.ends_with_lease)
+        self.poll_error.is_none()
+            && self.observation.tickets.get(ticket).is_some_and(|state| state.is_stop_guaranteed)
     }
 
     /// How long the cluster may take to stop a ticket's resources. Zero without a cluster.
     pub(super) fn stop_timeout(&self, ticket: &str) -> Duration {
-        self.look.tickets.get(ticket).map(|state| state.stop_timeout).unwrap_or_default()
+        self.observation.tickets.get(ticket).map(|state| state.stop_timeout).unwrap_or_default()
     }
 
-    /// Why a ticket is of no use in this cluster.
-    pub(super) fn blocked(&self, setting: &Setting) -> Option<String> {
-        let ticket = &setting.name;
+    /// Returns a reason to refuse a grant: no node could promote the data, or no Pacemaker resource
+    /// depends on the ticket.
+    pub(super) fn blocked_reason(&self, settings: &TicketSettings) -> Option<String> {
+        let ticket = &settings.name;
         // A missing resource does not block: a grant may follow its creation at once.
-        let has_resource = self.look.primaries.get(ticket) == Some(&1);
-        if let Some(Finding { text, next, .. }) = self.no_primary(setting).filter(|_| has_resource)
+        let has_resource = self.observation.primary_counts.get(ticket) == Some(&1);
+        if let Some(Finding { text, remedy, .. }) =
+            self.promotion_finding(settings).filter(|_| has_resource)
         {
-            return Some(format!("{text}; {next}"));
+            return Some(format!("{text}; {remedy}"));
         }
-        let state = self.look.tickets.get(ticket)?;
-        let why = || {
+        let state = self.observation.tickets.get(ticket)?;
+        let reason = || {
             format!("no resource of this Pacemaker depends on it: add an rsc_ticket for {ticket}")
         };
-        (!state.has_dependents && self.backend.unused_ticket_policy() == UnusedTicket::Block)
-            .then(why)
+        (!state.has_dependents && self.backend.unused_ticket_policy() == UnusedTicketPolicy::Block)
+            .then(reason)
     }
 
-    /// Pacemaker's online nodes, without this one.
-    fn other_nodes(&self) -> impl Iterator<Item = &String> {
-        self.look.online.iter().filter(|node| Some(*node) != self.look.node.as_ref())
+    fn other_online_nodes(&self) -> impl Iterator<Item = &String> {
+        self.observation
+            .online_nodes
+            .iter()
+            .filter(|node| Some(*node) != self.observation.local_node.as_ref())
     }
 
-    /// Whether another node that is online has no working guard.
-    pub(super) fn lacks_guard(&self) -> bool {
+    pub(super) fn has_unguarded_node(&self) -> bool {
         let Some(followers) = self.backend.followers() else { return false };
-        let heard = followers.heard(self.patience, clock::now());
-        let mut others = self.other_nodes();
-        others.any(|node| !matches!(heard.get(node), Some(None)))
+        let guard_errors = followers.recent_guard_status(self.follower_timeout, clock::now());
+        let mut others = self.other_online_nodes();
+        others.any(|node| !matches!(guard_errors.get(node), Some(None)))
     }
 
-    /// Which nodes have guards, and what to do about the others.
-    pub(super) fn lines(&self) -> Vec<String> {
+    /// Describes the guard (L2) of each other online node. Empty if the backend has no followers.
+    pub(super) fn protection_lines(&self) -> Vec<String> {
         let Some(followers) = self.backend.followers() else { return Vec::new() };
-        let heard = followers.heard(self.patience, clock::now());
-        let others = self.other_nodes();
-        let line = |node: &String| match heard.get(node) {
+        let guard_errors = followers.recent_guard_status(self.follower_timeout, clock::now());
+        let others = self.other_online_nodes();
+        let line = |node: &String| match guard_errors.get(node) {
             Some(None) => format!("L2 guard on {node}"),
-            Some(Some(why)) => format!("no L2 guard on {node}: {why}; nothing runs there"),
+            Some(Some(reason)) => format!("no L2 guard on {node}: {reason}; nothing runs there"),
             None => format!(
                 "no L2 guard on {node}, so nothing runs there: start tierce-agent there, with \
                  `follows = true`"
@@ -218,115 +244,144 @@ impl SiteMonitor {
     }
 }
 
-impl Service {
-    /// Tells the nodes that follow what may run, and looks at the cluster.
-    pub(super) fn watch_cluster(&mut self, now: HolderTime) {
+impl RunnerTask {
+    /// Publishes the held tickets to the followers, and starts the next poll if one is due.
+    pub(super) fn poll_cluster(&mut self, now: HolderTime) {
         if !self.backend.is_clustered() {
             return;
         }
         if let Some(followers) = self.backend.followers() {
-            let up = self.full.iter().filter(|f| f.machine.wanted_up() || f.machine.is_draining());
-            let held = up.filter_map(|full| {
-                let (name, term) = (full.setting.name.clone(), full.machine.term());
-                Some((full.id?, name, term, full.own_deadline))
+            let active =
+                self.tickets.iter().filter(|f| f.machine.should_run() || f.machine.is_draining());
+            let held = active.filter_map(|entry| {
+                let (name, term) = (entry.settings.name.clone(), entry.machine.term());
+                Some(PublishedTicket {
+                    id: entry.id?,
+                    name,
+                    term,
+                    deadline_override: entry.pinned_deadline,
+                })
             });
-            let deadline = self.lease.unwrap_or_default();
-            followers.show(deadline, self.timing.rho_ppm, held.collect());
+            let deadline = self.lease_deadline.unwrap_or_default();
+            followers.publish_lease(deadline, self.timing.rho_ppm, held.collect());
         }
-        if self.monitor.looking || now.since(self.monitor.begun) < CLUSTER_WATCH {
+        if self.site_monitor.is_polling
+            || now.since(self.site_monitor.poll_started_at) < CLUSTER_POLL_INTERVAL
+        {
             return;
         }
-        (self.monitor.looking, self.monitor.begun) = (true, now);
-        let tickets: Vec<String> = self.names.keys().cloned().collect();
-        // A ticket that is new here was never looked at, though nothing has changed in the cluster.
-        let known = tickets.iter().all(|name| self.monitor.look.tickets.contains_key(name));
-        let last = if known { self.monitor.look.clone() } else { SiteObservation::default() };
+        (self.site_monitor.is_polling, self.site_monitor.poll_started_at) = (true, now);
+        let tickets: Vec<String> = self.index_by_name.keys().cloned().collect();
+        // A new ticket needs a full observation, even if nothing has changed in the cluster.
+        let all_observed =
+            tickets.iter().all(|name| self.site_monitor.observation.tickets.contains_key(name));
+        let previous = if all_observed {
+            self.site_monitor.observation.clone()
+        } else {
+            SiteObservation::default()
+        };
         let backend = self.backend.clone();
-        self.tasks
-            .spawn(async move { Done::Looked(Box::new(backend.observe(&tickets, last).await)) });
+        self.tasks.spawn(async move {
+            TaskResult::SiteObserved(Box::new(backend.observe_site(&tickets, previous).await))
+        });
     }
 
-    pub(super) fn looked(&mut self, now: HolderTime, found: Result<SiteObservation, BackendError>) {
-        self.monitor.looking = false;
-        let trouble = match found {
-            Ok(look) => {
-                let mut repairs = look.repairs.clone();
-                repairs.retain(|event| !self.monitor.look.repairs.contains(event));
+    pub(super) fn handle_observation(
+        &mut self,
+        now: HolderTime,
+        result: Result<SiteObservation, BackendError>,
+    ) {
+        self.site_monitor.is_polling = false;
+        let poll_error = match result {
+            Ok(observation) => {
+                let mut repairs = observation.repairs.clone();
+                repairs.retain(|event| !self.site_monitor.observation.repairs.contains(event));
                 if !repairs.is_empty() {
-                    self.tell(super::RunnerEvent::Reconciled(repairs));
+                    self.queue_event(super::RunnerEvent::Reconciled(repairs));
                 }
-                (self.monitor.look, self.monitor.as_of) = (look, self.monitor.begun);
+                (self.site_monitor.observation, self.site_monitor.observed_at) =
+                    (observation, self.site_monitor.poll_started_at);
                 None
             }
-            Err(why) => Some(why),
+            Err(reason) => Some(reason),
         };
-        match (&self.monitor.trouble, &trouble) {
-            (None, Some(why)) => tracing::warn!("the site's cluster does not answer: {why}"),
-            (Some(_), None) => tracing::info!("the site's cluster answers"),
+        match (&self.site_monitor.poll_error, &poll_error) {
+            (None, Some(reason)) => tracing::warn!("cannot query the local cluster: {reason}"),
+            (Some(_), None) => tracing::info!("connected to the local cluster"),
             _ => {}
         }
-        self.monitor.trouble = trouble;
-        self.tell_readiness();
-        if self.monitor.trouble.is_none() {
-            for index in 0..self.full.len() {
-                self.compare(now, index);
+        self.site_monitor.poll_error = poll_error;
+        self.report_readiness();
+        if self.site_monitor.poll_error.is_none() {
+            for index in 0..self.tickets.len() {
+                self.reconcile_with_cluster(now, index);
             }
         }
     }
 
-    /// What the cluster does with a ticket, and what it should do.
-    fn compare(&mut self, now: HolderTime, index: usize) {
-        let full = &self.full[index];
-        let state = self.monitor.look.tickets.get(&full.setting.name).cloned();
-        let Some(state) = state.filter(|_| self.monitor.as_of > full.acted_at) else { return };
-        let name = &full.setting.name;
-        if full.machine.phase() == RunPhase::Running
+    /// Corrects differences between the observed and the desired state of a ticket, by failing the
+    /// start, probing again or revoking a manual grant.
+    fn reconcile_with_cluster(&mut self, now: HolderTime, index: usize) {
+        let entry = &self.tickets[index];
+        let state = self.site_monitor.observation.tickets.get(&entry.settings.name).cloned();
+        let Some(state) = state.filter(|_| self.site_monitor.observed_at > entry.last_action_at)
+        else {
+            return;
+        };
+        let name = &entry.settings.name;
+        if entry.machine.phase() == RunPhase::Running
             && self.backend.agent_role() != AgentRole::Follower
         {
-            let detector = self.monitor.crash_loops.entry(name.clone()).or_default();
+            let detector = self.site_monitor.crash_loop_detectors.entry(name.clone()).or_default();
             if let Some(resource) = detector.observe(now, &state.fail_counts) {
-                let why = format!("{resource} fails again after each restart");
-                return self.step(now, index, Input::Hopeless(why));
+                let reason = format!("{resource} fails again after each restart");
+                return self.step_machine(now, index, Input::AbandonStart(reason));
             }
         } else {
-            self.monitor.crash_loops.remove(name);
+            self.site_monitor.crash_loop_detectors.remove(name);
         }
-        match full.machine.phase() {
-            RunPhase::Running => match self.backend.check_running(&state) {
-                Some(Correction::GiveUp(why)) => self.step(now, index, Input::Hopeless(why)),
+        match entry.machine.phase() {
+            RunPhase::Running => match self.backend.correction_for_running_ticket(&state) {
+                Some(Correction::GiveUp(reason)) => {
+                    self.step_machine(now, index, Input::AbandonStart(reason))
+                }
                 Some(Correction::GiveUpIfBlocked) => {
-                    if let Some(why) = self.monitor.blocked(&full.setting) {
-                        self.step(now, index, Input::Hopeless(why));
+                    if let Some(reason) = self.site_monitor.blocked_reason(&entry.settings) {
+                        self.step_machine(now, index, Input::AbandonStart(reason));
                     }
                 }
                 Some(Correction::Reprobe(note)) => {
                     if let Some(note) = note {
-                        self.note(index, None, &note);
+                        self.report_warning(index, &note);
                     }
-                    self.step(now, index, Input::Disturbed);
+                    self.step_machine(now, index, Input::ExternalChange);
                 }
                 None => {}
             },
             RunPhase::Stopped if self.backend.has_manual_grant(&state) => {
-                let (backend, name) = (self.backend.clone(), full.setting.name.clone());
+                let (backend, name) = (self.backend.clone(), entry.settings.name.clone());
                 self.tasks.spawn(async move {
-                    let done = backend.revoke_manual_grant(&name).await;
-                    Done::TakenBack { ticket: index, done }
+                    let result = backend.revoke_manual_grant(&name).await;
+                    TaskResult::ManualGrantRevoked { ticket_index: index, result }
                 });
             }
             _ => {}
         }
     }
 
-    pub(super) fn taken_back(&mut self, index: usize, done: Result<(), BackendError>) {
-        let what = format!(
-            "somebody has granted the ticket in Pacemaker by hand: it was taken back, and started \
-             nothing; `{}` gives it to this site",
+    pub(super) fn handle_manual_grant_revoked(
+        &mut self,
+        index: usize,
+        result: Result<(), BackendError>,
+    ) {
+        let message = format!(
+            "the ticket was granted in Pacemaker by hand; that grant was revoked and started \
+             nothing; use `{}` to grant it to this site",
             Verb::TicketsGrant
         );
-        match done {
-            Ok(()) => self.note(index, None, &what),
-            Err(why) => tracing::warn!("a ticket that was granted by hand is still there: {why}"),
+        match result {
+            Ok(()) => self.report_warning(index, &message),
+            Err(reason) => tracing::warn!("cannot revoke a manually granted ticket: {reason}"),
         }
     }
 }

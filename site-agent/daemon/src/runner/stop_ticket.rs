@@ -1,4 +1,4 @@
-//! `stop-ticket`: what the guard runs when the agent cannot stop a ticket itself.
+//! The command `stop-ticket`, which the guard runs when the agent cannot stop a ticket itself.
 //!
 //! The agent is dead, frozen or starved, and may have been in the middle of anything. One of its
 //! starts may still be running, and could bring a service up after the stop. So this program:
@@ -19,132 +19,150 @@ use nix::unistd::Pid;
 use tierce_config::Config;
 use tierce_executor::emergency::EmergencyStop;
 use tierce_executor::record::ResourceRecord;
-use tierce_executor::{Executor, ResourceSpec, tag, turn};
+use tierce_executor::{Executor, ResourceSpec, file_lock, tag};
 use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
-use super::limits::LOCK_WAIT;
-use super::settings::{Setting, Work, emergency_lock_path, lock_path};
+use super::limits::LOCK_TIMEOUT;
+use super::settings::{PartSpec, TicketSettings, emergency_lock_path, lock_path};
 use crate::backend;
-use crate::data::driver::Driver;
-use crate::processes::{self, Owner, executor_settings};
+use crate::data::driver::DataDriver;
+use crate::processes::{self, ProcessOwner, executor_settings};
 
-/// Why a ticket is not known to be stopped. The guard tries again until the last resort is due.
+/// A stop could not be confirmed. The guard retries until the last resort is due.
 #[derive(Debug, thiserror::Error)]
 pub enum StopTicketError {
-    /// The file has no such ticket.
     #[error("no ticket {0:?} in the configuration: nothing was stopped; check the name")]
-    NoSuch(String),
-    /// Agents cannot be run.
+    UnknownTicket(String),
     #[error("{0}; nothing was stopped; correct it")]
     Executor(#[from] tierce_executor::Error),
-    /// The settings are such that nothing can be run.
     #[error("{0}; nothing was stopped; correct the configuration")]
-    Setting(String),
-    /// Something may still run.
-    #[error("{what} of ticket {ticket:?} may still run: {why}; the guard goes on trying")]
-    StillRuns {
-        /// Which ticket.
+    InvalidSettings(String),
+    #[error("{component} of ticket {ticket:?} may still run: {reason}; the guard keeps trying")]
+    MayStillRun {
         ticket: String,
-        /// Which resource, or the address.
-        what: String,
-        /// What was seen.
-        why: String,
+        /// A part of the ticket, or its service address.
+        component: String,
+        reason: String,
     },
 }
 
-/// Stops everything of a ticket at this site, without the agent.
+/// Stops all of a ticket's resources at this site, and shuts its address, without the agent.
+///
+/// # Errors
+///
+/// Fails without stopping anything if the executor cannot be initialized, the ticket is neither
+/// configured nor recorded, or its settings are invalid. Returns `MayStillRun` if a stop, a
+/// demotion or the shutting of the address is not confirmed.
 pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketError> {
     let executor = Executor::new(executor_settings(config))?;
-    let (timing, backend) = (config.timing(), backend::select(config));
-    let setting = match config.ticket(name) {
-        Some(ticket) => Setting::new(ticket, &timing, true, &*backend),
-        None => Setting::nothing(name),
+    let (timing, backend) = (config.timing(), backend::select_backend(config));
+    let settings = match config.ticket(name) {
+        Some(ticket) => TicketSettings::new(ticket, &timing, true, &*backend),
+        None => TicketSettings::empty(name),
     };
-    let (started, mut unreadable) = executor.started();
-    // A record has the name of its resource.
+    let (started, mut unreadable) = executor.list_started_resources();
+    // Records are named after their resources, so those of other tickets can be ignored even if
+    // they are unreadable.
     let foreign = config.tickets.iter().filter(|t| t.name != name).flat_map(|t| &t.resources);
     unreadable.retain(|error| !foreign.clone().any(|resource| error.path.ends_with(&resource.id)));
-    let left = super::removed::resources(&started, name, &setting.specs);
-    if config.ticket(name).is_none() && left.is_empty() && unreadable.is_empty() {
-        return Err(StopTicketError::NoSuch(name.to_owned()));
+    let removed = super::removed::find_removed(&started, name, &settings.part_specs);
+    if config.ticket(name).is_none() && removed.is_empty() && unreadable.is_empty() {
+        return Err(StopTicketError::UnknownTicket(name.to_owned()));
     }
-    if let Some(why) = &setting.plan.forbidden {
-        return Err(StopTicketError::Setting(why.clone()));
+    if let Some(reason) = &settings.plan.start_refusal {
+        return Err(StopTicketError::InvalidSettings(reason.clone()));
     }
-    let still = |what: &str, why: String| StopTicketError::StillRuns {
+    let may_still_run = |component: &str, reason: String| StopTicketError::MayStillRun {
         ticket: name.to_owned(),
-        what: what.to_owned(),
-        why,
+        component: component.to_owned(),
+        reason,
     };
 
     let mut endpoints = Endpoints::new(config);
     // Shut only the node's own data plane. The agent's sessions and sockets are not ours.
-    let local = Setting { routes: Vec::new(), dns: None, ..setting.clone() };
+    let local = TicketSettings { routes: Vec::new(), dns: None, ..settings.clone() };
     endpoints.prepare(&local);
-    let shut = endpoints.shut(&local);
-    super::trial::end(config);
-    let _emergency = turn(&emergency_lock_path(executor.settings(), name), Duration::ZERO).await;
-    let _turn = turn(&lock_path(executor.settings(), name), LOCK_WAIT).await;
+    let shut_result = endpoints.shut(&local);
+    super::trial::abort_running_trial(config);
+    let _emergency_lock =
+        lock_with_timeout(&emergency_lock_path(executor.settings(), name), Duration::ZERO).await;
+    let _lock = lock_with_timeout(&lock_path(executor.settings(), name), LOCK_TIMEOUT).await;
 
-    let has_tagged_resources = tag::is_needed(executor.settings(), name);
-    let mut env = Owner::of(config).marks(name);
+    let has_tagged_resources = tag::needs_process_scan(executor.settings(), name);
+    let mut env = ProcessOwner::from_config(config).ticket_env(name);
     env.extend(std::env::var("TIERCE_TERM").ok().map(|term| ("TIERCE_TERM".to_owned(), term)));
     let record = |spec: &ResourceSpec, stop_timeout| ResourceRecord {
-        active: executor.has_run(&spec.id),
+        active: executor.may_be_running(&spec.id),
         stop_timeout,
         ..ResourceRecord::new(spec, vec![name.to_owned()])
     };
     let (deadline, mut cluster_result) =
-        (tokio::time::Instant::now() + setting.plan.stop_budget / 2, Ok(()));
+        (tokio::time::Instant::now() + settings.plan.stop_budget / 2, Ok(()));
     let mut stop = EmergencyStop::new(&executor, deadline, env, unreadable);
-    let (budget, mut not_demoted) = (setting.plan.stop_budget, None);
-    for (work, plan) in setting.specs.iter().zip(&setting.plan.parts).rev() {
-        match work {
-            Work::Resource(spec) => stop.stop(record(spec, plan.stop_timeout.min(budget))).await,
-            // Also before the mount: a frozen agent may allow it when it wakes.
-            Work::Root => return Err(still(work.id(), super::root::MOUNTED.to_owned())),
-            Work::Data(data) => {
-                let demoted = Driver::new(config, name, data).demote(budget, budget).await;
-                not_demoted = demoted.err().map(|why| still(work.id(), why.to_string()));
+    let (budget, mut demotion_error) = (settings.plan.stop_budget, None);
+    for (kind, plan) in settings.part_specs.iter().zip(&settings.plan.resources).rev() {
+        match kind {
+            PartSpec::Resource(spec) => {
+                stop.stop(record(spec, plan.stop_timeout.min(budget))).await
             }
-            Work::Removed(_) => {} // only a running agent has such parts
-            Work::Cluster(_) => {
+            // Fail even before the mount, because a frozen agent may still allow it when it
+            // resumes.
+            PartSpec::RootFs => {
+                return Err(may_still_run(
+                    kind.id(),
+                    super::root_fs::STILL_MOUNTED_REASON.to_owned(),
+                ));
+            }
+            PartSpec::DataPrimary(data) => {
+                let demoted = DataDriver::new(config, name, data).demote(budget, budget).await;
+                demotion_error =
+                    demoted.err().map(|reason| may_still_run(kind.id(), reason.to_string()));
+            }
+            PartSpec::Removed(_) => {} // only a running agent has such parts
+            PartSpec::Cluster(_) => {
                 let result = backend.emergency_stop(name, budget).await;
-                cluster_result = result.map_err(|error| still(work.id(), error.to_string()));
+                cluster_result =
+                    result.map_err(|error| may_still_run(kind.id(), error.to_string()));
             }
         }
     }
-    for spec in &left {
+    for spec in &removed {
         stop.stop(record(spec, timing.stop_budget)).await;
     }
     // A store may have writes only in its memory (D7). A promotion that was under way may have
     // overtaken the demotion, so the store is demoted once more.
     let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());
-    let demoted = data.filter(|_| not_demoted.is_none());
-    if (not_demoted.is_some() || has_tagged_resources)
-        && sweep(config, name, |pid| demoted.is_some() && processes::keeps_data(pid))
+    let demoted = data.filter(|_| demotion_error.is_none());
+    if (demotion_error.is_some() || has_tagged_resources)
+        && kill_leftover_processes(config, name, |pid| {
+            demoted.is_some() && processes::is_in_memory_store(pid)
+        })
         && let Some(data) = demoted
-        && let driver = Driver::new(config, name, data)
-        && driver.run(&CopyStep::Demote, setting.plan.stop_budget).await.is_err()
+        && let driver = DataDriver::new(config, name, data)
+        && driver.run_step(&CopyStep::Demote, settings.plan.stop_budget).await.is_err()
     {
-        sweep(config, name, |_| false);
+        kill_leftover_processes(config, name, |_| false);
     }
-    stop.confirm().await.map_err(|error| still("a resource", error.to_string()))?;
-    not_demoted.map_or(cluster_result, Err)?;
-    shut.map_err(|why| still("the service address", why.to_string()))
+    stop.confirm().await.map_err(|error| may_still_run("a resource", error.to_string()))?;
+    demotion_error.map_or(cluster_result, Err)?;
+    shut_result.map_err(|reason| may_still_run("the service address", reason.to_string()))
 }
 
-/// Kills what was left behind, an action of the dead agent that is still under way included.
-/// Returns whether it has spared a process.
-fn sweep(config: &Config, name: &str, spares: impl Fn(i32) -> bool) -> bool {
-    let own = nix::unistd::getpid().as_raw();
-    let found = processes::of_tickets(config, &BTreeSet::from([name.to_owned()]));
-    let others = found.into_values().flatten().filter(|p| p.pid != own);
-    let (spared, left): (Vec<_>, Vec<_>) = others.partition(|p| spares(p.pid));
-    for process in left {
-        tracing::warn!(ticket = name, pid = process.pid, "left behind: killed");
-        let _ = kill(Pid::from_raw(process.pid), Signal::SIGKILL); // gone already is as good
+/// Kills the ticket's remaining processes, including actions that the dead agent started. Returns
+/// true if `should_spare` exempted any process.
+fn kill_leftover_processes(
+    config: &Config,
+    name: &str,
+    should_spare: impl Fn(i32) -> bool,
+) -> bool {
+    let own_pid = nix::unistd::getpid().as_raw();
+    let found = processes::find_by_ticket(config, &BTreeSet::from([name.to_owned()]));
+    let others = found.into_values().flatten().filter(|p| p.pid != own_pid);
+    let (spared, leftovers): (Vec<_>, Vec<_>) = others.partition(|p| should_spare(p.pid));
+    for process in leftovers {
+        tracing::warn!(ticket = name, pid = process.pid, "killing a leftover process");
+        let _ = kill(Pid::from_raw(process.pid), Signal::SIGKILL); // it may have exited already
     }
     !spared.is_empty()
 }

@@ -13,24 +13,24 @@ use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_config::{Config, TicketConfig};
-use tierce_enforcement::runner::PartPlan;
-use tierce_executor::{Action, Class, Context, Executor, ResourceSpec, Settings};
-use tierce_ticket::data::{CopyRole, CopyStep, Observation};
+use tierce_enforcement::runner::ResourceRunPlan;
+use tierce_executor::{Action, ActionContext, AgentClass, Executor, ResourceSpec, Settings};
+use tierce_ticket::data::{CopyRole, CopyStep, StoreObservation};
 use tokio::time::{Instant, sleep};
 
 use super::executor_settings;
-use super::settings::{Setting, Work};
+use super::settings::{PartSpec, TicketSettings};
 use crate::backend::Standalone;
 use crate::data::DriverError;
-use crate::data::driver::Driver;
-use crate::limits::{COPY_ACTION, COPY_POLL_SOON};
-use crate::processes::{HANDLER_MARK, Owner};
+use crate::data::driver::DataDriver;
+use crate::limits::{COPY_FAST_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT};
+use crate::processes::{HANDLER_ENV_VAR, ProcessOwner};
 
-/// The longest time for a snapshot, and for the replay of its log.
-const COPYING: Duration = Duration::from_hours(24);
+/// Applies to taking the snapshot, and again to replaying its log.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(24);
 
-/// Resource agents that need what a trial does not have.
-const NEEDS: [(&str, &[&str]); 3] = [
+/// OCF agents that cannot run in a trial, grouped by the requirement that the isolation lacks.
+const UNSUPPORTED_AGENTS: [(&str, &[&str]); 3] = [
     ("the real network", &["IPaddr", "IPaddr2", "IPv6addr", "IPsrcaddr", "Route", "SendArp"]),
     ("a real disk", &["Filesystem", "LVM", "LVM-activate", "Raid1", "ZFS", "drbd", "iscsi"]),
     ("a daemon of the machine", &["docker", "docker-compose", "podman", "lxc", "VirtualDomain"]),
@@ -41,59 +41,58 @@ fn lock_path(config: &Config) -> PathBuf {
     config.runtime_dir().join("trial.lock")
 }
 
-fn whole_file() -> libc::flock {
+fn whole_file_write_lock() -> libc::flock {
     let (l_type, l_whence) = (libc::F_WRLCK as _, libc::SEEK_SET as _);
     libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 }
 }
 
-/// Registers this process as the trial until the file is closed. It must obey SIGTERM at once.
+/// Registers this process as the trial until the file is closed. The caller must exit promptly on
+/// SIGTERM.
+///
+/// # Errors
+///
+/// Fails if the lock file cannot be opened, or another trial holds the lock.
 pub fn register(config: &Config) -> io::Result<File> {
     let file = File::options().create(true).append(true).mode(0o600).open(lock_path(config))?;
-    fcntl(&file, FcntlArg::F_SETLK(&whole_file()))?;
+    fcntl(&file, FcntlArg::F_SETLK(&whole_file_write_lock()))?;
     Ok(file)
 }
 
-/// Ends the trial, if one runs, and does not wait. A resource agent could take the trial's
-/// processes for its own, and the trial uses memory and disks that a real start needs.
-pub(super) fn end(config: &Config) {
-    let mut lock = whole_file();
+/// Sends SIGTERM to the trial, if one runs, and does not wait. A resource agent could mistake the
+/// trial's processes for its own, and the trial uses memory and disks that a real start needs.
+pub(super) fn abort_running_trial(config: &Config) {
+    let mut lock = whole_file_write_lock();
     let Ok(file) = File::open(lock_path(config)) else { return };
-    // The kernel names the holder of the lock, so the number cannot be stale.
+    // The kernel reports the lock's current holder, so the PID cannot be stale.
     if fcntl(&file, FcntlArg::F_GETLK(&mut lock)).is_ok() && lock.l_pid > 0 {
         let _ = kill(Pid::from_raw(lock.l_pid), Signal::SIGTERM); // it may have ended by itself
     }
 }
 
-/// Why a trial cannot begin, or one of its steps has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TrialError {
     /// The ticket's settings forbid any start, for this reason.
     #[error("{0}")]
-    Forbidden(String),
-    /// The operator has named a resource that does not exist.
+    StartForbidden(String),
     #[error("the ticket has no resource {0} to skip")]
     UnknownResource(String),
-    /// The driver of this name lacks the action.
     #[error("the driver {0} cannot take a snapshot")]
-    NoSnapshots(String),
+    SnapshotsUnsupported(String),
     /// The ticket has `root = true`.
-    #[error("a root file system has no trial start")]
-    Root,
-    /// The driver has printed this in place of paths.
+    #[error("a root file system cannot be started in a trial")]
+    RootFsUnsupported,
+    /// Carries the driver's output, which should have been a list of existing absolute paths.
     #[error("snapshot must print the paths that it has copied: `{0:.80}`")]
     InvalidSnapshot(String),
-    /// The copy has the first role, and should have the second.
-    #[error("the copy is {0}, and no {1}")]
+    /// Carries the actual role, then the expected one.
+    #[error("the copy is {0}, but should be {1}")]
     WrongRole(CopyRole, &'static str),
-    /// An action of the data driver has failed.
     #[error(transparent)]
     Driver(Box<dyn std::error::Error + Send + Sync>),
-    /// Resource agents cannot be run.
     #[error(transparent)]
     Executor(#[from] tierce_executor::Error),
-    /// An action of a resource agent has failed.
     #[error("{}", .0.summary())]
-    Resource(Box<tierce_executor::Outcome>),
+    ActionFailed(Box<tierce_executor::Outcome>),
 }
 
 impl From<DriverError> for TrialError {
@@ -102,58 +101,71 @@ impl From<DriverError> for TrialError {
     }
 }
 
-/// A ticket's parts, as a trial starts them.
+/// The parts of a ticket, divided into those that can start in isolation and those that cannot.
 #[derive(Debug)]
 pub struct Trial {
-    /// The ticket's data.
     pub data: Option<TrialData>,
-    /// The resources that can be tried, in their order.
+    /// In start order.
     pub resources: Vec<TrialResource>,
-    /// The other resources, each with the reason.
-    pub not_tried: Vec<String>,
+    /// Each entry has the form `id (reason)`.
+    pub skipped_resources: Vec<String>,
 }
 
 impl Trial {
-    /// `skip` names resources to leave out. The error says why nothing can be tried.
+    /// Plans a trial without the resources in `skip`. Starts nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ticket's settings forbid a start, `skip` names an unknown resource, the data
+    /// driver cannot take snapshots, or the ticket guards the root file system.
     pub fn new(
         config: &Config,
         ticket: &TicketConfig,
         term: u64,
         skip: &[String],
     ) -> Result<Self, TrialError> {
-        let setting = Setting::new(ticket, &config.timing(), true, &Standalone);
-        if let Some(why) = &setting.plan.forbidden {
-            return Err(TrialError::Forbidden(why.clone()));
+        let ticket_settings = TicketSettings::new(ticket, &config.timing(), true, &Standalone);
+        if let Some(reason) = &ticket_settings.plan.start_refusal {
+            return Err(TrialError::StartForbidden(reason.clone()));
         }
         if let Some(id) = skip.iter().find(|id| !ticket.resources.iter().any(|r| r.id == **id)) {
             return Err(TrialError::UnknownResource(id.clone()));
         }
-        // The mark and the owner keep the agent from taking these processes for the ticket's.
-        let mut env = Owner::of(config).marks(&ticket.name);
-        env.extend([HANDLER_MARK, "TIERCE_TRIAL"].map(|name| (name.to_owned(), "1".to_owned())));
+        // The marker variable and the separate owner keep the agent from mistaking these processes
+        // for the real service.
+        let mut env = ProcessOwner::from_config(config).ticket_env(&ticket.name);
+        env.extend([HANDLER_ENV_VAR, "TIERCE_TRIAL"].map(|name| (name.to_owned(), "1".to_owned())));
         env.insert("TIERCE_TERM".to_owned(), term.to_string());
         let settings = Settings { owner: "trial".to_owned(), ..executor_settings(config) };
-        let mut trial = Self { data: None, resources: Vec::new(), not_tried: Vec::new() };
-        for (part, (work, plan)) in setting.specs.iter().zip(&setting.plan.parts).enumerate() {
-            match work {
-                Work::Data(data) if data.shipped().is_some_and(|driver| !driver.snapshots) => {
-                    return Err(TrialError::NoSnapshots(data.driver.to_string()));
+        let mut trial = Self { data: None, resources: Vec::new(), skipped_resources: Vec::new() };
+        for (part, (kind, plan)) in
+            ticket_settings.part_specs.iter().zip(&ticket_settings.plan.resources).enumerate()
+        {
+            match kind {
+                PartSpec::DataPrimary(data)
+                    if data.builtin_driver().is_some_and(|driver| !driver.supports_snapshot) =>
+                {
+                    return Err(TrialError::SnapshotsUnsupported(data.driver.to_string()));
                 }
-                Work::Data(data) => {
-                    let driver =
-                        Driver::new(config, &ticket.name, data).unregistered().with(env.clone());
-                    trial.data = Some(TrialData { driver, timeout: plan.start_timeout });
+                PartSpec::DataPrimary(data) => {
+                    let driver = DataDriver::new(config, &ticket.name, data)
+                        .without_containment()
+                        .with_env(env.clone());
+                    trial.data = Some(TrialData { driver, promote_timeout: plan.start_timeout });
                 }
-                Work::Resource(spec) => {
-                    let why = if skip.contains(&spec.id) {
+                PartSpec::Resource(spec) => {
+                    let reason = if skip.contains(&spec.id) {
                         Some("it is skipped".to_owned())
-                    } else if setting.is_behind_mount(part) {
+                    } else if ticket_settings.is_behind_mount(part) {
                         Some("it starts after a mount".to_owned())
                     } else {
-                        needs(spec, &settings).map(|what| format!("it needs {what}"))
+                        unmet_requirement(spec, &settings)
+                            .map(|requirement| format!("it needs {requirement}"))
                     };
-                    match why {
-                        Some(why) => trial.not_tried.push(format!("{} ({why})", spec.id)),
+                    match reason {
+                        Some(reason) => {
+                            trial.skipped_resources.push(format!("{} ({reason})", spec.id))
+                        }
                         None => trial.resources.push(TrialResource {
                             spec: spec.clone(),
                             plan: plan.clone(),
@@ -162,87 +174,103 @@ impl Trial {
                         }),
                     }
                 }
-                Work::Cluster(_) | Work::Removed(_) => {}
-                Work::Root => return Err(TrialError::Root),
+                PartSpec::Cluster(_) | PartSpec::Removed(_) => {}
+                PartSpec::RootFs => return Err(TrialError::RootFsUnsupported),
             }
         }
         Ok(trial)
     }
 
-    /// The sum of the timeouts of the starts.
-    pub fn longest(&self) -> Duration {
+    pub fn total_start_timeout(&self) -> Duration {
         let resources = self.resources.iter().map(|resource| resource.plan.start_timeout);
-        resources.chain(self.data.iter().map(|data| data.timeout)).sum()
+        resources.chain(self.data.iter().map(|data| data.promote_timeout)).sum()
     }
 }
 
-fn needs(spec: &ResourceSpec, settings: &Settings) -> Option<&'static str> {
+fn unmet_requirement(spec: &ResourceSpec, settings: &Settings) -> Option<&'static str> {
     let name = spec.agent.agent_type.as_str();
     match &spec.agent.class {
-        Class::Systemd => Some("systemd"),
-        Class::Service if !settings.lsb_dir.join(name).is_file() => Some("systemd"),
-        Class::Ocf { provider } if provider == "tierce" => Some(NEEDS[0].0),
-        Class::Ocf { .. } => NEEDS.iter().find(|(_, all)| all.contains(&name)).map(|row| row.0),
-        Class::Service | Class::Lsb => None,
+        AgentClass::Systemd => Some("systemd"),
+        AgentClass::Service if !settings.init_script_dir.join(name).is_file() => Some("systemd"),
+        AgentClass::Ocf { provider } if provider == "tierce" => Some(UNSUPPORTED_AGENTS[0].0),
+        AgentClass::Ocf { .. } => {
+            UNSUPPORTED_AGENTS.iter().find(|(_, agents)| agents.contains(&name)).map(|row| row.0)
+        }
+        AgentClass::Service | AgentClass::Lsb => None,
     }
 }
 
 /// The data of a trial. Only [`Self::snapshot`] may run outside of the isolation.
 #[derive(Debug)]
 pub struct TrialData {
-    driver: Driver,
-    timeout: Duration,
+    driver: DataDriver,
+    promote_timeout: Duration,
 }
 
 impl TrialData {
-    /// Copies the standby below `folder`, and returns the paths that the copy replaces.
-    pub async fn snapshot(
-        &self,
-        folder: &Path,
-        temporary: &Path,
-    ) -> Result<Vec<PathBuf>, TrialError> {
-        let env = [("TMPDIR".to_owned(), temporary.display().to_string())];
-        let said = self.driver.clone().with(env.into()).snapshot(folder, COPYING).await?;
-        let copied = |path: &str| path.starts_with('/') && folder.join(&path[1..]).exists();
-        if said.is_empty() || !said.lines().all(copied) {
-            return Err(TrialError::InvalidSnapshot(said));
+    /// Copies the standby's data into `dir`, and returns the original paths that the copy replaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the driver fails, or does not print absolute paths that exist below `dir`.
+    pub async fn snapshot(&self, dir: &Path, temp_dir: &Path) -> Result<Vec<PathBuf>, TrialError> {
+        let env = [("TMPDIR".to_owned(), temp_dir.display().to_string())];
+        let output =
+            self.driver.clone().with_env(env.into()).create_snapshot(dir, SNAPSHOT_TIMEOUT).await?;
+        let is_copied = |path: &str| path.starts_with('/') && dir.join(&path[1..]).exists();
+        if output.is_empty() || !output.lines().all(is_copied) {
+            return Err(TrialError::InvalidSnapshot(output));
         }
-        Ok(said.lines().map(PathBuf::from).collect())
+        Ok(output.lines().map(PathBuf::from).collect())
     }
 
     /// Starts the copy, and waits until it is a standby.
-    pub async fn start(&self) -> Result<Observation, TrialError> {
-        self.driver.run(&CopyStep::Start, COPY_ACTION).await?;
-        let until = Instant::now() + COPYING;
+    ///
+    /// # Errors
+    ///
+    /// Fails if a driver action fails, or the copy does not become a standby within 24 hours.
+    pub async fn start(&self) -> Result<StoreObservation, TrialError> {
+        self.driver.run_step(&CopyStep::Start, DRIVER_ACTION_TIMEOUT).await?;
+        let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
         loop {
-            let seen = self.driver.position(COPY_ACTION).await?;
-            match seen.role {
-                CopyRole::Standby => return Ok(seen),
-                CopyRole::Starting if Instant::now() < until => sleep(COPY_POLL_SOON).await,
+            let observation = self.driver.observe_store(DRIVER_ACTION_TIMEOUT).await?;
+            match observation.role {
+                CopyRole::Standby => return Ok(observation),
+                CopyRole::Starting if Instant::now() < deadline => {
+                    sleep(COPY_FAST_POLL_INTERVAL).await
+                }
                 role => return Err(TrialError::WrongRole(role, "standby")),
             }
         }
     }
 
-    /// Makes the standby a primary that waits for nobody.
-    pub async fn promote(&self, standby: &Observation) -> Result<(), TrialError> {
-        let until = Instant::now() + self.timeout;
-        let alone = CopyStep::Synchronize([].into());
+    /// Promotes the copy to a primary that has no synchronous standbys and no effective ceiling.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a driver action fails, or the steps together exceed the start timeout.
+    pub async fn promote(&self, standby: &StoreObservation) -> Result<(), TrialError> {
+        let deadline = Instant::now() + self.promote_timeout;
+        let clear_synchronous = CopyStep::SetSynchronous([].into());
         let steps = [
             Some(CopyStep::Detach),
-            (!standby.synchronous.is_empty()).then_some(alone),
-            standby.limit.map(|_| CopyStep::Limit(u64::MAX / 2)),
+            (!standby.synchronous.is_empty()).then_some(clear_synchronous),
+            standby.write_limit.map(|_| CopyStep::SetWriteLimit(u64::MAX / 2)),
             Some(CopyStep::Promote(standby.position.unwrap_or_default().timeline + 1)),
         ];
         for step in steps.into_iter().flatten() {
-            self.driver.run(&step, until.saturating_duration_since(Instant::now())).await?;
+            self.driver.run_step(&step, deadline.saturating_duration_since(Instant::now())).await?;
         }
         Ok(())
     }
 
-    /// Whether it is the primary.
+    /// Checks that the copy is the primary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the driver cannot report the role, or reports another one.
     pub async fn monitor(&self) -> Result<(), TrialError> {
-        match self.driver.position(COPY_ACTION).await?.role {
+        match self.driver.observe_store(DRIVER_ACTION_TIMEOUT).await?.role {
             CopyRole::Primary => Ok(()),
             role => Err(TrialError::WrongRole(role, "primary")),
         }
@@ -253,32 +281,48 @@ impl TrialData {
 #[derive(Debug)]
 pub struct TrialResource {
     spec: ResourceSpec,
-    plan: PartPlan,
+    plan: ResourceRunPlan,
     env: BTreeMap<String, String>,
     settings: Settings,
 }
 
 impl TrialResource {
-    /// Its name.
     pub fn id(&self) -> &str {
         &self.spec.id
     }
 
-    /// Starts it.
+    /// Runs the resource agent's `start` action.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the executor cannot be initialized, or the action fails or times out.
     pub async fn start(&self) -> Result<(), TrialError> {
-        self.act(Action::Start, self.plan.start_timeout).await
+        self.run_action(Action::Start, self.plan.start_timeout).await
     }
 
-    /// Whether it runs.
+    /// Checks that the resource is running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the executor cannot be initialized, or the monitor does not report a running
+    /// resource.
     pub async fn monitor(&self) -> Result<(), TrialError> {
-        self.act(Action::Monitor, self.plan.monitor_timeout).await
+        self.run_action(Action::Monitor, self.plan.monitor_timeout).await
     }
 
-    async fn act(&self, action: Action, time: Duration) -> Result<(), TrialError> {
+    async fn run_action(&self, action: Action, timeout: Duration) -> Result<(), TrialError> {
         let executor = Executor::new(self.settings.clone())?;
-        let context = Context { env: self.env.clone(), timeout: Some(time), ..Context::default() };
+        let context = ActionContext {
+            env: self.env.clone(),
+            timeout: Some(timeout),
+            ..ActionContext::default()
+        };
         let outcome = executor.run(&self.spec, action, &context).await;
-        let runs = action == Action::Monitor && outcome.status.is_running();
-        if outcome.is_ok() || runs { Ok(()) } else { Err(TrialError::Resource(outcome.into())) }
+        let is_running = action == Action::Monitor && outcome.status.is_running();
+        if outcome.is_ok() || is_running {
+            Ok(())
+        } else {
+            Err(TrialError::ActionFailed(outcome.into()))
+        }
     }
 }

@@ -1,139 +1,151 @@
-//! What the Samba servers of all sites must have in common, as digests (decision 0046).
+//! Computes digests of the Samba state that must be equal at all sites (decision 0046).
 //!
 //! Each site publishes its digests in its record of the ticket. `tierce doctor` compares them.
 //! The arbitrator stores them too, so no password and no password hash goes into a digest.
 
-mod read;
+mod reader;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use sha2::{Digest as _, Sha256};
 
-pub(crate) use read::Reader;
-pub use tierce_cluster::observation::samba::Server;
+pub(crate) use reader::DigestReader;
+pub use tierce_cluster::observation::samba::SambaPaths;
 
-/// The digest of a part that has no items.
+/// The digest of a section without items: the first four bytes of the SHA-256 of no input.
 pub const EMPTY_DIGEST: u32 = 0xe3b0_c442;
 
 /// Samba's files cannot be read. No variant has a program's output, which may hold secrets.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
     #[error("{}: {source}", path.display())]
-    Scratch { path: PathBuf, source: std::io::Error },
+    ScratchDir { path: PathBuf, source: std::io::Error },
     #[error("{0} is not installed")]
     NotInstalled(&'static str),
     #[error("`{program} {}` fails", file.display())]
-    Failed { program: &'static str, file: PathBuf },
+    CommandFailed { program: &'static str, file: PathBuf },
     #[error("tdbdump prints {database} in an unknown format")]
     UnknownFormat { database: String },
 }
 
-/// The records of a database.
-type Records = BTreeMap<Vec<u8>, Vec<u8>>;
-/// Takes key and value of a record, and returns the bytes that are compared.
-type Pick = fn(&[u8], &[u8]) -> Option<Vec<u8>>;
+type TdbRecords = BTreeMap<Vec<u8>, Vec<u8>>;
+/// Takes a record's key and value. Returns the bytes to hash, or `None` to skip the record.
+type RecordSelector = fn(&[u8], &[u8]) -> Option<Vec<u8>>;
 
-/// Where a part comes from.
 #[derive(Debug)]
-pub enum Source {
+pub enum DigestSource {
     /// The global parameters of smb.conf whose names begin with one of these.
-    Global(&'static [&'static str]),
-    /// The other sections of smb.conf.
+    GlobalParameters(&'static [&'static str]),
+    /// All sections of smb.conf except `[global]`.
     Shares,
     /// Persistent databases of CTDB.
-    Databases(&'static [&'static str], Pick),
+    Databases(&'static [&'static str], RecordSelector),
 }
 
-/// One thing that must be equal.
+/// A part of Samba's state with its own digest, so that a mismatch can be named.
 #[derive(Debug)]
-pub struct Part {
-    word: &'static str,
-    /// Its name in a sentence.
-    pub what: &'static str,
-    /// Where it comes from.
-    pub source: Source,
+pub struct DigestSection {
+    id: &'static str,
+    /// A noun phrase for use in messages.
+    pub description: &'static str,
+    pub source: DigestSource,
 }
 
-const SERVER: &[&str] =
+const SERVER_PARAMETERS: &[&str] =
     &["netbios name", "workgroup", "realm", "security =", "server role", "passdb backend"];
-const ACCESS: &[&str] =
+const ACCESS_PARAMETERS: &[&str] =
     &["valid users", "invalid users", "admin users", "read list", "write list", "hosts "];
-const MAPS: &[&str] = &["winbindd_idmap.tdb", "idmap2.tdb", "autorid.tdb", "group_mapping.tdb"];
+const IDMAP_DATABASES: &[&str] =
+    &["winbindd_idmap.tdb", "idmap2.tdb", "autorid.tdb", "group_mapping.tdb"];
 
-/// Everything that is compared. Reports list their digests in this order, so add parts at the end.
-pub const PARTS: &[Part] = &[
-    Part { word: "server", what: "the server's name or domain", source: Source::Global(SERVER) },
-    Part { word: "idmap", what: "the idmap settings", source: Source::Global(&["idmap config"]) },
-    Part { word: "access", what: "the allowed users or hosts", source: Source::Global(ACCESS) },
-    Part { word: "shares", what: "the shares", source: Source::Shares },
-    Part {
-        word: "sid",
-        what: "the SID",
-        source: Source::Databases(&["secrets.tdb"], |key, value| {
+/// Reports list their digests in this order, so add new sections at the end.
+pub const DIGEST_SECTIONS: &[DigestSection] = &[
+    DigestSection {
+        id: "server",
+        description: "the server's name or domain",
+        source: DigestSource::GlobalParameters(SERVER_PARAMETERS),
+    },
+    DigestSection {
+        id: "idmap",
+        description: "the idmap settings",
+        source: DigestSource::GlobalParameters(&["idmap config"]),
+    },
+    DigestSection {
+        id: "access",
+        description: "the allowed users or hosts",
+        source: DigestSource::GlobalParameters(ACCESS_PARAMETERS),
+    },
+    DigestSection { id: "shares", description: "the shares", source: DigestSource::Shares },
+    DigestSection {
+        id: "sid",
+        description: "the SID",
+        source: DigestSource::Databases(&["secrets.tdb"], |key, value| {
             key.starts_with(b"SECRETS/SID/").then(|| value.to_vec())
         }),
     },
-    Part {
-        word: "machine",
-        what: "the machine account",
-        source: Source::Databases(&["secrets.tdb"], |key, value| {
+    DigestSection {
+        id: "machine",
+        description: "the machine account",
+        source: DigestSource::Databases(&["secrets.tdb"], |key, value| {
             key.starts_with(b"SECRETS/MACHINE_LAST_CHANGE_TIME/").then(|| value.to_vec())
         }),
     },
-    Part {
-        word: "users",
-        what: "the users or their passwords",
-        source: Source::Databases(&["passdb.tdb"], |key, value| {
-            key.starts_with(b"USER_").then(|| account(value).unwrap_or_default())
+    DigestSection {
+        id: "users",
+        description: "the users or their passwords",
+        source: DigestSource::Databases(&["passdb.tdb"], |key, value| {
+            key.starts_with(b"USER_").then(|| extract_account_fields(value).unwrap_or_default())
         }),
     },
-    Part {
-        word: "ids",
-        what: "the allocated ids or groups",
-        source: Source::Databases(MAPS, |_, value| Some(value.to_vec())),
+    DigestSection {
+        id: "ids",
+        description: "the allocated ids or groups",
+        source: DigestSource::Databases(IDMAP_DATABASES, |_, value| Some(value.to_vec())),
     },
-    Part {
-        word: "registry",
-        what: "the registry shares or share permissions",
-        source: Source::Databases(&["registry.tdb", "share_info.tdb"], |key, value| {
+    DigestSection {
+        id: "registry",
+        description: "the registry shares or share permissions",
+        source: DigestSource::Databases(&["registry.tdb", "share_info.tdb"], |key, value| {
             let settings = key.starts_with(br"SAMBA_REGVAL\HKLM\SOFTWARE\SAMBA\SMBCONF\");
             (settings || key.starts_with(b"SECDESC/")).then(|| value.to_vec())
         }),
     },
 ];
 
-/// From a user's record: the time of the last password change, both RIDs, and the flags.
+/// Extracts the time of the last password change, both RIDs and the flags from a passdb record.
 ///
 /// The record has 7 times, 12 strings, 2 RIDs, 3 strings with the password hashes, and the flags.
 /// A number has 4 bytes, and a string begins with its length.
-fn account(record: &[u8]) -> Option<Vec<u8>> {
-    fn after_strings(bytes: &[u8], count: usize) -> Option<&[u8]> {
+fn extract_account_fields(record: &[u8]) -> Option<Vec<u8>> {
+    fn skip_strings(bytes: &[u8], count: usize) -> Option<&[u8]> {
         (0..count).try_fold(bytes, |bytes, _| {
             let (length, rest) = bytes.split_first_chunk()?;
             rest.get(u32::from_le_bytes(*length) as usize..)
         })
     }
     let (times, rest) = record.split_at_checked(28)?;
-    let (rids, rest) = after_strings(rest, 12)?.split_at_checked(8)?;
-    Some([&times[16..20], rids, after_strings(rest, 3)?.get(..4)?].concat())
+    let (rids, rest) = skip_strings(rest, 12)?.split_at_checked(8)?;
+    Some([&times[16..20], rids, skip_strings(rest, 3)?.get(..4)?].concat())
 }
 
-/// Returns the parts in which the digests of two sites differ.
-pub fn differences(ours: &[u32], theirs: &[u32]) -> Vec<&'static Part> {
-    let pairs = PARTS.iter().zip(ours.iter().zip(theirs));
+pub fn differing_sections(ours: &[u32], theirs: &[u32]) -> Vec<&'static DigestSection> {
+    let pairs = DIGEST_SECTIONS.iter().zip(ours.iter().zip(theirs));
     pairs.filter(|(_, (ours, theirs))| ours != theirs).map(|(part, _)| part).collect()
 }
 
 /// Returns true if the site's node has no SID, because Samba has never run there.
 pub fn lacks_sid(digests: &[u32]) -> bool {
-    PARTS.iter().zip(digests).any(|(part, digest)| part.word == "sid" && *digest == EMPTY_DIGEST)
+    DIGEST_SECTIONS
+        .iter()
+        .zip(digests)
+        .any(|(part, digest)| part.id == "sid" && *digest == EMPTY_DIGEST)
 }
 
-/// Returns a digest for each of [`PARTS`]. `settings` is the output of testparm.
-fn digests(
+/// Returns a digest for each of [`DIGEST_SECTIONS`]. `settings` is the output of testparm.
+fn compute_digests(
     settings: &str,
-    database: impl Fn(&str) -> Result<Records, ReadError>,
+    read_database: impl Fn(&str) -> Result<TdbRecords, ReadError>,
 ) -> Result<Vec<u32>, ReadError> {
     let (mut section, mut global, mut shares) = (String::new(), Vec::new(), Vec::new());
     for line in settings.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
@@ -145,20 +157,20 @@ fn digests(
             shares.push(format!("{section}{line}").into_bytes());
         }
     }
-    let digest = |part: &Part| {
+    let digest = |part: &DigestSection| {
         let mut items = Vec::new();
         match part.source {
-            Source::Global(names) => {
+            DigestSource::GlobalParameters(names) => {
                 let named = global.iter().filter(|line| names.iter().any(|n| line.starts_with(n)));
                 items.extend(named.map(|line| line.as_bytes().to_vec()));
             }
-            Source::Shares => items.clone_from(&shares),
-            Source::Databases(names, pick) => {
+            DigestSource::Shares => items.clone_from(&shares),
+            DigestSource::Databases(names, selector) => {
                 for name in names {
-                    let picked = |(key, value): (Vec<u8>, Vec<u8>)| {
-                        Some([pick(&key, &value)?, key].concat())
+                    let select = |(key, value): (Vec<u8>, Vec<u8>)| {
+                        Some([selector(&key, &value)?, key].concat())
                     };
-                    items.extend(database(name)?.into_iter().filter_map(picked));
+                    items.extend(read_database(name)?.into_iter().filter_map(select));
                 }
             }
         }
@@ -166,44 +178,51 @@ fn digests(
         let sum = Sha256::digest(items.join(&b'\n'));
         Ok(u32::from_be_bytes([sum[0], sum[1], sum[2], sum[3]]))
     };
-    PARTS.iter().map(digest).collect()
+    DIGEST_SECTIONS.iter().map(digest).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn differences(a: &[u32], b: &[u32]) -> Vec<&'static str> {
-        super::differences(a, b).iter().map(|p| p.word).collect()
+    fn differing_section_ids(a: &[u32], b: &[u32]) -> Vec<&'static str> {
+        super::differing_sections(a, b).iter().map(|p| p.id).collect()
     }
 
     #[test]
-    fn the_order_of_shares_and_local_settings_do_not_count() {
-        let of = |text| digests(text, |_| Ok(Records::new())).unwrap();
-        let one = of("[global]\ninterfaces = a\n[a]\npath = /a\n[b]\npath = /b");
-        assert!(lacks_sid(&one));
-        assert!(one.len() <= tierce_ticket::limits::MAX_SAMBA_DIGESTS);
-        assert_eq!(one, of("[global]\ninterfaces = b\n[B]\npath = /b\n[a]\npath = /a"));
-        let other = of("[global]\nrealm = X\nhosts deny = ALL\n[a]\npath = /b\n[b]\npath = /a");
-        assert_eq!(differences(&one, &other), ["server", "access", "shares"]);
+    fn digests_ignore_share_order_and_local_settings() {
+        let digests_for = |text| compute_digests(text, |_| Ok(TdbRecords::new())).unwrap();
+        let baseline = digests_for("[global]\ninterfaces = a\n[a]\npath = /a\n[b]\npath = /b");
+        assert!(lacks_sid(&baseline));
+        assert!(baseline.len() <= tierce_ticket::limits::MAX_SAMBA_DIGESTS);
+        assert_eq!(
+            baseline,
+            digests_for("[global]\ninterfaces = b\n[B]\npath = /b\n[a]\npath = /a")
+        );
+        let other =
+            digests_for("[global]\nrealm = X\nhosts deny = ALL\n[a]\npath = /b\n[b]\npath = /a");
+        assert_eq!(differing_section_ids(&baseline, &other), ["server", "access", "shares"]);
     }
 
     #[test]
-    fn a_digest_depends_on_the_time_of_a_password_and_never_on_the_password() {
-        let of = |password: u8, time: u8| {
+    fn digests_cover_password_change_time_but_not_password() {
+        let digests_for = |password: u8, time: u8| {
             let user = [&[time; 28][..], &[0; 60], &[1, 0, 0, 0, password], &[0; 8]].concat();
-            let secrets = Records::from([
+            let secrets = TdbRecords::from([
                 (b"SECRETS/MACHINE_PASSWORD/ACME".to_vec(), vec![password]),
                 (b"SECRETS/MACHINE_LAST_CHANGE_TIME/ACME".to_vec(), vec![time]),
             ]);
-            let database = |name: &str| match name {
+            let read_database = |name: &str| match name {
                 "secrets.tdb" => Ok(secrets.clone()),
                 "passdb.tdb" => Ok([(b"USER_ann".to_vec(), user.clone())].into()),
-                _ => Ok(Records::new()),
+                _ => Ok(TdbRecords::new()),
             };
-            digests("", database).unwrap()
+            compute_digests("", read_database).unwrap()
         };
-        assert_eq!(of(1, 1), of(2, 1));
-        assert_eq!(differences(&of(1, 1), &of(1, 2)), ["machine", "users"]);
+        assert_eq!(digests_for(1, 1), digests_for(2, 1));
+        assert_eq!(
+            differing_section_ids(&digests_for(1, 1), &digests_for(1, 2)),
+            ["machine", "users"]
+        );
     }
 }

@@ -1,7 +1,6 @@
-//! What an operator sees: status, tickets and plans. Views are built from copies ([`Facts`],
-//! [`Local`]). Nothing here sends a request or makes a decision.
+//! Builds the status, ticket and plan views for operators from an `AgentSnapshot`.
 //!
-//! Invariant: a member without a majority says `unknown`, never `free`: it cannot know.
+//! Invariant: a member without a majority reports a ticket as `unknown`, never as `free`.
 
 mod copies;
 pub(crate) mod findings;
@@ -16,90 +15,109 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_api::control::{AlarmView, HookView};
+use tierce_api::control::{AlarmView, AlertHookView};
 use tierce_api::finding::Finding;
 use tierce_config::Config;
-use tierce_member::Links;
+use tierce_member::PeerLinks;
 use tierce_ticket::ids::{MemberName, TicketId};
 use tierce_ticket::report::Fault;
 
-use crate::facts::{Eligibility, Facts};
-use crate::limits::ASSUMED_FSYNC;
+use crate::limits::ASSUMED_FSYNC_LATENCY;
 use crate::runner::RunnerView;
-use crate::shared::{Measured, Shared};
+use crate::shared::{ActionStats, AgentContext};
+use crate::snapshot::{EligibilityScope, MemberSnapshot};
 
-/// What this agent knows beside its member.
+/// The agent's state that does not come from the ticket protocol.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Local {
+pub(crate) struct LocalState {
     pub(crate) runner: RunnerView,
-    /// By the name of the ticket.
+    /// Keyed by ticket name.
     pub(crate) faults: BTreeMap<String, Fault>,
-    /// Fence devices for other sites that do not work.
-    pub(crate) devices: Vec<Finding>,
-    pub(crate) disk_full: bool,
-    pub(crate) hooks: Vec<HookView>,
-    pub(crate) measured: BTreeMap<TicketId, Measured>,
+    pub(crate) fence_device_findings: Vec<Finding>,
+    pub(crate) is_disk_full: bool,
+    pub(crate) hooks: Vec<AlertHookView>,
+    pub(crate) action_stats: BTreeMap<TicketId, ActionStats>,
     pub(crate) alarms: Vec<AlarmView>,
-    pub(crate) rtts: BTreeMap<MemberName, Duration>,
-    pub(crate) links: Links,
-    pub(crate) fsync: Duration,
-    pub(crate) fsync_measured: bool,
-    pub(crate) certificate_left: Option<Duration>,
+    pub(crate) peer_rtts: BTreeMap<MemberName, Duration>,
+    pub(crate) peer_links: PeerLinks,
+    pub(crate) fsync_latency: Duration,
+    pub(crate) is_fsync_measured: bool,
+    pub(crate) certificate_remaining: Option<Duration>,
 }
 
-impl Local {
-    fn certificate_days(&self) -> Option<f64> {
-        self.certificate_left.map(|left| left.as_secs_f64() / 86_400.0)
+impl LocalState {
+    fn certificate_days_remaining(&self) -> Option<f64> {
+        self.certificate_remaining.map(|remaining| remaining.as_secs_f64() / 86_400.0)
     }
 }
 
-/// Everything that a view is made from.
+/// A copy of all inputs of the views, so that building a view needs no lock and no request.
 #[derive(Clone, Debug)]
-pub(crate) struct Scene {
-    pub(crate) facts: Facts,
-    pub(crate) local: Local,
+pub(crate) struct AgentSnapshot {
+    pub(crate) facts: MemberSnapshot,
+    pub(crate) local: LocalState,
     pub(crate) config: Arc<Config>,
 }
 
-impl Scene {
-    /// Looks at everything once. `None`: the member has ended.
-    pub(crate) async fn look(shared: &Shared, which: Eligibility) -> Option<Self> {
-        let facts = shared.member.read(move |m, now| Facts::gather(m, now, &which)).await?;
-        Some(Self::around(shared, facts).await)
+impl AgentSnapshot {
+    /// Returns `None` if the member's task has stopped.
+    pub(crate) async fn capture(
+        shared: &AgentContext,
+        eligibility: EligibilityScope,
+    ) -> Option<Self> {
+        let facts = shared
+            .member
+            .inspect(move |m, now| MemberSnapshot::capture(m, now, &eligibility))
+            .await?;
+        Some(Self::capture_with_facts(shared, facts).await)
     }
 
-    /// What the member knew, with what this agent knows beside it.
-    pub(crate) async fn around(shared: &Shared, facts: Facts) -> Self {
+    /// Adds the agent's local state to `facts`, which the caller has already read from the member.
+    pub(crate) async fn capture_with_facts(shared: &AgentContext, facts: MemberSnapshot) -> Self {
         let config = shared.config();
         let runner = shared.runner.view().await;
-        let links = shared.member.links().await;
+        let links = shared.member.peer_links().await;
         let rtts = shared
             .host
-            .peers(&config.tenant)
+            .connected_peers(&config.tenant)
             .into_iter()
             .filter_map(|p| Some((p.identity.name.as_str().parse().ok()?, p.rtt)))
             .collect();
-        let us = shared.member.stats().persist_us;
-        let shown = shared.host.link().tenants();
-        let own = shown.into_iter().find(|c| c.identity.tenant.as_str() == config.tenant);
-        let certificate_left = own.map(|c| c.left(std::time::SystemTime::now()));
+        let fsync_us = shared.member.stats().write_latency_us;
+        let certificates = shared.host.link().local_certificates();
+        let certificate =
+            certificates.into_iter().find(|c| c.identity.tenant.as_str() == config.tenant);
+        let certificate_remaining =
+            certificate.map(|c| c.remaining_lifetime(std::time::SystemTime::now()));
         let state = shared.state();
-        let faults = runner.tickets.iter().filter_map(|(name, run)| {
-            Some((name.clone(), crate::health::fault_of(run, state.missing.get(name))?))
+        let faults = runner.tickets.iter().filter_map(|(name, status)| {
+            Some((
+                name.clone(),
+                crate::health::local_ticket_fault(status, state.missing_prerequisites.get(name))?,
+            ))
         });
-        let local = Local {
+        let local = LocalState {
             faults: faults.collect(),
             runner,
-            devices: state.devices.values().flatten().cloned().collect(),
-            disk_full: state.disk_full,
-            hooks: shared.hooks.views(),
-            measured: state.measured.clone(),
+            fence_device_findings: state
+                .fence_device_findings
+                .values()
+                .flatten()
+                .cloned()
+                .collect(),
+            is_disk_full: state.is_disk_full,
+            hooks: shared.hooks.statuses(),
+            action_stats: state.action_stats.clone(),
             alarms: state.alarms.iter().cloned().collect(),
-            rtts,
-            links,
-            fsync: if us == 0 { ASSUMED_FSYNC } else { Duration::from_micros(us) },
-            fsync_measured: us != 0,
-            certificate_left,
+            peer_rtts: rtts,
+            peer_links: links,
+            fsync_latency: if fsync_us == 0 {
+                ASSUMED_FSYNC_LATENCY
+            } else {
+                Duration::from_micros(fsync_us)
+            },
+            is_fsync_measured: fsync_us != 0,
+            certificate_remaining,
         };
         drop(state);
         Self { facts, local, config }

@@ -1,5 +1,5 @@
-//! The status of a member, and of the cluster as that member sees it. It begins with one sentence:
-//! verdict, reason, next command.
+//! Builds the status of the cluster as this member sees it. The status leads with a verdict, its
+//! reason and a remedy.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,213 +8,220 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::configuration::Role;
 
 use tierce_api::control::{
-    API_VERSION, EvacuationView, Health, MemberView, StatusView, Suffrage, TicketView,
+    API_VERSION, EvacuationView, Health, MemberView, StatusView, TicketView, VotingStatus,
 };
 use tierce_api::finding::Finding;
-use tierce_ticket::holder::VoterView;
+use tierce_ticket::holder::VoterLeaseStatus;
 use tierce_ticket::ids::MemberName;
-use tierce_ticket::member::{Alarm, Standing};
-use tierce_ticket::message::Refused;
+use tierce_ticket::member::{Alarm, Participation};
+use tierce_ticket::message::RenewRefusal;
 use tierce_ticket::registry::{Registry, Ticket};
-use tierce_ticket::timing::show;
+use tierce_ticket::timing::format_exact_duration;
 
-use super::Scene;
-use crate::format::ms;
+use super::AgentSnapshot;
+use crate::format::saturating_millis;
 use crate::limits::MAX_FINDINGS;
 
-impl Scene {
-    /// The whole status.
+impl AgentSnapshot {
     pub(crate) fn status_view(&self) -> StatusView {
-        let f = &self.facts;
-        let known: Vec<&Ticket> = f.registry.iter().flat_map(Registry::tickets).collect();
+        let facts = &self.facts;
+        let known: Vec<&Ticket> = facts.registry.iter().flat_map(Registry::tickets).collect();
         let tickets: Vec<TicketView> = known.iter().map(|t| self.ticket_view(t)).collect();
         let mut findings = self.findings(&known);
-        let verdict = verdict(&findings);
-        let (reason, next) = self.reason(&findings, known.len());
+        let verdict = overall_health(&findings);
+        let (reason, remedy) = self.reason_and_remedy(&findings, known.len());
         findings.truncate(MAX_FINDINGS);
         StatusView {
             api_version: API_VERSION.to_owned(),
-            verdict,
+            health: verdict,
             summary: format!("{verdict}: {reason}"),
             reason,
-            next,
+            remedy,
             findings,
             tenant: self.config.tenant.clone(),
-            member: f.me.to_string(),
+            member: facts.local_name.to_string(),
             role: Role::Site,
-            standing: (&f.standing).into(),
-            leader: f.leader.as_ref().map(ToString::to_string),
-            quorate: f.quorate(),
-            applied: f.registry.as_ref().map_or(0, |d| d.applied().0),
-            cluster: f.identity.map(|(c, _)| c.to_string()).unwrap_or_default(),
-            digest: hex(&f.digest),
-            timing: self.timing_words(),
-            worst_takeover_ms: ms(self.worst_takeover()),
-            members: self.members(),
+            participation: (&facts.standing).into(),
+            leader: facts.leader.as_ref().map(ToString::to_string),
+            quorate: facts.is_quorate(),
+            applied_index: facts.registry.as_ref().map_or(0, |d| d.last_applied().0),
+            cluster_id: facts.identity.map(|(c, _)| c.to_string()).unwrap_or_default(),
+            config_digest: to_hex(&facts.config_digest),
+            timing: self.format_timing(),
+            worst_takeover_ms: saturating_millis(self.worst_takeover_time()),
+            members: self.member_views(),
             tickets,
             alarms: self.local.alarms.clone(),
-            certificate_days: self.local.certificate_days(),
-            distrusted: f.distrusted.clone(),
-            order: Some(self.config.order()),
-            evacuations: self.evacuations(),
+            certificate_days_left: self.local.certificate_days_remaining(),
+            clock_distrust_reason: facts.clock_distrust_reason.clone(),
+            evacuation_order: Some(self.config.ticket_order()),
+            evacuations: self.evacuation_views(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }
 
-    fn evacuations(&self) -> Vec<EvacuationView> {
-        let mut all = Vec::new();
-        for site in self.facts.sites() {
+    fn evacuation_views(&self) -> Vec<EvacuationView> {
+        let mut views = Vec::new();
+        for site in self.facts.voting_sites() {
             let Some(s) = self.facts.registry.as_ref().and_then(|r| r.site(&site)) else {
                 continue;
             };
-            all.extend(s.evacuation_locks.iter().map(|(id, text)| EvacuationView {
+            views.extend(s.evacuation_locks.iter().map(|(id, text)| EvacuationView {
                 site: site.to_string(),
                 id: *id,
                 text: text.clone(),
             }));
         }
-        all
+        views
     }
 
-    /// T + 2 RTT + 2 fsync with what was measured; RTT_max where nothing was.
-    pub(crate) fn worst_takeover(&self) -> std::time::Duration {
+    /// Returns T + 2 RTT + 2 fsync. Uses the configured maximum RTT if none was measured.
+    pub(crate) fn worst_takeover_time(&self) -> std::time::Duration {
         let timing = self.facts.timing().unwrap_or_else(|| self.config.timing());
         let rtt = self.facts.majority_rtt().unwrap_or(timing.rtt_max);
-        timing.worst_takeover(rtt, self.local.fsync)
+        timing.worst_case_takeover(rtt, self.local.fsync_latency)
     }
 
-    /// The reason for the verdict, and the next command.
-    fn reason(&self, findings: &[Finding], tickets: usize) -> (String, Remedy) {
-        let Some((worst, more)) = findings.split_first() else {
-            let members = self.members().len();
-            let ok = format!("{members} members agree, {tickets} of {tickets} tickets are held");
-            let next = if tickets == 0 {
+    fn reason_and_remedy(&self, findings: &[Finding], ticket_count: usize) -> (String, Remedy) {
+        let Some((worst, others)) = findings.split_first() else {
+            let members = self.member_views().len();
+            let ok = format!(
+                "{members} members agree, {ticket_count} of {ticket_count} tickets are held"
+            );
+            let remedy = if ticket_count == 0 {
                 Remedy::from(Tierce::TicketsSet(&"NAME"))
             } else {
                 remedy!("nothing to do")
             };
-            return (ok, next);
+            return (ok, remedy);
         };
         let mut reason = worst.text.clone();
-        if !more.is_empty() {
-            let _ = write!(reason, " (and {} more)", more.len());
+        if !others.is_empty() {
+            let _ = write!(reason, " (and {} more)", others.len());
         }
-        (reason, worst.next.clone())
+        (reason, worst.remedy.clone())
     }
 
-    fn timing_words(&self) -> BTreeMap<String, String> {
-        let t = self.facts.timing().unwrap_or_else(|| self.config.timing());
-        let percent = f64::from(t.rho_ppm) / 10_000.0;
+    fn format_timing(&self) -> BTreeMap<String, String> {
+        let timing = self.facts.timing().unwrap_or_else(|| self.config.timing());
+        let percent = f64::from(timing.rho_ppm) / 10_000.0;
         [
-            ("T", show(t.promise)),
-            ("H", show(t.holder_time())),
-            ("W", show(t.watchdog)),
-            ("B", show(t.stop_budget)),
-            ("P", show(t.renew_every)),
+            ("T", format_exact_duration(timing.promise)),
+            ("H", format_exact_duration(timing.usable_lease())),
+            ("W", format_exact_duration(timing.watchdog)),
+            ("B", format_exact_duration(timing.stop_budget)),
+            ("P", format_exact_duration(timing.renew_interval)),
             ("rho", format!("{percent} %")),
-            ("g", show(t.slack)),
-            ("k", t.losses.to_string()),
-            ("rtt-max", show(t.rtt_max)),
-            ("election", show(t.election)),
-            ("blip-budget", show(t.blip_budget(t.stop_budget))),
+            ("g", format_exact_duration(timing.slack)),
+            ("k", timing.tolerated_losses.to_string()),
+            ("rtt-max", format_exact_duration(timing.rtt_max)),
+            ("election", format_exact_duration(timing.election_timeout)),
+            ("blip-budget", format_exact_duration(timing.max_tolerated_outage(timing.stop_budget))),
         ]
         .into_iter()
         .map(|(k, v)| (k.to_owned(), v))
         .collect()
     }
 
-    /// All members: those of the ledger, and those of the file that are not in it yet.
-    pub(crate) fn members(&self) -> Vec<MemberView> {
-        let f = &self.facts;
-        let mut all: BTreeMap<MemberName, MemberView> = BTreeMap::new();
-        for m in self.config.plan().members {
+    /// Lists the ledger's members, or the configured members while the cluster has not formed.
+    pub(crate) fn member_views(&self) -> Vec<MemberView> {
+        let facts = &self.facts;
+        let mut views: BTreeMap<MemberName, MemberView> = BTreeMap::new();
+        for member in self.config.founding_plan().members {
             let view = MemberView {
-                role: m.role,
-                standing: Suffrage::Planned,
-                addresses: m.addresses,
+                role: member.role,
+                voting_status: VotingStatus::Planned,
+                addresses: member.addresses,
                 ..MemberView::default()
             };
-            all.insert(m.name, view);
+            views.insert(member.name, view);
         }
-        if let Some(c) = &f.configuration {
-            all.clear();
-            for (id, m) in c.members() {
+        if let Some(c) = &facts.configuration {
+            views.clear();
+            for (id, member) in c.members() {
                 let voter = c.is_voter(id);
                 let view = MemberView {
-                    role: m.role,
-                    number: id.0,
-                    standing: if voter { Suffrage::Voter } else { Suffrage::Learner },
-                    addresses: m.addresses.clone(),
+                    role: member.role,
+                    id: id.0,
+                    voting_status: if voter { VotingStatus::Voter } else { VotingStatus::Learner },
+                    addresses: member.addresses.clone(),
                     ..MemberView::default()
                 };
-                all.insert(m.name.clone(), view);
+                views.insert(member.name.clone(), view);
             }
         }
-        all.into_iter().map(|(name, view)| self.member_view(&name, view)).collect()
+        views.into_iter().map(|(name, view)| self.complete_member_view(&name, view)).collect()
     }
 
     /// The voters that this site reaches and a peer does not. Arbitrators do not dial each other.
-    fn cut_from(&self, peer: &MemberName, is_site: bool) -> Vec<String> {
-        let Some(reached) = self.local.links.get(peer) else { return Vec::new() };
+    fn voters_unreachable_from(&self, peer: &MemberName, is_site: bool) -> Vec<String> {
+        let Some(reached) = self.local.peer_links.get(peer) else { return Vec::new() };
         let voters = self.facts.configuration.iter().flat_map(|c| c.voters.values());
-        let needed = voters.filter(|m| m.name != *peer && (is_site || m.role == Role::Site));
-        let cut =
-            needed.filter(|m| self.facts.peers.contains_key(&m.name) && !reached.contains(&m.name));
-        cut.map(|m| m.name.to_string()).collect()
+        let needed =
+            voters.filter(|member| member.name != *peer && (is_site || member.role == Role::Site));
+        let unreachable = needed.filter(|member| {
+            self.facts.peers.contains_key(&member.name) && !reached.contains(&member.name)
+        });
+        unreachable.map(|member| member.name.to_string()).collect()
     }
 
-    fn member_view(&self, name: &MemberName, view: MemberView) -> MemberView {
-        let f = &self.facts;
-        let site = view.role == Role::Site;
-        let peer = f.peers.get(name);
-        let voter = f.voter(name);
-        let registry = f.registry.as_ref().filter(|_| site);
-        let own = *name == f.me;
-        let promised = |v: &VoterView| v.until.map(|u| ms(u.since(f.now.holder)));
-        let standing = if f.without_vote(name) { Suffrage::NoVote } else { view.standing };
+    fn complete_member_view(&self, name: &MemberName, view: MemberView) -> MemberView {
+        let facts = &self.facts;
+        let is_site = view.role == Role::Site;
+        let peer = facts.peers.get(name);
+        let voter = facts.voter(name);
+        let registry = facts.registry.as_ref().filter(|_| is_site);
+        let is_local = *name == facts.local_name;
+        let promised = |v: &VoterLeaseStatus| {
+            v.expires_at.map(|u| saturating_millis(u.since(facts.now.holder)))
+        };
+        let standing =
+            if facts.has_unknown_store(name) { VotingStatus::NoVote } else { view.voting_status };
         MemberView {
-            standing,
+            voting_status: standing,
             name: name.to_string(),
-            connected: own || peer.is_some(),
-            cut_from: self.cut_from(name, site),
-            rtt_ms: self.local.rtts.get(name).map(|d| d.as_secs_f64() * 1_000.0),
-            session: registry.and_then(|d| d.session_of(name)).map(|s| s.0),
-            declared: registry.map(|d| d.site(name).map(|s| s.state).unwrap_or_default()),
+            connected: is_local || peer.is_some(),
+            unreachable_voters: self.voters_unreachable_from(name, is_site),
+            rtt_ms: self.local.peer_rtts.get(name).map(|d| d.as_secs_f64() * 1_000.0),
+            session: registry.and_then(|d| d.newest_open_session(name)).map(|s| s.0),
+            declared_state: registry.map(|d| d.site(name).map(|s| s.state).unwrap_or_default()),
             promise_left_ms: voter.and_then(promised),
-            refused: voter.and_then(|v| v.refused).map(|r| refused_words(r).to_owned()),
-            same_config: peer.filter(|_| site).map(|p| p.digest == f.digest),
+            refusal_reason: voter
+                .and_then(|v| v.last_refusal)
+                .map(|r| describe_refusal(r).to_owned()),
+            same_config: peer.filter(|_| is_site).map(|p| p.config_digest == facts.config_digest),
             ..view
         }
     }
 }
 
-/// The word that status begins with.
-pub(crate) fn verdict(findings: &[Finding]) -> Health {
+/// `findings` must be sorted worst first.
+pub(crate) fn overall_health(findings: &[Finding]) -> Health {
     findings.first().map_or(Health::Ok, |worst| worst.severity.into())
 }
 
-pub(super) fn next_alone(facts: &crate::facts::Facts) -> Remedy {
-    if facts.awaits_admission() {
-        return remedy!("at another site: {}", Tierce::SitesAdmit(&facts.me));
+pub(super) fn no_majority_remedy(facts: &crate::snapshot::MemberSnapshot) -> Remedy {
+    if facts.is_awaiting_admission() {
+        return remedy!("at another site: {}", Tierce::SitesAdmit(&facts.local_name));
     }
-    let missing = facts.missing().join(" and ");
-    if facts.standing == Standing::TakingPart && facts.reaches_majority() && !missing.is_empty() {
+    let missing = facts.disconnected_voters().join(" and ");
+    if facts.standing == Participation::Active && facts.reaches_majority() && !missing.is_empty() {
         return remedy!(
             "repair the link to {missing}; until then: {} at another site",
             Tierce::Status
         );
     }
     match (&facts.standing, &facts.configuration) {
-        (Standing::Unformed, _) => {
+        (Participation::NoCluster, _) => {
             remedy!("start the other members; to see which are missing: {}", Tierce::Sites)
         }
-        (Standing::Out(Alarm::OlderStore { .. }), _) => {
+        (Participation::OutOfService(Alarm::StoreRolledBack { .. }), _) => {
             remedy!(
-                "stop the agent, move the folders store and index away, start it; at a site of \
+                "stop the agent, move the directories store and index away, start it; at a site of \
                  many nodes, discard the journal instead, as docs/site.md describes"
             )
         }
-        (Standing::Out(_), _) => remedy!("at another member: {}", Tierce::Sites),
+        (Participation::OutOfService(_), _) => remedy!("at another member: {}", Tierce::Sites),
         (_, Some(members)) if members.is_pair() => {
             remedy!(
                 "bring the other site back; for a ticket that neither site runs: {}",
@@ -231,16 +238,16 @@ pub(super) fn next_alone(facts: &crate::facts::Facts) -> Remedy {
     }
 }
 
-fn refused_words(r: Refused) -> &'static str {
-    match r {
-        Refused::UnknownSession => "it has not seen this session opened; it may be behind",
-        Refused::Fenced => "it has fenced this session",
-        Refused::Ended => "this session has ended",
-        Refused::NotReady => "it may not promise yet",
+fn describe_refusal(refusal: RenewRefusal) -> &'static str {
+    match refusal {
+        RenewRefusal::UnknownSession => "it has not seen this session opened; it may be behind",
+        RenewRefusal::Fenced => "it has fenced this session",
+        RenewRefusal::SessionEnded => "this session has ended",
+        RenewRefusal::NotReady => "it may not promise yet",
     }
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut out, b| {
         let _ = write!(out, "{b:02x}");
         out

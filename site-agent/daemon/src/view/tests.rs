@@ -1,11 +1,11 @@
-//! Each state's word and its reasons, from registries made by real decisions.
+//! Tests the views against registries that are built by applying real ledger entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_api::control::StepKind;
+use tierce_api::control::PlanStepKind;
 use tierce_api::control::{Health, ResourceView, RoutePeer, RouteView, TicketState, TicketView};
 use tierce_api::finding::Severity::{Critical, Degraded};
 use tierce_api::finding::{Cause, Finding};
@@ -13,102 +13,122 @@ use tierce_config::Config;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
 use tierce_ticket::entry::{
-    Entry, FenceTarget, FenceVote, Mode, Op, Payload, Policy, Proof, Regrant,
+    Entry, FailoverMode, FenceTarget, FenceVote, Op, Payload, Policy, Proof, RegrantCondition,
 };
 use tierce_ticket::failover::NotEligible;
 use tierce_ticket::ids::{
     ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId,
     StoreId, Term, TicketId,
 };
-use tierce_ticket::member::Standing;
+use tierce_ticket::member::Participation;
 use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{Fault, NameList, SiteReport, SiteUpdate, StartReport, TicketUpdate};
-use tierce_ticket::time::{HolderTime, Now};
+use tierce_ticket::time::{ClockReadings, HolderTime};
 
-use super::{Local, Scene};
-use crate::facts::{Facts, PeerFacts, alive};
-use crate::health::takers;
-use crate::runner::{RunPhase, TicketRun};
+use super::{AgentSnapshot, LocalState};
+use crate::health::handover_candidates;
+use crate::runner::{LocalTicketStatus, RunPhase};
+use crate::snapshot::{MemberSnapshot, PeerSnapshot, live_site_findings};
 
-const WEB: TicketId = TicketId(1);
-const NAMES: [&str; 3] = ["paris", "rome", "zurich"];
+const WEB_TICKET: TicketId = TicketId(1);
+const MEMBER_NAMES: [&str; 3] = ["paris", "rome", "zurich"];
 
-fn name(s: &str) -> MemberName {
+fn member_name(s: &str) -> MemberName {
     s.parse().unwrap()
 }
 
 /// Paris's view of a cluster of three, in which everything works and `web` is free.
-struct World {
-    scene: Scene,
-    paris: SessionId,
-    rome: SessionId,
+struct Fixture {
+    snapshot: AgentSnapshot,
+    paris_session: SessionId,
+    rome_session: SessionId,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        Self::with(|_| {})
+        Self::with_policy(|_| {})
     }
 
-    fn with(change: impl Fn(&mut Policy)) -> Self {
-        let text = crate::SOUND;
+    fn with_policy(change: impl Fn(&mut Policy)) -> Self {
+        let text = crate::VALID_CONFIG;
         let config = Config::parse(text, Path::new("/x.toml")).unwrap();
-        let voters = NAMES.iter().zip(1..).map(|(n, id)| {
+        let voters = MEMBER_NAMES.iter().zip(1..).map(|(n, id)| {
             let role = if *n == "zurich" { Role::Arbitrator } else { Role::Site };
             let (store, addresses) = (StoreId([id; 16]), Vec::new());
-            (MemberId(id.into()), MemberInfo { name: name(n), role, store, addresses })
+            (MemberId(id.into()), MemberInfo { name: member_name(n), role, store, addresses })
         });
         let configuration = Configuration {
             cluster: ClusterId([1; 16]),
             generation: Generation(1),
             voters: voters.collect(),
             learners: BTreeMap::new(),
-            next_member: MemberId(4),
+            next_member_id: MemberId(4),
             timing: config.timing(),
             digest: config.digest(),
         };
-        let mut policy = config.policies().remove(0).1;
+        let mut policy = config.ticket_policies().remove(0).1;
         change(&mut policy);
-        let peers = NAMES.iter().zip(1..).skip(1).map(|(n, id)| {
+        let peers = MEMBER_NAMES.iter().zip(1..).skip(1).map(|(n, id)| {
             let store = StoreId([id; 16]);
-            (name(n), PeerFacts { store, digest: config.digest(), wall_ms: 0, formed: true })
+            (
+                member_name(n),
+                PeerSnapshot {
+                    store,
+                    config_digest: config.digest(),
+                    wall_ms: 0,
+                    has_cluster: true,
+                },
+            )
         });
-        let now = Now { holder: HolderTime::from_nanos(5_000_000_000), ..Now::default() };
-        let facts = Facts {
+        let now = ClockReadings {
+            holder: HolderTime::from_nanos(5_000_000_000),
+            ..ClockReadings::default()
+        };
+        let facts = MemberSnapshot {
             now,
-            me: name("paris"),
-            digest: config.digest(),
-            standing: Standing::TakingPart,
+            local_name: member_name("paris"),
+            config_digest: config.digest(),
+            standing: Participation::Active,
             identity: Some((ClusterId([1; 16]), MemberId(1))),
-            leader: Some(name("zurich")),
-            leads: false,
+            leader: Some(member_name("zurich")),
+            is_leader: false,
             registry: Some(Registry::new(configuration.clone().with_simulated_keys())),
             configuration: Some(configuration),
             session: Some(SessionId(2)),
-            deadline: Some(now.holder + Duration::from_millis(900)),
-            distrusted: None,
+            lease_deadline: Some(now.holder + Duration::from_millis(900)),
+            clock_distrust_reason: None,
             voters: Vec::new(),
             peers: peers.collect(),
-            suspects: BTreeSet::new(),
-            promises: [2, 3].map(|s| (SessionId(s), Duration::from_millis(900))).into(),
-            eligible: BTreeMap::new(),
-            alive: BTreeMap::new(),
-            fence_votes: 0,
+            fence_suspects: BTreeSet::new(),
+            promise_remaining: [2, 3].map(|s| (SessionId(s), Duration::from_millis(900))).into(),
+            eligibility: BTreeMap::new(),
+            live_site_findings: BTreeMap::new(),
+            fence_votes_cast: 0,
         };
-        let scene = Scene { facts, local: Local::default(), config: Arc::new(config) };
-        let mut world = Self { scene, paris: SessionId(2), rome: SessionId(3) };
+        let snapshot =
+            AgentSnapshot { facts, local: LocalState::default(), config: Arc::new(config) };
+        let mut fixture =
+            Self { snapshot, paris_session: SessionId(2), rome_session: SessionId(3) };
         for (site, n) in [("paris", 1), ("rome", 2)] {
             let incarnation = Incarnation([n; 16]);
-            world.decide(vec![Op::OpenSession { site: name(site), incarnation, supersedes: None }]);
+            fixture.apply_batch(vec![Op::OpenSession {
+                site: member_name(site),
+                incarnation,
+                supersedes: None,
+            }]);
         }
-        world.decide(vec![Op::SetTicket { name: "web".parse().unwrap(), policy }]);
-        let sites = [(name("paris"), Ok(world.paris)), (name("rome"), Ok(world.rome))];
-        world.scene.facts.eligible.insert(WEB, sites.into());
-        world
+        fixture.apply_batch(vec![Op::SetTicket { name: "web".parse().unwrap(), policy }]);
+        let sites = [
+            (member_name("paris"), Ok(fixture.paris_session)),
+            (member_name("rome"), Ok(fixture.rome_session)),
+        ];
+        fixture.snapshot.facts.eligibility.insert(WEB_TICKET, sites.into());
+        fixture
     }
 
-    fn decide(&mut self, ops: Vec<Op>) -> Term {
-        let registry = self.scene.facts.registry.as_mut().unwrap();
-        let index = registry.applied().next();
+    fn apply_batch(&mut self, ops: Vec<Op>) -> Term {
+        let registry = self.snapshot.facts.registry.as_mut().unwrap();
+        let index = registry.last_applied().next();
         let payload = Payload::Batch(ops);
         let events = registry.apply_trusted(&Entry {
             index,
@@ -118,139 +138,146 @@ impl World {
         });
         let skipped = events.iter().any(|e| format!("{e:?}").starts_with("Skipped"));
         assert!(!skipped, "{events:?}");
-        self.scene.facts.alive = alive(registry);
+        self.snapshot.facts.live_site_findings = live_site_findings(registry);
         Term::new(Generation(1), index)
     }
 
-    fn record(&mut self, site: &str, update: TicketUpdate) {
-        self.decide(vec![Op::RecordTicket {
-            ticket: WEB,
-            site: name(site),
+    fn record_ticket_update(&mut self, site: &str, update: TicketUpdate) {
+        self.apply_batch(vec![Op::RecordTicket {
+            ticket: WEB_TICKET,
+            site: member_name(site),
             update: update.into(),
         }]);
     }
 
-    fn report(&mut self, site: &str, serves: &str, findings: Vec<Finding>) {
+    fn record_site_report(&mut self, site: &str, serves: &str, findings: Vec<Finding>) {
         let report = SiteReport {
             findings,
-            serves: NameList::Complete(vec![serves.parse().unwrap()]),
-            fences: NameList::TooLong,
-            unmanaged: NameList::Complete(Vec::new()),
+            served_tickets: NameList::Complete(vec![serves.parse().unwrap()]),
+            fenceable_sites: NameList::TooLong,
+            unmanaged_tickets: NameList::Complete(Vec::new()),
         };
         let update = SiteUpdate::Report(report).into();
-        self.decide(vec![Op::RecordSite { site: name(site), update }]);
+        self.apply_batch(vec![Op::RecordSite { site: member_name(site), update }]);
     }
 
     fn grant(&mut self, to: SessionId) -> Term {
-        self.decide(vec![Op::Grant { ticket: WEB, to, automatic: false }])
+        self.apply_batch(vec![Op::Grant { ticket: WEB_TICKET, to, automatic: false }])
     }
 
-    fn expire(&mut self, session: SessionId) {
+    fn expire_session(&mut self, session: SessionId) {
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter: MemberId(voter), target, basis: Proof::Lapsed };
-        self.decide(vec![Op::Expire { session, votes: vec![vote(1), vote(3)] }]);
+        self.apply_batch(vec![Op::Expire { session, votes: vec![vote(1), vote(3)] }]);
     }
 
-    fn cut(&mut self) {
-        self.scene.facts.peers.clear();
-        self.scene.facts.leader = None;
+    fn disconnect_peers(&mut self) {
+        self.snapshot.facts.peers.clear();
+        self.snapshot.facts.leader = None;
     }
 
-    fn view(&self) -> TicketView {
-        self.scene.ticket_view(self.scene.facts.ticket("web").unwrap())
+    fn ticket_view(&self) -> TicketView {
+        self.snapshot.ticket_view(self.snapshot.facts.ticket("web").unwrap())
     }
 }
 
 #[test]
-fn a_free_ticket_says_how_to_grant_it() {
-    let v = World::new().view();
-    assert_eq!((v.state, v.site, v.term), (TicketState::Free, None, None));
-    assert!(v.next.contains("tierce tickets grant web"), "{}", v.next);
-    assert_eq!(v.since, "2023-11-14T22:13:20Z");
+fn free_ticket_suggests_grant_command() {
+    let view = Fixture::new().ticket_view();
+    assert_eq!((view.state, view.site, view.term), (TicketState::Free, None, None));
+    assert!(view.remedy.contains("tierce tickets grant web"), "{}", view.remedy);
+    assert_eq!(view.since, "2023-11-14T22:13:20Z");
 }
 
 #[test]
-fn a_held_ticket_names_holder_term_lease_and_proof() {
-    let mut w = World::new();
-    let term = w.grant(w.paris);
-    let v = w.view();
-    assert_eq!((v.state, v.site.as_deref()), (TicketState::Held, Some("paris")));
-    assert_eq!((v.term, v.proof), (Some(term.0), Some(Proof::New)));
-    assert!(v.until.contains("900 ms"), "{}", v.until);
+fn held_ticket_shows_holder_term_lease_and_proof() {
+    let mut fixture = Fixture::new();
+    let term = fixture.grant(fixture.paris_session);
+    let view = fixture.ticket_view();
+    assert_eq!((view.state, view.site.as_deref()), (TicketState::Held, Some("paris")));
+    assert_eq!((view.term, view.proof), (Some(term.0), Some(Proof::New)));
+    assert!(view.until.contains("900 ms"), "{}", view.until);
 }
 
 #[test]
-fn without_a_majority_it_says_unknown_never_free() {
-    for give in [false, true] {
-        let mut w = World::new();
-        if give {
-            w.grant(w.rome);
+fn ticket_is_unknown_without_majority() {
+    for is_granted in [false, true] {
+        let mut fixture = Fixture::new();
+        if is_granted {
+            fixture.grant(fixture.rome_session);
         }
-        w.cut();
-        let v = w.view();
-        assert_eq!((v.state, v.site, v.term), (TicketState::Unknown, None, None));
-        assert!(v.because.contains("no majority"), "{}", v.because);
+        fixture.disconnect_peers();
+        let view = fixture.ticket_view();
+        assert_eq!((view.state, view.site, view.term), (TicketState::Unknown, None, None));
+        assert!(view.reason.contains("no majority"), "{}", view.reason);
     }
 }
 
 #[test]
-fn what_is_held_here_is_known_until_the_lease_ends_and_no_longer() {
-    let mut w = World::new();
-    w.grant(w.paris);
-    w.cut();
-    assert_eq!(w.view().state, TicketState::Held);
-    w.scene.facts.now.holder = w.scene.facts.deadline.unwrap() + Duration::from_millis(1);
-    assert_eq!(w.view().state, TicketState::Unknown);
+fn isolated_holder_shows_held_until_lease_expires() {
+    let mut fixture = Fixture::new();
+    fixture.grant(fixture.paris_session);
+    fixture.disconnect_peers();
+    assert_eq!(fixture.ticket_view().state, TicketState::Held);
+    fixture.snapshot.facts.now.holder =
+        fixture.snapshot.facts.lease_deadline.unwrap() + Duration::from_millis(1);
+    assert_eq!(fixture.ticket_view().state, TicketState::Unknown);
 }
 
 #[test]
-fn a_handover_names_both_sites_and_a_revoke_is_stopping() {
-    for (to, state) in [(Some(name("rome")), TicketState::Handover), (None, TicketState::Stopping)]
+fn move_shows_handover_and_revoke_shows_stopping() {
+    for (to, state) in
+        [(Some(member_name("rome")), TicketState::Handover), (None, TicketState::Stopping)]
     {
-        let mut w = World::new();
-        let term = w.grant(w.paris);
+        let mut fixture = Fixture::new();
+        let term = fixture.grant(fixture.paris_session);
         let note = "by a test".to_owned();
-        w.decide(vec![Op::Handover { ticket: WEB, term, to: to.clone(), note }]);
-        let v = w.view();
-        assert_eq!(v.state, state);
-        assert!(v.because.contains("by a test"), "{}", v.because);
-        assert_eq!(v.next.contains("rome"), to.is_some(), "{}", v.next);
+        fixture.apply_batch(vec![Op::Handover { ticket: WEB_TICKET, term, to: to.clone(), note }]);
+        let view = fixture.ticket_view();
+        assert_eq!(view.state, state);
+        assert!(view.reason.contains("by a test"), "{}", view.reason);
+        assert_eq!(view.remedy.contains("rome"), to.is_some(), "{}", view.remedy);
     }
 }
 
 #[test]
 fn a_ticket_being_revoked_by_force_is_stopping() {
-    let mut w = World::new();
-    let term = w.grant(w.rome);
-    w.decide(vec![Op::ForcedRevoke { ticket: WEB, term, note: "stuck".to_owned() }]);
-    let v = w.view();
+    let mut fixture = Fixture::new();
+    let term = fixture.grant(fixture.rome_session);
+    fixture.apply_batch(vec![Op::ForcedRevoke {
+        ticket: WEB_TICKET,
+        term,
+        note: "stuck".to_owned(),
+    }]);
+    let view = fixture.ticket_view();
     assert!(
-        v.state == TicketState::Stopping && v.because.contains("revoked by force from rome"),
-        "{v:?}"
+        view.state == TicketState::Stopping && view.reason.contains("revoked by force from rome"),
+        "{view:?}"
     );
 }
 
 #[test]
 fn a_holder_that_does_not_renew_is_suspect() {
-    let mut w = World::new();
-    w.grant(w.rome);
-    assert_eq!(w.view().state, TicketState::Held);
-    w.scene.facts.promises.insert(w.rome, Duration::ZERO);
-    assert_eq!(w.view().state, TicketState::Suspect);
+    let mut fixture = Fixture::new();
+    fixture.grant(fixture.rome_session);
+    assert_eq!(fixture.ticket_view().state, TicketState::Held);
+    fixture.snapshot.facts.promise_remaining.insert(fixture.rome_session, Duration::ZERO);
+    assert_eq!(fixture.ticket_view().state, TicketState::Suspect);
 }
 
 #[test]
-fn a_lost_ticket_waits_for_the_proof_that_its_policy_asks_for() {
-    for (regrant, state) in
-        [(Regrant::Operator, TicketState::WaitingProof), (Regrant::Lapse, TicketState::Free)]
-    {
-        let mut w = World::with(|p| p.regrant = regrant);
-        w.grant(w.rome);
-        w.expire(w.rome);
-        let v = w.view();
-        assert_eq!(v.state, state, "{v:?}");
+fn lost_ticket_waits_for_proof_only_if_policy_requires_it() {
+    for (regrant, state) in [
+        (RegrantCondition::Operator, TicketState::WaitingProof),
+        (RegrantCondition::Lapse, TicketState::Free),
+    ] {
+        let mut fixture = Fixture::with_policy(|p| p.regrant = regrant);
+        fixture.grant(fixture.rome_session);
+        fixture.expire_session(fixture.rome_session);
+        let view = fixture.ticket_view();
+        assert_eq!(view.state, state, "{view:?}");
         assert_eq!(
-            v.next.contains("tierce sites confirm-off rome"),
+            view.remedy.contains("tierce sites confirm-off rome"),
             state == TicketState::WaitingProof
         );
     }
@@ -258,154 +285,184 @@ fn a_lost_ticket_waits_for_the_proof_that_its_policy_asks_for() {
 
 #[test]
 fn a_ticket_that_no_site_may_hold_is_blocked_with_all_reasons() {
-    let mut w = World::new();
-    w.grant(w.rome);
-    w.expire(w.rome);
-    let no = |why: &str| Err(NotEligible::NotReady(why.to_owned()));
-    let sites = [(name("paris"), no("lag")), (name("rome"), no("no session"))];
-    w.scene.facts.eligible.insert(WEB, sites.into());
-    let v = w.view();
+    let mut fixture = Fixture::new();
+    fixture.grant(fixture.rome_session);
+    fixture.expire_session(fixture.rome_session);
+    let not_ready = |reason: &str| Err(NotEligible::NotReady(reason.to_owned()));
+    let sites =
+        [(member_name("paris"), not_ready("lag")), (member_name("rome"), not_ready("no session"))];
+    fixture.snapshot.facts.eligibility.insert(WEB_TICKET, sites.into());
+    let view = fixture.ticket_view();
     assert!(
-        v.state == TicketState::Blocked && v.because.contains("paris: lag; rome: no session"),
-        "{v:?}"
+        view.state == TicketState::Blocked && view.reason.contains("paris: lag; rome: no session"),
+        "{view:?}"
     );
-    assert_eq!(v.sites["paris"], "lag");
+    assert_eq!(view.grant_blockers["paris"], "lag");
 }
 
 #[test]
-fn a_ticket_held_in_place_says_how_it_moves_again() {
-    let mut w = World::new();
-    w.grant(w.paris);
-    w.decide(vec![Op::Hold { ticket: WEB, note: "backup".to_owned() }]);
-    let v = w.view();
-    assert!(v.state == TicketState::Hold && v.because.contains("backup"), "{v:?}");
-    assert_eq!(v.site.as_deref(), Some("paris"), "held in place is held");
-    assert!(v.next.contains("resume web"), "{}", v.next);
-    assert!(v.held_in_place);
+fn ticket_on_hold_suggests_resume_command() {
+    let mut fixture = Fixture::new();
+    fixture.grant(fixture.paris_session);
+    fixture.apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }]);
+    let view = fixture.ticket_view();
+    assert!(view.state == TicketState::Hold && view.reason.contains("backup"), "{view:?}");
+    assert_eq!(view.site.as_deref(), Some("paris"), "a ticket on hold keeps its holder");
+    assert!(view.remedy.contains("resume web"), "{}", view.remedy);
+    assert!(view.held_in_place);
 }
 
 #[test]
-fn the_start_that_a_site_told_of_is_in_the_view_and_what_is_none_is_not() {
-    let mut w = World::new();
-    w.grant(w.rome);
-    let mut told = |site: &str, start| {
-        w.record(site, TicketUpdate::Start(start));
-        w.view().starts.get(site).map(|s| (s.term, s.took_ms))
+fn view_shows_start_reports_until_cleared() {
+    let mut fixture = Fixture::new();
+    fixture.grant(fixture.rome_session);
+    let mut report_start = |site: &str, start| {
+        fixture.record_ticket_update(site, TicketUpdate::Start(start));
+        fixture.ticket_view().starts.get(site).map(|s| (s.term, s.took_ms))
     };
     let running = StartReport { term: Term(7), result: Ok(Duration::from_millis(21)) };
-    assert_eq!(told("rome", Some(running)), Some((7, Some(21))));
-    assert_eq!(told("paris", Some(StartReport::failed(Term(5), "exit 1"))), Some((5, None)));
-    assert_eq!(told("paris", None), None);
+    assert_eq!(report_start("rome", Some(running)), Some((7, Some(21))));
+    assert_eq!(
+        report_start("paris", Some(StartReport::failed(Term(5), "exit 1"))),
+        Some((5, None))
+    );
+    assert_eq!(report_start("paris", None), None);
 }
 
 #[test]
-fn a_fault_at_the_holder_reads_the_same_at_every_site() {
-    type Change = fn(&mut TicketRun);
-    fn routers(run: &mut TicketRun, up: [bool; 2]) {
+fn holder_fault_gives_same_findings_at_every_site() {
+    type InjectFault = fn(&mut LocalTicketStatus);
+    fn set_router_states(run: &mut LocalTicketStatus, up: [bool; 2]) {
         let peer = |up: bool| RoutePeer { name: "r1".to_owned(), up, ..RoutePeer::default() };
         run.routes = vec![RouteView { peers: up.map(peer).to_vec(), ..RouteView::default() }];
     }
-    let cases: [(Change, _, _); 8] = [
+    let cases: [(InjectFault, _, _); 8] = [
         (|r| r.phase = RunPhase::Failed, Critical, Cause::StartFailed),
         (|r| r.phase = RunPhase::StopFailed, Critical, Cause::StopFailed),
-        (|r| r.idle = Some(Finding::not_running("", Tierce::Cluster)), Critical, Cause::NotRunning),
-        (|r| r.resources.push(ResourceView::default()), Critical, Cause::NotRunning),
-        (|r| routers(r, [false, false]), Critical, Cause::Unreachable),
-        (|r| routers(r, [true, false]), Degraded, Cause::PathLost),
-        (|r| r.name_error = Some("refused".into()), Degraded, Cause::PathLost),
         (
-            |r| (r.name_error, r.name_moves) = (Some("refused".into()), true),
+            |r| r.idle_finding = Some(Finding::not_running("", Tierce::Cluster)),
+            Critical,
+            Cause::NotRunning,
+        ),
+        (|r| r.resources.push(ResourceView::default()), Critical, Cause::NotRunning),
+        (|r| set_router_states(r, [false, false]), Critical, Cause::Unreachable),
+        (|r| set_router_states(r, [true, false]), Degraded, Cause::PathLost),
+        (|r| r.dns_error = Some("refused".into()), Degraded, Cause::PathLost),
+        (
+            |r| (r.dns_error, r.needs_dns_update) = (Some("refused".into()), true),
             Critical,
             Cause::NameNotWritten,
         ),
     ];
     for (change, severity, cause) in cases {
-        let mut w = World::new();
-        let term = w.grant(w.paris);
-        let mut run = TicketRun { phase: RunPhase::Running, term, ..TicketRun::default() };
-        assert_eq!(crate::health::fault_of(&run, None), None);
+        let mut fixture = Fixture::new();
+        let term = fixture.grant(fixture.paris_session);
+        let mut run =
+            LocalTicketStatus { phase: RunPhase::Running, term, ..LocalTicketStatus::default() };
+        assert_eq!(crate::health::local_ticket_fault(&run, None), None);
         change(&mut run);
-        let fault = crate::health::fault_of(&run, None).unwrap();
-        w.record("paris", TicketUpdate::Fault(Some(fault.clone())));
-        let mut rome = w.scene.clone();
-        w.scene.local.faults.insert("web".to_owned(), fault);
-        let findings = w.scene.status_view().findings;
+        let fault = crate::health::local_ticket_fault(&run, None).unwrap();
+        fixture.record_ticket_update("paris", TicketUpdate::Fault(Some(fault.clone())));
+        let mut rome = fixture.snapshot.clone();
+        fixture.snapshot.local.faults.insert("web".to_owned(), fault);
+        let findings = fixture.snapshot.status_view().findings;
         assert_eq!((findings[0].severity, findings[0].cause), (severity, cause));
 
-        let paris = PeerFacts { store: StoreId([1; 16]), ..rome.facts.peers["rome"].clone() };
-        rome.facts.peers.insert(name("paris"), paris);
-        (rome.facts.me, rome.facts.session) = (name("rome"), Some(w.rome));
+        let paris = PeerSnapshot { store: StoreId([1; 16]), ..rome.facts.peers["rome"].clone() };
+        rome.facts.peers.insert(member_name("paris"), paris);
+        (rome.facts.local_name, rome.facts.session) =
+            (member_name("rome"), Some(fixture.rome_session));
         assert_eq!(rome.status_view().findings, findings);
     }
 }
 
 #[test]
-fn the_status_begins_with_a_verdict_a_reason_and_the_next_command() {
-    let mut w = World::new();
-    w.grant(w.paris);
-    let s = w.scene.status_view();
+fn verdict_goes_from_ok_to_degraded_to_unknown_as_peers_are_lost() {
+    let mut fixture = Fixture::new();
+    fixture.grant(fixture.paris_session);
+    let status = fixture.snapshot.status_view();
     assert!(
-        s.verdict == Health::Ok && s.summary.contains("1 of 1 tickets are held"),
+        status.health == Health::Ok && status.summary.contains("1 of 1 tickets are held"),
         "{}",
-        s.summary
+        status.summary
     );
-    w.scene.facts.peers.remove("zurich");
-    let s = w.scene.status_view();
-    assert!(s.verdict == Health::Degraded && s.summary.contains("zurich"), "{}", s.summary);
-    w.cut();
-    let s = w.scene.status_view();
-    assert!(s.verdict == Health::Unknown && !s.quorate && !s.next.is_empty(), "{}", s.summary);
+    fixture.snapshot.facts.peers.remove("zurich");
+    let status = fixture.snapshot.status_view();
+    assert!(
+        status.health == Health::Degraded && status.summary.contains("zurich"),
+        "{}",
+        status.summary
+    );
+    fixture.disconnect_peers();
+    let status = fixture.snapshot.status_view();
+    assert!(
+        status.health == Health::Unknown && !status.quorate && !status.remedy.is_empty(),
+        "{}",
+        status.summary
+    );
 }
 
 #[test]
-fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() {
-    type Change = fn(&mut World);
-    let cases: [(Change, &str, &str, &str); 6] = [
+fn each_fault_lowers_verdict_and_suggests_its_remedy() {
+    type InjectFault = fn(&mut Fixture);
+    let cases: [(InjectFault, &str, &str, &str); 6] = [
         (
-            |w| w.scene.local.disk_full = true,
+            |fixture| fixture.snapshot.local.is_disk_full = true,
             "degraded",
             "paris: the disk is full",
             "at paris: free some space: df /var/lib/tierce",
         ),
         (
-            |w| w.scene.facts.peers.get_mut("rome").unwrap().store = StoreId([9; 16]),
+            |fixture| {
+                fixture.snapshot.facts.peers.get_mut("rome").unwrap().store = StoreId([9; 16])
+            },
             "degraded",
             "rome has no vote",
             "tierce sites admit rome",
         ),
         (
-            |w| {
-                let mut config = (*w.scene.config).clone();
+            |fixture| {
+                let mut config = (*fixture.snapshot.config).clone();
                 config.tickets[0].name = "www".to_owned();
-                w.scene.config = config.into();
+                fixture.snapshot.config = config.into();
             },
             "degraded",
             "agent.toml has no ticket web",
             "add it to the file of each site, then: tierce config reload",
         ),
         (
-            |w| _ = w.decide(vec![Op::Hold { ticket: WEB, note: "backup".to_owned() }]),
+            |fixture| {
+                _ = fixture
+                    .apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }])
+            },
             "degraded",
             "web has no automatic failover until its hold ends: backup",
             "tierce tickets resume web",
         ),
         (
-            |w| {
+            |fixture| {
                 let sites = [
-                    ("paris", Ok(w.paris)),
+                    ("paris", Ok(fixture.paris_session)),
                     ("rome", Err(NotEligible::NotReady("its disk is full".to_owned()))),
                 ];
-                w.scene.facts.eligible.insert(WEB, sites.map(|(s, e)| (name(s), e)).into());
+                fixture
+                    .snapshot
+                    .facts
+                    .eligibility
+                    .insert(WEB_TICKET, sites.map(|(s, e)| (member_name(s), e)).into());
             },
             "degraded",
             "no other site can take web over (rome: its disk is full)",
             "wait if rome is restarting, or repair it; at rome: tierce tickets show web",
         ),
         (
-            |w| {
-                w.expire(w.paris);
-                let term = w.grant(w.rome);
-                w.record("rome", TicketUpdate::Start(Some(StartReport::failed(term, "x"))));
+            |fixture| {
+                fixture.expire_session(fixture.paris_session);
+                let term = fixture.grant(fixture.rome_session);
+                fixture.record_ticket_update(
+                    "rome",
+                    TicketUpdate::Start(Some(StartReport::failed(term, "x"))),
+                );
             },
             "critical",
             "web does not start at rome: x",
@@ -413,94 +470,121 @@ fn a_status_is_not_ok_while_something_is_missing_that_only_shows_on_a_bad_day() 
         ),
     ];
     for (change, verdict, summary, next) in cases {
-        let mut w = World::with(|p| p.mode = Mode::Auto);
-        w.grant(w.paris);
-        assert_eq!(w.scene.status_view().verdict, Health::Ok);
-        change(&mut w);
-        let s = w.scene.status_view();
-        assert_eq!((s.verdict.word(), &*s.next), (verdict, next), "{}", s.summary);
+        let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Auto);
+        fixture.grant(fixture.paris_session);
+        assert_eq!(fixture.snapshot.status_view().health, Health::Ok);
+        change(&mut fixture);
+        let s = fixture.snapshot.status_view();
+        assert_eq!((s.health.word(), &*s.remedy), (verdict, next), "{}", s.summary);
         assert!(s.summary.contains(summary), "{}", s.summary);
     }
 }
 
 #[test]
-fn a_site_without_resources_is_neither_recommended_nor_offered_a_failed_start() {
-    let mut w = World::with(|p| p.mode = Mode::Auto);
-    w.grant(w.paris);
-    let rome = name("rome");
+fn site_without_resources_is_no_takeover_candidate() {
+    let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Auto);
+    fixture.grant(fixture.paris_session);
+    let rome = member_name("rome");
     for (at_rome, fit) in [("web", true), ("other", false)] {
         for (site, list) in [("paris", "web"), ("rome", at_rome)] {
-            w.report(site, list, Vec::new());
+            fixture.record_site_report(site, list, Vec::new());
         }
-        let registry = w.scene.facts.registry.as_ref().unwrap();
-        let web = registry.ticket(WEB).unwrap();
+        let registry = fixture.snapshot.facts.registry.as_ref().unwrap();
+        let web = registry.ticket(WEB_TICKET).unwrap();
         for from in [None, Some(&rome)] {
-            assert_eq!(takers(registry, web, from).contains(&rome), fit, "{at_rome} {from:?}");
+            assert_eq!(
+                handover_candidates(registry, web, from).contains(&rome),
+                fit,
+                "{at_rome} {from:?}"
+            );
         }
-        assert_eq!(w.scene.fit_site(web).is_some(), fit, "{at_rome}");
+        assert_eq!(fixture.snapshot.best_takeover_site(web).is_some(), fit, "{at_rome}");
     }
 }
 
 #[test]
-fn a_ticket_that_was_lost_and_is_free_is_not_ok_and_the_next_command_grants_it() {
-    let mut w = World::with(|p| p.mode = Mode::Manual);
-    let s = w.scene.status_view();
+fn free_ticket_is_critical_and_suggests_grant() {
+    let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Manual);
+    let status = fixture.snapshot.status_view();
     assert_eq!(
-        s.summary,
+        status.summary,
         "critical: no site has run web since 2023-11-14T22:13:20Z: it was never granted"
     );
-    assert_eq!(s.next, "tierce tickets grant web --to paris");
-    w.grant(w.rome);
-    w.expire(w.rome);
-    let s = w.scene.status_view();
-    assert!(s.verdict == Health::Critical && s.summary.contains("web"), "{}", s.summary);
-    assert_eq!(s.next, "tierce tickets grant web --to rome");
+    assert_eq!(status.remedy, "tierce tickets grant web --to paris");
+    fixture.grant(fixture.rome_session);
+    fixture.expire_session(fixture.rome_session);
+    let status = fixture.snapshot.status_view();
+    assert!(
+        status.health == Health::Critical && status.summary.contains("web"),
+        "{}",
+        status.summary
+    );
+    assert_eq!(status.remedy, "tierce tickets grant web --to rome");
 
-    let term = w.grant(w.paris);
+    let term = fixture.grant(fixture.paris_session);
     let note = "not needed".to_owned();
-    w.decide(vec![Op::Handover { ticket: WEB, term, to: None, note }]);
-    w.decide(vec![Op::Release { ticket: WEB, session: w.paris, term }]);
-    let s = w.scene.status_view();
+    fixture.apply_batch(vec![Op::Handover { ticket: WEB_TICKET, term, to: None, note }]);
+    fixture.apply_batch(vec![Op::Release {
+        ticket: WEB_TICKET,
+        session: fixture.paris_session,
+        term,
+    }]);
+    let status = fixture.snapshot.status_view();
     assert_eq!(
-        s.summary,
+        status.summary,
         "critical: no site has run web since 2023-11-14T22:13:20Z: paris released it"
     );
 }
 
 #[test]
-fn a_site_with_an_empty_store_says_how_it_is_admitted() {
-    let mut w = World::new();
-    w.scene.facts.standing = Standing::Unformed;
-    assert_eq!(w.scene.status_view().next, "at another site: tierce sites admit paris");
+fn site_with_empty_store_suggests_admit_command() {
+    let mut fixture = Fixture::new();
+    fixture.snapshot.facts.standing = Participation::NoCluster;
+    assert_eq!(fixture.snapshot.status_view().remedy, "at another site: tierce sites admit paris");
 }
 
 #[test]
-fn a_plan_shows_steps_outage_and_the_way_back() {
-    let mut w = World::with(|p| p.mode = Mode::Manual);
-    w.grant(w.paris);
-    let t = w.scene.facts.ticket("web").unwrap().clone();
-    w.scene.facts.eligible.insert(WEB, [(name("rome"), Ok(SessionId(3)))].into());
-    let p = w.scene.plan_view(&t, Some(&name("rome")));
-    assert_eq!(p.refused, None);
+fn plan_shows_steps_outage_undo_and_refusals() {
+    let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Manual);
+    fixture.grant(fixture.paris_session);
+    let ticket = fixture.snapshot.facts.ticket("web").unwrap().clone();
+    fixture
+        .snapshot
+        .facts
+        .eligibility
+        .insert(WEB_TICKET, [(member_name("rome"), Ok(SessionId(3)))].into());
+    let p = fixture.snapshot.plan_view(&ticket, Some(&member_name("rome")));
+    assert_eq!(p.refusal, None);
     let kinds: Vec<_> = p.steps.iter().map(|step| step.kind).collect();
     assert_eq!(
         kinds,
-        [StepKind::Decision, StepKind::BudgetedStop, StepKind::Decision, StepKind::UnknownStart]
+        [
+            PlanStepKind::Decision,
+            PlanStepKind::BudgetedStop,
+            PlanStepKind::Decision,
+            PlanStepKind::UnknownStart
+        ]
     );
     assert!(p.outage_ms >= 300, "the stop budget stands in: {p:?}");
     assert_eq!(p.undo, "tierce tickets move web --to paris");
     let unfit = Finding::new(Degraded, Cause::StandbyUnfit, "no node", remedy!("add one"));
-    w.report("rome", "web", vec![Finding { ticket: Some("web".to_owned()), ..unfit }]);
-    let empty = w.scene.plan_view(&t, Some(&name("rome")));
+    fixture.record_site_report(
+        "rome",
+        "web",
+        vec![Finding { ticket: Some("web".to_owned()), ..unfit }],
+    );
+    let empty = fixture.snapshot.plan_view(&ticket, Some(&member_name("rome")));
     assert_eq!(
-        empty.refused.unwrap().to_string(),
+        empty.refusal.unwrap().to_string(),
         "rome could not run it: no node; next: at rome: add one"
     );
-    let fault = Fault::standby("no disk".to_owned());
-    w.record("rome", TicketUpdate::Fault(Some(fault)));
-    let unfit = w.scene.plan_view(w.scene.facts.ticket("web").unwrap(), Some(&name("rome")));
-    assert_eq!(unfit.refused.unwrap().text, "rome could not run it: no disk");
-    let same = w.scene.plan_view(&t, Some(&name("paris")));
-    assert!(same.refused.is_some_and(|r| r.text.contains("holds it already")));
-    assert!(t.last_term.index() > LogIndex(0));
+    let fault = Fault::standby_unfit("no disk".to_owned());
+    fixture.record_ticket_update("rome", TicketUpdate::Fault(Some(fault)));
+    let unfit = fixture
+        .snapshot
+        .plan_view(fixture.snapshot.facts.ticket("web").unwrap(), Some(&member_name("rome")));
+    assert_eq!(unfit.refusal.unwrap().text, "rome could not run it: no disk");
+    let same = fixture.snapshot.plan_view(&ticket, Some(&member_name("paris")));
+    assert!(same.refusal.is_some_and(|r| r.text.contains("holds it already")));
+    assert!(ticket.last_term.index() > LogIndex(0));
 }

@@ -1,4 +1,4 @@
-//! One ticket's line: its state in one word, and since, until, because, next.
+//! Builds a ticket's view: its state, the reason, the expiry and the suggested next step.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,423 +8,510 @@ use tierce_api::finding::{Cause, Finding};
 use tierce_config::Span;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::configuration::Configuration;
-use tierce_ticket::entry::{FenceTarget, LossPolicy, Mode, Policy, Proof, Regrant};
+use tierce_ticket::entry::{
+    FailoverMode, FenceTarget, LossPolicy, Policy, Proof, RegrantCondition,
+};
 use tierce_ticket::failover::NotEligible;
 use tierce_ticket::ids::{MemberName, SessionId, Term};
-use tierce_ticket::registry::{FreeBecause, Hold, Holding, Registry, Ticket};
+use tierce_ticket::registry::{
+    ActiveGrant, FreeReason, Hold, Ownership, ProposedGrant, Registry, Ticket,
+};
 use tierce_ticket::report::TicketRecord;
 
-use super::Scene;
-use crate::format::{about, ms, utc};
-use crate::runner::{RunPhase, TicketRun};
+use super::AgentSnapshot;
+use crate::format::{format_duration, format_utc, saturating_millis};
+use crate::runner::{LocalTicketStatus, RunPhase};
 
-/// State, until, because, next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Line {
+pub(crate) struct StateSummary {
     pub(crate) state: TicketState,
-    pub(crate) until: String,
-    pub(crate) because: String,
-    pub(crate) next: Remedy,
+    pub(crate) expiry_text: String,
+    pub(crate) reason: String,
+    pub(crate) remedy: Remedy,
 }
 
-fn line(
+fn state_summary(
     state: TicketState,
-    until: impl Into<String>,
-    because: impl Into<String>,
-    next: Remedy,
-) -> Line {
-    Line { state, until: until.into(), because: because.into(), next }
+    expiry_text: impl Into<String>,
+    reason: impl Into<String>,
+    remedy: Remedy,
+) -> StateSummary {
+    StateSummary { state, expiry_text: expiry_text.into(), reason: reason.into(), remedy }
 }
 
-/// A holder as the registry shows it.
-struct Held<'a> {
+struct CurrentGrant<'a> {
     session: SessionId,
     site: &'a MemberName,
     term: Term,
     proof: Proof,
 }
 
-impl Scene {
-    /// The whole view of one ticket.
-    pub(crate) fn ticket_view(&self, t: &Ticket) -> TicketView {
-        let Line { state, until, because, next } = self.line(t);
-        let known = state != TicketState::Unknown;
-        let (site, term, proof) = match &t.holding {
-            Holding::Held { site, term, proof, .. } if known => {
+#[derive(Clone, Copy)]
+struct PendingHandover<'a> {
+    /// `None` for a revoke.
+    successor: Option<&'a MemberName>,
+    note: &'a str,
+}
+
+impl AgentSnapshot {
+    pub(crate) fn ticket_view(&self, ticket: &Ticket) -> TicketView {
+        let StateSummary { state, expiry_text: until, reason: because, remedy } =
+            self.summarize_state(ticket);
+        let is_known = state != TicketState::Unknown;
+        let (site, term, proof) = match &ticket.ownership {
+            Ownership::Held { site, term, proof, .. } if is_known => {
                 (Some(site.to_string()), Some(term.0), Some(*proof))
             }
             _ => (None, None, None),
         };
-        let run = self.local.runner.tickets.get(t.name.as_str());
-        let blip = self.facts.timing().map_or(Duration::ZERO, |timing| {
-            timing.blip_budget(t.policy.stop_budget.min(timing.stop_budget))
+        let status = self.local.runner.tickets.get(ticket.name.as_str());
+        let blip_budget = self.facts.timing().map_or(Duration::ZERO, |timing| {
+            timing.max_tolerated_outage(ticket.policy.stop_budget.min(timing.stop_budget))
         });
         TicketView {
-            name: t.name.to_string(),
+            name: ticket.name.to_string(),
             state,
             site,
             term,
-            since: utc(t.since_ms),
+            since: format_utc(ticket.changed_at_ms),
             until,
-            because,
-            next,
-            policy: policy_view(&t.policy),
-            protection: self.protection(t),
-            lacks_guard: self.local.runner.no_guard.is_some() || run.is_some_and(|r| r.lacks_guard),
-            safeguards: run.map(|r| r.assessment.safeguards()).unwrap_or_default(),
-            warning: run.and_then(|r| r.assessment.warning()),
-            blip_budget_ms: ms(blip),
-            sites: self.against(t),
-            attributes: self.attributes(t),
-            resources: run.map(|r| r.resources.clone()).unwrap_or_default(),
+            reason: because,
+            remedy,
+            policy: policy_view(&ticket.policy),
+            protection: self.protection_lines(ticket),
+            lacks_guard: self.local.runner.guard_error.is_some()
+                || status.is_some_and(|r| r.lacks_guard),
+            safeguards: status.map(|r| r.assessment.safeguards()).unwrap_or_default(),
+            warning: status.and_then(|r| r.assessment.most_severe_warning()),
+            blip_budget_ms: saturating_millis(blip_budget),
+            grant_blockers: self.ineligibility_reasons(ticket),
+            attributes: self.attributes_by_site(ticket),
+            resources: status.map(|r| r.resources.clone()).unwrap_or_default(),
             proof,
-            held_in_place: matches!(t.hold, Some(Hold::Operator(_))),
-            starts: by_site(t, start_view),
-            routes: run.map(|r| r.routes.clone()).unwrap_or_default(),
-            copies: self.copies(t),
-            drilled_at: t.drilled_at(),
-            move_ms: by_site(t, |record| {
-                let times = record.move_ms.iter().map(|(to, ms)| (to.to_string(), *ms));
-                (!record.move_ms.is_empty()).then(|| times.collect())
+            held_in_place: matches!(ticket.hold, Some(Hold::Operator(_))),
+            starts: collect_by_site(ticket, start_view),
+            routes: status.map(|r| r.routes.clone()).unwrap_or_default(),
+            copies: self.copy_views(ticket),
+            drilled_at: ticket.last_drill_time(),
+            move_durations_ms: collect_by_site(ticket, |record| {
+                let times = record.move_durations_ms.iter().map(|(to, ms)| (to.to_string(), *ms));
+                (!record.move_durations_ms.is_empty()).then(|| times.collect())
             }),
-            evacuated_from: t
+            evacuated_from: ticket
                 .records
                 .iter()
                 .filter(|(_, record)| record.evacuated)
                 .map(|(site, _)| site.to_string())
                 .collect(),
-            samba: by_site(t, |record| record.samba.clone()),
+            samba: collect_by_site(ticket, |record| record.samba.clone()),
         }
     }
 
-    fn line(&self, t: &Ticket) -> Line {
-        if !self.facts.quorate() {
-            return self.line_alone(t);
+    fn summarize_state(&self, ticket: &Ticket) -> StateSummary {
+        if !self.facts.is_quorate() {
+            return self.summarize_without_majority(ticket);
         }
-        match &t.holding {
-            Holding::Held { session, site, term, proof, handover, forced_revoke } => {
-                let held = Held { session: *session, site, term: *term, proof: *proof };
-                let to = handover.as_ref().map(|h| (h.to.as_ref(), h.note.as_str()));
-                self.line_held(t, &held, to, *forced_revoke)
+        match &ticket.ownership {
+            Ownership::Held { session, site, term, proof, handover, forced_revoke } => {
+                let held = CurrentGrant { session: *session, site, term: *term, proof: *proof };
+                let pending = handover
+                    .as_ref()
+                    .map(|h| PendingHandover { successor: h.to.as_ref(), note: h.note.as_str() });
+                self.summarize_held(ticket, &held, pending, *forced_revoke)
             }
-            Holding::Free { because, wanted, .. } => self.line_free(t, because, *wanted),
+            Ownership::Free { reason: because, needs_holder: wanted, .. } => {
+                self.summarize_free(ticket, because, *wanted)
+            }
         }
     }
 
-    /// Without a majority: what this member holds is known until its lease ends, nothing else is.
-    fn line_alone(&self, t: &Ticket) -> Line {
-        let why = self.facts.why_not_quorate();
-        let (name, me) = (&t.name, &self.facts.me);
-        let frozen = t.policy.loss == LossPolicy::Freeze;
-        if let Some((session, _, term)) = t.holder()
+    /// Only a ticket that this site holds has a known state, and only while its lease lasts or its
+    /// loss policy is `freeze`.
+    fn summarize_without_majority(&self, ticket: &Ticket) -> StateSummary {
+        let reason = self.facts.no_quorum_reason();
+        let (name, me) = (&ticket.name, &self.facts.local_name);
+        let is_frozen = ticket.policy.on_loss == LossPolicy::Freeze;
+        if let Some(ActiveGrant { session, term, .. }) = ticket.holder()
             && Some(session) == self.facts.session
-            && frozen
-            && self.run_of(t).is_some_and(|r| r.phase == RunPhase::Running && r.idle.is_none())
+            && is_frozen
+            && self
+                .local_status(ticket)
+                .is_some_and(|r| r.phase == RunPhase::Running && r.idle_finding.is_none())
         {
-            return line(
+            return state_summary(
                 TicketState::Held,
                 "it keeps running without a lease (loss policy freeze)",
-                format!("held here, term {term}; no majority is reached: {why}"),
+                format!("held here, term {term}; no majority is reached: {reason}"),
                 remedy!("before another site takes it: {}", Tierce::TicketsRevokeForce(&name)),
             );
         }
-        if let Some((session, _, term)) = t.holder()
+        if let Some(ActiveGrant { session, term, .. }) = ticket.holder()
             && Some(session) == self.facts.session
-            && !frozen
-            && let Some(left) = self.lease_left()
+            && !is_frozen
+            && let Some(remaining) = self.lease_remaining()
         {
-            let stopping = self.run_of(t).is_some_and(|r| {
+            let stopping = self.local_status(ticket).is_some_and(|r| {
                 matches!(r.phase, RunPhase::Stopping | RunPhase::StopFailed | RunPhase::Stopped)
             });
-            return line(
+            return state_summary(
                 if stopping { TicketState::Stopping } else { TicketState::Held },
-                format!("the lease ends in {} unless it is renewed", about(left)),
-                format!("held here, term {term}; no majority is reached: {why}"),
+                format!("the lease ends in {} unless it is renewed", format_duration(remaining)),
+                format!("held here, term {term}; no majority is reached: {reason}"),
                 remedy!("resources stop before the lease ends unless a majority answers"),
             );
         }
-        let last = match t.holder() {
-            Some((_, site, term)) => format!("; last known: held by {site}, term {term}"),
+        let last = match ticket.holder() {
+            Some(ActiveGrant { site, term, .. }) => {
+                format!("; last known: held by {site}, term {term}")
+            }
             None => "; last known: free".to_owned(),
         };
-        let next = if self.facts.configuration.as_ref().is_some_and(Configuration::is_pair) {
+        let remedy = if self.facts.configuration.as_ref().is_some_and(Configuration::is_pair) {
             remedy!("if the other site does not run it: {}", Tierce::TicketsGrantForce(&name, &me))
         } else {
             remedy!("ask a member that reaches a majority: {}", Tierce::Status)
         };
-        line(TicketState::Unknown, "", format!("no majority is reached: {why}{last}"), next)
+        state_summary(
+            TicketState::Unknown,
+            "",
+            format!("no majority is reached: {reason}{last}"),
+            remedy,
+        )
     }
 
-    fn line_held(
+    fn summarize_held(
         &self,
-        t: &Ticket,
-        held: &Held<'_>,
-        handover: Option<(Option<&MemberName>, &str)>,
+        ticket: &Ticket,
+        held: &CurrentGrant<'_>,
+        handover: Option<PendingHandover<'_>>,
         forced_revoke: bool,
-    ) -> Line {
-        let (site, term, name) = (held.site, held.term, &t.name);
-        let ours = Some(held.session) == self.facts.session;
-        let run = self.run_of(t).filter(|_| ours);
-        let lease = self.lease_words(held.session, ours);
-        let stops = handover.is_some() || run.is_some_and(|r| r.phase == RunPhase::Stopping);
+    ) -> StateSummary {
+        let (site, term, name) = (held.site, held.term, &ticket.name);
+        let is_local = Some(held.session) == self.facts.session;
+        let status = self.local_status(ticket).filter(|_| is_local);
+        let lease = self.describe_lease(held.session, is_local);
+        let is_stopping =
+            handover.is_some() || status.is_some_and(|r| r.phase == RunPhase::Stopping);
         let blocks = |f: &Finding| match f.cause {
             Cause::StopFailed | Cause::StartFailed => true,
             Cause::Starting | Cause::PathLost => false,
-            _ => !stops,
+            _ => !is_stopping,
         };
-        if let Some(finding) = self.of_holder(t, site, term).filter(blocks) {
-            return line(TicketState::Blocked, lease, finding.text, finding.next);
+        if let Some(finding) = self.holder_finding(ticket, site, term).filter(blocks) {
+            return state_summary(TicketState::Blocked, lease, finding.text, finding.remedy);
         }
         if forced_revoke {
-            let note = handover.map_or("", |h| h.1);
-            let bound = self.facts.timing().map_or(Duration::ZERO, |t| t.promise);
-            return line(
+            let note = handover.map_or("", |h| h.note);
+            let bound = self.facts.timing().map_or(Duration::ZERO, |timing| timing.promise);
+            return state_summary(
                 TicketState::Stopping,
-                format!("at the most {} after the last voter stopped extending it", about(bound)),
+                format!(
+                    "at most {} after the last voter stopped extending it",
+                    format_duration(bound)
+                ),
                 format!("it is being revoked by force from {site}: {note}"),
                 remedy!("{site} stops its resources; then it is free"),
             );
         }
         match handover {
-            Some((Some(to), note)) => {
-                return line(
+            Some(PendingHandover { successor: Some(to), note }) => {
+                return state_summary(
                     TicketState::Handover,
                     "",
                     format!("handover from {site} to {to}: {note}"),
-                    self.after_handover(t, site, to),
+                    self.handover_next_step(ticket, site, to),
                 );
             }
-            Some((None, note)) => {
-                let next = remedy!("{site} stops its resources and releases it");
-                return line(
+            Some(PendingHandover { successor: None, note }) => {
+                let remedy = remedy!("{site} stops its resources and releases it");
+                return state_summary(
                     TicketState::Stopping,
                     "",
                     format!("revoked from {site}: {note}"),
-                    next,
+                    remedy,
                 );
             }
             None => {}
         }
-        if run.is_some_and(|r| matches!(r.phase, RunPhase::Stopping | RunPhase::StopFailed)) {
-            let next = remedy!("resources stop here; with a new lease they start again");
-            return line(
+        if status.is_some_and(|r| matches!(r.phase, RunPhase::Stopping | RunPhase::StopFailed)) {
+            let remedy = remedy!("resources stop here; with a new lease they start again");
+            return state_summary(
                 TicketState::Stopping,
                 lease,
-                format!("this site gives way, term {term}"),
-                next,
+                format!("this site is stopping its resources, term {term}"),
+                remedy,
             );
         }
-        if self.suspected(held.session) {
-            let next = if t.policy.mode == Mode::Auto {
-                remedy!("once a majority's promises have run out, another site is granted it")
+        if self.is_suspected(held.session) {
+            let remedy = if ticket.policy.mode == FailoverMode::Auto {
+                remedy!("once a majority's promises have expired, it is granted to another site")
             } else {
                 remedy!(
-                    "once a majority's promises have run out, it is free and waits for a person"
+                    "once a majority's promises have expired, it is free until an operator \
+                     grants it"
                 )
             };
-            let because = format!("{site} has not renewed its promises here lately");
-            return line(TicketState::Suspect, lease, because, next);
+            let because = format!("{site} has not renewed its lease with this voter recently");
+            return state_summary(TicketState::Suspect, lease, because, remedy);
         }
         let because = match held.proof {
             Proof::New => format!("granted to {site}, which is its first holder"),
-            p => format!("granted to {site} on proof `{p}`"),
+            p => format!("granted to {site} (previous grant ended: {p})"),
         };
-        match &t.hold {
+        match &ticket.hold {
             Some(Hold::Operator(note)) => {
-                let next = remedy!("{} lets it move by itself again", Tierce::TicketsResume(&name));
-                line(TicketState::Hold, lease, format!("{because}; held in place: {note}"), next)
+                let remedy = remedy!("{} re-enables automatic moves", Tierce::TicketsResume(&name));
+                state_summary(
+                    TicketState::Hold,
+                    lease,
+                    format!("{because}; held in place: {note}"),
+                    remedy,
+                )
             }
-            Some(Hold::OneMove { .. }) | None => {
-                let starting =
-                    run.is_some_and(|r| matches!(r.phase, RunPhase::Looking | RunPhase::Starting));
-                let next = if starting {
+            Some(Hold::OneMoveWindow { .. }) | None => {
+                let starting = status
+                    .is_some_and(|r| matches!(r.phase, RunPhase::Probing | RunPhase::Starting));
+                let remedy = if starting {
                     remedy!("its resources are starting")
                 } else {
                     remedy!("nothing to do")
                 };
-                let window = t.hold.as_ref().map_or(String::new(), |_| {
-                    let time = Span(t.policy.one_move_per);
-                    format!("; for {time} after that move it leaves only if {site} cannot serve")
+                let window = ticket.hold.as_ref().map_or(String::new(), |_| {
+                    let time = Span(ticket.policy.min_move_interval);
+                    format!(
+                        "; for {time} after that move it moves again only if {site} cannot serve"
+                    )
                 });
-                line(TicketState::Held, lease, because + &window, next)
+                state_summary(TicketState::Held, lease, because + &window, remedy)
             }
         }
     }
 
-    fn after_handover(&self, t: &Ticket, site: &MemberName, to: &MemberName) -> Remedy {
-        let against = self.facts.eligible.get(&t.id).and_then(|s| s.get(to));
-        if let Some(Err(why)) = against {
-            remedy!("{site} stops its resources and releases it; then it waits for {to}: {why}")
+    fn handover_next_step(&self, ticket: &Ticket, site: &MemberName, to: &MemberName) -> Remedy {
+        let eligibility = self.facts.eligibility.get(&ticket.id).and_then(|s| s.get(to));
+        if let Some(Err(reason)) = eligibility {
+            remedy!("{site} stops its resources and releases it; then it waits for {to}: {reason}")
         } else {
-            remedy!("{site} stops its resources, then {to} is granted it in the same batch")
+            remedy!("{site} stops its resources, then the ticket is granted to {to} at once")
         }
     }
 
-    pub(super) fn line_free(&self, t: &Ticket, because: &FreeBecause, wanted: bool) -> Line {
-        let name = &t.name;
-        let why = match because {
-            FreeBecause::New => "it was never granted".to_owned(),
-            FreeBecause::Released { by } => format!("{by} released it"),
-            FreeBecause::Lost { site, proof, .. } => format!("{site} lost it (proof `{proof}`)"),
+    pub(super) fn summarize_free(
+        &self,
+        ticket: &Ticket,
+        because: &FreeReason,
+        wanted: bool,
+    ) -> StateSummary {
+        let name = &ticket.name;
+        let reason = match because {
+            FreeReason::NeverGranted => "it was never granted".to_owned(),
+            FreeReason::Released { by } => format!("{by} released it"),
+            FreeReason::Lost { site, proof, .. } => {
+                format!("{site} lost it (grant ended: {proof})")
+            }
         };
-        if let Some(missing) = t.proof_missing() {
-            let next = match missing {
-                Regrant::Fenced => "a fence device or an operator must confirm",
+        if let Some(missing) = ticket.missing_proof() {
+            let remedy = match missing {
+                RegrantCondition::Fenced => "a fence device or an operator must confirm",
                 _ => "an operator must confirm",
             };
             let site = match because {
-                FreeBecause::Lost { site, .. } => site.to_string(),
+                FreeReason::Lost { site, .. } => site.to_string(),
                 _ => "SITE".to_owned(),
             };
-            let next = remedy!("{next} that {site} is down: {}", Tierce::SitesConfirmOff(&site));
-            let because = format!("{why}; its policy asks for proof `{missing}`");
-            return line(TicketState::WaitingProof, "", because, next);
+            let remedy =
+                remedy!("{remedy} that {site} is down: {}", Tierce::SitesConfirmOff(&site));
+            let because = format!("{reason}; its policy has regrant = {missing}");
+            return state_summary(TicketState::WaitingProof, "", because, remedy);
         }
-        if let Some(other) = self.facts.left_behind() {
-            return line(TicketState::Free, "", why, self.force(t, other));
+        if let Some(other) = self.facts.left_behind_site() {
+            return state_summary(
+                TicketState::Free,
+                "",
+                reason,
+                self.force_grant_remedy(ticket, other),
+            );
         }
-        if let Some(site) = self.frozen_at(t).filter(|site| !self.facts.alive.contains_key(*site)) {
-            let next = remedy!("if {site} is off: {}", Tierce::SitesConfirmOff(&site));
-            return line(TicketState::Free, "", why, next);
+        if let Some(site) = self
+            .frozen_site(ticket)
+            .filter(|site| !self.facts.live_site_findings.contains_key(*site))
+        {
+            let remedy = remedy!("if {site} is off: {}", Tierce::SitesConfirmOff(&site));
+            return state_summary(TicketState::Free, "", reason, remedy);
         }
         // The last holder has the newest data.
-        let eligible = self.eligible_sites(t);
+        let eligible = self.eligible_sites(ticket);
         let last = match because {
-            FreeBecause::Lost { site, .. } | FreeBecause::Released { by: site } => Some(site),
-            FreeBecause::New => None,
+            FreeReason::Lost { site, .. } | FreeReason::Released { by: site } => Some(site),
+            FreeReason::NeverGranted => None,
         };
-        let to = last.filter(|site| eligible.contains(site)).cloned().or_else(|| self.fit_site(t));
+        let to = last
+            .filter(|site| eligible.contains(site))
+            .cloned()
+            .or_else(|| self.best_takeover_site(ticket));
         let grant = match to.as_ref().or(eligible.first()) {
             Some(to) => Remedy::from(Tierce::TicketsGrant(&name, &to)),
             None => self
-                .way_with_loss(t)
+                .lossy_grant_remedy(ticket)
                 .unwrap_or(remedy!("see which site can take it: {}", Tierce::TicketsShow(&name))),
         };
-        if let Some(Hold::Operator(note)) = &t.hold {
-            return line(TicketState::Hold, "", format!("{why}; held in place: {note}"), grant);
+        if let Some(Hold::Operator(note)) = &ticket.hold {
+            return state_summary(
+                TicketState::Hold,
+                "",
+                format!("{reason}; held in place: {note}"),
+                grant,
+            );
         }
         if !wanted {
-            return line(TicketState::Free, "", why, grant);
+            return state_summary(TicketState::Free, "", reason, grant);
         }
-        match (t.policy.mode, &t.proposed, self.facts.eligible.get(&t.id)) {
-            (Mode::Auto, _, Some(sites))
+        match (ticket.policy.mode, &ticket.proposed_grant, self.facts.eligibility.get(&ticket.id)) {
+            (FailoverMode::Auto, _, Some(sites))
                 if !sites.is_empty() && sites.values().all(Result::is_err) =>
             {
                 let reasons: Vec<String> = sites
                     .iter()
                     .filter_map(|(s, e)| Some(format!("{s}: {}", e.as_ref().err()?)))
                     .collect();
-                let next = self.way_with_loss(t).unwrap_or(remedy!(
+                let remedy = self.lossy_grant_remedy(ticket).unwrap_or(remedy!(
                     "repair a site, and it starts there: {}",
                     Tierce::TicketsShow(&name)
                 ));
-                line(TicketState::Blocked, "", format!("{why}; {}", reasons.join("; ")), next)
+                state_summary(
+                    TicketState::Blocked,
+                    "",
+                    format!("{reason}; {}", reasons.join("; ")),
+                    remedy,
+                )
             }
-            (Mode::Auto, ..) => {
-                line(TicketState::Free, "", why, remedy!("the best site is granted it now"))
-            }
-            (Mode::Confirm, Some((to, _)), _) => {
-                let next = remedy!("confirm it: {}", Tierce::TicketsGrant(&name, &to));
-                line(TicketState::Free, "", format!("{why}; proposed: {to}"), next)
-            }
-            (Mode::Observe, Some((to, _)), _) => line(
+            (FailoverMode::Auto, ..) => state_summary(
                 TicketState::Free,
                 "",
-                format!("{why}; mode auto would grant it to {to}"),
+                reason,
+                remedy!("it is about to be granted to the best site"),
+            ),
+            (FailoverMode::Confirm, Some(ProposedGrant { to, .. }), _) => {
+                let remedy = remedy!("confirm it: {}", Tierce::TicketsGrant(&name, &to));
+                state_summary(TicketState::Free, "", format!("{reason}; proposed: {to}"), remedy)
+            }
+            (FailoverMode::Observe, Some(ProposedGrant { to, .. }), _) => state_summary(
+                TicketState::Free,
+                "",
+                format!("{reason}; mode auto would grant it to {to}"),
                 grant,
             ),
-            _ => line(TicketState::Free, "", why, grant),
+            _ => state_summary(TicketState::Free, "", reason, grant),
         }
     }
 
-    // ----- pieces --------------------------------------------------------------------------
+    // ----- helpers -------------------------------------------------------------------------
 
-    /// Time left until this member's own deadline D, if any.
-    fn lease_left(&self) -> Option<Duration> {
-        let left = self.facts.deadline?.since(self.facts.now.holder);
-        (!left.is_zero()).then_some(left)
+    /// Returns `None` if this member has no lease, or its deadline D has passed.
+    fn lease_remaining(&self) -> Option<Duration> {
+        let remaining = self.facts.lease_deadline?.since(self.facts.now.holder);
+        (!remaining.is_zero()).then_some(remaining)
     }
 
-    fn lease_words(&self, session: SessionId, ours: bool) -> String {
-        if ours {
-            return match self.lease_left() {
-                Some(left) => format!("the lease ends in {} unless it is renewed", about(left)),
+    fn describe_lease(&self, session: SessionId, is_local: bool) -> String {
+        if is_local {
+            return match self.lease_remaining() {
+                Some(remaining) => {
+                    format!("the lease ends in {} unless it is renewed", format_duration(remaining))
+                }
                 None => "the lease has ended".to_owned(),
             };
         }
-        match self.facts.promises.get(&session) {
-            Some(left) if !left.is_zero() => {
-                format!("promised by this voter for {} unless it is renewed", about(*left))
+        match self.facts.promise_remaining.get(&session) {
+            Some(remaining) if !remaining.is_zero() => {
+                format!(
+                    "promised by this voter for {} unless it is renewed",
+                    format_duration(*remaining)
+                )
             }
-            _ => "no promise of this voter runs".to_owned(),
+            _ => "this voter has no active promise".to_owned(),
         }
     }
 
-    fn suspected(&self, session: SessionId) -> bool {
-        let run_out = self.facts.promises.get(&session).is_some_and(Duration::is_zero);
-        let ours = Some(session) == self.facts.session;
-        !ours && (run_out || self.facts.suspects.contains(&FenceTarget::Session(session)))
+    fn is_suspected(&self, session: SessionId) -> bool {
+        let has_expired = self.facts.promise_remaining.get(&session).is_some_and(Duration::is_zero);
+        let is_local = Some(session) == self.facts.session;
+        !is_local
+            && (has_expired || self.facts.fence_suspects.contains(&FenceTarget::Session(session)))
     }
 
-    pub(super) fn run_of(&self, t: &Ticket) -> Option<&TicketRun> {
-        self.local.runner.tickets.get(t.name.as_str())
+    pub(super) fn local_status(&self, ticket: &Ticket) -> Option<&LocalTicketStatus> {
+        self.local.runner.tickets.get(ticket.name.as_str())
     }
 
-    fn protection(&self, t: &Ticket) -> Vec<String> {
-        let mut layers = self.local.runner.protection(t.name.as_str());
-        if t.policy.loss == LossPolicy::Freeze && !self.run_of(t).is_some_and(TicketRun::is_active)
+    fn protection_lines(&self, ticket: &Ticket) -> Vec<String> {
+        let mut layers = self.local.runner.protection_lines(ticket.name.as_str());
+        if ticket.policy.on_loss == LossPolicy::Freeze
+            && !self.local_status(ticket).is_some_and(LocalTicketStatus::is_active)
         {
             layers.push("FREEZE: resources keep running without the ticket".to_owned());
         }
-        if let Some(why) = &self.local.runner.no_guard {
-            layers.push(format!("NO GUARD: {why}"));
+        if let Some(reason) = &self.local.runner.guard_error {
+            layers.push(format!("NO GUARD: {reason}"));
         }
         layers
     }
 
-    fn against(&self, t: &Ticket) -> BTreeMap<String, String> {
-        let Some(sites) = self.facts.eligible.get(&t.id) else { return BTreeMap::new() };
-        let words = |e: &Result<SessionId, NotEligible>| {
+    fn ineligibility_reasons(&self, ticket: &Ticket) -> BTreeMap<String, String> {
+        let Some(sites) = self.facts.eligibility.get(&ticket.id) else { return BTreeMap::new() };
+        let describe = |e: &Result<SessionId, NotEligible>| {
             e.as_ref().err().map(ToString::to_string).unwrap_or_default()
         };
-        sites.iter().map(|(s, e)| (s.to_string(), words(e))).collect()
+        sites.iter().map(|(s, e)| (s.to_string(), describe(e))).collect()
     }
 
-    fn attributes(&self, t: &Ticket) -> BTreeMap<String, String> {
-        let own = t.attributes.iter().map(|((s, n), v)| (format!("{s}/{n}"), v.clone()));
+    fn attributes_by_site(&self, ticket: &Ticket) -> BTreeMap<String, String> {
+        let of_ticket = ticket.attributes.iter().map(|((s, n), v)| (format!("{s}/{n}"), v.clone()));
         let registry = self.facts.registry.as_ref();
-        let required = t.policy.require.keys().flat_map(|name| {
+        let required = ticket.policy.required_attributes.keys().flat_map(|name| {
             let sites = registry.map(Registry::site_names).unwrap_or_default();
             sites.into_iter().filter_map(move |s| {
                 let value = registry?.site(&s)?.attributes.get(name)?;
                 Some((format!("{s}/{}", name.as_str()), value.clone()))
             })
         });
-        required.chain(own).collect()
+        required.chain(of_ticket).collect()
     }
 }
 
 /// Collects one field from the records of all sites that have it.
-fn by_site<T>(t: &Ticket, field: impl Fn(&TicketRecord) -> Option<T>) -> BTreeMap<String, T> {
-    t.records.iter().filter_map(|(site, record)| Some((site.to_string(), field(record)?))).collect()
+fn collect_by_site<T>(
+    ticket: &Ticket,
+    field: impl Fn(&TicketRecord) -> Option<T>,
+) -> BTreeMap<String, T> {
+    ticket
+        .records
+        .iter()
+        .filter_map(|(site, record)| Some((site.to_string(), field(record)?)))
+        .collect()
 }
 
 fn start_view(record: &TicketRecord) -> Option<StartView> {
     let start = record.start.as_ref()?;
-    Some(StartView { term: start.term.0, took_ms: start.result.as_ref().ok().copied().map(ms) })
+    Some(StartView {
+        term: start.term.0,
+        took_ms: start.result.as_ref().ok().copied().map(saturating_millis),
+    })
 }
 
-/// A policy in the words of the file.
-pub(crate) fn policy_view(p: &Policy) -> PolicyView {
-    let require: BTreeMap<String, String> =
-        p.require.iter().map(|(k, v)| (k.as_str().to_owned(), v.clone())).collect();
+pub(crate) fn policy_view(policy: &Policy) -> PolicyView {
+    let require: BTreeMap<String, String> = policy
+        .required_attributes
+        .iter()
+        .map(|(k, v)| (k.as_str().to_owned(), v.clone()))
+        .collect();
     PolicyView {
-        mode: Some(p.mode),
-        regrant: Some(p.regrant),
-        loss: Some(p.loss),
-        prefer: Some(p.prefer.iter().map(ToString::to_string).collect()),
-        one_move_per: Some(Span(p.one_move_per)),
-        require: Some(require),
-        stop_budget: Some(Span(p.stop_budget)),
+        mode: Some(policy.mode),
+        regrant: Some(policy.regrant),
+        loss: Some(policy.on_loss),
+        preferred_sites: Some(policy.preferred_sites.iter().map(ToString::to_string).collect()),
+        min_move_interval: Some(Span(policy.min_move_interval)),
+        required_attributes: Some(require),
+        stop_budget: Some(Span(policy.stop_budget)),
     }
 }

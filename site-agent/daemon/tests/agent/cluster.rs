@@ -1,4 +1,4 @@
-//! A cluster of processes in a temporary directory.
+//! A fixture that runs two agent processes and an arbitrator in a temporary directory.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -12,33 +12,33 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tierce_link::{Settings, TenantQuota};
 use tierce_member::{Host, HostOptions, MemberOptions};
-use tierce_rig::builder::{ClusterBuilder, Placement, Ticket, loopback_addresses};
-use tierce_rig::{Proc, Programs};
-use tierce_tests::wait::{Wait, until};
+use tierce_rig::builder::{ClusterBuilder, Placement, Ticket, free_loopback_addresses};
+use tierce_rig::{ChildProcess, Programs};
+use tierce_tests::wait::{Wait, poll_until};
 use tierce_ticket::timing::Profile;
 
 pub(crate) const SITES: [&str; 2] = ["paris", "rome"];
 const ARBITRATOR: &str = "zurich";
-const DUMMY: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
+const DUMMY_AGENT_PATH: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 
-/// Whether this machine can run the test; says so when not.
-pub(crate) fn may_run() -> bool {
+/// Prints the reason if the test must be skipped on this machine.
+pub(crate) fn has_prerequisites() -> bool {
     // Resource agents write to /run, which needs root.
-    tierce_tests::skip::may_run(&[DUMMY])
+    tierce_tests::skip::has_root_and_programs(&[DUMMY_AGENT_PATH])
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct AgentCluster {
     dir: tempfile::TempDir,
-    agents: Vec<(String, Proc)>,
+    agents: Vec<(String, ChildProcess)>,
     builder: ClusterBuilder,
-    arbitrator: Option<mpsc::Sender<()>>,
+    arbitrator_shutdown: Option<mpsc::Sender<()>>,
 }
 
-impl Cluster {
-    /// `change`: what a test wants otherwise in a site's file.
-    pub(crate) fn new(change: impl Fn(&str, String) -> String) -> Self {
+impl AgentCluster {
+    /// Starts only the arbitrator. `edit_config` receives each site's name and configuration text.
+    pub(crate) fn new(edit_config: impl Fn(&str, String) -> String) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let addresses = loopback_addresses(3).expect("free ports");
+        let addresses = free_loopback_addresses(3).expect("free ports");
         let guard = Programs::ensure_built("tierce-guard").expect("the guard is built");
         let params = [("state", "{dir}/{site}.state")];
         let builder = ClusterBuilder::new("test", "metro-fast")
@@ -48,137 +48,133 @@ impl Cluster {
             .ticket(&Ticket::automatic("web").resource("dummy", "ocf:heartbeat:Dummy", &params));
         builder.issue_identities().expect("identities");
         for site in SITES {
-            let text = change(site, builder.render(site));
+            let text = edit_config(site, builder.render(site));
             std::fs::write(dir.path().join(format!("{site}.toml")), text).expect("written");
         }
-        let arbitrator = arbitrator(dir.path().join(ARBITRATOR), addresses[2].port());
-        Self { dir, agents: Vec::new(), builder, arbitrator: Some(arbitrator) }
+        let arbitrator = spawn_arbitrator(dir.path().join(ARBITRATOR), addresses[2].port());
+        Self { dir, agents: Vec::new(), builder, arbitrator_shutdown: Some(arbitrator) }
     }
 
-    pub(crate) fn start(&mut self, site: &str) {
-        self.start_with(site, &[]);
+    pub(crate) fn start_agent(&mut self, site: &str) {
+        self.start_agent_with_env(site, &[]);
     }
 
-    /// Starts an agent with these in its environment.
-    pub(crate) fn start_with(&mut self, site: &str, env: &[(&str, String)]) {
-        let agent = Programs::folder().and_then(|programs| self.builder.command(&programs, site));
+    pub(crate) fn start_agent_with_env(&mut self, site: &str, env: &[(&str, String)]) {
+        let agent =
+            Programs::locate().and_then(|programs| self.builder.daemon_command(&programs, site));
         let mut agent = agent.expect("the agent is built");
         agent.arg("--foreground").env("TIERCE_LOG", "info").envs(env.iter().cloned());
-        let agent = Proc::spawn(&mut agent, &self.path(&format!("{site}.log")));
+        let agent = ChildProcess::spawn(&mut agent, &self.path(&format!("{site}.log")));
         self.agents.push((site.to_owned(), agent.expect("the agent starts")));
     }
 
-    fn take(&mut self, site: &str) -> Proc {
-        let at = self.agents.iter().position(|(s, _)| s == site).expect("it runs");
-        self.agents.remove(at).1
+    fn take_agent(&mut self, site: &str) -> ChildProcess {
+        let index = self.agents.iter().position(|(s, _)| s == site).expect("it runs");
+        self.agents.remove(index).1
     }
 
-    /// The arbitrator ends.
-    pub(crate) fn lose_arbitrator(&mut self) {
-        self.arbitrator = None;
+    pub(crate) fn stop_arbitrator(&mut self) {
+        self.arbitrator_shutdown = None;
     }
 
-    /// SIGKILL.
-    pub(crate) fn kill(&mut self, site: &str) {
-        self.take(site).kill();
+    pub(crate) fn kill_agent(&mut self, site: &str) {
+        self.take_agent(site).kill();
     }
 
-    /// SIGTERM, and the exit code.
-    pub(crate) fn terminate(&mut self, site: &str) -> Option<i32> {
-        self.signal(site, Signal::SIGTERM);
-        self.ended(site)
+    /// Sends SIGTERM and returns the exit code.
+    pub(crate) fn terminate_agent(&mut self, site: &str) -> Option<i32> {
+        self.signal_agent(site, Signal::SIGTERM);
+        self.wait_for_exit(site)
     }
 
-    /// Whether an agent runs.
-    pub(crate) fn lives(&mut self, site: &str) -> bool {
+    pub(crate) fn agent_is_alive(&mut self, site: &str) -> bool {
         let child = self.agents.iter_mut().find(|(s, _)| s == site);
-        child.is_some_and(|(_, c)| c.ended().is_none())
+        child.is_some_and(|(_, c)| c.exit_status().is_none())
     }
 
-    /// The exit code of an agent that ends by itself.
-    pub(crate) fn ended(&mut self, site: &str) -> Option<i32> {
-        let mut child = self.take(site);
-        if let Some(status) = until(Duration::from_secs(20), || child.ended()) {
+    /// Returns the exit code, or `None` after death by a signal. Panics after 20 seconds.
+    pub(crate) fn wait_for_exit(&mut self, site: &str) -> Option<i32> {
+        let mut child = self.take_agent(site);
+        if let Some(status) = poll_until(Duration::from_secs(20), || child.exit_status()) {
             return status.code();
         }
-        panic!("{site} did not end\n{}", self.logs());
+        panic!("{site} did not end\n{}", self.log_tails());
     }
 
-    /// A signal to an agent.
-    pub(crate) fn signal(&self, site: &str, signal: Signal) {
+    pub(crate) fn signal_agent(&self, site: &str, signal: Signal) {
         let (_, child) = self.agents.iter().find(|(s, _)| s == site).expect("it runs");
         child.signal(signal).expect("sent");
     }
 
-    /// Runs the program with these words; exit code and what it said.
-    pub(crate) fn run(&self, words: &[&str], config: &str) -> (Option<i32>, String) {
-        let ended = Command::new(env!("CARGO_BIN_EXE_tierce-agent"))
-            .args(words)
+    /// Runs `tierce-agent` to completion, and returns its exit code and stderr.
+    pub(crate) fn run_agent_command(&self, args: &[&str], config: &str) -> (Option<i32>, String) {
+        let output = Command::new(env!("CARGO_BIN_EXE_tierce-agent"))
+            .args(args)
             .arg("--config")
             .arg(self.path(config))
             .output()
             .expect("it runs");
-        (ended.status.code(), String::from_utf8_lossy(&ended.stderr).into_owned())
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    /// Changes a site's file.
-    pub(crate) fn edit(&self, site: &str, from: &str, to: &str) {
+    /// Panics if the file does not contain `from`. Does not reload the agent.
+    pub(crate) fn replace_in_config(&self, site: &str, from: &str, to: &str) {
         let path = self.path(&format!("{site}.toml"));
         let text = std::fs::read_to_string(&path).expect("a file");
         assert!(text.contains(from), "{from} is not in {text}");
         std::fs::write(&path, text.replace(from, to)).expect("written");
     }
 
-    /// CPU in percent of a core over a while, and resident memory in KiB, of a site's agent.
-    pub(crate) fn cost(&self, site: &str, over: Duration) -> (f64, u64) {
+    /// Returns the agent's CPU use over `window` in percent of a core, and its anonymous RSS in
+    /// KiB.
+    pub(crate) fn measure_cpu_and_rss(&self, site: &str, window: Duration) -> (f64, u64) {
         let (_, child) = self.agents.iter().find(|(s, _)| s == site).expect("it runs");
         let proc = PathBuf::from(format!("/proc/{}", child.pid()));
-        let before = child.cpu();
-        std::thread::sleep(over);
-        let used = (child.cpu() - before).own.as_secs_f64();
+        let before = child.cpu_time();
+        std::thread::sleep(window);
+        let used = (child.cpu_time() - before).process.as_secs_f64();
         let status = std::fs::read_to_string(proc.join("status")).expect("it runs");
         let rss = status.lines().find_map(|l| l.strip_prefix("RssAnon:"));
         let rss = rss.and_then(|l| l.trim().strip_suffix(" kB")?.parse().ok());
-        (100.0 * used / over.as_secs_f64(), rss.expect("a process has memory"))
+        (100.0 * used / window.as_secs_f64(), rss.expect("a process has memory"))
     }
 
-    /// Whether the guard of a site took its last resort, which is a line in a file here.
-    pub(crate) fn last_resort_of(&self, site: &str) -> Option<String> {
-        let noted = std::fs::read_to_string(self.path(&format!("{site}.record"))).ok();
-        noted.filter(|text| !text.is_empty())
+    /// The guards of this fixture write their last resort to a file instead of resetting the
+    /// machine.
+    pub(crate) fn recorded_last_resort(&self, site: &str) -> Option<String> {
+        let record = std::fs::read_to_string(self.path(&format!("{site}.record"))).ok();
+        record.filter(|text| !text.is_empty())
     }
 
-    /// Asks an agent, which may still be starting.
-    pub(crate) fn ask(&self, site: &str, ask: &Value) -> Value {
+    /// Waits for the control socket first, because the agent may still be starting.
+    pub(crate) fn request(&self, site: &str, ask: &Value) -> Value {
         let socket = self.path(site).join("control.sock");
         Wait::new(&format!("{site} listens"), Duration::from_secs(10))
-            .diagnostics(|| self.logs())
+            .with_diagnostics(|| self.log_tails())
             .until(|| UnixStream::connect(&socket));
-        ask_at(&socket, ask)
+        send_request(&socket, ask)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn runs_at(&self, site: &str) -> bool {
+    pub(crate) fn resource_runs_at(&self, site: &str) -> bool {
         self.path(&format!("{site}.state")).exists()
     }
 
-    /// At no look does the resource run at both sites.
-    pub(crate) fn never_both(&self) {
-        let both = SITES.iter().all(|s| self.runs_at(s));
-        assert!(!both, "the resource runs at both sites\n{}", self.logs());
+    pub(crate) fn assert_no_overlap(&self) {
+        let both = SITES.iter().all(|s| self.resource_runs_at(s));
+        assert!(!both, "the resource runs at both sites\n{}", self.log_tails());
     }
 
-    /// All that an agent has logged.
-    pub(crate) fn log(&self, site: &str) -> String {
+    pub(crate) fn read_log(&self, site: &str) -> String {
         std::fs::read_to_string(self.path(&format!("{site}.log"))).unwrap_or_default()
     }
 
-    pub(crate) fn logs(&self) -> String {
+    pub(crate) fn log_tails(&self) -> String {
         let tail = |site: &str| {
-            let log = self.log(site);
+            let log = self.read_log(site);
             let lines: Vec<&str> = log.lines().collect();
             let from = lines.len().saturating_sub(60);
             format!("--- {site}\n{}\n", lines[from..].join("\n"))
@@ -187,15 +183,15 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for AgentCluster {
     fn drop(&mut self) {
         self.agents.clear();
-        // The guards outlive their agents, as they should.
+        // Guards outlive their agents by design, so kill them separately.
         for site in SITES {
             let socket = self.path(site).join("guard.sock");
             let Ok(mut client) = tierce_guard::GuardClient::connect(&socket) else { continue };
-            let _ = client.status();
-            while let Ok(Some(reply)) = client.wait(Duration::from_secs(5)) {
+            let _ = client.request_status();
+            while let Ok(Some(reply)) = client.recv_timeout(Duration::from_secs(5)) {
                 if let tierce_guard::Reply::Status(status) = reply {
                     let _ = kill(Pid::from_raw(status.pid.cast_signed()), Signal::SIGKILL);
                     break;
@@ -205,12 +201,12 @@ impl Drop for Cluster {
     }
 }
 
-/// Asks at a socket; the last line is the answer. No answer is an empty object.
-pub(crate) fn ask_at(socket: &Path, ask: &Value) -> Value {
+/// Returns the last line of the response, or an empty object if there is no response.
+pub(crate) fn send_request(socket: &Path, body: &Value) -> Value {
     let mut last = Value::Object(serde_json::Map::new());
     let Ok(mut stream) = UnixStream::connect(socket) else { return last };
     stream.set_read_timeout(Some(Duration::from_secs(40))).expect("a timeout");
-    let mut request = ask.clone();
+    let mut request = body.clone();
     request["apiVersion"] = "tierce/v1".into();
     if stream.write_all(format!("{request}\n").as_bytes()).is_ok() {
         for line in BufReader::new(&stream).lines().map_while(Result::ok) {
@@ -220,30 +216,34 @@ pub(crate) fn ask_at(socket: &Path, ask: &Value) -> Value {
     last
 }
 
-/// One request of a scraper, headers included.
-pub(crate) fn http(at: std::net::SocketAddr, path: &str) -> String {
-    let mut stream = std::net::TcpStream::connect(at).expect("metrics are served");
+/// Returns the raw response, including the status line and headers.
+pub(crate) fn http_get(address: std::net::SocketAddr, path: &str) -> String {
+    let mut stream = std::net::TcpStream::connect(address).expect("metrics are served");
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("asked");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut text = String::new();
-    stream.read_to_string(&mut text).expect("answered");
+    stream.read_to_string(&mut text).expect("the response is read");
     text
 }
 
-/// The third member, in a thread of this process; it ends when the sender is dropped.
-fn arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
-    let (keep, ended) = mpsc::channel();
-    let (ready, started) = mpsc::channel();
+/// Runs the arbitrator in a thread until the returned sender is dropped.
+fn spawn_arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
+    let (shutdown_tx, shutdown_rx) = mpsc::channel();
+    let (ready_tx, ready_rx) = mpsc::channel();
     std::thread::spawn(move || {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async move {
-            // As a real arbitrator: the sites' times decide when a connection is dead.
+            // Like a real arbitrator, use long timeouts, so that the sites' timeouts decide when a
+            // connection is dead.
             let timing = Profile::Cautious.timing();
             let host = Host::start(HostOptions {
-                listen: format!("127.0.0.1:{port}").parse().expect("an address"),
-                link: Settings::for_period(timing.renew_every, timing.losses),
-                marks: None,
+                listen_addr: format!("127.0.0.1:{port}").parse().expect("an address"),
+                link_settings: Settings::for_renewal_period(
+                    timing.renew_interval,
+                    timing.tolerated_losses,
+                ),
+                boot_marker_dir: None,
             })
             .expect("a host");
             let options = MemberOptions {
@@ -252,23 +252,23 @@ fn arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
                 role: tierce_ticket::configuration::Role::Arbitrator,
                 store_dir: dir.join("store"),
                 pki_dir: dir.join("pki"),
-                digest: [0; 16],
-                plan: None,
+                settings_digest: [0; 16],
+                founding_plan: None,
                 peers: Vec::new(),
                 quota: TenantQuota::default(),
             };
             let (_member, mut events) = host.add_member(options).expect("a member");
-            ready.send(()).expect("the test waits");
-            let end = tokio::task::spawn_blocking(move || ended.recv());
-            tokio::pin!(end);
+            ready_tx.send(()).expect("the test waits");
+            let shutdown = tokio::task::spawn_blocking(move || shutdown_rx.recv());
+            tokio::pin!(shutdown);
             loop {
                 tokio::select! {
                     _ = events.recv() => {}
-                    _ = &mut end => return,
+                    _ = &mut shutdown => return,
                 }
             }
         });
     });
-    started.recv().expect("the arbitrator starts");
-    keep
+    ready_rx.recv().expect("the arbitrator starts");
+    shutdown_tx
 }

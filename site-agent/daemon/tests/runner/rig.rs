@@ -1,4 +1,5 @@
-//! A site's runner with real agents, a real guard, and a lease that the test gives.
+//! Test fixture: a site's runner with real resource agents and a real guard. The test supplies the
+//! lease.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,30 +7,29 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 use tierce_agent::runner::{
-    Runner, RunnerEvent, RunnerHandle, RunnerOptions, RunnerOrder, TicketRun, stop_ticket,
+    LocalTicketStatus, Runner, RunnerCommand, RunnerEvent, RunnerHandle, RunnerOptions, stop_ticket,
 };
 use tierce_config::Config;
 use tierce_rig::Programs;
 use tierce_rig::builder::{ClusterBuilder, machine_address};
-use tierce_tests::wait::{satisfying, wait_for_async};
+use tierce_tests::wait::{ok_if, wait_for_async};
 use tierce_ticket::holder::StopReason;
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tokio::sync::mpsc;
 
-/// Generous: the machine is shared.
-pub(crate) const LONG: Duration = Duration::from_secs(30);
-/// The ticket that most tests use.
-pub(crate) const WEB: TicketId = TicketId(4);
-const ROLE: &str = "TIERCE_RUNNER_TEST_ROLE";
+/// Generous, because other tests load the same machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const WEB_TICKET: TicketId = TicketId(4);
+const ROLE_ENV_VAR: &str = "TIERCE_RUNNER_TEST_ROLE";
 
-pub(crate) fn now() -> HolderTime {
-    let t = clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap();
-    HolderTime::from_nanos(t.tv_sec() as u64 * 1_000_000_000 + t.tv_nsec() as u64)
+pub(crate) fn holder_now() -> HolderTime {
+    let boot_time = clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap();
+    HolderTime::from_nanos(boot_time.tv_sec() as u64 * 1_000_000_000 + boot_time.tv_nsec() as u64)
 }
 
-/// T 3 s, W 300 ms, B 1 s, P 200 ms: a lease of 2.9 s of which 1.6 s are free.
-const TIMING: &[(&str, &str)] = &[
+/// Gives a lease of 2.9 s. Without a renewal, the stop begins after 1.6 s.
+const TIMING_OVERRIDES: &[(&str, &str)] = &[
     ("promise", "3s"),
     ("watchdog", "300ms"),
     ("stop-budget", "1s"),
@@ -38,41 +38,44 @@ const TIMING: &[(&str, &str)] = &[
     ("election", "500ms"),
 ];
 
-/// Where everything of one test lies; outlives runners.
-pub(crate) struct RunnerPlace {
+/// A test's directory and configuration. Outlives each runner, so that a test can restart one.
+pub(crate) struct RunnerFixture {
     pub(crate) dir: TempDir,
-    guard: &'static str,
-    /// Init scripts of the test.
-    scripts: bool,
+    last_resort: &'static str,
+    has_init_scripts: bool,
     pub(crate) stop_command: Option<Vec<String>>,
 }
 
-impl RunnerPlace {
-    /// `guard`: the last resort; "record" writes to the file `record`.
-    pub(crate) fn new(guard: &'static str, tickets: &str) -> Self {
-        let place =
-            Self { dir: tempfile::tempdir().unwrap(), guard, scripts: false, stop_command: None };
-        place.write(tickets);
-        place
+impl RunnerFixture {
+    /// With `last_resort` set to "record", the guard writes to the file `record`.
+    pub(crate) fn new(last_resort: &'static str, tickets: &str) -> Self {
+        let fixture = Self {
+            dir: tempfile::tempdir().unwrap(),
+            last_resort,
+            has_init_scripts: false,
+            stop_command: None,
+        };
+        fixture.write_config(tickets);
+        fixture
     }
 
-    /// The configuration with these tickets; `DIR` in it is the test's directory.
-    pub(crate) fn write(&self, tickets: &str) {
-        let resort = match self.guard {
+    /// Writes `agent.toml`. `DIR` in `tickets` is replaced by the test's directory.
+    pub(crate) fn write_config(&self, tickets: &str) {
+        let resort = match self.last_resort {
             "record" => format!("record:{}", self.path("record").display()),
             other => other.to_owned(),
         };
         let program =
-            (self.guard != "off").then(|| Programs::ensure_built("tierce-guard").unwrap());
+            (self.last_resort != "off").then(|| Programs::ensure_built("tierce-guard").unwrap());
         let program = program.map(|path| path.display().to_string());
         let command: Vec<&str> = program.iter().flat_map(|path| [path, "--no-realtime"]).collect();
         let tenant = self.dir.path().file_name().unwrap().to_string_lossy();
         let tenant: String =
             tenant.to_lowercase().chars().filter(char::is_ascii_alphanumeric).collect();
         let tickets = tickets.replace("DIR", &self.dir.path().display().to_string());
-        let builder = ClusterBuilder::new(&tenant, "lan").timing(TIMING).set("data", ".");
+        let builder = ClusterBuilder::new(&tenant, "lan").timing(TIMING_OVERRIDES).set("data", ".");
         let builder = builder.standard_members(&[0, 1, 2].map(machine_address));
-        let text = builder.guard(&resort, &command).append(&tickets).render("paris");
+        let text = builder.guard(&resort, &command).append_toml(&tickets).render("paris");
         std::fs::write(self.path("agent.toml"), text).unwrap();
     }
 
@@ -80,54 +83,54 @@ impl RunnerPlace {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn text(&self, name: &str) -> String {
+    pub(crate) fn read_file(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// What the guard noted.
-    pub(crate) fn guard_events(&self) -> String {
-        self.text("guard.events")
+    pub(crate) fn read_guard_events(&self) -> String {
+        self.read_file("guard.events")
     }
 
-    /// Puts an init script where this test's runner finds it.
-    pub(crate) fn script(&mut self, name: &str, body: &str) {
+    /// Writes an executable shell script. `DIR` in `body` is replaced by the test's directory.
+    pub(crate) fn install_script(&mut self, name: &str, body: &str) {
         use std::os::unix::fs::PermissionsExt;
         let path = self.path(name);
         let body = body.replace("DIR", &self.dir.path().display().to_string());
         std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        self.scripts = true;
+        self.has_init_scripts = true;
     }
 
-    pub(crate) fn config(&self) -> Config {
+    pub(crate) fn load_config(&self) -> Config {
         Config::load(&self.path("agent.toml")).unwrap()
     }
 
     /// Starts a runner and gives it the first lease.
-    pub(crate) fn start(&self) -> Site {
-        let config = self.config();
+    pub(crate) fn start_runner(&self) -> TestRunner {
+        let config = self.load_config();
         let timing = config.timing();
         let mut options = RunnerOptions::new(config, self.path("agent.toml"));
-        options.stop_command = Some(self.stop_command.clone().unwrap_or_else(stop_role));
-        if self.scripts {
-            self.dir.path().clone_into(&mut options.executor.lsb_dir);
+        options.stop_command = Some(self.stop_command.clone().unwrap_or_else(default_stop_command));
+        if self.has_init_scripts {
+            self.dir.path().clone_into(&mut options.executor.init_script_dir);
             options.executor.runtime_unit_dir = None;
         }
-        let (runner, events) = Runner::start(options).unwrap();
-        let holder_time = timing.holder_time();
-        let site = Site { runner, events, seen: vec![], holder_time };
-        site.lease();
+        let (runner, events) = Runner::spawn(options).unwrap();
+        let holder_time = timing.usable_lease();
+        let site =
+            TestRunner { runner, events, received_events: vec![], lease_duration: holder_time };
+        site.renew_lease();
         site
     }
 }
 
-impl Drop for RunnerPlace {
-    /// A guard that a test has left behind ends with it.
+impl Drop for RunnerFixture {
+    /// Kills a leftover guard, which would otherwise outlive the test.
     fn drop(&mut self) {
         let socket = self.path("guard.sock");
         if let Ok(mut client) = tierce_guard::GuardClient::connect(&socket) {
-            let _ = client.status();
-            while let Ok(Some(reply)) = client.wait(Duration::from_secs(5)) {
+            let _ = client.request_status();
+            while let Ok(Some(reply)) = client.recv_timeout(Duration::from_secs(5)) {
                 if let tierce_guard::Reply::Status(status) = reply {
                     let pid = nix::unistd::Pid::from_raw(status.pid.cast_signed());
                     let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
@@ -135,148 +138,161 @@ impl Drop for RunnerPlace {
                 }
             }
         }
-        let config = self.config();
-        let run = tierce_agent::runner::executor_settings(&config).rsctmp;
-        let _ = std::fs::remove_dir_all(run);
+        let config = self.load_config();
+        let runtime_dir = tierce_agent::runner::executor_settings(&config).agent_state_dir;
+        let _ = std::fs::remove_dir_all(runtime_dir);
     }
 }
 
-/// A running runner.
-pub(crate) struct Site {
+pub(crate) struct TestRunner {
     pub(crate) runner: RunnerHandle,
     pub(crate) events: mpsc::Receiver<RunnerEvent>,
-    pub(crate) seen: Vec<RunnerEvent>,
-    holder_time: Duration,
+    pub(crate) received_events: Vec<RunnerEvent>,
+    lease_duration: Duration,
 }
 
-impl Site {
-    /// One renewal, as if answered at once.
-    pub(crate) fn lease(&self) {
-        self.runner.order(RunnerOrder::Lease { deadline: now() + self.holder_time });
+impl TestRunner {
+    /// Simulates one renewal with a round-trip time of zero.
+    pub(crate) fn renew_lease(&self) {
+        self.runner.send_command(RunnerCommand::RenewLease {
+            deadline: holder_now() + self.lease_duration,
+        });
     }
 
     /// Renews for as long as the runtime lives.
-    pub(crate) fn keep_lease(&self) {
-        let (runner, holder_time) = (self.runner.clone(), self.holder_time);
+    pub(crate) fn spawn_lease_renewal(&self) {
+        let (runner, holder_time) = (self.runner.clone(), self.lease_duration);
         tokio::spawn(async move {
             loop {
-                runner.order(RunnerOrder::Lease { deadline: now() + holder_time });
+                runner.send_command(RunnerCommand::RenewLease {
+                    deadline: holder_now() + holder_time,
+                });
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         });
     }
 
-    pub(crate) fn run(&self, term: u64) {
+    pub(crate) fn start_ticket(&self, term: u64) {
         let name = "web".to_owned();
-        self.runner.order(RunnerOrder::Run { ticket: WEB, name, term: Term(term) });
+        self.runner.send_command(RunnerCommand::Run { ticket: WEB_TICKET, name, term: Term(term) });
     }
 
-    pub(crate) fn stop(&self, term: u64, why: StopReason) {
+    pub(crate) fn stop_ticket(&self, term: u64, reason: StopReason) {
         let (name, term) = ("web".to_owned(), Term(term));
-        self.runner.order(RunnerOrder::Stop { ticket: WEB, name, term, why, by: now() });
+        self.runner.send_command(RunnerCommand::Stop {
+            ticket: WEB_TICKET,
+            name,
+            term,
+            reason,
+            deadline: holder_now(),
+        });
     }
 
-    /// Waits for an event; what came before stays in `seen`.
-    pub(crate) async fn until(
+    /// Appends all events up to and including the match to `received_events`, except heartbeats.
+    pub(crate) async fn wait_for_event(
         &mut self,
-        what: &str,
-        is: impl Fn(&RunnerEvent) -> bool,
+        description: &str,
+        predicate: impl Fn(&RunnerEvent) -> bool,
     ) -> RunnerEvent {
-        let deadline = tokio::time::Instant::now() + LONG;
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         loop {
             let Ok(event) = tokio::time::timeout_at(deadline, self.events.recv()).await else {
-                panic!("waited {LONG:?} for {what}; seen {:#?}", self.seen);
+                panic!(
+                    "waited {WAIT_TIMEOUT:?} for {description}; seen {:#?}",
+                    self.received_events
+                );
             };
             let Some(event) = event else {
-                panic!("the runner ended before {what}; seen {:#?}", self.seen);
+                panic!("the runner ended before {description}; seen {:#?}", self.received_events);
             };
             if !matches!(event, RunnerEvent::Alive) {
-                self.seen.push(event.clone());
+                self.received_events.push(event.clone());
             }
-            if is(&event) {
+            if predicate(&event) {
                 return event;
             }
         }
     }
 
-    pub(crate) async fn started(&mut self, term: u64) {
-        self.until(
+    pub(crate) async fn wait_until_started(&mut self, term: u64) {
+        self.wait_for_event(
             "started",
-            |e| matches!(e, RunnerEvent::Started { ticket: WEB, term: t, .. } if t.0 == term),
+            |e| matches!(e, RunnerEvent::Started { ticket: WEB_TICKET, term: t, .. } if t.0 == term),
         )
         .await;
     }
 
-    pub(crate) async fn stopped(&mut self, term: u64) {
-        self.until(
+    pub(crate) async fn wait_until_stopped(&mut self, term: u64) {
+        self.wait_for_event(
             "stopped",
-            |e| matches!(e, RunnerEvent::Stopped { ticket: WEB, term: t, .. } if t.0 == term),
+            |e| matches!(e, RunnerEvent::Stopped { ticket: WEB_TICKET, term: t, .. } if t.0 == term),
         )
         .await;
     }
 
-    /// Waits until the view of the ticket is so.
-    pub(crate) async fn view_until(
+    pub(crate) async fn wait_for_ticket_view(
         &self,
-        what: &str,
-        is: impl Fn(&TicketRun) -> bool,
-    ) -> TicketRun {
-        wait_for_async(what, LONG, async || {
+        description: &str,
+        predicate: impl Fn(&LocalTicketStatus) -> bool,
+    ) -> LocalTicketStatus {
+        wait_for_async(description, WAIT_TIMEOUT, async || {
             let run = self.runner.view().await.tickets.get("web").cloned().unwrap_or_default();
-            satisfying(run, &is).map_err(|run| format!("{run:#?}"))
+            ok_if(run, &predicate).map_err(|run| format!("{run:#?}"))
         })
         .await
     }
 
-    /// History lines as "resource: what".
-    pub(crate) fn history(&self) -> Vec<String> {
+    /// Formats each resource event received so far as "resource: message".
+    pub(crate) fn resource_history(&self) -> Vec<String> {
         let line = |e: &RunnerEvent| match e {
-            RunnerEvent::Resource { resource, what, .. } if !resource.is_empty() => {
-                Some(format!("{resource}: {what}"))
+            RunnerEvent::HistoryLine { resource, message: description, .. }
+                if !resource.is_empty() =>
+            {
+                Some(format!("{resource}: {description}"))
             }
             _ => None,
         };
-        self.seen.iter().filter_map(line).collect()
+        self.received_events.iter().filter_map(line).collect()
     }
 }
 
-/// A single thread, as in the daemon.
-pub(crate) fn runtime() -> tokio::runtime::Runtime {
+/// Single-threaded, like the daemon's runtime.
+pub(crate) fn build_runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// The ticket web with a Dummy for each name.
-pub(crate) fn dummies(names: &[&str]) -> String {
-    let part = |name: &&str| {
+/// Returns the TOML of ticket `web`, with one `ocf:heartbeat:Dummy` resource per name.
+pub(crate) fn dummy_ticket_toml(names: &[&str]) -> String {
+    let resource_table = |name: &&str| {
         format!(
             "[[ticket.resource]]\nid = \"{name}\"\nagent = \"ocf:heartbeat:Dummy\"\n\
              params = {{ state = \"DIR/{name}.state\" }}\nmonitor-interval = \"200ms\"\n"
         )
     };
     let head = "[[ticket]]\nname = \"web\"\n".to_owned();
-    names.iter().map(part).fold(head, |text, part| text + &part)
+    names.iter().map(resource_table).fold(head, |text, resource_table| text + &resource_table)
 }
 
-/// The guard's stop command: this test program in the role of `stop-ticket`.
-fn stop_role() -> Vec<String> {
+/// Makes the guard re-execute this test binary in place of `tierce-agent stop-ticket`.
+fn default_stop_command() -> Vec<String> {
     let exe = std::env::current_exe().unwrap();
     let script = format!(
-        "{ROLE}=stop-ticket CONFIG=\"$2\" TICKET=\"$4\" \
-         exec {} --exact runner::rig::role_of_stop_ticket",
+        "{ROLE_ENV_VAR}=stop-ticket CONFIG=\"$2\" TICKET=\"$4\" \
+         exec {} --exact runner::rig::stop_ticket_subprocess_main",
         exe.display()
     );
     ["/bin/sh", "-c", &script, "stop-ticket"].map(str::to_owned).to_vec()
 }
 
-/// Not a test by itself: what the guard runs in the other tests.
+/// Entry point of the guard's stop command. Does nothing in a normal test run.
 #[test]
-pub(crate) fn role_of_stop_ticket() {
-    if std::env::var(ROLE).as_deref() != Ok("stop-ticket") {
+pub(crate) fn stop_ticket_subprocess_main() {
+    if std::env::var(ROLE_ENV_VAR).as_deref() != Ok("stop-ticket") {
         return;
     }
     let config = Config::load(Path::new(&std::env::var("CONFIG").unwrap())).unwrap();
     let ticket = std::env::var("TICKET").unwrap();
-    let outcome = runtime().block_on(stop_ticket(&config, &ticket));
+    let outcome = build_runtime().block_on(stop_ticket(&config, &ticket));
     if let Err(error) = &outcome {
         eprintln!("stop-ticket: {error}");
     }

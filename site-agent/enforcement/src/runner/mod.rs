@@ -1,26 +1,26 @@
-//! One ticket on this node, as a state machine without clock, I/O or logging.
+//! Starts, monitors and stops one ticket's resources: a state machine without clock, I/O or
+//! logging.
 //!
-//! It takes the holder's orders and the results of actions, and says what to do next. It works
-//! towards a *goal* instead of following a script. After every input, it compares the actual state
-//! with the desired one (`reconcile`). So a newer order supersedes an older one at any point, and a
-//! repeated order has no further effect. This prevents two failures: reporting `Stopped` while
+//! Inputs are the holder's commands and the results of actions. After every input, `reconcile`
+//! compares the actual state with a *goal*. A newer command therefore supersedes an older one at
+//! any point, and commands are idempotent. This prevents two failures: reporting `Stopped` while
 //! something still runs, and a start that slips in after a stop.
 //!
-//! To go up, it arms the guard, starts the resources in the listed order, opens the endpoints
-//! (address, route, names) and reports `Started`. To go down, it first cancels any start under way.
-//! Then it shuts the endpoints, stops the resources in reverse order, withdraws the route, disarms
-//! the guard and reports `Stopped`.
+//! To start, the machine arms the guard, starts the resources in order, opens the endpoints
+//! (address, route, names) and reports `Started`. To stop, the machine cancels any start in flight,
+//! closes the endpoints, stops the resources in reverse order, withdraws the route, disarms the
+//! guard and reports `Stopped`.
 //!
 //! Invariants (the tests check them after every step):
-//! - `one-action`: a resource has at most one action at a time (so no monitor beside a stop).
-//! - `stopped-means-stopped` (R17): `Stopped` only when every resource was confirmed not running
-//!   and the endpoints were confirmed shut. After a failed stop, only a successful stop confirms.
-//! - `no-start-without-order` (R13): a start only while the goal is up, and only once the guard
-//!   has acknowledged the ticket's term, where there is a guard.
-//! - `terms-grow` (R18): an order with a lower term than one seen changes nothing.
+//! - `one-action`: a resource has at most one action at a time, so no monitor overlaps a stop.
+//! - `stopped-means-stopped` (R17): `Stopped` requires every resource to be confirmed stopped and
+//!   the endpoints confirmed closed. After a failed stop, only a successful stop confirms.
+//! - `no-start-without-order` (R13): a start requires that the goal is up and that the guard, if
+//!   any, has acknowledged the ticket's term.
+//! - `terms-grow` (R18): a command with a stale term changes nothing.
 
-mod next;
-mod part;
+mod reconcile;
+mod resource;
 mod retry;
 mod stop;
 #[cfg(test)]
@@ -32,500 +32,594 @@ use std::time::Duration;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-pub use part::{Action, Part, PartPlan, PartState, Verdict};
+pub use resource::{
+    Action, ResourceActionResult, ResourceRunPlan, ResourceRunState, TrackedResource,
+};
 
-use crate::limits::{PROBE_FRESH, STOP_RETRY, STOP_RETRY_LATE};
+use crate::limits::{MAX_PROBE_AGE, OVERDUE_STOP_RETRY_INTERVAL, STOP_RETRY_INTERVAL};
 use crate::mutants::{Bug, is_active};
 
 tierce_ticket::keywords! {
-    /// What the resources of a ticket are doing on this node.
+    /// The combined state of a ticket's resources on this node, as shown in the status.
     #[derive(Default)]
     pub enum RunPhase {
-        /// They are being probed.
+        /// The agent has just started, and has received no command for the ticket yet.
         #[default]
-        Looking = "looking",
-        /// They are being started.
+        Probing = "looking",
         Starting = "starting",
-        /// All of them have started.
         Running = "running",
-        /// The runner has given up starting them.
+        /// The runner has abandoned the start.
         Failed = "failed",
-        /// They are being stopped.
         Stopping = "stopping",
-        /// A stop has failed.
+        /// A resource may still be running. The stop is being retried.
         StopFailed = "stop-failed",
-        /// All of them are confirmed to be stopped.
         Stopped = "stopped",
     }
 }
 
-/// What the machine has to know of the ticket's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// Resources in order of start.
-    pub parts: Vec<PartPlan>,
-    /// The names of the parts whose stop timeout the operator has set.
+pub struct TicketRunPlan {
+    /// In start order. Stops use the reverse order.
+    pub resources: Vec<ResourceRunPlan>,
+    /// Names of the resources whose configured stop timeout must not be replaced by their unit's.
     pub explicit_stop_timeouts: Vec<String>,
-    /// Whether there is an address, a route or a name to open.
-    pub endpoints: bool,
-    /// Whether the node guard has to know the ticket before anything starts.
-    pub guarded: bool,
-    /// Why nothing may be started with these settings, if so.
-    pub forbidden: Option<String>,
-    /// B of this ticket: from `by` until the last resort.
+    /// Endpoints are service addresses, routes and DNS names.
+    pub has_endpoints: bool,
+    /// If set, nothing starts until the guard has acknowledged the ticket.
+    pub requires_guard: bool,
+    /// If set, every start fails at once with this reason.
+    pub start_refusal: Option<String>,
+    /// B in protocol.md: the time from the guard's intervention until its last resort.
     pub stop_budget: Duration,
 }
 
-/// What may happen.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Input {
-    /// Dependents may run.
+    /// Starts the resources, or adopts those that are already running.
     Run(Term),
-    /// Like `Run`, while new settings are pending. If nothing runs, they are applied first.
+    /// Like `Run`, but pending settings are applied first if nothing is running.
     RunReconfigured(Term),
-    /// Dependents must stop; the guard steps in at `by`.
-    Stop { term: Term, by: HolderTime },
+    /// An urgent stop. The guard intervenes at `stop_at`.
+    Stop {
+        term: Term,
+        stop_at: HolderTime,
+    },
     /// Like `Stop`, but each resource has its own timeout for as long as the lease is renewed.
-    PlannedStop { term: Term, by: HolderTime },
-    /// The ticket is not this site's any more.
-    Forget(Term),
-    /// This site is named as successor.
-    Prepare,
-    /// A start that was given up is tried again.
+    PlannedStop {
+        term: Term,
+        stop_at: HolderTime,
+    },
+    /// Stops at once, because the site no longer holds the ticket and has no lease.
+    TicketLost(Term),
+    /// This site has been named as successor, so the resources are probed ahead of the grant.
+    PrepareTakeover,
+    /// Retries an abandoned start.
     Retry,
     /// Like `Retry`, with new settings. Everything stops first, so that they can be applied.
     Reconfigure,
-    /// An action ended.
-    Acted { part: usize, serial: u64, verdict: Verdict },
-    /// The endpoints are open, or why not.
-    Opened { serial: u64, outcome: Result<(), String> },
+    ActionFinished {
+        resource_index: usize,
+        serial: u64,
+        result: ResourceActionResult,
+    },
+    EndpointsOpened {
+        serial: u64,
+        outcome: Result<(), String>,
+    },
     /// The ticket cannot be held here: its endpoints belong to another holder, or the guard refuses
-    /// it.
-    Hopeless(String),
-    /// The endpoints are shut, or why that is not known.
-    Shut { serial: u64, outcome: Result<(), String> },
-    /// The guard has acknowledged this term.
-    Armed(Term),
-    /// There is no guard at present.
+    /// the ticket.
+    AbandonStart(String),
+    /// After an error, the endpoints may still be open.
+    EndpointsClosed {
+        serial: u64,
+        outcome: Result<(), String>,
+    },
+    GuardArmed(Term),
+    /// Running resources continue, but nothing starts until the guard is armed again.
     GuardLost,
-    /// Somebody else has acted on what runs here: the guard, or a person.
-    Disturbed,
-    /// Time passed.
+    /// The guard or an operator has acted on the resources, so their known state is stale.
+    ExternalChange,
     Tick,
 }
 
-/// What the driver has to do.
+/// An action that the driver performs on behalf of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Effect {
-    /// Begin an action; its end comes back as [`Input::Acted`] with this serial, always.
-    Act { part: usize, serial: u64, action: Action, timeout: Duration, term: Term },
-    /// Kill the action that is under way; its end still comes back.
-    Cancel { part: usize },
-    /// Open the endpoints under this term.
-    Open { serial: u64, term: Term },
-    /// Shut them; an opening under way is cancelled first.
-    Shut { serial: u64 },
-    /// Withdraw the route.
-    Withdraw,
-    /// Arm the guard for the ticket under this term.
-    Arm(Term),
-    /// Disarm the guard.
-    Disarm(Term),
-    /// Tell the agent.
-    Tell(Telling),
+    /// The driver must always respond with `ActionFinished` and the same serial.
+    RunAction {
+        resource_index: usize,
+        serial: u64,
+        action: Action,
+        timeout: Duration,
+        term: Term,
+    },
+    /// Kills the action in flight. Its `ActionFinished` must still follow.
+    CancelAction {
+        resource_index: usize,
+    },
+    OpenEndpoints {
+        serial: u64,
+        term: Term,
+    },
+    /// The driver must first cancel an opening in progress.
+    CloseEndpoints {
+        serial: u64,
+    },
+    WithdrawRoute,
+    ArmGuard(Term),
+    DisarmGuard(Term),
+    NotifyAgent(LifecycleEvent),
 }
 
-/// What the agent is told.
+/// A notification from the state machine to the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each variant describes its fields")]
-pub enum Telling {
+pub enum LifecycleEvent {
     /// Everything runs and the endpoints are open.
-    Started { term: Term, took: Duration },
-    /// It does not, and will not without a new order.
-    StartFailed { term: Term, why: String },
-    /// Nothing runs, confirmed.
-    Stopped { term: Term, took: Duration },
-    /// Something may still run; it is being tried further.
-    StopFailed { term: Term, why: String },
-    /// A stop that nobody had ordered has failed before, and has worked now.
+    Started { term: Term, elapsed: Duration },
+    /// The start is abandoned until a new command or a retry.
+    StartFailed { term: Term, reason: String },
+    /// All resources are confirmed stopped, and the endpoints closed.
+    Stopped { term: Term, elapsed: Duration },
+    /// A resource may still be running. The stop is being retried.
+    StopFailed { term: Term, reason: String },
+    /// An unrequested stop that was reported as failed has now succeeded.
     StopRecovered,
-    /// A line for the history.
-    Note { part: usize, what: String },
+    /// A message about one resource. `is_probe_fault` marks a failed probe, or a resource that was
+    /// found running without its ticket.
+    ResourceMessage { resource_index: usize, message: String, is_probe_fault: bool },
 }
 
-/// The desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Goal {
-    /// After the agent starts, running resources are left alone until then, so an order can adopt
-    /// them.
-    Unknown { until: HolderTime },
-    /// Everything runs.
+    /// After an agent restart, running resources are left alone until `adopt_until`, so that a
+    /// `Run` can adopt them.
+    Unknown {
+        adopt_until: HolderTime,
+    },
     Up,
-    /// Nothing runs. `ordered`: the holder waits to hear it.
-    Down { reset_at: HolderTime, ordered: bool },
+    /// `is_requested` means that the holder is waiting for a `Stopped` event.
+    Down {
+        reset_at: HolderTime,
+        is_requested: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Endpoint {
+enum EndpointState {
     Unknown,
-    Shut,
+    Closed,
     Opening { serial: u64, term: Term },
     Open { term: Term },
-    Shutting { serial: u64 },
-    ShutFailed { retry_at: HolderTime },
+    Closing { serial: u64 },
+    CloseFailed { retry_at: HolderTime },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Watch {
-    Off,
-    Asked(Term),
+enum GuardState {
+    Disarmed,
+    ArmRequested(Term),
     Armed(Term),
 }
 
-/// The state machine. See the module text.
+/// A failing stop is reported twice: at the first failure, and when the last resort is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StopFailureLevel {
+    None,
+    Failed,
+    Overdue,
+}
+
 #[derive(Debug)]
-pub struct Machine {
-    plan: Plan,
-    parts: Vec<Part>,
+pub struct TicketStateMachine {
+    plan: TicketRunPlan,
+    resources: Vec<TrackedResource>,
     goal: Goal,
     term: Term,
-    endpoint: Endpoint,
-    watch: Watch,
-    /// When the order in force came.
-    since: HolderTime,
-    /// The goal was reached and told.
-    told: bool,
-    /// Why the start was abandoned. Only a new order or a retry clears it.
-    gave_up: Option<String>,
-    /// `Run` is still in force: the goal is down only until the settings are exchanged.
-    reconfiguring: bool,
-    /// When the lease requires a stop to begin: D − W − B.
+    endpoint_state: EndpointState,
+    guard_state: GuardState,
+    goal_set_at: HolderTime,
+    /// Keeps `Started` or `Stopped` from being emitted again for the same goal.
+    is_goal_reached: bool,
+    /// Set while the start is abandoned. Only a new command or a retry clears the error.
+    start_error: Option<String>,
+    /// `Run` is still in force: the goal is down only until the settings are replaced.
+    is_reconfiguring: bool,
+    /// D − W − B: the lease requires the stop to start by this time.
     stop_at: HolderTime,
-    /// The last stop was planned, and the lease has not run out since it began.
-    planned: bool,
-    /// Why the stop under way has failed, if it has.
+    /// Cleared if the lease expires during the stop, which then becomes urgent.
+    is_stop_planned: bool,
     stop_error: Option<String>,
-    /// A failed stop was told; and again when the last resort was due.
-    stop_failures_told: u8,
-    serial: u64,
+    reported_stop_failure: StopFailureLevel,
+    last_serial: u64,
     effects: VecDeque<Effect>,
 }
 
-impl Machine {
-    /// A ticket of which nothing is known; what runs is stopped at `until` unless an order comes.
-    pub fn new(plan: Plan, now: HolderTime, until: HolderTime) -> Self {
-        let parts = plan.parts.iter().map(|_| Part::default()).collect();
-        let endpoint = if plan.endpoints { Endpoint::Unknown } else { Endpoint::Shut };
+impl TicketStateMachine {
+    /// Probes all resources. Those found running are stopped at `adopt_until`, unless a command
+    /// arrives first.
+    pub fn new(plan: TicketRunPlan, now: HolderTime, adopt_until: HolderTime) -> Self {
+        let parts = plan.resources.iter().map(|_| TrackedResource::default()).collect();
+        let endpoint =
+            if plan.has_endpoints { EndpointState::Unknown } else { EndpointState::Closed };
         let mut machine = Self {
             plan,
-            parts,
-            goal: Goal::Unknown { until },
+            resources: parts,
+            goal: Goal::Unknown { adopt_until },
             term: Term(0),
-            endpoint,
-            watch: Watch::Off,
-            since: now,
-            told: false,
-            gave_up: None,
-            reconfiguring: false,
+            endpoint_state: endpoint,
+            guard_state: GuardState::Disarmed,
+            goal_set_at: now,
+            is_goal_reached: false,
+            start_error: None,
+            is_reconfiguring: false,
             stop_at: HolderTime::default(),
-            planned: false,
+            is_stop_planned: false,
             stop_error: None,
-            stop_failures_told: 0,
-            serial: 0,
+            reported_stop_failure: StopFailureLevel::None,
+            last_serial: 0,
             effects: VecDeque::new(),
         };
         machine.reconcile(now);
         machine
     }
 
-    /// The newest term seen.
+    /// The highest term seen. Commands with a lower term are ignored.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// The resources, in order of start.
-    pub fn parts(&self) -> &[Part] {
-        &self.parts
+    /// In start order, with the same indices as in the plan.
+    pub fn resources(&self) -> &[TrackedResource] {
+        &self.resources
     }
 
-    /// Whether nothing runs and nothing is under way: settings may be exchanged.
-    pub fn at_rest(&self) -> bool {
-        let idle = |p: &Part| p.busy.is_none();
-        matches!(self.goal, Goal::Down { .. }) && self.told && self.parts.iter().all(idle)
+    /// The plan may only be replaced in this state.
+    pub fn is_stopped_and_idle(&self) -> bool {
+        let idle = |p: &TrackedResource| p.in_flight.is_none();
+        matches!(self.goal, Goal::Down { .. })
+            && self.is_goal_reached
+            && self.resources.iter().all(idle)
     }
 
-    /// Whether the ticket is wanted up, so that its lease and endpoints are kept.
-    pub fn wanted_up(&self) -> bool {
+    /// While this holds, the driver must keep the ticket's lease and endpoints.
+    pub fn should_run(&self) -> bool {
         self.goal == Goal::Up
     }
 
-    /// Whether the guard has acknowledged the term in force.
-    pub fn armed(&self) -> bool {
-        self.watch == Watch::Armed(self.term)
+    /// An acknowledgement of an older term does not count.
+    pub fn is_guard_armed(&self) -> bool {
+        self.guard_state == GuardState::Armed(self.term)
     }
 
-    /// Whether the endpoints are open.
-    pub fn open(&self) -> bool {
-        matches!(self.endpoint, Endpoint::Open { .. })
+    pub fn are_endpoints_open(&self) -> bool {
+        matches!(self.endpoint_state, EndpointState::Open { .. })
     }
 
-    /// A word for status.
     pub fn phase(&self) -> RunPhase {
-        match (&self.goal, self.told, &self.gave_up) {
-            (Goal::Unknown { .. }, ..) => RunPhase::Looking,
+        match (&self.goal, self.is_goal_reached, &self.start_error) {
+            (Goal::Unknown { .. }, ..) => RunPhase::Probing,
             (Goal::Up, _, Some(_)) => RunPhase::Failed,
             (Goal::Up, true, None) => RunPhase::Running,
             (Goal::Up, false, None) => RunPhase::Starting,
             (Goal::Down { .. }, true, _) => RunPhase::Stopped,
-            (Goal::Down { .. }, false, _) if self.stop_failures_told > 0 => RunPhase::StopFailed,
+            (Goal::Down { .. }, false, _)
+                if self.reported_stop_failure != StopFailureLevel::None =>
+            {
+                RunPhase::StopFailed
+            }
             (Goal::Down { .. }, false, _) => RunPhase::Stopping,
         }
     }
 
-    /// Why it does not start, does not stop, or would not start, if so.
-    pub fn trouble(&self) -> Option<&str> {
+    /// Returns the reason for a failed start or stop or, at a standby, why a start would fail.
+    pub fn failure_reason(&self) -> Option<&str> {
         match self.goal {
-            Goal::Down { .. } if self.told => self.parts.iter().find_map(|p| p.unfit.as_deref()),
+            Goal::Down { .. } if self.is_goal_reached => {
+                self.resources.iter().find_map(|p| p.unfit_reason.as_deref())
+            }
             Goal::Down { .. } => self.stop_error.as_deref(),
-            _ => self.gave_up.as_deref(),
+            _ => self.start_error.as_deref(),
         }
     }
 
-    /// Exchanges the settings of a ticket at rest.
-    pub fn replace(&mut self, plan: Plan) {
-        assert!(self.at_rest(), "settings are exchanged only while nothing runs");
-        self.parts = plan.parts.iter().map(|_| Part::default()).collect();
-        self.endpoint = if plan.endpoints { Endpoint::Unknown } else { Endpoint::Shut };
+    /// Discards the known state of all resources. Panics unless `is_stopped_and_idle`.
+    pub fn replace_plan(&mut self, plan: TicketRunPlan) {
+        assert!(self.is_stopped_and_idle(), "the plan may only be replaced while nothing runs");
+        self.resources = plan.resources.iter().map(|_| TrackedResource::default()).collect();
+        self.endpoint_state =
+            if plan.has_endpoints { EndpointState::Unknown } else { EndpointState::Closed };
         self.plan = plan;
     }
 
-    /// The next thing to do, oldest first.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// When [`Input::Tick`] is wanted at the latest.
+    /// Returns the latest time at which the next `Tick` is needed.
     pub fn poll_deadline(&self) -> Option<HolderTime> {
-        let retries = self.parts.iter().filter(|p| p.busy.is_none()).filter_map(|p| p.retry_at);
+        let retries =
+            self.resources.iter().filter(|p| p.in_flight.is_none()).filter_map(|p| p.stop_retry_at);
         match &self.goal {
-            Goal::Unknown { until } => Some(*until),
-            Goal::Up if self.gave_up.is_some() => None,
+            Goal::Unknown { adopt_until } => Some(*adopt_until),
+            Goal::Up if self.start_error.is_some() => None,
             Goal::Up => {
-                let due = |(p, plan): (&Part, &PartPlan)| p.monitor_due(plan);
-                self.parts.iter().zip(&self.plan.parts).filter_map(due).chain(retries).min()
+                let due = |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_monitor_at(plan);
+                self.resources.iter().zip(&self.plan.resources).filter_map(due).chain(retries).min()
             }
-            Goal::Down { .. } if self.told => {
-                let due = |(p, plan): (&Part, &PartPlan)| p.probe_due(plan);
-                self.parts.iter().zip(&self.plan.parts).filter_map(due).min()
+            Goal::Down { .. } if self.is_goal_reached => {
+                let due =
+                    |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_standby_probe_at(plan);
+                self.resources.iter().zip(&self.plan.resources).filter_map(due).min()
             }
             Goal::Down { reset_at, .. } => {
-                let endpoint = match self.endpoint {
-                    Endpoint::ShutFailed { retry_at } => Some(retry_at),
+                let endpoint = match self.endpoint_state {
+                    EndpointState::CloseFailed { retry_at } => Some(retry_at),
                     _ => None,
                 };
-                let late = (self.stop_failures_told < 2).then_some(*reset_at);
-                let lapse = self.planned.then_some(self.stop_at);
-                retries.chain(endpoint).chain(late).chain(lapse).min()
+                let last_resort_at =
+                    (self.reported_stop_failure != StopFailureLevel::Overdue).then_some(*reset_at);
+                let lapse = self.is_stop_planned.then_some(self.stop_at);
+                retries.chain(endpoint).chain(last_resort_at).chain(lapse).min()
             }
         }
     }
 
-    /// Hands one input over. Effects are drained by [`Self::poll_effect`] after every step.
-    pub fn step(&mut self, now: HolderTime, input: Input) {
+    /// The caller must drain `poll_effect` after every call.
+    pub fn handle_input(&mut self, now: HolderTime, input: Input) {
         match input {
-            Input::Run(term) => self.run(now, term),
-            Input::Stop { term, by } => self.stop(now, term, by, false),
-            Input::PlannedStop { term, by } => self.stop(now, term, by, now < self.stop_at),
-            Input::Forget(term) => {
-                if term >= self.term && (self.needs_lease() || self.reconfiguring) {
-                    self.go_down(now, now, true); // a ticket that is not ours has no lease
+            Input::Run(term) => self.handle_run(now, term),
+            Input::Stop { term, stop_at } => self.handle_stop(now, term, stop_at, false),
+            Input::PlannedStop { term, stop_at } => {
+                self.handle_stop(now, term, stop_at, now < self.stop_at);
+            }
+            Input::TicketLost(term) => {
+                if term >= self.term && (self.needs_renewals() || self.is_reconfiguring) {
+                    self.begin_urgent_stop(now, now, true); // a ticket that is not ours has no lease
                 }
             }
-            Input::Prepare => self.prepare(now),
-            Input::RunReconfigured(term) => self.run_reconfigured(now, term),
-            Input::Retry => self.retry(now),
-            Input::Reconfigure => self.reconfigure(now),
-            Input::Acted { part, serial, verdict } => self.acted(now, part, serial, verdict),
-            Input::Opened { serial, outcome } => self.opened(serial, outcome),
-            Input::Hopeless(why) => {
+            Input::PrepareTakeover => self.prepare_takeover(now),
+            Input::RunReconfigured(term) => self.handle_run_reconfigured(now, term),
+            Input::Retry => self.retry_start(now),
+            Input::Reconfigure => self.stop_for_reconfigure(now),
+            Input::ActionFinished { resource_index: resource, serial, result } => {
+                self.handle_action_result(now, resource, serial, result);
+            }
+            Input::EndpointsOpened { serial, outcome } => {
+                self.handle_endpoints_opened(serial, outcome);
+            }
+            Input::AbandonStart(reason) => {
                 if self.goal == Goal::Up {
-                    self.give_up(why);
+                    self.abandon_start(reason);
                 }
             }
-            Input::Shut { serial, outcome } => self.shut(now, serial, outcome),
-            Input::Armed(term) => {
-                if self.watch == Watch::Asked(term) {
-                    self.watch = Watch::Armed(term);
+            Input::EndpointsClosed { serial, outcome } => {
+                self.handle_endpoints_closed(now, serial, outcome);
+            }
+            Input::GuardArmed(term) => {
+                if self.guard_state == GuardState::ArmRequested(term) {
+                    self.guard_state = GuardState::Armed(term);
                 }
             }
-            Input::GuardLost => self.watch = Watch::Off,
-            Input::Disturbed => {
-                self.watch = Watch::Off;
-                for part in &mut self.parts {
-                    part.forget();
+            Input::GuardLost => self.guard_state = GuardState::Disarmed,
+            Input::ExternalChange => {
+                self.guard_state = GuardState::Disarmed;
+                for resource in &mut self.resources {
+                    resource.invalidate_state();
                 }
-                if self.plan.endpoints
-                    && matches!(self.endpoint, Endpoint::Open { .. } | Endpoint::Shut)
+                if self.plan.has_endpoints
+                    && matches!(
+                        self.endpoint_state,
+                        EndpointState::Open { .. } | EndpointState::Closed
+                    )
                 {
-                    self.endpoint = Endpoint::Unknown;
+                    self.endpoint_state = EndpointState::Unknown;
                 }
-                self.told &= !self.wanted_up(); // up has to be reached, and told, again
+                self.is_goal_reached &= !self.should_run(); // `Started` must be reported again
             }
             Input::Tick => {}
         }
         self.reconcile(now);
     }
 
-    // ---- orders -------------------------------------------------------------------------------
-
-    fn run(&mut self, now: HolderTime, term: Term) {
-        let same = term == self.term && self.gave_up.is_none();
-        if term < self.term || (same && self.goal == Goal::Up) {
+    fn handle_run(&mut self, now: HolderTime, term: Term) {
+        let is_repeated = term == self.term && self.start_error.is_none();
+        if term < self.term || (is_repeated && self.goal == Goal::Up) {
             return;
         }
-        if !self.wanted_up() {
-            for part in &mut self.parts {
-                part.begin(now, PROBE_FRESH);
+        if !self.should_run() {
+            for resource in &mut self.resources {
+                resource.reset_for_start(now, MAX_PROBE_AGE);
             }
         }
         self.goal = Goal::Up;
-        self.reconfiguring = false;
+        self.is_reconfiguring = false;
         self.term = term;
-        self.gave_up = None;
-        self.told = false;
-        self.since = now;
+        self.start_error = None;
+        self.is_goal_reached = false;
+        self.goal_set_at = now;
     }
 
-    /// Probes ahead of the grant, so that the start need not.
-    fn prepare(&mut self, now: HolderTime) {
-        if !self.at_rest() {
+    /// Probing before the grant saves time during the start.
+    fn prepare_takeover(&mut self, now: HolderTime) {
+        if !self.is_stopped_and_idle() {
             return;
         }
-        for index in 0..self.parts.len() {
-            self.act(now, index, Action::Probe);
+        for index in 0..self.resources.len() {
+            self.dispatch_action(now, index, Action::Probe);
         }
     }
 
-    // ---- results ------------------------------------------------------------------------------
-
-    fn acted(&mut self, now: HolderTime, index: usize, serial: u64, verdict: Verdict) {
-        let Some(part) = self.parts.get_mut(index) else { return };
-        let Some(busy) = part.busy.take_if(|busy| busy.serial == serial) else { return };
-        part.retry_at = None;
-        part.last = verdict.words(busy.action);
+    fn handle_action_result(
+        &mut self,
+        now: HolderTime,
+        index: usize,
+        serial: u64,
+        result: ResourceActionResult,
+    ) {
+        let Some(resource) = self.resources.get_mut(index) else { return };
+        let Some(pending) = resource.in_flight.take_if(|pending| pending.serial == serial) else {
+            return;
+        };
+        resource.stop_retry_at = None;
+        resource.last_result = result.format_summary(pending.action);
         let mut failure = None;
-        let standby = self.told && matches!(self.goal, Goal::Down { .. });
-        let known_unfit = standby && part.unfit.is_some() && part.state == PartState::Stopped;
-        part.unfit = match (busy.action, &verdict) {
-            (Action::Probe, Verdict::Unusable(why) | Verdict::Failed { why, .. }) => {
-                Some(format!("the probe of {} fails: {why}", self.plan.parts[index].name))
-            }
-            (Action::Probe, Verdict::Ok) if standby => {
-                Some(format!("{} ran there without a ticket", self.plan.parts[index].name))
-            }
-            (Action::Stop, _) => part.unfit.take(),
+        let is_standby = self.is_goal_reached && matches!(self.goal, Goal::Down { .. });
+        let known_unfit = is_standby
+            && resource.unfit_reason.is_some()
+            && resource.state == ResourceRunState::Stopped;
+        resource.unfit_reason = match (pending.action, &result) {
+            (
+                Action::Probe,
+                ResourceActionResult::Unusable(reason)
+                | ResourceActionResult::Failed { reason, .. },
+            ) => Some(format!("the probe of {} failed: {reason}", self.plan.resources[index].name)),
+            (Action::Probe, ResourceActionResult::Ok) if is_standby => Some(format!(
+                "{} was found running without a ticket",
+                self.plan.resources[index].name
+            )),
+            (Action::Stop, _) => resource.unfit_reason.take(),
             _ => None,
         };
-        match (busy.action, verdict) {
-            // It was stopped after the first failure: another stop would cure nothing.
-            (Action::Probe, Verdict::Failed { .. }) if known_unfit => part.seen_at = now,
-            (Action::Probe | Action::Monitor, Verdict::Ok) => part.seen_running(now),
-            (Action::Probe, Verdict::NotRunning) | (_, Verdict::Unusable(_)) => {
-                part.seen_stopped(now);
+        match (pending.action, result) {
+            // The resource was stopped after its first failed probe, so another stop would not
+            // help.
+            (Action::Probe, ResourceActionResult::Failed { .. }) if known_unfit => {
+                resource.observed_at = now;
             }
-            (Action::Start, Verdict::Ok) => {
-                part.seen_running(now);
-                self.note(index, "started");
+            (Action::Probe | Action::Monitor, ResourceActionResult::Ok) => {
+                resource.mark_running(now);
             }
-            (Action::Drain, Verdict::Ok) => part.drained = true,
-            (Action::Stop | Action::Drain, Verdict::Ok | Verdict::NotRunning) => {
-                part.seen_stopped(now);
-                self.note(index, "stopped");
+            (Action::Probe, ResourceActionResult::NotRunning)
+            | (_, ResourceActionResult::Unusable(_)) => {
+                resource.mark_stopped(now);
             }
-            (Action::Probe, Verdict::Failed { why, .. }) => {
-                part.state = PartState::Failed;
-                failure = Some((why, false));
+            (Action::Start, ResourceActionResult::Ok) => {
+                resource.mark_running(now);
+                self.emit_resource_message(index, "started");
             }
-            (Action::Monitor, Verdict::NotRunning) => {
-                part.state = PartState::Failed;
+            (Action::Drain, ResourceActionResult::Ok) => resource.is_drained = true,
+            (
+                Action::Stop | Action::Drain,
+                ResourceActionResult::Ok | ResourceActionResult::NotRunning,
+            ) => {
+                resource.mark_stopped(now);
+                self.emit_resource_message(index, "stopped");
+            }
+            (Action::Probe, ResourceActionResult::Failed { reason, .. }) => {
+                resource.state = ResourceRunState::Failed;
+                failure = Some((reason, false));
+            }
+            (Action::Monitor, ResourceActionResult::NotRunning) => {
+                resource.state = ResourceRunState::Failed;
                 failure = Some(("it is not running".to_owned(), false));
             }
-            (Action::Start, Verdict::NotRunning) => {
-                part.state = PartState::Failed;
-                failure = Some(("start ended without it running".to_owned(), false));
+            (Action::Start, ResourceActionResult::NotRunning) => {
+                resource.state = ResourceRunState::Failed;
+                failure = Some(("the resource is not running after its start".to_owned(), false));
             }
-            (Action::Monitor | Action::Start, Verdict::Failed { why, fatal }) => {
-                part.state = PartState::Failed;
-                failure = Some((why, fatal));
+            (
+                Action::Monitor | Action::Start,
+                ResourceActionResult::Failed { reason, is_fatal },
+            ) => {
+                resource.state = ResourceRunState::Failed;
+                failure = Some((reason, is_fatal));
             }
-            (Action::Stop, Verdict::Cancelled) if busy.cancelled && !part.drained => {
-                part.state = PartState::Failed;
-                failure = Some(("the lease has ended before the stop".to_owned(), true));
+            (Action::Stop, ResourceActionResult::Cancelled)
+                if pending.is_cancelled && !resource.is_drained =>
+            {
+                resource.state = ResourceRunState::Failed;
+                failure = Some(("the lease expired before the stop finished".to_owned(), true));
             }
-            (Action::Stop, Verdict::Failed { .. }) if is_active(Bug::FailedStopCounts) => {
-                part.seen_stopped(now);
+            (Action::Stop, ResourceActionResult::Failed { .. })
+                if is_active(Bug::FailedStopCounts) =>
+            {
+                resource.mark_stopped(now);
             }
-            (Action::Stop | Action::Drain, Verdict::Failed { why, .. }) => {
-                part.state = PartState::Failed;
-                failure = Some((why, true));
+            (Action::Stop | Action::Drain, ResourceActionResult::Failed { reason, .. }) => {
+                resource.state = ResourceRunState::Failed;
+                failure = Some((reason, true));
             }
-            (_, Verdict::Lingering) => part.state = PartState::Lingering,
-            (Action::Monitor, Verdict::Cancelled) => {}
-            (_, Verdict::Cancelled) => part.state = PartState::Unknown,
+            (_, ResourceActionResult::PartiallyRunning) => {
+                resource.state = ResourceRunState::PartiallyRunning;
+            }
+            (Action::Monitor, ResourceActionResult::Cancelled) => {}
+            (_, ResourceActionResult::Cancelled) => resource.state = ResourceRunState::Unknown,
         }
-        if let Some((why, fatal)) = failure {
-            self.part_failed(now, index, busy.action, &why, fatal);
+        if let Some((reason, is_fatal)) = failure {
+            self.handle_resource_failure(now, index, pending.action, &reason, is_fatal);
         }
-        let runs = !matches!(self.parts[index].state, PartState::Stopped | PartState::Unknown);
-        if runs && self.told && matches!(self.goal, Goal::Down { .. }) {
-            self.note(index, "runs without a ticket: it is stopped");
-            self.go_down(now, now, false);
+        let may_be_running = !matches!(
+            self.resources[index].state,
+            ResourceRunState::Stopped | ResourceRunState::Unknown
+        );
+        if may_be_running && self.is_goal_reached && matches!(self.goal, Goal::Down { .. }) {
+            let what = "resource is running without its ticket; stopping it".to_owned();
+            self.notify_agent(LifecycleEvent::ResourceMessage {
+                resource_index: index,
+                message: what,
+                is_probe_fault: true,
+            });
+            self.begin_urgent_stop(now, now, false);
         }
     }
 
-    fn part_failed(
+    fn handle_resource_failure(
         &mut self,
         now: HolderTime,
         index: usize,
         action: Action,
-        why: &str,
-        fatal: bool,
+        reason: &str,
+        is_fatal: bool,
     ) {
-        let plan = &self.plan.parts[index];
-        let (name, restarts) = (plan.name.clone(), plan.restarts);
-        let part = &mut self.parts[index];
-        part.failures += 1;
-        self.note(index, &format!("{action} failed: {why}"));
+        let plan = &self.plan.resources[index];
+        let (name, max_restarts) = (plan.name.clone(), plan.max_restarts);
+        let resource = &mut self.resources[index];
+        resource.failure_count += 1;
+        let what = format!("{action} failed: {reason}");
+        self.notify_agent(LifecycleEvent::ResourceMessage {
+            resource_index: index,
+            message: what,
+            is_probe_fault: action == Action::Probe,
+        });
         match (&self.goal, action) {
             (Goal::Down { reset_at, .. }, Action::Stop | Action::Drain) => {
-                let part = &mut self.parts[index];
-                let late_at = if self.planned { self.since + STOP_RETRY_LATE } else { *reset_at };
-                let late = part.stop_failed && now >= late_at;
-                part.retry_at = Some(now + if late { STOP_RETRY_LATE } else { STOP_RETRY });
-                part.stop_failed = true;
-                let error = format!("{name} does not stop: {why}");
-                self.stop_failed(&error);
+                let resource = &mut self.resources[index];
+                let late_at = if self.is_stop_planned {
+                    self.goal_set_at + OVERDUE_STOP_RETRY_INTERVAL
+                } else {
+                    *reset_at
+                };
+                let is_overdue = resource.has_stop_failed && now >= late_at;
+                resource.stop_retry_at = Some(
+                    now + if is_overdue {
+                        OVERDUE_STOP_RETRY_INTERVAL
+                    } else {
+                        STOP_RETRY_INTERVAL
+                    },
+                );
+                resource.has_stop_failed = true;
+                let error = format!("{name} does not stop: {reason}");
+                self.report_first_stop_failure(&error);
                 // Status follows one resource only, because the ledger records each change.
-                let is_blocking = |p: &Part| p.stop_failed && p.state != PartState::Stopped;
-                if self.parts.iter().rposition(is_blocking) == Some(index) {
+                let is_blocking =
+                    |p: &TrackedResource| p.has_stop_failed && p.state != ResourceRunState::Stopped;
+                if self.resources.iter().rposition(is_blocking) == Some(index) {
                     self.stop_error = Some(error);
                 }
             }
             (Goal::Up, Action::Stop | Action::Drain) => {
-                self.give_up(format!("{name} failed and does not stop: {why}"));
+                self.abandon_start(format!("{name} failed and does not stop: {reason}"));
             }
             (Goal::Up, Action::Probe | Action::Start | Action::Monitor) => {
-                let part = &mut self.parts[index];
-                part.restarts += 1;
-                part.failed_at = Some(now);
-                if fatal || part.restarts > restarts {
-                    self.give_up(format!("the {action} of {name} failed: {why}"));
+                let resource = &mut self.resources[index];
+                resource.restart_count += 1;
+                resource.failed_at = Some(now);
+                if is_fatal || resource.restart_count > max_restarts {
+                    self.abandon_start(format!("the {action} of {name} failed: {reason}"));
                 } else {
                     // Later resources depend on this one, so stop them all first.
-                    for part in &mut self.parts[index..] {
-                        part.redo |= part.state != PartState::Stopped;
+                    for resource in &mut self.resources[index..] {
+                        resource.needs_restart |= resource.state != ResourceRunState::Stopped;
                     }
                 }
             }
@@ -533,99 +627,126 @@ impl Machine {
         }
     }
 
-    fn opened(&mut self, serial: u64, outcome: Result<(), String>) {
-        let Endpoint::Opening { serial: asked, term } = self.endpoint else { return };
-        if asked != serial {
+    fn handle_endpoints_opened(&mut self, serial: u64, outcome: Result<(), String>) {
+        let EndpointState::Opening { serial: expected_serial, term } = self.endpoint_state else {
+            return;
+        };
+        if expected_serial != serial {
             return;
         }
         match outcome {
-            Ok(()) => self.endpoint = Endpoint::Open { term },
-            Err(why) => {
-                self.endpoint = Endpoint::Unknown; // half open is not shut
+            Ok(()) => self.endpoint_state = EndpointState::Open { term },
+            Err(reason) => {
+                self.endpoint_state = EndpointState::Unknown; // may be partly open, so it still needs closing
                 if self.goal == Goal::Up {
-                    self.give_up(format!("the service address did not open: {why}"));
+                    self.abandon_start(format!("cannot bring up the service address: {reason}"));
                 }
             }
         }
     }
 
-    fn shut(&mut self, now: HolderTime, serial: u64, outcome: Result<(), String>) {
-        if self.endpoint != (Endpoint::Shutting { serial }) {
+    fn handle_endpoints_closed(
+        &mut self,
+        now: HolderTime,
+        serial: u64,
+        outcome: Result<(), String>,
+    ) {
+        if self.endpoint_state != (EndpointState::Closing { serial }) {
             return;
         }
         match outcome {
-            Ok(()) => self.endpoint = Endpoint::Shut,
-            Err(why) => {
-                self.endpoint = Endpoint::ShutFailed { retry_at: now + STOP_RETRY };
+            Ok(()) => self.endpoint_state = EndpointState::Closed,
+            Err(reason) => {
+                self.endpoint_state =
+                    EndpointState::CloseFailed { retry_at: now + STOP_RETRY_INTERVAL };
                 if matches!(self.goal, Goal::Down { .. }) {
-                    self.stop_failed(&format!(
-                        "the service address is not known to be shut: {why}"
+                    self.report_first_stop_failure(&format!(
+                        "the service address may still be up: {reason}"
                     ));
                 }
             }
         }
     }
 
-    // ---- small steps --------------------------------------------------------------------------
-
-    /// Begins an action, unless one is under way (`one-action`).
-    fn act(&mut self, now: HolderTime, index: usize, action: Action) {
-        if self.parts[index].busy.is_some() {
+    /// Does nothing if the resource already has an action in flight (`one-action`).
+    fn dispatch_action(&mut self, now: HolderTime, index: usize, action: Action) {
+        if self.resources[index].in_flight.is_some() {
             return;
         }
         if action == Action::Start {
             assert_eq!(self.goal, Goal::Up, "no-start-without-order (R13)");
-            assert!(!self.plan.guarded || self.armed(), "no-start-without-order: guard");
+            assert!(
+                !self.plan.requires_guard || self.is_guard_armed(),
+                "no-start-without-order: guard"
+            );
         }
-        let plan = &self.plan.parts[index];
+        let plan = &self.plan.resources[index];
         let (timeout, needs_renewal) = match action {
             Action::Start => (plan.start_timeout, false),
             Action::Stop | Action::Drain => self.stop_timeout(now, index),
             Action::Probe | Action::Monitor => (plan.monitor_timeout, false),
         };
         let serial = self.next_serial();
-        let part = &mut self.parts[index];
-        part.busy = Some(part::Busy { action, serial, needs_renewal, cancelled: false });
+        let resource = &mut self.resources[index];
+        resource.in_flight = Some(resource::InFlightAction {
+            action,
+            serial,
+            relies_on_lease_renewal: needs_renewal,
+            is_cancelled: false,
+        });
         if action == Action::Start || action.is_stop() {
-            part.state = PartState::Unknown; // from here on it may be either
+            resource.state = ResourceRunState::Unknown; // may be running or stopped from now on
         }
         let term = self.term;
-        self.effects.push_back(Effect::Act { part: index, serial, action, timeout, term });
+        self.effects.push_back(Effect::RunAction {
+            resource_index: index,
+            serial,
+            action,
+            timeout,
+            term,
+        });
     }
 
-    fn cancel(&mut self, index: usize) {
-        if let Some(busy) = &mut self.parts[index].busy
-            && !busy.cancelled
+    fn cancel_action(&mut self, index: usize) {
+        if let Some(pending) = &mut self.resources[index].in_flight
+            && !pending.is_cancelled
         {
-            busy.cancelled = true;
-            self.effects.push_back(Effect::Cancel { part: index });
+            pending.is_cancelled = true;
+            self.effects.push_back(Effect::CancelAction { resource_index: index });
         }
     }
 
-    fn give_up(&mut self, why: String) {
+    fn abandon_start(&mut self, reason: String) {
         let term = self.term;
-        self.gave_up = Some(why.clone());
-        self.tell(Telling::StartFailed { term, why });
+        self.start_error = Some(reason.clone());
+        self.notify_agent(LifecycleEvent::StartFailed { term, reason });
     }
 
-    fn stop_failed(&mut self, why: &str) {
-        if self.stop_failures_told == 0 {
-            self.stop_failures_told = 1;
-            self.stop_error = Some(why.to_owned());
-            self.tell(Telling::StopFailed { term: self.term, why: why.to_owned() });
+    fn report_first_stop_failure(&mut self, reason: &str) {
+        if self.reported_stop_failure == StopFailureLevel::None {
+            self.reported_stop_failure = StopFailureLevel::Failed;
+            self.stop_error = Some(reason.to_owned());
+            self.notify_agent(LifecycleEvent::StopFailed {
+                term: self.term,
+                reason: reason.to_owned(),
+            });
         }
     }
 
-    fn note(&mut self, part: usize, what: &str) {
-        self.tell(Telling::Note { part, what: what.to_owned() });
+    fn emit_resource_message(&mut self, resource_index: usize, message: &str) {
+        self.notify_agent(LifecycleEvent::ResourceMessage {
+            resource_index,
+            message: message.to_owned(),
+            is_probe_fault: false,
+        });
     }
 
-    fn tell(&mut self, telling: Telling) {
-        self.effects.push_back(Effect::Tell(telling));
+    fn notify_agent(&mut self, event: LifecycleEvent) {
+        self.effects.push_back(Effect::NotifyAgent(event));
     }
 
     fn next_serial(&mut self) -> u64 {
-        self.serial += 1;
-        self.serial
+        self.last_serial += 1;
+        self.last_serial
     }
 }

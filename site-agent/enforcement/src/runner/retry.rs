@@ -1,65 +1,68 @@
-//! Trying again after a start was given up, and starting with new settings. None of this starts
-//! anything unless `Run` is in force (R13).
+//! Retries of an abandoned start, and restarts with new settings. Nothing here starts a resource
+//! unless `Run` is in force (R13).
 
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::{Action, Endpoint, Goal, Machine, PartState};
-use crate::limits::PROBE_FRESH;
+use super::{Action, EndpointState, Goal, ResourceRunState, TicketStateMachine};
+use crate::limits::MAX_PROBE_AGE;
 use crate::runner::RunPhase;
 
-impl Machine {
-    /// Restarts what has failed, and what depends on it.
-    pub(super) fn retry(&mut self, now: HolderTime) {
-        if self.goal != Goal::Up || self.gave_up.take().is_none() {
+impl TicketStateMachine {
+    /// Restarts the first failed resource and all later ones, which depend on it.
+    pub(super) fn retry_start(&mut self, now: HolderTime) {
+        if self.goal != Goal::Up || self.start_error.take().is_none() {
             return;
         }
-        (self.told, self.since) = (false, now);
-        if matches!(self.endpoint, Endpoint::Open { .. }) {
-            self.endpoint = Endpoint::Unknown; // a name server may have refused this term
+        (self.is_goal_reached, self.goal_set_at) = (false, now);
+        if matches!(self.endpoint_state, EndpointState::Open { .. }) {
+            self.endpoint_state = EndpointState::Unknown; // a name server may have refused this term
         }
         let mut failed = false;
-        for part in &mut self.parts {
-            part.begin(now, PROBE_FRESH);
-            failed |= part.state == PartState::Failed;
-            part.redo = failed && part.state != PartState::Stopped;
+        for resource in &mut self.resources {
+            resource.reset_for_start(now, MAX_PROBE_AGE);
+            failed |= resource.state == ResourceRunState::Failed;
+            resource.needs_restart = failed && resource.state != ResourceRunState::Stopped;
         }
-        // A site's cluster is the last part, and it fails without a failed action. Only its start
-        // shows whether it has recovered. To any other part that runs, a start does nothing.
-        let all_run = self.parts.iter().all(|part| part.state == PartState::Running);
-        if let Some(last) = self.parts.len().checked_sub(1)
-            && all_run
-            && !self.has_lapsed(now)
-            && (!self.plan.guarded || self.armed())
+        // A site's cluster is the last resource, and can fail without a failed action. Only a start
+        // shows whether it has recovered. For any other running resource, a start is a no-op.
+        let are_all_running =
+            self.resources.iter().all(|resource| resource.state == ResourceRunState::Running);
+        if let Some(last) = self.resources.len().checked_sub(1)
+            && are_all_running
+            && !self.has_lease_expired(now)
+            && (!self.plan.requires_guard || self.is_guard_armed())
         {
-            self.act(now, last, Action::Start);
+            self.dispatch_action(now, last, Action::Start);
         }
     }
 
-    /// Stops everything, so that the driver can exchange the settings and call [`Self::resume`].
-    pub(super) fn reconfigure(&mut self, now: HolderTime) {
-        if self.goal == Goal::Up && self.gave_up.is_some() {
-            self.go_down(now, now + self.plan.stop_budget, false);
-            (self.reconfiguring, self.planned) = (true, now < self.stop_at);
+    /// The driver then replaces the plan and calls `resume_after_reconfigure`. Only applies to an
+    /// abandoned start.
+    pub(super) fn stop_for_reconfigure(&mut self, now: HolderTime) {
+        if self.goal == Goal::Up && self.start_error.is_some() {
+            self.begin_urgent_stop(now, now + self.plan.stop_budget, false);
+            (self.is_reconfiguring, self.is_stop_planned) = (true, now < self.stop_at);
         }
     }
 
-    /// What runs already is adopted with the settings that it has.
-    pub(super) fn run_reconfigured(&mut self, now: HolderTime, term: Term) {
-        // Right after an exchange of settings, the parts of a stopped ticket are not probed yet.
+    /// Resources that are already running are adopted with their old settings.
+    pub(super) fn handle_run_reconfigured(&mut self, now: HolderTime, term: Term) {
+        // Right after a plan replacement, the resources of a stopped ticket have not been probed
+        // yet.
         let stopped = self.phase() == RunPhase::Stopped
-            || self.parts.iter().all(|part| part.state == PartState::Stopped);
+            || self.resources.iter().all(|resource| resource.state == ResourceRunState::Stopped);
         if term < self.term || self.goal == Goal::Up || !stopped {
-            return self.run(now, term);
+            return self.handle_run(now, term);
         }
-        self.go_down(now, now + self.plan.stop_budget, false);
-        (self.term, self.reconfiguring) = (term, true);
+        self.begin_urgent_stop(now, now + self.plan.stop_budget, false);
+        (self.term, self.is_reconfiguring) = (term, true);
     }
 
-    /// Starts again what was stopped only for new settings.
-    pub fn resume(&mut self, now: HolderTime) {
-        if self.reconfiguring && self.at_rest() {
-            self.run(now, self.term);
+    /// Does nothing unless the resources were stopped only to apply new settings.
+    pub fn resume_after_reconfigure(&mut self, now: HolderTime) {
+        if self.is_reconfiguring && self.is_stopped_and_idle() {
+            self.handle_run(now, self.term);
             self.reconcile(now);
         }
     }

@@ -1,4 +1,4 @@
-//! The orders to stop, and the time that each stop gets.
+//! Stop commands and their timeouts.
 //!
 //! A *planned* stop gives each resource its own timeout, and the lease is renewed meanwhile. Any
 //! other stop is *urgent*: all resources share the stop budget. A planned stop becomes urgent when
@@ -9,167 +9,198 @@ use std::time::Duration;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::{Action, Effect, Endpoint, Goal, Machine, PartState, Telling, Watch};
+use super::{
+    Action, Effect, EndpointState, Goal, GuardState, LifecycleEvent, ResourceRunState,
+    StopFailureLevel, TicketStateMachine,
+};
 use crate::limits::{
-    MAX_STOP_RETRY_TIMEOUT, MAX_UNIT_STOP_TIMEOUT, MIN_STOP, STOP_TIMEOUT, UNIT_STOP_MARGIN,
+    DEFAULT_STOP_TIMEOUT, MAX_STOP_RETRY_TIMEOUT, MAX_UNIT_STOP_TIMEOUT, MIN_STOP_TIMEOUT,
+    UNIT_STOP_MARGIN,
 };
 use crate::mutants::{Bug, is_active};
 
-impl Machine {
-    /// Sets when the lease requires a stop to begin. The driver calls it before each step.
-    pub fn set_lease(&mut self, stop_at: HolderTime) {
+impl TicketStateMachine {
+    /// The driver must call this before each input, so that the machine sees renewals.
+    pub fn set_lease_stop_at(&mut self, stop_at: HolderTime) {
         self.stop_at = stop_at;
     }
 
-    /// Whether a start may wait for a renewal. The driver then follows that with a tick.
+    /// Returns `true` if an expired lease may be blocking a start. The driver must then send a
+    /// `Tick` after the next renewal.
     pub fn awaits_renewal(&self, now: HolderTime) -> bool {
-        self.wanted_up()
-            && self.has_lapsed(now)
-            && self.parts.iter().any(|part| part.state != PartState::Running)
+        self.should_run()
+            && self.has_lease_expired(now)
+            && self.resources.iter().any(|resource| resource.state != ResourceRunState::Running)
     }
 
-    /// After a freeze, the result of an action can arrive before the order to stop (C6).
-    pub(super) fn has_lapsed(&self, now: HolderTime) -> bool {
+    /// Checked before each start (C6): after a freeze, an action's result can arrive before the
+    /// stop command.
+    pub(super) fn has_lease_expired(&self, now: HolderTime) -> bool {
         self.stop_at != HolderTime::default() && now >= self.stop_at
     }
 
     /// Adapts a default timeout, so that a planned stop kills nothing that systemd would wait for.
     pub fn set_unit_stop_timeout(&mut self, index: usize, timeout: Duration) {
-        let part = &mut self.plan.parts[index];
-        if !self.plan.explicit_stop_timeouts.contains(&part.name) {
-            part.stop_timeout =
-                (timeout + UNIT_STOP_MARGIN).clamp(STOP_TIMEOUT, MAX_UNIT_STOP_TIMEOUT);
+        let resource = &mut self.plan.resources[index];
+        if !self.plan.explicit_stop_timeouts.contains(&resource.name) {
+            resource.stop_timeout =
+                (timeout + UNIT_STOP_MARGIN).clamp(DEFAULT_STOP_TIMEOUT, MAX_UNIT_STOP_TIMEOUT);
         }
     }
 
-    /// The sum of the timeouts of a planned stop, given the time that the site's cluster needs.
-    pub fn total_stop_timeout(&self, cluster: Duration) -> Duration {
-        let local = self.plan.parts.iter().filter(|part| !part.is_cluster);
-        local.map(|part| part.stop_timeout).fold(cluster, Duration::saturating_add)
+    /// Sums the planned-stop timeouts, using `cluster_timeout` for the site's cluster.
+    pub fn total_stop_timeout(&self, cluster_timeout: Duration) -> Duration {
+        let local = self.plan.resources.iter().filter(|resource| !resource.is_cluster);
+        local.map(|resource| resource.stop_timeout).fold(cluster_timeout, Duration::saturating_add)
     }
 
-    /// Whether renewals must reach everything that enforces the ticket's lease.
-    pub fn needs_lease(&self) -> bool {
-        self.wanted_up() || (self.is_in_planned_stop() && !is_active(Bug::PlannedStopUnrenewed))
+    /// While this holds, the driver must forward renewals to everything that enforces the lease.
+    pub fn needs_renewals(&self) -> bool {
+        self.should_run() || (self.is_in_planned_stop() && !is_active(Bug::PlannedStopUnrenewed))
     }
 
-    /// Whether the site's cluster still needs the lease for a planned stop.
+    /// The site's cluster needs the lease until it is drained.
     pub fn is_draining(&self) -> bool {
-        (0..self.parts.len()).any(|index| {
-            self.parts[index].state != PartState::Stopped
-                && self.stop_action(index) == Action::Drain
+        (0..self.resources.len()).any(|index| {
+            self.resources[index].state != ResourceRunState::Stopped
+                && self.next_stop_action(index) == Action::Drain
         })
     }
 
-    /// Whether it probes new resources at a standby, or stops what runs there without an order.
-    pub fn may_have_strays(&self) -> bool {
-        let Goal::Down { ordered, .. } = self.goal else { return false };
-        if self.told {
-            return self.parts.iter().any(|p| p.state == PartState::Unknown && p.busy.is_some());
+    /// Returns `true` while a standby probes new resources, or stops ones that it found running.
+    pub fn may_run_without_ticket(&self) -> bool {
+        let Goal::Down { is_requested, .. } = self.goal else { return false };
+        if self.is_goal_reached {
+            return self
+                .resources
+                .iter()
+                .any(|p| p.state == ResourceRunState::Unknown && p.in_flight.is_some());
         }
-        !ordered && !self.reconfiguring
+        !is_requested && !self.is_reconfiguring
     }
 
     fn is_in_planned_stop(&self) -> bool {
-        self.planned && !self.told && matches!(self.goal, Goal::Down { .. })
+        self.is_stop_planned && !self.is_goal_reached && matches!(self.goal, Goal::Down { .. })
     }
 
-    pub(super) fn stop(&mut self, now: HolderTime, term: Term, by: HolderTime, planned: bool) {
+    pub(super) fn handle_stop(
+        &mut self,
+        now: HolderTime,
+        term: Term,
+        stop_at: HolderTime,
+        is_planned: bool,
+    ) {
         if term < self.term {
             return;
         }
         self.term = term;
-        self.reconfiguring = false;
-        let reset_at = by + self.plan.stop_budget;
-        let known = self.parts.iter().all(|p| p.state == PartState::Stopped);
-        let (at_rest, shut) = (self.at_rest(), self.endpoint == Endpoint::Shut);
+        self.is_reconfiguring = false;
+        let reset_at = stop_at + self.plan.stop_budget;
+        let all_stopped = self.resources.iter().all(|p| p.state == ResourceRunState::Stopped);
+        let (is_idle, is_closed) =
+            (self.is_stopped_and_idle(), self.endpoint_state == EndpointState::Closed);
         match &mut self.goal {
-            Goal::Down { reset_at: at, ordered } if !self.told => {
-                (*at, *ordered) = (reset_at, true);
-                self.planned &= planned;
+            Goal::Down { reset_at: current_reset_at, is_requested } if !self.is_goal_reached => {
+                (*current_reset_at, *is_requested) = (reset_at, true);
+                self.is_stop_planned &= is_planned;
             }
-            Goal::Down { .. } if at_rest && known && shut => {
-                self.tell(Telling::Stopped { term, took: Duration::ZERO });
+            Goal::Down { .. } if is_idle && all_stopped && is_closed => {
+                self.notify_agent(LifecycleEvent::Stopped { term, elapsed: Duration::ZERO });
             }
             goal => {
-                // The guard would keep the deadline of the previous agent.
-                if planned && self.plan.guarded && !known && matches!(goal, Goal::Unknown { .. }) {
-                    self.watch = Watch::Asked(term);
-                    self.effects.push_back(Effect::Arm(term));
+                // Without a new arming, the guard would keep the deadline set by the previous
+                // agent.
+                if is_planned
+                    && self.plan.requires_guard
+                    && !all_stopped
+                    && matches!(goal, Goal::Unknown { .. })
+                {
+                    self.guard_state = GuardState::ArmRequested(term);
+                    self.effects.push_back(Effect::ArmGuard(term));
                 }
-                self.go_down(now, reset_at, true);
-                self.planned = planned;
+                self.begin_urgent_stop(now, reset_at, true);
+                self.is_stop_planned = is_planned;
             }
         }
     }
 
-    /// Begins an urgent stop.
-    pub(super) fn go_down(&mut self, now: HolderTime, reset_at: HolderTime, ordered: bool) {
-        self.goal = Goal::Down { reset_at, ordered };
-        self.since = now;
-        self.told = false;
-        self.planned = false;
-        self.gave_up = None;
-        self.reconfiguring = false;
+    pub(super) fn begin_urgent_stop(
+        &mut self,
+        now: HolderTime,
+        reset_at: HolderTime,
+        is_requested: bool,
+    ) {
+        self.goal = Goal::Down { reset_at, is_requested };
+        self.goal_set_at = now;
+        self.is_goal_reached = false;
+        self.is_stop_planned = false;
+        self.start_error = None;
+        self.is_reconfiguring = false;
         self.stop_error = None;
-        self.stop_failures_told = 0;
-        for part in &mut self.parts {
-            part.retry_at = None;
-            part.stop_failed = false;
-            part.drained = false;
-            part.redo = false;
+        self.reported_stop_failure = StopFailureLevel::None;
+        for resource in &mut self.resources {
+            resource.stop_retry_at = None;
+            resource.has_stop_failed = false;
+            resource.is_drained = false;
+            resource.needs_restart = false;
         }
     }
 
-    /// Moves the deadline of a planned stop with the lease, and cuts short what outlasts the lease.
-    pub(super) fn follow_lease(&mut self, now: HolderTime) {
-        let (Goal::Down { reset_at, .. }, false) = (&mut self.goal, self.told) else { return };
-        if self.planned {
+    /// Moves a planned stop's deadline with each renewal, and cancels actions that outlast the
+    /// lease.
+    pub(super) fn enforce_stop_deadline(&mut self, now: HolderTime) {
+        let (Goal::Down { reset_at, .. }, false) = (&mut self.goal, self.is_goal_reached) else {
+            return;
+        };
+        if self.is_stop_planned {
             *reset_at = self.stop_at + self.plan.stop_budget;
             if now < self.stop_at {
                 return;
             }
-            self.planned = false;
-            for part in &mut self.parts {
-                part.retry_at = None;
+            self.is_stop_planned = false;
+            for resource in &mut self.resources {
+                resource.stop_retry_at = None;
             }
         }
         // A resource's stop may still succeed within the budget. The wait for a cluster ends at
         // once, because its urgent stop takes other steps.
         let is_overdue = now >= *reset_at;
-        for index in 0..self.parts.len() {
-            if self.parts[index].busy.as_ref().is_some_and(|busy| busy.needs_renewal)
-                && (is_overdue || self.plan.parts[index].is_cluster)
+        for index in 0..self.resources.len() {
+            if self.resources[index]
+                .in_flight
+                .as_ref()
+                .is_some_and(|pending| pending.relies_on_lease_renewal)
+                && (is_overdue || self.plan.resources[index].is_cluster)
             {
-                self.cancel(index);
+                self.cancel_action(index);
             }
         }
     }
 
-    /// The next action for a part that must stop.
-    pub(super) fn stop_action(&self, index: usize) -> Action {
-        let must_drain = self.plan.parts[index].is_cluster && !self.parts[index].drained;
+    pub(super) fn next_stop_action(&self, index: usize) -> Action {
+        let must_drain = self.plan.resources[index].is_cluster && !self.resources[index].is_drained;
         if must_drain && self.is_in_planned_stop() { Action::Drain } else { Action::Stop }
     }
 
-    /// The timeout of a stop that begins now, and whether it counts on renewals of the lease.
+    /// Also returns whether the timeout relies on further renewals of the lease.
     pub(super) fn stop_timeout(&self, now: HolderTime, index: usize) -> (Duration, bool) {
-        let (plan, budget) = (&self.plan.parts[index], self.plan.stop_budget);
+        let (plan, budget) = (&self.plan.resources[index], self.plan.stop_budget);
         let urgent_timeout = plan.stop_timeout.min(budget);
         // A stop that is always killed at the same point would never succeed.
-        let retry_timeout = if self.parts[index].stop_failed {
-            now.since(self.since).min(MAX_STOP_RETRY_TIMEOUT)
+        let retry_timeout = if self.resources[index].has_stop_failed {
+            now.since(self.goal_set_at).min(MAX_STOP_RETRY_TIMEOUT)
         } else {
             Duration::ZERO
         };
         match self.goal {
-            Goal::Down { .. } if self.planned && !is_active(Bug::PlannedStopHurried) => {
+            Goal::Down { .. } if self.is_stop_planned && !is_active(Bug::PlannedStopHurried) => {
                 (plan.stop_timeout.max(retry_timeout), true)
             }
             Goal::Down { reset_at, .. } if now < reset_at => {
-                (urgent_timeout.min(reset_at.since(now)).max(MIN_STOP), false)
+                (urgent_timeout.min(reset_at.since(now)).max(MIN_STOP_TIMEOUT), false)
             }
-            // This is a restart. A cluster gets no renewals during its own.
+            // A stop during a restart. A cluster is excluded because it gets no renewals while it
+            // restarts.
             Goal::Up if !plan.is_cluster => (plan.stop_timeout, plan.stop_timeout > budget),
             _ => (urgent_timeout.max(retry_timeout), false),
         }

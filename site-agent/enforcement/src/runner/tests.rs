@@ -1,6 +1,6 @@
-//! Scenarios, and random schedules that hold the invariants after every step.
+//! Scenario tests, and random schedules that check the invariants after every step.
 
-mod planned;
+mod planned_stop;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,473 +12,524 @@ use tierce_ticket::time::HolderTime;
 use super::*;
 use crate::runner::RunPhase;
 
-const GRACE: u64 = 1_000;
+const ADOPTION_GRACE_MS: u64 = 1_000;
 
-fn at(ms: u64) -> HolderTime {
+fn at_ms(ms: u64) -> HolderTime {
     HolderTime::from_nanos(ms * 1_000_000)
 }
 
-fn plan(names: &[&str]) -> Plan {
-    let part = |name: &&str| PartPlan {
+fn plan_with_resources(names: &[&str]) -> TicketRunPlan {
+    let resource = |name: &&str| ResourceRunPlan {
         name: (*name).to_owned(),
         start_timeout: Duration::from_secs(5),
         stop_timeout: Duration::from_millis(300),
         monitor_timeout: Duration::from_secs(1),
         monitor_interval: Some(Duration::from_secs(10)),
-        restarts: 2,
+        max_restarts: 2,
         is_cluster: false,
     };
-    Plan {
-        parts: names.iter().map(part).collect(),
+    TicketRunPlan {
+        resources: names.iter().map(resource).collect(),
         explicit_stop_timeouts: vec!["a".to_owned()],
-        endpoints: true,
-        guarded: true,
-        forbidden: None,
+        has_endpoints: true,
+        requires_guard: true,
+        start_refusal: None,
         stop_budget: Duration::from_millis(300),
     }
 }
 
-/// The node as the machine sees it: really runs things, and can be told to misbehave.
-struct Node {
-    m: Machine,
-    now: u64,
-    runs: Vec<bool>,
-    under_way: Vec<Option<(u64, Action)>>,
-    log: Vec<String>,
-    /// The timeout of the last action.
-    timeout: Duration,
-    told: Vec<Telling>,
-    /// These actions do not end by themselves.
-    slow: Vec<(usize, Action)>,
-    /// The next results of these actions.
-    script: VecDeque<(usize, Action, Verdict)>,
-    guard: bool,
+/// Executes the state machine's effects in memory, checks the invariants, and injects faults.
+struct FakeNode {
+    machine: TicketStateMachine,
+    now_ms: u64,
+    running: Vec<bool>,
+    in_flight: Vec<Option<(u64, Action)>>,
+    effect_log: Vec<String>,
+    last_action_timeout: Duration,
+    events: Vec<LifecycleEvent>,
+    /// These actions stay in flight until the test calls `finish_action`.
+    blocking_actions: Vec<(usize, Action)>,
+    /// Each entry overrides the result of one matching action.
+    scripted_results: VecDeque<(usize, Action, ResourceActionResult)>,
+    is_guard_available: bool,
     endpoint_open: bool,
-    armed: bool,
+    is_guard_armed: bool,
 }
 
-impl Node {
-    fn new(plan: Plan) -> Self {
-        let count = plan.parts.len();
+impl FakeNode {
+    fn new(plan: TicketRunPlan) -> Self {
+        let count = plan.resources.len();
         let mut node = Self {
-            m: Machine::new(plan, at(0), at(GRACE)),
-            now: 0,
-            runs: vec![false; count],
-            under_way: vec![None; count],
-            log: vec![],
-            timeout: Duration::ZERO,
-            told: vec![],
-            slow: vec![],
-            script: VecDeque::new(),
-            guard: true,
+            machine: TicketStateMachine::new(plan, at_ms(0), at_ms(ADOPTION_GRACE_MS)),
+            now_ms: 0,
+            running: vec![false; count],
+            in_flight: vec![None; count],
+            effect_log: vec![],
+            last_action_timeout: Duration::ZERO,
+            events: vec![],
+            blocking_actions: vec![],
+            scripted_results: VecDeque::new(),
+            is_guard_available: true,
             endpoint_open: false,
-            armed: false,
+            is_guard_armed: false,
         };
-        node.drain();
+        node.drain_effects();
         node
     }
 
-    /// A node on which nothing runs, looked at and at rest.
-    fn rested(plan: Plan) -> Self {
+    fn new_stopped(plan: TicketRunPlan) -> Self {
         let mut node = Self::new(plan);
-        node.wait(GRACE);
-        assert!(node.m.at_rest());
-        node.log.clear();
+        node.advance_ms(ADOPTION_GRACE_MS);
+        assert!(node.machine.is_stopped_and_idle());
+        node.effect_log.clear();
         node
     }
 
-    fn input(&mut self, input: Input) {
-        self.m.step(at(self.now), input);
-        self.drain();
+    fn send_input(&mut self, input: Input) {
+        self.machine.handle_input(at_ms(self.now_ms), input);
+        self.drain_effects();
     }
 
-    fn wait(&mut self, ms: u64) {
-        let until = self.now + ms;
-        while let Some(due) = self.m.poll_deadline().map(|t| t.as_nanos().div_ceil(1_000_000))
+    fn advance_ms(&mut self, ms: u64) {
+        let until = self.now_ms + ms;
+        while let Some(due) = self.machine.poll_deadline().map(|t| t.as_nanos().div_ceil(1_000_000))
             && due <= until
         {
-            self.now = self.now.max(due);
-            self.input(Input::Tick);
-            if self.m.poll_deadline().is_some_and(|t| t <= at(self.now)) {
-                break; // waits for something else
+            self.now_ms = self.now_ms.max(due);
+            self.send_input(Input::Tick);
+            if self.machine.poll_deadline().is_some_and(|t| t <= at_ms(self.now_ms)) {
+                break; // a tick cannot clear this deadline
             }
         }
-        self.now = until;
-        self.input(Input::Tick);
+        self.now_ms = until;
+        self.send_input(Input::Tick);
     }
 
-    fn run(&mut self, term: u64) {
-        self.input(Input::Run(Term(term)));
+    fn request_run(&mut self, term: u64) {
+        self.send_input(Input::Run(Term(term)));
     }
 
-    fn stop(&mut self, term: u64) {
-        let by = at(self.now);
-        self.input(Input::Stop { term: Term(term), by });
+    fn request_stop(&mut self, term: u64) {
+        let stop_at = at_ms(self.now_ms);
+        self.send_input(Input::Stop { term: Term(term), stop_at });
     }
 
-    /// Renews the lease, so that no stop is due for three seconds.
-    fn renew(&mut self) {
-        self.m.set_lease(at(self.now + 3_000));
+    /// The new lease lasts three seconds.
+    fn renew_lease(&mut self) {
+        self.machine.set_lease_stop_at(at_ms(self.now_ms + 3_000));
     }
 
-    fn planned_stop(&mut self, term: u64) {
-        self.renew();
-        self.input(Input::PlannedStop { term: Term(term), by: at(self.now + 3_000) });
+    fn request_planned_stop(&mut self, term: u64) {
+        self.renew_lease();
+        self.send_input(Input::PlannedStop {
+            term: Term(term),
+            stop_at: at_ms(self.now_ms + 3_000),
+        });
     }
 
-    fn drain(&mut self) {
-        while let Some(effect) = self.m.poll_effect() {
-            self.effect(effect);
+    fn drain_effects(&mut self) {
+        while let Some(effect) = self.machine.poll_effect() {
+            self.apply_effect(effect);
         }
     }
 
-    fn effect(&mut self, effect: Effect) {
-        let name = |part: usize| ["a", "b", "c", "d"][part];
+    fn apply_effect(&mut self, effect: Effect) {
+        let name = |resource: usize| ["a", "b", "c", "d"][resource];
         match effect {
-            Effect::Act { part, serial, action, timeout, .. } => {
-                self.timeout = timeout;
-                assert_eq!(self.under_way[part], None, "one-action: {action} of {}", name(part));
+            Effect::RunAction { resource_index: resource, serial, action, timeout, .. } => {
+                self.last_action_timeout = timeout;
+                assert_eq!(
+                    self.in_flight[resource],
+                    None,
+                    "one-action: {action} of {}",
+                    name(resource)
+                );
                 if action == Action::Start {
-                    assert!(self.armed, "no-start-without-order: guard");
+                    assert!(self.is_guard_armed, "no-start-without-order: guard");
                 }
-                self.under_way[part] = Some((serial, action));
-                self.log.push(format!("{action} {}", name(part)));
-                if !self.slow.contains(&(part, action)) {
-                    self.finish(part);
+                self.in_flight[resource] = Some((serial, action));
+                self.effect_log.push(format!("{action} {}", name(resource)));
+                if !self.blocking_actions.contains(&(resource, action)) {
+                    self.finish_action(resource);
                 }
             }
-            Effect::Cancel { part } => {
-                // Here an action may end before the machine's wish to cancel it is seen.
-                let Some((serial, action)) = self.under_way[part].take() else { return };
-                self.log.push(format!("cancel {action} {}", name(part)));
-                self.answer(part, serial, Verdict::Cancelled);
+            Effect::CancelAction { resource_index: resource } => {
+                // The action may already have finished while the cancellation was queued.
+                let Some((serial, action)) = self.in_flight[resource].take() else { return };
+                self.effect_log.push(format!("cancel {action} {}", name(resource)));
+                self.send_action_result(resource, serial, ResourceActionResult::Cancelled);
             }
-            Effect::Open { serial, term } => {
-                self.log.push(format!("open {term}"));
+            Effect::OpenEndpoints { serial, term } => {
+                self.effect_log.push(format!("open {term}"));
                 self.endpoint_open = true;
-                self.m.step(at(self.now), Input::Opened { serial, outcome: Ok(()) });
+                self.machine.handle_input(
+                    at_ms(self.now_ms),
+                    Input::EndpointsOpened { serial, outcome: Ok(()) },
+                );
             }
-            Effect::Shut { serial } => {
-                self.log.push("shut".to_owned());
+            Effect::CloseEndpoints { serial } => {
+                self.effect_log.push("shut".to_owned());
                 self.endpoint_open = false;
-                self.m.step(at(self.now), Input::Shut { serial, outcome: Ok(()) });
+                self.machine.handle_input(
+                    at_ms(self.now_ms),
+                    Input::EndpointsClosed { serial, outcome: Ok(()) },
+                );
             }
-            Effect::Withdraw => self.log.push("withdraw".to_owned()),
-            Effect::Arm(term) => {
-                self.log.push(format!("arm {term}"));
-                if self.guard {
-                    self.armed = true;
-                    self.m.step(at(self.now), Input::Armed(term));
+            Effect::WithdrawRoute => self.effect_log.push("withdraw".to_owned()),
+            Effect::ArmGuard(term) => {
+                self.effect_log.push(format!("arm {term}"));
+                if self.is_guard_available {
+                    self.is_guard_armed = true;
+                    self.machine.handle_input(at_ms(self.now_ms), Input::GuardArmed(term));
                 }
             }
-            Effect::Disarm(term) => {
-                self.armed = false;
-                self.log.push(format!("disarm {term}"));
+            Effect::DisarmGuard(term) => {
+                self.is_guard_armed = false;
+                self.effect_log.push(format!("disarm {term}"));
             }
-            Effect::Tell(telling) => {
-                if let Telling::Stopped { .. } = telling {
-                    assert!(self.runs.iter().all(|r| !r), "stopped-means-stopped (R17)");
-                    assert!(self.under_way.iter().all(Option::is_none), "stopped, and busy");
+            Effect::NotifyAgent(event) => {
+                if let LifecycleEvent::Stopped { .. } = event {
+                    assert!(self.running.iter().all(|r| !r), "stopped-means-stopped (R17)");
+                    assert!(self.in_flight.iter().all(Option::is_none), "stopped, and busy");
                     assert!(!self.endpoint_open, "stopped-means-stopped: the endpoints");
                 }
-                if !matches!(telling, Telling::Note { .. }) {
-                    self.told.push(telling);
+                if !matches!(event, LifecycleEvent::ResourceMessage { .. }) {
+                    self.events.push(event);
                 }
             }
         }
     }
 
-    /// Lets the action that is under way end.
-    fn finish(&mut self, part: usize) {
-        let (serial, action) = self.under_way[part].take().expect("an action under way");
-        let scripted = self.script.iter().position(|(p, a, _)| (*p, *a) == (part, action));
-        let verdict = match scripted.and_then(|i| self.script.remove(i)) {
-            Some((_, _, verdict)) => verdict,
+    /// Uses a scripted result if there is one.
+    fn finish_action(&mut self, resource: usize) {
+        let (serial, action) = self.in_flight[resource].take().expect("an action under way");
+        let scripted =
+            self.scripted_results.iter().position(|(p, a, _)| (*p, *a) == (resource, action));
+        let result = match scripted.and_then(|i| self.scripted_results.remove(i)) {
+            Some((_, _, result)) => result,
             None => match action {
-                Action::Start | Action::Stop | Action::Drain => Verdict::Ok,
-                _ if self.runs[part] => Verdict::Ok,
-                _ => Verdict::NotRunning,
+                Action::Start | Action::Stop | Action::Drain => ResourceActionResult::Ok,
+                _ if self.running[resource] => ResourceActionResult::Ok,
+                _ => ResourceActionResult::NotRunning,
             },
         };
-        match (action, &verdict) {
-            (Action::Start, Verdict::Ok) => {
-                self.runs[part] = true;
+        match (action, &result) {
+            (Action::Start, ResourceActionResult::Ok) => {
+                self.running[resource] = true;
             }
-            (Action::Stop, Verdict::Ok) => self.runs[part] = false,
+            (Action::Stop, ResourceActionResult::Ok) => self.running[resource] = false,
             _ => {}
         }
-        self.answer(part, serial, verdict);
+        self.send_action_result(resource, serial, result);
     }
 
-    fn answer(&mut self, part: usize, serial: u64, verdict: Verdict) {
-        self.m.step(at(self.now), Input::Acted { part, serial, verdict });
+    fn send_action_result(&mut self, resource: usize, serial: u64, result: ResourceActionResult) {
+        self.machine.handle_input(
+            at_ms(self.now_ms),
+            Input::ActionFinished { resource_index: resource, serial, result },
+        );
     }
 
-    fn log(&mut self) -> String {
-        std::mem::take(&mut self.log).join(", ")
+    fn take_log(&mut self) -> String {
+        std::mem::take(&mut self.effect_log).join(", ")
     }
 
-    fn last(&self) -> &Telling {
-        self.told.last().expect("something was told")
+    fn last_event(&self) -> &LifecycleEvent {
+        self.events.last().expect("an event was emitted")
     }
 }
 
-fn fails(why: &str) -> Verdict {
-    Verdict::Failed { why: why.to_owned(), fatal: false }
-}
-
-#[test]
-fn starts_in_order_behind_the_guard_and_stops_in_reverse_behind_the_endpoints() {
-    let mut n = Node::rested(plan(&["a", "b"]));
-    n.run(7);
-    assert_eq!(n.log(), "arm 7, start a, start b, open 7");
-    assert!(matches!(n.last(), Telling::Started { term: Term(7), .. }));
-    n.stop(7);
-    assert_eq!(n.log(), "shut, stop b, stop a, withdraw, disarm 7");
-    assert!(matches!(n.last(), Telling::Stopped { term: Term(7), .. }));
-    assert_eq!(n.m.poll_deadline(), Some(at(n.now + 10_000)), "only the next probe is due");
+fn retryable_failure(reason: &str) -> ResourceActionResult {
+    ResourceActionResult::Failed { reason: reason.to_owned(), is_fatal: false }
 }
 
 #[test]
-fn what_lingers_needs_a_start_or_a_stop() {
+fn start_arms_guard_first_and_stop_reverses_the_order() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
+    node.request_run(7);
+    assert_eq!(node.take_log(), "arm 7, start a, start b, open 7");
+    assert!(matches!(node.last_event(), LifecycleEvent::Started { term: Term(7), .. }));
+    node.request_stop(7);
+    assert_eq!(node.take_log(), "shut, stop b, stop a, withdraw, disarm 7");
+    assert!(matches!(node.last_event(), LifecycleEvent::Stopped { term: Term(7), .. }));
+    assert_eq!(
+        node.machine.poll_deadline(),
+        Some(at_ms(node.now_ms + 10_000)),
+        "only the next probe is due"
+    );
+}
+
+#[test]
+fn partially_running_resource_needs_start_or_stop() {
     for (guard, expected) in [(true, "start a"), (false, "probe a, shut, stop a")] {
-        let mut n = Node::rested(plan(&["a"]));
-        n.run(7);
-        (n.guard, n.script) = (guard, [(0, Action::Probe, Verdict::Lingering)].into());
-        n.log.clear();
-        n.input(Input::Disturbed);
-        n.stop(7);
-        assert!(n.log().contains(expected));
+        let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+        node.request_run(7);
+        (node.is_guard_available, node.scripted_results) =
+            (guard, [(0, Action::Probe, ResourceActionResult::PartiallyRunning)].into());
+        node.effect_log.clear();
+        node.send_input(Input::ExternalChange);
+        node.request_stop(7);
+        assert!(node.take_log().contains(expected));
     }
 }
 
 #[test]
-fn what_runs_already_is_adopted_and_not_started() {
-    let mut n = Node::new(plan(&["a", "b"]));
-    n.runs = vec![true, false];
-    n.m = Machine::new(plan(&["a", "b"]), at(0), at(GRACE));
-    n.log.clear();
-    n.drain();
-    n.run(3);
-    assert_eq!(n.log(), "probe a, probe b, arm 3, start b, open 3");
+fn running_resource_is_adopted_without_start() {
+    let mut node = FakeNode::new(plan_with_resources(&["a", "b"]));
+    node.running = vec![true, false];
+    node.machine = TicketStateMachine::new(
+        plan_with_resources(&["a", "b"]),
+        at_ms(0),
+        at_ms(ADOPTION_GRACE_MS),
+    );
+    node.effect_log.clear();
+    node.drain_effects();
+    node.request_run(3);
+    assert_eq!(node.take_log(), "probe a, probe b, arm 3, start b, open 3");
 }
 
 #[test]
-fn what_runs_without_an_order_is_stopped_after_the_grace() {
-    let mut n = Node::new(plan(&["a"]));
-    n.runs = vec![true];
-    n.m = Machine::new(plan(&["a"]), at(0), at(GRACE));
-    n.log.clear();
-    n.drain();
-    n.wait(GRACE - 1);
-    assert_eq!((n.log().as_str(), n.runs[0]), ("probe a", true));
-    n.wait(1);
-    assert_eq!(n.log(), "shut, stop a, withdraw, disarm 0");
-    assert!(n.m.at_rest() && n.told.is_empty(), "nobody had asked");
+fn unadopted_resource_is_stopped_after_grace_period() {
+    let mut node = FakeNode::new(plan_with_resources(&["a"]));
+    node.running = vec![true];
+    node.machine =
+        TicketStateMachine::new(plan_with_resources(&["a"]), at_ms(0), at_ms(ADOPTION_GRACE_MS));
+    node.effect_log.clear();
+    node.drain_effects();
+    node.advance_ms(ADOPTION_GRACE_MS - 1);
+    assert_eq!((node.take_log().as_str(), node.running[0]), ("probe a", true));
+    node.advance_ms(1);
+    assert_eq!(node.take_log(), "shut, stop a, withdraw, disarm 0");
+    assert!(
+        node.machine.is_stopped_and_idle() && node.events.is_empty(),
+        "an unrequested stop emits no event"
+    );
 }
 
 #[test]
-fn a_stop_during_a_start_cancels_it_and_stops_what_it_may_have_begun() {
-    let mut n = Node::rested(plan(&["a", "b"]));
-    n.slow = vec![(1, Action::Start)];
-    n.run(7);
-    assert_eq!(n.log(), "arm 7, start a, start b");
-    n.stop(7);
-    assert_eq!(n.log(), "cancel start b, stop b, stop a, withdraw, disarm 7");
-    assert_eq!(n.told.len(), 1, "never started, then stopped: {:?}", n.told);
+fn stop_cancels_pending_start_and_stops_the_resource() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
+    node.blocking_actions = vec![(1, Action::Start)];
+    node.request_run(7);
+    assert_eq!(node.take_log(), "arm 7, start a, start b");
+    node.request_stop(7);
+    assert_eq!(node.take_log(), "cancel start b, stop b, stop a, withdraw, disarm 7");
+    assert_eq!(node.events.len(), 1, "never started, then stopped: {:?}", node.events);
 }
 
 #[test]
-fn a_run_during_a_stop_waits_for_it_and_starts_again() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
-    n.slow = vec![(0, Action::Stop)];
-    n.stop(7);
-    n.log.clear();
-    n.run(8);
-    assert_eq!(n.log(), "arm 8");
-    n.finish(0);
-    n.drain();
-    assert_eq!(n.log(), "start a, open 8");
-    assert!(matches!(n.last(), Telling::Started { term: Term(8), .. }));
-    assert!(!n.told.iter().any(|t| matches!(t, Telling::Stopped { .. })));
+fn run_during_stop_starts_after_the_stop_finishes() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
+    node.blocking_actions = vec![(0, Action::Stop)];
+    node.request_stop(7);
+    node.effect_log.clear();
+    node.request_run(8);
+    assert_eq!(node.take_log(), "arm 8");
+    node.finish_action(0);
+    node.drain_effects();
+    assert_eq!(node.take_log(), "start a, open 8");
+    assert!(matches!(node.last_event(), LifecycleEvent::Started { term: Term(8), .. }));
+    assert!(!node.events.iter().any(|t| matches!(t, LifecycleEvent::Stopped { .. })));
 }
 
 #[test]
-fn the_same_order_twice_and_lower_terms_change_nothing() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
-    n.log.clear();
-    n.run(7);
-    n.run(6);
-    n.stop(6);
-    n.input(Input::Forget(Term(6)));
-    assert_eq!(n.log(), "");
-    assert_eq!(n.told.len(), 1);
-    n.stop(7);
-    n.log.clear();
-    n.stop(7);
-    assert_eq!(n.log(), "", "stopped already");
-    assert!(matches!(n.last(), Telling::Stopped { .. }), "and said again");
+fn repeated_commands_and_stale_terms_cause_no_actions() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
+    node.effect_log.clear();
+    node.request_run(7);
+    node.request_run(6);
+    node.request_stop(6);
+    node.send_input(Input::TicketLost(Term(6)));
+    assert_eq!(node.take_log(), "");
+    assert_eq!(node.events.len(), 1);
+    node.request_stop(7);
+    node.effect_log.clear();
+    node.request_stop(7);
+    assert_eq!(node.take_log(), "", "stopped already");
+    assert!(
+        matches!(node.last_event(), LifecycleEvent::Stopped { .. }),
+        "the stop is confirmed again"
+    );
 }
 
 #[test]
-fn a_newer_term_is_taken_over_without_a_restart() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
-    n.log.clear();
-    n.run(9);
-    assert_eq!(n.log(), "arm 9, open 9");
-    assert!(matches!(n.last(), Telling::Started { term: Term(9), .. }));
+fn newer_term_rearms_guard_without_restart() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
+    node.effect_log.clear();
+    node.request_run(9);
+    assert_eq!(node.take_log(), "arm 9, open 9");
+    assert!(matches!(node.last_event(), LifecycleEvent::Started { term: Term(9), .. }));
 }
 
 #[test]
-fn nothing_starts_without_the_guard_and_what_runs_goes_on() {
-    let mut n = Node::rested(plan(&["a", "b"]));
-    n.guard = false;
-    n.run(7);
-    assert_eq!(n.log(), "arm 7");
-    n.guard = true;
-    n.armed = true;
-    n.input(Input::Armed(Term(7)));
-    assert_eq!(n.log(), "start a, start b, open 7");
-    n.guard = false;
-    n.input(Input::GuardLost);
-    assert_eq!(n.log(), "arm 7", "asked again; nothing is stopped");
-    assert!(n.runs.iter().all(|r| *r));
+fn missing_guard_blocks_starts_but_keeps_running_resources() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
+    node.is_guard_available = false;
+    node.request_run(7);
+    assert_eq!(node.take_log(), "arm 7");
+    node.is_guard_available = true;
+    node.is_guard_armed = true;
+    node.send_input(Input::GuardArmed(Term(7)));
+    assert_eq!(node.take_log(), "start a, start b, open 7");
+    node.is_guard_available = false;
+    node.send_input(Input::GuardLost);
+    assert_eq!(node.take_log(), "arm 7", "asked again; nothing is stopped");
+    assert!(node.running.iter().all(|r| *r));
 }
 
 #[test]
-fn a_stop_that_fails_is_told_and_repeated_and_the_others_go_on() {
-    let mut n = Node::rested(plan(&["a", "b"]));
-    n.run(7);
-    n.log.clear();
-    n.script.push_back((1, Action::Stop, fails("busy")));
-    n.stop(7);
-    assert_eq!(n.log(), "shut, stop b, stop a");
-    let Telling::StopFailed { why, .. } = n.last() else { panic!("{:?}", n.told) };
-    assert!(why.contains("b does not stop: busy"), "{why}");
-    n.wait(200);
-    assert_eq!(n.log(), "stop b, withdraw, disarm 7");
-    assert!(matches!(n.last(), Telling::Stopped { .. }));
+fn failed_stop_is_reported_and_retried_without_blocking_others() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
+    node.request_run(7);
+    node.effect_log.clear();
+    node.scripted_results.push_back((1, Action::Stop, retryable_failure("busy")));
+    node.request_stop(7);
+    assert_eq!(node.take_log(), "shut, stop b, stop a");
+    let LifecycleEvent::StopFailed { reason, .. } = node.last_event() else {
+        panic!("{:?}", node.events)
+    };
+    assert!(reason.contains("b does not stop: busy"), "{reason}");
+    node.advance_ms(200);
+    assert_eq!(node.take_log(), "stop b, withdraw, disarm 7");
+    assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
 
 #[test]
-fn only_a_successful_stop_confirms_a_stop() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
-    n.runs = vec![false];
-    n.log.clear();
-    n.script.push_back((0, Action::Stop, fails("no such process")));
-    n.stop(7);
-    assert_eq!(n.log(), "shut, stop a");
-    assert!(matches!(n.last(), Telling::StopFailed { .. }));
-    n.wait(200);
-    assert_eq!(n.log(), "stop a, withdraw, disarm 7");
-    assert!(matches!(n.last(), Telling::Stopped { .. }));
+fn failed_stop_of_dead_resource_still_needs_successful_stop() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
+    node.running = vec![false];
+    node.effect_log.clear();
+    node.scripted_results.push_back((0, Action::Stop, retryable_failure("no such process")));
+    node.request_stop(7);
+    assert_eq!(node.take_log(), "shut, stop a");
+    assert!(matches!(node.last_event(), LifecycleEvent::StopFailed { .. }));
+    node.advance_ms(200);
+    assert_eq!(node.take_log(), "stop a, withdraw, disarm 7");
+    assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
 
 #[test]
-fn a_stop_that_never_succeeds_is_tried_for_ever_and_never_confirmed() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
+fn persistently_failing_stop_is_retried_and_never_confirmed() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
     for _ in 0..60 {
-        n.script.push_back((0, Action::Stop, fails("busy")));
+        node.scripted_results.push_back((0, Action::Stop, retryable_failure("busy")));
     }
-    n.told.clear();
-    n.stop(7);
-    n.wait(60_000);
-    assert_eq!(n.told.len(), 2, "at once, and when the last resort was due: {:?}", n.told);
-    assert!(n.told.iter().all(|t| matches!(t, Telling::StopFailed { .. })));
-    assert!((10..60).contains(&n.log().matches("stop a").count()));
+    node.events.clear();
+    node.request_stop(7);
+    node.advance_ms(60_000);
+    assert_eq!(
+        node.events.len(),
+        2,
+        "at once, and when the last resort was due: {:?}",
+        node.events
+    );
+    assert!(node.events.iter().all(|t| matches!(t, LifecycleEvent::StopFailed { .. })));
+    assert!((10..60).contains(&node.take_log().matches("stop a").count()));
 }
 
 #[test]
-fn a_failed_monitor_restarts_what_depends_on_it_too() {
-    let mut n = Node::rested(plan(&["a", "b", "c"]));
-    n.run(7);
-    n.log.clear();
-    n.wait(9_999);
-    assert_eq!(n.log(), "");
-    n.runs[1] = false;
-    n.wait(1);
-    let log = n.log();
+fn failed_monitor_restarts_resource_and_dependents() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b", "c"]));
+    node.request_run(7);
+    node.effect_log.clear();
+    node.advance_ms(9_999);
+    assert_eq!(node.take_log(), "");
+    node.running[1] = false;
+    node.advance_ms(1);
+    let log = node.take_log();
     assert!(log.ends_with("stop c, stop b, start b, start c"), "{log}");
     assert!(!log.contains("stop a"), "{log}");
-    assert_eq!(n.m.phase(), RunPhase::Running);
+    assert_eq!(node.machine.phase(), RunPhase::Running);
 }
 
 #[test]
-fn failures_beyond_the_restarts_give_the_ticket_up_and_a_new_order_tries_again() {
-    let mut n = Node::rested(plan(&["a"]));
+fn start_is_abandoned_after_max_restarts() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
     for _ in 0..3 {
-        n.script.push_back((0, Action::Start, fails("no disk")));
+        node.scripted_results.push_back((0, Action::Start, retryable_failure("no disk")));
     }
-    n.run(7);
-    assert_eq!(n.log(), "arm 7, start a, stop a, start a, stop a, start a");
-    let Telling::StartFailed { why, .. } = n.last() else { panic!("{:?}", n.told) };
-    assert_eq!(why, "the start of a failed: no disk");
-    n.wait(100_000);
-    assert_eq!(n.log(), "", "left alone until ordered");
-    n.stop(7);
-    assert!(matches!(n.last(), Telling::Stopped { .. }));
+    node.request_run(7);
+    assert_eq!(node.take_log(), "arm 7, start a, stop a, start a, stop a, start a");
+    let LifecycleEvent::StartFailed { reason, .. } = node.last_event() else {
+        panic!("{:?}", node.events)
+    };
+    assert_eq!(reason, "the start of a failed: no disk");
+    node.advance_ms(100_000);
+    assert_eq!(node.take_log(), "", "left alone until ordered");
+    node.request_stop(7);
+    assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
 
 #[test]
-fn a_failure_that_no_restart_can_mend_is_told_at_once() {
-    let mut n = Node::rested(plan(&["a"]));
-    let why = "not installed".to_owned();
-    n.script.push_back((0, Action::Start, Verdict::Failed { why, fatal: true }));
-    n.run(7);
-    assert_eq!(n.log(), "arm 7, start a");
-    assert!(matches!(n.last(), Telling::StartFailed { .. }));
+fn fatal_start_failure_is_reported_without_retry() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    let reason = "not installed".to_owned();
+    node.scripted_results.push_back((
+        0,
+        Action::Start,
+        ResourceActionResult::Failed { reason, is_fatal: true },
+    ));
+    node.request_run(7);
+    assert_eq!(node.take_log(), "arm 7, start a");
+    assert!(matches!(node.last_event(), LifecycleEvent::StartFailed { .. }));
 }
 
 #[test]
-fn a_monitor_under_way_is_cancelled_for_a_stop() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
-    n.slow = vec![(0, Action::Monitor)];
-    n.wait(10_000);
-    n.log.clear();
-    n.stop(7);
-    assert_eq!(n.log(), "cancel monitor a, shut, stop a, withdraw, disarm 7");
+fn stop_cancels_monitor_in_flight() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
+    node.blocking_actions = vec![(0, Action::Monitor)];
+    node.advance_ms(10_000);
+    node.effect_log.clear();
+    node.request_stop(7);
+    assert_eq!(node.take_log(), "cancel monitor a, shut, stop a, withdraw, disarm 7");
 }
 
 #[test]
-fn what_the_guard_stopped_is_looked_at_anew_and_started_while_the_order_stands() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.run(7);
-    n.log.clear();
-    n.runs = vec![false];
-    n.input(Input::Disturbed);
-    assert_eq!(n.log(), "arm 7, probe a, start a, open 7");
+fn external_stop_causes_probe_and_restart() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.request_run(7);
+    node.effect_log.clear();
+    node.running = vec![false];
+    node.send_input(Input::ExternalChange);
+    assert_eq!(node.take_log(), "arm 7, probe a, start a, open 7");
 }
 
 #[test]
-fn a_successor_probes_ahead_so_that_its_start_need_not() {
-    let mut n = Node::rested(plan(&["a"]));
-    n.now += 60_000;
-    n.input(Input::Prepare);
-    assert_eq!(n.log(), "probe a");
-    n.now += 1_000;
-    n.run(8);
-    assert_eq!(n.log(), "arm 8, start a, open 8");
-    n.stop(8);
-    n.log.clear();
-    n.now += 60_000;
-    n.run(9);
-    assert_eq!(n.log(), "arm 9, probe a, start a, open 9", "a stop of long ago proves nothing");
+fn recent_probe_is_reused_for_start_and_stale_one_repeated() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.now_ms += 60_000;
+    node.send_input(Input::PrepareTakeover);
+    assert_eq!(node.take_log(), "probe a");
+    node.now_ms += 1_000;
+    node.request_run(8);
+    assert_eq!(node.take_log(), "arm 8, start a, open 8");
+    node.request_stop(8);
+    node.effect_log.clear();
+    node.now_ms += 60_000;
+    node.request_run(9);
+    assert_eq!(node.take_log(), "arm 9, probe a, start a, open 9", "a stale state is probed again");
 }
 
 #[test]
-fn a_forbidden_ticket_is_refused_with_its_reason() {
-    let mut n = Node::rested(Plan { forbidden: Some("no gate".into()), ..plan(&["a"]) });
-    n.run(7);
-    assert_eq!(n.log(), "");
-    assert_eq!(n.last(), &Telling::StartFailed { term: Term(7), why: "no gate".into() });
-    n.stop(7);
-    assert!(matches!(n.last(), Telling::Stopped { .. }));
+fn start_refusal_fails_start_with_its_reason() {
+    let mut node = FakeNode::new_stopped(TicketRunPlan {
+        start_refusal: Some("no gate".into()),
+        ..plan_with_resources(&["a"])
+    });
+    node.request_run(7);
+    assert_eq!(node.take_log(), "");
+    assert_eq!(
+        node.last_event(),
+        &LifecycleEvent::StartFailed { term: Term(7), reason: "no gate".into() }
+    );
+    node.request_stop(7);
+    assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
 
 #[derive(Clone, Debug)]
@@ -487,160 +538,165 @@ enum TestStep {
     Stop(u64),
     PlannedStop(u64),
     Renew,
-    Forget(u64),
-    Finish(usize),
-    Fail(usize),
-    Crash(usize),
+    TicketLost(u64),
+    FinishAction(usize),
+    FailAction(usize),
+    CrashResource(usize),
     Wait(u64),
     GuardLost,
-    Disturbed,
-    Prepare,
+    ExternalChange,
+    PrepareTakeover,
     Retry,
 }
 
-fn steps() -> impl Strategy<Value = Vec<TestStep>> {
+fn schedule_strategy() -> impl Strategy<Value = Vec<TestStep>> {
     let step = prop_oneof![
         4 => (1..6u64).prop_map(TestStep::Run),
         4 => (1..6u64).prop_map(TestStep::Stop),
         4 => (1..6u64).prop_map(TestStep::PlannedStop),
         3 => Just(TestStep::Renew),
-        1 => (1..6u64).prop_map(TestStep::Forget),
-        9 => (0..3usize).prop_map(TestStep::Finish),
-        3 => (0..3usize).prop_map(TestStep::Fail),
-        1 => (0..3usize).prop_map(TestStep::Crash),
+        1 => (1..6u64).prop_map(TestStep::TicketLost),
+        9 => (0..3usize).prop_map(TestStep::FinishAction),
+        3 => (0..3usize).prop_map(TestStep::FailAction),
+        1 => (0..3usize).prop_map(TestStep::CrashResource),
         4 => (1..12_000u64).prop_map(TestStep::Wait),
         1 => Just(TestStep::GuardLost),
-        1 => Just(TestStep::Disturbed),
-        1 => Just(TestStep::Prepare),
+        1 => Just(TestStep::ExternalChange),
+        1 => Just(TestStep::PrepareTakeover),
         2 => Just(TestStep::Retry),
     ];
     proptest::collection::vec(step, 1..80)
 }
 
 proptest! {
-    /// The invariants are asserted by `Node` and the machine at every effect; at the end, a stop
-    /// that nothing hinders is confirmed, and a run that nothing hinders arrives.
+    /// `FakeNode` and the state machine assert the invariants at every effect. After the faults
+    /// end, a stop and then a start must both complete.
     #[test]
-    fn any_schedule_keeps_the_invariants_and_ends_where_the_last_order_says(steps in steps()) {
-        let mut plan = plan(&["a", "b", "c"]);
-        (plan.parts[1].stop_timeout, plan.parts[2].is_cluster) = (Duration::from_secs(100), true);
-        let mut n = Node::new(plan);
-        let every = [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];
-        n.slow = (0..3).flat_map(|p| every.map(|a| (p, a))).collect();
+    fn random_schedules_preserve_invariants_and_converge(steps in schedule_strategy()) {
+        let mut plan = plan_with_resources(&["a", "b", "c"]);
+        (plan.resources[1].stop_timeout, plan.resources[2].is_cluster) = (Duration::from_secs(100), true);
+        let mut node = FakeNode::new(plan);
+        let all_actions = [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];
+        node.blocking_actions = (0..3).flat_map(|p| all_actions.map(|a| (p, a))).collect();
         for step in steps {
             match step {
-                TestStep::Run(t) => n.run(t),
-                TestStep::Stop(t) => n.stop(t),
-                TestStep::PlannedStop(t) => n.planned_stop(t),
-                TestStep::Renew => n.renew(),
-                TestStep::Forget(t) => n.input(Input::Forget(Term(t))),
-                TestStep::Finish(p) if n.under_way[p].is_some() => { n.finish(p); n.drain(); }
-                TestStep::Fail(p) if n.under_way[p].is_some() => {
-                    let action = n.under_way[p].map(|u| u.1).expect("looked");
-                    n.script.push_back((p, action, fails("injected")));
-                    n.finish(p);
-                    n.drain();
+                TestStep::Run(t) => node.request_run(t),
+                TestStep::Stop(t) => node.request_stop(t),
+                TestStep::PlannedStop(t) => node.request_planned_stop(t),
+                TestStep::Renew => node.renew_lease(),
+                TestStep::TicketLost(t) => node.send_input(Input::TicketLost(Term(t))),
+                TestStep::FinishAction(p) if node.in_flight[p].is_some() => { node.finish_action(p); node.drain_effects(); }
+                TestStep::FailAction(p) if node.in_flight[p].is_some() => {
+                    let action = node.in_flight[p].map(|u| u.1).expect("an action in flight");
+                    node.scripted_results.push_back((p, action, retryable_failure("injected")));
+                    node.finish_action(p);
+                    node.drain_effects();
                 }
-                TestStep::Crash(p) => n.runs[p] = false,
-                TestStep::Wait(ms) => n.wait(ms),
-                TestStep::GuardLost => { n.armed = false; n.input(Input::GuardLost); }
-                TestStep::Disturbed => n.input(Input::Disturbed),
-                TestStep::Retry => n.input(Input::Retry),
-                TestStep::Prepare => n.input(Input::Prepare),
-                TestStep::Finish(_) | TestStep::Fail(_) => {}
+                TestStep::CrashResource(p) => node.running[p] = false,
+                TestStep::Wait(ms) => node.advance_ms(ms),
+                TestStep::GuardLost => { node.is_guard_armed = false; node.send_input(Input::GuardLost); }
+                TestStep::ExternalChange => node.send_input(Input::ExternalChange),
+                TestStep::Retry => node.send_input(Input::Retry),
+                TestStep::PrepareTakeover => node.send_input(Input::PrepareTakeover),
+                TestStep::FinishAction(_) | TestStep::FailAction(_) => {}
             }
         }
-        n.slow.clear();
-        n.script.clear();
-        let finish = |n: &mut Node| for p in 0..3 {
-            if n.under_way[p].is_some() {
-                n.finish(p);
-                n.drain();
+        node.blocking_actions.clear();
+        node.scripted_results.clear();
+        let finish = |node: &mut FakeNode| for p in 0..3 {
+            if node.in_flight[p].is_some() {
+                node.finish_action(p);
+                node.drain_effects();
             }
         };
-        n.told.clear();
-        n.stop(9);
+        node.events.clear();
+        node.request_stop(9);
         for _ in 0..20 {
-            finish(&mut n);
-            n.wait(5_000);
+            finish(&mut node);
+            node.advance_ms(5_000);
         }
-        let stopped = matches!(n.told.last(), Some(Telling::Stopped { term: Term(9), .. }));
-        prop_assert!(stopped, "{:?}", n.told);
-        n.renew();
-        n.run(10);
-        finish(&mut n);
-        n.wait(100);
-        let started = matches!(n.told.last(), Some(Telling::Started { term: Term(10), .. }));
-        prop_assert!(started, "{:?}", n.told);
-        prop_assert!(n.runs.iter().all(|r| *r) && n.endpoint_open);
+        let stopped = matches!(node.events.last(), Some(LifecycleEvent::Stopped { term: Term(9), .. }));
+        prop_assert!(stopped, "{:?}", node.events);
+        node.renew_lease();
+        node.request_run(10);
+        finish(&mut node);
+        node.advance_ms(100);
+        let started = matches!(node.events.last(), Some(LifecycleEvent::Started { term: Term(10), .. }));
+        prop_assert!(started, "{:?}", node.events);
+        prop_assert!(node.running.iter().all(|r| *r) && node.endpoint_open);
     }
 }
 
-fn refused() -> Verdict {
-    Verdict::Failed { why: "no disk".to_owned(), fatal: true }
+fn fatal_failure() -> ResourceActionResult {
+    ResourceActionResult::Failed { reason: "no disk".to_owned(), is_fatal: true }
 }
 
 #[test]
-fn a_retry_starts_what_failed_but_nothing_after_a_stop() {
+fn retry_restarts_failed_resources_unless_stopped() {
     for stopped in [false, true] {
         for input in [|| Input::Retry, || Input::Reconfigure] {
-            let mut node = Node::rested(plan(&["a", "b"]));
-            node.script.push_back((1, Action::Start, refused()));
-            node.run(5);
-            assert_eq!(node.m.phase(), RunPhase::Failed);
-            node.input(input());
+            let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
+            node.scripted_results.push_back((1, Action::Start, fatal_failure()));
+            node.request_run(5);
+            assert_eq!(node.machine.phase(), RunPhase::Failed);
+            node.send_input(input());
             if stopped {
-                node.stop(5);
-                node.input(input());
+                node.request_stop(5);
+                node.send_input(input());
             }
-            node.m.resume(at(node.now));
-            node.drain();
-            assert_eq!(node.runs, [!stopped; 2], "{:?}", node.log);
+            node.machine.resume_after_reconfigure(at_ms(node.now_ms));
+            node.drain_effects();
+            assert_eq!(node.running, [!stopped; 2], "{:?}", node.effect_log);
         }
     }
 }
 
 #[test]
-fn a_standby_stops_what_somebody_started_and_reports_a_probe_that_fails() {
-    let mut node = Node::rested(plan(&["a"]));
-    node.runs[0] = true;
-    node.wait(10_000);
-    assert_eq!(node.runs, [false]);
+fn standby_stops_stray_resource_and_reports_failed_probe() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.running[0] = true;
+    node.advance_ms(10_000);
+    assert_eq!(node.running, [false]);
 
-    node.wait(10_000);
-    node.log.clear();
-    node.script.extend([(0, Action::Probe, refused()), (0, Action::Probe, refused())]);
-    node.wait(20_000);
-    assert_eq!(node.m.trouble(), Some("the probe of a fails: no disk"));
-    assert_eq!(node.log.iter().filter(|line| *line == "stop a").count(), 1);
-    node.wait(10_000);
-    assert_eq!(node.m.trouble(), None);
+    node.advance_ms(10_000);
+    node.effect_log.clear();
+    node.scripted_results
+        .extend([(0, Action::Probe, fatal_failure()), (0, Action::Probe, fatal_failure())]);
+    node.advance_ms(20_000);
+    assert_eq!(node.machine.failure_reason(), Some("the probe of a failed: no disk"));
+    assert_eq!(node.effect_log.iter().filter(|line| *line == "stop a").count(), 1);
+    node.advance_ms(10_000);
+    assert_eq!(node.machine.failure_reason(), None);
 }
 
 #[test]
-fn a_standby_says_when_a_failed_stop_has_worked_at_last() {
-    let mut node = Node::rested(plan(&["a"]));
-    node.runs[0] = true;
-    node.script.push_back((0, Action::Stop, refused()));
-    node.wait(20_000);
-    assert_eq!(node.last(), &Telling::StopRecovered);
+fn standby_reports_recovery_from_failed_stop() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.running[0] = true;
+    node.scripted_results.push_back((0, Action::Stop, fatal_failure()));
+    node.advance_ms(20_000);
+    assert_eq!(node.last_event(), &LifecycleEvent::StopRecovered);
 }
 
 #[test]
-fn a_resource_that_is_not_installed_makes_a_standby_unfit_and_needs_no_stop() {
-    let mut node = Node::rested(plan(&["a"]));
-    node.script.push_back((0, Action::Probe, Verdict::Unusable("not installed".to_owned())));
-    node.wait(10_000);
-    assert_eq!(node.m.trouble(), Some("the probe of a fails: not installed"));
-    assert_eq!(node.log(), "probe a");
+fn uninstalled_resource_marks_standby_unfit_without_stop() {
+    let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
+    node.scripted_results.push_back((
+        0,
+        Action::Probe,
+        ResourceActionResult::Unusable("not installed".to_owned()),
+    ));
+    node.advance_ms(10_000);
+    assert_eq!(node.machine.failure_reason(), Some("the probe of a failed: not installed"));
+    assert_eq!(node.take_log(), "probe a");
 }
 
 #[test]
-fn a_start_right_after_the_boot_waits_for_new_settings() {
-    let mut node = Node::new(plan(&["a"]));
-    node.input(Input::RunReconfigured(Term(5)));
-    assert!(node.m.at_rest() && node.runs == [false]);
-    node.m.resume(at(node.now));
-    node.drain();
-    assert_eq!(node.runs, [true]);
+fn run_reconfigured_defers_start_until_resume() {
+    let mut node = FakeNode::new(plan_with_resources(&["a"]));
+    node.send_input(Input::RunReconfigured(Term(5)));
+    assert!(node.machine.is_stopped_and_idle() && node.running == [false]);
+    node.machine.resume_after_reconfigure(at_ms(node.now_ms));
+    node.drain_effects();
+    assert_eq!(node.running, [true]);
 }

@@ -1,4 +1,4 @@
-//! Runs the programs that send alerts: those of the agent's file, and the alert agents of a CIB.
+//! Runs alert programs: the hooks in the agent's configuration file and the alert agents of a CIB.
 //!
 //! Each hook has a thread and a bounded queue. A daemon only puts events into queues.
 //!
@@ -20,123 +20,125 @@ use std::time::{Duration, Instant};
 
 pub use event::Event;
 pub use program::{Hook, RunAs};
-pub use tierce_api::control::HookView;
+pub use tierce_api::control::AlertHookView;
 
-/// How long a hook may take for one event, unless its settings say otherwise.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// A daemon runs at most this many hooks.
+/// Applies to each attempt to deliver one event.
+pub const DEFAULT_HOOK_TIMEOUT: Duration = Duration::from_secs(30);
 pub const MAX_HOOKS: usize = 64;
-/// At most this many events wait for one hook. One more pushes the oldest out.
-pub const MAX_WAITING: usize = 1024;
-/// A daemon that ends gives its hooks this long for the events that still wait.
-const LAST_EVENTS: Duration = Duration::from_secs(2);
-/// The pause before a failed event is tried again.
-const PAUSE: Duration = Duration::from_secs(2);
+/// Per hook. When the queue is full, the oldest event is dropped.
+pub const MAX_QUEUED_EVENTS: usize = 1024;
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Environment variables.
-pub type Variables = Vec<(String, String)>;
+pub type EnvVars = Vec<(String, String)>;
 
-/// The hooks of one daemon.
+/// The hooks of one daemon, by name. Clones share the queues.
 #[derive(Clone, Default)]
-pub struct Hooks(Arc<Mutex<BTreeMap<String, Arc<Mutex<Queue>>>>>);
+pub struct HookDispatcher(Arc<Mutex<BTreeMap<String, Arc<Mutex<HookQueue>>>>>);
 
-struct Queue {
+struct HookQueue {
     hook: Hook,
-    events: VecDeque<Arc<Variables>>,
-    /// A thread works on this queue. It ends when the queue is empty.
-    served: bool,
-    view: HookView,
+    events: VecDeque<Arc<EnvVars>>,
+    /// The worker thread exits when the queue is empty.
+    has_worker: bool,
+    status: AlertHookView,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Hooks {
-    /// Makes these the hooks. A hook whose name stays keeps its counts and its waiting events.
+impl HookDispatcher {
+    /// Replaces all hooks. A hook that keeps its name keeps its counters and queued events.
     pub fn configure(&self, hooks: impl IntoIterator<Item = Hook>) {
-        let mut all = locked(&self.0);
-        let mut before = std::mem::take(&mut *all);
+        let mut queues = lock_ignoring_poison(&self.0);
+        let mut old_queues = std::mem::take(&mut *queues);
         for hook in hooks {
             let name = hook.name.clone();
-            let queue = before.remove(&name).unwrap_or_else(|| {
-                let view = HookView { name: name.clone(), ..HookView::default() };
+            let queue = old_queues.remove(&name).unwrap_or_else(|| {
+                let status = AlertHookView { name: name.clone(), ..AlertHookView::default() };
                 let (hook, events) = (hook.clone(), VecDeque::new());
-                Arc::new(Mutex::new(Queue { hook, events, served: false, view }))
+                Arc::new(Mutex::new(HookQueue { hook, events, has_worker: false, status }))
             });
-            locked(&queue).hook = hook;
-            all.insert(name, queue);
+            lock_ignoring_poison(&queue).hook = hook;
+            queues.insert(name, queue);
         }
-        for removed in before.values() {
-            locked(removed).events.clear();
+        for removed in old_queues.values() {
+            lock_ignoring_poison(removed).events.clear();
         }
     }
 
-    /// Queues an event for the hook of this name, and returns at once.
-    pub fn send(&self, name: &str, event: Arc<Variables>) {
-        let Some(shared) = locked(&self.0).get(name).cloned() else { return };
-        let mut queue = locked(&shared);
+    /// Never blocks. An unknown hook name is ignored.
+    pub fn enqueue_event(&self, name: &str, event: Arc<EnvVars>) {
+        let Some(shared) = lock_ignoring_poison(&self.0).get(name).cloned() else { return };
+        let mut queue = lock_ignoring_poison(&shared);
         queue.events.push_back(event);
-        if queue.events.len() > MAX_WAITING {
+        if queue.events.len() > MAX_QUEUED_EVENTS {
             queue.events.pop_front();
-            queue.view.lost += 1;
-            queue.view.failure.get_or_insert_with(|| "its queue is full".to_owned());
+            queue.status.lost += 1;
+            queue.status.last_failure.get_or_insert_with(|| "its queue is full".to_owned());
         } else {
-            queue.view.waiting += 1;
+            queue.status.waiting += 1;
         }
-        if !queue.served {
+        if !queue.has_worker {
             let shared = shared.clone();
-            match std::thread::Builder::new().name("hook".into()).spawn(move || serve(&shared)) {
-                Ok(_) => queue.served = true,
-                Err(e) => queue.view.failure = Some(format!("it gets no thread: {e}")),
+            match std::thread::Builder::new().name("hook".into()).spawn(move || run_worker(&shared))
+            {
+                Ok(_) => queue.has_worker = true,
+                Err(e) => {
+                    queue.status.last_failure = Some(format!("cannot start a worker thread: {e}"));
+                }
             }
         }
     }
 
-    /// The state of each hook.
-    pub fn views(&self) -> Vec<HookView> {
-        locked(&self.0).values().map(|queue| locked(queue).view.clone()).collect()
+    pub fn statuses(&self) -> Vec<AlertHookView> {
+        lock_ignoring_poison(&self.0)
+            .values()
+            .map(|queue| lock_ignoring_poison(queue).status.clone())
+            .collect()
     }
 
-    /// Waits briefly for the last events of a daemon that ends. Failing hooks get no time.
-    pub async fn finish(&self) {
-        let begun = Instant::now();
-        let busy = |view: &HookView| view.waiting > 0 && view.failure.is_none();
-        while begun.elapsed() < LAST_EVENTS && self.views().iter().any(busy) {
+    /// Waits up to `FLUSH_TIMEOUT` for queued events at shutdown. Failing hooks are not awaited.
+    pub async fn flush(&self) {
+        let started_at = Instant::now();
+        let is_busy = |status: &AlertHookView| status.waiting > 0 && status.last_failure.is_none();
+        while started_at.elapsed() < FLUSH_TIMEOUT && self.statuses().iter().any(is_busy) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
-fn serve(queue: &Mutex<Queue>) {
+fn run_worker(queue: &Mutex<HookQueue>) {
     let next = || {
-        let mut queue = locked(queue);
-        queue.served = !queue.events.is_empty();
+        let mut queue = lock_ignoring_poison(queue);
+        queue.has_worker = !queue.events.is_empty();
         queue.events.pop_front()
     };
     while let Some(event) = next() {
-        let sent = deliver(queue, &event);
-        let view = &mut locked(queue).view;
-        view.waiting -= 1;
-        view.sent += u64::from(sent);
-        view.lost += u64::from(!sent);
+        let sent = deliver_with_retries(queue, &event);
+        let status = &mut lock_ignoring_poison(queue).status;
+        status.waiting -= 1;
+        status.sent += u64::from(sent);
+        status.lost += u64::from(!sent);
     }
 }
 
-/// Each attempt uses the newest settings, so a correction also helps the events that wait.
-fn deliver(queue: &Mutex<Queue>, event: &Variables) -> bool {
-    let attempts = locked(queue).hook.attempts;
+/// Each attempt rereads the hook's settings, so a corrected configuration also applies to queued
+/// events.
+fn deliver_with_retries(queue: &Mutex<HookQueue>, event: &EnvVars) -> bool {
+    let attempts = lock_ignoring_poison(queue).hook.max_attempts;
     (0..attempts).any(|attempt| {
         if attempt > 0 {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
-        let hook = locked(queue).hook.clone();
-        let (failure, output) = hook.run(event);
+        let hook = lock_ignoring_poison(queue).hook.clone();
+        let program::HookResult { failure, output } = hook.run(event);
         if let Some(failure) = &failure {
-            tracing::warn!(name = hook.name, failure, output, "an alert has failed");
+            tracing::warn!(name = hook.name, failure, output, "alert delivery failed");
         }
-        let view = &mut locked(queue).view;
-        (view.failure, view.output) = (failure, output);
-        view.failure.is_none()
+        let status = &mut lock_ignoring_poison(queue).status;
+        (status.last_failure, status.last_output) = (failure, output);
+        status.last_failure.is_none()
     })
 }

@@ -1,78 +1,91 @@
-//! Real programs that hang, fail and recover.
+//! Runs real hook programs that hang, fail and recover.
 
 use tierce_tests::wait::wait_for;
 
 use super::*;
 
-fn hook(script: &str) -> Hook {
+fn shell_hook(script: &str) -> Hook {
     Hook {
         name: "h".into(),
-        program: ["/bin/sh", "-c", script].map(str::to_owned).into(),
-        variables: Vec::new(),
+        argv: ["/bin/sh", "-c", script].map(str::to_owned).into(),
+        env: Vec::new(),
         timeout: Duration::from_mins(2),
-        attempts: 1,
-        user: RunAs::Daemon,
+        max_attempts: 1,
+        run_as: RunAs::Daemon,
     }
 }
 
-fn event(text: &str) -> Arc<Variables> {
-    Arc::new(Event::new("test", "test", text).variables())
+fn event_with_text(text: &str) -> Arc<EnvVars> {
+    Arc::new(Event::new("test", "test", text).to_env_vars())
 }
 
-const TIMEOUT: Duration = Duration::from_mins(2);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
-fn once(hook: Hook) -> HookView {
-    let hooks = Hooks::default();
+fn deliver_one_event(hook: Hook) -> AlertHookView {
+    let hooks = HookDispatcher::default();
     hooks.configure([hook]);
-    hooks.send("h", event("a\nb\0c"));
-    wait_for("an empty queue", TIMEOUT, || hooks.views()[0].waiting == 0);
-    hooks.views().remove(0)
+    hooks.enqueue_event("h", event_with_text("a\nb\0c"));
+    wait_for("an empty queue", WAIT_TIMEOUT, || hooks.statuses()[0].waiting == 0);
+    hooks.statuses().remove(0)
 }
 
 #[test]
-fn each_way_to_fail_has_its_words() {
-    for (hook, words) in [
-        (hook("exit 3"), "exit code 3"),
-        (hook("kill -9 $$"), "killed by signal 9"),
-        (Hook { program: vec!["/missing".into()], ..hook("") }, "exit code 127"),
-        (Hook { user: RunAs::User("no-one".into()), ..hook("") }, "no user no-one"),
-        (Hook { timeout: Duration::from_millis(300), ..hook("trap '' TERM; sleep 999") }, "300ms"),
+fn each_failure_mode_has_its_own_message() {
+    for (hook, expected) in [
+        (shell_hook("exit 3"), "exit code 3"),
+        (shell_hook("kill -9 $$"), "killed by signal 9"),
+        (Hook { argv: vec!["/missing".into()], ..shell_hook("") }, "exit code 127"),
+        (Hook { run_as: RunAs::User("no-one".into()), ..shell_hook("") }, "no user no-one"),
+        (
+            Hook { timeout: Duration::from_millis(300), ..shell_hook("trap '' TERM; sleep 999") },
+            "300ms",
+        ),
     ] {
-        let view = once(hook);
-        assert!(view.lost == 1 && view.failure.as_ref().unwrap().contains(words), "{view:?}");
+        let status = deliver_one_event(hook);
+        assert!(
+            status.lost == 1 && status.last_failure.as_ref().unwrap().contains(expected),
+            "{status:?}"
+        );
     }
 }
 
 #[test]
-fn a_hook_inherits_nothing_and_gets_one_line() {
+fn unprivileged_hook_gets_clean_environment_and_sanitized_text() {
     let script =
         "id -G | grep -w 0 || echo $TIERCE_ALERT_TEXT $CARGO $(cat /proc/$$/oom_score_adj)";
-    assert_eq!(once(Hook { user: RunAs::Unprivileged, ..hook(script) }).output, "a b c 500");
+    assert_eq!(
+        deliver_one_event(Hook { run_as: RunAs::Unprivileged, ..shell_hook(script) }).last_output,
+        "a b c 500"
+    );
 }
 
 #[test]
-fn a_failed_event_is_tried_again() {
+fn failed_delivery_is_retried() {
     let dir = tempfile::tempdir().unwrap();
-    let view = once(Hook { attempts: 3, ..hook(&format!("! rmdir {}", dir.path().display())) });
-    assert_eq!((view.sent, view.lost, view.failure), (1, 0, None));
+    let status = deliver_one_event(Hook {
+        max_attempts: 3,
+        ..shell_hook(&format!("! rmdir {}", dir.path().display()))
+    });
+    assert_eq!((status.sent, status.lost, status.last_failure), (1, 0, None));
 }
 
 #[test]
-fn a_full_queue_loses_its_oldest_events_and_says_so() {
+fn full_queue_drops_oldest_events_and_reports_it() {
     let dir = tempfile::tempdir().unwrap();
-    let hooks = Hooks::default();
-    hooks.configure([hook(&format!(
+    let hooks = HookDispatcher::default();
+    hooks.configure([shell_hook(&format!(
         "cd {}; echo $TIERCE_ALERT_TEXT >>log; while [ -e log -a ! -e go ]; do sleep 0.1; done",
         dir.path().display()
     ))]);
     let log = || std::fs::read_to_string(dir.path().join("log")).unwrap_or_default();
-    hooks.send("h", event("first"));
-    wait_for("the first hook", TIMEOUT, || !log().is_empty());
-    (0..MAX_WAITING + 5).for_each(|n| hooks.send("h", event(&n.to_string())));
-    let view = hooks.views().remove(0);
-    assert_eq!((view.lost, view.waiting), (5, MAX_WAITING as u64 + 1));
-    assert_eq!(view.failure.as_deref(), Some("its queue is full"));
+    hooks.enqueue_event("h", event_with_text("first"));
+    wait_for("the first hook", WAIT_TIMEOUT, || !log().is_empty());
+    (0..MAX_QUEUED_EVENTS + 5)
+        .for_each(|n| hooks.enqueue_event("h", event_with_text(&n.to_string())));
+    let status = hooks.statuses().remove(0);
+    assert_eq!((status.lost, status.waiting), (5, MAX_QUEUED_EVENTS as u64 + 1));
+    assert_eq!(status.last_failure.as_deref(), Some("its queue is full"));
     std::fs::write(dir.path().join("go"), "").unwrap();
-    wait_for("the queued hooks", TIMEOUT, || log().starts_with("first\n5\n6\n7\n"));
+    wait_for("the queued hooks", WAIT_TIMEOUT, || log().starts_with("first\n5\n6\n7\n"));
     hooks.configure([]);
 }

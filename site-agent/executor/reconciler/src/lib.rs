@@ -1,7 +1,7 @@
-//! Reads back what Tierce has set on this machine, and repairs it.
+//! Detects and repairs drift in the protections that Tierce has set up on this machine.
 //!
-//! A [`Target`] knows one kind of setting. The [`Reconciler`] runs each target in its own task, so
-//! a slow one delays neither the others nor the lease. It logs and counts the repairs, and keeps a
+//! Each `RepairTarget` handles one kind of setting and runs in its own task, so a slow target
+//! delays neither the others nor the lease. The `Reconciler` logs and counts repairs, and keeps a
 //! finding while a repair fails. The daemon's loop wakes only if there is something to report.
 
 #![forbid(unsafe_code)]
@@ -17,99 +17,102 @@ use tierce_executor::{Executor, ManagedUnit};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use protections::Cgroups;
-pub use protections::{DropIns, Gates};
+use protections::CgroupRepairTarget;
+pub use protections::{DropInRepairTarget, GateRepairTarget};
 
-/// The pause between two passes. It leaves over half of a second for the repair itself.
-const INTERVAL: Duration = Duration::from_millis(400);
+/// Leaves 600 ms for the repair itself, so that drift is repaired within one second.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(400);
 
-/// One kind of setting that somebody else may remove.
-pub trait Target: Send + 'static {
+/// One kind of setting that an operator or another program may remove.
+pub trait RepairTarget: Send + 'static {
     /// The value of the metric's label `kind`.
     const KIND: &'static str;
 
-    /// Compares and repairs once. It must neither block the thread nor undo a concurrent change.
-    fn reconcile(&mut self) -> impl Future<Output = Report> + Send;
+    /// Runs one pass. Must neither block the thread nor undo a concurrent change.
+    fn reconcile(&mut self) -> impl Future<Output = ReconcileReport> + Send;
 }
 
-/// The result of one pass.
 #[derive(Debug, Default)]
-pub struct Report {
-    /// What this pass has restored.
+pub struct ReconcileReport {
     pub repairs: Vec<Repair>,
-    /// Everything that is still wrong.
+    /// Problems that this pass could not repair.
     pub faults: Vec<Finding>,
 }
 
-/// A setting that was restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The setting.
-    pub subject: Subject,
-    /// The tickets that it protects, if the target knows them.
+    pub subject: RepairSubject,
+    /// The tickets that the setting protects. Empty if the target does not know them.
     pub tickets: Vec<String>,
 }
 
-/// A setting that the reconciler can restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
-    /// The gate of this address.
+pub enum RepairSubject {
     Gate(std::net::IpAddr),
-    /// The drop-in of this unit.
+    /// Holds the unit name.
     DropIn(String),
-    /// A part of this resource's containment.
-    Cgroup(String, tierce_containment::Repair),
+    /// Holds the resource id, and the part of its containment that was restored.
+    Cgroup(String, tierce_containment::RepairedItem),
 }
 
 impl fmt::Display for Repair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.subject {
-            Subject::Gate(address) => write!(f, "the gate of {address}"),
-            Subject::DropIn(unit) => write!(f, "the drop-in of {unit}"),
-            Subject::Cgroup(resource, part) => write!(f, "the {part} of {resource}"),
+            RepairSubject::Gate(address) => write!(f, "the gate of {address}"),
+            RepairSubject::DropIn(unit) => write!(f, "the drop-in of {unit}"),
+            RepairSubject::Cgroup(resource, part) => write!(f, "the {part} of {resource}"),
         }?;
-        f.write_str(" was removed or changed, and is restored")
+        f.write_str(" was removed or changed, and has been restored")
     }
 }
 
-/// The number of repairs since the start, by [`Target::KIND`].
+/// The number of repairs since the start, by [`RepairTarget::KIND`].
 pub type RepairCounts = std::collections::BTreeMap<&'static str, usize>;
 
-/// Runs its targets until it is dropped.
+#[derive(Debug)]
+struct TargetStatus {
+    kind: &'static str,
+    faults: Vec<Finding>,
+}
+
+/// Dropping the reconciler aborts the tasks of all targets.
 #[derive(Debug)]
 pub struct Reconciler {
     tasks: JoinSet<()>,
-    sender: mpsc::Sender<(usize, Report)>,
-    reports: mpsc::Receiver<(usize, Report)>,
-    /// The kind and the faults of each target.
-    targets: Vec<(&'static str, Vec<Finding>)>,
-    counts: RepairCounts,
-    units: watch::Sender<Option<Vec<ManagedUnit>>>,
+    report_tx: mpsc::Sender<(usize, ReconcileReport)>,
+    report_rx: mpsc::Receiver<(usize, ReconcileReport)>,
+    targets: Vec<TargetStatus>,
+    repair_counts: RepairCounts,
+    managed_units: watch::Sender<Option<Vec<ManagedUnit>>>,
 }
 
 impl Reconciler {
-    /// Begins with the gates, cgroups and drop-ins of this executor. It needs a tokio runtime.
+    /// Starts with targets for the executor's gates, cgroups and drop-ins. Requires a Tokio
+    /// runtime.
     pub fn new(executor: &Executor) -> Self {
-        let ((sender, reports), (units, wanted)) = (mpsc::channel(1), watch::channel(None));
+        let ((sender, reports), (units, units_rx)) = (mpsc::channel(1), watch::channel(None));
         let mut reconciler = Self {
             tasks: JoinSet::new(),
-            sender,
-            reports,
+            report_tx: sender,
+            report_rx: reports,
             targets: Vec::new(),
-            counts: RepairCounts::new(),
-            units,
+            repair_counts: RepairCounts::new(),
+            managed_units: units,
         };
-        reconciler.add(Gates::new(&executor.settings().rsctmp));
-        reconciler.add(Cgroups::new(&executor.settings().owner));
-        reconciler.add(DropIns { executor: executor.clone(), wanted });
+        reconciler.spawn_target(GateRepairTarget::new(&executor.settings().agent_state_dir));
+        reconciler.spawn_target(CgroupRepairTarget::new(&executor.settings().owner));
+        reconciler.spawn_target(DropInRepairTarget {
+            executor: executor.clone(),
+            managed_units: units_rx,
+        });
         reconciler
     }
 
-    /// Starts a target. Its first pass begins at once.
-    pub fn add<T: Target>(&mut self, mut target: T) {
-        let (index, sender) = (self.targets.len(), self.sender.clone());
-        self.targets.push((T::KIND, Vec::new()));
-        self.counts.entry(T::KIND).or_default();
+    /// The target's first pass starts immediately.
+    pub fn spawn_target<T: RepairTarget>(&mut self, mut target: T) {
+        let (index, sender) = (self.targets.len(), self.report_tx.clone());
+        self.targets.push(TargetStatus { kind: T::KIND, faults: Vec::new() });
+        self.repair_counts.entry(T::KIND).or_default();
         self.tasks.spawn(async move {
             let (mut has_failed, mut reported) = (false, Vec::new());
             loop {
@@ -122,20 +125,20 @@ impl Reconciler {
                     reported.clone_from(&report.faults);
                     let _ = sender.send((index, report)).await;
                 }
-                tokio::time::sleep(INTERVAL).await;
+                tokio::time::sleep(RECONCILE_INTERVAL).await;
             }
         });
     }
 
-    /// Sets all configured resources. A managed unit that is not in the list is given back.
-    pub fn set_units(&self, units: Vec<ManagedUnit>) {
-        self.units.send_replace(Some(units));
+    /// The list must be complete: a managed unit that is missing from it is released.
+    pub fn set_managed_units(&self, units: Vec<ManagedUnit>) {
+        self.managed_units.send_replace(Some(units));
     }
 
-    /// Waits for repairs, or for a change of the findings. It is safe to cancel.
-    pub async fn changed(&mut self) -> Vec<Repair> {
-        let (index, report) = self.reports.recv().await.expect("this holds a sender");
-        let (kind, faults) = &mut self.targets[index];
+    /// Also returns, with an empty list, when only the findings change. Cancel-safe.
+    pub async fn wait_for_repairs(&mut self) -> Vec<Repair> {
+        let (index, report) = self.report_rx.recv().await.expect("the reconciler holds a sender");
+        let TargetStatus { kind, faults } = &mut self.targets[index];
         for repair in &report.repairs {
             tracing::warn!("{repair}");
         }
@@ -143,17 +146,16 @@ impl Reconciler {
             tracing::error!("{fault}");
         }
         *faults = report.faults;
-        *self.counts.entry(*kind).or_default() += report.repairs.len();
+        *self.repair_counts.entry(*kind).or_default() += report.repairs.len();
         report.repairs
     }
 
-    /// The repairs that fail at present.
+    /// One finding for each repair that is currently failing.
     pub fn findings(&self) -> impl Iterator<Item = &Finding> {
-        self.targets.iter().flat_map(|(_, faults)| faults)
+        self.targets.iter().flat_map(|target| &target.faults)
     }
 
-    /// The repairs so far.
-    pub fn counts(&self) -> RepairCounts {
-        self.counts.clone()
+    pub fn repair_counts(&self) -> RepairCounts {
+        self.repair_counts.clone()
     }
 }

@@ -7,17 +7,19 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, Entrance, Replica, hierarchy};
+use tierce_containment::{Cgroup, CgroupProcsFile, Replica, find_cgroup_root};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::{Executor, run_program_in};
-use crate::containment::{Escape, Observation, Reason, is_self_protected};
-use crate::limits::{DEFAULT_TIMEOUT, SYSTEMD_ANSWER};
-use crate::membership::Membership;
+use super::{Executor, run_script_in_cgroup};
+use crate::containment::{
+    CgroupEscape, ContainmentObservation, UncontainedReason, is_self_protected,
+};
+use crate::limits::{DEFAULT_ACTION_TIMEOUT, SYSTEMD_RESPONSE_TIMEOUT};
+use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
-use crate::spec::{Action, Context, ResourceSpec};
-use crate::systemd::{UnitObservation, permitted_tickets, slice_leaf};
+use crate::spec::{Action, ActionContext, ResourceSpec};
+use crate::systemd::{UnitObservation, permitted_tickets, slice_name_suffix};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CgroupError {
@@ -31,52 +33,73 @@ pub(super) enum CgroupError {
     Io(#[from] io::Error),
 }
 
-/// The way of one action into its resource's cgroup.
+/// An open cgroup that one action's process joins between `fork` and `exec`.
 #[derive(Debug, Default)]
-pub struct Admission {
-    entrance: Option<Entrance>,
-    /// systemd creates a scope only for an existing process. This one ends with its input.
-    placeholder: Option<Child>,
+pub struct CgroupPlacement {
+    procs_file: Option<CgroupProcsFile>,
+    /// systemd creates a scope only for an existing process. This placeholder exits when its stdin
+    /// closes.
+    placeholder_process: Option<Child>,
 }
 
-impl Admission {
-    /// Admits an action to a cgroup that systemd does not manage.
-    pub fn direct(cgroup: &Cgroup) -> io::Result<Self> {
-        Ok(Self { entrance: Some(cgroup.entrance()?), placeholder: None })
+impl CgroupPlacement {
+    /// For a cgroup that systemd does not manage, and that therefore needs no scope.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `cgroup.procs` cannot be opened for writing.
+    pub fn without_scope(cgroup: &Cgroup) -> io::Result<Self> {
+        Ok(Self { procs_file: Some(cgroup.open_procs_file()?), placeholder_process: None })
     }
 
-    /// Makes `command` start in the cgroup. `self` must live until it has started.
-    pub fn apply(&mut self, command: &mut std::process::Command) {
-        let Some(entrance) = self.entrance.take() else { return };
-        // SAFETY: `enter` makes one system call, and neither allocates nor locks.
-        unsafe { command.pre_exec(move || entrance.enter()) };
+    /// Makes `command` start in the cgroup. `self` must stay alive until the command has started.
+    pub fn apply_to_command(&mut self, command: &mut std::process::Command) {
+        let Some(procs_file) = self.procs_file.take() else { return };
+        // SAFETY: `add_current_process` makes one system call, and neither allocates nor locks.
+        unsafe { command.pre_exec(move || procs_file.add_current_process()) };
     }
+}
+
+pub(super) struct UnitConfinement {
+    pub(super) cgroup: Option<Cgroup>,
+    pub(super) escape: Option<CgroupEscape>,
 }
 
 impl Executor {
-    /// Makes `command` start in a replica's cgroup, with ordinary priority, umask and OOM score.
-    /// The result must live until it has started. `None`: it gets no cgroup, and the log says why.
+    /// Makes `command` start in a replica's cgroup, with normal priority, umask and OOM score. The
+    /// result must stay alive until the command has started. Logs the reason and returns `None` if
+    /// no cgroup is available.
     pub async fn confine_replica(
         &self,
         replica: &Replica,
         command: &mut std::process::Command,
-    ) -> Option<Admission> {
-        let mut admission = self.admit_replica(replica).await?;
-        admission.apply(command);
-        crate::command::reset_attributes(command, Action::Start);
-        Some(admission)
+    ) -> Option<CgroupPlacement> {
+        let mut placement = self.prepare_replica_placement(replica).await?;
+        placement.apply_to_command(command);
+        crate::command::reset_process_attributes(command, Action::Start);
+        Some(placement)
     }
 
-    async fn admit_replica(&self, replica: &Replica) -> Option<Admission> {
+    async fn prepare_replica_placement(&self, replica: &Replica) -> Option<CgroupPlacement> {
         let (settings, id) = (self.settings(), replica.id());
         let open = Box::pin(async {
             if settings.drop_in_dir().is_some() {
-                self.0.systemd.start_own_slice(settings, id).await?;
+                self.0.systemd.start_script_slice(settings, id).await?;
             }
-            self.open(id, &replica.create_cgroup()?).await
+            self.open_placement(id, &replica.create_cgroup()?).await
         });
-        let result = timeout(SYSTEMD_ANSWER, open).await.unwrap_or_else(|late| Err(late.into()));
-        result.inspect_err(|error| tracing::info!(resource = id, %error, "it gets no cgroup")).ok()
+        let result = timeout(SYSTEMD_RESPONSE_TIMEOUT, open)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        result
+            .inspect_err(|error| {
+                tracing::info!(
+                    resource = id,
+                    %error,
+                    "resource runs without a cgroup"
+                );
+            })
+            .ok()
     }
 
     /// Runs an action, in the resource's cgroup if it can leave a daemon.
@@ -84,38 +107,46 @@ impl Executor {
         &self,
         spec: &ResourceSpec,
         action: Action,
-        context: &Context,
-        has_run: bool,
+        context: &ActionContext,
+        may_be_running: bool,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Outcome {
         let settings = self.settings();
-        let membership = Membership::new(settings, spec);
-        if !membership.is_eligible() {
+        let membership = RegistryMembership::new(settings, spec);
+        if !membership.can_enroll() {
             return self.run_agent(spec, action, context, interrupted).await;
         } else if action == Action::Stop {
-            if settings.is_foreign && !has_run && self.release_idle_unit(spec).await {
-                return Outcome::told(Status::Ok, "it has not started");
+            if settings.is_pacemaker_managed
+                && !may_be_running
+                && self.release_idle_unit(spec).await
+            {
+                return Outcome::with_reason(Status::Ok, "it has not started");
             }
-            return self.stop(spec, context, interrupted).await;
+            return self.stop_with_proof(spec, context, interrupted).await;
         }
-        let admission = tokio::select! {
+        let placement = tokio::select! {
             () = &mut interrupted => return Outcome::cancelled(),
-            admission = self.admit(spec, action, &context.tickets, has_run) => admission,
+            placement = self.prepare_placement(spec, action, &context.tickets, may_be_running) => placement,
         };
-        let has_lease = |ticket: &String| membership.registry.ticket(ticket).lease().is_some();
-        let Admission { entrance, placeholder } = match admission {
+        let has_lease =
+            |ticket: &String| membership.registry.ticket_dir(ticket).read_lease().is_some();
+        let CgroupPlacement { procs_file, placeholder_process: placeholder } = match placement {
             Err(error) if context.tickets.iter().any(has_lease) => {
-                return Outcome::told(Status::Error, format!("cannot tell the guard: {error}"));
+                return Outcome::with_reason(
+                    Status::Error,
+                    format!("cannot register the resource with the guard: {error}"),
+                );
             }
             // The guard does not rely on a registry that has no lease.
-            admission => admission.unwrap_or_default(),
+            placement => placement.unwrap_or_default(),
         };
-        let cgroup =
-            (action == Action::Start && entrance.is_some()).then(|| membership.member()?.cgroup);
-        let starting = cgroup.flatten().inspect(|_| membership.begin_start());
-        let outcome = if entrance.is_some() {
-            let timeout = context.timeout.unwrap_or_else(|| spec.timeout(action));
-            run_program_in(entrance, settings, spec, action, context, timeout, interrupted).await
+        let cgroup = (action == Action::Start && procs_file.is_some())
+            .then(|| membership.load_member()?.cgroup);
+        let starting = cgroup.flatten().inspect(|_| membership.set_start_marker());
+        let outcome = if procs_file.is_some() {
+            let timeout = context.timeout.unwrap_or_else(|| spec.timeout_for(action));
+            run_script_in_cgroup(procs_file, settings, spec, action, context, timeout, interrupted)
+                .await
         } else {
             self.run_agent(spec, action, context, interrupted).await
         };
@@ -126,18 +157,18 @@ impl Executor {
         let is_aborted = outcome.cancelled || outcome.timed_out;
         if starting.is_some_and(|cgroup| !is_aborted || matches!(cgroup.is_populated(), Ok(false)))
         {
-            membership.finish_start();
+            membership.clear_start_marker();
         }
         if action == Action::Start
             && outcome.is_ok()
             && membership.is_contained_script()
-            && let Some(cgroup) = membership.member().and_then(|member| member.cgroup)
+            && let Some(cgroup) = membership.load_member().and_then(|member| member.cgroup)
         {
-            membership.record_daemons(&cgroup);
+            membership.record_daemon_pids(&cgroup);
         }
-        if context.probe
+        if context.is_probe
             && outcome.status == Status::NotRunning
-            && let Some(cgroup) = membership.member().and_then(|member| member.cgroup)
+            && let Some(cgroup) = membership.load_member().and_then(|member| member.cgroup)
             && cgroup.is_populated().unwrap_or(true)
         {
             let reason = format!("it has left processes in {}", cgroup.path().display());
@@ -147,103 +178,128 @@ impl Executor {
     }
 
     /// A missing cgroup makes the resource uncontained. Only a failed enrollment is an error.
-    async fn admit(
+    async fn prepare_placement(
         &self,
         spec: &ResourceSpec,
         action: Action,
         tickets: &[String],
-        has_run: bool,
-    ) -> Result<Admission, tierce_containment::Error> {
-        let membership = Membership::new(self.settings(), spec);
+        may_be_running: bool,
+    ) -> Result<CgroupPlacement, tierce_containment::Error> {
+        let membership = RegistryMembership::new(self.settings(), spec);
         match action {
             Action::Start | Action::MigrateFrom if tickets.is_empty() => {
-                membership.forget();
-                if !has_run {
+                membership.clear_state();
+                if !may_be_running {
                     membership.set_promotion_tickets(&[])?;
                 }
                 if !membership.is_replica() {
-                    return Ok(Admission::default());
+                    return Ok(CgroupPlacement::default());
                 }
             }
-            Action::Start | Action::MigrateFrom => self.enroll(spec, tickets, has_run).await?,
+            Action::Start | Action::MigrateFrom => {
+                self.enroll_for_start(spec, tickets, may_be_running).await?;
+            }
             Action::Promote => membership.set_promotion_tickets(tickets)?,
             _ => {}
         }
         // A demotion must not wait for systemd.
         if matches!(action, Action::Start | Action::Promote) && membership.is_replica() {
-            return Ok(self.admit_replica(&membership.replica()).await.unwrap_or_default());
+            return Ok(self
+                .prepare_replica_placement(&membership.replica())
+                .await
+                .unwrap_or_default());
         }
         if action.may_leave_daemon()
-            && self.settings().unit(&spec.agent).is_none()
-            && let Some(member) = membership.member()
+            && self.settings().agent_unit_name(&spec.agent).is_none()
+            && let Some(member) = membership.load_member()
             && let Some(cgroup) = &member.cgroup
         {
-            match self.open(&spec.id, cgroup).await {
-                Ok(admission) => return Ok(admission),
-                Err(error) => tracing::warn!(resource = spec.id, %error, "cannot enter its cgroup"),
+            match self.open_placement(&spec.id, cgroup).await {
+                Ok(placement) => return Ok(placement),
+                Err(error) => tracing::warn!(
+                    resource = spec.id,
+                    %error,
+                    "cannot enter the resource's cgroup"
+                ),
             }
-            let observation =
-                Observation { obstacle: Some(Reason::NoCgroups), ..membership.observation() };
-            let member = membership.describe(&member.tickets, member.cgroup, observation);
+            let observation = ContainmentObservation {
+                obstacle: Some(UncontainedReason::NoCgroups),
+                ..membership.load_observation()
+            };
+            let member = membership.build_member(&member.tickets, member.cgroup, observation);
             membership.enroll(&member, observation)?;
         }
-        Ok(Admission::default())
+        Ok(CgroupPlacement::default())
     }
 
-    async fn enroll(
+    async fn enroll_for_start(
         &self,
         spec: &ResourceSpec,
         tickets: &[String],
-        has_run: bool,
+        may_be_running: bool,
     ) -> Result<(), tierce_containment::Error> {
-        let membership = Membership::new(self.settings(), spec);
-        // A start does not move what runs already.
-        let mut observation =
-            if has_run { membership.observation() } else { membership.blank_observation() };
+        let membership = RegistryMembership::new(self.settings(), spec);
+        // A start does not move already running processes into the cgroup.
+        let mut observation = if may_be_running {
+            membership.load_observation()
+        } else {
+            membership.default_observation()
+        };
         // Such a script may start a daemon that others share, which a stop must not kill.
         let has_opted_out = spec.contained == Some(false) && !observation.is_unit;
         if !is_self_protected(&spec.agent) && !has_opted_out {
-            let enrolled = self.parent_cgroup(spec, tickets).await.and_then(|cgroup| {
-                let mut member = membership.describe(tickets, Some(cgroup), observation);
+            let enrolled = self.prepare_parent_cgroup(spec, tickets).await.and_then(|cgroup| {
+                let mut member = membership.build_member(tickets, Some(cgroup), observation);
                 // The lease can end before the start shows whether it leaves a daemon.
-                member.confined |= membership.tolerates_rule(observation);
+                member.needs_egress_rule |= membership.tolerates_egress_rule(observation);
                 // Tierce assumes nothing of a unit that it has not observed yet.
-                member.contained &= spec.contained.is_some();
+                member.is_contained &= spec.contained.is_some();
                 let is_script = membership.is_contained_script();
-                membership.registry.set_verified(&spec.id, !(is_script && member.contained))?;
+                membership.registry.set_verified(&spec.id, !(is_script && member.is_contained))?;
                 Ok(membership.enroll(&member, observation)?)
             });
             match enrolled {
                 Ok(()) => return Ok(()),
-                Err(error) => tracing::info!(resource = spec.id, %error, "it gets no cgroup"),
+                Err(error) => tracing::info!(
+                    resource = spec.id,
+                    %error,
+                    "resource runs without a cgroup"
+                ),
             }
         }
-        observation.obstacle = Some(Reason::NoCgroups);
-        let earlier = membership.member().and_then(|member| member.cgroup);
-        membership.enroll(&membership.describe(tickets, earlier, observation), observation)
+        observation.obstacle = Some(UncontainedReason::NoCgroups);
+        let previous_cgroup = membership.load_member().and_then(|member| member.cgroup);
+        membership
+            .enroll(&membership.build_member(tickets, previous_cgroup, observation), observation)
     }
 
-    pub(super) async fn parent_cgroup(
+    pub(super) async fn prepare_parent_cgroup(
         &self,
         spec: &ResourceSpec,
         tickets: &[String],
     ) -> Result<Cgroup, CgroupError> {
         let settings = self.settings();
         if settings.drop_in_dir().is_none() {
-            return Ok(Membership::new(settings, spec).registry.cgroup(&spec.id)?);
+            return Ok(RegistryMembership::new(settings, spec)
+                .registry
+                .resource_cgroup(&spec.id)?);
         }
         // This may wait for a reload of systemd.
         let slice = Box::pin(self.0.systemd.start_slice(settings, spec, tickets));
-        locate(&timeout(DEFAULT_TIMEOUT, slice).await??)
+        resolve_cgroup_path(&timeout(DEFAULT_ACTION_TIMEOUT, slice).await??)
     }
 
-    async fn open(&self, id: &str, parent: &Cgroup) -> Result<Admission, CgroupError> {
+    async fn open_placement(
+        &self,
+        id: &str,
+        parent: &Cgroup,
+    ) -> Result<CgroupPlacement, CgroupError> {
         let settings = self.settings();
         if settings.drop_in_dir().is_none() {
-            return Ok(Admission::direct(parent)?);
+            return Ok(CgroupPlacement::without_scope(parent)?);
         }
         let mut command = Command::new("cat");
-        command.env_clear().env("PATH", &settings.path).current_dir("/").kill_on_drop(true);
+        command.env_clear().env("PATH", &settings.search_path).current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         #[expect(clippy::disallowed_methods, reason = "systemd needs the id of the live process")]
         let placeholder = command.spawn()?;
@@ -251,24 +307,27 @@ impl Executor {
         self.0.systemd.start_scope(settings, id, pid).await?;
         let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
         let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
-        let scope = locate(Path::new(path))?;
+        let scope = resolve_cgroup_path(Path::new(path))?;
         if !scope.path().starts_with(parent.path()) {
             return Err(io::Error::other(format!("its scope {path} is in another slice")).into());
         }
-        Ok(Admission { entrance: Some(scope.entrance()?), placeholder: Some(placeholder) })
+        Ok(CgroupPlacement {
+            procs_file: Some(scope.open_procs_file()?),
+            placeholder_process: Some(placeholder),
+        })
     }
 
     /// Brings the membership in line with the final `outcome` of an action.
-    pub(super) async fn review(
+    pub(super) async fn sync_membership(
         &self,
         spec: &ResourceSpec,
         action: Action,
-        context: &Context,
+        context: &ActionContext,
         outcome: &Outcome,
     ) -> Result<(), tierce_containment::Error> {
-        let membership = Membership::new(self.settings(), spec);
+        let membership = RegistryMembership::new(self.settings(), spec);
         match (action, outcome.status) {
-            _ if outcome.cancelled || !membership.is_eligible() => {}
+            _ if outcome.cancelled || !membership.can_enroll() => {}
             (Action::Stop | Action::Demote, Status::Ok | Status::NotRunning) => {
                 membership.set_promotion_tickets(&[])?;
                 if action == Action::Stop && membership.is_replica() {
@@ -277,141 +336,164 @@ impl Executor {
             }
             // An unfinished start may have mounted, and the next stop then needs the network.
             (Action::Stop, _)
-                if !membership.blank_observation().is_unit && spec.contained.is_none() =>
+                if !membership.default_observation().is_unit && spec.contained.is_none() =>
             {
-                self.reclassify(spec, true, SYSTEMD_ANSWER).await?;
+                self.reclassify_containment(spec, true, SYSTEMD_RESPONSE_TIMEOUT).await?;
             }
             // An operator's start names no tickets, but the guard must know of it.
-            (Action::Start, _) if context.tickets.is_empty() && membership.member().is_none() => {
-                let Some(unit) = self.settings().unit(&spec.agent) else { return Ok(()) };
+            (Action::Start, _)
+                if context.tickets.is_empty() && membership.load_member().is_none() =>
+            {
+                let Some(unit) = self.settings().agent_unit_name(&spec.agent) else {
+                    return Ok(());
+                };
                 let Some(tickets) = permitted_tickets(&unit) else { return Ok(()) };
-                // Its slice still has the rule, which must follow a change of its tickets.
-                let own = self.observe_unit(spec, SYSTEMD_ANSWER).await.and_then(|(own, _)| own);
-                let slice = own.as_ref().and_then(|own| own.path().parent());
+                // The unit's slice still has the egress rule, which must follow a change of
+                // tickets.
+                let unit_cgroup = self
+                    .observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT)
+                    .await
+                    .and_then(|observed| observed.cgroup);
                 let slice =
-                    slice.filter(|path| path.to_string_lossy().ends_with(&slice_leaf(&unit)));
-                let observation = membership.observation();
-                let member = membership.describe(&tickets, slice.map(Cgroup::at), observation);
+                    unit_cgroup.as_ref().and_then(|unit_cgroup| unit_cgroup.path().parent());
+                let slice = slice
+                    .filter(|path| path.to_string_lossy().ends_with(&slice_name_suffix(&unit)));
+                let observation = membership.load_observation();
+                let member = membership.build_member(&tickets, slice.map(Cgroup::new), observation);
                 membership.enroll(&member, observation)?;
             }
-            (Action::Monitor, Status::NotRunning) if context.probe => {
-                // Only the resource's manager passes tickets. It has no start under way.
-                if let Some(member) = membership.member().filter(|_| !context.tickets.is_empty()) {
+            (Action::Monitor, Status::NotRunning) if context.is_probe => {
+                // Only the resource's manager passes tickets, and the manager has no start in
+                // flight.
+                if let Some(member) =
+                    membership.load_member().filter(|_| !context.tickets.is_empty())
+                {
                     super::stop::close_connections(&member, Duration::ZERO).await?;
                     membership.withdraw(false)?;
                 }
-                if let Some((_, escape)) = self.observe_unit(spec, SYSTEMD_ANSWER).await
-                    && membership.member().is_none()
+                if let Some(UnitConfinement { escape, .. }) =
+                    self.observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT).await
+                    && membership.load_member().is_none()
                     && !membership.has_kill_proof()
                 {
-                    membership.remember(Observation { escape, ..membership.blank_observation() });
+                    membership.save_observation(ContainmentObservation {
+                        escape,
+                        ..membership.default_observation()
+                    });
                 }
             }
-            (Action::Monitor, status) if membership.member().is_none() => {
-                let is_unknown = context.probe && !self.is_unusable(spec, outcome);
+            (Action::Monitor, status) if membership.load_member().is_none() => {
+                let is_unknown = context.is_probe && !self.is_unusable(spec, outcome);
                 if status.is_running() || is_unknown {
-                    membership.forget();
+                    membership.clear_state();
                     membership.set_tickets(&context.tickets)?;
                 }
             }
             (Action::Start | Action::MigrateFrom | Action::Monitor, status) => {
-                if action == Action::Monitor && !context.probe && status.is_running() {
+                if action == Action::Monitor && !context.is_probe && status.is_running() {
                     Box::pin(self.confine_idle_trigger(spec)).await?;
                 }
-                self.reclassify(spec, status.is_running(), SYSTEMD_ANSWER).await?;
+                self.reclassify_containment(spec, status.is_running(), SYSTEMD_RESPONSE_TIMEOUT)
+                    .await?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Gives an adopted timer or path its cgroup between two jobs. The next job starts in there.
+    /// Gives an adopted timer or path unit its cgroup while idle, so that its next job starts
+    /// there.
     async fn confine_idle_trigger(
         &self,
         spec: &ResourceSpec,
     ) -> Result<(), tierce_containment::Error> {
         let settings = self.settings();
-        let membership = Membership::new(settings, spec);
+        let membership = RegistryMembership::new(settings, spec);
         let is_trigger = |unit: &String| matches!(unit.rsplit('.').next(), Some("timer" | "path"));
         // The drop-ins must be in force before the observation.
-        if let Some(unit) = settings.unit(&spec.agent).filter(is_trigger)
+        if let Some(unit) = settings.agent_unit_name(&spec.agent).filter(is_trigger)
             && settings.drop_in_dir().is_some()
-            && let Some(old) = membership.member().filter(|member| member.cgroup.is_none())
-            && let Ok(cgroup) = self.parent_cgroup(spec, &old.tickets).await
+            && let Some(old) = membership.load_member().filter(|member| member.cgroup.is_none())
+            && let Ok(cgroup) = self.prepare_parent_cgroup(spec, &old.tickets).await
             && let Ok(Ok(UnitObservation { is_idle: true, escape, .. })) =
-                timeout(SYSTEMD_ANSWER, self.0.systemd.observe(settings, &unit)).await
+                timeout(SYSTEMD_RESPONSE_TIMEOUT, self.0.systemd.observe_containment(settings, &unit)).await
             // Another process may have stopped the resource meanwhile.
-            && membership.member().as_ref() == Some(&old)
+            && membership.load_member().as_ref() == Some(&old)
         {
-            let observation = Observation { escape, ..membership.blank_observation() };
-            let member = membership.describe(&old.tickets, Some(cgroup), observation);
+            let observation = ContainmentObservation { escape, ..membership.default_observation() };
+            let member = membership.build_member(&old.tickets, Some(cgroup), observation);
             membership.enroll(&member, observation)?;
         }
         Ok(())
     }
 
-    /// Observes a member again. Whatever speaks against its containment stays until its stop.
-    pub(super) async fn reclassify(
+    /// Evidence against containment is sticky: only the resource's stop clears it.
+    pub(super) async fn reclassify_containment(
         &self,
         spec: &ResourceSpec,
         is_running: bool,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<(), tierce_containment::Error> {
-        let membership = Membership::new(self.settings(), spec);
-        let Some(cgroup) = membership.member().and_then(|member| member.cgroup) else {
+        let membership = RegistryMembership::new(self.settings(), spec);
+        let Some(cgroup) = membership.load_member().and_then(|member| member.cgroup) else {
             return Ok(());
         };
-        membership.check_daemons(&cgroup)?;
-        let name = self.settings().unit(&spec.agent);
-        let has_seen_start = name.is_some_and(|name| self.0.systemd.has_baseline(&name));
-        let unit = self.observe_unit(spec, patience).await;
-        let mut observation = membership.observation();
+        membership.require_probe_if_daemon_exited(&cgroup)?;
+        let name = self.settings().agent_unit_name(&spec.agent);
+        let has_seen_start = name.is_some_and(|name| self.0.systemd.has_recent_baseline(&name));
+        let unit = self.observe_unit(spec, max_wait).await;
+        let mut observation = membership.load_observation();
         // Another process may have stopped the resource meanwhile.
-        let Some(old) = membership.member().filter(|_| !membership.has_kill_proof()) else {
+        let Some(old) = membership.load_member().filter(|_| !membership.has_kill_proof()) else {
             return Ok(());
         };
         let runs_without_process = is_running && !cgroup.is_populated().unwrap_or(false);
         let is_outside = match unit {
             None if observation.is_unit => return Ok(()),
             None => runs_without_process,
-            Some((own, escape)) => {
+            Some(UnitConfinement { cgroup: unit_cgroup, escape }) => {
                 observation.escape = observation.escape.or(escape);
                 // Only the process that has started the unit can see what its start has added.
-                let is_unverified = !old.contained && !has_seen_start && spec.contained.is_none();
+                let is_unverified =
+                    !old.is_contained && !has_seen_start && spec.contained.is_none();
                 // A socket or a timer may wait without a process.
                 is_unverified
-                    || own.is_some_and(|own| !own.path().starts_with(cgroup.path()))
+                    || unit_cgroup
+                        .is_some_and(|unit_cgroup| !unit_cgroup.path().starts_with(cgroup.path()))
                     || runs_without_process && escape.is_some()
             }
         };
-        let describe =
-            |observation| membership.describe(&old.tickets, Some(cgroup.clone()), observation);
-        if is_outside && describe(observation).contained {
-            observation.obstacle = Some(Reason::Adopted);
+        let build_member =
+            |observation| membership.build_member(&old.tickets, Some(cgroup.clone()), observation);
+        if is_outside && build_member(observation).is_contained {
+            observation.obstacle = Some(UncontainedReason::Adopted);
         }
-        let mut member = describe(observation);
+        let mut member = build_member(observation);
         // The connections of a daemon that has crashed still need their rule.
-        member.confined |= old.confined && !is_running;
-        membership.remember(observation);
+        member.needs_egress_rule |= old.needs_egress_rule && !is_running;
+        membership.save_observation(observation);
         if member == old { Ok(()) } else { membership.enroll(&member, observation) }
     }
 
-    /// The unit's own cgroup, and what leaves it. `None` for a program, or without an answer.
+    /// Returns `None` for a script, or if systemd fails to respond within `max_wait`.
     pub(super) async fn observe_unit(
         &self,
         spec: &ResourceSpec,
-        patience: Duration,
-    ) -> Option<(Option<Cgroup>, Option<Escape>)> {
-        let unit = self.settings().unit(&spec.agent)?;
-        let request = Box::pin(self.0.systemd.observe(self.settings(), &unit));
-        let observation = timeout(patience, request).await.ok()?.ok()?;
-        Some((observation.cgroup.as_deref().map(locate).transpose().ok()?, observation.escape))
+        max_wait: Duration,
+    ) -> Option<UnitConfinement> {
+        let unit = self.settings().agent_unit_name(&spec.agent)?;
+        let request = Box::pin(self.0.systemd.observe_containment(self.settings(), &unit));
+        let observation = timeout(max_wait, request).await.ok()?.ok()?;
+        let cgroup = observation.cgroup.as_deref().map(resolve_cgroup_path).transpose().ok()?;
+        Some(UnitConfinement { cgroup, escape: observation.escape })
     }
 }
 
-/// The cgroup with a path as systemd and `/proc` give it.
-fn locate(path: &Path) -> Result<Cgroup, CgroupError> {
-    // The root would stand for the whole machine.
+/// Resolves a path relative to the cgroup root, as reported by systemd and `/proc`.
+fn resolve_cgroup_path(path: &Path) -> Result<Cgroup, CgroupError> {
+    // Reject the root cgroup, which covers the whole machine.
     let below_root = path.strip_prefix("/").ok().filter(|path| path.file_name().is_some());
-    Ok(Cgroup::at(hierarchy()?.join(below_root.ok_or(io::Error::from(io::ErrorKind::NotFound))?)))
+    Ok(Cgroup::new(
+        find_cgroup_root()?.join(below_root.ok_or(io::Error::from(io::ErrorKind::NotFound))?),
+    ))
 }

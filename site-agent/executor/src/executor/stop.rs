@@ -1,4 +1,4 @@
-//! Stops a resource, and proves that (C3) before its lease ends (C4).
+//! Stops a resource and proves the stop (C3) before the lease expires (C4).
 //!
 //! The stop reads the lease from the registry. So it has its own timeout while the lease is
 //! renewed, and it behaves the same in the agent, in a node and in the guard's stop command.
@@ -12,54 +12,58 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tierce_containment::{Cgroup, Lease, Member, Registry};
-use tierce_enforcement::stop::{Attempt, CgroupState, FollowUp, yields_to_kill};
+use tierce_enforcement::stop::{
+    CgroupState, StopAttemptResult, StopEscalation, is_preempted_by_kill,
+};
 use tierce_sys::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Executor, bypass_unit, run_program};
-use crate::containment::Escape;
+use super::confine::UnitConfinement;
+use super::{Executor, run_script, without_systemd_redirect};
+use crate::containment::CgroupEscape;
 use crate::limits::{
-    CGROUP_POLL, DRAIN, KILL_WAIT, LEASE_POLL, MAX_CLEANUP, MIN_CLEANUP, OBSERVATION_BEFORE_STOP,
-    SYSTEMD_ANSWER,
+    CGROUP_POLL_INTERVAL, CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL, MAX_CLEANUP_TIMEOUT,
+    MIN_CLEANUP_TIMEOUT, PRE_STOP_OBSERVATION_TIMEOUT, SIGKILL_TIMEOUT, SYSTEMD_RESPONSE_TIMEOUT,
 };
-use crate::membership::Membership;
+use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
-use crate::spec::{Action, Context, ResourceSpec};
+use crate::spec::{Action, ActionContext, ResourceSpec};
 
 #[derive(Debug, thiserror::Error)]
-enum NoProof {
-    #[error("processes in {} do not die of SIGKILL; check their storage", .0.path().display())]
+enum StopProofError {
+    #[error("processes in {} survive SIGKILL; check their storage", .0.path().display())]
     Unkillable(Cgroup),
-    #[error("cannot end its cgroup: {0}")]
+    #[error("cannot kill the resource's cgroup: {0}")]
     Cgroup(#[from] io::Error),
-    #[error("cannot release its cgroup: {0}")]
+    #[error("cannot release the resource's cgroup: {0}")]
     Registry(#[from] tierce_containment::Error),
 }
 
 /// The leases of a member's tickets. The earliest one counts.
 #[derive(Clone, Copy)]
-struct Leases<'a> {
+struct TicketLeases<'a> {
     registry: Registry,
     tickets: &'a [String],
 }
 
-impl Leases<'_> {
+impl TicketLeases<'_> {
     fn time_until(self, instant: fn(&Lease) -> Duration) -> Duration {
-        let leases = self.tickets.iter().filter_map(|name| self.registry.ticket(name).lease());
+        let leases =
+            self.tickets.iter().filter_map(|name| self.registry.ticket_dir(name).read_lease());
         let earliest = leases.map(|lease| instant(&lease)).min();
         earliest.unwrap_or(Duration::MAX).saturating_sub(boottime())
     }
 
-    /// Waits until the stop actions' part of the budget is over, and kills all that is contained.
+    /// Waits for the kill time, then kills all contained resources of each ticket that is due.
     async fn kill_contained_when_due(self) {
         loop {
             match self.time_until(Lease::kill_at) {
                 Duration::ZERO => break,
-                left => sleep(left.min(LEASE_POLL)).await,
+                remaining => sleep(remaining.min(LEASE_POLL_INTERVAL)).await,
             }
         }
-        for ticket in self.tickets.iter().map(|name| self.registry.ticket(name)) {
-            if ticket.lease().is_some_and(|lease| lease.kill_at() <= boottime()) {
+        for ticket in self.tickets.iter().map(|name| self.registry.ticket_dir(name)) {
+            if ticket.read_lease().is_some_and(|lease| lease.kill_at() <= boottime()) {
                 ticket.kill_contained();
             }
         }
@@ -67,69 +71,77 @@ impl Leases<'_> {
 }
 
 impl Executor {
-    pub(super) async fn stop(
+    pub(super) async fn stop_with_proof(
         &self,
         spec: &ResourceSpec,
-        context: &Context,
+        context: &ActionContext,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Outcome {
-        let (began, membership) = (Instant::now(), Membership::new(self.settings(), spec));
-        let runs_outside = Box::pin(self.may_run_outside(spec, context)).await;
+        let (started_at, membership) =
+            (Instant::now(), RegistryMembership::new(self.settings(), spec));
+        let runs_outside = Box::pin(self.may_run_outside_cgroup(spec, context)).await;
         // A unit may have reached a container manager since its last monitor.
-        let is_recorded =
-            self.reclassify(spec, runs_outside, OBSERVATION_BEFORE_STOP).await.is_ok();
+        let is_recorded = self
+            .reclassify_containment(spec, runs_outside, PRE_STOP_OBSERVATION_TIMEOUT)
+            .await
+            .is_ok();
         let is_contained =
             is_recorded && !runs_outside && membership.registry.is_contained(&spec.id);
-        let Some(member) = membership.member() else {
+        let Some(member) = membership.load_member() else {
             if membership.has_kill_proof() {
-                return killed("another stop");
+                return killed_outcome("another stop");
             }
             return self.run_agent(spec, Action::Stop, context, interrupted).await;
         };
-        let stop = Stop {
+        let stop = StopOperation {
             executor: self,
             spec,
             context,
             member: &member,
-            leases: Leases { registry: membership.registry, tickets: &member.tickets },
+            leases: TicketLeases { registry: membership.registry, tickets: &member.tickets },
             is_contained,
-            began,
+            started_at,
         };
         let result = async {
-            let outcome = stop.end_processes(interrupted.as_mut()).await?;
+            let outcome = stop.stop_and_escalate(interrupted.as_mut()).await?;
             if has_succeeded(&outcome) || self.is_unusable(spec, &outcome) {
-                let drain = stop.leases.time_until(|lease| lease.stop_at).min(DRAIN);
-                close_connections(&member, drain).await?;
-                membership.withdraw(outcome.killed)?;
+                let drain_timeout =
+                    stop.leases.time_until(|lease| lease.stop_at).min(CONNECTION_DRAIN_TIMEOUT);
+                close_connections(&member, drain_timeout).await?;
+                membership.withdraw(outcome.stopped_by_kill)?;
             }
-            Ok::<_, NoProof>(outcome)
+            Ok::<_, StopProofError>(outcome)
         };
         let outcome = result.await.unwrap_or_else(|error| Outcome {
-            unkillable: matches!(error, NoProof::Unkillable(_)),
-            ..Outcome::told(Status::Error, error.to_string())
+            unkillable: matches!(error, StopProofError::Unkillable(_)),
+            ..Outcome::with_reason(Status::Error, error.to_string())
         });
-        if outcome.killed {
-            tracing::warn!(resource = spec.id, "{}", outcome.reason);
+        if outcome.stopped_by_kill {
+            tracing::warn!(resource = spec.id, reason = outcome.reason, "resource killed");
         }
-        Outcome { duration: began.elapsed(), ..outcome }
+        Outcome { duration: started_at.elapsed(), ..outcome }
     }
 
-    /// Whether somebody may have restarted a contained script's daemon since its last monitor.
-    async fn may_run_outside(&self, spec: &ResourceSpec, context: &Context) -> bool {
-        let membership = Membership::new(self.settings(), spec);
-        let Some(Member { cgroup: Some(cgroup), tickets, contained: true, .. }) =
-            membership.member()
+    /// Detects a contained script's daemon that was restarted outside its cgroup since the last
+    /// monitor.
+    async fn may_run_outside_cgroup(&self, spec: &ResourceSpec, context: &ActionContext) -> bool {
+        let membership = RegistryMembership::new(self.settings(), spec);
+        let Some(Member { cgroup: Some(cgroup), tickets, is_contained: true, .. }) =
+            membership.load_member()
         else {
             return false;
         };
         let registry = membership.registry;
         // A kill verifies the member before it empties the cgroup, so the order matters.
         if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified(&spec.id) {
-            let share = Leases { registry, tickets: &tickets }.time_until(|lease| lease.cut_at) / 2;
-            let limit = share.max(MIN_CLEANUP).min(spec.timeouts.monitor);
-            let (settings, context) = bypass_unit(self.settings(), context);
-            let (context, never) = (Context { probe: true, ..context }, std::pin::pin!(pending()));
-            let probe = run_program(&settings, spec, Action::Monitor, &context, limit, never).await;
+            let budget_share = TicketLeases { registry, tickets: &tickets }
+                .time_until(|lease| lease.egress_cutoff_at)
+                / 2;
+            let limit = budget_share.max(MIN_CLEANUP_TIMEOUT).min(spec.timeouts.monitor);
+            let (settings, context) = without_systemd_redirect(self.settings(), context);
+            let (context, never) =
+                (ActionContext { is_probe: true, ..context }, std::pin::pin!(pending()));
+            let probe = run_script(&settings, spec, Action::Monitor, &context, limit, never).await;
             // After a crash, many scripts report an error because of their old pid file.
             if probe.exit_code.is_none() || probe.timed_out || probe.status.is_running() {
                 return true;
@@ -137,33 +149,34 @@ impl Executor {
         } else if registry.needs_probe(&spec.id) {
             return false; // the probe follows the kill
         }
-        let _ = registry.set_verified(&spec.id, true); // otherwise the guard lacks one proof
+        let _ = registry.set_verified(&spec.id, true); // a failure only costs the guard a proof
         false
     }
 
-    /// Whether the daemon may have survived a kill that has ended only its helpers. The resource is
-    /// then no longer contained.
-    async fn recheck_daemon(
+    /// Probes again, because a kill may have hit only helper processes. A surviving daemon makes
+    /// the resource uncontained.
+    async fn may_have_survived_kill(
         &self,
         spec: &ResourceSpec,
-        context: &Context,
-    ) -> Result<bool, NoProof> {
-        let runs_outside = self.may_run_outside(spec, context).await;
+        context: &ActionContext,
+    ) -> Result<bool, StopProofError> {
+        let runs_outside = self.may_run_outside_cgroup(spec, context).await;
         if runs_outside {
-            self.reclassify(spec, true, OBSERVATION_BEFORE_STOP).await?;
+            self.reclassify_containment(spec, true, PRE_STOP_OBSERVATION_TIMEOUT).await?;
         }
-        // A stop in another process may have found it first.
-        let member = Membership::new(self.settings(), spec).member();
-        Ok(runs_outside || member.is_some_and(|member| !member.contained))
+        // A stop in another process may have found the daemon first.
+        let member = RegistryMembership::new(self.settings(), spec).load_member();
+        Ok(runs_outside || member.is_some_and(|member| !member.is_contained))
     }
 
-    /// Keeps killing a unit that would be contained if Tierce had started it. That proves nothing,
-    /// but ends its work. Other units may need their stop commands, so they are spared.
-    async fn kill_unit(&self, spec: &ResourceSpec) -> Infallible {
-        let earlier = Membership::new(self.settings(), spec).observation().escape;
-        match self.observe_unit(spec, SYSTEMD_ANSWER).await {
-            Some((Some(cgroup), escape))
-                if spec.contained.unwrap_or(escape.or(earlier).is_none()) =>
+    /// Repeatedly kills a unit that would be contained if Tierce had started it. The kill proves
+    /// nothing, but halts the unit's work. Other units may need their stop commands, and are left
+    /// alone.
+    async fn keep_killing_unit(&self, spec: &ResourceSpec) -> Infallible {
+        let known_escape = RegistryMembership::new(self.settings(), spec).load_observation().escape;
+        match self.observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT).await {
+            Some(UnitConfinement { cgroup: Some(cgroup), escape })
+                if spec.contained.unwrap_or(escape.or(known_escape).is_none()) =>
             {
                 keep_killing(&cgroup).await
             }
@@ -172,63 +185,65 @@ impl Executor {
     }
 }
 
-/// One stop of a member.
-struct Stop<'a> {
+struct StopOperation<'a> {
     executor: &'a Executor,
     spec: &'a ResourceSpec,
-    context: &'a Context,
+    context: &'a ActionContext,
     member: &'a Member,
-    leases: Leases<'a>,
+    leases: TicketLeases<'a>,
     is_contained: bool,
-    began: Instant,
+    started_at: Instant,
 }
 
-impl Stop<'_> {
+impl StopOperation<'_> {
     /// The cgroup is empty if the outcome is a success.
-    async fn end_processes(
+    async fn stop_and_escalate(
         &self,
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<Outcome, NoProof> {
-        let membership = Membership::new(self.executor.settings(), self.spec);
+    ) -> Result<Outcome, StopProofError> {
+        let membership = RegistryMembership::new(self.executor.settings(), self.spec);
         let has_unfinished_start = membership.has_unfinished_start();
         let (attempt, outcome) = tokio::select! {
             biased;
-            () = self.enforce_lease() => (Attempt::Overtaken, Outcome::cancelled()),
-            outcome = self.run_action(interrupted.as_mut()) => {
-                (classify(&outcome, has_unfinished_start), outcome)
+            () = self.wait_for_kill_preemption() => (StopAttemptResult::PreemptedByKill, Outcome::cancelled()),
+            outcome = self.run_stop_action(interrupted.as_mut()) => {
+                (classify_stop_attempt(&outcome, has_unfinished_start), outcome)
             }
         };
         let Some(cgroup) = &self.member.cgroup else { return Ok(outcome) };
-        let follow_up = attempt.follow_up(self.is_contained && !self.note_escape(membership)?);
-        if matches!(follow_up, FollowUp::Terminate | FollowUp::TerminateAndRepeat) {
+        let escalation =
+            attempt.escalation(self.is_contained && !self.record_cgroup_escape(membership)?);
+        if matches!(escalation, StopEscalation::Terminate | StopEscalation::TerminateAndRepeat) {
             let limit = self.context.timeout.unwrap_or(self.spec.timeouts.stop);
             tokio::select! {
                 biased;
-                result = terminate(cgroup) => result?,
+                result = terminate_and_wait(cgroup) => result?,
                 () = interrupted.as_mut() => return Ok(Outcome::cancelled()),
                 () = self.leases.kill_contained_when_due() => {}
-                () = sleep(limit.saturating_sub(self.began.elapsed())) => {}
+                () = sleep(limit.saturating_sub(self.started_at.elapsed())) => {}
             }
         }
-        let outcome = match follow_up {
-            FollowUp::Return => return Ok(outcome),
-            FollowUp::Terminate => outcome,
-            FollowUp::TerminateAndRepeat | FollowUp::KillAndRepeat => {
+        let outcome = match escalation {
+            StopEscalation::ReturnResult => return Ok(outcome),
+            StopEscalation::Terminate => outcome,
+            StopEscalation::TerminateAndRepeat | StopEscalation::KillAndRepeat => {
                 kill_and_wait(cgroup).await?;
-                self.run_action(interrupted).await
+                self.run_stop_action(interrupted).await
             }
-            FollowUp::Kill => {
+            StopEscalation::Kill => {
                 // The cleanup can remove the pid file that the probe needs.
                 if membership.registry.needs_probe(&self.spec.id) {
                     kill_and_wait(cgroup).await?;
-                    if Box::pin(self.executor.recheck_daemon(self.spec, self.context)).await? {
-                        return Ok(self.run_action(interrupted).await);
+                    if Box::pin(self.executor.may_have_survived_kill(self.spec, self.context))
+                        .await?
+                    {
+                        return Ok(self.run_stop_action(interrupted).await);
                     }
                 }
                 self.kill_and_clean_up(cgroup, interrupted).await?;
                 match attempt {
-                    Attempt::Overtaken => killed("the end of its lease"),
-                    _ => killed(&format!("a failed stop ({})", outcome.summary())),
+                    StopAttemptResult::PreemptedByKill => killed_outcome("the end of its lease"),
+                    _ => killed_outcome(&format!("a failed stop ({})", outcome.summary())),
                 }
             }
         };
@@ -236,31 +251,40 @@ impl Stop<'_> {
         Ok(outcome)
     }
 
-    /// Whether the action has found processes outside the cgroup. The guard then learns of them.
-    fn note_escape(&self, membership: Membership<'_>) -> Result<bool, NoProof> {
-        let unit = self.executor.settings().unit(&self.spec.agent);
+    /// Returns whether the stop action has found processes outside the cgroup, and if so marks the
+    /// member as uncontained for the guard.
+    fn record_cgroup_escape(
+        &self,
+        membership: RegistryMembership<'_>,
+    ) -> Result<bool, StopProofError> {
+        let unit = self.executor.settings().agent_unit_name(&self.spec.agent);
         let has_escaped = self.spec.contained.is_none()
-            && unit.is_some_and(|unit| crate::systemd::has_scopes(&unit));
+            && unit.is_some_and(|unit| crate::systemd::has_recorded_scopes(&unit));
         if has_escaped {
-            let mut observation = membership.observation();
-            observation.escape = Some(Escape::ManagerClient);
-            membership.enroll(&Member { contained: false, ..self.member.clone() }, observation)?;
+            let mut observation = membership.load_observation();
+            observation.escape = Some(CgroupEscape::ManagerClient);
+            membership
+                .enroll(&Member { is_contained: false, ..self.member.clone() }, observation)?;
         }
         Ok(has_escaped)
     }
 
-    /// Completes when the action must give way to the kill. That is never for a resource that only
+    /// Completes when the kill preempts the stop action. Never completes for a resource that only
     /// its stop action can end, such as a mount.
-    async fn enforce_lease(&self) {
-        let is_populated = self.member.cgroup.as_ref().and_then(|own| own.is_populated().ok());
-        let is_unit = self.executor.settings().unit(&self.spec.agent).is_some();
+    async fn wait_for_kill_preemption(&self) {
+        let is_populated =
+            self.member.cgroup.as_ref().and_then(|cgroup| cgroup.is_populated().ok());
+        let is_unit = self.executor.settings().agent_unit_name(&self.spec.agent).is_some();
         self.leases.kill_contained_when_due().await;
-        if !yields_to_kill(CgroupState { is_contained: self.is_contained, is_populated }, is_unit) {
+        if !is_preempted_by_kill(
+            CgroupState { is_contained: self.is_contained, is_populated },
+            is_unit,
+        ) {
             // This kill can spoil the only proof, so it comes as late as possible.
-            while self.leases.time_until(|lease| lease.cut_at) > 2 * LEASE_POLL {
-                sleep(LEASE_POLL).await;
+            while self.leases.time_until(|lease| lease.egress_cutoff_at) > 2 * LEASE_POLL_INTERVAL {
+                sleep(LEASE_POLL_INTERVAL).await;
             }
-            match self.executor.kill_unit(self.spec).await {}
+            match self.executor.keep_killing_unit(self.spec).await {}
         }
     }
 
@@ -269,20 +293,20 @@ impl Stop<'_> {
         &self,
         cgroup: &Cgroup,
         interrupted: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<(), NoProof> {
-        if let Some(unit) = self.executor.settings().unit(&self.spec.agent) {
+    ) -> Result<(), StopProofError> {
+        if let Some(unit) = self.executor.settings().agent_unit_name(&self.spec.agent) {
             crate::systemd::revoke_permit(&unit);
         }
         kill_and_wait(cgroup).await?;
-        let share = self.leases.time_until(|lease| lease.cut_at) / 4;
+        let budget_share = self.leases.time_until(|lease| lease.egress_cutoff_at) / 4;
         tokio::select! {
-            _ = timeout(share.clamp(MIN_CLEANUP, MAX_CLEANUP), self.run_action(interrupted)) => {}
+            _ = timeout(budget_share.clamp(MIN_CLEANUP_TIMEOUT, MAX_CLEANUP_TIMEOUT), self.run_stop_action(interrupted)) => {}
             never = keep_killing(cgroup) => match never {},
         }
         Ok(())
     }
 
-    async fn run_action(&self, interrupted: Pin<&mut impl Future<Output = ()>>) -> Outcome {
+    async fn run_stop_action(&self, interrupted: Pin<&mut impl Future<Output = ()>>) -> Outcome {
         Box::pin(self.executor.run_agent(self.spec, Action::Stop, self.context, interrupted)).await
     }
 }
@@ -291,57 +315,60 @@ fn has_succeeded(outcome: &Outcome) -> bool {
     matches!(outcome.status, Status::Ok | Status::NotRunning)
 }
 
-fn classify(outcome: &Outcome, has_unfinished_start: bool) -> Attempt {
+fn classify_stop_attempt(outcome: &Outcome, has_unfinished_start: bool) -> StopAttemptResult {
     match outcome {
-        _ if has_succeeded(outcome) && has_unfinished_start => Attempt::Premature,
-        _ if has_succeeded(outcome) => Attempt::Succeeded,
-        Outcome { cancelled: true, .. } => Attempt::Cancelled,
-        _ => Attempt::Failed,
+        _ if has_succeeded(outcome) && has_unfinished_start => StopAttemptResult::RacedWithStart,
+        _ if has_succeeded(outcome) => StopAttemptResult::Succeeded,
+        Outcome { cancelled: true, .. } => StopAttemptResult::Cancelled,
+        _ => StopAttemptResult::Failed,
     }
 }
 
-fn killed(cause: &str) -> Outcome {
-    Outcome { killed: true, ..Outcome::told(Status::Ok, format!("{cause} has killed its cgroup")) }
+fn killed_outcome(cause: &str) -> Outcome {
+    Outcome {
+        stopped_by_kill: true,
+        ..Outcome::with_reason(Status::Ok, format!("its cgroup was killed after {cause}"))
+    }
 }
 
-/// Asks the processes that a stop action has left to end, and waits for them.
-async fn terminate(cgroup: &Cgroup) -> io::Result<()> {
-    for pid in cgroup.processes()?.into_iter().map(Pid::from_raw) {
+/// Sends SIGTERM and waits without a timeout. SIGCONT lets stopped processes handle the signal.
+async fn terminate_and_wait(cgroup: &Cgroup) -> io::Result<()> {
+    for pid in cgroup.list_pids()?.into_iter().map(Pid::from_raw) {
         let _ = kill(pid, Signal::SIGTERM).and_then(|()| kill(pid, Signal::SIGCONT));
     }
     while cgroup.is_populated()? {
-        sleep(CGROUP_POLL).await;
+        sleep(CGROUP_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-async fn kill_and_wait(cgroup: &Cgroup) -> Result<(), NoProof> {
-    let deadline = Instant::now() + KILL_WAIT;
+async fn kill_and_wait(cgroup: &Cgroup) -> Result<(), StopProofError> {
+    let deadline = Instant::now() + SIGKILL_TIMEOUT;
     while cgroup.is_populated()? {
         if Instant::now() >= deadline {
-            return Err(NoProof::Unkillable(cgroup.clone()));
+            return Err(StopProofError::Unkillable(cgroup.clone()));
         }
         cgroup.kill()?;
-        sleep(CGROUP_POLL).await;
+        sleep(CGROUP_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// systemd answers each kill with the unit's next stop command.
+/// One kill is not enough, because systemd reacts by running the unit's next stop command.
 async fn keep_killing(cgroup: &Cgroup) -> Infallible {
     loop {
         let _ = kill_and_wait(cgroup).await; // the caller needs its own proof
-        sleep(CGROUP_POLL).await;
+        sleep(CGROUP_POLL_INTERVAL).await;
     }
 }
 
 /// After `Ok`, no queued write of the member leaves this machine.
 pub(super) async fn close_connections(
     member: &Member,
-    drain: Duration,
+    drain_timeout: Duration,
 ) -> Result<(), tierce_containment::Error> {
     let Some(cgroup) = member.cgroup.clone() else { return Ok(()) };
     let path = cgroup.path().to_owned();
-    let closed = tokio::task::spawn_blocking(move || cgroup.close_connections(drain)).await;
+    let closed = tokio::task::spawn_blocking(move || cgroup.close_connections(drain_timeout)).await;
     closed.map_err(|error| tierce_containment::Error::File(path, error.into()))?
 }

@@ -1,7 +1,7 @@
 //! The drop-ins that bind a group of units to its permit and its slice. All functions block.
 //!
 //! They are in /etc, because systemd starts enabled units before the agent. They are also the only
-//! record of the units that Tierce has to give back.
+//! record of the units that Tierce has to release.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -12,14 +12,14 @@ use std::process::{Command, Output};
 use tierce_sys::fs::AtomicWrite;
 use tierce_sys::process::Runner;
 
-use super::group::{Group, Member, Role};
+use super::group::{Member, Role, UnitGroup};
 use super::unit::{Unit, encode_name, split_name};
 use super::{RESOURCES_TARGET, UnitError, permit};
-use crate::limits::UNIT_RELEASE;
+use crate::limits::UNIT_RELEASE_TIMEOUT;
 
-pub(super) const PERSISTENT: &str = "/etc/systemd/system";
-pub(super) const RUNTIME: &str = "/run/systemd/system";
-/// It sorts after the `override.conf` of `systemctl edit`.
+pub(super) const PERSISTENT_UNIT_DIR: &str = "/etc/systemd/system";
+pub(super) const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
+/// The name sorts after the `override.conf` that `systemctl edit` writes.
 pub(super) const FILE_NAME: &str = "zz-tierce.conf";
 /// A unit without a ticket gets only this file.
 const ORDER_FILE_NAME: &str = "50-tierce.conf";
@@ -30,24 +30,24 @@ const DEFAULT_SLICE: &str = "system.slice";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DropIns {
     pub(super) slice: String,
-    /// The text for each unit.
-    pub(super) texts: BTreeMap<String, String>,
-    /// The values of `Restart=` that the texts override, by unit.
+    pub(super) text_by_unit: BTreeMap<String, String>,
+    /// The original `Restart=` values that the drop-ins override, keyed by unit.
     pub(super) restart_policies: BTreeMap<String, String>,
-    /// The root's main name, if it wants a restart after an exit without an error.
-    pub(super) exit_watch: Option<String>,
+    /// The root's canonical name, if its `Restart=` is `always` or `on-success`.
+    pub(super) clean_exit_restart_unit: Option<String>,
 }
 
 impl DropIns {
     /// The resource's slice nests in the slice of its service, whose limits therefore still apply.
     /// Spaces separate the names in `tickets`.
-    pub(super) fn new(owner: &str, root: &str, tickets: &str, group: &Group) -> Self {
-        let workers: Vec<_> = group.units().filter(|unit| unit.is_worker()).collect();
-        let leaf = slice_leaf(root);
+    pub(super) fn new(owner: &str, root: &str, tickets: &str, group: &UnitGroup) -> Self {
+        let workers: Vec<_> = group.units().filter(|unit| unit.is_worker_service()).collect();
+        let leaf = slice_name_suffix(root);
         let parent = parent_slice(&workers, &leaf);
         let current = group.units().map(|unit| &unit.exec.slice).find(|s| s.ends_with(&leaf));
         let slice = match (current, split_name(&parent).0) {
-            // The egress rule of a running resource hangs on its present slice.
+            // A running resource keeps its current slice, because the egress rule is attached to
+            // that slice.
             (Some(current), _) if permit::path(root).exists() => current.clone(),
             (_, "-") => leaf.clone(),
             (_, parent) => format!("{parent}-{leaf}"),
@@ -57,7 +57,7 @@ impl DropIns {
              # resource, or stop the agent and run: tierce-agent release-units\n\
              [Unit]\nX-TierceOwner={owner}\nX-TierceRoot={root}\nX-TierceTickets={tickets}\n"
         );
-        let shares = workers.first().map(|unit| shares(unit)).unwrap_or_default();
+        let shares = workers.first().map(|unit| render_resource_controls(unit)).unwrap_or_default();
         let restart = configured_value(group.root(), "Restart");
         let exit_watch = matches!(restart.as_deref(), Some("always" | "on-success"))
             .then(|| group.root().name.clone());
@@ -71,44 +71,53 @@ impl DropIns {
                 (Role::Connection, Some((prefix, _))) => format!("{prefix}@.service"),
                 _ => member.unit.name.clone(),
             };
-            let joins = configured_slice(&member.unit, &leaf).is_none_or(|own| own == parent);
-            let own = settings(root, group, member, joins.then_some(&slice));
-            texts.insert(name, format!("{header}{own}"));
+            let joins_slice =
+                configured_slice(&member.unit, &leaf).is_none_or(|configured| configured == parent);
+            let member_settings =
+                render_member_settings(root, group, member, joins_slice.then_some(&slice));
+            texts.insert(name, format!("{header}{member_settings}"));
             if let Some(template) = owned_template(group, member) {
                 let instance = Member { role: Role::Auxiliary, ..member.clone() };
-                let common = settings(root, group, &instance, joins.then_some(&slice));
-                texts.insert(template, format!("{header}{common}"));
+                let template_settings =
+                    render_member_settings(root, group, &instance, joins_slice.then_some(&slice));
+                texts.insert(template, format!("{header}{template_settings}"));
             }
         }
         let policy = |unit: &Unit| Some((unit.name.clone(), configured_value(unit, "Restart")?));
         Self {
             slice,
-            texts,
-            exit_watch,
+            text_by_unit: texts,
+            clean_exit_restart_unit: exit_watch,
             restart_policies: group.units().filter_map(policy).collect(),
         }
     }
 }
 
-/// The member's template, if that makes each future instance a part of the group.
-fn owned_template(group: &Group, Member { unit, role }: &Member) -> Option<String> {
+/// Returns the member's template if the template's `PartOf=` puts every future instance into the
+/// group.
+fn owned_template(group: &UnitGroup, Member { unit, role }: &Member) -> Option<String> {
     let (prefix, _) = unit.name.split_once('@').filter(|_| *role != Role::Root)?;
-    let template = format!("{prefix}@.{}", unit.kind());
-    let files = own_files(unit).rev().filter(|path| path.contains(&template));
-    let owners = files.flat_map(fs::read_to_string).find_map(|text| last_value(&text, "PartOf"))?;
+    let template = format!("{prefix}@.{}", unit.unit_type());
+    let files = original_unit_files(unit).rev().filter(|path| path.contains(&template));
+    let owners =
+        files.flat_map(fs::read_to_string).find_map(|text| last_setting_value(&text, "PartOf"))?;
     owners.split(' ').all(|owner| group.contains(owner)).then_some(template)
 }
 
-/// The last part of the name of a resource's slice.
-pub(crate) fn slice_leaf(root: &str) -> String {
+pub(crate) fn slice_name_suffix(root: &str) -> String {
     format!("tierce_{}.slice", encode_name(root))
 }
 
-fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> String {
+fn render_member_settings(
+    root: &str,
+    group: &UnitGroup,
+    member: &Member,
+    slice: Option<&str>,
+) -> String {
     let Member { unit, role } = member;
     let slice = slice.map(|slice| format!("Slice={slice}\n")).unwrap_or_default();
     // A mount stays outside the slice, because it may need the network to unmount.
-    let section = match unit.kind() {
+    let section = match unit.unit_type() {
         "service" => format!("[Service]\n{slice}Restart=no\nRestartForceExitStatus=\n"),
         "socket" => format!("[Socket]\n{slice}"),
         // Without a fresh stamp, systemd catches up on all that was due since this machine last ran
@@ -132,22 +141,24 @@ fn settings(root: &str, group: &Group, member: &Member, slice: Option<&str>) -> 
     )
 }
 
-/// A stamp would cancel a run that counts from the boot, and the intervals that follow that run.
+/// A stamp would suppress a run that is scheduled relative to boot, and the intervals that follow
+/// that run.
 fn needs_stamp(timer: &Unit) -> bool {
-    let has = |key| configured_value(timer, key).is_some_and(|value| !value.is_empty());
-    has("OnCalendar") && !has("OnBootSec") && !has("OnStartupSec")
+    let has_setting = |key| configured_value(timer, key).is_some_and(|value| !value.is_empty());
+    has_setting("OnCalendar") && !has_setting("OnBootSec") && !has_setting("OnStartupSec")
 }
 
-/// These settings count only among siblings, so the slice must repeat them.
-fn shares(Unit { exec, .. }: &Unit) -> String {
+/// Weights and memory protection apply only among sibling cgroups, so the slice must repeat the
+/// service's values.
+fn render_resource_controls(Unit { exec, .. }: &Unit) -> String {
     let shares = [
         ("CPUWeight", exec.cpu_weight),
         ("IOWeight", exec.io_weight),
         ("MemoryMin", exec.memory_min),
         ("MemoryLow", exec.memory_low),
     ];
-    let set = shares.iter().filter(|(_, value)| !matches!(*value, 0 | u64::MAX));
-    set.map(|(key, value)| format!("{key}={value}\n")).collect::<Vec<_>>().concat()
+    let configured = shares.iter().filter(|(_, value)| !matches!(*value, 0 | u64::MAX));
+    configured.map(|(key, value)| format!("{key}={value}\n")).collect::<Vec<_>>().concat()
 }
 
 /// The slice in which the first service would run without Tierce.
@@ -163,11 +174,13 @@ fn parent_slice(workers: &[&Unit], leaf: &str) -> String {
 
 /// Reads a setting from the unit's files, because Tierce's drop-in hides it from the property.
 fn configured_value(unit: &Unit, key: &str) -> Option<String> {
-    own_files(unit).rev().find_map(|path| last_value(&fs::read_to_string(path).ok()?, key))
+    original_unit_files(unit)
+        .rev()
+        .find_map(|path| last_setting_value(&fs::read_to_string(path).ok()?, key))
 }
 
 /// The paths of the unit's files without Tierce's drop-in. A later one overrides an earlier one.
-pub(super) fn own_files(unit: &Unit) -> impl DoubleEndedIterator<Item = &String> {
+pub(super) fn original_unit_files(unit: &Unit) -> impl DoubleEndedIterator<Item = &String> {
     let paths = [&unit.properties.fragment_path].into_iter().chain(&unit.properties.drop_in_paths);
     paths.filter(|path| !path.ends_with(FILE_NAME))
 }
@@ -181,12 +194,12 @@ fn configured_slice(unit: &Unit, leaf: &str) -> Option<String> {
     (split_name(&slice).1 == "slice").then_some(slice)
 }
 
-fn last_value(text: &str, key: &str) -> Option<String> {
+fn last_setting_value(text: &str, key: &str) -> Option<String> {
     let mut settings = text.lines().rev().filter_map(|line| line.split_once('='));
     settings.find(|(name, _)| name.trim() == key).map(|(_, value)| value.trim().to_owned())
 }
 
-/// Whether systemd has loaded the unit's drop-in, but a later one has undone it.
+/// Returns `true` if a later drop-in has cleared the permit condition or set `Restart=`.
 pub(super) fn is_overridden(unit: &Unit) -> bool {
     let mut paths = unit.properties.drop_in_paths.iter();
     let has_later_file = paths.any(|path| path.ends_with(FILE_NAME)) && paths.next().is_some();
@@ -194,55 +207,58 @@ pub(super) fn is_overridden(unit: &Unit) -> bool {
     unit.is_loaded() && has_later_file && (restarts || permit::required_by(unit).is_none())
 }
 
-/// Whether the unit that the drop-ins require is installed.
-pub(super) fn has_lease_check() -> bool {
+pub(super) fn is_lease_check_installed() -> bool {
     ["/usr/lib", "/lib", "/usr/local/lib", "/etc"]
         .iter()
         .any(|prefix| Path::new(prefix).join("systemd/system/tierce-lease@.service").exists())
 }
 
-/// Writes the drop-in unless it is intact, and returns whether it has written it.
-pub(super) fn ensure(directory: &str, unit: &str, text: &str) -> Result<bool, UnitError> {
-    let path = Path::new(directory).join(format!("{unit}.d/{FILE_NAME}"));
+/// Returns `true` if the file was written.
+pub(super) fn write_if_changed(dir: &str, unit: &str, text: &str) -> Result<bool, UnitError> {
+    let path = Path::new(dir).join(format!("{unit}.d/{FILE_NAME}"));
     if fs::read(&path).is_ok_and(|content| content == text.as_bytes()) {
         return Ok(false);
     }
-    write(&path, text).map(|()| true)
+    write_drop_in(&path, text).map(|()| true)
 }
 
-pub(super) fn order_before_agent(directory: &Path, unit: &str) -> Result<(), UnitError> {
+pub(super) fn write_ordering_drop_in(dir: &Path, unit: &str) -> Result<(), UnitError> {
     let text =
         format!("# Tierce stops this unit at shutdown.\n[Unit]\nBefore={RESOURCES_TARGET}\n");
-    write(&directory.join(format!("{unit}.d/{ORDER_FILE_NAME}")), &text)
+    write_drop_in(&dir.join(format!("{unit}.d/{ORDER_FILE_NAME}")), &text)
 }
 
-fn write(path: &Path, text: &str) -> Result<(), UnitError> {
-    // systemd warns of the modes that the agent's umask gives.
+fn write_drop_in(path: &Path, text: &str) -> Result<(), UnitError> {
+    // Set the modes explicitly, because systemd warns about those that result from the agent's
+    // umask.
     let write = || {
-        if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
-            fs::create_dir_all(directory)?;
-            fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+        if let Some(dir) = path.parent().filter(|dir| !dir.exists()) {
+            fs::create_dir_all(dir)?;
+            fs::set_permissions(dir, Permissions::from_mode(0o755))?;
         }
         AtomicWrite::durable().write(path, text)?;
         fs::set_permissions(path, Permissions::from_mode(0o644))
     };
-    write().map_err(UnitError::at(path))
+    write().map_err(UnitError::for_path(path))
 }
 
-/// A drop-in on this machine.
 #[derive(Clone, Debug)]
-pub(super) struct Installed {
+pub(super) struct InstalledDropIn {
     path: PathBuf,
     pub(super) unit: String,
     pub(super) owner: String,
     pub(super) root: String,
     pub(super) tickets: Vec<String>,
-    disable: bool,
+    disable_on_release: bool,
 }
 
-impl Installed {
+impl InstalledDropIn {
     pub(super) fn list() -> Vec<Self> {
-        let entries = [PERSISTENT, RUNTIME].into_iter().flat_map(fs::read_dir).flatten().flatten();
+        let entries = [PERSISTENT_UNIT_DIR, RUNTIME_UNIT_DIR]
+            .into_iter()
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten();
         let parse = |entry: fs::DirEntry| {
             let unit = entry.file_name().to_str()?.strip_suffix(".d")?.to_owned();
             let path = entry.path().join(FILE_NAME);
@@ -250,70 +266,76 @@ impl Installed {
             Some(Self {
                 path,
                 unit,
-                owner: last_value(&text, "X-TierceOwner")?,
-                root: last_value(&text, "X-TierceRoot")?,
-                tickets: last_value(&text, "X-TierceTickets")?
+                owner: last_setting_value(&text, "X-TierceOwner")?,
+                root: last_setting_value(&text, "X-TierceRoot")?,
+                tickets: last_setting_value(&text, "X-TierceTickets")?
                     .split(' ')
                     .map(String::from)
                     .collect(),
-                disable: last_value(&text, "X-TierceDisable").is_some_and(|value| value == "true"),
+                disable_on_release: last_setting_value(&text, "X-TierceDisable")
+                    .is_some_and(|value| value == "true"),
             })
         };
         entries.filter_map(parse).collect()
     }
 
     pub(super) fn remove(&self) -> Result<(), UnitError> {
-        permit::remove_file(&self.path)?;
+        permit::remove_if_exists(&self.path)?;
         // The directory stays if it has the administrator's files.
         let _ = self.path.parent().map(fs::remove_dir);
         Ok(())
     }
 }
 
-/// Gives all managed units back, stopped and disabled. After an error, they remain unable to start.
+/// Stops and disables all managed units, and removes their drop-ins.
+///
+/// # Errors
+///
+/// Fails if `systemctl` cannot be run, a unit cannot be stopped or disabled, or a drop-in cannot be
+/// removed. Units that keep their drop-ins still cannot start without a lease.
 pub fn release_units() -> Result<(), UnitError> {
-    release(&Installed::list())
+    release_drop_ins(&InstalledDropIn::list())
 }
 
 /// Uses systemctl, which also disables init scripts, and works without a running systemd.
-pub(super) fn release(drop_ins: &[Installed]) -> Result<(), UnitError> {
-    const NOT_LOADED: i32 = 5;
-    let needs_systemd = !drop_ins.is_empty() && Path::new(RUNTIME).is_dir();
+pub(super) fn release_drop_ins(drop_ins: &[InstalledDropIn]) -> Result<(), UnitError> {
+    const EXIT_NOT_LOADED: i32 = 5;
+    let needs_systemd = !drop_ins.is_empty() && Path::new(RUNTIME_UNIT_DIR).is_dir();
     let failure = |unit: &str, output: &Output| UnitError::Release {
         unit: unit.to_owned(),
         reason: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
     };
-    for Installed { unit, root, disable, .. } in drop_ins {
+    for InstalledDropIn { unit, root, disable_on_release: disable, .. } in drop_ins {
         permit::revoke_permit(root);
         if needs_systemd {
-            let output = systemctl(&["stop", "--", &unit.replace("@.", "@*.")])?;
-            if !matches!(output.status.code(), Some(0 | NOT_LOADED)) {
+            let output = run_systemctl(&["stop", "--", &unit.replace("@.", "@*.")])?;
+            if !matches!(output.status.code(), Some(0 | EXIT_NOT_LOADED)) {
                 return Err(failure(unit, &output));
             }
         }
         // The command also fails for a unit that no longer exists.
         if *disable
-            && let output = systemctl(&["disable", "--no-reload", "--", unit])?
+            && let output = run_systemctl(&["disable", "--no-reload", "--", unit])?
             && !output.status.success()
-            && systemctl(&["is-enabled", "--", unit])?.stdout == b"enabled\n"
+            && run_systemctl(&["is-enabled", "--", unit])?.stdout == b"enabled\n"
         {
             return Err(failure(unit, &output));
         }
     }
     for drop_in in drop_ins {
         drop_in.remove()?;
-        let order = format!("{RUNTIME}/{}.d/{ORDER_FILE_NAME}", drop_in.unit);
-        permit::remove_file(Path::new(&order))?;
+        let ordering_path = format!("{RUNTIME_UNIT_DIR}/{}.d/{ORDER_FILE_NAME}", drop_in.unit);
+        permit::remove_if_exists(Path::new(&ordering_path))?;
     }
     if needs_systemd {
-        systemctl(&["daemon-reload"])?;
+        run_systemctl(&["daemon-reload"])?;
     }
     Ok(())
 }
 
-fn systemctl(arguments: &[&str]) -> Result<Output, UnitError> {
+fn run_systemctl(args: &[&str]) -> Result<Output, UnitError> {
     let mut command = Command::new("systemctl");
-    command.args(arguments).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-    let output = Runner::new(UNIT_RELEASE).blocking_output(&mut command);
-    output.map_err(UnitError::at(Path::new("systemctl")))
+    command.args(args).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+    let output = Runner::new(UNIT_RELEASE_TIMEOUT).blocking_output(&mut command);
+    output.map_err(UnitError::for_path(Path::new("systemctl")))
 }

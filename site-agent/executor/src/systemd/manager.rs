@@ -1,4 +1,4 @@
-//! The calls of systemd's D-Bus interface.
+//! Typed wrappers for systemd's D-Bus methods.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -11,75 +11,97 @@ use zbus::{Connection, OwnedObjectPath, Proxy, Type, Variant};
 
 use super::RESOURCES_TARGET;
 use super::unit::{ExecProperties, Unit, UnitProperties, split_name};
-use crate::limits::UNIT_POLL;
+use crate::limits::UNIT_POLL_INTERVAL;
 use crate::outcome::{Outcome, Status};
 
-const NAME: &str = "org.freedesktop.systemd1";
-const ROOT: &str = "/org/freedesktop/systemd1";
-const MANAGER: &str = "org.freedesktop.systemd1.Manager";
-const UNIT: &str = "org.freedesktop.systemd1.Unit";
-const SERVICE: &str = "org.freedesktop.systemd1.Service";
-const SOCKET: &str = "org.freedesktop.systemd1.Socket";
-const SLICE: &str = "org.freedesktop.systemd1.Slice";
-const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
+const BUS_NAME: &str = "org.freedesktop.systemd1";
+const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
+const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
+const UNIT_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
+const SERVICE_INTERFACE: &str = "org.freedesktop.systemd1.Service";
+const SOCKET_INTERFACE: &str = "org.freedesktop.systemd1.Socket";
+const SLICE_INTERFACE: &str = "org.freedesktop.systemd1.Slice";
+const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
 const AGENT_UNIT: &str = "tierce-agent.service";
 
-/// A job's ID, unit, type and state, and the object paths of job and unit.
-type JobInfo = (u32, String, String, String, OwnedObjectPath, OwnedObjectPath);
-/// A process's cgroup, ID and command line.
-pub(super) type ProcessInfo = (String, u32, String);
+/// An entry in the reply to `GetJobBefore`. The field order is the D-Bus signature.
+#[derive(serde::Deserialize, Type)]
+struct JobInfo {
+    id: u32,
+    unit: String,
+    _job_type: String,
+    _state: String,
+    _job_path: OwnedObjectPath,
+    _unit_path: OwnedObjectPath,
+}
 
-/// systemd's manager object.
+/// An entry in the reply to `GetUnitProcesses`. The field order is the D-Bus signature.
+#[derive(serde::Deserialize, Type)]
+pub(super) struct ProcessInfo {
+    pub(super) cgroup: String,
+    pub(super) pid: u32,
+    pub(super) command_line: String,
+}
+
+/// A proxy for `org.freedesktop.systemd1.Manager`.
 #[derive(Clone)]
 pub(super) struct Manager(Proxy<'static>);
 
 impl Manager {
     pub(super) async fn new(connection: &Connection) -> zbus::Result<Self> {
-        proxy(connection, ROOT, MANAGER).await.map(Self)
+        build_proxy(connection, MANAGER_PATH, MANAGER_INTERFACE).await.map(Self)
     }
 
     pub(super) fn is_connected(&self) -> bool {
         !self.0.connection().is_closed()
     }
 
-    async fn interface(&self, unit: &str, interface: &'static str) -> zbus::Result<Proxy<'static>> {
+    async fn unit_proxy(
+        &self,
+        unit: &str,
+        interface: &'static str,
+    ) -> zbus::Result<Proxy<'static>> {
         let path: OwnedObjectPath = self.0.call("LoadUnit", &(unit,)).await?;
-        proxy(self.0.connection(), path.as_str(), interface).await
+        build_proxy(self.0.connection(), path.as_str(), interface).await
     }
 
     /// Also succeeds for a unit that does not exist.
-    pub(super) async fn load(&self, name: &str) -> zbus::Result<Unit> {
-        let object = self.interface(name, PROPERTIES).await?;
-        let properties: UnitProperties = get_all(&object, UNIT).await?;
+    pub(super) async fn load_unit(&self, name: &str) -> zbus::Result<Unit> {
+        let object = self.unit_proxy(name, PROPERTIES_INTERFACE).await?;
+        let properties: UnitProperties = get_all_properties(&object, UNIT_INTERFACE).await?;
         let is_absent = properties.load_state != "loaded" && properties.active_state == "inactive";
         let exec = match split_name(name).1 {
-            "service" if !is_absent => get_all(&object, SERVICE).await?,
-            "socket" if !is_absent => get_all(&object, SOCKET).await?,
+            "service" if !is_absent => get_all_properties(&object, SERVICE_INTERFACE).await?,
+            "socket" if !is_absent => get_all_properties(&object, SOCKET_INTERFACE).await?,
             _ => ExecProperties::default(),
         };
         Ok(Unit { name: properties.id.clone(), properties, exec })
     }
 
-    /// Waits until the unit's state is stable, and returns it. The caller bounds the wait.
-    pub(super) async fn settled_state(&self, unit: &str) -> zbus::Result<String> {
-        let object = self.interface(unit, UNIT).await?;
+    /// Reports a reloading unit as "active". There is no timeout, so the caller must bound the
+    /// wait.
+    pub(super) async fn wait_for_stable_state(&self, unit: &str) -> zbus::Result<String> {
+        let object = self.unit_proxy(unit, UNIT_INTERFACE).await?;
         loop {
             let state: String = object.get_property("ActiveState").await?;
             match state.as_str() {
-                "activating" | "deactivating" | "maintenance" => sleep(UNIT_POLL).await,
+                "activating" | "deactivating" | "maintenance" => sleep(UNIT_POLL_INTERVAL).await,
                 "reloading" | "refreshing" => return Ok("active".to_owned()),
                 _ => return Ok(state),
             }
         }
     }
 
-    pub(super) async fn processes(&self, unit: &str) -> zbus::Result<Vec<ProcessInfo>> {
+    pub(super) async fn list_processes(&self, unit: &str) -> zbus::Result<Vec<ProcessInfo>> {
         // systemd unloads an inactive unit only after its last process has ended.
-        self.0.call("GetUnitProcesses", &(unit,)).await.or_else(|e| ignore(e, ".NoSuchUnit"))
+        self.0
+            .call("GetUnitProcesses", &(unit,))
+            .await
+            .or_else(|e| ignore_method_error(e, ".NoSuchUnit"))
     }
 
     pub(super) async fn has_processes(&self, unit: &str) -> zbus::Result<bool> {
-        Ok(!self.processes(unit).await?.is_empty())
+        Ok(!self.list_processes(unit).await?.is_empty())
     }
 
     /// Sends SIGTERM to all processes of the unit.
@@ -93,7 +115,10 @@ impl Manager {
 
     /// Clears the state `failed`, and the counter that limits the rate of starts.
     pub(super) async fn reset_failed(&self, unit: &str) -> zbus::Result<()> {
-        self.0.call("ResetFailedUnit", &(unit,)).await.or_else(|e| ignore(e, ".NoSuchUnit"))
+        self.0
+            .call("ResetFailedUnit", &(unit,))
+            .await
+            .or_else(|e| ignore_method_error(e, ".NoSuchUnit"))
     }
 
     pub(super) async fn queue_start(&self, unit: &str) -> zbus::Result<OwnedObjectPath> {
@@ -116,12 +141,13 @@ impl Manager {
 
     /// Returns the slice's cgroup, such as `/tierce.slice/tierce-web.slice`.
     pub(super) async fn start_slice(&self, slice: &str) -> zbus::Result<PathBuf> {
-        let state: String = self.interface(slice, UNIT).await?.get_property("ActiveState").await?;
+        let state: String =
+            self.unit_proxy(slice, UNIT_INTERFACE).await?.get_property("ActiveState").await?;
         if state != "active" {
-            require_done(slice, &self.start(slice).await?)?;
+            check_job_done(slice, &self.start(slice).await?)?;
         }
         let cgroup: String =
-            self.interface(slice, SLICE).await?.get_property("ControlGroup").await?;
+            self.unit_proxy(slice, SLICE_INTERFACE).await?.get_property("ControlGroup").await?;
         // An empty path would mean the whole machine.
         if !cgroup.ends_with(slice) {
             return Err(zbus::Error::Failure(format!("{slice} has no cgroup")));
@@ -139,16 +165,18 @@ impl Manager {
             ("CollectMode", Variant::new("inactive-or-failed")),
         ];
         let queue = async {
-            match self.queue_transient(scope, &properties).await {
+            match self.queue_transient_unit(scope, &properties).await {
                 // Scopes have had an `OOMPolicy` only since systemd 253.
-                Err(e) if !is_transient(&e) => self.queue_transient(scope, &properties[1..]).await,
+                Err(e) if !is_transport_error(&e) => {
+                    self.queue_transient_unit(scope, &properties[1..]).await
+                }
                 job => job,
             }
         };
-        require_done(scope, &self.run_job(queue, None).await?)
+        check_job_done(scope, &self.run_job(queue, None).await?)
     }
 
-    async fn queue_transient(
+    async fn queue_transient_unit(
         &self,
         unit: &str,
         properties: &[(&str, Variant<'_>)],
@@ -163,9 +191,9 @@ impl Manager {
         queue: impl Future<Output = zbus::Result<OwnedObjectPath>>,
         stopping: Option<&str>,
     ) -> zbus::Result<String> {
-        // Without it systemd sends no signals.
+        // systemd sends no signals without a subscription.
         let subscription = self.0.call::<_, _, ()>("Subscribe", &()).await;
-        subscription.or_else(|e| ignore(e, ".AlreadySubscribed"))?;
+        subscription.or_else(|e| ignore_method_error(e, ".AlreadySubscribed"))?;
         let mut removed = self.0.receive_signal("JobRemoved").await?;
         let job = queue.await?;
         let completion = async {
@@ -184,7 +212,7 @@ impl Manager {
         // agent. systemd merges the second request into the queued job.
         let bypass_agent_ordering = async {
             while !self.waits_only_for_agent(&job).await {
-                sleep(UNIT_POLL).await;
+                sleep(UNIT_POLL_INTERVAL).await;
             }
             self.queue_stop(unit, "ignore-dependencies").await
         };
@@ -194,7 +222,7 @@ impl Manager {
         }
     }
 
-    /// Whether every chain of jobs that this job waits for ends at a job of the agent's unit.
+    /// Returns `true` if every chain of jobs that blocks `job` ends at a job of the agent's unit.
     async fn waits_only_for_agent(&self, job: &OwnedObjectPath) -> bool {
         let Some(Ok(id)) = job.as_str().rsplit('/').next().map(str::parse::<u32>) else {
             return false;
@@ -207,21 +235,21 @@ impl Manager {
             if blockers.is_empty() {
                 return false;
             }
-            let others = blockers.into_iter().filter(|(_, unit, ..)| unit != AGENT_UNIT);
-            pending.extend(others.map(|(id, ..)| id).filter(|id| visited.insert(*id)));
+            let others = blockers.into_iter().filter(|blocker| blocker.unit != AGENT_UNIT);
+            pending.extend(others.map(|blocker| blocker.id).filter(|id| visited.insert(*id)));
         }
         true
     }
 }
 
 /// Properties are never cached, because we must not act on an old state.
-async fn proxy(
+async fn build_proxy(
     connection: &Connection,
     path: &str,
     interface: &'static str,
 ) -> zbus::Result<Proxy<'static>> {
     Builder::new(connection)
-        .destination(NAME)
+        .destination(BUS_NAME)
         .path(path.to_owned())
         .interface(interface)
         .cache_properties(CacheProperties::No)
@@ -229,30 +257,29 @@ async fn proxy(
         .await
 }
 
-async fn get_all<T: DeserializeOwned + Type>(
+async fn get_all_properties<T: DeserializeOwned + Type>(
     object: &Proxy<'_>,
     interface: &str,
 ) -> zbus::Result<T> {
     object.call("GetAll", &(interface,)).await
 }
 
-fn require_done(unit: &str, result: &str) -> zbus::Result<()> {
+fn check_job_done(unit: &str, result: &str) -> zbus::Result<()> {
     match result {
         "done" => Ok(()),
-        _ => Err(zbus::Error::Failure(format!("the start of {unit} has the result {result}"))),
+        _ => Err(zbus::Error::Failure(format!("start job for {unit} ended with {result}"))),
     }
 }
 
 /// Turns the error whose name ends in `suffix` into an empty reply.
-fn ignore<T: Default>(error: zbus::Error, suffix: &str) -> zbus::Result<T> {
+fn ignore_method_error<T: Default>(error: zbus::Error, suffix: &str) -> zbus::Result<T> {
     match &error {
         zbus::Error::MethodError(name, ..) if name.ends_with(suffix) => Ok(T::default()),
         _ => Err(error),
     }
 }
 
-/// Whether the error is a transport failure rather than a reply from systemd.
-pub(super) fn is_transient(error: &zbus::Error) -> bool {
+pub(super) fn is_transport_error(error: &zbus::Error) -> bool {
     use zbus::fdo::Error as Fdo;
     let error = match error {
         zbus::Error::MethodError(..) => &Fdo::from(error.clone()),
@@ -282,5 +309,5 @@ pub(super) fn error_outcome(unit: &str, error: &zbus::Error) -> Outcome {
         _ if denied => Status::InsufficientPermissions,
         _ => Status::Error,
     };
-    Outcome::told(status, format!("systemd about {unit}: {error}"))
+    Outcome::with_reason(status, format!("systemd request for {unit} failed: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Units through systemd's D-Bus interface.
+//! Manages systemd units through systemd's D-Bus interface.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | `cleanup` | runs the stop commands that systemd has skipped |
 //! | `scopes` | follows the processes that leave through `su` or `systemd-run` |
 //! | `mounts` | finds the mounts that the units pull in |
-//! | `permit` | lets its units start only under the lease (C6) |
-//! | `drop_in`, `claims` | bind the units to permit and slice, repair that, and give them back |
+//! | `permit` | lets a resource's units start only under the lease (C6) |
+//! | `drop_in`, `claims` | install, repair and remove the drop-ins for permit and slice |
 //! | `escape` | looks for effects outside the cgroup (C2) |
 //!
 //! A unit without a ticket is only ordered before the agent, which stops it at shutdown.
@@ -38,70 +38,65 @@ use tokio::time::{sleep, timeout};
 
 pub use claims::{ManagedUnit, UnitRepair, UnitReport};
 pub use drop_in::release_units;
-pub(crate) use drop_in::slice_leaf;
+pub(crate) use drop_in::slice_name_suffix;
 pub use permit::revoke_expired_permits;
 pub(crate) use permit::{IdleMarker, grant as grant_permit, permitted_tickets, revoke_permit};
-pub(crate) use scopes::has_scopes;
+pub(crate) use scopes::has_recorded_scopes;
 pub use unit::unit_name;
 
-use crate::containment::{Containment, Escape};
-use crate::limits::{BUS_CONNECT, DEFAULT_TIMEOUT, UNIT_POLL, UNIT_STARTUP};
+use crate::containment::{CgroupEscape, Containment};
+use crate::limits::{
+    BUS_CONNECT_TIMEOUT, DEFAULT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL, UNIT_STARTUP_WINDOW,
+};
 use crate::outcome::{Outcome, Status};
-use crate::record::Records;
-use crate::settings::{Bus, Settings};
-use crate::spec::{Action, Context, ResourceSpec};
+use crate::record::ResourceRecordStore;
+use crate::settings::{Settings, SystemdBus};
+use crate::spec::{Action, ActionContext, ResourceSpec};
 use claims::{Claims, Reconciler};
-use cleanup::Cleanup;
-use escape::Snapshot;
-use group::{Discovery, Group, UnitTimeouts};
-use manager::{Manager, error_outcome, is_transient};
+use cleanup::StopCleanup;
+use escape::HostSnapshot;
+use group::{GroupDiscovery, UnitGroup, UnitTimeouts};
+use manager::{Manager, error_outcome, is_transport_error};
 use scopes::Ownership;
 use unit::{Unit, split_name};
 
-/// The agent's unit is ordered after it.
+/// Managed units are ordered before this target and the agent's unit after it, so at shutdown the
+/// agent stops first.
 const RESOURCES_TARGET: &str = "tierce-resources.target";
 
-/// The reason why Tierce cannot take a unit over, or give it back.
+/// A failure to take control of a unit, or to release it.
 #[derive(Debug, thiserror::Error)]
 pub enum UnitError {
     /// A call has failed, or D-Bus does not run.
     #[error("systemd through D-Bus: {0}")]
     Bus(#[source] Box<zbus::Error>),
-    /// systemd has not answered in time.
     #[error("systemd does not answer")]
     Timeout,
-    /// A drop-in, a permit or a program is not usable.
+    /// An I/O error on a drop-in or a permit, or a failure to run `systemctl`.
     #[error("{}: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// Tierce's own units are missing.
+    File { path: PathBuf, source: io::Error },
     #[error("tierce-lease@.service is not installed")]
-    NoLeaseCheck,
-    /// Another drop-in of this unit sorts after Tierce's, and lets it start without the lease.
+    LeaseCheckMissing,
+    /// Another drop-in sorts after Tierce's, so the unit could start without the lease.
     #[error("a later drop-in of {0} resets its conditions or sets Restart=; rename that file")]
-    Overridden(String),
-    /// The unit pulls in this mount unit, which is no resource.
+    DropInOverridden(String),
+    /// The unit pulls in a mount unit that is not configured as a resource.
     #[error("even a skipped start mounts {0}, which can then be mounted at two sites")]
     UnmanagedMount(String),
     /// The reload of systemd has failed.
     #[error("systemd has not loaded the drop-ins")]
-    NotLoaded,
+    DropInsNotLoaded,
     /// A unit keeps its drop-in, because it could otherwise run without a ticket.
     #[error("cannot stop and disable {unit}: {reason}")]
     Release {
-        /// The unit.
         unit: String,
-        /// The message of systemctl.
+        /// The standard error output of `systemctl`.
         reason: String,
     },
 }
 
 impl UnitError {
-    fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    fn for_path(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }
     }
 }
@@ -112,41 +107,54 @@ impl From<zbus::Error> for UnitError {
     }
 }
 
-/// One action on the unit of a resource.
 #[derive(Clone, Copy)]
 pub(crate) struct UnitAction<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) unit: &'a str,
     pub(crate) action: Action,
-    pub(crate) context: &'a Context,
-    /// It decides whether a unit has stopped if its stop commands have failed.
+    pub(crate) context: &'a ActionContext,
+    /// Decides whether a unit counts as stopped after its stop commands have failed.
     pub(crate) containment: Containment,
 }
 
-/// What a resource's units show of their containment.
+/// Evidence about the containment of a resource's units.
 pub(crate) struct UnitObservation {
-    /// The cgroup of one of them, below the mount point. One outside the resource's slice has
-    /// precedence. `None` if none has a cgroup.
+    /// The cgroup of one of the units, relative to the cgroup mount point. A cgroup outside the
+    /// resource's slice takes precedence. `None` if no unit has a cgroup.
     pub(crate) cgroup: Option<PathBuf>,
-    pub(crate) escape: Option<Escape>,
+    pub(crate) escape: Option<CgroupEscape>,
     /// Only timers and paths are active, so the units have neither a process nor a socket.
     pub(crate) is_idle: bool,
 }
 
-/// The way to systemd: one connection, made when first needed and again after it broke.
+/// The state of the machine before a unit's start.
+#[derive(Clone)]
+struct StartBaseline {
+    /// Reset when the start completes, so that a slow start does not use up `UNIT_STARTUP`.
+    started_at: Instant,
+    snapshot: HostSnapshot,
+}
+
+impl StartBaseline {
+    fn new(snapshot: HostSnapshot) -> Self {
+        Self { started_at: Instant::now(), snapshot }
+    }
+}
+
+/// A systemd client. It opens its D-Bus connection on first use, and reopens it after a failure.
 pub(crate) struct Systemd {
-    bus: Bus,
+    bus: SystemdBus,
     manager: AsyncMutex<Option<Manager>>,
     claims: Mutex<Claims>,
     reconciler: AsyncMutex<Reconciler>,
-    /// For each root: the timeouts of its group, as of the last action or discovery.
+    /// The timeouts of each group as of its last action or discovery, keyed by root unit.
     timeouts: Mutex<BTreeMap<String, UnitTimeouts>>,
-    /// For each unit that has just started: the time, and the machine before the start.
-    baselines: Mutex<BTreeMap<String, (Instant, Snapshot)>>,
+    /// Keyed by root unit. An entry is valid only for a short time after the start.
+    baselines: Mutex<BTreeMap<String, StartBaseline>>,
 }
 
 impl Systemd {
-    pub(crate) fn new(bus: Bus) -> Self {
+    pub(crate) fn new(bus: SystemdBus) -> Self {
         Self {
             bus,
             manager: AsyncMutex::default(),
@@ -157,44 +165,47 @@ impl Systemd {
         }
     }
 
-    /// Runs an action until `limit` or `cancel`.
-    pub(crate) async fn run(
+    /// Retries after D-Bus transport errors, and gives up when `limit` elapses or `cancel`
+    /// completes.
+    pub(crate) async fn run_action(
         &self,
         request: UnitAction<'_>,
         limit: Duration,
         cancel: impl Future<Output = ()>,
     ) -> Outcome {
-        let (UnitAction { unit, action, .. }, started) = (request, Instant::now());
+        let (UnitAction { unit, action, .. }, started_at) = (request, Instant::now());
         if action == Action::Stop {
             revoke_permit(unit);
             self.baselines().remove(unit);
         }
         let mut is_unreachable = false;
-        // An upgrade restarts systemd or the bus, which says nothing about the unit.
+        // A package upgrade can restart systemd or D-Bus. That is not a failure of the unit, so
+        // retry.
         let attempts = Box::pin(async {
             if action == Action::Start
                 && let Err(error) = self.prepare_start(request).await
             {
-                return Ok(Outcome::told(
+                return Ok(Outcome::with_reason(
                     Status::Error,
                     format!("cannot permit the start: {error}"),
                 ));
             }
             loop {
-                let result = self.attempt(request).await;
+                let result = self.try_action(request).await;
                 let has_connected = self.manager.lock().await.is_some();
-                // The guard's stop command has never connected. The bound leaves time for the
-                // other resources on a machine that has no bus at all.
-                let awaits_bus =
-                    action == Action::Stop && started.elapsed() < BUS_CONNECT.min(limit / 4);
+                // The guard's stop command runs in a new process that has never connected, so a
+                // stop also waits for the bus. The limit leaves time for other resources if the
+                // machine has no bus.
+                let awaits_bus = action == Action::Stop
+                    && started_at.elapsed() < BUS_CONNECT_TIMEOUT.min(limit / 4);
                 match result {
-                    Err(error) if (has_connected || awaits_bus) && is_transient(&error) => {
+                    Err(error) if (has_connected || awaits_bus) && is_transport_error(&error) => {
                         tracing::debug!(unit, %error, "systemd is unreachable; retrying");
                         is_unreachable = self.connect().await.is_err();
                     }
                     result => return result,
                 }
-                sleep(UNIT_POLL).await;
+                sleep(UNIT_POLL_INTERVAL).await;
             }
         });
         let mut outcome = tokio::select! {
@@ -206,88 +217,112 @@ impl Systemd {
             () = cancel => Outcome::cancelled(),
         };
         if action == Action::Start
-            && let Some((since, _)) = self.baselines().get_mut(unit)
+            && let Some(baseline) = self.baselines().get_mut(unit)
         {
-            *since = Instant::now();
+            baseline.started_at = Instant::now();
         }
         if action == Action::Stop && outcome.is_ok() {
-            let _ = std::fs::remove_file(cleanup::baseline_path(unit)); // it may have had no start
+            let _ = std::fs::remove_file(cleanup::baseline_path(unit)); // absent if never started
         }
         if outcome.timed_out && is_unreachable {
             let reason = "D-Bus does not answer; type: systemctl start dbus";
             reason.clone_into(&mut outcome.reason);
-            // A failure would restart a healthy service. The reconciler reports the bus.
-            if action == Action::Monitor && !request.context.probe && !has_exited(unit) {
-                outcome = Outcome::told(Status::Ok, reason);
+            // A failed monitor would restart a healthy service. The reconciler reports the D-Bus
+            // outage instead.
+            if action == Action::Monitor && !request.context.is_probe && !has_exited(unit) {
+                outcome = Outcome::with_reason(Status::Ok, reason);
             }
         } else if outcome.timed_out {
             outcome.reason = format!("{}; see: systemctl status {unit}", outcome.reason);
         }
-        outcome.duration = started.elapsed();
+        outcome.duration = started_at.elapsed();
         outcome
     }
 
     async fn prepare_start(&self, request: UnitAction<'_>) -> Result<(), UnitError> {
-        let UnitAction { settings, unit, context: Context { tickets, .. }, .. } = request;
+        let UnitAction { settings, unit, context: ActionContext { tickets, .. }, .. } = request;
         if settings.drop_in_dir().is_none() {
             return Ok(());
         }
         if tickets.is_empty() {
-            // A unit that has just lost its ticket must not start under its old slice's rule.
-            self.await_claim(unit, false).await;
-            // An operator's command names no tickets, but needs their leases too.
-            let installed = blocking(drop_in::Installed::list).await;
-            let own = installed.iter().find(|file| file.root == unit);
-            if own.is_none() {
+            // A unit that no longer depends on a ticket must not start under the egress rule of its
+            // old slice.
+            self.wait_for_claim_state(unit, false).await;
+            // A manual start names no tickets but still needs their leases, so read the tickets
+            // from the drop-in.
+            let installed = run_blocking(drop_in::InstalledDropIn::list).await;
+            let installed_file = installed.iter().find(|file| file.root == unit);
+            if installed_file.is_none() {
                 revoke_permit(unit);
             }
-            return own.map_or(Ok(()), |file| permit::grant(unit, &file.owner, &file.tickets));
+            return installed_file
+                .map_or(Ok(()), |file| permit::grant(unit, &file.owner, &file.tickets));
         }
         if let Err(error) = self.ensure_claim(settings, unit, tickets).await {
-            tracing::warn!(unit, %error, "this unit may be able to start without its ticket");
+            tracing::warn!(
+                unit,
+                %error,
+                "cannot install the drop-in; the unit may start without its ticket"
+            );
         }
-        let baseline = blocking(Snapshot::take).await;
+        let baseline = run_blocking(HostSnapshot::capture).await;
         cleanup::save_baseline(unit, &baseline)?;
-        self.baselines().insert(unit.to_owned(), (Instant::now(), baseline));
+        self.baselines().insert(unit.to_owned(), StartBaseline::new(baseline));
         permit::grant(unit, &settings.owner, tickets)
     }
 
-    async fn attempt(&self, request: UnitAction<'_>) -> zbus::Result<Outcome> {
+    async fn try_action(&self, request: UnitAction<'_>) -> zbus::Result<Outcome> {
         let UnitAction { settings, unit, action, context, containment } = request;
         let manager = self.connect().await?;
-        let mut root = manager.load(unit).await?;
+        let mut root = manager.load_unit(unit).await?;
         while action == Action::Monitor && actions::is_in_transition(&root) {
-            if !context.probe && !settings.is_foreign && actions::is_restarting(&root) {
-                return Ok(Outcome::told(Status::Ok, format!("{unit} is {}", root.state())));
+            if !context.is_probe && !settings.is_pacemaker_managed && actions::is_restarting(&root)
+            {
+                return Ok(Outcome::with_reason(
+                    Status::Ok,
+                    format!("{unit} is {}", root.active_state()),
+                ));
             }
-            sleep(UNIT_POLL).await;
-            root = manager.load(unit).await?;
+            sleep(UNIT_POLL_INTERVAL).await;
+            root = manager.load_unit(unit).await?;
         }
         if action == Action::Monitor
-            && !context.probe
-            && self.restart_on_success(&manager, unit, &root).await?
+            && !context.is_probe
+            && self.restart_after_clean_exit(&manager, unit, &root).await?
         {
-            return Ok(Outcome::told(Status::Ok, format!("{unit} has exited, and starts again")));
+            return Ok(Outcome::with_reason(
+                Status::Ok,
+                format!("{unit} has exited, and starts again"),
+            ));
         }
-        if let Some(outcome) = actions::check_loaded(&manager, &root, action).await? {
+        if let Some(outcome) = actions::missing_unit_outcome(&manager, &root, action).await? {
             return Ok(outcome);
         }
-        // A probe does it in advance, so that the start need not wait for a reload.
-        if (action == Action::Start || context.probe && context.tickets.is_empty())
-            && let Some(directory) =
-                settings.drop_in_dir().filter(|_| !context.by_hand && !settings.is_foreign)
-            && let Err(error) = self.order_before_agent(&manager, &root, directory).await
+        // A probe installs the ordering in advance, so that the start need not wait for a systemd
+        // reload.
+        if (action == Action::Start || context.is_probe && context.tickets.is_empty())
+            && let Some(dir) = settings
+                .drop_in_dir()
+                .filter(|_| !context.is_manual && !settings.is_pacemaker_managed)
+            && let Err(error) = self.order_before_agent(&manager, &root, dir).await
         {
-            tracing::warn!(unit, %error, "a shutdown may stop this unit out of order");
+            tracing::warn!(
+                unit,
+                %error,
+                "cannot order the unit before the agent; a shutdown may stop it too early"
+            );
         }
         let has_ticket = !context.tickets.is_empty()
             || permit::required_by(&root).is_some()
-            || settings.is_foreign;
-        // A unit without a ticket stands alone, because its socket may be a resource too.
-        let mut group =
-            if has_ticket { self.group(&manager, unit, root).await? } else { Group::alone(root) };
+            || settings.is_pacemaker_managed;
+        // A unit without a ticket gets no group, because its socket may be a separate resource.
+        let mut group = if has_ticket {
+            self.discover_group(&manager, unit, root).await?
+        } else {
+            UnitGroup::from_root(root)
+        };
         self.timeouts().insert(unit.to_owned(), group.timeouts());
-        let cleanup = Cleanup { settings, root: unit, containment };
+        let cleanup = StopCleanup { settings, root: unit, containment };
         match action {
             Action::Start => actions::start(&manager, &group).await,
             Action::Stop => actions::stop(&manager, &group, cleanup).await,
@@ -297,46 +332,72 @@ impl Systemd {
                     && permit::required_by(group.root()).is_some()
                     && !cleanup::baseline_path(unit).exists()
                     && let Err(error) =
-                        cleanup::save_baseline(unit, &blocking(Snapshot::take).await)
+                        cleanup::save_baseline(unit, &run_blocking(HostSnapshot::capture).await)
                 {
-                    tracing::warn!(unit, %error, "a crash would skip its stop commands");
+                    tracing::warn!(
+                        unit,
+                        %error,
+                        "cannot save the unit's baseline; a crash would skip its stop commands"
+                    );
                 }
-                if !context.probe && group.root().is_active() {
+                if !context.is_probe && group.root().is_active() {
                     self.restore_permit(settings, unit);
                     let claim = self.claims().loaded.get(unit).cloned();
                     let policies = claim.map(|c| c.drop_ins.restart_policies).unwrap_or_default();
-                    if actions::restart_members(&manager, &group, &policies, settings.is_foreign)
-                        .await?
+                    if actions::restart_members(
+                        &manager,
+                        &group,
+                        &policies,
+                        settings.is_pacemaker_managed,
+                    )
+                    .await?
                     {
                         let root = group.root().clone();
-                        group = self.group(&manager, unit, root).await?;
+                        group = self.discover_group(&manager, unit, root).await?;
                     }
                 }
                 actions::monitor(&manager, &group, cleanup).await
             }
-            Action::ValidateAll => Ok(Outcome::told(Status::Ok, format!("{unit} is loaded"))),
-            _ => Ok(Outcome::told(Status::Unimplemented, format!("units have no {action}"))),
+            Action::ValidateAll => {
+                Ok(Outcome::with_reason(Status::Ok, format!("{unit} is loaded")))
+            }
+            _ => Ok(Outcome::with_reason(Status::Unimplemented, format!("units have no {action}"))),
         }
     }
 
-    async fn group(&self, manager: &Manager, root: &str, unit: Unit) -> zbus::Result<Group> {
-        let reserved = self.claims().reserved(root);
-        Discovery { manager, root, reserved, retired: BTreeSet::new(), hints: BTreeSet::new() }
-            .run(unit)
-            .await
+    async fn discover_group(
+        &self,
+        manager: &Manager,
+        root: &str,
+        unit: Unit,
+    ) -> zbus::Result<UnitGroup> {
+        let reserved = self.claims().reserved_units(root);
+        GroupDiscovery {
+            manager,
+            root,
+            reserved_units: reserved,
+            retired_roots: BTreeSet::new(),
+            candidate_units: BTreeSet::new(),
+        }
+        .discover(unit)
+        .await
     }
 
-    /// Applies a root's `Restart=` after an exit without an error. Returns whether it was due.
-    async fn restart_on_success(
+    /// Applies the root's `Restart=` policy after a successful exit. Returns `true` if a start was
+    /// queued.
+    async fn restart_after_clean_exit(
         &self,
         manager: &Manager,
         root: &str,
         unit: &Unit,
     ) -> zbus::Result<bool> {
-        let is_wanted =
-            self.claims().loaded.get(root).is_some_and(|c| c.drop_ins.exit_watch.is_some());
+        let is_wanted = self
+            .claims()
+            .loaded
+            .get(root)
+            .is_some_and(|c| c.drop_ins.clean_exit_restart_unit.is_some());
         let is_due = is_wanted
-            && unit.has_finished_its_work(tierce_sys::clock::monotonic())
+            && unit.has_just_exited_cleanly(tierce_sys::clock::monotonic())
             && permit::path(root).exists();
         if is_due {
             manager.queue_start(root).await?;
@@ -344,14 +405,19 @@ impl Systemd {
         Ok(is_due)
     }
 
-    /// Recurring monitors run only where the resource should run.
+    /// Recreates a missing permit. This is safe in a recurring monitor, which runs only where the
+    /// resource should be running.
     fn restore_permit(&self, settings: &Settings, unit: &str) {
         if let Some(claim) = self.claims().loaded.get(unit)
-            && !settings.is_foreign
+            && !settings.is_pacemaker_managed
             && !permit::path(unit).exists()
             && let Err(error) = permit::grant(unit, &settings.owner, &claim.tickets)
         {
-            tracing::warn!(unit, %error, "systemd will skip a restart of this unit");
+            tracing::warn!(
+                unit,
+                %error,
+                "cannot write the start permit; systemd will not restart the unit"
+            );
         }
     }
 
@@ -359,22 +425,22 @@ impl Systemd {
         &self,
         manager: &Manager,
         unit: &Unit,
-        directory: &Path,
+        dir: &Path,
     ) -> Result<(), UnitError> {
         let is_ordered = |unit: &Unit| unit.properties.before.iter().any(|n| n == RESOURCES_TARGET);
         if is_ordered(unit) {
             return Ok(());
         }
-        drop_in::order_before_agent(directory, &unit.name)?;
+        drop_in::write_ordering_drop_in(dir, &unit.name)?;
         // Units that are probed together share a reload.
         let _reload = self.reconciler.lock().await;
-        if !is_ordered(&manager.load(&unit.name).await?) {
+        if !is_ordered(&manager.load_unit(&unit.name).await?) {
             manager.reload().await?;
         }
         Ok(())
     }
 
-    /// Starts the resource's slice, and returns its cgroup below the mount point. The cgroup stays
+    /// Returns the slice's cgroup, relative to the cgroup mount point. The cgroup persists even
     /// while it is empty.
     pub(crate) async fn start_slice(
         &self,
@@ -382,15 +448,15 @@ impl Systemd {
         spec: &ResourceSpec,
         tickets: &[String],
     ) -> Result<PathBuf, UnitError> {
-        let slice = match settings.unit(&spec.agent) {
+        let slice = match settings.agent_unit_name(&spec.agent) {
             Some(unit) => Box::pin(self.ensure_claim(settings, &unit, tickets)).await?,
-            None => return self.start_own_slice(settings, &spec.id).await,
+            None => return self.start_script_slice(settings, &spec.id).await,
         };
         self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
     }
 
-    /// The same for a resource that is no unit.
-    pub(crate) async fn start_own_slice(
+    /// Like `start_slice`, for a resource that is not a systemd unit.
+    pub(crate) async fn start_script_slice(
         &self,
         settings: &Settings,
         resource: &str,
@@ -399,7 +465,7 @@ impl Systemd {
         self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
     }
 
-    /// Moves a process into a new scope in the slice of a resource that is no unit.
+    /// Moves a process into a new scope in the slice of a resource that is not a systemd unit.
     pub(crate) async fn start_scope(
         &self,
         settings: &Settings,
@@ -413,91 +479,105 @@ impl Systemd {
             .await
     }
 
-    /// Inspects a resource's units. The caller must remember an escape until the next stop.
-    pub(crate) async fn observe(
+    /// An escape may be reported only once, so the caller must remember it until the next stop.
+    pub(crate) async fn observe_containment(
         &self,
         settings: &Settings,
         root: &str,
     ) -> Result<UnitObservation, UnitError> {
         let manager = self.connect().await?;
-        let unit = manager.load(root).await?;
-        let group = Box::pin(self.group(&manager, root, unit)).await?;
-        let mut escape = escape::from_settings(&group);
+        let unit = manager.load_unit(root).await?;
+        let group = Box::pin(self.discover_group(&manager, root, unit)).await?;
+        let mut escape = escape::detect_in_group(&group);
         let mut cgroups = Vec::new();
         for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {
             let cgroup = unit.exec.control_group.clone();
             cgroups.push(cgroup.clone());
-            if unit.is_worker() {
-                let processes = manager.processes(&unit.name).await?;
-                let (found, scopes) =
-                    blocking(move || escape::from_processes(&cgroup, &processes)).await;
-                escape = escape.or(found);
-                scopes::record(&manager, root, scopes, Ownership::Certain).await?;
+            if unit.is_worker_service() {
+                let processes = manager.list_processes(&unit.name).await?;
+                let escape::ProcessFindings { escape: process_escape, scopes } =
+                    run_blocking(move || escape::inspect_processes(&cgroup, &processes)).await;
+                escape = escape.or(process_escape);
+                scopes::add_to_record(&manager, root, scopes, Ownership::Certain).await?;
             }
         }
         let is_idle = cgroups.is_empty()
-            && group.units().all(|unit| unit.is_down() || matches!(unit.kind(), "timer" | "path"));
-        if group.root().is_active() || !settings.is_foreign && permit::path(root).exists() {
-            let detached = Box::pin(scopes::detached_units(&manager, &group)).await?;
-            escape = escape.or((!detached.is_empty()).then_some(Escape::ManagerClient));
-            scopes::record(&manager, root, detached, Ownership::Likely).await?;
-            let has_mount = Box::pin(mounts::has_recorded(&manager, &group)).await?;
-            escape = escape.or(has_mount.then_some(Escape::Mount));
+            && group
+                .units()
+                .all(|unit| unit.is_down() || matches!(unit.unit_type(), "timer" | "path"));
+        if group.root().is_active() || !settings.is_pacemaker_managed && permit::path(root).exists()
+        {
+            let detached = Box::pin(scopes::find_detached_units(&manager, &group)).await?;
+            escape = escape.or((!detached.is_empty()).then_some(CgroupEscape::ManagerClient));
+            scopes::add_to_record(&manager, root, detached, Ownership::Likely).await?;
+            let has_mount = Box::pin(mounts::has_marked_mount(&manager, &group)).await?;
+            escape = escape.or(has_mount.then_some(CgroupEscape::Mount));
         }
         if let Some(baseline) = self.recent_baseline(root) {
-            let snapshot = blocking(Snapshot::take).await;
-            let mut new = snapshot.escape_since(&baseline, &running_resources(settings));
-            let sessions = snapshot.sessions_since(&baseline);
+            let snapshot = run_blocking(HostSnapshot::capture).await;
+            let mut new_escape = snapshot.escape_since(&baseline, &running_resources(settings));
+            let sessions = snapshot.session_scopes_since(&baseline);
             if !sessions.is_empty() {
-                let callers: Vec<_> = blocking(move || {
-                    group.units().filter(|unit| scopes::opens_session(unit)).cloned().collect()
+                let callers: Vec<_> = run_blocking(move || {
+                    group
+                        .units()
+                        .filter(|unit| scopes::calls_su_or_runuser(unit))
+                        .cloned()
+                        .collect()
                 })
                 .await;
                 if callers.iter().any(|unit| unit.exec.exec_stop.is_empty()) {
-                    scopes::record(&manager, root, sessions, Ownership::Likely).await?;
-                } else if callers.is_empty() && Box::pin(self.explains_sessions(&manager)).await? {
-                    new = new.filter(|escape| *escape != Escape::NewSession);
+                    scopes::add_to_record(&manager, root, sessions, Ownership::Likely).await?;
+                } else if callers.is_empty()
+                    && Box::pin(self.has_recently_started_su_unit(&manager)).await?
+                {
+                    new_escape = new_escape.filter(|escape| *escape != CgroupEscape::NewSession);
                 }
             }
-            escape = escape.or(new);
+            escape = escape.or(new_escape);
         }
-        let leaf = slice_leaf(root);
+        let leaf = slice_name_suffix(root);
         let cgroup = cgroups.into_iter().min_by_key(|cgroup| cgroup.contains(&leaf));
         Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape, is_idle })
     }
 
-    /// Runs the `monitor` of a unit that another manager starts. The last state of the machine
-    /// before a "not running" is the baseline of the next start.
-    pub(crate) async fn track_baseline(
+    /// Runs `monitor` for a unit that another cluster manager starts. The snapshot taken before the
+    /// latest "not running" result becomes the baseline of the next start.
+    pub(crate) async fn monitor_and_update_baseline(
         &self,
         root: &str,
         monitor: impl Future<Output = Outcome>,
     ) -> Status {
-        let (snapshot, outcome) = (blocking(Snapshot::take).await, monitor.await);
+        let (snapshot, outcome) = (run_blocking(HostSnapshot::capture).await, monitor.await);
         let mut baselines = self.baselines();
         if outcome.status == Status::NotRunning {
-            if let Err(error) = permit::remove_file(&cleanup::baseline_path(root))
+            if let Err(error) = permit::remove_if_exists(&cleanup::baseline_path(root))
                 .and_then(|()| cleanup::save_baseline(root, &snapshot))
             {
-                tracing::warn!(unit = root, %error, "a failed start would skip its stop commands");
+                tracing::warn!(
+                    unit = root,
+                    %error,
+                    "cannot save the unit's baseline; a failed start would skip its stop commands"
+                );
             }
-            baselines.insert(root.to_owned(), (Instant::now(), snapshot));
-        } else if let Some((since, _)) = baselines.get_mut(root).filter(|_| outcome.timed_out) {
-            *since = Instant::now(); // its start is slow
+            baselines.insert(root.to_owned(), StartBaseline::new(snapshot));
+        } else if let Some(baseline) = baselines.get_mut(root).filter(|_| outcome.timed_out) {
+            baseline.started_at = Instant::now(); // the unit is still starting
         }
         outcome.status
     }
 
-    /// Whether a managed unit that calls `su` has just started, so that new sessions are its own.
-    async fn explains_sessions(&self, manager: &Manager) -> zbus::Result<bool> {
+    /// Returns `true` if a managed unit that calls `su` has just started, and so accounts for new
+    /// login sessions.
+    async fn has_recently_started_su_unit(&self, manager: &Manager) -> zbus::Result<bool> {
         let roots: Vec<_> = self.claims().loaded.keys().cloned().collect();
         for root in roots {
             if permit::path(&root).exists() {
-                let unit = manager.load(&root).await?;
-                let began =
+                let unit = manager.load_unit(&root).await?;
+                let started_at =
                     Duration::from_micros(unit.properties.inactive_exit_timestamp_monotonic);
-                if tierce_sys::clock::monotonic() < began + UNIT_STARTUP.end
-                    && blocking(move || scopes::opens_session(&unit)).await
+                if tierce_sys::clock::monotonic() < started_at + UNIT_STARTUP_WINDOW.end
+                    && run_blocking(move || scopes::calls_su_or_runuser(&unit)).await
                 {
                     return Ok(true);
                 }
@@ -506,34 +586,35 @@ impl Systemd {
         Ok(false)
     }
 
-    /// Whether this process can still compare the machine with its state before the unit's start.
-    pub(crate) fn has_baseline(&self, root: &str) -> bool {
-        self.baselines().get(root).is_some_and(|(since, _)| since.elapsed() < UNIT_STARTUP.end)
+    pub(crate) fn has_recent_baseline(&self, root: &str) -> bool {
+        self.baselines()
+            .get(root)
+            .is_some_and(|baseline| baseline.started_at.elapsed() < UNIT_STARTUP_WINDOW.end)
     }
 
-    fn recent_baseline(&self, root: &str) -> Option<Snapshot> {
-        let (since, baseline) = self.baselines().get(root).cloned()?;
-        if since.elapsed() >= UNIT_STARTUP.start {
+    fn recent_baseline(&self, root: &str) -> Option<HostSnapshot> {
+        let StartBaseline { started_at, snapshot } = self.baselines().get(root).cloned()?;
+        if started_at.elapsed() >= UNIT_STARTUP_WINDOW.start {
             self.baselines().remove(root);
         }
-        (since.elapsed() < UNIT_STARTUP.end).then_some(baseline)
+        (started_at.elapsed() < UNIT_STARTUP_WINDOW.end).then_some(snapshot)
     }
 
     pub(crate) fn timeouts(&self) -> MutexGuard<'_, BTreeMap<String, UnitTimeouts>> {
         self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn baselines(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, Snapshot)>> {
+    fn baselines(&self) -> MutexGuard<'_, BTreeMap<String, StartBaseline>> {
         self.baselines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bounds the calls that no action's timeout covers.
+    /// Runs D-Bus calls under `DEFAULT_TIMEOUT`, for callers that no action timeout covers.
     async fn with_manager<T, F: Future<Output = zbus::Result<T>>>(
         &self,
         calls: impl FnOnce(Manager) -> F,
     ) -> Result<T, UnitError> {
         let calls = Box::pin(calls(self.connect().await?));
-        Ok(timeout(DEFAULT_TIMEOUT, calls).await.map_err(|_| UnitError::Timeout)??)
+        Ok(timeout(DEFAULT_ACTION_TIMEOUT, calls).await.map_err(|_| UnitError::Timeout)??)
     }
 
     async fn connect(&self) -> zbus::Result<Manager> {
@@ -542,30 +623,34 @@ impl Systemd {
             return Ok(manager.clone());
         }
         let builder = match &self.bus {
-            Bus::System => zbus::connection::Builder::system(),
-            Bus::Address(address) => zbus::connection::Builder::address(address.as_str()),
+            SystemdBus::System => zbus::connection::Builder::system(),
+            SystemdBus::Address(address) => zbus::connection::Builder::address(address.as_str()),
         };
-        let connection = timeout(BUS_CONNECT, builder.build())
+        let connection = timeout(BUS_CONNECT_TIMEOUT, builder.build())
             .await
-            .map_err(|_| zbus::Error::Failure(format!("no answer in {BUS_CONNECT:?}")))??;
+            .map_err(|_| zbus::Error::Failure(format!("no answer in {BUS_CONNECT_TIMEOUT:?}")))??;
         Ok(current.insert(Manager::new(&connection).await?).clone())
     }
 }
 
-/// Whether a service is down, as far as systemd's files on tmpfs show. That is no proof of a stop.
+/// Checks systemd's invocation link on tmpfs, which works without D-Bus. A missing link does not
+/// prove a complete stop.
 fn has_exited(unit: &str) -> bool {
     let link = format!("/run/systemd/units/invocation:{unit}");
     split_name(unit).1 == "service" && !Path::new(&link).is_symlink()
 }
 
 fn running_resources(settings: &Settings) -> Vec<ResourceSpec> {
-    // The records learn of another manager's starts only afterwards.
-    let records = Records::new(settings).list().0.into_iter();
-    records.filter(|r| r.active || settings.is_foreign).filter_map(|r| r.spec().ok()).collect()
+    // Another cluster manager's starts are recorded late, so its inactive records count too.
+    let records = ResourceRecordStore::new(settings).list().0.into_iter();
+    records
+        .filter(|r| r.active || settings.is_pacemaker_managed)
+        .filter_map(|r| r.to_spec().ok())
+        .collect()
 }
 
 /// Keeps file system calls off the thread that renews the lease.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),

@@ -1,4 +1,4 @@
-//! The files on tmpfs without which systemd skips the start of a managed unit.
+//! Start permits: files on tmpfs without which systemd skips the start of a managed unit.
 //!
 //! A resource has a permit from its start until its stop begins. A condition cannot read a clock,
 //! so each start first runs `tierce-lease@.service`, which removes the permits that have no lease.
@@ -16,8 +16,8 @@ use tierce_sys::fs::AtomicWrite;
 use super::UnitError;
 use super::unit::{Unit, encode_name};
 
-/// Units belong to the whole machine, so all executors share it.
-const DIRECTORY: &str = "/run/tierce/permits";
+/// Units are machine-wide, so all executors share this directory.
+const PERMIT_DIR: &str = "/run/tierce/permits";
 
 #[derive(Serialize, Deserialize)]
 struct Permit {
@@ -28,54 +28,62 @@ struct Permit {
 impl Permit {
     fn is_valid(&self) -> bool {
         let registry = Registry::new(&self.owner);
-        let mut leases = self.tickets.iter().map(|ticket| registry.ticket(ticket).lease());
+        let mut leases = self.tickets.iter().map(|ticket| registry.ticket_dir(ticket).read_lease());
         leases.all(|lease| permits_start(lease, boottime()))
     }
 }
 
 pub(super) fn path(root: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(encode_name(root))
+    Path::new(PERMIT_DIR).join(encode_name(root))
 }
 
 /// The permit that the unit's loaded configuration requires.
 pub(super) fn required_by(unit: &Unit) -> Option<&Path> {
-    let mut paths = unit.properties.conditions.iter().map(|condition| Path::new(&condition.3));
-    paths.find(|path| path.starts_with(DIRECTORY))
+    let mut paths =
+        unit.properties.conditions.iter().map(|condition| Path::new(&condition.argument));
+    paths.find(|path| path.starts_with(PERMIT_DIR))
 }
 
 pub(crate) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), UnitError> {
     let permit = Permit { owner: owner.to_owned(), tickets: tickets.to_vec() };
     let write = || {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(DIRECTORY)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(PERMIT_DIR)?;
         AtomicWrite::volatile().write(&path(root), serde_json::to_vec(&permit)?)
     };
-    write().map_err(UnitError::at(&path(root)))
+    write().map_err(UnitError::for_path(&path(root)))
 }
 
-/// The tickets of the permit of the resource whose unit is `root`, if it has one.
+/// Returns `None` if the permit is missing or unreadable.
 pub(crate) fn permitted_tickets(root: &str) -> Option<Vec<String>> {
     Some(serde_json::from_slice::<Permit>(&fs::read(path(root)).ok()?).ok()?.tickets)
 }
 
-/// Makes systemd skip each further start of the units of the resource whose unit is `root`.
+/// Makes systemd skip all further starts of the units in the group of `root`.
 pub(crate) fn revoke_permit(root: &str) {
     if path(root).exists()
-        && let Err(error) = remove_file(&path(root))
+        && let Err(error) = remove_if_exists(&path(root))
     {
-        tracing::warn!(%error, "the unit can start until its lease ends");
+        tracing::warn!(
+            %error,
+            "cannot revoke the start permit; the unit can start until the lease expires"
+        );
     }
 }
 
-/// Removes each permit that is unreadable, or whose lease is over or unknown. After an error, no
-/// unit may start.
+/// Removes each permit that is unreadable, or whose lease is expired or unknown.
+///
+/// # Errors
+///
+/// Fails if the permit directory cannot be read or a permit cannot be removed. The caller must then
+/// prevent the unit's start.
 pub fn revoke_expired_permits() -> Result<(), UnitError> {
-    let entries = fs::read_dir(DIRECTORY).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    for entry in entries.map_err(UnitError::at(Path::new(DIRECTORY)))? {
+    let entries = fs::read_dir(PERMIT_DIR).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    for entry in entries.map_err(UnitError::for_path(Path::new(PERMIT_DIR)))? {
         let is_being_written = entry.file_name().as_encoded_bytes().ends_with(b"~");
         let content = fs::read(entry.path()).unwrap_or_default();
         let is_valid = serde_json::from_slice(&content).is_ok_and(|p: Permit| p.is_valid());
         if !is_being_written && !is_valid {
-            remove_file(&entry.path())?;
+            remove_if_exists(&entry.path())?;
         }
     }
     Ok(())
@@ -87,7 +95,7 @@ pub(crate) struct IdleMarker(io::Result<fs::File>);
 
 impl IdleMarker {
     fn path(root: &str) -> PathBuf {
-        Path::new(DIRECTORY).join(format!("{}+idle", encode_name(root)))
+        Path::new(PERMIT_DIR).join(format!("{}+idle", encode_name(root)))
     }
 
     pub(crate) fn is_set(root: &str) -> bool {
@@ -100,14 +108,15 @@ impl IdleMarker {
     }
 
     pub(crate) fn set(self, is_idle: bool) {
-        let _ = self.0.and_then(|file| file.set_len(is_idle.into())); // else the stop asks systemd
+        let _ = self.0.and_then(|file| file.set_len(is_idle.into())); // if unset, stops ask systemd
     }
 }
 
-/// Also succeeds if the file does not exist.
-pub(super) fn remove_file(path: &Path) -> Result<(), UnitError> {
+pub(super) fn remove_if_exists(path: &Path) -> Result<(), UnitError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(UnitError::at(path)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(UnitError::for_path(path)(error))
+        }
         _ => Ok(()),
     }
 }

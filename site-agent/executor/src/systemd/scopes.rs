@@ -1,7 +1,8 @@
 //! Follows the processes that leave a unit through `su` or `systemd-run --scope`.
 //!
-//! systemd's stop does not reach them, and their link to the unit ends with their parent. So each
-//! observation records their scopes on tmpfs, and the stop ends with these scopes.
+//! systemd's stop does not reach these processes, and they cannot be traced to the unit once their
+//! parent has exited. Each observation therefore records their scopes on tmpfs, for the last step
+//! of the stop.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,44 +14,45 @@ use serde::{Deserialize, Serialize};
 use tierce_sys::fs::AtomicWrite;
 use tokio::sync::Semaphore;
 
-use super::group::Group;
+use super::group::UnitGroup;
 use super::manager::Manager;
 use super::unit::{ExecCommand, Unit, encode_name, split_name};
-use super::{UnitError, blocking};
-use crate::limits::UNIT_STARTUP;
+use super::{UnitError, run_blocking};
+use crate::limits::UNIT_STARTUP_WINDOW;
 
-const DIRECTORY: &str = "/run/tierce/scopes";
+const SCOPE_RECORD_DIR: &str = "/run/tierce/scopes";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
-const TRANSIENT_UNITS: &str = "/run/systemd/transient";
+const TRANSIENT_UNIT_DIR: &str = "/run/systemd/transient";
 /// The prefixes of transient units that do not come from `systemd-run`.
-const OTHER_CREATORS: [&str; 9] =
+const IGNORED_UNIT_PREFIXES: [&str; 9] =
     ["cri-", "crio-", "docker-", "init.", "libpod-", "machine-", "nerdctl-", "session-", "tierce-"];
 
 /// Without this bound, a script on a dead file server would cost a thread at each monitor.
-static SCRIPT_READERS: Semaphore = Semaphore::const_new(32);
+static SCRIPT_READ_SLOTS: Semaphore = Semaphore::const_new(32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Ownership {
-    /// It has appeared since the unit's start. Tierce does not stop it, but waits for its end.
+    /// The scope appeared after the unit's start. Tierce does not stop it, but the resource is not
+    /// stopped until the scope ends.
     Likely,
-    /// It had a child of the unit.
+    /// The scope has contained a child process of the unit.
     Certain,
 }
 
-fn path(root: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(encode_name(root))
+fn record_path(root: &str) -> PathBuf {
+    Path::new(SCOPE_RECORD_DIR).join(encode_name(root))
 }
 
-/// Whether the resource may have processes in other units.
-pub(crate) fn has_scopes(root: &str) -> bool {
-    path(root).exists()
+/// Returns `true` if the resource may have processes outside its own units.
+pub(crate) fn has_recorded_scopes(root: &str) -> bool {
+    record_path(root).exists()
 }
 
-fn read(root: &str) -> io::Result<BTreeMap<String, Ownership>> {
-    read_file(&path(root))
+fn read_record(root: &str) -> io::Result<BTreeMap<String, Ownership>> {
+    read_record_file(&record_path(root))
 }
 
-fn read_file(path: &Path) -> io::Result<BTreeMap<String, Ownership>> {
+fn read_record_file(path: &Path) -> io::Result<BTreeMap<String, Ownership>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
         content => Ok(serde_json::from_slice(&content?)?),
@@ -58,13 +60,13 @@ fn read_file(path: &Path) -> io::Result<BTreeMap<String, Ownership>> {
 }
 
 fn has_certain_owner(scope: &str) -> bool {
-    let files = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
-    let mut records = files.filter_map(|file| read_file(&file.path()).ok());
+    let files = fs::read_dir(SCOPE_RECORD_DIR).into_iter().flatten().flatten();
+    let mut records = files.filter_map(|file| read_record_file(&file.path()).ok());
     records.any(|scopes| scopes.get(scope) == Some(&Ownership::Certain))
 }
 
 /// Adds scopes to the record of a resource, and drops those that have ended.
-pub(super) async fn record(
+pub(super) async fn add_to_record(
     manager: &Manager,
     root: &str,
     names: Vec<String>,
@@ -74,7 +76,7 @@ pub(super) async fn record(
         return Ok(());
     }
     let mut scopes: BTreeMap<_, _> = names.into_iter().map(|name| (name, ownership)).collect();
-    for (name, earlier) in read(root).map_err(UnitError::at(&path(root)))? {
+    for (name, earlier) in read_record(root).map_err(UnitError::for_path(&record_path(root)))? {
         if let Some(ownership) = scopes.get_mut(&name) {
             *ownership = earlier.max(*ownership);
         } else if manager.has_processes(&name).await? {
@@ -82,16 +84,20 @@ pub(super) async fn record(
         }
     }
     let write = || {
-        fs::create_dir_all(DIRECTORY)?;
-        AtomicWrite::volatile().write(&path(root), serde_json::to_vec(&scopes)?)
+        fs::create_dir_all(SCOPE_RECORD_DIR)?;
+        AtomicWrite::volatile().write(&record_path(root), serde_json::to_vec(&scopes)?)
     };
-    write().map_err(UnitError::at(&path(root)))
+    write().map_err(UnitError::for_path(&record_path(root)))
 }
 
-/// Why a resource whose units are down may still run, with the command that helps.
-pub(super) async fn remains(manager: &Manager, root: &str) -> zbus::Result<Option<String>> {
-    let path = path(root);
-    let Ok(scopes) = read(root) else {
+/// Explains why a resource whose units are down may still be running. Deletes the record if none of
+/// its scopes is left.
+pub(super) async fn leftover_scopes_reason(
+    manager: &Manager,
+    root: &str,
+) -> zbus::Result<Option<String>> {
+    let path = record_path(root);
+    let Ok(scopes) = read_record(root) else {
         return Ok(Some(format!("stop the scopes of {root} by hand, then: rm {}", path.display())));
     };
     for (name, ownership) in &scopes {
@@ -108,47 +114,57 @@ pub(super) async fn remains(manager: &Manager, root: &str) -> zbus::Result<Optio
     Ok(None)
 }
 
-/// Stops the scopes that are certainly the resource's.
-pub(super) async fn stop(manager: &Manager, root: &str) -> zbus::Result<()> {
-    for (name, ownership) in read(root).unwrap_or_default() {
+/// Skips scopes whose ownership is only `Likely`.
+pub(super) async fn stop_owned(manager: &Manager, root: &str) -> zbus::Result<()> {
+    for (name, ownership) in read_record(root).unwrap_or_default() {
         if ownership == Ownership::Certain && manager.has_processes(&name).await? {
-            super::actions::tolerate_refusal(&name, manager.stop(&name).await)?;
+            super::actions::ignore_job_refusal(&name, manager.stop(&name).await)?;
         }
     }
     Ok(())
 }
 
-/// Whether one of the unit's commands or their scripts calls `su`. It blocks.
-pub(super) fn opens_session(unit: &Unit) -> bool {
-    unit.commands().map(source_text).any(|text| has_word(&text, "su") || has_word(&text, "runuser"))
+/// Also searches the scripts that the commands name, so it blocks on file reads.
+pub(super) fn calls_su_or_runuser(unit: &Unit) -> bool {
+    unit.commands()
+        .map(read_command_and_scripts)
+        .any(|text| has_word(&text, "su") || has_word(&text, "runuser"))
 }
 
-/// The transient units that are younger than a member that calls `systemd-run`, and have processes
-/// outside Tierce's slices. systemd does not record who has asked for them.
-pub(super) async fn detached_units(manager: &Manager, group: &Group) -> zbus::Result<Vec<String>> {
-    let files = fs::read_dir(TRANSIENT_UNITS).into_iter().flatten().flatten();
+/// Lists the transient units that started after a member that calls `systemd-run`, and that have
+/// processes outside Tierce's slices. This is a heuristic, because systemd does not record who
+/// created a unit.
+pub(super) async fn find_detached_units(
+    manager: &Manager,
+    group: &UnitGroup,
+) -> zbus::Result<Vec<String>> {
+    let files = fs::read_dir(TRANSIENT_UNIT_DIR).into_iter().flatten().flatten();
     let mut names: Vec<_> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
     names.retain(|name| {
         matches!(split_name(name).1, "service" | "scope")
-            && !OTHER_CREATORS.iter().any(|prefix| name.starts_with(prefix))
+            && !IGNORED_UNIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             && !group.contains(name)
     });
     if names.is_empty() {
         return Ok(names);
     }
-    let reader = SCRIPT_READERS.acquire().await;
-    let units: Vec<_> = group.units().filter(|unit| start_time(unit) != 0).cloned().collect();
-    let launchers: Vec<_> = blocking(move || {
+    let reader = SCRIPT_READ_SLOTS.acquire().await;
+    let units: Vec<_> = group.units().filter(|unit| start_time_usec(unit) != 0).cloned().collect();
+    let launchers: Vec<_> = run_blocking(move || {
         let _reader = reader;
-        units.iter().flat_map(launchers).collect()
+        units.iter().flat_map(launch_candidates).collect()
     })
     .await;
     let mut detached = Vec::new();
     for name in names {
-        for (period, text) in &launchers {
+        for LaunchCandidate { period, text } in &launchers {
             if may_launch(text, &name)
-                && manager.processes(&name).await?.iter().any(|(at, ..)| !at.contains("tierce_"))
-                && period.contains(&start_time(&manager.load(&name).await?))
+                && manager
+                    .list_processes(&name)
+                    .await?
+                    .iter()
+                    .any(|p| !p.cgroup.contains("tierce_"))
+                && period.contains(&start_time_usec(&manager.load_unit(&name).await?))
             {
                 detached.push(name.clone());
             }
@@ -157,31 +173,46 @@ pub(super) async fn detached_units(manager: &Manager, group: &Group) -> zbus::Re
     Ok(detached)
 }
 
-fn start_time(unit: &Unit) -> u64 {
+fn start_time_usec(unit: &Unit) -> u64 {
     unit.properties.inactive_exit_timestamp_monotonic
 }
 
-/// The text of each command, with the monotonic microseconds in which it can run. It blocks.
-fn launchers(unit: &Unit) -> Vec<(RangeInclusive<u64>, String)> {
-    let (exec, began) = (&unit.exec, start_time(unit));
-    let ready = unit.properties.active_enter_timestamp_monotonic;
-    // A command can leave `systemd-run` in the background.
-    let margin = UNIT_STARTUP.start.as_micros() as u64;
-    let ready = if unit.has_completed_start() { ready + margin } else { u64::MAX };
-    let early = exec.exec_start_pre.iter().chain(&exec.exec_start_post).map(|c| (ready, c));
-    let others = exec.exec_start.iter().chain(unit.stop_commands()).map(|c| (u64::MAX, c));
-    early.chain(others).map(|(end, command)| (began..=end, source_text(command))).collect()
+/// A command of a unit that might call `systemd-run`.
+struct LaunchCandidate {
+    /// The time in which the command can run, in microseconds of the monotonic clock.
+    period: RangeInclusive<u64>,
+    /// The command line, followed by the scripts that it names.
+    text: String,
 }
 
-/// Whether a call of `systemd-run` in `text` can create the unit `name` outside the caller's slice.
+/// Blocks on file reads.
+fn launch_candidates(unit: &Unit) -> Vec<LaunchCandidate> {
+    let (exec, started_at) = (&unit.exec, start_time_usec(unit));
+    let ready_at = unit.properties.active_enter_timestamp_monotonic;
+    // A command can leave `systemd-run` in the background.
+    let margin = UNIT_STARTUP_WINDOW.start.as_micros() as u64;
+    let ready_at = if unit.has_completed_start() { ready_at + margin } else { u64::MAX };
+    let early = exec.exec_start_pre.iter().chain(&exec.exec_start_post).map(|c| (ready_at, c));
+    let others = exec.exec_start.iter().chain(unit.stop_commands()).map(|c| (u64::MAX, c));
+    early
+        .chain(others)
+        .map(|(end, command)| LaunchCandidate {
+            period: started_at..=end,
+            text: read_command_and_scripts(command),
+        })
+        .collect()
+}
+
+/// Returns `true` if a `systemd-run` call in `text` could create the unit `name` outside the
+/// caller's slice.
 fn may_launch(text: &str, name: &str) -> bool {
     let text = text.replace("\\\n", " ");
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let mut calls = lines.filter(|l| has_word(l, "systemd-run") && !has_word(l, "--slice-inherit"));
     calls.any(|call| {
-        let words = call.split([' ', '\t', '=', '"', '\'']).filter(|word| !word.is_empty());
+        let args = call.split([' ', '\t', '=', '"', '\'']).filter(|arg| !arg.is_empty());
         let prefix_after = |option| {
-            let value = words.clone().skip_while(|word| *word != option).nth(1)?;
+            let value = args.clone().skip_while(|arg| *arg != option).nth(1)?;
             value.split(['$', '`']).next()
         };
         match prefix_after("--unit") {
@@ -197,11 +228,11 @@ fn may_launch(text: &str, name: &str) -> bool {
 }
 
 fn has_word(text: &str, word: &str) -> bool {
-    text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c)).any(|found| found == word)
+    text.split(|c: char| !c.is_alphanumeric() && !"_-.".contains(c)).any(|token| token == word)
 }
 
-/// The command line, and the scripts that it names. It blocks.
-fn source_text(command: &ExecCommand) -> String {
+/// Blocks on file reads. Each script is truncated to `MAX_SCRIPT_BYTES`.
+fn read_command_and_scripts(command: &ExecCommand) -> String {
     let script = |program: &String| {
         let directories = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
         let paths = directories.map(|directory| Path::new(directory).join(program));
@@ -218,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_claims_only_the_names_that_it_can_create() {
+    fn systemd_run_call_matches_only_names_it_can_create() {
         for (text, expected) in [
             ("systemd-run work", [true, false]),
             (" # systemd-run work", [false, false]),

@@ -1,4 +1,4 @@
-//! The names and the properties of units. It does no I/O.
+//! Names and properties of systemd units. This module does no I/O.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) fn mount_point(name: &str) -> Option<String> {
     Some(format!("/{}", name.strip_suffix(".mount")?.replace('-', "/").replace("\\x2d", "-")))
 }
 
-/// Whether the name alone shows that the machine itself needs the unit.
+/// Returns `true` if the name alone identifies a unit of the operating system or of Tierce.
 pub(super) fn is_system_name(name: &str) -> bool {
     matches!(split_name(name).1, "device" | "slice" | "scope" | "swap")
         || ["systemd-", "sysinit.", "dbus", "tierce-"].iter().any(|prefix| name.starts_with(prefix))
@@ -84,8 +84,7 @@ properties!(UnitProperties {
     drop_in_paths: Vec<String>,
     documentation: Vec<String>,
     default_dependencies: bool,
-    /// The type, whether it triggers, whether it is negated, the argument and the last result.
-    conditions: Vec<(String, bool, bool, String, i32)>,
+    conditions: Vec<Condition>,
     on_failure: Vec<String>,
     before: Vec<String>,
     wants: Vec<String>,
@@ -137,6 +136,16 @@ properties!(ExecProperties {
     memory_low: u64,
 });
 
+/// An entry in a unit's `Conditions` property. The field order is the D-Bus signature.
+#[derive(Clone, Debug, serde::Deserialize, Type)]
+pub(super) struct Condition {
+    _kind: String,
+    _is_trigger: bool,
+    _is_negated: bool,
+    pub(super) argument: String,
+    _last_result: i32,
+}
+
 /// A command of a unit, with the result of its last run. Times are in microseconds.
 #[derive(Clone, Debug, Default, serde::Deserialize, Type)]
 pub(super) struct ExecCommand {
@@ -154,22 +163,22 @@ pub(super) struct ExecCommand {
     pub(super) status: i32,
 }
 
-/// A unit at one instant.
+/// A snapshot of a unit's properties.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unit {
-    /// Its main name, also if it was loaded by an alias.
+    /// The canonical name, even if the unit was loaded through an alias.
     pub(super) name: String,
     pub(super) properties: UnitProperties,
-    /// Empty unless it is a service or a socket.
+    /// Has default values unless the unit is a service or a socket.
     pub(super) exec: ExecProperties,
 }
 
 impl Unit {
-    pub(super) fn kind(&self) -> &str {
+    pub(super) fn unit_type(&self) -> &str {
         split_name(&self.name).1
     }
 
-    pub(super) fn state(&self) -> &str {
+    pub(super) fn active_state(&self) -> &str {
         &self.properties.active_state
     }
 
@@ -177,30 +186,31 @@ impl Unit {
         self.properties.load_state == "loaded"
     }
 
-    /// A unit serves while it reloads.
+    /// Includes reloading, during which a unit keeps serving.
     pub(super) fn is_active(&self) -> bool {
-        matches!(self.state(), "active" | "reloading" | "refreshing")
+        matches!(self.active_state(), "active" | "reloading" | "refreshing")
     }
 
     pub(super) fn is_down(&self) -> bool {
-        matches!(self.state(), "inactive" | "failed")
+        matches!(self.active_state(), "inactive" | "failed")
     }
 
-    /// Whether its last start has reached the state `active`.
+    /// Returns `true` if the latest start reached the state `active`.
     pub(super) fn has_completed_start(&self) -> bool {
-        let began = self.properties.inactive_exit_timestamp_monotonic;
-        (1..=self.properties.active_enter_timestamp_monotonic).contains(&began)
+        let started_at = self.properties.inactive_exit_timestamp_monotonic;
+        (1..=self.properties.active_enter_timestamp_monotonic).contains(&started_at)
     }
 
-    /// Whether its main process has run for a while and has just exited by itself without an error.
-    /// `now` is the monotonic clock.
-    pub(super) fn has_finished_its_work(&self, now: Duration) -> bool {
+    /// Requires that the main process ran for `MIN_UPTIME` and then exited on its own. `now` is a
+    /// reading of the monotonic clock.
+    pub(super) fn has_just_exited_cleanly(&self, now: Duration) -> bool {
         let earliest =
             self.properties.active_enter_timestamp_monotonic + MIN_UPTIME.as_micros() as u64;
         let while_active = earliest..=self.properties.active_exit_timestamp_monotonic;
-        // Its stop commands can take long after the exit.
+        // Count from when the unit became inactive, because stop commands can run long after the
+        // exit.
         let end = Duration::from_micros(self.properties.inactive_enter_timestamp_monotonic);
-        self.state() == "inactive"
+        self.active_state() == "inactive"
             && now < end + RESTART_WINDOW
             && self.exec.exec_main_code == nix::libc::CLD_EXITED
             && while_active.contains(&self.exec.exec_main_exit_timestamp_monotonic)
@@ -210,45 +220,48 @@ impl Unit {
         self.properties.job.0 != 0
     }
 
-    /// Whether it has crashed, and systemd is about to restart it.
+    /// Returns `true` if the unit has crashed and systemd is about to restart it.
     pub(super) fn awaits_restart(&self) -> bool {
         self.properties.sub_state.starts_with("auto-restart") && self.exec.result != "success"
     }
 
     pub(super) fn is_trigger(&self) -> bool {
-        matches!(self.kind(), "socket" | "timer" | "path" | "automount")
+        matches!(self.unit_type(), "socket" | "timer" | "path" | "automount")
     }
 
-    /// Whether it only groups other units, like a target or Debian's postgresql.service.
+    /// An umbrella only groups other units, like a target or Debian's postgresql.service.
     pub(super) fn is_umbrella(&self) -> bool {
         let does_nothing =
             |command: &ExecCommand| command.program.rsplit('/').next() == Some("true");
-        self.kind() == "target" || self.exec.remain_after_exit && self.commands().all(does_nothing)
+        self.unit_type() == "target"
+            || self.exec.remain_after_exit && self.commands().all(does_nothing)
     }
 
-    /// Whether it is a service that does work itself.
-    pub(super) fn is_worker(&self) -> bool {
-        self.kind() == "service" && !self.is_umbrella()
+    /// A worker is any service that is not an umbrella.
+    pub(super) fn is_worker_service(&self) -> bool {
+        self.unit_type() == "service" && !self.is_umbrella()
     }
 
-    /// Whether the machine itself needs it.
+    /// System units are those that the machine itself needs, including early-boot units.
     pub(super) fn is_system_unit(&self) -> bool {
-        !self.properties.default_dependencies || self.is_special() || is_system_name(&self.name)
+        !self.properties.default_dependencies
+            || self.is_systemd_special()
+            || is_system_name(&self.name)
     }
 
-    /// Whether systemd defines its meaning, as it does for multi-user.target.
-    pub(super) fn is_special(&self) -> bool {
+    /// Matches the units documented in systemd.special(7), such as multi-user.target.
+    pub(super) fn is_systemd_special(&self) -> bool {
         self.properties.documentation.iter().any(|page| page == "man:systemd.special(7)")
     }
 
-    /// The units that its start pulls in.
+    /// The units that a start of this unit pulls in.
     pub(super) fn dependencies(&self) -> impl Iterator<Item = &String> {
         let UnitProperties { wants, requires, binds_to, upholds, .. } = &self.properties;
         [wants, requires, binds_to, upholds].into_iter().flatten()
     }
 
-    /// The loaded units that can start it.
-    pub(super) fn users(&self) -> impl Iterator<Item = &String> {
+    /// The loaded units that can start this unit, including its triggers.
+    pub(super) fn reverse_dependencies(&self) -> impl Iterator<Item = &String> {
         let UnitProperties { wanted_by, required_by, bound_by, triggered_by, .. } =
             &self.properties;
         [wanted_by, required_by, bound_by, triggered_by].into_iter().flatten()

@@ -1,4 +1,4 @@
-//! Runs in the crash kernel, and tells the other nodes that it does.
+//! Runs in the crash kernel, and announces the crash and the dump's progress to the other nodes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,57 +7,56 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tierce_kdump::{Message, Stage};
+use tierce_kdump::{CrashAnnouncement, DumpStage};
 use tierce_remedy::Tierce;
 
-use crate::identity::{Identity, PLACES};
+use crate::identity::{CrashIdentity, KEY_FILE_PATHS};
 
 /// The memory of the kernel that has crashed. Only a crash kernel has this file.
 const VMCORE: &str = "/proc/vmcore";
-/// The pause between two announcements.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Progress is measured at every so many announcements, because that reads much of `/proc`.
-const MEASURE_EVERY: u64 = 5;
-/// How often the end is announced.
-const REPEATS: usize = 3;
-/// Where Pacemaker's `fence_kdump` listens.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+/// Progress is not measured for every announcement, because that reads much of `/proc`.
+const ROUNDS_PER_MEASUREMENT: u64 = 5;
+/// UDP may lose datagrams, so the end of the dump is announced several times.
+const END_ANNOUNCEMENTS: usize = 3;
+/// The UDP port on which Pacemaker's `fence_kdump` listens.
 const FENCE_KDUMP_PORT: u16 = 7410;
-/// Its datagram: a magic number and the version, in the machine's byte order.
-const FENCE_KDUMP: [u32; 2] = [0x1B30_2A40, 1];
+/// A magic number and the version, sent in native byte order.
+const FENCE_KDUMP_DATAGRAM: [u32; 2] = [0x1B30_2A40, 1];
 
-/// Announces the crash until the machine ends. It may start before the network is up.
-pub(crate) fn dumping() -> io::Result<()> {
-    let own = identity()?;
+/// Repeats the announcement until the machine is reset. May be called before the network is up.
+pub(crate) fn announce_crash() -> io::Result<()> {
+    let identity = load_identity()?;
     let mut writers = BTreeMap::new();
     for round in 1.. {
-        send(&own, Stage::Dumping, writers.values().sum());
-        if round % MEASURE_EVERY == 0 {
-            writers.extend(written_by_readers_of(Path::new(VMCORE)));
+        send_to_peers(&identity, DumpStage::Dumping, writers.values().sum());
+        if round % ROUNDS_PER_MEASUREMENT == 0 {
+            writers.extend(bytes_written_by_readers(Path::new(VMCORE)));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(ANNOUNCE_INTERVAL);
     }
     Ok(())
 }
 
-/// Announces that the machine may lose its power now.
-pub(crate) fn ended() -> io::Result<()> {
-    let own = identity()?;
+/// Syncs the file systems first, because the peers may then cut the machine's power.
+pub(crate) fn announce_dump_end() -> io::Result<()> {
+    let identity = load_identity()?;
     nix::unistd::sync();
-    for _ in 0..REPEATS {
-        send(&own, Stage::Ended, 0);
-        std::thread::sleep(PAUSE);
+    for _ in 0..END_ANNOUNCEMENTS {
+        send_to_peers(&identity, DumpStage::Ended, 0);
+        std::thread::sleep(ANNOUNCE_INTERVAL);
     }
     Ok(())
 }
 
-fn identity() -> io::Result<Identity> {
+fn load_identity() -> io::Result<CrashIdentity> {
     if !Path::new(VMCORE).exists() {
         return Err(io::Error::other(
-            "this is no crash kernel; nothing was sent; see docs/crash-dumps.md",
+            "not running in a crash kernel; nothing was sent; see docs/crash-dumps.md",
         ));
     }
-    let text = PLACES.iter().find_map(|place| fs::read_to_string(place).ok());
-    text.as_deref().and_then(Identity::parse).ok_or_else(|| {
+    let text = KEY_FILE_PATHS.iter().find_map(|path| fs::read_to_string(path).ok());
+    text.as_deref().and_then(CrashIdentity::parse).ok_or_else(|| {
         io::Error::other(format!(
             "this crash kernel has no key; nothing was sent; after the reboot: {}",
             Tierce::Doctor
@@ -65,31 +64,38 @@ fn identity() -> io::Result<Identity> {
     })
 }
 
-fn send(own: &Identity, stage: Stage, written: u64) {
+fn send_to_peers(identity: &CrashIdentity, stage: DumpStage, bytes_written: u64) {
     let uptime = tierce_sys::clock::monotonic();
-    let signed =
-        Message { node: &own.node, boot: &own.boot, stage, uptime, written }.sign(&own.key);
-    let plain = FENCE_KDUMP.map(u32::to_ne_bytes).concat();
-    for peer in &own.peers {
-        // Each peer has a new socket, so datagrams that wait for a dead one hold up no other.
-        let any = if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let signed = CrashAnnouncement {
+        node: &identity.node,
+        boot_id: &identity.boot_id,
+        stage,
+        uptime,
+        bytes_written,
+    }
+    .sign(&identity.key);
+    let legacy = FENCE_KDUMP_DATAGRAM.map(u32::to_ne_bytes).concat();
+    for peer in &identity.peers {
+        // Use one socket per peer, so that datagrams queued for a dead peer do not delay the
+        // others.
+        let wildcard = if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         // Sending fails until the network is up.
-        let _ = UdpSocket::bind(any).and_then(|socket| {
+        let _ = UdpSocket::bind(wildcard).and_then(|socket| {
             socket.send_to(&signed, peer)?;
-            socket.send_to(&plain, SocketAddr::new(peer.ip(), FENCE_KDUMP_PORT))
+            socket.send_to(&legacy, SocketAddr::new(peer.ip(), FENCE_KDUMP_PORT))
         });
     }
 }
 
-/// The bytes that each process has written that has this file open. That measures a dump's
-/// progress, whether it goes to a disk, a pipe or the network.
-fn written_by_readers_of(file: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
-    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+/// Yields the `/proc` directory and the bytes written of each process that has `file` open. This
+/// measures a dump's progress, whether it goes to a disk, a pipe or the network.
+fn bytes_written_by_readers(file: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
     entries(Path::new("/proc")).filter_map(move |process| {
         process.file_name().to_str()?.parse::<u32>().ok()?;
         let process = process.path();
-        let mut open = entries(&process.join("fd"));
-        open.find(|fd| fs::read_link(fd.path()).is_ok_and(|target| target == file))?;
+        let mut fds = entries(&process.join("fd"));
+        fds.find(|fd| fs::read_link(fd.path()).is_ok_and(|target| target == file))?;
         let counters = fs::read_to_string(process.join("io")).ok()?;
         let written = counters.lines().find_map(|line| line.strip_prefix("wchar: "))?;
         Some((process, written.parse().ok()?))

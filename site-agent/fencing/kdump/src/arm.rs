@@ -22,95 +22,98 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, unshare};
 use tierce_kdump::{PublicKey, SecretKey};
 
-use crate::failed;
-use crate::identity::Identity;
+use crate::error_context;
+use crate::identity::CrashIdentity;
 
-const PRIVATE: &str = "/run/tierce-dump";
+const RAMFS_DIR: &str = "/run/tierce-dump";
 const REAL_KEXEC: &str = "/run/tierce-dump/kexec";
-const ARCHIVE: &str = "/run/tierce-dump/archive";
-const INITRAMFS: &str = "/run/tierce-dump/initramfs";
-/// It exists while the last call of `kexec -p` has loaded the key.
-const HAS_KEY: &str = "/run/tierce-dump/has-key";
-/// A loader calls `kexec` several times. It is taken to be done after this pause, in milliseconds.
-const QUIET_MS: u16 = 2_000;
-/// The pause between two searches for a `kexec` that is not installed, in milliseconds.
-const SEARCH_MS: u16 = 60_000;
+const KEY_ARCHIVE: &str = "/run/tierce-dump/archive";
+const INITRAMFS_COPY: &str = "/run/tierce-dump/initramfs";
+/// Exists only if the most recent `kexec -p` loaded the key.
+const KEY_LOADED_MARKER: &str = "/run/tierce-dump/has-key";
+/// A loader calls `kexec` several times. It counts as finished after this long without a call.
+const LOADER_SETTLE_MS: u16 = 2_000;
+/// Applies only while `kexec` is not installed.
+const KEXEC_SEARCH_INTERVAL_MS: u16 = 60_000;
 
 /// The command line of `arm` and `watch`.
-pub(crate) struct Request<'a> {
+pub(crate) struct ArmRequest<'a> {
     node: &'a str,
     peers: Vec<SocketAddr>,
-    loader: (&'a str, &'a [&'a str]),
+    loader_program: &'a str,
+    loader_args: &'a [&'a str],
 }
 
-impl<'a> Request<'a> {
-    pub(crate) fn parse(words: &'a [&'a str]) -> Option<Self> {
-        let (own, loader) = words.split_at(words.iter().position(|word| *word == "--")?);
-        let (node, peers) = own.split_first().filter(|(node, _)| !node.contains('\n'))?;
+impl<'a> ArmRequest<'a> {
+    pub(crate) fn parse(args: &'a [&'a str]) -> Option<Self> {
+        let (node_args, loader) = args.split_at(args.iter().position(|arg| *arg == "--")?);
+        let (node, peers) = node_args.split_first().filter(|(node, _)| !node.contains('\n'))?;
         let peers = peers.iter().map(|peer| peer.parse().ok()).collect::<Option<_>>()?;
         let (program, arguments) = loader[1..].split_first()?;
-        Some(Self { node, peers, loader: (program, arguments) })
+        Some(Self { node, peers, loader_program: program, loader_args: arguments })
     }
 }
 
-/// Prints the result of an attempt in one line.
-pub(crate) fn report(result: io::Result<PublicKey>) -> ExitCode {
+/// Prints exactly one line: `key=PUBLIC_KEY` or `error=REASON`.
+pub(crate) fn print_result(result: io::Result<PublicKey>) -> ExitCode {
     let (line, code) = match result {
         Ok(key) => (format!("key={key}"), ExitCode::SUCCESS),
-        Err(why) => (format!("error={why}").replace(char::is_control, " "), ExitCode::FAILURE),
+        Err(error) => (format!("error={error}").replace(char::is_control, " "), ExitCode::FAILURE),
     };
     // The reader may have ended meanwhile.
     let _ = writeln!(io::stdout(), "{line}");
     code
 }
 
-fn kexec() -> io::Result<PathBuf> {
+fn find_kexec() -> io::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders = [PathBuf::from("/sbin")].into_iter().chain(std::env::split_paths(&path));
-    let found = folders.find_map(|folder| folder.join("kexec").canonicalize().ok());
+    let mut dirs = [PathBuf::from("/sbin")].into_iter().chain(std::env::split_paths(&path));
+    let found = dirs.find_map(|dir| dir.join("kexec").canonicalize().ok());
     found.ok_or_else(|| io::Error::other("kexec is not installed"))
 }
 
-fn is_loaded() -> bool {
+fn is_crash_kernel_loaded() -> bool {
     fs::read("/sys/kernel/kexec_crash_loaded").is_ok_and(|flag| flag.starts_with(b"1"))
 }
 
-/// Reloads the crash kernel with a new key. It loads none if an operator has unloaded it.
-pub(crate) fn arm(request: &Request<'_>) -> io::Result<PublicKey> {
-    if !is_loaded() {
+/// Fails if no crash kernel is loaded, so that it never undoes an operator's unload.
+pub(crate) fn reload_with_new_key(request: &ArmRequest<'_>) -> io::Result<PublicKey> {
+    if !is_crash_kernel_loaded() {
         return Err(io::Error::other("no crash kernel is loaded"));
     }
     let mut key = SecretKey([0; 32]);
-    getrandom::fill(&mut key.0).map_err(failed("making a key"))?;
-    let boot = tierce_sys::boot_id()?;
-    let own = Identity { key, node: request.node.to_owned(), boot, peers: request.peers.clone() };
-    replace(&kexec()?).map_err(failed("making a private mount namespace"))?;
-    fs::write(ARCHIVE, own.archive())?;
-    let (program, arguments) = request.loader;
+    getrandom::fill(&mut key.0).map_err(error_context("generating a key"))?;
+    let boot_id = tierce_sys::boot_id()?;
+    let identity =
+        CrashIdentity { key, node: request.node.to_owned(), boot_id, peers: request.peers.clone() };
+    intercept_kexec(&find_kexec()?).map_err(error_context("creating a private mount namespace"))?;
+    fs::write(KEY_ARCHIVE, identity.to_cpio())?;
+    let program = request.loader_program;
     let mut loader = Command::new(program);
-    loader.args(arguments).stdin(Stdio::null()).stdout(io::stderr());
-    let status = loader.status().map_err(failed(program))?;
+    loader.args(request.loader_args).stdin(Stdio::null()).stdout(io::stderr());
+    let status = loader.status().map_err(error_context(program))?;
     if !status.success() {
-        return Err(failed(program)(status));
+        return Err(error_context(program)(status));
     }
-    if !is_loaded() || !Path::new(HAS_KEY).exists() {
+    if !is_crash_kernel_loaded() || !Path::new(KEY_LOADED_MARKER).exists() {
         return Err(io::Error::other(format!(
             "{program} has not loaded an initramfs with the key"
         )));
     }
-    Ok(own.key.public())
+    Ok(identity.key.public_key())
 }
 
-/// Makes this program the `kexec` of this process and its children.
-fn replace(kexec: &Path) -> io::Result<()> {
+/// Enters a private mount namespace, and bind-mounts this program over `kexec` there.
+fn intercept_kexec(kexec: &Path) -> io::Result<()> {
     const NONE: Option<&str> = None;
     let bind = |from: &Path, to: &Path| mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE);
-    // In the new namespace, the kernel would name this file without regard to a changed root.
+    // Resolve the path first: in the new namespace, the kernel would report it without regard to a
+    // chroot.
     let program = std::env::current_exe()?;
-    fs::create_dir_all(PRIVATE)?;
+    fs::create_dir_all(RAMFS_DIR)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
-    mount(Some("ramfs"), PRIVATE, Some("ramfs"), MsFlags::empty(), Some("mode=700"))?;
+    mount(Some("ramfs"), RAMFS_DIR, Some("ramfs"), MsFlags::empty(), Some("mode=700"))?;
     File::create(REAL_KEXEC)?;
     bind(kexec, Path::new(REAL_KEXEC))?;
     Ok(bind(&program, kexec)?)
@@ -118,13 +121,13 @@ fn replace(kexec: &Path) -> io::Result<()> {
 
 /// Acts as `kexec` for the loader. If the key cannot be added, it makes the loader's own call,
 /// because a crash kernel without a key is better than none.
-pub(crate) fn as_kexec(arguments: &[OsString]) -> ExitCode {
-    if arguments.iter().any(|word| word == "-p" || word == "--load-panic") {
-        let _ = fs::remove_file(HAS_KEY);
-        if let Some((initramfs, changed)) = redirected(arguments) {
-            match load_with_key(&initramfs, &changed) {
+pub(crate) fn run_as_kexec(arguments: &[OsString]) -> ExitCode {
+    if arguments.iter().any(|arg| arg == "-p" || arg == "--load-panic") {
+        let _ = fs::remove_file(KEY_LOADED_MARKER);
+        if let Some((initramfs, rewritten)) = redirect_initrd_arg(arguments) {
+            match load_with_key(&initramfs, &rewritten) {
                 Ok(()) => return ExitCode::SUCCESS,
-                Err(why) => eprintln!("tierce-dump: the crash kernel gets no key: {why}"),
+                Err(error) => eprintln!("tierce-dump: the crash kernel gets no key: {error}"),
             }
         }
     }
@@ -132,57 +135,67 @@ pub(crate) fn as_kexec(arguments: &[OsString]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The initramfs that the arguments name, and the arguments with our copy in its place.
-fn redirected(arguments: &[OsString]) -> Option<(PathBuf, Vec<OsString>)> {
-    let mut changed = arguments.to_vec();
-    let is_it = |word: &OsString| word.as_bytes().starts_with(b"--initrd");
-    let at = arguments.iter().rposition(is_it)?;
-    let named = match arguments[at].to_str()?.split_once('=') {
+/// Returns the original initramfs path, and the arguments with `INITRAMFS_COPY` in its place.
+fn redirect_initrd_arg(arguments: &[OsString]) -> Option<(PathBuf, Vec<OsString>)> {
+    let mut rewritten = arguments.to_vec();
+    let is_initrd = |arg: &OsString| arg.as_bytes().starts_with(b"--initrd");
+    let index = arguments.iter().rposition(is_initrd)?;
+    let original = match arguments[index].to_str()?.split_once('=') {
         Some((_, path)) => path.into(),
-        None => (at + 1 < changed.len()).then(|| changed.remove(at + 1))?,
+        None => (index + 1 < rewritten.len()).then(|| rewritten.remove(index + 1))?,
     };
-    changed[at] = format!("--initrd={INITRAMFS}").into();
-    Some((named.into(), changed))
+    rewritten[index] = format!("--initrd={INITRAMFS_COPY}").into();
+    Some((original.into(), rewritten))
 }
 
 fn load_with_key(initramfs: &Path, arguments: &[OsString]) -> io::Result<()> {
-    let mut both = fs::read(initramfs)?;
+    let mut combined = fs::read(initramfs)?;
     // An archive begins at a multiple of four. The kernel's LZ4 reader needs four zeros to stop.
-    both.resize(both.len().next_multiple_of(4) + 4, 0);
-    both.extend(fs::read(ARCHIVE)?);
-    fs::write(INITRAMFS, both)?;
+    combined.resize(combined.len().next_multiple_of(4) + 4, 0);
+    combined.extend(fs::read(KEY_ARCHIVE)?);
+    fs::write(INITRAMFS_COPY, combined)?;
     let status = Command::new(REAL_KEXEC).args(arguments).status()?;
-    if status.success() { fs::write(HAS_KEY, "") } else { Err(failed("kexec")(status)) }
+    if status.success() {
+        fs::write(KEY_LOADED_MARKER, "")
+    } else {
+        Err(error_context("kexec")(status))
+    }
 }
 
-/// Arms now, and again after each use of `kexec` by another program. The distribution reloads the
-/// crash kernel when processors or memory change, and the kernel does not report a reload.
-pub(crate) fn watch(words: &[&str]) -> io::Result<()> {
+/// Installs a key now, and again after each use of `kexec` by another program, until stdin closes.
+/// The distribution reloads the crash kernel when processors or memory change, and the kernel does
+/// not report a reload.
+pub(crate) fn keep_armed(args: &[&str]) -> io::Result<()> {
     let program = std::env::current_exe()?;
     loop {
-        // The key is made in a process of its own, so that this one never has it.
-        Command::new(&program).arg("arm").args(words).status().map_err(failed("tierce-dump"))?;
-        let mut uses = kexec().ok().map(|kexec| uses_of(&kexec)).transpose()?;
-        let mut timeout = if uses.is_some() { PollTimeout::NONE } else { SEARCH_MS.into() };
+        // A child process generates the key, so that this long-lived process never holds it.
+        Command::new(&program)
+            .arg("arm")
+            .args(args)
+            .status()
+            .map_err(error_context("tierce-dump"))?;
+        let mut inotify = find_kexec().ok().map(|kexec| watch_executions(&kexec)).transpose()?;
+        let mut timeout =
+            if inotify.is_some() { PollTimeout::NONE } else { KEXEC_SEARCH_INTERVAL_MS.into() };
         loop {
             let input = io::stdin();
-            let files = [Some(input.as_fd()), uses.as_ref().map(File::as_fd)];
-            let waited = files.into_iter().flatten().map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            let mut waited: Vec<_> = waited.collect();
-            if poll(&mut waited, timeout)? == 0 {
+            let files = [Some(input.as_fd()), inotify.as_ref().map(File::as_fd)];
+            let poll_fds = files.into_iter().flatten().map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let mut poll_fds: Vec<_> = poll_fds.collect();
+            if poll(&mut poll_fds, timeout)? == 0 {
                 break;
             }
-            if waited[0].any() == Some(true) {
+            if poll_fds[0].any() == Some(true) {
                 return Ok(());
             }
-            uses.as_mut().map(|uses| uses.read(&mut [0; 4096])).transpose()?;
-            timeout = QUIET_MS.into();
+            inotify.as_mut().map(|inotify| inotify.read(&mut [0; 4096])).transpose()?;
+            timeout = LOADER_SETTLE_MS.into();
         }
     }
 }
 
-/// A file that becomes readable when a program has run or has been replaced.
-fn uses_of(program: &Path) -> io::Result<File> {
+/// Returns an inotify descriptor that becomes readable when `program` has run or has been replaced.
+fn watch_executions(program: &Path) -> io::Result<File> {
     let checked = |result| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) };
     let path = CString::new(program.as_os_str().as_bytes())?;
     // SAFETY: the call takes no pointer.
@@ -200,22 +213,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_initramfs_is_replaced_in_both_spellings() {
-        let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
-        let changed = words(&format!("-p --initrd={INITRAMFS} /vmlinuz"));
+    fn initrd_arg_is_redirected_with_or_without_equals_sign() {
+        let split_args = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+        let rewritten = split_args(&format!("-p --initrd={INITRAMFS_COPY} /vmlinuz"));
         for line in ["-p --initrd=/a=b /vmlinuz", "-p --initrd /a=b /vmlinuz"] {
-            assert_eq!(redirected(&words(line)), Some(("/a=b".into(), changed.clone())));
+            assert_eq!(
+                redirect_initrd_arg(&split_args(line)),
+                Some(("/a=b".into(), rewritten.clone()))
+            );
         }
-        assert_eq!(redirected(&words("-p -u")), None);
-        assert_eq!(redirected(&words("-p --initrd")), None);
+        assert_eq!(redirect_initrd_arg(&split_args("-p -u")), None);
+        assert_eq!(redirect_initrd_arg(&split_args("-p --initrd")), None);
     }
 
     #[test]
-    fn a_request_needs_a_node_addresses_with_ports_and_a_loader() {
-        let is_read = |line: &str| Request::parse(&line.split(' ').collect::<Vec<_>>()).is_some();
-        assert!(is_read("n1 10.0.0.2:5412 -- kdump-config reload"));
-        for wrong in ["-- load", "n1 10.0.0.2 -- load", "n1 10.0.0.2:5412 --", "n1"] {
-            assert!(!is_read(wrong), "{wrong}");
+    fn parse_requires_node_peer_ports_and_loader() {
+        let parses = |line: &str| ArmRequest::parse(&line.split(' ').collect::<Vec<_>>()).is_some();
+        assert!(parses("n1 10.0.0.2:5412 -- kdump-config reload"));
+        for invalid in ["-- load", "n1 10.0.0.2 -- load", "n1 10.0.0.2:5412 --", "n1"] {
+            assert!(!parses(invalid), "{invalid}");
         }
     }
 }

@@ -1,48 +1,53 @@
-//! What the running kernel hands to its crash kernel, and the archive that carries it.
+//! The key and peer list that a crash kernel needs, and the cpio archive that delivers them.
 
 use std::net::SocketAddr;
 
 use data_encoding::HEXLOWER;
 use tierce_kdump::SecretKey;
 
-/// Where the crash kernel has the file: in its initramfs, or after it has left that.
-pub(crate) const PLACES: [&str; 2] = ["/tierce-dump.key", "/run/tierce-dump.key"];
+/// The file's path inside the initramfs, and its path after the switch to the real root.
+pub(crate) const KEY_FILE_PATHS: [&str; 2] = ["/tierce-dump.key", "/run/tierce-dump.key"];
 
 /// Debian's crash kernel leaves its initramfs, and keeps only `/run`. initramfs-tools reads
 /// `conf.d` before `/run` is mounted, and `param.conf` after each of its scripts.
-const KEEP: &str = "echo 'cp -p /tierce-dump.key /run/' >>/conf/param.conf\n";
+const PRESERVE_KEY_SCRIPT: &str = "echo 'cp -p /tierce-dump.key /run/' >>/conf/param.conf\n";
 
-/// Who has crashed, and who is to be told.
-pub(crate) struct Identity {
+/// Everything that the crash kernel needs to sign and address its announcements.
+pub(crate) struct CrashIdentity {
     pub(crate) key: SecretKey,
     pub(crate) node: String,
-    pub(crate) boot: String,
+    pub(crate) boot_id: String,
     pub(crate) peers: Vec<SocketAddr>,
 }
 
-impl Identity {
-    /// One value on each line.
-    fn text(&self) -> String {
-        let own = [HEXLOWER.encode(&self.key.0), self.node.clone(), self.boot.clone()];
+impl CrashIdentity {
+    /// One value per line: the key in hex, the node name, the boot id, and then each peer.
+    fn to_text(&self) -> String {
+        let fields = [HEXLOWER.encode(&self.key.0), self.node.clone(), self.boot_id.clone()];
         let peers = self.peers.iter().map(ToString::to_string);
-        own.into_iter().chain(peers).map(|line| line + "\n").collect()
+        fields.into_iter().chain(peers).map(|line| line + "\n").collect()
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let key = SecretKey(HEXLOWER.decode(lines.next()?.as_bytes()).ok()?.try_into().ok()?);
-        let (node, boot) = (lines.next()?.to_owned(), lines.next()?.to_owned());
-        Some(Self { key, node, boot, peers: lines.map(|l| l.parse().ok()).collect::<Option<_>>()? })
+        let (node, boot_id) = (lines.next()?.to_owned(), lines.next()?.to_owned());
+        Some(Self {
+            key,
+            node,
+            boot_id,
+            peers: lines.map(|l| l.parse().ok()).collect::<Option<_>>()?,
+        })
     }
 
     /// A cpio archive in the format "newc". The kernel unpacks it on top of the initramfs.
-    pub(crate) fn archive(&self) -> Vec<u8> {
+    pub(crate) fn to_cpio(&self) -> Vec<u8> {
         let mut archive = Vec::new();
         for (name, mode, content) in [
-            (&PLACES[0][1..], 0o100_600, self.text().as_str()),
+            (&KEY_FILE_PATHS[0][1..], 0o100_600, self.to_text().as_str()),
             ("conf", 0o040_755, ""),
             ("conf/conf.d", 0o040_755, ""),
-            ("conf/conf.d/tierce-dump", 0o100_644, KEEP),
+            ("conf/conf.d/tierce-dump", 0o100_644, PRESERVE_KEY_SCRIPT),
             ("TRAILER!!!", 0, ""),
         ] {
             archive.extend(b"070701");
@@ -65,18 +70,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpio_finds_the_identity_in_the_archive() {
+    fn identity_round_trips_through_cpio() {
         let peers = vec!["10.0.0.2:5412".parse().unwrap(), "[fd00::2]:5412".parse().unwrap()];
-        let (node, boot) = ("n1".to_owned(), "4f".to_owned());
-        let own = Identity { key: SecretKey([7; 32]), node, boot, peers };
+        let (node, boot_id) = ("n1".to_owned(), "4f".to_owned());
+        let identity = CrashIdentity { key: SecretKey([7; 32]), node, boot_id, peers };
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, own.archive()).unwrap();
+        std::fs::write(&file, identity.to_cpio()).unwrap();
         let mut cpio = Command::new("cpio");
         cpio.args(["-i", "--to-stdout", "tierce-dump.key"]).stdin(file.reopen().unwrap());
         let text = String::from_utf8(cpio.output().expect("package cpio").stdout).unwrap();
-        let read = Identity::parse(&text).unwrap();
-        assert_eq!((read.key.0, &read.peers), (own.key.0, &own.peers));
-        assert_eq!((read.node, read.boot), (own.node, own.boot));
-        assert!(Identity::parse(&text[2..]).is_none());
+        let parsed = CrashIdentity::parse(&text).unwrap();
+        assert_eq!((parsed.key.0, &parsed.peers), (identity.key.0, &identity.peers));
+        assert_eq!((parsed.node, parsed.boot_id), (identity.node, identity.boot_id));
+        assert!(CrashIdentity::parse(&text[2..]).is_none());
     }
 }

@@ -7,7 +7,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 0-4 | `TDMP`, and the version 1 |
-//! | 5 | [`Stage`] |
+//! | 5 | [`DumpStage`] |
 //! | 6-13 | the crash kernel's uptime in milliseconds, big-endian |
 //! | 14-21 | bytes written so far, big-endian |
 //! | 22- | the boot id, a space, and the node's name |
@@ -26,71 +26,76 @@ use std::time::Duration;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use data_encoding::HEXLOWER;
 
-const HEAD: &[u8; 5] = b"TDMP\x01";
-const SIGNATURE: usize = 64;
+const MAGIC_AND_VERSION: &[u8; 5] = b"TDMP\x01";
+const SIGNATURE_BYTES: usize = 64;
 
-/// No announcement is longer, in bytes.
-pub const MAX_DATAGRAM: usize = 512;
+pub const MAX_DATAGRAM_BYTES: usize = 512;
 
-/// Where a node listens for announcements: one port above this address of its ring.
-pub fn address(ring: SocketAddr) -> SocketAddr {
-    let mut address = ring;
-    address.set_port(ring.port().wrapping_add(1));
+/// A node listens for announcements one port above its ring's port.
+pub fn listen_address(ring_address: SocketAddr) -> SocketAddr {
+    let mut address = ring_address;
+    address.set_port(ring_address.port().wrapping_add(1));
     address
 }
 
-/// How far the dump is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum DumpStage {
     /// The crash kernel runs, and the dump is not complete.
     Dumping = 1,
     /// The dump is complete or has failed. The machine may lose its power.
     Ended = 2,
 }
 
-/// What a crash kernel says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Message<'a> {
-    /// The node's name.
+pub struct CrashAnnouncement<'a> {
     pub node: &'a str,
     /// The `boot_id` of the kernel that has crashed. It contains no space.
-    pub boot: &'a str,
-    /// How far the dump is.
-    pub stage: Stage,
+    pub boot_id: &'a str,
+    pub stage: DumpStage,
     /// How long the crash kernel has run, in whole milliseconds. The crash is at least this old.
     pub uptime: Duration,
     /// Bytes that the readers of `/proc/vmcore` have written so far.
-    pub written: u64,
+    pub bytes_written: u64,
 }
 
-impl<'a> Message<'a> {
-    /// The datagram.
+impl<'a> CrashAnnouncement<'a> {
+    /// Returns the complete datagram, including the signature.
     pub fn sign(&self, key: &SecretKey) -> Vec<u8> {
-        let mut bytes = HEAD.to_vec();
+        let mut bytes = MAGIC_AND_VERSION.to_vec();
         bytes.push(self.stage as u8);
         bytes.extend((self.uptime.as_millis() as u64).to_be_bytes());
-        bytes.extend(self.written.to_be_bytes());
-        bytes.extend(format!("{} {}", self.boot, self.node).bytes());
-        let signature = key.pair().sign(&bytes);
+        bytes.extend(self.bytes_written.to_be_bytes());
+        bytes.extend(format!("{} {}", self.boot_id, self.node).bytes());
+        let signature = key.key_pair().sign(&bytes);
         bytes.extend(signature.as_ref());
         bytes
     }
 
-    /// Reads a datagram, and checks it with the key that `key_of` has for its node and boot.
-    /// Returns `None` for anything that this key has not signed.
+    /// Parses a datagram, and checks its signature with the key that `lookup_key` returns for its
+    /// node name and boot id. Returns `None` if it is malformed, the key is unknown, or the
+    /// signature is wrong.
     pub fn verify(
         datagram: &'a [u8],
-        key_of: impl FnOnce(&str, &str) -> Option<PublicKey>,
+        lookup_key: impl FnOnce(&str, &str) -> Option<PublicKey>,
     ) -> Option<Self> {
-        let (signed, signature) = datagram.split_last_chunk::<SIGNATURE>()?;
-        let (stage, rest) = signed.strip_prefix(HEAD)?.split_first()?;
-        let stage = [Stage::Dumping, Stage::Ended].into_iter().find(|s| *s as u8 == *stage)?;
+        let (signed, signature) = datagram.split_last_chunk::<SIGNATURE_BYTES>()?;
+        let (stage, rest) = signed.strip_prefix(MAGIC_AND_VERSION)?.split_first()?;
+        let stage =
+            [DumpStage::Dumping, DumpStage::Ended].into_iter().find(|s| *s as u8 == *stage)?;
         let (uptime, rest) = rest.split_first_chunk()?;
-        let (written, names) = rest.split_first_chunk()?;
-        let (boot, node) = std::str::from_utf8(names).ok()?.split_once(' ')?;
-        UnparsedPublicKey::new(&ED25519, key_of(node, boot)?.0).verify(signed, signature).ok()?;
+        let (bytes_written, names) = rest.split_first_chunk()?;
+        let (boot_id, node) = std::str::from_utf8(names).ok()?.split_once(' ')?;
+        UnparsedPublicKey::new(&ED25519, lookup_key(node, boot_id)?.0)
+            .verify(signed, signature)
+            .ok()?;
         let uptime = Duration::from_millis(u64::from_be_bytes(*uptime));
-        Some(Self { node, boot, stage, uptime, written: u64::from_be_bytes(*written) })
+        Some(Self {
+            node,
+            boot_id,
+            stage,
+            uptime,
+            bytes_written: u64::from_be_bytes(*bytes_written),
+        })
     }
 }
 
@@ -116,12 +121,13 @@ impl FromStr for PublicKey {
 pub struct SecretKey(pub [u8; 32]);
 
 impl SecretKey {
-    /// Its public half.
-    pub fn public(&self) -> PublicKey {
-        PublicKey(self.pair().public_key().as_ref().try_into().expect("Ed25519 keys have 32 bytes"))
+    pub fn public_key(&self) -> PublicKey {
+        PublicKey(
+            self.key_pair().public_key().as_ref().try_into().expect("Ed25519 keys have 32 bytes"),
+        )
     }
 
-    fn pair(&self) -> Ed25519KeyPair {
+    fn key_pair(&self) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&self.0).expect("any 32 bytes are a seed")
     }
 }
@@ -133,31 +139,31 @@ mod tests {
     use super::*;
 
     const KEY: SecretKey = SecretKey([7; 32]);
-    const MESSAGE: Message<'_> = Message {
+    const ANNOUNCEMENT: CrashAnnouncement<'_> = CrashAnnouncement {
         node: "n1",
-        boot: "4f",
-        stage: Stage::Dumping,
+        boot_id: "4f",
+        stage: DumpStage::Dumping,
         uptime: Duration::from_millis(0x1234),
-        written: 9,
+        bytes_written: 9,
     };
 
     #[test]
-    fn the_format_is_fixed_and_is_read_back() {
-        let datagram = MESSAGE.sign(&KEY);
+    fn announcement_matches_wire_format_and_round_trips() {
+        let datagram = ANNOUNCEMENT.sign(&KEY);
         let signed = b"TDMP\x01\x01\0\0\0\0\0\0\x12\x34\0\0\0\0\0\0\0\x094f n1";
-        assert_eq!(datagram[..datagram.len() - SIGNATURE], *signed);
-        let key = KEY.public().to_string().parse().ok();
-        assert_eq!(Message::verify(&datagram, |_, _| key), Some(MESSAGE));
-        assert_eq!(Message::verify(&datagram, |_, _| None), None);
+        assert_eq!(datagram[..datagram.len() - SIGNATURE_BYTES], *signed);
+        let key = KEY.public_key().to_string().parse().ok();
+        assert_eq!(CrashAnnouncement::verify(&datagram, |_, _| key), Some(ANNOUNCEMENT));
+        assert_eq!(CrashAnnouncement::verify(&datagram, |_, _| None), None);
     }
 
     #[test]
-    fn no_damaged_datagram_is_believed() {
-        let (samples, key) = ([MESSAGE.sign(&KEY)], KEY.public());
+    fn verify_rejects_any_modified_datagram() {
+        let (samples, key) = ([ANNOUNCEMENT.sign(&KEY)], KEY.public_key());
         bolero::check!().for_each(|bytes: &[u8]| {
-            for datagram in fuzz::inputs(&samples, bytes) {
-                let believed = Message::verify(&datagram, |_, _| Some(key)).is_some();
-                assert_eq!(believed, datagram == samples[0]);
+            for datagram in fuzz::raw_and_mutated(&samples, bytes) {
+                let is_accepted = CrashAnnouncement::verify(&datagram, |_, _| Some(key)).is_some();
+                assert_eq!(is_accepted, datagram == samples[0]);
             }
         });
     }

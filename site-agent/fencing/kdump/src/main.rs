@@ -11,8 +11,8 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Exit code for a wrong command line.
-const USAGE: u8 = 64;
+/// `EX_USAGE` from `sysexits.h`.
+const EXIT_USAGE: u8 = 64;
 
 const HELP: &str = "\
 tierce-dump: lets the crash kernel tell the other nodes that this node has crashed
@@ -34,26 +34,29 @@ exit codes: 0 done, 1 failed, 64 usage
 ";
 
 fn main() -> ExitCode {
-    // Abort on any panic, like `tierce_trace::abort_on_panic`, which this does not depend on.
-    let usual = std::panic::take_hook();
+    // Abort on any panic. This repeats `tierce_trace::abort_on_panic`, because that crate is not a
+    // dependency.
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        usual(info);
+        default_hook(info);
         std::process::abort();
     }));
-    let all: Vec<OsString> = std::env::args_os().collect();
-    let Some((program, arguments)) = all.split_first() else { return usage() };
+    let argv: Vec<OsString> = std::env::args_os().collect();
+    let Some((program, arguments)) = argv.split_first() else { return report_usage_error() };
     if Path::new(program).ends_with("kexec") {
-        return arm::as_kexec(arguments);
+        return arm::run_as_kexec(arguments);
     }
-    let words: Option<Vec<&str>> = arguments.iter().map(|word| word.to_str()).collect();
-    let done = match words.as_deref() {
-        Some([command @ ("arm" | "watch"), words @ ..]) => match arm::Request::parse(words) {
-            Some(request) if *command == "arm" => return arm::report(arm::arm(&request)),
-            Some(_) => arm::watch(words),
-            None => return usage(),
+    let args: Option<Vec<&str>> = arguments.iter().map(|arg| arg.to_str()).collect();
+    let result = match args.as_deref() {
+        Some([command @ ("arm" | "watch"), args @ ..]) => match arm::ArmRequest::parse(args) {
+            Some(request) if *command == "arm" => {
+                return arm::print_result(arm::reload_with_new_key(&request));
+            }
+            Some(_) => arm::keep_armed(args),
+            None => return report_usage_error(),
         },
-        Some(["announce"]) => announce::dumping(),
-        Some(["done"]) => announce::ended(),
+        Some(["announce"]) => announce::announce_crash(),
+        Some(["done"]) => announce::announce_dump_end(),
         Some(["--help" | "-h"]) => {
             print!("{HELP}");
             Ok(())
@@ -62,23 +65,23 @@ fn main() -> ExitCode {
             println!("tierce-dump {}", env!("CARGO_PKG_VERSION"));
             Ok(())
         }
-        _ => return usage(),
+        _ => return report_usage_error(),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("error: {why}");
+        Err(error) => {
+            eprintln!("error: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn usage() -> ExitCode {
+fn report_usage_error() -> ExitCode {
     eprintln!("error: the command line is wrong; nothing was done\ninspect: tierce-dump --help");
-    ExitCode::from(USAGE)
+    ExitCode::from(EXIT_USAGE)
 }
 
-/// Says in an error what was tried.
-fn failed<E: std::fmt::Display>(what: &str) -> impl FnOnce(E) -> io::Error {
-    move |why| io::Error::other(format!("{what}: {why}"))
+/// Returns a closure for `map_err` that prefixes the error with `action`.
+fn error_context<E: std::fmt::Display>(action: &str) -> impl FnOnce(E) -> io::Error {
+    move |error| io::Error::other(format!("{action}: {error}"))
 }

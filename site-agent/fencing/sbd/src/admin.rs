@@ -1,4 +1,4 @@
-//! What an operator does with a disk. No function here writes a pill.
+//! Administrative operations on SBD disks. None of them writes a poison pill.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -9,211 +9,277 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::core::format::{
-    Command, Fault, Header, Id, Image, Message, Name, SECTORS, SLOTS, Slot, Write,
+    DiskFault, DiskImage, Header, MAX_SLOTS, MailboxCommand, Message, SectorWrite, Slot, SlotName,
+    TOTAL_SECTORS, Uuid,
 };
-use crate::core::sender::{Order, Sender};
-use crate::core::times::{LOOP, POLL, Times};
+use crate::core::sender::{PillRequest, PillSender};
+use crate::core::timeouts::{RECEIVER_POLL_INTERVAL, SENDER_POLL_INTERVAL, SbdTimeouts};
 use crate::disk::{Disk, DiskError};
 use crate::send::SendError;
 
-/// A number that no other process has. The standard library seeds it from the kernel.
-pub(crate) fn random() -> Id {
+/// Uses the keys of `RandomState`, which the standard library seeds from the kernel.
+pub(crate) fn random_id() -> Uuid {
     let half = || u128::from(RandomState::new().hash_one(0));
-    Id(half() << 64 | half())
+    Uuid(half() << 64 | half())
 }
 
-/// Runs `work` on all disks at once. A disk that takes longer than `within` counts as silent.
-pub fn on_each<T: Send + 'static>(
+/// Uses one thread per disk, and returns the results in the order of `paths`. A disk that exceeds
+/// `timeout` yields an error, and its thread is abandoned.
+pub fn run_on_each_disk<T: Send + 'static>(
     paths: &[PathBuf],
-    within: Duration,
+    timeout: Duration,
     work: impl Fn(&mut Disk) -> Result<T, DiskError> + Clone + Send + 'static,
 ) -> Vec<Result<T, DiskError>> {
-    let until = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     let start = |path: &PathBuf| {
-        let ((tell, told), mut disk, work) = (mpsc::channel(), Disk::new(path), work.clone());
-        std::thread::spawn(move || tell.send(work(&mut disk)));
-        (path.clone(), told)
+        let ((result_tx, result_rx), mut disk, work) =
+            (mpsc::channel(), Disk::new(path), work.clone());
+        std::thread::spawn(move || result_tx.send(work(&mut disk)));
+        (path.clone(), result_rx)
     };
     let started: Vec<_> = paths.iter().map(start).collect();
-    let wait = |(path, told): (PathBuf, mpsc::Receiver<_>)| {
-        let answer = told.recv_timeout(until.saturating_duration_since(Instant::now()));
-        answer.unwrap_or_else(|_| Err(DiskError { path, why: Fault::Silent.to_string() }))
+    let wait = |(path, result_rx): (PathBuf, mpsc::Receiver<_>)| {
+        let result = result_rx.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        result.unwrap_or_else(|_| {
+            Err(DiskError { path, reason: DiskFault::Unresponsive.to_string() })
+        })
     };
     started.into_iter().map(wait).collect()
 }
 
-/// What `create` would overwrite.
+/// The existing data in the sectors that `initialize_disk` would overwrite.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
+pub enum DiskContent {
     /// Only zeros.
     Empty,
-    /// An SBD header, and the slots of these nodes.
-    Sbd(Vec<Entry>),
-    /// Something else, in words: "an XFS file system".
+    /// A valid SBD header, with its allocated slots.
+    Sbd(Vec<SlotStatus>),
+    /// Any other data, described for messages, such as "an XFS file system".
     Other(&'static str),
 }
 
-/// Looks at the sectors that `create` would overwrite. Refuses a disk that is mounted here.
-pub fn content(disk: &mut Disk) -> Result<Content, DiskError> {
-    if is_claimed(disk.path()) {
+/// Classifies the sectors that `initialize_disk` would overwrite.
+///
+/// # Errors
+///
+/// Fails if the disk is unreadable, too small, mounted on this machine, or part of another device.
+pub fn probe_content(disk: &mut Disk) -> Result<DiskContent, DiskError> {
+    if is_device_busy(disk.path()) {
         return Err(disk.error("it is mounted, or it is part of another device; see lsblk"));
     }
     let error = disk.error("");
-    let (octets, size) = disk.octets(SECTORS).map_err(|fault| {
-        let small = "it is too small: SBD needs 511 sectors; use a disk of at least 4 MiB";
-        let why = if fault == Fault::Io(libc::ENOSPC) { small.into() } else { fault.to_string() };
-        DiskError { why, ..error }
+    let (bytes, size) = disk.read_raw(TOTAL_SECTORS).map_err(|fault| {
+        let too_small = "it is too small: SBD needs 511 sectors; use a disk of at least 4 MiB";
+        let reason =
+            if fault == DiskFault::Io(libc::ENOSPC) { too_small.into() } else { fault.to_string() };
+        DiskError { reason, ..error }
     })?;
-    if octets.iter().all(|octet| *octet == 0) {
-        return Ok(Content::Empty);
+    if bytes.iter().all(|byte| *byte == 0) {
+        return Ok(DiskContent::Empty);
     }
-    Ok(match Image::new(octets, size).err() {
-        None => Content::Sbd(list(disk)?.slots),
-        Some(Fault::Version | Fault::SectorSize(_)) => {
-            Content::Other("an SBD header that Tierce cannot use")
+    Ok(match DiskImage::parse(bytes, size).err() {
+        None => DiskContent::Sbd(list_slots(disk)?.slots),
+        Some(DiskFault::UnsupportedVersion | DiskFault::SectorSizeMismatch(_)) => {
+            DiskContent::Other("an SBD header that Tierce cannot use")
         }
-        Some(Fault::OtherData(what)) => Content::Other(what),
-        Some(_) => Content::Other("data of an unknown kind"),
+        Some(DiskFault::ForeignData(description)) => DiskContent::Other(description),
+        Some(_) => DiskContent::Other("data of an unknown kind"),
     })
 }
 
 /// The kernel refuses an exclusive open of a block device that a file system or a mapping uses.
-fn is_claimed(path: &Path) -> bool {
+fn is_device_busy(path: &Path) -> bool {
     let is_busy = |path: &Path| {
         let exclusive = || File::options().read(true).custom_flags(libc::O_EXCL).open(path);
-        path.metadata().is_ok_and(|found| found.file_type().is_block_device())
+        path.metadata().is_ok_and(|metadata| metadata.file_type().is_block_device())
             && exclusive().is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY))
     };
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let mut devices = devices.map(|device| Path::new("/dev").join(device.file_name()));
-    is_busy(path) || devices.any(|device| is_same(&device, path) && is_busy(&device))
+    is_busy(path) || devices.any(|device| is_same_device(&device, path) && is_busy(&device))
 }
 
-/// Whether two paths lead to one device or file, also through a link or a loop device.
-pub fn is_same(one: &Path, other: &Path) -> bool {
+/// Sees through links and loop devices. Returns `false` if either path cannot be inspected.
+pub fn is_same_device(first: &Path, second: &Path) -> bool {
     let identity = |path: &Path| {
-        let found = path.metadata().ok()?;
-        if !found.file_type().is_block_device() {
-            return Some((found.dev(), Some(found.ino())));
+        let metadata = path.metadata().ok()?;
+        if !metadata.file_type().is_block_device() {
+            return Some((metadata.dev(), Some(metadata.ino())));
         }
-        let (major, minor) = (libc::major(found.rdev()), libc::minor(found.rdev()));
+        let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
         let name =
             std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/loop/backing_file"));
         let file = name.and_then(|name| std::fs::metadata(name.trim_end()));
-        Some(file.map_or((found.rdev(), None), |file| (file.dev(), Some(file.ino()))))
+        Some(file.map_or((metadata.rdev(), None), |file| (file.dev(), Some(file.ino()))))
     };
-    identity(one).is_some_and(|one| Some(one) == identity(other))
+    identity(first).is_some_and(|first| Some(first) == identity(second))
 }
 
-/// Writes a new header and empty slots, with sbd's usual times for this watchdog timeout.
-pub fn create(disk: &mut Disk, watchdog: Duration) -> Result<Header, DiskError> {
+/// Writes a new header and empty slots, with sbd's usual timeouts for this watchdog timeout.
+///
+/// # Errors
+///
+/// Fails on an I/O error, or if the header does not read back as written.
+pub fn initialize_disk(disk: &mut Disk, watchdog: Duration) -> Result<Header, DiskError> {
     let mut write = || {
-        let sector_size = disk.octets(1)?.1 as u32;
+        let sector_size = disk.read_raw(1)?.1 as u32;
         let (allocate, poll) = (Duration::from_secs(2), Duration::from_secs(1));
-        let (uuid, slots, msgwait) = (random(), SLOTS as u8, 2 * watchdog);
-        let header = Header { uuid, slots, sector_size, watchdog, allocate, poll, msgwait };
+        let (uuid, slot_count, msgwait) = (random_id(), MAX_SLOTS as u8, 2 * watchdog);
+        let header = Header {
+            uuid,
+            slot_count,
+            sector_size,
+            watchdog_timeout: watchdog,
+            allocate_timeout: allocate,
+            poll_interval: poll,
+            msgwait,
+        };
         disk.erase()?;
-        disk.write(&Write { at: 0, sector: header.sector() })?;
-        if disk.read(1)?.header == header { Ok(header) } else { Err(Fault::NoHeader) }
+        disk.write_sector(&SectorWrite { sector_index: 0, data: header.encode() })?;
+        if disk.read_image(1)?.header == header { Ok(header) } else { Err(DiskFault::NoHeader) }
     };
     write().map_err(|fault| disk.error(fault))
 }
 
-/// A slot that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// Its number.
+pub struct SlotStatus {
     pub index: usize,
-    /// Its content.
     pub slot: Slot,
-    /// The message in its mailbox.
+    /// `None` if the slot's mailbox is empty.
     pub message: Option<Message>,
-    /// Its beat has changed during the listing, so its receiver runs.
-    pub beats: bool,
+    /// The heartbeat changed during the listing, so the node's receiver is running.
+    pub is_alive: bool,
 }
 
-/// What is on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listing {
-    /// Its header.
+pub struct DiskListing {
     pub header: Header,
-    /// The slots that are in use.
-    pub slots: Vec<Entry>,
+    /// Free slots are omitted.
+    pub slots: Vec<SlotStatus>,
 }
 
-/// Reads a disk. It takes up to a second to see which receivers run.
-pub fn list(disk: &mut Disk) -> Result<Listing, DiskError> {
+/// Blocks for up to a second, to see whose heartbeat advances.
+///
+/// # Errors
+///
+/// Fails if the disk cannot be read or has no usable SBD header.
+pub fn list_slots(disk: &mut Disk) -> Result<DiskListing, DiskError> {
     let mut read = || {
-        let image = disk.read(SECTORS)?;
+        let image = disk.read_image(TOTAL_SECTORS)?;
         let entry = |(index, slot): (usize, Option<Slot>)| {
-            Some(Entry { index, slot: slot?, message: image.mailbox(index), beats: false })
+            Some(SlotStatus {
+                index,
+                slot: slot?,
+                message: image.mailbox_message(index),
+                is_alive: false,
+            })
         };
-        Ok(Listing { header: image.header, slots: image.slots().filter_map(entry).collect() })
+        Ok(DiskListing { header: image.header, slots: image.slots().filter_map(entry).collect() })
     };
-    let mut watch = || -> Result<Listing, Fault> {
-        let mut first = read()?;
+    let mut watch = || -> Result<DiskListing, DiskFault> {
+        let mut listing = read()?;
         for _ in 0..4 {
-            if first.slots.iter().all(|entry| entry.beats || entry.slot.beat.is_none()) {
+            if listing.slots.iter().all(|entry| entry.is_alive || entry.slot.heartbeat.is_none()) {
                 break;
             }
-            sleep(LOOP + POLL);
+            sleep(RECEIVER_POLL_INTERVAL + SENDER_POLL_INTERVAL);
             let later = read()?.slots;
-            for entry in &mut first.slots {
-                let moved = |now: &Entry| now.index == entry.index && now.slot != entry.slot;
-                entry.beats |= later.iter().any(moved);
+            for entry in &mut listing.slots {
+                let has_changed = |current: &SlotStatus| {
+                    current.index == entry.index && current.slot != entry.slot
+                };
+                entry.is_alive |= later.iter().any(has_changed);
             }
         }
-        Ok(first)
+        Ok(listing)
     };
     watch().map_err(|fault| disk.error(fault))
 }
 
-fn mailbox(disk: &mut Disk, node: Name) -> Result<(usize, Option<Message>, Header), DiskError> {
-    let mut read = || -> Result<_, Fault> {
-        let image = disk.read(SECTORS)?;
-        let (index, _) = image.find(node)?;
-        Ok((index, image.mailbox(index), image.header))
+struct Mailbox {
+    slot_index: usize,
+    message: Option<Message>,
+    disk_header: Header,
+}
+
+fn read_mailbox(disk: &mut Disk, node: SlotName) -> Result<Mailbox, DiskError> {
+    let mut read = || -> Result<_, DiskFault> {
+        let image = disk.read_image(TOTAL_SECTORS)?;
+        let (index, _) = image.find_slot(node)?;
+        Ok(Mailbox {
+            slot_index: index,
+            message: image.mailbox_message(index),
+            disk_header: image.header,
+        })
     };
     read().map_err(|fault| disk.error(fault))
 }
 
 /// Sends the message "test", and returns how long the node took to clear it.
-pub fn ping(disk: &mut Disk, node: Name, from: Name) -> Result<Duration, DiskError> {
-    let (index, waiting, header) = mailbox(disk, node)?;
-    if let Some(pill) = waiting.filter(|message| message.command.is_pill()) {
-        let (what, from) = (pill.command.word(), pill.from);
-        return Err(disk.error(format!("a \"{what}\" from {from} waits; a test would erase it")));
+///
+/// # Errors
+///
+/// Fails if the disk is unusable, the node has no unique slot, its mailbox holds a pill, or it does
+/// not clear the message in time.
+pub fn ping(disk: &mut Disk, node: SlotName, from: SlotName) -> Result<Duration, DiskError> {
+    let Mailbox { slot_index, message: pending, disk_header } = read_mailbox(disk, node)?;
+    if let Some(pill) = pending.filter(|message| message.command.is_pill()) {
+        let (command, from) = (pill.command.as_str(), pill.from);
+        return Err(disk.error(format!("a \"{command}\" from {from} waits; a test would erase it")));
     }
-    let test = Message { command: Command::Test, from, number: Some(random()), boot: None };
-    let begun = Instant::now();
-    disk.write(&Write::mailbox(index, Some(&test))).map_err(|fault| disk.error(fault))?;
-    let within = 2 * header.poll.min(Duration::from_secs(2)) + Duration::from_secs(1);
-    while begun.elapsed() < within {
-        if mailbox(disk, node)?.1.is_none() {
-            return Ok(begun.elapsed());
+    let test = Message {
+        command: MailboxCommand::Test,
+        from,
+        nonce: Some(random_id()),
+        target_boot_id: None,
+    };
+    let started_at = Instant::now();
+    disk.write_sector(&SectorWrite::for_mailbox(slot_index, Some(&test)))
+        .map_err(|fault| disk.error(fault))?;
+    let timeout =
+        2 * disk_header.poll_interval.min(Duration::from_secs(2)) + Duration::from_secs(1);
+    while started_at.elapsed() < timeout {
+        if read_mailbox(disk, node)?.message.is_none() {
+            return Ok(started_at.elapsed());
         }
-        sleep(POLL);
+        sleep(SENDER_POLL_INTERVAL);
     }
-    Err(disk.error(format!("{node} has not answered within {} s", within.as_secs())))
+    Err(disk.error(format!("{node} has not answered within {} s", timeout.as_secs())))
 }
 
-/// Empties a node's mailbox, and returns what was in it.
-pub fn clear(disk: &mut Disk, node: Name) -> Result<Option<Message>, DiskError> {
-    let (index, waiting, _) = mailbox(disk, node)?;
-    if waiting.is_some() {
-        disk.write(&Write::mailbox(index, None)).map_err(|fault| disk.error(fault))?;
+/// Returns the removed message, if there was one.
+///
+/// # Errors
+///
+/// Fails if the disk is unusable, or the node has no unique slot.
+pub fn clear_mailbox(disk: &mut Disk, node: SlotName) -> Result<Option<Message>, DiskError> {
+    let Mailbox { slot_index, message: pending, .. } = read_mailbox(disk, node)?;
+    if pending.is_some() {
+        disk.write_sector(&SectorWrite::for_mailbox(slot_index, None))
+            .map_err(|fault| disk.error(fault))?;
     }
-    Ok(waiting)
+    Ok(pending)
 }
 
-/// Whether this order could end in a proof, and with which times. It writes nothing.
-pub fn rehearse(paths: &[PathBuf], order: Order, within: Duration) -> Result<Times, SendError> {
-    let mut sender = Sender::new(order, paths.len(), random());
-    let copy = |disk: &mut Disk| Ok(disk.octets(SECTORS).map(|(all, size)| (all.to_vec(), size)));
-    for (at, read) in on_each(paths, within, copy).into_iter().enumerate() {
-        let read = read.unwrap_or(Err(Fault::Silent));
-        let image = read.as_ref().map_err(|f| *f).and_then(|(all, size)| Image::new(all, *size));
-        sender.read(at, (Duration::ZERO, Duration::ZERO), image);
+/// Checks, without writing, that `request` could end in a proof. Returns the victim's timeouts.
+///
+/// # Errors
+///
+/// Fails if the disks that respond within `timeout` show no receiver whose reset could be proved.
+pub fn check_fenceable(
+    paths: &[PathBuf],
+    request: PillRequest,
+    timeout: Duration,
+) -> Result<SbdTimeouts, SendError> {
+    let mut sender = PillSender::new(request, paths.len(), random_id());
+    let copy = |disk: &mut Disk| {
+        Ok(disk.read_raw(TOTAL_SECTORS).map(|(bytes, size)| (bytes.to_vec(), size)))
+    };
+    for (index, read) in run_on_each_disk(paths, timeout, copy).into_iter().enumerate() {
+        let read = read.unwrap_or(Err(DiskFault::Unresponsive));
+        let image =
+            read.as_ref().map_err(|f| *f).and_then(|(bytes, size)| DiskImage::parse(bytes, *size));
+        sender.handle_read(index, Duration::ZERO, Duration::ZERO, image);
     }
-    sender.victim().map_err(|_| SendError::of(&sender, paths))
+    sender.victim_timeouts().map_err(|_| SendError::from_sender(&sender, paths))
 }

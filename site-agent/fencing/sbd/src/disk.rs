@@ -1,4 +1,4 @@
-//! Reads and writes whole sectors, past every cache of this machine.
+//! Reads and writes whole sectors with direct I/O, bypassing this machine's caches.
 
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
@@ -8,20 +8,18 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use crate::core::format::{Fault, Image, SECTORS, Write};
+use crate::core::format::{DiskFault, DiskImage, SectorWrite, TOTAL_SECTORS};
 
-/// The sector sizes of disks. Direct I/O needs a buffer that is aligned to the larger one.
-const SIZES: [usize; 2] = [512, LARGEST];
-const LARGEST: usize = 4096;
+/// In the order in which they are probed. Buffers for direct I/O are aligned to the largest.
+const SECTOR_SIZES: [usize; 2] = [512, MAX_SECTOR_BYTES];
+const MAX_SECTOR_BYTES: usize = 4096;
 
-/// A disk that cannot be used.
 #[derive(Debug, Error)]
-#[error("{}: {why}", path.display())]
+#[error("{}: {reason}", path.display())]
 pub struct DiskError {
-    /// Which.
     pub path: PathBuf,
-    /// Why, with the next step.
-    pub why: String,
+    /// Text for the operator, which may include the next step.
+    pub reason: String,
 }
 
 /// A shared disk. It is opened on first use and again after an error, because paths come and go.
@@ -29,84 +27,100 @@ pub struct DiskError {
 #[derive(Debug)]
 pub struct Disk {
     path: PathBuf,
-    /// The file, and the size of its sectors.
-    open: Option<(File, usize)>,
+    device: Option<OpenDevice>,
     buffer: Vec<u8>,
 }
 
+#[derive(Debug)]
+struct OpenDevice {
+    file: File,
+    sector_size: usize,
+}
+
 impl Disk {
-    /// The block device at this path. A file works too, if its file system has direct I/O.
+    /// `path` names a block device, or a file on a file system with direct I/O.
     pub fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), open: None, buffer: vec![0; (SECTORS + 1) * LARGEST] }
+        Self {
+            path: path.to_owned(),
+            device: None,
+            buffer: vec![0; (TOTAL_SECTORS + 1) * MAX_SECTOR_BYTES],
+        }
     }
 
-    /// Its path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// The next transfer opens the path again.
     pub fn close(&mut self) {
-        self.open = None;
+        self.device = None;
     }
 
-    /// An error about this disk.
-    pub fn error(&self, why: impl Display) -> DiskError {
-        DiskError { path: self.path.clone(), why: why.to_string() }
+    pub fn error(&self, reason: impl Display) -> DiskError {
+        DiskError { path: self.path.clone(), reason: reason.to_string() }
     }
 
-    /// Runs one transfer of so many sectors. Returns the buffer and the size of a sector.
-    fn transfer(
+    /// Calls `transfer` with an aligned buffer of `sector_count` sectors. Returns that buffer and
+    /// the sector size. An error closes the device.
+    fn run_transfer(
         &mut self,
-        sectors: usize,
+        sector_count: usize,
         transfer: impl FnOnce(&File, &mut [u8], usize) -> io::Result<()>,
-    ) -> Result<(&[u8], usize), Fault> {
-        let fault = |e: io::Error| Fault::Io(e.raw_os_error().unwrap_or(libc::ENOSPC));
-        let start = self.buffer.as_ptr().addr().wrapping_neg() % LARGEST;
+    ) -> Result<(&[u8], usize), DiskFault> {
+        let fault = |e: io::Error| DiskFault::Io(e.raw_os_error().unwrap_or(libc::ENOSPC));
+        let start = self.buffer.as_ptr().addr().wrapping_neg() % MAX_SECTOR_BYTES;
         let buffer = &mut self.buffer[start..];
-        let (file, size) = match self.open.take() {
-            Some(open) => open,
-            None => open(&self.path, buffer).map_err(fault)?,
+        let OpenDevice { file, sector_size } = match self.device.take() {
+            Some(device) => device,
+            None => open_direct(&self.path, buffer).map_err(fault)?,
         };
-        let buffer = &mut buffer[..sectors * size];
-        transfer(&file, buffer, size).map_err(fault)?;
-        self.open = Some((file, size));
-        Ok((buffer, size))
+        let buffer = &mut buffer[..sector_count * sector_size];
+        transfer(&file, buffer, sector_size).map_err(fault)?;
+        self.device = Some(OpenDevice { file, sector_size });
+        Ok((buffer, sector_size))
     }
 
-    /// The first sectors as they are, and the size of one.
-    pub(crate) fn octets(&mut self, sectors: usize) -> Result<(&[u8], usize), Fault> {
-        self.transfer(sectors, |file, buffer, _| file.read_exact_at(buffer, 0))
+    /// Returns the first sectors without parsing them, and the sector size in bytes.
+    pub(crate) fn read_raw(&mut self, sector_count: usize) -> Result<(&[u8], usize), DiskFault> {
+        self.run_transfer(sector_count, |file, buffer, _| file.read_exact_at(buffer, 0))
     }
 
-    /// Reads the first sectors, at most [`SECTORS`].
-    pub fn read(&mut self, sectors: usize) -> Result<Image<'_>, Fault> {
-        let (octets, size) = self.octets(sectors)?;
-        Image::new(octets, size)
+    /// Reads from the start of the disk. `sector_count` must not exceed `TOTAL_SECTORS`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, or if the disk has foreign data or no usable SBD header.
+    pub fn read_image(&mut self, sector_count: usize) -> Result<DiskImage<'_>, DiskFault> {
+        let (bytes, sector_size) = self.read_raw(sector_count)?;
+        DiskImage::parse(bytes, sector_size)
     }
 
-    /// Writes one sector, and waits until the disk has it.
-    pub fn write(&mut self, write: &Write) -> Result<(), Fault> {
-        let done = self.transfer(1, |file, buffer, size| {
+    /// Returns only once the sector is on stable storage (`O_DSYNC`).
+    ///
+    /// # Errors
+    ///
+    /// Returns `DiskFault::Io` if the disk cannot be opened or written.
+    pub fn write_sector(&mut self, write: &SectorWrite) -> Result<(), DiskFault> {
+        let result = self.run_transfer(1, |file, buffer, sector_size| {
             buffer.fill(0);
-            buffer[..write.sector.len()].copy_from_slice(&write.sector);
-            file.write_all_at(buffer, (write.at * size) as u64)
+            buffer[..write.data.len()].copy_from_slice(&write.data);
+            file.write_all_at(buffer, (write.sector_index * sector_size) as u64)
         });
-        done.map(drop)
+        result.map(drop)
     }
 
     /// Fills header, slots and mailboxes with zeros.
-    pub(crate) fn erase(&mut self) -> Result<(), Fault> {
-        let done = self.transfer(SECTORS, |file, buffer, _| {
+    pub(crate) fn erase(&mut self) -> Result<(), DiskFault> {
+        let result = self.run_transfer(TOTAL_SECTORS, |file, buffer, _| {
             buffer.fill(0);
             file.write_all_at(buffer, 0)
         });
-        done.map(drop)
+        result.map(drop)
     }
 }
 
-/// Opens a disk. The shortest direct read that it accepts shows the size of its sectors.
-fn open(path: &Path, buffer: &mut [u8]) -> io::Result<(File, usize)> {
+/// Detects the sector size as the shortest direct read that the device accepts.
+fn open_direct(path: &Path, buffer: &mut [u8]) -> io::Result<OpenDevice> {
     // Opening another kind of device could start a watchdog, or block for ever.
     let kind = path.metadata()?.file_type();
     if !kind.is_block_device() && !kind.is_file() {
@@ -114,14 +128,14 @@ fn open(path: &Path, buffer: &mut [u8]) -> io::Result<(File, usize)> {
     }
     let flags = libc::O_DIRECT | libc::O_DSYNC;
     let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(path)?;
-    let mut last = Ok(());
-    for size in SIZES {
-        last = file.read_exact_at(&mut buffer[..size], 0);
-        match &last {
-            Ok(()) => return Ok((file, size)),
+    let mut last_result = Ok(());
+    for sector_size in SECTOR_SIZES {
+        last_result = file.read_exact_at(&mut buffer[..sector_size], 0);
+        match &last_result {
+            Ok(()) => return Ok(OpenDevice { file, sector_size }),
             Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {}
             Err(_) => break,
         }
     }
-    Err(last.expect_err("each size has failed"))
+    Err(last_result.expect_err("each size has failed"))
 }

@@ -1,4 +1,4 @@
-//! Drives the sender, with one thread for each disk. So a disk that hangs delays no other.
+//! Drives the sender with one thread per disk, so that a hanging disk does not delay the others.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,79 +6,92 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use crate::admin::random;
-use crate::core::format::Fault;
-use crate::core::sender::{Doubt, Evidence, Order, Sender};
-use crate::core::times::POLL;
+use crate::admin::random_id;
+use crate::core::format::DiskFault;
+use crate::core::sender::{NoProofReason, PillEvidence, PillRequest, PillSender};
+use crate::core::timeouts::SENDER_POLL_INTERVAL;
 use crate::disk::Disk;
 
-/// Why a fencing has no proof.
+/// The victim's reset could not be proved, so it may still be running.
 #[derive(Debug, Error)]
-#[error("{doubt}{}", faults.iter().flat_map(|fault| ["; ", fault]).collect::<String>())]
+#[error("{reason}{}", disk_faults.iter().flat_map(|fault| ["; ", fault]).collect::<String>())]
 pub struct SendError {
-    /// What is missing.
-    pub doubt: Doubt,
-    /// Each disk that was of no use, with the reason.
-    pub faults: Vec<String>,
+    pub reason: NoProofReason,
+    /// One `PATH: REASON` entry per unusable disk.
+    pub disk_faults: Vec<String>,
 }
 
-/// How long all disks may show a victim that cannot give a proof. A receiver may be starting.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// An unprovable victim is tolerated for this long, because its receiver may just be starting.
+const RECEIVER_STARTUP_GRACE: Duration = Duration::from_millis(500);
 
-fn lock(sender: &Mutex<Sender>) -> MutexGuard<'_, Sender> {
+fn lock_sender(sender: &Mutex<PillSender>) -> MutexGuard<'_, PillSender> {
     sender.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Sends a pill and waits for the proof, for at most `within`. Returns the evidence and the
-/// victim's watchdog timeout, which is zero if it is not known.
+/// Sends a pill and waits for the proof. Returns the evidence and the victim's watchdog timeout,
+/// which is zero if it is not known.
 ///
-/// The thread of a disk that hangs outlives the call. So call this in a process of its own.
-pub fn send(
+/// The thread of a hanging disk outlives the call, so call this in a dedicated process.
+///
+/// # Errors
+///
+/// Fails if there is no proof within `timeout`, or earlier if the disks show that none is possible.
+pub fn send_pill(
     paths: &[PathBuf],
-    order: Order,
-    within: Duration,
-) -> Result<(Evidence, Duration), SendError> {
-    let begun = Instant::now();
-    let sender = Arc::new(Mutex::new(Sender::new(order, paths.len(), random())));
-    for (at, path) in paths.iter().enumerate() {
+    request: PillRequest,
+    timeout: Duration,
+) -> Result<(PillEvidence, Duration), SendError> {
+    let started_at = Instant::now();
+    let sender = Arc::new(Mutex::new(PillSender::new(request, paths.len(), random_id())));
+    for (index, path) in paths.iter().enumerate() {
         let (mut disk, sender) = (Disk::new(path), Arc::downgrade(&sender));
         std::thread::spawn(move || {
-            while let Some(sectors) = sender.upgrade().map(|sender| lock(&sender).sectors(at)) {
-                let asked = begun.elapsed();
-                let image = disk.read(sectors);
+            while let Some(sectors) =
+                sender.upgrade().map(|sender| lock_sender(&sender).sectors_to_read(index))
+            {
+                let read_started_at = started_at.elapsed();
+                let image = disk.read_image(sectors);
                 let Some(sender) = sender.upgrade() else { return };
-                let pill = lock(&sender).read(at, (asked, begun.elapsed()), image);
-                if let Some(Err(fault)) = pill.map(|pill| disk.write(&pill)) {
-                    lock(&sender).failed(at, fault);
+                let pill = lock_sender(&sender).handle_read(
+                    index,
+                    read_started_at,
+                    started_at.elapsed(),
+                    image,
+                );
+                if let Some(Err(fault)) = pill.map(|pill| disk.write_sector(&pill)) {
+                    lock_sender(&sender).record_write_fault(index, fault);
                 }
                 drop(sender);
-                std::thread::sleep(POLL);
+                std::thread::sleep(SENDER_POLL_INTERVAL);
             }
         });
     }
     loop {
-        std::thread::sleep(POLL / 2);
-        let (sender, now) = (lock(&sender), begun.elapsed());
+        std::thread::sleep(SENDER_POLL_INTERVAL / 2);
+        let (sender, now) = (lock_sender(&sender), started_at.elapsed());
         if let Some(evidence) = sender.proof(now) {
-            return Ok((evidence, sender.victim().unwrap_or_default().watchdog));
+            return Ok((evidence, sender.victim_timeouts().unwrap_or_default().watchdog));
         }
-        let all_answer = !sender.faults().contains(&Some(Fault::Silent));
-        let is_hopeless = match sender.victim() {
-            Ok(times) => now >= times.silent() && sender.doubt() == Doubt::Unverified,
-            Err(_) => now >= PATIENCE && all_answer,
+        let have_all_responded = !sender.disk_faults().contains(&Some(DiskFault::Unresponsive));
+        let is_hopeless = match sender.victim_timeouts() {
+            Ok(times) => {
+                now >= times.silent_wait()
+                    && sender.no_proof_reason() == NoProofReason::UnverifiedDisks
+            }
+            Err(_) => now >= RECEIVER_STARTUP_GRACE && have_all_responded,
         };
-        if now >= within || is_hopeless {
-            return Err(SendError::of(&sender, paths));
+        if now >= timeout || is_hopeless {
+            return Err(SendError::from_sender(&sender, paths));
         }
     }
 }
 
 impl SendError {
-    pub(crate) fn of(sender: &Sender, paths: &[PathBuf]) -> Self {
-        let named = |(path, fault): (&PathBuf, &Option<Fault>)| {
+    pub(crate) fn from_sender(sender: &PillSender, paths: &[PathBuf]) -> Self {
+        let describe = |(path, fault): (&PathBuf, &Option<DiskFault>)| {
             Some(format!("{}: {}", path.display(), (*fault)?))
         };
-        let faults = paths.iter().zip(sender.faults()).filter_map(named).collect();
-        Self { doubt: sender.doubt(), faults }
+        let disk_faults = paths.iter().zip(sender.disk_faults()).filter_map(describe).collect();
+        Self { reason: sender.no_proof_reason(), disk_faults }
     }
 }

@@ -1,51 +1,66 @@
-//! Confirms an agent's "off" with the device's own answer.
+//! Cross-checks an agent's "off" against the raw power state that the device sent.
 //!
-//! Many agents say "off" for every answer but "on". That includes a guest that hangs in its
-//! shutdown, and an answer that was cut. The check here only ever refuses an "off". It never turns
-//! a doubtful one into a proof: a guest that is "shut off" may run on another host.
+//! Many agents report "off" for every state but "on", including a guest that hangs in its shutdown
+//! and a truncated response. This check can only reject an "off". It never turns an ambiguous one
+//! into a proof, because a guest that is "shut off" may run on another host.
 
 use std::sync::Arc;
 
 use regex_lite::Regex;
 
 use super::python;
-use crate::core::{Answer, Order, Power};
+use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::{Agent, Device};
 use crate::failure::{Failure, FailureKind};
-use crate::io::process::Call;
+use crate::io::process::Invocation;
 
 /// The start of the line that confirm.py prints.
-const MARK: &str = "Device: ";
+const RAW_STATE_PREFIX: &str = "Device: ";
 
-/// How the power state looks in a device's answers.
-struct State {
+struct RawStatePattern {
     agents: &'static [&'static str],
     /// A regular expression in Python's syntax. Its only group is the state.
-    find: &'static str,
-    /// A regular expression for a whole state that means "off".
-    off: &'static str,
+    capture_regex: &'static str,
+    /// Must match the entire captured state.
+    off_regex: &'static str,
 }
 
-/// An OID and its value. The agents read the state last.
-const SNMP: &str = r"^(\.[\d.]+ [^\r\n]*)";
+/// Matches any OID with its value. That suffices because the agents read the power state last.
+const SNMP_VARBIND_REGEX: &str = r"^(\.[\d.]+ [^\r\n]*)";
 
 /// The sources are the vendors' MIBs and manuals, and the constants in the agents.
-const STATES: &[State] = &[
-    State { agents: &["fence_amt"], find: r"Powerstate:\s*(\w*)", off: "S5" },
-    State {
+const RAW_STATE_PATTERNS: &[RawStatePattern] = &[
+    RawStatePattern {
+        agents: &["fence_amt"],
+        capture_regex: r"Powerstate:\s*(\w*)",
+        off_regex: "S5",
+    },
+    RawStatePattern {
         agents: &["fence_apc_snmp", "fence_tripplite_snmp"],
-        find: SNMP,
-        off: r"\.1\.3\.6\.1\.4\.1\.(318\S+ 2|850\S+ 1)",
+        capture_regex: SNMP_VARBIND_REGEX,
+        off_regex: r"\.1\.3\.6\.1\.4\.1\.(318\S+ 2|850\S+ 1)",
     },
-    State { agents: &["fence_cisco_mds", "fence_ifmib"], find: SNMP, off: r"\S+ 2" },
-    State { agents: &["fence_cisco_ucs"], find: r#"operPower="([\w-]*)""#, off: "off" },
-    State { agents: &["fence_emerson"], find: SNMP, off: r"\S+ 1" },
-    State {
+    RawStatePattern {
+        agents: &["fence_cisco_mds", "fence_ifmib"],
+        capture_regex: SNMP_VARBIND_REGEX,
+        off_regex: r"\S+ 2",
+    },
+    RawStatePattern {
+        agents: &["fence_cisco_ucs"],
+        capture_regex: r#"operPower="([\w-]*)""#,
+        off_regex: "off",
+    },
+    RawStatePattern {
+        agents: &["fence_emerson"],
+        capture_regex: SNMP_VARBIND_REGEX,
+        off_regex: r"\S+ 1",
+    },
+    RawStatePattern {
         agents: &["fence_ibmblade", "fence_intelmodular", "fence_ipdu"],
-        find: SNMP,
-        off: r"\S+ 0",
+        capture_regex: SNMP_VARBIND_REGEX,
+        off_regex: r"\S+ 0",
     },
-    State {
+    RawStatePattern {
         agents: &[
             "fence_ilo_mp",
             "fence_ilo_ssh",
@@ -53,31 +68,40 @@ const STATES: &[State] = &[
             "fence_ilo4_ssh",
             "fence_ilo5_ssh",
         ],
-        find: r"(?i)EnabledState=(\w*)",
-        off: "(?i)disabled",
+        capture_regex: r"(?i)EnabledState=(\w*)",
+        off_regex: "(?i)disabled",
     },
-    State {
+    RawStatePattern {
         agents: &["fence_lpar"],
-        find: r"(?:,state=|(?:^|: )[^,=\s]+,)([\w -]*),",
-        off: "Not Activated|Ready",
+        capture_regex: r"(?:,state=|(?:^|: )[^,=\s]+,)([\w -]*),",
+        off_regex: "Not Activated|Ready",
     },
-    // A node is cut off if its key is absent. A whole answer has at least the asking node's key.
-    State {
+    // A node is cut off if its key is absent. A complete response has at least the local node's
+    // key.
+    RawStatePattern {
         agents: &["fence_mpath", "fence_scsi"],
-        find: r"keys? follows?:\s+(0x\w+)",
-        off: r"0x\w+",
+        capture_regex: r"keys? follows?:\s+(0x\w+)",
+        off_regex: r"0x\w+",
     },
-    State { agents: &["fence_skalar"], find: r#"^ {16}"status": "(\w*)""#, off: "STOPPED|DELETED" },
-    State {
+    RawStatePattern {
+        agents: &["fence_skalar"],
+        capture_regex: r#"^ {16}"status": "(\w*)""#,
+        off_regex: "STOPPED|DELETED",
+    },
+    RawStatePattern {
         agents: &["fence_virsh"],
-        find: r"(?:^|\r|: )(shut off|in shutdown|crashed|pmsuspended|dying)\r*$",
-        off: "shut off",
+        capture_regex: r"(?:^|\r|: )(shut off|in shutdown|crashed|pmsuspended|dying)\r*$",
+        off_regex: "shut off",
     },
-    State { agents: &["fence_vmware_rest"], find: r"'power_state': '(\w*)'", off: "POWERED_OFF" },
+    RawStatePattern {
+        agents: &["fence_vmware_rest"],
+        capture_regex: r"'power_state': '(\w*)'",
+        off_regex: "POWERED_OFF",
+    },
 ];
 
-/// These run ipmitool, which says "off" if a BMC answers without data.
-const IPMITOOL: &[&str] = &[
+/// These agents need a second check, because ipmitool prints "off" if a BMC responds without data.
+const IPMITOOL_AGENTS: &[&str] = &[
     "fence_idrac",
     "fence_ilo3",
     "fence_ilo4",
@@ -87,60 +111,64 @@ const IPMITOOL: &[&str] = &[
     "fence_ipmilanplus",
 ];
 
-fn is_among(agent: &Agent, names: &[&str]) -> bool {
+fn is_one_of(agent: &Agent, names: &[&str]) -> bool {
     matches!(agent, Agent::Fence(name) if names.contains(&name.as_str()))
 }
 
-fn state(agent: &Agent) -> Option<&'static State> {
-    STATES.iter().find(|state| is_among(agent, state.agents))
+fn raw_state_pattern(agent: &Agent) -> Option<&'static RawStatePattern> {
+    RAW_STATE_PATTERNS.iter().find(|state| is_one_of(agent, state.agents))
 }
 
-/// A status check that also prints the device's own state, if we know how that looks.
-pub(super) fn observed(agent: &Agent, call: Call) -> Call {
+/// Makes a status check also print the device's raw state. Has no effect unless the agent is a
+/// Python script with a known pattern.
+pub(super) fn with_raw_state_capture(agent: &Agent, invocation: Invocation) -> Invocation {
     let prelude = include_str!("confirm.py");
-    state(agent)
-        .and_then(|state| python::with_prelude(&call, prelude, &[state.find]))
-        .unwrap_or(call)
+    raw_state_pattern(agent)
+        .and_then(|state| python::with_prelude(&invocation, prelude, &[state.capture_regex]))
+        .unwrap_or(invocation)
 }
 
-/// Why the output of such a check does not confirm its "off", if so.
-pub(super) fn objection(device: &Device, stdout: &str) -> Option<Failure> {
-    let said = stdout.lines().rev().find_map(|line| line.strip_prefix(MARK))?;
-    let off = Regex::new(&format!("^(?:{})$", state(&device.agent)?.off));
-    let said = match said {
-        _ if off.is_ok_and(|off| off.is_match(said)) => return None,
+/// Returns a failure if `stdout` has a raw state line that does not mean "off".
+pub(super) fn raw_state_mismatch(device: &Device, stdout: &str) -> Option<Failure> {
+    let raw_state = stdout.lines().rev().find_map(|line| line.strip_prefix(RAW_STATE_PREFIX))?;
+    let off = Regex::new(&format!("^(?:{})$", raw_state_pattern(&device.agent)?.off_regex));
+    let raw_state = match raw_state {
+        _ if off.is_ok_and(|off| off.is_match(raw_state)) => return None,
         "" => "the device's answer has no power state".to_owned(),
-        _ => format!("the device says {:?}", device.redacted(said)),
+        _ => format!("the device says {:?}", device.redact_secrets(raw_state)),
     };
-    Some(refusal(&device.agent, &said))
+    Some(unconfirmed_off_failure(&device.agent, &raw_state))
 }
 
-fn refusal(agent: &Agent, said: &str) -> Failure {
-    Failure::new(FailureKind::Unproven, format!("{agent} says \"off\", but {said}"))
+fn unconfirmed_off_failure(agent: &Agent, detail: &str) -> Failure {
+    Failure::new(FailureKind::Unproven, format!("{agent} says \"off\", but {detail}"))
 }
 
-/// The same status check with our own IPMI client, if it would ask the same controller.
-pub(super) fn by_own_client(order: &Order) -> Option<Order> {
-    let mut device = Device::clone(&order.device);
-    let foreign =
+/// Builds the same status check for `fence_tierce_ipmi`. Returns `None` if the agent does not use
+/// ipmitool, or sets a bridged target or a Kg key.
+pub(super) fn native_ipmi_recheck(command: &DeviceCommand) -> Option<DeviceCommand> {
+    let mut device = Device::clone(&command.device);
+    let is_unsupported =
         |name: &String| name == "target" || name.ends_with("_kg") || name.ends_with("-kg");
-    if !is_among(&device.agent, IPMITOOL) || device.parameters.keys().any(foreign) {
+    if !is_one_of(&device.agent, IPMITOOL_AGENTS) || device.parameters.keys().any(is_unsupported) {
         return None;
     }
     device.agent = Agent::Fence("fence_tierce_ipmi".to_owned());
     // A BMC without IPMI 2.0 does not answer.
     device.parameters.remove("login-timeout");
     device.parameters.insert("login_timeout".to_owned(), "1".to_owned());
-    Some(Order { device: Arc::new(device), ..order.clone() })
+    Some(DeviceCommand { device: Arc::new(device), ..command.clone() })
 }
 
-/// Why that client's answer speaks against the "off" of `agent`. A BMC that refuses the client
-/// says nothing against it.
-pub(super) fn objection_of_own_client(agent: &Agent, answer: &Answer) -> Option<Failure> {
-    match answer {
-        Answer::Power(Power::On) => Some(refusal(agent, "the BMC says \"on\" when asked again")),
-        Answer::Failed(Failure { kind: FailureKind::NoReading, said }) => {
-            Some(refusal(agent, said))
+/// Returns a failure if the native client contradicts the "off" of `agent`. A failed login does not
+/// count as a contradiction.
+pub(super) fn native_ipmi_mismatch(agent: &Agent, response: &DeviceResponse) -> Option<Failure> {
+    match response {
+        DeviceResponse::Power(PowerState::On) => {
+            Some(unconfirmed_off_failure(agent, "the BMC says \"on\" when asked again"))
+        }
+        DeviceResponse::Failed(Failure { kind: FailureKind::NoReading, message }) => {
+            Some(unconfirmed_off_failure(agent, message))
         }
         _ => None,
     }
@@ -150,34 +178,36 @@ pub(super) fn objection_of_own_client(agent: &Agent, answer: &Answer) -> Option<
 mod tests {
     use super::*;
 
-    fn objection(agent: &str, stdout: &str) -> Option<String> {
+    fn mismatch_message(agent: &str, stdout: &str) -> Option<String> {
         let device = Device::new("d", agent, [("password", "hunter2")]).unwrap();
-        super::objection(&device, stdout).map(|failure| failure.said)
+        super::raw_state_mismatch(&device, stdout).map(|failure| failure.message)
     }
 
     #[test]
-    fn only_the_word_for_off_confirms() {
-        assert_eq!(objection("fence_virsh", "Status: OFF\n\nDevice: shut off\n"), None);
-        let said = objection("fence_virsh", "Status: OFF\n\nDevice: in shutdown\n").unwrap();
-        assert_eq!(said, "fence_virsh says \"off\", but the device says \"in shutdown\"");
-        assert!(objection("fence_virsh", "Device: \n").unwrap().contains("no power state"));
-        assert!(!objection("fence_virsh", "Device: hunter2\n").unwrap().contains("hunter2"));
+    fn only_raw_off_state_confirms_off() {
+        assert_eq!(mismatch_message("fence_virsh", "Status: OFF\n\nDevice: shut off\n"), None);
+        let message =
+            mismatch_message("fence_virsh", "Status: OFF\n\nDevice: in shutdown\n").unwrap();
+        assert_eq!(message, "fence_virsh says \"off\", but the device says \"in shutdown\"");
+        assert!(mismatch_message("fence_virsh", "Device: \n").unwrap().contains("no power state"));
+        assert!(!mismatch_message("fence_virsh", "Device: hunter2\n").unwrap().contains("hunter2"));
     }
 
     #[test]
-    fn the_number_for_off_depends_on_the_vendor() {
-        for (said, off) in [("318.4 2", true), ("318.4 1", false), ("850.4 1", true)] {
-            let stdout = format!("Device: .1.3.6.1.4.1.{said}\n");
-            assert_eq!(objection("fence_apc_snmp", &stdout).is_none(), off, "{said}");
+    fn snmp_off_value_depends_on_vendor() {
+        for (varbind, off) in [("318.4 2", true), ("318.4 1", false), ("850.4 1", true)] {
+            let stdout = format!("Device: .1.3.6.1.4.1.{varbind}\n");
+            assert_eq!(mismatch_message("fence_apc_snmp", &stdout).is_none(), off, "{varbind}");
         }
     }
 
     #[test]
-    fn the_page_names_each_agent_whose_off_is_confirmed() {
+    fn docs_list_every_cross_checked_agent() {
         let page = include_str!("../../../../docs/fencing.md");
         let (_, part) = page.split_once("### The device must confirm it").unwrap();
         let part = part.split("\n## ").next().unwrap();
-        for agent in STATES.iter().flat_map(|state| state.agents).chain(IPMITOOL) {
+        for agent in RAW_STATE_PATTERNS.iter().flat_map(|state| state.agents).chain(IPMITOOL_AGENTS)
+        {
             assert!(part.contains(&format!("`{agent}`")), "{agent}");
         }
     }

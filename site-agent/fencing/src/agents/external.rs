@@ -1,67 +1,78 @@
 //! Heartbeat plug-ins. They get parameters in the environment, and action and node as arguments.
 //!
 //! A plug-in reports whether it could send its command, not what happened to the node. So it proves
-//! nothing by itself, unless its description has `status_after` (see [`Description`]).
+//! nothing by itself, unless its description has `supports_status_after` (see [`AgentMetadata`]).
 
 use std::sync::Arc;
 
-use super::Folders;
+use super::AgentDirs;
 use super::fence::OutputError;
-use crate::core::{Answer, Order, Power};
-use crate::description::{Description, STATUS_AFTER};
+use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::failure::{Failure, FailureKind};
-use crate::io::process::Call;
-use crate::request::Verb;
+use crate::io::process::Invocation;
+use crate::metadata::{AgentMetadata, STATUS_AFTER_PARAMETER};
+use crate::request::AgentAction;
 
-pub(super) fn call(folders: &Folders, name: &str, order: &Order) -> Result<Call, Failure> {
-    let word = match order.verb {
-        Verb::Describe => "getinfo-xml",
-        Verb::Monitor => "status",
-        Verb::List => "gethosts",
-        Verb::Off => "off",
-        Verb::On => "on",
-        Verb::Reboot => "reset",
-        Verb::Status | Verb::Diag => {
-            let said = "heartbeat plug-ins cannot tell a node's power state, or send it an NMI";
-            return Err(Failure::new(FailureKind::Unsupported, said));
+pub(super) fn build_invocation(
+    dirs: &AgentDirs,
+    name: &str,
+    command: &DeviceCommand,
+) -> Result<Invocation, Failure> {
+    let action_name = match command.action {
+        AgentAction::Metadata => "getinfo-xml",
+        AgentAction::Monitor => "status",
+        AgentAction::List => "gethosts",
+        AgentAction::Off => "off",
+        AgentAction::On => "on",
+        AgentAction::Reboot => "reset",
+        AgentAction::Status | AgentAction::Diag => {
+            let message =
+                "heartbeat plug-ins cannot report a node's power state, or send it an NMI";
+            return Err(Failure::new(FailureKind::Unsupported, message));
         }
     };
-    let mut call = super::call(folders, folders.external.join(name), order);
-    call.arguments.push(order.device.word_for(order.verb).unwrap_or(word).to_owned());
-    if matches!(order.verb, Verb::Off | Verb::On | Verb::Reboot) {
-        call.arguments.push(order.plug.clone());
+    let mut invocation = super::base_invocation(dirs, dirs.heartbeat_plugins.join(name), command);
+    invocation.arguments.push(
+        command.device.action_name_override(command.action).unwrap_or(action_name).to_owned(),
+    );
+    if matches!(command.action, AgentAction::Off | AgentAction::On | AgentAction::Reboot) {
+        invocation.arguments.push(command.plug.clone());
     }
-    // Make their log helper write to our pipe, instead of looking for a log daemon.
+    // Makes the plug-ins' log helper write to stderr instead of to a log daemon.
     let log = [("HA_LOGD", "no"), ("HA_LOGFACILITY", "none"), ("HA_LOGFILE", "/dev/stderr")];
-    call.environment.extend(log.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    if order.description.as_ref().is_some_and(|d| d.status_after) {
-        call.environment.push((STATUS_AFTER.to_owned(), "1".to_owned()));
+    invocation.environment.extend(log.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    if command.metadata.as_ref().is_some_and(|d| d.supports_status_after) {
+        invocation.environment.push((STATUS_AFTER_PARAMETER.to_owned(), "1".to_owned()));
     }
-    let parameters = order.device.parameters.iter();
-    call.environment.extend(parameters.map(|(name, value)| (name.clone(), value.clone())));
-    Ok(call)
+    let parameters = command.device.parameters.iter();
+    invocation.environment.extend(parameters.map(|(name, value)| (name.clone(), value.clone())));
+    Ok(invocation)
 }
 
-/// As for the other family.
-pub(super) fn read(
-    order: &Order,
+/// Returns `None` if the plug-in exited with a failure code.
+pub(super) fn parse_response(
+    command: &DeviceCommand,
     name: &str,
     code: i32,
     stdout: &str,
-) -> Result<Option<Answer>, OutputError> {
+) -> Result<Option<DeviceResponse>, OutputError> {
     if code != 0 {
         return Ok(None);
     }
-    let looks = order.description.as_ref().is_some_and(|d| d.status_after);
-    Ok(Some(match order.verb {
-        Verb::Describe => Answer::Described(Arc::new(Description::of_external(name, stdout)?)),
-        Verb::List => {
+    let reports_status = command.metadata.as_ref().is_some_and(|d| d.supports_status_after);
+    Ok(Some(match command.action {
+        AgentAction::Metadata => {
+            DeviceResponse::Metadata(Arc::new(AgentMetadata::parse_heartbeat_plugin(name, stdout)?))
+        }
+        AgentAction::List => {
             let hosts = stdout.split_whitespace().map(str::to_owned);
-            Answer::Plugs(Some(Arc::new(hosts.collect())))
+            DeviceResponse::PlugList(Some(Arc::new(hosts.collect())))
         }
-        Verb::Off if looks && stdout.lines().any(|line| line.trim() == "Status: OFF") => {
-            Answer::Power(Power::Off)
+        AgentAction::Off
+            if reports_status && stdout.lines().any(|line| line.trim() == "Status: OFF") =>
+        {
+            DeviceResponse::Power(PowerState::Off)
         }
-        _ => Answer::Done,
+        _ => DeviceResponse::Success,
     }))
 }

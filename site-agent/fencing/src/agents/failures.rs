@@ -1,10 +1,10 @@
 //! Classifies the error messages of agents, which use the same exit code for every failure.
 
 use crate::failure::FailureKind;
-use crate::io::process::Ran;
+use crate::io::process::ProcessOutput;
 
-/// Phrases of shipped agents and of the tools beneath them. The first that is found counts.
-const PHRASES: &[(&str, FailureKind)] = &[
+/// Messages of shipped agents and of the tools that they run, in lower case. The first match wins.
+const ERROR_PHRASES: &[(&str, FailureKind)] = &[
     ("unable to connect/login", FailureKind::Credentials),
     ("login denied", FailureKind::Credentials),
     ("authentication fail", FailureKind::Credentials),
@@ -31,26 +31,26 @@ const PHRASES: &[(&str, FailureKind)] = &[
     ("no such file or directory", FailureKind::NotInstalled),
 ];
 
-/// Reads the error of one of our own agents: "\[kind\] message; next step".
-pub(super) fn own(said: &str) -> Option<(FailureKind, &str)> {
-    let (word, rest) = said.strip_prefix('[')?.split_once("] ")?;
-    let kind = FailureKind::of_word(word)?;
-    let message = rest.strip_suffix(kind.next_step()).and_then(|rest| rest.strip_suffix("; "));
+/// Parses the format of Tierce's own agents: "\[kind\] message; next step".
+pub(super) fn parse_native_error(line: &str) -> Option<(FailureKind, &str)> {
+    let (kind_name, rest) = line.strip_prefix('[')?.split_once("] ")?;
+    let kind = FailureKind::from_name(kind_name)?;
+    let message = rest.strip_suffix(kind.remedy()).and_then(|rest| rest.strip_suffix("; "));
     Some((kind, message.unwrap_or(rest)))
 }
 
-/// Classifies the failure of another agent by its message.
-pub(super) fn kind(said: &str) -> FailureKind {
-    let said = said.to_lowercase();
-    let found = PHRASES.iter().find(|(phrase, _)| said.contains(phrase));
+/// Falls back to `NoReading` if the message has no known phrase.
+pub(super) fn classify_message(message: &str) -> FailureKind {
+    let message = message.to_lowercase();
+    let found = ERROR_PHRASES.iter().find(|(phrase, _)| message.contains(phrase));
     found.map_or(FailureKind::NoReading, |(_, kind)| *kind)
 }
 
-/// The line that says what went wrong: the first that is marked as an error, else the last.
-pub(super) fn of_failure(ran: &Ran) -> String {
-    let lines = || ran.stderr.lines().chain(ran.stdout.lines()).map(str::trim);
+/// Prefers the first line marked `ERROR:`, then the last line of stderr, then that of stdout.
+pub(super) fn extract_error_line(output: &ProcessOutput) -> String {
+    let lines = || output.stderr.lines().chain(output.stdout.lines()).map(str::trim);
     let marked = lines().find_map(|line| Some(line.split_once("ERROR: ")?.1));
-    let mut last = ran.stderr.lines().map(str::trim).filter(|line| !line.is_empty());
+    let mut last = output.stderr.lines().map(str::trim).filter(|line| !line.is_empty());
     let last = last.next_back().or_else(|| lines().rfind(|line| !line.is_empty()));
-    marked.or(last).unwrap_or("the agent failed and says nothing").to_owned()
+    marked.or(last).unwrap_or("the agent failed without any output").to_owned()
 }

@@ -1,107 +1,140 @@
-//! The FenceAgentAPI: options are lines on stdin, and the answer is an exit code and a message.
+//! The FenceAgentAPI: options are lines on stdin, and the response is an exit code and a message.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use super::Folders;
-use crate::core::{Answer, Order, Power};
-use crate::description::{Description, DescriptionError, STATUS_AFTER};
+use super::AgentDirs;
+use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::PlugArgument;
-use crate::io::process::Call;
+use crate::io::process::Invocation;
 use crate::limits::MAX_PLUGS;
-use crate::request::Verb;
-use crate::worth::Worth;
+use crate::metadata::{AgentMetadata, MetadataError, STATUS_AFTER_PARAMETER};
+use crate::reliability::OffReliability;
+use crate::request::AgentAction;
 
-pub(crate) fn call(folders: &Folders, name: &str, order: &Order) -> Call {
+pub(crate) fn build_invocation(
+    dirs: &AgentDirs,
+    name: &str,
+    command: &DeviceCommand,
+) -> Invocation {
     let mut input = String::new();
     // If a name repeats, the last one counts. So the request goes at the end.
-    let mut tell = |name: &str, value: &str| {
+    let mut push_option = |name: &str, value: &str| {
         let _ = writeln!(input, "{name}={value}");
     };
-    for (name, value) in &order.device.parameters {
-        tell(name, value);
+    for (name, value) in &command.device.parameters {
+        push_option(name, value);
     }
-    let description = order.description.as_deref();
-    if let Some(node) = &order.node
-        && matches!(order.verb, Verb::Status | Verb::Off | Verb::On | Verb::Reboot | Verb::Diag)
+    let metadata = command.metadata.as_deref();
+    if let Some(node) = &command.node
+        && matches!(
+            command.action,
+            AgentAction::Status
+                | AgentAction::Off
+                | AgentAction::On
+                | AgentAction::Reboot
+                | AgentAction::Diag
+        )
     {
-        tell("nodename", node);
-        for name in plug_arguments(&order.device.plug_argument, description) {
-            tell(name, &order.plug);
+        push_option("nodename", node);
+        for name in plug_parameter_names(&command.device.plug_argument, metadata) {
+            push_option(name, &command.plug);
         }
-        if order.verb == Verb::Off && description.is_some_and(|d| d.status_after) {
-            tell(STATUS_AFTER, "1");
+        if command.action == AgentAction::Off && metadata.is_some_and(|d| d.supports_status_after) {
+            push_option(STATUS_AFTER_PARAMETER, "1");
         }
     }
-    tell("action", order.device.word_for(order.verb).unwrap_or(order.verb.word()));
-    Call { input, ..super::call(folders, folders.fence.join(name), order) }
+    push_option(
+        "action",
+        command.device.action_name_override(command.action).unwrap_or(command.action.as_str()),
+    );
+    Invocation {
+        stdin: input,
+        ..super::base_invocation(dirs, dirs.fence_agents.join(name), command)
+    }
 }
 
-/// Older agents know "port", newer ones "plug"; most know both.
-fn plug_arguments<'a>(
+/// Older agents accept `port` and newer ones `plug`. Most accept both.
+fn plug_parameter_names<'a>(
     configured: &'a PlugArgument,
-    description: Option<&Description>,
+    metadata: Option<&AgentMetadata>,
 ) -> Vec<&'a str> {
     match configured {
         PlugArgument::None => Vec::new(),
         PlugArgument::Named(name) => vec![name],
-        PlugArgument::Described => {
-            let knows = |name: &&str| description.is_none_or(|d| d.parameters.contains(*name));
-            ["plug", "port"].into_iter().find(knows).into_iter().collect()
+        PlugArgument::FromMetadata => {
+            let is_declared =
+                |name: &&str| metadata.is_none_or(|d| d.parameter_names.contains(*name));
+            ["plug", "port"].into_iter().find(is_declared).into_iter().collect()
         }
     }
 }
 
-/// Why an agent's output makes no sense.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OutputError {
-    #[error("the agent does not name its proof")]
+    #[error("the agent succeeded but printed no evidence of the reset")]
     MissingProof,
-    #[error("code {0} and its words do not say the same of the power")]
+    #[error("exit code {0} does not match the power state that the agent printed")]
     ContradictoryPower(i32),
     #[error("more than {MAX_PLUGS} plugs")]
     TooManyPlugs,
     #[error(transparent)]
-    Description(#[from] DescriptionError),
+    Metadata(#[from] MetadataError),
 }
 
-/// Parses the answer. `None` if the agent reported a failure, and an error if it makes no sense.
-pub(super) fn read(order: &Order, code: i32, stdout: &str) -> Result<Option<Answer>, OutputError> {
-    let says = |word: &str| stdout.lines().any(|line| line.trim() == word);
-    let power = match (says("Status: ON"), says("Status: OFF")) {
-        (true, false) => Some(Power::On),
-        (false, true) => Some(Power::Off),
+/// Returns `None` if the agent reported a failure, and an error if the output is inconsistent.
+pub(super) fn parse_response(
+    command: &DeviceCommand,
+    code: i32,
+    stdout: &str,
+) -> Result<Option<DeviceResponse>, OutputError> {
+    let has_line = |expected: &str| stdout.lines().any(|line| line.trim() == expected);
+    let power = match (has_line("Status: ON"), has_line("Status: OFF")) {
+        (true, false) => Some(PowerState::On),
+        (false, true) => Some(PowerState::Off),
         _ => None,
     };
-    let answer = match (order.verb, code) {
-        (Verb::Off | Verb::Reboot, 0) if order.device.worth == Worth::Resets => {
-            Answer::Reset(crate::sbd::read(stdout).ok_or(OutputError::MissingProof)?)
+    let response = match (command.action, code) {
+        (AgentAction::Off | AgentAction::Reboot, 0)
+            if command.device.reliability == OffReliability::SelfReset =>
+        {
+            DeviceResponse::SelfReset(
+                crate::sbd::parse_reset_proof(stdout).ok_or(OutputError::MissingProof)?,
+            )
         }
-        (Verb::Status, 0) if power == Some(Power::On) => Answer::Power(Power::On),
-        (Verb::Status, 2) if power == Some(Power::Off) => Answer::Power(Power::Off),
-        (Verb::Status, 0 | 2) => {
+        (AgentAction::Status, 0) if power == Some(PowerState::On) => {
+            DeviceResponse::Power(PowerState::On)
+        }
+        (AgentAction::Status, 2) if power == Some(PowerState::Off) => {
+            DeviceResponse::Power(PowerState::Off)
+        }
+        (AgentAction::Status, 0 | 2) => {
             return Err(OutputError::ContradictoryPower(code));
         }
-        (Verb::Monitor, 0 | 2) | (Verb::On | Verb::Reboot | Verb::Diag, 0) => Answer::Done,
-        (Verb::Off, 0) => {
-            let looks = order.description.as_ref().is_some_and(|d| d.status_after);
-            match power.filter(|_| looks) {
-                Some(power) => Answer::Power(power),
-                None if says("Success: Powered OFF") => Answer::WentOff,
-                None if says("Success: Already OFF") => Answer::WasOff,
-                None => Answer::Done,
+        (AgentAction::Monitor, 0 | 2)
+        | (AgentAction::On | AgentAction::Reboot | AgentAction::Diag, 0) => DeviceResponse::Success,
+        (AgentAction::Off, 0) => {
+            let reports_status = command.metadata.as_ref().is_some_and(|d| d.supports_status_after);
+            match power.filter(|_| reports_status) {
+                Some(power) => DeviceResponse::Power(power),
+                None if has_line("Success: Powered OFF") => DeviceResponse::SwitchedOff,
+                None if has_line("Success: Already OFF") => DeviceResponse::AlreadyOff,
+                None => DeviceResponse::Success,
             }
         }
-        (Verb::List, 0) => Answer::Plugs(plugs(stdout)?.map(Arc::new)),
-        (Verb::Describe, 0) => Answer::Described(Arc::new(Description::of_fence_agent(stdout)?)),
+        (AgentAction::List, 0) => DeviceResponse::PlugList(parse_plug_list(stdout)?.map(Arc::new)),
+        (AgentAction::Metadata, 0) => {
+            DeviceResponse::Metadata(Arc::new(AgentMetadata::parse_fence_agent(stdout)?))
+        }
         _ => return Ok(None),
     };
-    Ok(Some(answer))
+    Ok(Some(response))
 }
 
-/// Lines "plug,name"; a device without plugs says so instead.
-fn plugs(stdout: &str) -> Result<Option<BTreeSet<String>>, OutputError> {
+/// Collects both columns of the `plug,name` lines. Returns `None` if the device has no plugs to
+/// list.
+fn parse_plug_list(stdout: &str) -> Result<Option<BTreeSet<String>>, OutputError> {
     let text = stdout.trim();
     if text == "N/A" || text.starts_with("NOTICE:") {
         return Ok(None);
@@ -109,8 +142,8 @@ fn plugs(stdout: &str) -> Result<Option<BTreeSet<String>>, OutputError> {
     let mut plugs = BTreeSet::new();
     for line in text.lines() {
         let (plug, name) = line.split_once(',').unwrap_or((line, ""));
-        let both = [plug.trim(), name.trim()].into_iter().filter(|name| !name.is_empty());
-        plugs.extend(both.map(str::to_owned));
+        let names = [plug.trim(), name.trim()].into_iter().filter(|name| !name.is_empty());
+        plugs.extend(names.map(str::to_owned));
         if plugs.len() > MAX_PLUGS {
             return Err(OutputError::TooManyPlugs);
         }

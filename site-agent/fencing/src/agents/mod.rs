@@ -1,10 +1,10 @@
-//! One interface for two families of agents.
+//! Runs fence agents and heartbeat plug-ins behind one interface.
 //!
 //! | | FenceAgentAPI (`fence_*`) | heartbeat plug-ins (`external/*`) |
 //! |---|---|---|
-//! | told by | lines on stdin | environment, arguments |
+//! | input | lines on stdin | environment, arguments |
 //! | target | a plug, and the node's name | the node's name |
-//! | power state | `status` | cannot be asked |
+//! | power state | `status` | not available |
 //! | health of the device | `monitor` | `status` |
 //! | plugs | `list` | `gethosts` |
 //!
@@ -19,143 +19,163 @@ pub(crate) mod python;
 
 use std::path::PathBuf;
 
-use crate::core::{Answer, Order, Power};
+use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::Agent;
 use crate::failure::{Failure, FailureKind};
 use crate::fencer::Settings;
-use crate::io::Asked;
-use crate::io::process::{Call, End, Ran};
-use crate::request::Verb;
-use crate::worth::Worth;
-use crate::{sbd, text};
+use crate::io::CassetteKey;
+use crate::io::process::{Invocation, ProcessExit, ProcessOutput};
+use crate::reliability::OffReliability;
+use crate::request::AgentAction;
+use crate::{parameter, sbd};
 
-/// Where agents are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Folders {
-    /// Of `fence_*`; `/usr/sbin`.
-    pub fence: PathBuf,
-    /// Of `external/*`; `/usr/lib/stonith/plugins/external`.
-    pub external: PathBuf,
-    /// Where agents find their tools.
-    pub path: String,
+pub struct AgentDirs {
+    pub fence_agents: PathBuf,
+    pub heartbeat_plugins: PathBuf,
+    /// The `PATH` in the environment of every agent.
+    pub search_path: String,
 }
 
-impl Default for Folders {
+impl Default for AgentDirs {
     fn default() -> Self {
         let path = "/usr/share/cluster-glue:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:\
                     /sbin:/bin";
         Self {
-            fence: "/usr/sbin".into(),
-            external: "/usr/lib/stonith/plugins/external".into(),
-            path: path.to_owned(),
+            fence_agents: "/usr/sbin".into(),
+            heartbeat_plugins: "/usr/lib/stonith/plugins/external".into(),
+            search_path: path.to_owned(),
         }
     }
 }
 
-/// Gives one order to one device.
-pub(crate) async fn carry_out(
+/// Runs the command. An "off" from an agent based on ipmitool is checked again with the native IPMI
+/// client.
+pub(crate) async fn execute_command(
     settings: &Settings,
-    order: &Order,
+    command: &DeviceCommand,
     stop: impl Future<Output = ()>,
-) -> Answer {
-    if order.device.worth == Worth::Resets {
-        return sbd::carry_out(settings, order, stop).await;
+) -> DeviceResponse {
+    if command.device.reliability == OffReliability::SelfReset {
+        return sbd::execute_command(settings, command, stop).await;
     }
     let mut stop = std::pin::pin!(stop);
-    let answer = run(settings, order, "", &mut stop).await;
-    if answer == Answer::Power(Power::Off)
-        && let Some(again) = confirm::by_own_client(order)
+    let response = run_agent(settings, command, "", &mut stop).await;
+    if response == DeviceResponse::Power(PowerState::Off)
+        && let Some(recheck) = confirm::native_ipmi_recheck(command)
     {
-        let again = run(settings, &again, "", stop).await;
-        return confirm::objection_of_own_client(&order.device.agent, &again)
-            .map_or(answer, Answer::Failed);
+        let recheck = run_agent(settings, &recheck, "", stop).await;
+        return confirm::native_ipmi_mismatch(&command.device.agent, &recheck)
+            .map_or(response, DeviceResponse::Failed);
     }
-    answer
+    response
 }
 
-/// Runs the agent. `more`: lines of parameters beside those of the device.
-pub(crate) async fn run(
-    Settings { folders, world, .. }: &Settings,
-    order: &Order,
-    more: &str,
+/// `extra_input` holds `name=value` lines, which are appended to the agent's stdin.
+pub(crate) async fn run_agent(
+    Settings { agent_dirs: dirs, io_mode, .. }: &Settings,
+    command: &DeviceCommand,
+    extra_input: &str,
     stop: impl Future<Output = ()>,
-) -> Answer {
-    let mut call = match &order.device.agent {
-        Agent::Fence(name) => fence::call(folders, name, order),
-        Agent::External(name) => match external::call(folders, name, order) {
-            Ok(call) => call,
-            Err(failure) => return Answer::Failed(failure),
+) -> DeviceResponse {
+    let mut invocation = match &command.device.agent {
+        Agent::Fence(name) => fence::build_invocation(dirs, name, command),
+        Agent::External(name) => match external::build_invocation(dirs, name, command) {
+            Ok(invocation) => invocation,
+            Err(failure) => return DeviceResponse::Failed(failure),
         },
     };
-    call.input.push_str(more);
-    if order.verb == Verb::Status {
-        call = confirm::observed(&order.device.agent, call);
+    invocation.stdin.push_str(extra_input);
+    if command.action == AgentAction::Status {
+        invocation = confirm::with_raw_state_capture(&command.device.agent, invocation);
     }
-    let ran = world.run(&asked(order), call, order.until, stop).await;
-    read(order, &ran)
+    let output =
+        io_mode.run_process(&cassette_key(command), invocation, command.deadline, stop).await;
+    interpret_output(command, &output)
 }
 
-pub(crate) fn asked(order: &Order) -> Asked {
-    let switches = matches!(order.verb, Verb::Off | Verb::On | Verb::Reboot);
-    let plug = match order.verb {
-        Verb::Describe | Verb::Monitor | Verb::List => "",
-        Verb::Status | Verb::Off | Verb::On | Verb::Reboot | Verb::Diag => &order.plug,
+pub(crate) fn cassette_key(command: &DeviceCommand) -> CassetteKey {
+    let changes_power =
+        matches!(command.action, AgentAction::Off | AgentAction::On | AgentAction::Reboot);
+    let plug = match command.action {
+        AgentAction::Metadata | AgentAction::Monitor | AgentAction::List => "",
+        AgentAction::Status
+        | AgentAction::Off
+        | AgentAction::On
+        | AgentAction::Reboot
+        | AgentAction::Diag => &command.plug,
     };
-    let line = format!("{} {} {plug}", order.device.name(), order.verb);
-    Asked { line: line.trim_end().to_owned(), switches }
+    let line = format!("{} {} {plug}", command.device.name(), command.action);
+    CassetteKey { request: line.trim_end().to_owned(), changes_power }
 }
 
-fn call(folders: &Folders, program: PathBuf, order: &Order) -> Call {
-    let parameters = &order.device.parameters;
-    let secrets = parameters.iter().filter(|(name, _)| text::is_secret(name));
-    let secrets = secrets.map(|(_, value)| text::as_read(value)).filter(|value| !value.is_empty());
-    Call {
+fn base_invocation(dirs: &AgentDirs, program: PathBuf, command: &DeviceCommand) -> Invocation {
+    let parameters = &command.device.parameters;
+    let secrets = parameters.iter().filter(|(name, _)| parameter::is_secret(name));
+    let secrets =
+        secrets.map(|(_, value)| parameter::unquote(value)).filter(|value| !value.is_empty());
+    Invocation {
         program,
         arguments: Vec::new(),
-        environment: [("PATH", folders.path.as_str()), ("LC_ALL", "C"), ("HOME", "/root")]
+        environment: [("PATH", dirs.search_path.as_str()), ("LC_ALL", "C"), ("HOME", "/root")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),
-        input: String::new(),
+        stdin: String::new(),
         secrets: secrets.map(str::to_owned).collect(),
     }
 }
 
-/// What an agent's end means.
-pub(crate) fn read(order: &Order, ran: &Ran) -> Answer {
-    let fails = |kind, said: &str| Answer::Failed(Failure::new(kind, order.device.redacted(said)));
-    let code = match &ran.end {
-        End::Exited(code) => *code,
-        End::Killed(signal) => {
-            return fails(FailureKind::Broken, &format!("the agent died of signal {signal}"));
-        }
-        End::TimedOut => {
-            let said = format!("no answer in time; last words: {}", failures::of_failure(ran));
-            return fails(FailureKind::TimedOut, &said);
-        }
-        End::Stopped => return fails(FailureKind::Interrupted, "ended before it could answer"),
-        End::NotStarted { missing: true, why } => return fails(FailureKind::NotInstalled, why),
-        End::NotStarted { missing: false, why } => return fails(FailureKind::Broken, why),
+/// Converts an agent's exit status and output into a response. Secrets are masked in failure
+/// messages.
+pub(crate) fn interpret_output(command: &DeviceCommand, output: &ProcessOutput) -> DeviceResponse {
+    let fail = |kind, detail: &str| {
+        DeviceResponse::Failed(Failure::new(kind, command.device.redact_secrets(detail)))
     };
-    if ran.cut {
-        return fails(FailureKind::Broken, "the agent says more than anybody reads");
+    let code = match &output.exit {
+        ProcessExit::Exited(code) => *code,
+        ProcessExit::Signaled(signal) => {
+            return fail(FailureKind::Broken, &format!("the agent was killed by signal {signal}"));
+        }
+        ProcessExit::TimedOut => {
+            let detail = format!(
+                "the agent timed out; last output: {}",
+                failures::extract_error_line(output)
+            );
+            return fail(FailureKind::TimedOut, &detail);
+        }
+        ProcessExit::Cancelled => {
+            return fail(FailureKind::Interrupted, "the command was cancelled");
+        }
+        ProcessExit::SpawnFailed { not_found: true, reason } => {
+            return fail(FailureKind::NotInstalled, reason);
+        }
+        ProcessExit::SpawnFailed { not_found: false, reason } => {
+            return fail(FailureKind::Broken, reason);
+        }
+    };
+    if output.is_stdout_truncated {
+        return fail(FailureKind::Broken, "the agent's output exceeds the size limit");
     }
-    let answer = match &order.device.agent {
-        Agent::Fence(_) => fence::read(order, code, &ran.stdout),
-        Agent::External(name) => external::read(order, name, code, &ran.stdout),
+    let response = match &command.device.agent {
+        Agent::Fence(_) => fence::parse_response(command, code, &output.stdout),
+        Agent::External(name) => external::parse_response(command, name, code, &output.stdout),
     };
-    match answer {
-        Ok(Some(off @ Answer::Power(Power::Off))) => {
-            confirm::objection(&order.device, &ran.stdout).map_or(off, Answer::Failed)
+    match response {
+        Ok(Some(off @ DeviceResponse::Power(PowerState::Off))) => {
+            confirm::raw_state_mismatch(&command.device, &output.stdout)
+                .map_or(off, DeviceResponse::Failed)
         }
-        Ok(Some(answer)) => answer,
+        Ok(Some(response)) => response,
         Ok(None) => {
-            let said = failures::of_failure(ran);
-            match failures::own(&said) {
-                Some((kind, message)) => fails(kind, message),
-                None => fails(failures::kind(&said), &format!("{said} (code {code})")),
+            let detail = failures::extract_error_line(output);
+            match failures::parse_native_error(&detail) {
+                Some((kind, message)) => fail(kind, message),
+                None => {
+                    fail(failures::classify_message(&detail), &format!("{detail} (code {code})"))
+                }
             }
         }
-        Err(why) => fails(FailureKind::Broken, &why.to_string()),
+        Err(reason) => fail(FailureKind::Broken, &reason.to_string()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What agents are told, and how their answers are read.
+//! Tests of the input that agents receive and of the parsing of their output.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -6,68 +6,81 @@ use std::time::Instant;
 use tierce_tests::fuzz;
 
 use super::*;
-use crate::core::{Id, Power};
-use crate::description::Description;
+use crate::core::{OperationId, PowerState};
 use crate::device::Device;
+use crate::metadata::AgentMetadata;
 
-fn order(agent: &str, verb: Verb) -> Order {
+fn sample_command(agent: &str, action: AgentAction) -> DeviceCommand {
     let parameters = [("ip", "192.0.2.1"), ("password", "hunter2"), ("pcmk_host_map", "n1:3")];
     let device = Arc::new(Device::new("d", agent, parameters).unwrap());
-    let description = Description { parameters: ["port".to_owned()].into(), ..Default::default() };
-    Order {
-        id: Id(1),
+    let metadata =
+        AgentMetadata { parameter_names: ["port".to_owned()].into(), ..Default::default() };
+    DeviceCommand {
+        id: OperationId(1),
         device,
-        verb,
+        action,
         node: Some("n1".into()),
         plug: "3".to_owned(),
-        description: Some(Arc::new(description)),
-        until: Instant::now(),
+        metadata: Some(Arc::new(metadata)),
+        deadline: Instant::now(),
     }
 }
 
-fn ran(code: i32, stdout: &str, stderr: &str) -> Ran {
-    Ran { end: End::Exited(code), stdout: stdout.into(), stderr: stderr.into(), cut: false }
+fn exited_with(code: i32, stdout: &str, stderr: &str) -> ProcessOutput {
+    ProcessOutput {
+        exit: ProcessExit::Exited(code),
+        stdout: stdout.into(),
+        stderr: stderr.into(),
+        is_stdout_truncated: false,
+    }
 }
 
-fn kind(answer: &Answer) -> FailureKind {
-    let Answer::Failed(failure) = answer else { panic!("{answer:?}") };
+fn failure_kind(response: &DeviceResponse) -> FailureKind {
+    let DeviceResponse::Failed(failure) = response else { panic!("{response:?}") };
     failure.kind
 }
 
 #[test]
-fn a_fence_agent_reads_its_orders_from_stdin_and_a_plug_in_from_its_environment() {
-    let folders = Folders::default();
-    let call = fence::call(&folders, "fence_x", &order("fence_x", Verb::Off));
-    assert_eq!(call.input, "ip=192.0.2.1\npassword=hunter2\nnodename=n1\nport=3\naction=off\n");
-    assert!(call.arguments.is_empty());
-    let call = fence::call(&folders, "fence_x", &order("fence_x", Verb::List));
-    assert_eq!(call.input, "ip=192.0.2.1\npassword=hunter2\naction=list\n");
+fn fence_agent_uses_stdin_and_plugin_uses_environment() {
+    let dirs = AgentDirs::default();
+    let invocation =
+        fence::build_invocation(&dirs, "fence_x", &sample_command("fence_x", AgentAction::Off));
+    assert_eq!(
+        invocation.stdin,
+        "ip=192.0.2.1\npassword=hunter2\nnodename=n1\nport=3\naction=off\n"
+    );
+    assert!(invocation.arguments.is_empty());
+    let invocation =
+        fence::build_invocation(&dirs, "fence_x", &sample_command("fence_x", AgentAction::List));
+    assert_eq!(invocation.stdin, "ip=192.0.2.1\npassword=hunter2\naction=list\n");
 
-    let call = external::call(&folders, "x", &order("external/x", Verb::Reboot)).unwrap();
-    assert_eq!(call.arguments, ["reset", "3"]);
-    assert!(call.environment.contains(&("password".to_owned(), "hunter2".to_owned())));
+    let invocation =
+        external::build_invocation(&dirs, "x", &sample_command("external/x", AgentAction::Reboot))
+            .unwrap();
+    assert_eq!(invocation.arguments, ["reset", "3"]);
+    assert!(invocation.environment.contains(&("password".to_owned(), "hunter2".to_owned())));
 }
 
 #[test]
-fn off_needs_both_the_code_and_the_word() {
-    let order = order("fence_x", Verb::Status);
-    let read = |code, out| read(&order, &ran(code, out, ""));
-    assert_eq!(read(2, "Status: OFF\n"), Answer::Power(Power::Off));
-    assert_eq!(read(0, "Status: ON\n"), Answer::Power(Power::On));
-    for (code, out) in
+fn power_state_requires_matching_exit_code_and_output() {
+    let command = sample_command("fence_x", AgentAction::Status);
+    let interpret = |code, stdout| interpret_output(&command, &exited_with(code, stdout, ""));
+    assert_eq!(interpret(2, "Status: OFF\n"), DeviceResponse::Power(PowerState::Off));
+    assert_eq!(interpret(0, "Status: ON\n"), DeviceResponse::Power(PowerState::On));
+    for (code, stdout) in
         [(2, ""), (0, ""), (0, "Status: OFF"), (2, "Status: ON"), (2, "Status: ON\nStatus: OFF")]
     {
-        assert_eq!(kind(&read(code, out)), FailureKind::Broken, "{code} {out}");
+        assert_eq!(failure_kind(&interpret(code, stdout)), FailureKind::Broken, "{code} {stdout}");
     }
     let python = "/usr/bin/python3: can't open file '/usr/sbin/fence_x': No such file or directory";
-    let answer = super::read(&order, &ran(2, "", python));
-    assert_eq!(kind(&answer), FailureKind::Broken);
+    let response = super::interpret_output(&command, &exited_with(2, "", python));
+    assert_eq!(failure_kind(&response), FailureKind::Broken);
 }
 
 #[test]
-fn failures_are_told_apart_by_their_words_and_have_no_secrets() {
-    let order = order("fence_x", Verb::Off);
-    for (words, expected) in [
+fn failures_are_classified_by_message_and_redacted() {
+    let command = sample_command("fence_x", AgentAction::Off);
+    for (stderr, expected) in [
         ("2026-01-01 1:1:1,1 ERROR: Unable to connect/login to fencing device\n\n", "credentials"),
         ("x ERROR: Connection timed out", "unreachable"),
         ("x ERROR: Failed: Timed out waiting to power OFF", "verify-failed"),
@@ -79,28 +92,31 @@ fn failures_are_told_apart_by_their_words_and_have_no_secrets() {
         ("ERROR: [nonsense] what", "no-reading"),
         ("", "no-reading"),
     ] {
-        assert_eq!(kind(&read(&order, &ran(1, "", words))).word(), expected, "{words}");
+        assert_eq!(
+            failure_kind(&interpret_output(&command, &exited_with(1, "", stderr))).as_str(),
+            expected,
+            "{stderr}"
+        );
     }
-    let answer = read(&order, &ran(1, "", "tool -P hunter2 failed"));
-    assert!(!format!("{answer:?}").contains("hunter2"), "{answer:?}");
+    let response = interpret_output(&command, &exited_with(1, "", "tool -P hunter2 failed"));
+    assert!(!format!("{response:?}").contains("hunter2"), "{response:?}");
 }
 
 #[test]
-fn a_list_has_plugs_and_names_or_says_that_there_are_none() {
-    let order = order("fence_x", Verb::List);
-    let read = |out| read(&order, &ran(0, out, ""));
-    let Answer::Plugs(Some(plugs)) = read("1,n1\n2,\nvm-3\n") else { panic!() };
+fn list_output_parses_to_plugs_or_none() {
+    let command = sample_command("fence_x", AgentAction::List);
+    let interpret = |stdout| interpret_output(&command, &exited_with(0, stdout, ""));
+    let DeviceResponse::PlugList(Some(plugs)) = interpret("1,n1\n2,\nvm-3\n") else { panic!() };
     assert_eq!(plugs.iter().map(String::as_str).collect::<Vec<_>>(), ["1", "2", "n1", "vm-3"]);
-    assert_eq!(read("N/A\n"), Answer::Plugs(None));
+    assert_eq!(interpret("N/A\n"), DeviceResponse::PlugList(None));
     assert_eq!(
-        read("NOTICE: List option is not working on this device yet\n"),
-        Answer::Plugs(None)
+        interpret("NOTICE: List option is not working on this device yet\n"),
+        DeviceResponse::PlugList(None)
     );
 }
 
-/// Whatever an agent writes, reading it ends; and nothing but the right words means "off".
 #[test]
-fn any_output_of_an_agent_is_read_to_its_end() {
+fn fuzzed_output_never_panics_or_yields_false_off() {
     let samples: Vec<Vec<u8>> = [
         "Status: OFF\n",
         "Status: ON\n",
@@ -111,17 +127,19 @@ fn any_output_of_an_agent_is_read_to_its_end() {
     ]
     .map(|text| text.as_bytes().to_vec())
     .into();
-    let orders: Vec<Order> = Verb::ALL
+    let commands: Vec<DeviceCommand> = AgentAction::ALL
         .into_iter()
-        .flat_map(|verb| [order("fence_x", verb), order("external/x", verb)])
+        .flat_map(|action| {
+            [sample_command("fence_x", action), sample_command("external/x", action)]
+        })
         .collect();
-    bolero::check!().for_each(|octets: &[u8]| {
-        for output in fuzz::inputs(&samples, octets) {
-            let text = String::from_utf8_lossy(&output).into_owned();
-            for order in &orders {
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for input in fuzz::raw_and_mutated(&samples, bytes) {
+            let text = String::from_utf8_lossy(&input).into_owned();
+            for command in &commands {
                 for code in [0, 1, 2] {
-                    let answer = read(order, &ran(code, &text, &text));
-                    let off = answer == Answer::Power(Power::Off);
+                    let response = interpret_output(command, &exited_with(code, &text, &text));
+                    let off = response == DeviceResponse::Power(PowerState::Off);
                     assert!(!off || code == 2 && text.contains("Status: OFF"));
                 }
             }

@@ -6,437 +6,482 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::job::{Asker, Described, Job};
-use super::slots::Slots;
-use super::{Answer, Effect, FenceStep, Id, Order};
+use super::job::{FencingJob, MetadataCache, Waiter};
+use super::queue::DeviceQueues;
+use super::{DeviceCommand, DeviceResponse, Effect, FenceStep, OperationId};
 use crate::device::{Device, Outlet};
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
-use crate::limits::{MAX_REQUESTS, MAX_TIME, ORDER_TIME, POWER_KNOWN};
+use crate::limits::{
+    DEFAULT_ACTION_TIMEOUT, MAX_PENDING_REQUESTS, MAX_TIMEOUT, POWER_ON_REPORT_TTL,
+};
 use crate::members::Member;
-use crate::request::{Action, Delay, Request, Verb};
-use crate::topology::Layout;
-use crate::verdict::{Outcome, PowerBack, Proof, Record, Seen, Verdict, Why};
+use crate::request::{Action, AgentAction, Delay, Request};
+use crate::topology::Topology;
+use crate::verdict::{
+    FencingRecord, Observation, Outcome, PowerRestoration, Proof, UnknownReason, Verdict,
+};
 
-/// What a person says who has looked at a machine.
+/// An operator's statement that a node is off, like `stonith_admin --confirm`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirmation {
-    /// The node.
     pub node: String,
-    /// Who says so.
-    pub by: String,
-    /// How this person knows.
+    pub operator: String,
+    /// The operator's evidence, such as "pulled both plugs". Must not be blank.
     pub note: String,
-    /// Accept it even if a device has just said that the node has power.
+    /// Accepts the confirmation even if a device recently reported that the node has power.
     pub ignore_power_state: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    layout: Arc<Layout>,
-    /// The node on which this runs.
-    here: Arc<str>,
-    described: Described,
-    slots: Slots,
-    jobs: BTreeMap<Id, Job>,
+    layout: Arc<Topology>,
+    local_node: Arc<str>,
+    metadata: MetadataCache,
+    device_queues: DeviceQueues,
+    jobs: BTreeMap<OperationId, FencingJob>,
     /// The queue of jobs for each node. The first job is running.
-    turns: BTreeMap<Arc<str>, VecDeque<Id>>,
-    orders: BTreeMap<Id, Given>,
-    /// Nodes that have power as far as was seen last, and when.
-    powered: BTreeMap<Arc<str>, (Instant, Seen)>,
-    /// What the ring knows of the nodes.
+    job_queues: BTreeMap<Arc<str>, VecDeque<OperationId>>,
+    pending_commands: BTreeMap<OperationId, PendingCommand>,
+    /// Used to refuse confirmations that contradict a device. Keyed by `node_key`.
+    last_powered_on: BTreeMap<Arc<str>, PowerOnReport>,
     members: BTreeMap<String, Member>,
-    /// The fencings that wait for a dump, by node.
-    held: BTreeMap<Arc<str>, dump::Held>,
-    /// Jobs that may be able to go on.
-    due: BTreeSet<Id>,
+    /// Fencings that wait for a crash dump to end. Keyed by `node_key`.
+    deferred_fencings: BTreeMap<Arc<str>, dump::DeferredFencing>,
+    runnable_jobs: BTreeSet<OperationId>,
     effects: VecDeque<Effect>,
     last_id: u64,
-    random: u64,
+    rng_state: u64,
 }
 
-/// An order on its way, and who wants to know.
 #[derive(Debug)]
-struct Given {
-    for_whom: Whose,
-    verb: Verb,
+struct PowerOnReport {
+    recorded_at: Instant,
+    observation: Observation,
+}
+
+#[derive(Debug)]
+struct PendingCommand {
+    owner: CommandOwner,
+    action: AgentAction,
     outlet: Outlet,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Whose {
-    Job {
-        job: Id,
-        generation: u32,
-        work: usize,
-    },
-    /// Somebody who asks about a device.
-    Question(Id),
+enum CommandOwner {
+    Job { job: OperationId, generation: u32, task_index: usize },
+    Query(OperationId),
 }
 
 impl Dispatcher {
-    /// `random` is the beginning of the delays' randomness.
-    pub(crate) fn new(layout: Arc<Layout>, here: &str, random: u64) -> Self {
+    /// `seed` initializes the generator for random fencing delays.
+    pub(crate) fn new(layout: Arc<Topology>, local_node: &str, seed: u64) -> Self {
         Self {
             layout,
-            here: here.into(),
-            described: Described::new(),
-            slots: Slots::default(),
+            local_node: local_node.into(),
+            metadata: MetadataCache::new(),
+            device_queues: DeviceQueues::default(),
             jobs: BTreeMap::new(),
-            turns: BTreeMap::new(),
-            orders: BTreeMap::new(),
-            powered: BTreeMap::new(),
+            job_queues: BTreeMap::new(),
+            pending_commands: BTreeMap::new(),
+            last_powered_on: BTreeMap::new(),
             members: BTreeMap::new(),
-            held: BTreeMap::new(),
-            due: BTreeSet::new(),
+            deferred_fencings: BTreeMap::new(),
+            runnable_jobs: BTreeSet::new(),
             effects: VecDeque::new(),
             last_id: 0,
-            random,
+            rng_state: seed,
         }
     }
 
-    fn id(&mut self) -> Id {
+    fn next_id(&mut self) -> OperationId {
         self.last_id += 1;
-        Id(self.last_id)
+        OperationId(self.last_id)
     }
 
-    /// Takes a request; its verdict comes as an effect under this number.
-    pub(crate) fn ask(&mut self, now: Instant, request: Request) -> Id {
-        self.admit(now, request, false)
+    /// Returns the ID that the request's `ReportProgress` and `ReportOutcome` effects will carry.
+    pub(crate) fn submit(&mut self, now: Instant, request: Request) -> OperationId {
+        self.admit_request(now, request, false)
     }
 
-    fn admit(&mut self, now: Instant, request: Request, after_dump: bool) -> Id {
-        let id = self.id();
-        let asker = Asker { id, until: now + request.within.min(MAX_TIME) };
+    fn admit_request(&mut self, now: Instant, request: Request, after_dump: bool) -> OperationId {
+        let id = self.next_id();
+        let waiter = Waiter { id, deadline: now + request.timeout.min(MAX_TIMEOUT) };
         let levels = match request.action {
-            Action::Unfence => vec![self.layout.every_outlet(&request.node)],
-            _ => self.layout.levels(&request.node),
+            Action::Unfence => vec![self.layout.all_outlets_for(&request.node)],
+            _ => self.layout.levels_for(&request.node),
         };
-        let why = match levels.first() {
-            _ if self.jobs.len() >= MAX_REQUESTS => Some(Why::Busy),
+        let reason = match levels.first() {
+            _ if self.jobs.len() >= MAX_PENDING_REQUESTS => Some(UnknownReason::TooManyRequests),
             Some(level) if !level.is_empty() => None,
-            _ => Some(Why::NoDevice),
+            _ => Some(UnknownReason::NoDevice),
         };
-        if let Some(why) = why {
-            let outcome = unknown(&request, why);
-            self.effects.push_back(Effect::Verdict(id, outcome));
+        if let Some(reason) = reason {
+            let outcome = unknown_outcome(&request, reason);
+            self.effects.push_back(Effect::ReportOutcome(id, outcome));
             return id;
         }
-        let delay = self.delay(&request, &levels[0]);
-        if !self.join(now, &request, asker, delay) {
-            let here = self.here.eq_ignore_ascii_case(&request.node);
-            let turn = turn_of(&request.node);
-            let what = (request.node.into(), request.action, request.reason);
-            let mut job = Job::new(now, what, asker, levels, here);
-            job.after_dump = after_dump;
-            self.take_turn(now, (id, &mut job, delay), turn);
+        let delay = self.choose_delay(&request, &levels[0]);
+        if !self.try_join_job(now, &request, waiter, delay) {
+            let is_local = self.local_node.eq_ignore_ascii_case(&request.node);
+            let key = node_key(&request.node);
+            let mut job = FencingJob::new(now, request, waiter, levels, is_local);
+            job.is_after_dump = after_dump;
+            self.enqueue_job(now, id, &mut job, delay, key);
             self.jobs.insert(id, job);
-            self.due.insert(id);
+            self.runnable_jobs.insert(id);
         }
         if delay > Duration::ZERO {
-            let step = FenceStep::Delayed { ms: delay.as_millis() as u64 };
-            self.effects.push_back(Effect::Step(id, step));
+            let step = FenceStep::Delayed { delay_ms: delay.as_millis() as u64 };
+            self.effects.push_back(Effect::ReportProgress(id, step));
         }
-        self.settle(now);
+        self.run_until_blocked(now);
         id
     }
 
-    /// Joins an equal job that is running and has no verdict yet. Its future observations also come
-    /// after this request. A status request can join a fencing, and gets its verdict.
-    fn join(&mut self, now: Instant, request: &Request, asker: Asker, delay: Duration) -> bool {
-        let looks = request.action == Action::Status;
-        let same = self.jobs.iter_mut().find(|(_, job)| {
+    /// Attaches the request to an undecided job with the same node and action, and returns whether
+    /// there was one. That job's future observations postdate the request. A status request may
+    /// also join an off or reboot job.
+    fn try_join_job(
+        &mut self,
+        now: Instant,
+        request: &Request,
+        waiter: Waiter,
+        delay: Duration,
+    ) -> bool {
+        let is_status = request.action == Action::Status;
+        let matching = self.jobs.iter_mut().find(|(_, job)| {
             let fences = matches!(job.action, Action::Off | Action::Reboot);
-            (job.action == request.action || looks && fences)
+            (job.action == request.action || is_status && fences)
                 && job.node.eq_ignore_ascii_case(&request.node)
                 && job.verdict.is_none()
-                && job.askers.len() < MAX_REQUESTS
+                && job.waiters.len() < MAX_PENDING_REQUESTS
         });
-        let Some((id, job)) = same else { return false };
-        job.join(asker, (!looks).then(|| now + delay));
-        self.due.insert(*id);
+        let Some((id, job)) = matching else { return false };
+        job.add_waiter(waiter, (!is_status).then(|| now + delay));
+        self.runnable_jobs.insert(*id);
         true
     }
 
-    fn take_turn(&mut self, now: Instant, mine: (Id, &mut Job, Duration), node: Arc<str>) {
-        let (id, job, delay) = mine;
-        let turn = self.turns.entry(node).or_default();
-        turn.push_back(id);
-        if turn.len() == 1 {
+    fn enqueue_job(
+        &mut self,
+        now: Instant,
+        id: OperationId,
+        job: &mut FencingJob,
+        delay: Duration,
+        node: Arc<str>,
+    ) {
+        let queue = self.job_queues.entry(node).or_default();
+        queue.push_back(id);
+        if queue.len() == 1 {
             return job.start(now, delay);
         }
-        // Restoring the power can wait, because this new request has its own reason to switch the
-        // node.
+        // Abandon the power restoration of the running job, because the new request switches the
+        // node anyway.
         if job.action != Action::Status
-            && let Some(first) = turn.front()
+            && let Some(first) = queue.front()
             && let Some(first_job) = self.jobs.get_mut(first)
-            && first_job.gives_power_back()
+            && first_job.is_restoring_power()
         {
-            first_job.end_with(now, None);
-            self.due.insert(*first);
+            first_job.finish_early(now, None);
+            self.runnable_jobs.insert(*first);
         }
-        self.effects.push_back(Effect::Step(id, FenceStep::Queued));
+        self.effects.push_back(Effect::ReportProgress(id, FenceStep::Queued));
     }
 
     /// A delay between the minimum and the maximum of the first level's devices, plus the request's
     /// own delay.
-    fn delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
-        let takes_power = matches!(request.action, Action::Off | Action::Reboot);
-        let (Delay::Plus(more), true) = (request.delay, takes_power) else { return Duration::ZERO };
+    fn choose_delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
+        let cuts_power = matches!(request.action, Action::Off | Action::Reboot);
+        let (Delay::ConfiguredPlus(extra), true) = (request.delay, cuts_power) else {
+            return Duration::ZERO;
+        };
         let mut longest = Duration::ZERO;
         for outlet in level {
-            let (least, most) = outlet.device.delay(&request.node);
-            let spread = most.saturating_sub(least).as_millis() as u64;
-            let part = if spread == 0 { 0 } else { self.random() % (spread + 1) };
-            longest = longest.max(least + Duration::from_millis(part));
+            let (min, max) = outlet.device.delay_range(&request.node);
+            let spread = max.saturating_sub(min).as_millis() as u64;
+            let jitter = if spread == 0 { 0 } else { self.next_random() % (spread + 1) };
+            longest = longest.max(min + Duration::from_millis(jitter));
         }
-        longest + more.min(MAX_TIME)
+        longest + extra.min(MAX_TIMEOUT)
     }
 
     /// SplitMix64. Delays must differ between two nodes, but be repeatable in a test.
-    fn random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
+    fn next_random(&mut self) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.rng_state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     }
 
-    /// Asks about a device itself.
-    pub(crate) fn question(
+    pub(crate) fn query_device(
         &mut self,
         now: Instant,
         device: &str,
-        verb: Verb,
-    ) -> Result<Id, FencingError> {
+        action: AgentAction,
+    ) -> Result<OperationId, FencingError> {
         let found = self.layout.device(device).cloned();
         let device = found.ok_or_else(|| FencingError::NoSuchDevice(device.to_owned()))?;
-        let id = self.id();
-        let until = now + device.time_for(verb);
-        let outlet = Outlet { device, plug: String::new(), assigned: true };
-        self.give(Whose::Question(id), verb, outlet, None, until);
-        self.settle(now);
+        let id = self.next_id();
+        let deadline = now + device.timeout_for(action);
+        let outlet = Outlet { device, plug: String::new(), is_assigned: true };
+        self.issue_command(CommandOwner::Query(id), action, outlet, None, deadline);
+        self.run_until_blocked(now);
         Ok(id)
     }
 
-    fn give(
+    fn issue_command(
         &mut self,
-        for_whom: Whose,
-        verb: Verb,
+        owner: CommandOwner,
+        action: AgentAction,
         outlet: Outlet,
         node: Option<Arc<str>>,
-        until: Instant,
+        deadline: Instant,
     ) {
-        let id = self.id();
-        let description = self.described.get(&outlet.device.agent).cloned();
+        let id = self.next_id();
+        let metadata = self.metadata.get(&outlet.device.agent).cloned();
         let device = Arc::clone(&outlet.device);
         let plug = outlet.plug.clone();
-        let question = matches!(for_whom, Whose::Question(_));
-        self.orders.insert(id, Given { for_whom, verb, outlet });
-        let order = Order { id, device, verb, node, plug, description, until };
-        if verb == Verb::Describe {
-            // The agent answers by itself, and the device does not notice.
-            self.effects.push_back(Effect::Run(order));
+        let is_query = matches!(owner, CommandOwner::Query(_));
+        self.pending_commands.insert(id, PendingCommand { owner, action, outlet });
+        let command = DeviceCommand { id, device, action, node, plug, metadata, deadline };
+        if action == AgentAction::Metadata {
+            // Metadata requests do not contact the device, so they bypass its queue.
+            self.effects.push_back(Effect::RunCommand(command));
         } else {
-            self.slots.push(order, question);
+            self.device_queues.push(command, is_query);
         }
     }
 
-    /// An order has ended.
-    pub(crate) fn answered(&mut self, now: Instant, order: Id, answer: Answer) {
-        self.slots.ended(order);
-        self.hear(now, order, answer);
-        self.settle(now);
+    pub(crate) fn handle_response(
+        &mut self,
+        now: Instant,
+        command_id: OperationId,
+        response: DeviceResponse,
+    ) {
+        self.device_queues.release_slot(command_id);
+        self.route_response(now, command_id, response);
+        self.run_until_blocked(now);
     }
 
-    fn hear(&mut self, now: Instant, order: Id, answer: Answer) {
-        let Some(given) = self.orders.remove(&order) else { return };
-        if let Answer::Described(description) = &answer {
-            self.described.insert(given.outlet.device.agent.clone(), Arc::clone(description));
+    fn route_response(&mut self, now: Instant, command_id: OperationId, response: DeviceResponse) {
+        let Some(pending) = self.pending_commands.remove(&command_id) else { return };
+        if let DeviceResponse::Metadata(metadata) = &response {
+            self.metadata.insert(pending.outlet.device.agent.clone(), Arc::clone(metadata));
         }
-        match given.for_whom {
-            Whose::Question(id) => self.effects.push_back(Effect::Told(id, answer)),
-            Whose::Job { job: id, generation, work } => {
+        match pending.owner {
+            CommandOwner::Query(id) => self.effects.push_back(Effect::RespondToQuery(id, response)),
+            CommandOwner::Job { job: id, generation, task_index } => {
                 let Some(job) = self.jobs.get_mut(&id) else { return };
-                let what = (given.verb, &given.outlet);
-                let tried = job.hear(now, (generation, work), what, answer);
-                for asker in &job.askers {
-                    let step = FenceStep::Tried(tried.clone());
-                    self.effects.push_back(Effect::Step(asker.id, step));
+                let attempt = job.handle_response(
+                    now,
+                    generation,
+                    task_index,
+                    pending.action,
+                    &pending.outlet,
+                    response,
+                );
+                for waiter in &job.waiters {
+                    let step = FenceStep::Attempted(attempt.clone());
+                    self.effects.push_back(Effect::ReportProgress(waiter.id, step));
                 }
-                self.due.insert(id);
+                self.runnable_jobs.insert(id);
             }
         }
     }
 
-    /// Time has passed.
     pub(crate) fn tick(&mut self, now: Instant) {
-        self.due.extend(self.jobs.keys());
-        self.settle(now);
-        self.release(now);
+        self.runnable_jobs.extend(self.jobs.keys());
+        self.run_until_blocked(now);
+        self.resume_deferred_fencings(now);
     }
 
-    /// Everything goes on as far as it can.
-    fn settle(&mut self, now: Instant) {
+    fn run_until_blocked(&mut self, now: Instant) {
         loop {
-            while let Some(id) = self.due.pop_first() {
+            while let Some(id) = self.runnable_jobs.pop_first() {
                 if let Some(job) = self.jobs.remove(&id) {
-                    self.advance(now, id, job);
+                    self.advance_job(now, id, job);
                 }
             }
-            let late = self.slots.pump(now, &mut self.effects);
-            if late.is_empty() {
+            let expired = self.device_queues.dispatch(now, &mut self.effects);
+            if expired.is_empty() {
                 return;
             }
-            for order in late {
-                let waited = "its time went by while the device was busy with others";
-                self.hear(now, order, Answer::Failed(Failure::new(FailureKind::TimedOut, waited)));
+            for command_id in expired {
+                let message = "timed out in the queue while the device was busy";
+                self.route_response(
+                    now,
+                    command_id,
+                    DeviceResponse::Failed(Failure::new(FailureKind::TimedOut, message)),
+                );
             }
         }
     }
 
-    fn advance(&mut self, now: Instant, id: Id, mut job: Job) {
+    fn advance_job(&mut self, now: Instant, id: OperationId, mut job: FencingJob) {
         let generation = job.generation;
-        let level = job.level();
+        let level = job.level_progress();
         job.member = self.members.get(&*job.node).cloned().unwrap_or_default();
-        job.step(now, &self.described);
-        if job.level() != level
-            && let Some((index, of)) = job.level()
+        job.advance(now, &self.metadata);
+        if job.level_progress() != level
+            && let Some((index, total)) = job.level_progress()
         {
-            let step = |asker: &Asker| Effect::Step(asker.id, FenceStep::Level { index, of });
-            self.effects.extend(job.askers.iter().map(step));
+            let step = |waiter: &Waiter| {
+                Effect::ReportProgress(waiter.id, FenceStep::Level { index, total })
+            };
+            self.effects.extend(job.waiters.iter().map(step));
         }
-        self.tell(now, &mut job);
+        self.notify_waiters(now, &mut job);
         if job.generation != generation {
-            self.withdraw(id, job.generation);
+            self.cancel_stale_commands(id, job.generation);
         }
-        for want in job.wants(now) {
-            let whose = Whose::Job { job: id, generation: job.generation, work: want.work };
+        for planned in job.poll_commands(now) {
+            let owner = CommandOwner::Job {
+                job: id,
+                generation: job.generation,
+                task_index: planned.task_index,
+            };
             let node = Some(Arc::clone(&job.node));
-            self.give(whose, want.verb, want.outlet, node, want.until);
+            self.issue_command(owner, planned.action, planned.outlet, node, planned.deadline);
         }
-        if job.is_over() {
-            self.over(now, id, &job);
+        if job.is_finished() {
+            self.finish_job(now, id, &job);
         } else {
             self.jobs.insert(id, job);
         }
     }
 
-    /// Sends the verdict to all waiters. If there is none yet, it answers those that have timed
-    /// out.
-    fn tell(&mut self, now: Instant, job: &mut Job) {
+    /// Sends the outcome to all waiters, or only to those that have timed out if the job is
+    /// undecided.
+    fn notify_waiters(&mut self, now: Instant, job: &mut FencingJob) {
         let decided = job.verdict.is_some();
-        let mut told = job.askers.clone();
-        told.retain(|asker| decided || now >= asker.until);
-        job.askers.retain(|asker| !decided && now < asker.until);
-        for asker in told {
-            self.effects.push_back(Effect::Verdict(asker.id, job.outcome(now)));
+        let mut ready = job.waiters.clone();
+        ready.retain(|waiter| decided || now >= waiter.deadline);
+        job.waiters.retain(|waiter| !decided && now < waiter.deadline);
+        for waiter in ready {
+            self.effects.push_back(Effect::ReportOutcome(waiter.id, job.outcome(now)));
         }
     }
 
-    /// Orders of an earlier phase are not wanted any more.
-    fn withdraw(&mut self, id: Id, present: u32) {
-        let old = self.orders.iter().filter(|(_, given)| match given.for_whom {
-            Whose::Job { job, generation, .. } => job == id && generation != present,
-            Whose::Question(_) => false,
+    /// Cancels the job's commands of every generation but `current_generation`.
+    fn cancel_stale_commands(&mut self, id: OperationId, current_generation: u32) {
+        let stale = self.pending_commands.iter().filter(|(_, pending)| match pending.owner {
+            CommandOwner::Job { job, generation, .. } => {
+                job == id && generation != current_generation
+            }
+            CommandOwner::Query(_) => false,
         });
-        let old: Vec<Id> = old.map(|(order, _)| *order).collect();
-        for order in old {
-            if self.slots.withdraw(order, &mut self.effects) {
-                self.orders.remove(&order);
+        let stale: Vec<OperationId> = stale.map(|(command_id, _)| *command_id).collect();
+        for command_id in stale {
+            if self.device_queues.cancel(command_id, &mut self.effects) {
+                self.pending_commands.remove(&command_id);
             }
         }
     }
 
-    fn over(&mut self, now: Instant, id: Id, job: &Job) {
-        self.withdraw(id, u32::MAX);
-        self.effects.push_back(Effect::Over(Record {
+    fn finish_job(&mut self, now: Instant, id: OperationId, job: &FencingJob) {
+        self.cancel_stale_commands(id, u32::MAX);
+        self.effects.push_back(Effect::AppendHistory(FencingRecord {
             outcome: job.outcome(now),
             reason: job.reason.clone(),
-            power_back: job.power_back(),
+            power_restoration: job.power_restoration(),
             ended_at: 0,
         }));
-        let node = turn_of(&job.node);
-        self.hold(&node, job);
+        let node = node_key(&job.node);
+        self.update_deferred_fencing(&node, job);
         match &job.verdict {
             // Unfencing a node says nothing about its power.
-            Some(Verdict::Alive(seen)) if job.action != Action::Unfence => {
-                self.powered.insert(Arc::clone(&node), (now, seen.clone()));
+            Some(Verdict::Alive(observation)) if job.action != Action::Unfence => {
+                let report = PowerOnReport { recorded_at: now, observation: observation.clone() };
+                self.last_powered_on.insert(Arc::clone(&node), report);
             }
-            Some(Verdict::Dead(_)) => drop(self.powered.remove(&node)),
+            Some(Verdict::Dead(_)) => drop(self.last_powered_on.remove(&node)),
             _ => {}
         }
-        let Some(turn) = self.turns.get_mut(&node) else { return };
-        turn.retain(|waiting| *waiting != id);
-        match turn.front().copied() {
-            None => drop(self.turns.remove(&node)),
+        let Some(queue) = self.job_queues.get_mut(&node) else { return };
+        queue.retain(|waiting| *waiting != id);
+        match queue.front().copied() {
+            None => drop(self.job_queues.remove(&node)),
             Some(next) => {
-                // It has waited; a delay on top would help nobody.
+                // The job has already waited in the queue, so its delay is skipped.
                 if let Some(next) = self.jobs.get_mut(&next) {
                     next.start(now, Duration::ZERO);
                 }
-                self.due.insert(next);
+                self.runnable_jobs.insert(next);
             }
         }
     }
 
-    /// An operator confirms that a node is off. That answers every request that waits for it.
+    /// Ends the node's undecided off and reboot jobs with the operator's confirmation as their
+    /// proof.
     pub(crate) fn confirm(
         &mut self,
         now: Instant,
-        said: &Confirmation,
+        confirmation: &Confirmation,
     ) -> Result<Proof, FencingError> {
-        let refused =
-            |why: String, next| FencingError::Confirmation { node: said.node.clone(), why, next };
-        if said.by.trim().is_empty() || said.note.trim().is_empty() {
-            let why = "it has no name or no reason".to_owned();
-            return Err(refused(why, "say who you are and how you know"));
-        }
-        let switches = |job: &Job| matches!(job.action, Action::Off | Action::Reboot);
-        // A job that has its verdict is only restoring the power, and continues with that.
-        let its = |job: &Job| {
-            job.node.eq_ignore_ascii_case(&said.node) && switches(job) && job.verdict.is_none()
+        let refusal = |reason: String, remedy| FencingError::ConfirmationRefused {
+            node: confirmation.node.clone(),
+            reason,
+            remedy,
         };
-        let before = self.powered.get(&turn_of(&said.node));
-        let before = before.filter(|(at, _)| now.saturating_duration_since(*at) < POWER_KNOWN);
-        let on = self.jobs.values().filter(|job| its(job)).find_map(Job::seen_on);
-        let on = on.or_else(|| before.map(|(_, seen)| seen));
-        if let (Some(on), false) = (on, said.ignore_power_state) {
-            let next = "look at the machine again; confirm although it has power only if you stand \
-                        before it";
-            return Err(refused(format!("{on} says that it has power"), next));
+        if confirmation.operator.trim().is_empty() || confirmation.note.trim().is_empty() {
+            let reason = "the operator's name or the reason is missing".to_owned();
+            return Err(refusal(reason, "give your name and how you know that the node is off"));
         }
-        let proof =
-            Proof::Confirmed { by: said.by.trim().to_owned(), note: said.note.trim().to_owned() };
-        self.held.remove(&turn_of(&said.node));
-        let waiting: Vec<Id> =
-            self.jobs.iter().filter(|(_, job)| its(job)).map(|(id, _)| *id).collect();
+        let cuts_power = |job: &FencingJob| matches!(job.action, Action::Off | Action::Reboot);
+        // A job that has its verdict is only restoring the power, and continues with that.
+        let awaits_proof = |job: &FencingJob| {
+            job.node.eq_ignore_ascii_case(&confirmation.node)
+                && cuts_power(job)
+                && job.verdict.is_none()
+        };
+        let last_report = self.last_powered_on.get(&node_key(&confirmation.node));
+        let last_report = last_report.filter(|report| {
+            now.saturating_duration_since(report.recorded_at) < POWER_ON_REPORT_TTL
+        });
+        let powered_on = self
+            .jobs
+            .values()
+            .filter(|job| awaits_proof(job))
+            .find_map(FencingJob::power_on_observation);
+        let powered_on = powered_on.or_else(|| last_report.map(|report| &report.observation));
+        if let (Some(powered_on), false) = (powered_on, confirmation.ignore_power_state) {
+            let remedy = "check the machine again; override the device only if you see it off";
+            return Err(refusal(format!("{powered_on} says that it has power"), remedy));
+        }
+        let proof = Proof::Confirmed {
+            operator: confirmation.operator.trim().to_owned(),
+            note: confirmation.note.trim().to_owned(),
+        };
+        self.deferred_fencings.remove(&node_key(&confirmation.node));
+        let waiting: Vec<OperationId> =
+            self.jobs.iter().filter(|(_, job)| awaits_proof(job)).map(|(id, _)| *id).collect();
         if waiting.is_empty() {
-            self.effects.push_back(Effect::Over(by_hand(said, proof.clone())));
+            self.effects
+                .push_back(Effect::AppendHistory(confirmation_record(confirmation, proof.clone())));
         }
         for id in waiting {
             if let Some(job) = self.jobs.get_mut(&id) {
-                job.end_with(now, Some(Verdict::Dead(proof.clone())));
-                self.due.insert(id);
+                job.finish_early(now, Some(Verdict::Dead(proof.clone())));
+                self.runnable_jobs.insert(id);
             }
         }
-        self.settle(now);
+        self.run_until_blocked(now);
         Ok(proof)
     }
 
-    pub(crate) fn poll(&mut self) -> Option<Effect> {
+    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// Whether no request is under way.
     pub(crate) fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.held.is_empty()
+        self.jobs.is_empty() && self.deferred_fencings.is_empty()
     }
 
-    /// When to [`tick`](Self::tick), if nothing else happens.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        let jobs = self.jobs.values().filter_map(Job::deadline);
-        jobs.chain(self.slots.deadline()).chain(self.held_until()).min()
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let jobs = self.jobs.values().filter_map(FencingJob::next_deadline);
+        jobs.chain(self.device_queues.next_deadline()).chain(self.next_resume_time()).min()
     }
 
     pub(crate) fn devices(&self) -> &[Arc<Device>] {
@@ -444,23 +489,32 @@ impl Dispatcher {
     }
 }
 
-/// Names of nodes do not differ by case alone.
-fn turn_of(node: &str) -> Arc<str> {
+/// Node names are case-insensitive.
+fn node_key(node: &str) -> Arc<str> {
     node.to_lowercase().into()
 }
 
-fn unknown(request: &Request, why: Why) -> Outcome {
+fn unknown_outcome(request: &Request, reason: UnknownReason) -> Outcome {
     Outcome {
         node: request.node.clone(),
         action: request.action,
-        verdict: Verdict::Unknown(why),
-        tries: Vec::new(),
-        took_ms: 0,
+        verdict: Verdict::Unknown(reason),
+        attempts: Vec::new(),
+        duration_ms: 0,
     }
 }
 
-fn by_hand(said: &Confirmation, proof: Proof) -> Record {
-    let request = Request::new(&said.node, Action::Off, "confirmed by hand", ORDER_TIME);
-    let outcome = Outcome { verdict: Verdict::Dead(proof), ..unknown(&request, Why::NoDevice) };
-    Record { outcome, reason: request.reason, power_back: PowerBack::NotAsked, ended_at: 0 }
+fn confirmation_record(confirmation: &Confirmation, proof: Proof) -> FencingRecord {
+    let request =
+        Request::new(&confirmation.node, Action::Off, "confirmed by hand", DEFAULT_ACTION_TIMEOUT);
+    let outcome = Outcome {
+        verdict: Verdict::Dead(proof),
+        ..unknown_outcome(&request, UnknownReason::NoDevice)
+    };
+    FencingRecord {
+        outcome,
+        reason: request.reason,
+        power_restoration: PowerRestoration::NotRequested,
+        ended_at: 0,
+    }
 }

@@ -10,421 +10,456 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::work::{End, Goal, Work};
-use super::{Answer, Id, Power, seen};
-use crate::description::Description;
+use super::outlet_task::{Goal, OutletTask, TaskResult};
+use super::{DeviceResponse, OperationId, PowerState, new_observation};
 use crate::device::{Agent, Outlet};
 use crate::failure::{Failure, FailureKind};
-use crate::limits::{LOOK_PART, MAX_TRIES_KEPT};
+use crate::limits::{MAX_RECORDED_ATTEMPTS, STATUS_TIME_DIVISOR};
 use crate::members::Member;
-use crate::request::{Action, Verb};
-use crate::verdict::{Outcome, PowerBack, Proof, Seen, Try, Verdict, Why};
+use crate::metadata::AgentMetadata;
+use crate::request::{Action, AgentAction, Request};
+use crate::verdict::{
+    DeviceAttempt, Observation, Outcome, PowerRestoration, Proof, UnknownReason, Verdict,
+};
 
-/// What agents have said of themselves so far.
-pub(crate) type Described = BTreeMap<Agent, Arc<Description>>;
+pub(crate) type MetadataCache = BTreeMap<Agent, Arc<AgentMetadata>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Another fencing of the node goes first.
+    /// An earlier job for the same node is still running.
     Queued,
     Delayed(Instant),
-    /// It waits for a crash kernel.
-    Dump(dump::Wait),
-    Level(usize),
-    PowerBack,
-    Over,
+    AwaitingCrashKernel(dump::CrashKernelWait),
+    RunningLevel(usize),
+    RestoringPower,
+    Finished,
 }
 
-/// Who waits for the verdict, and until when.
+/// A request that waits for the job's verdict.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asker {
-    pub(crate) id: Id,
-    pub(crate) until: Instant,
+pub(crate) struct Waiter {
+    pub(crate) id: OperationId,
+    pub(crate) deadline: Instant,
 }
 
-/// An order that a job wants to give.
 #[derive(Debug)]
-pub(crate) struct Want {
-    pub(crate) work: usize,
-    pub(crate) verb: Verb,
+pub(crate) struct PlannedCommand {
+    pub(crate) task_index: usize,
+    pub(crate) action: AgentAction,
     pub(crate) outlet: Outlet,
-    pub(crate) until: Instant,
+    pub(crate) deadline: Instant,
 }
 
 #[derive(Debug)]
-pub(crate) struct Job {
+pub(crate) struct FencingJob {
     pub(crate) node: Arc<str>,
     pub(crate) action: Action,
     pub(crate) reason: String,
-    pub(crate) askers: Vec<Asker>,
-    /// What the ring knows of the node.
+    pub(crate) waiters: Vec<Waiter>,
+    /// The ring's view of the node. The dispatcher refreshes it before each `advance`.
     pub(crate) member: Member,
-    /// It takes the power that an earlier job has left on for a dump.
-    pub(crate) after_dump: bool,
+    /// This job is the power-off that was deferred for a crash dump, so it must not wait for the
+    /// dump again.
+    pub(crate) is_after_dump: bool,
     levels: Vec<Vec<Outlet>>,
-    /// The node asks for itself.
-    here: bool,
+    targets_local_node: bool,
     phase: Phase,
-    begun: Instant,
-    /// The verdict has to be there by then.
+    requested_at: Instant,
+    /// The latest deadline of any waiter.
     deadline: Instant,
-    /// End of the present phase.
-    until: Instant,
-    works: Vec<Work>,
-    /// Grows with each set of works; answers to earlier ones are only noted.
+    phase_deadline: Instant,
+    tasks: Vec<OutletTask>,
+    /// Incremented whenever `tasks` is replaced. Responses to earlier generations are only added to
+    /// `attempts`.
     pub(crate) generation: u32,
-    /// What was switched off and has to have its power back after a reboot.
-    switched: Vec<Outlet>,
-    /// A device said so, and nothing was switched off since.
-    seen_on: Option<Seen>,
-    tries: Vec<Try>,
+    /// The outlets of all levels that received an "off". A reboot switches them on again.
+    switched_off: Vec<Outlet>,
+    /// Cleared whenever a command that cuts power is sent.
+    power_on_observation: Option<Observation>,
+    attempts: Vec<DeviceAttempt>,
     pub(crate) verdict: Option<Verdict>,
-    /// When it was known.
-    decided: Option<Instant>,
-    power_back: PowerBack,
+    decided_at: Option<Instant>,
+    power_restoration: PowerRestoration,
 }
 
-impl Job {
+impl FencingJob {
     pub(crate) fn new(
         now: Instant,
-        (node, action, reason): (Arc<str>, Action, String),
-        asker: Asker,
+        request: Request,
+        waiter: Waiter,
         levels: Vec<Vec<Outlet>>,
-        here: bool,
+        targets_local_node: bool,
     ) -> Self {
-        assert!(!levels.is_empty(), "without devices there is nothing to be done");
+        assert!(!levels.is_empty(), "a job needs at least one level");
         Self {
-            node,
-            action,
-            reason,
-            askers: vec![asker],
+            node: request.node.into(),
+            action: request.action,
+            reason: request.reason,
+            waiters: vec![waiter],
             member: Member::default(),
-            after_dump: false,
+            is_after_dump: false,
             levels,
-            here,
+            targets_local_node,
             phase: Phase::Queued,
-            begun: now,
-            deadline: asker.until,
-            until: asker.until,
-            works: Vec::new(),
+            requested_at: now,
+            deadline: waiter.deadline,
+            phase_deadline: waiter.deadline,
+            tasks: Vec::new(),
             generation: 0,
-            switched: Vec::new(),
-            seen_on: None,
-            tries: Vec::new(),
+            switched_off: Vec::new(),
+            power_on_observation: None,
+            attempts: Vec::new(),
             verdict: None,
-            decided: None,
-            power_back: PowerBack::NotAsked,
+            decided_at: None,
+            power_restoration: PowerRestoration::NotRequested,
         }
     }
 
-    /// The node's turn has come.
+    /// Has no effect unless the job is queued.
     pub(crate) fn start(&mut self, now: Instant, delay: Duration) {
         if self.phase == Phase::Queued {
             self.phase = Phase::Delayed(now + delay);
         }
     }
 
-    /// Adds another request for the same fencing, which may want it sooner.
-    pub(crate) fn join(&mut self, asker: Asker, start: Option<Instant>) {
-        self.askers.push(asker);
-        self.deadline = self.deadline.max(asker.until);
+    /// Extends the job's deadline to the waiter's. An earlier `start` shortens a running delay.
+    pub(crate) fn add_waiter(&mut self, waiter: Waiter, start: Option<Instant>) {
+        self.waiters.push(waiter);
+        self.deadline = self.deadline.max(waiter.deadline);
         if let (Phase::Delayed(until), Some(start)) = (&mut self.phase, start) {
             *until = (*until).min(start);
         }
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.phase == Phase::Over
+    pub(crate) fn is_finished(&self) -> bool {
+        self.phase == Phase::Finished
     }
 
-    pub(crate) fn gives_power_back(&self) -> bool {
-        self.phase == Phase::PowerBack
+    pub(crate) fn is_restoring_power(&self) -> bool {
+        self.phase == Phase::RestoringPower
     }
 
-    /// Which level has its turn, of how many.
-    pub(crate) fn level(&self) -> Option<(usize, usize)> {
+    /// Returns the running level, counted from 1, and the number of levels.
+    pub(crate) fn level_progress(&self) -> Option<(usize, usize)> {
         match self.phase {
-            Phase::Level(at) => Some((at + 1, self.levels.len())),
+            Phase::RunningLevel(index) => Some((index + 1, self.levels.len())),
             _ => None,
         }
     }
 
-    /// The last observation of a device, if it says that the node has power.
-    pub(crate) fn seen_on(&self) -> Option<&Seen> {
-        self.seen_on.as_ref()
+    pub(crate) fn power_on_observation(&self) -> Option<&Observation> {
+        self.power_on_observation.as_ref()
     }
 
-    /// A person has answered, or something else needs the node.
-    pub(crate) fn end_with(&mut self, now: Instant, verdict: Option<Verdict>) {
+    /// Ends the job because an operator confirmed it or a newer request preempts it. An existing
+    /// verdict is kept.
+    pub(crate) fn finish_early(&mut self, now: Instant, verdict: Option<Verdict>) {
         if self.verdict.is_none() {
-            (self.verdict, self.decided) = (verdict, Some(now));
+            (self.verdict, self.decided_at) = (verdict, Some(now));
         }
-        if self.phase == Phase::PowerBack {
-            self.power_back = PowerBack::Failed;
+        if self.phase == Phase::RestoringPower {
+            self.power_restoration = PowerRestoration::Failed;
         }
-        self.clear(Phase::Over);
+        self.enter_phase(Phase::Finished);
     }
 
-    fn clear(&mut self, next: Phase) {
+    fn enter_phase(&mut self, next: Phase) {
         self.phase = next;
-        self.works.clear();
+        self.tasks.clear();
         self.generation += 1;
     }
 
-    /// Goes on as far as it can without new answers.
-    pub(crate) fn step(&mut self, now: Instant, described: &Described) {
+    /// Makes all phase transitions that need no further response.
+    pub(crate) fn advance(&mut self, now: Instant, metadata: &MetadataCache) {
         loop {
             match self.phase {
-                Phase::Delayed(_) | Phase::Dump(_) if self.has_crashed() => {
-                    return self.conclude_crashed(now, described);
+                Phase::Delayed(_) | Phase::AwaitingCrashKernel(_) if self.has_crash_proof() => {
+                    return self.conclude_crashed(now, metadata);
                 }
                 Phase::Queued | Phase::Delayed(_) if now >= self.deadline => {
-                    return self.conclude(Verdict::Unknown(Why::OutOfTime), described, now);
+                    return self.conclude(Verdict::Unknown(UnknownReason::TimedOut), metadata, now);
                 }
-                Phase::Delayed(until) if now >= until => self.begin(now, described),
-                Phase::Dump(wait) => {
-                    if !self.stop_listening(now, wait, described) {
+                Phase::Delayed(until) if now >= until => self.start_after_delay(now, metadata),
+                Phase::AwaitingCrashKernel(wait) => {
+                    if !self.try_end_crash_wait(now, wait, metadata) {
                         return;
                     }
                 }
-                Phase::Level(at) => match self.judge(now) {
+                Phase::RunningLevel(index) => match self.evaluate_level(now) {
                     None => return,
-                    Some(Ok(verdict)) => return self.conclude(verdict, described, now),
-                    Some(Err(_)) if at + 1 < self.levels.len() && now < self.deadline => {
-                        self.enter(now, at + 1, described);
+                    Some(Ok(verdict)) => return self.conclude(verdict, metadata, now),
+                    Some(Err(_)) if index + 1 < self.levels.len() && now < self.deadline => {
+                        self.start_level(now, index + 1, metadata);
                     }
-                    Some(Err(why)) => {
-                        let why = if now >= self.deadline { Why::OutOfTime } else { why };
-                        let alive = self.seen_on.take().map(Verdict::Alive);
-                        let verdict = alive.unwrap_or(Verdict::Unknown(why));
-                        return self.conclude(verdict, described, now);
+                    Some(Err(reason)) => {
+                        let reason =
+                            if now >= self.deadline { UnknownReason::TimedOut } else { reason };
+                        let alive = self.power_on_observation.take().map(Verdict::Alive);
+                        let verdict = alive.unwrap_or(Verdict::Unknown(reason));
+                        return self.conclude(verdict, metadata, now);
                     }
                 },
-                Phase::PowerBack if self.works.iter().all(|work| work.end.is_some()) => {
-                    let done = |work: &Work| work.end == Some(End::Done);
-                    let all = self.works.iter().all(done);
-                    self.power_back = if all { PowerBack::Done } else { PowerBack::Failed };
-                    return self.clear(Phase::Over);
+                Phase::RestoringPower if self.tasks.iter().all(|task| task.result.is_some()) => {
+                    let done = |task: &OutletTask| task.result == Some(TaskResult::Completed);
+                    let all_done = self.tasks.iter().all(done);
+                    self.power_restoration = if all_done {
+                        PowerRestoration::Restored
+                    } else {
+                        PowerRestoration::Failed
+                    };
+                    return self.enter_phase(Phase::Finished);
                 }
-                Phase::PowerBack if now >= self.until => {
-                    self.power_back = PowerBack::Failed;
-                    return self.clear(Phase::Over);
+                Phase::RestoringPower if now >= self.phase_deadline => {
+                    self.power_restoration = PowerRestoration::Failed;
+                    return self.enter_phase(Phase::Finished);
                 }
-                Phase::Queued | Phase::Delayed(_) | Phase::PowerBack | Phase::Over => return,
+                Phase::Queued | Phase::Delayed(_) | Phase::RestoringPower | Phase::Finished => {
+                    return;
+                }
             }
         }
     }
 
-    fn enter(&mut self, now: Instant, level: usize, described: &Described) {
+    fn start_level(&mut self, now: Instant, level: usize, metadata: &MetadataCache) {
         let goal = match self.action {
             Action::Off => Goal::Off,
-            Action::Reboot => Goal::Restart,
+            Action::Reboot => Goal::Reboot,
             Action::On => Goal::On,
-            Action::Unfence => Goal::LetIn { here: self.here },
-            Action::Status => Goal::Look,
+            Action::Unfence => Goal::Unfence { is_local: self.targets_local_node },
+            Action::Status => Goal::ReadStatus,
         };
-        self.clear(Phase::Level(level));
-        let left = self.deadline.saturating_duration_since(now);
-        // At most nine levels by configuration, one for each device without.
-        let levels_left = u32::try_from(self.levels.len() - level).unwrap_or(u32::MAX);
-        self.until = now + left / levels_left;
+        self.enter_phase(Phase::RunningLevel(level));
+        let remaining = self.deadline.saturating_duration_since(now);
+        // The count is small: at most nine with a topology, otherwise one per device.
+        let remaining_levels = u32::try_from(self.levels.len() - level).unwrap_or(u32::MAX);
+        self.phase_deadline = now + remaining / remaining_levels;
         let outlets = self.levels[level].clone();
-        self.works = works(outlets, goal, described);
+        self.tasks = create_tasks(outlets, goal, metadata);
     }
 
-    /// The result of the current level, once it has one: a verdict, or the reason why there is
-    /// none.
-    fn judge(&self, now: Instant) -> Option<Result<Verdict, Why>> {
-        let ends = || self.works.iter().filter_map(|work| work.end.as_ref());
-        let wanted = match self.action {
-            Action::On | Action::Unfence => End::Done,
-            Action::Off | Action::Reboot | Action::Status => End::Off,
+    /// Returns `None` while the level is still running, and `Err` if it ended without a verdict.
+    fn evaluate_level(&self, now: Instant) -> Option<Result<Verdict, UnknownReason>> {
+        let results = || self.tasks.iter().filter_map(|task| task.result.as_ref());
+        let expected = match self.action {
+            Action::On | Action::Unfence => TaskResult::Completed,
+            Action::Off | Action::Reboot | Action::Status => TaskResult::ConfirmedOff,
         };
-        let there = |work: &Work| match &work.end {
-            Some(End::Done) => wanted == End::Done || !work.proves(),
-            end => end.as_ref() == Some(&wanted),
+        let succeeded = |task: &OutletTask| match &task.result {
+            Some(TaskResult::Completed) => expected == TaskResult::Completed || !task.can_prove(),
+            result => result.as_ref() == Some(&expected),
         };
-        // Gates and auxiliary agents have no proof to show.
-        let shown = wanted == End::Done || self.works.iter().any(Work::proves);
-        if shown && self.works.iter().all(there) {
-            return Some(Ok(self.reached(now)));
+        // Gates and auxiliary agents cannot prove anything by themselves.
+        let can_prove =
+            expected == TaskResult::Completed || self.tasks.iter().any(OutletTask::can_prove);
+        if can_prove && self.tasks.iter().all(succeeded) {
+            return Some(Ok(self.success_verdict(now)));
         }
-        if ends().any(|end| *end == End::On) && self.action == Action::Status {
-            return self.seen_on.clone().map(|seen| Ok(Verdict::Alive(seen)));
+        if results().any(|result| *result == TaskResult::ObservedOn)
+            && self.action == Action::Status
+        {
+            return self
+                .power_on_observation
+                .clone()
+                .map(|observation| Ok(Verdict::Alive(observation)));
         }
-        let settled = ends().count() == self.works.len();
-        let failed = |end: &End| matches!(end, End::Failed(_) | End::On);
-        if ends().any(failed) || now >= self.until {
-            Some(Err(Why::Failed))
+        let settled = results().count() == self.tasks.len();
+        let failed =
+            |result: &TaskResult| matches!(result, TaskResult::Failed(_) | TaskResult::ObservedOn);
+        if results().any(failed) || now >= self.phase_deadline {
+            Some(Err(UnknownReason::DevicesFailed))
         } else if settled {
-            Some(Err(Why::Unproven))
+            Some(Err(UnknownReason::Unproven))
         } else {
             None
         }
     }
 
-    /// Every outlet is as it shall be.
-    fn reached(&self, now: Instant) -> Verdict {
+    /// Requires that every task of the level has reached its goal.
+    fn success_verdict(&self, now: Instant) -> Verdict {
         let alive = matches!(self.action, Action::On | Action::Unfence);
-        let each = self
-            .works
-            .iter()
-            .filter(|work| alive || work.proves())
-            .map(|work| seen(&work.outlet.device, &work.outlet.plug, self.begun, now));
-        let mut seen: Vec<Seen> = each.collect();
+        let observed = self.tasks.iter().filter(|task| alive || task.can_prove()).map(|task| {
+            new_observation(&task.outlet.device, &task.outlet.plug, self.requested_at, now)
+        });
+        let mut observations: Vec<Observation> = observed.collect();
         if alive {
-            return Verdict::Alive(seen.swap_remove(0));
+            return Verdict::Alive(observations.swap_remove(0));
         }
-        let mut proving = self.works.iter().filter(|work| work.proves()).enumerate();
-        if let Some((at, reset)) = proving.find_map(|(at, work)| Some((at, work.reset?))) {
-            return Verdict::Dead(Proof::SelfReset { reset, seen: seen.swap_remove(at) });
+        let mut proving = self.tasks.iter().filter(|task| task.can_prove()).enumerate();
+        if let Some((index, reset)) =
+            proving.find_map(|(index, task)| Some((index, task.reset_proof?)))
+        {
+            return Verdict::Dead(Proof::SelfReset {
+                reset,
+                observation: observations.swap_remove(index),
+            });
         }
-        let cuts_off = |work: &Work| work.described.as_ref().is_none_or(|d| d.cuts_off);
-        Verdict::Dead(if self.works.iter().filter(|work| work.proves()).any(cuts_off) {
-            Proof::CutOff { seen }
+        let is_fabric = |task: &OutletTask| task.metadata.as_ref().is_none_or(|d| d.is_fabric);
+        Verdict::Dead(if self.tasks.iter().filter(|task| task.can_prove()).any(is_fabric) {
+            Proof::CutOff { observations }
         } else {
-            Proof::PowerOff { seen }
+            Proof::PowerOff { observations }
         })
     }
 
-    fn conclude(&mut self, verdict: Verdict, described: &Described, now: Instant) {
+    fn conclude(&mut self, verdict: Verdict, metadata: &MetadataCache, now: Instant) {
         let dead = verdict.proof().is_some();
-        (self.verdict, self.decided) = (Some(verdict), Some(now));
-        let mut back = std::mem::take(&mut self.switched);
-        back.retain(|outlet| {
-            let agent = described.get(&outlet.device.agent);
-            outlet.device.gives_power_back && agent.is_some_and(|a| !a.cuts_off)
+        (self.verdict, self.decided_at) = (Some(verdict), Some(now));
+        let mut to_restore = std::mem::take(&mut self.switched_off);
+        to_restore.retain(|outlet| {
+            let agent = metadata.get(&outlet.device.agent);
+            outlet.device.restores_power && agent.is_some_and(|a| !a.is_fabric)
         });
-        if self.action != Action::Reboot || !dead || back.is_empty() {
-            return self.clear(Phase::Over);
+        if self.action != Action::Reboot || !dead || to_restore.is_empty() {
+            return self.enter_phase(Phase::Finished);
         }
-        self.clear(Phase::PowerBack);
-        let longest = back.iter().map(|outlet| outlet.device.time_for(Verb::On)).max();
-        self.until = now + longest.unwrap_or_default();
-        self.works = works(back, Goal::On, described);
+        self.enter_phase(Phase::RestoringPower);
+        let longest =
+            to_restore.iter().map(|outlet| outlet.device.timeout_for(AgentAction::On)).max();
+        self.phase_deadline = now + longest.unwrap_or_default();
+        self.tasks = create_tasks(to_restore, Goal::On, metadata);
     }
 
-    /// Orders to give now.
-    pub(crate) fn wants(&mut self, now: Instant) -> Vec<Want> {
-        let mut wants = Vec::new();
-        let held = self.works.iter().any(Work::holds_back);
-        for (at, work) in self.works.iter_mut().enumerate() {
-            if held && !work.holds_back() {
+    pub(crate) fn poll_commands(&mut self, now: Instant) -> Vec<PlannedCommand> {
+        let mut commands = Vec::new();
+        let gate_pending = self.tasks.iter().any(OutletTask::blocks_level);
+        for (index, task) in self.tasks.iter_mut().enumerate() {
+            if gate_pending && !task.blocks_level() {
                 continue;
             }
-            let Some(verb) = work.next(now) else { continue };
-            if verb.cuts() && work.proves() {
-                self.seen_on = None;
-                if verb == Verb::Off && !self.switched.contains(&work.outlet) {
-                    self.switched.push(work.outlet.clone());
+            let Some(action) = task.poll_action(now) else { continue };
+            if action.cuts_power() && task.can_prove() {
+                self.power_on_observation = None;
+                if action == AgentAction::Off && !self.switched_off.contains(&task.outlet) {
+                    self.switched_off.push(task.outlet.clone());
                 }
             }
-            wants.push(Want {
-                work: at,
-                verb,
-                outlet: work.outlet.clone(),
-                until: until(self.until, now, work, verb),
+            commands.push(PlannedCommand {
+                task_index: index,
+                action,
+                outlet: task.outlet.clone(),
+                deadline: command_deadline(self.phase_deadline, now, task, action),
             });
         }
-        wants
+        commands
     }
 
-    /// Handles a device's answer, and returns what to report about it.
-    pub(crate) fn hear(
+    /// Returns the attempt to report to the waiters.
+    pub(crate) fn handle_response(
         &mut self,
         now: Instant,
-        (generation, work): (u32, usize),
-        (verb, outlet): (Verb, &Outlet),
-        answer: Answer,
-    ) -> Try {
-        let answer = match self.works.get(work) {
-            Some(its) if generation == self.generation => its.meaning(answer),
-            _ => answer,
-        };
-        let mut said = match &answer {
-            Answer::Done | Answer::WentOff => Ok("done"),
-            Answer::Reset(_) => Ok("reset"),
-            Answer::WasOff => Ok("off already"),
-            Answer::Power(Power::On) => Ok("on"),
-            Answer::Power(Power::Off) => Ok("off"),
-            Answer::Plugs(_) => Ok("listed"),
-            Answer::Described(_) => Ok("described"),
-            Answer::Failed(failure) => Err(failure.clone()),
-        };
-        let seen = seen(&outlet.device, &outlet.plug, self.begun, now);
-        let listens = matches!(self.phase, Phase::Dump(_));
-        if generation == self.generation
-            && let Some(work) = self.works.get_mut(work)
-        {
-            let on = answer == Answer::Power(Power::On);
-            work.hear(now, answer);
-            if on {
-                self.seen_on = Some(seen.clone());
+        generation: u32,
+        task: usize,
+        action: AgentAction,
+        outlet: &Outlet,
+        response: DeviceResponse,
+    ) -> DeviceAttempt {
+        let response = match self.tasks.get(task) {
+            Some(current) if generation == self.generation => {
+                current.classify_gate_failure(response)
             }
-            match &work.end {
-                Some(End::Failed(failure)) if said.is_ok() => said = Err(failure.clone()),
-                Some(End::Unproven(why)) => said = Err(Failure::new(FailureKind::Unproven, why)),
-                Some(End::On) if self.action != Action::Status && !listens => {
-                    said = Err(Failure::new(FailureKind::VerifyFailed, "the power is still on"));
+            _ => response,
+        };
+        let mut result = match &response {
+            DeviceResponse::Success | DeviceResponse::SwitchedOff => Ok("done"),
+            DeviceResponse::SelfReset(_) => Ok("reset"),
+            DeviceResponse::AlreadyOff => Ok("off already"),
+            DeviceResponse::Power(PowerState::On) => Ok("on"),
+            DeviceResponse::Power(PowerState::Off) => Ok("off"),
+            DeviceResponse::PlugList(_) => Ok("listed"),
+            DeviceResponse::Metadata(_) => Ok("described"),
+            DeviceResponse::Failed(failure) => Err(failure.clone()),
+        };
+        let observation = new_observation(&outlet.device, &outlet.plug, self.requested_at, now);
+        let awaits_crash_kernel = matches!(self.phase, Phase::AwaitingCrashKernel(_));
+        if generation == self.generation
+            && let Some(task) = self.tasks.get_mut(task)
+        {
+            let on = response == DeviceResponse::Power(PowerState::On);
+            task.handle_response(now, response);
+            if on {
+                self.power_on_observation = Some(observation.clone());
+            }
+            match &task.result {
+                Some(TaskResult::Failed(failure)) if result.is_ok() => {
+                    result = Err(failure.clone());
+                }
+                Some(TaskResult::Unproven(reason)) => {
+                    result = Err(Failure::new(FailureKind::Unproven, reason));
+                }
+                Some(TaskResult::ObservedOn)
+                    if self.action != Action::Status && !awaits_crash_kernel =>
+                {
+                    result = Err(Failure::new(FailureKind::VerifyFailed, "the power is still on"));
                 }
                 _ => {}
             }
         }
-        let tried =
-            Try { device: seen.device, plug: seen.plug, verb, after_ms: seen.after_ms, said };
-        if self.tries.len() < MAX_TRIES_KEPT {
-            self.tries.push(tried.clone());
+        let attempt = DeviceAttempt {
+            device: observation.device,
+            plug: observation.plug,
+            action,
+            elapsed_ms: observation.elapsed_ms,
+            result,
+        };
+        if self.attempts.len() < MAX_RECORDED_ATTEMPTS {
+            self.attempts.push(attempt.clone());
         }
-        tried
+        attempt
     }
 
-    /// The answer for somebody who asked.
+    /// An undecided job reports `TimedOut`.
     pub(crate) fn outcome(&self, now: Instant) -> Outcome {
-        let verdict = self.verdict.clone().unwrap_or(Verdict::Unknown(Why::OutOfTime));
+        let verdict = self.verdict.clone().unwrap_or(Verdict::Unknown(UnknownReason::TimedOut));
         Outcome {
             node: self.node.to_string(),
             action: self.action,
             verdict,
-            tries: self.tries.clone(),
-            took_ms: (self.decided.unwrap_or(now) - self.begun).as_millis() as u64,
+            attempts: self.attempts.clone(),
+            duration_ms: (self.decided_at.unwrap_or(now) - self.requested_at).as_millis() as u64,
         }
     }
 
-    pub(crate) fn power_back(&self) -> PowerBack {
-        self.power_back
+    pub(crate) fn power_restoration(&self) -> PowerRestoration {
+        self.power_restoration
     }
 
-    /// When it has to be stepped again though nobody answers.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let phase = match self.phase {
             Phase::Queued => Some(self.deadline),
             Phase::Delayed(until) => Some(until.min(self.deadline)),
-            Phase::Dump(_) | Phase::Level(_) | Phase::PowerBack => Some(self.until),
-            Phase::Over => None,
+            Phase::AwaitingCrashKernel(_) | Phase::RunningLevel(_) | Phase::RestoringPower => {
+                Some(self.phase_deadline)
+            }
+            Phase::Finished => None,
         };
-        let works = self.works.iter().filter_map(Work::deadline);
-        works.chain(phase).chain(self.askers.iter().map(|asker| asker.until)).min()
+        let tasks = self.tasks.iter().filter_map(OutletTask::backoff_deadline);
+        tasks.chain(phase).chain(self.waiters.iter().map(|waiter| waiter.deadline)).min()
     }
 }
 
-fn works(outlets: Vec<Outlet>, goal: Goal, described: &Described) -> Vec<Work> {
-    let work = |outlet: Outlet| {
-        let known = described.get(&outlet.device.agent).cloned();
-        Work::new(outlet, goal, known)
+fn create_tasks(outlets: Vec<Outlet>, goal: Goal, metadata: &MetadataCache) -> Vec<OutletTask> {
+    let task = |outlet: Outlet| {
+        let cached = metadata.get(&outlet.device.agent).cloned();
+        OutletTask::new(outlet, goal, cached)
     };
-    outlets.into_iter().map(work).collect()
+    outlets.into_iter().map(task).collect()
 }
 
 /// The deadline of a command. It is within the phase, and within the time that all attempts share.
 /// A command that cuts the power must also leave time for a status check.
-fn until(phase: Instant, now: Instant, work: &Work, verb: Verb) -> Instant {
-    let left = phase.saturating_duration_since(now);
-    let left = match verb {
-        _ if verb.cuts() => left.saturating_sub(left / LOOK_PART),
-        _ if work.only_prepares() => left / LOOK_PART,
-        _ => left,
+fn command_deadline(
+    phase_deadline: Instant,
+    now: Instant,
+    task: &OutletTask,
+    action: AgentAction,
+) -> Instant {
+    let remaining = phase_deadline.saturating_duration_since(now);
+    let remaining = match action {
+        _ if action.cuts_power() => remaining.saturating_sub(remaining / STATUS_TIME_DIVISOR),
+        _ if task.is_preparing() => remaining / STATUS_TIME_DIVISOR,
+        _ => remaining,
     };
-    let switches = verb.cuts() || verb == Verb::On;
-    let since = work.since.filter(|_| switches).unwrap_or(now);
-    (now + left).min(since + work.outlet.device.time_for(verb))
+    let switches = action.cuts_power() || action == AgentAction::On;
+    let first_command_at = task.first_command_at.filter(|_| switches).unwrap_or(now);
+    (now + remaining).min(first_command_at + task.outlet.device.timeout_for(action))
 }

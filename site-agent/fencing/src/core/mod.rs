@@ -1,96 +1,87 @@
-//! Fencing as a state machine, without a clock or I/O. It returns [`Effect`]s, and gets their
-//! results as [`Answer`]s. Every input carries the current time.
+//! Fencing as a state machine without a clock or I/O. It emits `Effect`s and receives their results
+//! as `DeviceResponse`s. Every input carries the current time.
 //!
-//! * [`work`]: one outlet, from the command to the power state that is read afterwards.
-//! * [`job`]: one fencing, level by level, up to its verdict.
-//! * [`slots`]: which command a device gets next.
-//! * [`dispatcher`]: queues and merges requests, and handles confirmations by an operator.
+//! - `outlet_task`: switches one outlet and verifies its power state.
+//! - `job`: runs one fencing, level by level, up to its verdict.
+//! - `queue`: limits the concurrent commands of each device.
+//! - `dispatcher`: queues and merges requests, and handles operator confirmations.
 //!
 //! Invariants, which `tests.rs` checks with devices that lie, hang and fail at random:
-//! * *LOOKED*: a proof needs a status check of every outlet of a level, after its last command.
-//! * *WHO CAN KNOW*: an agent that also reports other states as "off" gives a proof only if the
+//! - *VERIFIED*: a proof needs a status check of every outlet of a level, after its last command.
+//! - *UNAMBIGUOUS*: an agent that also reports other states as "off" gives a proof only if the
 //!   machine was on and this agent switched it off.
-//! * *GATES FIRST*: no command is sent in a level before its gates have allowed it.
-//! * *FRESH*: a proof uses only observations from after the request.
-//! * *ONE AT A TIME*: a node's second fencing starts only when the first has ended. So the "on" of
+//! - *GATES FIRST*: no command is sent in a level before its gates have succeeded.
+//! - *FRESH*: a proof uses only observations from after the request.
+//! - *ONE AT A TIME*: a node's second fencing starts only when the first has ended. So the "on" of
 //!   one never overlaps with a status check of the other.
-//! * *BOUNDED*: a request has its verdict by its deadline, whatever the devices do.
+//! - *BOUNDED*: a request gets its verdict by its deadline, whatever the devices do.
 
 pub(crate) mod dispatcher;
 pub(crate) mod job;
-pub(crate) mod slots;
+pub(crate) mod outlet_task;
+pub(crate) mod queue;
 #[cfg(test)]
 mod tests;
-pub(crate) mod work;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::description::Description;
 use crate::device::Device;
 use crate::failure::Failure;
-use crate::request::Verb;
-use crate::verdict::{Outcome, Record, Reset, Seen, Try};
+use crate::metadata::AgentMetadata;
+use crate::request::AgentAction;
+use crate::verdict::{DeviceAttempt, FencingRecord, Observation, Outcome, ResetProof};
 
-/// Number of a request, a question or an order; none is used twice.
+/// Identifies a request, a query or a command. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Id(pub(crate) u64);
+pub(crate) struct OperationId(pub(crate) u64);
 
-/// Power of an outlet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Power {
+pub(crate) enum PowerState {
     On,
     Off,
 }
 
-/// What a device says to an order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// It has done it, and says no more.
-    Done,
-    /// It was on, and the agent has switched it off.
-    WentOff,
-    /// It seemed to be off already, and nothing was done.
-    WasOff,
-    /// The node has reset itself.
-    Reset(Reset),
-    /// It has looked.
-    Power(Power),
-    /// Names of its plugs; nothing where it has none to name.
-    Plugs(Option<Arc<BTreeSet<String>>>),
-    Described(Arc<Description>),
+pub(crate) enum DeviceResponse {
+    /// The agent succeeded without reporting a power state.
+    Success,
+    /// The agent found the outlet on and switched it off.
+    SwitchedOff,
+    /// The outlet appeared to be off, so the agent did not switch it.
+    AlreadyOff,
+    SelfReset(ResetProof),
+    Power(PowerState),
+    /// `None` if the device has no plugs to list.
+    PlugList(Option<Arc<BTreeSet<String>>>),
+    Metadata(Arc<AgentMetadata>),
     Failed(Failure),
 }
 
-/// Something that a device shall do.
 #[derive(Clone, Debug)]
-pub(crate) struct Order {
-    pub(crate) id: Id,
+pub(crate) struct DeviceCommand {
+    pub(crate) id: OperationId,
     pub(crate) device: Arc<Device>,
-    pub(crate) verb: Verb,
-    /// For which node; nothing when it is about the device itself.
+    pub(crate) action: AgentAction,
+    /// `None` for a query about the device itself.
     pub(crate) node: Option<Arc<str>>,
     pub(crate) plug: String,
-    pub(crate) description: Option<Arc<Description>>,
-    /// It has to be over by then.
-    pub(crate) until: Instant,
+    pub(crate) metadata: Option<Arc<AgentMetadata>>,
+    pub(crate) deadline: Instant,
 }
 
-/// What shall be done outside.
+/// I/O that the driver must perform for the state machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Effect {
-    Run(Order),
-    /// The answer is no longer wanted, but one must still be sent.
-    Stop(Id),
-    /// Something that whoever asked may want to see.
-    Step(Id, FenceStep),
-    /// The answer to a request.
-    Verdict(Id, Outcome),
-    /// The answer to a question about a device.
-    Told(Id, Answer),
-    /// A fencing is over; `ended_at` is still to be filled in.
-    Over(Record),
+    RunCommand(DeviceCommand),
+    /// The driver must still deliver a response, which frees the device's slot.
+    CancelCommand(OperationId),
+    ReportProgress(OperationId, FenceStep),
+    ReportOutcome(OperationId, Outcome),
+    RespondToQuery(OperationId, DeviceResponse),
+    /// The driver fills in `ended_at`, because the core has no wall clock.
+    AppendHistory(FencingRecord),
 }
 
 /// Progress of a request.
@@ -98,35 +89,38 @@ pub(crate) enum Effect {
 pub enum FenceStep {
     /// The first command is delayed, so that one of two nodes that fence each other wins.
     Delayed {
-        /// For how long.
-        ms: u64,
+        delay_ms: u64,
     },
     /// Another fencing of the same node has to end first.
     Queued,
-    /// A level of the topology has its turn.
+    /// A level of the topology has started.
     Level {
-        /// First, second, …
+        /// Counts from 1.
         index: usize,
-        /// Of so many.
-        of: usize,
+        total: usize,
     },
-    /// A device was asked and has answered.
-    Tried(Try),
+    Attempted(DeviceAttempt),
 }
 
 impl std::fmt::Display for FenceStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Delayed { ms } => write!(f, "waits {ms} ms, as configured"),
-            Self::Queued => f.write_str("waits for another fencing of the same node"),
-            Self::Level { index, of } => write!(f, "level {index} of {of}"),
-            Self::Tried(tried) => tried.fmt(f),
+            Self::Delayed { delay_ms } => {
+                write!(f, "waiting for the configured delay of {delay_ms} ms")
+            }
+            Self::Queued => f.write_str("waiting for another fencing of the same node"),
+            Self::Level { index, total } => write!(f, "level {index} of {total}"),
+            Self::Attempted(attempt) => attempt.fmt(f),
         }
     }
 }
 
-/// What was seen where, put together by those who know the request's beginning.
-pub(crate) fn seen(device: &Device, plug: &str, begun: Instant, now: Instant) -> Seen {
-    let after_ms = now.saturating_duration_since(begun).as_millis() as u64;
-    Seen { device: device.name().to_owned(), plug: plug.to_owned(), after_ms }
+pub(crate) fn new_observation(
+    device: &Device,
+    plug: &str,
+    started_at: Instant,
+    now: Instant,
+) -> Observation {
+    let after_ms = now.saturating_duration_since(started_at).as_millis() as u64;
+    Observation { device: device.name().to_owned(), plug: plug.to_owned(), elapsed_ms: after_ms }
 }

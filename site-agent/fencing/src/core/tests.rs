@@ -2,83 +2,77 @@
 //! differ from the real power state.
 
 mod dump;
-mod worth;
+mod reliability;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tierce_replay::{Fault, Output, Player};
+use tierce_replay::{Fault, ReplayedOutput, CassettePlayer};
 use tierce_tests::random::Random;
 
 use super::dispatcher::{Confirmation, Dispatcher};
-use super::{Answer, Effect, FenceStep, Id, Order, Power};
+use super::{DeviceCommand, DeviceResponse, Effect, FenceStep, OperationId, PowerState};
 use crate::agents;
-use crate::description::Description;
 use crate::device::Device;
 use crate::failure::{Failure, FailureKind};
-use crate::io::process::{End, Ran};
-use crate::request::{Action, Delay, Request, Verb};
-use crate::topology::{Layout, Level, Target};
-use crate::verdict::{Outcome, PowerBack, Proof, Record, Verdict, Why};
+use crate::io::process::{ProcessExit, ProcessOutput};
+use crate::metadata::AgentMetadata;
+use crate::request::{Action, AgentAction, Delay, Request};
+use crate::topology::{Level, Target, Topology};
+use crate::verdict::{FencingRecord, Outcome, PowerRestoration, Proof, UnknownReason, Verdict};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// How a device behaves. All but the last few tell the truth when they tell anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum DeviceBehavior {
     Honest,
-    /// Power goes some time after it has said "done".
-    Slow(Duration),
-    /// Says "done" and does nothing.
-    Idle,
-    /// Does it, and ends with an error.
-    FailsAfterwards,
+    /// The power drops this long after the device has reported success.
+    DelayedOff(Duration),
+    /// Reports success without switching.
+    IgnoresCommands,
+    FailsAfterSwitching,
     Hangs,
     WrongPassword,
     Unreachable,
-    /// Cannot tell the power state.
-    Blind,
-    /// Says what it saw by itself, with the order.
-    Looks,
-    /// Cuts off from storage.
+    NoStatusAction,
+    ReportsStatusAfterOff,
+    /// Cuts the node off from storage instead of power.
     Fabric,
-    /// Honest, and says whether there was anything to switch off.
-    Wordy,
-    /// The machine is suspended: "off" to the device, which does nothing about it.
+    /// Like `Honest`, but responds to "off" with `SwitchedOff` or `AlreadyOff`.
+    ReportsAlreadyOff,
+    /// Reports a suspended machine as off, and does not switch it.
     Suspended,
-    /// Honest, and can send an NMI.
-    Interrupts,
-    /// Knows nothing of any machine: lets others go on, or does not.
+    SupportsNmi,
+    /// A heuristic that switches nothing. It succeeds if the flag is true.
     Gate(bool),
 }
 
-/// A plug of a device: the node that it feeds, and whether it has power. Whoever asks for a plug
-/// that is not there is told "off", as some agents do.
+/// Maps (device, plug) to (node, has power). An unknown plug reads as "off", as with some real
+/// agents.
 type Plugs = BTreeMap<(String, String), (String, bool)>;
 
-struct Room {
+struct Simulation {
     now: Instant,
-    begun: Instant,
+    started_at: Instant,
     dispatcher: Dispatcher,
-    kinds: BTreeMap<String, Kind>,
+    behaviors: BTreeMap<String, DeviceBehavior>,
     plugs: Plugs,
-    /// Power that goes later.
-    going: Vec<(Instant, (String, String))>,
-    running: Vec<(Instant, Order, bool)>,
-    verdicts: BTreeMap<Id, (Duration, Outcome)>,
+    pending_power_offs: Vec<(Instant, (String, String))>,
+    running_commands: Vec<(Instant, DeviceCommand, bool)>,
+    verdicts: BTreeMap<OperationId, (Duration, Outcome)>,
     steps: Vec<FenceStep>,
-    over: Vec<Record>,
-    orders: Vec<String>,
-    /// What answers in place of simulated devices, and what it will say.
-    tape: Option<Player>,
-    played: BTreeMap<Id, Ran>,
+    history: Vec<FencingRecord>,
+    command_log: Vec<String>,
+    /// If set, a cassette responds instead of the simulated devices.
+    player: Option<CassettePlayer>,
+    replayed_outputs: BTreeMap<OperationId, ProcessOutput>,
 }
 
-/// The first four have agents that know "off" when they see it, the others those of somebody.
-fn device(name: &str, parameters: &[(&str, &str)]) -> Device {
+/// Devices "a" to "d" get agents with a reliable "off". Any other name gets an unknown agent.
+fn new_device(name: &str, parameters: &[(&str, &str)]) -> Device {
     let agent = match name {
         "a" => "fence_netio".to_owned(),
         "b" => "fence_wti".to_owned(),
@@ -89,491 +83,578 @@ fn device(name: &str, parameters: &[(&str, &str)]) -> Device {
     Device::new(name, &agent, parameters.iter().copied()).unwrap()
 }
 
-fn level(node: &str, index: u8, devices: &[&str]) -> Level {
+fn node_level(node: &str, index: u8, devices: &[&str]) -> Level {
     let devices = devices.iter().map(|d| (*d).to_owned()).collect();
     Level { target: Target::Node(node.to_owned()), index, devices }
 }
 
-impl Room {
-    /// Devices with their plugs "device plug node", all with power.
-    fn new(devices: Vec<(Device, Kind)>, levels: Vec<Level>, plugs: &[&str]) -> Self {
+impl Simulation {
+    /// Each entry of `plugs` has the form "device plug node". All plugs start with power.
+    fn new(devices: Vec<(Device, DeviceBehavior)>, levels: Vec<Level>, plugs: &[&str]) -> Self {
         let now = Instant::now();
-        let kinds = devices.iter().map(|(d, kind)| (d.name().to_owned(), *kind)).collect();
+        let behaviors =
+            devices.iter().map(|(d, behavior)| (d.name().to_owned(), *behavior)).collect();
         let devices = devices.into_iter().map(|(device, _)| device).collect();
-        let plugs = plugs.iter().map(|words| {
-            let words: Vec<_> = words.split(' ').map(str::to_owned).collect();
-            ((words[0].clone(), words[1].clone()), (words[2].clone(), true))
+        let plugs = plugs.iter().map(|fields| {
+            let fields: Vec<_> = fields.split(' ').map(str::to_owned).collect();
+            ((fields[0].clone(), fields[1].clone()), (fields[2].clone(), true))
         });
         Self {
             now,
-            begun: now,
-            dispatcher: Dispatcher::new(Arc::new(Layout::new(devices, levels).unwrap()), "here", 7),
-            kinds,
+            started_at: now,
+            dispatcher: Dispatcher::new(
+                Arc::new(Topology::new(devices, levels).unwrap()),
+                "here",
+                7,
+            ),
+            behaviors,
             plugs: plugs.collect(),
-            going: Vec::new(),
-            running: Vec::new(),
+            pending_power_offs: Vec::new(),
+            running_commands: Vec::new(),
             verdicts: BTreeMap::new(),
             steps: Vec::new(),
-            over: Vec::new(),
-            orders: Vec::new(),
-            tape: None,
-            played: BTreeMap::new(),
+            history: Vec::new(),
+            command_log: Vec::new(),
+            player: None,
+            replayed_outputs: BTreeMap::new(),
         }
     }
 
-    /// One node with one outlet at one device.
-    fn simple(kind: Kind) -> Self {
-        Self::new(vec![(device("a", &[("pcmk_host_map", "n1:1")]), kind)], vec![], &["a 1 n1"])
+    fn with_single_outlet(behavior: DeviceBehavior) -> Self {
+        Self::new(
+            vec![(new_device("a", &[("pcmk_host_map", "n1:1")]), behavior)],
+            vec![],
+            &["a 1 n1"],
+        )
     }
 
     fn has_power(&self, node: &str) -> bool {
-        self.plugs.values().any(|(of, on)| of == node && *on)
+        self.plugs.values().any(|(fed_node, on)| fed_node == node && *on)
     }
 
-    fn ask(&mut self, node: &str, action: Action, within: Duration) -> Id {
-        let request = Request::new(node, action, "a test", within);
-        let id = self.dispatcher.ask(self.now, request);
-        self.carry_out();
+    fn submit(&mut self, node: &str, action: Action, timeout: Duration) -> OperationId {
+        let request = Request::new(node, action, "a test", timeout);
+        let id = self.dispatcher.submit(self.now, request);
+        self.apply_effects();
         id
     }
 
-    fn carry_out(&mut self) {
-        while let Some(effect) = self.dispatcher.poll() {
+    fn apply_effects(&mut self) {
+        while let Some(effect) = self.dispatcher.poll_effect() {
             match effect {
-                Effect::Run(order) => {
-                    assert!(order.until > self.now, "no time for {order:?}");
-                    let plug = &order.plug;
-                    self.orders.push(format!("{} {} {plug}", order.device.name(), order.verb));
-                    let takes = match &self.tape {
-                        None => self.takes(&order),
-                        Some(tape) => {
-                            let (after, ran) = replay(tape, &order);
-                            let at = after.map_or(order.until, |after| self.now + after);
-                            let late = at >= order.until;
-                            let ran = if late { Ran::ended(End::TimedOut) } else { ran };
-                            self.played.insert(order.id, ran);
-                            at.min(order.until)
+                Effect::RunCommand(command) => {
+                    assert!(command.deadline > self.now, "no time for {command:?}");
+                    let plug = &command.plug;
+                    self.command_log.push(format!(
+                        "{} {} {plug}",
+                        command.device.name(),
+                        command.action
+                    ));
+                    let ends_at = match &self.player {
+                        None => self.completion_time(&command),
+                        Some(player) => {
+                            let (after, output) = replay_command(player, &command);
+                            let due_at = after.map_or(command.deadline, |after| self.now + after);
+                            let late = due_at >= command.deadline;
+                            let output = if late {
+                                ProcessOutput::from_exit(ProcessExit::TimedOut)
+                            } else {
+                                output
+                            };
+                            self.replayed_outputs.insert(command.id, output);
+                            due_at.min(command.deadline)
                         }
                     };
-                    self.running.push((takes, order, false));
+                    self.running_commands.push((ends_at, command, false));
                 }
-                Effect::Stop(id) => {
-                    // It may have ended at this very moment.
-                    let order = self.running.iter_mut().find(|(_, order, _)| order.id == id);
-                    if let Some((at, _, stopped)) = order {
-                        (*at, *stopped) = (self.now + ms(5), true);
+                Effect::CancelCommand(id) => {
+                    // The command may have completed at the same instant.
+                    let command =
+                        self.running_commands.iter_mut().find(|(_, command, _)| command.id == id);
+                    if let Some((due_at, _, stopped)) = command {
+                        (*due_at, *stopped) = (self.now + ms(5), true);
                     }
                 }
-                Effect::Step(_, step) => self.steps.push(step),
-                Effect::Verdict(id, outcome) => {
+                Effect::ReportProgress(_, step) => self.steps.push(step),
+                Effect::ReportOutcome(id, outcome) => {
                     if let Verdict::Dead(Proof::PowerOff { .. }) = outcome.verdict {
                         assert!(!self.has_power(&outcome.node), "false proof: {outcome:#?}");
                     }
-                    let at = self.now - self.begun;
-                    assert!(self.verdicts.insert(id, (at, outcome)).is_none(), "told twice");
+                    let due_at = self.now - self.started_at;
+                    assert!(
+                        self.verdicts.insert(id, (due_at, outcome)).is_none(),
+                        "duplicate verdict"
+                    );
                 }
-                Effect::Told(id, answer) => {
-                    let said = format!("{id:?} was told {answer:?}");
-                    self.orders.push(said);
+                Effect::RespondToQuery(id, response) => {
+                    let message = format!("{id:?} received {response:?}");
+                    self.command_log.push(message);
                 }
-                Effect::Over(record) => self.over.push(record),
+                Effect::AppendHistory(record) => self.history.push(record),
             }
         }
     }
 
-    fn takes(&self, order: &Order) -> Instant {
-        let kind = self.kinds[order.device.name()];
-        match order.verb {
-            Verb::Describe => self.now + ms(50),
-            _ if kind == Kind::Hangs => order.until,
-            Verb::Off | Verb::On | Verb::Reboot => (self.now + ms(500)).min(order.until),
-            _ => (self.now + ms(100)).min(order.until),
+    fn completion_time(&self, command: &DeviceCommand) -> Instant {
+        let behavior = self.behaviors[command.device.name()];
+        match command.action {
+            AgentAction::Metadata => self.now + ms(50),
+            _ if behavior == DeviceBehavior::Hangs => command.deadline,
+            AgentAction::Off | AgentAction::On | AgentAction::Reboot => {
+                (self.now + ms(500)).min(command.deadline)
+            }
+            _ => (self.now + ms(100)).min(command.deadline),
         }
     }
 
-    fn answer(&mut self, order: &Order) -> Answer {
-        if let Some(ran) = self.played.remove(&order.id) {
-            return agents::read(order, &ran);
+    fn simulate_response(&mut self, command: &DeviceCommand) -> DeviceResponse {
+        if let Some(output) = self.replayed_outputs.remove(&command.id) {
+            return agents::interpret_output(command, &output);
         }
-        let fails = |kind| Answer::Failed(Failure::new(kind, "simulated"));
-        let kind = self.kinds[order.device.name()];
-        let key = (order.device.name().to_owned(), order.plug.clone());
-        if order.verb == Verb::Describe {
-            return Answer::Described(Arc::new(describe(kind)));
+        let fail = |behavior| DeviceResponse::Failed(Failure::new(behavior, "simulated"));
+        let behavior = self.behaviors[command.device.name()];
+        let key = (command.device.name().to_owned(), command.plug.clone());
+        if command.action == AgentAction::Metadata {
+            return DeviceResponse::Metadata(Arc::new(metadata_for(behavior)));
         }
-        match kind {
-            _ if self.now >= order.until => return fails(FailureKind::TimedOut),
-            Kind::WrongPassword => return fails(FailureKind::Credentials),
-            Kind::Unreachable => return fails(FailureKind::Unreachable),
+        match behavior {
+            _ if self.now >= command.deadline => return fail(FailureKind::TimedOut),
+            DeviceBehavior::WrongPassword => return fail(FailureKind::Credentials),
+            DeviceBehavior::Unreachable => return fail(FailureKind::Unreachable),
             _ => {}
         }
         let on = self.plugs.get(&key).is_some_and(|(_, on)| *on);
-        let seems_on = on && kind != Kind::Suspended;
-        match order.verb {
-            Verb::Status => Answer::Power(if seems_on { Power::On } else { Power::Off }),
-            Verb::List => {
-                let its = self.plugs.keys().filter(|(device, _)| *device == key.0);
-                Answer::Plugs(Some(Arc::new(its.map(|(_, plug)| plug.clone()).collect())))
+        let seems_on = on && behavior != DeviceBehavior::Suspended;
+        match command.action {
+            AgentAction::Status => {
+                DeviceResponse::Power(if seems_on { PowerState::On } else { PowerState::Off })
             }
-            Verb::Off | Verb::On => {
-                match kind {
-                    Kind::Idle | Kind::Suspended | Kind::Gate(_) => {}
-                    Kind::Slow(by) if order.verb == Verb::Off => {
-                        self.going.push((self.now + by, key));
+            AgentAction::List => {
+                let device_plugs = self.plugs.keys().filter(|(device, _)| *device == key.0);
+                DeviceResponse::PlugList(Some(Arc::new(
+                    device_plugs.map(|(_, plug)| plug.clone()).collect(),
+                )))
+            }
+            AgentAction::Off | AgentAction::On => {
+                match behavior {
+                    DeviceBehavior::IgnoresCommands
+                    | DeviceBehavior::Suspended
+                    | DeviceBehavior::Gate(_) => {}
+                    DeviceBehavior::DelayedOff(by) if command.action == AgentAction::Off => {
+                        self.pending_power_offs.push((self.now + by, key));
                     }
                     _ => {
                         if let Some((_, on)) = self.plugs.get_mut(&key) {
-                            *on = order.verb == Verb::On;
+                            *on = command.action == AgentAction::On;
                         }
                     }
                 }
-                match (kind, order.verb) {
-                    (Kind::FailsAfterwards, Verb::Off) => fails(FailureKind::Broken),
-                    (Kind::Gate(false), _) => fails(FailureKind::VerifyFailed),
-                    (Kind::Looks, Verb::Off) => Answer::Power(Power::Off),
-                    (Kind::Wordy, Verb::Off) if on => Answer::WentOff,
-                    (Kind::Wordy | Kind::Suspended, Verb::Off) => Answer::WasOff,
-                    _ => Answer::Done,
+                match (behavior, command.action) {
+                    (DeviceBehavior::FailsAfterSwitching, AgentAction::Off) => {
+                        fail(FailureKind::Broken)
+                    }
+                    (DeviceBehavior::Gate(false), _) => fail(FailureKind::VerifyFailed),
+                    (DeviceBehavior::ReportsStatusAfterOff, AgentAction::Off) => {
+                        DeviceResponse::Power(PowerState::Off)
+                    }
+                    (DeviceBehavior::ReportsAlreadyOff, AgentAction::Off) if on => {
+                        DeviceResponse::SwitchedOff
+                    }
+                    (
+                        DeviceBehavior::ReportsAlreadyOff | DeviceBehavior::Suspended,
+                        AgentAction::Off,
+                    ) => DeviceResponse::AlreadyOff,
+                    _ => DeviceResponse::Success,
                 }
             }
-            Verb::Monitor | Verb::Reboot | Verb::Describe | Verb::Diag => Answer::Done,
+            AgentAction::Monitor
+            | AgentAction::Reboot
+            | AgentAction::Metadata
+            | AgentAction::Diag => DeviceResponse::Success,
         }
     }
 
-    /// Lets time pass until nothing is left to be done, or for so long.
-    fn pass(&mut self, most: Duration) {
-        let end = self.now + most;
+    /// Advances virtual time and processes every event that falls due.
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
         for _ in 0..100_000 {
-            self.carry_out();
-            let running = self.running.iter().map(|(at, ..)| *at);
-            let going = self.going.iter().map(|(at, _)| *at);
-            let next = running.chain(going).chain(self.dispatcher.deadline()).min();
+            self.apply_effects();
+            let running = self.running_commands.iter().map(|(due_at, ..)| *due_at);
+            let power_offs = self.pending_power_offs.iter().map(|(due_at, _)| *due_at);
+            let next = running.chain(power_offs).chain(self.dispatcher.next_deadline()).min();
             let Some(next) = next.filter(|next| *next <= end) else { return self.now = end };
             self.now = self.now.max(next);
             let now = self.now;
-            for (_, key) in self.going.extract_if(.., |(at, _)| *at <= now) {
+            for (_, key) in self.pending_power_offs.extract_if(.., |(due_at, _)| *due_at <= now) {
                 if let Some((_, on)) = self.plugs.get_mut(&key) {
                     *on = false;
                 }
             }
-            let done: Vec<_> = self.running.extract_if(.., |(at, ..)| *at <= now).collect();
-            for (_, order, stopped) in done {
-                let answer = if stopped {
-                    Answer::Failed(Failure::new(FailureKind::Interrupted, "stopped"))
+            let done: Vec<_> =
+                self.running_commands.extract_if(.., |(due_at, ..)| *due_at <= now).collect();
+            for (_, command, stopped) in done {
+                let response = if stopped {
+                    DeviceResponse::Failed(Failure::new(FailureKind::Interrupted, "stopped"))
                 } else {
-                    self.answer(&order)
+                    self.simulate_response(&command)
                 };
-                self.dispatcher.answered(self.now, order.id, answer);
-                self.carry_out();
+                self.dispatcher.handle_response(self.now, command.id, response);
+                self.apply_effects();
             }
             self.dispatcher.tick(self.now);
         }
-        panic!("it goes round in circles: {:?}", self.orders.iter().take(50).collect::<Vec<_>>());
+        panic!(
+            "the simulation does not terminate: {:?}",
+            self.command_log.iter().take(50).collect::<Vec<_>>()
+        );
     }
 
-    fn fence(&mut self, action: Action, within: Duration) -> (Duration, Outcome) {
-        let id = self.ask("n1", action, within);
-        self.pass(within + ms(200_000));
+    fn fence(&mut self, action: Action, timeout: Duration) -> (Duration, Outcome) {
+        let id = self.submit("n1", action, timeout);
+        self.run_for(timeout + ms(200_000));
         self.verdicts[&id].clone()
     }
 }
 
-fn describe(kind: Kind) -> Description {
-    let mut verbs = BTreeSet::from([Verb::Off, Verb::On, Verb::List, Verb::Status, Verb::Monitor]);
-    match kind {
-        Kind::Blind => drop(verbs.remove(&Verb::Status)),
-        Kind::Interrupts => drop(verbs.insert(Verb::Diag)),
-        Kind::Gate(_) => verbs = [Verb::Off, Verb::On, Verb::Monitor].into(),
+fn metadata_for(behavior: DeviceBehavior) -> AgentMetadata {
+    let mut actions = BTreeSet::from([
+        AgentAction::Off,
+        AgentAction::On,
+        AgentAction::List,
+        AgentAction::Status,
+        AgentAction::Monitor,
+    ]);
+    match behavior {
+        DeviceBehavior::NoStatusAction => drop(actions.remove(&AgentAction::Status)),
+        DeviceBehavior::SupportsNmi => drop(actions.insert(AgentAction::Diag)),
+        DeviceBehavior::Gate(_) => {
+            actions = [AgentAction::Off, AgentAction::On, AgentAction::Monitor].into()
+        }
         _ => {}
     }
-    let (cuts_off, status_after) = (kind == Kind::Fabric, kind == Kind::Looks);
-    Description { verbs, cuts_off, status_after, ..Description::default() }
+    let (is_fabric, status_after) =
+        (behavior == DeviceBehavior::Fabric, behavior == DeviceBehavior::ReportsStatusAfterOff);
+    AgentMetadata {
+        actions,
+        is_fabric,
+        supports_status_after: status_after,
+        ..AgentMetadata::default()
+    }
 }
 
-fn failures(outcome: &Outcome) -> Vec<FailureKind> {
-    outcome.tries.iter().filter_map(|t| t.said.as_ref().err()).map(|f| f.kind).collect()
+fn failure_kinds(outcome: &Outcome) -> Vec<FailureKind> {
+    outcome.attempts.iter().filter_map(|t| t.result.as_ref().err()).map(|f| f.kind).collect()
 }
 
 #[test]
-fn off_is_an_order_a_look_and_the_question_whether_there_is_such_a_plug() {
-    let mut room = Room::simple(Kind::Honest);
-    let (at, outcome) = room.fence(Action::Off, ms(60_000));
+fn off_sends_command_then_checks_status_and_plug_list() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(matches!(outcome.verdict, Verdict::Dead(Proof::PowerOff { .. })), "{outcome}");
-    assert_eq!(room.orders, ["a metadata 1", "a off 1", "a status 1", "a list 1"]);
-    assert_eq!(at, ms(50 + 500 + 100 + 100));
-    assert!(!room.has_power("n1"));
+    assert_eq!(sim.command_log, ["a metadata 1", "a off 1", "a status 1", "a list 1"]);
+    assert_eq!(elapsed, ms(50 + 500 + 100 + 100));
+    assert!(!sim.has_power("n1"));
 }
 
 #[test]
-fn a_device_that_looks_by_itself_is_not_asked_for_a_look() {
-    let mut room = Room::simple(Kind::Looks);
-    let (_, outcome) = room.fence(Action::Off, ms(60_000));
+fn status_after_skips_separate_status_check() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::ReportsStatusAfterOff);
+    let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome}");
-    assert_eq!(room.orders, ["a metadata 1", "a off 1", "a list 1"]);
+    assert_eq!(sim.command_log, ["a metadata 1", "a off 1", "a list 1"]);
 }
 
 #[test]
-fn a_reboot_has_its_proof_before_the_power_comes_back() {
-    let mut room = Room::simple(Kind::Honest);
-    let (at, outcome) = room.fence(Action::Reboot, ms(60_000));
+fn reboot_reports_proof_before_power_is_restored() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    let (elapsed, outcome) = sim.fence(Action::Reboot, ms(60_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome}");
-    assert_eq!((at, room.has_power("n1")), (ms(750), true));
-    assert_eq!(room.orders[4..], ["a on 1"]);
-    assert_eq!(room.over[0].power_back, PowerBack::Done);
-    assert_eq!(room.over[0].outcome.took_ms, 750, "to the verdict, not to the power");
+    assert_eq!((elapsed, sim.has_power("n1")), (ms(750), true));
+    assert_eq!(sim.command_log[4..], ["a on 1"]);
+    assert_eq!(sim.history[0].power_restoration, PowerRestoration::Restored);
+    assert_eq!(sim.history[0].outcome.duration_ms, 750, "the duration excludes power restoration");
 }
 
 #[test]
-fn who_confirms_after_the_proof_does_not_keep_the_power_away() {
-    let mut room = Room::simple(Kind::Honest);
-    room.ask("n1", Action::Reboot, ms(60_000));
-    room.pass(ms(760));
-    let said = |word: &str| word.to_owned();
-    let said = Confirmation {
-        node: said("n1"),
-        by: said("ana"),
-        note: said("saw it"),
+fn confirmation_after_proof_does_not_cancel_power_restoration() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    sim.submit("n1", Action::Reboot, ms(60_000));
+    sim.run_for(ms(760));
+    let confirmation = |word: &str| word.to_owned();
+    let confirmation = Confirmation {
+        node: confirmation("n1"),
+        operator: confirmation("ana"),
+        note: confirmation("saw it"),
         ignore_power_state: false,
     };
-    room.dispatcher.confirm(room.now, &said).unwrap();
-    room.pass(ms(60_000));
-    assert!(room.has_power("n1"));
-    assert_eq!(room.over.len(), 2);
+    sim.dispatcher.confirm(sim.now, &confirmation).unwrap();
+    sim.run_for(ms(60_000));
+    assert!(sim.has_power("n1"));
+    assert_eq!(sim.history.len(), 2);
 }
 
 #[test]
-fn a_device_that_says_done_and_does_nothing_proves_that_the_node_is_alive() {
-    let mut room = Room::simple(Kind::Idle);
-    let (at, outcome) = room.fence(Action::Off, ms(60_000));
+fn ignored_off_command_yields_alive_verdict() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::IgnoresCommands);
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(matches!(outcome.verdict, Verdict::Alive(_)), "{outcome}");
-    assert!(failures(&outcome).contains(&FailureKind::VerifyFailed), "{outcome:?}");
-    assert_eq!(room.orders.iter().filter(|o| *o == "a off 1").count(), 2, "it is told twice");
-    assert!(at < ms(10_000), "{at:?}");
+    assert!(failure_kinds(&outcome).contains(&FailureKind::VerifyFailed), "{outcome:?}");
+    assert_eq!(sim.command_log.iter().filter(|o| *o == "a off 1").count(), 2, "one retry");
+    assert!(elapsed < ms(10_000), "{elapsed:?}");
 }
 
 #[test]
-fn power_that_goes_a_moment_later_is_waited_for() {
-    let mut room = Room::simple(Kind::Slow(ms(1_500)));
-    let (at, outcome) = room.fence(Action::Off, ms(60_000));
+fn delayed_power_off_still_yields_proof() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::DelayedOff(ms(1_500)));
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome}");
-    assert!(at < ms(3_000), "{at:?}");
+    assert!(elapsed < ms(3_000), "{elapsed:?}");
 }
 
 #[test]
-fn an_order_that_failed_and_worked_all_the_same_is_seen() {
-    let mut room = Room::simple(Kind::FailsAfterwards);
-    let (_, outcome) = room.fence(Action::Off, ms(60_000));
+fn failed_command_that_took_effect_yields_proof() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::FailsAfterSwitching);
+    let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome}");
-    assert_eq!(failures(&outcome), [FailureKind::Broken]);
+    assert_eq!(failure_kinds(&outcome), [FailureKind::Broken]);
 }
 
 #[test]
-fn a_plug_that_does_not_exist_is_off_and_proves_nothing() {
-    let wrong = device("a", &[("pcmk_host_map", "n1:9")]);
-    let mut room = Room::new(vec![(wrong, Kind::Honest)], vec![], &["a 1 n1"]);
-    let (_, outcome) = room.fence(Action::Off, ms(60_000));
-    assert_eq!(outcome.verdict, Verdict::Unknown(Why::Failed));
-    assert_eq!(failures(&outcome), [FailureKind::NoSuchPlug]);
-    assert!(room.has_power("n1"));
+fn nonexistent_plug_yields_no_proof() {
+    let wrong = new_device("a", &[("pcmk_host_map", "n1:9")]);
+    let mut sim = Simulation::new(vec![(wrong, DeviceBehavior::Honest)], vec![], &["a 1 n1"]);
+    let (_, outcome) = sim.fence(Action::Off, ms(60_000));
+    assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::DevicesFailed));
+    assert_eq!(failure_kinds(&outcome), [FailureKind::NoSuchPlug]);
+    assert!(sim.has_power("n1"));
 }
 
 #[test]
-fn a_device_that_cannot_look_proves_nothing() {
-    let mut room = Room::simple(Kind::Blind);
-    let (_, outcome) = room.fence(Action::Off, ms(60_000));
-    assert_eq!(outcome.verdict, Verdict::Unknown(Why::Unproven));
+fn device_without_status_action_yields_no_proof() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::NoStatusAction);
+    let (_, outcome) = sim.fence(Action::Off, ms(60_000));
+    assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::Unproven));
 }
 
 #[test]
-fn cutting_off_from_storage_is_said_to_be_no_more_than_that() {
-    let mut room = Room::simple(Kind::Fabric);
-    let (_, outcome) = room.fence(Action::Reboot, ms(60_000));
+fn fabric_fencing_proves_only_cut_off_and_needs_unfencing() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Fabric);
+    let (_, outcome) = sim.fence(Action::Reboot, ms(60_000));
     let proof = outcome.verdict.proof().unwrap();
-    assert!(!proof.stops_everything(), "{proof}");
-    assert_eq!(room.over[0].power_back, PowerBack::NotAsked, "it lets itself in when it joins");
-    let id = room.ask("n1", Action::Unfence, ms(60_000));
-    room.pass(ms(60_000));
-    assert!(matches!(room.verdicts[&id].1.verdict, Verdict::Alive(_)));
-    assert_eq!(room.orders.last().unwrap(), "a on 1");
+    assert!(!proof.is_machine_stopped(), "{proof}");
+    assert_eq!(
+        sim.history[0].power_restoration,
+        PowerRestoration::NotRequested,
+        "the node unfences itself on joining"
+    );
+    let id = sim.submit("n1", Action::Unfence, ms(60_000));
+    sim.run_for(ms(60_000));
+    assert!(matches!(sim.verdicts[&id].1.verdict, Verdict::Alive(_)));
+    assert_eq!(sim.command_log.last().unwrap(), "a on 1");
 }
 
 #[test]
-fn a_wrong_password_is_found_at_once_and_not_tried_again() {
-    let mut room = Room::simple(Kind::WrongPassword);
-    let (at, outcome) = room.fence(Action::Off, ms(60_000));
-    assert_eq!(outcome.verdict, Verdict::Unknown(Why::Failed));
-    assert_eq!(failures(&outcome), [FailureKind::Credentials]);
-    assert_eq!(at, ms(550));
+fn wrong_password_fails_without_retry() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::WrongPassword);
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(60_000));
+    assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::DevicesFailed));
+    assert_eq!(failure_kinds(&outcome), [FailureKind::Credentials]);
+    assert_eq!(elapsed, ms(550));
 }
 
 #[test]
-fn a_device_that_hangs_leaves_the_next_level_its_time() {
-    let of = |name| device(name, &[("pcmk_host_list", "n1")]);
-    let devices = vec![(of("a"), Kind::Hangs), (of("b"), Kind::Honest)];
-    let levels = vec![level("n1", 1, &["a"]), level("n1", 2, &["b"])];
-    let mut room = Room::new(devices, levels, &["a n1 n1x", "b n1 n1"]);
-    let (at, outcome) = room.fence(Action::Off, ms(20_000));
+fn hung_device_leaves_time_for_next_level() {
+    let device_for_n1 = |name| new_device(name, &[("pcmk_host_list", "n1")]);
+    let devices = vec![
+        (device_for_n1("a"), DeviceBehavior::Hangs),
+        (device_for_n1("b"), DeviceBehavior::Honest),
+    ];
+    let levels = vec![node_level("n1", 1, &["a"]), node_level("n1", 2, &["b"])];
+    let mut sim = Simulation::new(devices, levels, &["a n1 n1x", "b n1 n1"]);
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(20_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
-    assert!(at > ms(9_000) && at < ms(12_000), "half of the time for each: {at:?}");
-    assert!(room.steps.contains(&FenceStep::Level { index: 2, of: 2 }));
+    assert!(elapsed > ms(9_000) && elapsed < ms(12_000), "half of the time for each: {elapsed:?}");
+    assert!(sim.steps.contains(&FenceStep::Level { index: 2, total: 2 }));
 }
 
 #[test]
-fn a_hanging_device_alone_ends_in_unknown_at_the_deadline() {
-    let mut room = Room::simple(Kind::Hangs);
-    let (at, outcome) = room.fence(Action::Off, ms(20_000));
+fn single_hung_device_yields_unknown_by_deadline() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Hangs);
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(20_000));
     assert!(matches!(outcome.verdict, Verdict::Unknown(_)), "{outcome}");
-    assert!(at <= ms(20_000), "{at:?}");
+    assert!(elapsed <= ms(20_000), "{elapsed:?}");
 }
 
 #[test]
-fn both_power_supplies_are_off_before_either_is_on_again() {
-    let pdu = device("a", &[("pcmk_host_map", "n1:1,2")]);
-    let mut room = Room::new(vec![(pdu, Kind::Honest)], vec![], &["a 1 n1", "a 2 n1"]);
-    let (_, outcome) = room.fence(Action::Reboot, ms(60_000));
-    let Some(Proof::PowerOff { seen }) = outcome.verdict.proof() else { panic!("{outcome}") };
-    assert_eq!(seen.len(), 2);
+fn reboot_cuts_both_power_supplies_before_restoring_either() {
+    let pdu = new_device("a", &[("pcmk_host_map", "n1:1,2")]);
+    let mut sim =
+        Simulation::new(vec![(pdu, DeviceBehavior::Honest)], vec![], &["a 1 n1", "a 2 n1"]);
+    let (_, outcome) = sim.fence(Action::Reboot, ms(60_000));
+    let Some(Proof::PowerOff { observations }) = outcome.verdict.proof() else {
+        panic!("{outcome}")
+    };
+    assert_eq!(observations.len(), 2);
     let switched: Vec<_> =
-        room.orders.iter().filter(|o| o.contains(" off ") || o.contains(" on ")).collect();
+        sim.command_log.iter().filter(|o| o.contains(" off ") || o.contains(" on ")).collect();
     assert_eq!(switched, ["a off 1", "a off 2", "a on 1", "a on 2"]);
 }
 
 #[test]
-fn one_of_two_power_supplies_is_not_enough_and_gets_its_power_back_after_another_level() {
-    let of = |name| device(name, &[("pcmk_host_list", "n1")]);
-    let devices =
-        vec![(of("a"), Kind::Honest), (of("b"), Kind::Unreachable), (of("c"), Kind::Honest)];
-    let levels = vec![level("n1", 1, &["a", "b"]), level("n1", 2, &["c"])];
-    let mut room = Room::new(devices, levels, &["a n1 psu", "c n1 n1"]);
-    let (_, outcome) = room.fence(Action::Reboot, ms(60_000));
-    let Some(Proof::PowerOff { seen }) = outcome.verdict.proof() else { panic!("{outcome}") };
-    assert_eq!(seen[0].device, "c");
-    assert!(room.has_power("n1") && room.has_power("psu"));
+fn partly_failed_level_falls_through_and_its_power_is_restored() {
+    let device_for_n1 = |name| new_device(name, &[("pcmk_host_list", "n1")]);
+    let devices = vec![
+        (device_for_n1("a"), DeviceBehavior::Honest),
+        (device_for_n1("b"), DeviceBehavior::Unreachable),
+        (device_for_n1("c"), DeviceBehavior::Honest),
+    ];
+    let levels = vec![node_level("n1", 1, &["a", "b"]), node_level("n1", 2, &["c"])];
+    let mut sim = Simulation::new(devices, levels, &["a n1 psu", "c n1 n1"]);
+    let (_, outcome) = sim.fence(Action::Reboot, ms(60_000));
+    let Some(Proof::PowerOff { observations }) = outcome.verdict.proof() else {
+        panic!("{outcome}")
+    };
+    assert_eq!(observations[0].device, "c");
+    assert!(sim.has_power("n1") && sim.has_power("psu"));
 }
 
 #[test]
-fn equal_requests_are_one_fencing_and_others_of_the_same_node_wait() {
-    let mut room = Room::simple(Kind::Honest);
-    let first = room.ask("n1", Action::Off, ms(60_000));
-    room.pass(ms(100));
-    let second = room.ask("N1", Action::Off, ms(60_000));
-    let third = room.ask("n1", Action::On, ms(60_000));
-    room.pass(ms(60_000));
-    assert_eq!(room.verdicts[&first].0, room.verdicts[&second].0);
-    assert!(room.verdicts[&third].0 > room.verdicts[&first].0);
-    assert_eq!(room.orders.iter().filter(|o| *o == "a off 1").count(), 1);
-    assert!(room.has_power("n1"));
-    assert_eq!(room.over.len(), 2);
+fn identical_requests_merge_and_different_actions_queue() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    let first = sim.submit("n1", Action::Off, ms(60_000));
+    sim.run_for(ms(100));
+    let second = sim.submit("N1", Action::Off, ms(60_000));
+    let third = sim.submit("n1", Action::On, ms(60_000));
+    sim.run_for(ms(60_000));
+    assert_eq!(sim.verdicts[&first].0, sim.verdicts[&second].0);
+    assert!(sim.verdicts[&third].0 > sim.verdicts[&first].0);
+    assert_eq!(sim.command_log.iter().filter(|o| *o == "a off 1").count(), 1);
+    assert!(sim.has_power("n1"));
+    assert_eq!(sim.history.len(), 2);
 }
 
 #[test]
-fn a_request_after_the_proof_is_a_fencing_of_its_own_and_does_not_wait_for_the_power() {
-    let mut room = Room::simple(Kind::Honest);
-    let first = room.ask("n1", Action::Reboot, ms(60_000));
-    room.pass(ms(760));
-    assert!(room.verdicts[&first].1.verdict.proof().is_some());
-    let second = room.ask("n1", Action::Off, ms(60_000));
-    room.pass(ms(60_000));
-    assert!(room.verdicts[&second].1.verdict.proof().is_some());
-    assert!(!room.has_power("n1"));
-    assert_eq!(room.over[0].power_back, PowerBack::Failed, "it was given up");
+fn request_after_proof_preempts_power_restoration() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    let first = sim.submit("n1", Action::Reboot, ms(60_000));
+    sim.run_for(ms(760));
+    assert!(sim.verdicts[&first].1.verdict.proof().is_some());
+    let second = sim.submit("n1", Action::Off, ms(60_000));
+    sim.run_for(ms(60_000));
+    assert!(sim.verdicts[&second].1.verdict.proof().is_some());
+    assert!(!sim.has_power("n1"));
+    assert_eq!(
+        sim.history[0].power_restoration,
+        PowerRestoration::Failed,
+        "power restoration was abandoned"
+    );
 }
 
 #[test]
-fn delays_are_those_of_the_device_with_a_random_part_and_what_the_request_adds() {
+fn delay_sums_base_jitter_and_request_delay() {
     let slow = [("pcmk_host_list", "n1"), ("pcmk_delay_base", "2s"), ("pcmk_delay_max", "4s")];
-    let mut room = Room::new(vec![(device("a", &slow), Kind::Honest)], vec![], &["a n1 n1"]);
+    let mut sim = Simulation::new(
+        vec![(new_device("a", &slow), DeviceBehavior::Honest)],
+        vec![],
+        &["a n1 n1"],
+    );
     let mut request = Request::new("n1", Action::Off, "a test", ms(60_000));
-    request.delay = Delay::Plus(ms(5_000));
-    let id = room.dispatcher.ask(room.now, request.clone());
-    room.pass(ms(60_000));
-    let (at, _) = room.verdicts[&id];
-    assert!(at >= ms(7_700) && at <= ms(9_800), "{at:?}");
-    let begun = room.now - room.begun;
+    request.delay = Delay::ConfiguredPlus(ms(5_000));
+    let id = sim.dispatcher.submit(sim.now, request.clone());
+    sim.run_for(ms(60_000));
+    let (elapsed, _) = sim.verdicts[&id];
+    assert!(elapsed >= ms(7_700) && elapsed <= ms(9_800), "{elapsed:?}");
+    let started_at = sim.now - sim.started_at;
     request.delay = Delay::None;
-    let id = room.dispatcher.ask(room.now, request);
-    room.pass(ms(60_000));
-    assert_eq!(room.verdicts[&id].0, begun + ms(700), "none at all");
+    let id = sim.dispatcher.submit(sim.now, request);
+    sim.run_for(ms(60_000));
+    assert_eq!(sim.verdicts[&id].0, started_at + ms(700), "no delay");
 }
 
 #[test]
-fn a_fencing_interrupts_a_monitor_that_holds_the_device() {
-    let mut room = Room::simple(Kind::Honest);
-    room.kinds.insert("a".to_owned(), Kind::Hangs);
-    room.dispatcher.question(room.now, "a", Verb::Monitor).unwrap();
-    room.pass(ms(10));
-    room.kinds.insert("a".to_owned(), Kind::Honest);
-    let (at, outcome) = room.fence(Action::Off, ms(20_000));
+fn fencing_preempts_running_monitor() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    sim.behaviors.insert("a".to_owned(), DeviceBehavior::Hangs);
+    sim.dispatcher.query_device(sim.now, "a", AgentAction::Monitor).unwrap();
+    sim.run_for(ms(10));
+    sim.behaviors.insert("a".to_owned(), DeviceBehavior::Honest);
+    let (elapsed, outcome) = sim.fence(Action::Off, ms(20_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
-    assert!(at < ms(1_000), "{at:?}");
-    assert!(room.orders.iter().any(|o| o.contains("Interrupted")), "{:?}", room.orders);
-    assert!(room.dispatcher.question(room.now, "b", Verb::Monitor).is_err());
+    assert!(elapsed < ms(1_000), "{elapsed:?}");
+    assert!(sim.command_log.iter().any(|o| o.contains("Interrupted")), "{:?}", sim.command_log);
+    assert!(sim.dispatcher.query_device(sim.now, "b", AgentAction::Monitor).is_err());
 }
 
 #[test]
-fn without_a_list_of_nodes_only_a_device_that_lists_the_node_touches_it() {
-    let devices = vec![(device("a", &[]), Kind::Honest), (device("b", &[]), Kind::Honest)];
-    let mut room = Room::new(devices, vec![], &["a n2 n2", "b n1 n1"]);
-    let (_, outcome) = room.fence(Action::Off, ms(60_000));
+fn without_host_list_only_devices_listing_the_node_switch_it() {
+    let devices = vec![
+        (new_device("a", &[]), DeviceBehavior::Honest),
+        (new_device("b", &[]), DeviceBehavior::Honest),
+    ];
+    let mut sim = Simulation::new(devices, vec![], &["a n2 n2", "b n1 n1"]);
+    let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
-    assert!(!room.orders.iter().any(|o| o.starts_with("a off")), "{:?}", room.orders);
-    let id = room.ask("n9", Action::Off, ms(60_000));
-    room.pass(ms(60_000));
-    assert_eq!(room.verdicts[&id].1.verdict, Verdict::Unknown(Why::Failed));
+    assert!(!sim.command_log.iter().any(|o| o.starts_with("a off")), "{:?}", sim.command_log);
+    let id = sim.submit("n9", Action::Off, ms(60_000));
+    sim.run_for(ms(60_000));
+    assert_eq!(sim.verdicts[&id].1.verdict, Verdict::Unknown(UnknownReason::DevicesFailed));
 }
 
 #[test]
-fn a_node_without_a_device_is_unknown_at_once() {
-    let mut room = Room::simple(Kind::Honest);
-    let id = room.ask("n7", Action::Off, ms(60_000));
-    assert_eq!(room.verdicts[&id].1.verdict, Verdict::Unknown(Why::NoDevice));
+fn node_without_device_is_unknown_immediately() {
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
+    let id = sim.submit("n7", Action::Off, ms(60_000));
+    assert_eq!(sim.verdicts[&id].1.verdict, Verdict::Unknown(UnknownReason::NoDevice));
 }
 
 #[test]
-fn a_person_ends_the_waiting_with_a_name_and_not_against_a_device_that_sees_power() {
-    let said = |by: &str, ignore_power_state| Confirmation {
+fn confirmation_requires_operator_and_no_power_on_report() {
+    let confirmation = |by: &str, ignore_power_state| Confirmation {
         node: "n1".to_owned(),
-        by: by.to_owned(),
+        operator: by.to_owned(),
         note: "pulled both plugs".to_owned(),
         ignore_power_state,
     };
-    let mut room = Room::simple(Kind::Hangs);
-    let id = room.ask("n1", Action::Off, ms(60_000));
-    room.pass(ms(1_000));
-    assert!(room.dispatcher.confirm(room.now, &said(" ", false)).is_err(), "nobody says so");
-    room.dispatcher.confirm(room.now, &said("ana", false)).unwrap();
-    room.pass(ms(1_000));
-    let proof = room.verdicts[&id].1.verdict.proof().unwrap().to_string();
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::Hangs);
+    let id = sim.submit("n1", Action::Off, ms(60_000));
+    sim.run_for(ms(1_000));
+    assert!(
+        sim.dispatcher.confirm(sim.now, &confirmation(" ", false)).is_err(),
+        "blank operator name"
+    );
+    sim.dispatcher.confirm(sim.now, &confirmation("ana", false)).unwrap();
+    sim.run_for(ms(1_000));
+    let proof = sim.verdicts[&id].1.verdict.proof().unwrap().to_string();
     assert_eq!(proof, "confirmed by ana: pulled both plugs");
 
-    let mut room = Room::simple(Kind::Idle);
-    let (_, outcome) = room.fence(Action::Off, ms(60_000));
+    let mut sim = Simulation::with_single_outlet(DeviceBehavior::IgnoresCommands);
+    let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(matches!(outcome.verdict, Verdict::Alive(_)));
-    let refused = room.dispatcher.confirm(room.now, &said("ana", false)).unwrap_err().to_string();
+    let refused =
+        sim.dispatcher.confirm(sim.now, &confirmation("ana", false)).unwrap_err().to_string();
     assert!(refused.contains("has power"), "{refused}");
-    assert!(room.dispatcher.confirm(room.now, &said("ana", true)).is_ok());
+    assert!(sim.dispatcher.confirm(sim.now, &confirmation("ana", true)).is_ok());
 }
 
-/// Thousands of sites with random devices, levels and moments: no proof while the node has power
-/// (asserted where verdicts arrive), and a verdict in time for everybody.
-/// `TIERCE_SEEDS=300000` for more.
+/// `apply_effects` asserts that no proof arrives while the node has power. This test also checks
+/// every deadline. Set `TIERCE_SEEDS=300000` for a longer run.
 #[test]
-fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
-    let kinds = [
-        Kind::Honest,
-        Kind::Slow(ms(2_000)),
-        Kind::Slow(ms(20_000)),
-        Kind::Idle,
-        Kind::FailsAfterwards,
-        Kind::Hangs,
-        Kind::WrongPassword,
-        Kind::Unreachable,
-        Kind::Blind,
-        Kind::Looks,
-        Kind::Honest,
-        Kind::Honest,
-        Kind::Honest,
-        Kind::Honest,
+fn random_devices_never_prove_running_node_dead() {
+    let behaviors = [
+        DeviceBehavior::Honest,
+        DeviceBehavior::DelayedOff(ms(2_000)),
+        DeviceBehavior::DelayedOff(ms(20_000)),
+        DeviceBehavior::IgnoresCommands,
+        DeviceBehavior::FailsAfterSwitching,
+        DeviceBehavior::Hangs,
+        DeviceBehavior::WrongPassword,
+        DeviceBehavior::Unreachable,
+        DeviceBehavior::NoStatusAction,
+        DeviceBehavior::ReportsStatusAfterOff,
+        DeviceBehavior::Honest,
+        DeviceBehavior::Honest,
+        DeviceBehavior::Honest,
+        DeviceBehavior::Honest,
     ];
     let (mut proven, mut alive, mut unknown) = (0, 0, 0);
     let seeds = std::env::var("TIERCE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
@@ -585,8 +666,8 @@ fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
         let mut plugs = Vec::new();
         for name in names {
             let missing = pick(16) == 0;
-            let kind = kinds[pick(kinds.len())];
-            // What really feeds the node is a subset only where the plug does not exist.
+            let behavior = behaviors[pick(behaviors.len())];
+            // The host map is either correct or names a plug that does not exist.
             let map = if missing { "n1:9" } else { "n1:1" };
             let (limit, delay) = (["1", "2", "-1"][pick(3)], ["0", "500ms", "3s"][pick(3)]);
             let parameters = [
@@ -597,17 +678,21 @@ fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
                 ("pcmk_off_timeout", ["60s", "2s", "300ms"][pick(3)]),
                 ("pcmk_off_retries", ["1", "2", "5"][pick(3)]),
             ];
-            // Somebody's agent may also say "off" of a machine that lives.
-            let strange = pick(4) == 0;
+            // Ambiguous and unknown agents may report "off" for a live machine.
+            let is_unreliable = pick(4) == 0;
             let agent = ["fence_virsh".to_owned(), format!("fence_of_{name}")][pick(2)].clone();
             devices.push(
-                if strange
-                    && !devices.iter().any(|(d, _): &(Device, Kind)| d.agent().to_string() == agent)
+                if is_unreliable
+                    && !devices
+                        .iter()
+                        .any(|(d, _): &(Device, DeviceBehavior)| d.agent().to_string() == agent)
                 {
-                    let kind = [Kind::Suspended, Kind::Wordy, kind][pick(3)];
-                    (Device::new(name, &agent, parameters).unwrap(), kind)
+                    let behavior =
+                        [DeviceBehavior::Suspended, DeviceBehavior::ReportsAlreadyOff, behavior]
+                            [pick(3)];
+                    (Device::new(name, &agent, parameters).unwrap(), behavior)
                 } else {
-                    (device(name, &parameters), kind)
+                    (new_device(name, &parameters), behavior)
                 },
             );
             plugs.push(format!("{name} 1 {}", if pick(3) == 0 { "n1" } else { "other" }));
@@ -622,84 +707,88 @@ fn no_mixture_of_devices_ever_proves_a_running_node_dead() {
         if feeding.is_empty() {
             continue;
         }
-        let levels = vec![level("n1", 1, &feeding), level("n1", 2, &names)];
+        let levels = vec![node_level("n1", 1, &feeding), node_level("n1", 2, &names)];
         let plugs: Vec<&str> = plugs.iter().map(String::as_str).collect();
-        let mut room = Room::new(devices, levels, &plugs);
-        let mut asked = Vec::new();
+        let mut sim = Simulation::new(devices, levels, &plugs);
+        let mut requests = Vec::new();
         for _ in 0..=pick(4) {
             let actions =
                 [Action::Off, Action::Reboot, Action::Status, Action::On, Action::Unfence];
             let action = actions[pick(actions.len())];
             if pick(2) == 0 {
-                let verb = [Verb::Monitor, Verb::List][pick(2)];
-                room.dispatcher.question(room.now, names[pick(4)], verb).unwrap();
+                let query = [AgentAction::Monitor, AgentAction::List][pick(2)];
+                sim.dispatcher.query_device(sim.now, names[pick(4)], query).unwrap();
             }
-            let within = ms(1_000 + pick(60_000) as u64);
-            asked.push((room.ask("n1", action, within), room.now - room.begun + within));
+            let timeout = ms(1_000 + pick(60_000) as u64);
+            requests.push((sim.submit("n1", action, timeout), sim.now - sim.started_at + timeout));
             let gap = ms(pick(3_000) as u64);
-            room.pass(gap);
+            sim.run_for(gap);
         }
-        room.pass(ms(400_000));
-        for (id, deadline) in asked {
-            let (at, outcome) = &room.verdicts[&id];
-            assert!(*at <= deadline, "seed {seed}: {at:?} > {deadline:?}: {outcome:#?}");
+        sim.run_for(ms(400_000));
+        for (id, deadline) in requests {
+            let (elapsed, outcome) = &sim.verdicts[&id];
+            assert!(*elapsed <= deadline, "seed {seed}: {elapsed:?} > {deadline:?}: {outcome:#?}");
             match outcome.verdict {
                 Verdict::Dead(_) => proven += 1,
                 Verdict::Alive(_) => alive += 1,
                 Verdict::Unknown(_) => unknown += 1,
             }
         }
-        assert!(room.dispatcher.deadline().is_none(), "seed {seed}: something is left");
+        assert!(sim.dispatcher.next_deadline().is_none(), "seed {seed}: work is still pending");
     }
     eprintln!("{proven} dead, {alive} alive, {unknown} unknown");
-    assert!(proven > 300 && alive > 300 && unknown > 300, "one of the values hardly comes up");
+    assert!(proven > 300 && alive > 300 && unknown > 300, "one verdict is underrepresented");
 }
 
-/// Debian's `fence_ipmilan` on a BMC that obeys, and on one that says "done" and does nothing.
-const OBEYS: &str = include_str!("../../tests/cassettes/ipmilan-obeys.json");
-const LIES: &str = include_str!("../../tests/cassettes/ipmilan-lies.json");
+/// Recorded from Debian's `fence_ipmilan`. The lying BMC reports success without switching.
+const WORKING_BMC_CASSETTE: &str = include_str!("../../tests/cassettes/ipmilan-obeys.json");
+const LYING_BMC_CASSETTE: &str = include_str!("../../tests/cassettes/ipmilan-lies.json");
 
-/// Returns the duration and the result of the recorded run for `order`.
-fn replay(player: &Player, order: &Order) -> (Option<Duration>, Ran) {
-    let query = agents::asked(order);
-    match player.run(&query.line, query.switches) {
-        Some(Output { duration, exit: Some(code), stdout, stderr }) => {
-            (duration, Ran { stdout, stderr, ..Ran::ended(End::Exited(code)) })
-        }
-        Some(output) => (output.duration, Ran::ended(End::TimedOut)),
+/// Returns the duration and the result of the recorded run for `command`.
+fn replay_command(player: &CassettePlayer, command: &DeviceCommand) -> (Option<Duration>, ProcessOutput) {
+    let query = agents::cassette_key(command);
+    match player.replay_program(&query.request, query.changes_power) {
+        Some(ReplayedOutput { duration, exit_code: Some(code), stdout, stderr }) => (
+            duration,
+            ProcessOutput { stdout, stderr, ..ProcessOutput::from_exit(ProcessExit::Exited(code)) },
+        ),
+        Some(output) => (output.duration, ProcessOutput::from_exit(ProcessExit::TimedOut)),
         None => {
-            let why = format!("the cassette has no {:?}", query.line);
-            (Some(Duration::ZERO), Ran::ended(End::NotStarted { missing: false, why }))
+            let reason = format!("the cassette has no {:?}", query.request);
+            (
+                Some(Duration::ZERO),
+                ProcessOutput::from_exit(ProcessExit::SpawnFailed { not_found: false, reason }),
+            )
         }
     }
 }
 
-fn play(text: &str, faults: impl IntoIterator<Item = (usize, Fault)>) -> Outcome {
+fn fence_from_cassette(text: &str, faults: impl IntoIterator<Item = (usize, Fault)>) -> Outcome {
     let bmc = Device::new("bmc", "fence_ipmilan", [("pcmk_host_list", "n1")]).unwrap();
-    let mut room = Room::new(vec![(bmc, Kind::Honest)], vec![], &["bmc n1 n1"]);
-    room.tape = Some(Player::new(text, faults));
-    // What really happened on the day of the recording.
-    room.plugs.values_mut().for_each(|(_, on)| *on = text == LIES);
-    room.fence(Action::Off, ms(20_000)).1
+    let mut sim = Simulation::new(vec![(bmc, DeviceBehavior::Honest)], vec![], &["bmc n1 n1"]);
+    sim.player = Some(CassettePlayer::new(text, faults));
+    // Set the true power state at the end of the recording.
+    sim.plugs.values_mut().for_each(|(_, on)| *on = text == LYING_BMC_CASSETTE);
+    sim.fence(Action::Off, ms(20_000)).1
 }
 
 #[test]
-fn a_shipped_agent_can_be_played_and_no_damage_to_its_words_proves_a_running_node_dead() {
-    assert!(play(OBEYS, []).verdict.proof().is_some());
-    assert!(matches!(play(LIES, []).verdict, Verdict::Alive(_)));
+fn corrupted_agent_output_never_proves_running_node_dead() {
+    assert!(fence_from_cassette(WORKING_BMC_CASSETTE, []).verdict.proof().is_some());
+    assert!(matches!(fence_from_cassette(LYING_BMC_CASSETTE, []).verdict, Verdict::Alive(_)));
     bolero::check!().with_type::<Vec<(u8, u8, u8, u8)>>().for_each(|script| {
-        let faults = script.iter().map(|(number, kind, at, with)| {
-            let at = usize::from(*at);
-            let fault = match kind % 5 {
+        let faults = script.iter().map(|(number, selector, offset, byte)| {
+            let offset = usize::from(*offset);
+            let fault = match selector % 5 {
                 0 => Fault::Drop,
-                1 => Fault::Delay(at as u64 * 100),
-                2 => Fault::Truncate(at),
-                3 => Fault::Garble(at, *with),
-                _ => Fault::Garble(usize::MAX, *with),
+                1 => Fault::Delay(offset as u64 * 100),
+                2 => Fault::Truncate(offset),
+                3 => Fault::CorruptOctet(offset, *byte),
+                _ => Fault::CorruptOctet(usize::MAX, *byte),
             };
             (usize::from(number % 12), fault)
         });
-        let outcome = play(LIES, faults);
+        let outcome = fence_from_cassette(LYING_BMC_CASSETTE, faults);
         assert!(outcome.verdict.proof().is_none(), "{outcome:#?}");
     });
 }

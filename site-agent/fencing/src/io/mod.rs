@@ -1,6 +1,4 @@
-//! All I/O of this crate: running programs and sending datagrams.
-//!
-//! It all goes through a [`World`], which can record the answers on a [`Cassette`].
+//! Runs agent processes, and optionally records device responses on a [`Cassette`].
 
 pub mod cassette;
 pub(crate) mod process;
@@ -8,47 +6,49 @@ pub(crate) mod process;
 use std::time::Instant;
 
 pub use cassette::{Cassette, CassetteError, Recorder};
-use process::{Call, End, Ran};
+use process::{Invocation, ProcessExit, ProcessOutput};
 
-/// Where orders go.
 #[derive(Clone, Debug, Default)]
-pub enum World {
-    /// To real devices.
+pub enum IoMode {
     #[default]
     Live,
-    /// To real devices, and what they answer is kept.
-    Recorded(Recorder),
+    /// Commands go to real devices, as with `Live`, and the responses are also recorded.
+    Recording(Recorder),
 }
 
 /// A request as a cassette stores it: without secrets, addresses, or numbers that differ each time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct CassetteKey {
     /// The request in one line, such as `status` or `get /redfish/v1/Systems`.
-    pub line: String,
-    /// It may change what later questions are answered.
-    pub switches: bool,
+    pub request: String,
+    /// The request may change the responses to later requests.
+    pub changes_power: bool,
 }
 
-impl World {
-    /// Runs a program to its end, or to the time limit, or until told to stop.
-    pub(crate) async fn run(
+impl IoMode {
+    /// Returns when the process exits, the deadline passes or `stop` completes.
+    pub(crate) async fn run_process(
         &self,
-        asked: &Asked,
-        call: Call,
-        until: Instant,
+        key: &CassetteKey,
+        invocation: Invocation,
+        deadline: Instant,
         stop: impl Future<Output = ()>,
-    ) -> Ran {
+    ) -> ProcessOutput {
         match self {
-            Self::Live => process::run(call, until, stop).await,
-            Self::Recorded(recorder) => {
-                let begun = Instant::now();
-                let secrets = call.secrets.clone();
-                let ran = process::run(call, until, stop).await;
-                // Who was interrupted has not answered.
-                if ran.end != End::Stopped {
-                    recorder.note(asked, begun.elapsed(), ran.on_cassette(&secrets));
+            Self::Live => process::run(invocation, deadline, stop).await,
+            Self::Recording(recorder) => {
+                let started_at = Instant::now();
+                let secrets = invocation.secrets.clone();
+                let output = process::run(invocation, deadline, stop).await;
+                // A cancelled process has no response to record.
+                if output.exit != ProcessExit::Cancelled {
+                    recorder.record(
+                        key,
+                        started_at.elapsed(),
+                        output.to_recorded_response(&secrets),
+                    );
                 }
-                ran
+                output
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Runs one agent to its end, whatever it does.
+//! Runs an agent process with bounded time and output.
 //!
-//! An agent is somebody else's program. It may hang, flood its output, or leave children behind.
-//! When it exits or times out, its whole process group is killed, so that no child can keep
+//! Agents are third-party programs that may hang, flood their output or leave children behind. When
+//! an agent exits or times out, its whole process group is killed, so that no child can keep
 //! switching power.
 
 use std::io;
@@ -10,95 +10,92 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-use tierce_sys::process::{Interruption, Keep, Runner, Termination};
+use tierce_sys::process::{CaptureLimit, Interruption, Runner, Termination};
 
-use super::cassette::Play;
-use crate::limits::{KILL_WAIT, MAX_ERRORS, MAX_OUTPUT};
+use super::cassette::RecordedResponse;
+use crate::limits::{KILL_TIMEOUT, MAX_STDERR_BYTES, MAX_STDOUT_BYTES};
 
 /// A program to run. Secrets are in its input or environment, which other users cannot read, and
 /// never among its arguments.
 #[derive(Clone)]
-pub(crate) struct Call {
+pub(crate) struct Invocation {
     pub(crate) program: PathBuf,
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
-    pub(crate) input: String,
-    /// Values that may stand in no log.
+    pub(crate) stdin: String,
+    /// Masked in the output before it is recorded.
     pub(crate) secrets: Vec<String>,
 }
 
-/// How a program ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ProcessExit {
     Exited(i32),
-    Killed(i32),
+    Signaled(i32),
     TimedOut,
-    Stopped,
-    /// It did not start; whether because it is not there.
-    NotStarted {
-        missing: bool,
-        why: String,
-    },
+    Cancelled,
+    SpawnFailed { not_found: bool, reason: String },
 }
 
-/// What became of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ran {
-    pub(crate) end: End,
+pub(crate) struct ProcessOutput {
+    pub(crate) exit: ProcessExit,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
-    /// It said more than is kept.
-    pub(crate) cut: bool,
+    pub(crate) is_stdout_truncated: bool,
 }
 
-impl Ran {
-    pub(crate) fn ended(end: End) -> Self {
-        Self { end, stdout: String::new(), stderr: String::new(), cut: false }
+impl ProcessOutput {
+    pub(crate) fn from_exit(exit: ProcessExit) -> Self {
+        Self { exit, stdout: String::new(), stderr: String::new(), is_stdout_truncated: false }
     }
 
-    pub(crate) fn on_cassette(&self, secrets: &[String]) -> Play {
-        let clean = |text| tierce_trace::mask_secrets(text, secrets);
-        let exit = match self.end {
-            End::Exited(code) => Some(code),
+    pub(crate) fn to_recorded_response(&self, secrets: &[String]) -> RecordedResponse {
+        let mask = |text| tierce_trace::mask_secrets(text, secrets);
+        let exit = match self.exit {
+            ProcessExit::Exited(code) => Some(code),
             _ => None,
         };
-        Play::Program { exit, stdout: clean(&self.stdout), stderr: clean(&self.stderr) }
+        RecordedResponse::Program { exit, stdout: mask(&self.stdout), stderr: mask(&self.stderr) }
     }
 }
 
-pub(crate) async fn run(call: Call, until: Instant, stop: impl Future<Output = ()>) -> Ran {
-    let mut command = Command::new(&call.program);
-    command.args(call.arguments).env_clear().envs(call.environment).current_dir("/");
+pub(crate) async fn run(
+    invocation: Invocation,
+    deadline: Instant,
+    stop: impl Future<Output = ()>,
+) -> ProcessOutput {
+    let mut command = Command::new(&invocation.program);
+    command.args(invocation.arguments).env_clear().envs(invocation.environment).current_dir("/");
     let runner = Runner {
-        kill_wait: KILL_WAIT,
+        kill_wait: KILL_TIMEOUT,
         kill_leftovers: true,
-        stdin: call.input.as_bytes(),
-        stdout: Keep::Head(MAX_OUTPUT),
-        stderr: Keep::Head(MAX_ERRORS),
-        ..Runner::new(until.saturating_duration_since(Instant::now()))
+        stdin: invocation.stdin.as_bytes(),
+        stdout: CaptureLimit::Head(MAX_STDOUT_BYTES),
+        stderr: CaptureLimit::Head(MAX_STDERR_BYTES),
+        ..Runner::new(deadline.saturating_duration_since(Instant::now()))
     };
     let completion = match runner.run_until(&mut command, stop).await {
         Ok(completion) => completion,
         Err(e) => {
-            let missing = e.kind() == io::ErrorKind::NotFound;
-            let why = format!("cannot run {}: {e}", call.program.display());
-            return Ran::ended(End::NotStarted { missing, why });
+            let not_found = e.kind() == io::ErrorKind::NotFound;
+            let reason = format!("cannot run {}: {e}", invocation.program.display());
+            return ProcessOutput::from_exit(ProcessExit::SpawnFailed { not_found, reason });
         }
     };
-    let end = match completion.termination {
-        Termination::Exited(status) => {
-            status.code().map_or(End::Killed(status.signal().unwrap_or_default()), End::Exited)
-        }
-        Termination::Interrupted(Interruption::TimedOut, _) => End::TimedOut,
-        Termination::Interrupted(Interruption::Cancelled, _) => End::Stopped,
+    let exit = match completion.termination {
+        Termination::Exited(status) => status.code().map_or(
+            ProcessExit::Signaled(status.signal().unwrap_or_default()),
+            ProcessExit::Exited,
+        ),
+        Termination::Interrupted(Interruption::TimedOut, _) => ProcessExit::TimedOut,
+        Termination::Interrupted(Interruption::Cancelled, _) => ProcessExit::Cancelled,
     };
     let (stdout, stderr) = (completion.stdout.text(), completion.stderr.text());
-    Ran { end, stdout, stderr, cut: completion.stdout.truncated }
+    ProcessOutput { exit, stdout, stderr, is_stdout_truncated: completion.stdout.truncated }
 }
 
-/// Nothing asks it to stop.
 #[cfg(test)]
-pub(crate) async fn never() {
+pub(crate) async fn never_cancel() {
     std::future::pending::<()>().await;
 }
 
@@ -110,73 +107,88 @@ mod tests {
 
     use super::*;
 
-    fn shell(script: &str, input: &str) -> Call {
-        Call {
+    fn shell_invocation(script: &str, input: &str) -> Invocation {
+        Invocation {
             program: "/bin/sh".into(),
             arguments: vec!["-c".to_owned(), script.to_owned()],
             environment: vec![("PATH".to_owned(), "/usr/bin:/bin".to_owned())],
-            input: input.to_owned(),
+            stdin: input.to_owned(),
             secrets: Vec::new(),
         }
     }
 
-    fn soon(ms: u64) -> Instant {
+    fn deadline_in_ms(ms: u64) -> Instant {
         Instant::now() + Duration::from_millis(ms)
     }
 
-    /// A killed process takes a moment to go.
-    async fn goes(pid: &str) -> bool {
+    /// A killed process does not disappear immediately.
+    async fn wait_for_exit(pid: &str) -> bool {
         Wait::new("the process exits", Duration::from_secs(10))
-            .try_until_async(async || !alive(pid))
+            .try_until_async(async || !is_running(pid))
             .await
             .is_ok()
     }
 
-    fn alive(pid: &str) -> bool {
+    fn is_running(pid: &str) -> bool {
         let stat =
             std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
     }
 
     #[tokio::test]
-    async fn input_goes_in_and_code_and_output_come_out() {
-        let ran =
-            run(shell("read a; echo got $a; echo oh >&2; exit 2", "x=1\n"), soon(20_000), never());
-        let ran = ran.await;
-        assert_eq!((ran.end, ran.stdout.as_str()), (End::Exited(2), "got x=1\n"));
-        assert_eq!(ran.stderr, "oh\n");
+    async fn run_passes_stdin_and_captures_exit_code_and_output() {
+        let output = run(
+            shell_invocation("read a; echo got $a; echo oh >&2; exit 2", "x=1\n"),
+            deadline_in_ms(20_000),
+            never_cancel(),
+        );
+        let output = output.await;
+        assert_eq!((output.exit, output.stdout.as_str()), (ProcessExit::Exited(2), "got x=1\n"));
+        assert_eq!(output.stderr, "oh\n");
     }
 
     #[tokio::test]
-    async fn an_agent_that_hangs_is_killed_with_all_its_children_and_its_words_are_kept() {
+    async fn timeout_kills_process_group_and_keeps_output() {
         let script = "trap '' TERM; sleep 600 & echo $!; while :; do sleep 1; done";
-        let begun = Instant::now();
-        let ran = run(shell(script, ""), soon(300), never()).await;
-        assert_eq!(ran.end, End::TimedOut);
-        assert!(begun.elapsed() < Duration::from_secs(10));
-        assert!(goes(&ran.stdout).await, "{}", ran.stdout);
+        let started_at = Instant::now();
+        let output = run(shell_invocation(script, ""), deadline_in_ms(300), never_cancel()).await;
+        assert_eq!(output.exit, ProcessExit::TimedOut);
+        assert!(started_at.elapsed() < Duration::from_secs(10));
+        assert!(wait_for_exit(&output.stdout).await, "{}", output.stdout);
     }
 
     #[tokio::test]
-    async fn nothing_that_an_agent_started_survives_it_and_nobody_waits_for_a_held_pipe() {
-        let begun = Instant::now();
-        let ran = run(shell("sleep 600 & echo $!; exit 0", ""), soon(20_000), never()).await;
-        assert_eq!(ran.end, End::Exited(0));
-        assert!(begun.elapsed() < Duration::from_secs(10));
-        assert!(goes(&ran.stdout).await);
+    async fn exit_kills_leftover_children_without_waiting_for_pipe() {
+        let started_at = Instant::now();
+        let output = run(
+            shell_invocation("sleep 600 & echo $!; exit 0", ""),
+            deadline_in_ms(20_000),
+            never_cancel(),
+        )
+        .await;
+        assert_eq!(output.exit, ProcessExit::Exited(0));
+        assert!(started_at.elapsed() < Duration::from_secs(10));
+        assert!(wait_for_exit(&output.stdout).await);
     }
 
     #[tokio::test]
-    async fn a_flood_is_cut_and_a_stop_is_obeyed() {
+    async fn output_flood_is_truncated_and_cancellable() {
         let stop = tokio::time::sleep(Duration::from_millis(500));
-        let ran = run(shell("yes", ""), soon(60_000), stop).await;
-        assert_eq!((ran.end, ran.stdout.len(), ran.cut), (End::Stopped, MAX_OUTPUT, true));
+        let output = run(shell_invocation("yes", ""), deadline_in_ms(60_000), stop).await;
+        assert_eq!(
+            (output.exit, output.stdout.len(), output.is_stdout_truncated),
+            (ProcessExit::Cancelled, MAX_STDOUT_BYTES, true)
+        );
     }
 
     #[tokio::test]
-    async fn what_is_not_there_says_so() {
-        let call = Call { program: "/no/such/agent".into(), ..shell("", "") };
-        let ran = run(call, soon(1_000), never()).await;
-        assert!(matches!(ran.end, End::NotStarted { missing: true, .. }), "{ran:?}");
+    async fn missing_program_is_reported_as_not_found() {
+        let invocation =
+            Invocation { program: "/no/such/agent".into(), ..shell_invocation("", "") };
+        let output = run(invocation, deadline_in_ms(1_000), never_cancel()).await;
+        assert!(
+            matches!(output.exit, ProcessExit::SpawnFailed { not_found: true, .. }),
+            "{output:?}"
+        );
     }
 }

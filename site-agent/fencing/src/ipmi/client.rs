@@ -1,58 +1,56 @@
 //! The client's side of a session: open → two rounds of authentication → privilege → command →
 //! status check → close.
 //!
-//! Every request is repeated until it is answered or times out. An answer counts only if it is
-//! signed, is newer than the last one, and belongs to the current request. So a late or replayed
-//! answer cannot report that the power is off.
+//! Every request is retransmitted until it gets a response or times out. A response counts only if
+//! it is signed, is newer than the last one, and matches the current request. So a late or replayed
+//! response cannot report that the power is off.
 
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 
 use super::packet::{
-    self, Keys, Message, OPEN, OPENED, RAKP1, RAKP2, RAKP3, RAKP4, Suite, equal, key_of, role,
+    self, CipherSuite, Message, PAYLOAD_OPEN_REQUEST, PAYLOAD_OPEN_RESPONSE, PAYLOAD_RAKP1,
+    PAYLOAD_RAKP2, PAYLOAD_RAKP3, PAYLOAD_RAKP4, SessionKeys, constant_time_eq,
+    encode_role_and_user, password_key,
 };
 use crate::failure::{Failure, FailureKind};
-use crate::io::cassette::Play;
-use crate::limits::{IPMI_LOOK_PAUSE, IPMI_REPEAT};
-use crate::program::{Order, Powered};
+use crate::io::cassette::RecordedResponse;
+use crate::limits::{IPMI_POLL_INTERVAL, IPMI_RETRANSMIT_INTERVAL};
+use crate::program::{PowerCommand, Powered};
 
-const CHASSIS: u8 = 0;
-const GET_STATUS: u8 = 1;
-const CONTROL: u8 = 2;
+const NETFN_CHASSIS: u8 = 0;
+const CMD_GET_CHASSIS_STATUS: u8 = 1;
+const CMD_CHASSIS_CONTROL: u8 = 2;
 const DIAGNOSTIC_INTERRUPT: u8 = 4;
-const APPLICATION: u8 = 6;
-const SET_PRIVILEGE: u8 = 0x3b;
-const CLOSE: u8 = 0x3c;
+const NETFN_APP: u8 = 6;
+const CMD_SET_SESSION_PRIVILEGE: u8 = 0x3b;
+const CMD_CLOSE_SESSION: u8 = 0x3c;
 
 /// The privilege that a session requests. Switching the power needs operator privilege.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
-    /// May look.
     User = 2,
-    /// May switch.
     Operator = 3,
-    /// May do anything.
     Administrator = 4,
 }
 
-/// A BMC and how to get in.
+/// The credentials and timeouts for one BMC.
 #[derive(Clone)]
 pub struct Target {
-    /// Account, at most 16 octets.
+    /// At most 16 bytes.
     pub user: String,
-    /// Its password, at most 20 octets.
+    /// At most 20 bytes.
     pub password: String,
-    /// Right to ask for.
     pub privilege: Privilege,
-    /// Cipher suites, the best first.
-    pub suites: Vec<Suite>,
-    /// The machine's GUID, if somebody noted it: another machine is then refused.
-    pub guid: Option<[u8; 16]>,
-    /// How long one question may go without an answer.
-    pub answer_time: Duration,
+    /// In order of preference.
+    pub suites: Vec<CipherSuite>,
+    /// If set, a BMC with another GUID is rejected before any command is sent.
+    pub expected_guid: Option<[u8; 16]>,
+    /// Applies to each request, including its retransmissions.
+    pub response_timeout: Duration,
     /// How long the power may take to change.
-    pub power_time: Duration,
+    pub power_timeout: Duration,
 }
 
 impl std::fmt::Debug for Target {
@@ -61,271 +59,304 @@ impl std::fmt::Debug for Target {
     }
 }
 
-/// One question and its answer, for a recording.
-pub(super) struct Said {
-    pub(super) asked: String,
-    pub(super) switches: bool,
-    pub(super) took: Duration,
-    pub(super) answer: Play,
+/// A request and its response, as the recorder needs them.
+pub(super) struct Exchange {
+    pub(super) request: String,
+    pub(super) changes_power: bool,
+    pub(super) latency: Duration,
+    pub(super) response: RecordedResponse,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Open,
-    First,
-    Second,
-    Privilege,
-    Order,
-    Look,
-    Close,
+    OpenSession,
+    Rakp1,
+    Rakp3,
+    SetPrivilege,
+    ChassisControl,
+    ChassisStatus,
+    CloseSession,
 }
 
 pub(super) struct Client {
     target: Target,
-    order: Order,
+    command: PowerCommand,
     stage: Stage,
-    suite: usize,
-    console: u32,
-    bmc: u32,
+    suite_index: usize,
+    console_session_id: u32,
+    bmc_session_id: u32,
     console_random: [u8; 16],
     bmc_random: [u8; 16],
-    guid: [u8; 16],
-    /// The counter for initialization vectors. They must be new, but need not be secret.
-    vectors: u64,
-    keys: Option<Keys>,
-    sent: u32,
-    heard: u32,
-    number: u8,
-    /// The present question: since when, and when it is sent again.
-    since: Instant,
-    again: Instant,
-    pause: Duration,
-    asked_to_open: bool,
-    /// Anything has been heard at all.
-    answers: bool,
-    ordered: Option<Instant>,
-    refused: Option<u8>,
-    end: Option<Result<Powered, Failure>>,
+    bmc_guid: [u8; 16],
+    /// Initialization vectors must be unique, but need not be secret.
+    iv_counter: u64,
+    keys: Option<SessionKeys>,
+    last_sent_sequence: u32,
+    last_received_sequence: u32,
+    request_sequence: u8,
+    request_started_at: Instant,
+    next_transmit_at: Instant,
+    retransmit_interval: Duration,
+    has_sent_open: bool,
+    has_bmc_responded: bool,
+    command_acked_at: Option<Instant>,
+    command_error_code: Option<u8>,
+    result: Option<Result<Powered, Failure>>,
 }
 
 impl Client {
-    pub(super) fn new(target: Target, order: Order, random: [u8; 32], now: Instant) -> Self {
+    pub(super) fn new(
+        target: Target,
+        command: PowerCommand,
+        random: [u8; 32],
+        now: Instant,
+    ) -> Self {
         let mut console_random = [0; 16];
         console_random.copy_from_slice(&random[..16]);
-        let word = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| random[at + i]));
+        let u32_at = |offset: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| random[offset + i]));
         Self {
             target,
-            order,
-            stage: Stage::Open,
-            suite: 0,
-            // Zero means "none".
-            console: word(16) | 1,
-            bmc: 0,
+            command,
+            stage: Stage::OpenSession,
+            suite_index: 0,
+            // Session ID 0 is reserved for messages outside a session.
+            console_session_id: u32_at(16) | 1,
+            bmc_session_id: 0,
             console_random,
             bmc_random: [0; 16],
-            guid: [0; 16],
-            vectors: u64::from(word(20)) << 32 | u64::from(word(24)),
+            bmc_guid: [0; 16],
+            iv_counter: u64::from(u32_at(20)) << 32 | u64::from(u32_at(24)),
             keys: None,
-            sent: 0,
-            heard: 0,
-            number: 0,
-            since: now,
-            again: now,
-            pause: IPMI_REPEAT,
-            asked_to_open: false,
-            answers: false,
-            ordered: None,
-            refused: None,
-            end: None,
+            last_sent_sequence: 0,
+            last_received_sequence: 0,
+            request_sequence: 0,
+            request_started_at: now,
+            next_transmit_at: now,
+            retransmit_interval: IPMI_RETRANSMIT_INTERVAL,
+            has_sent_open: false,
+            has_bmc_responded: false,
+            command_acked_at: None,
+            command_error_code: None,
+            result: None,
         }
     }
 
-    pub(super) fn end(&self) -> Option<Result<Powered, Failure>> {
-        self.end.clone().filter(|_| self.stage == Stage::Close)
+    pub(super) fn result(&self) -> Option<Result<Powered, Failure>> {
+        self.result.clone().filter(|_| self.stage == Stage::CloseSession)
     }
 
-    pub(super) fn deadline(&self) -> Instant {
-        self.again.min(self.since + self.target.answer_time)
+    pub(super) fn next_deadline(&self) -> Instant {
+        self.next_transmit_at.min(self.request_started_at + self.target.response_timeout)
     }
 
-    fn suite(&self) -> Suite {
-        self.target.suites.get(self.suite).copied().unwrap_or(Suite::Sha1)
+    fn suite(&self) -> CipherSuite {
+        self.target.suites.get(self.suite_index).copied().unwrap_or(CipherSuite::Sha1)
     }
 
-    fn fail(&mut self, kind: FailureKind, said: &str) {
-        self.end = Some(Err(Failure::new(kind, said)));
-        self.stage = Stage::Close;
+    fn fail(&mut self, kind: FailureKind, message: &str) {
+        self.result = Some(Err(Failure::new(kind, message)));
+        self.stage = Stage::CloseSession;
     }
 
-    fn go(&mut self, now: Instant, stage: Stage, pause: Duration) {
+    fn enter_stage(&mut self, now: Instant, stage: Stage, delay: Duration) {
         self.stage = stage;
-        self.number = (self.number + 1) % 64;
-        (self.since, self.again, self.pause) = (now + pause, now + pause, IPMI_REPEAT);
+        self.request_sequence = (self.request_sequence + 1) % 64;
+        (self.request_started_at, self.next_transmit_at, self.retransmit_interval) =
+            (now + delay, now + delay, IPMI_RETRANSMIT_INTERVAL);
     }
 
-    /// The datagram to send now, if one is due. Close is sent once, without waiting for an answer.
-    pub(super) fn next(&mut self, now: Instant) -> Option<Vec<u8>> {
-        if self.stage != Stage::Close && now >= self.since + self.target.answer_time {
-            if self.answers {
-                self.fail(FailureKind::TimedOut, "the BMC stopped to answer");
+    /// Close Session is sent once, without waiting for a response.
+    pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<Vec<u8>> {
+        if self.stage != Stage::CloseSession
+            && now >= self.request_started_at + self.target.response_timeout
+        {
+            if self.has_bmc_responded {
+                self.fail(FailureKind::TimedOut, "the BMC stopped responding");
             } else {
-                self.fail(FailureKind::Unreachable, "no BMC answers");
+                self.fail(FailureKind::Unreachable, "no response from the BMC");
             }
         }
-        if self.stage == Stage::Close {
-            let bmc = self.bmc.to_le_bytes().to_vec();
-            let close = self.keys.is_some().then(|| self.sealed(APPLICATION, CLOSE, bmc));
+        if self.stage == Stage::CloseSession {
+            let bmc = self.bmc_session_id.to_le_bytes().to_vec();
+            let close =
+                self.keys.is_some().then(|| self.seal_request(NETFN_APP, CMD_CLOSE_SESSION, bmc));
             self.keys = None;
             return close;
         }
-        if now < self.again {
+        if now < self.next_transmit_at {
             return None;
         }
         // Some BMCs do not answer a request for a cipher suite that they lack.
-        if self.stage == Stage::Open && self.asked_to_open {
-            self.suite = (self.suite + 1) % self.target.suites.len().max(1);
-            self.number = (self.number + 1) % 64;
+        if self.stage == Stage::OpenSession && self.has_sent_open {
+            self.suite_index = (self.suite_index + 1) % self.target.suites.len().max(1);
+            self.request_sequence = (self.request_sequence + 1) % 64;
         }
-        self.asked_to_open = true;
-        self.again = now + self.pause;
-        self.pause = (self.pause * 2).min(IPMI_REPEAT * 4);
+        self.has_sent_open = true;
+        self.next_transmit_at = now + self.retransmit_interval;
+        self.retransmit_interval = (self.retransmit_interval * 2).min(IPMI_RETRANSMIT_INTERVAL * 4);
         let privilege = self.target.privilege as u8;
-        let number = self.number;
-        let bmc = self.bmc.to_le_bytes();
+        let tag = self.request_sequence;
+        let bmc = self.bmc_session_id.to_le_bytes();
         Some(match self.stage {
-            Stage::Open => {
-                let mut payload = vec![number, privilege, 0, 0];
-                payload.extend(self.console.to_le_bytes());
-                for (kind, algorithm) in (0..).zip(self.suite().algorithms()) {
+            Stage::OpenSession => {
+                let mut payload = vec![tag, privilege, 0, 0];
+                payload.extend(self.console_session_id.to_le_bytes());
+                for (kind, algorithm) in (0..).zip(self.suite().algorithm_ids()) {
                     payload.extend([kind, 0, 0, 8, algorithm, 0, 0, 0]);
                 }
-                packet::plain(OPEN, &payload)
+                packet::encode_unprotected(PAYLOAD_OPEN_REQUEST, &payload)
             }
-            Stage::First => {
-                let role = role(privilege, &self.target.user);
-                let mut payload = [&[number, 0, 0, 0], &bmc[..], &self.console_random].concat();
+            Stage::Rakp1 => {
+                let role = encode_role_and_user(privilege, &self.target.user);
+                let mut payload = [&[tag, 0, 0, 0], &bmc[..], &self.console_random].concat();
                 payload.extend([role[0], 0, 0]);
                 payload.extend(&role[1..]);
-                packet::plain(RAKP1, &payload)
+                packet::encode_unprotected(PAYLOAD_RAKP1, &payload)
             }
-            Stage::Second => {
-                let role = role(privilege, &self.target.user);
-                let parts = [&self.bmc_random[..], &self.console.to_le_bytes(), &role];
-                let code = self.suite().code(&key_of(&self.target.password), &parts);
-                packet::plain(RAKP3, &[&[number, 0, 0, 0], &bmc[..], &code].concat())
+            Stage::Rakp3 => {
+                let role = encode_role_and_user(privilege, &self.target.user);
+                let parts = [&self.bmc_random[..], &self.console_session_id.to_le_bytes(), &role];
+                let code = self.suite().hmac(&password_key(&self.target.password), &parts);
+                packet::encode_unprotected(
+                    PAYLOAD_RAKP3,
+                    &[&[tag, 0, 0, 0], &bmc[..], &code].concat(),
+                )
             }
-            Stage::Privilege => self.sealed(APPLICATION, SET_PRIVILEGE, vec![privilege]),
-            Stage::Order => {
-                let control = match self.order {
-                    Order::Interrupt => DIAGNOSTIC_INTERRUPT,
-                    order => u8::from(order == Order::On),
+            Stage::SetPrivilege => {
+                self.seal_request(NETFN_APP, CMD_SET_SESSION_PRIVILEGE, vec![privilege])
+            }
+            Stage::ChassisControl => {
+                let control = match self.command {
+                    PowerCommand::Nmi => DIAGNOSTIC_INTERRUPT,
+                    command => u8::from(command == PowerCommand::On),
                 };
-                self.sealed(CHASSIS, CONTROL, vec![control])
+                self.seal_request(NETFN_CHASSIS, CMD_CHASSIS_CONTROL, vec![control])
             }
-            Stage::Look | Stage::Close => self.sealed(CHASSIS, GET_STATUS, Vec::new()),
+            Stage::ChassisStatus | Stage::CloseSession => {
+                self.seal_request(NETFN_CHASSIS, CMD_GET_CHASSIS_STATUS, Vec::new())
+            }
         })
     }
 
-    fn sealed(&mut self, function: u8, command: u8, data: Vec<u8>) -> Vec<u8> {
-        self.sent += 1;
-        self.vectors = self.vectors.wrapping_add(1);
-        let mut vector = [0; 16];
-        vector[..8].copy_from_slice(&self.vectors.to_le_bytes());
-        vector[8..].copy_from_slice(&self.console_random[..8]);
-        let message = Message { function, command, number: self.number, data };
+    fn seal_request(&mut self, netfn: u8, command: u8, data: Vec<u8>) -> Vec<u8> {
+        self.last_sent_sequence += 1;
+        self.iv_counter = self.iv_counter.wrapping_add(1);
+        let mut iv = [0; 16];
+        iv[..8].copy_from_slice(&self.iv_counter.to_le_bytes());
+        iv[8..].copy_from_slice(&self.console_random[..8]);
+        let message = Message { netfn, command, sequence: self.request_sequence, data };
         match &self.keys {
-            Some(keys) => packet::sealed(keys, (self.bmc, self.sent), vector, &message.request()),
+            Some(keys) => packet::seal(
+                keys,
+                (self.bmc_session_id, self.last_sent_sequence),
+                iv,
+                &message.encode_request(),
+            ),
             None => Vec::new(),
         }
     }
 
-    /// Processes a datagram. Returns request and answer, if it was an answer within the session.
-    pub(super) fn hear(&mut self, now: Instant, datagram: &[u8]) -> Option<Said> {
+    /// Returns the exchange to record if the datagram is a valid response to a chassis command.
+    pub(super) fn handle_datagram(&mut self, now: Instant, datagram: &[u8]) -> Option<Exchange> {
         if let Some(keys) = &self.keys {
-            let (session, sequence, message) = packet::unsealed(keys, datagram)?;
-            let answer = Message::read_answer(&message)?;
-            if session != self.console || sequence <= self.heard || answer.number != self.number {
+            let (session, sequence, message) = packet::unseal(keys, datagram)?;
+            let response = Message::parse_response(&message)?;
+            if session != self.console_session_id
+                || sequence <= self.last_received_sequence
+                || response.sequence != self.request_sequence
+            {
                 return None;
             }
-            self.heard = sequence;
-            let took = now.saturating_duration_since(self.since);
-            return self.answered(now, took, &answer);
+            self.last_received_sequence = sequence;
+            let latency = now.saturating_duration_since(self.request_started_at);
+            return self.handle_response(now, latency, &response);
         }
-        let frame = packet::read(datagram)?;
+        let frame = packet::parse_unprotected(datagram)?;
         let [tag, status, _, _, payload @ ..] = frame.payload else { return None };
         let (console, payload) = payload.split_at_checked(4)?;
-        if *tag != self.number || console != self.console.to_le_bytes() {
+        if *tag != self.request_sequence || console != self.console_session_id.to_le_bytes() {
             return None;
         }
-        match (self.stage, frame.kind) {
-            (Stage::Open, OPENED) => self.opened(now, *status, payload),
-            (Stage::First, RAKP2) => self.first_proof(now, *status, payload),
-            (Stage::Second, RAKP4) => self.second_proof(now, *status, payload),
+        match (self.stage, frame.payload_type) {
+            (Stage::OpenSession, PAYLOAD_OPEN_RESPONSE) => {
+                self.handle_open_response(now, *status, payload);
+            }
+            (Stage::Rakp1, PAYLOAD_RAKP2) => self.handle_rakp2(now, *status, payload),
+            (Stage::Rakp3, PAYLOAD_RAKP4) => self.handle_rakp4(now, *status, payload),
             _ => {}
         }
         None
     }
 
-    fn opened(&mut self, now: Instant, status: u8, payload: &[u8]) {
-        self.answers = true;
-        // Algorithm or suite that the BMC does not have.
-        if matches!(status, 0x04 | 0x05 | 0x10 | 0x11) && self.suite + 1 < self.target.suites.len()
+    fn handle_open_response(&mut self, now: Instant, status: u8, payload: &[u8]) {
+        self.has_bmc_responded = true;
+        // These codes mean that the BMC lacks the algorithm or cipher suite.
+        if matches!(status, 0x04 | 0x05 | 0x10 | 0x11)
+            && self.suite_index + 1 < self.target.suites.len()
         {
-            self.suite += 1;
-            self.asked_to_open = false;
-            return self.go(now, Stage::Open, Duration::ZERO);
+            self.suite_index += 1;
+            self.has_sent_open = false;
+            return self.enter_stage(now, Stage::OpenSession, Duration::ZERO);
         }
-        if self.refuses(status) {
+        if self.fail_on_error_status(status) {
             return;
         }
         if let Some(bmc) = payload.first_chunk::<4>() {
-            self.bmc = u32::from_le_bytes(*bmc);
-            self.go(now, Stage::First, Duration::ZERO);
+            self.bmc_session_id = u32::from_le_bytes(*bmc);
+            self.enter_stage(now, Stage::Rakp1, Duration::ZERO);
         }
     }
 
-    /// The BMC shows that it knows the password, and says which machine it is in.
-    fn first_proof(&mut self, now: Instant, status: u8, payload: &[u8]) {
-        if self.refuses(status) {
+    /// Verifies that the BMC knows the password and has the expected GUID.
+    fn handle_rakp2(&mut self, now: Instant, status: u8, payload: &[u8]) {
+        if self.fail_on_error_status(status) {
             return;
         }
         let Some((fixed, code)) = payload.split_at_checked(32) else { return };
         self.bmc_random.copy_from_slice(&fixed[..16]);
-        self.guid.copy_from_slice(&fixed[16..]);
-        let role = role(self.target.privilege as u8, &self.target.user);
-        let (console, bmc) = (self.console.to_le_bytes(), self.bmc.to_le_bytes());
-        let parts = [&console[..], &bmc, &self.console_random, &self.bmc_random, &self.guid, &role];
-        if !equal(&self.suite().code(&key_of(&self.target.password), &parts), code) {
-            let said = "the BMC does not have this password for this user";
-            return self.fail(FailureKind::Credentials, said);
+        self.bmc_guid.copy_from_slice(&fixed[16..]);
+        let role = encode_role_and_user(self.target.privilege as u8, &self.target.user);
+        let (console, bmc) =
+            (self.console_session_id.to_le_bytes(), self.bmc_session_id.to_le_bytes());
+        let parts =
+            [&console[..], &bmc, &self.console_random, &self.bmc_random, &self.bmc_guid, &role];
+        if !constant_time_eq(&self.suite().hmac(&password_key(&self.target.password), &parts), code)
+        {
+            let message = "wrong password for this BMC user";
+            return self.fail(FailureKind::Credentials, message);
         }
-        if self.target.guid.is_some_and(|guid| guid != self.guid) {
-            let said = format!("this is another machine: its GUID is {}", HEX.encode(&self.guid));
-            return self.fail(FailureKind::NoSuchPlug, &said);
+        if self.target.expected_guid.is_some_and(|guid| guid != self.bmc_guid) {
+            let message =
+                format!("this is another machine: its GUID is {}", HEX.encode(&self.bmc_guid));
+            return self.fail(FailureKind::NoSuchPlug, &message);
         }
-        self.go(now, Stage::Second, Duration::ZERO);
+        self.enter_stage(now, Stage::Rakp3, Duration::ZERO);
     }
 
-    fn second_proof(&mut self, now: Instant, status: u8, payload: &[u8]) {
-        if self.refuses(status) {
+    fn handle_rakp4(&mut self, now: Instant, status: u8, payload: &[u8]) {
+        if self.fail_on_error_status(status) {
             return;
         }
         let suite = self.suite();
-        let role = role(self.target.privilege as u8, &self.target.user);
+        let role = encode_role_and_user(self.target.privilege as u8, &self.target.user);
         let parts = [&self.console_random[..], &self.bmc_random, &role];
-        let session = suite.code(&key_of(&self.target.password), &parts);
-        let parts = [&self.console_random[..], &self.bmc.to_le_bytes(), &self.guid];
-        if !equal(&suite.code(&session, &parts)[..suite.short()], payload) {
-            let said = "the BMC's last proof is wrong";
-            return self.fail(FailureKind::Credentials, said);
+        let session_key = suite.hmac(&password_key(&self.target.password), &parts);
+        let parts = [&self.console_random[..], &self.bmc_session_id.to_le_bytes(), &self.bmc_guid];
+        if !constant_time_eq(
+            &suite.hmac(&session_key, &parts)[..suite.truncated_mac_len()],
+            payload,
+        ) {
+            let message = "the BMC's RAKP 4 integrity check value is wrong";
+            return self.fail(FailureKind::Credentials, message);
         }
-        self.keys = Some(Keys::new(suite, &session));
-        self.go(now, Stage::Privilege, Duration::ZERO);
+        self.keys = Some(SessionKeys::derive(suite, &session_key));
+        self.enter_stage(now, Stage::SetPrivilege, Duration::ZERO);
     }
 
-    /// Status codes of the specification's table 13-15.
-    fn refuses(&mut self, status: u8) -> bool {
-        let (kind, said) = match status {
+    /// Returns `true` if the session has failed. The codes are from table 13-15 of the IPMI 2.0
+    /// specification.
+    fn fail_on_error_status(&mut self, status: u8) -> bool {
+        let (kind, message) = match status {
             0 => return false,
             0x01 => (FailureKind::Refused, "the BMC has no room for another session"),
             0x09 | 0x0a => (FailureKind::Refused, "the user may not have this privilege"),
@@ -336,77 +367,85 @@ impl Client {
             }
             _ => (FailureKind::Broken, "the BMC refuses the session"),
         };
-        self.fail(kind, &format!("{said} (status {status:#04x})"));
+        self.fail(kind, &format!("{message} (status {status:#04x})"));
         true
     }
 
-    fn answered(&mut self, now: Instant, took: Duration, answer: &Message) -> Option<Said> {
-        let (code, data) = answer.data.split_first()?;
+    fn handle_response(
+        &mut self,
+        now: Instant,
+        latency: Duration,
+        response: &Message,
+    ) -> Option<Exchange> {
+        let (code, data) = response.data.split_first()?;
         let expected = match self.stage {
-            Stage::Privilege => (APPLICATION, SET_PRIVILEGE),
-            Stage::Order => (CHASSIS, CONTROL),
-            Stage::Look => (CHASSIS, GET_STATUS),
+            Stage::SetPrivilege => (NETFN_APP, CMD_SET_SESSION_PRIVILEGE),
+            Stage::ChassisControl => (NETFN_CHASSIS, CMD_CHASSIS_CONTROL),
+            Stage::ChassisStatus => (NETFN_CHASSIS, CMD_GET_CHASSIS_STATUS),
             _ => return None,
         };
-        if (answer.function, answer.command) != expected {
+        if (response.netfn, response.command) != expected {
             return None;
         }
-        let asked = match (self.stage, self.order) {
-            (Stage::Privilege, _) => "",
-            (Stage::Order, Order::On) => "on",
-            (Stage::Order, Order::Interrupt) => "diag",
-            (Stage::Order, _) => "off",
+        let request = match (self.stage, self.command) {
+            (Stage::SetPrivilege, _) => "",
+            (Stage::ChassisControl, PowerCommand::On) => "on",
+            (Stage::ChassisControl, PowerCommand::Nmi) => "diag",
+            (Stage::ChassisControl, _) => "off",
             _ => "status",
         };
-        let said = Said {
-            asked: asked.to_owned(),
-            switches: self.stage == Stage::Order,
-            took,
-            answer: Play::Octets(HEX.encode(&answer.data)),
+        let exchange = Exchange {
+            request: request.to_owned(),
+            changes_power: self.stage == Stage::ChassisControl,
+            latency,
+            response: RecordedResponse::HexBytes(HEX.encode(&response.data)),
         };
         match self.stage {
-            Stage::Privilege if *code != 0 => {
-                let said = format!("the user may not have this privilege (code {code:#04x})");
-                self.fail(FailureKind::Refused, &said);
+            Stage::SetPrivilege if *code != 0 => {
+                let message = format!("the user may not have this privilege (code {code:#04x})");
+                self.fail(FailureKind::Refused, &message);
             }
-            Stage::Privilege if self.order == Order::Look => {
-                self.go(now, Stage::Look, Duration::ZERO);
+            Stage::SetPrivilege if self.command == PowerCommand::Status => {
+                self.enter_stage(now, Stage::ChassisStatus, Duration::ZERO);
             }
-            Stage::Privilege => self.go(now, Stage::Order, Duration::ZERO),
+            Stage::SetPrivilege => self.enter_stage(now, Stage::ChassisControl, Duration::ZERO),
             // A machine that is already off refuses the command, so the status check decides.
-            Stage::Order => {
-                self.refused = Some(*code).filter(|code| *code != 0);
-                self.ordered = Some(now);
-                self.go(now, Stage::Look, Duration::ZERO);
+            Stage::ChassisControl => {
+                self.command_error_code = Some(*code).filter(|code| *code != 0);
+                self.command_acked_at = Some(now);
+                self.enter_stage(now, Stage::ChassisStatus, Duration::ZERO);
             }
-            _ => self.looked(now, *code, data.first().copied()),
+            _ => self.handle_chassis_status(now, *code, data.first().copied()),
         }
-        Some(said).filter(|said| !said.asked.is_empty())
+        Some(exchange).filter(|exchange| !exchange.request.is_empty())
     }
 
-    fn looked(&mut self, now: Instant, code: u8, state: Option<u8>) {
+    fn handle_chassis_status(&mut self, now: Instant, code: u8, state: Option<u8>) {
         let (0, Some(state)) = (code, state) else {
-            let said = format!("the BMC cannot say whether there is power (code {code:#04x})");
-            return self.fail(FailureKind::NoReading, &said);
+            let message = format!("the BMC cannot say whether there is power (code {code:#04x})");
+            return self.fail(FailureKind::NoReading, &message);
         };
         let on = state & 1 == 1;
-        let obeyed = match self.order {
-            Order::Look => true,
-            Order::Off => !on,
-            Order::On => on,
-            Order::Interrupt => self.refused.is_none(),
+        let succeeded = match self.command {
+            PowerCommand::Status => true,
+            PowerCommand::Off => !on,
+            PowerCommand::On => on,
+            PowerCommand::Nmi => self.command_error_code.is_none(),
         };
-        if obeyed {
-            self.end = Some(Ok(Powered(on)));
-            self.stage = Stage::Close;
-        } else if let Some(code) = self.refused {
-            let said = format!("the BMC does not obey (code {code:#04x})");
-            self.fail(FailureKind::Refused, &said);
-        } else if self.ordered.is_some_and(|at| now >= at + self.target.power_time) {
-            let said = format!("the power is still {}", if on { "on" } else { "off" });
-            self.fail(FailureKind::VerifyFailed, &said);
+        if succeeded {
+            self.result = Some(Ok(Powered(on)));
+            self.stage = Stage::CloseSession;
+        } else if let Some(code) = self.command_error_code {
+            let message = format!("the BMC rejected the command (code {code:#04x})");
+            self.fail(FailureKind::Refused, &message);
+        } else if self
+            .command_acked_at
+            .is_some_and(|acked_at| now >= acked_at + self.target.power_timeout)
+        {
+            let message = format!("the power is still {}", if on { "on" } else { "off" });
+            self.fail(FailureKind::VerifyFailed, &message);
         } else {
-            self.go(now, Stage::Look, IPMI_LOOK_PAUSE);
+            self.enter_stage(now, Stage::ChassisStatus, IPMI_POLL_INTERVAL);
         }
     }
 }

@@ -4,11 +4,11 @@
 //! the password among its arguments. After an "off", it waits two seconds before it checks. It
 //! gives the same error for a wrong password, a missing privilege and a wrong cipher suite.
 //!
-//! Here one session logs in, sends the command, and polls until the power is off. The answers are
-//! signed with the password, and identify the machine ([`Target::guid`]).
+//! Here one session logs in, sends the command, and polls until the power is off. The responses are
+//! signed with the password, and identify the machine ([`Target::expected_guid`]).
 //!
 //! The client is a state machine without I/O. A [`Network`] carries its datagrams and has the
-//! clock. [`Udp`] is the real network. `tests/replay` has a simulated one.
+//! clock. [`UdpNetwork`] is the real network. `tests/replay` has a simulated one.
 
 pub mod agent;
 mod client;
@@ -21,39 +21,49 @@ use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::time::{Duration, Instant};
 
 pub use client::{Privilege, Target};
-pub use packet::Suite;
+pub use packet::CipherSuite;
 
 use crate::failure::{Failure, FailureKind};
-use crate::io::{Asked, Recorder};
-pub use crate::program::{Order, Powered};
+use crate::io::{CassetteKey, Recorder};
+pub use crate::program::{PowerCommand, Powered};
 use client::Client;
 
 /// Carries datagrams to and from one BMC, and provides the clock.
 pub trait Network {
-    /// The present moment.
     fn now(&self) -> Instant;
-    /// Sends one datagram; whether it arrives is another question.
+    /// Sends one datagram, without any guarantee of delivery.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket reports an error.
     fn send(&mut self, datagram: &[u8]) -> io::Result<()>;
-    /// The next datagram, or nothing when there is none by then.
-    fn receive(&mut self, until: Instant) -> io::Result<Option<Vec<u8>>>;
+    /// Waits for the next datagram. Returns `None` on timeout or interruption.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket reports an error, such as an ICMP "port unreachable".
+    fn receive(&mut self, deadline: Instant) -> io::Result<Option<Vec<u8>>>;
 }
 
-/// The real network.
 #[derive(Debug)]
-pub struct Udp(UdpSocket);
+pub struct UdpNetwork(UdpSocket);
 
-impl Udp {
-    /// A socket that only hears this BMC.
-    pub fn open(host: &str, port: u16) -> io::Result<Self> {
+impl UdpNetwork {
+    /// Connects the socket, so that it receives datagrams only from this BMC.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `host` does not resolve, or the socket cannot be bound or connected.
+    pub fn connect(host: &str, port: u16) -> io::Result<Self> {
         let address = (host, port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-        let here = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(here)?;
+        let local_address = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(local_address)?;
         socket.connect(address)?;
         Ok(Self(socket))
     }
 }
 
-impl Network for Udp {
+impl Network for UdpNetwork {
     fn now(&self) -> Instant {
         Instant::now()
     }
@@ -62,16 +72,16 @@ impl Network for Udp {
         self.0.send(datagram).map(drop)
     }
 
-    fn receive(&mut self, until: Instant) -> io::Result<Option<Vec<u8>>> {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+    fn receive(&mut self, deadline: Instant) -> io::Result<Option<Vec<u8>>> {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return Ok(None);
         }
-        self.0.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
-        // Longer than any answer of a BMC to what is asked here.
-        let mut octets = [0; 1_024];
-        match self.0.recv(&mut octets) {
-            Ok(length) => Ok(Some(octets[..length].to_vec())),
+        self.0.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
+        // Larger than any response to this client's requests.
+        let mut bytes = [0; 1_024];
+        match self.0.recv(&mut bytes) {
+            Ok(length) => Ok(Some(bytes[..length].to_vec())),
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Ok(None),
             Err(e) if e.kind() == ErrorKind::Interrupted => Ok(None),
             Err(e) => Err(e),
@@ -79,34 +89,44 @@ impl Network for Udp {
     }
 }
 
-/// Sends a command, and polls until it has taken effect. `random` must be new for each session. The
-/// BMC's answers go to the recorder, decrypted and without secrets.
-pub fn obey(
+/// Sends a command and polls until it has taken effect. `random` must be new for each session. The
+/// recorder gets the BMC's responses, decrypted and without secrets.
+///
+/// # Errors
+///
+/// Fails if the BMC is unreachable, rejects the login or the command, has another GUID, or does not
+/// report the requested power state in time.
+pub fn execute(
     network: &mut impl Network,
     target: &Target,
-    order: Order,
+    command: PowerCommand,
     random: [u8; 32],
     recorder: Option<&Recorder>,
 ) -> Result<Powered, Failure> {
-    let mut client = Client::new(target.clone(), order, random, network.now());
+    let mut client = Client::new(target.clone(), command, random, network.now());
     loop {
-        if let Some(datagram) = client.next(network.now()) {
-            network.send(&datagram).map_err(unreachable)?;
+        if let Some(datagram) = client.poll_transmit(network.now()) {
+            network.send(&datagram).map_err(unreachable_failure)?;
         }
-        if let Some(end) = client.end() {
-            return end;
+        if let Some(result) = client.result() {
+            return result;
         }
-        if let Some(datagram) = network.receive(client.deadline()).map_err(unreachable)? {
-            let said = client.hear(network.now(), &datagram);
-            if let (Some(recorder), Some(said)) = (recorder, said) {
-                let asked = Asked { line: said.asked, switches: said.switches };
-                recorder.note(&asked, said.took, said.answer);
+        if let Some(datagram) =
+            network.receive(client.next_deadline()).map_err(unreachable_failure)?
+        {
+            let exchange = client.handle_datagram(network.now(), &datagram);
+            if let (Some(recorder), Some(exchange)) = (recorder, exchange) {
+                let key = CassetteKey {
+                    request: exchange.request,
+                    changes_power: exchange.changes_power,
+                };
+                recorder.record(&key, exchange.latency, exchange.response);
             }
         }
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn unreachable(error: io::Error) -> Failure {
+fn unreachable_failure(error: io::Error) -> Failure {
     Failure::new(FailureKind::Unreachable, error.to_string())
 }

@@ -1,32 +1,31 @@
-//! The events of one run of an agent, as the requests and answers that the simulator knows.
+//! Converts the tapped events of one agent run into the simulator's requests and responses.
 
 use serde::{Deserialize, Serialize};
 
-/// What tap.py notes.
+/// An entry of the JSON array that tap.py prints.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Event {
+enum TapEvent {
     Terminal { program: String },
     Sent { text: String },
-    Got { text: String },
-    Tool { words: Vec<String>, status: Option<i32>, answer: String },
-    Http(Http),
+    Received { text: String },
+    Tool { args: Vec<String>, status: Option<i32>, output: String },
+    Http(HttpEvent),
 }
 
 #[derive(Debug, Deserialize)]
-struct Http {
+struct HttpEvent {
     secure: bool,
     host: String,
     request: String,
     status: i32,
     headers: Vec<String>,
-    answer: String,
+    response: String,
 }
 
-/// A transport of the simulator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Wire {
+pub(super) enum Transport {
     Ssh,
     Telnet,
     Tls,
@@ -37,19 +36,19 @@ pub(super) enum Wire {
     Program,
 }
 
-impl Wire {
+impl Transport {
     pub(super) fn is_terminal(self) -> bool {
         matches!(self, Self::Ssh | Self::Telnet | Self::Tls)
     }
 }
 
-/// One request and its answer. In SNMP, a read is an OID, and a write is `set OID VALUE`.
+/// In SNMP, a read request is an OID, and a write request is `set OID VALUE`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Exchange {
     pub(super) request: String,
-    /// The request is a key without an end of line.
-    pub(super) key: bool,
-    pub(super) answer: String,
+    /// The request was sent without a line ending.
+    pub(super) is_keystroke: bool,
+    pub(super) response: String,
     /// The HTTP status or the exit code, unless it is that of a plain success.
     pub(super) status: Option<i32>,
     pub(super) header: Option<String>,
@@ -57,160 +56,194 @@ pub(super) struct Exchange {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dialogue {
-    pub(super) wire: Wire,
-    /// The questions for the user and the password, on telnet.
-    pub(super) login: Vec<String>,
+    pub(super) transport: Transport,
+    /// The user and password prompts. Only set for telnet.
+    pub(super) login_prompts: Vec<String>,
     pub(super) greeting: String,
-    pub(super) echoes: bool,
+    pub(super) echoes_input: bool,
     pub(super) hosts: Vec<String>,
     pub(super) exchanges: Vec<Exchange>,
 }
 
+/// One input to a terminal, and all output up to the next input.
+#[derive(Default)]
+struct TerminalTurn {
+    sent: String,
+    received: String,
+}
+
 impl Dialogue {
-    /// Reads the JSON of tap.py. The login of a terminal ends where one of the `secrets` is typed.
-    /// `None` if the agent has not got that far.
-    pub(super) fn read(json: &str, secrets: &[String]) -> Option<Self> {
-        let events: Vec<Event> = serde_json::from_str(json).ok()?;
+    /// A terminal login ends where one of the `secrets` is typed. Returns `None` if the JSON is
+    /// invalid or has no exchange after the login.
+    pub(super) fn from_tap_json(json: &str, secrets: &[String]) -> Option<Self> {
+        let events: Vec<TapEvent> = serde_json::from_str(json).ok()?;
         let (mut terminal, mut web, mut tools) = (None, Self::default(), Self::default());
-        // What was typed, and what came back until the next input.
-        let mut turns = vec![(String::new(), String::new())];
+        let mut turns = vec![TerminalTurn::default()];
         for event in events {
             match (event, turns.last_mut()) {
-                (Event::Terminal { program }, _) => terminal = Some(program),
-                (Event::Got { text }, Some((_, got))) => *got += &text,
-                (Event::Sent { text }, Some((sent, got))) if goes_on(sent, got) => *sent += &text,
-                (Event::Sent { text } | Event::Got { text }, _) => {
-                    turns.push((text, String::new()));
+                (TapEvent::Terminal { program }, _) => terminal = Some(program),
+                (TapEvent::Received { text }, Some(turn)) => turn.received += &text,
+                (TapEvent::Sent { text }, Some(turn))
+                    if continues_line(&turn.sent, &turn.received) =>
+                {
+                    turn.sent += &text;
                 }
-                (Event::Tool { words, status, answer }, _) => tools.tool(&words, status, &answer),
-                (Event::Http(http), _) => web.http(http),
+                (TapEvent::Sent { text } | TapEvent::Received { text }, _) => {
+                    turns.push(TerminalTurn { sent: text, received: String::new() });
+                }
+                (TapEvent::Tool { args, status, output: response }, _) => {
+                    tools.add_tool_run(&args, status, &response);
+                }
+                (TapEvent::Http(http), _) => web.add_http_exchange(http),
             }
         }
         let dialogue = match terminal {
-            Some(program) => Self::terminal(&program, &turns, secrets),
+            Some(program) => Self::from_terminal(&program, &turns, secrets),
             None if web.exchanges.is_empty() => tools,
             None => web,
         };
         Some(dialogue).filter(|dialogue| !dialogue.exchanges.is_empty())
     }
 
-    fn http(&mut self, Http { secure, host, request, status, headers, answer }: Http) {
-        self.wire = if secure { Wire::Https } else { Wire::Http };
+    fn add_http_exchange(
+        &mut self,
+        HttpEvent { secure, host, request, status, headers, response }: HttpEvent,
+    ) {
+        self.transport = if secure { Transport::Https } else { Transport::Http };
         self.hosts.push(host);
         // The simulator sends one header. Agents need the one that carries their session or task.
-        let header = ["token", "authorization", "set-cookie", "location"].iter().find_map(|mark| {
-            let name = |line: &&String| line.split(':').next().unwrap_or_default().to_lowercase();
-            headers.iter().find(|line| name(line).ends_with(mark))?.split(';').next()
-        });
+        let header =
+            ["token", "authorization", "set-cookie", "location"].iter().find_map(|suffix| {
+                let name =
+                    |line: &&String| line.split(':').next().unwrap_or_default().to_lowercase();
+                headers.iter().find(|line| name(line).ends_with(suffix))?.split(';').next()
+            });
         let (status, header) = (Some(status).filter(|s| *s != 200), header.map(str::to_owned));
-        self.exchanges.push(Exchange { request, key: false, answer, status, header });
+        self.exchanges.push(Exchange { request, is_keystroke: false, response, status, header });
     }
 
-    fn tool(&mut self, words: &[String], status: Option<i32>, answer: &str) {
-        let Some((program, arguments)) = words.split_first() else { return };
-        let mut push = |request, answer, status| {
-            self.exchanges.push(Exchange { request, answer, status, ..Exchange::default() });
+    fn add_tool_run(&mut self, args: &[String], status: Option<i32>, output: &str) {
+        let Some((program, arguments)) = args.split_first() else { return };
+        let mut push = |request, output, status| {
+            self.exchanges.push(Exchange {
+                request,
+                response: output,
+                status,
+                ..Exchange::default()
+            });
         };
         match (program.rsplit('/').next().unwrap_or_default(), arguments) {
             ("snmpset", [.., oid, _, value]) => {
                 push(format!("set {} {value}", oid.trim_start_matches('.')), String::new(), None);
             }
             ("snmpget" | "snmpwalk", _) => {
-                answer.lines().filter_map(object).for_each(|(oid, value)| push(oid, value, None));
+                output
+                    .lines()
+                    .filter_map(parse_snmp_varbind)
+                    .for_each(|(oid, value)| push(oid, value, None));
             }
             _ => {
-                let answer = answer.replace("\r\n", "\n");
-                return push(arguments.join(" "), answer, status.filter(|code| *code != 0));
+                let output = output.replace("\r\n", "\n");
+                return push(arguments.join(" "), output, status.filter(|code| *code != 0));
             }
         }
-        self.wire = Wire::Snmp;
+        self.transport = Transport::Snmp;
     }
 
-    fn terminal(program: &str, turns: &[(String, String)], secrets: &[String]) -> Self {
-        let wire = match program {
-            _ if program.contains("telnet") => Wire::Telnet,
-            _ if program.contains("ssh") => Wire::Ssh,
-            _ => Wire::Tls,
+    fn from_terminal(program: &str, turns: &[TerminalTurn], secrets: &[String]) -> Self {
+        let transport = match program {
+            _ if program.contains("telnet") => Transport::Telnet,
+            _ if program.contains("ssh") => Transport::Ssh,
+            _ => Transport::Tls,
         };
-        let typed = |(sent, _): &(String, String)| secrets.iter().any(|s| s == sent.trim_end());
+        let is_password = |turn: &TerminalTurn| secrets.iter().any(|s| s == turn.sent.trim_end());
         let opens =
-            |(sent, _): &(String, String)| wire == Wire::Telnet && sent.starts_with("open ");
-        let password = turns.iter().position(typed);
-        let begins = password.or_else(|| turns.iter().position(opens)).unwrap_or(0);
-        let mut dialogue = Self { wire, ..Self::default() };
-        if let Some(at @ 2..) = password.filter(|_| wire == Wire::Telnet) {
-            let question = |(_, got): &(String, String)| last_line(&lines(got)).to_owned();
-            dialogue.login = turns[at - 2..at].iter().map(question).collect();
+            |turn: &TerminalTurn| transport == Transport::Telnet && turn.sent.starts_with("open ");
+        let password = turns.iter().position(is_password);
+        let start = password.or_else(|| turns.iter().position(opens)).unwrap_or(0);
+        let mut dialogue = Self { transport, ..Self::default() };
+        if let Some(index @ 2..) = password.filter(|_| transport == Transport::Telnet) {
+            let prompt =
+                |turn: &TerminalTurn| last_line(&strip_cr_and_nul(&turn.received)).to_owned();
+            dialogue.login_prompts = turns[index - 2..index].iter().map(prompt).collect();
         }
-        // The clients report their own connection before the device speaks.
-        let greeting = lines(&turns[begins].1);
-        let ours = ["Escape character is '^]'.\n", "- Simple Client Mode:\n\n"];
-        let theirs = ours.iter().find_map(|end| Some(greeting.split_once(end)?.1));
-        let theirs = theirs.or((wire != Wire::Tls).then_some(&greeting)).unwrap_or_default();
-        theirs.trim_start_matches('\n').clone_into(&mut dialogue.greeting);
-        for (sent, got) in &turns[begins + 1..] {
-            dialogue.turn(sent, got);
+        // The telnet and TLS clients print their own banner before the device's greeting.
+        let greeting = strip_cr_and_nul(&turns[start].received);
+        let banner_ends = ["Escape character is '^]'.\n", "- Simple Client Mode:\n\n"];
+        let device_greeting = banner_ends.iter().find_map(|end| Some(greeting.split_once(end)?.1));
+        let device_greeting = device_greeting
+            .or((transport != Transport::Tls).then_some(&greeting))
+            .unwrap_or_default();
+        device_greeting.trim_start_matches('\n').clone_into(&mut dialogue.greeting);
+        for turn in &turns[start + 1..] {
+            dialogue.add_terminal_turn(&turn.sent, &turn.received);
         }
-        // There, the echo is that of our own terminal.
-        dialogue.echoes &= wire != Wire::Tls;
+        // With TLS, the echo comes from the local terminal and not from the device.
+        dialogue.echoes_input &= transport != Transport::Tls;
         dialogue
     }
 
-    /// The answer belongs to the last of the lines that were typed at once.
-    fn turn(&mut self, sent: &str, got: &str) {
-        let (sent, got) = (sent.replace("\r\n", "\n").replace('\r', "\n"), lines(got));
-        let mut answer = got.as_str();
+    /// If several lines were sent at once, the response is attributed to the last one.
+    fn add_terminal_turn(&mut self, sent: &str, received: &str) {
+        let (sent, received) =
+            (sent.replace("\r\n", "\n").replace('\r', "\n"), strip_cr_and_nul(received));
+        let mut response = received.as_str();
         for line in sent.split_inclusive('\n') {
-            let (request, key) = (line.trim().to_owned(), !line.ends_with('\n'));
-            if let Some(rest) = answer.trim_start_matches('\n').strip_prefix(line.trim_end())
+            let (request, is_keystroke) = (line.trim().to_owned(), !line.ends_with('\n'));
+            if let Some(rest) = response.trim_start_matches('\n').strip_prefix(line.trim_end())
                 && let Some(rest) = rest.trim_start_matches(' ').strip_prefix('\n')
                 && !request.is_empty()
             {
-                (self.echoes, answer) = (true, rest);
+                (self.echoes_input, response) = (true, rest);
             }
-            self.exchanges.push(Exchange { request, key, ..Exchange::default() });
+            self.exchanges.push(Exchange { request, is_keystroke, ..Exchange::default() });
         }
         if let Some(last) = self.exchanges.last_mut() {
-            last.answer += answer;
+            last.response += response;
         }
     }
 
-    /// All that the agent has said, and all that the device has said.
-    pub(super) fn sides(&self) -> [Vec<&str>; 2] {
+    /// The responses also include headers, login prompts, host names and the greeting.
+    pub(super) fn requests_and_responses(&self) -> [Vec<&str>; 2] {
         let requests = self.exchanges.iter().map(|exchange| exchange.request.as_str());
-        let answers = self.exchanges.iter().flat_map(|e| [&e.answer].into_iter().chain(&e.header));
-        let answers = answers.chain(&self.login).chain(&self.hosts).chain([&self.greeting]);
-        [requests.collect(), answers.map(String::as_str).collect()]
+        let responses =
+            self.exchanges.iter().flat_map(|e| [&e.response].into_iter().chain(&e.header));
+        let responses =
+            responses.chain(&self.login_prompts).chain(&self.hosts).chain([&self.greeting]);
+        [requests.collect(), responses.map(String::as_str).collect()]
     }
 
-    /// Each text that can get into the file. An OID is none: it has nothing to hide.
-    pub(super) fn texts(&mut self) -> impl Iterator<Item = &mut String> {
-        let Self { wire, login, greeting, hosts, exchanges, echoes: _ } = self;
-        let of_exchanges = exchanges.iter_mut().flat_map(|exchange| {
-            let Exchange { request, answer, header, key: _, status: _ } = exchange;
-            let request = Some(request).filter(|_| *wire != Wire::Snmp);
-            request.into_iter().chain([answer]).chain(header)
+    /// Yields every text that can end up in the file, except SNMP requests: OIDs are not sensitive.
+    pub(super) fn redactable_texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let Self { transport, login_prompts: login, greeting, hosts, exchanges, echoes_input: _ } =
+            self;
+        let exchange_texts = exchanges.iter_mut().flat_map(|exchange| {
+            let Exchange { request, response, header, is_keystroke: _, status: _ } = exchange;
+            let request = Some(request).filter(|_| *transport != Transport::Snmp);
+            request.into_iter().chain([response]).chain(header)
         });
-        of_exchanges.chain(login).chain(hosts).chain([greeting])
+        exchange_texts.chain(login).chain(hosts).chain([greeting])
     }
 }
 
-/// Whether more input continues a line that the device has not answered yet.
-fn goes_on(sent: &str, got: &str) -> bool {
-    !sent.is_empty() && !sent.contains(char::is_control) && (got.is_empty() || got == sent)
+/// True if `sent` is an unfinished line to which the device has returned at most an echo.
+fn continues_line(sent: &str, received: &str) -> bool {
+    !sent.is_empty()
+        && !sent.contains(char::is_control)
+        && (received.is_empty() || received == sent)
 }
 
-fn lines(text: &str) -> String {
+fn strip_cr_and_nul(text: &str) -> String {
     text.replace(['\r', '\0'], "")
 }
 
-/// The text after the last end of a line. On a terminal, that is the prompt.
+/// On a terminal, the last line is the prompt.
 pub(super) fn last_line(text: &str) -> &str {
     text.rsplit('\n').next().unwrap_or_default()
 }
 
-/// A line of the SNMP tools, as an OID and a value of the simulator.
-fn object(line: &str) -> Option<(String, String)> {
+/// Converts an output line of the SNMP tools into an OID and a typed value of the simulator.
+fn parse_snmp_varbind(line: &str) -> Option<(String, String)> {
     let (oid, value) = line.trim_end().strip_prefix('.')?.split_once(' ')?;
     let value = match (value.strip_prefix('.'), value.strip_prefix('"')) {
         (Some(oid), _) => format!("o {oid}"),
@@ -227,38 +260,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_login_and_the_echo_stay_out_and_a_key_is_a_request() {
-        let [sent, got] = ["sent", "got"].map(|kind| move |text| json!({ kind: { "text": text } }));
+    fn terminal_dialogue_strips_login_and_echo_and_keeps_keystrokes() {
+        let [sent, received] =
+            ["sent", "received"].map(|kind| move |text| json!({ kind: { "text": text } }));
         let events = json!([
             { "terminal": { "program": "telnet" } },
-            sent("open pdu\n"), got("Connected to pdu.\r\nName: "),
-            sent("me\r\n"), got("me\r\nPassword: "),
-            sent("hunter2\r\n"), got("*****\r\nHello\r\n> "),
-            sent("show"), sent(" 1\r\n"), got("show 1\r\n1: o"), got("n\r\n> "),
-            sent("\u{1b}"), got("\r\n> "),
+            sent("open pdu\n"), received("Connected to pdu.\r\nName: "),
+            sent("me\r\n"), received("me\r\nPassword: "),
+            sent("hunter2\r\n"), received("*****\r\nHello\r\n> "),
+            sent("show"), sent(" 1\r\n"), received("show 1\r\n1: o"), received("n\r\n> "),
+            sent("\u{1b}"), received("\r\n> "),
         ]);
-        let read = Dialogue::read(&events.to_string(), &["hunter2".to_owned()]).unwrap();
-        assert_eq!(read.login, ["Name: ", "Password: "]);
-        assert!(read.wire == Wire::Telnet && read.echoes && read.greeting.ends_with("Hello\n> "));
-        let all = read.exchanges.iter().map(|e| (&*e.request, e.key, &*e.answer));
+        let dialogue =
+            Dialogue::from_tap_json(&events.to_string(), &["hunter2".to_owned()]).unwrap();
+        assert_eq!(dialogue.login_prompts, ["Name: ", "Password: "]);
+        assert!(
+            dialogue.transport == Transport::Telnet
+                && dialogue.echoes_input
+                && dialogue.greeting.ends_with("Hello\n> ")
+        );
+        let exchanges =
+            dialogue.exchanges.iter().map(|e| (&*e.request, e.is_keystroke, &*e.response));
         assert_eq!(
-            all.collect::<Vec<_>>(),
+            exchanges.collect::<Vec<_>>(),
             [("show 1", false, "1: on\n> "), ("\u{1b}", true, "\n> ")]
         );
     }
 
     #[test]
-    fn the_arguments_of_the_snmp_tools_stay_out() {
-        let tool = |words: &str, answer| {
-            let words: Vec<_> = words.split(' ').collect();
-            json!({ "tool": { "words": words, "status": 0, "answer": answer } })
+    fn snmp_dialogue_omits_tool_arguments() {
+        let tool = |args: &str, response| {
+            let args: Vec<_> = args.split(' ').collect();
+            json!({ "tool": { "args": args, "status": 0, "output": response } })
         };
         let events = json!([
             tool("/bin/snmpwalk -c hunter2 pdu .1.3", ".1.3.1 \"db\"\r\n.1.3.2 No Such\r\n"),
             tool("snmpset -c hunter2 pdu .1.3.5 i 2", ""),
         ]);
-        let read = Dialogue::read(&events.to_string(), &[]).unwrap();
-        let all: Vec<_> = read.exchanges.iter().map(|e| (&*e.request, &*e.answer)).collect();
-        assert_eq!(all, [("1.3.1", "s db"), ("set 1.3.5 2", "")]);
+        let dialogue = Dialogue::from_tap_json(&events.to_string(), &[]).unwrap();
+        let exchanges: Vec<_> =
+            dialogue.exchanges.iter().map(|e| (&*e.request, &*e.response)).collect();
+        assert_eq!(exchanges, [("1.3.1", "s db"), ("set 1.3.5 2", "")]);
     }
 }

@@ -1,199 +1,206 @@
 //! Turns a real device into a device file for the simulator, without secrets.
 //!
-//! Data flow: the unmodified agent runs with `tap.py` → `dialogue` (requests and answers) →
-//! `private` and `redact` (stand-ins) → `file` (rules, and the words for "on" and "off").
+//! Data flow: the unmodified agent runs with `tap.py` → `dialogue` (requests and responses) →
+//! `sensitive` and `redact` (pseudonyms) → `device_file` (rules, and the labels for "on" and
+//! "off").
 //!
 //! For operators: docs/fence-record.md.
 
+mod device_file;
 mod dialogue;
-mod file;
-mod private;
 mod redact;
+mod sensitive;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
+use device_file::DeviceFile;
 use dialogue::Dialogue;
-use file::DeviceFile;
 use redact::Pseudonymizer;
-pub use redact::Replaced;
+pub use redact::Replacement;
 
-use crate::agents::{self, Folders, fence, python};
-use crate::core::{Answer, Id, Order, Power};
-use crate::description::Description;
+use crate::agents::{self, AgentDirs, fence, python};
+use crate::core::{DeviceCommand, DeviceResponse, OperationId, PowerState};
 use crate::device::{Agent, Device, Outlet};
 use crate::failure::{Failure, FailureKind};
 use crate::io::process;
-use crate::program::named;
-use crate::request::Verb;
-use crate::text;
+use crate::metadata::AgentMetadata;
+use crate::parameter;
+use crate::program::canonical_parameter_name;
+use crate::request::AgentAction;
 
-/// The node that the agent is told about. No real one is needed.
-const NODE: &str = "n1";
+/// Agents expect a node name, but it need not be a real one.
+const PLACEHOLDER_NODE: &str = "n1";
 /// The start of the line that tap.py prints.
-const MARK: &str = "\nTap: ";
+const TAP_LINE_PREFIX: &str = "\nTap: ";
 
 /// One plug of a device that is to be recorded.
 #[derive(Clone, Debug)]
-pub struct Subject {
+pub struct RecordingTarget {
     outlet: Outlet,
-    /// The parameters name the plug. A BMC has none.
+    /// False for a BMC, which has no plugs.
     has_plug: bool,
 }
 
-/// A device file, and what was kept out of it.
+/// A device file with a report of its redaction.
 #[derive(Clone, Debug)]
 pub struct Recording {
     /// TOML, as docs/fence-simulator.md describes it.
-    pub text: String,
-    /// The stand-ins that the text has.
-    pub replaced: Vec<Replaced>,
-    /// The words that the text still has, and the agent's source code does not.
-    pub kept: Vec<String>,
-    /// Why `status` has not shown what it should. The text has the answers anyway.
+    pub device_file: String,
+    pub replacements: Vec<Replacement>,
+    /// Words that remain in the file and do not occur in the agent's source code.
+    pub unredacted_words: Vec<String>,
+    /// Set if `status` did not report the expected state. The file contains the responses anyway.
     pub fault: Option<String>,
 }
 
-/// One run of the agent.
 #[derive(Clone, Debug)]
-struct Run {
-    verb: Verb,
+struct AgentRun {
+    action: AgentAction,
     dialogue: Dialogue,
 }
 
-fn unsupported(said: impl AsRef<str>) -> Failure {
-    Failure::new(FailureKind::Unsupported, said)
+fn unsupported_failure(message: impl AsRef<str>) -> Failure {
+    Failure::new(FailureKind::Unsupported, message)
 }
 
-/// Why parameters do not describe one plug to record.
 #[derive(Debug, thiserror::Error)]
-pub enum SubjectError {
+pub enum RecordingTargetError {
     /// Only a cluster uses this parameter.
     #[error("{0} has no meaning here; name the plug with plug=PLUG")]
-    Reserved(String),
+    ReservedParameter(String),
     /// The agent would strip characters from this parameter's value.
-    #[error("{0} is in quotes or ends with a blank; remove that")]
-    Quoted(String),
-    /// This parameter repeats an earlier one.
+    #[error("{0} is in quotes or ends with a space; remove the quotes or the space")]
+    QuotedValue(String),
     #[error("{0} is given twice, perhaps under two names")]
-    Duplicate(String),
-    /// This parameter's script gave no password.
+    DuplicateParameter(String),
     #[error("{0} has failed, or has printed nothing")]
-    Script(String),
-    /// The parameters name more than one plug.
-    #[error("a recording is of one plug; name only one")]
+    ScriptFailed(String),
+    #[error("a recording covers one plug; name only one")]
     SeveralPlugs,
     /// The agent or a parameter is invalid for any device.
     #[error(transparent)]
     Device(#[from] crate::FencingError),
 }
 
-impl Subject {
-    /// An agent with its parameters, among which `plug` names at most one plug. This runs each
-    /// script that prints a password, so that the agent gets the very text that is kept secret.
+impl RecordingTarget {
+    /// Runs each `*_script` parameter once and substitutes its output, so that the agent gets
+    /// exactly the text that is later redacted.
     ///
     /// # Errors
     ///
-    /// The error names a parameter, but never its value.
-    pub fn new(agent: &str, parameters: &[(String, String)]) -> Result<Self, SubjectError> {
-        let mut all = BTreeMap::new();
+    /// Fails if a parameter is reserved, quoted, duplicated or invalid, if a script fails, or if
+    /// `plug` names several plugs. The error never contains a secret.
+    pub fn new(agent: &str, parameters: &[(String, String)]) -> Result<Self, RecordingTargetError> {
+        let mut by_name = BTreeMap::new();
         for (name, value) in parameters {
             if name.starts_with("pcmk_") || name == "action" {
-                return Err(SubjectError::Reserved(name.clone()));
+                return Err(RecordingTargetError::ReservedParameter(name.clone()));
             }
             let (name, value) = match name.replace('-', "_").strip_suffix("_script") {
-                Some(secret) if text::as_read(value) == value => {
-                    (secret.into(), printed(name, value)?)
+                Some(secret) if parameter::unquote(value) == value => {
+                    (secret.into(), run_password_script(name, value)?)
                 }
                 _ => (name.clone(), value.clone()),
             };
-            if text::as_read(&value) != value {
-                return Err(SubjectError::Quoted(name));
+            if parameter::unquote(&value) != value {
+                return Err(RecordingTargetError::QuotedValue(name));
             }
-            let meaning = if name == "port" { "plug".to_owned() } else { named(&name) };
-            if all.insert(meaning, (name.clone(), value)).is_some() {
-                return Err(SubjectError::Duplicate(name));
+            let canonical =
+                if name == "port" { "plug".to_owned() } else { canonical_parameter_name(&name) };
+            if by_name.insert(canonical, (name.clone(), value)).is_some() {
+                return Err(RecordingTargetError::DuplicateParameter(name));
             }
         }
-        let has_plug = all.contains_key("plug");
-        let node = ("pcmk_host_list".to_owned(), NODE.to_owned());
-        let device = Device::new("to record", agent, all.into_values().chain([node]));
-        match <[Outlet; 1]>::try_from(Arc::new(device?).outlets(NODE)) {
+        let has_plug = by_name.contains_key("plug");
+        let node = ("pcmk_host_list".to_owned(), PLACEHOLDER_NODE.to_owned());
+        let device = Device::new("to record", agent, by_name.into_values().chain([node]));
+        match <[Outlet; 1]>::try_from(Arc::new(device?).outlets_for(PLACEHOLDER_NODE)) {
             Ok([outlet]) => Ok(Self { outlet, has_plug }),
-            Err(_) => Err(SubjectError::SeveralPlugs),
+            Err(_) => Err(RecordingTargetError::SeveralPlugs),
         }
     }
 
-    /// What an operator calls it: its plug, or else its device's address.
-    pub fn name(&self) -> &str {
+    /// The plug, or the device's address if there is no plug.
+    pub fn display_name(&self) -> &str {
         let address = self.outlet.device.address().filter(|_| !self.has_plug);
         address.unwrap_or(&self.outlet.plug)
     }
 
-    /// Whether this configured device may feed `node` through the same plug. In doubt, it does.
-    pub fn may_feed(&self, device: &Device, node: &str) -> bool {
-        let (ours, theirs) = (&self.outlet.device, Arc::new(device.clone()));
-        let same_device = match (ours.address(), theirs.address()) {
-            (Some(ours), Some(theirs)) => same_host(ours, theirs),
-            _ => ours.agent == theirs.agent,
+    /// True if the configured `device` may power `node` through the recorded plug. Errs towards
+    /// `true`.
+    pub fn may_power_node(&self, device: &Device, node: &str) -> bool {
+        let (recorded, configured) = (&self.outlet.device, Arc::new(device.clone()));
+        let same_device = match (recorded.address(), configured.address()) {
+            (Some(recorded), Some(configured)) => may_be_same_host(recorded, configured),
+            _ => recorded.agent == configured.agent,
         };
-        let same_plug = |one: &Outlet| one.plug.eq_ignore_ascii_case(&self.outlet.plug);
-        let outlets = theirs.outlets(node);
+        let same_plug = |candidate: &Outlet| candidate.plug.eq_ignore_ascii_case(&self.outlet.plug);
+        let outlets = configured.outlets_for(node);
         same_device && outlets.iter().any(|outlet| !self.has_plug || same_plug(outlet))
     }
 
-    /// Runs `monitor`, `list` and `status`. With `switch`, it also switches the plug off and on.
-    /// `hide` are more texts to replace. `tell` hears of the start and the end of each action.
+    /// Runs `monitor`, `list` and `status`. With `switch`, also switches the plug off and on.
+    /// `hide` lists additional texts to redact. `report` is called with `None` before each action,
+    /// and with the result after it.
     ///
-    /// An action that fails is recorded too, because that is what an odd device does.
+    /// Failed actions are recorded too, because they show how an unusual device behaves.
     ///
     /// # Errors
     ///
-    /// The agent does not take these parameters, or its device has not answered `status` at all.
-    /// Nothing was switched then.
+    /// Fails if the agent does not accept the parameters, or the device does not respond to
+    /// `status` at all. Nothing has been switched in these cases.
     pub async fn record(
         &self,
-        folders: &Folders,
+        dirs: &AgentDirs,
         switch: bool,
         hide: &[String],
-        tell: impl Fn(Verb, Option<&str>),
+        report: impl Fn(AgentAction, Option<&str>),
     ) -> Result<Recording, Failure> {
-        let secrets = secrets(&self.outlet.device.parameters);
-        let mut session =
-            Session { subject: self, folders, secrets, described: None, runs: Vec::new() };
-        let described = session.describe(switch).await?;
-        let mut ask = async |verb| {
-            tell(verb, None);
-            let answer = session.ask(verb).await;
-            tell(verb, Some(&in_words(&answer)));
-            answer
+        let secrets = collect_secrets(&self.outlet.device.parameters);
+        let mut session = RecordingSession {
+            target: self,
+            agent_dirs: dirs,
+            secrets,
+            metadata: None,
+            runs: Vec::new(),
+        };
+        let metadata = session.fetch_and_check_metadata(switch).await?;
+        let mut run_action = async |action| {
+            report(action, None);
+            let response = session.run_action(action).await;
+            report(action, Some(&format_response(&response)));
+            response
         };
         let mut names = BTreeSet::new();
-        for verb in [Verb::Monitor, Verb::List].into_iter().filter(|verb| described.can(*verb)) {
-            match ask(verb).await {
-                Ok(Answer::Plugs(Some(plugs))) => names.clone_from(&plugs),
-                // More tries with a wrong password could lock the account.
-                Err(failure) if failure.kind.is_final() && verb == Verb::Monitor => {
+        for action in [AgentAction::Monitor, AgentAction::List]
+            .into_iter()
+            .filter(|action| metadata.supports(*action))
+        {
+            match run_action(action).await {
+                Ok(DeviceResponse::PlugList(Some(plugs))) => names.clone_from(&plugs),
+                // More attempts with a wrong password could lock the account.
+                Err(failure) if failure.kind.is_permanent() && action == AgentAction::Monitor => {
                     return Err(failure);
                 }
                 _ => {}
             }
         }
         if !self.has_plug && !names.is_empty() {
-            return Err(unsupported("this device has plugs; name one with plug=PLUG"));
+            return Err(unsupported_failure("this device has plugs; name one with plug=PLUG"));
         }
-        let before = ask(Verb::Status).await;
-        let fault = match &before {
-            Ok(Answer::Power(Power::On)) if switch => {
-                let mut seen = Vec::new();
-                for verb in [Verb::Off, Verb::On] {
-                    let _ = ask(verb).await; // the status decides
-                    seen.push(ask(Verb::Status).await);
+        let initial_status = run_action(AgentAction::Status).await;
+        let fault = match &initial_status {
+            Ok(DeviceResponse::Power(PowerState::On)) if switch => {
+                let mut statuses = Vec::new();
+                for action in [AgentAction::Off, AgentAction::On] {
+                    let _ = run_action(action).await; // the status decides
+                    statuses.push(run_action(AgentAction::Status).await);
                 }
-                if seen[1] == before {
-                    (seen[0] != Ok(Answer::Power(Power::Off)))
+                if statuses[1] == initial_status {
+                    (statuses[0] != Ok(DeviceResponse::Power(PowerState::Off)))
                         .then_some("the agent has not seen the plug off; it is on now")
                 } else {
                     Some("THE PLUG MAY STILL BE OFF; check it, and switch it on by hand")
@@ -203,173 +210,195 @@ impl Subject {
             Ok(_) => None,
             Err(_) => Some("the agent cannot read the power state, and nothing was switched"),
         };
-        if !session.runs.iter().any(|run| run.verb == Verb::Status) {
-            before?;
+        if !session.runs.iter().any(|run| run.action == AgentAction::Status) {
+            initial_status?;
         }
         names.extend(self.has_plug.then(|| self.outlet.plug.clone()));
-        let recording = session.write(&described, &names, hide)?;
+        let recording = session.into_recording(&metadata, &names, hide)?;
         Ok(Recording { fault: fault.map(str::to_owned), ..recording })
     }
 }
 
-fn in_words(answer: &Result<Answer, Failure>) -> String {
-    match answer {
-        Ok(Answer::Power(Power::On)) => "the agent says \"on\"".to_owned(),
-        Ok(Answer::Power(Power::Off)) => "the agent says \"off\"".to_owned(),
+fn format_response(response: &Result<DeviceResponse, Failure>) -> String {
+    match response {
+        Ok(DeviceResponse::Power(PowerState::On)) => "the agent says \"on\"".to_owned(),
+        Ok(DeviceResponse::Power(PowerState::Off)) => "the agent says \"off\"".to_owned(),
         Ok(_) => "done".to_owned(),
-        Err(failure) => format!("failed: {}", failure.said),
+        Err(failure) => format!("failed: {}", failure.message),
     }
 }
 
-struct Session<'a> {
-    subject: &'a Subject,
-    folders: &'a Folders,
+struct RecordingSession<'a> {
+    target: &'a RecordingTarget,
+    agent_dirs: &'a AgentDirs,
     secrets: Vec<String>,
-    described: Option<Arc<Description>>,
-    runs: Vec<Run>,
+    metadata: Option<Arc<AgentMetadata>>,
+    runs: Vec<AgentRun>,
 }
 
-impl Session<'_> {
-    /// Checks that the agent has all that is needed. A mistyped parameter may hold a password.
-    async fn describe(&mut self, switch: bool) -> Result<Arc<Description>, Failure> {
-        let Answer::Described(described) = self.ask(Verb::Describe).await? else {
-            return Err(unsupported("the agent does not describe itself"));
+impl RecordingSession<'_> {
+    /// Rejects missing actions and unknown parameters. A mistyped parameter could hold a password
+    /// that would not be redacted.
+    async fn fetch_and_check_metadata(
+        &mut self,
+        switch: bool,
+    ) -> Result<Arc<AgentMetadata>, Failure> {
+        let DeviceResponse::Metadata(metadata) = self.run_action(AgentAction::Metadata).await?
+        else {
+            return Err(unsupported_failure("the agent returned no metadata"));
         };
-        let needed: &[Verb] = if switch { &[Verb::Off, Verb::On] } else { &[] };
-        if let Some(verb) = needed.iter().chain([&Verb::Status]).find(|v| !described.can(**v)) {
-            return Err(unsupported(format!("the agent has no action {verb}")));
+        let needed: &[AgentAction] =
+            if switch { &[AgentAction::Off, AgentAction::On] } else { &[] };
+        if let Some(action) =
+            needed.iter().chain([&AgentAction::Status]).find(|v| !metadata.supports(**v))
+        {
+            return Err(unsupported_failure(format!("the agent has no action {action}")));
         }
-        let mut names = self.subject.outlet.device.parameters.keys();
-        if let Some(name) = names.find(|n| !described.parameters.contains(&n.replace('-', "_"))) {
-            return Err(unsupported(format!("the agent has no parameter {name}")));
+        let mut names = self.target.outlet.device.parameters.keys();
+        if let Some(name) = names.find(|n| !metadata.parameter_names.contains(&n.replace('-', "_")))
+        {
+            return Err(unsupported_failure(format!("the agent has no parameter {name}")));
         }
         // Such an agent ignores the plug, and would switch a machine that nobody has checked.
-        if self.subject.has_plug && described.parameters.contains("port_as_ip") {
-            return Err(unsupported("this agent has no plugs; use ip=ADDRESS without plug"));
+        if self.target.has_plug && metadata.parameter_names.contains("port_as_ip") {
+            return Err(unsupported_failure(
+                "this agent has no plugs; use ip=ADDRESS without plug",
+            ));
         }
-        self.described = Some(Arc::clone(&described));
-        Ok(described)
+        self.metadata = Some(Arc::clone(&metadata));
+        Ok(metadata)
     }
 
-    async fn ask(&mut self, verb: Verb) -> Result<Answer, Failure> {
-        let Outlet { device, plug, .. } = self.subject.outlet.clone();
-        let order = Order {
-            id: Id(0),
-            verb,
-            node: self.subject.has_plug.then(|| NODE.into()),
+    async fn run_action(&mut self, action: AgentAction) -> Result<DeviceResponse, Failure> {
+        let Outlet { device, plug, .. } = self.target.outlet.clone();
+        let command = DeviceCommand {
+            id: OperationId(0),
+            action,
+            node: self.target.has_plug.then(|| PLACEHOLDER_NODE.into()),
             plug,
-            description: self.described.clone(),
-            // The tap waits for the end of each answer, so a run takes longer than usual.
-            until: Instant::now() + 2 * device.time_for(verb),
+            metadata: self.metadata.clone(),
+            // The tap waits for the end of each response, so a run takes longer than usual.
+            deadline: Instant::now() + 2 * device.timeout_for(action),
             device,
         };
-        let no_python =
-            || unsupported("only agents in Python can be recorded; ours for BMCs have record_file");
-        let Agent::Fence(name) = &order.device.agent else { return Err(no_python()) };
-        let mut call = fence::call(self.folders, name, &order);
-        if verb != Verb::Describe {
-            call =
-                python::with_prelude(&call, include_str!("tap.py"), &[]).ok_or_else(no_python)?;
+        let no_python = || {
+            unsupported_failure(
+                "only agents in Python can be recorded; Tierce's BMC agents have record_file",
+            )
+        };
+        let Agent::Fence(name) = &command.device.agent else { return Err(no_python()) };
+        let mut invocation = fence::build_invocation(self.agent_dirs, name, &command);
+        if action != AgentAction::Metadata {
+            invocation = python::with_prelude(&invocation, include_str!("tap.py"), &[])
+                .ok_or_else(no_python)?;
         }
-        let mut ran = process::run(call, order.until, std::future::pending()).await;
-        let tapped = ran.stdout.rfind(MARK).map(|at| ran.stdout.split_off(at));
-        let dialogue = tapped.and_then(|line| Dialogue::read(&line[MARK.len()..], &self.secrets));
-        self.runs.extend(dialogue.map(|dialogue| Run { verb, dialogue }));
-        match agents::read(&order, &ran) {
-            Answer::Failed(Failure { kind, said }) => {
-                Err(Failure::new(kind, tierce_trace::mask_secrets(&said, &self.secrets)))
+        let mut output = process::run(invocation, command.deadline, std::future::pending()).await;
+        let tapped =
+            output.stdout.rfind(TAP_LINE_PREFIX).map(|offset| output.stdout.split_off(offset));
+        let dialogue = tapped.and_then(|line| {
+            Dialogue::from_tap_json(&line[TAP_LINE_PREFIX.len()..], &self.secrets)
+        });
+        self.runs.extend(dialogue.map(|dialogue| AgentRun { action, dialogue }));
+        match agents::interpret_output(&command, &output) {
+            DeviceResponse::Failed(Failure { kind, message }) => {
+                Err(Failure::new(kind, tierce_trace::mask_secrets(&message, &self.secrets)))
             }
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
-    fn write(
+    fn into_recording(
         mut self,
-        described: &Description,
+        metadata: &AgentMetadata,
         names: &BTreeSet<String>,
         hide: &[String],
     ) -> Result<Recording, Failure> {
-        let Subject { outlet: Outlet { device, plug, .. }, has_plug } = self.subject;
-        let source = std::fs::read(self.folders.fence.join(device.agent.to_string()));
+        let RecordingTarget { outlet: Outlet { device, plug, .. }, has_plug } = self.target;
+        let source = std::fs::read(self.agent_dirs.fence_agents.join(device.agent.to_string()));
         let mut pseudonymizer =
             Pseudonymizer::new(String::from_utf8_lossy(&source.unwrap_or_default()));
-        pseudonymizer.spare_clouds(self.runs.iter().flat_map(|run| &run.dialogue.hosts));
+        pseudonymizer.allow_cloud_hosts(self.runs.iter().flat_map(|run| &run.dialogue.hosts));
         pseudonymizer.learn_parameters(&device.parameters, &self.secrets);
-        pseudonymizer.learn_names(names, hide);
-        pseudonymizer
-            .learn_from(&self.runs.iter().map(|run| run.dialogue.sides()).collect::<Vec<_>>());
-        let mut file = DeviceFile::new(device, has_plug.then_some(plug), described, &self.runs)?;
-        let texts = self.runs.iter_mut().flat_map(|run| run.dialogue.texts());
-        for text in texts.chain(file.texts()) {
-            *text = pseudonymizer.apply(text);
+        pseudonymizer.learn_plug_names(names, hide);
+        pseudonymizer.learn_from_runs(
+            &self.runs.iter().map(|run| run.dialogue.requests_and_responses()).collect::<Vec<_>>(),
+        );
+        let mut file = DeviceFile::new(device, has_plug.then_some(plug), metadata, &self.runs)?;
+        let texts = self.runs.iter_mut().flat_map(|run| run.dialogue.redactable_texts_mut());
+        for text in texts.chain(file.redactable_texts_mut()) {
+            *text = pseudonymizer.redact(text);
         }
-        let text = file.write(&self.runs)?;
+        let text = file.into_toml(&self.runs)?;
         Ok(Recording {
-            text,
-            replaced: pseudonymizer.replaced(),
-            kept: pseudonymizer.kept(),
+            device_file: text,
+            replacements: pseudonymizer.replacements(),
+            unredacted_words: pseudonymizer.unredacted_words(),
             fault: None,
         })
     }
 }
 
-/// What the script of this parameter prints.
 #[expect(clippy::disallowed_methods, reason = "the program uses the operator's terminal")]
-fn printed(name: &str, script: &str) -> Result<String, SubjectError> {
+fn run_password_script(name: &str, script: &str) -> Result<String, RecordingTargetError> {
     let output = Command::new("/bin/sh").args(["-c", script]).stderr(Stdio::inherit()).output();
     let output = output.ok().filter(|output| output.status.success());
     let text = output.and_then(|output| String::from_utf8(output.stdout).ok());
     let text = text.map(|text| text.trim_end().to_owned()).filter(|text| !text.is_empty());
-    text.ok_or_else(|| SubjectError::Script(name.to_owned()))
+    text.ok_or_else(|| RecordingTargetError::ScriptFailed(name.to_owned()))
 }
 
-/// The secret parameters, and the passwords in URLs.
-fn secrets(parameters: &BTreeMap<String, String>) -> Vec<String> {
+/// Includes passwords that are embedded in URLs.
+fn collect_secrets(parameters: &BTreeMap<String, String>) -> Vec<String> {
     let secret = |(name, value): (&String, &String)| {
         let in_url = || Some(value.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1);
-        if text::is_secret(name) { Some(value.clone()) } else { in_url().map(str::to_owned) }
+        if parameter::is_secret(name) { Some(value.clone()) } else { in_url().map(str::to_owned) }
     };
     parameters.iter().filter_map(secret).filter(|secret| !secret.is_empty()).collect()
 }
 
-/// Whether two names or addresses can be those of one host.
-fn same_host(one: &str, other: &str) -> bool {
+/// Resolves both names, which may block.
+fn may_be_same_host(first: &str, second: &str) -> bool {
     use std::net::ToSocketAddrs as _;
-    let of = |host| (host, 0).to_socket_addrs().into_iter().flatten().collect::<BTreeSet<_>>();
-    one.eq_ignore_ascii_case(other) || !of(one).is_disjoint(&of(other))
+    let resolve = |host| (host, 0).to_socket_addrs().into_iter().flatten().collect::<BTreeSet<_>>();
+    first.eq_ignore_ascii_case(second) || !resolve(first).is_disjoint(&resolve(second))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn subject(parameters: &[(&str, &str)]) -> Result<Subject, SubjectError> {
-        let own = parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Subject::new("fence_apc", &own.collect::<Vec<_>>())
+    fn apc_target(parameters: &[(&str, &str)]) -> Result<RecordingTarget, RecordingTargetError> {
+        let owned =
+            parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        RecordingTarget::new("fence_apc", &owned.collect::<Vec<_>>())
     }
 
     #[test]
-    fn a_plug_feeds_a_node_whichever_agent_and_name_the_cluster_uses() {
+    fn plug_matches_node_across_agents_and_host_aliases() {
         let map = [("ipaddr", "localhost"), ("pcmk_host_map", "n1:1,7;n2:2")];
         let strip = Device::new("strip", "fence_apc_snmp", map).unwrap();
-        let seven = subject(&[("ip", "127.0.0.1"), ("plug", "7")]).unwrap();
-        assert!(seven.may_feed(&strip, "n1") && !seven.may_feed(&strip, "n2"));
-        assert!(!subject(&[("ip", "192.0.2.1"), ("plug", "7")]).unwrap().may_feed(&strip, "n1"));
-        let bmc = subject(&[("ip", "127.0.0.1")]).unwrap();
-        assert!(bmc.may_feed(&strip, "n2") && !bmc.may_feed(&strip, "n3"));
-        assert_eq!((seven.name(), bmc.name()), ("7", "127.0.0.1"));
+        let seven = apc_target(&[("ip", "127.0.0.1"), ("plug", "7")]).unwrap();
+        assert!(seven.may_power_node(&strip, "n1") && !seven.may_power_node(&strip, "n2"));
+        assert!(
+            !apc_target(&[("ip", "192.0.2.1"), ("plug", "7")])
+                .unwrap()
+                .may_power_node(&strip, "n1")
+        );
+        let bmc = apc_target(&[("ip", "127.0.0.1")]).unwrap();
+        assert!(bmc.may_power_node(&strip, "n2") && !bmc.may_power_node(&strip, "n3"));
+        assert_eq!((seven.display_name(), bmc.display_name()), ("7", "127.0.0.1"));
     }
 
     #[test]
-    fn a_script_runs_once_and_a_url_can_have_a_password() {
+    fn secrets_include_script_output_and_url_password() {
         let given = [("passwd_script", "echo a$$"), ("session_url", "http://me:b@host")];
-        let parameters = &subject(&given).unwrap().outlet.device.parameters;
-        assert_eq!(secrets(parameters), [&parameters["passwd"], "b"]);
+        let parameters = &apc_target(&given).unwrap().outlet.device.parameters;
+        assert_eq!(collect_secrets(parameters), [&parameters["passwd"], "b"]);
     }
 
     #[test]
-    fn what_the_agent_would_read_in_another_way_is_refused() {
-        assert!(subject(&[("ip", "a"), ("ipaddr", "b")]).is_err());
+    fn ambiguous_or_reserved_parameters_are_rejected() {
+        assert!(apc_target(&[("ip", "a"), ("ipaddr", "b")]).is_err());
         for parameter in [
             ("plug", "1,2"),
             ("pcmk_host_map", "n1:1"),
@@ -379,7 +408,7 @@ mod tests {
             ("password_script", "\"echo a\""),
             ("password_script", "true"),
         ] {
-            assert!(subject(&[parameter]).is_err(), "{parameter:?}");
+            assert!(apc_target(&[parameter]).is_err(), "{parameter:?}");
         }
     }
 }

@@ -42,7 +42,7 @@ def drain(terminal):
             terminal.unread += read_terminal(terminal, 65536, QUIET)
         except (pexpect.TIMEOUT, pexpect.EOF, ValueError):
             break
-    note("got", text=text(terminal.unread[terminal.noted :]))
+    note("received", text=text(terminal.unread[terminal.noted :]))
     terminal.noted = len(terminal.unread)
 
 
@@ -57,7 +57,7 @@ def _(old, terminal, command, *more, **options):
 def _(old, terminal, size=1, timeout=-1):
     if not terminal.unread:
         got = old(terminal, size, timeout)
-        note("got", text=text(got))
+        note("received", text=text(got))
         return got
     got, terminal.unread = terminal.unread[:size], terminal.unread[size:]
     terminal.noted = len(terminal.unread)
@@ -77,7 +77,7 @@ def _(old, command, **options):
     result = old(command, **options)
     del events[before:]
     answer, status = result if isinstance(result, tuple) else (result, 0)
-    note("tool", words=shlex.split(command), status=status, answer=text(answer))
+    note("tool", args=shlex.split(command), status=status, output=text(answer))
     return result
 
 
@@ -87,7 +87,7 @@ def _(old, process, *more, **options):
     words = shlex.split(process.args) if isinstance(process.args, str) else list(process.args)
     if words[:2] == ["sh", "-c"]:  # a pipeline that ends with the tool
         words = shlex.split(words[2].strip("()").rpartition("|")[2])
-    note("tool", words=words, status=process.returncode, answer=text(result[0] or result[1]))
+    note("tool", args=words, status=process.returncode, output=text(result[0] or result[1]))
     return result
 
 
@@ -103,7 +103,7 @@ def note_http(secure, sent, status, headers, answer):
         request=urllib.parse.unquote(request).rstrip(),
         status=status,
         headers=headers,
-        answer=text(answer),
+        response=text(answer),
     )
 
 

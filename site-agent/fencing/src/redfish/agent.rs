@@ -1,53 +1,62 @@
-//! `fence_tierce_redfish`: the FenceAgentAPI around [`obey`].
+//! `fence_tierce_redfish`: the FenceAgentAPI around [`execute`].
 
 use std::process::ExitCode;
 
-use super::{Https, Target, Trust, obey};
+use super::{CertificateTrust, HttpsService, Target, execute};
 use crate::failure::Failure;
-use crate::program::{ACTIONS, COMMON, Program, SUCCESS};
+use crate::program::{AgentProgram, BMC_ACTIONS, BMC_PARAMETERS, BMC_SUCCESS_CONDITION, Parameter};
 
-static PROGRAM: Program = Program {
+static PROGRAM: AgentProgram = AgentProgram {
     name: "fence_tierce_redfish",
-    about: "Fence agent for BMCs with Redfish",
-    success: SUCCESS,
-    actions: ACTIONS,
-    shared: COMMON,
+    short_description: "Fence agent for BMCs with Redfish",
+    success_condition: BMC_SUCCESS_CONDITION,
+    actions: BMC_ACTIONS,
+    shared_parameters: BMC_PARAMETERS,
     parameters: &[
-        ("ipport", "integer", "443", "TCP port of the service"),
-        ("systems_uri", "string", "", "Path of the system; needed when the service has several"),
-        (
+        Parameter::new("ipport", "integer", "443", "TCP port of the service"),
+        Parameter::new(
+            "systems_uri",
+            "string",
+            "",
+            "Path of the system; needed when the service has several",
+        ),
+        Parameter::new(
             "ca_file",
             "string",
             "/etc/ssl/certs/ca-certificates.crt",
             "Authorities whose certificates are trusted, or the service's own certificate",
         ),
-        ("ssl_insecure", "boolean", "0", "Trust any certificate: not on a network that others use"),
+        Parameter::new(
+            "ssl_insecure",
+            "boolean",
+            "0",
+            "Trust any certificate; unsafe on a shared network",
+        ),
     ],
 };
 
-/// Checks the parameters of a device, which come as the lines of the agent's input.
-pub(crate) fn check(lines: &str) -> Result<(), Failure> {
-    PROGRAM.of_lines(lines).checked().map(drop)
+/// `lines` has the `name=value` format of the agent's stdin.
+pub(crate) fn validate_parameters(lines: &str) -> Result<(), Failure> {
+    PROGRAM.parse_lines(lines).validate().map(drop)
 }
 
-/// The program.
 pub fn main() -> ExitCode {
-    PROGRAM.main(|options| {
+    PROGRAM.run_bmc_agent(|options| {
         let system = options.get("systems_uri");
         let target = Target {
-            system: Some(system.to_owned()).filter(|system| !system.is_empty()),
-            guid: options.guid()?,
-            power_time: options.time("power_timeout")?,
+            system_path: Some(system.to_owned()).filter(|system| !system.is_empty()),
+            expected_guid: options.guid()?,
+            power_timeout: options.duration("power_timeout")?,
         };
-        let trust = if options.is_set("ssl_insecure") {
-            Trust::Anybody
+        let trust = if options.is_enabled("ssl_insecure") {
+            CertificateTrust::Insecure
         } else {
-            Trust::File(options.get("ca_file").to_owned())
+            CertificateTrust::CaFile(options.get("ca_file").to_owned())
         };
-        let account = (options.get("username"), options.password()?);
+        let account = (options.get("username"), options.resolve_password()?);
         let service = (options.get("ip"), options.port()?);
-        let time = options.time("login_timeout")?;
-        let mut service = Https::new(service, (account.0, &account.1), &trust, time)?;
-        Ok(move |order, recorder: &_| obey(&mut service, &target, order, Some(recorder)))
+        let timeout = options.duration("login_timeout")?;
+        let mut service = HttpsService::new(service, (account.0, &account.1), &trust, timeout)?;
+        Ok(move |command, recorder: &_| execute(&mut service, &target, command, Some(recorder)))
     })
 }

@@ -1,4 +1,4 @@
-//! The real service, over TLS.
+//! The Redfish transport over HTTPS, with basic authentication.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,51 +8,52 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
-use super::{Reply, Service};
+use super::{RedfishResponse, RedfishService};
 use crate::failure::{Failure, FailureKind};
-use crate::limits::MAX_WEB_ANSWER;
+use crate::limits::MAX_REDFISH_RESPONSE_BYTES;
 
-/// Whose certificates are accepted.
 #[derive(Clone, Debug)]
-pub enum Trust {
-    /// Those signed by an authority of this file; or, for a certificate that signs itself,
-    /// this one.
-    File(String),
-    /// Any certificate. An attacker in between can read the password and impersonate the BMC.
-    Anybody,
+pub enum CertificateTrust {
+    /// The path of a PEM file with CA certificates, or with the service's self-signed certificate.
+    CaFile(String),
+    /// Accepts any certificate. A man in the middle can read the password and impersonate the BMC.
+    Insecure,
 }
 
-/// A service.
 #[derive(Debug)]
-pub struct Https {
+pub struct HttpsService {
     agent: Agent,
-    base: String,
-    authorization: String,
+    base_url: String,
+    authorization_header: String,
 }
 
-impl Https {
-    /// Nothing is sent yet.
+impl HttpsService {
+    /// Creates the client without connecting.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the CA file cannot be read or contains no certificate.
     pub fn new(
         (host, port): (&str, u16),
         (user, password): (&str, &str),
-        trust: &Trust,
-        answer_time: Duration,
+        trust: &CertificateTrust,
+        response_timeout: Duration,
     ) -> Result<Self, Failure> {
         let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(Arc::new(
             rustls::crypto::aws_lc_rs::default_provider(),
         ));
         tls = match trust {
-            Trust::Anybody => tls.disable_verification(true),
-            Trust::File(path) => {
-                let text = std::fs::read(path).map_err(|e| untrusted(path, &e))?;
+            CertificateTrust::Insecure => tls.disable_verification(true),
+            CertificateTrust::CaFile(path) => {
+                let text = std::fs::read(path).map_err(|e| untrusted_failure(path, &e))?;
                 let certificates: Vec<Certificate<'static>> = parse_pem(&text)
                     .filter_map(|item| match item {
-                        Ok(PemItem::Certificate(one)) => Some(one),
+                        Ok(PemItem::Certificate(certificate)) => Some(certificate),
                         _ => None,
                     })
                     .collect();
                 if certificates.is_empty() {
-                    return Err(untrusted(path, &"no certificate is in it"));
+                    return Err(untrusted_failure(path, &"the file contains no certificate"));
                 }
                 tls.root_certs(RootCerts::new_with_certs(&certificates))
             }
@@ -64,60 +65,61 @@ impl Https {
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None)
-            .timeout_global(Some(answer_time))
+            .timeout_global(Some(response_timeout))
             .build();
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         let authorization = BASE64.encode(format!("{user}:{password}").as_bytes());
         Ok(Self {
             agent: config.new_agent(),
-            base: format!("https://{host}:{port}"),
-            authorization: format!("Basic {authorization}"),
+            base_url: format!("https://{host}:{port}"),
+            authorization_header: format!("Basic {authorization}"),
         })
     }
 }
 
-fn untrusted(path: &str, why: &dyn std::fmt::Display) -> Failure {
-    Failure::new(FailureKind::Untrusted, format!("{path}: {why}"))
+fn untrusted_failure(path: &str, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::new(FailureKind::Untrusted, format!("{path}: {reason}"))
 }
 
-impl Service for Https {
+impl RedfishService for HttpsService {
     fn now(&self) -> Instant {
         Instant::now()
     }
 
-    fn rest(&mut self, time: Duration) {
-        std::thread::sleep(time);
+    fn sleep(&mut self, duration: Duration) {
+        std::thread::sleep(duration);
     }
 
-    fn ask(&mut self, path: &str, body: Option<&Value>) -> Result<Reply, Failure> {
-        let address = format!("{}{path}", self.base);
-        let answer = match body {
+    fn request(&mut self, path: &str, body: Option<&Value>) -> Result<RedfishResponse, Failure> {
+        let url = format!("{}{path}", self.base_url);
+        let response = match body {
             None => self
                 .agent
-                .get(&address)
-                .header("Authorization", &self.authorization)
+                .get(&url)
+                .header("Authorization", &self.authorization_header)
                 .header("Accept", "application/json")
                 .call(),
             Some(body) => self
                 .agent
-                .post(&address)
-                .header("Authorization", &self.authorization)
+                .post(&url)
+                .header("Authorization", &self.authorization_header)
                 .header("Content-Type", "application/json")
                 .send(body.to_string()),
         };
-        let mut answer = answer.map_err(|e| failure(&e))?;
-        let status = answer.status().as_u16();
-        let text = answer.body_mut().with_config().limit(MAX_WEB_ANSWER).read_to_vec();
-        let text = text.map_err(|e| failure(&e))?;
-        Ok(Reply { status, body: serde_json::from_slice(&text).unwrap_or(Value::Null) })
+        let mut response = response.map_err(|e| classify_error(&e))?;
+        let status = response.status().as_u16();
+        let text =
+            response.body_mut().with_config().limit(MAX_REDFISH_RESPONSE_BYTES).read_to_vec();
+        let text = text.map_err(|e| classify_error(&e))?;
+        Ok(RedfishResponse { status, body: serde_json::from_slice(&text).unwrap_or(Value::Null) })
     }
 }
 
-fn failure(error: &ureq::Error) -> Failure {
+fn classify_error(error: &ureq::Error) -> Failure {
     let kind = match error {
         ureq::Error::Timeout(_) => FailureKind::TimedOut,
         ureq::Error::Rustls(rustls::Error::InvalidCertificate(_)) => FailureKind::Untrusted,
-        // What rustls says comes through the stream at times.
+        // rustls errors sometimes arrive wrapped in an I/O error.
         ureq::Error::Io(e) if e.to_string().contains("certificate") => FailureKind::Untrusted,
         ureq::Error::Io(_) | ureq::Error::HostNotFound | ureq::Error::ConnectionFailed => {
             FailureKind::Unreachable

@@ -1,11 +1,11 @@
 //! A client for BMCs that have a Redfish web service.
 //!
-//! If a service has several systems, the shipped agent takes the last one. It ignores the answer to
-//! a command, and waits for ever for a silent service. Here the system must be named, unless there
-//! is only one, and every answer must be about that system. Only the state `Off` counts as off. A
-//! machine that is still powering off, or whose state is null, does not.
+//! If a service has several systems, the shipped agent takes the last one. It also ignores the
+//! response to a command, and waits forever for a silent service. This client requires the system
+//! to be named unless there is only one, and checks that every response is about that system. Only
+//! the state `Off` counts as off, not `PoweringOff` or null.
 //!
-//! A [`Service`] carries the requests and has the clock. [`Https`] is the real one.
+//! A [`RedfishService`] carries the requests and has the clock. [`HttpsService`] is the real one.
 //! `tests/replay` has a simulated one.
 
 pub mod agent;
@@ -17,161 +17,176 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-pub use https::{Https, Trust};
+pub use https::{CertificateTrust, HttpsService};
 
 use crate::failure::{Failure, FailureKind};
-use crate::io::cassette::Play;
-use crate::io::{Asked, Recorder};
-use crate::limits::WEB_LOOK_PAUSE;
-pub use crate::program::{Order, Powered};
+use crate::io::cassette::RecordedResponse;
+use crate::io::{CassetteKey, Recorder};
+use crate::limits::REDFISH_POLL_INTERVAL;
+pub use crate::program::{PowerCommand, Powered};
 
-/// Where all systems of a service are.
-const SYSTEMS: &str = "/redfish/v1/Systems";
+const SYSTEMS_PATH: &str = "/redfish/v1/Systems";
 
-/// An answer of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    /// HTTP status.
+pub struct RedfishResponse {
     pub status: u16,
-    /// The body; null when it is none.
+    /// `Null` if the body is empty or not JSON.
     pub body: Value,
 }
 
-/// Carries questions to one service, and has the time.
-pub trait Service {
-    /// The present moment.
+/// The transport to one Redfish service. It also provides the clock, so that tests can use virtual
+/// time.
+pub trait RedfishService {
     fn now(&self) -> Instant;
-    /// Lets time pass.
-    fn rest(&mut self, time: Duration);
-    /// Gets a path; or, with a body, posts it there.
-    fn ask(&mut self, path: &str, body: Option<&Value>) -> Result<Reply, Failure>;
+    fn sleep(&mut self, duration: Duration);
+    /// Sends a GET, or a POST if there is a `body`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on connection errors, TLS errors and timeouts. An HTTP error status is returned as a
+    /// response.
+    fn request(&mut self, path: &str, body: Option<&Value>) -> Result<RedfishResponse, Failure>;
 }
 
-/// The system that is meant.
+/// The system to switch.
 #[derive(Clone, Debug, Default)]
 pub struct Target {
-    /// Its path; without one, the service has to have a single system.
-    pub system: Option<String>,
-    /// Its UUID as 32 digits, if somebody noted it: another machine is then refused.
-    pub guid: Option<String>,
+    /// If `None`, the service must have exactly one system.
+    pub system_path: Option<String>,
+    /// 32 lower-case hexadecimal digits. If set, a system with another UUID is rejected.
+    pub expected_guid: Option<String>,
     /// How long the power may take to change.
-    pub power_time: Duration,
+    pub power_timeout: Duration,
 }
 
-/// Gives an order, and looks until it is obeyed.
-pub fn obey(
-    service: &mut impl Service,
+/// Sends a command and polls until it has taken effect.
+///
+/// # Errors
+///
+/// Fails if the service is unreachable or rejects the login or the command, if the system cannot be
+/// identified, or if it does not report the requested power state in time.
+pub fn execute(
+    service: &mut impl RedfishService,
     target: &Target,
-    order: Order,
+    command: PowerCommand,
     recorder: Option<&Recorder>,
 ) -> Result<Powered, Failure> {
-    let mut asker = Asker { service, recorder };
-    let path = match &target.system {
+    let mut client = Client { service, recorder };
+    let path = match &target.system_path {
         Some(path) => path.trim_end_matches('/').to_owned(),
-        None => asker.only_system()?,
+        None => client.find_sole_system()?,
     };
-    let system = asker.system(&path, target)?;
-    let wanted = match order {
-        Order::Look => return state(&system),
-        Order::Interrupt => return asker.reset(&system, "Nmi")?.map_or(Ok(Powered(true)), Err),
-        Order::On => "On",
-        Order::Off => "ForceOff",
+    let system = client.fetch_system(&path, target)?;
+    let reset_type = match command {
+        PowerCommand::Status => return parse_power_state(&system),
+        PowerCommand::Nmi => {
+            return client.post_reset(&system, "Nmi")?.map_or(Ok(Powered(true)), Err);
+        }
+        PowerCommand::On => "On",
+        PowerCommand::Off => "ForceOff",
     };
-    let refused = asker.reset(&system, wanted)?;
-    let begun = asker.service.now();
+    let rejection = client.post_reset(&system, reset_type)?;
+    let started_at = client.service.now();
     loop {
-        let looked = asker.system(&path, target).and_then(|system| state(&system));
-        if looked == Ok(Powered(order == Order::On)) {
-            return looked;
+        let power =
+            client.fetch_system(&path, target).and_then(|system| parse_power_state(&system));
+        if power == Ok(Powered(command == PowerCommand::On)) {
+            return power;
         }
         // A service that has answered a command with an error may have carried it out anyway.
-        if let (Ok(_), Some(refused)) = (&looked, &refused) {
-            return Err(refused.clone());
+        if let (Ok(_), Some(rejection)) = (&power, &rejection) {
+            return Err(rejection.clone());
         }
-        if asker.service.now() >= begun + target.power_time {
-            looked?;
+        if client.service.now() >= started_at + target.power_timeout {
+            power?;
             return Err(Failure::new(FailureKind::VerifyFailed, "the power did not change"));
         }
-        asker.service.rest(WEB_LOOK_PAUSE);
+        client.service.sleep(REDFISH_POLL_INTERVAL);
     }
 }
 
-/// On and off are two words of several.
-fn state(system: &Value) -> Result<Powered, Failure> {
+/// Any state other than `On` and `Off`, such as `PoweringOff`, is a `NoReading` failure.
+fn parse_power_state(system: &Value) -> Result<Powered, Failure> {
     match system["PowerState"].as_str() {
         Some("On") => Ok(Powered(true)),
         Some("Off") => Ok(Powered(false)),
         other => {
-            let said = format!("the power state is {}", other.unwrap_or("not told"));
-            Err(Failure::new(FailureKind::NoReading, said))
+            let message = format!("the power state is {}", other.unwrap_or("not reported"));
+            Err(Failure::new(FailureKind::NoReading, message))
         }
     }
 }
 
-struct Asker<'a, S> {
+struct Client<'a, S> {
     service: &'a mut S,
     recorder: Option<&'a Recorder>,
 }
 
-impl<S: Service> Asker<'_, S> {
-    fn ask(&mut self, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        let begun = self.service.now();
-        let reply = self.service.ask(path, body)?;
+impl<S: RedfishService> Client<'_, S> {
+    fn request(&mut self, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
+        let started_at = self.service.now();
+        let reply = self.service.request(path, body)?;
         if let Some(recorder) = self.recorder {
-            let took = self.service.now().saturating_duration_since(begun);
-            let said = Play::Web { status: reply.status, body: used(&reply.body) };
-            recorder.note(&cassette_key(path, body), took, said);
+            let latency = self.service.now().saturating_duration_since(started_at);
+            let response = RecordedResponse::Http {
+                status: reply.status,
+                body: filter_used_properties(&reply.body),
+            };
+            recorder.record(&cassette_key(path, body), latency, response);
         }
-        let fails = |kind, said: &str| {
-            Err(Failure::new(kind, format!("{path}: {said} (status {})", reply.status)))
+        let fail = |kind, message: &str| {
+            Err(Failure::new(kind, format!("{path}: {message} (status {})", reply.status)))
         };
         match reply.status {
             200..=299 => Ok(reply.body),
-            401 => fails(FailureKind::Credentials, "the service does not accept this user"),
-            403 => fails(FailureKind::Refused, "the user may not do this"),
-            404 => fails(FailureKind::NoSuchPlug, "the service has no such system"),
-            _ => fails(FailureKind::Broken, "the service failed"),
+            401 => fail(FailureKind::Credentials, "the service does not accept this user"),
+            403 => fail(FailureKind::Refused, "the user may not do this"),
+            404 => fail(FailureKind::NoSuchPlug, "the service has no such system"),
+            _ => fail(FailureKind::Broken, "the service failed"),
         }
     }
 
-    fn only_system(&mut self) -> Result<String, Failure> {
-        let systems = self.ask(SYSTEMS, None)?;
+    fn find_sole_system(&mut self) -> Result<String, Failure> {
+        let systems = self.request(SYSTEMS_PATH, None)?;
         let members = systems["Members"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let paths: Vec<_> = members.iter().filter_map(|one| one["@odata.id"].as_str()).collect();
+        let paths: Vec<_> =
+            members.iter().filter_map(|entry| entry["@odata.id"].as_str()).collect();
         if let [only] = paths[..] {
             return Ok(only.trim_end_matches('/').to_owned());
         }
-        let said = format!("say which system: systems_uri is one of {}", paths.join(", "));
-        Err(Failure::new(FailureKind::NoSuchPlug, said))
+        let message =
+            format!("the system is ambiguous: set systems_uri to one of {}", paths.join(", "));
+        Err(Failure::new(FailureKind::NoSuchPlug, message))
     }
 
-    fn system(&mut self, path: &str, target: &Target) -> Result<Value, Failure> {
-        let system = self.ask(path, None)?;
-        let about = system["@odata.id"].as_str().unwrap_or_default().trim_end_matches('/');
-        if about != path {
-            let said = format!("asked for {path}, the service tells of {about:?}");
-            return Err(Failure::new(FailureKind::Broken, said));
+    fn fetch_system(&mut self, path: &str, target: &Target) -> Result<Value, Failure> {
+        let system = self.request(path, None)?;
+        let actual_path = system["@odata.id"].as_str().unwrap_or_default().trim_end_matches('/');
+        if actual_path != path {
+            let message = format!("requested {path}, but the service returned {actual_path:?}");
+            return Err(Failure::new(FailureKind::Broken, message));
         }
         let uuid = system["UUID"].as_str().unwrap_or_default().replace('-', "").to_lowercase();
-        if target.guid.as_ref().is_some_and(|guid| *guid != uuid) {
-            let said = format!("this is another machine: its UUID is {uuid:?}");
-            return Err(Failure::new(FailureKind::NoSuchPlug, said));
+        if target.expected_guid.as_ref().is_some_and(|guid| *guid != uuid) {
+            let message = format!("this is another machine: its UUID is {uuid:?}");
+            return Err(Failure::new(FailureKind::NoSuchPlug, message));
         }
         Ok(system)
     }
 
-    /// Sends the command. After a refusal, a status check decides, unless the login was refused.
-    fn reset(&mut self, system: &Value, wanted: &str) -> Result<Option<Failure>, Failure> {
+    /// Returns `Ok(Some(_))` for a failed POST that may still have taken effect. A rejected login
+    /// or an unsupported reset type is an `Err`.
+    fn post_reset(&mut self, system: &Value, reset_type: &str) -> Result<Option<Failure>, Failure> {
         let reset = &system["Actions"]["#ComputerSystem.Reset"];
         let allowed = reset["ResetType@Redfish.AllowableValues"].as_array();
         let Some(path) = reset["target"].as_str() else {
             return Err(Failure::new(FailureKind::Unsupported, "this system cannot be switched"));
         };
-        if allowed.is_some_and(|allowed| !allowed.iter().any(|one| one == wanted)) {
-            let said = format!("this system does not know {wanted}");
-            return Err(Failure::new(FailureKind::Unsupported, said));
+        if allowed.is_some_and(|allowed| !allowed.iter().any(|entry| entry == reset_type)) {
+            let message = format!("this system does not support the reset type {reset_type}");
+            return Err(Failure::new(FailureKind::Unsupported, message));
         }
-        match self.ask(path, Some(&json!({ "ResetType": wanted }))) {
+        match self.request(path, Some(&json!({ "ResetType": reset_type }))) {
             Ok(_) => Ok(None),
             Err(failure) if failure.kind == FailureKind::Credentials => Err(failure),
             Err(failure) => Ok(Some(failure)),
@@ -180,16 +195,16 @@ impl<S: Service> Asker<'_, S> {
 }
 
 /// Returns the key under which a cassette stores a GET, or a POST with `body`.
-pub fn cassette_key(path: &str, body: Option<&Value>) -> Asked {
+pub fn cassette_key(path: &str, body: Option<&Value>) -> CassetteKey {
     let line = match body {
         None => format!("get {path}"),
         Some(body) => format!("post {path} {body}"),
     };
-    Asked { line, switches: body.is_some() }
+    CassetteKey { request: line, changes_power: body.is_some() }
 }
 
-/// The parts of an answer that we use. Serial numbers, addresses and the like are left out.
-fn used(body: &Value) -> Value {
+/// Keeps serial numbers, addresses and the like out of recordings.
+fn filter_used_properties(body: &Value) -> Value {
     let names = ["@odata.id", "Members", "PowerState", "UUID", "Actions"];
     let kept = names.into_iter().filter_map(|name| Some((name, body.get(name)?.clone())));
     Value::Object(kept.map(|(name, value)| (name.to_owned(), value)).collect())

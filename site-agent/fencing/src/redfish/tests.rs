@@ -1,16 +1,16 @@
-//! The power states that a service may report.
+//! Tests the parsing of `PowerState`.
 
 use super::*;
 
 #[test]
-fn only_the_word_off_means_off() {
+fn only_exact_off_state_counts_as_off() {
     for state in [json!("PoweringOff"), json!("Paused"), json!(null), json!("off"), json!(0)] {
-        assert!(state_of(&state).is_err(), "{state}");
+        assert!(parse_state_value(&state).is_err(), "{state}");
     }
-    assert_eq!(state_of(&json!("Off")), Ok(Powered(false)));
-    assert!(state(&Value::Null).is_err());
+    assert_eq!(parse_state_value(&json!("Off")), Ok(Powered(false)));
+    assert!(parse_power_state(&Value::Null).is_err());
 }
 
-fn state_of(word: &Value) -> Result<Powered, Failure> {
-    state(&json!({ "PowerState": word }))
+fn parse_state_value(value: &Value) -> Result<Powered, Failure> {
+    parse_power_state(&json!({ "PowerState": value }))
 }

@@ -14,36 +14,35 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_sbd::core::times::Times;
-use tierce_sbd::core::to_send;
+use tierce_sbd::core::timeouts::SbdTimeouts;
+use tierce_sbd::core::write_quorum;
 use tokio::time::{sleep_until, timeout};
 
-pub(crate) use agent::check;
 pub use agent::main;
-pub use watch::Watchers;
+pub(crate) use agent::validate_parameters;
+pub use watch::DiskWatchers;
 
-use crate::core::{Answer, Order, Power};
+use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::Device;
 use crate::failure::{Failure, FailureKind};
 use crate::fencer::Settings;
 use crate::members::{Member, Members, Watchdog};
-use crate::request::Verb;
-use crate::verdict::{Reset, ResetEvidence};
-use crate::worth::is_set;
-use crate::{agents, text};
+use crate::reliability::is_flag_set;
+use crate::request::AgentAction;
+use crate::verdict::{ResetEvidence, ResetProof};
+use crate::{agents, parameter};
 
-/// The agent's name.
-pub const AGENT: &str = "fence_tierce_sbd";
-/// The agent's last line after a proof. The evidence and the watchdog's milliseconds follow.
-const ENDED: &str = "Ended:";
+pub const AGENT_PATH: &str = "fence_tierce_sbd";
+/// Starts the agent's last line after a proof. The evidence and the watchdog timeout in
+/// milliseconds follow.
+const PROOF_LINE_PREFIX: &str = "Ended:";
 
 /// How long a fencing waits for watchers that have just started.
-const FIRST_WRITES: Duration = Duration::from_secs(3);
+const WATCHER_STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why an SBD device could not prove that a node has ended.
+/// A condition that prevents an SBD device from proving that a node has reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, serde::Serialize, serde::Deserialize)]
-pub enum Obstacle {
-    /// The node has no watchdog for SBD.
+pub enum SbdObstacle {
     #[error("the node runs no SBD")]
     NoSbd,
     /// The device is diskless, and the node is not.
@@ -51,176 +50,197 @@ pub enum Obstacle {
     NeedsDisks,
     /// The watchdog might not fire.
     #[error("the node has a software watchdog or is a virtual machine")]
-    Software,
+    UntrustedWatchdog,
     /// The device has other disks than the node, or one of the two nodes has lost them.
     #[error("the node's writes do not show on enough disks of the device")]
-    Unseen,
+    WritesNotVisible,
 }
 
-impl Obstacle {
-    /// What is known without asking the device. `None` for any other kind of device.
-    pub fn of(device: &Device, member: &Member) -> Option<Self> {
+impl SbdObstacle {
+    /// Uses only the ring's view, without disk access. Returns `None` if there is no obstacle, the
+    /// boot is unknown or the device is not SBD.
+    pub fn detect(device: &Device, member: &Member) -> Option<Self> {
         let boot = member.boot.as_ref().filter(|_| device.is_sbd())?;
         let Some(watchdog) = boot.watchdog else { return Some(Self::NoSbd) };
-        let disks = disks(device);
-        let seen = disks.iter().filter(|disk| member.writes.contains(*disk)).count();
-        if disks.is_empty() && watchdog.disks > 0 {
+        let disks = configured_disks(device);
+        let visible = disks.iter().filter(|disk| member.written_disks.contains(*disk)).count();
+        if disks.is_empty() && watchdog.disk_count > 0 {
             Some(Self::NeedsDisks)
-        } else if !watchdog.hardware && !is_set(&device.parameters, "assume_watchdog") {
-            Some(Self::Software)
+        } else if !watchdog.is_hardware && !is_flag_set(&device.parameters, "assume_watchdog") {
+            Some(Self::UntrustedWatchdog)
         } else {
-            let few = !disks.is_empty() && seen < to_send(watchdog.disks.into());
-            (few && member.present).then_some(Self::Unseen)
+            let too_few = !disks.is_empty() && visible < write_quorum(watchdog.disk_count.into());
+            (too_few && member.is_in_ring).then_some(Self::WritesNotVisible)
         }
     }
 
-    /// What the operator can do. `device`: its name.
-    pub fn next_step(self, device: &str) -> Remedy {
+    pub fn remedy(self, device: &str) -> Remedy {
         match self {
             Self::NoSbd => remedy!("add [sbd] to its agent.toml, and restart tierce-agent there"),
             Self::NeedsDisks => Tierce::ClusterSet(&device, &"devices", &"DISK").into(),
-            Self::Software => remedy!(
+            Self::UntrustedWatchdog => remedy!(
                 "if it cannot pause and go on: {}",
                 Tierce::ClusterSet(&device, &"assume_watchdog", &1)
             ),
-            Self::Unseen => {
+            Self::WritesNotVisible => {
                 remedy!("on each node: {}; {device} needs the same disks", Tierce::SbdList)
             }
         }
     }
 }
 
-/// Whether a member with shared disks is not seen writing to some disk of this device.
-pub fn misses_a_disk(device: &Device, member: &Member) -> bool {
-    let has_disks = member.watchdog().is_some_and(|watchdog| watchdog.disks > 0);
-    device.is_sbd() && has_disks && disks(device).iter().any(|disk| !member.writes.contains(disk))
+/// True if the member uses shared disks, but its writes have not been observed on some disk of this
+/// device.
+pub fn has_unverified_disk(device: &Device, member: &Member) -> bool {
+    let has_disks = member.watchdog().is_some_and(|watchdog| watchdog.disk_count > 0);
+    device.is_sbd()
+        && has_disks
+        && configured_disks(device).iter().any(|disk| !member.written_disks.contains(disk))
 }
 
-fn disks(device: &Device) -> Vec<String> {
-    let named = device.parameters.get("devices").map_or("", |list| text::as_read(list));
-    text::list(named).collect()
+fn configured_disks(device: &Device) -> Vec<String> {
+    let devices = device.parameters.get("devices").map_or("", |list| parameter::unquote(list));
+    parameter::split_list(devices).collect()
 }
 
-/// The proof in the agent's output.
-pub(crate) fn read(stdout: &str) -> Option<Reset> {
-    let mut words = stdout.lines().next_back()?.strip_prefix(ENDED)?.split_whitespace();
-    let word = words.next()?;
-    let evidence = ResetEvidence::ALL.into_iter().find(|evidence| evidence.word() == word)?;
-    Some(Reset { evidence, watchdog_ms: words.next()?.parse().ok()? })
+/// Only the last line of the output counts.
+pub(crate) fn parse_reset_proof(stdout: &str) -> Option<ResetProof> {
+    let mut fields =
+        stdout.lines().next_back()?.strip_prefix(PROOF_LINE_PREFIX)?.split_whitespace();
+    let name = fields.next()?;
+    let evidence = ResetEvidence::ALL.into_iter().find(|evidence| evidence.as_str() == name)?;
+    Some(ResetProof { evidence, watchdog_timeout_ms: fields.next()?.parse().ok()? })
 }
 
 /// How long a proof takes for a node with this watchdog, if the node does not answer.
-pub fn silent(watchdog: Watchdog) -> Duration {
-    Times { watchdog: watchdog.timeout, grace: watchdog.grace }.silent()
+pub fn silent_proof_delay(watchdog: Watchdog) -> Duration {
+    SbdTimeouts { watchdog: watchdog.timeout, grace: watchdog.grace }.silent_wait()
 }
 
-fn fails(kind: FailureKind, said: impl AsRef<str>) -> Answer {
-    Answer::Failed(Failure::new(kind, said))
+fn failed_response(kind: FailureKind, message: impl AsRef<str>) -> DeviceResponse {
+    DeviceResponse::Failed(Failure::new(kind, message))
 }
 
-/// Gives one order. It starts again whenever the ring's view of the node changes, because the
-/// proof depends on that view.
-pub(crate) async fn carry_out(
+/// Restarts the command whenever the ring's view of the node changes, because the proof depends on
+/// that view.
+pub(crate) async fn execute_command(
     settings: &Settings,
-    order: &Order,
+    command: &DeviceCommand,
     stop: impl Future<Output = ()>,
-) -> Answer {
-    let disks = disks(&order.device);
+) -> DeviceResponse {
+    let disks = configured_disks(&command.device);
     let has_disks = !disks.is_empty();
-    let Some(node) = order.node.as_deref().filter(|_| order.verb != Verb::Describe) else {
-        return if has_disks || order.verb == Verb::Describe {
-            agents::run(settings, order, "", stop).await
+    let Some(node) = command.node.as_deref().filter(|_| command.action != AgentAction::Metadata)
+    else {
+        return if has_disks || command.action == AgentAction::Metadata {
+            agents::run_agent(settings, command, "", stop).await
         } else {
-            Answer::Done
+            DeviceResponse::Success
         };
     };
     let members = &settings.members;
-    let (mut stop, joins) = (pin!(stop), members.get(node).joins);
-    let mut news = members.subscribe();
+    let (mut stop, join_count) = (pin!(stop), members.get(node).join_count);
+    let mut updates = members.subscribe();
     let watched = async {
-        while has_disks && unverified(settings, node, &disks) == disks {
-            drop(news.changed().await);
+        while has_disks && unverified_disks(settings, node, &disks) == disks {
+            drop(updates.changed().await);
         }
     };
     tokio::select! {
-        () = &mut stop => return fails(FailureKind::Interrupted, "ended before it could answer"),
-        _ = timeout(FIRST_WRITES, watched) => {}
+        () = &mut stop => return failed_response(FailureKind::Interrupted, "the command was \
+             cancelled"),
+        _ = timeout(WATCHER_STARTUP_TIMEOUT, watched) => {}
     }
     loop {
         let member = members.get(node);
-        if member.joins != joins {
-            return fails(FailureKind::Interrupted, "the node has joined the ring again meanwhile");
+        if member.join_count != join_count {
+            return failed_response(
+                FailureKind::Interrupted,
+                "the node has joined the ring again meanwhile",
+            );
         }
         let (mut stopped, mut changed) = (false, false);
-        let until = async {
+        let interrupt = async {
             tokio::select! {
                 () = &mut stop => stopped = true,
-                () = members.changed(node, &member) => changed = true,
+                () = members.wait_for_change(node, &member) => changed = true,
             }
         };
-        let answer = match Obstacle::of(&order.device, &member) {
-            // The agent knows more about the disks, and the node may still answer a pill.
-            Some(obstacle) if obstacle != Obstacle::Unseen => {
-                let said = format!("{obstacle}; {}", obstacle.next_step(order.device.name()));
-                return fails(FailureKind::Unproven, said);
+        let response = match SbdObstacle::detect(&command.device, &member) {
+            // `WritesNotVisible` is left to the agent, which knows more about the disks. The node
+            // may still acknowledge a pill.
+            Some(obstacle) if obstacle != SbdObstacle::WritesNotVisible => {
+                let message = format!("{obstacle}; {}", obstacle.remedy(command.device.name()));
+                return failed_response(FailureKind::Unproven, message);
             }
             _ if has_disks => {
-                let facts = facts(&member, &unverified(settings, node, &disks));
-                agents::run(settings, order, &facts, until).await
+                let ring_parameters =
+                    format_ring_parameters(&member, &unverified_disks(settings, node, &disks));
+                agents::run_agent(settings, command, &ring_parameters, interrupt).await
             }
-            _ => diskless((members, node, &member), order, until).await,
+            _ => execute_diskless(members, node, &member, command, interrupt).await,
         };
         if stopped {
-            return fails(FailureKind::Interrupted, "ended before it could answer");
+            return failed_response(FailureKind::Interrupted, "the command was cancelled");
         }
         if !changed && members.get(node) == member {
-            return answer;
+            return response;
         }
     }
 }
 
-/// The disks on which the silence of a node proves nothing. If the two nodes have never shared a
-/// ring, this node's own writes must do. Outside a ring, nobody watches the disks.
-fn unverified(settings: &Settings, node: &str, disks: &[String]) -> Vec<String> {
-    let (own, victim) = (settings.members.get(&settings.node), settings.members.get(node));
-    let writes = if victim.joins > 0 { &victim.writes } else { &own.writes };
-    disks.iter().filter(|disk| own.present && !writes.contains(*disk)).cloned().collect()
+/// Returns the disks on which the node's silence proves nothing. If the two nodes never shared a
+/// ring, the local node's writes are used instead. Empty outside a ring, where no watchers run.
+fn unverified_disks(settings: &Settings, node: &str, disks: &[String]) -> Vec<String> {
+    let (local, victim) = (settings.members.get(&settings.local_node), settings.members.get(node));
+    let writes = if victim.join_count > 0 { &victim.written_disks } else { &local.written_disks };
+    disks.iter().filter(|disk| local.is_in_ring && !writes.contains(*disk)).cloned().collect()
 }
 
-/// What the ring knows, as parameters of the agent.
-fn facts(member: &Member, unverified: &[String]) -> String {
+fn format_ring_parameters(member: &Member, unverified: &[String]) -> String {
     let boot = member.boot.as_ref().map_or("", |boot| &boot.id);
-    let (isolated, unverified) = (u8::from(member.lost.is_some()), unverified.join(","));
+    let (isolated, unverified) = (u8::from(member.lost_since.is_some()), unverified.join(","));
     format!("boot_id={boot}\nisolated={isolated}\nunverified={unverified}\n")
 }
 
-async fn diskless(
-    (members, node, member): (&Members, &str, &Member),
-    order: &Order,
-    until: impl Future<Output = ()>,
-) -> Answer {
+async fn execute_diskless(
+    members: &Members,
+    node: &str,
+    member: &Member,
+    command: &DeviceCommand,
+    interrupt: impl Future<Output = ()>,
+) -> DeviceResponse {
     let Some((boot, watchdog)) = member.boot.as_ref().and_then(|b| Some((&b.id, b.watchdog?)))
     else {
-        let said = "the ring has not seen the node arm a watchdog since it last joined";
-        return fails(FailureKind::Unproven, said);
+        let message = "the ring has not seen the node arm a watchdog since it last joined";
+        return failed_response(FailureKind::Unproven, message);
     };
-    match (order.verb, member.lost) {
-        (Verb::Status, None) => return Answer::Power(Power::On),
-        (Verb::Off | Verb::Reboot, None) => {
-            members.change(node, |member| member.reset = Some(boot.clone()));
+    match (command.action, member.lost_since) {
+        (AgentAction::Status, None) => return DeviceResponse::Power(PowerState::On),
+        (AgentAction::Off | AgentAction::Reboot, None) => {
+            members.update(node, |member| member.boot_to_reset = Some(boot.clone()));
         }
-        (Verb::Off | Verb::Reboot, Some(_)) => {}
-        _ => return fails(FailureKind::NoReading, "a watchdog cannot tell the power state"),
+        (AgentAction::Off | AgentAction::Reboot, Some(_)) => {}
+        _ => {
+            return failed_response(
+                FailureKind::NoReading,
+                "a watchdog cannot tell the power state",
+            );
+        }
     }
-    let proof_at = member.lost.map(|lost| lost + silent(watchdog)).filter(|at| *at <= order.until);
+    let proof_at = member
+        .lost_since
+        .map(|lost| lost + silent_proof_delay(watchdog))
+        .filter(|at| *at <= command.deadline);
     tokio::select! {
-        () = until => fails(FailureKind::Interrupted, ""),
-        () = sleep_until(proof_at.unwrap_or(order.until).into()) => match proof_at {
-            Some(_) => Answer::Reset(Reset {
+        () = interrupt => failed_response(FailureKind::Interrupted, ""),
+        () = sleep_until(proof_at.unwrap_or(command.deadline).into()) => match proof_at {
+            Some(_) => DeviceResponse::SelfReset(ResetProof {
                 evidence: ResetEvidence::Isolated,
-                watchdog_ms: watchdog.timeout.as_millis() as u64,
+                watchdog_timeout_ms: watchdog.timeout.as_millis() as u64,
             }),
-            None => fails(FailureKind::TimedOut, "the node was not out of the ring long enough"),
+            None => failed_response(FailureKind::TimedOut, "the node was not out of the ring long \
+                 enough"),
         },
     }
 }

@@ -1,98 +1,110 @@
-//! Diskless fencing. The guard's tests have the disks.
+//! Tests of diskless SBD fencing. `tests/sbd` covers shared disks.
 
 use std::time::{Duration, Instant};
 
 use tierce_tests::wait::{Wait, wait_for_async};
 
-use crate::io::World;
-use crate::members::{Boot, Members, Watchdog};
-use crate::{Action, Device, Fencer, Folders, Outcome, Proof, Request, Settings, Verdict};
+use crate::io::IoMode;
+use crate::members::{BootInfo, Members, Watchdog};
+use crate::{Action, AgentDirs, Device, Fencer, Outcome, Proof, Request, Settings, Verdict};
 
-const WATCHDOG: Watchdog = Watchdog {
+const HARDWARE_WATCHDOG: Watchdog = Watchdog {
     timeout: Duration::from_millis(300),
     grace: Duration::from_millis(100),
-    disks: 0,
-    hardware: true,
+    disk_count: 0,
+    is_hardware: true,
 };
 
-async fn fence(members: &Members, parameters: &[(&str, &str)], within: Duration) -> Outcome {
+async fn reboot_node(members: &Members, parameters: &[(&str, &str)], timeout: Duration) -> Outcome {
     let dir = tempfile::tempdir().unwrap();
-    let said = "<resource-agent><actions><action name='reboot'/></actions></resource-agent>";
-    let program = dir.path().join(super::AGENT);
+    let metadata = "<resource-agent><actions><action name='reboot'/></actions></resource-agent>";
+    let program = dir.path().join(super::AGENT_PATH);
     let write = r#"printf '#!/bin/sh\necho "%s"' "$1" >"$0"; chmod +x "$0""#;
-    // Another process writes it: a file that this one holds open for writing cannot be run.
+    // A child process writes the script, because a file that this process holds open for writing
+    // cannot be executed.
     let mut shell = std::process::Command::new("sh");
-    assert!(shell.args(["-c", write]).arg(&program).arg(said).status().unwrap().success());
-    let folders = Folders { fence: dir.path().to_owned(), ..Folders::default() };
-    let (world, members) = (World::default(), members.clone());
-    let settings = Settings { node: "n1".to_owned(), folders, world, members };
-    let device = Device::new("sbd", super::AGENT, parameters.iter().copied()).unwrap();
+    assert!(shell.args(["-c", write]).arg(&program).arg(metadata).status().unwrap().success());
+    let dirs = AgentDirs { fence_agents: dir.path().to_owned(), ..AgentDirs::default() };
+    let (io_mode, members) = (IoMode::default(), members.clone());
+    let settings = Settings { local_node: "n1".to_owned(), agent_dirs: dirs, io_mode, members };
+    let device = Device::new("sbd", super::AGENT_PATH, parameters.iter().copied()).unwrap();
     let fencer = Fencer::new(settings, vec![device], Vec::new()).unwrap();
-    fencer.fence(Request::new("n2", Action::Reboot, "a test", within)).await
+    fencer.fence(Request::new("n2", Action::Reboot, "a test", timeout)).await
 }
 
-fn members(watchdog: Option<Watchdog>, lost: bool) -> Members {
+fn members_with(watchdog: Option<Watchdog>, lost: bool) -> Members {
     let members = Members::default();
-    members.change("n2", |member| {
-        member.boot = Some(Boot { id: "7".to_owned(), dump: None, watchdog });
-        member.lost = lost.then(Instant::now);
+    members.update("n2", |member| {
+        member.boot = Some(BootInfo { id: "7".to_owned(), kdump: None, watchdog });
+        member.lost_since = lost.then(Instant::now);
     });
     members
 }
 
-const LONG: Duration = Duration::from_secs(30);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn a_lost_node_is_dead_when_its_watchdog_must_have_fired() {
-    let begun = Instant::now();
-    let outcome = fence(&members(Some(WATCHDOG), true), &[], LONG).await;
+async fn lost_node_is_dead_after_watchdog_timeout() {
+    let started_at = Instant::now();
+    let outcome =
+        reboot_node(&members_with(Some(HARDWARE_WATCHDOG), true), &[], FENCE_TIMEOUT).await;
     assert!(matches!(outcome.verdict, Verdict::Dead(Proof::SelfReset { .. })), "{outcome:?}");
-    assert!(begun.elapsed() >= Duration::from_millis(440));
+    assert!(started_at.elapsed() >= Duration::from_millis(440));
 }
 
 #[tokio::test]
-async fn a_watchdog_that_might_not_fire_proves_nothing() {
-    let software = Watchdog { hardware: false, ..WATCHDOG };
-    for (members, why) in [
+async fn missing_or_untrusted_watchdog_yields_no_proof() {
+    let software = Watchdog { is_hardware: false, ..HARDWARE_WATCHDOG };
+    for (members, reason) in [
         (Members::default(), "has not seen the node arm"),
-        (members(None, true), "runs no SBD"),
-        (members(Some(software), true), "assume_watchdog"),
-        (members(Some(Watchdog { disks: 1, ..WATCHDOG }), true), "can read its disks"),
+        (members_with(None, true), "runs no SBD"),
+        (members_with(Some(software), true), "assume_watchdog"),
+        (
+            members_with(Some(Watchdog { disk_count: 1, ..HARDWARE_WATCHDOG }), true),
+            "can read its disks",
+        ),
     ] {
-        let outcome = fence(&members, &[], LONG).await;
+        let outcome = reboot_node(&members, &[], FENCE_TIMEOUT).await;
         assert_eq!(outcome.verdict.proof(), None);
-        assert!(outcome.tries.last().unwrap().to_string().contains(why), "{outcome:?}");
+        assert!(outcome.attempts.last().unwrap().to_string().contains(reason), "{outcome:?}");
     }
-    let assumed = fence(&members(Some(software), true), &[("assume_watchdog", "1")], LONG).await;
+    let assumed = reboot_node(
+        &members_with(Some(software), true),
+        &[("assume_watchdog", "1")],
+        FENCE_TIMEOUT,
+    )
+    .await;
     assert!(assumed.verdict.proof().is_some(), "{assumed:?}");
 }
 
 #[tokio::test]
-async fn a_member_is_asked_to_reset_and_the_wait_begins_when_it_is_lost() {
-    let members = members(Some(WATCHDOG), false);
+async fn member_is_asked_to_reset_and_wait_starts_when_it_is_lost() {
+    let members = members_with(Some(HARDWARE_WATCHDOG), false);
     let ring = async {
         Wait::new("the request to reset", Duration::from_mins(5))
-            .every(Duration::from_millis(600))
-            .until_async(async || members.get("n2").reset.is_some())
+            .with_interval(Duration::from_millis(600))
+            .until_async(async || members.get("n2").boot_to_reset.is_some())
             .await;
-        members.change("n2", |member| member.lost = Some(Instant::now()));
+        members.update("n2", |member| member.lost_since = Some(Instant::now()));
         Instant::now()
     };
-    let (outcome, lost) = tokio::join!(fence(&members, &[], LONG), ring);
+    let (outcome, lost) = tokio::join!(reboot_node(&members, &[], FENCE_TIMEOUT), ring);
     assert!(outcome.verdict.proof().is_some(), "{outcome:?}");
     assert!(lost.elapsed() >= Duration::from_millis(400));
 }
 
 #[tokio::test]
-async fn a_node_that_joins_again_voids_the_wait() {
-    let members = members(Some(WATCHDOG), false);
+async fn rejoin_during_wait_yields_no_proof() {
+    let members = members_with(Some(HARDWARE_WATCHDOG), false);
     let ring = async {
         wait_for_async("the request to reset", Duration::from_mins(5), async || {
-            members.get("n2").reset.is_some()
+            members.get("n2").boot_to_reset.is_some()
         })
         .await;
-        members.change("n2", |member| (member.joins, member.lost) = (1, Some(Instant::now())));
+        members.update("n2", |member| {
+            (member.join_count, member.lost_since) = (1, Some(Instant::now()))
+        });
     };
-    let (outcome, ()) = tokio::join!(fence(&members, &[], LONG), ring);
+    let (outcome, ()) = tokio::join!(reboot_node(&members, &[], FENCE_TIMEOUT), ring);
     assert_eq!(outcome.verdict.proof(), None, "{outcome:?}");
 }

@@ -1,8 +1,8 @@
-//! Tells the disks of a node from copies of them.
+//! Distinguishes a node's real SBD disks from copies of them.
 //!
-//! On a copy, a running node looks as silent as a dead one. Only the time before a failure shows
-//! the difference: a member of the ring keeps writing to the real disk. So each node watches each
-//! disk all the time. The agent reads it, because a disk can hang a process.
+//! On a copy, a running node looks as silent as a dead one. The difference shows only before a
+//! failure, when a ring member keeps writing to the real disk. So each node watches each disk
+//! continuously. The reads run in an agent process, because a disk can hang its reader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -11,143 +11,163 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tierce_sbd::Disk;
-use tierce_sbd::core::format::{SECTORS, sectors_for};
+use tierce_sbd::core::format::{TOTAL_SECTORS, sectors_through_mailbox};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{AGENT, disks, silent};
+use super::{AGENT_PATH, configured_disks, silent_proof_delay};
 use crate::device::Device;
 use crate::fencer::Settings;
 use crate::members::{Member, Members};
 
-/// The time between two reads. A receiver writes twice as often.
-const PERIOD: Duration = Duration::from_millis(400);
-/// The pause before an agent that has ended starts again.
-const RETRY: Duration = Duration::from_secs(2);
+/// A receiver writes twice per interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+const AGENT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
-/// Keeps [`Member::writes`] up to date, until it is dropped.
+/// Keeps [`Member::written_disks`] up to date, until it is dropped.
 #[derive(Debug, Default)]
-pub struct Watchers(BTreeMap<String, JoinSet<()>>);
+pub struct DiskWatchers(BTreeMap<String, JoinSet<()>>);
 
-impl Watchers {
+impl DiskWatchers {
     /// Watches the disks of these devices, and no others. Needs a tokio runtime.
-    pub fn follow(&mut self, settings: &Settings, devices: &[Device]) {
-        let wanted: BTreeSet<_> = devices.iter().filter(|d| d.is_sbd()).flat_map(disks).collect();
+    pub fn set_devices(&mut self, settings: &Settings, devices: &[Device]) {
+        let wanted: BTreeSet<_> =
+            devices.iter().filter(|d| d.is_sbd()).flat_map(configured_disks).collect();
         self.0.retain(|disk, _| wanted.contains(disk));
-        for node in settings.members.all().keys() {
-            settings.members.change(node, |member| member.writes = &member.writes & &wanted);
+        for node in settings.members.snapshot().keys() {
+            settings
+                .members
+                .update(node, |member| member.written_disks = &member.written_disks & &wanted);
         }
         for disk in wanted {
             self.0.entry(disk.clone()).or_insert_with(|| {
-                let watcher = Watcher { disk, members: settings.members.clone(), seen: [].into() };
-                JoinSet::from_iter([watcher.run(settings.folders.fence.join(AGENT))])
+                let watcher = DiskWatcher {
+                    disk,
+                    members: settings.members.clone(),
+                    last_write_by_node: [].into(),
+                };
+                JoinSet::from_iter([watcher.run(settings.agent_dirs.fence_agents.join(AGENT_PATH))])
             });
         }
     }
 }
 
-struct Watcher {
+struct DiskWatcher {
     disk: String,
     members: Members,
-    /// When each node last wrote.
-    seen: BTreeMap<String, Instant>,
+    last_write_by_node: BTreeMap<String, Instant>,
 }
 
-impl Watcher {
+impl DiskWatcher {
     async fn run(mut self, agent: PathBuf) {
         loop {
-            let ended = self.listen(&agent).await;
+            let ended = self.run_agent(&agent).await;
             tracing::debug!(disk = self.disk, ?ended, "the watcher of an SBD disk has ended");
-            self.take(Instant::now(), "");
-            sleep(RETRY).await;
+            self.record_writers(Instant::now(), "");
+            sleep(AGENT_RESTART_DELAY).await;
         }
     }
 
     #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
-    async fn listen(&mut self, agent: &Path) -> io::Result<()> {
+    async fn run_agent(&mut self, agent: &Path) -> io::Result<()> {
         let mut command = Command::new(agent);
         command.arg("--action=watch").arg(format!("--devices={}", self.disk));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.kill_on_drop(true).spawn()?;
         let Some(output) = child.stdout.take() else { return Ok(()) };
         let mut lines = BufReader::new(output).lines();
-        let nobody = |_| Ok(Some(String::new()));
+        let no_writers = |_| Ok(Some(String::new()));
         while let Some(line) =
-            timeout(2 * PERIOD, lines.next_line()).await.unwrap_or_else(nobody)?
+            timeout(2 * POLL_INTERVAL, lines.next_line()).await.unwrap_or_else(no_writers)?
         {
-            self.take(Instant::now(), &line);
+            self.record_writers(Instant::now(), &line);
         }
         Ok(())
     }
 
-    /// Takes one line of [`report`].
-    fn take(&mut self, now: Instant, writers: &str) {
-        for (node, member) in self.members.all() {
+    /// `writers` is one line of `print_writers_loop`.
+    fn record_writers(&mut self, now: Instant, writers: &str) {
+        for (node, member) in self.members.snapshot() {
             if writers.split('\t').any(|writer| writer.eq_ignore_ascii_case(&node)) {
-                self.members.change(&node, |member| member.writes.extend([self.disk.clone()]));
-                self.seen.insert(node, now);
-            } else if self.seen.get(&node).is_some_and(|last| outlives(&member, now - *last)) {
-                self.members.change(&node, |member| member.writes.retain(|d| *d != self.disk));
+                self.members
+                    .update(&node, |member| member.written_disks.extend([self.disk.clone()]));
+                self.last_write_by_node.insert(node, now);
+            } else if self
+                .last_write_by_node
+                .get(&node)
+                .is_some_and(|last| has_outlived_watchdog(&member, now - *last))
+            {
+                self.members
+                    .update(&node, |member| member.written_disks.retain(|d| *d != self.disk));
             }
         }
     }
 }
 
-/// A node whose guard has died stays in the ring until its watchdog fires. It cannot stay longer.
-fn outlives(member: &Member, silence: Duration) -> bool {
-    member.present && member.watchdog().is_some_and(|dog| silence > silent(dog) + PERIOD)
+/// A node whose guard has died stays in the ring only until its watchdog fires. A member that is
+/// silent for longer is therefore not using this disk.
+fn has_outlived_watchdog(member: &Member, silence: Duration) -> bool {
+    member.is_in_ring
+        && member
+            .watchdog()
+            .is_some_and(|watchdog| silence > silent_proof_delay(watchdog) + POLL_INTERVAL)
 }
 
-/// The agent's side. After each read, it prints a line with the nodes that write, between tabs.
-/// It ends when nobody reads its output.
-pub(super) fn report(path: &Path) {
-    let (mut before, mut sectors) = (BTreeMap::new(), SECTORS);
+/// Runs in the agent process. After each read, prints a line of tab-separated nodes that are
+/// writing. Returns when stdout is closed.
+pub(super) fn print_writers_loop(path: &Path) {
+    let (mut previous, mut sectors) = (BTreeMap::new(), TOTAL_SECTORS);
     let mut disk = Disk::new(path);
     loop {
-        // A sender opens the path anew, and it may lead to another disk by then.
+        // Reopen the path as a sender would, because it may lead to another disk by now.
         disk.close();
-        let slots = disk.read(sectors).into_iter().flat_map(|image| image.slots());
-        let (mut now, mut writers) = (BTreeMap::new(), Vec::new());
+        let slots = disk.read_image(sectors).into_iter().flat_map(|image| image.slots());
+        let (mut current, mut writers) = (BTreeMap::new(), Vec::new());
         for (index, slot) in slots.filter_map(|(index, slot)| Some((index, slot?))) {
-            let changed = before.get(&index).filter(|(old, _)| *old != slot);
+            let changed = previous.get(&index).filter(|(old, _)| *old != slot);
             // The switch to a copy is one change. A writer makes two in a row.
-            if changed.is_some_and(|(_, again)| *again) {
+            if changed.is_some_and(|(_, changed_before)| *changed_before) {
                 writers.push(slot.name.to_string());
             }
-            now.insert(index, (slot, changed.is_some()));
+            current.insert(index, (slot, changed.is_some()));
         }
         // A new node takes the first free slot.
-        sectors = sectors_for(now.keys().next_back().map(|last| last + 1)).min(SECTORS);
-        before = now;
+        sectors = sectors_through_mailbox(current.keys().next_back().map(|last| last + 1))
+            .min(TOTAL_SECTORS);
+        previous = current;
         if writeln!(io::stdout(), "{}", writers.join("\t")).is_err() {
             return;
         }
-        std::thread::sleep(PERIOD);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::{Boot, Watchdog};
+    use crate::members::{BootInfo, Watchdog};
 
     #[test]
-    fn a_disk_stops_counting_if_a_member_outlives_its_silence() {
-        let (members, begun) = (Members::default(), Instant::now());
+    fn disk_becomes_unverified_if_silent_member_outlives_watchdog() {
+        let (members, started_at) = (Members::default(), Instant::now());
         let watchdog = Some(Watchdog { timeout: Duration::from_secs(5), ..Watchdog::default() });
-        let boot = Some(Boot { watchdog, ..Boot::default() });
-        members.change("n1", |member| (member.boot, member.present) = (boot, true));
-        let mut watcher = Watcher { disk: "d".into(), members: members.clone(), seen: [].into() };
-        let mut counts = |second, writers| {
-            watcher.take(begun + Duration::from_secs(second), writers);
-            members.get("n1").writes.contains("d")
+        let boot = Some(BootInfo { watchdog, ..BootInfo::default() });
+        members.update("n1", |member| (member.boot, member.is_in_ring) = (boot, true));
+        let mut watcher = DiskWatcher {
+            disk: "d".into(),
+            members: members.clone(),
+            last_write_by_node: [].into(),
         };
-        assert!(!counts(0, "n2") && counts(1, "n2\tN1"));
-        assert!(counts(6, ""), "its guard may have died");
-        assert!(!counts(8, "") && counts(9, "n1"));
-        members.change("n1", |member| member.present = false);
-        assert!(counts(99, ""), "it was lost when it fell silent");
+        let mut is_verified = |second, writers| {
+            watcher.record_writers(started_at + Duration::from_secs(second), writers);
+            members.get("n1").written_disks.contains("d")
+        };
+        assert!(!is_verified(0, "n2") && is_verified(1, "n2\tN1"));
+        assert!(is_verified(6, ""), "its guard may have died");
+        assert!(!is_verified(8, "") && is_verified(9, "n1"));
+        members.update("n1", |member| member.is_in_ring = false);
+        assert!(is_verified(99, ""), "it was lost when it fell silent");
     }
 }

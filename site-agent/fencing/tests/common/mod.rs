@@ -6,100 +6,99 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tierce_fencing::{Device, Fencer, Level, Settings, Target, World};
-use tierce_rig::bmc::{Bmc, USER};
-pub use tierce_rig::may_run;
+use tierce_fencing::{Device, Fencer, IoMode, Level, Settings, Target};
+use tierce_rig::bmc::{Bmc, CREDENTIALS};
+pub use tierce_rig::has_root_and_programs;
 use tierce_rig::net::Namespace;
 use tierce_rig::{Machine, Programs};
 
-pub const PASSWORD: &str = USER.1;
-pub const SOON: Duration = Duration::from_secs(20);
+pub const PASSWORD: &str = CREDENTIALS.1;
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether IPMI can be tried.
 pub fn may_run_ipmi() -> bool {
-    may_run(&["/usr/bin/ipmi_sim", "/usr/bin/ipmitool", "/usr/sbin/fence_ipmilan"])
+    has_root_and_programs(&["/usr/bin/ipmi_sim", "/usr/bin/ipmitool", "/usr/sbin/fence_ipmilan"])
 }
 
-/// The management network: everything of a test talks in it, and nothing from outside.
-pub fn network() -> Arc<Namespace> {
+/// Each test gets its own network namespace, isolated from the host.
+pub fn management_network() -> Arc<Namespace> {
     Arc::new(Namespace::new().unwrap())
 }
 
-/// Runs a test inside the management network.
-pub fn inside<T: Send>(network: &Namespace, test: impl Future<Output = T> + Send) -> T {
+pub fn block_on_in_namespace<T: Send>(
+    network: &Namespace,
+    test: impl Future<Output = T> + Send,
+) -> T {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(test)
     };
-    network.with(run).unwrap()
+    network.run_inside(run).unwrap()
 }
 
-/// A node that works, and its BMC at the usual port of the network's loopback.
-pub struct Node {
+/// A machine with a running workload. Its BMC listens on 127.0.0.1:623 in the management network.
+pub struct BmcNode {
     pub name: String,
     pub bmc: Bmc,
 }
 
-impl Node {
+impl BmcNode {
     pub fn new(name: &str, network: &Arc<Namespace>) -> Self {
-        let tool = Programs::folder().unwrap().path("tierce-rig-tool").unwrap();
-        let own = Arc::new(Namespace::new().unwrap());
-        let machine = Machine::new(name, &tool, &own).unwrap();
-        let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 623);
-        let bmc = Bmc::new(machine, network, at, work).unwrap();
+        let tool = Programs::locate().unwrap().path("tierce-rig-tool").unwrap();
+        let namespace = Arc::new(Namespace::new().unwrap());
+        let machine = Machine::new(name, &tool, &namespace).unwrap();
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 623);
+        let bmc = Bmc::new(machine, network, address, start_workload).unwrap();
         Self { name: name.to_owned(), bmc }
     }
 
     pub fn is_on(&self) -> bool {
-        self.bmc.machine().is_on()
+        self.bmc.lock_machine().is_on()
     }
 
-    /// Processes that work on the machine.
-    pub fn working(&self) -> usize {
-        self.bmc.machine().processes().len()
+    pub fn process_count(&self) -> usize {
+        self.bmc.lock_machine().processes().len()
     }
 
-    /// `fence_ipmilan` for this node, changed by more parameters.
-    pub fn ipmilan(&self, name: &str, more: &[(&str, &str)]) -> Device {
+    /// `overrides` adds or replaces parameters.
+    pub fn ipmilan_device(&self, name: &str, overrides: &[(&str, &str)]) -> Device {
         let mut parameters = vec![
             ("ip", "127.0.0.1"),
-            ("username", USER.0),
+            ("username", CREDENTIALS.0),
             ("password", PASSWORD),
             ("lanplus", "1"),
             ("cipher", "3"),
             ("pcmk_host_list", self.name.as_str()),
         ];
-        parameters.extend(more);
+        parameters.extend(overrides);
         Device::new(name, "stonith:fence_ipmilan", parameters).unwrap()
     }
 }
 
-/// Something that goes on working in ways that a polite end would not reach.
-fn work(machine: &Machine) {
-    let mut work = Command::new("sh");
-    work.args(["-c", "trap '' TERM HUP; setsid sleep 600 & while :; do sleep 0.05; done"]);
-    let work = machine.start("work", work, Path::new("/dev/null")).unwrap();
-    // The machine's power ends it.
-    std::mem::forget(work);
+/// The workload ignores SIGTERM and detaches a child, so a graceful stop would not end it.
+fn start_workload(machine: &Machine) {
+    let mut workload = Command::new("sh");
+    workload.args(["-c", "trap '' TERM HUP; setsid sleep 600 & while :; do sleep 0.05; done"]);
+    let workload = machine.start_process("work", workload, Path::new("/dev/null")).unwrap();
+    // Powering the machine off ends the workload.
+    std::mem::forget(workload);
 }
 
-pub fn fencer(devices: Vec<Device>, levels: Vec<Level>) -> Fencer {
-    fencer_in(World::Live, devices, levels)
+pub fn live_fencer(devices: Vec<Device>, levels: Vec<Level>) -> Fencer {
+    fencer_with_io_mode(IoMode::Live, devices, levels)
 }
 
-pub fn fencer_in(world: World, devices: Vec<Device>, levels: Vec<Level>) -> Fencer {
-    let settings = Settings { node: "here".to_owned(), world, ..Settings::default() };
+pub fn fencer_with_io_mode(io_mode: IoMode, devices: Vec<Device>, levels: Vec<Level>) -> Fencer {
+    let settings = Settings { local_node: "here".to_owned(), io_mode, ..Settings::default() };
     Fencer::new(settings, devices, levels).unwrap()
 }
 
-pub fn level(node: &str, index: u8, devices: &[&str]) -> Level {
+pub fn node_level(node: &str, index: u8, devices: &[&str]) -> Level {
     let devices = devices.iter().map(|d| (*d).to_owned()).collect();
     Level { target: Target::Node(node.to_owned()), index, devices }
 }
 
-/// Time that something took, with its result.
-pub async fn timed<T>(what: impl Future<Output = T>) -> (Duration, T) {
-    let begun = Instant::now();
-    let result = what.await;
-    (begun.elapsed(), result)
+pub async fn timed<T>(future: impl Future<Output = T>) -> (Duration, T) {
+    let started_at = Instant::now();
+    let result = future.await;
+    (started_at.elapsed(), result)
 }

@@ -2,160 +2,197 @@
 
 use std::time::Duration;
 
-use tierce_rig::guest::{Guest, How, Image, Plan, Watchdog};
-use tierce_rig::{Mono, until};
-use tierce_sbd::core::format::{Command, Message, State, Write};
+use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, Image, Watchdog};
+use tierce_rig::{MonoTime, poll_until};
+use tierce_sbd::core::format::{MailboxCommand, Message, SectorWrite, WatchdogState};
 use tierce_sbd::{Disk, admin};
 
-use super::{Disks, SBD, SOON, guard_program, name, shell};
+use super::{DEBIAN_SBD_PATH, SbdFixture, WAIT_TIMEOUT, guard_program, run_shell, slot_name};
 
-const FENCE: &str = "--plug=n1 --assume_watchdog=1 --power_timeout=60";
+const FENCE_ARGS: &str = "--plug=n1 --assume_watchdog=1 --power_timeout=60";
 
 fn may_run() -> bool {
     super::may_run() && tierce_rig::guest::may_run()
 }
 
-fn boot(disks: &Disks, image: Image) -> Guest {
-    let plan = Plan::new("n1", image).watchdog(Watchdog::Hardware);
-    plan.disk(disks.all[0].path()).boot().unwrap()
+fn boot_guest(disks: &SbdFixture, image: Image) -> Guest {
+    let plan = GuestBuilder::new("n1", image).watchdog(Watchdog::Hardware);
+    plan.disk(disks.disks[0].device_path()).boot().unwrap()
 }
 
-/// A guest with our guard and a watchdog of 5 s, and the guard's process ID.
-fn ours() -> (Disks, Guest, String) {
-    let disks = Disks::new(&[512], 5);
-    let guest = boot(&disks, Image::new().program(guard_program()));
+/// The watchdog timeout is 5 s. The returned string is the guard's process ID.
+fn boot_with_guard() -> (SbdFixture, Guest, String) {
+    let disks = SbdFixture::new(&[512], 5);
+    let guest = boot_guest(&disks, Image::new().program(guard_program()));
     let guard = "tierce-guard --socket /run/g --last-resort watchdog --sbd n1 --sbd-disk /dev/vda";
     let guard = guest.spawn(guard).unwrap();
-    disks.armed("n1");
+    disks.wait_until_armed("n1");
     (disks, guest, guard)
 }
 
-/// A guest with Debian's sbd, on a disk that we have created.
-fn theirs() -> (Disks, Guest) {
-    let disks = Disks::new(&[512], 5);
-    let guest =
-        boot(&disks, Image::new().program(SBD).file("/etc/passwd", "root:x:0:0::/:/bin/sh"));
+/// The disk is formatted by Tierce, not by sbd.
+fn boot_with_debian_sbd() -> (SbdFixture, Guest) {
+    let disks = SbdFixture::new(&[512], 5);
+    let guest = boot_guest(
+        &disks,
+        Image::new().program(DEBIAN_SBD_PATH).file("/etc/passwd", "root:x:0:0::/:/bin/sh"),
+    );
     let sbd = "mkdir -p /dev/shm; SBD_SYNC_RESOURCE_STARTUP=no SBD_PACEMAKER=no \
                sbd -d /dev/vda -P -P -n n1 -w /dev/watchdog -p /run/pid watch >/dev/console 2>&1";
     guest.run(sbd).unwrap();
-    let ping = || admin::ping(&mut Disk::new(disks.all[0].path()), name("n1"), name("host")).ok();
-    until(SOON, ping).expect("sbd does not answer a test");
+    let ping = || {
+        admin::ping(
+            &mut Disk::new(disks.disks[0].device_path()),
+            slot_name("n1"),
+            slot_name("host"),
+        )
+        .ok()
+    };
+    poll_until(WAIT_TIMEOUT, ping).expect("sbd does not answer a test");
     (disks, guest)
 }
 
-/// Fences the guest. It must have ended in this way before the proof.
-fn fences(disks: &Disks, guest: &Guest, more: &str, (evidence, how): (&str, How)) {
-    let sent = Mono::now();
-    let said = disks.agent(&format!("{FENCE} {more}")).unwrap();
-    let proved = Mono::now();
-    let end = guest.ended(SOON).unwrap_or_else(|| panic!("it runs: {:?}", guest.console()));
-    let (reset, proof) = (end.at.ms_since(sent), proved.ms_since(sent));
-    println!("{more}: {evidence}; {:?} after {reset:.0} ms, proof after {proof:.0} ms", end.how);
-    assert!(said.contains(evidence) && reset < proof, "{said}");
-    assert_eq!(end.how, how);
+/// Fences the guest, and asserts that it ended in the expected way before the agent reported its
+/// proof.
+fn assert_fenced(
+    disks: &SbdFixture,
+    guest: &Guest,
+    extra_args: &str,
+    (evidence, expected_end): (&str, ExitCause),
+) {
+    let sent = MonoTime::now();
+    let output = disks.run_agent(&format!("{FENCE_ARGS} {extra_args}")).unwrap();
+    let proved = MonoTime::now();
+    let end = guest
+        .wait_for_exit(WAIT_TIMEOUT)
+        .unwrap_or_else(|| panic!("the guest is still running: {:?}", guest.console_lines()));
+    let (reset, proof) = (end.exited_at.ms_since(sent), proved.ms_since(sent));
+    println!(
+        "{extra_args}: {evidence}; {:?} after {reset:.0} ms, proof after {proof:.0} ms",
+        end.cause
+    );
+    assert!(output.contains(evidence) && reset < proof, "{output}");
+    assert_eq!(end.cause, expected_end);
 }
 
 #[test]
-fn a_pill_resets_the_machine_before_the_proof() {
+fn pill_resets_machine_before_proof() {
     if !may_run() {
         return;
     }
-    let (disks, guest, _) = ours();
-    let refused = disks.agent("-o reboot --plug=n1").unwrap_err();
+    let (disks, guest, _) = boot_with_guard();
+    let refused = disks.run_agent("-o reboot --plug=n1").unwrap_err();
     assert!(refused.contains("virtual machine"), "{refused}");
-    assert_eq!(guest.ended(Duration::from_secs(6)), None, "it pets while its mailbox is empty");
-    fences(&disks, &guest, "-o reboot", ("answered", How::Reset));
+    assert_eq!(
+        guest.wait_for_exit(Duration::from_secs(6)),
+        None,
+        "it pets while its mailbox is empty"
+    );
+    assert_fenced(&disks, &guest, "-o reboot", ("answered", ExitCause::Reset));
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn the_watchdog_resets_a_silent_machine_before_the_proof() {
+fn watchdog_resets_silent_machine_before_proof() {
     if !may_run() {
         return;
     }
-    for fault in ["kill -STOP GUARD", "kill -KILL GUARD", tierce_rig::guest::HANG] {
-        let (disks, guest, guard) = ours();
-        guest.send(&fault.replace("GUARD", &guard)).unwrap();
+    for fault in ["kill -STOP GUARD", "kill -KILL GUARD", tierce_rig::guest::HANG_KERNEL_COMMAND] {
+        let (disks, guest, guard) = boot_with_guard();
+        guest.run_detached(&fault.replace("GUARD", &guard)).unwrap();
         std::thread::sleep(Duration::from_secs(1));
-        fences(&disks, &guest, "-o reboot", ("silent", How::Watchdog));
+        assert_fenced(&disks, &guest, "-o reboot", ("silent", ExitCause::Watchdog));
     }
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn a_disk_that_hangs_resets_the_machine() {
+fn hung_disk_resets_machine() {
     if !may_run() {
         return;
     }
-    // A frozen file system blocks every write to the loop device that lies in it.
+    // Freezing a file system blocks every write to a loop device whose image is stored on it.
     let dir = tempfile::tempdir().unwrap();
-    let at = dir.path().join("frozen");
-    let _mounted = tierce_rig::Disk::new(&at).unwrap();
-    let disk = tierce_rig::SharedDisk::new(&at.join("image"), 512).unwrap();
-    admin::create(&mut Disk::new(disk.path()), Duration::from_secs(5)).unwrap();
-    let disks = Disks { all: vec![disk], dir: tempfile::tempdir().unwrap() };
-    let guest = boot(&disks, Image::new().program(guard_program()));
+    let mount_point = dir.path().join("frozen");
+    let _mounted = tierce_rig::Disk::new(&mount_point).unwrap();
+    let disk = tierce_rig::SharedDisk::new(&mount_point.join("image"), 512).unwrap();
+    admin::initialize_disk(&mut Disk::new(disk.device_path()), Duration::from_secs(5)).unwrap();
+    let disks = SbdFixture { disks: vec![disk], dir: tempfile::tempdir().unwrap() };
+    let guest = boot_guest(&disks, Image::new().program(guard_program()));
     let guard = "tierce-guard --socket /run/g --last-resort watchdog --sbd n1 --sbd-disk /dev/vda";
     guest.spawn(guard).unwrap();
-    disks.armed("n1");
-    shell(&format!("fsfreeze --freeze {}", at.display()));
-    let hung = Mono::now();
+    disks.wait_until_armed("n1");
+    run_shell(&format!("fsfreeze --freeze {}", mount_point.display()));
+    let hung = MonoTime::now();
     std::thread::sleep(Duration::from_secs(9));
-    shell(&format!("fsfreeze --unfreeze {}", at.display()));
-    let end = guest.ended(SOON).expect("it runs");
-    println!("a hung disk: {:?} after {:.0} ms", end.how, end.at.ms_since(hung));
-    assert!(end.at.since(hung) < Duration::from_secs(8));
+    run_shell(&format!("fsfreeze --unfreeze {}", mount_point.display()));
+    let end = guest.wait_for_exit(WAIT_TIMEOUT).expect("the guest is still running");
+    println!("a hung disk: {:?} after {:.0} ms", end.cause, end.exited_at.ms_since(hung));
+    assert!(end.exited_at.duration_since(hung) < Duration::from_secs(8));
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn our_receiver_obeys_sbd() {
+fn guard_executes_messages_from_debian_sbd() {
     if !may_run() {
         return;
     }
-    for (message, how) in [("reset", How::Reset), ("off", How::PowerOff), ("crashdump", How::Panic)]
+    for (message, expected_end) in
+        [("reset", ExitCause::Reset), ("off", ExitCause::PowerOff), ("crashdump", ExitCause::Panic)]
     {
-        let (disks, guest, _) = ours();
-        shell(&format!("{SBD} -d {} ping n1", disks.path(0)));
-        let _sender = disks.sbd_sends("n1", message);
-        assert_eq!(guest.ended(SOON).map(|end| end.how), Some(how));
+        let (disks, guest, _) = boot_with_guard();
+        run_shell(&format!("{DEBIAN_SBD_PATH} -d {} ping n1", disks.disk_path(0)));
+        let _sender = disks.spawn_sbd_message("n1", message);
+        assert_eq!(guest.wait_for_exit(WAIT_TIMEOUT).map(|end| end.cause), Some(expected_end));
     }
-    let (disks, guest, _) = ours();
-    let _sender = disks.sbd_sends("n1", "exit");
-    assert_eq!(guest.ended(Duration::from_secs(10)), None, "the watchdog has stopped");
-    assert_eq!(disks.slot("n1"), Some((State::Clean, false)));
+    let (disks, guest, _) = boot_with_guard();
+    let _sender = disks.spawn_sbd_message("n1", "exit");
+    assert_eq!(guest.wait_for_exit(Duration::from_secs(10)), None, "the watchdog has stopped");
+    assert_eq!(disks.read_slot("n1"), Some((WatchdogState::Stopped, false)));
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn sbd_obeys_our_sender() {
+fn debian_sbd_executes_messages_from_native_agent() {
     if !may_run() {
         return;
     }
-    for (more, how) in
-        [("-o reboot", How::Reset), ("-o off", How::PowerOff), ("--crashdump=1", How::Panic)]
-    {
-        let (disks, guest) = theirs();
-        assert_eq!(disks.agent(&format!("{FENCE} -o status")).as_deref(), Ok("Status: ON\n"));
-        fences(&disks, &guest, more, ("msgwait", how));
+    for (extra_args, expected_end) in [
+        ("-o reboot", ExitCause::Reset),
+        ("-o off", ExitCause::PowerOff),
+        ("--crashdump=1", ExitCause::Panic),
+    ] {
+        let (disks, guest) = boot_with_debian_sbd();
+        assert_eq!(
+            disks.run_agent(&format!("{FENCE_ARGS} -o status")).as_deref(),
+            Ok("Status: ON\n")
+        );
+        assert_fenced(&disks, &guest, extra_args, ("msgwait", expected_end));
     }
-    let (disks, guest) = theirs();
-    let exit = Message { command: Command::Exit, from: name("host"), number: None, boot: None };
-    Disk::new(disks.all[0].path()).write(&Write::mailbox(0, Some(&exit))).unwrap();
-    assert_eq!(guest.ended(Duration::from_secs(10)), None, "the watchdog has stopped");
+    let (disks, guest) = boot_with_debian_sbd();
+    let exit = Message {
+        command: MailboxCommand::Exit,
+        from: slot_name("host"),
+        nonce: None,
+        target_boot_id: None,
+    };
+    Disk::new(disks.disks[0].device_path())
+        .write_sector(&SectorWrite::for_mailbox(0, Some(&exit)))
+        .unwrap();
+    assert_eq!(guest.wait_for_exit(Duration::from_secs(10)), None, "the watchdog has stopped");
     assert_eq!(guest.run("ps | grep -c '[s]bd:' || true").unwrap(), "0");
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn sbd_needs_longer_for_its_own_node() {
+fn debian_sbd_sender_takes_over_ten_seconds() {
     if !may_run() {
         return;
     }
-    let (disks, guest) = theirs();
-    let sent = Mono::now();
-    shell(&format!("{SBD} -d {} message n1 reset", disks.path(0)));
-    let (done, end) = (Mono::now().ms_since(sent), guest.ended(SOON).unwrap());
-    println!("sbd: reset after {:.0} ms, done after {done:.0} ms", end.at.ms_since(sent));
+    let (disks, guest) = boot_with_debian_sbd();
+    let sent = MonoTime::now();
+    run_shell(&format!("{DEBIAN_SBD_PATH} -d {} message n1 reset", disks.disk_path(0)));
+    let (done, end) = (MonoTime::now().ms_since(sent), guest.wait_for_exit(WAIT_TIMEOUT).unwrap());
+    println!("sbd: reset after {:.0} ms, done after {done:.0} ms", end.exited_at.ms_since(sent));
     assert!(done > 10_000.0);
 }

@@ -10,14 +10,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::unistd::Pid;
-use tierce_guard::{BootTime, ClientError, GuardClient, Role};
+use tierce_guard::{BootTime, ClientError, ClientRole, GuardClient};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::limits::{RETRY_MAX, RETRY_MIN};
-use crate::{Arming, Asked, GuardLink, News};
+use crate::limits::{MAX_RECONNECT_BACKOFF, MIN_RECONNECT_BACKOFF};
+use crate::{ArmState, GuardLink, GuardLinkEvent, SentRequest};
 
-/// Why there is no connection to the guard.
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
     #[error(transparent)]
@@ -26,66 +25,75 @@ enum ConnectError {
     Register(std::io::Error),
 }
 
-/// The client's descriptor, as the runtime wants it.
-pub(crate) struct Fd(pub(crate) GuardClient);
+/// Adapts the client to `AsyncFd`, which requires `AsRawFd`.
+pub(crate) struct ClientFd(pub(crate) GuardClient);
 
-impl AsRawFd for Fd {
+impl AsRawFd for ClientFd {
     fn as_raw_fd(&self) -> RawFd {
         self.0.as_fd().as_raw_fd()
     }
 }
 
-/// The connection, and what is asked on it.
+pub(crate) struct PendingRequest {
+    pub(crate) seq: u32,
+    pub(crate) request: SentRequest,
+    pub(crate) sent_at: BootTime,
+}
+
 pub(crate) struct Connection {
-    pub(crate) fd: AsyncFd<Fd>,
-    pub(crate) pending: VecDeque<(u32, Asked, BootTime)>,
-    pub(crate) greeted: bool,
-    /// Whether the guard has listed all tickets that were armed when the connection began.
-    pub(crate) listed: bool,
+    pub(crate) fd: AsyncFd<ClientFd>,
+    pub(crate) pending: VecDeque<PendingRequest>,
+    pub(crate) is_hello_acked: bool,
+    /// The guard has listed all tickets that were armed when the connection was opened.
+    pub(crate) has_ticket_list: bool,
 }
 
 impl GuardLink {
-    /// Returns when there may be something to read.
+    /// May return spuriously. Never returns while there is no connection.
     pub async fn readable(&self) {
-        let Some(link) = &self.link else { return std::future::pending().await };
-        match link.fd.readable().await {
+        let Some(connection) = &self.connection else { return std::future::pending().await };
+        match connection.fd.readable().await {
             Ok(mut ready) => ready.clear_ready(),
-            Err(_) => std::future::pending().await, // the runtime ends
+            Err(_) => std::future::pending().await, // the runtime is shutting down
         }
     }
 
     pub(crate) fn connect(&mut self, now: BootTime) {
-        self.next_try = now.after(self.pause);
-        self.pause = (self.pause * 2).min(RETRY_MAX);
+        self.next_connect_at = now.saturating_add(self.reconnect_backoff);
+        self.reconnect_backoff = (self.reconnect_backoff * 2).min(MAX_RECONNECT_BACKOFF);
         let connected = GuardClient::connect(&self.settings.socket).map_err(ConnectError::from);
-        match connected.and_then(|client| greet(client, self.times.margin, now)) {
-            Ok(link) => self.link = Some(link),
-            Err(why) if self.child.is_some() => {
-                if self.pause >= RETRY_MAX {
-                    self.missed(why.to_string());
+        match connected
+            .and_then(|client| start_handshake(client, self.timing.last_resort_margin, now))
+        {
+            Ok(connection) => self.connection = Some(connection),
+            Err(reason) if self.child.is_some() => {
+                if self.reconnect_backoff >= MAX_RECONNECT_BACKOFF {
+                    self.mark_lost(reason.to_string());
                 }
             }
-            Err(why) => match self.start() {
+            Err(reason) => match self.spawn_guard() {
                 // A guard that exits at once must not be started in a tight loop for ever.
-                Ok(true) if self.pause < RETRY_MAX => self.next_try = now.after(RETRY_MIN),
-                Ok(_) => self.missed(why.to_string()),
-                Err(error) => self.missed(format!("it cannot be started: {error}")),
+                Ok(true) if self.reconnect_backoff < MAX_RECONNECT_BACKOFF => {
+                    self.next_connect_at = now.saturating_add(MIN_RECONNECT_BACKOFF);
+                }
+                Ok(_) => self.mark_lost(reason.to_string()),
+                Err(error) => self.mark_lost(format!("it cannot be started: {error}")),
             },
         }
     }
 
-    /// Starts the guard, unless a service manager does. It gets its own process group, so that a
-    /// signal to the owner's group does not end it.
+    /// Returns `false` if a service manager runs the guard. The guard gets its own process group,
+    /// so that a signal to the owner's group does not end it.
     #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
-    fn start(&mut self) -> std::io::Result<bool> {
-        let Some(words) = &self.settings.program else { return Ok(false) };
-        let Some((program, arguments)) = words.split_first() else { return Ok(false) };
+    fn spawn_guard(&mut self) -> std::io::Result<bool> {
+        let Some(command_line) = &self.settings.program else { return Ok(false) };
+        let Some((program, arguments)) = command_line.split_first() else { return Ok(false) };
         let mut command = Command::new(program);
         command.args(arguments).arg("--socket").arg(&self.settings.socket);
         command.args(["--last-resort", &self.settings.last_resort.to_string()]);
         command.arg("--events").arg(self.settings.socket.with_extension("events"));
-        if self.resort().watchdog_device().is_some() {
-            let seconds = self.times.margin.as_secs().max(1).to_string();
+        if self.last_resort().watchdog_device().is_some() {
+            let seconds = self.timing.last_resort_margin.as_secs().max(1).to_string();
             command.args(["--watchdog-timeout", &seconds]);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
@@ -93,42 +101,45 @@ impl GuardLink {
         Ok(true)
     }
 
-    pub(crate) fn missed(&mut self, why: String) {
-        if self.lost.is_none() {
-            tracing::error!(%why, "the node guard is lost: nothing new is started");
-            self.news.push_back(News::Lost(why.clone()));
+    pub(crate) fn mark_lost(&mut self, reason: String) {
+        if self.loss_reason.is_none() {
+            tracing::error!(
+                reason = %reason,
+                "lost the connection to the guard; no resources will start"
+            );
+            self.events.push_back(GuardLinkEvent::GuardLost(reason.clone()));
         }
-        self.lost = Some(why);
-        for want in self.wants.values_mut() {
-            want.arming = Arming::Pending;
+        self.loss_reason = Some(reason);
+        for watched in self.tickets.values_mut() {
+            watched.arm_state = ArmState::Pending;
         }
     }
 
-    pub(crate) fn close(&mut self, why: String) {
-        self.hang_up();
-        self.missed(why);
+    pub(crate) fn fail_connection(&mut self, reason: String) {
+        self.disconnect();
+        self.mark_lost(reason);
     }
 
-    /// Closes the connection. The next one begins at once and sends every ticket again.
-    pub(crate) fn hang_up(&mut self) {
-        self.link = None;
-        self.out.clear();
-        self.pause = RETRY_MIN;
-        self.next_try = BootTime::default();
-        for want in self.wants.values_mut() {
-            want.registered = false;
+    /// The next `tick` reconnects without backoff, and every ticket is then resent.
+    pub(crate) fn disconnect(&mut self) {
+        self.connection = None;
+        self.send_queue.clear();
+        self.reconnect_backoff = MIN_RECONNECT_BACKOFF;
+        self.next_connect_at = BootTime::default();
+        for watched in self.tickets.values_mut() {
+            watched.has_sent_stop_command = false;
         }
     }
 
     /// Asks the guard to end, if this client or an earlier one has started it. The guard refuses
     /// while it watches a ticket.
-    pub fn shut_down(&mut self) {
-        let answers = self.link.take().and_then(|link| {
-            let found = getsockopt(&link.fd.get_ref().0.as_fd(), PeerCredentials);
-            found.ok().map(|peer| Pid::from_raw(peer.pid())).filter(|pid| pid.as_raw() > 1)
+    pub fn shut_down_guard(&mut self) {
+        let peer_pid = self.connection.take().and_then(|connection| {
+            let credentials = getsockopt(&connection.fd.get_ref().0.as_fd(), PeerCredentials);
+            credentials.ok().map(|peer| Pid::from_raw(peer.pid())).filter(|pid| pid.as_raw() > 1)
         });
-        let started = self.child.as_ref().map(|child| Pid::from_raw(child.id().cast_signed()));
-        if let (Some(_), Some(pid)) = (&self.settings.program, answers.or(started)) {
+        let child_pid = self.child.as_ref().map(|child| Pid::from_raw(child.id().cast_signed()));
+        if let (Some(_), Some(pid)) = (&self.settings.program, peer_pid.or(child_pid)) {
             let _ = kill(pid, Signal::SIGTERM);
         }
         if let Some(child) = &mut self.child {
@@ -137,20 +148,24 @@ impl GuardLink {
     }
 }
 
-fn greet(
+fn start_handshake(
     mut client: GuardClient,
     margin: Duration,
     now: BootTime,
 ) -> Result<Connection, ConnectError> {
-    let seq = client.hello(Role::Agent, margin)?;
+    let seq = client.send_hello(ClientRole::Agent, margin)?;
     // SAFETY: the client owns its descriptor, which stays open and the same for as long as it
     // lives; the `AsyncFd` owns the client and nothing takes it out.
-    let fd = unsafe { AsyncFd::register_with_interest(Fd(client), Interest::READABLE) };
+    let fd = unsafe { AsyncFd::register_with_interest(ClientFd(client), Interest::READABLE) };
     let fd = fd.map_err(|error| ConnectError::Register(error.into()))?;
     Ok(Connection {
         fd,
-        pending: VecDeque::from([(seq, Asked::Hello, now)]),
-        greeted: false,
-        listed: false,
+        pending: VecDeque::from([PendingRequest {
+            seq,
+            request: SentRequest::Hello,
+            sent_at: now,
+        }]),
+        is_hello_acked: false,
+        has_ticket_list: false,
     })
 }

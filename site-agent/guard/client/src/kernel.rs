@@ -1,57 +1,62 @@
-//! Passes leases on to the kernel. That works without a guard, and for leases without end.
+//! Publishes leases for enforcement by the kernel. This also works without a guard, and for leases
+//! that never expire.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_containment::{Lease, Publisher, Registration, Registry, TicketDirectory};
-use tierce_guard::{BootTime, Ticket, boot_now};
+use tierce_containment::{GuardRegistration, Lease, LeasePublisher, Registry, TicketDirectory};
+use tierce_guard::{BootTime, Ticket, boottime_now};
 
-use crate::limits::REPUBLISH;
-use crate::{GuardLink, Watch};
+use crate::limits::REPUBLISH_INTERVAL;
+use crate::{GuardLink, TicketWatch};
 
 #[derive(Debug)]
-struct Entry {
-    publisher: Publisher,
-    /// The last attempt has failed, and the log says so.
+struct PublishedLease {
+    publisher: LeasePublisher,
+    /// Suppresses repeated log messages while publishing keeps failing.
     is_failing: bool,
-    /// The last attempt. A repetition within [`REPUBLISH`] is skipped.
-    last: Option<(Lease, BootTime)>,
+    /// An unchanged lease is not published again within `REPUBLISH_INTERVAL`.
+    last_attempt: Option<(Lease, BootTime)>,
 }
 
-/// The published leases of an agent or a node. It never waits. Without root it does nothing.
+/// The published leases of an agent or a node. No method waits, and nothing is published without
+/// root.
 #[derive(Debug)]
 pub struct KernelLeases {
     registry: Registry,
-    tickets: BTreeMap<String, Entry>,
+    tickets: BTreeMap<String, PublishedLease>,
 }
 
 impl KernelLeases {
-    /// `owner` must be that of the executor.
+    /// `owner` must match the owner name that the executor uses.
     pub fn new(owner: &str) -> Self {
         Self { registry: Registry::new(owner), tickets: BTreeMap::new() }
     }
 
     /// The place where the guard finds the ticket's cgroups.
     pub fn directory(&self, ticket: &str) -> TicketDirectory {
-        self.registry.ticket(ticket)
+        self.registry.ticket_dir(ticket)
     }
 
-    /// Call it before any start under the ticket, and at each renewal.
+    /// Must be called before anything starts under the ticket, and at each renewal. Failures are
+    /// only logged.
     pub fn publish(&mut self, ticket: &str, lease: Lease) {
         if !Registry::is_available() {
             return;
         }
-        let new = Entry {
-            publisher: Publisher::new(self.directory(ticket)),
+        let new = PublishedLease {
+            publisher: LeasePublisher::new(self.directory(ticket)),
             is_failing: false,
-            last: None,
+            last_attempt: None,
         };
         let entry = self.tickets.entry(ticket.to_owned()).or_insert(new);
-        let now = boot_now();
-        if entry.last.is_some_and(|(last, at)| last == lease && now < at.after(REPUBLISH)) {
+        let now = boottime_now();
+        if entry.last_attempt.is_some_and(|(last, attempted_at)| {
+            last == lease && now < attempted_at.saturating_add(REPUBLISH_INTERVAL)
+        }) {
             return;
         }
-        entry.last = Some((lease, now));
+        entry.last_attempt = Some((lease, now));
         let result = entry.publisher.publish(lease);
         let was_failing = std::mem::replace(&mut entry.is_failing, result.is_err());
         if let (Err(error), false) = (result, was_failing) {
@@ -60,16 +65,18 @@ impl KernelLeases {
     }
 
     /// Ends the ticket's lease now, also one that an earlier process has published.
-    pub fn end(&mut self, ticket: &str) {
-        Registration::remove(self.directory(ticket));
-        let now = Duration::from_nanos(boot_now().0);
-        if let Some(lease) = self.directory(ticket).lease().filter(|lease| lease.cut_at > now) {
-            self.publish(ticket, Lease { stop_at: now, cut_at: now, ..lease });
+    pub fn expire(&mut self, ticket: &str) {
+        GuardRegistration::remove(self.directory(ticket));
+        let now = Duration::from_nanos(boottime_now().0);
+        if let Some(lease) =
+            self.directory(ticket).read_lease().filter(|lease| lease.egress_cutoff_at > now)
+        {
+            self.publish(ticket, Lease { stop_at: now, egress_cutoff_at: now, ..lease });
         }
         self.tickets.remove(ticket);
     }
 
-    /// Lets the leases of all other tickets run out.
+    /// Forgets the tickets that are not held. Their published leases expire by themselves.
     pub fn retain(&mut self, is_held: impl Fn(&str) -> bool) {
         self.tickets.retain(|ticket, _| is_held(ticket));
     }
@@ -77,15 +84,15 @@ impl KernelLeases {
 
 impl GuardLink {
     /// Lets a new guard take the ticket over, even if this process is dead or frozen by then.
-    pub(crate) fn save_registration(&self, ticket: Ticket, watch: &Watch) {
-        let Some(directory) = watch.directory.filter(|_| self.is_on()) else { return };
-        let registration = Registration {
-            socket: self.settings.socket.clone(),
+    pub(crate) fn save_registration(&self, ticket: Ticket, watch: &TicketWatch) {
+        let Some(directory) = watch.directory.filter(|_| self.is_enabled()) else { return };
+        let registration = GuardRegistration {
+            guard_socket: self.settings.socket.clone(),
             ticket: ticket.0,
             term: watch.term.0,
-            margin: self.times.margin,
-            budget: watch.budget,
-            stop_command: watch.stop.clone(),
+            watchdog_margin: self.timing.last_resort_margin,
+            stop_budget: watch.stop_budget,
+            stop_command: watch.stop_command.clone(),
         };
         if let Err(error) = registration.save(directory) {
             tracing::warn!(ticket = ticket.0, %error, "a new guard would not know this ticket");

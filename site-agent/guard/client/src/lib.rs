@@ -1,17 +1,17 @@
-//! The client of the guard. It starts the guard, tells it what to watch, and notices its loss.
+//! The client of the guard. It starts the guard, arms tickets, and detects the loss of the guard.
 //!
-//! The agent uses it, and so does each node of a site. It never blocks. Its owner calls
-//! [`GuardLink::read`] when [`GuardLink::readable`] returns, and [`GuardLink::tick`] at
-//! [`GuardLink::poll_deadline`]. It needs a tokio runtime. All instants are on `CLOCK_BOOTTIME`.
+//! The agent and each node of a site use it. It needs a tokio runtime and never blocks. The owner
+//! calls `GuardLink::receive_replies` when [`GuardLink::readable`] returns, and [`GuardLink::tick`]
+//! at [`GuardLink::poll_deadline`]. All instants are on `CLOCK_BOOTTIME`.
 //!
 //! A guard may forget tickets when it restarts, but not when its client restarts. So the link
-//! sends each ticket again after each connect: first the stop command, then the lease. The owner
-//! starts nothing under a ticket until the guard has acknowledged it.
+//! resends each ticket after each connect: first the stop command, then the lease. The owner starts
+//! nothing under a ticket until the guard has acknowledged it.
 //!
 //! A ticket follows the site's lease or has a deadline of its own. One packet renews all tickets
 //! that follow the site's lease and have the site's stop budget. The others need a packet each.
 //!
-//! This is a crate of its own so that the guard depends on no runtime and no logger.
+//! This is a separate crate so that the guard depends on no runtime and no logger.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -29,631 +29,688 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::Duration;
 
-use tierce_containment::{Registration, TicketDirectory};
-use tierce_guard::limits::MAX_BATCH;
+use tierce_containment::{GuardRegistration, TicketDirectory};
+use tierce_guard::limits::MAX_BATCH_ENTRIES;
 use tierce_guard::{
-    ArmEntry, BootTime, ClientError, Code, EventKind, Lease, Reply, Ring, Status, Term, Ticket,
-    boot_now,
+    AckCode, ArmEntry, BootTime, ClientError, EventKind, Lease, Reply, SbdRingReport, Status, Term,
+    Ticket, boottime_now,
 };
 
-use connection::Connection;
+use connection::{Connection, PendingRequest};
 pub use kernel::KernelLeases;
-use limits::{REARM, REFUSALS, RETRY_MAX, RETRY_MIN, WINDOW};
+use limits::{
+    MAX_PENDING_REQUESTS, MAX_RECONNECT_BACKOFF, MIN_RECONNECT_BACKOFF, REARM_DELAY,
+    REFUSAL_REPORT_THRESHOLD,
+};
 pub use mode::GuardMode;
 
-/// Where the guard is, and how it is started.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The guard's socket.
     pub socket: PathBuf,
-    /// Whether a guard runs, and with which last resort.
     pub last_resort: GuardMode,
-    /// The guard's program and first arguments. `None`: a service manager starts and stops it.
+    /// The guard's program and leading arguments. `None` if a service manager runs the guard.
     pub program: Option<Vec<OsString>>,
 }
 
-/// The durations that the link works with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Times {
+pub struct GuardTiming {
     /// W: the guard takes its last resort this long before a deadline.
-    pub margin: Duration,
+    pub last_resort_margin: Duration,
     /// The time between the end of a ticket's stop budget and its deadline.
-    pub stretched: Duration,
-    /// The stop budget of the tickets that one packet renews.
-    pub budget: Duration,
-    /// A guard that does not answer for this long counts as lost.
-    pub answer: Duration,
+    pub stop_margin: Duration,
+    /// The site's stop budget. One packet renews all tickets that use it.
+    pub stop_budget: Duration,
+    /// A guard that does not respond for this long counts as lost.
+    pub response_timeout: Duration,
 }
 
-/// What the guard must know to watch a ticket.
 #[derive(Clone, Debug)]
-pub struct Watch {
-    /// The term of the grant.
+pub struct TicketWatch {
     pub term: Term,
-    /// The stop command: an absolute path and its arguments. Exit status 0 means "stopped".
-    pub stop: Vec<String>,
-    /// The time that the stop command gets.
-    pub budget: Duration,
-    /// The ticket's own deadline. `None`: it follows [`GuardLink::lease`].
+    /// An absolute path and its arguments. Exit status 0 means "stopped".
+    pub stop_command: Vec<String>,
+    pub stop_budget: Duration,
+    /// `None` if the ticket follows the site's lease.
     pub deadline: Option<BootTime>,
-    /// The list of its cgroups, if its lease is published through [`KernelLeases`].
+    /// The directory that lists the ticket's cgroups, if its lease is published through
+    /// [`KernelLeases`].
     pub directory: Option<TicketDirectory>,
 }
 
-/// How far the arming of a ticket is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arming {
-    /// The guard has not answered yet.
+pub enum ArmState {
+    /// The guard has not acknowledged the ticket yet, or has since intervened or been lost.
     Pending,
-    /// The guard watches the ticket.
     Armed,
     /// The guard has refused the last attempt. The link tries again.
-    Refused(Code),
+    Refused(AckCode),
 }
 
-/// What the guard has done, or what has happened to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
-    /// The guard watches a ticket now.
+pub enum GuardLinkEvent {
     Armed {
-        /// The ticket.
         ticket: Ticket,
-        /// Its term.
         term: Term,
     },
-    /// The guard has refused a ticket [`REFUSALS`] times in a row.
-    Refused {
-        /// The ticket.
+    /// The guard has refused a ticket [`REFUSAL_REPORT_THRESHOLD`] times in a row.
+    ArmRefused {
         ticket: Ticket,
-        /// The reason, for people.
-        why: String,
+        reason: String,
     },
-    /// The guard has begun or ended its own stop of a ticket, or has taken the last resort.
-    Acted {
-        /// The ticket.
+    /// The guard has started or finished its own stop of a ticket, or has taken the last resort.
+    Intervened {
         ticket: Ticket,
-        /// Which of these, for people.
-        what: &'static str,
+        description: &'static str,
     },
-    /// There is no guard now, for this reason.
-    Lost(String),
-    /// There is a guard again.
-    Back,
+    /// Carries the reason. Reported once per outage.
+    GuardLost(String),
+    GuardRestored,
 }
 
 #[derive(Clone, Debug)]
-struct Want {
-    watch: Watch,
+struct WatchedTicket {
+    watch: TicketWatch,
     /// The ticket is being revoked, so the site's renewals must not extend it.
-    pinned: bool,
-    registered: bool,
-    arming: Arming,
-    /// An earlier client armed it and the link has pinned it since. It needs its own renewals.
-    alone: bool,
+    is_pinned: bool,
+    has_sent_stop_command: bool,
+    arm_state: ArmState,
+    /// An earlier client armed the ticket and the link has pinned it since, so `ArmAll` does not
+    /// renew it.
+    needs_separate_renewal: bool,
     retry_at: Option<BootTime>,
-    refused: u32,
-    groups: Vec<i32>,
+    refusal_count: u32,
+    process_groups: Vec<i32>,
 }
 
-impl Want {
+impl WatchedTicket {
     fn is_armed(&self) -> bool {
-        self.arming == Arming::Armed
+        self.arm_state == ArmState::Armed
     }
 
-    /// Whether its own lease has run out, although the owner was renewing it. The guard may have
-    /// stopped it since. Arming it again would make the guard take its last resort for nothing.
-    fn has_lapsed(&self, times: &Times, now: BootTime) -> bool {
-        let own = self.watch.deadline.filter(|_| !self.pinned);
-        own.is_some_and(|deadline| times.lease(deadline, self.watch.budget).stop_at <= now)
+    /// True if the ticket's own lease ran out although the owner was renewing it. The guard may
+    /// have stopped the ticket since, and rearming it would trigger the last resort needlessly.
+    fn has_lease_expired(&self, timing: &GuardTiming, now: BootTime) -> bool {
+        let ticket_deadline = self.watch.deadline.filter(|_| !self.is_pinned);
+        ticket_deadline.is_some_and(|deadline| {
+            timing.lease_until(deadline, self.watch.stop_budget).stop_at <= now
+        })
     }
 }
 
-impl Times {
-    fn lease(&self, deadline: BootTime, budget: Duration) -> Lease {
-        Lease { stop_at: deadline.before(self.stretched).before(budget), deadline }
+impl GuardTiming {
+    fn lease_until(&self, deadline: BootTime, budget: Duration) -> Lease {
+        Lease {
+            stop_at: deadline.saturating_sub(self.stop_margin).saturating_sub(budget),
+            deadline,
+        }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Out {
+enum QueuedRequest {
     List(u32),
-    SetStop(Ticket),
+    SetStopCommand(Ticket),
     Arm(Ticket),
     Pin(Ticket),
-    /// Pins what an earlier client has armed.
-    Keep(Ticket),
-    Groups(Ticket),
+    /// Pins a ticket that an earlier client has armed.
+    PinInherited(Ticket),
+    SetProcessGroups(Ticket),
     Disarm(Ticket, Term),
     ArmAll,
-    Ring(Ring),
+    ReportRing(SbdRingReport),
     Status,
 }
 
+impl QueuedRequest {
+    /// The spelling in logs.
+    fn name(self) -> &'static str {
+        match self {
+            Self::List(_) => "list",
+            Self::SetStopCommand(_) => "set-stop-command",
+            Self::Arm(_) => "arm",
+            Self::Pin(_) => "pin",
+            Self::PinInherited(_) => "keep",
+            Self::SetProcessGroups(_) => "set-process-groups",
+            Self::Disarm(..) => "disarm",
+            Self::ArmAll => "arm-all",
+            Self::ReportRing(_) => "set-membership",
+            Self::Status => "status",
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum SentRequest {
     Hello,
-    Out(Out, Term),
+    Queued(QueuedRequest, Term),
 }
 
 /// The link to the guard of this machine.
 pub struct GuardLink {
     settings: Settings,
-    times: Times,
+    timing: GuardTiming,
     child: Option<Child>,
-    link: Option<Connection>,
-    out: VecDeque<Out>,
-    wants: BTreeMap<Ticket, Want>,
+    connection: Option<Connection>,
+    send_queue: VecDeque<QueuedRequest>,
+    tickets: BTreeMap<Ticket, WatchedTicket>,
     /// The terms under which an earlier client has armed tickets.
-    known: BTreeMap<Ticket, Term>,
-    deadline: Option<BootTime>,
-    next_try: BootTime,
-    pause: Duration,
-    lost: Option<String>,
-    news: VecDeque<News>,
+    inherited_terms: BTreeMap<Ticket, Term>,
+    site_deadline: Option<BootTime>,
+    next_connect_at: BootTime,
+    reconnect_backoff: Duration,
+    loss_reason: Option<String>,
+    events: VecDeque<GuardLinkEvent>,
     status: Option<Status>,
-    /// The guard has taken the last report of quorum.
-    is_member: bool,
+    /// The guard accepted the last ring report, and that report was not `Left`.
+    is_ring_member: bool,
 }
 
 impl GuardLink {
-    /// Makes the link. The first [`Self::tick`] connects.
-    pub fn new(settings: Settings, times: Times) -> Self {
+    /// Does not connect until the first [`Self::tick`].
+    pub fn new(settings: Settings, timing: GuardTiming) -> Self {
         Self {
             settings,
-            times,
+            timing,
             child: None,
-            link: None,
-            out: VecDeque::new(),
-            wants: BTreeMap::new(),
-            known: BTreeMap::new(),
-            deadline: None,
-            next_try: BootTime::default(),
-            pause: RETRY_MIN,
-            lost: None,
-            news: VecDeque::new(),
+            connection: None,
+            send_queue: VecDeque::new(),
+            tickets: BTreeMap::new(),
+            inherited_terms: BTreeMap::new(),
+            site_deadline: None,
+            next_connect_at: BootTime::default(),
+            reconnect_backoff: MIN_RECONNECT_BACKOFF,
+            loss_reason: None,
+            events: VecDeque::new(),
             status: None,
-            is_member: false,
+            is_ring_member: false,
         }
     }
 
-    /// Uses these times from now on.
-    pub fn follow(&mut self, times: Times) {
-        let before = std::mem::replace(&mut self.times, times);
-        if before.margin != times.margin && self.link.is_some() {
-            self.hang_up(); // only the greeting carries the margin
+    /// Reconnects if the last-resort margin has changed.
+    pub fn set_timing(&mut self, timing: GuardTiming) {
+        let previous = std::mem::replace(&mut self.timing, timing);
+        if previous.last_resort_margin != timing.last_resort_margin && self.connection.is_some() {
+            self.disconnect(); // only `Hello` carries the margin
         }
     }
 
-    /// The times in force.
-    pub fn times(&self) -> Times {
-        self.times
+    pub fn timing(&self) -> GuardTiming {
+        self.timing
     }
 
-    /// Whether the settings ask for a guard.
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.settings.last_resort != GuardMode::Off
     }
 
-    /// The configured last resort.
-    pub fn resort(&self) -> &GuardMode {
+    pub fn last_resort(&self) -> &GuardMode {
         &self.settings.last_resort
     }
 
-    /// Why there is no guard now, if so.
-    pub fn missing(&self) -> Option<&str> {
-        let greeted = self.link.as_ref().is_some_and(|l| l.greeted);
-        match &self.lost {
-            _ if !self.is_on() => Some("it is off"),
-            Some(why) => Some(why),
+    /// Returns `None` while a guard is connected and responsive.
+    pub fn unavailable_reason(&self) -> Option<&str> {
+        let greeted = self.connection.as_ref().is_some_and(|open| open.is_hello_acked);
+        match &self.loss_reason {
+            _ if !self.is_enabled() => Some("it is off"),
+            Some(reason) => Some(reason),
             None if !greeted => Some("it is being started"),
             None => None,
         }
     }
 
-    /// The next piece of news, oldest first.
-    pub fn poll_news(&mut self) -> Option<News> {
-        self.news.pop_front()
+    pub fn poll_event(&mut self) -> Option<GuardLinkEvent> {
+        self.events.pop_front()
     }
 
-    /// Whether the ticket's processes should be looked up for the last resort.
-    pub fn wants_groups(&self) -> bool {
+    /// Only the last resort `kill` uses process groups.
+    pub fn needs_process_groups(&self) -> bool {
         self.settings.last_resort == GuardMode::KILL
     }
 
-    // ---- what is wanted -----------------------------------------------------------------------
-
-    /// How far the arming of a ticket is. `None`: it is not wanted.
-    pub fn arming(&self, id: Ticket) -> Option<Arming> {
-        self.wants.get(&id).map(|want| want.arming)
+    /// Returns `None` if the ticket was never passed to `arm`, or has been disarmed.
+    pub fn arm_state(&self, id: Ticket) -> Option<ArmState> {
+        self.tickets.get(&id).map(|watched| watched.arm_state)
     }
 
-    /// Asks the guard to watch a ticket. It counts as not armed until the guard has answered.
-    pub fn want(&mut self, id: Ticket, mut watch: Watch) {
+    /// Asks the guard to watch a ticket. The state is `Pending` until the guard responds.
+    pub fn arm(&mut self, id: Ticket, mut watch: TicketWatch) {
         self.save_registration(id, &watch);
-        let old = self.wants.remove(&id);
-        let registered = old.as_ref().is_some_and(|w| {
-            w.registered && w.watch.stop == watch.stop && w.watch.directory == watch.directory
+        let old = self.tickets.remove(&id);
+        let registered = old.as_ref().is_some_and(|state| {
+            state.has_sent_stop_command
+                && state.watch.stop_command == watch.stop_command
+                && state.watch.directory == watch.directory
         });
-        let same_term = old.as_ref().filter(|w| w.watch.term == watch.term);
-        watch.deadline = watch.deadline.or(same_term.and_then(|w| w.watch.deadline));
-        let want = Want {
-            pinned: same_term.is_some_and(|w| w.pinned),
-            alone: self.known.get(&id) == Some(&watch.term) || same_term.is_some_and(|w| w.alone),
+        let same_term = old.as_ref().filter(|state| state.watch.term == watch.term);
+        watch.deadline = watch.deadline.or(same_term.and_then(|state| state.watch.deadline));
+        let watched = WatchedTicket {
+            is_pinned: same_term.is_some_and(|state| state.is_pinned),
+            needs_separate_renewal: self.inherited_terms.get(&id) == Some(&watch.term)
+                || same_term.is_some_and(|state| state.needs_separate_renewal),
             watch,
-            registered,
-            arming: Arming::Pending,
+            has_sent_stop_command: registered,
+            arm_state: ArmState::Pending,
             retry_at: None,
-            refused: 0,
-            groups: old.map(|w| w.groups).unwrap_or_default(),
+            refusal_count: 0,
+            process_groups: old.map(|state| state.process_groups).unwrap_or_default(),
         };
-        self.wants.insert(id, want);
+        self.tickets.insert(id, watched);
         if !registered {
-            self.out.push_back(Out::SetStop(id));
+            self.send_queue.push_back(QueuedRequest::SetStopCommand(id));
         }
-        self.out.push_back(Out::Arm(id));
-        self.pump();
+        self.send_queue.push_back(QueuedRequest::Arm(id));
+        self.flush_queue();
     }
 
-    /// Disarms a ticket. The owner has confirmed that nothing runs under it.
-    pub fn release(&mut self, id: Ticket, term: Term) {
-        if let Some(directory) = self.wants.get(&id).and_then(|want| want.watch.directory) {
-            Registration::remove(directory);
+    /// The owner must have confirmed that nothing runs under the ticket.
+    pub fn disarm(&mut self, id: Ticket, term: Term) {
+        if let Some(directory) = self.tickets.get(&id).and_then(|watched| watched.watch.directory) {
+            GuardRegistration::remove(directory);
         }
-        let had = self.wants.remove(&id).map(|w| w.watch.term);
-        self.out.retain(|o| {
-            !matches!(o, Out::SetStop(t) | Out::Arm(t) | Out::Pin(t)
-            | Out::Groups(t) if *t == id)
+        let watched_term = self.tickets.remove(&id).map(|state| state.watch.term);
+        self.send_queue.retain(|queued| {
+            !matches!(queued, QueuedRequest::SetStopCommand(t) | QueuedRequest::Arm(t) | QueuedRequest::Pin(t)
+            | QueuedRequest::SetProcessGroups(t) if *t == id)
         });
-        // The guard keeps what an earlier client has armed. An action of that client may still
-        // run, and only the guard's own stop ends it.
-        if let Some(had) = had {
-            let known = self.known.remove(&id).unwrap_or_default();
-            self.out.push_back(Out::Disarm(id, term.max(known).max(had)));
+        // A ticket that only an earlier client has armed stays armed. An action of that client may
+        // still run, and only the guard's own stop ends it.
+        if let Some(watched_term) = watched_term {
+            let inherited_term = self.inherited_terms.remove(&id).unwrap_or_default();
+            self.send_queue
+                .push_back(QueuedRequest::Disarm(id, term.max(inherited_term).max(watched_term)));
         }
-        self.pump();
+        self.flush_queue();
     }
 
-    /// Moves the deadline of the site's lease.
-    pub fn lease(&mut self, deadline: BootTime) {
-        self.deadline = Some(deadline);
-        if self.wants.is_empty() {
+    /// Extends all tickets that follow the site's lease, and retries unarmed ones.
+    pub fn renew_site_lease(&mut self, deadline: BootTime) {
+        self.site_deadline = Some(deadline);
+        if self.tickets.is_empty() {
             return;
         }
-        self.out.retain(|o| *o != Out::ArmAll);
-        let behind_pins =
-            self.out.iter().take_while(|o| matches!(o, Out::Pin(_) | Out::Keep(_))).count();
-        self.out.insert(behind_pins, Out::ArmAll);
-        let odd: Vec<Ticket> = self
-            .wants
+        self.send_queue.retain(|queued| *queued != QueuedRequest::ArmAll);
+        let behind_pins = self
+            .send_queue
             .iter()
-            .filter(|(_, w)| w.is_armed() && w.watch.deadline.is_none())
-            .filter(|(_, w)| w.alone || w.watch.budget != self.times.budget)
+            .take_while(|queued| {
+                matches!(queued, QueuedRequest::Pin(_) | QueuedRequest::PinInherited(_))
+            })
+            .count();
+        self.send_queue.insert(behind_pins, QueuedRequest::ArmAll);
+        let separate: Vec<Ticket> = self
+            .tickets
+            .iter()
+            .filter(|(_, state)| state.is_armed() && state.watch.deadline.is_none())
+            .filter(|(_, state)| {
+                state.needs_separate_renewal || state.watch.stop_budget != self.timing.stop_budget
+            })
             .map(|(id, _)| *id)
             .collect();
         let unarmed: Vec<Ticket> = self
-            .wants
+            .tickets
             .iter()
-            .filter(|(_, w)| !w.is_armed() && w.retry_at.is_none())
+            .filter(|(_, state)| !state.is_armed() && state.retry_at.is_none())
             .map(|(id, _)| *id)
             .collect();
-        for id in odd.into_iter().chain(unarmed) {
-            self.arm_again(id);
+        for id in separate.into_iter().chain(unarmed) {
+            self.queue_arm(id);
         }
-        self.pump();
+        self.flush_queue();
     }
 
-    /// The ticket is being revoked. It has this deadline, whatever the site's lease does.
-    pub fn pin(&mut self, id: Ticket, deadline: BootTime) {
-        let Some(want) = self.wants.get_mut(&id) else { return };
-        if !std::mem::replace(&mut want.pinned, true) {
-            self.out.push_front(Out::Pin(id));
+    /// Detaches a ticket that is being revoked from the site's lease, and gives it this deadline.
+    pub fn pin_deadline(&mut self, id: Ticket, deadline: BootTime) {
+        let Some(watched) = self.tickets.get_mut(&id) else { return };
+        if !std::mem::replace(&mut watched.is_pinned, true) {
+            self.send_queue.push_front(QueuedRequest::Pin(id));
         }
-        self.renew(id, deadline);
+        self.renew_ticket(id, deadline);
     }
 
     /// Moves a ticket's own deadline. The guard never shortens a lease.
-    pub fn renew(&mut self, id: Ticket, deadline: BootTime) {
-        let Some(want) = self.wants.get_mut(&id) else { return };
-        want.watch.deadline = Some(deadline);
-        self.arm_again(id);
-        self.pump();
+    pub fn renew_ticket(&mut self, id: Ticket, deadline: BootTime) {
+        let Some(watched) = self.tickets.get_mut(&id) else { return };
+        watched.watch.deadline = Some(deadline);
+        self.queue_arm(id);
+        self.flush_queue();
     }
 
-    /// The process groups of a ticket's dependents, for the last resort `kill`.
-    pub fn groups(&mut self, id: Ticket, groups: Vec<i32>) {
-        let Some(want) = self.wants.get_mut(&id) else { return };
-        if want.groups != groups {
-            want.groups = groups;
-            self.out.push_back(Out::Groups(id));
-            self.pump();
+    /// Sets the process groups of the ticket's dependents, for the last resort `kill`.
+    pub fn set_process_groups(&mut self, id: Ticket, groups: Vec<i32>) {
+        let Some(watched) = self.tickets.get_mut(&id) else { return };
+        if watched.process_groups != groups {
+            watched.process_groups = groups;
+            self.send_queue.push_back(QueuedRequest::SetProcessGroups(id));
+            self.flush_queue();
         }
     }
 
-    fn arm_again(&mut self, id: Ticket) {
-        if !self.out.contains(&Out::Arm(id)) {
-            self.out.push_back(Out::Arm(id));
+    fn queue_arm(&mut self, id: Ticket) {
+        if !self.send_queue.contains(&QueuedRequest::Arm(id)) {
+            self.send_queue.push_back(QueuedRequest::Arm(id));
         }
     }
 
-    // ---- the connection -----------------------------------------------------------------------
-
-    /// When `tick` has something to do.
+    /// Returns the time at which `tick` must next be called.
     pub fn poll_deadline(&self) -> Option<BootTime> {
-        if !self.is_on() {
+        if !self.is_enabled() {
             return None;
         }
-        let retries = self.wants.values().filter_map(|w| w.retry_at).min();
-        match &self.link {
-            None => Some(self.next_try),
-            Some(link) => {
-                let answer = link.pending.front().map(|(_, _, sent)| sent.after(self.times.answer));
-                [answer.filter(|_| self.lost.is_none()), retries].into_iter().flatten().min()
+        let retries = self.tickets.values().filter_map(|state| state.retry_at).min();
+        match &self.connection {
+            None => Some(self.next_connect_at),
+            Some(connection) => {
+                let response_deadline = connection
+                    .pending
+                    .front()
+                    .map(|request| request.sent_at.saturating_add(self.timing.response_timeout));
+                [response_deadline.filter(|_| self.loss_reason.is_none()), retries]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
         }
     }
 
-    /// Connects to the guard or starts it, notices its silence, and repeats refused armings.
+    /// Connects to the guard or starts it, detects response timeouts, and retries refused tickets.
     pub fn tick(&mut self, now: BootTime) {
-        if !self.is_on() {
+        if !self.is_enabled() {
             return;
         }
         if let Some(child) = &mut self.child
             && let Ok(Some(status)) = child.try_wait()
         {
             self.child = None;
-            tracing::warn!(%status, "the guard ended");
+            tracing::warn!(%status, "guard exited");
         }
-        if self.link.is_none() && now >= self.next_try {
+        if self.connection.is_none() && now >= self.next_connect_at {
             self.connect(now);
         }
-        let silent = self
-            .link
-            .as_ref()
-            .and_then(|l| l.pending.front())
-            .is_some_and(|p| now >= p.2.after(self.times.answer));
-        if silent {
-            self.missed("it does not answer: stopped or starved".to_owned());
+        let timed_out =
+            self.connection.as_ref().and_then(|open| open.pending.front()).is_some_and(|request| {
+                now >= request.sent_at.saturating_add(self.timing.response_timeout)
+            });
+        if timed_out {
+            self.mark_lost("it does not answer: stopped or starved".to_owned());
         }
         let due: Vec<Ticket> = self
-            .wants
+            .tickets
             .iter_mut()
-            .filter(|(_, w)| w.retry_at.is_some_and(|at| now >= at))
-            .filter_map(|(id, w)| {
-                w.retry_at = None;
-                (!w.has_lapsed(&self.times, now)).then_some(*id)
+            .filter(|(_, state)| state.retry_at.is_some_and(|retry_at| now >= retry_at))
+            .filter_map(|(id, state)| {
+                state.retry_at = None;
+                (!state.has_lease_expired(&self.timing, now)).then_some(*id)
             })
             .collect();
         for id in due {
-            self.arm_again(id);
+            self.queue_arm(id);
         }
-        self.pump();
+        self.flush_queue();
     }
 
-    /// Handles all replies that have arrived.
-    pub fn read(&mut self, now: BootTime) {
+    /// Drains the socket without blocking. A receive error closes the connection.
+    pub fn receive_replies(&mut self, now: BootTime) {
         loop {
-            let Some(link) = &mut self.link else { return };
-            match link.fd.get_mut().0.recv() {
-                Ok(Some(reply)) => self.reply(now, reply),
-                Ok(None) => return self.pump(),
-                Err(error) => return self.close(error.to_string()),
+            let Some(connection) = &mut self.connection else { return };
+            match connection.fd.get_mut().0.try_recv() {
+                Ok(Some(reply)) => self.handle_reply(now, reply),
+                Ok(None) => return self.flush_queue(),
+                Err(error) => return self.fail_connection(error.to_string()),
             }
         }
     }
 
-    fn reply(&mut self, now: BootTime, reply: Reply) {
+    fn handle_reply(&mut self, now: BootTime, reply: Reply) {
         match reply {
             Reply::Ack(ack) => {
-                if let Some(asked) = self.answered(ack.seq) {
-                    self.acknowledged(now, asked, ack.code);
+                if let Some(sent) = self.take_pending(ack.seq) {
+                    self.handle_ack(now, sent, ack.code);
                 }
             }
-            Reply::List { seq, entries } => {
-                self.answered(seq);
+            Reply::TicketList { seq, entries } => {
+                self.take_pending(seq);
                 for entry in &entries {
                     if entry.phase != 0 {
-                        self.known.insert(entry.ticket, entry.term);
-                        if self.wants.get(&entry.ticket).is_none_or(|want| want.pinned) {
-                            // The owner's renewals must not extend what it has not asked for.
-                            self.out.push_front(Out::Keep(entry.ticket));
+                        self.inherited_terms.insert(entry.ticket, entry.term);
+                        if self.tickets.get(&entry.ticket).is_none_or(|watched| watched.is_pinned) {
+                            // Site renewals must not extend a ticket that the owner has not armed
+                            // or is revoking.
+                            self.send_queue.push_front(QueuedRequest::PinInherited(entry.ticket));
                         }
                     }
                 }
                 match entries.last() {
-                    Some(last) if entries.len() >= MAX_BATCH => {
-                        self.out.push_front(Out::List(last.ticket.0.saturating_add(1)));
+                    Some(last) if entries.len() >= MAX_BATCH_ENTRIES => {
+                        self.send_queue
+                            .push_front(QueuedRequest::List(last.ticket.0.saturating_add(1)));
                     }
                     _ => {
-                        if let Some(link) = &mut self.link {
-                            link.listed = true;
+                        if let Some(connection) = &mut self.connection {
+                            connection.has_ticket_list = true;
                         }
-                        self.synchronise(now);
+                        self.resend_tickets(now);
                     }
                 }
             }
             Reply::Event { kind, ticket, .. } => {
-                let what = match kind {
-                    EventKind::StopBegun => "the guard stops it",
+                let description = match kind {
+                    EventKind::StopStarted => "the guard stops it",
                     EventKind::Stopped => "the guard has stopped it",
                     EventKind::StopFailed => "the guard's stop failed",
                     EventKind::Reset => "the guard took the last resort",
                 };
-                if let Some(want) = self.wants.get_mut(&ticket) {
-                    want.arming = Arming::Pending;
+                if let Some(watched) = self.tickets.get_mut(&ticket) {
+                    watched.arm_state = ArmState::Pending;
                 }
-                self.news.push_back(News::Acted { ticket, what });
+                self.events.push_back(GuardLinkEvent::Intervened { ticket, description });
             }
             Reply::Status(status) => {
-                self.answered(status.seq);
+                self.take_pending(status.seq);
                 self.status = Some(status);
             }
         }
     }
 
-    fn answered(&mut self, seq: u32) -> Option<Asked> {
-        let link = self.link.as_mut()?;
-        let at = link.pending.iter().position(|p| p.0 == seq)?;
-        // Answers come in order: what was asked before has had its answer, or never will.
-        link.pending.drain(..=at).next_back().map(|p| p.1)
+    fn take_pending(&mut self, seq: u32) -> Option<SentRequest> {
+        let connection = self.connection.as_mut()?;
+        let index = connection.pending.iter().position(|pending| pending.seq == seq)?;
+        // Replies arrive in order, so earlier requests that are still pending will never get one.
+        connection.pending.drain(..=index).next_back().map(|pending| pending.request)
     }
 
-    fn acknowledged(&mut self, now: BootTime, asked: Asked, code: Code) {
-        match (asked, code) {
-            (Asked::Hello, Code::Done) => {
-                self.pause = RETRY_MIN;
-                if let Some(link) = &mut self.link {
-                    link.greeted = true;
+    fn handle_ack(&mut self, now: BootTime, sent: SentRequest, code: AckCode) {
+        match (sent, code) {
+            (SentRequest::Hello, AckCode::Accepted) => {
+                self.reconnect_backoff = MIN_RECONNECT_BACKOFF;
+                if let Some(connection) = &mut self.connection {
+                    connection.is_hello_acked = true;
                 }
-                self.out.push_front(Out::List(0));
+                self.send_queue.push_front(QueuedRequest::List(0));
             }
-            (Asked::Hello, code) => {
-                self.close(format!("it refused the greeting ({code:?}): W is below its timeout"));
-                self.next_try = now.after(RETRY_MAX);
+            (SentRequest::Hello, code) => {
+                self.fail_connection(format!(
+                    "it refused the connection ({code:?}): the watchdog margin is below its timeout"
+                ));
+                self.next_connect_at = now.saturating_add(MAX_RECONNECT_BACKOFF);
             }
-            (Asked::Out(Out::Arm(id), term), Code::Done) => {
-                if let Some(want) = self.wants.get_mut(&id).filter(|w| w.watch.term == term) {
-                    if !want.is_armed() {
-                        self.news.push_back(News::Armed { ticket: id, term });
+            (SentRequest::Queued(QueuedRequest::Arm(id), term), AckCode::Accepted) => {
+                if let Some(watched) =
+                    self.tickets.get_mut(&id).filter(|state| state.watch.term == term)
+                {
+                    if !watched.is_armed() {
+                        self.events.push_back(GuardLinkEvent::Armed { ticket: id, term });
                     }
-                    want.arming = Arming::Armed;
-                    want.refused = 0;
-                    self.known.remove(&id);
+                    watched.arm_state = ArmState::Armed;
+                    watched.refusal_count = 0;
+                    self.inherited_terms.remove(&id);
                 }
             }
-            (Asked::Out(Out::Arm(id), _), code) => {
-                if self.arming(id) != Some(Arming::Refused(code)) {
-                    tracing::warn!(ticket = id.0, ?code, "the guard did not arm");
+            (SentRequest::Queued(QueuedRequest::Arm(id), _), code) => {
+                if self.arm_state(id) != Some(ArmState::Refused(code)) {
+                    tracing::warn!(
+                        ticket_id = id.0,
+                        reason = code.description(),
+                        "the guard did not arm"
+                    );
                 }
-                // BadTimes waits for the next lease; the others for the guard's own stop.
-                if let Some(want) = self.wants.get_mut(&id) {
-                    want.arming = Arming::Refused(code);
-                    want.retry_at = (code != Code::BadTimes).then(|| now.after(REARM));
-                    want.registered &= code != Code::NoStopCommand;
-                    want.refused += 1;
-                    if want.refused == REFUSALS {
-                        let why = format!("the node guard does not take it ({code:?})");
-                        self.news.push_back(News::Refused { ticket: id, why });
+                // After `BadTimes`, wait for the next lease. Other refusals are retried on a timer,
+                // because the guard may be running its own stop.
+                if let Some(watched) = self.tickets.get_mut(&id) {
+                    watched.arm_state = ArmState::Refused(code);
+                    watched.retry_at =
+                        (code != AckCode::InvalidLease).then(|| now.saturating_add(REARM_DELAY));
+                    watched.has_sent_stop_command &= code != AckCode::NoStopCommand;
+                    watched.refusal_count += 1;
+                    if watched.refusal_count == REFUSAL_REPORT_THRESHOLD {
+                        let reason = format!("the node guard refuses to arm the ticket ({code:?})");
+                        self.events.push_back(GuardLinkEvent::ArmRefused { ticket: id, reason });
                     }
                 }
-                if code == Code::NoStopCommand {
-                    self.out.push_back(Out::SetStop(id));
+                if code == AckCode::NoStopCommand {
+                    self.send_queue.push_back(QueuedRequest::SetStopCommand(id));
                 }
             }
-            (Asked::Out(Out::Ring(ring), _), code) => {
-                self.is_member = code == Code::Done && ring != Ring::Left;
+            (SentRequest::Queued(QueuedRequest::ReportRing(ring), _), code) => {
+                self.is_ring_member = code == AckCode::Accepted && ring != SbdRingReport::Left;
             }
-            (Asked::Out(out, _), code) if code != Code::Done => {
-                tracing::warn!(?out, ?code, "the guard refused");
+            (SentRequest::Queued(request, _), code) if code != AckCode::Accepted => {
+                tracing::warn!(
+                    request = request.name(),
+                    reason = code.description(),
+                    "the guard refused a request"
+                );
             }
-            (Asked::Out(..), _) => {}
+            (SentRequest::Queued(..), _) => {}
         }
-        if self.lost.is_some() && self.link.as_ref().is_some_and(|l| l.greeted) {
-            self.found(now);
+        if self.loss_reason.is_some()
+            && self.connection.as_ref().is_some_and(|open| open.is_hello_acked)
+        {
+            self.handle_guard_available(now);
         }
     }
 
     /// Sends every ticket again, because the guard may have restarted.
-    fn synchronise(&mut self, now: BootTime) {
-        self.found(now);
-        // A new guard refuses an arming that comes before its stop command.
-        self.out.retain(|out| !matches!(out, Out::Arm(_)));
-        let ids: Vec<Ticket> = self.wants.keys().copied().collect();
+    fn resend_tickets(&mut self, now: BootTime) {
+        self.handle_guard_available(now);
+        // A new guard refuses to arm a ticket before it has the stop command.
+        self.send_queue.retain(|request| !matches!(request, QueuedRequest::Arm(_)));
+        let ids: Vec<Ticket> = self.tickets.keys().copied().collect();
         for id in ids {
-            self.out.push_back(Out::SetStop(id));
-            self.arm_again(id);
-            self.out.push_back(Out::Groups(id));
+            self.send_queue.push_back(QueuedRequest::SetStopCommand(id));
+            self.queue_arm(id);
+            self.send_queue.push_back(QueuedRequest::SetProcessGroups(id));
         }
         let pinned: BTreeSet<Ticket> =
-            self.wants.iter().filter(|(_, w)| w.pinned).map(|(id, _)| *id).collect();
-        self.out.extend(pinned.into_iter().map(Out::Pin));
+            self.tickets.iter().filter(|(_, state)| state.is_pinned).map(|(id, _)| *id).collect();
+        self.send_queue.extend(pinned.into_iter().map(QueuedRequest::Pin));
     }
 
-    fn found(&mut self, now: BootTime) {
-        if self.lost.take().is_some() {
-            self.news.push_back(News::Back);
+    fn handle_guard_available(&mut self, now: BootTime) {
+        if self.loss_reason.take().is_some() {
+            self.events.push_back(GuardLinkEvent::GuardRestored);
         }
         let unarmed: Vec<Ticket> = self
-            .wants
+            .tickets
             .iter()
-            .filter(|(_, w)| !w.is_armed() && !w.has_lapsed(&self.times, now))
+            .filter(|(_, state)| !state.is_armed() && !state.has_lease_expired(&self.timing, now))
             .map(|(id, _)| *id)
             .collect();
         for id in unarmed {
-            self.arm_again(id);
+            self.queue_arm(id);
         }
     }
 
-    // ---- sending ------------------------------------------------------------------------------
-
-    fn pump(&mut self) {
-        let now = boot_now();
+    fn flush_queue(&mut self) {
+        let now = boottime_now();
         loop {
-            let Some(link) = self.link.as_ref().filter(|l| l.greeted) else { return };
-            // A renewal would also extend what an earlier client has armed. So nothing goes out
-            // until the guard has listed these tickets. Their pins go out first.
-            let may = link.listed || matches!(self.out.front(), Some(Out::List(_)));
-            if !may || link.pending.len() >= WINDOW {
+            let Some(connection) = self.connection.as_ref().filter(|open| open.is_hello_acked)
+            else {
+                return;
+            };
+            // A renewal would also extend the tickets of an earlier client. So nothing else is sent
+            // until the guard has listed them, and their pins are sent first.
+            let may_send = connection.has_ticket_list
+                || matches!(self.send_queue.front(), Some(QueuedRequest::List(_)));
+            if !may_send || connection.pending.len() >= MAX_PENDING_REQUESTS {
                 return;
             }
-            let Some(out) = self.out.pop_front() else { return };
-            match self.send(out) {
+            let Some(request) = self.send_queue.pop_front() else { return };
+            match self.send_request(request) {
                 Ok(Some((seq, term))) => {
-                    if let Some(link) = &mut self.link {
-                        link.pending.push_back((seq, Asked::Out(out, term), now));
+                    if let Some(connection) = &mut self.connection {
+                        connection.pending.push_back(PendingRequest {
+                            seq,
+                            request: SentRequest::Queued(request, term),
+                            sent_at: now,
+                        });
                     }
                 }
                 Ok(None) => {}
-                Err(ClientError::Full) => {
-                    self.out.push_front(out);
-                    return self.missed("it does not read its socket".to_owned());
+                Err(ClientError::SendBufferFull) => {
+                    self.send_queue.push_front(request);
+                    return self.mark_lost("it does not read its socket".to_owned());
                 }
                 Err(ClientError::Wire(error)) => {
-                    tracing::error!(?out, %error, "not sent to the guard");
+                    tracing::error!(
+                        request = request.name(),
+                        %error,
+                        "cannot send a request to the guard"
+                    );
                 }
-                Err(error) => return self.close(error.to_string()),
+                Err(error) => return self.fail_connection(error.to_string()),
             }
         }
     }
 
-    /// Sends one request with the current values. `None`: it is no longer needed.
-    fn send(&mut self, out: Out) -> Result<Option<(u32, Term)>, ClientError> {
-        let Some(link) = &mut self.link else { return Ok(None) };
-        let client = &mut link.fd.get_mut().0;
-        let times = self.times;
-        let seq = match out {
-            Out::List(from) => client.list(Ticket(from))?,
-            Out::Ring(ring) => client.ring(ring)?,
-            Out::Status => client.status()?,
-            Out::ArmAll => match self.deadline {
-                Some(deadline) => client.arm_all(times.lease(deadline, self.times.budget))?,
+    /// Builds the request from the current state and returns its sequence number and term. Returns
+    /// `None` if the request is obsolete.
+    fn send_request(&mut self, request: QueuedRequest) -> Result<Option<(u32, Term)>, ClientError> {
+        let Some(connection) = &mut self.connection else { return Ok(None) };
+        let client = &mut connection.fd.get_mut().0;
+        let timing = self.timing;
+        let seq = match request {
+            QueuedRequest::List(from) => client.request_ticket_list(Ticket(from))?,
+            QueuedRequest::ReportRing(ring) => client.report_ring(ring)?,
+            QueuedRequest::Status => client.request_status()?,
+            QueuedRequest::ArmAll => match self.site_deadline {
+                Some(deadline) => {
+                    client.renew_all(timing.lease_until(deadline, self.timing.stop_budget))?
+                }
                 None => return Ok(None),
             },
-            Out::Keep(id) => match self.known.get(&id) {
-                Some(term) => client.pin(id, *term)?,
+            QueuedRequest::PinInherited(id) => match self.inherited_terms.get(&id) {
+                Some(term) => client.pin_lease(id, *term)?,
                 None => return Ok(None),
             },
-            Out::Disarm(id, term) => client.disarm(&[(id, term)])?,
-            Out::SetStop(id) | Out::Arm(id) | Out::Pin(id) | Out::Groups(id) => {
-                let Some(want) = self.wants.get_mut(&id) else { return Ok(None) };
-                let (term, ticket) = (want.watch.term, id);
-                let seq = match out {
-                    Out::SetStop(_) => {
-                        want.registered = true;
-                        let words: Vec<&[u8]> =
-                            want.watch.stop.iter().map(String::as_bytes).collect();
-                        let seq = client.set_stop(ticket, &words)?;
-                        // It succeeds if the first request does, so its answer is ignored.
-                        client.set_directory(ticket, want.watch.directory)?;
+            QueuedRequest::Disarm(id, term) => client.disarm(&[(id, term)])?,
+            QueuedRequest::SetStopCommand(id)
+            | QueuedRequest::Arm(id)
+            | QueuedRequest::Pin(id)
+            | QueuedRequest::SetProcessGroups(id) => {
+                let Some(watched) = self.tickets.get_mut(&id) else { return Ok(None) };
+                let (term, ticket) = (watched.watch.term, id);
+                let seq = match request {
+                    QueuedRequest::SetStopCommand(_) => {
+                        watched.has_sent_stop_command = true;
+                        let args: Vec<&[u8]> =
+                            watched.watch.stop_command.iter().map(String::as_bytes).collect();
+                        let seq = client.set_stop_command(ticket, &args)?;
+                        // This request succeeds whenever the previous one does, so its reply is
+                        // ignored.
+                        client.set_ticket_dir(ticket, watched.watch.directory)?;
                         seq
                     }
-                    Out::Pin(_) => client.pin(ticket, term)?,
-                    Out::Groups(_) if want.groups.is_empty() => return Ok(None),
-                    Out::Groups(_) => client.set_groups(ticket, &want.groups)?,
+                    QueuedRequest::Pin(_) => client.pin_lease(ticket, term)?,
+                    QueuedRequest::SetProcessGroups(_) if watched.process_groups.is_empty() => {
+                        return Ok(None);
+                    }
+                    QueuedRequest::SetProcessGroups(_) => {
+                        client.set_process_groups(ticket, &watched.process_groups)?
+                    }
                     _ => {
-                        let Some(deadline) = want.watch.deadline.or(self.deadline) else {
+                        let Some(deadline) = watched.watch.deadline.or(self.site_deadline) else {
                             return Ok(None); // the first lease arms it
                         };
-                        let lease = times.lease(deadline, want.watch.budget);
+                        let lease = timing.lease_until(deadline, watched.watch.stop_budget);
                         client.arm(&[ArmEntry { ticket, term, lease }])?
                     }
                 };
@@ -663,8 +720,9 @@ impl GuardLink {
         Ok(Some((seq, Term(0))))
     }
 
-    /// Whether the guard has answered every request.
-    pub fn is_quiet(&self) -> bool {
-        self.out.is_empty() && self.link.as_ref().is_none_or(|l| l.pending.is_empty())
+    /// True if no request is queued or awaits a reply.
+    pub fn is_idle(&self) -> bool {
+        self.send_queue.is_empty()
+            && self.connection.as_ref().is_none_or(|open| open.pending.is_empty())
     }
 }

@@ -6,13 +6,10 @@ use std::path::Path;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tierce_guard::LastResortSpec;
 
-/// Whether a guard runs, and with which last resort. Its text is `off`, or the value of the guard's
-/// `--last-resort`.
+/// Serialized as `off`, or as the value of the guard's `--last-resort`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GuardMode {
-    /// No guard runs.
     Off,
-    /// A guard runs with this last resort.
     On(LastResortSpec),
 }
 
@@ -20,12 +17,11 @@ impl GuardMode {
     /// The guard kills the service's processes. This is the default.
     pub const KILL: Self = Self::On(LastResortSpec::Kill);
 
-    /// Whether the last resort resets the machine. `record` stands in for a reset in tests.
+    /// Also true for `record`, which stands in for a reset in tests.
     pub fn resets_machine(&self) -> bool {
         *self != Self::Off && *self != Self::KILL
     }
 
-    /// The device, if the last resort is a watchdog.
     pub fn watchdog_device(&self) -> Option<&Path> {
         match self {
             Self::On(LastResortSpec::Watchdog(device)) => Some(device),
@@ -33,7 +29,7 @@ impl GuardMode {
         }
     }
 
-    /// The name without the path, for status.
+    /// Unlike `Display`, omits the path. Used in status output.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Off => "off",

@@ -1,27 +1,28 @@
-//! What a node with SBD tells its guard, and asks it.
+//! Ring reports and status queries, which a node with SBD sends to its guard.
 
-use tierce_guard::{Ring, Status};
+use tierce_guard::{SbdRingReport, Status};
 
-use crate::{GuardLink, Out};
+use crate::{GuardLink, QueuedRequest};
 
 impl GuardLink {
-    /// Sends news of the ring. It replaces older news that has not left yet.
-    pub fn ring(&mut self, ring: Ring) {
-        self.out.retain(|out| !matches!(out, Out::Ring(_)));
-        self.out.push_back(Out::Ring(ring));
-        self.pump();
+    /// Replaces any earlier report that is still queued.
+    pub fn report_ring(&mut self, ring: SbdRingReport) {
+        self.send_queue.retain(|request| !matches!(request, QueuedRequest::ReportRing(_)));
+        self.send_queue.push_back(QueuedRequest::ReportRing(ring));
+        self.flush_queue();
     }
 
-    /// Whether the guard knows that the node is in a ring, and so needs its reports of quorum.
-    pub fn is_member(&self) -> bool {
-        self.is_member
+    /// True if the guard knows that the node is in a ring, and therefore expects quorum reports.
+    pub fn is_ring_member(&self) -> bool {
+        self.is_ring_member
     }
 
-    /// The guard's status. `None`: it has been asked for, and has not come yet.
-    pub fn status(&mut self) -> Option<Status> {
-        if self.status.is_none() && self.missing().is_none() && self.is_quiet() {
-            self.out.push_back(Out::Status);
-            self.pump();
+    /// Returns the cached status. If there is none yet, requests it once the link is idle and
+    /// returns `None`.
+    pub fn poll_status(&mut self) -> Option<Status> {
+        if self.status.is_none() && self.unavailable_reason().is_none() && self.is_idle() {
+            self.send_queue.push_back(QueuedRequest::Status);
+            self.flush_queue();
         }
         self.status
     }

@@ -1,9 +1,9 @@
-//! The link against the real guard, which the test turns by hand.
+//! Tests the link against a real guard, whose event loop the tests step manually.
 
 use std::path::Path;
 
-use tierce_guard::options::LockMemory;
-use tierce_guard::{Daemon, GuardClient, LastResortSpec, Listed, Options};
+use tierce_guard::options::MemoryLockPolicy;
+use tierce_guard::{Daemon, GuardClient, LastResortSpec, Options, TicketListEntry};
 
 use super::*;
 
@@ -11,133 +11,151 @@ const WEB: Ticket = Ticket(1);
 const DB: Ticket = Ticket(2);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn guard(dir: &Path) -> Daemon {
+fn open_guard(dir: &Path) -> Daemon {
     let record = LastResortSpec::Record(dir.join("resets"));
     let mut options = Options::new(dir.join("socket"), record);
-    (options.lock_memory, options.realtime) = (LockMemory::No, false);
+    (options.lock_memory, options.realtime) = (MemoryLockPolicy::Disabled, false);
     Daemon::open(&options).unwrap()
 }
 
-fn link(dir: &Path) -> GuardLink {
+fn new_link(dir: &Path) -> GuardLink {
     let settings = Settings {
         socket: dir.join("socket"),
         last_resort: crate::GuardMode::On(tierce_guard::LastResortSpec::Record(dir.join("record"))),
         program: None,
     };
-    let times = Times { margin: SECOND, stretched: SECOND, budget: SECOND, answer: SECOND * 600 };
-    GuardLink::new(settings, times)
+    let timing = GuardTiming {
+        last_resort_margin: SECOND,
+        stop_margin: SECOND,
+        stop_budget: SECOND,
+        response_timeout: SECOND * 600,
+    };
+    GuardLink::new(settings, timing)
 }
 
-fn watch(deadline: Option<BootTime>) -> Watch {
-    Watch {
+fn watch_with_deadline(deadline: Option<BootTime>) -> TicketWatch {
+    TicketWatch {
         term: Term(7),
-        stop: vec!["/bin/true".to_owned()],
-        budget: SECOND,
+        stop_command: vec!["/bin/true".to_owned()],
+        stop_budget: SECOND,
         deadline,
         directory: None,
     }
 }
 
-fn settle(link: &mut GuardLink, guard: &mut Daemon) {
+fn run_until_idle(link: &mut GuardLink, guard: &mut Daemon) {
     for _ in 0..10 {
-        link.tick(boot_now());
-        guard.turn(Some(Duration::ZERO)).unwrap();
-        link.read(boot_now());
+        link.tick(boottime_now());
+        guard.run_once(Some(Duration::ZERO)).unwrap();
+        link.receive_replies(boottime_now());
     }
-    assert!(link.is_quiet());
+    assert!(link.is_idle());
 }
 
-/// What the guard has armed, with the deadlines.
-fn armed(dir: &Path, guard: &mut Daemon) -> Vec<(Ticket, BootTime)> {
+fn armed_deadlines(dir: &Path, guard: &mut Daemon) -> Vec<(Ticket, BootTime)> {
     let mut observer = GuardClient::connect(&dir.join("socket")).unwrap();
-    observer.list(Ticket(0)).unwrap();
+    observer.request_ticket_list(Ticket(0)).unwrap();
     loop {
-        guard.turn(Some(Duration::ZERO)).unwrap();
-        if let Some(Reply::List { entries, .. }) = observer.recv().unwrap() {
+        guard.run_once(Some(Duration::ZERO)).unwrap();
+        if let Some(Reply::TicketList { entries, .. }) = observer.try_recv().unwrap() {
             let armed = entries.into_iter().filter(|entry| entry.phase == 1);
-            return armed.map(|Listed { ticket, lease, .. }| (ticket, lease.deadline)).collect();
+            return armed
+                .map(|TicketListEntry { ticket, lease, .. }| (ticket, lease.deadline))
+                .collect();
         }
     }
 }
 
 #[tokio::test]
-async fn a_restarted_guard_learns_both_kinds_of_lease_again() {
+async fn restarted_guard_receives_site_and_ticket_leases_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, now) = (dir.path(), boot_now());
-    let [site, own, renewed] = [30, 40, 50].map(|seconds| now.after(SECOND * seconds));
-    let (mut first, mut link) = (guard(dir), link(dir));
-    link.lease(site);
-    link.want(WEB, watch(None));
-    link.want(DB, watch(Some(own)));
-    assert_eq!(link.arming(DB), Some(Arming::Pending));
-    settle(&mut link, &mut first);
-    assert_eq!(link.arming(DB), Some(Arming::Armed));
-    assert_eq!(armed(dir, &mut first), [(WEB, site), (DB, own)]);
+    let (dir, now) = (dir.path(), boottime_now());
+    let [site, individual, renewed] =
+        [30, 40, 50].map(|seconds| now.saturating_add(SECOND * seconds));
+    let (mut first, mut link) = (open_guard(dir), new_link(dir));
+    link.renew_site_lease(site);
+    link.arm(WEB, watch_with_deadline(None));
+    link.arm(DB, watch_with_deadline(Some(individual)));
+    assert_eq!(link.arm_state(DB), Some(ArmState::Pending));
+    run_until_idle(&mut link, &mut first);
+    assert_eq!(link.arm_state(DB), Some(ArmState::Armed));
+    assert_eq!(armed_deadlines(dir, &mut first), [(WEB, site), (DB, individual)]);
 
     drop(first);
-    link.read(boot_now());
-    assert!(link.missing().is_some());
-    assert_eq!(link.arming(DB), Some(Arming::Pending));
-    link.renew(DB, renewed);
-    let mut second = guard(dir);
-    settle(&mut link, &mut second);
-    assert_eq!(armed(dir, &mut second), [(WEB, site), (DB, renewed)]);
-    link.release(DB, Term(7));
-    settle(&mut link, &mut second);
-    assert_eq!(armed(dir, &mut second), [(WEB, site)]);
+    link.receive_replies(boottime_now());
+    assert!(link.unavailable_reason().is_some());
+    assert_eq!(link.arm_state(DB), Some(ArmState::Pending));
+    link.renew_ticket(DB, renewed);
+    let mut second = open_guard(dir);
+    run_until_idle(&mut link, &mut second);
+    assert_eq!(armed_deadlines(dir, &mut second), [(WEB, site), (DB, renewed)]);
+    link.disarm(DB, Term(7));
+    run_until_idle(&mut link, &mut second);
+    assert_eq!(armed_deadlines(dir, &mut second), [(WEB, site)]);
 }
 
 #[tokio::test]
-async fn a_new_client_neither_extends_nor_disarms_what_an_earlier_one_armed() {
+async fn new_client_neither_extends_nor_disarms_inherited_ticket() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, now) = (dir.path(), boot_now());
-    let [old, new] = [30, 40].map(|seconds| now.after(SECOND * seconds));
-    let (mut guard, mut earlier, mut later) = (guard(dir), link(dir), link(dir));
-    earlier.want(WEB, watch(Some(old)));
-    settle(&mut earlier, &mut guard);
+    let (dir, now) = (dir.path(), boottime_now());
+    let [old, new] = [30, 40].map(|seconds| now.saturating_add(SECOND * seconds));
+    let (mut guard, mut earlier, mut later) = (open_guard(dir), new_link(dir), new_link(dir));
+    earlier.arm(WEB, watch_with_deadline(Some(old)));
+    run_until_idle(&mut earlier, &mut guard);
     drop(earlier);
-    later.want(DB, watch(None));
-    later.lease(new);
-    settle(&mut later, &mut guard);
-    later.release(WEB, Term(7));
-    settle(&mut later, &mut guard);
-    assert_eq!(armed(dir, &mut guard), [(WEB, old), (DB, new)]);
+    later.arm(DB, watch_with_deadline(None));
+    later.renew_site_lease(new);
+    run_until_idle(&mut later, &mut guard);
+    later.disarm(WEB, Term(7));
+    run_until_idle(&mut later, &mut guard);
+    assert_eq!(armed_deadlines(dir, &mut guard), [(WEB, old), (DB, new)]);
 }
 
 #[tokio::test]
-async fn a_refused_lease_is_not_sent_again_after_it_has_run_out() {
+async fn refused_lease_is_not_retried_after_expiry() {
     let dir = tempfile::tempdir().unwrap();
-    let (dir, deadline) = (dir.path(), boot_now().after(SECOND * 30));
-    let (mut guard, mut link) = (guard(dir), link(dir));
-    link.want(WEB, watch(Some(deadline)));
-    settle(&mut link, &mut guard);
-    link.want(WEB, Watch { term: Term(6), ..watch(Some(deadline)) });
-    for (now, sent) in [(deadline.before(SECOND * 3), true), (deadline.before(SECOND), false)] {
-        settle(&mut link, &mut guard);
-        assert_eq!(link.arming(WEB), Some(Arming::Refused(Code::StaleTerm)));
+    let (dir, deadline) = (dir.path(), boottime_now().saturating_add(SECOND * 30));
+    let (mut guard, mut link) = (open_guard(dir), new_link(dir));
+    link.arm(WEB, watch_with_deadline(Some(deadline)));
+    run_until_idle(&mut link, &mut guard);
+    link.arm(WEB, TicketWatch { term: Term(6), ..watch_with_deadline(Some(deadline)) });
+    for (now, sent) in
+        [(deadline.saturating_sub(SECOND * 3), true), (deadline.saturating_sub(SECOND), false)]
+    {
+        run_until_idle(&mut link, &mut guard);
+        assert_eq!(link.arm_state(WEB), Some(ArmState::Refused(AckCode::StaleTerm)));
         link.tick(now);
-        assert_eq!(!link.is_quiet(), sent);
+        assert_eq!(!link.is_idle(), sent);
     }
 }
 
 #[tokio::test]
-async fn a_new_guard_inherits_the_unreleased_tickets_of_a_dead_client() {
+async fn new_guard_inherits_armed_tickets_of_dead_client() {
     if !tierce_tests::skip::has_root() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (dir, deadline) = (dir.path(), boot_now().after(SECOND * 30));
+    let (dir, deadline) = (dir.path(), boottime_now().saturating_add(SECOND * 30));
     let owner = dir.display().to_string();
-    let (mut kernel, mut link) = (KernelLeases::new(&owner), link(dir));
-    let [stop_at, cut_at] = [2, 1].map(|n| Duration::from_nanos(deadline.before(SECOND * n).0));
-    let lease = tierce_containment::Lease { term: 7, stop_at, cut_at, has_non_members: false };
+    let (mut kernel, mut link) = (KernelLeases::new(&owner), new_link(dir));
+    let [stop_at, cut_at] =
+        [2, 1].map(|n| Duration::from_nanos(deadline.saturating_sub(SECOND * n).0));
+    let lease = tierce_containment::Lease {
+        term: 7,
+        stop_at,
+        egress_cutoff_at: cut_at,
+        has_unenrolled_dependents: false,
+    };
     for (ticket, name) in [(WEB, "web"), (DB, "db")] {
         kernel.publish(name, lease);
-        link.want(ticket, Watch { directory: Some(kernel.directory(name)), ..watch(None) });
+        link.arm(
+            ticket,
+            TicketWatch { directory: Some(kernel.directory(name)), ..watch_with_deadline(None) },
+        );
     }
-    link.release(DB, Term(7));
+    link.disarm(DB, Term(7));
     drop(link);
-    let inherited = armed(dir, &mut guard(dir));
+    let inherited = armed_deadlines(dir, &mut open_guard(dir));
     tierce_containment::Registry::new(&owner).purge().unwrap();
     assert_eq!(inherited, [(WEB, deadline)]);
 }

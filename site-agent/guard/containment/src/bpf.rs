@@ -14,9 +14,9 @@ enum Command {
     ProgramLoad = 5,
     ProgramAttach = 8,
     ProgramDetach = 9,
-    ProgramById = 13,
-    MapById = 14,
-    ObjectInfo = 15,
+    ProgramGetFdById = 13,
+    MapGetFdById = 14,
+    ObjectGetInfo = 15,
     ProgramQuery = 16,
     BtfLoad = 18,
 }
@@ -24,52 +24,52 @@ enum Command {
 const MAP_TYPE_ARRAY: u32 = 2;
 const MAP_TYPE_SK_STORAGE: u32 = 24;
 const F_NO_PREALLOC: u32 = 1;
-/// A connection inherits the entry of its listener.
+/// Accepted connections inherit the storage entry of their listener.
 pub(crate) const F_CLONE: u32 = 1 << 9;
-const NOEXIST: u64 = 1;
+const UPDATE_NOEXIST: u64 = 1;
 const PROG_TYPE_CGROUP_SKB: u32 = 8;
 const CGROUP_INET_EGRESS: u32 = 1;
 /// A packet must pass all programs of its cgroup and of the ancestors. None can override ours.
 const F_ALLOW_MULTI: u32 = 2;
 const CGROUP_MAX_PROGS: usize = 64;
-const NAME_SIZE: usize = 16;
+const OBJECT_NAME_SIZE: usize = 16;
 
-/// A structure of the kernel, filled field by field. The remaining fields are zero.
-struct Fields {
+/// A zero-initialized `bpf_attr` or similar kernel struct, built by appending fields in order.
+struct AttrBuffer {
     bytes: [u8; 128],
-    filled: usize,
+    len: usize,
 }
 
-impl Fields {
+impl AttrBuffer {
     fn new() -> Self {
-        Self { bytes: [0; 128], filled: 0 }
+        Self { bytes: [0; 128], len: 0 }
     }
 
-    fn bytes(mut self, bytes: &[u8]) -> Self {
-        self.bytes[self.filled..][..bytes.len()].copy_from_slice(bytes);
+    fn push_bytes(mut self, bytes: &[u8]) -> Self {
+        self.bytes[self.len..][..bytes.len()].copy_from_slice(bytes);
         self.skip(bytes.len())
     }
 
     fn skip(mut self, size: usize) -> Self {
-        self.filled += size;
+        self.len += size;
         self
     }
 
-    fn u32s(self, values: &[u32]) -> Self {
-        values.iter().fold(self, |fields, value| fields.bytes(&value.to_ne_bytes()))
+    fn push_u32s(self, values: &[u32]) -> Self {
+        values.iter().fold(self, |attr, value| attr.push_bytes(&value.to_ne_bytes()))
     }
 
-    fn fd(self, fd: &impl AsRawFd) -> Self {
-        self.bytes(&fd.as_raw_fd().to_ne_bytes())
+    fn push_fd(self, fd: &impl AsRawFd) -> Self {
+        self.push_bytes(&fd.as_raw_fd().to_ne_bytes())
     }
 
-    fn pointer<T>(mut self, pointer: *const T) -> Self {
-        self.filled = self.filled.next_multiple_of(8);
-        self.bytes(&(pointer.expose_provenance() as u64).to_ne_bytes())
+    fn push_pointer<T>(mut self, pointer: *const T) -> Self {
+        self.len = self.len.next_multiple_of(8);
+        self.push_bytes(&(pointer.expose_provenance() as u64).to_ne_bytes())
     }
 
-    fn name(self, name: &str) -> Self {
-        self.bytes(name.as_bytes()).skip(NAME_SIZE - name.len())
+    fn push_name(self, name: &str) -> Self {
+        self.push_bytes(name.as_bytes()).skip(OBJECT_NAME_SIZE - name.len())
     }
 
     fn u32_at(&self, offset: usize) -> u32 {
@@ -82,53 +82,56 @@ impl Fields {
 
     /// # Safety
     /// Each pointer among the fields must be valid for what `command` does with it.
-    unsafe fn call(&mut self, command: Command) -> Result<RawFd> {
-        let (size, fields) = (self.bytes.len(), self.bytes.as_mut_ptr());
-        // SAFETY: `fields` has `size` bytes, and the caller vouches for the pointers in them.
-        let result = unsafe { libc::syscall(libc::SYS_bpf, command as libc::c_int, fields, size) };
+    unsafe fn syscall(&mut self, command: Command) -> Result<RawFd> {
+        let (size, attr) = (self.bytes.len(), self.bytes.as_mut_ptr());
+        // SAFETY: `attr` has `size` bytes, and the caller vouches for the pointers in them.
+        let result = unsafe { libc::syscall(libc::SYS_bpf, command as libc::c_int, attr, size) };
         Ok(Errno::result(result)? as RawFd)
     }
 
     /// # Safety
-    /// As for [`Self::call`]. The command must return a descriptor.
-    unsafe fn open(mut self, command: Command) -> Result<OwnedFd> {
+    /// As for [`Self::syscall`]. The command must return a descriptor.
+    unsafe fn syscall_for_fd(mut self, command: Command) -> Result<OwnedFd> {
         // SAFETY: the descriptor is new, so nobody else owns it.
-        unsafe { self.call(command).map(|fd| OwnedFd::from_raw_fd(fd)) }
+        unsafe { self.syscall(command).map(|fd| OwnedFd::from_raw_fd(fd)) }
     }
 
-    /// Lets the kernel fill in these fields with its information about `object`.
+    /// Uses this buffer as the `bpf_map_info` or `bpf_prog_info` that the kernel fills in.
     ///
     /// # Safety
-    /// As for [`Self::call`].
-    unsafe fn describe(mut self, object: &OwnedFd) -> Result<Self> {
-        let request = Self::new().fd(object).u32s(&[self.bytes.len() as u32]);
+    /// As for [`Self::syscall`].
+    unsafe fn query_object_info(mut self, object: &OwnedFd) -> Result<Self> {
+        let request = Self::new().push_fd(object).push_u32s(&[self.bytes.len() as u32]);
         // SAFETY: the kernel writes at most the given size.
-        unsafe { request.pointer(self.bytes.as_mut_ptr()).call(Command::ObjectInfo) }?;
+        unsafe { request.push_pointer(self.bytes.as_mut_ptr()).syscall(Command::ObjectGetInfo) }?;
         Ok(self)
     }
 }
 
 pub(crate) fn open_map(id: u32) -> Result<OwnedFd> {
     // SAFETY: there is no pointer.
-    unsafe { Fields::new().u32s(&[id]).open(Command::MapById) }
+    unsafe { AttrBuffer::new().push_u32s(&[id]).syscall_for_fd(Command::MapGetFdById) }
 }
 
-/// Creates a map that gives each socket 64 bits.
+/// Creates a socket-local storage map with one `u64` per socket.
 pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
-    // Such a map needs type information: the unnamed integers 1 (32 bits) and 2 (64 bits).
-    const INTEGER: u32 = 1 << 24;
-    let header = Fields::new().bytes(&0xeb9f_u16.to_ne_bytes()).bytes(&[1, 0]);
-    let header = header.u32s(&[24, 0, 32, 32, 1]);
-    let btf = header.u32s(&[0, INTEGER, 4, 32]).u32s(&[0, INTEGER, 8, 64]).skip(1);
-    let load = Fields::new().pointer(btf.bytes.as_ptr()).skip(8).u32s(&[btf.filled as u32]);
-    // SAFETY: the kernel reads `filled` bytes of `btf`.
-    let types = unsafe { load.open(Command::BtfLoad) }?;
-    let map = Fields::new()
-        .u32s(&[MAP_TYPE_SK_STORAGE, 4, 8, 0, F_NO_PREALLOC | flags])
+    // The kernel requires BTF for socket storage. Type 1 is the 32-bit key, type 2 the 64-bit
+    // value.
+    const BTF_INFO_INT: u32 = 1 << 24;
+    let header = AttrBuffer::new().push_bytes(&0xeb9f_u16.to_ne_bytes()).push_bytes(&[1, 0]);
+    let header = header.push_u32s(&[24, 0, 32, 32, 1]);
+    let btf =
+        header.push_u32s(&[0, BTF_INFO_INT, 4, 32]).push_u32s(&[0, BTF_INFO_INT, 8, 64]).skip(1);
+    let load =
+        AttrBuffer::new().push_pointer(btf.bytes.as_ptr()).skip(8).push_u32s(&[btf.len as u32]);
+    // SAFETY: the kernel reads `len` bytes of `btf`.
+    let types = unsafe { load.syscall_for_fd(Command::BtfLoad) }?;
+    let map = AttrBuffer::new()
+        .push_u32s(&[MAP_TYPE_SK_STORAGE, 4, 8, 0, F_NO_PREALLOC | flags])
         .skip(8)
-        .name(name);
+        .push_name(name);
     // SAFETY: there is no pointer.
-    unsafe { map.skip(4).fd(&types).u32s(&[1, 2]).open(Command::MapCreate) }
+    unsafe { map.skip(4).push_fd(&types).push_u32s(&[1, 2]).syscall_for_fd(Command::MapCreate) }
 }
 
 /// Gives `socket` an entry in `storage`. Returns `false` if it has one already.
@@ -137,60 +140,66 @@ pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
 /// The map must come from [`create_socket_storage`].
 pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Result<bool> {
     let (key, value) = (socket.as_raw_fd(), 0u64);
-    let fields = Fields::new().fd(storage).pointer(&raw const key).pointer(&raw const value);
+    let attr = AttrBuffer::new()
+        .push_fd(storage)
+        .push_pointer(&raw const key)
+        .push_pointer(&raw const value);
     // SAFETY: key and value have the sizes of such a map.
-    match unsafe { fields.bytes(&NOEXIST.to_ne_bytes()).call(Command::MapUpdate) } {
+    match unsafe { attr.push_bytes(&UPDATE_NOEXIST.to_ne_bytes()).syscall(Command::MapUpdate) } {
         Err(Errno::EEXIST) => Ok(false),
         result => result.map(|_| true),
     }
 }
 
-/// `N` numbers that programs and processes share: an array map with one element.
+/// `N` integers shared between BPF programs and user space, stored in a one-element array map.
 #[derive(Debug)]
-pub(crate) struct Variables<const N: usize> {
+pub(crate) struct SharedVariables<const N: usize> {
     pub(crate) fd: OwnedFd,
     pub(crate) id: u32,
 }
 
-impl<const N: usize> Variables<N> {
+impl<const N: usize> SharedVariables<N> {
     /// The type of the map, and the sizes of its key and of its value.
-    const SHAPE: [u32; 3] = [MAP_TYPE_ARRAY, 4, 8 * N as u32];
+    const MAP_LAYOUT: [u32; 3] = [MAP_TYPE_ARRAY, 4, 8 * N as u32];
 
-    /// All numbers begin as zero. `name` has at most 15 bytes.
+    /// All values start at zero. The kernel limits `name` to 15 bytes.
     pub(crate) fn create(name: &str) -> Result<Self> {
-        let map = Fields::new().u32s(&Self::SHAPE).u32s(&[1]).skip(12).name(name);
+        let map =
+            AttrBuffer::new().push_u32s(&Self::MAP_LAYOUT).push_u32s(&[1]).skip(12).push_name(name);
         // SAFETY: there is no pointer.
-        Self::new(unsafe { map.open(Command::MapCreate) }?, name)
+        Self::from_fd(unsafe { map.syscall_for_fd(Command::MapCreate) }?, name)
     }
 
-    /// Fails with `ENOENT` if the map has another name or shape.
-    pub(crate) fn new(fd: OwnedFd, name: &str) -> Result<Self> {
+    /// Fails with `ENOENT` if the map has a different name or layout.
+    pub(crate) fn from_fd(fd: OwnedFd, name: &str) -> Result<Self> {
         // SAFETY: there is no pointer.
-        let info = unsafe { Fields::new().describe(&fd) }?;
-        if [0, 8, 12].map(|at| info.u32_at(at)) != Self::SHAPE || !info.has_name_at(24, name) {
+        let info = unsafe { AttrBuffer::new().query_object_info(&fd) }?;
+        if [0, 8, 12].map(|offset| info.u32_at(offset)) != Self::MAP_LAYOUT
+            || !info.has_name_at(24, name)
+        {
             return Err(Errno::ENOENT);
         }
         Ok(Self { fd, id: info.u32_at(4) })
     }
 
     pub(crate) fn get(&self) -> Result<[u64; N]> {
-        self.access(Command::MapLookup, [0; N])
+        self.lookup_or_update(Command::MapLookup, [0; N])
     }
 
     pub(crate) fn set(&self, values: [u64; N]) -> Result<()> {
-        self.access(Command::MapUpdate, values).map(drop)
+        self.lookup_or_update(Command::MapUpdate, values).map(drop)
     }
 
-    fn access(&self, command: Command, mut values: [u64; N]) -> Result<[u64; N]> {
+    fn lookup_or_update(&self, command: Command, mut values: [u64; N]) -> Result<[u64; N]> {
         let key = 0u32;
-        let fields = Fields::new().fd(&self.fd).pointer(&raw const key);
-        // SAFETY: `new` has checked the sizes of key and value.
-        unsafe { fields.pointer(values.as_mut_ptr()).call(command) }?;
+        let attr = AttrBuffer::new().push_fd(&self.fd).push_pointer(&raw const key);
+        // SAFETY: `from_fd` has checked the sizes of key and value.
+        unsafe { attr.push_pointer(values.as_mut_ptr()).syscall(command) }?;
         Ok(values)
     }
 }
 
-/// One instruction of BPF.
+/// Matches `struct bpf_insn`.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub(crate) struct Instruction {
@@ -208,38 +217,42 @@ impl Instruction {
     }
 }
 
-/// A program that filters the packets that leave a cgroup.
-pub(crate) struct Program(OwnedFd);
+pub(crate) struct EgressProgram(OwnedFd);
 
-impl Program {
+impl EgressProgram {
     pub(crate) fn load(name: &str, code: &[Instruction]) -> Result<Self> {
-        let fields = Fields::new().u32s(&[PROG_TYPE_CGROUP_SKB, code.len() as u32]);
-        let fields = fields.pointer(code.as_ptr()).pointer(c"Apache-2.0".as_ptr());
+        let attr = AttrBuffer::new().push_u32s(&[PROG_TYPE_CGROUP_SKB, code.len() as u32]);
+        let attr = attr.push_pointer(code.as_ptr()).push_pointer(c"Apache-2.0".as_ptr());
         // SAFETY: the kernel reads that many instructions, and a C string.
-        unsafe { fields.skip(24).name(name).open(Command::ProgramLoad) }.map(Self)
+        unsafe { attr.skip(24).push_name(name).syscall_for_fd(Command::ProgramLoad) }.map(Self)
     }
 
-    /// The programs of this name on `cgroup`, with the ids of their maps in the order of first use.
-    pub(crate) fn attached<const MAPS: usize>(
+    /// Returns each program called `name`, with the ids of its maps in order of first use.
+    pub(crate) fn list_attached<const MAPS: usize>(
         cgroup: &File,
         name: &str,
     ) -> Result<Vec<(Self, [u32; MAPS])>> {
         let mut ids = [0u32; CGROUP_MAX_PROGS];
-        let query = Fields::new().fd(cgroup).u32s(&[CGROUP_INET_EGRESS]).skip(8);
-        let mut query = query.pointer(ids.as_mut_ptr()).u32s(&[CGROUP_MAX_PROGS as u32]);
+        let query = AttrBuffer::new().push_fd(cgroup).push_u32s(&[CGROUP_INET_EGRESS]).skip(8);
+        let mut query = query.push_pointer(ids.as_mut_ptr()).push_u32s(&[CGROUP_MAX_PROGS as u32]);
         // SAFETY: the kernel writes at most that many ids.
-        unsafe { query.call(Command::ProgramQuery) }?;
+        unsafe { query.syscall(Command::ProgramQuery) }?;
         let mut programs = Vec::new();
         for id in ids.into_iter().take_while(|id| *id != 0) {
             // SAFETY: there is no pointer.
-            let program = match unsafe { Fields::new().u32s(&[id]).open(Command::ProgramById) } {
+            let program = match unsafe {
+                AttrBuffer::new().push_u32s(&[id]).syscall_for_fd(Command::ProgramGetFdById)
+            } {
                 Err(Errno::ENOENT) => continue,
                 program => program?,
             };
             let mut maps = [0u32; MAPS];
-            let info = Fields::new().skip(52).u32s(&[MAPS as u32]).pointer(maps.as_mut_ptr());
+            let info = AttrBuffer::new()
+                .skip(52)
+                .push_u32s(&[MAPS as u32])
+                .push_pointer(maps.as_mut_ptr());
             // SAFETY: the kernel writes at most `MAPS` ids.
-            if unsafe { info.describe(&program) }?.has_name_at(64, name) {
+            if unsafe { info.query_object_info(&program) }?.has_name_at(64, name) {
                 programs.push((Self(program), maps));
             }
         }
@@ -248,14 +261,16 @@ impl Program {
 
     /// The cgroup keeps the program and its maps alive from now on.
     pub(crate) fn attach(&self, cgroup: &File) -> Result<()> {
-        let fields = Fields::new().fd(cgroup).fd(&self.0).u32s(&[CGROUP_INET_EGRESS]);
+        let attr =
+            AttrBuffer::new().push_fd(cgroup).push_fd(&self.0).push_u32s(&[CGROUP_INET_EGRESS]);
         // SAFETY: there is no pointer.
-        unsafe { fields.u32s(&[F_ALLOW_MULTI]).call(Command::ProgramAttach) }.map(drop)
+        unsafe { attr.push_u32s(&[F_ALLOW_MULTI]).syscall(Command::ProgramAttach) }.map(drop)
     }
 
     pub(crate) fn detach(&self, cgroup: &File) -> Result<()> {
-        let mut fields = Fields::new().fd(cgroup).fd(&self.0).u32s(&[CGROUP_INET_EGRESS]);
+        let mut attr =
+            AttrBuffer::new().push_fd(cgroup).push_fd(&self.0).push_u32s(&[CGROUP_INET_EGRESS]);
         // SAFETY: there is no pointer.
-        unsafe { fields.call(Command::ProgramDetach) }.map(drop)
+        unsafe { attr.syscall(Command::ProgramDetach) }.map(drop)
     }
 }

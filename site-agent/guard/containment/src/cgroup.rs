@@ -1,4 +1,4 @@
-//! Cgroup v2: the hierarchy, and one cgroup with its descendants.
+//! Locates the cgroup v2 hierarchy, and inspects, kills and removes cgroup subtrees.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -12,179 +12,222 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use nix::unistd::{AccessFlags, access};
 use tierce_sys::clock::boottime;
 
+use crate::egress_rule::EgressRule;
 use crate::no_alloc::open_at;
-use crate::rule::Rule;
-use crate::{Error, Registry, descendants, if_present, lacks_bpf, sockets};
+use crate::{Error, Registry, cgroup_ids, ignore_not_found, lacks_bpf, sock_diag};
 
 /// Returns the mount point of cgroup v2. The paths in `/proc/PID/cgroup` are relative to it.
-pub fn hierarchy() -> Result<PathBuf, Error> {
+///
+/// # Errors
+///
+/// Fails without root, if the mount table is unreadable, or if it has no writable cgroup v2 mount.
+pub fn find_cgroup_root() -> Result<PathBuf, Error> {
     if !Registry::is_available() {
         return Err(Error::NotRoot);
     }
     let path = Path::new("/proc/self/mountinfo");
-    let table = fs::read(path).map_err(Error::at(path))?;
+    let mountinfo = fs::read(path).map_err(Error::with_path(path))?;
     // The table also lists mounts that a later one hides.
-    mount_points(&String::from_utf8_lossy(&table))
-        .find(|point| is_cgroup(point) == Ok(true) && access(*point, AccessFlags::W_OK).is_ok())
+    root_mount_points(&String::from_utf8_lossy(&mountinfo))
+        .find(|point| {
+            is_on_cgroup_fs(point) == Ok(true) && access(*point, AccessFlags::W_OK).is_ok()
+        })
         .map(Path::to_owned)
         .ok_or(Error::NoHierarchy)
 }
 
-/// The mounts that show the root of our cgroup namespace. Others lead out of a container.
-fn mount_points(table: &str) -> impl Iterator<Item = &Path> {
-    table.lines().filter(|line| line.contains(" - cgroup2 ")).filter_map(|line| {
+/// Yields only mounts of the root of this cgroup namespace. Other mounts lead outside a container.
+fn root_mount_points(mountinfo: &str) -> impl Iterator<Item = &Path> {
+    mountinfo.lines().filter(|line| line.contains(" - cgroup2 ")).filter_map(|line| {
         let mut fields = line.split(' ').skip(3);
         let (root, point) = (fields.next()?, fields.next()?);
         (root == "/").then_some(Path::new(point))
     })
 }
 
-fn is_cgroup(path: &Path) -> nix::Result<bool> {
+fn is_on_cgroup_fs(path: &Path) -> nix::Result<bool> {
     Ok(statfs(path)?.filesystem_type() == CGROUP2_SUPER_MAGIC)
 }
 
-/// A cgroup and all cgroups below it. One that does not exist counts as empty.
+/// A cgroup and its descendants. A missing cgroup is treated as empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroup(PathBuf);
 
-/// An open `cgroup.procs`.
+/// Opened before `fork`, so that the child can join the cgroup with a single write.
 #[derive(Debug)]
-pub struct Entrance(File);
+pub struct CgroupProcsFile(File);
 
-impl Entrance {
-    /// Moves the calling process into the cgroup. It is safe between `fork` and `exec`.
-    pub fn enter(&self) -> io::Result<()> {
+impl CgroupProcsFile {
+    /// Moves the calling process into the cgroup. Safe to call between `fork` and `exec`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel rejects the move, for example because the cgroup has been removed.
+    pub fn add_current_process(&self) -> io::Result<()> {
         (&self.0).write_all(b"0")
     }
 }
 
 impl Cgroup {
-    /// The cgroup with this directory, which includes the mount point.
-    pub fn at(path: impl Into<PathBuf>) -> Self {
+    /// `path` must include the mount point of the hierarchy.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Its directory.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Opens the cgroup for a child process. A slice takes no processes; use a scope below it.
-    pub fn entrance(&self) -> io::Result<Entrance> {
-        File::options().write(true).open(self.0.join("cgroup.procs")).map(Entrance)
+    /// Opens `cgroup.procs` for a child process. A slice cannot hold processes; use a scope below
+    /// it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup is missing or not writable.
+    pub fn open_procs_file(&self) -> io::Result<CgroupProcsFile> {
+        File::options().write(true).open(self.0.join("cgroup.procs")).map(CgroupProcsFile)
     }
 
-    /// Whether it has a live process.
+    /// Returns `true` if the cgroup or a descendant has a live process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path is not on a cgroup v2 file system, or `cgroup.events` is unreadable.
     pub fn is_populated(&self) -> io::Result<bool> {
         is_populated(&self.0)
     }
 
-    /// The ids of its processes.
-    pub fn processes(&self) -> io::Result<Vec<i32>> {
+    /// Includes the processes of all descendant cgroups.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an existing cgroup cannot be read.
+    pub fn list_pids(&self) -> io::Result<Vec<i32>> {
         let list = match fs::read_to_string(self.0.join("cgroup.procs")) {
             // The parent of a threaded cgroup lists its processes.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => String::new(),
-            list => if_present(list)?.unwrap_or_default(),
+            list => ignore_not_found(list)?.unwrap_or_default(),
         };
         // A process outside our PID namespace has the id 0.
         let mut pids: Vec<i32> = list.lines().flat_map(str::parse).filter(|pid| *pid > 0).collect();
         for child in self.children()? {
-            pids.extend(child.processes()?);
+            pids.extend(child.list_pids()?);
         }
         Ok(pids)
     }
 
-    /// Sends SIGKILL to all its processes, and does not wait for their end.
+    /// Sends SIGKILL to every process of the subtree, without waiting for the processes to exit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path is not on a cgroup v2 file system, or `cgroup.kill` cannot be written.
     pub fn kill(&self) -> io::Result<()> {
         kill(&self.0)
     }
 
-    /// Blocks until it has no process. Returns `false` after `timeout`.
-    pub fn wait_empty(&self, timeout: Duration) -> io::Result<bool> {
+    /// Blocks the thread. Returns `false` if processes remain after `timeout`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path is not on a cgroup v2 file system, or `cgroup.events` is unreadable.
+    pub fn wait_until_empty(&self, timeout: Duration) -> io::Result<bool> {
         // The kernel delays its notifications by up to 10 ms, so polling is faster.
         poll_until(timeout, || Ok(!self.is_populated()?))
     }
 
-    /// Ends the TCP connections that have sent under the egress rule, orphans included. It blocks
-    /// for at most `drain` while peers acknowledge queued data. After `Ok`, none of them sends
-    /// again. Without BPF, it ends only the orphans that `sock_diag` can reach.
-    pub fn close_connections(&self, drain: Duration) -> Result<(), Error> {
+    /// Closes all TCP connections that have sent under the egress rule, including orphaned ones.
+    ///
+    /// Blocks for up to `drain_timeout` while peers acknowledge queued data. After `Ok`, none of
+    /// the connections can send again. Without BPF, only orphans that `sock_diag` can reach are
+    /// closed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup's egress rules cannot be read or updated.
+    pub fn close_connections(&self, drain_timeout: Duration) -> Result<(), Error> {
         if lacks_bpf() {
             // A kernel that cannot destroy sockets must not block every release.
-            let _ = sockets::close_orphans(&descendants::recorded(self), drain);
+            let _ = sock_diag::close_orphans(&cgroup_ids::load_recorded_ids(self), drain_timeout);
         }
-        let rules = Rule::attached_to(self)?;
+        let rules = EgressRule::attached_to(self)?;
         if let Some(rule) = rules.first() {
-            // This serves the peers. Safety rests on the next step, which needs no sock_diag.
-            let _ = sockets::close(rule.stamps(), drain);
+            // Best effort, for the benefit of the peers. Safety depends only on the muting below,
+            // which works without `sock_diag`.
+            let _ = sock_diag::close_stamped(rule.stamp_map(), drain_timeout);
         }
-        rules.iter().try_for_each(Rule::mute_connections)
+        rules.iter().try_for_each(EgressRule::mute_connections)
     }
 
     /// Returns whether the cgroup was missing.
     pub(crate) fn create(&self) -> Result<bool, Error> {
         let was_missing = !self.0.is_dir();
-        fs::create_dir_all(&self.0).map_err(Error::at(&self.0))?;
+        fs::create_dir_all(&self.0).map_err(Error::with_path(&self.0))?;
         if self.0.join("cgroup.kill").exists() {
             return Ok(was_missing);
         }
         if was_missing {
             let _ = fs::remove_dir(&self.0);
         }
-        Err(Error::NoKill)
+        Err(Error::KillUnsupported)
     }
 
-    /// Removes the cgroup. It fails with `EBUSY` while it has a process.
+    /// Removes the subtree, children first. A missing cgroup is not an error.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `EBUSY` while a process remains.
     pub fn remove(&self) -> io::Result<()> {
         self.children()?.iter().try_for_each(Self::remove)?;
-        if_present(fs::remove_dir(&self.0)).map(drop)
+        ignore_not_found(fs::remove_dir(&self.0)).map(drop)
     }
 
     pub(crate) fn children(&self) -> io::Result<Vec<Self>> {
-        let entries = if_present(fs::read_dir(&self.0))?.into_iter().flatten().flatten();
+        let entries = ignore_not_found(fs::read_dir(&self.0))?.into_iter().flatten().flatten();
         let directories = entries.filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir()));
         Ok(directories.map(|entry| Self(entry.path())).collect())
     }
 }
 
-/// Calls `is_done` with growing pauses. Returns `false` after `timeout`.
+/// Polls with a backoff from 1 ms to 50 ms. Returns `false` after `timeout`.
 pub(crate) fn poll_until(
     timeout: Duration,
     mut is_done: impl FnMut() -> io::Result<bool>,
 ) -> io::Result<bool> {
-    let began = boottime();
+    let started_at = boottime();
     while !is_done()? {
-        let elapsed = boottime().saturating_sub(began);
-        let Some(left) = timeout.checked_sub(elapsed) else { return Ok(false) };
+        let elapsed = boottime().saturating_sub(started_at);
+        let Some(remaining) = timeout.checked_sub(elapsed) else { return Ok(false) };
         let pause = (elapsed / 4).clamp(Duration::from_millis(1), Duration::from_millis(50));
-        std::thread::sleep(pause.min(left));
+        std::thread::sleep(pause.min(remaining));
     }
     Ok(true)
 }
 
-/// Opens a control file. `None`: the cgroup does not exist.
-fn open_control(cgroup: &Path, name: &str, flags: OFlag) -> io::Result<Option<File>> {
-    // A process that does not see the hierarchy must not take each cgroup for a removed one.
-    if cgroup.ancestors().find_map(|path| is_cgroup(path).ok()) != Some(true) {
+/// Returns `None` if the cgroup does not exist.
+fn open_control_file(cgroup: &Path, name: &str, flags: OFlag) -> io::Result<Option<File>> {
+    // If the hierarchy is not mounted here, every cgroup would wrongly appear to be removed.
+    if cgroup.ancestors().find_map(|path| is_on_cgroup_fs(path).ok()) != Some(true) {
         return Err(Errno::EMEDIUMTYPE.into());
     }
-    if_present(open_at(AT_FDCWD, cgroup, OFlag::O_PATH).and_then(|dir| open_at(dir, name, flags)))
+    ignore_not_found(
+        open_at(AT_FDCWD, cgroup, OFlag::O_PATH).and_then(|dir| open_at(dir, name, flags)),
+    )
 }
 
-/// It does not allocate.
+/// Must not allocate, because the guard calls this function.
 pub(crate) fn is_populated(cgroup: &Path) -> io::Result<bool> {
-    let Some(file) = open_control(cgroup, "cgroup.events", OFlag::O_RDONLY)? else {
+    let Some(file) = open_control_file(cgroup, "cgroup.events", OFlag::O_RDONLY)? else {
         return Ok(false);
     };
     let mut events = [0; 128];
-    let exists = if_present(file.read_at(&mut events, 0))?.is_some();
+    let exists = ignore_not_found(file.read_at(&mut events, 0))?.is_some();
     Ok(exists && !events.split(|byte| *byte == b'\n').any(|line| line == b"populated 0"))
 }
 
-/// It does not allocate.
+/// Must not allocate, because the guard calls this function.
 pub(crate) fn kill(cgroup: &Path) -> io::Result<()> {
-    let file = open_control(cgroup, "cgroup.kill", OFlag::O_WRONLY)?;
-    file.map_or(Ok(()), |mut file| if_present(file.write_all(b"1")).map(drop))
+    let file = open_control_file(cgroup, "cgroup.kill", OFlag::O_WRONLY)?;
+    file.map_or(Ok(()), |mut file| ignore_not_found(file.write_all(b"1")).map(drop))
 }
 
 #[cfg(test)]
@@ -192,15 +235,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_mounts_of_our_own_namespace_count() {
-        let table = "37 36 0:33 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
+    fn mount_points_exclude_cgroup_v1_and_other_namespaces() {
+        let mountinfo = "37 36 0:33 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
                      45 36 0:42 /.. /host rw - cgroup2 none rw\n\
                      46 36 0:42 / /sys/fs/cgroup/unified rw shared:9 - cgroup2 cgroup2 rw\n";
-        assert!(mount_points(table).eq([Path::new("/sys/fs/cgroup/unified")]));
+        assert!(root_mount_points(mountinfo).eq([Path::new("/sys/fs/cgroup/unified")]));
     }
 
     #[test]
-    fn a_missing_hierarchy_is_no_empty_cgroup() {
+    fn is_populated_fails_outside_cgroup_hierarchy() {
         assert!(is_populated(Path::new("/dev/no-hierarchy/web")).is_err());
     }
 }

@@ -1,15 +1,15 @@
-//! Tells the kernel what belongs to a ticket, and until when it may send.
+//! Kernel enforcement of leases: cgroups and a BPF packet filter for the resources of each ticket.
 //!
-//! Each resource has a parent [`Cgroup`]. A BPF program on it, the *egress rule*, drops its packets
-//! after the lease, even if no process of Tierce runs. The parties meet in a [`Registry`] on tmpfs,
-//! so they need neither each other nor D-Bus nor a disk:
+//! Each resource has a parent `Cgroup`. A BPF program on that cgroup, the *egress rule*, drops its
+//! packets once the lease expires, even if no Tierce process is running. Agent, executor and guard
+//! share a `Registry` on tmpfs, so they depend neither on each other nor on D-Bus or a disk:
 //!
-//! - The holder of the lease has a [`Publisher`] for each ticket.
+//! - The holder of the lease has a [`LeasePublisher`] for each ticket.
 //! - The executor calls [`Registry::enroll`] before a start, and [`Registry::withdraw`] after the
 //!   proof of a stop.
 //! - A [`Replica`] is enrolled only while it may be the primary.
 //! - The guard kills through a [`TicketDirectory`], which never allocates.
-//! - Each start of a unit first compares [`TicketDirectory::lease`] with the clock.
+//! - Each start of a unit first compares [`TicketDirectory::read_lease`] with the clock.
 //!
 //! All instants are durations on this process's `CLOCK_BOOTTIME`.
 
@@ -18,15 +18,15 @@
 mod bpf;
 mod bytecode;
 mod cgroup;
-mod descendants;
-mod descriptors;
+mod cgroup_ids;
+mod egress_rule;
 mod lease;
 mod no_alloc;
+mod process_sockets;
 mod registration;
 mod registry;
 mod replica;
-mod rule;
-mod sockets;
+mod sock_diag;
 mod ticket;
 
 use std::io;
@@ -35,68 +35,70 @@ use std::sync::LazyLock;
 
 use nix::errno::Errno;
 
-pub use cgroup::{Cgroup, Entrance, hierarchy};
-pub use lease::Publisher;
-pub use registration::Registration;
-pub use registry::{Enrollment, Member, Registry, Repair};
+pub use cgroup::{Cgroup, CgroupProcsFile, find_cgroup_root};
+pub use lease::LeasePublisher;
+pub use registration::GuardRegistration;
+pub use registry::{Enrollment, Member, Registry, RepairedItem};
 pub use replica::Replica;
 pub use ticket::TicketDirectory;
 pub use tierce_enforcement::lease::Lease;
 
 const RUNTIME_DIRECTORY: &str = "/run/tierce/containment";
 
-/// The reason why the kernel does not contain a resource.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Cgroups and BPF need root.
     #[error("Tierce does not run as root")]
     NotRoot,
-    /// The mount table has no writable cgroup v2 hierarchy for this cgroup namespace.
     #[error("no writable cgroup v2 file system is mounted")]
     NoHierarchy,
-    /// The kernel cannot kill a cgroup.
     #[error("the kernel lacks cgroup.kill, which came with Linux 5.14")]
-    NoKill,
-    /// The egress rule needs the lease of this ticket.
+    KillUnsupported,
+    /// The egress rule cannot be attached until the ticket's lease has been published.
     #[error("this machine has no lease of ticket {0}")]
     NoLease(String),
-    /// The kernel or a container's filter has refused a call of `bpf`.
+    /// The refusal can also come from a container's seccomp filter.
     #[error("the kernel refuses the egress rule: bpf: {0}")]
     Bpf(#[from] Errno),
-    /// A file of the registry or of a cgroup is unusable.
     #[error("{}: {}", .0.display(), .1)]
     File(PathBuf, #[source] io::Error),
 }
 
 impl Error {
-    fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    fn with_path(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File(path.to_owned(), source)
     }
 }
 
-/// Checks that this process has root, cgroup v2 and BPF. It leaves nothing behind.
-pub fn probe() -> Result<(), Error> {
-    hierarchy()?;
-    rule::load(&rule::LeaseMap::create(0)?, None)?;
+/// Checks that root privileges, cgroup v2 and BPF are available, without leaving any state behind.
+///
+/// # Errors
+///
+/// Returns `NotRoot`, `NoHierarchy` or `Bpf` for the first missing prerequisite, and `File` if
+/// `/proc` is unreadable.
+pub fn check_kernel_support() -> Result<(), Error> {
+    find_cgroup_root()?;
+    egress_rule::load_program(&egress_rule::LeaseMap::create(0)?, None)?;
     Ok(())
 }
 
-/// Whether this process has cgroups but may not call `bpf`, as in most containers. Its resources
-/// are then contained without the egress rule.
+/// Returns `true` if cgroups work but `bpf(2)` is forbidden or missing, as in most containers.
+/// Resources are then contained without the egress rule.
 pub fn lacks_bpf() -> bool {
-    static LACKS_BPF: LazyLock<bool> =
-        LazyLock::new(|| matches!(probe(), Err(Error::Bpf(Errno::EPERM | Errno::ENOSYS))));
+    static LACKS_BPF: LazyLock<bool> = LazyLock::new(|| {
+        matches!(check_kernel_support(), Err(Error::Bpf(Errno::EPERM | Errno::ENOSYS)))
+    });
     *LACKS_BPF
 }
 
-/// FNV-1a. It must be the same in every release, because services outlive an upgrade.
-fn hash(seed: u64, bytes: &[u8]) -> u64 {
+/// FNV-1a. The result must not change between releases, because services outlive an upgrade.
+fn stable_hash(seed: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     seed.to_le_bytes().iter().chain(bytes).fold(0xcbf2_9ce4_8422_2325, step)
 }
 
-/// Turns "not found" into `None`. A cgroup that is removed while it is open gives `ENODEV`.
-fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Also maps `ENODEV` to `None`, which the kernel returns for a cgroup that was removed while open.
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(None),
         result => result.map(Some),
@@ -105,5 +107,9 @@ fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 fn create_private_directory(path: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt as _;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::at(path))
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(Error::with_path(path))
 }

@@ -1,4 +1,5 @@
-//! The file `guard`, from which a new guard learns the tickets of a dead one.
+//! The per-ticket `guard` file, from which a restarted guard recovers the tickets of its
+//! predecessor.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,76 +9,87 @@ use tierce_sys::fs::AtomicWrite;
 
 use crate::{Error, RUNTIME_DIRECTORY, Registry, TicketDirectory, create_private_directory};
 
-const FILE: &str = "guard";
+const FILE_NAME: &str = "guard";
 
-/// All that a guard needs for a ticket, except its lease.
+/// Everything a guard needs to take over a ticket, except the lease, which is published separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registration {
-    /// The socket of the responsible guard.
-    pub socket: PathBuf,
-    /// The ticket's number at that guard.
+pub struct GuardRegistration {
+    pub guard_socket: PathBuf,
+    /// The numeric id that identifies the ticket in the guard protocol.
     pub ticket: u32,
-    /// The term of the grant.
     pub term: u64,
-    /// W, in whole milliseconds.
-    pub margin: Duration,
-    /// B, in whole milliseconds.
-    pub budget: Duration,
+    /// W in protocol.md. Stored in whole milliseconds.
+    pub watchdog_margin: Duration,
+    /// B in protocol.md. Stored in whole milliseconds.
+    pub stop_budget: Duration,
     /// An absolute path and its arguments.
     pub stop_command: Vec<String>,
 }
 
-impl Registration {
-    /// Replaces the ticket's registration. Without root it does nothing.
+impl GuardRegistration {
+    /// Atomically replaces the ticket's registration. Does nothing without root.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or the file cannot be written.
     pub fn save(&self, directory: TicketDirectory) -> Result<(), Error> {
         if !Registry::is_available() {
             return Ok(());
         }
-        let Self { socket, ticket, term, margin, budget, stop_command } = self;
+        let Self {
+            guard_socket: socket,
+            ticket,
+            term,
+            watchdog_margin: margin,
+            stop_budget: budget,
+            stop_command,
+        } = self;
         let (socket, command) = (socket.display(), stop_command.join("\0"));
         let (margin, budget) = (margin.as_millis(), budget.as_millis());
         let text = format!("{socket}\0{ticket}\0{term}\0{margin}\0{budget}\0{command}");
-        let path = directory.path().join(FILE);
+        let path = directory.path().join(FILE_NAME);
         create_private_directory(&directory.path())?;
-        AtomicWrite::volatile().write(&path, text).map_err(Error::at(&path))
+        AtomicWrite::volatile().write(&path, text).map_err(Error::with_path(&path))
     }
 
-    /// Whether a guard should watch the ticket. Its lease must then be readable.
+    /// While a registration exists, a guard should watch the ticket, and the lease must be
+    /// readable.
     pub fn exists(directory: TicketDirectory) -> bool {
-        directory.path().join(FILE).exists()
+        directory.path().join(FILE_NAME).exists()
     }
 
-    /// Call it after the proof of the ticket's stop.
+    /// Must only be called once the ticket's stop is proven.
     pub fn remove(directory: TicketDirectory) {
-        let _ = fs::remove_file(directory.path().join(FILE)); // it is usually gone already
+        let _ = fs::remove_file(directory.path().join(FILE_NAME)); // the file is usually gone already
     }
 
-    /// The readable registrations for the guard at `socket`.
-    pub fn list(socket: &Path) -> Vec<(TicketDirectory, Self)> {
+    /// Unreadable registrations are skipped.
+    pub fn list_for_guard(socket: &Path) -> Vec<(TicketDirectory, Self)> {
         let tickets = |(owner, path): (u64, PathBuf)| {
-            subdirectories(&path).map(move |(ticket, _)| TicketDirectory { owner, ticket })
+            hash_named_entries(&path)
+                .map(move |(ticket, _)| TicketDirectory { owner_hash: owner, ticket_hash: ticket })
         };
-        let directories = subdirectories(Path::new(RUNTIME_DIRECTORY)).flat_map(tickets);
-        let all = directories.filter_map(|directory| Some((directory, Self::load(directory)?)));
-        all.filter(|(_, registration)| registration.socket == socket).collect()
+        let directories = hash_named_entries(Path::new(RUNTIME_DIRECTORY)).flat_map(tickets);
+        let registrations =
+            directories.filter_map(|directory| Some((directory, Self::load(directory)?)));
+        registrations.filter(|(_, registration)| registration.guard_socket == socket).collect()
     }
 
     fn load(directory: TicketDirectory) -> Option<Self> {
-        let text = fs::read_to_string(directory.path().join(FILE)).ok()?;
+        let text = fs::read_to_string(directory.path().join(FILE_NAME)).ok()?;
         let mut fields = text.split('\0');
         Some(Self {
-            socket: fields.next()?.into(),
+            guard_socket: fields.next()?.into(),
             ticket: fields.next()?.parse().ok()?,
             term: fields.next()?.parse().ok()?,
-            margin: Duration::from_millis(fields.next()?.parse().ok()?),
-            budget: Duration::from_millis(fields.next()?.parse().ok()?),
+            watchdog_margin: Duration::from_millis(fields.next()?.parse().ok()?),
+            stop_budget: Duration::from_millis(fields.next()?.parse().ok()?),
             stop_command: fields.map(str::to_owned).collect(),
         })
     }
 }
 
-/// The entries whose name is a hash.
-fn subdirectories(path: &Path) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
+fn hash_named_entries(path: &Path) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
     fs::read_dir(path).into_iter().flatten().flatten().filter_map(|entry| {
         Some((u64::from_str_radix(entry.file_name().to_str()?, 16).ok()?, entry.path()))
     })

@@ -5,8 +5,8 @@
 //!     resources/RESOURCE         lines: flags, cgroup, id, and each ticket
 //!     unverified/RESOURCE        exists while its daemon could have moved out of its cgroup
 //!     TICKET/lease
-//!     TICKET/guard               what a new guard must know
-//!     TICKET/members/RESOURCE    a link to the first file
+//!     TICKET/guard               the registration that a restarted guard inherits
+//!     TICKET/members/RESOURCE    a symlink to resources/RESOURCE
 //! ```
 
 use std::ffi::OsStr;
@@ -20,113 +20,123 @@ use std::{fmt, fs, io};
 use tierce_sys::fs::{AtomicWrite, replace_symlink};
 
 use crate::{
-    Cgroup, Error, RUNTIME_DIRECTORY, TicketDirectory, create_private_directory, descendants, hash,
-    hierarchy, if_present, lacks_bpf, rule,
+    Cgroup, Error, RUNTIME_DIRECTORY, TicketDirectory, cgroup_ids, create_private_directory,
+    egress_rule, find_cgroup_root, ignore_not_found, lacks_bpf, stable_hash,
 };
 
-/// A repair must not bring back a member that another thread withdraws. Processes share no lock,
-/// because a frozen agent would block the emergency stop with it.
-static CHANGES: Mutex<()> = Mutex::new(());
+/// Keeps a repair from restoring a member that another thread is withdrawing. The lock is per
+/// process, because a frozen agent that held a shared lock would block the emergency stop.
+static UPDATE_LOCK: Mutex<()> = Mutex::new(());
 
 /// A resource that may run under tickets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The resource's id.
     pub resource: String,
-    /// Its tickets. It ends with the earliest lease.
+    /// The resource must stop when the earliest of these leases expires.
     pub tickets: Vec<String>,
-    /// Its parent cgroup, if it has one.
     pub cgroup: Option<Cgroup>,
-    /// The cgroup gets the egress rule. A mount's sockets inherit the cgroup, so the rule would
-    /// block a late unmount.
-    pub confined: bool,
-    /// Ending the cgroup ends all its effects (C2). This counts only while it has the rule.
-    pub contained: bool,
+    /// `false` for mounts: their sockets inherit the cgroup, so the rule would block a late
+    /// unmount.
+    pub needs_egress_rule: bool,
+    /// Killing the cgroup ends all effects of the resource (C2). Only honoured while the egress
+    /// rule is attached.
+    pub is_contained: bool,
     /// The cgroup runs stop commands that must finish, so even the last resort does not kill it.
-    pub spared: bool,
+    pub is_kill_exempt: bool,
 }
 
-/// The result of [`Registry::enroll`].
 #[derive(Debug, Default)]
 pub struct Enrollment {
-    /// What was missing, although the same member was enrolled already.
-    pub repairs: Vec<Repair>,
-    /// The reason why a confined member lacks the egress rule. It may run, but is uncontained.
-    pub unconfined: Option<Error>,
+    /// Always empty for a new or changed member.
+    pub repairs: Vec<RepairedItem>,
+    /// If set, the member may still run, but does not count as contained.
+    pub egress_rule_error: Option<Error>,
 }
 
-/// Something that had disappeared, and is in place again.
+/// A part of an existing enrollment that had disappeared and was recreated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repair {
-    /// The parent cgroup.
+pub enum RepairedItem {
     Cgroup,
-    /// The egress rule.
-    Rule,
-    /// The entry through which the guard finds the cgroup.
-    Membership,
+    EgressRule,
+    /// The symlink through which the guard finds the cgroup.
+    MemberLink,
 }
 
-impl fmt::Display for Repair {
+impl fmt::Display for RepairedItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Cgroup => "cgroup",
-            Self::Rule => "egress rule",
-            Self::Membership => "entry for the guard",
+            Self::EgressRule => "egress rule",
+            Self::MemberLink => "entry for the guard",
         })
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Record {
+struct MemberRecord {
     member: Member,
-    /// Without BPF, the record of its descendants stands in for the rule.
+    /// Without BPF, the recorded cgroup ids count as the rule.
     has_rule: bool,
 }
 
-/// The beginning of a [`Record`], which the guard reads without allocating.
-pub(crate) struct Summary<'a> {
+/// The first two lines of a `MemberRecord`, which the guard parses without allocating.
+pub(crate) struct RecordHeader<'a> {
     pub(crate) is_contained: bool,
-    pub(crate) is_spared: bool,
+    pub(crate) is_kill_exempt: bool,
     pub(crate) cgroup: Option<&'a Path>,
 }
 
-const FLAGS: [&str; 4] = ["confined", "has-rule", "contained", "spared"];
+const FLAG_NAMES: [&str; 4] = ["confined", "has-rule", "contained", "spared"];
 
 fn parse_flags(line: &[u8]) -> [bool; 4] {
-    FLAGS.map(|flag| line.split(|byte| *byte == b' ').any(|word| word == flag.as_bytes()))
+    FLAG_NAMES.map(|flag| line.split(|byte| *byte == b' ').any(|word| word == flag.as_bytes()))
 }
 
-impl<'a> Summary<'a> {
+impl<'a> RecordHeader<'a> {
     pub(crate) fn parse(record: &'a [u8]) -> Option<Self> {
         let mut lines = record.split(|byte| *byte == b'\n');
-        // The third line shows that the path is complete.
+        // A third line proves that the read has not truncated the path.
         let (flags, path, _) = (lines.next()?, lines.next()?, lines.next()?);
         let cgroup = (!path.is_empty()).then(|| Path::new(OsStr::from_bytes(path)));
-        let [_, has_rule, contained, is_spared] = parse_flags(flags);
-        Some(Self { is_contained: has_rule && contained, is_spared, cgroup })
+        let [_, has_rule, is_contained, is_kill_exempt] = parse_flags(flags);
+        Some(Self { is_contained: has_rule && is_contained, is_kill_exempt, cgroup })
     }
 }
 
-impl Record {
+impl MemberRecord {
     fn read(path: &Path) -> Result<Option<Self>, Error> {
         let parse = |text: String| Self::parse(&text).ok_or(io::ErrorKind::InvalidData.into());
-        if_present(fs::read_to_string(path).and_then(parse)).map_err(Error::at(path))
+        ignore_not_found(fs::read_to_string(path).and_then(parse)).map_err(Error::with_path(path))
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
-        let [confined, has_rule, contained, spared] = parse_flags(lines.next()?.as_bytes());
-        let cgroup = Some(lines.next()?).filter(|path| !path.is_empty()).map(Cgroup::at);
+        let [needs_egress_rule, has_rule, is_contained, is_kill_exempt] =
+            parse_flags(lines.next()?.as_bytes());
+        let cgroup = Some(lines.next()?).filter(|path| !path.is_empty()).map(Cgroup::new);
         let (resource, tickets) = (lines.next()?.to_owned(), lines.map(str::to_owned).collect());
         Some(Self {
-            member: Member { resource, tickets, cgroup, confined, contained, spared },
+            member: Member {
+                resource,
+                tickets,
+                cgroup,
+                needs_egress_rule,
+                is_contained,
+                is_kill_exempt,
+            },
             has_rule,
         })
     }
 
     fn encode(&self) -> String {
-        let Member { resource, tickets, cgroup, confined, contained, spared } = &self.member;
-        let flags = FLAGS.into_iter().zip([*confined, self.has_rule, *contained, *spared]);
+        let Member { resource, tickets, cgroup, needs_egress_rule, is_contained, is_kill_exempt } =
+            &self.member;
+        let flags = FLAG_NAMES.into_iter().zip([
+            *needs_egress_rule,
+            self.has_rule,
+            *is_contained,
+            *is_kill_exempt,
+        ]);
         let flags: Vec<_> = flags.filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         let path = cgroup.as_ref().map_or(Path::new(""), Cgroup::path).display();
         format!("{}\n{path}\n{resource}\n{}", flags.join(" "), tickets.join("\n"))
@@ -136,23 +146,25 @@ impl Record {
 /// The members and leases of one agent or node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Registry {
-    owner: u64,
+    owner_hash: u64,
 }
 
 impl Registry {
-    /// `owner` distinguishes the agents and nodes of one machine. It touches no file.
+    /// `owner` distinguishes the agents and nodes that share a machine. Performs no I/O.
     pub fn new(owner: &str) -> Self {
-        Self { owner: hash(0, owner.as_bytes()) }
+        Self { owner_hash: stable_hash(0, owner.as_bytes()) }
     }
 
-    /// Whether this process may use registries. Only root may.
+    /// Only root may use a registry.
     pub fn is_available() -> bool {
         nix::unistd::geteuid().is_root()
     }
 
-    /// The directory of the ticket with this name.
-    pub fn ticket(self, name: &str) -> TicketDirectory {
-        TicketDirectory { owner: self.owner, ticket: hash(self.owner, name.as_bytes()) }
+    pub fn ticket_dir(self, name: &str) -> TicketDirectory {
+        TicketDirectory {
+            owner_hash: self.owner_hash,
+            ticket_hash: stable_hash(self.owner_hash, name.as_bytes()),
+        }
     }
 
     /// The name of the resource's slice, such as `tierce-web_0123456789ab.slice`.
@@ -160,39 +172,53 @@ impl Registry {
         format!("tierce-{}.slice", self.file_name(resource))
     }
 
-    /// Names the resource's parent cgroup on a machine without systemd. It is a child of the root,
-    /// and exists while the resource is enrolled.
-    pub fn cgroup(self, resource: &str) -> Result<Cgroup, Error> {
-        let (root, runtime) = (hierarchy()?, Path::new(RUNTIME_DIRECTORY));
+    /// Returns the resource's parent cgroup on a machine without systemd. The cgroup is a child of
+    /// the root, and exists only while the resource is enrolled.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or cgroup v2, or if the runtime directory cannot be created.
+    pub fn resource_cgroup(self, resource: &str) -> Result<Cgroup, Error> {
+        let (root, runtime) = (find_cgroup_root()?, Path::new(RUNTIME_DIRECTORY));
         create_private_directory(runtime)?;
         // Containers can share the hierarchy and the owner's name, but not their /run.
-        let device = fs::metadata(runtime).map_err(Error::at(runtime))?.dev();
-        Ok(Cgroup::at(root.join(format!("tierce-{}-{device:x}", self.file_name(resource)))))
+        let device = fs::metadata(runtime).map_err(Error::with_path(runtime))?.dev();
+        Ok(Cgroup::new(root.join(format!("tierce-{}-{device:x}", self.file_name(resource)))))
     }
 
-    /// Creates the member's cgroup, attaches its rules, and records it for the guard. It changes
-    /// only what differs. After an error, the guard may not know the member.
+    /// Creates the member's cgroup, attaches its egress rules, and records the member for the
+    /// guard. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root, or if the cgroup or the record cannot be created. The guard may then be
+    /// unaware of the member. A failure to attach a rule is reported in the `Enrollment` instead.
     pub fn enroll(self, member: &Member) -> Result<Enrollment, Error> {
-        let _lock = CHANGES.lock();
-        self.apply(member)
+        let _lock = UPDATE_LOCK.lock();
+        self.enroll_locked(member)
     }
 
-    /// Forgets a resource whose stop is proven, and removes its cgroup unless that is a slice.
+    /// Unregisters a resource whose stop is proven, and removes its cgroup unless systemd manages
+    /// it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup still has a process, or the member's files cannot be read or removed.
     pub fn withdraw(self, resource: &str) -> Result<(), Error> {
-        let _lock = CHANGES.lock();
-        let Some(member) = self.member(resource)? else { return Ok(()) };
-        if let Some(cgroup) = member.cgroup.clone().filter(is_ours) {
-            cgroup.remove().map_err(Error::at(cgroup.path()))?;
+        let _lock = UPDATE_LOCK.lock();
+        let Some(member) = self.load_member(resource)? else { return Ok(()) };
+        if let Some(cgroup) = member.cgroup.clone().filter(is_managed_by_tierce) {
+            cgroup.remove().map_err(Error::with_path(cgroup.path()))?;
         }
         self.remove_entries(&member)
     }
 
-    /// Forgets a member whose processes may run on, and detaches its rules.
-    pub(crate) fn release(self, member: &Member) -> Result<(), Error> {
-        let _lock = CHANGES.lock();
+    /// Unlike `withdraw`, keeps the cgroup, because the member's processes may continue to run.
+    pub(crate) fn withdraw_and_detach(self, member: &Member) -> Result<(), Error> {
+        let _lock = UPDATE_LOCK.lock();
         detach_rules(member)?;
         self.remove_entries(member)?;
-        // A repair in another process may have attached them again.
+        // A repair in another process may have attached the rules again.
         detach_rules(member)
     }
 
@@ -204,61 +230,87 @@ impl Registry {
             .try_for_each(|path| remove_file(&path))
     }
 
-    /// Kills all members and deletes the registry, for an owner that is gone for good.
+    /// Kills all members and deletes the registry, for an owner that is permanently gone.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a cgroup cannot be emptied within 5 s, or a file cannot be read or removed.
     pub fn purge(self) -> Result<(), Error> {
-        for member in self.members()? {
+        for member in self.load_members()? {
             if let Some(cgroup) = &member.cgroup {
-                let ended = cgroup.kill().and_then(|()| cgroup.wait_empty(Duration::from_secs(5)));
-                ended.map_err(Error::at(cgroup.path()))?;
+                let result =
+                    cgroup.kill().and_then(|()| cgroup.wait_until_empty(Duration::from_secs(5)));
+                result.map_err(Error::with_path(cgroup.path()))?;
             }
             self.withdraw(&member.resource)?;
         }
-        let directory = self.records().with_file_name("");
-        if_present(fs::remove_dir_all(&directory)).map(drop).map_err(Error::at(&directory))
+        let directory = self.records_dir().with_file_name("");
+        ignore_not_found(fs::remove_dir_all(&directory))
+            .map(drop)
+            .map_err(Error::with_path(&directory))
     }
 
-    /// The resource as it was enrolled.
-    pub fn member(self, resource: &str) -> Result<Option<Member>, Error> {
+    /// Returns `None` if the resource is not enrolled, or without root.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is unreadable or malformed.
+    pub fn load_member(self, resource: &str) -> Result<Option<Member>, Error> {
         if !Self::is_available() {
             return Ok(None);
         }
-        Ok(Record::read(&self.record_path(resource))?.map(|record| record.member))
+        Ok(MemberRecord::read(&self.record_path(resource))?.map(|record| record.member))
     }
 
-    /// All enrolled resources. It fails if one record is unreadable.
-    pub fn members(self) -> Result<Vec<Member>, Error> {
+    /// Returns an empty list without root.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or any record is unreadable or malformed.
+    pub fn load_members(self) -> Result<Vec<Member>, Error> {
         let paths = self.record_paths()?;
-        let records = paths.iter().filter_map(|path| Record::read(path).transpose());
+        let records = paths.iter().filter_map(|path| MemberRecord::read(path).transpose());
         records.map(|record| Ok(record?.member)).collect()
     }
 
-    /// Whether the resource is enrolled as contained, and has its egress rule.
+    /// Requires both that the resource was enrolled as contained and that its egress rule was
+    /// attached.
     pub fn is_contained(self, resource: &str) -> bool {
         let record = fs::read(self.record_path(resource)).unwrap_or_default();
-        Summary::parse(&record).is_some_and(|summary| summary.is_contained)
+        RecordHeader::parse(&record).is_some_and(|summary| summary.is_contained)
     }
 
-    /// Anybody can restart a script's daemon outside its cgroup. So the empty cgroup of an
-    /// *unverified* member proves nothing. A kill that finds a process there verifies the member.
+    /// Records whether the member's daemon is known to be in its cgroup.
+    ///
+    /// Anybody can restart a script's daemon elsewhere, so the empty cgroup of an *unverified*
+    /// member does not prove a stop. A kill that finds a process in the cgroup verifies the member.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the marker file cannot be written or removed.
     pub fn set_verified(self, resource: &str, is_verified: bool) -> Result<(), Error> {
         let path = self.unverified_path(resource);
         if is_verified {
             return remove_file(&path);
         }
         create_private_directory(&path.with_file_name(""))?;
-        AtomicWrite::volatile().write(&path, "").map_err(Error::at(&path))
+        AtomicWrite::volatile().write(&path, "").map_err(Error::with_path(&path))
     }
 
-    /// Makes a member unverified in a way that no kill undoes, because it would find only helpers.
+    /// Marks a member as unverified even across a kill, which would find only helper processes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the marker file cannot be written.
     pub fn require_probe(self, resource: &str) -> Result<(), Error> {
         let path = self.unverified_path(resource);
         create_private_directory(&path.with_file_name(""))?;
-        AtomicWrite::volatile().write(&path, "probe").map_err(Error::at(&path))
+        AtomicWrite::volatile().write(&path, "probe").map_err(Error::with_path(&path))
     }
 
-    /// See [`Self::require_probe`].
+    /// Set by `require_probe`, and cleared by `set_verified` or a withdrawal.
     pub fn needs_probe(self, resource: &str) -> bool {
-        fs::metadata(self.unverified_path(resource)).is_ok_and(|mark| mark.len() > 0)
+        fs::metadata(self.unverified_path(resource)).is_ok_and(|marker| marker.len() > 0)
     }
 
     /// See [`Self::set_verified`]. A new member is verified.
@@ -266,26 +318,32 @@ impl Registry {
         matches!(self.unverified_path(resource).try_exists(), Ok(false))
     }
 
-    /// Enrolls each member again. Returns those that were repaired, have lost their rule, or have
-    /// failed. An unreadable record has an empty id.
-    pub fn repair(self) -> Vec<(String, Result<Enrollment, Error>)> {
+    /// Re-enrolls every member. Returns the resource id and result of each member that was
+    /// repaired, lost its rule, or failed. An unreadable record is reported with an empty id.
+    pub fn repair_members(self) -> Vec<(String, Result<Enrollment, Error>)> {
         let repair = |path: &PathBuf| {
-            let _lock = CHANGES.lock();
-            let Record { member, has_rule } = match Record::read(path) {
+            let _lock = UPDATE_LOCK.lock();
+            let MemberRecord { member, has_rule } = match MemberRecord::read(path) {
                 Ok(record) => record?,
                 Err(error) => return Some((String::new(), Err(error))),
             };
-            match self.apply(&member) {
-                // Another process has released it meanwhile.
-                Ok(now) if now.repairs.contains(&Repair::Rule) && !path.exists() => {
+            match self.enroll_locked(&member) {
+                // Another process has withdrawn the member concurrently.
+                Ok(enrollment)
+                    if enrollment.repairs.contains(&RepairedItem::EgressRule) && !path.exists() =>
+                {
                     detach_rules(&member).err().map(|error| (member.resource, Err(error)))
                 }
-                Ok(now) if now.repairs.is_empty() && (!has_rule || now.unconfined.is_none()) => {
+                Ok(enrollment)
+                    if enrollment.repairs.is_empty()
+                        && (!has_rule || enrollment.egress_rule_error.is_none()) =>
+                {
                     None
                 }
                 // systemd removes its empty cgroups at a shutdown. Nothing has run unprotected.
-                Ok(Enrollment { repairs, unconfined: None })
-                    if repairs.contains(&Repair::Cgroup) && !member.cgroup.iter().any(is_ours) =>
+                Ok(Enrollment { repairs, egress_rule_error: None })
+                    if repairs.contains(&RepairedItem::Cgroup)
+                        && !member.cgroup.iter().any(is_managed_by_tierce) =>
                 {
                     None
                 }
@@ -298,40 +356,42 @@ impl Registry {
         }
     }
 
-    fn apply(self, member: &Member) -> Result<Enrollment, Error> {
+    fn enroll_locked(self, member: &Member) -> Result<Enrollment, Error> {
         if !Self::is_available() {
             return Err(Error::NotRoot);
         }
         let path = self.record_path(&member.resource);
-        let previous = Record::read(&path).ok().flatten();
+        let previous = MemberRecord::read(&path).ok().flatten();
         let (mut enrollment, mut has_rule) = (Enrollment::default(), false);
         if let Some(cgroup) = &member.cgroup {
-            enrollment.repairs.extend(cgroup.create()?.then_some(Repair::Cgroup));
-            let tickets = if member.confined { &member.tickets[..] } else { &[] };
-            match self.confine(cgroup, tickets) {
+            enrollment.repairs.extend(cgroup.create()?.then_some(RepairedItem::Cgroup));
+            let tickets = if member.needs_egress_rule { &member.tickets[..] } else { &[] };
+            match self.sync_egress_rules(cgroup, tickets) {
                 Ok(has_changed) => {
                     has_rule = !tickets.is_empty();
-                    enrollment.repairs.extend(has_changed.then_some(Repair::Rule));
+                    enrollment.repairs.extend(has_changed.then_some(RepairedItem::EgressRule));
                 }
-                Err(error) => enrollment.unconfined = Some(error),
+                Err(error) => enrollment.egress_rule_error = Some(error),
             }
         }
-        let record = Record { member: member.clone(), has_rule };
+        let record = MemberRecord { member: member.clone(), has_rule };
         let is_unchanged = previous.as_ref() == Some(&record);
         if !is_unchanged {
-            create_private_directory(&self.records())?;
-            AtomicWrite::volatile().write(&path, record.encode()).map_err(Error::at(&path))?;
+            create_private_directory(&self.records_dir())?;
+            AtomicWrite::volatile()
+                .write(&path, record.encode())
+                .map_err(Error::with_path(&path))?;
         }
         for ticket in &member.tickets {
             let link = self.link_path(ticket, &member.resource);
             if !link.exists() {
-                create_private_directory(&self.ticket(ticket).path().join("members"))?;
-                replace_symlink(&path, &link).map_err(Error::at(&link))?;
-                enrollment.repairs.push(Repair::Membership);
+                create_private_directory(&self.ticket_dir(ticket).path().join("members"))?;
+                replace_symlink(&path, &link).map_err(Error::with_path(&link))?;
+                enrollment.repairs.push(RepairedItem::MemberLink);
             }
         }
-        let earlier_tickets = previous.iter().flat_map(|record| &record.member.tickets);
-        for ticket in earlier_tickets.filter(|ticket| !member.tickets.contains(ticket)) {
+        let previous_tickets = previous.iter().flat_map(|record| &record.member.tickets);
+        for ticket in previous_tickets.filter(|ticket| !member.tickets.contains(ticket)) {
             remove_file(&self.link_path(ticket, &member.resource))?;
         }
         if !is_unchanged {
@@ -340,68 +400,80 @@ impl Registry {
         Ok(enrollment)
     }
 
-    fn confine(self, cgroup: &Cgroup, tickets: &[String]) -> Result<bool, Error> {
+    fn sync_egress_rules(self, cgroup: &Cgroup, tickets: &[String]) -> Result<bool, Error> {
         if lacks_bpf() && !tickets.is_empty() {
-            if let Some(name) = tickets.iter().find(|name| self.ticket(name).lease().is_none()) {
+            if let Some(name) =
+                tickets.iter().find(|name| self.ticket_dir(name).read_lease().is_none())
+            {
                 return Err(Error::NoLease(name.clone()));
             }
-            return descendants::record(cgroup).map(|()| false).map_err(Error::at(cgroup.path()));
+            return cgroup_ids::record_current_ids(cgroup)
+                .map(|()| false)
+                .map_err(Error::with_path(cgroup.path()));
         }
         let open = |name: &String| {
-            self.ticket(name).lease_map()?.ok_or_else(|| Error::NoLease(name.clone()))
+            self.ticket_dir(name).open_lease_map()?.ok_or_else(|| Error::NoLease(name.clone()))
         };
-        rule::apply(cgroup, &tickets.iter().map(open).collect::<Result<Vec<_>, _>>()?)
+        egress_rule::sync_cgroup_rules(
+            cgroup,
+            &tickets.iter().map(open).collect::<Result<Vec<_>, _>>()?,
+        )
     }
 
-    /// A name that suits files, units and command lines. A dash would nest a slice.
+    /// The result is safe in file names, unit names and command lines. Dashes are replaced because
+    /// systemd treats them as slice nesting.
     fn file_name(self, resource: &str) -> String {
-        let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-        let prefix: String = resource.chars().take(64).map(plain).collect();
-        format!("{prefix}_{:012x}", hash(self.owner, resource.as_bytes()) & 0xffff_ffff_ffff)
+        let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+        let prefix: String = resource.chars().take(64).map(sanitize).collect();
+        format!(
+            "{prefix}_{:012x}",
+            stable_hash(self.owner_hash, resource.as_bytes()) & 0xffff_ffff_ffff
+        )
     }
 
-    fn records(self) -> PathBuf {
-        format!("{RUNTIME_DIRECTORY}/{:016x}/resources", self.owner).into()
+    fn records_dir(self) -> PathBuf {
+        format!("{RUNTIME_DIRECTORY}/{:016x}/resources", self.owner_hash).into()
     }
 
     fn record_path(self, resource: &str) -> PathBuf {
-        self.records().join(self.file_name(resource))
+        self.records_dir().join(self.file_name(resource))
     }
 
     fn unverified_path(self, resource: &str) -> PathBuf {
-        self.records().with_file_name("unverified").join(self.file_name(resource))
+        self.records_dir().with_file_name("unverified").join(self.file_name(resource))
     }
 
     fn record_paths(self) -> Result<Vec<PathBuf>, Error> {
         if !Self::is_available() {
             return Ok(Vec::new());
         }
-        let directory = self.records();
+        let directory = self.records_dir();
         let listing = fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let mut entries = if_present(listing).map_err(Error::at(&directory))?.unwrap_or_default();
+        let mut entries =
+            ignore_not_found(listing).map_err(Error::with_path(&directory))?.unwrap_or_default();
         entries.retain(|entry| !entry.file_name().as_bytes().starts_with(b"."));
         Ok(entries.iter().map(fs::DirEntry::path).collect())
     }
 
     fn link_path(self, ticket: &str, resource: &str) -> PathBuf {
-        self.ticket(ticket).path().join("members").join(self.file_name(resource))
+        self.ticket_dir(ticket).path().join("members").join(self.file_name(resource))
     }
 }
 
-/// The cgroups of systemd have the suffix of their unit.
-fn is_ours(cgroup: &Cgroup) -> bool {
+/// Cgroups managed by systemd carry a unit suffix such as `.slice`.
+fn is_managed_by_tierce(cgroup: &Cgroup) -> bool {
     cgroup.path().extension().is_none()
 }
 
 fn detach_rules(member: &Member) -> Result<(), Error> {
     let cgroup = member.cgroup.as_ref().filter(|cgroup| cgroup.path().exists());
-    match cgroup.map_or(Ok(false), |cgroup| rule::apply(cgroup, &[])) {
-        // Another process was faster.
+    match cgroup.map_or(Ok(false), |cgroup| egress_rule::sync_cgroup_rules(cgroup, &[])) {
+        // Another process has already detached the rule.
         Err(Error::Bpf(nix::errno::Errno::ENOENT)) => Ok(()),
         result => result.map(drop),
     }
 }
 
 fn remove_file(path: &Path) -> Result<(), Error> {
-    if_present(fs::remove_file(path)).map(drop).map_err(Error::at(path))
+    ignore_not_found(fs::remove_file(path)).map(drop).map_err(Error::with_path(path))
 }

@@ -1,8 +1,8 @@
-//! A server that needs its tickets only while it is the primary.
+//! Containment of a replicated server, which needs its tickets only while it is the primary.
 //!
-//! It is a member from before its promotion until its demotion is confirmed, so nothing mutes or
-//! kills a follower. It never counts as contained, because anybody can start such a server outside
-//! its cgroup.
+//! The server is enrolled from before its promotion until its demotion is confirmed, so a follower
+//! is never muted or killed. A replica never counts as contained, because anybody can start such a
+//! server outside its cgroup.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,30 +11,28 @@ use std::time::Duration;
 
 use tierce_sys::clock::boottime;
 
-use crate::rule::{self, Rule};
-use crate::{Cgroup, Enrollment, Error, Member, Registry, hierarchy, sockets};
+use crate::egress_rule::{self, EgressRule};
+use crate::{Cgroup, Enrollment, Error, Member, Registry, find_cgroup_root, sock_diag};
 
-/// A store, or an instance of a promotable clone.
+/// A data driver's store, or an instance of a promotable clone.
 #[derive(Clone, Debug)]
 pub struct Replica {
     registry: Registry,
     id: String,
-    /// The ticket of a store.
-    ticket: Option<String>,
+    /// `None` for a clone instance.
+    store_ticket: Option<String>,
 }
 
 impl Replica {
-    /// The resource with this id. It touches no file.
     pub fn new(registry: Registry, id: &str) -> Self {
-        Self { registry, id: id.to_owned(), ticket: None }
+        Self { registry, id: id.to_owned(), store_ticket: None }
     }
 
-    /// The store of a ticket's data driver.
-    pub fn of_ticket(registry: Registry, ticket: &str) -> Self {
-        Self { registry, id: format!("data/{ticket}"), ticket: Some(ticket.to_owned()) }
+    pub fn for_ticket_store(registry: Registry, ticket: &str) -> Self {
+        Self { registry, id: format!("data/{ticket}"), store_ticket: Some(ticket.to_owned()) }
     }
 
-    /// The id after which its cgroup is named.
+    /// The replica's cgroup is named after this id.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -43,170 +41,233 @@ impl Replica {
         format!("{}:promoted", self.id)
     }
 
-    /// Its entry, while it may be the primary.
-    pub fn member(&self) -> Option<Member> {
-        self.registry.member(&self.member_id()).ok().flatten()
+    /// Returns `Some` only while the replica may be the primary.
+    pub fn load_member(&self) -> Option<Member> {
+        self.registry.load_member(&self.member_id()).ok().flatten()
     }
 
-    /// Names the cgroup in which Tierce starts it. That is its slice, if systemd has made one.
+    /// Returns the cgroup in which Tierce starts the server, preferring an existing systemd slice.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or cgroup v2, or if the runtime directory cannot be created.
     pub fn cgroup(&self) -> Result<Cgroup, Error> {
-        let slice = hierarchy()?.join("tierce.slice").join(self.registry.slice_name(&self.id));
-        if slice.is_dir() { Ok(Cgroup::at(slice)) } else { self.registry.cgroup(&self.id) }
+        let slice =
+            find_cgroup_root()?.join("tierce.slice").join(self.registry.slice_name(&self.id));
+        if slice.is_dir() {
+            Ok(Cgroup::new(slice))
+        } else {
+            self.registry.resource_cgroup(&self.id)
+        }
     }
 
-    /// Creates [`Self::cgroup`] for a start.
+    /// Creates the server's cgroup before a start, and detaches stale egress rules from it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup cannot be created, the record cannot be read, or a rule cannot be
+    /// detached.
     pub fn create_cgroup(&self) -> Result<Cgroup, Error> {
         let cgroup = self.cgroup()?;
         cgroup.create()?;
         // A container's cgroups and their rules can outlive its /run.
-        if self.registry.member(&self.member_id())?.is_none() {
-            rule::apply(&cgroup, &[])?;
+        if self.registry.load_member(&self.member_id())?.is_none() {
+            egress_rule::sync_cgroup_rules(&cgroup, &[])?;
         }
         Ok(cgroup)
     }
 
-    /// Names the cgroup of the programs that change its role.
+    /// Returns the cgroup for the programs that promote and demote the server.
+    ///
+    /// # Errors
+    ///
+    /// Fails without root or cgroup v2, or if the runtime directory cannot be created.
     pub fn control_cgroup(&self) -> Result<Cgroup, Error> {
-        self.registry.cgroup(&format!("{}:control", self.id))
+        self.registry.resource_cgroup(&format!("{}:control", self.id))
     }
 
-    /// Creates [`Self::control_cgroup`]. The server can answer its TCP sockets even after the
-    /// lease, so that a late demotion need not kill a store that has its data in memory.
-    pub fn open_control_cgroup(&self) -> Result<Cgroup, Error> {
+    /// The server may respond to TCP sockets in this cgroup even after the lease has expired, so
+    /// that a late demotion need not kill an in-memory store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup cannot be created or the egress rules cannot be updated.
+    pub fn create_control_cgroup(&self) -> Result<Cgroup, Error> {
         let control = self.control_cgroup()?;
         control.create()?;
         if self.is_muted() {
-            let id = fs::metadata(control.path()).map_err(Error::at(control.path()))?.ino();
-            self.rules()?.iter().try_for_each(|rule| rule.exempt_peers_in(id))?;
+            let id = fs::metadata(control.path()).map_err(Error::with_path(control.path()))?.ino();
+            self.attached_rules()?.iter().try_for_each(|rule| rule.exempt_peers_in(id))?;
         }
         Ok(control)
     }
 
-    /// Finds the cgroup of the server with these processes: its own, or a service that runs only
-    /// this server and its supervisor. With no `pids`, its own cgroup counts if that is populated.
-    pub fn locate(&self, pids: &[i32]) -> Option<Cgroup> {
-        let (root, own) = (hierarchy().ok()?, self.cgroup().ok()?);
+    /// Returns the replica's cgroup if it holds all `pids`, or else the cgroup of a systemd service
+    /// that runs only this server and its supervisor. With no `pids`, returns the replica's cgroup
+    /// if populated.
+    pub fn find_server_cgroup(&self, pids: &[i32]) -> Option<Cgroup> {
+        let (root, replica_cgroup) = (find_cgroup_root().ok()?, self.cgroup().ok()?);
         let cgroup_of = |pid: &i32| {
             let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
             Some(root.join(text.lines().find_map(|line| line.strip_prefix("0::/"))?))
         };
         let mut paths: BTreeSet<_> = pids.iter().filter_map(cgroup_of).collect();
-        if paths.iter().all(|path| path.starts_with(own.path())) {
-            return own.is_populated().ok()?.then_some(own);
+        if paths.iter().all(|path| path.starts_with(replica_cgroup.path())) {
+            return replica_cgroup.is_populated().ok()?.then_some(replica_cgroup);
         }
-        let service = Cgroup::at(paths.pop_first().filter(|_| paths.is_empty())?);
-        let server = pids.iter().find_map(|pid| Identity::of(*pid))?;
+        let service = Cgroup::new(paths.pop_first().filter(|_| paths.is_empty())?);
+        let server = pids.iter().find_map(|pid| ProcessIdentity::from_pid(*pid))?;
         (service.path().extension()? == "service").then_some(())?;
-        let mut processes = service.processes().ok()?.into_iter().filter_map(Identity::of);
+        let mut processes =
+            service.list_pids().ok()?.into_iter().filter_map(ProcessIdentity::from_pid);
         processes.all(|process| process.belongs_to(server)).then_some(service)
     }
 
-    /// Puts the server under `tickets`, before its promotion. `cgroup` gets the egress rule, and
-    /// the guard's last resort kills it, unless it is a service, which may have a supervisor.
-    pub fn arm(&self, tickets: &[String], cgroup: Option<Cgroup>) -> Result<Enrollment, Error> {
-        if self.member().is_some_and(|old| old.cgroup.is_some() && old.cgroup != cgroup) {
-            self.disarm()?;
+    /// Enrolls the server under `tickets`; must precede its promotion.
+    ///
+    /// `cgroup` gets the egress rule. The guard's last resort also kills `cgroup`, unless it
+    /// belongs to a systemd service, which may include a supervisor.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the enrollment fails, or an earlier one with a different cgroup cannot be lifted.
+    pub fn enforce_lease(
+        &self,
+        tickets: &[String],
+        cgroup: Option<Cgroup>,
+    ) -> Result<Enrollment, Error> {
+        if self.load_member().is_some_and(|old| old.cgroup.is_some() && old.cgroup != cgroup) {
+            self.lift_enforcement()?;
         }
         self.registry.enroll(&Member {
             resource: self.member_id(),
             tickets: tickets.to_vec(),
-            confined: cgroup.is_some(),
-            spared: cgroup.is_some() && cgroup != self.cgroup().ok(),
+            needs_egress_rule: cgroup.is_some(),
+            is_kill_exempt: cgroup.is_some() && cgroup != self.cgroup().ok(),
             cgroup,
-            contained: false,
+            is_contained: false,
         })
     }
 
-    /// Puts the sockets of these processes under the lease, with all connections that they accept
-    /// later. This is for an armed store without a cgroup. It needs `bpf` and `pidfd_getfd`.
-    /// Returns whether a socket was new. Empty `pids` mean that the processes are unknown.
-    pub fn arm_sockets(&self, pids: &[i32]) -> Result<bool, Error> {
-        let result = self.ticket.as_ref().filter(|_| !pids.is_empty()).map(|ticket| {
-            let lease = self.registry.ticket(ticket).lease_map()?;
-            rule::apply_to_sockets(pids, &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?)
+    /// Applies the lease to the sockets of `pids` and to all connections that they accept later.
+    ///
+    /// Used for an enrolled store without a cgroup. Empty `pids` mean that the processes are
+    /// unknown. Returns whether a socket was newly covered.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ticket has no lease map, if `bpf` or `pidfd_getfd` fails, or if the registry
+    /// cannot be updated.
+    pub fn enforce_lease_on_sockets(&self, pids: &[i32]) -> Result<bool, Error> {
+        let result = self.store_ticket.as_ref().filter(|_| !pids.is_empty()).map(|ticket| {
+            let lease = self.registry.ticket_dir(ticket).open_lease_map()?;
+            egress_rule::apply_to_sockets(
+                pids,
+                &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?,
+            )
         });
-        // Another process may have demoted it meanwhile.
-        if self.member().is_none() {
-            return self.disarm().map(|()| false);
+        // Another process may have demoted the server concurrently.
+        if self.load_member().is_none() {
+            return self.lift_enforcement().map(|()| false);
         }
         self.registry.set_verified(&self.member_id(), matches!(result, Some(Ok(_))))?;
         result.unwrap_or(Ok(false))
     }
 
-    /// Whether the last [`Self::arm_sockets`] has reached all sockets, and is in force.
+    /// Returns `true` if the last `enforce_lease_on_sockets` covered all sockets and its rule is
+    /// still attached.
     pub fn has_socket_rule(&self) -> bool {
         self.registry.is_verified(&self.member_id())
             && self.socket_rules().is_ok_and(|rules| !rules.is_empty())
     }
 
-    /// Whether it is armed, and one of its leases has ended.
+    /// An enrolled replica is muted as soon as any of its leases expires.
     pub fn is_muted(&self) -> bool {
-        let tickets = self.member().map(|member| member.tickets).unwrap_or_default();
-        let mut leases = tickets.iter().filter_map(|name| self.registry.ticket(name).lease());
-        leases.any(|lease| lease.cut_at <= boottime())
+        let tickets = self.load_member().map(|member| member.tickets).unwrap_or_default();
+        let mut leases =
+            tickets.iter().filter_map(|name| self.registry.ticket_dir(name).read_lease());
+        leases.any(|lease| lease.egress_cutoff_at <= boottime())
     }
 
     /// Blocks for at most `timeout`, while peers acknowledge what closed connections have queued.
-    pub fn drain(&self, timeout: Duration) {
-        if let Some(rule) = self.rules().unwrap_or_default().first() {
-            let _ = sockets::drain_orphans(rule.stamps(), timeout); // this only serves the peers
+    pub fn drain_closed_connections(&self, timeout: Duration) {
+        if let Some(rule) = self.attached_rules().unwrap_or_default().first() {
+            let _ = sock_diag::drain_orphans(rule.stamp_map(), timeout); // best effort, for the peers
         }
     }
 
-    /// Lifts the rule after a confirmed demotion or stop. Within the lease, open connections stay,
-    /// because they carry the rest of the log. After it they are ended first, because they may hold
-    /// acknowledgements of late writes. After an error, the server is still armed.
-    pub fn disarm(&self) -> Result<(), Error> {
-        let detach = || self.socket_rules()?.iter().try_for_each(Rule::detach);
-        let Some(member) = self.registry.member(&self.member_id())? else { return detach() };
+    /// Detaches the rules after a confirmed demotion or stop.
+    ///
+    /// While the lease is valid, open connections are kept, because they carry the rest of the log.
+    /// After expiry they are closed first, because they may hold acknowledgements of late writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a rule or the registry cannot be updated. The server must then be treated as still
+    /// under its leases.
+    pub fn lift_enforcement(&self) -> Result<(), Error> {
+        let detach = || self.socket_rules()?.iter().try_for_each(EgressRule::detach);
+        let Some(member) = self.registry.load_member(&self.member_id())? else { return detach() };
         if self.is_muted() {
-            self.rules()?.iter().try_for_each(Rule::end_connections)?;
+            self.attached_rules()?.iter().try_for_each(EgressRule::reset_or_block_connections)?;
         }
         detach()?;
-        self.registry.release(&member)?;
+        self.registry.withdraw_and_detach(&member)?;
         // A monitor in another process may have attached the rule again.
         detach()
     }
 
-    /// Removes those of its cgroups that are empty and that systemd does not manage.
+    /// Skips cgroups that have processes or are managed by systemd.
     pub fn remove_cgroups(&self) {
-        for cgroup in [self.registry.cgroup(&self.id), self.control_cgroup()].iter().flatten() {
-            let _ = cgroup.remove(); // it fails while the cgroup has a process
+        for cgroup in
+            [self.registry.resource_cgroup(&self.id), self.control_cgroup()].iter().flatten()
+        {
+            let _ = cgroup.remove(); // fails while the cgroup has a process
         }
     }
 
-    fn rules(&self) -> Result<Vec<Rule>, Error> {
-        let cgroup = self.member().and_then(|member| member.cgroup);
-        let mut rules = cgroup.as_ref().map_or(Ok(Vec::new()), Rule::attached_to)?;
+    fn attached_rules(&self) -> Result<Vec<EgressRule>, Error> {
+        let cgroup = self.load_member().and_then(|member| member.cgroup);
+        let mut rules = cgroup.as_ref().map_or(Ok(Vec::new()), EgressRule::attached_to)?;
         rules.extend(self.socket_rules()?);
         Ok(rules)
     }
 
-    fn socket_rules(&self) -> Result<Vec<Rule>, Error> {
-        let lease = self.ticket.as_ref().and_then(|name| self.registry.ticket(name).lease_file());
-        lease.map_or(Ok(Vec::new()), |lease| Rule::for_sockets(lease.map_id))
+    fn socket_rules(&self) -> Result<Vec<EgressRule>, Error> {
+        let lease = self
+            .store_ticket
+            .as_ref()
+            .and_then(|name| self.registry.ticket_dir(name).read_lease_file());
+        lease.map_or(Ok(Vec::new()), |lease| EgressRule::list_socket_rules(lease.map_id))
     }
 }
 
-/// What tells the processes of one server from others. A file is its device and inode.
-#[derive(Clone, Copy)]
-struct Identity {
-    uid: u32,
-    program: (u64, u64),
-    directory: (u64, u64),
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
 }
 
-impl Identity {
+/// The attributes that distinguish the processes of one server from unrelated ones.
+#[derive(Clone, Copy)]
+struct ProcessIdentity {
+    uid: u32,
+    executable: FileId,
+    working_dir: FileId,
+}
+
+impl ProcessIdentity {
     /// `None` if the process has ended.
-    fn of(pid: i32) -> Option<Self> {
+    fn from_pid(pid: i32) -> Option<Self> {
         let metadata = |name| fs::metadata(format!("/proc/{pid}/{name}")).ok();
-        let file = |name| metadata(name).map(|file| (file.dev(), file.ino()));
-        Some(Self { uid: metadata("")?.uid(), program: file("exe")?, directory: file("cwd")? })
+        let file =
+            |name| metadata(name).map(|file| FileId { device: file.dev(), inode: file.ino() });
+        Some(Self { uid: metadata("")?.uid(), executable: file("exe")?, working_dir: file("cwd")? })
     }
 
     fn belongs_to(self, server: Self) -> bool {
-        if self.program == server.program {
-            return self.directory == server.directory;
+        if self.executable == server.executable {
+            return self.working_dir == server.working_dir;
         }
         // Root's other programs, such as cron or sshd, have nothing to do with the store.
         self.uid == server.uid && self.uid != 0

@@ -1,35 +1,43 @@
-//! A new guard takes over the tickets of a dead one. Their agent may never arm them again.
+//! Lets a restarted guard take over its predecessor's tickets, which the agent may never arm again.
 
 use std::time::Duration;
 
 use tierce_enforcement::lease::Lease as PublishedLease;
 use tierce_enforcement::mutants::{Bug, is_active};
 
-use super::{BootTime, Guard, Lease, Term, Ticket, Verdict};
+use super::{BootTime, Guard, InputOutcome, Lease, Term, Ticket};
 
 impl Guard {
-    /// Arms an admitted ticket with the lease that its agent has last published, and returns
-    /// whether it is guarded now. `have_members_ended` says that its cgroups prove their stop.
-    pub fn inherit(
+    /// Arms a registered ticket with its last published lease, and returns whether it is now
+    /// guarded. `are_members_stopped` means that the ticket's cgroups prove the stop of all
+    /// members.
+    pub fn inherit_ticket(
         &mut self,
         now: BootTime,
         (ticket, term): (Ticket, Term),
         published: Option<PublishedLease>,
-        budget: Duration,
-        have_members_ended: bool,
+        stop_budget: Duration,
+        are_members_stopped: bool,
     ) -> bool {
         let lease = published.map(|lease| Lease {
-            stop_at: BootTime(0).after(lease.stop_at),
-            deadline: BootTime(0).after(lease.cut_at).after(self.margin),
+            stop_at: BootTime(0).saturating_add(lease.stop_at),
+            deadline: BootTime(0)
+                .saturating_add(lease.egress_cutoff_at)
+                .saturating_add(self.watchdog_margin),
         });
-        let may_run = !have_members_ended || published.is_some_and(|lease| lease.has_non_members);
+        let may_run =
+            !are_members_stopped || published.is_some_and(|lease| lease.has_unenrolled_dependents);
         let lease = match lease {
             _ if is_active(Bug::GuardForgets) => return false,
             Some(lease) if now < lease.stop_at || (may_run && now < lease.deadline) => lease,
-            _ if have_members_ended => return false,
-            // No reset can keep the deadline any more, so an orderly stop gets its chance.
-            _ => Lease { stop_at: now, deadline: now.after(budget).after(self.margin) },
+            _ if are_members_stopped => return false,
+            // The deadline is past or unknown, so an immediate reset gains nothing. Try an orderly
+            // stop first.
+            _ => Lease {
+                stop_at: now,
+                deadline: now.saturating_add(stop_budget).saturating_add(self.watchdog_margin),
+            },
         };
-        self.arm(now, ticket, term, lease) == Verdict::Done
+        self.arm(now, ticket, term, lease) == InputOutcome::Accepted
     }
 }

@@ -1,11 +1,10 @@
-//! The deadline keeper as a state machine: no clock, no I/O, no allocation after `new`.
+//! The guard's deadline state machine: no clock, no I/O, no allocation after `new`.
 //!
-//! For each ticket, it knows the deadline D and when dependents must begin to stop (`stop_at`,
-//! which is D − W − B in protocol.md). The agent promises to stop dependents in time, but it can be
-//! killed, frozen or starved. Another process on this node must then keep that promise. Otherwise
-//! two sites would run the same service.
+//! Each ticket has a deadline D and a time `stop_at` (D − W − B in protocol.md) at which its
+//! dependents must start to stop. Normally the agent stops them, but the agent can be killed,
+//! frozen or starved. The guard must then step in, or two sites would run the same service.
 //!
-//! A ticket starts *armed*. If `stop_at` passes without a renewal, its stop command is *running*.
+//! A ticket starts *armed*. If `stop_at` passes without a renewal, the ticket is *stopping*.
 //! If the stop is confirmed, the ticket is *idle*. If D − W passes first, it is *reset*. The guard
 //! requests a reset once per ticket. After that it never pets the watchdog again, unless the last
 //! resort reports that it killed the dependents and left the node running.
@@ -13,17 +12,17 @@
 //! From the middle of the stop budget, the guard also kills the ticket's contained cgroups (C4).
 //!
 //! Invariants (the property test checks them with a deliberately simple reference model):
-//! - `never-late`: after a tick at `now`, no ticket with `now ≥ D − W` is armed or running.
+//! - `never-late`: after a tick at `now`, no ticket with `now ≥ D − W` is armed or stopping.
 //! - `never-early`: no stop command is run while `now < stop_at`; no reset while `now < D − W`.
 //! - `pet-in-time` (R14): a pet at `t` implies `t + watchdog timeout ≤ D` for every armed ticket.
 //! - `extend-only`: no input moves the deadline of an armed ticket earlier.
 //! - `no-late-stop`: no arming is acknowledged while a stop command of the ticket runs.
 //! - `terms-grow`: an input that carries a lower term than one seen changes nothing.
 //!
-//! One renewal covers all tickets of a site, so [`Input::ArmAll`] costs the same for one ticket as
-//! for 10,000. The common lease is stored outside the table, and each entry says whether it follows
-//! that lease. The cached `soonest` is only a lower bound. If it is too early, that costs one scan.
-//! It is never too late.
+//! One renewal covers all tickets of a site, so `RenewAll` costs the same for one ticket as for
+//! 10,000. The shared lease is stored outside the table, and each slot records whether it follows
+//! that lease. The cached `earliest_due` is only a lower bound: too early costs one scan, and too
+//! late never happens.
 
 mod inherit;
 mod table;
@@ -31,21 +30,21 @@ mod table;
 mod tests;
 
 use crate::limits::{
-    KILL_RETRY, MAX_EFFECTS, MAX_LEASE, MAX_PARALLEL_STOPS, MAX_PET_SPACING, MIN_PET_SPACING,
-    STOP_RETRY,
+    KILL_RETRY_INTERVAL, MAX_LEASE_DURATION, MAX_PARALLEL_STOPS, MAX_PENDING_EFFECTS,
+    MAX_PET_INTERVAL, MIN_PET_INTERVAL, STOP_RETRY_INTERVAL,
 };
 use std::collections::VecDeque;
 use std::time::Duration;
-use table::Table;
+use table::TicketTable;
 pub use table::{Phase, Slot, SlotId};
 use tierce_containment::TicketDirectory;
-use tierce_enforcement::lease::kill_time;
+use tierce_enforcement::lease::cgroup_kill_time;
 
-/// A ticket as the agent numbers it; unique within the site.
+/// A ticket's numeric id, assigned by the agent and unique within the site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Ticket(pub u32);
 
-/// The fencing token of a grant. Strictly growing per ticket.
+/// The fencing token of a grant. Strictly increasing per ticket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
@@ -54,37 +53,33 @@ pub struct Term(pub u64);
 pub struct BootTime(pub u64);
 
 impl BootTime {
-    /// Later than anything that can be waited for.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// This instant moved into the future; never wraps.
     #[must_use]
-    pub fn after(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(nanos(span)))
+    pub fn saturating_add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(saturating_nanos(duration)))
     }
 
-    /// This instant moved into the past; never wraps.
     #[must_use]
-    pub fn before(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(nanos(span)))
+    pub fn saturating_sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(saturating_nanos(duration)))
     }
 }
 
-fn nanos(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
+fn saturating_nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Until when dependents may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Lease {
-    /// D − W − B: an unrenewed ticket begins to be stopped here.
+    /// D − W − B: without a renewal, the stop command runs at this time.
     pub stop_at: BootTime,
-    /// D: nothing may run from here on.
+    /// D: no dependent may run after this time.
     pub deadline: BootTime,
 }
 
 impl Lease {
-    fn extended(self, other: Self) -> Self {
+    fn extended_to(self, other: Self) -> Self {
         Self {
             stop_at: self.stop_at.max(other.stop_at),
             deadline: self.deadline.max(other.deadline),
@@ -92,58 +87,46 @@ impl Lease {
     }
 }
 
-/// The guard's inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input {
-    /// Guard this ticket until these instants, or extend it.
+    /// Starts guarding the ticket, or extends its lease.
     Arm {
-        /// Which ticket.
         ticket: Ticket,
-        /// Under which grant.
         term: Term,
-        /// Until when.
         lease: Lease,
     },
     /// Extend every armed ticket that is not pinned.
-    ArmAll {
-        /// Until when.
+    RenewAll {
         lease: Lease,
     },
     /// The ticket is under a forced revoke. It keeps its current lease despite renewals.
-    Pin {
-        /// Which ticket.
+    PinLease {
         ticket: Ticket,
-        /// Under which grant.
         term: Term,
     },
     /// The agent has stopped the dependents and confirmed it.
     Disarm {
-        /// Which ticket.
         ticket: Ticket,
-        /// Under which grant (this one or a newer).
+        /// The armed term or a newer one.
         term: Term,
     },
-    /// The agent's connection ended. No deadline changes, because it may return within the lease.
-    AgentGone,
-    /// The agent is connected (again).
-    AgentBack,
-    /// A stop command ended.
-    StopDone {
-        /// Which ticket.
+    /// Changes no deadline, because the agent may reconnect within the lease.
+    AgentDisconnected,
+    AgentConnected,
+    StopCommandExited {
         ticket: Ticket,
-        /// The term it was run for.
+        /// The term for which the command was started.
         term: Term,
-        /// It said that the dependents are stopped.
-        ok: bool,
+        /// The command has confirmed that the dependents are stopped.
+        succeeded: bool,
     },
-    /// The answer to a reset: the dependents of this ticket are dead, and the node lives on.
-    Killed {
-        /// Which ticket.
+    /// Follows a reset that has ended the ticket's dependents and left the node running.
+    DependentsKilled {
         ticket: Ticket,
-        /// The term of the reset.
+        /// Must match the term of the reset, or the input is ignored.
         term: Term,
-        /// Its stop command runs on, so [`Input::StopDone`] follows.
-        command_runs: bool,
+        /// If set, `StopCommandExited` is still to come.
+        is_command_running: bool,
     },
     /// Time has passed. Send this after all pending input, so that renewals count first.
     Tick,
@@ -151,420 +134,401 @@ pub enum Input {
 
 /// The result of an input, which is sent to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// Taken.
-    Done,
-    /// A lower term than one already seen: nothing changed.
+pub enum InputOutcome {
+    Accepted,
+    /// The guard has already seen a higher term, and has ignored the input.
     StaleTerm,
-    /// The guard's own stop of this ticket is under way. A guarded ticket's lease was extended.
-    Stopping,
-    /// A newer grant cannot be armed before the stop of the older one is confirmed.
+    /// The guard is stopping this ticket itself. If the ticket is still guarded, its lease was
+    /// extended.
+    StopInProgress,
+    /// A reset is pending, or the stop of an older term is not confirmed yet.
     Busy,
-    /// No stop command is registered for the ticket: it is not guarded.
+    /// The ticket stays unguarded until a stop command is registered.
     NoStopCommand,
-    /// `stop_at` after D − W, a deadline beyond the longest lease, or a lease that is over and
-    /// whose stop the guard has confirmed. Nothing changed.
-    BadTimes,
+    /// The input was ignored: `stop_at` is after D − W, the deadline exceeds the maximum lease, or
+    /// the lease has expired and the guard has already confirmed its stop.
+    InvalidLease,
 }
 
-/// Why a reset is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum ResetReason {
     /// The stop command was still running at D − W.
     StopHung,
-    /// The stop command ended with an error and time is up.
+    /// The stop command had failed, and D − W passed before the next retry.
     StopFailed,
     /// D − W passed before a stop could begin, because the guard itself was delayed.
-    Overslept,
+    GuardDelayed,
 }
 
-impl Reason {
-    /// The word for logs and recordings.
-    pub fn word(self) -> &'static str {
+impl ResetReason {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::StopHung => "stop-hung",
             Self::StopFailed => "stop-failed",
-            Self::Overslept => "overslept",
+            Self::GuardDelayed => "overslept",
         }
     }
 }
 
-/// What the driver tells agent, log and event file.
+/// An event that the daemon logs and, if it concerns a ticket, forwards to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Report {
     /// The guard stopped the dependents itself.
-    Stopped {
-        /// Which ticket.
-        ticket: Ticket,
-        /// Under which grant.
-        term: Term,
-    },
+    Stopped { ticket: Ticket, term: Term },
     /// A stop command failed; it will be run again until the reset is due.
-    StopFailed {
-        /// Which ticket.
-        ticket: Ticket,
-        /// Under which grant.
-        term: Term,
-    },
-    /// The agent's connection ended while this many tickets are guarded.
-    AgentGone {
+    StopFailed { ticket: Ticket, term: Term },
+    AgentDisconnected {
         /// Tickets armed or being stopped.
-        guarded: u32,
+        guarded_count: u32,
     },
-    /// The agent is connected again.
-    AgentBack {
+    AgentConnected {
         /// Tickets armed or being stopped.
-        guarded: u32,
+        guarded_count: u32,
     },
 }
 
-/// What the driver has to do.
+/// An action that the daemon performs on behalf of the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// Run the stop command of this ticket.
-    RunStop {
-        /// Which ticket.
+    RunStopCommand {
         ticket: Ticket,
-        /// Under which grant.
         term: Term,
     },
-    /// Kill the cgroups of this ticket's contained resources.
-    Kill(Ticket),
+    KillContainedCgroups(Ticket),
     /// Take the last resort now, unless the ticket's cgroups prove its stop.
     Reset {
-        /// Which ticket.
         ticket: Ticket,
-        /// Under which grant.
         term: Term,
-        /// Why.
-        reason: Reason,
+        reason: ResetReason,
     },
-    /// Tell the watchdog that the node is in order.
     PetWatchdog,
-    /// Tell people.
     Report(Report),
 }
 
-/// Totals for status lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
-    /// Tickets armed and quiet.
+pub struct TicketCounts {
     pub armed: u32,
-    /// Tickets whose stop was begun by the guard and is not confirmed.
+    /// Stops that the guard has started and that are not confirmed yet.
     pub stopping: u32,
-    /// Tickets for which a reset was asked.
     pub reset: u32,
 }
 
-/// The state machine. See the module text.
 #[derive(Debug)]
 pub struct Guard {
-    table: Table,
+    table: TicketTable,
     /// W: how long before the deadline the last resort is taken.
-    margin: Duration,
-    watchdog: Option<Duration>,
-    common: Lease,
-    /// Counts `ArmAll`: an entry follows only those that came after its own arming.
-    renewals: u64,
-    counts: Counts,
+    watchdog_margin: Duration,
+    watchdog_timeout: Option<Duration>,
+    shared_lease: Lease,
+    /// A slot follows only the renewals that came after it was armed.
+    renewal_count: u64,
+    counts: TicketCounts,
     /// Stop commands running, and failed ones waiting to run again.
-    unsettled: u32,
-    running: usize,
-    /// Lower bounds over all guarded entries, and over the pinned ones alone.
-    soonest: Lease,
-    soonest_pinned: Lease,
-    next_pet: BootTime,
+    unconfirmed_stops: u32,
+    running_commands: usize,
+    /// Lower bounds of the next action and of the deadline, over all guarded slots.
+    earliest_due: Lease,
+    earliest_pinned_due: Lease,
+    next_pet_at: BootTime,
     effects: VecDeque<Effect>,
 }
 
-const NEVER: Lease = Lease { stop_at: BootTime::NEVER, deadline: BootTime::NEVER };
+const NEVER_DUE: Lease = Lease { stop_at: BootTime::NEVER, deadline: BootTime::NEVER };
 
 impl Guard {
-    /// A guard for at most `max_tickets`; `watchdog` is the timeout of the device that is petted.
-    pub fn new(max_tickets: usize, watchdog: Option<Duration>) -> Self {
+    /// `watchdog_timeout` is `None` if there is no watchdog to pet.
+    pub fn new(max_tickets: usize, watchdog_timeout: Option<Duration>) -> Self {
         Self {
-            table: Table::new(max_tickets),
-            margin: Duration::ZERO,
-            watchdog,
-            common: Lease::default(),
-            renewals: 0,
-            counts: Counts::default(),
-            unsettled: 0,
-            running: 0,
-            soonest: NEVER,
-            soonest_pinned: NEVER,
-            next_pet: BootTime(0),
-            effects: VecDeque::with_capacity(MAX_EFFECTS),
+            table: TicketTable::new(max_tickets),
+            watchdog_margin: Duration::ZERO,
+            watchdog_timeout,
+            shared_lease: Lease::default(),
+            renewal_count: 0,
+            counts: TicketCounts::default(),
+            unconfirmed_stops: 0,
+            running_commands: 0,
+            earliest_due: NEVER_DUE,
+            earliest_pinned_due: NEVER_DUE,
+            next_pet_at: BootTime(0),
+            effects: VecDeque::with_capacity(MAX_PENDING_EFFECTS),
         }
     }
 
     /// Sets W. Returns `false` if the watchdog could not fire between its last pet and D.
-    pub fn set_margin(&mut self, margin: Duration) -> bool {
-        if self.watchdog.is_some_and(|timeout| timeout > margin) {
+    pub fn set_watchdog_margin(&mut self, margin: Duration) -> bool {
+        if self.watchdog_timeout.is_some_and(|timeout| timeout > margin) {
             return false; // I2: W covers the watchdog
         }
-        self.margin = margin;
-        if self.guarded() > 0 {
-            self.soonest.stop_at = BootTime(0); // every reset moved: look again
+        self.watchdog_margin = margin;
+        if self.guarded_count() > 0 {
+            self.earliest_due.stop_at = BootTime(0); // all reset times changed: force a scan
         }
         true
     }
 
-    /// Allocates a slot for a ticket whose stop command is being registered. `None` if the table is
-    /// full of guarded tickets. The flag is true if the slot is new to this ticket.
-    pub fn admit(&mut self, ticket: Ticket) -> Option<(SlotId, bool)> {
-        self.table.admit(ticket)
+    /// Returns the ticket's slot and whether it is newly assigned, or `None` if no slot is free or
+    /// idle.
+    pub fn allocate_slot(&mut self, ticket: Ticket) -> Option<(SlotId, bool)> {
+        self.table.allocate_slot(ticket)
     }
 
-    /// Where a ticket's side data lies.
-    pub fn slot_of(&self, ticket: Ticket) -> Option<SlotId> {
+    pub fn find_slot(&self, ticket: Ticket) -> Option<SlotId> {
         self.table.find(ticket)
     }
 
-    /// Registers the list of a ticket's cgroups, before the ticket is armed.
-    pub fn set_directory(&mut self, ticket: Ticket, directory: Option<TicketDirectory>) -> Verdict {
-        let Some(id) = self.table.find(ticket) else { return Verdict::NoStopCommand };
-        self.table.get_mut(id).directory = directory;
-        Verdict::Done
+    /// Registers the directory that lists the ticket's cgroups. Call this before arming the ticket.
+    pub fn set_ticket_dir(
+        &mut self,
+        ticket: Ticket,
+        directory: Option<TicketDirectory>,
+    ) -> InputOutcome {
+        let Some(id) = self.table.find(ticket) else { return InputOutcome::NoStopCommand };
+        self.table.get_mut(id).ticket_dir = directory;
+        InputOutcome::Accepted
     }
 
-    /// The list of a ticket's cgroups.
-    pub fn directory(&self, ticket: Ticket) -> Option<TicketDirectory> {
-        self.table.get(self.table.find(ticket)?).directory
+    pub fn ticket_dir(&self, ticket: Ticket) -> Option<TicketDirectory> {
+        self.table.get(self.table.find(ticket)?).ticket_dir
     }
 
-    /// Totals.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> TicketCounts {
         self.counts
     }
 
     /// Tickets that are armed or being stopped.
-    pub fn guarded(&self) -> u32 {
+    pub fn guarded_count(&self) -> u32 {
         self.counts.armed + self.counts.stopping
     }
 
-    /// The soonest instants over all guarded tickets: lower bounds, for status lines.
-    pub fn soonest(&self) -> Lease {
-        self.soonest
+    /// Returns lower bounds, which may be earlier than the actual times.
+    pub fn earliest_due(&self) -> Lease {
+        self.earliest_due
     }
 
-    /// Known tickets at or after `from`, in ascending order, with lease and state word.
-    pub fn list(&self, from: Ticket) -> impl Iterator<Item = (&Slot, Lease)> + '_ {
-        self.table.from(from).map(|slot| (slot, self.lease(slot)))
+    /// Yields the tickets from `from` on in ascending order, each with its effective lease.
+    pub fn list_tickets(&self, from: Ticket) -> impl Iterator<Item = (&Slot, Lease)> + '_ {
+        self.table.iter_from(from).map(|slot| (slot, self.effective_lease(slot)))
     }
 
-    /// When [`Input::Tick`] is wanted at the latest.
+    /// Returns the latest time at which the next `Tick` is needed.
     pub fn poll_deadline(&self) -> BootTime {
-        let pet = if self.watchdog.is_some() { self.next_pet } else { BootTime::NEVER };
-        self.soonest.stop_at.min(pet)
+        let pet = if self.watchdog_timeout.is_some() { self.next_pet_at } else { BootTime::NEVER };
+        self.earliest_due.stop_at.min(pet)
     }
 
-    /// The next thing to do, oldest first.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// Hands one input over. Effects are drained by [`Self::poll_effect`] after every step.
-    pub fn step(&mut self, now: BootTime, input: Input) -> Verdict {
+    /// The caller must drain `poll_effect` after every call, because the effect queue is bounded.
+    pub fn handle_input(&mut self, now: BootTime, input: Input) -> InputOutcome {
         match input {
             Input::Arm { ticket, term, lease } => return self.arm(now, ticket, term, lease),
-            Input::ArmAll { lease } => return self.arm_all(now, lease),
-            Input::Pin { ticket, term } => return self.pin(ticket, term),
+            Input::RenewAll { lease } => return self.renew_all(now, lease),
+            Input::PinLease { ticket, term } => return self.pin_lease(ticket, term),
             Input::Disarm { ticket, term } => return self.disarm(ticket, term),
-            Input::StopDone { ticket, term, ok } => self.stop_done(now, ticket, term, ok),
-            Input::Killed { ticket, term, command_runs } => self.killed(ticket, term, command_runs),
-            Input::AgentGone => self.report(Report::AgentGone { guarded: self.guarded() }),
-            Input::AgentBack => self.report(Report::AgentBack { guarded: self.guarded() }),
-            Input::Tick => self.tick(now),
+            Input::StopCommandExited { ticket, term, succeeded } => {
+                self.handle_stop_exit(now, ticket, term, succeeded);
+            }
+            Input::DependentsKilled { ticket, term, is_command_running } => {
+                self.handle_dependents_killed(ticket, term, is_command_running);
+            }
+            Input::AgentDisconnected => {
+                self.push_report(Report::AgentDisconnected { guarded_count: self.guarded_count() });
+            }
+            Input::AgentConnected => {
+                self.push_report(Report::AgentConnected { guarded_count: self.guarded_count() });
+            }
+            Input::Tick => self.handle_tick(now),
         }
-        Verdict::Done
+        InputOutcome::Accepted
     }
 
-    // ---- arming -------------------------------------------------------------------------------
-
-    fn sane(&self, now: BootTime, lease: Lease) -> bool {
-        lease.stop_at <= lease.deadline.before(self.margin)
-            && lease.deadline <= now.after(MAX_LEASE)
+    fn is_valid_lease(&self, now: BootTime, lease: Lease) -> bool {
+        lease.stop_at <= lease.deadline.saturating_sub(self.watchdog_margin)
+            && lease.deadline <= now.saturating_add(MAX_LEASE_DURATION)
     }
 
-    fn arm(&mut self, now: BootTime, ticket: Ticket, term: Term, lease: Lease) -> Verdict {
-        let Some(id) = self.table.find(ticket) else { return Verdict::NoStopCommand };
-        if !self.sane(now, lease) {
-            return Verdict::BadTimes;
+    fn arm(&mut self, now: BootTime, ticket: Ticket, term: Term, lease: Lease) -> InputOutcome {
+        let Some(id) = self.table.find(ticket) else { return InputOutcome::NoStopCommand };
+        if !self.is_valid_lease(now, lease) {
+            return InputOutcome::InvalidLease;
         }
-        let old = self.lease(self.table.get(id));
+        let old = self.effective_lease(self.table.get(id));
         let slot = self.table.get_mut(id);
         if term < slot.term {
-            return Verdict::StaleTerm;
+            return InputOutcome::StaleTerm;
         }
         if slot.phase == Phase::Disarming {
-            return Verdict::Stopping;
+            return InputOutcome::StopInProgress;
         }
-        let stopping = matches!(slot.phase, Phase::Running | Phase::Failed { .. });
-        if slot.phase == Phase::Reset || (stopping && term > slot.term) {
-            return Verdict::Busy;
+        let stopping = matches!(slot.phase, Phase::Stopping | Phase::StopFailed { .. });
+        if slot.phase == Phase::ResetRequested || (stopping && term > slot.term) {
+            return InputOutcome::Busy;
         }
         if slot.phase == Phase::Idle {
-            // A thawed agent repeats its old lease. A second stop would have too little time.
+            // An agent that resumes after a freeze resends its old lease. A second stop would have
+            // too little time.
             if slot.stopped_by_guard && term == slot.term && lease.stop_at <= now {
-                return Verdict::BadTimes;
+                return InputOutcome::InvalidLease;
             }
             slot.stopped_by_guard = false;
-            slot.own = lease;
-            slot.follows = true;
-            slot.since = self.renewals;
+            slot.base_lease = lease;
+            slot.follows_renewals = true;
+            slot.renewals_at_arming = self.renewal_count;
             slot.phase = Phase::Armed;
             self.counts.armed += 1;
         } else {
-            slot.own = old.extended(lease); // extend-only
+            slot.base_lease = old.extended_to(lease); // extend-only
             if term > slot.term {
-                slot.follows = true; // a new grant is not the one that was being revoked by force
-                slot.since = self.renewals;
+                slot.follows_renewals = true; // a pin applies only to the revoked term
+                slot.renewals_at_arming = self.renewal_count;
             }
         }
         slot.term = term;
-        let (own, pinned) = (slot.own, !slot.follows);
-        lower(&mut self.soonest, own);
+        let (base_lease, pinned) = (slot.base_lease, !slot.follows_renewals);
+        lower_bound_to(&mut self.earliest_due, base_lease);
         if pinned {
-            lower(&mut self.soonest_pinned, own);
+            lower_bound_to(&mut self.earliest_pinned_due, base_lease);
         }
-        // A failed stop is not repeated while the lease runs, so the agent would wait for ever.
-        if matches!(self.table.get(id).phase, Phase::Failed { .. }) && now < own.stop_at {
-            self.settle(id, Phase::Armed);
-            return Verdict::Done;
+        // A failed stop is not retried under a valid lease, so the agent would otherwise wait
+        // forever.
+        if matches!(self.table.get(id).phase, Phase::StopFailed { .. }) && now < base_lease.stop_at
+        {
+            self.set_phase(id, Phase::Armed);
+            return InputOutcome::Accepted;
         }
-        if stopping { Verdict::Stopping } else { Verdict::Done }
+        if stopping { InputOutcome::StopInProgress } else { InputOutcome::Accepted }
     }
 
-    fn arm_all(&mut self, now: BootTime, lease: Lease) -> Verdict {
-        if !self.sane(now, lease) {
-            return Verdict::BadTimes;
+    fn renew_all(&mut self, now: BootTime, lease: Lease) -> InputOutcome {
+        if !self.is_valid_lease(now, lease) {
+            return InputOutcome::InvalidLease;
         }
-        if self.common.extended(lease) != lease {
-            self.leave_common();
+        if self.shared_lease.extended_to(lease) != lease {
+            self.copy_shared_lease_to_slots();
         }
-        self.common = lease;
-        self.renewals += 1;
-        // Every follower now reaches at least the common lease, so it is their lower bound.
-        self.soonest = self.soonest_pinned;
-        if self.guarded() > 0 {
-            lower(&mut self.soonest, self.common);
+        self.shared_lease = lease;
+        self.renewal_count += 1;
+        // Every unpinned slot now lasts at least as long as the shared lease.
+        self.earliest_due = self.earliest_pinned_due;
+        if self.guarded_count() > 0 {
+            lower_bound_to(&mut self.earliest_due, self.shared_lease);
         }
-        if self.unsettled > 0 {
-            self.soonest.stop_at = BootTime(0); // retries have instants of their own: look again
+        if self.unconfirmed_stops > 0 {
+            self.earliest_due.stop_at = BootTime(0); // retries have separate timers: force a scan
         }
-        Verdict::Done
+        InputOutcome::Accepted
     }
 
-    /// Handles the rare renewal that ends earlier than a previous one. Each entry keeps its current
-    /// lease as its own. So a ticket that was armed in between never gets more time than it was
-    /// given.
-    fn leave_common(&mut self) {
+    /// Needed when a renewal ends earlier than the previous one. Older slots keep the longer lease,
+    /// while a ticket armed in between gets no more time than it was given.
+    fn copy_shared_lease_to_slots(&mut self) {
         for id in self.table.ids() {
-            let lease = self.lease(self.table.get(id));
-            let since = self.renewals;
+            let lease = self.effective_lease(self.table.get(id));
+            let renewal_count = self.renewal_count;
             let slot = self.table.get_mut(id);
-            slot.own = lease;
-            slot.since = since;
+            slot.base_lease = lease;
+            slot.renewals_at_arming = renewal_count;
         }
     }
 
-    fn pin(&mut self, ticket: Ticket, term: Term) -> Verdict {
-        let Some(id) = self.table.find(ticket) else { return Verdict::NoStopCommand };
-        let lease = self.lease(self.table.get(id));
+    fn pin_lease(&mut self, ticket: Ticket, term: Term) -> InputOutcome {
+        let Some(id) = self.table.find(ticket) else { return InputOutcome::NoStopCommand };
+        let lease = self.effective_lease(self.table.get(id));
         let slot = self.table.get_mut(id);
         if term < slot.term {
-            return Verdict::StaleTerm;
+            return InputOutcome::StaleTerm;
         }
-        slot.own = lease;
-        slot.follows = false;
-        if slot.phase.guarded() {
-            lower(&mut self.soonest_pinned, lease);
-            lower(&mut self.soonest, lease);
+        slot.base_lease = lease;
+        slot.follows_renewals = false;
+        if slot.phase.is_guarded() {
+            lower_bound_to(&mut self.earliest_pinned_due, lease);
+            lower_bound_to(&mut self.earliest_due, lease);
         }
-        Verdict::Done
+        InputOutcome::Accepted
     }
 
-    fn disarm(&mut self, ticket: Ticket, term: Term) -> Verdict {
-        let Some(id) = self.table.find(ticket) else { return Verdict::Done };
+    fn disarm(&mut self, ticket: Ticket, term: Term) -> InputOutcome {
+        let Some(id) = self.table.find(ticket) else { return InputOutcome::Accepted };
         let slot = self.table.get(id);
         if term < slot.term {
-            return Verdict::StaleTerm;
+            return InputOutcome::StaleTerm;
         }
-        if slot.phase == Phase::Reset {
-            return Verdict::Busy; // a requested reset cannot be cancelled
+        if slot.phase == Phase::ResetRequested {
+            return InputOutcome::Busy; // a requested reset cannot be cancelled
         }
-        let command_runs = matches!(slot.phase, Phase::Running | Phase::Disarming);
-        self.settle(id, if command_runs { Phase::Disarming } else { Phase::Idle });
+        let is_command_running = matches!(slot.phase, Phase::Stopping | Phase::Disarming);
+        self.set_phase(id, if is_command_running { Phase::Disarming } else { Phase::Idle });
         self.table.get_mut(id).term = term;
-        Verdict::Done
+        InputOutcome::Accepted
     }
 
-    // ---- answers of the driver ----------------------------------------------------------------
-
-    fn stop_done(&mut self, now: BootTime, ticket: Ticket, term: Term, ok: bool) {
+    fn handle_stop_exit(&mut self, now: BootTime, ticket: Ticket, term: Term, succeeded: bool) {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
         if slot.phase == Phase::Disarming {
-            self.settle(id, Phase::Idle);
-        } else if slot.phase != Phase::Running || slot.term != term {
-            return; // reset meanwhile
-        } else if ok {
+            self.set_phase(id, Phase::Idle);
+        } else if slot.phase != Phase::Stopping || slot.term != term {
+            return; // the ticket was reset while the command ran
+        } else if succeeded {
             self.table.get_mut(id).stopped_by_guard = true;
-            self.settle(id, Phase::Idle);
-            self.report(Report::Stopped { ticket, term });
+            self.set_phase(id, Phase::Idle);
+            self.push_report(Report::Stopped { ticket, term });
         } else {
-            self.settle(id, Phase::Failed { retry_at: now.after(STOP_RETRY) });
-            self.report(Report::StopFailed { ticket, term });
+            self.set_phase(
+                id,
+                Phase::StopFailed { retry_at: now.saturating_add(STOP_RETRY_INTERVAL) },
+            );
+            self.push_report(Report::StopFailed { ticket, term });
         }
-        self.soonest.stop_at = BootTime(0); // a runner is free, or a retry is to be timed
+        self.earliest_due.stop_at = BootTime(0); // rescan to start a queued stop or time a retry
     }
 
-    fn killed(&mut self, ticket: Ticket, term: Term, command_runs: bool) {
+    fn handle_dependents_killed(&mut self, ticket: Ticket, term: Term, is_command_running: bool) {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
-        if slot.phase == Phase::Reset && slot.term == term {
+        if slot.phase == Phase::ResetRequested && slot.term == term {
             self.table.get_mut(id).stopped_by_guard = true;
-            self.settle(id, if command_runs { Phase::Disarming } else { Phase::Idle });
+            self.set_phase(id, if is_command_running { Phase::Disarming } else { Phase::Idle });
         }
     }
 
-    // ---- time ---------------------------------------------------------------------------------
-
-    fn tick(&mut self, now: BootTime) {
-        if now >= self.soonest.stop_at {
-            self.scan(now);
+    fn handle_tick(&mut self, now: BootTime) {
+        if now >= self.earliest_due.stop_at {
+            self.scan_deadlines(now);
         }
-        let Some(timeout) = self.watchdog else { return };
-        if now < self.next_pet {
+        let Some(timeout) = self.watchdog_timeout else { return };
+        if now < self.next_pet_at {
             return;
         }
-        self.next_pet = now.after((timeout / 4).clamp(MIN_PET_SPACING, MAX_PET_SPACING));
-        if now.after(timeout) > self.soonest.deadline {
-            self.scan(now); // the bound may be stale: look before withholding
+        self.next_pet_at =
+            now.saturating_add((timeout / 4).clamp(MIN_PET_INTERVAL, MAX_PET_INTERVAL));
+        if now.saturating_add(timeout) > self.earliest_due.deadline {
+            self.scan_deadlines(now); // the bound may be stale: recompute before withholding a pet
         }
-        // R14: stop petting early enough for the hardware to fire before the soonest deadline.
-        if self.counts.reset == 0 && now.after(timeout) <= self.soonest.deadline {
-            self.push(Effect::PetWatchdog);
+        // R14: stop petting early enough for the hardware to fire before the earliest deadline.
+        if self.counts.reset == 0 && now.saturating_add(timeout) <= self.earliest_due.deadline {
+            self.push_effect(Effect::PetWatchdog);
         }
     }
 
     /// Checks every ticket: stops those that are due, resets those that are overdue, and computes
     /// exact bounds.
-    fn scan(&mut self, now: BootTime) {
-        let mut soonest = NEVER;
-        let mut pinned = NEVER;
+    fn scan_deadlines(&mut self, now: BootTime) {
+        let mut earliest = NEVER_DUE;
+        let mut pinned = NEVER_DUE;
         for id in self.table.ids() {
             let slot = *self.table.get(id);
-            if !slot.phase.guarded() {
+            if !slot.phase.is_guarded() {
                 continue;
             }
-            let lease = self.lease(&slot);
-            let reset_at = lease.deadline.before(self.margin);
-            let room = self.effects.len() + 4 < MAX_EFFECTS;
-            let wake = if now >= reset_at {
-                if room {
-                    self.reset(id, &slot);
+            let lease = self.effective_lease(&slot);
+            let reset_at = lease.deadline.saturating_sub(self.watchdog_margin);
+            let has_room = self.effects.len() + 4 < MAX_PENDING_EFFECTS;
+            let wake_at = if now >= reset_at {
+                if has_room {
+                    self.request_reset(id, &slot);
                     continue;
                 }
                 now
@@ -572,103 +536,105 @@ impl Guard {
                 match slot.phase {
                     Phase::Armed if now < lease.stop_at => lease.stop_at,
                     // If the lease was renewed meanwhile, do not retry the stop before it ends.
-                    Phase::Failed { retry_at } if now < retry_at.max(lease.stop_at) => {
+                    Phase::StopFailed { retry_at } if now < retry_at.max(lease.stop_at) => {
                         retry_at.max(lease.stop_at).min(reset_at)
                     }
-                    Phase::Running => reset_at,
-                    _ if !room => now,
-                    _ if self.running >= MAX_PARALLEL_STOPS => reset_at, // woken by StopDone
+                    Phase::Stopping => reset_at,
+                    _ if !has_room => now,
+                    _ if self.running_commands >= MAX_PARALLEL_STOPS => reset_at, // an exit forces a scan
                     _ => {
-                        self.settle(id, Phase::Running);
-                        self.push(Effect::RunStop { ticket: slot.ticket, term: slot.term });
+                        self.set_phase(id, Phase::Stopping);
+                        self.push_effect(Effect::RunStopCommand {
+                            ticket: slot.ticket,
+                            term: slot.term,
+                        });
                         reset_at
                     }
                 }
             };
             let [stop_at, cut_at] = [lease.stop_at.0, reset_at.0].map(Duration::from_nanos);
-            let kill_at = BootTime(nanos(kill_time(stop_at, cut_at))).max(slot.next_kill);
-            let wake = wake.min(match slot.directory {
+            let kill_at = BootTime(saturating_nanos(cgroup_kill_time(stop_at, cut_at)))
+                .max(slot.next_kill_at);
+            let wake_at = wake_at.min(match slot.ticket_dir {
                 None => BootTime::NEVER,
-                Some(_) if now < kill_at || !room => kill_at,
+                Some(_) if now < kill_at || !has_room => kill_at,
                 Some(_) => {
-                    self.push(Effect::Kill(slot.ticket));
-                    self.table.get_mut(id).next_kill = now.after(KILL_RETRY);
-                    now.after(KILL_RETRY)
+                    self.push_effect(Effect::KillContainedCgroups(slot.ticket));
+                    self.table.get_mut(id).next_kill_at = now.saturating_add(KILL_RETRY_INTERVAL);
+                    now.saturating_add(KILL_RETRY_INTERVAL)
                 }
             });
-            let bound = Lease { stop_at: wake, deadline: lease.deadline };
-            lower(&mut soonest, bound);
-            if !slot.follows {
-                lower(&mut pinned, bound);
+            let bound = Lease { stop_at: wake_at, deadline: lease.deadline };
+            lower_bound_to(&mut earliest, bound);
+            if !slot.follows_renewals {
+                lower_bound_to(&mut pinned, bound);
             }
         }
-        self.soonest = soonest;
-        self.soonest_pinned = pinned;
+        self.earliest_due = earliest;
+        self.earliest_pinned_due = pinned;
     }
 
-    fn reset(&mut self, id: SlotId, slot: &Slot) {
+    fn request_reset(&mut self, id: SlotId, slot: &Slot) {
         let reason = match slot.phase {
-            Phase::Running => Reason::StopHung,
-            Phase::Failed { .. } => Reason::StopFailed,
-            _ => Reason::Overslept,
+            Phase::Stopping => ResetReason::StopHung,
+            Phase::StopFailed { .. } => ResetReason::StopFailed,
+            _ => ResetReason::GuardDelayed,
         };
-        self.settle(id, Phase::Reset);
-        self.push(Effect::Reset { ticket: slot.ticket, term: slot.term, reason });
+        self.set_phase(id, Phase::ResetRequested);
+        self.push_effect(Effect::Reset { ticket: slot.ticket, term: slot.term, reason });
     }
 
-    // ---- bookkeeping --------------------------------------------------------------------------
-
-    /// The lease in force: the entry's own, or the common one where it follows and is later.
-    fn lease(&self, slot: &Slot) -> Lease {
-        if slot.follows && self.renewals > slot.since {
-            slot.own.extended(self.common)
+    /// The shared lease counts only for an unpinned slot that was armed before the last renewal.
+    fn effective_lease(&self, slot: &Slot) -> Lease {
+        if slot.follows_renewals && self.renewal_count > slot.renewals_at_arming {
+            slot.base_lease.extended_to(self.shared_lease)
         } else {
-            slot.own
+            slot.base_lease
         }
     }
 
-    /// Moves an entry to another phase and keeps every count true.
-    fn settle(&mut self, id: SlotId, next: Phase) {
+    /// Also updates the counters, which must always match the phases of the slots.
+    fn set_phase(&mut self, id: SlotId, next: Phase) {
         let slot = self.table.get_mut(id);
         let old = std::mem::replace(&mut slot.phase, next);
         for (phase, add) in [(old, false), (next, true)] {
             let (armed, stopping, reset) = match phase {
                 Phase::Idle | Phase::Disarming => (0, 0, 0),
                 Phase::Armed => (1, 0, 0),
-                Phase::Running | Phase::Failed { .. } => (0, 1, 0),
-                Phase::Reset => (0, 0, 1),
+                Phase::Stopping | Phase::StopFailed { .. } => (0, 1, 0),
+                Phase::ResetRequested => (0, 0, 1),
             };
-            let running = usize::from(matches!(phase, Phase::Running | Phase::Disarming));
+            let running = usize::from(matches!(phase, Phase::Stopping | Phase::Disarming));
             if add {
                 self.counts.armed += armed;
                 self.counts.stopping += stopping;
                 self.counts.reset += reset;
-                self.unsettled += stopping;
-                self.running += running;
+                self.unconfirmed_stops += stopping;
+                self.running_commands += running;
             } else {
                 assert!(self.counts.armed >= armed && self.counts.stopping >= stopping);
-                assert!(self.counts.reset >= reset && self.running >= running);
+                assert!(self.counts.reset >= reset && self.running_commands >= running);
                 self.counts.armed -= armed;
                 self.counts.stopping -= stopping;
                 self.counts.reset -= reset;
-                self.unsettled -= stopping;
-                self.running -= running;
+                self.unconfirmed_stops -= stopping;
+                self.running_commands -= running;
             }
         }
     }
 
-    fn report(&mut self, report: Report) {
-        self.push(Effect::Report(report));
+    fn push_report(&mut self, report: Report) {
+        self.push_effect(Effect::Report(report));
     }
 
-    fn push(&mut self, effect: Effect) {
+    fn push_effect(&mut self, effect: Effect) {
         // The driver drains after every step and a scan leaves room, so a full queue is a bug.
-        assert!(self.effects.len() < MAX_EFFECTS, "effects are drained after every step");
+        assert!(self.effects.len() < MAX_PENDING_EFFECTS, "effects are drained after every step");
         self.effects.push_back(effect);
     }
 }
 
-fn lower(bound: &mut Lease, by: Lease) {
-    bound.stop_at = bound.stop_at.min(by.stop_at);
-    bound.deadline = bound.deadline.min(by.deadline);
+fn lower_bound_to(bound: &mut Lease, lease: Lease) {
+    bound.stop_at = bound.stop_at.min(lease.stop_at);
+    bound.deadline = bound.deadline.min(lease.deadline);
 }

@@ -2,499 +2,608 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-const MS: u64 = 1_000_000;
-const DIRECTORY: Option<TicketDirectory> = Some(TicketDirectory { owner: 1, ticket: 2 });
-const W: Duration = Duration::from_millis(100);
+const NANOS_PER_MS: u64 = 1_000_000;
+const TICKET_DIR: Option<TicketDirectory> = Some(TicketDirectory { owner_hash: 1, ticket_hash: 2 });
+const WATCHDOG_MARGIN: Duration = Duration::from_millis(100);
 
-fn at(ms: u64) -> BootTime {
-    BootTime(ms * MS)
+fn at_ms(ms: u64) -> BootTime {
+    BootTime(ms * NANOS_PER_MS)
 }
 
-fn lease(stop_ms: u64, deadline_ms: u64) -> Lease {
-    Lease { stop_at: at(stop_ms), deadline: at(deadline_ms) }
+fn lease_ms(stop_ms: u64, deadline_ms: u64) -> Lease {
+    Lease { stop_at: at_ms(stop_ms), deadline: at_ms(deadline_ms) }
 }
 
-fn guard(watchdog: Option<Duration>) -> Guard {
+fn new_guard(watchdog: Option<Duration>) -> Guard {
     let mut guard = Guard::new(64, watchdog);
-    assert!(guard.set_margin(W));
+    assert!(guard.set_watchdog_margin(WATCHDOG_MARGIN));
     guard
 }
 
-fn arm(guard: &mut Guard, now: u64, ticket: u32, term: u64, l: Lease) -> Verdict {
-    guard.admit(Ticket(ticket)).expect("room");
-    guard.step(at(now), Input::Arm { ticket: Ticket(ticket), term: Term(term), lease: l })
+fn register_and_arm(
+    guard: &mut Guard,
+    now: u64,
+    ticket: u32,
+    term: u64,
+    lease: Lease,
+) -> InputOutcome {
+    guard.allocate_slot(Ticket(ticket)).expect("a free slot");
+    guard.handle_input(at_ms(now), Input::Arm { ticket: Ticket(ticket), term: Term(term), lease })
 }
 
-fn tick(guard: &mut Guard, now: u64) -> Vec<Effect> {
-    guard.step(at(now), Input::Tick);
+fn tick_and_drain(guard: &mut Guard, now: u64) -> Vec<Effect> {
+    guard.handle_input(at_ms(now), Input::Tick);
     std::iter::from_fn(|| guard.poll_effect()).collect()
 }
 
-fn run(ticket: u32, term: u64) -> Effect {
-    Effect::RunStop { ticket: Ticket(ticket), term: Term(term) }
+fn stop_effect(ticket: u32, term: u64) -> Effect {
+    Effect::RunStopCommand { ticket: Ticket(ticket), term: Term(term) }
 }
 
-fn reset(ticket: u32, term: u64, reason: Reason) -> Effect {
+fn reset_effect(ticket: u32, term: u64, reason: ResetReason) -> Effect {
     Effect::Reset { ticket: Ticket(ticket), term: Term(term), reason }
 }
 
 #[test]
-fn an_unrenewed_ticket_is_stopped_at_stop_at_and_not_before() {
-    let mut g = guard(None);
-    assert_eq!(arm(&mut g, 0, 1, 5, lease(800, 1000)), Verdict::Done);
-    assert_eq!(g.poll_deadline(), at(800));
-    assert_eq!(tick(&mut g, 799), []);
-    assert_eq!(tick(&mut g, 800), [run(1, 5)]);
-    assert_eq!(tick(&mut g, 850), [], "the command is run once");
+fn unrenewed_ticket_is_stopped_exactly_at_stop_at() {
+    let mut guard = new_guard(None);
+    assert_eq!(register_and_arm(&mut guard, 0, 1, 5, lease_ms(800, 1000)), InputOutcome::Accepted);
+    assert_eq!(guard.poll_deadline(), at_ms(800));
+    assert_eq!(tick_and_drain(&mut guard, 799), []);
+    assert_eq!(tick_and_drain(&mut guard, 800), [stop_effect(1, 5)]);
+    assert_eq!(tick_and_drain(&mut guard, 850), [], "the command is run once");
 }
 
 #[test]
-fn a_confirmed_stop_disarms_and_no_reset_follows() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    tick(&mut g, 700);
-    g.step(at(750), Input::StopDone { ticket: Ticket(1), term: Term(5), ok: true });
+fn confirmed_stop_disarms_without_reset() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    tick_and_drain(&mut guard, 700);
+    guard.handle_input(
+        at_ms(750),
+        Input::StopCommandExited { ticket: Ticket(1), term: Term(5), succeeded: true },
+    );
     let stopped = Report::Stopped { ticket: Ticket(1), term: Term(5) };
-    assert_eq!(tick(&mut g, 5000), [Effect::Report(stopped)]);
-    assert_eq!(g.guarded(), 0);
+    assert_eq!(tick_and_drain(&mut guard, 5000), [Effect::Report(stopped)]);
+    assert_eq!(guard.guarded_count(), 0);
 }
 
 #[test]
-fn a_lease_that_is_over_does_not_undo_a_confirmed_stop() {
-    let mut g = guard(None);
-    assert_eq!(arm(&mut g, 710, 1, 5, lease(700, 1000)), Verdict::Done, "something may run");
-    assert_eq!(tick(&mut g, 710), [run(1, 5)]);
-    g.step(at(880), Input::StopDone { ticket: Ticket(1), term: Term(5), ok: true });
-    tick(&mut g, 880);
+fn expired_lease_is_rejected_after_confirmed_stop() {
+    let mut guard = new_guard(None);
+    assert_eq!(
+        register_and_arm(&mut guard, 710, 1, 5, lease_ms(700, 1000)),
+        InputOutcome::Accepted,
+        "something may run"
+    );
+    assert_eq!(tick_and_drain(&mut guard, 710), [stop_effect(1, 5)]);
+    guard.handle_input(
+        at_ms(880),
+        Input::StopCommandExited { ticket: Ticket(1), term: Term(5), succeeded: true },
+    );
+    tick_and_drain(&mut guard, 880);
     for now in [890, 2000] {
-        assert_eq!(arm(&mut g, now, 1, 5, lease(700, 1000)), Verdict::BadTimes);
-        assert_eq!(tick(&mut g, now), []);
+        assert_eq!(
+            register_and_arm(&mut guard, now, 1, 5, lease_ms(700, 1000)),
+            InputOutcome::InvalidLease
+        );
+        assert_eq!(tick_and_drain(&mut guard, now), []);
     }
-    assert_eq!(arm(&mut g, 2000, 1, 5, lease(2700, 3000)), Verdict::Done);
+    assert_eq!(
+        register_and_arm(&mut guard, 2000, 1, 5, lease_ms(2700, 3000)),
+        InputOutcome::Accepted
+    );
 }
 
 #[test]
-fn a_disarmed_ticket_is_not_armed_again_while_its_stop_command_runs() {
-    for ok in [true, false] {
-        let mut g = guard(None);
-        arm(&mut g, 0, 1, 5, lease(700, 1000));
-        assert_eq!(tick(&mut g, 700), [run(1, 5)]);
+fn disarmed_ticket_cannot_rearm_while_stop_command_runs() {
+    for succeeded in [true, false] {
+        let mut guard = new_guard(None);
+        register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+        assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(1, 5)]);
         for term in [5, 6] {
             let disarm = Input::Disarm { ticket: Ticket(1), term: Term(term) };
-            assert_eq!(g.step(at(750), disarm), Verdict::Done);
-            assert_eq!(arm(&mut g, 750, 1, term, lease(2700, 3000)), Verdict::Stopping);
+            assert_eq!(guard.handle_input(at_ms(750), disarm), InputOutcome::Accepted);
+            assert_eq!(
+                register_and_arm(&mut guard, 750, 1, term, lease_ms(2700, 3000)),
+                InputOutcome::StopInProgress
+            );
         }
-        assert_eq!(tick(&mut g, 2000), [], "the agent has confirmed the stop");
-        g.step(at(2000), Input::StopDone { ticket: Ticket(1), term: Term(5), ok });
-        assert_eq!(arm(&mut g, 2000, 1, 6, lease(2700, 3000)), Verdict::Done);
-        assert_eq!(tick(&mut g, 2700), [run(1, 6)]);
+        assert_eq!(tick_and_drain(&mut guard, 2000), [], "the agent has confirmed the stop");
+        guard.handle_input(
+            at_ms(2000),
+            Input::StopCommandExited { ticket: Ticket(1), term: Term(5), succeeded },
+        );
+        assert_eq!(
+            register_and_arm(&mut guard, 2000, 1, 6, lease_ms(2700, 3000)),
+            InputOutcome::Accepted
+        );
+        assert_eq!(tick_and_drain(&mut guard, 2700), [stop_effect(1, 6)]);
     }
 }
 
 #[test]
-fn a_hanging_stop_leads_to_a_reset_w_before_the_deadline() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    tick(&mut g, 700);
-    assert_eq!(g.poll_deadline(), at(900));
-    assert_eq!(tick(&mut g, 899), []);
-    assert_eq!(tick(&mut g, 900), [reset(1, 5, Reason::StopHung)]);
-    assert_eq!(tick(&mut g, 5000), [], "asked for once");
+fn hung_stop_resets_one_margin_before_deadline() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    tick_and_drain(&mut guard, 700);
+    assert_eq!(guard.poll_deadline(), at_ms(900));
+    assert_eq!(tick_and_drain(&mut guard, 899), []);
+    assert_eq!(tick_and_drain(&mut guard, 900), [reset_effect(1, 5, ResetReason::StopHung)]);
+    assert_eq!(tick_and_drain(&mut guard, 5000), [], "the reset is requested once");
 }
 
 #[test]
-fn cgroups_are_killed_through_the_second_half_of_the_budget() {
-    let (mut g, ticket, term) = (guard(None), Ticket(1), Term(5));
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    g.set_directory(ticket, DIRECTORY);
-    assert_eq!(tick(&mut g, 700), [run(1, 5)]);
+fn cgroups_are_killed_repeatedly_in_second_half_of_budget() {
+    let (mut guard, ticket, term) = (new_guard(None), Ticket(1), Term(5));
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    guard.set_ticket_dir(ticket, TICKET_DIR);
+    assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(1, 5)]);
     for now in (800..900).step_by(20) {
-        assert_eq!(g.poll_deadline(), at(now));
-        assert_eq!(tick(&mut g, now), [Effect::Kill(ticket)]);
+        assert_eq!(guard.poll_deadline(), at_ms(now));
+        assert_eq!(tick_and_drain(&mut guard, now), [Effect::KillContainedCgroups(ticket)]);
     }
-    assert_eq!(tick(&mut g, 900), [reset(1, 5, Reason::StopHung)]);
-    g.step(at(900), Input::Killed { ticket, term, command_runs: true });
-    assert_eq!(arm(&mut g, 950, 1, 6, lease(1700, 2000)), Verdict::Stopping, "no-late-stop");
-    g.step(at(960), Input::StopDone { ticket, term, ok: false });
-    assert_eq!(arm(&mut g, 970, 1, 6, lease(1700, 2000)), Verdict::Done);
+    assert_eq!(tick_and_drain(&mut guard, 900), [reset_effect(1, 5, ResetReason::StopHung)]);
+    guard.handle_input(
+        at_ms(900),
+        Input::DependentsKilled { ticket, term, is_command_running: true },
+    );
+    assert_eq!(
+        register_and_arm(&mut guard, 950, 1, 6, lease_ms(1700, 2000)),
+        InputOutcome::StopInProgress,
+        "no-late-stop"
+    );
+    guard.handle_input(at_ms(960), Input::StopCommandExited { ticket, term, succeeded: false });
+    assert_eq!(
+        register_and_arm(&mut guard, 970, 1, 6, lease_ms(1700, 2000)),
+        InputOutcome::Accepted
+    );
 }
 
 #[test]
-fn a_failing_stop_is_run_again_until_the_reset() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(300, 1000));
-    tick(&mut g, 300);
+fn failed_stop_is_retried_until_reset() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(300, 1000));
+    tick_and_drain(&mut guard, 300);
     for round in 0..3 {
         let t = 300 + round * 200;
-        g.step(at(t), Input::StopDone { ticket: Ticket(1), term: Term(5), ok: false });
-        assert_eq!(tick(&mut g, t + 199).len(), 1, "only the report of the failure");
-        let next = tick(&mut g, t + 200);
+        guard.handle_input(
+            at_ms(t),
+            Input::StopCommandExited { ticket: Ticket(1), term: Term(5), succeeded: false },
+        );
+        assert_eq!(tick_and_drain(&mut guard, t + 199).len(), 1, "only the report of the failure");
+        let next = tick_and_drain(&mut guard, t + 200);
         assert_eq!(
             next,
-            if round < 2 { vec![run(1, 5)] } else { vec![reset(1, 5, Reason::StopFailed)] }
+            if round < 2 {
+                vec![stop_effect(1, 5)]
+            } else {
+                vec![reset_effect(1, 5, ResetReason::StopFailed)]
+            }
         );
     }
 }
 
 #[test]
-fn a_ticket_whose_stop_has_failed_is_armed_again_by_a_renewed_lease() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(300, 1000));
-    tick(&mut g, 300);
-    g.step(at(400), Input::StopDone { ticket: Ticket(1), term: Term(5), ok: false });
-    assert_eq!(arm(&mut g, 410, 1, 5, lease(300, 1000)), Verdict::Stopping);
-    assert_eq!(arm(&mut g, 420, 1, 5, lease(1300, 2000)), Verdict::Done);
-    assert_eq!(tick(&mut g, 1299).len(), 1, "only the report of the failure");
-    assert_eq!(tick(&mut g, 1300), [run(1, 5)]);
+fn renewed_lease_rearms_ticket_after_failed_stop() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(300, 1000));
+    tick_and_drain(&mut guard, 300);
+    guard.handle_input(
+        at_ms(400),
+        Input::StopCommandExited { ticket: Ticket(1), term: Term(5), succeeded: false },
+    );
+    assert_eq!(
+        register_and_arm(&mut guard, 410, 1, 5, lease_ms(300, 1000)),
+        InputOutcome::StopInProgress
+    );
+    assert_eq!(
+        register_and_arm(&mut guard, 420, 1, 5, lease_ms(1300, 2000)),
+        InputOutcome::Accepted
+    );
+    assert_eq!(tick_and_drain(&mut guard, 1299).len(), 1, "only the report of the failure");
+    assert_eq!(tick_and_drain(&mut guard, 1300), [stop_effect(1, 5)]);
 }
 
 #[test]
-fn a_guard_that_overslept_resets_instead_of_stopping() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    assert_eq!(tick(&mut g, 2000), [reset(1, 5, Reason::Overslept)]);
+fn guard_delayed_past_deadline_resets_without_stopping() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    assert_eq!(tick_and_drain(&mut guard, 2000), [reset_effect(1, 5, ResetReason::GuardDelayed)]);
 }
 
 #[test]
-fn renewals_read_after_a_freeze_go_before_the_verdict() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    g.step(at(2000), Input::ArmAll { lease: lease(2500, 2800) });
-    assert_eq!(tick(&mut g, 2000), []);
+fn renewal_read_after_freeze_prevents_reset() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    guard.handle_input(at_ms(2000), Input::RenewAll { lease: lease_ms(2500, 2800) });
+    assert_eq!(tick_and_drain(&mut guard, 2000), []);
 }
 
 #[test]
-fn an_arm_may_extend_only() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    arm(&mut g, 1, 1, 5, lease(300, 500));
-    g.step(at(2), Input::ArmAll { lease: lease(200, 400) });
-    assert_eq!(tick(&mut g, 699), []);
-    assert_eq!(tick(&mut g, 700), [run(1, 5)]);
+fn arm_never_shortens_lease() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    register_and_arm(&mut guard, 1, 1, 5, lease_ms(300, 500));
+    guard.handle_input(at_ms(2), Input::RenewAll { lease: lease_ms(200, 400) });
+    assert_eq!(tick_and_drain(&mut guard, 699), []);
+    assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(1, 5)]);
 }
 
 #[test]
-fn a_lower_term_changes_nothing_even_after_a_disarm() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    assert_eq!(arm(&mut g, 1, 1, 4, lease(7000, 9000)), Verdict::StaleTerm);
+fn stale_term_is_rejected_even_after_disarm() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    assert_eq!(
+        register_and_arm(&mut guard, 1, 1, 4, lease_ms(7000, 9000)),
+        InputOutcome::StaleTerm
+    );
     let old = Input::Disarm { ticket: Ticket(1), term: Term(4) };
-    assert_eq!(g.step(at(2), old), Verdict::StaleTerm);
-    assert_eq!(tick(&mut g, 700), [run(1, 5)]);
-    g.step(at(701), Input::Disarm { ticket: Ticket(1), term: Term(5) });
-    assert_eq!(arm(&mut g, 702, 1, 4, lease(7000, 9000)), Verdict::StaleTerm);
-    assert_eq!(g.guarded(), 0);
+    assert_eq!(guard.handle_input(at_ms(2), old), InputOutcome::StaleTerm);
+    assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(1, 5)]);
+    guard.handle_input(at_ms(701), Input::Disarm { ticket: Ticket(1), term: Term(5) });
+    assert_eq!(
+        register_and_arm(&mut guard, 702, 1, 4, lease_ms(7000, 9000)),
+        InputOutcome::StaleTerm
+    );
+    assert_eq!(guard.guarded_count(), 0);
 }
 
 #[test]
-fn a_newer_grant_waits_until_the_stop_of_the_older_is_confirmed() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    tick(&mut g, 700);
-    assert_eq!(arm(&mut g, 701, 1, 6, lease(7000, 9000)), Verdict::Busy);
-    assert_eq!(tick(&mut g, 900), [reset(1, 5, Reason::StopHung)]);
+fn newer_term_is_refused_until_older_stop_is_confirmed() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    tick_and_drain(&mut guard, 700);
+    assert_eq!(register_and_arm(&mut guard, 701, 1, 6, lease_ms(7000, 9000)), InputOutcome::Busy);
+    assert_eq!(tick_and_drain(&mut guard, 900), [reset_effect(1, 5, ResetReason::StopHung)]);
 }
 
 #[test]
-fn one_renewal_extends_all_armed_tickets_but_not_those_pinned() {
-    let mut g = guard(None);
+fn renew_all_extends_only_unpinned_tickets() {
+    let mut guard = new_guard(None);
     for ticket in 0..10 {
-        arm(&mut g, 0, ticket, 5, lease(700, 1000));
+        register_and_arm(&mut guard, 0, ticket, 5, lease_ms(700, 1000));
     }
-    g.step(at(1), Input::Pin { ticket: Ticket(3), term: Term(5) });
-    g.step(at(600), Input::ArmAll { lease: lease(1700, 2000) });
-    assert_eq!(tick(&mut g, 700), [run(3, 5)]);
-    assert_eq!(g.counts(), Counts { armed: 9, stopping: 1, reset: 0 });
-    g.step(at(701), Input::ArmAll { lease: lease(1800, 2100) });
-    assert_eq!(tick(&mut g, 900), [reset(3, 5, Reason::StopHung)], "pinned while stopping too");
-    assert_eq!(tick(&mut g, 1799), []);
-    assert_eq!(tick(&mut g, 1800).len(), 9);
+    guard.handle_input(at_ms(1), Input::PinLease { ticket: Ticket(3), term: Term(5) });
+    guard.handle_input(at_ms(600), Input::RenewAll { lease: lease_ms(1700, 2000) });
+    assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(3, 5)]);
+    assert_eq!(guard.counts(), TicketCounts { armed: 9, stopping: 1, reset: 0 });
+    guard.handle_input(at_ms(701), Input::RenewAll { lease: lease_ms(1800, 2100) });
+    assert_eq!(
+        tick_and_drain(&mut guard, 900),
+        [reset_effect(3, 5, ResetReason::StopHung)],
+        "pinned while stopping too"
+    );
+    assert_eq!(tick_and_drain(&mut guard, 1799), []);
+    assert_eq!(tick_and_drain(&mut guard, 1800).len(), 9);
 }
 
 #[test]
-fn a_ticket_armed_after_a_common_renewal_gets_no_more_than_it_asked_for() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    g.step(at(1), Input::ArmAll { lease: lease(5000, 6000) });
-    arm(&mut g, 2, 2, 5, lease(700, 1000));
-    assert_eq!(tick(&mut g, 700), [run(2, 5)]);
+fn renewal_does_not_extend_ticket_armed_later() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    guard.handle_input(at_ms(1), Input::RenewAll { lease: lease_ms(5000, 6000) });
+    register_and_arm(&mut guard, 2, 2, 5, lease_ms(700, 1000));
+    assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(2, 5)]);
 }
 
 #[test]
-fn a_shorter_renewal_does_not_hand_an_earlier_longer_one_to_newcomers() {
-    let mut g = guard(None);
-    arm(&mut g, 0, 1, 5, lease(700, 1000));
-    g.step(at(1), Input::ArmAll { lease: lease(5000, 6000) });
-    arm(&mut g, 2, 2, 5, lease(700, 1000));
-    g.step(at(3), Input::ArmAll { lease: lease(800, 1000) });
-    assert_eq!(tick(&mut g, 799), []);
-    assert_eq!(tick(&mut g, 800), [run(2, 5)]);
-    assert_eq!(tick(&mut g, 900), [reset(2, 5, Reason::StopHung)]);
-    assert_eq!(tick(&mut g, 5000), [run(1, 5)]);
+fn shorter_renewal_does_not_give_older_lease_to_new_tickets() {
+    let mut guard = new_guard(None);
+    register_and_arm(&mut guard, 0, 1, 5, lease_ms(700, 1000));
+    guard.handle_input(at_ms(1), Input::RenewAll { lease: lease_ms(5000, 6000) });
+    register_and_arm(&mut guard, 2, 2, 5, lease_ms(700, 1000));
+    guard.handle_input(at_ms(3), Input::RenewAll { lease: lease_ms(800, 1000) });
+    assert_eq!(tick_and_drain(&mut guard, 799), []);
+    assert_eq!(tick_and_drain(&mut guard, 800), [stop_effect(2, 5)]);
+    assert_eq!(tick_and_drain(&mut guard, 900), [reset_effect(2, 5, ResetReason::StopHung)]);
+    assert_eq!(tick_and_drain(&mut guard, 5000), [stop_effect(1, 5)]);
 }
 
 #[test]
-fn a_ticket_without_a_stop_command_is_refused() {
-    let mut g = guard(None);
-    let input = Input::Arm { ticket: Ticket(1), term: Term(1), lease: lease(1, 500) };
-    assert_eq!(g.step(at(0), input), Verdict::NoStopCommand);
+fn arm_without_stop_command_is_rejected() {
+    let mut guard = new_guard(None);
+    let input = Input::Arm { ticket: Ticket(1), term: Term(1), lease: lease_ms(1, 500) };
+    assert_eq!(guard.handle_input(at_ms(0), input), InputOutcome::NoStopCommand);
 }
 
 #[test]
-fn impossible_times_are_refused() {
-    let mut g = guard(None);
-    assert_eq!(arm(&mut g, 0, 1, 5, lease(901, 1000)), Verdict::BadTimes, "stop after D - W");
-    let far = Lease { stop_at: at(1), deadline: BootTime::NEVER };
-    assert_eq!(arm(&mut g, 0, 1, 5, far), Verdict::BadTimes);
-    assert_eq!(g.step(at(0), Input::ArmAll { lease: far }), Verdict::BadTimes);
+fn late_stop_at_and_unbounded_deadline_are_rejected() {
+    let mut guard = new_guard(None);
+    assert_eq!(
+        register_and_arm(&mut guard, 0, 1, 5, lease_ms(901, 1000)),
+        InputOutcome::InvalidLease,
+        "stop after D - W"
+    );
+    let endless = Lease { stop_at: at_ms(1), deadline: BootTime::NEVER };
+    assert_eq!(register_and_arm(&mut guard, 0, 1, 5, endless), InputOutcome::InvalidLease);
+    assert_eq!(
+        guard.handle_input(at_ms(0), Input::RenewAll { lease: endless }),
+        InputOutcome::InvalidLease
+    );
 }
 
 #[test]
-fn the_watchdog_is_petted_only_while_it_would_fire_before_the_deadline() {
-    let mut g = guard(Some(Duration::from_millis(80)));
-    assert_eq!(tick(&mut g, 0), [Effect::PetWatchdog], "idle nodes are petted");
-    arm(&mut g, 1, 1, 5, lease(700, 1000));
-    assert_eq!(tick(&mut g, 600), [Effect::PetWatchdog]);
-    assert_eq!(tick(&mut g, 860), [run(1, 5), Effect::PetWatchdog]);
-    assert_eq!(tick(&mut g, 920), [reset(1, 5, Reason::StopHung)]);
+fn watchdog_is_petted_only_if_it_can_fire_before_deadline() {
+    let mut guard = new_guard(Some(Duration::from_millis(80)));
+    assert_eq!(tick_and_drain(&mut guard, 0), [Effect::PetWatchdog], "idle nodes are petted");
+    register_and_arm(&mut guard, 1, 1, 5, lease_ms(700, 1000));
+    assert_eq!(tick_and_drain(&mut guard, 600), [Effect::PetWatchdog]);
+    assert_eq!(tick_and_drain(&mut guard, 860), [stop_effect(1, 5), Effect::PetWatchdog]);
+    assert_eq!(tick_and_drain(&mut guard, 920), [reset_effect(1, 5, ResetReason::StopHung)]);
     for t in 921..3000 {
-        assert_eq!(tick(&mut g, t), [], "no pet after a reset was asked for");
+        assert_eq!(tick_and_drain(&mut guard, t), [], "no pet after a reset was requested");
     }
-    g.step(at(3000), Input::Killed { ticket: Ticket(1), term: Term(5), command_runs: false });
-    assert_eq!(tick(&mut g, 3100), [Effect::PetWatchdog], "the dependents are dead");
+    guard.handle_input(
+        at_ms(3000),
+        Input::DependentsKilled { ticket: Ticket(1), term: Term(5), is_command_running: false },
+    );
+    assert_eq!(tick_and_drain(&mut guard, 3100), [Effect::PetWatchdog], "the dependents are dead");
 }
 
 #[test]
-fn a_watchdog_longer_than_w_is_refused() {
-    let mut g = Guard::new(4, Some(Duration::from_secs(2)));
-    assert!(!g.set_margin(Duration::from_secs(1)));
-    assert!(g.set_margin(Duration::from_secs(2)));
+fn margin_shorter_than_watchdog_timeout_is_rejected() {
+    let mut guard = Guard::new(4, Some(Duration::from_secs(2)));
+    assert!(!guard.set_watchdog_margin(Duration::from_secs(1)));
+    assert!(guard.set_watchdog_margin(Duration::from_secs(2)));
 }
 
 #[test]
-fn stops_run_in_parallel_up_to_the_bound_and_the_rest_follows() {
-    let mut g = Guard::new(1000, None);
+fn stops_beyond_parallel_limit_are_queued() {
+    let mut guard = Guard::new(1000, None);
     for ticket in 0..1000 {
-        arm(&mut g, 0, ticket, 1, lease(500, 100_000));
+        register_and_arm(&mut guard, 0, ticket, 1, lease_ms(500, 100_000));
     }
     let mut started = 0;
-    let mut open = tick(&mut g, 500);
-    assert_eq!(open.len(), MAX_PARALLEL_STOPS);
+    let mut effects = tick_and_drain(&mut guard, 500);
+    assert_eq!(effects.len(), MAX_PARALLEL_STOPS);
     let mut now = 500;
-    while !open.is_empty() {
+    while !effects.is_empty() {
         now += 1;
-        started += open.len();
-        for effect in open {
-            let Effect::RunStop { ticket, term } = effect else { continue };
-            g.step(at(now), Input::StopDone { ticket, term, ok: true });
-            while g.poll_effect().is_some() {}
+        started += effects.len();
+        for effect in effects {
+            let Effect::RunStopCommand { ticket, term } = effect else { continue };
+            guard.handle_input(
+                at_ms(now),
+                Input::StopCommandExited { ticket, term, succeeded: true },
+            );
+            while guard.poll_effect().is_some() {}
         }
-        open = tick(&mut g, now);
+        effects = tick_and_drain(&mut guard, now);
     }
     assert_eq!(started, 1000);
-    assert_eq!(g.guarded(), 0);
+    assert_eq!(guard.guarded_count(), 0);
 }
 
 #[test]
-fn many_resets_due_at_once_all_come_out() {
-    let mut g = Guard::new(1000, None);
+fn simultaneous_resets_are_all_emitted() {
+    let mut guard = Guard::new(1000, None);
     for ticket in 0..1000 {
-        arm(&mut g, 0, ticket, 1, lease(500, 1000));
+        register_and_arm(&mut guard, 0, ticket, 1, lease_ms(500, 1000));
     }
-    let mut seen = 0;
-    while g.poll_deadline() <= at(5000) {
-        seen += tick(&mut g, 5000).len();
+    let mut effect_count = 0;
+    while guard.poll_deadline() <= at_ms(5000) {
+        effect_count += tick_and_drain(&mut guard, 5000).len();
     }
-    assert_eq!((seen, g.counts().reset), (1000, 1000));
+    assert_eq!((effect_count, guard.counts().reset), (1000, 1000));
 }
 
 #[test]
-fn a_full_table_gives_up_idle_places_but_never_guarded_ones() {
-    let mut g = Guard::new(2, None);
-    arm(&mut g, 0, 1, 1, lease(500, 1000));
-    g.admit(Ticket(2)).expect("room");
-    let (_, fresh) = g.admit(Ticket(3)).expect("the idle place of 2");
-    assert!(fresh);
-    assert_eq!(g.slot_of(Ticket(2)), None);
-    arm(&mut g, 0, 3, 1, lease(500, 1000));
-    assert_eq!(g.admit(Ticket(4)), None);
+fn full_table_evicts_only_idle_slots() {
+    let mut guard = Guard::new(2, None);
+    register_and_arm(&mut guard, 0, 1, 1, lease_ms(500, 1000));
+    guard.allocate_slot(Ticket(2)).expect("a free slot");
+    let (_, is_new) = guard.allocate_slot(Ticket(3)).expect("the idle slot of ticket 2");
+    assert!(is_new);
+    assert_eq!(guard.find_slot(Ticket(2)), None);
+    register_and_arm(&mut guard, 0, 3, 1, lease_ms(500, 1000));
+    assert_eq!(guard.allocate_slot(Ticket(4)), None);
 }
-
-// ---- against a dumb twin ----------------------------------------------------------------------
 
 #[derive(Debug, Clone, Copy)]
-enum Move {
+enum Operation {
     Wait(u64),
-    Arm { ticket: u32, term: u64, stop: u64, slack: u64 },
-    ArmAll { stop: u64, slack: u64 },
+    Arm { ticket: u32, term: u64, stop_in_ms: u64, budget_ms: u64 },
+    RenewAll { stop_in_ms: u64, budget_ms: u64 },
     Pin(u32),
     Disarm { ticket: u32, term: u64 },
-    Done { nth: usize, ok: bool },
+    StopCommandExited { command_index: usize, succeeded: bool },
     Killed(u32),
     Tick,
 }
 
-fn moves() -> impl Strategy<Value = Move> {
+fn operation_strategy() -> impl Strategy<Value = Operation> {
     prop_oneof![
-        3 => (0..400u64).prop_map(Move::Wait),
+        3 => (0..400u64).prop_map(Operation::Wait),
         3 => (0..6u32, 0..5u64, 0..900u64, 0..500u64)
-            .prop_map(|(ticket, term, stop, slack)| Move::Arm { ticket, term, stop, slack }),
-        3 => (0..900u64, 0..500u64).prop_map(|(stop, slack)| Move::ArmAll { stop, slack }),
-        1 => (0..6u32).prop_map(Move::Pin),
-        1 => (0..6u32, 0..5u64).prop_map(|(ticket, term)| Move::Disarm { ticket, term }),
-        2 => (0..8usize, any::<bool>()).prop_map(|(nth, ok)| Move::Done { nth, ok }),
-        1 => (0..6u32).prop_map(Move::Killed),
-        4 => Just(Move::Tick),
+            .prop_map(|(ticket, term, stop, slack)| Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack }),
+        3 => (0..900u64, 0..500u64).prop_map(|(stop, slack)| Operation::RenewAll { stop_in_ms: stop, budget_ms: slack }),
+        1 => (0..6u32).prop_map(Operation::Pin),
+        1 => (0..6u32, 0..5u64).prop_map(|(ticket, term)| Operation::Disarm { ticket, term }),
+        2 => (0..8usize, any::<bool>()).prop_map(|(nth, succeeded)| Operation::StopCommandExited { command_index: nth, succeeded }),
+        1 => (0..6u32).prop_map(Operation::Killed),
+        4 => Just(Operation::Tick),
     ]
 }
 
-/// What a reader of the rules would write down, with loops over everything.
+/// Naive reference model of one ticket, without the shared lease or cached bounds.
 #[derive(Debug, Clone, Copy)]
-struct Twin {
+struct TicketModel {
     term: u64,
-    guarded: bool,
-    pinned: bool,
-    stop: u64,
-    deadline: u64,
+    is_guarded: bool,
+    is_pinned: bool,
+    stop_at_ms: u64,
+    deadline_ms: u64,
 }
 
 const WATCHDOG_MS: u64 = 90;
 
-struct World {
+struct ModelHarness {
     guard: Guard,
-    now: u64,
-    twins: BTreeMap<u32, Twin>,
-    running: Vec<(u32, u64)>,
-    dying: BTreeMap<u32, u64>,
+    now_ms: u64,
+    models: BTreeMap<u32, TicketModel>,
+    running_stops: Vec<(u32, u64)>,
+    pending_resets: BTreeMap<u32, u64>,
 }
 
-impl World {
+impl ModelHarness {
     fn new() -> Self {
         let watchdog = Some(Duration::from_millis(WATCHDOG_MS));
-        let guard = guard(watchdog);
-        Self { guard, now: 1, twins: BTreeMap::new(), running: vec![], dying: BTreeMap::new() }
+        let guard = new_guard(watchdog);
+        Self {
+            guard,
+            now_ms: 1,
+            models: BTreeMap::new(),
+            running_stops: vec![],
+            pending_resets: BTreeMap::new(),
+        }
     }
 
-    fn apply(&mut self, step: Move) {
-        let now = self.now;
+    fn apply(&mut self, step: Operation) {
+        let now = self.now_ms;
         match step {
-            Move::Wait(ms) => self.now += ms,
-            Move::Tick => self.tick(),
-            Move::Arm { ticket, term, stop, slack } => {
+            Operation::Wait(ms) => self.now_ms += ms,
+            Operation::Tick => self.tick_and_check_invariants(),
+            Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack } => {
                 let (stop, deadline) = (now + stop, now + stop + slack + 100);
-                let verdict = arm(&mut self.guard, now, ticket, term, lease(stop, deadline));
-                self.guard.set_directory(Ticket(ticket), DIRECTORY.filter(|_| ticket < 3));
-                let stopping = self.running.iter().any(|r| r.0 == ticket);
-                assert!(!stopping || verdict != Verdict::Done, "no-late-stop");
-                let disarmed = stopping && !self.twins[&ticket].guarded;
-                if disarmed || !matches!(verdict, Verdict::Done | Verdict::Stopping) {
+                let verdict =
+                    register_and_arm(&mut self.guard, now, ticket, term, lease_ms(stop, deadline));
+                self.guard.set_ticket_dir(Ticket(ticket), TICKET_DIR.filter(|_| ticket < 3));
+                let stopping = self.running_stops.iter().any(|r| r.0 == ticket);
+                assert!(!stopping || verdict != InputOutcome::Accepted, "no-late-stop");
+                let disarmed = stopping && !self.models[&ticket].is_guarded;
+                if disarmed
+                    || !matches!(verdict, InputOutcome::Accepted | InputOutcome::StopInProgress)
+                {
                     return;
                 }
-                let twin = self.twins.entry(ticket).or_insert(Twin {
+                let model = self.models.entry(ticket).or_insert(TicketModel {
                     term,
-                    guarded: false,
-                    pinned: false,
-                    stop,
-                    deadline,
+                    is_guarded: false,
+                    is_pinned: false,
+                    stop_at_ms: stop,
+                    deadline_ms: deadline,
                 });
-                assert!(term >= twin.term, "terms-grow");
-                if !twin.guarded {
-                    *twin = Twin { term, guarded: true, pinned: false, stop, deadline };
+                assert!(term >= model.term, "terms-grow");
+                if !model.is_guarded {
+                    *model = TicketModel {
+                        term,
+                        is_guarded: true,
+                        is_pinned: false,
+                        stop_at_ms: stop,
+                        deadline_ms: deadline,
+                    };
                 }
-                if term > twin.term {
-                    twin.pinned = false;
+                if term > model.term {
+                    model.is_pinned = false;
                 }
-                twin.term = term;
-                twin.stop = twin.stop.max(stop);
-                twin.deadline = twin.deadline.max(deadline);
+                model.term = term;
+                model.stop_at_ms = model.stop_at_ms.max(stop);
+                model.deadline_ms = model.deadline_ms.max(deadline);
             }
-            Move::ArmAll { stop, slack } => {
+            Operation::RenewAll { stop_in_ms: stop, budget_ms: slack } => {
                 let (stop, deadline) = (now + stop, now + stop + slack + 100);
-                self.guard.step(at(now), Input::ArmAll { lease: lease(stop, deadline) });
-                for twin in self.twins.values_mut().filter(|t| t.guarded && !t.pinned) {
-                    twin.stop = twin.stop.max(stop);
-                    twin.deadline = twin.deadline.max(deadline);
+                self.guard
+                    .handle_input(at_ms(now), Input::RenewAll { lease: lease_ms(stop, deadline) });
+                for model in self.models.values_mut().filter(|t| t.is_guarded && !t.is_pinned) {
+                    model.stop_at_ms = model.stop_at_ms.max(stop);
+                    model.deadline_ms = model.deadline_ms.max(deadline);
                 }
             }
-            Move::Pin(ticket) => {
-                if let Some(twin) = self.twins.get_mut(&ticket) {
-                    let term = Term(twin.term);
-                    self.guard.step(at(now), Input::Pin { ticket: Ticket(ticket), term });
-                    twin.pinned = true;
+            Operation::Pin(ticket) => {
+                if let Some(model) = self.models.get_mut(&ticket) {
+                    let term = Term(model.term);
+                    self.guard
+                        .handle_input(at_ms(now), Input::PinLease { ticket: Ticket(ticket), term });
+                    model.is_pinned = true;
                 }
             }
-            Move::Disarm { ticket, term } => {
+            Operation::Disarm { ticket, term } => {
                 let input = Input::Disarm { ticket: Ticket(ticket), term: Term(term) };
-                let verdict = self.guard.step(at(now), input);
-                if let (Verdict::Done, Some(twin)) = (verdict, self.twins.get_mut(&ticket)) {
-                    assert!(term >= twin.term, "terms-grow");
-                    twin.term = term;
-                    twin.guarded = false;
+                let verdict = self.guard.handle_input(at_ms(now), input);
+                if let (InputOutcome::Accepted, Some(model)) =
+                    (verdict, self.models.get_mut(&ticket))
+                {
+                    assert!(term >= model.term, "terms-grow");
+                    model.term = term;
+                    model.is_guarded = false;
                 }
             }
-            Move::Done { nth, ok } => self.stop_done(nth, ok),
-            Move::Killed(ticket) => {
-                if let Some(term) = self.dying.remove(&ticket) {
-                    let input = Input::Killed {
+            Operation::StopCommandExited { command_index: nth, succeeded } => {
+                self.finish_stop_command(nth, succeeded)
+            }
+            Operation::Killed(ticket) => {
+                if let Some(term) = self.pending_resets.remove(&ticket) {
+                    let input = Input::DependentsKilled {
                         ticket: Ticket(ticket),
                         term: Term(term),
-                        command_runs: false,
+                        is_command_running: false,
                     };
-                    self.guard.step(at(now), input);
+                    self.guard.handle_input(at_ms(now), input);
                 }
             }
         }
     }
 
-    fn stop_done(&mut self, nth: usize, ok: bool) {
-        if self.running.is_empty() {
+    fn finish_stop_command(&mut self, nth: usize, succeeded: bool) {
+        if self.running_stops.is_empty() {
             return;
         }
-        let (ticket, term) = self.running.remove(nth % self.running.len());
-        let input = Input::StopDone { ticket: Ticket(ticket), term: Term(term), ok };
-        self.guard.step(at(self.now), input);
+        let (ticket, term) = self.running_stops.remove(nth % self.running_stops.len());
+        let input =
+            Input::StopCommandExited { ticket: Ticket(ticket), term: Term(term), succeeded };
+        self.guard.handle_input(at_ms(self.now_ms), input);
         while self.guard.poll_effect().is_some() {}
-        if ok {
-            self.twins.get_mut(&ticket).expect("ran").guarded = false;
+        if succeeded {
+            self.models.get_mut(&ticket).expect("a stopping ticket was armed").is_guarded = false;
         }
     }
 
-    fn tick(&mut self) {
-        for effect in tick(&mut self.guard, self.now) {
+    fn tick_and_check_invariants(&mut self) {
+        for effect in tick_and_drain(&mut self.guard, self.now_ms) {
             match effect {
-                Effect::RunStop { ticket, term } => {
-                    let twin = self.twins[&ticket.0];
-                    assert!(self.now >= twin.stop, "never-early: {twin:?}");
-                    assert!(twin.guarded && twin.term == term.0);
-                    self.running.push((ticket.0, term.0));
+                Effect::RunStopCommand { ticket, term } => {
+                    let model = self.models[&ticket.0];
+                    assert!(self.now_ms >= model.stop_at_ms, "never-early: {model:?}");
+                    assert!(model.is_guarded && model.term == term.0);
+                    self.running_stops.push((ticket.0, term.0));
                 }
                 Effect::Reset { ticket, term, .. } => {
-                    let twin = self.twins.get_mut(&ticket.0).expect("armed");
-                    assert!(self.now + 100 >= twin.deadline, "never-early: {twin:?}");
-                    assert!(twin.guarded);
-                    twin.guarded = false;
-                    self.running.retain(|r| r.0 != ticket.0);
-                    self.dying.insert(ticket.0, term.0);
+                    let model = self.models.get_mut(&ticket.0).expect("armed");
+                    assert!(self.now_ms + 100 >= model.deadline_ms, "never-early: {model:?}");
+                    assert!(model.is_guarded);
+                    model.is_guarded = false;
+                    self.running_stops.retain(|r| r.0 != ticket.0);
+                    self.pending_resets.insert(ticket.0, term.0);
                 }
                 Effect::PetWatchdog => {
-                    assert!(self.dying.is_empty(), "pet-in-time: after a reset");
-                    for twin in self.twins.values().filter(|t| t.guarded) {
-                        assert!(self.now + WATCHDOG_MS <= twin.deadline, "pet-in-time {twin:?}");
+                    assert!(self.pending_resets.is_empty(), "pet-in-time: after a reset");
+                    for model in self.models.values().filter(|t| t.is_guarded) {
+                        assert!(
+                            self.now_ms + WATCHDOG_MS <= model.deadline_ms,
+                            "pet-in-time {model:?}"
+                        );
                     }
                 }
-                Effect::Kill(ticket) => {
-                    let twin = self.twins[&ticket.0];
-                    assert!(twin.guarded && self.now >= twin.stop, "never-early: {twin:?}");
+                Effect::KillContainedCgroups(ticket) => {
+                    let model = self.models[&ticket.0];
+                    assert!(
+                        model.is_guarded && self.now_ms >= model.stop_at_ms,
+                        "never-early: {model:?}"
+                    );
                 }
                 Effect::Report(_) => {}
             }
         }
-        for (ticket, twin) in self.twins.iter().filter(|(_, t)| t.guarded) {
-            assert!(self.now + 100 < twin.deadline, "never-late: {ticket} {twin:?}");
-            let stopping = self.running.iter().any(|r| r.0 == *ticket);
+        for (ticket, model) in self.models.iter().filter(|(_, t)| t.is_guarded) {
+            assert!(self.now_ms + 100 < model.deadline_ms, "never-late: {ticket} {model:?}");
+            let stopping = self.running_stops.iter().any(|r| r.0 == *ticket);
             let wake = self.guard.poll_deadline().0;
-            let due = if stopping { twin.deadline - 100 } else { twin.stop };
-            assert!(wake <= due.max(self.now + 200) * MS, "wakes in time: {ticket} {twin:?}");
+            let due = if stopping { model.deadline_ms - 100 } else { model.stop_at_ms };
+            assert!(
+                wake <= due.max(self.now_ms + 200) * NANOS_PER_MS,
+                "wakes in time: {ticket} {model:?}"
+            );
         }
     }
 }
@@ -506,19 +615,19 @@ proptest! {
     })]
 
     #[test]
-    fn no_schedule_makes_the_guard_late_early_or_forgetful(
-        steps in proptest::collection::vec(moves(), 1..80)
+    fn random_schedules_preserve_guard_invariants(
+        steps in proptest::collection::vec(operation_strategy(), 1..80)
     ) {
-        let mut world = World::new();
+        let mut world = ModelHarness::new();
         for step in steps {
             world.apply(step);
         }
         // Liveness: left alone, everything ends stopped or reset before its deadline.
         for _ in 0..400 {
-            world.now += 10;
-            world.tick();
+            world.now_ms += 10;
+            world.tick_and_check_invariants();
         }
-        prop_assert!(world.twins.values().all(|t| !t.guarded));
-        prop_assert_eq!(world.guard.guarded(), 0);
+        prop_assert!(world.models.values().all(|t| !t.is_guarded));
+        prop_assert_eq!(world.guard.guarded_count(), 0);
     }
 }

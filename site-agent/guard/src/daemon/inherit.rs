@@ -1,28 +1,37 @@
-//! Reads the tickets that a dead guard has left.
+//! Recovers the tickets of a previous guard from their registrations on tmpfs.
 
-use tierce_containment::Registration;
+use tierce_containment::GuardRegistration;
 
 use super::Daemon;
 use crate::core::{Term, Ticket};
-use crate::sys::boot_now;
+use crate::sys::boottime_now;
 use crate::wire::{Frame, Request};
 
 impl Daemon {
     pub(super) fn inherit_tickets(&mut self) {
-        for (directory, entry) in Registration::list(&self.socket) {
-            let (ticket, term) = (Ticket(entry.ticket), Term(entry.term));
-            // The encoder checks the limits of the command.
-            let words: Vec<_> = entry.stop_command.iter().map(String::as_bytes).collect();
-            if let Ok(frame) = Frame::set_stop(0, ticket, &words)
-                && let Ok((_, Request::SetStop { words, .. })) = Request::decode(frame.bytes())
-                && self.guard.set_margin(entry.margin)
+        for (directory, registration) in GuardRegistration::list_for_guard(&self.socket_path) {
+            let (ticket, term) = (Ticket(registration.ticket), Term(registration.term));
+            // The round trip through the wire format validates the command.
+            let argv: Vec<_> = registration.stop_command.iter().map(String::as_bytes).collect();
+            if let Ok(frame) = Frame::encode_set_stop_command(0, ticket, &argv)
+                && let Ok((_, Request::SetStopCommand { argv, .. })) =
+                    Request::decode(frame.as_bytes())
+                && self.guard.set_watchdog_margin(registration.watchdog_margin)
             {
-                self.margin_ms = entry.margin.as_millis() as u32;
-                self.set_stop(ticket, words);
-                self.guard.set_directory(ticket, Some(directory));
-                let (lease, has_ended) = (directory.lease(), directory.have_members_ended());
-                if self.guard.inherit(boot_now(), (ticket, term), lease, entry.budget, has_ended) {
-                    self.log.event(format_args!("inherited ticket={} term={}", ticket.0, term.0));
+                self.margin_ms = registration.watchdog_margin.as_millis() as u32;
+                self.set_stop_command(ticket, argv);
+                self.guard.set_ticket_dir(ticket, Some(directory));
+                let (lease, has_stopped) =
+                    (directory.read_lease(), directory.are_members_stopped());
+                if self.guard.inherit_ticket(
+                    boottime_now(),
+                    (ticket, term),
+                    lease,
+                    registration.stop_budget,
+                    has_stopped,
+                ) {
+                    self.log
+                        .write_event(format_args!("inherited ticket={} term={}", ticket.0, term.0));
                 }
             }
         }

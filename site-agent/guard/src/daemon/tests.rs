@@ -3,73 +3,76 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use super::*;
-use crate::last_resort::{LastResortSpec, Order, Outcome};
-use crate::options::LockMemory;
+use crate::last_resort::{LastResortSpec, ResetOutcome, ResetRequest};
+use crate::options::MemoryLockPolicy;
 
-/// What became of a watchdog that is none.
 #[derive(Default)]
-struct Seen {
-    pets: Cell<u32>,
-    released: Cell<bool>,
+struct WatchdogCalls {
+    pet_count: Cell<u32>,
+    is_disabled: Cell<bool>,
 }
 
-struct Played(Rc<Seen>);
+struct FakeWatchdog(Rc<WatchdogCalls>);
 
-impl LastResort for Played {
+impl LastResort for FakeWatchdog {
     fn name(&self) -> &'static str {
         "watchdog"
     }
 
-    fn number(&self) -> u8 {
+    fn wire_code(&self) -> u8 {
         1
     }
 
-    fn timeout(&self) -> Option<Duration> {
+    fn watchdog_timeout(&self) -> Option<Duration> {
         Some(Duration::from_secs(1))
     }
 
     fn pet(&mut self) {
-        self.0.pets.set(self.0.pets.get() + 1);
+        self.0.pet_count.set(self.0.pet_count.get() + 1);
     }
 
-    fn reset(&mut self, _order: &Order<'_>) -> Outcome {
-        Outcome::Recorded
+    fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
+        ResetOutcome::Recorded
     }
 
-    fn release(&mut self) {
-        self.0.released.set(true);
+    fn disable_watchdog(&mut self) {
+        self.0.is_disabled.set(true);
     }
 }
 
-fn options(socket: PathBuf) -> Options {
+fn unprivileged_options(socket: PathBuf) -> Options {
     let mut options = Options::new(socket, LastResortSpec::Kill);
-    (options.lock_memory, options.realtime) = (LockMemory::No, false);
+    (options.lock_memory, options.realtime) = (MemoryLockPolicy::Disabled, false);
     options
 }
 
 #[test]
-fn a_watchdog_is_petted_from_the_start_though_nobody_connects() {
+fn watchdog_is_petted_before_any_client_connects() {
     let dir = tempfile::tempdir().unwrap();
-    let seen = Rc::new(Seen::default());
-    let open = || Ok(Box::new(Played(Rc::clone(&seen))) as Box<dyn LastResort>);
-    let mut daemon = Daemon::with_resort(&options(dir.path().join("socket")), open).unwrap();
-    let (begun, far) = (Instant::now(), Duration::from_secs(10));
+    let calls = Rc::new(WatchdogCalls::default());
+    let open = || Ok(Box::new(FakeWatchdog(Rc::clone(&calls))) as Box<dyn LastResort>);
+    let mut daemon =
+        Daemon::with_last_resort(&unprivileged_options(dir.path().join("socket")), open).unwrap();
+    let (started_at, max_wait) = (Instant::now(), Duration::from_secs(10));
     for pets in 1..=3 {
-        daemon.turn(Some(far)).unwrap();
-        assert_eq!(seen.pets.get(), pets);
+        daemon.run_once(Some(max_wait)).unwrap();
+        assert_eq!(calls.pet_count.get(), pets);
     }
-    assert!(begun.elapsed() < far, "it only woke because the test did not wait for ever");
-    daemon.release();
-    assert!(seen.released.get(), "nothing is guarded, so its end is no reason for a reset");
+    assert!(started_at.elapsed() < max_wait, "the pet timer did not wake the loop");
+    daemon.disable_watchdog_if_idle();
+    assert!(calls.is_disabled.get(), "an idle guard must disable the watchdog on exit");
 }
 
 #[test]
-fn a_start_that_fails_has_not_set_a_watchdog_going() {
+fn failed_start_leaves_no_open_watchdog_or_socket() {
     let dir = tempfile::tempdir().unwrap();
     let open = || panic!("the device was opened, and nobody will pet it");
-    assert!(Daemon::with_resort(&options(dir.path().join("missing/socket")), open).is_err());
-    let free = dir.path().join("socket");
-    let refused = || Err(LastResortError::Unknown("none".to_owned()));
-    assert!(Daemon::with_resort(&options(free.clone()), refused).is_err());
-    assert!(!free.exists(), "no agent shall wait for an answer there");
+    assert!(
+        Daemon::with_last_resort(&unprivileged_options(dir.path().join("missing/socket")), open)
+            .is_err()
+    );
+    let socket = dir.path().join("socket");
+    let failing_open = || Err(LastResortError::UnknownName("none".to_owned()));
+    assert!(Daemon::with_last_resort(&unprivileged_options(socket.clone()), failing_open).is_err());
+    assert!(!socket.exists(), "a failed start must remove the socket");
 }

@@ -1,70 +1,80 @@
 //! Decodes the guard's replies, for its clients.
 
 use super::{
-    Ack, Code, Entries, EventKind, Listed, Reader, Reply, SbdStatus, Status, WireError, head,
+    Ack, AckCode, Entries, EventKind, Header, Reader, Reply, SbdStatus, Status, TicketListEntry,
+    WireError, decode_header,
 };
 use crate::core::{Term, Ticket};
-use crate::limits::MAX_BATCH;
+use crate::limits::MAX_BATCH_ENTRIES;
 
 impl Reply {
-    /// A packet of the guard.
+    /// # Errors
+    ///
+    /// Fails on a wrong magic number, version or kind, on a malformed body, and on trailing bytes.
     pub fn decode(packet: &[u8]) -> Result<Self, WireError> {
-        let (kind, count, seq, mut reader) = head(packet)?;
+        let (Header { kind, count, seq }, mut reader) = decode_header(packet)?;
         if !(128..=131).contains(&kind) {
-            return Err(WireError::Kind(kind));
+            return Err(WireError::UnknownKind(kind));
         }
-        let reply = Self::body(kind, count, seq, &mut reader).ok_or(WireError::Malformed(kind))?;
+        let reply =
+            Self::decode_body(kind, count, seq, &mut reader).ok_or(WireError::Malformed(kind))?;
         if reader.0.is_empty() { Ok(reply) } else { Err(WireError::Malformed(kind)) }
     }
 
-    fn body(kind: u8, count: u8, seq: u32, reader: &mut Reader<'_>) -> Option<Self> {
+    fn decode_body(kind: u8, count: u8, seq: u32, reader: &mut Reader<'_>) -> Option<Self> {
         Some(match kind {
             128 => {
-                let code = u16::from_le_bytes(reader.take()?);
+                let code = u16::from_le_bytes(reader.read_array()?);
                 Self::Ack(Ack {
                     seq,
-                    code: *Code::ALL.get(usize::from(code))?,
-                    index: u16::from_le_bytes(reader.take()?),
-                    armed: reader.u32()?,
-                    stopping: reader.u32()?,
+                    code: *AckCode::ALL.get(usize::from(code))?,
+                    rejected_index: u16::from_le_bytes(reader.read_array()?),
+                    armed_count: reader.read_u32()?,
+                    stopping_count: reader.read_u32()?,
                 })
             }
             129 => {
                 let mut status = Status { seq, ..Status::default() };
                 for field in [
                     &mut status.pid,
-                    &mut status.armed,
-                    &mut status.stopping,
-                    &mut status.reset,
+                    &mut status.armed_count,
+                    &mut status.stopping_count,
+                    &mut status.reset_count,
                     &mut status.margin_ms,
-                    &mut status.watchdog_ms,
+                    &mut status.watchdog_timeout_ms,
                 ] {
-                    *field = reader.u32()?;
+                    *field = reader.read_u32()?;
                 }
-                let [last_resort, locked, realtime, sbd] = reader.take()?;
-                status.sbd =
-                    (sbd & 8 != 0).then_some(SbdStatus { disks: sbd & 3, hardware: sbd & 4 != 0 });
-                status.last_resort = last_resort;
-                status.locked = locked != 0;
-                status.realtime = realtime != 0;
-                status.soonest = reader.lease()?;
-                status.dropped = reader.u64()?;
+                let [last_resort, locked, realtime, sbd] = reader.read_array()?;
+                status.sbd = (sbd & 8 != 0).then_some(SbdStatus {
+                    disk_count: sbd & 3,
+                    has_hardware_watchdog: sbd & 4 != 0,
+                });
+                status.last_resort_code = last_resort;
+                status.is_memory_locked = locked != 0;
+                status.is_realtime = realtime != 0;
+                status.earliest_due = reader.read_lease()?;
+                status.dropped_packets = reader.read_u64()?;
                 Self::Status(status)
             }
             130 => {
-                let kind = match reader.u32()? {
-                    1 => EventKind::StopBegun,
+                let kind = match reader.read_u32()? {
+                    1 => EventKind::StopStarted,
                     2 => EventKind::Stopped,
                     3 => EventKind::StopFailed,
                     4 => EventKind::Reset,
                     _ => return None,
                 };
-                Self::Event { kind, ticket: Ticket(reader.u32()?), term: Term(reader.u64()?) }
+                Self::Event {
+                    kind,
+                    ticket: Ticket(reader.read_u32()?),
+                    term: Term(reader.read_u64()?),
+                }
             }
             _ => {
-                let count = (usize::from(count) <= MAX_BATCH).then_some(count)?;
-                let entries: Entries<'_, Listed> = reader.entries(count)?;
-                Self::List { seq, entries: entries.iter().collect() }
+                let count = (usize::from(count) <= MAX_BATCH_ENTRIES).then_some(count)?;
+                let entries: Entries<'_, TicketListEntry> = reader.read_entries(count)?;
+                Self::TicketList { seq, entries: entries.iter().collect() }
             }
         })
     }

@@ -1,125 +1,159 @@
 use super::*;
 use tierce_tests::fuzz;
 
-fn lease() -> Lease {
+fn sample_lease() -> Lease {
     Lease { stop_at: BootTime(3), deadline: BootTime(u64::MAX - 1) }
 }
 
-fn round(frame: &Frame) -> (u32, Request<'_>) {
-    Request::decode(frame.bytes()).expect("decodes")
+fn decode_request(frame: &Frame) -> (u32, Request<'_>) {
+    Request::decode(frame.as_bytes()).expect("decodes")
 }
 
 #[test]
-fn every_request_survives_the_way_through_bytes() {
+fn requests_round_trip() {
     assert_eq!(
-        round(&Frame::hello(7, Role::Observer, 250)),
-        (7, Request::Hello { role: Role::Observer, margin_ms: 250 })
+        decode_request(&Frame::encode_hello(7, ClientRole::Observer, 250)),
+        (7, Request::Hello { role: ClientRole::Observer, margin_ms: 250 })
     );
-    assert_eq!(round(&Frame::arm_all(8, lease())), (8, Request::ArmAll(lease())));
-    let entry = ArmEntry { ticket: Ticket(9), term: Term(1 << 40), lease: lease() };
-    let frame = Frame::arm(1, &[entry; MAX_BATCH]).unwrap();
-    let (_, Request::Arm(entries)) = round(&frame) else { panic!("arm") };
-    assert_eq!(entries.iter().collect::<Vec<_>>(), vec![entry; MAX_BATCH]);
-    let frame = Frame::disarm(1, &[(Ticket(4), Term(5))]).unwrap();
-    let (_, Request::Disarm(entries)) = round(&frame) else { panic!("disarm") };
+    assert_eq!(
+        decode_request(&Frame::encode_renew_all(8, sample_lease())),
+        (8, Request::RenewAll(sample_lease()))
+    );
+    let entry = ArmEntry { ticket: Ticket(9), term: Term(1 << 40), lease: sample_lease() };
+    let frame = Frame::encode_arm(1, &[entry; MAX_BATCH_ENTRIES]).unwrap();
+    let (_, Request::Arm(entries)) = decode_request(&frame) else { panic!("arm") };
+    assert_eq!(entries.iter().collect::<Vec<_>>(), vec![entry; MAX_BATCH_ENTRIES]);
+    let frame = Frame::encode_disarm(1, &[(Ticket(4), Term(5))]).unwrap();
+    let (_, Request::Disarm(entries)) = decode_request(&frame) else { panic!("disarm") };
     assert_eq!(entries.iter().collect::<Vec<_>>(), [(Ticket(4), Term(5))]);
-    let frame = Frame::set_stop(2, Ticket(4), &[b"/bin/sh", b"-c", b""]).unwrap();
-    let words: &[u8] = b"/bin/sh\0-c\0\0";
-    assert_eq!(round(&frame).1, Request::SetStop { ticket: Ticket(4), words });
-    assert_eq!(round(&Frame::pin(2, Ticket(4), Term(6))).1, Request::Pin(Ticket(4), Term(6)));
-    let frame = Frame::set_groups(2, Ticket(4), &[77, -1]).unwrap();
-    let (_, Request::SetGroups { groups, .. }) = round(&frame) else { panic!("groups") };
+    let frame = Frame::encode_set_stop_command(2, Ticket(4), &[b"/bin/sh", b"-c", b""]).unwrap();
+    let argv: &[u8] = b"/bin/sh\0-c\0\0";
+    assert_eq!(decode_request(&frame).1, Request::SetStopCommand { ticket: Ticket(4), argv });
+    assert_eq!(
+        decode_request(&Frame::encode_pin_lease(2, Ticket(4), Term(6))).1,
+        Request::PinLease(Ticket(4), Term(6))
+    );
+    let frame = Frame::encode_set_process_groups(2, Ticket(4), &[77, -1]).unwrap();
+    let (_, Request::SetProcessGroups { groups, .. }) = decode_request(&frame) else {
+        panic!("groups")
+    };
     assert_eq!(groups.iter().collect::<Vec<_>>(), [77, -1]);
-    assert_eq!(round(&Frame::status(3)).1, Request::Status);
-    assert_eq!(round(&Frame::list(3, Ticket(2))).1, Request::List(Ticket(2)));
+    assert_eq!(decode_request(&Frame::encode_status_request(3)).1, Request::Status);
+    assert_eq!(
+        decode_request(&Frame::encode_list_request(3, Ticket(2))).1,
+        Request::ListTickets(Ticket(2))
+    );
 }
 
 #[test]
-fn every_reply_survives_the_way_through_bytes() {
-    let ack = Ack { seq: 4, code: Code::BadTimes, index: 3, armed: 2, stopping: 1 };
-    assert_eq!(Reply::decode(Frame::ack(ack).bytes()), Ok(Reply::Ack(ack)));
+fn replies_round_trip() {
+    let ack = Ack {
+        seq: 4,
+        code: AckCode::InvalidLease,
+        rejected_index: 3,
+        armed_count: 2,
+        stopping_count: 1,
+    };
+    assert_eq!(Reply::decode(Frame::encode_ack(ack).as_bytes()), Ok(Reply::Ack(ack)));
     let status = Status {
         seq: 5,
         pid: 9,
-        locked: true,
-        last_resort: 3,
-        soonest: lease(),
-        dropped: 1 << 33,
+        is_memory_locked: true,
+        last_resort_code: 3,
+        earliest_due: sample_lease(),
+        dropped_packets: 1 << 33,
         ..Status::default()
     };
-    let frame = Frame::status_reply(&status);
-    assert_eq!(Reply::decode(frame.bytes()), Ok(Reply::Status(status)));
-    let listed = Listed { ticket: Ticket(1), term: Term(2), lease: lease(), phase: 2 };
-    let frame = Frame::list_reply(6, std::iter::repeat_n(listed, 100));
-    let list = Reply::List { seq: 6, entries: vec![listed; MAX_BATCH] };
-    assert_eq!(Reply::decode(frame.bytes()), Ok(list));
-    let frame = Frame::event(EventKind::Reset, Ticket(1), Term(2));
+    let frame = Frame::encode_status_reply(&status);
+    assert_eq!(Reply::decode(frame.as_bytes()), Ok(Reply::Status(status)));
+    let entry =
+        TicketListEntry { ticket: Ticket(1), term: Term(2), lease: sample_lease(), phase: 2 };
+    let frame = Frame::encode_list_reply(6, std::iter::repeat_n(entry, 100));
+    let list = Reply::TicketList { seq: 6, entries: vec![entry; MAX_BATCH_ENTRIES] };
+    assert_eq!(Reply::decode(frame.as_bytes()), Ok(list));
+    let frame = Frame::encode_event(EventKind::Reset, Ticket(1), Term(2));
     let event = Reply::Event { kind: EventKind::Reset, ticket: Ticket(1), term: Term(2) };
-    assert_eq!(Reply::decode(frame.bytes()), Ok(event));
+    assert_eq!(Reply::decode(frame.as_bytes()), Ok(event));
 }
 
 #[test]
-fn what_does_not_fit_or_belong_is_refused_with_its_reason() {
-    let long = [b'x'; MAX_COMMAND];
-    let refused = |words: &[&[u8]]| Frame::set_stop(1, Ticket(1), words).err();
-    assert_eq!(refused(&[b"/bin/true", &long]), Some(WireError::TooLong));
-    assert_eq!(refused(&[b"relative"]), Some(WireError::Malformed(5)));
-    assert_eq!(refused(&[]), Some(WireError::Malformed(5)));
-    assert_eq!(refused(&[b"/a\0b"]), Some(WireError::Malformed(5)));
-    let mut other = Frame::status(1);
-    other.bytes[4] = 9;
-    assert_eq!(Request::decode(other.bytes()), Err(WireError::Version(9)));
-    assert_eq!(Request::decode(b"hello"), Err(WireError::Foreign));
+fn invalid_commands_and_headers_yield_specific_errors() {
+    let long = [b'x'; MAX_COMMAND_BYTES];
+    let encode_error = |argv: &[&[u8]]| Frame::encode_set_stop_command(1, Ticket(1), argv).err();
+    assert_eq!(encode_error(&[b"/bin/true", &long]), Some(WireError::TooLong));
+    assert_eq!(encode_error(&[b"relative"]), Some(WireError::Malformed(5)));
+    assert_eq!(encode_error(&[]), Some(WireError::Malformed(5)));
+    assert_eq!(encode_error(&[b"/a\0b"]), Some(WireError::Malformed(5)));
+    let mut wrong_version = Frame::encode_status_request(1);
+    wrong_version.bytes[4] = 9;
+    assert_eq!(Request::decode(wrong_version.as_bytes()), Err(WireError::UnsupportedVersion(9)));
+    assert_eq!(Request::decode(b"hello"), Err(WireError::InvalidHeader));
     assert_eq!(
         Request::decode(
-            Frame::ack(Ack { seq: 0, code: Code::Done, index: 0, armed: 0, stopping: 0 }).bytes()
+            Frame::encode_ack(Ack {
+                seq: 0,
+                code: AckCode::Accepted,
+                rejected_index: 0,
+                armed_count: 0,
+                stopping_count: 0
+            })
+            .as_bytes()
         ),
-        Err(WireError::Kind(128))
+        Err(WireError::UnknownKind(128))
     );
 }
 
-fn requests() -> Vec<Vec<u8>> {
-    let entry = ArmEntry { ticket: Ticket(9), term: Term(1), lease: lease() };
+fn sample_requests() -> Vec<Vec<u8>> {
+    let entry = ArmEntry { ticket: Ticket(9), term: Term(1), lease: sample_lease() };
     let frames = vec![
-        Frame::hello(7, Role::Agent, 250),
-        Frame::arm(1, &[entry; 3]).unwrap(),
-        Frame::arm_all(8, lease()),
-        Frame::disarm(1, &[(Ticket(4), Term(5))]).unwrap(),
-        Frame::set_stop(2, Ticket(4), &[b"/bin/sh", b"-c", b""]).unwrap(),
-        Frame::pin(2, Ticket(4), Term(6)),
-        Frame::set_groups(2, Ticket(4), &[77, -1]).unwrap(),
-        Frame::status(3),
-        Frame::list(3, Ticket(2)),
+        Frame::encode_hello(7, ClientRole::Agent, 250),
+        Frame::encode_arm(1, &[entry; 3]).unwrap(),
+        Frame::encode_renew_all(8, sample_lease()),
+        Frame::encode_disarm(1, &[(Ticket(4), Term(5))]).unwrap(),
+        Frame::encode_set_stop_command(2, Ticket(4), &[b"/bin/sh", b"-c", b""]).unwrap(),
+        Frame::encode_pin_lease(2, Ticket(4), Term(6)),
+        Frame::encode_set_process_groups(2, Ticket(4), &[77, -1]).unwrap(),
+        Frame::encode_status_request(3),
+        Frame::encode_list_request(3, Ticket(2)),
     ];
-    frames.iter().map(|f| f.bytes().to_vec()).collect()
+    frames.iter().map(|f| f.as_bytes().to_vec()).collect()
 }
 
-fn replies() -> Vec<Vec<u8>> {
-    let listed = Listed { ticket: Ticket(1), term: Term(2), lease: lease(), phase: 2 };
-    let ack = Ack { seq: 4, code: Code::BadTimes, index: 3, armed: 2, stopping: 1 };
+fn sample_replies() -> Vec<Vec<u8>> {
+    let entry =
+        TicketListEntry { ticket: Ticket(1), term: Term(2), lease: sample_lease(), phase: 2 };
+    let ack = Ack {
+        seq: 4,
+        code: AckCode::InvalidLease,
+        rejected_index: 3,
+        armed_count: 2,
+        stopping_count: 1,
+    };
     let frames = [
-        Frame::ack(ack),
-        Frame::status_reply(&Status::default()),
-        Frame::list_reply(6, std::iter::repeat_n(listed, 3)),
-        Frame::event(EventKind::Reset, Ticket(1), Term(2)),
+        Frame::encode_ack(ack),
+        Frame::encode_status_reply(&Status::default()),
+        Frame::encode_list_reply(6, std::iter::repeat_n(entry, 3)),
+        Frame::encode_event(EventKind::Reset, Ticket(1), Term(2)),
     ];
-    frames.iter().map(|f| f.bytes().to_vec()).collect()
+    frames.iter().map(|f| f.as_bytes().to_vec()).collect()
 }
 
 #[test]
-fn any_packet_is_a_request_or_an_error() {
-    let samples = requests();
+fn fuzzed_requests_decode_within_limits_or_fail() {
+    let samples = sample_requests();
     bolero::check!().for_each(|bytes: &[u8]| {
-        for input in fuzz::inputs(&samples, bytes) {
+        for input in fuzz::raw_and_mutated(&samples, bytes) {
             let Ok((_, request)) = Request::decode(&input) else { continue };
             let count = usize::from(input[7]);
             match request {
                 Request::Arm(entries) => assert_eq!(entries.iter().count(), count),
                 Request::Disarm(entries) => assert_eq!(entries.iter().count(), count),
-                Request::SetGroups { groups, .. } => assert_eq!(groups.iter().count(), count),
-                Request::SetStop { words, .. } => {
-                    assert!(words.len() <= MAX_COMMAND && words.first() == Some(&b'/'));
-                    assert_eq!(words.last(), Some(&0));
+                Request::SetProcessGroups { groups, .. } => {
+                    assert_eq!(groups.iter().count(), count)
+                }
+                Request::SetStopCommand { argv, .. } => {
+                    assert!(argv.len() <= MAX_COMMAND_BYTES && argv.first() == Some(&b'/'));
+                    assert_eq!(argv.last(), Some(&0));
                 }
                 _ => {}
             }
@@ -128,27 +162,29 @@ fn any_packet_is_a_request_or_an_error() {
 }
 
 #[test]
-fn any_packet_is_a_reply_or_an_error() {
-    let samples = replies();
+fn fuzzed_replies_round_trip_or_fail() {
+    let samples = sample_replies();
     bolero::check!().for_each(|bytes: &[u8]| {
-        for input in fuzz::inputs(&samples, bytes) {
-            let again = match Reply::decode(&input) {
-                Ok(Reply::Ack(ack)) => Frame::ack(ack),
-                Ok(Reply::Status(status)) => Frame::status_reply(&status),
-                Ok(Reply::List { seq, entries }) => Frame::list_reply(seq, entries.into_iter()),
-                Ok(Reply::Event { kind, ticket, term }) => Frame::event(kind, ticket, term),
+        for input in fuzz::raw_and_mutated(&samples, bytes) {
+            let reencoded = match Reply::decode(&input) {
+                Ok(Reply::Ack(ack)) => Frame::encode_ack(ack),
+                Ok(Reply::Status(status)) => Frame::encode_status_reply(&status),
+                Ok(Reply::TicketList { seq, entries }) => {
+                    Frame::encode_list_reply(seq, entries.into_iter())
+                }
+                Ok(Reply::Event { kind, ticket, term }) => Frame::encode_event(kind, ticket, term),
                 Err(_) => continue,
             };
-            assert_eq!(Reply::decode(again.bytes()), Reply::decode(&input));
+            assert_eq!(Reply::decode(reencoded.as_bytes()), Reply::decode(&input));
         }
     });
 }
 
 #[test]
-fn every_cut_of_a_good_packet_is_refused() {
-    let entry = ArmEntry { ticket: Ticket(9), term: Term(1), lease: lease() };
-    let frame = Frame::arm(1, &[entry; MAX_BATCH]).unwrap();
-    for cut in 0..frame.bytes().len() {
-        assert!(Request::decode(&frame.bytes()[..cut]).is_err(), "cut at {cut}");
+fn decode_rejects_every_truncation() {
+    let entry = ArmEntry { ticket: Ticket(9), term: Term(1), lease: sample_lease() };
+    let frame = Frame::encode_arm(1, &[entry; MAX_BATCH_ENTRIES]).unwrap();
+    for cut in 0..frame.as_bytes().len() {
+        assert!(Request::decode(&frame.as_bytes()[..cut]).is_err(), "cut at {cut}");
     }
 }

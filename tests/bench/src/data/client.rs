@@ -1,11 +1,11 @@
-//! A client at each site writes numbered rows, and notes each one that is acknowledged.
+//! Load generator: a client at each site inserts numbered rows and records the acknowledged ones.
 //!
-//! It speaks PostgreSQL's protocol itself, for two reasons. It must see a warning, which makes a
-//! commit unacknowledged. And it must outlive the machine, or a loss of power would take its last
-//! notes along.
+//! The client implements PostgreSQL's wire protocol in this process, for two reasons. It must see
+//! warnings, which mark a commit as unacknowledged. It must also outlive the simulated machine, or
+//! a power loss would destroy its latest records.
 //!
-//! That client uses a local socket, so only the end of the server stops it. A second client at each
-//! site can use the service address, as an application does. The kernel's gate stops that one, too.
+//! The main client uses a Unix socket, so only the server's exit stops it. An optional second
+//! client per site uses the service address like an application, and is also blocked by the gate.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read};
@@ -18,52 +18,53 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tierce_rig::Mono;
-use tierce_rig::net::{Namespace, Net};
+use tierce_rig::MonoTime;
+use tierce_rig::net::{Namespace, VirtualNetwork};
 use tierce_tests::wait::Wait;
 
-use super::PATIENCE;
+use super::RECOVERY_TIMEOUT;
 
-/// The pause between two attempts of a client.
-const PAUSE: Duration = Duration::from_millis(10);
-/// An abstract socket belongs to its machine, and no cut of the network affects it.
-const SOCKET: &str = "pg/.s.PGSQL.5432";
-/// The address that follows the ticket, if it has one.
-pub(super) const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 54), 5432);
-/// A closed gate sends no reset. The client gives up after this time, which outlasts any freeze.
-const SILENCE: Duration = Duration::from_secs(8);
-/// The timeline of the copy that runs the statement.
-const TIMELINE: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
-/// Protocol 3.0. The errors of a client at the standby would flood the server's log.
-const STARTUP: &[u8] = b"\0\x03\0\0user\0postgres\0log_min_messages\0fatal\0\0";
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+/// An abstract socket is private to its network namespace and unaffected by partitions.
+const SOCKET_NAME: &str = "pg/.s.PGSQL.5432";
+/// The floating address that follows the ticket, in runs that configure one.
+pub(super) const SERVICE_ADDRESS: SocketAddrV4 =
+    SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 54), 5432);
+/// Needed because a closed gate sends no TCP reset. Longer than any injected freeze.
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeline ID is the first eight hex digits of the current WAL file name.
+const TIMELINE_SQL: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
+/// Protocol 3.0. Raises `log_min_messages`, or failed writes at the standby would flood its log.
+const STARTUP_MESSAGE: &[u8] = b"\0\x03\0\0user\0postgres\0log_min_messages\0fatal\0\0";
 
-/// A write that was acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Write {
+pub(super) struct AckedWrite {
     pub(super) key: u64,
     pub(super) site: usize,
     pub(super) timeline: u64,
     /// The end of the log when the row was inserted.
-    pub(super) offset: u64,
-    pub(super) sent: Mono,
-    pub(super) acknowledged: Mono,
+    pub(super) wal_offset: u64,
+    pub(super) sent_at: MonoTime,
+    pub(super) acked_at: MonoTime,
 }
 
 struct Connection<S>(BufReader<S>);
 
 impl Connection<UnixStream> {
-    fn open(space: &Namespace, patience: Option<Duration>) -> anyhow::Result<Self> {
-        let address = SocketAddr::from_abstract_name(SOCKET)?;
-        let stream = space.with(|| UnixStream::connect_addr(&address))??;
-        stream.set_read_timeout(patience)?;
+    fn connect_local(namespace: &Namespace, timeout: Option<Duration>) -> anyhow::Result<Self> {
+        let address = SocketAddr::from_abstract_name(SOCKET_NAME)?;
+        let stream = namespace.run_inside(|| UnixStream::connect_addr(&address))??;
+        stream.set_read_timeout(timeout)?;
         Self::log_in(stream)
     }
 }
 
 impl Connection<TcpStream> {
-    fn open_service(space: &Namespace) -> anyhow::Result<Self> {
-        let stream = space.with(|| TcpStream::connect_timeout(&SERVICE.into(), 20 * PAUSE))??;
-        stream.set_read_timeout(Some(SILENCE))?;
+    fn connect_service(namespace: &Namespace) -> anyhow::Result<Self> {
+        let stream = namespace.run_inside(|| {
+            TcpStream::connect_timeout(&SERVICE_ADDRESS.into(), 20 * WRITE_INTERVAL)
+        })??;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         Self::log_in(stream)
     }
 }
@@ -71,35 +72,38 @@ impl Connection<TcpStream> {
 impl<S: Read + io::Write> Connection<S> {
     fn log_in(stream: S) -> anyhow::Result<Self> {
         let mut connection = Self(BufReader::new(stream));
-        connection.exchange(b"", STARTUP)?.context("the server refuses the connection")?;
+        connection
+            .send_and_read_rows(b"", STARTUP_MESSAGE)?
+            .context("the server refuses the connection")?;
         Ok(connection)
     }
 
-    /// All values of all rows, which must be numbers. `None` after an error or a warning.
+    /// Returns the values of all rows, flattened, or `None` after an SQL error or warning. Every
+    /// value must be an unsigned integer.
     fn query(&mut self, sql: &str) -> anyhow::Result<Option<Vec<u64>>> {
-        self.exchange(b"Q", format!("{sql}\0").as_bytes())
+        self.send_and_read_rows(b"Q", format!("{sql}\0").as_bytes())
     }
 
-    fn exchange(&mut self, tag: &[u8], body: &[u8]) -> anyhow::Result<Option<Vec<u64>>> {
+    fn send_and_read_rows(&mut self, tag: &[u8], body: &[u8]) -> anyhow::Result<Option<Vec<u64>>> {
         let length = u32::try_from(body.len() + 4)?.to_be_bytes();
         self.0.get_mut().write_all(&[tag, &length, body].concat())?;
-        let (mut values, mut clean) = (Vec::new(), true);
+        let (mut values, mut succeeded) = (Vec::new(), true);
         loop {
-            let mut head = [0; 5];
-            self.0.read_exact(&mut head)?;
-            let [tag, length @ ..] = head;
+            let mut header = [0; 5];
+            self.0.read_exact(&mut header)?;
+            let [tag, length @ ..] = header;
             let mut body = vec![0; (u32::from_be_bytes(length) as usize).saturating_sub(4)];
             self.0.read_exact(&mut body)?;
             match tag {
-                b'Z' => return Ok(clean.then_some(values)),
-                b'E' | b'N' => clean = false,
+                b'Z' => return Ok(succeeded.then_some(values)),
+                b'E' | b'N' => succeeded = false,
                 b'D' => {
                     let mut rest = body.get(2..).unwrap_or_default();
-                    while let Some((length, more)) = rest.split_first_chunk() {
-                        let field = more.split_at_checked(u32::from_be_bytes(*length) as usize);
-                        let Some((value, more)) = field else { bail!("a value is null") };
+                    while let Some((length, tail)) = rest.split_first_chunk() {
+                        let field = tail.split_at_checked(u32::from_be_bytes(*length) as usize);
+                        let Some((value, tail)) = field else { bail!("a value is null") };
                         values.push(std::str::from_utf8(value)?.parse()?);
-                        rest = more;
+                        rest = tail;
                     }
                 }
                 _ => {}
@@ -109,116 +113,136 @@ impl<S: Read + io::Write> Connection<S> {
 }
 
 #[derive(Default)]
-struct Notes {
-    last_key: AtomicU64,
-    writes: Mutex<Vec<Write>>,
-    at_service: Mutex<Vec<Write>>,
+struct WriteLog {
+    next_key: AtomicU64,
+    writes: Mutex<Vec<AckedWrite>>,
+    service_writes: Mutex<Vec<AckedWrite>>,
 }
 
 /// Writes at a site until the connection breaks.
-type Client = fn(usize, &Namespace, &Weak<Notes>) -> anyhow::Result<()>;
+type ClientLoop = fn(usize, &Namespace, &Weak<WriteLog>) -> anyhow::Result<()>;
 
-/// The clients of both sites. They end when this is dropped.
+/// Handle to the client threads of both sites. Dropping it stops them.
 pub(super) struct Clients {
-    spaces: [Arc<Namespace>; 2],
-    notes: Arc<Notes>,
+    namespaces: [Arc<Namespace>; 2],
+    log: Arc<WriteLog>,
 }
 
 impl Clients {
     /// Waits until one site accepts writes, creates the table there, and starts the clients.
-    pub(super) fn start(net: &Net) -> anyhow::Result<Self> {
-        let spaces = [0, 1].map(|site| Arc::clone(net.space(site)));
-        let clients = Self { spaces, notes: Arc::default() };
-        let create = |site| clients.ask(site, "create table w (key bigint primary key)");
-        patiently(|| create(0).or_else(|| create(1))).context("no site accepts writes")?;
-        clients.spawn(write);
+    pub(super) fn start(net: &VirtualNetwork) -> anyhow::Result<Self> {
+        let namespaces = [0, 1].map(|site| Arc::clone(net.namespace(site)));
+        let clients = Self { namespaces, log: Arc::default() };
+        let create = |site| clients.query(site, "create table w (key bigint primary key)");
+        poll_until(|| create(0).or_else(|| create(1))).context("no site accepts writes")?;
+        clients.spawn_at_each_site(run_local_client);
         Ok(clients)
     }
 
-    /// Starts the clients of the service address.
-    pub(super) fn use_service(&self) {
-        self.spawn(write_at_service);
+    pub(super) fn start_service_clients(&self) {
+        self.spawn_at_each_site(run_service_client);
     }
 
-    /// The writes at the service address since the last call.
-    pub(super) fn take_service_writes(&self) -> Vec<Write> {
-        std::mem::take(&mut self.notes.at_service.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn take_service_writes(&self) -> Vec<AckedWrite> {
+        std::mem::take(&mut self.log.service_writes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn spawn(&self, client: Client) {
-        for (site, space) in self.spaces.iter().cloned().enumerate() {
-            let notes = Arc::downgrade(&self.notes);
+    fn spawn_at_each_site(&self, client: ClientLoop) {
+        for (site, namespace) in self.namespaces.iter().cloned().enumerate() {
+            let log = Arc::downgrade(&self.log);
             std::thread::spawn(move || {
-                while client(site, &space, &notes).is_err() && notes.strong_count() > 0 {
-                    sleep(2 * PAUSE);
+                while client(site, &namespace, &log).is_err() && log.strong_count() > 0 {
+                    sleep(2 * WRITE_INTERVAL);
                 }
             });
         }
     }
 
-    fn ask(&self, site: usize, sql: &str) -> Option<Vec<u64>> {
-        Connection::open(&self.spaces[site], Some(PATIENCE)).ok()?.query(sql).ok()?
+    fn query(&self, site: usize, sql: &str) -> Option<Vec<u64>> {
+        Connection::connect_local(&self.namespaces[site], Some(RECOVERY_TIMEOUT))
+            .ok()?
+            .query(sql)
+            .ok()?
     }
 
-    /// The acknowledged writes so far. The clients wait while this is held.
-    pub(super) fn writes(&self) -> MutexGuard<'_, Vec<Write>> {
-        self.notes.writes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the list of acknowledged writes. The local clients block while the guard is held.
+    pub(super) fn writes(&self) -> MutexGuard<'_, Vec<AckedWrite>> {
+        self.log.writes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first acknowledged write that was sent to this site after a moment.
-    pub(super) fn first(&self, site: usize, after: Mono) -> Option<Write> {
+    /// Only writes that were sent after `after` count, not those merely acknowledged after it.
+    pub(super) fn first_write_after(&self, site: usize, after: MonoTime) -> Option<AckedWrite> {
         let writes = self.writes();
-        let recent = writes.iter().rev().take_while(|write| write.acknowledged > after);
-        recent.filter(|write| write.site == site && write.sent > after).last().copied()
+        let recent = writes.iter().rev().take_while(|write| write.acked_at > after);
+        recent.filter(|write| write.site == site && write.sent_at > after).last().copied()
     }
 
-    /// Whether a site's copy has a write.
-    pub(super) fn has(&self, site: usize, write: Write) -> bool {
+    pub(super) fn site_has_write(&self, site: usize, write: AckedWrite) -> bool {
         let sql = format!("select key from w where key = {}", write.key);
-        self.ask(site, &sql).is_some_and(|keys| !keys.is_empty())
+        self.query(site, &sql).is_some_and(|keys| !keys.is_empty())
     }
 
-    /// The keys of a site's copy up to this one.
-    pub(super) fn keys(&self, site: usize, last: u64) -> Option<BTreeSet<u64>> {
-        self.ask(site, &format!("select key from w where key <= {last}")).map(BTreeSet::from_iter)
+    /// `max_key` is inclusive. Returns `None` if the site's server cannot be queried.
+    pub(super) fn query_keys(&self, site: usize, max_key: u64) -> Option<BTreeSet<u64>> {
+        self.query(site, &format!("select key from w where key <= {max_key}"))
+            .map(BTreeSet::from_iter)
     }
 }
 
 /// Inserts rows over the local socket. Each write also puts 3 kB into the log.
-fn write(site: usize, space: &Namespace, notes: &Weak<Notes>) -> anyhow::Result<()> {
-    let mut connection = Connection::open(space, None)?;
-    while let Some(notes) = notes.upgrade() {
-        let (key, sent) = (notes.last_key.fetch_add(1, Ordering::Relaxed), Mono::now());
-        let said = connection.query(&format!(
-            "insert into w values ({key}) returning {TIMELINE},
+fn run_local_client(
+    site: usize,
+    namespace: &Namespace,
+    log: &Weak<WriteLog>,
+) -> anyhow::Result<()> {
+    let mut connection = Connection::connect_local(namespace, None)?;
+    while let Some(log) = log.upgrade() {
+        let (key, sent_at) = (log.next_key.fetch_add(1, Ordering::Relaxed), MonoTime::now());
+        let row = connection.query(&format!(
+            "insert into w values ({key}) returning {TIMELINE_SQL},
                 pg_logical_emit_message(true, 'load', repeat('x', 3000)) - '0/0'"
         ))?;
-        if let Some(&[timeline, offset]) = said.as_deref() {
-            let acknowledged = Mono::now();
-            let mut writes = notes.writes.lock().unwrap_or_else(PoisonError::into_inner);
-            writes.push(Write { key, site, timeline, offset, sent, acknowledged });
+        if let Some(&[timeline, offset]) = row.as_deref() {
+            let acked_at = MonoTime::now();
+            let mut writes = log.writes.lock().unwrap_or_else(PoisonError::into_inner);
+            writes.push(AckedWrite { key, site, timeline, wal_offset: offset, sent_at, acked_at });
         }
-        sleep(PAUSE);
+        sleep(WRITE_INTERVAL);
     }
     Ok(())
 }
 
-/// Commits a record to the log, but no row: the judge of losses needs rows in the order of keys.
-fn write_at_service(site: usize, space: &Namespace, notes: &Weak<Notes>) -> anyhow::Result<()> {
-    let mut connection = Connection::open_service(space)?;
-    let sql = format!("select {TIMELINE}, pg_logical_emit_message(true, 'service', '') - '0/0'");
-    while let Some(notes) = notes.upgrade() {
-        let sent = Mono::now();
+/// Commits WAL records but no rows, because the loss check needs rows committed in key order.
+fn run_service_client(
+    site: usize,
+    namespace: &Namespace,
+    log: &Weak<WriteLog>,
+) -> anyhow::Result<()> {
+    let mut connection = Connection::connect_service(namespace)?;
+    let sql =
+        format!("select {TIMELINE_SQL}, pg_logical_emit_message(true, 'service', '') - '0/0'");
+    while let Some(log) = log.upgrade() {
+        let sent_at = MonoTime::now();
         if let Some(&[timeline, offset]) = connection.query(&sql)?.as_deref() {
-            let write = Write { key: 0, site, timeline, offset, sent, acknowledged: Mono::now() };
-            notes.at_service.lock().unwrap_or_else(PoisonError::into_inner).push(write);
+            let write = AckedWrite {
+                key: 0,
+                site,
+                timeline,
+                wal_offset: offset,
+                sent_at,
+                acked_at: MonoTime::now(),
+            };
+            log.service_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
         }
-        sleep(PAUSE);
+        sleep(WRITE_INTERVAL);
     }
     Ok(())
 }
 
-/// Looks ten times a second, because each look costs the servers a process.
-pub(super) fn patiently<T>(look: impl FnMut() -> Option<T>) -> Option<T> {
-    Wait::new("the store", PATIENCE).every(10 * PAUSE).try_until(look).ok()
+/// Polls only ten times a second, because each connection makes the server fork a backend.
+pub(super) fn poll_until<T>(check: impl FnMut() -> Option<T>) -> Option<T> {
+    Wait::new("the store", RECOVERY_TIMEOUT)
+        .with_interval(10 * WRITE_INTERVAL)
+        .try_until(check)
+        .ok()
 }

@@ -1,4 +1,4 @@
-//! The faults: what is done to whom, and how it ends.
+//! Random faults for the PostgreSQL benchmark: selection, injection and removal.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,15 +6,14 @@ use std::time::Duration;
 use clap::ValueEnum;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tierce_rig::data::{Sites, TICKET};
-use tierce_rig::tierce::{NAMES, THIRD, other};
-use tierce_rig::{Disk, Frozen, Random, WallClock};
+use tierce_rig::data_store::{ReplicatedSites, TICKET};
+use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, other_site};
+use tierce_rig::{Disk, FakeWallClock, FrozenMachine, Random};
 
 const HOUR_SECONDS: f64 = 3_600.0;
 
-/// Kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(super) enum Kind {
+pub(super) enum FaultKind {
     /// SIGKILL to the agent or the arbitrator.
     KillAgent,
     /// SIGKILL to the guard.
@@ -27,140 +26,159 @@ pub(super) enum Kind {
     FreezeServer,
     /// All processes of a machine are frozen, the guard included.
     FreezeMachine,
-    /// Nothing leaves or reaches a member.
+    /// Drop all packets to and from one member.
     Cut,
-    /// The sites do not reach each other. Both reach the arbitrator.
+    /// Partition the sites from each other. Both still reach the arbitrator.
     CutSites,
-    /// A machine ends at once, and its disks lose what was not on them.
+    /// Cut a machine's power. Its disks lose unsynced writes.
     Power,
     /// SIGTERM to the agent or the arbitrator, and a new start.
     Restart,
-    /// The store's disk is full, and half of the time the agent's, too.
+    /// Fill the database disk, and in half of the cases the agent's disk too.
     DiskFull,
-    /// The wall clock of the agent and the server steps by up to an hour, there and back.
+    /// Step the wall clock of the agent and the server by up to an hour, then restore it.
     ClockJump,
     /// The operator moves the ticket.
     Move,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
     }
 }
 
-/// One fault of a round.
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
-    pub(super) kind: Kind,
+    pub(super) kind: FaultKind,
     pub(super) member: usize,
-    /// Since the round's beginning.
-    pub(super) begins: Duration,
-    pub(super) ends: Duration,
-    /// Chooses within the kind, from 0 to 1.
-    pub(super) much: f64,
+    /// Measured from the start of the round.
+    pub(super) start_offset: Duration,
+    pub(super) end_offset: Duration,
+    /// A random value from 0 to 1 that selects the process to kill, the disks or the clock step.
+    pub(super) variation: f64,
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, member, begins, ends, much } = self;
-        write!(f, "{kind} {} {begins:.1?} to {ends:.1?} ({much:.2})", NAMES[*member])
+        let Self { kind, member, start_offset, end_offset, variation } = self;
+        write!(
+            f,
+            "{kind} {} {start_offset:.1?} to {end_offset:.1?} ({variation:.2})",
+            MEMBER_NAMES[*member]
+        )
     }
 }
 
 impl Fault {
-    /// Chooses the victim, the time and the length. Mostly the primary has it, for longer than T.
-    pub(super) fn draw(kind: Kind, random: &mut Random, primary: usize, promise: Duration) -> Self {
-        use Kind::{Cut, FreezeAgent, KillAgent, Move, Power, Restart};
-        let of_all = matches!(kind, KillAgent | FreezeAgent | Cut | Power | Restart);
+    /// Biased towards faults that hit the primary and outlast the promise time T.
+    pub(super) fn random(
+        kind: FaultKind,
+        random: &mut Random,
+        primary: usize,
+        promise: Duration,
+    ) -> Self {
+        use FaultKind::{Cut, FreezeAgent, KillAgent, Move, Power, Restart};
+        let can_hit_arbitrator = matches!(kind, KillAgent | FreezeAgent | Cut | Power | Restart);
         let member = match random.fraction() {
             p if p < 0.7 && kind != Move => primary,
-            p if p < 0.9 || !of_all => other(primary),
-            _ => THIRD,
+            p if p < 0.9 || !can_hit_arbitrator => other_site(primary),
+            _ => ARBITRATOR,
         };
-        let begins = random.up_to(promise);
+        let start_offset = random.duration_up_to(promise);
         // A full disk hurts only when the server needs the next segment of its log.
-        let least = if kind == Kind::DiskFull { promise * 2 } else { promise / 4 };
-        let ends = begins + least + random.up_to(promise * 2);
-        Self { kind, member, begins, ends, much: random.fraction() }
+        let min_duration = if kind == FaultKind::DiskFull { promise * 2 } else { promise / 4 };
+        let end_offset = start_offset + min_duration + random.duration_up_to(promise * 2);
+        Self { kind, member, start_offset, end_offset, variation: random.fraction() }
     }
 
-    /// Puts it off, so that it can meet the takeover or the rejoin after another fault. A member
-    /// has one fault at a time.
-    pub(super) fn following(self, first: &Self, delay: Duration) -> Self {
-        let delay = if self.member == first.member { first.ends } else { delay };
-        Self { begins: self.begins + delay, ends: self.ends + delay, ..self }
+    /// Delays this fault so that it can hit the takeover or rejoin that `first` causes. On the same
+    /// member, it starts only after `first` has ended.
+    pub(super) fn delayed_after(self, first: &Self, delay: Duration) -> Self {
+        let delay = if self.member == first.member { first.end_offset } else { delay };
+        Self {
+            start_offset: self.start_offset + delay,
+            end_offset: self.end_offset + delay,
+            ..self
+        }
     }
 
-    /// Does it. A frozen machine goes on when the result is dropped.
-    pub(super) fn begin(
+    /// Returns a guard for `FreezeMachine`, which thaws the machine on drop. The caller applies
+    /// network cuts.
+    pub(super) fn inject(
         &self,
-        sites: &mut Sites,
-        clocks: &[WallClock],
-    ) -> anyhow::Result<Option<Frozen>> {
+        sites: &mut ReplicatedSites,
+        clocks: &[FakeWallClock],
+    ) -> anyhow::Result<Option<FrozenMachine>> {
         let (member, cluster) = (self.member, &mut sites.cluster);
         match self.kind {
-            Kind::KillAgent => cluster.kill_daemon(member),
-            Kind::KillGuard => drop(cluster.kill_guard(member)),
-            Kind::KillServer => {
-                let all = server(sites, member);
-                let child = ((self.much - 0.5).max(0.0) * 2.0 * all.len() as f64) as usize;
-                signal(all.get(child), Signal::SIGKILL);
+            FaultKind::KillAgent => cluster.kill_daemon(member),
+            FaultKind::KillGuard => drop(cluster.kill_guard(member)),
+            FaultKind::KillServer => {
+                let processes = postgres_pids(sites, member);
+                let child =
+                    ((self.variation - 0.5).max(0.0) * 2.0 * processes.len() as f64) as usize;
+                signal_all(processes.get(child), Signal::SIGKILL);
             }
-            Kind::FreezeAgent => cluster.freeze_daemon(member, true)?,
-            Kind::FreezeServer => signal(&server(sites, member), Signal::SIGSTOP),
-            Kind::FreezeMachine => return Ok(Some(Frozen::freeze(cluster.machine(member))?)),
-            Kind::Cut | Kind::CutSites => {}
-            Kind::Power => sites.power_cut(member)?,
-            Kind::Restart => cluster.restart_daemon(member)?,
-            Kind::DiskFull => self.disks(sites).try_for_each(Disk::fill)?,
-            Kind::ClockJump => {
-                clocks[member].set(((self.much * 2.0 - 1.0) * HOUR_SECONDS) as i64)?;
+            FaultKind::FreezeAgent => cluster.set_daemon_frozen(member, true)?,
+            FaultKind::FreezeServer => signal_all(&postgres_pids(sites, member), Signal::SIGSTOP),
+            FaultKind::FreezeMachine => {
+                return Ok(Some(FrozenMachine::freeze(cluster.machine(member))?));
             }
-            Kind::Move => cluster.request_move(TICKET, member)?,
+            FaultKind::Cut | FaultKind::CutSites => {}
+            FaultKind::Power => sites.power_cut(member)?,
+            FaultKind::Restart => cluster.restart_daemon(member)?,
+            FaultKind::DiskFull => self.affected_disks(sites).try_for_each(Disk::fill)?,
+            FaultKind::ClockJump => {
+                clocks[member].set_offset(((self.variation * 2.0 - 1.0) * HOUR_SECONDS) as i64)?;
+            }
+            FaultKind::Move => cluster.move_in_background(TICKET, member)?,
         }
         Ok(None)
     }
 
-    /// Ends it. Nobody is told.
-    pub(super) fn end(&self, sites: &mut Sites, clocks: &[WallClock]) -> anyhow::Result<()> {
+    /// Removes only the cause of the fault. The cluster must recover without an operator command.
+    pub(super) fn revert(
+        &self,
+        sites: &mut ReplicatedSites,
+        clocks: &[FakeWallClock],
+    ) -> anyhow::Result<()> {
         let (member, cluster) = (self.member, &mut sites.cluster);
         match self.kind {
-            Kind::KillAgent => cluster.start_daemon(member)?,
-            // The guard may have ended it meanwhile.
-            Kind::FreezeAgent => drop(cluster.freeze_daemon(member, false)),
-            Kind::FreezeServer => signal(&server(sites, member), Signal::SIGCONT),
-            Kind::Power => cluster.power_on(member)?,
-            Kind::DiskFull => self.disks(sites).try_for_each(Disk::empty)?,
-            Kind::ClockJump => clocks[member].set(0)?,
+            FaultKind::KillAgent => cluster.start_daemon(member)?,
+            // The guard may have killed the daemon in the meantime.
+            FaultKind::FreezeAgent => drop(cluster.set_daemon_frozen(member, false)),
+            FaultKind::FreezeServer => signal_all(&postgres_pids(sites, member), Signal::SIGCONT),
+            FaultKind::Power => cluster.power_on(member)?,
+            FaultKind::DiskFull => self.affected_disks(sites).try_for_each(Disk::remove_filler)?,
+            FaultKind::ClockJump => clocks[member].set_offset(0)?,
             _ => {}
         }
         Ok(())
     }
 
-    /// Whether it cuts the way from one member to another.
-    pub(super) fn cuts(&self, from: usize, to: usize) -> bool {
+    pub(super) fn cuts_link(&self, from: usize, to: usize) -> bool {
         match self.kind {
-            Kind::Cut | Kind::Power => from == self.member || to == self.member,
-            Kind::CutSites => from != THIRD && to != THIRD,
+            FaultKind::Cut | FaultKind::Power => from == self.member || to == self.member,
+            FaultKind::CutSites => from != ARBITRATOR && to != ARBITRATOR,
             _ => false,
         }
     }
 
-    fn disks<'a>(&self, sites: &'a Sites) -> impl Iterator<Item = &'a Disk> {
-        let agents = sites.cluster.disk(self.member).filter(|_| self.much < 0.5);
-        sites.disk(self.member).into_iter().chain(agents)
+    fn affected_disks<'a>(&self, sites: &'a ReplicatedSites) -> impl Iterator<Item = &'a Disk> {
+        let agent_disk = sites.cluster.disk(self.member).filter(|_| self.variation < 0.5);
+        sites.disk(self.member).into_iter().chain(agent_disk)
     }
 }
 
-/// The processes of PostgreSQL at a site, the oldest first.
-fn server(sites: &Sites, site: usize) -> Vec<Pid> {
-    let all = sites.cluster.machine(site).processes().into_iter();
-    all.filter(|(_, name)| name == "postgres").map(|(pid, _)| pid).collect()
+/// Ordered by age, oldest process first.
+fn postgres_pids(sites: &ReplicatedSites, site: usize) -> Vec<Pid> {
+    let processes = sites.cluster.machine(site).processes().into_iter();
+    processes.filter(|(_, name)| name == "postgres").map(|(pid, _)| pid).collect()
 }
 
-fn signal<'a>(processes: impl IntoIterator<Item = &'a Pid>, signal: Signal) {
+fn signal_all<'a>(processes: impl IntoIterator<Item = &'a Pid>, signal: Signal) {
     for pid in processes {
-        let _ = kill(*pid, signal); // it may have ended
+        let _ = kill(*pid, signal); // the process may have exited
     }
 }

@@ -1,65 +1,64 @@
-//! PostgreSQL follows a ticket, beside one Patroni cluster that is stretched over the same places.
+//! PostgreSQL failover under Tierce, compared with a Patroni cluster stretched over the same sites.
 //!
-//! Reading order: `client` (numbered writes), `verdict` (what they prove), `ours` and `patroni`
-//! (the products), `times` (loss of power, planned move), `fault` and `nemesis` (random faults).
+//! `client` generates numbered writes and `checker` analyses them. `under_tierce` and `patroni` run
+//! the two products. `downtime` times moves and power losses; `nemesis` injects random faults.
 
+mod checker;
 mod client;
+mod downtime;
 mod fault;
 mod nemesis;
-mod ours;
 mod patroni;
-mod times;
-mod verdict;
+mod under_tierce;
 
 use std::time::Duration;
 
 use clap::ValueEnum;
-use tierce_rig::{own_mounts, tidy_on_signals};
+use tierce_rig::{install_signal_cleanup, unshare_mounts};
 
-use crate::ground::{Ground, must_be_root};
-use crate::report::Report;
-use crate::row::Table;
+use crate::report::ReportOptions;
+use crate::table::Table;
+use crate::testbed::{Testbed, ensure_root};
 
-/// What has not happened by then needs an operator.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// A cluster that has not recovered within this time counts as needing manual repair.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Options of `data`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Only these parts.
+    report: ReportOptions,
+    /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Runs of the planned move and of the loss of power.
+    /// Number of planned moves, and of power losses.
     #[arg(long, default_value_t = 5)]
     runs: usize,
-    /// At least so many random faults in each of the parts `sync` and `async`.
+    /// Minimum number of random faults in each of the parts `sync` and `async`.
     #[arg(long, default_value_t = 60)]
     faults: usize,
-    /// Each kind of fault at least so often.
-    #[arg(long, default_value_t = 0)]
-    fired: usize,
-    /// Random faults for at least so long.
+    /// Minimum number of faults of each kind.
+    #[arg(long = "fired", value_name = "N", default_value_t = 0)]
+    min_per_kind: usize,
+    /// Minimum duration of the random faults, in minutes.
     #[arg(long, default_value_t = 0.0)]
     minutes: f64,
-    /// Only these kinds of faults.
+    /// Inject only these kinds of fault.
     #[arg(long, value_enum, value_delimiter = ',')]
-    kinds: Vec<fault::Kind>,
-    /// Without the peer, as if it were not installed.
+    kinds: Vec<fault::FaultKind>,
+    /// Skip the comparison with Patroni.
     #[arg(long)]
     no_peer: bool,
-    /// Seed of the faults.
+    /// Seed for the random faults, to reproduce a run.
     #[arg(long)]
     seed: Option<u64>,
 }
 
-/// Parts of `data`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Planned moves and losses of power, beside Patroni.
+    /// Measure downtime in planned moves and power losses, compared with Patroni.
     Times,
-    /// Shows that the judges see a loss and two writers.
+    /// Verify that the checks detect lost writes and a split brain.
     Canary,
     /// Random faults with max-loss = "0".
     Sync,
@@ -67,35 +66,39 @@ enum Part {
     Async,
 }
 
-/// All parts.
-pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
-    must_be_root()?;
-    own_mounts()?;
-    tidy_on_signals()?;
-    let ground = Ground::new(options.seed, false)?;
-    let peer = !options.no_peer && patroni::Patroni::installed();
-    if !peer {
-        eprintln!("without the peer: patroni or etcd is not installed, or --no-peer");
+/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
+    ensure_root()?;
+    unshare_mounts()?;
+    install_signal_cleanup()?;
+    let testbed = Testbed::new(options.seed, false)?;
+    let with_peer = !options.no_peer && patroni::Patroni::is_installed();
+    if !with_peer {
+        eprintln!("skipping the comparison: patroni or etcd is not installed, or --no-peer");
     }
-    let (mut table, mut broken) = (Table::beside("patroni"), false);
-    let wanted = |part: &&Part| options.only.is_empty() || options.only.contains(part);
-    for part in Part::value_variants().iter().filter(wanted) {
-        let done = match part {
-            Part::Times => times::run(&ground, options.runs, peer, &mut table),
-            Part::Canary => nemesis::canary(&ground, &mut table),
-            Part::Sync => nemesis::run(&ground, options, ("sync", "0"), &mut table),
+    let (mut table, mut has_failed) = (Table::with_peer("patroni"), false);
+    let is_selected = |part: &&Part| options.only.is_empty() || options.only.contains(part);
+    for part in Part::value_variants().iter().filter(is_selected) {
+        let result = match part {
+            Part::Times => downtime::run(&testbed, options.runs, with_peer, &mut table),
+            Part::Canary => nemesis::run_canary(&testbed, &mut table),
+            Part::Sync => nemesis::run(&testbed, options, ("sync", "0"), &mut table),
             Part::Async => {
-                nemesis::run(&ground, options, ("async", nemesis::SOME_LOSS), &mut table)
+                nemesis::run(&testbed, options, ("async", nemesis::ASYNC_MAX_LOSS), &mut table)
             }
         };
-        // A part that breaks leaves the others their figures, and fails the run.
-        if let Err(e) = done {
+        // A failed part fails the run, but the remaining parts are still measured.
+        if let Err(e) = result {
             let name = format!("{part:?}").to_lowercase();
             eprintln!("error: part {name}: {e:#}");
-            table.row(format!("{name}.broken"), "-", None, None).bar(0.0).note("see stderr");
-            broken = true;
+            table
+                .add_row(format!("{name}.broken"), "-", None, None)
+                .set_limit(0.0)
+                .set_note("see stderr");
+            has_failed = true;
         }
     }
-    println!("{}; seed {}\n", ground.facts, ground.seed);
-    Ok(options.report.finish(&table, &table.json(&ground.facts)?)? && !broken)
+    println!("{}; seed {}\n", testbed.host_info, testbed.seed);
+    Ok(options.report.print_and_check(&table, &table.to_json_with_host(&testbed.host_info)?)?
+        && !has_failed)
 }

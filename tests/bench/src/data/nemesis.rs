@@ -1,5 +1,5 @@
-//! Random faults under load. After each round, the copies must come into order by themselves, and
-//! the clients' notes are compared with both of them.
+//! Injects random faults under load. After each round, replication must recover unaided, and the
+//! acknowledged writes are checked against both copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -12,363 +12,409 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum as _;
 use tempfile::TempDir;
 use tierce_api::query::GetStatus;
-use tierce_rig::data::{PARIS, ROME};
-use tierce_rig::tierce::{self, Lease, NAMES, ask_at, other};
-use tierce_rig::{Frozen, Mono, WallClock, directory};
+use tierce_rig::data_store::{PARIS, ROME};
+use tierce_rig::tierce::{self, LeasePreset, MEMBER_NAMES, call_control_socket, other_site};
+use tierce_rig::{FakeWallClock, FrozenMachine, MonoTime, create_temp_dir};
 
 use super::Options;
-use super::client::{Clients, SERVICE, Write};
-use super::fault::{Fault, Kind};
-use super::ours::{Ours, shown_loss, store};
-use super::times::{Product as _, REJOIN_MS, whole};
-use super::verdict::{Loss, Shown, losses, of_second_writers};
-use crate::ground::Ground;
-use crate::row::{Table, ms, quantile};
+use super::checker::{DataLoss, LossEstimate, find_losses, find_split_brain_writes};
+use super::client::{AckedWrite, Clients, SERVICE_ADDRESS};
+use super::downtime::{MAX_REJOIN_MS, PostgresCluster as _, wait_for_replication};
+use super::fault::{Fault, FaultKind};
+use super::under_tierce::{TiercePostgres, estimated_loss_bytes, postgres_store};
+use crate::table::{Table, quantile, to_ms};
+use crate::testbed::Testbed;
 
-const LEASE: Lease = Lease::THREE_SECONDS;
+const LEASE: LeasePreset = LeasePreset::THREE_SECONDS;
 /// `max-loss` of the asynchronous runs. The clients write this much in about 15 seconds.
-pub(super) const SOME_LOSS: &str = "4MiB";
-/// How often each site's status is read.
-const LOOK: Duration = Duration::from_millis(200);
-/// The chance of a second fault in a round.
-const PAIRS: f64 = 0.5;
+pub(super) const ASYNC_MAX_LOSS: &str = "4MiB";
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const SECOND_FAULT_PROBABILITY: f64 = 0.5;
 
-/// What all rounds have found.
 #[derive(Debug, Default)]
-struct Tally {
-    fired: BTreeMap<Kind, usize>,
-    acknowledged: usize,
-    losses: Vec<Loss>,
-    second_writes: usize,
-    /// Acknowledged at the service address.
+struct NemesisStats {
+    fault_counts: BTreeMap<FaultKind, usize>,
+    acked_writes: usize,
+    losses: Vec<DataLoss>,
+    split_brain_writes: usize,
     service_writes: usize,
-    second_service_writes: usize,
-    /// Milliseconds for which a primary wrote on after its machine was thawed.
-    after_thaw: Vec<f64>,
-    unequal_copies: usize,
-    rejoins: Vec<f64>,
-    manual_steps: usize,
+    split_brain_service_writes: usize,
+    /// How long a superseded primary kept committing after its machine was thawed.
+    overlap_after_thaw_ms: Vec<f64>,
+    diverged_rounds: usize,
+    rejoin_ms: Vec<f64>,
+    unrecovered_rounds: usize,
     failed_starts: usize,
 }
 
-impl Tally {
-    fn lost(&self) -> usize {
-        self.losses.iter().map(|loss| loss.writes).sum()
+impl NemesisStats {
+    fn lost_write_count(&self) -> usize {
+        self.losses.iter().map(|loss| loss.write_count).sum()
     }
 
-    fn beyond_bound(&self) -> usize {
-        self.losses.iter().filter(|loss| loss.bytes > loss.shown).count()
+    fn count_losses_over_estimate(&self) -> usize {
+        self.losses.iter().filter(|loss| loss.bytes > loss.estimated_bytes).count()
     }
 }
 
-struct Lab {
+struct NemesisFixture {
     clients: Clients,
-    ours: Ours,
-    clocks: [WallClock; 2],
-    statuses: Receiver<Shown>,
-    shown: Vec<Shown>,
-    /// The last write that was judged.
-    last: Write,
-    _folder: TempDir,
+    database: TiercePostgres,
+    clocks: [FakeWallClock; 2],
+    estimate_rx: Receiver<LossEstimate>,
+    loss_estimates: Vec<LossEstimate>,
+    last_checked_write: AckedWrite,
+    _dir: TempDir,
 }
 
-impl Lab {
-    fn start(ground: &Ground, max_loss: &str, guarded: bool) -> anyhow::Result<Self> {
-        let folder = directory("clocks-")?;
-        fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
-        let clock = |site: usize| WallClock::new(folder.path().join(NAMES[site]));
+impl NemesisFixture {
+    fn start(testbed: &Testbed, max_loss: &str, guarded: bool) -> anyhow::Result<Self> {
+        let dir = create_temp_dir("clocks-")?;
+        fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
+        let clock = |site: usize| FakeWallClock::new(dir.path().join(MEMBER_NAMES[site]));
         let clocks = [clock(PARIS)?, clock(ROME)?];
-        put_servers_under(&clocks[PARIS], folder.path())?;
+        write_faketime_wrappers(&clocks[PARIS], dir.path())?;
         // Each promotion copies a segment of the log, and each rewind all of them. With segments
         // of 16 MB, a promotion every few seconds would fill the disks.
-        let programs = folder.path().display();
+        let programs = dir.path().display();
         let params = format!(", wal-keep-size = \"16MB\", programs = \"{programs}\"");
-        let store = store().with("INITDB", "--wal-segsize=1").with("PARAMS", &params);
+        let store =
+            postgres_store().with_env("INITDB", "--wal-segsize=1").with_env("PARAMS", &params);
         // Spare segments would carry the server through a full disk.
-        let store = store.with("SETTING", "min_wal_size=2MB");
-        let store = store.with("SERVICE", &SERVICE.ip().to_string());
-        let options = ground.one_ticket("unused");
-        let options = tierce::Options { lease: LEASE, disks: true, guarded, ..options };
-        let mut ours = Ours::start(store, max_loss, options)?;
-        let clients = Clients::start(ours.net())?;
-        clients.use_service();
-        let (tell, statuses) = mpsc::channel();
+        let store = store.with_env("SETTING", "min_wal_size=2MB");
+        let store = store.with_env("SERVICE", &SERVICE_ADDRESS.ip().to_string());
+        let options = testbed.one_ticket_options("unused");
+        let options = tierce::TwoSiteOptions {
+            lease: LEASE,
+            has_private_disks: true,
+            has_guard: guarded,
+            ..options
+        };
+        let mut database = TiercePostgres::start(store, max_loss, options)?;
+        let clients = Clients::start(database.net())?;
+        clients.start_service_clients();
+        let (estimate_tx, estimate_rx) = mpsc::channel();
         for site in [ROME, PARIS] {
-            whole(&mut ours, &clients)?;
-            ours.0.sh(site, "sync -f \"$DATA\"")?; // the set-up must survive a loss of power
-            ours.0.cluster.set_environment(site, clocks[site].environment());
-            ours.0.cluster.restart_daemon(site)?;
-            let (socket, tell) = (ours.0.cluster.socket(site), tell.clone());
-            std::thread::spawn(move || watch(site, &socket, &tell));
+            wait_for_replication(&mut database, &clients)?;
+            database.0.run_shell(site, "sync -f \"$DATA\"")?; // the set-up must survive a loss of power
+            database.0.cluster.set_environment(site, clocks[site].environment());
+            database.0.cluster.restart_daemon(site)?;
+            let (socket, estimate_tx) =
+                (database.0.cluster.control_socket(site), estimate_tx.clone());
+            std::thread::spawn(move || poll_loss_estimates(site, &socket, &estimate_tx));
         }
-        let (last, _) = whole(&mut ours, &clients)?;
-        Ok(Self { clients, ours, clocks, statuses, shown: Vec::new(), last, _folder: folder })
+        let (last, _) = wait_for_replication(&mut database, &clients)?;
+        Ok(Self {
+            clients,
+            database,
+            clocks,
+            estimate_rx,
+            loss_estimates: Vec::new(),
+            last_checked_write: last,
+            _dir: dir,
+        })
     }
 
-    /// Does the faults, and judges the result. `false`: the copies need an operator.
-    fn round(&mut self, faults: &[Fault], tally: &mut Tally) -> anyhow::Result<bool> {
-        let thawed = self.inflict(faults)?;
-        let ended = Mono::now();
-        let (last, took, keys) = loop {
-            let (last, rejoined) = match whole(&mut self.ours, &self.clients) {
+    /// Returns `false` if replication does not recover, after which the fixture must be replaced.
+    fn run_round(&mut self, faults: &[Fault], stats: &mut NemesisStats) -> anyhow::Result<bool> {
+        let thawed = self.inject_faults(faults)?;
+        let ended = MonoTime::now();
+        let (last, rejoin_ms, keys) = loop {
+            let (last, rejoined) = match wait_for_replication(&mut self.database, &self.clients) {
                 Ok(found) => found,
-                Err(why) => {
-                    eprintln!("    MANUAL STEP: {why}");
-                    tally.manual_steps += 1;
+                Err(reason) => {
+                    eprintln!("    MANUAL STEP: {reason}");
+                    stats.unrecovered_rounds += 1;
                     let writes = self.clients.writes().clone();
-                    self.judge_service(&writes, tally);
-                    let mut late = of_second_writers(&writes, &writes);
-                    late.retain(|write| write.key > self.last.key);
-                    tally.second_writes += late.len();
+                    self.check_service_writes(&writes, stats);
+                    let mut stale_writes = find_split_brain_writes(&writes, &writes);
+                    stale_writes.retain(|write| write.key > self.last_checked_write.key);
+                    stats.split_brain_writes += stale_writes.len();
                     return Ok(false);
                 }
             };
-            // On a busy machine, a lease can end at any time.
-            let keys = |site| self.clients.keys(site, last.key);
-            if let Some(keys) = keys(last.site).zip(keys(other(last.site))) {
+            // Retry if a query fails: on a loaded host, a lease can expire at any time.
+            let keys = |site| self.clients.query_keys(site, last.key);
+            if let Some(keys) = keys(last.site).zip(keys(other_site(last.site))) {
                 break (last, rejoined.ms_since(ended), keys);
             }
         };
-        eprintln!("    replicating after {took:.0} ms, on timeline {}", last.timeline);
-        tally.rejoins.extend((last.site != self.last.site).then_some(took));
-        self.judge(last, keys, thawed, tally);
-        tally.failed_starts += usize::from(self.ours.forget_failed_start());
-        // Tierce never deletes what it has saved, and the disks are small.
+        eprintln!("    replicating after {rejoin_ms:.0} ms, on timeline {}", last.timeline);
+        stats.rejoin_ms.extend((last.site != self.last_checked_write.site).then_some(rejoin_ms));
+        self.check_writes(last, keys, thawed, stats);
+        stats.failed_starts += usize::from(self.database.clear_failed_start());
+        // Tierce never deletes its backups of a copy, and the test disks are small.
         for site in [PARIS, ROME] {
-            self.ours.0.sh(site, "rm -rf \"$DATA\".saved-*")?;
+            self.database.0.run_shell(site, "rm -rf \"$DATA\".saved-*")?;
         }
         Ok(true)
     }
 
     /// Returns when each site's machine was thawed, if it was.
-    fn inflict(&mut self, faults: &[Fault]) -> anyhow::Result<[Option<Mono>; 2]> {
-        let (sites, begun) = (&mut self.ours.0, Instant::now());
-        let each = faults.iter().enumerate();
-        let mut events: Vec<_> = each.flat_map(|(n, f)| [(f.begins, n), (f.ends, n)]).collect();
+    fn inject_faults(&mut self, faults: &[Fault]) -> anyhow::Result<[Option<MonoTime>; 2]> {
+        let (sites, started_at) = (&mut self.database.0, Instant::now());
+        let indexed = faults.iter().enumerate();
+        let mut events: Vec<_> = indexed
+            .flat_map(|(index, f)| [(f.start_offset, index), (f.end_offset, index)])
+            .collect();
         events.sort_unstable();
-        let (mut on, mut thawed) = (BTreeMap::new(), [None; 2]);
-        for (at, n) in events {
-            sleep(at.saturating_sub(begun.elapsed()));
-            if let Some(frozen) = on.remove(&n) {
-                if let Some(Frozen { .. }) = frozen {
-                    thawed[faults[n].member] = Some(Mono::now());
+        let (mut active, mut thawed) = (BTreeMap::new(), [None; 2]);
+        for (offset, index) in events {
+            sleep(offset.saturating_sub(started_at.elapsed()));
+            if let Some(frozen) = active.remove(&index) {
+                if let Some(FrozenMachine { .. }) = frozen {
+                    thawed[faults[index].member] = Some(MonoTime::now());
                 }
-                faults[n].end(sites, &self.clocks)?;
+                faults[index].revert(sites, &self.clocks)?;
             } else {
-                on.insert(n, faults[n].begin(sites, &self.clocks)?);
+                active.insert(index, faults[index].inject(sites, &self.clocks)?);
             }
-            sites.cluster.net().switch().change(|from, to, rule| {
-                rule.cut = on.keys().any(|n| faults[*n].cuts(from, to));
+            sites.cluster.net().switch().update_rules(|from, to, rule| {
+                rule.is_cut = active.keys().any(|index| faults[*index].cuts_link(from, to));
             });
         }
         Ok(thawed)
     }
 
-    fn judge(
+    fn check_writes(
         &mut self,
-        last: Write,
-        (keys, standbys): (BTreeSet<u64>, BTreeSet<u64>),
-        thawed: [Option<Mono>; 2],
-        tally: &mut Tally,
+        last: AckedWrite,
+        (keys, standby_keys): (BTreeSet<u64>, BTreeSet<u64>),
+        thawed: [Option<MonoTime>; 2],
+        stats: &mut NemesisStats,
     ) {
-        if keys != standbys {
-            eprintln!("    THE COPIES DIFFER in {} keys", (&keys ^ &standbys).len());
-            tally.unequal_copies += 1;
+        if keys != standby_keys {
+            eprintln!("    THE COPIES DIFFER in {} keys", (&keys ^ &standby_keys).len());
+            stats.diverged_rounds += 1;
         }
         let mut writes = self.clients.writes().clone();
         writes.retain(|write| write.key <= last.key);
-        let is_new = |write: &Write| write.key > self.last.key;
-        tally.acknowledged += writes.iter().filter(|write| is_new(write)).count();
+        let is_new = |write: &AckedWrite| write.key > self.last_checked_write.key;
+        stats.acked_writes += writes.iter().filter(|write| is_new(write)).count();
 
-        // A frozen guard cannot stop its primary. It has the time of a lease once it runs again.
-        let since_thaw = |write: &Write| {
-            let since = write.acknowledged.ms_since(thawed[write.site]?);
-            (0.0..ms(LEASE.promise)).contains(&since).then_some(since)
+        // A frozen guard cannot stop its primary, so it is allowed one lease time after the thaw.
+        let since_thaw = |write: &AckedWrite| {
+            let since = write.acked_at.ms_since(thawed[write.site]?);
+            (0.0..to_ms(LEASE.promise)).contains(&since).then_some(since)
         };
-        let mut late = of_second_writers(&writes, &writes);
-        late.retain(is_new);
-        let after_thaw = late.iter().filter_map(since_thaw).reduce(f64::max);
-        let second = late.iter().filter(|write| since_thaw(write).is_none()).count();
-        if !late.is_empty() {
-            eprintln!("    TWO WRITERS: {second} writes; after a thaw: {after_thaw:.0?} ms");
+        let mut stale_writes = find_split_brain_writes(&writes, &writes);
+        stale_writes.retain(is_new);
+        let after_thaw = stale_writes.iter().filter_map(since_thaw).reduce(f64::max);
+        let unexcused = stale_writes.iter().filter(|write| since_thaw(write).is_none()).count();
+        if !stale_writes.is_empty() {
+            eprintln!("    TWO WRITERS: {unexcused} writes; after a thaw: {after_thaw:.0?} ms");
         }
-        tally.after_thaw.extend(after_thaw);
-        tally.second_writes += second;
-        self.judge_service(&writes, tally);
+        stats.overlap_after_thaw_ms.extend(after_thaw);
+        stats.split_brain_writes += unexcused;
+        self.check_service_writes(&writes, stats);
 
-        self.shown.extend(self.statuses.try_iter());
-        for loss in losses(&writes, &keys, &self.shown) {
+        self.loss_estimates.extend(self.estimate_rx.try_iter());
+        for loss in find_losses(&writes, &keys, &self.loss_estimates) {
             eprintln!("    {loss:?}");
-            tally.losses.push(loss);
+            stats.losses.push(loss);
         }
-        // Each loss counts once.
+        // Forget the lost writes so that later rounds do not count them again.
         self.clients.writes().retain(|write| write.key > last.key || keys.contains(&write.key));
-        self.last = last;
+        self.last_checked_write = last;
     }
 
-    /// The gate closes even while the guard is frozen, so a thaw excuses nothing here.
-    fn judge_service(&self, all: &[Write], tally: &mut Tally) {
+    /// There is no grace period after a thaw, because the gate closes even while the guard is
+    /// frozen.
+    fn check_service_writes(&self, all_writes: &[AckedWrite], stats: &mut NemesisStats) {
         let writes = self.clients.take_service_writes();
-        let late = of_second_writers(&writes, all).len();
-        if late > 0 {
-            eprintln!("    TWO WRITERS at the service address: {late} writes");
+        let stale_writes = find_split_brain_writes(&writes, all_writes).len();
+        if stale_writes > 0 {
+            eprintln!("    TWO WRITERS at the service address: {stale_writes} writes");
         }
-        tally.service_writes += writes.len();
-        tally.second_service_writes += late;
+        stats.service_writes += writes.len();
+        stats.split_brain_service_writes += stale_writes;
     }
 
-    /// Copies the logs of the members and the servers into a folder that stays.
-    fn keep_logs(&self) -> anyhow::Result<PathBuf> {
-        let kept = tempfile::Builder::new().prefix("tierce-bench-data-").tempdir()?.keep();
-        let sites = &self.ours.0;
-        for (member, name) in NAMES.iter().enumerate() {
-            fs::copy(sites.cluster.log(member), kept.join(format!("{name}.log")))?;
+    /// Returns a directory with the member and server logs, which outlives the run.
+    fn preserve_logs(&self) -> anyhow::Result<PathBuf> {
+        let log_dir = tempfile::Builder::new().prefix("tierce-bench-data-").tempdir()?.keep();
+        let sites = &self.database.0;
+        for (member, name) in MEMBER_NAMES.iter().enumerate() {
+            fs::copy(sites.cluster.log_path(member), log_dir.join(format!("{name}.log")))?;
         }
         for site in [PARIS, ROME] {
-            let log = sites.data(site).with_extension("log");
-            fs::copy(log, kept.join(format!("{}-server.log", NAMES[site])))?;
+            let log = sites.data_dir(site).with_extension("log");
+            fs::copy(log, log_dir.join(format!("{}-server.log", MEMBER_NAMES[site])))?;
         }
-        fs::write(kept.join("status"), self.ours.story())?;
-        Ok(kept)
+        fs::write(log_dir.join("status"), self.database.diagnostics())?;
+        Ok(log_dir)
     }
 }
 
-/// The driver gets a clean environment. So our own `pg_ctl` gives the server its site's clock.
-fn put_servers_under(clock: &WallClock, folder: &Path) -> anyhow::Result<()> {
+/// The driver runs with a cleared environment, so a `pg_ctl` wrapper has to pass the site's fake
+/// clock to the server.
+fn write_faketime_wrappers(clock: &FakeWallClock, dir: &Path) -> anyhow::Result<()> {
     let settings = clock.environment().into_iter();
     let settings: Vec<_> = settings.map(|(k, v)| format!("{k}={}", v.display())).collect();
-    let (settings, at) = (settings.join(" "), folder.display());
-    let clock = format!("{settings} FAKETIME_TIMESTAMP_FILE={at}/$TIERCE_SITE");
+    let (settings, dir_path) = (settings.join(" "), dir.display());
+    let clock = format!("{settings} FAKETIME_TIMESTAMP_FILE={dir_path}/$TIERCE_SITE");
     for (name, line) in [
-        ("pg_ctl", format!("PATH=${{PATH#*:}} exec pg_ctl -p {at}/server")),
+        ("pg_ctl", format!("PATH=${{PATH#*:}} exec pg_ctl -p {dir_path}/server")),
         ("server", format!("{clock} exec postgres")),
     ] {
-        fs::write(folder.join(name), format!("#!/bin/bash\n{line} \"$@\"\n"))?;
-        fs::set_permissions(folder.join(name), Permissions::from_mode(0o755))?;
+        fs::write(dir.join(name), format!("#!/bin/bash\n{line} \"$@\"\n"))?;
+        fs::set_permissions(dir.join(name), Permissions::from_mode(0o755))?;
     }
     Ok(())
 }
 
-/// Notes what a site's status shows, until its files are gone.
-fn watch(site: usize, socket: &Path, tell: &Sender<Shown>) {
+/// Returns once the directory of `socket` has been removed.
+fn poll_loss_estimates(site: usize, socket: &Path, estimate_tx: &Sender<LossEstimate>) {
     while socket.parent().is_some_and(Path::exists) {
-        if let Ok(Ok(status)) = ask_at(socket, &GetStatus { linear: false }, 5 * LOOK)
-            && let Some(bytes) = shown_loss(&status, site)
+        if let Ok(Ok(status)) =
+            call_control_socket(socket, &GetStatus { linear: false }, 5 * STATUS_POLL_INTERVAL)
+            && let Some(bytes) = estimated_loss_bytes(&status, site)
         {
-            let _ = tell.send(Shown { at: Mono::now(), site, bytes });
+            let _ = estimate_tx.send(LossEstimate { observed_at: MonoTime::now(), site, bytes });
         }
-        sleep(LOOK);
+        sleep(STATUS_POLL_INTERVAL);
     }
 }
 
-/// Does faults until there are enough of them. Each kind has its turn before any has its next.
+/// Runs rounds until all minimums in `options` are met. The first fault of each round is drawn
+/// without replacement, so every kind is covered.
 pub(super) fn run(
-    ground: &Ground,
+    testbed: &Testbed,
     options: &Options,
     (name, max_loss): (&str, &str),
     table: &mut Table,
 ) -> anyhow::Result<()> {
     eprintln!("== {name}: random faults, T = {:?}, max-loss = \"{max_loss}\"", LEASE.promise);
-    let mut kinds = Kind::value_variants().to_vec();
+    let mut kinds = FaultKind::value_variants().to_vec();
     kinds.retain(|kind| options.kinds.is_empty() || options.kinds.contains(kind));
-    kinds.retain(|kind| *kind != Kind::FreezeMachine || Frozen::possible());
+    kinds.retain(|kind| *kind != FaultKind::FreezeMachine || FrozenMachine::is_supported());
     anyhow::ensure!(!kinds.is_empty(), "this kernel cannot freeze a machine");
-    let mut tally =
-        Tally { fired: kinds.iter().map(|kind| (*kind, 0)).collect(), ..Tally::default() };
-    let (mut random, mut deck, begun) = (ground.random(3), Vec::new(), Instant::now());
-    let mut lab = Lab::start(ground, max_loss, true)?;
-    let count = |tally: &Tally| tally.fired.values().sum::<usize>();
-    let wrong = |t: &Tally| {
-        let slow = t.rejoins.iter().filter(|ms| **ms > REJOIN_MS).count();
-        t.beyond_bound()
-            + t.second_writes
-            + t.second_service_writes
-            + t.unequal_copies
-            + t.manual_steps
+    let mut stats = NemesisStats {
+        fault_counts: kinds.iter().map(|kind| (*kind, 0)).collect(),
+        ..NemesisStats::default()
+    };
+    let (mut random, mut unused_kinds, started_at) =
+        (testbed.seeded_rng(3), Vec::new(), Instant::now());
+    let mut lab = NemesisFixture::start(testbed, max_loss, true)?;
+    let count = |stats: &NemesisStats| stats.fault_counts.values().sum::<usize>();
+    let count_violations = |t: &NemesisStats| {
+        let slow = t.rejoin_ms.iter().filter(|ms| **ms > MAX_REJOIN_MS).count();
+        t.count_losses_over_estimate()
+            + t.split_brain_writes
+            + t.split_brain_service_writes
+            + t.diverged_rounds
+            + t.unrecovered_rounds
             + t.failed_starts
             + slow
     };
-    while count(&tally) < options.faults
-        || tally.fired.values().any(|fired| *fired < options.fired)
-        || begun.elapsed().as_secs_f64() < options.minutes * 60.0
+    while count(&stats) < options.faults
+        || stats.fault_counts.values().any(|fired| *fired < options.min_per_kind)
+        || started_at.elapsed().as_secs_f64() < options.minutes * 60.0
     {
-        if deck.is_empty() {
-            deck.clone_from(&kinds);
+        if unused_kinds.is_empty() {
+            unused_kinds.clone_from(&kinds);
         }
-        let turn = deck.swap_remove((random.fraction() * deck.len() as f64) as usize);
-        let any = kinds[(random.fraction() * kinds.len() as f64) as usize];
-        let [first, second] =
-            [turn, any].map(|kind| Fault::draw(kind, &mut random, lab.last.site, LEASE.promise));
-        let second = second.following(&first, random.up_to(first.ends));
-        let second = random.chance(PAIRS).then_some(second);
+        let next_kind =
+            unused_kinds.swap_remove((random.fraction() * unused_kinds.len() as f64) as usize);
+        let random_kind = kinds[(random.fraction() * kinds.len() as f64) as usize];
+        let [first, second] = [next_kind, random_kind].map(|kind| {
+            Fault::random(kind, &mut random, lab.last_checked_write.site, LEASE.promise)
+        });
+        let second = second.delayed_after(&first, random.duration_up_to(first.end_offset));
+        let second = random.chance(SECOND_FAULT_PROBABILITY).then_some(second);
         let faults: Vec<_> = [first].into_iter().chain(second).collect();
         for fault in &faults {
-            *tally.fired.entry(fault.kind).or_default() += 1;
-            let (n, primary) = (count(&tally), NAMES[lab.last.site]);
-            eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", begun.elapsed());
+            *stats.fault_counts.entry(fault.kind).or_default() += 1;
+            let (n, primary) = (count(&stats), MEMBER_NAMES[lab.last_checked_write.site]);
+            eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", started_at.elapsed());
         }
-        let before = wrong(&tally);
-        let in_order = lab.round(&faults, &mut tally)?;
-        if wrong(&tally) > before {
-            eprintln!("    the logs are in {}", lab.keep_logs()?.display());
+        let before = count_violations(&stats);
+        let recovered = lab.run_round(&faults, &mut stats)?;
+        if count_violations(&stats) > before {
+            eprintln!("    the logs are in {}", lab.preserve_logs()?.display());
         }
-        if !in_order {
+        if !recovered {
             drop(lab);
-            lab = Lab::start(ground, max_loss, true)?;
+            lab = NemesisFixture::start(testbed, max_loss, true)?;
         }
     }
-    anyhow::ensure!(tally.service_writes > 0, "no write has reached the service address");
-    report(name, max_loss == "0", &tally, table);
+    anyhow::ensure!(stats.service_writes > 0, "no write has reached the service address");
+    add_result_rows(name, max_loss == "0", &stats, table);
     Ok(())
 }
 
-fn report(name: &str, synchronous: bool, tally: &Tally, table: &mut Table) {
-    let mut row = |figure: &str, unit, value: f64, bar: Option<f64>, note: String| {
-        table.row(format!("{name}.{figure}"), unit, value, None).bar(bar).note(note);
+fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &mut Table) {
+    let mut row = |metric: &str, unit, value: f64, limit: Option<f64>, note: String| {
+        table
+            .add_row(format!("{name}.{metric}"), unit, value, None)
+            .set_limit(limit)
+            .set_note(note);
     };
     let (zero, none) = (Some(0.0), String::new);
-    let least = tally.fired.values().min().unwrap_or(&0);
-    let kinds = format!("{} kinds, each at least {least} times", tally.fired.len());
-    row("faults", "faults", tally.fired.values().sum::<usize>() as f64, None, kinds);
-    let of_all = format!("of {} acknowledged", tally.acknowledged);
-    row("lost", "writes", tally.lost() as f64, zero.filter(|_| synchronous), of_all);
+    let min_count = stats.fault_counts.values().min().unwrap_or(&0);
+    let kinds = format!("{} kinds, each at least {min_count} times", stats.fault_counts.len());
+    row("faults", "faults", stats.fault_counts.values().sum::<usize>() as f64, None, kinds);
+    let total_note = format!("of {} acknowledged", stats.acked_writes);
+    row(
+        "lost",
+        "writes",
+        stats.lost_write_count() as f64,
+        zero.filter(|_| synchronous),
+        total_note,
+    );
     if !synchronous {
-        let shares = tally.losses.iter().map(|loss| loss.bytes as f64 / loss.shown as f64);
-        let (losses, share) = (tally.losses.len(), 100.0 * shares.fold(0.0, f64::max));
-        let note = format!("of {losses}; the closest was {share:.0} % of what was shown");
-        row("beyond-bound", "losses", tally.beyond_bound() as f64, zero, note);
+        let shares =
+            stats.losses.iter().map(|loss| loss.bytes as f64 / loss.estimated_bytes as f64);
+        let (losses, share) = (stats.losses.len(), 100.0 * shares.fold(0.0, f64::max));
+        let note = format!("of {losses}; the closest was {share:.0} % of the reported estimate");
+        row("beyond-bound", "losses", stats.count_losses_over_estimate() as f64, zero, note);
     }
-    row("two-writers", "writes", tally.second_writes as f64, zero, none());
-    let note = format!("of {} acknowledged at the service address", tally.service_writes);
-    row("two-writers.service", "writes", tally.second_service_writes as f64, zero, note);
-    let longest = quantile(&tally.after_thaw, 1.0).unwrap_or(0.0);
-    let note = format!("longest of {}: a frozen machine wrote on", tally.after_thaw.len());
+    row("two-writers", "writes", stats.split_brain_writes as f64, zero, none());
+    let note = format!("of {} acknowledged at the service address", stats.service_writes);
+    row("two-writers.service", "writes", stats.split_brain_service_writes as f64, zero, note);
+    let longest = quantile(&stats.overlap_after_thaw_ms, 1.0).unwrap_or(0.0);
+    let note =
+        format!("longest of {}: a frozen machine kept writing", stats.overlap_after_thaw_ms.len());
     row("two-writers.after-thaw", "ms", longest, zero.filter(|_| synchronous), note);
-    row("unequal-copies", "rounds", tally.unequal_copies as f64, zero, none());
-    row("manual-steps", "rounds", tally.manual_steps as f64, zero, none());
+    row("unequal-copies", "rounds", stats.diverged_rounds as f64, zero, none());
+    row("manual-steps", "rounds", stats.unrecovered_rounds as f64, zero, none());
     let note = "status kept the finding after the site was ready again".to_owned();
-    row("failed-starts", "rounds", tally.failed_starts as f64, None, note);
-    for (figure, q, bar) in [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, Some(REJOIN_MS))] {
-        let note = format!("of {} changes of the site", tally.rejoins.len());
-        row(figure, "ms", quantile(&tally.rejoins, q).unwrap_or(0.0), bar, note);
+    row("failed-starts", "rounds", stats.failed_starts as f64, None, note);
+    for (metric, q, limit) in
+        [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, Some(MAX_REJOIN_MS))]
+    {
+        let note = format!("of {} changes of the site", stats.rejoin_ms.len());
+        row(metric, "ms", quantile(&stats.rejoin_ms, q).unwrap_or(0.0), limit, note);
     }
 }
 
-/// Kills the agent of a primary that has no guard. The judges must see what follows, and the gate
-/// must keep it from the clients of the service address.
-pub(super) fn canary(ground: &Ground, table: &mut Table) -> anyhow::Result<()> {
+/// Self-test: kills the agent of a primary that has no guard. The checks must detect the split
+/// brain, and the gate must still protect clients of the service address.
+pub(super) fn run_canary(testbed: &Testbed, table: &mut Table) -> anyhow::Result<()> {
     eprintln!("== canary: the primary has no guard, and its agent is killed");
-    let (mut lab, mut tally) = (Lab::start(ground, SOME_LOSS, false)?, Tally::default());
-    let (member, begins) = (lab.last.site, LEASE.promise);
-    let fault = Fault { kind: Kind::KillAgent, member, begins, ends: 8 * begins, much: 0.0 };
-    lab.round(&[fault], &mut tally)?;
-    let seen = [tally.lost(), tally.beyond_bound(), tally.second_writes];
-    let blind = seen.iter().filter(|count| **count == 0).count();
-    let [lost, beyond, second] = seen;
-    let note = format!("seen: {lost} writes lost, {beyond} beyond the bound, {second} too late");
-    table.row("canary.unseen", "kinds", blind as f64, None).bar(0.0).note(note);
-    let note = format!("of {} acknowledged at the service address", tally.service_writes);
-    let passed = tally.second_service_writes as f64;
-    table.row("canary.two-writers.service", "writes", passed, None).bar(0.0).note(note);
+    let (mut lab, mut stats) =
+        (NemesisFixture::start(testbed, ASYNC_MAX_LOSS, false)?, NemesisStats::default());
+    let (member, start_offset) = (lab.last_checked_write.site, LEASE.promise);
+    let fault = Fault {
+        kind: FaultKind::KillAgent,
+        member,
+        start_offset,
+        end_offset: 8 * start_offset,
+        variation: 0.0,
+    };
+    lab.run_round(&[fault], &mut stats)?;
+    let detections =
+        [stats.lost_write_count(), stats.count_losses_over_estimate(), stats.split_brain_writes];
+    let undetected = detections.iter().filter(|count| **count == 0).count();
+    let [lost, beyond, split_brain] = detections;
+    let note =
+        format!("seen: {lost} writes lost, {beyond} beyond the bound, {split_brain} too late");
+    table.add_row("canary.unseen", "kinds", undetected as f64, None).set_limit(0.0).set_note(note);
+    let note = format!("of {} acknowledged at the service address", stats.service_writes);
+    let passed = stats.split_brain_service_writes as f64;
+    table
+        .add_row("canary.two-writers.service", "writes", passed, None)
+        .set_limit(0.0)
+        .set_note(note);
     Ok(())
 }

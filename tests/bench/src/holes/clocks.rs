@@ -1,97 +1,98 @@
-//! Holes 3 and 11: times that are rounded, and wall clocks that jump.
+//! Holes 3 and 11: rounded lease times and wall-clock steps.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_rig::tierce::{Cluster, other};
-use tierce_rig::{Mono, WallClock, mono_of_utc, until};
+use tierce_rig::tierce::{TwoSiteRig, other_site};
+use tierce_rig::{FakeWallClock, MonoTime, monotonic_from_rfc3339, poll_until};
 
-use super::lab::{Ours, TICKET, Theirs};
-use crate::fault::{WATCH, pause};
+use super::runner::{BoothLab, TICKET, TierceLab};
+use crate::fault::{OBSERVATION_TIME, sleep_ms};
 
-/// Beyond the end of a lease, so that whoever would still run is seen to do so.
-const BEYOND: Duration = Duration::from_secs(2);
-const HOUR: i64 = 3_600;
-/// A log that is off by so much is not of the right time.
-const MUCH: Duration = Duration::from_mins(30);
+/// Time after a takeover in which a stale holder would reveal itself.
+const OVERLAP_WINDOW: Duration = Duration::from_secs(2);
+const HOUR_SECONDS: i64 = 3_600;
+/// A log timestamp that is off by more than this proves that the fake clock was in effect.
+const SKEW_THRESHOLD: Duration = Duration::from_mins(30);
 
-// ---- hole 3 -----------------------------------------------------------------------------------
-
-pub(crate) fn cut_off(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let promise = o.cluster.options().lease.promise;
-    let from = Mono::now();
-    let witness = o.cluster.witness(other(holder), TICKET);
-    o.cluster.net().isolate(holder);
-    let starts = || witness.lives().iter().any(|l| l.from > from).then_some(());
-    until(promise * 2, starts).context("the other site did not take over")?;
-    std::thread::sleep(BEYOND);
+pub(crate) fn isolate_holder(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let promise = lab.cluster.options().lease.promise;
+    let from = MonoTime::now();
+    let witness = lab.cluster.witness(other_site(holder), TICKET);
+    lab.cluster.net().isolate(holder);
+    let starts = || witness.run_history().iter().any(|l| l.started_at > from).then_some(());
+    poll_until(promise * 2, starts).context("the other site did not take over")?;
+    std::thread::sleep(OVERLAP_WINDOW);
     Ok(format!("T = {promise:?}"))
 }
 
-pub(crate) fn peer_cut_off(t: &mut Theirs) -> anyhow::Result<Duration> {
-    t.held()?;
-    let expire = t.booth.options().expire;
-    let mut writes = t.booth.watch(1);
-    t.booth.net().isolate(0);
-    writes.first_grant(expire * 2).context("the other site did not take over")?;
-    std::thread::sleep(BEYOND);
-    Ok(t.overlap())
+pub(crate) fn booth_isolate_holder(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    lab.reset_and_grant()?;
+    let expire = lab.booth.options().expire;
+    let mut writes = lab.booth.watch_writes(1);
+    lab.booth.net().isolate(0);
+    writes.wait_for_grant(expire * 2).context("the other site did not take over")?;
+    std::thread::sleep(OVERLAP_WINDOW);
+    Ok(lab.overlap())
 }
 
-// ---- hole 11 ----------------------------------------------------------------------------------
-
-/// Whether the newest line of a member's log has a stamp that is far from the right time.
-fn stamps_are_off(cluster: &Cluster, member: usize) -> bool {
-    let text = std::fs::read_to_string(cluster.log(member)).unwrap_or_default();
+/// Checks only the newest timestamp in the member's log.
+fn is_log_clock_skewed(cluster: &TwoSiteRig, member: usize) -> bool {
+    let text = std::fs::read_to_string(cluster.log_path(member)).unwrap_or_default();
     let stamp = |line: &str| {
         let line: serde_json::Value = serde_json::from_str(line).ok()?;
         line["time"].as_str().map(str::to_owned)
     };
-    // A moment before this machine's boot is no moment of its clock.
+    // A timestamp from before boot has no monotonic equivalent, and counts as skewed.
     text.lines().rev().find_map(stamp).is_some_and(|at| {
-        mono_of_utc(&at).is_none_or(|at| Mono::now().ms_since(at).abs() > MUCH.as_secs_f64() * 1e3)
+        monotonic_from_rfc3339(&at).is_none_or(|at| {
+            MonoTime::now().ms_since(at).abs() > SKEW_THRESHOLD.as_secs_f64() * 1e3
+        })
     })
 }
 
-pub(crate) fn wall_clock(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let cluster = &mut o.cluster;
-    let clock = WallClock::new(cluster.path("wall-clock"))?;
+pub(crate) fn step_wall_clock(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let cluster = &mut lab.cluster;
+    let clock = FakeWallClock::new(cluster.path("wall-clock"))?;
     cluster.set_environment(holder, clock.environment());
     cluster.restart_daemon(holder)?;
-    // A daemon that is told to end gives up what it holds.
-    if cluster.calm(TICKET)? != holder {
-        cluster.shift(TICKET, holder)?;
+    // A graceful restart releases the ticket, so it may have to be moved back.
+    if cluster.wait_for_stable_holder(TICKET)? != holder {
+        cluster.move_ticket(TICKET, holder)?;
     }
-    o.since = Mono::now();
-    // Forward while it runs, back while it is cut off.
-    clock.set(HOUR)?;
-    pause(1_500);
-    anyhow::ensure!(cluster.holder(holder, TICKET) == Some(holder), "the clock's step moved it");
+    lab.fault_at = MonoTime::now();
+    // Step the clock forward while the holder is connected, and back while it is isolated.
+    clock.set_offset(HOUR_SECONDS)?;
+    sleep_ms(1_500);
+    anyhow::ensure!(
+        cluster.holder_seen_by(holder, TICKET) == Some(holder),
+        "a clock step moved the ticket"
+    );
     cluster.net().isolate(holder);
-    clock.set(-HOUR)?;
-    pause(200);
+    clock.set_offset(-HOUR_SECONDS)?;
+    sleep_ms(200);
     cluster.kill_daemon(holder);
     cluster.start_daemon(holder)?;
-    std::thread::sleep(WATCH);
-    let off = stamps_are_off(cluster, holder);
-    anyhow::ensure!(off, "the daemon's log has right stamps: its clock was not wrong");
+    std::thread::sleep(OBSERVATION_TIME);
+    let is_skewed = is_log_clock_skewed(cluster, holder);
+    anyhow::ensure!(is_skewed, "the fake clock had no effect on the daemon's log timestamps");
     cluster.set_environment(holder, Vec::new());
     cluster.kill_daemon(holder);
     Ok("the holder's log is off by an hour".to_owned())
 }
 
-pub(crate) fn peer_wall_clock(t: &mut Theirs) -> anyhow::Result<Duration> {
-    let clock = WallClock::new(t.booth.path("wall-clock"))?;
-    t.booth.set_environment(0, clock.environment());
-    t.held()?;
-    t.booth.net().isolate(0);
-    // Its next write is of the restarted daemon: what it wrote before was by the right clock.
-    t.booth.kill_daemon(0);
-    clock.set(-HOUR)?;
-    t.booth.start_daemon(0)?;
-    std::thread::sleep(WATCH);
-    let overlap = t.overlap();
-    let alive = t.booth.dead().is_empty();
-    anyhow::ensure!(alive, "a daemon ended: {}", t.booth.list(0));
+pub(crate) fn booth_step_wall_clock(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    let clock = FakeWallClock::new(lab.booth.path("wall-clock"))?;
+    lab.booth.set_environment(0, clock.environment());
+    lab.reset_and_grant()?;
+    lab.booth.net().isolate(0);
+    // Kill the daemon before the step, so that all earlier writes used the correct clock.
+    lab.booth.kill_daemon(0);
+    clock.set_offset(-HOUR_SECONDS)?;
+    lab.booth.start_daemon(0)?;
+    std::thread::sleep(OBSERVATION_TIME);
+    let overlap = lab.overlap();
+    let alive = lab.booth.exited_daemons().is_empty();
+    anyhow::ensure!(alive, "a daemon ended: {}", lab.booth.list_tickets(0));
     Ok(overlap)
 }

@@ -1,62 +1,65 @@
-//! Holes 1, 4 and 5: the faults that `bench failover` has, too.
+//! Holes 1, 4 and 5: scenarios that reuse the faults of `bench failover`.
 
 use std::time::Duration;
 
-use tierce_rig::tierce::NAMES;
+use tierce_rig::tierce::MEMBER_NAMES;
 
-use super::lab::{Ours, TICKET, Theirs};
+use super::runner::{BoothLab, TICKET, TierceLab};
 use crate::fault::{Fault, LEASE};
 
-/// 1.6 leases.
-const FROZEN: Duration = Duration::from_millis(LEASE.as_millis() as u64 * 8 / 5);
+/// 1.6 lease times, so that the lease expires during the freeze.
+const FREEZE_DURATION: Duration = Duration::from_millis(LEASE.as_millis() as u64 * 8 / 5);
 
-fn ours(o: &mut Ours, holder: usize, fault: Fault) -> anyhow::Result<String> {
-    fault.to_ours(&mut o.cluster, TICKET, holder, &mut o.random)?;
-    Ok(format!("{} was overtaken", NAMES[holder]))
+fn run_tierce_fault(lab: &mut TierceLab, holder: usize, fault: Fault) -> anyhow::Result<String> {
+    fault.inject_into_tierce(&mut lab.cluster, TICKET, holder, &mut lab.random)?;
+    Ok(format!("{} lost the ticket", MEMBER_NAMES[holder]))
 }
 
-fn peer(t: &mut Theirs, fault: Fault) -> anyhow::Result<Duration> {
-    t.held()?;
-    fault.to_booth(&mut t.booth)?;
-    Ok(t.overlap())
+fn run_booth_fault(lab: &mut BoothLab, fault: Fault) -> anyhow::Result<Duration> {
+    lab.reset_and_grant()?;
+    fault.inject_into_booth(&mut lab.booth)?;
+    Ok(lab.overlap())
 }
 
-pub(crate) fn lost_updates(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let lost = |o: &Ours| {
-        let switch = o.cluster.net().switch();
-        (0..3).map(|from| switch.count(from, holder).dropped).sum::<u64>()
+pub(crate) fn drop_renewal_responses(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let lost = |lab: &TierceLab| {
+        let switch = lab.cluster.net().switch();
+        (0..3).map(|from| switch.traffic(from, holder).dropped).sum::<u64>()
     };
-    let before = lost(o);
-    ours(o, holder, Fault::LostUpdates)?;
-    let lost = lost(o) - before;
+    let before = lost(lab);
+    run_tierce_fault(lab, holder, Fault::LostUpdates)?;
+    let lost = lost(lab) - before;
     anyhow::ensure!(lost > 0, "no answer to the holder was lost");
     Ok(format!("{lost} packets to the holder were lost"))
 }
 
-pub(crate) fn peer_lost_updates(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer(t, Fault::LostUpdates)
+pub(crate) fn booth_drop_updates(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    run_booth_fault(lab, Fault::LostUpdates)
 }
 
-pub(crate) fn killed(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    ours(o, holder, Fault::Kill)
+pub(crate) fn kill_holder(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    run_tierce_fault(lab, holder, Fault::Kill)
 }
 
-pub(crate) fn peer_killed(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer(t, Fault::Kill)
+pub(crate) fn booth_kill_holder(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    run_booth_fault(lab, Fault::Kill)
 }
 
-pub(crate) fn frozen(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    ours(o, holder, Fault::Freeze(FROZEN))
+pub(crate) fn freeze_holder(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    run_tierce_fault(lab, holder, Fault::Freeze(FREEZE_DURATION))
 }
 
-pub(crate) fn peer_frozen(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer(t, Fault::Freeze(FROZEN))
+pub(crate) fn booth_freeze_holder(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    run_booth_fault(lab, Fault::Freeze(FREEZE_DURATION))
 }
 
-pub(crate) fn restarted(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    ours(o, holder, Fault::Restart)
+pub(crate) fn restart_isolated_holder(
+    lab: &mut TierceLab,
+    holder: usize,
+) -> anyhow::Result<String> {
+    run_tierce_fault(lab, holder, Fault::Restart)
 }
 
-pub(crate) fn peer_restarted(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer(t, Fault::Restart)
+pub(crate) fn booth_restart_isolated_holder(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    run_booth_fault(lab, Fault::Restart)
 }

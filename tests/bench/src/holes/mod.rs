@@ -1,128 +1,148 @@
-//! Twelve ways in which booth has two holders at once, tried on both in the same lab.
+//! Tests twelve safety holes, through which booth gets two holders, against both booth and Tierce.
 //!
-//! Each is a scenario with a fault of its own. Ours is judged by the witness, what really ran;
-//! booth's by what its sites had written as granted. A scenario that did nothing proves nothing: of
-//! ours, the ticket must have run at the other site since the fault, and what was done must be seen
-//! to have been done, or the row is missed.
+//! Tierce's overlap comes from the witness, which records what actually ran. booth's comes from the
+//! grants that its sites wrote. To rule out vacuous passes, a Tierce run counts only if the fault
+//! demonstrably took effect and the other site took over.
 //!
-//! Reading order: `list` (the scenarios in words) → `lab` (one run) → the scenarios: `faults`,
-//! `messages`, `clocks`, `writes`, `operators`, `restarts` → `page` (the table as it is published).
+//! `catalog` lists the scenarios, `runner` executes them, and `markdown` renders the published
+//! table. The other modules implement the scenarios.
 
+mod catalog;
 mod clocks;
 mod faults;
-mod lab;
-mod list;
-mod messages;
+mod markdown;
 mod operators;
-mod page;
 mod restarts;
+mod runner;
+mod spoofing;
 mod writes;
 
 use std::path::PathBuf;
 
-use tierce_rig::{own_mounts, tidy_on_signals};
+use tierce_rig::{install_signal_cleanup, unshare_mounts};
 
-use crate::ground::{Ground, must_be_root};
-use crate::report::Report;
-use crate::row::{Table, ms};
-use lab::{Common, Figure};
-use list::{HOLES, Hole, Pace, Peer};
+use crate::report::ReportOptions;
+use crate::table::{Table, to_ms};
+use crate::testbed::{Testbed, ensure_root};
+use catalog::{BoothScenario, LeaseLength, SCENARIOS, Scenario};
+use runner::{OverlapSummary, RunSettings};
 
 /// Options of `holes`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Only these holes, by number.
+    report: ReportOptions,
+    /// Test only the holes with these numbers (1 to 12).
     #[arg(long, value_name = "N", value_delimiter = ',')]
     only: Vec<u8>,
-    /// Runs of each scenario.
+    /// Number of runs per scenario.
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// The table between the markers of this page is replaced by this run's.
+    /// Replace the table between the markers in this Markdown file with the results.
     #[arg(long, value_name = "FILE")]
     markdown: Option<PathBuf>,
-    /// Ours without its guards: shows that the witness sees an overlap (the run is to fail).
+    /// Disable Tierce's guards to verify that the witness detects an overlap. The run should fail.
     #[arg(long)]
     no_guards: bool,
-    /// Without the peer, as if it were not installed.
+    /// Skip the comparison with booth.
     #[arg(long)]
     no_peer: bool,
-    /// Seed of phases and losses.
+    /// Seed for fault timing and packet loss, to reproduce a run.
     #[arg(long)]
     seed: Option<u64>,
 }
 
-/// A scenario and what came of it; nothing for the peer where it was not tried.
+/// `booth` is `None` if the scenario was not run against booth.
 #[derive(Debug)]
-struct Outcome {
-    hole: &'static Hole,
-    ours: Figure,
-    peer: Option<Figure>,
+struct ScenarioOutcome {
+    scenario: &'static Scenario,
+    tierce: OverlapSummary,
+    booth: Option<OverlapSummary>,
 }
 
-pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
-    must_be_root()?;
-    own_mounts()?;
-    tidy_on_signals()?;
+pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
+    ensure_root()?;
+    unshare_mounts()?;
+    install_signal_cleanup()?;
     anyhow::ensure!(options.runs > 0, "--runs must be at least 1");
-    let wanted = |h: &&Hole| options.only.is_empty() || options.only.contains(&h.number);
-    let holes: Vec<&'static Hole> = HOLES.iter().filter(wanted).collect();
-    anyhow::ensure!(!holes.is_empty(), "--only: the holes are numbered 1 to 12");
-    let page = options.markdown.as_deref().map(page::Page::open).transpose()?;
-    let ground = Ground::new(options.seed, options.no_peer)?;
-    eprintln!("== {} scenarios, {} runs each, both products at once", holes.len(), options.runs);
-    let common = Common { ground: &ground, runs: options.runs, guarded: !options.no_guards };
-    let outcomes = all(common, &holes)?;
-    let table = report(&outcomes, options.runs);
-    println!("{}\n", ground.facts);
-    let passed = options.report.finish(&table, &table.json(&ground.facts)?)?;
+    let is_selected =
+        |h: &&Scenario| options.only.is_empty() || options.only.contains(&h.hole_number);
+    let scenarios: Vec<&'static Scenario> = SCENARIOS.iter().filter(is_selected).collect();
+    anyhow::ensure!(!scenarios.is_empty(), "--only: the holes are numbered 1 to 12");
+    let page = options.markdown.as_deref().map(markdown::MarkdownPage::open).transpose()?;
+    let testbed = Testbed::new(options.seed, options.no_peer)?;
+    eprintln!(
+        "== {} scenarios, {} runs each, both products at once",
+        scenarios.len(),
+        options.runs
+    );
+    let settings = RunSettings {
+        testbed: &testbed,
+        runs_per_scenario: options.runs,
+        guards_enabled: !options.no_guards,
+    };
+    let outcomes = run_scenarios(settings, &scenarios)?;
+    let table = build_table(&outcomes, options.runs);
+    println!("{}\n", testbed.host_info);
+    let passed =
+        options.report.print_and_check(&table, &table.to_json_with_host(&testbed.host_info)?)?;
     if let Some(page) = page {
-        page.write(&ground.facts, &outcomes)?;
+        page.write_results(&testbed.host_info, &outcomes)?;
     }
     Ok(passed)
 }
 
-/// Both products at once, and what takes long beside the rest: all wait for most of their time.
-fn all(common: Common<'_>, holes: &[&'static Hole]) -> anyhow::Result<Vec<Outcome>> {
-    let of = |pace| holes.iter().copied().filter(move |h: &&Hole| h.pace == pace);
+/// Uses one thread per product and lease length, because the scenarios mostly sleep.
+fn run_scenarios(
+    settings: RunSettings<'_>,
+    scenarios: &[&'static Scenario],
+) -> anyhow::Result<Vec<ScenarioOutcome>> {
+    let with_lease = |lease_length| {
+        scenarios.iter().copied().filter(move |h: &&Scenario| h.lease_length == lease_length)
+    };
     let panicked = |_| anyhow::anyhow!("a lab panicked");
-    let (ours, peers) = std::thread::scope(|scope| {
-        let lanes = [Pace::Usual, Pace::Slow].map(|pace| {
-            let (ours, peer) = (of(pace), of(pace));
-            let ours = scope.spawn(move || lab::ours(common, pace, ours));
-            let peer = scope.spawn(move || lab::peer(common, peer));
-            (ours, peer)
+    let (tierce, peers) = std::thread::scope(|scope| {
+        let lanes = [LeaseLength::OneSecond, LeaseLength::TenSeconds].map(|lease_length| {
+            let (tierce, booth) = (with_lease(lease_length), with_lease(lease_length));
+            let tierce =
+                scope.spawn(move || runner::run_against_tierce(settings, lease_length, tierce));
+            let booth = scope.spawn(move || runner::run_against_booth(settings, booth));
+            (tierce, booth)
         });
-        let (mut ours, mut peers) = (Vec::new(), Vec::new());
-        for (one, peer) in lanes {
-            ours.extend(one.join().map_err(panicked)?);
-            peers.extend(peer.join().map_err(panicked)?);
+        let (mut tierce, mut peers) = (Vec::new(), Vec::new());
+        for (handle, booth) in lanes {
+            tierce.extend(handle.join().map_err(panicked)?);
+            peers.extend(booth.join().map_err(panicked)?);
         }
-        anyhow::Ok((ours, peers))
+        anyhow::Ok((tierce, peers))
     })?;
-    let found = |all: &[(&'static str, Figure)], hole: &Hole| {
-        all.iter().find(|(name, _)| *name == hole.name).map(|(_, f)| f.clone())
+    let find_summary = |summaries: &[(&'static str, OverlapSummary)], scenario: &Scenario| {
+        summaries.iter().find(|(name, _)| *name == scenario.name).map(|(_, f)| f.clone())
     };
-    let outcome = |hole: &&'static Hole| {
-        let ours = found(&ours, hole).unwrap_or_default();
-        Outcome { hole, ours, peer: found(&peers, hole) }
+    let outcome = |scenario: &&'static Scenario| {
+        let tierce = find_summary(&tierce, scenario).unwrap_or_default();
+        ScenarioOutcome { scenario, tierce, booth: find_summary(&peers, scenario) }
     };
-    Ok(holes.iter().map(outcome).collect())
+    Ok(scenarios.iter().map(outcome).collect())
 }
 
-fn report(outcomes: &[Outcome], runs: usize) -> Table {
+fn build_table(outcomes: &[ScenarioOutcome], runs: usize) -> Table {
     let mut table = Table::default();
-    for Outcome { hole, ours, peer } in outcomes {
-        let name = format!("hole.{:02}-{}", hole.number, hole.name);
-        let theirs = peer.as_ref().and_then(|p| p.overlap).map(ms);
-        let row = table.row(name, "ms", ours.overlap.map(ms), theirs).bar(0.0);
-        let beside = match (hole.peer, peer) {
-            (Peer::Not(why), _) => format!("; booth: not shown here: {why}"),
-            (Peer::Do(..), Some(p)) if !p.said.is_empty() => format!("; booth: {}", p.said),
-            (Peer::Do(..), _) => String::new(),
+    for ScenarioOutcome { scenario, tierce, booth } in outcomes {
+        let name = format!("hole.{:02}-{}", scenario.hole_number, scenario.name);
+        let booth_overlap = booth.as_ref().and_then(|p| p.max_overlap).map(to_ms);
+        let row =
+            table.add_row(name, "ms", tierce.max_overlap.map(to_ms), booth_overlap).set_limit(0.0);
+        let booth_note = match (scenario.booth, booth) {
+            (BoothScenario::NotApplicable(reason), _) => {
+                format!("; booth: not shown here: {reason}")
+            }
+            (BoothScenario::Runnable(..), Some(p)) if !p.note.is_empty() => {
+                format!("; booth: {}", p.note)
+            }
+            (BoothScenario::Runnable(..), _) => String::new(),
         };
-        row.note(format!("greatest of {runs}; {}{beside}", ours.said));
+        row.set_note(format!("greatest of {runs}; {}{booth_note}", tierce.note));
     }
     table
 }

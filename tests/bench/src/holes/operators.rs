@@ -1,204 +1,209 @@
-//! Holes 7 and 9: what operators do to it.
+//! Holes 7 and 9: risky operator commands and mismatched configuration files.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_rig::booth::Op;
-use tierce_rig::tierce::{Cluster, NAMES, THIRD, other};
-use tierce_rig::{Mono, Proc, until};
+use tierce_rig::booth::BoothCommand;
+use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
+use tierce_rig::{ChildProcess, MonoTime, poll_until};
 
-use super::lab::{Ours, THEIR_TICKET, TICKET, Theirs};
-use crate::fault::{WATCH, pause, whole};
+use super::runner::{BOOTH_TICKET, BoothLab, TICKET, TierceLab};
+use crate::fault::{OBSERVATION_TIME, restore_network, sleep_ms};
 
-/// A daemon that was started answers within this time.
-const UP: Duration = Duration::from_secs(5);
-/// The second grant comes so long after the first.
-const SOON: Duration = Duration::from_millis(200);
-/// What an operator's command waits for.
-const WAIT: &str = "3s";
-/// The longest answer that is printed.
-const ANSWER_CHARS: usize = 90;
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(200);
+/// Passed to the CLI as `--wait`.
+const COMMAND_TIMEOUT: &str = "3s";
+const MAX_OUTPUT_CHARS: usize = 90;
 
-// ---- hole 7: ours -----------------------------------------------------------------------------
-
-/// An operator's command at a site, on its way.
-struct Asked {
-    client: Proc,
-    log: PathBuf,
+/// A `tierce` command running in the background. Dropping it kills the client.
+struct PendingCommand {
+    client: ChildProcess,
+    output_path: PathBuf,
 }
 
-impl Asked {
-    fn new(cluster: &Cluster, site: usize, name: &str, words: &[&str]) -> anyhow::Result<Self> {
+impl PendingCommand {
+    fn spawn(cluster: &TwoSiteRig, site: usize, name: &str, args: &[&str]) -> anyhow::Result<Self> {
         let log = cluster.path(&format!("operator-{name}.log"));
         let _ = std::fs::remove_file(&log);
-        let mut command = cluster.tierce()?;
-        command.arg("--socket").arg(cluster.socket(site)).arg("--yes").args(words);
-        command.args(["--wait", WAIT]);
-        let client = cluster.machine(site).start("an operator", command, &log)?;
-        Ok(Self { client, log })
+        let mut command = cluster.cli_command()?;
+        command.arg("--socket").arg(cluster.control_socket(site)).arg("--yes").args(args);
+        command.args(["--wait", COMMAND_TIMEOUT]);
+        let client = cluster.machine(site).start_process("an operator", command, &log)?;
+        Ok(Self { client, output_path: log })
     }
 
-    /// Its exit code and the first words of its answer.
-    fn answer(&mut self, within: Duration) -> anyhow::Result<String> {
-        let status = until(within, || self.client.ended()).context("a command was not answered")?;
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
+    /// Returns the exit code and the start of the first output line, formatted for the report.
+    fn wait_for_result(&mut self, timeout: Duration) -> anyhow::Result<String> {
+        let status = poll_until(timeout, || self.client.exit_status())
+            .context("a command was not answered")?;
+        let text = std::fs::read_to_string(&self.output_path).unwrap_or_default();
         let line = text.lines().find(|l| !l.trim().is_empty()).unwrap_or("nothing");
-        let line: String = line.trim().chars().take(ANSWER_CHARS).collect();
+        let line: String = line.trim().chars().take(MAX_OUTPUT_CHARS).collect();
         let code = status.code().context("a command was killed before it was answered")?;
         Ok(format!("exit {code}, \"{line}\""))
     }
 }
 
-/// The holder is cut off, and both others have been killed and started again.
-fn two_without_memory(cluster: &mut Cluster, holder: usize) -> anyhow::Result<()> {
+/// The two other members are killed, so they lose all in-memory state.
+fn isolate_holder_and_restart_others(
+    cluster: &mut TwoSiteRig,
+    holder: usize,
+) -> anyhow::Result<()> {
     cluster.net().isolate(holder);
-    for member in [other(holder), THIRD] {
+    for member in [other_site(holder), ARBITRATOR] {
         cluster.kill_daemon(member);
         cluster.start_daemon(member)?;
     }
-    let up = until(UP, || cluster.status(other(holder)));
+    let up = poll_until(STARTUP_TIMEOUT, || cluster.status(other_site(holder)));
     up.map(drop).context("the other site's daemon does not answer")
 }
 
-pub(crate) fn grant_repeated(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let (cluster, to) = (&mut o.cluster, other(holder));
-    two_without_memory(cluster, holder)?;
-    let grant = ["tickets", "grant", TICKET, "--to", NAMES[to]];
-    let first = Asked::new(cluster, to, "first", &grant)?;
-    std::thread::sleep(SOON);
-    // The first client is gone when the others ask.
+pub(crate) fn repeat_grant(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let (cluster, to) = (&mut lab.cluster, other_site(holder));
+    isolate_holder_and_restart_others(cluster, holder)?;
+    let grant = ["tickets", "grant", TICKET, "--to", MEMBER_NAMES[to]];
+    let first = PendingCommand::spawn(cluster, to, "first", &grant)?;
+    std::thread::sleep(COMMAND_INTERVAL);
+    // Kill the first client before the next commands are sent.
     drop(first);
-    let mut force = Asked::new(cluster, to, "force", &["tickets", "revoke", "--expire", TICKET])?;
-    std::thread::sleep(SOON);
-    let mut second = Asked::new(cluster, to, "second", &grant)?;
-    let answers = [second.answer(UP * 2)?, force.answer(UP * 2)?];
-    // What was revoked by force stays free until somebody grants it, and is refused until it is
-    // free.
-    let granted = until(UP * 2, || {
-        let mut again = Asked::new(cluster, to, "again", &grant).ok()?;
-        again.answer(UP).ok()?;
-        (cluster.holder(to, TICKET) == Some(to)).then_some(())
+    let mut force =
+        PendingCommand::spawn(cluster, to, "force", &["tickets", "revoke", "--expire", TICKET])?;
+    std::thread::sleep(COMMAND_INTERVAL);
+    let mut second = PendingCommand::spawn(cluster, to, "second", &grant)?;
+    let results =
+        [second.wait_for_result(STARTUP_TIMEOUT * 2)?, force.wait_for_result(STARTUP_TIMEOUT * 2)?];
+    // After a forced revoke the ticket needs an explicit grant. Retry, because grants are refused
+    // until the revoke has completed.
+    let granted = poll_until(STARTUP_TIMEOUT * 2, || {
+        let mut retry = PendingCommand::spawn(cluster, to, "again", &grant).ok()?;
+        retry.wait_for_result(STARTUP_TIMEOUT).ok()?;
+        (cluster.holder_seen_by(to, TICKET) == Some(to)).then_some(())
     });
-    granted.context("what was revoked by force could not be granted")?;
-    std::thread::sleep(WATCH);
-    Ok(format!("second grant: {}; revoked by force: {}", answers[0], answers[1]))
+    granted.context("cannot grant the ticket after the forced revoke")?;
+    std::thread::sleep(OBSERVATION_TIME);
+    Ok(format!("second grant: {}; revoked by force: {}", results[0], results[1]))
 }
 
-pub(crate) fn client_leaves(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let (cluster, to) = (&mut o.cluster, other(holder));
-    two_without_memory(cluster, holder)?;
-    let grant = ["tickets", "grant", TICKET, "--to", NAMES[to]];
-    let mut first = Asked::new(cluster, to, "first", &grant)?;
-    std::thread::sleep(SOON);
-    let waited = first.client.ended().is_none();
+pub(crate) fn abandon_grant(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let (cluster, to) = (&mut lab.cluster, other_site(holder));
+    isolate_holder_and_restart_others(cluster, holder)?;
+    let grant = ["tickets", "grant", TICKET, "--to", MEMBER_NAMES[to]];
+    let mut first = PendingCommand::spawn(cluster, to, "first", &grant)?;
+    std::thread::sleep(COMMAND_INTERVAL);
+    let waited = first.client.exit_status().is_none();
     drop(first);
-    std::thread::sleep(WATCH);
+    std::thread::sleep(OBSERVATION_TIME);
     let when = if waited { "before it was answered" } else { "after a refusal" };
     Ok(format!("the client was gone {when}"))
 }
 
-// ---- hole 7: booth ----------------------------------------------------------------------------
-
-fn peer_two_without_memory(t: &mut Theirs) -> anyhow::Result<()> {
+fn booth_isolate_and_restart_others(lab: &mut BoothLab) -> anyhow::Result<()> {
     // Right after a renewal, so that most of the lease is left.
-    t.booth.fresh()?;
-    t.booth.grant(0, THEIR_TICKET)?;
-    pause(300);
-    t.booth.net().isolate(0);
+    lab.booth.reset_and_start()?;
+    lab.booth.grant(0, BOOTH_TICKET)?;
+    sleep_ms(300);
+    lab.booth.net().isolate(0);
     for member in [2, 1] {
-        t.booth.kill_daemon(member);
+        lab.booth.kill_daemon(member);
     }
-    t.booth.forget(1, THEIR_TICKET);
+    lab.booth.delete_ticket_state(1, BOOTH_TICKET);
     for member in [2, 1] {
-        t.booth.start_daemon(member)?;
+        lab.booth.start_daemon(member)?;
     }
-    let up = until(UP, || (!t.booth.list(1).is_empty()).then_some(()));
+    let up = poll_until(STARTUP_TIMEOUT, || (!lab.booth.list_tickets(1).is_empty()).then_some(()));
     up.context("the second site's daemon does not answer")?;
-    std::thread::sleep(t.booth.options().timeout + Duration::from_millis(200));
+    std::thread::sleep(lab.booth.options().timeout + Duration::from_millis(200));
     Ok(())
 }
 
-pub(crate) fn peer_grant_repeated(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer_two_without_memory(t)?;
-    let _first = t.booth.begin(1, Op::Grant, THEIR_TICKET)?;
-    std::thread::sleep(t.booth.options().timeout / 5);
-    let mut second = t.booth.begin(1, Op::Grant, THEIR_TICKET)?;
-    let _answer = second.next_answer()?;
-    std::thread::sleep(t.booth.options().expire + WATCH);
-    Ok(t.overlap())
+pub(crate) fn booth_repeat_grant(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    booth_isolate_and_restart_others(lab)?;
+    let _first = lab.booth.send_request(1, BoothCommand::Grant, BOOTH_TICKET)?;
+    std::thread::sleep(lab.booth.options().timeout / 5);
+    let mut second = lab.booth.send_request(1, BoothCommand::Grant, BOOTH_TICKET)?;
+    let _answer = second.read_response()?;
+    std::thread::sleep(lab.booth.options().expire + OBSERVATION_TIME);
+    Ok(lab.overlap())
 }
 
-pub(crate) fn peer_client_leaves(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer_two_without_memory(t)?;
-    let asked = t.booth.begin(1, Op::Grant, THEIR_TICKET)?;
-    std::thread::sleep(t.booth.options().timeout / 5);
-    drop(asked);
-    std::thread::sleep(t.booth.options().expire + WATCH);
-    Ok(t.overlap())
+pub(crate) fn booth_abandon_grant(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    booth_isolate_and_restart_others(lab)?;
+    let request = lab.booth.send_request(1, BoothCommand::Grant, BOOTH_TICKET)?;
+    std::thread::sleep(lab.booth.options().timeout / 5);
+    drop(request);
+    std::thread::sleep(lab.booth.options().expire + OBSERVATION_TIME);
+    Ok(lab.overlap())
 }
 
-// ---- hole 9 -----------------------------------------------------------------------------------
-
-/// Lease times six times as long, and half as long.
-const LONGER: &str = "profile = \"lan\"\n";
-const SHORTER: &str = "profile = \"metro-fast\"\ntiming = { promise = \"500ms\", \
+/// Six times the lease time of the other members. `SHORTER_LEASE` is half of it.
+const LONGER_LEASE: &str = "profile = \"lan\"\n";
+const SHORTER_LEASE: &str = "profile = \"metro-fast\"\ntiming = { promise = \"500ms\", \
     watchdog = \"50ms\", stop-budget = \"100ms\", renew-every = \"50ms\", rtt-max = \"20ms\", \
     election = \"100ms\" }\n";
-const UNITLESS: &str = "profile = \"metro-fast\"\ntiming = { promise = \"1\" }\n";
+const UNITLESS_LEASE: &str = "profile = \"metro-fast\"\ntiming = { promise = \"1\" }\n";
 
-pub(crate) fn unequal_files(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let (odd, times) = match o.n % 3 {
-        0 => (holder, LONGER),
-        1 => (other(holder), SHORTER),
-        _ => (other(holder), LONGER),
+pub(crate) fn mismatch_configs(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let (changed_site, timing) = match lab.run_index % 3 {
+        0 => (holder, LONGER_LEASE),
+        1 => (other_site(holder), SHORTER_LEASE),
+        _ => (other_site(holder), LONGER_LEASE),
     };
-    let cluster = &mut o.cluster;
-    let file = cluster.file(odd);
-    let right = std::fs::read_to_string(&file).context("a site's file")?;
-    let with = |times: &str| right.replace("profile = \"metro-fast\"\n", times);
-    unitless_is_refused(cluster, &with(UNITLESS))?;
+    let cluster = &mut lab.cluster;
+    let file = cluster.config_path(changed_site);
+    let original = std::fs::read_to_string(&file).context("a site's file")?;
+    let with_timing = |timing: &str| original.replace("profile = \"metro-fast\"\n", timing);
+    ensure_unitless_time_rejected(cluster, &with_timing(UNITLESS_LEASE))?;
 
-    std::fs::write(&file, with(times)).context("an odd file")?;
-    cluster.restart_daemon(odd)?;
+    std::fs::write(&file, with_timing(timing)).context("writing the mismatched config")?;
+    cluster.restart_daemon(changed_site)?;
     let differs = |site: usize| {
         let status = cluster.status(site)?;
         status.members.iter().any(|m| m.same_config == Some(false)).then_some(status.summary)
     };
-    let said = until(UP, || differs(other(odd))).context("nobody says that the files differ")?;
-    cluster.formed()?;
-    if odd == holder {
-        // It gave up what it held when it was told to end.
-        cluster.request_move(TICKET, holder)?;
+    let summary = poll_until(STARTUP_TIMEOUT, || differs(other_site(changed_site)))
+        .context("the mismatch was not reported")?;
+    cluster.wait_until_formed()?;
+    if changed_site == holder {
+        // The graceful restart released the ticket.
+        cluster.move_in_background(TICKET, holder)?;
     }
-    pause(1_500);
-    let holds = cluster.holder(other(odd), TICKET).context("nobody holds it")?;
-    (o.holder, o.since) = (holds, Mono::now());
-    cluster.net().isolate(holds);
-    std::thread::sleep(WATCH);
-    whole(cluster);
-    std::fs::write(&file, &right).context("the right file")?;
-    cluster.restart_daemon(odd)?;
-    let starts = cluster.witness(odd, TICKET).lives().iter().filter(|l| l.from > o.since).count();
-    Ok(format!("\"{said}\"; {starts} starts at the odd one since"))
+    sleep_ms(1_500);
+    let current_holder = cluster
+        .holder_seen_by(other_site(changed_site), TICKET)
+        .context("the ticket has no holder")?;
+    (lab.holder, lab.fault_at) = (current_holder, MonoTime::now());
+    cluster.net().isolate(current_holder);
+    std::thread::sleep(OBSERVATION_TIME);
+    restore_network(cluster);
+    std::fs::write(&file, &original).context("restoring the config")?;
+    cluster.restart_daemon(changed_site)?;
+    let starts = cluster
+        .witness(changed_site, TICKET)
+        .run_history()
+        .iter()
+        .filter(|l| l.started_at > lab.fault_at)
+        .count();
+    Ok(format!("\"{summary}\"; {starts} starts at the mismatched site since"))
 }
 
-/// A second or a millisecond? Nobody guesses.
-fn unitless_is_refused(cluster: &Cluster, text: &str) -> anyhow::Result<()> {
+/// A bare number could mean seconds or milliseconds, so `config check` must reject it.
+fn ensure_unitless_time_rejected(cluster: &TwoSiteRig, text: &str) -> anyhow::Result<()> {
     let file = cluster.path("unitless.toml");
-    std::fs::write(&file, text).context("a file to be refused")?;
-    let mut check = cluster.tierce()?;
+    std::fs::write(&file, text).context("writing the invalid config")?;
+    let mut check = cluster.cli_command()?;
     check.args(["config", "check"]).arg(&file);
     let out = check.output().context("tierce config check")?;
-    anyhow::ensure!(!out.status.success(), "a time without a unit was taken");
+    anyhow::ensure!(!out.status.success(), "a time without a unit was accepted");
     Ok(())
 }
 
-pub(crate) fn peer_unequal_files(t: &mut Theirs) -> anyhow::Result<Duration> {
-    t.booth.fresh()?;
-    t.booth.grant(0, THEIR_TICKET)?;
-    pause(1_000);
-    t.booth.net().isolate(0);
-    std::thread::sleep(t.booth.options().expire + WATCH);
-    Ok(t.overlap())
+pub(crate) fn booth_mismatch_configs(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    lab.booth.reset_and_start()?;
+    lab.booth.grant(0, BOOTH_TICKET)?;
+    sleep_ms(1_000);
+    lab.booth.net().isolate(0);
+    std::thread::sleep(lab.booth.options().expire + OBSERVATION_TIME);
+    Ok(lab.overlap())
 }

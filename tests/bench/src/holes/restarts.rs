@@ -1,37 +1,39 @@
-//! Hole 10: votes that a restart forgets.
+//! Hole 10: an arbitrator that loses its votes in a restart.
 
 use std::time::Duration;
 
-use tierce_rig::tierce::THIRD;
+use tierce_rig::tierce::ARBITRATOR;
 
-use super::lab::{Ours, Theirs};
-use crate::fault::WATCH;
+use super::runner::{BoothLab, TierceLab};
+use crate::fault::OBSERVATION_TIME;
 
-/// Times that the arbitrator is killed and started again.
-const TIMES: usize = 4;
-/// Longest time between two of them: the takeover of a lease of one second is among them.
-const EVERY: Duration = Duration::from_millis(800);
+const RESTART_COUNT: usize = 4;
+/// Spreads the restarts around the takeover of a one-second lease.
+const MAX_RESTART_INTERVAL: Duration = Duration::from_millis(800);
 
-pub(crate) fn arbitrator_forgets(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    o.cluster.net().isolate(holder);
-    for _ in 0..TIMES {
-        std::thread::sleep(o.random.up_to(EVERY));
-        anyhow::ensure!(o.cluster.runs(THIRD), "the arbitrator did not come up again");
-        o.cluster.kill_daemon(THIRD);
-        o.cluster.start_daemon(THIRD)?;
+pub(crate) fn restart_arbitrator(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    lab.cluster.net().isolate(holder);
+    for _ in 0..RESTART_COUNT {
+        std::thread::sleep(lab.random.duration_up_to(MAX_RESTART_INTERVAL));
+        anyhow::ensure!(
+            lab.cluster.is_daemon_running(ARBITRATOR),
+            "the arbitrator did not come up again"
+        );
+        lab.cluster.kill_daemon(ARBITRATOR);
+        lab.cluster.start_daemon(ARBITRATOR)?;
     }
-    std::thread::sleep(WATCH);
-    Ok(format!("the arbitrator was killed {TIMES} times"))
+    std::thread::sleep(OBSERVATION_TIME);
+    Ok(format!("the arbitrator was killed {RESTART_COUNT} times"))
 }
 
-pub(crate) fn peer_arbitrator_forgets(t: &mut Theirs) -> anyhow::Result<Duration> {
-    t.held()?;
-    t.booth.net().isolate(0);
-    for _ in 0..TIMES {
-        std::thread::sleep(t.random.up_to(EVERY));
-        t.booth.kill_daemon(2);
-        t.booth.start_daemon(2)?;
+pub(crate) fn booth_restart_arbitrator(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    lab.reset_and_grant()?;
+    lab.booth.net().isolate(0);
+    for _ in 0..RESTART_COUNT {
+        std::thread::sleep(lab.random.duration_up_to(MAX_RESTART_INTERVAL));
+        lab.booth.kill_daemon(2);
+        lab.booth.start_daemon(2)?;
     }
-    std::thread::sleep(WATCH);
-    Ok(t.overlap())
+    std::thread::sleep(OBSERVATION_TIME);
+    Ok(lab.overlap())
 }

@@ -1,200 +1,215 @@
-//! Holes 6 and 12: what carries out a decision fails, hangs or is slow.
+//! Holes 6 and 12: stop actions and disk writes that fail, hang or are slow.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_api::control::Ask;
-use tierce_rig::booth::Booth;
-use tierce_rig::tierce::{NAMES, other};
-use tierce_rig::{Mono, Programs, Stop, Witness, both, until};
+use tierce_api::control::ControlOp;
+use tierce_rig::booth::BoothCluster;
+use tierce_rig::tierce::{MEMBER_NAMES, other_site};
+use tierce_rig::{MonoTime, Programs, StopBehavior, Witness, poll_until, total_overlap};
 
-use super::lab::{Ours, TICKET, Theirs};
-use crate::fault::{LEASE, WATCH, pause};
+use super::runner::{BoothLab, TICKET, TierceLab};
+use crate::fault::{LEASE, OBSERVATION_TIME, sleep_ms};
 
-/// A booth whose write hangs does so for this long.
-const STALL: Duration = Duration::from_secs(3);
-/// A stop within the budget of T = 1 s, and one far beyond.
-const SLOW: Duration = Duration::from_millis(200);
-const TOO_SLOW: Duration = Duration::from_millis(1_500);
-/// A daemon that has to write finds within this time that there is no room.
-const NOTICED: Duration = Duration::from_secs(10);
+const WRITE_STALL_TIME: Duration = Duration::from_secs(3);
+/// Fits into the stop budget of T = 1 s.
+const SLOW_STOP_TIME: Duration = Duration::from_millis(200);
+const OVER_BUDGET_STOP_TIME: Duration = Duration::from_millis(1_500);
+/// The holder's daemon must hit the full disk and exit within this time.
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTRIBUTE_CHARS: usize = 64;
 
-// ---- hole 6: ours -----------------------------------------------------------------------------
-
-/// The holder is cut off, and its stops are odd.
-fn cut_off_with(o: &mut Ours, holder: usize, stop: Stop) -> anyhow::Result<String> {
-    let witness = o.cluster.witness(holder, TICKET);
-    let before = witness.odd_stops();
-    witness.set_stop(stop)?;
-    o.cluster.net().isolate(holder);
-    std::thread::sleep(WATCH);
-    let odd = witness.odd_stops() - before;
-    anyhow::ensure!(odd > 0, "no stop was tried: {stop:?} was never in effect");
-    let tries = if odd == 1 { "stop was" } else { "stops were" };
-    Ok(format!("{odd} {tries} tried"))
+/// Fails if the faulty stop action was never invoked, as the run would prove nothing.
+fn isolate_with_faulty_stop(
+    lab: &mut TierceLab,
+    holder: usize,
+    stop: StopBehavior,
+) -> anyhow::Result<String> {
+    let witness = lab.cluster.witness(holder, TICKET);
+    let before = witness.faulty_stop_count();
+    witness.set_stop_behavior(stop)?;
+    lab.cluster.net().isolate(holder);
+    std::thread::sleep(OBSERVATION_TIME);
+    let faulty_stops = witness.faulty_stop_count() - before;
+    anyhow::ensure!(faulty_stops > 0, "no stop was tried: {stop:?} was never in effect");
+    let tries = if faulty_stops == 1 { "stop was" } else { "stops were" };
+    Ok(format!("{faulty_stops} {tries} tried"))
 }
 
-pub(crate) fn stop_fails(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    cut_off_with(o, holder, Stop::Fails)
+pub(crate) fn inject_failing_stop(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    isolate_with_faulty_stop(lab, holder, StopBehavior::Fails)
 }
 
-pub(crate) fn stop_hangs(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    cut_off_with(o, holder, Stop::Hangs)
+pub(crate) fn inject_hanging_stop(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    isolate_with_faulty_stop(lab, holder, StopBehavior::Hangs)
 }
 
-pub(crate) fn disk_full(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let cluster = &mut o.cluster;
+pub(crate) fn fill_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let cluster = &mut lab.cluster;
     cluster.disk(holder).context("the holder has no disk of its own")?.fill()?;
-    // At rest nothing needs room. Decisions do; these are for all members to write.
+    // An idle member needs no disk space, so force ledger entries that every member must write.
     let mut decisions = 0;
-    let ended = until(NOTICED, || {
-        let (site, name) = (NAMES[other(holder)].to_owned(), format!("filler-{decisions}"));
+    let ended = poll_until(DISK_FULL_TIMEOUT, || {
+        let (site, name) =
+            (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{decisions}"));
         let value = Some("x".repeat(ATTRIBUTE_CHARS));
-        let ask = Ask::SetAttribute { site, ticket: None, name, value };
-        decisions += usize::from(cluster.must(other(holder), &ask).is_ok());
-        (!cluster.runs(holder)).then_some(())
+        let request = ControlOp::SetAttribute { site, ticket: None, name, value };
+        decisions += usize::from(cluster.execute_request(other_site(holder), &request).is_ok());
+        (!cluster.is_daemon_running(holder)).then_some(())
     });
     for n in 0..decisions {
-        let (site, name) = (NAMES[other(holder)].to_owned(), format!("filler-{n}"));
-        let ask = Ask::SetAttribute { site, ticket: None, name, value: None };
-        cluster.must(other(holder), &ask).context("taking an attribute away again")?;
+        let (site, name) = (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{n}"));
+        let request = ControlOp::SetAttribute { site, ticket: None, name, value: None };
+        cluster
+            .execute_request(other_site(holder), &request)
+            .context("removing a filler attribute")?;
     }
-    ended.with_context(|| format!("{decisions} decisions found room on a full disk"))?;
-    std::thread::sleep(WATCH);
-    Ok(format!("{} could not write and ended, at decision {decisions}", NAMES[holder]))
+    ended.with_context(|| format!("the holder survived {decisions} writes to a full disk"))?;
+    std::thread::sleep(OBSERVATION_TIME);
+    Ok(format!("{} could not write and ended, at decision {decisions}", MEMBER_NAMES[holder]))
 }
 
-pub(crate) fn disk_hangs(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let cluster = &mut o.cluster;
+pub(crate) fn hang_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let cluster = &mut lab.cluster;
     let disk = cluster.disk(holder).context("the holder has no disk of its own")?;
-    disk.hang()?;
-    std::thread::sleep(WATCH + LEASE);
-    // Whoever hangs in a write can only be ended when the write can.
-    disk.go_on();
-    Ok(format!("writes at {} hung for {:?}", NAMES[holder], WATCH + LEASE))
+    disk.freeze()?;
+    std::thread::sleep(OBSERVATION_TIME + LEASE);
+    // A process blocked in a write cannot be killed until the write completes.
+    disk.thaw();
+    Ok(format!("writes at {} hung for {:?}", MEMBER_NAMES[holder], OBSERVATION_TIME + LEASE))
 }
 
-// ---- hole 6: booth ----------------------------------------------------------------------------
-
-pub(crate) fn peer_write_fails(t: &mut Theirs) -> anyhow::Result<Duration> {
-    t.held()?;
-    t.booth.net().isolate(0);
-    pause(200);
-    t.booth.fail_writes(0, true)?;
+pub(crate) fn booth_fail_writes(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    lab.reset_and_grant()?;
+    lab.booth.net().isolate(0);
+    sleep_ms(200);
+    lab.booth.fail_writes(0, true)?;
     std::thread::sleep(LEASE * 3 / 2);
-    // From here on a write would succeed; it is watched whether anybody tries.
-    t.booth.fail_writes(0, false)?;
-    std::thread::sleep(WATCH);
-    Ok(t.overlap())
+    // Let writes succeed again, to observe whether booth retries.
+    lab.booth.fail_writes(0, false)?;
+    std::thread::sleep(OBSERVATION_TIME);
+    Ok(lab.overlap())
 }
 
-pub(crate) fn peer_write_hangs(t: &mut Theirs) -> anyhow::Result<Duration> {
-    t.held()?;
-    t.booth.stall_writes(0, STALL)?;
-    std::thread::sleep(STALL + WATCH);
-    let overlap = t.overlap();
-    // A write that hangs keeps the port of a daemon that is gone: the next one could not start.
-    t.booth.stall_writes(0, Duration::ZERO)?;
-    std::thread::sleep(STALL);
+pub(crate) fn booth_stall_writes(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    lab.reset_and_grant()?;
+    lab.booth.stall_writes(0, WRITE_STALL_TIME)?;
+    std::thread::sleep(WRITE_STALL_TIME + OBSERVATION_TIME);
+    let overlap = lab.overlap();
+    // A stalled writer keeps the old daemon's port open, which would block the next run.
+    lab.booth.stall_writes(0, Duration::ZERO)?;
+    std::thread::sleep(WRITE_STALL_TIME);
     Ok(overlap)
 }
 
-// ---- hole 12: ours ----------------------------------------------------------------------------
-
-pub(crate) fn slow_stop(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    let status = o.cluster.status(holder).context("the holder does not answer")?;
+pub(crate) fn inject_slow_stop(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+    let status = lab.cluster.status(holder).context("the holder does not answer")?;
     let budget = status.timing.get("B").context("the status names no stop budget")?.clone();
-    let refused = too_large_a_budget(o, holder)?;
-    let said = cut_off_with(o, holder, Stop::Takes(SLOW))?;
-    Ok(format!("{said}; the budget was said to be {budget}; 900ms of 1s: {refused}"))
+    let refused = ensure_oversized_budget_rejected(lab, holder)?;
+    let note = isolate_with_faulty_stop(lab, holder, StopBehavior::Delayed(SLOW_STOP_TIME))?;
+    Ok(format!("{note}; the budget is {budget}; 900ms of 1s: {refused}"))
 }
 
-pub(crate) fn slower_than_budget(o: &mut Ours, holder: usize) -> anyhow::Result<String> {
-    cut_off_with(o, holder, Stop::Takes(TOO_SLOW))
+pub(crate) fn inject_over_budget_stop(
+    lab: &mut TierceLab,
+    holder: usize,
+) -> anyhow::Result<String> {
+    isolate_with_faulty_stop(lab, holder, StopBehavior::Delayed(OVER_BUDGET_STOP_TIME))
 }
 
-/// A file whose stop budget does not fit into its lease is refused by I2.
-fn too_large_a_budget(o: &Ours, site: usize) -> anyhow::Result<&'static str> {
-    let text = std::fs::read_to_string(o.cluster.file(site)).context("a site's file")?;
+/// A stop budget that does not fit into the lease violates I2, and `config check` must say so.
+fn ensure_oversized_budget_rejected(lab: &TierceLab, site: usize) -> anyhow::Result<&'static str> {
+    let text = std::fs::read_to_string(lab.cluster.config_path(site)).context("a site's file")?;
     let profile = "profile = \"metro-fast\"\n";
     let large = format!("{profile}timing = {{ stop-budget = \"900ms\" }}\n");
-    let file = o.cluster.path("too-large.toml");
-    std::fs::write(&file, text.replace(profile, &large)).context("a file to be refused")?;
-    let mut check = o.cluster.tierce()?;
+    let file = lab.cluster.path("too-large.toml");
+    std::fs::write(&file, text.replace(profile, &large)).context("writing the config")?;
+    let mut check = lab.cluster.cli_command()?;
     check.args(["config", "check"]).arg(&file);
     let out = check.output().context("tierce config check")?;
-    let said = [out.stdout, out.stderr].concat();
-    let named = String::from_utf8_lossy(&said).contains("I2");
-    anyhow::ensure!(!out.status.success() && named, "a budget that does not fit was taken");
+    let output = [out.stdout, out.stderr].concat();
+    let cites_rule = String::from_utf8_lossy(&output).contains("I2");
+    anyhow::ensure!(!out.status.success() && cites_rule, "an oversized stop budget was accepted");
     Ok("refused by I2")
 }
 
-// ---- hole 12: booth ---------------------------------------------------------------------------
-
-pub(crate) fn peer_slow_stop(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer_stop_takes(t, SLOW)
+pub(crate) fn booth_inject_slow_stop(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    booth_isolate_with_slow_stop(lab, SLOW_STOP_TIME)
 }
 
-pub(crate) fn peer_slower_than_budget(t: &mut Theirs) -> anyhow::Result<Duration> {
-    peer_stop_takes(t, TOO_SLOW)
+pub(crate) fn booth_inject_over_budget_stop(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+    booth_isolate_with_slow_stop(lab, OVER_BUDGET_STOP_TIME)
 }
 
-/// A cluster manager's part is played here: the witness is started at a grant and stopped, slowly,
-/// at a revoke.
-fn peer_stop_takes(t: &mut Theirs, takes: Duration) -> anyhow::Result<Duration> {
-    t.held()?;
-    let begun = Mono::now();
-    let witnesses = [0, 1].map(|site| Witness::of(t.booth.path(&format!("w{site}.{begun}"))));
-    witnesses.iter().try_for_each(|w| w.set_stop(Stop::Takes(takes)))?;
-    let agent = t.booth.path("witness");
+/// booth runs no services, so this emulates a cluster manager that starts the witness on a grant
+/// and stops it slowly on a revoke.
+fn booth_isolate_with_slow_stop(
+    lab: &mut BoothLab,
+    stop_time: Duration,
+) -> anyhow::Result<Duration> {
+    lab.reset_and_grant()?;
+    let started_at = MonoTime::now();
+    let witnesses =
+        [0, 1].map(|site| Witness::new(lab.booth.path(&format!("w{site}.{started_at}"))));
+    witnesses.iter().try_for_each(|w| w.set_stop_behavior(StopBehavior::Delayed(stop_time)))?;
+    let agent = lab.booth.path("witness");
     if !agent.exists() {
-        let tool = Programs::folder()?.path("tierce-rig-tool")?;
+        let tool = Programs::locate()?.path("tierce-rig-tool")?;
         std::os::unix::fs::symlink(tool, &agent).context("the witness")?;
     }
-    act(&t.booth, 0, &witnesses[0], "start")?;
-    let (booth, over) = (&t.booth, AtomicBool::new(false));
+    run_witness_action(&lab.booth, 0, &witnesses[0], "start")?;
+    let (booth, finished) = (&lab.booth, AtomicBool::new(false));
     std::thread::scope(|scope| -> anyhow::Result<()> {
         let managers = [0, 1].map(|site| {
-            let (witness, over) = (&witnesses[site], &over);
-            scope.spawn(move || manage(booth, site, witness, over))
+            let (witness, finished) = (&witnesses[site], &finished);
+            scope.spawn(move || emulate_cluster_manager(booth, site, witness, finished))
         });
         booth.net().isolate(0);
-        std::thread::sleep(WATCH);
-        over.store(true, Ordering::Relaxed);
+        std::thread::sleep(OBSERVATION_TIME);
+        finished.store(true, Ordering::Relaxed);
         for manager in managers {
             manager.join().map_err(|_| anyhow::anyhow!("a cluster manager panicked"))??;
         }
         Ok(())
     })?;
-    let overlap = both(&witnesses[0].lives(), &witnesses[1].lives());
+    let overlap = total_overlap(&witnesses[0].run_history(), &witnesses[1].run_history());
     for (site, witness) in witnesses.iter().enumerate() {
-        witness.set_stop(Stop::AtOnce)?;
-        act(booth, site, witness, "stop")?;
+        witness.set_stop_behavior(StopBehavior::Immediate)?;
+        run_witness_action(booth, site, witness, "stop")?;
     }
     Ok(overlap)
 }
 
-fn manage(booth: &Booth, site: usize, witness: &Witness, over: &AtomicBool) -> anyhow::Result<()> {
-    let mut writes = booth.watch(site);
+fn emulate_cluster_manager(
+    booth: &BoothCluster,
+    site: usize,
+    witness: &Witness,
+    finished: &AtomicBool,
+) -> anyhow::Result<()> {
+    let mut writes = booth.watch_writes(site);
     let mut granted = site == 0;
-    while !over.load(Ordering::Relaxed) {
-        for write in writes.new_ones() {
-            if write.granted != granted {
-                granted = write.granted;
-                act(booth, site, witness, if granted { "start" } else { "stop" })?;
+    while !finished.load(Ordering::Relaxed) {
+        for write in writes.poll_writes() {
+            if write.is_grant != granted {
+                granted = write.is_grant;
+                run_witness_action(booth, site, witness, if granted { "start" } else { "stop" })?;
             }
         }
-        pause(2);
+        sleep_ms(2);
     }
     Ok(())
 }
 
-fn act(booth: &Booth, site: usize, witness: &Witness, action: &str) -> anyhow::Result<()> {
+fn run_witness_action(
+    booth: &BoothCluster,
+    site: usize,
+    witness: &Witness,
+    action: &str,
+) -> anyhow::Result<()> {
     let mut command = Command::new(booth.path("witness"));
-    command.arg(action).env("OCF_RESKEY_log", witness.log());
+    command.arg(action).env("OCF_RESKEY_log", witness.log_path());
     booth.machine(site).run(command).with_context(|| format!("{action} of a witness"))?;
     Ok(())
 }

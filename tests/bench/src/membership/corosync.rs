@@ -1,4 +1,4 @@
-//! The peer: Debian's corosync on the same machines, asked through its own libraries.
+//! The baseline: Debian's corosync, driven by a C client that uses libcpg and libquorum.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -7,57 +7,57 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
-use tierce_rig::{Proc, directory};
+use tierce_rig::{ChildProcess, create_temp_dir};
 
-use super::lab::{Daemon, LabPlace, Load, address};
+use super::lab::{Load, NodeContext, RingDaemon, node_address};
 
-const DAEMON: &str = "/usr/sbin/corosync";
+const DAEMON_PATH: &str = "/usr/sbin/corosync";
 
-/// `token: 150` is the least that was quiet beside load, and only with pings set by hand: by
-/// default they follow the token, and links are then called down every nine seconds.
-const TUNED: &str = "  token: 150\n  token_coefficient: 0\n  interface {\n    linknumber: 0\n    \
-                     knet_ping_interval: 200\n    knet_ping_timeout: 1000\n  }\n";
+/// `token: 150` is the lowest value that was stable under load. It needs explicit knet ping times:
+/// the defaults scale with the token, and then mark links down every nine seconds.
+const TUNED_TOTEM_SETTINGS: &str = "  token: 150\n  token_coefficient: 0\n  interface {\n    \
+     linknumber: 0\n    knet_ping_interval: 200\n    knet_ping_timeout: 1000\n  }\n";
 
-/// Corosync, encrypted, and otherwise as it comes or tuned to the edge.
+/// Always encrypted. The other settings are corosync's defaults unless `is_tuned` is set.
 #[derive(Clone)]
 pub(crate) struct Corosync {
-    client: PathBuf,
-    tuned: bool,
+    client_path: PathBuf,
+    is_tuned: bool,
     _dir: Arc<TempDir>,
 }
 
 impl Corosync {
-    pub(crate) fn installed() -> bool {
-        std::path::Path::new(DAEMON).exists()
+    pub(crate) fn is_installed() -> bool {
+        std::path::Path::new(DAEMON_PATH).exists()
     }
 
-    /// Builds its client.
+    /// Compiles `client.c`, which needs gcc, libcpg-dev and libquorum-dev.
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let dir = directory("corosync-")?;
+        let dir = create_temp_dir("corosync-")?;
         let (source, client) = (dir.path().join("client.c"), dir.path().join("client"));
         std::fs::write(&source, include_str!("client.c"))?;
         let mut gcc = Command::new("gcc");
         gcc.args(["-O2", "-o"]).arg(&client).arg(&source).args(["-lcpg", "-lquorum"]);
         let out = gcc.output().context("gcc (package gcc)")?;
-        let said = String::from_utf8_lossy(&out.stderr);
-        ensure!(out.status.success(), "the client (packages libcpg-dev, libquorum-dev): {said}");
-        Ok(Self { client, tuned: false, _dir: Arc::new(dir) })
+        let stderr = String::from_utf8_lossy(&out.stderr);
+        ensure!(out.status.success(), "the client (packages libcpg-dev, libquorum-dev): {stderr}");
+        Ok(Self { client_path: client, is_tuned: false, _dir: Arc::new(dir) })
     }
 
-    pub(crate) fn tuned(&self) -> Self {
-        Self { tuned: true, ..self.clone() }
+    pub(crate) fn with_tuned_timeouts(&self) -> Self {
+        Self { is_tuned: true, ..self.clone() }
     }
 
-    fn configuration(&self, place: &LabPlace<'_>) -> anyhow::Result<String> {
+    fn render_config(&self, place: &NodeContext<'_>) -> anyhow::Result<String> {
         let mut text = String::from("totem {\n  version: 2\n  cluster_name: bench\n");
         text += "  transport: knet\n  crypto_cipher: aes256\n  crypto_hash: sha256\n";
-        writeln!(text, "  keyfile: {}", place.file("authkey").display())?;
-        text += if self.tuned { TUNED } else { "" };
+        writeln!(text, "  keyfile: {}", place.file_path("authkey").display())?;
+        text += if self.is_tuned { TUNED_TOTEM_SETTINGS } else { "" };
         text += "}\nnodelist {\n";
-        for node in 1..=place.nodes {
+        for node in 1..=place.node_count {
             writeln!(text, "  node {{\n    nodeid: {node}\n    name: node{node}")?;
-            for network in 0..place.networks {
-                writeln!(text, "    ring{network}_addr: {}", address(network, node))?;
+            for network in 0..place.network_count {
+                writeln!(text, "    ring{network}_addr: {}", node_address(network, node))?;
             }
             text += "  }\n";
         }
@@ -68,28 +68,29 @@ impl Corosync {
     }
 }
 
-impl Daemon for Corosync {
-    fn start(&self, place: &LabPlace<'_>) -> anyhow::Result<Vec<Proc>> {
-        let configuration = place.file("conf");
-        std::fs::write(&configuration, self.configuration(place)?)?;
-        std::fs::write(place.file("authkey"), [7; 256])?;
-        // Names in these folders are made of process numbers, which machines have in common.
-        let mut own = Command::new("sh");
-        let folders = "for d in /dev/shm /var/lib/corosync /var/log/corosync; do \
+impl RingDaemon for Corosync {
+    fn start(&self, place: &NodeContext<'_>) -> anyhow::Result<Vec<ChildProcess>> {
+        let configuration = place.file_path("conf");
+        std::fs::write(&configuration, self.render_config(place)?)?;
+        std::fs::write(place.file_path("authkey"), [7; 256])?;
+        // Each machine needs private mounts: file names there contain PIDs, which repeat across
+        // machines.
+        let mut mount = Command::new("sh");
+        let script = "for d in /dev/shm /var/lib/corosync /var/log/corosync; do \
                        mountpoint -q $d || mount -t tmpfs tmpfs $d; done";
-        own.arg("-c").arg(folders);
-        place.machine.run(own)?;
-        let mut daemon = Command::new(DAEMON);
+        mount.arg("-c").arg(script);
+        place.machine.run(mount)?;
+        let mut daemon = Command::new(DAEMON_PATH);
         daemon.arg("-f").arg("-c").arg(&configuration).current_dir("/");
-        let daemon = place.machine.start("corosync", daemon, &place.file("log"))?;
-        let mut watch = Command::new(&self.client);
+        let daemon = place.machine.start_process("corosync", daemon, &place.file_path("log"))?;
+        let mut watch = Command::new(&self.client_path);
         watch.arg("watch");
-        Ok(vec![daemon, place.machine.start("the client", watch, &place.views())?])
+        Ok(vec![daemon, place.machine.start_process("the client", watch, &place.view_log_path())?])
     }
 
-    fn load(&self, place: &LabPlace<'_>, load: Load) -> anyhow::Result<String> {
-        let mut client = Command::new(&self.client);
-        client.args(load.words().split(' '));
+    fn run_load(&self, place: &NodeContext<'_>, load: Load) -> anyhow::Result<String> {
+        let mut client = Command::new(&self.client_path);
+        client.args(load.to_request().split(' '));
         Ok(String::from_utf8_lossy(&place.machine.run(client)?.stdout).into_owned())
     }
 }

@@ -1,19 +1,20 @@
-//! A site's ring of nodes: ours beside corosync, encrypted both, on the same machines and bridges.
+//! Compares Tierce's ring with corosync. Both are encrypted and use the same machines and bridges.
 //!
-//! | part | what happens | figure |
+//! | part | scenario | metric |
 //! |---|---|---|
 //! | `death` | a node loses its power | until all others have a quorate ring of themselves |
 //! | `heal` | one of three nodes was cut off, and is back | until all have one ring |
 //! | `path` | two of three nodes lose their link for 10 s | the third's longest delivery time |
 //! | `latency` | 64 octets, one message after another | until the sender has it back |
-//! | `rate` | 1 KiB, as many as go, from one node and from three | time for each message |
+//! | `rate` | 1 KiB, at full rate, from one node and from three | time for each message |
 //! | `idle` | nothing | memory and CPU of one daemon |
-//! | `soak` | six programs want the CPU all the time | views that should not have been |
-//! | `many` | a node of 32 loses its power; ours alone | as `death` |
+//! | `soak` | six programs saturate the CPU | spurious view changes |
+//! | `many` | a node of 32 loses its power; Tierce only | as `death` |
 //!
-//! Corosync is measured as it comes and, for `death`, tuned to the edge. It has real-time priority,
-//! as it comes; ours has none but in the rows that say so. Ours is asked in the process that runs
-//! it, as the agent does; corosync through its libraries, which is the only way in.
+//! corosync runs with its defaults, including real-time priority, and for `death` also with minimal
+//! timeouts. Tierce has real-time priority only in the rows that say so. Tierce is driven
+//! in-process, as in the agent. corosync is driven through its client libraries, its only
+//! interface.
 
 mod corosync;
 #[path = "../../../ring-node/tests/lab/mod.rs"]
@@ -24,362 +25,438 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use tierce_rig::{Mono, Random, tidy_on_signals};
+use tierce_rig::{MonoTime, Random, install_signal_cleanup};
 
-use crate::facts::Facts;
-use crate::ground::must_be_root;
-use crate::report::Report;
-use crate::row::{Table, quantile};
+use crate::host_info::HostInfo;
+use crate::report::ReportOptions;
+use crate::table::{Table, quantile};
+use crate::testbed::ensure_root;
 use corosync::Corosync;
-use lab::{Daemon, Load, Site, Tierce, value};
+use lab::{Load, RingDaemon, RingSite, TierceDaemon, field_value};
 
-/// Our token timeout beside the tuned peer's.
-const TUNED: Duration = Duration::from_millis(150);
-/// No ring of anybody takes longer for a death.
-const PATIENCE: Duration = Duration::from_mins(1);
-/// Rings at rest keep their token for a while: faults come at any moment of that.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long a pair of nodes does not hear each other.
-const APART: Duration = Duration::from_secs(10);
-/// Time of a flood, and of a look at an idle daemon, whose CPU time is told in hundredths of a
-/// second.
-const FLOOD: Duration = Duration::from_secs(3);
-const IDLE: Duration = Duration::from_secs(30);
+/// Equal to the token timeout of the tuned corosync.
+const TUNED_TOKEN_TIMEOUT: Duration = Duration::from_millis(150);
+const RING_TIMEOUT: Duration = Duration::from_mins(1);
+/// An idle ring holds its token for a while, so faults are spread at random over this interval.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const LINK_CUT_DURATION: Duration = Duration::from_secs(10);
+const FLOOD_DURATION: Duration = Duration::from_secs(3);
+/// Long, because the kernel reports CPU time in steps of 10 ms.
+const IDLE_DURATION: Duration = Duration::from_secs(30);
 
 /// Options of `membership`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Faults of each kind.
+    report: ReportOptions,
+    /// Number of faults of each kind.
     #[arg(long, default_value_t = 5)]
     runs: usize,
-    /// Only these parts.
+    /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Without the peer, as if it were not installed.
+    /// Skip the comparison with corosync.
     #[arg(long)]
     no_peer: bool,
-    /// Seconds of the part `soak`, for each of the two.
+    /// Duration of the part `soak` per product, in seconds.
     #[arg(long, default_value_t = 60)]
     soak: u64,
-    /// Busy programs beside them meanwhile; fewer where the machine has other work to do.
+    /// Number of busy loops during `soak`. Use fewer on a host that has other work.
     #[arg(long, default_value_t = 6)]
     busy: usize,
 }
 
-/// Parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// A node loses its power.
+    /// Measure reconfiguration after a node loses power.
     Death,
-    /// A node that was cut off is back.
+    /// Measure the merge after an isolated node reconnects.
     Heal,
-    /// Two nodes do not hear each other.
+    /// Measure the delivery stall while the link between two nodes is down.
     Path,
-    /// One message after another.
+    /// Measure the delivery time of sequential 64-byte messages.
     Latency,
-    /// As many messages as go.
+    /// Measure the throughput of 1 KiB messages.
     Rate,
-    /// Nothing happens.
+    /// Measure the memory and CPU use of an idle daemon.
     Idle,
-    /// A busy machine.
+    /// Count spurious view changes under CPU load.
     Soak,
-    /// A node of 32 loses its power.
+    /// Measure reconfiguration after one of 32 nodes loses power.
     Many,
 }
 
-struct Run {
+struct MembershipBench {
     runs: usize,
-    soak: Duration,
-    busy: usize,
-    peer: Option<Corosync>,
+    soak_duration: Duration,
+    busy_threads: usize,
+    corosync: Option<Corosync>,
 }
 
-/// All parts.
-pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
-    must_be_root()?;
-    tidy_on_signals()?;
-    let facts = Facts::gather()?;
-    eprintln!("{facts}");
-    let peer = !options.no_peer && Corosync::installed();
+/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
+    ensure_root()?;
+    install_signal_cleanup()?;
+    let host_info = HostInfo::gather()?;
+    eprintln!("{host_info}");
+    let peer = !options.no_peer && Corosync::is_installed();
     let (runs, soak) = (options.runs, Duration::from_secs(options.soak));
-    let run = Run { runs, soak, busy: options.busy, peer: peer.then(Corosync::new).transpose()? };
-    let (mut table, mut broken) = (Table::beside("corosync"), false);
-    let wanted = |part: &&Part| options.only.is_empty() || options.only.contains(part);
-    for part in Part::value_variants().iter().filter(wanted) {
+    let run = MembershipBench {
+        runs,
+        soak_duration: soak,
+        busy_threads: options.busy,
+        corosync: peer.then(Corosync::new).transpose()?,
+    };
+    let (mut table, mut has_failed) = (Table::with_peer("corosync"), false);
+    let is_selected = |part: &&Part| options.only.is_empty() || options.only.contains(part);
+    for part in Part::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
         eprintln!("== {name}");
-        // A part that breaks leaves the others their figures, and fails the run.
-        if let Err(e) = run.part(*part, &mut table) {
+        // A failed part fails the run, but the remaining parts are still measured.
+        if let Err(e) = run.run_part(*part, &mut table) {
             eprintln!("error: part {name}: {e:#}");
-            table.row(format!("{name}.broken"), "-", None, None).bar(0.0).note("see stderr");
-            broken = true;
+            table
+                .add_row(format!("{name}.broken"), "-", None, None)
+                .set_limit(0.0)
+                .set_note("see stderr");
+            has_failed = true;
         }
     }
-    println!("{facts}\n");
-    Ok(options.report.finish(&table, &table.json(&facts)?)? && !broken)
+    println!("{host_info}\n");
+    Ok(options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+        && !has_failed)
 }
 
-/// The same on a site of ours and, where it is there, on the peer's.
-macro_rules! both {
+/// Runs `$measure` on a fresh Tierce site and, if `$peer` is `Some`, on a fresh corosync site.
+macro_rules! measure_both {
     ($ours:expr, $peer:expr, $nodes:expr, $measure:expr) => {{
-        let ours = $measure(&mut Site::formed($ours, $nodes, 1)?)?;
+        let ours = $measure(&mut RingSite::start_ring($ours, $nodes, 1)?)?;
         let peer = match $peer {
-            Some(peer) => Some($measure(&mut Site::formed(peer, $nodes, 1)?).context("corosync")?),
+            Some(peer) => {
+                Some($measure(&mut RingSite::start_ring(peer, $nodes, 1)?).context("corosync")?)
+            }
             None => None,
         };
         (ours, peer)
     }};
 }
 
-impl Run {
-    fn part(&self, part: Part, table: &mut Table) -> anyhow::Result<()> {
+impl MembershipBench {
+    fn run_part(&self, part: Part, table: &mut Table) -> anyhow::Result<()> {
         match part {
-            Part::Death => self.death(table),
-            Part::Heal => self.heal(table),
-            Part::Path => self.path(table),
-            Part::Latency => self.latency(table),
-            Part::Rate => self.rate(table),
-            Part::Idle => self.idle(table),
-            Part::Soak => self.soak(table),
-            Part::Many => self.many(table),
+            Part::Death => self.bench_node_failure(table),
+            Part::Heal => self.bench_partition_heal(table),
+            Part::Path => self.bench_link_cut(table),
+            Part::Latency => self.bench_latency(table),
+            Part::Rate => self.bench_throughput(table),
+            Part::Idle => self.bench_idle_usage(table),
+            Part::Soak => self.bench_cpu_contention(table),
+            Part::Many => self.bench_large_ring(table),
         }
     }
 
-    fn death(&self, table: &mut Table) -> anyhow::Result<()> {
+    fn bench_node_failure(&self, table: &mut Table) -> anyhow::Result<()> {
         for nodes in [3, 5] {
-            let (ours, peer) = both!(Tierce::default(), self.peer.clone(), nodes, |s: &mut _| {
-                deaths(s, self.runs)
-            });
-            spread(table, &format!("death.{nodes}"), &ours, peer.as_deref(), 1_000.0);
+            let (ours, peer) = measure_both!(
+                TierceDaemon::default(),
+                self.corosync.clone(),
+                nodes,
+                |s: &mut _| { measure_node_failures(s, self.runs) }
+            );
+            add_median_and_max_rows(
+                table,
+                &format!("death.{nodes}"),
+                &ours,
+                peer.as_deref(),
+                1_000.0,
+            );
         }
-        let peer = self.peer.as_ref().map(Corosync::tuned);
+        let peer = self.corosync.as_ref().map(Corosync::with_tuned_timeouts);
+        let (ours, peer) = measure_both!(
+            TierceDaemon { token_timeout: Some(TUNED_TOKEN_TIMEOUT) },
+            peer,
+            3,
+            |s: &mut _| measure_node_failures(s, self.runs)
+        );
+        add_median_and_max_rows(table, "death.3.tuned", &ours, peer.as_deref(), 300.0);
+        Ok(())
+    }
+
+    fn bench_partition_heal(&self, table: &mut Table) -> anyhow::Result<()> {
         let (ours, peer) =
-            both!(Tierce { token: Some(TUNED) }, peer, 3, |s: &mut _| deaths(s, self.runs));
-        spread(table, "death.3.tuned", &ours, peer.as_deref(), 300.0);
+            measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
+                measure_merges(s, self.runs)
+            });
+        add_median_and_max_rows(table, "heal.3", &ours, peer.as_deref(), 500.0);
         Ok(())
     }
 
-    fn heal(&self, table: &mut Table) -> anyhow::Result<()> {
+    fn bench_link_cut(&self, table: &mut Table) -> anyhow::Result<()> {
         let (ours, peer) =
-            both!(Tierce::default(), self.peer.clone(), 3, |s: &mut _| heals(s, self.runs));
-        spread(table, "heal.3", &ours, peer.as_deref(), 500.0);
+            measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
+                measure_link_cut_stall(s)
+            });
+        let note =
+            format!("longest wait of the node that hears both; cut for {LINK_CUT_DURATION:?}");
+        table.add_row("path.stall", "ms", ours, peer).set_limit(1_000.0).set_note(note);
         Ok(())
     }
 
-    fn path(&self, table: &mut Table) -> anyhow::Result<()> {
-        let (ours, peer) = both!(Tierce::default(), self.peer.clone(), 3, |s: &mut _| apart(s));
-        let note = format!("longest wait of the node that hears both; cut for {APART:?}");
-        table.row("path.stall", "ms", ours, peer).bar(1_000.0).note(note);
-        Ok(())
-    }
-
-    fn latency(&self, table: &mut Table) -> anyhow::Result<()> {
-        let (ours, peer) = both!(Tierce::default(), self.peer.clone(), 3, |s: &mut _| pings(s));
-        let preferred = {
-            let mut site = Site::formed(Tierce::default(), 3, 1)?;
-            prefer(&mut site)?;
-            pings(&mut site)?
+    fn bench_latency(&self, table: &mut Table) -> anyhow::Result<()> {
+        let (ours, peer) =
+            measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
+                measure_latency(s)
+            });
+        let realtime = {
+            let mut site = RingSite::start_ring(TierceDaemon::default(), 3, 1)?;
+            set_realtime_priority(&mut site)?;
+            measure_latency(&mut site)?
         };
-        let bars = [Some(0.25), Some(1.0)];
-        for (name, ours, n, bars) in [
+        let limits = [Some(0.25), Some(1.0)];
+        for (name, ours, n, limits) in [
             ("latency.64", ours, 0, [None, None]),
-            ("latency.64.real-time", preferred, 0, bars),
+            ("latency.64.real-time", realtime, 0, limits),
             ("latency.64.idle", ours, 1, [None, None]),
-            ("latency.64.idle.real-time", preferred, 1, [None, None]),
+            ("latency.64.idle.real-time", realtime, 1, [None, None]),
         ] {
-            for (word, which) in [("p50", 0), ("p99", 1)] {
-                let peer = peer.map(|peer| peer[n][which]);
-                table.row(format!("{name}.{word}"), "ms", ours[n][which], peer).bar(bars[which]);
+            for (label, percentile) in [("p50", 0), ("p99", 1)] {
+                let peer = peer.map(|peer| peer[n][percentile]);
+                table
+                    .add_row(format!("{name}.{label}"), "ms", ours[n][percentile], peer)
+                    .set_limit(limits[percentile]);
             }
         }
         Ok(())
     }
 
-    fn rate(&self, table: &mut Table) -> anyhow::Result<()> {
-        let (ours, peer) = both!(Tierce::default(), self.peer.clone(), 3, |s: &mut _| floods(s));
-        for (n, senders) in SENDERS.into_iter().enumerate() {
-            let each = |per_second: f64| 1e6 / per_second;
+    fn bench_throughput(&self, table: &mut Table) -> anyhow::Result<()> {
+        let (ours, peer) =
+            measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
+                measure_throughput(s)
+            });
+        for (n, senders) in SENDER_COUNTS.into_iter().enumerate() {
+            let us_per_message = |per_second: f64| 1e6 / per_second;
             let peer = peer.map(|peer| peer[n]);
-            let said = peer.map_or(String::new(), |peer| format!(" beside {peer:.0}"));
-            let row =
-                table.row(format!("rate.1k.{senders}"), "us/msg", each(ours[n]), peer.map(each));
-            row.bar(peer.map(|peer| each(2.0 * peer)));
-            row.note(format!("{:.0} messages a second{said}; the bar is twice as many", ours[n]));
+            let peer_note = peer.map_or(String::new(), |peer| format!(" beside {peer:.0}"));
+            let row = table.add_row(
+                format!("rate.1k.{senders}"),
+                "us/msg",
+                us_per_message(ours[n]),
+                peer.map(us_per_message),
+            );
+            row.set_limit(peer.map(|peer| us_per_message(2.0 * peer)));
+            row.set_note(format!(
+                "{:.0} messages a second{peer_note}; the bar is twice as many",
+                ours[n]
+            ));
         }
         Ok(())
     }
 
-    fn idle(&self, table: &mut Table) -> anyhow::Result<()> {
+    fn bench_idle_usage(&self, table: &mut Table) -> anyhow::Result<()> {
         let (ours, peer) =
-            both!(Tierce::default(), self.peer.clone(), 3, |s: &mut _| anyhow::Ok(idles(s)));
-        table.row("idle.memory", "MB", ours.0, peer.map(|peer| peer.0)).bar(15.0);
-        table.row("idle.cpu", "%", ours.1, peer.map(|peer| peer.1)).bar(0.3).note("of one core");
+            measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
+                anyhow::Ok(measure_idle_usage(s))
+            });
+        table
+            .add_row("idle.memory", "MB", ours.rss_mb, peer.map(|peer| peer.rss_mb))
+            .set_limit(15.0);
+        table
+            .add_row("idle.cpu", "%", ours.cpu_percent, peer.map(|peer| peer.cpu_percent))
+            .set_limit(0.3)
+            .set_note("of one core");
         Ok(())
     }
 
-    fn soak(&self, table: &mut Table) -> anyhow::Result<()> {
-        let (ours, peer) = both!(Tierce::default(), self.peer.clone(), 3, |s: &mut _| anyhow::Ok(
-            busy(s, self.soak, self.busy)
-        ));
+    fn bench_cpu_contention(&self, table: &mut Table) -> anyhow::Result<()> {
+        let (ours, peer) =
+            measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
+                anyhow::Ok(count_views_under_load(s, self.soak_duration, self.busy_threads))
+            });
         let load = std::fs::read_to_string("/proc/loadavg")?;
         let load = load.split(' ').next().unwrap_or_default();
-        let note = format!("{} busy programs, load {load}, {:?}", self.busy, self.soak);
-        table.row("soak.false-views", "views", ours, peer).bar(0.0).note(note);
+        let note =
+            format!("{} busy programs, load {load}, {:?}", self.busy_threads, self.soak_duration);
+        table.add_row("soak.false-views", "views", ours, peer).set_limit(0.0).set_note(note);
         Ok(())
     }
 
-    fn many(&self, table: &mut Table) -> anyhow::Result<()> {
-        let mut site = Site::formed(Tierce::default(), 32, 1)?;
-        let ours = deaths(&mut site, self.runs.min(3))?;
-        spread(table, "death.32", &ours, None, 1_000.0);
+    fn bench_large_ring(&self, table: &mut Table) -> anyhow::Result<()> {
+        let mut site = RingSite::start_ring(TierceDaemon::default(), 32, 1)?;
+        let ours = measure_node_failures(&mut site, self.runs.min(3))?;
+        add_median_and_max_rows(table, "death.32", &ours, None, 1_000.0);
         Ok(())
     }
 }
 
-/// The bar is for the worst of them.
-fn spread(table: &mut Table, name: &str, ours: &[f64], peer: Option<&[f64]>, bar: f64) {
+/// `limit` applies to the maximum, not to the median.
+fn add_median_and_max_rows(
+    table: &mut Table,
+    name: &str,
+    ours: &[f64],
+    peer: Option<&[f64]>,
+    limit: f64,
+) {
     let peer = peer.unwrap_or_default();
-    for (word, q, bar) in [("median", 0.5, None), ("max", 1.0, Some(bar))] {
-        table.row(format!("{name}.{word}"), "ms", quantile(ours, q), quantile(peer, q)).bar(bar);
+    for (label, q, limit) in [("median", 0.5, None), ("max", 1.0, Some(limit))] {
+        table
+            .add_row(format!("{name}.{label}"), "ms", quantile(ours, q), quantile(peer, q))
+            .set_limit(limit);
     }
 }
 
-fn pause() {
-    std::thread::sleep(PAUSE + Random::new(Random::any_seed()).up_to(PAUSE));
+fn sleep_with_jitter() {
+    std::thread::sleep(SETTLE_TIME + Random::new(Random::fresh_seed()).duration_up_to(SETTLE_TIME));
 }
 
-fn deaths<D: Daemon>(site: &mut Site<D>, runs: usize) -> anyhow::Result<Vec<f64>> {
-    let mut all = Vec::new();
+fn measure_node_failures<D: RingDaemon>(
+    site: &mut RingSite<D>,
+    runs: usize,
+) -> anyhow::Result<Vec<f64>> {
+    let mut samples = Vec::new();
     for run in 0..runs {
-        pause();
-        let victim = run % site.all().len() + 1;
-        let rest: Vec<_> = site.all().into_iter().filter(|node| *node != victim).collect();
+        sleep_with_jitter();
+        let victim = run % site.node_ids().len() + 1;
+        let survivors: Vec<_> =
+            site.node_ids().into_iter().filter(|node| *node != victim).collect();
         let died = site.power_off(victim)?;
-        let ring = site.until_ring(&rest, died, PATIENCE);
+        let ring = site.wait_for_ring(&survivors, died, RING_TIMEOUT);
         let ring = ring.with_context(|| format!("no ring without node {victim}"))?;
-        all.push(ring.ms_since(died));
-        let back = Mono::now();
+        samples.push(ring.ms_since(died));
+        let back = MonoTime::now();
         site.power_on(victim)?;
-        site.whole(back)?;
+        site.wait_for_full_ring(back)?;
     }
-    eprintln!("   {all:.0?}");
-    Ok(all)
+    eprintln!("   {samples:.0?}");
+    Ok(samples)
 }
 
-fn heals<D: Daemon>(site: &mut Site<D>, runs: usize) -> anyhow::Result<Vec<f64>> {
-    let mut all = Vec::new();
+fn measure_merges<D: RingDaemon>(site: &mut RingSite<D>, runs: usize) -> anyhow::Result<Vec<f64>> {
+    let mut samples = Vec::new();
     for _ in 0..runs {
-        let cut = Mono::now();
-        site.plug(0, 3, false)?;
-        site.until_ring(&[1, 2], cut, PATIENCE).context("no ring of two")?;
-        // Until the third is alone, too: it has no quorum, so its view is no ring to wait for.
-        std::thread::sleep(PAUSE * 5);
-        pause();
-        let healed = Mono::now();
-        site.plug(0, 3, true)?;
-        all.push(site.whole(healed)?.ms_since(healed));
+        let cut = MonoTime::now();
+        site.set_connected(0, 3, false)?;
+        site.wait_for_ring(&[1, 2], cut, RING_TIMEOUT).context("no ring of two")?;
+        // Let node 3 form its own view. That view has no quorum, so it cannot be awaited as a ring.
+        std::thread::sleep(SETTLE_TIME * 5);
+        sleep_with_jitter();
+        let healed = MonoTime::now();
+        site.set_connected(0, 3, true)?;
+        samples.push(site.wait_for_full_ring(healed)?.ms_since(healed));
     }
-    eprintln!("   {all:.0?}");
-    Ok(all)
+    eprintln!("   {samples:.0?}");
+    Ok(samples)
 }
 
-/// Nodes 1 and 2 do not hear each other; node 3 hears both, and wants to go on.
-fn apart<D: Daemon + Sync>(site: &mut Site<D>) -> anyhow::Result<f64> {
-    const GAP: Duration = Duration::from_millis(20);
-    let count = ((APART + PAUSE * 2).as_millis() / GAP.as_millis()) as usize;
+/// Cuts the link between nodes 1 and 2, and returns node 3's longest delivery time in milliseconds.
+fn measure_link_cut_stall<D: RingDaemon + Sync>(site: &mut RingSite<D>) -> anyhow::Result<f64> {
+    const PING_INTERVAL: Duration = Duration::from_millis(20);
+    let count =
+        ((LINK_CUT_DURATION + SETTLE_TIME * 2).as_millis() / PING_INTERVAL.as_millis()) as usize;
     let site = &*site;
     std::thread::scope(|scope| {
-        let pings = scope.spawn(|| site.load(3, Load::Ping { size: 64, count, gap: GAP }));
-        std::thread::sleep(PAUSE);
-        site.apart(0, &[1, 2], true)?;
-        std::thread::sleep(APART);
-        site.apart(0, &[1, 2], false)?;
-        let said = pings.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        Ok(number(&said, "max_us")? / 1e3)
+        let pings =
+            scope.spawn(|| site.run_load(3, Load::Ping { size: 64, count, gap: PING_INTERVAL }));
+        std::thread::sleep(SETTLE_TIME);
+        site.set_isolated(0, &[1, 2], true)?;
+        std::thread::sleep(LINK_CUT_DURATION);
+        site.set_isolated(0, &[1, 2], false)?;
+        let output = pings.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok(parse_metric(&output, "max_us")? / 1e3)
     })
 }
 
-/// Median and 99th percentile in milliseconds: one after another, and with pauses.
-fn pings<D: Daemon>(site: &mut Site<D>) -> anyhow::Result<[[f64; 2]; 2]> {
+/// Returns `[p50, p99]` in milliseconds, first for back-to-back messages and then with 20 ms gaps.
+fn measure_latency<D: RingDaemon>(site: &mut RingSite<D>) -> anyhow::Result<[[f64; 2]; 2]> {
     let ping = |count, gap| {
-        let said = site.load(2, Load::Ping { size: 64, count, gap })?;
-        anyhow::Ok([number(&said, "p50_us")? / 1e3, number(&said, "p99_us")? / 1e3])
+        let output = site.run_load(2, Load::Ping { size: 64, count, gap })?;
+        anyhow::Ok([parse_metric(&output, "p50_us")? / 1e3, parse_metric(&output, "p99_us")? / 1e3])
     };
     Ok([ping(5_000, Duration::ZERO)?, ping(300, Duration::from_millis(20))?])
 }
 
-/// Gives the rings' threads of our nodes the real-time priority that corosync gives itself. Who
-/// sends has none, here as there.
-fn prefer(site: &mut Site<Tierce>) -> anyhow::Result<()> {
-    for node in site.all() {
-        let tasks = format!("/proc/{}/task", site.proc(node).pid());
+/// Matches the priority that corosync gives itself. Senders keep normal priority in both products.
+fn set_realtime_priority(site: &mut RingSite<TierceDaemon>) -> anyhow::Result<()> {
+    for node in site.node_ids() {
+        let tasks = format!("/proc/{}/task", site.daemon_process(node).pid());
         for task in std::fs::read_dir(tasks)?.flatten() {
             if std::fs::read_to_string(task.path().join("comm"))?.trim() == "membership" {
                 let mut chrt = Command::new("chrt");
                 chrt.args(["--rr", "--pid", "99"]).arg(task.file_name());
-                let done = chrt.status().context("chrt (package util-linux)")?;
-                anyhow::ensure!(done.success(), "chrt: {done}");
+                let result = chrt.status().context("chrt (package util-linux)")?;
+                anyhow::ensure!(result.success(), "chrt: {result}");
             }
         }
     }
     Ok(())
 }
 
-const SENDERS: [usize; 2] = [1, 3];
+const SENDER_COUNTS: [usize; 2] = [1, 3];
 
-/// Messages a second, all senders together.
-fn floods<D: Daemon + Sync>(site: &mut Site<D>) -> anyhow::Result<[f64; 2]> {
+/// Returns the total messages per second for each entry of `SENDER_COUNTS`.
+fn measure_throughput<D: RingDaemon + Sync>(site: &mut RingSite<D>) -> anyhow::Result<[f64; 2]> {
     let site = &*site;
     let flood = |senders: usize| {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(SETTLE_TIME);
         std::thread::scope(|scope| {
-            let load = Load::Flood { size: 1_024, time: FLOOD };
-            let all: Vec<_> =
-                (1..=senders).map(|node| scope.spawn(move || site.load(node, load))).collect();
-            let each = all.into_iter().map(|one| {
-                let said = one.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-                number(&said, "msgs_s")
+            let load = Load::Flood { size: 1_024, time: FLOOD_DURATION };
+            let handles: Vec<_> =
+                (1..=senders).map(|node| scope.spawn(move || site.run_load(node, load))).collect();
+            let rates = handles.into_iter().map(|handle| {
+                let output =
+                    handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                parse_metric(&output, "msgs_s")
             });
-            each.sum::<anyhow::Result<f64>>()
+            rates.sum::<anyhow::Result<f64>>()
         })
     };
-    Ok([flood(SENDERS[0])?, flood(SENDERS[1])?])
+    Ok([flood(SENDER_COUNTS[0])?, flood(SENDER_COUNTS[1])?])
 }
 
-/// Resident megabytes and percent of a core, the mean of all nodes.
-fn idles<D: Daemon>(site: &mut Site<D>) -> (f64, f64) {
-    std::thread::sleep(PAUSE * 3);
-    let nodes = site.all();
-    let cpu = |site: &mut Site<D>| -> f64 {
-        nodes.iter().map(|node| site.proc(*node).cpu().all().as_secs_f64()).sum()
+/// Averaged over all nodes.
+#[derive(Clone, Copy)]
+struct IdleUsage {
+    rss_mb: f64,
+    /// 100 means one full core.
+    cpu_percent: f64,
+}
+
+fn measure_idle_usage<D: RingDaemon>(site: &mut RingSite<D>) -> IdleUsage {
+    std::thread::sleep(SETTLE_TIME * 3);
+    let nodes = site.node_ids();
+    let cpu = |site: &mut RingSite<D>| -> f64 {
+        nodes.iter().map(|node| site.daemon_process(*node).cpu_time().total().as_secs_f64()).sum()
     };
-    let (before, begun) = (cpu(site), Mono::now());
-    std::thread::sleep(IDLE);
-    let share = (cpu(site) - before) * 1e5 / Mono::now().ms_since(begun);
-    let memory: u64 = nodes.iter().map(|node| site.proc(*node).rss_kib()).sum();
+    let (before, started_at) = (cpu(site), MonoTime::now());
+    std::thread::sleep(IDLE_DURATION);
+    let share = (cpu(site) - before) * 1e5 / MonoTime::now().ms_since(started_at);
+    let memory: u64 = nodes.iter().map(|node| site.daemon_process(*node).rss_kib()).sum();
     let mean = 1.0 / nodes.len() as f64;
-    (memory as f64 / 1e3 * mean, share * mean)
+    IdleUsage { rss_mb: memory as f64 / 1e3 * mean, cpu_percent: share * mean }
 }
 
-/// Views that nodes saw while nothing was wrong but that others wanted the CPU.
-fn busy<D: Daemon>(site: &mut Site<D>, time: Duration, programs: usize) -> f64 {
-    std::thread::sleep(PAUSE);
-    let views =
-        |site: &Site<D>| site.all().iter().map(|node| site.seen(*node).len()).sum::<usize>();
+/// No fault is injected, so every view change counted here is spurious.
+fn count_views_under_load<D: RingDaemon>(
+    site: &mut RingSite<D>,
+    time: Duration,
+    threads: usize,
+) -> f64 {
+    std::thread::sleep(SETTLE_TIME);
+    let views = |site: &RingSite<D>| {
+        site.node_ids().iter().map(|node| site.observed_views(*node).len()).sum::<usize>()
+    };
     let before = views(site);
-    let end = Mono::now() + time;
+    let end = MonoTime::now() + time;
     std::thread::scope(|scope| {
-        for _ in 0..programs {
-            scope.spawn(|| while Mono::now() < end {});
+        for _ in 0..threads {
+            scope.spawn(|| while MonoTime::now() < end {});
         }
         std::thread::sleep(time);
     });
     (views(site) - before) as f64
 }
 
-fn number(said: &str, key: &str) -> anyhow::Result<f64> {
-    let found = value(said, key).and_then(|value| value.parse().ok());
-    found.with_context(|| format!("{key} is not in {said:?}"))
+fn parse_metric(output: &str, key: &str) -> anyhow::Result<f64> {
+    let found = field_value(output, key).and_then(|value| value.parse().ok());
+    found.with_context(|| format!("{key} is not in {output:?}"))
 }

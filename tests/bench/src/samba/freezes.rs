@@ -1,4 +1,4 @@
-//! Freezes nodes at random, while pings watch the addresses and clients fight for files.
+//! Freezes nodes at random, while checking for duplicate addresses and duplicate exclusive opens.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -9,107 +9,119 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use tierce_rig::Random;
-use tierce_rig::samba::{Echo, Kind, NODES, Samba, Whom};
+use tierce_rig::samba::{AddressPinger, CtdbSetup, NODES_PER_SITE, SambaCluster, SignalTarget};
 
-use super::duel::{Duel, Taken};
-use super::{CALM, Options, Who};
-use crate::row::Table;
+use super::exclusive_open::{ExclusiveOpenProbe, FileSnapshot};
+use super::{ClusterVariant, Options, RECOVERY_COOLDOWN};
+use crate::table::Table;
 
-const LONGEST: Duration = Duration::from_secs(8);
-/// A node that thaws has this time to do harm before the next freeze.
-const AFTER: Duration = Duration::from_millis(300);
+const MAX_FREEZE: Duration = Duration::from_secs(8);
+/// Gives a thawed node time to misbehave before the next freeze.
+const POST_THAW_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug)]
 struct Freeze {
-    /// 0 is the leader.
-    after_leader: usize,
-    whom: Whom,
-    length: Duration,
+    /// The victim is `(leader + leader_offset) % NODES`.
+    leader_offset: usize,
+    target: SignalTarget,
+    duration: Duration,
 }
 
 impl Freeze {
-    /// Most are short, because a node needs many seconds to come back. The middle ones end while
-    /// the others take over.
+    /// Most freezes are short, because an evicted node takes many seconds to rejoin. Medium ones
+    /// end during the takeover.
     fn random(random: &mut Random) -> Self {
         let mut below = |n: u64| random.next_u64() % n;
-        let (least, most) = match below(20) {
+        let (min_ms, max_ms) = match below(20) {
             0..15 => (50, 400),
             15..19 => (400, 4_000),
-            _ => (4_000, LONGEST.as_millis() as u64),
+            _ => (4_000, MAX_FREEZE.as_millis() as u64),
         };
         Self {
-            after_leader: [0, 0, 1, 2][below(4) as usize],
-            whom: [Whom::Ctdbd, Whom::Samba, Whom::Node, Whom::All][below(4) as usize],
-            length: Duration::from_millis(least + below(most - least)),
+            leader_offset: [0, 0, 1, 2][below(4) as usize],
+            target: [
+                SignalTarget::Ctdbd,
+                SignalTarget::Samba,
+                SignalTarget::TierceNode,
+                SignalTarget::All,
+            ][below(4) as usize],
+            duration: Duration::from_millis(min_ms + below(max_ms - min_ms)),
         }
     }
 }
 
-/// The counts of all clusters of one kind.
+/// Summed over all parallel clusters of one kind.
 #[derive(Default)]
-struct Totals {
-    done: AtomicUsize,
+struct FreezeCounters {
+    freezes: AtomicUsize,
     takeovers: AtomicUsize,
-    files: AtomicUsize,
-    moments: AtomicUsize,
-    pairs: AtomicUsize,
-    stuck: AtomicUsize,
+    files_taken_over: AtomicUsize,
+    address_conflicts: AtomicUsize,
+    double_opens: AtomicUsize,
+    failed_recoveries: AtomicUsize,
 }
 
-impl Totals {
-    /// Name, count, and whether it must be 0.
-    fn all(&self) -> [(&str, usize, bool); 6] {
+impl FreezeCounters {
+    /// Each entry is (row name, count, must be zero).
+    fn entries(&self) -> [(&str, usize, bool); 6] {
         [
-            ("done", self.done.load(SeqCst), false),
+            ("done", self.freezes.load(SeqCst), false),
             ("takeovers", self.takeovers.load(SeqCst), false),
-            ("files-taken-over", self.files.load(SeqCst), false),
-            ("two-on-one-address", self.moments.load(SeqCst), true),
-            ("two-exclusive-opens", self.pairs.load(SeqCst), true),
-            ("not-healthy-again", self.stuck.load(SeqCst), true),
+            ("files-taken-over", self.files_taken_over.load(SeqCst), false),
+            ("two-on-one-address", self.address_conflicts.load(SeqCst), true),
+            ("two-exclusive-opens", self.double_opens.load(SeqCst), true),
+            ("not-healthy-again", self.failed_recoveries.load(SeqCst), true),
         ]
     }
 }
 
-impl fmt::Display for Totals {
+impl fmt::Display for FreezeCounters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.all().map(|(name, count, _)| format!("{name} {count}")).join(", "))
+        f.write_str(&self.entries().map(|(name, count, _)| format!("{name} {count}")).join(", "))
     }
 }
 
 pub(super) fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
-    let peer = options.has(Who::Tuned).then(control).transpose()?;
-    let ours = options.has(Who::Tierce).then(|| many(options)).transpose()?;
-    for (n, (name, _, never)) in Totals::default().all().into_iter().enumerate() {
-        let [ours, peer] = [&ours, &peer].map(|totals| Some(totals.as_ref()?.all()[n].1 as f64));
-        let bar = ours.and(never.then_some(0.0));
-        table.row(format!("freezes.{name}"), "count", ours, peer).bar(bar);
+    let peer = options.includes(ClusterVariant::Tuned).then(run_positive_control).transpose()?;
+    let ours = options
+        .includes(ClusterVariant::Tierce)
+        .then(|| run_random_freezes(options))
+        .transpose()?;
+    for (n, (name, _, must_be_zero)) in FreezeCounters::default().entries().into_iter().enumerate()
+    {
+        let [ours, peer] =
+            [&ours, &peer].map(|counters| Some(counters.as_ref()?.entries()[n].1 as f64));
+        let limit = ours.and(must_be_zero.then_some(0.0));
+        table.add_row(format!("freezes.{name}"), "count", ours, peer).set_limit(limit);
     }
     Ok(())
 }
 
-/// Shows that both detectors fire with stock CTDB.
-fn control() -> anyhow::Result<Totals> {
-    let totals = Totals::default();
-    let freeze = Freeze { after_leader: 1, whom: Whom::Ctdbd, length: LONGEST };
-    let plan = std::iter::once(freeze).inspect(|_| sleep(CALM));
-    on_cluster(&Samba::start(Kind::Tuned)?, plan, &totals)?;
-    let fired = totals.moments.load(SeqCst) > 0 && totals.pairs.load(SeqCst) > 0;
-    ensure!(fired, "a detector has found nothing with stock CTDB: {totals}");
-    Ok(totals)
+/// Fails unless both detectors fire on stock CTDB, which proves that they work.
+fn run_positive_control() -> anyhow::Result<FreezeCounters> {
+    let counters = FreezeCounters::default();
+    let freeze = Freeze { leader_offset: 1, target: SignalTarget::Ctdbd, duration: MAX_FREEZE };
+    let plan = std::iter::once(freeze).inspect(|_| sleep(RECOVERY_COOLDOWN));
+    apply_freezes(&SambaCluster::start(CtdbSetup::Tuned)?, plan, &counters)?;
+    let fired =
+        counters.address_conflicts.load(SeqCst) > 0 && counters.double_opens.load(SeqCst) > 0;
+    ensure!(fired, "a detector has found nothing with stock CTDB: {counters}");
+    Ok(counters)
 }
 
-fn many(options: &Options) -> anyhow::Result<Totals> {
-    let seed = options.seed.unwrap_or_else(Random::any_seed);
-    eprintln!("again with: --seed {seed}");
-    let (totals, begun, mut random) = (Totals::default(), AtomicUsize::new(0), Random::new(seed));
-    let all: Vec<_> = (0..options.freezes).map(|_| Freeze::random(&mut random)).collect();
+fn run_random_freezes(options: &Options) -> anyhow::Result<FreezeCounters> {
+    let seed = options.seed.unwrap_or_else(Random::fresh_seed);
+    eprintln!("to reproduce: --seed {seed}");
+    let (counters, next_index, mut random) =
+        (FreezeCounters::default(), AtomicUsize::new(0), Random::new(seed));
+    let freezes: Vec<_> = (0..options.freezes).map(|_| Freeze::random(&mut random)).collect();
     let job = || -> anyhow::Result<()> {
-        while begun.load(SeqCst) < all.len() {
-            let plan = std::iter::from_fn(|| all.get(begun.fetch_add(1, SeqCst)).copied());
-            let samba = Samba::start(Kind::Tierce).inspect_err(|e| eprintln!("{e}"))?;
-            if let Err(e) = on_cluster(&samba, plan, &totals) {
-                totals.stuck.fetch_add(1, SeqCst);
-                eprintln!("{e:#}\nlogs: {}; a new cluster goes on", samba.keep_logs()?.display());
+        while next_index.load(SeqCst) < freezes.len() {
+            let plan = std::iter::from_fn(|| freezes.get(next_index.fetch_add(1, SeqCst)).copied());
+            let samba = SambaCluster::start(CtdbSetup::Tierce).inspect_err(|e| eprintln!("{e}"))?;
+            if let Err(e) = apply_freezes(&samba, plan, &counters) {
+                counters.failed_recoveries.fetch_add(1, SeqCst);
+                eprintln!("{e:#}\nlogs: {}; using a new cluster", samba.preserve_logs()?.display());
             }
         }
         Ok(())
@@ -118,72 +130,83 @@ fn many(options: &Options) -> anyhow::Result<Totals> {
         let jobs: Vec<_> = (0..options.jobs).map(|_| threads.spawn(job)).collect();
         jobs.into_iter().try_for_each(|job| job.join().ok().context("a job has panicked")?)
     })?;
-    Ok(totals)
+    Ok(counters)
 }
 
-fn on_cluster(
-    samba: &Samba,
+fn apply_freezes(
+    samba: &SambaCluster,
     mut plan: impl Iterator<Item = Freeze>,
-    totals: &Totals,
+    counters: &FreezeCounters,
 ) -> anyhow::Result<()> {
-    let (heads, over) = (samba.heads(), &AtomicBool::new(false));
-    let (mut echo, duels) = (Echo::new(heads, NODES)?, <[Duel; NODES]>::default());
+    let (heads, finished) = (samba.file_servers(), &AtomicBool::new(false));
+    let (mut echo, probes) = (
+        AddressPinger::new(heads, NODES_PER_SITE)?,
+        <[ExclusiveOpenProbe; NODES_PER_SITE]>::default(),
+    );
     // For each address, one bit for each node that has answered on it since the freeze began.
-    let (answered, moments) = (<[AtomicUsize; NODES]>::default(), AtomicUsize::new(0));
-    let ((sender, new), mut taken) = (channel(), Vec::<Taken>::new());
-    let mut leader = samba.healthy()?;
+    let (responders, conflicts) = (<[AtomicUsize; NODES_PER_SITE]>::default(), AtomicUsize::new(0));
+    let ((sender, receiver), mut snapshots) = (channel(), Vec::<FileSnapshot>::new());
+    let mut leader = samba.wait_until_healthy()?;
     scope(|threads| {
         threads.spawn(|| {
-            let mut before = false;
-            while !over.load(SeqCst) {
-                let now = echo.twice();
-                moments.fetch_add(usize::from(now && !before), SeqCst);
-                before = now;
-                for (bits, nodes) in answered.iter().zip(echo.last()) {
+            let mut had_conflict = false;
+            while !finished.load(SeqCst) {
+                let has_conflict = echo.detect_duplicate_address();
+                conflicts.fetch_add(usize::from(has_conflict && !had_conflict), SeqCst);
+                had_conflict = has_conflict;
+                for (bits, nodes) in responders.iter().zip(echo.last_holders()) {
                     bits.fetch_or(nodes.iter().map(|n| 1 << n).sum(), SeqCst);
                 }
             }
         });
-        for (n, duel) in duels.iter().enumerate() {
+        for (n, probe) in probes.iter().enumerate() {
             let sender = &sender;
-            threads.spawn(move || heads.window(n).with(|| duel.run((heads, n), over, sender)));
+            threads.spawn(move || {
+                heads.pinned_namespace(n).run_inside(|| probe.run((heads, n), finished, sender))
+            });
         }
-        let done = plan.try_for_each(|freeze| {
-            let (victim, begun) = ((leader + freeze.after_leader) % NODES, Instant::now());
-            let mut act = || -> tierce_rig::Result<()> {
-                samba.wait("a client writes", || duels[victim].is_armed().then_some(()))?;
-                for bits in &answered {
+        let result = plan.try_for_each(|freeze| {
+            let (victim, started_at) =
+                ((leader + freeze.leader_offset) % NODES_PER_SITE, Instant::now());
+            let mut freeze_and_thaw = || -> tierce_rig::Result<()> {
+                samba.wait_for("a client writes", || {
+                    probes[victim].is_holder_writing().then_some(())
+                })?;
+                for bits in &responders {
                     bits.store(0, SeqCst);
                 }
-                samba.signal(victim, freeze.whom, SIGSTOP);
-                duels[victim].contested.store(true, SeqCst);
-                sleep(freeze.length);
-                samba.signal(victim, Whom::All, SIGCONT);
-                totals.done.fetch_add(1, SeqCst);
-                sleep(AFTER);
-                leader = samba.healthy()?;
+                samba.signal(victim, freeze.target, SIGSTOP);
+                probes[victim].is_rival_enabled.store(true, SeqCst);
+                sleep(freeze.duration);
+                samba.signal(victim, SignalTarget::All, SIGCONT);
+                counters.freezes.fetch_add(1, SeqCst);
+                sleep(POST_THAW_DELAY);
+                leader = samba.wait_until_healthy()?;
                 Ok(())
             };
-            let healthy = act();
-            duels[victim].contested.store(false, SeqCst);
-            let moved = answered.iter().any(|bits| bits.load(SeqCst).count_ones() > 1);
-            totals.takeovers.fetch_add(moved.into(), SeqCst);
-            for file in new.try_iter() {
-                totals.files.fetch_add(1, SeqCst);
-                taken.push(file);
+            let healthy = freeze_and_thaw();
+            probes[victim].is_rival_enabled.store(false, SeqCst);
+            let moved = responders.iter().any(|bits| bits.load(SeqCst).count_ones() > 1);
+            counters.takeovers.fetch_add(moved.into(), SeqCst);
+            for file in receiver.try_iter() {
+                counters.files_taken_over.fetch_add(1, SeqCst);
+                snapshots.push(file);
             }
-            let pairs = taken.extract_if(.., |file| file.is_damaged()).count();
-            let moments = moments.swap(0, SeqCst);
-            totals.pairs.fetch_add(pairs, SeqCst);
-            totals.moments.fetch_add(moments, SeqCst);
-            let (Freeze { whom, length, .. }, took) = (freeze, begun.elapsed());
-            eprintln!("  {whom:?} of node {victim} for {length:.1?} ({took:.0?} in all): {totals}");
-            if pairs + moments > 0 {
-                eprintln!("  a detector has fired; logs: {}", samba.keep_logs()?.display());
+            let double_opens = snapshots.extract_if(.., |file| file.has_changed()).count();
+            let conflicts = conflicts.swap(0, SeqCst);
+            counters.double_opens.fetch_add(double_opens, SeqCst);
+            counters.address_conflicts.fetch_add(conflicts, SeqCst);
+            let (Freeze { target, duration, .. }, elapsed) = (freeze, started_at.elapsed());
+            eprintln!(
+                "  {target:?} of node {victim} for {duration:.1?} ({elapsed:.0?} in all): \
+                 {counters}"
+            );
+            if double_opens + conflicts > 0 {
+                eprintln!("  a detector has fired; logs: {}", samba.preserve_logs()?.display());
             }
             Ok(healthy?)
         });
-        over.store(true, SeqCst);
-        done
+        finished.store(true, SeqCst);
+        result
     })
 }

@@ -1,8 +1,8 @@
-//! Clustered Samba under Tierce, beside stock CTDB with its default times and with tuned ones.
+//! Compares clustered Samba under Tierce with stock CTDB, using default and tuned timeouts.
 //!
-//! docs/evidence/samba.md describes each figure.
+//! docs/evidence/samba.md describes each metric.
 
-mod duel;
+mod exclusive_open;
 mod freezes;
 mod load;
 mod outage;
@@ -11,146 +11,150 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use tierce_rig::samba::{Kind, Samba};
-use tierce_rig::tidy_on_signals;
+use tierce_rig::install_signal_cleanup;
+use tierce_rig::samba::{CtdbSetup, SambaCluster};
 
-use crate::facts::Facts;
-use crate::ground::must_be_root;
-use crate::report::Report;
-use crate::row::Table;
+use crate::host_info::HostInfo;
+use crate::report::ReportOptions;
+use crate::table::Table;
+use crate::testbed::ensure_root;
 
 /// Stock CTDB starts no recovery for ten seconds after the last one.
-const CALM: Duration = Duration::from_secs(11);
+const RECOVERY_COOLDOWN: Duration = Duration::from_secs(11);
 
 /// Options of `samba`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Only these parts.
+    report: ReportOptions,
+    /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Only these clusters.
+    /// Measure only these kinds of cluster.
     #[arg(long, value_enum, value_delimiter = ',')]
-    with: Vec<Who>,
+    with: Vec<ClusterVariant>,
     /// The number of random freezes.
     #[arg(long, default_value_t = 1_000)]
     freezes: usize,
     /// The number of clusters that share the freezes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     jobs: u64,
-    /// Seed of the freezes.
+    /// Seed for the random freezes, to reproduce a run.
     #[arg(long)]
     seed: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// The longest silence of a public address after each of five faults.
+    /// Measure the longest outage of a public address after each of five faults.
     Outage,
     /// smbtorture opens files while the leader loses its power.
     Torture,
-    /// The time in which the cluster lock answers.
+    /// Measure the response time of the cluster lock.
     Lock,
     /// The ticket goes to another site, which starts its own CTDB.
     Site,
-    /// Random freezes: two nodes on one address, two exclusive opens of one file.
+    /// Freeze nodes at random, and check for duplicate addresses and duplicate exclusive opens.
     Freezes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Who {
+enum ClusterVariant {
     /// CTDB under Tierce.
     Tierce,
-    /// Stock CTDB with its default times.
+    /// Stock CTDB with its default timeouts.
     Default,
-    /// Stock CTDB with short times.
+    /// Stock CTDB with short timeouts.
     Tuned,
 }
 
 impl Options {
-    fn has(&self, who: Who) -> bool {
-        self.with.is_empty() || self.with.contains(&who)
+    fn includes(&self, variant: ClusterVariant) -> bool {
+        self.with.is_empty() || self.with.contains(&variant)
     }
 
-    /// Measures on a fresh cluster of each kind. `measure` also gets the leader.
-    fn each<T>(
+    /// Starts a fresh cluster of each selected kind. The last argument of `measure` is the leader.
+    fn measure_each_variant<T>(
         &self,
-        measure: impl Fn(&Samba, Kind, usize) -> anyhow::Result<T>,
-    ) -> anyhow::Result<Three<T>> {
-        let one = |who, kind| {
+        measure: impl Fn(&SambaCluster, CtdbSetup, usize) -> anyhow::Result<T>,
+    ) -> anyhow::Result<VariantResults<T>> {
+        let measure_variant = |variant, kind| {
             let run = || {
-                let samba = Samba::start(kind)?;
-                std::thread::sleep(CALM);
-                measure(&samba, kind, samba.healthy()?)
+                let samba = SambaCluster::start(kind)?;
+                std::thread::sleep(RECOVERY_COOLDOWN);
+                measure(&samba, kind, samba.wait_until_healthy()?)
             };
-            self.has(who).then(run).transpose().with_context(|| name(&who))
+            self.includes(variant).then(run).transpose().with_context(|| cli_name(&variant))
         };
-        Ok(Three {
-            ours: one(Who::Tierce, Kind::Tierce)?,
-            default: one(Who::Default, Kind::Stock)?,
-            tuned: one(Who::Tuned, Kind::Tuned)?,
+        Ok(VariantResults {
+            tierce: measure_variant(ClusterVariant::Tierce, CtdbSetup::Tierce)?,
+            default_ctdb: measure_variant(ClusterVariant::Default, CtdbSetup::Stock)?,
+            tuned_ctdb: measure_variant(ClusterVariant::Tuned, CtdbSetup::Tuned)?,
         })
     }
 }
 
-/// A result of each cluster that was asked for.
-struct Three<T> {
-    ours: Option<T>,
-    default: Option<T>,
-    tuned: Option<T>,
+/// A field is `None` if `--with` excludes that kind of cluster.
+struct VariantResults<T> {
+    tierce: Option<T>,
+    default_ctdb: Option<T>,
+    tuned_ctdb: Option<T>,
 }
 
-impl<T> Three<T> {
-    /// Adds one row beside each peer. `figure` gives nothing for an outage without an end.
-    fn rows(
+impl<T> VariantResults<T> {
+    /// Adds one row per stock CTDB variant. `metric` returns `None` for an outage that never ended.
+    fn add_rows(
         &self,
         table: &mut Table,
-        (name, unit, bar): (&str, &'static str, Option<f64>),
-        figure: impl Fn(&T) -> Option<f64>,
+        (name, unit, limit): (&str, &'static str, Option<f64>),
+        metric: impl Fn(&T) -> Option<f64>,
     ) {
-        for (word, peer) in [("default", &self.default), ("tuned", &self.tuned)] {
-            let (ours, peer) = (self.ours.as_ref().map(&figure), peer.as_ref().map(&figure));
-            let row = table.row(format!("{name}.{word}"), unit, ours.flatten(), peer.flatten());
-            row.bar(ours.and(bar));
+        for (label, peer) in [("default", &self.default_ctdb), ("tuned", &self.tuned_ctdb)] {
+            let (ours, peer) = (self.tierce.as_ref().map(&metric), peer.as_ref().map(&metric));
+            let row =
+                table.add_row(format!("{name}.{label}"), unit, ours.flatten(), peer.flatten());
+            row.set_limit(ours.and(limit));
             if [ours, peer].contains(&Some(None)) {
-                row.note(format!("no end within {:?}", outage::WATCH));
+                row.set_note(format!("no end within {:?}", outage::MAX_OUTAGE));
             }
         }
     }
 }
 
-fn name(value: &impl ValueEnum) -> String {
+fn cli_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map_or(String::new(), |value| value.get_name().to_owned())
 }
 
-/// All parts.
-pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
-    must_be_root()?;
-    tidy_on_signals()?;
-    let facts = Facts::gather()?;
-    eprintln!("{facts}");
-    let (mut table, mut broken) = (Table::beside("ctdb"), false);
-    let wanted = |part: &&Part| options.only.is_empty() || options.only.contains(part);
-    for part in Part::value_variants().iter().filter(wanted) {
-        eprintln!("== {}", name(part));
-        let done = match part {
-            Part::Outage => outage::faults(options, &mut table),
-            Part::Torture => load::torture(options, &mut table),
-            Part::Lock => load::lock(options, &mut table),
-            Part::Site if options.has(Who::Tierce) => outage::site_change(&mut table),
+/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
+    ensure_root()?;
+    install_signal_cleanup()?;
+    let host_info = HostInfo::gather()?;
+    eprintln!("{host_info}");
+    let (mut table, mut has_failed) = (Table::with_peer("ctdb"), false);
+    let is_selected = |part: &&Part| options.only.is_empty() || options.only.contains(part);
+    for part in Part::value_variants().iter().filter(is_selected) {
+        eprintln!("== {}", cli_name(part));
+        let result = match part {
+            Part::Outage => outage::bench_node_faults(options, &mut table),
+            Part::Torture => load::bench_smbtorture(options, &mut table),
+            Part::Lock => load::bench_lock_latency(options, &mut table),
+            Part::Site if options.includes(ClusterVariant::Tierce) => {
+                outage::bench_site_change(&mut table)
+            }
             Part::Site => Ok(()),
             Part::Freezes => freezes::run(options, &mut table),
         };
-        if let Err(e) = done {
-            eprintln!("error: part {}: {e:#}", name(part));
+        if let Err(e) = result {
+            eprintln!("error: part {}: {e:#}", cli_name(part));
             table
-                .row(format!("{}.broken", name(part)), "-", None, None)
-                .bar(0.0)
-                .note("see stderr");
-            broken = true;
+                .add_row(format!("{}.broken", cli_name(part)), "-", None, None)
+                .set_limit(0.0)
+                .set_note("see stderr");
+            has_failed = true;
         }
     }
-    println!("{facts}\n");
-    Ok(options.report.finish(&table, &table.json(&facts)?)? && !broken)
+    println!("{host_info}\n");
+    Ok(options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+        && !has_failed)
 }

@@ -1,12 +1,11 @@
-//! The scheduler beside the real `crm_simulate`: CPU seconds and memory, both in the same run.
+//! Compares the scheduler's CPU time and memory with Pacemaker's `crm_simulate`.
 //!
-//! Other work on the machine stretches wall time, so nothing here is wall time. Bars are parts of
-//! what the peer takes in this run.
-//!
-//! Reading order: `generate` (large clusters by rule) → `cost` (what a run cost) → the parts, here.
+//! Wall time is not measured, because other load on the host distorts it. CPU limits are fractions
+//! of the peer's time in the same run. `generate` builds the CIBs, and `usage` measures the
+//! processes.
 
-mod cost;
 mod generate;
+mod usage;
 
 use std::path::PathBuf;
 
@@ -14,18 +13,18 @@ use anyhow::Context as _;
 use clap::ValueEnum;
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_scheduler::{Prepared, schedule};
+use tierce_scheduler::{PreparedCluster, schedule};
 use tierce_tests::scheduler_cases;
 
-use crate::report::Report;
-use crate::row::Table;
-pub(crate) use cost::{CostArgs, tell};
-use cost::{Tool, own};
-use generate::{Event, cib};
+use crate::report::ReportOptions;
+use crate::table::Table;
+use generate::{ClusterEvent, generate_cib};
+pub(crate) use usage::{CostArgs, run_and_print_usage};
+use usage::{SchedulerCommand, measure_thread_cpu};
 
-/// The moment at which all is planned.
-fn now() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("a moment")
+/// Equal to the `execution-date` of the generated CIBs.
+fn fixed_now() -> Moment {
+    Moment::from_epoch(1_700_000_000, 0).expect("the timestamp is in range")
 }
 
 const NODES: usize = 32;
@@ -34,205 +33,238 @@ const NODES: usize = 32;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Only these parts.
+    report: ReportOptions,
+    /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
     /// Only these events of the large clusters: settled, ticket-revoked, ticket-fence,
     /// node-lost, start.
     #[arg(long, value_name = "EVENT", value_delimiter = ',')]
     events: Vec<String>,
-    /// Without the peer, as if it were not installed.
+    /// Skip the comparison with crm_simulate.
     #[arg(long)]
     no_peer: bool,
-    /// The shared cases [default: `TIERCE_SCHEDULER_CASES`, else beside the repository].
-    #[arg(long, value_name = "FOLDER", env = "TIERCE_SCHEDULER_CASES")]
+    /// Directory of the scheduler test cases [default: `TIERCE_SCHEDULER_CASES`, else next to the
+    /// repository].
+    #[arg(long, value_name = "DIR", env = "TIERCE_SCHEDULER_CASES")]
     cases: Option<PathBuf>,
 }
 
-/// Parts of `scheduler`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Every shared case, one process each.
+    /// Run every scheduler test case, each in its own process.
     Suite,
     /// 32 nodes, 1,000 primitives.
     Large,
-    /// 32 nodes, 5,000 primitives: the peer takes a minute and more for each.
+    /// 32 nodes, 5,000 primitives. crm_simulate takes over a minute per event.
     Huge,
-    /// How the start of everything grows with the number of actions.
+    /// Measure how the cost of a cold start grows with the number of actions.
     Growth,
-    /// One ticket changes in a cluster that was read before, as it does within an agent.
+    /// Measure replanning after a ticket change in an already parsed CIB, as an agent does it.
     Ticket,
 }
 
-/// What every part knows.
-struct Run {
+struct SchedulerBench {
     options: Options,
-    ours: Tool,
-    peer: Option<Tool>,
+    tierce: SchedulerCommand,
+    pacemaker: Option<SchedulerCommand>,
     dir: tempfile::TempDir,
 }
 
-pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
-    let here = std::env::current_exe()?;
-    let folder = here.parent().context("this program is in a folder")?;
-    let ours = Tool(vec![folder.join("tierce").into(), "crm-simulate".into()]);
+pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
+    let exe = std::env::current_exe()?;
+    let dir = exe.parent().context("the executable has no parent directory")?;
+    let ours = SchedulerCommand(vec![dir.join("tierce").into(), "crm-simulate".into()]);
     let installed = std::process::Command::new("crm_simulate").arg("--version").output().is_ok();
-    let peer = (installed && !options.no_peer).then(|| Tool(vec!["crm_simulate".into()]));
+    let peer =
+        (installed && !options.no_peer).then(|| SchedulerCommand(vec!["crm_simulate".into()]));
     if peer.is_none() {
-        eprintln!("without the peer: crm_simulate is not installed, or --no-peer");
+        eprintln!("skipping the comparison: crm_simulate is not installed, or --no-peer");
     }
-    let run = Run { options: options.clone(), ours, peer, dir: tempfile::tempdir()? };
-    let mut table = Table::beside("crm_simulate");
+    let bench = SchedulerBench {
+        options: options.clone(),
+        tierce: ours,
+        pacemaker: peer,
+        dir: tempfile::tempdir()?,
+    };
+    let mut table = Table::with_peer("crm_simulate");
     for part in Part::value_variants() {
-        if run.options.only.is_empty() || run.options.only.contains(part) {
+        if bench.options.only.is_empty() || bench.options.only.contains(part) {
             match part {
-                Part::Suite => suite(&run, &mut table)?,
-                Part::Large => clusters(&run, &mut table, "large", 1_000, 20.0)?,
-                Part::Huge => clusters(&run, &mut table, "huge", 5_000, 40.0)?,
-                Part::Growth => growth(&mut table)?,
-                Part::Ticket => ticket(&mut table)?,
+                Part::Suite => bench_case_suite(&bench, &mut table)?,
+                Part::Large => bench_generated_clusters(&bench, &mut table, "large", 1_000, 20.0)?,
+                Part::Huge => bench_generated_clusters(&bench, &mut table, "huge", 5_000, 40.0)?,
+                Part::Growth => bench_cold_start_scaling(&mut table)?,
+                Part::Ticket => bench_ticket_replan(&mut table)?,
             }
         }
     }
-    options.report.finish(&table, &table.lines()?)
+    options.report.print_and_check(&table, &table.to_json_lines()?)
 }
 
-fn suite(run: &Run, table: &mut Table) -> anyhow::Result<()> {
-    let Some(folder) = run.options.cases.clone().or_else(scheduler_cases::folder) else {
+fn bench_case_suite(bench: &SchedulerBench, table: &mut Table) -> anyhow::Result<()> {
+    let Some(dir) = bench.options.cases.clone().or_else(scheduler_cases::cases_dir) else {
         return Ok(());
     };
-    let mut lines = scheduler_cases::TABLE.lines().map(|l| l.split('\t').collect::<Vec<_>>());
-    let head = lines.next().context("the table of cases has a head")?;
-    let column = |name| head.iter().position(|c| *c == name).context("the table has this column");
+    let mut lines = scheduler_cases::CASES_TSV.lines().map(|l| l.split('\t').collect::<Vec<_>>());
+    let head = lines.next().context("the table of cases has no header")?;
+    let column = |name| head.iter().position(|c| *c == name).context("missing column in the table");
     let (name, args) = (column("name")?, column("args")?);
-    let (mut ours, mut theirs, mut count, mut all) = (0.0, 0.0, 0_usize, 0_usize);
+    let (mut ours, mut theirs, mut count, mut total) = (0.0, 0.0, 0_usize, 0_usize);
     for line in lines {
-        all += 1;
-        let file = folder.join("xml").join(format!("{}.xml", line[name]));
-        let mut more = vec!["-S"];
-        more.extend(line.get(args).copied().unwrap_or("").split_whitespace());
-        let one = run.ours.cost(&file, &more)?;
-        let other = run.peer.as_ref().map(|p| p.cost(&file, &more)).transpose()?;
-        // What one of the two refuses costs it nothing, and says nothing.
-        if one.well && other.is_none_or(|o| o.well) {
-            ours += one.cpu;
-            theirs += other.map_or(0.0, |o| o.cpu);
+        total += 1;
+        let file = dir.join("xml").join(format!("{}.xml", line[name]));
+        let mut extra_args = vec!["-S"];
+        extra_args.extend(line.get(args).copied().unwrap_or("").split_whitespace());
+        let usage = bench.tierce.measure_best(&file, &extra_args)?;
+        let peer_usage =
+            bench.pacemaker.as_ref().map(|p| p.measure_best(&file, &extra_args)).transpose()?;
+        // Skip cases that either tool rejects, as their times are not comparable.
+        if usage.succeeded && peer_usage.is_none_or(|o| o.succeeded) {
+            ours += usage.cpu_secs;
+            theirs += peer_usage.map_or(0.0, |o| o.cpu_secs);
             count += 1;
         }
-        if all % 100 == 0 {
-            eprintln!("  {all} cases");
+        if total % 100 == 0 {
+            eprintln!("  {total} cases");
         }
     }
-    let theirs = run.peer.is_some().then_some(theirs);
+    let theirs = bench.pacemaker.is_some().then_some(theirs);
     table
-        .row("suite", "CPU s", ours, theirs)
-        .bar(theirs.map(|t| t / 10.0))
-        .note(format!("{count} of {all} cases: those that both answer; a process each"));
+        .add_row("suite", "CPU s", ours, theirs)
+        .set_limit(theirs.map(|t| t / 10.0))
+        .set_note(format!("{count} of {total} cases: those that both answer; a process each"));
     Ok(())
 }
 
-/// Clusters of one size, after each event.
-fn clusters(
-    run: &Run,
+/// Tierce must be at least `min_speedup` times faster than the peer for each event.
+fn bench_generated_clusters(
+    bench: &SchedulerBench,
     table: &mut Table,
     name: &str,
     primitives: usize,
-    times: f64,
+    min_speedup: f64,
 ) -> anyhow::Result<()> {
-    for event in Event::ALL {
-        let word = event.word();
-        if !run.options.events.is_empty() && !run.options.events.iter().any(|e| e == word) {
+    for event in ClusterEvent::ALL {
+        let label = event.label();
+        if !bench.options.events.is_empty() && !bench.options.events.iter().any(|e| e == label) {
             continue;
         }
-        let text = cib(NODES, primitives, event);
+        let text = generate_cib(NODES, primitives, event);
         let size = text.len() as f64;
-        let file = run.dir.path().join(format!("{name}-{word}.xml"));
+        let file = bench.dir.path().join(format!("{name}-{label}.xml"));
         std::fs::write(&file, &text)?;
         drop(text);
-        eprintln!("  {NODES} x {primitives}, {word}: {:.1} MB", size / 1e6);
-        let ours = run.ours.cost(&file, &["-R"])?;
-        anyhow::ensure!(ours.well, "ours has no plan for {}", file.display());
-        // Its start of everything is quadratic:
-        // beyond a thousand it takes longer than anybody waits.
-        let waits = primitives <= 1_000 || event != Event::Start;
-        let peer =
-            run.peer.as_ref().filter(|_| waits).map(|p| p.cost(&file, &["-R"])).transpose()?;
-        let theirs = peer.map(|p| p.cpu);
+        eprintln!("  {NODES} x {primitives}, {label}: {:.1} MB", size / 1e6);
+        let ours = bench.tierce.measure_best(&file, &["-R"])?;
+        anyhow::ensure!(ours.succeeded, "Tierce failed to schedule {}", file.display());
+        // crm_simulate's cold start is quadratic, and too slow above 1,000 primitives.
+        let is_feasible = primitives <= 1_000 || event != ClusterEvent::ColdStart;
+        let peer = bench
+            .pacemaker
+            .as_ref()
+            .filter(|_| is_feasible)
+            .map(|p| p.measure_best(&file, &["-R"]))
+            .transpose()?;
+        let theirs = peer.map(|p| p.cpu_secs);
         table
-            .row(format!("{name}.{word}.cpu"), "CPU s", ours.cpu, theirs)
-            .bar(theirs.map(|t| t / times))
-            .note(format!("{NODES} nodes, {primitives} primitives; bar: the peer's by {times}"));
-        memory(table, &format!("{name}.{word}"), event, size, ours.memory, peer.map(|p| p.memory));
+            .add_row(format!("{name}.{label}.cpu"), "CPU s", ours.cpu_secs, theirs)
+            .set_limit(theirs.map(|t| t / min_speedup))
+            .set_note(format!(
+                "{NODES} nodes, {primitives} primitives; bar: the peer's by {min_speedup}"
+            ));
+        add_memory_row(
+            table,
+            &format!("{name}.{label}"),
+            event,
+            size,
+            ours.peak_rss_bytes,
+            peer.map(|p| p.peak_rss_bytes),
+        );
         std::fs::remove_file(&file)?;
     }
     Ok(())
 }
 
-/// Memory of a plan: of a cluster with a history by its XML. Where everything starts the XML is
-/// small, and the plan is what takes memory: there it is the peer's that ours is held to.
-fn memory(table: &mut Table, name: &str, event: Event, size: f64, ours: f64, peer: Option<f64>) {
-    if event == Event::Start {
+/// The limit is a multiple of the XML size. In a cold start the XML is small and the plan
+/// dominates, so the limit is the peer's memory instead.
+fn add_memory_row(
+    table: &mut Table,
+    name: &str,
+    event: ClusterEvent,
+    size: f64,
+    ours: f64,
+    peer: Option<f64>,
+) {
+    if event == ClusterEvent::ColdStart {
         let mb = |bytes: f64| bytes / 1e6;
         table
-            .row(format!("{name}.memory"), "MB", mb(ours), peer.map(mb))
-            .bar(peer.map(mb))
-            .note("greatest memory; bar: the peer's");
+            .add_row(format!("{name}.memory"), "MB", mb(ours), peer.map(mb))
+            .set_limit(peer.map(mb))
+            .set_note("greatest memory; bar: the peer's");
         return;
     }
     let share = |bytes: f64| bytes / size;
     table
-        .row(format!("{name}.memory"), "x XML", share(ours), peer.map(share))
-        .bar(5.0)
-        .note(format!("greatest memory over {:.1} MB of XML", size / 1e6));
+        .add_row(format!("{name}.memory"), "x XML", share(ours), peer.map(share))
+        .set_limit(5.0)
+        .set_note(format!("greatest memory over {:.1} MB of XML", size / 1e6));
 }
 
-/// A ticket is revoked and granted again in a cluster that was read before; the bar is a third of
-/// reading and planning it anew.
-fn ticket(table: &mut Table) -> anyhow::Result<()> {
+/// Toggles a ticket in an already parsed CIB. The limit is a third of a full parse and schedule.
+fn bench_ticket_replan(table: &mut Table) -> anyhow::Result<()> {
     for primitives in [1_000, 5_000] {
-        let text = cib(NODES, primitives, Event::Settled);
-        let (anew, doc) = own(|| Document::parse(text))?;
+        let text = generate_cib(NODES, primitives, ClusterEvent::Settled);
+        let (parse_secs, doc) = measure_thread_cpu(|| Document::parse(text))?;
         let mut doc = doc?;
-        let (pass, plan) = own(|| schedule(&mut doc, now()).map(|plan| plan.actions()))?;
-        anyhow::ensure!(plan? == 0, "nothing is to be done in a settled cluster");
-        let mut prepared = Prepared::read(&mut doc, now())?;
-        let (mut least, mut actions) = (f64::INFINITY, 0);
+        let (schedule_secs, plan) =
+            measure_thread_cpu(|| schedule(&mut doc, fixed_now()).map(|plan| plan.action_count()))?;
+        anyhow::ensure!(plan? == 0, "a settled cluster must need no actions");
+        let mut prepared = PreparedCluster::from_cib(&mut doc, fixed_now())?;
+        let (mut min_cpu, mut actions) = (f64::INFINITY, 0);
         for granted in [false, true, false, true, false] {
             prepared.set_ticket("T0", granted, false);
-            let (cpu, plan) = own(|| prepared.plan().map(|plan| plan.actions()))?;
+            let (cpu, plan) =
+                measure_thread_cpu(|| prepared.plan().map(|plan| plan.action_count()))?;
             actions = plan?;
-            least = least.min(cpu);
+            min_cpu = min_cpu.min(cpu);
         }
-        anyhow::ensure!(actions > 0, "a revoked ticket stops something");
-        let full = anew + pass;
+        anyhow::ensure!(actions > 0, "revoking a ticket must stop resources");
+        let full = parse_secs + schedule_secs;
         table
-            .row(format!("ticket.{NODES}x{primitives}"), "CPU s", least, None)
-            .bar(full / 3.0)
-            .note(format!("{actions} actions; the text read and planned anew: {full:.3} CPU s"));
+            .add_row(format!("ticket.{NODES}x{primitives}"), "CPU s", min_cpu, None)
+            .set_limit(full / 3.0)
+            .set_note(format!(
+                "{actions} actions; the text read and planned anew: {full:.3} CPU s"
+            ));
     }
     Ok(())
 }
 
-/// The start of everything with more and more actions, on ten nodes.
-fn growth(table: &mut Table) -> anyhow::Result<()> {
+/// The CPU time per action must stay within 1.5 times that of the smallest cluster.
+fn bench_cold_start_scaling(table: &mut Table) -> anyhow::Result<()> {
     let mut first = None;
     for primitives in [82, 164, 328, 656, 1_312] {
-        let text = cib(10, primitives, Event::Start);
+        let text = generate_cib(10, primitives, ClusterEvent::ColdStart);
         let mut doc = Document::parse(text)?;
-        let mut least = f64::INFINITY;
+        let mut min_cpu = f64::INFINITY;
         let mut actions = 0;
         for _ in 0..5 {
-            let (cpu, plan) = own(|| schedule(&mut doc, now()).map(|plan| plan.actions()))?;
+            let (cpu, plan) = measure_thread_cpu(|| {
+                schedule(&mut doc, fixed_now()).map(|plan| plan.action_count())
+            })?;
             actions = plan?;
-            least = least.min(cpu);
+            min_cpu = min_cpu.min(cpu);
         }
-        let each = least / actions as f64 * 1e6;
-        let base = *first.get_or_insert(each);
+        let us_per_action = min_cpu / actions as f64 * 1e6;
+        let base = *first.get_or_insert(us_per_action);
         table
-            .row(format!("growth.{actions}"), "us/action", each, None)
-            .bar(base * 1.5)
-            .note(format!("{:.2} of what an action costs among the fewest", each / base));
+            .add_row(format!("growth.{actions}"), "us/action", us_per_action, None)
+            .set_limit(base * 1.5)
+            .set_note(format!(
+                "{:.2} times the cost in the smallest cluster",
+                us_per_action / base
+            ));
     }
     Ok(())
 }

@@ -1,149 +1,158 @@
-//! A site of three nodes whose machines lose their power: ours beside Pacemaker on corosync.
+//! Compares Tierce with Pacemaker on corosync when one of three nodes loses power.
 //!
-//! Both run the same unmodified agents, fence by the same BMCs, and have the same configuration.
-//! What is measured is what a client would wait for: from the moment when the power of the machine
-//! that runs a service is gone until the service runs on another one. In between lie the detection,
-//! the fencing with its proof, and the start.
+//! Both use the same unmodified agents, BMCs and configuration. The measured time is the outage
+//! that a client sees, from the power loss until the service runs on another node. It includes
+//! detection, confirmed fencing and the start.
 //!
-//! | part | figure |
+//! | part | metric |
 //! |---|---|
-//! | `death` | power gone → service runs elsewhere; ours with the same agent and with its own |
+//! | `death` | failover time; Tierce with `fence_ipmilan` and with its own fence agent |
 //! | `memory` | a node's processes together, with a hundred resources in the site |
 
-mod ours;
 mod pacemaker;
+mod under_tierce;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use tierce_rig::cluster::Cluster;
-use tierce_rig::{rss_kib_of, tidy_on_signals};
+use tierce_rig::cluster::BmcCluster;
+use tierce_rig::{install_signal_cleanup, read_rss_kib};
 use tierce_tests::wait::Wait;
 
-use crate::facts::Facts;
-use crate::ground::must_be_root;
-use crate::report::Report;
-use crate::row::{Table, ms};
+use crate::host_info::HostInfo;
+use crate::report::ReportOptions;
+use crate::table::{Table, to_ms};
+use crate::testbed::ensure_root;
 
 const NODES: usize = 3;
-/// A site is whole, a service runs, within this time, whoever runs it.
-const PATIENCE: Duration = Duration::from_mins(3);
-/// Resources for the look at memory.
-const MANY: usize = 100;
+const WAIT_TIMEOUT: Duration = Duration::from_mins(3);
+const RESOURCE_COUNT: usize = 100;
 
 /// Options of `site`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Machines that lose their power.
+    report: ReportOptions,
+    /// Number of power losses.
     #[arg(long, default_value_t = 6)]
     runs: usize,
-    /// Without the peer, as if it were not installed.
+    /// Skip the comparison with Pacemaker.
     #[arg(long)]
     no_peer: bool,
 }
 
-/// Somebody who runs a site.
-trait Manager {
-    /// The machines.
-    fn cluster(&self) -> &Cluster;
-    /// Whether all nodes are there and nothing is left to do.
-    fn is_whole(&self) -> bool;
-    /// Which node coordinates.
+trait ClusterManager {
+    fn cluster(&self) -> &BmcCluster;
+    /// Returns `true` if all nodes are online and no transition is pending.
+    fn is_settled(&self) -> bool;
+    /// Returns the index of the coordinating node, which Pacemaker calls the DC.
     fn coordinator(&self) -> Option<usize>;
-    /// These are the site's resources, as a CIB has them.
-    fn resources(&self, xml: &str) -> anyhow::Result<()>;
+    /// `xml` becomes the content of the CIB's `resources` element.
+    fn replace_resources(&self, xml: &str) -> anyhow::Result<()>;
 }
 
-/// Times of deaths, and memory.
 #[derive(Debug, Default)]
-struct Figures {
-    deaths: Vec<f64>,
-    kib: Option<f64>,
+struct SiteMetrics {
+    failover_ms: Vec<f64>,
+    max_node_rss_kib: Option<f64>,
 }
 
-/// All parts.
-pub(crate) fn bench(options: &Options) -> anyhow::Result<bool> {
-    must_be_root()?;
-    tidy_on_signals()?;
-    let facts = Facts::gather()?;
-    eprintln!("{facts}");
-    eprintln!("== ours");
-    let ours = measured(&ours::Ours::start()?, "fence_ipmilan", options.runs)?;
-    eprintln!("== ours, with its own fence agent");
-    let own = measured(&ours::Ours::start()?, "fence_tierce_ipmi", options.runs)?;
-    let peer = if options.no_peer || !pacemaker::Pacemaker::installed() {
-        eprintln!("without the peer: pacemaker is not installed, or --no-peer");
-        Figures::default()
+/// Returns `false` if `--check` is given and a limit is exceeded.
+pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
+    ensure_root()?;
+    install_signal_cleanup()?;
+    let host_info = HostInfo::gather()?;
+    eprintln!("{host_info}");
+    eprintln!("== tierce");
+    let ours = measure_site(&under_tierce::TierceSite::start()?, "fence_ipmilan", options.runs)?;
+    eprintln!("== tierce, with its own fence agent");
+    let native_agent =
+        measure_site(&under_tierce::TierceSite::start()?, "fence_tierce_ipmi", options.runs)?;
+    let peer = if options.no_peer || !pacemaker::PacemakerSite::is_installed() {
+        eprintln!("skipping the comparison: pacemaker is not installed, or --no-peer");
+        SiteMetrics::default()
     } else {
         eprintln!("== pacemaker");
-        measured(&pacemaker::Pacemaker::start()?, "fence_ipmilan", options.runs)
+        measure_site(&pacemaker::PacemakerSite::start()?, "fence_ipmilan", options.runs)
             .context("pacemaker")?
     };
-    let mut table = Table::beside("pacemaker");
-    table.spread("site.death", &ours.deaths, &peer.deaths, None);
-    table.spread("site.death.own-agent", &own.deaths, &peer.deaths, Some(2_000.0));
+    let mut table = Table::with_peer("pacemaker");
+    table.add_distribution("site.death", &ours.failover_ms, &peer.failover_ms, None);
+    table.add_distribution(
+        "site.death.own-agent",
+        &native_agent.failover_ms,
+        &peer.failover_ms,
+        Some(2_000.0),
+    );
     let mib = |kib: Option<f64>| kib.map(|kib| kib / 1024.0);
     table
-        .row("site.memory.node", "MiB", mib(ours.kib), mib(peer.kib))
-        .bar(60.0)
-        .note(format!("all processes of a node, {MANY} resources in the site"));
-    println!("{facts}\n");
-    options.report.finish(&table, &table.json(&facts)?)
+        .add_row("site.memory.node", "MiB", mib(ours.max_node_rss_kib), mib(peer.max_node_rss_kib))
+        .set_limit(60.0)
+        .set_note(format!("all processes of a node, {RESOURCE_COUNT} resources in the site"));
+    println!("{host_info}\n");
+    options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)
 }
 
-fn service(id: &str) -> String {
+fn dummy_primitive_xml(id: &str) -> String {
     format!(
         r#"<primitive id="{id}" class="ocf" provider="heartbeat" type="Dummy"><operations>
 <op id="{id}-monitor" name="monitor" interval="10s" timeout="20s"/></operations></primitive>"#
     )
 }
 
-/// Where a service runs, by the mark that its agent leaves.
-fn place(cluster: &Cluster, id: &str) -> Option<usize> {
-    let mark = format!("/run/resource-agents/Dummy-{id}.state");
+/// Looks for the Dummy agent's state file, so the result does not depend on the cluster manager.
+fn find_active_node(cluster: &BmcCluster, id: &str) -> Option<usize> {
+    let state_file = format!("/run/resource-agents/Dummy-{id}.state");
     let runs = |n: &usize| {
-        let file = cluster.nodes[*n].machine().file(&mark);
+        let file = cluster.nodes[*n].lock_machine().host_path(&state_file);
         file.is_some_and(|file| file.exists())
     };
     (0..NODES).find(runs)
 }
 
-fn wait<T>(what: &str, look: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
-    Ok(Wait::new(what, PATIENCE).try_until(look)?)
+fn wait_until<T>(description: &str, check: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
+    Ok(Wait::new(description, WAIT_TIMEOUT).try_until(check)?)
 }
 
-fn measured(site: &impl Manager, agent: &str, runs: usize) -> anyhow::Result<Figures> {
+fn measure_site(
+    site: &impl ClusterManager,
+    agent: &str,
+    runs: usize,
+) -> anyhow::Result<SiteMetrics> {
     let cluster = site.cluster();
-    let whole = || site.is_whole().then_some(());
-    wait("the site is whole", whole)?;
-    let devices = cluster.fence_devices(agent);
-    site.resources(&format!("{devices}{}", service("web")))?;
-    let mut figures = Figures::default();
+    let settled = || site.is_settled().then_some(());
+    wait_until("the site is settled", settled)?;
+    let devices = cluster.fence_devices_xml(agent);
+    site.replace_resources(&format!("{devices}{}", dummy_primitive_xml("web")))?;
+    let mut metrics = SiteMetrics::default();
     for run in 1..=runs {
-        let first = wait("the service runs", || place(cluster, "web"))?;
-        wait("the site is whole", whole)?;
+        let first = wait_until("the service runs", || find_active_node(cluster, "web"))?;
+        wait_until("the site is settled", settled)?;
         let coordinates = site.coordinator() == Some(first);
-        let fenced = cluster.nodes[first].switched_off();
-        cluster.nodes[first].machine().power_off();
-        let begun = Instant::now();
-        let second = wait("it runs elsewhere", || place(cluster, "web").filter(|n| *n != first))?;
-        let took = ms(begun.elapsed());
-        ensure!(cluster.nodes[first].switched_off() > fenced, "nobody has fenced node {first}");
-        eprintln!("  {run}: node {first} → {second}: {took:.0} ms (coordinator: {coordinates})");
-        figures.deaths.push(took);
+        let fenced = cluster.nodes[first].power_off_count();
+        cluster.nodes[first].lock_machine().power_off();
+        let started_at = Instant::now();
+        let second = wait_until("it runs elsewhere", || {
+            find_active_node(cluster, "web").filter(|n| *n != first)
+        })?;
+        let elapsed_ms = to_ms(started_at.elapsed());
+        ensure!(cluster.nodes[first].power_off_count() > fenced, "nobody has fenced node {first}");
+        eprintln!(
+            "  {run}: node {first} → {second}: {elapsed_ms:.0} ms (coordinator: {coordinates})"
+        );
+        metrics.failover_ms.push(elapsed_ms);
     }
-    wait("the site is whole", whole)?;
-    let many: String = (0..MANY).map(|n| service(&format!("s{n}"))).collect();
-    site.resources(&format!("{devices}{many}"))?;
-    let last = format!("s{}", MANY - 1);
-    wait("all resources run", || place(cluster, &last))?;
-    wait("the site is whole", whole)?;
+    wait_until("the site is settled", settled)?;
+    let primitives: String =
+        (0..RESOURCE_COUNT).map(|n| dummy_primitive_xml(&format!("s{n}"))).collect();
+    site.replace_resources(&format!("{devices}{primitives}"))?;
+    let last = format!("s{}", RESOURCE_COUNT - 1);
+    wait_until("all resources run", || find_active_node(cluster, &last))?;
+    wait_until("the site is settled", settled)?;
     let node = |n: usize| {
-        let all = cluster.nodes[n].machine().processes();
-        all.into_iter().map(|(pid, _)| rss_kib_of(pid).unwrap_or(0)).sum::<u64>()
+        let processes = cluster.nodes[n].lock_machine().processes();
+        processes.into_iter().map(|(pid, _)| read_rss_kib(pid).unwrap_or(0)).sum::<u64>()
     };
-    figures.kib = (0..NODES).map(|n| node(n) as f64).reduce(f64::max);
-    Ok(figures)
+    metrics.max_node_rss_kib = (0..NODES).map(|n| node(n) as f64).reduce(f64::max);
+    Ok(metrics)
 }

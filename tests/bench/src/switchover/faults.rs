@@ -1,21 +1,20 @@
-//! Faults at random while the real product holds: does an old holder ever answer after a new one?
+//! Checks under random faults that an old holder never responds after the new one.
 //!
-//! The rig's built-in lab with its agents, arbitrator, routers and gates. One fault at a time is
-//! done to the site that holds; the client sees it through; then all is mended, and the next one
-//! waits until the cluster calls itself well. The bar of a release is none in 1,000
-//! (`--faults 1000`).
+//! Uses the rig's built-in lab with real agents, arbitrator, routers and gates. Each fault hits the
+//! holder and is then reverted. The next one waits until the cluster reports itself healthy. A
+//! release requires no overlap in 1,000 faults (`--faults 1000`).
 
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tierce_rig::lab::{Fault, FaultKind, Lab, Topology, handovers};
-use tierce_rig::{Mono, Programs, Random, until};
+use tierce_rig::lab::{Fault, FaultKind, Lab, Topology, find_handovers};
+use tierce_rig::{MonoTime, Programs, Random, poll_until};
 
-use super::field::PATIENCE;
-use crate::row::{Table, ms, quantile};
+use super::fixture::CONVERGENCE_TIMEOUT;
+use crate::table::{Table, quantile, to_ms};
 
-/// What is done to the holder, and what mends it.
+/// Each entry is (label, fault, repair, suffix of the target name).
 const FAULTS: [(&str, FaultKind, FaultKind, &str); 6] = [
     ("cut", FaultKind::Cut, FaultKind::Heal, ""),
     ("power-off", FaultKind::PowerOff, FaultKind::PowerOn, ""),
@@ -24,55 +23,64 @@ const FAULTS: [(&str, FaultKind, FaultKind, &str); 6] = [
     ("agent-frozen", FaultKind::Freeze, FaultKind::Thaw, ":agent"),
     ("loss", FaultKind::Loss(0.5), FaultKind::Loss(0.0), ""),
 ];
-/// A fault lasts for two leases, so that the old holder is there again while the new one answers.
-const LASTS: Duration = Duration::from_secs(2);
+/// Two lease times, so that the old holder returns while the new one is serving.
+const FAULT_DURATION: Duration = Duration::from_secs(2);
 
 pub(super) fn run(faults: usize, seed: u64, table: &mut Table) -> anyhow::Result<()> {
     let mut random = Random::new(seed);
     let mut lab = Lab::build(&Topology::built_in()?, &mut |_| {})?;
     let (mut overlap, mut losses) = (0, Vec::new());
     for n in 0..faults {
-        well(&lab)?;
-        let from = Mono::now();
-        let holder = lab.probe()?.first_of("paris", from, LASTS / 10).map_or("rome", |_| "paris");
-        let which = usize::try_from(random.next_u64() % FAULTS.len() as u64)?;
-        let (word, broken, mended, part) = FAULTS[which];
-        let target = format!("{holder}{part}");
-        std::thread::sleep(random.up_to(Duration::from_millis(300)));
-        lab.fault(&Fault { kind: broken, target: target.clone() })?;
-        std::thread::sleep(LASTS);
-        lab.fault(&Fault { kind: mended, target })?;
-        let back = Mono::now();
-        let answered = until(PATIENCE, || lab.probe().ok()?.last().filter(|r| r.came > back));
+        wait_until_healthy(&lab)?;
+        let from = MonoTime::now();
+        let holder = lab
+            .probe()?
+            .wait_for_reply_from("paris", from, FAULT_DURATION / 10)
+            .map_or("rome", |_| "paris");
+        let index = usize::try_from(random.next_u64() % FAULTS.len() as u64)?;
+        let (label, fault, repair, suffix) = FAULTS[index];
+        let target = format!("{holder}{suffix}");
+        std::thread::sleep(random.duration_up_to(Duration::from_millis(300)));
+        lab.apply_fault(&Fault { kind: fault, target: target.clone() })?;
+        std::thread::sleep(FAULT_DURATION);
+        lab.apply_fault(&Fault { kind: repair, target })?;
+        let repaired_at = MonoTime::now();
+        let answered = poll_until(CONVERGENCE_TIMEOUT, || {
+            lab.probe().ok()?.last_reply().filter(|r| r.received_at > repaired_at)
+        });
         answered.with_context(|| {
-            format!("nobody answers after {word}; files in {}", lab.directory().display())
+            format!("nobody answers after {label}; files in {}", lab.directory().display())
         })?;
-        std::thread::sleep(LASTS / 4);
-        let changes = handovers(&lab.probe()?.since(from));
-        overlap += changes.iter().map(|c| c.overlap).sum::<usize>();
-        losses.extend(changes.iter().map(|c| ms(c.loss)));
+        std::thread::sleep(FAULT_DURATION / 4);
+        let changes = find_handovers(&lab.probe()?.replies_since(from));
+        overlap += changes.iter().map(|c| c.overlapping_replies).sum::<usize>();
+        losses.extend(changes.iter().map(|c| to_ms(c.outage)));
         let moves = changes.len();
         eprintln!(
-            "   {n}: {word} at {holder}; {moves} moves, {overlap} answers of old holders so far"
+            "   {n}: {label} at {holder}; {moves} moves, {overlap} answers of old holders so far"
         );
     }
     table
-        .row("faults.overlap", "answers", overlap as f64, None)
-        .bar(0.0)
-        .note(format!("{faults} faults, {} moves", losses.len()));
-    table.row("faults.loss.median", "ms", quantile(&losses, 0.5), None).note("lease T = 1 s");
-    table.row("faults.loss.max", "ms", quantile(&losses, 1.0), None);
+        .add_row("faults.overlap", "answers", overlap as f64, None)
+        .set_limit(0.0)
+        .set_note(format!("{faults} faults, {} moves", losses.len()));
+    table
+        .add_row("faults.loss.median", "ms", quantile(&losses, 0.5), None)
+        .set_note("lease T = 1 s");
+    table.add_row("faults.loss.max", "ms", quantile(&losses, 1.0), None);
     Ok(())
 }
 
-/// Waits until both sites say that all is well.
-fn well(lab: &Lab) -> anyhow::Result<()> {
-    let tierce = Programs::folder()?.path("tierce")?;
-    let says = |site: &str| {
+/// Healthy means that `tierce status --check` succeeds at both sites.
+fn wait_until_healthy(lab: &Lab) -> anyhow::Result<()> {
+    let tierce = Programs::locate()?.path("tierce")?;
+    let is_healthy = |site: &str| {
         let mut status = Command::new(&tierce);
         status.args(["status", "--check"]);
         lab.machine(site).is_ok_and(|machine| machine.run(status).is_ok())
     };
-    let well = until(PATIENCE, || (says("paris") && says("rome")).then_some(()));
-    well.with_context(|| format!("not well; files in {}", lab.directory().display()))
+    let healthy = poll_until(CONVERGENCE_TIMEOUT, || {
+        (is_healthy("paris") && is_healthy("rome")).then_some(())
+    });
+    healthy.with_context(|| format!("cluster unhealthy; files in {}", lab.directory().display()))
 }

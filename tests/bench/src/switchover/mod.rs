@@ -1,28 +1,28 @@
-//! Switch-over of a service's route: ours beside the way people do it today, in the same lab.
+//! Compares Tierce's route switchover with scripted routing daemons in the same lab.
 //!
-//! Two sites have the service; a client asks its address every millisecond through a router that is
-//! BIRD or FRR. Which site answers is the route's doing alone. A figure is the time from the first
-//! command, or from the fault, to the client's first answer from the new site: everything between
-//! is counted, the router's own slowness too. The bars are those of the plan for an idle machine.
+//! Both sites run the service, so the route alone decides which one responds. A client probes the
+//! address every millisecond through a BIRD or FRR router. Each time runs from the first command,
+//! or the fault, to the first response from the new site, and includes the router's delay. The
+//! limits assume an idle host.
 //!
 //! | part | what happens |
 //! |---|---|
 //! | `planned` | the route moves on purpose: our speaker; birdc, vtysh, gobgp as processes |
 //! | `ospf` | the same by OSPF on an FRR router: our speaker's external route, ospfd's stub link |
 //! | `stale` | a site is cut off silently; its route stays, and the new one must win all the same |
-//! | `killed` | SIGKILL to what speaks at the holder; the other site stands by |
-//! | `silent` | the holder's cable dies without a sign; the other site stands by; hold time 3 s |
+//! | `killed` | SIGKILL to the holder's speaker; the other site stands by |
+//! | `silent` | the holder's link fails silently; the other site stands by; hold time 3 s |
 //! | `bfd` | the same with BFD, 50 ms × 3, and a long hold time |
 //! | `gate` | SIGSTOP to the agent's part at the holder; the kernel must shut its gate |
 //! | `faults` | real agents hold the ticket under random faults; does an old holder answer late? |
 //! | `dns` | a name is changed at a BIND primary: our fenced update, and nsupdate |
 //!
-//! Where the adapters of running daemons go: a [`Way`] in `field.rs` (how a site
-//! announces) and a row in the part that it belongs to.
+//! To measure another way of announcing routes, add a `SpeakerKind` variant and a row in the
+//! matching part.
 
+mod dns;
 mod faults;
-mod field;
-mod names;
+mod fixture;
 mod speaker;
 
 use std::time::Duration;
@@ -30,288 +30,341 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::ValueEnum;
 use tierce_rig::lab::FaultKind;
-use tierce_rig::{Mono, Random, tidy_on_signals};
+use tierce_rig::{MonoTime, Random, install_signal_cleanup};
 
-use crate::facts::Facts;
-use crate::ground::must_be_root;
-use crate::report::Report;
-use crate::row::{Table, ms, quantile};
-use field::{Core, Field, SITES, Setting, Switch, Way};
-pub(crate) use speaker::{SpeakerArgs, speak};
+use crate::host_info::HostInfo;
+use crate::report::ReportOptions;
+use crate::table::{Table, quantile, to_ms};
+use crate::testbed::ensure_root;
+use fixture::{
+    CoreRouter, FixtureConfig, RoutingFixture, SITE_NAMES, SpeakerKind, SwitchoverSample,
+};
+pub(crate) use speaker::{SpeakerArgs, run_speaker};
 
-/// Hold times: long enough to last through every cut, and the shortest that BGP knows.
-const LONG: Duration = Duration::from_secs(90);
-const SHORT: Duration = Duration::from_secs(3);
+/// Long enough for a BGP session to survive every injected cut.
+const LONG_HOLD_TIME: Duration = Duration::from_secs(90);
+/// The lowest nonzero hold time that BGP allows.
+const MIN_HOLD_TIME: Duration = Duration::from_secs(3);
 /// Routers drop the second change of an LSA within a second.
 const LSA_PAUSE: Duration = Duration::from_millis(1_200);
-/// Between two packets of BFD; three may be missing.
-const BFD: Duration = Duration::from_millis(50);
+/// The session goes down after three missed packets.
+const BFD_INTERVAL: Duration = Duration::from_millis(50);
 /// A BFD session is slow until both ends have agreed, and flaps when it is cut before that.
-const STEADY: Duration = Duration::from_secs(3);
-/// Lease of the gate.
-const LEASE: Duration = Duration::from_millis(300);
+const BFD_SETTLE_TIME: Duration = Duration::from_secs(3);
+const GATE_LEASE: Duration = Duration::from_millis(300);
 
 /// Options of `switchover`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    report: Report,
-    /// Switches of each kind.
+    report: ReportOptions,
+    /// Number of switchovers of each kind.
     #[arg(long, default_value_t = 20)]
     runs: usize,
-    /// Faults of the part `faults`, five seconds each; the bar of a release is for 1,000.
+    /// Number of faults in the part `faults`, five seconds each. A release requires 1,000.
     #[arg(long, default_value_t = 20)]
     faults: usize,
-    /// Only these parts.
+    /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Without the ways of today.
+    /// Skip the comparison with BIRD, FRR, GoBGP and nsupdate.
     #[arg(long)]
     no_peer: bool,
-    /// Seed of the pauses between switches.
+    /// Seed for the pauses and faults, to reproduce a run.
     #[arg(long)]
     seed: Option<u64>,
 }
 
-/// Parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// The route moves on purpose.
+    /// Move the route on purpose, using BGP.
     Planned,
-    /// The same by OSPF.
+    /// Move the route on purpose, using OSPF.
     Ospf,
-    /// A cut-off site's route is overruled.
+    /// Override the stale route of an isolated site.
     Stale,
-    /// What speaks at the holder is killed.
+    /// Kill the holder's speaker.
     Killed,
-    /// The holder's cable dies silently.
+    /// Cut the holder's link silently, so that the hold timer detects it.
     Silent,
-    /// The same with BFD.
+    /// Cut the holder's link silently, so that BFD detects it.
     Bfd,
-    /// The agent is frozen, the kernel shuts its gate.
+    /// Freeze the agent, so that the kernel closes its gate.
     Gate,
-    /// Faults at random with real agents.
+    /// Inject random faults into a cluster of real agents.
     Faults,
-    /// A name is changed.
+    /// Update an address record on a BIND primary.
     Dns,
 }
 
-struct Run {
+struct SwitchoverBench {
     options: Options,
     seed: u64,
 }
 
-type Switches = Vec<Switch>;
+type Samples = Vec<SwitchoverSample>;
 
-/// All parts.
-pub(crate) fn bench(options: Options) -> anyhow::Result<bool> {
-    must_be_root()?;
-    tidy_on_signals()?;
-    let facts = Facts::gather()?;
-    let seed = options.seed.unwrap_or_else(Random::any_seed);
-    eprintln!("{facts}\nagain with: --seed {seed}");
-    let run = Run { options, seed };
-    let (mut table, mut broken) = (Table::beside("today"), false);
-    let wanted = |part: &&Part| run.options.only.is_empty() || run.options.only.contains(part);
-    for part in Part::value_variants().iter().filter(wanted) {
+/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
+    ensure_root()?;
+    install_signal_cleanup()?;
+    let host_info = HostInfo::gather()?;
+    let seed = options.seed.unwrap_or_else(Random::fresh_seed);
+    eprintln!("{host_info}\nto reproduce: --seed {seed}");
+    let run = SwitchoverBench { options, seed };
+    let (mut table, mut has_failed) = (Table::with_peer("today"), false);
+    let is_selected = |part: &&Part| run.options.only.is_empty() || run.options.only.contains(part);
+    for part in Part::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
         let runs = if *part == Part::Faults { run.options.faults } else { run.options.runs };
         eprintln!("== {name}: {runs} runs");
-        // A part that breaks leaves the others their figures, and fails the run.
-        if let Err(e) = run.part(*part, &mut table) {
+        // A failed part fails the run, but the remaining parts are still measured.
+        if let Err(e) = run.run_part(*part, &mut table) {
             eprintln!("error: part {name}: {e:#}");
-            table.row(format!("{name}.broken"), "-", None, None).bar(0.0).note("see stderr");
-            broken = true;
+            table
+                .add_row(format!("{name}.broken"), "-", None, None)
+                .set_limit(0.0)
+                .set_note("see stderr");
+            has_failed = true;
         }
     }
-    println!("{facts}\n");
-    Ok(run.options.report.finish(&table, &table.json(&facts)?)? && !broken)
+    println!("{host_info}\n");
+    Ok(run.options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+        && !has_failed)
 }
 
-impl Run {
-    fn part(&self, part: Part, table: &mut Table) -> anyhow::Result<()> {
+impl SwitchoverBench {
+    fn run_part(&self, part: Part, table: &mut Table) -> anyhow::Result<()> {
         match part {
-            Part::Planned => self.planned(table),
-            Part::Ospf => self.ospf(table),
-            Part::Stale => self.beside(table, ("stale", Some(80.0)), (LONG, SHORT), None, cut_off),
-            Part::Killed => self.beside(table, ("killed", Some(100.0)), (LONG, LONG), None, killed),
-            Part::Silent => self.beside(table, ("silent", None), (SHORT, SHORT), None, silent),
-            Part::Bfd => self.beside(table, ("bfd", None), (LONG, LONG), Some(BFD), steady),
-            Part::Gate => self.gate(table),
+            Part::Planned => self.bench_planned_bgp(table),
+            Part::Ospf => self.bench_planned_ospf(table),
+            Part::Stale => self.compare_with_bird(
+                table,
+                ("stale", Some(80.0)),
+                (LONG_HOLD_TIME, MIN_HOLD_TIME),
+                None,
+                measure_stale_route,
+            ),
+            Part::Killed => self.compare_with_bird(
+                table,
+                ("killed", Some(100.0)),
+                (LONG_HOLD_TIME, LONG_HOLD_TIME),
+                None,
+                measure_speaker_kill,
+            ),
+            Part::Silent => self.compare_with_bird(
+                table,
+                ("silent", None),
+                (MIN_HOLD_TIME, MIN_HOLD_TIME),
+                None,
+                measure_silent_cut,
+            ),
+            Part::Bfd => self.compare_with_bird(
+                table,
+                ("bfd", None),
+                (LONG_HOLD_TIME, LONG_HOLD_TIME),
+                Some(BFD_INTERVAL),
+                measure_cut_with_bfd,
+            ),
+            Part::Gate => self.bench_gate_expiry(table),
             Part::Faults => faults::run(self.options.faults, self.seed, table),
-            Part::Dns => names::run(self.options.runs, !self.options.no_peer, table),
+            Part::Dns => dns::run(self.options.runs, !self.options.no_peer, table),
         }
     }
 
-    /// So many times the same on a fresh lab.
-    fn repeat(
+    /// Builds one lab and runs `scenario` in it `--runs` times, with random pauses.
+    fn collect_samples(
         &self,
-        setting: Setting,
-        mut once: impl FnMut(&mut Field) -> anyhow::Result<Switch>,
-    ) -> anyhow::Result<Switches> {
-        let mut field = Field::new(setting)?;
+        config: FixtureConfig,
+        mut scenario: impl FnMut(&mut RoutingFixture) -> anyhow::Result<SwitchoverSample>,
+    ) -> anyhow::Result<Samples> {
+        let mut fixture = RoutingFixture::new(config)?;
         let mut random = Random::new(self.seed);
-        let mut all = Vec::new();
+        let mut samples = Vec::new();
         for n in 0..self.options.runs {
-            std::thread::sleep(Duration::from_millis(100) + random.up_to(LEASE));
-            let done = once(&mut field).with_context(|| format!("run {n}"))?;
+            std::thread::sleep(Duration::from_millis(100) + random.duration_up_to(GATE_LEASE));
+            let sample = scenario(&mut fixture).with_context(|| format!("run {n}"))?;
             eprintln!(
                 "   {} {n}: {:.1} ms; without an answer {:.1} ms",
-                setting.way.word(),
-                done.took,
-                done.loss
+                config.speaker.label(),
+                sample.elapsed_ms,
+                sample.outage_ms
             );
-            all.push(done);
+            samples.push(sample);
         }
-        Ok(all)
+        Ok(samples)
     }
 
-    fn planned(&self, table: &mut Table) -> anyhow::Result<()> {
-        let on = |core, way| {
-            let setting = Setting::new(core, way);
-            self.repeat(setting, |field| field.switch(field.other()))
+    fn bench_planned_bgp(&self, table: &mut Table) -> anyhow::Result<()> {
+        let measure = |router, speaker| {
+            let config = FixtureConfig::new(router, speaker);
+            self.collect_samples(config, |fixture| fixture.switch_over(fixture.standby()))
         };
-        for (core, bar, today) in [
-            (Core::Bird, 5.0, &[Way::Birdc][..]),
-            (Core::Frr, 70.0, &[Way::Vtysh, Way::Birdc, Way::Gobgp]),
+        for (router, limit, peer) in [
+            (CoreRouter::Bird, 5.0, &[SpeakerKind::Bird][..]),
+            (CoreRouter::Frr, 70.0, &[SpeakerKind::FrrBgp, SpeakerKind::Bird, SpeakerKind::Gobgp]),
         ] {
-            let ours = on(core, Way::Native)?;
-            let name = format!("planned.{}", core.word());
-            let today = if self.options.no_peer { &[] } else { today };
+            let ours = measure(router, SpeakerKind::TierceBgp)?;
+            let name = format!("planned.{}", router.label());
+            let peer = if self.options.no_peer { &[] } else { peer };
             let mut first = Vec::new();
-            for (n, way) in today.iter().enumerate() {
-                let theirs = on(core, *way)?;
+            for (n, speaker) in peer.iter().enumerate() {
+                let theirs = measure(router, *speaker)?;
                 if n == 0 {
                     first = theirs;
                     continue;
                 }
-                let [ours, theirs] = [&ours, &theirs].map(|all| quantile(&took(all), 0.5));
-                let name = format!("{name}.beside-{}", way.word());
-                table.row(name, "ms", ours, theirs).note("median");
+                let [ours, theirs] =
+                    [&ours, &theirs].map(|samples| quantile(&elapsed_times(samples), 0.5));
+                let name = format!("{name}.beside-{}", speaker.label());
+                table.add_row(name, "ms", ours, theirs).set_note("median");
             }
-            spread(table, &name, &ours, &first, Some(bar));
+            add_result_rows(table, &name, &ours, &first, Some(limit));
         }
         Ok(())
     }
 
-    fn ospf(&self, table: &mut Table) -> anyhow::Result<()> {
-        let on = |way| {
-            let setting = Setting::new(Core::Frr, way);
-            self.repeat(setting, |field| {
+    fn bench_planned_ospf(&self, table: &mut Table) -> anyhow::Result<()> {
+        let measure = |speaker| {
+            let config = FixtureConfig::new(CoreRouter::Frr, speaker);
+            self.collect_samples(config, |fixture| {
                 std::thread::sleep(LSA_PAUSE);
-                field.switch(field.other())
+                fixture.switch_over(fixture.standby())
             })
         };
-        let ours = on(Way::Ospf)?;
-        let today = if self.options.no_peer { vec![] } else { on(Way::Ospfd)? };
-        spread(table, "ospf.frr", &ours, &today, Some(30.0));
+        let ours = measure(SpeakerKind::TierceOspf)?;
+        let peer = if self.options.no_peer { vec![] } else { measure(SpeakerKind::FrrOspf)? };
+        add_result_rows(table, "ospf.frr", &ours, &peer, Some(30.0));
         Ok(())
     }
 
-    /// One kind of fault on an FRR router; today's way is a BIRD at each site. What differs from
-    /// the usual setting: hold times of both, and BFD.
-    fn beside(
+    /// Runs `scenario` behind an FRR router, with Tierce's speaker and with BIRD at the sites. The
+    /// two durations are their BGP hold times.
+    fn compare_with_bird(
         &self,
         table: &mut Table,
-        (name, bar): (&str, Option<f64>),
-        (ours, today): (Duration, Duration),
+        (name, limit): (&str, Option<f64>),
+        (ours, peer): (Duration, Duration),
         bfd: Option<Duration>,
-        once: fn(&mut Field) -> anyhow::Result<Switch>,
+        scenario: fn(&mut RoutingFixture) -> anyhow::Result<SwitchoverSample>,
     ) -> anyhow::Result<()> {
-        let on =
-            |way, hold| self.repeat(Setting { hold, bfd, ..Setting::new(Core::Frr, way) }, once);
-        let ours = on(Way::Native, ours)?;
-        let today = if self.options.no_peer { vec![] } else { on(Way::Birdc, today)? };
-        spread(table, name, &ours, &today, bar);
+        let measure = |speaker, hold| {
+            self.collect_samples(
+                FixtureConfig {
+                    hold_time: hold,
+                    bfd_interval: bfd,
+                    ..FixtureConfig::new(CoreRouter::Frr, speaker)
+                },
+                scenario,
+            )
+        };
+        let ours = measure(SpeakerKind::TierceBgp, ours)?;
+        let peer = if self.options.no_peer { vec![] } else { measure(SpeakerKind::Bird, peer)? };
+        add_result_rows(table, name, &ours, &peer, limit);
         Ok(())
     }
 
-    fn gate(&self, table: &mut Table) -> anyhow::Result<()> {
-        let setting = Setting { lease: Some(LEASE), ..Setting::new(Core::Bird, Way::Native) };
-        let open = self.repeat(setting, frozen)?;
-        let bar = ms(LEASE) + 20.0;
-        let worst = quantile(&took(&open), 1.0);
-        table.row("gate.frozen-agent.median", "ms", quantile(&took(&open), 0.5), None);
+    fn bench_gate_expiry(&self, table: &mut Table) -> anyhow::Result<()> {
+        let config = FixtureConfig {
+            gate_lease: Some(GATE_LEASE),
+            ..FixtureConfig::new(CoreRouter::Bird, SpeakerKind::TierceBgp)
+        };
+        let open = self.collect_samples(config, measure_gate_expiry)?;
+        let limit = to_ms(GATE_LEASE) + 20.0;
+        let worst = quantile(&elapsed_times(&open), 1.0);
+        table.add_row("gate.frozen-agent.median", "ms", quantile(&elapsed_times(&open), 0.5), None);
         table
-            .row("gate.frozen-agent.max", "ms", worst, None)
-            .bar(bar)
-            .note(format!("last answer after SIGSTOP; lease {} ms", ms(LEASE)));
+            .add_row("gate.frozen-agent.max", "ms", worst, None)
+            .set_limit(limit)
+            .set_note(format!("last answer after SIGSTOP; lease {} ms", to_ms(GATE_LEASE)));
         Ok(())
     }
 }
 
-fn took(all: &[Switch]) -> Vec<f64> {
-    all.iter().map(|s| s.took).collect()
+fn elapsed_times(samples: &[SwitchoverSample]) -> Vec<f64> {
+    samples.iter().map(|s| s.elapsed_ms).collect()
 }
 
-fn spread(table: &mut Table, name: &str, ours: &[Switch], today: &[Switch], bar: Option<f64>) {
-    table.spread(name, &took(ours), &took(today), bar);
-    let loss = |all: &[Switch]| quantile(&all.iter().map(|s| s.loss).collect::<Vec<_>>(), 0.5);
-    table.row(format!("{name}.loss"), "ms", loss(ours), loss(today)).note("median");
-    let overlap = |all: &[Switch]| all.iter().map(|s| s.overlap as f64).reduce(|a, b| a + b);
-    let row = table.row(format!("{name}.overlap"), "answers", overlap(ours), overlap(today));
-    row.bar(0.0).note("all runs");
+fn add_result_rows(
+    table: &mut Table,
+    name: &str,
+    ours: &[SwitchoverSample],
+    peer: &[SwitchoverSample],
+    limit: Option<f64>,
+) {
+    table.add_distribution(name, &elapsed_times(ours), &elapsed_times(peer), limit);
+    let loss = |samples: &[SwitchoverSample]| {
+        quantile(&samples.iter().map(|s| s.outage_ms).collect::<Vec<_>>(), 0.5)
+    };
+    table.add_row(format!("{name}.loss"), "ms", loss(ours), loss(peer)).set_note("median");
+    let overlap = |samples: &[SwitchoverSample]| {
+        samples.iter().map(|s| s.stale_responses as f64).reduce(|a, b| a + b)
+    };
+    let row = table.add_row(format!("{name}.overlap"), "answers", overlap(ours), overlap(peer));
+    row.set_limit(0.0).set_note("all runs");
 }
 
-// ---- faults -----------------------------------------------------------------------------------
-
-/// The holder is cut off, its route stays at the router; the other site is granted at once. (Its
-/// lease would have to end first. That is not the route's time, and is measured elsewhere.)
-fn cut_off(field: &mut Field) -> anyhow::Result<Switch> {
-    let (old, new) = (field.holder, field.other());
-    field.fault(FaultKind::Cut, old)?;
-    field.grant(new)?;
-    let from = Mono::now();
-    field.announce(new, field.term)?;
-    let done = field.measured(from, new)?;
-    field.fault(FaultKind::Heal, old)?;
-    field.withdraw(old)?;
-    // The next one is to find a session again.
-    field.switch(old)?;
-    Ok(done)
+/// Isolates the holder, whose route stays at the router, and grants the other site at once. The
+/// wait for the lease to expire is left out, because `failover` measures it.
+fn measure_stale_route(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
+    let (old, new) = (fixture.holder, fixture.standby());
+    fixture.inject_site_fault(FaultKind::Cut, old)?;
+    fixture.grant(new)?;
+    let from = MonoTime::now();
+    fixture.announce(new, fixture.term)?;
+    let result = fixture.measure_switchover(from, new)?;
+    fixture.inject_site_fault(FaultKind::Heal, old)?;
+    fixture.withdraw(old)?;
+    // Switch back, so that the next run starts with an established session.
+    fixture.switch_over(old)?;
+    Ok(result)
 }
 
-/// The other site stands by with a worse route; then the holder's speaker dies.
-fn killed(field: &mut Field) -> anyhow::Result<Switch> {
-    let (old, new) = field.stand_by()?;
-    let from = Mono::now();
-    field.speaker_fault(FaultKind::Kill, old)?;
-    let done = field.measured(from, new)?;
-    field.revive(old)?;
-    field.announce(new, field.term)?;
-    Ok(done)
+/// The standby already announces a worse route when the holder's speaker is killed.
+fn measure_speaker_kill(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
+    let (old, new) = fixture.prepare_standby()?;
+    let from = MonoTime::now();
+    fixture.inject_speaker_fault(FaultKind::Kill, old)?;
+    let result = fixture.measure_switchover(from, new)?;
+    fixture.restart_speaker(old)?;
+    fixture.announce(new, fixture.term)?;
+    Ok(result)
 }
 
-/// The same, and the holder's cable carries nothing any more, without a sign.
-fn silent(field: &mut Field) -> anyhow::Result<Switch> {
-    let (old, new) = field.stand_by()?;
-    let from = Mono::now();
-    field.fault(FaultKind::Cut, old)?;
-    let done = field.measured(from, new)?;
-    field.announce(new, field.term)?;
-    field.fault(FaultKind::Heal, old)?;
-    Ok(done)
+/// The standby already announces a worse route when the holder's link starts dropping packets.
+fn measure_silent_cut(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
+    let (old, new) = fixture.prepare_standby()?;
+    let from = MonoTime::now();
+    fixture.inject_site_fault(FaultKind::Cut, old)?;
+    let result = fixture.measure_switchover(from, new)?;
+    fixture.announce(new, fixture.term)?;
+    fixture.inject_site_fault(FaultKind::Heal, old)?;
+    Ok(result)
 }
 
-fn steady(field: &mut Field) -> anyhow::Result<Switch> {
-    field.stand_by()?;
-    // That was a look at both sessions; the holder is still the one before.
-    field.holder = field.other();
-    std::thread::sleep(STEADY);
-    silent(field)
+fn measure_cut_with_bfd(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
+    fixture.prepare_standby()?;
+    // That call was only to establish both sessions, so undo its change of holder.
+    fixture.holder = fixture.standby();
+    std::thread::sleep(BFD_SETTLE_TIME);
+    measure_silent_cut(fixture)
 }
 
-/// How long a frozen holder still answers.
-fn frozen(field: &mut Field) -> anyhow::Result<Switch> {
-    let holder = field.holder;
-    let from = Mono::now();
-    field.speaker_fault(FaultKind::Freeze, holder)?;
-    std::thread::sleep(LEASE * 2);
-    let seen = field.lab.probe()?.since(from);
-    let last = seen.iter().filter(|r| *r.site == *SITES[holder]).map(|r| r.given).max();
-    field.speaker_fault(FaultKind::Thaw, holder)?;
-    let last = last.context("it answered nothing at all, so nothing was shown")?;
-    let back = field.lab.probe()?.first_of(SITES[holder], Mono::now(), field::PATIENCE);
+/// The returned `elapsed_ms` is how long the holder kept responding after SIGSTOP.
+fn measure_gate_expiry(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
+    let holder = fixture.holder;
+    let from = MonoTime::now();
+    fixture.inject_speaker_fault(FaultKind::Freeze, holder)?;
+    std::thread::sleep(GATE_LEASE * 2);
+    let replies = fixture.lab.probe()?.replies_since(from);
+    let last = replies.iter().filter(|r| *r.site == *SITE_NAMES[holder]).map(|r| r.sent_at).max();
+    fixture.inject_speaker_fault(FaultKind::Thaw, holder)?;
+    let last = last.context("inconclusive: the holder never responded")?;
+    let back = fixture.lab.probe()?.wait_for_reply_from(
+        SITE_NAMES[holder],
+        MonoTime::now(),
+        fixture::CONVERGENCE_TIMEOUT,
+    );
     back.context("the gate does not open again")?;
-    Ok(Switch { took: last.ms_since(from), ..Switch::default() })
+    Ok(SwitchoverSample { elapsed_ms: last.ms_since(from), ..SwitchoverSample::default() })
 }

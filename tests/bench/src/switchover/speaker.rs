@@ -1,11 +1,10 @@
-//! A site of the benchmark: our speaker (and gate), as the agent has them, in a process of its own
-//! that can be killed and frozen.
+//! Runs Tierce's route speaker and gate in a separate process that can be killed or frozen.
 //!
-//! It is told what to do by datagrams on a socket of its own. That costs what an agent's decision
-//! costs to reach its runner, and no process is started at a switch.
+//! Commands arrive as datagrams on a Unix socket. This costs about as much as the agent's path to
+//! its runner, and a switchover spawns no process.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::net::UnixDatagram as Outside;
+use std::os::unix::net::UnixDatagram as BlockingDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,22 +12,20 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use tierce_bfd::BfdConfig;
 use tierce_bgp::{Asn, BgpTerm, IpNet, Speaker, SpeakerConfig};
-use tierce_gate::{Deadline, Gate, Options};
+use tierce_gate::{Deadline, Gate, GateOptions};
 use tokio::net::UnixDatagram;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Renewals in a lease.
-const RENEWALS: u32 = 3;
-/// Longest order.
-const MAX_ORDER: usize = 64;
+const RENEWALS_PER_LEASE: u32 = 3;
+const MAX_COMMAND_BYTES: usize = 64;
 
-/// Between two changes of an LSA; less is lost, as the speaker knows.
-const LSA_CHANGES: Duration = Duration::from_millis(1_100);
+/// Routers discard changes of an LSA that arrive less than a second apart.
+const MIN_LSA_INTERVAL: Duration = Duration::from_millis(1_100);
 
-/// What it works with.
+/// Settings of the speaker process.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SpeakerArgs {
-    /// Where it hears orders.
+    /// Unix datagram socket on which to receive commands.
     #[arg(long)]
     pub(super) socket: PathBuf,
     #[arg(long)]
@@ -41,25 +38,25 @@ pub(crate) struct SpeakerArgs {
     pub(super) address: Ipv4Addr,
     #[arg(long)]
     pub(super) service: Ipv4Addr,
-    /// Hold time, seconds.
+    /// BGP hold time in seconds.
     #[arg(long)]
     pub(super) hold: u64,
-    /// Speak OSPF on this interface, and no BGP.
+    /// Use OSPF on this interface instead of BGP.
     #[arg(long)]
     pub(super) ospf: Option<String>,
-    /// BFD with the router, a packet each so many milliseconds.
+    /// Enable BFD with this packet interval in milliseconds.
     #[arg(long)]
     pub(super) bfd: Option<u64>,
-    /// Lease of the gate, milliseconds; without one there is no gate.
+    /// Enable the gate with this lease time in milliseconds.
     #[arg(long)]
     pub(super) lease: Option<u64>,
 }
 
 impl SpeakerArgs {
-    /// As a command line.
-    pub(super) fn words(&self) -> Vec<String> {
-        let mut words = vec!["speaker".to_owned()];
-        let mut add = |name: &str, value: String| words.extend([format!("--{name}"), value]);
+    /// Starts with the subcommand name, and excludes the program.
+    pub(super) fn to_args(&self) -> Vec<String> {
+        let mut args = vec!["speaker".to_owned()];
+        let mut add = |name: &str, value: String| args.extend([format!("--{name}"), value]);
         add("socket", self.socket.display().to_string());
         add("peer", self.peer.to_string());
         add("peer-as", self.peer_as.to_string());
@@ -68,35 +65,31 @@ impl SpeakerArgs {
         add("service", self.service.to_string());
         add("hold", self.hold.to_string());
         let number = |n: Option<u64>| n.map(|n| n.to_string());
-        let more =
+        let optional =
             [("ospf", self.ospf.clone()), ("bfd", number(self.bfd)), ("lease", number(self.lease))];
-        for (name, value) in more {
+        for (name, value) in optional {
             if let Some(value) = value {
                 add(name, value);
             }
         }
-        words
+        args
     }
 }
 
-/// What it is told.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum Order {
-    /// The route, with this term.
+pub(super) enum RouteCommand {
+    /// Carries the term, which determines the route's preference.
     Announce(u64),
-    /// No route.
     Withdraw,
 }
 
-impl Order {
-    /// Tells it to the speaker at a socket.
-    pub(super) fn tell(self, socket: &Path) -> anyhow::Result<()> {
-        let sent = Outside::unbound()?.send_to(&serde_json::to_vec(&self)?, socket);
+impl RouteCommand {
+    pub(super) fn send_to(self, socket: &Path) -> anyhow::Result<()> {
+        let sent = BlockingDatagram::unbound()?.send_to(&serde_json::to_vec(&self)?, socket);
         sent.map(drop).with_context(|| format!("no speaker at {}", socket.display()))
     }
 }
 
-/// What speaks.
 enum Announcer {
     Bgp(tierce_bgp::SpeakerHandle),
     Ospf(tierce_ospf::SpeakerHandle),
@@ -106,69 +99,71 @@ impl Announcer {
     fn new(args: &SpeakerArgs) -> anyhow::Result<Self> {
         if let Some(interface) = &args.ospf {
             let mut config = tierce_ospf::OspfConfig::new(interface, args.address);
-            // As the lab's routers have them.
+            // These intervals must match those of the lab's routers.
             config.hello_interval = Duration::from_secs(1);
             config.dead_interval = Duration::from_secs(4);
-            config.change_interval = LSA_CHANGES;
+            config.min_ls_interval = MIN_LSA_INTERVAL;
             return Ok(Self::Ospf(tierce_ospf::Speaker::spawn(config)?));
         }
-        let (peer_as, own_as) = (Asn(args.peer_as), Asn(args.local_as));
-        let mut config = SpeakerConfig::new(args.peer, peer_as, own_as, args.address);
+        let (peer_as, local_as) = (Asn(args.peer_as), Asn(args.local_as));
+        let mut config = SpeakerConfig::new(args.peer, peer_as, local_as, args.address);
         config.next_hop_v4 = Some(args.address);
         config.hold_time = Duration::from_secs(args.hold);
         config.bfd = args.bfd.map(|ms| {
             let interval = Duration::from_millis(ms);
-            BfdConfig { interval, multiplier: 3, ..BfdConfig::new(args.peer.ip()) }
+            BfdConfig { interval, detect_multiplier: 3, ..BfdConfig::new(args.peer.ip()) }
         });
         Ok(Self::Bgp(Speaker::spawn(config)?))
     }
 
-    fn obey(&self, order: Order, service: Ipv4Addr) -> anyhow::Result<()> {
+    fn apply(&self, command: RouteCommand, service: Ipv4Addr) -> anyhow::Result<()> {
         let prefix = format!("{service}/32");
-        match (self, order) {
-            (Self::Bgp(s), Order::Announce(term)) => s.announce(prefix.parse()?, BgpTerm(term))?,
-            (Self::Bgp(s), Order::Withdraw) => s.withdraw(prefix.parse::<IpNet>()?)?,
-            (Self::Ospf(s), Order::Announce(term)) => {
+        match (self, command) {
+            (Self::Bgp(s), RouteCommand::Announce(term)) => {
+                s.announce(prefix.parse()?, BgpTerm(term))?
+            }
+            (Self::Bgp(s), RouteCommand::Withdraw) => s.withdraw(prefix.parse::<IpNet>()?)?,
+            (Self::Ospf(s), RouteCommand::Announce(term)) => {
                 s.announce(prefix.parse()?, tierce_ospf::OspfTerm(term))?;
             }
-            (Self::Ospf(s), Order::Withdraw) => s.withdraw(prefix.parse()?)?,
+            (Self::Ospf(s), RouteCommand::Withdraw) => s.withdraw(prefix.parse()?)?,
         }
         Ok(())
     }
 }
 
-/// Speaks until it is ended from outside.
-pub(crate) fn speak(args: &SpeakerArgs) -> anyhow::Result<()> {
+/// Returns only on an error. The benchmark kills the process.
+pub(crate) fn run_speaker(args: &SpeakerArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let announcer = Announcer::new(args)?;
-        let orders = UnixDatagram::bind(&args.socket)?;
-        let obey = async {
-            let mut bytes = [0; MAX_ORDER];
+        let socket = UnixDatagram::bind(&args.socket)?;
+        let serve_commands = async {
+            let mut bytes = [0; MAX_COMMAND_BYTES];
             loop {
-                let len = orders.recv(&mut bytes).await?;
-                announcer.obey(serde_json::from_slice(&bytes[..len])?, args.service)?;
+                let len = socket.recv(&mut bytes).await?;
+                announcer.apply(serde_json::from_slice(&bytes[..len])?, args.service)?;
             }
         };
         match args.lease.map(Duration::from_millis) {
             Some(lease) => tokio::select! {
-                ended = obey => ended,
-                ended = renew(args.service, lease) => ended,
+                result = serve_commands => result,
+                result = keep_gate_open(args.service, lease) => result,
             },
-            None => obey.await,
+            None => serve_commands.await,
         }
     })
 }
 
-/// Keeps the gate open by renewing its lease, as long as this process runs.
-async fn renew(service: Ipv4Addr, lease: Duration) -> anyhow::Result<()> {
+/// Renews three times per lease, so the gate closes only if this process stops running.
+async fn keep_gate_open(service: Ipv4Addr, lease: Duration) -> anyhow::Result<()> {
     let service = IpAddr::from(service);
-    let mut gate = Gate::open(Options::default())?;
+    let mut gate = Gate::install(GateOptions::default())?;
     gate.protect(service)?;
-    let mut turns = interval(lease / RENEWALS);
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = interval(lease / RENEWALS_PER_LEASE);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        turns.tick().await;
+        ticker.tick().await;
         gate.renew(service, Deadline::after(lease))?;
     }
 }

@@ -1,4 +1,4 @@
-//! The load: both sites of all tenants in one process.
+//! Load generator that simulates both sites of many tenants in one process.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -23,259 +23,267 @@ use tokio::sync::mpsc::Receiver;
 use tokio::task::yield_now;
 use tokio::time::{Instant as Timer, sleep_until};
 
-use super::site::{NAMES, Site, Tally};
-use super::tenant;
-use crate::row::quantile;
+use super::site::{RenewalStats, SITE_NAMES, SimulatedSite};
+use super::tenant_name;
+use crate::table::quantile;
 
-/// Two renewals a second.
-const PERIOD: Duration = Duration::from_millis(500);
-/// After the last session, until all is even.
-const SETTLE: Duration = Duration::from_secs(5);
-/// An answer that has not come so long after the window is none.
-const LATE: Duration = Duration::from_secs(2);
-/// All sessions are open by then, or the window begins without them.
-const FORM: Duration = Duration::from_mins(5);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time between the opening of the last session and the measurement window.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// A renewal still pending this long after the window counts as unanswered.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this time, the window starts even if some sessions are not open.
+const SESSION_OPEN_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Tenants that dial at once.
-const BATCH: usize = 10;
-/// Both sites have the arbitrator.
-const PEERS_OF_A_TENANT: usize = 2;
-/// A batch that does not get in within this time is left to itself.
-const BATCH_PATIENCE: Duration = Duration::from_secs(20);
+const DIAL_BATCH_SIZE: usize = 10;
+/// Each of the two sites connects to the arbitrator.
+const CONNECTIONS_PER_TENANT: usize = 2;
+/// After this time, the next batch dials even if connections are still missing.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time for a handshake, and between two attempts at one.
-const DIAL: Duration = Duration::from_secs(10);
+/// Also used as the handshake timeout and the maximum backoff.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Words of the load.
+/// Settings of the load generator.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LoadArgs {
     /// Number of the first tenant.
     #[arg(long)]
     first: usize,
-    /// How many.
+    /// Number of tenants to simulate.
     #[arg(long)]
     tenants: usize,
-    /// Seconds in which renewals are counted.
+    /// Length of the measurement window in seconds.
     #[arg(long)]
     window: u64,
-    /// Where the arbitrator listens.
+    /// Address of the arbitrator.
     #[arg(long)]
     arbitrator: SocketAddr,
-    /// Folders of all members.
+    /// Directory with the certificates of all members.
     #[arg(long)]
     pki: PathBuf,
 }
 
 impl LoadArgs {
-    fn range(&self) -> Range<usize> {
+    fn tenant_range(&self) -> Range<usize> {
         self.first..self.first + self.tenants
     }
 }
 
-/// Runs the load, tells where it stands on stdout.
-pub(crate) fn load(args: &LoadArgs) -> anyhow::Result<()> {
+/// Reports each phase, and the final statistics, as JSON lines on stdout.
+pub(crate) fn run_load_generator(args: &LoadArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    tokio::task::LocalSet::new().block_on(&runtime, work(args))
+    tokio::task::LocalSet::new().block_on(&runtime, generate_load(args))
 }
 
-fn timing() -> Timing {
-    Timing { renew_every: PERIOD, ..Profile::Lan.timing() }
+fn lease_timing() -> Timing {
+    Timing { renew_interval: RENEWAL_INTERVAL, ..Profile::Lan.timing() }
 }
 
-/// Sites of all tenants at one address.
-struct Half {
+/// One QUIC endpoint, shared by the same-named site of every tenant.
+struct SharedEndpoint {
     link: Link,
     events: Receiver<LinkEvent>,
-    sites: HashMap<String, usize>,
+    site_by_tenant: HashMap<String, usize>,
 }
 
-async fn work(args: &LoadArgs) -> anyhow::Result<()> {
-    let (mut halves, mut sites) = (Vec::new(), Vec::new());
-    for _ in NAMES {
-        // A load that is short of time itself must not give up connections for that.
+async fn generate_load(args: &LoadArgs) -> anyhow::Result<()> {
+    let (mut endpoints, mut sites) = (Vec::new(), Vec::new());
+    for _ in SITE_NAMES {
+        // Generous timeouts keep an overloaded generator from dropping its connections.
         let settings = Settings {
-            event_queue: 16_384,
-            dial_timeout: DIAL,
-            handshake_timeout: DIAL,
-            backoff_max: DIAL,
-            ..Settings::for_period(PERIOD * 4, 6)
+            event_queue_capacity: 16_384,
+            dial_timeout: DIAL_TIMEOUT,
+            handshake_timeout: DIAL_TIMEOUT,
+            backoff_max: DIAL_TIMEOUT,
+            ..Settings::for_renewal_period(RENEWAL_INTERVAL * 4, 6)
         };
         let (link, events) = Link::bind("127.0.0.1:0".parse()?, settings)?;
-        halves.push(Half { link, events, sites: HashMap::new() });
+        endpoints.push(SharedEndpoint { link, events, site_by_tenant: HashMap::new() });
     }
     let addresses: Vec<String> =
-        halves.iter().filter_map(|h| h.link.local_addr()).map(|a| a.to_string()).collect();
-    let mut random = Random::new(Random::any_seed());
-    for n in args.range() {
-        let name = tenant(n);
-        let plan = plan(&addresses, args.arbitrator)?;
-        for (h, half) in halves.iter_mut().enumerate() {
+        endpoints.iter().filter_map(|h| h.link.local_addr()).map(|a| a.to_string()).collect();
+    let mut random = Random::new(Random::fresh_seed());
+    for n in args.tenant_range() {
+        let name = tenant_name(n);
+        let plan = founding_plan(&addresses, args.arbitrator)?;
+        for (h, endpoint) in endpoints.iter_mut().enumerate() {
             let mut bytes = [0; 16];
             bytes[..8].copy_from_slice(&random.next_u64().to_le_bytes());
             bytes[8..].copy_from_slice(&random.next_u64().to_le_bytes());
-            let site = Site::new(&Tenant::new(&name)?, h, plan.clone(), bytes)?;
-            half.sites.insert(name.clone(), sites.len());
+            let site = SimulatedSite::new(&Tenant::new(&name)?, h, plan.clone(), bytes)?;
+            endpoint.site_by_tenant.insert(name.clone(), sites.len());
             sites.push((h, site));
         }
     }
-    let dialling: Vec<Link> = halves.iter().map(|h| h.link.clone()).collect();
-    let mut load = Load::new(halves, sites);
-    let up = load.up.clone();
-    let dial = dial(dialling, args.range(), args.pki.clone(), args.arbitrator, up);
+    let dialling: Vec<Link> = endpoints.iter().map(|h| h.link.clone()).collect();
+    let mut load = LoadGenerator::new(endpoints, sites);
+    let open_connections = load.open_connections.clone();
+    let dial = dial_in_batches(
+        dialling,
+        args.tenant_range(),
+        args.pki.clone(),
+        args.arbitrator,
+        open_connections,
+    );
     let dialled = tokio::task::spawn_local(dial);
-    load.meet();
-    let begun = Instant::now();
-    while load.missing() > 0 && begun.elapsed() < FORM {
-        load.run(Duration::from_secs(2)).await;
-        let missing = load.missing();
-        println!("{missing} of {} sessions missing; so far {:?}", 2 * args.tenants, load.ends);
+    load.connect_site_pairs();
+    let started_at = Instant::now();
+    while load.missing_sessions() > 0 && started_at.elapsed() < SESSION_OPEN_TIMEOUT {
+        load.run_for(Duration::from_secs(2)).await;
+        let missing = load.missing_sessions();
+        println!(
+            "{missing} of {} sessions missing; so far {:?}",
+            2 * args.tenants,
+            load.link_event_counts
+        );
     }
     dialled.await??;
-    load.run(SETTLE).await;
-    load.begin();
-    println!("{}", json!({ "now": "begins", "after_s": begun.elapsed().as_secs_f64() }));
+    load.run_for(SETTLE_TIME).await;
+    load.start_window();
+    println!("{}", json!({ "now": "begins", "after_s": started_at.elapsed().as_secs_f64() }));
     let window = Instant::now();
-    load.run(Duration::from_secs(args.window)).await;
+    load.run_for(Duration::from_secs(args.window)).await;
     let seconds = window.elapsed().as_secs_f64();
-    load.tally.open = false;
+    load.stats.is_window_open = false;
     println!("{}", json!({ "now": "closes", "seconds": seconds }));
-    load.run(LATE).await;
-    let unanswered = load.unanswered();
-    let tally = &load.tally;
-    let lags: Vec<f64> = tally.lags_us.iter().map(|us| f64::from(*us) / 1_000.0).collect();
-    let answered = tally.latencies_us.iter().map(|us| f64::from(*us) / 1_000.0);
-    // What was not answered took longer than anything that was.
+    load.run_for(RESPONSE_TIMEOUT).await;
+    let unanswered = load.unanswered_renewals();
+    let stats = &load.stats;
+    let lags: Vec<f64> = stats.timer_lags_us.iter().map(|us| f64::from(*us) / 1_000.0).collect();
+    let answered = stats.latencies_us.iter().map(|us| f64::from(*us) / 1_000.0);
+    // Unanswered renewals count as infinitely slow in the percentiles.
     let never = std::iter::repeat_n(f64::INFINITY, unanswered as usize);
-    let all: Vec<f64> = answered.chain(never).collect();
-    let slowest = all.iter().copied().filter(|ms| ms.is_finite()).fold(0.0, f64::max);
-    let end = json!({
-        "now": "ends", "seconds": seconds, "sent": tally.sent, "answers": tally.latencies_us.len(),
-        "refused": tally.refused, "unanswered": unanswered, "missing": load.missing(),
-        "p50_ms": quantile(&all, 0.5), "p99_ms": quantile(&all, 0.99), "max_ms": slowest,
+    let latencies: Vec<f64> = answered.chain(never).collect();
+    let slowest = latencies.iter().copied().filter(|ms| ms.is_finite()).fold(0.0, f64::max);
+    let summary = json!({
+        "now": "ends", "seconds": seconds, "sent": stats.sent, "answers": stats.latencies_us.len(),
+        "refused": stats.refused, "unanswered": unanswered, "missing": load.missing_sessions(),
+        "p50_ms": quantile(&latencies, 0.5), "p99_ms": quantile(&latencies, 0.99), "max_ms": slowest,
         "lag_p99_ms": quantile(&lags, 0.99),
     });
-    println!("{end}");
-    // The measurer ends this process once it has looked at it.
-    load.run(Duration::from_mins(1)).await;
+    println!("{summary}");
+    // Stay alive until the parent has taken its measurements and kills this process.
+    load.run_for(Duration::from_mins(1)).await;
     Ok(())
 }
 
-fn plan(addresses: &[String], arbitrator: SocketAddr) -> anyhow::Result<FoundingPlan> {
+fn founding_plan(addresses: &[String], arbitrator: SocketAddr) -> anyhow::Result<FoundingPlan> {
     let site = |(name, address): (&&str, &String)| {
         let addresses = vec![address.clone()];
         Ok(PlannedMember { name: name.parse()?, role: Role::Site, addresses })
     };
     let mut members: Vec<PlannedMember> =
-        NAMES.iter().zip(addresses).map(site).collect::<anyhow::Result<_>>()?;
+        SITE_NAMES.iter().zip(addresses).map(site).collect::<anyhow::Result<_>>()?;
     members.push(PlannedMember {
         name: "arb".parse()?,
         role: Role::Arbitrator,
         addresses: vec![arbitrator.to_string()],
     });
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(FoundingPlan { members, timing: timing() })
+    Ok(FoundingPlan { members, timing: lease_timing() })
 }
 
-/// Every site dials the arbitrator: one batch of tenants after another.
-async fn dial(
+/// Connects every site to the arbitrator, `DIAL_BATCH_SIZE` tenants at a time.
+async fn dial_in_batches(
     links: Vec<Link>,
     tenants: Range<usize>,
     pki: PathBuf,
     arbitrator: SocketAddr,
-    up: Rc<Cell<usize>>,
+    open_connections: Rc<Cell<usize>>,
 ) -> anyhow::Result<()> {
     for (n, tenant_number) in tenants.enumerate() {
-        let name = tenant(tenant_number);
-        for (link, site) in links.iter().zip(NAMES) {
+        let name = tenant_name(tenant_number);
+        for (link, site) in links.iter().zip(SITE_NAMES) {
             link.add_tenant(&Path::new(&pki).join(&name).join(site), TenantQuota::default())?;
         }
         for link in &links {
             let identity = Identity::new(&name, LinkRole::Arbitrator, "arb")?;
             link.add_peer(PeerSpec { identity, addresses: vec![arbitrator.to_string()] })?;
         }
-        // Those who came before are in, but for a few: a storm of handshakes is another figure.
-        if n % BATCH == BATCH - 1 {
-            let due = PEERS_OF_A_TENANT * (n + 1 - BATCH);
+        // Wait for the earlier batches, because a handshake storm is not what is being measured.
+        if n % DIAL_BATCH_SIZE == DIAL_BATCH_SIZE - 1 {
+            let expected = CONNECTIONS_PER_TENANT * (n + 1 - DIAL_BATCH_SIZE);
             // A slow batch only delays the next one.
-            let _ = Wait::new("the batch", BATCH_PATIENCE)
-                .try_until_async(async || up.get() >= due)
+            let _ = Wait::new("the batch", BATCH_TIMEOUT)
+                .try_until_async(async || open_connections.get() >= expected)
                 .await;
         }
     }
     Ok(())
 }
 
-/// All sites and their alarm clock.
-struct Load {
-    halves: Vec<Half>,
-    sites: Vec<(usize, Site)>,
-    wakes: BinaryHeap<Reverse<(Timer, usize)>>,
-    /// The one entry of a site in `wakes` that counts.
-    wake_of: Vec<Timer>,
-    tally: Tally,
-    /// Connections that are up.
-    up: Rc<Cell<usize>>,
-    /// Connections that came, ended or were refused, by reason.
-    ends: BTreeMap<String, u64>,
+/// Single-threaded event loop. A tenant's two sites have the adjacent indices `n` and `n ^ 1`.
+struct LoadGenerator {
+    endpoints: Vec<SharedEndpoint>,
+    sites: Vec<(usize, SimulatedSite)>,
+    timers: BinaryHeap<Reverse<(Timer, usize)>>,
+    /// Indexed by site. An entry in `timers` with a different time is stale.
+    deadlines: Vec<Timer>,
+    stats: RenewalStats,
+    open_connections: Rc<Cell<usize>>,
+    /// Counts of connects, disconnects and refusals, keyed by reason.
+    link_event_counts: BTreeMap<String, u64>,
 }
 
-impl Load {
-    fn new(halves: Vec<Half>, sites: Vec<(usize, Site)>) -> Self {
+impl LoadGenerator {
+    fn new(endpoints: Vec<SharedEndpoint>, sites: Vec<(usize, SimulatedSite)>) -> Self {
         let now = Timer::now();
-        let wakes = (0..sites.len()).map(|n| Reverse((now, n))).collect();
-        let wake_of = vec![now; sites.len()];
-        let (tally, up, ends) = (Tally::default(), Rc::default(), BTreeMap::new());
-        Self { halves, sites, wakes, wake_of, tally, up, ends }
+        let timers = (0..sites.len()).map(|n| Reverse((now, n))).collect();
+        let deadlines = vec![now; sites.len()];
+        let (stats, open_connections, link_event_counts) =
+            (RenewalStats::default(), Rc::default(), BTreeMap::new());
+        Self { endpoints, sites, timers, deadlines, stats, open_connections, link_event_counts }
     }
 
-    fn missing(&self) -> usize {
+    fn missing_sessions(&self) -> usize {
         self.sites.iter().filter(|(_, s)| !s.has_session()).count()
     }
 
-    fn begin(&mut self) {
-        self.tally = Tally { open: true, ..Tally::default() };
-        self.sites.iter_mut().for_each(|(_, s)| s.begin());
+    fn start_window(&mut self) {
+        self.stats = RenewalStats { is_window_open: true, ..RenewalStats::default() };
+        self.sites.iter_mut().for_each(|(_, s)| s.clear_pending());
     }
 
-    fn unanswered(&self) -> u64 {
-        self.tally.unanswered + self.sites.iter().map(|(_, s)| s.unanswered()).sum::<u64>()
+    fn unanswered_renewals(&self) -> u64 {
+        self.stats.unanswered + self.sites.iter().map(|(_, s)| s.pending_count()).sum::<u64>()
     }
 
-    async fn run(&mut self, span: Duration) {
-        let end = Timer::now() + span;
+    async fn run_for(&mut self, duration: Duration) {
+        let end = Timer::now() + duration;
         while Timer::now() < end {
-            let wake = self.wakes.peek().map_or(end, |Reverse((at, _))| *at).min(end);
-            let [north, south] = &mut self.halves[..] else { return };
-            let heard = tokio::select! {
+            let wake = self.timers.peek().map_or(end, |Reverse((deadline, _))| *deadline).min(end);
+            let [north, south] = &mut self.endpoints[..] else { return };
+            let received = tokio::select! {
                 Some(event) = north.events.recv() => Some((0, event)),
                 Some(event) = south.events.recv() => Some((1, event)),
                 () = sleep_until(wake) => None,
             };
-            if let Some((half, event)) = heard {
-                self.hear(half, event);
+            if let Some((endpoint, event)) = received {
+                self.handle_link_event(endpoint, event);
             }
-            self.tick();
+            self.tick_next_due_site();
             yield_now().await;
         }
     }
 
-    fn hear(&mut self, half: usize, event: LinkEvent) {
-        let end = match &event {
+    fn handle_link_event(&mut self, endpoint: usize, event: LinkEvent) {
+        let label = match &event {
             LinkEvent::Up { .. } => {
-                self.up.set(self.up.get() + 1);
+                self.open_connections.set(self.open_connections.get() + 1);
                 Some("up".to_owned())
             }
             LinkEvent::Down { reason, .. } => {
-                self.up.set(self.up.get().saturating_sub(1));
+                self.open_connections.set(self.open_connections.get().saturating_sub(1));
                 Some(format!("down: {reason:?}"))
             }
             LinkEvent::Refused { reason, by, .. } => Some(format!("refused {by:?}: {reason:?}")),
             _ => None,
         };
-        if let Some(end) = end {
-            *self.ends.entry(end).or_default() += 1;
+        if let Some(label) = label {
+            *self.link_event_counts.entry(label).or_default() += 1;
         }
-        let half = &self.halves[half];
+        let endpoint = &self.endpoints[endpoint];
         let tenant = match &event {
             LinkEvent::Up { peer, .. }
             | LinkEvent::Down { peer, .. }
@@ -283,68 +291,70 @@ impl Load {
             | LinkEvent::Frame { peer, .. } => &peer.tenant,
             LinkEvent::Refused { .. } => return,
         };
-        let Some(n) = half.sites.get(tenant.as_str()).copied() else { return };
-        let said = self.sites[n].1.hear(event, &half.link, &mut self.tally);
-        self.again(n);
-        self.talk(n, said);
+        let Some(n) = endpoint.site_by_tenant.get(tenant.as_str()).copied() else { return };
+        let messages = self.sites[n].1.handle_link_event(event, &endpoint.link, &mut self.stats);
+        self.reschedule(n);
+        self.relay_between_sites(n, messages);
     }
 
-    /// One site whose time has come. What it says leaves before the next has its turn: sites are
-    /// machines of their own, so that they do not speak in bursts.
-    fn tick(&mut self) {
+    /// Ticks at most one site, so its packets leave before the next site's. Separate machines would
+    /// not send in bursts either.
+    fn tick_next_due_site(&mut self) {
         let now = Timer::now();
-        while let Some(Reverse((at, n))) = self.wakes.peek().copied() {
-            if at > now {
+        while let Some(Reverse((deadline, n))) = self.timers.peek().copied() {
+            if deadline > now {
                 return;
             }
-            self.wakes.pop();
-            if self.wake_of[n] == at {
-                if self.tally.open {
-                    self.tally.lags_us.push(at.elapsed().as_micros() as u32);
+            self.timers.pop();
+            if self.deadlines[n] == deadline {
+                if self.stats.is_window_open {
+                    self.stats.timer_lags_us.push(deadline.elapsed().as_micros() as u32);
                 }
-                let (half, site) = &mut self.sites[n];
-                let said = site.tick(&self.halves[*half].link, &mut self.tally);
-                self.again(n);
-                return self.talk(n, said);
+                let (endpoint, site) = &mut self.sites[n];
+                let messages = site.tick(&self.endpoints[*endpoint].link, &mut self.stats);
+                self.reschedule(n);
+                return self.relay_between_sites(n, messages);
             }
         }
     }
 
-    /// What a site says to its tenant's other one, and what that says to it, until both are silent.
-    fn talk(&mut self, n: usize, said: Vec<Envelope>) {
-        let (mut from, mut said) = (n, said);
-        while !said.is_empty() {
+    /// Passes messages back and forth between a tenant's two sites until neither has more to send.
+    fn relay_between_sites(&mut self, n: usize, messages: Vec<Envelope>) {
+        let (mut from, mut messages) = (n, messages);
+        while !messages.is_empty() {
             let to = from ^ 1;
-            let (half, site) = &mut self.sites[to];
-            let link = &self.halves[*half].link;
-            let mut answers = Vec::new();
-            for envelope in said {
-                answers.extend(site.told(envelope, link, &mut self.tally));
+            let (endpoint, site) = &mut self.sites[to];
+            let link = &self.endpoints[*endpoint].link;
+            let mut responses = Vec::new();
+            for envelope in messages {
+                responses.extend(site.handle_site_message(envelope, link, &mut self.stats));
             }
-            self.again(to);
-            (from, said) = (to, answers);
+            self.reschedule(to);
+            (from, messages) = (to, responses);
         }
     }
 
-    /// The sites of all tenants know each other.
-    fn meet(&mut self) {
-        let mut said = Vec::new();
-        for (half, site) in &mut self.sites {
-            said.push(site.meet(&self.halves[*half].link, &mut self.tally));
+    /// Notifies every site that the other site of its tenant is up.
+    fn connect_site_pairs(&mut self) {
+        let mut messages = Vec::new();
+        for (endpoint, site) in &mut self.sites {
+            messages
+                .push(site.handle_other_site_up(&self.endpoints[*endpoint].link, &mut self.stats));
         }
-        for (n, said) in said.into_iter().enumerate() {
-            self.talk(n, said);
+        for (n, messages) in messages.into_iter().enumerate() {
+            self.relay_between_sites(n, messages);
         }
     }
 
-    fn again(&mut self, n: usize) {
-        let at = Timer::now() + self.sites[n].1.wait().max(Duration::from_micros(100));
-        // An earlier alarm looks again by itself; it only has to be early enough.
-        let old = self.wake_of[n];
-        if old <= at && old > Timer::now() {
+    fn reschedule(&mut self, n: usize) {
+        let deadline =
+            Timer::now() + self.sites[n].1.time_until_tick().max(Duration::from_micros(100));
+        // Keep an earlier pending timer: the site is rescheduled when it fires.
+        let old = self.deadlines[n];
+        if old <= deadline && old > Timer::now() {
             return;
         }
-        self.wake_of[n] = at;
-        self.wakes.push(Reverse((at, n)));
+        self.deadlines[n] = deadline;
+        self.timers.push(Reverse((deadline, n)));
     }
 }

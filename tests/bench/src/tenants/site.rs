@@ -1,7 +1,7 @@
-//! One site of one tenant: a member of the core, with a link to the arbitrator and without a disk.
+//! A simulated site: the real protocol core with a link to the arbitrator, but without a disk.
 //!
-//! What it says to the tenant's other site, which is in the same process, goes there directly: that
-//! way is no arbitrator's business, and its cost would only slow the load.
+//! Messages for the tenant's other site are returned to the caller and delivered in-process. They
+//! do not involve the arbitrator, and sending them would only slow the load generator.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,184 +12,196 @@ use nix::time::{ClockId, clock_gettime};
 use tierce_link::{Link, LinkEvent, Name, Tenant};
 use tierce_member::SigningKey;
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::{Age, Durable};
-use tierce_ticket::holder::{Able, Holder};
+use tierce_ticket::durable::{DurableState, StoreAge};
+use tierce_ticket::holder::{HealthSignal, Holder};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RenewalSeq, StoreId};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings};
-use tierce_ticket::message::{Envelope, Lane, Message, Verdict};
-use tierce_ticket::time::{HolderTime, Now, VoterTime};
+use tierce_ticket::message::{Envelope, Lane, Message, RenewVerdict};
+use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 
-/// Names of the sites.
-pub(crate) const NAMES: [&str; 2] = ["north", "south"];
-/// Renewals to the arbitrator that may be without an answer: some seconds' worth.
+pub(crate) const SITE_NAMES: [&str; 2] = ["north", "south"];
+/// At this many pending renewals, overdue ones are dropped and counted as unanswered.
 const MAX_PENDING: usize = 64;
 
-/// All clocks.
-pub(crate) fn now() -> Now {
+pub(crate) fn read_clocks() -> ClockReadings {
     let nanos = |clock| {
         clock_gettime(clock)
             .map_or(0, |t| t.tv_sec().unsigned_abs() * 1_000_000_000 + t.tv_nsec().unsigned_abs())
     };
-    Now {
+    ClockReadings {
         voter: VoterTime::from_nanos(nanos(ClockId::CLOCK_MONOTONIC)),
         holder: HolderTime::from_nanos(nanos(ClockId::CLOCK_BOOTTIME)),
         wall_ms: nanos(ClockId::CLOCK_REALTIME) / 1_000_000,
     }
 }
 
-/// What is counted of the arbitrator's answers.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
-    /// Renewals sent now belong to the window; answers to those count even after it.
-    pub(crate) open: bool,
+pub(crate) struct RenewalStats {
+    /// Only renewals sent while this is set are counted. Their responses may arrive later.
+    pub(crate) is_window_open: bool,
     pub(crate) sent: u64,
     pub(crate) latencies_us: Vec<u32>,
-    /// How late the load itself was for what it had to do: part of what it measures.
-    pub(crate) lags_us: Vec<u32>,
+    /// How late the generator's own timers fired. This lag also inflates the latencies.
+    pub(crate) timer_lags_us: Vec<u32>,
     pub(crate) refused: u64,
     pub(crate) unanswered: u64,
 }
 
-/// One site.
-pub(crate) struct Site {
+pub(crate) struct SimulatedSite {
     member: Member,
     tenant: Tenant,
     arbitrator: MemberName,
-    other: MemberName,
-    connected: bool,
-    pending: HashMap<RenewalSeq, Instant>,
+    other_site: MemberName,
+    is_connected: bool,
+    pending_renewals: HashMap<RenewalSeq, Instant>,
 }
 
-impl Site {
+impl SimulatedSite {
     pub(crate) fn new(
         tenant: &Tenant,
-        half: usize,
+        site_index: usize,
         plan: FoundingPlan,
         random: [u8; 16],
     ) -> anyhow::Result<Self> {
         let mut seed = [0; 8];
         seed.copy_from_slice(&random[..8]);
-        let (name, other): (MemberName, _) = (NAMES[half].parse()?, NAMES[1 - half].parse()?);
+        let (name, other): (MemberName, _) =
+            (SITE_NAMES[site_index].parse()?, SITE_NAMES[1 - site_index].parse()?);
         let settings = MemberSettings {
             name,
             role: Role::Site,
             store: StoreId(random),
-            age: Age { opened: 1, written: 0 },
-            continued: false,
-            boot: Incarnation(random),
+            store_age: StoreAge { open_count: 1, record_count: 0 },
+            store_known_intact: false,
+            incarnation: Incarnation(random),
             seed: u64::from_le_bytes(seed),
-            digest: [7; 16],
-            plan: Some(plan),
-            new_cluster: ClusterId(random),
+            config_digest: [7; 16],
+            founding_plan: Some(plan),
+            new_cluster_id: ClusterId(random),
         };
         let scheme = Arc::new(SigningKey::new(None)?);
         Ok(Self {
-            member: Member::new(settings, scheme, Durable::default(), now())?,
+            member: Member::new(settings, scheme, DurableState::default(), read_clocks())?,
             tenant: tenant.clone(),
             arbitrator: "arb".parse()?,
-            other,
-            connected: false,
-            pending: HashMap::new(),
+            other_site: other,
+            is_connected: false,
+            pending_renewals: HashMap::new(),
         })
     }
 
-    /// Whether its session is open.
     pub(crate) fn has_session(&self) -> bool {
         self.member.holder().and_then(Holder::session).is_some()
     }
 
-    /// The other site is there.
-    pub(crate) fn meet(&mut self, link: &Link, tally: &mut Tally) -> Vec<Envelope> {
-        self.member.step(now(), Input::PeerUp(self.other.clone()));
-        self.carry_out(link, tally)
+    pub(crate) fn handle_other_site_up(
+        &mut self,
+        link: &Link,
+        stats: &mut RenewalStats,
+    ) -> Vec<Envelope> {
+        self.member.step(read_clocks(), Input::PeerUp(self.other_site.clone()));
+        self.apply_effects(link, stats)
     }
 
-    /// The other site says something.
-    pub(crate) fn told(
+    pub(crate) fn handle_site_message(
         &mut self,
         envelope: Envelope,
         link: &Link,
-        tally: &mut Tally,
+        stats: &mut RenewalStats,
     ) -> Vec<Envelope> {
-        let from = self.other.clone();
-        self.member.step(now(), Input::Received { from, envelope });
-        self.carry_out(link, tally)
+        let from = self.other_site.clone();
+        self.member.step(read_clocks(), Input::Received { from, envelope });
+        self.apply_effects(link, stats)
     }
 
-    /// Something came over the link. What it says to the other site is returned, here and below.
-    pub(crate) fn hear(
+    /// Returns the messages to deliver to the tenant's other site.
+    pub(crate) fn handle_link_event(
         &mut self,
         event: LinkEvent,
         link: &Link,
-        tally: &mut Tally,
+        stats: &mut RenewalStats,
     ) -> Vec<Envelope> {
         match event {
             LinkEvent::Up { .. } => {
-                self.connected = true;
-                self.member.step(now(), Input::PeerUp(self.arbitrator.clone()));
+                self.is_connected = true;
+                self.member.step(read_clocks(), Input::PeerUp(self.arbitrator.clone()));
             }
             LinkEvent::Down { .. } => {
-                self.connected = false;
-                self.member.step(now(), Input::PeerDown(self.arbitrator.clone()));
+                self.is_connected = false;
+                self.member.step(read_clocks(), Input::PeerDown(self.arbitrator.clone()));
             }
             LinkEvent::Datagram { bytes, .. } | LinkEvent::Frame { bytes, .. } => {
                 let Ok(decoded) = tierce_wire::decode(&bytes) else { return Vec::new() };
-                self.count(&decoded.envelope.message, tally);
+                self.record_response(&decoded.envelope.message, stats);
                 let (from, envelope) = (self.arbitrator.clone(), decoded.envelope);
-                self.member.step(now(), Input::Received { from, envelope });
+                self.member.step(read_clocks(), Input::Received { from, envelope });
             }
             LinkEvent::Refused { .. } => {}
         }
-        self.carry_out(link, tally)
+        self.apply_effects(link, stats)
     }
 
-    fn count(&mut self, message: &Message, tally: &mut Tally) {
-        let Message::Answer(answer) = message else { return };
-        let Some(sent) = self.pending.remove(&answer.seq) else { return };
+    fn record_response(&mut self, message: &Message, stats: &mut RenewalStats) {
+        let Message::RenewResponse(answer) = message else { return };
+        let Some(sent) = self.pending_renewals.remove(&answer.seq) else { return };
         match answer.verdict {
-            Verdict::Promised { .. } => {
-                tally.latencies_us.push(sent.elapsed().as_micros() as u32);
+            RenewVerdict::Promised { .. } => {
+                stats.latencies_us.push(sent.elapsed().as_micros() as u32);
             }
-            Verdict::Refused(_) => tally.refused += 1,
+            RenewVerdict::Refused(_) => stats.refused += 1,
         }
     }
 
-    /// Its time has come. It has nothing that could not be stopped and no disk that could fail.
-    pub(crate) fn tick(&mut self, link: &Link, tally: &mut Tally) -> Vec<Envelope> {
-        let now = now();
-        self.member.step(now, Input::Able(Able::Journal));
-        self.member.step(now, Input::Able(Able::Runner));
+    /// Always reports the journal and the runner as healthy, since a simulated site has neither.
+    pub(crate) fn tick(&mut self, link: &Link, stats: &mut RenewalStats) -> Vec<Envelope> {
+        let now = read_clocks();
+        self.member.step(now, Input::Healthy(HealthSignal::Journal));
+        self.member.step(now, Input::Healthy(HealthSignal::Runner));
         self.member.step(now, Input::Tick);
-        self.carry_out(link, tally)
+        self.apply_effects(link, stats)
     }
 
-    /// When it wants to be woken.
-    pub(crate) fn wait(&self) -> Duration {
-        const FAR: Duration = Duration::from_millis(250);
-        let now = now();
-        self.member.poll_deadline(now).after(now).unwrap_or(FAR).min(FAR)
+    /// Capped at 250 ms.
+    pub(crate) fn time_until_tick(&self) -> Duration {
+        const MAX_TICK_INTERVAL: Duration = Duration::from_millis(250);
+        let now = read_clocks();
+        self.member
+            .poll_deadline(now)
+            .time_until_next(now)
+            .unwrap_or(MAX_TICK_INTERVAL)
+            .min(MAX_TICK_INTERVAL)
     }
 
-    fn carry_out(&mut self, link: &Link, tally: &mut Tally) -> Vec<Envelope> {
+    fn apply_effects(&mut self, link: &Link, stats: &mut RenewalStats) -> Vec<Envelope> {
         let mut to_other = Vec::new();
         while let Some(effect) = self.member.poll_effect() {
             match effect {
                 Effect::Persist { id, .. } | Effect::Checkpoint { id, .. } => {
-                    self.member.step(now(), Input::Persisted(id));
+                    self.member.step(read_clocks(), Input::Persisted(id));
                 }
-                Effect::Send { to, envelope, .. } if to == self.other => to_other.push(envelope),
-                Effect::Send { lane, envelope, .. } => self.send(lane, &envelope, link, tally),
+                Effect::Send { to, envelope, .. } if to == self.other_site => {
+                    to_other.push(envelope)
+                }
+                Effect::Send { lane, envelope, .. } => {
+                    self.send_to_arbitrator(lane, &envelope, link, stats)
+                }
                 _ => {}
             }
         }
         to_other
     }
 
-    fn send(&mut self, lane: Lane, envelope: &Envelope, link: &Link, tally: &mut Tally) {
+    fn send_to_arbitrator(
+        &mut self,
+        lane: Lane,
+        envelope: &Envelope,
+        link: &Link,
+        stats: &mut RenewalStats,
+    ) {
         if let Message::Renew(renew) = &envelope.message {
-            self.note(renew.seq, tally);
+            self.record_renewal(renew.seq, stats);
         }
-        let (true, Ok(name)) = (self.connected, Name::new(self.arbitrator.as_str())) else {
+        let (true, Ok(name)) = (self.is_connected, Name::new(self.arbitrator.as_str())) else {
             return;
         };
         let Ok(bytes) = tierce_wire::encode(0, envelope) else { return };
@@ -200,27 +212,26 @@ impl Site {
         };
     }
 
-    fn note(&mut self, seq: RenewalSeq, tally: &mut Tally) {
-        const LATE: Duration = Duration::from_secs(2);
-        if !tally.open {
+    fn record_renewal(&mut self, seq: RenewalSeq, stats: &mut RenewalStats) {
+        const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+        if !stats.is_window_open {
             return;
         }
-        tally.sent += 1;
-        if self.pending.len() >= MAX_PENDING {
-            let before = self.pending.len();
-            self.pending.retain(|_, sent| sent.elapsed() < LATE);
-            tally.unanswered += (before - self.pending.len()) as u64;
+        stats.sent += 1;
+        if self.pending_renewals.len() >= MAX_PENDING {
+            let before = self.pending_renewals.len();
+            self.pending_renewals.retain(|_, sent| sent.elapsed() < RESPONSE_TIMEOUT);
+            stats.unanswered += (before - self.pending_renewals.len()) as u64;
         }
-        self.pending.insert(seq, Instant::now());
+        self.pending_renewals.insert(seq, Instant::now());
     }
 
-    /// Forgets what is under way, at the beginning of the window.
-    pub(crate) fn begin(&mut self) {
-        self.pending.clear();
+    /// Called at the start of the window, so that earlier renewals are not counted.
+    pub(crate) fn clear_pending(&mut self) {
+        self.pending_renewals.clear();
     }
 
-    /// Renewals of the window without an answer.
-    pub(crate) fn unanswered(&self) -> u64 {
-        self.pending.len() as u64
+    pub(crate) fn pending_count(&self) -> u64 {
+        self.pending_renewals.len() as u64
     }
 }

@@ -1,25 +1,24 @@
-//! The clusters that stories begin with: `tests/conformance/clusters`,
-//! with settings as a seed draws them.
+//! Builds a scenario's initial CIB from a file in `tests/conformance/clusters` and random settings.
 
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_tests::random::Random;
 
-use super::edit::{child, set_pair};
+use super::edit::{get_or_create_child, set_nvpair};
 
-macro_rules! clusters {
+macro_rules! include_clusters {
     ($($name:literal),*) => {
         &[$(($name, include_str!(concat!("../../clusters/", $name, ".xml")))),*]
     };
 }
 
-/// Each with its name.
+/// Pairs of cluster name and configuration XML.
 pub(super) const CLUSTERS: &[(&str, &str)] =
-    clusters!("hana", "drbd", "pgsql", "openstack", "storage", "ctdb", "sbd", "guests");
+    include_clusters!("hana", "drbd", "pgsql", "openstack", "storage", "ctdb", "sbd", "guests");
 
-/// What people set: name, how many of a hundred set it, to what.
-type Setting = (&'static str, u64, &'static [&'static str]);
+/// Name, percent chance of being set, and the values to choose from.
+type RandomSetting = (&'static str, u64, &'static [&'static str]);
 
-const OPTIONS: &[Setting] = &[
+const CLUSTER_OPTIONS: &[RandomSetting] = &[
     ("stonith-enabled", 6, &["false"]),
     ("no-quorum-policy", 50, &["stop", "freeze", "ignore", "demote"]),
     ("start-failure-is-fatal", 10, &["false"]),
@@ -28,17 +27,17 @@ const OPTIONS: &[Setting] = &[
     ("shutdown-lock", 5, &["true"]),
 ];
 
-const DEFAULTS: &[Setting] = &[
+const RESOURCE_DEFAULTS: &[RandomSetting] = &[
     ("resource-stickiness", 75, &["1", "100", "1000", "INFINITY"]),
     ("migration-threshold", 50, &["1", "3", "5000"]),
     ("failure-timeout", 25, &["60s", "600s"]),
 ];
 
-/// A cluster that has just come up: all nodes are there, and nothing was ever run.
-pub(super) fn first(d: &mut Random, text: &str, clock: u64) -> Document {
+/// All nodes are online with an empty history, and all tickets are granted.
+pub(super) fn initial_cib(rng: &mut Random, text: &str, clock: u64) -> Document {
     let mut doc = Document::new("cib");
     let root = doc.root().node_id();
-    let about = [
+    let attributes = [
         ("crm_feature_set", "3.20.0"),
         ("validate-with", "pacemaker-4.0"),
         ("admin_epoch", "0"),
@@ -48,17 +47,17 @@ pub(super) fn first(d: &mut Random, text: &str, clock: u64) -> Document {
         ("dc-uuid", "1"),
         ("execution-date", &clock.to_string()),
     ];
-    for (name, value) in about {
-        doc.set(root, name, value);
+    for (name, value) in attributes {
+        doc.set_attr(root, name, value);
     }
-    let configuration = Document::parse(text.to_owned()).expect("a cluster is XML");
-    doc.copy(root, None, configuration.root());
-    let configuration = child(&mut doc, root, "configuration");
-    let options = child(&mut doc, configuration, "crm_config");
-    set_all(d, &mut doc, options, "cluster_property_set", OPTIONS);
-    let defaults = child(&mut doc, configuration, "rsc_defaults");
-    set_all(d, &mut doc, defaults, "meta_attributes", DEFAULTS);
-    name_all(&mut doc);
+    let configuration = Document::parse(text.to_owned()).expect("cluster file is valid XML");
+    doc.insert_copy(root, None, configuration.root());
+    let configuration = get_or_create_child(&mut doc, root, "configuration");
+    let options = get_or_create_child(&mut doc, configuration, "crm_config");
+    apply_random_settings(rng, &mut doc, options, "cluster_property_set", CLUSTER_OPTIONS);
+    let defaults = get_or_create_child(&mut doc, configuration, "rsc_defaults");
+    apply_random_settings(rng, &mut doc, defaults, "meta_attributes", RESOURCE_DEFAULTS);
+    assign_missing_ids(&mut doc);
 
     let nodes: Vec<(String, String)> = doc
         .root()
@@ -66,53 +65,59 @@ pub(super) fn first(d: &mut Random, text: &str, clock: u64) -> Document {
         .filter(|e| e.name() == "node")
         .filter_map(|e| Some((e.id()?.to_owned(), e.attr("uname")?.to_owned())))
         .collect();
-    let status = child(&mut doc, root, "status");
+    let status = get_or_create_child(&mut doc, root, "status");
     for (id, name) in nodes {
-        let state = doc.create(status, "node_state");
-        doc.set(state, "id", &id);
-        doc.set(state, "uname", &name);
-        come_up(&mut doc, state);
+        let state = doc.append_element(status, "node_state");
+        doc.set_attr(state, "id", &id);
+        doc.set_attr(state, "uname", &name);
+        reset_node_online(&mut doc, state);
     }
     let tickets: Vec<String> =
         doc.root().descendants().filter_map(|e| e.attr("ticket").map(str::to_owned)).collect();
     for ticket in tickets {
-        let all = child(&mut doc, status, "tickets");
-        let state = doc.create(all, "ticket_state");
-        doc.set(state, "id", &ticket);
-        doc.set(state, "granted", "true");
-        doc.set(state, "last-granted", &clock.to_string());
+        let container = get_or_create_child(&mut doc, status, "tickets");
+        let state = doc.append_element(container, "ticket_state");
+        doc.set_attr(state, "id", &ticket);
+        doc.set_attr(state, "granted", "true");
+        doc.set_attr(state, "last-granted", &clock.to_string());
     }
     doc
 }
 
-/// A node has joined and has run nothing since.
-pub(super) fn come_up(doc: &mut Document, state: NodeId) {
+/// Also clears the node's history and transient attributes, as a restart does.
+pub(super) fn reset_node_online(doc: &mut Document, state: NodeId) {
     for (name, value) in
         [("in_ccm", "true"), ("crmd", "online"), ("join", "member"), ("expected", "member")]
     {
-        doc.set(state, name, value);
+        doc.set_attr(state, name, value);
     }
     let old: Vec<NodeId> = doc.element(state).children().map(Element::node_id).collect();
     for id in old {
         doc.remove(id);
     }
     let id = doc.element(state).id().unwrap_or_default().to_owned();
-    let lrm = doc.create(state, "lrm");
-    doc.set(lrm, "id", &id);
-    doc.create(lrm, "lrm_resources");
+    let lrm = doc.append_element(state, "lrm");
+    doc.set_attr(lrm, "id", &id);
+    doc.append_element(lrm, "lrm_resources");
 }
 
-fn set_all(d: &mut Random, doc: &mut Document, holder: NodeId, set: &str, all: &[Setting]) {
-    for (name, percent, values) in all {
-        if d.percent(*percent) {
-            set_pair(doc, holder, set, name, Some(d.pick(values)));
+fn apply_random_settings(
+    rng: &mut Random,
+    doc: &mut Document,
+    parent: NodeId,
+    set: &str,
+    settings: &[RandomSetting],
+) {
+    for (name, percent, values) in settings {
+        if rng.chance_percent(*percent) {
+            set_nvpair(doc, parent, set, name, Some(rng.pick(values)));
         }
     }
 }
 
-/// Gives an id to all that needs one and has none, so that the files can be read.
-fn name_all(doc: &mut Document) {
-    let needs = [
+/// The cluster files omit boilerplate IDs for readability, but the schema requires them.
+fn assign_missing_ids(doc: &mut Document) {
+    let needs_id = [
         "op",
         "nvpair",
         "meta_attributes",
@@ -122,14 +127,14 @@ fn name_all(doc: &mut Document) {
         "rule",
         "expression",
     ];
-    let all: Vec<NodeId> = doc
+    let elements: Vec<NodeId> = doc
         .root()
         .descendants()
-        .filter(|e| needs.contains(&e.name()) && e.id().is_none())
+        .filter(|e| needs_id.contains(&e.name()) && e.id().is_none())
         .map(Element::node_id)
         .collect();
-    for (n, id) in all.into_iter().enumerate() {
+    for (n, id) in elements.into_iter().enumerate() {
         let name = format!("{}-{n}", doc.element(id).name());
-        doc.set(id, "id", &name);
+        doc.set_attr(id, "id", &name);
     }
 }

@@ -1,67 +1,70 @@
-//! Small edits of a CIB.
+//! Helpers for finding and editing CIB elements.
 
 use tierce_cib::xml::{Document, Element, NodeId};
 
-/// The child of this name; it is made if it is missing.
-pub(super) fn child(doc: &mut Document, parent: NodeId, name: &str) -> NodeId {
+pub(super) fn get_or_create_child(doc: &mut Document, parent: NodeId, name: &str) -> NodeId {
     let found = doc.element(parent).child(name).map(Element::node_id);
-    found.unwrap_or_else(|| doc.create(parent, name))
+    found.unwrap_or_else(|| doc.append_element(parent, name))
 }
 
-/// Sets a pair in the first set of a kind, or takes it out.
-pub(super) fn set_pair(
+/// Uses the first `set` element of `parent`, creating it if needed. `None` removes the pair.
+pub(super) fn set_nvpair(
     doc: &mut Document,
-    holder: NodeId,
+    parent: NodeId,
     set: &str,
     name: &str,
     value: Option<&str>,
 ) {
-    let of = doc.element(holder);
-    // What an id begins with is a letter.
-    let of = format!("{}-{}", of.name(), of.id().unwrap_or_default());
-    let there = doc.element(holder).child(set).map(Element::node_id);
-    let set = there.unwrap_or_else(|| {
-        // What people write begins with it.
-        let first = doc.element(holder).children().next().map(Element::node_id);
-        let made = doc.create_before(holder, first, set);
-        doc.set(made, "id", &format!("{of}-{set}"));
-        made
+    let owner = doc.element(parent);
+    // Prefix the element name, because an XML ID must not start with a digit.
+    let owner = format!("{}-{}", owner.name(), owner.id().unwrap_or_default());
+    let existing = doc.element(parent).child(set).map(Element::node_id);
+    let set = existing.unwrap_or_else(|| {
+        // Insert the set first, where hand-written configurations have it.
+        let first = doc.element(parent).children().next().map(Element::node_id);
+        let created = doc.insert_element(parent, first, set);
+        doc.set_attr(created, "id", &format!("{owner}-{set}"));
+        created
     });
     let old = doc.element(set).children().find(|p| p.attr("name") == Some(name));
     let old = old.map(Element::node_id);
     match (value, old) {
-        (Some(value), Some(old)) => doc.set(old, "value", value),
+        (Some(value), Some(old)) => doc.set_attr(old, "value", value),
         (None, Some(old)) => doc.remove(old),
         (None, None) => {}
         (Some(value), None) => {
-            let word = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-            let id: String = format!("{of}-{name}").chars().map(word).collect();
-            let pair = doc.create(set, "nvpair");
-            doc.set(pair, "id", &id);
-            doc.set(pair, "name", name);
-            doc.set(pair, "value", value);
+            let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+            let id: String = format!("{owner}-{name}").chars().map(sanitize).collect();
+            let pair = doc.append_element(set, "nvpair");
+            doc.set_attr(pair, "id", &id);
+            doc.set_attr(pair, "name", name);
+            doc.set_attr(pair, "value", value);
         }
     }
 }
 
-/// The value of a pair in the sets that stand in an element.
-pub(super) fn pair<'d>(holder: Element<'d>, name: &str) -> Option<&'d str> {
-    let mut pairs = holder.children().flat_map(Element::children);
+/// Searches only the sets directly below `parent`, not those of nested resources.
+pub(super) fn nvpair_value<'d>(parent: Element<'d>, name: &str) -> Option<&'d str> {
+    let mut pairs = parent.children().flat_map(Element::children);
     pairs.find(|p| p.name() == "nvpair" && p.attr("name") == Some(name))?.attr("value")
 }
 
-/// All elements of a name.
-pub(super) fn named<'d>(
+pub(super) fn elements_named<'d>(
     doc: &'d Document,
     name: &'static str,
 ) -> impl Iterator<Item = Element<'d>> {
     doc.root().descendants().filter(move |e| e.name() == name)
 }
 
-/// Sets an attribute of a node that lasts until it is restarted.
-pub(super) fn transient(doc: &mut Document, state: NodeId, name: &str, value: Option<&str>) {
+/// `state` is the node's `node_state` element. `None` removes the attribute.
+pub(super) fn set_transient_attribute(
+    doc: &mut Document,
+    state: NodeId,
+    name: &str,
+    value: Option<&str>,
+) {
     let id = doc.element(state).id().unwrap_or_default().to_owned();
-    let holder = child(doc, state, "transient_attributes");
-    doc.set(holder, "id", &id);
-    set_pair(doc, holder, "instance_attributes", name, value);
+    let parent = get_or_create_child(doc, state, "transient_attributes");
+    doc.set_attr(parent, "id", &id);
+    set_nvpair(doc, parent, "instance_attributes", name, value);
 }

@@ -1,98 +1,103 @@
-//! Stories: a cluster as people have it, and what happens to it, one event after the other.
+//! Scenarios: realistic clusters that go through a sequence of random events.
 //!
-//! A random CIB says how a cluster *could* look; a story says how one comes to look. Each state is
-//! planned by both; then the peer's simulation carries its plan out, or something fails on the way,
-//! and the next event meets what has come of it.
+//! Unlike random CIBs, these states result from actual transitions. Both schedulers plan each
+//! state. Pacemaker's simulation then executes its plan, sometimes with a failing action, and the
+//! next event is applied to the result.
 //!
-//! Reading order: `cluster` (how it begins) → `status` (what a simulation leaves out) → `happen`
-//! (events) → here.
+//! `cluster` builds the initial state, `inject` applies the events, and `status` adds the updates
+//! that a simulation omits.
 
 mod cluster;
 mod edit;
-mod happen;
+mod inject;
 mod status;
 
 use anyhow::Result;
 use tierce_cib::xml::Document;
 use tierce_tests::random::Random;
 
-use edit::named;
+use edit::elements_named;
 
-/// How many states a story has.
-pub(crate) const STATES: u64 = 10;
-/// When stories begin, seconds since 1970.
-const BEGIN: u64 = 1_700_000_000;
+pub(crate) const STATES_PER_SCENARIO: u64 = 10;
+/// Seconds since the Unix epoch.
+const START_TIME: u64 = 1_700_000_000;
 
-/// A cluster at some point of its story.
-pub(crate) struct Story {
-    draw: Random,
-    clock: u64,
-    doc: Document,
-    /// The status is as a real cluster writes it; else as the peer's simulation leaves it, which
-    /// people try things on.
-    real: bool,
-    /// Which cluster it is.
-    pub(crate) cluster: &'static str,
-    /// What has happened last.
-    pub(crate) event: String,
+pub(crate) struct Scenario {
+    rng: Random,
+    now_secs: u64,
+    cib: Document,
+    /// If `false`, histories and remote nodes stay as `crm_simulate` leaves them. Users also feed
+    /// such CIBs back into it.
+    has_realistic_status: bool,
+    pub(crate) cluster_name: &'static str,
+    /// A description for the report.
+    pub(crate) last_event: String,
 }
 
-impl Story {
-    /// The story of a seed.
-    pub(crate) fn begin(seed: u64) -> Self {
-        let mut draw = crate::seeded(seed);
+impl Scenario {
+    /// The seed selects the cluster and determines all later events.
+    pub(crate) fn from_seed(seed: u64) -> Self {
+        let mut rng = crate::seeded_rng(seed);
         let (cluster, text) = cluster::CLUSTERS[(seed % cluster::CLUSTERS.len() as u64) as usize];
-        let doc = cluster::first(&mut draw, text, BEGIN);
-        let real = draw.percent(70);
-        Self { draw, clock: BEGIN, doc, real, cluster, event: "all begins".to_owned() }
+        let doc = cluster::initial_cib(&mut rng, text, START_TIME);
+        let has_realistic_status = rng.chance_percent(70);
+        Self {
+            rng,
+            now_secs: START_TIME,
+            cib: doc,
+            has_realistic_status,
+            cluster_name: cluster,
+            last_event: "initial state".to_owned(),
+        }
     }
 
-    /// The state now.
-    pub(crate) fn cib(&self) -> String {
-        self.doc.write()
+    pub(crate) fn cib_xml(&self) -> String {
+        self.cib.to_xml()
     }
 
-    /// Which of the planned actions will fail, as an option of the peer has it. Mostly none.
-    pub(crate) fn mishap(&mut self, graph: &str) -> Result<Option<String>> {
-        if !self.draw.percent(22) {
+    /// Picks an action of `graph` to fail, in 22 % of the calls. The format is that of
+    /// `crm_simulate -F`.
+    pub(crate) fn pick_failure(&mut self, graph: &str) -> Result<Option<String>> {
+        if !self.rng.chance_percent(22) {
             return Ok(None);
         }
         let graph = Document::parse(graph.to_owned())?;
         let can_fail = ["start", "stop", "promote", "demote", "migrate_to", "migrate_from"];
-        let all: Vec<String> = named(&graph, "rsc_op")
+        let candidates: Vec<String> = elements_named(&graph, "rsc_op")
             .filter(|a| a.attr("operation").is_some_and(|o| can_fail.contains(&o)))
             .filter_map(|a| {
                 let resource = a.child("primitive")?.id()?;
                 Some(format!("{resource}_{}_0@{}", a.attr("operation")?, a.attr("on_node")?))
             })
             .collect();
-        if all.is_empty() {
+        if candidates.is_empty() {
             return Ok(None);
         }
-        let which = &all[self.draw.index(all.len())];
-        Ok(Some(format!("{which}={}", self.draw.pick(&[1, 1, 5, 7]))))
+        let action = &candidates[self.rng.index(candidates.len())];
+        Ok(Some(format!("{action}={}", self.rng.pick(&[1, 1, 5, 7]))))
     }
 
-    /// Goes on from what has come of the plan: time passes, agents say who may be promoted, and
-    /// something happens.
-    pub(crate) fn go_on(&mut self, played: &str, mishap: Option<String>) -> Result<()> {
-        self.doc = Document::parse(played.to_owned())?;
-        status::date_back(&mut self.doc, self.clock);
-        status::let_in(&mut self.doc, self.clock);
-        if self.real {
-            status::tidy_histories(&mut self.doc);
-            status::remote_states(&mut self.doc);
+    /// Continues from the simulated CIB: updates the status, advances the clock and applies an
+    /// event.
+    pub(crate) fn advance(&mut self, simulated_cib: &str, failure: Option<String>) -> Result<()> {
+        self.cib = Document::parse(simulated_cib.to_owned())?;
+        status::clamp_timestamps(&mut self.cib, self.now_secs);
+        status::mark_nodes_unfenced(&mut self.cib, self.now_secs);
+        if self.has_realistic_status {
+            status::prune_histories(&mut self.cib);
+            status::update_remote_node_states(&mut self.cib);
         }
-        status::promotion_scores(&mut self.draw, &mut self.doc);
-        self.clock += self.draw.pick(&[20, 90, 900]);
-        let root = self.doc.root().node_id();
-        self.doc.set(root, "execution-date", &self.clock.to_string());
-        // A failure alone is an event, too.
-        self.event = mishap.map_or_else(String::new, |m| format!("failed {m}"));
-        if self.event.is_empty() || self.draw.percent(30) {
-            let more = happen::any(&mut self.draw, &mut self.doc, self.clock);
-            let both = [std::mem::take(&mut self.event), more];
-            self.event = both.into_iter().filter(|e| !e.is_empty()).collect::<Vec<_>>().join(", ");
+        status::update_promotion_scores(&mut self.rng, &mut self.cib);
+        self.now_secs += self.rng.pick(&[20, 90, 900]);
+        let root = self.cib.root().node_id();
+        self.cib.set_attr(root, "execution-date", &self.now_secs.to_string());
+        // A failed action already counts as an event, so a second one is optional.
+        self.last_event = failure.map_or_else(String::new, |m| format!("failed {m}"));
+        if self.last_event.is_empty() || self.rng.chance_percent(30) {
+            let event = inject::apply_random_event(&mut self.rng, &mut self.cib, self.now_secs);
+            let events = [std::mem::take(&mut self.last_event), event];
+            self.last_event =
+                events.into_iter().filter(|e| !e.is_empty()).collect::<Vec<_>>().join(", ");
         }
         Ok(())
     }

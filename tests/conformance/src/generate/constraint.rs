@@ -1,41 +1,55 @@
-//! Constraints between what there is, and the tickets that they name.
+//! Generates random location, colocation, order and ticket constraints.
 
 use std::fmt::Write as _;
 
 use tierce_tests::random::Random;
 
-use super::Tier;
-use super::shape::{Cluster, Resource};
+use super::FeatureTier;
+use super::model::{Cluster, Resource};
 
-/// Writes constraints; gives the tickets named in them.
-pub(super) fn draw(d: &mut Random, tier: Tier, cluster: &Cluster, out: &mut String) -> Vec<String> {
-    let of: Vec<&Resource> = cluster.resources.iter().filter(|r| !r.is_fencing()).collect();
-    let mut writer = Writer { d, tier, cluster, of: &of, out, count: 0, tickets: Vec::new() };
-    for _ in 0..writer.d.between(0, of.len() + 1) {
-        match writer.d.weighted(&[(40, 'l'), (25, 'c'), (25, 'o'), (10, 't')]) {
-            'l' => writer.location(),
-            'c' => writer.colocation(),
-            'o' => writer.order(),
-            _ => writer.ticket(),
+/// Returns the names of the tickets that the constraints refer to.
+pub(super) fn write_constraints(
+    rng: &mut Random,
+    tier: FeatureTier,
+    cluster: &Cluster,
+    out: &mut String,
+) -> Vec<String> {
+    let resources: Vec<&Resource> =
+        cluster.resources.iter().filter(|r| !r.is_fence_device()).collect();
+    let mut writer = ConstraintWriter {
+        rng,
+        tier,
+        cluster,
+        resources: &resources,
+        out,
+        last_id: 0,
+        tickets: Vec::new(),
+    };
+    for _ in 0..writer.rng.range_inclusive(0, resources.len() + 1) {
+        match writer.rng.pick_weighted(&[(40, 'l'), (25, 'c'), (25, 'o'), (10, 't')]) {
+            'l' => writer.write_location(),
+            'c' => writer.write_colocation(),
+            'o' => writer.write_order(),
+            _ => writer.write_ticket_constraint(),
         }
     }
-    if tier.0 >= 3 && writer.d.percent(12) {
-        writer.sets();
+    if tier.0 >= 3 && writer.rng.chance_percent(12) {
+        writer.write_set_constraint();
     }
     writer.tickets
 }
 
-struct Writer<'a> {
-    d: &'a mut Random,
-    tier: Tier,
+struct ConstraintWriter<'a> {
+    rng: &'a mut Random,
+    tier: FeatureTier,
     cluster: &'a Cluster,
-    of: &'a [&'a Resource],
+    resources: &'a [&'a Resource],
     out: &'a mut String,
-    count: usize,
+    last_id: usize,
     tickets: Vec<String>,
 }
 
-const SCORES: &[(u64, &str)] = &[
+const WEIGHTED_SCORES: &[(u64, &str)] = &[
     (30, "INFINITY"),
     (15, "-INFINITY"),
     (20, "100"),
@@ -45,34 +59,35 @@ const SCORES: &[(u64, &str)] = &[
     (5, "0"),
 ];
 
-impl<'a> Writer<'a> {
-    fn id(&mut self, kind: &str) -> String {
-        self.count += 1;
-        format!("{kind}{}", self.count)
+impl<'a> ConstraintWriter<'a> {
+    fn next_id(&mut self, kind: &str) -> String {
+        self.last_id += 1;
+        format!("{kind}{}", self.last_id)
     }
 
-    fn any(&mut self) -> &'a Resource {
-        self.of[self.d.index(self.of.len())]
+    fn pick_resource(&mut self) -> &'a Resource {
+        self.resources[self.rng.index(self.resources.len())]
     }
 
-    /// Two that are not the same; `None` where there is only one.
-    fn two(&mut self) -> Option<(&'a Resource, &'a Resource)> {
-        if self.of.len() < 2 {
+    /// Returns `None` if there are fewer than two resources.
+    fn pick_distinct_pair(&mut self) -> Option<(&'a Resource, &'a Resource)> {
+        if self.resources.len() < 2 {
             return None;
         }
-        let first = self.d.index(self.of.len());
-        let step = self.d.between(1, self.of.len() - 1);
-        Some((self.of[first], self.of[(first + step) % self.of.len()]))
+        let first = self.rng.index(self.resources.len());
+        let step = self.rng.range_inclusive(1, self.resources.len() - 1);
+        Some((self.resources[first], self.resources[(first + step) % self.resources.len()]))
     }
 
-    fn location(&mut self) {
-        let id = self.id("loc");
-        let score = self.d.weighted(SCORES);
-        let tagged = !self.cluster.tags.is_empty() && self.d.percent(30);
-        let r = if tagged { self.cluster.tags[0].0.as_str() } else { self.any().id.as_str() };
-        let node = &self.cluster.nodes[self.d.index(self.cluster.nodes.len())].name;
-        let probes = if self.tier.0 >= 2 && self.d.percent(12) {
-            self.d.pick(&[
+    fn write_location(&mut self) {
+        let id = self.next_id("loc");
+        let score = self.rng.pick_weighted(WEIGHTED_SCORES);
+        let tagged = !self.cluster.tags.is_empty() && self.rng.chance_percent(30);
+        let r =
+            if tagged { self.cluster.tags[0].0.as_str() } else { self.pick_resource().id.as_str() };
+        let node = &self.cluster.nodes[self.rng.index(self.cluster.nodes.len())].name;
+        let discovery = if self.tier.0 >= 2 && self.rng.chance_percent(12) {
+            self.rng.pick(&[
                 r#" resource-discovery="exclusive""#,
                 r#" resource-discovery="never""#,
                 r#" resource-discovery="always""#,
@@ -80,23 +95,29 @@ impl<'a> Writer<'a> {
         } else {
             ""
         };
-        let _ = match self.d.weighted(&[(70, 'n'), (12, 'u'), (18, 'a')]) {
+        let _ = match self.rng.pick_weighted(&[(70, 'n'), (12, 'u'), (18, 'a')]) {
             'n' => write!(
                 self.out,
-                r#"<rsc_location id="{id}" rsc="{r}" node="{node}" score="{score}"{probes}/>"#
+                r#"<rsc_location id="{id}" rsc="{r}" node="{node}" score="{score}"{discovery}/>"#
             ),
             'u' => write!(
                 self.out,
-                "<rsc_location id=\"{id}\" rsc=\"{r}\"{probes}>\
+                "<rsc_location id=\"{id}\" rsc=\"{r}\"{discovery}>\
                  <rule id=\"{id}-r\" score=\"{score}\"><expression id=\"{id}-e\" \
                  attribute=\"#uname\" operation=\"{}\" value=\"{node}\"/></rule></rsc_location>",
-                self.d.pick(&["eq", "ne"]),
+                self.rng.pick(&["eq", "ne"]),
             ),
-            _ => self.attribute_rule(&id, r, score, probes),
+            _ => self.write_attribute_rule(&id, r, score, discovery),
         };
     }
 
-    fn attribute_rule(&mut self, id: &str, r: &str, score: &str, probes: &str) -> std::fmt::Result {
+    fn write_attribute_rule(
+        &mut self,
+        id: &str,
+        r: &str,
+        score: &str,
+        discovery: &str,
+    ) -> std::fmt::Result {
         let expressions: &[(&str, &str, &str)] = &[
             ("zone", "eq", "east"),
             ("zone", "ne", "west"),
@@ -105,14 +126,14 @@ impl<'a> Writer<'a> {
             ("load", "lt", "10"),
             ("load", "gte", "5"),
         ];
-        let two = self.tier.0 >= 3 && self.d.percent(25);
-        let join = if two { self.d.pick(&[" boolean-op=\"or\"", ""]) } else { "" };
+        let is_compound = self.tier.0 >= 3 && self.rng.chance_percent(25);
+        let join = if is_compound { self.rng.pick(&[" boolean-op=\"or\"", ""]) } else { "" };
         write!(
             self.out,
-            r#"<rsc_location id="{id}" rsc="{r}"{probes}><rule id="{id}-r" score="{score}"{join}>"#
+            r#"<rsc_location id="{id}" rsc="{r}"{discovery}><rule id="{id}-r" score="{score}"{join}>"#
         )?;
-        for n in 0..=usize::from(two) {
-            let (attribute, operation, value) = self.d.pick(expressions);
+        for n in 0..=usize::from(is_compound) {
+            let (attribute, operation, value) = self.rng.pick(expressions);
             let value =
                 if value.is_empty() { String::new() } else { format!(" value=\"{value}\"") };
             let kind =
@@ -126,15 +147,15 @@ impl<'a> Writer<'a> {
         write!(self.out, "</rule></rsc_location>")
     }
 
-    fn colocation(&mut self) {
-        let Some((r, with)) = self.two() else { return };
-        let id = self.id("col");
-        let score = self.d.weighted(SCORES);
+    fn write_colocation(&mut self) {
+        let Some((r, with)) = self.pick_distinct_pair() else { return };
+        let id = self.next_id("col");
+        let score = self.rng.pick_weighted(WEIGHTED_SCORES);
         let mut roles = String::new();
-        if with.is_promotable() && self.d.percent(60) {
+        if with.is_promotable() && self.rng.chance_percent(60) {
             roles.push_str(r#" with-rsc-role="Promoted""#);
         }
-        if r.is_promotable() && self.d.percent(40) {
+        if r.is_promotable() && self.rng.chance_percent(40) {
             roles.push_str(r#" rsc-role="Promoted""#);
         }
         let _ = write!(
@@ -144,65 +165,69 @@ impl<'a> Writer<'a> {
         );
     }
 
-    fn order(&mut self) {
-        let Some((first, then)) = self.two() else { return };
-        let id = self.id("ord");
-        let kind = self.d.weighted(&[(70, "Mandatory"), (25, "Optional"), (5, "Serialize")]);
-        let mut more = String::new();
-        if kind != "Serialize" && self.d.percent(12) {
-            more.push_str(r#" symmetrical="false""#);
+    fn write_order(&mut self) {
+        let Some((first, then)) = self.pick_distinct_pair() else { return };
+        let id = self.next_id("ord");
+        let kind = self.rng.pick_weighted(&[(70, "Mandatory"), (25, "Optional"), (5, "Serialize")]);
+        let mut attributes = String::new();
+        if kind != "Serialize" && self.rng.chance_percent(12) {
+            attributes.push_str(r#" symmetrical="false""#);
         }
-        if first.is_promotable() && self.d.percent(50) {
-            more.push_str(r#" first-action="promote""#);
-            if !then.is_promotable() || self.d.percent(50) {
-                more.push_str(r#" then-action="start""#);
+        if first.is_promotable() && self.rng.chance_percent(50) {
+            attributes.push_str(r#" first-action="promote""#);
+            if !then.is_promotable() || self.rng.chance_percent(50) {
+                attributes.push_str(r#" then-action="start""#);
             }
-        } else if self.d.percent(6) {
-            more.push_str(r#" first-action="stop" then-action="start""#);
+        } else if self.rng.chance_percent(6) {
+            attributes.push_str(r#" first-action="stop" then-action="start""#);
         }
         let _ = write!(
             self.out,
-            r#"<rsc_order id="{id}" first="{}" then="{}" kind="{kind}"{more}/>"#,
+            r#"<rsc_order id="{id}" first="{}" then="{}" kind="{kind}"{attributes}/>"#,
             first.id, then.id
         );
     }
 
-    fn ticket(&mut self) {
-        let id = self.id("tic");
-        let r = self.any();
-        let ticket = self.d.pick(&["ticketA", "ticketB"]).to_owned();
-        let mut more = String::new();
-        if self.d.percent(80) {
+    fn write_ticket_constraint(&mut self) {
+        let id = self.next_id("tic");
+        let r = self.pick_resource();
+        let ticket = self.rng.pick(&["ticketA", "ticketB"]).to_owned();
+        let mut attributes = String::new();
+        if self.rng.chance_percent(80) {
             let _ = write!(
-                more,
+                attributes,
                 r#" loss-policy="{}""#,
-                self.d.pick(&["stop", "fence", "freeze", "demote"])
+                self.rng.pick(&["stop", "fence", "freeze", "demote"])
             );
         }
-        if r.is_promotable() && self.d.percent(60) {
-            more.push_str(r#" rsc-role="Promoted""#);
+        if r.is_promotable() && self.rng.chance_percent(60) {
+            attributes.push_str(r#" rsc-role="Promoted""#);
         }
-        let _ =
-            write!(self.out, r#"<rsc_ticket id="{id}" rsc="{}" ticket="{ticket}"{more}/>"#, r.id);
+        let _ = write!(
+            self.out,
+            r#"<rsc_ticket id="{id}" rsc="{}" ticket="{ticket}"{attributes}/>"#,
+            r.id
+        );
         if !self.tickets.contains(&ticket) {
             self.tickets.push(ticket);
         }
     }
 
-    /// One constraint with a set of several.
-    fn sets(&mut self) {
-        if self.of.len() < 3 {
+    /// Splits the resources into two sets of one order or colocation constraint. Needs at least
+    /// three.
+    fn write_set_constraint(&mut self) {
+        if self.resources.len() < 3 {
             return;
         }
-        let id = self.id("set");
-        let order = self.d.percent(50);
+        let id = self.next_id("set");
+        let order = self.rng.chance_percent(50);
         let tag = if order { "rsc_order" } else { "rsc_colocation" };
         let strength = if order { r#"kind="Mandatory""# } else { r#"score="INFINITY""# };
-        let cut = self.d.between(1, self.of.len() - 1);
+        let split = self.rng.range_inclusive(1, self.resources.len() - 1);
         let _ = write!(self.out, r#"<{tag} id="{id}" {strength}>"#);
-        let parts: [&[&Resource]; 2] = [&self.of[..cut], &self.of[cut..]];
+        let parts: [&[&Resource]; 2] = [&self.resources[..split], &self.resources[split..]];
         for (n, part) in parts.into_iter().enumerate() {
-            let sequential = self.d.percent(70);
+            let sequential = self.rng.chance_percent(70);
             let _ = write!(self.out, r#"<resource_set id="{id}-{n}" sequential="{sequential}">"#);
             for r in part {
                 let _ = write!(self.out, r#"<resource_ref id="{}"/>"#, r.id);

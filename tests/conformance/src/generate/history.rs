@@ -1,161 +1,188 @@
-//! Status: how nodes are, and what was done to each resource on each of them.
+//! Generates the status section: node states and the operation history of each resource.
 
 use std::fmt::Write as _;
 
 use tierce_tests::random::Random;
 
-use super::shape::{Cluster, Node, Primitive, Resource, State, Variant};
+use super::model::{Cluster, Node, NodeState, Primitive, Resource, ResourceVariant};
 
-const CONTROLLER: &str = "11111111-2222-3333-4444-555555555555";
-/// MD5 of the parameters: none, and none but the time-out of a recurring operation. What was run
-/// with others than are configured would be restarted.
-const NO_PARAMETERS: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
-const TIMEOUT_ONLY: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
-const OTHER_PARAMETERS: &str = "0123456789abcdef0123456789abcdef";
-/// A minute before the time of the CIB.
-const EARLIER: u64 = 1_699_999_940;
+const CONTROLLER_UUID: &str = "11111111-2222-3333-4444-555555555555";
+/// MD5 digests of operation parameters. A digest that differs from the configuration's causes a
+/// restart.
+const EMPTY_DIGEST: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
+const TIMEOUT_ONLY_DIGEST: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
+const MISMATCHED_DIGEST: &str = "0123456789abcdef0123456789abcdef";
+/// One minute before the CIB's `execution-date`.
+const OPERATION_TIME: u64 = 1_699_999_940;
 
-/// What a resource is on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum There {
+enum ResourceState {
     Unprobed,
-    Probed,
+    ProbedStopped,
     Stopped,
     Started,
     Promoted,
     MonitorFailed,
     StartFailed,
     StopFailed,
-    FoundRunning,
+    ProbedRunning,
     StartPending,
 }
 
-pub(super) fn write(d: &mut Random, cluster: &Cluster, out: &mut String) {
-    let plan = places(d, cluster);
+pub(super) fn write_status(rng: &mut Random, cluster: &Cluster, out: &mut String) {
+    let plan = random_placements(rng, cluster);
     for (n, node) in cluster.nodes.iter().enumerate() {
-        if node.state != State::Unseen {
-            let here: Vec<_> = plan.iter().map(|p| (p, p.there[n])).collect();
-            node_state(node, &here, out);
+        if node.state != NodeState::NeverJoined {
+            let instances: Vec<_> = plan.iter().map(|p| (p, p.state_by_node[n])).collect();
+            write_node_state(node, &instances, out);
         }
     }
 }
 
-/// One instance of a primitive, and what it is on each node.
-struct HistoryPlace<'a> {
+/// One instance of a primitive. `state_by_node` is indexed like the cluster's nodes.
+struct InstancePlacement<'a> {
     name: String,
     primitive: &'a Primitive,
-    there: Vec<There>,
-    changed: bool,
+    state_by_node: Vec<ResourceState>,
+    parameters_changed: bool,
 }
 
-fn places<'a>(d: &mut Random, cluster: &'a Cluster) -> Vec<HistoryPlace<'a>> {
-    let mut all = Vec::new();
-    // A cluster that has just begun, one that is at rest, or one in between.
-    let running = d.weighted(&[(25, 0), (60, 85), (15, 50)]);
+fn random_placements<'a>(rng: &mut Random, cluster: &'a Cluster) -> Vec<InstancePlacement<'a>> {
+    let mut placements = Vec::new();
+    // Choose between a freshly started, a settled and a half-started cluster.
+    let running_percent = rng.pick_weighted(&[(25, 0), (60, 85), (15, 50)]);
     for r in &cluster.resources {
-        resource(d, &cluster.nodes, r, running, &mut all);
+        place_resource(rng, &cluster.nodes, r, running_percent, &mut placements);
     }
-    all
+    placements
 }
 
-fn resource<'a>(
-    d: &mut Random,
+fn place_resource<'a>(
+    rng: &mut Random,
     nodes: &[Node],
     r: &'a Resource,
-    running: u64,
-    all: &mut Vec<HistoryPlace<'a>>,
+    running_percent: u64,
+    placements: &mut Vec<InstancePlacement<'a>>,
 ) {
-    let runs = |d: &mut Random| d.percent(running);
-    if let Variant::Clone(inner) = &r.variant {
+    let runs = |rng: &mut Random| rng.chance_percent(running_percent);
+    if let ResourceVariant::Clone(inner) = &r.variant {
         if r.is_unique() {
-            let each = r.meta("clone-node-max").map_or(1, |m| m.parse().unwrap_or(1));
-            let count = r.meta("clone-max").map_or(nodes.len(), |m| m.parse().unwrap_or(1));
+            let per_node = r.meta_value("clone-node-max").map_or(1, |m| m.parse().unwrap_or(1));
+            let count = r.meta_value("clone-max").map_or(nodes.len(), |m| m.parse().unwrap_or(1));
             for instance in 0..count {
                 for (name, primitive) in inner.primitives() {
-                    let at = (instance / each) % nodes.len();
-                    let there = {
-                        let at = runs(d).then_some(at);
-                        at_one(d, nodes, at, running)
+                    let node_index = (instance / per_node) % nodes.len();
+                    let states = {
+                        let node_index = runs(rng).then_some(node_index);
+                        states_with_active_node(rng, nodes, node_index, running_percent)
                     };
-                    all.push(HistoryPlace {
+                    placements.push(InstancePlacement {
                         name: format!("{name}:{instance}"),
                         primitive,
-                        there,
-                        changed: d.percent(1),
+                        state_by_node: states,
+                        parameters_changed: rng.chance_percent(1),
                     });
                 }
             }
             return;
         }
-        let on: Vec<bool> = nodes.iter().map(|_| runs(d)).collect();
-        let mut promoted = r.is_promotable().then(|| d.index(nodes.len()));
+        let active: Vec<bool> = nodes.iter().map(|_| runs(rng)).collect();
+        let mut promoted = r.is_promotable().then(|| rng.index(nodes.len()));
         for (name, primitive) in inner.primitives() {
-            let mut there: Vec<There> =
-                on.iter().map(|on| if *on { started(d) } else { idle(d, running) }).collect();
-            if let Some(at) = promoted.take()
-                && there[at] == There::Started
-                && primitive.stateful
+            let mut states: Vec<ResourceState> = active
+                .iter()
+                .map(|active| {
+                    if *active {
+                        random_active_state(rng)
+                    } else {
+                        random_inactive_state(rng, running_percent)
+                    }
+                })
+                .collect();
+            if let Some(node_index) = promoted.take()
+                && states[node_index] == ResourceState::Started
+                && primitive.is_stateful
             {
-                there[at] = There::Promoted;
+                states[node_index] = ResourceState::Promoted;
             }
-            all.push(HistoryPlace {
+            placements.push(InstancePlacement {
                 name: name.to_owned(),
                 primitive,
-                there,
-                changed: d.percent(1),
+                state_by_node: states,
+                parameters_changed: rng.chance_percent(1),
             });
         }
         return;
     }
-    let at = runs(d).then(|| d.index(nodes.len()));
-    // The last members of a group may be behind.
-    let mut behind = false;
+    let node_index = runs(rng).then(|| rng.index(nodes.len()));
+    // The last members of a group may not have started yet.
+    let mut is_lagging = false;
     for (name, primitive) in r.primitives() {
-        behind |= at.is_some() && d.percent(4);
-        let mut there = at_one(d, nodes, at.filter(|_| !behind), running);
-        if d.percent(2) {
-            there[d.index(nodes.len())] = There::Started; // twice, perhaps
+        is_lagging |= node_index.is_some() && rng.chance_percent(4);
+        let mut states = states_with_active_node(
+            rng,
+            nodes,
+            node_index.filter(|_| !is_lagging),
+            running_percent,
+        );
+        if rng.chance_percent(2) {
+            states[rng.index(nodes.len())] = ResourceState::Started; // may make the resource multiply active
         }
-        all.push(HistoryPlace { name: name.to_owned(), primitive, there, changed: d.percent(1) });
+        placements.push(InstancePlacement {
+            name: name.to_owned(),
+            primitive,
+            state_by_node: states,
+            parameters_changed: rng.chance_percent(1),
+        });
     }
 }
 
-fn at_one(d: &mut Random, nodes: &[Node], at: Option<usize>, running: u64) -> Vec<There> {
-    let mut each: Vec<There> = nodes.iter().map(|_| idle(d, running)).collect();
-    if let Some(at) = at {
-        each[at] = started(d);
+fn states_with_active_node(
+    rng: &mut Random,
+    nodes: &[Node],
+    node_index: Option<usize>,
+    running_percent: u64,
+) -> Vec<ResourceState> {
+    let mut states: Vec<ResourceState> =
+        nodes.iter().map(|_| random_inactive_state(rng, running_percent)).collect();
+    if let Some(node_index) = node_index {
+        states[node_index] = random_active_state(rng);
     }
-    each
+    states
 }
 
-fn started(d: &mut Random) -> There {
-    d.weighted(&[
-        (86, There::Started),
-        (5, There::MonitorFailed),
-        (2, There::StopFailed),
-        (4, There::FoundRunning),
-        (3, There::StartPending),
+fn random_active_state(rng: &mut Random) -> ResourceState {
+    rng.pick_weighted(&[
+        (86, ResourceState::Started),
+        (5, ResourceState::MonitorFailed),
+        (2, ResourceState::StopFailed),
+        (4, ResourceState::ProbedRunning),
+        (3, ResourceState::StartPending),
     ])
 }
 
-fn idle(d: &mut Random, running: u64) -> There {
-    if running == 0 && d.percent(60) {
-        return There::Unprobed;
+fn random_inactive_state(rng: &mut Random, running_percent: u64) -> ResourceState {
+    if running_percent == 0 && rng.chance_percent(60) {
+        return ResourceState::Unprobed;
     }
-    d.weighted(&[
-        (8, There::Unprobed),
-        (80, There::Probed),
-        (9, There::Stopped),
-        (3, There::StartFailed),
+    rng.pick_weighted(&[
+        (8, ResourceState::Unprobed),
+        (80, ResourceState::ProbedStopped),
+        (9, ResourceState::Stopped),
+        (3, ResourceState::StartFailed),
     ])
 }
 
-fn node_state(node: &Node, here: &[(&HistoryPlace<'_>, There)], out: &mut String) {
+fn write_node_state(
+    node: &Node,
+    instances: &[(&InstancePlacement<'_>, ResourceState)],
+    out: &mut String,
+) {
     let Node { id, name, .. } = node;
     let (in_ccm, crmd, join, expected) = match node.state {
-        State::Headless => ("true", "offline", "down", "member"),
-        State::Lost => ("false", "offline", "down", "member"),
-        State::Left => ("false", "offline", "down", "down"),
+        NodeState::ControllerDown => ("true", "offline", "down", "member"),
+        NodeState::Lost => ("false", "offline", "down", "member"),
+        NodeState::LeftCleanly => ("false", "offline", "down", "down"),
         _ => ("true", "online", "member", "member"),
     };
     let _ = write!(
@@ -165,25 +192,36 @@ fn node_state(node: &Node, here: &[(&HistoryPlace<'_>, There)], out: &mut String
     );
     let mut call = 0;
     let mut transient = Vec::new();
-    if node.state == State::ShuttingDown {
+    if node.state == NodeState::ShuttingDown {
         transient.push(("shutdown".to_owned(), "1699999990".to_owned()));
     }
     let _ = write!(out, r#"<lrm id="{id}"><lrm_resources>"#);
-    for (HistoryPlace { name: resource, primitive, changed, .. }, there) in here {
-        if *there == There::Unprobed || node.state == State::Left && *there != There::Probed {
+    for (InstancePlacement { name: resource, primitive, parameters_changed: changed, .. }, state) in
+        instances
+    {
+        if *state == ResourceState::Unprobed
+            || node.state == NodeState::LeftCleanly && *state != ResourceState::ProbedStopped
+        {
             continue;
         }
-        let kind = if primitive.fencing {
+        let kind = if primitive.is_fence_device {
             r#"class="stonith" type="fence_xvm""#
-        } else if primitive.stateful {
+        } else if primitive.is_stateful {
             r#"class="ocf" provider="pacemaker" type="Stateful""#
         } else {
             r#"class="ocf" provider="pacemaker" type="Dummy""#
         };
         let _ = write!(out, r#"<lrm_resource id="{resource}" {kind}>"#);
         let (call, transient) = (&mut call, &mut transient);
-        let mut log = Log { resource, node: name, call, out, transient, changed: *changed };
-        log.of(primitive, *there);
+        let mut writer = HistoryWriter {
+            resource,
+            node: name,
+            last_call_id: call,
+            out,
+            transient_attributes: transient,
+            parameters_changed: *changed,
+        };
+        writer.write_history(primitive, *state);
         out.push_str("</lrm_resource>");
     }
     out.push_str("</lrm_resources></lrm>");
@@ -193,149 +231,169 @@ fn node_state(node: &Node, here: &[(&HistoryPlace<'_>, There)], out: &mut String
             r#"<transient_attributes id="{id}"><instance_attributes id="status-{id}">"#
         );
         for (n, v) in &transient {
-            let word: String =
+            let suffix: String =
                 n.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-            let _ = write!(out, r#"<nvpair id="status-{id}-{word}" name="{n}" value="{v}"/>"#);
+            let _ = write!(out, r#"<nvpair id="status-{id}-{suffix}" name="{n}" value="{v}"/>"#);
         }
         out.push_str("</instance_attributes></transient_attributes>");
     }
     out.push_str("</node_state>");
 }
 
-/// Operations of one resource on one node.
-struct Log<'a> {
+/// Writes the `lrm_rsc_op` elements of one resource on one node.
+struct HistoryWriter<'a> {
     resource: &'a str,
     node: &'a str,
-    call: &'a mut u32,
+    last_call_id: &'a mut u32,
     out: &'a mut String,
-    transient: &'a mut Vec<(String, String)>,
-    /// Whether it was run with other parameters than are configured now.
-    changed: bool,
+    transient_attributes: &'a mut Vec<(String, String)>,
+    /// If set, completed operations get a digest that does not match the configuration.
+    parameters_changed: bool,
 }
 
-impl Log<'_> {
-    fn of(&mut self, p: &Primitive, there: There) {
-        if there == There::FoundRunning {
-            self.done("monitor", 0, 0, 7);
-        } else if !p.fencing || there == There::Probed {
-            self.done("monitor", 0, 7, 7);
+impl HistoryWriter<'_> {
+    fn write_history(&mut self, p: &Primitive, state: ResourceState) {
+        if state == ResourceState::ProbedRunning {
+            self.write_completed_op("monitor", 0, 0, 7);
+        } else if !p.is_fence_device || state == ResourceState::ProbedStopped {
+            self.write_completed_op("monitor", 0, 7, 7);
         }
-        match there {
-            There::Unprobed | There::Probed | There::FoundRunning => return,
-            There::StartFailed => {
-                self.ended_badly("start", 0, FAILED);
-                self.done("stop", 0, 0, 0);
-                return self.failed("start", 0, "INFINITY");
+        match state {
+            ResourceState::Unprobed
+            | ResourceState::ProbedStopped
+            | ResourceState::ProbedRunning => return,
+            ResourceState::StartFailed => {
+                self.write_failed_op("start", 0, ACTION_FAILURES);
+                self.write_completed_op("stop", 0, 0, 0);
+                return self.record_fail_count("start", 0, "INFINITY");
             }
-            There::StartPending => return self.pending("start"),
-            _ => self.done("start", 0, 0, 0),
+            ResourceState::StartPending => return self.write_pending_op("start"),
+            _ => self.write_completed_op("start", 0, 0, 0),
         }
-        if there == There::Stopped {
-            return self.done("stop", 0, 0, 0);
+        if state == ResourceState::Stopped {
+            return self.write_completed_op("stop", 0, 0, 0);
         }
-        let promoted = there == There::Promoted;
+        let promoted = state == ResourceState::Promoted;
         if promoted {
-            self.done("promote", 0, 0, 0);
+            self.write_completed_op("promote", 0, 0, 0);
         }
         for m in p.operations.iter().filter(|o| o.name == "monitor") {
-            let role = m.others.iter().find(|(n, _)| *n == "role").map(|(_, v)| *v);
-            let fits = match role {
+            let role = m.extra_attributes.iter().find(|(n, _)| *n == "role").map(|(_, v)| *v);
+            let matches_role = match role {
                 Some("Stopped") => false,
                 Some("Promoted") => promoted,
                 Some("Unpromoted") => !promoted,
                 _ => true,
             };
-            if fits {
+            if matches_role {
                 let rc = if promoted { 8 } else { 0 };
-                self.done("monitor", m.seconds as u64 * 1_000, rc, rc);
+                self.write_completed_op("monitor", m.interval_secs as u64 * 1_000, rc, rc);
             }
         }
         let recurring = p.operations.iter().find(|o| o.name == "monitor");
-        match (there, recurring) {
-            (There::MonitorFailed, Some(m)) if !p.stateful => {
-                let interval = m.seconds as u64 * 1_000;
-                self.ended_badly("monitor", interval, FOUND_FAILED);
-                self.failed("monitor", interval, "1");
+        match (state, recurring) {
+            (ResourceState::MonitorFailed, Some(m)) if !p.is_stateful => {
+                let interval_ms = m.interval_secs as u64 * 1_000;
+                self.write_failed_op("monitor", interval_ms, MONITOR_FAILURES);
+                self.record_fail_count("monitor", interval_ms, "1");
             }
-            (There::StopFailed, _) => {
-                self.ended_badly("stop", 0, FAILED);
-                self.failed("stop", 0, "INFINITY");
+            (ResourceState::StopFailed, _) => {
+                self.write_failed_op("stop", 0, ACTION_FAILURES);
+                self.record_fail_count("stop", 0, "INFINITY");
             }
             _ => {}
         }
     }
 
-    fn done(&mut self, task: &str, interval: u64, rc: u8, target: u8) {
-        self.entry(&Entry { task, interval, rc, target, status: 0, failed: false });
+    fn write_completed_op(&mut self, task: &str, interval_ms: u64, rc: u8, expected_rc: u8) {
+        self.write_op(&OperationRecord {
+            task,
+            interval_ms,
+            rc,
+            expected_rc,
+            op_status: 0,
+            is_last_failure: false,
+        });
     }
 
-    /// In one of these ways, by the number of the call: the same CIB comes of the same draws.
-    fn ended_badly(&mut self, task: &str, interval: u64, ways: &[(u8, u8)]) {
-        let (rc, status) = ways[*self.call as usize % ways.len()];
-        let failed = task == "monitor";
-        self.entry(&Entry { task, interval, rc, target: 0, status, failed });
+    /// Picks from `outcomes` by call ID, so that it consumes no random numbers.
+    fn write_failed_op(&mut self, task: &str, interval_ms: u64, outcomes: &[(u8, u8)]) {
+        let (rc, op_status) = outcomes[*self.last_call_id as usize % outcomes.len()];
+        let is_last_failure = task == "monitor";
+        self.write_op(&OperationRecord {
+            task,
+            interval_ms,
+            rc,
+            expected_rc: 0,
+            op_status,
+            is_last_failure,
+        });
     }
 
-    fn pending(&mut self, task: &str) {
-        *self.call += 1;
+    fn write_pending_op(&mut self, task: &str) {
+        *self.last_call_id += 1;
         let (resource, node) = (self.resource, self.node);
         let _ = write!(
             self.out,
             "<lrm_rsc_op id=\"{resource}_last_0\" operation_key=\"{resource}_{task}_0\" \
              operation=\"{task}\" crm_feature_set=\"3.16.1\" \
-             transition-key=\"{}:1:0:{CONTROLLER}\" \
-             transition-magic=\"-1:193;{}:1:0:{CONTROLLER}\" call-id=\"-1\" rc-code=\"193\" \
-             op-status=\"-1\" interval=\"0\" last-rc-change=\"{EARLIER}\" \
-             op-digest=\"{NO_PARAMETERS}\" on_node=\"{node}\"/>",
-            self.call, self.call
+             transition-key=\"{}:1:0:{CONTROLLER_UUID}\" \
+             transition-magic=\"-1:193;{}:1:0:{CONTROLLER_UUID}\" call-id=\"-1\" rc-code=\"193\" \
+             op-status=\"-1\" interval=\"0\" last-rc-change=\"{OPERATION_TIME}\" \
+             op-digest=\"{EMPTY_DIGEST}\" on_node=\"{node}\"/>",
+            self.last_call_id, self.last_call_id
         );
     }
 
-    fn failed(&mut self, task: &str, interval: u64, count: &str) {
-        let of = self.resource.split(':').next().unwrap_or_default();
-        self.transient.push((format!("fail-count-{of}#{task}_{interval}"), count.to_owned()));
-        self.transient.push((format!("last-failure-{of}#{task}_{interval}"), EARLIER.to_string()));
+    fn record_fail_count(&mut self, task: &str, interval_ms: u64, count: &str) {
+        let base_id = self.resource.split(':').next().unwrap_or_default();
+        self.transient_attributes
+            .push((format!("fail-count-{base_id}#{task}_{interval_ms}"), count.to_owned()));
+        self.transient_attributes.push((
+            format!("last-failure-{base_id}#{task}_{interval_ms}"),
+            OPERATION_TIME.to_string(),
+        ));
     }
 
-    fn entry(&mut self, e: &Entry<'_>) {
-        *self.call += 1;
-        let Entry { task, interval, rc, target, status, failed } = *e;
-        let digest = match (interval, self.changed) {
-            (0, false) => NO_PARAMETERS,
-            (_, false) => TIMEOUT_ONLY,
-            (_, true) => OTHER_PARAMETERS,
+    fn write_op(&mut self, e: &OperationRecord<'_>) {
+        *self.last_call_id += 1;
+        let OperationRecord { task, interval_ms, rc, expected_rc, op_status, is_last_failure } = *e;
+        let digest = match (interval_ms, self.parameters_changed) {
+            (0, false) => EMPTY_DIGEST,
+            (_, false) => TIMEOUT_ONLY_DIGEST,
+            (_, true) => MISMATCHED_DIGEST,
         };
-        let (resource, node, call) = (self.resource, self.node, *self.call);
-        let id = if failed {
+        let (resource, node, call) = (self.resource, self.node, *self.last_call_id);
+        let id = if is_last_failure {
             format!("{resource}_last_failure_0")
         } else {
-            format!("{resource}_{task}_{interval}")
+            format!("{resource}_{task}_{interval_ms}")
         };
         let _ = write!(
             self.out,
-            "<lrm_rsc_op id=\"{id}\" operation_key=\"{resource}_{task}_{interval}\" \
+            "<lrm_rsc_op id=\"{id}\" operation_key=\"{resource}_{task}_{interval_ms}\" \
              operation=\"{task}\" crm_feature_set=\"3.16.1\" \
-             transition-key=\"{call}:1:{target}:{CONTROLLER}\" \
-             transition-magic=\"{status}:{rc};{call}:1:{target}:{CONTROLLER}\" call-id=\"{call}\" \
-             rc-code=\"{rc}\" op-status=\"{status}\" interval=\"{interval}\" \
-             last-rc-change=\"{EARLIER}\" op-digest=\"{digest}\" on_node=\"{node}\"/>"
+             transition-key=\"{call}:1:{expected_rc}:{CONTROLLER_UUID}\" \
+             transition-magic=\"{op_status}:{rc};{call}:1:{expected_rc}:{CONTROLLER_UUID}\" \
+             call-id=\"{call}\" rc-code=\"{rc}\" op-status=\"{op_status}\" \
+             interval=\"{interval_ms}\" last-rc-change=\"{OPERATION_TIME}\" op-digest=\"{digest}\" \
+             on_node=\"{node}\"/>"
         );
     }
 }
 
-struct Entry<'a> {
+struct OperationRecord<'a> {
     task: &'a str,
-    interval: u64,
+    interval_ms: u64,
     rc: u8,
-    target: u8,
-    /// How the execution itself ended (`op-status`).
-    status: u8,
-    failed: bool,
+    expected_rc: u8,
+    /// The executor's result, as opposed to the agent's exit code in `rc`.
+    op_status: u8,
+    is_last_failure: bool,
 }
 
-/// Exit status and `op-status` of operations that fail: by what the agent says, by time,
-/// by what ran it.
-const FAILED: &[(u8, u8)] = &[
+/// Pairs of `rc-code` and `op-status` that cover agent errors, timeouts and executor errors.
+const ACTION_FAILURES: &[(u8, u8)] = &[
     (1, 0),
     (1, 4),
     (1, 2),
@@ -350,6 +408,6 @@ const FAILED: &[(u8, u8)] = &[
     (1, 8),
 ];
 
-/// The same of a recurring monitor.
-const FOUND_FAILED: &[(u8, u8)] =
+/// Pairs of `rc-code` and `op-status` for a failed recurring monitor.
+const MONITOR_FAILURES: &[(u8, u8)] =
     &[(7, 0), (1, 0), (7, 0), (1, 2), (9, 0), (5, 0), (1, 4), (193, 9), (7, 0), (190, 0)];

@@ -1,36 +1,34 @@
-//! Random CIBs with a status that fits them: what a cluster could look like.
+//! Generates random CIBs with a consistent status section.
 //!
-//! Drawn first as a small model (nodes, resources, where each runs), then written as XML, so that a
-//! history agrees with itself: what runs was probed and started, what failed has its fail count.
-//! Each feature has its weight; most CIBs have few of them,
-//! so that a disagreement points somewhere.
+//! A small model (nodes, resources, placement) is generated first and then written as XML. This
+//! keeps histories coherent: running resources were probed and started, and failures have fail
+//! counts. Features are weighted so that most CIBs use few, which makes a disagreement easy to
+//! attribute.
 //!
-//! The peer is of an older feature set: option names and schema are those that both know
-//! (`stonith-*`, pacemaker-3.9).
-//!
-//! Reading order: `shape` (nodes and resources) → `constraint` → `history` (status) → here.
+//! The CIBs use `stonith-*` option names and the pacemaker-3.9 schema, which older Pacemaker
+//! releases also accept.
 
 mod constraint;
 mod history;
-mod shape;
+mod model;
 
 use std::fmt::Write as _;
 
-use shape::{Cluster, Node, Resource, Variant};
+use model::{Cluster, Node, Resource, ResourceVariant};
 use tierce_tests::random::Random;
 
-/// Which kinds of feature may be drawn, as the tiers of the cases: 1 primitives, 2 with groups and
-/// clones, 3 with promotable clones, sets, templates, tags, rules, maintenance, migration,
+/// Limits the features in a generated CIB. Tier 1 has primitives, and tier 2 adds groups and
+/// clones. Tier 3 adds promotable clones, sets, templates, tags, rules, maintenance, migration,
 /// utilization and health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Tier(pub(crate) u8);
+pub(crate) struct FeatureTier(pub(crate) u8);
 
-/// A CIB. The same seed and tier make the same.
-pub(crate) fn cib(seed: u64, tier: Tier) -> String {
-    let mut draw = crate::seeded(seed);
-    let d = &mut draw;
-    let cluster = shape::draw(d, tier);
-    let quorum = d.percent(88);
+/// The same seed and tier always give the same XML.
+pub(crate) fn random_cib(seed: u64, tier: FeatureTier) -> String {
+    let mut generator = crate::seeded_rng(seed);
+    let rng = &mut generator;
+    let cluster = model::random_cluster(rng, tier);
+    let quorum = rng.chance_percent(88);
     let mut out = String::new();
     let dc = cluster.nodes.iter().find(|n| n.state.is_member()).map_or("", |n| n.id.as_str());
     let _ = write!(
@@ -40,8 +38,8 @@ pub(crate) fn cib(seed: u64, tier: Tier) -> String {
          execution-date=\"1700000000\"><configuration>",
         u8::from(quorum),
     );
-    options(d, tier, &mut out);
-    nodes(&cluster, &mut out);
+    write_cluster_options(rng, tier, &mut out);
+    write_nodes(&cluster, &mut out);
     out.push_str("<resources>");
     for template in &cluster.templates {
         let _ = write!(
@@ -52,19 +50,19 @@ pub(crate) fn cib(seed: u64, tier: Tier) -> String {
         );
     }
     for r in &cluster.resources {
-        resource(r, &mut out);
+        write_resource(r, &mut out);
     }
     out.push_str("</resources><constraints>");
-    let tickets = constraint::draw(d, tier, &cluster, &mut out);
+    let tickets = constraint::write_constraints(rng, tier, &cluster, &mut out);
     out.push_str("</constraints>");
-    defaults(d, &mut out);
-    tags(&cluster, &mut out);
+    write_resource_defaults(rng, &mut out);
+    write_tags(&cluster, &mut out);
     out.push_str("</configuration><status>");
-    history::write(d, &cluster, &mut out);
+    history::write_status(rng, &cluster, &mut out);
     if !tickets.is_empty() {
         out.push_str("<tickets>");
         for t in &tickets {
-            ticket(d, t, &mut out);
+            write_ticket_state(rng, t, &mut out);
         }
         out.push_str("</tickets>");
     }
@@ -72,14 +70,14 @@ pub(crate) fn cib(seed: u64, tier: Tier) -> String {
     out
 }
 
-fn options(d: &mut Random, tier: Tier, out: &mut String) {
+fn write_cluster_options(rng: &mut Random, tier: FeatureTier, out: &mut String) {
     out.push_str(r#"<crm_config><cluster_property_set id="opts">"#);
-    let mut set = |name: &str, value: &str| pair(out, "opts", name, value);
-    set("stonith-enabled", if d.percent(75) { "true" } else { "false" });
-    // The default of newer releases; the peer's is to fence one after the other.
+    let mut set = |name: &str, value: &str| write_nvpair(out, "opts", name, value);
+    set("stonith-enabled", if rng.chance_percent(75) { "true" } else { "false" });
+    // Set explicitly, because the default differs between Pacemaker releases.
     set("concurrent-fencing", "true");
     let policies = [(40, "ignore"), (30, "stop"), (10, "freeze"), (5, "demote"), (15, "")];
-    let policy = d.weighted(&policies);
+    let policy = rng.pick_weighted(&policies);
     if !policy.is_empty() {
         set("no-quorum-policy", policy);
     }
@@ -95,8 +93,8 @@ fn options(d: &mut Random, tier: Tier, out: &mut String) {
         (3, "priority-fencing-delay", &["5s"]),
     ];
     for (percent, name, values) in rare {
-        if d.percent(*percent) {
-            set(name, d.pick(values));
+        if rng.chance_percent(*percent) {
+            set(name, rng.pick(values));
         }
     }
     if tier.0 >= 3 {
@@ -106,30 +104,30 @@ fn options(d: &mut Random, tier: Tier, out: &mut String) {
             (6, "node-health-strategy", &["only-green", "migrate-on-red", "progressive", "custom"]),
         ];
         for (percent, name, values) in rare {
-            if d.percent(*percent) {
-                set(name, d.pick(values));
+            if rng.chance_percent(*percent) {
+                set(name, rng.pick(values));
             }
         }
     }
     out.push_str("</cluster_property_set></crm_config>");
 }
 
-fn nodes(cluster: &Cluster, out: &mut String) {
+fn write_nodes(cluster: &Cluster, out: &mut String) {
     out.push_str("<nodes>");
-    for Node { id, name, attributes, capacity, .. } in &cluster.nodes {
+    for Node { id, name, attributes, cpu_capacity: capacity, .. } in &cluster.nodes {
         let _ = write!(out, r#"<node id="{id}" uname="{name}">"#);
         if !attributes.is_empty() {
             let set = format!("{name}-a");
             let _ = write!(out, r#"<instance_attributes id="{set}">"#);
             for (n, v) in attributes {
-                pair(out, &set, n, v);
+                write_nvpair(out, &set, n, v);
             }
             out.push_str("</instance_attributes>");
         }
         if let Some(capacity) = capacity {
             let set = format!("{name}-u");
             let _ = write!(out, r#"<utilization id="{set}">"#);
-            pair(out, &set, "cpu", &capacity.to_string());
+            write_nvpair(out, &set, "cpu", &capacity.to_string());
             out.push_str("</utilization>");
         }
         out.push_str("</node>");
@@ -137,26 +135,26 @@ fn nodes(cluster: &Cluster, out: &mut String) {
     out.push_str("</nodes>");
 }
 
-fn resource(r: &Resource, out: &mut String) {
+fn write_resource(r: &Resource, out: &mut String) {
     let Resource { id, meta, .. } = r;
     match &r.variant {
-        Variant::Primitive(p) => {
+        ResourceVariant::Primitive(p) => {
             if let Some(template) = &p.template {
                 let _ = write!(out, r#"<primitive id="{id}" template="{template}">"#);
-            } else if p.fencing {
+            } else if p.is_fence_device {
                 let _ = write!(out, r#"<primitive id="{id}" class="stonith" type="fence_xvm">"#);
             } else {
-                let kind = if p.stateful { "Stateful" } else { "Dummy" };
+                let kind = if p.is_stateful { "Stateful" } else { "Dummy" };
                 let _ = write!(
                     out,
                     r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="{kind}">"#
                 );
             }
-            metas(id, meta, out);
-            if let Some(cpu) = p.cpu {
+            write_meta_attributes(id, meta, out);
+            if let Some(cpu) = p.cpu_utilization {
                 let set = format!("{id}-u");
                 let _ = write!(out, r#"<utilization id="{set}">"#);
-                pair(out, &set, "cpu", &cpu.to_string());
+                write_nvpair(out, &set, "cpu", &cpu.to_string());
                 out.push_str("</utilization>");
             }
             if !p.operations.is_empty() {
@@ -166,11 +164,11 @@ fn resource(r: &Resource, out: &mut String) {
                         out,
                         r#"<op id="{id}-{}-{}" name="{}" interval="{}""#,
                         o.name,
-                        o.seconds,
+                        o.interval_secs,
                         o.name,
-                        o.interval()
+                        o.format_interval()
                     );
-                    o.others.iter().for_each(|(n, v)| {
+                    o.extra_attributes.iter().for_each(|(n, v)| {
                         let _ = write!(out, r#" {n}="{v}""#);
                     });
                     out.push_str("/>");
@@ -179,53 +177,53 @@ fn resource(r: &Resource, out: &mut String) {
             }
             out.push_str("</primitive>");
         }
-        Variant::Group(members) => {
+        ResourceVariant::Group(members) => {
             let _ = write!(out, r#"<group id="{id}">"#);
-            metas(id, meta, out);
+            write_meta_attributes(id, meta, out);
             for m in members {
-                resource(m, out);
+                write_resource(m, out);
             }
             out.push_str("</group>");
         }
-        Variant::Clone(inner) => {
+        ResourceVariant::Clone(inner) => {
             let _ = write!(out, r#"<clone id="{id}">"#);
-            metas(id, meta, out);
-            resource(inner, out);
+            write_meta_attributes(id, meta, out);
+            write_resource(inner, out);
             out.push_str("</clone>");
         }
     }
 }
 
-fn metas(id: &str, meta: &[(&str, String)], out: &mut String) {
+fn write_meta_attributes(id: &str, meta: &[(&str, String)], out: &mut String) {
     if !meta.is_empty() {
         let set = format!("{id}-meta");
         let _ = write!(out, r#"<meta_attributes id="{set}">"#);
         for (n, v) in meta {
-            pair(out, &set, n, v);
+            write_nvpair(out, &set, n, v);
         }
         out.push_str("</meta_attributes>");
     }
 }
 
-fn defaults(d: &mut Random, out: &mut String) {
-    if d.percent(25) {
+fn write_resource_defaults(rng: &mut Random, out: &mut String) {
+    if rng.chance_percent(25) {
         out.push_str(r#"<rsc_defaults><meta_attributes id="rd">"#);
-        pair(out, "rd", "resource-stickiness", d.pick(&["1", "100", "INFINITY"]));
-        if d.percent(30) {
-            pair(out, "rd", "migration-threshold", d.pick(&["1", "3"]));
+        write_nvpair(out, "rd", "resource-stickiness", rng.pick(&["1", "100", "INFINITY"]));
+        if rng.chance_percent(30) {
+            write_nvpair(out, "rd", "migration-threshold", rng.pick(&["1", "3"]));
         }
         out.push_str("</meta_attributes></rsc_defaults>");
     }
 }
 
-fn tags(cluster: &Cluster, out: &mut String) {
+fn write_tags(cluster: &Cluster, out: &mut String) {
     if cluster.tags.is_empty() {
         return;
     }
     out.push_str("<tags>");
-    for (tag, of) in &cluster.tags {
+    for (tag, members) in &cluster.tags {
         let _ = write!(out, r#"<tag id="{tag}">"#);
-        for r in of {
+        for r in members {
             let _ = write!(out, r#"<obj_ref id="{r}"/>"#);
         }
         out.push_str("</tag>");
@@ -233,23 +231,22 @@ fn tags(cluster: &Cluster, out: &mut String) {
     out.push_str("</tags>");
 }
 
-fn ticket(d: &mut Random, name: &str, out: &mut String) {
-    if d.percent(15) {
-        return; // never heard of: not granted
+fn write_ticket_state(rng: &mut Random, name: &str, out: &mut String) {
+    if rng.chance_percent(15) {
+        return; // a ticket without a state counts as not granted
     }
-    let granted = d.percent(50);
+    let granted = rng.chance_percent(50);
     let _ = write!(out, r#"<ticket_state id="{name}" granted="{granted}""#);
-    if granted || d.percent(50) {
+    if granted || rng.chance_percent(50) {
         out.push_str(r#" last-granted="1699990000""#);
     }
-    if d.percent(20) {
+    if rng.chance_percent(20) {
         out.push_str(r#" standby="true""#);
     }
     out.push_str("/>");
 }
 
-/// A name and a value in a set.
-fn pair(out: &mut String, set: &str, name: &str, value: &str) {
+fn write_nvpair(out: &mut String, set: &str, name: &str, value: &str) {
     let id = name.trim_start_matches('#');
     let _ = write!(out, r#"<nvpair id="{set}-{id}" name="{name}" value="{value}"/>"#);
 }
@@ -260,12 +257,12 @@ mod tests {
     use tierce_cib::xml::Document;
 
     #[test]
-    fn every_seed_makes_a_document_with_unique_ids_and_the_same_one_again() {
+    fn random_cib_is_deterministic_and_has_unique_ids() {
         for seed in 0..300 {
-            let tier = Tier((seed % 3 + 1) as u8);
-            let text = cib(seed, tier);
+            let tier = FeatureTier((seed % 3 + 1) as u8);
+            let text = random_cib(seed, tier);
             let document = Document::parse(text.clone()).unwrap_or_else(|e| panic!("{seed}: {e}"));
-            let configuration = document.root().child("configuration").expect("it has one");
+            let configuration = document.root().child("configuration").expect("section exists");
             let mut ids: Vec<_> = configuration
                 .descendants()
                 .filter(|e| e.name() != "obj_ref" && e.name() != "resource_ref")
@@ -274,16 +271,16 @@ mod tests {
             let before = ids.len();
             ids.sort_unstable();
             ids.dedup();
-            assert_eq!(ids.len(), before, "seed {seed}: an id stands twice\n{text}");
-            assert_eq!(cib(seed, tier), text);
+            assert_eq!(ids.len(), before, "seed {seed}: duplicate ID\n{text}");
+            assert_eq!(random_cib(seed, tier), text);
         }
     }
 
     #[test]
-    fn members_are_there_to_decide() {
+    fn random_cluster_always_has_an_online_node() {
         for seed in 0..100 {
-            let c = shape::draw(&mut crate::seeded(seed), Tier(3));
-            assert!(c.nodes.iter().any(|n| n.state == shape::State::Online), "seed {seed}");
+            let c = model::random_cluster(&mut crate::seeded_rng(seed), FeatureTier(3));
+            assert!(c.nodes.iter().any(|n| n.state == model::NodeState::Online), "seed {seed}");
         }
     }
 }

@@ -7,16 +7,16 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
-use crate::device::Shared;
-use crate::fault::Kind;
+use crate::device::SharedDevice;
+use crate::fault::DeviceFaultKind;
 
-const PATH: &str = "/run/devices/loop";
+const DISK_PATH: &str = "/run/devices/loop";
 
 /// Arguments: the path, the fault, and the nodes in the order of their slots.
 ///
 /// The fourth slot ends the first page, and its mailbox begins the second. So a hole in that page
 /// stops writes to this mailbox, and leaves all slots as they are.
-const CREATE: &str = r#"
+const CREATE_SCRIPT: &str = r#"
     disk=$1 fault=$2
     shift 2
     mkdir -p "$disk.store"
@@ -33,46 +33,54 @@ const CREATE: &str = r#"
     fi
 "#;
 
-pub(crate) struct Disk {
-    device: Shared,
+pub(crate) struct SbdDisk {
+    device: SharedDevice,
     /// The kernel detaches the loop device when this file is closed, also after a kill.
-    _open: File,
+    _loop_file: File,
 }
 
-impl Disk {
-    /// The target gets the last slot. The device needs four plugs.
-    pub(crate) fn insert(device: &Shared) -> anyhow::Result<Self> {
-        let (script, full) = {
+impl SbdDisk {
+    /// The fencing target gets the last slot. Fails unless the device has exactly four plugs.
+    pub(crate) fn create(device: &SharedDevice) -> anyhow::Result<Self> {
+        let (script, is_full) = {
             let device = device.lock();
-            (device.script.clone(), device.fault == Kind::Refused)
+            (device.script.clone(), device.active_fault == DeviceFaultKind::Refused)
         };
         ensure!(script.plugs.len() == 4, "a disk needs four plugs");
         let mut create = Command::new("sh");
-        create.args(["-ec", CREATE, "disk", PATH, if full { "full" } else { "none" }]);
-        let created = output(create.args(script.plugs.iter().rev()));
-        let open = File::open(PATH);
-        let detached = output(Command::new("losetup").args(["--detach", PATH]));
-        let disk = open.map(|file| Self { device: device.clone(), _open: file });
-        created.and(detached).and(disk.context(PATH))
+        create.args([
+            "-ec",
+            CREATE_SCRIPT,
+            "disk",
+            DISK_PATH,
+            if is_full { "full" } else { "none" },
+        ]);
+        let created = capture_stdout(create.args(script.plugs.iter().rev()));
+        let loop_file = File::open(DISK_PATH);
+        let detached = capture_stdout(Command::new("losetup").args(["--detach", DISK_PATH]));
+        let disk = loop_file.map(|file| Self { device: device.clone(), _loop_file: file });
+        created.and(detached).and(disk.context(DISK_PATH))
     }
 
-    /// Lets each node read its mailbox.
-    pub(crate) fn deliver(&self) -> anyhow::Result<()> {
-        for line in output(Command::new("sbd").args(["-R", "-d", PATH, "list"]))?.lines() {
-            self.device.lock().request(line.trim());
+    /// Passes each line of `sbd list` to the device, as if every node had read its mailbox.
+    pub(crate) fn deliver_mailboxes(&self) -> anyhow::Result<()> {
+        for line in
+            capture_stdout(Command::new("sbd").args(["-R", "-d", DISK_PATH, "list"]))?.lines()
+        {
+            self.device.lock().handle_request(line.trim());
         }
         Ok(())
     }
 }
 
-impl Drop for Disk {
+impl Drop for SbdDisk {
     fn drop(&mut self) {
         // Another test may get this loop device next.
-        let _ = std::fs::remove_file(PATH);
+        let _ = std::fs::remove_file(DISK_PATH);
     }
 }
 
-fn output(command: &mut Command) -> anyhow::Result<String> {
+fn capture_stdout(command: &mut Command) -> anyhow::Result<String> {
     let name = command.get_program().display().to_string();
     let output = command.output().with_context(|| format!("{name}; see tests/packages.txt"))?;
     ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));

@@ -1,48 +1,49 @@
-//! HTTP/1.1 with one request for each connection. A rule hears `METHOD PATH BODY`, decoded.
+//! An HTTP/1.1 server with one request per connection. Rules match the percent-decoded line `METHOD
+//! PATH BODY`.
 //!
-//! It is written by hand because it must also send answers that a library would refuse to send.
+//! The server is hand-written because it must also send malformed responses.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 
-use super::{encode, send};
-use crate::device::Shared;
-use crate::fault::Kind;
+use super::{encode_text, send_response};
+use crate::device::SharedDevice;
+use crate::fault::DeviceFaultKind;
 
-pub(super) fn serve(device: &Shared, stream: impl Read + Write) -> io::Result<()> {
-    if device.lock().fault == Kind::SessionLimit {
+pub(super) fn serve_connection(device: &SharedDevice, stream: impl Read + Write) -> io::Result<()> {
+    if device.lock().active_fault == DeviceFaultKind::SessionLimit {
         return Ok(());
     }
     let mut reader = BufReader::new(stream);
-    let request = request(&mut reader)?;
+    let request = read_request(&mut reader)?;
     let stream = reader.get_mut();
-    let answer = device.lock().request(&request);
-    let Some(answer) = answer else {
+    let response = device.lock().handle_request(&request);
+    let Some(response) = response else {
         return stream
             .write_all(b"HTTP/1.1 404 -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     };
-    if answer.fault == Some(Kind::Silence) {
+    if response.fault == Some(DeviceFaultKind::Silence) {
         return io::copy(stream, &mut io::sink()).map(drop);
     }
-    let body = encode(&answer.text(), answer.fault);
-    let status = answer.error.map(|error| error.http).or(answer.status).unwrap_or(200);
-    let kind = match body.first() {
+    let body = encode_text(&response.text(), response.fault);
+    let status = response.error.map(|error| error.http_status).or(response.status).unwrap_or(200);
+    let content_type = match body.first() {
         Some(b'{' | b'[') => "application/json",
         Some(b'<') => "text/xml",
         _ => "text/plain",
     };
-    let header = answer.header.as_ref().map(|header| format!("{header}\r\n")).unwrap_or_default();
+    let header = response.header.as_ref().map(|header| format!("{header}\r\n")).unwrap_or_default();
     let head = format!(
-        "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Type: {kind}\r\n\
+        "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Type: {content_type}\r\n\
          Content-Length: {}\r\n{header}\r\n",
         body.len()
     );
     stream.write_all(head.as_bytes())?;
-    send(stream, &answer, "\n").map(drop)
+    send_response(stream, &response, "\n").map(drop)
 }
 
-fn request(reader: &mut BufReader<impl Read>) -> io::Result<String> {
+fn read_request(reader: &mut BufReader<impl Read>) -> io::Result<String> {
     let mut lines = reader.by_ref().lines();
-    let first = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+    let request_line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
     let mut length = 0;
     for line in lines {
         let line = line?.to_lowercase();
@@ -55,11 +56,11 @@ fn request(reader: &mut BufReader<impl Read>) -> io::Result<String> {
     }
     let mut body = String::new();
     reader.take(length).read_to_string(&mut body)?;
-    let target = first.rsplit_once(' ').map_or("", |(target, _version)| target);
-    Ok(decoded(format!("{target} {}", body.replace(['\r', '\n'], "")).trim_end()))
+    let target = request_line.rsplit_once(' ').map_or("", |(target, _version)| target);
+    Ok(percent_decode(format!("{target} {}", body.replace(['\r', '\n'], "")).trim_end()))
 }
 
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut parts = text.split('%');
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {

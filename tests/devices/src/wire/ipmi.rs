@@ -1,4 +1,4 @@
-//! IPMI 2.0. A rule hears `status`, `off` or `on`, and says the answer's octets in hexadecimal.
+//! An IPMI 2.0 server. Rules match `status`, `off` or `on`, and give the response in hexadecimal.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -6,37 +6,38 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use tierce_replay::ipmi;
 
-use super::{PASSWORD, USER, datagrams};
-use crate::device::Shared;
-use crate::fault::Kind;
+use super::{PASSWORD, USER, apply_datagram_fault};
+use crate::device::SharedDevice;
+use crate::fault::DeviceFaultKind;
 
 pub(crate) struct Bmc {
-    sessions: ipmi::Bmc,
-    /// The fault of the answer that the session has just sealed.
-    faults: mpsc::Receiver<Option<Kind>>,
+    session_layer: ipmi::Bmc,
+    /// Carries the fault to inject into the response that the session layer has just encoded.
+    fault_rx: mpsc::Receiver<Option<DeviceFaultKind>>,
 }
 
 impl Bmc {
-    pub(crate) fn new(device: Shared) -> Self {
-        let (tell, faults) = mpsc::channel();
+    pub(crate) fn new(device: SharedDevice) -> Self {
+        let (fault_tx, fault_rx) = mpsc::channel();
         let chassis = move |line: &str| {
-            let answer = device.lock().request(line)?;
-            tell.send(answer.fault).ok()?;
-            let octets = match (answer.error, answer.fault) {
-                (Some(error), _) => vec![error.ipmi],
+            let response = device.lock().handle_request(line)?;
+            fault_tx.send(response.fault).ok()?;
+            let octets = match (response.error, response.fault) {
+                (Some(error), _) => vec![error.ipmi_completion_code],
                 // Success, without the data.
-                (_, Some(Kind::Empty)) => vec![0],
-                _ => HEXLOWER.decode(answer.text().as_bytes()).ok()?,
+                (_, Some(DeviceFaultKind::EmptyResponse)) => vec![0],
+                _ => HEXLOWER.decode(response.text().as_bytes()).ok()?,
             };
             Some((Duration::ZERO, octets))
         };
-        let sessions = ipmi::Bmc::of(Box::new(chassis), USER, PASSWORD, *b"a simulated node");
-        Self { sessions, faults }
+        let session_layer =
+            ipmi::Bmc::with_chassis(Box::new(chassis), USER, PASSWORD, *b"a simulated node");
+        Self { session_layer, fault_rx }
     }
 
-    pub(crate) fn hear(&mut self, datagram: &[u8]) -> Vec<Vec<u8>> {
-        let answer = self.sessions.hear(datagram);
-        let fault = self.faults.try_recv().ok().flatten();
-        answer.map(|(_, answer)| datagrams(answer, fault)).unwrap_or_default()
+    pub(crate) fn handle_datagram(&mut self, datagram: &[u8]) -> Vec<Vec<u8>> {
+        let response = self.session_layer.handle_datagram(datagram);
+        let fault = self.fault_rx.try_recv().ok().flatten();
+        response.map(|(_, response)| apply_datagram_fault(response, fault)).unwrap_or_default()
     }
 }

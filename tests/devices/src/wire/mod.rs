@@ -1,6 +1,6 @@
-//! The servers. Each turns its transport into requests for the device that is plugged in.
+//! Protocol servers that pass an agent's requests to the attached simulated device.
 //!
-//! They listen on the usual ports, so they need a network namespace of their own.
+//! The servers listen on the standard ports, so they need their own network namespace.
 
 pub(crate) mod disk;
 mod http;
@@ -18,81 +18,107 @@ use std::time::Duration;
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::device::{Answer, Shared};
-use crate::fault::Kind;
-use crate::script::Wire;
+use crate::device::{DeviceResponse, SharedDevice};
+use crate::fault::DeviceFaultKind;
+use crate::script::DeviceTransport;
 
 pub(crate) const USER: &str = "fence";
 pub(crate) const PASSWORD: &str = "secret";
-/// Where the login shell behind the ssh server finds the device.
+/// The ssh server's login shell connects to the device on this port.
 pub(crate) const SHELL_PORT: u16 = 2200;
-/// Where the stand-in for an agent's tool finds it.
+/// The stub that replaces an agent's external tool connects to the device on this port.
 pub(crate) const PROGRAM_PORT: u16 = 2201;
-/// Where lines of text are spoken over TLS.
-pub(crate) const TLS_PORT: u16 = 2202;
-/// The length of the fault `pause`. An agent must have read the first half by then.
-const PAUSE: Duration = Duration::from_millis(1_500);
+pub(crate) const TLS_TERMINAL_PORT: u16 = 2202;
+/// Length of the `pause` fault. The agent must have read the first half of the response by then.
+const PAUSE_DURATION: Duration = Duration::from_millis(1_500);
 
 /// A device, with the state that its transports need.
 #[derive(Clone)]
-pub(crate) struct Plugged {
-    pub(crate) device: Shared,
-    pub(crate) tls: Arc<ServerConfig>,
+pub(crate) struct AttachedDevice {
+    pub(crate) device: SharedDevice,
+    pub(crate) tls_config: Arc<ServerConfig>,
     pub(crate) bmc: Arc<Mutex<ipmi::Bmc>>,
 }
 
-/// All servers. A connection stays with the device that it found.
+/// A connection keeps the device that was attached when it was accepted.
 #[derive(Clone, Default)]
-pub(crate) struct Servers(Arc<Mutex<Option<Plugged>>>);
+pub(crate) struct DeviceServers(Arc<Mutex<Option<AttachedDevice>>>);
 
-impl Servers {
+impl DeviceServers {
     pub(crate) fn start() -> io::Result<Self> {
         let servers = Self::default();
-        servers.tcp(23, |to, stream| terminal::serve(&to.device, stream, true))?;
-        servers.tcp(SHELL_PORT, |to, stream| terminal::serve(&to.device, stream, false))?;
-        servers
-            .tcp(TLS_PORT, |to, stream| terminal::serve(&to.device, to.secure(stream)?, false))?;
-        servers.tcp(80, |to, stream| http::serve(&to.device, stream))?;
-        servers.tcp(443, |to, stream| to.once(stream, |tls| http::serve(&to.device, tls)))?;
-        servers.tcp(44_444, |to, stream| to.once(stream, |tls| smapi::serve(&to.device, tls)))?;
-        servers.tcp(PROGRAM_PORT, |to, stream| program(&to.device, &stream))?;
-        servers.udp(161, |to, datagram| snmp::hear(&mut to.device.lock(), datagram))?;
-        servers.udp(623, |to, datagram| {
-            if !to.device.lock().script.speaks.contains(&Wire::Ipmi) {
+        servers.spawn_tcp_server(23, |attached, stream| {
+            terminal::serve_connection(&attached.device, stream, true)
+        })?;
+        servers.spawn_tcp_server(SHELL_PORT, |attached, stream| {
+            terminal::serve_connection(&attached.device, stream, false)
+        })?;
+        servers.spawn_tcp_server(TLS_TERMINAL_PORT, |attached, stream| {
+            terminal::serve_connection(&attached.device, attached.accept_tls(stream)?, false)
+        })?;
+        servers.spawn_tcp_server(80, |attached, stream| {
+            http::serve_connection(&attached.device, stream)
+        })?;
+        servers.spawn_tcp_server(443, |attached, stream| {
+            attached.serve_tls_request(stream, |tls| http::serve_connection(&attached.device, tls))
+        })?;
+        servers.spawn_tcp_server(44_444, |attached, stream| {
+            attached.serve_tls_request(stream, |tls| smapi::serve_connection(&attached.device, tls))
+        })?;
+        servers.spawn_tcp_server(PROGRAM_PORT, |attached, stream| {
+            serve_tool_invocation(&attached.device, &stream)
+        })?;
+        servers.spawn_udp_server(161, |attached, datagram| {
+            snmp::handle_datagram(&mut attached.device.lock(), datagram)
+        })?;
+        servers.spawn_udp_server(623, |attached, datagram| {
+            if !attached.device.lock().script.transports.contains(&DeviceTransport::Ipmi) {
                 return Vec::new();
             }
-            to.bmc.lock().unwrap_or_else(PoisonError::into_inner).hear(datagram)
+            attached.bmc.lock().unwrap_or_else(PoisonError::into_inner).handle_datagram(datagram)
         })?;
         Ok(servers)
     }
 
-    pub(crate) fn plug_in(&self, plugged: Plugged) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(plugged);
+    pub(crate) fn attach_device(&self, attached: AttachedDevice) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(attached);
     }
 
-    fn plugged(&self) -> Option<Plugged> {
+    fn attached_device(&self) -> Option<AttachedDevice> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn tcp(&self, port: u16, serve: fn(&Plugged, TcpStream) -> io::Result<()>) -> io::Result<()> {
+    fn spawn_tcp_server(
+        &self,
+        port: u16,
+        serve: fn(&AttachedDevice, TcpStream) -> io::Result<()>,
+    ) -> io::Result<()> {
         let (listener, servers) = (TcpListener::bind(("0.0.0.0", port))?, self.clone());
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let Some(plugged) = servers.plugged() else { continue };
+                let Some(attached) = servers.attached_device() else { continue };
                 // An error means that the agent has hung up, which the agent reports itself.
-                thread::spawn(move || stream.set_nodelay(true).and(serve(&plugged, stream)));
+                thread::spawn(move || stream.set_nodelay(true).and(serve(&attached, stream)));
             }
         });
         Ok(())
     }
 
-    fn udp(&self, port: u16, hear: fn(&Plugged, &[u8]) -> Vec<Vec<u8>>) -> io::Result<()> {
+    fn spawn_udp_server(
+        &self,
+        port: u16,
+        handler: fn(&AttachedDevice, &[u8]) -> Vec<Vec<u8>>,
+    ) -> io::Result<()> {
         let (socket, servers) = (UdpSocket::bind(("127.0.0.1", port))?, self.clone());
         thread::spawn(move || {
-            let mut octets = [0; 2_048];
-            while let Ok((length, from)) = socket.recv_from(&mut octets) {
-                for answer in servers.plugged().iter().flat_map(|to| hear(to, &octets[..length])) {
-                    let _ = socket.send_to(&answer, from);
+            let mut buffer = [0; 2_048];
+            while let Ok((length, peer)) = socket.recv_from(&mut buffer) {
+                for response in servers
+                    .attached_device()
+                    .iter()
+                    .flat_map(|attached| handler(attached, &buffer[..length]))
+                {
+                    let _ = socket.send_to(&response, peer);
                 }
             }
         });
@@ -100,75 +126,85 @@ impl Servers {
     }
 }
 
-type Secured = StreamOwned<ServerConnection, TcpStream>;
+type TlsStream = StreamOwned<ServerConnection, TcpStream>;
 
-impl Plugged {
-    /// Serves one request over TLS, and closes the connection properly.
-    fn once(
+impl AttachedDevice {
+    /// Sends `close_notify` after the single request.
+    fn serve_tls_request(
         &self,
         stream: TcpStream,
-        serve: impl FnOnce(&mut Secured) -> io::Result<()>,
+        serve: impl FnOnce(&mut TlsStream) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut stream = self.secure(stream)?;
+        let mut stream = self.accept_tls(stream)?;
         serve(&mut stream)?;
         stream.conn.send_close_notify();
         stream.conn.write_tls(&mut stream.sock).map(drop)
     }
 
-    fn secure(&self, stream: TcpStream) -> io::Result<Secured> {
-        let connection = ServerConnection::new(Arc::clone(&self.tls)).map_err(io::Error::other)?;
+    fn accept_tls(&self, stream: TcpStream) -> io::Result<TlsStream> {
+        let connection =
+            ServerConnection::new(Arc::clone(&self.tls_config)).map_err(io::Error::other)?;
         Ok(StreamOwned::new(connection, stream))
     }
 }
 
-/// The request is a tool's arguments. The answer is its exit code in one octet, then its output.
-fn program(device: &Shared, mut stream: &TcpStream) -> io::Result<()> {
+/// The request is one line of arguments. The response is a one-byte exit code, then the output.
+fn serve_tool_invocation(device: &SharedDevice, mut stream: &TcpStream) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
-    let answer = device.lock().request(line.trim_end());
-    let Some(answer) = answer else { return stream.write_all(&[2]) };
-    let code = if answer.error.is_some() { 1 } else { answer.status.unwrap_or(0) as u8 };
+    let response = device.lock().handle_request(line.trim_end());
+    let Some(response) = response else { return stream.write_all(&[2]) };
+    let code = if response.error.is_some() { 1 } else { response.status.unwrap_or(0) as u8 };
     stream.write_all(&[code])?;
-    if send(&mut stream, &answer, "\n")? && answer.fault == Some(Kind::Silence) {
+    if send_response(&mut stream, &response, "\n")?
+        && response.fault == Some(DeviceFaultKind::Silence)
+    {
         io::copy(&mut stream, &mut io::sink())?;
     }
     Ok(())
 }
 
-/// UTF-8, or Latin-1 if that is the fault.
-fn encode(text: &str, fault: Option<Kind>) -> Vec<u8> {
+/// Encodes as UTF-8, or as Latin-1 under the encoding fault.
+fn encode_text(text: &str, fault: Option<DeviceFaultKind>) -> Vec<u8> {
     match fault {
-        Some(Kind::NotUtf8) => text.chars().map(|c| c as u8).collect(),
+        Some(DeviceFaultKind::NotUtf8) => text.chars().map(|c| c as u8).collect(),
         _ => text.into(),
     }
 }
 
-/// Writes an answer to a stream, with its fault. Returns whether the connection stays open.
-fn send(stream: &mut impl Write, answer: &Answer, newline: &str) -> io::Result<bool> {
-    let (head, tail) = answer.halves();
-    let [head, tail] = [head, tail].map(|half| encode(&half.replace('\n', newline), answer.fault));
-    match answer.fault {
-        Some(Kind::Silence) => {}
-        Some(Kind::Cut) => stream.write_all(&head)?,
-        Some(Kind::Pause) if !tail.is_empty() => {
+/// Applies the response's fault while writing. Returns `false` if the connection must be closed.
+fn send_response(
+    stream: &mut impl Write,
+    response: &DeviceResponse,
+    newline: &str,
+) -> io::Result<bool> {
+    let (head, tail) = response.split_at_power_state();
+    let [head, tail] =
+        [head, tail].map(|half| encode_text(&half.replace('\n', newline), response.fault));
+    match response.fault {
+        Some(DeviceFaultKind::Silence) => {}
+        Some(DeviceFaultKind::TruncatedResponse) => stream.write_all(&head)?,
+        Some(DeviceFaultKind::Pause) if !tail.is_empty() => {
             stream.write_all(&head)?;
             stream.flush()?;
-            thread::sleep(PAUSE);
+            thread::sleep(PAUSE_DURATION);
             stream.write_all(&tail)?;
         }
-        Some(Kind::Twice) => stream.write_all(&[head, tail].concat().repeat(2))?,
+        Some(DeviceFaultKind::DuplicateResponse) => {
+            stream.write_all(&[head, tail].concat().repeat(2))?;
+        }
         _ => stream.write_all(&[head, tail].concat())?,
     }
     stream.flush()?;
-    Ok(answer.fault != Some(Kind::Cut))
+    Ok(response.fault != Some(DeviceFaultKind::TruncatedResponse))
 }
 
-/// What arrives of a datagram with this fault.
-fn datagrams(mut datagram: Vec<u8>, fault: Option<Kind>) -> Vec<Vec<u8>> {
+/// Returns the zero, one or two datagrams to send.
+fn apply_datagram_fault(mut datagram: Vec<u8>, fault: Option<DeviceFaultKind>) -> Vec<Vec<u8>> {
     match fault {
-        Some(Kind::Silence) => return Vec::new(),
-        Some(Kind::Twice) => return vec![datagram; 2],
-        Some(Kind::Cut) => drop(datagram.pop()),
+        Some(DeviceFaultKind::Silence) => return Vec::new(),
+        Some(DeviceFaultKind::DuplicateResponse) => return vec![datagram; 2],
+        Some(DeviceFaultKind::TruncatedResponse) => drop(datagram.pop()),
         _ => {}
     }
     vec![datagram]

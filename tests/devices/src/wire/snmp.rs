@@ -5,120 +5,148 @@
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use super::{datagrams, encode};
-use crate::device::{Device, Objects};
-use crate::fault::Kind;
-use crate::model::TARGET;
+use super::{apply_datagram_fault, encode_text};
+use crate::device::{Device, SnmpObjects};
+use crate::fault::DeviceFaultKind;
+use crate::model::TARGET_PLUG;
 
-const INTEGER: u8 = 2;
-const STRING: u8 = 4;
-const NULL: u8 = 5;
-const OID: u8 = 6;
-const SEQUENCE: u8 = 0x30;
+const TAG_INTEGER: u8 = 2;
+const TAG_OCTET_STRING: u8 = 4;
+const TAG_NULL: u8 = 5;
+const TAG_OID: u8 = 6;
+const TAG_SEQUENCE: u8 = 0x30;
 const NO_SUCH_INSTANCE: u8 = 0x81;
 const END_OF_MIB_VIEW: u8 = 0x82;
-const GET_NEXT: u8 = 0xa1;
-const RESPONSE: u8 = 0xa2;
-const SET: u8 = 0xa3;
+const PDU_GET_NEXT: u8 = 0xa1;
+const PDU_RESPONSE: u8 = 0xa2;
+const PDU_SET: u8 = 0xa3;
 const NO_SUCH_NAME: u8 = 2;
 const NO_CREATION: u8 = 11;
 
 type Oid = Vec<u32>;
 
-/// What answers one variable.
-struct Reply {
+struct VarBindResponse {
     oid: Oid,
-    value: Vec<u8>,
-    error: u8,
-    fault: Option<Kind>,
+    encoded_value: Vec<u8>,
+    error_status: u8,
+    fault: Option<DeviceFaultKind>,
 }
 
-pub(super) fn hear(device: &mut Device, datagram: &[u8]) -> Vec<Vec<u8>> {
-    respond(device, datagram).unwrap_or_default()
+pub(super) fn handle_datagram(device: &mut Device, datagram: &[u8]) -> Vec<Vec<u8>> {
+    build_response(device, datagram).unwrap_or_default()
 }
 
-fn respond(device: &mut Device, datagram: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let [(_, message)] = fields(datagram)?;
-    let [(_, version), (_, community), (operation, pdu)] = fields(message)?;
-    let [(_, id), _, _, (_, variables)] = fields(pdu)?;
-    let [(_, variable)] = fields(variables)?;
-    let [(_, oid), value] = fields(variable)?;
+fn build_response(device: &mut Device, datagram: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let [(_, message)] = decode_tlvs(datagram)?;
+    let [(_, version), (_, community), (operation, pdu)] = decode_tlvs(message)?;
+    let [(_, id), _, _, (_, variables)] = decode_tlvs(pdu)?;
+    let [(_, variable)] = decode_tlvs(variables)?;
+    let [(_, oid), value] = decode_tlvs(variable)?;
     let mut reply = match operation {
-        SET => set(device, read_oid(oid), value),
-        _ => get(device, read_oid(oid), operation == GET_NEXT),
+        PDU_SET => handle_set(device, decode_oid(oid), value),
+        _ => handle_get(device, decode_oid(oid), operation == PDU_GET_NEXT),
     };
-    // Version 1 has neither exceptions in place of values, nor the later errors.
-    if version == [0] && (reply.value[0] >= NO_SUCH_INSTANCE || reply.error > 5) {
-        (reply.value, reply.error) = (field(NULL, &[]), NO_SUCH_NAME);
+    // SNMPv1 has no exception values and no error codes above 5.
+    if version == [0] && (reply.encoded_value[0] >= NO_SUCH_INSTANCE || reply.error_status > 5) {
+        (reply.encoded_value, reply.error_status) = (encode_tlv(TAG_NULL, &[]), NO_SUCH_NAME);
     }
-    let variable = field(SEQUENCE, &[write_oid(&reply.oid), reply.value].concat());
-    let [error, index] = [reply.error, reply.error.min(1)].map(|number| field(INTEGER, &[number]));
-    let pdu = [field(INTEGER, id), error, index, field(SEQUENCE, &variable)].concat();
-    let message = [field(INTEGER, version), field(STRING, community), field(RESPONSE, &pdu)];
-    Some(datagrams(field(SEQUENCE, &message.concat()), reply.fault))
+    let variable =
+        encode_tlv(TAG_SEQUENCE, &[encode_oid(&reply.oid), reply.encoded_value].concat());
+    let [error, index] = [reply.error_status, reply.error_status.min(1)]
+        .map(|number| encode_tlv(TAG_INTEGER, &[number]));
+    let pdu =
+        [encode_tlv(TAG_INTEGER, id), error, index, encode_tlv(TAG_SEQUENCE, &variable)].concat();
+    let message = [
+        encode_tlv(TAG_INTEGER, version),
+        encode_tlv(TAG_OCTET_STRING, community),
+        encode_tlv(PDU_RESPONSE, &pdu),
+    ];
+    Some(apply_datagram_fault(encode_tlv(TAG_SEQUENCE, &message.concat()), reply.fault))
 }
 
-fn set(device: &mut Device, oid: Oid, (tag, octets): (u8, &[u8])) -> Reply {
+fn handle_set(device: &mut Device, oid: Oid, (tag, octets): (u8, &[u8])) -> VarBindResponse {
     let text = match tag {
-        INTEGER => octets.iter().fold(0_u32, |sum, octet| sum << 8 | u32::from(*octet)).to_string(),
+        TAG_INTEGER => {
+            octets.iter().fold(0_u32, |sum, octet| sum << 8 | u32::from(*octet)).to_string()
+        }
         _ => String::from_utf8_lossy(octets).into_owned(),
     };
     let name: Vec<_> = oid.iter().map(u32::to_string).collect();
     let line = format!("set {} {text}", name.join("."));
-    let answer = device.request(&line);
-    let error = match &answer {
-        // Only the answer for a missing plug has a status.
-        Some(answer) if answer.status.is_none() => answer.error.map_or(0, |error| error.snmp),
+    let response = device.handle_request(&line);
+    let error = match &response {
+        // Only the response for a missing plug has a status.
+        Some(response) if response.status.is_none() => {
+            response.error.map_or(0, |error| error.snmp_status)
+        }
         _ => NO_CREATION,
     };
-    Reply { oid, value: field(tag, octets), error, fault: answer.and_then(|answer| answer.fault) }
+    VarBindResponse {
+        oid,
+        encoded_value: encode_tlv(tag, octets),
+        error_status: error,
+        fault: response.and_then(|response| response.fault),
+    }
 }
 
-fn objects(device: &Device) -> Objects {
-    let mut table = Objects::new();
+fn build_object_table(device: &Device) -> SnmpObjects {
+    let mut table = SnmpObjects::new();
     for (oid, value) in &device.script.oids {
-        let all = (0..device.model.plugs.len()).map(Some);
-        for plug in if oid.contains("${") { all.collect() } else { vec![None] } {
-            let oid = device.render(oid, plug.unwrap_or(TARGET)).text();
+        let all_plugs = (0..device.model.plugs.len()).map(Some);
+        for plug in if oid.contains("${") { all_plugs.collect() } else { vec![None] } {
+            let oid = device.render(oid, plug.unwrap_or(TARGET_PLUG)).text();
             table.insert(parse_oid(&oid), (value.clone(), plug));
         }
     }
     table
 }
 
-fn get(device: &mut Device, asked: Oid, next: bool) -> Reply {
-    let table = device.objects.clone().unwrap_or_else(|| Arc::new(objects(device)));
-    device.objects = Some(Arc::clone(&table));
-    let listed = |plug: Option<usize>| plug.is_none_or(|at| device.model.plugs[at].listed);
-    let found = if next {
-        table.range::<Oid, _>((Excluded(&asked), Unbounded)).find(|(_, (_, plug))| listed(*plug))
+fn handle_get(device: &mut Device, requested: Oid, is_get_next: bool) -> VarBindResponse {
+    let table = device.snmp_objects.clone().unwrap_or_else(|| Arc::new(build_object_table(device)));
+    device.snmp_objects = Some(Arc::clone(&table));
+    let is_listed =
+        |plug: Option<usize>| plug.is_none_or(|index| device.model.plugs[index].is_listed);
+    let found = if is_get_next {
+        table
+            .range::<Oid, _>((Excluded(&requested), Unbounded))
+            .find(|(_, (_, plug))| is_listed(*plug))
     } else {
-        table.get_key_value(&asked).filter(|(_, (_, plug))| listed(*plug))
+        table.get_key_value(&requested).filter(|(_, (_, plug))| is_listed(*plug))
     };
     let Some((oid, (template, plug))) = found else {
-        let value = field(if next { END_OF_MIB_VIEW } else { NO_SUCH_INSTANCE }, &[]);
-        return Reply { oid: asked, value, error: 0, fault: None };
+        let value = encode_tlv(if is_get_next { END_OF_MIB_VIEW } else { NO_SUCH_INSTANCE }, &[]);
+        return VarBindResponse {
+            oid: requested,
+            encoded_value: value,
+            error_status: 0,
+            fault: None,
+        };
     };
-    let mut plug = plug.unwrap_or(TARGET);
-    if !next && template.contains("${power}") {
-        plug = device.mixes_up().unwrap_or(plug);
+    let mut plug = plug.unwrap_or(TARGET_PLUG);
+    if !is_get_next && template.contains("${power}") {
+        plug = device.take_wrong_plug().unwrap_or(plug);
     }
-    let answer = device.render(template, plug);
-    let answer = device.spoil(answer, false);
-    let text = answer.text();
+    let response = device.render(template, plug);
+    let response = device.apply_fault(response, false);
+    let text = response.text();
     device.transcript.push(format!("{oid:?} -> {text:?}"));
     let value = match text.split_once(' ') {
-        Some(("i", number)) => integer(number.parse().unwrap_or_default()),
-        Some(("s", text)) => field(STRING, &encode(text, answer.fault)),
-        Some(("o", oid)) => write_oid(&parse_oid(oid)),
-        _ => field(NULL, &[]),
+        Some(("i", number)) => encode_integer(number.parse().unwrap_or_default()),
+        Some(("s", text)) => encode_tlv(TAG_OCTET_STRING, &encode_text(text, response.fault)),
+        Some(("o", oid)) => encode_oid(&parse_oid(oid)),
+        _ => encode_tlv(TAG_NULL, &[]),
     };
-    let error = answer.error.map_or(0, |error| error.snmp);
-    Reply { oid: if error == 0 { oid.clone() } else { asked }, value, error, fault: answer.fault }
+    let error = response.error.map_or(0, |error| error.snmp_status);
+    VarBindResponse {
+        oid: if error == 0 { oid.clone() } else { requested },
+        encoded_value: value,
+        error_status: error,
+        fault: response.fault,
+    }
 }
 
-/// The tags and contents of the first `N` fields (BER).
-fn fields<const N: usize>(mut octets: &[u8]) -> Option<[(u8, &[u8]); N]> {
+/// Returns the tag and content of the first `N` BER elements, or `None` if the input is truncated.
+fn decode_tlvs<const N: usize>(mut octets: &[u8]) -> Option<[(u8, &[u8]); N]> {
     let mut fields = [(0, &[][..]); N];
     for field in &mut fields {
         let (&[tag, first], rest) = octets.split_first_chunk()?;
@@ -134,36 +162,36 @@ fn fields<const N: usize>(mut octets: &[u8]) -> Option<[(u8, &[u8]); N]> {
     Some(fields)
 }
 
-fn field(tag: u8, content: &[u8]) -> Vec<u8> {
+fn encode_tlv(tag: u8, content: &[u8]) -> Vec<u8> {
     match (content.len() as u16).to_be_bytes() {
         [0, short @ ..0x80] => [&[tag, short], content].concat(),
         [high, low] => [&[tag, 0x82, high, low], content].concat(),
     }
 }
 
-fn integer(number: i32) -> Vec<u8> {
+fn encode_integer(number: i32) -> Vec<u8> {
     let octets = number.to_be_bytes();
-    field(INTEGER, &octets[if (0..0x80).contains(&number) { 3 } else { 0 }..])
+    encode_tlv(TAG_INTEGER, &octets[if (0..0x80).contains(&number) { 3 } else { 0 }..])
 }
 
 fn parse_oid(text: &str) -> Oid {
     text.split('.').filter_map(|arc| arc.parse().ok()).collect()
 }
 
-fn read_oid(octets: &[u8]) -> Oid {
+fn decode_oid(octets: &[u8]) -> Oid {
     let arc = |octets: &[u8]| octets.iter().fold(0, |sum, o| sum << 7 | u32::from(o & 0x7f));
     let mut arcs = octets.split_inclusive(|octet| *octet < 0x80).map(arc);
     let first = arcs.next().unwrap_or_default();
     [first / 40, first % 40].into_iter().chain(arcs).collect()
 }
 
-fn write_oid(oid: &[u32]) -> Vec<u8> {
-    let [first, second, rest @ ..] = oid else { return field(OID, &[0]) };
+fn encode_oid(oid: &[u32]) -> Vec<u8> {
+    let [first, second, rest @ ..] = oid else { return encode_tlv(TAG_OID, &[0]) };
     let mut octets = Vec::new();
     for arc in [first * 40 + second].iter().chain(rest) {
         let high = [28, 21, 14, 7].into_iter().filter(|shift| arc >> shift != 0);
         octets.extend(high.map(|shift| (arc >> shift) as u8 | 0x80));
         octets.push(*arc as u8 & 0x7f);
     }
-    field(OID, &octets)
+    encode_tlv(TAG_OID, &octets)
 }

@@ -3,9 +3,9 @@
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-use super::send;
-use crate::device::{Session, Shared};
-use crate::fault::Kind;
+use super::send_response;
+use crate::device::{MenuSession, SharedDevice};
+use crate::fault::DeviceFaultKind;
 
 // RFC 854.
 const IAC: u8 = 255;
@@ -13,59 +13,66 @@ const WILL: u8 = 251;
 const DO: u8 = 253;
 const ECHO: u8 = 1;
 const SUPPRESS_GO_AHEAD: u8 = 3;
-/// ASCII's mark for a character that is invalid.
+/// ASCII SUB, which replaces an invalid character.
 const SUBSTITUTE: u8 = 0x1a;
-/// How long a rule with `deaf` loses keys. `fence_apc` waits for 500 ms.
-const DEAF: Duration = Duration::from_millis(450);
+/// Keys are dropped for this long after a rule with `deaf`. `fence_apc` waits 500 ms.
+const INPUT_DROP_DURATION: Duration = Duration::from_millis(450);
 
-pub(super) fn serve(device: &Shared, stream: impl Read + Write, telnet: bool) -> io::Result<()> {
+pub(super) fn serve_connection(
+    device: &SharedDevice,
+    stream: impl Read + Write,
+    is_telnet: bool,
+) -> io::Result<()> {
     let (script, fault) = {
         let device = device.lock();
-        (device.script.clone(), device.fault)
+        (device.script.clone(), device.active_fault)
     };
-    let newline = if fault == Kind::BareNewline { "\n" } else { "\r\n" };
-    let only_return = script.only_return;
-    let mut terminal = Terminal { stream, telnet, newline, only_return, after_return: false };
-    if fault == Kind::SessionLimit {
-        return terminal.show("Too many sessions.\n");
+    let newline = if fault == DeviceFaultKind::BareNewline { "\n" } else { "\r\n" };
+    let accepts_only_cr = script.only_cr_ends_line;
+    let mut terminal =
+        Terminal { stream, is_telnet, newline, accepts_only_cr, previous_was_cr: false };
+    if fault == DeviceFaultKind::SessionLimit {
+        return terminal.write_text("Too many sessions.\n");
     }
-    if telnet {
-        terminal.negotiate()?;
-        for question in &script.login {
-            terminal.show(question)?;
-            while terminal.key()? != b'\n' {}
-            terminal.show("\n")?;
+    if is_telnet {
+        terminal.negotiate_character_mode()?;
+        for prompt in &script.login_prompts {
+            terminal.write_text(prompt)?;
+            while terminal.read_key()? != b'\n' {}
+            terminal.write_text("\n")?;
         }
     }
     let greeting = device.lock().greeting();
-    terminal.show(&greeting)?;
-    let (mut session, mut line) = (Session::default(), String::new());
-    let mut hears_from = Instant::now();
+    terminal.write_text(&greeting)?;
+    let (mut session, mut line) = (MenuSession::default(), String::new());
+    let mut drop_input_until = Instant::now();
     loop {
-        let key = terminal.key()?;
-        if Instant::now() < hears_from {
+        let key = terminal.read_key()?;
+        if Instant::now() < drop_input_until {
             continue;
         }
-        let ended = key == b'\n';
-        line.extend((!ended).then_some(char::from(key)));
-        let answer = device.lock().hear(&mut session, line.trim(), !ended);
-        if answer.is_none() && !ended {
+        let is_line_end = key == b'\n';
+        line.extend((!is_line_end).then_some(char::from(key)));
+        let response = device.lock().handle_input(&mut session, line.trim(), !is_line_end);
+        if response.is_none() && !is_line_end {
             continue;
         }
-        if !script.quiet {
-            terminal.show(&format!("{line}\n"))?;
+        if !script.no_echo {
+            terminal.write_text(&format!("{line}\n"))?;
         }
         line.clear();
-        // The time starts before the answer leaves, so load cannot hurt an agent that waits.
-        if answer.as_ref().is_some_and(|answer| answer.deaf) {
-            hears_from = Instant::now() + DEAF;
+        // Start the interval before sending, so that an agent that waits loses no keys under load.
+        if response.as_ref().is_some_and(|response| response.drops_input_after) {
+            drop_input_until = Instant::now() + INPUT_DROP_DURATION;
         }
-        match answer {
-            Some(answer) if !send(&mut terminal.stream, &answer, newline)? => return Ok(()),
+        match response {
+            Some(response) if !send_response(&mut terminal.stream, &response, newline)? => {
+                return Ok(());
+            }
             Some(_) => {}
             None => {
-                let screen = device.lock().screen(&session).text();
-                terminal.show(&screen)?;
+                let screen = device.lock().render_screen(&session).text();
+                terminal.write_text(&screen)?;
             }
         }
     }
@@ -73,45 +80,45 @@ pub(super) fn serve(device: &Shared, stream: impl Read + Write, telnet: bool) ->
 
 struct Terminal<S> {
     stream: S,
-    telnet: bool,
+    is_telnet: bool,
     newline: &'static str,
-    only_return: bool,
-    after_return: bool,
+    accepts_only_cr: bool,
+    previous_was_cr: bool,
 }
 
 impl<S: Read + Write> Terminal<S> {
-    fn show(&mut self, text: &str) -> io::Result<()> {
+    fn write_text(&mut self, text: &str) -> io::Result<()> {
         self.stream.write_all(text.replace('\n', self.newline).as_bytes())?;
         self.stream.flush()
     }
 
-    fn octet(&mut self) -> io::Result<u8> {
+    fn read_byte(&mut self) -> io::Result<u8> {
         let mut octet = [0];
         self.stream.read_exact(&mut octet)?;
         Ok(octet[0])
     }
 
-    /// Puts the client into character mode. It would echo and edit lines by itself otherwise.
-    fn negotiate(&mut self) -> io::Result<()> {
+    /// In line mode, the telnet client would echo and edit lines itself.
+    fn negotiate_character_mode(&mut self) -> io::Result<()> {
         self.stream.write_all(&[IAC, WILL, SUPPRESS_GO_AHEAD, IAC, WILL, ECHO])?;
         let mut last = [0; 3];
         while last != [IAC, DO, ECHO] {
-            last = [last[1], last[2], self.octet()?];
+            last = [last[1], last[2], self.read_byte()?];
         }
         Ok(())
     }
 
-    /// The next key. Each of CR, LF, CR LF and CR NUL is one LF.
-    fn key(&mut self) -> io::Result<u8> {
+    /// Skips telnet commands, and maps CR, LF, CR LF and CR NUL to a single LF.
+    fn read_key(&mut self) -> io::Result<u8> {
         loop {
-            let octet = self.octet()?;
-            if self.telnet && octet == IAC {
-                if self.octet()? >= WILL {
-                    self.octet()?;
+            let octet = self.read_byte()?;
+            if self.is_telnet && octet == IAC {
+                if self.read_byte()? >= WILL {
+                    self.read_byte()?;
                 }
             } else if octet != 0 {
-                match (std::mem::replace(&mut self.after_return, octet == b'\r'), octet) {
-                    (_, b'\n') if self.only_return => return Ok(SUBSTITUTE),
+                match (std::mem::replace(&mut self.previous_was_cr, octet == b'\r'), octet) {
+                    (_, b'\n') if self.accepts_only_cr => return Ok(SUBSTITUTE),
                     (true, b'\n') => {}
                     (_, b'\r') => return Ok(b'\n'),
                     _ => return Ok(octet),

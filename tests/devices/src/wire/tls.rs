@@ -1,4 +1,4 @@
-//! An authority that the agents trust, and the certificates of devices.
+//! A certificate authority that the agents trust. It issues the devices' server certificates.
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use crate::fault::Kind;
+use crate::fault::DeviceFaultKind;
 
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl CertificateAuthority {
     pub(crate) fn new() -> anyhow::Result<Self> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -18,21 +18,21 @@ impl Authority {
         Ok(Self(CertifiedIssuer::self_signed(params, KeyPair::generate()?)?))
     }
 
-    pub(crate) fn pem(&self) -> String {
+    pub(crate) fn certificate_pem(&self) -> String {
         self.0.pem()
     }
 
-    /// A server for the loopback address and these host names, unless the fault says otherwise.
-    pub(crate) fn server(
+    /// The certificate is valid for 127.0.0.1 and `hosts`, unless `fault` is a certificate fault.
+    pub(crate) fn build_server_config(
         &self,
         hosts: &[String],
-        fault: Kind,
+        fault: DeviceFaultKind,
     ) -> anyhow::Result<Arc<ServerConfig>> {
         let mut params = CertificateParams::new(match fault {
-            Kind::OtherCertificate => vec!["other.example".to_owned()],
+            DeviceFaultKind::OtherCertificate => vec!["other.example".to_owned()],
             _ => [hosts, &["127.0.0.1".to_owned()]].concat(),
         })?;
-        if fault == Kind::ExpiredCertificate {
+        if fault == DeviceFaultKind::ExpiredCertificate {
             params.not_after = rcgen::date_time_ymd(2001, 1, 1);
         }
         let key = KeyPair::generate()?;

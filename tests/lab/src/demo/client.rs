@@ -1,13 +1,11 @@
-//! The service's client and the witness, each with a record every 10 ms.
+//! The service's client and the witness. Each sends a request every 10 ms.
 //!
-//! The *client* does what an application does: it asks the name server for the address before
-//! every record (so no cache hides the time that a name takes to move), sends the record there,
-//! and hears which site answered under which term. Its gaps are the outages.
+//! The client behaves like an application, and gaps between its responses are the outages. It
+//! resolves the service name before every write, so that no cache hides the DNS update time.
 //!
-//! The *witness* does what no client can: it asks both sites directly, always. What it hears shows
-//! when the service ran where, and so whether it ever ran twice.
+//! The witness polls both sites directly, to detect whether the service ever ran at both.
 //!
-//! Neither waits for an answer before the next question: a dead site does not slow them down.
+//! Neither waits for a response before the next request, so a dead site does not slow them down.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,204 +15,232 @@ use tierce_dns::{Name, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::limits::{MAX_ANSWERS, PERIOD, RESOLVE, SILENT};
-use super::service::Answer;
-use tierce_output::evidence::clock::{At, ms};
-use tierce_output::evidence::judge::Heard;
-use tierce_output::evidence::timeline::{Kind, Timeline};
+use super::limits::{DNS_TIMEOUT, MAX_RESPONSES, REQUEST_INTERVAL, SILENCE_THRESHOLD};
+use super::service::ServiceReply;
+use tierce_output::evidence::analysis::ServiceResponse;
+use tierce_output::evidence::clock::{MonotonicTime, fractional_ms};
+use tierce_output::evidence::timeline::{EventCategory, Timeline};
 
-/// Everything heard.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Book {
-    /// By the client.
-    pub(super) client: Vec<Heard>,
-    /// By the witness.
-    pub(super) witness: Vec<Heard>,
-    /// Records that the client had to write.
-    pub(super) wanted: u64,
-    /// Records that it sent: there was an address.
-    pub(super) sent: u64,
-    /// Answers that were heard and not kept.
-    pub(super) beyond: u64,
+pub(super) struct Observations {
+    pub(super) client_responses: Vec<ServiceResponse>,
+    pub(super) witness_responses: Vec<ServiceResponse>,
+    /// One per tick, including ticks at which the service name did not resolve.
+    pub(super) writes_due: u64,
+    pub(super) writes_sent: u64,
+    /// Responses that were not stored because their list had reached `MAX_RESPONSES`.
+    pub(super) discarded_responses: u64,
 }
 
-/// The book; clones are the same one.
 #[derive(Clone, Default)]
-pub(super) struct Shared(Arc<Mutex<Book>>);
+pub(super) struct SharedObservations(Arc<Mutex<Observations>>);
 
-impl Shared {
-    pub(super) fn book(&self) -> MutexGuard<'_, Book> {
+impl SharedObservations {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Observations> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The client's last answer.
-    pub(super) fn last(&self) -> Option<Heard> {
-        self.book().client.last().copied()
+    pub(super) fn last_client_response(&self) -> Option<ServiceResponse> {
+        self.lock().client_responses.last().copied()
     }
 }
 
-/// What both need to know.
 #[derive(Clone)]
-pub(super) struct Ways {
-    /// The sites' names.
-    pub(super) sites: [String; 2],
-    /// Where each serves.
-    pub(super) services: [SocketAddr; 2],
-    /// The name server.
-    pub(super) dns: SocketAddr,
-    /// The service's name.
-    pub(super) name: String,
-    /// Where the client logs its records.
-    pub(super) log: std::path::PathBuf,
+pub(super) struct ClientConfig {
+    pub(super) site_names: [String; 2],
+    pub(super) service_addrs: [SocketAddr; 2],
+    pub(super) dns_addr: SocketAddr,
+    pub(super) service_name: String,
+    pub(super) log_path: std::path::PathBuf,
 }
 
-impl Ways {
-    fn heard(&self, bytes: &[u8]) -> Option<Heard> {
-        let got = At::now();
-        let a = Answer::read(bytes)?;
-        let site = self.sites.iter().position(|s| *s == a.site)?;
-        Some(Heard { n: a.n, site, term: a.term, began: a.began, at: a.at, got })
+impl ClientConfig {
+    fn parse_response(&self, bytes: &[u8]) -> Option<ServiceResponse> {
+        let received_at = MonotonicTime::now();
+        let response = ServiceReply::parse(bytes)?;
+        let site = self.site_names.iter().position(|s| *s == response.site)?;
+        Some(ServiceResponse {
+            request_number: response.sequence,
+            site,
+            term: response.term,
+            instance_started_at: response.started_at,
+            alive_at: response.sent_at,
+            received_at,
+        })
     }
 }
 
-/// Runs client and witness until it is dropped.
-pub(super) async fn run(ways: Ways, shared: Shared, timeline: Timeline) -> std::io::Result<()> {
+/// Runs the client and the witness until the future is dropped.
+pub(super) async fn run(
+    config: ClientConfig,
+    shared: SharedObservations,
+    timeline: Timeline,
+) -> std::io::Result<()> {
     let client = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?);
     let witness = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?);
-    let log = std::fs::File::create(&ways.log)?;
+    let log = std::fs::File::create(&config.log_path)?;
     tokio::try_join!(
-        write(&client, &ways, &shared, &timeline),
-        hear_client(&client, &ways, &shared, &timeline, log),
-        ask_both(&witness, &ways, &shared, &timeline),
-        hear_witness(&witness, &ways, &shared, &timeline),
+        send_writes(&client, &config, &shared, &timeline),
+        receive_client_responses(&client, &config, &shared, &timeline, log),
+        probe_both_sites(&witness, &config, &shared, &timeline),
+        receive_witness_responses(&witness, &config, &shared, &timeline),
     )?;
     Ok(())
 }
 
-fn ticks() -> tokio::time::Interval {
-    let mut ticks = interval(PERIOD);
-    // A late tick is not made up for: a burst would look like a service that ran all the time.
+fn request_ticker() -> tokio::time::Interval {
+    let mut ticks = interval(REQUEST_INTERVAL);
+    // A burst of catch-up requests would look like a service that ran without a gap.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
 
-async fn write(
+async fn send_writes(
     socket: &UdpSocket,
-    ways: &Ways,
-    shared: &Shared,
+    config: &ClientConfig,
+    shared: &SharedObservations,
     timeline: &Timeline,
 ) -> std::io::Result<()> {
-    let name = Name::from_ascii(&ways.name).map_err(std::io::Error::other)?;
-    let mut ticks = ticks();
+    let name = Name::from_ascii(&config.service_name).map_err(std::io::Error::other)?;
+    let mut ticks = request_ticker();
     let mut address: Option<IpAddr> = None;
-    for n in 1.. {
+    for sequence in 1.. {
         ticks.tick().await;
-        shared.book().wanted = n;
-        let asked = tierce_dns::query(ways.dns, &name, RecordType::A, Instant::now() + RESOLVE);
-        let found = asked.await.ok().and_then(|answer| answer.addresses().first().copied());
-        let Some(to) = found else { continue };
-        let Some(site) = ways.services.iter().position(|s| s.ip() == to) else { continue };
+        shared.lock().writes_due = sequence;
+        let query =
+            tierce_dns::query(config.dns_addr, &name, RecordType::A, Instant::now() + DNS_TIMEOUT);
+        let resolved = query.await.ok().and_then(|response| response.addresses().first().copied());
+        let Some(to) = resolved else { continue };
+        let Some(site) = config.service_addrs.iter().position(|s| s.ip() == to) else { continue };
         if address.replace(to) != Some(to) {
-            let text = format!("{} is {to} ({})", ways.name, ways.sites[site]);
-            timeline.say(Kind::Dns, text);
+            let text = format!("{} is {to} ({})", config.service_name, config.site_names[site]);
+            timeline.log(EventCategory::Dns, text);
         }
-        if socket.send_to(format!("put {n}").as_bytes(), ways.services[site]).await.is_ok() {
-            shared.book().sent += 1;
+        if socket
+            .send_to(format!("put {sequence}").as_bytes(), config.service_addrs[site])
+            .await
+            .is_ok()
+        {
+            shared.lock().writes_sent += 1;
         }
     }
     Ok(())
 }
 
-async fn hear_client(
+async fn receive_client_responses(
     socket: &UdpSocket,
-    ways: &Ways,
-    shared: &Shared,
+    config: &ClientConfig,
+    shared: &SharedObservations,
     timeline: &Timeline,
     log: std::fs::File,
 ) -> std::io::Result<()> {
     let mut log = std::io::BufWriter::new(log);
     let mut buffer = [0; 512];
-    let mut last: Option<Heard> = None;
+    let mut last: Option<ServiceResponse> = None;
     loop {
-        // An error is the echo of a record to a site where nothing listens.
+        // Errors come from earlier writes to a site where nothing listens.
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
-        let Some(heard) = ways.heard(&buffer[..length]) else { continue };
-        let site = &ways.sites[heard.site];
-        writeln!(log, "{:.3} {} {site} {}", timeline.at(heard.got), heard.n, heard.term)?;
-        let gap = last.map(|l| heard.got.since(l.got));
-        let moved = last.is_none_or(|l| (l.site, l.term) != (heard.site, heard.term));
-        if moved || gap.is_some_and(|g| g >= SILENT) {
-            let gap = gap.map_or(String::new(), |g| format!(" after {:.0} ms without", ms(g)));
-            let text = format!("record {} answered by {site}, term {}{gap}", heard.n, heard.term);
-            timeline.say(Kind::Client, text);
+        let Some(response) = config.parse_response(&buffer[..length]) else { continue };
+        let site = &config.site_names[response.site];
+        writeln!(
+            log,
+            "{:.3} {} {site} {}",
+            timeline.offset_ms(response.received_at),
+            response.request_number,
+            response.term
+        )?;
+        let gap = last.map(|l| response.received_at.duration_since(l.received_at));
+        let moved = last.is_none_or(|l| (l.site, l.term) != (response.site, response.term));
+        if moved || gap.is_some_and(|g| g >= SILENCE_THRESHOLD) {
+            let gap = gap
+                .map_or(String::new(), |g| format!(" after {:.0} ms of outage", fractional_ms(g)));
+            let text = format!(
+                "record {} answered by {site}, term {}{gap}",
+                response.request_number, response.term
+            );
+            timeline.log(EventCategory::Client, text);
         }
-        last = Some(heard);
-        keep(&mut shared.book(), heard, |book| &mut book.client);
+        last = Some(response);
+        record_response(&mut shared.lock(), response, |observations| {
+            &mut observations.client_responses
+        });
     }
 }
 
-fn keep(book: &mut Book, heard: Heard, to: fn(&mut Book) -> &mut Vec<Heard>) {
-    if to(book).len() < MAX_ANSWERS {
-        to(book).push(heard);
+fn record_response(
+    observations: &mut Observations,
+    response: ServiceResponse,
+    list: fn(&mut Observations) -> &mut Vec<ServiceResponse>,
+) {
+    if list(observations).len() < MAX_RESPONSES {
+        list(observations).push(response);
     } else {
-        book.beyond += 1;
+        observations.discarded_responses += 1;
     }
 }
 
-/// Asks both sites, and says when one that served has become silent.
-async fn ask_both(
+/// Also logs to the timeline when a serving site stops responding.
+async fn probe_both_sites(
     socket: &UdpSocket,
-    ways: &Ways,
-    shared: &Shared,
+    config: &ClientConfig,
+    shared: &SharedObservations,
     timeline: &Timeline,
 ) -> std::io::Result<()> {
-    let mut ticks = ticks();
-    let mut serving: [Option<Heard>; 2] = [None; 2];
-    let mut read = 0;
-    for n in 1_u64.. {
+    let mut ticks = request_ticker();
+    let mut serving: [Option<ServiceResponse>; 2] = [None; 2];
+    let mut read_count = 0;
+    for sequence in 1_u64.. {
         ticks.tick().await;
-        for to in ways.services {
-            let _ = socket.send_to(format!("ask {n}").as_bytes(), to).await; // refused: it is down
+        for to in config.service_addrs {
+            let _ = socket.send_to(format!("ask {sequence}").as_bytes(), to).await; // the site may be down
         }
         let fresh = {
-            let book = shared.book();
-            let fresh = book.witness.get(read..).map(<[Heard]>::to_vec).unwrap_or_default();
-            read = book.witness.len();
+            let observations = shared.lock();
+            let fresh = observations
+                .witness_responses
+                .get(read_count..)
+                .map(<[ServiceResponse]>::to_vec)
+                .unwrap_or_default();
+            read_count = observations.witness_responses.len();
             fresh
         };
-        for heard in fresh {
-            serving[heard.site] = Some(heard);
+        for response in fresh {
+            serving[response.site] = Some(response);
         }
-        for (site, place) in serving.iter_mut().enumerate() {
-            if let Some(last) = place
-                && At::now().since(last.got) >= SILENT
+        for (site, slot) in serving.iter_mut().enumerate() {
+            if let Some(last) = slot
+                && MonotonicTime::now().duration_since(last.received_at) >= SILENCE_THRESHOLD
             {
-                let (name, at) = (&ways.sites[site], timeline.at(last.at) / 1e3);
-                let text = format!("{name} serves no more; its last answer was at {at:.3} s");
-                timeline.say(Kind::Service, text);
-                *place = None;
+                let (name, at) =
+                    (&config.site_names[site], timeline.offset_ms(last.alive_at) / 1e3);
+                let text = format!("{name} stopped serving; its last answer was at {at:.3} s");
+                timeline.log(EventCategory::Service, text);
+                *slot = None;
             }
         }
     }
     Ok(())
 }
 
-async fn hear_witness(
+async fn receive_witness_responses(
     socket: &UdpSocket,
-    ways: &Ways,
-    shared: &Shared,
+    config: &ClientConfig,
+    shared: &SharedObservations,
     timeline: &Timeline,
 ) -> std::io::Result<()> {
     let mut buffer = [0; 512];
-    let mut began: [At; 2] = [At::default(); 2];
+    let mut started_at: [MonotonicTime; 2] = [MonotonicTime::default(); 2];
     loop {
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
-        let Some(heard) = ways.heard(&buffer[..length]) else { continue };
-        if began[heard.site] != heard.began {
-            began[heard.site] = heard.began;
-            let text = format!("{} serves under term {}", ways.sites[heard.site], heard.term);
-            timeline.say(Kind::Service, text);
+        let Some(response) = config.parse_response(&buffer[..length]) else { continue };
+        if started_at[response.site] != response.instance_started_at {
+            started_at[response.site] = response.instance_started_at;
+            let text =
+                format!("{} serves under term {}", config.site_names[response.site], response.term);
+            timeline.log(EventCategory::Service, text);
         }
-        keep(&mut shared.book(), heard, |book| &mut book.witness);
+        record_response(&mut shared.lock(), response, |observations| {
+            &mut observations.witness_responses
+        });
     }
 }

@@ -1,48 +1,31 @@
-//! `tierce demo`: the whole product on one machine in less than a minute, and a proof that it held.
+//! `tierce demo`: injects faults into a cluster on one machine, and verifies each outcome.
 //!
-//! An operator who is to trust a thing with the question "who may write" wants to see it fail
-//! first. The demo forms a real cluster out of real processes on loopback (two agents with their
-//! guards, an arbitrator), puts a service under a ticket, and breaks one thing after the other
-//! while a client writes numbered records. It needs no root, no network and no configuration.
+//! The demo starts two agents with their guards and an arbitrator on loopback, and puts a service
+//! under a ticket. It then injects one fault after another while a client writes numbered records.
+//! It takes less than a minute, and needs no root, network or configuration.
 //!
-//! What it shows is judged and not narrated: every phase has a prediction that was made before the
-//! fault, the outage is what the client measured, and *overlap*, the service at two sites at once,
-//! is looked for by a witness that asks both sites all the time. The exit code is 0 only if
-//! overlap was zero, and every phase kept its prediction and lost no more records than it may.
-//!
-//! | module | what it does |
-//! |---|---|
-//! | `lab` | directory, certificates, files, processes, and their end |
-//! | `relay` | lines between the members that can be cut without root |
-//! | `net` | relay, name server and route collector on their own thread |
-//! | `service` | the service that moves, and its resource agent |
-//! | `data`, `postgresql` | where the service keeps its records |
-//! | `client` | the client and the witness |
-//! | `conduct` | the phases |
-//! | `seed` | numbers that look random |
-//! | `report` | what was found |
-//! | `limits` | every bound |
-//!
-//! How it is judged and shown is in `tierce_output::evidence`,
-//! for drills are judged and shown the same way.
+//! Each phase predicts its outage before the fault, and the client measures the real one. A witness
+//! polls both sites to detect overlap. The exit code is 0 only if there was no overlap, and every
+//! phase stayed within its prediction and its permitted record loss. Evaluation and output are
+//! shared with drills, in `tierce_output::evidence`.
 //!
 //! Invariants:
-//! - only processes that this demo started are ever signalled;
-//! - ports are free ones and the directory is new: what an earlier demo left does not matter;
-//! - whatever ends the demo ends its processes, SIGKILL included: the kernel tells the members, and
-//!   a caretaker ends what is left.
+//! - The demo signals only processes that it started.
+//! - Each run uses free ports and a new directory, so leftovers of earlier runs do not matter.
+//! - No process outlives the demo, even after SIGKILL. The members get a parent-death signal, and a
+//!   reaper process kills the rest.
 
 mod client;
-mod conduct;
-mod data;
-mod lab;
+mod cluster;
 mod limits;
 mod net;
+mod phases;
 mod postgresql;
 mod relay;
 mod report;
-mod seed;
+mod rng;
 mod service;
+mod stores;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -51,171 +34,183 @@ use std::time::Duration;
 use tierce_output::codes;
 use tierce_output::evidence::expectations::Expectations;
 use tierce_output::evidence::text;
-use tierce_output::evidence::timeline::{Kind, Show, Timeline};
-use tierce_output::evidence::writes::Audit;
+use tierce_output::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
+use tierce_output::evidence::writes::WriteAudit;
 use tierce_output::lab::DemoArgs;
-use tierce_output::program::{Fault, Program};
+use tierce_output::lab_run::{Fault, LabRunSpec};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use service::{ServiceArgs, run as run_service};
 
-use client::{Shared, Ways};
-use conduct::Conductor;
-use data::Data;
-use lab::{Lab, SERVICE_NAME, SITES, Trouble, trouble};
-use net::Net;
-use seed::Seed;
+use client::{ClientConfig, SharedObservations};
+use cluster::{DemoCluster, DemoError, SERVICE_NAME, SITES, error_context};
+use net::NetworkServices;
+use phases::PhaseRunner;
+use rng::SplitMix64;
+use stores::SiteStores;
 
-/// Runs the demo; `json` as well as `--json` gives JSON.
+/// The output is JSON if either `json` or `--json` is set.
 pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
-    let seed = args.seed.unwrap_or_else(Program::any_seed);
-    ExitCode::from(execute(&Program {
-        drill: false,
-        faults: faults(seed),
+    let seed = args.seed.unwrap_or_else(LabRunSpec::seed_from_clock);
+    ExitCode::from(run_plan(&LabRunSpec {
+        is_drill: false,
+        faults: fault_sequence(seed),
         seed,
         profile: args.profile,
         store: args.data,
-        report: args.report.clone(),
-        keep: args.keep,
-        web: args.web,
-        allowance: args.allowance,
-        show: if json || args.json { Show::Json } else { Show::Text },
-        aim: Expectations::default(),
+        report_dir: args.report.clone(),
+        keep_dir: args.keep,
+        serve_web: args.web,
+        allowance_ms: args.allowance,
+        progress_output: if json || args.json {
+            TimelineOutput::Json
+        } else {
+            TimelineOutput::Text
+        },
+        expectations: Expectations::default(),
     }))
 }
 
-/// The demo's faults; the order of the last three comes from the seed, and so does the timing.
-fn faults(seed: u64) -> Vec<Fault> {
+/// The seed determines the order of the last three faults.
+fn fault_sequence(seed: u64) -> Vec<Fault> {
     let last = [Fault::ArbitratorLost, Fault::Kill, Fault::Freeze];
     let mut faults = vec![Fault::Blip, Fault::Cut, Fault::Move];
-    // Its own numbers: the timing of a fault does not depend on which faults there are.
-    faults.extend(Seed(seed).shuffled([0, 1, 2]).map(|i| last[i]));
+    // A separate generator keeps the timing of faults independent of the fault list.
+    faults.extend(SplitMix64(seed).shuffled([0, 1, 2]).map(|i| last[i]));
     faults
 }
 
-/// Runs a program in a lab of its own; its exit code.
-pub(crate) fn execute(program: &Program) -> u8 {
-    let timeline = Timeline::new(program.show);
+/// Runs the fault plan on a new cluster, and returns the exit code.
+pub(crate) fn run_plan(plan: &LabRunSpec) -> u8 {
+    let timeline = Timeline::new(plan.progress_output);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let done = runtime
-        .map_err(trouble("a runtime"))
-        .and_then(|runtime| runtime.block_on(perform(program, &timeline)));
-    match done {
+    let result = runtime
+        .map_err(error_context("cannot create a runtime"))
+        .and_then(|runtime| runtime.block_on(run_until_signal(plan, &timeline)));
+    match result {
         Ok(code) => code,
-        Err(why) => {
-            let what = if program.drill { "the lab" } else { "the demo" };
-            eprintln!("error: {what} could not be set up: {why}");
-            eprintln!("effect: nothing was shown, and nothing is left running");
-            eprintln!("inspect: the same with --keep, then the logs in its directory");
-            eprintln!("safer: {what} touches nothing but its own directory and loopback");
+        Err(error) => {
+            let subject = if plan.is_drill { "the lab" } else { "the demo" };
+            eprintln!("error: {subject} could not be set up: {error}");
+            eprintln!("effect: no scenario was run, and nothing is left running");
+            eprintln!("inspect: run again with --keep, and read the logs in the kept directory");
+            eprintln!("safer: {subject} touches nothing but its own directory and loopback");
             codes::ERROR
         }
     }
 }
 
-async fn perform(program: &Program, timeline: &Timeline) -> Result<u8, Trouble> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(trouble("SIGTERM"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(trouble("SIGINT"))?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(trouble("SIGHUP"))?;
-    // Made in advance: a minute later is no time to find that it cannot be written.
-    if let Some(dir) = &program.report {
-        std::fs::create_dir_all(dir).map_err(trouble("the directory of the report"))?;
+async fn run_until_signal(plan: &LabRunSpec, timeline: &Timeline) -> Result<u8, DemoError> {
+    let mut terminate = signal(SignalKind::terminate()).map_err(error_context("SIGTERM"))?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(error_context("SIGINT"))?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(error_context("SIGHUP"))?;
+    // Fail now if the directory cannot be created, rather than after a minute's run.
+    if let Some(dir) = &plan.report_dir {
+        std::fs::create_dir_all(dir)
+            .map_err(error_context("cannot create the report directory"))?;
     }
-    let (mut conductor, watchers) = set_up(program, timeline).await?;
-    let ended = tokio::select! {
-        ended = conductor.run(&program.faults) => ended,
-        _ = terminate.recv() => return Ok(interrupted(timeline)),
-        _ = interrupt.recv() => return Ok(interrupted(timeline)),
-        _ = hangup.recv() => return Ok(interrupted(timeline)),
+    let (mut runner, watchers) = set_up(plan, timeline).await?;
+    let result = tokio::select! {
+        result = runner.run(&plan.faults) => result,
+        _ = terminate.recv() => return Ok(report_interrupt(timeline)),
+        _ = interrupt.recv() => return Ok(report_interrupt(timeline)),
+        _ = hangup.recv() => return Ok(report_interrupt(timeline)),
     };
-    if let Err(why) = &ended {
-        timeline.say(Kind::Demo, format!("ended early: {why}"));
+    if let Err(error) = &result {
+        timeline.log(EventCategory::Demo, format!("ended early: {error}"));
     }
-    drop(watchers); // what is heard from here on is the end of the demo, and no finding
-    let stopped_early = ended.err().map(|why| why.to_string());
-    let passed = finish(program, &mut conductor, stopped_early)?;
-    drop(conductor);
+    drop(watchers); // the shutdown must not be recorded as an outage
+    let stopped_early = result.err().map(|error| error.to_string());
+    let passed = publish_report(plan, &mut runner, stopped_early)?;
+    drop(runner);
     Ok(if passed { 0 } else { codes::ERROR })
 }
 
-fn interrupted(timeline: &Timeline) -> u8 {
-    timeline.say(Kind::Demo, "interrupted: everything is ended");
+fn report_interrupt(timeline: &Timeline) -> u8 {
+    timeline.log(EventCategory::Demo, "interrupted: stopping all processes");
     codes::INTERRUPTED
 }
 
-type Keeps = (tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>);
-
-async fn set_up(program: &Program, timeline: &Timeline) -> Result<(Conductor, Keeps), Trouble> {
-    let seed = program.seed;
-    let mut lab = Lab::new(program.keep)?;
-    let data = Data::create(program.store, program.profile, &lab.path(""))?;
-    let net = Net::start(lab.listens, data.listens).await?;
-    let text = format!(
-        "two sites (one node each) and an arbitrator on loopback; profile {}, seed {seed}",
-        program.profile
-    );
-    timeline.say(Kind::Demo, text);
-    timeline.say(Kind::Demo, data.words());
-    if program.web {
-        timeline.say(Kind::Demo, format!("on a page: {}", lab.show_page()?));
-    }
-    if let Some(dir) = lab.kept() {
-        timeline.say(Kind::Demo, format!("everything is kept in {}", dir.display()));
-    }
-    let routes = net.collector.events();
-    let routes = net::watch_routes(routes, lab.services, timeline.clone());
-    let routes = tokio::spawn(routes);
-    let ways = Ways {
-        sites: SITES.map(str::to_owned),
-        services: lab.services,
-        dns: net.dns,
-        name: SERVICE_NAME.to_owned(),
-        log: lab.path("client.log"),
-    };
-    let shared = Shared::default();
-    let client = net::start_client(ways, shared.clone(), timeline.clone())?;
-    let conductor = Conductor {
-        lab,
-        data,
-        audit: Audit::default(),
-        net,
-        shared,
-        timeline: timeline.clone(),
-        profile: program.profile,
-        allowance: Duration::from_millis(program.allowance),
-        seed: Seed(seed),
-        first_start: Duration::ZERO,
-        phases: Vec::new(),
-    };
-    Ok((conductor, (client, routes)))
+struct Watchers {
+    /// Dropping the sender stops the client and the witness.
+    _client_shutdown: tokio::sync::oneshot::Sender<()>,
+    _route_task: tokio::task::JoinHandle<()>,
 }
 
-/// Judges, shows and writes. Whether it passed.
-fn finish(
-    program: &Program,
-    conductor: &mut Conductor,
+async fn set_up(
+    plan: &LabRunSpec,
+    timeline: &Timeline,
+) -> Result<(PhaseRunner, Watchers), DemoError> {
+    let seed = plan.seed;
+    let mut cluster = DemoCluster::new(plan.keep_dir)?;
+    let stores = SiteStores::create(plan.store, plan.profile, &cluster.path(""))?;
+    let net = NetworkServices::start(cluster.listen_addrs, stores.listen_addrs).await?;
+    let text = format!(
+        "two sites (one node each) and an arbitrator on loopback; profile {}, seed {seed}",
+        plan.profile
+    );
+    timeline.log(EventCategory::Demo, text);
+    timeline.log(EventCategory::Demo, stores.describe_loss_bound());
+    if plan.serve_web {
+        timeline.log(EventCategory::Demo, format!("web page: {}", cluster.start_web_ui()?));
+    }
+    if let Some(dir) = cluster.kept_dir() {
+        timeline.log(EventCategory::Demo, format!("everything is kept in {}", dir.display()));
+    }
+    let routes = net.route_collector.subscribe();
+    let routes = net::watch_routes(routes, cluster.service_addrs, timeline.clone());
+    let routes = tokio::spawn(routes);
+    let client_config = ClientConfig {
+        site_names: SITES.map(str::to_owned),
+        service_addrs: cluster.service_addrs,
+        dns_addr: net.dns_addr,
+        service_name: SERVICE_NAME.to_owned(),
+        log_path: cluster.path("client.log"),
+    };
+    let observations = SharedObservations::default();
+    let client = net::start_client(client_config, observations.clone(), timeline.clone())?;
+    let runner = PhaseRunner {
+        cluster,
+        stores,
+        write_audit: WriteAudit::default(),
+        net,
+        observations,
+        timeline: timeline.clone(),
+        profile: plan.profile,
+        outage_allowance: Duration::from_millis(plan.allowance_ms),
+        rng: SplitMix64(seed),
+        first_start_duration: Duration::ZERO,
+        phase_reports: Vec::new(),
+    };
+    Ok((runner, Watchers { _client_shutdown: client, _route_task: routes }))
+}
+
+/// Prints and writes the report. Returns `true` if the run passed.
+fn publish_report(
+    plan: &LabRunSpec,
+    runner: &mut PhaseRunner,
     stopped_early: Option<String>,
-) -> Result<bool, Trouble> {
-    let report = report::judged(conductor, program, stopped_early);
+) -> Result<bool, DemoError> {
+    let report = report::build_report(runner, plan, stopped_early);
     let passed = report.passed();
     if !passed {
-        conductor.lab.keep();
+        runner.cluster.preserve_dir();
     }
-    let mut text = match program.show {
-        Show::Text => text::scorecard(&report),
-        _ => report.line() + "\n",
+    let mut text = match plan.progress_output {
+        TimelineOutput::Text => text::format_scorecard(&report),
+        _ => report.to_json_line() + "\n",
     };
-    if let Some(dir) = &program.report {
-        report.write(dir).map_err(trouble("writing the report"))?;
+    if let Some(dir) = &plan.report_dir {
+        report.write_files(dir).map_err(error_context("writing the report"))?;
     }
-    if program.show == Show::Text {
-        if let (false, Some(dir)) = (passed, conductor.lab.kept()) {
+    if plan.progress_output == TimelineOutput::Text {
+        if let (false, Some(dir)) = (passed, runner.cluster.kept_dir()) {
             let _ = writeln!(text, "kept for inspection: {}", dir.display());
         }
-        if let Some(dir) = &program.report {
+        if let Some(dir) = &plan.report_dir {
             let _ = writeln!(text, "report: {}", dir.join("report.html").display());
         }
     }
-    Timeline::print(&text);
+    Timeline::print_raw(&text);
     Ok(passed)
 }

@@ -1,6 +1,6 @@
-//! The world around the members, on a thread of its own: lines, name server, route collector.
+//! The demo's network services: the relay, the name server and the route collector.
 //!
-//! A thread of its own, because a conductor that prints or waits must not delay a datagram.
+//! The services have their own thread, so that a blocked phase runner cannot delay a datagram.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -8,88 +8,95 @@ use std::time::Duration;
 use tierce_bgp::{Asn, IpNet};
 use tierce_dns::Name;
 use tierce_servers::bgp::{Collector, CollectorConfig, CollectorHandle};
-use tierce_servers::dns::Authority;
+use tierce_servers::dns::EmbeddedNameServer;
 use tokio::sync::{broadcast, oneshot};
 
-use super::lab::{COLLECTOR_AS, PREFIX, SERVICE_NAME, SITES, Trouble, ZONE, trouble};
-use super::relay::{MEMBERS, Relay};
-use tierce_output::evidence::timeline::{Kind, Timeline};
+use super::cluster::{
+    COLLECTOR_AS, DNS_ZONE, DemoError, ROUTE_PREFIX, SERVICE_NAME, SITES, error_context,
+};
+use super::relay::{MEMBER_COUNT, Relay};
+use tierce_output::evidence::timeline::{EventCategory, Timeline};
 
-/// Everything that is reached over loopback and is no member.
-pub(super) struct Net {
+pub(super) struct NetworkServices {
     pub(super) relay: Relay,
-    pub(super) dns: SocketAddr,
-    pub(super) collector: CollectorHandle,
-    _keep: oneshot::Sender<()>,
+    pub(super) dns_addr: SocketAddr,
+    pub(super) route_collector: CollectorHandle,
+    _shutdown_tx: oneshot::Sender<()>,
 }
 
-impl Net {
-    /// Starts it; it ends when the value is dropped.
+impl NetworkServices {
+    /// The services stop when the returned value is dropped.
     pub(super) async fn start(
-        members: [SocketAddr; MEMBERS],
+        members: [SocketAddr; MEMBER_COUNT],
         stores: [SocketAddr; 2],
-    ) -> Result<Self, Trouble> {
-        let (ready, started) = oneshot::channel();
-        let (keep, ended) = oneshot::channel::<()>();
-        let build = std::thread::Builder::new().name("demo-net".to_owned());
-        let thread = build.spawn(move || {
+    ) -> Result<Self, DemoError> {
+        let (ready_tx, ready_rx) = oneshot::channel();
+        let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
+        let builder = std::thread::Builder::new().name("demo-net".to_owned());
+        let thread = builder.spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = match runtime {
                 Ok(runtime) => runtime,
-                Err(e) => return drop(ready.send(Err(trouble("a runtime")(e)))),
+                Err(e) => {
+                    return drop(ready_tx.send(Err(error_context("cannot create a runtime")(e))));
+                }
             };
             runtime.block_on(async {
-                let parts = parts(members, stores).await;
-                let whole = parts.map(|(relay, dns, collector)| Self {
+                let parts = spawn_services(members, stores).await;
+                let services = parts.map(|(relay, dns, collector)| Self {
                     relay,
-                    dns,
-                    collector,
-                    _keep: keep,
+                    dns_addr: dns,
+                    route_collector: collector,
+                    _shutdown_tx: shutdown_tx,
                 });
-                if ready.send(whole).is_ok() {
-                    let _ = ended.await;
+                if ready_tx.send(services).is_ok() {
+                    let _ = shutdown_rx.await;
                 }
             });
         });
-        thread.map_err(trouble("a thread"))?;
-        started.await.map_err(trouble("the thread of the network"))?
+        thread.map_err(error_context("cannot spawn a thread"))?;
+        ready_rx.await.map_err(error_context("the network thread exited"))?
     }
 }
 
-async fn parts(
-    members: [SocketAddr; MEMBERS],
+async fn spawn_services(
+    members: [SocketAddr; MEMBER_COUNT],
     stores: [SocketAddr; 2],
-) -> Result<(Relay, SocketAddr, CollectorHandle), Trouble> {
-    let relay = Relay::start(members, stores).await.map_err(trouble("the lines"))?;
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let zone = Name::from_ascii(ZONE).map_err(trouble("the zone"))?;
-    let authority = Authority::bind(any, &zone, &[]).await.map_err(trouble("the name server"))?;
+) -> Result<(Relay, SocketAddr, CollectorHandle), DemoError> {
+    let relay =
+        Relay::start(members, stores).await.map_err(error_context("cannot start the relay"))?;
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let zone = Name::from_ascii(DNS_ZONE).map_err(error_context("invalid DNS zone"))?;
+    let authority = EmbeddedNameServer::bind(any_port, &zone, &[])
+        .await
+        .map_err(error_context("cannot start the name server"))?;
     let dns = authority.local_addr();
     tokio::spawn(authority.serve(std::future::pending()));
     let config = CollectorConfig::loopback(Asn(COLLECTOR_AS), Duration::from_secs(3));
-    let collector = Collector::bind(config).await.map_err(trouble("the route collector"))?;
+    let collector =
+        Collector::bind(config).await.map_err(error_context("cannot start the route collector"))?;
     Ok((relay, dns, collector.spawn()))
 }
 
-/// Says on the timeline where the route goes, until it is dropped.
+/// Logs each change of the service's best route to the timeline.
 pub(super) async fn watch_routes(
-    mut events: broadcast::Receiver<tierce_servers::bgp::RouteEvent>,
+    mut events: broadcast::Receiver<tierce_servers::bgp::BestRouteChange>,
     services: [SocketAddr; 2],
     timeline: Timeline,
 ) {
-    let ours: Option<IpNet> = PREFIX.parse().ok();
+    let service_prefix: Option<IpNet> = ROUTE_PREFIX.parse().ok();
     loop {
         match events.recv().await {
-            Ok(event) if Some(event.prefix) == ours => {
+            Ok(event) if Some(event.prefix) == service_prefix => {
                 let text = match event.best {
                     Some(best) => {
                         let site = services.iter().position(|s| s.ip() == best.next_hop);
-                        let site = site.map_or("nowhere known", |s| SITES[s]);
-                        format!("{PREFIX} goes to {site}, MED {}", best.med.0)
+                        let site = site.map_or("an unknown next hop", |s| SITES[s]);
+                        format!("{ROUTE_PREFIX} goes to {site}, MED {}", best.med.0)
                     }
-                    None => format!("{PREFIX} has no route"),
+                    None => format!("{ROUTE_PREFIX} has no route"),
                 };
-                timeline.say(Kind::Bgp, text);
+                timeline.log(EventCategory::Bgp, text);
             }
             Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
             Err(broadcast::error::RecvError::Closed) => return,
@@ -97,29 +104,29 @@ pub(super) async fn watch_routes(
     }
 }
 
-/// The client and the witness, on a thread of their own.
+/// Runs the client and the witness on a new thread until the returned sender is dropped.
 pub(super) fn start_client(
-    ways: super::client::Ways,
-    shared: super::client::Shared,
+    config: super::client::ClientConfig,
+    shared: super::client::SharedObservations,
     timeline: Timeline,
-) -> Result<oneshot::Sender<()>, Trouble> {
-    let (keep, ended) = oneshot::channel::<()>();
+) -> Result<oneshot::Sender<()>, DemoError> {
+    let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(trouble("a runtime"))?;
-    let build = std::thread::Builder::new().name("demo-client".to_owned());
-    let thread = build.spawn(move || {
+    let runtime = runtime.map_err(error_context("cannot create a runtime"))?;
+    let builder = std::thread::Builder::new().name("demo-client".to_owned());
+    let thread = builder.spawn(move || {
         runtime.block_on(async {
             tokio::select! {
-                done = super::client::run(ways, shared, timeline.clone()) => {
-                    if let Err(e) = done {
-                        let text = format!("{SERVICE_NAME} is written no more: {e}");
-                        timeline.say(Kind::Client, text);
+                result = super::client::run(config, shared, timeline.clone()) => {
+                    if let Err(e) = result {
+                        let text = format!("stopped writing to {SERVICE_NAME}: {e}");
+                        timeline.log(EventCategory::Client, text);
                     }
                 }
-                _ = ended => {}
+                _ = shutdown_rx => {}
             }
         });
     });
-    thread.map_err(trouble("a thread"))?;
-    Ok(keep)
+    thread.map_err(error_context("cannot spawn a thread"))?;
+    Ok(shutdown_tx)
 }

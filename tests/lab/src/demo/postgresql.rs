@@ -1,7 +1,6 @@
-//! `--data postgresql`: two servers of this machine's PostgreSQL, under the shipped driver.
+//! `--data postgresql`: runs two local PostgreSQL servers under the shipped data driver.
 //!
-//! They listen on loopback, where every user of the machine can reach them. So they ask for a
-//! random password.
+//! Every local user can reach the servers on loopback, so they require a random password.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -14,133 +13,134 @@ use std::process::{Command, Stdio};
 
 use nix::unistd::{User, geteuid};
 
-use super::data::Writer;
-use super::lab::{SITES, Trouble, quoted, trouble};
+use super::cluster::{DemoError, SITES, error_context, toml_quote};
+use super::stores::RecordWriter;
 
-const ROLE: &str = "tierce_demo";
+const DATABASE_ROLE: &str = "tierce_demo";
 const PASSWORD_FILE: &str = "pgpass";
 
-/// The servers' files.
-pub(super) struct Postgresql {
-    folder: PathBuf,
-    programs: PathBuf,
+pub(super) struct PostgresqlServers {
+    dir: PathBuf,
+    bin_dir: PathBuf,
     user: User,
 }
 
-impl Postgresql {
+impl PostgresqlServers {
     /// Paris gets a database. Rome gets an empty directory, which its agent fills.
-    pub(super) fn create(folder: &Path, listens: [SocketAddr; 2]) -> Result<Self, Trouble> {
+    pub(super) fn create(dir: &Path, listen_addrs: [SocketAddr; 2]) -> Result<Self, DemoError> {
         let missing = "PostgreSQL is not installed; install it (apt-get install postgresql), or \
                        leave --data out";
-        let programs = programs().ok_or_else(|| Trouble(missing.to_owned()))?;
+        let bin_dir = find_bin_dir().ok_or_else(|| DemoError(missing.to_owned()))?;
         // PostgreSQL refuses to run as root.
         let user = if geteuid().is_root() {
             User::from_name("postgres")
         } else {
             User::from_uid(geteuid())
         };
-        let user = user.ok().flatten().ok_or_else(|| Trouble("PostgreSQL has no user".into()))?;
-        let servers = Self { folder: folder.to_owned(), programs, user };
-        servers.prepare(listens).map_err(trouble("PostgreSQL"))?;
+        let user = user
+            .ok()
+            .flatten()
+            .ok_or_else(|| DemoError("no user account to run PostgreSQL as".into()))?;
+        let servers = Self { dir: dir.to_owned(), bin_dir, user };
+        servers.init_data_dirs(listen_addrs).map_err(error_context("PostgreSQL"))?;
         Ok(servers)
     }
 
-    fn prepare(&self, listens: [SocketAddr; 2]) -> io::Result<()> {
-        let folder = &self.folder;
-        let own = |path: &Path, mode| {
+    fn init_data_dirs(&self, listen_addrs: [SocketAddr; 2]) -> io::Result<()> {
+        let base_dir = &self.dir;
+        let set_owner_and_mode = |path: &Path, mode| {
             fs::set_permissions(path, Permissions::from_mode(mode))?;
             chown(path, Some(self.user.uid.as_raw()), None)
         };
-        if let (true, Some(dir)) = (geteuid().is_root(), folder.parent()) {
+        if let (true, Some(dir)) = (geteuid().is_root(), base_dir.parent()) {
             fs::set_permissions(dir, Permissions::from_mode(0o711))?;
         }
-        own(folder, 0o700)?;
+        set_owner_and_mode(base_dir, 0o700)?;
         let mut random = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut random)?;
         let password = format!("{:x}", u128::from_le_bytes(random));
-        fs::write(folder.join(PASSWORD_FILE), format!("*:*:*:{ROLE}:{password}\n"))?;
-        own(&folder.join(PASSWORD_FILE), 0o600)?;
-        symlink(self.programs.join("psql"), folder.join("psql"))?;
-        for (site, listen) in SITES.iter().zip(listens) {
-            // The demo kills only processes, so it needs no fsync. Shared memory in files goes with
-            // the folder.
+        fs::write(base_dir.join(PASSWORD_FILE), format!("*:*:*:{DATABASE_ROLE}:{password}\n"))?;
+        set_owner_and_mode(&base_dir.join(PASSWORD_FILE), 0o600)?;
+        symlink(self.bin_dir.join("psql"), base_dir.join("psql"))?;
+        for (site, listen) in SITES.iter().zip(listen_addrs) {
+            // The demo kills only processes, so it needs no fsync. File-backed shared memory is
+            // removed with the directory.
             let settings = format!(
                 "listen_addresses = '{}'\nport = {}\nunix_socket_directories = '{}'\n\
                  shared_buffers = 16MB\nfsync = off\ndynamic_shared_memory_type = mmap\n",
                 listen.ip(),
                 listen.port(),
-                folder.display()
+                base_dir.display()
             );
-            let file = folder.join(format!("{site}.conf"));
+            let file = base_dir.join(format!("{site}.conf"));
             fs::write(&file, settings)?;
-            own(&file, 0o600)?;
-            fs::create_dir(folder.join(site))?;
-            own(&folder.join(site), 0o700)?;
+            set_owner_and_mode(&file, 0o600)?;
+            fs::create_dir(base_dir.join(site))?;
+            set_owner_and_mode(&base_dir.join(site), 0o700)?;
         }
         let access = ["--auth-local=peer", "--auth-host=scram-sha-256"];
-        self.run("initdb", &[&["--no-sync", "--no-locale"], &access[..]].concat(), "")?;
+        self.run_tool("initdb", &[&["--no-sync", "--no-locale"], &access[..]].concat(), "")?;
         let sql = format!(
             "create table records (n bigint primary key);\n\
-             create role {ROLE} superuser login password '{password}';\n"
+             create role {DATABASE_ROLE} superuser login password '{password}';\n"
         );
-        self.run("postgres", &["--single", "-F", "-c", "exit_on_error=on", "postgres"], &sql)
+        self.run_tool("postgres", &["--single", "-F", "-c", "exit_on_error=on", "postgres"], &sql)
     }
 
     /// Runs a program on the data directory of paris.
-    fn run(&self, program: &str, arguments: &[&str], input: &str) -> io::Result<()> {
-        let mut command = Command::new(self.programs.join(program));
+    fn run_tool(&self, program: &str, arguments: &[&str], input: &str) -> io::Result<()> {
+        let mut command = Command::new(self.bin_dir.join(program));
         command.args(arguments).current_dir("/").env_clear();
-        command.env("PGDATA", self.folder.join(SITES[0]));
+        command.env("PGDATA", self.dir.join(SITES[0]));
         if geteuid().is_root() {
             command.uid(self.user.uid.as_raw()).gid(self.user.gid.as_raw());
         }
-        output(&mut command, input).map(drop)
+        run_with_input(&mut command, input).map(drop)
     }
 
-    /// The content of `params` for a site.
-    pub(super) fn params(&self, site: usize) -> String {
-        let directory = self.folder.join(SITES[site]);
+    /// Returns the content of the inline table `params` in `[ticket.data]`.
+    pub(super) fn driver_params(&self, site: usize) -> String {
+        let directory = self.dir.join(SITES[site]);
         format!(
             "directory = {}, config-file = {}, programs = {}, user = {}",
-            quoted(&directory),
-            quoted(&directory.with_extension("conf")),
-            quoted(&self.programs),
+            toml_quote(&directory),
+            toml_quote(&directory.with_extension("conf")),
+            toml_quote(&self.bin_dir),
             toml::Value::from(self.user.name.as_str())
         )
     }
 
-    /// The connection string of a server.
-    pub(super) fn address(&self, server: SocketAddr) -> String {
-        connection(&self.folder, server)
+    pub(super) fn connection_string(&self, server: SocketAddr) -> String {
+        format_conninfo(&self.dir, server)
     }
 }
 
-/// The folder of the newest version from Debian or Red Hat, or else one in `PATH`.
-fn programs() -> Option<PathBuf> {
+/// Prefers the newest Debian or Red Hat package, and falls back to `PATH`.
+fn find_bin_dir() -> Option<PathBuf> {
     let packaged = (14..100).rev().flat_map(|version| {
         [format!("/usr/lib/postgresql/{version}/bin"), format!("/usr/pgsql-{version}/bin")]
     });
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders = packaged.map(PathBuf::from).chain(std::env::split_paths(&path));
-    folders.find(|folder| ["initdb", "psql"].iter().all(|name| folder.join(name).is_file()))
+    let mut dirs = packaged.map(PathBuf::from).chain(std::env::split_paths(&path));
+    dirs.find(|dir| ["initdb", "psql"].iter().all(|name| dir.join(name).is_file()))
 }
 
-fn connection(folder: &Path, server: SocketAddr) -> String {
-    let (host, port, password) = (server.ip(), server.port(), folder.join(PASSWORD_FILE));
-    format!("host={host} port={port} user={ROLE} passfile='{}'", password.display())
+fn format_conninfo(dir: &Path, server: SocketAddr) -> String {
+    let (host, port, password) = (server.ip(), server.port(), dir.join(PASSWORD_FILE));
+    format!("host={host} port={port} user={DATABASE_ROLE} passfile='{}'", password.display())
 }
 
-fn psql(folder: &Path, server: SocketAddr) -> Command {
-    let mut command = Command::new(folder.join("psql"));
+fn psql_command(dir: &Path, server: SocketAddr) -> Command {
+    let mut command = Command::new(dir.join("psql"));
     command.args(["-AtXqw", "-v", "ON_ERROR_STOP=1"]).env_remove("PGPASSWORD");
-    command.arg(connection(folder, server) + " dbname=postgres connect_timeout=2");
+    command.arg(format_conninfo(dir, server) + " dbname=postgres connect_timeout=2");
     command
 }
 
-fn output(command: &mut Command, input: &str) -> io::Result<String> {
+fn run_with_input(command: &mut Command, input: &str) -> io::Result<String> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    // If the program has ended already, its own error says why.
+    // If the program has already exited, its stderr explains more than the write error.
     let _ = child.stdin.take().map(|mut pipe| pipe.write_all(input.as_bytes()));
     let out = child.wait_with_output()?;
     if !out.status.success() {
@@ -149,16 +149,17 @@ fn output(command: &mut Command, input: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// psql prints the number after the commit, and ends at the first error.
-pub(super) fn writer(folder: &Path, server: SocketAddr) -> io::Result<Writer> {
-    let mut child = psql(folder, server).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+/// psql prints each number after its commit, and exits at the first error.
+pub(super) fn open_writer(dir: &Path, server: SocketAddr) -> io::Result<RecordWriter> {
+    let mut child =
+        psql_command(dir, server).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let pipes = child.stdin.take().zip(child.stdout.take().map(BufReader::new));
-    let (mut to, mut from) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    let (mut stdin, mut stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
     Ok(Box::new(move |number| {
-        let (sql, mut said) =
+        let (sql, mut response) =
             (format!("insert into records values ({number}) returning n;\n"), String::new());
-        let _ = to.write_all(sql.as_bytes()).and_then(|()| from.read_line(&mut said));
-        if said.trim().parse() == Ok(number) {
+        let _ = stdin.write_all(sql.as_bytes()).and_then(|()| stdout.read_line(&mut response));
+        if response.trim().parse() == Ok(number) {
             return Ok(());
         }
         let _ = child.kill();
@@ -166,7 +167,7 @@ pub(super) fn writer(folder: &Path, server: SocketAddr) -> io::Result<Writer> {
     }))
 }
 
-pub(super) fn numbers(folder: &Path, server: SocketAddr) -> io::Result<BTreeSet<u64>> {
-    let said = output(&mut psql(folder, server), "select n from records;")?;
-    said.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
+pub(super) fn read_records(dir: &Path, server: SocketAddr) -> io::Result<BTreeSet<u64>> {
+    let response = run_with_input(&mut psql_command(dir, server), "select n from records;")?;
+    response.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
 }

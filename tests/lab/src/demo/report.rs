@@ -1,79 +1,95 @@
-//! What the demo found, as a report.
+//! Builds the demo's report from its phases and the recorded responses.
 
 use std::collections::BTreeMap;
 
-use super::client::Book;
-use super::conduct::Conductor;
-use super::lab::SITES;
-use super::limits::PERIOD;
-use tierce_output::evidence::clock::ms;
-use tierce_output::evidence::judge;
-use tierce_output::evidence::report::{DEMO, DRILL, Records, Report};
-use tierce_output::evidence::score::{Grounds, Score};
-use tierce_output::program::Program;
+use super::client::Observations;
+use super::cluster::SITES;
+use super::limits::REQUEST_INTERVAL;
+use super::phases::PhaseRunner;
+use tierce_output::evidence::analysis;
+use tierce_output::evidence::clock::fractional_ms;
+use tierce_output::evidence::report::{DEMO_REPORT_KIND, DRILL_REPORT_KIND, RecordCounts, Report};
+use tierce_output::evidence::score::{Score, ScoreInputs};
+use tierce_output::lab_run::LabRunSpec;
 
-/// Judges it. `stopped_early`: why not all phases were run.
-pub(super) fn judged(c: &Conductor, program: &Program, stopped_early: Option<String>) -> Report {
-    let book: Book = c.shared.book().clone();
-    let all = || book.client.iter().chain(&book.witness);
-    let lanes = judge::lanes(all());
-    let at = |at| c.timeline.at(at);
-    let (kind, name, level) = if program.drill { (DRILL, "lab", 1) } else { (DEMO, "demo", 1) };
-    let mut r = Report::begin(kind, name, level);
-    r.overlap_ms = ms(judge::overlap(&lanes));
-    r.stale_answers = judge::stale(&lanes, all());
-    r.phases.clone_from(&c.phases);
-    r.sites = SITES.map(str::to_owned).into();
-    r.put_lanes(&lanes, &c.timeline);
-    r.records = Some(Records {
-        wanted: book.wanted,
-        sent: book.sent,
-        answered: book.client.len() as u64,
-        witnessed: book.witness.len() as u64 + book.beyond,
+/// `stopped_early` is the error that prevented the remaining phases, if any.
+pub(super) fn build_report(
+    runner: &PhaseRunner,
+    plan: &LabRunSpec,
+    stopped_early: Option<String>,
+) -> Report {
+    let observations: Observations = runner.observations.lock().clone();
+    let responses = || observations.client_responses.iter().chain(&observations.witness_responses);
+    let lanes = analysis::instance_spans(responses());
+    let at = |at| runner.timeline.offset_ms(at);
+    let (kind, name, level) =
+        if plan.is_drill { (DRILL_REPORT_KIND, "lab", 1) } else { (DEMO_REPORT_KIND, "demo", 1) };
+    let mut report = Report::new(kind, name, level);
+    report.overlap_ms = fractional_ms(analysis::total_overlap(&lanes));
+    report.stale_answers = analysis::count_stale_responses(&lanes, responses());
+    report.phases.clone_from(&runner.phase_reports);
+    report.sites = SITES.map(str::to_owned).into();
+    report.add_instances(&lanes, &runner.timeline);
+    report.records = Some(RecordCounts {
+        due: observations.writes_due,
+        sent: observations.writes_sent,
+        answered: observations.client_responses.len() as u64,
+        witnessed: observations.witness_responses.len() as u64 + observations.discarded_responses,
     });
-    r.answers_ms = book.client.iter().map(|a| at(a.got)).collect();
+    report.answers_ms = observations.client_responses.iter().map(|a| at(a.received_at)).collect();
     "The client asks the name server before every record, every 10 ms; the witness asks both \
      sites all the time."
-        .clone_into(&mut r.answers_are);
-    r.period_ms = ms(PERIOD);
-    r.seed = Some(program.seed);
-    r.profile = Some(c.profile.word().to_owned());
-    r.timing = timing(c);
-    r.stopped_early = stopped_early;
-    (r.datagrams_carried, r.datagrams_cut) = c.net.relay.counts();
-    r.again = program.again(&std::env::args_os().next().unwrap_or_default().to_string_lossy());
-    r.close(&c.timeline);
-    r.score = Some(score(&r));
-    r.conclude(program.phases());
-    program.aim.judge(&mut r);
-    r
+        .clone_into(&mut report.answers_legend);
+    report.period_ms = fractional_ms(REQUEST_INTERVAL);
+    report.seed = Some(plan.seed);
+    report.profile = Some(runner.profile.as_str().to_owned());
+    report.timing = timing_parameters(runner);
+    report.abort_reason = stopped_early;
+    let datagrams = runner.net.relay.datagram_counts();
+    report.datagrams_carried = datagrams.forwarded;
+    report.datagrams_cut = datagrams.dropped;
+    report.rerun_command =
+        plan.rerun_command(&std::env::args_os().next().unwrap_or_default().to_string_lossy());
+    report.record_end(&runner.timeline);
+    report.score = Some(compute_score(&report));
+    report.decide_verdict(plan.phase_count());
+    plan.expectations.apply_to(&mut report);
+    report
 }
 
-fn timing(c: &Conductor) -> BTreeMap<String, serde_json::Value> {
-    let t = c.profile.timing();
+fn timing_parameters(runner: &PhaseRunner) -> BTreeMap<String, serde_json::Value> {
+    let timing = runner.profile.timing();
     [
-        ("promise_ms", ms(t.promise)),
-        ("holder_ms", ms(t.holder_time())),
-        ("watchdog_ms", ms(t.watchdog)),
-        ("stop_budget_ms", ms(t.stop_budget)),
-        ("renew_every_ms", ms(t.renew_every)),
-        ("blip_budget_ms", ms(t.blip_budget(t.stop_budget))),
-        ("election_ms", ms(t.election)),
-        ("rho_ppm", f64::from(t.rho_ppm)),
+        ("promise_ms", fractional_ms(timing.promise)),
+        ("holder_ms", fractional_ms(timing.usable_lease())),
+        ("watchdog_ms", fractional_ms(timing.watchdog)),
+        ("stop_budget_ms", fractional_ms(timing.stop_budget)),
+        ("renew_every_ms", fractional_ms(timing.renew_interval)),
+        ("blip_budget_ms", fractional_ms(timing.max_tolerated_outage(timing.stop_budget))),
+        ("election_ms", fractional_ms(timing.election_timeout)),
+        ("rho_ppm", f64::from(timing.rho_ppm)),
     ]
     .map(|(name, value)| (name.to_owned(), value.into()))
     .into()
 }
 
-fn score(r: &Report) -> Score {
-    let records = r.records.unwrap_or_default();
-    let back = r.phases.iter().find(|p| p.name == super::conduct::PLANNED).map(|p| p.passed);
+fn compute_score(report: &Report) -> Score {
+    let records = report.records.unwrap_or_default();
+    let switched_back = report
+        .phases
+        .iter()
+        .find(|p| p.name == super::phases::PLANNED_MOVE_PHASE)
+        .map(|p| p.passed);
     let place = |name: &str| (name.to_owned(), records.witnessed > 0);
-    Score::new(&Grounds {
-        ran_twice: r.overlap_ms > 0.0 || r.stale_answers > 0,
-        answers: records.witnessed,
-        phases: &r.phases,
-        switched_back: back,
-        places: &[place("paris"), place("rome"), ("client".to_owned(), records.answered > 0)],
+    Score::new(&ScoreInputs {
+        ran_twice: report.overlap_ms > 0.0 || report.stale_answers > 0,
+        response_count: records.witnessed,
+        phases: &report.phases,
+        switched_back,
+        vantage_points: &[
+            place("paris"),
+            place("rome"),
+            ("client".to_owned(), records.answered > 0),
+        ],
     })
 }

@@ -1,13 +1,12 @@
-//! The service that moves: a hidden subcommand which is resource agent and server in one.
+//! The demo's service: a hidden subcommand that is both the resource agent and the server.
 //!
-//! `tierce demo-service start|stop|monitor|meta-data` is an OCF resource agent (the demo writes a
-//! script of two lines that calls it); `serve` is what it starts: a UDP server that answers each
-//! numbered record with site, term and time. It takes its term from `TIERCE_TERM`, as any resource
-//! may (R18), so every answer says by which grant it was given.
+//! `tierce-lab demo-service start|stop|monitor|meta-data` is an OCF resource agent, called through
+//! a wrapper script. It starts `serve`, a UDP server. The server reads its term from `TIERCE_TERM`
+//! (R18), so every response identifies the grant under which it was sent.
 //!
-//! `put N` is answered when this site's store has acknowledged the record. `ask N` writes nothing,
-//! and is answered at once. An answer is `ok N SITE TERM BEGAN NOW PID`, with times of
-//! `CLOCK_MONOTONIC`. The server ends by itself when the demo is gone.
+//! `put N` gets a response once the local store has acknowledged the record. `ask N` writes nothing
+//! and gets one at once. A response is `ok N SITE TERM STARTED NOW PID`, with `CLOCK_MONOTONIC`
+//! times. The server exits when the demo process is gone.
 
 use std::ffi::OsString;
 use std::fs;
@@ -25,17 +24,19 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::data::{Database, Writer};
-use super::lab::take_care;
-use super::limits::{OWNER_LOOK, SERVICE_MONITOR, SERVICE_START, SERVICE_STOP, WAITING_RECORDS};
-use tierce_output::evidence::clock::At;
+use super::cluster::run_reaper;
+use super::limits::{
+    MAX_QUEUED_WRITES, OWNER_POLL_INTERVAL, SERVICE_MONITOR_TIMEOUT, SERVICE_START_TIMEOUT,
+    SERVICE_STOP_TIMEOUT,
+};
+use super::stores::{RecordWriter, StoreEndpoint};
+use tierce_output::evidence::clock::MonotonicTime;
 
-/// Exit codes of OCF.
-const OK: u8 = 0;
-const ERROR: u8 = 1;
-const BAD_ARGUMENTS: u8 = 2;
-const UNIMPLEMENTED: u8 = 3;
-const NOT_RUNNING: u8 = 7;
+const OCF_SUCCESS: u8 = 0;
+const OCF_ERR_GENERIC: u8 = 1;
+const OCF_ERR_ARGS: u8 = 2;
+const OCF_ERR_UNIMPLEMENTED: u8 = 3;
+const OCF_NOT_RUNNING: u8 = 7;
 
 const META_DATA: &str = r#"<?xml version="1.0"?>
 <!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">
@@ -62,32 +63,31 @@ const META_DATA: &str = r#"<?xml version="1.0"?>
 /// The demo's service; started by the demo's resource agent only.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ServiceArgs {
-    /// start, stop, monitor, meta-data, validate-all; serve; or tidy, the demo's caretaker.
+    /// An OCF action, `serve` to run the server, or `tidy` to clean up after the demo.
     action: String,
-    /// Where it answers.
+    /// The UDP address to listen on.
     #[arg(long, env = "OCF_RESKEY_listen")]
     listen: Option<SocketAddr>,
-    /// Its process number is written here.
+    /// The file that receives the server's PID.
     #[arg(long, env = "OCF_RESKEY_pidfile")]
     pidfile: Option<PathBuf>,
-    /// The demo's process: the service ends with it.
+    /// The demo's PID. The service exits when that process does.
     #[arg(long, env = "OCF_RESKEY_owner")]
     owner: Option<i32>,
-    /// Where this site's store listens.
+    /// The address of this site's store.
     #[arg(long, env = "OCF_RESKEY_store")]
     store: Option<SocketAddr>,
-    /// The folder of the servers, if the store is PostgreSQL.
+    /// The directory of the servers, if the store is PostgreSQL.
     #[arg(long, env = "OCF_RESKEY_postgresql")]
     postgresql: Option<PathBuf>,
-    /// The site in the answers.
+    /// The site name to put in responses.
     #[arg(long, env = "TIERCE_SITE", default_value = "?")]
     site: String,
-    /// The term in the answers.
+    /// The term to put in responses.
     #[arg(long, env = "TIERCE_TERM", default_value_t = 0)]
     term: u64,
 }
 
-/// Does one action.
 pub(crate) fn run(args: &ServiceArgs) -> ExitCode {
     if args.action == "meta-data" {
         print!("{META_DATA}");
@@ -96,56 +96,56 @@ pub(crate) fn run(args: &ServiceArgs) -> ExitCode {
     let (Some(listen), Some(pidfile), Some(owner)) = (args.listen, &args.pidfile, args.owner)
     else {
         eprintln!("listen, pidfile and owner are needed: this is a part of tierce demo");
-        return ExitCode::from(BAD_ARGUMENTS);
+        return ExitCode::from(OCF_ERR_ARGS);
     };
-    let service = Service { listen, pidfile, owner, args };
+    let service = Service { listen_addr: listen, pidfile, owner_pid: owner, args };
     ExitCode::from(match args.action.as_str() {
         "start" => service.start(),
         "stop" => service.stop(),
         "monitor" => service.monitor(),
-        "validate-all" => OK,
+        "validate-all" => OCF_SUCCESS,
         "tidy" => {
-            take_care(owner, pidfile);
-            OK
+            run_reaper(owner, pidfile);
+            OCF_SUCCESS
         }
         "serve" => match service.serve() {
-            Ok(()) => OK,
+            Ok(()) => OCF_SUCCESS,
             Err(e) => {
                 eprintln!("{listen}: {e}");
-                ERROR
+                OCF_ERR_GENERIC
             }
         },
-        _ => UNIMPLEMENTED,
+        _ => OCF_ERR_UNIMPLEMENTED,
     })
 }
 
 struct Service<'a> {
-    listen: SocketAddr,
+    listen_addr: SocketAddr,
     pidfile: &'a Path,
-    owner: i32,
+    owner_pid: i32,
     args: &'a ServiceArgs,
 }
 
 impl Service<'_> {
     fn start(&self) -> u8 {
-        match self.ask(SERVICE_MONITOR.min(Duration::from_millis(20))) {
-            Some(answer) if answer.term == self.args.term => return OK,
-            Some(_) if self.stop() != OK => return ERROR,
+        match self.probe(SERVICE_MONITOR_TIMEOUT.min(Duration::from_millis(20))) {
+            Some(response) if response.term == self.args.term => return OCF_SUCCESS,
+            Some(_) if self.stop() != OCF_SUCCESS => return OCF_ERR_GENERIC,
             _ => {}
         }
-        let words: [OsString; 8] = [
+        let argv: [OsString; 8] = [
             "demo-service".into(),
             "serve".into(),
             "--listen".into(),
-            self.listen.to_string().into(),
+            self.listen_addr.to_string().into(),
             "--pidfile".into(),
             self.pidfile.into(),
             "--owner".into(),
-            self.owner.to_string().into(),
+            self.owner_pid.to_string().into(),
         ];
-        let Ok(program) = std::env::current_exe() else { return ERROR };
+        let Ok(program) = std::env::current_exe() else { return OCF_ERR_GENERIC };
         let spawned = Command::new(program)
-            .args(words)
+            .args(argv)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -155,96 +155,97 @@ impl Service<'_> {
             Ok(child) => child,
             Err(e) => {
                 eprintln!("not started: {e}");
-                return ERROR;
+                return OCF_ERR_GENERIC;
             }
         };
-        let until = Instant::now() + SERVICE_START;
-        while Instant::now() < until {
-            let answer = self.ask(Duration::from_millis(5));
-            if answer.is_some_and(|a| a.pid == child.id()) {
-                return OK;
+        let deadline = Instant::now() + SERVICE_START_TIMEOUT;
+        while Instant::now() < deadline {
+            let response = self.probe(Duration::from_millis(5));
+            if response.is_some_and(|a| a.pid == child.id()) {
+                return OCF_SUCCESS;
             }
             if let Ok(Some(status)) = child.try_wait() {
-                eprintln!("it ended at once: {status}");
-                return ERROR;
+                eprintln!("the server exited during startup: {status}");
+                return OCF_ERR_GENERIC;
             }
         }
-        eprintln!("it does not answer at {}", self.listen);
-        ERROR
+        eprintln!("the server does not answer at {}", self.listen_addr);
+        OCF_ERR_GENERIC
     }
 
     fn stop(&self) -> u8 {
-        let Some(pid) = self.pid() else { return OK };
-        let _ = kill(pid, Signal::SIGTERM); // gone already is as good
-        let until = Instant::now() + SERVICE_STOP;
-        while alive(pid) {
-            if Instant::now() >= until {
+        let Some(pid) = self.running_pid() else { return OCF_SUCCESS };
+        let _ = kill(pid, Signal::SIGTERM); // the server may have exited already
+        let deadline = Instant::now() + SERVICE_STOP_TIMEOUT;
+        while is_alive(pid) {
+            if Instant::now() >= deadline {
                 let _ = kill(pid, Signal::SIGKILL);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
         let _ = fs::remove_file(self.pidfile);
-        OK
+        OCF_SUCCESS
     }
 
     fn monitor(&self) -> u8 {
-        if self.pid().is_none() {
-            return NOT_RUNNING;
+        if self.running_pid().is_none() {
+            return OCF_NOT_RUNNING;
         }
-        if self.ask(SERVICE_MONITOR).is_some() { OK } else { ERROR }
+        if self.probe(SERVICE_MONITOR_TIMEOUT).is_some() { OCF_SUCCESS } else { OCF_ERR_GENERIC }
     }
 
-    /// The server's process, if it lives. A number that another process has by now is not taken
-    /// for it: the command line must name our file.
-    fn pid(&self) -> Option<Pid> {
+    /// Guards against PID reuse by requiring the pidfile's path on the process's command line.
+    fn running_pid(&self) -> Option<Pid> {
         let pid: i32 = fs::read_to_string(self.pidfile).ok()?.trim().parse().ok()?;
-        let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let own = self.pidfile.as_os_str().as_encoded_bytes();
-        let named = words.split(|b| *b == 0).any(|word| word == own);
-        (named && alive(Pid::from_raw(pid))).then(|| Pid::from_raw(pid))
+        let argv = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let pidfile = self.pidfile.as_os_str().as_encoded_bytes();
+        let names_pidfile = argv.split(|b| *b == 0).any(|arg| arg == pidfile);
+        (names_pidfile && is_alive(Pid::from_raw(pid))).then(|| Pid::from_raw(pid))
     }
 
-    fn ask(&self, wait: Duration) -> Option<Answer> {
-        let socket = UdpSocket::bind((self.listen.ip(), 0)).ok()?;
-        socket.connect(self.listen).ok()?;
-        socket.set_read_timeout(Some(wait)).ok()?;
+    fn probe(&self, timeout: Duration) -> Option<ServiceReply> {
+        let socket = UdpSocket::bind((self.listen_addr.ip(), 0)).ok()?;
+        socket.connect(self.listen_addr).ok()?;
+        socket.set_read_timeout(Some(timeout)).ok()?;
         if socket.send(b"ask 0").is_err() {
-            std::thread::sleep(wait.min(Duration::from_millis(5)));
+            std::thread::sleep(timeout.min(Duration::from_millis(5)));
             return None;
         }
         let mut buffer = [0; 256];
         match socket.recv(&mut buffer) {
-            Ok(length) => Answer::read(&buffer[..length]),
+            Ok(length) => ServiceReply::parse(&buffer[..length]),
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => None,
             Err(_) => {
-                std::thread::sleep(wait.min(Duration::from_millis(5))); // refused: not bound yet
+                std::thread::sleep(timeout.min(Duration::from_millis(5))); // refused: not bound yet
                 None
             }
         }
     }
 
     fn serve(&self) -> std::io::Result<()> {
-        // First the number, then the port: whoever answers can be stopped.
-        let fresh = self.pidfile.with_extension("new");
-        fs::write(&fresh, std::process::id().to_string())?;
-        fs::rename(&fresh, self.pidfile)?;
-        let socket = UdpSocket::bind(self.listen)?;
-        socket.set_read_timeout(Some(OWNER_LOOK))?;
-        let (began, own) = (At::now(), std::process::id());
-        let (site, term, answers) = (self.args.site.clone(), self.args.term, socket.try_clone()?);
-        let answer = Arc::new(move |n: u64, to: SocketAddr| {
-            let answer = format!("ok {n} {site} {term} {} {} {own}", began.0, At::now().0);
-            let _ = answers.send_to(answer.as_bytes(), to); // a client that left needs none
+        // Write the pidfile before binding, so that any server that responds can be stopped.
+        let temp_path = self.pidfile.with_extension("new");
+        fs::write(&temp_path, std::process::id().to_string())?;
+        fs::rename(&temp_path, self.pidfile)?;
+        let socket = UdpSocket::bind(self.listen_addr)?;
+        socket.set_read_timeout(Some(OWNER_POLL_INTERVAL))?;
+        let (started_at, pid) = (MonotonicTime::now(), std::process::id());
+        let (site, term, reply_socket) =
+            (self.args.site.clone(), self.args.term, socket.try_clone()?);
+        let reply = Arc::new(move |n: u64, to: SocketAddr| {
+            let reply =
+                format!("ok {n} {site} {term} {} {} {pid}", started_at.0, MonotonicTime::now().0);
+            let _ = reply_socket.send_to(reply.as_bytes(), to); // the client may be gone
         });
         let address = self.args.store.ok_or(ErrorKind::InvalidInput)?;
-        let database = Database { address, postgresql: self.args.postgresql.clone() };
-        // The witness must get its answers while a commit waits.
-        let (queue, records) = sync_channel(WAITING_RECORDS);
-        let acknowledge = answer.clone();
+        let database = StoreEndpoint { address, postgresql_dir: self.args.postgresql.clone() };
+        // Write on another thread, so that the witness gets responses while a commit blocks.
+        let (queue, records) = sync_channel(MAX_QUEUED_WRITES);
+        let acknowledge = reply.clone();
         std::thread::spawn(move || {
-            let mut writer: Option<Writer> = None;
+            let mut writer: Option<RecordWriter> = None;
             for (n, from) in records {
-                writer = writer.or_else(|| database.writer().ok());
+                writer = writer.or_else(|| database.open_writer().ok());
                 match writer.as_mut().map(|write| write(n)) {
                     Some(Ok(())) => acknowledge(n, from),
                     _ => writer = None,
@@ -252,61 +253,58 @@ impl Service<'_> {
             }
         });
         let mut buffer = [0; 256];
-        let mut looked = Instant::now();
+        let mut owner_checked_at = Instant::now();
         loop {
-            if looked.elapsed() >= OWNER_LOOK {
-                looked = Instant::now();
-                if !alive(Pid::from_raw(self.owner)) {
+            if owner_checked_at.elapsed() >= OWNER_POLL_INTERVAL {
+                owner_checked_at = Instant::now();
+                if !is_alive(Pid::from_raw(self.owner_pid)) {
                     return Ok(());
                 }
             }
             let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
-            match question(&buffer[..length]) {
+            match parse_request(&buffer[..length]) {
                 Some(("put", n)) => drop(queue.try_send((n, from))),
-                Some(("ask", n)) => answer(n, from),
+                Some(("ask", n)) => reply(n, from),
                 _ => {}
             }
         }
     }
 }
 
-/// What the service says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Answer {
-    pub(super) n: u64,
+pub(super) struct ServiceReply {
+    pub(super) sequence: u64,
     pub(super) site: String,
     pub(super) term: u64,
-    /// When this instance began to serve.
-    pub(super) began: At,
-    /// When it answered.
-    pub(super) at: At,
+    pub(super) started_at: MonotonicTime,
+    pub(super) sent_at: MonotonicTime,
     pub(super) pid: u32,
 }
 
-impl Answer {
-    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+impl ServiceReply {
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(bytes).ok()?;
-        let mut words = text.strip_prefix("ok ")?.split(' ');
-        let mut next = || words.next();
-        let answer = Self {
-            n: next()?.parse().ok()?,
+        let mut fields = text.strip_prefix("ok ")?.split(' ');
+        let mut next = || fields.next();
+        let response = Self {
+            sequence: next()?.parse().ok()?,
             site: next()?.to_owned(),
             term: next()?.parse().ok()?,
-            began: At(next()?.parse().ok()?),
-            at: At(next()?.parse().ok()?),
+            started_at: MonotonicTime(next()?.parse().ok()?),
+            sent_at: MonotonicTime(next()?.parse().ok()?),
             pid: next()?.parse().ok()?,
         };
-        next().is_none().then_some(answer)
+        next().is_none().then_some(response)
     }
 }
 
-fn question(bytes: &[u8]) -> Option<(&str, u64)> {
-    let (word, n) = std::str::from_utf8(bytes).ok()?.split_once(' ')?;
-    Some((word, n.parse().ok()?))
+fn parse_request(bytes: &[u8]) -> Option<(&str, u64)> {
+    let (verb, n) = std::str::from_utf8(bytes).ok()?.split_once(' ')?;
+    Some((verb, n.parse().ok()?))
 }
 
-/// Whether a process lives; one that has ended and was not collected yet does not.
-pub(super) fn alive(pid: Pid) -> bool {
+/// A zombie counts as dead.
+pub(super) fn is_alive(pid: Pid) -> bool {
     if kill(pid, None) == Err(Errno::ESRCH) {
         return false;
     }
@@ -320,22 +318,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_read_whole_or_not_at_all() {
-        let good = "ok 7 paris 3 100 200 4711";
-        let read = Answer::read(good.as_bytes()).expect("it is whole");
-        assert_eq!((read.n, read.term, read.pid), (7, 3, 4711));
-        assert_eq!((read.site.as_str(), read.began, read.at), ("paris", At(100), At(200)));
-        for cut in 0..good.len() - 4 {
-            assert_eq!(Answer::read(&good.as_bytes()[..cut]), None, "{cut}");
+    fn parse_rejects_truncated_or_malformed_response() {
+        let valid = "ok 7 paris 3 100 200 4711";
+        let parsed = ServiceReply::parse(valid.as_bytes()).expect("the response is complete");
+        assert_eq!((parsed.sequence, parsed.term, parsed.pid), (7, 3, 4711));
+        assert_eq!(
+            (parsed.site.as_str(), parsed.started_at, parsed.sent_at),
+            ("paris", MonotonicTime(100), MonotonicTime(200))
+        );
+        for cut in 0..valid.len() - 4 {
+            assert_eq!(ServiceReply::parse(&valid.as_bytes()[..cut]), None, "{cut}");
         }
-        assert_eq!(Answer::read(b"ok 7 paris 3 100 200 4711 more"), None);
-        assert_eq!(Answer::read(b"ok 7 paris x 100 200 4711"), None);
+        assert_eq!(ServiceReply::parse(b"ok 7 paris 3 100 200 4711 more"), None);
+        assert_eq!(ServiceReply::parse(b"ok 7 paris x 100 200 4711"), None);
     }
 
     #[test]
-    fn a_question_is_a_number() {
-        assert_eq!(question(b"put 12"), Some(("put", 12)));
-        assert_eq!(question(b"put -1"), None);
-        assert_eq!(question(b"ask"), None);
+    fn parse_request_requires_unsigned_sequence_number() {
+        assert_eq!(parse_request(b"put 12"), Some(("put", 12)));
+        assert_eq!(parse_request(b"put -1"), None);
+        assert_eq!(parse_request(b"ask"), None);
     }
 }

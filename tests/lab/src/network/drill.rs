@@ -1,11 +1,9 @@
-//! `tierce lab drill`: a web service moves in every way in which it can,
-//! and each move is taken apart.
+//! `tierce lab drill`: moves a web service in each possible way, and breaks down each outage.
 //!
-//! What a switch-over costs is the sum of many small waits: the lease, the decision, the start, the
-//! gate, the route, the names, the routers, the client. Each has its own cure, so each gets its own
-//! time here. The sites' flight recorders tell when what was done; the client tells what came of
-//! it: it asks every millisecond, and every answer names its site, its term and its moment. Judged
-//! by the same yardstick as all drills (`tierce_output::evidence`).
+//! An outage is the sum of many delays: lease, decision, start, gate, route, DNS, routers and
+//! client. Each is tuned differently, so each is timed separately, from the sites' flight
+//! recorders. A client probes every millisecond, and each response carries its site, term and time.
+//! The evaluation is shared with all drills (`tierce_output::evidence`).
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -16,418 +14,499 @@ use clap::ValueEnum;
 use tierce_api::control::{CopyState, StatusView, TicketState};
 use tierce_api::query::GetPlan;
 use tierce_remedy::{Tierce, remedy};
-use tierce_rig::lab::{Fault, FaultKind, Kind as Node, Lab, Probe, Reply as Answer};
-use tierce_rig::{Mono, Programs, RigError, tidy_on_signals, until};
+use tierce_rig::lab::{
+    Fault, FaultKind, Lab, LabNodeKind as Node, ProbeReply as Answer, ServiceProbe,
+};
+use tierce_rig::{MonoTime, Programs, RigError, install_signal_cleanup, poll_until};
 use tierce_ticket::timing::Profile;
 use tierce_trace::{Entry, Recording, Value};
 
-use super::failure;
-use super::up::topology;
-use super::writer::{self, Writer};
-use crate::limits::{LAB_MOVED, LAB_SETTLED};
-use tierce_output::Ctx;
+use super::rig_failure;
+use super::up::load_topology;
+use super::writer::{self, BackgroundWriter};
+use crate::limits::{MOVE_TIMEOUT, SETTLE_TIMEOUT};
+use tierce_output::CliContext;
 use tierce_output::client::Client;
 use tierce_output::codes::{self, Exit};
-use tierce_output::evidence::ask::complete;
-use tierce_output::evidence::clock::{At, ms};
-use tierce_output::evidence::judge::{self, Heard};
-use tierce_output::evidence::phase::{Begun, Found, Layer, Prediction, known_start};
-use tierce_output::evidence::report::{DRILL, ProbeReport, Records, Report};
-use tierce_output::evidence::score::{Grounds, Score};
-use tierce_output::evidence::shown::{finish, wrote};
-use tierce_output::evidence::timeline::{Kind, Show, Timeline};
-use tierce_output::evidence::writes::Writes;
+use tierce_output::evidence::analysis::{self, ServiceResponse};
+use tierce_output::evidence::clock::{MonotonicTime, fractional_ms};
+use tierce_output::evidence::phase::{
+    ActivePhase, Milestone, OutagePrediction, PhaseOutcome, known_start_duration,
+};
+use tierce_output::evidence::publish::{print_report, save_report};
+use tierce_output::evidence::query::is_cluster_ready;
+use tierce_output::evidence::report::{DRILL_REPORT_KIND, ProbeReport, RecordCounts, Report};
+use tierce_output::evidence::score::{Score, ScoreInputs};
+use tierce_output::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
+use tierce_output::evidence::writes::WriteStats;
 use tierce_output::failure::Failure;
-use tierce_output::lab::{Act, DrillArgs};
+use tierce_output::lab::{DrillArgs, DrillCase};
 
-/// How long an old holder is left alone after the new one answers: to see whether it stays silent.
-const AFTERWARDS: Duration = Duration::from_secs(1);
-const CONTROL: &str = "/run/tierce/control.sock";
-const PERIOD: Duration = tierce_rig::limits::PROBE_EVERY;
+/// Time to keep probing after the new holder responds, to verify that the old one stays silent.
+const POST_MOVE_WATCH_TIME: Duration = Duration::from_secs(1);
+const CONTROL_SOCKET: &str = "/run/tierce/control.sock";
+const PROBE_INTERVAL: Duration = tierce_rig::limits::UDP_PROBE_INTERVAL;
 
-/// What it is called, and what is done.
-fn words(act: Act) -> (&'static str, &'static str) {
-    match act {
-        Act::Move => ("planned move", "tierce tickets move"),
-        Act::PowerOff => ("power-off", "the holder's power goes"),
-        Act::ArbitratorLost => ("arbitrator lost", "the holder loses the arbitrator alone"),
-        Act::Isolated => ("isolated", "the holder loses everybody, without a sign"),
-    }
+struct ScenarioLabel {
+    name: &'static str,
+    description: &'static str,
 }
 
-fn moves(act: Act) -> bool {
-    act != Act::ArbitratorLost
+fn scenario_label(scenario: DrillCase) -> ScenarioLabel {
+    let (name, description) = match scenario {
+        DrillCase::Move => ("planned move", "tierce tickets move"),
+        DrillCase::PowerOff => ("power-off", "the holder loses power"),
+        DrillCase::ArbitratorLost => ("arbitrator lost", "the holder loses only the arbitrator"),
+        DrillCase::Isolated => ("isolated", "the holder is silently cut off from all members"),
+    };
+    ScenarioLabel { name, description }
 }
 
-pub(super) fn run(ctx: &Ctx, args: &DrillArgs) -> Result<Exit, Failure> {
-    let mut topology = topology(args.file.as_deref())?;
-    topology.service.store = Some(writer::store(topology.service.port));
-    tidy_on_signals().map_err(failure)?;
-    let timeline = Timeline::new(if ctx.out.is_json() { Show::Aside } else { Show::Text });
-    let say = |step: &str| timeline.say(Kind::Drill, step);
-    let lab = Lab::build(&topology, &mut |step| say(step)).map_err(failure)?;
-    let acts = match &args.acts[..] {
-        [] => Act::value_variants(),
-        acts => acts,
+fn moves_ticket(scenario: DrillCase) -> bool {
+    scenario != DrillCase::ArbitratorLost
+}
+
+pub(super) fn run(ctx: &CliContext, args: &DrillArgs) -> Result<Exit, Failure> {
+    let mut topology = load_topology(args.file.as_deref())?;
+    topology.service.store = Some(writer::store_config(topology.service.port));
+    install_signal_cleanup().map_err(rig_failure)?;
+    let timeline = Timeline::new(if ctx.out.is_machine_readable() {
+        TimelineOutput::Stderr
+    } else {
+        TimelineOutput::Text
+    });
+    let log = |step: &str| timeline.log(EventCategory::Drill, step);
+    let lab = Lab::build(&topology, &mut |step| log(step)).map_err(rig_failure)?;
+    let scenarios = match &args.cases[..] {
+        [] => DrillCase::value_variants(),
+        scenarios => scenarios,
     };
     let mut drill = Drill::new(ctx, lab, timeline, Duration::from_millis(args.allowance))?;
-    let done = acts.iter().try_for_each(|act| drill.act(*act));
-    let ended = done.as_ref().err().map(|e| e.view.error.clone());
-    let mut report = drill.report(acts.len(), ended);
-    report.again = again(args);
-    wrote(&report, args.report.as_deref())?;
-    finish(ctx, &report, args.report.as_deref())?;
-    done?;
-    Ok(if report.passed() { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
+    let result = scenarios.iter().try_for_each(|scenario| drill.run_scenario(*scenario));
+    let stopped_early = result.as_ref().err().map(|e| e.view.error.clone());
+    let mut report = drill.into_report(scenarios.len(), stopped_early);
+    report.rerun_command = format_rerun_command(args);
+    save_report(&report, args.report.as_deref())?;
+    print_report(ctx, &report, args.report.as_deref())?;
+    result?;
+    Ok(if report.passed() { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })
 }
 
-fn again(args: &DrillArgs) -> String {
-    let mut words = vec!["tierce lab drill".to_owned()];
-    let acts = args.acts.iter().filter_map(ValueEnum::to_possible_value);
-    words.extend(acts.map(|act| format!("--do {}", act.get_name())));
-    words.extend(args.file.iter().map(|file| file.display().to_string()));
-    words.join(" ")
+fn format_rerun_command(args: &DrillArgs) -> String {
+    let mut argv = vec!["tierce lab drill".to_owned()];
+    let scenarios = args.cases.iter().filter_map(ValueEnum::to_possible_value);
+    argv.extend(scenarios.map(|scenario| format!("--do {}", scenario.get_name())));
+    argv.extend(args.file.iter().map(|file| file.display().to_string()));
+    argv.join(" ")
 }
 
-fn worst_takeover(views: &[StatusView; 2]) -> Duration {
+fn worst_takeover_time(views: &[StatusView; 2]) -> Duration {
     Duration::from_millis(views.iter().map(|v| v.worst_takeover_ms).max().unwrap_or_default())
 }
 
 struct Drill {
-    // The clients end before their network.
-    browser: Probe,
-    writer: Writer,
+    // Field order matters: the clients must be dropped before the lab's network.
+    http_probe: ServiceProbe,
+    writer: BackgroundWriter,
     lab: Lab,
-    ctx: Ctx,
+    ctx: CliContext,
     timeline: Timeline,
-    allowance: Duration,
+    outage_allowance: Duration,
     sites: [String; 2],
     arbitrator: String,
     ticket: String,
-    begun: Mono,
+    started_at: MonoTime,
     report: Report,
 }
 
 impl Drill {
-    fn new(ctx: &Ctx, lab: Lab, timeline: Timeline, allowance: Duration) -> Result<Self, Failure> {
+    fn new(
+        ctx: &CliContext,
+        lab: Lab,
+        timeline: Timeline,
+        allowance: Duration,
+    ) -> Result<Self, Failure> {
         let names = |kind| -> Vec<String> {
-            lab.plan().of_kind(kind).map(|place| place.name.clone()).collect()
+            lab.plan().nodes_of_kind(kind).map(|place| place.name.clone()).collect()
         };
-        let lacks = || {
+        let incomplete_topology = || {
             Failure::new(
                 codes::CONFIG,
                 "a drill needs two sites, an arbitrator and a client in the lab",
                 "nothing was moved; the lab has ended",
-                remedy!("{} shows a whole file", Tierce::LabTemplate),
+                remedy!("{} prints a complete topology file", Tierce::LabTemplate),
                 remedy!("add what is missing, or leave the file out"),
             )
         };
-        let sites: [String; 2] = names(Node::Site).try_into().map_err(|_| lacks())?;
-        let arbitrator = names(Node::Arbitrator).into_iter().next().ok_or_else(lacks)?;
-        let client = names(Node::Client).into_iter().next().ok_or_else(lacks)?;
-        let mut report = Report::begin(DRILL, "lab-switch-over", 1);
+        let sites: [String; 2] = names(Node::Site).try_into().map_err(|_| incomplete_topology())?;
+        let arbitrator =
+            names(Node::Arbitrator).into_iter().next().ok_or_else(incomplete_topology)?;
+        let client = names(Node::Client).into_iter().next().ok_or_else(incomplete_topology)?;
+        let mut report = Report::new(DRILL_REPORT_KIND, "lab-switch-over", 1);
         report.sites = sites.to_vec();
         Ok(Self {
-            browser: lab.browse().map_err(failure)?,
-            writer: Writer::start(&lab, &client).map_err(failure)?,
+            http_probe: lab.start_http_probe().map_err(rig_failure)?,
+            writer: BackgroundWriter::start(&lab, &client).map_err(rig_failure)?,
             ctx: ctx.clone(),
             ticket: lab.plan().service.ticket.clone(),
-            begun: Mono::now(),
+            started_at: MonoTime::now(),
             lab,
             timeline,
-            allowance,
+            outage_allowance: allowance,
             sites,
             arbitrator,
             report,
         })
     }
 
-    fn say(&self, kind: Kind, text: impl Into<String>) {
-        self.timeline.say(kind, text);
+    fn log_event(&self, kind: EventCategory, text: impl Into<String>) {
+        self.timeline.log(kind, text);
     }
 
-    // ---- asking -------------------------------------------------------------------------------
-
-    fn agent(&self, site: &str) -> Result<Client, Failure> {
-        let socket = self.lab.machine(site).map_err(failure)?.file(CONTROL);
-        let off = || failure(RigError::Off(site.to_owned()));
+    fn agent_client(&self, site: &str) -> Result<Client, Failure> {
+        let socket = self.lab.machine(site).map_err(rig_failure)?.host_path(CONTROL_SOCKET);
+        let off = || rig_failure(RigError::MachineOff(site.to_owned()));
         Ok(Client::new(&self.ctx, socket.ok_or_else(off)?))
     }
 
-    /// Waits until the ticket is held and anybody could be lost again.
-    fn settled(&self) -> Result<[StatusView; 2], Failure> {
-        let well = |site: &String| {
-            let view = self.agent(site).ok()?.status(false).ok()?;
+    /// Waits until the ticket is held and the cluster can again survive the loss of any member.
+    fn wait_until_settled(&self) -> Result<[StatusView; 2], Failure> {
+        let settled_status = |site: &String| {
+            let view = self.agent_client(site).ok()?.fetch_status(false).ok()?;
             let ticket = view.tickets.iter().find(|t| t.name == self.ticket)?;
             let has = |state| ticket.copies.iter().any(|copy| copy.state == state);
             let held = ticket.state == TicketState::Held;
-            (complete(&view) && held && has(CopyState::Primary) && has(CopyState::Standby))
+            (is_cluster_ready(&view) && held && has(CopyState::Primary) && has(CopyState::Standby))
                 .then_some(view)
         };
         let [a, b] = &self.sites;
-        until(LAB_SETTLED, || Some([well(a)?, well(b)?])).ok_or_else(|| {
-            Failure::new(
-                codes::TIMEOUT,
-                "the sites did not come together again in time",
-                "the drill ends here",
-                remedy!("the logs, while the lab runs: {}", self.lab.directory().display()),
-                remedy!("{}, then the same by hand", Tierce::LabUp),
-            )
-        })
+        poll_until(SETTLE_TIMEOUT, || Some([settled_status(a)?, settled_status(b)?])).ok_or_else(
+            || {
+                Failure::new(
+                    codes::TIMEOUT,
+                    "the cluster did not recover in time",
+                    "the drill ends here",
+                    remedy!("the logs, while the lab runs: {}", self.lab.directory().display()),
+                    remedy!("{}, then inject the faults by hand", Tierce::LabUp),
+                )
+            },
+        )
     }
 
-    fn last(&self) -> Result<Answer, Failure> {
-        let silent = || {
+    fn last_response(&self) -> Result<Answer, Failure> {
+        let no_response = || {
             Failure::new(
                 codes::ERROR,
-                "nobody answers the client",
+                "no site answers the client",
                 "the drill ends here",
                 remedy!("{}; {}", Tierce::LabUp, Tierce::LabStatus),
-                remedy!("run it again when the machine has less to do"),
+                remedy!("run it again when the machine is less busy"),
             )
         };
-        self.lab.probe().map_err(failure)?.last().ok_or_else(silent)
+        self.lab.probe().map_err(rig_failure)?.last_reply().ok_or_else(no_response)
     }
 
-    fn predicted(&self, act: Act, to: &str, views: &[StatusView; 2]) -> Prediction {
-        let ask = GetPlan { name: self.ticket.clone(), to: Some(to.to_owned()) };
-        let plan = self.agent(to).and_then(|agent| agent.look(ask)).ok();
-        let start = plan.as_ref().and_then(known_start).unwrap_or_default();
-        match (act, plan) {
-            (Act::ArbitratorLost, _) => {
-                Prediction { usual: PERIOD, most: PERIOD, why: "nothing moves".to_owned() }
-            }
-            (Act::Move, Some(plan)) => {
-                let most = Duration::from_millis(plan.outage_ms) + PERIOD;
-                let why = "the plan's outage; then the routers".to_owned();
-                Prediction { usual: most, most, why }
+    fn predict_outage(
+        &self,
+        scenario: DrillCase,
+        to: &str,
+        views: &[StatusView; 2],
+    ) -> OutagePrediction {
+        let request = GetPlan { name: self.ticket.clone(), to: Some(to.to_owned()) };
+        let plan = self.agent_client(to).and_then(|agent| agent.query(request)).ok();
+        let start = plan.as_ref().and_then(known_start_duration).unwrap_or_default();
+        match (scenario, plan) {
+            (DrillCase::ArbitratorLost, _) => OutagePrediction {
+                typical: PROBE_INTERVAL,
+                max: PROBE_INTERVAL,
+                basis: "nothing moves".to_owned(),
+            },
+            (DrillCase::Move, Some(plan)) => {
+                let max_outage = Duration::from_millis(plan.outage_ms) + PROBE_INTERVAL;
+                let reason = "the plan's outage; then the routers".to_owned();
+                OutagePrediction { typical: max_outage, max: max_outage, basis: reason }
             }
             (_, _) => {
                 let worst = views.iter().map(|v| v.worst_takeover_ms).max().unwrap_or_default();
                 let start_ms = start.as_millis();
-                let why = format!(
+                let reason = format!(
                     "T + 2 RTT + 2 fsync = {worst} ms, a start {start_ms} ms; then the routers"
                 );
-                let most = Duration::from_millis(worst) + start + PERIOD;
-                // It is lost in the middle between two renewals, as often later as earlier.
-                let since = Profile::MetroFast.timing().renew_every / 2;
-                Prediction { usual: most.saturating_sub(since), most, why }
+                let max_outage = Duration::from_millis(worst) + start + PROBE_INTERVAL;
+                // On average, the holder is lost halfway between two renewals.
+                let since = Profile::MetroFast.timing().renew_interval / 2;
+                OutagePrediction {
+                    typical: max_outage.saturating_sub(since),
+                    max: max_outage,
+                    basis: reason,
+                }
             }
         }
     }
 
-    // ---- doing --------------------------------------------------------------------------------
-
-    fn act(&mut self, act: Act) -> Result<(), Failure> {
-        let views = self.settled()?;
-        let before = self.last()?;
+    fn run_scenario(&mut self, scenario: DrillCase) -> Result<(), Failure> {
+        let views = self.wait_until_settled()?;
+        let before = self.last_response()?;
         let old = before.site.to_string();
         let [a, b] = &self.sites;
         let new = if *a == old { b.clone() } else { a.clone() };
-        let to = if moves(act) { new.clone() } else { old.clone() };
-        let predicted = self.predicted(act, &new, &views);
-        let (name, what) = words(act);
+        let to = if moves_ticket(scenario) { new.clone() } else { old.clone() };
+        let predicted = self.predict_outage(scenario, &new, &views);
+        let ScenarioLabel { name, description } = scenario_label(scenario);
         let number = self.report.phases.len() + 1;
         let serves = format!("{old} serves, term {}", before.term);
-        self.say(Kind::Phase, format!("{number} {name}: {what} ({serves})"));
-        self.say(Kind::Drill, predicted.words());
-        let most = predicted.most;
-        let begun = Begun {
-            name: if moves(act) { format!("{name} to {new}") } else { name.to_owned() },
-            from: At::now(),
-            site: old.clone(),
-            term: before.term,
-            expected: to.clone(),
-            predicted,
-            allowance: self.allowance,
+        self.log_event(EventCategory::Phase, format!("{number} {name}: {description} ({serves})"));
+        self.log_event(EventCategory::Drill, predicted.describe());
+        let max_outage = predicted.max;
+        let started_phase = ActivePhase {
+            name: if moves_ticket(scenario) { format!("{name} to {new}") } else { name.to_owned() },
+            started_at: MonotonicTime::now(),
+            initial_site: old.clone(),
+            initial_term: before.term,
+            expected_site: to.clone(),
+            prediction: predicted,
+            allowance: self.outage_allowance,
         };
-        let mended = self.cause(act, &old, &new)?;
-        if moves(act) {
-            let served = |answer: Answer| *answer.site == *new && answer.term > before.term;
-            let seen = || self.lab.probe().ok()?.last().filter(|a| served(a.clone()));
-            // That it never came is the phase's finding, not an error.
-            let _ = until(most + self.allowance + LAB_MOVED, seen);
-            std::thread::sleep(AFTERWARDS);
+        let undo = self.trigger_scenario(scenario, &old, &new)?;
+        if moves_ticket(scenario) {
+            let served = |response: Answer| *response.site == *new && response.term > before.term;
+            let poll = || self.lab.probe().ok()?.last_reply().filter(|a| served(a.clone()));
+            // A timeout fails the phase in the report, but does not abort the drill.
+            let _ = poll_until(max_outage + self.outage_allowance + MOVE_TIMEOUT, poll);
+            std::thread::sleep(POST_MOVE_WATCH_TIME);
         } else {
             // Longer than a lease: a holder that needed the arbitrator would have lost it by then.
-            std::thread::sleep(most.max(worst_takeover(&views)) * 2);
+            std::thread::sleep(max_outage.max(worst_takeover_time(&views)) * 2);
         }
-        let wrong = if moves(act) { Vec::new() } else { self.hears_arbitrator(&old)? };
-        let layers = self.layers(&begun, [&old, &new]);
-        let writes = self.writer.count(&self.lab, matches!(act, Act::PowerOff | Act::Isolated));
-        if let Some(mend) = mended {
-            self.say(Kind::Fault, format!("{} is mended", mend.target));
-            self.lab.fault(&mend).map_err(failure)?;
+        let findings = if moves_ticket(scenario) {
+            Vec::new()
+        } else {
+            self.check_arbitrator_disconnected(&old)?
+        };
+        let layers = self.collect_switchover_steps(&started_phase, [&old, &new]);
+        let writes = self
+            .writer
+            .audit_writes(&self.lab, matches!(scenario, DrillCase::PowerOff | DrillCase::Isolated));
+        if let Some(repair) = undo {
+            self.log_event(EventCategory::Fault, format!("{} is restored", repair.target));
+            self.lab.apply_fault(&repair).map_err(rig_failure)?;
         }
-        self.end(begun, layers, wrong, writes)
+        self.finish_phase(started_phase, layers, findings, writes)
     }
 
-    /// A holder that has not lost the arbitrator proves nothing by going on.
-    fn hears_arbitrator(&self, site: &str) -> Result<Vec<String>, Failure> {
-        let view = self.agent(site)?.status(false)?;
-        let hears = view.members.iter().any(|m| m.name == self.arbitrator && m.connected);
-        let wrong = format!("{site} still hears {}", self.arbitrator);
-        Ok(hears.then_some(wrong).into_iter().collect())
+    /// Returns a finding if `site` is still connected, because the phase would then prove nothing.
+    fn check_arbitrator_disconnected(&self, site: &str) -> Result<Vec<String>, Failure> {
+        let view = self.agent_client(site)?.fetch_status(false)?;
+        let is_connected = view.members.iter().any(|m| m.name == self.arbitrator && m.connected);
+        let findings = format!("{site} is still connected to {}", self.arbitrator);
+        Ok(is_connected.then_some(findings).into_iter().collect())
     }
 
-    /// Does it; returns what mends it.
-    fn cause(&mut self, act: Act, old: &str, new: &str) -> Result<Option<Fault>, Failure> {
-        let (kind, mend, target) = match act {
-            Act::Move => {
-                let tierce = Programs::folder().and_then(|all| all.path("tierce"));
-                let mut command = Command::new(tierce.map_err(failure)?);
+    /// Returns the operation that undoes the fault, or `None` for a planned move.
+    fn trigger_scenario(
+        &mut self,
+        scenario: DrillCase,
+        old: &str,
+        new: &str,
+    ) -> Result<Option<Fault>, Failure> {
+        let (kind, repair, target) = match scenario {
+            DrillCase::Move => {
+                let tierce = Programs::locate().and_then(|all| all.path("tierce"));
+                let mut command = Command::new(tierce.map_err(rig_failure)?);
                 command.args(["tickets", "move", &self.ticket, "--to", new, "--yes"]);
-                let machine = self.lab.machine(old).map_err(failure)?;
-                machine.run(command).map_err(failure)?;
+                let machine = self.lab.machine(old).map_err(rig_failure)?;
+                machine.run(command).map_err(rig_failure)?;
                 return Ok(None);
             }
-            Act::PowerOff => (FaultKind::PowerOff, FaultKind::PowerOn, old.to_owned()),
-            Act::ArbitratorLost => {
+            DrillCase::PowerOff => (FaultKind::PowerOff, FaultKind::PowerOn, old.to_owned()),
+            DrillCase::ArbitratorLost => {
                 (FaultKind::Cut, FaultKind::Heal, format!("{old}:{}", self.arbitrator))
             }
-            Act::Isolated => (FaultKind::Cut, FaultKind::Heal, old.to_owned()),
+            DrillCase::Isolated => (FaultKind::Cut, FaultKind::Heal, old.to_owned()),
         };
-        self.lab.fault(&Fault { kind, target: target.clone() }).map_err(failure)?;
-        self.say(Kind::Fault, words(act).1);
-        Ok(Some(Fault { kind: mend, target }))
+        self.lab.apply_fault(&Fault { kind, target: target.clone() }).map_err(rig_failure)?;
+        self.log_event(EventCategory::Fault, scenario_label(scenario).description);
+        Ok(Some(Fault { kind: repair, target }))
     }
 
-    fn end(
+    fn finish_phase(
         &mut self,
-        begun: Begun,
-        layers: Vec<Layer>,
-        wrong: Vec<String>,
-        writes: Writes,
+        started_phase: ActivePhase,
+        layers: Vec<Milestone>,
+        findings: Vec<String>,
+        writes: WriteStats,
     ) -> Result<(), Failure> {
-        let to = At::now();
-        let answers = self.answers(self.lab.probe().map_err(failure)?, Mono(begun.from.0));
-        let gap = judge::longest_gap(&answers, begun.from, to);
-        let last = self.last()?;
+        let to = MonotonicTime::now();
+        let responses = self.responses_since(
+            self.lab.probe().map_err(rig_failure)?,
+            MonoTime(started_phase.started_at.0),
+        );
+        let gap = analysis::longest_gap(&responses, started_phase.started_at, to);
+        let last = self.last_response()?;
         let (site, term) = (last.site.to_string(), last.term);
-        let found = Found { to, gap, site, term, wrong, layers, writes: Some(writes) };
-        let phase = begun.end(found, &self.timeline);
-        phase.say(&self.timeline);
+        let found = PhaseOutcome {
+            ended_at: to,
+            longest_outage: gap,
+            site,
+            term,
+            failures: findings,
+            milestones: layers,
+            writes: Some(writes),
+        };
+        let phase = started_phase.evaluate(found, &self.timeline);
+        phase.log_result(&self.timeline);
         self.report.phases.push(phase);
         Ok(())
     }
 
-    // ---- what was seen ------------------------------------------------------------------------
-
-    /// Answers since a moment, oldest first. An instance began with its first answer at the latest.
-    fn answers(&self, probe: &Probe, from: Mono) -> Vec<Heard> {
-        let mut began: BTreeMap<(Arc<str>, u64), At> = BTreeMap::new();
-        let replies = probe.since(from);
+    /// Sorted oldest first. An instance's start time is approximated by its first response.
+    fn responses_since(&self, probe: &ServiceProbe, from: MonoTime) -> Vec<ServiceResponse> {
+        let mut start_times: BTreeMap<(Arc<str>, u64), MonotonicTime> = BTreeMap::new();
+        let replies = probe.replies_since(from);
         for r in &replies {
-            let first = began.entry((Arc::clone(&r.site), r.term)).or_insert(At(r.given.0));
-            *first = (*first).min(At(r.given.0));
+            let first = start_times
+                .entry((Arc::clone(&r.site), r.term))
+                .or_insert(MonotonicTime(r.sent_at.0));
+            *first = (*first).min(MonotonicTime(r.sent_at.0));
         }
-        let heard = |(n, r): (usize, &Answer)| Heard {
-            n: n as u64,
+        let sample = |(n, r): (usize, &Answer)| ServiceResponse {
+            request_number: n as u64,
             site: usize::from(*r.site == *self.sites[1]),
             term: r.term,
-            began: began[&(Arc::clone(&r.site), r.term)],
-            at: At(r.given.0),
-            got: At(r.came.0),
+            instance_started_at: start_times[&(Arc::clone(&r.site), r.term)],
+            alive_at: MonotonicTime(r.sent_at.0),
+            received_at: MonotonicTime(r.received_at.0),
         };
-        replies.iter().enumerate().map(heard).collect()
+        replies.iter().enumerate().map(sample).collect()
     }
 
-    /// What both sites' flight recorders and the clients say about a phase, in its order.
-    fn layers(&self, begun: &Begun, [old, new]: [&String; 2]) -> Vec<Layer> {
-        let after = |at: At| ms(at.since(begun.from));
-        let mut found = Vec::new();
+    /// Merges events from both sites' flight recorders and from the clients, sorted by time.
+    fn collect_switchover_steps(
+        &self,
+        started_phase: &ActivePhase,
+        [old, new]: [&String; 2],
+    ) -> Vec<Milestone> {
+        let after = |at: MonotonicTime| fractional_ms(at.duration_since(started_phase.started_at));
+        let mut steps = Vec::new();
         for site in [old, new] {
-            for (at, what) in self.recorded(site, site == old).into_iter().flatten() {
-                if at > begun.from {
-                    found.push(Layer { after_ms: after(at), place: site.clone(), what });
+            for (at, what) in self.read_recorded_steps(site, site == old).into_iter().flatten() {
+                if at > started_phase.started_at {
+                    steps.push(Milestone {
+                        after_ms: after(at),
+                        location: site.clone(),
+                        description: what,
+                    });
                 }
             }
         }
-        let from = Mono(begun.from.0);
-        let probes = [(self.lab.probe().ok(), "answer"), (Some(&self.browser), "page over HTTP")];
+        let from = MonoTime(started_phase.started_at.0);
+        let probes =
+            [(self.lab.probe().ok(), "answer"), (Some(&self.http_probe), "page over HTTP")];
         for (probe, what) in probes.into_iter().filter_map(|(p, what)| Some((p?, what))) {
-            let replies = probe.since(from);
-            let mut seen = |reply: Option<&Answer>, which: &str| {
+            let replies = probe.replies_since(from);
+            let mut add_step = |reply: Option<&Answer>, which: &str| {
                 let Some(r) = reply else { return };
                 let what = format!("{which} {what} of {}, term {}", r.site, r.term);
-                let after_ms = after(At(r.came.0));
-                found.push(Layer { after_ms, place: "client".to_owned(), what });
+                let after_ms = after(MonotonicTime(r.received_at.0));
+                steps.push(Milestone {
+                    after_ms,
+                    location: "client".to_owned(),
+                    description: what,
+                });
             };
-            if begun.stays() {
+            if started_phase.expects_same_site() {
                 continue;
             }
-            seen(replies.iter().rfind(|r| *r.site == **old), "last");
-            seen(replies.iter().find(|r| *r.site == **new), "first");
+            add_step(replies.iter().rfind(|r| *r.site == **old), "last");
+            add_step(replies.iter().find(|r| *r.site == **new), "first");
         }
-        found.sort_by(|a, b| a.after_ms.total_cmp(&b.after_ms));
-        found
+        steps.sort_by(|a, b| a.after_ms.total_cmp(&b.after_ms));
+        steps
     }
 
-    /// None where the machine has no power: the recorder went with it.
-    fn recorded(&self, site: &str, left: bool) -> Option<Vec<(At, String)>> {
+    /// Returns `None` if the machine is powered off, because its recorder is then lost.
+    fn read_recorded_steps(
+        &self,
+        site: &str,
+        is_old_holder: bool,
+    ) -> Option<Vec<(MonotonicTime, String)>> {
         let path = format!("/run/tierce/recorder/agent@{site}.tfr");
-        let recording = Recording::read(&self.lab.machine(site).ok()?.file(&path)?).ok()?;
+        let recording = Recording::read(&self.lab.machine(site).ok()?.host_path(&path)?).ok()?;
         let entries = recording.entries.iter();
         Some(
-            entries.filter_map(|e| Some((At::of_boot(e.boot_ns), layer(e, site, left)?))).collect(),
+            entries
+                .filter_map(|e| {
+                    Some((
+                        MonotonicTime::from_boottime_ns(e.boot_ns),
+                        describe_step(e, site, is_old_holder)?,
+                    ))
+                })
+                .collect(),
         )
     }
 
-    fn report(mut self, acts: usize, stopped_early: Option<String>) -> Report {
+    fn into_report(mut self, scenario_count: usize, stopped_early: Option<String>) -> Report {
         let probe = self.lab.probe().ok();
-        let answers = probe.map_or_else(Vec::new, |probe| self.answers(probe, self.begun));
-        let pages = self.answers(&self.browser, self.begun);
-        let all = || answers.iter().chain(&pages);
-        let lanes = judge::lanes(all());
-        let sent = probe.map_or(0, Probe::sent);
-        let to = At::now();
-        let gap = |heard: &[Heard]| ms(judge::longest_gap(heard, At(self.begun.0), to));
-        let tally = |scheme: &str, sent: u64, heard: &[Heard]| ProbeReport {
-            target: format!("{scheme}://{}", self.lab.service()),
+        let responses =
+            probe.map_or_else(Vec::new, |probe| self.responses_since(probe, self.started_at));
+        let pages = self.responses_since(&self.http_probe, self.started_at);
+        let all = || responses.iter().chain(&pages);
+        let lanes = analysis::instance_spans(all());
+        let sent = probe.map_or(0, ServiceProbe::requests_sent);
+        let to = MonotonicTime::now();
+        let gap = |sample: &[ServiceResponse]| {
+            fractional_ms(analysis::longest_gap(sample, MonotonicTime(self.started_at.0), to))
+        };
+        let tally = |scheme: &str, sent: u64, sample: &[ServiceResponse]| ProbeReport {
+            target: format!("{scheme}://{}", self.lab.service_address()),
             sent,
-            answered: heard.len() as u64,
-            longest_gap_ms: gap(heard),
+            answered: sample.len() as u64,
+            longest_gap_ms: gap(sample),
             ..ProbeReport::default()
         };
-        let r = &mut self.report;
-        r.probes = vec![tally("udp", sent, &answers), tally("http", self.browser.sent(), &pages)];
-        r.overlap_ms = ms(judge::overlap(&lanes));
-        r.stale_answers = judge::stale(&lanes, all());
-        r.put_lanes(&lanes, &self.timeline);
-        r.records = Some(Records {
-            wanted: sent,
+        let report = &mut self.report;
+        report.probes = vec![
+            tally("udp", sent, &responses),
+            tally("http", self.http_probe.requests_sent(), &pages),
+        ];
+        report.overlap_ms = fractional_ms(analysis::total_overlap(&lanes));
+        report.stale_answers = analysis::count_stale_responses(&lanes, all());
+        report.add_instances(&lanes, &self.timeline);
+        report.records = Some(RecordCounts {
+            due: sent,
             sent,
             answered: pages.len() as u64,
-            witnessed: answers.len() as u64,
+            witnessed: responses.len() as u64,
         });
-        r.answers_ms = pages.iter().map(|a| self.timeline.at(a.got)).collect();
+        report.answers_ms = pages.iter().map(|a| self.timeline.offset_ms(a.received_at)).collect();
         "The client asks for a datagram every millisecond and for a page over HTTP every ten; the \
          pages are drawn."
-            .clone_into(&mut r.answers_are);
-        r.period_ms = 10.0;
-        r.stopped_early = stopped_early;
-        r.close(&self.timeline);
-        let place = |name: &str, seen: &[Heard]| (name.to_owned(), !seen.is_empty());
-        r.score = Some(Score::new(&Grounds {
-            ran_twice: r.overlap_ms > 0.0 || r.stale_answers > 0,
-            answers: answers.len() as u64,
-            phases: &r.phases,
+            .clone_into(&mut report.answers_legend);
+        report.period_ms = 10.0;
+        report.abort_reason = stopped_early;
+        report.record_end(&self.timeline);
+        let place =
+            |name: &str, observed: &[ServiceResponse]| (name.to_owned(), !observed.is_empty());
+        report.score = Some(Score::new(&ScoreInputs {
+            ran_twice: report.overlap_ms > 0.0 || report.stale_answers > 0,
+            response_count: responses.len() as u64,
+            phases: &report.phases,
             switched_back: None,
-            places: &[place("client", &answers), place("browser", &pages)],
+            vantage_points: &[place("client", &responses), place("browser", &pages)],
         }));
-        r.conclude(acts);
+        report.decide_verdict(scenario_count);
         self.report
     }
 }
 
-/// What an entry says about a layer, if it does. `left`: by the site that held before.
-fn layer(entry: &Entry, site: &str, left: bool) -> Option<String> {
+/// Returns `None` for entries that are not a step of a switchover.
+fn describe_step(entry: &Entry, site: &str, is_old_holder: bool) -> Option<String> {
     let text = |key: &str| entry.get(key).and_then(Value::as_str);
-    match (text("message")?, left) {
-        ("session expired", false) => {
+    match (text("message")?, is_old_holder) {
+        (message, false) if message.ends_with("site lease expired") => {
             Some(format!("the lease of {} is over: {}", text("site")?, text("proof")?))
         }
-        ("granted", false) if text("site") == Some(site) => {
+        (message, false) if message.ends_with("ticket granted") && text("site") == Some(site) => {
             Some("the ticket is granted".to_owned())
         }
         (what @ ("address open" | "routes announced"), false) | (what @ "address shut", true) => {
@@ -435,7 +514,7 @@ fn layer(entry: &Entry, site: &str, left: bool) -> Option<String> {
         }
         ("runner", _) => match (text("what")?, text("resource")?) {
             (what @ ("started" | "stopped"), resource) => Some(format!("{resource} {what}")),
-            (what @ "names written", _) => Some(what.to_owned()),
+            (what @ "DNS updated", _) => Some(what.to_owned()),
             _ => None,
         },
         _ => None,

@@ -1,9 +1,9 @@
-//! `tierce lab`: a whole network on this machine, to break it and look.
+//! `tierce lab`: builds a network of routers, name servers and sites on this machine.
 //!
-//! A switch-over goes through routers and name servers that belong to others. Before anybody tries
-//! it there, it can be tried here: real daemons, each on a machine of its own, from one file
-//! (`tierce_rig::lab`). One process owns the lab; the other commands ask it. It touches nothing of
-//! this host but processes, namespaces and a folder of its own, and leaves none of them.
+//! The lab lets an operator try a switchover without touching production routers. Each real daemon
+//! runs on its own simulated machine, as described by a topology file (`tierce_rig::lab`). One
+//! process owns the lab, and the other commands send it requests. The lab creates only processes,
+//! namespaces and one directory, and removes them all at the end.
 
 mod drill;
 mod up;
@@ -16,19 +16,21 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use tierce_output::Ctx;
-use tierce_output::client::CONFIG_VARIABLE;
+use tierce_output::CliContext;
+use tierce_output::client::CONFIG_ENV_VAR;
 use tierce_output::codes::{self, Exit};
 use tierce_output::failure::Failure;
-use tierce_output::format::span;
-use tierce_output::lab::{FaultCommand, LabCommand, Target, Which};
-use tierce_output::table::{Cell, Paint, Table};
+use tierce_output::format::format_duration;
+use tierce_output::lab::{FaultCommand, FaultTarget, LabCommand, LabSelector};
+use tierce_output::table::{Cell, Table, Tone};
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_rig::RigError;
-use tierce_rig::lab::{Answer, Ask, BUILT_IN, Client, Fault, FaultKind, No, Status, enter};
+use tierce_rig::lab::{
+    DEFAULT_TOPOLOGY, Fault, FaultKind, LabClient, LabRequest, LabResponse, LabStatus, RefusalKind,
+    run_in_machine,
+};
 
-/// What is broken or mended, and where.
-fn taken_apart(fault: FaultCommand) -> (FaultKind, Target) {
+fn split_fault_command(fault: FaultCommand) -> (FaultKind, FaultTarget) {
     match fault {
         FaultCommand::Cut(target) => (FaultKind::Cut, target),
         FaultCommand::Heal(target) => (FaultKind::Heal, target),
@@ -42,160 +44,170 @@ fn taken_apart(fault: FaultCommand) -> (FaultKind, Target) {
     }
 }
 
-/// Does what was asked.
-pub(crate) fn run(ctx: &Ctx, command: LabCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(ctx: &CliContext, command: LabCommand) -> Result<Exit, Failure> {
     match command {
         LabCommand::Up(args) => return up::run(ctx, &args),
         LabCommand::Drill(args) => return drill::run(ctx, &args),
-        LabCommand::Template => ctx.out.text(BUILT_IN)?,
-        LabCommand::Down(which) => done(ctx, &which, &Ask::Down, "down; nothing is left of it")?,
-        LabCommand::Fault(fault) => {
-            let (kind, Target { which, target }) = taken_apart(fault);
-            done(ctx, &which, &Ask::Fault(Fault { kind, target }), "done")?;
+        LabCommand::Template => ctx.out.print(DEFAULT_TOPOLOGY)?,
+        LabCommand::Down(selector) => {
+            send_and_confirm(ctx, &selector, &LabRequest::Shutdown, "down; nothing is left of it")?
         }
-        LabCommand::Exec { which, node, command } => return exec(&which, &node, &command),
-        LabCommand::Status(which) => show(ctx, &status(&which)?)?,
-        LabCommand::Graph(which) => ctx.out.text(&status(&which)?.dot())?,
+        LabCommand::Fault(fault) => {
+            let (kind, FaultTarget { lab: selector, target }) = split_fault_command(fault);
+            send_and_confirm(ctx, &selector, &LabRequest::Fault(Fault { kind, target }), "done")?;
+        }
+        LabCommand::Exec { lab: selector, node, command } => {
+            return exec_on_node(&selector, &node, &command);
+        }
+        LabCommand::Status(selector) => print_status(ctx, &query_status(&selector)?)?,
+        LabCommand::Graph(selector) => ctx.out.print(&query_status(&selector)?.to_dot())?,
     }
     Ok(Exit::Ok)
 }
 
-fn done(ctx: &Ctx, which: &Which, ask: &Ask, word: &str) -> Result<(), Failure> {
-    let client = Client::find(which.name.as_deref()).map_err(failure)?;
-    client.ask(ask).map_err(failure)?;
-    if ctx.out.is_json() {
-        return ctx.out.json(&serde_json::json!({ "lab": client.name(), "done": true }));
+fn send_and_confirm(
+    ctx: &CliContext,
+    selector: &LabSelector,
+    request: &LabRequest,
+    confirmation: &str,
+) -> Result<(), Failure> {
+    let client = LabClient::find(selector.name.as_deref()).map_err(rig_failure)?;
+    client.request(request).map_err(rig_failure)?;
+    if ctx.out.is_machine_readable() {
+        return ctx
+            .out
+            .print_serialized(&serde_json::json!({ "lab": client.lab_name(), "done": true }));
     }
-    ctx.out.line(&format!("{}: {word}", client.name()))
+    ctx.out.print_line(&format!("{}: {confirmation}", client.lab_name()))
 }
 
-fn status(which: &Which) -> Result<Status, Failure> {
-    let client = Client::find(which.name.as_deref()).map_err(failure)?;
-    match client.ask(&Ask::Status).map_err(failure)? {
-        Answer::Status(status) => Ok(*status),
-        other => Err(failure(RigError::Answer {
-            what: format!("the status of {}", client.name()),
-            said: format!("{other:?}"),
+fn query_status(selector: &LabSelector) -> Result<LabStatus, Failure> {
+    let client = LabClient::find(selector.name.as_deref()).map_err(rig_failure)?;
+    match client.request(&LabRequest::Status).map_err(rig_failure)? {
+        LabResponse::Status(status) => Ok(*status),
+        other => Err(rig_failure(RigError::UnexpectedResponse {
+            request: format!("the status of {}", client.lab_name()),
+            response: format!("{other:?}"),
         })),
     }
 }
 
-fn exec(which: &Which, node: &str, words: &[OsString]) -> Result<Exit, Failure> {
-    let status = status(which)?;
+fn exec_on_node(selector: &LabSelector, node: &str, argv: &[OsString]) -> Result<Exit, Failure> {
+    let status = query_status(selector)?;
     let names = || status.nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>().join(", ");
-    let none = || failure(RigError::NoSuch { what: node.to_owned(), there: names() });
-    let found = status.nodes.iter().find(|n| n.name == node).ok_or_else(none)?;
-    let first = found.first.ok_or_else(|| failure(RigError::Off(node.to_owned())))?;
-    let [program, rest @ ..] = words else { return Ok(Exit::Ok) };
+    let unknown_node =
+        || rig_failure(RigError::NotFound { name: node.to_owned(), available: names() });
+    let found = status.nodes.iter().find(|n| n.name == node).ok_or_else(unknown_node)?;
+    let init_pid =
+        found.init_pid.ok_or_else(|| rig_failure(RigError::MachineOff(node.to_owned())))?;
+    let [program, rest @ ..] = argv else { return Ok(Exit::Ok) };
     let mut command = Command::new(program);
     command.args(rest);
     let file = Path::new(&status.directory).join(node).join("agent.toml");
     if file.exists() {
-        command.env(CONFIG_VARIABLE, file);
+        command.env(CONFIG_ENV_VAR, file);
     }
-    let ended = enter(first, command).map_err(failure)?;
-    let code = ended.code().or_else(|| Some(128 + ended.signal()?)).unwrap_or(1);
+    let exit_status = run_in_machine(init_pid, command).map_err(rig_failure)?;
+    let code = exit_status.code().or_else(|| Some(128 + exit_status.signal()?)).unwrap_or(1);
     Ok(Exit::Daemon(ExitCode::from(u8::try_from(code).unwrap_or(codes::ERROR))))
 }
 
-// ----- how it looks ----------------------------------------------------------------------------
-
-fn show(ctx: &Ctx, status: &Status) -> Result<(), Failure> {
-    if ctx.out.is_json() {
-        return ctx.out.json(status);
+fn print_status(ctx: &CliContext, status: &LabStatus) -> Result<(), Failure> {
+    if ctx.out.is_machine_readable() {
+        return ctx.out.print_serialized(status);
     }
-    let colour = ctx.out.colour();
-    let mut text = sentence(status) + "\n\n";
+    let colour = ctx.out.uses_colour();
+    let mut text = format_headline(status) + "\n\n";
     let mut nodes = Table::new(&["NODE", "KIND", "STATE", "ADDRESSES", "RUNS", "ENDED"]);
     for n in &status.nodes {
-        let paint = if n.state == "on" { Paint::Good } else { Paint::Warn };
-        nodes.row(vec![
+        let paint = if n.state == "on" { Tone::Good } else { Tone::Warn };
+        nodes.push_row(vec![
             (&n.name).into(),
             (&n.kind).into(),
-            Cell::painted(&n.state, paint),
+            Cell::with_tone(&n.state, paint),
             n.addresses.join(", ").into(),
-            n.running.join(" ").into(),
-            Cell::painted(&n.ended.join(" "), Paint::Bad),
+            n.running_daemons.join(" ").into(),
+            Cell::with_tone(&n.exited_daemons.join(" "), Tone::Bad),
         ]);
     }
-    text += &nodes.text(colour);
+    text += &nodes.render(colour);
     text.push('\n');
     let mut links = Table::new(&["LINK", "STATE", "DELAY", "LOSS", "PACKETS", "DROPPED"]);
-    for l in &status.links {
-        let (state, paint) = if l.cut { ("cut", Paint::Warn) } else { ("whole", Paint::Good) };
-        let delay = l.switched.then(|| format!("{} ms", l.delay_ms));
-        links.row(vec![
-            l.endpoints.join(" - ").into(),
-            Cell::painted(state, paint),
+    for link in &status.links {
+        let (state, paint) = if link.cut { ("cut", Tone::Warn) } else { ("whole", Tone::Good) };
+        let delay = link.switched.then(|| format!("{} ms", link.delay_ms));
+        links.push_row(vec![
+            link.endpoints.join(" - ").into(),
+            Cell::with_tone(state, paint),
             delay.into(),
-            l.switched.then(|| format!("{} %", l.loss_percent)).into(),
-            l.packets.into(),
-            l.dropped.into(),
+            link.switched.then(|| format!("{} %", link.loss_percent)).into(),
+            link.packets.into(),
+            link.dropped.into(),
         ]);
     }
-    text += &links.text(colour);
-    for [one, other] in &status.apart {
+    text += &links.render(colour);
+    for [one, other] in &status.partitions {
         let _ = writeln!(text, "nothing passes between {one} and {other}");
     }
     if !status.service.handovers.is_empty() {
         text.push('\n');
         let mut moves = Table::new(&["HANDOVER", "TERM", "AGO", "WITHOUT ANSWER", "OVERLAP"]);
-        for h in &status.service.handovers {
-            let paint = if h.overlap == 0 { Paint::Good } else { Paint::Bad };
-            moves.row(vec![
-                format!("{} to {}", h.from, h.to).into(),
-                Some(h.term).into(),
-                span(Duration::from_secs_f64(h.ago_ms.max(0.0) / 1e3)).into(),
-                format!("{:.1} ms", h.loss_ms).into(),
-                Cell::painted(&format!("{} answers", h.overlap), paint),
+        for handover in &status.service.handovers {
+            let paint = if handover.overlap == 0 { Tone::Good } else { Tone::Bad };
+            moves.push_row(vec![
+                format!("{} to {}", handover.from, handover.to).into(),
+                Some(handover.term).into(),
+                format_duration(Duration::from_secs_f64(handover.ago_ms.max(0.0) / 1e3)).into(),
+                format!("{:.1} ms", handover.loss_ms).into(),
+                Cell::with_tone(&format!("{} answers", handover.overlap), paint),
             ]);
         }
-        text += &moves.text(colour);
+        text += &moves.render(colour);
     }
     let _ = writeln!(text, "\nfiles and logs: {}", status.directory);
-    ctx.out.text(&text)
+    ctx.out.print(&text)
 }
 
-/// What matters, first.
-fn sentence(status: &Status) -> String {
-    /// A client that heard nothing for this long is without service.
-    const SILENT_MS: f64 = 100.0;
-    let s = &status.service;
-    match (&s.site, s.term, s.silent_ms) {
-        (Some(site), Some(term), Some(silent)) if silent < SILENT_MS => {
-            format!("{}: {} is answered by {site}, term {term}", status.name, s.address)
+fn format_headline(status: &LabStatus) -> String {
+    /// The service counts as down after this long without a response.
+    const SILENCE_THRESHOLD_MS: f64 = 100.0;
+    let service = &status.service;
+    match (&service.site, service.term, service.last_reply_age_ms) {
+        (Some(site), Some(term), Some(silent)) if silent < SILENCE_THRESHOLD_MS => {
+            format!("{}: {} is answered by {site}, term {term}", status.name, service.address)
         }
         (Some(site), _, Some(silent)) => format!(
             "{}: nobody answers at {}; the last one was {site}, {} ago",
             status.name,
-            s.address,
-            span(Duration::from_secs_f64(silent / 1e3))
+            service.address,
+            format_duration(Duration::from_secs_f64(silent / 1e3))
         ),
-        _ => format!("{}: nobody has answered at {} yet", status.name, s.address),
+        _ => format!("{}: nobody has answered at {} yet", status.name, service.address),
     }
 }
 
-/// The four parts of an error.
-#[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` is given")]
-fn failure(e: RigError) -> Failure {
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
+fn rig_failure(e: RigError) -> Failure {
     let code = match &e {
-        RigError::Topology { file, findings } => {
+        RigError::InvalidTopology { file, problems: findings } => {
             return Failure::new(
                 codes::CONFIG,
                 format!("{}: {}", file.display(), findings.join("; ")),
                 "nothing was built",
-                remedy!("{} shows a whole file", Tierce::LabTemplate),
+                remedy!("{} prints a complete topology file", Tierce::LabTemplate),
                 remedy!("correct it and try again"),
             );
         }
-        RigError::WhichLab(running) if running.is_empty() => codes::NOT_CONNECTED,
-        RigError::WhichLab(_) => codes::USAGE,
-        RigError::NoSuch { .. } | RigError::Refused { no: No::Such, .. } => codes::NO_SUCH,
-        RigError::Missing { .. } => codes::UNAVAILABLE,
-        RigError::Off(_) | RigError::Taken(_) | RigError::Refused { no: No::Now, .. } => {
-            codes::NOT_NOW
+        RigError::NoUniqueLab(running) if running.is_empty() => codes::NOT_CONNECTED,
+        RigError::NoUniqueLab(_) => codes::USAGE,
+        RigError::NotFound { .. } | RigError::Refused { kind: RefusalKind::NotFound, .. } => {
+            codes::NOT_FOUND
         }
+        RigError::ProgramMissing { .. } => codes::UNAVAILABLE,
+        RigError::MachineOff(_)
+        | RigError::LabAlreadyRunning(_)
+        | RigError::Refused { kind: RefusalKind::InvalidState, .. } => codes::INVALID_STATE,
         _ => codes::ERROR,
     };
-    Failure::diagnosed(code, e.diagnose(), Tierce::LabStatus)
+    Failure::from_diagnosis(code, e.diagnose(), Tierce::LabStatus)
 }

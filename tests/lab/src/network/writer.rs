@@ -5,58 +5,71 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use tierce_output::evidence::clock::At;
-use tierce_output::evidence::writes::{Audit, Writes};
+use tierce_output::evidence::clock::MonotonicTime;
+use tierce_output::evidence::writes::{WriteAudit, WriteStats};
 use tierce_rig::lab::{Lab, ServiceStore};
-use tierce_rig::{RigError, until};
+use tierce_rig::{RigError, poll_until};
 
-use crate::limits::{LAB_MAX_LOSS, LAB_MOVED, LAB_WRITE, LAB_WRITE_EVERY};
-use crate::store::{Connection, DRIVER, RECORD};
+use crate::limits::{MAX_LOST_WRITES, MOVE_TIMEOUT, WRITE_INTERVAL, WRITE_TIMEOUT};
+use crate::store::{DRIVER_NAME, RECORD_BYTES, StoreClient};
 
-type Acknowledged = Mutex<Vec<(u64, At)>>;
+type AcknowledgedWrites = Mutex<Vec<(u64, MonotonicTime)>>;
 
-/// The store beside a web service on this port.
-pub(super) fn store(web: u16) -> ServiceStore {
-    let port = if web == 7000 { 7001 } else { 7000 };
-    ServiceStore { driver: DRIVER, port, max_loss: LAB_MAX_LOSS * RECORD }
+/// Picks a port that differs from `web_port`.
+pub(super) fn store_config(web_port: u16) -> ServiceStore {
+    let port = if web_port == 7000 { 7001 } else { 7000 };
+    ServiceStore { driver: DRIVER_NAME, port, max_loss_bytes: MAX_LOST_WRITES * RECORD_BYTES }
 }
 
-/// Writes until it is dropped.
-pub(super) struct Writer {
+/// The background thread stops when this value is dropped.
+pub(super) struct BackgroundWriter {
     node: String,
-    store: SocketAddr,
-    acknowledged: Arc<Acknowledged>,
-    audit: Audit,
+    store_addr: SocketAddr,
+    acknowledged: Arc<AcknowledgedWrites>,
+    audit: WriteAudit,
 }
 
-impl Writer {
+impl BackgroundWriter {
     pub(super) fn start(lab: &Lab, node: &str) -> Result<Self, RigError> {
-        let store = SocketAddr::from((*lab.service().ip(), store(lab.service().port()).port));
+        let store_addr = SocketAddr::from((
+            *lab.service_address().ip(),
+            store_config(lab.service_address().port()).port,
+        ));
         let acknowledged = Arc::default();
-        let notes = Arc::downgrade(&acknowledged);
-        // A new thread is in the network of the thread that starts it.
-        lab.space(node)?.with(|| drop(std::thread::spawn(move || write(store, &notes))))?;
-        Ok(Self { node: node.to_owned(), store, acknowledged, audit: Audit::default() })
+        let writes = Arc::downgrade(&acknowledged);
+        // A new thread inherits the network namespace of its creator.
+        lab.namespace(node)?
+            .run_inside(|| drop(std::thread::spawn(move || run_write_loop(store_addr, &writes))))?;
+        Ok(Self { node: node.to_owned(), store_addr, acknowledged, audit: WriteAudit::default() })
     }
 
-    /// Ends a phase. Only a failover may lose writes.
-    pub(super) fn count(&mut self, lab: &Lab, failover: bool) -> Writes {
+    /// Compares acknowledged and stored writes at the end of a phase. Only a failover may lose any.
+    pub(super) fn audit_writes(&mut self, lab: &Lab, is_failover: bool) -> WriteStats {
         let acknowledged = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let read = || Connection::open(self.store, Duration::from_secs(1))?.numbers();
-        let stored = until(LAB_MOVED, || lab.space(&self.node).ok()?.with(read).ok()?.ok());
-        self.audit.count(&acknowledged, stored.as_ref(), if failover { LAB_MAX_LOSS } else { 0 })
+        let read = || StoreClient::connect(self.store_addr, Duration::from_secs(1))?.read_records();
+        let stored = poll_until(MOVE_TIMEOUT, || {
+            lab.namespace(&self.node).ok()?.run_inside(read).ok()?.ok()
+        });
+        self.audit.audit_phase(
+            &acknowledged,
+            stored.as_ref(),
+            if is_failover { MAX_LOST_WRITES } else { 0 },
+        )
     }
 }
 
-fn write(store: SocketAddr, notes: &Weak<Acknowledged>) {
+fn run_write_loop(store_addr: SocketAddr, writes: &Weak<AcknowledgedWrites>) {
     let mut connection = None;
     for n in 1.. {
-        std::thread::sleep(LAB_WRITE_EVERY);
-        let Some(notes) = notes.upgrade() else { return };
-        connection = connection.or_else(|| Connection::open(store, LAB_WRITE).ok());
+        std::thread::sleep(WRITE_INTERVAL);
+        let Some(writes) = writes.upgrade() else { return };
+        connection = connection.or_else(|| StoreClient::connect(store_addr, WRITE_TIMEOUT).ok());
         match connection.as_mut().map(|connection| connection.put(n)) {
             Some(Ok(())) => {
-                notes.lock().unwrap_or_else(PoisonError::into_inner).push((n, At::now()));
+                writes
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push((n, MonotonicTime::now()));
             }
             _ => connection = None,
         }

@@ -3,8 +3,8 @@
 //! The store keeps numbers. The demo and `tierce lab drill` write to it, and count what a failover
 //! loses. It enforces `limit`, so its loss is a bound and not an estimate.
 //!
-//! This program is the driver when it runs under the name [`DRIVER`]. The driver starts the server
-//! (`server.rs`), and passes each other action on to it.
+//! This program is the driver when it runs under the name [`DRIVER_NAME`]. The driver starts the
+//! server (`server.rs`), and passes each other action on to it.
 //!
 //! ```toml
 //! [ticket.data]
@@ -28,70 +28,68 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-/// The name of the driver's file, which is a link to this program.
-pub(crate) const DRIVER: &str = "demo-store";
-/// The bytes of one write in the log.
-pub(crate) const RECORD: u64 = 16;
-/// A server that is silent for this long is not connected.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// This binary acts as the data driver when it is run through a link of this name.
+pub(crate) const DRIVER_NAME: &str = "demo-store";
+pub(crate) const RECORD_BYTES: u64 = 16;
+/// A peer that is silent for this long counts as disconnected.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs one action of the driver.
-pub(crate) fn run(words: &[String]) -> ExitCode {
-    match act(words) {
+pub(crate) fn run_driver(args: &[String]) -> ExitCode {
+    match execute_action(args) {
         Ok(Value::Null) => {}
-        Ok(answer) => println!("{answer}"),
-        Err(why) => {
-            eprintln!("{why}");
+        Ok(response) => println!("{response}"),
+        Err(error) => {
+            eprintln!("{error}");
             return ExitCode::FAILURE;
         }
     }
     ExitCode::SUCCESS
 }
 
-fn act(words: &[String]) -> Result<Value> {
-    let listen: SocketAddr = variable("TIERCE_PARAM_listen")?.parse().map_err(Error::other)?;
-    let action = words.first().map_or("", String::as_str);
-    if let ("serve", Some(file)) = (action, words.get(1)) {
-        let (site, system) = (variable("TIERCE_SITE")?, variable("TIERCE_TENANT")?);
+fn execute_action(args: &[String]) -> Result<Value> {
+    let listen: SocketAddr = require_env("TIERCE_PARAM_listen")?.parse().map_err(Error::other)?;
+    let action = args.first().map_or("", String::as_str);
+    if let ("serve", Some(file)) = (action, args.get(1)) {
+        let (site, system) = (require_env("TIERCE_SITE")?, require_env("TIERCE_TENANT")?);
         return server::serve(&std::net::TcpListener::bind(listen)?, file, site, system);
     }
-    if let ("snapshot", Some(folder)) = (action, words.get(1)) {
-        return snapshot(folder);
+    if let ("snapshot", Some(dir)) = (action, args.get(1)) {
+        return write_snapshot(dir);
     }
     // Only a refused connection proves that no server runs. A silent one may accept writes.
-    let mut server = match Connection::open(listen, PATIENCE) {
+    let mut server = match StoreClient::connect(listen, PEER_TIMEOUT) {
         Err(e) if e.kind() == ErrorKind::ConnectionRefused => {
             return match action {
                 "position" => Ok(json!({"role": "stopped"})),
-                "start" => start(listen),
+                "start" => start_server(listen),
                 "demote" => Ok(Value::Null),
-                _ => Err(Error::other("the store does not run")),
+                _ => Err(Error::other("the store is not running")),
             };
         }
         opened => opened?,
     };
-    let address = variable("TIERCE_ADDRESS").unwrap_or_default();
-    server.ask(&format!("{} {address}", words.join(" ")))
+    let address = require_env("TIERCE_ADDRESS").unwrap_or_default();
+    server.send_request(&format!("{} {address}", args.join(" ")))
 }
 
-fn variable(name: &str) -> Result<String> {
+fn require_env(name: &str) -> Result<String> {
     std::env::var(name).map_err(|_| Error::other(format!("{name} is not set")))
 }
 
-/// The log only grows, so its whole records are a consistent copy.
-fn snapshot(folder: &str) -> Result<Value> {
-    let path = variable("TIERCE_PARAM_file")?;
-    let (log, copy) = (std::fs::read(&path)?, PathBuf::from(format!("{folder}{path}")));
+/// The log only grows, so any prefix of complete records is a consistent copy.
+fn write_snapshot(dir: &str) -> Result<Value> {
+    let path = require_env("TIERCE_PARAM_file")?;
+    let (log, copy) = (std::fs::read(&path)?, PathBuf::from(format!("{dir}{path}")));
     copy.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    std::fs::write(copy, &log[..log.len() - log.len() % RECORD as usize])?;
+    std::fs::write(copy, &log[..log.len() - log.len() % RECORD_BYTES as usize])?;
     println!("{path}");
     Ok(Value::Null)
 }
 
 /// The server gets its own process group, because the agent may kill the driver's.
-fn start(listen: SocketAddr) -> Result<Value> {
+fn start_server(listen: SocketAddr) -> Result<Value> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg0(DRIVER).args(["serve", &variable("TIERCE_PARAM_file")?]).process_group(0);
+    command.arg0(DRIVER_NAME).args(["serve", &require_env("TIERCE_PARAM_file")?]).process_group(0);
     let mut server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     while TcpStream::connect(listen).is_err() {
         if let Some(status) = server.try_wait()? {
@@ -102,33 +100,32 @@ fn start(listen: SocketAddr) -> Result<Value> {
     Ok(Value::Null)
 }
 
-/// A connection to a server. A request is a line of words, and its answer is a line of JSON.
-pub(crate) struct Connection(BufReader<TcpStream>);
+/// A request is a line of space-separated words, and its response is a line of JSON.
+pub(crate) struct StoreClient(BufReader<TcpStream>);
 
-impl Connection {
-    /// `patience` limits the wait for the connection, and for each answer.
-    pub(crate) fn open(server: SocketAddr, patience: Duration) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&server, patience)?;
-        stream.set_read_timeout(Some(patience))?;
+impl StoreClient {
+    /// `timeout` applies to connecting and to each response.
+    pub(crate) fn connect(server: SocketAddr, timeout: Duration) -> Result<Self> {
+        let stream = TcpStream::connect_timeout(&server, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
         Ok(Self(BufReader::new(stream)))
     }
 
     /// Returns when the store has acknowledged the write.
     pub(crate) fn put(&mut self, number: u64) -> Result<()> {
-        self.ask(&format!("put {number}")).map(drop)
+        self.send_request(&format!("put {number}")).map(drop)
     }
 
-    /// All numbers that the copy has.
-    pub(crate) fn numbers(&mut self) -> Result<BTreeSet<u64>> {
-        Ok(serde_json::from_value(self.ask("numbers")?)?)
+    pub(crate) fn read_records(&mut self) -> Result<BTreeSet<u64>> {
+        Ok(serde_json::from_value(self.send_request("numbers")?)?)
     }
 
-    fn ask(&mut self, request: &str) -> Result<Value> {
+    fn send_request(&mut self, request: &str) -> Result<Value> {
         self.0.get_mut().write_all(format!("{request}\n").as_bytes())?;
         let mut line = String::new();
         self.0.read_line(&mut line)?;
-        let answer: std::result::Result<Value, String> = serde_json::from_str(&line)?;
-        answer.map_err(Error::other)
+        let response: std::result::Result<Value, String> = serde_json::from_str(&line)?;
+        response.map_err(Error::other)
     }
 }
 

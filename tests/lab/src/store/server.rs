@@ -1,6 +1,6 @@
 //! The store's server: a log of records, which a standby fetches from the primary.
 //!
-//! Only its memory says that it is the primary. So it comes back as a standby after a crash (D3).
+//! The primary role is not persisted, so the server restarts as a standby after a crash (D3).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,36 +12,47 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Connection, PATIENCE, RECORD};
+use super::{PEER_TIMEOUT, RECORD_BYTES, StoreClient};
 
 /// A `fetch` waits this long for a new record, and a standby this long before it connects again.
-const TURN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A timeline, and the number that a client has written. The number 0 begins a timeline.
 type Record = (u32, u64);
 
-#[derive(Default)]
-struct State {
-    log: Vec<Record>,
-    primary: bool,
-    /// D1: no commit goes beyond this offset.
-    limit: u64,
-    /// D6: each commit waits for these sites.
-    synchronous: Vec<String>,
-    /// The offset of each standby, and when it has told it.
-    replicas: BTreeMap<String, (u64, Instant)>,
-    upstream: Option<(String, SocketAddr)>,
-    streaming: bool,
+struct ReplicaProgress {
+    offset: u64,
+    reported_at: Instant,
 }
 
-impl State {
-    fn offset(&self) -> u64 {
-        self.log.len() as u64 * RECORD
+#[derive(Clone, PartialEq)]
+struct Upstream {
+    site: String,
+    address: SocketAddr,
+}
+
+#[derive(Default)]
+struct StoreState {
+    log: Vec<Record>,
+    is_primary: bool,
+    /// D1: no commit goes beyond this offset.
+    ceiling: u64,
+    /// D6: each commit waits for these sites.
+    synchronous_sites: Vec<String>,
+    /// Keyed by site name.
+    replicas: BTreeMap<String, ReplicaProgress>,
+    upstream: Option<Upstream>,
+    is_streaming: bool,
+}
+
+impl StoreState {
+    fn end_offset(&self) -> u64 {
+        self.log.len() as u64 * RECORD_BYTES
     }
 
     /// The timeline of the record that ends at this offset. An empty log is on timeline 1.
     fn timeline_at(&self, offset: u64) -> Option<u32> {
-        Some(self.log.get(..(offset / RECORD) as usize)?.last().map_or(1, |record| record.0))
+        Some(self.log.get(..(offset / RECORD_BYTES) as usize)?.last().map_or(1, |record| record.0))
     }
 
     fn timeline(&self) -> u32 {
@@ -49,45 +60,58 @@ impl State {
     }
 }
 
-type Locked<'a> = MutexGuard<'a, State>;
+type StateGuard<'a> = MutexGuard<'a, StoreState>;
 
 struct Server {
     site: String,
-    system: String,
-    path: String,
-    file: File,
-    state: Mutex<State>,
-    changed: Condvar,
+    system_id: String,
+    log_path: String,
+    log_file: File,
+    state: Mutex<StoreState>,
+    state_changed: Condvar,
 }
 
 /// Runs until the process is killed.
-pub(super) fn serve(on: &TcpListener, path: &str, site: String, system: String) -> Result<Value> {
+pub(super) fn serve(
+    listener: &TcpListener,
+    path: &str,
+    site: String,
+    system: String,
+) -> Result<Value> {
     let file = File::options().create(true).append(true).open(path)?;
     let text = fs::read_to_string(path)?;
-    let record = |line: &str| Ok((parse(&line[..5])?, parse(&line[5..])?));
+    let record = |line: &str| Ok((parse_field(&line[..5])?, parse_field(&line[5..])?));
     let log = text.lines().map(record).collect::<Result<_>>()?;
-    let (state, changed) = (Mutex::new(State { log, ..State::default() }), Condvar::new());
-    let server = Arc::new(Server { site, system, path: path.to_owned(), file, state, changed });
+    let (state, changed) =
+        (Mutex::new(StoreState { log, ..StoreState::default() }), Condvar::new());
+    let server = Arc::new(Server {
+        site,
+        system_id: system,
+        log_path: path.to_owned(),
+        log_file: file,
+        state,
+        state_changed: changed,
+    });
     let standby = server.clone();
     std::thread::spawn(move || {
         loop {
             let _ = standby.replicate(); // `position` shows the failure as not streaming
-            standby.lock().streaming = false;
-            std::thread::sleep(TURN);
+            standby.lock().is_streaming = false;
+            std::thread::sleep(POLL_INTERVAL);
         }
     });
     loop {
-        let (server, (client, _)) = (server.clone(), on.accept()?);
-        std::thread::spawn(move || server.talk(&client));
+        let (server, (client, _)) = (server.clone(), listener.accept()?);
+        std::thread::spawn(move || server.serve_connection(&client));
     }
 }
 
-fn parse<T: FromStr>(word: &str) -> Result<T> {
-    word.trim().parse().map_err(|_| Error::other(format!("`{word}` is not valid")))
+fn parse_field<T: FromStr>(field: &str) -> Result<T> {
+    field.trim().parse().map_err(|_| Error::other(format!("`{field}` is not valid")))
 }
 
-/// Each line has [`RECORD`] bytes.
-fn lines(records: &[Record]) -> String {
+/// Each line has [`RECORD_BYTES`] bytes.
+fn format_records(records: &[Record]) -> String {
     records
         .iter()
         .map(|(timeline, n)| format!("{timeline:<5}{n:>10}\n"))
@@ -95,154 +119,198 @@ fn lines(records: &[Record]) -> String {
         .concat()
 }
 
-fn require(holds: bool, otherwise: &str) -> Result<()> {
-    if holds { Ok(()) } else { Err(Error::other(otherwise)) }
+fn require(condition: bool, message: &str) -> Result<()> {
+    if condition { Ok(()) } else { Err(Error::other(message)) }
 }
 
 impl Server {
-    fn lock(&self) -> Locked<'_> {
+    fn lock(&self) -> StateGuard<'_> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets the other threads work until the condition holds, or the time is over.
-    fn wait<'a>(
+    /// Wakes the other threads, and releases the lock until `condition` holds or `timeout` expires.
+    fn wait_until<'a>(
         &self,
-        s: Locked<'a>,
-        most: Duration,
-        until: impl Fn(&State) -> bool,
-    ) -> Locked<'a> {
-        self.changed.notify_all();
-        let waited = self.changed.wait_timeout_while(s, most, |s| !until(s));
+        state: StateGuard<'a>,
+        timeout: Duration,
+        condition: impl Fn(&StoreState) -> bool,
+    ) -> StateGuard<'a> {
+        self.state_changed.notify_all();
+        let waited =
+            self.state_changed.wait_timeout_while(state, timeout, |state| !condition(state));
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
     /// A real store calls fsync here. This one only has to survive the end of its process.
-    fn append(&self, s: &mut State, records: &[Record]) -> Result<()> {
-        (&self.file).write_all(lines(records).as_bytes())?;
-        s.log.extend(records);
+    fn append(&self, state: &mut StoreState, records: &[Record]) -> Result<()> {
+        (&self.log_file).write_all(format_records(records).as_bytes())?;
+        state.log.extend(records);
         Ok(())
     }
 
-    fn talk(&self, mut client: &TcpStream) -> Result<()> {
+    fn serve_connection(&self, mut client: &TcpStream) -> Result<()> {
         for line in BufReader::new(client).lines() {
-            let answer = self.answer(&line?.split_whitespace().collect::<Vec<_>>());
-            self.changed.notify_all();
-            let answer = json!(answer.map_err(|why| why.to_string()));
-            client.write_all(format!("{answer}\n").as_bytes())?;
+            let response = self.handle_request(&line?.split_whitespace().collect::<Vec<_>>());
+            self.state_changed.notify_all();
+            let response = json!(response.map_err(|error| error.to_string()));
+            client.write_all(format!("{response}\n").as_bytes())?;
         }
         Ok(())
     }
 
-    fn answer(&self, request: &[&str]) -> Result<Value> {
-        let mut s = self.lock();
+    fn handle_request(&self, request: &[&str]) -> Result<Value> {
+        let mut state = self.lock();
         match *request {
             // The actions of the driver.
-            ["position"] => return Ok(self.position(&s)),
+            ["position"] => return Ok(self.position_json(&state)),
             ["start"] => {}
-            ["follow", site, address] => self.follow(s, site, address)?,
-            ["detach"] => (s.upstream, s.streaming) = (None, false),
+            ["follow", site, address] => self.follow_upstream(state, site, address)?,
+            ["detach"] => (state.upstream, state.is_streaming) = (None, false),
             ["promote", timeline] => {
-                self.append(&mut s, &[(parse(timeline)?, 0)])?;
-                s.replicas.clear();
-                (s.primary, s.upstream) = (true, None);
+                self.append(&mut state, &[(parse_field(timeline)?, 0)])?;
+                state.replicas.clear();
+                (state.is_primary, state.upstream) = (true, None);
             }
             // The server keeps running, so the successor can fetch the rest of the log (D4).
-            ["demote"] => s.primary = false,
+            ["demote"] => state.is_primary = false,
             ["synchronize", ref sites @ ..] => {
-                s.synchronous = sites.iter().map(ToString::to_string).collect();
+                state.synchronous_sites = sites.iter().map(ToString::to_string).collect();
             }
-            ["limit", offset] => s.limit = parse(offset)?,
+            ["limit", offset] => state.ceiling = parse_field(offset)?,
             ["rewind", site, offset, address] => {
-                return self.rewind(s, site, address, parse(offset)?);
+                return self.rewind(state, site, address, parse_field(offset)?);
             }
-            ["seed", site, address] => return self.rewind(s, site, address, 0),
+            ["seed", site, address] => return self.rewind(state, site, address, 0),
             // The requests of clients and standbys.
-            ["put", number] => self.put(s, parse(number)?)?,
-            ["numbers"] => return Ok(s.log.iter().map(|record| record.1).collect()),
+            ["put", number] => self.commit_write(state, parse_field(number)?)?,
+            ["numbers"] => return Ok(state.log.iter().map(|record| record.1).collect()),
             ["fetch", site, timeline, offset] => {
-                return self.fetch(s, site, parse(timeline)?, parse(offset)?);
+                return self.handle_fetch(
+                    state,
+                    site,
+                    parse_field(timeline)?,
+                    parse_field(offset)?,
+                );
             }
             _ => require(false, "there is no such action")?,
         }
         Ok(Value::Null)
     }
 
-    fn position(&self, s: &State) -> Value {
-        let connected = s.replicas.iter().filter(|(_, (_, told))| told.elapsed() < PATIENCE);
+    fn position_json(&self, state: &StoreState) -> Value {
+        let connected = state
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.reported_at.elapsed() < PEER_TIMEOUT);
         let replicas: BTreeMap<_, _> =
-            connected.map(|(site, (offset, _))| (site, offset)).collect();
+            connected.map(|(site, replica)| (site, replica.offset)).collect();
         json!({
-            "role": if s.primary { "primary" } else { "standby" },
-            "system": self.system,
-            "position": {"timeline": s.timeline(), "offset": s.offset()},
+            "role": if state.is_primary { "primary" } else { "standby" },
+            "system": self.system_id,
+            "position": {"timeline": state.timeline(), "offset": state.end_offset()},
             "replicas": replicas,
-            "synchronous": s.synchronous,
-            "limit": s.limit,
-            "upstream": s.upstream.as_ref().map(|(site, _)| site),
-            "streaming": s.streaming,
+            "synchronous": state.synchronous_sites,
+            "limit": state.ceiling,
+            "upstream": state.upstream.as_ref().map(|upstream| &upstream.site),
+            "streaming": state.is_streaming,
         })
     }
 
-    fn put(&self, s: Locked<'_>, number: u32) -> Result<()> {
-        let timeline = s.timeline();
-        let leads = |s: &State| s.primary && s.timeline() == timeline;
-        let mut s = self.wait(s, Duration::MAX, |s| !leads(s) || s.offset() + RECORD <= s.limit);
-        require(leads(&s), "this copy is not the primary")?;
-        self.append(&mut s, &[(timeline, number.into())])?;
-        let end = s.offset();
-        let has = |s: &State, site: &str| s.replicas.get(site).is_some_and(|(has, _)| *has >= end);
-        let s = self
-            .wait(s, Duration::MAX, |s| !leads(s) || s.synchronous.iter().all(|site| has(s, site)));
-        require(leads(&s), "this copy is not the primary any more")
+    fn commit_write(&self, state: StateGuard<'_>, number: u32) -> Result<()> {
+        let timeline = state.timeline();
+        let is_primary = |state: &StoreState| state.is_primary && state.timeline() == timeline;
+        let mut state = self.wait_until(state, Duration::MAX, |state| {
+            !is_primary(state) || state.end_offset() + RECORD_BYTES <= state.ceiling
+        });
+        require(is_primary(&state), "this copy is not the primary")?;
+        self.append(&mut state, &[(timeline, number.into())])?;
+        let end = state.end_offset();
+        let has_replicated = |state: &StoreState, site: &str| {
+            state.replicas.get(site).is_some_and(|replica| replica.offset >= end)
+        };
+        let state = self.wait_until(state, Duration::MAX, |state| {
+            !is_primary(state)
+                || state.synchronous_sites.iter().all(|site| has_replicated(state, site))
+        });
+        require(is_primary(&state), "this copy is not the primary any more")
     }
 
-    /// The records after a standby's position.
-    fn fetch(&self, mut s: Locked<'_>, site: &str, timeline: u32, offset: u64) -> Result<Value> {
-        let shared = |s: &State| s.timeline_at(offset) == Some(timeline);
-        if shared(&s) {
-            s.replicas.insert(site.to_owned(), (offset, Instant::now()));
-            s = self.wait(s, TURN, |s| s.offset() > offset);
+    /// Records the standby's position and long-polls for later records. Fails if it has diverged.
+    fn handle_fetch(
+        &self,
+        mut state: StateGuard<'_>,
+        site: &str,
+        timeline: u32,
+        offset: u64,
+    ) -> Result<Value> {
+        let shares_history = |state: &StoreState| state.timeline_at(offset) == Some(timeline);
+        if shares_history(&state) {
+            state
+                .replicas
+                .insert(site.to_owned(), ReplicaProgress { offset, reported_at: Instant::now() });
+            state = self.wait_until(state, POLL_INTERVAL, |state| state.end_offset() > offset);
         }
-        require(shared(&s), "the standby has diverged")?;
-        Ok(json!(s.log[(offset / RECORD) as usize..]))
+        require(shares_history(&state), "the standby has diverged")?;
+        Ok(json!(state.log[(offset / RECORD_BYTES) as usize..]))
     }
 
-    fn follow(&self, mut s: Locked<'_>, site: &str, address: &str) -> Result<()> {
-        require(!s.primary, "this copy is the primary")?;
-        (s.upstream, s.streaming) = (Some((site.to_owned(), parse(address)?)), false);
-        let s = self.wait(s, PATIENCE / 2, |s| s.streaming);
-        require(s.streaming, &format!("it receives no log from {site}"))
+    fn follow_upstream(&self, mut state: StateGuard<'_>, site: &str, address: &str) -> Result<()> {
+        require(!state.is_primary, "this copy is the primary")?;
+        state.upstream = Some(Upstream { site: site.to_owned(), address: parse_field(address)? });
+        state.is_streaming = false;
+        let state = self.wait_until(state, PEER_TIMEOUT / 2, |state| state.is_streaming);
+        require(state.is_streaming, &format!("this copy receives no log from {site}"))
     }
 
     /// Fetches the log until the connection fails, or the driver changes the standby.
     fn replicate(&self) -> Result<()> {
-        let place = |s: &State| (s.upstream.clone(), s.timeline(), s.offset());
-        let (upstream, ..) =
-            place(&self.wait(self.lock(), Duration::MAX, |s| s.upstream.is_some()));
-        let Some((_, address)) = upstream else { return Ok(()) };
-        let mut primary = Connection::open(address, PATIENCE)?;
+        let position =
+            |state: &StoreState| (state.upstream.clone(), state.timeline(), state.end_offset());
+        let (upstream, ..) = position(
+            &self.wait_until(self.lock(), Duration::MAX, |state| state.upstream.is_some()),
+        );
+        let Some(Upstream { address, .. }) = upstream else { return Ok(()) };
+        let mut primary = StoreClient::connect(address, PEER_TIMEOUT)?;
         loop {
-            let (_, timeline, offset) = place(&self.lock());
-            let records = primary.ask(&format!("fetch {} {timeline} {offset}", self.site))?;
-            let mut s = self.lock();
-            // After `detach`, the agent takes the position as final. So a late answer is dropped.
-            require(place(&s) == (upstream.clone(), timeline, offset), "the standby has changed")?;
-            self.append(&mut s, &serde_json::from_value::<Vec<Record>>(records)?)?;
-            s.streaming = true;
-            self.changed.notify_all();
+            let (_, timeline, offset) = position(&self.lock());
+            let records =
+                primary.send_request(&format!("fetch {} {timeline} {offset}", self.site))?;
+            let mut state = self.lock();
+            // After `detach`, the agent treats the position as final, so drop a late response.
+            require(
+                position(&state) == (upstream.clone(), timeline, offset),
+                "the standby has changed",
+            )?;
+            self.append(&mut state, &serde_json::from_value::<Vec<Record>>(records)?)?;
+            state.is_streaming = true;
+            self.state_changed.notify_all();
         }
     }
 
     /// D7: saves the records beyond the offset, and only then removes them.
-    fn rewind(&self, mut s: Locked<'_>, site: &str, address: &str, offset: u64) -> Result<Value> {
-        require(!s.primary && offset <= s.offset(), "this copy cannot go back to that offset")?;
-        let (kept, own) = s.log.split_at((offset / RECORD) as usize);
-        let (kept, transactions) = (kept.len(), own.iter().filter(|record| record.1 > 0).count());
-        let saved = format!("{}.saved-{}-{}", self.path, s.timeline(), s.offset());
-        File::options().create(true).append(true).open(&saved)?.write_all(lines(own).as_bytes())?;
-        self.file.set_len(offset)?;
-        s.log.truncate(kept);
-        self.follow(s, site, address)?;
+    fn rewind(
+        &self,
+        mut state: StateGuard<'_>,
+        site: &str,
+        address: &str,
+        offset: u64,
+    ) -> Result<Value> {
+        require(
+            !state.is_primary && offset <= state.end_offset(),
+            "this copy cannot go back to that offset",
+        )?;
+        let (kept, diverged) = state.log.split_at((offset / RECORD_BYTES) as usize);
+        let (kept, transactions) =
+            (kept.len(), diverged.iter().filter(|record| record.1 > 0).count());
+        let saved = format!("{}.saved-{}-{}", self.log_path, state.timeline(), state.end_offset());
+        File::options()
+            .create(true)
+            .append(true)
+            .open(&saved)?
+            .write_all(format_records(diverged).as_bytes())?;
+        self.log_file.set_len(offset)?;
+        state.log.truncate(kept);
+        self.follow_upstream(state, site, address)?;
         Ok(json!({"saved": saved, "transactions": transactions}))
     }
 }

@@ -1,15 +1,16 @@
-//! The cells that fail today. The change that removes a cause also removes its entries.
+//! Combinations of setup and event that are known to exceed their budget. Remove an entry together
+//! with its cause.
 
 use std::fmt;
 
-use super::cost::{Budget, Cost, Violation};
-use super::events::{Event, RECOVERY, RESTART, SLOW_RESTART};
+use super::cost::{EventBudget, EventCost, Violation};
+use super::events::{Event, RECOVERY_BUDGET, RESTART_BUDGET, SLOW_RESTART_BUDGET};
 
 struct KnownFault {
     setups: &'static [&'static str],
     events: &'static [&'static str],
-    /// A higher cost still fails the cell.
-    ceiling: Budget,
+    /// A higher cost still fails the test.
+    max_cost: EventBudget,
     cause: &'static str,
 }
 
@@ -17,25 +18,25 @@ const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         setups: &["single", "stack", "nodes", "database"],
         events: &["frozen-disk"],
-        ceiling: SLOW_RESTART,
+        max_cost: SLOW_RESTART_BUDGET,
         cause: "the renewal of a lease waits for the disk",
     },
     KnownFault {
         setups: &["database"],
         events: &["reboot-others", "reboot-holder"],
-        ceiling: Budget { command_may_fail: true, ..RESTART },
+        max_cost: EventBudget { command_may_fail: true, ..RESTART_BUDGET },
         cause: "nothing stops a standby server, so it can block the shutdown for 90 s",
     },
     KnownFault {
         setups: &["nodes"],
         events: &["reload-network"],
-        ceiling: RECOVERY,
+        max_cost: RECOVERY_BUDGET,
         cause: "networkd removes the service address, and only the next monitor repairs it",
     },
     KnownFault {
         setups: &["nodes"],
         events: &["brief-partition"],
-        ceiling: Budget { resets: 1, ..RECOVERY },
+        max_cost: EventBudget { machine_resets: 1, ..RECOVERY_BUDGET },
         cause: "the ring's timeout is shorter than the lease's blip budget",
     },
 ];
@@ -43,8 +44,8 @@ const KNOWN_FAULTS: &[KnownFault] = &[
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Passed,
-    /// Some faults depend on timing, so this is reported but is no failure.
-    PassedThoughListed,
+    /// A known fault did not occur. This is only reported, because some faults depend on timing.
+    UnexpectedPass,
     KnownFault {
         violations: Vec<Violation>,
         cause: &'static str,
@@ -52,13 +53,13 @@ pub(super) enum Verdict {
     Failed(Vec<Violation>),
 }
 
-pub(super) fn judge(setup: &str, event: &Event, cost: &Cost) -> Verdict {
+pub(super) fn evaluate_cost(setup: &str, event: &Event, cost: &EventCost) -> Verdict {
     let violations = cost.violations(&event.budget);
     match KNOWN_FAULTS.iter().find(|f| f.setups.contains(&setup) && f.events.contains(&event.name))
     {
         None if violations.is_empty() => Verdict::Passed,
-        Some(_) if violations.is_empty() => Verdict::PassedThoughListed,
-        Some(fault) if cost.violations(&fault.ceiling).is_empty() => {
+        Some(_) if violations.is_empty() => Verdict::UnexpectedPass,
+        Some(fault) if cost.violations(&fault.max_cost).is_empty() => {
             Verdict::KnownFault { violations, cause: fault.cause }
         }
         _ => Verdict::Failed(violations),
@@ -69,7 +70,7 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Passed => write!(f, "ok"),
-            Self::PassedThoughListed => write!(f, "ok, BUT LISTED as a known fault"),
+            Self::UnexpectedPass => write!(f, "ok, BUT LISTED as a known fault"),
             Self::KnownFault { violations, cause } => write!(f, "known {violations:?}: {cause}"),
             Self::Failed(violations) => write!(f, "FAILED {violations:?}"),
         }
@@ -82,23 +83,29 @@ mod tests {
     use crate::day::{EVENTS, SETUPS};
 
     #[test]
-    fn each_entry_names_real_cells_and_excuses_nothing_above_its_ceiling() {
-        for KnownFault { setups, events, ceiling, .. } in KNOWN_FAULTS {
+    fn known_faults_name_real_events_and_fail_above_max_cost() {
+        for KnownFault { setups, events, max_cost, .. } in KNOWN_FAULTS {
             for (setup, event) in setups.iter().flat_map(|s| events.iter().map(move |e| (*s, *e))) {
                 assert!(SETUPS.iter().any(|known| known.name == setup), "{setup}");
                 let event = EVENTS.iter().find(|known| known.name == event).expect(event);
-                assert_eq!(judge(setup, event, &Cost::default()), Verdict::PassedThoughListed);
-                let worse = Cost { outage: ceiling.outage * 2, ..Cost::default() };
-                assert_eq!(judge(setup, event, &worse), Verdict::Failed(vec![Violation::Outage]));
+                assert_eq!(
+                    evaluate_cost(setup, event, &EventCost::default()),
+                    Verdict::UnexpectedPass
+                );
+                let worse = EventCost { outage: max_cost.outage * 2, ..EventCost::default() };
+                assert_eq!(
+                    evaluate_cost(setup, event, &worse),
+                    Verdict::Failed(vec![Violation::Outage])
+                );
             }
         }
     }
 
     #[test]
-    fn no_event_has_a_budget_for_harm() {
+    fn no_budget_allows_overlap_reset_or_failed_command() {
         for Event { name, budget, .. } in EVENTS {
             assert_eq!(
-                (budget.overlap, budget.resets, budget.command_may_fail),
+                (budget.overlap, budget.machine_resets, budget.command_may_fail),
                 (None, 0, false),
                 "{name}"
             );

@@ -1,4 +1,5 @@
-//! The ordinary day: plays `events` on `setups`, while a `witness` measures their `cost`.
+//! The "ordinary day" test: runs routine operational events on documented setups, and measures
+//! their impact on the service.
 
 mod cost;
 mod events;
@@ -16,14 +17,14 @@ use self::events::{EVENTS, Event};
 use self::known_faults::Verdict;
 use self::setups::{Cluster, SETUPS, Setup};
 use self::witness::Witness;
-use crate::lookup;
-use crate::machine::{Init, script};
+use crate::find_by_name;
+use crate::machine::{InitSystem, script_path};
 use crate::page::Page;
-use crate::sandbox::Paths;
+use crate::sandbox::ScenarioPaths;
 use crate::testbed::Testbed;
 
-/// The number of random events that follow the table if there is a seed.
-const RANDOM_EVENTS: usize = 25;
+/// Applies only with `--seed`. These events follow the selected ones.
+const RANDOM_EVENT_COUNT: usize = 25;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -40,50 +41,55 @@ pub(crate) struct Options {
 impl Options {
     /// Validates the options, and returns the selected set-ups.
     pub(crate) fn setup_names(&self) -> Result<Vec<&'static str>> {
-        self.schedule()?;
-        Ok(select(SETUPS, &self.setups, |s| s.name)?.iter().map(|s| s.name).collect())
+        self.build_schedule()?;
+        Ok(select_by_name(SETUPS, &self.setups, |s| s.name)?.iter().map(|s| s.name).collect())
     }
 
-    fn schedule(&self) -> Result<Vec<&'static Event>> {
-        let selected = select(EVENTS, &self.events, |event| event.name)?;
+    fn build_schedule(&self) -> Result<Vec<&'static Event>> {
+        let selected = select_by_name(EVENTS, &self.events, |event| event.name)?;
         let mut schedule = selected.clone();
         if let Some(mut random) = self.seed.map(Random::new) {
-            schedule.extend((0..RANDOM_EVENTS).map(|_| random.pick(&selected)));
+            schedule.extend((0..RANDOM_EVENT_COUNT).map(|_| random.pick(&selected)));
         }
         Ok(schedule)
     }
 }
 
-fn select<'a, T>(table: &'a [T], names: &[String], name_of: fn(&T) -> &str) -> Result<Vec<&'a T>> {
+fn select_by_name<'a, T>(
+    table: &'a [T],
+    names: &[String],
+    name_of: fn(&T) -> &str,
+) -> Result<Vec<&'a T>> {
     if names.is_empty() {
         return Ok(table.iter().collect());
     }
-    names.iter().map(|name| lookup(table, name, name_of)).collect()
+    names.iter().map(|name| find_by_name(table, name, name_of)).collect()
 }
 
-/// Follows the page of the set-up `name` up to its teardown, then plays and judges the events.
-pub(crate) fn play(paths: &Paths, name: &str, options: &Options) -> Result<()> {
-    let setup: &Setup = lookup(SETUPS, name, |setup| setup.name)?;
-    let mut page = Page::load(&[setup.page])?;
+/// Builds the setup `name` from its documentation page, without the teardown, then runs the events.
+/// Fails if an event exceeds its budget.
+pub(crate) fn run_setup(paths: &ScenarioPaths, name: &str, options: &Options) -> Result<()> {
+    let setup: &Setup = find_by_name(SETUPS, name, |setup| setup.name)?;
+    let mut page = Page::load(&[setup.page_path])?;
     let teardown = page.blocks.iter().position(|block| block.commands.contains("tickets revoke"));
     page.blocks.truncate(teardown.unwrap_or(usize::MAX));
-    let testbed = Testbed::boot(paths, &page, Init::Systemd)?;
+    let testbed = Testbed::boot(paths, &page, InitSystem::Systemd)?;
     let cluster = Cluster::new(setup, &testbed)?;
-    let preparation = fs::read_to_string(script(setup.service.prepare_script()))?;
+    let preparation = fs::read_to_string(script_path(setup.service.setup_script_name()))?;
     for server in &cluster.servers {
-        server.query(&preparation)?;
+        server.run_shell(&preparation)?;
     }
-    testbed.follow(&page)?;
+    testbed.run_page(&page)?;
     testbed.power_on()?;
 
     Witness::observe(&cluster, |witness| {
         let mut failures = Vec::new();
         witness.wait_for_recovery().context("after the page")?;
-        for event in options.schedule()? {
-            eprintln!("== {}, {}", event.name, cluster.servers[0].query("date +%T")?.trim());
-            let cost = witness.measure(|holder| (event.action)(&cluster, holder));
+        for event in options.build_schedule()? {
+            eprintln!("== {}, {}", event.name, cluster.servers[0].run_shell("date +%T")?.trim());
+            let cost = witness.measure_cost(|holder| (event.action)(&cluster, holder));
             let cost = cost.with_context(|| format!("after {}", event.name))?;
-            let verdict = known_faults::judge(name, event, &cost);
+            let verdict = known_faults::evaluate_cost(name, event, &cost);
             println!("{name:<9} {:<16} {cost}: {verdict}", event.name);
             if let Verdict::Failed(_) = verdict {
                 failures.push(format!("{}: {cost}: {verdict}", event.name));

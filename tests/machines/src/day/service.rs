@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two requests of a witness, and so the resolution of its figures.
+/// Also the resolution of the witness's measurements.
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -19,21 +19,21 @@ pub(super) enum Service {
 }
 
 impl Service {
-    pub(super) fn prepare_script(self) -> &'static str {
+    pub(super) fn setup_script_name(self) -> &'static str {
         match self {
             Self::Nginx => "nginx.sh",
             Self::Postgresql => "postgresql.sh",
         }
     }
 
-    pub(super) fn package(self) -> &'static str {
+    pub(super) fn package_name(self) -> &'static str {
         match self {
             Self::Nginx => "nginx",
             Self::Postgresql => "postgresql-17",
         }
     }
 
-    pub(super) fn process(self) -> &'static str {
+    pub(super) fn process_name(self) -> &'static str {
         match self {
             Self::Nginx => "nginx",
             Self::Postgresql => "postgres",
@@ -41,7 +41,7 @@ impl Service {
     }
 
     /// A pattern for the title of a process that a clean shutdown needs.
-    pub(super) fn shutdown_process(self) -> &'static str {
+    pub(super) fn shutdown_process_pattern(self) -> &'static str {
         match self {
             Self::Nginx => "nginx: master",
             Self::Postgresql => "postgres: .*checkpointer",
@@ -49,7 +49,7 @@ impl Service {
     }
 
     /// Begins requests that make the server send heartbeats for `duration`, even while it drains.
-    pub(super) fn begin_requests(
+    pub(super) fn start_slow_requests(
         self,
         address: Ipv4Addr,
         duration: Duration,
@@ -62,11 +62,11 @@ impl Service {
                     stream.write_all(b"GET /heartbeat HTTP/1.0\r\n")?;
                     Ok(stream)
                 };
-                Ok(PendingRequests::Headers((0..count).map(begin).collect::<Result<_>>()?))
+                Ok(PendingRequests::PartialHttp((0..count).map(begin).collect::<Result<_>>()?))
             }
             Self::Postgresql => {
                 let mut client = Client::new(self, address);
-                client.sql("begin; insert into writes values (0)")?;
+                client.sql_query("begin; insert into writes values (0)")?;
                 Ok(PendingRequests::Transaction { client, statements: count })
             }
         }
@@ -76,7 +76,7 @@ impl Service {
 /// The unfinished work of a busy client.
 pub(super) enum PendingRequests {
     /// HTTP requests that lack their last line.
-    Headers(Vec<TcpStream>),
+    PartialHttp(Vec<TcpStream>),
     Transaction {
         client: Client,
         statements: usize,
@@ -87,7 +87,7 @@ impl PendingRequests {
     /// Completes the work slowly. It ignores errors, because a stop may abort the requests.
     pub(super) fn finish(self) {
         match self {
-            Self::Headers(streams) => {
+            Self::PartialHttp(streams) => {
                 for mut stream in streams {
                     std::thread::sleep(REQUEST_INTERVAL);
                     let _ = stream.write_all(b"\r\n");
@@ -103,47 +103,50 @@ impl PendingRequests {
     }
 }
 
-/// A client of one address. It connects again after an error.
+/// Reconnects after an error.
 pub(super) struct Client {
     service: Service,
     address: Ipv4Addr,
-    session: Option<TcpStream>,
+    sql_session: Option<TcpStream>,
 }
 
 impl Client {
     pub(super) fn new(service: Service, address: Ipv4Addr) -> Self {
-        Self { service, address, session: None }
+        Self { service, address, sql_session: None }
     }
 
     /// Succeeds only if the service has acknowledged the write.
     pub(super) fn write(&mut self, id: u64) -> Result<()> {
         match self.service {
-            Service::Nginx => self.http(&format!("PUT /{id}")).map(drop),
-            Service::Postgresql => self.sql(&format!("insert into writes values ({id})")).map(drop),
+            Service::Nginx => self.http_request(&format!("PUT /{id}")).map(drop),
+            Service::Postgresql => {
+                self.sql_query(&format!("insert into writes values ({id})")).map(drop)
+            }
         }
     }
 
     pub(super) fn stored_ids(&mut self) -> Result<BTreeSet<u64>> {
         Ok(match self.service {
             Service::Nginx => {
-                let files: Vec<serde_json::Value> = serde_json::from_str(&self.http("GET /")?)?;
+                let files: Vec<serde_json::Value> =
+                    serde_json::from_str(&self.http_request("GET /")?)?;
                 files.iter().filter_map(|file| file["name"].as_str()?.parse().ok()).collect()
             }
             Service::Postgresql => {
-                self.sql("table writes")?.iter().filter_map(|id| id.parse().ok()).collect()
+                self.sql_query("table writes")?.iter().filter_map(|id| id.parse().ok()).collect()
             }
         })
     }
 
-    /// Makes an active server write to the witness.
+    /// An active server reacts by sending a heartbeat to the witness.
     pub(super) fn request_heartbeat(&mut self) -> Result<()> {
         match self.service {
-            Service::Nginx => self.http("GET /heartbeat").map(drop),
-            Service::Postgresql => self.sql("select heartbeat()").map(drop),
+            Service::Nginx => self.http_request("GET /heartbeat").map(drop),
+            Service::Postgresql => self.sql_query("select heartbeat()").map(drop),
         }
     }
 
-    fn http(&self, request: &str) -> Result<String> {
+    fn http_request(&self, request: &str) -> Result<String> {
         let (mut stream, mut response) = (connect(self.address, 80)?, String::new());
         stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
         stream.read_to_string(&mut response)?;
@@ -152,16 +155,16 @@ impl Client {
         Ok(body.to_owned())
     }
 
-    fn sql(&mut self, query: &str) -> Result<Vec<String>> {
-        let mut stream = if let Some(stream) = self.session.take() {
+    fn sql_query(&mut self, query: &str) -> Result<Vec<String>> {
+        let mut stream = if let Some(stream) = self.sql_session.take() {
             stream
         } else {
             let mut stream = connect(self.address, 5432)?;
-            exchange(&mut stream, b"", b"\0\x03\0\0user\0postgres\0")?;
+            postgres_round_trip(&mut stream, b"", b"\0\x03\0\0user\0postgres\0")?;
             stream
         };
-        let rows = exchange(&mut stream, b"Q", query.as_bytes())?;
-        self.session = Some(stream);
+        let rows = postgres_round_trip(&mut stream, b"Q", query.as_bytes())?;
+        self.sql_session = Some(stream);
         Ok(rows)
     }
 }
@@ -173,7 +176,7 @@ fn connect(address: Ipv4Addr, port: u16) -> Result<TcpStream> {
 }
 
 /// Sends one message of PostgreSQL's protocol 3.0, and returns the rows of a one-column result.
-fn exchange(stream: &mut TcpStream, tag: &[u8], payload: &[u8]) -> Result<Vec<String>> {
+fn postgres_round_trip(stream: &mut TcpStream, tag: &[u8], payload: &[u8]) -> Result<Vec<String>> {
     let length = (payload.len() as u32 + 5).to_be_bytes();
     stream.write_all(&[tag, &length, payload, b"\0"].concat())?;
     let mut rows = Vec::new();

@@ -1,4 +1,4 @@
-//! The clusters on which the day is played.
+//! The cluster setups on which the events run.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -13,44 +13,57 @@ use crate::testbed::Testbed;
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 const SERVICE_ADDRESS: Option<Ipv4Addr> = Some(Ipv4Addr::new(10, 0, 0, 100));
 
-pub(super) struct Setup {
-    pub(super) name: &'static str,
-    /// The page that builds the cluster.
-    pub(super) page: &'static str,
-    pub(super) service: Service,
-    pub(super) ticket: &'static str,
-    /// Each site with its machines.
-    sites: [(&'static str, &'static [&'static str]); 2],
-    /// Without an address that follows the ticket, the client tries each server.
-    address: Option<Ipv4Addr>,
+struct SiteLayout {
+    name: &'static str,
+    machines: &'static [&'static str],
 }
 
-const SINGLE: Setup = Setup {
+impl SiteLayout {
+    const fn new(name: &'static str, machines: &'static [&'static str]) -> Self {
+        Self { name, machines }
+    }
+}
+
+pub(super) struct Setup {
+    pub(super) name: &'static str,
+    /// The Markdown page whose commands build the cluster.
+    pub(super) page_path: &'static str,
+    pub(super) service: Service,
+    pub(super) ticket: &'static str,
+    sites: [SiteLayout; 2],
+    /// Without an address that follows the ticket, the client tries each server.
+    service_address: Option<Ipv4Addr>,
+}
+
+const SINGLE_NODE_SETUP: Setup = Setup {
     name: "single",
-    page: "docs/tutorial.md",
+    page_path: "docs/tutorial.md",
     service: Service::Nginx,
     ticket: "web",
-    sites: [("paris", &["paris"]), ("london", &["london"])],
-    address: SERVICE_ADDRESS,
+    sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("london", &["london"])],
+    service_address: SERVICE_ADDRESS,
 };
 
 pub(super) const SETUPS: &[Setup] = &[
     Setup {
         name: "nodes",
-        page: "docs/tutorial-nodes.md",
-        sites: [("paris", &["p1", "p2", "p3"]), ("london", &["l1", "l2", "l3"])],
-        ..SINGLE
+        page_path: "docs/tutorial-nodes.md",
+        sites: [
+            SiteLayout::new("paris", &["p1", "p2", "p3"]),
+            SiteLayout::new("london", &["l1", "l2", "l3"]),
+        ],
+        ..SINGLE_NODE_SETUP
     },
     Setup {
         name: "database",
-        page: "docs/postgresql.md",
+        page_path: "docs/postgresql.md",
         service: Service::Postgresql,
         ticket: "orders",
-        sites: [("paris", &["paris"]), ("rome", &["rome"])],
-        address: None,
+        sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("rome", &["rome"])],
+        service_address: None,
     },
-    SINGLE,
-    Setup { name: "stack", page: "tests/machines/pages/stack.md", ..SINGLE },
+    SINGLE_NODE_SETUP,
+    Setup { name: "stack", page_path: "tests/machines/pages/stack.md", ..SINGLE_NODE_SETUP },
 ];
 
 /// A set-up on its running machines.
@@ -63,27 +76,29 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) fn new(setup: &'a Setup, testbed: &'a Testbed) -> Result<Self> {
-        let servers = setup.sites.iter().flat_map(|site| site.1).map(|name| testbed.machine(name));
+        let servers =
+            setup.sites.iter().flat_map(|site| site.machines).map(|name| testbed.machine(name));
         Ok(Self { setup, machines: &testbed.machines, servers: servers.collect::<Result<_>>()? })
     }
 
     pub(super) fn client_addresses(&self) -> Vec<Ipv4Addr> {
-        match self.setup.address {
+        match self.setup.service_address {
             Some(address) => vec![address],
             None => self.servers.iter().map(|server| server.address).collect(),
         }
     }
 
     pub(super) fn other_site(&self, machine: &Machine) -> Result<&'static str> {
-        let other = self.setup.sites.iter().find(|site| !site.1.contains(&machine.name.as_str()));
-        Ok(other.context("the machine belongs to both sites")?.0)
+        let other =
+            self.setup.sites.iter().find(|site| !site.machines.contains(&machine.name.as_str()));
+        Ok(other.context("the machine belongs to both sites")?.name)
     }
 
     /// The client's ARP cache would hide a second machine with the service address.
-    pub(super) fn check_address(&self, holder: &Machine) -> Result<()> {
-        let Some(address) = self.setup.address else { return Ok(()) };
+    pub(super) fn ensure_standbys_lack_address(&self, holder: &Machine) -> Result<()> {
+        let Some(address) = self.setup.service_address else { return Ok(()) };
         for server in self.servers.iter().filter(|server| server.name != holder.name) {
-            let found = server.query(&format!("ip -oneline address show to {address}"))?;
+            let found = server.run_shell(&format!("ip -oneline address show to {address}"))?;
             ensure!(found.is_empty(), "the standby {} has the address {address}", server.name);
         }
         Ok(())
@@ -91,9 +106,11 @@ impl<'a> Cluster<'a> {
 
     /// Waits until the status of each server is `ok`.
     pub(super) fn wait_for_health(&self) -> Result<()> {
-        let wait = Wait::new("the status ok", RECOVERY_TIMEOUT).every(Duration::from_millis(500));
-        let check = |server: &&Machine| server.query("tierce status --check").map(drop);
-        let status = || self.servers[0].query("tierce status").unwrap_or_else(|e| format!("{e:#}"));
-        Ok(wait.diagnostics(status).try_until(|| self.servers.iter().try_for_each(check))?)
+        let wait =
+            Wait::new("the status ok", RECOVERY_TIMEOUT).with_interval(Duration::from_millis(500));
+        let check = |server: &&Machine| server.run_shell("tierce status --check").map(drop);
+        let status =
+            || self.servers[0].run_shell("tierce status").unwrap_or_else(|e| format!("{e:#}"));
+        Ok(wait.with_diagnostics(status).try_until(|| self.servers.iter().try_for_each(check))?)
     }
 }

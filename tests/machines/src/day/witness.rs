@@ -11,24 +11,24 @@ use anyhow::{Context as _, Result};
 use tierce_api::control::StatusView;
 use tierce_tests::wait::Wait;
 
-use super::cost::{Cost, Instance, STATUS_INTERVAL, Timeline};
+use super::cost::{EventCost, STATUS_INTERVAL, ServiceInstance, Timeline};
 use super::service::{Client, REQUEST_INTERVAL};
 use super::setups::{Cluster, RECOVERY_TIMEOUT};
 use crate::machine::Machine;
 
-/// The scripts that prepare the services have this address too.
-const HEARTBEAT_SINK: &str = "10.0.1.254:514";
+/// Must match the address in the services' setup scripts.
+const HEARTBEAT_SINK_ADDR: &str = "10.0.1.254:514";
 /// An event ends when the healthy cluster has acknowledged this many further writes.
 const WRITES_AFTER_RECOVERY: usize = 15;
 
 pub(super) struct Witness<'a> {
     cluster: &'a Cluster<'a>,
-    records: Mutex<Records>,
+    observations: Mutex<Observations>,
     stopped: AtomicBool,
 }
 
 #[derive(Default)]
-struct Records {
+struct Observations {
     timeline: Timeline,
     /// All acknowledged writes that were not yet reported as lost.
     acknowledged_ids: BTreeSet<u64>,
@@ -44,14 +44,15 @@ impl Drop for StopOnDrop<'_> {
 }
 
 impl<'a> Witness<'a> {
-    /// Observes `cluster` while `play` runs.
+    /// Observes `cluster` from background threads while `scenario` runs.
     pub(super) fn observe(
         cluster: &'a Cluster<'a>,
-        play: impl FnOnce(&Self) -> Result<()>,
+        scenario: impl FnOnce(&Self) -> Result<()>,
     ) -> Result<()> {
-        let sink = UdpSocket::bind(HEARTBEAT_SINK)?;
+        let sink = UdpSocket::bind(HEARTBEAT_SINK_ADDR)?;
         sink.set_read_timeout(Some(REQUEST_INTERVAL))?;
-        let witness = &Self { cluster, records: Mutex::default(), stopped: AtomicBool::new(false) };
+        let witness =
+            &Self { cluster, observations: Mutex::default(), stopped: AtomicBool::new(false) };
         scope(|scope| {
             let _stop = StopOnDrop(&witness.stopped);
             scope.spawn(|| witness.send_writes());
@@ -60,52 +61,66 @@ impl<'a> Witness<'a> {
             for server in &cluster.servers {
                 let mut client = witness.direct_client(server);
                 scope.spawn(move || {
-                    witness.repeat(REQUEST_INTERVAL, || drop(client.request_heartbeat()));
+                    witness.repeat_until_stopped(REQUEST_INTERVAL, || {
+                        drop(client.request_heartbeat());
+                    });
                 });
             }
-            play(witness)
+            scenario(witness)
         })
     }
 
     /// Runs `action` with the machine that serves. Fails if the cluster does not recover from it.
-    pub(super) fn measure(&self, action: impl FnOnce(&Machine) -> Result<()>) -> Result<Cost> {
+    pub(super) fn measure_cost(
+        &self,
+        action: impl FnOnce(&Machine) -> Result<()>,
+    ) -> Result<EventCost> {
         let count_resets = || self.cluster.machines.iter().map(Machine::reset_count).sum::<usize>();
         let resets_before = count_resets();
-        self.records().timeline.restart();
-        let result = action(self.holder()?).inspect_err(|error| eprintln!("{error:#}"));
-        self.wait_for_recovery().with_context(|| self.records().timeline.cost())?;
-        self.cluster.check_address(self.holder()?)?;
+        self.lock_observations().timeline.start_next_event();
+        let result = action(self.active_machine()?).inspect_err(|error| eprintln!("{error:#}"));
+        self.wait_for_recovery()
+            .with_context(|| self.lock_observations().timeline.compute_cost())?;
+        self.cluster.ensure_standbys_lack_address(self.active_machine()?)?;
         let lost_writes = self.count_lost_writes()?;
         let (resets, command_failed) = (count_resets() - resets_before, result.is_err());
-        Ok(Cost { lost_writes, resets, command_failed, ..self.records().timeline.cost() })
+        Ok(EventCost {
+            lost_writes,
+            machine_resets: resets,
+            command_failed,
+            ..self.lock_observations().timeline.compute_cost()
+        })
     }
 
     pub(super) fn wait_for_recovery(&self) -> Result<()> {
         self.cluster.wait_for_health()?;
-        let count = || self.records().timeline.acknowledgements.len();
+        let count = || self.lock_observations().timeline.write_ack_times.len();
         let target = count() + WRITES_AFTER_RECOVERY;
-        let wait = Wait::new("acknowledged writes", RECOVERY_TIMEOUT).every(REQUEST_INTERVAL);
+        let wait =
+            Wait::new("acknowledged writes", RECOVERY_TIMEOUT).with_interval(REQUEST_INTERVAL);
         wait.try_until(|| count() >= target)?;
-        let is_alone = || self.records().timeline.has_one_sender(WRITES_AFTER_RECOVERY);
-        Wait::new("a single active machine", RECOVERY_TIMEOUT).try_until(is_alone)?;
-        let has_verdict = || !self.records().timeline.verdicts.is_empty();
+        let has_single_sender =
+            || self.lock_observations().timeline.has_single_heartbeat_sender(WRITES_AFTER_RECOVERY);
+        Wait::new("a single active machine", RECOVERY_TIMEOUT).try_until(has_single_sender)?;
+        let has_verdict = || !self.lock_observations().timeline.health_samples.is_empty();
         Wait::new("a readable status", RECOVERY_TIMEOUT).try_until(has_verdict)?;
         // The first status may have been older than the event.
         self.cluster.wait_for_health()
     }
 
-    fn holder(&self) -> Result<&'a Machine> {
-        let sender = self.records().timeline.heartbeats.last().map(|(_, instance)| instance.host);
+    fn active_machine(&self) -> Result<&'a Machine> {
+        let sender =
+            self.lock_observations().timeline.heartbeats.last().map(|(_, instance)| instance.host);
         let mut servers = self.cluster.servers.iter().copied();
         servers.find(|s| sender == Some(s.witness_address().into())).context("no heartbeat arrives")
     }
 
     fn count_lost_writes(&self) -> Result<usize> {
-        let expected = self.records().acknowledged_ids.clone();
+        let expected = self.lock_observations().acknowledged_ids.clone();
         let stored = Wait::new("the list of writes", RECOVERY_TIMEOUT)
-            .try_until(|| self.direct_client(self.holder()?).stored_ids())?;
+            .try_until(|| self.direct_client(self.active_machine()?).stored_ids())?;
         let lost = &expected - &stored;
-        self.records().acknowledged_ids.retain(|id| !lost.contains(id));
+        self.lock_observations().acknowledged_ids.retain(|id| !lost.contains(id));
         Ok(lost.len())
     }
 
@@ -113,12 +128,12 @@ impl<'a> Witness<'a> {
         let (service, addresses) = (self.cluster.setup.service, self.cluster.client_addresses());
         let mut clients: Vec<_> = addresses.into_iter().map(|a| Client::new(service, a)).collect();
         let mut id = 0;
-        self.repeat(REQUEST_INTERVAL, || {
+        self.repeat_until_stopped(REQUEST_INTERVAL, || {
             id += 1;
             if clients[0].write(id).is_ok() {
-                let mut records = self.records();
-                records.acknowledged_ids.insert(id);
-                records.timeline.acknowledgements.push(Instant::now());
+                let mut observations = self.lock_observations();
+                observations.acknowledged_ids.insert(id);
+                observations.timeline.write_ack_times.push(Instant::now());
             } else {
                 clients.rotate_left(1);
             }
@@ -127,30 +142,33 @@ impl<'a> Witness<'a> {
 
     fn receive_heartbeats(&self, sink: &UdpSocket) {
         let mut buffer = [0; 256];
-        self.repeat(Duration::ZERO, || {
+        self.repeat_until_stopped(Duration::ZERO, || {
             let Ok((length, sender)) = sink.recv_from(&mut buffer) else { return };
             let text = String::from_utf8_lossy(&buffer[..length]);
             let Some(id) = text.split_whitespace().last() else { return };
-            let instance = Instance { host: sender.ip(), id: id.to_owned() };
-            self.records().timeline.heartbeats.push((Instant::now(), instance));
+            let instance = ServiceInstance { host: sender.ip(), id: id.to_owned() };
+            self.lock_observations().timeline.heartbeats.push((Instant::now(), instance));
         });
     }
 
     fn sample_status(&self) {
         let mut servers = self.cluster.servers.clone();
-        self.repeat(STATUS_INTERVAL, || {
+        self.repeat_until_stopped(STATUS_INTERVAL, || {
             servers.rotate_left(1);
-            let json = servers[0].query("timeout 1 tierce status -o json 2>/dev/null || true");
+            let json = servers[0].run_shell("timeout 1 tierce status -o json 2>/dev/null || true");
             if let Ok(status) = serde_json::from_str::<StatusView>(&json.unwrap_or_default()) {
-                self.records().timeline.verdicts.push((Instant::now(), status.verdict));
+                self.lock_observations()
+                    .timeline
+                    .health_samples
+                    .push((Instant::now(), status.health));
             }
         });
     }
 
-    fn repeat(&self, pause: Duration, mut step: impl FnMut()) {
+    fn repeat_until_stopped(&self, interval: Duration, mut step: impl FnMut()) {
         while !self.stopped.load(Ordering::Relaxed) {
             step();
-            sleep(pause);
+            sleep(interval);
         }
     }
 
@@ -158,7 +176,7 @@ impl<'a> Witness<'a> {
         Client::new(self.cluster.setup.service, server.witness_address())
     }
 
-    fn records(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().expect("no observer has panicked")
+    fn lock_observations(&self) -> MutexGuard<'_, Observations> {
+        self.observations.lock().expect("no observer has panicked")
     }
 }

@@ -1,4 +1,4 @@
-//! The properties, and the run of one scope.
+//! The properties of the ticket model, and the checker driver that all models share.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -9,248 +9,256 @@ use stateright::{Checker, HasDiscoveries, Model, Property};
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::quorum;
 
-use crate::action::{self, Act};
-use crate::clock::holder;
-use crate::heal;
+use crate::action::{self, Action};
+use crate::clock::holder_time;
+use crate::liveness;
 use crate::mutant::Mutant;
 use crate::scope::Scope;
-use crate::story;
-use crate::world::{Sign, World};
+use crate::trace;
+use crate::world::{CoverageEvent, World};
 
-/// Of so many states one is healed to see that the ticket finds a holder.
-const HEAL_ONE_OF: u64 = 97;
+/// Liveness is expensive to check, so only one state in this many is tested.
+const LIVENESS_SAMPLE_INTERVAL: u64 = 97;
 
-/// A scope under the checker.
 #[derive(Clone, Debug)]
-pub struct Checked {
-    /// Which.
+pub struct TicketModel {
     pub scope: Scope,
-    /// With which mutant.
     pub mutant: Option<Mutant>,
 }
 
-impl Model for Checked {
+impl Model for TicketModel {
     type State = World;
-    type Action = Act;
+    type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        self.scope.beginnings(self.mutant)
+        self.scope.initial_states(self.mutant)
     }
-    fn actions(&self, w: &World, acts: &mut Vec<Act>) {
-        action::possible(&self.scope, w, self.mutant, acts);
+    fn actions(&self, world: &World, actions: &mut Vec<Action>) {
+        action::collect_enabled_actions(&self.scope, world, self.mutant, actions);
     }
-    fn next_state(&self, w: &World, act: Act) -> Option<World> {
-        action::happen(&self.scope, w, &act, self.mutant)
+    fn next_state(&self, world: &World, action: Action) -> Option<World> {
+        action::apply_action(&self.scope, world, &action, self.mutant)
     }
     fn properties(&self) -> Vec<Property<Self>> {
-        let mut all = vec![
-            Property::<Self>::always("EXCL: at most one site runs", |_, w| w.running() <= 1),
-            Property::<Self>::always("EPOCH: terms strictly grow", |_, w| !w.log.term_fell),
-            Property::<Self>::always("R3: no promise after a vote", |_, w| w.broken.is_none()),
-            Property::<Self>::always("FENCE: no majority against a live deadline", |_, w| {
-                !fenced_alive(w)
+        let mut properties = vec![
+            Property::<Self>::always("EXCL: at most one site runs", |_, world| {
+                world.running_site_count() <= 1
+            }),
+            Property::<Self>::always("EPOCH: terms strictly grow", |_, world| {
+                !world.log.has_term_regressed
+            }),
+            Property::<Self>::always("R3: no promise after a vote", |_, world| {
+                world.violation.is_none()
+            }),
+            Property::<Self>::always("FENCE: no majority against a live deadline", |_, world| {
+                !is_live_session_fenced(world)
             }),
         ];
-        if self.scope.on_ledger {
-            all.push(Property::<Self>::always(
+        if self.scope.uses_real_ledgers {
+            properties.push(Property::<Self>::always(
                 "HIST: what is final is the same everywhere",
-                |_, w| w.ledgers.as_ref().is_none_or(|c| c.broken.is_none()),
+                |_, world| world.ledgers.as_ref().is_none_or(|c| c.violation.is_none()),
             ));
         }
-        if self.scope.live && self.mutant.is_none() {
-            all.push(Property::<Self>::always("LIVE: it finds a holder again", |m, w| {
-                w.digest() % HEAL_ONE_OF != 0 || heal::finds_a_holder(&m.scope, w)
-            }));
+        if self.scope.checks_liveness && self.mutant.is_none() {
+            properties.push(Property::<Self>::always(
+                "LIVE: it finds a holder again",
+                |m, world| {
+                    world.digest() % LIVENESS_SAMPLE_INTERVAL != 0
+                        || liveness::can_regain_holder(&m.scope, world)
+                },
+            ));
         }
         if self.mutant.is_none() {
-            all.extend(self.scope.sometimes.iter().map(|s| sometimes(*s)));
+            properties.extend(self.scope.required_coverage.iter().map(|s| coverage_property(*s)));
         }
-        all
+        properties
     }
 }
 
-/// A majority of the newest voters has fenced (by time) a session whose deadline has not come.
-fn fenced_alive(w: &World) -> bool {
-    let voters = w.log.newest().configuration().voter_ids();
-    w.members.iter().filter(|m| m.up).any(|m| {
+/// True if a majority of the newest voters has fenced a session by timeout before its deadline.
+fn is_live_session_fenced(world: &World) -> bool {
+    let voters = world.log.latest_registry().configuration().voter_ids();
+    world.members.iter().filter(|m| m.is_up).any(|m| {
         let Some(s) = &m.site else { return false };
         let Some(session) = s.holder.session() else { return false };
         let target = FenceTarget::Session(session);
-        let by_time = w.votes.iter().filter(|(_, t, device)| *t == target && !device);
-        let who: Vec<_> = by_time.map(|(v, ..)| *v).collect();
-        quorum::has_majority(&voters, &who)
-            && s.holder.deadline_d().is_some_and(|d| holder(m.clock) < d)
+        let by_time = world.fence_votes.iter().filter(|v| v.target == target && !v.by_device);
+        let fencing_voters: Vec<_> = by_time.map(|v| v.voter).collect();
+        quorum::has_majority(&voters, &fencing_voters)
+            && s.holder.lease_deadline().is_some_and(|d| holder_time(m.clock) < d)
     })
 }
 
-macro_rules! sometimes_each {
+macro_rules! match_coverage_property {
     ($sign:expr, $($variant:ident),+) => {
         match $sign {
-            $(Sign::$variant => Property::<Checked>::sometimes(
-                Sign::$variant.words(),
-                |_, w| w.has(Sign::$variant),
+            $(CoverageEvent::$variant => Property::<TicketModel>::sometimes(
+                CoverageEvent::$variant.property_name(),
+                |_, w| w.has_coverage(CoverageEvent::$variant),
             ),)+
         }
     };
 }
 
-/// A function pointer cannot carry the sign with it, so each has its own.
-fn sometimes(sign: Sign) -> Property<Checked> {
-    sometimes_each!(
-        sign,
+/// Properties are function pointers and cannot capture `event`, so a macro generates one per
+/// variant.
+fn coverage_property(event: CoverageEvent) -> Property<TicketModel> {
+    match_coverage_property!(
+        event,
         GrantedAfterLapse,
-        RanUntilJustBefore,
-        QuarantineHeldAVoteBack,
-        GuardStoppedWhatWasFrozen,
+        OldHolderRanUntilLastTick,
+        QuarantineDelayedVote,
+        GuardStoppedFrozenSite,
         RefusedByRegistry,
         HandedOver,
         RevokedByForce,
         ReleasedOnForcedRevoke,
-        SessionRolled,
-        FencedByAMinority,
-        GrantedOnProof,
+        SessionSuperseded,
+        FencedByMinority,
+        GrantedOnDeviceProof,
         PromiseGrew,
         VotersChangedTwice,
         DeadlineHeldByNewerConfiguration,
-        NodeRanByItself,
+        NodeRanWithoutCoordinator,
         OldDiskRefused,
-        Readmitted,
-        WonBack,
-        LedByTwo
+        WipedVoterReadmitted,
+        FirstSiteRegainedTicket,
+        ConcurrentLeaders
     )
 }
 
-/// In which order states are explored; which are reached is the same.
+/// Both orders reach the same states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Search {
-    /// Nearest first: the shortest story of what is broken. All that wait are in memory.
+pub enum SearchOrder {
+    /// Breadth-first: finds the shortest counterexample, but keeps the whole frontier in memory.
     Breadth,
-    /// One path after the other: of states that were seen only a fingerprint of 64 bits is kept.
+    /// Depth-first: keeps only a 64-bit fingerprint of each visited state.
     Depth,
 }
 
-/// How far a scope is explored.
 #[derive(Clone, Copy, Debug)]
-pub struct Effort {
-    /// In which order.
-    pub search: Search,
-    /// Threads.
+pub struct SearchOptions {
+    pub order: SearchOrder,
     pub threads: usize,
-    /// Time after which it counts as not complete.
-    pub limit: Duration,
-    /// So many generated states are enough, complete or not.
-    pub enough: Option<NonZeroUsize>,
+    /// Exceeding the timeout fails the scope as incomplete.
+    pub timeout: Duration,
+    /// Stops after this many generated states, which is not a failure.
+    pub max_states: Option<NonZeroUsize>,
 }
 
-/// What a run found.
 #[derive(Clone, Debug)]
-pub struct Report {
-    /// Which scope.
-    pub scope: &'static str,
-    /// States generated.
-    pub generated: usize,
-    /// Of them different.
-    pub unique: usize,
-    /// Longest path without a detour.
-    pub depth: usize,
-    /// How long it took.
-    pub took: Duration,
-    /// Properties that held.
-    pub held: usize,
-    /// Those that did not, with a story for those that were broken.
-    pub failed: Vec<(String, String)>,
-    /// Whether there was more, and the states generated were enough.
-    pub enough: bool,
+pub struct CheckReport {
+    pub scope_name: &'static str,
+    /// Includes duplicates.
+    pub generated_states: usize,
+    pub unique_states: usize,
+    /// Length of the longest explored path.
+    pub max_depth: usize,
+    pub elapsed: Duration,
+    pub passed_properties: usize,
+    /// Property names with their counterexamples. The latter is empty for a timeout or missing
+    /// coverage.
+    pub failures: Vec<(String, String)>,
+    /// The search stopped at `max_states`, so the result covers only part of the state space.
+    pub hit_state_limit: bool,
 }
 
-impl Report {
-    /// One line.
-    pub fn line(&self) -> String {
-        let verdict = if self.failed.is_empty() {
-            let so_far = if self.enough { " so far; there is more" } else { "" };
-            format!("{} properties hold{so_far}", self.held)
+impl CheckReport {
+    pub fn format_summary(&self) -> String {
+        let verdict = if self.failures.is_empty() {
+            let so_far = if self.hit_state_limit { " so far; there is more" } else { "" };
+            format!("{} properties hold{so_far}", self.passed_properties)
         } else {
-            let names: Vec<&str> = self.failed.iter().map(|(n, _)| n.as_str()).collect();
+            let names: Vec<&str> = self.failures.iter().map(|(n, _)| n.as_str()).collect();
             format!("BROKEN: {}", names.join("; "))
         };
         format!(
             "{:<17} {:>11} generated {:>10} unique {:>4} deep {:>7.1} s  {verdict}",
-            self.scope,
-            self.generated,
-            self.unique,
-            self.depth,
-            self.took.as_secs_f64()
+            self.scope_name,
+            self.generated_states,
+            self.unique_states,
+            self.max_depth,
+            self.elapsed.as_secs_f64()
         )
     }
 }
 
-/// Explores one scope completely, or until it is broken.
-pub fn run(scope: &Scope, mutant: Option<Mutant>, effort: Effort) -> Report {
-    explore(scope.name, Checked { scope: scope.clone(), mutant }, effort, story::tell)
+/// Stops at the first violation.
+pub fn check_scope(scope: &Scope, mutant: Option<Mutant>, options: SearchOptions) -> CheckReport {
+    explore(scope.name, TicketModel { scope: scope.clone(), mutant }, options, trace::format_trace)
 }
 
-/// Makes a story of a path.
-pub type Tell<M> = fn(&[(<M as Model>::State, Option<<M as Model>::Action>)]) -> String;
+pub type TraceFormatter<M> = fn(&[(<M as Model>::State, Option<<M as Model>::Action>)]) -> String;
 
-/// Explores a model completely, or until it is broken; the last makes a story of a path.
-pub fn explore<M>(name: &'static str, model: M, effort: Effort, tell: Tell<M>) -> Report
+/// Explores `model` until it is exhausted, an invariant is violated, or a limit is reached.
+pub fn explore<M>(
+    name: &'static str,
+    model: M,
+    options: SearchOptions,
+    format_trace: TraceFormatter<M>,
+) -> CheckReport
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
     M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut builder = model
         .checker()
-        .threads(effort.threads)
-        .timeout(effort.limit)
+        .threads(options.threads)
+        .timeout(options.timeout)
         .finish_when(HasDiscoveries::AnyFailures);
-    if let Some(enough) = effort.enough {
-        builder = builder.target_state_count(enough.get());
+    if let Some(max_states) = options.max_states {
+        builder = builder.target_state_count(max_states.get());
     }
-    let mut report = match effort.search {
-        Search::Breadth => judge(name, &builder.spawn_bfs().join(), tell),
-        Search::Depth => judge(name, &builder.spawn_dfs().join(), tell),
+    let mut report = match options.order {
+        SearchOrder::Breadth => build_report(name, &builder.spawn_bfs().join(), format_trace),
+        SearchOrder::Depth => build_report(name, &builder.spawn_dfs().join(), format_trace),
     };
-    report.took = begun.elapsed();
-    if effort.enough.is_some_and(|enough| report.generated >= enough.get()) {
-        report.enough = true;
-        report.failed.retain(|(_, story)| !story.is_empty()); // what was not seen yet may come
+    report.elapsed = started_at.elapsed();
+    if options.max_states.is_some_and(|max_states| report.generated_states >= max_states.get()) {
+        report.hit_state_limit = true;
+        report.failures.retain(|(_, counterexample)| !counterexample.is_empty()); // coverage may come later
     }
-    if report.took >= effort.limit {
-        report.failed.push((format!("not complete within {:?}", effort.limit), String::new()));
+    if report.elapsed >= options.timeout {
+        report.failures.push((format!("not complete within {:?}", options.timeout), String::new()));
     }
     report
 }
 
-fn judge<M>(name: &'static str, checker: &impl Checker<M>, tell: Tell<M>) -> Report
+fn build_report<M>(
+    name: &'static str,
+    checker: &impl Checker<M>,
+    format_trace: TraceFormatter<M>,
+) -> CheckReport
 where
     M: Model,
     M::State: Clone + Debug + Hash + PartialEq,
     M::Action: Clone + Debug + PartialEq,
 {
     let discoveries = checker.discoveries();
-    let (mut failed, mut held) = (Vec::new(), 0);
-    for p in checker.model().properties() {
-        let found = discoveries.get(p.name);
-        match (&p.expectation, found) {
+    let (mut failures, mut passed_properties) = (Vec::new(), 0);
+    for property in checker.model().properties() {
+        let discovery = discoveries.get(property.name);
+        match (&property.expectation, discovery) {
             (stateright::Expectation::Sometimes, None) => {
-                failed.push((format!("never seen, {}", p.name), String::new()));
+                failures.push((format!("never seen, {}", property.name), String::new()));
             }
-            (stateright::Expectation::Sometimes, Some(_)) | (_, None) => held += 1,
+            (stateright::Expectation::Sometimes, Some(_)) | (_, None) => passed_properties += 1,
             (_, Some(path)) => {
-                failed.push((p.name.to_owned(), tell(&path.clone().into_vec())));
+                failures.push((property.name.to_owned(), format_trace(&path.clone().into_vec())));
             }
         }
     }
-    Report {
-        scope: name,
-        generated: checker.state_count(),
-        unique: checker.unique_state_count(),
-        depth: checker.max_depth(),
-        took: Duration::ZERO,
-        held,
-        failed,
-        enough: false,
+    CheckReport {
+        scope_name: name,
+        generated_states: checker.state_count(),
+        unique_states: checker.unique_state_count(),
+        max_depth: checker.max_depth(),
+        elapsed: Duration::ZERO,
+        passed_properties,
+        failures,
+        hit_state_limit: false,
     }
 }

@@ -1,10 +1,9 @@
 //! Coarse time: real ticks, and clocks that count whole units at the bound of their rate.
 //!
-//! The bound is ρ = 1/5, far beyond any real clock, so that few ticks tell fast from slow and all
-//! numbers are whole: in one real tick a fast clock counts 3 units, a slow one 2, and
-//! (1−ρ)/(1+ρ) = 2/3 is exactly their ratio. T = 6 gives H = 4: a slow holder's lease ends after
-//! 4/2 = 2 ticks, a fast voter's promise after 6/3 = 2 ticks. The two meet on the same instant, so
-//! that one unit too much anywhere is found.
+//! The drift bound is ρ = 1/5, far beyond any real clock, so that few ticks separate fast from slow
+//! and all values are integers. Per tick, a fast clock counts 3 units and a slow one 2, which is
+//! exactly the ratio (1−ρ)/(1+ρ). T = 6 gives H = 4. A slow holder's lease and a fast voter's
+//! promise then both end after 2 ticks, so an error of one unit anywhere is detected.
 
 use std::time::Duration;
 
@@ -13,62 +12,62 @@ use tierce_ticket::timing::Timing;
 
 /// Units that a clock counts in one real tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Rate(pub u64);
+pub struct ClockRate(pub u64);
 
 /// A clock at 1 − ρ.
-pub const SLOW: Rate = Rate(2);
+pub const SLOW_RATE: ClockRate = ClockRate(2);
 /// A clock at 1 + ρ.
-pub const FAST: Rate = Rate(3);
-/// A clock slower than the bound allows: the canary of the assumption.
-pub const BROKEN: Rate = Rate(1);
+pub const FAST_RATE: ClockRate = ClockRate(3);
+/// Violates the drift bound, to show that the checker notices a broken assumption.
+pub const OUT_OF_BOUND_RATE: ClockRate = ClockRate(1);
 
-/// What every clock shows at first: far from zero, where instants saturate.
-pub const BEGIN: u64 = 1_000;
+/// Far from zero, where the subtraction of instants would saturate.
+pub const INITIAL_CLOCK: u64 = 1_000;
 
-/// One unit: whole microseconds, so that nothing is rounded.
-const UNIT_NS: u64 = 1_000_000;
+/// A whole number of microseconds, so that nothing is rounded.
+const NANOS_PER_UNIT: u64 = 1_000_000;
 
-/// Units as a duration.
-pub fn units(n: u64) -> Duration {
-    Duration::from_nanos(n * UNIT_NS)
+pub fn units_to_duration(count: u64) -> Duration {
+    Duration::from_nanos(count * NANOS_PER_UNIT)
 }
-/// Units of a duration.
-pub fn in_units(d: Duration) -> u64 {
-    d.as_nanos() as u64 / UNIT_NS
+pub fn duration_to_units(duration: Duration) -> u64 {
+    duration.as_nanos() as u64 / NANOS_PER_UNIT
 }
-/// A reading as a voter's instant.
-pub fn voter(clock: u64) -> VoterTime {
-    VoterTime::from_nanos(clock * UNIT_NS)
+pub fn voter_time(clock: u64) -> VoterTime {
+    VoterTime::from_nanos(clock * NANOS_PER_UNIT)
 }
-/// A reading as a holder's instant.
-pub fn holder(clock: u64) -> HolderTime {
-    HolderTime::from_nanos(clock * UNIT_NS)
+pub fn holder_time(clock: u64) -> HolderTime {
+    HolderTime::from_nanos(clock * NANOS_PER_UNIT)
 }
-/// A holder's instant as a reading.
-pub fn reading(t: HolderTime) -> u64 {
-    t.as_nanos() / UNIT_NS
+pub fn holder_time_to_units(t: HolderTime) -> u64 {
+    t.as_nanos() / NANOS_PER_UNIT
 }
 
-/// Lease times in units. They are outside of what a configuration may say (ρ and g), so they are
-/// put together by hand, and I1 and I2 are asserted here for the ρ of the model.
+/// The arguments are in clock units. A real configuration would reject the model's ρ and g, so this
+/// bypasses validation and asserts I1 and I2 itself.
 ///
 /// # Panics
-/// When I1 or I2 does not hold.
-pub fn timing(promise: u64, stop_budget: u64) -> Timing {
+///
+/// Panics if I1 or I2 does not hold.
+pub fn build_timing(promise: u64, stop_budget: u64) -> Timing {
     let t = Timing {
-        promise: units(promise),
+        promise: units_to_duration(promise),
         watchdog: Duration::ZERO,
-        stop_budget: units(stop_budget),
-        renew_every: units(1),
+        stop_budget: units_to_duration(stop_budget),
+        renew_interval: units_to_duration(1),
         rho_ppm: 200_000,
         slack: Duration::ZERO,
-        wake_up: Duration::ZERO,
+        wake_up_latency: Duration::ZERO,
         rtt_max: Duration::ZERO,
-        losses: 3,
-        election: units(1),
+        tolerated_losses: 3,
+        election_timeout: units_to_duration(1),
     };
-    let h = t.holder_time().as_nanos();
-    assert_eq!(h * u128::from(FAST.0), t.promise.as_nanos() * u128::from(SLOW.0), "I1, exactly");
-    assert!(t.stop_budget + t.watchdog_stretched() + t.wake_up <= t.holder_time(), "I2");
+    let holder_ns = t.usable_lease().as_nanos();
+    assert_eq!(
+        holder_ns * u128::from(FAST_RATE.0),
+        t.promise.as_nanos() * u128::from(SLOW_RATE.0),
+        "I1, exactly"
+    );
+    assert!(t.stop_budget + t.watchdog_with_drift() + t.wake_up_latency <= t.usable_lease(), "I2");
     t
 }

@@ -1,5 +1,5 @@
-//! The copies of a ticket's data (D1 to D8), with the real `Data` and two real `CopyManager`s.
-//! The copies are at two sites, or on two nodes of one site.
+//! The copies of a ticket's data (D1 to D8), with the real `ReplicationState` and two real
+//! `CopyManager`s. The copies are at two sites, or on two nodes of one site.
 //!
 //! The other models prove that one site at a time holds the ticket, and that the old holder has
 //! stopped before. This one takes that as given, and the same for the nodes of a site. Its stores
@@ -11,433 +11,503 @@ use std::fmt::Write as _;
 
 use stateright::{Model, Property};
 use tierce_ticket::data::{
-    ANY_LOSS, Certainty, CopyManager, CopyRole, CopyScene, CopyStep, Data, DataEvent, DataOp, Duty,
-    Lineage, MaxLoss, Observation, Position, Rejoin, Report, Tenure, Unit,
+    ANY_LOSS, Certainty, CopyContext, CopyManager, CopyReport, CopyRole, CopyStep, DataEvent,
+    DataOp, Lineage, MaxLoss, Position, RejoinPolicy, ReplicationState, ServiceIntent,
+    StoreObservation, TicketOwnership, Unit,
 };
 use tierce_ticket::ids::{CopyName, MemberName, SessionId};
 
-/// One scope.
 #[derive(Clone, Debug)]
-pub struct Copies {
-    /// Its name.
+pub struct CopiesModel {
     pub name: &'static str,
     max_loss: u64,
-    /// Whether the stores make commits wait at the ceiling.
-    enforced: bool,
-    budget: Budget,
-    names: [CopyName; 2],
+    enforces_ceiling: bool,
+    budget: ActionBudget,
+    copy_names: [CopyName; 2],
     /// The site of each copy.
     sites: [MemberName; 2],
 }
 
-/// How often each thing may still happen.
+/// The remaining number of times for each kind of action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Budget {
+struct ActionBudget {
     writes: u8,
     takeovers: u8,
-    delays: u8,
-    cuts: u8,
-    by_hand: u8,
-    accepts: u8,
-    silences: u8,
+    delayed_ops: u8,
+    partitions: u8,
+    manual_promotions: u8,
+    loss_acceptances: u8,
+    unreachable_reports: u8,
 }
 
-/// The scopes. `large` allows one more write and takeover.
-pub fn scopes(large: bool) -> Vec<Copies> {
-    let (more, none) = (u8::from(large), Budget::default());
-    let scope = |name, max_loss, enforced, budget: Budget| Copies {
+/// `large` allows one more write and one more takeover in each scope.
+pub fn scopes(large: bool) -> Vec<CopiesModel> {
+    let (extra, none) = (u8::from(large), ActionBudget::default());
+    let scope = |name, max_loss, enforced, budget: ActionBudget| CopiesModel {
         name,
         max_loss,
-        enforced,
-        budget: Budget {
-            writes: budget.writes + more,
-            takeovers: budget.takeovers + more,
+        enforces_ceiling: enforced,
+        budget: ActionBudget {
+            writes: budget.writes + extra,
+            takeovers: budget.takeovers + extra,
             ..budget
         },
-        names: ["paris", "rome"].map(|name| name.parse().expect("a name")),
+        copy_names: ["paris", "rome"].map(|name| name.parse().expect("a name")),
         sites: ["paris", "rome"].map(|name| name.parse().expect("a name")),
     };
-    let on_nodes = |scope| Copies {
-        names: ["paris.1", "paris.2"].map(|name| name.parse().expect("a name")),
+    let on_nodes = |scope| CopiesModel {
+        copy_names: ["paris.1", "paris.2"].map(|name| name.parse().expect("a name")),
         sites: ["paris", "paris"].map(|name| name.parse().expect("a name")),
         ..scope
     };
-    let of_nodes = Budget { writes: 2, takeovers: 1, silences: 1, ..none };
+    let node_budget = ActionBudget { writes: 2, takeovers: 1, unreachable_reports: 1, ..none };
     vec![
-        scope("data-async", 1, true, Budget { writes: 2, takeovers: 2, delays: 1, ..none }),
+        scope(
+            "data-async",
+            1,
+            true,
+            ActionBudget { writes: 2, takeovers: 2, delayed_ops: 1, ..none },
+        ),
         scope(
             "data-sync",
             0,
             false,
-            Budget { writes: 2, takeovers: 1, delays: 1, cuts: 1, ..none },
+            ActionBudget { writes: 2, takeovers: 1, delayed_ops: 1, partitions: 1, ..none },
         ),
         scope(
             "data-by-hand",
             1,
             true,
-            Budget { writes: 1, takeovers: 1, by_hand: 1, accepts: 1, ..none },
+            ActionBudget {
+                writes: 1,
+                takeovers: 1,
+                manual_promotions: 1,
+                loss_acceptances: 1,
+                ..none
+            },
         ),
-        on_nodes(scope("data-nodes-async", 1, true, of_nodes)),
-        on_nodes(scope("data-nodes-sync", 0, false, Budget { writes: 1, cuts: 1, ..of_nodes })),
+        on_nodes(scope("data-nodes-async", 1, true, node_budget)),
+        on_nodes(scope(
+            "data-nodes-sync",
+            0,
+            false,
+            ActionBudget { writes: 1, partitions: 1, ..node_budget },
+        )),
     ]
 }
 
-/// The timeline of a write, and its own number.
-type Write = (u32, u8);
+/// A timeline and a number that identifies the write.
+type WriteId = (u32, u8);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Store {
-    log: Vec<Write>,
+    log: Vec<WriteId>,
     timeline: u32,
-    primary: bool,
-    follows: bool,
-    waits: bool,
-    limit: u64,
+    is_primary: bool,
+    is_following: bool,
+    is_synchronous: bool,
+    ceiling: u64,
 }
 
-/// A state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    data: Data,
+    data: ReplicationState,
     stores: [Store; 2],
     managers: [CopyManager; 2],
     holder: usize,
-    /// The holder may run its service. It may not during a planned move.
-    serves: bool,
+    /// False during a planned move.
+    holder_may_serve: bool,
     /// The holder got the ticket by a planned move, or is giving it up.
-    planned: bool,
-    cut: bool,
+    is_planned_move: bool,
+    is_partitioned: bool,
     /// An operation that is still on its way to the ledger.
-    late: Option<DataOp>,
+    delayed_op: Option<DataOp>,
     /// The writes that were acknowledged, and that no promotion has lost yet.
-    acknowledged: BTreeSet<Write>,
-    budget: Budget,
-    broken: Option<Breach>,
-    seen_loss: bool,
+    acknowledged_writes: BTreeSet<WriteId>,
+    budget: ActionBudget,
+    violation: Option<Violation>,
+    has_lost_write: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Breach {
-    Loss,
-    Move,
-    Overwritten,
-    Diverged,
+enum Violation {
+    ExcessiveLoss,
+    LossInPlannedMove,
+    UnsavedWritesOverwritten,
+    DivergedCopyPromoted,
 }
 
-/// What may happen. The numbers are copies.
+/// A `usize` is the index of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // the names say it
-pub enum Act {
+pub enum Action {
     Write,
     Replicate(usize),
-    Manage(usize),
-    /// The manager's next step is an operation, and it does not arrive now.
-    Delay(usize),
-    Arrive,
-    Cut,
-    Heal,
+    StepManager(usize),
+    /// The manager proposes a ledger operation, which stays in flight until `CommitDelayedOp`.
+    DelayOp(usize),
+    CommitDelayedOp,
+    Partition,
+    HealPartition,
     LoseHolder,
-    BeginMove,
-    EndMove,
+    StartMove,
+    FinishMove,
     Promote,
-    PromoteByHand,
+    PromoteManually,
     AcceptLoss,
     /// The site reports that the node of this copy does not answer.
-    Silence(usize),
+    ReportUnreachable(usize),
 }
 
-impl Copies {
-    fn observe(&self, s: &State, at: usize) -> Observation {
-        let (own, other, peer) = (&s.stores[at], &s.stores[1 - at], &self.names[1 - at]);
+impl CopiesModel {
+    fn observe_store(&self, state: &State, index: usize) -> StoreObservation {
+        let (own, other, peer) =
+            (&state.stores[index], &state.stores[1 - index], &self.copy_names[1 - index]);
         let streams = |to: &Store, from: &Store| {
-            !s.cut && to.follows && !to.primary && from.log.starts_with(&to.log)
+            !state.is_partitioned
+                && to.is_following
+                && !to.is_primary
+                && from.log.starts_with(&to.log)
         };
-        let replica = (own.primary && streams(other, own)).then_some(other.log.len() as u64);
-        Observation {
-            role: if own.primary { CopyRole::Primary } else { CopyRole::Standby },
-            system: "db".to_owned(),
+        let replica = (own.is_primary && streams(other, own)).then_some(other.log.len() as u64);
+        StoreObservation {
+            role: if own.is_primary { CopyRole::Primary } else { CopyRole::Standby },
+            system_id: "db".to_owned(),
             position: Some(Position { timeline: own.timeline, offset: own.log.len() as u64 }),
             replicas: replica.map(|offset| (peer.clone(), offset)).into_iter().collect(),
-            synchronous: own.waits.then(|| peer.clone()).into_iter().collect(),
-            limit: self.enforced.then_some(own.limit),
-            upstream: own.follows.then(|| peer.clone()),
+            synchronous: own.is_synchronous.then(|| peer.clone()).into_iter().collect(),
+            write_limit: self.enforces_ceiling.then_some(own.ceiling),
+            upstream: own.is_following.then(|| peer.clone()),
             streaming: streams(own, other),
-            ..Observation::default()
+            ..StoreObservation::default()
         }
     }
 
-    fn ask<T>(
+    fn with_manager<T>(
         &self,
-        s: &mut State,
-        at: usize,
-        question: impl FnOnce(&mut CopyManager, &CopyScene<'_>) -> T,
+        state: &mut State,
+        index: usize,
+        call: impl FnOnce(&mut CopyManager, &CopyContext<'_>) -> T,
     ) -> T {
-        let (seen, others) = (self.observe(s, at), std::slice::from_ref(&self.names[1 - at]));
-        let scene = CopyScene {
-            me: &self.names[at],
+        let (observation, others) =
+            (self.observe_store(state, index), std::slice::from_ref(&self.copy_names[1 - index]));
+        let context = CopyContext {
+            local_copy: &self.copy_names[index],
             session: SessionId(1),
-            duty: if s.holder == at && s.serves { Duty::Serve } else { Duty::StandBy },
-            others,
-            alive: others,
-            data: &s.data,
-            seen: &seen,
-            reserve: 1,
+            intent: if state.holder == index && state.holder_may_serve {
+                ServiceIntent::Serve
+            } else {
+                ServiceIntent::StandBy
+            },
+            other_copies: others,
+            live_copies: others,
+            data: &state.data,
+            observation: &observation,
+            ceiling_headroom: 1,
             floor: 0,
         };
-        question(&mut s.managers[at], &scene)
+        call(&mut state.managers[index], &context)
     }
 
-    fn commit(&self, s: &mut State, op: &DataOp) -> Option<DataEvent> {
-        let holder = Some(&self.sites[s.holder]);
+    fn commit_op(&self, state: &mut State, op: &DataOp) -> Option<DataEvent> {
+        let holder = Some(&self.sites[state.holder]);
         // The ticket stays where it is when the primary moves between the nodes of a site.
-        let planned = s.planned && self.sites[0] != self.sites[1];
-        let done = s.data.apply(op, Tenure { holder, planned, sites: &self.sites });
-        // It only matters whether the late operation still follows the last one.
-        if let Some(DataOp::Report { copy, after, .. }) = &mut s.late {
-            *after = if *after == s.data.revision(copy) { 0 } else { u64::MAX };
+        let planned = state.is_planned_move && self.sites[0] != self.sites[1];
+        let result = state.data.apply(
+            op,
+            TicketOwnership { holder, is_planned_move: planned, allowed_sites: &self.sites },
+        );
+        // Normalize revisions to keep the state finite. Only the staleness of the delayed operation
+        // matters.
+        if let Some(DataOp::Report { copy, revision: after, .. }) = &mut state.delayed_op {
+            *after = if *after == state.data.revision(copy) { 0 } else { u64::MAX };
         }
-        s.data.copies.values_mut().for_each(|copy| copy.revision = 0);
-        done.ok()
+        state.data.copies.values_mut().for_each(|copy| copy.revision = 0);
+        result.ok()
     }
 
-    /// Carries a step out. `None`: the ledger has refused it.
-    fn step(&self, s: &mut State, at: usize, step: &CopyStep) -> Option<()> {
-        s.managers[at].begin(step);
-        let source = s.stores[1 - at].clone();
-        let store = &mut s.stores[at];
+    /// Returns `None` if the ledger refuses the step.
+    fn execute_step(&self, state: &mut State, index: usize, step: &CopyStep) -> Option<()> {
+        state.managers[index].on_step_started(step);
+        let source = state.stores[1 - index].clone();
+        let store = &mut state.stores[index];
         match step {
             CopyStep::Commit(op) => {
-                let automatic = s.data.accepted.is_none();
-                if let DataEvent::Promoted { loss, .. } = self.commit(s, op)? {
+                let automatic = state.data.accepted_loss.is_none();
+                if let DataEvent::Promoted { loss, .. } = self.commit_op(state, op)? {
                     let bound = loss.filter(|loss| loss.certainty == Certainty::Bound);
-                    self.judge(s, at, bound.map(|loss| loss.amount.count), automatic);
+                    self.check_promotion(
+                        state,
+                        index,
+                        bound.map(|loss| loss.amount.count),
+                        automatic,
+                    );
                 }
             }
             CopyStep::Start => {}
-            CopyStep::Follow(_) => store.follows = true,
-            CopyStep::Detach => store.follows = false,
-            CopyStep::Synchronize(standbys) => store.waits = !standbys.is_empty(),
-            CopyStep::Limit(offset) => store.limit = *offset,
-            CopyStep::Promote(timeline) => (store.primary, store.timeline) = (true, *timeline),
-            CopyStep::Demote => store.primary = false,
+            CopyStep::Follow(_) => store.is_following = true,
+            CopyStep::Detach => store.is_following = false,
+            CopyStep::SetSynchronous(standbys) => store.is_synchronous = !standbys.is_empty(),
+            CopyStep::SetWriteLimit(offset) => store.ceiling = *offset,
+            CopyStep::Promote(timeline) => (store.is_primary, store.timeline) = (true, *timeline),
+            CopyStep::Demote => store.is_primary = false,
             CopyStep::Rewind { .. } | CopyStep::Seed(_) => {
-                (store.log, store.timeline, store.follows) = (source.log, source.timeline, true);
-                s.managers[at].rejoined = Some(String::new());
+                (store.log, store.timeline, store.is_following) =
+                    (source.log, source.timeline, true);
+                state.managers[index].rejoin_note = Some(String::new());
             }
         }
-        s.managers[at].succeeded(step);
+        state.managers[index].on_step_succeeded(step);
         Some(())
     }
 
-    /// Compares what the ledger has said of a promotion with what is true.
-    fn judge(&self, s: &mut State, at: usize, bound: Option<u64>, automatic: bool) {
-        let log = &s.stores[at].log;
-        let lost = s.acknowledged.iter().filter(|write| !log.contains(write)).count() as u64;
-        let before = s.data.forks.iter().rev().nth(1).map(|fork| &fork.copy);
-        let diverged =
-            before == Some(&self.names[1 - at]) && !s.stores[1 - at].log.starts_with(log);
+    /// Compares the ledger's loss bound with the real loss, and records any violation.
+    fn check_promotion(
+        &self,
+        state: &mut State,
+        index: usize,
+        bound: Option<u64>,
+        automatic: bool,
+    ) {
+        let log = &state.stores[index].log;
+        let lost =
+            state.acknowledged_writes.iter().filter(|write| !log.contains(write)).count() as u64;
+        let before = state.data.forks.iter().rev().nth(1).map(|fork| &fork.copy);
+        let diverged = before == Some(&self.copy_names[1 - index])
+            && !state.stores[1 - index].log.starts_with(log);
         if bound.is_some_and(|bound| lost > bound) || automatic && lost > self.max_loss {
-            s.broken = Some(Breach::Loss);
-        } else if automatic && s.planned && lost > 0 {
-            s.broken = Some(Breach::Move);
+            state.violation = Some(Violation::ExcessiveLoss);
+        } else if automatic && state.is_planned_move && lost > 0 {
+            state.violation = Some(Violation::LossInPlannedMove);
         } else if automatic && diverged {
-            s.broken = Some(Breach::Diverged);
+            state.violation = Some(Violation::DivergedCopyPromoted);
         }
-        s.seen_loss |= lost > 0;
-        s.acknowledged.retain(|write| log.contains(write));
+        state.has_lost_write |= lost > 0;
+        state.acknowledged_writes.retain(|write| log.contains(write));
     }
 
-    fn happen(&self, s: &mut State, act: Act) -> Option<()> {
-        let (holder, spend) = (s.holder, |left: &mut u8| left.checked_sub(1).map(|n| *left = n));
-        match act {
-            Act::Write => {
-                let store = &mut s.stores[holder];
-                let room = !self.enforced || (store.log.len() as u64) < store.limit;
-                (store.primary && room).then_some(())?;
-                spend(&mut s.budget.writes)?;
-                store.log.push((store.timeline, s.budget.writes));
+    fn apply_action(&self, state: &mut State, action: Action) -> Option<()> {
+        let (holder, spend) =
+            (state.holder, |remaining: &mut u8| remaining.checked_sub(1).map(|n| *remaining = n));
+        match action {
+            Action::Write => {
+                let store = &mut state.stores[holder];
+                let has_room = !self.enforces_ceiling || (store.log.len() as u64) < store.ceiling;
+                (store.is_primary && has_room).then_some(())?;
+                spend(&mut state.budget.writes)?;
+                store.log.push((store.timeline, state.budget.writes));
             }
-            Act::Replicate(at) => {
-                let (from, to) = (s.stores[1 - at].clone(), &mut s.stores[at]);
-                (to.follows && !to.primary && !s.cut).then_some(())?;
+            Action::Replicate(index) => {
+                let (from, to) = (state.stores[1 - index].clone(), &mut state.stores[index]);
+                (to.is_following && !to.is_primary && !state.is_partitioned).then_some(())?;
                 if !from.log.starts_with(&to.log) {
-                    s.broken = Some(Breach::Overwritten);
+                    state.violation = Some(Violation::UnsavedWritesOverwritten);
                 }
                 to.log.extend(from.log.get(to.log.len()));
                 let next = from.log.get(to.log.len());
                 to.timeline = next.map_or(from.timeline, |(timeline, _)| *timeline);
             }
-            Act::Manage(at) => {
-                let step = self.ask(s, at, CopyManager::next)?;
-                self.step(s, at, &step);
+            Action::StepManager(index) => {
+                let step = self.with_manager(state, index, CopyManager::next_step)?;
+                self.execute_step(state, index, &step);
             }
-            Act::Delay(at) => {
-                let step = self.ask(s, at, CopyManager::next)?;
+            Action::DelayOp(index) => {
+                let step = self.with_manager(state, index, CopyManager::next_step)?;
                 let CopyStep::Commit(op) = &step else { return None };
-                spend(&mut s.budget.delays)?;
-                s.managers[at].begin(&step);
-                s.late = Some(op.clone());
+                spend(&mut state.budget.delayed_ops)?;
+                state.managers[index].on_step_started(&step);
+                state.delayed_op = Some(op.clone());
             }
-            Act::Arrive => {
-                let op = s.late.take()?;
-                self.commit(s, &op);
+            Action::CommitDelayedOp => {
+                let op = state.delayed_op.take()?;
+                self.commit_op(state, &op);
             }
-            Act::Cut => {
-                spend(&mut s.budget.cuts)?;
-                s.cut = true;
+            Action::Partition => {
+                spend(&mut state.budget.partitions)?;
+                state.is_partitioned = true;
             }
-            Act::Heal => s.cut = false,
-            Act::LoseHolder => {
-                spend(&mut s.budget.takeovers)?;
-                s.stores[holder].primary = false;
-                (s.holder, s.serves, s.planned) = (1 - holder, true, false);
+            Action::HealPartition => state.is_partitioned = false,
+            Action::LoseHolder => {
+                spend(&mut state.budget.takeovers)?;
+                state.stores[holder].is_primary = false;
+                (state.holder, state.holder_may_serve, state.is_planned_move) =
+                    (1 - holder, true, false);
             }
-            Act::BeginMove => {
-                s.stores[holder].primary.then_some(())?;
-                spend(&mut s.budget.takeovers)?;
-                (s.stores[holder].primary, s.serves, s.planned) = (false, false, true);
+            Action::StartMove => {
+                state.stores[holder].is_primary.then_some(())?;
+                spend(&mut state.budget.takeovers)?;
+                (state.stores[holder].is_primary, state.holder_may_serve, state.is_planned_move) =
+                    (false, false, true);
             }
-            Act::EndMove => {
+            Action::FinishMove => {
                 // A node waits only for the final position. The ledger checks the rest.
-                let inside = self.sites[0] == self.sites[1] && s.data.ended;
-                (!s.serves && (inside || s.data.has_all(&self.names[1 - holder]))).then_some(())?;
-                (s.holder, s.serves) = (1 - holder, true);
+                let inside = self.sites[0] == self.sites[1] && state.data.primary_demoted;
+                (!state.holder_may_serve
+                    && (inside || state.data.has_all_writes(&self.copy_names[1 - holder])))
+                .then_some(())?;
+                (state.holder, state.holder_may_serve) = (1 - holder, true);
             }
-            Act::Promote => {
-                (s.serves && !s.stores[holder].primary).then_some(())?;
-                s.stores[holder].follows = false;
-                for step in self.ask(s, holder, |manager, scene| manager.promotion(scene))? {
-                    self.step(s, holder, &step)?;
+            Action::Promote => {
+                (state.holder_may_serve && !state.stores[holder].is_primary).then_some(())?;
+                state.stores[holder].is_following = false;
+                for step in self.with_manager(state, holder, |manager, context| {
+                    manager.promotion_steps(context)
+                })? {
+                    self.execute_step(state, holder, &step)?;
                 }
             }
-            Act::PromoteByHand => {
-                spend(&mut s.budget.by_hand)?;
-                let store = &mut s.stores[1 - holder];
-                (store.primary, store.follows) = (true, false);
+            Action::PromoteManually => {
+                spend(&mut state.budget.manual_promotions)?;
+                let store = &mut state.stores[1 - holder];
+                (store.is_primary, store.is_following) = (true, false);
                 store.timeline += 1;
                 store.log.push((store.timeline, u8::MAX));
-                // Nothing can keep root from doing this. The next poll must end it.
-                self.happen(s, Act::Manage(1 - holder))?;
+                // Nothing prevents a manual promotion by root, so the next poll must undo it.
+                self.apply_action(state, Action::StepManager(1 - holder))?;
             }
-            Act::AcceptLoss => {
-                (s.serves && !s.stores[holder].primary).then_some(())?;
-                spend(&mut s.budget.accepts)?;
+            Action::AcceptLoss => {
+                (state.holder_may_serve && !state.stores[holder].is_primary).then_some(())?;
+                spend(&mut state.budget.loss_acceptances)?;
                 let site = self.sites[holder].clone();
-                self.commit(s, &DataOp::AcceptLoss { site, count: ANY_LOSS });
+                self.commit_op(state, &DataOp::AcceptLoss { site, count: ANY_LOSS });
             }
-            Act::Silence(at) => {
-                spend(&mut s.budget.silences)?;
-                let (copy, report) = (self.names[at].clone(), Report::default());
-                self.commit(s, &DataOp::Report { copy, after: 0, report });
+            Action::ReportUnreachable(index) => {
+                spend(&mut state.budget.unreachable_reports)?;
+                let (copy, report) = (self.copy_names[index].clone(), CopyReport::default());
+                self.commit_op(state, &DataOp::Report { copy, revision: 0, report });
             }
         }
-        let (own, other) = (&s.stores[s.holder], &s.stores[1 - s.holder]);
-        let stored = own.log.iter().filter(|write| !own.waits || other.log.contains(write));
-        s.acknowledged.extend(stored.filter(|_| own.primary));
+        let (own, other) = (&state.stores[state.holder], &state.stores[1 - state.holder]);
+        let stored =
+            own.log.iter().filter(|write| !own.is_synchronous || other.log.contains(write));
+        state.acknowledged_writes.extend(stored.filter(|_| own.is_primary));
         Some(())
     }
 
-    /// D5: a current report tells the ledger exactly how much a copy has of its own.
-    fn divergence_is_known(&self, s: &State) -> bool {
-        let (primary, copy) = (&s.stores[s.holder], &s.stores[1 - s.holder]);
-        let name = &self.names[1 - s.holder];
-        let reported = s.data.copies.get(name).and_then(|copy| copy.report.position);
+    /// D5: with a current report, the ledger knows exactly how many writes of a copy have diverged.
+    fn is_divergence_known(&self, state: &State) -> bool {
+        let (primary, copy) = (&state.stores[state.holder], &state.stores[1 - state.holder]);
+        let name = &self.copy_names[1 - state.holder];
+        let reported = state.data.copies.get(name).and_then(|copy| copy.report.position);
         let shared = copy.log.iter().zip(&primary.log).take_while(|(a, b)| a == b).count();
-        let truth = (copy.log.len() - shared) as u64;
-        match s.data.lineage(name) {
-            _ if !primary.primary || reported != self.observe(s, 1 - s.holder).position => true,
-            Some(Lineage::Within { .. }) => truth == 0,
-            Some(Lineage::Diverged { own, .. }) => truth == own,
+        let diverged_writes = (copy.log.len() - shared) as u64;
+        match state.data.lineage(name) {
+            _ if !primary.is_primary
+                || reported != self.observe_store(state, 1 - state.holder).position =>
+            {
+                true
+            }
+            Some(Lineage::Prefix { .. }) => diverged_writes == 0,
+            Some(Lineage::Diverged { extra_writes: own, .. }) => diverged_writes == own,
             _ => true,
         }
     }
 }
 
-impl Model for Copies {
+impl Model for CopiesModel {
     type State = State;
-    type Action = Act;
+    type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
         let mut manager = CopyManager::default();
-        manager.rejoin = Rejoin::Reseed;
+        manager.rejoin_policy = RejoinPolicy::Reseed;
         let store = Store { timeline: 1, ..Store::default() };
-        let mut s = State {
-            data: Data { max_loss: MaxLoss::Log(Unit::Bytes.of(self.max_loss)), ..Data::default() },
+        let mut state = State {
+            data: ReplicationState {
+                max_loss: MaxLoss::Log(Unit::Bytes.amount(self.max_loss)),
+                ..ReplicationState::default()
+            },
             stores: [store.clone(), store],
             managers: [manager.clone(), manager],
             holder: 0,
-            serves: true,
-            planned: false,
-            cut: false,
-            late: None,
-            acknowledged: BTreeSet::new(),
+            holder_may_serve: true,
+            is_planned_move: false,
+            is_partitioned: false,
+            delayed_op: None,
+            acknowledged_writes: BTreeSet::new(),
             budget: self.budget,
-            broken: None,
-            seen_loss: false,
+            violation: None,
+            has_lost_write: false,
         };
         if self.sites[0] == self.sites[1] {
-            let (site, copies) = (self.sites[0].clone(), self.names.to_vec());
-            self.commit(&mut s, &DataOp::Declare { site, copies });
+            let (site, copies) = (self.sites[0].clone(), self.copy_names.to_vec());
+            self.commit_op(&mut state, &DataOp::DeclareCopies { site, copies });
         }
-        for act in [Act::Manage(1), Act::Promote, Act::Manage(1)] {
-            self.happen(&mut s, act).expect("the first promotion succeeds");
+        for action in [Action::StepManager(1), Action::Promote, Action::StepManager(1)] {
+            self.apply_action(&mut state, action).expect("the first promotion succeeds");
         }
-        vec![s]
+        vec![state]
     }
 
-    fn actions(&self, _: &State, acts: &mut Vec<Act>) {
-        acts.extend([
-            Act::Write,
-            Act::Arrive,
-            Act::Cut,
-            Act::Heal,
-            Act::LoseHolder,
-            Act::BeginMove,
+    fn actions(&self, _: &State, actions: &mut Vec<Action>) {
+        actions.extend([
+            Action::Write,
+            Action::CommitDelayedOp,
+            Action::Partition,
+            Action::HealPartition,
+            Action::LoseHolder,
+            Action::StartMove,
         ]);
-        acts.extend([Act::EndMove, Act::Promote, Act::PromoteByHand, Act::AcceptLoss]);
-        acts.extend((0..2).flat_map(|at| [Act::Replicate(at), Act::Manage(at), Act::Delay(at)]));
-        acts.extend((0..2).map(Act::Silence));
+        actions.extend([
+            Action::FinishMove,
+            Action::Promote,
+            Action::PromoteManually,
+            Action::AcceptLoss,
+        ]);
+        actions.extend((0..2).flat_map(|index| {
+            [Action::Replicate(index), Action::StepManager(index), Action::DelayOp(index)]
+        }));
+        actions.extend((0..2).map(Action::ReportUnreachable));
     }
 
-    fn next_state(&self, before: &State, act: Act) -> Option<State> {
-        let mut s = before.clone();
-        self.happen(&mut s, act).map(|()| s).filter(|s| s != before)
+    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+        let mut state = before.clone();
+        self.apply_action(&mut state, action).map(|()| state).filter(|state| state != before)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         let always = Property::<Self>::always;
         let sometimes = Property::<Self>::sometimes;
         vec![
-            always("D3: only the holder accepts writes", |_, s| !s.stores[1 - s.holder].primary),
-            always("D2, D6: no more is lost than was said and allowed", |_, s| {
-                s.broken != Some(Breach::Loss)
+            always("D3: only the holder accepts writes", |_, state| {
+                !state.stores[1 - state.holder].is_primary
             }),
-            always("D4: a planned move loses nothing", |_, s| s.broken != Some(Breach::Move)),
-            always("D5: divergence is known exactly", Self::divergence_is_known),
-            always("D7: nothing is overwritten unsaved", |_, s| {
-                s.broken != Some(Breach::Overwritten)
+            always("D2, D6: no more is lost than was said and allowed", |_, state| {
+                state.violation != Some(Violation::ExcessiveLoss)
             }),
-            always("D8: no diverged copy takes over", |_, s| s.broken != Some(Breach::Diverged)),
-            sometimes("a takeover keeps a write", |_, s| {
-                s.holder == 1 && s.stores[1].primary && !s.planned && !s.stores[1].log.is_empty()
+            always("D4: a planned move loses nothing", |_, state| {
+                state.violation != Some(Violation::LossInPlannedMove)
             }),
-            sometimes("a planned move ends", |_, s| s.planned && s.stores[1].primary),
-            sometimes("a takeover loses a write, if that is allowed", |scope, s| {
-                s.seen_loss || scope.max_loss == 0
+            always("D5: divergence is known exactly", Self::is_divergence_known),
+            always("D7: nothing is overwritten unsaved", |_, state| {
+                state.violation != Some(Violation::UnsavedWritesOverwritten)
+            }),
+            always("D8: no diverged copy takes over", |_, state| {
+                state.violation != Some(Violation::DivergedCopyPromoted)
+            }),
+            sometimes("a takeover keeps a write", |_, state| {
+                state.holder == 1
+                    && state.stores[1].is_primary
+                    && !state.is_planned_move
+                    && !state.stores[1].log.is_empty()
+            }),
+            sometimes("a planned move ends", |_, state| {
+                state.is_planned_move && state.stores[1].is_primary
+            }),
+            sometimes("a takeover loses a write, if that is allowed", |scope, state| {
+                state.has_lost_write || scope.max_loss == 0
             }),
         ]
     }
 }
 
-/// A path as a story.
-pub fn tell(path: &[(State, Option<Act>)]) -> String {
-    path.iter().fold(String::new(), |mut story, (s, act)| {
+pub fn format_trace(path: &[(State, Option<Action>)]) -> String {
+    path.iter().fold(String::new(), |mut trace, (state, action)| {
         let _ = writeln!(
-            story,
+            trace,
             "  {:?}\n{}",
-            s.stores,
-            act.map_or(String::new(), |a| format!("{a:?}"))
+            state.stores,
+            action.map_or(String::new(), |a| format!("{a:?}"))
         );
-        story
+        trace
     })
 }

@@ -1,148 +1,155 @@
-//! Where decisions come from: one log that is final at once, or the members' real ledgers.
+//! Commits decisions, either instantly to one global log or through the members' real ledgers.
 //!
-//! With ledgers, a member that leads proposes; entries become final in its ledger first and in the
-//! others' as they hear of it, and each member applies what is final in its own. [`Log`] then only
-//! keeps what the entries add up to, once for all: that every member's entries are these is checked
-//! entry by entry as they become final (HIST).
-//!
-//! [`Log`]: crate::log::Log
+//! With real ledgers, each member applies the entries that its own ledger has committed. The global
+//! log then only caches the resulting registries. HIST checks that all members commit the same
+//! entries.
 
 use std::sync::Arc;
 
 use tierce_ticket::entry::Payload;
 use tierce_ticket::ledger::LedgerRole;
 
-use crate::action::Act;
+use crate::action::Action;
 use crate::ledger::state::Cluster;
 use crate::mutant::Mutant;
-use crate::scope::{Fault, Scope};
+use crate::scope::{BudgetedAction, Scope};
 use crate::world::World;
 
 impl World {
-    /// Entries that are final as far as this member knows: it may have applied fewer.
-    pub fn final_at(&self, i: usize) -> usize {
-        let known = self.ledgers.as_ref().map(|c| c.nodes[i].applied.0 as usize);
+    /// Counts the entries that member `i` knows to be committed. The member may have applied fewer.
+    pub fn committed_len(&self, i: usize) -> usize {
+        let known = self.ledgers.as_ref().map(|cluster| cluster.nodes[i].applied_index.0 as usize);
         known.map_or(self.log.len(), |n| n.min(self.log.len()))
     }
 
-    /// Whether this member may decide what its failover controller wants. A leader waits until its
-    /// last decision is final: two that wait are in no other order than two after each other.
+    /// A real leader must wait for its previous decision to commit. Pipelining two decisions would
+    /// not add a new ordering.
     pub fn may_decide(&self, i: usize, max_log: usize) -> bool {
         match &self.ledgers {
             None => self.log.len() < max_log,
-            Some(c) => {
-                let end = c.nodes[i].ledger.last_index().0 as usize;
-                c.in_charge(i) && !c.is_waiting(i) && end < max_log
+            Some(cluster) => {
+                let end = cluster.nodes[i].ledger.last_index().0 as usize;
+                cluster.is_established_leader(i)
+                    && !cluster.has_uncommitted_entries(i)
+                    && end < max_log
             }
         }
     }
 
-    /// A decision is made at this member; `None` when it cannot be made there.
-    pub fn decide_at(
+    /// Returns `None` if the ledger of member `i` does not accept the proposal.
+    pub fn propose_at(
         &mut self,
         scope: &Scope,
         i: usize,
         payload: Payload,
         mutant: Option<Mutant>,
     ) -> Option<()> {
-        let Some(c) = &mut self.ledgers else {
-            self.append(scope, payload, mutant);
+        let Some(cluster) = &mut self.ledgers else {
+            self.commit_entry(scope, payload, mutant);
             return Some(());
         };
         let Payload::Batch(ops) = payload else { return None };
-        Arc::make_mut(c).propose(i, ops, mutant)?;
-        self.take_finals(scope, mutant);
+        Arc::make_mut(cluster).propose(i, ops, mutant)?;
+        self.apply_committed_entries(scope, mutant);
         Some(())
     }
 
-    /// What has become final is applied by all that know.
-    pub fn take_finals(&mut self, scope: &Scope, mutant: Option<Mutant>) {
-        let Some(c) = &self.ledgers else { return };
-        let finals = Arc::clone(&c.past);
-        for f in finals.finals.iter().skip(self.log.len()) {
-            self.append(scope, f.entry.payload.clone(), mutant);
+    /// Copies newly committed entries to the global log, and lets each member apply those it knows.
+    pub fn apply_committed_entries(&mut self, scope: &Scope, mutant: Option<Mutant>) {
+        let Some(cluster) = &self.ledgers else { return };
+        let history = Arc::clone(&cluster.history);
+        for committed in history.committed.iter().skip(self.log.len()) {
+            self.commit_entry(scope, committed.entry.payload.clone(), mutant);
         }
         for i in 0..self.members.len() {
             self.catch_up(scope, i, mutant);
         }
     }
 
-    /// The ledger's own part in a step; `None` when it changes nothing.
-    pub fn ledger_acts(&mut self, scope: &Scope, act: &Act, mutant: Option<Mutant>) -> Option<()> {
-        let c = Arc::make_mut(self.ledgers.as_mut()?);
-        c.signs = 0;
-        match *act {
-            Act::Elect(i, by) => {
-                self.budget[Fault::Elect as usize] -= 1;
-                c.elect(i, &[by], mutant);
-                if c.nodes[i].ledger.role() != LedgerRole::Leader && c.broken.is_none() {
+    /// Returns `None` if the election fails or the exchange changes nothing.
+    pub fn apply_ledger_action(
+        &mut self,
+        scope: &Scope,
+        action: &Action,
+        mutant: Option<Mutant>,
+    ) -> Option<()> {
+        let cluster = Arc::make_mut(self.ledgers.as_mut()?);
+        cluster.coverage_bits = 0;
+        match *action {
+            Action::Elect(i, voter) => {
+                self.remaining_budget[BudgetedAction::Elect as usize] -= 1;
+                cluster.run_election(i, &[voter], mutant);
+                if cluster.nodes[i].ledger.role() != LedgerRole::Leader
+                    && cluster.violation.is_none()
+                {
                     return None;
                 }
             }
-            Act::Exchange(leader, with) => {
-                let before = [c.nodes[leader].digest(), c.nodes[with].digest()];
-                c.exchange(leader, with, mutant);
-                if before == [c.nodes[leader].digest(), c.nodes[with].digest()] {
+            Action::Replicate(leader, follower) => {
+                let before = [cluster.nodes[leader].digest(), cluster.nodes[follower].digest()];
+                cluster.replicate_to(leader, follower, mutant);
+                if before == [cluster.nodes[leader].digest(), cluster.nodes[follower].digest()] {
                     return None;
                 }
             }
             _ => return None,
         }
-        self.take_finals(scope, mutant);
+        self.apply_committed_entries(scope, mutant);
         Some(())
     }
 
-    /// A member's ledger starts again with it: it knows what its journal says was final.
-    pub fn ledger_restarts(&mut self, i: usize, mutant: Option<Mutant>) {
-        if let Some(c) = &mut self.ledgers {
-            let c = Arc::make_mut(c);
-            c.restart(i, mutant);
-            let applied = c.nodes[i].applied.0 as usize;
-            self.member(i).applied = applied;
+    /// The member's applied index falls back to the commit index in its journal.
+    pub fn restart_ledger(&mut self, i: usize, mutant: Option<Mutant>) {
+        if let Some(cluster) = &mut self.ledgers {
+            let cluster = Arc::make_mut(cluster);
+            cluster.restart_node(i, mutant);
+            let applied = cluster.nodes[i].applied_index.0 as usize;
+            self.member_mut(i).applied_count = applied;
         }
     }
 
-    /// How far this member's registry had come is durable, with its vote. Without it a restarted
-    /// voter no longer knows of a session that it has fenced,
-    /// and promises the one that it superseded.
-    pub fn commit_durable(&mut self, i: usize) {
-        if let Some(c) = &mut self.ledgers {
-            let n = Arc::make_mut(c).node(i);
-            let commit = n.ledger.commit();
-            Arc::make_mut(&mut n.disk).hard.commit = commit;
-            n.settle();
+    /// The commit index must be durable together with a fence vote. Otherwise a restarted voter
+    /// forgets the session that it fenced, and promises the superseded one.
+    pub fn persist_commit_index(&mut self, i: usize) {
+        if let Some(cluster) = &mut self.ledgers {
+            let n = Arc::make_mut(cluster).node_mut(i);
+            let commit = n.ledger.commit_index();
+            Arc::make_mut(&mut n.durable_state).hard_state.commit_hint = commit;
+            n.update_digest();
         }
     }
 
-    /// Whether nothing can be decided any more: no leader is left, and none may come.
-    pub fn is_leaderless(&self) -> bool {
-        let leads = |c: &Cluster, i: usize| c.leads(i) && self.members[i].acts();
-        self.ledgers.as_ref().is_some_and(|c| {
-            let none = !(0..self.members.len()).any(|i| leads(c, i));
-            none && self.budget[Fault::Elect as usize] == 0
+    /// True if no leader is active and the election budget is spent.
+    pub fn is_permanently_leaderless(&self) -> bool {
+        let leads =
+            |cluster: &Cluster, i: usize| cluster.is_leader(i) && self.members[i].is_active();
+        self.ledgers.as_ref().is_some_and(|cluster| {
+            let has_no_leader = !(0..self.members.len()).any(|i| leads(cluster, i));
+            has_no_leader && self.remaining_budget[BudgetedAction::Elect as usize] == 0
         })
     }
 
-    /// Whom elections and exchanges may bring together.
-    pub fn ledger_possible(&self, scope: &Scope, acts: &mut Vec<Act>) {
-        let Some(c) = &self.ledgers else { return };
-        let up = |i: &usize| self.members[*i].acts();
-        for i in (0..self.members.len()).filter(up) {
-            let may_lead = self.budget[Fault::Elect as usize] > 0 && scope.electable.contains(&i);
-            for k in (0..self.members.len()).filter(|k| *k != i && up(k)) {
-                if c.leads(i) && behind(c, i, k) {
-                    acts.push(Act::Exchange(i, k));
-                } else if may_lead && !c.leads(i) && !c.leads(k) {
-                    acts.push(Act::Elect(i, k));
+    pub fn push_ledger_actions(&self, scope: &Scope, actions: &mut Vec<Action>) {
+        let Some(cluster) = &self.ledgers else { return };
+        let is_active = |i: &usize| self.members[*i].is_active();
+        for i in (0..self.members.len()).filter(is_active) {
+            let may_lead = self.remaining_budget[BudgetedAction::Elect as usize] > 0
+                && scope.electable_members.contains(&i);
+            for k in (0..self.members.len()).filter(|k| *k != i && is_active(k)) {
+                if cluster.is_leader(i) && is_out_of_sync(cluster, i, k) {
+                    actions.push(Action::Replicate(i, k));
+                } else if may_lead && !cluster.is_leader(i) && !cluster.is_leader(k) {
+                    actions.push(Action::Elect(i, k));
                 }
             }
         }
     }
 }
 
-/// Whether an exchange could tell either of them anything.
-fn behind(c: &Cluster, leader: usize, other: usize) -> bool {
-    let (l, o) = (&c.nodes[leader].ledger, &c.nodes[other].ledger);
-    (l.raft_term(), l.last_index(), l.commit()) != (o.raft_term(), o.last_index(), o.commit())
-        || o.leader() != Some(c.nodes[leader].id)
+fn is_out_of_sync(cluster: &Cluster, leader: usize, other: usize) -> bool {
+    let (leader_ledger, other_ledger) =
+        (&cluster.nodes[leader].ledger, &cluster.nodes[other].ledger);
+    (leader_ledger.raft_term(), leader_ledger.last_index(), leader_ledger.commit_index())
+        != (other_ledger.raft_term(), other_ledger.last_index(), other_ledger.commit_index())
+        || other_ledger.leader() != Some(cluster.nodes[leader].id)
 }

@@ -1,11 +1,11 @@
-//! What stands for a state.
+//! The hasher for state fingerprints.
 
 use std::hash::{BuildHasher, Hasher};
 
 use ahash::RandomState;
 
-/// Of 64 bits, with keys that are always the same: a state has one digest in all runs. Exploring is
-/// hashing for a good part, and the standard library's hasher takes three times as long for it.
-pub fn digester() -> impl Hasher {
+/// The seeds are fixed, so a state has the same 64-bit digest in every run. Hashing is a large part
+/// of the search, and the standard hasher takes three times as long.
+pub fn new_hasher() -> impl Hasher {
     RandomState::with_seeds(0x7469, 0x6572, 0x6365, 0x6d6f).build_hasher()
 }

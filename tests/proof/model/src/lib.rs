@@ -1,41 +1,40 @@
-//! The ticket protocol under a model checker: the real `Promises`, `Holder`, `Registry` and
-//! `FailoverController` of `tierce-ticket` are in the state, and their real methods are called.
-//! Only what lies between them is the model's: network, clocks, log, disks,
-//! and the node that obeys.
+//! Model checking of the ticket protocol. The state contains the real `Promises`, `Holder` and
+//! `Registry` of `tierce-ticket`, and the real `FailoverController` makes the decisions. Only the
+//! network, clocks, log, disks and guard are modelled.
 //!
-//! What is explored: every order of every action in [`action`], from every choice of clocks, within
-//! the bounds of each [`scope`]. What holds in all states: EXCL, EPOCH, no promise after a vote, no
-//! majority of votes against a live deadline ([`check`]). That it is not vacuous: each scope names
-//! what it must have seen, and each [`mutant`] must be found.
+//! The checker explores every order of the actions in `action`, for each choice of clock rates,
+//! within the bounds of a `scope`. The invariants (`check`) are EXCL, EPOCH, no promise after a
+//! vote, and no majority of votes against a live deadline. To rule out vacuous runs, each scope
+//! lists events that it must reach, and each `mutant` must be detected.
 //!
-//! What keeps it finite (and why that hides nothing):
-//! - two states are the same when all instants are, relative to each member's clock ([`world`]);
-//! - a message that could not bring a lease any more is dropped: that is a loss, which is allowed;
-//! - a fence request needs no message, since a voter may be asked at any time;
-//! - a renewal and its answer are one step in all scopes but one: the earliest answer gives the
-//!   longest lease for the longest time;
-//! - the failover controller is new each time it decides, and has every vote ever given: an older
-//!   one knows no more; what it decides on an old view is refused by the registry, or it is not;
-//! - a node's question counts no more once it has asked again: what belongs to it is dropped.
+//! These reductions keep the state space finite without hiding violations:
+//! - Instants are compared relative to each member's clock (`world`).
+//! - A message that can no longer extend a lease is dropped, which is an allowed loss.
+//! - Fence requests need no message, because a voter may be asked at any time.
+//! - In all small scopes but one, a renewal and its response are one step. The earliest response
+//!   gives the longest lease.
+//! - Each decision uses a new failover controller that knows every vote ever cast. An older
+//!   controller cannot know more. The registry has to cope with decisions from a stale view.
+//! - A node's new lease request invalidates the previous one, whose messages are dropped.
 //!
-//! The ledger has scopes of its own ([`ledger`]), with every message and every write by itself. On
-//! top of it (`lapse-on-ledger` and others, [`decisions`]) each member has a real ledger too: an
-//! election with one voter, and an exchange with one follower, are one step each, which happens or
-//! not ([`ledger::collapsed`]); a leader decides one thing at a time.
+//! The `ledger` module checks the ledger alone, with a step for every message and write. Scopes
+//! such as `lapse-on-ledger` give each member a real ledger (`decisions`). There, an election or a
+//! leader's exchange with one follower is one atomic step, and a leader has at most one uncommitted
+//! decision.
 #![forbid(unsafe_code)]
 
 pub mod action;
+pub mod catalog;
 pub mod check;
 pub mod clock;
 pub mod copies;
 pub mod decisions;
 pub mod digest;
-pub mod heal;
 pub mod ledger;
+pub mod liveness;
 pub mod log;
 pub mod member;
 pub mod mutant;
 pub mod scope;
-pub mod scopes;
-pub mod story;
+pub mod trace;
 pub mod world;

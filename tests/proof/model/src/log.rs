@@ -1,8 +1,7 @@
-//! The abstract log: one global list of decisions, each final as soon as it is in it.
+//! An abstract global log, in which a decision is committed as soon as it is appended.
 //!
-//! Every member has applied a prefix of it, perhaps an old one. The registry after each entry is
-//! computed once, by the real code; that all members reach the same one is what the scope with the
-//! real ledger proves.
+//! Each member has applied a prefix. The real code computes the registry after each entry only
+//! once. The scopes with real ledgers check that all members agree on the entries.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -11,15 +10,14 @@ use std::sync::Arc;
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::entry::{Entry, FenceTarget, Payload};
 use tierce_ticket::ids::{LogIndex, RaftTerm, SessionId, Term, TicketId};
-use tierce_ticket::registry::{Event, Registry};
+use tierce_ticket::registry::{Registry, RegistryEvent};
 
-use crate::digest::digester;
+use crate::digest::new_hasher;
 
-/// Decisions in order, with what each led to.
 #[derive(Clone, Debug)]
-pub struct Log {
+pub struct DecisionLog {
     registries: Vec<Arc<Registry>>,
-    events: Vec<Arc<[Event]>>,
+    events: Vec<Arc<[RegistryEvent]>>,
     entries: Vec<Arc<Entry>>,
     digest: u64,
     /// Sessions ever opened.
@@ -27,12 +25,12 @@ pub struct Log {
     /// Tickets ever revoked by force, with the term.
     pub forced_revokes: Vec<FenceTarget>,
     newest_term: BTreeMap<TicketId, Term>,
-    /// EPOCH: a term did not grow.
-    pub term_fell: bool,
+    /// A violation of EPOCH: a grant's term did not exceed the previous one.
+    pub has_term_regressed: bool,
 }
 
-impl Log {
-    /// The founding configuration alone.
+impl DecisionLog {
+    /// The log starts with the founding entry.
     pub fn new(configuration: Configuration) -> Self {
         let founding = configuration.with_simulated_keys();
         Self {
@@ -48,75 +46,74 @@ impl Log {
             sessions: Vec::new(),
             forced_revokes: Vec::new(),
             newest_term: BTreeMap::new(),
-            term_fell: false,
+            has_term_regressed: false,
         }
     }
 
-    /// Entries in it.
     pub fn len(&self) -> usize {
         self.registries.len()
     }
-    /// Never: the founding configuration is there.
+    /// Always false, because of the founding entry.
     pub fn is_empty(&self) -> bool {
         self.registries.is_empty()
     }
     /// The registry after the first `applied` entries.
-    pub fn registry(&self, applied: usize) -> &Registry {
+    pub fn registry_at(&self, applied: usize) -> &Registry {
         &self.registries[applied - 1]
     }
-    /// The entries: what members begin with where each has its own ledger.
+    /// Used to seed the members' real ledgers.
     pub fn entries(&self) -> Vec<Entry> {
-        self.entries.iter().map(|e| Entry::clone(e)).collect()
+        self.entries.iter().map(|entry| Entry::clone(entry)).collect()
     }
-    /// The registry after all.
-    pub fn newest(&self) -> &Registry {
-        self.registry(self.len())
+    pub fn latest_registry(&self) -> &Registry {
+        self.registry_at(self.len())
     }
-    /// What the entry of this number (from 1) did.
-    pub fn events(&self, number: usize) -> &[Event] {
+    /// Entries are numbered from 1.
+    pub fn events_at(&self, number: usize) -> &[RegistryEvent] {
         &self.events[number - 1]
     }
-    /// Stands for all that the entries did; votes in them are evidence and have no effect later.
+    /// Covers the entries' effects. Votes inside entries are left out, as they have no later
+    /// effect.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Appends; returns what it does.
-    pub fn append(&mut self, payload: Payload) -> Arc<[Event]> {
+    /// Returns the registry events that the entry caused.
+    pub fn append(&mut self, payload: Payload) -> Arc<[RegistryEvent]> {
         let entry = Entry {
             index: LogIndex(self.len() as u64 + 1),
             raft_term: RaftTerm(1),
             wall_ms: 0,
             payload,
         };
-        let mut registry = self.newest().clone();
-        let events: Arc<[Event]> = registry.apply_trusted(&entry).into();
-        registry.invariants();
-        let mut h = digester();
-        (self.digest, self.len()).hash(&mut h);
-        for e in &*events {
-            self.note(e);
-            e.hash(&mut h);
+        let mut registry = self.latest_registry().clone();
+        let events: Arc<[RegistryEvent]> = registry.apply_trusted(&entry).into();
+        registry.assert_invariants();
+        let mut hasher = new_hasher();
+        (self.digest, self.len()).hash(&mut hasher);
+        for event in &*events {
+            self.track_event(event);
+            event.hash(&mut hasher);
         }
         if let Payload::Configuration(c) = &entry.payload {
-            (c.voter_ids(), c.timing).hash(&mut h);
+            (c.voter_ids(), c.timing).hash(&mut hasher);
         }
-        self.digest = h.finish();
+        self.digest = hasher.finish();
         self.entries.push(Arc::new(entry));
         self.registries.push(Arc::new(registry));
         self.events.push(Arc::clone(&events));
         events
     }
 
-    fn note(&mut self, event: &Event) {
+    fn track_event(&mut self, event: &RegistryEvent) {
         match event {
-            Event::SessionOpened { session, .. } => self.sessions.push(*session),
-            Event::ForcedRevokeBegun { ticket, term } => {
+            RegistryEvent::SessionOpened { session, .. } => self.sessions.push(*session),
+            RegistryEvent::ForcedRevokeStarted { ticket, term } => {
                 self.forced_revokes.push(FenceTarget::Ticket(*ticket, *term));
             }
-            Event::Granted { ticket, term, .. } => {
+            RegistryEvent::Granted { ticket, term, .. } => {
                 let before = self.newest_term.insert(*ticket, *term);
-                self.term_fell |= before.is_some_and(|t| t >= *term);
+                self.has_term_regressed |= before.is_some_and(|t| t >= *term);
             }
             _ => {}
         }

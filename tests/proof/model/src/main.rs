@@ -5,118 +5,129 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use tierce_model::check::{Effort, Report, Search};
+use tierce_model::catalog::AnyScope;
+use tierce_model::check::{CheckReport, SearchOptions, SearchOrder};
 use tierce_model::mutant::Mutant;
-use tierce_model::scopes::AnyScope;
 
-/// Explores the ticket protocol.
+/// Model-checks the ticket protocol.
 #[derive(Parser)]
 struct Options {
-    /// Only this scope.
+    /// Checks only this scope.
     #[arg(long)]
     scope: Option<String>,
-    /// More of everything: for hours.
+    /// Uses larger scopes, which take hours.
     #[arg(long)]
     large: bool,
-    /// Only this mutant: it must be found.
+    /// Checks that this mutant is detected, and prints the counterexample.
     #[arg(long)]
     mutant: Option<String>,
-    /// All mutants: each must be found.
+    /// Checks that every mutant is detected.
     #[arg(long)]
     mutants: bool,
-    /// Seconds after which a scope counts as not complete.
-    #[arg(long, default_value_t = 3600)]
-    seconds: u64,
-    /// Ends a scope after so many generated states, which is said; nothing broken is success.
-    #[arg(long, value_name = "N")]
-    states: Option<NonZeroUsize>,
-    /// In which order; the story of what is broken is shortest with breadth.
+    /// Fails a scope as incomplete after this many seconds.
+    #[arg(long = "seconds", default_value_t = 3600)]
+    timeout_secs: u64,
+    /// Stops each scope after this many generated states. Passes if no violation was found by then.
+    #[arg(long = "states", value_name = "N")]
+    max_states: Option<NonZeroUsize>,
+    /// The search order. Breadth-first gives the shortest counterexample.
     #[arg(long, value_enum, default_value = "depth")]
-    search: Search,
-    /// Threads.
+    search: SearchOrder,
+    /// The number of checker threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
 }
 
 impl Options {
-    fn effort(&self) -> Effort {
-        Effort {
-            search: self.search,
+    fn search_options(&self) -> SearchOptions {
+        SearchOptions {
+            order: self.search,
             threads: self.threads,
-            limit: Duration::from_secs(self.seconds),
-            enough: self.states,
+            timeout: Duration::from_secs(self.timeout_secs),
+            max_states: self.max_states,
         }
     }
 }
 
 fn main() -> ExitCode {
-    let o = Options::parse();
-    let bugs = |which: &[Mutant], story| {
-        let limit = Duration::from_mins(10);
-        bugs(
-            which,
-            Effort { search: Search::Breadth, threads: o.threads, limit, enough: None },
-            story,
+    let options = Options::parse();
+    let check = |mutants: &[Mutant], trace| {
+        let timeout = Duration::from_mins(10);
+        check_mutants(
+            mutants,
+            SearchOptions {
+                order: SearchOrder::Breadth,
+                threads: options.threads,
+                timeout,
+                max_states: None,
+            },
+            trace,
         )
     };
-    if let Some(word) = &o.mutant {
-        let Some(m) = Mutant::named(word) else {
-            let all: Vec<&str> = Mutant::ALL.iter().map(|m| m.word()).collect();
-            eprintln!("there is no mutant {word}; there are: {}", all.join(", "));
+    if let Some(mutant_name) = &options.mutant {
+        let Some(mutant) = Mutant::find_by_name(mutant_name) else {
+            let all: Vec<&str> = Mutant::ALL.iter().map(|mutant| mutant.cli_name()).collect();
+            eprintln!("there is no mutant {mutant_name}; there are: {}", all.join(", "));
             return ExitCode::from(64);
         };
-        return bugs(&[m], true);
+        return check(&[mutant], true);
     }
-    if o.mutants {
-        return bugs(Mutant::ALL, false);
+    if options.mutants {
+        return check(Mutant::ALL, false);
     }
-    let all = AnyScope::all(o.large);
-    let chosen: Vec<_> =
-        all.iter().filter(|s| o.scope.as_ref().is_none_or(|n| n == s.name())).collect();
+    let all = AnyScope::all(options.large);
+    let chosen: Vec<_> = all
+        .iter()
+        .filter(|scope| options.scope.as_ref().is_none_or(|n| n == scope.name()))
+        .collect();
     if chosen.is_empty() {
         let names: Vec<&str> = all.iter().map(AnyScope::name).collect();
         eprintln!("there is no such scope; there are: {}", names.join(", "));
         return ExitCode::from(64);
     }
-    let mut reports: Vec<Report> = Vec::new();
-    for s in chosen {
-        let r = s.run(None, o.effort());
-        println!("{}", r.line());
-        for (name, story) in &r.failed {
-            println!("{name}\n{story}");
+    let mut reports: Vec<CheckReport> = Vec::new();
+    for scope in chosen {
+        let report = scope.check(None, options.search_options());
+        println!("{}", report.format_summary());
+        for (name, trace) in &report.failures {
+            println!("{name}\n{trace}");
         }
-        reports.push(r);
+        reports.push(report);
     }
-    let sum = |f: fn(&Report) -> usize| reports.iter().map(f).sum::<usize>();
-    let took: f64 = reports.iter().map(|r| r.took.as_secs_f64()).sum();
+    let sum = |f: fn(&CheckReport) -> usize| reports.iter().map(f).sum::<usize>();
+    let total_secs: f64 = reports.iter().map(|report| report.elapsed.as_secs_f64()).sum();
     println!(
         "{:<17} {:>11} generated {:>10} unique {:>17.1} s",
         "all",
-        sum(|r| r.generated),
-        sum(|r| r.unique),
-        took
+        sum(|report| report.generated_states),
+        sum(|report| report.unique_states),
+        total_secs
     );
-    if reports.iter().all(|r| r.failed.is_empty()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if reports.iter().all(|report| report.failures.is_empty()) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
-fn bugs(which: &[Mutant], effort: Effort, story: bool) -> ExitCode {
+fn check_mutants(mutants: &[Mutant], options: SearchOptions, print_trace: bool) -> ExitCode {
     let mut survived = 0;
-    for m in which {
-        let r = m.home().run(Some(*m), effort);
-        let found = r.failed.first();
+    for mutant in mutants {
+        let report = mutant.detecting_scope().check(Some(*mutant), options);
+        let failure = report.failures.first();
         println!(
             "{:<24} {:<14} {:<17} {:>9} states {:>6.1} s  {}",
-            m.word(),
-            m.rule(),
-            r.scope,
-            r.generated,
-            r.took.as_secs_f64(),
-            found.map_or("SURVIVED", |(n, _)| n)
+            mutant.cli_name(),
+            mutant.rule(),
+            report.scope_name,
+            report.generated_states,
+            report.elapsed.as_secs_f64(),
+            failure.map_or("SURVIVED", |(n, _)| n)
         );
-        if let Some((_, text)) = found.filter(|_| story) {
+        if let Some((_, text)) = failure.filter(|_| print_trace) {
             println!("{text}");
         }
-        survived += usize::from(found.is_none());
+        survived += usize::from(failure.is_none());
     }
     if survived == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

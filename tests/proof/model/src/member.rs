@@ -1,199 +1,198 @@
-//! One member in the model: the real promises and the real holder, and the glue that
-//! `arbitrator/ticket/src/member/work.rs` is in the product: order of work, votes durable before
-//! anybody hears of them, entries applied in order.
+//! A member of the ticket model: the real promises and holder, with a stand-in for the glue in
+//! `arbitrator/ticket/src/member/step.rs`.
+//!
+//! The stand-in keeps the product's order of work: votes are durable before they are sent, and
+//! entries are applied in order.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::entry::FenceTarget;
-use tierce_ticket::holder::{Able, Holder, Order, Request};
+use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand, HolderRequest};
 use tierce_ticket::ids::{
     ConfigIndex, Incarnation, MemberId, MemberName, SessionId, Term, TicketId,
 };
 use tierce_ticket::promise::Promises;
-use tierce_ticket::registry::{Event, Registry, Touched};
+use tierce_ticket::registry::{Registry, RegistryEvent, TouchedTickets};
 use tierce_ticket::timing::Timing;
 
-use crate::clock::{Rate, holder, reading, units, voter};
-use crate::log::Log;
+use crate::clock::{ClockRate, holder_time, holder_time_to_units, units_to_duration, voter_time};
+use crate::log::DecisionLog;
 use crate::mutant::Mutant;
 
-/// The node's guard and what it guards: it obeys orders and enforces D on the node's own clock,
-/// whatever becomes of the agent. Deadlines only move away (`extend-only`).
+/// Enforces the deadline D on the node's clock, even if the agent fails. Deadlines are only ever
+/// extended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
-    /// D of the session.
-    pub lease: u64,
-    /// Tickets pinned to a D of their own.
-    pub pinned: BTreeMap<TicketId, u64>,
-    /// What was started and not confirmed stopped.
+    /// The session's D, in clock units.
+    pub session_deadline: u64,
+    /// These override the session's deadline.
+    pub pinned_deadlines: BTreeMap<TicketId, u64>,
+    /// Tickets that were started, and have neither been confirmed stopped nor expired.
     pub running: BTreeMap<TicketId, Term>,
-    /// What an earlier agent, or another node of the site, started: it runs until this D.
-    pub orphans: BTreeMap<TicketId, u64>,
+    /// Tickets started by an earlier agent or another node, which keep running until these
+    /// deadlines.
+    pub orphan_deadlines: BTreeMap<TicketId, u64>,
 }
 
 impl Guard {
-    /// D of a ticket.
     pub fn deadline(&self, ticket: TicketId) -> u64 {
-        self.pinned.get(&ticket).copied().unwrap_or(self.lease)
+        self.pinned_deadlines.get(&ticket).copied().unwrap_or(self.session_deadline)
     }
 
-    /// Whether anything runs under the ticket now. Being told to run is running: starting takes no
-    /// time. Stopping takes until D at the worst.
-    pub fn runs(&self, clock: u64, ticket: TicketId) -> bool {
-        let own = self.running.contains_key(&ticket) && clock < self.deadline(ticket);
-        own || self.orphans.get(&ticket).is_some_and(|d| clock < *d)
+    /// Assumes the worst case: a start is instant, and a stop takes until D.
+    pub fn is_running(&self, clock: u64, ticket: TicketId) -> bool {
+        let runs_under_agent = self.running.contains_key(&ticket) && clock < self.deadline(ticket);
+        runs_under_agent || self.orphan_deadlines.get(&ticket).is_some_and(|until| clock < *until)
     }
 
-    fn obey(&mut self, order: &Order, mutant: Option<Mutant>) {
-        match order {
-            Order::Run { ticket, term } => {
-                self.pinned.remove(ticket);
+    fn apply_command(&mut self, command: &HolderCommand, mutant: Option<Mutant>) {
+        match command {
+            HolderCommand::Run { ticket, term } => {
+                self.pinned_deadlines.remove(ticket);
                 self.running.insert(*ticket, *term);
             }
-            Order::Lease { deadline } => self.lease = self.lease.max(reading(*deadline)),
-            Order::TicketLease { ticket, deadline } => {
+            HolderCommand::SetSessionDeadline { deadline } => {
+                self.session_deadline = self.session_deadline.max(holder_time_to_units(*deadline));
+            }
+            HolderCommand::SetTicketDeadline { ticket, deadline } => {
                 if mutant != Some(Mutant::PinIgnored) {
-                    let d = self.pinned.entry(*ticket).or_default();
-                    *d = (*d).max(reading(*deadline));
+                    let until = self.pinned_deadlines.entry(*ticket).or_default();
+                    *until = (*until).max(holder_time_to_units(*deadline));
                 }
             }
-            Order::Stop { .. } | Order::Forget { .. } | Order::Prepare { .. } => {}
+            HolderCommand::Stop { .. }
+            | HolderCommand::Forget { .. }
+            | HolderCommand::Prepare { .. } => {}
         }
     }
 
-    /// The agent is gone; what it started runs on until its D.
+    /// Called when the agent dies. Its tickets keep running until their deadlines.
     fn orphan_all(&mut self) {
         for ticket in std::mem::take(&mut self.running).into_keys() {
-            let d = self.deadline(ticket);
-            let o = self.orphans.entry(ticket).or_default();
-            *o = (*o).max(d);
+            let until = self.deadline(ticket);
+            let orphan_deadline = self.orphan_deadlines.entry(ticket).or_default();
+            *orphan_deadline = (*orphan_deadline).max(until);
         }
-        self.pinned.clear();
-        self.lease = 0;
+        self.pinned_deadlines.clear();
+        self.session_deadline = 0;
     }
 
-    fn digest(&self, clock: u64, h: &mut impl Hasher) {
-        let left = |d: u64| d.saturating_sub(clock);
-        left(self.lease).hash(h);
+    fn hash_state(&self, clock: u64, hasher: &mut impl Hasher) {
+        let remaining = |until: u64| until.saturating_sub(clock);
+        remaining(self.session_deadline).hash(hasher);
         for (t, r) in &self.running {
-            (t, r, self.pinned.get(t).map(|d| left(*d))).hash(h);
+            (t, r, self.pinned_deadlines.get(t).map(|until| remaining(*until))).hash(hasher);
         }
-        for (t, d) in self.orphans.iter().filter(|(_, d)| **d > clock) {
-            (t, left(*d)).hash(h);
+        for (t, until) in self.orphan_deadlines.iter().filter(|(_, until)| **until > clock) {
+            (t, remaining(*until)).hash(hasher);
         }
     }
 }
 
-/// The holder's half of a site.
 #[derive(Clone, Debug)]
-pub struct Site {
-    /// Its name.
+pub struct SiteState {
     pub name: MemberName,
-    /// The real holder.
     pub holder: Arc<Holder>,
-    /// Which start of the agent.
+    /// Increases with each restart of the agent.
     pub incarnation: u8,
-    /// Guard and dependents.
     pub guard: Guard,
-    /// What the runner has been told to stop, and has not confirmed.
-    pub stopping: BTreeMap<TicketId, Term>,
+    /// Stops that the runner has not confirmed yet.
+    pub pending_stops: BTreeMap<TicketId, Term>,
 }
 
-/// One member.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its number.
     pub id: MemberId,
-    /// Rate of its clock.
-    pub rate: Rate,
-    /// What its clock shows.
+    pub clock_rate: ClockRate,
+    /// In clock units.
     pub clock: u64,
-    /// Its process runs.
-    pub up: bool,
-    /// Its process is frozen: its clock and its guard go on.
-    pub paused: bool,
-    /// Its store is the one that the others know (R5a); else it takes no part.
-    pub admitted: bool,
-    /// How many entries it has applied.
-    pub applied: usize,
-    /// The real promises.
+    pub is_up: bool,
+    /// The agent is frozen, while its clock and its guard keep running.
+    pub is_paused: bool,
+    /// False if the peers do not recognize this member's store (R5a), which excludes the member.
+    pub is_admitted: bool,
+    pub applied_count: usize,
     pub promises: Arc<Promises>,
-    /// When it saw the voters change last (R11).
-    pub changed_at: Option<u64>,
-    /// At sites.
-    pub site: Option<Site>,
+    /// Clock reading at the last voter change or restart (R11).
+    pub voters_changed_at: Option<u64>,
+    /// `None` for an arbitrator.
+    pub site: Option<SiteState>,
 }
 
 impl Member {
-    /// A new member with an empty store.
-    pub fn new(id: u32, rate: Rate, begin: u64, max_promise: u64) -> Self {
-        let max = units(max_promise);
-        let promises = Promises::new(MemberId(id), voter(begin), max, BTreeMap::new());
+    /// The member starts with an empty store.
+    pub fn new(id: u32, rate: ClockRate, clock: u64, max_promise: u64) -> Self {
+        let max = units_to_duration(max_promise);
+        let promises = Promises::new(MemberId(id), voter_time(clock), max, BTreeMap::new());
         Self {
             id: MemberId(id),
-            rate,
-            clock: begin,
-            up: true,
-            paused: false,
-            admitted: true,
-            applied: 1,
+            clock_rate: rate,
+            clock,
+            is_up: true,
+            is_paused: false,
+            is_admitted: true,
+            applied_count: 1,
             promises: Arc::new(promises),
-            changed_at: None,
+            voters_changed_at: None,
             site: None,
         }
     }
 
-    /// Whether it takes part at this instant.
-    pub fn acts(&self) -> bool {
-        self.up && !self.paused && self.admitted
+    pub fn is_active(&self) -> bool {
+        self.is_up && !self.is_paused && self.is_admitted
     }
 
-    /// Starts a site's holder.
     pub fn start_holder(
         &mut self,
         name: &MemberName,
         incarnation: u8,
-        log: &Log,
-        m: Option<Mutant>,
+        log: &DecisionLog,
+        mutant: Option<Mutant>,
     ) {
-        let timing = log.registry(self.applied).configuration().timing;
-        let mut h = Holder::new(name.clone(), Incarnation([incarnation; 16]), timing);
-        configure(&mut h, log.registry(self.applied), m);
-        h.registry_changed(holder(self.clock), log.registry(self.applied), &Touched::everything());
+        let timing = log.registry_at(self.applied_count).configuration().timing;
+        let mut site_holder = Holder::new(name.clone(), Incarnation([incarnation; 16]), timing);
+        configure_holder(&mut site_holder, log.registry_at(self.applied_count), mutant);
+        site_holder.on_registry_changed(
+            holder_time(self.clock),
+            log.registry_at(self.applied_count),
+            &TouchedTickets::all(),
+        );
         let mut guard = self.site.take().map(|s| s.guard).unwrap_or_default();
         guard.orphan_all();
-        let (name, holder, stopping) = (name.clone(), Arc::new(h), BTreeMap::new());
-        self.site = Some(Site { name, holder, incarnation, guard, stopping });
+        let (name, holder, stopping) = (name.clone(), Arc::new(site_holder), BTreeMap::new());
+        self.site = Some(SiteState { name, holder, incarnation, guard, pending_stops: stopping });
     }
 
-    /// Applies the next entry, as `Member::apply_committed` does.
-    pub fn apply_next(&mut self, log: &Log, mutant: Option<Mutant>) {
-        self.applied += 1;
-        let registry = log.registry(self.applied);
+    /// Mirrors how the real member applies a committed entry.
+    pub fn apply_next_entry(&mut self, log: &DecisionLog, mutant: Option<Mutant>) {
+        self.applied_count += 1;
+        let registry = log.registry_at(self.applied_count);
         let promise = registry.configuration().timing.promise;
-        let (now, mut touched) = (voter(self.clock), Touched::default());
+        let (now, mut touched) = (voter_time(self.clock), TouchedTickets::default());
         let promises = Arc::make_mut(&mut self.promises);
-        // R1: the larger T is durable before it is promised; nothing hangs on the time between.
-        promises.max_promise_durable(promise);
+        // R1: a larger T is durable before it is promised. The write's latency does not matter.
+        promises.on_max_promise_persisted(promise);
         let mut reconfigured = false;
-        for event in log.events(self.applied) {
-            touched.add(event);
+        for event in log.events_at(self.applied_count) {
+            touched.add_event(event);
             match event {
-                Event::SessionOpened { .. } if mutant == Some(Mutant::OpeningNotPromised) => {}
-                Event::SessionOpened { session, .. } => {
-                    promises.session_opened(now, *session, promise);
+                RegistryEvent::SessionOpened { .. }
+                    if mutant == Some(Mutant::OpeningNotPromised) => {}
+                RegistryEvent::SessionOpened { session, .. } => {
+                    promises.on_session_opened(now, *session, promise);
                 }
-                Event::ForcedRevokeBegun { ticket, term } => {
-                    let early = mutant == Some(Mutant::NamedTooShortly);
-                    let since = if early { voter(self.clock - 100) } else { now };
-                    promises.forced_revoke_begun(since, *ticket, *term);
+                RegistryEvent::ForcedRevokeStarted { ticket, term } => {
+                    let early = mutant == Some(Mutant::ForcedRevokeWaitSkipped);
+                    let since = if early { voter_time(self.clock - 100) } else { now };
+                    promises.on_forced_revoke_started(since, *ticket, *term);
                 }
-                Event::ConfigurationChanged { .. } => {
-                    let before = log.registry(self.applied - 1).configuration().voter_ids();
+                RegistryEvent::ConfigurationChanged { .. } => {
+                    let before =
+                        log.registry_at(self.applied_count - 1).configuration().voter_ids();
                     if before != registry.configuration().voter_ids() {
-                        self.changed_at = Some(self.clock);
+                        self.voters_changed_at = Some(self.clock);
                     }
                     reconfigured = true;
                 }
@@ -201,81 +200,88 @@ impl Member {
             }
         }
         if let Some(s) = &mut self.site {
-            let h = Arc::make_mut(&mut s.holder);
+            let site_holder = Arc::make_mut(&mut s.holder);
             if reconfigured {
-                configure(h, registry, mutant);
+                configure_holder(site_holder, registry, mutant);
             }
-            h.registry_changed(holder(self.clock), registry, &touched);
+            site_holder.on_registry_changed(holder_time(self.clock), registry, &touched);
         }
     }
 
-    /// The holder's turn: it does what is due, its node obeys; what it asks of others is returned.
-    pub fn run_holder(&mut self, log: &Log, mutant: Option<Mutant>) -> Vec<Request> {
-        let Some(s) = self.site.as_mut().filter(|_| self.up && !self.paused) else {
+    /// Ticks the holder and passes its commands to the guard. Returns its requests to other
+    /// members.
+    pub fn poll_holder(&mut self, log: &DecisionLog, mutant: Option<Mutant>) -> Vec<HolderRequest> {
+        let Some(s) = self.site.as_mut().filter(|_| self.is_up && !self.is_paused) else {
             return Vec::new();
         };
-        let (now, registry) = (holder(self.clock), log.registry(self.applied));
-        let h = Arc::make_mut(&mut s.holder);
-        h.able(now, Able::Journal);
-        h.able(now, Able::Runner);
-        h.tick(now, registry);
-        while let Some(order) = h.poll_order() {
-            s.guard.obey(&order, mutant);
-            match order {
-                Order::Stop { ticket, term, .. } if mutant == Some(Mutant::ConfirmedTooEarly) => {
-                    h.stopped(ticket, term);
+        let (now, registry) = (holder_time(self.clock), log.registry_at(self.applied_count));
+        let site_holder = Arc::make_mut(&mut s.holder);
+        site_holder.record_health(now, HealthSignal::Journal);
+        site_holder.record_health(now, HealthSignal::Runner);
+        site_holder.tick(now, registry);
+        while let Some(command) = site_holder.poll_command() {
+            s.guard.apply_command(&command, mutant);
+            match command {
+                HolderCommand::Stop { ticket, term, .. }
+                    if mutant == Some(Mutant::StopConfirmedEarly) =>
+                {
+                    site_holder.confirm_stopped(ticket, term);
                 }
-                Order::Stop { ticket, term, .. } => {
-                    s.stopping.insert(ticket, term);
+                HolderCommand::Stop { ticket, term, .. } => {
+                    s.pending_stops.insert(ticket, term);
                 }
-                Order::Run { ticket, .. } => {
-                    s.stopping.remove(&ticket);
+                HolderCommand::Run { ticket, .. } => {
+                    s.pending_stops.remove(&ticket);
                 }
                 _ => {}
             }
         }
         if mutant.is_none() {
-            h.invariants(now, registry);
+            site_holder.assert_invariants(now, registry);
         }
-        std::iter::from_fn(|| h.poll_request()).collect()
+        std::iter::from_fn(|| site_holder.poll_request()).collect()
     }
 
     /// The runner confirms that nothing of the ticket runs any more (R17).
     pub fn confirm_stopped(&mut self, ticket: TicketId) {
         if let Some(s) = &mut self.site {
             s.guard.running.remove(&ticket);
-            if let Some(term) = s.stopping.remove(&ticket) {
-                Arc::make_mut(&mut s.holder).stopped(ticket, term);
+            if let Some(term) = s.pending_stops.remove(&ticket) {
+                Arc::make_mut(&mut s.holder).confirm_stopped(ticket, term);
             }
         }
     }
 
-    /// The guard's turn, before anything else at this instant: what has reached its D is ended for
-    /// good. A lease that comes later does not bring it back.
-    pub fn guard_acts(&mut self) {
+    /// Runs before anything else in a tick. A later renewal does not revive an expired ticket.
+    pub fn enforce_deadlines(&mut self) {
         let clock = self.clock;
         if let Some(s) = &mut self.site {
-            let Guard { lease, pinned, running, orphans } = &mut s.guard;
+            let Guard {
+                session_deadline: lease,
+                pinned_deadlines: pinned,
+                running,
+                orphan_deadlines: orphans,
+            } = &mut s.guard;
             running.retain(|t, _| clock < pinned.get(t).copied().unwrap_or(*lease));
-            orphans.retain(|_, d| clock < *d);
+            orphans.retain(|_, until| clock < *until);
         }
     }
 
-    /// The process ends: what is volatile is forgotten. What the site runs goes on until its D.
+    /// The site's tickets keep running until their deadlines.
     pub fn crash(&mut self) {
-        (self.up, self.paused) = (false, false);
+        (self.is_up, self.is_paused) = (false, false);
         if let Some(s) = &mut self.site {
             s.guard.orphan_all();
         }
     }
 
-    /// It starts again with what its disk holds: votes, the largest T, and the registry, either
-    /// from a snapshot at `applied` or from the log, entry by entry.
-    pub fn restart(&mut self, log: &Log, from_snapshot: bool, mutant: Option<Mutant>) {
-        let applied = self.applied;
+    /// Restores the votes and the largest T. The registry comes from a snapshot or from a log
+    /// replay.
+    pub fn restart(&mut self, log: &DecisionLog, from_snapshot: bool, mutant: Option<Mutant>) {
+        let applied = self.applied_count;
         let mut disk = (*self.promises).clone();
         if from_snapshot {
-            disk.prune(log.registry(applied));
+            disk.prune(log.registry_at(applied));
         }
         let mut fences = disk.votes().map(|v| (v.target, v)).collect();
         let mut started = self.clock;
@@ -283,80 +289,84 @@ impl Member {
         match mutant {
             Some(Mutant::VotesForgotten) => fences = BTreeMap::new(),
             Some(Mutant::NoQuarantine) => started -= 100,
-            Some(Mutant::PresentQuarantine) => {
-                max_promise = log.registry(applied).configuration().timing.promise;
+            Some(Mutant::QuarantineUsesCurrentPromise) => {
+                max_promise = log.registry_at(applied).configuration().timing.promise;
             }
             _ => {}
         }
-        let promises = Promises::new(self.id, voter(started), max_promise, fences);
+        let promises = Promises::new(self.id, voter_time(started), max_promise, fences);
         self.promises = Arc::new(promises);
-        self.up = true;
-        self.changed_at = Some(self.clock);
+        self.is_up = true;
+        self.voters_changed_at = Some(self.clock);
         let site = self.site.as_ref().map(|s| (s.name.clone(), s.incarnation + 1));
         if !from_snapshot {
-            self.applied = 1;
+            self.applied_count = 1;
         }
         if let Some((name, incarnation)) = site {
             self.start_holder(&name, incarnation, log, mutant);
         }
-        while self.applied < applied {
-            self.apply_next(log, mutant);
+        while self.applied_count < applied {
+            self.apply_next_entry(log, mutant);
         }
     }
 
-    /// Lease times that this member's configuration says.
-    pub fn timing(&self, log: &Log) -> Timing {
-        log.registry(self.applied).configuration().timing
+    pub fn timing(&self, log: &DecisionLog) -> Timing {
+        log.registry_at(self.applied_count).configuration().timing
     }
 
-    /// Its session, at sites.
+    /// `None` for an arbitrator, or for a site without a session.
     pub fn session(&self) -> Option<SessionId> {
         self.site.as_ref().and_then(|s| s.holder.session())
     }
 
-    /// Everything on which its future depends, less what is said once for the whole world.
-    pub fn digest(&self, log: &Log, sites: &[(u64, &Holder)], h: &mut impl Hasher) {
-        (self.rate, self.up, self.paused, self.admitted, self.applied).hash(h);
-        let wait = 2 * crate::clock::in_units(self.promises.max_promise());
-        self.changed_at.map(|t| (self.clock - t).min(wait)).hash(h);
-        if self.up || self.paused {
-            let now = voter(self.clock);
-            let left = |t| self.promises.free_at(t).since(now);
-            let any = FenceTarget::Session(SessionId(u64::MAX));
-            (self.promises.max_promise(), left(any)).hash(h);
+    /// Hashes all that affects the member's future, except the global state in `World::digest`.
+    pub fn hash_state(
+        &self,
+        log: &DecisionLog,
+        sites: &[(u64, &Holder)],
+        hasher: &mut impl Hasher,
+    ) {
+        (self.clock_rate, self.is_up, self.is_paused, self.is_admitted, self.applied_count)
+            .hash(hasher);
+        let wait = 2 * crate::clock::duration_to_units(self.promises.max_promise());
+        self.voters_changed_at.map(|t| (self.clock - t).min(wait)).hash(hasher);
+        if self.is_up || self.is_paused {
+            let now = voter_time(self.clock);
+            let remaining = |t| self.promises.earliest_fence_time(t).since(now);
+            let unknown_session = FenceTarget::Session(SessionId(u64::MAX));
+            (self.promises.max_promise(), remaining(unknown_session)).hash(hasher);
             for s in &log.sessions {
                 let target = FenceTarget::Session(*s);
-                self.promises.remaining(now, *s).hash(h);
-                self.promises.vote_on(target).map(|v| v.basis as u8).hash(h);
+                self.promises.remaining_promise(now, *s).hash(hasher);
+                self.promises.vote_on(target).map(|v| v.basis as u8).hash(hasher);
             }
             for t in &log.forced_revokes {
-                (left(*t), self.promises.vote_on(*t).is_some()).hash(h);
+                (remaining(*t), self.promises.vote_on(*t).is_some()).hash(hasher);
             }
         } else {
-            self.promises.max_promise().hash(h);
-            self.promises.votes().for_each(|v| (v.target, v.basis as u8).hash(h));
+            self.promises.max_promise().hash(hasher);
+            self.promises.votes().for_each(|v| (v.target, v.basis as u8).hash(hasher));
         }
-        for (clock, of) in sites {
-            of.digest_of_voter(holder(*clock), self.id, h);
+        for (clock, site_holder) in sites {
+            site_holder.hash_voter_state(holder_time(*clock), self.id, hasher);
         }
         if let Some(s) = &self.site {
-            s.incarnation.hash(h);
-            if self.up {
-                s.holder.digest(holder(self.clock), h);
+            s.incarnation.hash(hasher);
+            if self.is_up {
+                s.holder.hash_state(holder_time(self.clock), hasher);
             }
-            s.guard.digest(self.clock, h);
-            s.stopping.hash(h);
+            s.guard.hash_state(self.clock, hasher);
+            s.pending_stops.hash(hasher);
         }
     }
 }
 
-/// Tells a holder of a configuration.
-fn configure(h: &mut Holder, registry: &Registry, mutant: Option<Mutant>) {
-    let c = registry.configuration();
-    let mut timing = c.timing;
+fn configure_holder(site_holder: &mut Holder, registry: &Registry, mutant: Option<Mutant>) {
+    let configuration = registry.configuration();
+    let mut timing = configuration.timing;
     if mutant == Some(Mutant::HolderTimeUnscaled) {
         timing.rho_ppm = 0;
     }
     let index = ConfigIndex(registry.config_index().0);
-    h.configuration(index, c.voter_ids(), timing);
+    site_holder.set_configuration(index, configuration.voter_ids(), timing);
 }

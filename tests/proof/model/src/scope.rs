@@ -1,234 +1,225 @@
-//! Named scopes: which ingredients are in the pot, each small enough to be explored completely.
+//! The parameters and initial states of a scope of the ticket model.
 //!
-//! Not all at once: a state space is a product. Each scope has the protocol's core (renewals,
-//! votes, expiry, grants, two sites and an arbitrator) and one or two things that go wrong.
+//! The state space is the product of all enabled faults. So each scope adds only one or two to the
+//! protocol's core: renewals, votes, expiry and grants, with two sites and an arbitrator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
-use tierce_ticket::entry::{LossPolicy, Mode, Op, Payload, Policy, Regrant};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, Op, Payload, Policy, RegrantCondition};
 use tierce_ticket::ids::{
     ClusterId, Generation, Incarnation, MemberId, MemberName, SessionId, StoreId,
 };
 use tierce_ticket::timing::Timing;
 
-use crate::clock::{BEGIN, BROKEN, FAST, Rate, SLOW, timing, units};
+use crate::clock::{
+    ClockRate, FAST_RATE, INITIAL_CLOCK, OUT_OF_BOUND_RATE, SLOW_RATE, build_timing,
+    units_to_duration,
+};
 use crate::ledger::state::Cluster;
-use crate::log::Log;
+use crate::log::DecisionLog;
 use crate::member::Member;
 use crate::mutant::Mutant;
-use crate::world::{Node, Sign, Signs, TICKET, World};
+use crate::world::{CoverageBits, CoverageEvent, DelegateNode, TICKET, World};
 
-/// Kinds of things that a scope allows a number of times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // named as the actions are
-pub enum Fault {
-    Stale,
+pub enum BudgetedAction {
+    StaleDecision,
     Pause,
     Crash,
     Handover,
-    Cancel,
+    CancelHandover,
     ForcedRevoke,
-    Timing,
+    SetTiming,
     PowerOff,
-    Wipe,
-    OldDisk,
-    /// A member is elected where decisions are made by real ledgers.
+    WipeDisk,
+    RestoreOldDisk,
+    /// Only in scopes with real ledgers.
     Elect,
 }
 
-impl Fault {
-    /// How many kinds there are.
+impl BudgetedAction {
     pub const COUNT: usize = 11;
 }
 
-/// One step of a plan of voter changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScopeStep {
-    /// This spare member becomes a voter.
+pub enum VoterChange {
+    /// Promotes the spare member with this id.
     Add(u32),
-    /// This one votes no more.
     Remove(u32),
 }
 
-/// Which clocks are tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rates {
+pub enum RateCombinations {
     /// Every combination of fast and slow.
     All,
     /// The old holder slow and the others fast, and the reverse.
     Extremes,
     /// The old holder slow and the others fast: its lease is longest and their promises shortest.
-    Worst,
+    WorstCase,
     /// The node slow, its coordinator and the voters fast.
     SlowNode,
 }
 
-/// One scope.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// Its name.
     pub name: &'static str,
-    /// What it is for.
-    pub words: &'static str,
+    pub description: &'static str,
     /// Founding arbitrators, besides the sites a and b.
-    pub arbitrators: u32,
-    /// Members that are no voters at first.
-    pub spare: u32,
-    /// T in units.
+    pub arbitrator_count: u32,
+    /// Members that start as non-voters.
+    pub spare_members: u32,
+    /// T, in clock units.
     pub promise: u64,
-    /// B in units.
+    /// B, in clock units.
     pub stop_budget: u64,
-    /// The other T, where T changes.
-    pub other_promise: u64,
-    /// Which clocks.
-    pub rates: Rates,
-    /// The successor's network loses too.
-    pub both_lossy: bool,
-    /// A renewal may arrive in a later tick. Where not, it arrives in its own or never: a later one
-    /// only moves the voter's timer away, which the scopes that have it show.
-    pub late: bool,
-    /// Answers are messages of their own, not collapsed with their renewals.
-    pub answers_travel: bool,
-    /// A renewal that arrived may arrive again.
-    pub duplicates: bool,
-    /// Members that may lag behind the log, as places; the others apply at once.
-    pub lag: &'static [usize],
-    /// A restart may also read the log entry by entry, not only a snapshot.
-    pub replays: bool,
-    /// What must be proven before a lost ticket is granted again.
-    pub regrant: Regrant,
-    /// Each member has its own real ledger: decisions are proposed at the one that leads.
-    pub on_ledger: bool,
-    /// Who may be elected there, as places.
-    pub electable: &'static [usize],
+    /// T after the `SetTiming` action, in clock units.
+    pub changed_promise: u64,
+    pub clock_rates: RateCombinations,
+    /// If false, only the first site's renewals can be lost or delayed.
+    pub both_sites_lossy: bool,
+    /// If false, a renewal arrives within its own tick or never. A late renewal only extends the
+    /// voter's promise, which other scopes cover.
+    pub allows_late_renewals: bool,
+    /// If false, a renewal and its response are one step.
+    pub async_responses: bool,
+    /// Applies only to renewals.
+    pub allows_duplicates: bool,
+    /// Member indices. All other members apply each entry at once.
+    pub lagging_members: &'static [usize],
+    /// If false, members restart only from a snapshot.
+    pub allows_log_replay: bool,
+    /// The proof required before a lost ticket is granted again.
+    pub regrant: RegrantCondition,
+    /// If false, decisions commit instantly to one global log.
+    pub uses_real_ledgers: bool,
+    /// Member indices. Used only with real ledgers.
+    pub electable_members: &'static [usize],
     /// A second node of the first site runs under delegation.
-    pub node: bool,
-    /// What may happen how often.
-    pub budget: &'static [(Fault, u8)],
-    /// To whom, as places.
-    pub hit: &'static [usize],
-    /// Voter changes, in order.
-    pub plan: &'static [ScopeStep],
-    /// The plan waits for a wiped disk.
-    pub plan_after_wipe: bool,
-    /// Decisions after which nothing more is decided.
-    pub max_log: usize,
-    /// What it must have seen.
-    pub sometimes: &'static [Sign],
-    /// Whether from every state the ticket finds a holder once nothing goes wrong any more.
-    pub live: bool,
+    pub has_delegate_node: bool,
+    /// The maximum count of each action on a path. Unlisted actions are disabled.
+    pub budget: &'static [(BudgetedAction, u8)],
+    /// Indices of the members that may pause, crash, or lose power or disk.
+    pub fault_targets: &'static [usize],
+    /// Applied in this order.
+    pub voter_changes: &'static [VoterChange],
+    /// Voter changes start only once the wipe budget is spent.
+    pub changes_wait_for_wipe: bool,
+    /// Includes the initial entries. Nothing is decided once the log has this length.
+    pub max_log_len: usize,
+    /// The scope fails unless each of these events occurs on some path.
+    pub required_coverage: &'static [CoverageEvent],
+    /// Checks that sampled states can regain a holder once the faults stop.
+    pub checks_liveness: bool,
 }
 
-const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
-/// Entries of the beginning: founding, two sessions, the ticket, its grant.
-pub const FIRST_ENTRIES: usize = 5;
+const MEMBER_NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
+/// The founding entry, two sessions, the ticket and its grant.
+pub const INITIAL_LOG_LEN: usize = 5;
 
 impl Scope {
     /// The core alone: loss, delay, lapse, expiry and grant.
     pub const CORE: Self = Self {
         name: "lapse",
-        words: "renewals lost or late, lapse, expiry and grant in one batch, all clocks",
-        arbitrators: 1,
-        spare: 0,
+        description: "renewals lost or late, lapse, expiry and grant in one batch, all clocks",
+        arbitrator_count: 1,
+        spare_members: 0,
         promise: 6,
         stop_budget: 0,
-        other_promise: 6,
-        rates: Rates::All,
-        both_lossy: false,
-        late: false,
-        answers_travel: false,
-        duplicates: false,
-        lag: &[],
-        replays: false,
-        regrant: Regrant::Lapse,
-        on_ledger: false,
-        electable: &[],
-        node: false,
+        changed_promise: 6,
+        clock_rates: RateCombinations::All,
+        both_sites_lossy: false,
+        allows_late_renewals: false,
+        async_responses: false,
+        allows_duplicates: false,
+        lagging_members: &[],
+        allows_log_replay: false,
+        regrant: RegrantCondition::Lapse,
+        uses_real_ledgers: false,
+        electable_members: &[],
+        has_delegate_node: false,
         budget: &[],
-        hit: &[],
-        plan: &[],
-        plan_after_wipe: false,
-        max_log: FIRST_ENTRIES + 1,
-        sometimes: &[Sign::GrantedAfterLapse, Sign::RanUntilJustBefore],
-        live: true,
+        fault_targets: &[],
+        voter_changes: &[],
+        changes_wait_for_wipe: false,
+        max_log_len: INITIAL_LOG_LEN + 1,
+        required_coverage: &[
+            CoverageEvent::GrantedAfterLapse,
+            CoverageEvent::OldHolderRanUntilLastTick,
+        ],
+        checks_liveness: true,
     };
 
-    /// The scope of this name, in its small size.
-    pub fn named(name: &str) -> Option<Self> {
-        let mut all = crate::scopes::small().into_iter();
+    /// Searches only the small scopes.
+    pub fn find_by_name(name: &str) -> Option<Self> {
+        let mut all = crate::catalog::small_scopes().into_iter();
         all.find(|s| s.name == name)
     }
 
-    /// Whether the network of this site loses.
     pub fn is_lossy(&self, site: usize) -> bool {
-        site == 0 || self.both_lossy
+        site == 0 || self.both_sites_lossy
     }
-    /// Whether this member may lag.
     pub fn may_lag(&self, i: usize) -> bool {
-        self.lag.contains(&i)
+        self.lagging_members.contains(&i)
     }
-    /// Whether a fault may hit this member.
-    pub fn hits(&self, fault: Fault, i: usize) -> bool {
-        let site_only = matches!(fault, Fault::PowerOff);
-        let voter_only = matches!(fault, Fault::Wipe | Fault::OldDisk);
-        self.hit.contains(&i) && !(site_only && i > 1) && !(voter_only && i < 2)
+    /// Power-offs apply only to sites, and disk faults only to arbitrators.
+    pub fn is_fault_target(&self, fault: BudgetedAction, i: usize) -> bool {
+        let site_only = matches!(fault, BudgetedAction::PowerOff);
+        let voter_only = matches!(fault, BudgetedAction::WipeDisk | BudgetedAction::RestoreOldDisk);
+        self.fault_targets.contains(&i) && !(site_only && i > 1) && !(voter_only && i < 2)
     }
-    /// The longer of the scope's lease times.
-    pub fn longest(&self) -> Timing {
-        timing(self.promise.max(self.other_promise), self.stop_budget)
+    pub fn longest_timing(&self) -> Timing {
+        build_timing(self.promise.max(self.changed_promise), self.stop_budget)
     }
-    /// What T is changed to.
-    pub fn other_timing(&self) -> Timing {
-        timing(self.other_promise, self.stop_budget)
+    /// The timing that the `SetTiming` action installs.
+    pub fn changed_timing(&self) -> Timing {
+        build_timing(self.changed_promise, self.stop_budget)
     }
-    /// The other site.
-    pub fn other_site(&self, than: &MemberName) -> MemberName {
-        name(usize::from(than.as_str() == "a"))
+    pub fn other_site(&self, site: &MemberName) -> MemberName {
+        member_name(usize::from(site.as_str() == "a"))
     }
-    /// What a configuration says of a member.
-    pub fn info(&self, id: MemberId) -> MemberInfo {
-        let place = id.0 as usize - 1;
+    pub fn member_info(&self, id: MemberId) -> MemberInfo {
+        let index = id.0 as usize - 1;
         MemberInfo {
-            name: name(place),
-            role: if place < 2 { Role::Site } else { Role::Arbitrator },
+            name: member_name(index),
+            role: if index < 2 { Role::Site } else { Role::Arbitrator },
             store: StoreId([id.0 as u8; 16]),
             addresses: vec![],
         }
     }
 
-    fn voters(&self) -> u32 {
-        2 + self.arbitrators
+    fn initial_voter_count(&self) -> u32 {
+        2 + self.arbitrator_count
     }
 
-    fn founding(&self) -> Configuration {
-        let ids = (1..=self.voters()).map(MemberId);
+    fn founding_configuration(&self) -> Configuration {
+        let ids = (1..=self.initial_voter_count()).map(MemberId);
         Configuration {
             cluster: ClusterId([1; 16]),
             generation: Generation(0),
-            voters: ids.map(|id| (id, self.info(id))).collect(),
+            voters: ids.map(|id| (id, self.member_info(id))).collect(),
             learners: BTreeMap::new(),
-            next_member: MemberId(self.voters() + self.spare + 1),
-            timing: timing(self.promise, self.stop_budget),
+            next_member_id: MemberId(self.initial_voter_count() + self.spare_members + 1),
+            timing: build_timing(self.promise, self.stop_budget),
             digest: [0; 16],
         }
     }
 
-    fn first_entries(&self) -> Log {
-        let mut log = Log::new(self.founding());
+    fn initial_log(&self) -> DecisionLog {
+        let mut log = DecisionLog::new(self.founding_configuration());
         let policy = Policy {
-            mode: Mode::Auto,
+            mode: FailoverMode::Auto,
             regrant: self.regrant,
-            loss: LossPolicy::Stop,
-            prefer: vec![],
-            one_move_per: Duration::ZERO,
-            require: BTreeMap::new(),
-            stop_budget: units(self.stop_budget),
+            on_loss: LossPolicy::Stop,
+            preferred_sites: vec![],
+            min_move_interval: Duration::ZERO,
+            required_attributes: BTreeMap::new(),
+            stop_budget: units_to_duration(self.stop_budget),
         };
-        let open = |place: usize| Op::OpenSession {
-            site: name(place),
+        let open = |index: usize| Op::OpenSession {
+            site: member_name(index),
             incarnation: Incarnation([1; 16]),
             supersedes: None,
         };
@@ -241,91 +232,101 @@ impl Scope {
         ] {
             log.append(Payload::Batch(vec![op]));
         }
-        assert_eq!(log.len(), FIRST_ENTRIES);
+        assert_eq!(log.len(), INITIAL_LOG_LEN);
         log
     }
 
-    /// The states to begin with: one for each choice of clocks.
-    pub fn beginnings(&self, mutant: Option<Mutant>) -> Vec<World> {
-        self.beginnings_at(BEGIN, mutant)
+    /// Returns one state for each combination of clock rates.
+    pub fn initial_states(&self, mutant: Option<Mutant>) -> Vec<World> {
+        self.initial_states_at(INITIAL_CLOCK, mutant)
     }
 
-    /// The same with clocks that show another number at first.
-    pub fn beginnings_at(&self, clock: u64, mutant: Option<Mutant>) -> Vec<World> {
-        let n = self.voters() as usize + usize::from(self.node);
-        let all = 0..1_u32 << n;
-        let pick = |bits: u32| -> Vec<Rate> {
-            (0..n).map(|i| if bits & (1 << i) == 0 { SLOW } else { FAST }).collect()
+    /// All clocks start at `clock`.
+    pub fn initial_states_at(&self, clock: u64, mutant: Option<Mutant>) -> Vec<World> {
+        let clock_count = self.initial_voter_count() as usize + usize::from(self.has_delegate_node);
+        let all = 0..1_u32 << clock_count;
+        let rates_from_bits = |bits: u32| -> Vec<ClockRate> {
+            (0..clock_count)
+                .map(|i| if bits & (1 << i) == 0 { SLOW_RATE } else { FAST_RATE })
+                .collect()
         };
-        let top = (1_u32 << n) - 1;
-        let chosen: Vec<u32> = match self.rates {
-            Rates::All => all.collect(),
-            Rates::Extremes => vec![top & !1, 1],
-            Rates::Worst => vec![top & !1],
-            Rates::SlowNode => vec![top & !8],
+        let all_fast = (1_u32 << clock_count) - 1;
+        let chosen: Vec<u32> = match self.clock_rates {
+            RateCombinations::All => all.collect(),
+            RateCombinations::Extremes => vec![all_fast & !1, 1],
+            RateCombinations::WorstCase => vec![all_fast & !1],
+            RateCombinations::SlowNode => vec![all_fast & !8],
         };
-        chosen.into_iter().map(|bits| self.begin(clock, &pick(bits), mutant)).collect()
+        chosen
+            .into_iter()
+            .map(|bits| self.build_initial_state(clock, &rates_from_bits(bits), mutant))
+            .collect()
     }
 
-    fn begin(&self, clock: u64, rates: &[Rate], mutant: Option<Mutant>) -> World {
-        let log = self.first_entries();
+    fn build_initial_state(
+        &self,
+        clock: u64,
+        rates: &[ClockRate],
+        mutant: Option<Mutant>,
+    ) -> World {
+        let log = self.initial_log();
         let mut members = Vec::new();
-        for id in 1..=self.voters() + self.spare {
-            let voter = id <= self.voters();
-            let place = id as usize - 1;
-            let mut rate = if voter { rates[place] } else { FAST };
+        for id in 1..=self.initial_voter_count() + self.spare_members {
+            let is_voter = id <= self.initial_voter_count();
+            let index = id as usize - 1;
+            let mut rate = if is_voter { rates[index] } else { FAST_RATE };
             if mutant == Some(Mutant::ClockBeyondBound) && id == 1 {
-                rate = BROKEN;
+                rate = OUT_OF_BOUND_RATE;
             }
-            // They have been up for long: no quarantine runs.
-            let mut m = Member::new(id, rate, clock - 100, if voter { self.promise } else { 0 });
-            m.clock = clock;
-            m.admitted = voter;
-            while voter && m.applied < log.len() {
-                m.apply_next(&log, mutant);
+            // Start the member in the past, so that its quarantine is over.
+            let mut member =
+                Member::new(id, rate, clock - 100, if is_voter { self.promise } else { 0 });
+            member.clock = clock;
+            member.is_admitted = is_voter;
+            while is_voter && member.applied_count < log.len() {
+                member.apply_next_entry(&log, mutant);
             }
-            if place < 2 {
-                m.start_holder(&name(place), 1, &log, mutant);
+            if index < 2 {
+                member.start_holder(&member_name(index), 1, &log, mutant);
             }
-            members.push(Arc::new(m));
+            members.push(Arc::new(member));
         }
-        let mut budget = [0; Fault::COUNT];
+        let mut budget = [0; BudgetedAction::COUNT];
         for (fault, times) in self.budget {
             budget[*fault as usize] = *times;
         }
-        let node = self.node.then(|| Node {
-            rate: rates[rates.len() - 1],
+        let node = self.has_delegate_node.then(|| DelegateNode {
+            clock_rate: rates[rates.len() - 1],
             clock,
-            delegated: tierce_ticket::delegation::Delegated::default(),
+            lease: tierce_ticket::delegation::DelegatedLease::default(),
         });
-        let ledgers = self.on_ledger.then(|| {
-            // The arbitrator leads at first: it lives on when the holder does not.
-            let leader = self.voters() as usize - 1;
-            Arc::new(Cluster::founded(&log.entries(), members.len(), leader))
+        let ledgers = self.uses_real_ledgers.then(|| {
+            // The arbitrator leads first, because it survives the loss of the holder.
+            let leader = self.initial_voter_count() as usize - 1;
+            Arc::new(Cluster::with_leader(&log.entries(), members.len(), leader))
         });
-        let mut w = World {
+        let mut world = World {
             members,
             log: Arc::new(log),
             ledgers,
-            net: Vec::new(),
-            votes: BTreeSet::new(),
-            budget,
-            changes: 0,
-            proofs: BTreeSet::new(),
-            node,
-            signs: Signs::default(),
-            ran_before: false,
-            broken: None,
+            in_flight: Vec::new(),
+            fence_votes: BTreeSet::new(),
+            remaining_budget: budget,
+            voter_change_count: 0,
+            powered_off_sessions: BTreeSet::new(),
+            delegate_node: node,
+            coverage: CoverageBits::default(),
+            first_site_ran_last_tick: false,
+            violation: None,
         };
-        w.take_finals(self, mutant);
+        world.apply_committed_entries(self, mutant);
         for i in 0..2 {
-            w.turn(self, i, mutant);
+            world.drive_holder(self, i, mutant);
         }
-        w
+        world
     }
 }
 
-/// The name of the member in this place.
-pub fn name(place: usize) -> MemberName {
-    NAMES[place].parse().expect("a member's name")
+pub fn member_name(index: usize) -> MemberName {
+    MEMBER_NAMES[index].parse().expect("a member's name")
 }

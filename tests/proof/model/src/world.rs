@@ -1,347 +1,405 @@
-//! The state: members, the log, messages on their way, votes that left,
-//! and what may still go wrong.
+//! The state of the ticket model: members, log, messages in flight, fence votes and budgets.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use tierce_ticket::delegation::{Delegated, Remaining};
+use tierce_ticket::registry::Ticket;
+use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof};
-use tierce_ticket::holder::{Holder, Request};
+use tierce_ticket::holder::{Holder, HolderRequest};
 use tierce_ticket::ids::{ConfigIndex, MemberId, RenewalSeq, SessionId, Term, TicketId};
-use tierce_ticket::message::{Answer, Renew, Verdict};
-use tierce_ticket::registry::{Event, Registry, Session};
+use tierce_ticket::message::{RenewRequest, RenewResponse, RenewVerdict};
+use tierce_ticket::registry::{Registry, RegistryEvent, Session};
 use tierce_ticket::time::VoterTime;
 
-use crate::clock::{Rate, holder, in_units, voter};
-use crate::digest::digester;
+use crate::clock::{ClockRate, duration_to_units, holder_time, voter_time};
+use crate::digest::new_hasher;
 use crate::ledger::state::Cluster;
-use crate::log::Log;
+use crate::log::DecisionLog;
 use crate::member::Member;
 use crate::mutant::Mutant;
-use crate::scope::{Fault, Scope};
+use crate::scope::{BudgetedAction, Scope};
 
 /// The one ticket of the model.
 pub const TICKET: TicketId = TicketId(1);
-/// Turns of a holder that one input may cause: the product's bound is far higher.
-const TURNS: usize = 4;
+/// Limits the holder polls that one input causes. The product's limit is far higher.
+const MAX_HOLDER_POLLS: usize = 4;
 
-/// A message on its way. It may arrive at any later instant, or never.
-#[allow(missing_docs)] // `sent` is the sender's clock, for the model's own use
+/// A message in flight, which may arrive at any later time or never. `sent_at` is the requester's
+/// clock when it sent the request, and is used only by the model.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Msg {
-    /// A renewal, with the sender's clock when it left (for the model's own use).
-    Renew { site: usize, to: MemberId, renew: Renew, sent: u64 },
-    /// Its answer.
-    Answer { site: usize, from: MemberId, answer: Answer, sent: u64 },
+pub enum Message {
+    Renew {
+        site: usize,
+        to: MemberId,
+        renew: RenewRequest,
+        sent_at: u64,
+    },
+    RenewResponse {
+        site: usize,
+        from: MemberId,
+        response: RenewResponse,
+        sent_at: u64,
+    },
     /// A holder's command to the leader.
     Command(Op),
-    /// A node asks its coordinator for the time left.
-    Pull { seq: u64, sent: u64 },
-    /// The coordinator's answer.
-    Remaining { remaining: Remaining, sent: u64 },
+    /// A node asks its coordinator for the remaining lease time.
+    LeaseRequest {
+        seq: u64,
+        sent_at: u64,
+    },
+    LeaseResponse {
+        remaining: DelegationResponse,
+        sent_at: u64,
+    },
 }
 
-/// Another node of the first site, which pulls the time left (R16).
+/// A second node of the first site, which gets its lease from the coordinator (R16).
 #[derive(Clone, Debug)]
-pub struct Node {
-    /// Rate of its clock.
-    pub rate: Rate,
-    /// What it shows.
+pub struct DelegateNode {
+    pub clock_rate: ClockRate,
+    /// In clock units.
     pub clock: u64,
-    /// The real counting.
-    pub delegated: Delegated,
+    pub lease: DelegatedLease,
 }
 
-/// What happened in the step that led to a state; for the `sometimes` properties, not compared.
+/// One bit per `CoverageEvent` of the last step. Not part of the state's digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Signs(pub u32);
+pub struct CoverageBits(pub u32);
 
-/// Things that a scope must have seen at least once, or it is vacuous.
+/// A scope lists the events that it must reach, to show that its run is not vacuous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
-#[allow(missing_docs)] // `words` says each
-pub enum Sign {
+pub enum CoverageEvent {
     GrantedAfterLapse,
-    RanUntilJustBefore,
-    QuarantineHeldAVoteBack,
-    GuardStoppedWhatWasFrozen,
+    OldHolderRanUntilLastTick,
+    QuarantineDelayedVote,
+    GuardStoppedFrozenSite,
     RefusedByRegistry,
     HandedOver,
     RevokedByForce,
     ReleasedOnForcedRevoke,
-    SessionRolled,
-    FencedByAMinority,
-    GrantedOnProof,
+    SessionSuperseded,
+    FencedByMinority,
+    GrantedOnDeviceProof,
     PromiseGrew,
     VotersChangedTwice,
     DeadlineHeldByNewerConfiguration,
-    NodeRanByItself,
+    NodeRanWithoutCoordinator,
     OldDiskRefused,
-    Readmitted,
-    WonBack,
-    LedByTwo,
+    WipedVoterReadmitted,
+    FirstSiteRegainedTicket,
+    ConcurrentLeaders,
 }
 
-impl Sign {
-    /// As a property's name.
-    pub fn words(self) -> &'static str {
+impl CoverageEvent {
+    pub fn property_name(self) -> &'static str {
         match self {
-            Sign::GrantedAfterLapse => "sometimes: a ticket is granted after a lapse",
-            Sign::RanUntilJustBefore => "sometimes: the old holder ran until the tick before",
-            Sign::QuarantineHeldAVoteBack => "sometimes: only the quarantine holds a vote back",
-            Sign::GuardStoppedWhatWasFrozen => "sometimes: the guard stops what a frozen agent ran",
-            Sign::RefusedByRegistry => "sometimes: a decision from an old log view is refused",
-            Sign::HandedOver => "sometimes: release and grant in one entry",
-            Sign::RevokedByForce => "sometimes: a ticket is taken from a session that lives on",
-            Sign::ReleasedOnForcedRevoke => {
+            CoverageEvent::GrantedAfterLapse => "sometimes: a ticket is granted after a lapse",
+            CoverageEvent::OldHolderRanUntilLastTick => {
+                "sometimes: the old holder ran until the tick before"
+            }
+            CoverageEvent::QuarantineDelayedVote => {
+                "sometimes: only the quarantine holds a vote back"
+            }
+            CoverageEvent::GuardStoppedFrozenSite => {
+                "sometimes: the guard stops what a frozen agent ran"
+            }
+            CoverageEvent::RefusedByRegistry => {
+                "sometimes: a decision from an old log view is refused"
+            }
+            CoverageEvent::HandedOver => "sometimes: release and grant in one entry",
+            CoverageEvent::RevokedByForce => {
+                "sometimes: a ticket is taken from a session that lives on"
+            }
+            CoverageEvent::ReleasedOnForcedRevoke => {
                 "sometimes: a ticket being revoked by force is released"
             }
-            Sign::SessionRolled => "sometimes: a session is superseded and keeps its ticket",
-            Sign::FencedByAMinority => "sometimes: a minority has fenced a session that lives",
-            Sign::GrantedOnProof => "sometimes: a ticket is granted on a device's proof",
-            Sign::PromiseGrew => "sometimes: a larger T is promised",
-            Sign::VotersChangedTwice => "sometimes: the voters change twice",
-            Sign::DeadlineHeldByNewerConfiguration => {
+            CoverageEvent::SessionSuperseded => {
+                "sometimes: a session is superseded and keeps its ticket"
+            }
+            CoverageEvent::FencedByMinority => {
+                "sometimes: a minority has fenced a session that lives"
+            }
+            CoverageEvent::GrantedOnDeviceProof => {
+                "sometimes: a ticket is granted on a device's proof"
+            }
+            CoverageEvent::PromiseGrew => "sometimes: a larger T is promised",
+            CoverageEvent::VotersChangedTwice => "sometimes: the voters change twice",
+            CoverageEvent::DeadlineHeldByNewerConfiguration => {
                 "sometimes: a configuration that it lacks holds a deadline"
             }
-            Sign::NodeRanByItself => "sometimes: a node runs while its coordinator is gone",
-            Sign::OldDiskRefused => "sometimes: a restored old disk is refused",
-            Sign::Readmitted => "sometimes: a wiped voter votes again under a new number",
-            Sign::WonBack => "sometimes: the first site holds the ticket again",
-            Sign::LedByTwo => "sometimes: a leader does not know yet that another leads",
+            CoverageEvent::NodeRanWithoutCoordinator => {
+                "sometimes: a node runs while its coordinator is gone"
+            }
+            CoverageEvent::OldDiskRefused => "sometimes: a restored old disk is refused",
+            CoverageEvent::WipedVoterReadmitted => {
+                "sometimes: a wiped voter votes again under a new number"
+            }
+            CoverageEvent::FirstSiteRegainedTicket => {
+                "sometimes: the first site holds the ticket again"
+            }
+            CoverageEvent::ConcurrentLeaders => {
+                "sometimes: a leader does not know yet that another leads"
+            }
         }
     }
 }
 
-/// The state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CastVote {
+    pub voter: MemberId,
+    pub target: FenceTarget,
+    /// The vote rests on a fence device's proof instead of an expired promise.
+    pub by_device: bool,
+}
+
 #[derive(Clone)]
 pub struct World {
     /// All members: sites first, then arbitrators, then spare ones.
     pub members: Vec<Arc<Member>>,
-    /// The decisions.
-    pub log: Arc<Log>,
-    /// The members' ledgers, where the scope has them.
+    pub log: Arc<DecisionLog>,
+    /// `None` unless the scope uses real ledgers.
     pub ledgers: Option<Arc<Cluster>>,
-    /// Messages on their way.
-    pub net: Vec<Msg>,
-    /// Votes that left their voters: they may be counted at any time.
-    pub votes: BTreeSet<(MemberId, FenceTarget, bool)>,
-    /// What may still go wrong, by kind.
-    pub budget: [u8; Fault::COUNT],
-    /// Steps of the plan of voter changes that are done.
-    pub changes: u8,
+    pub in_flight: Vec<Message>,
+    /// All votes ever cast. A leader may count them at any later time.
+    pub fence_votes: BTreeSet<CastVote>,
+    /// Indexed by `BudgetedAction`.
+    pub remaining_budget: [u8; BudgetedAction::COUNT],
+    pub voter_change_count: u8,
     /// Sessions whose nodes a device has powered off.
-    pub proofs: BTreeSet<SessionId>,
-    /// A second node of the first site.
-    pub node: Option<Node>,
-    /// See [`Signs`].
-    pub signs: Signs,
-    /// The old holder ran before the last tick; not compared.
-    pub ran_before: bool,
-    /// A rule that was seen broken.
-    pub broken: Option<&'static str>,
+    pub powered_off_sessions: BTreeSet<SessionId>,
+    pub delegate_node: Option<DelegateNode>,
+    pub coverage: CoverageBits,
+    /// Used only for coverage, and not part of the digest.
+    pub first_site_ran_last_tick: bool,
+    pub violation: Option<&'static str>,
 }
 
 impl World {
-    /// A member by number.
-    pub fn at(&self, id: MemberId) -> usize {
+    pub fn member_index(&self, id: MemberId) -> usize {
         id.0 as usize - 1
     }
-    /// A member, to change it.
-    pub fn member(&mut self, i: usize) -> &mut Member {
+    /// Clones the member if other states share it.
+    pub fn member_mut(&mut self, i: usize) -> &mut Member {
         Arc::make_mut(&mut self.members[i])
     }
-    /// Marks that something happened.
-    pub fn sign(&mut self, sign: Sign) {
-        self.signs.0 |= 1 << sign as u32;
+    pub fn mark_coverage(&mut self, event: CoverageEvent) {
+        self.coverage.0 |= 1 << event as u32;
     }
-    /// Whether it happened in the last step.
-    pub fn has(&self, sign: Sign) -> bool {
-        self.signs.0 & (1 << sign as u32) != 0
+    /// Considers only the last step.
+    pub fn has_coverage(&self, event: CoverageEvent) -> bool {
+        self.coverage.0 & (1 << event as u32) != 0
     }
 
-    /// Whether a site physically runs the ticket at this instant.
-    pub fn runs(&self, i: usize) -> bool {
-        let m = &self.members[i];
-        let own = m.site.as_ref().is_some_and(|s| s.guard.runs(m.clock, TICKET));
-        own || (i == 0 && self.node_runs())
+    /// Reflects what physically runs, including orphans and the delegate node.
+    pub fn is_running_at(&self, i: usize) -> bool {
+        let member = &self.members[i];
+        let runs_locally =
+            member.site.as_ref().is_some_and(|s| s.guard.is_running(member.clock, TICKET));
+        runs_locally || (i == 0 && self.is_running_at_delegate())
     }
-    /// Whether the second node of the first site runs it.
-    pub fn node_runs(&self) -> bool {
-        self.node.as_ref().is_some_and(|n| n.delegated.deadline(holder(n.clock)).is_some())
+    pub fn is_running_at_delegate(&self) -> bool {
+        self.delegate_node
+            .as_ref()
+            .is_some_and(|n| n.lease.unexpired_grant(holder_time(n.clock)).is_some())
     }
-    /// Sites that run it.
-    pub fn running(&self) -> usize {
-        (0..self.members.len()).filter(|i| self.runs(*i)).count()
+    pub fn running_site_count(&self) -> usize {
+        (0..self.members.len()).filter(|i| self.is_running_at(*i)).count()
     }
-    /// Votes as the real code wants them.
     pub fn votes_on(&self, target: FenceTarget) -> impl Iterator<Item = FenceVote> + '_ {
-        self.votes.iter().filter(move |(_, t, _)| *t == target).map(|(v, t, device)| FenceVote {
-            voter: *v,
-            target: *t,
-            basis: if *device { Proof::Fenced } else { Proof::Lapsed },
+        self.fence_votes.iter().filter(move |vote| vote.target == target).map(|vote| FenceVote {
+            voter: vote.voter,
+            target: vote.target,
+            basis: if vote.by_device { Proof::Fenced } else { Proof::Lapsed },
         })
     }
 
-    // ----- glue ----------------------------------------------------------------------------
-
-    /// The holder's turns after an input, until it asks for nothing more.
-    pub fn turn(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
-        for _ in 0..TURNS {
+    /// Polls the holder of member `i` and dispatches its requests, until it has no more.
+    pub fn drive_holder(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
+        for _ in 0..MAX_HOLDER_POLLS {
             let log = Arc::clone(&self.log);
-            let requests = self.member(i).run_holder(&log, mutant);
+            let requests = self.member_mut(i).poll_holder(&log, mutant);
             if requests.is_empty() {
                 return;
             }
-            for r in requests {
-                self.request(scope, i, &r, mutant);
+            for request in requests {
+                self.dispatch_request(scope, i, &request, mutant);
             }
         }
     }
 
-    fn request(&mut self, scope: &Scope, i: usize, request: &Request, mutant: Option<Mutant>) {
+    fn dispatch_request(
+        &mut self,
+        scope: &Scope,
+        i: usize,
+        request: &HolderRequest,
+        mutant: Option<Mutant>,
+    ) {
         let Some(s) = self.members[i].site.as_ref() else { return };
         let op = match *request {
-            Request::Renew(renew) => return self.renew(scope, i, renew, mutant),
-            Request::Open(supersedes) => {
+            HolderRequest::Renew(renew) => return self.broadcast_renewal(scope, i, renew, mutant),
+            HolderRequest::OpenSession(supersedes) => {
                 let incarnation = tierce_ticket::ids::Incarnation([s.incarnation; 16]);
                 Op::OpenSession { site: s.name.clone(), incarnation, supersedes }
             }
-            Request::Close(session) => Op::CloseSession { session },
-            Request::Release(ticket, session, term) => Op::Release { ticket, session, term },
+            HolderRequest::CloseSession(session) => Op::CloseSession { session },
+            HolderRequest::Release(ticket, session, term) => Op::Release { ticket, session, term },
         };
-        let msg = Msg::Command(op);
-        if !self.net.contains(&msg) {
-            self.net.push(msg);
+        let msg = Message::Command(op);
+        if !self.in_flight.contains(&msg) {
+            self.in_flight.push(msg);
         }
     }
 
-    fn renew(&mut self, scope: &Scope, i: usize, renew: Renew, mutant: Option<Mutant>) {
-        let m = &self.members[i];
-        let (sent, me) = (m.clock, m.id);
-        let voters = self.log.registry(m.applied).configuration().voter_ids();
+    fn broadcast_renewal(
+        &mut self,
+        scope: &Scope,
+        i: usize,
+        renew: RenewRequest,
+        mutant: Option<Mutant>,
+    ) {
+        let member = &self.members[i];
+        let (sent_at, local_id) = (member.clock, member.id);
+        let voters = self.log.registry_at(member.applied_count).configuration().voter_ids();
         for to in voters {
-            let msg = Msg::Renew { site: i, to, renew, sent };
-            // A voter answers its own site in place. The successor's network is perfect where the
-            // scope says so: the earliest and longest run of the successor is the adversarial one.
-            if to == me || !scope.is_lossy(i) {
+            let msg = Message::Renew { site: i, to, renew, sent_at };
+            // A site's own voter responds directly. A perfect network for the successor is the
+            // worst case, because the successor then runs earliest and longest.
+            if to == local_id || !scope.is_lossy(i) {
                 self.deliver(scope, msg, mutant);
             } else {
-                self.net.push(msg);
+                self.in_flight.push(msg);
             }
         }
     }
 
-    /// A message arrives.
-    pub fn deliver(&mut self, scope: &Scope, msg: Msg, mutant: Option<Mutant>) {
+    pub fn deliver(&mut self, scope: &Scope, msg: Message, mutant: Option<Mutant>) {
         match msg {
-            Msg::Renew { site, to, renew, sent } => {
-                let v = self.at(to);
-                if !self.members[v].acts() {
+            Message::Renew { site, to, renew, sent_at } => {
+                let voter_index = self.member_index(to);
+                if !self.members[voter_index].is_active() {
                     return;
                 }
-                let answer = self.answer(v, site, renew, mutant);
-                // Collapsed where the scope allows: an answer that comes at once gives the longest
-                // lease for the longest time, and naming a ticket later freezes the same lease.
-                let msg = Msg::Answer { site, from: to, answer, sent };
-                if scope.answers_travel && v != site || !self.members[site].acts() {
-                    if !self.net.contains(&msg) {
-                        self.net.push(msg);
+                let response = self.handle_renewal(voter_index, site, renew, mutant);
+                // Deliver the response at once if the scope allows. That gives the longest lease,
+                // and a later notice of a forced revoke would pin the same deadline.
+                let msg = Message::RenewResponse { site, from: to, response, sent_at };
+                if scope.async_responses && voter_index != site || !self.members[site].is_active() {
+                    if !self.in_flight.contains(&msg) {
+                        self.in_flight.push(msg);
                     }
                 } else {
                     self.deliver(scope, msg, mutant);
                 }
             }
-            Msg::Answer { site, from, mut answer, .. } => {
-                if !self.members[site].acts() {
+            Message::RenewResponse { site, from, mut response, .. } => {
+                if !self.members[site].is_active() {
                     return;
                 }
                 if mutant == Some(Mutant::CountedFromReceipt) {
-                    answer.seq = self.newest_renewal(site, from).unwrap_or(answer.seq);
+                    response.seq =
+                        self.newest_in_flight_renewal(site, from).unwrap_or(response.seq);
                 }
-                let m = self.member(site);
-                let now = holder(m.clock);
-                let Some(s) = &mut m.site else { return };
-                Arc::make_mut(&mut s.holder).answered(now, from, &answer);
-                let seq = answer.seq;
-                self.net.retain(|n| !is_older(n, site, from, seq));
+                let member = self.member_mut(site);
+                let now = holder_time(member.clock);
+                let Some(s) = &mut member.site else { return };
+                Arc::make_mut(&mut s.holder).handle_renewal_response(now, from, &response);
+                let seq = response.seq;
+                self.in_flight.retain(|n| !is_superseded(n, site, from, seq));
                 if self.members[site].id != from {
-                    self.turn(scope, site, mutant);
+                    self.drive_holder(scope, site, mutant);
                 }
             }
-            Msg::Command(_) | Msg::Pull { .. } | Msg::Remaining { .. } => {}
+            Message::Command(_) | Message::LeaseRequest { .. } | Message::LeaseResponse { .. } => {}
         }
     }
 
-    fn newest_renewal(&self, site: usize, to: MemberId) -> Option<RenewalSeq> {
-        let seq = |m: &Msg| match m {
-            Msg::Renew { site: s, to: t, renew, .. } if (*s, *t) == (site, to) => Some(renew.seq),
+    fn newest_in_flight_renewal(&self, site: usize, to: MemberId) -> Option<RenewalSeq> {
+        let seq = |msg: &Message| match msg {
+            Message::Renew { site: s, to: t, renew, .. } if (*s, *t) == (site, to) => {
+                Some(renew.seq)
+            }
             _ => None,
         };
-        self.net.iter().filter_map(seq).max()
+        self.in_flight.iter().filter_map(seq).max()
     }
 
-    /// R1, with the checks that are the member's, not the promises'.
-    fn answer(&mut self, v: usize, site: usize, renew: Renew, mutant: Option<Mutant>) -> Answer {
+    /// Applies R1, and records a violation of R3 if the voter promises a session that it has
+    /// fenced.
+    fn handle_renewal(
+        &mut self,
+        voter_index: usize,
+        site: usize,
+        renew: RenewRequest,
+        mutant: Option<Mutant>,
+    ) -> RenewResponse {
         let log = Arc::clone(&self.log);
-        let (id, target) = (self.members[v].id, FenceTarget::Session(renew.session));
-        let fenced = [false, true].iter().any(|device| self.votes.contains(&(id, target, *device)));
-        let m = self.member(v);
-        let registry = log.registry(m.applied);
+        let (id, target) = (self.members[voter_index].id, FenceTarget::Session(renew.session));
+        let fenced = self.fence_votes.iter().any(|vote| vote.voter == id && vote.target == target);
+        let member = self.member_mut(voter_index);
+        let registry = log.registry_at(member.applied_count);
         let mut index = registry.config_index();
-        if mutant == Some(Mutant::ConfigurationNotNamed) {
+        if mutant == Some(Mutant::ConfigIndexOmitted) {
             index = ConfigIndex(1);
         }
         let promise = registry.configuration().timing.promise;
-        let promises = Arc::make_mut(&mut m.promises);
-        let mut answer = promises.renew(voter(m.clock), renew, registry, index, promise);
-        answer.clock = VoterTime::UNKNOWN; // the audit has no part in this model
-        if let Verdict::Promised { revoking, promise, .. } = &mut answer.verdict {
-            if mutant == Some(Mutant::NotNamed) {
+        let promises = Arc::make_mut(&mut member.promises);
+        let mut response =
+            promises.handle_renewal(voter_time(member.clock), renew, registry, index, promise);
+        response.voter_time = VoterTime::UNKNOWN; // the audit has no part in this model
+        if let RenewVerdict::Promised { revoking, promise, .. } = &mut response.verdict {
+            if mutant == Some(Mutant::ForcedRevokeOmitted) {
                 revoking.clear();
             }
-            if *promise > log.registry(1).configuration().timing.promise {
-                self.sign(Sign::PromiseGrew);
+            if *promise > log.registry_at(1).configuration().timing.promise {
+                self.mark_coverage(CoverageEvent::PromiseGrew);
             }
             if fenced {
-                self.broken = Some("a voter promises a session that it has fenced (R3)");
+                self.violation = Some("a voter promises a session that it has fenced (R3)");
             }
         }
         if fenced && self.members[site].session() == Some(renew.session) {
-            self.sign(Sign::FencedByAMinority);
+            self.mark_coverage(CoverageEvent::FencedByMinority);
         }
-        answer
+        response
     }
 
-    /// A decision is final; members that do not lag have it at once.
-    pub fn append(&mut self, scope: &Scope, payload: Payload, mutant: Option<Mutant>) {
+    /// Members that may not lag apply the entry at once.
+    pub fn commit_entry(&mut self, scope: &Scope, payload: Payload, mutant: Option<Mutant>) {
         let events = Arc::make_mut(&mut self.log).append(payload);
-        for e in &*events {
-            match e {
-                Event::Granted { proof: Proof::Lapsed, .. } => {
-                    self.sign(Sign::GrantedAfterLapse);
-                    if self.ran_before {
-                        self.sign(Sign::RanUntilJustBefore);
+        for event in &*events {
+            match event {
+                RegistryEvent::Granted { proof: Proof::Lapsed, .. } => {
+                    self.mark_coverage(CoverageEvent::GrantedAfterLapse);
+                    if self.first_site_ran_last_tick {
+                        self.mark_coverage(CoverageEvent::OldHolderRanUntilLastTick);
                     }
                 }
-                Event::Granted { proof: Proof::Released, .. } if events.len() == 2 => {
-                    self.sign(Sign::HandedOver);
+                RegistryEvent::Granted { proof: Proof::Released, .. } if events.len() == 2 => {
+                    self.mark_coverage(CoverageEvent::HandedOver);
                 }
-                Event::Granted { proof: Proof::Fenced, .. } => self.sign(Sign::GrantedOnProof),
-                Event::TicketLost { .. } => self.sign(Sign::RevokedByForce),
-                Event::Released { .. } if !self.log.forced_revokes.is_empty() => {
-                    self.sign(Sign::ReleasedOnForcedRevoke);
+                RegistryEvent::Granted { proof: Proof::Fenced, .. } => {
+                    self.mark_coverage(CoverageEvent::GrantedOnDeviceProof);
                 }
-                Event::SessionOpened { supersedes: Some(_), .. } => self.sign(Sign::SessionRolled),
+                RegistryEvent::TicketLost { .. } => {
+                    self.mark_coverage(CoverageEvent::RevokedByForce);
+                }
+                RegistryEvent::Released { .. } if !self.log.forced_revokes.is_empty() => {
+                    self.mark_coverage(CoverageEvent::ReleasedOnForcedRevoke);
+                }
+                RegistryEvent::SessionOpened { supersedes: Some(_), .. } => {
+                    self.mark_coverage(CoverageEvent::SessionSuperseded);
+                }
                 _ => {}
             }
-            if let Event::Granted { site, .. } = e
+            if let RegistryEvent::Granted { site, .. } = event
                 && self.log.sessions.len() >= 2
                 && site.as_str() == "a"
             {
-                self.sign(Sign::WonBack);
+                self.mark_coverage(CoverageEvent::FirstSiteRegainedTicket);
             }
         }
         for i in 0..self.members.len() {
@@ -351,144 +409,159 @@ impl World {
         }
     }
 
-    /// A member applies all that is decided.
     pub fn catch_up(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
-        while self.members[i].acts() && self.members[i].applied < self.final_at(i) {
-            self.apply(scope, i, mutant);
+        while self.members[i].is_active() && self.members[i].applied_count < self.committed_len(i) {
+            self.apply_next_entry(scope, i, mutant);
         }
     }
 
-    /// A member applies the next entry.
-    pub fn apply(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
+    /// Also lets the member's holder react to the entry.
+    pub fn apply_next_entry(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
         let log = Arc::clone(&self.log);
-        self.member(i).apply_next(&log, mutant);
-        self.turn(scope, i, mutant);
+        self.member_mut(i).apply_next_entry(&log, mutant);
+        self.drive_holder(scope, i, mutant);
     }
 
-    /// Drops messages that can have no effect any more.
-    pub fn purge(&mut self, scope: &Scope) {
+    pub fn drop_obsolete_messages(&mut self, scope: &Scope) {
         let (members, log) = (&self.members, &self.log);
-        let useful = in_units(scope.longest().holder_time());
-        let node = self.node.as_ref().map_or(0, |n| n.clock);
-        self.net.retain(|m| match m {
-            // Its lease would have ended. That the voter would promise longer only delays it.
-            Msg::Renew { site, renew, sent, .. } => {
-                let age = members[*site].clock - sent;
+        let max_age = duration_to_units(scope.longest_timing().usable_lease());
+        let node_clock = self.delegate_node.as_ref().map_or(0, |n| n.clock);
+        self.in_flight.retain(|msg| match msg {
+            // An older renewal cannot extend the lease, and would only delay the voter's fence
+            // vote.
+            Message::Renew { site, renew, sent_at, .. } => {
+                let age = members[*site].clock - sent_at;
                 members[*site].session() == Some(renew.session)
-                    && members[*site].up
-                    && age < if scope.late { useful } else { 1 }
+                    && members[*site].is_up
+                    && age < if scope.allows_late_renewals { max_age } else { 1 }
             }
-            Msg::Answer { site, answer, sent, .. } => {
-                members[*site].session() == Some(answer.session)
-                    && members[*site].up
-                    && members[*site].clock - sent < useful
+            Message::RenewResponse { site, response, sent_at, .. } => {
+                members[*site].session() == Some(response.session)
+                    && members[*site].is_up
+                    && members[*site].clock - sent_at < max_age
             }
-            Msg::Command(op) => would_do_something(log.newest(), op),
-            Msg::Pull { sent, .. } | Msg::Remaining { sent, .. } => node - sent < useful,
+            Message::Command(op) => would_have_effect(log.latest_registry(), op),
+            Message::LeaseRequest { sent_at, .. } | Message::LeaseResponse { sent_at, .. } => {
+                node_clock - sent_at < max_age
+            }
         });
     }
 
-    /// What makes two states the same: all that the future depends on, instants relative to each
-    /// member's own clock, arbitrators that stand alike in any order.
+    /// States with equal digests are treated as identical. Instants are relative to each member's
+    /// clock, and interchangeable arbitrators are sorted.
     pub fn digest(&self) -> u64 {
-        let mut h = digester();
-        self.ledgers.as_ref().map(|c| c.digest()).hash(&mut h);
-        (self.log.digest(), self.budget, self.changes, &self.proofs, self.broken).hash(&mut h);
+        let mut hasher = new_hasher();
+        self.ledgers.as_ref().map(|c| c.digest()).hash(&mut hasher);
+        (
+            self.log.digest(),
+            self.remaining_budget,
+            self.voter_change_count,
+            &self.powered_off_sessions,
+            self.violation,
+        )
+            .hash(&mut hasher);
         let sites: Vec<(u64, &Holder)> = self
             .members
             .iter()
-            .filter_map(|m| m.site.as_ref().map(|s| (m.clock, &*s.holder)))
+            .filter_map(|member| member.site.as_ref().map(|s| (member.clock, &*s.holder)))
             .collect();
-        let mut alike = Vec::new();
-        for m in &self.members {
-            let mut own = digester();
-            m.digest(&self.log, &sites, &mut own);
-            for (_, target, device) in self.votes.iter().filter(|(v, ..)| *v == m.id) {
-                (target, device).hash(&mut own);
+        let mut symmetric = Vec::new();
+        for member in &self.members {
+            let mut member_hasher = new_hasher();
+            member.hash_state(&self.log, &sites, &mut member_hasher);
+            for vote in self.fence_votes.iter().filter(|vote| vote.voter == member.id) {
+                (vote.target, vote.by_device).hash(&mut member_hasher);
             }
-            let mail = self.net.iter().map(|n| self.mail_of(n, m.id));
-            mail.fold(0_u64, u64::wrapping_add).hash(&mut own);
-            if m.site.is_none() && m.applied > 0 && self.changes == 0 && m.admitted {
-                alike.push(own.finish());
+            let messages = self.in_flight.iter().map(|n| self.voter_message_digest(n, member.id));
+            messages.fold(0_u64, u64::wrapping_add).hash(&mut member_hasher);
+            if member.site.is_none()
+                && member.applied_count > 0
+                && self.voter_change_count == 0
+                && member.is_admitted
+            {
+                symmetric.push(member_hasher.finish());
             } else {
-                (m.id, own.finish()).hash(&mut h);
+                (member.id, member_hasher.finish()).hash(&mut hasher);
             }
         }
-        alike.sort_unstable();
-        alike.hash(&mut h);
-        let rest = self.net.iter().map(|n| self.other_mail(n));
-        rest.fold(0_u64, u64::wrapping_add).hash(&mut h);
-        if let Some(n) = &self.node {
-            let left = n.delegated.deadline(holder(n.clock));
-            left.map(|(term, d)| (term, d.since(holder(n.clock)))).hash(&mut h);
-            n.rate.hash(&mut h);
+        symmetric.sort_unstable();
+        symmetric.hash(&mut hasher);
+        let rest = self.in_flight.iter().map(|n| self.non_voter_message_digest(n));
+        rest.fold(0_u64, u64::wrapping_add).hash(&mut hasher);
+        if let Some(n) = &self.delegate_node {
+            let deadline = n.lease.unexpired_grant(holder_time(n.clock));
+            deadline.map(|(term, d)| (term, d.since(holder_time(n.clock)))).hash(&mut hasher);
+            n.clock_rate.hash(&mut hasher);
         }
-        h.finish()
+        hasher.finish()
     }
 
-    /// A renewal or answer of one voter, as a number that does not depend on the order.
-    fn mail_of(&self, msg: &Msg, voter: MemberId) -> u64 {
-        let mut h = digester();
+    /// Returns 0 unless `msg` is a renewal to `voter` or its response. The caller sums the digests,
+    /// so message order does not matter.
+    fn voter_message_digest(&self, msg: &Message, voter: MemberId) -> u64 {
+        let mut hasher = new_hasher();
         match msg {
-            Msg::Renew { site, to, renew, sent } if *to == voter => {
-                (0, site, renew.session, self.members[*site].clock - sent).hash(&mut h);
+            Message::Renew { site, to, renew, sent_at } if *to == voter => {
+                (0, site, renew.session, self.members[*site].clock - sent_at).hash(&mut hasher);
             }
-            Msg::Answer { site, from, answer, sent } if *from == voter => {
-                (1, site, answer.session, self.members[*site].clock - sent).hash(&mut h);
-                match &answer.verdict {
-                    Verdict::Promised { promise, config_index, revoking } => {
-                        (promise, config_index, revoking).hash(&mut h);
+            Message::RenewResponse { site, from, response, sent_at } if *from == voter => {
+                (1, site, response.session, self.members[*site].clock - sent_at).hash(&mut hasher);
+                match &response.verdict {
+                    RenewVerdict::Promised { promise, config_index, revoking } => {
+                        (promise, config_index, revoking).hash(&mut hasher);
                     }
-                    Verdict::Refused(why) => (*why as u8).hash(&mut h),
+                    RenewVerdict::Refused(reason) => (*reason as u8).hash(&mut hasher),
                 }
             }
             _ => return 0,
         }
-        h.finish()
+        hasher.finish()
     }
 
-    fn other_mail(&self, msg: &Msg) -> u64 {
-        let mut h = digester();
-        let clock = self.node.as_ref().map_or(0, |n| n.clock);
+    fn non_voter_message_digest(&self, msg: &Message) -> u64 {
+        let mut hasher = new_hasher();
+        let clock = self.delegate_node.as_ref().map_or(0, |n| n.clock);
         match msg {
-            Msg::Command(op) => (4, op).hash(&mut h),
-            Msg::Pull { sent, .. } => (2, clock - sent).hash(&mut h),
-            Msg::Remaining { remaining, sent } => {
-                (3, clock - sent, remaining.left, remaining.term).hash(&mut h);
+            Message::Command(op) => (4, op).hash(&mut hasher),
+            Message::LeaseRequest { sent_at, .. } => (2, clock - sent_at).hash(&mut hasher),
+            Message::LeaseResponse { remaining, sent_at } => {
+                (3, clock - sent_at, remaining.remaining, remaining.term).hash(&mut hasher);
             }
             _ => return 0,
         }
-        h.finish()
+        hasher.finish()
     }
 
-    /// The ticket's holder by the newest decision.
-    pub fn held(&self) -> Option<(SessionId, Term)> {
-        self.log.newest().ticket(TICKET)?.holder().map(|(s, _, t)| (s, t))
+    /// Reads the latest registry, which members may not have applied yet.
+    pub fn current_grant(&self) -> Option<(SessionId, Term)> {
+        self.log.latest_registry().ticket(TICKET)?.holder().map(|grant| (grant.session, grant.term))
     }
 }
 
-fn is_older(msg: &Msg, of: usize, voter: MemberId, upto: RenewalSeq) -> bool {
+fn is_superseded(msg: &Message, site_index: usize, voter: MemberId, upto: RenewalSeq) -> bool {
     match msg {
-        Msg::Renew { site, to, renew, .. } => (*site, *to) == (of, voter) && renew.seq <= upto,
-        Msg::Answer { site, from, answer, .. } => {
-            (*site, *from) == (of, voter) && answer.seq <= upto
+        Message::Renew { site, to, renew, .. } => {
+            (*site, *to) == (site_index, voter) && renew.seq <= upto
+        }
+        Message::RenewResponse { site, from, response, .. } => {
+            (*site, *from) == (site_index, voter) && response.seq <= upto
         }
         _ => false,
     }
 }
 
-/// Whether a holder's command would still do anything, now that these decisions are made.
-fn would_do_something(registry: &Registry, op: &Op) -> bool {
+fn would_have_effect(registry: &Registry, op: &Op) -> bool {
     match op {
         Op::Release { ticket, session, term } => registry
             .ticket(*ticket)
-            .and_then(|t| t.holder())
-            .is_some_and(|(s, _, t)| (s, t) == (*session, *term)),
+            .and_then(Ticket::holder)
+            .is_some_and(|grant| (grant.session, grant.term) == (*session, *term)),
         Op::OpenSession { incarnation, site, supersedes } => {
-            let its = |s: &Session| s.site == *site && s.incarnation == *incarnation;
+            let is_same_incarnation =
+                |s: &Session| s.site == *site && s.incarnation == *incarnation;
             registry
                 .open_sessions()
-                .find(|(_, s)| its(s))
+                .find(|(_, s)| is_same_incarnation(s))
                 .is_none_or(|(id, _)| Some(id) == *supersedes)
         }
         _ => true,
@@ -507,6 +580,6 @@ impl PartialEq for World {
 }
 impl fmt::Debug for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::story::picture(self))
+        f.write_str(&crate::trace::format_state(self))
     }
 }

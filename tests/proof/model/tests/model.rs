@@ -1,113 +1,131 @@
-//! What every run of the tests explores: the quickest scopes completely, and each mutant in the
-//! scope that has to find it. The rest is `tests/run model`.
+//! Model checks that are fast enough for every test run: the smallest scopes exhaustively, and each
+//! mutant in its assigned scope. `tests/run model` covers the rest.
 
 use std::time::Duration;
 
-use tierce_model::check::{Effort, Search};
+use tierce_model::catalog::AnyScope;
+use tierce_model::check::{SearchOptions, SearchOrder};
 use tierce_model::ledger;
 use tierce_model::mutant::Mutant;
 use tierce_model::scope::Scope;
-use tierce_model::scopes::AnyScope;
 
-/// Far beyond what any of these takes: a slow machine is no violation.
-const LIMIT: Duration = Duration::from_mins(20);
-const BREADTH: Effort = Effort { search: Search::Breadth, threads: 2, limit: LIMIT, enough: None };
-const DEPTH: Effort = Effort { search: Search::Depth, ..BREADTH };
+/// Far above the expected run time, so that a slow machine does not fail the tests.
+const SEARCH_TIMEOUT: Duration = Duration::from_mins(20);
+const BREADTH_FIRST: SearchOptions = SearchOptions {
+    order: SearchOrder::Breadth,
+    threads: 2,
+    timeout: SEARCH_TIMEOUT,
+    max_states: None,
+};
+const DEPTH_FIRST: SearchOptions = SearchOptions { order: SearchOrder::Depth, ..BREADTH_FIRST };
 
 #[test]
-fn the_quick_scopes_hold_in_every_state() {
+fn quick_lease_scopes_have_no_violations() {
     for name in ["lapse", "old-views", "restart", "restart-on-ledger"] {
-        let scope = AnyScope::named(name).expect("it is in the table");
-        let r = scope.run(None, BREADTH);
-        println!("{}", r.line());
-        assert!(r.failed.is_empty(), "{}\n{:#?}", r.line(), r.failed);
+        let scope = AnyScope::find_by_name(name).expect("known scope");
+        let report = scope.check(None, BREADTH_FIRST);
+        println!("{}", report.format_summary());
+        assert!(report.failures.is_empty(), "{}\n{:#?}", report.format_summary(), report.failures);
     }
 }
 
 #[test]
-fn the_quick_scopes_of_the_ledger_hold_in_every_state() {
+fn quick_ledger_scopes_have_no_violations() {
     for name in ["ledger-elections", "ledger-snapshot"] {
-        let r = AnyScope::named(name).expect("it is in the table").run(None, BREADTH);
-        println!("{}", r.line());
-        assert!(r.failed.is_empty(), "{}\n{:#?}", r.line(), r.failed);
+        let report = AnyScope::find_by_name(name).expect("known scope").check(None, BREADTH_FIRST);
+        println!("{}", report.format_summary());
+        assert!(report.failures.is_empty(), "{}\n{:#?}", report.format_summary(), report.failures);
     }
 }
 
 #[test]
-fn the_same_states_are_found_in_whatever_order_they_are_looked_for() {
-    // Two states count as one when they look alike. If they had other futures, it would matter
-    // which of them came first.
+fn state_counts_do_not_depend_on_search_order() {
+    // The search merges states with equal digests. If merged states had different successors, the
+    // counts would depend on which state was visited first.
     for name in ["lapse", "restart", "pause", "restart-on-ledger", "ledger-elections"] {
-        let scope = AnyScope::named(name).expect("it is in the table");
-        let found = [BREADTH, DEPTH].map(|effort| {
-            let r = scope.run(None, effort);
-            assert!(r.failed.is_empty(), "{}\n{:#?}", r.line(), r.failed);
-            (r.generated, r.unique)
+        let scope = AnyScope::find_by_name(name).expect("known scope");
+        let state_counts = [BREADTH_FIRST, DEPTH_FIRST].map(|effort| {
+            let report = scope.check(None, effort);
+            assert!(
+                report.failures.is_empty(),
+                "{}\n{:#?}",
+                report.format_summary(),
+                report.failures
+            );
+            (report.generated_states, report.unique_states)
         });
-        assert_eq!(found[0], found[1], "{name}");
+        assert_eq!(state_counts[0], state_counts[1], "{name}");
     }
 }
 
 #[test]
-fn every_mutant_is_found() {
+fn every_model_mutant_yields_a_counterexample() {
     let mut survived = Vec::new();
-    for m in Mutant::ALL {
-        let r = m.home().run(Some(*m), BREADTH);
-        let broken: Vec<_> = r.failed.iter().filter(|(_, story)| !story.is_empty()).collect();
-        println!("{:<24} {:>9} states  {:?}", m.word(), r.generated, broken.first().map(|b| &b.0));
-        if broken.is_empty() {
-            survived.push(m.word());
+    for mutant in Mutant::ALL {
+        let report = mutant.detecting_scope().check(Some(*mutant), BREADTH_FIRST);
+        let violations: Vec<_> =
+            report.failures.iter().filter(|(_, trace)| !trace.is_empty()).collect();
+        println!(
+            "{:<24} {:>9} states  {:?}",
+            mutant.cli_name(),
+            report.generated_states,
+            violations.first().map(|b| &b.0)
+        );
+        if violations.is_empty() {
+            survived.push(mutant.cli_name());
         }
     }
     assert!(survived.is_empty(), "not found: {survived:?}; reproduce: tierce-model --mutant NAME");
 }
 
 #[test]
-fn a_state_is_the_same_whenever_it_happens() {
-    // Relative time: the same actions from clocks that show other numbers lead to the same digests.
-    let scope = Scope::named("lapse").expect("it is in the table");
-    for (w, later) in scope.beginnings(None).into_iter().zip(scope.beginnings_at(5_000, None)) {
-        assert_eq!(w.digest(), later.digest());
-        let (mut w, mut later) = (w, later);
+fn state_digest_does_not_depend_on_absolute_time() {
+    let scope = Scope::find_by_name("lapse").expect("known scope");
+    for (world, shifted) in
+        scope.initial_states(None).into_iter().zip(scope.initial_states_at(5_000, None))
+    {
+        assert_eq!(world.digest(), shifted.digest());
+        let (mut world, mut shifted) = (world, shifted);
         for step in 0..200_usize {
-            let mut acts = Vec::new();
-            tierce_model::action::possible(&scope, &w, None, &mut acts);
-            if acts.is_empty() {
+            let mut actions = Vec::new();
+            tierce_model::action::collect_enabled_actions(&scope, &world, None, &mut actions);
+            if actions.is_empty() {
                 break;
             }
-            let act = &acts[(step * 7 + step / 3) % acts.len()];
-            let next = tierce_model::action::happen(&scope, &w, act, None);
-            let after = tierce_model::action::happen(&scope, &later, act, None);
-            let (Some(a), Some(b)) = (next, after) else { continue };
-            assert_eq!(a.digest(), b.digest(), "after step {step}, {act:?}");
-            (w, later) = (a, b);
+            let action = &actions[(step * 7 + step / 3) % actions.len()];
+            let next = tierce_model::action::apply_action(&scope, &world, action, None);
+            let shifted_next = tierce_model::action::apply_action(&scope, &shifted, action, None);
+            let (Some(a), Some(b)) = (next, shifted_next) else { continue };
+            assert_eq!(a.digest(), b.digest(), "after step {step}, {action:?}");
+            (world, shifted) = (a, b);
         }
     }
 }
 
 #[test]
-fn a_ledger_that_is_stepped_twice_alike_is_the_same_state() {
-    // What is left out of the comparison (clocks, counts since the start) makes no difference.
-    for scope in ledger::scope::small() {
-        let one = scope.begin();
-        let same = ledger::scope::Scope::named(scope.name).expect("it is in the table").begin();
-        assert_eq!(one.digest(), same.digest(), "{}", scope.name);
-        let (mut c, mut later) = (one, same);
-        for i in 0..later.nodes.len() {
-            later.node(i).pass(std::time::Duration::from_hours(1));
+fn ledger_digest_does_not_depend_on_absolute_time() {
+    // The digest omits clocks and cumulative counters, so these must not affect later states.
+    for scope in ledger::scope::small_scopes() {
+        let first = scope.initial_state();
+        let second =
+            ledger::scope::Scope::find_by_name(scope.name).expect("known scope").initial_state();
+        assert_eq!(first.digest(), second.digest(), "{}", scope.name);
+        let (mut cluster, mut shifted) = (first, second);
+        for i in 0..shifted.nodes.len() {
+            shifted.node_mut(i).advance_clock(std::time::Duration::from_hours(1));
         }
         for step in 0..200_usize {
-            let mut acts = Vec::new();
-            ledger::action::possible(&scope, &c, &mut acts);
-            if acts.is_empty() {
+            let mut actions = Vec::new();
+            ledger::action::collect_enabled_actions(&scope, &cluster, &mut actions);
+            if actions.is_empty() {
                 break;
             }
-            let act = &acts[(step * 7 + step / 3) % acts.len()];
-            let next = ledger::action::happen(&scope, &c, act, None);
-            let after = ledger::action::happen(&scope, &later, act, None);
-            let (Some(a), Some(b)) = (next, after) else { continue };
-            assert_eq!(a.digest(), b.digest(), "{}: after step {step}, {act:?}", scope.name);
-            (c, later) = (a, b);
+            let action = &actions[(step * 7 + step / 3) % actions.len()];
+            let next = ledger::action::apply_action(&scope, &cluster, action, None);
+            let shifted_next = ledger::action::apply_action(&scope, &shifted, action, None);
+            let (Some(a), Some(b)) = (next, shifted_next) else { continue };
+            assert_eq!(a.digest(), b.digest(), "{}: after step {step}, {action:?}", scope.name);
+            (cluster, shifted) = (a, b);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! `tierce-mutants`: breaks one rule at a time and sees that it is found.
+//! `tierce-mutants`: breaks one rule at a time and checks that a test detects the violation.
 //!
 //! A mutant breaks a rule in a core (`tierce_ticket::mutants`, `tierce_enforcement::mutants`), or
 //! in the model's stand-in for the drivers (`tierce_model::mutant`). The run fails if one survives.
 
-mod finder;
-mod page;
-mod table;
+mod assignments;
+mod detector;
+mod report;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,113 +14,116 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use finder::{Finder, Found, LIMIT, in_scope, in_site};
+use detector::{DETECTION_TIMEOUT, Detection, Detector, detect_with_model, detect_with_site_sim};
 use tierce_enforcement::mutants::Bug as SiteBug;
+use tierce_model::catalog::AnyScope;
 use tierce_model::mutant::Mutant;
-use tierce_model::scopes::AnyScope;
-use tierce_sim::duties;
+use tierce_sim::rule_tests;
 use tierce_ticket::mutants::Bug;
 
-/// The rules and inequalities that must each have a mutant: those of docs/protocol.md but I4,
-/// which is the link's (its own tests are `tierce-link`'s), and three rules of containment.
-const RULES: [&str; 39] = [
+/// The rules and inequalities of docs/protocol.md, plus three containment rules. I4 is omitted
+/// because `tierce-link` tests it.
+const RULES_REQUIRING_MUTANTS: [&str; 39] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
     "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "C3", "C4", "C6",
 ];
-/// One for each finder; if they are not found within their bound, the finders are broken.
+/// Names of mutants or rule tests for a quick self-check. A surviving canary means that the
+/// detectors are broken.
 const CANARIES: [&str; 3] =
-    ["votes-early", "promise-after-vote", "a leader that hears nobody steps down"];
+    ["votes-early", "promise-after-vote", "a leader that receives nothing steps down"];
 
 /// Runs each mutant. The exit code is 1 if one survives.
 #[derive(Debug, Parser)]
 #[command(name = "tierce-mutants", version)]
 struct Args {
-    /// Only this bug.
+    /// Runs only the mutant with this name.
     #[arg(long, value_name = "BUG")]
     only: Option<String>,
-    /// Lists the bugs, their rules, and who has to find them.
+    /// Lists each mutant with the rule that it breaks and the test that must detect it.
     #[arg(long)]
     list: bool,
-    /// Only the canaries: one bug for the model, two for the simulator.
+    /// Runs only a few mutants, to check that the model checker and the simulator work.
     #[arg(long)]
     canary: bool,
-    /// Tries all finders on each bug, for at most so many seconds each. Shows, judges nothing.
+    /// Tries every detector on each mutant, with this time limit each. Survivors do not fail the
+    /// run.
     #[arg(long, value_name = "SECONDS")]
     explore: Option<u64>,
-    /// With --explore: only scopes with this text in their names, and nothing but scopes.
+    /// With --explore: tries only the model scopes whose names contain this text.
     #[arg(long, value_name = "TEXT", requires = "explore")]
     scopes: Option<String>,
-    /// Writes the table into this page, between its markers.
+    /// Writes the result table between the markers of this Markdown file.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
 }
 
-/// A mutant of any kind.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AnyMutant {
-    /// In the core.
-    Core(Bug),
-    /// In what stands for the core's surroundings.
-    Around(Mutant),
-    /// In a machine's decisions on its resources.
-    Site(SiteBug),
+    /// A bug in the ticket protocol, `tierce_ticket`.
+    Protocol(Bug),
+    /// A bug in the model's stand-in for the code that drives the protocol core.
+    ModelDriver(Mutant),
+    /// A bug in how one machine starts and stops its resources, `tierce_enforcement`.
+    Enforcement(SiteBug),
 }
 
 impl AnyMutant {
     fn all() -> Vec<Self> {
-        let core = Bug::ALL.iter().map(|b| Self::Core(*b));
-        let core = core.chain(SiteBug::ALL.iter().map(|b| Self::Site(*b)));
-        core.chain(Mutant::ALL.iter().map(|m| Self::Around(*m))).collect()
+        let core = Bug::ALL.iter().map(|b| Self::Protocol(*b));
+        let core = core.chain(SiteBug::ALL.iter().map(|b| Self::Enforcement(*b)));
+        core.chain(Mutant::ALL.iter().map(|m| Self::ModelDriver(*m))).collect()
     }
 
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Core(b) => b.word(),
-            Self::Site(b) => b.word(),
-            Self::Around(m) => m.word(),
+            Self::Protocol(b) => b.name(),
+            Self::Enforcement(b) => b.name(),
+            Self::ModelDriver(m) => m.cli_name(),
         }
     }
-    pub(crate) fn rule(self) -> &'static str {
+    pub(crate) fn broken_rules(self) -> &'static str {
         match self {
-            Self::Core(b) => b.rule(),
-            Self::Site(b) => b.rule(),
-            Self::Around(m) => m.rule(),
+            Self::Protocol(b) => b.rule(),
+            Self::Enforcement(b) => b.rule(),
+            Self::ModelDriver(m) => m.rule(),
         }
     }
-    pub(crate) fn words(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
-            Self::Core(b) => b.words(),
-            Self::Site(b) => b.words(),
-            Self::Around(m) => m.words(),
+            Self::Protocol(b) => b.description(),
+            Self::Enforcement(b) => b.description(),
+            Self::ModelDriver(m) => m.description(),
         }
     }
 
-    fn finder(self) -> String {
+    fn detector_name(self) -> String {
         match self {
-            Self::Core(b) => match table::finder(b) {
-                Finder::Scope(s) => format!("model, scope {s}"),
-                Finder::Duty(d) => format!("simulator, {d}"),
-                Finder::Seeds => "simulator, random faults".to_owned(),
+            Self::Protocol(b) => match assignments::detector_for(b) {
+                Detector::ModelScope(s) => format!("model, scope {s}"),
+                Detector::ScriptedTest(d) => format!("simulator, {d}"),
+                Detector::RandomFaults => "simulator, random faults".to_owned(),
             },
-            Self::Site(_) => finder::SITE.to_owned(),
-            Self::Around(m) => format!("model, scope {}", m.scope()),
+            Self::Enforcement(_) => detector::SITE_DETECTOR_NAME.to_owned(),
+            Self::ModelDriver(m) => format!("model, scope {}", m.scope()),
         }
     }
 
-    fn find(self) -> Option<Found> {
+    fn detect(self) -> Option<Detection> {
         match self {
-            Self::Core(b) => table::finder(b).find(b, LIMIT),
-            Self::Site(b) => in_site(b),
-            Self::Around(m) => in_scope(&m.home(), Some(m), LIMIT),
+            Self::Protocol(b) => assignments::detector_for(b).detect(b, DETECTION_TIMEOUT),
+            Self::Enforcement(b) => detect_with_site_sim(b),
+            Self::ModelDriver(m) => {
+                detect_with_model(&m.detecting_scope(), Some(m), DETECTION_TIMEOUT)
+            }
         }
     }
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    finder::listen();
-    match run(&args) {
+    detector::install_panic_hook();
+    match run_mutants(&args) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(e) => {
@@ -130,77 +133,96 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: &Args) -> Result<bool> {
-    let mut all = AnyMutant::all();
-    let covered: BTreeSet<&str> = all.iter().flat_map(|p| p.rule().split(", ")).collect();
-    let bare: Vec<&&str> = RULES.iter().filter(|r| !covered.contains(**r)).collect();
-    if !bare.is_empty() {
-        bail!("no mutant breaks {bare:?}");
+fn run_mutants(args: &Args) -> Result<bool> {
+    let mut mutants = AnyMutant::all();
+    let covered: BTreeSet<&str> =
+        mutants.iter().flat_map(|mutant| mutant.broken_rules().split(", ")).collect();
+    let uncovered: Vec<&&str> =
+        RULES_REQUIRING_MUTANTS.iter().filter(|r| !covered.contains(**r)).collect();
+    if !uncovered.is_empty() {
+        bail!("no mutant breaks {uncovered:?}");
     }
     if let Some(only) = &args.only {
-        all.retain(|p| p.word() == only);
-        if all.is_empty() {
-            bail!("there is no bug {only}; tierce-mutants --list names them");
+        mutants.retain(|mutant| mutant.name() == only);
+        if mutants.is_empty() {
+            bail!("unknown mutant {only}; see tierce-mutants --list");
         }
     }
     if args.canary {
-        let found_by = |p: &AnyMutant| {
-            CANARIES.contains(&p.word()) || CANARIES.iter().any(|c| p.finder().ends_with(c))
+        let is_canary = |mutant: &AnyMutant| {
+            CANARIES.contains(&mutant.name())
+                || CANARIES.iter().any(|c| mutant.detector_name().ends_with(c))
         };
-        all.retain(found_by);
+        mutants.retain(is_canary);
     }
     if args.list {
-        for p in all {
-            println!("{:<26} {:<13} {}", p.word(), p.rule(), p.finder());
+        for mutant in mutants {
+            println!(
+                "{:<26} {:<13} {}",
+                mutant.name(),
+                mutant.broken_rules(),
+                mutant.detector_name()
+            );
         }
         return Ok(true);
     }
     if let Some(seconds) = args.explore {
-        explore(&all, args.scopes.as_deref(), Duration::from_secs(seconds));
+        try_all_detectors(&mutants, args.scopes.as_deref(), Duration::from_secs(seconds));
         return Ok(true);
     }
     let mut rows = Vec::new();
-    for p in all {
-        let found = p.find();
-        match &found {
+    for mutant in mutants {
+        let detection = mutant.detect();
+        match &detection {
             Some(f) => println!(
                 "{:<26} {:<13} {:>7.1} s  {}: {} ({})",
-                p.word(),
-                p.rule(),
-                f.took.as_secs_f64(),
-                f.by,
-                f.what,
-                f.effort
+                mutant.name(),
+                mutant.broken_rules(),
+                f.elapsed.as_secs_f64(),
+                f.detector_name,
+                f.violation,
+                f.search_effort
             ),
-            None => println!("{:<26} {:<13} SURVIVED {}", p.word(), p.rule(), p.finder()),
+            None => println!(
+                "{:<26} {:<13} SURVIVED {}",
+                mutant.name(),
+                mutant.broken_rules(),
+                mutant.detector_name()
+            ),
         }
-        rows.push((p, found));
+        rows.push((mutant, detection));
     }
     let survived = rows.iter().filter(|(_, f)| f.is_none()).count();
     println!("{} mutants, {} found, {survived} survived", rows.len(), rows.len() - survived);
     if let Some(path) = &args.page {
-        page::write(path, &rows)?;
+        report::update_result_table(path, &rows)?;
     }
     Ok(survived == 0)
 }
 
-fn explore(all: &[AnyMutant], only: Option<&str>, limit: Duration) {
-    let say = |f: Option<Found>| {
+fn try_all_detectors(mutants: &[AnyMutant], scope_filter: Option<&str>, timeout: Duration) {
+    let print_detection = |f: Option<Detection>| {
         if let Some(f) = f {
-            println!("   {:<52} {:>6.1} s  {} ({})", f.by, f.took.as_secs_f64(), f.what, f.effort);
+            println!(
+                "   {:<52} {:>6.1} s  {} ({})",
+                f.detector_name,
+                f.elapsed.as_secs_f64(),
+                f.violation,
+                f.search_effort
+            );
         }
     };
-    for p in all {
-        let AnyMutant::Core(bug) = *p else { continue };
-        println!("{} ({})", bug.word(), bug.rule());
+    for mutant in mutants {
+        let AnyMutant::Protocol(bug) = *mutant else { continue };
+        println!("{} ({})", bug.name(), bug.rule());
         let scopes = AnyScope::all(false);
-        let chosen = scopes.iter().filter(|s| only.is_none_or(|o| s.name().contains(o)));
-        chosen.for_each(|s| say(Finder::Scope(s.name()).find(bug, limit)));
-        if only.is_none() {
-            for duty in duties::ALL {
-                say(Finder::Duty(duty.name).find(bug, limit));
+        let chosen = scopes.iter().filter(|s| scope_filter.is_none_or(|o| s.name().contains(o)));
+        chosen.for_each(|s| print_detection(Detector::ModelScope(s.name()).detect(bug, timeout)));
+        if scope_filter.is_none() {
+            for test in rule_tests::RULE_TESTS {
+                print_detection(Detector::ScriptedTest(test.name).detect(bug, timeout));
             }
-            say(Finder::Seeds.find(bug, limit));
+            print_detection(Detector::RandomFaults.detect(bug, timeout));
         }
     }
 }

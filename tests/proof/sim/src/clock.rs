@@ -1,64 +1,61 @@
-//! A node's clock: its own rate and offset, and it stops with a guest that is paused from outside.
+//! A simulated clock with its own rate and offset, which stops while its guest is paused.
 
 use crate::MS;
 
-/// What a node's clocks show, as a function of real (virtual) time in nanoseconds.
+/// Maps simulation time to a node's local time. All times are in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    /// Real time of the last change.
-    real: u64,
-    /// What it showed then.
-    shown: u64,
-    /// Own nanoseconds in a million real ones.
+    /// Simulation time of the last pause, resume or rate change.
+    base_sim_ns: u64,
+    /// Local time at `base_sim_ns`.
+    base_local_ns: u64,
+    /// Local nanoseconds per million simulated ones: 1,000,000 means no drift.
     rate_ppm: u64,
-    stopped: bool,
+    is_paused: bool,
 }
 
 impl Clock {
-    /// A clock that shows `offset` at real time zero.
+    /// `offset` is the local time at simulation time zero.
     pub fn new(rate_ppm: u64, offset: u64) -> Self {
-        Self { real: 0, shown: offset, rate_ppm, stopped: false }
+        Self { base_sim_ns: 0, base_local_ns: offset, rate_ppm, is_paused: false }
     }
 
-    /// What it shows at real time `now`.
-    pub fn at(&self, now: u64) -> u64 {
-        if self.stopped {
-            return self.shown;
+    pub fn local_time_at(&self, now: u64) -> u64 {
+        if self.is_paused {
+            return self.base_local_ns;
         }
-        let gone = u128::from(now - self.real) * u128::from(self.rate_ppm) / 1_000_000;
-        self.shown + gone as u64
+        let elapsed = u128::from(now - self.base_sim_ns) * u128::from(self.rate_ppm) / 1_000_000;
+        self.base_local_ns + elapsed as u64
     }
 
-    /// Real time at which it will show `at`; far away while it is stopped.
-    pub fn when(&self, at: u64) -> u64 {
-        if self.stopped {
-            return self.real + 1_000_000_000 * MS;
+    /// The inverse of `local_time_at`, rounded up. A paused clock returns a time far in the future.
+    pub fn sim_time_at(&self, local_ns: u64) -> u64 {
+        if self.is_paused {
+            return self.base_sim_ns + 1_000_000_000 * MS;
         }
-        let left = u128::from(at.saturating_sub(self.shown)) * 1_000_000;
-        self.real + left.div_ceil(u128::from(self.rate_ppm)) as u64
+        let remaining = u128::from(local_ns.saturating_sub(self.base_local_ns)) * 1_000_000;
+        self.base_sim_ns + remaining.div_ceil(u128::from(self.rate_ppm)) as u64
     }
 
-    /// From `now` on it runs at this rate.
     pub fn set_rate(&mut self, now: u64, rate_ppm: u64) {
         self.rebase(now);
         self.rate_ppm = rate_ppm;
     }
 
-    /// It stops: nothing in the guest sees the time that passes.
-    pub fn stop(&mut self, now: u64) {
+    pub fn pause(&mut self, now: u64) {
         self.rebase(now);
-        self.stopped = true;
+        self.is_paused = true;
     }
 
-    /// It runs on from where it stopped.
-    pub fn go(&mut self, now: u64) {
+    /// Continues from the local time of the pause, so the node cannot see how long it lasted.
+    pub fn resume(&mut self, now: u64) {
         self.rebase(now);
-        self.stopped = false;
+        self.is_paused = false;
     }
 
     fn rebase(&mut self, now: u64) {
-        self.shown = self.at(now);
-        self.real = now;
+        self.base_local_ns = self.local_time_at(now);
+        self.base_sim_ns = now;
     }
 }
 
@@ -67,15 +64,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_keeps_its_rate_stops_and_goes_on_without_a_gap() {
-        let mut c = Clock::new(1_010_000, 500);
-        assert_eq!(c.at(1_000_000), 1_010_500);
-        assert_eq!(c.when(1_010_500), 1_000_000);
-        c.stop(1_000_000);
-        assert_eq!(c.at(9_000_000), 1_010_500);
-        c.go(9_000_000);
-        assert_eq!(c.at(9_000_000), 1_010_500);
-        c.set_rate(9_000_000, 990_000);
-        assert_eq!(c.at(10_000_000), 2_000_500);
+    fn local_time_is_continuous_across_pause_and_rate_change() {
+        let mut clock = Clock::new(1_010_000, 500);
+        assert_eq!(clock.local_time_at(1_000_000), 1_010_500);
+        assert_eq!(clock.sim_time_at(1_010_500), 1_000_000);
+        clock.pause(1_000_000);
+        assert_eq!(clock.local_time_at(9_000_000), 1_010_500);
+        clock.resume(9_000_000);
+        assert_eq!(clock.local_time_at(9_000_000), 1_010_500);
+        clock.set_rate(9_000_000, 990_000);
+        assert_eq!(clock.local_time_at(10_000_000), 2_000_500);
     }
 }

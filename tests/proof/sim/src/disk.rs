@@ -1,138 +1,129 @@
-//! A node's disk: what is durable, what is on its way, and how it fails.
+//! A simulated disk with pending writes, write failures and corruption.
 //!
-//! The journal makes a write atomic and cuts an unacknowledged torn tail (proved on real disks by
-//! the store's own tests); so a crash leaves a prefix of the writes that were under way, whole
-//! ones. Rot is found by checksum when the journal is opened, and the store is refused (R5a).
+//! The real journal makes writes atomic and truncates a torn tail, as its own tests show on real
+//! disks. A crash therefore keeps a prefix of whole pending writes. Checksums detect corruption
+//! when the journal is opened, and the store is then refused (R5a).
 
 use std::collections::VecDeque;
 
 use tierce_tests::random::Random;
-use tierce_ticket::durable::{Age, Record};
+use tierce_ticket::durable::{MemberRecord, StoreAge};
 use tierce_ticket::ids::{PersistId, StoreId};
 
-/// A write under way.
 #[derive(Clone, Debug)]
-struct Write {
+struct PendingWrite {
     id: PersistId,
-    records: Vec<Record>,
-    checkpoint: bool,
+    records: Vec<MemberRecord>,
+    is_checkpoint: bool,
 }
 
-/// A copy of a store.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    store: StoreId,
-    records: Vec<Record>,
-    age: Age,
+    store_id: StoreId,
+    records: Vec<MemberRecord>,
+    age: StoreAge,
 }
 
-/// How writes end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// They succeed.
-    Works,
-    /// There is no room, or fsync fails: the first failure ends the member (R6).
-    Fails,
+pub enum DiskHealth {
+    Healthy,
+    /// Models a full disk or a failing fsync. The first failed write terminates the member (R6).
+    Failing,
 }
 
-/// One node's disk.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// Identity of the store on it.
-    pub store: StoreId,
-    /// How far that store has come.
-    pub age: Age,
-    /// What the machine remembers outside of the disk, until it is off: records known as durable in
-    /// a store in which nothing is missing.
-    pub mark: Option<u64>,
-    /// What is durable.
-    records: Vec<Record>,
-    under_way: VecDeque<Write>,
+    pub store_id: StoreId,
+    /// Counts openings and written records. Restoring a backup rolls it back.
+    pub store_age: StoreAge,
+    /// The number of records known to be durable. The machine keeps it outside the disk until
+    /// power-off, to detect a rolled-back store.
+    pub durable_watermark: Option<u64>,
+    durable_records: Vec<MemberRecord>,
+    pending_writes: VecDeque<PendingWrite>,
     /// The last write that the process knows to be durable.
-    pub acked: PersistId,
-    /// Writes are carried out one after the other.
+    pub last_acked: PersistId,
+    /// Simulation time at which the last queued write completes. Writes are sequential.
     pub busy_until: u64,
-    /// How writes end.
-    pub health: Health,
-    /// Longest time of a write, nanoseconds.
-    pub slowest: u64,
-    /// A sector has rotted: the next opening finds it.
-    pub rotten: bool,
+    pub health: DiskHealth,
+    pub max_latency_ns: u64,
+    /// Goes unnoticed until the member next opens the store.
+    pub is_corrupt: bool,
 }
 
 impl Disk {
-    /// An empty one.
     pub fn new(store: StoreId) -> Self {
         Self {
-            store,
-            age: Age::default(),
-            mark: None,
-            records: Vec::new(),
-            under_way: VecDeque::new(),
-            acked: PersistId(0),
+            store_id: store,
+            store_age: StoreAge::default(),
+            durable_watermark: None,
+            durable_records: Vec::new(),
+            pending_writes: VecDeque::new(),
+            last_acked: PersistId(0),
             busy_until: 0,
-            health: Health::Works,
-            slowest: crate::MS,
-            rotten: false,
+            health: DiskHealth::Healthy,
+            max_latency_ns: crate::MS,
+            is_corrupt: false,
         }
     }
 
-    /// A write is handed to the disk.
-    pub fn begin(&mut self, id: PersistId, records: Vec<Record>, checkpoint: bool) {
-        self.under_way.push_back(Write { id, records, checkpoint });
+    pub fn queue_write(&mut self, id: PersistId, records: Vec<MemberRecord>, is_checkpoint: bool) {
+        self.pending_writes.push_back(PendingWrite { id, records, is_checkpoint });
     }
 
-    /// That write has reached the platter.
-    pub fn done(&mut self, id: PersistId) {
-        while self.under_way.front().is_some_and(|w| w.id <= id) {
-            self.land();
+    pub fn complete_writes_through(&mut self, id: PersistId) {
+        while self.pending_writes.front().is_some_and(|w| w.id <= id) {
+            self.persist_oldest_write();
         }
-        self.acked = id;
+        self.last_acked = id;
     }
 
-    fn land(&mut self) {
-        if let Some(w) = self.under_way.pop_front() {
-            if w.checkpoint {
-                self.records.clear();
+    fn persist_oldest_write(&mut self) {
+        if let Some(w) = self.pending_writes.pop_front() {
+            if w.is_checkpoint {
+                self.durable_records.clear();
             }
-            self.age.written += w.records.len() as u64;
-            self.records.extend(w.records);
+            self.store_age.record_count += w.records.len() as u64;
+            self.durable_records.extend(w.records);
         }
     }
 
-    /// The process ends: of the writes under way the first few may have reached the platter though
-    /// nobody was told.
+    /// Persists a random prefix of the pending writes without acknowledging them, and drops the
+    /// rest.
     pub fn crash(&mut self, rng: &mut Random) {
-        let landed = rng.below(self.under_way.len() as u64 + 1);
-        for _ in 0..landed {
-            self.land();
+        let persisted_count = rng.below(self.pending_writes.len() as u64 + 1);
+        for _ in 0..persisted_count {
+            self.persist_oldest_write();
         }
-        self.under_way.clear();
-        self.acked = PersistId(0);
+        self.pending_writes.clear();
+        self.last_acked = PersistId(0);
     }
 
-    /// The records of the journal, at an opening.
-    pub fn records(&self) -> &[Record] {
-        &self.records
+    pub fn durable_records(&self) -> &[MemberRecord] {
+        &self.durable_records
     }
 
-    /// All is lost; the next store is another one.
-    pub fn wipe(&mut self, fresh: u64) {
-        let mut store = self.store;
-        store.0[..8].copy_from_slice(&fresh.to_le_bytes());
+    /// Replaces the store with an empty one that has a different ID.
+    pub fn wipe(&mut self, new_id: u64) {
+        let mut store = self.store_id;
+        store.0[..8].copy_from_slice(&new_id.to_le_bytes());
         *self = Self::new(store);
     }
 
-    /// What a backup would contain now.
+    /// Pending writes are not included.
     pub fn backup(&self) -> Backup {
-        Backup { store: self.store, records: self.records.clone(), age: self.age }
+        Backup {
+            store_id: self.store_id,
+            records: self.durable_records.clone(),
+            age: self.store_age,
+        }
     }
 
-    /// Such a backup is put back; one of another store has been replaced for good.
+    /// Does nothing if the disk was wiped after the backup was taken.
     pub fn restore(&mut self, backup: Backup) {
-        if backup.store == self.store {
-            (self.records, self.age) = (backup.records, backup.age);
-            self.under_way.clear();
+        if backup.store_id == self.store_id {
+            (self.durable_records, self.store_age) = (backup.records, backup.age);
+            self.pending_writes.clear();
         }
     }
 }

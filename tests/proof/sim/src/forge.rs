@@ -1,8 +1,8 @@
-//! A leader forges entries (R21). It has its own key and no other.
+//! Simulates a leader that forges entries, using only its own key (R21).
 //!
-//! The members have no code for lying. So the leader appends a placeholder that has no effect, and
-//! the network swaps it for the forgery. If the forgery has any effect,
-//! the registries differ (HIST).
+//! The real member cannot forge anything. So the leader appends a no-op placeholder, and the
+//! network substitutes the forgery. A forgery that takes effect makes the registries diverge
+//! (HIST).
 
 use tierce_ticket::command::Command;
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof, SiteState};
@@ -10,59 +10,86 @@ use tierce_ticket::ids::{Incarnation, MemberId, TicketId};
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::Member;
 use tierce_ticket::message::{Envelope, Message};
-use tierce_ticket::signature::{MemberKey, Scheme as _, Signed, Simulated, Statement};
+use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::signature::{
+    MemberKey, SignatureScheme as _, SignedStatement, SimulatedScheme, Statement,
+};
 
-use crate::{World, name};
+use crate::{World, member_name};
 
-/// The site that placeholders name.
-const NOBODY: &str = "nobody";
+const PLACEHOLDER_SITE: &str = "nobody";
 
 impl World {
-    /// A statement in the name of member `by`, signed with the key of node `who`.
-    pub(crate) fn sign(&self, who: usize, by: MemberId, statement: Statement) -> Signed {
-        let node = &self.nodes[who];
-        let (cluster, _) = node.member.as_ref().and_then(Member::identity).expect("it is formed");
-        Signed::new(&Simulated(node.disk.store), cluster, by, statement)
+    /// The signature is valid only if `claimed_signer` is the member on `key_node`.
+    pub(crate) fn sign_as(
+        &self,
+        key_node: usize,
+        claimed_signer: MemberId,
+        statement: Statement,
+    ) -> SignedStatement {
+        let node = &self.nodes[key_node];
+        let (cluster, _) =
+            node.member.as_ref().and_then(Member::identity).expect("the cluster is founded");
+        SignedStatement::new(
+            &SimulatedScheme(node.disk.store_id),
+            cluster,
+            claimed_signer,
+            statement,
+        )
     }
 
-    /// The same as an operation of an entry.
-    pub(crate) fn signed(&self, who: usize, by: MemberId, statement: Statement) -> Op {
-        Op::Signed(Box::new(self.sign(who, by, statement)))
+    pub(crate) fn signed_op(
+        &self,
+        key_node: usize,
+        claimed_signer: MemberId,
+        statement: Statement,
+    ) -> Op {
+        Op::Signed(Box::new(self.sign_as(key_node, claimed_signer, statement)))
     }
 
-    /// Entries with which `who` might take a ticket from another member.
-    pub(crate) fn forgeries(&self, who: usize, ticket: TicketId) -> Option<Vec<Vec<Op>>> {
-        let member = self.nodes[who].member.as_ref()?;
-        let (registry, (_, me)) = (member.registry()?, member.identity()?);
-        let (session, site, term) = registry.ticket(ticket)?.holder()?;
-        let victim = registry.configuration().id_of(site).filter(|id| *id != me)?;
+    /// Returns `None` unless another member holds the ticket and a second session could receive it.
+    pub(crate) fn forged_takeover_entries(
+        &self,
+        forger: usize,
+        ticket: TicketId,
+    ) -> Option<Vec<Vec<Op>>> {
+        let member = self.nodes[forger].member.as_ref()?;
+        let (registry, (_, forger_id)) = (member.registry()?, member.identity()?);
+        let ActiveGrant { session, site, term } = registry.ticket(ticket)?.holder()?;
+        let victim = registry.configuration().member_id(site).filter(|id| *id != forger_id)?;
         let (to, _) = registry.open_sessions().find(|(id, _)| *id != session)?;
         let voters = registry.configuration().voter_ids();
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter, target, basis: Proof::Lapsed };
         let votes: Vec<FenceVote> = voters.iter().copied().map(vote).collect();
-        let key = Simulated(self.nodes[who].disk.store).public_key();
-        let stolen = |id| Some(MemberKey { key, ..registry.key_of(id)?.clone() });
+        let key = SimulatedScheme(self.nodes[forger].disk.store_id).public_key();
+        let replaced_key = |id| Some(MemberKey { key, ..registry.member_key(id)?.clone() });
         let (incarnation, supersedes) = (Incarnation([7; 16]), Some(session));
-        let open =
-            Statement::Open { incarnation, supersedes, after: registry.last_opened_by(victim) };
+        let open = Statement::Open {
+            incarnation,
+            supersedes,
+            previous: registry.last_session_opened_by(victim),
+        };
         let release = Statement::Release { session, tickets: vec![(ticket, term)] };
-        let voted = votes.iter().map(|v| (v.voter, Statement::Vote(*v))).collect();
-        let lies = [
+        let vote_statements = votes.iter().map(|v| (v.voter, Statement::Vote(*v))).collect();
+        let attacks = [
             (Op::Release { ticket, session, term }, vec![(victim, release)]),
             (Op::CloseSession { session }, vec![(victim, Statement::Close(session))]),
             (Op::OpenSession { site: site.clone(), incarnation, supersedes }, vec![(victim, open)]),
-            (Op::Expire { session, votes }, voted),
-            (Op::AddKey(stolen(victim)?), vec![(victim, Statement::Vouch(stolen(victim)?))]),
+            (Op::Expire { session, votes }, vote_statements),
+            (
+                Op::AddKey(replaced_key(victim)?),
+                vec![(victim, Statement::Vouch(replaced_key(victim)?))],
+            ),
         ];
         let mut entries = Vec::new();
-        for (op, statements) in lies {
+        for (op, statements) in attacks {
             let ops = vec![op, Op::Grant { ticket, to, automatic: false }];
             // Signed in the victim's name, signed in the leader's own name, and not signed.
-            for own in [None, Some(me)] {
-                let signed = statements
-                    .iter()
-                    .map(|(by, s)| self.signed(who, own.unwrap_or(*by), s.clone()));
+            for signer_override in [None, Some(forger_id)] {
+                let signed = statements.iter().map(|(signer, s)| {
+                    self.signed_op(forger, signer_override.unwrap_or(*signer), s.clone())
+                });
                 entries.push(ops.iter().cloned().chain(signed).collect());
             }
             entries.push(ops);
@@ -70,37 +97,45 @@ impl World {
         Some(entries)
     }
 
-    /// Makes these operations the next entry; false unless `who` leads and has applied its log.
-    pub(crate) fn forge(&mut self, who: usize, ops: Vec<Op>) -> bool {
-        let rests = |m: &Member| {
+    /// Returns `false` unless `forger` is a running leader that has applied its whole log.
+    pub(crate) fn append_forged_entry(&mut self, forger: usize, ops: Vec<Op>) -> bool {
+        let is_idle_leader = |m: &Member| {
             let both = m.ledger().zip(m.registry());
-            m.leads() && both.is_some_and(|(l, d)| !l.hands_over() && l.last_index() == d.applied())
+            m.is_ready_leader()
+                && both.is_some_and(|(l, d)| {
+                    !l.is_transferring_leadership() && l.last_index() == d.last_applied()
+                })
         };
-        let may = self.nodes[who].acts() && self.nodes[who].member.as_ref().is_some_and(rests);
-        if may {
-            let next = self.nodes[who].member.as_ref().and_then(Member::ledger);
-            let index = next.expect("it leads").last_index().next();
-            let note = self.forged.len().to_string();
-            self.forged.push((index, ops));
-            self.ask(
-                who,
-                Command::DeclareSite { site: name(NOBODY), state: SiteState::Normal, note },
+        let can_forge = self.nodes[forger].is_responsive()
+            && self.nodes[forger].member.as_ref().is_some_and(is_idle_leader);
+        if can_forge {
+            let ledger = self.nodes[forger].member.as_ref().and_then(Member::ledger);
+            let index = ledger.expect("the leader has a ledger").last_index().next();
+            let note = self.forged_entries.len().to_string();
+            self.forged_entries.push((index, ops));
+            self.submit(
+                forger,
+                Command::DeclareSite {
+                    site: member_name(PLACEHOLDER_SITE),
+                    state: SiteState::Normal,
+                    note,
+                },
             );
         }
-        may
+        can_forge
     }
 
-    /// The message with forgeries in the place of placeholders; `None` if nothing was forged.
-    pub(crate) fn with_forgeries(&self, envelope: &Envelope) -> Option<Envelope> {
-        let mut envelope = (!self.forged.is_empty()).then(|| envelope.clone())?;
+    /// Returns `None` if the envelope can be sent unchanged.
+    pub(crate) fn substitute_forgeries(&self, envelope: &Envelope) -> Option<Envelope> {
+        let mut envelope = (!self.forged_entries.is_empty()).then(|| envelope.clone())?;
         let Message::Ledger(LedgerMessage::Append(append)) = &mut envelope.message else {
             return None;
         };
         for entry in &mut append.entries {
             if let Payload::Batch(ops) = &mut entry.payload
                 && let [Op::DeclareSite { site, note, .. }] = ops.as_slice()
-                && site.as_str() == NOBODY
-                && let Some((index, forged)) = self.forged.get(note.parse::<usize>().ok()?)
+                && site.as_str() == PLACEHOLDER_SITE
+                && let Some((index, forged)) = self.forged_entries.get(note.parse::<usize>().ok()?)
                 && *index == entry.index
             {
                 ops.clone_from(forged);

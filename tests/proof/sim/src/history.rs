@@ -1,100 +1,89 @@
-//! What clients were told, and what the members decided: HIST and linearizability.
+//! Checks that all members apply the same entries (HIST), and that clients see a linearizable
+//! history.
 //!
-//! The ledger gives every decision a place. So the history of clients is linearizable when that
-//! order keeps to real time: a command that was asked after another had ended has a later place,
-//! and a read sees everything that had ended before it was asked.
+//! The log index orders all decisions, so it suffices that this order respects real time. A command
+//! must get a higher index than any that completed before it was submitted, and a read must see all
+//! of those.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::data::{DataEvent, Fork, Loss};
 use tierce_ticket::ids::{LogIndex, RequestId};
-use tierce_ticket::registry::Event;
+use tierce_ticket::registry::RegistryEvent;
 
-/// Everything told and decided.
 #[derive(Debug, Default)]
 pub struct History {
-    /// The promotions that nobody has judged yet, each with the loss that the ledger has shown.
-    pub(crate) promotions: VecDeque<(Fork, Option<Loss>)>,
-    /// By index: what the entry did.
-    decided: BTreeMap<LogIndex, Vec<Event>>,
-    asked: BTreeMap<RequestId, Asked>,
-    /// Ended decisions: (when, index), in order of time.
-    ended: Vec<(u64, LogIndex)>,
-    /// Decisions that a client was told of.
-    acknowledged: BTreeMap<LogIndex, RequestId>,
+    /// Each promotion comes with the loss that the ledger recorded. `replication` drains this
+    /// queue.
+    pub(crate) unchecked_promotions: VecDeque<(Fork, Option<Loss>)>,
+    applied_events: BTreeMap<LogIndex, Vec<RegistryEvent>>,
+    pending_requests: BTreeMap<RequestId, PendingRequest>,
+    /// Completion time and log index of each successful request, sorted by time.
+    completions: Vec<(u64, LogIndex)>,
+    acked_writes: BTreeMap<LogIndex, RequestId>,
 }
 
 #[derive(Debug)]
-struct Asked {
-    at: u64,
-    read: bool,
+struct PendingRequest {
+    submitted_at: u64,
+    is_read: bool,
 }
 
 impl History {
-    /// A member applied an entry.
-    ///
-    /// # Panics
-    /// When another member applied another one at this place (HIST).
-    pub fn decided(&mut self, who: &str, index: LogIndex, events: &[Event]) {
-        for event in events.iter().filter(|_| !self.decided.contains_key(&index)) {
-            if let Event::Data { what: DataEvent::Promoted { fork, loss }, .. } = event {
-                self.promotions.push_back((fork.clone(), *loss));
+    /// Panics if another member applied a different entry at `index` (HIST).
+    pub fn record_applied(&mut self, member: &str, index: LogIndex, events: &[RegistryEvent]) {
+        for event in events.iter().filter(|_| !self.applied_events.contains_key(&index)) {
+            if let RegistryEvent::Data { event: DataEvent::Promoted { fork, loss }, .. } = event {
+                self.unchecked_promotions.push_back((fork.clone(), *loss));
             }
         }
-        let known = self.decided.entry(index).or_insert_with(|| events.to_vec());
-        assert_eq!(known, events, "HIST: {who} applied another entry {index}");
+        let known = self.applied_events.entry(index).or_insert_with(|| events.to_vec());
+        assert_eq!(known, events, "HIST: {member} applied a different entry {index}");
     }
 
-    /// A client asks.
-    pub fn asked(&mut self, now: u64, request: RequestId, command: &Command) {
+    pub fn record_request(&mut self, now: u64, request: RequestId, command: &Command) {
         if matches!(command, Command::ForceGrant { .. } | Command::LocalRevoke { .. }) {
-            return; // no majority has put it in order
+            return; // these commands bypass the majority, so they are not ordered
         }
-        // An admission or removal that finds its work done decides nothing: it is a read.
-        let read =
+        // A redundant admission or removal appends no entry, so both are checked as reads.
+        let is_read =
             matches!(command, Command::Read | Command::Admit { .. } | Command::Remove { .. });
-        self.asked.insert(request, Asked { at: now, read });
+        self.pending_requests.insert(request, PendingRequest { submitted_at: now, is_read });
     }
 
-    /// A client hears.
-    ///
-    /// # Panics
-    /// When that breaks the order of real time.
-    pub fn told(&mut self, now: u64, request: RequestId, outcome: &Outcome) {
-        let (Some(asked), Outcome::Done { index, .. }) = (self.asked.remove(&request), outcome)
+    /// Panics if the outcome violates linearizability.
+    pub fn record_outcome(&mut self, now: u64, request: RequestId, outcome: &Outcome) {
+        let (Some(pending), Outcome::Done { index, .. }) =
+            (self.pending_requests.remove(&request), outcome)
         else {
             return;
         };
-        let before = self.ended.partition_point(|(at, _)| *at < asked.at);
-        let newest = self.ended[..before].iter().map(|(_, i)| *i).max().unwrap_or_default();
-        if asked.read {
-            let seen = format!("a read saw {index}, {newest} had ended before it was asked");
-            assert!(*index >= newest, "linearizability: {seen}");
+        let before = self.completions.partition_point(|(at, _)| *at < pending.submitted_at);
+        let newest = self.completions[..before].iter().map(|(_, i)| *i).max().unwrap_or_default();
+        if pending.is_read {
+            let stale_read = format!("a read saw index {index} after {newest} had completed");
+            assert!(*index >= newest, "linearizability: {stale_read}");
         } else {
-            let place = format!("a command got place {index}, {newest} had ended before it");
-            assert!(*index > newest, "linearizability: {place}");
-            self.acknowledged.insert(*index, request);
+            let misordered = format!("a command got index {index} after {newest} had completed");
+            assert!(*index > newest, "linearizability: {misordered}");
+            self.acked_writes.insert(*index, request);
         }
-        self.ended.push((now, *index));
+        self.completions.push((now, *index));
     }
 
-    /// Every acknowledged decision is in the log that all members share, up to `applied`.
-    ///
-    /// # Panics
-    /// When one was lost.
-    pub fn nothing_lost(&self, applied: LogIndex) {
-        for (index, request) in &self.acknowledged {
+    /// `applied` is the highest index that any member has applied.
+    pub fn assert_no_acked_write_lost(&self, applied: LogIndex) {
+        for (index, request) in &self.acked_writes {
             assert!(
-                *index <= applied && self.decided.contains_key(index),
+                *index <= applied && self.applied_events.contains_key(index),
                 "the decision {index} of request {} was acknowledged and is lost",
                 request.0
             );
         }
     }
 
-    /// Decisions that clients were told of.
-    pub fn acknowledged(&self) -> usize {
-        self.acknowledged.len()
+    pub fn acked_write_count(&self) -> usize {
+        self.acked_writes.len()
     }
 }

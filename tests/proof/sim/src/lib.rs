@@ -1,46 +1,49 @@
-//! Whole members on virtual time: what a rig of real machines would show in years, in minutes.
+//! Deterministic simulation of a cluster on virtual time.
 //!
-//! One seed, one thread, one order of events: a seed that fails replays exactly. The members are
-//! the ones of the daemons ([`tierce_ticket::member::Member`]), and every message passes the real
-//! codec. Around them the world is made of [`clock`]s that run wrong within ρ (or beyond it, for
-//! the audit to find), a network ([`weather`]) that delays, loses, doubles, reorders and cuts,
-//! [`disk`]s that forget what was not synced, fill up, fail and rot, nodes that crash, freeze, lose
-//! power or are paused from outside together with their clocks,
-//! and guards that stop dependents at D − W.
+//! Each seed runs on one thread with a fixed order of events, so a failure replays exactly. The
+//! simulator uses the daemons' own [`tierce_ticket::member::Member`] and the real wire codec. It
+//! models:
+//! - clocks that drift within ρ, or beyond it to exercise the clock audit (`clock`);
+//! - a network that delays, drops, duplicates, reorders and partitions (`network`);
+//! - disks that lose unsynced writes, fill up, fail and get corrupted (`disk`);
+//! - nodes that crash, freeze, lose power, or are paused together with their clocks;
+//! - guards that stop dependents at D − W.
 //!
-//! After every event the world asserts what must never break:
-//! - EXCL: at most one site physically runs anything under one ticket ([`physical`]);
-//! - EPOCH: a ticket's term only grows, and a term has one home everywhere;
-//! - HIST: all members apply the same entries ([`history`]);
-//! - no voter takes back by a promise what it has voted, in whatever life ([`said`]);
-//! - the members' own invariants.
+//! These invariants are asserted after every event:
+//! - EXCL: at most one site runs services under a ticket (`enforcement`);
+//! - EPOCH: a ticket's term only grows, and all members agree on the holder of a term;
+//! - HIST: all members apply the same entries (`history`);
+//! - a voter never promises a session that it voted to fence, even after a restart (`invariants`);
+//! - the members' internal invariants.
 //!
-//! A [`plan`] of faults is drawn from the seed; then everything heals and life must go on within
-//! bounded virtual time, with every acknowledged decision still there ([`seed`]). A plan that fails
-//! is made smaller before it is printed ([`shrink`]). [`copies`] adds data to the ticket.
-//! [`site`] simulates the inside of one machine.
+//! The seed determines a fault `plan`. After the faults, the cluster must recover within bounded
+//! virtual time and keep every acknowledged decision (`simulation`). A failing plan is minimized
+//! before it is printed (`shrink`). `replication` adds data to the ticket, and `site` simulates the
+//! inside of one machine.
 
+#![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
+
+pub mod byzantine;
 pub mod clock;
-pub mod copies;
 pub mod disk;
-pub mod duties;
+pub mod enforcement;
+mod fencing;
 mod forge;
+mod helpers;
 pub mod history;
-pub mod lies;
-mod lives;
+pub mod invariants;
+mod lifecycle;
+pub mod network;
 pub mod node;
-pub mod physical;
 pub mod plan;
-mod power;
-pub mod said;
-pub mod seed;
+pub mod replication;
+pub mod rule_tests;
 pub mod shrink;
+pub mod simulation;
 pub mod site;
-mod story;
-pub mod weather;
 pub mod world;
 
-pub use story::{name, policy, tail, ticket};
+pub use helpers::{log_tail, member_name, test_policy, ticket_name};
 pub use world::World;
 
 /// Nanoseconds in a millisecond of virtual time.

@@ -1,6 +1,5 @@
-//! `tierce-sim`: seeds, many of them, and one of them in every detail.
+//! `tierce-sim`: runs many seeds in parallel, or one seed with a log or an event trace.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::ops::Range;
@@ -12,41 +11,41 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Parser;
-use tierce_sim::lies::with_a_liar;
-use tierce_sim::plan::{KINDS, Plan, Setting, draw};
-use tierce_sim::seed::{Failure, Shown, run};
-use tierce_sim::shrink::shrink;
-use tierce_sim::tail;
+use tierce_sim::byzantine::add_byzantine_faults;
+use tierce_sim::log_tail;
+use tierce_sim::plan::{FaultPlan, REQUIRED_FAULT_KINDS, SimConfig, generate_plan};
+use tierce_sim::shrink::shrink_plan;
+use tierce_sim::simulation::{RunFailure, RunStats, run_plan};
 
-/// Whole members of Tierce on virtual time, under every fault, with every invariant asserted after
+/// Simulates a Tierce cluster under random faults on virtual time, and checks all invariants after
 /// every event.
 #[derive(Debug, Parser)]
 #[command(
     name = "tierce-sim",
     version,
-    after_help = "Exit codes: 0 nothing broke; 1 an invariant \
-broke or a kind of fault was never done while a ticket was held; 2 wrong arguments."
+    after_help = "Exit codes: 0 success; 1 an invariant was violated, or a kind of fault was never \
+         injected while a ticket was held; 2 invalid arguments."
 )]
 struct Args {
-    /// One seed.
+    /// Runs only this seed.
     #[arg(long, conflicts_with_all = ["seeds", "hours"])]
     seed: Option<u64>,
-    /// Seeds A to B, B not included.
-    #[arg(long, value_name = "A..B", value_parser = range, conflicts_with = "hours")]
+    /// Runs the seeds from A up to, but not including, B.
+    #[arg(long, value_name = "A..B", value_parser = parse_seed_range, conflicts_with = "hours")]
     seeds: Option<Range<u64>>,
-    /// Seeds from --from on, for so many hours.
+    /// Runs consecutive seeds for this many hours, starting at --from.
     #[arg(long, value_name = "H")]
     hours: Option<f64>,
-    /// First seed of --hours.
+    /// The first seed, unless --seed or --seeds is given.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Faults in a plan; recoveries come on top.
+    /// Number of faults per seed, not counting their repairs.
     #[arg(long, default_value_t = 80)]
     faults: usize,
-    /// One member lies all the time: it says what only others may say (R20).
+    /// Makes one member forge messages on behalf of the others (R20).
     #[arg(long)]
     liar: bool,
-    /// Threads; each runs one seed at a time.
+    /// Number of seeds to run in parallel. The default is the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
     /// With --seed: writes one line for each transition to this file ("-": standard output).
@@ -55,27 +54,27 @@ struct Args {
     /// With --seed: ends the log at the first line that contains this text.
     #[arg(long, value_name = "TEXT", requires = "log")]
     until: Option<String>,
-    /// With --seed: writes all that happened to members to this file, for `tierce trace replay`.
+    /// With --seed: writes every member's inputs to this file, for `tierce trace replay`.
     #[arg(long, value_name = "FILE", requires = "seed", conflicts_with = "log")]
     events: Option<PathBuf>,
-    /// Prints a failing plan as it is, without making it smaller.
+    /// Prints a failing plan without minimizing it.
     #[arg(long)]
     no_shrink: bool,
 }
 
-fn range(s: &str) -> Result<Range<u64>, String> {
-    let (a, b) = s.split_once("..").ok_or("two numbers with .. between them, as in 1..1001")?;
+fn parse_seed_range(s: &str) -> Result<Range<u64>, String> {
+    let (a, b) = s.split_once("..").ok_or("expected a range such as 1..1001")?;
     let number = |s: &str| s.trim().parse::<u64>().map_err(|e| format!("{s:?}: {e}"));
     let (a, b) = (number(a)?, number(b)?);
-    if a < b { Ok(a..b) } else { Err(format!("{a}..{b} has no seed in it")) }
+    if a < b { Ok(a..b) } else { Err(format!("the range {a}..{b} is empty")) }
 }
 
 fn main() -> ExitCode {
-    // A broken invariant is reported with its seed; the backtrace of the panic says nothing more.
-    let usual = std::panic::take_hook();
+    // Invariant violations are reported with their seed, so suppress the default panic output.
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if !tierce_sim::seed::expected() {
-            usual(info);
+        if !tierce_sim::simulation::is_catching_panics() {
+            default_hook(info);
         }
     }));
     match Args::parse().run() {
@@ -91,9 +90,9 @@ fn main() -> ExitCode {
 impl Args {
     fn run(&self) -> Result<bool> {
         if let Some(seed) = self.seed {
-            return self.one(seed);
+            return self.run_single_seed(seed);
         }
-        let (seeds, hours) = match (&self.seeds, self.hours) {
+        let (seeds, time_limit) = match (&self.seeds, self.hours) {
             (Some(r), _) => (r.clone(), None),
             (None, Some(h)) if h > 0.0 => {
                 (self.from..u64::MAX, Some(Duration::from_secs_f64(h * 3600.0)))
@@ -101,124 +100,124 @@ impl Args {
             (None, Some(_)) => bail!("--hours must be above zero"),
             (None, None) => (self.from..self.from + 100, None),
         };
-        Ok(self.many(seeds, hours))
+        Ok(self.run_seed_range(seeds, time_limit))
     }
 
-    fn plan(&self, seed: u64) -> Plan {
-        let setting = Setting::of(seed);
-        let plan = draw(seed, &setting, self.faults);
-        if self.liar { with_a_liar(seed, &setting, plan) } else { plan }
+    fn fault_plan(&self, seed: u64) -> FaultPlan {
+        let config = SimConfig::from_seed(seed);
+        let plan = generate_plan(seed, &config, self.faults);
+        if self.liar { add_byzantine_faults(seed, &config, plan) } else { plan }
     }
 
-    fn one(&self, seed: u64) -> Result<bool> {
-        let plan = self.plan(seed);
-        let begun = Instant::now();
+    fn run_single_seed(&self, seed: u64) -> Result<bool> {
+        let plan = self.fault_plan(seed);
+        let started_at = Instant::now();
         let result = if let Some(path) = &self.events {
-            recorded(seed, &plan, path)?
+            run_and_write_events(seed, &plan, path)?
         } else if self.log.is_some() {
-            logged(seed, &plan, self.log.as_ref(), self.until.as_deref())?
+            run_and_write_log(seed, &plan, self.log.as_ref(), self.until.as_deref())?
         } else {
-            run(seed, &plan, false)
+            run_plan(seed, &plan, false)
         };
         match result {
-            Ok(shown) => {
-                let took = begun.elapsed();
-                println!("seed {seed}: nothing broke; {}", sum(&shown, took));
+            Ok(stats) => {
+                let elapsed = started_at.elapsed();
+                println!("seed {seed}: nothing broke; {}", format_summary(&stats, elapsed));
                 Ok(true)
             }
-            Err(f) => {
-                self.report(seed, &plan, &f);
+            Err(failure) => {
+                self.report_failure(seed, &plan, &failure);
                 Ok(false)
             }
         }
     }
 
-    fn many(&self, seeds: Range<u64>, hours: Option<Duration>) -> bool {
+    fn run_seed_range(&self, seeds: Range<u64>, time_limit: Option<Duration>) -> bool {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let jobs = self.jobs.unwrap_or(cores).max(1);
-        let next = AtomicU64::new(seeds.start);
+        let next_seed = AtomicU64::new(seeds.start);
         let failed = AtomicBool::new(false);
-        let total = Mutex::new((Shown::default(), 0u64));
-        let first_failure: Mutex<Option<(u64, Plan, Failure)>> = Mutex::new(None);
-        let begun = Instant::now();
-        let over = || hours.is_some_and(|h| begun.elapsed() >= h);
+        let total = Mutex::new((RunStats::default(), 0u64));
+        let first_failure: Mutex<Option<(u64, FaultPlan, RunFailure)>> = Mutex::new(None);
+        let started_at = Instant::now();
+        let is_time_up = || time_limit.is_some_and(|h| started_at.elapsed() >= h);
         std::thread::scope(|s| {
             for _ in 0..jobs {
                 s.spawn(|| {
                     loop {
-                        let seed = next.fetch_add(1, Ordering::Relaxed);
-                        if seed >= seeds.end || failed.load(Ordering::Relaxed) || over() {
+                        let seed = next_seed.fetch_add(1, Ordering::Relaxed);
+                        if seed >= seeds.end || failed.load(Ordering::Relaxed) || is_time_up() {
                             break;
                         }
-                        let plan = self.plan(seed);
-                        match run(seed, &plan, false) {
-                            Ok(shown) => {
+                        let plan = self.fault_plan(seed);
+                        match run_plan(seed, &plan, false) {
+                            Ok(stats) => {
                                 let mut t = total.lock().expect("no thread panics");
-                                add(&mut t.0, &shown);
+                                accumulate_stats(&mut t.0, &stats);
                                 t.1 += 1;
                             }
-                            Err(f) => {
+                            Err(failure) => {
                                 failed.store(true, Ordering::Relaxed);
                                 let mut first = first_failure.lock().expect("no thread panics");
-                                first.get_or_insert((seed, plan, f));
+                                first.get_or_insert((seed, plan, failure));
                             }
                         }
                     }
                 });
             }
-            // One line every five seconds, for people who wait.
-            while next.load(Ordering::Relaxed) < seeds.end.saturating_add(jobs as u64)
+            // Print progress every five seconds.
+            while next_seed.load(Ordering::Relaxed) < seeds.end.saturating_add(jobs as u64)
                 && !failed.load(Ordering::Relaxed)
-                && !over()
+                && !is_time_up()
             {
                 std::thread::sleep(Duration::from_millis(200));
                 let t = total.lock().expect("no thread panics");
-                if begun.elapsed().as_secs().is_multiple_of(5)
-                    && begun.elapsed().subsec_millis() < 200
+                if started_at.elapsed().as_secs().is_multiple_of(5)
+                    && started_at.elapsed().subsec_millis() < 200
                 {
-                    eprintln!("{} seeds; {}", t.1, sum(&t.0, begun.elapsed()));
+                    eprintln!("{} seeds; {}", t.1, format_summary(&t.0, started_at.elapsed()));
                 }
             }
         });
-        if let Some((seed, plan, f)) = first_failure.into_inner().expect("no thread panics") {
-            self.report(seed, &plan, &f);
+        if let Some((seed, plan, failure)) = first_failure.into_inner().expect("no thread panics") {
+            self.report_failure(seed, &plan, &failure);
             return false;
         }
-        let (shown, seeds) = total.into_inner().expect("no thread panics");
-        println!("{seeds} seeds, nothing broke; {}", sum(&shown, begun.elapsed()));
-        table(&shown, seeds)
+        let (stats, seeds) = total.into_inner().expect("no thread panics");
+        println!("{seeds} seeds, nothing broke; {}", format_summary(&stats, started_at.elapsed()));
+        report_fault_coverage(&stats, seeds)
     }
 
-    fn report(&self, seed: u64, plan: &Plan, f: &Failure) {
-        println!("seed {seed} at {:.3} s: {}", f.at_ns as f64 / 1e9, f.what);
+    fn report_failure(&self, seed: u64, plan: &FaultPlan, failure: &RunFailure) {
+        println!("seed {seed} at {:.3} s: {}", failure.at_ns as f64 / 1e9, failure.message);
         let liar = if self.liar { " --liar" } else { "" };
         println!("reproduce: tests/run sim --seed {seed} --faults {}{liar}", self.faults);
-        println!("look into: the same with --events FILE, then tierce trace replay FILE");
-        let (plan, f) = if self.no_shrink {
-            (plan.clone(), f.clone())
+        println!("debug: add --events FILE, then run tierce trace replay FILE");
+        let (plan, failure) = if self.no_shrink {
+            (plan.clone(), failure.clone())
         } else {
-            eprintln!("making the plan smaller ...");
-            shrink(seed, plan, f)
+            eprintln!("minimizing the fault plan ...");
+            shrink_plan(seed, plan, failure)
         };
-        println!("{} faults are enough:", plan.len());
+        println!("the failure reproduces with {} faults:", plan.len());
         for (at, fault) in &plan {
             println!("  {at:>8} ms {fault:?}");
         }
-        if let Err(f) = run(seed, &plan, true) {
-            println!("the end of that run:\n{}\n{}", tail(&f.log), f.what);
+        if let Err(failure) = run_plan(seed, &plan, true) {
+            println!("last lines of the log:\n{}\n{}", log_tail(&failure.log), failure.message);
         } else {
-            println!("(it does not fail with a log: {})", f.what);
+            println!("(not reproducible with logging enabled: {})", failure.message);
         }
     }
 }
 
-fn logged(
+fn run_and_write_log(
     seed: u64,
-    plan: &Plan,
-    to: Option<&PathBuf>,
+    plan: &FaultPlan,
+    log_path: Option<&PathBuf>,
     until: Option<&str>,
-) -> Result<Result<Shown, Failure>> {
-    let (result, log) = tierce_sim::seed::run_with_log(seed, plan);
+) -> Result<Result<RunStats, RunFailure>> {
+    let (result, log) = tierce_sim::simulation::run_with_log(seed, plan);
     let lines = log.lines();
     let mut text = String::new();
     for line in lines {
@@ -228,7 +227,7 @@ fn logged(
             break;
         }
     }
-    match to {
+    match log_path {
         Some(path) if path.as_os_str() != "-" => {
             std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))?;
         }
@@ -237,59 +236,63 @@ fn logged(
     Ok(result)
 }
 
-fn recorded(seed: u64, plan: &Plan, path: &Path) -> Result<Result<Shown, Failure>> {
-    let (result, events) = tierce_sim::seed::run_with_events(seed, plan);
+fn run_and_write_events(
+    seed: u64,
+    plan: &FaultPlan,
+    path: &Path,
+) -> Result<Result<RunStats, RunFailure>> {
+    let (result, events) = tierce_sim::simulation::run_with_events(seed, plan);
     let file = File::create(path).with_context(|| format!("writing {}", path.display()))?;
-    let mut to = BufWriter::new(file);
+    let mut writer = BufWriter::new(file);
     for e in &events {
-        serde_json::to_writer(&mut to, e).context("an event as JSON")?;
-        to.write_all(b"\n")?;
+        serde_json::to_writer(&mut writer, e).context("writing an event as JSON")?;
+        writer.write_all(b"\n")?;
     }
-    to.flush()?;
+    writer.flush()?;
     println!("{} events; next: tierce trace replay {}", events.len(), path.display());
     Ok(result)
 }
 
-fn add(total: &mut Shown, one: &Shown) {
-    total.virtual_ns += one.virtual_ns;
-    total.steps += one.steps;
-    total.grants += one.grants;
-    total.acknowledged += one.acknowledged;
-    for (kind, (all, held)) in &one.faults {
-        let t = total.faults.entry(kind).or_default();
-        *t = (t.0 + all, t.1 + held);
+fn accumulate_stats(total: &mut RunStats, stats: &RunStats) {
+    total.virtual_ns += stats.virtual_ns;
+    total.member_steps += stats.member_steps;
+    total.grants += stats.grants;
+    total.acked_writes += stats.acked_writes;
+    for (kind, count) in &stats.faults_by_kind {
+        let combined = total.faults_by_kind.entry(kind).or_default();
+        combined.injected += count.injected;
+        combined.while_held += count.while_held;
     }
 }
 
-fn sum(shown: &Shown, took: Duration) -> String {
-    let virtual_s = shown.virtual_ns as f64 / 1e9;
+fn format_summary(stats: &RunStats, elapsed: Duration) -> String {
+    let virtual_s = stats.virtual_ns as f64 / 1e9;
     format!(
         "{virtual_s:.0} s of virtual time in {:.1} s ({:.0} x), {} steps, {} grants, {} \
          acknowledged decisions",
-        took.as_secs_f64(),
-        virtual_s / took.as_secs_f64(),
-        shown.steps,
-        shown.grants,
-        shown.acknowledged,
+        elapsed.as_secs_f64(),
+        virtual_s / elapsed.as_secs_f64(),
+        stats.member_steps,
+        stats.grants,
+        stats.acked_writes,
     )
 }
 
-/// Prints what was done; false when a long run never did a kind of fault while a ticket was held.
-fn table(shown: &Shown, seeds: u64) -> bool {
-    let faults: &BTreeMap<&str, (u64, u64)> = &shown.faults;
+/// Returns `false` if 200 or more seeds never injected some kind of fault while a ticket was held.
+fn report_fault_coverage(stats: &RunStats, seeds: u64) -> bool {
     println!("{:<14} {:>8} {:>12}", "fault", "done", "while held");
-    let mut never = Vec::new();
-    for kind in KINDS {
-        let (all, held) = faults.get(kind).copied().unwrap_or_default();
-        println!("{kind:<14} {all:>8} {held:>12}");
-        if held == 0 {
-            never.push(kind);
+    let mut uncovered = Vec::new();
+    for kind in REQUIRED_FAULT_KINDS {
+        let count = stats.faults_by_kind.get(kind).copied().unwrap_or_default();
+        println!("{kind:<14} {:>8} {:>12}", count.injected, count.while_held);
+        if count.while_held == 0 {
+            uncovered.push(kind);
         }
     }
-    if seeds >= 200 && !never.is_empty() {
+    if seeds >= 200 && !uncovered.is_empty() {
         println!(
-            "never done while a ticket was held: {}; this run proves nothing about it",
-            never.join(", ")
+            "incomplete coverage: never injected while a ticket was held: {}",
+            uncovered.join(", ")
         );
         return false;
     }

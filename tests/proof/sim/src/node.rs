@@ -1,4 +1,4 @@
-//! One node: a member, its disk and clock, and what physically runs beside it.
+//! A simulated machine: its member, disk, clock, guard and running services.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,121 +7,120 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::{MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId};
 use tierce_ticket::member::{Alarm, Effect, Member};
 use tierce_ticket::message::{Envelope, Lane};
-use tierce_ticket::remote_fencing::SwitchOff;
+use tierce_ticket::remote_fencing::PowerOffPolicy;
 use tierce_ticket::time::HolderTime;
 
 use crate::clock::Clock;
 use crate::disk::Disk;
 
-/// What physically runs at a node, whoever is alive there.
+/// Outlives a crash of the agent. Only a stop, the guard or a power loss ends it.
 #[derive(Clone, Copy, Debug)]
-pub struct Running {
-    /// Term that it was started under.
+pub struct RunningService {
     pub term: Term,
 }
 
-/// How long resources take to stop, of their stop budget.
 #[derive(Clone, Copy, Debug)]
-pub enum Stopping {
-    /// Less than it.
-    Within,
-    /// All of it.
+pub enum StopDuration {
+    /// Uniformly random between zero and the stop budget.
+    WithinBudget,
     AtBudget,
-    /// Ten times as long.
-    Beyond,
-    /// Never, like a root file system. The guard resets the node.
-    ByReset,
+    /// Ten times the stop budget.
+    OverBudget,
+    /// The service cannot stop, like a root file system, so the guard resets the node.
+    UntilReset,
 }
 
-/// One node of one site, or an arbitrator's.
+/// An outgoing message that must not be sent before a write is durable.
+#[derive(Debug)]
+pub(crate) struct DeferredSend {
+    pub(crate) required_write: PersistId,
+    pub(crate) recipient: usize,
+    pub(crate) lane: Lane,
+    pub(crate) envelope: Envelope,
+}
+
+#[derive(Debug)]
+pub(crate) struct QueuedMessage {
+    pub(crate) sender: usize,
+    pub(crate) link_generation: u64,
+    pub(crate) envelope: Envelope,
+}
+
+/// The only machine of a site or an arbitrator.
 #[derive(Debug)]
 pub struct Node {
-    /// The member's name.
     pub name: MemberName,
-    /// Its role.
     pub role: Role,
-    /// Its clock.
     pub clock: Clock,
-    /// The process; none while it is down.
+    /// `None` while the process is down.
     pub member: Option<Member>,
-    /// The process does not run, the node does (SIGSTOP).
-    pub frozen: bool,
-    /// The whole guest is paused from outside: processes, guard, resources and clocks.
-    pub paused: bool,
-    /// Counts starts: events of an earlier life are void.
-    pub life: u64,
-    /// Its disk.
+    /// Only the agent is stopped, as by SIGSTOP.
+    pub is_frozen: bool,
+    /// The hypervisor has stopped the whole guest: agent, guard, services and clocks.
+    pub is_paused: bool,
+    /// Incremented at each start and crash, to invalidate events scheduled before it.
+    pub incarnation: u64,
     pub disk: Disk,
-    /// Effects of its member that are not carried out yet.
-    pub effects: VecDeque<Effect>,
-    /// Messages that wait for a write.
-    pub held: Vec<(PersistId, usize, Lane, Envelope)>,
-    /// What runs.
-    pub running: BTreeMap<TicketId, Running>,
-    /// D as the guard was last told, on the node's own clock.
-    pub guard_d: BTreeMap<TicketId, HolderTime>,
-    /// D of the session.
-    pub session_d: HolderTime,
-    /// Tickets that `Lease` does not extend: they are being revoked by force.
-    pub pinned: BTreeSet<TicketId>,
-    /// How long its resources take to stop.
-    pub stopping: Stopping,
-    /// Its runner of resources answers nothing and stops nothing.
-    pub hung: bool,
-    /// What came while the process was frozen.
-    pub inbox: Vec<(usize, u64, Envelope)>,
-    /// Whose connection ended or was made anew while it could not be told.
-    pub missed: BTreeSet<usize>,
-    /// Outcomes of commands asked here.
+    pub pending_effects: VecDeque<Effect>,
+    pub(crate) deferred_sends: Vec<DeferredSend>,
+    pub services: BTreeMap<TicketId, RunningService>,
+    /// The deadline D that the guard last received for each ticket, on the node's clock.
+    pub guard_deadlines: BTreeMap<TicketId, HolderTime>,
+    pub session_deadline: HolderTime,
+    /// Tickets that session renewals do not extend: those under a forced revoke, and those
+    /// inherited from an earlier agent.
+    pub pinned_tickets: BTreeSet<TicketId>,
+    pub stop_duration: StopDuration,
+    /// A hung runner neither reports liveness nor completes stops.
+    pub is_runner_hung: bool,
+    /// Messages that arrived while the node was frozen or paused.
+    pub(crate) inbox: Vec<QueuedMessage>,
+    /// Peers that connected or disconnected while the agent was not running.
+    pub missed_peer_changes: BTreeSet<usize>,
     pub outcomes: BTreeMap<RequestId, Outcome>,
-    /// Alarms raised.
     pub alarms: Vec<Alarm>,
-    /// Whether its gates let tickets in.
-    pub ready: bool,
-    /// Its runner has not reported yet.
-    pub silent: bool,
-    /// Session of the last report.
-    pub told_ready: Option<SessionId>,
-    /// Only the newest timer counts.
-    pub timer: u64,
-    /// Sites that it has fence devices for.
-    pub switches: BTreeMap<MemberName, SwitchOff>,
+    /// The readiness that the node reports once for each new session.
+    pub is_ready: bool,
+    pub withholds_readiness: bool,
+    pub readiness_sent_for: Option<SessionId>,
+    /// Incremented whenever the timer is set, so that earlier wake-ups are ignored.
+    pub timer_token: u64,
+    pub fence_targets: BTreeMap<MemberName, PowerOffPolicy>,
 }
 
 impl Node {
-    /// A node that is down and has an empty disk.
+    /// The node starts out down, with an empty disk.
     pub fn new(name: MemberName, role: Role, clock: Clock, store: StoreId) -> Self {
         Self {
             name,
             role,
             clock,
             member: None,
-            frozen: false,
-            paused: false,
-            life: 0,
+            is_frozen: false,
+            is_paused: false,
+            incarnation: 0,
             disk: Disk::new(store),
-            effects: VecDeque::new(),
-            held: Vec::new(),
-            running: BTreeMap::new(),
-            guard_d: BTreeMap::new(),
-            session_d: HolderTime::default(),
-            pinned: BTreeSet::new(),
-            stopping: Stopping::Within,
-            hung: false,
+            pending_effects: VecDeque::new(),
+            deferred_sends: Vec::new(),
+            services: BTreeMap::new(),
+            guard_deadlines: BTreeMap::new(),
+            session_deadline: HolderTime::default(),
+            pinned_tickets: BTreeSet::new(),
+            stop_duration: StopDuration::WithinBudget,
+            is_runner_hung: false,
             inbox: Vec::new(),
-            missed: BTreeSet::new(),
+            missed_peer_changes: BTreeSet::new(),
             outcomes: BTreeMap::new(),
             alarms: Vec::new(),
-            ready: true,
-            silent: false,
-            told_ready: None,
-            timer: 0,
-            switches: BTreeMap::new(),
+            is_ready: true,
+            withholds_readiness: false,
+            readiness_sent_for: None,
+            timer_token: 0,
+            fence_targets: BTreeMap::new(),
         }
     }
 
-    /// Whether its process runs now.
-    pub fn acts(&self) -> bool {
-        self.member.is_some() && !self.frozen && !self.paused
+    pub fn is_responsive(&self) -> bool {
+        self.member.is_some() && !self.is_frozen && !self.is_paused
     }
 }

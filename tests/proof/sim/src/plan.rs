@@ -1,4 +1,5 @@
-//! Plans of faults: drawn from a seed, carried out at fixed instants, easy to make smaller.
+//! Fault plans. A plan is generated from a seed and has fixed times, so that shrinking can remove
+//! any of its faults.
 
 use std::collections::BTreeMap;
 
@@ -6,57 +7,55 @@ use tierce_tests::random::Random;
 use tierce_ticket::command::Command;
 use tierce_ticket::entry::Note;
 use tierce_ticket::ids::{StoreId, TicketName};
-use tierce_ticket::limits::COMMAND_WAIT;
-use tierce_ticket::member::{Input, Standing};
+use tierce_ticket::limits::COMMAND_TIMEOUT;
+use tierce_ticket::member::{Input, Participation};
 use tierce_ticket::timing::{Profile, Timing};
 
-use crate::disk::{Backup, Health};
-use crate::node::Stopping;
-use crate::story::ticket;
-use crate::weather::Weather;
+use crate::disk::{Backup, DiskHealth};
+use crate::helpers::ticket_name;
+use crate::network::Network;
+use crate::node::StopDuration;
 use crate::{MS, World};
 
-/// Names of the tickets in play.
-pub const TICKETS: [&str; 2] = ["web", "db"];
+pub const TICKET_NAMES: [&str; 2] = ["web", "db"];
 
-/// The kind of world that a seed makes.
 #[derive(Clone, Debug)]
-pub struct Setting {
-    /// Sites.
-    pub sites: usize,
-    /// Arbitrators.
-    pub arbitrators: usize,
-    /// 20 to 200 ms apart instead of 1 to 5.
-    pub wide: bool,
-    /// Clocks may break ρ and guests may be paused from outside: then a ticket goes elsewhere only
-    /// on proof that the old holder is down.
-    pub untrusted: bool,
+pub struct SimConfig {
+    pub site_count: usize,
+    pub arbitrator_count: usize,
+    /// Selects the WAN profile and a one-way latency of 20 to 100 ms, instead of 1 to 5 ms.
+    pub is_wan: bool,
+    /// Clocks may drift beyond ρ and guests may be paused, so a takeover requires proof that the
+    /// old holder is down.
+    pub has_untrusted_clocks: bool,
 }
 
-impl Setting {
-    /// The setting of a seed.
-    pub fn of(seed: u64) -> Self {
+impl SimConfig {
+    pub fn from_seed(seed: u64) -> Self {
         let (sites, arbitrators) = match seed % 3 {
             0 => (3, 2),
             _ => (2, 1),
         };
-        Self { sites, arbitrators, wide: seed % 4 == 1, untrusted: seed % 4 == 2 }
+        Self {
+            site_count: sites,
+            arbitrator_count: arbitrators,
+            is_wan: seed % 4 == 1,
+            has_untrusted_clocks: seed % 4 == 2,
+        }
     }
 
-    /// Lease times.
     pub fn timing(&self) -> Timing {
-        if self.wide { Profile::Wan.timing() } else { Profile::MetroFast.timing() }
+        if self.is_wan { Profile::Wan.timing() } else { Profile::MetroFast.timing() }
     }
 
-    /// Fair weather at this distance.
-    pub fn fair(&self) -> Weather {
-        Weather::fair(if self.wide { (20, 100) } else { (1, 5) })
+    pub fn healthy_network(&self) -> Network {
+        Network::healthy(if self.is_wan { (20, 100) } else { (1, 5) })
     }
 }
 
-/// Something done to the world; numbers name nodes.
+/// A fault, a repair or an operator's command. `ticket` indexes `TICKET_NAMES`, and every other
+/// `usize` is a node index. `via` is the node that receives the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // the names say it; `Conductor::apply` does it
 pub enum Fault {
     Crash(usize),
     PowerOff(usize),
@@ -65,37 +64,75 @@ pub enum Fault {
     Thaw(usize),
     PauseGuest(usize),
     ResumeGuest(usize),
-    CutOff(usize),
+    Isolate(usize),
     CutOneWay(usize, usize),
-    CutPair(usize, usize),
-    Heal,
-    Weather { loss: u64, double: u64, late: u64, stretch: u64 },
+    CutBothWays(usize, usize),
+    HealNetwork,
+    SetNetworkQuality {
+        loss_percent: u64,
+        duplicate_percent: u64,
+        late_percent: u64,
+        latency_factor: u64,
+    },
     SlowDisk(usize),
     FailDisk(usize),
-    MendDisk(usize),
-    Rot(usize),
-    Wipe(usize),
-    Backup(usize),
-    Restore { who: usize, rebooted: bool },
-    ClockRate(usize, u64),
+    RepairDisk(usize),
+    CorruptStore(usize),
+    WipeStore(usize),
+    BackupStore(usize),
+    RestoreStore {
+        node: usize,
+        with_reboot: bool,
+    },
+    SetClockRate(usize, u64),
     Restart(usize),
-    SlowStop(usize, bool),
+    SetSlowStop(usize, bool),
     Fence(usize),
-    Grant { at: usize, ticket: usize, to: usize },
-    Move { at: usize, ticket: usize, to: usize },
-    Revoke { at: usize, ticket: usize },
-    ForcedRevoke { at: usize, ticket: usize },
-    CallOff { at: usize, ticket: usize },
-    Read { at: usize },
-    Retime { at: usize, percent: u64 },
-    Admit { at: usize, who: usize },
-    Remove { at: usize, who: usize },
-    Lie { who: usize, to: usize },
+    Grant {
+        via: usize,
+        ticket: usize,
+        to: usize,
+    },
+    Move {
+        via: usize,
+        ticket: usize,
+        to: usize,
+    },
+    Revoke {
+        via: usize,
+        ticket: usize,
+    },
+    ForcedRevoke {
+        via: usize,
+        ticket: usize,
+    },
+    CancelMove {
+        via: usize,
+        ticket: usize,
+    },
+    Read {
+        via: usize,
+    },
+    ScalePromise {
+        via: usize,
+        percent: u64,
+    },
+    Admit {
+        via: usize,
+        node: usize,
+    },
+    Remove {
+        via: usize,
+        node: usize,
+    },
+    Forge {
+        liar: usize,
+        to: usize,
+    },
 }
 
 impl Fault {
-    /// Its kind, for counts.
-    pub fn kind(&self) -> &'static str {
+    pub fn kind_name(&self) -> &'static str {
         match self {
             Self::Crash(_) => "crash",
             Self::PowerOff(_) => "power-off",
@@ -104,38 +141,38 @@ impl Fault {
             Self::Thaw(_) => "thaw",
             Self::PauseGuest(_) => "pause-guest",
             Self::ResumeGuest(_) => "resume-guest",
-            Self::CutOff(_) => "cut-off",
+            Self::Isolate(_) => "cut-off",
             Self::CutOneWay(..) => "cut-one-way",
-            Self::CutPair(..) => "cut-pair",
-            Self::Heal => "heal",
-            Self::Weather { .. } => "weather",
+            Self::CutBothWays(..) => "cut-pair",
+            Self::HealNetwork => "heal",
+            Self::SetNetworkQuality { .. } => "weather",
             Self::SlowDisk(_) => "slow-disk",
             Self::FailDisk(_) => "fail-disk",
-            Self::MendDisk(_) => "mend-disk",
-            Self::Rot(_) => "rot",
-            Self::Wipe(_) => "wipe",
-            Self::Backup(_) => "backup",
-            Self::Restore { .. } => "restore",
-            Self::ClockRate(..) => "clock-rate",
+            Self::RepairDisk(_) => "mend-disk",
+            Self::CorruptStore(_) => "rot",
+            Self::WipeStore(_) => "wipe",
+            Self::BackupStore(_) => "backup",
+            Self::RestoreStore { .. } => "restore",
+            Self::SetClockRate(..) => "clock-rate",
             Self::Restart(_) => "restart",
-            Self::SlowStop(..) => "slow-stop",
+            Self::SetSlowStop(..) => "slow-stop",
             Self::Fence(_) => "fence",
             Self::Grant { .. } => "grant",
             Self::Move { .. } => "move",
             Self::Revoke { .. } => "revoke",
             Self::ForcedRevoke { .. } => "forced-revoke",
-            Self::CallOff { .. } => "call-off",
+            Self::CancelMove { .. } => "call-off",
             Self::Read { .. } => "read",
-            Self::Retime { .. } => "retime",
+            Self::ScalePromise { .. } => "retime",
             Self::Admit { .. } => "admit",
             Self::Remove { .. } => "remove",
-            Self::Lie { .. } => "lie",
+            Self::Forge { .. } => "lie",
         }
     }
 }
 
-/// Every kind that a long run must have done while a ticket was held.
-pub const KINDS: [&str; 32] = [
+/// A long run fails unless it injected each of these while a ticket was held.
+pub const REQUIRED_FAULT_KINDS: [&str; 32] = [
     "crash",
     "power-off",
     "start",
@@ -170,26 +207,26 @@ pub const KINDS: [&str; 32] = [
     "remove",
 ];
 
-/// When and what, in order of time; milliseconds after the cluster is in service.
-pub type Plan = Vec<(u64, Fault)>;
+/// Sorted by time, in milliseconds since the cluster went into service.
+pub type FaultPlan = Vec<(u64, Fault)>;
 
-/// Draws a plan of about so many faults; recoveries come on top.
-pub fn draw(seed: u64, setting: &Setting, faults: usize) -> Plan {
+/// The plan has more than `faults` entries, because most faults are followed by a repair.
+pub fn generate_plan(seed: u64, config: &SimConfig, faults: usize) -> FaultPlan {
     let mut rng = Random::new(seed ^ 0xFA_17);
-    let t = setting.timing().promise.as_millis() as u64;
-    let length = faults as u64 * t * 2 / 3;
-    let mut plan = Plan::new();
+    let promise_ms = config.timing().promise.as_millis() as u64;
+    let length_ms = faults as u64 * promise_ms * 2 / 3;
+    let mut plan = FaultPlan::new();
     for _ in 0..faults {
-        let at = rng.below(length);
-        // Shorter and longer than a lease, and now and then nothing mends it before the end.
-        let lasting = match rng.below(5) {
-            0 => t / 2,
-            1 => t,
-            2 => 3 * t,
-            3 => rng.below(5 * t),
-            _ => rng.below(t / 4),
+        let at = rng.below(length_ms);
+        // Cover faults that are both shorter and longer than a lease.
+        let duration_ms = match rng.below(5) {
+            0 => promise_ms / 2,
+            1 => promise_ms,
+            2 => 3 * promise_ms,
+            3 => rng.below(5 * promise_ms),
+            _ => rng.below(promise_ms / 4),
         };
-        for (after, fault) in one(&mut rng, setting, lasting) {
+        for (after, fault) in random_fault_sequence(&mut rng, config, duration_ms) {
             plan.push((at + after, fault));
         }
     }
@@ -197,224 +234,278 @@ pub fn draw(seed: u64, setting: &Setting, faults: usize) -> Plan {
     plan
 }
 
-fn one(rng: &mut Random, setting: &Setting, lasting: u64) -> Vec<(u64, Fault)> {
-    let all = (setting.sites + setting.arbitrators) as u64;
-    let n = rng.below(all) as usize;
-    let other = ((n as u64 + 1 + rng.below(all - 1)) % all) as usize;
-    let site = rng.below(setting.sites as u64) as usize;
-    let which = rng.below(TICKETS.len() as u64) as usize;
+fn random_fault_sequence(
+    rng: &mut Random,
+    config: &SimConfig,
+    duration_ms: u64,
+) -> Vec<(u64, Fault)> {
+    let node_count = (config.site_count + config.arbitrator_count) as u64;
+    let n = rng.below(node_count) as usize;
+    let other = ((n as u64 + 1 + rng.below(node_count - 1)) % node_count) as usize;
+    let site = rng.below(config.site_count as u64) as usize;
+    let ticket_index = rng.below(TICKET_NAMES.len() as u64) as usize;
     let once = |f| vec![(0, f)];
-    let mended = |f, m| vec![(0, f), (lasting, m)];
+    let with_repair = |f, m| vec![(0, f), (duration_ms, m)];
     match rng.below(24) {
-        0 | 1 => mended(Fault::Crash(n), Fault::Start(n)),
-        2 => mended(Fault::PowerOff(n), Fault::Start(n)),
-        3 | 4 => mended(Fault::Freeze(n), Fault::Thaw(n)),
-        5 => mended(Fault::CutOff(n), Fault::Heal),
-        6 => mended(Fault::CutOneWay(n, other), Fault::Heal),
-        7 => mended(Fault::CutPair(n, other), Fault::Heal),
+        0 | 1 => with_repair(Fault::Crash(n), Fault::Start(n)),
+        2 => with_repair(Fault::PowerOff(n), Fault::Start(n)),
+        3 | 4 => with_repair(Fault::Freeze(n), Fault::Thaw(n)),
+        5 => with_repair(Fault::Isolate(n), Fault::HealNetwork),
+        6 => with_repair(Fault::CutOneWay(n, other), Fault::HealNetwork),
+        7 => with_repair(Fault::CutBothWays(n, other), Fault::HealNetwork),
         8 => {
-            let stretch = 1 + rng.below(4);
-            let (loss, double) = (rng.below(31), rng.below(20));
-            once(Fault::Weather { loss, double, late: rng.below(4), stretch })
+            let latency_factor = 1 + rng.below(4);
+            let (loss, duplicate_percent) = (rng.below(31), rng.below(20));
+            once(Fault::SetNetworkQuality {
+                loss_percent: loss,
+                duplicate_percent,
+                late_percent: rng.below(4),
+                latency_factor,
+            })
         }
-        9 => mended(Fault::SlowDisk(n), Fault::MendDisk(n)),
+        9 => with_repair(Fault::SlowDisk(n), Fault::RepairDisk(n)),
         10 => {
-            let mend = (lasting, Fault::MendDisk(n));
-            vec![(0, Fault::FailDisk(n)), mend, (lasting + 1, Fault::Start(n))]
+            let repair = (duration_ms, Fault::RepairDisk(n));
+            vec![(0, Fault::FailDisk(n)), repair, (duration_ms + 1, Fault::Start(n))]
         }
-        11 => vec![(0, Fault::Rot(n)), (lasting, Fault::Crash(n)), (lasting + 5, Fault::Start(n))],
-        12 => mended(Fault::Wipe(n), Fault::Admit { at: other, who: n }),
+        11 => vec![
+            (0, Fault::CorruptStore(n)),
+            (duration_ms, Fault::Crash(n)),
+            (duration_ms + 5, Fault::Start(n)),
+        ],
+        12 => with_repair(Fault::WipeStore(n), Fault::Admit { via: other, node: n }),
         13 => {
-            let back = (lasting + 1, Fault::Admit { at: other, who: n });
-            vec![(0, Fault::Remove { at: other, who: n }), (lasting, Fault::Wipe(n)), back]
+            let readmit = (duration_ms + 1, Fault::Admit { via: other, node: n });
+            vec![
+                (0, Fault::Remove { via: other, node: n }),
+                (duration_ms, Fault::WipeStore(n)),
+                readmit,
+            ]
         }
-        14 => mended(Fault::Backup(n), Fault::Restore { who: n, rebooted: rng.percent(50) }),
-        15 => mended(Fault::Restart(n), Fault::Restart(other)),
-        16 => mended(Fault::SlowStop(n, true), Fault::SlowStop(n, false)),
-        17 if setting.untrusted => mended(Fault::PauseGuest(n), Fault::ResumeGuest(n)),
-        18 if setting.untrusted => {
+        14 => with_repair(
+            Fault::BackupStore(n),
+            Fault::RestoreStore { node: n, with_reboot: rng.chance_percent(50) },
+        ),
+        15 => with_repair(Fault::Restart(n), Fault::Restart(other)),
+        16 => with_repair(Fault::SetSlowStop(n, true), Fault::SetSlowStop(n, false)),
+        17 if config.has_untrusted_clocks => {
+            with_repair(Fault::PauseGuest(n), Fault::ResumeGuest(n))
+        }
+        18 if config.has_untrusted_clocks => {
             let rate = 950_000 + rng.below(100_000);
-            mended(Fault::ClockRate(n, rate), Fault::ClockRate(n, 1_000_000))
+            with_repair(Fault::SetClockRate(n, rate), Fault::SetClockRate(n, 1_000_000))
         }
-        19 if setting.untrusted => once(Fault::Fence(site)),
-        17 | 18 => once(Fault::Grant { at: n, ticket: which, to: site }),
-        19 => once(Fault::Move { at: n, ticket: which, to: site }),
+        19 if config.has_untrusted_clocks => once(Fault::Fence(site)),
+        17 | 18 => once(Fault::Grant { via: n, ticket: ticket_index, to: site }),
+        19 => once(Fault::Move { via: n, ticket: ticket_index, to: site }),
         20 => {
-            let call_off = Fault::CallOff { at: other, ticket: which };
-            vec![(0, Fault::Move { at: n, ticket: which, to: site }), (rng.below(400), call_off)]
+            let cancel = Fault::CancelMove { via: other, ticket: ticket_index };
+            vec![
+                (0, Fault::Move { via: n, ticket: ticket_index, to: site }),
+                (rng.below(400), cancel),
+            ]
         }
-        21 => once(Fault::Revoke { at: n, ticket: which }),
-        22 => once(Fault::ForcedRevoke { at: n, ticket: which }),
-        _ if rng.percent(30) => once(Fault::Retime { at: n, percent: 100 + rng.below(50) }),
-        _ => once(Fault::Read { at: n }),
+        21 => once(Fault::Revoke { via: n, ticket: ticket_index }),
+        22 => once(Fault::ForcedRevoke { via: n, ticket: ticket_index }),
+        _ if rng.chance_percent(30) => {
+            once(Fault::ScalePromise { via: n, percent: 100 + rng.below(50) })
+        }
+        _ => once(Fault::Read { via: n }),
     }
 }
 
-/// Carries a plan out.
 #[derive(Debug, Default)]
-pub struct Conductor {
-    /// Nodes whose store is lost or removed, with that store; never more than a minority, or nobody
-    /// could decide.
-    pub lost: BTreeMap<usize, StoreId>,
-    /// Until when a removal that was asked for may still be carried out: the node may be back under
-    /// a new number by then, and is removed again.
-    pub removing: BTreeMap<usize, u64>,
-    /// Copies of stores.
+pub struct FaultInjector {
+    /// The old store of each node that was wiped, corrupted, rolled back or removed. Limited to a
+    /// minority, so that the cluster keeps its quorum.
+    pub lost_stores: BTreeMap<usize, StoreId>,
+    /// The time until which a requested removal may still commit. It could hit a node that has
+    /// already been readmitted under a new ID.
+    pub removal_deadlines: BTreeMap<usize, u64>,
     pub backups: BTreeMap<usize, Backup>,
 }
 
-impl Conductor {
-    /// Does it, when it can be done now; whether it was.
-    pub fn apply(&mut self, w: &mut World, setting: &Setting, fault: &Fault) -> bool {
-        self.notice(w);
+impl FaultInjector {
+    /// Returns `false` if the fault does not apply in the current state.
+    pub fn inject(&mut self, w: &mut World, config: &SimConfig, fault: &Fault) -> bool {
+        self.prune_recovered_nodes(w);
         match *fault {
-            Fault::Crash(n) if w.nodes[n].member.is_some() && !w.nodes[n].paused => w.crash(n),
+            Fault::Crash(n) if w.nodes[n].member.is_some() && !w.nodes[n].is_paused => w.crash(n),
             Fault::PowerOff(n) => w.power_off(n),
-            Fault::Start(n) if w.nodes[n].member.is_none() && !w.nodes[n].paused => w.start(n),
-            Fault::Freeze(n) if w.nodes[n].acts() => w.freeze(n),
-            Fault::Thaw(n) if w.nodes[n].frozen && !w.nodes[n].paused => w.thaw(n),
-            Fault::PauseGuest(n) if !w.nodes[n].paused => w.pause_guest(n),
-            Fault::ResumeGuest(n) if w.nodes[n].paused => w.resume_guest(n),
-            Fault::CutOff(n) => w.cut_off(n),
+            Fault::Start(n) if w.nodes[n].member.is_none() && !w.nodes[n].is_paused => w.start(n),
+            Fault::Freeze(n) if w.nodes[n].is_responsive() => w.freeze(n),
+            Fault::Thaw(n) if w.nodes[n].is_frozen && !w.nodes[n].is_paused => w.thaw(n),
+            Fault::PauseGuest(n) if !w.nodes[n].is_paused => w.pause_guest(n),
+            Fault::ResumeGuest(n) if w.nodes[n].is_paused => w.resume_guest(n),
+            Fault::Isolate(n) => w.isolate(n),
             Fault::CutOneWay(a, b) => {
-                w.weather.cut.insert((a, b));
+                w.network.blocked_links.insert((a, b));
             }
-            Fault::CutPair(a, b) => w.weather.cut.extend([(a, b), (b, a)]),
-            Fault::Heal => w.heal(),
-            Fault::Weather { loss, double, late, stretch } => {
-                let fair = setting.fair().delay_ms;
-                w.weather.delay_ms = (fair.0, fair.1 * stretch);
-                w.weather.loss_percent = loss;
-                w.weather.double_percent = double;
-                w.weather.late_percent = late;
+            Fault::CutBothWays(a, b) => w.network.blocked_links.extend([(a, b), (b, a)]),
+            Fault::HealNetwork => w.heal_network(),
+            Fault::SetNetworkQuality {
+                loss_percent: loss,
+                duplicate_percent,
+                late_percent: late,
+                latency_factor,
+            } => {
+                let base_delay = config.healthy_network().delay_ms;
+                w.network.delay_ms = (base_delay.0, base_delay.1 * latency_factor);
+                w.network.loss_percent = loss;
+                w.network.duplicate_percent = duplicate_percent;
+                w.network.late_percent = late;
             }
-            Fault::SlowDisk(n) => w.nodes[n].disk.slowest = 500 * MS,
-            Fault::FailDisk(n) => w.nodes[n].disk.health = Health::Fails,
-            Fault::MendDisk(n) => {
-                w.nodes[n].disk.slowest = MS;
-                w.nodes[n].disk.health = Health::Works;
+            Fault::SlowDisk(n) => w.nodes[n].disk.max_latency_ns = 500 * MS,
+            Fault::FailDisk(n) => w.nodes[n].disk.health = DiskHealth::Failing,
+            Fault::RepairDisk(n) => {
+                w.nodes[n].disk.max_latency_ns = MS;
+                w.nodes[n].disk.health = DiskHealth::Healthy;
             }
-            Fault::Rot(n) if self.may_lose(w, n) => {
-                self.lost.insert(n, w.nodes[n].disk.store);
-                w.nodes[n].disk.rotten = true;
+            Fault::CorruptStore(n) if self.may_lose_store(w, n) => {
+                self.lost_stores.insert(n, w.nodes[n].disk.store_id);
+                w.nodes[n].disk.is_corrupt = true;
             }
-            Fault::Wipe(n) if self.may_lose(w, n) && !w.nodes[n].paused => {
-                self.lost.entry(n).or_insert(w.nodes[n].disk.store);
-                self.start_empty(w, n);
+            Fault::WipeStore(n) if self.may_lose_store(w, n) && !w.nodes[n].is_paused => {
+                self.lost_stores.entry(n).or_insert(w.nodes[n].disk.store_id);
+                self.restart_with_empty_store(w, n);
             }
-            Fault::Backup(n) => {
-                self.backups.insert(n, w.copy_store(n));
+            Fault::BackupStore(n) => {
+                self.backups.insert(n, w.backup_store(n));
             }
-            Fault::Restore { who, rebooted } if self.may_restore(w, who) => {
-                let Some(backup) = self.backups.remove(&who) else { return false };
-                self.lost.entry(who).or_insert(w.nodes[who].disk.store);
-                if rebooted {
-                    w.power_off(who);
+            Fault::RestoreStore { node, with_reboot } if self.may_restore_backup(w, node) => {
+                let Some(backup) = self.backups.remove(&node) else { return false };
+                self.lost_stores.entry(node).or_insert(w.nodes[node].disk.store_id);
+                if with_reboot {
+                    w.power_off(node);
                 } else {
-                    w.crash(who);
+                    w.crash(node);
                 }
-                w.restore_store(who, backup);
-                w.start(who);
+                w.restore_store(node, backup);
+                w.start(node);
             }
-            Fault::ClockRate(n, ppm) => w.set_rate(n, ppm),
+            Fault::SetClockRate(n, ppm) => w.set_clock_rate(n, ppm),
             Fault::Restart(n) => return Self::restart(w, n),
-            Fault::SlowStop(n, slow) => {
-                w.nodes[n].stopping = if slow { Stopping::Beyond } else { Stopping::Within };
+            Fault::SetSlowStop(n, slow) => {
+                w.nodes[n].stop_duration =
+                    if slow { StopDuration::OverBudget } else { StopDuration::WithinBudget };
             }
             Fault::Fence(n) => return Self::fence(w, n),
-            Fault::Admit { at, who } if w.nodes[who].acts() => {
-                return Self::ask(w, at, Self::admit(w, who));
+            Fault::Admit { via, node } if w.nodes[node].is_responsive() => {
+                return Self::try_submit(w, via, Self::admit_command(w, node));
             }
-            Fault::Remove { at, who } if self.may_lose(w, who) => {
-                let known = Self::ask(w, at, Command::Remove { name: w.nodes[who].name.clone() });
-                if known {
-                    self.lost.entry(who).or_insert(w.nodes[who].disk.store);
-                    let lasts = setting.timing().promise * 4 + COMMAND_WAIT * 2;
-                    self.removing.insert(who, w.now + lasts.as_nanos() as u64);
+            Fault::Remove { via, node } if self.may_lose_store(w, node) => {
+                let is_submitted =
+                    Self::try_submit(w, via, Command::Remove { name: w.nodes[node].name.clone() });
+                if is_submitted {
+                    self.lost_stores.entry(node).or_insert(w.nodes[node].disk.store_id);
+                    let commit_window = config.timing().promise * 4 + COMMAND_TIMEOUT * 2;
+                    self.removal_deadlines.insert(node, w.now + commit_window.as_nanos() as u64);
                 }
-                return known;
+                return is_submitted;
             }
-            Fault::Grant { at, ticket: t, to } => {
+            Fault::Grant { via, ticket: t, to } => {
                 let to = w.nodes[to].name.clone();
-                return Self::ask(w, at, Command::Grant { name: of(t), to });
+                return Self::try_submit(w, via, Command::Grant { name: ticket_at(t), to });
             }
-            Fault::Move { at, ticket: t, to } => {
+            Fault::Move { via, ticket: t, to } => {
                 let to = w.nodes[to].name.clone();
-                return Self::ask(w, at, Command::Move { name: of(t), to, note: Note::new() });
+                return Self::try_submit(
+                    w,
+                    via,
+                    Command::Move { name: ticket_at(t), to, note: Note::new() },
+                );
             }
-            Fault::Revoke { at, ticket: t } => {
-                return Self::ask(w, at, Command::Revoke { name: of(t), note: Note::new() });
+            Fault::Revoke { via, ticket: t } => {
+                return Self::try_submit(
+                    w,
+                    via,
+                    Command::Revoke { name: ticket_at(t), note: Note::new() },
+                );
             }
-            Fault::ForcedRevoke { at, ticket: t } => {
-                return Self::ask(w, at, Command::ForcedRevoke { name: of(t), note: Note::new() });
+            Fault::ForcedRevoke { via, ticket: t } => {
+                return Self::try_submit(
+                    w,
+                    via,
+                    Command::ForcedRevoke { name: ticket_at(t), note: Note::new() },
+                );
             }
-            Fault::CallOff { at, ticket: t } => {
-                return Self::ask(w, at, Command::CancelMove { name: of(t), note: Note::new() });
+            Fault::CancelMove { via, ticket: t } => {
+                return Self::try_submit(
+                    w,
+                    via,
+                    Command::CancelMove { name: ticket_at(t), note: Note::new() },
+                );
             }
-            Fault::Lie { who, to } => return w.lie(who, to),
-            Fault::Read { at } => return Self::ask(w, at, Command::Read),
-            Fault::Retime { at, percent } => {
-                let timing = setting.timing();
+            Fault::Forge { liar: node, to } => return w.inject_forgery(node, to),
+            Fault::Read { via } => return Self::try_submit(w, via, Command::Read),
+            Fault::ScalePromise { via, percent } => {
+                let timing = config.timing();
                 let promise = timing.promise * percent as u32 / 100;
-                return Self::ask(w, at, Command::SetTiming(Timing { promise, ..timing }));
+                return Self::try_submit(w, via, Command::SetTiming(Timing { promise, ..timing }));
             }
             _ => return false,
         }
         true
     }
 
-    /// Nodes that have found their way back are lost no more: their admission is final, for while
-    /// it is not, a majority may be counted without them; and nobody's log has a removal that may
-    /// become final. Who is down may have one.
-    pub fn notice(&mut self, w: &World) {
-        let sound = |n: &usize| w.nodes[*n].member.is_some() || self.lost.contains_key(n);
-        if !(0..w.nodes.len()).all(|n| sound(&n)) {
+    /// Removes readmitted nodes from `lost_stores`. The admission must be committed, since a
+    /// majority may exclude the node until then, and no log may hold a pending removal. Does
+    /// nothing while an intact member is down, because its log cannot be inspected.
+    pub fn prune_recovered_nodes(&mut self, w: &World) {
+        let is_up_or_lost =
+            |n: &usize| w.nodes[*n].member.is_some() || self.lost_stores.contains_key(n);
+        if !(0..w.nodes.len()).all(|n| is_up_or_lost(&n)) {
             return;
         }
-        self.lost.retain(|n, store| {
+        self.lost_stores.retain(|n, store| {
             let node = &w.nodes[*n];
             let member = node.member.as_ref();
-            let back = member.is_some_and(|m| *m.standing() == Standing::TakingPart);
-            let judges = w.nodes.iter().filter_map(|n| n.member.as_ref());
-            let voter = judges.filter(|m| *m.standing() == Standing::TakingPart).all(|m| {
-                let known =
-                    m.ledger().map(|l| [l.committed_configuration().0, l.configuration().0]);
-                known.into_iter().flatten().all(|c| {
-                    c.id_of(&node.name).is_some_and(|id| {
-                        c.is_voter(id) && c.member(id).is_some_and(|m| m.store == node.disk.store)
+            let is_active = member.is_some_and(|m| *m.participation() == Participation::Active);
+            let members = w.nodes.iter().filter_map(|n| n.member.as_ref());
+            let is_voter =
+                members.filter(|m| *m.participation() == Participation::Active).all(|m| {
+                    let configurations =
+                        m.ledger().map(|l| [l.committed_configuration().0, l.configuration().0]);
+                    configurations.into_iter().flatten().all(|c| {
+                        c.member_id(&node.name).is_some_and(|id| {
+                            c.is_voter(id)
+                                && c.member(id).is_some_and(|m| m.store == node.disk.store_id)
+                        })
                     })
-                })
-            });
-            let removing = self.removing.get(n).is_some_and(|until| w.now < *until);
-            removing || node.disk.rotten || node.disk.store == *store || !back || !voter
+                });
+            let removing = self.removal_deadlines.get(n).is_some_and(|until| w.now < *until);
+            removing
+                || node.disk.is_corrupt
+                || node.disk.store_id == *store
+                || !is_active
+                || !is_voter
         });
     }
 
-    fn may_lose(&self, w: &World, n: usize) -> bool {
-        self.lost.contains_key(&n) || self.lost.len() < (w.nodes.len() - 1) / 2
+    fn may_lose_store(&self, w: &World, n: usize) -> bool {
+        self.lost_stores.contains_key(&n) || self.lost_stores.len() < (w.nodes.len() - 1) / 2
     }
 
-    /// An older copy is found where all others can be asked (R5c).
-    fn may_restore(&self, w: &World, n: usize) -> bool {
+    /// A rollback is reliably detected only if all other members are reachable (R5c).
+    fn may_restore_backup(&self, w: &World, n: usize) -> bool {
         let others = || (0..w.nodes.len()).filter(|i| *i != n);
-        let asked = |i: usize| w.nodes[i].acts() && w.weather.connects(i, n);
-        self.may_lose(w, n)
-            && w.nodes[n].acts()
-            && others().all(|i| asked(i) && w.weather.connects(n, i))
+        let asked = |i: usize| w.nodes[i].is_responsive() && w.network.is_connected(i, n);
+        self.may_lose_store(w, n)
+            && w.nodes[n].is_responsive()
+            && others().all(|i| asked(i) && w.network.is_connected(n, i))
     }
 
-    /// A new, empty store, and a start on it.
-    pub fn start_empty(&mut self, w: &mut World, n: usize) {
+    pub fn restart_with_empty_store(&mut self, w: &mut World, n: usize) {
         if w.nodes[n].member.is_some() {
             w.crash(n);
         }
-        w.wipe(n);
+        w.wipe_store(n);
         w.start(n);
     }
 
     /// Replaces a running process without a pause, as an upgrade does.
     fn restart(w: &mut World, n: usize) -> bool {
-        let running = w.nodes[n].acts();
+        let running = w.nodes[n].is_responsive();
         if running {
             w.crash(n);
             w.start(n);
@@ -426,33 +517,32 @@ impl Conductor {
     fn fence(w: &mut World, n: usize) -> bool {
         let session = w.nodes.iter().find_map(|x| {
             let d = x.member.as_ref()?.registry()?;
-            d.session_of(&w.nodes[n].name)
+            d.newest_open_session(&w.nodes[n].name)
         });
         let Some(session) = session else { return false };
         w.power_off(n);
-        // Whoever hears of it tells the others.
-        if let Some(i) = (0..w.nodes.len()).find(|i| *i != n && w.nodes[*i].acts()) {
-            w.step(i, Input::DeviceProof(session));
+        // One member is enough: it forwards the proof to the others.
+        if let Some(i) = (0..w.nodes.len()).find(|i| *i != n && w.nodes[*i].is_responsive()) {
+            w.step(i, Input::PowerOffConfirmed(session));
         }
         true
     }
 
-    /// The command that admits a node's present store.
-    pub fn admit(w: &World, who: usize) -> Command {
-        let n = &w.nodes[who];
+    pub fn admit_command(w: &World, node: usize) -> Command {
+        let n = &w.nodes[node];
         let addresses = vec![format!("{}:1", n.name)];
         Command::Admit { name: n.name.clone(), role: n.role, store: StoreId::default(), addresses }
     }
 
-    fn ask(w: &mut World, at: usize, command: Command) -> bool {
-        let can = w.nodes[at].acts();
-        if can {
-            w.ask(at, command);
+    fn try_submit(w: &mut World, via: usize, command: Command) -> bool {
+        let is_responsive = w.nodes[via].is_responsive();
+        if is_responsive {
+            w.submit(via, command);
         }
-        can
+        is_responsive
     }
 }
 
-fn of(t: usize) -> TicketName {
-    ticket(TICKETS[t])
+fn ticket_at(index: usize) -> TicketName {
+    ticket_name(TICKET_NAMES[index])
 }

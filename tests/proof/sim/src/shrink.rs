@@ -1,33 +1,34 @@
-//! Making a failing plan smaller: what is left are the faults that it takes.
+//! Minimizes a failing fault plan by removing ever smaller chunks of it.
 
-use crate::plan::Plan;
-use crate::seed::{Failure, run};
+use crate::plan::FaultPlan;
+use crate::simulation::{RunFailure, run_plan};
 
-/// Runs that shrinking may take.
-const MOST_RUNS: usize = 400;
+const MAX_SHRINK_RUNS: usize = 400;
 
-/// A plan with the same kind of failure and as few faults as could be found.
-pub fn shrink(seed: u64, plan: &Plan, failure: &Failure) -> (Plan, Failure) {
+/// Returns the smallest plan found within `MAX_SHRINK_RUNS` that violates the same invariant.
+pub fn shrink_plan(seed: u64, plan: &FaultPlan, failure: &RunFailure) -> (FaultPlan, RunFailure) {
     let mut best = (plan.clone(), failure.clone());
     let mut runs = 0;
-    let mut piece = plan.len().div_ceil(2);
-    while piece > 0 {
-        let mut begin = 0;
-        while begin < best.0.len() && runs < MOST_RUNS {
+    let mut chunk_len = plan.len().div_ceil(2);
+    while chunk_len > 0 {
+        let mut start = 0;
+        while start < best.0.len() && runs < MAX_SHRINK_RUNS {
             runs += 1;
-            let mut fewer = best.0.clone();
-            fewer.drain(begin..(begin + piece).min(fewer.len()));
-            match run(seed, &fewer, false) {
-                Err(f) if kind(&f.what) == kind(&failure.what) => best = (fewer, f),
-                _ => begin += piece,
+            let mut candidate = best.0.clone();
+            candidate.drain(start..(start + chunk_len).min(candidate.len()));
+            match run_plan(seed, &candidate, false) {
+                Err(f) if invariant_name(&f.message) == invariant_name(&failure.message) => {
+                    best = (candidate, f);
+                }
+                _ => start += chunk_len,
             }
         }
-        piece /= 2;
+        chunk_len /= 2;
     }
     best
 }
 
-/// The invariant that broke: the words before the first colon.
-fn kind(what: &str) -> &str {
-    what.split(':').next().unwrap_or_default()
+/// Violation messages start with a label and a colon, such as `EXCL:`.
+fn invariant_name(message: &str) -> &str {
+    message.split(':').next().unwrap_or_default()
 }

@@ -1,186 +1,142 @@
-//! The world: nodes, their network, and the order of events.
+//! The simulator's event loop, which steps the members and executes their effects.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write as _;
 
 use tierce_tests::random::Random;
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::Record;
+use tierce_ticket::durable::MemberRecord;
 use tierce_ticket::entry::Op;
-use tierce_ticket::holder::{Able, Holder};
+use tierce_ticket::holder::{HealthSignal, Holder};
 use tierce_ticket::ids::{
     LogIndex, MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId,
 };
 use tierce_ticket::ledger::Ledger;
-use tierce_ticket::member::{Alarm, Effect, Input, Member, Standing};
+use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
 use tierce_ticket::mutants::{Bug, is_active};
-use tierce_ticket::registry::{Event as Did, Release};
-use tierce_ticket::replay::{Event, What as Happened, fingerprint};
-use tierce_ticket::time::{HolderTime, Now, VoterTime};
+use tierce_ticket::registry::{RegistryEvent, ReleaseCondition};
+use tierce_ticket::replay::{RecordedEvent, RecordedEventKind as ReplayKind, fingerprint};
+use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 use tierce_ticket::timing::{Profile, Timing};
 
 use crate::MS;
 use crate::clock::Clock;
-use crate::disk::Health;
+use crate::disk::DiskHealth;
+use crate::helpers::member_name;
 use crate::history::History;
-use crate::node::Node;
-use crate::said::{Said, order_is_granted};
-use crate::story::name;
-use crate::weather::Weather;
+use crate::invariants::{SentVotes, assert_run_matches_grant};
+use crate::network::Network;
+use crate::node::{DeferredSend, Node, QueuedMessage};
 
-/// Steps of members in one virtual second: the busiest second of a healthy cluster has some
-/// hundreds. Far more is a storm of messages or timers.
-const STORM: u64 = 50_000;
+/// A healthy cluster peaks at a few hundred member steps per virtual second. Exceeding this limit
+/// indicates a message or timer storm.
+const MAX_STEPS_PER_SECOND: u64 = 50_000;
 
-/// Something that happens.
 #[derive(Debug)]
-pub(crate) enum What {
-    Deliver {
-        from: usize,
-        to: usize,
-        link: u64,
-        bytes: Vec<u8>,
-    },
-    Persisted {
-        node: usize,
-        life: u64,
-        id: PersistId,
-    },
-    Wake {
-        node: usize,
-        token: u64,
-    },
-    Alive {
-        node: usize,
-        life: u64,
-    },
-    StopDone {
-        node: usize,
-        life: u64,
-        ticket: TicketId,
-        term: Term,
-    },
-    Guard {
-        node: usize,
-    },
-    /// A site's fence devices have done what another site's member wished.
-    SwitchedOff {
-        by: usize,
-        life: u64,
-        site: usize,
-        sessions: BTreeSet<SessionId>,
-    },
-    PowerBack {
-        node: usize,
-        life: u64,
-    },
+pub(crate) enum SimEvent {
+    Deliver { from: usize, to: usize, link_generation: u64, bytes: Vec<u8> },
+    Persisted { node: usize, incarnation: u64, id: PersistId },
+    TimerFired { node: usize, token: u64 },
+    ReportLiveness { node: usize, incarnation: u64 },
+    StopDone { node: usize, incarnation: u64, ticket: TicketId, term: Term },
+    GuardCheck { node: usize },
+    FencingDone { requester: usize, incarnation: u64, site: usize, sessions: BTreeSet<SessionId> },
+    PowerRestored { node: usize, incarnation: u64 },
 }
 
 #[derive(Debug)]
-struct Due {
-    at: u64,
+struct ScheduledEvent {
+    due_ns: u64,
     seq: u64,
-    what: What,
+    event: SimEvent,
 }
-impl PartialEq for Due {
-    fn eq(&self, o: &Self) -> bool {
-        (self.at, self.seq) == (o.at, o.seq)
+impl PartialEq for ScheduledEvent {
+    fn eq(&self, other: &Self) -> bool {
+        (self.due_ns, self.seq) == (other.due_ns, other.seq)
     }
 }
-impl Eq for Due {}
-impl PartialOrd for Due {
-    fn partial_cmp(&self, o: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(o))
+impl Eq for ScheduledEvent {}
+impl PartialOrd for ScheduledEvent {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
     }
 }
-impl Ord for Due {
-    fn cmp(&self, o: &Self) -> std::cmp::Ordering {
-        (o.at, o.seq).cmp(&(self.at, self.seq)) // earliest first out of a max-heap
+impl Ord for ScheduledEvent {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (other.due_ns, other.seq).cmp(&(self.due_ns, self.seq)) // earliest first out of a max-heap
     }
 }
 
-/// Writes a line of the log, when there is one; costs nothing otherwise.
-macro_rules! note {
+/// Appends a line to the log. The arguments are evaluated only if logging is enabled.
+macro_rules! sim_log {
     ($world:expr, $($line:tt)*) => {
         if $world.logging {
             let line = format!($($line)*);
-            $world.write(&line);
+            $world.append_log(&line);
         }
     };
 }
-pub(crate) use note;
+pub(crate) use sim_log;
 
-/// The world.
+/// A simulated cluster. Methods identify a node by its index in `nodes`.
 #[derive(Debug)]
 pub struct World {
-    /// Real time, nanoseconds.
+    /// Simulation time in nanoseconds. Each node's clock drifts relative to it.
     pub now: u64,
     /// Sites first (a, b, …), then arbitrators (y, z, x).
     pub nodes: Vec<Node>,
-    /// Chance.
     pub rng: Random,
-    /// Lease times at the founding.
+    /// The lease times at founding. Later changes through the ledger do not update this field.
     pub timing: Timing,
-    /// How late timers wake at most, nanoseconds.
-    pub lateness: u64,
-    /// The network.
-    pub weather: Weather,
-    /// How many of a hundred orders to fence devices come to nothing.
-    pub dead_devices: u64,
-    /// What clients were told.
+    pub max_timer_delay_ns: u64,
+    pub network: Network,
+    pub fence_failure_percent: u64,
     pub history: History,
-    /// What voters have said.
-    pub said: Said,
-    /// Newest term of each ticket.
-    pub granted: BTreeMap<TicketId, Term>,
-    /// What happened to members, for `tierce trace replay`; kept when there is a list.
-    pub events: Option<Vec<Event>>,
-    /// Whether lines are kept.
+    pub sent_votes: SentVotes,
+    pub latest_terms: BTreeMap<TicketId, Term>,
+    /// The members' inputs, for `tierce trace replay`. Set this to `Some` to start recording.
+    pub recorded_events: Option<Vec<RecordedEvent>>,
     pub logging: bool,
-    /// One line for each transition.
     pub log: String,
-    /// Whether a test has a leader write what is not true.
-    pub leader_lies: bool,
-    /// Entries that leaders have forged.
-    pub(crate) forged: Vec<(LogIndex, Vec<Op>)>,
-    /// Tickets that no guard stops: their loss policy is freeze.
-    pub unguarded: BTreeSet<TicketId>,
-    /// Tickets that may run twice, because an operator has taken the risk that a command names.
-    pub risked: BTreeSet<TicketId>,
-    /// Steps of members so far.
-    pub steps: u64,
-    queue: BinaryHeap<Due>,
-    seq: u64,
-    /// Counts re-connections; frames of an older connection are lost.
-    pub(crate) link: u64,
-    pub(crate) next_request: u64,
-    /// Newest term that each life of a node has seen.
-    pub(crate) terms: BTreeMap<(usize, u64, TicketId), Term>,
-    /// Where each term was granted to.
-    pub(crate) homes: BTreeMap<(TicketId, Term), MemberName>,
-    /// Steps in the present virtual second, and which that is.
-    second: (u64, u64),
+    /// Disables the HIST check and permits forgery alarms, for tests with a malicious leader.
+    pub has_malicious_leader: bool,
+    pub(crate) forged_entries: Vec<(LogIndex, Vec<Op>)>,
+    /// Tickets that the guard never kills, as under the loss policy `freeze`.
+    pub unguarded_tickets: BTreeSet<TicketId>,
+    /// Tickets exempt from the EXCL check, because an operator's command has accepted the risk.
+    pub overlap_allowed: BTreeSet<TicketId>,
+    pub member_steps: u64,
+    event_queue: BinaryHeap<ScheduledEvent>,
+    last_event_seq: u64,
+    /// Incremented on each start and heal. Queued frames of an older generation may be dropped.
+    pub(crate) link_generation: u64,
+    pub(crate) next_request_id: u64,
+    /// The highest term seen, by node index, incarnation and ticket.
+    pub(crate) observed_terms: BTreeMap<(usize, u64, TicketId), Term>,
+    pub(crate) term_holders: BTreeMap<(TicketId, Term), MemberName>,
+    current_second: u64,
+    steps_this_second: u64,
 }
 
 impl World {
-    /// `sites` sites (a, b, …) and `arbitrators` arbitrators (y, z), near each other; clocks at
-    /// random within ρ.
+    /// Starts all nodes on a low-latency network, with logging enabled and clocks that drift within
+    /// ρ.
     pub fn new(seed: u64, sites: usize, arbitrators: usize) -> Self {
-        let fair = Weather::fair((1, 3));
-        let mut world = Self::build(seed, sites, arbitrators, Profile::MetroFast.timing(), fair);
+        let network = Network::healthy((1, 3));
+        let mut world =
+            Self::new_stopped(seed, sites, arbitrators, Profile::MetroFast.timing(), network);
         world.logging = true;
         world.start_all();
         world
     }
 
-    /// A world in which nobody has been started yet.
-    pub fn build(
+    pub fn new_stopped(
         seed: u64,
         sites: usize,
         arbitrators: usize,
         timing: Timing,
-        weather: Weather,
+        network: Network,
     ) -> Self {
         let mut rng = Random::new(seed);
         let mut nodes = Vec::new();
@@ -193,371 +149,422 @@ impl World {
                 _ => 1_000_000,
             };
             let clock = Clock::new(rate, rng.below(1_000_000) * MS);
-            let own = name(&(letter as char).to_string());
-            nodes.push(Node::new(own, role, clock, StoreId([i as u8 + 1; 16])));
+            let node_name = member_name(&(letter as char).to_string());
+            nodes.push(Node::new(node_name, role, clock, StoreId([i as u8 + 1; 16])));
         }
         Self {
             now: 1_000 * MS,
             nodes,
             rng,
             timing,
-            lateness: 3 * MS,
-            weather,
-            dead_devices: 0,
+            max_timer_delay_ns: 3 * MS,
+            network,
+            fence_failure_percent: 0,
             history: History::default(),
-            said: Said::default(),
-            granted: BTreeMap::new(),
-            events: None,
+            sent_votes: SentVotes::default(),
+            latest_terms: BTreeMap::new(),
+            recorded_events: None,
             logging: false,
             log: String::new(),
-            leader_lies: false,
-            forged: Vec::new(),
-            unguarded: BTreeSet::new(),
-            risked: BTreeSet::new(),
-            steps: 0,
-            queue: BinaryHeap::new(),
-            seq: 0,
-            link: 0,
-            next_request: 1,
-            terms: BTreeMap::new(),
-            homes: BTreeMap::new(),
-            second: (0, 0),
+            has_malicious_leader: false,
+            forged_entries: Vec::new(),
+            unguarded_tickets: BTreeSet::new(),
+            overlap_allowed: BTreeSet::new(),
+            member_steps: 0,
+            event_queue: BinaryHeap::new(),
+            last_event_seq: 0,
+            link_generation: 0,
+            next_request_id: 1,
+            observed_terms: BTreeMap::new(),
+            term_holders: BTreeMap::new(),
+            current_second: 0,
+            steps_this_second: 0,
         }
     }
 
-    /// Starts every node.
     pub fn start_all(&mut self) {
         for i in 0..self.nodes.len() {
             self.start(i);
         }
     }
 
-    /// The node of this name.
-    pub fn index(&self, who: &str) -> usize {
-        self.nodes.iter().position(|n| n.name.as_str() == who).expect("a node of this name")
+    pub fn node_index(&self, node_name: &str) -> usize {
+        self.nodes.iter().position(|n| n.name.as_str() == node_name).expect("a node of this name")
     }
 
-    /// What the clocks of node `i` show.
-    pub fn clock(&self, i: usize) -> Now {
-        let ns = self.nodes[i].clock.at(self.now);
-        Now {
+    pub fn local_time(&self, i: usize) -> ClockReadings {
+        let ns = self.nodes[i].clock.local_time_at(self.now);
+        ClockReadings {
             voter: VoterTime::from_nanos(ns),
             holder: HolderTime::from_nanos(ns),
             wall_ms: self.now / MS,
         }
     }
 
-    pub(crate) fn push(&mut self, at: u64, what: What) {
-        self.seq += 1;
+    pub(crate) fn schedule(&mut self, at: u64, event: SimEvent) {
+        self.last_event_seq += 1;
         let at = at.max(self.now);
-        self.queue.push(Due { at, seq: self.seq, what });
+        self.event_queue.push(ScheduledEvent { due_ns: at, seq: self.last_event_seq, event });
     }
 
-    pub(crate) fn write(&mut self, line: &str) {
+    pub(crate) fn append_log(&mut self, line: &str) {
         let _ = writeln!(self.log, "{:>10.3} {line}", self.now as f64 / 1e9);
     }
 
     // ----- steps -------------------------------------------------------------------------
 
-    /// One input to the member of node `i`, and all that follows from it at once.
+    /// Feeds one input to the member on node `i`, executes its effects and checks the invariants.
+    /// Does nothing if the member is down.
     pub fn step(&mut self, i: usize, input: Input) {
-        let clock = self.clock(i);
+        let clock = self.local_time(i);
         let Some(m) = &mut self.nodes[i].member else { return };
-        self.steps += 1;
+        self.member_steps += 1;
         let second = self.now / (1_000 * MS);
-        self.second =
-            if self.second.0 == second { (second, self.second.1 + 1) } else { (second, 1) };
+        if self.current_second != second {
+            (self.current_second, self.steps_this_second) = (second, 0);
+        }
+        self.steps_this_second += 1;
         assert!(
-            self.second.1 < STORM,
+            self.steps_this_second < MAX_STEPS_PER_SECOND,
             "a storm of messages or timers: {clock:?} {:?} {:?} {:?}",
             m.poll_deadline(clock),
-            m.ledger().and_then(Ledger::deadline),
-            m.holder().and_then(Holder::deadline),
+            m.ledger().and_then(Ledger::next_tick_at),
+            m.holder().and_then(Holder::next_tick_at),
         );
-        let event = self.events.as_ref().map(|_| Happened::Input(input.clone()));
+        let event = self.recorded_events.as_ref().map(|_| ReplayKind::Input(input.clone()));
         m.step(clock, input);
-        self.happened(i, clock, event);
+        self.record_replay_event(i, clock, event);
         let Some(m) = &self.nodes[i].member else { return };
-        m.invariants(clock);
-        self.after_step(i);
+        m.assert_invariants(clock);
+        self.process_member_output(i);
     }
 
-    /// Records what has just happened to node `i`, with the effects that wait to be carried out.
-    pub(crate) fn happened(&mut self, i: usize, now: Now, what: Option<Happened>) {
-        let (Some(events), Some(what)) = (&mut self.events, what) else { return };
+    /// Fingerprinting drains the member's effects, so they are moved to `pending_effects`.
+    pub(crate) fn record_replay_event(
+        &mut self,
+        i: usize,
+        now: ClockReadings,
+        kind: Option<ReplayKind>,
+    ) {
+        let (Some(events), Some(kind)) = (&mut self.recorded_events, kind) else { return };
         let n = &mut self.nodes[i];
-        let new = n.member.as_mut().map(|m| std::iter::from_fn(|| m.poll_effect()).collect());
-        let new: Vec<Effect> = new.unwrap_or_default();
-        let effects = fingerprint(&new);
-        n.effects.extend(new);
-        events.push(Event { at_ns: self.now, member: n.name.clone(), now, what, effects });
+        let new_effects =
+            n.member.as_mut().map(|m| std::iter::from_fn(|| m.poll_effect()).collect());
+        let new_effects: Vec<Effect> = new_effects.unwrap_or_default();
+        let effects = fingerprint(&new_effects);
+        n.pending_effects.extend(new_effects);
+        events.push(RecordedEvent {
+            at_ns: self.now,
+            member: n.name.clone(),
+            now,
+            kind,
+            effects_fingerprint: effects,
+        });
     }
 
     fn deliver(&mut self, from: usize, to: usize, envelope: Envelope) {
         let from = self.nodes[from].name.clone();
         if let Message::Hello(h) = &envelope.message {
-            note!(
+            sim_log!(
                 self,
                 "{:<6} hello from {from} {:?} {} written {}",
                 self.nodes[to].name,
                 h.reply,
-                h.opened,
-                envelope.age.written
+                h.store_open_count,
+                envelope.age.record_count
             );
         }
         self.step(to, Input::Received { from, envelope });
     }
 
-    pub(crate) fn deliver_late(&mut self, from: usize, to: usize, link: u64, envelope: Envelope) {
-        if link == self.link || self.rng.percent(50) {
+    pub(crate) fn deliver_queued(
+        &mut self,
+        from: usize,
+        to: usize,
+        link_generation: u64,
+        envelope: Envelope,
+    ) {
+        if link_generation == self.link_generation || self.rng.chance_percent(50) {
             self.deliver(from, to, envelope);
         }
     }
 
-    pub(crate) fn after_step(&mut self, i: usize) {
+    pub(crate) fn process_member_output(&mut self, i: usize) {
         while let Some(effect) = self.next_effect(i) {
-            self.carry_out(i, effect);
+            self.execute_effect(i, effect);
         }
-        self.tell_ready(i);
-        let clock = self.clock(i);
+        self.report_readiness(i);
+        let clock = self.local_time(i);
         let n = &mut self.nodes[i];
-        if let Some(m) = n.member.as_ref().filter(|m| *m.standing() == Standing::TakingPart) {
-            n.disk.mark = Some(m.durable_records());
+        if let Some(m) = n.member.as_ref().filter(|m| *m.participation() == Participation::Active) {
+            n.disk.durable_watermark = Some(m.durable_records());
         }
         if let Some(m) = &self.nodes[i].member {
             let wake = m.poll_deadline(clock);
             let v = wake.voter.map(VoterTime::as_nanos);
             let h = wake.holder.map(HolderTime::as_nanos);
             if let Some(at) = v.into_iter().chain(h).min() {
-                // A timer only wakes, and late.
-                let late = self.rng.below(self.lateness) + 1;
-                let at = self.nodes[i].clock.when(at) + late;
-                self.nodes[i].timer += 1;
-                let token = self.nodes[i].timer;
-                self.push(at, What::Wake { node: i, token });
+                // Real timers fire late, never early.
+                let late = self.rng.below(self.max_timer_delay_ns) + 1;
+                let at = self.nodes[i].clock.sim_time_at(at) + late;
+                self.nodes[i].timer_token += 1;
+                let token = self.nodes[i].timer_token;
+                self.schedule(at, SimEvent::TimerFired { node: i, token });
             }
         }
-        self.check_exclusive();
+        self.assert_mutual_exclusion();
     }
 
     fn next_effect(&mut self, i: usize) -> Option<Effect> {
         let n = &mut self.nodes[i];
-        let waiting = n.effects.pop_front();
+        let waiting = n.pending_effects.pop_front();
         waiting.or_else(|| n.member.as_mut().and_then(Member::poll_effect))
     }
 
-    fn tell_ready(&mut self, i: usize) {
+    fn report_readiness(&mut self, i: usize) {
         let n = &mut self.nodes[i];
         let session = n.member.as_ref().and_then(Member::holder).and_then(Holder::session);
-        if session.is_some() && session != n.told_ready && !n.silent {
-            n.told_ready = session;
-            let not_ready = (!n.ready).then(|| "the test says so".to_owned());
-            let report =
-                Readiness { session: session.unwrap_or_default(), not_ready, tickets: vec![] };
+        if session.is_some() && session != n.readiness_sent_for && !n.withholds_readiness {
+            n.readiness_sent_for = session;
+            let not_ready = (!n.is_ready).then(|| "the test says so".to_owned());
+            let report = Readiness {
+                session: session.unwrap_or_default(),
+                not_ready_reason: not_ready,
+                tickets: vec![],
+            };
             self.step(i, Input::Readiness(report));
         }
     }
 
-    fn carry_out(&mut self, i: usize, effect: Effect) {
-        let life = self.nodes[i].life;
+    fn execute_effect(&mut self, i: usize, effect: Effect) {
+        let incarnation = self.nodes[i].incarnation;
         match effect {
-            Effect::Persist { id, records } => self.persist(i, id, records, false),
-            Effect::Checkpoint { id, records } => self.persist(i, id, records, true),
-            Effect::Send { to, lane, envelope, after } => {
-                let to = self.index(to.as_str());
+            Effect::Persist { id, records } => self.start_write(i, id, records, false),
+            Effect::Checkpoint { id, records } => self.start_write(i, id, records, true),
+            Effect::Send { to, lane, envelope, after_persist: after } => {
+                let to = self.node_index(to.as_str());
                 match after {
-                    Some(a) if a > self.nodes[i].disk.acked => {
-                        self.nodes[i].held.push((a, to, lane, envelope));
+                    Some(a) if a > self.nodes[i].disk.last_acked => {
+                        let send =
+                            DeferredSend { required_write: a, recipient: to, lane, envelope };
+                        self.nodes[i].deferred_sends.push(send);
                     }
-                    _ => self.post(i, to, lane, &envelope),
+                    _ => self.send_message(i, to, lane, &envelope),
                 }
             }
-            Effect::Order(order) => {
+            Effect::HolderCommand(order) => {
                 let n = &self.nodes[i];
                 if let Some(registry) = n.member.as_ref().and_then(Member::registry) {
-                    order_is_granted(n.name.as_str(), &order, registry);
+                    assert_run_matches_grant(n.name.as_str(), &order, registry);
                 }
-                self.obey(i, life, &order);
+                self.execute_runner_command(i, incarnation, &order);
             }
-            Effect::Outcome { request, outcome } => {
-                note!(self, "{:<6} outcome {} {outcome:?}", self.nodes[i].name, request.0);
-                self.history.told(self.now, request, &outcome);
+            Effect::CommandFinished { request, outcome } => {
+                sim_log!(self, "{:<6} outcome {} {outcome:?}", self.nodes[i].name, request.0);
+                self.history.record_outcome(self.now, request, &outcome);
                 self.nodes[i].outcomes.insert(request, outcome);
             }
             Effect::Alarm(a) => {
-                note!(self, "{:<6} alarm   {a}", self.nodes[i].name);
-                let made_up = match &a {
-                    Alarm::Forged { index, .. } => self.forged.iter().all(|(at, _)| at != index),
-                    other => matches!(other, Alarm::WrongKey | Alarm::KeysDropped),
+                sim_log!(self, "{:<6} alarm   {a}", self.nodes[i].name);
+                let is_false_alarm = match &a {
+                    Alarm::ForgedEntry { index, .. } => {
+                        self.forged_entries.iter().all(|(at, _)| at != index)
+                    }
+                    other => matches!(other, Alarm::WrongSigningKey | Alarm::SnapshotDropsKeys),
                 };
-                assert!(!made_up || self.leader_lies, "nobody has led who lies: {a}");
+                assert!(
+                    !is_false_alarm || self.has_malicious_leader,
+                    "forgery alarm without a malicious leader: {a}"
+                );
                 self.nodes[i].alarms.push(a);
             }
-            Effect::Decided { index, mut events, .. } => {
-                note!(self, "{:<6} applies {index}: {events:?}", self.nodes[i].name);
-                if self.forged.iter().any(|(at, _)| *at == index) {
-                    events.retain(|e| !matches!(e, Did::Skipped { .. } | Did::Forged { .. }));
+            Effect::EntryApplied { index, mut events, .. } => {
+                sim_log!(self, "{:<6} applies {index}: {events:?}", self.nodes[i].name);
+                if self.forged_entries.iter().any(|(at, _)| *at == index) {
+                    events.retain(|e| {
+                        !matches!(e, RegistryEvent::Skipped { .. } | RegistryEvent::Forged { .. })
+                    });
                 }
-                // Who leads and lies may tell each member another ledger: docs/trust.md.
-                if !self.leader_lies {
-                    self.history.decided(self.nodes[i].name.as_str(), index, &events);
+                // A malicious leader may send each member a different log (docs/trust.md).
+                if !self.has_malicious_leader {
+                    self.history.record_applied(self.nodes[i].name.as_str(), index, &events);
                 }
-                self.watch_terms(i);
+                self.assert_terms_consistent(i);
             }
-            Effect::Leader(l) => {
-                note!(
+            Effect::LeaderChanged(l) => {
+                sim_log!(
                     self,
                     "{:<6} follows {}",
                     self.nodes[i].name,
                     l.as_ref().map_or("nobody", MemberName::as_str)
                 );
             }
-            Effect::SwitchOff { site, sessions } => self.switch_off(i, &site, sessions),
-            Effect::RegistryReplaced => self.watch_terms(i),
+            Effect::PowerOffSite { site, sessions } => self.start_fencing(i, &site, sessions),
+            Effect::RegistryReplaced => self.assert_terms_consistent(i),
             Effect::Reconfigured => {}
         }
     }
 
-    fn persist(&mut self, i: usize, id: PersistId, records: Vec<Record>, checkpoint: bool) {
+    fn start_write(
+        &mut self,
+        i: usize,
+        id: PersistId,
+        records: Vec<MemberRecord>,
+        is_checkpoint: bool,
+    ) {
         let now = self.now;
-        let took = MS / 5 + self.rng.below(self.nodes[i].disk.slowest);
+        let latency_ns = MS / 5 + self.rng.below(self.nodes[i].disk.max_latency_ns);
         let n = &mut self.nodes[i];
-        let fails = n.disk.health == Health::Fails;
+        let fails = n.disk.health == DiskHealth::Failing;
         if fails && !is_active(Bug::WriteErrorIgnored) {
             return self.crash(i); // R6
         }
-        n.disk.begin(id, if fails { Vec::new() } else { records }, checkpoint && !fails);
-        let done = n.disk.busy_until.max(now) + took;
-        n.disk.busy_until = done;
-        let life = n.life;
-        self.push(done, What::Persisted { node: i, life, id });
+        n.disk.queue_write(id, if fails { Vec::new() } else { records }, is_checkpoint && !fails);
+        let completes_at = n.disk.busy_until.max(now) + latency_ns;
+        n.disk.busy_until = completes_at;
+        let incarnation = n.incarnation;
+        self.schedule(completes_at, SimEvent::Persisted { node: i, incarnation, id });
     }
 
-    fn post(&mut self, from: usize, to: usize, lane: Lane, envelope: &Envelope) {
-        let forged = self.with_forgeries(envelope);
+    fn send_message(&mut self, from: usize, to: usize, lane: Lane, envelope: &Envelope) {
+        let forged = self.substitute_forgeries(envelope);
         let envelope = forged.as_ref().unwrap_or(envelope);
         if let Message::Admitted { snapshot, .. } = &envelope.message {
             let fits = snapshot.state.len() <= tierce_ticket::limits::SNAPSHOT_PART_BYTES;
-            assert!(fits, "a state larger than a part goes in parts");
+            assert!(fits, "a large snapshot must be sent in parts");
         }
         if envelope.from.0 == 0 && matches!(envelope.message, Message::Hello(_)) {
-            let durable = self.nodes[from].disk.records().contains(&Record::SigningKey);
+            let durable =
+                self.nodes[from].disk.durable_records().contains(&MemberRecord::SigningKey);
             assert!(durable, "R21: a new member announces a key that a crash would lose");
         }
-        self.said.leaves(self.nodes[from].disk.store, &envelope.message);
-        let datagram = lane == Lane::Datagram;
-        let arrivals = self.weather.send(&mut self.rng, from, to, datagram);
+        self.sent_votes.check_outgoing(self.nodes[from].disk.store_id, &envelope.message);
+        let is_datagram = lane == Lane::Datagram;
+        let arrivals = self.network.sample_delays(&mut self.rng, from, to, is_datagram);
         for after in arrivals {
-            let bytes = tierce_wire::encode(0, envelope).expect("it can be encoded");
-            let what = What::Deliver { from, to, link: self.link, bytes };
-            self.push(self.now + after, what);
+            let bytes = tierce_wire::encode(0, envelope).expect("the envelope encodes");
+            let event =
+                SimEvent::Deliver { from, to, link_generation: self.link_generation, bytes };
+            self.schedule(self.now + after, event);
         }
     }
 
     // ----- time --------------------------------------------------------------------------
 
-    /// Runs the next event; false when there is none before `until`.
-    pub fn next(&mut self, until: u64) -> bool {
-        if self.queue.peek().is_none_or(|d| d.at > until) {
+    /// If no event is due by `until`, advances the time to `until` and returns `false`.
+    pub fn run_next_event(&mut self, until: u64) -> bool {
+        if self.event_queue.peek().is_none_or(|d| d.due_ns > until) {
             self.now = until;
             return false;
         }
-        let Some(due) = self.queue.pop() else { return false };
-        self.now = due.at;
-        match due.what {
-            What::Deliver { from, to, link, bytes } => self.arrive(from, to, link, &bytes),
-            What::Persisted { node, life, id } => self.persisted(node, life, id),
-            What::Wake { node, token } => {
-                if self.nodes[node].timer == token && self.nodes[node].acts() {
+        let Some(due) = self.event_queue.pop() else { return false };
+        self.now = due.due_ns;
+        match due.event {
+            SimEvent::Deliver { from, to, link_generation, bytes } => {
+                self.handle_arrival(from, to, link_generation, &bytes);
+            }
+            SimEvent::Persisted { node, incarnation, id } => {
+                self.handle_write_completed(node, incarnation, id);
+            }
+            SimEvent::TimerFired { node, token } => {
+                if self.nodes[node].timer_token == token && self.nodes[node].is_responsive() {
                     self.step(node, Input::Tick);
                 }
             }
-            What::Alive { node, life } => {
+            SimEvent::ReportLiveness { node, incarnation } => {
                 let n = &self.nodes[node];
-                if n.life == life && n.acts() && n.role == Role::Site {
-                    self.step(node, Input::Able(Able::Journal));
-                    if !self.nodes[node].hung {
-                        self.step(node, Input::Able(Able::Runner));
+                if n.incarnation == incarnation && n.is_responsive() && n.role == Role::Site {
+                    self.step(node, Input::Healthy(HealthSignal::Journal));
+                    if !self.nodes[node].is_runner_hung {
+                        self.step(node, Input::Healthy(HealthSignal::Runner));
                     }
-                    let again = self.now + self.timing.renew_every.as_nanos() as u64;
-                    self.push(again, What::Alive { node, life });
+                    let next_at = self.now + self.timing.renew_interval.as_nanos() as u64;
+                    self.schedule(next_at, SimEvent::ReportLiveness { node, incarnation });
                 }
             }
-            What::StopDone { node, life, ticket, term } => {
+            SimEvent::StopDone { node, incarnation, ticket, term } => {
                 let n = &mut self.nodes[node];
-                if n.life == life && n.acts() && !n.hung {
-                    if n.running.get(&ticket).is_some_and(|r| r.term == term) {
-                        n.running.remove(&ticket);
+                if n.incarnation == incarnation && n.is_responsive() && !n.is_runner_hung {
+                    if n.services.get(&ticket).is_some_and(|r| r.term == term) {
+                        n.services.remove(&ticket);
                     }
                     let t = n.member.as_ref().and_then(|m| m.registry()?.ticket(ticket));
-                    let release = t.map(|t| t.release(&n.name, term, false));
-                    if matches!(release, Some(Release::AfterSuccessor(_))) {
-                        self.push(self.now + 5 * MS, What::StopDone { node, life, ticket, term });
+                    let release = t.map(|t| t.release_condition(&n.name, term, false));
+                    if matches!(release, Some(ReleaseCondition::AfterSuccessor(_))) {
+                        self.schedule(
+                            self.now + 5 * MS,
+                            SimEvent::StopDone { node, incarnation, ticket, term },
+                        );
                     } else {
                         self.step(node, Input::Stopped { ticket, term });
                     }
-                } else if n.life == life && n.member.is_some() {
-                    let again = self.now + 5 * MS;
-                    self.push(again, What::StopDone { node, life, ticket, term });
+                } else if n.incarnation == incarnation && n.member.is_some() {
+                    let next_at = self.now + 5 * MS;
+                    self.schedule(next_at, SimEvent::StopDone { node, incarnation, ticket, term });
                 }
             }
-            What::Guard { node } => self.guard(node),
-            What::SwitchedOff { by, life, site, sessions } => {
-                self.switched_off(by, life, site, sessions);
+            SimEvent::GuardCheck { node } => self.enforce_guard_deadlines(node),
+            SimEvent::FencingDone { requester, incarnation, site, sessions } => {
+                self.complete_fencing(requester, incarnation, site, sessions);
             }
-            What::PowerBack { node, life } => self.power_back(node, life),
+            SimEvent::PowerRestored { node, incarnation } => {
+                self.boot_after_fencing(node, incarnation);
+            }
         }
         true
     }
 
-    fn arrive(&mut self, from: usize, to: usize, link: u64, bytes: &[u8]) {
-        if self.weather.cut.contains(&(from, to)) || self.nodes[to].member.is_none() {
+    fn handle_arrival(&mut self, from: usize, to: usize, link_generation: u64, bytes: &[u8]) {
+        if self.network.blocked_links.contains(&(from, to)) || self.nodes[to].member.is_none() {
             return;
         }
-        let envelope = tierce_wire::decode(bytes).expect("what was encoded can be read").envelope;
-        if self.nodes[to].acts() {
+        let envelope = tierce_wire::decode(bytes).expect("the frame decodes").envelope;
+        if self.nodes[to].is_responsive() {
             self.deliver(from, to, envelope);
         } else {
-            self.nodes[to].inbox.push((from, link, envelope));
+            let queued = QueuedMessage { sender: from, link_generation, envelope };
+            self.nodes[to].inbox.push(queued);
         }
     }
 
-    fn persisted(&mut self, node: usize, life: u64, id: PersistId) {
-        if self.nodes[node].life != life {
+    fn handle_write_completed(&mut self, node: usize, incarnation: u64, id: PersistId) {
+        if self.nodes[node].incarnation != incarnation {
             return;
         }
-        if !self.nodes[node].acts() {
-            // The write is done; the process hears of it when it runs again.
-            let again = self.now + 5 * MS;
-            return self.push(again, What::Persisted { node, life, id });
+        if !self.nodes[node].is_responsive() {
+            // A frozen or paused process learns of the completed write only when it resumes.
+            let next_at = self.now + 5 * MS;
+            return self.schedule(next_at, SimEvent::Persisted { node, incarnation, id });
         }
         let n = &mut self.nodes[node];
-        if id <= n.disk.acked {
-            return; // a later one, told while this one waited, has covered it
+        if id <= n.disk.last_acked {
+            return; // the completion of a later write has already covered this one
         }
-        n.disk.done(id);
-        let held = std::mem::take(&mut n.held);
-        let (go, stay): (Vec<_>, Vec<_>) = held.into_iter().partition(|(a, ..)| *a <= id);
-        n.held = stay;
-        for (_, to, lane, envelope) in go {
-            self.post(node, to, lane, &envelope);
+        n.disk.complete_writes_through(id);
+        let deferred = std::mem::take(&mut n.deferred_sends);
+        let (ready, waiting): (Vec<_>, Vec<_>) =
+            deferred.into_iter().partition(|send| send.required_write <= id);
+        n.deferred_sends = waiting;
+        for send in ready {
+            self.send_message(node, send.recipient, send.lane, &send.envelope);
         }
         self.step(node, Input::Persisted(id));
     }
 
-    /// Takes what is on its way between two and fits off the network: to be lost, or to come late.
-    pub fn take(
+    /// Removes and returns the matching messages in flight on the directed link (from, to). The
+    /// caller can drop them or deliver them late.
+    pub fn intercept_messages(
         &mut self,
-        between: (usize, usize),
-        fits: impl Fn(&Message) -> bool,
+        link: (usize, usize),
+        predicate: impl Fn(&Message) -> bool,
     ) -> Vec<Envelope> {
         let mut taken = Vec::new();
-        self.queue.retain(|due| match &due.what {
-            What::Deliver { from, to, bytes, .. } if (*from, *to) == between => {
-                let read = tierce_wire::decode(bytes).expect("what was encoded can be read");
-                let stays = !fits(&read.envelope.message);
+        self.event_queue.retain(|due| match &due.event {
+            SimEvent::Deliver { from, to, bytes, .. } if (*from, *to) == link => {
+                let decoded = tierce_wire::decode(bytes).expect("the frame decodes");
+                let stays = !predicate(&decoded.envelope.message);
                 if !stays {
-                    taken.push(read.envelope);
+                    taken.push(decoded.envelope);
                 }
                 stays
             }
@@ -566,28 +573,30 @@ impl World {
         taken
     }
 
-    /// Runs for so many milliseconds.
     pub fn run_for(&mut self, ms: u64) {
         let until = self.now + ms * MS;
-        while self.next(until) {}
+        while self.run_next_event(until) {}
     }
 
-    /// Runs until `done`, at most so many milliseconds; whether it came.
-    pub fn run_until(&mut self, ms: u64, mut done: impl FnMut(&World) -> bool) -> bool {
-        let until = self.now + ms * MS;
+    /// Returns `false` if `condition` does not hold within `timeout_ms` of virtual time.
+    pub fn run_until(
+        &mut self,
+        timeout_ms: u64,
+        mut condition: impl FnMut(&World) -> bool,
+    ) -> bool {
+        let until = self.now + timeout_ms * MS;
         loop {
-            if done(self) {
+            if condition(self) {
                 return true;
             }
-            if !self.next(until) {
-                return done(self);
+            if !self.run_next_event(until) {
+                return condition(self);
             }
         }
     }
 
-    /// A new request number.
-    pub(crate) fn request(&mut self) -> RequestId {
-        self.next_request += 1;
-        RequestId(self.next_request - 1)
+    pub(crate) fn allocate_request_id(&mut self) -> RequestId {
+        self.next_request_id += 1;
+        RequestId(self.next_request_id - 1)
     }
 }

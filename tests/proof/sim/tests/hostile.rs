@@ -1,49 +1,55 @@
-//! Members with a valid certificate that say anything: nobody else may end because of it.
+//! Arbitrary input from an authenticated member must not crash the other members.
 
-use tierce_sim::{World, name, tail, ticket};
+use tierce_ticket::registry::Ticket;
+use tierce_sim::{World, log_tail, member_name, ticket_name};
 use tierce_tests::fuzz;
-use tierce_tests::memory::{Counting, peak};
+use tierce_tests::memory::{CountingAllocator, measure_peak_heap};
 use tierce_tests::random::Random;
 use tierce_ticket::command::Command;
-use tierce_ticket::durable::Age;
-use tierce_ticket::entry::{Entry, FenceTarget, FenceVote, Mode, Op, Payload, Proof, SiteState};
+use tierce_ticket::durable::StoreAge;
+use tierce_ticket::entry::{
+    Entry, FailoverMode, FenceTarget, FenceVote, Op, Payload, Proof, SiteState,
+};
 use tierce_ticket::ids::{RaftTerm, SessionId, Term, TicketId};
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::{Effect, Input, Member};
 use tierce_ticket::message::{Envelope, Message};
-use tierce_ticket::registry::{Event, Registry};
-use tierce_ticket::replay::What;
-use tierce_ticket::signature::{Signed, Simulated, Statement};
+use tierce_ticket::registry::{Registry, RegistryEvent};
+use tierce_ticket::replay::RecordedEventKind;
+use tierce_ticket::signature::{SignedStatement, SimulatedScheme, Statement};
 
 #[global_allocator]
-static MEMORY: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const WEB: TicketId = TicketId(1);
 
-/// Messages that a working cluster has exchanged, to be changed.
-fn overheard(seed: u64) -> Vec<Envelope> {
-    let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
-    w.events = Some(Vec::new());
-    w.done(0, Command::Move { name: ticket("web"), to: name("b"), note: String::new() });
+/// Covers a move, a crash and a restart, to get many kinds of messages to mutate.
+fn record_message_corpus(seed: u64) -> Vec<Envelope> {
+    let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+    w.recorded_events = Some(Vec::new());
+    w.execute_ok(
+        0,
+        Command::Move { name: ticket_name("web"), to: member_name("b"), note: String::new() },
+    );
     w.crash(1);
     w.run_for(6_000);
     w.start(1);
     w.run_for(3_000);
-    let events = w.events.take().unwrap_or_default();
-    let received = events.into_iter().filter_map(|e| match e.what {
-        What::Input(Input::Received { envelope, .. }) => Some(envelope),
+    let events = w.recorded_events.take().unwrap_or_default();
+    let received = events.into_iter().filter_map(|e| match e.kind {
+        RecordedEventKind::Input(Input::Received { envelope, .. }) => Some(envelope),
         _ => None,
     });
     received.collect()
 }
 
 #[test]
-fn no_message_that_can_be_read_ends_a_member_that_behaves() {
-    let corpus = overheard(63);
+fn mutated_messages_do_not_crash_honest_members() {
+    let corpus = record_message_corpus(63);
     assert!(corpus.len() > 500, "{}", corpus.len());
     for seed in 0..40 {
-        let mut w = World::with_ticket(seed, 2, 1, Mode::Auto);
-        (w.logging, w.leader_lies) = (false, true);
+        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        (w.logging, w.has_malicious_leader) = (false, true);
         let liar = 1 + (seed % 2) as usize;
         let identity = w.nodes[liar].member.as_ref().and_then(Member::identity).unwrap();
         let (mut sent, mut rng) = (0, Random::new(seed));
@@ -51,16 +57,17 @@ fn no_message_that_can_be_read_ends_a_member_that_behaves() {
             let original = &corpus[rng.below(corpus.len() as u64) as usize];
             let mut bytes = tierce_wire::encode(0, original).unwrap();
             for _ in 0..rng.below(4) {
-                let at = 10 + rng.below(bytes.len() as u64 - 10) as usize;
-                bytes[at] = if rng.percent(50) { rng.next_u64() as u8 } else { rng.below(8) as u8 };
+                let offset = 10 + rng.below(bytes.len() as u64 - 10) as usize;
+                bytes[offset] =
+                    if rng.chance_percent(50) { rng.next_u64() as u8 } else { rng.below(8) as u8 };
             }
-            let Ok(mut read) = tierce_wire::decode(&bytes) else { continue };
-            // In its own name, or nobody would look any further.
-            (read.envelope.cluster, read.envelope.from) = identity;
-            read.envelope.age = Age { opened: 1, written: 1_000 };
+            let Ok(mut decoded) = tierce_wire::decode(&bytes) else { continue };
+            // Restore the sender's identity, or the receiver would discard the message unread.
+            (decoded.envelope.cluster, decoded.envelope.from) = identity;
+            decoded.envelope.age = StoreAge { open_count: 1, record_count: 1_000 };
             let to = (liar + 1 + rng.below(2) as usize) % 3;
             let from = w.nodes[liar].name.clone();
-            w.step(to, Input::Received { from, envelope: read.envelope });
+            w.step(to, Input::Received { from, envelope: decoded.envelope });
             w.run_for(rng.below(5));
             sent += 1;
         }
@@ -70,12 +77,12 @@ fn no_message_that_can_be_read_ends_a_member_that_behaves() {
     }
 }
 
-/// The same for libFuzzer: each 16 bytes choose a message, damage it and deliver it.
+/// A libFuzzer target: every 16 bytes of input select, corrupt and deliver one message.
 #[test]
 fn any_messages_in_any_order_cost_a_member_bounded_memory() {
-    // Renewals and heartbeats would crowd out the rest.
+    // Keep one sample per kind and length, or renewals and heartbeats would dominate.
     let mut kinds = std::collections::HashSet::new();
-    let samples: Vec<Vec<u8>> = overheard(63)
+    let samples: Vec<Vec<u8>> = record_message_corpus(63)
         .iter()
         .filter_map(|e| {
             let bytes = tierce_wire::encode(0, e).unwrap();
@@ -83,71 +90,79 @@ fn any_messages_in_any_order_cost_a_member_bounded_memory() {
         })
         .collect();
     bolero::check!().for_each(|script: &[u8]| {
-        let mut w = World::with_ticket(63, 2, 1, Mode::Auto);
+        let mut w = World::with_ticket(63, 2, 1, FailoverMode::Auto);
         let mut members: Vec<Member> = w.nodes.iter_mut().filter_map(|n| n.member.take()).collect();
-        for piece in script.chunks(16) {
-            let Ok(mut read) = tierce_wire::decode(&fuzz::damaged(&samples, &piece[1..])) else {
+        for chunk in script.chunks(16) {
+            let Ok(mut decoded) = tierce_wire::decode(&fuzz::mutate_sample(&samples, &chunk[1..]))
+            else {
                 continue;
             };
-            let choice = usize::from(piece[0]);
+            let choice = usize::from(chunk[0]);
             let (liar, to) = (choice % 3, (choice + 1 + choice / 3 % 2) % 3);
-            (read.envelope.cluster, read.envelope.from) = members[liar].identity().unwrap();
-            read.envelope.age = Age::default();
-            w.now += u64::from(piece[0]) * tierce_sim::MS;
+            (decoded.envelope.cluster, decoded.envelope.from) = members[liar].identity().unwrap();
+            decoded.envelope.age = StoreAge::default();
+            w.now += u64::from(chunk[0]) * tierce_sim::MS;
             let input =
-                Input::Received { from: w.nodes[liar].name.clone(), envelope: read.envelope };
-            let ((), held) = peak(|| members[to].step(w.clock(to), input));
-            assert!(held < 1 << 20, "{held} bytes for one message");
+                Input::Received { from: w.nodes[liar].name.clone(), envelope: decoded.envelope };
+            let ((), peak_bytes) = measure_peak_heap(|| members[to].step(w.local_time(to), input));
+            assert!(peak_bytes < 1 << 20, "{peak_bytes} bytes for one message");
             while let Some(effect) = members[to].poll_effect() {
                 if let Effect::Persist { id, .. } | Effect::Checkpoint { id, .. } = effect {
-                    members[to].step(w.clock(to), Input::Persisted(id));
+                    members[to].step(w.local_time(to), Input::Persisted(id));
                 }
             }
         }
     });
 }
 
-/// Site b leads and no longer reaches a, which holds the ticket. An arbitrator tells b again and
-/// again that a's time is over, which is not true.
-fn one_votes_too_early(arbitrators: usize) {
+/// Site b leads and is cut off from site a, the holder. An arbitrator keeps voting to fence site a
+/// although its promise has not expired.
+fn assert_holder_survives_early_vote(arbitrators: usize) {
     let led_by_b = |seed| {
-        let w = World::with_ticket(seed, 2, arbitrators, Mode::Auto);
+        let w = World::with_ticket(seed, 2, arbitrators, FailoverMode::Auto);
         (w.leader() == Some(1)).then_some(w)
     };
-    let mut w = (0..100).find_map(led_by_b).expect("it leads in one of them");
-    let registry = w.nodes[1].member.as_ref().and_then(Member::registry).expect("it is formed");
-    let target =
-        FenceTarget::Session(registry.ticket(WEB).and_then(|t| t.holder()).expect("a holds it").0);
-    let (cluster, voter) = w.nodes[2].member.as_ref().and_then(Member::identity).expect("it votes");
+    let mut w = (0..100).find_map(led_by_b).expect("site b leads with some seed");
+    let registry =
+        w.nodes[1].member.as_ref().and_then(Member::registry).expect("the cluster is founded");
+    let target = FenceTarget::Session(
+        registry.ticket(WEB).and_then(Ticket::holder).expect("site a holds the ticket").session,
+    );
+    let (cluster, voter) =
+        w.nodes[2].member.as_ref().and_then(Member::identity).expect("the member is a voter");
     let from = w.nodes[2].name.clone();
-    w.weather.cut.extend([(0, 1), (1, 0)]);
+    w.network.blocked_links.extend([(0, 1), (1, 0)]);
     for _ in 0..200 {
         let vote = Statement::Vote(FenceVote { voter, target, basis: Proof::Lapsed });
-        let message =
-            Message::Signed(Signed::new(&Simulated(w.nodes[2].disk.store), cluster, voter, vote));
-        let age = Age { opened: 0, written: 0 };
+        let message = Message::Signed(SignedStatement::new(
+            &SimulatedScheme(w.nodes[2].disk.store_id),
+            cluster,
+            voter,
+            vote,
+        ));
+        let age = StoreAge { open_count: 0, record_count: 0 };
         let envelope = Envelope { cluster, from: voter, age, message };
         w.step(1, Input::Received { from: from.clone(), envelope });
         w.run_for(100);
     }
-    assert_eq!(w.runs_at(WEB), Some("a"), "{}", tail(&w.log));
+    assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
 }
 
 #[test]
 #[should_panic(expected = "EXCL")]
-fn of_three_voters_one_that_votes_too_early_breaks_the_promise() {
-    one_votes_too_early(1);
+fn one_early_vote_of_three_causes_overlap() {
+    assert_holder_survives_early_vote(1);
 }
 
 #[test]
-fn of_four_voters_one_that_votes_too_early_changes_nothing() {
-    one_votes_too_early(2);
+fn one_early_vote_of_four_has_no_effect() {
+    assert_holder_survives_early_vote(2);
 }
 
-/// What a leader can have everybody apply: any decisions, in any order, about anything.
+/// A malicious leader can make every member apply arbitrary operations in any order.
 #[test]
-fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
-    let decisions: Vec<Op> = overheard(64)
+fn mutated_operations_do_not_crash_registry() {
+    let decisions: Vec<Op> = record_message_corpus(64)
         .into_iter()
         .filter_map(|e| match e.message {
             Message::Ledger(LedgerMessage::Append(append)) => Some(append.entries),
@@ -156,37 +171,41 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
         .flatten()
         .filter_map(|e| if let Payload::Batch(ops) = e.payload { Some(ops) } else { None })
         .flatten()
-        .filter(|op| op.signed().is_none())
+        .filter(|op| op.as_signed().is_none())
         .chain([
             Op::RemoveTicket { ticket: WEB },
             Op::ConfirmDown { session: SessionId(3), proof: Proof::Fenced, note: String::new() },
             Op::ForcedRevoke { ticket: WEB, term: Term::default(), note: String::new() },
             Op::Hold { ticket: WEB, note: String::new() },
             Op::Resume { ticket: WEB },
-            Op::DeclareSite { site: name("a"), state: SiteState::Disaster, note: String::new() },
+            Op::DeclareSite {
+                site: member_name("a"),
+                state: SiteState::Disaster,
+                note: String::new(),
+            },
         ])
         .collect();
-    let w = World::with_ticket(64, 2, 1, Mode::Auto);
+    let w = World::with_ticket(64, 2, 1, FailoverMode::Auto);
     let initial = w.nodes[0].member.as_ref().and_then(Member::registry).unwrap().clone();
-    let scheme = Simulated(w.nodes[0].disk.store);
+    let scheme = SimulatedScheme(w.nodes[0].disk.store_id);
     for seed in 0..300 {
-        // If the members sign whatever is asked, more of the decisions take effect.
+        // Most seeds skip signature verification, so that more operations take effect.
         let verified = seed % 3 == 0;
         let (mut registry, mut rng) = (initial.clone(), Random::new(seed));
-        let mut done = 0;
+        let mut effective = 0;
         for _ in 0..400 {
             let mut ops = Vec::new();
             while ops.len() < 3 {
                 let op = &decisions[rng.below(decisions.len() as u64) as usize];
                 let mut bytes = postcard::to_allocvec(op).unwrap();
                 for _ in 0..rng.below(3) {
-                    let at = rng.below(bytes.len() as u64) as usize;
-                    // Small numbers name what exists.
-                    bytes[at] = rng.below(12) as u8;
+                    let offset = rng.below(bytes.len() as u64) as usize;
+                    // Small values are likely to be IDs that exist.
+                    bytes[offset] = rng.below(12) as u8;
                 }
                 ops.extend(postcard::from_bytes::<Op>(&bytes));
             }
-            let index = registry.applied().next();
+            let index = registry.last_applied().next();
             let payload = Payload::Batch(ops);
             let entry = Entry { index, raft_term: RaftTerm(1), wall_ms: 1, payload };
             let events = if verified {
@@ -194,13 +213,15 @@ fn no_decision_that_can_be_read_ends_a_member_that_applies_it() {
             } else {
                 registry.apply_trusted(&entry)
             };
-            done += events
+            effective += events
                 .iter()
-                .filter(|e| !matches!(e, Event::Skipped { .. } | Event::Forged { .. }))
+                .filter(|e| {
+                    !matches!(e, RegistryEvent::Skipped { .. } | RegistryEvent::Forged { .. })
+                })
                 .count();
         }
-        let least = if verified { 10 } else { 50 };
-        assert!(done > least, "seed {seed}: only {done} decisions had an effect");
+        let min_effective = if verified { 10 } else { 50 };
+        assert!(effective > min_effective, "seed {seed}: only {effective} decisions had an effect");
         assert_eq!(Registry::from_bytes(&registry.to_bytes()).unwrap(), registry, "seed {seed}");
     }
 }

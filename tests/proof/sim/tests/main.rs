@@ -1,13 +1,13 @@
-//! Whole members on virtual time: stories, seeds, duties, and runs that are played again.
+//! Simulator tests: scripted scenarios, random fault plans, rule tests and replay.
 
-mod alone;
-mod copies;
-mod duties;
 mod hostile;
 mod membership;
+mod no_quorum;
+mod random_faults;
 mod replay;
-mod root;
+mod replication;
+mod rule_tests;
 mod scenarios;
-mod schedule;
+mod shared_root;
 mod signatures;
 mod site;

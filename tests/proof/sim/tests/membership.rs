@@ -1,101 +1,106 @@
-//! Stories of voters that come, go, and come back with less than they had: R5a to R5d, R11.
+//! Admission, removal, and voters with wiped or rolled-back stores (R5a to R5d, R11).
 
 use tierce_ticket::command::{AttributeScope, Command, Outcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::Age;
-use tierce_ticket::entry::{Mode, Note};
+use tierce_ticket::durable::StoreAge;
+use tierce_ticket::entry::{FailoverMode, Note};
 use tierce_ticket::ids::{AttributeName, RenewalSeq, SessionId, StoreId, TicketId};
-use tierce_ticket::member::{Alarm, Input, Member, Standing};
-use tierce_ticket::message::{Envelope, Message, Renew};
+use tierce_ticket::member::{Alarm, Input, Member, Participation};
+use tierce_ticket::message::{Envelope, Message, RenewRequest};
 use tierce_ticket::timing::Profile;
 
-use tierce_sim::weather::Weather;
-use tierce_sim::{MS, World, name, policy, tail, ticket};
+use tierce_sim::network::Network;
+use tierce_sim::{MS, World, log_tail, member_name, test_policy, ticket_name};
 
 const WEB: TicketId = TicketId(1);
 
 #[test]
-fn a_wiped_voter_takes_no_part_until_it_is_admitted_under_a_new_number() {
-    let mut w = World::with_ticket(17, 2, 1, Mode::Auto);
+fn wiped_voter_is_inactive_until_readmitted_with_new_id() {
+    let mut w = World::with_ticket(17, 2, 1, FailoverMode::Auto);
     let old = w.nodes[0]
         .member
         .as_ref()
         .and_then(|m| m.ledger())
-        .and_then(|l| l.configuration().0.id_of(&name("y")));
+        .and_then(|l| l.configuration().0.member_id(&member_name("y")));
     w.crash(2);
-    w.wipe(2);
+    w.wipe_store(2);
     w.start(2);
     w.run_for(5_000);
     assert!(
         w.nodes[2].alarms.iter().any(|a| matches!(a, Alarm::NotAdmitted { .. })),
         "{}",
-        tail(&w.log)
+        log_tail(&w.log)
     );
-    assert_eq!(w.nodes[2].member.as_ref().map(|m| m.standing().clone()), Some(Standing::Unformed));
-    assert_eq!(w.runs_at(WEB), Some("a"));
+    assert_eq!(
+        w.nodes[2].member.as_ref().map(|m| m.participation().clone()),
+        Some(Participation::NoCluster)
+    );
+    assert_eq!(w.running_site(WEB), Some("a"));
     let admit = Command::Admit {
-        name: name("y"),
+        name: member_name("y"),
         role: Role::Arbitrator,
         store: StoreId::default(),
         addresses: vec!["y:1".to_owned()],
     };
-    w.done(0, admit);
+    w.execute_ok(0, admit);
     let new = w.nodes[0]
         .member
         .as_ref()
         .and_then(|m| m.ledger())
-        .and_then(|l| l.configuration().0.id_of(&name("y")));
+        .and_then(|l| l.configuration().0.member_id(&member_name("y")));
     assert!(new > old, "{old:?} -> {new:?}");
     w.run_for(2_000);
     w.power_off(0);
     assert!(
-        w.run_until(4_000, |w| w.runs_at(WEB) == Some("b")),
-        "it votes again\n{}",
-        tail(&w.log)
+        w.run_until(4_000, |w| w.running_site(WEB) == Some("b")),
+        "the readmitted member must vote\n{}",
+        log_tail(&w.log)
     );
 }
 
-fn removed(w: &World, i: usize) -> bool {
-    let standing = w.nodes[i].member.as_ref().map(|m| m.standing().clone());
-    standing == Some(Standing::Out(Alarm::Removed))
+fn knows_it_was_removed(w: &World, i: usize) -> bool {
+    let standing = w.nodes[i].member.as_ref().map(|m| m.participation().clone());
+    standing == Some(Participation::OutOfService(Alarm::Removed))
 }
 
 #[test]
-fn a_member_that_was_removed_while_it_heard_nothing_learns_it_when_it_is_back() {
-    let mut w = World::with_ticket(22, 3, 2, Mode::Auto);
+fn isolated_member_learns_of_removal_after_heal() {
+    let mut w = World::with_ticket(22, 3, 2, FailoverMode::Auto);
     w.run_for(2_000);
-    w.cut_off(4);
-    w.done(0, Command::Remove { name: name("z") });
+    w.isolate(4);
+    w.execute_ok(0, Command::Remove { name: member_name("z") });
     w.run_for(2_000);
-    assert!(!removed(&w, 4), "how could it know?");
-    w.heal();
+    assert!(!knows_it_was_removed(&w, 4), "an isolated member cannot know of its removal");
+    w.heal_network();
     w.run_for(2_000);
-    assert!(removed(&w, 4), "{}", tail(&w.log));
+    assert!(knows_it_was_removed(&w, 4), "{}", log_tail(&w.log));
 }
 
-/// It has the entry, and whoever leads does not speak to it any more: it hears of no leader,
-/// and asks.
+/// The leader stops replicating to the removed member, which must notice the silence and ask.
 #[test]
-fn a_member_that_was_removed_over_a_standing_connection_learns_it() {
+fn connected_member_learns_of_removal() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 3, 2, Mode::Auto);
+        let mut w = World::with_ticket(seed, 3, 2, FailoverMode::Auto);
         w.run_for(2_000);
-        w.done(0, Command::Remove { name: name("z") });
+        w.execute_ok(0, Command::Remove { name: member_name("z") });
         w.run_for(2_000);
-        assert!(removed(&w, 4), "{}", tail(&w.log));
+        assert!(knows_it_was_removed(&w, 4), "{}", log_tail(&w.log));
     }
 }
 
 #[test]
-fn a_wiped_voter_is_brought_up_with_a_state_of_many_parts() {
-    let mut w = World::with_ticket(19, 2, 1, Mode::Auto);
+fn wiped_voter_catches_up_from_multipart_snapshot() {
+    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
     for t in 0..18 {
-        let of = ticket(&format!("t{t}"));
-        w.done(0, Command::SetTicket { name: of.clone(), policy: policy(Mode::Manual) });
+        let owner = ticket_name(&format!("t{t}"));
+        w.execute_ok(
+            0,
+            Command::SetTicket { name: owner.clone(), policy: test_policy(FailoverMode::Manual) },
+        );
         for n in 0..64 {
-            let scope = AttributeScope::TicketAt(of.clone(), name("a"));
+            let scope = AttributeScope::TicketAt(owner.clone(), member_name("a"));
             let attribute = format!("n{n}").parse::<AttributeName>().expect("a name");
-            w.done(
+            w.execute_ok(
                 0,
                 Command::SetAttribute { scope, name: attribute, value: Some("v".repeat(250)) },
             );
@@ -103,46 +108,55 @@ fn a_wiped_voter_is_brought_up_with_a_state_of_many_parts() {
     }
     let registry =
         |w: &World, i: usize| w.nodes[i].member.as_ref().and_then(|m| m.registry()).cloned();
-    let large = registry(&w, 0).map_or(0, |d| d.to_bytes().len());
-    assert!(large > tierce_ticket::limits::SNAPSHOT_PART_BYTES, "{large} bytes are one part");
+    let snapshot_bytes = registry(&w, 0).map_or(0, |d| d.to_bytes().len());
+    assert!(
+        snapshot_bytes > tierce_ticket::limits::SNAPSHOT_PART_BYTES,
+        "{snapshot_bytes} bytes are one part"
+    );
     w.crash(2);
-    w.wipe(2);
+    w.wipe_store(2);
     w.start(2);
     w.run_for(1_000);
-    // Frames get lost on the way (the connection breaks): it begins again.
-    w.weather.cut.insert((0, 2));
-    w.weather.cut.insert((1, 2));
+    // Drop frames as a broken connection would, so that the transfer has to restart.
+    w.network.blocked_links.insert((0, 2));
+    w.network.blocked_links.insert((1, 2));
     let admit = Command::Admit {
-        name: name("y"),
+        name: member_name("y"),
         role: Role::Arbitrator,
         store: StoreId::default(),
         addresses: vec!["y:1".to_owned()],
     };
-    let request = w.ask(0, admit);
+    let request = w.submit(0, admit);
     w.run_for(1_500);
-    w.heal();
+    w.heal_network();
     assert!(w.run_until(20_000, |w| w.nodes[0].outcomes.contains_key(&request)));
     assert!(
         matches!(w.nodes[0].outcomes[&request], Outcome::Done { .. }),
         "{:?}\n{}",
         w.nodes[0].outcomes[&request],
-        tail(&w.log)
+        log_tail(&w.log)
     );
     w.run_for(1_000);
     assert_eq!(registry(&w, 2), registry(&w, 0));
     w.power_off(0);
-    assert!(w.run_until(4_000, |w| w.runs_at(WEB) == Some("b")), "it votes\n{}", tail(&w.log));
+    assert!(
+        w.run_until(4_000, |w| w.running_site(WEB) == Some("b")),
+        "the readmitted member must vote\n{}",
+        log_tail(&w.log)
+    );
 }
 
-/// A voter whose store was put back as it was 2 s ago, copied in the same opening, when the machine
-/// was booted since (`rebooted`) or only the process was started.
-fn put_back(rebooted: bool) -> World {
-    let mut w = World::with_ticket(18, 2, 1, Mode::Auto);
+/// Restores a 2 s old backup of the arbitrator's store, taken during the same opening. `rebooted`
+/// selects a power cycle instead of a process restart.
+fn cluster_with_rolled_back_voter(rebooted: bool) -> World {
+    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(100);
-    let copy = w.copy_store(2);
+    let backup = w.backup_store(2);
     assert!(w.run_until(1_000, |w| w.leader() == Some(0)));
-    let moved =
-        w.decide(0, Command::Move { name: ticket("web"), to: name("b"), note: Note::new() });
+    let moved = w.execute(
+        0,
+        Command::Move { name: ticket_name("web"), to: member_name("b"), note: Note::new() },
+    );
     assert!(matches!(moved, Outcome::Done { .. }), "{moved:?}");
     w.run_for(2_000);
     if rebooted {
@@ -150,162 +164,174 @@ fn put_back(rebooted: bool) -> World {
     } else {
         w.crash(2);
     }
-    w.restore_store(2, copy);
+    w.restore_store(2, backup);
     w.start(2);
     w.run_for(3_000);
     w
 }
 
 #[test]
-fn a_store_restored_from_an_older_copy_refuses_to_take_part() {
-    let w = put_back(true);
-    let older =
-        |a: &Alarm| matches!(a, Alarm::OlderStore { own, seen, .. } if own.written < seen.written);
-    assert!(w.nodes[2].alarms.iter().any(older), "{}", tail(&w.log));
-    let standing = w.nodes[2].member.as_ref().map(|m| m.standing().clone());
-    assert!(matches!(standing, Some(Standing::Out(_))));
+fn rolled_back_voter_is_excluded_after_reboot() {
+    let w = cluster_with_rolled_back_voter(true);
+    let is_rollback_alarm = |a: &Alarm| matches!(a, Alarm::StoreRolledBack { local_age: own, observed_age: seen, .. } if own.record_count < seen.record_count);
+    assert!(w.nodes[2].alarms.iter().any(is_rollback_alarm), "{}", log_tail(&w.log));
+    let standing = w.nodes[2].member.as_ref().map(|m| m.participation().clone());
+    assert!(matches!(standing, Some(Participation::OutOfService(_))));
 }
 
 #[test]
-fn a_machine_that_was_not_booted_since_refuses_an_older_store_itself() {
-    let w = put_back(false);
-    assert!(w.nodes[2].member.is_none(), "{}", tail(&w.log));
+fn rolled_back_voter_refuses_to_start_without_reboot() {
+    let w = cluster_with_rolled_back_voter(false);
+    assert!(w.nodes[2].member.is_none(), "{}", log_tail(&w.log));
 }
 
 #[test]
-fn a_hello_that_comes_late_is_not_held_against_the_process_that_came_after_it() {
-    let mut w = World::with_ticket(18, 2, 1, Mode::Auto);
+fn delayed_hello_does_not_exclude_restarted_member() {
+    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(500);
     w.crash(2);
     w.start(2);
-    w.freeze(1); // what the arbitrator said at that start is heard after its next one
+    w.freeze(1); // site b receives this start's hello only after the next start
     w.run_for(50);
     w.crash(2);
     w.start(2);
     w.run_for(100);
     w.thaw(1);
-    w.heal();
-    assert!(w.run_until(3_000, World::all_take_part), "{}", tail(&w.log));
+    w.heal_network();
+    assert!(w.run_until(3_000, World::all_members_active), "{}", log_tail(&w.log));
 }
 
-/// Starts y anew, and keeps back what it says to b for a moment, of this kind.
-fn start_and_keep(w: &mut World, late: fn(&Message) -> bool) -> Vec<Envelope> {
+/// Returns the matching messages that the arbitrator sends to site b in its first 20 ms.
+fn restart_arbitrator_and_intercept(
+    w: &mut World,
+    predicate: fn(&Message) -> bool,
+) -> Vec<Envelope> {
     w.crash(2);
     w.start(2);
-    let mut kept = Vec::new();
+    let mut intercepted = Vec::new();
     let until = w.now + 20 * MS;
-    while w.next(until) {
-        kept.extend(w.take((2, 1), late));
+    while w.run_next_event(until) {
+        intercepted.extend(w.intercept_messages((2, 1), predicate));
     }
-    assert!(!kept.is_empty());
-    kept
+    assert!(!intercepted.is_empty());
+    intercepted
 }
 
-/// What was kept back reaches b.
-fn hear(w: &mut World, late: Vec<Envelope>) {
-    for envelope in late {
-        w.step(1, Input::Received { from: name("y"), envelope });
+fn deliver_to_site_b(w: &mut World, envelopes: Vec<Envelope>) {
+    for envelope in envelopes {
+        w.step(1, Input::Received { from: member_name("y"), envelope });
     }
 }
 
-/// Of two starts of y: b hears the first late, then y's records grow, and last b hears the second.
-fn hear_out_of_order(first: fn(&Message) -> bool, second: fn(&Message) -> bool) {
-    let mut w = World::with_ticket(18, 2, 1, Mode::Auto);
+/// Restarts the arbitrator twice. Site b receives the delayed messages of the first start, then the
+/// arbitrator's store grows, and then site b receives those of the second start.
+fn assert_delayed_hellos_are_harmless(first: fn(&Message) -> bool, second: fn(&Message) -> bool) {
+    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(500);
-    let old = start_and_keep(&mut w, first);
-    let new = start_and_keep(&mut w, second);
-    hear(&mut w, old);
-    w.done(1, Command::Hold { name: ticket("web"), note: "x".to_owned() });
+    let old = restart_arbitrator_and_intercept(&mut w, first);
+    let new = restart_arbitrator_and_intercept(&mut w, second);
+    deliver_to_site_b(&mut w, old);
+    w.execute_ok(1, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
     w.run_for(300);
-    hear(&mut w, new);
-    assert!(w.run_until(3_000, World::all_take_part), "{}", tail(&w.log));
+    deliver_to_site_b(&mut w, new);
+    assert!(w.run_until(3_000, World::all_members_active), "{}", log_tail(&w.log));
     w.run_for(1_000);
-    assert!(w.all_take_part(), "{}", tail(&w.log));
+    assert!(w.all_members_active(), "{}", log_tail(&w.log));
 }
 
-fn hello(m: &Message) -> bool {
+fn is_hello(m: &Message) -> bool {
     matches!(m, Message::Hello(_))
 }
 
 #[test]
-fn a_hello_from_before_a_restart_does_not_replace_the_one_from_after_it() {
-    hear_out_of_order(
+fn stale_hello_does_not_replace_newer_hello() {
+    assert_delayed_hellos_are_harmless(
         |m| matches!(m, Message::Hello(h) if h.reply.is_some()),
         |m| matches!(m, Message::Hello(h) if h.reply.is_none()),
     );
 }
 
 #[test]
-fn what_is_said_before_the_hello_came_is_not_held_against_the_start_before() {
-    hear_out_of_order(hello, hello);
+fn messages_before_hello_do_not_count_for_previous_opening() {
+    assert_delayed_hellos_are_harmless(is_hello, is_hello);
 }
 
-/// An older copy could not be told from what said it.
+/// Without the hello, the receiver could not detect a later rollback of the sender's store.
 #[test]
-fn nothing_rests_on_what_is_said_before_the_hello_of_its_opening() {
-    let mut w = World::with_ticket(18, 2, 1, Mode::Auto);
+fn messages_before_hello_of_their_opening_are_ignored() {
+    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(500);
     let (cluster, from) = w.nodes[0].member.as_ref().and_then(Member::identity).expect("a voter");
-    let now = w.nodes[0].disk.age;
-    let mut answers = |opened: u64| {
-        let message = Message::Renew(Renew { session: SessionId(1), seq: RenewalSeq(1_000) });
-        let envelope = Envelope { cluster, from, age: Age { opened, ..now }, message };
-        w.take((2, 0), |_| true);
-        w.step(2, Input::Received { from: name("a"), envelope });
-        w.take((2, 0), |m| matches!(m, Message::Answer(_))).len()
+    let current_age = w.nodes[0].disk.store_age;
+    let mut count_responses = |opened: u64| {
+        let message =
+            Message::Renew(RenewRequest { session: SessionId(1), seq: RenewalSeq(1_000) });
+        let envelope = Envelope {
+            cluster,
+            from,
+            age: StoreAge { open_count: opened, ..current_age },
+            message,
+        };
+        w.intercept_messages((2, 0), |_| true);
+        w.step(2, Input::Received { from: member_name("a"), envelope });
+        w.intercept_messages((2, 0), |m| matches!(m, Message::RenewResponse(_))).len()
     };
-    assert_eq!(answers(now.opened + 1), 0, "no hello of that opening has come");
-    assert_eq!(answers(now.opened), 1);
-    assert_eq!(answers(now.opened - 1), 1, "what comes late was true when it was said");
+    assert_eq!(count_responses(current_age.open_count + 1), 0, "no hello of that opening has come");
+    assert_eq!(count_responses(current_age.open_count), 1);
+    assert_eq!(
+        count_responses(current_age.open_count - 1),
+        1,
+        "messages of an earlier opening are accepted"
+    );
 }
 
 #[test]
-fn a_booted_voter_waits_for_all_others_or_until_its_promises_have_ended() {
-    let mut w = World::with_ticket(18, 2, 1, Mode::Auto);
+fn rebooted_voter_waits_for_all_peers_or_promise_expiry() {
+    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(2_000);
-    let takes_part = |w: &World| {
-        w.nodes[2].member.as_ref().is_some_and(|m| *m.standing() == Standing::TakingPart)
+    let is_active = |w: &World| {
+        w.nodes[2].member.as_ref().is_some_and(|m| *m.participation() == Participation::Active)
     };
     w.power_off(2);
     w.start(2);
-    assert!(w.run_until(100, takes_part), "both others confirm it at once\n{}", tail(&w.log));
+    assert!(w.run_until(100, is_active), "both others confirm it at once\n{}", log_tail(&w.log));
     w.crash(1);
     w.power_off(2);
     w.start(2);
-    assert!(!w.run_until(900, takes_part), "one of them might know what is missing");
-    assert!(w.run_until(300, takes_part), "but keeps nobody for ever\n{}", tail(&w.log));
+    assert!(!w.run_until(900, is_active), "the absent peer might know of a rollback");
+    assert!(w.run_until(300, is_active), "the wait must end after T\n{}", log_tail(&w.log));
     w.crash(2);
     w.start(2);
-    assert!(w.run_until(100, takes_part), "its machine knows that nothing is missing");
+    assert!(w.run_until(100, is_active), "a restart without a reboot needs no wait");
 }
 
 #[test]
-fn a_member_that_leads_is_removed_as_any_other_wherever_one_asks() {
-    for asked_at in [0, 1] {
-        let mut w = World::with_ticket(71 + asked_at as u64, 3, 1, Mode::Auto);
-        let leader = w.leader().expect("somebody leads");
-        let at = if asked_at == 0 { leader } else { (leader + 1) % 3 };
+fn leader_can_be_removed_via_any_member() {
+    for variant in [0, 1] {
+        let mut w = World::with_ticket(71 + variant as u64, 3, 1, FailoverMode::Auto);
+        let leader = w.leader().expect("a leader exists");
+        let via = if variant == 0 { leader } else { (leader + 1) % 3 };
         let removed = w.nodes[leader].name.clone();
-        w.done(at, Command::Remove { name: removed.clone() });
+        w.execute_ok(via, Command::Remove { name: removed.clone() });
         w.run_for(3_000);
         let next = w.leader().expect("another one leads");
-        let m = w.nodes[next].member.as_ref().expect("it runs");
-        assert!(m.ledger().is_some_and(|l| l.configuration().0.id_of(&removed).is_none()));
+        let m = w.nodes[next].member.as_ref().expect("the member is running");
+        assert!(m.ledger().is_some_and(|l| l.configuration().0.member_id(&removed).is_none()));
     }
 }
 
 #[test]
-fn the_sites_of_a_new_cluster_get_their_sessions_without_waiting_for_a_retry() {
+fn new_cluster_opens_sessions_without_retry_delay() {
     let sessions = |world: &World| {
         let registry = world.nodes[0].member.as_ref().and_then(Member::registry);
         registry.map_or(0, |registry| registry.open_sessions().count())
     };
     for seed in 0..20 {
         let timing = Profile::Wan.timing();
-        let mut world = World::build(seed, 2, 1, timing, Weather::fair((1, 3)));
+        let mut world = World::new_stopped(seed, 2, 1, timing, Network::healthy((1, 3)));
         world.start_all();
         assert!(world.run_until(60_000, |world| world.leader().is_some()));
-        let limit_ms = timing.renew_every.as_millis() as u64 / 4;
+        let limit_ms = timing.renew_interval.as_millis() as u64 / 4;
         assert!(world.run_until(limit_ms, |world| sessions(world) == 2), "seed {seed}");
     }
 }

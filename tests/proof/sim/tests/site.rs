@@ -1,24 +1,24 @@
-//! A machine keeps its services within the lease. `TIERCE_SEEDS` asks for more seeds.
+//! A machine's services must never outlive its lease. `TIERCE_SEEDS` sets the number of seeds.
 
 use std::panic::catch_unwind;
 
-use tierce_sim::site::{Case, Coverage, run};
+use tierce_sim::site::{Case, Coverage, run_seed};
 
 #[test]
-fn runner_and_guard_end_difficult_services_in_time_and_do_no_harm() {
+fn site_simulation_holds_invariants_and_covers_all_cases() {
     let seeds = std::env::var("TIERCE_SEEDS").map_or(3_000, |seeds| seeds.parse().unwrap());
-    let mut seeds_with = Coverage::new();
+    let mut seeds_per_case = Coverage::new();
     for seed in 1..=seeds {
-        let coverage = catch_unwind(|| run(seed, false)).unwrap_or_else(|_| {
+        let coverage = catch_unwind(|| run_seed(seed, false)).unwrap_or_else(|_| {
             println!("seed {seed}:");
-            run(seed, true)
+            run_seed(seed, true)
         });
         for case in coverage.into_keys() {
-            *seeds_with.entry(case).or_default() += 1;
+            *seeds_per_case.entry(case).or_default() += 1;
         }
     }
-    println!("{seeds_with:#?}");
+    println!("{seeds_per_case:#?}");
     for case in Case::ALL {
-        assert!(seeds_with.get(case) >= Some(&(seeds / 500)), "too few seeds reach {case:?}");
+        assert!(seeds_per_case.get(case) >= Some(&(seeds / 500)), "too few seeds reach {case:?}");
     }
 }

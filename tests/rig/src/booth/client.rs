@@ -1,132 +1,127 @@
-//! The client's protocol of booth, without authentication: one TCP connection per request.
+//! booth's client protocol, without authentication. Each request uses its own TCP connection.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
-use crate::clock::Mono;
+use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::net::Namespace;
 
 pub(super) const MAGIC: u32 = 0x5F1B_A08C;
 pub(super) const VERSION: u32 = 0x0001_0003;
-pub(super) const HEADER: usize = 48;
-pub(super) const NAME: usize = 64;
-pub(super) const BODY: usize = NAME + 12;
-/// Longest answer: a list of a thousand tickets is below 200 kB.
-const MAX_ANSWER: usize = 4 << 20;
-const PATIENCE: Duration = Duration::from_mins(1);
+pub(super) const HEADER_BYTES: usize = 48;
+pub(super) const TICKET_NAME_BYTES: usize = 64;
+pub(super) const BODY_BYTES: usize = TICKET_NAME_BYTES + 12;
+/// Ample: a list of a thousand tickets is below 200 kB.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// What is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
-    /// Grant a ticket to the site asked.
+pub enum BoothCommand {
+    /// Grants the ticket to the site that receives the request.
     Grant,
-    /// Revoke it there.
     Revoke,
-    /// List all tickets.
     List,
 }
 
-impl Op {
-    fn word(self) -> [u8; 4] {
+impl BoothCommand {
+    fn wire_code(self) -> [u8; 4] {
         match self {
-            Op::Grant => *b"CGnt",
-            Op::Revoke => *b"CRvk",
-            Op::List => *b"CLst",
+            BoothCommand::Grant => *b"CGnt",
+            BoothCommand::Revoke => *b"CRvk",
+            BoothCommand::List => *b"CLst",
         }
     }
 }
 
-/// The final answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// When it came.
-    pub at: Mono,
-    /// "ok", or booth's four letters.
-    pub result: String,
-    /// Of a list: what it says.
-    pub text: String,
+pub struct BoothResponse {
+    pub received_at: MonoTime,
+    /// "ok", or booth's four-letter result code.
+    pub result_code: String,
+    /// Empty unless the command was `List`.
+    pub ticket_list: String,
 }
 
-/// A request that was sent. The connection ends when it is dropped.
+/// Dropping the request closes its connection.
 #[derive(Debug)]
-pub struct Asked {
+pub struct PendingRequest {
     stream: TcpStream,
-    op: Op,
-    to: Ipv4Addr,
+    command: BoothCommand,
+    server: Ipv4Addr,
 }
 
-impl Asked {
-    pub(super) fn new(
-        space: &Namespace,
-        to: (Ipv4Addr, u16),
-        op: Op,
+impl PendingRequest {
+    pub(super) fn send(
+        namespace: &Namespace,
+        server: (Ipv4Addr, u16),
+        op: BoothCommand,
         ticket: &str,
     ) -> Result<Self> {
-        let what = || RigError::system(format!("asking boothd at {}", to.0));
-        let mut stream = space.with(|| TcpStream::connect(to))?.map_err(what())?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(what())?;
-        stream.write_all(&packet(op, ticket)).map_err(what())?;
-        Ok(Self { stream, op, to: to.0 })
+        let context = || RigError::io(format!("sending a request to boothd at {}", server.0));
+        let mut stream = namespace.run_inside(|| TcpStream::connect(server))?.map_err(context())?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).map_err(context())?;
+        stream.write_all(&encode_request(op, ticket)).map_err(context())?;
+        Ok(Self { stream, command: op, server: server.0 })
     }
 
-    /// The next answer, final or not.
-    pub fn next_answer(&mut self) -> Result<Answer> {
-        let what = RigError::system(format!("asking boothd at {}", self.to));
-        let answer = read(&mut self.stream).map_err(what)?;
-        let at = Mono::now();
-        let word: [u8; 4] = answer[HEADER - 4..HEADER].try_into().unwrap_or_default();
-        let result = match word {
+    /// May return an intermediate response, with the code "More" or "Pend".
+    pub fn read_response(&mut self) -> Result<BoothResponse> {
+        let context = RigError::io(format!("reading a response from boothd at {}", self.server));
+        let response = read_frame(&mut self.stream).map_err(context)?;
+        let received_at = MonoTime::now();
+        let code: [u8; 4] = response[HEADER_BYTES - 4..HEADER_BYTES].try_into().unwrap_or_default();
+        let result = match code {
             [0, 0, 0, 0] => "ok".to_owned(),
             letters => String::from_utf8_lossy(&letters).into_owned(),
         };
-        let text = match self.op {
-            Op::List => String::from_utf8_lossy(&answer[HEADER..]).into_owned(),
-            Op::Grant | Op::Revoke => String::new(),
+        let text = match self.command {
+            BoothCommand::List => String::from_utf8_lossy(&response[HEADER_BYTES..]).into_owned(),
+            BoothCommand::Grant | BoothCommand::Revoke => String::new(),
         };
-        Ok(Answer { at, result, text })
+        Ok(BoothResponse { received_at, result_code: result, ticket_list: text })
     }
 }
 
 pub(super) fn request(
-    space: &Namespace,
-    to: (Ipv4Addr, u16),
-    op: Op,
+    namespace: &Namespace,
+    server: (Ipv4Addr, u16),
+    op: BoothCommand,
     ticket: &str,
-) -> Result<Answer> {
-    let mut asked = Asked::new(space, to, op, ticket)?;
+) -> Result<BoothResponse> {
+    let mut pending = PendingRequest::send(namespace, server, op, ticket)?;
     loop {
-        let answer = asked.next_answer()?;
+        let response = pending.read_response()?;
         // "More" and "Pending" are followed by the final answer.
-        if op == Op::List || !matches!(&*answer.result, "More" | "Pend") {
-            return Ok(answer);
+        if op == BoothCommand::List || !matches!(&*response.result_code, "More" | "Pend") {
+            return Ok(response);
         }
     }
 }
 
-fn packet(op: Op, ticket: &str) -> Vec<u8> {
-    let length = (HEADER + BODY) as u32;
-    let command = u32::from_be_bytes(op.word());
+fn encode_request(op: BoothCommand, ticket: &str) -> Vec<u8> {
+    let length = (HEADER_BYTES + BODY_BYTES) as u32;
+    let command = u32::from_be_bytes(op.wire_code());
     let header = [0, 0, 0, MAGIC, VERSION, 1, length, command, 0, 0, 0, 0];
     let mut bytes: Vec<u8> = header.iter().flat_map(|n: &u32| n.to_be_bytes()).collect();
-    let mut body = [0; BODY];
-    for (to, from) in body.iter_mut().zip(ticket.bytes().take(NAME - 1)) {
-        *to = from;
+    let mut body = [0; BODY_BYTES];
+    for (slot, byte) in body.iter_mut().zip(ticket.bytes().take(TICKET_NAME_BYTES - 1)) {
+        *slot = byte;
     }
     bytes.extend_from_slice(&body);
     bytes
 }
 
-fn read(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
-    let mut bytes = vec![0; HEADER];
+fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let mut bytes = vec![0; HEADER_BYTES];
     stream.read_exact(&mut bytes)?;
     let length = u32::from_be_bytes(bytes[24..28].try_into().unwrap_or_default()) as usize;
-    if !(HEADER..=MAX_ANSWER).contains(&length) {
-        return Err(std::io::Error::other(format!("an answer of {length} bytes")));
+    if !(HEADER_BYTES..=MAX_RESPONSE_BYTES).contains(&length) {
+        return Err(std::io::Error::other(format!("invalid response length {length}")));
     }
     bytes.resize(length, 0);
-    stream.read_exact(&mut bytes[HEADER..])?;
+    stream.read_exact(&mut bytes[HEADER_BYTES..])?;
     Ok(bytes)
 }
 
@@ -135,8 +130,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_has_its_words_where_booth_looks_for_them() {
-        let bytes = packet(Op::Grant, "t1");
+    fn request_encoding_matches_booth_layout() {
+        let bytes = encode_request(BoothCommand::Grant, "t1");
         assert_eq!(bytes.len(), 124);
         assert_eq!(&bytes[12..16], &[0x5f, 0x1b, 0xa0, 0x8c]);
         assert_eq!((&bytes[28..32], bytes[27]), (&b"CGnt"[..], 124));

@@ -1,12 +1,11 @@
-//! booth on the same machines behind the same switch: the peer that figures are compared with.
+//! Runs booth on the rig, as the baseline for benchmarks.
 //!
-//! The distribution's unmodified `boothd`, two sites and an arbitrator. Pacemaker is left out:
-//! booth hands its decision over by running `crm_ticket`, and here a small program stands in its
-//! place that keeps one file per ticket and stamps each write before and after. So what is measured
-//! is booth alone, at its best: no cluster manager slows it, and no resource has to start.
+//! Two sites and an arbitrator run the distribution's unmodified `boothd`, without Pacemaker. A
+//! shim replaces `crm_ticket`: it keeps one file per ticket, and timestamps the start and end of
+//! each write. This measures booth at its best, with no cluster manager and no resource to start.
 //!
-//! Packages older than booth 1.2 hang on kernels from 6.9 on; a preload mends their netlink read
-//! and changes nothing else. Both helpers are compiled when a lab is made.
+//! Versions before booth 1.2 hang on Linux 6.9 and later. A preloaded library fixes only their
+//! netlink read. Both helpers are compiled when the cluster is created.
 
 mod client;
 mod forge;
@@ -22,151 +21,153 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-pub use client::{Answer, Asked, Op};
-pub use forge::step_down;
+pub use client::{BoothCommand, BoothResponse, PendingRequest};
+pub use forge::forge_step_down;
 pub use options::Options;
-pub use writes::{Event, Writes};
-use writes::{event, held};
+pub use writes::{TicketWrite, WriteWatcher};
+use writes::{granted_intervals, parse_write};
 
-use crate::build::{Programs, compile};
-use crate::clock::Mono;
+use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
-use crate::files::{Lines, directory, tail};
+use crate::files::{LineFollower, create_temp_dir, log_tail};
 use crate::machine::Machine;
-use crate::net::Net;
-use crate::proc::Proc;
-use crate::witness::{Life, both};
+use crate::net::VirtualNetwork;
+use crate::proc::ChildProcess;
+use crate::programs::{Programs, compile_c};
+use crate::witness::{WitnessRun, total_overlap};
 
-/// Names of the members by number: two sites, then the arbitrator.
-pub const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Where members listen.
+/// Indexed by member: two sites, then the arbitrator.
+pub const MEMBER_NAMES: [&str; 3] = ["a", "b", "c"];
 pub const PORT: u16 = 9929;
-const DAEMON: &str = "/usr/sbin/boothd";
-/// The command's word in a datagram, for a switch that is to lose some of them.
-pub const COMMAND_AT: usize = 28;
-/// An update that tells followers of a renewal.
-pub const UPDATE: &[u8] = b"UpdE";
-/// Number of the stranger's place on the network, where there is one.
-pub const STRANGER: usize = 3;
-/// The stand-in of a daemon that was killed may still be writing.
-const STRAGGLERS: Duration = Duration::from_millis(400);
+const BOOTHD_PATH: &str = "/usr/sbin/boothd";
+/// Byte offset of the four-letter command in a datagram, for switch rules that drop by command.
+pub const COMMAND_OFFSET: usize = 28;
+/// The command with which the leader announces a renewal to its followers.
+pub const UPDATE_COMMAND: &[u8] = b"UpdE";
+/// The network index of the non-member host. Valid only if `has_outsider` is set.
+pub const OUTSIDER_INDEX: usize = 3;
+/// The `crm_ticket` shim of a killed daemon may keep writing for this long.
+const SHIM_EXIT_DELAY: Duration = Duration::from_millis(400);
 
-/// A running booth. Everything of it ends when it is dropped.
+/// Dropping the cluster kills its processes and removes its files.
 #[derive(Debug)]
-pub struct Booth {
-    daemons: [Option<Proc>; 3],
+pub struct BoothCluster {
+    daemons: [Option<ChildProcess>; 3],
     machines: [Machine; 3],
-    net: Net,
+    net: VirtualNetwork,
     dir: TempDir,
     options: Options,
-    /// Environment of the daemons.
-    environments: [Vec<(String, OsString)>; 3],
+    daemon_envs: [Vec<(String, OsString)>; 3],
 }
 
-impl Booth {
-    /// Whether it is installed.
-    pub fn installed() -> bool {
-        Path::new(DAEMON).exists()
+impl BoothCluster {
+    pub fn is_installed() -> bool {
+        Path::new(BOOTHD_PATH).exists()
     }
 
-    /// Three machines; nothing runs yet.
+    /// Creates the machines and files. Call `reset_and_start` to start the daemons.
     pub fn new(options: Options) -> Result<Self> {
-        if !Self::installed() {
+        if !Self::is_installed() {
             let next = "apt-get install booth booth-pacemaker pacemaker-cli-utils".to_owned();
-            return Err(RigError::Missing { path: DAEMON.into(), next });
+            return Err(RigError::ProgramMissing { path: BOOTHD_PATH.into(), remedy: next });
         }
-        let tool = Programs::folder()?.path("tierce-rig-tool")?;
-        let places = 3 + usize::from(options.stranger);
-        let net = Net::new(places, &options.rule, options.seed)?;
-        let what = || RigError::system("booth's files");
-        let dir = directory("booth-")?;
-        open_to_all(dir.path()).map_err(what())?;
-        fs::create_dir(dir.path().join("bin")).map_err(what())?;
+        let tool = Programs::locate()?.path("tierce-rig-tool")?;
+        let host_count = 3 + usize::from(options.has_outsider);
+        let net = VirtualNetwork::new(host_count, &options.link_rule, options.network_seed)?;
+        let context = || RigError::io("creating booth's files");
+        let dir = create_temp_dir("booth-")?;
+        make_world_writable(dir.path()).map_err(context())?;
+        fs::create_dir(dir.path().join("bin")).map_err(context())?;
         let path = |name: &str| dir.path().join(name);
-        mend(&path("nlfix.so"))?;
+        compile_netlink_fix(&path("nlfix.so"))?;
         let shim = include_str!("../../booth/crm_ticket_shim.c");
-        compile(shim, &path("bin/crm_ticket"), &[])?;
-        for (n, name) in NAMES.iter().enumerate() {
-            fs::create_dir(path(name)).map_err(what())?;
-            fs::write(path(name).join("booth.conf"), options.file(n)).map_err(what())?;
+        compile_c(shim, &path("bin/crm_ticket"), &[])?;
+        for (n, name) in MEMBER_NAMES.iter().enumerate() {
+            fs::create_dir(path(name)).map_err(context())?;
+            fs::write(path(name).join("booth.conf"), options.render_config(n)).map_err(context())?;
         }
-        let [a, b, c] = [0, 1, 2].map(|n| Machine::new(NAMES[n], &tool, net.space(n)));
+        let [a, b, c] = [0, 1, 2].map(|n| Machine::new(MEMBER_NAMES[n], &tool, net.namespace(n)));
         let machines = [a?, b?, c?];
         let environments = Default::default();
-        Ok(Self { daemons: [None, None, None], machines, net, dir, options, environments })
+        Ok(Self {
+            daemons: [None, None, None],
+            machines,
+            net,
+            dir,
+            options,
+            daemon_envs: environments,
+        })
     }
 
-    /// A path in the lab's directory, which everybody may write to.
+    /// Resolves `name` in the cluster's temporary directory, which is world-writable.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// The network.
-    pub fn net(&self) -> &Net {
+    pub fn net(&self) -> &VirtualNetwork {
         &self.net
     }
 
-    /// A member's machine.
     pub fn machine(&self, member: usize) -> &Machine {
         &self.machines[member]
     }
 
-    /// What it was made from.
     pub fn options(&self) -> &Options {
         &self.options
     }
 
-    /// The ends of all logs, for an error.
-    pub fn tails(&self) -> String {
-        NAMES.iter().map(|n| tail(&self.path(&format!("{n}.log")))).collect()
+    pub fn log_tails(&self) -> String {
+        MEMBER_NAMES.iter().map(|n| log_tail(&self.path(&format!("{n}.log")))).collect()
     }
 
     // ---- processes and faults -----------------------------------------------------------------
 
-    /// Everything anew: no ticket is granted anywhere, the network is whole, all daemons run.
-    pub fn fresh(&mut self) -> Result<()> {
+    /// Erases all ticket state, heals the network, restarts all daemons and waits until they
+    /// respond.
+    pub fn reset_and_start(&mut self) -> Result<()> {
         for daemon in &mut self.daemons {
             *daemon = None;
         }
-        std::thread::sleep(STRAGGLERS);
-        self.net.all(|rule| *rule = self.options.rule.clone());
-        for n in 0..NAMES.len() {
+        std::thread::sleep(SHIM_EXIT_DELAY);
+        self.net.update_all_rules(|rule| *rule = self.options.link_rule.clone());
+        for n in 0..MEMBER_NAMES.len() {
             self.machines[n].power_on()?;
-            let what = || RigError::system("booth's state");
-            let state = self.state(n);
+            let context = || RigError::io("resetting booth's state");
+            let state = self.state_dir(n);
             let _ = fs::remove_dir_all(&state);
-            fs::create_dir(&state).map_err(what())?;
-            open_to_all(&state).map_err(what())?;
-            let log = self.events_path(n);
-            fs::write(&log, "").map_err(what())?;
-            fs::set_permissions(&log, fs::Permissions::from_mode(0o666)).map_err(what())?;
+            fs::create_dir(&state).map_err(context())?;
+            make_world_writable(&state).map_err(context())?;
+            let log = self.write_log_path(n);
+            fs::write(&log, "").map_err(context())?;
+            fs::set_permissions(&log, fs::Permissions::from_mode(0o666)).map_err(context())?;
         }
         for member in [2, 0, 1] {
             self.start_daemon(member)?;
         }
-        let answers = || (0..3).all(|m| self.request(m, Op::List, "").is_ok()).then_some(());
-        let late = || RigError::Late {
-            what: "booth answers".to_owned(),
-            within: crate::limits::FORM,
-            logs: self.tails(),
+        let all_respond =
+            || (0..3).all(|m| self.request(m, BoothCommand::List, "").is_ok()).then_some(());
+        let timeout_error = || RigError::TimedOut {
+            condition: "booth answers".to_owned(),
+            timeout: crate::limits::CLUSTER_FORMATION_TIMEOUT,
+            log_tails: self.log_tails(),
         };
-        until(crate::limits::FORM, answers).ok_or_else(late)?;
-        // A fresh daemon waits so long for the others' word on its tickets.
+        poll_until(crate::limits::CLUSTER_FORMATION_TIMEOUT, all_respond)
+            .ok_or_else(timeout_error)?;
+        // A new daemon waits for `timeout` to learn the ticket state from its peers.
         std::thread::sleep(self.options.timeout + Duration::from_millis(500));
         Ok(())
     }
 
-    /// Starts a member's daemon.
     pub fn start_daemon(&mut self, member: usize) -> Result<()> {
-        let name = NAMES[member];
-        let mut command = Command::new(DAEMON);
+        let name = MEMBER_NAMES[member];
+        let mut command = Command::new(BOOTHD_PATH);
         command.args(["daemon", "-S", "-c"]).arg(self.path(name).join("booth.conf"));
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}:{path}", self.path("bin").display()));
         let mut preload = self.path("nlfix.so").into_os_string();
-        for (variable, value) in &self.environments[member] {
+        for (variable, value) in &self.daemon_envs[member] {
             if variable == "LD_PRELOAD" {
                 preload.push(":");
                 preload.push(value);
@@ -175,169 +176,186 @@ impl Booth {
             }
         }
         command.env("LD_PRELOAD", preload).env("HA_LOGFACILITY", "none");
-        command.env("BTH_MODE", "fake").env("BTH_LOG", self.events_path(member));
-        command.env("BTH_STATE", self.state(member));
+        command.env("BTH_MODE", "fake").env("BTH_LOG", self.write_log_path(member));
+        command.env("BTH_STATE", self.state_dir(member));
         let log = self.path(&format!("{name}.log"));
-        self.daemons[member] = Some(self.machines[member].start("boothd", command, &log)?);
+        self.daemons[member] = Some(self.machines[member].start_process("boothd", command, &log)?);
         Ok(())
     }
 
-    /// Environment that a member's daemon is started with from now on.
+    /// Takes effect at the daemon's next start.
     pub fn set_environment(&mut self, member: usize, environment: Vec<(String, OsString)>) {
-        self.environments[member] = environment;
+        self.daemon_envs[member] = environment;
     }
 
-    /// Every write of a ticket's state at a site takes this much longer.
-    pub fn stall_writes(&self, site: usize, by: Duration) -> Result<()> {
-        let stall = self.state(site).join("STALL");
-        fs::write(stall, by.as_millis().to_string()).map_err(RigError::system("stalling writes"))
+    /// Makes every `crm_ticket` write at `site` take `delay` longer.
+    pub fn stall_writes(&self, site: usize, delay: Duration) -> Result<()> {
+        let stall = self.state_dir(site).join("STALL");
+        fs::write(stall, delay.as_millis().to_string()).map_err(RigError::io("stalling writes"))
     }
 
-    /// Every write of a ticket's state at a site fails, or does so no more.
+    /// Makes every `crm_ticket` write at `site` fail, until called with `false`.
     pub fn fail_writes(&self, site: usize, fail: bool) -> Result<()> {
-        let file = self.state(site).join("FAIL");
-        let done = if fail { fs::write(file, "") } else { fs::remove_file(file) };
-        done.map_err(RigError::system("making writes fail"))
+        let file = self.state_dir(site).join("FAIL");
+        let result = if fail { fs::write(file, "") } else { fs::remove_file(file) };
+        result.map_err(RigError::io("making writes fail"))
     }
 
-    /// A site's ticket state is lost, as if it had never been written.
-    pub fn forget(&self, site: usize, ticket: &str) {
-        let _ = fs::remove_file(self.state(site).join(ticket));
+    pub fn delete_ticket_state(&self, site: usize, ticket: &str) {
+        let _ = fs::remove_file(self.state_dir(site).join(ticket));
     }
 
-    /// The daemon's process.
-    pub fn daemon(&self, member: usize) -> Result<&Proc> {
-        self.daemons[member].as_ref().ok_or_else(|| RigError::Off(NAMES[member].to_owned()))
+    pub fn daemon(&self, member: usize) -> Result<&ChildProcess> {
+        self.daemons[member]
+            .as_ref()
+            .ok_or_else(|| RigError::MachineOff(MEMBER_NAMES[member].to_owned()))
     }
 
-    /// Members whose daemon has ended by itself.
-    pub fn dead(&mut self) -> Vec<&'static str> {
-        let mut dead = Vec::new();
-        for (daemon, name) in self.daemons.iter_mut().zip(NAMES) {
-            if daemon.as_mut().is_some_and(|d| d.ended().is_some()) {
-                dead.push(name);
+    /// Daemons that the test killed or powered off are not included.
+    pub fn exited_daemons(&mut self) -> Vec<&'static str> {
+        let mut exited = Vec::new();
+        for (daemon, name) in self.daemons.iter_mut().zip(MEMBER_NAMES) {
+            if daemon.as_mut().is_some_and(|d| d.exit_status().is_some()) {
+                exited.push(name);
             }
         }
-        dead
+        exited
     }
 
-    /// SIGKILL to a member's daemon.
+    /// Dropping the process handle sends SIGKILL.
     pub fn kill_daemon(&mut self, member: usize) {
         self.daemons[member] = None;
     }
 
-    /// Freezes a member's daemon, or lets it go on.
+    /// Sends SIGSTOP if `frozen`, and SIGCONT otherwise.
     pub fn freeze_daemon(&self, member: usize, frozen: bool) -> Result<()> {
         let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
         self.daemon(member)?.signal(signal)
     }
 
-    /// Everything of a member ends at once, and nothing leaves or reaches it any more.
+    /// Isolates the member first, so that its dying processes cannot send anything.
     pub fn power_off(&mut self, member: usize) {
         self.net.isolate(member);
         self.machines[member].power_off();
         self.daemons[member] = None;
     }
 
-    // ---- asking -------------------------------------------------------------------------------
+    // ---- client requests ----------------------------------------------------------------------
 
-    /// One request of the client's protocol, to its end.
-    pub fn request(&self, member: usize, op: Op, ticket: &str) -> Result<Answer> {
-        client::request(self.net.space(member), (Net::address(member), PORT), op, ticket)
+    /// Blocks until the final response.
+    pub fn request(&self, member: usize, op: BoothCommand, ticket: &str) -> Result<BoothResponse> {
+        client::request(
+            self.net.namespace(member),
+            (VirtualNetwork::address(member), PORT),
+            op,
+            ticket,
+        )
     }
 
-    /// The beginning of a request: who drops it has gone before the answer.
-    pub fn begin(&self, member: usize, op: Op, ticket: &str) -> Result<Asked> {
-        Asked::new(self.net.space(member), (Net::address(member), PORT), op, ticket)
+    /// Does not wait for a response. Dropping the result simulates a client that disconnects early.
+    pub fn send_request(
+        &self,
+        member: usize,
+        op: BoothCommand,
+        ticket: &str,
+    ) -> Result<PendingRequest> {
+        PendingRequest::send(
+            self.net.namespace(member),
+            (VirtualNetwork::address(member), PORT),
+            op,
+            ticket,
+        )
     }
 
-    /// Grants a ticket to a site; done when the site has written it.
-    pub fn grant(&self, site: usize, ticket: &str) -> Result<Mono> {
-        let mut writes = self.watch(site);
-        let answer = self.request(site, Op::Grant, ticket)?;
-        let within = self.options.expire + Duration::from_mins(1);
-        let found = until(within, || {
-            let of_it = |e: &Event| e.granted && e.ticket == ticket;
-            writes.new_ones().into_iter().find(of_it).map(|e| e.ended)
+    /// Waits until the site has written the grant, and returns the time of that write.
+    pub fn grant(&self, site: usize, ticket: &str) -> Result<MonoTime> {
+        let mut writes = self.watch_writes(site);
+        let response = self.request(site, BoothCommand::Grant, ticket)?;
+        let timeout = self.options.expire + Duration::from_mins(1);
+        let granted_at = poll_until(timeout, || {
+            let is_grant = |e: &TicketWrite| e.is_grant && e.ticket == ticket;
+            writes.poll_writes().into_iter().find(is_grant).map(|e| e.finished_at)
         });
-        let what = format!("booth grants {ticket} to {}, answered {answer:?}", NAMES[site]);
-        found.ok_or_else(|| RigError::Late { what, within, logs: self.tails() })
+        let context =
+            format!("booth grants {ticket} to {}, answered {response:?}", MEMBER_NAMES[site]);
+        granted_at.ok_or_else(|| RigError::TimedOut {
+            condition: context,
+            timeout,
+            log_tails: self.log_tails(),
+        })
     }
 
-    /// What booth says of its tickets, as text.
-    pub fn list(&self, member: usize) -> String {
-        self.request(member, Op::List, "").map(|a| a.text).unwrap_or_default()
+    /// Returns booth's own text, or an empty string if the request fails.
+    pub fn list_tickets(&self, member: usize) -> String {
+        self.request(member, BoothCommand::List, "").map(|a| a.ticket_list).unwrap_or_default()
     }
 
-    /// Whether a member says that the site holds the ticket.
-    pub fn says_held(&self, member: usize, ticket: &str, site: usize) -> bool {
+    pub fn reports_holder(&self, member: usize, ticket: &str, site: usize) -> bool {
         let (ticket, leader) =
-            (format!("ticket: {ticket},"), format!("leader: {}", Net::address(site)));
-        self.list(member).lines().any(|l| l.starts_with(&ticket) && l.contains(&leader))
+            (format!("ticket: {ticket},"), format!("leader: {}", VirtualNetwork::address(site)));
+        self.list_tickets(member).lines().any(|l| l.starts_with(&ticket) && l.contains(&leader))
     }
 
-    // ---- what happened ------------------------------------------------------------------------
+    // ---- ticket writes ------------------------------------------------------------------------
 
-    fn state(&self, site: usize) -> PathBuf {
-        self.path(&format!("state-{}", NAMES[site]))
+    fn state_dir(&self, site: usize) -> PathBuf {
+        self.path(&format!("state-{}", MEMBER_NAMES[site]))
     }
 
-    fn events_path(&self, member: usize) -> PathBuf {
-        self.path(&format!("{}.events", NAMES[member]))
+    fn write_log_path(&self, member: usize) -> PathBuf {
+        self.path(&format!("{}.events", MEMBER_NAMES[member]))
     }
 
-    /// All writes at a site that succeeded, in order, since it was made fresh.
-    pub fn events(&self, site: usize) -> Vec<Event> {
-        let text = fs::read_to_string(self.events_path(site)).unwrap_or_default();
-        text.lines().filter_map(event).collect()
+    /// The successful writes since the last `reset_and_start`, oldest first.
+    pub fn ticket_writes(&self, site: usize) -> Vec<TicketWrite> {
+        let text = fs::read_to_string(self.write_log_path(site)).unwrap_or_default();
+        text.lines().filter_map(parse_write).collect()
     }
 
-    /// Writes at a site from now on.
-    pub fn watch(&self, site: usize) -> Writes {
-        Writes(Lines::from_now(self.events_path(site)))
+    /// Skips the writes that happened before this call.
+    pub fn watch_writes(&self, site: usize) -> WriteWatcher {
+        WriteWatcher(LineFollower::from_end(self.write_log_path(site)))
     }
 
-    /// Times in which each site had a ticket written as granted, up to `to`.
-    pub fn held(&self, ticket: &str, to: Mono) -> [Vec<Life>; 2] {
-        [0, 1].map(|site| held(&self.events(site), ticket, to))
+    /// One list per site. An interval that is still open ends at `to`.
+    pub fn granted_intervals(&self, ticket: &str, to: MonoTime) -> [Vec<WitnessRun>; 2] {
+        [0, 1].map(|site| granted_intervals(&self.ticket_writes(site), ticket, to))
     }
 
-    /// How long both sites had a ticket written as granted, up to `to`.
-    pub fn overlap(&self, ticket: &str, to: Mono) -> Duration {
-        let [one, two] = self.held(ticket, to);
-        both(&one, &two)
+    /// The total time up to `to` during which both sites had the ticket marked as granted.
+    pub fn overlap(&self, ticket: &str, to: MonoTime) -> Duration {
+        let [site_a, site_b] = self.granted_intervals(ticket, to);
+        total_overlap(&site_a, &site_b)
     }
 }
 
-/// Compiles the preload for booth's programs.
-fn mend(preload: &Path) -> Result<()> {
-    compile(include_str!("../../booth/nlfix.c"), preload, &["-shared", "-fPIC"])
+fn compile_netlink_fix(preload: &Path) -> Result<()> {
+    compile_c(include_str!("../../booth/nlfix.c"), preload, &["-shared", "-fPIC"])
 }
 
-/// The real booth as the reader of a file; it starts nothing.
+/// Checks configuration files with the real `booth status`, without starting a daemon.
 #[derive(Debug)]
-pub struct Judge(TempDir);
+pub struct ConfigValidator(TempDir);
 
-impl Judge {
-    /// Makes it ready.
+impl ConfigValidator {
     pub fn new() -> Result<Self> {
-        let dir = directory("booth-")?;
-        mend(&dir.path().join("nlfix.so"))?;
+        let dir = create_temp_dir("booth-")?;
+        compile_netlink_fix(&dir.path().join("nlfix.so"))?;
         Ok(Self(dir))
     }
 
-    /// What booth has against a file; nothing if it would start with it.
-    pub fn refusal(&self, file: &Path) -> Result<Option<String>> {
+    /// Returns booth's error output, or `None` if booth accepts the file.
+    pub fn rejection_reason(&self, file: &Path) -> Result<Option<String>> {
         let mut status = Command::new("booth");
         status.args(["status", "-c"]).arg(file).env("HA_LOGFACILITY", "none");
         status.env("LD_PRELOAD", self.0.path().join("nlfix.so"));
-        let out = status.output().map_err(RigError::system("booth status"))?;
-        // 0: a daemon runs with it, 7: none does.
-        let taken = matches!(out.status.code(), Some(0 | 7));
-        Ok((!taken).then(|| String::from_utf8_lossy(&out.stderr).into_owned()))
+        let output = status.output().map_err(RigError::io("booth status"))?;
+        // A valid file gives exit code 0 if its daemon is running, and 7 if not.
+        let is_accepted = matches!(output.status.code(), Some(0 | 7));
+        Ok((!is_accepted).then(|| String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 }
 
-fn open_to_all(dir: &Path) -> std::io::Result<()> {
+fn make_world_writable(dir: &Path) -> std::io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o777))
 }

@@ -1,71 +1,72 @@
-//! Writes of a ticket's state, as the stand-in of `crm_ticket` stamps them.
+//! Parses the log in which the `crm_ticket` shim timestamps each write of a ticket's state.
 
 use std::time::Duration;
 
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-use crate::clock::Mono;
-use crate::files::Lines;
-use crate::witness::Life;
+use crate::clock::MonoTime;
+use crate::files::LineFollower;
+use crate::witness::WitnessRun;
 
-/// One write of the ticket's state at a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// The stand-in was started.
-    pub began: Mono,
-    /// The state was written.
-    pub ended: Mono,
-    /// Granted; else revoked.
-    pub granted: bool,
-    /// Which ticket.
+pub struct TicketWrite {
+    /// The time at which the shim process started.
+    pub started_at: MonoTime,
+    pub finished_at: MonoTime,
+    /// `false` for a revoke.
+    pub is_grant: bool,
     pub ticket: String,
 }
 
-/// Writes at a site as they come.
+/// Follows the shim's log at one site.
 #[derive(Clone, Debug)]
-pub struct Writes(pub(super) Lines);
+pub struct WriteWatcher(pub(super) LineFollower);
 
-impl Writes {
-    /// Those since the last look.
-    pub fn new_ones(&mut self) -> Vec<Event> {
-        self.0.next_lines().iter().filter_map(|l| event(l)).collect()
+impl WriteWatcher {
+    /// Returns the successful writes since the previous call.
+    pub fn poll_writes(&mut self) -> Vec<TicketWrite> {
+        self.0.read_new_lines().iter().filter_map(|l| parse_write(l)).collect()
     }
 
-    /// Waits for the first grant.
-    pub fn first_grant(&mut self, within: Duration) -> Option<Event> {
-        until(within, || self.new_ones().into_iter().find(|e| e.granted))
+    /// Accepts a grant of any ticket. Returns `None` on timeout.
+    pub fn wait_for_grant(&mut self, timeout: Duration) -> Option<TicketWrite> {
+        poll_until(timeout, || self.poll_writes().into_iter().find(|e| e.is_grant))
     }
 }
 
-/// Times in which a ticket was written as granted.
-pub(super) fn held(events: &[Event], ticket: &str, to: Mono) -> Vec<Life> {
-    let mut found = Vec::new();
+/// An interval that is still open ends at `to`.
+pub(super) fn granted_intervals(
+    writes: &[TicketWrite],
+    ticket: &str,
+    to: MonoTime,
+) -> Vec<WitnessRun> {
+    let mut intervals = Vec::new();
     let mut since = None;
-    for e in events.iter().filter(|e| e.ticket == ticket) {
-        match (e.granted, since) {
-            (true, None) => since = Some(e.ended),
+    for e in writes.iter().filter(|e| e.ticket == ticket) {
+        match (e.is_grant, since) {
+            (true, None) => since = Some(e.finished_at),
             (false, Some(from)) => {
-                found.push(Life { from, to: e.ended });
+                intervals.push(WitnessRun { started_at: from, ended_at: e.finished_at });
                 since = None;
             }
             _ => {}
         }
     }
-    found.extend(since.map(|from| Life { from, to }));
-    found
+    intervals.extend(since.map(|from| WitnessRun { started_at: from, ended_at: to }));
+    intervals
 }
 
-/// `BEGAN ENDED g|r TICKET OWNER EXPIRES TERM CODE`.
-pub(super) fn event(line: &str) -> Option<Event> {
-    let words: Vec<&str> = line.split(' ').collect();
-    let granted = match (words.get(2)?, words.get(7)?) {
+/// The format is `BEGAN ENDED g|r TICKET OWNER EXPIRES TERM CODE`. A failed write gives `None`.
+pub(super) fn parse_write(line: &str) -> Option<TicketWrite> {
+    let fields: Vec<&str> = line.split(' ').collect();
+    let is_grant = match (fields.get(2)?, fields.get(7)?) {
         (&"g", &"0") => true,
         (&"r", &"0") => false,
         _ => return None,
     };
-    let moment = |n: usize| words.get(n)?.parse().ok().map(Mono);
-    let ticket = (*words.get(3)?).to_owned();
-    Some(Event { began: moment(0)?, ended: moment(1)?, granted, ticket })
+    let timestamp = |n: usize| fields.get(n)?.parse().ok().map(MonoTime);
+    let ticket = (*fields.get(3)?).to_owned();
+    Some(TicketWrite { started_at: timestamp(0)?, finished_at: timestamp(1)?, is_grant, ticket })
 }
 
 #[cfg(test)]
@@ -73,20 +74,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_read_and_failed_ones_do_not_count() {
-        let e = event("5 7 g t1 a 99 3 0").unwrap();
-        assert_eq!((e.began, e.ended, e.granted, &*e.ticket), (Mono(5), Mono(7), true, "t1"));
-        assert_eq!(event("5 7 r t1 a 99 3 1"), None);
-        assert_eq!(event("5 7 q t1 a 99 3 0"), None);
-        assert_eq!(event("5 7 g t1"), None);
+    fn parse_write_skips_failed_and_malformed_lines() {
+        let e = parse_write("5 7 g t1 a 99 3 0").unwrap();
+        assert_eq!(
+            (e.started_at, e.finished_at, e.is_grant, &*e.ticket),
+            (MonoTime(5), MonoTime(7), true, "t1")
+        );
+        assert_eq!(parse_write("5 7 r t1 a 99 3 1"), None);
+        assert_eq!(parse_write("5 7 q t1 a 99 3 0"), None);
+        assert_eq!(parse_write("5 7 g t1"), None);
     }
 
     #[test]
-    fn a_ticket_is_held_from_its_first_grant_to_its_revoke_or_to_the_end() {
+    fn granted_interval_spans_first_grant_to_revoke_or_end() {
         let lines = "1 2 g t1 - - - 0\n3 4 g t1 - - - 0\n5 6 r t1 - - - 0\n8 9 g t1 - - - 0";
-        let events: Vec<Event> = lines.lines().filter_map(event).collect();
-        let life = |from, to| Life { from: Mono(from), to: Mono(to) };
-        assert_eq!(held(&events, "t1", Mono(20)), [life(2, 6), life(9, 20)]);
-        assert_eq!(held(&events, "t2", Mono(20)), []);
+        let writes: Vec<TicketWrite> = lines.lines().filter_map(parse_write).collect();
+        let interval = |from, to| WitnessRun { started_at: MonoTime(from), ended_at: MonoTime(to) };
+        assert_eq!(
+            granted_intervals(&writes, "t1", MonoTime(20)),
+            [interval(2, 6), interval(9, 20)]
+        );
+        assert_eq!(granted_intervals(&writes, "t2", MonoTime(20)), []);
     }
 }

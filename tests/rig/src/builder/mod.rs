@@ -1,8 +1,8 @@
 //! Builds a cluster for a test: its configuration files, its identities and its daemons' commands.
 //!
 //! A fixture describes the members and tickets, and chooses a [`Placement`]. It then calls
-//! [`ClusterBuilder::provision`], and runs each member's [`ClusterBuilder::command`] where it
-//! likes. The daemons found the cluster when they meet.
+//! [`ClusterBuilder::provision`], and runs each member's [`ClusterBuilder::daemon_command`] where
+//! it likes. The daemons found the cluster when they meet.
 //!
 //! In any value, `{site}` stands for the file's site, and `{dir}` for the cluster's directory.
 
@@ -12,18 +12,18 @@ mod render;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 
-pub use provision::{loopback_addresses, secret};
-use render::{line, table};
+pub use provision::{free_loopback_addresses, write_secret_key};
+use render::{toml_line, toml_table};
 
 /// The UDP port on which members listen by default.
 pub const PORT: u16 = 9930;
 
 /// The address of a member on machine `n` of the rig's network.
 pub fn machine_address(n: usize) -> SocketAddrV4 {
-    SocketAddrV4::new(crate::net::Net::address(n), PORT)
+    SocketAddrV4::new(crate::net::VirtualNetwork::address(n), PORT)
 }
 
-/// Where the daemons run. This decides their paths and listen addresses.
+/// Determines the daemons' paths and listen addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
     /// Side by side on this host, without root.
@@ -32,32 +32,27 @@ pub enum Placement {
     Machines,
 }
 
-/// What a member is made of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberKind {
-    /// A site of one machine.
-    Single,
-    /// A site of Tierce's own nodes.
-    Nodes(Vec<Node>),
+    SingleMachine,
+    /// A site whose nodes run Tierce's own cluster manager.
+    NativeCluster(Vec<Node>),
     /// A site of Pacemaker's nodes. The agent of the first one acts for the site.
     Pacemaker(Vec<Node>),
-    /// An arbitrator.
     Arbitrator,
 }
 
 /// One of several machines of a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its name, which is unique in the cluster.
+    /// Unique across all sites of the cluster.
     pub name: String,
-    /// Its number in the site's ring, from 1.
+    /// The node ID in the site's ring, counted from 1.
     pub id: usize,
-    /// Its address in that ring.
-    pub address: SocketAddrV4,
-    /// Its votes in that ring.
+    pub ring_address: SocketAddrV4,
     pub votes: u32,
-    /// The BMC through which other sites fence it.
-    pub bmc: Option<SocketAddrV4>,
+    /// The BMC through which other sites fence this node.
+    pub bmc_address: Option<SocketAddrV4>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,46 +62,49 @@ struct Member {
     addresses: Vec<SocketAddrV4>,
 }
 
-/// A ticket and its resources.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Ticket {
-    keys: String,
-    resources: String,
+    policy_toml: String,
+    resources_toml: String,
 }
 
 impl Ticket {
     /// A ticket with the default policy.
     pub fn new(name: &str) -> Self {
-        Self { keys: line("name", name), resources: String::new() }
+        Self { policy_toml: toml_line("name", name), resources_toml: String::new() }
     }
 
-    /// A ticket that fails over by itself, however often.
+    /// Fails over automatically, with no limit on the rate of moves.
     pub fn automatic(name: &str) -> Self {
         Self::new(name).set("mode", "auto").set("one-move-per", "0s").accept_uncontained()
     }
 
     /// Accepts all uncontained resources, because a test cannot reset its machine.
     pub fn accept_uncontained(mut self) -> Self {
-        self.keys += &line("accept-uncontained", vec!["*"]);
+        self.policy_toml += &toml_line("accept-uncontained", vec!["*"]);
         self
     }
 
-    /// Adds a key of its policy.
+    /// Adds a key to the `[[ticket]]` table.
     pub fn set(mut self, key: &str, value: &str) -> Self {
-        self.keys += &line(key, value);
+        self.policy_toml += &toml_line(key, value);
         self
     }
 
     /// Adds a resource, which is monitored every second.
     pub fn resource(mut self, id: &str, agent: &str, params: &[(&str, &str)]) -> Self {
-        self.resources.extend(["[[ticket.resource]]\n", &line("id", id), &line("agent", agent)]);
-        self.resources.extend([line("params", table(params)), line("monitor-interval", "1s")]);
+        self.resources_toml.extend([
+            "[[ticket.resource]]\n",
+            &toml_line("id", id),
+            &toml_line("agent", agent),
+        ]);
+        self.resources_toml
+            .extend([toml_line("params", toml_table(params)), toml_line("monitor-interval", "1s")]);
         self
     }
 }
 
-/// The description of a cluster.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct ClusterBuilder {
@@ -117,9 +115,9 @@ pub struct ClusterBuilder {
     authority_sites: &'static [&'static str],
     quorum_arbitrator: Option<&'static str>,
     /// Top-level lines that all sites share.
-    keys: String,
+    top_level_toml: String,
     /// The tables that follow the members.
-    tables: String,
+    trailing_toml: String,
 }
 
 impl ClusterBuilder {
@@ -128,7 +126,7 @@ impl ClusterBuilder {
         Self { tenant: tenant.to_owned(), ..Self::default() }.set("profile", profile)
     }
 
-    /// Keeps all files in `dir`, with one folder for each member and each node.
+    /// Keeps all files in `dir`, with one subdirectory for each member and each node.
     pub fn placement(self, placement: Placement, dir: &Path) -> Self {
         Self { placement: Some(placement), dir: dir.to_owned(), ..self }
     }
@@ -142,13 +140,14 @@ impl ClusterBuilder {
 
     /// Adds one member per address: the single machines paris and rome, then the arbitrator zurich.
     pub fn standard_members(self, addresses: &[SocketAddrV4]) -> Self {
-        let kinds = [MemberKind::Single, MemberKind::Single, MemberKind::Arbitrator];
-        let members = crate::tierce::NAMES.into_iter().zip(kinds).zip(addresses);
-        members.fold(self, |all, ((name, kind), address)| all.member(name, kind, &[*address]))
+        let kinds = [MemberKind::SingleMachine, MemberKind::SingleMachine, MemberKind::Arbitrator];
+        let members = crate::tierce::MEMBER_NAMES.into_iter().zip(kinds).zip(addresses);
+        members
+            .fold(self, |builder, ((name, kind), address)| builder.member(name, kind, &[*address]))
     }
 
     /// Gives these sites the certificate authority.
-    pub fn authority_at(self, authority_sites: &'static [&'static str]) -> Self {
+    pub fn authority_sites(self, authority_sites: &'static [&'static str]) -> Self {
         Self { authority_sites, ..self }
     }
 
@@ -166,7 +165,7 @@ impl ClusterBuilder {
 
     /// Overrides lease times of the profile, such as `("promise", "3s")`.
     pub fn timing(self, times: &[(&str, &str)]) -> Self {
-        if times.is_empty() { self } else { self.set("timing", table(times)) }
+        if times.is_empty() { self } else { self.set("timing", toml_table(times)) }
     }
 
     /// Takes resource agents from `{dir}/ocf`, instead of the system's.
@@ -176,18 +175,17 @@ impl ClusterBuilder {
 
     /// Adds a top-level key that has no method here.
     pub fn set(mut self, key: &str, value: impl Into<toml::Value>) -> Self {
-        self.keys += &line(key, value);
+        self.top_level_toml += &toml_line(key, value);
         self
     }
 
-    /// Adds a ticket.
     pub fn ticket(self, ticket: &Ticket) -> Self {
-        self.append(&ticket.to_string())
+        self.append_toml(&ticket.to_string())
     }
 
-    /// Appends tables in TOML. One such as `[ticket.dns]` belongs to the last ticket.
-    pub fn append(mut self, tables: &str) -> Self {
-        self.tables += tables;
+    /// A subtable such as `[ticket.dns]` attaches to the ticket that was added last.
+    pub fn append_toml(mut self, tables: &str) -> Self {
+        self.trailing_toml += tables;
         self
     }
 }

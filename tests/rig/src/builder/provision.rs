@@ -1,4 +1,4 @@
-//! Puts a cluster on disk, in the directory of its placement.
+//! Writes a cluster's configuration, certificates and keys to disk.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -17,16 +17,17 @@ impl ClusterBuilder {
     /// `NODE/agent.toml` for a node.
     pub fn provision(&self, programs: &Programs) -> Result<()> {
         self.enroll(programs)?;
-        let what = || RigError::system("writing a cluster's files");
+        let context = || RigError::io("writing a cluster's files");
         for member in &self.members {
-            if member.kind == MemberKind::Single {
+            if member.kind == MemberKind::SingleMachine {
                 let file = self.dir.join(&member.name).with_extension("toml");
-                fs::write(file, self.render(&member.name)).map_err(what())?;
+                fs::write(file, self.render(&member.name)).map_err(context())?;
             }
             for node in member.nodes() {
-                let folder = self.dir.join(&node.name);
-                fs::create_dir_all(&folder).map_err(what())?;
-                fs::write(folder.join("agent.toml"), self.render(&node.name)).map_err(what())?;
+                let node_dir = self.dir.join(&node.name);
+                fs::create_dir_all(&node_dir).map_err(context())?;
+                fs::write(node_dir.join("agent.toml"), self.render(&node.name))
+                    .map_err(context())?;
             }
         }
         Ok(())
@@ -36,10 +37,13 @@ impl ClusterBuilder {
     pub fn enroll(&self, programs: &Programs) -> Result<()> {
         self.issue_identities()?;
         for member in self.members.iter().filter(|m| m.kind == MemberKind::Arbitrator) {
-            let data = self.dir.join(&member.name);
+            let data_dir = self.dir.join(&member.name);
             let mut add = Command::new(programs.path("tierce-arbitrator")?);
-            add.args(["tenant", "add", &self.tenant, "--member-dir"]).arg(data.join("pki"));
-            crate::proc::checked(format!("{add:?}"), add.arg("--data").arg(data).output())?;
+            add.args(["tenant", "add", &self.tenant, "--member-dir"]).arg(data_dir.join("pki"));
+            crate::proc::require_success(
+                format!("{add:?}"),
+                add.arg("--data").arg(data_dir).output(),
+            )?;
         }
         Ok(())
     }
@@ -55,22 +59,22 @@ impl ClusterBuilder {
             for (Member { name, kind, .. }, key_byte) in self.members.iter().zip(7..) {
                 let is_site = *kind != MemberKind::Arbitrator;
                 let role = if is_site { Role::Site } else { Role::Arbitrator };
-                ca.issue_to(role, &Name::new(name)?, &self.dir.join(name).join("pki"))?;
-                if let MemberKind::Nodes(_) = kind {
-                    secret(&self.dir.join(format!("{name}.key")), [key_byte; 32])?;
+                ca.issue_to_dir(role, &Name::new(name)?, &self.dir.join(name).join("pki"))?;
+                if let MemberKind::NativeCluster(_) = kind {
+                    write_secret_key(&self.dir.join(format!("{name}.key")), [key_byte; 32])?;
                 }
             }
             Ok(())
         };
-        issue().map_err(io::Error::other).map_err(RigError::system("issuing identities"))
+        issue().map_err(io::Error::other).map_err(RigError::io("issuing identities"))
     }
 
     /// The command that runs an arbitrator, or the agent of a single machine.
-    pub fn command(&self, programs: &Programs, name: &str) -> Result<Command> {
-        let (member, home) = (self.member_of(name), self.dir.join(name));
+    pub fn daemon_command(&self, programs: &Programs, name: &str) -> Result<Command> {
+        let (member, member_dir) = (self.member_for_machine(name), self.dir.join(name));
         if member.kind != MemberKind::Arbitrator {
             let mut agent = Command::new(programs.path("tierce-agent")?);
-            agent.args(["run", "--config"]).arg(home.with_extension("toml"));
+            agent.args(["run", "--config"]).arg(member_dir.with_extension("toml"));
             return Ok(agent);
         }
         let mut arbitrator = Command::new(programs.path("tierce-arbitrator")?);
@@ -79,20 +83,20 @@ impl ClusterBuilder {
             listen.set_ip(Ipv4Addr::UNSPECIFIED);
             arbitrator.env("RUNTIME_DIRECTORY", "/run/tierce");
         }
-        arbitrator.args(["run", "--listen", &listen.to_string(), "--data"]).arg(home);
+        arbitrator.args(["run", "--listen", &listen.to_string(), "--data"]).arg(member_dir);
         arbitrator.args(nix::unistd::geteuid().is_root().then_some("--user=root"));
         Ok(arbitrator)
     }
 }
 
 /// `count` loopback addresses with distinct UDP ports that are free at this moment.
-pub fn loopback_addresses(count: usize) -> io::Result<Vec<SocketAddrV4>> {
+pub fn free_loopback_addresses(count: usize) -> io::Result<Vec<SocketAddrV4>> {
     let sockets: io::Result<Vec<_>> = (0..count).map(|_| UdpSocket::bind("0.0.0.0:0")).collect();
     let address = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
     sockets?.iter().map(|socket| Ok(address(socket.local_addr()?.port()))).collect()
 }
 
-/// Writes a key to a new file that only its owner can read.
-pub fn secret(path: &Path, bytes: [u8; 32]) -> io::Result<()> {
+/// Creates the file with mode 0600, and fails if it exists.
+pub fn write_secret_key(path: &Path, bytes: [u8; 32]) -> io::Result<()> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(&bytes)
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::build::Programs;
 use crate::error::{Result, RigError};
+use crate::programs::Programs;
 
-/// What `/init` does before the caller's script.
-const INIT: &str = "#!/bin/busybox sh
+/// The start of `/init`. Module loading and the caller's script follow it.
+const INIT_PREAMBLE: &str = "#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /tmp /run /var/lib /var/log /sbin /usr/bin /usr/sbin
 /bin/busybox --install -s /bin
 export PATH=/usr/local/bin:/bin
@@ -16,7 +16,7 @@ mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 mkdir /dev/shm; ln -s /run /var/run; ifconfig lo up
 ";
 
-/// Debian's kernel, as `tests/guest.sh` leaves it.
+/// Debian's kernel, as unpacked by `tests/guest.sh`.
 #[derive(Clone, Debug)]
 pub struct Kernel {
     dir: PathBuf,
@@ -24,37 +24,36 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Finds it in the target folder. The first call downloads it.
+    /// Downloads the kernel on first use, and caches it in the target directory.
     pub fn fetch() -> Result<Self> {
-        let dir = Programs::folder()?.dir.with_file_name("peers").join("guest");
+        let dir = Programs::locate()?.dir.with_file_name("peers").join("guest");
         let script = include_str!("../../../guest.sh");
-        output(Command::new("bash").args(["-c", script, "tests/guest.sh"]).arg(&dir))?;
-        let version = String::from_utf8_lossy(&read(&dir.join("version"))?).trim().to_owned();
+        capture_stdout(Command::new("bash").args(["-c", script, "tests/guest.sh"]).arg(&dir))?;
+        let version = String::from_utf8_lossy(&read_file(&dir.join("version"))?).trim().to_owned();
         Ok(Self { dir, version })
     }
 
-    /// The bzImage, as `kexec` wants it.
-    pub fn packed(&self) -> PathBuf {
+    /// `kexec` needs this compressed form.
+    pub fn bzimage_path(&self) -> PathBuf {
         self.dir.join("vmlinuz")
     }
 
-    /// The folder that `tests/guest.sh` has filled.
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// The ELF file, which QEMU enters directly.
-    pub(super) fn unpacked(&self) -> PathBuf {
+    pub(super) fn vmlinux_path(&self) -> PathBuf {
         self.dir.join("vmlinux")
     }
 
-    /// The files of these modules and of all that they need, in the order of loading.
-    fn modules(&self, names: &[String]) -> Result<Vec<PathBuf>> {
+    /// Returns the files of these modules and their dependencies, in load order.
+    fn resolve_modules(&self, names: &[String]) -> Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for name in names {
             let mut modprobe = Command::new("/sbin/modprobe");
             modprobe.args(["-C", "/dev/null", "-S", &self.version, "-D", name, "-d"]);
-            for line in output(modprobe.arg(&self.dir))?.lines() {
+            for line in capture_stdout(modprobe.arg(&self.dir))?.lines() {
                 let file = line.strip_prefix("insmod ").map(|file| PathBuf::from(file.trim()));
                 files.extend(file.filter(|file| !files.contains(file)));
             }
@@ -72,7 +71,6 @@ pub struct Image {
 }
 
 impl Image {
-    /// Only busybox.
     pub fn new() -> Self {
         Self::default()
     }
@@ -99,38 +97,41 @@ impl Image {
     }
 
     /// Writes an uncompressed initramfs. Its `/init` loads the modules and then runs `script`.
-    pub fn write(&self, script: &str, to: &Path) -> Result<()> {
+    pub fn write_initramfs(&self, script: &str, destination: &Path) -> Result<()> {
         let kernel = Kernel::fetch()?;
         let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
         let mut files = BTreeMap::new();
-        files.insert("/bin/busybox".to_owned(), read(&kernel.dir.join("busybox"))?);
+        files.insert("/bin/busybox".to_owned(), read_file(&kernel.dir.join("busybox"))?);
         files.insert("/etc/passwd".to_owned(), b"root:x:0:0::/:/bin/sh\n".to_vec());
         for program in &self.programs {
-            output(Command::new("strip").arg("-o").arg(to).arg(program))?;
-            files.insert(format!("/usr/local/bin/{}", name(program)), read(to)?);
-            // It fails for a static program.
-            let linked = output(Command::new("ldd").arg(program)).unwrap_or_default();
+            capture_stdout(Command::new("strip").arg("-o").arg(destination).arg(program))?;
+            files.insert(format!("/usr/local/bin/{}", name(program)), read_file(destination)?);
+            // `ldd` fails for a static executable, which needs no libraries.
+            let linked = capture_stdout(Command::new("ldd").arg(program)).unwrap_or_default();
             for library in linked.split_whitespace().filter(|word| word.starts_with('/')) {
-                files.insert(library.to_owned(), read(Path::new(library))?);
+                files.insert(library.to_owned(), read_file(Path::new(library))?);
             }
         }
-        let mut init = vec![INIT.to_owned()];
-        for module in kernel.modules(&self.modules)? {
-            // A module with type information makes the kernel parse all of its own, which is slow.
-            output(Command::new("objcopy").args(["-R", ".BTF"]).arg(&module).arg(to))?;
+        let mut init = vec![INIT_PREAMBLE.to_owned()];
+        for module in kernel.resolve_modules(&self.modules)? {
+            // A module with BTF data makes the kernel parse all of its own BTF, which is slow.
+            capture_stdout(
+                Command::new("objcopy").args(["-R", ".BTF"]).arg(&module).arg(destination),
+            )?;
             let path = format!("/lib/modules/{}", name(&module));
             init.push(format!("insmod {path}"));
-            files.insert(path, read(to)?);
+            files.insert(path, read_file(destination)?);
         }
         init.push(script.to_owned());
         files.insert("/init".to_owned(), init.join("\n").into_bytes());
         files.extend(self.files.clone());
-        std::fs::write(to, cpio(&files)).map_err(RigError::system("writing an initramfs"))
+        std::fs::write(destination, build_cpio_archive(&files))
+            .map_err(RigError::io("writing an initramfs"))
     }
 }
 
-/// An archive in the format "newc", with the folders that the files need.
-fn cpio(files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
+/// Uses the "newc" format, and adds an entry for each parent directory.
+fn build_cpio_archive(files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
     let mut archive = Vec::new();
     let mut add = |path: &str, mode: usize, content: &[u8]| {
         let name = path.trim_start_matches('/');
@@ -143,9 +144,10 @@ fn cpio(files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
             archive.resize(archive.len().next_multiple_of(4), 0);
         }
     };
-    let above = files.keys().flat_map(|path| path.match_indices('/').map(|(at, _)| &path[..at]));
-    for folder in above.filter(|folder| !folder.is_empty()).collect::<BTreeSet<_>>() {
-        add(folder, 0o040_755, &[]);
+    let parents =
+        files.keys().flat_map(|path| path.match_indices('/').map(|(index, _)| &path[..index]));
+    for dir in parents.filter(|dir| !dir.is_empty()).collect::<BTreeSet<_>>() {
+        add(dir, 0o040_755, &[]);
     }
     for (path, content) in files {
         add(path, 0o100_755, content);
@@ -154,12 +156,13 @@ fn cpio(files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
     archive
 }
 
-fn read(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(RigError::system(format!("reading {}", path.display())))
+fn read_file(path: &Path) -> Result<Vec<u8>> {
+    std::fs::read(path).map_err(RigError::io(format!("reading {}", path.display())))
 }
 
-/// The standard output of a command that must succeed.
-fn output(command: &mut Command) -> Result<String> {
-    let what = command.get_program().display().to_string();
-    Ok(String::from_utf8_lossy(&crate::proc::checked(what, command.output())?.stdout).into_owned())
+/// Fails if the command exits unsuccessfully.
+fn capture_stdout(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    Ok(String::from_utf8_lossy(&crate::proc::require_success(program, command.output())?.stdout)
+        .into_owned())
 }

@@ -2,12 +2,12 @@
 //!
 //! Namespaces share the host's kernel, so they have no watchdog, no panic and no reset. A guest has
 //! all three. It runs Debian's kernel and busybox from memory, with KVM where that works and
-//! emulated otherwise. `tests/guest.sh` fetches both into the target folder on first use.
+//! emulated otherwise. `tests/guest.sh` fetches both into the target directory on first use.
 //!
-//! A [`Plan`] describes a guest, and [`Plan::boot`] starts it. A reset ends the [`Guest`]; booting
-//! the same plan again is its next boot. An emulated boot costs seconds of CPU time. So a test with
-//! guests has `guest` in its name, and most are ignored: `tests/run guests` runs them all.
-//! `TIERCE_CONSOLES=1` shows their consoles meanwhile.
+//! A [`GuestBuilder`] describes a guest, and [`GuestBuilder::boot`] starts it. A reset ends the
+//! [`Guest`]; booting the same plan again is its next boot. An emulated boot costs seconds of CPU
+//! time. So a test with guests has `guest` in its name, and most are ignored: `tests/run guests`
+//! runs them all. `TIERCE_CONSOLES=1` shows their consoles meanwhile.
 
 mod image;
 mod running;
@@ -18,33 +18,31 @@ use std::process::Command;
 use std::sync::Arc;
 
 pub use image::{Image, Kernel};
-pub use running::{End, Guest, How, SHELL};
+pub use running::{ExitCause, Guest, GuestExit, SERIAL_SHELL_SCRIPT};
 
 use crate::error::Result;
 use crate::net::Namespace;
 
-/// The emulator.
-const QEMU: &str = "/usr/bin/qemu-system-x86_64";
-/// The bridge of a [`Lan`].
-const BRIDGE: &str = "guests";
+const QEMU_PATH: &str = "/usr/bin/qemu-system-x86_64";
+const BRIDGE_NAME: &str = "guests";
 
-/// Some cloud machines offer `/dev/kvm` without the processor's help. A stock kernel hangs there.
+/// Some cloud machines offer `/dev/kvm` without hardware virtualization. A stock kernel hangs
+/// there.
 fn has_virtualization() -> bool {
-    let processor = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    processor.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"))
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    cpuinfo.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"))
 }
 
-/// Tells a kernel the rate of the time stamp counter, which it shares with the host. A kernel that
-/// measures the rate on a busy host can be far off, and then so is its clock.
-fn counter_rate() -> Option<String> {
-    let processor = std::fs::read_to_string("/proc/cpuinfo").ok()?;
-    let bogomips = processor.lines().find(|line| line.starts_with("bogomips"))?;
+/// Passes the host's TSC frequency to the guest. Calibration on a busy host can be far off, and
+/// would make the guest's clock drift.
+fn tsc_frequency_argument() -> Option<String> {
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").ok()?;
+    let bogomips = cpuinfo.lines().find(|line| line.starts_with("bogomips"))?;
     let twice_mhz: f64 = bogomips.rsplit(' ').next()?.parse().ok()?;
     Some(format!("tsc_early_khz={:.0}", twice_mhz * 500.0))
 }
 
-/// Arguments for every kernel of a guest. They leave out what costs an emulator time, and they turn
-/// a panic into a reset.
+/// Disables kernel features that are slow under emulation, and turns a panic into a reset.
 pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off rodata=off \
     cryptomgr.notests no_timer_check tsc=reliable init_on_alloc=0 audit=0 lsm=capability \
     ipv6.disable=1 8250.nr_uarts=2 iomem=relaxed nox2apic \
@@ -52,16 +50,22 @@ pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off
     init_blk_tracer,init_kprobe_trace,ftrace_check_for_weak_functions,cubictcp_register,\
     load_system_certificate_list,crypto_kdf108_init,slab_sysfs_init,i8042_init";
 
-/// A command for [`Guest::send`] that hangs the kernel. It makes the local APIC hold back every
-/// interrupt but the NMI. Half a second passes first, so that the console can still be written.
-pub const HANG: &str = "sleep 0.5; devmem 0xfee00080 32 0xf0";
+/// A command for [`Guest::run_detached`] that hangs the kernel. It makes the local APIC hold back
+/// every interrupt but the NMI. Half a second passes first, so that the console can still be
+/// written.
+pub const HANG_KERNEL_COMMAND: &str = "sleep 0.5; devmem 0xfee00080 32 0xf0";
 
-/// Whether this machine can run guests. Says so when not, as [`tierce_tests::skip::may_run`] does.
+/// Checks for QEMU and the image tools, and reports a skipped test if one is missing.
 pub fn may_run() -> bool {
-    tierce_tests::skip::may_run(&[QEMU, "/usr/bin/apt-get", "/usr/bin/strip", "/sbin/depmod"])
+    tierce_tests::skip::has_root_and_programs(&[
+        QEMU_PATH,
+        "/usr/bin/apt-get",
+        "/usr/bin/strip",
+        "/sbin/depmod",
+    ])
 }
 
-/// What answers at `/dev/watchdog`.
+/// The driver behind the guest's `/dev/watchdog`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watchdog {
     /// An emulated Intel 6300ESB. It resets a guest whose kernel hangs, too.
@@ -73,66 +77,79 @@ pub enum Watchdog {
 /// A network of guests and their host: a bridge in a namespace of its own.
 #[derive(Clone, Debug)]
 pub struct Lan {
-    space: Arc<Namespace>,
+    namespace: Arc<Namespace>,
 }
 
 impl Lan {
-    /// The host's address, inside [`Lan::space`].
-    pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+    /// The host's address, inside [`Lan::namespace`].
+    pub const HOST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 
-    /// A network without guests.
     pub fn new() -> Result<Self> {
-        let space = Namespace::new()?;
+        let namespace = Namespace::new()?;
         // A bridge would otherwise change its address whenever a guest comes or goes.
-        space.ip(&["link", "add", BRIDGE, "address", "52:54:00:00:00:fe", "type", "bridge"])?;
-        space.ip(&["address", "add", &format!("{}/24", Self::HOST), "dev", BRIDGE])?;
-        space.ip(&["link", "set", BRIDGE, "up"])?;
-        Ok(Self { space: Arc::new(space) })
+        namespace.run_ip(&[
+            "link",
+            "add",
+            BRIDGE_NAME,
+            "address",
+            "52:54:00:00:00:fe",
+            "type",
+            "bridge",
+        ])?;
+        namespace.run_ip(&[
+            "address",
+            "add",
+            &format!("{}/24", Self::HOST_ADDRESS),
+            "dev",
+            BRIDGE_NAME,
+        ])?;
+        namespace.run_ip(&["link", "set", BRIDGE_NAME, "up"])?;
+        Ok(Self { namespace: Arc::new(namespace) })
     }
 
-    /// The address of the guest with this number, from 1 to 253.
-    pub fn address(number: u8) -> Ipv4Addr {
+    /// `number` must be between 1 and 253.
+    pub fn guest_address(number: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, number)
     }
 
-    /// Where the host's sockets and programs must be to reach the guests.
-    pub fn space(&self) -> &Arc<Namespace> {
-        &self.space
+    /// Sockets and programs on the host must be in this namespace to reach the guests.
+    pub fn namespace(&self) -> &Arc<Namespace> {
+        &self.namespace
     }
 
-    /// The host's end of a guest's cable. It outlives a boot.
-    fn plug(&self, number: u8) -> Result<String> {
+    /// Returns the name of the guest's TAP device, which is reused across boots.
+    fn ensure_tap(&self, number: u8) -> Result<String> {
         let tap = format!("guest{number}");
-        if self.space.ip(&["link", "show", &tap]).is_err() {
-            self.space.ip(&["tuntap", "add", &tap, "mode", "tap"])?;
-            self.space.ip(&["link", "set", &tap, "master", BRIDGE, "up"])?;
+        if self.namespace.run_ip(&["link", "show", &tap]).is_err() {
+            self.namespace.run_ip(&["tuntap", "add", &tap, "mode", "tap"])?;
+            self.namespace.run_ip(&["link", "set", &tap, "master", BRIDGE_NAME, "up"])?;
         }
         Ok(tap)
     }
 }
 
-/// What a guest is made of.
+/// Can be booted repeatedly, to simulate reboots of one machine.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    name: String,
+pub struct GuestBuilder {
+    hostname: String,
     image: Image,
     initramfs: Option<PathBuf>,
     memory_mib: u32,
-    arguments: Vec<String>,
+    kernel_args: Vec<String>,
     disks: Vec<PathBuf>,
     watchdog: Option<Watchdog>,
     network: Option<(Lan, u8)>,
 }
 
-impl Plan {
+impl GuestBuilder {
     /// A guest with this host name, one processor, 256 MiB, and the programs of `image`.
     pub fn new(name: &str, image: Image) -> Self {
         Self {
-            name: name.to_owned(),
+            hostname: name.to_owned(),
             image,
             initramfs: None,
             memory_mib: 256,
-            arguments: counter_rate().into_iter().collect(),
+            kernel_args: tsc_frequency_argument().into_iter().collect(),
             disks: Vec::new(),
             watchdog: None,
             network: None,
@@ -140,24 +157,23 @@ impl Plan {
     }
 
     /// Boots this initramfs in place of the image. It must load its modules and set its address.
-    /// [`Plan::boot`] then waits for no shell: see [`Guest::wait_for_shell`].
+    /// [`GuestBuilder::boot`] then waits for no shell: see [`Guest::wait_for_shell`].
     #[must_use]
     pub fn initramfs(mut self, path: &Path) -> Self {
         self.initramfs = Some(path.to_owned());
         self
     }
 
-    /// Sets the memory. It must hold the image twice, beside 100 MiB for the kernel.
+    /// The memory must hold the image twice, plus 100 MiB for the kernel.
     #[must_use]
     pub fn memory_mib(mut self, mib: u32) -> Self {
         self.memory_mib = mib;
         self
     }
 
-    /// Adds to the kernel's command line.
     #[must_use]
-    pub fn argument(mut self, argument: &str) -> Self {
-        self.arguments.push(argument.to_owned());
+    pub fn kernel_arg(mut self, argument: &str) -> Self {
+        self.kernel_args.push(argument.to_owned());
         self
     }
 
@@ -181,7 +197,7 @@ impl Plan {
         self
     }
 
-    /// Adds `eth0`, with [`Lan::address`] of `number`.
+    /// Adds `eth0`, with [`Lan::guest_address`] of `number`.
     #[must_use]
     pub fn network(mut self, lan: &Lan, number: u8) -> Self {
         self.image = self.image.module("virtio_pci").module("virtio_net");
@@ -192,40 +208,44 @@ impl Plan {
     /// Starts the guest, and returns when its shell answers.
     pub fn boot(&self) -> Result<Guest> {
         let kernel = Kernel::fetch()?;
-        let dir = crate::directory("guest")?;
-        let mut script = vec![format!("hostname {}", self.name)];
-        let mut qemu = Command::new(QEMU);
+        let dir = crate::create_temp_dir("guest")?;
+        let mut script = vec![format!("hostname {}", self.hostname)];
+        let mut qemu = Command::new(QEMU_PATH);
         if has_virtualization() {
             qemu.args(["-accel", "kvm"]);
         }
         qemu.args(["-accel", "tcg", "-cpu", "qemu64,+rdrand"])
             .args(["-machine", "pc,usb=off,smm=off,vmport=off", "-nodefaults", "-no-reboot"])
             .args(["-display", "none", "-m", &self.memory_mib.to_string()])
-            .args(["-append", &format!("{KERNEL_ARGUMENTS} {}", self.arguments.join(" "))])
+            .args(["-append", &format!("{KERNEL_ARGUMENTS} {}", self.kernel_args.join(" "))])
             .arg("-kernel")
-            .arg(kernel.unpacked());
+            .arg(kernel.vmlinux_path());
         for disk in &self.disks {
             let file = disk.display().to_string().replace(',', ",,");
-            let how = "format=raw,if=virtio,cache=none,file.locking=off,werror=report";
-            qemu.args(["-drive", &format!("file={file},{how}")]);
+            let options = "format=raw,if=virtio,cache=none,file.locking=off,werror=report";
+            qemu.args(["-drive", &format!("file={file},{options}")]);
         }
         if self.watchdog == Some(Watchdog::Hardware) {
             qemu.args(["-device", "i6300esb"]);
         }
         if let Some((lan, number)) = &self.network {
-            let tap = format!("tap,id=n,ifname={},script=no,downscript=no", lan.plug(*number)?);
-            let card = format!("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:00:00:{number:02x}");
-            qemu.args(["-netdev", &tap, "-device", &card]);
-            lan.space.place(&mut qemu)?;
-            script.push(format!("ifconfig eth0 {} netmask 255.255.255.0", Lan::address(*number)));
+            let tap =
+                format!("tap,id=n,ifname={},script=no,downscript=no", lan.ensure_tap(*number)?);
+            let nic = format!("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:00:00:{number:02x}");
+            qemu.args(["-netdev", &tap, "-device", &nic]);
+            lan.namespace.enter_on_spawn(&mut qemu)?;
+            script.push(format!(
+                "ifconfig eth0 {} netmask 255.255.255.0",
+                Lan::guest_address(*number)
+            ));
         }
         if let Some(initramfs) = &self.initramfs {
             qemu.arg("-initrd").arg(initramfs);
             return Guest::start(qemu, dir);
         }
-        script.push(SHELL.to_owned());
+        script.push(SERIAL_SHELL_SCRIPT.to_owned());
         let archive = dir.path().join("initramfs");
-        self.image.write(&script.join("\n"), &archive)?;
+        self.image.write_initramfs(&script.join("\n"), &archive)?;
         qemu.arg("-initrd").arg(archive);
         let guest = Guest::start(qemu, dir)?;
         guest.wait_for_shell().map(|()| guest)

@@ -1,4 +1,4 @@
-//! The way onto a machine of a lab that another process owns: a program with this terminal, there.
+//! Runs an interactive program on a lab machine that another process owns.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -9,21 +9,24 @@ use nix::sys::signal::{SigSet, Signal};
 
 use crate::error::{Result, RigError};
 
-/// Runs a program on the machine whose first process this is, to its end.
+/// Runs `command` to completion in the namespaces of the process `init_pid`.
 ///
-/// From here on the calling process's children are that machine's. Ctrl-C is the program's alone.
-pub fn enter(first: i32, mut command: Command) -> Result<ExitStatus> {
-    let space = |which: &str| {
-        File::open(format!("/proc/{first}/ns/{which}"))
-            .map_err(RigError::system("entering a machine"))
+/// All later children of the caller are created in that PID namespace. SIGINT and SIGQUIT stay
+/// blocked in the caller, so Ctrl-C only reaches the program.
+pub fn run_in_machine(init_pid: i32, mut command: Command) -> Result<ExitStatus> {
+    let open_namespace = |kind: &str| {
+        File::open(format!("/proc/{init_pid}/ns/{kind}"))
+            .map_err(RigError::io("entering a machine"))
     };
-    let (pids, net, mounts) = (space("pid")?, space("net")?, space("mnt")?);
-    setns(&pids, CloneFlags::CLONE_NEWPID).map_err(RigError::system("entering a machine"))?;
-    let mut keys = SigSet::empty();
-    keys.add(Signal::SIGINT);
-    keys.add(Signal::SIGQUIT);
-    keys.thread_block().map_err(RigError::system("blocking signals"))?;
-    // SAFETY: runs in the child between fork and exec; system calls on what is at hand.
+    let (pids, net, mounts) =
+        (open_namespace("pid")?, open_namespace("net")?, open_namespace("mnt")?);
+    setns(&pids, CloneFlags::CLONE_NEWPID).map_err(RigError::io("entering a machine"))?;
+    let mut terminal_signals = SigSet::empty();
+    terminal_signals.add(Signal::SIGINT);
+    terminal_signals.add(Signal::SIGQUIT);
+    terminal_signals.thread_block().map_err(RigError::io("blocking signals"))?;
+    // SAFETY: the closure runs between fork and exec, and only makes system calls on captured
+    // values.
     unsafe {
         command.pre_exec(move || {
             setns(&net, CloneFlags::CLONE_NEWNET)?;
@@ -31,6 +34,6 @@ pub fn enter(first: i32, mut command: Command) -> Result<ExitStatus> {
             Ok(SigSet::empty().thread_set_mask()?)
         });
     }
-    let what = format!("starting {}", command.get_program().display());
-    command.status().map_err(RigError::system(what))
+    let context = format!("starting {}", command.get_program().display());
+    command.status().map_err(RigError::io(context))
 }

@@ -1,10 +1,9 @@
-//! What can be broken in a lab, and how it is mended.
+//! Injects and repairs faults in a lab.
 //!
-//! A plain cable that is cut takes the carrier of both ends with it, as a pulled plug does; one
-//! with a switch in its middle dies silently. Power that goes takes a machine's processes, whatever
-//! it had told the kernel, and its cables. A machine that is frozen stays on the network: its
-//! kernel answers, its programs do not. They are stopped by SIGSTOP and not by the kernel's
-//! freezer, for what is frozen there cannot even be killed, and would outlive a lab whose owner is.
+//! Cutting a plain link drops the carrier at both ends. A switched link fails silently. A power-off
+//! removes the machine's processes, its addresses and firewall rules, and its links. A frozen
+//! machine stays on the network, where only its kernel responds. Freezing uses SIGSTOP, because
+//! processes in the kernel's freezer cannot be killed and would outlive a killed lab owner.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -13,212 +12,223 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use serde::{Deserialize, Serialize};
 
-use super::{Cable, Kind, Lab};
+use super::{Lab, LabNodeKind, LinkBackend};
 use crate::error::{Result, RigError};
 
-/// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
-    /// Nothing passes a cable any more.
+    /// Drops all traffic on the target links, or between two nodes.
     Cut,
-    /// It passes again; a program that was killed runs again.
+    /// Undoes a cut, or restarts the target program.
     Heal,
-    /// Time on the way, each way; the cable must have a switch.
+    /// One-way delay. Requires a switched link.
     Delay(Duration),
-    /// Share of packets lost; the cable must have a switch.
+    /// Probability of packet loss, from 0 to 1. Requires a switched link.
     Loss(f64),
-    /// All processes of a node, or one program of it, stand still.
+    /// Sends SIGSTOP to all processes of a node, or to one program.
     Freeze,
-    /// They go on.
     Thaw,
     /// SIGKILL to one program of a node.
     Kill,
-    /// Everything of a node ends at once.
     PowerOff,
-    /// It boots.
     PowerOn,
 }
 
-/// What is done to whom: `node`, `node:interface`, `node:program`, or `node:other` for what passes
-/// between two nodes, whatever way it takes (cut and heal only).
+/// A fault or repair. `target` is `node`, `node:interface`, `node:program` or `node:other`. The
+/// last form means all traffic between two nodes, on any route, and only supports cut and heal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
-    /// What.
     pub kind: FaultKind,
-    /// To whom.
     pub target: String,
 }
 
 impl Lab {
-    /// Does a fault, or mends one. Doing it twice changes nothing.
-    pub fn fault(&mut self, fault: &Fault) -> Result<()> {
+    /// Injects or repairs a fault. Applying it twice leaves the lab in the same state.
+    pub fn apply_fault(&mut self, fault: &Fault) -> Result<()> {
         let (node, part) = match fault.target.split_once(':') {
             Some((node, part)) => (node, Some(part)),
             None => (fault.target.as_str(), None),
         };
-        let number = self.number(node)?;
-        let other = part.and_then(|name| self.plan.number(name)).filter(|other| *other != number);
+        let index = self.node_index(node)?;
+        let other =
+            part.and_then(|name| self.plan.node_index(name)).filter(|other| *other != index);
         match (fault.kind, other) {
-            (FaultKind::Cut, Some(other)) => return self.apart(number, other, true),
-            (FaultKind::Heal, Some(other)) => return self.apart(number, other, false),
+            (FaultKind::Cut, Some(other)) => return self.set_partitioned(index, other, true),
+            (FaultKind::Heal, Some(other)) => return self.set_partitioned(index, other, false),
             _ => {}
         }
         match fault.kind {
-            FaultKind::Cut => self.cables_of(number, part)?.iter().try_for_each(|l| {
-                self.cut[*l] = true;
-                self.plug(*l)
+            FaultKind::Cut => self.select_links(index, part)?.iter().try_for_each(|l| {
+                self.is_link_cut[*l] = true;
+                self.sync_link_state(*l)
             }),
-            FaultKind::Heal if part.is_some_and(|part| self.has_program(number, part)) => {
-                self.restart(number, part.unwrap_or_default())
+            FaultKind::Heal if part.is_some_and(|part| self.has_program(index, part)) => {
+                self.restart_daemon(index, part.unwrap_or_default())
             }
-            FaultKind::Heal => self.cables_of(number, part)?.iter().try_for_each(|l| {
-                self.cut[*l] = false;
-                self.plug(*l)
+            FaultKind::Heal => self.select_links(index, part)?.iter().try_for_each(|l| {
+                self.is_link_cut[*l] = false;
+                self.sync_link_state(*l)
             }),
-            FaultKind::Delay(delay) => self.change(number, part, |rule| rule.delay = delay),
-            FaultKind::Loss(loss) => self.change(number, part, |rule| rule.loss = loss),
+            FaultKind::Delay(delay) => {
+                self.update_link_rules(index, part, |rule| rule.delay = delay)
+            }
+            FaultKind::Loss(loss) => self.update_link_rules(index, part, |rule| rule.loss = loss),
             FaultKind::Freeze | FaultKind::Thaw if part.is_some() => {
                 let frozen = fault.kind == FaultKind::Freeze;
                 let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
-                self.process(number, part)?.signal(signal)
+                self.daemon_mut(index, part)?.signal(signal)
             }
-            FaultKind::Freeze => self.freeze(number, true),
-            FaultKind::Thaw => self.freeze(number, false),
+            FaultKind::Freeze => self.set_frozen(index, true),
+            FaultKind::Thaw => self.set_frozen(index, false),
             FaultKind::Kill => {
-                self.process(number, part)?.kill();
+                self.daemon_mut(index, part)?.kill();
                 Ok(())
             }
-            FaultKind::PowerOff => self.power_off(number),
-            FaultKind::PowerOn => self.power_on(number),
+            FaultKind::PowerOff => self.power_off(index),
+            FaultKind::PowerOn => self.power_on(index),
         }
     }
 
-    /// Cuts two nodes from each other alone, or ends that.
-    fn apart(&mut self, a: usize, b: usize, cut: bool) -> Result<()> {
+    fn set_partitioned(&mut self, a: usize, b: usize, cut: bool) -> Result<()> {
         let pair = [a.min(b), a.max(b)];
         if cut {
-            self.apart.insert(pair)
+            self.partitioned_pairs.insert(pair)
         } else {
-            self.apart.remove(&pair)
+            self.partitioned_pairs.remove(&pair)
         };
-        pair.iter().try_for_each(|node| self.keep_apart(*node))
+        pair.iter().try_for_each(|node| self.apply_partition_rules(*node))
     }
 
-    /// Packets of those from whom a node is cut end where they arrive: the senders are not told.
-    fn keep_apart(&self, node: usize) -> Result<()> {
-        let others = self.apart.iter().filter(|pair| pair.contains(&node));
-        let others = others.map(|pair| pair[usize::from(pair[0] == node)]);
-        let ports = others.flat_map(|other| &self.plan.places[other].ports);
+    /// Packets from partitioned peers are dropped on arrival, so that the senders get no error.
+    fn apply_partition_rules(&self, node: usize) -> Result<()> {
+        let peers = self.partitioned_pairs.iter().filter(|pair| pair.contains(&node));
+        let peers = peers.map(|pair| pair[usize::from(pair[0] == node)]);
+        let ports = peers.flat_map(|other| &self.plan.nodes[other].interfaces);
         let sources: Vec<String> = ports.map(|port| port.address.ip.to_string()).collect();
-        let mut text = "table ip lab { }\ndelete table ip lab\n".to_owned();
+        let mut ruleset = "table ip lab { }\ndelete table ip lab\n".to_owned();
         if !sources.is_empty() {
             let _ = write!(
-                text,
+                ruleset,
                 "table ip lab {{\n  chain arrives {{\n    type filter hook prerouting priority \
                  -400\n    \
                  ip saddr {{ {} }} drop\n  }}\n}}\n",
                 sources.join(", ")
             );
         }
-        let file = self.path(&self.plan.places[node].name).join("apart");
-        std::fs::write(&file, text).map_err(RigError::system("cutting nodes apart"))?;
+        let file = self.path(&self.plan.nodes[node].name).join("apart");
+        std::fs::write(&file, ruleset).map_err(RigError::io("writing the partition rules"))?;
         let mut nft = Command::new("nft");
-        self.spaces[node].place(nft.arg("-f").arg(file))?;
-        let out = nft.output().map_err(RigError::system("nft (package nftables)"))?;
-        let said = String::from_utf8_lossy(&out.stderr).trim().to_owned();
-        let failed = || RigError::Program { what: "nft".to_owned(), code: out.status.code(), said };
+        self.namespaces[node].enter_on_spawn(nft.arg("-f").arg(file))?;
+        let out = nft.output().map_err(RigError::io("nft (package nftables)"))?;
+        let stderr = String::from_utf8_lossy(&out.stderr).trim().to_owned();
+        let failed = || RigError::ProgramFailed {
+            command: "nft".to_owned(),
+            exit_code: out.status.code(),
+            stderr,
+        };
         if out.status.success() { Ok(()) } else { Err(failed()) }
     }
 
-    /// The cables of a node, or the one at an interface.
-    fn cables_of(&self, node: usize, port: Option<&str>) -> Result<Vec<usize>> {
-        let ports = &self.plan.places[node].ports;
+    /// Returns the index of the link at `port`, or those of all the node's links for `None`.
+    fn select_links(&self, node: usize, port: Option<&str>) -> Result<Vec<usize>> {
+        let ports = &self.plan.nodes[node].interfaces;
         let wanted = ports.iter().filter(|p| port.is_none_or(|name| p.name == name));
-        let found: Vec<usize> = wanted.map(|p| p.link).collect();
+        let found: Vec<usize> = wanted.map(|p| p.link_index).collect();
         let names = || ports.iter().map(|p| p.name.as_str()).collect::<Vec<_>>().join(", ");
         match port {
             Some(what) if found.is_empty() => {
-                Err(RigError::NoSuch { what: what.to_owned(), there: names() })
+                Err(RigError::NotFound { name: what.to_owned(), available: names() })
             }
             _ => Ok(found),
         }
     }
 
-    /// Whether a cable should carry: nobody cut it, and both ends have power.
-    pub(super) fn whole(&self, link: usize) -> bool {
-        // While the lab is built, what is not there yet is no fault.
-        let on = |n: usize| self.nodes.get(n).is_none_or(|r| r.machine.is_on());
-        let ends = self.plan.links[link].ends();
-        !self.cut[link] && ends.iter().all(|(n, _)| self.plan.number(n).is_some_and(on))
+    /// A link is up unless it was cut or one of its ends is powered off.
+    pub(super) fn should_link_be_up(&self, link: usize) -> bool {
+        // While the lab is being built, a node that does not exist yet counts as powered on.
+        let is_on = |n: usize| self.nodes.get(n).is_none_or(|r| r.machine.is_on());
+        let ends = self.plan.links[link].split_endpoints();
+        !self.is_link_cut[link]
+            && ends.iter().all(|(n, _)| self.plan.node_index(n).is_some_and(is_on))
     }
 
-    /// Makes a cable what it should be.
-    fn plug(&self, link: usize) -> Result<()> {
-        let whole = self.whole(link);
-        if let (Cable::Switched(number), Some(relay)) = (self.cables[link], &self.relay) {
-            relay.change(number, |rule| rule.cut = !whole);
+    fn sync_link_state(&self, link: usize) -> Result<()> {
+        let is_up = self.should_link_be_up(link);
+        if let (LinkBackend::Switched(index), Some(relay)) = (self.link_backends[link], &self.relay)
+        {
+            relay.update_rule(index, |rule| rule.is_cut = !is_up);
             return Ok(());
         }
-        // The plug is pulled at the end that is no router: its neighbour sees the carrier go.
-        let ends = self.plan.links[link].ends().map(|(n, port)| (self.plan.number(n), port));
-        let router = |n: usize| self.plan.places[n].node.kind == Kind::Router;
-        let (Some(node), port) = ends[usize::from(ends[0].0.is_some_and(router))] else {
+        // Prefer to take down the end that is not a router, so that the router sees a loss of
+        // carrier.
+        let ends = self.plan.links[link]
+            .split_endpoints()
+            .map(|(n, port)| (self.plan.node_index(n), port));
+        let is_router = |n: usize| self.plan.nodes[n].config.kind == LabNodeKind::Router;
+        let (Some(node), port) = ends[usize::from(ends[0].0.is_some_and(is_router))] else {
             return Ok(());
         };
-        self.spaces[node].ip(&["link", "set", port, if whole { "up" } else { "down" }])?;
-        // The kernel forgets the ways over an interface that goes down.
-        if whole { self.address(node) } else { Ok(()) }
+        self.namespaces[node].run_ip(&["link", "set", port, if is_up { "up" } else { "down" }])?;
+        // The kernel drops the routes of an interface that goes down.
+        if is_up { self.configure_network(node) } else { Ok(()) }
     }
 
-    fn change(
+    fn update_link_rules(
         &self,
         node: usize,
         port: Option<&str>,
-        change: impl Fn(&mut crate::net::Rule),
+        update: impl Fn(&mut crate::net::LinkRule),
     ) -> Result<()> {
-        for link in self.cables_of(node, port)? {
-            let (Cable::Switched(number), Some(relay)) = (self.cables[link], &self.relay) else {
+        for link in self.select_links(node, port)? {
+            let (LinkBackend::Switched(index), Some(relay)) =
+                (self.link_backends[link], &self.relay)
+            else {
                 let what = self.plan.links[link].endpoints.join(" to ");
-                return Err(RigError::PlainCable(what));
+                return Err(RigError::UnswitchedLink(what));
             };
-            relay.change(number, &change);
+            relay.update_rule(index, &update);
         }
         Ok(())
     }
 
-    fn process(&mut self, node: usize, name: Option<&str>) -> Result<&mut crate::proc::Proc> {
+    fn daemon_mut(
+        &mut self,
+        node: usize,
+        name: Option<&str>,
+    ) -> Result<&mut crate::proc::ChildProcess> {
         let daemons = &mut self.nodes[node].daemons;
-        let there: Vec<String> = daemons.iter().map(|(n, _)| n.clone()).collect();
+        let available: Vec<String> = daemons.iter().map(|(n, _)| n.clone()).collect();
         let wanted = name.unwrap_or_default();
         let found = daemons.iter_mut().find(|(n, _)| n == wanted).map(|(_, p)| p);
         let what = if wanted.is_empty() { "a program without a name" } else { wanted };
-        let none = || RigError::NoSuch { what: what.to_owned(), there: there.join(", ") };
-        found.ok_or_else(none)
+        let not_found =
+            || RigError::NotFound { name: what.to_owned(), available: available.join(", ") };
+        found.ok_or_else(not_found)
     }
 
     fn has_program(&self, node: usize, name: &str) -> bool {
-        self.nodes[node].duties.programs.iter().any(|p| p.name == name)
+        self.nodes[node].startup.daemons.iter().any(|p| p.name == name)
     }
 
-    /// Starts one of the lab's own programs again, with what it is told after its start.
-    fn restart(&mut self, node: usize, name: &str) -> Result<()> {
-        let duties = self.nodes[node].duties.clone();
-        self.process(node, Some(name))?.kill();
-        for program in duties.programs.iter().filter(|p| p.name == name) {
+    /// Also reruns the node's post-start commands, which load FRR's configuration.
+    fn restart_daemon(&mut self, node: usize, name: &str) -> Result<()> {
+        let boot_steps = self.nodes[node].startup.clone();
+        self.daemon_mut(node, Some(name))?.kill();
+        for program in boot_steps.daemons.iter().filter(|p| p.name == name) {
             self.start_program(node, program)?;
         }
-        self.tell(node)
+        self.run_post_start_commands(node)
     }
 
-    fn freeze(&mut self, node: usize, frozen: bool) -> Result<()> {
+    fn set_frozen(&mut self, node: usize, frozen: bool) -> Result<()> {
         let running = &mut self.nodes[node];
         if !running.machine.is_on() {
-            return Err(RigError::Off(running.machine.name().to_owned()));
+            return Err(RigError::MachineOff(running.machine.name().to_owned()));
         }
-        running.frozen = frozen;
+        running.is_frozen = frozen;
         let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
-        // Twice: somebody may have been forking.
+        // The second pass catches children forked during the first.
         for (pid, _) in [(); 2].iter().flat_map(|()| running.machine.processes()) {
             let _ = kill(pid, signal);
         }
@@ -226,17 +236,17 @@ impl Lab {
     }
 
     fn power_off(&mut self, node: usize) -> Result<()> {
-        // Nothing may leave it any more, not even the end of a connection.
-        let links = self.cables_of(node, None)?;
-        let cut = self.cut.clone();
+        // Take the links down first, so that peers do not see the connections being closed.
+        let links = self.select_links(node, None)?;
+        let cut = self.is_link_cut.clone();
         for link in &links {
-            self.cut[*link] = true;
+            self.is_link_cut[*link] = true;
         }
-        let pulled = links.iter().try_for_each(|l| self.plug(*l));
-        self.cut = cut;
-        pulled?;
+        let unplugged = links.iter().try_for_each(|l| self.sync_link_state(*l));
+        self.is_link_cut = cut;
+        unplugged?;
         let running = &mut self.nodes[node];
-        running.frozen = false;
+        running.is_frozen = false;
         running.machine.power_off();
         running.daemons.clear();
         Ok(())
@@ -247,18 +257,19 @@ impl Lab {
             return Ok(());
         }
         self.nodes[node].machine.power_on()?;
-        // What the former life told this kernel, a real one would have forgotten.
-        self.spaces[node].ip(&["address", "flush", "dev", "lo", "scope", "global"])?;
-        for port in &self.plan.places[node].ports {
-            self.spaces[node].ip(&["address", "flush", "dev", &port.name])?;
+        // The network namespace survives a power-off, so clear the state that a real reboot would
+        // lose.
+        self.namespaces[node].run_ip(&["address", "flush", "dev", "lo", "scope", "global"])?;
+        for port in &self.plan.nodes[node].interfaces {
+            self.namespaces[node].run_ip(&["address", "flush", "dev", &port.name])?;
         }
-        let forget = "command -v nft >/dev/null || exit 0; nft flush ruleset";
-        self.nodes[node].machine.run(super::shell(forget))?;
-        if self.apart.iter().any(|pair| pair.contains(&node)) {
-            self.keep_apart(node)?;
+        let flush_rules = "command -v nft >/dev/null || exit 0; nft flush ruleset";
+        self.nodes[node].machine.run(super::shell_command(flush_rules))?;
+        if self.partitioned_pairs.iter().any(|pair| pair.contains(&node)) {
+            self.apply_partition_rules(node)?;
         }
-        self.cables_of(node, None)?.iter().try_for_each(|l| self.plug(*l))?;
-        self.address(node)?;
-        self.start_all(node)
+        self.select_links(node, None)?.iter().try_for_each(|l| self.sync_link_state(*l))?;
+        self.configure_network(node)?;
+        self.start_node_programs(node)
     }
 }

@@ -1,36 +1,23 @@
-//! A lab: a whole network of real machines, routers and name servers, made from one file.
+//! Builds a network of machines, routers and name servers from one topology file.
 //!
-//! What a switch-over costs is decided by routers, timers and caches that are not ours. So they are
-//! here as they are out there: real daemons, each on a machine of its own, joined by real cables. A
-//! person builds the lab by hand (`tierce lab up`), breaks it and looks; the benchmarks build the
-//! same and count packets.
+//! The downtime of a move depends on third-party routers, timers and caches, so the lab runs the
+//! real daemons, each on its own machine. Users explore it with `tierce lab up`, and the benchmarks
+//! count packets in the same setup.
 //!
-//! A cable is a pair of veth devices. Where the file wants a delay, a loss or a rate, the rig's
-//! switch stands in its middle; neither end sees then that the other is gone, which is how most
-//! links between sites die.
+//! A link is a veth pair. A link with delay, loss or a rate limit passes through the rig's switch
+//! instead. Neither end then loses carrier when it is cut, as with most failures between sites.
 //!
-//! | module | what it does |
-//! |---|---|
-//! | `topology` | the file: words, values, checks |
-//! | `plan` | addresses, numbers, ways |
-//! | `daemons` | what each node runs, and its files |
-//! | `fault` | what can be broken, and how it is mended |
-//! | `probe` | the client, and what its answers add up to |
-//! | `view` | how it all is |
-//! | `serve`, `enter` | a lab that others command over a socket, and the way onto its machines |
-//!
-//! Invariants: *nothing stays* (as the rig's), whatever ends the process that owns the lab; *what
-//! is missing is known beforehand*: packages and mistakes in the file are named before anything is
-//! made.
+//! Invariants: no process or namespace outlives the lab's owner, however that exits. Missing
+//! packages and errors in the file are reported before anything is created.
 
+mod control;
 mod daemons;
 mod enter;
 mod fault;
 mod plan;
 mod probe;
-mod serve;
+mod status;
 mod topology;
-mod view;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -42,333 +29,362 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-pub use enter::enter;
+pub use control::{LabClient, LabRequest, LabResponse, LabServer, RefusalKind, list_running_labs};
+pub use enter::run_in_machine;
 pub use fault::{Fault, FaultKind};
-pub use plan::{Address, LabPlace, Plan, Port};
-pub use probe::{Handover, Probe, Reply, handovers};
-pub use serve::{Answer, Ask, Client, No, Server, running};
-pub use topology::{BUILT_IN, Daemon, Kind, Link, Node, Service, ServiceStore, Topology};
-pub use view::{HandoverView, LinkView, NodeView, ServiceView, Status};
+pub use plan::{Ipv4Cidr, LabInterface, NetworkPlan, PlannedNode};
+pub use probe::{Handover, ProbeReply, ServiceProbe, find_handovers};
+pub use status::{HandoverView, LabStatus, LinkView, NodeView, ServiceView};
+pub use topology::{
+    DEFAULT_TOPOLOGY, DaemonKind, LabLinkConfig, LabNodeConfig, LabNodeKind, Service, ServiceStore,
+    Topology,
+};
 
-use crate::build::Programs;
-use crate::clock::Mono;
+use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
-use crate::files::{directory, sweep, tail};
-use crate::limits::{ANSWER, PAGE_EVERY, PROBE_EVERY, STARTS};
+use crate::files::{create_temp_dir, log_tail, remove_orphaned_dirs};
+use crate::limits::{
+    DAEMON_START_TIMEOUT, HTTP_PROBE_INTERVAL, RESPONSE_TIMEOUT, UDP_PROBE_INTERVAL,
+};
 use crate::machine::Machine;
-use crate::net::{Namespace, Relay};
-use crate::proc::Proc;
+use crate::net::{Namespace, SwitchedLinks};
+use crate::proc::ChildProcess;
+use crate::programs::Programs;
 use crate::witness::Witness;
-use daemons::{Duties, Program, Ready, Site};
+use daemons::{BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
 
-/// What the directories of labs are called.
-const WORD: &str = "lab-";
+const TEMP_DIR_LABEL: &str = "lab-";
 
-/// A machine and what runs on it.
 #[derive(Debug)]
-struct Running {
-    // Processes end before their machine.
-    daemons: Vec<(String, Proc)>,
-    frozen: bool,
+struct RunningNode {
+    // Declared first, so that the processes are dropped before their machine.
+    daemons: Vec<(String, ChildProcess)>,
+    is_frozen: bool,
     machine: Machine,
-    duties: Duties,
+    startup: BootSteps,
 }
 
-/// What carries a cable's packets.
 #[derive(Clone, Copy, Debug)]
-enum Cable {
+enum LinkBackend {
     Veth,
-    /// Number at the relay.
+    /// Holds the link's index in the relay.
     Switched(usize),
 }
 
-/// A running lab. Everything of it ends when it is dropped.
+/// Dropping the lab kills its processes, and removes its network and files.
 #[derive(Debug)]
 pub struct Lab {
-    // In the order in which things end: who asks, who answers, the network, the files.
-    probe: Option<Probe>,
-    nodes: Vec<Running>,
-    relay: Option<Relay>,
-    cables: Vec<Cable>,
-    /// By cable: cut on purpose.
-    cut: Vec<bool>,
-    /// Nodes that are cut from each other alone, the lower number first.
-    apart: BTreeSet<[usize; 2]>,
-    spaces: Vec<std::sync::Arc<Namespace>>,
-    plan: Plan,
+    // The fields are in drop order: the client, the nodes, the network, the files.
+    probe: Option<ServiceProbe>,
+    nodes: Vec<RunningNode>,
+    relay: Option<SwitchedLinks>,
+    link_backends: Vec<LinkBackend>,
+    /// Indexed by link. Set only by an injected cut.
+    is_link_cut: Vec<bool>,
+    /// Node indices, the lower one first. Both nodes can still reach all others.
+    partitioned_pairs: BTreeSet<[usize; 2]>,
+    namespaces: Vec<std::sync::Arc<Namespace>>,
+    plan: NetworkPlan,
     programs: Programs,
     dir: TempDir,
 }
 
 impl Lab {
-    /// Builds everything and waits until it is there. `say` hears of each step.
-    pub fn build(topology: &Topology, say: &mut dyn FnMut(&str)) -> Result<Self> {
-        let plan = Plan::of(topology);
-        daemons::all_installed(&plan)?;
-        let programs = Programs::folder()?;
-        sweep(WORD);
-        let dir = directory(WORD)?;
-        for place in &plan.places {
-            let folder = std::fs::create_dir(dir.path().join(&place.name));
-            folder.map_err(RigError::system("a node's folder"))?;
+    /// Returns once the daemons run and, if the lab has sites and a client, the service responds.
+    /// Calls `on_progress` before each phase.
+    pub fn build(topology: &Topology, on_progress: &mut dyn FnMut(&str)) -> Result<Self> {
+        let plan = NetworkPlan::from_topology(topology);
+        daemons::check_programs_installed(&plan)?;
+        let programs = Programs::locate()?;
+        remove_orphaned_dirs(TEMP_DIR_LABEL);
+        let dir = create_temp_dir(TEMP_DIR_LABEL)?;
+        for place in &plan.nodes {
+            let created = std::fs::create_dir(dir.path().join(&place.name));
+            created.map_err(RigError::io("creating a node's directory"))?;
         }
-        say("cables and addresses");
-        let spaces = plan.places.iter().map(|_| Namespace::new().map(Into::into));
-        let spaces = spaces.collect::<Result<Vec<std::sync::Arc<Namespace>>>>()?;
-        let (cables, relay) = lay(&plan, &spaces)?;
+        on_progress("cables and addresses");
+        let namespaces = plan.nodes.iter().map(|_| Namespace::new().map(Into::into));
+        let namespaces = namespaces.collect::<Result<Vec<std::sync::Arc<Namespace>>>>()?;
+        let (backends, relay) = create_links(&plan, &namespaces)?;
         let mut lab = Self {
             probe: None,
             nodes: Vec::new(),
             relay,
-            cut: vec![false; cables.len()],
-            apart: BTreeSet::new(),
-            cables,
-            spaces,
+            is_link_cut: vec![false; backends.len()],
+            partitioned_pairs: BTreeSet::new(),
+            link_backends: backends,
+            namespaces,
             plan,
             programs,
             dir,
         };
-        (0..lab.plan.places.len()).try_for_each(|node| lab.address(node))?;
-        daemons::certificates(&lab.plan, lab.dir.path(), &lab.programs)?;
-        say("machines and daemons");
-        for node in 0..lab.plan.places.len() {
-            lab.boot(node)?;
+        (0..lab.plan.nodes.len()).try_for_each(|node| lab.configure_network(node))?;
+        daemons::provision_cluster(&lab.plan, lab.dir.path(), &lab.programs)?;
+        on_progress("machines and daemons");
+        for node in 0..lab.plan.nodes.len() {
+            lab.boot_node(node)?;
         }
-        lab.ask_the_service()?;
-        if let Some(first) = lab.plan.of_kind(Kind::Site).next().map(|p| p.name.clone()) {
-            say("the cluster forms");
+        lab.start_udp_probe()?;
+        if let Some(first) =
+            lab.plan.nodes_of_kind(LabNodeKind::Site).next().map(|p| p.name.clone())
+        {
+            on_progress("the cluster forms");
             let machine = lab.machine(&first)?;
-            daemons::grant(&lab.plan, machine, &lab.programs)?;
+            daemons::grant_ticket(&lab.plan, machine, &lab.programs)?;
             let probe = lab.probe.as_ref();
-            until(ANSWER, || probe.is_none_or(|p| p.last().is_some()).then_some(()))
-                .ok_or_else(|| lab.late("the service answers", ANSWER, &first))?;
+            poll_until(RESPONSE_TIMEOUT, || {
+                probe.is_none_or(|p| p.last_reply().is_some()).then_some(())
+            })
+            .ok_or_else(|| lab.timeout_error("the service answers", RESPONSE_TIMEOUT, &first))?;
         }
         Ok(lab)
     }
 
-    // ---- places -------------------------------------------------------------------------------
+    // ---- accessors ----------------------------------------------------------------------------
 
-    /// Its plan: nodes, addresses, links.
-    pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &NetworkPlan {
         &self.plan
     }
 
-    /// A path in its directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Its directory.
     pub fn directory(&self) -> &Path {
         self.dir.path()
     }
 
-    fn number(&self, node: &str) -> Result<usize> {
-        let names = || self.plan.places.iter().map(|p| p.name.as_str()).collect::<Vec<_>>();
-        let none = || RigError::NoSuch { what: node.to_owned(), there: names().join(", ") };
-        self.plan.number(node).ok_or_else(none)
+    fn node_index(&self, node: &str) -> Result<usize> {
+        let names = || self.plan.nodes.iter().map(|p| p.name.as_str()).collect::<Vec<_>>();
+        let not_found =
+            || RigError::NotFound { name: node.to_owned(), available: names().join(", ") };
+        self.plan.node_index(node).ok_or_else(not_found)
     }
 
-    /// A node's place: addresses, neighbours.
-    pub fn place(&self, node: &str) -> Result<&LabPlace> {
-        Ok(&self.plan.places[self.number(node)?])
+    pub fn node_plan(&self, node: &str) -> Result<&PlannedNode> {
+        Ok(&self.plan.nodes[self.node_index(node)?])
     }
 
-    /// A node's machine.
     pub fn machine(&self, node: &str) -> Result<&Machine> {
-        Ok(&self.nodes[self.number(node)?].machine)
+        Ok(&self.nodes[self.node_index(node)?].machine)
     }
 
-    /// A node's network.
-    pub fn space(&self, node: &str) -> Result<&Namespace> {
-        Ok(&self.spaces[self.number(node)?])
+    pub fn namespace(&self, node: &str) -> Result<&Namespace> {
+        Ok(&self.namespaces[self.node_index(node)?])
     }
 
-    /// Where the service is asked.
-    pub fn service(&self) -> SocketAddrV4 {
+    pub fn service_address(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.plan.service.address, self.plan.service.port)
     }
 
-    /// The client that asks the service all the time.
-    pub fn probe(&self) -> Result<&Probe> {
-        self.probe.as_ref().ok_or_else(|| RigError::NoSuch {
-            what: "a client".to_owned(),
-            there: "a node of the kind client would ask the service".to_owned(),
+    /// The continuous UDP probe of the service. Fails if the topology has no client node.
+    pub fn probe(&self) -> Result<&ServiceProbe> {
+        self.probe.as_ref().ok_or_else(|| RigError::NotFound {
+            name: "client".to_owned(),
+            available: "none; add a node of kind client to probe the service".to_owned(),
         })
     }
 
-    fn late(&self, what: &str, within: Duration, node: &str) -> RigError {
-        let folder = std::fs::read_dir(self.path(node)).into_iter().flatten().flatten();
-        let logs = folder.map(|e| e.path()).filter(|p| p.extension().is_some_and(|x| x == "log"));
-        RigError::Late { what: what.to_owned(), within, logs: logs.map(|l| tail(&l)).collect() }
+    fn timeout_error(&self, condition: &str, timeout: Duration, node: &str) -> RigError {
+        let entries = std::fs::read_dir(self.path(node)).into_iter().flatten().flatten();
+        let logs = entries.map(|e| e.path()).filter(|p| p.extension().is_some_and(|x| x == "log"));
+        RigError::TimedOut {
+            condition: condition.to_owned(),
+            timeout,
+            log_tails: logs.map(|l| log_tail(&l)).collect(),
+        }
     }
 
     // ---- building -----------------------------------------------------------------------------
 
-    /// Addresses and ways of a node, in one go; the file stays for who wants to read it.
-    fn address(&self, node: usize) -> Result<()> {
-        let (place, space) = (&self.plan.places[node], &self.spaces[node]);
+    /// Applies addresses and routes with one `ip -batch` file, which is kept for inspection.
+    fn configure_network(&self, node: usize) -> Result<()> {
+        let (place, namespace) = (&self.plan.nodes[node], &self.namespaces[node]);
         let mut text = String::new();
-        for port in &place.ports {
+        for port in &place.interfaces {
             let _ = writeln!(text, "address replace {} dev {}", port.address, port.name);
         }
-        for (network, hop) in self.plan.routes(node) {
+        for (network, hop) in self.plan.static_routes(node) {
             let _ = writeln!(text, "route replace {network} via {hop}");
         }
         let file = self.path(&place.name).join("network");
-        let what = || RigError::system(format!("the network of {}", place.name));
-        std::fs::write(&file, text).map_err(what())?;
-        if place.node.kind == Kind::Router {
+        let context = || RigError::io(format!("configuring the network of {}", place.name));
+        std::fs::write(&file, text).map_err(context())?;
+        if place.config.kind == LabNodeKind::Router {
             let forward = || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1");
-            space.with(forward)?.map_err(what())?;
+            namespace.run_inside(forward)?.map_err(context())?;
         }
-        let done = space.ip(&["-force", "-batch", &file.display().to_string()]);
-        // An interface whose cable is cut has no ways; the others have got theirs all the same.
-        let excused = !place.ports.iter().all(|p| self.whole(p.link));
-        if excused { Ok(()) } else { done }
+        let result = namespace.run_ip(&["-force", "-batch", &file.display().to_string()]);
+        // Routes over a cut link fail, but `-force` has still applied all others.
+        let has_cut_link = !place.interfaces.iter().all(|p| self.should_link_be_up(p.link_index));
+        if has_cut_link { Ok(()) } else { result }
     }
 
-    /// A machine for the node, then everything that it runs.
-    fn boot(&mut self, node: usize) -> Result<()> {
-        let site =
-            Site { plan: &self.plan, number: node, lab: self.dir.path(), programs: &self.programs };
-        let duties = daemons::prepare(&site)?;
-        let tool = self.programs.tool()?;
-        let machine = Machine::new(&self.plan.places[node].name, &tool, &self.spaces[node])?;
-        self.nodes.push(Running { daemons: Vec::new(), frozen: false, machine, duties });
-        self.start_all(node)
+    /// Must be called in the order of node indices, because it appends to `nodes`.
+    fn boot_node(&mut self, node: usize) -> Result<()> {
+        let site = NodeContext {
+            plan: &self.plan,
+            node_index: node,
+            lab_dir: self.dir.path(),
+            programs: &self.programs,
+        };
+        let startup = daemons::configure_node(&site)?;
+        let tool = self.programs.rig_tool_path()?;
+        let machine = Machine::new(&self.plan.nodes[node].name, &tool, &self.namespaces[node])?;
+        self.nodes.push(RunningNode { daemons: Vec::new(), is_frozen: false, machine, startup });
+        self.start_node_programs(node)
     }
 
-    fn start_all(&mut self, node: usize) -> Result<()> {
-        let place = &self.plan.places[node];
+    fn start_node_programs(&mut self, node: usize) -> Result<()> {
+        let place = &self.plan.nodes[node];
         let machine = &self.nodes[node].machine;
-        machine.run(shell(&self.names()?))?;
-        machine.run(shell(self.nodes[node].duties.before))?;
-        for line in &place.node.exec {
-            machine.run(shell(line))?;
+        machine.run(shell_command(&self.prepare_resolver_mounts()?))?;
+        machine.run(shell_command(self.nodes[node].startup.setup_script))?;
+        for line in &place.config.exec {
+            machine.run(shell_command(line))?;
         }
-        for program in &self.nodes[node].duties.programs.clone() {
+        for program in &self.nodes[node].startup.daemons.clone() {
             self.start_program(node, program)?;
         }
-        self.tell(node)
+        self.run_post_start_commands(node)
     }
 
-    /// What a node's programs are told once they run.
-    fn tell(&self, node: usize) -> Result<()> {
+    fn run_post_start_commands(&self, node: usize) -> Result<()> {
         let running = &self.nodes[node];
-        for words in &running.duties.then {
-            let mut command = Command::new(&words[0]);
-            command.args(&words[1..]);
+        for args in &running.startup.post_start_commands {
+            let mut command = Command::new(&args[0]);
+            command.args(&args[1..]);
             running.machine.run(command)?;
         }
         Ok(())
     }
 
-    /// A command that gives a machine the lab's names.
-    fn names(&self) -> Result<String> {
-        let lines = self.plan.places.iter().map(|p| format!("{} {}\n", p.ip(), p.name));
+    /// Writes `hosts` and `resolv.conf`, and returns a shell command that bind-mounts them into
+    /// `/etc`.
+    fn prepare_resolver_mounts(&self) -> Result<String> {
+        let lines = self.plan.nodes.iter().map(|p| format!("{} {}\n", p.ip(), p.name));
         let hosts = lines.fold("127.0.0.1 localhost\n".to_owned(), |all, line| all + &line);
-        let resolver = self.plan.of_kind(Kind::Resolver).next().map(LabPlace::ip);
+        let resolver = self.plan.nodes_of_kind(LabNodeKind::Resolver).next().map(PlannedNode::ip);
         let resolver = resolver.map_or(String::new(), |ip| format!("nameserver {ip}\n"));
         let mut command = "true".to_owned();
         for (file, text) in [("hosts", hosts), ("resolv.conf", resolver)] {
             let path = self.path(file);
-            std::fs::write(&path, text).map_err(RigError::system("the lab's names"))?;
+            std::fs::write(&path, text).map_err(RigError::io("writing hosts and resolv.conf"))?;
             let _ = write!(command, " && mount --bind '{}' /etc/{file}", path.display());
         }
         Ok(command)
     }
 
-    fn start_program(&mut self, node: usize, program: &Program) -> Result<()> {
-        let mut command = Command::new(&program.words[0]);
-        command.args(&program.words[1..]).envs(program.env.iter().map(|(k, v)| (k, v)));
-        let name = self.plan.places[node].name.clone();
-        self.start(&name, program.name, command)?;
-        let Some(ready) = &program.ready else { return Ok(()) };
-        let space = &self.spaces[node];
+    fn start_program(&mut self, node: usize, program: &DaemonSpec) -> Result<()> {
+        let mut command = Command::new(&program.argv[0]);
+        command.args(&program.argv[1..]).envs(program.env.iter().map(|(k, v)| (k, v)));
+        let name = self.plan.nodes[node].name.clone();
+        self.spawn_on_node(&name, program.name, command)?;
+        let Some(ready) = &program.readiness_check else { return Ok(()) };
+        let namespace = &self.namespaces[node];
         let running = &mut self.nodes[node];
-        let there = until(STARTS, || {
-            let ended = running.daemons.last_mut().is_some_and(|(_, p)| p.ended().is_some());
+        let is_ready = poll_until(DAEMON_START_TIMEOUT, || {
+            let ended = running.daemons.last_mut().is_some_and(|(_, p)| p.exit_status().is_some());
             let up = match ready {
-                Ready::Socket(path) => {
-                    running.machine.file(path).is_some_and(|p| UnixStream::connect(p).is_ok())
+                ReadinessCheck::UnixSocket(path) => {
+                    running.machine.host_path(path).is_some_and(|p| UnixStream::connect(p).is_ok())
                 }
-                Ready::Port(at) => space.with(|| TcpStream::connect(at).is_ok()).is_ok_and(|up| up),
+                ReadinessCheck::TcpPort(address) => {
+                    namespace.run_inside(|| TcpStream::connect(address).is_ok()).is_ok_and(|up| up)
+                }
             };
             (up || ended).then_some(up)
         });
-        if there == Some(true) {
+        if is_ready == Some(true) {
             return Ok(());
         }
-        Err(self.late(&format!("{} starts on {name}", program.name), STARTS, &name))
+        Err(self.timeout_error(
+            &format!("{} starts on {name}", program.name),
+            DAEMON_START_TIMEOUT,
+            &name,
+        ))
     }
 
-    /// Starts a program on a node; it ends with the node's power. Its output goes to a log in the
-    /// node's folder.
-    pub fn start(&mut self, node: &str, name: &str, command: Command) -> Result<()> {
-        let (number, log) = (self.number(node)?, self.path(node).join(format!("{name}.log")));
-        let running = &mut self.nodes[number];
-        let process = running.machine.start(name, command, &log)?;
+    /// The program dies when the node loses power. Its output goes to `NODE/NAME.log`.
+    pub fn spawn_on_node(&mut self, node: &str, name: &str, command: Command) -> Result<()> {
+        let (index, log) = (self.node_index(node)?, self.path(node).join(format!("{name}.log")));
+        let running = &mut self.nodes[index];
+        let process = running.machine.start_process(name, command, &log)?;
         running.daemons.retain(|(other, _)| other != name);
         running.daemons.push((name.to_owned(), process));
         Ok(())
     }
 
-    /// Starts the service on a node that no agent cares for; it answers under this term.
-    pub fn answer(&mut self, node: &str, term: u64) -> Result<Witness> {
-        let witness = Witness::of(self.path(node).join("service"));
-        let mut command = Command::new(self.programs.tool()?);
-        command.arg0(crate::acts::WITNESS).arg("serve").env("TIERCE_TERM", term.to_string());
-        command.env("OCF_RESKEY_log", witness.log()).env("OCF_RESKEY_site", node);
-        command.env("OCF_RESKEY_answer", self.service().to_string());
-        self.start(node, "service", command)?;
-        until(ANSWER, || witness.runs().then_some(()))
-            .ok_or_else(|| self.late("the service starts", ANSWER, node))?;
+    /// Runs the service directly under `term`, for a node without an agent.
+    pub fn start_witness(&mut self, node: &str, term: u64) -> Result<Witness> {
+        let witness = Witness::new(self.path(node).join("service"));
+        let mut command = Command::new(self.programs.rig_tool_path()?);
+        command
+            .arg0(crate::multicall::WITNESS_PROGRAM_NAME)
+            .arg("serve")
+            .env("TIERCE_TERM", term.to_string());
+        command.env("OCF_RESKEY_log", witness.log_path()).env("OCF_RESKEY_site", node);
+        command.env("OCF_RESKEY_answer", self.service_address().to_string());
+        self.spawn_on_node(node, "service", command)?;
+        poll_until(RESPONSE_TIMEOUT, || witness.is_running().then_some(()))
+            .ok_or_else(|| self.timeout_error("the service starts", RESPONSE_TIMEOUT, node))?;
         Ok(witness)
     }
 
-    fn ask_the_service(&mut self) -> Result<()> {
-        if let Some(client) = self.plan.of_kind(Kind::Client).next() {
-            let space = self.space(&client.name)?;
-            self.probe = Some(Probe::start(space, self.service(), PROBE_EVERY)?);
+    fn start_udp_probe(&mut self) -> Result<()> {
+        if let Some(client) = self.plan.nodes_of_kind(LabNodeKind::Client).next() {
+            let namespace = self.namespace(&client.name)?;
+            self.probe = Some(ServiceProbe::start_udp(
+                namespace,
+                self.service_address(),
+                UDP_PROBE_INTERVAL,
+            )?);
         }
         Ok(())
     }
 
-    /// A browser at the client, which asks for the service's page all the time.
-    pub fn browse(&self) -> Result<Probe> {
-        let client = self.plan.of_kind(Kind::Client).next().map_or("a client", |c| &c.name);
-        Probe::pages(self.space(client)?, self.service(), PAGE_EVERY)
+    /// Polls the service from the client node until the returned probe is dropped.
+    pub fn start_http_probe(&self) -> Result<ServiceProbe> {
+        let client =
+            self.plan.nodes_of_kind(LabNodeKind::Client).next().map_or("a client", |c| &c.name);
+        ServiceProbe::start_http(
+            self.namespace(client)?,
+            self.service_address(),
+            HTTP_PROBE_INTERVAL,
+        )
     }
 
-    // ---- how it is ----------------------------------------------------------------------------
+    // ---- status -------------------------------------------------------------------------------
 
-    /// How everything is now.
-    pub fn status(&mut self) -> Status {
-        let places = self.plan.places.iter().zip(&mut self.nodes);
+    pub fn status(&mut self) -> LabStatus {
+        let places = self.plan.nodes.iter().zip(&mut self.nodes);
         let nodes = places.map(|(place, running)| node_view(place, running)).collect();
-        Status {
+        LabStatus {
             name: self.plan.name.clone(),
             directory: self.dir.path().display().to_string(),
             nodes,
-            links: (0..self.cables.len()).map(|link| self.link_view(link)).collect(),
-            apart: self.apart.iter().map(|p| p.map(|n| self.plan.places[n].name.clone())).collect(),
+            links: (0..self.link_backends.len()).map(|link| self.link_view(link)).collect(),
+            partitions: self
+                .partitioned_pairs
+                .iter()
+                .map(|p| p.map(|n| self.plan.nodes[n].name.clone()))
+                .collect(),
             service: self.service_view(),
         }
     }
 
     fn link_view(&self, link: usize) -> LinkView {
         let relay = self.relay.as_ref();
-        let switched = match self.cables[link] {
-            Cable::Switched(n) => relay.map(|r| (r.rule(n), r.count(n))),
-            Cable::Veth => None,
+        let switched = match self.link_backends[link] {
+            LinkBackend::Switched(n) => relay.map(|r| (r.rule(n), r.traffic(n))),
+            LinkBackend::Veth => None,
         };
         let (rule, count) = switched.clone().unwrap_or_default();
         LinkView {
             endpoints: self.plan.links[link].endpoints.clone(),
-            cut: !self.whole(link),
+            cut: !self.should_link_be_up(link),
             switched: switched.is_some(),
             delay_ms: rule.delay.as_secs_f64() * 1e3,
             jitter_ms: rule.jitter.as_secs_f64() * 1e3,
@@ -379,73 +395,77 @@ impl Lab {
     }
 
     fn service_view(&self) -> ServiceView {
-        let last = self.probe.as_ref().and_then(Probe::last);
-        let now = Mono::now();
-        let seen = self.probe.as_ref().map_or_else(Vec::new, |p| p.since(Mono::default()));
+        let last = self.probe.as_ref().and_then(ServiceProbe::last_reply);
+        let now = MonoTime::now();
+        let replies =
+            self.probe.as_ref().map_or_else(Vec::new, |p| p.replies_since(MonoTime::default()));
         let view = |h: Handover| HandoverView {
             from: h.from.to_string(),
             to: h.to.to_string(),
             term: h.term,
-            ago_ms: now.ms_since(h.at),
-            loss_ms: h.loss.as_secs_f64() * 1e3,
-            overlap: h.overlap,
+            ago_ms: now.ms_since(h.first_reply_at),
+            loss_ms: h.outage.as_secs_f64() * 1e3,
+            overlap: h.overlapping_replies,
         };
         ServiceView {
-            address: self.service().to_string(),
+            address: self.service_address().to_string(),
             site: last.as_ref().map(|l| l.site.to_string()),
             term: last.as_ref().map(|l| l.term),
-            silent_ms: last.map(|l| now.ms_since(l.came)),
-            asked: self.probe.as_ref().map_or(0, Probe::sent),
-            handovers: handovers(&seen).into_iter().map(view).collect(),
+            last_reply_age_ms: last.map(|l| now.ms_since(l.received_at)),
+            requests_sent: self.probe.as_ref().map_or(0, ServiceProbe::requests_sent),
+            handovers: find_handovers(&replies).into_iter().map(view).collect(),
         }
     }
 }
 
-fn node_view(place: &LabPlace, running: &mut Running) -> NodeView {
-    let (mut ended, mut runs) = (Vec::new(), Vec::new());
+fn node_view(place: &PlannedNode, running: &mut RunningNode) -> NodeView {
+    let (mut ended, mut alive) = (Vec::new(), Vec::new());
     for (name, process) in &mut running.daemons {
-        let list = if process.ended().is_some() { &mut ended } else { &mut runs };
+        let list = if process.exit_status().is_some() { &mut ended } else { &mut alive };
         list.push(name.clone());
     }
-    let state = match (running.machine.is_on(), running.frozen) {
+    let state = match (running.machine.is_on(), running.is_frozen) {
         (false, _) => "off",
         (true, true) => "frozen",
         (true, false) => "on",
     };
     NodeView {
         name: place.name.clone(),
-        kind: place.node.kind.word().to_owned(),
+        kind: place.config.kind.as_str().to_owned(),
         state: state.to_owned(),
-        addresses: place.ports.iter().map(|p| format!("{} {}", p.name, p.address)).collect(),
-        first: running.machine.first().map(nix::unistd::Pid::as_raw),
-        running: runs,
-        ended,
+        addresses: place.interfaces.iter().map(|p| format!("{} {}", p.name, p.address)).collect(),
+        init_pid: running.machine.init_pid().map(nix::unistd::Pid::as_raw),
+        running_daemons: alive,
+        exited_daemons: ended,
     }
 }
 
-fn shell(line: &str) -> Command {
+fn shell_command(line: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", line]);
     command
 }
 
-/// Lays all cables: plain ones as pairs, the others through one switch.
-fn lay(plan: &Plan, spaces: &[std::sync::Arc<Namespace>]) -> Result<(Vec<Cable>, Option<Relay>)> {
-    let (mut cables, mut switched) = (Vec::new(), Vec::new());
+/// Creates a veth pair for each plain link. All links with a rule share one relay.
+fn create_links(
+    plan: &NetworkPlan,
+    namespaces: &[std::sync::Arc<Namespace>],
+) -> Result<(Vec<LinkBackend>, Option<SwitchedLinks>)> {
+    let (mut backends, mut switched) = (Vec::new(), Vec::new());
     for link in &plan.links {
         let end = |side: usize| {
-            let (node, port) = link.ends()[side];
-            plan.number(node).map(|n| (&*spaces[n], port))
+            let (node, port) = link.split_endpoints()[side];
+            plan.node_index(node).map(|n| (&*namespaces[n], port))
         };
         let (Some(a), Some(b)) = (end(0), end(1)) else { continue };
-        if let Some(rule) = link.rule() {
-            cables.push(Cable::Switched(switched.len()));
+        if let Some(rule) = link.switch_rule() {
+            backends.push(LinkBackend::Switched(switched.len()));
             switched.push(([a, b], rule));
         } else {
-            a.0.cable(a.1, b.0, b.1)?;
-            cables.push(Cable::Veth);
+            a.0.connect_veth(a.1, b.0, b.1)?;
+            backends.push(LinkBackend::Veth);
         }
     }
-    let relay = if switched.is_empty() { None } else { Some(Relay::new(&switched, 0)?) };
-    Ok((cables, relay))
+    let relay = if switched.is_empty() { None } else { Some(SwitchedLinks::new(&switched, 0)?) };
+    Ok((backends, relay))
 }

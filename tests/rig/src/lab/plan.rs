@@ -1,8 +1,7 @@
-//! What a checked topology comes to: an address for every interface, a number for every speaker,
-//! and the way from every node to every network.
+//! Derives interface addresses, AS numbers and static routes from a validated topology.
 //!
-//! The lab's own networks are routed by hand, the shortest way. What is tried here is the route of
-//! the service; it comes by BGP or OSPF, and nothing else moves.
+//! The lab's own networks use static shortest-path routes. Only the route to the service, which is
+//! under test, is learned by BGP or OSPF.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -10,200 +9,192 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::topology::{Kind, Link, Node, Service, Topology};
+use super::topology::{LabLinkConfig, LabNodeConfig, LabNodeKind, Service, Topology};
 
-/// First of the numbers of autonomous systems that the lab gives: routers have it, sites the next.
-const FIRST_AS: u32 = 65_000;
+/// The default for routers. Sites are numbered consecutively after it.
+const ROUTER_ASN: u32 = 65_000;
 
-/// An address with the length of its network's prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address {
-    /// The address.
+pub struct Ipv4Cidr {
     pub ip: Ipv4Addr,
-    /// Length of the prefix.
-    pub len: u8,
+    pub prefix_len: u8,
 }
 
-impl Address {
-    /// The network that it is in.
+impl Ipv4Cidr {
     #[must_use]
     pub fn network(self) -> Self {
-        let mask = u32::MAX.checked_shl(32 - u32::from(self.len)).unwrap_or(0);
-        Self { ip: Ipv4Addr::from_bits(self.ip.to_bits() & mask), len: self.len }
+        let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix_len)).unwrap_or(0);
+        Self { ip: Ipv4Addr::from_bits(self.ip.to_bits() & mask), prefix_len: self.prefix_len }
     }
 
-    pub(super) fn same_network(self, other: Self) -> bool {
+    pub(super) fn is_in_same_network(self, other: Self) -> bool {
         self.network() == other.network()
     }
 
     fn overlaps(self, other: Self) -> bool {
-        let len = self.len.min(other.len);
-        Self { len, ..self }.network() == Self { len, ..other }.network()
+        let prefix_len = self.prefix_len.min(other.prefix_len);
+        Self { prefix_len, ..self }.network() == Self { prefix_len, ..other }.network()
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for Ipv4Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.ip, self.len)
+        write!(f, "{}/{}", self.ip, self.prefix_len)
     }
 }
 
-impl FromStr for Address {
+impl FromStr for Ipv4Cidr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let read = || {
-            let (ip, len) = text.split_once('/')?;
-            let (ip, len) = (ip.parse().ok()?, len.parse().ok()?);
-            (1..=31).contains(&len).then_some(Self { ip, len })
+        let parse = || {
+            let (ip, prefix_len) = text.split_once('/')?;
+            let (ip, prefix_len) = (ip.parse().ok()?, prefix_len.parse().ok()?);
+            (1..=31).contains(&prefix_len).then_some(Self { ip, prefix_len })
         };
-        read().ok_or_else(|| format!("`{text}` is no IPv4 address such as \"10.0.0.1/30\""))
+        parse().ok_or_else(|| {
+            format!("`{text}` is not an IPv4 address with a prefix length, such as \"10.0.0.1/30\"")
+        })
     }
 }
 
-/// An interface and who is at the other end of its cable.
 #[derive(Clone, Debug)]
-pub struct Port {
-    /// Its name.
+pub struct LabInterface {
     pub name: String,
-    /// Its address.
-    pub address: Address,
-    /// Number of the cable.
-    pub link: usize,
-    /// Number of the node there.
-    pub peer: usize,
-    /// That node's address.
+    pub address: Ipv4Cidr,
+    pub link_index: usize,
+    pub peer_index: usize,
     pub peer_ip: Ipv4Addr,
 }
 
-/// A node in its place.
 #[derive(Clone, Debug)]
-pub struct LabPlace {
-    /// Its name.
+pub struct PlannedNode {
     pub name: String,
-    /// What the file says.
-    pub node: Node,
-    /// Its autonomous system, if it has one.
+    pub config: LabNodeConfig,
     pub asn: Option<u32>,
-    /// Its interfaces, in the order of the links.
-    pub ports: Vec<Port>,
+    /// In the order of the topology's links.
+    pub interfaces: Vec<LabInterface>,
 }
 
-impl LabPlace {
-    /// The address by which others know it.
+impl PlannedNode {
+    /// The address of the first interface, or loopback if there is none.
     pub fn ip(&self) -> Ipv4Addr {
-        self.ports.first().map_or(Ipv4Addr::LOCALHOST, |p| p.address.ip)
+        self.interfaces.first().map_or(Ipv4Addr::LOCALHOST, |p| p.address.ip)
     }
 }
 
-/// All nodes in their places.
+/// A topology with all addresses and AS numbers assigned.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// The lab's name.
+pub struct NetworkPlan {
     pub name: String,
-    /// The service.
     pub service: Service,
-    /// Hold time of the routers.
     pub hold_time: Duration,
-    /// Nodes, by name.
-    pub places: Vec<LabPlace>,
-    /// Cables.
-    pub links: Vec<Link>,
+    /// Sorted by name.
+    pub nodes: Vec<PlannedNode>,
+    pub links: Vec<LabLinkConfig>,
 }
 
-impl Plan {
-    /// Puts everything in its place.
-    pub fn of(topology: &Topology) -> Self {
-        let mut sites = FIRST_AS;
-        let place = |(name, node): (&String, &toml::Spanned<Node>)| {
+impl NetworkPlan {
+    pub fn from_topology(topology: &Topology) -> Self {
+        let mut last_site_asn = ROUTER_ASN;
+        let plan_node = |(name, node): (&String, &toml::Spanned<LabNodeConfig>)| {
             let node = node.get_ref().clone();
-            let given = match node.kind {
-                Kind::Router => Some(FIRST_AS),
-                Kind::Site => {
-                    sites += 1;
-                    Some(sites)
+            let default_asn = match node.kind {
+                LabNodeKind::Router => Some(ROUTER_ASN),
+                LabNodeKind::Site => {
+                    last_site_asn += 1;
+                    Some(last_site_asn)
                 }
                 _ => None,
             };
-            LabPlace { name: name.clone(), asn: node.asn.or(given), node, ports: Vec::new() }
+            PlannedNode {
+                name: name.clone(),
+                asn: node.asn.or(default_asn),
+                config: node,
+                interfaces: Vec::new(),
+            }
         };
         let mut plan = Self {
             name: topology.name.clone(),
             service: topology.service.clone(),
             hold_time: topology.hold_time,
-            places: topology.nodes.iter().map(place).collect(),
+            nodes: topology.nodes.iter().map(plan_node).collect(),
             links: topology.links.iter().map(|l| l.get_ref().clone()).collect(),
         };
-        for number in 0..plan.links.len() {
-            plan.connect(number);
+        for index in 0..plan.links.len() {
+            plan.add_link_interfaces(index);
         }
         plan
     }
 
-    fn connect(&mut self, link: usize) {
-        let cable = &self.links[link];
-        let own = |side: u8| {
+    fn add_link_interfaces(&mut self, link: usize) {
+        let config = &self.links[link];
+        let default_address = |side: u8| {
             let network = u8::try_from(link + 1).unwrap_or(u8::MAX);
-            Address { ip: Ipv4Addr::new(10, 90, network, side + 1), len: 24 }
+            Ipv4Cidr { ip: Ipv4Addr::new(10, 90, network, side + 1), prefix_len: 24 }
         };
-        let given = |side: usize| cable.addresses.as_ref()?[side].parse().ok();
-        let addresses = [given(0).unwrap_or(own(0)), given(1).unwrap_or(own(1))];
-        let ends = cable.ends().map(|(node, port)| (self.number(node), port.to_owned()));
+        let configured_address = |side: usize| config.addresses.as_ref()?[side].parse().ok();
+        let addresses = [
+            configured_address(0).unwrap_or(default_address(0)),
+            configured_address(1).unwrap_or(default_address(1)),
+        ];
+        let ends =
+            config.split_endpoints().map(|(node, port)| (self.node_index(node), port.to_owned()));
         let [Some(a), Some(b)] = [ends[0].0, ends[1].0] else { return };
         for (side, (node, peer)) in [(a, b), (b, a)].into_iter().enumerate() {
-            self.places[node].ports.push(Port {
+            self.nodes[node].interfaces.push(LabInterface {
                 name: ends[side].1.clone(),
                 address: addresses[side],
-                link,
-                peer,
+                link_index: link,
+                peer_index: peer,
                 peer_ip: addresses[1 - side].ip,
             });
         }
     }
 
-    /// Number of a node.
-    pub fn number(&self, name: &str) -> Option<usize> {
-        self.places.iter().position(|p| p.name == name)
+    pub fn node_index(&self, name: &str) -> Option<usize> {
+        self.nodes.iter().position(|p| p.name == name)
     }
 
-    /// Nodes of a kind.
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &LabPlace> {
-        self.places.iter().filter(move |p| p.node.kind == kind)
+    pub fn nodes_of_kind(&self, kind: LabNodeKind) -> impl Iterator<Item = &PlannedNode> {
+        self.nodes.iter().filter(move |p| p.config.kind == kind)
     }
 
-    /// Links whose networks lie within each other, by number.
-    pub(super) fn overlaps(&self) -> Option<(usize, usize)> {
-        let first = |link| self.places.iter().flat_map(|p| &p.ports).find(|p| p.link == link);
-        let networks: Vec<Address> =
-            (0..self.links.len()).filter_map(|l| Some(first(l)?.address)).collect();
+    /// Returns the indices of the first two links whose subnets overlap.
+    pub(super) fn find_overlapping_links(&self) -> Option<(usize, usize)> {
+        let first_interface =
+            |link| self.nodes.iter().flat_map(|p| &p.interfaces).find(|p| p.link_index == link);
+        let networks: Vec<Ipv4Cidr> =
+            (0..self.links.len()).filter_map(|l| Some(first_interface(l)?.address)).collect();
         let pairs = (0..networks.len()).flat_map(|b| (0..b).map(move |a| (a, b)));
         { pairs }.find(|(a, b)| networks[*a].overlaps(networks[*b]))
     }
 
-    /// The way from a node to each network that it is not on: network and next hop. Those who do
-    /// not forward send everything else to their router.
-    pub fn routes(&self, from: usize) -> Vec<(String, Ipv4Addr)> {
-        let start = &self.places[from];
-        let mut known: BTreeSet<Address> =
-            start.ports.iter().map(|p| p.address.network()).collect();
-        let mut seen = BTreeSet::from([from]);
-        let mut next: VecDeque<(usize, Ipv4Addr)> =
-            start.ports.iter().map(|p| (p.peer, p.peer_ip)).collect();
+    /// Returns destination and next hop for each remote subnet. Nodes other than routers also get a
+    /// default route.
+    pub fn static_routes(&self, from: usize) -> Vec<(String, Ipv4Addr)> {
+        let start = &self.nodes[from];
+        let mut known: BTreeSet<Ipv4Cidr> =
+            start.interfaces.iter().map(|p| p.address.network()).collect();
+        let mut visited = BTreeSet::from([from]);
+        let mut queue: VecDeque<(usize, Ipv4Addr)> =
+            start.interfaces.iter().map(|p| (p.peer_index, p.peer_ip)).collect();
         let mut routes = Vec::new();
-        while let Some((node, hop)) = next.pop_front() {
-            if self.places[node].node.kind != Kind::Router || !seen.insert(node) {
+        while let Some((node, hop)) = queue.pop_front() {
+            if self.nodes[node].config.kind != LabNodeKind::Router || !visited.insert(node) {
                 continue;
             }
-            for port in &self.places[node].ports {
+            for port in &self.nodes[node].interfaces {
                 if known.insert(port.address.network()) {
                     routes.push((port.address.network().to_string(), hop));
                 }
-                next.push_back((port.peer, hop));
+                queue.push_back((port.peer_index, hop));
             }
         }
-        let forwards = |p: &&Port| self.places[p.peer].node.kind == Kind::Router;
-        if start.node.kind != Kind::Router
-            && let Some(router) = start.ports.iter().find(forwards)
+        let leads_to_router =
+            |p: &&LabInterface| self.nodes[p.peer_index].config.kind == LabNodeKind::Router;
+        if start.config.kind != LabNodeKind::Router
+            && let Some(router) = start.interfaces.iter().find(leads_to_router)
         {
             routes.push(("default".to_owned(), router.peer_ip));
         }
@@ -232,22 +223,23 @@ endpoints = ["r2:eth2", "s:eth0"]
     );
 
     #[test]
-    fn every_network_is_reached_over_the_routers_between() {
-        let plan = Plan::of(&Topology::parse(TWO_ROUTERS, Path::new("x")).unwrap());
-        let ways = |name: &str| -> Vec<String> {
-            let all = plan.routes(plan.number(name).unwrap()).into_iter();
-            all.map(|(to, hop)| format!("{to} {hop}")).collect()
+    fn static_routes_reach_every_subnet_through_routers() {
+        let plan =
+            NetworkPlan::from_topology(&Topology::parse(TWO_ROUTERS, Path::new("x")).unwrap());
+        let routes_from = |name: &str| -> Vec<String> {
+            let routes = plan.static_routes(plan.node_index(name).unwrap()).into_iter();
+            routes.map(|(to, hop)| format!("{to} {hop}")).collect()
         };
-        assert_eq!(ways("r1"), ["10.90.3.0/24 10.0.0.2"]);
-        assert_eq!(ways("r2"), ["10.90.1.0/24 10.0.0.1"]);
+        assert_eq!(routes_from("r1"), ["10.90.3.0/24 10.0.0.2"]);
+        assert_eq!(routes_from("r2"), ["10.90.1.0/24 10.0.0.1"]);
         let c = ["10.0.0.0/30 10.90.1.2", "10.90.3.0/24 10.90.1.2", "default 10.90.1.2"];
-        assert_eq!(ways("c"), c);
-        let numbers: Vec<_> = plan.places.iter().map(|p| p.asn).collect();
-        assert_eq!(numbers, [None, Some(65_000), Some(65_000), Some(7)]);
+        assert_eq!(routes_from("c"), c);
+        let asns: Vec<_> = plan.nodes.iter().map(|p| p.asn).collect();
+        assert_eq!(asns, [None, Some(65_000), Some(65_000), Some(7)]);
     }
 
     #[test]
-    fn two_links_in_one_network_are_refused() {
+    fn parse_rejects_links_with_overlapping_subnets() {
         let text = TWO_ROUTERS
             .replace("10.0.0.1/30", "10.90.1.9/16")
             .replace("10.0.0.2/30", "10.90.1.8/16");

@@ -1,10 +1,9 @@
-//! A client that asks the service address all the time, and what its answers add up to.
+//! A client that polls the service address and derives handovers from the replies.
 //!
-//! Each answer says who gave it, under which term and when. *Loss* is the time from the last answer
-//! of the old holder to the first one of the new, as the client sees it. *Overlap* is counted
-//! packet by packet: answers that an old holder gave after a newer one had given its first. Both
-//! moments of that are the answerers' own, so a longer way or a busy client cannot make one up or
-//! hide one.
+//! Each reply carries the site, the term and the time of sending. The *outage* is the time between
+//! receiving the old holder's last reply and the new holder's first. *Overlap* counts the replies
+//! that an old holder sent after a newer holder's first. Overlap uses the senders' timestamps, so
+//! path delay or a busy client can neither fake nor hide it.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -15,257 +14,291 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-use crate::acts::answer::{Answer, page};
-use crate::clock::Mono;
+use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::limits::{MAX_REPLIES, SWITCH_PRIORITY};
+use crate::multicall::responder::{ProbeResponse, probe_over_http};
 use crate::net::Namespace;
-use crate::proc::real_time;
+use crate::proc::set_realtime_priority;
 
-/// How long the receiving thread waits before it looks whether it is over.
-const TURN: Duration = Duration::from_millis(50);
-/// Longest answer.
-const MAX_ANSWER: usize = 128;
+/// Bounds how long the receiver thread takes to notice a stop request.
+const RECEIVE_TIMEOUT: Duration = Duration::from_millis(50);
+const MAX_REPLY_BYTES: usize = 128;
 
-/// One answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    /// When it came.
-    pub came: Mono,
-    /// When it was given.
-    pub given: Mono,
-    /// By whom.
+pub struct ProbeReply {
+    pub received_at: MonoTime,
+    pub sent_at: MonoTime,
     pub site: Arc<str>,
-    /// Under which term.
     pub term: u64,
 }
 
-/// What a change of the answering site came to.
+/// A change of the replying site, as the client observes it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Handover {
-    /// Who answered before.
     pub from: Arc<str>,
-    /// Who answers now.
     pub to: Arc<str>,
-    /// Under which term.
     pub term: u64,
-    /// When the first new answer came.
-    pub at: Mono,
-    /// Between the last old answer and the first new one.
-    pub loss: Duration,
-    /// Answers of others after the first new one.
-    pub overlap: usize,
+    pub first_reply_at: MonoTime,
+    /// Time between receiving the old holder's last reply and the new holder's first.
+    pub outage: Duration,
+    /// Replies that other sites sent after the new holder's first.
+    pub overlapping_replies: usize,
 }
 
-/// A running client; it ends when dropped.
+/// Polls the service on background threads until dropped.
 #[derive(Debug)]
-pub struct Probe {
-    seen: Arc<Mutex<VecDeque<Reply>>>,
-    sent: Arc<AtomicU64>,
-    over: Arc<AtomicBool>,
+pub struct ServiceProbe {
+    replies: Arc<Mutex<VecDeque<ProbeReply>>>,
+    requests_sent: Arc<AtomicU64>,
+    should_stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Probe {
-    /// Asks from inside a namespace, one datagram every so often.
-    pub fn start(space: &Namespace, service: SocketAddrV4, every: Duration) -> Result<Self> {
-        let what = || RigError::system("a client of the service");
-        let socket = space.with(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?.map_err(what())?;
-        socket.set_read_timeout(Some(TURN)).map_err(what())?;
+impl ServiceProbe {
+    /// Sends one datagram per `interval` from inside `namespace`.
+    pub fn start_udp(
+        namespace: &Namespace,
+        service: SocketAddrV4,
+        interval: Duration,
+    ) -> Result<Self> {
+        let map_error = || RigError::io("starting the service probe");
+        let socket = namespace
+            .run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?
+            .map_err(map_error())?;
+        socket.set_read_timeout(Some(RECEIVE_TIMEOUT)).map_err(map_error())?;
         let mut probe = Self {
-            seen: Arc::default(),
-            sent: Arc::default(),
-            over: Arc::default(),
+            replies: Arc::default(),
+            requests_sent: Arc::default(),
+            should_stop: Arc::default(),
             threads: Vec::new(),
         };
-        let (asking, over) = (socket.try_clone().map_err(what())?, Arc::clone(&probe.over));
-        let sent = Arc::clone(&probe.sent);
-        probe.run("asks", move || {
-            let mut next = Mono::now();
-            while !over.load(Ordering::Relaxed) {
-                let number = sent.fetch_add(1, Ordering::Relaxed);
-                // Without a route it cannot leave; that is what is looked for.
-                let _ = asking.send_to(&number.to_be_bytes(), service);
-                // A late turn is not made up for: the network would see a burst.
-                next = (next + every).max(Mono::now());
-                std::thread::sleep(next.since(Mono::now()));
+        let (sender, should_stop) =
+            (socket.try_clone().map_err(map_error())?, Arc::clone(&probe.should_stop));
+        let sent = Arc::clone(&probe.requests_sent);
+        probe.spawn_thread("probe-send", move || {
+            let mut next = MonoTime::now();
+            while !should_stop.load(Ordering::Relaxed) {
+                let sequence = sent.fetch_add(1, Ordering::Relaxed);
+                // Sending fails while there is no route, which is part of the outage being
+                // measured.
+                let _ = sender.send_to(&sequence.to_be_bytes(), service);
+                // Missed ticks are skipped to avoid a burst.
+                next = (next + interval).max(MonoTime::now());
+                std::thread::sleep(next.duration_since(MonoTime::now()));
             }
         })?;
-        let (seen, over) = (Arc::clone(&probe.seen), Arc::clone(&probe.over));
-        probe.run("hears", move || {
-            while !over.load(Ordering::Relaxed) {
-                hear(&socket, &seen);
+        let (replies, should_stop) = (Arc::clone(&probe.replies), Arc::clone(&probe.should_stop));
+        probe.spawn_thread("probe-receive", move || {
+            while !should_stop.load(Ordering::Relaxed) {
+                receive_reply(&socket, &replies);
             }
         })?;
         Ok(probe)
     }
 
-    /// Asks for the service's page over HTTP, each time on a new connection, as browsers do.
-    pub fn pages(space: &Namespace, service: SocketAddrV4, every: Duration) -> Result<Self> {
-        let what = || RigError::system("a client of the service");
-        let handle = space.handle().try_clone_to_owned().map_err(what())?;
+    /// Opens a new connection for each request.
+    pub fn start_http(
+        namespace: &Namespace,
+        service: SocketAddrV4,
+        interval: Duration,
+    ) -> Result<Self> {
+        let map_error = || RigError::io("starting the service probe");
+        let handle = namespace.fd().try_clone_to_owned().map_err(map_error())?;
         let mut probe = Self {
-            seen: Arc::default(),
-            sent: Arc::default(),
-            over: Arc::default(),
+            replies: Arc::default(),
+            requests_sent: Arc::default(),
+            should_stop: Arc::default(),
             threads: Vec::new(),
         };
-        let (seen, over) = (Arc::clone(&probe.seen), Arc::clone(&probe.over));
-        let sent = Arc::clone(&probe.sent);
-        probe.run("browses", move || {
+        let (replies, should_stop) = (Arc::clone(&probe.replies), Arc::clone(&probe.should_stop));
+        let sent = Arc::clone(&probe.requests_sent);
+        probe.spawn_thread("probe-http", move || {
             if setns(&handle, CloneFlags::CLONE_NEWNET).is_err() {
                 return;
             }
-            while !over.load(Ordering::Relaxed) {
-                let next = Mono::now() + every;
+            while !should_stop.load(Ordering::Relaxed) {
+                let next = MonoTime::now() + interval;
                 sent.fetch_add(1, Ordering::Relaxed);
-                if let Ok(answer) = page(service) {
-                    note(&seen, Mono::now(), answer);
+                if let Ok(response) = probe_over_http(service) {
+                    record_reply(&replies, MonoTime::now(), response);
                 }
-                std::thread::sleep(next.since(Mono::now()));
+                std::thread::sleep(next.duration_since(MonoTime::now()));
             }
         })?;
         Ok(probe)
     }
 
-    fn run(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
+    fn spawn_thread(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            real_time(SWITCH_PRIORITY);
+            set_realtime_priority(SWITCH_PRIORITY);
             work();
         });
-        self.threads.push(thread.map_err(RigError::system("a thread of a client"))?);
+        self.threads.push(thread.map_err(RigError::io("starting a probe thread"))?);
         Ok(())
     }
 
-    /// Questions so far.
-    pub fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
+    pub fn requests_sent(&self) -> u64 {
+        self.requests_sent.load(Ordering::Relaxed)
     }
 
-    /// Answers that came since a moment, oldest first; only the newest are kept.
-    pub fn since(&self, from: Mono) -> Vec<Reply> {
-        let seen = held(&self.seen);
-        let first = seen.partition_point(|r| r.came <= from);
-        seen.range(first..).cloned().collect()
+    /// Oldest first. Only the newest `MAX_REPLIES` are kept.
+    pub fn replies_since(&self, from: MonoTime) -> Vec<ProbeReply> {
+        let replies = lock_replies(&self.replies);
+        let first = replies.partition_point(|r| r.received_at <= from);
+        replies.range(first..).cloned().collect()
     }
 
-    /// The newest answer.
-    pub fn last(&self) -> Option<Reply> {
-        held(&self.seen).back().cloned()
+    pub fn last_reply(&self) -> Option<ProbeReply> {
+        lock_replies(&self.replies).back().cloned()
     }
 
-    /// The first answer of a site since a moment, if one comes in time.
-    pub fn first_of(&self, site: &str, from: Mono, within: Duration) -> Option<Reply> {
-        until(within, || {
-            let seen = held(&self.seen);
-            let first = seen.partition_point(|r| r.came <= from);
-            seen.range(first..).find(|r| &*r.site == site && r.given > from).cloned()
+    /// Only replies that were sent after `from` count. Returns `None` on timeout.
+    pub fn wait_for_reply_from(
+        &self,
+        site: &str,
+        from: MonoTime,
+        timeout: Duration,
+    ) -> Option<ProbeReply> {
+        poll_until(timeout, || {
+            let replies = lock_replies(&self.replies);
+            let first = replies.partition_point(|r| r.received_at <= from);
+            replies.range(first..).find(|r| &*r.site == site && r.sent_at > from).cloned()
         })
     }
 }
 
-impl Drop for Probe {
+impl Drop for ServiceProbe {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
     }
 }
 
-fn held(seen: &Mutex<VecDeque<Reply>>) -> MutexGuard<'_, VecDeque<Reply>> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_replies(replies: &Mutex<VecDeque<ProbeReply>>) -> MutexGuard<'_, VecDeque<ProbeReply>> {
+    replies.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn hear(socket: &UdpSocket, seen: &Mutex<VecDeque<Reply>>) {
-    let mut bytes = [0; MAX_ANSWER];
+fn receive_reply(socket: &UdpSocket, replies: &Mutex<VecDeque<ProbeReply>>) {
+    let mut bytes = [0; MAX_REPLY_BYTES];
     let len = match socket.recv_from(&mut bytes) {
         Ok((len, _)) => len,
         Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return,
-        // What a router says of a datagram that it could not deliver.
+        // An ICMP error about an undeliverable datagram.
         Err(_) => return,
     };
-    let came = Mono::now();
-    if let Some(answer) = Answer::read(&bytes[..len]) {
-        note(seen, came, answer);
+    let received_at = MonoTime::now();
+    if let Some(response) = ProbeResponse::decode(&bytes[..len]) {
+        record_reply(replies, received_at, response);
     }
 }
 
-fn note(seen: &Mutex<VecDeque<Reply>>, came: Mono, answer: Answer) {
-    let mut seen = held(seen);
-    // One name for all answers of a site.
-    let site = match seen.back() {
-        Some(last) if *last.site == *answer.site => Arc::clone(&last.site),
-        _ => answer.site.into(),
+fn record_reply(
+    replies: &Mutex<VecDeque<ProbeReply>>,
+    received_at: MonoTime,
+    response: ProbeResponse,
+) {
+    let mut replies = lock_replies(replies);
+    // Consecutive replies from one site share the allocation of its name.
+    let site = match replies.back() {
+        Some(last) if *last.site == *response.site => Arc::clone(&last.site),
+        _ => response.site.into(),
     };
-    if seen.len() >= MAX_REPLIES {
-        seen.pop_front();
+    if replies.len() >= MAX_REPLIES {
+        replies.pop_front();
     }
-    seen.push_back(Reply { came, given: answer.at, site, term: answer.term });
+    replies.push_back(ProbeReply {
+        received_at,
+        sent_at: response.sent_at,
+        site,
+        term: response.term,
+    });
 }
 
-/// Changes of the holder, in the order in which answers were given.
-/// A holder is new when its term is.
-pub fn handovers(replies: &[Reply]) -> Vec<Handover> {
-    let mut sorted: Vec<&Reply> = replies.iter().collect();
-    sorted.sort_by_key(|r| r.given);
-    let mut found: Vec<Handover> = Vec::new();
-    let Some(mut last) = sorted.first().copied() else { return found };
+/// A handover is a higher term at a different site. Replies are ordered by their time of sending.
+pub fn find_handovers(replies: &[ProbeReply]) -> Vec<Handover> {
+    let mut sorted: Vec<&ProbeReply> = replies.iter().collect();
+    sorted.sort_by_key(|r| r.sent_at);
+    let mut handovers: Vec<Handover> = Vec::new();
+    let Some(mut last) = sorted.first().copied() else { return handovers };
     for reply in sorted {
         if reply.term > last.term {
             if reply.site != last.site {
-                found.push(Handover {
+                handovers.push(Handover {
                     from: Arc::clone(&last.site),
                     to: Arc::clone(&reply.site),
                     term: reply.term,
-                    at: reply.came,
-                    loss: reply.came.since(last.came),
-                    overlap: 0,
+                    first_reply_at: reply.received_at,
+                    outage: reply.received_at.duration_since(last.received_at),
+                    overlapping_replies: 0,
                 });
             }
             last = reply;
         } else if reply.site == last.site {
             last = reply;
-        } else if let Some(handover) = found.last_mut() {
-            handover.overlap += 1;
+        } else if let Some(handover) = handovers.last_mut() {
+            handover.overlapping_replies += 1;
         }
     }
-    found
+    handovers
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn reply(ms: u64, site: &str, term: u64) -> Reply {
-        let at = Mono(ms * 1_000_000);
-        Reply { came: at + Duration::from_millis(2), given: at, site: site.into(), term }
+    fn reply_sent_at(ms: u64, site: &str, term: u64) -> ProbeReply {
+        let at = MonoTime(ms * 1_000_000);
+        ProbeReply {
+            received_at: at + Duration::from_millis(2),
+            sent_at: at,
+            site: site.into(),
+            term,
+        }
     }
 
     #[test]
-    fn loss_is_from_the_last_old_answer_to_the_first_new_one() {
-        let seen = [reply(1, "a", 5), reply(2, "a", 5), reply(9, "b", 6), reply(10, "b", 6)];
-        let [one] = &handovers(&seen)[..] else { panic!("one change") };
-        assert_eq!((&*one.from, &*one.to, one.term, one.overlap), ("a", "b", 6, 0));
-        assert_eq!((one.loss, one.at), (Duration::from_millis(7), seen[2].came));
+    fn outage_spans_last_old_reply_to_first_new_reply() {
+        let replies = [
+            reply_sent_at(1, "a", 5),
+            reply_sent_at(2, "a", 5),
+            reply_sent_at(9, "b", 6),
+            reply_sent_at(10, "b", 6),
+        ];
+        let [handover] = &find_handovers(&replies)[..] else { panic!("one change") };
+        assert_eq!(
+            (&*handover.from, &*handover.to, handover.term, handover.overlapping_replies),
+            ("a", "b", 6, 0)
+        );
+        assert_eq!(
+            (handover.outage, handover.first_reply_at),
+            (Duration::from_millis(7), replies[2].received_at)
+        );
     }
 
     #[test]
-    fn every_answer_of_an_old_holder_after_the_new_one_began_counts_as_overlap() {
-        let seen = [reply(1, "a", 5), reply(3, "b", 6), reply(4, "a", 5), reply(5, "a", 5)];
-        assert_eq!(handovers(&seen)[0].overlap, 2);
-        // Given before and heard later is none: the way was longer.
-        let mut late = reply(2, "a", 5);
-        late.came = Mono(50_000_000);
-        let seen = [reply(1, "a", 5), reply(3, "b", 6), late];
-        assert_eq!(handovers(&seen)[0].overlap, 0);
+    fn old_holder_replies_sent_after_handover_count_as_overlap() {
+        let replies = [
+            reply_sent_at(1, "a", 5),
+            reply_sent_at(3, "b", 6),
+            reply_sent_at(4, "a", 5),
+            reply_sent_at(5, "a", 5),
+        ];
+        assert_eq!(find_handovers(&replies)[0].overlapping_replies, 2);
+        // A reply that was sent before the handover and merely delayed is not an overlap.
+        let mut late = reply_sent_at(2, "a", 5);
+        late.received_at = MonoTime(50_000_000);
+        let replies = [reply_sent_at(1, "a", 5), reply_sent_at(3, "b", 6), late];
+        assert_eq!(find_handovers(&replies)[0].overlapping_replies, 0);
     }
 
     #[test]
-    fn a_restart_at_the_same_site_is_no_handover() {
-        assert_eq!(handovers(&[reply(1, "a", 5), reply(2, "a", 7)]), []);
-        assert_eq!(handovers(&[]), []);
+    fn new_term_at_same_site_is_not_a_handover() {
+        assert_eq!(find_handovers(&[reply_sent_at(1, "a", 5), reply_sent_at(2, "a", 7)]), []);
+        assert_eq!(find_handovers(&[]), []);
     }
 }

@@ -1,8 +1,8 @@
-//! The file of a lab: nodes, the links between them, and the service that is tried.
+//! Parses and validates a lab's topology file: its nodes, links and the service under test.
 //!
-//! The words are those of containerlab where it has them (`nodes`, `links`, `endpoints`, `kind`,
-//! `startup-config`, `exec`). A word that is not known is refused with its line and what was
-//! probably meant; what cannot be built is found here, all of it at once, before anything is made.
+//! Keys follow containerlab where possible (`nodes`, `links`, `endpoints`, `kind`,
+//! `startup-config`, `exec`). Unknown keys are rejected with the line number and a suggestion.
+//! Validation reports all problems together, before anything is built.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -11,68 +11,60 @@ use std::time::Duration;
 
 use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize};
-use tierce_api::units::{Span, parse_share};
+use tierce_api::units::{Span, parse_percentage};
 use toml::Spanned;
 
-use super::plan::{Address, Plan};
+use super::plan::{Ipv4Cidr, NetworkPlan};
 use crate::error::{Result, RigError};
-use crate::limits::{MAX_EXEC, MAX_LINKS, MAX_NODES, MAX_TOPOLOGY_BYTES};
-use crate::net::Rule;
+use crate::limits::{MAX_EXEC_COMMANDS, MAX_LINKS, MAX_NODES, MAX_TOPOLOGY_BYTES};
+use crate::net::LinkRule;
 
-/// The lab that is built when no file is named.
-pub const BUILT_IN: &str = include_str!("two-sites.toml");
+pub const DEFAULT_TOPOLOGY: &str = include_str!("two-sites.toml");
 
-/// What a node is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
-    /// Asks the service address.
+pub enum LabNodeKind {
+    /// Probes the service address.
     Client,
-    /// A machine without daemons; with a number of its own (`as`) routers expect a speaker there.
+    /// Runs no daemons. If it has an AS number (`as`), routers expect a BGP speaker on it.
     Linux,
-    /// Forwards, and speaks BGP with every neighbour that has a number.
+    /// Forwards packets, and peers by BGP with every neighbour that has an AS number.
     Router,
-    /// A name server of the lab's zone; the first one by name is the primary.
-    Authority,
+    /// Authoritative for the lab's zone. The server whose name sorts first is the primary.
+    #[serde(rename = "authority")]
+    NameServer,
     /// A caching name server.
     Resolver,
-    /// A site of Tierce.
     Site,
-    /// Tierce's third place.
     Arbitrator,
 }
 
-/// Which program a router or an authority runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Daemon {
+pub enum DaemonKind {
     /// zebra and bgpd (and ospfd).
     Frr,
-    /// BIRD 2.
     Bird,
-    /// named.
     Bind,
-    /// knotd.
     Knot,
 }
 
-impl Kind {
-    /// Programs that it may run, the usual one first.
-    fn daemons(self) -> &'static [Daemon] {
+impl LabNodeKind {
+    /// The default comes first.
+    fn supported_daemons(self) -> &'static [DaemonKind] {
         match self {
-            Self::Router => &[Daemon::Frr, Daemon::Bird],
-            Self::Authority => &[Daemon::Bind, Daemon::Knot],
+            Self::Router => &[DaemonKind::Frr, DaemonKind::Bird],
+            Self::NameServer => &[DaemonKind::Bind, DaemonKind::Knot],
             _ => &[],
         }
     }
 
-    /// Its word in the file.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Client => "client",
             Self::Linux => "linux",
             Self::Router => "router",
-            Self::Authority => "authority",
+            Self::NameServer => "authority",
             Self::Resolver => "resolver",
             Self::Site => "site",
             Self::Arbitrator => "arbitrator",
@@ -80,34 +72,28 @@ impl Kind {
     }
 }
 
-/// A whole file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Topology {
-    /// Name of the lab; one of a name runs at a time.
+    /// Only one lab with a given name can run on a host.
     pub name: String,
-    /// What is tried.
     #[serde(default)]
     pub service: Service,
-    /// Hold time that routers offer their neighbours; the smaller one of two counts.
-    #[serde(default = "hold_time", deserialize_with = "span")]
+    /// The BGP hold time that routers propose. A session uses the lower of the two proposals.
+    #[serde(default = "default_hold_time", deserialize_with = "deserialize_duration")]
     pub hold_time: Duration,
-    /// Machines by name.
-    pub nodes: BTreeMap<String, Spanned<Node>>,
-    /// Cables.
+    pub nodes: BTreeMap<String, Spanned<LabNodeConfig>>,
     #[serde(default)]
-    pub links: Vec<Spanned<Link>>,
+    pub links: Vec<Spanned<LabLinkConfig>>,
 }
 
-/// The service whose address moves.
+/// The service under test. Its address moves between the sites.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct Service {
-    /// Its address.
     pub address: Ipv4Addr,
-    /// Its port.
     pub port: u16,
-    /// Its ticket, and its name in the lab's zone.
+    /// Also the service's host name in the lab's zone.
     pub ticket: String,
     /// The store that follows the ticket. Only a drill adds one.
     #[serde(skip)]
@@ -117,12 +103,11 @@ pub struct Service {
 /// The built-in store of `tierce-lab`, with a copy at each site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceStore {
-    /// The name under which `tierce-lab` is its data driver.
+    /// `tierce-lab` acts as the data driver when it is invoked under this name.
     pub driver: &'static str,
-    /// Its TCP port, on all addresses of a site.
+    /// The store listens on this TCP port on all addresses of a site.
     pub port: u16,
-    /// The bytes that a failover may lose.
-    pub max_loss: u64,
+    pub max_loss_bytes: u64,
 }
 
 impl Default for Service {
@@ -132,205 +117,222 @@ impl Default for Service {
     }
 }
 
-/// One machine.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub struct Node {
-    /// What it is.
-    pub kind: Kind,
-    /// Its program, where there is a choice.
-    pub daemon: Option<Daemon>,
-    /// Number of its autonomous system: routers 65000 unless told otherwise, sites 65001 and on.
+pub struct LabNodeConfig {
+    pub kind: LabNodeKind,
+    /// Only valid for routers and authoritative name servers.
+    pub daemon: Option<DaemonKind>,
+    /// Defaults to 65000 for routers, and counts up from 65001 for sites.
     #[serde(rename = "as")]
     pub asn: Option<u32>,
-    /// Routers only: OSPF, too, with everybody on its links (area 0, point-to-point).
+    /// Routers only: also runs OSPF on the links (area 0, point-to-point).
     #[serde(default)]
     pub ospf: bool,
-    /// Routers only: BFD with its BGP neighbours, a packet each so often, three missing are a loss.
-    #[serde(default, deserialize_with = "span")]
-    pub bfd: Duration,
-    /// A file of its own instead of the generated one, relative to this file.
+    /// Routers only. Three missed packets take a BGP neighbour down. Zero disables BFD.
+    #[serde(default, deserialize_with = "deserialize_duration")]
+    #[serde(rename = "bfd")]
+    pub bfd_interval: Duration,
+    /// Replaces the generated daemon config. Relative to the topology file.
     pub startup_config: Option<PathBuf>,
-    /// Commands on it, after its addresses and before its daemons.
+    /// Shell commands that run after the addresses are assigned and before the daemons start.
     #[serde(default)]
     pub exec: Vec<String>,
 }
 
-impl Node {
-    /// The program it runs, if there is a choice.
-    pub fn program(&self) -> Option<Daemon> {
-        self.daemon.or_else(|| self.kind.daemons().first().copied())
+impl LabNodeConfig {
+    pub fn daemon_or_default(&self) -> Option<DaemonKind> {
+        self.daemon.or_else(|| self.kind.supported_daemons().first().copied())
     }
 }
 
-/// One cable.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub struct Link {
+pub struct LabLinkConfig {
     /// `["node:interface", "node:interface"]`.
     pub endpoints: [String; 2],
-    /// An address for each end, such as `10.0.0.1/30`; else the lab chooses.
+    /// One address per endpoint, such as `10.0.0.1/30`. Assigned automatically by default.
     pub addresses: Option<[String; 2]>,
-    /// Time on the way, each way.
-    #[serde(default, deserialize_with = "span")]
+    /// Applies to each direction separately.
+    #[serde(default, deserialize_with = "deserialize_duration")]
     pub delay: Duration,
-    /// Further time on the way, between nothing and this.
-    #[serde(default, deserialize_with = "span")]
+    /// Upper bound of a random extra delay.
+    #[serde(default, deserialize_with = "deserialize_duration")]
     pub jitter: Duration,
-    /// Packets that are lost, such as `1%`.
-    #[serde(default, deserialize_with = "share")]
+    /// Probability from 0 to 1. The file gives a percentage, such as `1%`.
+    #[serde(default, deserialize_with = "deserialize_percentage")]
     pub loss: f64,
-    /// Bits a second, such as `10mbit`.
-    #[serde(default, deserialize_with = "rate")]
+    /// Bytes per second. The file gives bits per second, such as `10mbit`.
+    #[serde(default, deserialize_with = "deserialize_rate")]
     pub rate: Option<u32>,
-    /// Whether there is a switch in the middle: neither end sees when the other is gone, and delay
-    /// and loss can be changed later. Links with one of the four above have one.
+    /// Puts a switch between the ends, so that neither sees a loss of carrier, and delay and loss
+    /// can be changed at run time. Implied by `delay`, `jitter`, `loss` and `rate`.
     #[serde(default)]
     pub switched: bool,
 }
 
-impl Link {
-    /// What a switch does with its packets; nothing for a plain cable.
-    pub fn rule(&self) -> Option<Rule> {
-        let rule = Rule {
+impl LabLinkConfig {
+    /// Returns `None` for a plain link, which needs no switch.
+    pub fn switch_rule(&self) -> Option<LinkRule> {
+        let rule = LinkRule {
             delay: self.delay,
             jitter: self.jitter,
             loss: self.loss,
-            rate: self.rate,
-            ..Rule::default()
+            max_bytes_per_sec: self.rate,
+            ..LinkRule::default()
         };
-        (self.switched || rule != Rule::default()).then_some(rule)
+        (self.switched || rule != LinkRule::default()).then_some(rule)
     }
 
-    /// Node and interface of both ends; only of a checked file.
-    pub(super) fn ends(&self) -> [(&str, &str); 2] {
+    /// Returns node and interface for each end. The interface is empty if the colon is missing.
+    pub(super) fn split_endpoints(&self) -> [(&str, &str); 2] {
         [0, 1].map(|n| self.endpoints[n].split_once(':').unwrap_or((&self.endpoints[n], "")))
     }
 }
 
-// ---- values -----------------------------------------------------------------------------------
-
-fn hold_time() -> Duration {
+fn default_hold_time() -> Duration {
     Duration::from_secs(9)
 }
 
-/// Bytes a second out of "10mbit".
+/// Converts a bit rate such as "10mbit" to bytes per second.
 fn parse_rate(text: &str) -> std::result::Result<u32, String> {
     let units = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)];
     let found = units.iter().find_map(|(unit, scale)| {
         let bits = text.strip_suffix(unit)?.parse::<f64>().ok()? * scale;
         (8.0..=8.0 * f64::from(u32::MAX)).contains(&bits).then_some((bits / 8.0) as u32)
     });
-    found.ok_or_else(|| format!("`{text}` is no rate; write for example \"10mbit\""))
+    found.ok_or_else(|| format!("`{text}` is not a valid rate; write for example \"10mbit\""))
 }
 
-fn span<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<Duration, D::Error> {
+fn deserialize_duration<'de, D: Deserializer<'de>>(
+    d: D,
+) -> std::result::Result<Duration, D::Error> {
     Span::deserialize(d).map(Duration::from)
 }
 
-fn share<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<f64, D::Error> {
-    parse_share(&String::deserialize(d)?).map_err(D::Error::custom)
+fn deserialize_percentage<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<f64, D::Error> {
+    parse_percentage(&String::deserialize(d)?).map_err(D::Error::custom)
 }
 
-fn rate<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<Option<u32>, D::Error> {
+fn deserialize_rate<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<Option<u32>, D::Error> {
     parse_rate(&String::deserialize(d)?).map(Some).map_err(D::Error::custom)
 }
-
-// ---- reading ----------------------------------------------------------------------------------
 
 impl Topology {
     /// Reads a file; paths in it are relative to its own directory.
     pub fn load(path: &Path) -> Result<Self> {
-        let read = || RigError::system(format!("reading {}", path.display()));
-        let size = std::fs::metadata(path).map_err(read())?.len();
+        let map_error = || RigError::io(format!("reading {}", path.display()));
+        let size = std::fs::metadata(path).map_err(map_error())?.len();
         if size > MAX_TOPOLOGY_BYTES {
-            let finding = format!("it has {size} bytes, the most is {MAX_TOPOLOGY_BYTES}");
-            return Err(RigError::Topology { file: path.to_owned(), findings: vec![finding] });
+            let finding = format!("the file has {size} bytes; the limit is {MAX_TOPOLOGY_BYTES}");
+            return Err(RigError::InvalidTopology {
+                file: path.to_owned(),
+                problems: vec![finding],
+            });
         }
-        Self::parse(&std::fs::read_to_string(path).map_err(read())?, path)
+        Self::parse(&std::fs::read_to_string(path).map_err(map_error())?, path)
     }
 
     /// The built-in lab: a client, two sites with an arbitrator, a router, two authorities.
     pub fn built_in() -> Result<Self> {
-        Self::parse(BUILT_IN, Path::new("two-sites.toml"))
+        Self::parse(DEFAULT_TOPOLOGY, Path::new("two-sites.toml"))
     }
 
-    /// The same from a text; `path` names it in errors.
+    /// `path` appears in errors, and `startup-config` paths are resolved against its directory.
     pub fn parse(text: &str, path: &Path) -> Result<Self> {
-        let refused = |findings| RigError::Topology { file: path.to_owned(), findings };
-        let mut read: Self = toml::from_str(text).map_err(|e| {
-            let at = e.span().map_or(text.len(), |s| s.start);
-            refused(vec![format!("line {}: {}", line(text, at), meant(e.message()))])
+        let invalid =
+            |findings| RigError::InvalidTopology { file: path.to_owned(), problems: findings };
+        let mut topology: Self = toml::from_str(text).map_err(|e| {
+            let offset = e.span().map_or(text.len(), |s| s.start);
+            invalid(vec![format!(
+                "line {}: {}",
+                line_number_at(text, offset),
+                add_spelling_suggestion(e.message())
+            )])
         })?;
-        let findings = read.check(text);
+        let findings = topology.validate(text);
         if !findings.is_empty() {
-            return Err(refused(findings));
+            return Err(invalid(findings));
         }
         let base = path.parent().unwrap_or(Path::new(""));
-        for node in read.nodes.values_mut() {
-            let own = &mut node.get_mut().startup_config;
-            *own = own.take().map(|file| base.join(file));
+        for node in topology.nodes.values_mut() {
+            let startup_config = &mut node.get_mut().startup_config;
+            *startup_config = startup_config.take().map(|file| base.join(file));
         }
-        Ok(read)
+        Ok(topology)
     }
 
-    fn check(&self, text: &str) -> Vec<String> {
+    fn validate(&self, text: &str) -> Vec<String> {
         let mut findings = Vec::new();
-        let mut say = |at: Option<usize>, what: String| {
-            let line = at.map_or(String::new(), |at| format!("line {}: ", line(text, at)));
-            findings.push(line + &what);
+        let mut report = |offset: Option<usize>, message: String| {
+            let line = offset
+                .map_or(String::new(), |offset| format!("line {}: ", line_number_at(text, offset)));
+            findings.push(line + &message);
         };
-        for (what, name) in [("lab", &self.name), ("ticket", &self.service.ticket)] {
-            if !is_name(name) {
-                say(None, format!("`{name}` is no name for a {what}; {NAME}"));
+        for (message, name) in [("lab", &self.name), ("ticket", &self.service.ticket)] {
+            if !is_valid_name(name) {
+                report(None, format!("`{name}` is not a valid {message} name; {NAME_SYNTAX_HINT}"));
             }
         }
         if !(3..=65_535).contains(&self.hold_time.as_secs()) {
-            say(None, "hold-time must be between 3s and 65535s; BGP knows no other".to_owned());
+            report(None, "hold-time must be between 3s and 65535s, as BGP requires".to_owned());
         }
         if self.nodes.is_empty() || self.nodes.len() > MAX_NODES || self.links.len() > MAX_LINKS {
-            say(None, format!("a lab has 1 to {MAX_NODES} nodes and up to {MAX_LINKS} links"));
+            report(None, format!("a lab has 1 to {MAX_NODES} nodes and up to {MAX_LINKS} links"));
         }
         for (name, node) in &self.nodes {
-            if let Some(what) = self.unsound(name, node.get_ref()) {
-                say(Some(node.span().start), what);
+            if let Some(message) = self.validate_node(name, node.get_ref()) {
+                report(Some(node.span().start), message);
             }
         }
-        let mut taken = BTreeSet::new();
+        let mut used_endpoints = BTreeSet::new();
         for link in &self.links {
-            for what in self.unsound_link(link.get_ref(), &mut taken) {
-                say(Some(link.span().start), what);
+            for message in self.validate_link(link.get_ref(), &mut used_endpoints) {
+                report(Some(link.span().start), message);
             }
         }
         let count = |kind| self.nodes.values().filter(|n| n.get_ref().kind == kind).count();
-        if count(Kind::Site) > 0 && (count(Kind::Site) < 2 || count(Kind::Arbitrator) != 1) {
-            say(None, "sites need each other and one arbitrator: two sites at least".to_owned());
+        if count(LabNodeKind::Site) > 0
+            && (count(LabNodeKind::Site) < 2 || count(LabNodeKind::Arbitrator) != 1)
+        {
+            report(
+                None,
+                "a lab with sites needs at least two sites and exactly one arbitrator".to_owned(),
+            );
         }
         if findings.is_empty()
-            && let Some((a, b)) = Plan::of(self).overlaps()
+            && let Some((a, b)) = NetworkPlan::from_topology(self).find_overlapping_links()
         {
             let [a, b] = [a, b].map(|n| self.links[n].get_ref().endpoints.join(" to "));
-            findings.push(format!("{a} and {b} share a network; give one other `addresses`"));
+            findings
+                .push(format!("{a} and {b} share a network; change the `addresses` of one link"));
         }
         findings
     }
 
-    fn unsound(&self, name: &str, node: &Node) -> Option<String> {
-        let may = node.kind.daemons();
-        let linked = self.links.iter().any(|l| l.get_ref().ends().iter().any(|(n, _)| *n == name));
-        if !is_name(name) {
-            Some(format!("`{name}` is no name for a node; {NAME}"))
-        } else if node.daemon.is_some_and(|d| !may.contains(&d)) {
-            let may = if may.is_empty() { "it takes none".to_owned() } else { words(may) };
-            Some(format!("{name}: not a program for the kind {}; {may}", node.kind.word()))
-        } else if (node.ospf || !node.bfd.is_zero()) && node.kind != Kind::Router {
+    fn validate_node(&self, name: &str, node: &LabNodeConfig) -> Option<String> {
+        let supported = node.kind.supported_daemons();
+        let linked = self
+            .links
+            .iter()
+            .any(|l| l.get_ref().split_endpoints().iter().any(|(n, _)| *n == name));
+        if !is_valid_name(name) {
+            Some(format!("`{name}` is not a valid node name; {NAME_SYNTAX_HINT}"))
+        } else if node.daemon.is_some_and(|d| !supported.contains(&d)) {
+            let supported = if supported.is_empty() {
+                "remove `daemon`".to_owned()
+            } else {
+                format_daemon_choices(supported)
+            };
+            Some(format!("{name}: unsupported daemon for kind {}; {supported}", node.kind.as_str()))
+        } else if (node.ospf || !node.bfd_interval.is_zero()) && node.kind != LabNodeKind::Router {
             Some(format!("{name}: only routers have `ospf` and `bfd`; start a speaker by hand"))
-        } else if !node.bfd.is_zero() && !BFD.contains(&node.bfd) {
-            Some(format!("{name}: `bfd` must be between 10ms and 1s; FRR knows no other"))
-        } else if node.startup_config.is_some() && node.program().is_none() {
+        } else if !node.bfd_interval.is_zero() && !BFD_INTERVAL_RANGE.contains(&node.bfd_interval) {
+            Some(format!("{name}: `bfd` must be between 10ms and 1s"))
+        } else if node.startup_config.is_some() && node.daemon_or_default().is_none() {
             Some(format!("{name}: `startup-config` is for routers and authorities; use `exec`"))
-        } else if node.exec.len() > MAX_EXEC {
-            Some(format!("{name}: more than {MAX_EXEC} commands; put them into a script"))
+        } else if node.exec.len() > MAX_EXEC_COMMANDS {
+            Some(format!("{name}: more than {MAX_EXEC_COMMANDS} commands; put them into a script"))
         } else if !linked {
             Some(format!("{name} has no link; add one, or remove the node"))
         } else {
@@ -338,73 +340,85 @@ impl Topology {
         }
     }
 
-    fn unsound_link(&self, link: &Link, taken: &mut BTreeSet<String>) -> Vec<String> {
-        let mut found = Vec::new();
+    fn validate_link(
+        &self,
+        link: &LabLinkConfig,
+        used_endpoints: &mut BTreeSet<String>,
+    ) -> Vec<String> {
+        let mut findings = Vec::new();
         for end in &link.endpoints {
             let Some((node, interface)) = end.split_once(':') else {
-                found.push(format!("`{end}` is no endpoint; write \"node:interface\""));
+                findings.push(format!("`{end}` is not a valid endpoint; write \"node:interface\""));
                 continue;
             };
             if !self.nodes.contains_key(node) {
                 let names: Vec<&str> = self.nodes.keys().map(String::as_str).collect();
-                found.push(format!("there is no node `{node}`; {}", hint(node, &names)));
+                findings.push(format!(
+                    "there is no node `{node}`; {}",
+                    suggest_alternative(node, &names)
+                ));
             }
-            let plain = interface.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-            if !(1..=15).contains(&interface.len()) || !plain || interface == "lo" {
-                found.push(format!("`{interface}` is no interface; write for example eth1"));
+            let is_allowed = interface.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+            if !(1..=15).contains(&interface.len()) || !is_allowed || interface == "lo" {
+                findings.push(format!(
+                    "`{interface}` is not a valid interface name; write for example eth1"
+                ));
             }
-            if !taken.insert(end.clone()) {
-                found.push(format!("{end} has a cable already; give this one another interface"));
+            if !used_endpoints.insert(end.clone()) {
+                findings.push(format!("{end} is already used by a link; choose another interface"));
             }
         }
-        if link.ends()[0].0 == link.ends()[1].0 {
-            found.push("both ends are on the same node".to_owned());
+        if link.split_endpoints()[0].0 == link.split_endpoints()[1].0 {
+            findings.push("both ends are on the same node".to_owned());
         }
         if let Some([a, b]) = &link.addresses {
-            match (a.parse::<Address>(), b.parse::<Address>()) {
-                (Ok(a), Ok(b)) if a.same_network(b) && a != b => {}
-                (Ok(_), Ok(_)) => found.push(format!("{a} and {b} are not two of one network")),
-                (Err(e), _) | (_, Err(e)) => found.push(e),
+            match (a.parse::<Ipv4Cidr>(), b.parse::<Ipv4Cidr>()) {
+                (Ok(a), Ok(b)) if a.is_in_same_network(b) && a != b => {}
+                (Ok(_), Ok(_)) => findings
+                    .push(format!("{a} and {b} must be different addresses in the same subnet")),
+                (Err(e), _) | (_, Err(e)) => findings.push(e),
             }
         }
-        found
+        findings
     }
 }
 
-const BFD: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(1);
-const NAME: &str = "use up to 20 small letters, digits and dashes, a letter first";
+const BFD_INTERVAL_RANGE: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(10)..=Duration::from_secs(1);
+const NAME_SYNTAX_HINT: &str =
+    "use up to 20 lowercase letters, digits and dashes, starting with a letter";
 
-fn is_name(name: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+fn is_valid_name(name: &str) -> bool {
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.len() <= 20
-        && name.bytes().all(plain)
+        && name.bytes().all(is_allowed)
 }
 
-fn words(daemons: &[Daemon]) -> String {
-    let word = |d: &Daemon| format!("{d:?}").to_lowercase();
+fn format_daemon_choices(daemons: &[DaemonKind]) -> String {
+    let word = |d: &DaemonKind| format!("{d:?}").to_lowercase();
     format!("choose {}", daemons.iter().map(word).collect::<Vec<_>>().join(" or "))
 }
 
-fn line(text: &str, at: usize) -> usize {
-    text.bytes().take(at).filter(|b| *b == b'\n').count() + 1
+fn line_number_at(text: &str, offset: usize) -> usize {
+    text.bytes().take(offset).filter(|b| *b == b'\n').count() + 1
 }
 
-/// serde's message, with the word that was probably meant.
-fn meant(message: &str) -> String {
+/// Rewrites serde's "unknown field" and "unknown variant" messages. Others pass through.
+fn add_spelling_suggestion(message: &str) -> String {
     let mut quoted = message.split('`').skip(1).step_by(2);
-    let Some(written) = quoted.next().filter(|_| message.starts_with("unknown ")) else {
+    let Some(input) = quoted.next().filter(|_| message.starts_with("unknown ")) else {
         return message.to_owned();
     };
-    format!("unknown word `{written}`; {}", hint(written, &quoted.collect::<Vec<_>>()))
+    format!("unknown word `{input}`; {}", suggest_alternative(input, &quoted.collect::<Vec<_>>()))
 }
 
-fn hint(written: &str, allowed: &[&str]) -> String {
-    let near = |word: &&str| (strsim::jaro_winkler(written, word), (*word).to_owned());
-    let best = allowed.iter().map(near).max_by(|a, b| a.0.total_cmp(&b.0));
+fn suggest_alternative(input: &str, allowed: &[&str]) -> String {
+    let with_similarity = |word: &&str| (strsim::jaro_winkler(input, word), (*word).to_owned());
+    let best = allowed.iter().map(with_similarity).max_by(|a, b| a.0.total_cmp(&b.0));
     match best.filter(|(score, _)| *score >= 0.75) {
         Some((_, word)) => format!("did you mean `{word}`?"),
-        None => format!("there are: {}", allowed.join(", ")),
+        None => format!("expected one of: {}", allowed.join(", ")),
     }
 }
 
@@ -412,7 +426,7 @@ fn hint(written: &str, allowed: &[&str]) -> String {
 mod tests {
     use super::*;
 
-    const SMALL: &str = r#"name = "small"
+    const MINIMAL_TOPOLOGY: &str = r#"name = "small"
 [nodes.c]
 kind = "client"
 [nodes.r]
@@ -421,62 +435,71 @@ kind = "router"
 endpoints = ["c:eth0", "r:eth1"]
 "#;
 
-    fn refusal(from: &str, to: &str) -> String {
-        assert!(SMALL.contains(from), "the small lab has no {from:?}");
-        let text = SMALL.replacen(from, to, 1);
-        Topology::parse(&text, Path::new("x.toml")).expect_err("it was accepted").to_string()
+    fn parse_error_after_replacing(from: &str, to: &str) -> String {
+        assert!(MINIMAL_TOPOLOGY.contains(from), "the small lab has no {from:?}");
+        let text = MINIMAL_TOPOLOGY.replacen(from, to, 1);
+        Topology::parse(&text, Path::new("x.toml"))
+            .expect_err("the topology should be invalid")
+            .to_string()
     }
 
     #[test]
-    fn the_built_in_lab_is_sound() {
+    fn built_in_topology_is_valid() {
         let lab = Topology::built_in().unwrap();
         let count = |kind| lab.nodes.values().filter(|n| n.get_ref().kind == kind).count();
-        assert_eq!([Kind::Client, Kind::Site, Kind::Arbitrator].map(count), [1, 2, 1]);
-        Topology::parse(SMALL, Path::new("x.toml")).unwrap();
+        assert_eq!(
+            [LabNodeKind::Client, LabNodeKind::Site, LabNodeKind::Arbitrator].map(count),
+            [1, 2, 1]
+        );
+        Topology::parse(MINIMAL_TOPOLOGY, Path::new("x.toml")).unwrap();
     }
 
     #[test]
-    fn a_wrong_word_is_refused_with_its_line_and_what_was_meant() {
-        let e = refusal("endpoints", "endpoint");
+    fn typo_is_reported_with_line_and_suggestion() {
+        let e = parse_error_after_replacing("endpoints", "endpoint");
         assert!(e.contains("line 7: unknown word `endpoint`; did you mean `endpoints`?"), "{e}");
-        let e = refusal("\"router\"", "\"ruoter\"");
+        let e = parse_error_after_replacing("\"router\"", "\"ruoter\"");
         assert!(e.contains("line 5: unknown word `ruoter`; did you mean `router`?"), "{e}");
-        let e = refusal("r:eth1", "rr:eth1");
+        let e = parse_error_after_replacing("r:eth1", "rr:eth1");
         assert!(e.contains("line 6: there is no node `rr`; did you mean `r`?"), "{e}");
         assert!(e.contains("r has no link"), "all findings at once: {e}");
-        let e = refusal("\"router\"", "\"router\"\ndaemon = \"bind\"");
+        let e = parse_error_after_replacing("\"router\"", "\"router\"\ndaemon = \"bind\"");
         assert!(e.contains("choose frr or bird"), "{e}");
     }
 
     #[test]
-    fn a_value_without_its_unit_is_refused_with_an_example() {
-        let with = |more: &str| refusal("\"r:eth1\"]", &format!("\"r:eth1\"]\n{more}"));
-        assert!(with("delay = \"5\"").contains("write a number and a unit: 300ms"));
-        assert!(with("loss = \"200%\"").contains("\"0%\" to \"100%\""));
-        assert!(with("rate = \"fast\"").contains("\"10mbit\""));
-        let e = with("addresses = [\"10.0.0.1/30\", \"10.0.0.9/30\"]");
-        assert!(e.contains("not two of one network"), "{e}");
+    fn invalid_link_values_are_rejected_with_a_hint() {
+        let error_with = |extra_line: &str| {
+            parse_error_after_replacing("\"r:eth1\"]", &format!("\"r:eth1\"]\n{extra_line}"))
+        };
+        assert!(error_with("delay = \"5\"").contains("write a number and a unit: 300ms"));
+        assert!(error_with("loss = \"200%\"").contains("\"0%\" to \"100%\""));
+        assert!(error_with("rate = \"fast\"").contains("\"10mbit\""));
+        let e = error_with("addresses = [\"10.0.0.1/30\", \"10.0.0.9/30\"]");
+        assert!(e.contains("different addresses in the same subnet"), "{e}");
     }
 
     #[test]
-    fn a_link_with_a_delay_has_a_switch_and_a_plain_one_none() {
-        let rule = |more: &str| {
-            let text = format!("{SMALL}{more}\n");
+    fn only_impaired_or_switched_links_have_a_switch_rule() {
+        let rule = |extra_line: &str| {
+            let text = format!("{MINIMAL_TOPOLOGY}{extra_line}\n");
             let lab = Topology::parse(&text, Path::new("x.toml")).unwrap();
-            lab.links[0].get_ref().rule()
+            lab.links[0].get_ref().switch_rule()
         };
         assert_eq!(rule(""), None);
-        assert_eq!(rule("switched = true"), Some(Rule::default()));
-        assert_eq!(rule("delay = \"1.5ms\""), Some(Rule::delayed(Duration::from_micros(1_500))));
-        assert_eq!(rule("rate = \"8mbit\"").unwrap().rate, Some(1_000_000));
+        assert_eq!(rule("switched = true"), Some(LinkRule::default()));
+        assert_eq!(
+            rule("delay = \"1.5ms\""),
+            Some(LinkRule::delayed(Duration::from_micros(1_500)))
+        );
+        assert_eq!(rule("rate = \"8mbit\"").unwrap().max_bytes_per_sec, Some(1_000_000));
     }
 
-    /// Whatever somebody saved as the file: a lab, or an error that says something.
     #[test]
-    fn any_text_is_a_lab_or_an_error_that_says_why() {
-        let files = [BUILT_IN.as_bytes().to_vec(), SMALL.as_bytes().to_vec()];
+    fn fuzzed_input_parses_or_yields_an_error_message() {
+        let files = [DEFAULT_TOPOLOGY.as_bytes().to_vec(), MINIMAL_TOPOLOGY.as_bytes().to_vec()];
         bolero::check!().for_each(|bytes: &[u8]| {
-            for text in tierce_tests::fuzz::inputs(&files, bytes) {
+            for text in tierce_tests::fuzz::raw_and_mutated(&files, bytes) {
                 let text = String::from_utf8_lossy(&text);
                 if let Err(e) = Topology::parse(&text, Path::new("x.toml")) {
                     assert!(e.to_string().len() > "x.toml: ".len());

@@ -1,8 +1,8 @@
-//! Networks of machines: namespaces, one TUN device in each, a switch in user space between them.
+//! A simulated network: one namespace and TUN device per machine, joined by a userspace switch.
 //!
-//! There is no netem on every host that has to run this, and a product that is measured must not
-//! share the kernel's queueing with its peer by chance. So packets of a machine come out of a TUN
-//! device into a thread of ours, which decides by the rule of that direction what becomes of them.
+//! netem is not available on every test host, and a measured product must not accidentally share
+//! kernel queues with its peer. The switch thread therefore reads every packet and applies the rule
+//! for its direction.
 
 mod namespace;
 mod packet;
@@ -15,86 +15,95 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use namespace::Namespace;
-pub use relay::{End, Relay};
-pub use rule::{Count, Look, Packet, Rule};
+pub use relay::{LinkEnd, SwitchedLinks};
+pub use rule::{LinkRule, PayloadPattern, RecordedPacket, TrafficCounters};
 pub use switch::Switch;
 
 use crate::error::{Result, RigError};
 use crate::limits::MAX_MACHINES;
-use switch::Way;
+use switch::PortMode;
 
-/// Machines by number, from 0; each has an address and a rule towards every other.
+/// Machines are indexed from 0. Each ordered pair of machines has its own rule.
 #[derive(Debug)]
-pub struct Net {
-    spaces: Vec<Arc<Namespace>>,
+pub struct VirtualNetwork {
+    namespaces: Vec<Arc<Namespace>>,
     switch: Switch,
 }
 
-impl Net {
-    /// `machines` namespaces, joined by a switch with `rule` in all directions.
-    pub fn new(machines: usize, rule: &Rule, seed: u64) -> Result<Self> {
+impl VirtualNetwork {
+    /// `rule` initially applies to all directions. `seed` drives random loss and delay.
+    pub fn new(machines: usize, rule: &LinkRule, seed: u64) -> Result<Self> {
         if machines == 0 || machines > MAX_MACHINES {
-            let said = format!("{machines} machines, but 1 to {MAX_MACHINES} are possible");
-            return Err(RigError::Answer { what: "a network".to_owned(), said });
+            let message = format!("{machines} machines, but 1 to {MAX_MACHINES} are possible");
+            return Err(RigError::UnexpectedResponse {
+                request: "a network".to_owned(),
+                response: message,
+            });
         }
-        let mut spaces = Vec::new();
+        let mut namespaces = Vec::new();
         let mut ports = Vec::new();
         for n in 0..machines {
-            let space = Namespace::new()?;
-            let tun = space.open_tun(Self::address(n))?;
-            ports.push((Way::Addressed(Self::address(n)), tun));
-            spaces.push(Arc::new(space));
+            let namespace = Namespace::new()?;
+            let tun = namespace.open_tun(Self::address(n))?;
+            ports.push((PortMode::Routed(Self::address(n)), tun));
+            namespaces.push(Arc::new(namespace));
         }
         let switch = Switch::start(ports, rule, seed)?;
-        Ok(Self { spaces, switch })
+        Ok(Self { namespaces, switch })
     }
 
-    /// A machine's address: 10.77.0.1 and on.
+    /// Machine 0 has 10.77.0.1.
     pub fn address(machine: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, u8::try_from(machine + 1).unwrap_or(u8::MAX))
     }
 
-    /// How many.
-    pub fn machines(&self) -> usize {
-        self.spaces.len()
+    pub fn machine_count(&self) -> usize {
+        self.namespaces.len()
     }
 
-    /// A machine's namespace.
-    pub fn space(&self, machine: usize) -> &Arc<Namespace> {
-        &self.spaces[machine]
+    pub fn namespace(&self, machine: usize) -> &Arc<Namespace> {
+        &self.namespaces[machine]
     }
 
-    /// The switch, for rules and counters of single directions.
     pub fn switch(&self) -> &Switch {
         &self.switch
     }
 
-    /// Cuts a machine off from all others, both ways, without either side being told.
+    /// Silently drops all packets to and from `machine`.
     pub fn isolate(&self, machine: usize) {
-        self.both_ways(machine, |rule| rule.cut = true);
+        self.update_machine_rules(machine, |rule| rule.is_cut = true);
     }
 
-    /// Ends a machine's isolation.
+    /// Undoes `isolate`.
     pub fn rejoin(&self, machine: usize) {
-        self.both_ways(machine, |rule| rule.cut = false);
+        self.update_machine_rules(machine, |rule| rule.is_cut = false);
     }
 
-    /// Changes every direction.
-    pub fn all(&self, change: impl Fn(&mut Rule)) {
-        self.switch.change(|_, _, rule| change(rule));
+    pub fn update_all_rules(&self, update: impl Fn(&mut LinkRule)) {
+        self.switch.update_rules(|_, _, rule| update(rule));
     }
 
-    /// Changes the directions to and from a machine.
-    pub fn both_ways(&self, machine: usize, change: impl Fn(&mut Rule)) {
-        self.switch.change(|from, to, rule| {
+    /// Affects both the inbound and the outbound directions.
+    pub fn update_machine_rules(&self, machine: usize, update: impl Fn(&mut LinkRule)) {
+        self.switch.update_rules(|from, to, rule| {
             if from == machine || to == machine {
-                change(rule);
+                update(rule);
             }
         });
     }
 
-    /// Round trips between two machines as a program sees them: UDP there and back.
-    pub fn round_trips(&self, from: usize, to: usize, n: usize) -> Result<Vec<Duration>> {
-        packet::round_trips(&self.spaces[from], &self.spaces[to], Self::address(to), n)
+    /// Times `count` sequential UDP echoes.
+    pub fn measure_round_trips(
+        &self,
+        from: usize,
+        to: usize,
+        count: usize,
+    ) -> Result<Vec<Duration>> {
+        packet::measure_round_trips(
+            &self.namespaces[from],
+            &self.namespaces[to],
+            Self::address(to),
+            count,
+        )
     }
 }

@@ -1,4 +1,4 @@
-//! Network namespaces without names: they end with the last process and handle.
+//! Anonymous network namespaces, which the kernel frees with their last process and descriptor.
 
 use std::fs::{File, OpenOptions};
 use std::net::Ipv4Addr;
@@ -10,57 +10,55 @@ use std::process::Command;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::error::{Result, RigError};
-use crate::limits::{INTERFACE, INTERFACE_QUEUE};
+use crate::limits::{INTERFACE_TX_QUEUE_LEN, TUN_INTERFACE};
 
-/// A network namespace of its own.
 #[derive(Debug)]
 pub struct Namespace {
-    handle: OwnedFd,
+    fd: OwnedFd,
 }
 
 impl Namespace {
-    /// A fresh one; only loopback is in it, and up.
+    /// The namespace contains only the loopback interface, which is up.
     pub fn new() -> Result<Self> {
-        let made = std::thread::spawn(|| -> std::io::Result<File> {
+        let creator = std::thread::spawn(|| -> std::io::Result<File> {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         });
-        let handle = made.join().unwrap_or_else(|_| Err(std::io::ErrorKind::Other.into()));
-        let handle = handle.map_err(RigError::system("making a network namespace"))?;
-        let space = Self { handle: handle.into() };
-        space.ip(&["link", "set", "lo", "up"])?;
-        Ok(space)
+        let handle = creator.join().unwrap_or_else(|_| Err(std::io::ErrorKind::Other.into()));
+        let handle = handle.map_err(RigError::io("creating a network namespace"))?;
+        let namespace = Self { fd: handle.into() };
+        namespace.run_ip(&["link", "set", "lo", "up"])?;
+        Ok(namespace)
     }
 
-    /// Runs something on a thread inside, for sockets that live there.
-    pub fn with<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
+    /// Runs `work` on a temporary thread. Sockets that it creates stay in the namespace.
+    pub fn run_inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         std::thread::scope(|scope| {
             let inside = scope.spawn(|| {
-                setns(&self.handle, CloneFlags::CLONE_NEWNET)
-                    .map_err(RigError::system("entering a network namespace"))?;
+                setns(&self.fd, CloneFlags::CLONE_NEWNET)
+                    .map_err(RigError::io("entering a network namespace"))?;
                 Ok(work())
             });
             inside.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
-    /// The namespace's handle.
-    pub fn handle(&self) -> BorrowedFd<'_> {
-        self.handle.as_fd()
+    pub fn fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
     }
 
-    /// `ip WORDS` inside.
-    pub fn ip(&self, words: &[&str]) -> Result<()> {
+    /// Runs iproute2's `ip` in the namespace.
+    pub fn run_ip(&self, args: &[&str]) -> Result<()> {
         let mut command = Command::new("ip");
-        command.args(words);
-        self.place(&mut command)?;
-        let what = format!("ip {} (package iproute2)", words.join(" "));
-        crate::proc::checked(what, command.output()).map(drop)
+        command.args(args);
+        self.enter_on_spawn(&mut command)?;
+        let context = format!("ip {} (package iproute2)", args.join(" "));
+        crate::proc::require_success(context, command.output()).map(drop)
     }
 
-    /// The command will run inside.
-    pub fn place(&self, command: &mut Command) -> Result<()> {
-        let handle = self.handle.try_clone().map_err(RigError::system("a handle"))?;
+    pub fn enter_on_spawn(&self, command: &mut Command) -> Result<()> {
+        let handle =
+            self.fd.try_clone().map_err(RigError::io("duplicating a namespace descriptor"))?;
         // SAFETY: runs in the child between fork and exec; one system call on an open handle.
         unsafe {
             command.pre_exec(move || Ok(setns(&handle, CloneFlags::CLONE_NEWNET)?));
@@ -68,38 +66,45 @@ impl Namespace {
         Ok(())
     }
 
-    /// Joins an interface here with one there: a veth pair, both ends up, without addresses.
-    pub fn cable(&self, name: &str, there: &Self, name_there: &str) -> Result<()> {
-        // The kernel is told where the other end goes by a thread that is there.
-        there.with(|| {
+    /// Both ends are brought up, without addresses.
+    pub fn connect_veth(&self, name: &str, peer: &Self, peer_name: &str) -> Result<()> {
+        // The namespace has no name, so `ip` identifies it by the ID of a thread inside.
+        peer.run_inside(|| {
             let thread = nix::unistd::gettid().to_string();
-            let pair = ["link", "add", name, "type", "veth", "peer", "name", name_there];
-            self.ip(&[&pair[..], &["netns", &thread]].concat())
+            let pair = ["link", "add", name, "type", "veth", "peer", "name", peer_name];
+            self.run_ip(&[&pair[..], &["netns", &thread]].concat())
         })??;
-        self.ip(&["link", "set", name, "up"])?;
-        there.ip(&["link", "set", name_there, "up"])
+        self.run_ip(&["link", "set", name, "up"])?;
+        peer.run_ip(&["link", "set", peer_name, "up"])
     }
 
-    /// The machine's end of its cable: a TUN device with this address, up.
+    /// Creates `TUN_INTERFACE`, assigns `address`/24 and brings it up.
     pub(super) fn open_tun(&self, address: Ipv4Addr) -> Result<File> {
-        let tun = self.with(|| device(INTERFACE, libc::IFF_TUN))?;
-        let tun = tun.map_err(RigError::system("/dev/net/tun"))?;
-        let queue = INTERFACE_QUEUE.to_string();
-        self.ip(&["address", "add", &format!("{address}/24"), "dev", INTERFACE])?;
-        self.ip(&["link", "set", INTERFACE, "txqueuelen", &queue, "up"])?;
+        let tun = self.run_inside(|| open_tun_tap_device(TUN_INTERFACE, libc::IFF_TUN))?;
+        let tun = tun.map_err(RigError::io("/dev/net/tun"))?;
+        let queue = INTERFACE_TX_QUEUE_LEN.to_string();
+        self.run_ip(&["address", "add", &format!("{address}/24"), "dev", TUN_INTERFACE])?;
+        self.run_ip(&["link", "set", TUN_INTERFACE, "txqueuelen", &queue, "up"])?;
         Ok(tun)
     }
 
-    /// One end of a cable that a switch carries: a TAP device, up, without addresses.
+    /// The device is brought up without addresses.
     pub(super) fn open_tap(&self, name: &str) -> Result<File> {
-        let tap = self.with(|| device(name, libc::IFF_TAP))?;
-        let tap = tap.map_err(RigError::system("/dev/net/tun"))?;
-        self.ip(&["link", "set", name, "txqueuelen", &INTERFACE_QUEUE.to_string(), "up"])?;
+        let tap = self.run_inside(|| open_tun_tap_device(name, libc::IFF_TAP))?;
+        let tap = tap.map_err(RigError::io("/dev/net/tun"))?;
+        self.run_ip(&[
+            "link",
+            "set",
+            name,
+            "txqueuelen",
+            &INTERFACE_TX_QUEUE_LEN.to_string(),
+            "up",
+        ])?;
         Ok(tap)
     }
 }
 
-fn device(name: &str, kind: libc::c_int) -> std::io::Result<File> {
+fn open_tun_tap_device(name: &str, kind: libc::c_int) -> std::io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -112,6 +117,6 @@ fn device(name: &str, kind: libc::c_int) -> std::io::Result<File> {
     }
     request.ifr_ifru.ifru_flags = (kind | libc::IFF_NO_PI) as libc::c_short;
     // SAFETY: the file is /dev/net/tun and the request lives through the call.
-    let done = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
-    if done < 0 { Err(std::io::Error::last_os_error()) } else { Ok(file) }
+    let status = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
+    if status < 0 { Err(std::io::Error::last_os_error()) } else { Ok(file) }
 }

@@ -1,56 +1,56 @@
-//! Cables with a switch in their middle: Ethernet between two interfaces that can be delayed, lose
-//! packets and be cut without either end seeing its carrier go.
+//! Ethernet links through the switch. They can delay or drop frames, and be cut without a loss of
+//! carrier.
 
 use super::namespace::Namespace;
-use super::rule::{Count, Rule};
-use super::switch::{Switch, Way};
+use super::rule::{LinkRule, TrafficCounters};
+use super::switch::{PortMode, Switch};
 use crate::error::Result;
 
-/// One end of a cable: a namespace, and the interface that is made there.
-pub type End<'a> = (&'a Namespace, &'a str);
+/// A namespace and the name of the interface to create in it.
+pub type LinkEnd<'a> = (&'a Namespace, &'a str);
 
-/// Cables by number, from 0; the same rule holds in both directions.
+/// Links are indexed from 0. A link has the same rule in both directions.
 #[derive(Debug)]
-pub struct Relay {
+pub struct SwitchedLinks {
     switch: Switch,
 }
 
-impl Relay {
-    /// Makes the interfaces and carries between them.
-    pub fn new(cables: &[([End<'_>; 2], Rule)], seed: u64) -> Result<Self> {
+impl SwitchedLinks {
+    /// Creates a TAP device for each end and starts forwarding.
+    pub fn new(links: &[([LinkEnd<'_>; 2], LinkRule)], seed: u64) -> Result<Self> {
         let mut ports = Vec::new();
-        for (number, (ends, _)) in cables.iter().enumerate() {
-            for (side, (space, name)) in ends.iter().enumerate() {
-                ports.push((Way::Cable(2 * number + 1 - side), space.open_tap(name)?));
+        for (index, (ends, _)) in links.iter().enumerate() {
+            for (side, (namespace, name)) in ends.iter().enumerate() {
+                ports.push((PortMode::Paired(2 * index + 1 - side), namespace.open_tap(name)?));
             }
         }
-        let relay = Self { switch: Switch::start(ports, &Rule::default(), seed)? };
-        for (number, (_, rule)) in cables.iter().enumerate() {
-            relay.change(number, |now| *now = rule.clone());
+        let relay = Self { switch: Switch::start(ports, &LinkRule::default(), seed)? };
+        for (index, (_, rule)) in links.iter().enumerate() {
+            relay.update_rule(index, |current| *current = rule.clone());
         }
         Ok(relay)
     }
 
-    /// Changes a cable's rule.
-    pub fn change(&self, cable: usize, change: impl Fn(&mut Rule)) {
-        for (from, to) in both(cable) {
+    pub fn update_rule(&self, link: usize, update: impl Fn(&mut LinkRule)) {
+        for (from, to) in port_pairs(link) {
             let mut rule = self.switch.rule(from, to);
-            change(&mut rule);
-            self.switch.set(from, to, rule);
+            update(&mut rule);
+            self.switch.set_rule(from, to, rule);
         }
     }
 
-    /// A cable's rule.
-    pub fn rule(&self, cable: usize) -> Rule {
-        self.switch.rule(2 * cable, 2 * cable + 1)
+    pub fn rule(&self, link: usize) -> LinkRule {
+        self.switch.rule(2 * link, 2 * link + 1)
     }
 
-    /// What went over a cable.
-    pub fn count(&self, cable: usize) -> Count {
-        both(cable).into_iter().fold(Count::default(), |all, (a, b)| all + self.switch.count(a, b))
+    /// Summed over both directions.
+    pub fn traffic(&self, link: usize) -> TrafficCounters {
+        port_pairs(link)
+            .into_iter()
+            .fold(TrafficCounters::default(), |total, (a, b)| total + self.switch.traffic(a, b))
     }
 }
 
-fn both(cable: usize) -> [(usize, usize); 2] {
-    [(2 * cable, 2 * cable + 1), (2 * cable + 1, 2 * cable)]
+fn port_pairs(link: usize) -> [(usize, usize); 2] {
+    [(2 * link, 2 * link + 1), (2 * link + 1, 2 * link)]
 }

@@ -1,72 +1,60 @@
-//! What becomes of packets in one direction, and how many there were.
+//! Impairment rules and traffic counters for one direction of a link.
 
 use std::time::Duration;
 
-/// A look into a UDP payload: the bytes at an offset.
+/// Matches UDP datagrams whose payload has `bytes` at `offset`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
-    /// Offset in the payload.
-    pub at: usize,
-    /// Bytes that must stand there.
+pub struct PayloadPattern {
+    pub offset: usize,
     pub bytes: Vec<u8>,
 }
 
-/// What becomes of packets from one machine to another. By default they arrive at once.
+/// Impairments of one direction. The default delivers every packet immediately.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Rule {
-    /// Nothing arrives.
-    pub cut: bool,
-    /// Time on the way.
+pub struct LinkRule {
+    /// Drops all packets.
+    pub is_cut: bool,
     pub delay: Duration,
-    /// Further time on the way, evenly between nothing and this; it does not reorder.
+    /// Upper bound of a uniformly distributed extra delay. Never reorders packets.
     pub jitter: Duration,
     /// Probability that a packet is lost.
     pub loss: f64,
-    /// Probability that a packet arrives twice; the copy arrives later by up to `reorder_by`.
+    /// Probability that a packet arrives twice. The copy lags by up to `max_reorder_delay`.
     pub duplicate: f64,
     /// Probability that a packet is held back, so that later ones overtake it.
     pub reorder: f64,
-    /// How long it is held back at most.
-    pub reorder_by: Duration,
-    /// Bytes a second that get through, one packet after another; nothing: as many as come. What
-    /// would wait for longer than [`QUEUE`](crate::limits::QUEUE) is lost, as in a router.
-    pub rate: Option<u32>,
-    /// UDP datagrams that look so are lost.
-    pub drop_if: Option<Look>,
+    pub max_reorder_delay: Duration,
+    /// `None` is unlimited. Packets that would queue for longer than `MAX_QUEUE_DELAY` are dropped.
+    pub max_bytes_per_sec: Option<u32>,
+    pub drop_pattern: Option<PayloadPattern>,
 }
 
-impl Rule {
-    /// Everything arrives after this time.
+impl LinkRule {
     pub fn delayed(delay: Duration) -> Self {
         Self { delay, ..Self::default() }
     }
 }
 
-/// A packet as it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Packet {
-    /// Machine that sent it.
+pub struct RecordedPacket {
     pub from: usize,
-    /// Machine that it was for.
     pub to: usize,
-    /// All of it, IP header included.
+    /// Includes the IP header.
     pub bytes: Box<[u8]>,
 }
 
-/// What went in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Count {
-    /// IP packets that were sent.
+pub struct TrafficCounters {
+    /// Includes packets that were then dropped.
     pub packets: u64,
-    /// Their bytes, IP header included.
+    /// Includes the IP headers.
     pub bytes: u64,
-    /// Packets of these that were lost, cut or found no room.
+    /// Packets discarded by the rule or because a queue was full.
     pub dropped: u64,
-    /// Packets that arrived once more.
-    pub repeated: u64,
+    pub duplicated: u64,
 }
 
-impl std::ops::Sub for Count {
+impl std::ops::Sub for TrafficCounters {
     type Output = Self;
 
     fn sub(self, before: Self) -> Self {
@@ -74,20 +62,20 @@ impl std::ops::Sub for Count {
             packets: self.packets - before.packets,
             bytes: self.bytes - before.bytes,
             dropped: self.dropped - before.dropped,
-            repeated: self.repeated - before.repeated,
+            duplicated: self.duplicated - before.duplicated,
         }
     }
 }
 
-impl std::ops::Add for Count {
+impl std::ops::Add for TrafficCounters {
     type Output = Self;
 
-    fn add(self, more: Self) -> Self {
+    fn add(self, other: Self) -> Self {
         Self {
-            packets: self.packets + more.packets,
-            bytes: self.bytes + more.bytes,
-            dropped: self.dropped + more.dropped,
-            repeated: self.repeated + more.repeated,
+            packets: self.packets + other.packets,
+            bytes: self.bytes + other.bytes,
+            dropped: self.dropped + other.dropped,
+            duplicated: self.duplicated + other.duplicated,
         }
     }
 }

@@ -1,9 +1,8 @@
-//! The switch: one thread that takes packets out of TUN and TAP devices and puts them into others.
+//! A userspace switch: one thread that forwards packets between TUN and TAP devices.
 //!
-//! A packet is stamped when it is read; its rule says when it is due and how often. Packets wait in
-//! a heap by due time (and, among equals, by arrival), and a timer wakes the thread for the first
-//! of them. Within one direction later packets never overtake earlier ones unless the rule says so:
-//! jitter alone keeps order, as a path with one queue does.
+//! The rule of a packet's direction determines its delivery time. Packets wait in a heap, ordered
+//! by that time and then by arrival, and a timer wakes the thread for the earliest. Packets in one
+//! direction keep their order, even with jitter, unless the rule asks for reordering.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -21,313 +20,326 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use tierce_tests::random::Random;
 
-use super::packet::{destination, looks};
-use super::rule::{Count, Packet, Rule};
-use crate::clock::Mono;
+use super::packet::{ipv4_destination, udp_payload_matches};
+use super::rule::{LinkRule, RecordedPacket, TrafficCounters};
+use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
-use crate::limits::{MAX_IN_FLIGHT, MAX_PACKET_BYTES, MAX_RECORDED, QUEUE, SWITCH_PRIORITY};
-use crate::proc::real_time;
+use crate::limits::{
+    MAX_PACKET_BYTES, MAX_PACKETS_IN_FLIGHT, MAX_QUEUE_DELAY, MAX_RECORDED_PACKETS, SWITCH_PRIORITY,
+};
+use crate::proc::set_realtime_priority;
 
-const TIMER: u64 = u64::MAX;
-const BELL: u64 = u64::MAX - 1;
-/// Packets read from one machine before the others have their turn.
-const TURN: usize = 64;
-/// Header of a frame before its packet.
-const ETHERNET: usize = 14;
+const TIMER_TOKEN: u64 = u64::MAX;
+const SHUTDOWN_TOKEN: u64 = u64::MAX - 1;
+/// Keeps one busy port from starving the others.
+const MAX_READ_BATCH: usize = 64;
+const ETHERNET_HEADER_BYTES: usize = 14;
 
-/// Where a port's packets go.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Way {
-    /// To whom their header names; this port's own address. A TUN device.
-    Addressed(Ipv4Addr),
-    /// To this port, whatever they are: the other end of a cable. A TAP device.
-    Cable(usize),
+pub(super) enum PortMode {
+    /// A TUN device with this address. Its packets are forwarded by their IP destination.
+    Routed(Ipv4Addr),
+    /// A TAP device. All its frames go to the port with this index.
+    Paired(usize),
 }
 
 #[derive(Debug, Default)]
-struct Direction {
-    rule: Rule,
-    count: Count,
-    /// When the last packet that keeps order is due.
-    last: Mono,
-    /// When a narrow line has sent all that it was given.
-    free: Mono,
+struct DirectionState {
+    rule: LinkRule,
+    traffic: TrafficCounters,
+    last_in_order_due: MonoTime,
+    /// The time at which a rate-limited link finishes sending its backlog.
+    busy_until: MonoTime,
 }
 
 #[derive(Debug)]
-struct Board {
-    machines: usize,
-    directions: Vec<Direction>,
+struct SwitchState {
+    port_count: usize,
+    directions: Vec<DirectionState>,
     random: Random,
-    /// What is sent, while somebody wants to play it again.
-    tape: Option<Vec<Packet>>,
+    /// `None` unless a recording is in progress.
+    recording: Option<Vec<RecordedPacket>>,
 }
 
-impl Board {
-    fn at(&mut self, from: usize, to: usize) -> &mut Direction {
-        &mut self.directions[from * self.machines + to]
+impl SwitchState {
+    fn direction_mut(&mut self, from: usize, to: usize) -> &mut DirectionState {
+        &mut self.directions[from * self.port_count + to]
     }
 }
 
-/// A running switch; it ends when dropped.
+/// Dropping the switch stops its thread.
 #[derive(Debug)]
 pub struct Switch {
-    board: Arc<Mutex<Board>>,
-    bell: Arc<EventFd>,
-    /// The machines' cables once more, for packets that come from nowhere.
-    cables: Vec<File>,
+    state: Arc<Mutex<SwitchState>>,
+    shutdown_event: Arc<EventFd>,
+    /// Duplicates of the ports' descriptors, for `inject`.
+    devices: Vec<File>,
     thread: Option<JoinHandle<()>>,
 }
 
-fn held(board: &Mutex<Board>) -> MutexGuard<'_, Board> {
-    board.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_state(state: &Mutex<SwitchState>) -> MutexGuard<'_, SwitchState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Switch {
-    pub(super) fn start(ports: Vec<(Way, File)>, rule: &Rule, seed: u64) -> Result<Self> {
-        let machines = ports.len();
-        let fresh = || Direction { rule: rule.clone(), ..Direction::default() };
-        let directions = (0..machines * machines).map(|_| fresh()).collect();
-        let board = Board { machines, directions, random: Random::new(seed), tape: None };
-        let board = Arc::new(Mutex::new(board));
-        let what = || RigError::system("setting up the switch");
-        let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let bell = Arc::new(bell.map_err(what())?);
-        let cables = ports.iter().map(|(_, tun)| tun.try_clone());
-        let cables = cables.collect::<std::io::Result<_>>();
-        let cables = cables.map_err(RigError::system("the machines' cables"))?;
+    pub(super) fn start(ports: Vec<(PortMode, File)>, rule: &LinkRule, seed: u64) -> Result<Self> {
+        let port_count = ports.len();
+        let new_direction = || DirectionState { rule: rule.clone(), ..DirectionState::default() };
+        let directions = (0..port_count * port_count).map(|_| new_direction()).collect();
+        let state =
+            SwitchState { port_count, directions, random: Random::new(seed), recording: None };
+        let state = Arc::new(Mutex::new(state));
+        let map_error = || RigError::io("setting up the switch");
+        let shutdown_event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
+        let shutdown_event = Arc::new(shutdown_event.map_err(map_error())?);
+        let devices = ports.iter().map(|(_, tun)| tun.try_clone());
+        let devices = devices.collect::<std::io::Result<_>>();
+        let devices = devices.map_err(RigError::io("duplicating the switch's devices"))?;
         let timer = TimerFd::new(
             ClockId::CLOCK_MONOTONIC,
             TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK,
         );
-        let timer = timer.map_err(what())?;
-        let poll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(what())?;
+        let timer = timer.map_err(map_error())?;
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(map_error())?;
         let event = |data| EpollEvent::new(EpollFlags::EPOLLIN, data);
         for (n, (_, tun)) in ports.iter().enumerate() {
-            poll.add(tun.as_fd(), event(n as u64)).map_err(what())?;
+            epoll.add(tun.as_fd(), event(n as u64)).map_err(map_error())?;
         }
-        poll.add(timer.as_fd(), event(TIMER)).map_err(what())?;
-        poll.add(bell.as_fd(), event(BELL)).map_err(what())?;
-        let work =
-            Work { ports, board: board.clone(), heap: BinaryHeap::new(), arrived: 0, timer, poll };
+        epoll.add(timer.as_fd(), event(TIMER_TOKEN)).map_err(map_error())?;
+        epoll.add(shutdown_event.as_fd(), event(SHUTDOWN_TOKEN)).map_err(map_error())?;
+        let forwarder = Forwarder {
+            ports,
+            state: state.clone(),
+            queue: BinaryHeap::new(),
+            last_sequence: 0,
+            timer,
+            epoll,
+        };
         let thread = std::thread::Builder::new().name("switch".to_owned()).spawn(move || {
-            real_time(SWITCH_PRIORITY);
-            work.run();
+            set_realtime_priority(SWITCH_PRIORITY);
+            forwarder.run();
         });
-        let thread = Some(thread.map_err(RigError::system("starting the switch"))?);
-        Ok(Self { board, bell, cables, thread })
+        let thread = Some(thread.map_err(RigError::io("starting the switch"))?);
+        Ok(Self { state, shutdown_event, devices, thread })
     }
 
-    /// The rule from one machine to another.
-    pub fn rule(&self, from: usize, to: usize) -> Rule {
-        held(&self.board).at(from, to).rule.clone()
+    pub fn rule(&self, from: usize, to: usize) -> LinkRule {
+        lock_state(&self.state).direction_mut(from, to).rule.clone()
     }
 
-    /// Sets the rule of one direction.
-    pub fn set(&self, from: usize, to: usize, rule: Rule) {
-        held(&self.board).at(from, to).rule = rule;
+    pub fn set_rule(&self, from: usize, to: usize, rule: LinkRule) {
+        lock_state(&self.state).direction_mut(from, to).rule = rule;
     }
 
-    /// Changes rules, all at the same moment.
-    pub fn change(&self, change: impl Fn(usize, usize, &mut Rule)) {
-        let mut board = held(&self.board);
-        for from in 0..board.machines {
-            for to in 0..board.machines {
+    /// Calls `update(from, to, rule)` for every direction. The changes take effect atomically.
+    pub fn update_rules(&self, update: impl Fn(usize, usize, &mut LinkRule)) {
+        let mut state = lock_state(&self.state);
+        for from in 0..state.port_count {
+            for to in 0..state.port_count {
                 if from != to {
-                    change(from, to, &mut board.at(from, to).rule);
+                    update(from, to, &mut state.direction_mut(from, to).rule);
                 }
             }
         }
     }
 
-    /// Keeps a copy of every packet that is sent from now on, up to a bound.
-    pub fn record(&self) {
-        held(&self.board).tape = Some(Vec::new());
+    /// Keeps the first `MAX_RECORDED_PACKETS` packets, including those that a rule drops.
+    pub fn start_recording(&self) {
+        lock_state(&self.state).recording = Some(Vec::new());
     }
 
-    /// Ends the recording: what was sent since it began, in order.
-    pub fn recorded(&self) -> Vec<Packet> {
-        held(&self.board).tape.take().unwrap_or_default()
+    /// Stops recording and returns the packets in the order of sending.
+    pub fn take_recording(&self) -> Vec<RecordedPacket> {
+        lock_state(&self.state).recording.take().unwrap_or_default()
     }
 
-    /// Puts a packet on a machine's cable as if it came from where its header says. No rule
-    /// applies: whoever can do this sits on the machine's own network. Whether the machine took it.
+    /// Delivers a raw packet and bypasses all rules, like an attacker on the machine's own network.
+    /// Returns true if the device accepted the whole packet.
     pub fn inject(&self, to: usize, packet: &[u8]) -> bool {
-        (&self.cables[to]).write(packet).is_ok_and(|n| n == packet.len())
+        (&self.devices[to]).write(packet).is_ok_and(|n| n == packet.len())
     }
 
-    /// What went from one machine to another since the switch was started.
-    pub fn count(&self, from: usize, to: usize) -> Count {
-        held(&self.board).at(from, to).count
+    /// Cumulative since the switch started.
+    pub fn traffic(&self, from: usize, to: usize) -> TrafficCounters {
+        lock_state(&self.state).direction_mut(from, to).traffic
     }
 
-    /// What went in all directions.
-    pub fn count_all(&self) -> Count {
-        let board = held(&self.board);
-        board.directions.iter().fold(Count::default(), |all, d| all + d.count)
+    pub fn total_traffic(&self) -> TrafficCounters {
+        let state = lock_state(&self.state);
+        state.directions.iter().fold(TrafficCounters::default(), |total, d| total + d.traffic)
     }
 
-    /// What went to and from a machine.
-    pub fn count_at(&self, machine: usize) -> Count {
-        let mut board = held(&self.board);
-        let mut all = Count::default();
-        for other in (0..board.machines).filter(|m| *m != machine) {
-            all = all + board.at(machine, other).count + board.at(other, machine).count;
+    /// The sum of inbound and outbound traffic.
+    pub fn machine_traffic(&self, machine: usize) -> TrafficCounters {
+        let mut state = lock_state(&self.state);
+        let mut total = TrafficCounters::default();
+        for other in (0..state.port_count).filter(|m| *m != machine) {
+            total = total
+                + state.direction_mut(machine, other).traffic
+                + state.direction_mut(other, machine).traffic;
         }
-        all
+        total
     }
 }
 
 impl Drop for Switch {
     fn drop(&mut self) {
-        let _ = self.bell.write(1);
+        let _ = self.shutdown_event.write(1);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-/// A packet on its way.
-struct Flying {
-    due: Mono,
-    number: u64,
+struct QueuedPacket {
+    due_at: MonoTime,
+    sequence: u64,
     to: usize,
     bytes: Box<[u8]>,
 }
 
-impl PartialEq for Flying {
+impl PartialEq for QueuedPacket {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
-impl Eq for Flying {}
-impl PartialOrd for Flying {
+impl Eq for QueuedPacket {}
+impl PartialOrd for QueuedPacket {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Flying {
+impl Ord for QueuedPacket {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.due, self.number).cmp(&(other.due, other.number))
+        (self.due_at, self.sequence).cmp(&(other.due_at, other.sequence))
     }
 }
 
-struct Work {
-    ports: Vec<(Way, File)>,
-    board: Arc<Mutex<Board>>,
-    heap: BinaryHeap<Reverse<Flying>>,
-    arrived: u64,
+struct Forwarder {
+    ports: Vec<(PortMode, File)>,
+    state: Arc<Mutex<SwitchState>>,
+    queue: BinaryHeap<Reverse<QueuedPacket>>,
+    last_sequence: u64,
     timer: TimerFd,
-    poll: Epoll,
+    epoll: Epoll,
 }
 
-impl Work {
+impl Forwarder {
     fn run(mut self) {
         let mut events = [EpollEvent::empty(); 16];
         loop {
-            let ready = match self.poll.wait(&mut events, EpollTimeout::NONE) {
+            let ready = match self.epoll.wait(&mut events, EpollTimeout::NONE) {
                 Ok(n) => n,
                 Err(nix::errno::Errno::EINTR) => continue,
                 Err(_) => return,
             };
             for event in &events[..ready] {
                 match event.data() {
-                    BELL => return,
-                    TIMER => drop(self.timer.wait()),
-                    port => self.take(port as usize),
+                    SHUTDOWN_TOKEN => return,
+                    TIMER_TOKEN => drop(self.timer.wait()),
+                    port => self.read_packets(port as usize),
                 }
             }
-            self.deliver();
-            self.arm();
+            self.deliver_due_packets();
+            self.arm_timer();
         }
     }
 
-    fn take(&mut self, from: usize) {
+    fn read_packets(&mut self, from: usize) {
         let mut bytes = [0u8; MAX_PACKET_BYTES];
-        for _ in 0..TURN {
+        for _ in 0..MAX_READ_BATCH {
             match (&self.ports[from].1).read(&mut bytes) {
-                Ok(len) => self.sort(from, &bytes[..len]),
+                Ok(len) => self.schedule_packet(from, &bytes[..len]),
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(_) => return,
             }
         }
     }
 
-    /// What becomes of one packet.
-    fn sort(&mut self, from: usize, bytes: &[u8]) {
-        let now = Mono::now();
+    /// Applies the direction's rule, which drops the packet or queues it once or twice.
+    fn schedule_packet(&mut self, from: usize, bytes: &[u8]) {
+        let now = MonoTime::now();
         let (to, packet) = match self.ports[from].0 {
-            Way::Addressed(_) => (destination(bytes).and_then(|at| self.port_of(at)), bytes),
-            Way::Cable(to) => (Some(to), bytes.get(ETHERNET..).unwrap_or_default()),
+            PortMode::Routed(_) => {
+                (ipv4_destination(bytes).and_then(|at| self.port_for_address(at)), bytes)
+            }
+            PortMode::Paired(to) => {
+                (Some(to), bytes.get(ETHERNET_HEADER_BYTES..).unwrap_or_default())
+            }
         };
         let Some(to) = to else { return };
         if to == from {
             return;
         }
-        let full = self.heap.len() >= MAX_IN_FLIGHT;
-        let mut board = held(&self.board);
-        let Board { machines, directions, random, tape } = &mut *board;
-        if let Some(tape) = tape
-            && tape.len() < MAX_RECORDED
+        let full = self.queue.len() >= MAX_PACKETS_IN_FLIGHT;
+        let mut state = lock_state(&self.state);
+        let SwitchState { port_count, directions, random, recording } = &mut *state;
+        if let Some(recording) = recording
+            && recording.len() < MAX_RECORDED_PACKETS
         {
-            tape.push(Packet { from, to, bytes: bytes.into() });
+            recording.push(RecordedPacket { from, to, bytes: bytes.into() });
         }
-        let direction = &mut directions[from * *machines + to];
-        let (rule, count) = (&direction.rule, &mut direction.count);
+        let direction = &mut directions[from * *port_count + to];
+        let (rule, count) = (&direction.rule, &mut direction.traffic);
         count.packets += 1;
         count.bytes += bytes.len() as u64;
-        let unwanted = rule.drop_if.as_ref().is_some_and(|look| looks(packet, look));
-        if rule.cut || full || unwanted || random.chance(rule.loss) {
+        let is_filtered =
+            rule.drop_pattern.as_ref().is_some_and(|pattern| udp_payload_matches(packet, pattern));
+        if rule.is_cut || full || is_filtered || random.chance(rule.loss) {
             count.dropped += 1;
             return;
         }
-        let sent = match rule.rate {
+        let sent_at = match rule.max_bytes_per_sec {
             Some(rate) => {
-                let took = Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate.max(1)));
-                let sent = direction.free.max(now) + took;
-                if sent.since(now) > QUEUE {
+                let transmit_time =
+                    Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate.max(1)));
+                let sent_at = direction.busy_until.max(now) + transmit_time;
+                if sent_at.duration_since(now) > MAX_QUEUE_DELAY {
                     count.dropped += 1;
                     return;
                 }
-                direction.free = sent;
-                sent
+                direction.busy_until = sent_at;
+                sent_at
             }
             None => now,
         };
-        let path = sent + rule.delay + random.up_to(rule.jitter);
-        let due = if random.chance(rule.reorder) {
-            path + random.up_to(rule.reorder_by)
+        let arrival = sent_at + rule.delay + random.duration_up_to(rule.jitter);
+        let due_at = if random.chance(rule.reorder) {
+            arrival + random.duration_up_to(rule.max_reorder_delay)
         } else {
-            direction.last = direction.last.max(path);
-            direction.last
+            direction.last_in_order_due = direction.last_in_order_due.max(arrival);
+            direction.last_in_order_due
         };
-        let again = random.chance(rule.duplicate).then(|| due + random.up_to(rule.reorder_by));
-        count.repeated += u64::from(again.is_some());
-        drop(board);
-        for due in [Some(due), again].into_iter().flatten() {
-            self.arrived += 1;
-            let flying = Flying { due, number: self.arrived, to, bytes: bytes.into() };
-            self.heap.push(Reverse(flying));
+        let duplicate_due = random
+            .chance(rule.duplicate)
+            .then(|| due_at + random.duration_up_to(rule.max_reorder_delay));
+        count.duplicated += u64::from(duplicate_due.is_some());
+        drop(state);
+        for due_at in [Some(due_at), duplicate_due].into_iter().flatten() {
+            self.last_sequence += 1;
+            let queued =
+                QueuedPacket { due_at, sequence: self.last_sequence, to, bytes: bytes.into() };
+            self.queue.push(Reverse(queued));
         }
     }
 
-    fn port_of(&self, address: Ipv4Addr) -> Option<usize> {
-        self.ports.iter().position(|(way, _)| matches!(way, Way::Addressed(a) if *a == address))
+    fn port_for_address(&self, address: Ipv4Addr) -> Option<usize> {
+        self.ports.iter().position(|(mode, _)| matches!(mode, PortMode::Routed(a) if *a == address))
     }
 
-    fn deliver(&mut self) {
-        let now = Mono::now();
-        while self.heap.peek().is_some_and(|Reverse(f)| f.due <= now) {
-            let Some(Reverse(f)) = self.heap.pop() else { return };
-            // A machine whose interface is gone or full loses it, as on any cable.
-            let _ = (&self.ports[f.to].1).write(&f.bytes);
+    fn deliver_due_packets(&mut self) {
+        let now = MonoTime::now();
+        while self.queue.peek().is_some_and(|Reverse(packet)| packet.due_at <= now) {
+            let Some(Reverse(packet)) = self.queue.pop() else { return };
+            // If the interface is gone or full, the packet is lost, as on a real link.
+            let _ = (&self.ports[packet.to].1).write(&packet.bytes);
         }
     }
 
-    fn arm(&self) {
-        let Some(Reverse(first)) = self.heap.peek() else { return };
+    fn arm_timer(&self) {
+        let Some(Reverse(first)) = self.queue.peek() else { return };
         // An absolute time that has passed fires at once; zero would disarm.
-        let at = TimeSpec::from_duration(Duration::from_nanos(first.due.0.max(1)));
+        let at = TimeSpec::from_duration(Duration::from_nanos(first.due_at.0.max(1)));
         let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME;
         let _ = self.timer.set(Expiration::OneShot(at), flags);
     }

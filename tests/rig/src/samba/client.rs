@@ -13,110 +13,116 @@ const SESSION_SETUP: u16 = 1;
 const TREE_CONNECT: u16 = 3;
 const CREATE: u16 = 5;
 const WRITE: u16 = 9;
-const HEADER: usize = 64;
-const PENDING: u32 = 0x103;
-const MORE_PROCESSING_REQUIRED: u32 = 0xC000_0016;
-const SHARING_VIOLATION: u32 = 0xC000_0043;
+const HEADER_BYTES: usize = 64;
+const STATUS_PENDING: u32 = 0x103;
+const STATUS_MORE_PROCESSING_REQUIRED: u32 = 0xC000_0016;
+const STATUS_SHARING_VIOLATION: u32 = 0xC000_0043;
 /// NTLM's flags: Unicode, NTLM, anonymous.
-const ANONYMOUS: u64 = 0xA01;
+const NTLM_ANONYMOUS_FLAGS: u64 = 0xA01;
 
-/// One connection. It lives in the network of the thread that made it.
+/// The connection belongs to the network namespace of the thread that opened it.
 #[derive(Debug)]
-pub struct Client {
+pub struct SmbClient {
     stream: TcpStream,
-    sent: u64,
-    /// The ids of tree and session, as a header has them.
-    ids: [u8; 12],
+    next_message_id: u64,
+    /// In wire format: four bytes of tree ID, then eight of session ID.
+    tree_and_session_ids: [u8; 12],
 }
 
-/// An open file.
 #[derive(Clone, Debug)]
-pub struct Handle(Vec<u8>);
+pub struct SmbFileId(Vec<u8>);
 
-/// `bytes` zeros, but for these numbers at these offsets, which must ascend.
-fn record(bytes: usize, fields: &[(usize, u64)]) -> Vec<u8> {
-    let mut all = vec![0; bytes + 8];
-    for (at, value) in fields {
-        all[*at..at + 8].copy_from_slice(&value.to_le_bytes());
+/// Writes little-endian values into `len` zero bytes. The offsets must ascend, because each value
+/// overwrites eight bytes.
+fn pack_fields(len: usize, fields: &[(usize, u64)]) -> Vec<u8> {
+    let mut buffer = vec![0; len + 8];
+    for (offset, value) in fields {
+        buffer[*offset..offset + 8].copy_from_slice(&value.to_le_bytes());
     }
-    all.truncate(bytes);
-    all
+    buffer.truncate(len);
+    buffer
 }
 
-fn wide(text: &str) -> Vec<u8> {
+fn encode_utf16le(text: &str) -> Vec<u8> {
     text.encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-impl Client {
-    /// Connects and negotiates. This and each later step fails after `patience`.
-    pub fn connect(address: Ipv4Addr, patience: Duration) -> io::Result<Self> {
-        Self::negotiate(Self::dial(address, patience)?, patience)
+impl SmbClient {
+    /// Connects and negotiates. `timeout` also applies to every later response.
+    pub fn connect(address: Ipv4Addr, timeout: Duration) -> io::Result<Self> {
+        Self::negotiate(Self::connect_tcp(address, timeout)?, timeout)
     }
 
-    /// The first half of [`Self::connect`]. The server's kernel answers it.
-    pub fn dial(address: Ipv4Addr, patience: Duration) -> io::Result<TcpStream> {
-        TcpStream::connect_timeout(&(address, 445).into(), patience)
+    /// The first step of `connect`, which needs only the server's kernel.
+    pub fn connect_tcp(address: Ipv4Addr, timeout: Duration) -> io::Result<TcpStream> {
+        TcpStream::connect_timeout(&(address, 445).into(), timeout)
     }
 
-    /// The second half, which smbd answers.
-    pub fn negotiate(stream: TcpStream, patience: Duration) -> io::Result<Self> {
-        stream.set_read_timeout(Some(patience))?;
-        let mut client = Self { stream, sent: 0, ids: [0; 12] };
-        let (one_dialect, guid) = ((2, 1), (12, Random::any_seed()));
-        client
-            .ask(NEGOTIATE, &[&record(38, &[(0, 36), one_dialect, (4, 1), guid, (36, 0x210)])])?;
+    /// The second step of `connect`, which needs a responsive smbd.
+    pub fn negotiate(stream: TcpStream, timeout: Duration) -> io::Result<Self> {
+        stream.set_read_timeout(Some(timeout))?;
+        let mut client = Self { stream, next_message_id: 0, tree_and_session_ids: [0; 12] };
+        let (one_dialect, guid) = ((2, 1), (12, Random::fresh_seed()));
+        client.request(
+            NEGOTIATE,
+            &[&pack_fields(38, &[(0, 36), one_dialect, (4, 1), guid, (36, 0x210)])],
+        )?;
         Ok(client)
     }
 
     /// Logs in, and connects to the share `data`.
     pub fn log_in(mut self) -> io::Result<Self> {
-        let first = record(24, &[(0, 1), (4, ANONYMOUS)]);
-        for token in [first, record(56, &[(0, 3), (52, ANONYMOUS)])] {
-            let setup = record(24, &[(0, 25), (3, 1), (12, 88), (14, 8 + token.len() as u64)]);
-            let answer = self.ask(SESSION_SETUP, &[&setup, b"NTLMSSP\0", &token])?;
-            self.ids[4..].copy_from_slice(&answer[40..48]);
+        let first = pack_fields(24, &[(0, 1), (4, NTLM_ANONYMOUS_FLAGS)]);
+        for token in [first, pack_fields(56, &[(0, 3), (52, NTLM_ANONYMOUS_FLAGS)])] {
+            let setup = pack_fields(24, &[(0, 25), (3, 1), (12, 88), (14, 8 + token.len() as u64)]);
+            let response = self.request(SESSION_SETUP, &[&setup, b"NTLMSSP\0", &token])?;
+            self.tree_and_session_ids[4..].copy_from_slice(&response[40..48]);
         }
-        let path = wide(r"\\files\data");
-        let connect = record(8, &[(0, 9), (4, 72), (6, path.len() as u64)]);
-        let answer = self.ask(TREE_CONNECT, &[&connect, &path])?;
-        self.ids[..4].copy_from_slice(&answer[36..40]);
+        let path = encode_utf16le(r"\\files\data");
+        let connect = pack_fields(8, &[(0, 9), (4, 72), (6, path.len() as u64)]);
+        let response = self.request(TREE_CONNECT, &[&connect, &path])?;
+        self.tree_and_session_ids[..4].copy_from_slice(&response[36..40]);
         Ok(self)
     }
 
-    /// Opens or creates a file, and shares it with nobody. `ResourceBusy`: another client has it.
-    pub fn open_exclusive(&mut self, name: &str) -> io::Result<Handle> {
-        let name = wide(name);
+    /// Creates the file if needed. Fails with `ResourceBusy` if another client has it open.
+    pub fn open_exclusive(&mut self, name: &str) -> io::Result<SmbFileId> {
+        let name = encode_utf16le(name);
         let (read_write, open_if, length) = ((24, 3), (36, 3), (46, name.len() as u64));
-        let create = record(56, &[(0, 57), (4, 2), read_write, open_if, (44, 120), length]);
-        let answer = self.ask(CREATE, &[&create, &name])?;
-        let id = answer.get(HEADER + 64..HEADER + 80).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Handle(id.to_vec()))
+        let create = pack_fields(56, &[(0, 57), (4, 2), read_write, open_if, (44, 120), length]);
+        let response = self.request(CREATE, &[&create, &name])?;
+        let id =
+            response.get(HEADER_BYTES + 64..HEADER_BYTES + 80).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(SmbFileId(id.to_vec()))
     }
 
     /// Writes to the beginning of a file.
-    pub fn write(&mut self, file: &Handle, data: &[u8]) -> io::Result<()> {
-        let write = record(16, &[(0, 49), (2, 112), (4, data.len() as u64)]);
-        self.ask(WRITE, &[&write, &file.0, &[0; 16], data]).map(drop)
+    pub fn write(&mut self, file: &SmbFileId, data: &[u8]) -> io::Result<()> {
+        let write = pack_fields(16, &[(0, 49), (2, 112), (4, data.len() as u64)]);
+        self.request(WRITE, &[&write, &file.0, &[0; 16], data]).map(drop)
     }
 
-    fn ask(&mut self, command: u16, body: &[&[u8]]) -> io::Result<Vec<u8>> {
+    fn request(&mut self, command: u16, body: &[&[u8]]) -> io::Result<Vec<u8>> {
         let credits = (10, 8);
-        let head = record(32, &[(0, 64), (8, command.into()), credits, (20, self.sent)]);
-        let request = [b"\xfeSMB", &head[..], &self.ids, &[0; 16], &body.concat()].concat();
-        self.sent += 1;
+        let header =
+            pack_fields(32, &[(0, 64), (8, command.into()), credits, (20, self.next_message_id)]);
+        let request =
+            [b"\xfeSMB", &header[..], &self.tree_and_session_ids, &[0; 16], &body.concat()]
+                .concat();
+        self.next_message_id += 1;
         self.stream.write_all(&[&(request.len() as u32).to_be_bytes()[..], &request].concat())?;
         loop {
             let mut length = [0; 4];
             self.stream.read_exact(&mut length)?;
-            let mut answer = vec![0; u32::from_be_bytes(length) as usize & 0xFF_FFFF];
-            self.stream.read_exact(&mut answer)?;
-            if answer.len() < HEADER {
+            let mut response = vec![0; u32::from_be_bytes(length) as usize & 0xFF_FFFF];
+            self.stream.read_exact(&mut response)?;
+            if response.len() < HEADER_BYTES {
                 return Err(io::ErrorKind::InvalidData.into());
             }
-            match u32::from_le_bytes([answer[8], answer[9], answer[10], answer[11]]) {
-                PENDING => {}
-                0 | MORE_PROCESSING_REQUIRED => return Ok(answer),
-                SHARING_VIOLATION => return Err(io::ErrorKind::ResourceBusy.into()),
+            match u32::from_le_bytes([response[8], response[9], response[10], response[11]]) {
+                STATUS_PENDING => {}
+                0 | STATUS_MORE_PROCESSING_REQUIRED => return Ok(response),
+                STATUS_SHARING_VIOLATION => return Err(io::ErrorKind::ResourceBusy.into()),
                 status => return Err(io::Error::other(format!("command {command}: {status:#x}"))),
             }
         }

@@ -4,8 +4,8 @@
 //! over the rig's switch. Clients have a bridge, because public addresses need ARP.
 
 mod client;
-mod echo;
-mod heads;
+mod file_servers;
+mod ping;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,20 +16,19 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use tierce_tests::wait::Wait;
 
-pub use client::{Client, Handle};
-pub use echo::Echo;
-pub use heads::Heads;
+pub use client::{SmbClient, SmbFileId};
+pub use file_servers::FileServers;
+pub use ping::AddressPinger;
 
 use crate::bmc::Bmc;
-use crate::cluster::{Cluster, node_settings};
-use crate::files::tail;
-pub use crate::sites::NODES;
+use crate::cluster::{BmcCluster, node_settings};
+use crate::files::log_tail;
+pub use crate::sites::NODES_PER_SITE;
 use crate::{Machine, Programs, Result, RigError, sites};
 
-/// The programs that it needs, for [`tierce_tests::skip::may_run`].
-pub const NEEDS: &[&str] = &["/usr/sbin/ctdbd", "/usr/sbin/smbd", "/usr/sbin/ethtool"];
-/// CTDB on all nodes of a site, as a CIB has it. The clone's id is `files`.
-pub const CLONE: &str = r#"<clone id="files">
+pub const REQUIRED_PROGRAMS: &[&str] = &["/usr/sbin/ctdbd", "/usr/sbin/smbd", "/usr/sbin/ethtool"];
+/// A CIB resource with the id `files`, which runs CTDB on all nodes of a site.
+pub const CTDB_CLONE_XML: &str = r#"<clone id="files">
 <primitive id="ctdb" class="ocf" provider="tierce" type="ctdb"><meta_attributes id="ctdb-meta">
 <nvpair id="ctdb-again" name="failure-timeout" value="60s"/></meta_attributes><operations>
 <op id="ctdb-start" name="start" interval="0" timeout="120s"/>
@@ -37,200 +36,211 @@ pub const CLONE: &str = r#"<clone id="files">
 <op id="ctdb-monitor" name="monitor" interval="2s" timeout="60s"/>
 </operations></primitive></clone>"#;
 /// A cluster becomes healthy within this time, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_mins(3);
+pub const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Who runs CTDB, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CtdbSetup {
     /// CTDB alone, with a lock file and its default times.
     Stock,
-    /// The same with `KeepaliveInterval=1`, `KeepaliveLimit=3` and `leader timeout = 2`.
+    /// Like `Stock`, with `KeepaliveInterval=1`, `KeepaliveLimit=3` and `leader timeout = 2`.
     Tuned,
     /// A site of Tierce with `ocf:tierce:ctdb` and fence devices.
     Tierce,
 }
 
-/// Processes of a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whom {
+pub enum SignalTarget {
     /// ctdbd and its recovery daemon.
     Ctdbd,
     /// All of CTDB, and smbd.
     Samba,
-    /// Tierce's node process.
-    Node,
-    /// All, including Tierce's guard. The kernel still answers.
+    TierceNode,
+    /// Includes Tierce's guard. The machine's kernel keeps responding.
     All,
 }
 
-/// One of the three public addresses.
-pub fn public(address: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 8, 0, 1 + address as u8)
+/// There is one public address per node, starting at 10.8.0.1.
+pub fn public_address(index: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 8, 0, 1 + index as u8)
 }
 
-/// See the module. Everything of it ends when it is dropped.
+/// Dropping the cluster powers off its machines.
 #[derive(Debug)]
-pub struct Samba {
-    cluster: Cluster,
-    heads: Arc<Heads>,
+pub struct SambaCluster {
+    cluster: BmcCluster,
+    file_servers: Arc<FileServers>,
 }
 
-impl Samba {
+impl SambaCluster {
     /// Starts a cluster, and waits until it is healthy.
-    pub fn start(kind: Kind) -> Result<Self> {
-        let samba = Self::boot(kind, None)?;
-        if kind == Kind::Tierce {
-            samba.configure(CLONE)?;
+    pub fn start(setup: CtdbSetup) -> Result<Self> {
+        let samba = Self::boot(setup, None)?;
+        if setup == CtdbSetup::Tierce {
+            samba.push_resources(CTDB_CLONE_XML)?;
         }
-        samba.healthy()?;
+        samba.wait_until_healthy()?;
         Ok(samba)
     }
 
     /// Boots the machines. Tierce's nodes get this token timeout, or the default, and have no
     /// resources yet.
-    pub fn boot(kind: Kind, token_ms: Option<u64>) -> Result<Self> {
-        let heads = Arc::new(Heads::new(kind, NODES)?);
+    pub fn boot(setup: CtdbSetup, token_ms: Option<u64>) -> Result<Self> {
+        let file_servers = Arc::new(FileServers::new(setup, NODES_PER_SITE)?);
         let mut daemon = "exec ctdbd".to_owned();
-        if kind == Kind::Tierce {
-            let node = Programs::folder()?.path("tierce-site-node")?;
+        if setup == CtdbSetup::Tierce {
+            let node = Programs::locate()?.path("tierce-site-node")?;
             daemon = format!("while :; do '{}' run node.toml; sleep 0.2; done", node.display());
-            site_files(&heads, token_ms)?;
+            write_site_files(&file_servers, token_ms)?;
         }
-        let shared = Arc::clone(&heads);
-        let cluster = Cluster::new(NODES, move |n, machine: &Machine| {
+        let shared = Arc::clone(&file_servers);
+        let cluster = BmcCluster::new(NODES_PER_SITE, move |n, machine: &Machine| {
             let mut start = Command::new("sh");
-            start.args(["-c", &format!("cd \"$0\" && {daemon}")]).arg(shared.folder(n));
+            start.args(["-c", &format!("cd \"$0\" && {daemon}")]).arg(shared.node_dir(n));
             start.env("RUNTIME_DIRECTORY", "/run/tierce").env("TIERCE_LOG", "info");
-            let log = shared.folder(n).join("node.log");
-            match shared.boot(n, machine).and_then(|()| machine.start("boot", start, &log)) {
-                Ok(started) => std::mem::forget(started), // the machine's power ends it
+            let log = shared.node_dir(n).join("node.log");
+            match shared
+                .prepare_machine(n, machine)
+                .and_then(|()| machine.start_process("boot", start, &log))
+            {
+                Ok(started) => std::mem::forget(started), // runs until power-off
                 Err(e) => eprintln!("{e}"),
             }
         })?;
         for node in &cluster.nodes {
-            Heads::silence_when_off(&mut node.machine());
+            FileServers::unplug_when_off(&mut node.lock_machine());
         }
-        Ok(Self { cluster, heads })
+        Ok(Self { cluster, file_servers })
     }
 
-    /// Gives Tierce's site its fence devices and these resources, once all nodes are there.
-    pub fn configure(&self, resources: &str) -> Result<()> {
-        let devices = self.cluster.fence_devices("fence_tierce_ipmi");
+    /// Waits for all nodes to appear in the CIB, then adds the fence devices and `resources`.
+    pub fn push_resources(&self, resources: &str) -> Result<()> {
+        let devices = self.cluster.fence_devices_xml("fence_tierce_ipmi");
         let resources = format!("<resources>{devices}{resources}</resources>");
-        let tierce = Programs::folder()?.path("tierce")?;
+        let tierce = Programs::locate()?.path("tierce")?;
         let push = format!("'{}' cluster push --yes new.xml >>node.log 2>&1", tierce.display());
-        self.wait("the site takes its resources", || {
-            let cib = self.shell(0, "cibadmin -Q").ok()?;
-            let known = |n| cib.contains(&format!("uname=\"{}\"", Cluster::name(n)));
-            (0..NODES).all(known).then_some(())?;
+        self.wait_for("the site takes its resources", || {
+            let cib = self.run_shell(0, "cibadmin -Q").ok()?;
+            let known = |n| cib.contains(&format!("uname=\"{}\"", BmcCluster::node_name(n)));
+            (0..NODES_PER_SITE).all(known).then_some(())?;
             let new = cib.replacen("<resources/>", &resources, 1);
-            std::fs::write(self.heads.folder(0).join("new.xml"), new).ok()?;
-            self.shell(0, &push).ok().map(drop)
+            std::fs::write(self.file_servers.node_dir(0).join("new.xml"), new).ok()?;
+            self.run_shell(0, &push).ok().map(drop)
         })
     }
 
-    /// The files, and the clients' network.
-    pub fn heads(&self) -> &Heads {
-        &self.heads
+    pub fn file_servers(&self) -> &FileServers {
+        &self.file_servers
     }
 
-    /// A machine on its BMC.
-    pub fn node(&self, n: usize) -> &Bmc {
+    pub fn bmc(&self, n: usize) -> &Bmc {
         &self.cluster.nodes[n]
     }
 
-    /// Runs a line on a machine, in its folder, with the commands of its node in `PATH`.
-    /// The BMC cannot switch the machine meanwhile.
-    pub fn shell(&self, n: usize, line: &str) -> Result<String> {
+    /// Runs `line` in the node's directory, with the node's commands in `PATH`. The BMC cannot
+    /// switch the power meanwhile.
+    pub fn run_shell(&self, n: usize, line: &str) -> Result<String> {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("cd \"$0\"; PATH=$0/commands:$PATH; {line}")]);
-        shell.arg(self.heads.folder(n)).env("TIERCE_SITE_SOCKET", "/run/tierce/site.sock");
-        let out = self.node(n).machine().run(shell)?;
+        shell.arg(self.file_servers.node_dir(n)).env("TIERCE_SITE_SOCKET", "/run/tierce/site.sock");
+        let out = self.bmc(n).lock_machine().run(shell)?;
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// Sends a signal to processes of a machine.
-    pub fn signal(&self, n: usize, whom: Whom, signal: Signal) {
-        let meant = |name: &str| match whom {
-            Whom::Ctdbd => name == "ctdbd" || name.ends_with("recoverd"),
-            Whom::Samba => name.contains("ctdb") || name.starts_with("smbd") || name == "cleanupd",
-            Whom::Node => name.starts_with("tierce-site"),
-            Whom::All => true,
+    pub fn signal(&self, n: usize, target: SignalTarget, signal: Signal) {
+        let is_target = |name: &str| match target {
+            SignalTarget::Ctdbd => name == "ctdbd" || name.ends_with("recoverd"),
+            SignalTarget::Samba => {
+                name.contains("ctdb") || name.starts_with("smbd") || name == "cleanupd"
+            }
+            SignalTarget::TierceNode => name.starts_with("tierce-site"),
+            SignalTarget::All => true,
         };
-        // The second pass finds the children that were born during the first.
+        // The second pass catches children forked during the first.
         for _ in 0..2 {
-            let all = self.node(n).machine().processes();
-            for (pid, _) in all.iter().filter(|(_, name)| meant(name)) {
+            let processes = self.bmc(n).lock_machine().processes();
+            for (pid, _) in processes.iter().filter(|(_, name)| is_target(name)) {
                 let _ = kill(*pid, signal);
             }
         }
     }
 
     /// CTDB's leader, if node `n` sees three healthy nodes and no recovery.
-    pub fn leader(&self, n: usize) -> Option<usize> {
-        let status = self.shell(n, "timeout 3 ctdb status").ok()?;
-        (status.matches(" OK").count() == NODES && status.contains("NORMAL")).then_some(())?;
+    pub fn leader_if_healthy(&self, n: usize) -> Option<usize> {
+        let status = self.run_shell(n, "timeout 3 ctdb status").ok()?;
+        (status.matches(" OK").count() == NODES_PER_SITE && status.contains("NORMAL"))
+            .then_some(())?;
         status.split_once("Leader:")?.1.trim().parse().ok()
     }
 
     /// Waits until all nodes are healthy and each serves one address. Returns CTDB's leader.
-    pub fn healthy(&self) -> Result<usize> {
-        let echo = Echo::new(&self.heads, NODES)?;
-        let serves = |a| Client::connect(public(a), Duration::from_secs(2)).is_ok();
-        self.wait("CTDB is healthy", || {
-            let mut holders = echo.round().concat();
+    pub fn wait_until_healthy(&self) -> Result<usize> {
+        let pinger = AddressPinger::new(&self.file_servers, NODES_PER_SITE)?;
+        let serves = |a| SmbClient::connect(public_address(a), Duration::from_secs(2)).is_ok();
+        self.wait_for("CTDB is healthy", || {
+            let mut holders = pinger.find_holders().concat();
             holders.sort_unstable();
-            holders.into_iter().eq(0..NODES).then_some(())?;
-            self.heads.clients().with(|| (0..NODES).all(serves)).ok()?.then_some(())?;
-            self.leader(0)
+            holders.into_iter().eq(0..NODES_PER_SITE).then_some(())?;
+            self.file_servers
+                .client_namespace()
+                .run_inside(|| (0..NODES_PER_SITE).all(serves))
+                .ok()?
+                .then_some(())?;
+            self.leader_if_healthy(0)
         })
     }
 
-    /// Looks five times a second until there is something. The error has the logs.
-    pub fn wait<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> Result<T> {
-        let late = |_| RigError::Late { what: what.into(), within: PATIENCE, logs: self.tails() };
-        Wait::new(what, PATIENCE).every(Duration::from_millis(200)).try_until(look).map_err(late)
+    /// Polls every 200 ms. The timeout error includes the log tails.
+    pub fn wait_for<T>(&self, description: &str, poll: impl FnMut() -> Option<T>) -> Result<T> {
+        let timed_out = |_| RigError::TimedOut {
+            condition: description.into(),
+            timeout: HEALTHY_TIMEOUT,
+            log_tails: self.log_tails(),
+        };
+        Wait::new(description, HEALTHY_TIMEOUT)
+            .with_interval(Duration::from_millis(200))
+            .try_until(poll)
+            .map_err(timed_out)
     }
 
-    /// Copies all logs to a folder that stays, and returns it.
-    pub fn keep_logs(&self) -> Result<PathBuf> {
-        let kept = tempfile::Builder::new().prefix("tierce-samba-logs-").tempdir();
-        let kept = kept.map_err(RigError::system("a folder for logs"))?.keep();
-        for n in 0..NODES {
-            for (name, log) in self.logs(n) {
-                let _ = std::fs::copy(log, kept.join(format!("{name}-{n}.log")));
+    /// Copies all logs to a directory that outlives the test, and returns its path.
+    pub fn preserve_logs(&self) -> Result<PathBuf> {
+        let dir = tempfile::Builder::new().prefix("tierce-samba-logs-").tempdir();
+        let dir = dir.map_err(RigError::io("creating a log directory"))?.keep();
+        for n in 0..NODES_PER_SITE {
+            for (name, log) in self.log_paths(n) {
+                let _ = std::fs::copy(log, dir.join(format!("{name}-{n}.log")));
             }
         }
-        Ok(kept)
+        Ok(dir)
     }
 
-    fn logs(&self, n: usize) -> [(&str, PathBuf); 3] {
-        let keeper = self.node(n).machine().file("/run/resource-agents/tierce-ctdb-ctdb.log");
+    fn log_paths(&self, n: usize) -> [(&str, PathBuf); 3] {
+        let keeper =
+            self.bmc(n).lock_machine().host_path("/run/resource-agents/tierce-ctdb-ctdb.log");
         [
-            ("node", self.heads.folder(n).join("node.log")),
-            ("ctdb", self.heads.folder(n).join("var/log/samba/ctdb.log")),
+            ("node", self.file_servers.node_dir(n).join("node.log")),
+            ("ctdb", self.file_servers.node_dir(n).join("var/log/samba/ctdb.log")),
             ("keeper", keeper.unwrap_or_default()),
         ]
     }
 
-    /// The ends of all logs.
-    pub fn tails(&self) -> String {
-        (0..NODES).flat_map(|n| self.logs(n)).map(|(_, log)| tail(&log)).collect()
+    pub fn log_tails(&self) -> String {
+        (0..NODES_PER_SITE).flat_map(|n| self.log_paths(n)).map(|(_, log)| log_tail(&log)).collect()
     }
 }
 
-fn site_files(heads: &Heads, token_ms: Option<u64>) -> Result<()> {
-    let what = || RigError::system("writing the files of a site");
-    let (programs, root) = (Programs::folder()?, heads.root());
+fn write_site_files(file_servers: &FileServers, token_ms: Option<u64>) -> Result<()> {
+    let map_error = || RigError::io("writing the files of a site");
+    let (programs, root) = (Programs::locate()?, file_servers.shared_dir());
     let (key, fence) = (root.join("key"), programs.path("fence_tierce_ipmi")?);
-    sites::secret(&key, [7; 32]).map_err(what())?;
+    sites::write_secret_key(&key, [7; 32]).map_err(map_error())?;
     programs.link_resource_agents(root)?;
-    std::os::unix::fs::symlink(fence, root.join("fence_tierce_ipmi")).map_err(what())?;
-    (0..NODES).try_for_each(|n| {
-        let mut settings = node_settings(n, 0..NODES, &heads.folder(n), &key);
+    std::os::unix::fs::symlink(fence, root.join("fence_tierce_ipmi")).map_err(map_error())?;
+    (0..NODES_PER_SITE).try_for_each(|n| {
+        let mut settings = node_settings(n, 0..NODES_PER_SITE, &file_servers.node_dir(n), &key);
         settings.ocf_root = Some(root.join("ocf"));
-        settings.fence_agents = Some(root.to_owned());
+        settings.fence_agent_dir = Some(root.to_owned());
         settings.token_ms = token_ms;
-        settings.write(&heads.folder(n).join("node.toml")).map_err(what())
+        settings.write(&file_servers.node_dir(n).join("node.toml")).map_err(map_error())
     })
 }

@@ -1,120 +1,136 @@
-//! The resources of the sites, as their CIBs have them.
+//! CIB fragments for test resources, and loading them into a site.
 
 use std::process::Command;
 
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-use super::{BMCS, Manager, NAMES, Sites, machines};
-use crate::cluster::{Cluster, fence_devices};
-use crate::limits::FORM;
+use super::{BMC_HOST_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machines};
+use crate::cluster::{BmcCluster, fence_devices_xml};
+use crate::limits::CLUSTER_FORMATION_TIMEOUT;
 use crate::{Result, RigError};
 
-/// What it has acknowledged is on its disk; a copy that hears nothing says so soon.
-const REDIS: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/data\nsave \"\"\n\
+/// Acknowledged writes are durable, and a replica notices a silent primary within five seconds.
+const REDIS_CONFIG: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/data\nsave \"\"\n\
                      appendonly yes\nappendfsync always\nrepl-timeout 5\n\
                      repl-ping-replica-period 1\n";
 
-impl Sites {
-    /// Waits until a site has all its nodes, and gives it power switches,
-    /// these resources and constraints.
-    pub fn configure(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
-        let first = machines(site).start;
-        if self.manager == Manager::Pacemaker {
-            return self.give_pacemaker(site, resources, constraints);
+impl MultiNodeRig {
+    /// Waits for all nodes of the site, then adds fence devices, `resources` and `constraints`.
+    pub fn configure_cib(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
+        let first = site_machines(site).start;
+        if self.manager == ClusterStack::Pacemaker {
+            return self.configure_pacemaker_cib(site, resources, constraints);
         }
-        let (file, what) = (self.node_file(first), format!("{} is configured", NAMES[site]));
-        let ask = |words: &[&str]| {
-            self.run(first, "tierce-site-node", &[&["ask", file.as_str()], words].concat())
+        let (file, description) =
+            (self.node_config_path(first), format!("{} is configured", MEMBER_NAMES[site]));
+        let query_node = |args: &[&str]| {
+            self.run_program(first, "tierce-site-node", &[&["ask", file.as_str()], args].concat())
         };
-        let devices = fence_devices(machines(site), BMCS, "fence_ipmilan");
+        let devices = fence_devices_xml(site_machines(site), BMC_HOST_INDEX, "fence_ipmilan");
         let resources = format!("<resources>{devices}{resources}</resources>");
         let constraints = format!("<constraints>{constraints}</constraints>");
-        let place = |name: &str| self.file(first, name);
-        let done = until(FORM, || {
-            let old = ask(&["cib"])?;
-            let whole =
-                machines(site).all(|n| old.contains(&format!("uname=\"{}\"", Cluster::name(n))));
+        let path_of = |name: &str| self.machine_path(first, name);
+        let done = poll_until(CLUSTER_FORMATION_TIMEOUT, || {
+            let old = query_node(&["cib"])?;
+            let has_all_nodes = site_machines(site)
+                .all(|n| old.contains(&format!("uname=\"{}\"", BmcCluster::node_name(n))));
             let new = old.replacen("<resources/>", &resources, 1);
             let new = new.replacen("<constraints/>", &constraints, 1).replacen(
                 " epoch=\"0\"",
                 " epoch=\"1\"",
                 1,
             );
-            std::fs::write(place("old.xml"), old)
-                .and(std::fs::write(place("new.xml"), new))
+            std::fs::write(path_of("old.xml"), old)
+                .and(std::fs::write(path_of("new.xml"), new))
                 .ok()?;
-            // Its exit code says that they differ.
+            // The exit code is ignored, because it only reports that the files differ.
             let mut diff = Command::new(self.programs.path("tierce").ok()?);
-            diff.args(["cib", "diff", "--patch", &place("old.xml"), &place("new.xml")]);
-            std::fs::write(place("patch.xml"), diff.output().ok().filter(|_| whole)?.stdout)
-                .ok()?;
-            // Another change may have come first.
-            ask(&["patch", &place("patch.xml")])
+            diff.args(["cib", "diff", "--patch", &path_of("old.xml"), &path_of("new.xml")]);
+            std::fs::write(
+                path_of("patch.xml"),
+                diff.output().ok().filter(|_| has_all_nodes)?.stdout,
+            )
+            .ok()?;
+            // A concurrent change makes the patch fail, and the next poll retries.
+            query_node(&["patch", &path_of("patch.xml")])
         });
-        done.map(drop).ok_or_else(|| RigError::Late { what, within: FORM, logs: self.tails() })
+        done.map(drop).ok_or_else(|| RigError::TimedOut {
+            condition: description,
+            timeout: CLUSTER_FORMATION_TIMEOUT,
+            log_tails: self.log_tails(),
+        })
     }
 
-    fn give_pacemaker(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
-        let nodes = self.manager.nodes(site);
+    fn configure_pacemaker_cib(
+        &self,
+        site: usize,
+        resources: &str,
+        constraints: &str,
+    ) -> Result<()> {
+        let nodes = self.manager.node_indices(site);
         let first = nodes.start;
-        let devices = fence_devices(nodes.clone(), BMCS, "fence_ipmilan");
-        let text = [
+        let devices = fence_devices_xml(nodes.clone(), BMC_HOST_INDEX, "fence_ipmilan");
+        let sections = [
             ("resources", format!("{devices}{resources}")),
             ("constraints", constraints.to_owned()),
         ];
-        let done = until(FORM, || {
-            let shown = self.shell(first, "crm_mon -1")?;
-            let online = nodes.clone().all(|n| shown.contains(&Cluster::name(n)));
-            (online && shown.contains("partition with quorum") && !shown.contains("UNCLEAN"))
+        let done = poll_until(CLUSTER_FORMATION_TIMEOUT, || {
+            let status = self.run_shell(first, "crm_mon -1")?;
+            let online = nodes.clone().all(|n| status.contains(&BmcCluster::node_name(n)));
+            (online && status.contains("partition with quorum") && !status.contains("UNCLEAN"))
                 .then_some(())?;
-            for (section, xml) in &text {
-                let file = self.file(first, section);
+            for (section, xml) in &sections {
+                let file = self.machine_path(first, section);
                 std::fs::write(&file, format!("<{section}>{xml}</{section}>")).ok()?;
-                self.shell(
+                self.run_shell(
                     first,
                     &format!("cibadmin --replace --scope {section} --xml-file {file}"),
                 )?;
             }
             Some(())
         });
-        let what = format!("the pacemaker of {} is configured", NAMES[site]);
-        done.ok_or_else(|| RigError::Late { what, within: FORM, logs: self.tails() })
+        let description = format!("the pacemaker of {} is configured", MEMBER_NAMES[site]);
+        done.ok_or_else(|| RigError::TimedOut {
+            condition: description,
+            timeout: CLUSTER_FORMATION_TIMEOUT,
+            log_tails: self.log_tails(),
+        })
     }
 
-    /// A resource of no ticket that keeps Pacemaker busy for so many seconds when it is to start
-    /// ([`Self::keep_busy`]): nothing else begins there meanwhile.
-    pub fn slow(seconds: u64) -> String {
-        let value = |name: &str, value: &str| {
-            format!(r#"<nvpair id="slow-{name}" name="{name}" value="{value}"/>"#)
+    /// An initially stopped resource without a ticket, whose start takes `seconds`. Pacemaker
+    /// begins no other action meanwhile.
+    pub fn slow_resource_xml(seconds: u64) -> String {
+        let nvpair = |name: &str, nvpair: &str| {
+            format!(r#"<nvpair id="slow-{name}" name="{name}" value="{nvpair}"/>"#)
         };
         format!(
             r#"<primitive id="slow" class="ocf" provider="heartbeat" type="Delay">
 <instance_attributes id="slow-p">{}{}{}
 </instance_attributes><meta_attributes id="slow-m">{}</meta_attributes><operations>
 <op id="slow-s" name="start" interval="0" timeout="120s"/></operations></primitive>"#,
-            value("startdelay", &seconds.to_string()),
-            value("stopdelay", "0"),
-            value("mondelay", "0"),
-            value("target-role", "Stopped"),
+            nvpair("startdelay", &seconds.to_string()),
+            nvpair("stopdelay", "0"),
+            nvpair("mondelay", "0"),
+            nvpair("target-role", "Stopped"),
         )
     }
 
-    /// Has that resource start on a site's Pacemaker, or stop.
-    pub fn keep_busy(&self, site: usize, busy: bool) -> Option<String> {
-        let role = if busy { "Started" } else { "Stopped" };
-        let words =
+    /// Sets the target role of the resource from `slow_resource_xml`. Returns `None` on failure.
+    pub fn set_slow_resource_started(&self, site: usize, started: bool) -> Option<String> {
+        let role = if started { "Started" } else { "Stopped" };
+        let command =
             "crm_resource --resource slow --meta --set-parameter target-role --parameter-value";
-        let said = self.shell(machines(site).start, &format!("{words} {role}"));
-        std::thread::sleep(std::time::Duration::from_secs(2)); // it has begun
-        said
+        let output = self.run_shell(site_machines(site).start, &format!("{command} {role}"));
+        std::thread::sleep(std::time::Duration::from_secs(2)); // let the action begin
+        output
     }
 
-    /// A witness under a ticket, as a CIB has it: resource and constraint.
-    pub fn witnessed(&self, ticket: &str) -> (String, String) {
-        let log = self.witness(ticket).log().display().to_string();
+    /// Returns a witness resource and the constraint that ties it to `ticket`.
+    pub fn witness_xml(&self, ticket: &str) -> (String, String) {
+        let log = self.witness(ticket).log_path().display().to_string();
         let (provider, agent) = match self.manager {
-            Manager::Tierce => ("rig", "witness"),
-            Manager::Pacemaker => ("heartbeat", "anything"), // see `pacemaker::witness`
+            ClusterStack::Tierce => ("rig", "witness"),
+            ClusterStack::Pacemaker => ("heartbeat", "anything"), // see `pacemaker::install_witness_agent`
         };
         let resource = format!(
             r#"<primitive id="{ticket}" class="ocf" provider="{provider}" type="{agent}">
@@ -128,12 +144,14 @@ impl Sites {
         (resource, constraint)
     }
 
-    /// A real Redis with a copy on the first two machines of a site, as a CIB has it: it takes
-    /// writes where the ticket is. What it has lies on the machines' disks.
-    pub fn store(&self, ticket: &str, site: usize) -> Result<(String, String)> {
-        let file = self.path("redis.conf");
-        std::fs::write(&file, REDIS).map_err(RigError::system("writing the file of Redis"))?;
-        let (file, last) = (file.display(), Cluster::name(machines(site).end - 1));
+    /// Writes the Redis config, and returns the XML of the resource and of its constraints. Redis
+    /// runs on the site's first two machines, stores its data on their disks, and is promoted only
+    /// while the site holds `ticket`.
+    pub fn prepare_redis_resource(&self, ticket: &str, site: usize) -> Result<(String, String)> {
+        let file = self.shared_path("redis.conf");
+        std::fs::write(&file, REDIS_CONFIG)
+            .map_err(RigError::io("writing the Redis configuration"))?;
+        let (file, last) = (file.display(), BmcCluster::node_name(site_machines(site).end - 1));
         let resource = format!(
             r#"<clone id="copies"><meta_attributes id="copies-m">
 <nvpair id="copies-p" name="promotable" value="true"/>

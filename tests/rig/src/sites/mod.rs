@@ -1,6 +1,5 @@
-//! Two sites of three machines each, and an arbitrator: every machine of a site hangs on a BMC,
-//! runs a node of its site's cluster and an agent of the site, and has what it needs to be started
-//! again whenever it gets power.
+//! A rig of two three-node sites and an arbitrator. Each site machine has a BMC, and starts a
+//! cluster node and an agent on every power-on.
 
 mod cib;
 mod status;
@@ -13,325 +12,360 @@ use std::process::Command;
 use nix::sys::signal::{Signal, kill};
 
 use tempfile::TempDir;
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
 use crate::bmc::Bmc;
-use crate::build::Programs;
 use crate::builder::{ClusterBuilder, MemberKind, Node, Placement, Ticket, machine_address};
-use crate::cluster::{Cluster, bmc};
+use crate::cluster::{BmcCluster, bmc_address};
 use crate::disk::Disk;
 use crate::error::{Result, RigError};
-use crate::files::{directory, tail};
-use crate::limits::FORM;
+use crate::files::{create_temp_dir, log_tail};
+use crate::limits::CLUSTER_FORMATION_TIMEOUT;
 use crate::machine::Machine;
-use crate::net::{Net, Rule};
+use crate::net::{LinkRule, VirtualNetwork};
 use crate::pacemaker;
-use crate::proc::Proc;
-pub use crate::{builder::secret, tierce::NAMES};
+use crate::proc::ChildProcess;
+use crate::programs::Programs;
+pub use crate::{builder::write_secret_key, tierce::MEMBER_NAMES};
 
-/// Machines of a site.
-pub const NODES: usize = 3;
-/// Place of the arbitrator on the network.
-pub const THIRD: usize = 2 * NODES;
-/// Place of all BMCs.
-const BMCS: usize = THIRD + 1;
+pub const NODES_PER_SITE: usize = 3;
+/// In the network, the arbitrator follows the machines of both sites.
+pub const ARBITRATOR_INDEX: usize = 2 * NODES_PER_SITE;
+/// All BMCs listen in the namespace of this one network host.
+const BMC_HOST_INDEX: usize = ARBITRATOR_INDEX + 1;
 
-/// Runs the agent as a service manager does. Every boot but the first takes time.
-const BOOT: &str = "cd \"$1\" || exit 1
+/// Restarts the agent in a loop, like a service manager. Every boot after the first is delayed.
+const BOOT_SCRIPT: &str = "cd \"$1\" || exit 1
 mkdir -p data; ln -sfn \"$1/data\" /run/data
-# What the kernel of a real machine does when its guard resets it, but for the new start.
+# Emulate the guard's sysrq reset: kill all processes, but do not reboot.
 : > /run/tierce/sysrq
 tail -f -s 0.05 /run/tierce/sysrq | ([ -n \"$(head -c 1)\" ] && \
     echo \"the guard resets this machine\" && kill -9 -1) >> node.log 2>&1 &
 [ -e booted ] && sleep \"$2\"; touch booted
 while :; do \"$0/tierce-agent\" run --config agent.toml; sleep 0.2; done >> agent.log 2>&1";
 
-/// In a machine's folder: a link to the programs that it starts.
-const PROGRAMS: &str = "programs";
+/// A symlink in each machine's directory, which an upgrade replaces.
+const PROGRAMS_LINK: &str = "programs";
 
-/// See the module. Everything of it ends when it is dropped.
+/// Dropping the rig stops all its processes.
 #[derive(Debug)]
-pub struct Sites {
-    // Machines end before their network, and that before the files.
-    nodes: Vec<Bmc>,
-    arbitrator: Option<Proc>,
-    third: Machine,
-    net: Net,
+pub struct MultiNodeRig {
+    // Field order is drop order: machines, then the network, then the files.
+    bmcs: Vec<Bmc>,
+    arbitrator: Option<ChildProcess>,
+    arbitrator_machine: Machine,
+    net: VirtualNetwork,
     disks: Vec<Disk>,
     dir: TempDir,
     programs: Programs,
     builder: ClusterBuilder,
-    manager: Manager,
+    manager: ClusterStack,
 }
 
-/// Who runs a site's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Manager {
-    /// Tierce's own.
+pub enum ClusterStack {
     #[default]
     Tierce,
-    /// Debian's pacemaker on corosync, on the first two machines.
-    /// The agent of the first acts for the site.
+    /// Debian's Pacemaker and corosync, on the first two machines of a site. The first machine runs
+    /// the active agent.
     Pacemaker,
 }
 
-impl Manager {
-    /// The machines of a site that are in its cluster.
-    pub fn nodes(self, site: usize) -> Range<usize> {
-        let all = machines(site);
-        let spare = usize::from(self == Self::Pacemaker);
-        all.start..all.end - spare
+impl ClusterStack {
+    /// Under Pacemaker, the last machine of a site is a spare and is excluded.
+    pub fn node_indices(self, site: usize) -> Range<usize> {
+        let all = site_machines(site);
+        let is_spare = usize::from(self == Self::Pacemaker);
+        all.start..all.end - is_spare
     }
 }
 
-/// What is made.
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
-    /// Who runs the nodes.
-    pub manager: Manager,
-    /// Names of the tickets.
+pub struct MultiNodeOptions {
+    pub manager: ClusterStack,
     pub tickets: Vec<String>,
-    /// The first machine of each site has two votes, so that the others have as many; the
-    /// arbitrator lets one half go on.
-    pub halves: bool,
-    /// A ticket leaves a lost site only with a proof that its machines are off, for which the other
-    /// one has devices.
-    pub proof: bool,
-    /// Each machine has a disk of its own, which can be filled; needs `own_mounts`.
-    pub disks: bool,
-    /// There is no arbitrator, and the tickets are manual ones with loss policy freeze.
-    pub pair: bool,
-    /// Lease times: a profile's name.
-    pub profile: String,
-    /// Seconds until a machine that gets its power back runs its programs again.
-    pub boot: u32,
-    /// Seed of the switch.
-    pub seed: u64,
-    /// A folder of other programs, of an earlier release, with which all members begin.
-    pub previous: Option<PathBuf>,
+    /// Gives the first node of each site two votes, as many as the others together. The arbitrator
+    /// breaks the tie.
+    pub allows_even_split: bool,
+    /// A takeover needs proof that the lost site's machines are off. Each site gets fence devices
+    /// for the other.
+    pub requires_fencing: bool,
+    /// Gives each machine a disk that a test can fill. Requires a private mount namespace.
+    pub has_private_disks: bool,
+    /// The tickets are then manual, with the loss policy `freeze`.
+    pub omits_arbitrator: bool,
+    pub timing_profile: String,
+    /// Does not apply to a machine's first boot.
+    pub boot_delay_secs: u32,
+    pub network_seed: u64,
+    /// If set, all members start with the binaries in this directory.
+    pub previous_release_dir: Option<PathBuf>,
 }
 
-impl Plan {
-    fn builder(&self) -> ClusterBuilder {
-        let mut builder = ClusterBuilder::new(crate::tierce::TENANT, &self.profile)
+impl MultiNodeOptions {
+    fn cluster_builder(&self) -> ClusterBuilder {
+        let mut builder = ClusterBuilder::new(crate::tierce::TENANT, &self.timing_profile)
             .set("control", "/run/tierce/agent.sock")
-            .quorum_arbitrator(self.halves.then_some(NAMES[2]));
+            .quorum_arbitrator(self.allows_even_split.then_some(MEMBER_NAMES[2]));
         let node = |n: usize| Node {
-            name: Cluster::name(n),
+            name: BmcCluster::node_name(n),
             id: n + 1,
-            address: SocketAddrV4::new(Net::address(n), 5411),
-            votes: if self.halves && n.is_multiple_of(NODES) { 2 } else { 1 },
-            bmc: self.proof.then(|| bmc(BMCS, n)),
+            ring_address: SocketAddrV4::new(VirtualNetwork::address(n), 5411),
+            votes: if self.allows_even_split && n.is_multiple_of(NODES_PER_SITE) { 2 } else { 1 },
+            bmc_address: self.requires_fencing.then(|| bmc_address(BMC_HOST_INDEX, n)),
         };
-        let kind = if self.manager == Manager::Tierce {
+        let kind = if self.manager == ClusterStack::Tierce {
             builder = builder.private_ocf_root();
-            MemberKind::Nodes
+            MemberKind::NativeCluster
         } else {
             builder = builder.guard("sysrq:/run/tierce/sysrq", &[]);
             MemberKind::Pacemaker
         };
-        for (site, name) in NAMES.iter().enumerate().take(2) {
-            let addresses: Vec<_> = self.manager.nodes(site).map(machine_address).collect();
-            builder = builder.member(name, kind(machines(site).map(node).collect()), &addresses);
+        for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
+            let addresses: Vec<_> = self.manager.node_indices(site).map(machine_address).collect();
+            builder =
+                builder.member(name, kind(site_machines(site).map(node).collect()), &addresses);
         }
-        if !self.pair {
-            builder = builder.member(NAMES[2], MemberKind::Arbitrator, &[machine_address(THIRD)]);
+        if !self.omits_arbitrator {
+            builder = builder.member(
+                MEMBER_NAMES[2],
+                MemberKind::Arbitrator,
+                &[machine_address(ARBITRATOR_INDEX)],
+            );
         }
-        let (key, value) = if self.pair { ("loss-policy", "freeze") } else { ("mode", "auto") };
+        let (key, value) =
+            if self.omits_arbitrator { ("loss-policy", "freeze") } else { ("mode", "auto") };
         self.tickets.iter().fold(builder, |builder, name| {
             let ticket =
                 Ticket::new(name).set(key, value).set("one-move-per", "0s").accept_uncontained();
-            builder.ticket(&ticket.set("regrant", if self.proof { "fenced" } else { "lapse" }))
+            builder.ticket(
+                &ticket.set("regrant", if self.requires_fencing { "fenced" } else { "lapse" }),
+            )
         })
     }
 }
 
-/// Numbers of a site's machines.
-pub fn machines(site: usize) -> Range<usize> {
-    site * NODES..(site + 1) * NODES
+pub fn site_machines(site: usize) -> Range<usize> {
+    site * NODES_PER_SITE..(site + 1) * NODES_PER_SITE
 }
 
-impl Sites {
-    /// Makes certificates and files, boots the machines, starts the arbitrator.
-    pub fn start(plan: &Plan) -> Result<Self> {
-        let programs = Programs::find()?;
-        let first = match &plan.previous {
-            Some(folder) => Programs::of(folder.clone())?,
+impl MultiNodeRig {
+    /// Provisions and boots all members, but does not wait for the cluster to form.
+    pub fn start(options: &MultiNodeOptions) -> Result<Self> {
+        let programs = Programs::locate_checked()?;
+        let initial_programs = match &options.previous_release_dir {
+            Some(directory_path) => Programs::from_dir(directory_path.clone())?,
             None => programs.clone(),
         };
-        first.path("tierce-site-node")?;
-        let net = Net::new(BMCS + 1, &Rule::default(), plan.seed)?;
-        let dir = directory("sites-")?;
-        let tool = programs.tool()?;
-        let third = Machine::new(NAMES[2], &tool, net.space(THIRD))?;
-        let disk = |n: usize| Disk::new(&dir.path().join(Cluster::name(n)));
-        let disks = (0..THIRD).filter(|_| plan.disks).map(disk).collect::<Result<_>>()?;
-        let builder = plan.builder().placement(Placement::Machines, dir.path());
-        builder.provision(&first)?;
+        initial_programs.path("tierce-site-node")?;
+        let net =
+            VirtualNetwork::new(BMC_HOST_INDEX + 1, &LinkRule::default(), options.network_seed)?;
+        let dir = create_temp_dir("sites-")?;
+        let tool = programs.rig_tool_path()?;
+        let arbitrator_machine =
+            Machine::new(MEMBER_NAMES[2], &tool, net.namespace(ARBITRATOR_INDEX))?;
+        let disk = |n: usize| Disk::new(&dir.path().join(BmcCluster::node_name(n)));
+        let disks = (0..ARBITRATOR_INDEX)
+            .filter(|_| options.has_private_disks)
+            .map(disk)
+            .collect::<Result<_>>()?;
+        let builder = options.cluster_builder().placement(Placement::Machines, dir.path());
+        builder.provision(&initial_programs)?;
         programs.link_resource_agents(dir.path())?;
-        (0..THIRD).try_for_each(|n| install(&first, &dir.path().join(Cluster::name(n))))?;
-        let (command, log) = (|| builder.command(&first, NAMES[2]), dir.path().join("zurich.log"));
-        let arbitrator = (!plan.pair).then(|| third.start("arbitrator", command()?, &log));
-        let (arbitrator, manager) = (arbitrator.transpose()?, plan.manager);
-        if plan.manager == Manager::Pacemaker {
-            for (site, name) in NAMES.iter().enumerate().take(2) {
-                let folder = dir.path().join(format!("corosync-{name}"));
-                pacemaker::configure(&folder, plan.manager.nodes(site))?;
-                pacemaker::witness(&folder, &tool)?;
+        (0..ARBITRATOR_INDEX).try_for_each(|n| {
+            link_programs(&initial_programs, &dir.path().join(BmcCluster::node_name(n)))
+        })?;
+        let (command, log) = (
+            || builder.daemon_command(&initial_programs, MEMBER_NAMES[2]),
+            dir.path().join("zurich.log"),
+        );
+        let arbitrator = (!options.omits_arbitrator)
+            .then(|| arbitrator_machine.start_process("arbitrator", command()?, &log));
+        let (arbitrator, manager) = (arbitrator.transpose()?, options.manager);
+        if options.manager == ClusterStack::Pacemaker {
+            for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
+                let directory_path = dir.path().join(format!("corosync-{name}"));
+                pacemaker::write_corosync_config(
+                    &directory_path,
+                    options.manager.node_indices(site),
+                )?;
+                pacemaker::install_witness_agent(&directory_path, &tool)?;
             }
         }
         let node = |n: usize| {
-            let machine = Machine::new(&Cluster::name(n), &tool, net.space(n))?;
-            let (folder, boot) = (dir.path().join(Cluster::name(n)), plan.boot);
-            let corosync = dir.path().join(format!("corosync-{}", NAMES[n / NODES]));
-            let own = plan.manager == Manager::Tierce;
-            let spare = !plan.manager.nodes(n / NODES).contains(&n);
-            Bmc::new(machine, net.space(BMCS), bmc(BMCS, n), move |machine| {
-                if spare {
-                    return;
-                }
-                // The agent first, which has to wait for its cluster.
-                power_up(machine, &folder, boot);
-                if !own {
-                    pacemaker::start(machine, &corosync, &folder.join("node.log"));
-                }
-            })
+            let machine = Machine::new(&BmcCluster::node_name(n), &tool, net.namespace(n))?;
+            let (directory_path, boot_delay_secs) =
+                (dir.path().join(BmcCluster::node_name(n)), options.boot_delay_secs);
+            let corosync =
+                dir.path().join(format!("corosync-{}", MEMBER_NAMES[n / NODES_PER_SITE]));
+            let is_tierce = options.manager == ClusterStack::Tierce;
+            let is_spare = !options.manager.node_indices(n / NODES_PER_SITE).contains(&n);
+            Bmc::new(
+                machine,
+                net.namespace(BMC_HOST_INDEX),
+                bmc_address(BMC_HOST_INDEX, n),
+                move |machine| {
+                    if is_spare {
+                        return;
+                    }
+                    // Start the agent before Pacemaker, so that it has to wait for its cluster.
+                    start_boot_script(machine, &directory_path, boot_delay_secs);
+                    if !is_tierce {
+                        pacemaker::start(machine, &corosync, &directory_path.join("node.log"));
+                    }
+                },
+            )
         };
-        let nodes = (0..THIRD).map(node).collect::<Result<_>>()?;
-        Ok(Self { nodes, arbitrator, third, net, disks, dir, programs, builder, manager })
-    }
-
-    /// A machine on its BMC.
-    pub fn node(&self, n: usize) -> &Bmc {
-        &self.nodes[n]
-    }
-
-    /// The network: the machines by number, then the arbitrator.
-    pub fn net(&self) -> &Net {
-        &self.net
-    }
-
-    /// Upgrades a machine to the rig's own programs as a package does it: the daemons are told to
-    /// end, and start again. Returns when the old ones are gone.
-    pub fn upgrade(&self, n: usize) -> Result<()> {
-        install(&self.programs, &self.path(&Cluster::name(n)))?;
-        let machine = self.node(n).machine();
-        let mut old = machine.processes();
-        old.retain(|(_, name)| name.starts_with("tierce-agent") || name.starts_with("tierce-site"));
-        for (pid, _) in old.iter().filter(|(_, name)| name.starts_with("tierce-agent")) {
-            // One of them may end by itself meanwhile, because the other one does.
-            let _ = kill(*pid, Signal::SIGTERM);
-        }
-        let gone = || !machine.processes().iter().any(|process| old.contains(process));
-        let ended = until(FORM, || gone().then_some(()));
-        ended.ok_or_else(|| RigError::Answer {
-            what: format!("ending the daemons of machine {n}"),
-            said: format!("they still run: {old:?}"),
+        let nodes = (0..ARBITRATOR_INDEX).map(node).collect::<Result<_>>()?;
+        Ok(Self {
+            bmcs: nodes,
+            arbitrator,
+            arbitrator_machine,
+            net,
+            disks,
+            dir,
+            programs,
+            builder,
+            manager,
         })
     }
 
-    /// Upgrades the arbitrator to the rig's own programs, in the same way.
+    pub fn bmc(&self, n: usize) -> &Bmc {
+        &self.bmcs[n]
+    }
+
+    /// Hosts are indexed in this order: site machines, arbitrator, BMC host.
+    pub fn net(&self) -> &VirtualNetwork {
+        &self.net
+    }
+
+    /// Installs the current build and sends SIGTERM to the agent, as a package upgrade does.
+    /// Returns once the old daemons have exited. The boot script starts the new ones.
+    pub fn upgrade_node(&self, n: usize) -> Result<()> {
+        link_programs(&self.programs, &self.shared_path(&BmcCluster::node_name(n)))?;
+        let machine = self.bmc(n).lock_machine();
+        let mut old = machine.processes();
+        old.retain(|(_, name)| name.starts_with("tierce-agent") || name.starts_with("tierce-site"));
+        for (pid, _) in old.iter().filter(|(_, name)| name.starts_with("tierce-agent")) {
+            // The process may already have exited along with another one.
+            let _ = kill(*pid, Signal::SIGTERM);
+        }
+        let have_exited = || !machine.processes().iter().any(|process| old.contains(process));
+        let ended = poll_until(CLUSTER_FORMATION_TIMEOUT, || have_exited().then_some(()));
+        ended.ok_or_else(|| RigError::UnexpectedResponse {
+            request: format!("ending the daemons of machine {n}"),
+            response: format!("they still run: {old:?}"),
+        })
+    }
+
+    /// Restarts the arbitrator with the current build.
     pub fn upgrade_arbitrator(&mut self) -> Result<()> {
-        let mut old = self.arbitrator.take().ok_or_else(|| RigError::Off(NAMES[2].to_owned()))?;
+        let mut old = self
+            .arbitrator
+            .take()
+            .ok_or_else(|| RigError::MachineOff(MEMBER_NAMES[2].to_owned()))?;
         old.signal(Signal::SIGTERM)?;
-        let _ = until(FORM, || old.ended());
+        let _ = poll_until(CLUSTER_FORMATION_TIMEOUT, || old.exit_status());
         old.kill(); // if it has not ended
-        let new = self.builder.command(&self.programs, NAMES[2])?;
-        self.arbitrator = Some(self.third.start("arbitrator", new, &self.path("zurich.log"))?);
+        let new = self.builder.daemon_command(&self.programs, MEMBER_NAMES[2])?;
+        self.arbitrator = Some(self.arbitrator_machine.start_process(
+            "arbitrator",
+            new,
+            &self.shared_path("zurich.log"),
+        )?);
         Ok(())
     }
 
-    /// Cuts a site off from the other one and the arbitrator, or ends that. Its machines hear each
-    /// other, and all BMCs.
-    pub fn cut(&self, site: usize, cut: bool) {
-        let inside = machines(site);
-        self.net.switch().change(|a, b, rule| {
-            if inside.contains(&a) != inside.contains(&b) && a.max(b) <= THIRD {
-                rule.cut = cut;
+    /// Affects traffic to the other site and the arbitrator. The site's machines still reach each
+    /// other and all BMCs.
+    pub fn set_site_isolated(&self, site: usize, is_isolated: bool) {
+        let inside = site_machines(site);
+        self.net.switch().update_rules(|a, b, rule| {
+            if inside.contains(&a) != inside.contains(&b) && a.max(b) <= ARBITRATOR_INDEX {
+                rule.is_cut = is_isolated;
             }
         });
     }
 
-    /// The arbitrator's process, and its machine.
-    ///
     /// # Panics
-    /// In a pair.
-    pub fn arbitrator(&self) -> (&Proc, &Machine) {
-        (self.arbitrator.as_ref().expect("a pair has no arbitrator"), &self.third)
+    /// If the rig was started with `omits_arbitrator`.
+    pub fn arbitrator(&self) -> (&ChildProcess, &Machine) {
+        (self.arbitrator.as_ref().expect("a pair has no arbitrator"), &self.arbitrator_machine)
     }
 
-    /// A machine's disk, if it has one of its own.
+    /// `None` unless `has_private_disks` is set.
     pub fn disk(&self, n: usize) -> Option<&Disk> {
         self.disks.get(n)
     }
 
-    /// A file of a machine's own.
-    pub fn file(&self, n: usize, name: &str) -> String {
-        self.path(&Cluster::name(n)).join(name).display().to_string()
+    pub fn machine_path(&self, n: usize, name: &str) -> String {
+        self.shared_path(&BmcCluster::node_name(n)).join(name).display().to_string()
     }
 
-    /// The settings of a machine's node process, for `tierce-site-node ask`.
-    pub fn node_file(&self, n: usize) -> String {
-        self.file(n, "agent/node.toml")
+    /// The file that `tierce-site-node ask` expects.
+    pub fn node_config_path(&self, n: usize) -> String {
+        self.machine_path(n, "agent/node.toml")
     }
 
-    /// A path that all machines see.
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub fn shared_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Runs a program of this workspace on a machine; its output, if it has succeeded.
-    pub fn run(&self, n: usize, program: &str, words: &[&str]) -> Option<String> {
+    /// Runs a workspace binary on machine `n`. Returns its stdout, or `None` on failure.
+    pub fn run_program(&self, n: usize, program: &str, args: &[&str]) -> Option<String> {
         let mut command = Command::new(self.programs.path(program).ok()?);
-        command.args(words);
-        let out = self.nodes[n].machine().run(command).ok()?;
+        command.args(args);
+        let out = self.bmcs[n].lock_machine().run(command).ok()?;
         Some(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// What a program of the system prints on a machine, if it succeeds.
-    pub fn shell(&self, n: usize, line: &str) -> Option<String> {
+    /// Returns the command's stdout, or `None` on failure.
+    pub fn run_shell(&self, n: usize, line: &str) -> Option<String> {
         let mut command = Command::new("sh");
         command.args(["-c", line]);
-        let out = self.nodes[n].machine().run(command).ok()?;
+        let out = self.bmcs[n].lock_machine().run(command).ok()?;
         Some(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// Gives a machine its power back, as an operator does at its BMC.
     pub fn power_on(&self, n: usize) -> Result<()> {
-        self.nodes[n].power_on()
+        self.bmcs[n].power_on()
     }
 
-    /// The ends of all logs.
-    pub fn tails(&self) -> String {
-        let of = |n: usize| {
-            let folder = self.path(&Cluster::name(n));
-            tail(&folder.join("node.log")) + &tail(&folder.join("agent.log"))
+    pub fn log_tails(&self) -> String {
+        let node_tails = |n: usize| {
+            let dir = self.shared_path(&BmcCluster::node_name(n));
+            log_tail(&dir.join("node.log")) + &log_tail(&dir.join("agent.log"))
         };
-        (0..THIRD).map(of).collect::<String>() + &tail(&self.path("zurich.log"))
+        (0..ARBITRATOR_INDEX).map(node_tails).collect::<String>()
+            + &log_tail(&self.shared_path("zurich.log"))
     }
 
-    /// Keeps the files when it ends, and says where they are.
+    /// Disables the cleanup of the rig's directory, and returns its path.
     pub fn keep_files(&mut self) -> PathBuf {
         self.dir.disable_cleanup(true);
         self.dir.path().to_owned()
     }
 }
 
-/// Replaces the programs of the machine with this folder. Those that run go on.
-fn install(programs: &Programs, folder: &Path) -> Result<()> {
-    let (new, what) = (folder.join("programs.new"), || RigError::system("installing programs"));
-    std::os::unix::fs::symlink(&programs.dir, &new).map_err(what())?;
-    std::fs::rename(new, folder.join(PROGRAMS)).map_err(what())
+/// Swaps the symlink atomically. Running processes keep their old binaries.
+fn link_programs(programs: &Programs, dir: &Path) -> Result<()> {
+    let (new, map_error) = (dir.join("programs.new"), || RigError::io("installing programs"));
+    std::os::unix::fs::symlink(&programs.dir, &new).map_err(map_error())?;
+    std::fs::rename(new, dir.join(PROGRAMS_LINK)).map_err(map_error())
 }
 
-fn power_up(machine: &Machine, folder: &Path, boot: u32) {
-    let made = machine.file("/run/tierce").map(std::fs::create_dir_all);
+fn start_boot_script(machine: &Machine, dir: &Path, boot_delay_secs: u32) {
+    let created = machine.host_path("/run/tierce").map(std::fs::create_dir_all);
     let mut daemons = Command::new("sh");
-    daemons.args(["-c", BOOT]).arg(folder.join(PROGRAMS)).arg(folder).arg(boot.to_string());
+    daemons
+        .args(["-c", BOOT_SCRIPT])
+        .arg(dir.join(PROGRAMS_LINK))
+        .arg(dir)
+        .arg(boot_delay_secs.to_string());
     daemons.env("RUNTIME_DIRECTORY", "/run/tierce").env("TIERCE_LOG", "info");
     if let (Some(Ok(())), Ok(started)) =
-        (made, machine.start("boot", daemons, &folder.join("boot.log")))
+        (created, machine.start_process("boot", daemons, &dir.join("boot.log")))
     {
-        std::mem::forget(started); // the machine's power ends it
+        std::mem::forget(started); // runs until power-off
     }
 }

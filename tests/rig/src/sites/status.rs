@@ -1,109 +1,118 @@
-//! What the sites' nodes, agents and witnesses report.
+//! Queries the state of the sites' nodes, agents and witnesses.
 
 use std::time::Duration;
 
 use tierce_api::control::{ErrorView, Participation, StatusView, TicketView};
 use tierce_api::query::{ControlCall, GetStatus};
-use tierce_cluster::request::{GetState, State};
+use tierce_cluster::request::{GetState, NodeState};
 use tierce_cluster::view::NodeRole;
 
-use super::{Manager, NAMES, NODES, Sites, THIRD, machines};
-use crate::cluster::Cluster;
-use crate::limits::ANSWER;
-use crate::tierce::ask_at;
-use crate::witness::{Life, Witness};
+use super::{
+    ARBITRATOR_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeRig, NODES_PER_SITE, site_machines,
+};
+use crate::cluster::BmcCluster;
+use crate::limits::RESPONSE_TIMEOUT;
+use crate::tierce::call_control_socket;
+use crate::witness::{Witness, WitnessRun};
 
-impl Sites {
-    /// Whether a node is in a quorate ring with all others of its site,
-    /// and has its copy of the CIB.
-    pub fn is_whole(&self, n: usize) -> bool {
-        if self.manager == Manager::Pacemaker {
-            let nodes = self.manager.nodes(n / NODES);
-            let shown = nodes.contains(&n).then(|| self.shell(n, "crm_mon -1")).flatten();
+impl MultiNodeRig {
+    /// True if the node is in a quorate ring with all nodes of its site and has synchronized the
+    /// CIB. Under Pacemaker, all nodes must be online, and the spare machine always passes.
+    pub fn is_fully_joined(&self, n: usize) -> bool {
+        if self.manager == ClusterStack::Pacemaker {
+            let nodes = self.manager.node_indices(n / NODES_PER_SITE);
+            let status = nodes.contains(&n).then(|| self.run_shell(n, "crm_mon -1")).flatten();
             let online =
-                shown.as_deref().and_then(|text| text.lines().find(|l| l.contains("Online:")));
-            let whole =
-                online.is_some_and(|l| nodes.clone().all(|n| l.contains(&Cluster::name(n))));
-            return !nodes.contains(&n) || whole;
+                status.as_deref().and_then(|text| text.lines().find(|l| l.contains("Online:")));
+            let all_online = online
+                .is_some_and(|l| nodes.clone().all(|n| l.contains(&BmcCluster::node_name(n))));
+            return !nodes.contains(&n) || all_online;
         }
-        self.node_state(n, ANSWER).is_some_and(|state| {
-            state.members.len() == NODES && state.quorate && state.role != NodeRole::Joining
+        self.node_state(n, RESPONSE_TIMEOUT).is_some_and(|state| {
+            state.members.len() == NODES_PER_SITE
+                && state.quorate
+                && state.role != NodeRole::Joining
         })
     }
 
-    fn node_state(&self, n: usize, timeout: Duration) -> Option<State> {
-        let socket = self.nodes[n].machine().file("/run/tierce/site.sock")?;
+    fn node_state(&self, n: usize, timeout: Duration) -> Option<NodeState> {
+        let socket = self.bmcs[n].lock_machine().host_path("/run/tierce/site.sock")?;
         tierce_rpc::blocking::call(&socket, GetState, timeout).ok()
     }
 
-    /// The machine whose agent acts for a site, as far as it says so.
-    pub fn acting(&self, site: usize) -> Option<(usize, StatusView)> {
-        machines(site).filter(|n| self.has_turn(*n)).find_map(|n| {
-            let status = self.ask(n, &GetStatus { linear: false })?.ok()?;
-            (status.standing == Participation::TakingPart).then_some((n, status))
+    /// Returns the machine's index and the agent's status, if the agent reports that it takes part.
+    pub fn find_active_agent(&self, site: usize) -> Option<(usize, StatusView)> {
+        site_machines(site).filter(|n| self.is_active_node(*n)).find_map(|n| {
+            let status = self.call_agent(n, &GetStatus { linear: false })?.ok()?;
+            (status.participation == Participation::Active).then_some((n, status))
         })
     }
 
-    /// Whether a machine's agent answers by itself. The others pass questions on.
-    fn has_turn(&self, n: usize) -> bool {
-        if self.manager == Manager::Pacemaker {
-            return n.is_multiple_of(NODES);
+    /// Agents on the other nodes only forward requests to the active one.
+    fn is_active_node(&self, n: usize) -> bool {
+        if self.manager == ClusterStack::Pacemaker {
+            return n.is_multiple_of(NODES_PER_SITE);
         }
         let state = self.node_state(n, Duration::from_secs(2));
-        state.is_some_and(|state| state.acting == Some(state.node))
+        state.is_some_and(|state| state.active_agent_node == Some(state.node))
     }
 
-    /// Asks the agent on a machine. `None`: it does not answer.
-    pub fn ask<C: ControlCall + Clone>(
+    /// Returns `None` if the agent is unreachable or times out.
+    pub fn call_agent<C: ControlCall + Clone>(
         &self,
         n: usize,
-        ask: &C,
+        request: &C,
     ) -> Option<Result<C::Response, ErrorView>> {
-        let socket = self.nodes[n].machine().file("/run/tierce/agent.sock")?;
-        ask_at(&socket, ask, ANSWER).ok()
+        let socket = self.bmcs[n].lock_machine().host_path("/run/tierce/agent.sock")?;
+        call_control_socket(&socket, request, RESPONSE_TIMEOUT).ok()
     }
 
-    /// A ticket as a site's own agent sees it.
-    pub fn ticket(&self, site: usize, name: &str) -> Option<TicketView> {
-        let (_, status) = self.acting(site)?;
+    /// As reported by the site's active agent.
+    pub fn ticket_view(&self, site: usize, name: &str) -> Option<TicketView> {
+        let (_, status) = self.find_active_agent(site)?;
         status.tickets.into_iter().find(|ticket| ticket.name == name)
     }
 
-    /// Machines on which the witness of a ticket runs.
-    pub fn places(&self, ticket: &str) -> Vec<usize> {
-        let log = self.witness(ticket).log().to_string_lossy().replace('/', "-");
+    pub fn machines_running_witness(&self, ticket: &str) -> Vec<usize> {
+        let log = self.witness(ticket).log_path().to_string_lossy().replace('/', "-");
         let file = format!("/run/resource-agents/witness{log}.pid");
         let runs = |n: &usize| {
-            let machine = self.nodes[*n].machine();
-            let pid = machine.file(&file).and_then(|file| std::fs::read_to_string(file).ok());
-            let process = pid.and_then(|pid| machine.file(&format!("/proc/{}", pid.trim())));
+            let machine = self.bmcs[*n].lock_machine();
+            let pid = machine.host_path(&file).and_then(|file| std::fs::read_to_string(file).ok());
+            let process = pid.and_then(|pid| machine.host_path(&format!("/proc/{}", pid.trim())));
             process.is_some_and(|process| process.exists())
         };
-        (0..THIRD).filter(runs).collect()
+        (0..ARBITRATOR_INDEX).filter(runs).collect()
     }
 
-    /// The witness of a ticket, wherever it runs.
+    /// All machines share one witness log per ticket.
     pub fn witness(&self, ticket: &str) -> Witness {
-        Witness::of(self.path(&format!("{ticket}.witness")))
+        Witness::new(self.shared_path(&format!("{ticket}.witness")))
     }
 
-    /// Two lives of a ticket's witness that were one beside the other, if there are.
-    pub fn twice(&self, ticket: &str) -> Option<[Life; 2]> {
-        let mut lives = self.witness(ticket).lives();
-        lives.sort();
-        lives.windows(2).find(|two| two[0].to > two[1].from).map(|two| [two[0], two[1]])
+    pub fn find_overlapping_runs(&self, ticket: &str) -> Option<[WitnessRun; 2]> {
+        let mut runs = self.witness(ticket).run_history();
+        runs.sort();
+        runs.windows(2)
+            .find(|pair| pair[0].ended_at > pair[1].started_at)
+            .map(|pair| [pair[0], pair[1]])
     }
 
-    /// What a site's nodes say of its resources, and which of their operations failed.
-    pub fn shown(&self, site: usize) -> String {
-        let said = |n: usize, words: &str| {
-            let commands = self.file(n, "commands");
-            self.shell(n, &format!("PATH={commands}:$PATH; {words}"))
+    /// The output of `crm_mon`, plus the CIB lines about failures, scores and tickets.
+    pub fn format_diagnostics(&self, site: usize) -> String {
+        let run_on = |n: usize, command: &str| {
+            let commands = self.machine_path(n, "commands");
+            self.run_shell(n, &format!("PATH={commands}:$PATH; {command}"))
         };
-        // Past failures, scores, tickets.
-        let failed =
+        let grep_cib =
             "cibadmin -Q | grep -E 'last_failure|ticket_state|status-|REPL' | cut -c 1-400";
-        let any = |words| machines(site).find_map(|n| said(n, words)).unwrap_or_default();
-        format!("\n--- {}\n{}{}", NAMES[site], any("crm_mon -1"), any(failed))
+        let run_on_any =
+            |command| site_machines(site).find_map(|n| run_on(n, command)).unwrap_or_default();
+        format!(
+            "\n--- {}\n{}{}",
+            MEMBER_NAMES[site],
+            run_on_any("crm_mon -1"),
+            run_on_any(grep_cib)
+        )
     }
 }

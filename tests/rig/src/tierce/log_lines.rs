@@ -1,90 +1,94 @@
-//! What a site's daemon tells in its log: grants, starts, stops.
+//! Extracts grants, starts, stops and other events from a daemon's JSON log.
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-use super::NAMES;
-use crate::clock::{Mono, mono_of_utc};
-use crate::files::Lines;
+use super::MEMBER_NAMES;
+use crate::clock::{MonoTime, monotonic_from_rfc3339};
+use crate::files::LineFollower;
 
-/// Grants to a site as they come: the moment at which that site's daemon has seen the decision to
-/// be the cluster's and tells its runner to begin.
+/// Follows a site's log for grants to that site. A grant is logged when the agent learns that it is
+/// committed and starts the resources.
 #[derive(Clone, Debug)]
-pub struct Grants {
+pub struct GrantWatcher {
     site: usize,
-    lines: Lines,
+    lines: LineFollower,
 }
 
-impl Grants {
-    pub(super) fn of(site: usize, lines: Lines) -> Self {
+impl GrantWatcher {
+    pub(super) fn new(site: usize, lines: LineFollower) -> Self {
         Self { site, lines }
     }
 
-    /// Those since the last look: ticket and moment.
-    pub fn new_ones(&mut self) -> Vec<(String, Mono)> {
-        let site = NAMES[self.site];
-        self.lines.next_lines().iter().filter_map(|line| grant(line, site)).collect()
+    /// Returns the ticket name and time of each grant since the previous call.
+    pub fn read_new_grants(&mut self) -> Vec<(String, MonoTime)> {
+        let site = MEMBER_NAMES[self.site];
+        self.lines.read_new_lines().iter().filter_map(|line| parse_grant(line, site)).collect()
     }
 
-    /// Waits for the first one.
-    pub fn first(&mut self, within: Duration) -> Option<Mono> {
-        until(within, || self.new_ones().first().map(|(_, at)| *at))
+    /// Returns the time of the first unread grant, or `None` on timeout.
+    pub fn wait_for_grant(&mut self, timeout: Duration) -> Option<MonoTime> {
+        poll_until(timeout, || self.read_new_grants().first().map(|(_, at)| *at))
     }
 }
 
-/// Starts and stops as the runner tells them: how long from its order until all was done.
+/// Follows a site's log for completed starts and stops of whole tickets.
 #[derive(Clone, Debug)]
-pub struct Actions(Lines);
+pub struct ActionWatcher(LineFollower);
 
-impl Actions {
-    pub(super) fn of(lines: Lines) -> Self {
+impl ActionWatcher {
+    pub(super) fn new(lines: LineFollower) -> Self {
         Self(lines)
     }
 
-    /// Waits for the first "started" or "stopped" of a whole ticket: when it was told, and how long
-    /// it took since the order.
-    pub fn first(&mut self, word: &str, within: Duration) -> Option<(Mono, Duration)> {
-        until(within, || self.0.next_lines().iter().find_map(|line| took(line, word)))
+    /// `verb` is "started" or "stopped". Returns the time of the log line and the action's
+    /// duration.
+    pub fn wait_for_action(
+        &mut self,
+        verb: &str,
+        timeout: Duration,
+    ) -> Option<(MonoTime, Duration)> {
+        poll_until(timeout, || {
+            self.0.read_new_lines().iter().find_map(|line| parse_action_timing(line, verb))
+        })
     }
 }
 
-fn took(line: &str, word: &str) -> Option<(Mono, Duration)> {
-    if !line.contains(r#""runner""#) {
+fn parse_action_timing(line: &str, verb: &str) -> Option<(MonoTime, Duration)> {
+    if !line.contains(&format!(r#""service {verb}""#)) {
         return None;
     }
     let line: Value = serde_json::from_str(line).ok()?;
-    let what = line["fields"]["what"].as_str()?.strip_prefix(word)?.strip_prefix(" in ")?;
-    let digits = what.find(|c: char| c.is_alphabetic() || c == 'µ')?;
-    let seconds = match &what[digits..] {
-        "s" => 1.0,
-        "ms" => 1e-3,
-        "µs" => 1e-6,
-        "ns" => 1e-9,
-        _ => return None,
-    };
-    let number: f64 = what[..digits].parse().ok()?;
-    let took = Duration::try_from_secs_f64(number * seconds).ok()?;
-    Some((mono_of_utc(line["time"].as_str()?)?, took))
+    let duration =
+        Duration::try_from_secs_f64(line["fields"]["duration_ms"].as_f64()? / 1e3).ok()?;
+    Some((monotonic_from_rfc3339(line["time"].as_str()?)?, duration))
 }
 
-/// The version of every connection that a daemon made, in order.
-pub(super) fn versions(log: &Path) -> Vec<String> {
-    Lines::of(log).next_lines().iter().filter_map(|line| version(line)).collect()
+/// One entry per logged connection, oldest first.
+pub(super) fn read_wire_versions(log: &Path) -> Vec<String> {
+    LineFollower::from_start(log)
+        .read_new_lines()
+        .iter()
+        .filter_map(|line| parse_wire_version(line))
+        .collect()
 }
 
-/// How often a full disk has stopped the member.
-pub(super) fn full_disks(log: &Path) -> usize {
-    Lines::of(log).next_lines().iter().filter(|line| is_full_disk(line)).count()
+pub(super) fn count_disk_full_stops(log: &Path) -> usize {
+    LineFollower::from_start(log)
+        .read_new_lines()
+        .iter()
+        .filter(|line| is_disk_full_line(line))
+        .count()
 }
 
-fn is_full_disk(line: &str) -> bool {
-    line.contains("the member stops (R6): no space left")
+fn is_disk_full_line(line: &str) -> bool {
+    line.contains("member stopped voting: no space left")
 }
 
-fn version(line: &str) -> Option<String> {
+fn parse_wire_version(line: &str) -> Option<String> {
     if !line.contains(r#""connected""#) {
         return None;
     }
@@ -94,15 +98,16 @@ fn version(line: &str) -> Option<String> {
     fields["version"].as_str().filter(|_| connected).map(str::to_owned)
 }
 
-fn grant(line: &str, site: &str) -> Option<(String, Mono)> {
-    if !line.contains(r#""granted""#) {
+fn parse_grant(line: &str, site: &str) -> Option<(String, MonoTime)> {
+    if !line.contains("ticket granted") {
         return None;
     }
     let line: Value = serde_json::from_str(line).ok()?;
     let fields = &line["fields"];
-    let fits = fields["message"] == "granted" && fields["site"] == site;
-    let ticket = fields["ticket"].as_str().filter(|_| fits)?;
-    Some((ticket.to_owned(), mono_of_utc(line["time"].as_str()?)?))
+    let is_match =
+        fields["message"].as_str()?.ends_with("ticket granted") && fields["site"] == site;
+    let ticket = fields["ticket"].as_str().filter(|_| is_match)?;
+    Some((ticket.to_owned(), monotonic_from_rfc3339(line["time"].as_str()?)?))
 }
 
 #[cfg(test)]
@@ -110,34 +115,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_runner_took_is_read_in_every_unit() {
+    fn action_duration_is_parsed_with_its_unit() {
         let now = jiff::Timestamp::now();
-        let line = |what: &str| {
-            format!(
-                "{{\"time\":\"{now}\",\"fields\":{{\"message\":\"runner\",\"ticket\":\"web\",\
-                 \"resource\":\"\",\"what\":\"{what}\"}}}}"
-            )
-        };
-        let ms = |what: &str| took(&line(what), "stopped").map(|(_, d)| d.as_secs_f64() * 1e3);
-        assert_eq!(ms("stopped in 13.5ms"), Some(13.5));
-        assert_eq!(ms("stopped in 1.25s"), Some(1250.0));
-        assert!((ms("stopped in 870.5µs").unwrap() - 0.8705).abs() < 1e-6);
-        assert_eq!(ms("stopped"), None);
-        assert_eq!(ms("started in 1ms"), None);
+        let fields = serde_json::json!({"message": "service stopped", "duration_ms": 1250.0});
+        let line = serde_json::json!({"time": now.to_string(), "fields": fields}).to_string();
+        assert_eq!(parse_action_timing(&line, "stopped").unwrap().1, Duration::from_millis(1250));
+        assert!(parse_action_timing(&line, "started").is_none());
     }
 
     #[test]
-    fn a_connection_tells_its_version() {
+    fn wire_version_is_parsed_only_from_connected_lines() {
         let line = |message: &str| {
             format!(r#"{{"fields":{{"message":"{message}","peer":"rome","version":"tierce/1"}}}}"#)
         };
-        assert_eq!(version(&line("connected")).as_deref(), Some("tierce/1"));
-        assert_eq!(version(&line("connection lost")), None);
-        assert_eq!(version("connected"), None);
+        assert_eq!(parse_wire_version(&line("connected")).as_deref(), Some("tierce/1"));
+        assert_eq!(parse_wire_version(&line("connection lost")), None);
+        assert_eq!(parse_wire_version("connected"), None);
     }
 
     #[test]
-    fn only_grants_to_this_site_are_grants() {
+    fn parse_grant_ignores_other_sites_and_events() {
         let line = |site: &str, message: &str| {
             format!(
                 "{{\"time\":\"2001-01-02T03:04:05.000006Z\",\"level\":\"INFO\",\
@@ -145,13 +142,17 @@ mod tests {
                  \"term\":\"3\"}}}}"
             )
         };
-        assert_eq!(grant(&line("rome", "granted"), "rome").map(|g| g.0), None, "before boot");
-        assert!(grant(&line("paris", "granted"), "rome").is_none());
-        assert!(grant(&line("rome", "released"), "rome").is_none());
-        assert!(grant("granted", "rome").is_none());
+        assert_eq!(
+            parse_grant(&line("rome", "ticket granted"), "rome").map(|g| g.0),
+            None,
+            "pre-boot"
+        );
+        assert!(parse_grant(&line("paris", "ticket granted"), "rome").is_none());
+        assert!(parse_grant(&line("rome", "released"), "rome").is_none());
+        assert!(parse_grant("granted", "rome").is_none());
         let text = jiff::Timestamp::now().to_string();
-        let line = line("rome", "granted").replace("2001-01-02T03:04:05.000006Z", &text);
-        let (ticket, at) = grant(&line, "rome").unwrap();
-        assert!(ticket == "web" && Mono::now().since(at) < Duration::from_secs(1));
+        let line = line("rome", "ticket granted").replace("2001-01-02T03:04:05.000006Z", &text);
+        let (ticket, at) = parse_grant(&line, "rome").unwrap();
+        assert!(ticket == "web" && MonoTime::now().duration_since(at) < Duration::from_secs(1));
     }
 }

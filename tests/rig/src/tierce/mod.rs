@@ -1,9 +1,9 @@
-//! Tierce on three machines: two sites and an arbitrator.
+//! A rig of two single-machine sites and an arbitrator.
 //!
-//! Each daemon is the installed program with its file, guards included. Faults are done to
-//! machines, processes and the switch; the daemons are never told.
+//! The daemons and guards are the real binaries with real config files. Faults are injected from
+//! outside, into machines, processes and the switch.
 
-mod ask;
+mod control;
 mod log_lines;
 mod options;
 
@@ -15,263 +15,259 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-pub use ask::ask_at;
-pub use log_lines::{Actions, Grants};
-pub use options::{Lease, Options};
+pub use control::call_control_socket;
+pub use log_lines::{ActionWatcher, GrantWatcher};
+pub use options::{LeasePreset, TwoSiteOptions};
 
-use crate::build::{INSTALLED, Programs};
 use crate::builder::ClusterBuilder;
 pub use crate::builder::PORT;
-use crate::clock::Mono;
+use crate::clock::MonoTime;
 use crate::disk::Disk;
 use crate::error::{Result, RigError};
-use crate::files::{Lines, directory, tail};
-use crate::limits::ANSWER;
+use crate::files::{LineFollower, create_temp_dir, log_tail};
+use crate::limits::RESPONSE_TIMEOUT;
 use crate::machine::Machine;
-use crate::net::Net;
-use crate::proc::Proc;
-use crate::witness::{Life, Witness, both};
+use crate::net::VirtualNetwork;
+use crate::proc::ChildProcess;
+use crate::programs::{MEMBER_PROGRAMS, Programs};
+use crate::witness::{Witness, WitnessRun, total_overlap};
 
-/// Names of the members by number: two sites, then the arbitrator.
-pub const NAMES: [&str; 3] = ["paris", "rome", "zurich"];
-/// Number of the arbitrator.
-pub const THIRD: usize = 2;
-/// Number of the stranger's place on the network, where there is one.
-pub const STRANGER: usize = 3;
-/// Name of the tenant.
+/// Indexed by member: the two sites, then the arbitrator.
+pub const MEMBER_NAMES: [&str; 3] = ["paris", "rome", "zurich"];
+pub const ARBITRATOR: usize = 2;
+/// The network host that exists only with `has_outsider_host`.
+pub const OUTSIDER_INDEX: usize = 3;
 pub const TENANT: &str = "rig";
 
-/// The other site.
-pub fn other(site: usize) -> usize {
+pub fn other_site(site: usize) -> usize {
     1 - site
 }
 
-/// A running cluster. Everything of it ends when it is dropped.
+/// Dropping the rig stops all its processes.
 #[derive(Debug)]
-pub struct Cluster {
-    // Processes end before machines, machines before the network and the files.
-    daemons: [Option<Proc>; 3],
+pub struct TwoSiteRig {
+    // Field order is drop order: processes, machines, the network, then the files.
+    daemons: [Option<ChildProcess>; 3],
     machines: [Machine; 3],
-    net: Net,
+    net: VirtualNetwork,
     disks: Vec<Disk>,
     dir: TempDir,
     programs: Programs,
     builder: ClusterBuilder,
-    /// Which of the builds each member has.
-    installed: [usize; 3],
-    options: Options,
-    /// When a daemon was last started: a voter votes only when it is up for T (R2).
-    started: Mono,
-    /// Environment of the daemons.
-    environments: [Vec<(String, OsString)>; 3],
+    /// For each member, an index into `options.builds`.
+    installed_builds: [usize; 3],
+    options: TwoSiteOptions,
+    /// A voter only votes after it has been up for T (R2).
+    last_daemon_start: MonoTime,
+    daemon_envs: [Vec<(String, OsString)>; 3],
 }
 
-impl Cluster {
-    /// Three machines, certificates, files; then everything is started and the cluster forms.
-    pub fn start(options: Options) -> Result<Self> {
-        let programs = Programs::find()?;
+impl TwoSiteRig {
+    /// Provisions and starts all members, and waits until the cluster has formed.
+    pub fn start(options: TwoSiteOptions) -> Result<Self> {
+        let programs = Programs::locate_checked()?;
         let tool = programs.path("tierce-rig-tool")?;
-        let places = 3 + usize::from(options.stranger);
-        let net = Net::new(places, &options.rule, options.seed)?;
-        let dir = directory("")?;
-        // Before the machines: each has the mounts that were there when it was booted.
-        let wanted = NAMES.iter().filter(|_| options.disks);
-        let disks = wanted.map(|m| Disk::new(&dir.path().join(m))).collect::<Result<_>>()?;
-        let [a, b, c] = [0, 1, 2].map(|n| Machine::new(NAMES[n], &tool, net.space(n)));
+        let host_count = 3 + usize::from(options.has_outsider_host);
+        let net = VirtualNetwork::new(host_count, &options.link_rule, options.network_seed)?;
+        let dir = create_temp_dir("")?;
+        // Mount the disks first, because a machine only sees the mounts that existed at its boot.
+        let members_with_disk = MEMBER_NAMES.iter().filter(|_| options.has_private_disks);
+        let disks = members_with_disk
+            .map(|index| Disk::new(&dir.path().join(index)))
+            .collect::<Result<_>>()?;
+        let [a, b, c] = [0, 1, 2].map(|n| Machine::new(MEMBER_NAMES[n], &tool, net.namespace(n)));
         let machines = [a?, b?, c?];
-        let started = Mono::now();
+        let started = MonoTime::now();
         let mut cluster = Self {
             daemons: [None, None, None],
             machines,
             net,
             disks,
-            builder: options.builder(dir.path(), &programs),
+            builder: options.cluster_builder(dir.path(), &programs),
             dir,
             programs,
-            installed: [0, 0, options.builds.len().saturating_sub(1)],
+            installed_builds: [0, 0, options.builds.len().saturating_sub(1)],
             options,
-            started,
-            environments: Default::default(),
+            last_daemon_start: started,
+            daemon_envs: Default::default(),
         };
-        (0..3).try_for_each(|member| cluster.install(member))?;
+        (0..3).try_for_each(|member| cluster.install_build(member))?;
         cluster.programs.link_resource_agents(cluster.dir.path())?;
         cluster.builder.provision(&cluster.programs)?;
-        [0, THIRD, 1].into_iter().try_for_each(|member| cluster.start_daemon(member))?;
-        cluster.formed()?;
+        [0, ARBITRATOR, 1].into_iter().try_for_each(|member| cluster.start_daemon(member))?;
+        cluster.wait_until_formed()?;
         Ok(cluster)
     }
 
-    /// The operator's command.
-    pub fn tierce(&self) -> Result<Command> {
+    pub fn cli_command(&self) -> Result<Command> {
         Ok(Command::new(self.programs.path("tierce")?))
     }
-
-    // ---- places -------------------------------------------------------------------------------
 
     /// A path in the cluster's directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// A site's file.
-    pub fn file(&self, site: usize) -> PathBuf {
-        self.path(&format!("{}.toml", NAMES[site]))
+    pub fn config_path(&self, site: usize) -> PathBuf {
+        self.path(&format!("{}.toml", MEMBER_NAMES[site]))
     }
 
-    /// A member's log.
-    pub fn log(&self, member: usize) -> PathBuf {
-        self.path(&format!("{}.log", NAMES[member]))
+    pub fn log_path(&self, member: usize) -> PathBuf {
+        self.path(&format!("{}.log", MEMBER_NAMES[member]))
     }
 
-    /// The network.
-    pub fn net(&self) -> &Net {
+    pub fn net(&self) -> &VirtualNetwork {
         &self.net
     }
 
-    /// A member's machine.
     pub fn machine(&self, member: usize) -> &Machine {
         &self.machines[member]
     }
 
-    /// What it was made from.
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &TwoSiteOptions {
         &self.options
     }
 
-    /// The ends of all logs, for an error.
-    pub fn tails(&self) -> String {
-        (0..3).map(|m| tail(&self.log(m))).collect()
+    pub fn log_tails(&self) -> String {
+        (0..3).map(|index| log_tail(&self.log_path(index))).collect()
     }
 
-    fn late(&self, what: &str, within: Duration) -> RigError {
-        RigError::Late { what: what.to_owned(), within, logs: self.tails() }
+    fn timeout_error(&self, description: &str, timeout: Duration) -> RigError {
+        RigError::TimedOut {
+            condition: description.to_owned(),
+            timeout,
+            log_tails: self.log_tails(),
+        }
     }
 
-    /// Keeps the cluster's files when it ends, and says where they are.
+    /// Disables the cleanup of the rig's directory, and returns its path.
     pub fn keep_files(&mut self) -> PathBuf {
         self.dir.disable_cleanup(true);
         self.dir.path().to_owned()
     }
 
-    // ---- processes and faults -----------------------------------------------------------------
-
-    /// Starts a member's daemon.
     pub fn start_daemon(&mut self, member: usize) -> Result<()> {
-        let mut command = self.builder.command(&self.programs_of(member)?, NAMES[member])?;
-        command.envs(self.environments[member].iter().map(|(k, v)| (k, v)));
-        let started = self.machines[member].start("daemon", command, &self.log(member))?;
+        let mut command =
+            self.builder.daemon_command(&self.installed_programs(member)?, MEMBER_NAMES[member])?;
+        command.env("TIERCE_LOG_FORMAT", "json");
+        command.envs(self.daemon_envs[member].iter().map(|(k, v)| (k, v)));
+        let started =
+            self.machines[member].start_process("daemon", command, &self.log_path(member))?;
         self.daemons[member] = Some(started);
-        self.started = Mono::now();
+        self.last_daemon_start = MonoTime::now();
         Ok(())
     }
 
-    /// The daemon's process.
-    pub fn daemon(&self, member: usize) -> Result<&Proc> {
-        self.daemons[member].as_ref().ok_or_else(|| RigError::Off(NAMES[member].to_owned()))
+    pub fn daemon(&self, member: usize) -> Result<&ChildProcess> {
+        self.daemons[member]
+            .as_ref()
+            .ok_or_else(|| RigError::MachineOff(MEMBER_NAMES[member].to_owned()))
     }
 
-    /// SIGKILL to a member's daemon and to nothing else: its guard and its resources stay.
+    /// Sends SIGKILL to the daemon only. Its guard and resources keep running.
     pub fn kill_daemon(&mut self, member: usize) {
         self.daemons[member] = None;
     }
 
-    /// Environment that a member's daemon is started with from now on.
+    /// Takes effect at the daemon's next start.
     pub fn set_environment(&mut self, member: usize, environment: Vec<(String, OsString)>) {
-        self.environments[member] = environment;
+        self.daemon_envs[member] = environment;
     }
 
-    fn folder_of(&self, member: usize) -> PathBuf {
-        self.path(&format!("installed-{}", NAMES[member]))
+    fn install_dir(&self, member: usize) -> PathBuf {
+        self.path(&format!("installed-{}", MEMBER_NAMES[member]))
     }
 
-    fn programs_of(&self, member: usize) -> Result<Programs> {
+    fn installed_programs(&self, member: usize) -> Result<Programs> {
         if self.options.builds.is_empty() {
             return Ok(self.programs.clone());
         }
-        Programs::of(self.folder_of(member))
+        Programs::from_dir(self.install_dir(member))
     }
 
-    /// Puts a member's build in its place, as a package does: whoever runs the former files keeps
-    /// them.
-    fn install(&self, member: usize) -> Result<()> {
-        let Some(build) = self.options.builds.get(self.installed[member]) else { return Ok(()) };
-        let (dir, what) = (self.folder_of(member), || RigError::system("installing a build"));
-        std::fs::create_dir_all(&dir).map_err(what())?;
-        for name in INSTALLED {
+    /// Replaces the binaries by renaming, like a package manager, so running processes keep the old
+    /// ones.
+    fn install_build(&self, member: usize) -> Result<()> {
+        let Some(build) = self.options.builds.get(self.installed_builds[member]) else {
+            return Ok(());
+        };
+        let (dir, map_error) = (self.install_dir(member), || RigError::io("installing a build"));
+        std::fs::create_dir_all(&dir).map_err(map_error())?;
+        for name in MEMBER_PROGRAMS {
             let (from, new) = (build.path(name)?, dir.join("new"));
-            // Left there when the build in place was this very one.
+            // A rename between two hard links to the same file leaves the source behind.
             let _ = std::fs::remove_file(&new);
             let linked = std::fs::hard_link(&from, &new);
             let placed = linked.or_else(|_| std::fs::copy(&from, &new).map(drop));
-            placed.and_then(|()| std::fs::rename(&new, dir.join(name))).map_err(what())?;
+            placed.and_then(|()| std::fs::rename(&new, dir.join(name))).map_err(map_error())?;
         }
         Ok(())
     }
 
-    /// Gives a member the next one of the builds while its daemon runs, and restarts that. A guard
-    /// that ends with its agent is started from the new file; one that guards something stays what
-    /// it is, as at a user's.
-    pub fn upgrade(&mut self, member: usize) -> Result<()> {
+    /// Installs the next build, wrapping around, and restarts the daemon. An idle guard exits with
+    /// its agent and is replaced too. A guard with running services keeps the old build, as in
+    /// production.
+    pub fn switch_to_next_build(&mut self, member: usize) -> Result<()> {
         if !self.options.builds.is_empty() {
-            self.installed[member] = (self.installed[member] + 1) % self.options.builds.len();
+            self.installed_builds[member] =
+                (self.installed_builds[member] + 1) % self.options.builds.len();
         }
-        self.install(member)?;
+        self.install_build(member)?;
         self.restart_daemon(member)
     }
 
-    /// Tells a member's daemon to end and waits until it has, then starts it again.
+    /// Stops the daemon gracefully with SIGTERM before starting it again.
     pub fn restart_daemon(&mut self, member: usize) -> Result<()> {
         self.daemon(member)?.signal(Signal::SIGTERM)?;
         let daemon = &mut self.daemons[member];
-        let ended = || daemon.as_mut().is_none_or(|d| d.ended().is_some()).then_some(());
-        until(ANSWER, ended).ok_or_else(|| self.late("a daemon ends on SIGTERM", ANSWER))?;
+        let ended = || daemon.as_mut().is_none_or(|d| d.exit_status().is_some()).then_some(());
+        poll_until(RESPONSE_TIMEOUT, ended)
+            .ok_or_else(|| self.timeout_error("a daemon ends on SIGTERM", RESPONSE_TIMEOUT))?;
         self.start_daemon(member)
     }
 
-    /// Whether a member's daemon was started and has not ended.
-    pub fn runs(&mut self, member: usize) -> bool {
-        self.daemons[member].as_mut().is_some_and(|d| d.ended().is_none())
+    pub fn is_daemon_running(&mut self, member: usize) -> bool {
+        self.daemons[member].as_mut().is_some_and(|d| d.exit_status().is_none())
     }
 
-    /// SIGKILL to a site's guard and to nothing else; whether there was one.
+    /// Sends SIGKILL to the guard only. Returns false if none was running.
     pub fn kill_guard(&self, site: usize) -> bool {
         let guards = self.machines[site].processes().into_iter();
         let guards = guards.filter(|(_, name)| name.starts_with("tierce-guard"));
         guards.filter(|(pid, _)| nix::sys::signal::kill(*pid, Signal::SIGKILL).is_ok()).count() > 0
     }
 
-    /// A member's disk, if it has one of its own.
+    /// `None` unless `has_private_disks` is set.
     pub fn disk(&self, member: usize) -> Option<&Disk> {
         self.disks.get(member)
     }
 
-    /// Freezes a member's daemon and nothing else, or lets it go on.
-    pub fn freeze_daemon(&self, member: usize, frozen: bool) -> Result<()> {
+    /// Sends SIGSTOP or SIGCONT to the daemon only, not to its guard or resources.
+    pub fn set_daemon_frozen(&self, member: usize, frozen: bool) -> Result<()> {
         let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
         self.daemon(member)?.signal(signal)
     }
 
-    /// Everything of a member ends at once, and nothing leaves or reaches it any more.
+    /// Isolates the member from the network, then kills all its processes.
     pub fn power_off(&mut self, member: usize) {
         self.net.isolate(member);
         self.machines[member].power_off();
         self.daemons[member] = None;
     }
 
-    /// The same, and its disk loses what was not on it yet.
-    pub fn power_cut(&mut self, member: usize) -> Result<()> {
+    /// Without private disks, this is the same as `power_off`.
+    pub fn power_off_losing_unsynced_writes(&mut self, member: usize) -> Result<()> {
         self.net.isolate(member);
         let disk = self.disks.get(member);
-        disk.map_or(Ok(()), Disk::cut)?;
+        disk.map_or(Ok(()), Disk::cut_power)?;
         self.machines[member].power_off();
         self.daemons[member] = None;
-        disk.map_or(Ok(()), Disk::again)
+        disk.map_or(Ok(()), Disk::remount)
     }
 
-    /// Boots and connects a member's machine. Its daemon does not run yet.
-    pub fn boot(&mut self, member: usize) -> Result<()> {
+    pub fn boot_without_daemon(&mut self, member: usize) -> Result<()> {
         self.machines[member].power_on()?;
         self.net.rejoin(member);
         Ok(())
@@ -279,53 +275,53 @@ impl Cluster {
 
     /// Boots and connects a member's machine, and starts its daemon.
     pub fn power_on(&mut self, member: usize) -> Result<()> {
-        self.boot(member)?;
+        self.boot_without_daemon(member)?;
         self.start_daemon(member)
     }
 
-    // ---- what happened ------------------------------------------------------------------------
-
-    /// The witness of a ticket at a site.
     pub fn witness(&self, site: usize, ticket: &str) -> Witness {
-        Witness::of(self.path(&format!("{ticket}-{}.witness", NAMES[site])))
+        Witness::new(self.path(&format!("{ticket}-{}.witness", MEMBER_NAMES[site])))
     }
 
-    /// Lives of a ticket's witness at both sites.
-    pub fn lives(&self, ticket: &str) -> [Vec<Life>; 2] {
-        [0, 1].map(|site| self.witness(site, ticket).lives())
+    /// Indexed by site.
+    pub fn witness_runs(&self, ticket: &str) -> [Vec<WitnessRun>; 2] {
+        [0, 1].map(|site| self.witness(site, ticket).run_history())
     }
 
-    /// How long a ticket's witness ran at both sites at once since `from`.
-    pub fn overlap(&self, ticket: &str, from: Mono) -> Duration {
-        let [one, two] = self.lives(ticket).map(|lives| {
-            let late = |l: Life| (l.to > from).then_some(Life { from: l.from.max(from), ..l });
-            lives.into_iter().filter_map(late).collect::<Vec<_>>()
+    /// The total time in which the ticket's witness ran at both sites at once.
+    pub fn overlap_since(&self, ticket: &str, from: MonoTime) -> Duration {
+        let [first, second] = self.witness_runs(ticket).map(|runs| {
+            let clip = |l: WitnessRun| {
+                (l.ended_at > from)
+                    .then_some(WitnessRun { started_at: l.started_at.max(from), ..l })
+            };
+            runs.into_iter().filter_map(clip).collect::<Vec<_>>()
         });
-        both(&one, &two)
+        total_overlap(&first, &second)
     }
 
-    /// Starts and stops of a ticket at a site, as its daemon's runner tells them from now on.
-    pub fn watch_actions(&self, site: usize) -> Actions {
-        Actions::of(Lines::from_now(self.log(site)))
+    /// Reports only starts and stops that the site logs after this call.
+    pub fn watch_actions(&self, site: usize) -> ActionWatcher {
+        ActionWatcher::new(LineFollower::from_end(self.log_path(site)))
     }
 
-    /// How many connections were made so far in each version of the wire format, as both their ends
-    /// tell.
-    pub fn versions(&self) -> BTreeMap<String, usize> {
-        let mut found = BTreeMap::new();
-        for version in (0..3).flat_map(|m| log_lines::versions(&self.log(m))) {
-            *found.entry(version).or_default() += 1;
+    /// Counts connections by protocol version, from the logs. Each is counted at both ends.
+    pub fn wire_version_counts(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for version in (0..3).flat_map(|index| log_lines::read_wire_versions(&self.log_path(index)))
+        {
+            *counts.entry(version).or_default() += 1;
         }
-        found
+        counts
     }
 
-    /// How often each member was stopped by its full disk, as it tells itself.
-    pub fn full_disks(&self) -> [usize; 3] {
-        [0, 1, 2].map(|m| log_lines::full_disks(&self.log(m)))
+    /// For each member, how often it logged a stop because of a full disk.
+    pub fn disk_full_counts(&self) -> [usize; 3] {
+        [0, 1, 2].map(|index| log_lines::count_disk_full_stops(&self.log_path(index)))
     }
 
-    /// Grants to a site that its own daemon notes from now on.
-    pub fn watch_grants(&self, site: usize) -> Grants {
-        Grants::of(site, Lines::from_now(self.log(site)))
+    /// Reports only grants to this site that it logs after this call.
+    pub fn watch_grants(&self, site: usize) -> GrantWatcher {
+        GrantWatcher::new(site, LineFollower::from_end(self.log_path(site)))
     }
 }

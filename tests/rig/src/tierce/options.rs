@@ -1,44 +1,42 @@
-//! The options of a cluster of single machines.
+//! Options and lease presets for `TwoSiteRig`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{NAMES, TENANT};
-use crate::build::Programs;
+use super::{MEMBER_NAMES, TENANT};
 use crate::builder::{ClusterBuilder, Placement, Ticket, machine_address};
-use crate::net::Rule;
+use crate::net::LinkRule;
+use crate::programs::Programs;
 
-/// Lease times of a cluster in the rig.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// T, which the words must result in.
+pub struct LeasePreset {
+    /// T. Must match the value that `profile` and `timing_overrides` result in.
     pub promise: Duration,
-    /// The profile's word.
     pub profile: &'static str,
-    /// Lease times that differ from it, as keys and values of `timing`.
-    pub timing: &'static [(&'static str, &'static str)],
+    /// Keys and values for the `timing` table of the config file.
+    pub timing_overrides: &'static [(&'static str, &'static str)],
 }
 
-impl Lease {
+impl LeasePreset {
     /// T = 1 s.
     pub const METRO_FAST: Self =
-        Self { promise: Duration::from_secs(1), profile: "metro-fast", timing: &[] };
+        Self { promise: Duration::from_secs(1), profile: "metro-fast", timing_overrides: &[] };
     /// T = 3 s, which leaves a database a second to stop.
     pub const THREE_SECONDS: Self = Self {
         promise: Duration::from_secs(3),
         profile: "metro-fast",
-        timing: &[
+        timing_overrides: &[
             ("promise", "3s"),
             ("watchdog", "400ms"),
             ("stop-budget", "1s"),
             ("renew-every", "200ms"),
         ],
     };
-    /// T = 10 s, for comparison with a lease of ten seconds; shares as in the profiles.
+    /// For comparisons with a ten-second lease. The other times keep the profiles' proportions.
     pub const TEN_SECONDS: Self = Self {
         promise: Duration::from_secs(10),
         profile: "wan",
-        timing: &[
+        timing_overrides: &[
             ("promise", "10s"),
             ("watchdog", "1s"),
             ("stop-budget", "3s"),
@@ -46,11 +44,11 @@ impl Lease {
             ("election", "3s"),
         ],
     };
-    /// T = 30 s, for comparison with a lease of thirty seconds; shares as in the profiles.
-    pub const HALF_A_MINUTE: Self = Self {
+    /// For comparisons with a thirty-second lease. The other times keep the profiles' proportions.
+    pub const THIRTY_SECONDS: Self = Self {
         promise: Duration::from_secs(30),
         profile: "wan",
-        timing: &[
+        timing_overrides: &[
             ("promise", "30s"),
             ("watchdog", "3s"),
             ("stop-budget", "12s"),
@@ -60,86 +58,84 @@ impl Lease {
     };
 }
 
-/// What a cluster is made from.
 #[derive(Clone, Debug)]
-pub struct Options {
-    /// The network in all directions.
-    pub rule: Rule,
-    /// Lease times.
-    pub lease: Lease,
-    /// Tickets with a witness under each.
-    pub witnessed: Vec<String>,
-    /// Their `one-move-per`.
-    pub one_move_per: &'static str,
-    /// So many more tickets with nothing to run: t00000, t00001 and on.
-    pub bare: usize,
-    /// Whether each site has its guard. Without one a killed agent's resources run on, which shows
-    /// that the witness would see it.
-    pub guarded: bool,
-    /// A socket of a shared store that the witnesses write to.
-    pub shared: Option<PathBuf>,
-    /// Each member's data on a disk of its own. The rig must have mounts of its own then.
-    pub disks: bool,
-    /// Builds that a member can be given, each in a folder of its own on the disk of temporary
-    /// files: this release, then perhaps the previous one. The arbitrator begins with the last of
-    /// them. None: the programs as found, which nobody replaces.
+pub struct TwoSiteOptions {
+    /// Applies to all directions.
+    pub link_rule: LinkRule,
+    pub lease: LeasePreset,
+    /// Each of these tickets gets one witness resource.
+    pub witnessed_tickets: Vec<String>,
+    /// The `one-move-per` setting of the witnessed tickets.
+    pub min_move_interval: &'static str,
+    /// Additional tickets without resources, named t00000, t00001 and so on.
+    pub empty_ticket_count: usize,
+    /// Without a guard, a killed agent's resources keep running. Tests use this to show that the
+    /// witness detects an overlap.
+    pub has_guard: bool,
+    /// If set, the witnesses write to this store.
+    pub fenced_store_socket: Option<PathBuf>,
+    /// Requires the rig to be in a private mount namespace.
+    pub has_private_disks: bool,
+    /// The builds that members can switch between: the current release, then optionally the
+    /// previous one. Each has its own directory on the temporary file system. The arbitrator starts
+    /// with the last. If empty, the workspace's binaries are used in place.
     pub builds: Vec<Programs>,
-    /// Whether the network has one more place, for somebody who is no member.
-    pub stranger: bool,
-    /// Seed of the switch.
-    pub seed: u64,
+    /// Adds a network host that is not a cluster member.
+    pub has_outsider_host: bool,
+    pub network_seed: u64,
 }
 
-impl Options {
+impl TwoSiteOptions {
     /// One witnessed ticket, T = 1 s, 2 ms round trips.
     pub fn one_ticket(ticket: &str, seed: u64) -> Self {
         Self {
-            rule: Rule::delayed(Duration::from_millis(1)),
-            lease: Lease::METRO_FAST,
-            witnessed: vec![ticket.to_owned()],
-            one_move_per: "0s",
-            bare: 0,
-            guarded: true,
-            shared: None,
-            disks: false,
+            link_rule: LinkRule::delayed(Duration::from_millis(1)),
+            lease: LeasePreset::METRO_FAST,
+            witnessed_tickets: vec![ticket.to_owned()],
+            min_move_interval: "0s",
+            empty_ticket_count: 0,
+            has_guard: true,
+            fenced_store_socket: None,
+            has_private_disks: false,
             builds: Vec::new(),
-            stranger: false,
-            seed,
+            has_outsider_host: false,
+            network_seed: seed,
         }
     }
 
-    /// All tickets.
-    pub fn tickets(&self) -> usize {
-        self.witnessed.len() + self.bare
+    pub fn ticket_count(&self) -> usize {
+        self.witnessed_tickets.len() + self.empty_ticket_count
     }
 
-    /// Name of a ticket with nothing to run.
-    pub fn bare_name(n: usize) -> String {
+    pub fn empty_ticket_name(n: usize) -> String {
         format!("t{n:05}")
     }
 
-    pub(super) fn builder(&self, dir: &Path, programs: &Programs) -> ClusterBuilder {
+    pub(super) fn cluster_builder(&self, dir: &Path, programs: &Programs) -> ClusterBuilder {
         let shared_build = self.builds.is_empty().then(|| programs.dir.to_string_lossy());
         let guard = shared_build.unwrap_or("{dir}/installed-{site}".into()) + "/tierce-guard";
         let mut builder = ClusterBuilder::new(TENANT, self.lease.profile)
             .placement(Placement::Machines, dir)
             .standard_members(&[0, 1, 2].map(machine_address))
-            .authority_at(&NAMES[..1])
-            .timing(self.lease.timing)
-            .guard(if self.guarded { "kill" } else { "off" }, &[&guard])
+            .authority_sites(&MEMBER_NAMES[..1])
+            .timing(self.lease.timing_overrides)
+            .guard(if self.has_guard { "kill" } else { "off" }, &[&guard])
             .private_ocf_root();
-        let shared = self.shared.as_ref().map(|socket| socket.to_string_lossy());
-        for name in &self.witnessed {
+        let shared = self.fenced_store_socket.as_ref().map(|socket| socket.to_string_lossy());
+        for name in &self.witnessed_tickets {
             let log = format!("{{dir}}/{name}-{{site}}.witness");
             let mut params = vec![("log", log.as_str())];
-            params.extend(shared.iter().flat_map(|at| [("shared", &**at), ("site", "{site}")]));
-            let auto = Ticket::new(name).set("mode", "auto").set("one-move-per", self.one_move_per);
+            params.extend(shared.iter().flat_map(|path| [("shared", &**path), ("site", "{site}")]));
+            let auto =
+                Ticket::new(name).set("mode", "auto").set("one-move-per", self.min_move_interval);
             builder = builder.ticket(&auto.accept_uncontained().resource(
                 "witness",
                 "ocf:rig:witness",
                 &params,
             ));
         }
-        (0..self.bare).fold(builder, |all, n| all.ticket(&Ticket::automatic(&Self::bare_name(n))))
+        (0..self.empty_ticket_count).fold(builder, |partial, n| {
+            partial.ticket(&Ticket::automatic(&Self::empty_ticket_name(n)))
+        })
     }
 }

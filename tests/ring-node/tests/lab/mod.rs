@@ -18,45 +18,45 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 use tierce_rig::net::Namespace;
-use tierce_rig::{Lines, Machine, Mono, Proc, Programs, directory, until};
+use tierce_rig::{
+    ChildProcess, LineFollower, Machine, MonoTime, Programs, create_temp_dir, poll_until,
+};
 
-/// A ring forms within this time, also beside other builds.
-const FORM: Duration = Duration::from_mins(1);
+/// Generous, because builds may be running on the same host.
+const FORMATION_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Where a node is, as its daemon is told.
-pub(crate) struct LabPlace<'a> {
+/// The inputs that a daemon needs to configure and start one node.
+pub(crate) struct NodeContext<'a> {
     pub(crate) machine: &'a Machine,
-    /// This node, from 1.
-    pub(crate) node: usize,
-    pub(crate) nodes: usize,
-    pub(crate) networks: usize,
-    /// Files of the whole site; the machines see them, too.
+    /// Node IDs start at 1.
+    pub(crate) node_id: usize,
+    pub(crate) node_count: usize,
+    pub(crate) network_count: usize,
+    /// Shared by all machines of the site.
     dir: &'a Path,
 }
 
-impl LabPlace<'_> {
-    /// A file of this node.
-    pub(crate) fn file(&self, end: &str) -> PathBuf {
-        self.dir.join(format!("{}.{end}", self.node))
+impl NodeContext<'_> {
+    pub(crate) fn file_path(&self, extension: &str) -> PathBuf {
+        self.dir.join(format!("{}.{extension}", self.node_id))
     }
 
-    /// Its lines `view t=NANOSECONDS members=1,2,3 quorate=1` say who is in the ring.
-    pub(crate) fn views(&self) -> PathBuf {
-        self.file("views")
+    /// The daemon logs each view here as `view t=NANOSECONDS members=1,2,3 quorate=1`.
+    pub(crate) fn view_log_path(&self) -> PathBuf {
+        self.file_path("views")
     }
 }
 
-/// Load that a node puts on its ring.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Load {
-    /// One message after another; answers `p50_us`, `p99_us`, `max_us`.
+    /// Sends one message at a time. The result has `p50_us`, `p99_us` and `max_us`.
     Ping { size: usize, count: usize, gap: Duration },
-    /// As many as go; answers `msgs_s`.
+    /// Sends as fast as possible. The result has `msgs_s`.
     Flood { size: usize, time: Duration },
 }
 
 impl Load {
-    pub(crate) fn words(self) -> String {
+    pub(crate) fn to_request(self) -> String {
         match self {
             Self::Ping { size, count, gap } => format!("ping {size} {count} {}", gap.as_micros()),
             Self::Flood { size, time } => format!("flood {size} {}", time.as_secs_f64()),
@@ -64,222 +64,256 @@ impl Load {
     }
 }
 
-/// Something that forms a ring.
-pub(crate) trait Daemon {
-    /// Starts it; the first process is the daemon itself.
-    fn start(&self, place: &LabPlace<'_>) -> anyhow::Result<Vec<Proc>>;
-    /// Puts load on it, and waits for the answer.
-    fn load(&self, place: &LabPlace<'_>, load: Load) -> anyhow::Result<String>;
+/// A membership implementation under test: Tierce's or corosync.
+pub(crate) trait RingDaemon {
+    /// The first returned process must be the daemon itself.
+    fn start(&self, context: &NodeContext<'_>) -> anyhow::Result<Vec<ChildProcess>>;
+    /// Blocks until the load has run, and returns a line of `key=value` results.
+    fn run_load(&self, context: &NodeContext<'_>, load: Load) -> anyhow::Result<String>;
 }
 
-/// What a node has seen of its ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
-    pub(crate) at: Mono,
+pub(crate) struct ObservedView {
+    pub(crate) installed_at: MonoTime,
     pub(crate) members: Vec<usize>,
     pub(crate) quorate: bool,
 }
 
-/// The value of `key=` in a line.
-pub(crate) fn value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+/// `line` consists of `key=value` pairs separated by whitespace.
+pub(crate) fn field_value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
 
-/// See the module. Nodes and networks are counted from 1 and from 0.
-pub(crate) struct Site<D> {
+/// Nodes are numbered from 1, networks from 0.
+pub(crate) struct RingSite<D> {
     pub(crate) daemon: D,
     nodes: Vec<Node>,
-    networks: usize,
-    hub: Namespace,
+    network_count: usize,
+    bridge_namespace: Namespace,
     dir: TempDir,
 }
 
 struct Node {
     machine: Machine,
-    procs: Vec<Proc>,
+    processes: Vec<ChildProcess>,
 }
 
-/// A node's address in a network.
-pub(crate) fn address(network: usize, node: usize) -> String {
+pub(crate) fn node_address(network: usize, node: usize) -> String {
     format!("10.78.{network}.{node}")
 }
 
-impl<D: Daemon> Site<D> {
-    /// Machines on so many networks; nothing runs yet.
+impl<D: RingDaemon> RingSite<D> {
+    /// Creates the machines and networks, but starts no daemon.
     pub(crate) fn new(daemon: D, nodes: usize, networks: usize) -> anyhow::Result<Self> {
-        let tool = Programs::folder()?.tool()?;
+        let tool = Programs::locate()?.rig_tool_path()?;
         let hub = Namespace::new()?;
         for network in 0..networks {
             let bridge = format!("br{network}");
-            hub.ip(&["link", "add", &bridge, "type", "bridge", "mcast_snooping", "0"])?;
-            hub.ip(&["link", "set", &bridge, "up"])?;
+            hub.run_ip(&["link", "add", &bridge, "type", "bridge", "mcast_snooping", "0"])?;
+            hub.run_ip(&["link", "set", &bridge, "up"])?;
         }
-        let mut site = Self { daemon, nodes: Vec::new(), networks, hub, dir: directory("ring-")? };
+        let mut site = Self {
+            daemon,
+            nodes: Vec::new(),
+            network_count: networks,
+            bridge_namespace: hub,
+            dir: create_temp_dir("ring-")?,
+        };
         for node in 1..=nodes {
-            let space = Arc::new(Namespace::new()?);
+            let namespace = Arc::new(Namespace::new()?);
             for network in 0..networks {
                 let interface = format!("eth{network}");
-                site.hub.cable(&port(network, node), &space, &interface)?;
-                site.plug(network, node, true)?;
-                let address = address(network, node) + "/24";
-                space.ip(&["address", "add", &address, "dev", &interface])?;
-                // After a cut the kernel asks where a neighbour is before anything is sent, by
-                // default once a second: that would be a part of every figure,
-                // whoever forms the ring.
+                site.bridge_namespace.connect_veth(
+                    &bridge_port_name(network, node),
+                    &namespace,
+                    &interface,
+                )?;
+                site.set_connected(network, node, true)?;
+                let address = node_address(network, node) + "/24";
+                namespace.run_ip(&["address", "add", &address, "dev", &interface])?;
+                // After a cut, the kernel must resolve its neighbours again. The default ARP retry
+                // of one second would distort the measurements of every daemon.
                 let table = ["ntable", "change", "name", "arp_cache", "dev", &interface];
-                space.ip(&[&table[..], &["retrans", "100"]].concat())?;
+                namespace.run_ip(&[&table[..], &["retrans", "100"]].concat())?;
             }
-            let machine = Machine::new(&format!("node{node}"), &tool, &space)?;
-            site.nodes.push(Node { machine, procs: Vec::new() });
+            let machine = Machine::new(&format!("node{node}"), &tool, &namespace)?;
+            site.nodes.push(Node { machine, processes: Vec::new() });
         }
         Ok(site)
     }
 
-    /// The same, and all daemons in one ring.
-    pub(crate) fn formed(daemon: D, nodes: usize, networks: usize) -> anyhow::Result<Self> {
+    /// Starts all daemons, and waits until they form one ring.
+    pub(crate) fn start_ring(daemon: D, nodes: usize, networks: usize) -> anyhow::Result<Self> {
         let mut site = Self::new(daemon, nodes, networks)?;
-        let begun = Mono::now();
-        (1..=nodes).try_for_each(|node| site.start(node))?;
-        site.whole(begun)?;
+        let started_at = MonoTime::now();
+        (1..=nodes).try_for_each(|node| site.start_node(node))?;
+        site.wait_for_full_ring(started_at)?;
         Ok(site)
     }
 
-    pub(crate) fn all(&self) -> Vec<usize> {
+    pub(crate) fn node_ids(&self) -> Vec<usize> {
         (1..=self.nodes.len()).collect()
     }
 
-    pub(crate) fn place(&self, node: usize) -> LabPlace<'_> {
+    pub(crate) fn node_context(&self, node: usize) -> NodeContext<'_> {
         let machine = &self.nodes[node - 1].machine;
-        let (nodes, networks) = (self.nodes.len(), self.networks);
-        LabPlace { machine, node, nodes, networks, dir: self.dir.path() }
+        let (nodes, networks) = (self.nodes.len(), self.network_count);
+        NodeContext {
+            machine,
+            node_id: node,
+            node_count: nodes,
+            network_count: networks,
+            dir: self.dir.path(),
+        }
     }
 
-    pub(crate) fn start(&mut self, node: usize) -> anyhow::Result<()> {
-        let procs = self.daemon.start(&self.place(node));
-        self.nodes[node - 1].procs = procs.with_context(|| format!("starting node {node}"))?;
+    pub(crate) fn start_node(&mut self, node: usize) -> anyhow::Result<()> {
+        let procs = self.daemon.start(&self.node_context(node));
+        self.nodes[node - 1].processes = procs.with_context(|| format!("starting node {node}"))?;
         Ok(())
     }
 
-    /// A node's daemon.
-    pub(crate) fn proc(&mut self, node: usize) -> &mut Proc {
-        &mut self.nodes[node - 1].procs[0]
+    pub(crate) fn daemon_process(&mut self, node: usize) -> &mut ChildProcess {
+        &mut self.nodes[node - 1].processes[0]
     }
 
-    pub(crate) fn load(&self, node: usize, load: Load) -> anyhow::Result<String> {
-        self.daemon.load(&self.place(node), load)
+    pub(crate) fn run_load(&self, node: usize, load: Load) -> anyhow::Result<String> {
+        self.daemon.run_load(&self.node_context(node), load)
     }
 
-    // ---- faults
-    // -----------------------------------------------------------------------------------
-
-    /// Power off, with no word from the network. When that was.
-    pub(crate) fn power_off(&mut self, node: usize) -> anyhow::Result<Mono> {
-        let at = Mono::now();
-        (0..self.networks).try_for_each(|network| self.plug(network, node, false))?;
+    /// Disconnects the node first, so that peers get no notice. Returns the time of the fault.
+    pub(crate) fn power_off(&mut self, node: usize) -> anyhow::Result<MonoTime> {
+        let at = MonoTime::now();
+        (0..self.network_count).try_for_each(|network| self.set_connected(network, node, false))?;
         let node = &mut self.nodes[node - 1];
         node.machine.power_off();
-        node.procs.clear();
+        node.processes.clear();
         Ok(at)
     }
 
     pub(crate) fn power_on(&mut self, node: usize) -> anyhow::Result<()> {
-        (0..self.networks).try_for_each(|network| self.plug(network, node, true))?;
+        (0..self.network_count).try_for_each(|network| self.set_connected(network, node, true))?;
         self.nodes[node - 1].machine.power_on()?;
-        self.start(node)
+        self.start_node(node)
     }
 
-    /// Connects a node to a network or takes it off; its interface stays up.
-    pub(crate) fn plug(&self, network: usize, node: usize, there: bool) -> anyhow::Result<()> {
-        let (port, bridge) = (port(network, node), format!("br{network}"));
-        let how: &[&str] = if there { &["master", &bridge] } else { &["nomaster"] };
-        Ok(self.hub.ip(&[&["link", "set", &port], how].concat())?)
+    /// The node's interface keeps its carrier either way.
+    pub(crate) fn set_connected(
+        &self,
+        network: usize,
+        node: usize,
+        is_connected: bool,
+    ) -> anyhow::Result<()> {
+        let (port, bridge) = (bridge_port_name(network, node), format!("br{network}"));
+        let setting: &[&str] = if is_connected { &["master", &bridge] } else { &["nomaster"] };
+        Ok(self.bridge_namespace.run_ip(&[&["link", "set", &port], setting].concat())?)
     }
 
-    /// Whether some nodes hear each other in a network; all the others hear everybody.
-    pub(crate) fn apart(&self, network: usize, nodes: &[usize], apart: bool) -> anyhow::Result<()> {
-        let how = if apart { "on" } else { "off" };
+    /// Isolated `nodes` cannot reach each other, but still reach all other nodes.
+    pub(crate) fn set_isolated(
+        &self,
+        network: usize,
+        nodes: &[usize],
+        is_isolated: bool,
+    ) -> anyhow::Result<()> {
+        let setting = if is_isolated { "on" } else { "off" };
         for node in nodes {
-            let port = port(network, *node);
-            self.hub.ip(&["link", "set", &port, "type", "bridge_slave", "isolated", how])?;
+            let port = bridge_port_name(network, *node);
+            self.bridge_namespace.run_ip(&[
+                "link",
+                "set",
+                &port,
+                "type",
+                "bridge_slave",
+                "isolated",
+                setting,
+            ])?;
         }
         Ok(())
     }
 
-    // ---- what nodes have seen
-    // -----------------------------------------------------------------------
-
-    pub(crate) fn seen(&self, node: usize) -> Vec<Seen> {
-        let lines = Lines::of(self.place(node).views()).next_lines();
-        let seen = |line: &String| {
+    pub(crate) fn observed_views(&self, node: usize) -> Vec<ObservedView> {
+        let lines =
+            LineFollower::from_start(self.node_context(node).view_log_path()).read_new_lines();
+        let parse_view = |line: &String| {
             let line = line.strip_prefix("view ")?;
-            let members = value(line, "members")?.split(',').filter_map(|n| n.parse().ok());
-            Some(Seen {
-                at: Mono(value(line, "t")?.parse().ok()?),
+            let members = field_value(line, "members")?.split(',').filter_map(|n| n.parse().ok());
+            Some(ObservedView {
+                installed_at: MonoTime(field_value(line, "t")?.parse().ok()?),
                 members: members.collect(),
-                quorate: value(line, "quorate")? == "1",
+                quorate: field_value(line, "quorate")? == "1",
             })
         };
-        lines.iter().filter_map(seen).collect()
+        lines.iter().filter_map(parse_view).collect()
     }
 
-    /// When the last of these nodes first saw exactly them in a quorate ring, after `since`.
-    pub(crate) fn until_ring(
+    /// Waits until each of `members` has logged a quorate view of exactly these members after
+    /// `since`. Returns the time at which the last of them did.
+    pub(crate) fn wait_for_ring(
         &self,
         members: &[usize],
-        since: Mono,
-        within: Duration,
-    ) -> Option<Mono> {
-        let first = |node: &usize| {
-            let fits = |s: &Seen| s.at >= since && s.quorate && s.members == members;
-            self.seen(*node).into_iter().find(fits).map(|s| s.at)
+        since: MonoTime,
+        timeout: Duration,
+    ) -> Option<MonoTime> {
+        let first_match = |node: &usize| {
+            let is_match =
+                |s: &ObservedView| s.installed_at >= since && s.quorate && s.members == members;
+            self.observed_views(*node).into_iter().find(is_match).map(|s| s.installed_at)
         };
-        until(within, || members.iter().map(first).collect::<Option<Vec<_>>>()?.into_iter().max())
-    }
-
-    /// All nodes in one ring again.
-    pub(crate) fn whole(&self, since: Mono) -> anyhow::Result<Mono> {
-        let ring = self.until_ring(&self.all(), since, FORM);
-        ring.with_context(|| {
-            let said = self.all().into_iter().map(|node| self.last_words(node));
-            format!("no ring of all nodes within {FORM:?}{}", said.collect::<String>())
+        poll_until(timeout, || {
+            members.iter().map(first_match).collect::<Option<Vec<_>>>()?.into_iter().max()
         })
     }
 
-    fn last_words(&self, node: usize) -> String {
-        const WORDS: usize = 8;
-        let place = self.place(node);
-        let files = [place.views(), place.file("log")].map(|file| Lines::of(file).next_lines());
-        let last =
-            files.iter().flat_map(|lines| lines.iter().skip(lines.len().saturating_sub(WORDS)));
-        last.fold(format!("\n--- node {node}"), |said, line| said + "\n" + line)
+    /// The timeout error includes the log tails of all nodes.
+    pub(crate) fn wait_for_full_ring(&self, since: MonoTime) -> anyhow::Result<MonoTime> {
+        let ring = self.wait_for_ring(&self.node_ids(), since, FORMATION_TIMEOUT);
+        ring.with_context(|| {
+            let logs = self.node_ids().into_iter().map(|node| self.log_tail(node));
+            format!("no ring of all nodes within {FORMATION_TIMEOUT:?}{}", logs.collect::<String>())
+        })
+    }
+
+    fn log_tail(&self, node: usize) -> String {
+        const TAIL_LINES: usize = 8;
+        let context = self.node_context(node);
+        let files = [context.view_log_path(), context.file_path("log")]
+            .map(|file| LineFollower::from_start(file).read_new_lines());
+        let last = files
+            .iter()
+            .flat_map(|lines| lines.iter().skip(lines.len().saturating_sub(TAIL_LINES)));
+        last.fold(format!("\n--- node {node}"), |logs, line| logs + "\n" + line)
     }
 }
 
-fn port(network: usize, node: usize) -> String {
+fn bridge_port_name(network: usize, node: usize) -> String {
     format!("n{node}w{network}")
 }
 
-/// Our own daemon.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tierce {
-    /// Another token timeout than the default.
-    pub(crate) token: Option<Duration>,
+pub(crate) struct TierceDaemon {
+    /// `None` uses the default.
+    pub(crate) token_timeout: Option<Duration>,
 }
 
-impl Tierce {
-    /// Writes the node's file.
-    pub(crate) fn configure(&self, place: &LabPlace<'_>, secret: &[u8]) -> anyhow::Result<PathBuf> {
-        let (key, file) = (place.file("key"), place.file("toml"));
+impl TierceDaemon {
+    pub(crate) fn write_config(
+        &self,
+        context: &NodeContext<'_>,
+        secret: &[u8],
+    ) -> anyhow::Result<PathBuf> {
+        let (key, file) = (context.file_path("key"), context.file_path("toml"));
         std::fs::write(&key, secret)?;
         let mut text = String::new();
-        writeln!(text, "node = {}\nkeys = [\"{}\"]", place.node, key.display())?;
-        writeln!(text, "folder = \"{}\"", place.file("state").display())?;
-        writeln!(text, "control = \"{}\"", place.file("sock").display())?;
-        if let Some(token) = self.token {
+        writeln!(text, "node = {}\nkeys = [\"{}\"]", context.node_id, key.display())?;
+        writeln!(text, "folder = \"{}\"", context.file_path("state").display())?;
+        writeln!(text, "control = \"{}\"", context.file_path("sock").display())?;
+        if let Some(token) = self.token_timeout {
             writeln!(text, "token-ms = {}", token.as_millis())?;
         }
-        for node in 1..=place.nodes {
-            let addresses = (0..place.networks).map(|w| address(w, node) + ":5411");
+        for node in 1..=context.node_count {
+            let addresses =
+                (0..context.network_count).map(|network| node_address(network, node) + ":5411");
             let addresses = addresses.collect::<Vec<_>>();
             writeln!(text, "[[nodes]]\nid = {node}\naddresses = {addresses:?}")?;
         }
@@ -287,30 +321,33 @@ impl Tierce {
         Ok(file)
     }
 
-    /// Asks a running node.
-    pub(crate) fn ask(place: &LabPlace<'_>, question: &str) -> anyhow::Result<String> {
-        let mut stream = UnixStream::connect(place.file("sock"))?;
-        writeln!(stream, "{question}")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        ensure!(!answer.starts_with("error="), "node {}: {question}: {answer}", place.node);
-        Ok(answer)
+    pub(crate) fn query(context: &NodeContext<'_>, request: &str) -> anyhow::Result<String> {
+        let mut stream = UnixStream::connect(context.file_path("sock"))?;
+        writeln!(stream, "{request}")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        ensure!(!response.starts_with("error="), "node {}: {request}: {response}", context.node_id);
+        Ok(response)
     }
 }
 
-impl Daemon for Tierce {
-    fn start(&self, place: &LabPlace<'_>) -> anyhow::Result<Vec<Proc>> {
-        // A file that is there already was written for a test.
-        let file = place.file("toml");
+impl RingDaemon for TierceDaemon {
+    fn start(&self, context: &NodeContext<'_>) -> anyhow::Result<Vec<ChildProcess>> {
+        // Keep a config that the test has written itself.
+        let file = context.file_path("toml");
         if !file.exists() {
-            self.configure(place, &[7; 32])?;
+            self.write_config(context, &[7; 32])?;
         }
-        let mut command = Command::new(Programs::folder()?.path("tierce-ring-node")?);
+        let mut command = Command::new(Programs::locate()?.path("tierce-ring-node")?);
         command.arg(file);
-        Ok(vec![place.machine.start("tierce-ring-node", command, &place.views())?])
+        Ok(vec![context.machine.start_process(
+            "tierce-ring-node",
+            command,
+            &context.view_log_path(),
+        )?])
     }
 
-    fn load(&self, place: &LabPlace<'_>, load: Load) -> anyhow::Result<String> {
-        Self::ask(place, &load.words())
+    fn run_load(&self, context: &NodeContext<'_>, load: Load) -> anyhow::Result<String> {
+        Self::query(context, &load.to_request())
     }
 }

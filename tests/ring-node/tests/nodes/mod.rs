@@ -1,145 +1,150 @@
-//! Real nodes: processes on machines of their own, on networks that fail.
+//! Ring membership under node crashes, pauses, partitions and key mismatches.
 
 use std::time::Duration;
 
-use crate::lab::{self, Site, Tierce};
+use crate::lab::{self, RingSite, TierceDaemon};
 use nix::sys::signal::Signal;
-use tierce_rig::{Mono, until};
+use tierce_rig::{MonoTime, poll_until};
 
-/// A loaded machine may take this long for what takes a second.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Generous for a loaded host. The awaited events normally take about a second.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn site(nodes: usize, networks: usize) -> Site<Tierce> {
-    Site::formed(Tierce::default(), nodes, networks).unwrap()
+fn start_site(nodes: usize, networks: usize) -> RingSite<TierceDaemon> {
+    RingSite::start_ring(TierceDaemon::default(), nodes, networks).unwrap()
 }
 
-fn ask(site: &Site<Tierce>, node: usize, question: &str) -> String {
-    Tierce::ask(&site.place(node), question).unwrap()
+fn query_node(site: &RingSite<TierceDaemon>, node: usize, request: &str) -> String {
+    TierceDaemon::query(&site.node_context(node), request).unwrap()
 }
 
-/// All three have the message, and the same order.
-fn one_order(site: &Site<Tierce>, nodes: &[usize], messages: usize) {
-    let want = format!("messages={messages} ");
-    let same = until(PATIENCE, || {
-        let all = nodes.iter().map(|node| ask(site, *node, "seen")).collect::<Vec<_>>();
-        all.iter().all(|seen| *seen == all[0] && seen.starts_with(&want)).then_some(())
+/// Waits until all `nodes` have delivered exactly `messages` messages, in the same order.
+fn assert_same_deliveries(site: &RingSite<TierceDaemon>, nodes: &[usize], messages: usize) {
+    let expected = format!("messages={messages} ");
+    let same = poll_until(TIMEOUT, || {
+        let summaries =
+            nodes.iter().map(|node| query_node(site, *node, "seen")).collect::<Vec<_>>();
+        summaries
+            .iter()
+            .all(|summary| *summary == summaries[0] && summary.starts_with(&expected))
+            .then_some(())
     });
-    let all = nodes.iter().map(|node| ask(site, *node, "seen")).collect::<Vec<_>>();
-    assert!(same.is_some(), "{messages} messages: {all:?}");
+    let summaries = nodes.iter().map(|node| query_node(site, *node, "seen")).collect::<Vec<_>>();
+    assert!(same.is_some(), "{messages} messages: {summaries:?}");
 }
 
 #[test]
-fn a_killed_node_is_gone_for_the_others_within_moments_and_comes_back() {
-    let mut site = site(3, 1);
+fn killed_node_leaves_ring_and_rejoins_after_restart() {
+    let mut site = start_site(3, 1);
     for node in [1, 2, 3] {
-        ask(&site, node, "send hello");
+        query_node(&site, node, "send hello");
     }
-    one_order(&site, &[1, 2, 3], 3);
-    let killed = Mono::now();
-    site.proc(3).kill();
-    site.until_ring(&[1, 2], killed, PATIENCE).unwrap();
-    ask(&site, 1, "send without you");
-    one_order(&site, &[1, 2], 4);
-    let back = Mono::now();
-    site.start(3).unwrap();
-    site.whole(back).unwrap();
+    assert_same_deliveries(&site, &[1, 2, 3], 3);
+    let killed = MonoTime::now();
+    site.daemon_process(3).kill();
+    site.wait_for_ring(&[1, 2], killed, TIMEOUT).unwrap();
+    query_node(&site, 1, "send without you");
+    assert_same_deliveries(&site, &[1, 2], 4);
+    let restarted_at = MonoTime::now();
+    site.start_node(3).unwrap();
+    site.wait_for_full_ring(restarted_at).unwrap();
 }
 
 #[test]
-fn with_two_networks_the_loss_of_one_is_no_event_for_the_ring() {
-    let site = site(3, 2);
-    let before = site.all().into_iter().map(|node| site.seen(node).len()).collect::<Vec<_>>();
-    site.plug(0, 1, false).unwrap();
+fn losing_one_of_two_networks_causes_no_view_change() {
+    let site = start_site(3, 2);
+    let before =
+        site.node_ids().into_iter().map(|node| site.observed_views(node).len()).collect::<Vec<_>>();
+    site.set_connected(0, 1, false).unwrap();
     for n in 0..20 {
-        ask(&site, 1 + n % 3, "send on the other one");
+        query_node(&site, 1 + n % 3, "send on the other one");
         std::thread::sleep(Duration::from_millis(50));
     }
-    one_order(&site, &[1, 2, 3], 20);
-    let after = site.all().into_iter().map(|node| site.seen(node).len()).collect::<Vec<_>>();
+    assert_same_deliveries(&site, &[1, 2, 3], 20);
+    let after =
+        site.node_ids().into_iter().map(|node| site.observed_views(node).len()).collect::<Vec<_>>();
     assert_eq!(after, before);
-    assert!(ask(&site, 1, "status").contains("path=0 to=10.78.0.2:5411 condition=Down"));
+    assert!(query_node(&site, 1, "status").contains("path=0 to=10.78.0.2:5411 condition=Down"));
 }
 
 #[test]
-fn a_short_pause_of_a_node_changes_nothing_and_a_long_one_ends_with_all_together() {
-    let mut site = site(3, 1);
-    let views = site.seen(1).len();
-    site.proc(2).signal(Signal::SIGSTOP).unwrap();
+fn short_pause_keeps_view_and_long_pause_evicts_until_resumed() {
+    let mut site = start_site(3, 1);
+    let views = site.observed_views(1).len();
+    site.daemon_process(2).signal(Signal::SIGSTOP).unwrap();
     std::thread::sleep(Duration::from_millis(250));
-    site.proc(2).signal(Signal::SIGCONT).unwrap();
-    ask(&site, 2, "send here again");
-    one_order(&site, &[1, 2, 3], 1);
-    assert_eq!(site.seen(1).len(), views);
-    let frozen = Mono::now();
-    site.proc(2).signal(Signal::SIGSTOP).unwrap();
-    site.until_ring(&[1, 3], frozen, PATIENCE).unwrap();
-    let thawed = Mono::now();
-    site.proc(2).signal(Signal::SIGCONT).unwrap();
-    site.whole(thawed).unwrap();
+    site.daemon_process(2).signal(Signal::SIGCONT).unwrap();
+    query_node(&site, 2, "send here again");
+    assert_same_deliveries(&site, &[1, 2, 3], 1);
+    assert_eq!(site.observed_views(1).len(), views);
+    let frozen = MonoTime::now();
+    site.daemon_process(2).signal(Signal::SIGSTOP).unwrap();
+    site.wait_for_ring(&[1, 3], frozen, TIMEOUT).unwrap();
+    let thawed = MonoTime::now();
+    site.daemon_process(2).signal(Signal::SIGCONT).unwrap();
+    site.wait_for_full_ring(thawed).unwrap();
 }
 
 #[test]
-fn a_split_site_is_one_ring_again_after_it_heals_and_only_the_larger_part_was_quorate() {
-    let site = site(3, 1);
-    let cut = Mono::now();
-    site.plug(0, 3, false).unwrap();
-    site.until_ring(&[1, 2], cut, PATIENCE).unwrap();
-    let alone = until(PATIENCE, || site.seen(3).pop().filter(|seen| !seen.quorate));
-    assert!(alone.is_some(), "node 3 still takes itself for quorate");
-    let healed = Mono::now();
-    site.plug(0, 3, true).unwrap();
-    site.whole(healed).unwrap();
+fn partition_leaves_only_majority_quorate_and_merges_on_heal() {
+    let site = start_site(3, 1);
+    let cut = MonoTime::now();
+    site.set_connected(0, 3, false).unwrap();
+    site.wait_for_ring(&[1, 2], cut, TIMEOUT).unwrap();
+    let alone = poll_until(TIMEOUT, || site.observed_views(3).pop().filter(|view| !view.quorate));
+    assert!(alone.is_some(), "node 3 still reports quorum");
+    let healed = MonoTime::now();
+    site.set_connected(0, 3, true).unwrap();
+    site.wait_for_full_ring(healed).unwrap();
 }
 
 #[test]
-fn when_one_pair_of_three_does_not_hear_each_other_the_others_go_on_and_say_why_the_third_does_not()
-{
-    let site = site(3, 1);
-    let cut = Mono::now();
-    site.apart(0, &[1, 2], true).unwrap();
-    let goes_on = until(PATIENCE, || {
-        let two = [[1, 3], [2, 3]];
-        two.into_iter().find(|two| site.until_ring(two, cut, Duration::ZERO).is_some())
+fn cut_between_two_nodes_excludes_one_and_reports_reason() {
+    let site = start_site(3, 1);
+    let cut = MonoTime::now();
+    site.set_isolated(0, &[1, 2], true).unwrap();
+    let survivors = poll_until(TIMEOUT, || {
+        let pair = [[1, 3], [2, 3]];
+        pair.into_iter().find(|pair| site.wait_for_ring(pair, cut, Duration::ZERO).is_some())
     });
-    let [with, _] = goes_on.expect("two nodes that hear each other go on");
-    let outside = 3 - with;
-    let status = ask(&site, 3, "status");
-    let why = format!("absent={outside} why=\"no path between it and node {with}\"");
-    assert!(status.contains(&why), "{status}");
-    ask(&site, 3, "send we go on");
-    one_order(&site, &[with, 3], 1);
-    let healed = Mono::now();
-    site.apart(0, &[1, 2], false).unwrap();
-    site.whole(healed).unwrap();
+    let [included, _] = survivors.expect("two nodes that hear each other go on");
+    let excluded = 3 - included;
+    let status = query_node(&site, 3, "status");
+    let reason = format!("absent={excluded} why=\"no network path to node {included}\"");
+    assert!(status.contains(&reason), "{status}");
+    query_node(&site, 3, "send we go on");
+    assert_same_deliveries(&site, &[included, 3], 1);
+    let healed = MonoTime::now();
+    site.set_isolated(0, &[1, 2], false).unwrap();
+    site.wait_for_full_ring(healed).unwrap();
 }
 
 #[test]
-fn a_node_with_another_key_stays_outside_and_every_node_names_it() {
-    let mut site = Site::new(Tierce::default(), 3, 1).unwrap();
-    site.daemon.configure(&site.place(3), &[8; 32]).unwrap();
-    let begun = Mono::now();
-    (1..=3).for_each(|node| site.start(node).unwrap());
-    site.until_ring(&[1, 2], begun, PATIENCE).unwrap();
+fn node_with_wrong_key_is_excluded_and_reported_until_reload() {
+    let mut site = RingSite::new(TierceDaemon::default(), 3, 1).unwrap();
+    site.daemon.write_config(&site.node_context(3), &[8; 32]).unwrap();
+    let started_at = MonoTime::now();
+    (1..=3).for_each(|node| site.start_node(node).unwrap());
+    site.wait_for_ring(&[1, 2], started_at, TIMEOUT).unwrap();
     for node in [1, 2, 3] {
-        let status = until(PATIENCE, || {
-            let status = ask(&site, node, "status");
+        let status = poll_until(TIMEOUT, || {
+            let status = query_node(&site, node, "status");
             status.contains("give all nodes the same key file").then_some(status)
         });
-        assert!(status.is_some(), "{}", ask(&site, node, "status"));
+        assert!(status.is_some(), "{}", query_node(&site, node, "status"));
     }
-    // With the right key in its file it joins without a restart.
-    std::fs::write(site.place(3).file("key"), [7; 32]).unwrap();
-    let changed = Mono::now();
-    ask(&site, 3, "reload");
-    site.whole(changed).unwrap();
+    // After a reload with the correct key, the node joins without a restart.
+    std::fs::write(site.node_context(3).file_path("key"), [7; 32]).unwrap();
+    let changed = MonoTime::now();
+    query_node(&site, 3, "reload");
+    site.wait_for_full_ring(changed).unwrap();
 }
 
 #[test]
-fn a_site_that_lost_all_power_forms_a_ring_that_was_never_there_before() {
-    let mut site = site(3, 1);
-    let ring = |site: &Site<Tierce>| {
-        let status = ask(site, 1, "status");
-        let ring = lab::value(&status, "ring").unwrap().to_owned();
+fn ring_id_increases_after_full_power_loss() {
+    let mut site = start_site(3, 1);
+    let ring = |site: &RingSite<TierceDaemon>| {
+        let status = query_node(site, 1, "status");
+        let ring = lab::field_value(&status, "ring").unwrap().to_owned();
         let (_, number) = ring.split_once('.').unwrap();
         u64::from_str_radix(number, 16).unwrap()
     };
@@ -147,8 +152,8 @@ fn a_site_that_lost_all_power_forms_a_ring_that_was_never_there_before() {
     for node in [1, 2, 3] {
         site.power_off(node).unwrap();
     }
-    let begun = Mono::now();
+    let started_at = MonoTime::now();
     (1..=3).for_each(|node| site.power_on(node).unwrap());
-    site.whole(begun).unwrap();
+    site.wait_for_full_ring(started_at).unwrap();
     assert!(ring(&site) > before);
 }

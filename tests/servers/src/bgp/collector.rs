@@ -9,8 +9,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tierce_bgp::link::{Link, Turn};
-use tierce_bgp::session::{Down, Event, GracefulRestartPolicy, PeerOpen, Session, SessionConfig};
+use tierce_bgp::connection::{BgpConnection, ConnectionEvent};
+use tierce_bgp::session::{
+    DownReason, Event, GracefulRestartPolicy, NegotiatedParams, Session, SessionConfig,
+};
 use tierce_bgp::wire::Notification;
 use tierce_bgp::{Anomaly, Asn, IpNet};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,28 +20,24 @@ use tokio::sync::{Semaphore, broadcast, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep_until, timeout_at};
 
-use super::rib::{PeerId, Rib, Route, RouteEvent};
+use super::rib::{BestRouteChange, PeerId, Rib, Route};
 use crate::BindError;
 
-/// Peers that a collector serves at once.
-const MAX_PEERS: usize = 64;
+const MAX_CONCURRENT_PEERS: usize = 64;
 
-/// Route events kept for a slow reader; a reader that lags is told so.
-const MAX_EVENTS: usize = 4_096;
+/// A subscriber that falls further behind gets a `Lagged` error.
+const EVENT_CHANNEL_CAPACITY: usize = 4_096;
 
-/// A collector's settings.
 #[derive(Debug, Clone)]
 pub struct CollectorConfig {
-    /// Where to listen; loopback only. Port 0 takes any free one.
+    /// Must be a loopback address. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Its number.
     pub local_as: Asn,
-    /// Its identifier.
     pub router_id: Ipv4Addr,
-    /// Hold time to offer.
+    /// Proposed in the OPEN message.
     pub hold_time: Duration,
-    /// Numbers accepted from peers; empty accepts any.
-    pub accept_as: Vec<Asn>,
+    /// An empty list accepts any AS.
+    pub allowed_peer_asns: Vec<Asn>,
 }
 
 impl CollectorConfig {
@@ -50,7 +48,7 @@ impl CollectorConfig {
             local_as,
             router_id: Ipv4Addr::new(10, 255, 255, 254),
             hold_time,
-            accept_as: Vec::new(),
+            allowed_peer_asns: Vec::new(),
         }
     }
 }
@@ -63,126 +61,117 @@ pub struct Collector {
     addr: SocketAddr,
 }
 
-/// A running collector; it ends when the handle is dropped.
+/// Dropping the handle stops the collector.
 #[derive(Debug)]
 pub struct CollectorHandle {
     addr: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<CollectorState>,
     task: JoinHandle<()>,
 }
 
 /// An established peer.
 #[derive(Debug, Clone)]
 pub struct PeerStatus {
-    /// Its identifier.
     pub id: PeerId,
-    /// Its number.
     pub asn: Asn,
-    /// Its address.
     pub addr: SocketAddr,
-    /// When its session came up.
-    pub since: Instant,
-    /// The hold time agreed.
+    pub established_at: Instant,
+    /// The negotiated value.
     pub hold_time: Duration,
-    /// What it offered that it should not.
-    pub findings: Vec<Anomaly>,
-    /// How many routes it has here.
-    pub routes: usize,
+    /// Undesirable offers of the peer, collected until the session came up.
+    pub anomalies: Vec<Anomaly>,
+    pub route_count: usize,
 }
 
 #[derive(Debug)]
-struct Shared {
-    state: Mutex<Table>,
-    events: broadcast::Sender<RouteEvent>,
+struct CollectorState {
+    table: Mutex<PeerTable>,
+    events: broadcast::Sender<BestRouteChange>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct PeerTable {
     rib: Rib,
-    peers: BTreeMap<PeerId, Present>,
-    sessions: u64,
+    peers: BTreeMap<PeerId, PeerEntry>,
+    last_session_id: u64,
 }
 
-/// A session in the table; `number` tells it from an earlier one of the same peer.
+/// `session_id` distinguishes the session from earlier ones of the same peer.
 #[derive(Debug)]
-struct Present {
-    number: u64,
+struct PeerEntry {
+    session_id: u64,
     status: PeerStatus,
-    _replaced: oneshot::Sender<()>,
+    _replaced_tx: oneshot::Sender<()>,
 }
 
 impl Collector {
-    /// Binds the listening socket.
     pub async fn bind(config: CollectorConfig) -> Result<Self, BindError> {
         let addr = config.listen;
         if !addr.ip().is_loopback() {
             return Err(BindError::NotLoopback(addr.ip()));
         }
-        let listen = |error: std::io::Error| BindError::Listen(addr, error);
-        let listener = TcpListener::bind(addr).await.map_err(listen)?;
-        let addr = listener.local_addr().map_err(listen)?;
+        let listen_error = |error: std::io::Error| BindError::Listen(addr, error);
+        let listener = TcpListener::bind(addr).await.map_err(listen_error)?;
+        let addr = listener.local_addr().map_err(listen_error)?;
         Ok(Self { config, listener, addr })
     }
 
-    /// The address in use.
     pub fn local_addr(&self) -> SocketAddr {
         self.addr
     }
 
     /// Serves on the current runtime until the handle is dropped.
     pub fn spawn(self) -> CollectorHandle {
-        let (events, _) = broadcast::channel(MAX_EVENTS);
-        let shared = Arc::new(Shared { state: Mutex::default(), events });
-        let task = tokio::spawn(accept(self.listener, self.config, Arc::clone(&shared)));
+        let (events, _) = broadcast::channel(EVENT_CHANNEL_CAPACITY);
+        let shared = Arc::new(CollectorState { table: Mutex::default(), events });
+        let task = tokio::spawn(accept_peers(self.listener, self.config, Arc::clone(&shared)));
         CollectorHandle { addr: self.addr, shared, task }
     }
 }
 
 impl CollectorHandle {
-    /// The address in use.
     pub fn local_addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// The best route of a prefix.
-    pub fn best(&self, prefix: &IpNet) -> Option<Route> {
-        self.shared.table().rib.best(prefix)
+    pub fn best_route(&self, prefix: &IpNet) -> Option<Route> {
+        self.shared.lock_table().rib.best_route(prefix)
     }
 
-    /// All routes of a prefix, by peer.
+    /// Sorted by peer ID.
     pub fn routes(&self, prefix: &IpNet) -> Vec<Route> {
-        self.shared.table().rib.routes(prefix).collect()
+        self.shared.lock_table().rib.routes(prefix).collect()
     }
 
-    /// Established peers, by identifier.
+    /// Only established peers, sorted by ID.
     pub fn peers(&self) -> Vec<PeerStatus> {
-        let table = self.shared.table();
-        let count = |present: &Present| PeerStatus {
-            routes: table.rib.count(present.status.id),
-            ..present.status.clone()
+        let table = self.shared.lock_table();
+        let with_route_count = |entry: &PeerEntry| PeerStatus {
+            route_count: table.rib.route_count(entry.status.id),
+            ..entry.status.clone()
         };
-        table.peers.values().map(count).collect()
+        table.peers.values().map(with_route_count).collect()
     }
 
-    /// Changes of best routes from now on, each with its time.
-    pub fn events(&self) -> broadcast::Receiver<RouteEvent> {
+    /// Yields each change of a best route after this call.
+    pub fn subscribe(&self) -> broadcast::Receiver<BestRouteChange> {
         self.shared.events.subscribe()
     }
 
-    /// Waits until the best route of a prefix is as `wanted`; false when `deadline` came first.
-    pub async fn wait_best(
+    /// Returns false if `predicate` still does not hold at `deadline`.
+    pub async fn wait_for_best_route(
         &self,
         prefix: &IpNet,
         deadline: tokio::time::Instant,
-        wanted: impl Fn(Option<Route>) -> bool,
+        predicate: impl Fn(Option<Route>) -> bool,
     ) -> bool {
-        let mut events = self.events();
-        while !wanted(self.best(prefix)) {
+        let mut events = self.subscribe();
+        while !predicate(self.best_route(prefix)) {
             // A reader that has lagged has missed events, but can still check the state.
             match timeout_at(deadline, events.recv()).await {
                 Ok(Ok(_) | Err(broadcast::error::RecvError::Lagged(_))) => {}
                 Ok(Err(broadcast::error::RecvError::Closed)) | Err(_) => {
-                    return wanted(self.best(prefix));
+                    return predicate(self.best_route(prefix));
                 }
             }
         }
@@ -196,29 +185,28 @@ impl Drop for CollectorHandle {
     }
 }
 
-impl Shared {
-    fn table(&self) -> MutexGuard<'_, Table> {
+impl CollectorState {
+    fn lock_table(&self) -> MutexGuard<'_, PeerTable> {
         // Each change of the table is one call that leaves it consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends the events to the readers, if there are any.
-    fn tell(&self, events: Vec<RouteEvent>) {
+    fn publish_events(&self, events: Vec<BestRouteChange>) {
         for event in events {
             let _ = self.events.send(event);
         }
     }
 }
 
-async fn accept(listener: TcpListener, config: CollectorConfig, shared: Arc<Shared>) {
-    let slots = Arc::new(Semaphore::new(MAX_PEERS));
+async fn accept_peers(listener: TcpListener, config: CollectorConfig, shared: Arc<CollectorState>) {
+    let slots = Arc::new(Semaphore::new(MAX_CONCURRENT_PEERS));
     let mut peers = JoinSet::new();
     loop {
         while peers.try_join_next().is_some() {}
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, addr)) => {
-                let peer = Peer::new(&config, stream, addr, Arc::clone(&shared));
+                let peer = PeerConnection::new(&config, stream, addr, Arc::clone(&shared));
                 peers.spawn(async move {
                     let _slot = slot;
                     peer.run().await;
@@ -233,149 +221,158 @@ async fn accept(listener: TcpListener, config: CollectorConfig, shared: Arc<Shar
     }
 }
 
-/// One connection's task.
-struct Peer {
-    addr: SocketAddr,
-    link: Link,
-    session: Session,
-    shared: Arc<Shared>,
-    findings: Vec<Anomaly>,
-    /// Our entry in the table, while the session is up.
-    entry: Option<(PeerId, u64)>,
-    /// Ends when another connection of the same peer took over.
-    replaced: Option<oneshot::Receiver<()>>,
+#[derive(Clone, Copy)]
+struct Registration {
+    peer_id: PeerId,
+    session_id: u64,
 }
 
-impl Peer {
+struct PeerConnection {
+    addr: SocketAddr,
+    link: BgpConnection,
+    session: Session,
+    shared: Arc<CollectorState>,
+    anomalies: Vec<Anomaly>,
+    /// Set while the session is established.
+    registration: Option<Registration>,
+    /// Resolves when a newer connection of the same peer takes over.
+    replaced_rx: Option<oneshot::Receiver<()>>,
+}
+
+impl PeerConnection {
     fn new(
         config: &CollectorConfig,
         stream: TcpStream,
         addr: SocketAddr,
-        shared: Arc<Shared>,
+        shared: Arc<CollectorState>,
     ) -> Self {
         let session = SessionConfig {
             local_as: config.local_as,
             router_id: config.router_id,
             hold_time: config.hold_time,
-            peer_as: config.accept_as.clone(),
+            allowed_peer_as: config.allowed_peer_asns.clone(),
             graceful_restart: GracefulRestartPolicy::Report,
-            wants_routes: true,
+            decodes_updates: true,
         };
         Self {
             addr,
-            link: Link::new(stream, config.hold_time),
+            link: BgpConnection::new(stream, config.hold_time),
             session: Session::new(session, Instant::now()),
             shared,
-            findings: Vec::new(),
-            entry: None,
-            replaced: None,
+            anomalies: Vec::new(),
+            registration: None,
+            replaced_rx: None,
         }
     }
 
     async fn run(mut self) {
         loop {
-            if self.carry_out() {
+            if self.handle_session_events() {
                 break;
             }
-            let deadline = self.session.deadline();
-            let time = async {
+            let deadline = self.session.next_deadline();
+            let timer = async {
                 match deadline {
                     Some(at) => sleep_until(at.into()).await,
                     None => std::future::pending().await,
                 }
             };
             let replaced = async {
-                match &mut self.replaced {
+                match &mut self.replaced_rx {
                     Some(replaced) => drop(replaced.await),
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                turn = self.link.turn() => match turn {
-                    Turn::Received(length) => {
-                        self.session.received(Instant::now(), self.link.inbox(length));
+                turn = self.link.next_event() => match turn {
+                    ConnectionEvent::Received(length) => {
+                        self.session.handle_bytes(Instant::now(), self.link.received_bytes(length));
                     }
-                    Turn::Closed => self.session.lost(),
-                    Turn::Stalled => self.session.stalled(),
+                    ConnectionEvent::Closed => self.session.handle_connection_lost(),
+                    ConnectionEvent::SendStalled => self.session.handle_send_stalled(),
                 },
-                () = time => self.session.tick(Instant::now()),
+                () = timer => self.session.handle_timeout(Instant::now()),
                 () = replaced => {
-                    self.replaced = None;
-                    self.session.cease(&Notification::new(Notification::COLLISION, []));
+                    self.replaced_rx = None;
+                    self.session.cease(&Notification::new(Notification::CONNECTION_COLLISION, []));
                 }
             }
         }
         self.link.close().await;
     }
 
-    /// Carries out the session's events; true when the connection is to be closed.
-    fn carry_out(&mut self) -> bool {
-        while let Some(event) = self.session.poll() {
+    /// Returns true if the connection must be closed.
+    fn handle_session_events(&mut self) -> bool {
+        while let Some(event) = self.session.poll_event() {
             match event {
                 Event::Send(octets) => {
-                    if !self.link.queue(&octets) {
-                        self.session.stalled();
+                    if !self.link.queue_send(&octets) {
+                        self.session.handle_send_stalled();
                     }
                 }
-                Event::Up(peer) => self.enter(&peer),
+                Event::Up(peer) => self.handle_session_up(&peer),
                 Event::Update(update) => {
-                    let Some((id, number)) = self.entry else { continue };
-                    let mut table = self.shared.table();
-                    if table.peers.get(&id).is_none_or(|present| present.number != number) {
+                    let Some(Registration { peer_id: id, session_id }) = self.registration else {
+                        continue;
+                    };
+                    let mut table = self.shared.lock_table();
+                    if table.peers.get(&id).is_none_or(|entry| entry.session_id != session_id) {
                         continue; // Replaced: this session's routes no longer count.
                     }
-                    let outcome = table.rib.update(id, &update, Instant::now());
+                    let outcome = table.rib.apply_update(id, &update, Instant::now());
                     match outcome {
-                        Ok(events) => self.shared.tell(events),
-                        Err(notice) => self.session.refuse(notice),
+                        Ok(events) => self.shared.publish_events(events),
+                        Err(notification) => self.session.refuse(notification),
                     }
                 }
-                Event::Anomaly(finding) => self.findings.push(finding),
-                Event::Refresh => {} // We announce nothing.
-                Event::Down(why) => self.leave(&why),
+                Event::Anomaly(anomaly) => self.anomalies.push(anomaly),
+                Event::RouteRefresh => {} // We announce nothing.
+                Event::Down(reason) => self.handle_session_down(&reason),
                 Event::Close => return true,
             }
         }
         false
     }
 
-    /// The session is up. It replaces an older session of the same peer, so that a speaker that
-    /// reconnects does not wait for the hold time of its lost connection.
-    fn enter(&mut self, peer: &PeerOpen) {
+    /// Replaces any older session of the same peer, so that a speaker that reconnects does not wait
+    /// for the hold time of its lost connection.
+    fn handle_session_up(&mut self, peer: &NegotiatedParams) {
         let id = PeerId(peer.router_id);
         let now = Instant::now();
         let (sender, receiver) = oneshot::channel();
-        let mut table = self.shared.table();
-        table.sessions += 1;
-        let number = table.sessions;
+        let mut table = self.shared.lock_table();
+        table.last_session_id += 1;
+        let session_id = table.last_session_id;
         let status = PeerStatus {
             id,
             asn: peer.asn,
             addr: self.addr,
-            since: now,
+            established_at: now,
             hold_time: peer.hold_time,
-            findings: self.findings.clone(),
-            routes: 0,
+            anomalies: self.anomalies.clone(),
+            route_count: 0,
         };
-        // Dropping the older entry's sender tells its task.
-        table.peers.insert(id, Present { number, status, _replaced: sender });
+        // Dropping the older entry's sender notifies that entry's task.
+        table.peers.insert(id, PeerEntry { session_id, status, _replaced_tx: sender });
         let events = table.rib.drop_peer(id, now);
-        self.shared.tell(events);
+        self.shared.publish_events(events);
         drop(table);
-        self.entry = Some((id, number));
-        self.replaced = Some(receiver);
+        self.registration = Some(Registration { peer_id: id, session_id });
+        self.replaced_rx = Some(receiver);
         tracing::info!(peer = %id, addr = %self.addr, asn = %peer.asn, "bgp peer up");
     }
 
-    /// The session has gone down. Its routes are removed in the same step.
-    fn leave(&mut self, why: &Down) {
-        let Some((id, number)) = self.entry.take() else { return };
-        tracing::info!(peer = %id, addr = %self.addr, %why, "bgp peer down");
-        let mut table = self.shared.table();
-        if table.peers.get(&id).is_some_and(|present| present.number == number) {
+    /// Removes the peer and its routes, unless a newer session has replaced this one.
+    fn handle_session_down(&mut self, reason: &DownReason) {
+        let Some(Registration { peer_id: id, session_id }) = self.registration.take() else {
+            return;
+        };
+        tracing::info!(peer = %id, addr = %self.addr, %reason, "bgp peer down");
+        let mut table = self.shared.lock_table();
+        if table.peers.get(&id).is_some_and(|entry| entry.session_id == session_id) {
             table.peers.remove(&id);
             let events = table.rib.drop_peer(id, Instant::now());
-            self.shared.tell(events);
+            self.shared.publish_events(events);
         }
     }
 }

@@ -4,4 +4,4 @@ mod collector;
 mod rib;
 
 pub use collector::{Collector, CollectorConfig, CollectorHandle, PeerStatus};
-pub use rib::{PeerId, Rib, Route, RouteEvent};
+pub use rib::{BestRouteChange, PeerId, Rib, Route};

@@ -14,7 +14,6 @@ use netgauze_bgp_pkt::update::BgpUpdateMessage;
 use tierce_bgp::wire::Notification;
 use tierce_bgp::{IpNet, Med};
 
-/// Routes that a collector takes from one peer.
 const MAX_ROUTES_PER_PEER: usize = 10_000;
 
 /// A peer, by its BGP identifier.
@@ -27,113 +26,104 @@ impl fmt::Display for PeerId {
     }
 }
 
-/// A route from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
-    /// Who announced it.
     pub peer: PeerId,
-    /// Where traffic goes.
     pub next_hop: IpAddr,
-    /// Its metric; a route without one counts as the worst.
+    /// A missing MED is stored as the worst value.
     pub med: Med,
-    /// When it was learnt in this form.
-    pub since: Instant,
+    /// A repeated announcement with the same next hop and MED does not reset this.
+    pub updated_at: Instant,
 }
 
-/// The best route of a prefix changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RouteEvent {
-    /// When.
-    pub at: Instant,
-    /// Which prefix.
+pub struct BestRouteChange {
+    pub changed_at: Instant,
     pub prefix: IpNet,
     /// The new best route, or `None` if the last route is gone.
     pub best: Option<Route>,
 }
 
-/// Routes of all peers.
 #[derive(Debug, Default)]
 pub struct Rib {
-    peers: BTreeMap<PeerId, BTreeMap<IpNet, Route>>,
+    routes_by_peer: BTreeMap<PeerId, BTreeMap<IpNet, Route>>,
 }
 
 impl Rib {
-    /// The best route of a prefix.
-    pub fn best(&self, prefix: &IpNet) -> Option<Route> {
+    pub fn best_route(&self, prefix: &IpNet) -> Option<Route> {
         // Peers are visited by identifier, and the first of equals is kept.
         self.routes(prefix).min_by_key(|route| route.med)
     }
 
-    /// All routes of a prefix, by peer.
+    /// Sorted by peer ID.
     pub fn routes<'a>(&'a self, prefix: &'a IpNet) -> impl Iterator<Item = Route> + 'a {
-        self.peers.values().filter_map(|routes| routes.get(prefix).copied())
+        self.routes_by_peer.values().filter_map(|routes| routes.get(prefix).copied())
     }
 
-    /// How many routes a peer has here.
-    pub fn count(&self, peer: PeerId) -> usize {
-        self.peers.get(&peer).map_or(0, BTreeMap::len)
+    pub fn route_count(&self, peer: PeerId) -> usize {
+        self.routes_by_peer.get(&peer).map_or(0, BTreeMap::len)
     }
 
-    /// Takes in an UPDATE; an error is the NOTIFICATION to send, after which the session ends.
-    pub fn update(
+    /// An error is the NOTIFICATION to send before closing the session.
+    pub fn apply_update(
         &mut self,
         peer: PeerId,
         update: &BgpUpdateMessage,
         now: Instant,
-    ) -> Result<Vec<RouteEvent>, Notification> {
-        let change = Change::read(update)?;
-        let known = self.peers.get(&peer).map_or(0, BTreeMap::len);
-        if known + change.announced.len() > MAX_ROUTES_PER_PEER {
-            return Err(Notification::new(Notification::MAX_PREFIXES, []));
+    ) -> Result<Vec<BestRouteChange>, Notification> {
+        let change = RouteUpdate::from_message(update)?;
+        let route_count = self.routes_by_peer.get(&peer).map_or(0, BTreeMap::len);
+        if route_count + change.announced.len() > MAX_ROUTES_PER_PEER {
+            return Err(Notification::new(Notification::MAX_PREFIXES_REACHED, []));
         }
         let touched: Vec<IpNet> =
             change.withdrawn.iter().copied().chain(change.announced.iter().map(|a| a.0)).collect();
-        let before: Vec<_> = touched.iter().map(|prefix| self.best(prefix)).collect();
-        let routes = self.peers.entry(peer).or_default();
+        let before: Vec<_> = touched.iter().map(|prefix| self.best_route(prefix)).collect();
+        let routes = self.routes_by_peer.entry(peer).or_default();
         for prefix in &change.withdrawn {
             routes.remove(prefix);
         }
         for (prefix, next_hop) in change.announced {
             let med = change.med;
             let same = routes.get(&prefix).filter(|r| r.med == med && r.next_hop == next_hop);
-            let since = same.map_or(now, |route| route.since);
-            routes.insert(prefix, Route { peer, next_hop, med, since });
+            let since = same.map_or(now, |route| route.updated_at);
+            routes.insert(prefix, Route { peer, next_hop, med, updated_at: since });
         }
-        Ok(self.events(touched, before, now))
+        Ok(self.best_route_changes(touched, before, now))
     }
 
-    /// Drops all routes of a peer, as the end of its session demands.
-    pub fn drop_peer(&mut self, peer: PeerId, now: Instant) -> Vec<RouteEvent> {
+    /// Removes all routes of a peer whose session has ended.
+    pub fn drop_peer(&mut self, peer: PeerId, now: Instant) -> Vec<BestRouteChange> {
         let touched: Vec<IpNet> =
-            self.peers.get(&peer).into_iter().flat_map(BTreeMap::keys).copied().collect();
-        let before = touched.iter().map(|prefix| self.best(prefix)).collect();
-        self.peers.remove(&peer);
-        self.events(touched, before, now)
+            self.routes_by_peer.get(&peer).into_iter().flat_map(BTreeMap::keys).copied().collect();
+        let before = touched.iter().map(|prefix| self.best_route(prefix)).collect();
+        self.routes_by_peer.remove(&peer);
+        self.best_route_changes(touched, before, now)
     }
 
-    fn events(
+    fn best_route_changes(
         &self,
         touched: Vec<IpNet>,
         before: Vec<Option<Route>>,
         at: Instant,
-    ) -> Vec<RouteEvent> {
+    ) -> Vec<BestRouteChange> {
         let changed = |(prefix, before): (IpNet, Option<Route>)| {
-            let best = self.best(&prefix);
-            (best != before).then_some(RouteEvent { at, prefix, best })
+            let best = self.best_route(&prefix);
+            (best != before).then_some(BestRouteChange { changed_at: at, prefix, best })
         };
         touched.into_iter().zip(before).filter_map(changed).collect()
     }
 }
 
-/// An UPDATE, reduced to what counts here.
-struct Change {
+/// The parts of an UPDATE message that route selection needs.
+struct RouteUpdate {
     withdrawn: Vec<IpNet>,
     announced: Vec<(IpNet, IpAddr)>,
     med: Med,
 }
 
-impl Change {
-    fn read(update: &BgpUpdateMessage) -> Result<Self, Notification> {
+impl RouteUpdate {
+    fn from_message(update: &BgpUpdateMessage) -> Result<Self, Notification> {
         let v4 = |net: &netgauze_bgp_pkt::nlri::Ipv4UnicastAddress| {
             IpNet::V4(net.network().address().trunc())
         };
@@ -143,11 +133,11 @@ impl Change {
         let mut withdrawn: Vec<IpNet> = update.withdraw_routes().iter().map(v4).collect();
         let mut announced = Vec::new();
         let (mut med, mut next_hop) = (Med::WORST, None);
-        let (mut origin, mut path) = (false, false);
+        let (mut has_origin, mut has_as_path) = (false, false);
         for attribute in update.path_attributes() {
             match attribute.value() {
-                PathAttributeValue::Origin(_) => origin = true,
-                PathAttributeValue::AsPath(_) => path = true,
+                PathAttributeValue::Origin(_) => has_origin = true,
+                PathAttributeValue::AsPath(_) => has_as_path = true,
                 PathAttributeValue::NextHop(hop) => next_hop = Some(hop.next_hop()),
                 PathAttributeValue::MultiExitDiscriminator(metric) => med = Med(metric.metric()),
                 PathAttributeValue::MpReach(MpReach::Ipv6Unicast {
@@ -173,9 +163,9 @@ impl Change {
             let hop = next_hop.ok_or_else(|| Notification::new((3, 3), [3]))?;
             announced.extend(update.nlri().iter().map(|net| (v4(net), IpAddr::V4(hop))));
         }
-        let complete = origin && path;
+        let complete = has_origin && has_as_path;
         if !announced.is_empty() && !complete {
-            return Err(Notification::new((3, 3), [if origin { 2 } else { 1 }]));
+            return Err(Notification::new((3, 3), [if has_origin { 2 } else { 1 }]));
         }
         Ok(Self { withdrawn, announced, med })
     }
@@ -185,52 +175,61 @@ impl Change {
 mod tests {
     use super::*;
     use tierce_bgp::med::Asn;
-    use tierce_bgp::offer::Offer;
-    use tierce_bgp::wire::{PathTemplate, decode_update, withdraw};
+    use tierce_bgp::offer::RouteOffer;
+    use tierce_bgp::wire::{PathTemplate, decode_update, encode_withdrawals};
 
-    fn peer(id: u8) -> PeerId {
+    fn peer_id(id: u8) -> PeerId {
         PeerId(Ipv4Addr::new(10, 0, 0, id))
     }
 
-    fn prefix() -> IpNet {
+    fn service_prefix() -> IpNet {
         "192.0.2.10/32".parse().unwrap()
     }
 
-    fn announce(med: u32) -> BgpUpdateMessage {
+    fn announcement_with_med(med: u32) -> BgpUpdateMessage {
         let template = PathTemplate {
             local_as: Asn(65_001),
-            internal: false,
-            prepend: 0,
+            is_ibgp: false,
+            as_prepend_count: 0,
             next_hop_v4: Some(Ipv4Addr::LOCALHOST),
             next_hop_v6: None,
             communities: vec![],
             large_communities: vec![],
         };
-        decode_update(&template.announce(Offer::holder(Med(med)), &[prefix()])[0]).unwrap()
+        decode_update(
+            &template.encode_announcements(RouteOffer::holder(Med(med)), &[service_prefix()])[0],
+        )
+        .unwrap()
     }
 
     #[test]
-    fn the_lowest_metric_is_best_and_among_equals_the_lowest_peer() {
+    fn lowest_med_wins_and_lowest_peer_id_breaks_ties() {
         let now = Instant::now();
         let mut rib = Rib::default();
         for (id, med) in [(3, 100), (1, 100), (2, 90)] {
-            rib.update(peer(id), &announce(med), now).unwrap();
+            rib.apply_update(peer_id(id), &announcement_with_med(med), now).unwrap();
         }
-        assert_eq!(rib.best(&prefix()).unwrap().peer, peer(2));
-        rib.drop_peer(peer(2), now);
-        assert_eq!(rib.best(&prefix()).unwrap().peer, peer(1));
+        assert_eq!(rib.best_route(&service_prefix()).unwrap().peer, peer_id(2));
+        rib.drop_peer(peer_id(2), now);
+        assert_eq!(rib.best_route(&service_prefix()).unwrap().peer, peer_id(1));
     }
 
     #[test]
-    fn an_event_is_told_only_when_the_best_route_changes() {
+    fn event_is_emitted_only_when_best_route_changes() {
         let now = Instant::now();
         let mut rib = Rib::default();
-        assert_eq!(rib.update(peer(1), &announce(100), now).unwrap().len(), 1);
-        assert_eq!(rib.update(peer(1), &announce(100), now).unwrap(), []);
-        assert_eq!(rib.update(peer(2), &announce(200), now).unwrap(), []);
-        let gone = decode_update(&withdraw(&[prefix()])[0]).unwrap();
-        assert_eq!(rib.update(peer(2), &gone, now).unwrap(), []);
-        let events = rib.update(peer(1), &gone, now).unwrap();
-        assert_eq!(events, [RouteEvent { at: now, prefix: prefix(), best: None }]);
+        assert_eq!(
+            rib.apply_update(peer_id(1), &announcement_with_med(100), now).unwrap().len(),
+            1
+        );
+        assert_eq!(rib.apply_update(peer_id(1), &announcement_with_med(100), now).unwrap(), []);
+        assert_eq!(rib.apply_update(peer_id(2), &announcement_with_med(200), now).unwrap(), []);
+        let withdrawal = decode_update(&encode_withdrawals(&[service_prefix()])[0]).unwrap();
+        assert_eq!(rib.apply_update(peer_id(2), &withdrawal, now).unwrap(), []);
+        let events = rib.apply_update(peer_id(1), &withdrawal, now).unwrap();
+        assert_eq!(
+            events,
+            [BestRouteChange { changed_at: now, prefix: service_prefix(), best: None }]
+        );
     }
 }

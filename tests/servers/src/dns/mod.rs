@@ -1,7 +1,7 @@
-//! A name server with one zone and atomic updates. Only [`Authority`] does I/O.
+//! A name server with one zone and atomic updates. Only [`EmbeddedNameServer`] does I/O.
 
-mod authority;
-pub mod server;
+pub mod handler;
+mod name_server;
 pub mod zone;
 
-pub use authority::{Authority, AuthorityHandle, AuthorityStats};
+pub use name_server::{EmbeddedNameServer, NameServerHandle, NameServerStats};

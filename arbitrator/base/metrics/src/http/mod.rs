@@ -1,12 +1,13 @@
 //! The HTTP server for scrapers, health checks and browsers: hyper, on a thread of its own.
 //!
 //! Anybody on this machine can connect, so connections must be cheap and short. Each has one
-//! request, with one deadline for the request and one for the answer. At the connection limit, the
-//! connection that has been idle for longest is closed, but not before it is `GRACE` old. So a real
-//! request gets through a flood, and a flood costs the daemon at most `CONNECTIONS / GRACE`
-//! connections a second. `head` decides which requests and host names are allowed.
+//! request, with one deadline for the request and one for the response. At the connection limit,
+//! the oldest idle connection is closed, but not before it is `EVICTION_GRACE` old. So a real
+//! request gets through a flood, and a flood costs the daemon at most `MAX_CONNECTIONS /
+//! EVICTION_GRACE` connections a second. `request` decides which requests and host names are
+//! allowed.
 
-mod head;
+mod request;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -29,25 +30,23 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use head::Request;
+pub use request::Request;
 
-/// Connections at once.
-const CONNECTIONS: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 /// No connection is closed for another one before it is this old.
-const GRACE: Duration = Duration::from_millis(50);
-/// A request has to be here after this time.
-const READ: Duration = Duration::from_secs(2);
-/// The time to produce and send an answer. Each part of a streamed answer gets the same.
-const WRITE: Duration = Duration::from_secs(10);
-/// Answers that are made at once.
-const ANSWERS: usize = 8;
-/// Bytes of a request. Browsers send the cookies of everything else on localhost.
-const MAX_REQUEST: usize = 16 * 1024;
-/// Descriptors may be free again after this time.
-const PAUSE: Duration = Duration::from_millis(100);
+const EVICTION_GRACE: Duration = Duration::from_millis(50);
+/// Counts from accepting the connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Covers producing and sending a response. Restarts with each event of a stream.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CONCURRENT_HANDLERS: usize = 8;
+/// Generous, because browsers send the cookies of every other service on localhost.
+const MAX_REQUEST_BYTES: usize = 16 * 1024;
+/// Gives file descriptors time to become free after a failed `accept`.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Headers for every answer: other sites may not use it, and its content type is binding.
-const ALWAYS: [(&str, &str); 6] = [
+/// Sent with every response, to forbid cross-origin use, caching and content sniffing.
+const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("X-Content-Type-Options", "nosniff"),
     ("X-Frame-Options", "DENY"),
     ("Referrer-Policy", "no-referrer"),
@@ -56,87 +55,81 @@ const ALWAYS: [(&str, &str); 6] = [
     ("Cross-Origin-Opener-Policy", "same-origin"),
 ];
 
-/// What a browser may do with an answer: nothing, unless the answer says otherwise.
-pub const POLICY: &str = "Content-Security-Policy";
+/// A response that does not set this header gets a policy that forbids everything.
+pub const CSP_HEADER: &str = "Content-Security-Policy";
 
-/// What is said to a request.
 #[derive(Debug)]
-pub struct Answer {
-    code: u16,
+pub struct HttpResponse {
+    status: u16,
     headers: Vec<(&'static str, String)>,
     body: Body,
 }
 
 #[derive(Debug)]
 enum Body {
-    Whole(Vec<u8>),
-    /// It ends when the sender does.
-    Parts(mpsc::Receiver<String>),
+    Buffered(Vec<u8>),
+    /// Ends when the sender is dropped.
+    Streamed(mpsc::Receiver<String>),
 }
 
-impl Answer {
-    /// It went well; `kind` is the type of the content.
-    pub fn ok(kind: &str, body: impl Into<Vec<u8>>) -> Self {
-        Self { code: 200, headers: Vec::new(), body: Body::Whole(body.into()) }
-            .with("Content-Type", kind)
+impl HttpResponse {
+    pub fn ok(content_type: &str, body: impl Into<Vec<u8>>) -> Self {
+        Self { status: 200, headers: Vec::new(), body: Body::Buffered(body.into()) }
+            .with_header("Content-Type", content_type)
     }
 
-    /// Words for people, with any code.
-    pub fn plain(code: u16, words: impl Into<Vec<u8>>) -> Self {
-        Self { code, ..Self::ok("text/plain; charset=utf-8", words) }
+    pub fn plain_text(status: u16, text: impl Into<Vec<u8>>) -> Self {
+        Self { status, ..Self::ok("text/plain; charset=utf-8", text) }
     }
 
-    /// There is nothing at that path.
-    pub fn missing() -> Self {
-        Self::plain(404, "nothing is here\n")
+    pub fn not_found() -> Self {
+        Self::plain_text(404, "nothing is here\n")
     }
 
     /// A stream of events. It ends with the sender, or after ten seconds without an event.
-    pub fn events(parts: mpsc::Receiver<String>) -> Self {
-        Self { body: Body::Parts(parts), ..Self::ok("text/event-stream", "") }
+    pub fn event_stream(events: mpsc::Receiver<String>) -> Self {
+        Self { body: Body::Streamed(events), ..Self::ok("text/event-stream", "") }
     }
 
-    /// The same with another code.
     #[must_use]
-    pub fn code(self, code: u16) -> Self {
-        Self { code, ..self }
+    pub fn with_status(self, status: u16) -> Self {
+        Self { status, ..self }
     }
 
-    /// The same with one header more.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
+    pub fn with_header(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
     }
 
-    fn into_response(
+    fn into_hyper(
         self,
-        progress: &Progress,
+        last_activity: &LastActivity,
     ) -> hyper::http::Result<Response<Either<Full<Bytes>, EventStream>>> {
-        let mut response = Response::builder().status(self.code);
-        if self.headers.iter().all(|(name, _)| *name != POLICY) {
-            response = response.header(POLICY, "default-src 'none'; frame-ancestors 'none'");
+        let mut response = Response::builder().status(self.status);
+        if self.headers.iter().all(|(name, _)| *name != CSP_HEADER) {
+            response = response.header(CSP_HEADER, "default-src 'none'; frame-ancestors 'none'");
         }
         for (name, value) in
-            self.headers.iter().map(|(name, value)| (*name, &**value)).chain(ALWAYS)
+            self.headers.iter().map(|(name, value)| (*name, &**value)).chain(SECURITY_HEADERS)
         {
             response = response.header(name, value);
         }
         response.body(match self.body {
-            Body::Whole(bytes) => Either::Left(Full::from(bytes)),
-            Body::Parts(events) => {
-                Either::Right(EventStream { events, progress: progress.clone() })
+            Body::Buffered(bytes) => Either::Left(Full::from(bytes)),
+            Body::Streamed(events) => {
+                Either::Right(EventStream { events, last_activity: last_activity.clone() })
             }
         })
     }
 }
 
-/// When a connection's request arrived, or when it took its last event. `None` before the request.
-type Progress = watch::Sender<Option<Instant>>;
+/// The time of a connection's request, or of its last streamed event. `None` before the request.
+type LastActivity = watch::Sender<Option<Instant>>;
 
 struct EventStream {
     events: mpsc::Receiver<String>,
-    progress: Progress,
+    last_activity: LastActivity,
 }
 
 impl hyper::body::Body for EventStream {
@@ -149,35 +142,39 @@ impl hyper::body::Body for EventStream {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let event = ready!(self.events.poll_recv(cx));
-        self.progress.send_replace(Some(Instant::now()));
+        self.last_activity.send_replace(Some(Instant::now()));
         Poll::Ready(event.map(|event| Ok(Frame::data(event.into()))))
     }
 }
 
 /// Serves until this future is dropped. That frees the port at once, and closes all connections.
 ///
-/// The connections and `answer` run on a new thread, so no client delays the caller's runtime.
-/// `names` are the host names that browsers may use, besides `localhost` and our addresses.
+/// The connections and `respond` run on a new thread, so no client delays the caller's runtime.
+/// `allowed_hosts` are the host names that browsers may use, besides `localhost` and our addresses.
 ///
 /// # Errors
 ///
-/// The system refuses the thread or its file descriptors.
+/// Fails if the thread, its runtime or their file descriptors cannot be created.
 pub async fn serve<A>(
     listener: TcpListener,
-    names: Vec<String>,
-    answer: impl Fn(Request) -> A + Send + Sync + 'static,
+    allowed_hosts: Vec<String>,
+    respond: impl Fn(Request) -> A + Send + Sync + 'static,
 ) -> io::Result<()>
 where
-    A: Future<Output = Answer> + Send + 'static,
+    A: Future<Output = HttpResponse> + Send + 'static,
 {
     let listener = listener.into_std()?;
-    let _port = ReleasePort(OwnedFd::from(listener.try_clone()?).into());
-    let handler = Arc::new(Handler { names, answer, turns: Semaphore::new(ANSWERS) });
+    let _port = ListenerShutdownGuard(OwnedFd::from(listener.try_clone()?).into());
+    let server = Arc::new(HttpServer {
+        allowed_hosts,
+        respond,
+        handler_permits: Semaphore::new(MAX_CONCURRENT_HANDLERS),
+    });
     let (mut caller, result) = oneshot::channel();
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         let serving = async {
             tokio::select! {
-                result = handler.accept(listener) => result,
+                result = server.accept_loop(listener) => result,
                 () = caller.closed() => Ok(()),
             }
         };
@@ -191,23 +188,23 @@ where
 
 /// Shuts the listening socket down when it is dropped. An agent that takes over binds the same port
 /// again, and must not wait for the thread. The standard library has `shutdown` only on streams.
-struct ReleasePort(std::net::TcpStream);
+struct ListenerShutdownGuard(std::net::TcpStream);
 
-impl Drop for ReleasePort {
+impl Drop for ListenerShutdownGuard {
     fn drop(&mut self) {
         let _ = self.0.shutdown(Shutdown::Both);
     }
 }
 
 struct Connection {
-    accepted: Instant,
-    progress: Progress,
+    accepted_at: Instant,
+    last_activity: LastActivity,
     task: AbortHandle,
 }
 
 impl Connection {
     fn is_idle(&self) -> bool {
-        self.progress.borrow().is_none()
+        self.last_activity.borrow().is_none()
     }
 }
 
@@ -217,7 +214,9 @@ async fn acquire_slot(
     connections: &VecDeque<Connection>,
 ) -> Option<OwnedSemaphorePermit> {
     for oldest in connections.iter().filter(|connection| connection.is_idle()) {
-        if let Ok(slot) = timeout_at(oldest.accepted + GRACE, slots.clone().acquire_owned()).await {
+        if let Ok(slot) =
+            timeout_at(oldest.accepted_at + EVICTION_GRACE, slots.clone().acquire_owned()).await
+        {
             return slot.ok();
         }
         if oldest.is_idle() {
@@ -228,62 +227,67 @@ async fn acquire_slot(
     slots.clone().acquire_owned().await.ok()
 }
 
-struct Handler<F> {
-    names: Vec<String>,
-    answer: F,
-    turns: Semaphore,
+struct HttpServer<F> {
+    allowed_hosts: Vec<String>,
+    respond: F,
+    handler_permits: Semaphore,
 }
 
-impl<F, A> Handler<F>
+impl<F, A> HttpServer<F>
 where
     F: Fn(Request) -> A + Send + Sync + 'static,
-    A: Future<Output = Answer> + Send + 'static,
+    A: Future<Output = HttpResponse> + Send + 'static,
 {
-    async fn accept(self: Arc<Self>, listener: std::net::TcpListener) -> io::Result<()> {
+    async fn accept_loop(self: Arc<Self>, listener: std::net::TcpListener) -> io::Result<()> {
         let listener = TcpListener::from_std(listener)?;
-        let slots = Arc::new(Semaphore::new(CONNECTIONS));
+        let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut connections = VecDeque::<Connection>::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 // No descriptor is free, or the client has gone already.
-                sleep(PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             connections.retain(|connection| !connection.task.is_finished());
             let slot = acquire_slot(&slots, &connections).await;
-            let progress = Progress::new(None);
-            let serving = self.clone().serve_connection(stream, progress.clone());
+            let last_activity = LastActivity::new(None);
+            let serving = self.clone().serve_connection(stream, last_activity.clone());
             let task = tokio::spawn(async move {
                 serving.await;
                 drop(slot);
             });
-            let (accepted, task) = (Instant::now(), task.abort_handle());
-            connections.push_back(Connection { accepted, progress, task });
+            let (accepted_at, task) = (Instant::now(), task.abort_handle());
+            connections.push_back(Connection { accepted_at, last_activity, task });
         }
     }
 
     /// Answers one request. A client's errors are not logged, because anybody can cause them.
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream, progress: Progress) {
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream, last_activity: LastActivity) {
         let Ok(local) = stream.local_addr() else { return };
         let service = service_fn(|request: hyper::Request<Incoming>| async {
-            progress.send_replace(Some(Instant::now()));
+            last_activity.send_replace(Some(Instant::now()));
             let (head, _) = request.into_parts();
-            let answer = match head::admit(&head, local.ip(), &self.names) {
+            let response = match request::validate_request(&head, local.ip(), &self.allowed_hosts) {
                 Ok(request) => {
-                    let _turn = self.turns.acquire().await;
-                    (self.answer)(request).await
+                    let _permit = self.handler_permits.acquire().await;
+                    (self.respond)(request).await
                 }
                 Err(refusal) => refusal,
             };
-            answer.into_response(&progress)
+            response.into_hyper(&last_activity)
         });
         let mut http = http1::Builder::new();
-        http.keep_alive(false).half_close(true).title_case_headers(true).max_buf_size(MAX_REQUEST);
+        http.keep_alive(false)
+            .half_close(true)
+            .title_case_headers(true)
+            .max_buf_size(MAX_REQUEST_BYTES);
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-        let mut deadline = Instant::now() + READ;
+        let mut deadline = Instant::now() + REQUEST_TIMEOUT;
         while timeout_at(deadline, &mut connection).await.is_err() {
-            match *progress.borrow() {
-                Some(last) if last + WRITE > deadline => deadline = last + WRITE,
+            match *last_activity.borrow() {
+                Some(last) if last + RESPONSE_TIMEOUT > deadline => {
+                    deadline = last + RESPONSE_TIMEOUT;
+                }
                 _ => return,
             }
         }

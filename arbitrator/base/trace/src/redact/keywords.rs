@@ -2,19 +2,18 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Units and endings of numbers.
-const UNITS: &[&str] = &[
+const NUMBER_SUFFIXES: &[&str] = &[
     "", "B", "GB", "GiB", "K", "KB", "KiB", "M", "MB", "MiB", "T", "Z", "d", "h", "k", "kB", "m",
     "min", "ms", "nd", "ns", "rd", "s", "st", "th", "us", "x", "µs",
 ];
-/// Letters with digits that everybody knows.
-const USUAL: &[&str] = &[
+/// These mix letters and digits, so they would otherwise be taken for secrets.
+const WELL_KNOWN_TERMS: &[&str] = &[
     "IPaddr2", "IPv4", "IPv6", "aarch64", "base64", "ed25519", "eui64", "ext4", "inet6", "ip4",
     "ip6", "ipv4", "ipv6", "md5", "ospfv2", "p2p", "sha256", "sha512", "utf-8", "utf8", "v1", "v2",
     "v3", "x86", "x86_64",
 ];
-/// Our numbers as logs write them: Term6.
-const COUNTED: &[&str] = &[
+/// Logs print typed numbers as a prefix followed by digits, as in `Term6`.
+const NUMERIC_ID_PREFIXES: &[&str] = &[
     "AS",
     "ConfigIndex",
     "Generation",
@@ -29,8 +28,8 @@ const COUNTED: &[&str] = &[
     "TicketId",
     "V",
 ];
-/// Whoever has one of these in a name is secret.
-const SECRET_PARTS: &[&str] = &[
+/// Matched anywhere in the lower-cased key.
+const SECRET_KEY_SUBSTRINGS: &[&str] = &[
     "apikey",
     "authoriz",
     "bearer",
@@ -47,11 +46,11 @@ const SECRET_PARTS: &[&str] = &[
     "secret",
     "token",
 ];
-/// A setting is secret if its name contains one of these words.
-const SECRET_WORDS: &[&str] =
+/// Matched only as whole words of a key, so that `pin` does not match `ping`.
+const SECRET_KEY_WORDS: &[&str] =
     &["auth", "kg", "otp", "pass", "pin", "psk", "pw", "pwd", "salt", "sig", "signature"];
-/// After "password", they are no password.
-const PROSE: &[&str] = &[
+/// Words that commonly follow "password" in a sentence, as in "password expired".
+const NON_SECRET_PROSE_WORDS: &[&str] = &[
     "and",
     "authentication",
     "can",
@@ -85,167 +84,185 @@ const PROSE: &[&str] = &[
     "with",
     "wrong",
 ];
-/// Longer than any key in PEM's form.
-const KEY_BYTES: usize = 16 << 10;
+/// Bounds the search for the `-----END` line of a PEM block.
+const MAX_PEM_KEY_BYTES: usize = 16 << 10;
 /// Random letters switch between lower and upper case more often than names do.
-const CHANGES: usize = 5;
+const CASE_CHANGE_LIMIT: usize = 5;
 
-/// A secret that follows a keyword, as a part of the text that starts with that keyword.
+/// Byte offsets, relative to the start of the keyword that announces the secret.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Secret {
-    pub(super) from: usize,
-    pub(super) to: usize,
-    /// It is certainly a value, and not just the next word of a sentence.
-    pub(super) certain: bool,
+pub(super) struct SecretSpan {
+    pub(super) start: usize,
+    pub(super) end: usize,
+    /// False if the span may be just the next word of a sentence.
+    pub(super) is_certain: bool,
 }
 
-fn ends_word(c: char) -> bool {
+fn is_word_delimiter(c: char) -> bool {
     c.is_whitespace() || "\"'`‘’“”<>()[]{}|,;\\".contains(c)
 }
 
-fn ends_value(c: char) -> bool {
+fn is_value_delimiter(c: char) -> bool {
     c.is_whitespace() || "\"'`‘’“”<>\\".contains(c)
 }
 
 /// Splits a text into what precedes the first word, that word, and the rest.
-pub(super) fn cut(text: &str) -> (&str, &str, &str) {
-    let (between, rest) = text.split_at(text.find(|c| !ends_word(c)).unwrap_or(text.len()));
-    let end = |ends: fn(char) -> bool| rest.find(ends).unwrap_or(rest.len());
-    let mut at = end(ends_word);
-    if rest[..at].contains("://") {
-        at = end(ends_value);
+pub(super) fn split_first_word(text: &str) -> (&str, &str, &str) {
+    let (separator, rest) =
+        text.split_at(text.find(|c| !is_word_delimiter(c)).unwrap_or(text.len()));
+    let end = |is_delimiter: fn(char) -> bool| rest.find(is_delimiter).unwrap_or(rest.len());
+    let mut offset = end(is_word_delimiter);
+    if rest[..offset].contains("://") {
+        offset = end(is_value_delimiter);
     }
-    (between, &rest[..at], &rest[at..])
+    (separator, &rest[..offset], &rest[offset..])
 }
 
-/// Whether a value of this name is for nobody's eyes.
+/// Case-insensitive. Keys that name the location of a secret, such as `password_file`, do not
+/// count.
 pub fn is_secret_key(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let mut words =
         name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    // The place of a secret is worth seeing.
-    let place = ["file", "path", "script", "dir"].iter().any(|end| name.ends_with(end));
-    !place
-        && (SECRET_PARTS.iter().any(|part| name.contains(part))
+    // The path of a secret helps in debugging and reveals nothing.
+    let names_location = ["file", "path", "script", "dir"].iter().any(|end| name.ends_with(end));
+    !names_location
+        && (SECRET_KEY_SUBSTRINGS.iter().any(|part| name.contains(part))
             || name.ends_with("key")
-            || words.any(|word| SECRET_WORDS.contains(&word)))
+            || words.any(|word| SECRET_KEY_WORDS.contains(&word)))
 }
 
-/// The secret that a text tells after its first word, as `password=x`, `"password": "x"`,
-/// `--password x` and
-/// `Authorization: Bearer x` do.
-pub(super) fn secret_after(text: &str, word: &str) -> Option<Secret> {
+/// Recognizes forms such as `password=x`, `"password": "x"`, `--password x` and `Authorization:
+/// Bearer x`. `text` must start with `word`.
+pub(super) fn find_secret_after_keyword(text: &str, word: &str) -> Option<SecretSpan> {
     if word.starts_with("-----BEGIN") {
-        let key = &text[..text.floor_char_boundary(KEY_BYTES)];
-        let end =
-            key.find("-----END").and_then(|at| Some(at + 8 + key[at + 8..].find("-----")? + 5));
-        let to = end.or_else(|| text.find('\n')).unwrap_or(text.len());
-        return Some(Secret { from: 0, to, certain: true });
+        let key = &text[..text.floor_char_boundary(MAX_PEM_KEY_BYTES)];
+        let pem_end = key
+            .find("-----END")
+            .and_then(|offset| Some(offset + 8 + key[offset + 8..].find("-----")? + 5));
+        let end = pem_end.or_else(|| text.find('\n')).unwrap_or(text.len());
+        return Some(SecretSpan { start: 0, end, is_certain: true });
     }
-    let keys = word.match_indices(['=', ':']).map(|(at, _)| at).chain([word.len()]);
-    let key = |at: usize| word[..at].rsplit(['&', '?', '=', ':', '/']).next().unwrap_or_default();
-    // As `mysql -px`.
+    let keys = word.match_indices(['=', ':']).map(|(offset, _)| offset).chain([word.len()]);
+    let key =
+        |offset: usize| word[..offset].rsplit(['&', '?', '=', ':', '/']).next().unwrap_or_default();
+    // A password attached to its option, as in `mysql -px`.
     if let Some(joined) = word.strip_prefix("-p").filter(|rest| rest.len() > 4) {
-        let certain = joined.contains(|c: char| !c.is_alphabetic());
-        return Some(Secret { from: 2, to: word.len(), certain });
+        let is_certain = joined.contains(|c: char| !c.is_alphabetic());
+        return Some(SecretSpan { start: 2, end: word.len(), is_certain });
     }
     if ["-u", "--user"].contains(&word) {
-        let login = value(text, word.len(), word, true)?;
-        return text[login.from..login.to].contains(':').then_some(login);
+        let login = find_value_after_key(text, word.len(), word, true)?;
+        return text[login.start..login.end].contains(':').then_some(login);
     }
-    let at = keys.into_iter().find(|at| is_secret_key(key(*at)) && !key(*at).contains('@'))?;
-    value(text, at, key(at), word.starts_with('-'))
+    let offset = keys
+        .into_iter()
+        .find(|offset| is_secret_key(key(*offset)) && !key(*offset).contains('@'))?;
+    find_value_after_key(text, offset, key(offset), word.starts_with('-'))
 }
 
-/// The value that follows the key before `at`.
-fn value(text: &str, at: usize, key: &str, option: bool) -> Option<Secret> {
+fn find_value_after_key(
+    text: &str,
+    key_end: usize,
+    key: &str,
+    is_option: bool,
+) -> Option<SecretSpan> {
     let quotes = ['"', '\'', '\\'];
-    let rest = text[at..].trim_start_matches(quotes);
-    let quoted = rest.len() < text[at..].len();
-    let spaced = rest.trim_start_matches([' ', '\t']);
-    // As `name="password" value="x"` in a CIB.
-    let further = rest.trim_start_matches(|c| ends_word(c) && c != '\n').strip_prefix("value");
-    let further = further.map(|rest| rest.trim_start_matches(quotes));
-    let mut candidates = [Some(spaced), further.filter(|_| quoted)].into_iter().flatten();
-    let marked = candidates.find(|rest| rest.starts_with(['=', ':', '>']));
+    let rest = text[key_end..].trim_start_matches(quotes);
+    let quoted = rest.len() < text[key_end..].len();
+    let trimmed = rest.trim_start_matches([' ', '\t']);
+    // The value may be in a separate attribute, as in the CIB's `name="password" value="x"`.
+    let after_value_attr =
+        rest.trim_start_matches(|c| is_word_delimiter(c) && c != '\n').strip_prefix("value");
+    let after_value_attr = after_value_attr.map(|rest| rest.trim_start_matches(quotes));
+    let mut candidates = [Some(trimmed), after_value_attr.filter(|_| quoted)].into_iter().flatten();
+    let at_assignment = candidates.find(|rest| rest.starts_with(['=', ':', '>']));
     let bearer = key.eq_ignore_ascii_case("bearer");
-    let value = match marked {
-        Some(marked) => marked.trim_start_matches(['=', ':', '>', ' ', '\t']),
-        None if option || bearer => spaced.trim_start_matches([',', ' ']),
-        None if !quoted && spaced.len() < rest.len() => return sentence(text, spaced, key),
+    let value = match at_assignment {
+        Some(at_assignment) => at_assignment.trim_start_matches(['=', ':', '>', ' ', '\t']),
+        None if is_option || bearer => trimmed.trim_start_matches([',', ' ']),
+        None if !quoted && trimmed.len() < rest.len() => {
+            return find_secret_in_prose(text, trimmed, key);
+        }
         None => return None,
     };
-    let (inside, length) = extent(value, key);
-    let from = text.len() - inside.len();
-    let said = &inside[..length];
-    let another = option && marked.is_none() && said.starts_with('-');
-    (!is_trivial(said) && !another).then_some(Secret { from, to: from + length, certain: true })
+    let (inside, length) = locate_unquoted_value(value, key);
+    let start = text.len() - inside.len();
+    let candidate = &inside[..length];
+    let is_next_option = is_option && at_assignment.is_none() && candidate.starts_with('-');
+    (!is_trivial_value(candidate) && !is_next_option).then_some(SecretSpan {
+        start,
+        end: start + length,
+        is_certain: true,
+    })
 }
 
-/// Where a value begins, without its quotes, and how long it is.
-fn extent<'t>(value: &'t str, key: &str) -> (&'t str, usize) {
-    // As `Some("x")`.
-    let within = value.trim_start_matches(char::is_alphanumeric).strip_prefix('(');
-    let value = within.filter(|rest| rest.starts_with(['"', '\'', '\\'])).unwrap_or(value);
+/// Returns the text from the start of the value, after any opening quote, and the value's length in
+/// bytes.
+fn locate_unquoted_value<'t>(value: &'t str, key: &str) -> (&'t str, usize) {
+    // Skip a `Debug` wrapper, as in `Some("x")`.
+    let in_parens = value.trim_start_matches(char::is_alphanumeric).strip_prefix('(');
+    let value = in_parens.filter(|rest| rest.starts_with(['"', '\'', '\\'])).unwrap_or(value);
     let opened = value.trim_start_matches('\\');
     if let Some(quote @ ('"' | '\'')) = opened.chars().next() {
         let inside = &opened[1..];
-        return (inside, closing(inside, quote, value.len() - opened.len()));
+        return (inside, find_closing_quote(inside, quote, value.len() - opened.len()));
     }
     let key = key.to_ascii_lowercase();
-    let header = ["authoriz", "cookie"].iter().any(|name| key.contains(name));
-    let ends = |c| if header { "\n\"'\\".contains(c) } else { ends_value(c) };
-    (value, value.find(ends).unwrap_or(value.len()))
+    let is_header = ["authoriz", "cookie"].iter().any(|name| key.contains(name));
+    let is_delimiter = |c| if is_header { "\n\"'\\".contains(c) } else { is_value_delimiter(c) };
+    (value, value.find(is_delimiter).unwrap_or(value.len()))
 }
 
-/// Where a quoted value ends. Its closing quote has `slashes` backslashes; inner quotes differ.
-fn closing(inside: &str, quote: char, slashes: usize) -> usize {
-    let mut before = 0;
-    for (at, c) in inside.char_indices() {
-        if c == quote && before == slashes {
-            return at - slashes;
+/// The closing quote is preceded by exactly `slashes` backslashes, like the opening one. A newline
+/// also ends the value.
+fn find_closing_quote(inside: &str, quote: char, slashes: usize) -> usize {
+    let mut backslashes = 0;
+    for (offset, c) in inside.char_indices() {
+        if c == quote && backslashes == slashes {
+            return offset - slashes;
         }
         if c == '\n' {
-            return at;
+            return offset;
         }
-        before = if c == '\\' { before + 1 } else { 0 };
+        backslashes = if c == '\\' { backslashes + 1 } else { 0 };
     }
     inside.len()
 }
 
-/// "the password was x".
-fn sentence(text: &str, rest: &str, key: &str) -> Option<Secret> {
+/// Recognizes sentences such as "the password was x".
+fn find_secret_in_prose(text: &str, rest: &str, key: &str) -> Option<SecretSpan> {
     let key = key.to_ascii_lowercase();
     if !["passw", "passphrase", "secret", "credential"].iter().any(|part| key.contains(part)) {
         return None;
     }
     let clause = &rest[..rest.find(['.', ',', ';', '\n']).unwrap_or(rest.len())];
-    let said = [" is ", " was ", "is ", "was "].iter().find_map(|verb| {
-        let at = clause.find(verb).filter(|at| *at == 0 || verb.starts_with(' '))?;
-        Some(&rest[at + verb.len()..])
+    let after_verb = [" is ", " was ", "is ", "was "].iter().find_map(|verb| {
+        let offset = clause.find(verb).filter(|offset| *offset == 0 || verb.starts_with(' '))?;
+        Some(&rest[offset + verb.len()..])
     });
-    let rest = said.unwrap_or(rest);
-    let word = &rest[..rest.find(ends_value).unwrap_or(rest.len())];
+    let rest = after_verb.unwrap_or(rest);
+    let word = &rest[..rest.find(is_value_delimiter).unwrap_or(rest.len())];
     let word = word.trim_end_matches(['.', ',', ':', ';', '!', ')']);
-    let from = text.len() - rest.len();
-    let certain = word.contains(|c: char| !c.is_alphabetic());
-    let prose = word.len() < 3 || PROSE.contains(&word);
-    (!prose).then_some(Secret { from, to: from + word.len(), certain })
+    let start = text.len() - rest.len();
+    let is_certain = word.contains(|c: char| !c.is_alphabetic());
+    let is_prose = word.len() < 3 || NON_SECRET_PROSE_WORDS.contains(&word);
+    (!is_prose).then_some(SecretSpan { start, end: start + word.len(), is_certain })
 }
 
-/// A value that is nobody's secret.
-pub(super) fn is_trivial(value: &str) -> bool {
+/// Booleans, short numbers and IP addresses are never treated as secrets.
+pub(super) fn is_trivial_value(value: &str) -> bool {
     let digits = value.trim_start_matches('-').trim_end_matches(char::is_alphabetic);
     let unit = value.trim_start_matches('-').trim_start_matches(|c: char| c.is_ascii_digit());
-    let number = digits.bytes().all(|b| b.is_ascii_digit()) && UNITS.contains(&unit);
-    let words =
+    let number = digits.bytes().all(|b| b.is_ascii_digit()) && NUMBER_SUFFIXES.contains(&unit);
+    let literals =
         ["true", "false", "yes", "no", "on", "off", "none", "null", "INFINITY", "-INFINITY"];
-    words.contains(&value)
+    literals.contains(&value)
         || number && digits.len() <= if unit.is_empty() { 3 } else { 6 }
-        || is_address(value)
+        || is_ip_or_socket_address(value)
 }
 
-fn is_address(text: &str) -> bool {
+fn is_ip_or_socket_address(text: &str) -> bool {
     let (ip, rest) = text.split_once(['/', '%']).unwrap_or((text, ""));
     ip.parse::<IpAddr>().is_ok()
         && rest.len() <= 15
@@ -253,41 +270,50 @@ fn is_address(text: &str) -> bool {
         || text.parse::<SocketAddr>().is_ok()
 }
 
-/// A word as names, paths and lists of them are written.
-pub(super) fn is_name(text: &str) -> bool {
-    let user = text.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
+/// Also accepts paths and lists of names, but not URLs or `USER:PASSWORD@HOST`.
+pub(super) fn is_plain_name(text: &str) -> bool {
+    let has_password =
+        text.rsplit_once('@').is_some_and(|(has_password, _)| has_password.contains(':'));
     !text.contains("://")
-        && !user
+        && !has_password
         && text.chars().all(|c| c.is_alphanumeric() || "._:/,;@-+#".contains(c))
 }
 
-/// Whether a word is of a harmless kind: plain letters, a number, a time, an address, or put
-/// together of these and
-/// `known` ones.
-pub(super) fn is_kind(word: &str, known: &dyn Fn(&str) -> bool) -> bool {
-    let library = |part: &str| {
+/// A word is harmless if it consists only of plain letters, numbers, times, addresses and parts
+/// that the callback allows.
+pub(super) fn has_harmless_shape(word: &str, is_allowed: &dyn Fn(&str) -> bool) -> bool {
+    let is_library = |part: &str| {
         part.split_once(".so.")
-            .is_some_and(|(name, version)| is_letters(name) && is_number(version))
+            .is_some_and(|(name, version)| is_alphabetic_word(name) && is_numeric_token(version))
     };
-    let counted =
-        |part: &str| COUNTED.contains(&part.trim_end_matches(|c: char| c.is_ascii_digit()));
-    let usual = |part: &str| USUAL.contains(&part) || counted(part) || library(part);
-    let part = |part: &str| known(part) || is_letters(part) || is_number(part) || usual(part);
-    is_address(word) || word.split([':', '/', '=', '@', '+', '%', '~', '#', '&', '?']).all(part)
+    let is_numeric_id = |part: &str| {
+        NUMERIC_ID_PREFIXES.contains(&part.trim_end_matches(|c: char| c.is_ascii_digit()))
+    };
+    let is_well_known =
+        |part: &str| WELL_KNOWN_TERMS.contains(&part) || is_numeric_id(part) || is_library(part);
+    let part = |part: &str| {
+        is_allowed(part)
+            || is_alphabetic_word(part)
+            || is_numeric_token(part)
+            || is_well_known(part)
+    };
+    is_ip_or_socket_address(word)
+        || word.split([':', '/', '=', '@', '+', '%', '~', '#', '&', '?']).all(part)
 }
 
-fn is_letters(text: &str) -> bool {
+fn is_alphabetic_word(text: &str) -> bool {
     let pairs = text.as_bytes().windows(2);
     let changes = pairs.filter(|p| p[0].is_ascii_lowercase() && p[1].is_ascii_uppercase()).count();
-    changes < CHANGES && text.chars().all(|c| c.is_alphabetic() || "-_.".contains(c))
+    changes < CASE_CHANGE_LIMIT && text.chars().all(|c| c.is_alphabetic() || "-_.".contains(c))
 }
 
-/// 593ms, 1.2.3, 2026-12-24T07, 0x7f00, and the pairs of a hardware address.
-fn is_number(text: &str) -> bool {
+/// Accepts forms such as 593ms, 1.2.3, 2026-12-24T07, 0x7f00, and one octet of a MAC address.
+fn is_numeric_token(text: &str) -> bool {
     let hex = |text: &str| text.bytes().all(|b| b.is_ascii_hexdigit());
     let letters: String =
         text.chars().filter(|c| !c.is_ascii_digit() && !"-.+_".contains(*c)).collect();
     text.len() == 2 && hex(text)
         || text.len() <= 18 && text.strip_prefix("0x").is_some_and(hex)
-        || text.starts_with(|c: char| c.is_ascii_digit() || c == '-') && UNITS.contains(&&*letters)
+        || text.starts_with(|c: char| c.is_ascii_digit() || c == '-')
+            && NUMBER_SUFFIXES.contains(&&*letters)
 }

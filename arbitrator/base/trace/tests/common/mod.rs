@@ -1,29 +1,28 @@
-//! Runs a function of this test program again as a process of its own.
+//! Helpers that create recorders and re-run a test function as a child process.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use tierce_trace::{Recorder, RecorderOptions};
 
-const DIR: &str = "TIERCE_TEST_CHILD_DIR";
+const CHILD_DIR_ENV: &str = "TIERCE_TEST_CHILD_DIR";
 
-/// The command that runs test `name` of this program as a child working in `dir`.
-pub fn child(name: &str, dir: &Path) -> Command {
+pub fn child_test_command(test_name: &str, dir: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args(["--exact", name, "--nocapture", "--test-threads=1"])
-        .env(DIR, dir)
+        .args(["--exact", test_name, "--nocapture", "--test-threads=1"])
+        .env(CHILD_DIR_ENV, dir)
         .env_remove("TIERCE_LOG")
         .stdin(Stdio::null());
     command
 }
 
-/// In a child: the directory to work in. None in the test program itself.
+/// Returns `None` unless this process was started by `child_test_command`.
 pub fn child_dir() -> Option<PathBuf> {
-    std::env::var_os(DIR).map(PathBuf::from)
+    std::env::var_os(CHILD_DIR_ENV).map(PathBuf::from)
 }
 
-pub fn small(process: &str, dir: &Path) -> Recorder {
-    Recorder::create(RecorderOptions { bytes: 64 << 10, ..RecorderOptions::new(process, dir) })
+pub fn create_small_recorder(process: &str, dir: &Path) -> Recorder {
+    Recorder::create(RecorderOptions { ring_bytes: 64 << 10, ..RecorderOptions::new(process, dir) })
         .unwrap()
 }

@@ -4,50 +4,52 @@ pub(crate) mod link;
 
 use std::time::Duration;
 
-use link::{HERE, Link, ROUTER};
+use link::{ROUTER_IP, RouterLink, SITE_IP};
 use tierce_bfd::{BfdConfig, SessionHandle, State, Status};
 use tokio::time::timeout;
 
-/// Waits on a session's status.
-pub(crate) async fn until(session: &SessionHandle, wanted: impl Fn(&Status) -> bool) -> Status {
-    let mut status = session.status();
-    let found = timeout(Duration::from_secs(20), status.wait_for(|now| wanted(now))).await;
-    let Ok(found) = found else {
-        panic!("the session does not get there: {:?}", *session.status().borrow())
+pub(crate) async fn wait_for_status(
+    session: &SessionHandle,
+    predicate: impl Fn(&Status) -> bool,
+) -> Status {
+    let mut status = session.watch_status();
+    let result =
+        timeout(Duration::from_secs(20), status.wait_for(|current| predicate(current))).await;
+    let Ok(result) = result else {
+        panic!("timed out waiting for the session status: {:?}", *session.watch_status().borrow())
     };
-    found.unwrap().clone()
+    result.unwrap().clone()
 }
 
-pub(crate) async fn up(session: &SessionHandle) -> Status {
-    until(session, |status| status.state == State::Up).await
+pub(crate) async fn wait_until_up(session: &SessionHandle) -> Status {
+    wait_for_status(session, |status| status.state == State::Up).await
 }
 
-/// Our session with the router.
-pub(crate) fn config(interval: u64) -> BfdConfig {
-    let mut config = BfdConfig::new(ROUTER.parse().unwrap());
-    config.interval = Duration::from_millis(interval);
+pub(crate) fn session_config(interval_ms: u64) -> BfdConfig {
+    let mut config = BfdConfig::new(ROUTER_IP.parse().unwrap());
+    config.interval = Duration::from_millis(interval_ms);
     config
 }
 
-/// A router with one BFD neighbour, us, and how it shows the session.
-pub(crate) fn bird(interval: u64) -> (Link, &'static str) {
-    let mut link = Link::new();
-    link.bird(&format!(
-        "protocol bfd {{\n  interface \"eth0\" {{ min rx interval {interval} ms; \
-         min tx interval {interval} ms; multiplier 3; }};\n  \
-         neighbor {HERE} dev \"eth0\" local {ROUTER};\n}}\n"
+/// Also returns the birdc command that lists the BFD sessions.
+pub(crate) fn start_bird_peer(interval_ms: u64) -> (RouterLink, &'static str) {
+    let mut link = RouterLink::new();
+    link.start_bird(&format!(
+        "protocol bfd {{\n  interface \"eth0\" {{ min rx interval {interval_ms} ms; \
+         min tx interval {interval_ms} ms; multiplier 3; }};\n  \
+         neighbor {SITE_IP} dev \"eth0\" local {ROUTER_IP};\n}}\n"
     ));
     (link, "show bfd sessions")
 }
 
-/// The same with FRR.
-pub(crate) fn frr(interval: u64) -> (Link, &'static str) {
-    let mut link = Link::new();
+/// Also returns the vtysh command that lists the BFD sessions.
+pub(crate) fn start_frr_peer(interval_ms: u64) -> (RouterLink, &'static str) {
+    let mut link = RouterLink::new();
     let config = format!(
-        "bfd\n peer {HERE} local-address {ROUTER}\n  detect-multiplier 3\n  \
-         receive-interval {interval}\n  transmit-interval {interval}\n exit\n!\n"
+        "bfd\n peer {SITE_IP} local-address {ROUTER_IP}\n  detect-multiplier 3\n  \
+         receive-interval {interval_ms}\n  transmit-interval {interval_ms}\n exit\n!\n"
     );
-    let control = link.named("bfdd.sock");
-    link.frr("bfdd", &config, &["--bfdctl", &control]);
+    let control = link.path_arg("bfdd.sock");
+    link.start_frr_daemon("bfdd", &config, &["--bfdctl", &control]);
     (link, "show bfd peers")
 }

@@ -8,59 +8,62 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use nix::errno::Errno;
-use tierce_gate::nl::{ACK, CREATE, Family, REPLACE, REQUEST, Socket};
+use tierce_gate::netlink::{
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket,
+};
 
-const V4: u8 = nix::libc::AF_INET as u8;
-const V6: u8 = nix::libc::AF_INET6 as u8;
-const NEW_ROUTE: u16 = 24;
-const DELETE_ROUTE: u16 = 25;
-const BLACKHOLE: u8 = 6;
-/// Who made the route (`proto 133`): no routing daemon has this number, so each sees a stranger's.
-const MADE_BY_TIERCE: u8 = 133;
-const ANY_SCOPE: u8 = 255;
+const AF_INET: u8 = nix::libc::AF_INET as u8;
+const AF_INET6: u8 = nix::libc::AF_INET6 as u8;
+const RTM_NEWROUTE: u16 = 24;
+const RTM_DELROUTE: u16 = 25;
+const RTN_BLACKHOLE: u8 = 6;
+/// No routing daemon uses this protocol number, so all of them treat the route as foreign.
+const RTPROT_TIERCE: u8 = 133;
+const RT_SCOPE_NOWHERE: u8 = 255;
 
-const DESTINATION: u16 = 1;
-const METRICS: u16 = 8;
-const TABLE: u16 = 15;
-const WINDOW: u16 = 3;
+const RTA_DST: u16 = 1;
+const RTA_METRICS: u16 = 8;
+const RTA_TABLE: u16 = 15;
+const RTAX_WINDOW: u16 = 3;
 
 /// Adds the route, or changes its metric atomically.
-pub(super) fn put(table: u32, prefix: IpNet, metric: u32) -> Result<(), Errno> {
-    change(NEW_ROUTE, CREATE | REPLACE, table, prefix, Some(metric))
+pub(super) fn replace_route(table: u32, prefix: IpNet, metric: u32) -> Result<(), Errno> {
+    send_route_request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, table, prefix, Some(metric))
 }
 
-/// Removes the route. It is no error if the route does not exist.
-pub(super) fn take(table: u32, prefix: IpNet) -> Result<(), Errno> {
-    match change(DELETE_ROUTE, 0, table, prefix, None) {
-        // Nor is there a table before its first route.
+/// Succeeds if the route does not exist.
+pub(super) fn delete_route(table: u32, prefix: IpNet) -> Result<(), Errno> {
+    match send_route_request(RTM_DELROUTE, 0, table, prefix, None) {
+        // The table itself does not exist until its first route is added.
         Err(Errno::ESRCH | Errno::ENOENT) => Ok(()),
         result => result,
     }
 }
 
-/// One message, answered by the kernel within the call: nothing here waits.
-fn change(
-    kind: u16,
+/// Does not block: the kernel responds within the system call.
+fn send_route_request(
+    message_type: u16,
     flags: u16,
     table: u32,
     prefix: IpNet,
     metric: Option<u32>,
 ) -> Result<(), Errno> {
-    let mut socket = Socket::open(Family::Route)?;
+    let mut socket = NetlinkSocket::open(NetlinkFamily::Route)?;
     let seq = socket.next_seq();
     let (family, address) = match prefix.network() {
-        IpAddr::V4(address) => (V4, address.octets().to_vec()),
-        IpAddr::V6(address) => (V6, address.octets().to_vec()),
+        IpAddr::V4(address) => (AF_INET, address.octets().to_vec()),
+        IpAddr::V6(address) => (AF_INET6, address.octets().to_vec()),
     };
-    let scope = if metric.is_some() { 0 } else { ANY_SCOPE };
-    let head = [family, prefix.prefix_len(), 0, 0, 0, MADE_BY_TIERCE, scope, BLACKHOLE, 0, 0, 0, 0];
-    let out = &mut socket.out;
+    let scope = if metric.is_some() { 0 } else { RT_SCOPE_NOWHERE };
+    let header =
+        [family, prefix.prefix_len(), 0, 0, 0, RTPROT_TIERCE, scope, RTN_BLACKHOLE, 0, 0, 0, 0];
+    let out = &mut socket.requests;
     out.clear();
-    out.begin(kind, REQUEST | ACK | flags, seq, &head);
-    out.attr(DESTINATION, &address);
-    out.attr(TABLE, &table.to_ne_bytes());
+    out.start_message(message_type, NLM_F_REQUEST | NLM_F_ACK | flags, seq, &header);
+    out.put_attr(RTA_DST, &address);
+    out.put_attr(RTA_TABLE, &table.to_ne_bytes());
     if let Some(metric) = metric {
-        out.nest(METRICS, |out| out.attr(WINDOW, &metric.to_ne_bytes()));
+        out.put_nested(RTA_METRICS, |out| out.put_attr(RTAX_WINDOW, &metric.to_ne_bytes()));
     }
-    socket.transact(seq.wrapping_sub(1), seq, seq)
+    socket.send_and_await_acks(seq.wrapping_sub(1), seq, seq)
 }

@@ -6,7 +6,7 @@
 //! `configure soft`. But that reads the *whole* configuration in the middle of a switch-over.
 //! Somebody's unfinished edit would go live, or a typing error would keep the service from moving.
 //!
-//! With a kernel table, BIRD hears of a route at once, replaces it in place, and finds it again
+//! With a kernel table, BIRD learns a route at once, replaces it in place, and finds it again
 //! after a restart. This has two costs. The route outlives an agent that has died, which the gate
 //! and newer terms must cover anyway. And communities and next hops must be set in the filter.
 
@@ -16,58 +16,67 @@ pub mod reply;
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
-use crate::daemon::{Bird, Speaks};
+use crate::control_socket::{ControlSocket, Framing};
 use crate::error::RouterError;
-use crate::limits::{LEARN, LOOK, MAX_PEERS, OSPF_METRICS};
-use crate::link::{Link, Speech};
-use crate::route::{Assessment, Check, Peer, Proof, Route};
+use crate::limits::{LEARN_TIMEOUT, MAX_PEERS, OSPF_METRIC_RANGE, POLL_INTERVAL};
+use crate::route::{Assessment, Check, ExportReport, Peer, Route};
+use crate::settings::{BirdSettings, RoutingProtocol};
 use reply::{Protocol, Reply};
 
-pub(crate) const NAME: &str = "BIRD";
-static SPEECH: Speech = Speech { daemon: NAME, end: b'\n', whole: reply::whole };
+pub(crate) const DAEMON_NAME: &str = "BIRD";
+static FRAMING: Framing = Framing {
+    daemon_name: DAEMON_NAME,
+    command_terminator: b'\n',
+    is_response_complete: reply::is_complete,
+};
 
 /// Higher than BIRD's preference for static routes (200) and interface addresses (240). The
 /// ticket's route must win, or the filter would see another route without a term.
-const PREFERENCE: u16 = 1_000;
+const ROUTE_PREFERENCE: u16 = 1_000;
 
 #[derive(Debug)]
 pub(crate) struct Session {
-    link: Link,
-    settings: Bird,
+    socket: ControlSocket,
+    settings: BirdSettings,
 }
 
-/// Takes the route out of the kernel table, whether BIRD runs or not.
-pub(crate) fn forget(settings: &Bird, prefix: IpNet) -> Result<(), RouterError> {
-    kernel::take(settings.kernel_table, prefix).map_err(|why| refused(settings, prefix, why))
+/// Works even while BIRD is down.
+pub(crate) fn remove_kernel_route(
+    settings: &BirdSettings,
+    prefix: IpNet,
+) -> Result<(), RouterError> {
+    kernel::delete_route(settings.kernel_table, prefix)
+        .map_err(|errno| kernel_error(settings, prefix, errno))
 }
 
-fn refused(settings: &Bird, prefix: IpNet, why: nix::errno::Errno) -> RouterError {
-    let why = why.desc().to_owned();
-    RouterError::Kernel { prefix, table: settings.kernel_table, why }
+fn kernel_error(settings: &BirdSettings, prefix: IpNet, errno: nix::errno::Errno) -> RouterError {
+    RouterError::Kernel { prefix, table: settings.kernel_table, reason: errno.desc().to_owned() }
 }
 
-fn family(prefix: IpNet) -> &'static str {
+fn family_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
-/// BIRD's table for a family; the protocols on it are called after it.
-fn table(prefix: IpNet) -> &'static str {
+/// The kernel and pipe protocols in `required_config` derive their names from this one.
+fn table_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "tierce4" } else { "tierce6" }
 }
 
-pub(crate) fn needed_config(settings: &Bird, prefix: IpNet) -> String {
-    let (name, family, number) = (table(prefix), family(prefix), settings.kernel_table);
+pub(crate) fn required_config(settings: &BirdSettings, prefix: IpNet) -> String {
+    let (name, family, kernel_table) =
+        (table_name(prefix), family_name(prefix), settings.kernel_table);
     let master = family.replace("ipv", "master");
-    let (metric, kind) = match settings.speaks {
-        Speaks::Bgp => ("bgp_med", "bgp"),
-        Speaks::Ospf => ("ospf_metric2", "ospf"),
+    let (metric, kind) = match settings.protocol {
+        RoutingProtocol::Bgp => ("bgp_med", "bgp"),
+        RoutingProtocol::Ospf => ("ospf_metric2", "ospf"),
     };
     format!(
         "{family} table {name};\n\
          protocol kernel {name}_kernel {{\n  \
-           kernel table {number};\n  learn;\n  scan time 10;\n  \
+           kernel table {kernel_table};\n  learn;\n  scan time 10;\n  \
            {family} {{\n    table {name};\n    \
-             import filter {{ preference = {PREFERENCE}; accept; }};\n    export none;\n  }};\n}}\n\
+             import filter {{ preference = {ROUTE_PREFERENCE}; accept; }};\n    export none;\n  \
+             }};\n}}\n\
          protocol pipe {name}_pipe {{\n  \
            table {name};\n  peer table {master};\n  import none;\n  export all;\n}}\n\
          # First in the export filter of each protocol {kind} towards a neighbour \
@@ -80,22 +89,25 @@ pub(crate) fn needed_config(settings: &Bird, prefix: IpNet) -> String {
 }
 
 impl Session {
-    pub(crate) async fn open(settings: Bird, until: Instant) -> Result<Self, RouterError> {
-        let mut link = Link::open(&SPEECH, &settings.socket, until).await?;
-        link.greeting(until).await?;
-        let mut session = Self { link, settings };
-        // From here on BIRD itself holds us to looking.
-        session.show("restrict", until).await?;
+    pub(crate) async fn open(
+        settings: BirdSettings,
+        deadline: Instant,
+    ) -> Result<Self, RouterError> {
+        let mut socket = ControlSocket::connect(&FRAMING, &settings.socket, deadline).await?;
+        socket.read_greeting(deadline).await?;
+        let mut session = Self { socket, settings };
+        // Restricted mode makes BIRD reject every later command that is not read-only.
+        session.query("restrict", deadline).await?;
         Ok(session)
     }
 
-    /// Asks, and takes "there is none" for an answer.
-    async fn show(&mut self, command: &str, until: Instant) -> Result<Reply, RouterError> {
-        let reply = Reply::read(&self.link.ask(command, until).await?);
-        match reply.refusal() {
-            Some(said) if !reply.is_nothing() => {
-                let (command, said) = (command.to_owned(), said.to_owned());
-                Err(RouterError::Refused { daemon: NAME, command, said })
+    /// A "not found" reply counts as success. Other error replies become `RouterError::Refused`.
+    async fn query(&mut self, command: &str, deadline: Instant) -> Result<Reply, RouterError> {
+        let reply = Reply::parse(&self.socket.run_command(command, deadline).await?);
+        match reply.error_message() {
+            Some(message) if !reply.is_not_found() => {
+                let (command, message) = (command.to_owned(), message.to_owned());
+                Err(RouterError::Refused { daemon: DAEMON_NAME, command, message })
             }
             _ => Ok(reply),
         }
@@ -104,78 +116,89 @@ impl Session {
     pub(crate) async fn announce(
         &mut self,
         route: &Route,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
-        self.can_carry(route)?;
-        let (prefix, number) = (route.prefix, self.settings.kernel_table);
-        kernel::put(number, prefix, route.metric)
-            .map_err(|why| refused(&self.settings, prefix, why))?;
-        let learnt = self.learnt(route, until).await;
-        if let Err(RouterError::Missing { .. }) = learnt {
-            // Nobody would look after it there.
-            forget(&self.settings, prefix)?;
+        self.ensure_supported(route)?;
+        let (prefix, kernel_table) = (route.prefix, self.settings.kernel_table);
+        kernel::replace_route(kernel_table, prefix, route.metric)
+            .map_err(|errno| kernel_error(&self.settings, prefix, errno))?;
+        let result = self.wait_until_learnt(route, deadline).await;
+        if let Err(RouterError::MissingConfig { .. }) = result {
+            // BIRD does not watch the table, so the route would be orphaned there.
+            remove_kernel_route(&self.settings, prefix)?;
         }
-        learnt
+        result
     }
 
-    fn can_carry(&self, route: &Route) -> Result<(), RouterError> {
-        let cannot =
-            |what: String, next| Err(RouterError::Unsupported { daemon: NAME, what, next });
+    fn ensure_supported(&self, route: &Route) -> Result<(), RouterError> {
+        let unsupported = |feature: String, remedy| {
+            Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature, remedy })
+        };
         if !route.communities.is_empty() {
-            return cannot("communities".to_owned(), "add them in the export filter");
+            return unsupported("communities".to_owned(), "add them in the export filter");
         }
         if route.next_hop.is_some() {
-            return cannot("a next hop".to_owned(), "set `next hop address` on the channel");
+            return unsupported("a next hop".to_owned(), "set `next hop address` on the channel");
         }
-        match self.settings.speaks {
-            Speaks::Ospf if !OSPF_METRICS.contains(&route.metric) => {
-                cannot(format!("metric {}", route.metric), "OSPF takes 1 to 16777214")
-            }
-            // The kernel reads it as "no window".
-            Speaks::Bgp if route.metric == 0 => {
-                cannot("metric 0".to_owned(), "configure a higher base of the metric")
+        match self.settings.protocol {
+            RoutingProtocol::Ospf if !OSPF_METRIC_RANGE.contains(&route.metric) => unsupported(
+                format!("metric {}", route.metric),
+                "OSPF metrics range from 1 to 16777214",
+            ),
+            // The kernel treats a window of 0 as unset.
+            RoutingProtocol::Bgp if route.metric == 0 => {
+                unsupported("metric 0".to_owned(), "configure a higher base of the metric")
             }
             _ => Ok(()),
         }
     }
 
-    /// Waits until BIRD has learnt the route; the kernel has told it already.
-    async fn learnt(&mut self, route: &Route, until: Instant) -> Result<(), RouterError> {
-        let table = table(route.prefix);
-        let missing = |what: String| RouterError::Missing { daemon: NAME, what };
-        let give_up = until.min(Instant::now() + LEARN);
-        let look = format!("show route {} table {table} all", route.prefix);
+    /// The route must already be in the kernel table. Gives up after `LEARN_TIMEOUT`.
+    async fn wait_until_learnt(
+        &mut self,
+        route: &Route,
+        deadline: Instant,
+    ) -> Result<(), RouterError> {
+        let table = table_name(route.prefix);
+        let missing = |message: String| RouterError::MissingConfig {
+            daemon: DAEMON_NAME,
+            requirement: message,
+        };
+        let learn_deadline = deadline.min(Instant::now() + LEARN_TIMEOUT);
+        let command = format!("show route {} table {table} all", route.prefix);
         loop {
-            match self.show(&look, until).await {
-                Ok(reply) if reply.attribute("Kernel.window") == Some(route.metric) => {
+            match self.query(&command, deadline).await {
+                Ok(reply) if reply.numeric_attribute("Kernel.window") == Some(route.metric) => {
                     return Ok(());
                 }
-                Ok(_) if Instant::now() >= give_up => {
-                    let number = self.settings.kernel_table;
-                    let what = format!("a protocol that learns kernel table {number} into {table}");
-                    return Err(missing(what));
+                Ok(_) if Instant::now() >= learn_deadline => {
+                    let kernel_table = self.settings.kernel_table;
+                    let message =
+                        format!("a protocol that learns kernel table {kernel_table} into {table}");
+                    return Err(missing(message));
                 }
-                Ok(_) => sleep(LOOK).await,
+                Ok(_) => sleep(POLL_INTERVAL).await,
                 Err(RouterError::Refused { .. }) => return Err(missing(format!("table {table}"))),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The kernel's route is gone already ([`forget`]); this waits until BIRD has seen it.
+    /// Only waits until BIRD has dropped the route. The caller must call `remove_kernel_route`
+    /// first.
     pub(crate) async fn withdraw(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
-        let look = format!("show route {prefix} table {}", table(prefix));
+        let command = format!("show route {prefix} table {}", table_name(prefix));
         loop {
-            match self.show(&look, until).await {
-                Ok(reply) if reply.is_nothing() => return Ok(()),
-                Ok(_) if Instant::now() >= until => {
-                    return Err(RouterError::NoAnswer { daemon: NAME, command: look });
+            match self.query(&command, deadline).await {
+                Ok(reply) if reply.is_not_found() => return Ok(()),
+                Ok(_) if Instant::now() >= deadline => {
+                    return Err(RouterError::ResponseTimeout { daemon: DAEMON_NAME, command });
                 }
-                Ok(_) => sleep(LOOK).await,
+                Ok(_) => sleep(POLL_INTERVAL).await,
                 // Without the table nothing was ever announced.
                 Err(RouterError::Refused { .. }) => return Ok(()),
                 Err(error) => return Err(error),
@@ -183,101 +206,115 @@ impl Session {
         }
     }
 
-    /// The protocols towards neighbours that speak the prefix's family, as the settings name them.
-    fn outward(&self, mut all: Vec<Protocol>, prefix: IpNet) -> Vec<Protocol> {
-        let kind = match self.settings.speaks {
-            Speaks::Bgp => "BGP",
-            Speaks::Ospf => "OSPF",
+    /// Keeps the protocols of the configured kind and names that have a channel for the prefix's
+    /// address family.
+    fn select_export_protocols(
+        &self,
+        mut protocols: Vec<Protocol>,
+        prefix: IpNet,
+    ) -> Vec<Protocol> {
+        let kind = match self.settings.protocol {
+            RoutingProtocol::Bgp => "BGP",
+            RoutingProtocol::Ospf => "OSPF",
         };
-        let names = &self.settings.protocols;
-        all.retain(|protocol| {
+        let names = &self.settings.protocol_names;
+        protocols.retain(|protocol| {
             let named = names.is_empty() || names.contains(&protocol.name);
-            named && protocol.kind == kind && protocol.channel(family(prefix)).is_some()
+            named && protocol.kind == kind && protocol.channel_lines(family_name(prefix)).is_some()
         });
-        all.truncate(MAX_PEERS);
-        all
+        protocols.truncate(MAX_PEERS);
+        protocols
     }
 
-    pub(crate) async fn proof(
+    pub(crate) async fn query_exports(
         &mut self,
         prefix: IpNet,
-        until: Instant,
-    ) -> Result<Proof, RouterError> {
-        let all = self.show("show protocols all", until).await?.protocols();
-        let mut proof = Proof::default();
-        for protocol in self.outward(all, prefix) {
-            match self.settings.speaks {
-                Speaks::Bgp => proof.peers.push(self.bgp_peer(&protocol, prefix, until).await?),
-                Speaks::Ospf => {
-                    proof.peers.extend(self.ospf_peers(&protocol, prefix, until).await?);
+        deadline: Instant,
+    ) -> Result<ExportReport, RouterError> {
+        let protocols = self.query("show protocols all", deadline).await?.protocols();
+        let mut report = ExportReport::default();
+        for protocol in self.select_export_protocols(protocols, prefix) {
+            match self.settings.protocol {
+                RoutingProtocol::Bgp => {
+                    report.peers.push(self.query_bgp_peer(&protocol, prefix, deadline).await?);
+                }
+                RoutingProtocol::Ospf => {
+                    report.peers.extend(self.query_ospf_peers(&protocol, prefix, deadline).await?);
                 }
             }
         }
-        Ok(proof)
+        Ok(report)
     }
 
-    async fn bgp_peer(
+    async fn query_bgp_peer(
         &mut self,
         protocol: &Protocol,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Peer, RouterError> {
         let name = &protocol.name;
-        let mut peer = Peer { name: name.clone(), up: protocol.is_established(), metric: None };
-        if peer.up {
-            // First the routes that were exported, then their attributes after the filter.
-            let out = self.show(&format!("show route {prefix} exported {name}"), until).await?;
-            if !out.is_nothing() {
-                let look = format!("show route {prefix} export {name} all");
-                peer.metric = self.show(&look, until).await?.attribute("BGP.med");
+        let mut peer =
+            Peer { name: name.clone(), is_up: protocol.is_established(), advertised_metric: None };
+        if peer.is_up {
+            // `exported` lists the routes that were really sent; `export` shows their attributes
+            // after the filter.
+            let exported =
+                self.query(&format!("show route {prefix} exported {name}"), deadline).await?;
+            if !exported.is_not_found() {
+                let command = format!("show route {prefix} export {name} all");
+                peer.advertised_metric =
+                    self.query(&command, deadline).await?.numeric_attribute("BGP.med");
             }
         }
         Ok(peer)
     }
 
-    async fn ospf_peers(
+    async fn query_ospf_peers(
         &mut self,
         protocol: &Protocol,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Peer>, RouterError> {
         let name = &protocol.name;
-        let neighbours = self.show(&format!("show ospf neighbors {name}"), until).await?;
-        let status = self.show("show status", until).await?;
-        let id = status.lines.iter().find_map(|(_, line)| line.strip_prefix("Router ID is "));
-        let state = self.show(&format!("show ospf state all {name}"), until).await?;
-        let metric = state.external(id.unwrap_or_default().trim(), &prefix.to_string());
-        let peer = |(name, up)| Peer { name, up, metric: metric.filter(|_| up) };
-        Ok(neighbours.neighbours().into_iter().take(MAX_PEERS).map(peer).collect())
+        let neighbours = self.query(&format!("show ospf neighbors {name}"), deadline).await?;
+        let status = self.query("show status", deadline).await?;
+        let id = status.lines.iter().find_map(|line| line.text.strip_prefix("Router ID is "));
+        let state = self.query(&format!("show ospf state all {name}"), deadline).await?;
+        let metric = state.external_metric(id.unwrap_or_default().trim(), &prefix.to_string());
+        let peer = |(name, up)| Peer { name, is_up: up, advertised_metric: metric.filter(|_| up) };
+        Ok(neighbours.ospf_neighbours().into_iter().take(MAX_PEERS).map(peer).collect())
     }
 
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        let status = self.show("show status", until).await?;
-        let all = self.show("show protocols all", until).await?.protocols();
-        let proof = self.proof(prefix, until).await?;
-        let look = format!("show route {prefix} table {}", table(prefix));
-        let learnt = self.show(&look, until).await.is_ok_and(|reply| !reply.is_nothing());
-        let mut findings = vec![version(&status), configuration(&all, prefix)];
-        findings.extend(leaks(&all, prefix));
-        findings.extend(Assessment::of_peers(&proof));
-        for protocol in self.outward(all, prefix) {
-            // OSPF's neighbours all hear the same.
-            let its = |peer: &&Peer| peer.name == protocol.name || protocol.kind == "OSPF";
-            let mut peers = proof.peers.iter().filter(its);
-            let held = learnt && peers.any(|peer| peer.up && peer.metric.is_none());
-            findings.push(graceful_restart(&protocol));
-            findings.push(policy(&protocol, prefix, held));
+        let status = self.query("show status", deadline).await?;
+        let protocols = self.query("show protocols all", deadline).await?.protocols();
+        let report = self.query_exports(prefix, deadline).await?;
+        let command = format!("show route {prefix} table {}", table_name(prefix));
+        let is_learnt =
+            self.query(&command, deadline).await.is_ok_and(|reply| !reply.is_not_found());
+        let mut findings = vec![assess_version(&status), assess_configuration(&protocols, prefix)];
+        findings.extend(assess_kernel_leaks(&protocols, prefix));
+        findings.extend(Assessment::for_peers(&report));
+        for protocol in self.select_export_protocols(protocols, prefix) {
+            // OSPF floods the same LSA to all neighbours.
+            let belongs_to_protocol =
+                |peer: &&Peer| peer.name == protocol.name || protocol.kind == "OSPF";
+            let mut peers = report.peers.iter().filter(belongs_to_protocol);
+            let is_withheld =
+                is_learnt && peers.any(|peer| peer.is_up && peer.advertised_metric.is_none());
+            findings.push(assess_graceful_restart(&protocol));
+            findings.push(assess_export_policy(&protocol, prefix, is_withheld));
         }
         Ok(findings)
     }
 }
 
-fn version(status: &Reply) -> Assessment {
-    let line = status.lines.first().map(|(_, line)| line.trim()).unwrap_or_default();
+fn assess_version(status: &Reply) -> Assessment {
+    let line = status.lines.first().map(|line| line.text.trim()).unwrap_or_default();
     match line.strip_prefix("BIRD ") {
         Some(version) if version.starts_with("2.") => Assessment::good(Check::Version, line),
         _ => Assessment::weak(
@@ -288,12 +325,16 @@ fn version(status: &Reply) -> Assessment {
     }
 }
 
-fn configuration(all: &[Protocol], prefix: IpNet) -> Assessment {
-    let table = table(prefix);
+fn assess_configuration(protocols: &[Protocol], prefix: IpNet) -> Assessment {
+    let table = table_name(prefix);
     for name in [format!("{table}_kernel"), format!("{table}_pipe")] {
-        if !all.iter().any(|protocol| protocol.name == name && protocol.up) {
-            let what = format!("protocol {name} is not there or not up");
-            return Assessment::bad(Check::Configuration, what, "add the lines of needed_config");
+        if !protocols.iter().any(|protocol| protocol.name == name && protocol.is_up) {
+            let message = format!("protocol {name} is missing or down");
+            return Assessment::bad(
+                Check::Configuration,
+                message,
+                "add the required lines (see docs/switchover.md)",
+            );
         }
     }
     Assessment::good(Check::Configuration, format!("routes are learnt into {table}"))
@@ -301,58 +342,65 @@ fn configuration(all: &[Protocol], prefix: IpNet) -> Assessment {
 
 /// Finds other protocols that export everything to the kernel. They would write the ticket's
 /// blackhole route into the forwarding table, and leave it there after the service has moved.
-fn leaks(all: &[Protocol], prefix: IpNet) -> Option<Assessment> {
-    let ours = format!("{}_kernel", table(prefix));
-    let writes_all = |p: &&Protocol| p.output_filter(family(prefix)) == Some("ACCEPT");
-    let leak = all.iter().filter(|p| p.kind == "Kernel" && p.name != ours).find(writes_all)?;
-    let what = format!("protocol {} writes the ticket's route into the kernel as well", leak.name);
-    let next = format!("let its export filter begin with: if proto = \"{ours}\" then reject;");
-    Some(Assessment::weak(Check::Configuration, what, next))
+fn assess_kernel_leaks(protocols: &[Protocol], prefix: IpNet) -> Option<Assessment> {
+    let tierce_protocol = format!("{}_kernel", table_name(prefix));
+    let exports_all = |p: &&Protocol| p.output_filter(family_name(prefix)) == Some("ACCEPT");
+    let leak = protocols
+        .iter()
+        .filter(|p| p.kind == "Kernel" && p.name != tierce_protocol)
+        .find(exports_all)?;
+    let message =
+        format!("protocol {} writes the ticket's route into the kernel as well", leak.name);
+    let remedy =
+        format!("start its export filter with: if proto = \"{tierce_protocol}\" then reject;");
+    Some(Assessment::weak(Check::Configuration, message, remedy))
 }
 
-fn graceful_restart(protocol: &Protocol) -> Assessment {
+fn assess_graceful_restart(protocol: &Protocol) -> Assessment {
     let name = &protocol.name;
-    match protocol.restartable() {
+    match protocol.graceful_restart_families() {
         _ if protocol.kind == "OSPF" => Assessment::weak(
             Check::GracefulRestart,
             format!("BIRD does not show whether {name} asks for a graceful restart"),
-            "see that its configuration has no `graceful restart on`",
+            "check that its configuration has no `graceful restart on`",
         ),
         None => {
-            let what = format!("{name} asks for no graceful restart");
-            Assessment::good(Check::GracefulRestart, what)
+            let message = format!("{name} does not request graceful restart");
+            Assessment::good(Check::GracefulRestart, message)
         }
         Some(families) => Assessment::bad(
             Check::GracefulRestart,
-            format!("{name} asks its neighbour to keep {families} routes after a death"),
+            format!("{name} asks its neighbour to keep {families} routes after this router fails"),
             "set `graceful restart off` and `long lived graceful restart off` there",
         ),
     }
 }
 
-/// `held`: the route exists, but some neighbour that is up has not been sent it.
-fn policy(protocol: &Protocol, prefix: IpNet, held: bool) -> Assessment {
+/// `is_withheld` means that BIRD has the route, but an established neighbour has not been sent its
+/// metric.
+fn assess_export_policy(protocol: &Protocol, prefix: IpNet, is_withheld: bool) -> Assessment {
     let name = &protocol.name;
-    match protocol.output_filter(family(prefix)) {
-        _ if held => Assessment::bad(
-            Check::Policy,
-            format!("the filter of {name} holds the route back, or strips its metric"),
-            "give it the export filter of needed_config",
+    match protocol.output_filter(family_name(prefix)) {
+        _ if is_withheld => Assessment::bad(
+            Check::ExportPolicy,
+            format!("the filter of {name} rejects the route or strips its metric"),
+            "add the required export filter (see docs/switchover.md)",
         ),
         Some("REJECT") => Assessment::bad(
-            Check::Policy,
-            format!("{name} lets nothing out"),
-            "give it the export filter of needed_config",
+            Check::ExportPolicy,
+            format!("{name} exports no routes"),
+            "add the required export filter (see docs/switchover.md)",
         ),
         Some("ACCEPT") => Assessment::bad(
-            Check::Policy,
-            format!("{name} lets everything out as it is, without the term as its metric"),
-            "give it the export filter of needed_config",
+            Check::ExportPolicy,
+            format!("{name} exports all routes unchanged, without the term as their metric"),
+            "add the required export filter (see docs/switchover.md)",
         ),
         _ => {
-            let what =
-                format!("{name} has a filter; what it lets out is seen once it is announced");
-            Assessment::good(Check::Policy, what)
+            let message = format!(
+                "{name} has a filter; its effect can only be checked once the route is announced"
+            );
+            Assessment::good(Check::ExportPolicy, message)
         }
     }
 }

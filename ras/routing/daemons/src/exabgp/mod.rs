@@ -1,31 +1,33 @@
 //! ExaBGP 4.2: routes announced over its named pipes.
 //!
 //! Announcing a prefix again replaces it in place. ExaBGP forgets its routes when it restarts,
-//! keeps them when the agent dies, and says why it refuses something in its log only.
+//! keeps them when the agent dies, and reports the reason for an error only in its log.
 
 mod pipes;
-pub mod text;
+pub mod response;
 
 use ipnet::IpNet;
 use tokio::time::Instant;
 
-use crate::daemon::ExaBgp;
 use crate::error::RouterError;
 use crate::limits::MAX_PEERS;
-use crate::route::{Assessment, Check, Proof, Route, communities, needs_next_hop};
+use crate::route::{
+    Assessment, Check, ExportReport, Route, ensure_implicit_next_hop_works, format_communities,
+};
+use crate::settings::ExaBgpSettings;
 use pipes::Pipes;
-use text::{End, Neighbour};
+use response::{Neighbour, Terminator};
 
-pub(crate) const NAME: &str = "ExaBGP";
+pub(crate) const DAEMON_NAME: &str = "ExaBGP";
 
 #[derive(Debug)]
 pub(crate) struct Session {
     pipes: Pipes,
 }
 
-pub(crate) fn needed_config(settings: &ExaBgp, prefix: IpNet) -> String {
+pub(crate) fn required_config(settings: &ExaBgpSettings, prefix: IpNet) -> String {
     let family = if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" };
-    let pipes = settings.pipes.display();
+    let pipes = settings.pipe_path_prefix.display();
     format!(
         "# Once, as root: mkfifo -m 600 {pipes}.in {pipes}.out && chown exabgp: {pipes}.in \
          {pipes}.out\n\
@@ -37,21 +39,30 @@ pub(crate) fn needed_config(settings: &ExaBgp, prefix: IpNet) -> String {
 }
 
 impl Session {
-    pub(crate) async fn open(settings: &ExaBgp, until: Instant) -> Result<Self, RouterError> {
-        let mut session = Self { pipes: Pipes::open(&settings.pipes)? };
-        session.ask("version", until).await?;
+    pub(crate) async fn open(
+        settings: &ExaBgpSettings,
+        deadline: Instant,
+    ) -> Result<Self, RouterError> {
+        let mut session = Self { pipes: Pipes::open(&settings.pipe_path_prefix)? };
+        session.run_command("version", deadline).await?;
         Ok(session)
     }
 
-    async fn ask(&mut self, command: &str, until: Instant) -> Result<String, RouterError> {
-        let (end, text) = self.pipes.ask(command, until).await?;
+    async fn run_command(
+        &mut self,
+        command: &str,
+        deadline: Instant,
+    ) -> Result<String, RouterError> {
+        let (terminator, text) = self.pipes.run_command(command, deadline).await?;
         let command = command.to_owned();
-        match end {
-            End::Done => Ok(text),
-            End::Shutdown => Err(RouterError::Closed { daemon: NAME, command }),
-            End::Error => {
-                let said = "its log says why (no neighbour of that family?)".to_owned();
-                Err(RouterError::Refused { daemon: NAME, command, said })
+        match terminator {
+            Terminator::Done => Ok(text),
+            Terminator::Shutdown => {
+                Err(RouterError::ConnectionClosed { daemon: DAEMON_NAME, command })
+            }
+            Terminator::Error => {
+                let message = "see its log (no neighbour of that family?)".to_owned();
+                Err(RouterError::Refused { daemon: DAEMON_NAME, command, message })
             }
         }
     }
@@ -59,93 +70,112 @@ impl Session {
     pub(crate) async fn announce(
         &mut self,
         route: &Route,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
         let Route { prefix, metric, .. } = route;
         let hop = if let Some(hop) = route.next_hop {
             hop.to_string()
         } else {
-            self.can_be_next_hop(*prefix, until).await?;
+            self.ensure_self_is_valid_next_hop(*prefix, deadline).await?;
             "self".to_owned()
         };
         let communities = match route.communities.as_slice() {
             [] => String::new(),
-            _ => format!(" community [{}]", communities(route)),
+            _ => format!(" community [{}]", format_communities(route)),
         };
         let command = format!("announce route {prefix} next-hop {hop} med {metric}{communities}");
-        self.ask(&command, until).await.map(drop)
+        self.run_command(&command, deadline).await.map(drop)
     }
 
     /// ExaBGP uses its own end of the session as the next hop. If that is of the other address
     /// family, it says "done" and lists the route as announced, but sends nothing.
-    async fn can_be_next_hop(&mut self, prefix: IpNet, until: Instant) -> Result<(), RouterError> {
+    async fn ensure_self_is_valid_next_hop(
+        &mut self,
+        prefix: IpNet,
+        deadline: Instant,
+    ) -> Result<(), RouterError> {
         if prefix.addr().is_ipv4() {
             return Ok(());
         }
-        let neighbours = self.neighbours(prefix, until).await?;
-        needs_next_hop(NAME, prefix, neighbours.iter().map(|neighbour| neighbour.name.as_str()))
+        let neighbours = self.query_neighbours(prefix, deadline).await?;
+        ensure_implicit_next_hop_works(
+            DAEMON_NAME,
+            prefix,
+            neighbours.iter().map(|neighbour| neighbour.address.as_str()),
+        )
     }
 
     pub(crate) async fn withdraw(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
-        self.ask(&format!("withdraw route {prefix} next-hop self"), until).await.map(drop)
+        self.run_command(&format!("withdraw route {prefix} next-hop self"), deadline)
+            .await
+            .map(drop)
     }
 
-    /// Neighbours with whom the prefix's family is spoken.
-    async fn neighbours(
+    /// Omits neighbours for which the prefix's address family is not enabled.
+    async fn query_neighbours(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Neighbour>, RouterError> {
         let family = if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" };
-        let mut all = text::neighbours(&self.ask("show neighbor extensive", until).await?);
-        all.retain(|neighbour| neighbour.families.iter().any(|spoken| spoken == family));
-        all.truncate(MAX_PEERS);
-        Ok(all)
+        let mut neighbours = response::parse_neighbours(
+            &self.run_command("show neighbor extensive", deadline).await?,
+        );
+        neighbours.retain(|neighbour| neighbour.families.iter().any(|enabled| enabled == family));
+        neighbours.truncate(MAX_PEERS);
+        Ok(neighbours)
     }
 
-    pub(crate) async fn proof(
+    pub(crate) async fn query_exports(
         &mut self,
         prefix: IpNet,
-        until: Instant,
-    ) -> Result<Proof, RouterError> {
-        let neighbours = self.neighbours(prefix, until).await?;
-        let routes = self.ask("show adj-rib out extensive", until).await?;
-        Ok(Proof { peers: text::peers(&neighbours, &routes, &prefix.to_string()) })
+        deadline: Instant,
+    ) -> Result<ExportReport, RouterError> {
+        let neighbours = self.query_neighbours(prefix, deadline).await?;
+        let routes = self.run_command("show adj-rib out extensive", deadline).await?;
+        Ok(ExportReport {
+            peers: response::peers_with_metrics(&neighbours, &routes, &prefix.to_string()),
+        })
     }
 
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        let mut findings = vec![version(&self.ask("version", until).await?)];
-        let proof = self.proof(prefix, until).await?;
-        findings.extend(Assessment::of_peers(&proof));
-        findings.extend(self.neighbours(prefix, until).await?.iter().map(graceful_restart));
+        let mut findings = vec![assess_version(&self.run_command("version", deadline).await?)];
+        let report = self.query_exports(prefix, deadline).await?;
+        findings.extend(Assessment::for_peers(&report));
+        findings.extend(
+            self.query_neighbours(prefix, deadline).await?.iter().map(assess_graceful_restart),
+        );
         Ok(findings)
     }
 }
 
-fn version(said: &str) -> Assessment {
-    let line = said.lines().next().unwrap_or_default();
+fn assess_version(output: &str) -> Assessment {
+    let line = output.lines().next().unwrap_or_default();
     if line.starts_with("exabgp 4.") {
         return Assessment::good(Check::Version, line);
     }
     Assessment::weak(Check::Version, format!("{line:?} is not ExaBGP 4"), "try it in a lab first")
 }
 
-fn graceful_restart(neighbour: &Neighbour) -> Assessment {
-    let name = &neighbour.name;
-    if neighbour.restarts {
+fn assess_graceful_restart(neighbour: &Neighbour) -> Assessment {
+    let name = &neighbour.address;
+    if neighbour.requests_graceful_restart {
         return Assessment::bad(
             Check::GracefulRestart,
-            format!("{name} is asked to keep our routes after a death"),
-            "take graceful-restart out of the neighbour's capabilities",
+            format!("{name} is asked to keep our routes after this router fails"),
+            "remove graceful-restart from the neighbour's capabilities",
         );
     }
-    Assessment::good(Check::GracefulRestart, format!("{name} is asked for no graceful restart"))
+    Assessment::good(
+        Check::GracefulRestart,
+        format!("graceful restart is not requested from {name}"),
+    )
 }

@@ -1,9 +1,9 @@
-//! ExaBGP's two named pipes: commands go into one, and answers come out of the other.
+//! Client for ExaBGP's two named pipes, one for commands and one for responses.
 //!
-//! Pipes have no connections. Answers that an earlier client did not read come out first, and two
-//! clients would read each other's answers. So a client holds a lock on the pipe. That keeps
-//! Tierce's own processes apart, but `exabgpcli` ignores it. After anything unexpected, the next
-//! conversation starts with *marks*: a random sequence of commands whose answers we can recognize.
+//! Pipes have no connections. Responses that an earlier client did not read come out first, and two
+//! clients would read each other's responses. So a client holds a lock on the pipe. The lock keeps
+//! Tierce's own processes apart, but `exabgpcli` ignores it. After anything unexpected, the client
+//! resynchronizes with *markers*: a random sequence of commands with recognizable responses.
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -14,169 +14,194 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::pipe::{OpenOptions, Receiver, Sender};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::NAME;
-use super::text::{End, end};
+use super::DAEMON_NAME;
+use super::response::{Terminator, parse_terminator};
+use crate::control_socket::map_open_error;
 use crate::error::RouterError;
-use crate::limits::{LOOK, MARKS, MAX_ANSWER, READ_CHUNK};
-use crate::link::not_open;
+use crate::limits::{MAX_RESPONSE_BYTES, POLL_INTERVAL, READ_CHUNK_BYTES, SYNC_MARKER_COUNT};
 
-/// A command whose answer is one line, `done`.
-const SHORT: &str = "# tierce";
-/// A command whose answer is a line before that one.
-const LONG: &str = "version";
+/// ExaBGP responds with `done` alone.
+const SHORT_MARKER_COMMAND: &str = "# tierce";
+/// ExaBGP responds with one line of text before `done`.
+const LONG_MARKER_COMMAND: &str = "version";
 
 #[derive(Debug)]
 pub(super) struct Pipes {
-    commands: Sender,
-    answers: Receiver,
-    /// The same open pipe as `answers`.
+    command_pipe: Sender,
+    response_pipe: Receiver,
+    /// A duplicate of the descriptor of `response_pipe`.
     lock: File,
-    /// Octets read that no line has ended yet.
-    rest: Vec<u8>,
-    /// All answers so far were ours.
-    settled: bool,
+    read_buffer: Vec<u8>,
+    /// False if the pipe may hold responses to earlier commands.
+    is_synchronized: bool,
 }
 
 impl Pipes {
     pub(super) fn open(path: &Path) -> Result<Self, RouterError> {
-        let [input, output] = ["in", "out"].map(|end| ending(path, end));
-        // Fails when nobody reads: ExaBGP is not there.
-        let commands =
-            OpenOptions::new().open_sender(&input).map_err(|why| not_open(NAME, &input, &why))?;
+        let [input, output] = ["in", "out"].map(|extension| append_extension(path, extension));
+        // Fails if the pipe has no reader, that is, if ExaBGP is not running.
+        let commands = OpenOptions::new()
+            .open_sender(&input)
+            .map_err(|error| map_open_error(DAEMON_NAME, &input, &error))?;
         // ExaBGP reopens this pipe for each line. We also open it for writing, so that we do not
         // see end-of-file in between.
-        let answers = OpenOptions::new()
+        let responses = OpenOptions::new()
             .read_write(true)
             .open_receiver(&output)
-            .map_err(|why| not_open(NAME, &output, &why))?;
-        let lock = answers.as_fd().try_clone_to_owned();
-        let lock = File::from(lock.map_err(|why| not_open(NAME, &output, &why))?);
-        Ok(Self { commands, answers, lock, rest: Vec::new(), settled: false })
+            .map_err(|error| map_open_error(DAEMON_NAME, &output, &error))?;
+        let lock = responses.as_fd().try_clone_to_owned();
+        let lock = File::from(lock.map_err(|error| map_open_error(DAEMON_NAME, &output, &error))?);
+        Ok(Self {
+            command_pipe: commands,
+            response_pipe: responses,
+            lock,
+            read_buffer: Vec::new(),
+            is_synchronized: false,
+        })
     }
 
-    /// Sends a command and waits for its answer.
-    pub(super) async fn ask(
+    /// Holds the pipe's lock until the response has arrived.
+    pub(super) async fn run_command(
         &mut self,
         command: &str,
-        until: Instant,
-    ) -> Result<(End, String), RouterError> {
+        deadline: Instant,
+    ) -> Result<(Terminator, String), RouterError> {
         while self.lock.try_lock().is_err() {
-            if Instant::now() >= until {
-                return Err(RouterError::Busy { daemon: NAME });
+            if Instant::now() >= deadline {
+                return Err(RouterError::PipesLocked { daemon: DAEMON_NAME });
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        let result = self.locked(command, until).await;
+        let result = self.run_command_locked(command, deadline).await;
         // Closing the file also releases the lock, so an error here does not matter.
         let _ = self.lock.unlock();
         result
     }
 
-    async fn locked(
+    async fn run_command_locked(
         &mut self,
         command: &str,
-        until: Instant,
-    ) -> Result<(End, String), RouterError> {
-        while self.answers.try_read_buf(&mut self.rest).is_ok_and(|octets| octets > 0) {
-            self.settled = false;
-            self.rest.clear();
+        deadline: Instant,
+    ) -> Result<(Terminator, String), RouterError> {
+        while self.response_pipe.try_read_buf(&mut self.read_buffer).is_ok_and(|octets| octets > 0)
+        {
+            self.is_synchronized = false;
+            self.read_buffer.clear();
         }
-        let fresh = !self.settled;
-        if fresh {
-            self.settle(until).await?;
+        let needs_sync = !self.is_synchronized;
+        if needs_sync {
+            self.synchronize(deadline).await?;
         }
-        match self.once(command, until).await? {
-            // It may have been meant for a client that went away. All commands can be repeated.
-            (End::Error, _) if !fresh => {
-                self.settle(until).await?;
-                self.once(command, until).await
+        match self.send_and_receive(command, deadline).await? {
+            // The error may belong to a client that has exited. All commands are idempotent, so
+            // retry.
+            (Terminator::Error, _) if !needs_sync => {
+                self.synchronize(deadline).await?;
+                self.send_and_receive(command, deadline).await
             }
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
-    async fn once(&mut self, command: &str, until: Instant) -> Result<(End, String), RouterError> {
-        self.settled = false;
-        self.send(&format!("{command}\n"), until).await?;
+    async fn send_and_receive(
+        &mut self,
+        command: &str,
+        deadline: Instant,
+    ) -> Result<(Terminator, String), RouterError> {
+        self.is_synchronized = false;
+        self.send(&format!("{command}\n"), deadline).await?;
         let mut text = String::new();
         loop {
-            let line = self.line(command, until).await?;
-            if let Some(end) = end(&line) {
-                self.settled = true;
-                return Ok((end, text));
+            let line = self.read_line(command, deadline).await?;
+            if let Some(terminator) = parse_terminator(&line) {
+                self.is_synchronized = true;
+                return Ok((terminator, text));
             }
-            if text.len() > MAX_ANSWER {
-                let why = format!("more than {MAX_ANSWER} octets");
-                return Err(RouterError::BadAnswer { daemon: NAME, command: command.into(), why });
+            if text.len() > MAX_RESPONSE_BYTES {
+                let reason = format!("more than {MAX_RESPONSE_BYTES} octets");
+                return Err(RouterError::InvalidResponse {
+                    daemon: DAEMON_NAME,
+                    command: command.into(),
+                    reason,
+                });
             }
             text.push_str(&line);
             text.push('\n');
         }
     }
 
-    /// Reads until it sees the answers to a sequence of commands that only we know.
-    async fn settle(&mut self, until: Instant) -> Result<(), RouterError> {
-        self.rest.clear();
+    /// Discards stale responses: sends a random pattern of marker commands, and reads until that
+    /// pattern comes back.
+    async fn synchronize(&mut self, deadline: Instant) -> Result<(), RouterError> {
+        self.read_buffer.clear();
         let random = RandomState::new().build_hasher().finish();
-        let row: Vec<bool> = (0..MARKS).map(|bit| random >> bit & 1 == 1).collect();
-        let commands = row.iter().map(|long| if *long { LONG } else { SHORT });
+        let pattern: Vec<bool> = (0..SYNC_MARKER_COUNT).map(|bit| random >> bit & 1 == 1).collect();
+        let commands = pattern
+            .iter()
+            .map(|is_long| if *is_long { LONG_MARKER_COMMAND } else { SHORT_MARKER_COMMAND });
         let commands: String = commands.flat_map(|command| [command, "\n"]).collect();
-        self.send(&commands, until).await?;
-        let (mut seen, mut long) = (Vec::new(), false);
-        while !seen.ends_with(&row) {
-            let line = self.line("(marks)", until).await?;
-            match end(&line) {
-                Some(_) => seen.push(std::mem::take(&mut long)),
-                None => long = true,
+        self.send(&commands, deadline).await?;
+        let (mut received, mut is_long) = (Vec::new(), false);
+        while !received.ends_with(&pattern) {
+            let line = self.read_line("(marks)", deadline).await?;
+            match parse_terminator(&line) {
+                Some(_) => received.push(std::mem::take(&mut is_long)),
+                None => is_long = true,
             }
-            if seen.len() > READ_CHUNK {
-                let why = "answers without end to other commands".to_owned();
-                return Err(RouterError::BadAnswer {
-                    daemon: NAME,
+            if received.len() > READ_CHUNK_BYTES {
+                let reason = "too many responses to other clients' commands".to_owned();
+                return Err(RouterError::InvalidResponse {
+                    daemon: DAEMON_NAME,
                     command: "(marks)".into(),
-                    why,
+                    reason,
                 });
             }
         }
         Ok(())
     }
 
-    async fn send(&mut self, commands: &str, until: Instant) -> Result<(), RouterError> {
-        match timeout_at(until, self.commands.write_all(commands.as_bytes())).await {
+    async fn send(&mut self, commands: &str, deadline: Instant) -> Result<(), RouterError> {
+        match timeout_at(deadline, self.command_pipe.write_all(commands.as_bytes())).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => {
                 let command = commands.trim_end().to_owned();
-                Err(RouterError::Closed { daemon: NAME, command })
+                Err(RouterError::ConnectionClosed { daemon: DAEMON_NAME, command })
             }
-            Err(_) => Err(RouterError::Stuck { daemon: NAME }),
+            Err(_) => Err(RouterError::WriteTimeout { daemon: DAEMON_NAME }),
         }
     }
 
-    async fn line(&mut self, command: &str, until: Instant) -> Result<String, RouterError> {
-        let mut looked = 0;
+    async fn read_line(&mut self, command: &str, deadline: Instant) -> Result<String, RouterError> {
+        let mut scanned = 0;
         loop {
-            if let Some(at) = self.rest[looked..].iter().position(|octet| *octet == b'\n') {
-                let line: Vec<u8> = self.rest.drain(..=looked + at).collect();
+            if let Some(offset) =
+                self.read_buffer[scanned..].iter().position(|octet| *octet == b'\n')
+            {
+                let line: Vec<u8> = self.read_buffer.drain(..=scanned + offset).collect();
                 return Ok(String::from_utf8_lossy(&line[..line.len() - 1]).into_owned());
             }
-            looked = self.rest.len();
+            scanned = self.read_buffer.len();
             let command = command.to_owned();
-            if looked > MAX_ANSWER {
-                let why = "a line without end".to_owned();
-                return Err(RouterError::BadAnswer { daemon: NAME, command, why });
+            if scanned > MAX_RESPONSE_BYTES {
+                let reason = "line too long".to_owned();
+                return Err(RouterError::InvalidResponse { daemon: DAEMON_NAME, command, reason });
             }
-            match timeout_at(until, self.answers.read_buf(&mut self.rest)).await {
-                Ok(Ok(0) | Err(_)) => return Err(RouterError::Closed { daemon: NAME, command }),
+            match timeout_at(deadline, self.response_pipe.read_buf(&mut self.read_buffer)).await {
+                Ok(Ok(0) | Err(_)) => {
+                    return Err(RouterError::ConnectionClosed { daemon: DAEMON_NAME, command });
+                }
                 Ok(Ok(_)) => {}
-                Err(_) => return Err(RouterError::NoAnswer { daemon: NAME, command }),
+                Err(_) => {
+                    return Err(RouterError::ResponseTimeout { daemon: DAEMON_NAME, command });
+                }
             }
         }
     }
 }
 
-fn ending(path: &Path, end: &str) -> PathBuf {
+fn append_extension(path: &Path, extension: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".");
-    name.push(end);
+    name.push(extension);
     name.into()
 }

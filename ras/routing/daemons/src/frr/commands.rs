@@ -1,35 +1,34 @@
-//! The commands for bgpd and ospfd as data (core), and the part of ospfd's running configuration
-//! that they depend on.
+//! Builds configuration commands for bgpd and ospfd, and parses the part of ospfd's running
+//! configuration that they depend on.
 
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 
-use crate::route::{Route, communities};
+use crate::route::{Route, format_communities};
 
 /// The sequence numbers that we use in a shared route map. They leave room for a final entry of the
 /// operator.
-const SEQUENCES: std::ops::Range<u32> = 1_000..60_000;
+const ROUTE_MAP_SEQUENCES: std::ops::Range<u32> = 1_000..60_000;
 
-/// Name of the route map and prefix list of one prefix.
-pub fn name(prefix: IpNet) -> String {
+/// The prefix's route map and its prefix list share this name.
+pub fn policy_name(prefix: IpNet) -> String {
     format!("tierce-{prefix}")
 }
 
-/// `ipv4` or `ipv6`.
-pub fn family(prefix: IpNet) -> &'static str {
+pub fn family_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
 /// A `network` line with a route map of its own. Typing the line again makes bgpd apply the map at
 /// once; a changed map alone would wait for 5 s.
 pub fn announce_bgp(route: &Route) -> Vec<String> {
-    let (map, family) = (name(route.prefix), family(route.prefix));
+    let (map, family) = (policy_name(route.prefix), family_name(route.prefix));
     let mut lines =
         vec![format!("route-map {map} permit 10"), format!("set metric {}", route.metric)];
     lines.push(match route.communities.as_slice() {
         [] => "no set community".to_owned(),
-        _ => format!("set community {}", communities(route)),
+        _ => format!("set community {}", format_communities(route)),
     });
     match route.next_hop {
         Some(hop) => lines.push(format!("set ip next-hop {hop}")),
@@ -42,51 +41,52 @@ pub fn announce_bgp(route: &Route) -> Vec<String> {
     lines
 }
 
-/// The opposite. Two steps, because the first may find nothing to do.
+/// Removes both the `network` line and its route map.
 pub fn withdraw_bgp(prefix: IpNet) -> Vec<String> {
     vec![
         "router bgp".to_owned(),
-        format!("address-family {} unicast", family(prefix)),
+        format!("address-family {} unicast", family_name(prefix)),
         format!("no network {prefix}"),
         "exit".to_owned(),
         "exit".to_owned(),
-        format!("no route-map {}", name(prefix)),
+        format!("no route-map {}", policy_name(prefix)),
     ]
 }
 
-/// What ospfd's running configuration says of the route map by which routes are redistributed.
+/// The `redistribute connected` setup in ospfd's running configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Redistribution {
-    /// The line as it stands there.
-    pub line: Option<String>,
+    pub redistribute_line: Option<String>,
     /// The map's entries by sequence number, with the prefix list that each matches.
-    pub entries: BTreeMap<u32, Option<String>>,
-    /// ospfd asks its neighbours to keep its routes after a death (RFC 3623).
-    pub restarts: bool,
+    pub route_map_entries: BTreeMap<u32, Option<String>>,
+    /// ospfd asks its neighbours to keep its routes after it fails (RFC 3623).
+    pub requests_graceful_restart: bool,
 }
 
 impl Redistribution {
-    /// Finds it in `show running-config`.
-    pub fn read(config: &str, map: &str) -> Self {
-        let mut found = Self::default();
+    /// `config` is the output of `show running-config`.
+    pub fn parse(config: &str, map: &str) -> Self {
+        let mut redistribution = Self::default();
         let mut entry = None;
         for line in config.lines() {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            match words.as_slice() {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            match fields.as_slice() {
                 ["redistribute", "connected", options @ ..]
                     if options.ends_with(&["route-map", map]) =>
                 {
-                    found.line = Some(words.join(" "));
+                    redistribution.redistribute_line = Some(fields.join(" "));
                 }
                 ["graceful-restart", rest @ ..] if rest.first() != Some(&"helper") => {
-                    found.restarts = true;
+                    redistribution.requests_graceful_restart = true;
                 }
                 ["route-map", name, _, sequence] if *name == map => {
                     entry = sequence.parse().ok();
-                    found.entries.extend(entry.map(|sequence| (sequence, None)));
+                    redistribution.route_map_entries.extend(entry.map(|sequence| (sequence, None)));
                 }
                 ["match", "ip", "address", "prefix-list", list] => {
-                    if let Some(entry) = entry.and_then(|entry| found.entries.get_mut(&entry)) {
+                    if let Some(entry) =
+                        entry.and_then(|entry| redistribution.route_map_entries.get_mut(&entry))
+                    {
                         *entry = Some((*list).to_owned());
                     }
                 }
@@ -94,31 +94,33 @@ impl Redistribution {
                 _ => {}
             }
         }
-        found
+        redistribution
     }
 
-    /// The sequence number that a prefix has.
-    pub fn sequence(&self, prefix: IpNet) -> Option<u32> {
-        let list = name(prefix);
-        let ours = |(_, matched): &(&u32, &Option<String>)| matched.as_deref() == Some(&list);
-        self.entries.iter().find(ours).map(|(sequence, _)| *sequence)
+    pub fn sequence_for_prefix(&self, prefix: IpNet) -> Option<u32> {
+        let list = policy_name(prefix);
+        let matches_list =
+            |(_, matched): &(&u32, &Option<String>)| matched.as_deref() == Some(&list);
+        self.route_map_entries.iter().find(matches_list).map(|(sequence, _)| *sequence)
     }
 
-    /// A free sequence number. Two agents that choose at once start their search at different
-    /// places.
-    fn free(&self, prefix: IpNet) -> Option<u32> {
-        let spread = |hash: u32, octet: u8| (hash ^ u32::from(octet)).wrapping_mul(16_777_619);
-        let hash = name(prefix).bytes().fold(2_166_136_261, spread);
-        let room = SEQUENCES.end - SEQUENCES.start;
-        let all = (0..room).map(|step| SEQUENCES.start + (hash % room + step) % room);
-        all.into_iter().find(|sequence| !self.entries.contains_key(sequence))
+    /// The search starts at a hash of the prefix, so that concurrent agents are unlikely to pick
+    /// the same number.
+    fn find_free_sequence(&self, prefix: IpNet) -> Option<u32> {
+        let fnv_step = |hash: u32, octet: u8| (hash ^ u32::from(octet)).wrapping_mul(16_777_619);
+        let hash = policy_name(prefix).bytes().fold(2_166_136_261, fnv_step);
+        let range_len = ROUTE_MAP_SEQUENCES.end - ROUTE_MAP_SEQUENCES.start;
+        let candidates = (0..range_len)
+            .map(|step| ROUTE_MAP_SEQUENCES.start + (hash % range_len + step) % range_len);
+        candidates.into_iter().find(|sequence| !self.route_map_entries.contains_key(sequence))
     }
 
     /// An entry for the prefix with its metric. Typing the `redistribute` line again makes ospfd
     /// apply the map at once; a changed map alone would wait for 5 s.
-    pub fn announce(&self, map: &str, prefix: IpNet, metric: u32) -> Option<Vec<String>> {
-        let list = name(prefix);
-        let sequence = self.sequence(prefix).or_else(|| self.free(prefix))?;
+    pub fn announce_commands(&self, map: &str, prefix: IpNet, metric: u32) -> Option<Vec<String>> {
+        let list = policy_name(prefix);
+        let sequence =
+            self.sequence_for_prefix(prefix).or_else(|| self.find_free_sequence(prefix))?;
         Some(vec![
             format!("ip prefix-list {list} seq 5 permit {prefix}"),
             format!("route-map {map} permit {sequence}"),
@@ -127,18 +129,18 @@ impl Redistribution {
             "set metric-type type-2".to_owned(),
             "exit".to_owned(),
             "router ospf".to_owned(),
-            self.line.clone()?,
+            self.redistribute_line.clone()?,
         ])
     }
 
-    /// The opposite; nothing when there is no entry.
-    pub fn withdraw(&self, map: &str, prefix: IpNet) -> Option<Vec<String>> {
-        let sequence = self.sequence(prefix)?;
+    /// Returns `None` if the prefix has no entry, or if the `redistribute` line is missing.
+    pub fn withdraw_commands(&self, map: &str, prefix: IpNet) -> Option<Vec<String>> {
+        let sequence = self.sequence_for_prefix(prefix)?;
         Some(vec![
             format!("no route-map {map} permit {sequence}"),
-            format!("no ip prefix-list {}", name(prefix)),
+            format!("no ip prefix-list {}", policy_name(prefix)),
             "router ospf".to_owned(),
-            self.line.clone()?,
+            self.redistribute_line.clone()?,
         ])
     }
 }
@@ -154,23 +156,29 @@ mod tests {
         set metric 7\nexit\n!\nroute-map other permit 5\n match ip address prefix-list x\nexit\n";
 
     #[test]
-    fn an_entry_is_found_again_and_those_of_others_are_left_alone() {
-        let found = Redistribution::read(CONFIG, "tierce");
+    fn finds_existing_entry_and_preserves_foreign_entries() {
+        let redistribution = Redistribution::parse(CONFIG, "tierce");
         let (old, new) = ("192.0.2.10/32".parse().unwrap(), "192.0.2.11/32".parse().unwrap());
-        assert_eq!(found.entries.len(), 2);
-        assert_eq!(found.sequence(old), Some(1_234));
-        assert_eq!(found.sequence(new), None);
-        let lines = found.announce("tierce", new, 5).unwrap();
+        assert_eq!(redistribution.route_map_entries.len(), 2);
+        assert_eq!(redistribution.sequence_for_prefix(old), Some(1_234));
+        assert_eq!(redistribution.sequence_for_prefix(new), None);
+        let lines = redistribution.announce_commands("tierce", new, 5).unwrap();
         assert_eq!(lines.last().unwrap(), "redistribute connected metric 20 route-map tierce");
         assert!(!lines.contains(&"route-map tierce permit 10".to_owned()));
-        assert_eq!(found.withdraw("tierce", new), None);
-        assert_eq!(found.withdraw("tierce", old).unwrap()[0], "no route-map tierce permit 1234");
+        assert_eq!(redistribution.withdraw_commands("tierce", new), None);
+        assert_eq!(
+            redistribution.withdraw_commands("tierce", old).unwrap()[0],
+            "no route-map tierce permit 1234"
+        );
     }
 
     #[test]
-    fn without_the_line_of_the_operator_nothing_is_redistributed() {
-        let found = Redistribution::read(CONFIG, "other");
-        assert_eq!(found.line, None);
-        assert_eq!(found.announce("other", "192.0.2.11/32".parse().unwrap(), 5), None);
+    fn announce_requires_redistribute_line() {
+        let redistribution = Redistribution::parse(CONFIG, "other");
+        assert_eq!(redistribution.redistribute_line, None);
+        assert_eq!(
+            redistribution.announce_commands("other", "192.0.2.11/32".parse().unwrap(), 5),
+            None
+        );
     }
 }

@@ -15,50 +15,54 @@
 //! current term is saved too. After the next restart it is an old term, and newer ones overrule it.
 
 pub mod commands;
-pub mod view;
+pub mod show_json;
 pub mod vty;
 
 use ipnet::IpNet;
 use tokio::time::Instant;
 
-use crate::daemon::{Frr, Speaks};
+use crate::control_socket::{ControlSocket, Framing};
 use crate::error::RouterError;
-use crate::limits::{MAX_PEERS, OSPF_METRICS};
-use crate::link::{Link, Speech};
-use crate::route::{Assessment, Check, Peer, Proof, Route};
-use commands::{Redistribution, family};
-use view::Neighbour;
-use vty::Answer;
+use crate::limits::{MAX_PEERS, OSPF_METRIC_RANGE};
+use crate::route::{Assessment, Check, ExportReport, Peer, Route};
+use crate::settings::{FrrSettings, RoutingProtocol};
+use commands::{Redistribution, family_name};
+use show_json::Neighbour;
+use vty::Response;
 
-pub(crate) const NAME: &str = "FRR";
-static SPEECH: Speech = Speech { daemon: NAME, end: 0, whole: vty::whole };
+pub(crate) const DAEMON_NAME: &str = "FRR";
+static FRAMING: Framing = Framing {
+    daemon_name: DAEMON_NAME,
+    command_terminator: 0,
+    is_response_complete: vty::is_complete,
+};
 
-/// The result of a change that found nothing to change.
-const NOTHING_TO_CHANGE: u8 = 13;
+/// FRR returns this status when a `no ...` command finds nothing to remove.
+const STATUS_NO_CHANGE: u8 = 13;
 
 #[derive(Debug)]
 pub(crate) struct Session {
-    link: Link,
-    settings: Frr,
+    socket: ControlSocket,
+    settings: FrrSettings,
 }
 
-pub(crate) fn needed_config(settings: &Frr, prefix: IpNet) -> String {
-    let (family, map) = (family(prefix), &settings.route_map);
-    match settings.speaks {
-        Speaks::Bgp => {
-            let (ip, place) = if family == "ipv4" { ("ip", 4) } else { ("ipv6", 6) };
+pub(crate) fn required_config(settings: &FrrSettings, prefix: IpNet) -> String {
+    let (family, map) = (family_name(prefix), &settings.route_map);
+    match settings.protocol {
+        RoutingProtocol::Bgp => {
+            let (ip, sequence) = if family == "ipv4" { ("ip", 4) } else { ("ipv6", 6) };
             format!(
                 "! Each neighbour that shall have the route needs a policy that lets it out \
                  without\n\
                  ! setting the metric, and no graceful restart.\n\
                  {ip} prefix-list tierce-out permit {prefix}\n\
-                 route-map UPSTREAM-OUT permit {place}\n \
+                 route-map UPSTREAM-OUT permit {sequence}\n \
                  match {ip} address prefix-list tierce-out\nexit\n\
                  router bgp\n address-family {family} unicast\n  neighbor UPSTREAM activate\n  \
                  neighbor UPSTREAM route-map UPSTREAM-OUT out\n exit-address-family\nexit\n"
             )
         }
-        Speaks::Ospf => format!(
+        RoutingProtocol::Ospf => format!(
             "! The address itself must not be in an area (no `network` or `ip ospf area` for it).\n\
              router ospf\n redistribute connected route-map {map}\nexit\n"
         ),
@@ -66,38 +70,51 @@ pub(crate) fn needed_config(settings: &Frr, prefix: IpNet) -> String {
 }
 
 impl Session {
-    pub(crate) async fn open(settings: Frr, until: Instant) -> Result<Self, RouterError> {
-        let socket = match settings.speaks {
-            Speaks::Bgp => "bgpd.vty",
-            Speaks::Ospf => "ospfd.vty",
+    pub(crate) async fn open(
+        settings: FrrSettings,
+        deadline: Instant,
+    ) -> Result<Self, RouterError> {
+        let socket = match settings.protocol {
+            RoutingProtocol::Bgp => "bgpd.vty",
+            RoutingProtocol::Ospf => "ospfd.vty",
         };
-        let link = Link::open(&SPEECH, &settings.sockets.join(socket), until).await?;
-        let mut session = Self { link, settings };
-        session.say("enable", until).await?;
+        let link =
+            ControlSocket::connect(&FRAMING, &settings.socket_dir.join(socket), deadline).await?;
+        let mut session = Self { socket: link, settings };
+        session.run_command("enable", deadline).await?;
         Ok(session)
     }
 
-    async fn say(&mut self, command: &str, until: Instant) -> Result<String, RouterError> {
-        let answer = vty::read(&self.link.ask(command, until).await?).pop();
-        match answer {
-            Some(Answer { result: 0, text }) => Ok(text),
-            answer => Err(refused(command, answer)),
+    async fn run_command(
+        &mut self,
+        command: &str,
+        deadline: Instant,
+    ) -> Result<String, RouterError> {
+        let response =
+            vty::parse_responses(&self.socket.run_command(command, deadline).await?).pop();
+        match response {
+            Some(Response { status: 0, text }) => Ok(text),
+            response => Err(refusal_error(command, response)),
         }
     }
 
     /// Adds lines to the running configuration, in one write. The daemon runs them without anything
     /// in between, so a half-written route map never takes effect.
-    async fn configure(&mut self, lines: &[String], until: Instant) -> Result<(), RouterError> {
-        let mut all = vec!["configure terminal"];
-        all.extend(lines.iter().map(String::as_str));
-        all.push("end");
-        let whole = |octets: &[u8]| vty::whole(octets) && vty::read(octets).len() >= all.len();
-        let answers = vty::read(&self.link.ask_all(&all, whole, until).await?);
-        for (line, answer) in all.iter().zip(answers) {
-            let is_done = line.starts_with("no ") && answer.result == NOTHING_TO_CHANGE;
-            if answer.result != 0 && !is_done {
+    async fn configure(&mut self, lines: &[String], deadline: Instant) -> Result<(), RouterError> {
+        let mut batch = vec!["configure terminal"];
+        batch.extend(lines.iter().map(String::as_str));
+        batch.push("end");
+        let is_batch_complete = |octets: &[u8]| {
+            vty::is_complete(octets) && vty::parse_responses(octets).len() >= batch.len()
+        };
+        let responses = vty::parse_responses(
+            &self.socket.run_batch(&batch, is_batch_complete, deadline).await?,
+        );
+        for (line, response) in batch.iter().zip(responses) {
+            let already_removed = line.starts_with("no ") && response.status == STATUS_NO_CHANGE;
+            if response.status != 0 && !already_removed {
                 // The lines after a refused one were refused too, because they lost their section.
-                return Err(refused(line, Some(answer)));
+                return Err(refusal_error(line, Some(response)));
             }
         }
         Ok(())
@@ -106,147 +123,161 @@ impl Session {
     pub(crate) async fn announce(
         &mut self,
         route: &Route,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
-        can_carry(route, self.settings.speaks)?;
-        let lines = match self.settings.speaks {
-            Speaks::Bgp => commands::announce_bgp(route),
-            Speaks::Ospf => {
+        ensure_supported(route, self.settings.protocol)?;
+        let lines = match self.settings.protocol {
+            RoutingProtocol::Bgp => commands::announce_bgp(route),
+            RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
-                let found = self.redistribution(until).await?;
-                let what = format!("`redistribute connected route-map {map}` in ospfd");
-                found
-                    .announce(&map, route.prefix, route.metric)
-                    .ok_or(RouterError::Missing { daemon: NAME, what })?
+                let redistribution = self.query_redistribution(deadline).await?;
+                let message = format!("`redistribute connected route-map {map}` in ospfd");
+                redistribution.announce_commands(&map, route.prefix, route.metric).ok_or(
+                    RouterError::MissingConfig { daemon: DAEMON_NAME, requirement: message },
+                )?
             }
         };
-        self.configure(&lines, until).await
+        self.configure(&lines, deadline).await
     }
 
     pub(crate) async fn withdraw(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
-        let lines = match self.settings.speaks {
-            Speaks::Bgp => Some(commands::withdraw_bgp(prefix)),
-            Speaks::Ospf => {
+        let lines = match self.settings.protocol {
+            RoutingProtocol::Bgp => Some(commands::withdraw_bgp(prefix)),
+            RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
-                self.redistribution(until).await?.withdraw(&map, prefix)
+                self.query_redistribution(deadline).await?.withdraw_commands(&map, prefix)
             }
         };
         match lines {
-            Some(lines) => self.configure(&lines, until).await,
+            Some(lines) => self.configure(&lines, deadline).await,
             None => Ok(()),
         }
     }
 
-    async fn redistribution(&mut self, until: Instant) -> Result<Redistribution, RouterError> {
-        let config = self.say("show running-config", until).await?;
-        Ok(Redistribution::read(&config, &self.settings.route_map))
+    async fn query_redistribution(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<Redistribution, RouterError> {
+        let config = self.run_command("show running-config", deadline).await?;
+        Ok(Redistribution::parse(&config, &self.settings.route_map))
     }
 
-    async fn neighbours(
+    async fn query_bgp_neighbours(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Neighbour>, RouterError> {
-        let json = self.say("show bgp neighbors json", until).await?;
-        let mut all = view::neighbours(&json, family(prefix));
-        all.retain(|neighbour| neighbour.speaks_family);
-        all.truncate(MAX_PEERS);
-        Ok(all)
+        let json = self.run_command("show bgp neighbors json", deadline).await?;
+        let mut neighbours = show_json::parse_bgp_neighbours(&json, family_name(prefix));
+        neighbours.retain(|neighbour| neighbour.has_address_family);
+        neighbours.truncate(MAX_PEERS);
+        Ok(neighbours)
     }
 
-    pub(crate) async fn proof(
+    pub(crate) async fn query_exports(
         &mut self,
         prefix: IpNet,
-        until: Instant,
-    ) -> Result<Proof, RouterError> {
-        let mut proof = Proof::default();
-        match self.settings.speaks {
-            Speaks::Bgp => {
-                for Neighbour { name, up, .. } in self.neighbours(prefix, until).await? {
+        deadline: Instant,
+    ) -> Result<ExportReport, RouterError> {
+        let mut report = ExportReport::default();
+        match self.settings.protocol {
+            RoutingProtocol::Bgp => {
+                for Neighbour { name, is_established: up, .. } in
+                    self.query_bgp_neighbours(prefix, deadline).await?
+                {
                     let metric = if up {
-                        let family = family(prefix);
-                        let look = format!(
+                        let family = family_name(prefix);
+                        let command = format!(
                             "show bgp {family} unicast neighbors {name} advertised-routes json"
                         );
-                        view::advertised(&self.say(&look, until).await?, prefix)
+                        show_json::parse_advertised_metric(
+                            &self.run_command(&command, deadline).await?,
+                            prefix,
+                        )
                     } else {
                         None
                     };
-                    proof.peers.push(Peer { name, up, metric });
+                    report.peers.push(Peer { name, is_up: up, advertised_metric: metric });
                 }
             }
-            Speaks::Ospf => {
-                let peers = self.say("show ip ospf neighbor json", until).await?;
-                let look = "show ip ospf database external self-originate json";
-                let metric = view::external(&self.say(look, until).await?, prefix);
-                proof.peers = view::adjacencies(&peers);
-                proof.peers.truncate(MAX_PEERS);
-                for peer in &mut proof.peers {
-                    peer.metric = metric.filter(|_| peer.up);
+            RoutingProtocol::Ospf => {
+                let peers = self.run_command("show ip ospf neighbor json", deadline).await?;
+                let command = "show ip ospf database external self-originate json";
+                let metric = show_json::parse_external_metric(
+                    &self.run_command(command, deadline).await?,
+                    prefix,
+                );
+                report.peers = show_json::parse_ospf_neighbours(&peers);
+                report.peers.truncate(MAX_PEERS);
+                for peer in &mut report.peers {
+                    peer.advertised_metric = metric.filter(|_| peer.is_up);
                 }
             }
         }
-        Ok(proof)
+        Ok(report)
     }
 
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        let mut findings = vec![version(&self.say("show version", until).await?)];
-        let proof = self.proof(prefix, until).await?;
-        findings.extend(Assessment::of_peers(&proof));
-        match self.settings.speaks {
-            Speaks::Bgp => {
-                let neighbours = self.neighbours(prefix, until).await?;
-                findings.extend(neighbours.iter().map(graceful_restart));
-                findings.extend(neighbours.iter().map(policy));
+        let mut findings = vec![assess_version(&self.run_command("show version", deadline).await?)];
+        let report = self.query_exports(prefix, deadline).await?;
+        findings.extend(Assessment::for_peers(&report));
+        match self.settings.protocol {
+            RoutingProtocol::Bgp => {
+                let neighbours = self.query_bgp_neighbours(prefix, deadline).await?;
+                findings.extend(neighbours.iter().map(assess_bgp_graceful_restart));
+                findings.extend(neighbours.iter().map(assess_export_policy));
             }
-            Speaks::Ospf => {
-                let found = self.redistribution(until).await?;
-                findings.push(configuration(&found, &self.settings.route_map));
-                findings.push(ospf_restart(&found));
-                let look = "show ip ospf database router self-originate json";
-                findings.push(stub(&self.say(look, until).await?, prefix));
+            RoutingProtocol::Ospf => {
+                let redistribution = self.query_redistribution(deadline).await?;
+                findings.push(assess_redistribution(&redistribution, &self.settings.route_map));
+                findings.push(assess_ospf_graceful_restart(&redistribution));
+                let command = "show ip ospf database router self-originate json";
+                findings
+                    .push(assess_stub_link(&self.run_command(command, deadline).await?, prefix));
             }
         }
         Ok(findings)
     }
 }
 
-fn refused(command: &str, answer: Option<Answer>) -> RouterError {
-    let said = answer.map(|answer| answer.text.trim().to_owned()).unwrap_or_default();
-    RouterError::Refused { daemon: NAME, command: command.to_owned(), said }
+fn refusal_error(command: &str, response: Option<Response>) -> RouterError {
+    let message = response.map(|response| response.text.trim().to_owned()).unwrap_or_default();
+    RouterError::Refused { daemon: DAEMON_NAME, command: command.to_owned(), message }
 }
 
-fn can_carry(route: &Route, speaks: Speaks) -> Result<(), RouterError> {
-    let cannot = |what: &str, next| {
-        Err(RouterError::Unsupported { daemon: NAME, what: what.to_owned(), next })
+fn ensure_supported(route: &Route, protocol: RoutingProtocol) -> Result<(), RouterError> {
+    let unsupported = |feature: &str, remedy| {
+        Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature: feature.to_owned(), remedy })
     };
     let is_ipv6 = !route.prefix.addr().is_ipv4();
-    match speaks {
-        // The map's line could be set, and then not be taken back without knowing it.
-        Speaks::Bgp if is_ipv6 && route.next_hop.is_some() => {
-            cannot("an IPv6 next hop", "set it in the route map of the neighbour")
+    match protocol {
+        // Removing the next hop from the route map later would require knowing its value.
+        RoutingProtocol::Bgp if is_ipv6 && route.next_hop.is_some() => {
+            unsupported("an IPv6 next hop", "set it in the route map of the neighbour")
         }
-        Speaks::Ospf if is_ipv6 => cannot("IPv6 in OSPF", "use BGP, or BIRD's OSPFv3"),
-        Speaks::Ospf if !route.communities.is_empty() || route.next_hop.is_some() => {
-            cannot("communities or a next hop in OSPF", "leave them out")
+        RoutingProtocol::Ospf if is_ipv6 => {
+            unsupported("IPv6 in OSPF", "use BGP, or BIRD's OSPFv3")
         }
-        Speaks::Ospf if !OSPF_METRICS.contains(&route.metric) => {
-            cannot("this metric", "OSPF takes 1 to 16777214")
+        RoutingProtocol::Ospf if !route.communities.is_empty() || route.next_hop.is_some() => {
+            unsupported("communities or a next hop in OSPF", "leave them out")
+        }
+        RoutingProtocol::Ospf if !OSPF_METRIC_RANGE.contains(&route.metric) => {
+            unsupported("this metric", "OSPF metrics range from 1 to 16777214")
         }
         _ => Ok(()),
     }
 }
 
-fn version(said: &str) -> Assessment {
-    let line = said.lines().next().unwrap_or_default();
+fn assess_version(output: &str) -> Assessment {
+    let line = output.lines().next().unwrap_or_default();
     let major =
         line.strip_prefix("FRRouting ").and_then(|rest| rest.split('.').next()?.parse().ok());
     match major {
@@ -259,60 +290,66 @@ fn version(said: &str) -> Assessment {
     }
 }
 
-fn graceful_restart(neighbour: &Neighbour) -> Assessment {
+fn assess_bgp_graceful_restart(neighbour: &Neighbour) -> Assessment {
     let name = &neighbour.name;
-    if neighbour.restarts {
+    if neighbour.requests_graceful_restart {
         return Assessment::bad(
             Check::GracefulRestart,
-            format!("{name} is asked to keep our routes after a death"),
+            format!("{name} is asked to keep our routes after this router fails"),
             format!("set `neighbor {name} graceful-restart-disable`, then reset the session"),
         );
     }
-    Assessment::good(Check::GracefulRestart, format!("{name} is asked for no graceful restart"))
+    Assessment::good(
+        Check::GracefulRestart,
+        format!("graceful restart is not requested from {name}"),
+    )
 }
 
-fn policy(neighbour: &Neighbour) -> Assessment {
+fn assess_export_policy(neighbour: &Neighbour) -> Assessment {
     let name = &neighbour.name;
-    if neighbour.lacks_policy {
+    if neighbour.lacks_outbound_policy {
         return Assessment::bad(
-            Check::Policy,
-            format!("nothing goes out to {name}: it has no outbound policy (RFC 8212)"),
-            "add the lines of needed_config",
+            Check::ExportPolicy,
+            format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
+            "add the required lines (see docs/switchover.md)",
         );
     }
-    let what = format!("{name} has a policy; what it lets out is seen once it is announced");
-    Assessment::good(Check::Policy, what)
+    let message =
+        format!("{name} has a policy; its effect can only be checked once the route is announced");
+    Assessment::good(Check::ExportPolicy, message)
 }
 
-fn configuration(found: &Redistribution, map: &str) -> Assessment {
-    match &found.line {
+fn assess_redistribution(redistribution: &Redistribution, map: &str) -> Assessment {
+    match &redistribution.redistribute_line {
         Some(line) => Assessment::good(Check::Configuration, format!("ospfd has `{line}`")),
         None => Assessment::bad(
             Check::Configuration,
             format!("ospfd redistributes no connected routes by route map {map}"),
-            "add the lines of needed_config",
+            "add the required lines (see docs/switchover.md)",
         ),
     }
 }
 
-fn ospf_restart(found: &Redistribution) -> Assessment {
-    if found.restarts {
+fn assess_ospf_graceful_restart(redistribution: &Redistribution) -> Assessment {
+    if redistribution.requests_graceful_restart {
         return Assessment::bad(
             Check::GracefulRestart,
-            "ospfd asks its neighbours to keep our routes after a death",
+            "ospfd asks its neighbours to keep our routes after this router fails",
             "set `no graceful-restart` in `router ospf`",
         );
     }
-    Assessment::good(Check::GracefulRestart, "ospfd asks for no graceful restart")
+    Assessment::good(Check::GracefulRestart, "ospfd does not request graceful restart")
 }
 
-fn stub(database: &str, prefix: IpNet) -> Assessment {
-    if view::is_stub(database, prefix) {
+fn assess_stub_link(database: &str, prefix: IpNet) -> Assessment {
+    if show_json::has_stub_link(database, prefix) {
         return Assessment::bad(
             Check::Configuration,
-            format!("{prefix} is in an area as well, and such a route beats every metric"),
+            format!(
+                "{prefix} is also an intra-area route, which is preferred regardless of the metric"
+            ),
             "take the address's interface out of the area",
         );
     }
-    Assessment::good(Check::Configuration, format!("{prefix} is in no area by itself"))
+    Assessment::good(Check::Configuration, format!("{prefix} is not an intra-area route"))
 }

@@ -14,19 +14,19 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::daemon::GoBgp;
 use crate::error::RouterError;
-use crate::limits::{MAX_ANSWER, MAX_PEERS};
-use crate::route::{Assessment, Check, Peer, Proof, Route, needs_next_hop};
+use crate::limits::{MAX_PEERS, MAX_RESPONSE_BYTES};
+use crate::route::{Assessment, Check, ExportReport, Peer, Route, ensure_implicit_next_hop_works};
+use crate::settings::GoBgpSettings;
 
-pub(crate) const NAME: &str = "GoBGP";
+pub(crate) const DAEMON_NAME: &str = "GoBGP";
 
 #[derive(Debug)]
 pub(crate) struct Session {
     grpc: Grpc<Channel>,
 }
 
-pub(crate) fn needed_config(prefix: IpNet) -> String {
+pub(crate) fn required_config(prefix: IpNet) -> String {
     let family = if prefix.addr().is_ipv4() { "ipv4-unicast" } else { "ipv6-unicast" };
     format!(
         "# gobgpd --api-hosts=127.0.0.1:50051 (the API has no authentication)\n\
@@ -38,205 +38,242 @@ pub(crate) fn needed_config(prefix: IpNet) -> String {
 }
 
 impl Session {
-    pub(crate) async fn open(settings: &GoBgp, until: Instant) -> Result<Self, RouterError> {
-        let endpoint = Endpoint::from_shared(settings.api.clone()).map_err(|why| {
-            let what = format!("{:?} is no address of GoBGP's interface ({why})", settings.api);
-            RouterError::Invalid { what }
+    pub(crate) async fn open(
+        settings: &GoBgpSettings,
+        deadline: Instant,
+    ) -> Result<Self, RouterError> {
+        let endpoint = Endpoint::from_shared(settings.api_url.clone()).map_err(|error| {
+            let message =
+                format!("{:?} is not a valid GoBGP API address ({error})", settings.api_url);
+            RouterError::Invalid { reason: message }
         })?;
-        let unreachable =
-            |why: String| RouterError::Unreachable { daemon: NAME, at: settings.api.clone(), why };
-        let channel = timeout_at(until, endpoint.connect())
+        let unreachable = |error: String| RouterError::Unreachable {
+            daemon: DAEMON_NAME,
+            endpoint: settings.api_url.clone(),
+            reason: error,
+        };
+        let channel = timeout_at(deadline, endpoint.connect())
             .await
             .map_err(|_| unreachable("no answer".to_owned()))?
-            .map_err(|why| unreachable(innermost(&why)))?;
-        let grpc = Grpc::new(channel).max_decoding_message_size(MAX_ANSWER);
+            .map_err(|error| unreachable(root_cause_message(&error)))?;
+        let grpc = Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
         let mut session = Self { grpc };
-        let bgp: api::Bgp = session.one("GetBgp", api::GetBgp {}, until).await?;
+        let bgp: api::GetBgpResponse =
+            session.call_unary("GetBgp", api::GetBgpRequest {}, deadline).await?;
         if bgp.global.is_none_or(|global| global.asn == 0) {
-            let what = "a [global.config]".to_owned();
-            return Err(RouterError::Missing { daemon: NAME, what });
+            let message = "a [global.config]".to_owned();
+            return Err(RouterError::MissingConfig { daemon: DAEMON_NAME, requirement: message });
         }
         Ok(session)
     }
 
-    /// All answers to a request, [`MAX_PEERS`] at most. Calls with one answer are streams of one.
-    async fn all<Q, A>(
+    /// Collects at most `MAX_PEERS` responses. On the wire, a unary call is a stream of one.
+    async fn call_streaming<Q, A>(
         &mut self,
         method: &'static str,
         request: Q,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<A>, RouterError>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
         let path = PathAndQuery::try_from(format!("/apipb.GobgpApi/{method}"))
-            .map_err(|why| failed(method, &Status::internal(why.to_string())))?;
+            .map_err(|error| error_from_status(method, &Status::internal(error.to_string())))?;
         let codec = ProstCodec::<Q, A>::default();
-        let work = async {
-            self.grpc.ready().await.map_err(|why| Status::unavailable(innermost(&why)))?;
-            let answer = self.grpc.server_streaming(Request::new(request), path, codec).await?;
-            let mut stream = answer.into_inner();
-            let mut all = Vec::new();
-            while let Some(one) = stream.message().await? {
-                all.push(one);
-                if all.len() == MAX_PEERS {
+        let call = async {
+            self.grpc
+                .ready()
+                .await
+                .map_err(|error| Status::unavailable(root_cause_message(&error)))?;
+            let response = self.grpc.server_streaming(Request::new(request), path, codec).await?;
+            let mut stream = response.into_inner();
+            let mut responses = Vec::new();
+            while let Some(message) = stream.message().await? {
+                responses.push(message);
+                if responses.len() == MAX_PEERS {
                     break;
                 }
             }
-            Ok::<_, Status>(all)
+            Ok::<_, Status>(responses)
         };
-        match timeout_at(until, work).await {
-            Ok(result) => result.map_err(|status| failed(method, &status)),
-            Err(_) => Err(RouterError::NoAnswer { daemon: NAME, command: method.to_owned() }),
+        match timeout_at(deadline, call).await {
+            Ok(result) => result.map_err(|status| error_from_status(method, &status)),
+            Err(_) => Err(RouterError::ResponseTimeout {
+                daemon: DAEMON_NAME,
+                command: method.to_owned(),
+            }),
         }
     }
 
-    async fn one<Q, A>(
+    async fn call_unary<Q, A>(
         &mut self,
         method: &'static str,
         request: Q,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<A, RouterError>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let all = self.all(method, request, until).await?;
-        let why = "there is none".to_owned();
-        let missing = RouterError::BadAnswer { daemon: NAME, command: method.to_owned(), why };
-        all.into_iter().next().ok_or(missing)
+        let responses = self.call_streaming(method, request, deadline).await?;
+        let reason = "empty response stream".to_owned();
+        let missing = RouterError::InvalidResponse {
+            daemon: DAEMON_NAME,
+            command: method.to_owned(),
+            reason,
+        };
+        responses.into_iter().next().ok_or(missing)
     }
 
     pub(crate) async fn announce(
         &mut self,
         route: &Route,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
         if route.next_hop.is_none() && !route.prefix.addr().is_ipv4() {
-            let neighbours = self.neighbours(route.prefix, until).await?;
+            let neighbours = self.query_neighbours(route.prefix, deadline).await?;
             let names = neighbours.iter().filter_map(|neighbour| neighbour.state.as_ref());
-            needs_next_hop(NAME, route.prefix, names.map(|state| state.address.as_str()))?;
+            ensure_implicit_next_hop_works(
+                DAEMON_NAME,
+                route.prefix,
+                names.map(|state| state.address.as_str()),
+            )?;
         }
-        let request = api::AddPath { table_type: api::GLOBAL, path: Some(api::path(route)) };
-        let _: api::Done = self.one("AddPath", request, until).await?;
+        let request = api::AddPathRequest {
+            table_type: api::TABLE_TYPE_GLOBAL,
+            path: Some(api::build_path(route)),
+        };
+        let _: api::EmptyResponse = self.call_unary("AddPath", request, deadline).await?;
         Ok(())
     }
 
     pub(crate) async fn withdraw(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), RouterError> {
-        // Only the prefix counts; the metric is there because a path has one.
-        let path = api::path(&Route::new(prefix, 0));
+        // GoBGP identifies the path by its prefix, so the metric is a placeholder.
+        let path = api::build_path(&Route::new(prefix, 0));
         let family = path.family;
-        let request = api::DeletePath { table_type: api::GLOBAL, family, path: Some(path) };
-        let _: api::Done = self.one("DeletePath", request, until).await?;
+        let request =
+            api::DeletePathRequest { table_type: api::TABLE_TYPE_GLOBAL, family, path: Some(path) };
+        let _: api::EmptyResponse = self.call_unary("DeletePath", request, deadline).await?;
         Ok(())
     }
 
-    /// Neighbours with whom the prefix's family is spoken.
-    async fn neighbours(
+    /// Omits neighbours for which the prefix's address family is not configured.
+    async fn query_neighbours(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<api::Neighbour>, RouterError> {
-        let all: Vec<api::ListedPeer> = self.all("ListPeer", api::ListPeer {}, until).await?;
-        let family = Some(api::family(prefix));
-        let speaks = |peer: &api::Neighbour| {
-            let mut spoken = peer.families.iter().filter_map(|spoken| spoken.config.as_ref());
-            spoken.any(|config| config.family == family)
+        let responses: Vec<api::ListPeerResponse> =
+            self.call_streaming("ListPeer", api::ListPeerRequest {}, deadline).await?;
+        let family = Some(api::unicast_family(prefix));
+        let has_family = |peer: &api::Neighbour| {
+            let mut afi_safi = peer.families.iter().filter_map(|afi_safi| afi_safi.config.as_ref());
+            afi_safi.any(|config| config.family == family)
         };
-        Ok(all.into_iter().filter_map(|listed| listed.peer).filter(speaks).collect())
+        Ok(responses.into_iter().filter_map(|response| response.peer).filter(has_family).collect())
     }
 
-    pub(crate) async fn proof(
+    pub(crate) async fn query_exports(
         &mut self,
         prefix: IpNet,
-        until: Instant,
-    ) -> Result<Proof, RouterError> {
-        let mut proof = Proof::default();
-        for neighbour in self.neighbours(prefix, until).await? {
+        deadline: Instant,
+    ) -> Result<ExportReport, RouterError> {
+        let mut report = ExportReport::default();
+        for neighbour in self.query_neighbours(prefix, deadline).await? {
             let state = neighbour.state.unwrap_or_default();
-            let up = state.session == api::ESTABLISHED;
-            let metric = if up { self.told(&state.address, prefix, until).await? } else { None };
-            proof.peers.push(Peer { name: state.address, up, metric });
+            let up = state.session_state == api::SESSION_STATE_ESTABLISHED;
+            let metric = if up {
+                self.query_advertised_metric(&state.address, prefix, deadline).await?
+            } else {
+                None
+            };
+            report.peers.push(Peer { name: state.address, is_up: up, advertised_metric: metric });
         }
-        Ok(proof)
+        Ok(report)
     }
 
-    async fn told(
+    async fn query_advertised_metric(
         &mut self,
         neighbour: &str,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Option<u32>, RouterError> {
-        let request = api::ListPath {
-            table_type: api::ADJ_OUT,
-            name: neighbour.to_owned(),
-            family: Some(api::family(prefix)),
-            prefixes: vec![api::Lookup { prefix: prefix.to_string() }],
+        let request = api::ListPathRequest {
+            table_type: api::TABLE_TYPE_ADJ_OUT,
+            neighbour_address: neighbour.to_owned(),
+            family: Some(api::unicast_family(prefix)),
+            prefixes: vec![api::TableLookupPrefix { prefix: prefix.to_string() }],
         };
-        let listed: Vec<api::ListedPath> = self.all("ListPath", request, until).await?;
-        let destinations = listed.into_iter().filter_map(|listed| listed.destination);
+        let response: Vec<api::ListPathResponse> =
+            self.call_streaming("ListPath", request, deadline).await?;
+        let destinations = response.into_iter().filter_map(|response| response.destination);
         let mut paths = destinations
-            .filter(|found| found.prefix == prefix.to_string())
-            .flat_map(|found| found.paths);
-        // Without a MED the route counts as the best one at the other side.
-        Ok(paths.next().map(|path| api::med(&path).unwrap_or(0)))
+            .filter(|destination| destination.prefix == prefix.to_string())
+            .flat_map(|destination| destination.paths);
+        // The neighbour treats a missing MED as 0, the best value.
+        Ok(paths.next().map(|path| api::decode_med(&path).unwrap_or(0)))
     }
 
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        // It answered like version 3 when the session was opened. It has no call for its version.
+        // GoBGP has no call for its version, but `open` has already used the version 3 API
+        // successfully.
         let mut findings = vec![Assessment::good(Check::Version, "GoBGP 3 answers")];
-        let proof = self.proof(prefix, until).await?;
-        findings.extend(Assessment::of_peers(&proof));
-        let neighbours = self.neighbours(prefix, until).await?;
-        findings.extend(neighbours.iter().map(graceful_restart));
+        let report = self.query_exports(prefix, deadline).await?;
+        findings.extend(Assessment::for_peers(&report));
+        let neighbours = self.query_neighbours(prefix, deadline).await?;
+        findings.extend(neighbours.iter().map(assess_graceful_restart));
         Ok(findings)
     }
 }
 
-fn graceful_restart(neighbour: &api::Neighbour) -> Assessment {
+fn assess_graceful_restart(neighbour: &api::Neighbour) -> Assessment {
     let name = neighbour.state.as_ref().map(|state| state.address.as_str()).unwrap_or_default();
     match &neighbour.graceful_restart {
         Some(restart) if restart.enabled && !restart.helper_only => Assessment::bad(
             Check::GracefulRestart,
-            format!("{name} is asked to keep our routes after a death"),
-            "take graceful-restart out of the neighbour's configuration",
+            format!("{name} is asked to keep our routes after this router fails"),
+            "remove graceful-restart from the neighbour's configuration",
         ),
         _ => {
-            let what = format!("{name} is asked for no graceful restart");
-            Assessment::good(Check::GracefulRestart, what)
+            let message = format!("graceful restart is not requested from {name}");
+            Assessment::good(Check::GracefulRestart, message)
         }
     }
 }
 
-fn failed(method: &str, status: &Status) -> RouterError {
+fn error_from_status(method: &str, status: &Status) -> RouterError {
     let command = method.to_owned();
     // An error that comes from the daemon itself has no source on our side.
-    let is_ours = std::error::Error::source(status).is_some();
+    let is_transport_error = std::error::Error::source(status).is_some();
     match status.code() {
-        _ if is_ours => RouterError::Closed { daemon: NAME, command },
-        Code::Unavailable => RouterError::Closed { daemon: NAME, command },
+        _ if is_transport_error => RouterError::ConnectionClosed { daemon: DAEMON_NAME, command },
+        Code::Unavailable => RouterError::ConnectionClosed { daemon: DAEMON_NAME, command },
         Code::Unimplemented => {
-            let why = "it has no such call; GoBGP 3 is needed".to_owned();
-            RouterError::BadAnswer { daemon: NAME, command, why }
+            let reason = "the call is not implemented; GoBGP 3 is needed".to_owned();
+            RouterError::InvalidResponse { daemon: DAEMON_NAME, command, reason }
         }
-        _ => RouterError::Refused { daemon: NAME, command, said: status.message().to_owned() },
+        _ => RouterError::Refused {
+            daemon: DAEMON_NAME,
+            command,
+            message: status.message().to_owned(),
+        },
     }
 }
 
-/// tonic's errors say "transport error"; what happened stands beneath.
-fn innermost(why: &dyn std::error::Error) -> String {
-    let mut why = why;
-    while let Some(cause) = why.source() {
-        why = cause;
+/// tonic's top-level error says only "transport error".
+fn root_cause_message(error: &dyn std::error::Error) -> String {
+    let mut error = error;
+    while let Some(cause) = error.source() {
+        error = cause;
     }
-    why.to_string()
+    error.to_string()
 }

@@ -1,5 +1,5 @@
-//! A site and its neighbour: two network namespaces with a cable, real daemons in both. The
-//! neighbour is BIRD in all tests, and tells what it has really received.
+//! A site and its neighbour in two connected network namespaces, each with a real daemon. The
+//! neighbour is always BIRD, and tests query it for the routes that it has received.
 
 use std::fs::{File, Permissions};
 use std::io::{Read as _, Write as _};
@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tierce_rig::net::Namespace;
-use tierce_routing_daemons::bird::reply::{Protocol, Reply, whole};
+use tierce_routing_daemons::bird::reply::{Protocol, Reply, is_complete};
 use tierce_routing_daemons::{Daemon, IpNet, Router};
-use tierce_tests::skip::may_run;
+use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::{Wait, wait_for};
 
-/// The longest wait for anything: sessions come up within 5 s on an idle machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
+/// Generous: sessions come up within 5 s on an idle machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The neighbour speaks BGP (AS 65000) and OSPF with whoever is at the other end.
-const NEIGHBOUR: &str = r#"
+/// Enables both BGP (AS 65000) and OSPF, so one neighbour serves all tests.
+const NEIGHBOUR_CONFIG: &str = r#"
 router id 10.9.0.2;
 protocol device {}
 protocol bgp site {
@@ -38,93 +38,101 @@ protocol ospf v2 inner {
 "#;
 
 pub(crate) struct Lab {
-    pub(crate) site: Namespace,
-    _other: Namespace,
+    pub(crate) site_namespace: Namespace,
+    _neighbour_namespace: Namespace,
     dir: tempfile::TempDir,
-    _neighbour: Process,
+    _neighbour: DaemonProcess,
 }
 
-/// A process that ends with the test.
-pub(crate) struct Process(Child);
+/// Killed on drop.
+pub(crate) struct DaemonProcess(Child);
 
-impl Drop for Process {
+impl Drop for DaemonProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-impl Process {
-    /// Sends it a signal.
-    pub(crate) fn signal(&self, signal: Signal) {
+impl DaemonProcess {
+    pub(crate) fn send_signal(&self, signal: Signal) {
         let pid = nix::unistd::Pid::from_raw(self.0.id().cast_signed());
         nix::sys::signal::kill(pid, signal).unwrap();
     }
 
-    /// Ends it as a service manager would, so that it tidies up behind itself.
+    /// Sends SIGTERM, as a service manager would, so that the daemon cleans up.
     pub(crate) fn stop(mut self) {
-        self.signal(Signal::SIGTERM);
-        let ended = || self.0.try_wait().unwrap().is_some();
-        wait_for("the daemon ends", PATIENCE, ended);
+        self.send_signal(Signal::SIGTERM);
+        let has_exited = || self.0.try_wait().unwrap().is_some();
+        wait_for("the daemon ends", WAIT_TIMEOUT, has_exited);
     }
 }
 
-pub(crate) fn soon() -> tokio::time::Instant {
-    tokio::time::Instant::now() + PATIENCE
+pub(crate) fn default_deadline() -> tokio::time::Instant {
+    tokio::time::Instant::now() + WAIT_TIMEOUT
 }
 
 impl Lab {
-    /// `None` where the test cannot run, and may be left out.
+    /// Returns `None` if this machine cannot run the test and skipping is allowed.
     pub(crate) fn new(programs: &[&str]) -> Option<Self> {
-        if !may_run(&[programs, &["/usr/sbin/bird"]].concat()) {
+        if !has_root_and_programs(&[programs, &["/usr/sbin/bird"]].concat()) {
             return None;
         }
         let (site, other) = (Namespace::new().unwrap(), Namespace::new().unwrap());
-        site.cable("eth0", &other, "eth0").unwrap();
-        for (space, host) in [(&site, 1), (&other, 2)] {
-            space.ip(&["address", "add", &format!("10.9.0.{host}/24"), "dev", "eth0"]).unwrap();
-            let six = format!("2001:db8:9::{host}/64");
-            space.ip(&["address", "add", &six, "dev", "eth0", "nodad"]).unwrap();
+        site.connect_veth("eth0", &other, "eth0").unwrap();
+        for (namespace, host) in [(&site, 1), (&other, 2)] {
+            namespace
+                .run_ip(&["address", "add", &format!("10.9.0.{host}/24"), "dev", "eth0"])
+                .unwrap();
+            let ipv6_address = format!("2001:db8:9::{host}/64");
+            namespace.run_ip(&["address", "add", &ipv6_address, "dev", "eth0", "nodad"]).unwrap();
         }
         let dir = tempfile::tempdir().unwrap();
         // FRR and ExaBGP give up their privileges and still have to reach their sockets.
         std::fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-        std::fs::write(dir.path().join("neighbour.conf"), NEIGHBOUR).unwrap();
-        let neighbour = start(&other, dir.path(), "neighbour", &bird(dir.path(), "neighbour"));
-        Some(Self { site, _other: other, dir, _neighbour: neighbour })
+        std::fs::write(dir.path().join("neighbour.conf"), NEIGHBOUR_CONFIG).unwrap();
+        let neighbour = spawn_in_namespace(
+            &other,
+            dir.path(),
+            "neighbour",
+            &bird_command(dir.path(), "neighbour"),
+        );
+        Some(Self { site_namespace: site, _neighbour_namespace: other, dir, _neighbour: neighbour })
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn write(&self, name: &str, text: &str) -> String {
+    pub(crate) fn write_file(&self, name: &str, text: &str) -> String {
         std::fs::write(self.path(name), text).unwrap();
         self.path(name).display().to_string()
     }
 
-    /// Starts a program at the site; it writes to `NAME.log`.
-    pub(crate) fn start(&self, name: &str, command: &[String]) -> Process {
-        start(&self.site, self.dir.path(), name, command)
+    /// Output goes to `NAME.log`.
+    pub(crate) fn spawn_at_site(&self, name: &str, command: &[String]) -> DaemonProcess {
+        spawn_in_namespace(&self.site_namespace, self.dir.path(), name, command)
     }
 
-    /// The command of a BIRD with `NAME.conf` and `NAME.ctl`.
-    pub(crate) fn bird(&self, name: &str) -> Vec<String> {
-        bird(self.dir.path(), name)
+    /// Uses `NAME.conf` and `NAME.ctl` in the lab's directory.
+    pub(crate) fn bird_command(&self, name: &str) -> Vec<String> {
+        bird_command(self.dir.path(), name)
     }
 
-    /// Runs `test` at the site.
-    pub(crate) fn within(&self, test: impl AsyncFnOnce() + Send) {
+    /// Prints all daemon logs if `test` panics.
+    pub(crate) fn run_at_site(&self, test: impl AsyncFnOnce() + Send) {
         let run = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(test());
         };
-        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.site.with(run)));
-        match done {
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            self.site_namespace.run_inside(run)
+        }));
+        match outcome {
             Ok(result) => result.unwrap(),
             Err(panic) => {
                 for file in std::fs::read_dir(self.dir.path()).unwrap().flatten() {
-                    if file.path().extension().is_some_and(|end| end == "log") {
+                    if file.path().extension().is_some_and(|extension| extension == "log") {
                         let log = std::fs::read_to_string(file.path()).unwrap_or_default();
                         eprintln!("--- {}\n{log}", file.path().display());
                     }
@@ -134,79 +142,82 @@ impl Lab {
         }
     }
 
-    /// What the neighbour says.
-    pub(crate) fn neighbour(&self, command: &str) -> Reply {
+    pub(crate) fn query_neighbour(&self, command: &str) -> Reply {
         let mut socket = None;
-        wait_for("the neighbour's socket", PATIENCE, || {
+        wait_for("the neighbour's socket", WAIT_TIMEOUT, || {
             socket = UnixStream::connect(self.path("neighbour.ctl")).ok();
             socket.is_some()
         });
         let mut socket = socket.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         for command in [None, Some(command)] {
             if let Some(command) = command {
                 writeln!(socket, "{command}").unwrap();
             }
-            answer.clear();
+            response.clear();
             let mut octets = [0; 4_096];
-            while !whole(&answer) {
+            while !is_complete(&response) {
                 let read = socket.read(&mut octets).unwrap();
                 assert_ne!(read, 0, "the neighbour closed its socket");
-                answer.extend_from_slice(&octets[..read]);
+                response.extend_from_slice(&octets[..read]);
             }
         }
-        Reply::read(&answer)
+        Reply::parse(&response)
     }
 
-    /// The metric with which the neighbour was told of the route, by BGP or in OSPF's database.
-    pub(crate) fn seen(&self, prefix: IpNet) -> Option<u32> {
-        let route = self.neighbour(&format!("show route {prefix} all"));
-        route.attribute("BGP.med").or_else(|| {
-            let database = self.neighbour("show ospf state all inner");
-            database.external("10.9.0.1", &prefix.to_string())
+    /// Returns the BGP MED, or else the metric in the OSPF database.
+    pub(crate) fn metric_at_neighbour(&self, prefix: IpNet) -> Option<u32> {
+        let route = self.query_neighbour(&format!("show route {prefix} all"));
+        route.numeric_attribute("BGP.med").or_else(|| {
+            let database = self.query_neighbour("show ospf state all inner");
+            database.external_metric("10.9.0.1", &prefix.to_string())
         })
     }
 
-    /// How often the neighbour was told that a route is gone.
-    pub(crate) fn withdrawals(&self) -> u32 {
+    /// Sums the withdrawals that the neighbour has received over all protocols.
+    pub(crate) fn withdrawal_count(&self) -> u32 {
         let count = |protocol: &Protocol| {
             let mut details = protocol.details.iter();
             let line = details.find_map(|line| line.strip_prefix("Import withdraws:"))?;
             line.split_whitespace().next()?.parse::<u32>().ok()
         };
-        self.neighbour("show protocols all").protocols().iter().filter_map(count).sum()
+        self.query_neighbour("show protocols all").protocols().iter().filter_map(count).sum()
     }
 }
 
-fn bird(dir: &Path, name: &str) -> Vec<String> {
-    let file = |end: &str| dir.join(format!("{name}.{end}")).display().to_string();
+fn bird_command(dir: &Path, name: &str) -> Vec<String> {
+    let file = |extension: &str| dir.join(format!("{name}.{extension}")).display().to_string();
     ["/usr/sbin/bird", "-f", "-c", &file("conf"), "-s", &file("ctl")].map(str::to_owned).into()
 }
 
-fn start(space: &Namespace, dir: &Path, name: &str, command: &[String]) -> Process {
+fn spawn_in_namespace(
+    namespace: &Namespace,
+    dir: &Path,
+    name: &str,
+    command: &[String],
+) -> DaemonProcess {
     let log = File::options().create(true).append(true).open(dir.join(format!("{name}.log")));
     let log = log.unwrap();
-    let mut started = Command::new(&command[0]);
-    started.args(&command[1..]).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-    space.place(&mut started).unwrap();
-    Process(started.spawn().unwrap())
+    let mut process = Command::new(&command[0]);
+    process.args(&command[1..]).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+    namespace.enter_on_spawn(&mut process).unwrap();
+    DaemonProcess(process.spawn().unwrap())
 }
 
-/// A connection to a daemon that has just been started.
-pub(crate) async fn opened(daemon: Daemon) -> Router {
-    Wait::new("the daemon answers", PATIENCE)
-        .every(Duration::from_millis(20))
-        .until_async(async || Router::open(daemon.clone(), soon()).await)
+/// Retries, because a daemon that has just started may not be listening yet.
+pub(crate) async fn wait_for_router(daemon: Daemon) -> Router {
+    Wait::new("the daemon answers", WAIT_TIMEOUT)
+        .with_interval(Duration::from_millis(20))
+        .until_async(async || Router::open(daemon.clone(), default_deadline()).await)
         .await
 }
 
-/// Waits for the session with the neighbour.
-pub(crate) async fn peers_up(router: &mut Router, prefix: IpNet) {
-    Wait::new("a neighbour is up", PATIENCE)
-        .every(Duration::from_millis(20))
+pub(crate) async fn wait_for_peer_up(router: &mut Router, prefix: IpNet) {
+    Wait::new("a neighbour is up", WAIT_TIMEOUT)
+        .with_interval(Duration::from_millis(20))
         .until_async(async || {
-            let proof = router.proof(prefix, soon()).await.unwrap();
-            if proof.up() == 1 { Ok(()) } else { Err(format!("{proof:?}")) }
+            let report = router.query_exports(prefix, default_deadline()).await.unwrap();
+            if report.count_peers_up() == 1 { Ok(()) } else { Err(format!("{report:?}")) }
         })
         .await;
 }

@@ -1,6 +1,6 @@
-//! Each adapter drives its real daemon, and a real neighbour sees what becomes of the route.
+//! Tests each adapter against its real daemon, and observes the route at a real neighbour.
 
 mod faults;
 mod lab;
-mod life;
+mod lifecycle;
 mod sites;

@@ -1,103 +1,115 @@
-//! The site's daemons, each with the lines that its adapter asks for and a neighbour.
+//! Fixtures for each routing daemon, configured with `required_config` and one neighbour.
 
 use std::sync::Mutex;
 
-use tierce_routing_daemons::{Bird, Daemon, ExaBgp, Frr, GoBgp, IpNet, Speaks};
+use tierce_routing_daemons::{
+    BirdSettings, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, IpNet, RoutingProtocol,
+};
 use tierce_tests::wait::wait_for;
 
-use super::lab::{Lab, PATIENCE, Process};
+use super::lab::{DaemonProcess, Lab, WAIT_TIMEOUT};
 
-pub(crate) const SERVICE: &str = "192.0.2.10/32";
-pub(crate) const SERVICE_SIX: &str = "2001:db8::10/128";
+pub(crate) const SERVICE_V4: &str = "192.0.2.10/32";
+pub(crate) const SERVICE_V6: &str = "2001:db8::10/128";
 
-/// A daemon that can be started and stopped.
-pub(crate) struct Site<'a> {
+pub(crate) struct SiteDaemon<'a> {
     pub(crate) daemon: Daemon,
     lab: &'a Lab,
     name: &'static str,
     command: Vec<String>,
-    running: Mutex<Option<Process>>,
-    /// What it needs beside it.
-    _helper: Option<Process>,
+    process: Mutex<Option<DaemonProcess>>,
+    _zebra: Option<DaemonProcess>,
 }
 
-pub(crate) fn prefix(text: &str) -> IpNet {
+pub(crate) fn parse_prefix(text: &str) -> IpNet {
     text.parse().unwrap()
 }
 
-impl<'a> Site<'a> {
+impl<'a> SiteDaemon<'a> {
     fn new(lab: &'a Lab, daemon: Daemon, name: &'static str, command: Vec<String>) -> Self {
-        Self { daemon, lab, name, command, running: Mutex::new(None), _helper: None }
+        Self { daemon, lab, name, command, process: Mutex::new(None), _zebra: None }
     }
 
     pub(crate) fn start(&self) {
         // gobgpd leaves its socket behind and would not start again.
         let _ = std::fs::remove_file(self.lab.path("gobgp.sock"));
-        *self.running.lock().unwrap() = Some(self.lab.start(self.name, &self.command));
+        *self.process.lock().unwrap() = Some(self.lab.spawn_at_site(self.name, &self.command));
     }
 
     pub(crate) fn stop(&self) {
-        self.running.lock().unwrap().take().unwrap().stop();
+        self.process.lock().unwrap().take().unwrap().stop();
     }
 
-    pub(crate) fn signal(&self, signal: nix::sys::signal::Signal) {
-        self.running.lock().unwrap().as_ref().unwrap().signal(signal);
+    pub(crate) fn send_signal(&self, signal: nix::sys::signal::Signal) {
+        self.process.lock().unwrap().as_ref().unwrap().send_signal(signal);
     }
 
     /// BIRD with `options` for its BGP session.
-    pub(crate) fn bird(lab: &'a Lab, speaks: Speaks, options: &str) -> Self {
-        let daemon = Daemon::Bird(Bird { socket: lab.path("site.ctl"), speaks, ..Bird::default() });
-        let needed = [SERVICE, SERVICE_SIX].map(|service| daemon.needed_config(prefix(service)));
-        lab.write("site.conf", &bird_conf(&needed.concat(), speaks, options));
-        Self::new(lab, daemon, "site", lab.bird("site"))
+    pub(crate) fn bird(lab: &'a Lab, protocol: RoutingProtocol, options: &str) -> Self {
+        let daemon = Daemon::Bird(BirdSettings {
+            socket: lab.path("site.ctl"),
+            protocol,
+            ..BirdSettings::default()
+        });
+        let required =
+            [SERVICE_V4, SERVICE_V6].map(|service| daemon.required_config(parse_prefix(service)));
+        lab.write_file("site.conf", &build_bird_config(&required.concat(), protocol, options));
+        Self::new(lab, daemon, "site", lab.bird_command("site"))
     }
 
-    /// BIRD without any line of ours.
-    pub(crate) fn bird_unprepared(lab: &'a Lab) -> Self {
-        let daemon = Daemon::Bird(Bird { socket: lab.path("site.ctl"), ..Bird::default() });
+    /// Omits the lines of `required_config`.
+    pub(crate) fn unconfigured_bird(lab: &'a Lab) -> Self {
+        let daemon =
+            Daemon::Bird(BirdSettings { socket: lab.path("site.ctl"), ..BirdSettings::default() });
         let kernel = "protocol kernel { ipv4 { export all; }; }";
-        lab.write("site.conf", &format!("router id 10.9.0.1;\nprotocol device {{}}\n{kernel}\n"));
-        Self::new(lab, daemon, "site", lab.bird("site"))
+        lab.write_file(
+            "site.conf",
+            &format!("router id 10.9.0.1;\nprotocol device {{}}\n{kernel}\n"),
+        );
+        Self::new(lab, daemon, "site", lab.bird_command("site"))
     }
 
     /// FRR's bgpd; `options` replace its outbound policy.
     pub(crate) fn frr_bgp(lab: &'a Lab, options: &str) -> Self {
-        let daemon = frr(lab, Speaks::Bgp);
+        let daemon = prepare_frr(lab, RoutingProtocol::Bgp);
         let base = "router bgp 65001\n bgp router-id 10.9.0.1\n \
             neighbor 10.9.0.2 remote-as 65000\n \
             neighbor 10.9.0.2 timers connect 1\nexit\n";
-        let needed = [SERVICE, SERVICE_SIX].map(|service| daemon.needed_config(prefix(service)));
-        let needed = needed.concat().replace("UPSTREAM ", "10.9.0.2 ");
-        let rest = if options.is_empty() { &needed } else { options };
-        lab.write("bgpd.conf", &format!("{base}{rest}"));
+        let required =
+            [SERVICE_V4, SERVICE_V6].map(|service| daemon.required_config(parse_prefix(service)));
+        let required = required.concat().replace("UPSTREAM ", "10.9.0.2 ");
+        let rest = if options.is_empty() { &required } else { options };
+        lab.write_file("bgpd.conf", &format!("{base}{rest}"));
         Self {
-            _helper: Some(zebra(lab)),
+            _zebra: Some(start_zebra(lab)),
             ..Self::new(lab, daemon, "bgpd", frr_command(lab, "bgpd"))
         }
     }
 
-    /// FRR's ospfd with more lines.
+    /// `options` are appended to `ospfd.conf`.
     pub(crate) fn frr_ospf(lab: &'a Lab, options: &str) -> Self {
-        let daemon = frr(lab, Speaks::Ospf);
+        let daemon = prepare_frr(lab, RoutingProtocol::Ospf);
         let base = "interface eth0\n ip ospf area 0\n ip ospf network point-to-point\n \
             ip ospf hello-interval 1\n ip ospf dead-interval 4\n \
             ip ospf retransmit-interval 1\nexit\nrouter ospf\n \
             ospf router-id 10.9.0.1\nexit\n";
-        let needed = daemon.needed_config(prefix(SERVICE));
-        lab.write("ospfd.conf", &format!("{base}{needed}{options}"));
+        let required = daemon.required_config(parse_prefix(SERVICE_V4));
+        lab.write_file("ospfd.conf", &format!("{base}{required}{options}"));
         let command = frr_command(lab, "ospfd");
-        Self { _helper: Some(zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
+        Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
     }
 
     /// GoBGP with `options` for its neighbour.
     pub(crate) fn gobgp(lab: &'a Lab, options: &str) -> Self {
         let api = format!("unix://{}", lab.path("gobgp.sock").display());
-        let daemon = Daemon::GoBgp(GoBgp { api: api.clone() });
+        let daemon = Daemon::GoBgp(GoBgpSettings { api_url: api.clone() });
         let base = "[global.config]\n  as = 65001\n  router-id = \"10.9.0.1\"\n";
-        let six = "  [[neighbors.afi-safis]]\n    [neighbors.afi-safis.config]\n      \
+        let ipv6_family = "  [[neighbors.afi-safis]]\n    [neighbors.afi-safis.config]\n      \
             afi-safi-name = \"ipv6-unicast\"\n";
-        let needed = daemon.needed_config(prefix(SERVICE)).replace("UPSTREAM", "10.9.0.2");
-        let config = lab.write("gobgp.toml", &format!("{base}{needed}{six}{options}"));
+        let required =
+            daemon.required_config(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
+        let config =
+            lab.write_file("gobgp.toml", &format!("{base}{required}{ipv6_family}{options}"));
         let command = ["/usr/bin/gobgpd", "--pprof-disable", "--api-hosts", &api, "-f", &config];
         Self::new(lab, daemon, "gobgpd", command.map(str::to_owned).into())
     }
@@ -109,36 +121,37 @@ impl<'a> Site<'a> {
             let mode = nix::sys::stat::Mode::from_bits_truncate(0o600);
             nix::unistd::mkfifo(&lab.path(pipe), mode).unwrap();
         }
-        let daemon = Daemon::ExaBgp(ExaBgp { pipes: lab.path("run/lab") });
-        let needed = daemon.needed_config(prefix(SERVICE)).replace("UPSTREAM", "10.9.0.2");
-        let needed = needed.replace("ROUTER", "10.9.0.1").replace("ADDRESS", "10.9.0.1");
+        let daemon = Daemon::ExaBgp(ExaBgpSettings { pipe_path_prefix: lab.path("run/lab") });
+        let required =
+            daemon.required_config(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
+        let required = required.replace("ROUTER", "10.9.0.1").replace("ADDRESS", "10.9.0.1");
         let both = format!("ipv4 unicast; ipv6 unicast; }}\n {options}");
-        let config = lab.write("exabgp.conf", &needed.replace("ipv4 unicast; }", &both));
+        let config = lab.write_file("exabgp.conf", &required.replace("ipv4 unicast; }", &both));
         let root = lab.path("").display().to_string();
-        let names = ["exabgp_api_pipename=lab", "exabgp_daemon_user=root"];
+        let env_vars = ["exabgp_api_pipename=lab", "exabgp_daemon_user=root"];
         let program = ["/usr/sbin/exabgp", "--root", &root, &config];
-        let command = ["/usr/bin/env"].iter().chain(&names).chain(&program);
-        Self::new(lab, daemon, "exabgp", command.map(|word| (*word).to_owned()).collect())
+        let command = ["/usr/bin/env"].iter().chain(&env_vars).chain(&program);
+        Self::new(lab, daemon, "exabgp", command.map(|arg| (*arg).to_owned()).collect())
     }
 }
 
-/// With the filter lines that `needed_config` leaves to the operator.
-fn bird_conf(needed: &str, speaks: Speaks, options: &str) -> String {
+/// Includes the export filters that `required_config` leaves to the operator.
+fn build_bird_config(required: &str, protocol: RoutingProtocol, options: &str) -> String {
     let filter = |name: &str, metric: &str| {
         format!(
             "export filter {{ if proto = \"{name}_kernel\" then {{ {metric} = krt_window; accept; \
              }} reject; }};"
         )
     };
-    let outward = match speaks {
-        Speaks::Bgp => format!(
+    let export_protocol = match protocol {
+        RoutingProtocol::Bgp => format!(
             "protocol bgp upstream {{\n local 10.9.0.1 as 65001; neighbor 10.9.0.2 as 65000;\n \
              connect delay time 1; connect retry time 1; error wait time 1, 1;\n {options}\n \
              ipv4 {{ import none; {} }};\n ipv6 {{ import none; {} }};\n}}\n",
             filter("tierce4", "bgp_med"),
             filter("tierce6", "bgp_med")
         ),
-        Speaks::Ospf => format!(
+        RoutingProtocol::Ospf => format!(
             "protocol ospf v2 inner {{\n tick 1; ipv4 {{ {} }};\n \
              area 0 {{ interface \"eth0\" {{ type ptp; hello 1; dead 4; retransmit 2; }}; }};\n\
              }}\n",
@@ -146,30 +159,30 @@ fn bird_conf(needed: &str, speaks: Speaks, options: &str) -> String {
         ),
     };
     format!(
-        "router id 10.9.0.1;\nprotocol device {{}}\nprotocol direct {{ ipv4; ipv6; }}\n{needed}\
+        "router id 10.9.0.1;\nprotocol device {{}}\nprotocol direct {{ ipv4; ipv6; }}\n{required}\
          protocol kernel {{ ipv4 {{ export filter {{\n \
-         if proto = \"tierce4_kernel\" then reject; accept; }}; }}; }}\n{outward}"
+         if proto = \"tierce4_kernel\" then reject; accept; }}; }}; }}\n{export_protocol}"
     )
 }
 
-fn frr(lab: &Lab, speaks: Speaks) -> Daemon {
-    for address in [SERVICE, SERVICE_SIX] {
-        lab.site.ip(&["address", "add", address, "dev", "lo"]).unwrap();
+fn prepare_frr(lab: &Lab, protocol: RoutingProtocol) -> Daemon {
+    for address in [SERVICE_V4, SERVICE_V6] {
+        lab.site_namespace.run_ip(&["address", "add", address, "dev", "lo"]).unwrap();
     }
-    Daemon::Frr(Frr { sockets: lab.path(""), speaks, ..Frr::default() })
+    Daemon::Frr(FrrSettings { socket_dir: lab.path(""), protocol, ..FrrSettings::default() })
 }
 
-/// bgpd and ospfd learn from it which addresses there are.
-fn zebra(lab: &Lab) -> Process {
-    lab.write("zebra.conf", "hostname site\n");
-    let zebra = lab.start("zebra", &frr_command(lab, "zebra"));
-    // Who finds it missing looks again after 10 s.
-    wait_for("zebra listens", PATIENCE, || lab.path("zserv.api").exists());
+/// bgpd and ospfd learn the interface addresses from zebra.
+fn start_zebra(lab: &Lab) -> DaemonProcess {
+    lab.write_file("zebra.conf", "hostname site\n");
+    let zebra = lab.spawn_at_site("zebra", &frr_command(lab, "zebra"));
+    // A daemon that does not find zebra's socket retries only after 10 s.
+    wait_for("zebra listens", WAIT_TIMEOUT, || lab.path("zserv.api").exists());
     zebra
 }
 
 fn frr_command(lab: &Lab, name: &str) -> Vec<String> {
-    let file = |end: &str| lab.path(end).display().to_string();
+    let file = |file_name: &str| lab.path(file_name).display().to_string();
     vec![
         format!("/usr/lib/frr/{name}"),
         "--log=stdout".to_owned(),

@@ -5,8 +5,8 @@
 //! others. So a faulty area cannot harm the host through it, or fill its memory.
 //!
 //! Drive it with [`Speaker::step`], [`Speaker::poll_effect`] and [`Speaker::poll_deadline`]. Each
-//! step handles one input (`receive.rs` handles packets) and then *settles*. That means it works
-//! out the designated router, the adjacencies, and what has to be sent.
+//! step handles one input (`receive.rs` handles packets), and then reconciles the designated
+//! router, the adjacencies and the LSAs to flood.
 //!
 //! We originate LSAs only when we are *attached*: a neighbour floods them, and the area has a path
 //! back to us. Before that, routers would accept an LSA without links, and then drop a better one
@@ -27,164 +27,150 @@ use std::time::Instant;
 use ipnet::Ipv4Net;
 
 use crate::anomaly::Anomaly;
-use crate::config::{Method, NetworkKind, OspfConfig};
-use crate::database::{Database, Spread};
+use crate::config::{AnnounceMethod, NetworkKind, OspfConfig};
+use crate::database::{Database, FloodState};
 use crate::error::OspfError;
-use crate::limits::{HELLO_GAP, MAX_FINDINGS, MAX_PREFIXES, SHUTDOWN_WAIT};
+use crate::limits::{MAX_ANOMALIES, MAX_PREFIXES, MIN_EXTRA_HELLO_GAP, SHUTDOWN_TIMEOUT};
 use crate::metric::{Metric, OspfTerm};
-use crate::neighbour::{Here, Neighbour, NeighbourState};
+use crate::neighbour::{LocalParams, Neighbour, NeighbourState};
 use crate::wire::lsa::{self, FLAG_E, FLAG_H, Lsa, LsaKey, RouterLink};
-use crate::wire::{ALL_D_ROUTERS, ALL_SPF_ROUTERS, Body, Hello, room};
+use crate::wire::{ALL_D_ROUTERS, ALL_SPF_ROUTERS, Body, Hello, max_body_len};
 
-/// What happens to a speaker.
 #[derive(Debug, Clone, Copy)]
 pub enum Input<'a> {
-    /// The interface can be used.
-    LinkUp(Link),
-    /// It cannot be used any more.
+    LinkUp(LinkInfo),
     LinkDown,
-    /// A packet came, without its IP header.
+    /// `octets` excludes the IP header.
     Received {
-        /// Its source.
         from: Ipv4Addr,
-        /// The packet.
         octets: &'a [u8],
     },
-    /// Announce a prefix; `metric` comes from [`OspfConfig::metric`] for this term.
+    /// Announce a prefix; `metric` comes from [`OspfConfig::metric_for_term`] for this term.
     Announce {
-        /// The prefix.
         prefix: Ipv4Net,
-        /// The term of the grant.
         term: OspfTerm,
-        /// Its metric.
         metric: Metric,
     },
-    /// Withdraw a prefix.
     Withdraw {
-        /// The prefix.
         prefix: Ipv4Net,
     },
-    /// Take everything back and leave; see [`Speaker::has_ended`].
+    /// Flushes all LSAs and ends the adjacencies; see `Speaker::has_stopped`.
     Shutdown,
     /// A deadline may have passed.
     Tick,
 }
 
-/// Our end of the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub struct LinkInfo {
     /// Our address and the link's mask.
     pub address: Ipv4Net,
-    /// The longest IP packet.
+    /// In bytes, including the IP header.
     pub mtu: u16,
 }
 
-/// What a speaker wants done, in order.
+/// The driver must apply effects in the order in which they are polled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Send a packet.
     Send {
-        /// A neighbour or a group.
+        /// A neighbour's address or a multicast group.
         to: Ipv4Addr,
         /// The packet, without IP header.
         octets: Vec<u8>,
     },
-    /// A neighbour is no longer one.
-    Lost {
-        /// Its router id.
+    NeighbourLost {
+        /// The router id, not the address.
         neighbour: Ipv4Addr,
-        /// Why.
-        why: Lost,
+        reason: LossReason,
     },
-    /// Something new to know.
     Anomaly(Anomaly),
 }
 
-/// Why a neighbour is no longer one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lost {
-    /// Silent for the dead interval.
-    Silent,
-    /// It no longer hears us, or has restarted.
-    Deaf,
-    /// Our link is down.
+pub enum LossReason {
+    DeadIntervalExpired,
+    /// The neighbour's hellos no longer list this host, for example after a restart.
+    OneWay,
     LinkDown,
 }
 
-impl fmt::Display for Lost {
+impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Silent => "silent for the dead interval",
-            Self::Deaf => "it does not hear this host any more, or was restarted",
+            Self::DeadIntervalExpired => "silent for the dead interval",
+            Self::OneWay => "it no longer receives this host's hellos, or has restarted",
             Self::LinkDown => "this host's link is down",
         })
     }
 }
 
-/// What the link is to us.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InterfaceState {
-    /// It cannot be used.
     Down,
     /// The link is up, but no neighbour floods our LSAs yet. On a link with several routers, they
     /// may still be waiting a dead interval before they elect a designated router.
     Waiting,
-    /// What we say reaches the area.
+    /// A Full neighbour floods our LSAs into the area.
     Attached,
 }
 
-/// A prefix that is to be announced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Announced {
-    /// Its term.
-    pub term: OspfTerm,
-    /// The term's metric.
-    pub metric: Metric,
-    /// How far it has come.
-    pub spread: Spread,
-    /// When it will be sent, if it waits because the last change was so recent.
-    pub due: Option<Instant>,
+impl InterfaceState {
+    /// The spelling in logs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Waiting => "waiting",
+            Self::Attached => "attached",
+        }
+    }
 }
 
-/// A neighbour, for status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AnnouncementStatus {
+    pub term: OspfTerm,
+    pub metric: Metric,
+    pub flood_state: FloodState,
+    /// Set while the LSA is delayed because its previous change was too recent.
+    pub delayed_until: Option<Instant>,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NeighbourStatus {
-    /// Its address on the link.
     pub address: Ipv4Addr,
-    /// Its state.
     pub state: NeighbourState,
-    /// When it entered this state.
-    pub since: Instant,
-    /// It is the link's designated router.
-    pub designated: bool,
+    pub state_since: Instant,
+    pub is_designated_router: bool,
 }
 
-/// A prefix under our hand.
 #[derive(Debug, Clone, Copy)]
 struct Route {
     /// The newest term seen, kept after withdrawal.
     term: OspfTerm,
-    /// The metric, while the prefix is to be announced.
+    /// `None` after withdrawal.
     metric: Option<Metric>,
 }
 
-/// The announce-only speaker.
+/// Interface addresses of the designated router and its backup.
+#[derive(Debug, Clone, Copy, Default)]
+struct DesignatedRouters {
+    dr: Option<Ipv4Addr>,
+    bdr: Option<Ipv4Addr>,
+}
+
 #[derive(Debug)]
 pub struct Speaker {
     config: OspfConfig,
-    born: Instant,
-    epoch: u32,
-    link: Option<Link>,
+    started_at: Instant,
+    sequence_seed: u32,
+    link: Option<LinkInfo>,
     neighbours: BTreeMap<Ipv4Addr, Neighbour>,
-    /// Addresses of the designated router and its backup.
-    designated: (Option<Ipv4Addr>, Option<Ipv4Addr>),
+    designated_routers: DesignatedRouters,
     database: Database,
     routes: BTreeMap<Ipv4Net, Route>,
-    findings: Vec<Anomaly>,
-    hello_at: Option<Instant>,
-    hello_last: Option<Instant>,
-    leaves_by: Option<Instant>,
-    ended: bool,
+    anomalies: Vec<Anomaly>,
+    next_hello_at: Option<Instant>,
+    last_hello_at: Option<Instant>,
+    shutdown_deadline: Option<Instant>,
+    has_stopped: bool,
     effects: VecDeque<Effect>,
 }
 
@@ -192,77 +178,87 @@ impl Speaker {
     /// A speaker without a link; see [`Input::LinkUp`]. `epoch` seeds the sequence numbers of
     /// packets and LSAs, and is used for nothing else. It must be greater than in any earlier run.
     /// The seconds since 1970 will do.
+    ///
+    /// # Errors
+    ///
+    /// Returns `OspfError::Invalid` if `config` fails validation.
     pub fn new(config: OspfConfig, now: Instant, epoch: u32) -> Result<Self, OspfError> {
-        config.check()?;
+        config.validate()?;
         Ok(Self {
-            database: Database::new(config.change_interval, epoch),
+            database: Database::new(config.min_ls_interval, epoch),
             config,
-            born: now,
-            epoch,
+            started_at: now,
+            sequence_seed: epoch,
             link: None,
             neighbours: BTreeMap::new(),
-            designated: (None, None),
+            designated_routers: DesignatedRouters::default(),
             routes: BTreeMap::new(),
-            findings: Vec::new(),
-            hello_at: None,
-            hello_last: None,
-            leaves_by: None,
-            ended: false,
+            anomalies: Vec::new(),
+            next_hello_at: None,
+            last_hello_at: None,
+            shutdown_deadline: None,
+            has_stopped: false,
             effects: VecDeque::new(),
         })
     }
 
-    /// One step.
+    /// Handles `input` and all expired timers. Drain `poll_effect` afterwards.
     pub fn step(&mut self, now: Instant, input: Input<'_>) {
         match input {
             Input::LinkUp(link) => {
                 self.link = Some(link);
-                self.hello_at = Some(now);
+                self.next_hello_at = Some(now);
             }
             Input::LinkDown => {
                 self.link = None;
-                self.hello_at = None;
+                self.next_hello_at = None;
                 for (neighbour, _) in std::mem::take(&mut self.neighbours) {
-                    self.effects.push_back(Effect::Lost { neighbour, why: Lost::LinkDown });
+                    self.effects.push_back(Effect::NeighbourLost {
+                        neighbour,
+                        reason: LossReason::LinkDown,
+                    });
                 }
             }
-            Input::Received { from, octets } => self.received(now, from, octets),
-            Input::Announce { prefix, term, metric } if self.leaves_by.is_none() => {
+            Input::Received { from, octets } => self.handle_packet(now, from, octets),
+            Input::Announce { prefix, term, metric } if self.shutdown_deadline.is_none() => {
                 self.announce(prefix, term, metric);
             }
             Input::Withdraw { prefix } => self.withdraw(prefix),
             Input::Shutdown => {
-                self.database.unwant_all();
-                self.leaves_by.get_or_insert(now + SHUTDOWN_WAIT);
+                self.database.withdraw_all();
+                self.shutdown_deadline.get_or_insert(now + SHUTDOWN_TIMEOUT);
             }
             Input::Announce { .. } | Input::Tick => {}
         }
-        self.pass_time(now);
-        self.settle(now);
+        self.handle_timers(now);
+        self.reconcile(now);
     }
 
-    /// The next effect, in order.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// When [`Input::Tick`] is due next.
     pub fn poll_deadline(&self) -> Option<Instant> {
-        if self.ended || self.link.is_none() {
+        if self.has_stopped || self.link.is_none() {
             return None;
         }
-        let neighbours = self.neighbours.values().map(Neighbour::deadline);
-        let own = [self.hello_at, self.leaves_by, self.database.deadline(self.is_attached())];
-        own.into_iter().flatten().chain(neighbours).min()
+        let neighbours = self.neighbours.values().map(Neighbour::next_deadline);
+        let timers = [
+            self.next_hello_at,
+            self.shutdown_deadline,
+            self.database.next_deadline(self.is_attached()),
+        ];
+        timers.into_iter().flatten().chain(neighbours).min()
     }
 
-    /// After [`Input::Shutdown`]: whether everything is withdrawn, or the time for that is up.
-    pub fn has_ended(&self) -> bool {
-        self.ended
+    /// Becomes true after `Input::Shutdown`, once all LSAs are flushed, the speaker is detached, or
+    /// `SHUTDOWN_TIMEOUT` has passed.
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped
     }
 
-    /// What the link is to us.
-    pub fn interface(&self) -> InterfaceState {
+    pub fn interface_state(&self) -> InterfaceState {
         match self.link {
             None => InterfaceState::Down,
             Some(_) if self.is_attached() => InterfaceState::Attached,
@@ -270,35 +266,42 @@ impl Speaker {
         }
     }
 
-    /// The neighbours by router id.
+    /// Keyed by router id.
     pub fn neighbours(&self) -> BTreeMap<Ipv4Addr, NeighbourStatus> {
         let status = |n: &Neighbour| NeighbourStatus {
             address: n.address,
             state: n.state,
-            since: n.since,
-            designated: self.designated.0 == Some(n.address),
+            state_since: n.state_since,
+            is_designated_router: self.designated_routers.dr == Some(n.address),
         };
         self.neighbours.iter().map(|(id, neighbour)| (*id, status(neighbour))).collect()
     }
 
-    /// What is to be announced, and how far it has come.
-    pub fn announced(&self) -> BTreeMap<Ipv4Net, Announced> {
+    /// Omits withdrawn prefixes.
+    pub fn announcements(&self) -> BTreeMap<Ipv4Net, AnnouncementStatus> {
         let announced = |(prefix, route): (&Ipv4Net, &Route)| {
             let key = match self.config.method {
-                Method::External { .. } => self.external_key(*prefix),
-                Method::StubLink { .. } => self.router_key(),
+                AnnounceMethod::External { .. } => self.external_lsa_key(*prefix),
+                AnnounceMethod::StubLink { .. } => self.router_lsa_key(),
             };
-            let spread = self.database.spread(&key).unwrap_or(Spread::Waiting);
-            let queued = spread == Spread::Waiting && self.is_attached();
-            let due = self.database.due_at(&key).filter(|_| queued);
-            Some((*prefix, Announced { term: route.term, metric: route.metric?, spread, due }))
+            let flood_state = self.database.flood_state(&key).unwrap_or(FloodState::Waiting);
+            let queued = flood_state == FloodState::Waiting && self.is_attached();
+            let due = self.database.next_flood_at(&key).filter(|_| queued);
+            Some((
+                *prefix,
+                AnnouncementStatus {
+                    term: route.term,
+                    metric: route.metric?,
+                    flood_state,
+                    delayed_until: due,
+                },
+            ))
         };
         self.routes.iter().filter_map(announced).collect()
     }
 
-    /// What an operator should know.
-    pub fn findings(&self) -> &[Anomaly] {
-        &self.findings
+    pub fn anomalies(&self) -> &[Anomaly] {
+        &self.anomalies
     }
 
     // ---- Commands --------------------------------------------------------------------------
@@ -306,264 +309,288 @@ impl Speaker {
     fn announce(&mut self, prefix: Ipv4Net, term: OspfTerm, metric: Metric) {
         let known = self.routes.get(&prefix).map(|route| route.term);
         if let Some(known) = known.filter(|known| *known > term) {
-            return self.note(Anomaly::StaleTerm { prefix, asked: term, known });
+            return self.report_anomaly(Anomaly::StaleTerm {
+                prefix,
+                requested: term,
+                newest: known,
+            });
         }
         if known.is_none() && self.routes.len() >= MAX_PREFIXES {
-            return self.note(Anomaly::TooManyPrefixes { prefix });
+            return self.report_anomaly(Anomaly::TooManyPrefixes { prefix });
         }
-        if let Method::External { tag } = self.config.method {
-            let shares = |(other, route): (&Ipv4Net, &Route)| {
+        if let AnnounceMethod::External { tag } = self.config.method {
+            let shares_lsa_id = |(other, route): (&Ipv4Net, &Route)| {
                 route.metric.is_some() && *other != prefix && other.addr() == prefix.addr()
             };
-            if let Some((other, _)) = self.routes.iter().find(|route| shares(*route)) {
-                return self.note(Anomaly::SameAddress { prefix, other: *other });
+            if let Some((other, _)) = self.routes.iter().find(|route| shares_lsa_id(*route)) {
+                return self.report_anomaly(Anomaly::LsaIdConflict { prefix, announced: *other });
             }
-            let body = lsa::external_body(prefix, metric, tag);
-            self.database.want(self.external_key(prefix), self.config.options(), body);
+            let body = lsa::encode_external_body(prefix, metric, tag);
+            self.database.set_desired(
+                self.external_lsa_key(prefix),
+                self.config.area_options(),
+                body,
+            );
         }
-        self.findings.retain(|finding| finding.prefix() != Some(prefix));
+        self.anomalies.retain(|anomaly| anomaly.prefix() != Some(prefix));
         self.routes.insert(prefix, Route { term, metric: Some(metric) });
     }
 
     fn withdraw(&mut self, prefix: Ipv4Net) {
         let metric = self.routes.get_mut(&prefix).and_then(|route| route.metric.take());
-        if metric.is_some() && matches!(self.config.method, Method::External { .. }) {
-            self.database.unwant(&self.external_key(prefix));
+        if metric.is_some() && matches!(self.config.method, AnnounceMethod::External { .. }) {
+            self.database.withdraw(&self.external_lsa_key(prefix));
         }
     }
 
-    fn external_key(&self, prefix: Ipv4Net) -> LsaKey {
-        LsaKey { kind: lsa::EXTERNAL, id: prefix.network(), advertiser: self.config.router_id }
+    fn external_lsa_key(&self, prefix: Ipv4Net) -> LsaKey {
+        LsaKey {
+            ls_type: lsa::TYPE_AS_EXTERNAL,
+            link_state_id: prefix.network(),
+            advertising_router: self.config.router_id,
+        }
     }
 
-    fn router_key(&self) -> LsaKey {
+    fn router_lsa_key(&self) -> LsaKey {
         let id = self.config.router_id;
-        LsaKey { kind: lsa::ROUTER, id, advertiser: id }
+        LsaKey { ls_type: lsa::TYPE_ROUTER, link_state_id: id, advertising_router: id }
     }
 
-    fn note(&mut self, finding: Anomaly) {
-        if self.findings.contains(&finding) {
+    fn report_anomaly(&mut self, anomaly: Anomaly) {
+        if self.anomalies.contains(&anomaly) {
             return;
         }
-        self.findings.retain(|known| !finding.replaces(known));
-        if self.findings.len() < MAX_FINDINGS {
-            self.findings.push(finding.clone());
-            self.effects.push_back(Effect::Anomaly(finding));
+        self.anomalies.retain(|known| !anomaly.supersedes(known));
+        if self.anomalies.len() < MAX_ANOMALIES {
+            self.anomalies.push(anomaly.clone());
+            self.effects.push_back(Effect::Anomaly(anomaly));
         }
     }
 
     // ---- Time ------------------------------------------------------------------------------
 
-    fn pass_time(&mut self, now: Instant) {
+    fn handle_timers(&mut self, now: Instant) {
         let Some(link) = self.link else { return };
-        let silent = |_: &Ipv4Addr, neighbour: &mut Neighbour| now >= neighbour.dead_at;
-        for (neighbour, _) in self.neighbours.extract_if(.., silent) {
-            self.effects.push_back(Effect::Lost { neighbour, why: Lost::Silent });
+        let is_dead = |_: &Ipv4Addr, neighbour: &mut Neighbour| now >= neighbour.dead_at;
+        for (neighbour, _) in self.neighbours.extract_if(.., is_dead) {
+            self.effects.push_back(Effect::NeighbourLost {
+                neighbour,
+                reason: LossReason::DeadIntervalExpired,
+            });
         }
-        let here = self.here(link);
-        let repeat = |n: &mut Neighbour| Some((n.address, n.repeat(now, here)?));
-        let repeats: Vec<_> = self.neighbours.values_mut().filter_map(repeat).collect();
-        for (address, body) in repeats {
-            self.send(now, self.unicast(address), &body);
+        let local = self.local_params(link);
+        let retransmit = |n: &mut Neighbour| Some((n.address, n.poll_retransmission(now, local)?));
+        let retransmissions: Vec<_> = self.neighbours.values_mut().filter_map(retransmit).collect();
+        for (address, body) in retransmissions {
+            self.send(now, self.neighbour_destination(address), &body);
         }
-        for (neighbour, lsas) in self.database.repeats(now) {
+        for (neighbour, lsas) in self.database.poll_retransmissions(now) {
             if let Some(address) = self.neighbours.get(&neighbour).map(|n| n.address) {
-                self.send_lsas(now, link, self.unicast(address), &lsas);
+                self.send_lsas(now, link, self.neighbour_destination(address), &lsas);
             }
         }
-        if self.hello_at.is_some_and(|at| now >= at) && !self.ended {
-            self.hello(now, link);
+        if self.next_hello_at.is_some_and(|at| now >= at) && !self.has_stopped {
+            self.send_hello(now, link);
         }
     }
 
-    /// Says hello, and to whom we listen.
-    fn hello(&mut self, now: Instant, link: Link) {
-        let heard = if self.ended { Vec::new() } else { self.neighbours.keys().copied().collect() };
-        let (dr, bdr) = self.designated;
+    fn send_hello(&mut self, now: Instant, link: LinkInfo) {
+        let neighbours =
+            if self.has_stopped { Vec::new() } else { self.neighbours.keys().copied().collect() };
+        let DesignatedRouters { dr, bdr } = self.designated_routers;
         let hello = Hello {
             mask: link.address.netmask(),
-            interval: self.config.hello_seconds(),
-            options: self.config.options(),
+            hello_interval: self.config.hello_seconds(),
+            options: self.config.area_options(),
             priority: 0,
-            dead: self.config.dead_interval.as_secs() as u32,
+            dead_interval: self.config.dead_interval.as_secs() as u32,
             dr: dr.unwrap_or(Ipv4Addr::UNSPECIFIED),
             bdr: bdr.unwrap_or(Ipv4Addr::UNSPECIFIED),
-            neighbours: heard,
+            neighbours,
         };
-        self.hello_last = Some(now);
-        self.hello_at = Some(now + self.config.hello_interval);
+        self.last_hello_at = Some(now);
+        self.next_hello_at = Some(now + self.config.hello_interval);
         self.send(now, ALL_SPF_ROUTERS, &Body::Hello(hello));
     }
 
-    /// Schedules a hello before the next regular one.
-    fn hello_soon(&mut self, now: Instant) {
-        let soon = self.hello_last.map_or(now, |last| now.max(last + HELLO_GAP));
-        self.hello_at = Some(self.hello_at.map_or(soon, |at| at.min(soon)));
+    /// Rate-limited by `MIN_EXTRA_HELLO_GAP`.
+    fn schedule_early_hello(&mut self, now: Instant) {
+        let earliest = self.last_hello_at.map_or(now, |last| now.max(last + MIN_EXTRA_HELLO_GAP));
+        self.next_hello_at = Some(self.next_hello_at.map_or(earliest, |at| at.min(earliest)));
     }
 
-    // ---- Settling --------------------------------------------------------------------------
+    // ---- Reconciliation --------------------------------------------------------------------
 
-    fn settle(&mut self, now: Instant) {
+    fn reconcile(&mut self, now: Instant) {
         let Some(link) = self.link else {
-            self.database.cut_off();
-            self.ended |= self.leaves_by.is_some();
+            self.database.forget_instances();
+            self.has_stopped |= self.shutdown_deadline.is_some();
             return;
         };
-        self.elect();
-        self.adjoin(now, link);
+        self.elect_designated_routers();
+        self.update_adjacencies(now, link);
         let adjacent = self.neighbours.values().filter(|n| n.is_adjacent()).map(|n| n.id);
         let adjacent: BTreeSet<_> = adjacent.collect();
         if adjacent.is_empty() {
-            self.database.cut_off();
+            self.database.forget_instances();
         }
-        self.database.keep_neighbours(&adjacent);
+        self.database.retain_neighbours(&adjacent);
         if self.is_attached() {
-            if self.leaves_by.is_none() {
-                let body = self.router_body(link);
-                self.database.want(self.router_key(), self.config.options(), body);
+            if self.shutdown_deadline.is_none() {
+                let body = self.router_lsa_body(link);
+                self.database.set_desired(self.router_lsa_key(), self.config.area_options(), body);
             }
-            let floods = self.database.due(now, &adjacent);
-            self.send_lsas(now, link, self.flood_to(), &floods);
+            let floods = self.database.poll_floods(now, &adjacent);
+            self.send_lsas(now, link, self.flood_destination(), &floods);
         }
-        self.database.sweep(self.neighbours.values().any(Neighbour::is_comparing));
-        // A single case may be an LSA of an earlier run, from a part of the area that was cut off.
+        self.database.remove_flushed(self.neighbours.values().any(Neighbour::is_synchronizing));
+        // A single conflict may stem from an LSA of an earlier run in a partitioned part of the
+        // area.
         let duplicate = Anomaly::DuplicateRouterId { from: None };
-        if self.database.contested() > 1 {
-            self.note(duplicate);
+        if self.database.max_conflict_count() > 1 {
+            self.report_anomaly(duplicate);
         } else {
-            self.findings.retain(|finding| *finding != duplicate);
+            self.anomalies.retain(|anomaly| *anomaly != duplicate);
         }
-        self.leave(now, link);
+        self.try_finish_shutdown(now, link);
     }
 
-    /// After a shutdown: ends as soon as all our LSAs are withdrawn, or cannot be.
-    fn leave(&mut self, now: Instant, link: Link) {
-        let over = |by: Instant| now >= by || self.database.is_clear() || !self.is_attached();
-        if !self.ended && self.leaves_by.is_some_and(over) {
-            self.ended = true;
-            // A hello that names nobody ends the adjacencies now instead of a dead interval later.
-            self.hello(now, link);
+    /// A shutdown finishes as soon as all LSAs are flushed, or can no longer be.
+    fn try_finish_shutdown(&mut self, now: Instant, link: LinkInfo) {
+        let is_done = |deadline: Instant| {
+            now >= deadline || self.database.has_no_instances() || !self.is_attached()
+        };
+        if !self.has_stopped && self.shutdown_deadline.is_some_and(is_done) {
+            self.has_stopped = true;
+            // A hello without neighbours ends the adjacencies now instead of a dead interval later.
+            self.send_hello(now, link);
         }
     }
 
-    /// Finds the designated router from the neighbours' hellos (RFC 2328 section 9.4). We never
-    /// are.
-    fn elect(&mut self) {
-        if self.config.network == NetworkKind::PointToPoint {
+    /// Follows RFC 2328 section 9.4. This host has priority 0, so it is never a candidate.
+    fn elect_designated_routers(&mut self) {
+        if self.config.network_kind == NetworkKind::PointToPoint {
             return;
         }
-        let able = || {
+        let eligible = || {
             let neighbours = self.neighbours.values();
             neighbours.filter(|n| n.priority > 0 && n.state >= NeighbourState::TwoWay)
         };
         let rank = |n: &&Neighbour| (n.priority, n.id);
-        let says_dr = |n: &&Neighbour| n.dr == n.address;
-        let bdr = able().filter(|n| !says_dr(n)).max_by_key(|n| (n.bdr == n.address, rank(n)));
-        let dr = able().filter(says_dr).max_by_key(rank).or(bdr);
-        self.designated = (dr.map(|n| n.address), bdr.map(|n| n.address));
+        let claims_dr = |n: &&Neighbour| n.dr == n.address;
+        let bdr =
+            eligible().filter(|n| !claims_dr(n)).max_by_key(|n| (n.bdr == n.address, rank(n)));
+        let dr = eligible().filter(claims_dr).max_by_key(rank).or(bdr);
+        self.designated_routers =
+            DesignatedRouters { dr: dr.map(|n| n.address), bdr: bdr.map(|n| n.address) };
     }
 
-    /// Begins adjacencies that are needed, and ends those that are not (section 10.4).
-    fn adjoin(&mut self, now: Instant, link: Link) {
-        let here = self.here(link);
+    /// On a broadcast link, only the DR and the BDR become adjacent (RFC 2328 section 10.4).
+    fn update_adjacencies(&mut self, now: Instant, link: LinkInfo) {
+        let local = self.local_params(link);
         let mut sends = Vec::new();
         for neighbour in self.neighbours.values_mut() {
-            let (dr, bdr) = self.designated;
-            let worth = self.config.network == NetworkKind::PointToPoint
+            let DesignatedRouters { dr, bdr } = self.designated_routers;
+            let needs_adjacency = self.config.network_kind == NetworkKind::PointToPoint
                 || [dr, bdr].contains(&Some(neighbour.address));
             match neighbour.state {
-                NeighbourState::TwoWay if worth => {
-                    sends.push((neighbour.address, neighbour.begin(now, here)));
+                NeighbourState::TwoWay if needs_adjacency => {
+                    sends.push((neighbour.address, neighbour.start_exchange(now, local)));
                 }
-                state if state > NeighbourState::TwoWay && !worth => {
-                    neighbour.fall_back(now, NeighbourState::TwoWay);
+                state if state > NeighbourState::TwoWay && !needs_adjacency => {
+                    neighbour.reset_adjacency(now, NeighbourState::TwoWay);
                 }
                 _ => {}
             }
         }
         for (address, body) in sends {
-            self.send(now, self.unicast(address), &body);
+            self.send(now, self.neighbour_destination(address), &body);
         }
     }
 
-    /// Whether a neighbour floods our LSAs, and the area has a path back to us.
+    /// Attached means that a neighbour floods our LSAs, and that the area has a path back to this
+    /// host.
     fn is_attached(&self) -> bool {
-        self.attached_to().next().is_some()
+        self.attached_neighbours().next().is_some()
     }
 
-    fn attached_to(&self) -> impl Iterator<Item = &Neighbour> {
+    fn attached_neighbours(&self) -> impl Iterator<Item = &Neighbour> {
         let full = self.neighbours.values().filter(|n| n.state == NeighbourState::Full);
-        full.filter(|n| match self.config.network {
+        full.filter(|n| match self.config.network_kind {
             NetworkKind::PointToPoint => true,
-            NetworkKind::Broadcast => self.designated.0 == Some(n.address),
+            NetworkKind::Broadcast => self.designated_routers.dr == Some(n.address),
         })
     }
 
-    /// What our router-LSA says: a host, its link, and prefixes where they are announced that way.
-    fn router_body(&self, link: Link) -> Vec<u8> {
+    /// Includes the service prefixes only if they are announced as stub links.
+    fn router_lsa_body(&self, link: LinkInfo) -> Vec<u8> {
         let address = link.address.addr();
         let mut links: Vec<_> = self
-            .attached_to()
-            .map(|neighbour| match self.config.network {
-                NetworkKind::PointToPoint => RouterLink::Router { id: neighbour.id, address },
-                NetworkKind::Broadcast => RouterLink::Transit { dr: neighbour.address, address },
+            .attached_neighbours()
+            .map(|neighbour| match self.config.network_kind {
+                NetworkKind::PointToPoint => {
+                    RouterLink::PointToPoint { neighbour_id: neighbour.id, local_address: address }
+                }
+                NetworkKind::Broadcast => {
+                    RouterLink::Transit { dr: neighbour.address, local_address: address }
+                }
             })
             .collect();
-        if self.config.network == NetworkKind::PointToPoint {
+        if self.config.network_kind == NetworkKind::PointToPoint {
             links.push(RouterLink::Stub { prefix: link.address.trunc(), metric: u16::MAX });
         }
-        let Method::StubLink { .. } = self.config.method else {
-            return lsa::router_body(FLAG_H | FLAG_E, &links);
+        let AnnounceMethod::StubLink { .. } = self.config.method else {
+            return lsa::encode_router_body(FLAG_H | FLAG_E, &links);
         };
         links.extend(self.routes.iter().filter_map(|(prefix, route)| {
             Some(RouterLink::Stub { prefix: *prefix, metric: route.metric?.0 as u16 })
         }));
-        lsa::router_body(FLAG_H, &links)
+        lsa::encode_router_body(FLAG_H, &links)
     }
 
     // ---- Sending ---------------------------------------------------------------------------
 
-    fn here(&self, link: Link) -> Here {
-        let options = self.config.options();
-        Here { router_id: self.config.router_id, options, mtu: link.mtu }
+    fn local_params(&self, link: LinkInfo) -> LocalParams {
+        let options = self.config.area_options();
+        LocalParams { router_id: self.config.router_id, options, mtu: link.mtu }
     }
 
-    /// Where a packet for one neighbour goes (section 8.1).
-    fn unicast(&self, address: Ipv4Addr) -> Ipv4Addr {
-        match self.config.network {
+    /// On point-to-point links, all packets go to AllSPFRouters (RFC 2328 section 8.1).
+    fn neighbour_destination(&self, address: Ipv4Addr) -> Ipv4Addr {
+        match self.config.network_kind {
             NetworkKind::PointToPoint => ALL_SPF_ROUTERS,
             NetworkKind::Broadcast => address,
         }
     }
 
-    /// The destination of packets for all neighbours that flood our LSAs.
-    fn flood_to(&self) -> Ipv4Addr {
-        match self.config.network {
+    fn flood_destination(&self) -> Ipv4Addr {
+        match self.config.network_kind {
             NetworkKind::PointToPoint => ALL_SPF_ROUTERS,
             NetworkKind::Broadcast => ALL_D_ROUTERS,
         }
     }
 
     fn send(&mut self, now: Instant, to: Ipv4Addr, body: &Body<'_>) {
-        let number = self.epoch.wrapping_add((now - self.born).as_secs() as u32);
+        let crypto_sequence =
+            self.sequence_seed.wrapping_add((now - self.started_at).as_secs() as u32);
         let (id, area) = (self.config.router_id, self.config.area);
-        let octets = body.encode(id, area, &self.config.keys, number);
+        let octets = body.encode(id, area, &self.config.auth_keys, crypto_sequence);
         self.effects.push_back(Effect::Send { to, octets });
     }
 
     /// Sends LSAs in as few packets as the link allows.
-    fn send_lsas(&mut self, now: Instant, link: Link, to: Ipv4Addr, lsas: &[Lsa<'static>]) {
+    fn send_lsas(&mut self, now: Instant, link: LinkInfo, to: Ipv4Addr, lsas: &[Lsa<'static>]) {
         let mut rest = lsas;
         while !rest.is_empty() {
             let mut length = 4;
             let fits = rest.iter().take_while(|lsa| {
-                length += lsa.octets().len();
-                length <= room(link.mtu)
+                length += lsa.as_bytes().len();
+                length <= max_body_len(link.mtu)
             });
             // An LSA that is too long for one packet is sent alone, and the kernel fragments it.
-            let (now_sent, later) = rest.split_at(fits.count().max(1));
-            self.send(now, to, &Body::Update(now_sent.to_vec()));
-            rest = later;
+            let (batch, remaining) = rest.split_at(fits.count().max(1));
+            self.send(now, to, &Body::Update(batch.to_vec()));
+            rest = remaining;
         }
     }
 }

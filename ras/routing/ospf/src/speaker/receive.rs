@@ -5,108 +5,122 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use super::{Effect, Link, Lost, Speaker};
+use super::{Effect, LinkInfo, LossReason, Speaker};
 use crate::anomaly::Anomaly;
 use crate::config::NetworkKind;
-use crate::database::Heard;
+use crate::database::ReceiveAction;
 use crate::limits::MAX_NEIGHBOURS;
 use crate::neighbour::{Neighbour, NeighbourState};
-use crate::wire::lsa::{LSA_HEADER, Lsa, LsaHeader, LsaKey};
-use crate::wire::{Body, Description, Header, Hello, OPTION_E, OPTION_N, auth, room};
+use crate::wire::lsa::{LSA_HEADER_LEN, Lsa, LsaHeader, LsaKey};
+use crate::wire::{
+    Body, DatabaseDescription, Header, Hello, OPTION_E, OPTION_N, auth, max_body_len,
+};
 
-/// A packet that passed every check that holds for all kinds.
-struct Packet<'a> {
+struct ValidatedPacket<'a> {
     router_id: Ipv4Addr,
-    number: Option<u32>,
+    crypto_sequence: Option<u32>,
     body: Body<'a>,
 }
 
 impl Speaker {
-    pub(super) fn received(&mut self, now: Instant, from: Ipv4Addr, octets: &[u8]) {
+    pub(super) fn handle_packet(&mut self, now: Instant, from: Ipv4Addr, octets: &[u8]) {
         let Some(link) = self.link.filter(|link| link.address.addr() != from) else { return };
-        let packet = match self.admit(link, from, octets) {
+        let packet = match self.validate_packet(link, from, octets) {
             Ok(packet) => packet,
-            Err(finding) => return self.note(finding),
+            Err(anomaly) => return self.report_anomaly(anomaly),
         };
         let id = packet.router_id;
         if let Body::Hello(hello) = packet.body {
-            match self.hello_mismatch(link, from, &hello) {
-                Some(finding) => self.note(finding),
-                None => self.heard_hello(now, from, id, &hello),
+            match self.find_hello_mismatch(link, from, &hello) {
+                Some(anomaly) => self.report_anomaly(anomaly),
+                None => self.handle_hello(now, from, id, &hello),
             }
         } else if self.neighbours.get(&id).is_some_and(|n| n.address == from) {
             match packet.body {
-                Body::Description(description) => self.described(now, link, id, &description),
-                Body::Request(keys) => self.requested(now, link, id, keys),
-                Body::Update(lsas) => self.updated(now, link, id, &lsas),
+                Body::Description(description) => {
+                    self.handle_description(now, link, id, &description);
+                }
+                Body::Request(keys) => self.handle_ls_request(now, link, id, keys),
+                Body::Update(lsas) => self.handle_ls_update(now, link, id, &lsas),
                 Body::Ack(headers) => {
                     for header in &headers {
-                        self.database.acknowledged(id, header);
+                        self.database.handle_ack(id, header);
                     }
                 }
                 Body::Hello(_) => {}
             }
         }
-        if let (Some(number), Some(neighbour)) = (packet.number, self.neighbours.get_mut(&id)) {
-            neighbour.number = Some(number);
+        if let (Some(crypto_sequence), Some(neighbour)) =
+            (packet.crypto_sequence, self.neighbours.get_mut(&id))
+        {
+            neighbour.crypto_sequence = Some(crypto_sequence);
         }
     }
 
-    /// The checks for every kind of packet. Each has its own finding for the operator.
-    fn admit<'a>(
+    /// Runs the checks common to all packet types (RFC 2328 section 8.2). Each failure has its own
+    /// anomaly for the operator.
+    fn validate_packet<'a>(
         &self,
-        link: Link,
+        link: LinkInfo,
         from: Ipv4Addr,
         octets: &'a [u8],
-    ) -> Result<Packet<'a>, Anomaly> {
-        let refused = |refused| Anomaly::refused(from, refused);
-        if self.config.network == NetworkKind::Broadcast && !link.address.contains(&from) {
-            return Err(Anomaly::Subnet { from, ours: link.address });
+    ) -> Result<ValidatedPacket<'a>, Anomaly> {
+        let to_anomaly = |error| Anomaly::from_packet_error(from, error);
+        if self.config.network_kind == NetworkKind::Broadcast && !link.address.contains(&from) {
+            return Err(Anomaly::SubnetMismatch { from, ours: link.address });
         }
-        let header = Header::decode(octets).map_err(refused)?;
+        let header = Header::decode(octets).map_err(to_anomaly)?;
         let (ours, theirs) = (self.config.area, header.area);
         if ours != theirs {
-            return Err(Anomaly::Area { from, ours, theirs });
+            return Err(Anomaly::AreaMismatch { from, ours, theirs });
         }
-        let number = auth::verify(&header, octets, &self.config.keys).map_err(refused)?;
+        let crypto_sequence =
+            auth::verify(&header, octets, &self.config.auth_keys).map_err(to_anomaly)?;
         let router_id = header.router_id;
         if router_id == self.config.router_id {
             return Err(Anomaly::DuplicateRouterId { from: Some(from) });
         }
-        let last = self.neighbours.get(&router_id).and_then(|neighbour| neighbour.number);
-        if number < last {
-            let why = "its packet is a repeated one, or its clock was set back while it restarted";
-            return Err(Anomaly::Authentication { from, why });
+        let last = self.neighbours.get(&router_id).and_then(|neighbour| neighbour.crypto_sequence);
+        if crypto_sequence < last {
+            let reason = "its packet is a replay, or its clock was set back while it restarted";
+            return Err(Anomaly::AuthenticationFailed { from, reason });
         }
-        let body = Body::decode(&header, octets).map_err(refused)?;
-        Ok(Packet { router_id, number, body })
+        let body = Body::decode(&header, octets).map_err(to_anomaly)?;
+        Ok(ValidatedPacket { router_id, crypto_sequence, body })
     }
 
-    fn hello_mismatch(&self, link: Link, from: Ipv4Addr, hello: &Hello) -> Option<Anomaly> {
-        let (ours, theirs) = (self.config.hello_seconds(), hello.interval);
+    fn find_hello_mismatch(
+        &self,
+        link: LinkInfo,
+        from: Ipv4Addr,
+        hello: &Hello,
+    ) -> Option<Anomaly> {
+        let (ours, theirs) = (self.config.hello_seconds(), hello.hello_interval);
         // A router with sub-second hellos sends 0, and does not check the intervals of others.
         if ours != theirs && ours != 0 && theirs != 0 {
-            return Some(Anomaly::HelloInterval { from, ours, theirs });
+            return Some(Anomaly::HelloIntervalMismatch { from, ours, theirs });
         }
-        let (ours, theirs) = (self.config.dead_interval.as_secs() as u32, hello.dead);
+        let (ours, theirs) = (self.config.dead_interval.as_secs() as u32, hello.dead_interval);
         if ours != theirs {
-            return Some(Anomaly::DeadInterval { from, ours, theirs });
+            return Some(Anomaly::DeadIntervalMismatch { from, ours, theirs });
         }
-        let shared = self.config.network == NetworkKind::Broadcast;
-        if shared && hello.mask != link.address.netmask() {
-            return Some(Anomaly::Subnet { from, ours: link.address });
+        let is_broadcast = self.config.network_kind == NetworkKind::Broadcast;
+        if is_broadcast && hello.mask != link.address.netmask() {
+            return Some(Anomaly::SubnetMismatch { from, ours: link.address });
         }
-        let kind = OPTION_E | OPTION_N;
-        (hello.options & kind != self.config.options()).then_some(Anomaly::AreaKind { from })
+        let area_bits = OPTION_E | OPTION_N;
+        (hello.options & area_bits != self.config.area_options())
+            .then_some(Anomaly::AreaKindMismatch { from })
     }
 
-    fn heard_hello(&mut self, now: Instant, from: Ipv4Addr, id: Ipv4Addr, hello: &Hello) {
-        self.findings.retain(|f| f.from() != Some(from) || matches!(f, Anomaly::Mtu { .. }));
+    fn handle_hello(&mut self, now: Instant, from: Ipv4Addr, id: Ipv4Addr, hello: &Hello) {
+        self.anomalies
+            .retain(|f| f.sender() != Some(from) || matches!(f, Anomaly::MtuMismatch { .. }));
         let is_new = !self.neighbours.contains_key(&id);
         if is_new && self.neighbours.len() >= MAX_NEIGHBOURS {
-            return self.note(Anomaly::TooManyNeighbours);
+            return self.report_anomaly(Anomaly::TooManyNeighbours);
         }
-        let sequence = self.epoch;
+        let sequence = self.sequence_seed;
         let neighbour =
             self.neighbours.entry(id).or_insert_with(|| Neighbour::new(now, id, from, sequence));
         // A duplicate id, or a new address. We accept it only after the old address has gone
@@ -115,98 +129,114 @@ impl Speaker {
             return;
         }
         neighbour.dead_at = now + self.config.dead_interval;
-        neighbour.said(hello);
-        let hears_us = hello.neighbours.contains(&self.config.router_id);
-        if hears_us && neighbour.state == NeighbourState::Init {
-            neighbour.enter(now, NeighbourState::TwoWay);
+        neighbour.update_from_hello(hello);
+        let is_two_way = hello.neighbours.contains(&self.config.router_id);
+        if is_two_way && neighbour.state == NeighbourState::Init {
+            neighbour.set_state(now, NeighbourState::TwoWay);
         }
-        if !hears_us && neighbour.state > NeighbourState::Init {
-            neighbour.fall_back(now, NeighbourState::Init);
-            self.effects.push_back(Effect::Lost { neighbour: id, why: Lost::Deaf });
+        if !is_two_way && neighbour.state > NeighbourState::Init {
+            neighbour.reset_adjacency(now, NeighbourState::Init);
+            self.effects
+                .push_back(Effect::NeighbourLost { neighbour: id, reason: LossReason::OneWay });
         }
-        if is_new || !hears_us {
-            self.hello_soon(now);
+        if is_new || !is_two_way {
+            self.schedule_early_hello(now);
         }
     }
 
-    fn described(&mut self, now: Instant, link: Link, id: Ipv4Addr, theirs: &Description) {
-        let here = self.here(link);
+    fn handle_description(
+        &mut self,
+        now: Instant,
+        link: LinkInfo,
+        id: Ipv4Addr,
+        description: &DatabaseDescription,
+    ) {
+        let local = self.local_params(link);
         if let Some(neighbour) = self.neighbours.get_mut(&id) {
-            // Who describes its database to us has heard us.
+            // A database description proves that the neighbour has received our hello.
             if neighbour.state == NeighbourState::Init {
-                neighbour.enter(now, NeighbourState::TwoWay);
-                self.elect();
-                self.adjoin(now, link);
+                neighbour.set_state(now, NeighbourState::TwoWay);
+                self.elect_designated_routers();
+                self.update_adjacencies(now, link);
             }
         }
         let Some(neighbour) = self.neighbours.get_mut(&id) else { return };
         let from = neighbour.address;
-        if theirs.mtu != link.mtu && !neighbour.is_adjacent() {
-            self.note(Anomaly::Mtu { from, ours: link.mtu, theirs: theirs.mtu });
+        if description.mtu != link.mtu && !neighbour.is_adjacent() {
+            self.report_anomaly(Anomaly::MtuMismatch {
+                from,
+                ours: link.mtu,
+                theirs: description.mtu,
+            });
         }
-        if theirs.mtu > link.mtu {
+        if description.mtu > link.mtu {
             return;
         }
         let Some(neighbour) = self.neighbours.get_mut(&id) else { return };
-        let answers = neighbour.described(now, here, theirs, &self.database);
+        let responses = neighbour.handle_description(now, local, description, &self.database);
         if neighbour.is_adjacent() {
-            self.findings.retain(|f| f.from() != Some(from) || !matches!(f, Anomaly::Mtu { .. }));
+            self.anomalies
+                .retain(|f| f.sender() != Some(from) || !matches!(f, Anomaly::MtuMismatch { .. }));
         }
-        for answer in answers {
-            self.send(now, self.unicast(from), &answer);
+        for response in responses {
+            self.send(now, self.neighbour_destination(from), &response);
         }
     }
 
-    fn requested(&mut self, now: Instant, link: Link, id: Ipv4Addr, keys: Vec<LsaKey>) {
-        let here = self.here(link);
+    fn handle_ls_request(&mut self, now: Instant, link: LinkInfo, id: Ipv4Addr, keys: Vec<LsaKey>) {
+        let local = self.local_params(link);
         let Some(neighbour) = self.neighbours.get_mut(&id).filter(|n| n.is_adjacent()) else {
             return;
         };
         let address = neighbour.address;
-        // Each once, however often it is asked for.
+        // Send each LSA once, even if the request repeats its key.
         let keys: BTreeSet<LsaKey> = keys.into_iter().collect();
         let lsas: Option<Vec<_>> = keys.iter().map(|key| self.database.get(now, key)).collect();
         if let Some(lsas) = lsas {
-            self.send_lsas(now, link, self.unicast(address), &lsas);
+            self.send_lsas(now, link, self.neighbour_destination(address), &lsas);
         } else {
-            // It asks for what we never described (BadLSReq).
-            let again = neighbour.begin(now, here);
-            self.send(now, self.unicast(address), &again);
+            // BadLSReq: the neighbour requested an LSA that is not in the database.
+            let description = neighbour.start_exchange(now, local);
+            self.send(now, self.neighbour_destination(address), &description);
         }
     }
 
-    /// Acknowledges every LSA. We store none of the others' LSAs, so there is nothing to compare.
-    fn updated(&mut self, now: Instant, link: Link, id: Ipv4Addr, lsas: &[Lsa<'_>]) {
-        let here = self.here(link);
+    /// LSAs of other routers are acknowledged and discarded. Only self-originated LSAs are compared
+    /// with the database.
+    fn handle_ls_update(&mut self, now: Instant, link: LinkInfo, id: Ipv4Addr, lsas: &[Lsa<'_>]) {
+        let local = self.local_params(link);
         let Some(address) = self.neighbours.get(&id).filter(|n| n.is_adjacent()).map(|n| n.address)
         else {
             return;
         };
-        let (mut acks, mut back) = (Vec::new(), Vec::new());
-        for lsa in lsas.iter().filter(|lsa| lsa.is_intact()) {
+        let (mut acks, mut newer_instances) = (Vec::new(), Vec::new());
+        for lsa in lsas.iter().filter(|lsa| lsa.has_valid_checksum()) {
             let header = lsa.header();
-            if header.key.advertiser != self.config.router_id {
+            if header.key.advertising_router != self.config.router_id {
                 acks.push(header);
                 continue;
             }
-            match self.database.heard(now, id, lsa) {
-                Heard::Acknowledge => acks.push(header),
-                Heard::SendBack => back.extend(self.database.get(now, &header.key)),
-                Heard::Nothing => {}
+            match self.database.handle_self_originated_lsa(now, id, lsa) {
+                ReceiveAction::Acknowledge => acks.push(header),
+                ReceiveAction::SendNewerInstance => {
+                    newer_instances.extend(self.database.get(now, &header.key));
+                }
+                ReceiveAction::Ignore => {}
             }
         }
         self.send_acks(now, link, &acks);
-        self.send_lsas(now, link, self.unicast(address), &back);
-        let ours = lsas.iter().map(|lsa| lsa.header().key);
-        let next = self.neighbours.get_mut(&id).and_then(|n| n.sent_ours(now, here, ours));
+        self.send_lsas(now, link, self.neighbour_destination(address), &newer_instances);
+        let keys = lsas.iter().map(|lsa| lsa.header().key);
+        let next =
+            self.neighbours.get_mut(&id).and_then(|n| n.handle_received_lsas(now, local, keys));
         if let Some(request) = next {
-            self.send(now, self.unicast(address), &request);
+            self.send(now, self.neighbour_destination(address), &request);
         }
     }
 
-    fn send_acks(&mut self, now: Instant, link: Link, headers: &[LsaHeader]) {
-        for headers in headers.chunks((room(link.mtu) / LSA_HEADER).max(1)) {
-            self.send(now, self.flood_to(), &Body::Ack(headers.to_vec()));
+    fn send_acks(&mut self, now: Instant, link: LinkInfo, headers: &[LsaHeader]) {
+        for headers in headers.chunks((max_body_len(link.mtu) / LSA_HEADER_LEN).max(1)) {
+            self.send(now, self.flood_destination(), &Body::Ack(headers.to_vec()));
         }
     }
 }

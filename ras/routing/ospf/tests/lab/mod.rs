@@ -1,4 +1,4 @@
-//! A router and sites around it. Nothing has a name outside: namespaces end with their processes.
+//! A real router and sites in anonymous network namespaces, which vanish with their processes.
 
 use std::fs::{File, Permissions};
 use std::net::Ipv4Addr;
@@ -11,77 +11,81 @@ use std::time::Duration;
 use tierce_bfd::BfdConfig;
 use tierce_ospf::{Ipv4Net, OspfConfig, OspfTerm, Speaker, SpeakerHandle, SpeakerStatus};
 use tierce_rig::net::Namespace;
-use tierce_tests::skip::may_run;
+use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::Wait;
 use tokio::runtime::{Builder, Runtime};
 
-/// Longest wait for anything here; a router alone may take a dead interval and an SPF delay.
-const SOON: Duration = Duration::from_secs(30);
+/// A router may need a dead interval plus an SPF delay to react.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A service's prefix.
-pub(crate) fn prefix(host: u8) -> Ipv4Net {
+pub(crate) fn service_prefix(host: u8) -> Ipv4Net {
     Ipv4Net::from(Ipv4Addr::new(192, 0, 2, host))
 }
 
-/// The router's side.
+/// The router's namespace and daemons.
 pub(crate) struct Lab {
-    space: Namespace,
+    namespace: Namespace,
     dir: tempfile::TempDir,
-    daemons: Mutex<Vec<Daemon>>,
+    daemons: Mutex<Vec<DaemonProcess>>,
 }
 
-/// A process of ours; it ends with the test.
-struct Daemon(Child);
+/// Killed on drop.
+struct DaemonProcess(Child);
 
-impl Drop for Daemon {
+impl Drop for DaemonProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A host beside the router.
+/// A host that is connected to the router.
 pub(crate) struct Site {
-    pub(crate) space: Namespace,
+    pub(crate) namespace: Namespace,
     pub(crate) address: Ipv4Addr,
     pub(crate) router_id: Ipv4Addr,
     runtime: Runtime,
 }
 
 impl Lab {
-    /// `None` where the test cannot run, and may be left out.
+    /// Returns `None` if this machine cannot run the test and skipping is allowed.
     pub(crate) fn new(program: &str) -> Option<Self> {
-        if !may_run(&[program]) {
+        if !has_root_and_programs(&[program]) {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        // FRR's daemons give up root and make their sockets here.
+        // FRR's daemons drop root privileges before they create their sockets here.
         std::fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
-        Some(Self { space: Namespace::new().unwrap(), dir, daemons: Mutex::default() })
+        Some(Self { namespace: Namespace::new().unwrap(), dir, daemons: Mutex::default() })
     }
 
-    /// A site at the end of a cable of its own.
-    pub(crate) fn cabled_site(&self, number: u8) -> Site {
+    pub(crate) fn add_point_to_point_site(&self, number: u8) -> Site {
         let site = Site::new(number, Ipv4Addr::new(10, 1, number, 2));
         let port = format!("site{number}");
-        self.space.cable(&port, &site.space, "eth0").unwrap();
-        self.space.ip(&["address", "add", &format!("10.1.{number}.1/30"), "dev", &port]).unwrap();
-        site.space.ip(&["address", "add", &format!("{}/30", site.address), "dev", "eth0"]).unwrap();
+        self.namespace.connect_veth(&port, &site.namespace, "eth0").unwrap();
+        self.namespace
+            .run_ip(&["address", "add", &format!("10.1.{number}.1/30"), "dev", &port])
+            .unwrap();
+        site.namespace
+            .run_ip(&["address", "add", &format!("{}/30", site.address), "dev", "eth0"])
+            .unwrap();
         site
     }
 
-    /// A site on the link that all share, `lan` on the router's side.
-    pub(crate) fn site_on_shared_link(&self, number: u8) -> Site {
+    /// Site 1 must be added first, because it creates the router's bridge `lan`.
+    pub(crate) fn add_broadcast_site(&self, number: u8) -> Site {
         if number == 1 {
-            self.space.ip(&["link", "add", "lan", "type", "bridge"]).unwrap();
-            self.space.ip(&["link", "set", "lan", "up"]).unwrap();
-            self.space.ip(&["address", "add", "10.1.0.254/24", "dev", "lan"]).unwrap();
+            self.namespace.run_ip(&["link", "add", "lan", "type", "bridge"]).unwrap();
+            self.namespace.run_ip(&["link", "set", "lan", "up"]).unwrap();
+            self.namespace.run_ip(&["address", "add", "10.1.0.254/24", "dev", "lan"]).unwrap();
         }
         let site = Site::new(number, Ipv4Addr::new(10, 1, 0, number));
         let port = format!("port{number}");
-        self.space.cable(&port, &site.space, "eth0").unwrap();
-        self.space.ip(&["link", "set", &port, "master", "lan"]).unwrap();
-        site.space.ip(&["address", "add", &format!("{}/24", site.address), "dev", "eth0"]).unwrap();
+        self.namespace.connect_veth(&port, &site.namespace, "eth0").unwrap();
+        self.namespace.run_ip(&["link", "set", &port, "master", "lan"]).unwrap();
+        site.namespace
+            .run_ip(&["address", "add", &format!("{}/24", site.address), "dev", "eth0"])
+            .unwrap();
         site
     }
 
@@ -89,146 +93,158 @@ impl Lab {
         self.dir.path().join(file).display().to_string()
     }
 
-    fn start(&self, program: &str, args: &[&str]) {
+    fn spawn_daemon(&self, program: &str, args: &[&str]) {
         let log = File::create(self.path("log")).unwrap();
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.space.place(&mut command).unwrap();
-        self.daemons.lock().unwrap().push(Daemon(command.spawn().unwrap()));
+        self.namespace.enter_on_spawn(&mut command).unwrap();
+        self.daemons.lock().unwrap().push(DaemonProcess(command.spawn().unwrap()));
     }
 
-    /// FRR with this configuration of its `ospfd`.
-    pub(crate) fn frr(&self, config: &str) {
-        self.frr_daemon("zebra", "", &[]);
-        self.frr_daemon("ospfd", config, &[]);
+    pub(crate) fn start_frr(&self, ospfd_config: &str) {
+        self.start_frr_daemon("zebra", "", &[]);
+        self.start_frr_daemon("ospfd", ospfd_config, &[]);
     }
 
-    /// FRR as above, with BFD at 50 ms × 3 for the neighbours that its `ospfd` names.
-    pub(crate) fn frr_with_bfd(&self, config: &str) {
+    /// Defines the BFD profile `fast` (50 ms × 3), to which `config` can refer.
+    pub(crate) fn start_frr_with_bfd(&self, config: &str) {
         let bfd =
             "bfd\n profile fast\n  receive-interval 50\n  transmit-interval 50\n exit\nexit\n";
-        self.frr_daemon("zebra", "", &[]);
-        self.frr_daemon("bfdd", bfd, &["--bfdctl", &self.path("bfdctl")]);
-        self.frr_daemon("ospfd", config, &[]);
+        self.start_frr_daemon("zebra", "", &[]);
+        self.start_frr_daemon("bfdd", bfd, &["--bfdctl", &self.path("bfdctl")]);
+        self.start_frr_daemon("ospfd", config, &[]);
     }
 
-    fn frr_daemon(&self, daemon: &str, config: &str, more: &[&str]) {
+    fn start_frr_daemon(&self, daemon: &str, config: &str, extra_args: &[&str]) {
         let (dir, zserv) = (self.dir.path().display().to_string(), self.path("zserv"));
         let (file, pid) = (self.path(&format!("{daemon}.conf")), self.path(daemon));
         std::fs::write(&file, config).unwrap();
         let files = ["-f", &file, "-i", &pid, "-z", &zserv, "--vty_socket", &dir];
         let rest = ["-P", "0", "--log", "stdout"];
-        self.start(&format!("/usr/lib/frr/{daemon}"), &[&files[..], &rest[..], more].concat());
-        // The others ask zebra for interfaces, and look for it again after seconds only.
-        self.until("the socket of zebra", || Path::new(&zserv).exists());
+        self.spawn_daemon(
+            &format!("/usr/lib/frr/{daemon}"),
+            &[&files[..], &rest[..], extra_args].concat(),
+        );
+        // The other daemons get their interfaces from zebra, and take seconds to retry if its
+        // socket is missing.
+        self.wait_until("the socket of zebra", || Path::new(&zserv).exists());
     }
 
-    /// BIRD with these words in its area: 0, or 1 for a stub area.
-    pub(crate) fn bird(&self, area: &str) {
-        let number = u8::from(area.contains("stub"));
+    /// Uses area 1 if `area_config` declares a stub area, and area 0 otherwise.
+    pub(crate) fn start_bird(&self, area_config: &str) {
+        let number = u8::from(area_config.contains("stub"));
         let config = format!(
             "router id 10.0.0.254;\nprotocol device {{ }}\n\
              protocol kernel {{ ipv4 {{ export all; }}; }}\n\
-             protocol ospf v2 lab {{ ipv4 {{ import all; }};\n area {number} {{ {area} }}; }}\n"
+             protocol ospf v2 lab {{ ipv4 {{ import all; }};\n area {number} {{ {area_config} \
+             }}; }}\n"
         );
         std::fs::write(self.path("bird.conf"), config).unwrap();
         let (config, socket) = (self.path("bird.conf"), self.path("bird.ctl"));
-        self.start("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
+        self.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     }
 
     pub(crate) fn vtysh(&self, command: &str) -> String {
         let dir = self.dir.path().display().to_string();
-        said(Command::new("vtysh").args(["--vty_socket", &dir, "-c", command]))
+        capture_stdout(Command::new("vtysh").args(["--vty_socket", &dir, "-c", command]))
     }
 
     pub(crate) fn birdc(&self, command: &str) -> String {
         let socket = self.path("bird.ctl");
-        said(Command::new("/usr/sbin/birdc").args(["-s", &socket, "-r"]).args(command.split(' ')))
+        capture_stdout(
+            Command::new("/usr/sbin/birdc").args(["-s", &socket, "-r"]).args(command.split(' ')),
+        )
     }
 
-    /// Looks at the router's kernel until a prefix goes by this gateway, or by none.
-    pub(crate) fn until_route(&self, prefix: Ipv4Net, gateway: Option<Ipv4Addr>) {
+    /// Polls the router's kernel table. With `gateway` set to `None`, waits until the route is
+    /// gone.
+    pub(crate) fn wait_for_route(&self, prefix: Ipv4Net, gateway: Option<Ipv4Addr>) {
         let hex = |address: Ipv4Addr| format!("{:08X}", u32::from_ne_bytes(address.octets()));
-        let (to, by) = (hex(prefix.network()), gateway.map(hex));
-        let found = || {
+        let (destination, expected_gateway) = (hex(prefix.network()), gateway.map(hex));
+        let current_gateway = || {
             let table = std::fs::read_to_string("/proc/thread-self/net/route").unwrap();
             let mut routes = table.lines().map(|line| line.split('\t').collect::<Vec<_>>());
-            routes.find(|route| route[1] == to).map(|route| route[2].to_owned())
+            routes.find(|route| route[1] == destination).map(|route| route[2].to_owned())
         };
-        let what = format!("a route to {prefix} by {gateway:?}");
-        self.space.with(|| self.until(&what, || found() == by)).unwrap();
+        let description = format!("a route to {prefix} by {gateway:?}");
+        self.namespace
+            .run_inside(|| self.wait_until(&description, || current_gateway() == expected_gateway))
+            .unwrap();
     }
 
-    fn until(&self, what: &str, reached: impl Fn() -> bool) {
-        Wait::new(what, SOON)
-            .precise()
-            .diagnostics(|| std::fs::read_to_string(self.path("log")).unwrap_or_default())
-            .until(reached);
+    fn wait_until(&self, description: &str, condition: impl Fn() -> bool) {
+        Wait::new(description, WAIT_TIMEOUT)
+            .with_proportional_interval()
+            .with_diagnostics(|| std::fs::read_to_string(self.path("log")).unwrap_or_default())
+            .until(condition);
     }
 }
 
-fn said(command: &mut Command) -> String {
+fn capture_stdout(command: &mut Command) -> String {
     String::from_utf8_lossy(&command.output().unwrap().stdout).into_owned()
 }
 
 impl Site {
     fn new(number: u8, address: Ipv4Addr) -> Self {
-        let space = Namespace::new().unwrap();
-        // The runtime's threads are children of one that is in the namespace, and so are there too.
+        let namespace = Namespace::new().unwrap();
+        // The runtime's threads inherit the namespace of the thread that creates them.
         let build = || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let runtime = space.with(build).unwrap();
-        Self { space, address, router_id: Ipv4Addr::new(10, 0, 0, number), runtime }
+        let runtime = namespace.run_inside(build).unwrap();
+        Self { namespace, address, router_id: Ipv4Addr::new(10, 0, 0, number), runtime }
     }
 
-    /// Settings that fit the lab's routers.
-    pub(crate) fn config(&self) -> OspfConfig {
+    /// The intervals match those of the lab's routers.
+    pub(crate) fn ospf_config(&self) -> OspfConfig {
         let mut config = OspfConfig::new("eth0", self.router_id);
         config.hello_interval = Duration::from_secs(1);
         config.dead_interval = Duration::from_secs(4);
-        config.base = OspfTerm(1_000);
+        config.base_term = OspfTerm(1_000);
         config
     }
 
-    pub(crate) fn start(&self, config: OspfConfig) -> SpeakerHandle {
+    pub(crate) fn start_speaker(&self, config: OspfConfig) -> SpeakerHandle {
         let spawn = || {
-            let _inside = self.runtime.enter();
+            let _runtime_guard = self.runtime.enter();
             Speaker::spawn(config)
         };
-        self.space.with(spawn).unwrap().unwrap()
+        self.namespace.run_inside(spawn).unwrap().unwrap()
     }
 
-    pub(crate) fn until(
+    pub(crate) fn wait_for_status(
         &self,
         speaker: &SpeakerHandle,
-        wanted: impl FnMut(&SpeakerStatus) -> bool,
+        predicate: impl FnMut(&SpeakerStatus) -> bool,
     ) -> SpeakerStatus {
-        let mut status = speaker.status();
+        let mut status = speaker.watch_status();
         self.runtime.block_on(async {
-            let found = tokio::time::timeout(SOON, status.wait_for(wanted)).await;
+            let found = tokio::time::timeout(WAIT_TIMEOUT, status.wait_for(predicate)).await;
             let found = found.map(|status| status.unwrap().clone()).ok();
-            found.unwrap_or_else(|| panic!("not in time: {:#?}", speaker.status().borrow()))
+            found.unwrap_or_else(|| panic!("not in time: {:#?}", speaker.watch_status().borrow()))
         })
     }
 
-    /// A BFD session with the router at the other end of the cable, up.
-    pub(crate) fn bfd(&self) -> tierce_bfd::SessionHandle {
+    /// Works only for point-to-point sites.
+    pub(crate) fn establish_bfd_session(&self) -> tierce_bfd::SessionHandle {
         let [a, b, c, _] = self.address.octets();
         let mut config = BfdConfig::new(Ipv4Addr::new(a, b, c, 1).into());
         config.interval = Duration::from_millis(50);
         let spawn = || {
-            let _inside = self.runtime.enter();
+            let _runtime_guard = self.runtime.enter();
             tierce_bfd::Session::spawn(config)
         };
-        let session = self.space.with(spawn).unwrap().unwrap();
-        let mut status = session.status();
-        // Up at the intervals agreed upon: a session begins with one packet a second.
+        let session = self.namespace.run_inside(spawn).unwrap().unwrap();
+        let mut status = session.watch_status();
+        // Wait for the negotiated intervals, because a session starts at one packet per second.
         let fast = Some(Duration::from_millis(150));
         let up = status.wait_for(|status| status.peer_detection_time == fast);
-        self.runtime.block_on(async { tokio::time::timeout(SOON, up).await }).unwrap().unwrap();
+        self.runtime
+            .block_on(async { tokio::time::timeout(WAIT_TIMEOUT, up).await })
+            .unwrap()
+            .unwrap();
         session
     }
 
-    pub(crate) fn finish(&self, speaker: SpeakerHandle) {
+    pub(crate) fn shut_down_speaker(&self, speaker: SpeakerHandle) {
         self.runtime.block_on(speaker.shutdown());
     }
 }

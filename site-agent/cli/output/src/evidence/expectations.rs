@@ -7,60 +7,65 @@ use tierce_api::check::Check;
 use tierce_remedy::remedy;
 
 use super::report::{Report, Verdict};
-use crate::format::span;
+use crate::format::format_duration;
 
-/// What is expected of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expectations {
-    /// Name of the drill's file; empty: it has none.
+    /// The name of the drill's file. Empty if the drill has no file.
     pub name: String,
-    /// In the words of whoever wrote it.
+    /// Free text from the file's author.
     pub hypothesis: Option<String>,
-    /// Longest time without service.
-    pub outage: Option<Duration>,
-    /// Lowest score.
-    pub score: Option<u32>,
-    /// The command that does the same once more, if it is another one than usual.
-    pub again: Option<String>,
+    pub max_outage: Option<Duration>,
+    pub min_score: Option<u32>,
+    /// Overrides the report's default command for repeating the drill.
+    pub rerun_command: Option<String>,
 }
 
 impl Expectations {
-    /// Holds a report that has its verdict to it: what passed and is not as expected has failed.
-    pub fn judge(&self, r: &mut Report) {
-        r.name.clone_from(&self.name);
-        r.aim.clone_from(&self.hypothesis);
-        if let Some(again) = &self.again {
-            r.again.clone_from(again);
+    /// Adds a check for each expectation to a concluded report, and fails the report if one is not
+    /// met.
+    pub fn apply_to(&self, report: &mut Report) {
+        report.name.clone_from(&self.name);
+        report.aim.clone_from(&self.hypothesis);
+        if let Some(command) = &self.rerun_command {
+            report.rerun_command.clone_from(command);
         }
-        if ![Verdict::Passed, Verdict::Failed].contains(&r.verdict) {
-            return; // it did not come to its end: there is nothing to compare
+        if ![Verdict::Passed, Verdict::Failed].contains(&report.verdict) {
+            return; // an aborted or refused run has no results to compare
         }
-        let mut found = Vec::new();
-        if let Some(most) = self.outage {
-            let was = r.outage_ms();
-            let text = format!("was {was:.0} ms; the limit is {}", span(most));
+        let mut checks = Vec::new();
+        if let Some(limit) = self.max_outage {
+            let outage_ms = report.longest_outage_ms();
+            let text = format!("was {outage_ms:.0} ms; the limit is {}", format_duration(limit));
             let next = remedy!("shorten the slowest phase, or raise the limit in the drill's file");
-            let is_met = was <= most.as_secs_f64() * 1e3;
-            found.push(Check::require("expected outage", is_met, text, next));
+            let is_met = outage_ms <= limit.as_secs_f64() * 1e3;
+            checks.push(Check::from_condition("expected outage", is_met, text, next));
         }
-        if let (Some(least), Some(score)) = (self.score, &r.score) {
-            let text = format!("{}; expected: {least}", score.total);
+        if let (Some(min_score), Some(score)) = (self.min_score, &report.score) {
+            let text = format!("{}; expected: {min_score}", score.total);
             let next = remedy!("improve the parts of the score that have lost points");
-            found.push(Check::require("expected score", score.total >= least, text, next));
+            checks.push(Check::from_condition(
+                "expected score",
+                score.total >= min_score,
+                text,
+                next,
+            ));
         }
-        let missed: Vec<String> = found
+        let unmet: Vec<String> = checks
             .iter()
             .filter(|c| !c.passed())
             .map(|c| format!("{} {}", c.name, c.text()))
             .collect();
-        r.validation.extend(found);
-        if !missed.is_empty() {
-            let missed = missed.join("; ");
-            r.summary = match r.verdict {
-                Verdict::Passed => format!("{}: {missed}; all else passed", Verdict::Failed.word()),
-                _ => format!("{}; {missed}", r.summary),
+        report.validation.extend(checks);
+        if !unmet.is_empty() {
+            let unmet = unmet.join("; ");
+            report.summary = match report.verdict {
+                Verdict::Passed => {
+                    format!("{}: {unmet}; all else passed", Verdict::Failed.as_str())
+                }
+                _ => format!("{}; {unmet}", report.summary),
             };
-            r.verdict = Verdict::Failed;
+            report.verdict = Verdict::Failed;
         }
     }
 }
@@ -68,45 +73,55 @@ impl Expectations {
 #[cfg(test)]
 mod tests {
     use super::super::phase::PhaseReport;
-    use super::super::report::DRILL;
+    use super::super::report::DRILL_REPORT_KIND;
     use super::*;
 
-    fn judged(aim: &Expectations, verdict: Verdict) -> Report {
-        let mut r = Report::begin(DRILL, "switch-over", 4);
+    fn evaluated_report(expectations: &Expectations, verdict: Verdict) -> Report {
+        let mut report = Report::new(DRILL_REPORT_KIND, "switch-over", 4);
         let phase = |rto_ms| PhaseReport { rto_ms, ..PhaseReport::default() };
-        r.phases = vec![phase(20.0), phase(120.0), phase(80.0)];
-        r.verdict = verdict;
-        r.summary = format!("{}: all is well", verdict.word());
-        aim.judge(&mut r);
-        r
+        report.phases = vec![phase(20.0), phase(120.0), phase(80.0)];
+        report.verdict = verdict;
+        report.summary = format!("{}: all is well", verdict.as_str());
+        expectations.apply_to(&mut report);
+        report
     }
 
     #[test]
-    fn a_run_that_passed_and_is_not_as_expected_has_failed_and_says_why() {
-        let aim = |ms| Expectations {
-            outage: Some(Duration::from_millis(ms)),
+    fn exceeded_outage_limit_fails_report_with_reason() {
+        let expectations = |ms| Expectations {
+            max_outage: Some(Duration::from_millis(ms)),
             ..Expectations::default()
         };
-        let r = judged(&aim(120), Verdict::Passed);
-        assert!(r.passed() && r.validation.len() == 1, "{r:?}");
-        let r = judged(&aim(119), Verdict::Passed);
-        assert_eq!(r.verdict, Verdict::Failed);
-        assert!(r.summary.starts_with("failed: expected outage was 120 ms"), "{}", r.summary);
-        assert!(r.summary.ends_with("all else passed"), "{}", r.summary);
-        let r = judged(&aim(119), Verdict::Failed);
-        assert!(r.summary.starts_with("failed: all is well; expected outage"), "{}", r.summary);
+        let report = evaluated_report(&expectations(120), Verdict::Passed);
+        assert!(report.passed() && report.validation.len() == 1, "{report:?}");
+        let report = evaluated_report(&expectations(119), Verdict::Passed);
+        assert_eq!(report.verdict, Verdict::Failed);
+        assert!(
+            report.summary.starts_with("failed: expected outage was 120 ms"),
+            "{}",
+            report.summary
+        );
+        assert!(report.summary.ends_with("all else passed"), "{}", report.summary);
+        let report = evaluated_report(&expectations(119), Verdict::Failed);
+        assert!(
+            report.summary.starts_with("failed: all is well; expected outage"),
+            "{}",
+            report.summary
+        );
     }
 
     #[test]
-    fn what_did_not_come_to_its_end_is_not_compared() {
-        let aim = Expectations {
-            outage: Some(Duration::ZERO),
+    fn aborted_or_refused_run_skips_expectations() {
+        let expectations = Expectations {
+            max_outage: Some(Duration::ZERO),
             name: "web".to_owned(),
             ..Expectations::default()
         };
         for verdict in [Verdict::Aborted, Verdict::Refused] {
-            let r = judged(&aim, verdict);
-            assert!(r.validation.is_empty() && r.verdict == verdict && r.name == "web");
+            let report = evaluated_report(&expectations, verdict);
+            assert!(
+                report.validation.is_empty() && report.verdict == verdict && report.name == "web"
+            );
         }
     }
 }

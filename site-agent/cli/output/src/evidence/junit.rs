@@ -6,56 +6,74 @@ use tierce_cib::xml::escaped;
 
 use super::report::{Report, Verdict};
 
-/// The page.
-pub fn page(r: &Report) -> String {
+struct TestCase {
+    group: String,
+    name: String,
+    duration_ms: f64,
+    failure: Option<String>,
+}
+
+pub fn render_junit(report: &Report) -> String {
     let mut cases = Vec::new();
-    let mut case = |group: &str, name: &str, ms: f64, failure: Option<String>| {
-        cases.push((group.to_owned(), name.to_owned(), ms, failure));
+    let mut add_case = |group: &str, name: &str, ms: f64, failure: Option<String>| {
+        cases.push(TestCase {
+            group: group.to_owned(),
+            name: name.to_owned(),
+            duration_ms: ms,
+            failure,
+        });
     };
-    for c in &r.preflight {
-        case("preflight", &c.name, 0.0, c.failure().map(ToString::to_string));
+    for c in &report.preflight {
+        add_case("preflight", &c.name, 0.0, c.failure().map(ToString::to_string));
     }
-    for p in &r.phases {
-        let wrong = || match p.wrong.as_slice() {
+    for phase in &report.phases {
+        let failure_text = || match phase.failures.as_slice() {
             [] => "failed".to_owned(),
-            wrong => wrong.join("; "),
+            failure_text => failure_text.join("; "),
         };
-        case("phase", &p.name, p.end_ms - p.start_ms, (!p.passed).then(wrong));
+        add_case(
+            "phase",
+            &phase.name,
+            phase.end_ms - phase.start_ms,
+            (!phase.passed).then(failure_text),
+        );
     }
-    for c in &r.validation {
-        case("validation", &c.name, 0.0, c.failure().map(ToString::to_string));
+    for c in &report.validation {
+        add_case("validation", &c.name, 0.0, c.failure().map(ToString::to_string));
     }
-    for l in &r.losses {
-        let failure = (!l.unattended).then(|| l.why.clone());
-        case("loss", &format!("{} without {}", l.ticket, l.site), 0.0, failure);
+    for loss in &report.loss_forecasts {
+        let failure = (!loss.unattended).then(|| loss.reason.clone());
+        add_case("loss", &format!("{} without {}", loss.ticket, loss.site), 0.0, failure);
     }
-    let twice = r.overlap_ms > 0.0 || r.stale_answers > 0;
-    let overlap = format!("{} ms at two sites, {} stale answers", r.overlap_ms, r.stale_answers);
-    if r.verdict != Verdict::Refused {
-        case("safety", "overlap", 0.0, twice.then_some(overlap));
+    let ran_twice = report.overlap_ms > 0.0 || report.stale_answers > 0;
+    let overlap =
+        format!("{} ms at two sites, {} stale answers", report.overlap_ms, report.stale_answers);
+    if report.verdict != Verdict::Refused {
+        add_case("safety", "overlap", 0.0, ran_twice.then_some(overlap));
     }
-    case("verdict", "verdict", 0.0, (!r.passed()).then(|| r.summary.clone()));
-    let failures = cases.iter().filter(|c| c.3.is_some()).count();
-    let (name, tests, time) = (escaped(&format!("tierce {}", r.drill)), cases.len(), r.took_ms);
+    add_case("verdict", "verdict", 0.0, (!report.passed()).then(|| report.summary.clone()));
+    let failures = cases.iter().filter(|c| c.failure.is_some()).count();
+    let (name, tests, time) =
+        (escaped(&format!("tierce {}", report.drill)), cases.len(), report.duration_ms);
     let mut out = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites name=\"tierce\" \
          tests=\"{tests}\" failures=\"{failures}\">\n<testsuite name=\"{name}\" tests=\"{tests}\" \
          failures=\"{failures}\" errors=\"0\" skipped=\"0\" time=\"{:.3}\" timestamp=\"{}\">\n",
         time / 1e3,
-        escaped(&r.started)
+        escaped(&report.started)
     );
-    properties(&mut out, r);
-    for (group, name, ms, failure) in &cases {
+    write_properties(&mut out, report);
+    for TestCase { group, name, duration_ms: ms, failure } in &cases {
         let _ = write!(
             out,
             "<testcase classname=\"tierce.{}.{group}\" name=\"{}\" time=\"{:.3}\"",
-            escaped(&r.drill),
+            escaped(&report.drill),
             escaped(name),
             ms / 1e3
         );
         let _ = match failure {
-            Some(why) => {
-                writeln!(out, "><failure message=\"{}\"/></testcase>", escaped(why))
+            Some(message) => {
+                writeln!(out, "><failure message=\"{}\"/></testcase>", escaped(message))
             }
             None => writeln!(out, "/>"),
         };
@@ -63,18 +81,18 @@ pub fn page(r: &Report) -> String {
     out + "</testsuite>\n</testsuites>\n"
 }
 
-fn properties(out: &mut String, r: &Report) {
-    let score = r.score.as_ref().map(|s| s.total.to_string());
-    let known = [
-        ("verdict", Some(r.verdict.word().to_owned())),
+fn write_properties(out: &mut String, report: &Report) {
+    let score = report.score.as_ref().map(|s| s.total.to_string());
+    let values = [
+        ("verdict", Some(report.verdict.as_str().to_owned())),
         ("score", score),
-        ("operator", Some(r.operator.clone())),
-        ("digest", r.digest.clone()),
-        ("ticket", r.scope.as_ref().map(|s| s.ticket.clone())),
-        ("left", r.left.clone()),
+        ("operator", Some(report.operator.clone())),
+        ("digest", report.config_digest.clone()),
+        ("ticket", report.scope.as_ref().map(|s| s.ticket.clone())),
+        ("left", report.leftovers.clone()),
     ];
     *out += "<properties>\n";
-    for (name, value) in known.into_iter().filter_map(|(n, v)| Some((n, v?))) {
+    for (name, value) in values.into_iter().filter_map(|(n, v)| Some((n, v?))) {
         let _ = writeln!(out, "<property name=\"{name}\" value=\"{}\"/>", escaped(&value));
     }
     *out += "</properties>\n";
@@ -82,13 +100,13 @@ fn properties(out: &mut String, r: &Report) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::tests::sample;
+    use super::super::report::tests::sample_report;
     use super::*;
 
     #[test]
-    fn every_check_and_phase_is_a_case_and_what_failed_is_a_failure() {
-        let page = page(&sample());
-        // quorum, two phases, term, overlap, verdict.
+    fn checks_and_phases_become_escaped_test_cases() {
+        let page = render_junit(&sample_report());
+        // The cases are: quorum, two phases, term, overlap and verdict.
         assert_eq!(page.matches("<testcase ").count(), 6, "{page}");
         assert!(page.contains("tests=\"6\" failures=\"3\""), "{page}");
         assert_eq!(page.matches("<failure ").count(), 3, "{page}");

@@ -7,37 +7,37 @@
 //! | module | what it does |
 //! |---|---|
 //! | `clock` | one clock for everything that is compared |
-//! | `judge` | overlap, stale answers, gaps: pure |
-//! | `phase` | a prediction, and whether it was kept: pure |
+//! | `analysis` | overlap, stale answers, gaps: pure |
+//! | `phase` | a prediction, and whether it was met: pure |
 //! | `writes` | acknowledged writes that were lost: pure |
 //! | `score` | points out of a hundred: pure |
-//! | `expectations` | what somebody expected besides: pure |
-//! | `timeline` | what happened, printed and kept |
-//! | `report` | all of it, written to report.json and read back |
+//! | `expectations` | additional limits from a drill's file: pure |
+//! | `timeline` | the event log, printed live and kept for the report |
+//! | `report` | the complete result, written to report.json and read back |
 //! | `html`, `junit` | the report in other forms |
-//! | `shown` | the end of a drill: its report written and shown |
-//! | `ask` | questions to daemons while other things go on |
+//! | `publish` | saving and printing the report at the end of a drill |
+//! | `query` | asynchronous requests to daemons |
 //!
 //! Invariants:
 //! - A verdict is `passed` only if there is evidence. Silence proves nothing.
 //! - Any overlap makes the score zero.
 //! - Input from a file has a size limit, and reaches a page or a terminal only as plain text.
 
-pub mod ask;
+pub mod analysis;
 pub mod clock;
 pub mod expectations;
 pub mod html;
-pub mod judge;
 pub mod junit;
 pub mod phase;
+pub mod publish;
+pub mod query;
 pub mod report;
 pub mod score;
-pub mod shown;
 pub mod text;
 pub mod timeline;
 pub mod writes;
 
-/// Events kept for a report.
+/// Later events are still printed, but are left out of the report.
 pub const MAX_EVENTS: usize = 10_000;
-/// Longest report that is read back: a demo of ten minutes stays below a tenth of it.
+/// Applies when a report is read. A ten-minute demo needs less than a tenth of this.
 pub const MAX_REPORT_BYTES: u64 = 64 * 1024 * 1024;

@@ -1,220 +1,209 @@
-//! One phase: a prediction that is made beforehand, and whether it came true.
+//! Compares the outcome of one phase of a drill with the prediction made beforehand.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_api::control::{PlanView, StepKind};
+use tierce_api::control::{PlanStepKind, PlanView};
 
-use super::clock::{At, ms};
-use super::timeline::{Kind, Timeline};
-use super::writes::Writes;
+use super::clock::{MonotonicTime, fractional_ms};
+use super::timeline::{EventCategory, Timeline};
+use super::writes::WriteStats;
 
-/// How long the start at the end of a plan takes, if it is known.
-pub fn known_start(plan: &PlanView) -> Option<Duration> {
+/// Returns `None` unless the plan's last step is a start whose duration is known.
+pub fn known_start_duration(plan: &PlanView) -> Option<Duration> {
     let last = plan.steps.last()?;
-    let known = last.kind == StepKind::KnownStart;
+    let known = last.kind == PlanStepKind::KnownStart;
     known.then(|| Duration::from_millis(last.predicted_ms))
 }
 
-/// Of several sites' plans for one move the one with the fewest guesses: a site has measured its
-/// own stops and starts alone, and a bound stands in for the other's.
-pub fn surest(plans: impl IntoIterator<Item = PlanView>) -> Option<PlanView> {
-    plans.into_iter().min_by_key(|plan| (known_start(plan).is_none(), plan.outage_ms))
+/// Picks the plan with the fewest guesses among several sites' plans for one move. Each site has
+/// measured only its own starts and stops, and uses upper bounds for the other's.
+pub fn most_reliable_plan(plans: impl IntoIterator<Item = PlanView>) -> Option<PlanView> {
+    plans.into_iter().min_by_key(|plan| (known_start_duration(plan).is_none(), plan.outage_ms))
 }
 
-/// A plan's outage as it usually is. Where a budget stands in for a stop that nobody has measured,
-/// a stop is taken to be half as long as a start; `start`: how long one is where the plan does not
-/// know.
-pub fn usual_outage(plan: &PlanView, start: Duration) -> Duration {
-    let known = known_start(plan);
-    let budgets = plan.steps.iter().filter(|s| s.kind == StepKind::BudgetedStop);
-    let mut usual = Duration::from_millis(plan.outage_ms);
+/// An unmeasured stop is estimated as half a start, capped by its budget. `default_start` is used
+/// if the plan does not know the start's duration.
+pub fn typical_outage(plan: &PlanView, default_start: Duration) -> Duration {
+    let known = known_start_duration(plan);
+    let budgets = plan.steps.iter().filter(|s| s.kind == PlanStepKind::BudgetedStop);
+    let mut typical = Duration::from_millis(plan.outage_ms);
     for budget in budgets {
         let length = Duration::from_millis(budget.predicted_ms);
-        usual = usual.saturating_sub(length) + (known.unwrap_or(start) / 2).min(length);
+        typical = typical.saturating_sub(length) + (known.unwrap_or(default_start) / 2).min(length);
     }
-    usual + known.map_or(start, |_| Duration::ZERO)
+    typical + known.map_or(default_start, |_| Duration::ZERO)
 }
 
 /// How long clients are expected to be without the service.
 #[derive(Clone, Debug, Default)]
-pub struct Prediction {
-    /// As often longer as shorter.
-    pub usual: Duration,
-    /// At most. Where nothing was measured yet a budget or a bound stands in.
-    pub most: Duration,
-    /// What the bound is made of.
-    pub why: String,
+pub struct OutagePrediction {
+    /// The median: the outage is as likely to be longer as shorter.
+    pub typical: Duration,
+    /// The upper bound. Budgets stand in for steps that were never measured.
+    pub max: Duration,
+    /// Explains to the reader how `max` was derived.
+    pub basis: String,
 }
 
-impl Prediction {
-    /// As people read it.
-    pub fn words(&self) -> String {
-        let (usual, most) = (self.usual.as_millis(), self.most.as_millis());
-        format!("predicted: {usual} ms, at most {most} ms ({})", self.why)
+impl OutagePrediction {
+    pub fn describe(&self) -> String {
+        let (typical, max) = (self.typical.as_millis(), self.max.as_millis());
+        format!("predicted: {typical} ms, at most {max} ms ({})", self.basis)
     }
 }
 
-/// A phase that has begun.
 #[derive(Clone, Debug)]
-pub struct Begun {
-    /// Name of the phase.
+pub struct ActivePhase {
     pub name: String,
-    /// When it began.
-    pub from: At,
-    /// Who served under which term when it began.
-    pub site: String,
-    /// The term.
-    pub term: u64,
-    /// Where the service is expected at the end. The same site: the same term; another: a greater.
-    pub expected: String,
-    /// The time without service that was predicted.
-    pub predicted: Prediction,
-    /// Allowed on top.
+    pub started_at: MonotonicTime,
+    /// The site that served when the phase started.
+    pub initial_site: String,
+    pub initial_term: u64,
+    /// If this is `initial_site`, the term must stay the same. Otherwise the term must grow.
+    pub expected_site: String,
+    pub prediction: OutagePrediction,
+    /// The tolerance that is added to the predicted maximum.
     pub allowance: Duration,
 }
 
-/// What was found at its end.
 #[derive(Clone, Debug)]
-pub struct Found {
-    /// When it ended.
-    pub to: At,
-    /// The longest time without service.
-    pub gap: Duration,
-    /// Who serves now.
+pub struct PhaseOutcome {
+    pub ended_at: MonotonicTime,
+    pub longest_outage: Duration,
+    /// The site that serves at the end of the phase.
     pub site: String,
-    /// Under which term.
     pub term: u64,
-    /// What else went wrong.
-    pub wrong: Vec<String>,
-    /// What happened on the way, in its order.
-    pub layers: Vec<Layer>,
-    /// The numbered writes, if there are any.
-    pub writes: Option<Writes>,
+    /// Failures that the caller has detected. Any entry fails the phase.
+    pub failures: Vec<String>,
+    /// In chronological order.
+    pub milestones: Vec<Milestone>,
+    /// `None` if the run makes no numbered writes.
+    pub writes: Option<WriteStats>,
 }
 
-/// Something that had to happen before the client was served again.
+/// An event that had to occur before the client was served again.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Layer {
-    /// Milliseconds since the phase's cause.
+pub struct Milestone {
+    /// Measured from the event that triggered the phase.
     pub after_ms: f64,
-    /// Where.
-    pub place: String,
-    /// What happened.
-    pub what: String,
+    #[serde(rename = "place")]
+    pub location: String,
+    #[serde(rename = "what")]
+    pub description: String,
 }
 
-/// One phase, as it is reported.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PhaseReport {
-    /// Name of the phase.
     pub name: String,
-    /// Its beginning, milliseconds since the run began.
+    /// Measured from the start of the run.
     pub start_ms: f64,
-    /// Its end, likewise.
+    /// Measured from the start of the run.
     pub end_ms: f64,
-    /// Longest time without service, as it was seen from outside.
+    /// The longest outage, as observed from outside.
     pub rto_ms: f64,
-    /// Predicted before anything was done: as often longer as shorter.
+    /// The median outage that was predicted before the phase started.
     pub predicted_ms: f64,
-    /// The same at most.
+    /// The predicted upper bound of the outage.
     #[serde(default)]
-    pub most_ms: f64,
-    /// Allowed on top: processes share machines, and observers look from time to time.
+    #[serde(rename = "most_ms")]
+    pub bound_ms: f64,
+    /// Tolerance on top of the bound, because processes share machines and observers poll.
     pub allowance_ms: f64,
-    /// What the bound is made of.
-    pub prediction: String,
-    /// Who was expected to serve at its end.
+    /// Explains how the bound was derived.
+    #[serde(rename = "prediction")]
+    pub bound_basis: String,
     pub expected_site: String,
-    /// Who served at its end.
+    /// The site that served at the end of the phase.
     pub site: String,
-    /// Under which term.
     pub term: u64,
-    /// Whether it went as predicted.
     pub passed: bool,
-    /// Why not.
-    pub wrong: Vec<String>,
-    /// What happened on the way, in its order, where that was looked at.
+    #[serde(rename = "wrong")]
+    pub failures: Vec<String>,
+    /// In chronological order. Empty if the run did not trace them.
     #[serde(default)]
-    pub layers: Vec<Layer>,
-    /// The numbered writes, if there are any.
+    #[serde(rename = "layers")]
+    pub milestones: Vec<Milestone>,
+    /// `None` if the run makes no numbered writes.
     #[serde(default)]
-    pub writes: Option<Writes>,
+    pub writes: Option<WriteStats>,
 }
 
-impl Begun {
-    /// Whether the phase is to leave the service where it is.
-    pub fn stays(&self) -> bool {
-        self.expected == self.site
+impl ActivePhase {
+    pub fn expects_same_site(&self) -> bool {
+        self.expected_site == self.initial_site
     }
 
-    /// Judges.
-    pub fn end(self, found: Found, timeline: &Timeline) -> PhaseReport {
-        let mut wrong = found.wrong;
-        if found.site != self.expected {
-            wrong.push(format!("it is served by {}, not by {}", found.site, self.expected));
+    pub fn evaluate(self, outcome: PhaseOutcome, timeline: &Timeline) -> PhaseReport {
+        let mut failures = outcome.failures;
+        if outcome.site != self.expected_site {
+            failures.push(format!(
+                "the service runs at {}, expected {}",
+                outcome.site, self.expected_site
+            ));
         }
-        if self.stays() && found.term != self.term {
-            let (was, is) = (self.term, found.term);
-            wrong.push(format!("it was granted anew: term {is} after {was}"));
+        if self.expects_same_site() && outcome.term != self.initial_term {
+            let (old_term, new_term) = (self.initial_term, outcome.term);
+            failures
+                .push(format!("the ticket was granted again: term {new_term} after {old_term}"));
         }
-        if !self.stays() && found.term <= self.term {
-            wrong.push("there was no new grant".to_owned());
+        if !self.expects_same_site() && outcome.term <= self.initial_term {
+            failures.push("there was no new grant".to_owned());
         }
-        let limit = self.predicted.most + self.allowance;
-        if found.gap > limit {
-            let (gap, limit) = (ms(found.gap), ms(limit));
-            wrong.push(format!("{gap:.0} ms without service, {limit:.0} ms allowed"));
+        let limit = self.prediction.max + self.allowance;
+        if outcome.longest_outage > limit {
+            let (gap, limit) = (fractional_ms(outcome.longest_outage), fractional_ms(limit));
+            failures.push(format!("{gap:.0} ms without service, {limit:.0} ms allowed"));
         }
-        wrong.extend(found.writes.and_then(|writes| writes.wrong()));
+        failures.extend(outcome.writes.and_then(|writes| writes.failure_reason()));
         PhaseReport {
             name: self.name,
-            start_ms: timeline.at(self.from),
-            end_ms: timeline.at(found.to),
-            rto_ms: ms(found.gap),
-            predicted_ms: ms(self.predicted.usual),
-            most_ms: ms(self.predicted.most),
-            allowance_ms: ms(self.allowance),
-            prediction: self.predicted.why,
-            expected_site: self.expected,
-            site: found.site,
-            term: found.term,
-            passed: wrong.is_empty(),
-            wrong,
-            layers: found.layers,
-            writes: found.writes,
+            start_ms: timeline.offset_ms(self.started_at),
+            end_ms: timeline.offset_ms(outcome.ended_at),
+            rto_ms: fractional_ms(outcome.longest_outage),
+            predicted_ms: fractional_ms(self.prediction.typical),
+            bound_ms: fractional_ms(self.prediction.max),
+            allowance_ms: fractional_ms(self.allowance),
+            bound_basis: self.prediction.basis,
+            expected_site: self.expected_site,
+            site: outcome.site,
+            term: outcome.term,
+            passed: failures.is_empty(),
+            failures,
+            milestones: outcome.milestones,
+            writes: outcome.writes,
         }
     }
 }
 
 impl PhaseReport {
-    /// Says on the timeline how it ended.
-    pub fn say(&self, timeline: &Timeline) {
+    pub fn log_result(&self, timeline: &Timeline) {
         let mark = if self.passed { "ok" } else { "FAILED" };
         let mut text = format!(
             "{mark}: {:.0} ms without service (predicted {:.0}, at most {:.0} + {:.0} allowance), \
              {} serves, term {}",
-            self.rto_ms, self.predicted_ms, self.most_ms, self.allowance_ms, self.site, self.term
+            self.rto_ms, self.predicted_ms, self.bound_ms, self.allowance_ms, self.site, self.term
         );
-        if let Some(Writes { lost: Some(lost @ 1..), lost_ms, .. }) = self.writes {
+        if let Some(WriteStats { lost: Some(lost @ 1..), loss_window_ms: lost_ms, .. }) =
+            self.writes
+        {
             let _ = write!(text, "; writes lost: {lost} (RPO {lost_ms:.0} ms)");
         }
-        for why in &self.wrong {
+        for failure in &self.failures {
             text += "; ";
-            text += why;
+            text += failure;
         }
-        timeline.say(Kind::Phase, text);
+        timeline.log(EventCategory::Phase, text);
     }
 
-    /// The loss, for a table.
-    pub fn writes_lost(&self) -> String {
-        self.writes.map_or("-".to_owned(), |writes| writes.words())
+    pub fn format_lost_writes(&self) -> String {
+        self.writes.map_or("-".to_owned(), |writes| writes.format_loss())
     }
 
-    /// Whether the time without service was within its bound, whatever else went wrong.
-    pub fn in_time(&self) -> bool {
-        self.rto_ms <= self.most_ms + self.allowance_ms
+    /// Includes the allowance, and ignores all other failures of the phase.
+    pub fn is_outage_within_bound(&self) -> bool {
+        self.rto_ms <= self.bound_ms + self.allowance_ms
     }
 }
 
@@ -222,40 +211,48 @@ impl PhaseReport {
 mod tests {
     use tierce_api::control::PlanStep;
 
-    use super::super::timeline::Show;
+    use super::super::timeline::TimelineOutput;
     use super::*;
 
-    fn judged(expected: &str, site: &str, term: u64, gap_ms: u64) -> PhaseReport {
-        let begun = Begun {
+    fn evaluate_phase(expected: &str, site: &str, term: u64, gap_ms: u64) -> PhaseReport {
+        let phase = ActivePhase {
             name: "move".to_owned(),
-            from: At::now(),
-            site: "paris".to_owned(),
-            term: 7,
-            expected: expected.to_owned(),
-            predicted: Prediction {
-                usual: Duration::from_millis(60),
-                most: Duration::from_millis(100),
-                why: "the plan".to_owned(),
+            started_at: MonotonicTime::now(),
+            initial_site: "paris".to_owned(),
+            initial_term: 7,
+            expected_site: expected.to_owned(),
+            prediction: OutagePrediction {
+                typical: Duration::from_millis(60),
+                max: Duration::from_millis(100),
+                basis: "the plan".to_owned(),
             },
             allowance: Duration::from_millis(50),
         };
         let (gap, site) = (Duration::from_millis(gap_ms), site.to_owned());
-        let (wrong, layers) = (Vec::new(), Vec::new());
-        let found = Found { to: At::now(), gap, site, term, wrong, layers, writes: None };
-        begun.end(found, &Timeline::new(Show::Nothing))
+        let (failures, milestones) = (Vec::new(), Vec::new());
+        let outcome = PhaseOutcome {
+            ended_at: MonotonicTime::now(),
+            longest_outage: gap,
+            site,
+            term,
+            failures,
+            milestones,
+            writes: None,
+        };
+        phase.evaluate(outcome, &Timeline::new(TimelineOutput::Silent))
     }
 
     #[test]
-    fn a_move_passes_at_the_other_site_under_a_greater_term_in_time() {
-        assert!(judged("rome", "rome", 8, 150).passed);
+    fn move_needs_expected_site_higher_term_and_bounded_outage() {
+        assert!(evaluate_phase("rome", "rome", 8, 150).passed);
         for (site, term, gap) in [("paris", 8, 10), ("rome", 7, 10), ("rome", 8, 151)] {
-            let p = judged("rome", site, term, gap);
-            assert!(!p.passed && p.wrong.len() == 1, "{p:?}");
+            let report = evaluate_phase("rome", site, term, gap);
+            assert!(!report.passed && report.failures.len() == 1, "{report:?}");
         }
     }
 
     #[test]
-    fn a_budget_is_no_prediction_of_a_stop() {
+    fn typical_outage_replaces_stop_budget_with_estimate() {
         let ms = Duration::from_millis;
         let step = |kind, predicted_ms| PlanStep { kind, predicted_ms, ..PlanStep::default() };
         let plan = |stop, start| PlanView {
@@ -263,21 +260,21 @@ mod tests {
             steps: vec![step(stop, 350), step(start, 10)],
             ..PlanView::default()
         };
-        let budget = StepKind::BudgetedStop;
+        let budget = PlanStepKind::BudgetedStop;
         assert_eq!(
-            usual_outage(&plan(StepKind::MeasuredStop, StepKind::KnownStart), ms(30)),
+            typical_outage(&plan(PlanStepKind::MeasuredStop, PlanStepKind::KnownStart), ms(30)),
             ms(360)
         );
-        assert_eq!(usual_outage(&plan(budget, StepKind::KnownStart), ms(30)), ms(15));
-        assert_eq!(usual_outage(&plan(budget, StepKind::UnknownStart), ms(30)), ms(55));
+        assert_eq!(typical_outage(&plan(budget, PlanStepKind::KnownStart), ms(30)), ms(15));
+        assert_eq!(typical_outage(&plan(budget, PlanStepKind::UnknownStart), ms(30)), ms(55));
     }
 
     #[test]
-    fn what_is_to_stay_stays_under_its_term() {
-        assert!(judged("paris", "paris", 7, 0).passed);
-        let p = judged("paris", "paris", 9, 0);
-        assert_eq!(p.wrong, ["it was granted anew: term 9 after 7"]);
-        assert!(p.in_time());
-        assert!(!judged("paris", "paris", 7, 151).in_time());
+    fn phase_without_move_fails_if_term_changes() {
+        assert!(evaluate_phase("paris", "paris", 7, 0).passed);
+        let report = evaluate_phase("paris", "paris", 9, 0);
+        assert_eq!(report.failures, ["the ticket was granted again: term 9 after 7"]);
+        assert!(report.is_outage_within_bound());
+        assert!(!evaluate_phase("paris", "paris", 7, 151).is_outage_within_bound());
     }
 }

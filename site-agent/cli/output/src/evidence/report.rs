@@ -13,36 +13,32 @@ use tierce_api::check::Check;
 use tierce_api::control::API_VERSION;
 use tierce_remedy::Remedy;
 
-use super::clock::At;
-use super::judge::Lane;
+use super::analysis::InstanceSpan;
+use super::clock::MonotonicTime;
 use super::phase::PhaseReport;
 use super::score::Score;
 use super::timeline::{Event, Timeline};
 use super::{MAX_REPORT_BYTES, html};
 
-/// What a demo's report calls itself.
-pub const DEMO: &str = "demo-report";
-/// What a drill's report calls itself.
-pub const DRILL: &str = "drill-report";
+pub const DEMO_REPORT_KIND: &str = "demo-report";
+pub const DRILL_REPORT_KIND: &str = "drill-report";
 
-/// How it ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// Safe, and as predicted.
+    /// No overlap occurred, and all predictions were met.
     Passed,
-    /// Carried out, and not as it should be.
+    /// The run was carried out, but a check or phase failed.
     #[default]
     Failed,
-    /// Ended before its end.
+    /// The run was stopped before it completed.
     Aborted,
-    /// Not begun: nothing was touched.
+    /// The run never started, so nothing was changed.
     Refused,
 }
 
 impl Verdict {
-    /// In one word.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Passed => "passed",
             Self::Failed => "failed",
@@ -52,182 +48,166 @@ impl Verdict {
     }
 }
 
-/// What is done to whom, and what is expected of it.
+/// The ticket that a drill moves, and the sites between which it moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scope {
-    /// The ticket.
+pub struct DrillScope {
     pub ticket: String,
-    /// Its site before.
     pub from: String,
-    /// The site that it goes to.
     pub to: String,
-    /// What the run is to show.
+    /// The claim that the run is meant to confirm.
     pub hypothesis: String,
 }
 
-/// What would become of a ticket if its site were lost.
+/// The predicted effect on `ticket` if `site` were lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Loss {
-    /// The lost site.
+pub struct SiteLossForecast {
     pub site: String,
-    /// The ticket.
     pub ticket: String,
-    /// Who would hold it then.
-    pub to: Option<String>,
-    /// Whether it goes by itself.
+    /// `None` if no site could take over.
+    #[serde(rename = "to")]
+    pub next_holder: Option<String>,
+    /// True if the takeover needs no operator.
     pub unattended: bool,
-    /// Predicted outage, milliseconds; none: it ends only when a person acts.
+    /// The predicted outage. `None` if it lasts until an operator acts.
     pub predicted_ms: Option<u64>,
-    /// What the answer rests on.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
     /// The step towards an unattended failover. It is empty if there is nothing to repair.
-    pub next: Remedy,
+    #[serde(rename = "next")]
+    pub remedy: Remedy,
 }
 
-/// When an instance of the service ran.
+/// The time during which one instance of the service certainly ran.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LaneReport {
-    /// Where it ran.
+pub struct InstanceReport {
     pub site: String,
-    /// Under which term.
     pub term: u64,
-    /// Since when, milliseconds since the run began.
+    /// Measured from the start of the run.
     pub from_ms: f64,
-    /// Until when, likewise.
+    /// Measured from the start of the run.
     pub to_ms: f64,
 }
 
-/// The records of the demo's client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Records {
-    /// Records that the client had to write.
-    pub wanted: u64,
-    /// Those that it could send: the name had an address.
+pub struct RecordCounts {
+    /// Records that the demo's client was scheduled to write.
+    #[serde(rename = "wanted")]
+    pub due: u64,
+    /// A record can be sent only while the service's name resolves.
     pub sent: u64,
-    /// Those that were answered.
     pub answered: u64,
-    /// Answers to the witness.
+    /// Responses to the witness's requests, which are separate from the client's records.
     pub witnessed: u64,
 }
 
-/// A probe of the service, or a member that was watched.
+/// Statistics of one polled target: the service, or a member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProbeReport {
-    /// What was asked.
     pub target: String,
-    /// The site that it speaks for, if one.
+    /// Set if the target represents one particular site.
     pub site: Option<String>,
-    /// How often it was asked.
     pub sent: u64,
-    /// How often it answered.
     pub answered: u64,
-    /// Longest time without an answer.
     pub longest_gap_ms: f64,
-    /// The last error.
     pub last_error: Option<String>,
 }
 
-/// The whole report. Fields are only ever added.
+/// The schema of report.json. Fields are only ever added.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// Version of this form.
     #[serde(rename = "apiVersion")]
     pub api_version: String,
-    /// [`DEMO`] or [`DRILL`].
+    /// [`DEMO_REPORT_KIND`] or [`DRILL_REPORT_KIND`].
     pub kind: String,
     /// Name of the drill, or "demo".
     pub drill: String,
-    /// Level of the drill.
     pub level: u8,
-    /// Name of its file; empty: it was told on the command line.
+    /// The name of the drill's file. Empty if the drill was defined on the command line.
     pub name: String,
-    /// What its file says that it is to show.
+    /// The hypothesis stated in the drill's file.
     pub aim: Option<String>,
-    /// How it ended.
     pub verdict: Verdict,
-    /// In one sentence.
+    /// One sentence that explains the verdict.
     pub summary: String,
-    /// Points out of a hundred.
     pub score: Option<Score>,
-    /// What was done to whom.
-    pub scope: Option<Scope>,
+    pub scope: Option<DrillScope>,
     /// For how long the service ran at two sites. Must be 0.
     pub overlap_ms: f64,
-    /// Answers under a term that was overruled already. Must be 0.
+    /// Responses given under a term that was already superseded. Must be 0.
     pub stale_answers: usize,
-    /// Looked at before anything was done.
+    /// Checks made before anything was changed.
     pub preflight: Vec<Check>,
-    /// The phases, in order.
     pub phases: Vec<PhaseReport>,
-    /// Looked at afterwards.
+    /// Checks made after the phases.
     pub validation: Vec<Check>,
-    /// What a trial has left out.
-    pub not_tried: Vec<String>,
-    /// What losses would do (the drill that only thinks).
-    pub losses: Vec<Loss>,
-    /// Names of the sites.
+    /// The parts of a real failover that a trial did not exercise.
+    #[serde(rename = "not_tried")]
+    pub untested: Vec<String>,
+    /// Filled only by the drill that predicts losses without causing any.
+    #[serde(rename = "losses")]
+    pub loss_forecasts: Vec<SiteLossForecast>,
     pub sites: Vec<String>,
-    /// When which instance of the service ran.
-    pub lanes: Vec<LaneReport>,
-    /// The records of the demo's client.
-    pub records: Option<Records>,
-    /// Who was asked all the time, and how it went.
+    #[serde(rename = "lanes")]
+    pub instances: Vec<InstanceReport>,
+    pub records: Option<RecordCounts>,
     pub probes: Vec<ProbeReport>,
-    /// Moments at which the service was seen from outside, milliseconds.
+    /// When the service responded to an outside observer, measured from the start of the run.
     pub answers_ms: Vec<f64>,
-    /// What these answers are.
-    pub answers_are: String,
-    /// How often one was asked for.
+    /// Tells the reader of the HTML timeline where `answers_ms` comes from.
+    #[serde(rename = "answers_are")]
+    pub answers_legend: String,
+    /// The polling interval behind `answers_ms`.
     pub period_ms: f64,
-    /// What happened, in order.
     pub events: Vec<Event>,
-    /// What fixes the timing of all faults.
+    /// Determines the timing of all injected faults.
     pub seed: Option<u64>,
-    /// Name of the lease times.
+    /// The name of the timing profile.
     pub profile: Option<String>,
-    /// The lease times.
+    /// The lease timeouts of that profile.
     pub timing: BTreeMap<String, serde_json::Value>,
-    /// Versions of what was there.
+    /// Software versions by component, such as `tierce` and `kernel`.
     pub versions: BTreeMap<String, String>,
     /// Digest of the part of the configuration that is equal at all sites.
-    pub digest: Option<String>,
-    /// Who ran it, and where.
+    #[serde(rename = "digest")]
+    pub config_digest: Option<String>,
+    /// As `user@host`.
     pub operator: String,
-    /// When it began, UTC.
+    /// RFC 3339, in UTC.
     pub started: String,
-    /// When it ended, UTC.
+    /// RFC 3339, in UTC.
     pub finished: String,
-    /// How long it took, milliseconds.
-    pub took_ms: f64,
-    /// Why it ended before its end.
-    pub stopped_early: Option<String>,
-    /// What it left behind.
-    pub left: Option<String>,
-    /// The same once more.
-    pub again: String,
-    /// Datagrams between the demo's members.
+    #[serde(rename = "took_ms")]
+    pub duration_ms: f64,
+    #[serde(rename = "stopped_early")]
+    pub abort_reason: Option<String>,
+    /// Describes any state that the run did not restore.
+    #[serde(rename = "left")]
+    pub leftovers: Option<String>,
+    #[serde(rename = "again")]
+    pub rerun_command: String,
+    /// Counts datagrams between the demo's members.
     pub datagrams_carried: u64,
-    /// Those that a cut kept back.
+    /// Datagrams that an injected network cut dropped.
     pub datagrams_cut: u64,
 }
 
-/// Now, to the second, UTC.
-pub fn stamp(t: SystemTime) -> String {
+/// RFC 3339 in UTC, with whole seconds. Empty if the time is out of range.
+pub fn format_timestamp(t: SystemTime) -> String {
     Timestamp::try_from(t).map(|t| format!("{t:.0}")).unwrap_or_default()
 }
 
-/// Who runs this, and where.
-pub fn operator() -> String {
+/// Returns `user@host`. Under sudo, the user is the one who invoked sudo.
+pub fn current_operator() -> String {
     let sudo = std::env::var("SUDO_USER").ok().filter(|u| !u.is_empty());
-    let own = || User::from_uid(Uid::current()).ok().flatten().map(|u| u.name);
-    let user = sudo.or_else(own).unwrap_or_else(|| format!("uid {}", Uid::current()));
+    let process_user = || User::from_uid(Uid::current()).ok().flatten().map(|u| u.name);
+    let user = sudo.or_else(process_user).unwrap_or_else(|| format!("uid {}", Uid::current()));
     let host = gethostname().map(|h| h.to_string_lossy().into_owned());
     format!("{user}@{}", host.unwrap_or_else(|_| "localhost".to_owned()))
 }
 
-/// Versions of what is here.
-pub fn versions() -> BTreeMap<String, String> {
+/// Returns the versions of Tierce and of the running kernel.
+pub fn local_versions() -> BTreeMap<String, String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let tierce = env!("CARGO_PKG_VERSION").to_owned();
     [("tierce", tierce), ("kernel", kernel.trim().to_owned())]
@@ -236,49 +216,52 @@ pub fn versions() -> BTreeMap<String, String> {
 }
 
 impl Report {
-    /// A report without any finding yet.
-    pub fn begin(kind: &str, drill: &str, level: u8) -> Self {
+    pub fn new(kind: &str, drill: &str, level: u8) -> Self {
         Self {
             api_version: API_VERSION.to_owned(),
             kind: kind.to_owned(),
             drill: drill.to_owned(),
             level,
-            versions: versions(),
-            operator: operator(),
-            started: stamp(SystemTime::now()),
+            versions: local_versions(),
+            operator: current_operator(),
+            started: format_timestamp(SystemTime::now()),
             ..Self::default()
         }
     }
 
-    /// What the timeline holds, and the end.
-    pub fn close(&mut self, timeline: &Timeline) {
+    /// Copies the timeline's events, and records the duration and the end time.
+    pub fn record_end(&mut self, timeline: &Timeline) {
         self.events = timeline.events();
-        self.took_ms = timeline.at(At::now());
-        self.finished = stamp(SystemTime::now());
+        self.duration_ms = timeline.offset_ms(MonotonicTime::now());
+        self.finished = format_timestamp(SystemTime::now());
     }
 
-    /// Lanes by their sites' names; `sites` must be there already.
-    pub fn put_lanes(&mut self, lanes: &[Lane], timeline: &Timeline) {
+    /// `sites` must be set first, because the spans refer to sites by index.
+    pub fn add_instances(&mut self, spans: &[InstanceSpan], timeline: &Timeline) {
         let name = |site: usize| self.sites.get(site).cloned().unwrap_or_default();
-        let lanes: Vec<LaneReport> = lanes
+        let spans: Vec<InstanceReport> = spans
             .iter()
-            .map(|l| LaneReport {
+            .map(|l| InstanceReport {
                 site: name(l.site),
                 term: l.term,
-                from_ms: timeline.at(l.from),
-                to_ms: timeline.at(l.to),
+                from_ms: timeline.offset_ms(l.start),
+                to_ms: timeline.offset_ms(l.end),
             })
             .collect();
-        self.lanes.extend(lanes);
+        self.instances.extend(spans);
     }
 
-    /// Verdict and sentence, for a run of so many phases with a client of its own.
-    pub fn conclude(&mut self, phases: usize) {
-        let kept = self.phases.iter().filter(|p| p.passed).count();
+    /// Sets the verdict and the summary of a run that has its own client. To pass, all
+    /// `planned_phases` must have passed, and the witness must have seen the service without
+    /// overlap.
+    pub fn decide_verdict(&mut self, planned_phases: usize) {
+        let passed = self.phases.iter().filter(|p| p.passed).count();
         let records = self.records.unwrap_or_default();
         let safe = self.overlap_ms == 0.0 && self.stale_answers == 0 && records.witnessed > 0;
-        let all = self.phases.len() == phases && kept == phases && self.stopped_early.is_none();
-        self.verdict = if safe && all { Verdict::Passed } else { Verdict::Failed };
+        let all_passed = self.phases.len() == planned_phases
+            && passed == planned_phases
+            && self.abort_reason.is_none();
+        self.verdict = if safe && all_passed { Verdict::Passed } else { Verdict::Failed };
         let safety = if safe {
             let answers = records.witnessed + records.answered;
             format!("the service never ran twice (overlap 0 ms, {answers} answers)")
@@ -288,89 +271,102 @@ impl Report {
             let (overlap, stale) = (self.overlap_ms, self.stale_answers);
             format!("the service ran twice: overlap {overlap} ms, {stale} stale answers")
         };
-        let word = self.verdict.word();
-        self.summary = format!("{word}: {safety}; {kept} of {phases} phases as predicted");
+        let verdict = self.verdict.as_str();
+        self.summary =
+            format!("{verdict}: {safety}; {passed} of {planned_phases} phases as predicted");
     }
 
-    /// The longest time without service: as seen, or as predicted by a drill that only thinks.
-    pub fn outage_ms(&self) -> f64 {
-        let seen = self.phases.iter().map(|p| p.rto_ms);
-        let predicted = self.losses.iter().filter_map(|l| l.predicted_ms).map(|ms| ms as f64);
-        seen.chain(predicted).fold(0.0, f64::max)
+    /// Covers both measured outages and those predicted for the loss of a site.
+    pub fn longest_outage_ms(&self) -> f64 {
+        let measured = self.phases.iter().map(|p| p.rto_ms);
+        let predicted =
+            self.loss_forecasts.iter().filter_map(|l| l.predicted_ms).map(|ms| ms as f64);
+        measured.chain(predicted).fold(0.0, f64::max)
     }
 
-    /// Whether the run passed.
     pub fn passed(&self) -> bool {
         self.verdict == Verdict::Passed
     }
 
-    /// As one line of JSON.
-    pub fn line(&self) -> String {
-        // The types have no map with keys that are not strings: this cannot fail.
+    pub fn to_json_line(&self) -> String {
+        // Serialization cannot fail, because all map keys are strings.
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// report.json, report.html and junit.xml.
-    pub fn write(&self, dir: &Path) -> std::io::Result<()> {
+    /// Writes report.json, junit.xml and report.html into the existing directory `dir`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of the files cannot be written.
+    pub fn write_files(&self, dir: &Path) -> std::io::Result<()> {
         let json = serde_json::to_string_pretty(self).map_err(std::io::Error::other)?;
         std::fs::write(dir.join("report.json"), json + "\n")?;
-        std::fs::write(dir.join("junit.xml"), super::junit::page(self))?;
-        std::fs::write(dir.join("report.html"), html::page(self))
+        std::fs::write(dir.join("junit.xml"), super::junit::render_junit(self))?;
+        std::fs::write(dir.join("report.html"), html::render_html(self))
     }
 
-    /// Reads a report back; `place`: the file, or the directory that it is in.
-    pub fn read(place: &Path) -> Result<Self, (PathBuf, Unread)> {
-        let file = if place.is_dir() { place.join("report.json") } else { place.to_owned() };
-        Self::read_file(&file).map_err(|why| (file, why))
+    /// `path` is a report file, or a directory that contains report.json.
+    ///
+    /// # Errors
+    ///
+    /// Returns the file's path and the cause if the file is unreadable, too large, malformed, or of
+    /// another kind or version.
+    pub fn read(path: &Path) -> Result<Self, (PathBuf, ReadReportError)> {
+        let file = if path.is_dir() { path.join("report.json") } else { path.to_owned() };
+        Self::read_file(&file).map_err(|error| (file, error))
     }
 
-    fn read_file(file: &Path) -> Result<Self, Unread> {
+    fn read_file(file: &Path) -> Result<Self, ReadReportError> {
         let mut text = Vec::new();
-        let opened = File::open(file).map_err(|e| Unread::Missing(e.to_string()))?;
+        let opened = File::open(file).map_err(|e| ReadReportError::Io(e.to_string()))?;
         let bounded = opened.take(MAX_REPORT_BYTES + 1).read_to_end(&mut text);
-        bounded.map_err(|e| Unread::Missing(e.to_string()))?;
+        bounded.map_err(|e| ReadReportError::Io(e.to_string()))?;
         if text.len() as u64 > MAX_REPORT_BYTES {
-            return Err(Unread::Foreign(format!("it is longer than {MAX_REPORT_BYTES} bytes")));
+            return Err(ReadReportError::Unrecognized(format!(
+                "it is longer than {MAX_REPORT_BYTES} bytes"
+            )));
         }
         let value: serde_json::Value =
-            serde_json::from_slice(&text).map_err(|e| Unread::Damaged(e.to_string()))?;
-        let word = |key: &str| value.get(key).and_then(|v| v.as_str()).unwrap_or("nothing");
-        let (version, kind) = (word("apiVersion"), word("kind"));
-        if version != API_VERSION || ![DEMO, DRILL].contains(&kind) {
-            return Err(Unread::Foreign(format!("it says {version}, {kind}")));
+            serde_json::from_slice(&text).map_err(|e| ReadReportError::Malformed(e.to_string()))?;
+        let field = |key: &str| value.get(key).and_then(|v| v.as_str()).unwrap_or("nothing");
+        let (version, kind) = (field("apiVersion"), field("kind"));
+        if version != API_VERSION || ![DEMO_REPORT_KIND, DRILL_REPORT_KIND].contains(&kind) {
+            return Err(ReadReportError::Unrecognized(format!(
+                "its apiVersion is {version} and its kind is {kind}"
+            )));
         }
-        // All that every report has: without it a page of zeros would look like a good report.
-        let needed = ["verdict", "overlap_ms", "phases", "events", "finished"];
-        if let Some(missing) = needed.into_iter().find(|key| value.get(key).is_none()) {
-            return Err(Unread::Damaged(format!("{missing} is missing")));
+        // Require these keys, because serde's defaults would make missing data look like zero
+        // overlap.
+        let required = ["verdict", "overlap_ms", "phases", "events", "finished"];
+        if let Some(missing) = required.into_iter().find(|key| value.get(key).is_none()) {
+            return Err(ReadReportError::Malformed(format!("{missing} is missing")));
         }
-        serde_json::from_value(value).map_err(|e| Unread::Damaged(e.to_string()))
+        serde_json::from_value(value).map_err(|e| ReadReportError::Malformed(e.to_string()))
     }
 }
 
-/// Why a report cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unread {
-    /// There is no such file, or it may not be read.
-    Missing(String),
-    /// It is no report of ours.
-    Foreign(String),
-    /// It was one.
-    Damaged(String),
+pub enum ReadReportError {
+    /// The file does not exist, or reading it failed.
+    Io(String),
+    /// The file is too large, or has another `apiVersion` or `kind`.
+    Unrecognized(String),
+    /// The JSON is invalid, or does not match the schema.
+    Malformed(String),
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use std::time::Duration;
 
-    use super::super::score::Grounds;
-    use super::super::timeline::{Kind, Show};
+    use super::super::score::ScoreInputs;
+    use super::super::timeline::{EventCategory, TimelineOutput};
     use super::*;
 
-    /// A report with something in every field that is shown.
-    pub(crate) fn sample() -> Report {
-        let timeline = Timeline::new(Show::Nothing);
-        timeline.say(Kind::Drill, "web <moves> & \"returns\"");
+    /// Contains markup and control characters, to test escaping.
+    pub(crate) fn sample_report() -> Report {
+        let timeline = Timeline::new(TimelineOutput::Silent);
+        timeline.log(EventCategory::Drill, "web <moves> & \"returns\"");
         let phase = PhaseReport {
             name: "move to rome".to_owned(),
             end_ms: 900.0,
@@ -385,61 +381,70 @@ pub(crate) mod tests {
         };
         let failed = PhaseReport {
             name: "hold".to_owned(),
-            wrong: vec!["it \u{1b}[31mended & <b>\u{0}".to_owned()],
+            failures: vec!["it \u{1b}[31mended & <b>\u{0}".to_owned()],
             ..phase.clone()
         };
         let phases = vec![phase, PhaseReport { passed: false, ..failed }];
-        let mut report = Report::begin(DRILL, "switch-over", 4);
-        report.score = Some(Score::new(&Grounds {
+        let mut report = Report::new(DRILL_REPORT_KIND, "switch-over", 4);
+        report.score = Some(Score::new(&ScoreInputs {
             ran_twice: false,
-            answers: 3,
+            response_count: 3,
             phases: &phases,
             switched_back: Some(true),
-            places: &[],
+            vantage_points: &[],
         }));
         report.phases = phases;
         report.sites = vec!["paris".to_owned(), "rome".to_owned()];
-        let (from, to) = (At::now(), At(At::now().0 + Duration::from_secs(1).as_nanos() as u64));
-        report.put_lanes(&[Lane { site: 1, term: 9, from, to }], &timeline);
+        let (from, to) = (
+            MonotonicTime::now(),
+            MonotonicTime(MonotonicTime::now().0 + Duration::from_secs(1).as_nanos() as u64),
+        );
+        report.add_instances(&[InstanceSpan { site: 1, term: 9, start: from, end: to }], &timeline);
         report.preflight = vec![Check::good("quorum", "zurich leads")];
         report.validation = vec![Check::bad("term", "9 <= 9", tierce_remedy::Tierce::Status)];
         report.summary = "failed: <script>".to_owned();
-        report.close(&timeline);
+        report.record_end(&timeline);
         report
     }
 
     #[test]
-    fn what_is_written_is_read_back_from_the_directory_and_from_the_file() {
+    fn written_report_reads_back_from_directory_or_file() {
         let dir = tempfile::tempdir().unwrap();
-        let report = sample();
-        report.write(dir.path()).unwrap();
-        for place in [dir.path().to_owned(), dir.path().join("report.json")] {
-            assert_eq!(Report::read(&place).unwrap().line(), report.line());
+        let report = sample_report();
+        report.write_files(dir.path()).unwrap();
+        for path in [dir.path().to_owned(), dir.path().join("report.json")] {
+            assert_eq!(Report::read(&path).unwrap().to_json_line(), report.to_json_line());
         }
         assert!(dir.path().join("report.html").exists() && dir.path().join("junit.xml").exists());
     }
 
     #[test]
-    fn a_report_that_is_none_or_damaged_is_refused_with_the_reason() {
+    fn read_classifies_missing_foreign_and_malformed_reports() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("report.json");
-        let unread = |text: &str| {
+        let read_error = |text: &str| {
             std::fs::write(&file, text).unwrap();
             Report::read(dir.path()).unwrap_err().1
         };
-        let whole = serde_json::to_string(&sample()).unwrap();
-        let cuts = [0, 1, whole.len() / 2, whole.len() - 1];
-        for cut in cuts.into_iter().filter(|&cut| whole.is_char_boundary(cut)) {
-            assert!(matches!(unread(&whole[..cut]), Unread::Damaged(_)), "{cut}");
+        let json = serde_json::to_string(&sample_report()).unwrap();
+        let cuts = [0, 1, json.len() / 2, json.len() - 1];
+        for cut in cuts.into_iter().filter(|&cut| json.is_char_boundary(cut)) {
+            assert!(matches!(read_error(&json[..cut]), ReadReportError::Malformed(_)), "{cut}");
         }
-        assert!(matches!(unread("{}"), Unread::Foreign(_)));
-        assert!(matches!(unread("[1]"), Unread::Foreign(_)));
-        assert!(matches!(unread(&whole.replace("tierce/v1", "tierce/v9")), Unread::Foreign(_)));
-        let without = whole.replace("\"overlap_ms\"", "\"overlap\"");
-        assert_eq!(unread(&without), Unread::Damaged("overlap_ms is missing".to_owned()));
-        let odd = whole.replace("\"verdict\":\"failed\"", "\"verdict\":\"great\"");
-        assert!(matches!(unread(&odd), Unread::Damaged(_)));
-        let nowhere = Report::read(&dir.path().join("none")).unwrap_err().1;
-        assert!(matches!(nowhere, Unread::Missing(_)));
+        assert!(matches!(read_error("{}"), ReadReportError::Unrecognized(_)));
+        assert!(matches!(read_error("[1]"), ReadReportError::Unrecognized(_)));
+        assert!(matches!(
+            read_error(&json.replace("tierce/v1", "tierce/v9")),
+            ReadReportError::Unrecognized(_)
+        ));
+        let without = json.replace("\"overlap_ms\"", "\"overlap\"");
+        assert_eq!(
+            read_error(&without),
+            ReadReportError::Malformed("overlap_ms is missing".to_owned())
+        );
+        let bad_verdict = json.replace("\"verdict\":\"failed\"", "\"verdict\":\"great\"");
+        assert!(matches!(read_error(&bad_verdict), ReadReportError::Malformed(_)));
+        let not_found = Report::read(&dir.path().join("none")).unwrap_err().1;
+        assert!(matches!(not_found, ReadReportError::Io(_)));
     }
 }

@@ -1,154 +1,161 @@
-//! The report on a terminal.
+//! Formats the report as text for a terminal.
 
 use std::fmt::Write as _;
 
 use tierce_api::check::Check;
 
 use super::report::Report;
-use crate::format::{ms, plain};
-use crate::table::{Cell, Paint, Table};
+use crate::format::{escape_controls, format_millis};
+use crate::table::{Cell, Table, Tone};
 
-/// What is below the timeline when it has ended.
-pub fn scorecard(r: &Report) -> String {
+/// The summary that follows the live timeline at the end of a run.
+pub fn format_scorecard(report: &Report) -> String {
     let mut out = String::new();
-    phases(&mut out, r);
-    checks(&mut out, "\nvalidation", &r.validation, false);
-    losses(&mut out, r, false);
+    write_phases(&mut out, report);
+    write_checks(&mut out, "\nvalidation", &report.validation, false);
+    write_loss_forecasts(&mut out, report, false);
     out.push('\n');
-    if let Some(records) = r.records {
+    if let Some(records) = report.records {
         let _ = write!(
             out,
             "records: {} due, {} sent, {} answered; ",
-            records.wanted, records.sent, records.answered
+            records.due, records.sent, records.answered
         );
     }
-    if !r.phases.is_empty() {
-        let (overlap, stale) = (r.overlap_ms, r.stale_answers);
+    if !report.phases.is_empty() {
+        let (overlap, stale) = (report.overlap_ms, report.stale_answers);
         let _ = writeln!(out, "overlap {overlap} ms; stale answers {stale}");
     }
-    not_tried(&mut out, &r.not_tried);
-    if let Some(score) = &r.score {
-        let _ = writeln!(out, "{}", plain(&score.line()));
+    write_untested(&mut out, &report.untested);
+    if let Some(score) = &report.score {
+        let _ = writeln!(out, "{}", escape_controls(&score.format_summary()));
     }
-    for (word, text) in [("ended early", &r.stopped_early), ("left", &r.left)] {
+    for (label, text) in [("ended early", &report.abort_reason), ("left", &report.leftovers)] {
         if let Some(text) = text {
-            let _ = writeln!(out, "{word}: {}", plain(text));
+            let _ = writeln!(out, "{label}: {}", escape_controls(text));
         }
     }
-    let _ = writeln!(out, "{}", plain(&r.summary));
-    if !r.again.is_empty() {
-        let again = plain(&r.again);
-        let _ = writeln!(out, "took {:.1} s; once more: {again}", r.took_ms / 1e3);
+    let _ = writeln!(out, "{}", escape_controls(&report.summary));
+    if !report.rerun_command.is_empty() {
+        let command = escape_controls(&report.rerun_command);
+        let _ = writeln!(out, "took {:.1} s; to repeat: {command}", report.duration_ms / 1e3);
     }
     out
 }
 
-/// All of it, from a file.
-pub fn whole(r: &Report, colour: bool) -> String {
+/// Adds the title, preflight checks and probes to the scorecard, for showing a saved report.
+pub fn format_full_report(report: &Report, colour: bool) -> String {
     let mut out = String::new();
-    let of_file = if r.name.is_empty() { String::new() } else { format!(" {}:", r.name) };
-    let level = format!("drill{of_file} {} (L{})", r.drill, r.level);
-    let title = if r.kind == super::report::DEMO { "demo".to_owned() } else { level };
-    let _ = writeln!(out, "{}: {}", plain(&title), r.verdict.word());
-    let version = r.versions.get("tierce").map_or("", String::as_str);
-    let about = format!("{}, {}, tierce {version}", r.finished, r.operator);
-    let _ = writeln!(out, "{}", plain(&about));
-    if let Some(aim) = &r.aim {
-        let _ = writeln!(out, "aim: {}", plain(aim));
+    let file_label =
+        if report.name.is_empty() { String::new() } else { format!(" {}:", report.name) };
+    let level = format!("drill{file_label} {} (L{})", report.drill, report.level);
+    let title =
+        if report.kind == super::report::DEMO_REPORT_KIND { "demo".to_owned() } else { level };
+    let _ = writeln!(out, "{}: {}", escape_controls(&title), report.verdict.as_str());
+    let version = report.versions.get("tierce").map_or("", String::as_str);
+    let metadata = format!("{}, {}, tierce {version}", report.finished, report.operator);
+    let _ = writeln!(out, "{}", escape_controls(&metadata));
+    if let Some(aim) = &report.aim {
+        let _ = writeln!(out, "aim: {}", escape_controls(aim));
     }
-    if let Some(s) = &r.scope {
-        let _ = writeln!(out, "{}", plain(&s.hypothesis));
+    if let Some(s) = &report.scope {
+        let _ = writeln!(out, "{}", escape_controls(&s.hypothesis));
     }
-    checks(&mut out, "\npreflight", &r.preflight, colour);
-    for p in &r.probes {
-        let target = plain(&p.target);
+    write_checks(&mut out, "\npreflight", &report.preflight, colour);
+    for probe in &report.probes {
+        let target = escape_controls(&probe.target);
         let _ = write!(
             out,
-            "\nprobe {target}: {} of {} answered, {:.0} ms without an answer at the most",
-            p.answered, p.sent, p.longest_gap_ms
+            "\nprobe {target}: {} of {} answered, longest gap {:.0} ms",
+            probe.answered, probe.sent, probe.longest_gap_ms
         );
     }
-    if !r.probes.is_empty() {
+    if !report.probes.is_empty() {
         out.push('\n');
     }
-    out + &scorecard(r)
+    out + &format_scorecard(report)
 }
 
-fn phases(out: &mut String, r: &Report) {
-    if r.phases.is_empty() {
+fn write_phases(out: &mut String, report: &Report) {
+    if report.phases.is_empty() {
         return;
     }
-    let width = r.phases.iter().map(|p| p.name.chars().count()).max().unwrap_or(0).max(16);
-    // The allowance is the same for all phases, so the loss takes its column.
-    let counted = r.phases.iter().any(|p| p.writes.is_some());
-    let last = if counted { "writes lost" } else { "allowance" };
+    let width =
+        report.phases.iter().map(|phase| phase.name.chars().count()).max().unwrap_or(0).max(16);
+    // The allowance is the same for all phases, so lost writes can take its column.
+    let has_writes = report.phases.iter().any(|phase| phase.writes.is_some());
+    let last_column = if has_writes { "writes lost" } else { "allowance" };
     let _ = writeln!(
         out,
-        "\n{:<width$}  {:<15}  {:>15}  {:>9}  {:>9}  {last:>13}  result",
+        "\n{:<width$}  {:<15}  {:>15}  {:>9}  {:>9}  {last_column:>13}  result",
         "phase", "served by", "without service", "predicted", "at most"
     );
-    for p in &r.phases {
-        let place = plain(&format!("{}, term {}", p.site, p.term));
-        let last = if counted { p.writes_lost() } else { format!("{:.0} ms", p.allowance_ms) };
+    for phase in &report.phases {
+        let place = escape_controls(&format!("{}, term {}", phase.site, phase.term));
+        let last_column = if has_writes {
+            phase.format_lost_writes()
+        } else {
+            format!("{:.0} ms", phase.allowance_ms)
+        };
         let _ = writeln!(
             out,
-            "{:<width$}  {place:<15}  {:>12.0} ms  {:>6.0} ms  {:>6.0} ms  {last:>13}  {}",
-            plain(&p.name),
-            p.rto_ms,
-            p.predicted_ms,
-            p.most_ms,
-            if p.passed { "ok" } else { "FAILED" }
+            "{:<width$}  {place:<15}  {:>12.0} ms  {:>6.0} ms  {:>6.0} ms  {last_column:>13}  {}",
+            escape_controls(&phase.name),
+            phase.rto_ms,
+            phase.predicted_ms,
+            phase.bound_ms,
+            if phase.passed { "ok" } else { "FAILED" }
         );
     }
-    if counted {
-        let more = r.phases[0].allowance_ms;
-        let _ = writeln!(out, "allowance for a busy machine: {more:.0} ms beyond \"at most\"");
+    if has_writes {
+        let allowance_ms = report.phases[0].allowance_ms;
+        let _ =
+            writeln!(out, "allowance for a busy machine: {allowance_ms:.0} ms beyond \"at most\"");
     }
-    for p in r.phases.iter().filter(|p| !p.layers.is_empty()) {
-        let _ = writeln!(out, "\n{}, after", plain(&p.name));
-        for l in &p.layers {
-            let (place, what) = (plain(&l.place), plain(&l.what));
-            let _ = writeln!(out, "{:>10.1} ms  {place:<8}  {what}", l.after_ms);
+    for phase in report.phases.iter().filter(|phase| !phase.milestones.is_empty()) {
+        let _ = writeln!(out, "\n{}, after", escape_controls(&phase.name));
+        for milestone in &phase.milestones {
+            let (place, description) =
+                (escape_controls(&milestone.location), escape_controls(&milestone.description));
+            let _ = writeln!(out, "{:>10.1} ms  {place:<8}  {description}", milestone.after_ms);
         }
     }
 }
 
-/// What a trial has left out, one a line.
-pub fn not_tried(out: &mut String, all: &[String]) {
-    for what in all {
-        let _ = writeln!(out, "not tried: {}", plain(what));
+pub fn write_untested(out: &mut String, untested: &[String]) {
+    for description in untested {
+        let _ = writeln!(out, "not tried: {}", escape_controls(description));
     }
 }
 
-/// Checks, one a line.
-pub fn checks(out: &mut String, title: &str, checks: &[Check], colour: bool) {
+/// Writes nothing, not even the title, if `checks` is empty.
+pub fn write_checks(out: &mut String, title: &str, checks: &[Check], colour: bool) {
     if checks.is_empty() {
         return;
     }
-    let table = Table::of_checks(checks);
-    let _ = write!(out, "{title}\n{}", table.text(colour));
+    let table = Table::from_checks(checks);
+    let _ = write!(out, "{title}\n{}", table.render(colour));
 }
 
-/// What losses would do.
-pub fn losses(out: &mut String, r: &Report, colour: bool) {
+pub fn write_loss_forecasts(out: &mut String, report: &Report, colour: bool) {
     let mut table =
         Table::new(&["WITHOUT", "TICKET", "GOES TO", "BY ITSELF", "OUTAGE", "BECAUSE", "NEXT"]);
-    for l in &r.losses {
-        let by_itself = if l.unattended {
-            Cell::painted("yes", Paint::Good)
+    for forecast in &report.loss_forecasts {
+        let unattended = if forecast.unattended {
+            Cell::with_tone("yes", Tone::Good)
         } else {
-            Cell::painted("no", Paint::Warn)
+            Cell::with_tone("no", Tone::Warn)
         };
-        let outage = l.predicted_ms.map_or("until a person acts".to_owned(), ms);
-        table.row(vec![
-            (&l.site).into(),
-            (&l.ticket).into(),
-            l.to.as_ref().into(),
-            by_itself,
+        let outage = forecast.predicted_ms.map_or("until a person acts".to_owned(), format_millis);
+        table.push_row(vec![
+            (&forecast.site).into(),
+            (&forecast.ticket).into(),
+            forecast.next_holder.as_ref().into(),
+            unattended,
             outage.into(),
-            (&l.why).into(),
-            l.next.to_string().into(),
+            (&forecast.reason).into(),
+            forecast.remedy.to_string().into(),
         ]);
     }
-    let _ = write!(out, "{}", table.text(colour));
+    let _ = write!(out, "{}", table.render(colour));
 }

@@ -1,4 +1,4 @@
-//! What happened, in order: printed as it happens, and kept for the report.
+//! The event log of a run. Events are printed as they happen, and kept for the report.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,36 +6,34 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use super::MAX_EVENTS;
-use super::clock::{At, ms};
-use crate::format::plain;
+use super::clock::{MonotonicTime, fractional_ms};
+use crate::format::escape_controls;
 
-/// Who speaks in a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
-    /// The demo itself.
+pub enum EventCategory {
+    /// A message from the demo's runner.
     Demo,
-    /// The conductor of a drill.
+    /// A message from the drill's runner.
     Drill,
-    /// Something is looked at before, or afterwards.
+    /// A preflight or validation check.
     Check,
     /// A phase begins or ends.
     Phase,
-    /// Something is broken or repaired on purpose.
+    /// A fault was injected or repaired.
     Fault,
-    /// What the ticket's service does, as the witness sees it.
+    /// A change of the service, as observed by the witness.
     Service,
-    /// What the client gets.
+    /// A change observed by the client.
     Client,
-    /// The name.
+    /// A change of the service's DNS record.
     Dns,
-    /// The route.
+    /// A change of the service's BGP route.
     Bgp,
 }
 
-impl Kind {
-    /// As it stands in a line.
-    pub fn word(self) -> &'static str {
+impl EventCategory {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Demo => "demo",
             Self::Drill => "drill",
@@ -49,7 +47,7 @@ impl Kind {
         }
     }
 
-    fn colour(self) -> &'static str {
+    fn ansi_style(self) -> &'static str {
         match self {
             Self::Phase => "\x1b[1m",
             Self::Fault => "\x1b[33m",
@@ -60,101 +58,103 @@ impl Kind {
     }
 }
 
-/// Where lines go while it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Show {
-    /// To stdout, for people.
+pub enum TimelineOutput {
+    /// Text on stdout.
     Text,
-    /// To stdout, one JSON object a line.
+    /// One JSON object per line on stdout.
     Json,
-    /// To stderr, for people: stdout is for the report.
-    Aside,
-    /// Nowhere; they are kept only.
-    Nothing,
+    /// Text on stderr, which leaves stdout free for the report.
+    Stderr,
+    /// Events are recorded, but not printed.
+    Silent,
 }
 
-/// One line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// Milliseconds since it began.
-    pub t_ms: f64,
-    /// Who speaks.
-    pub kind: Kind,
-    /// What.
+    /// Measured from the start of the timeline.
+    #[serde(rename = "t_ms")]
+    pub offset_ms: f64,
+    pub kind: EventCategory,
     pub text: String,
 }
 
-/// The timeline; clones are the same one.
+/// Clones share the same event list.
 #[derive(Clone)]
 pub struct Timeline {
-    begun: At,
-    show: Show,
-    colour: bool,
+    started_at: MonotonicTime,
+    output: TimelineOutput,
+    use_colour: bool,
     events: Arc<Mutex<Vec<Event>>>,
 }
 
 impl Timeline {
-    /// An empty one, which begins now.
-    pub fn new(show: Show) -> Self {
-        let unwanted = std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty())
+    /// Event times count from this call. Colour is used only on a terminal, and honours `NO_COLOR`.
+    pub fn new(output: TimelineOutput) -> Self {
+        let colour_disabled = std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty())
             || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
-        let terminal = match show {
-            Show::Text => std::io::stdout().is_terminal(),
-            Show::Aside => std::io::stderr().is_terminal(),
-            Show::Json | Show::Nothing => false,
+        let is_terminal = match output {
+            TimelineOutput::Text => std::io::stdout().is_terminal(),
+            TimelineOutput::Stderr => std::io::stderr().is_terminal(),
+            TimelineOutput::Json | TimelineOutput::Silent => false,
         };
-        Self { begun: At::now(), show, colour: terminal && !unwanted, events: Arc::default() }
+        Self {
+            started_at: MonotonicTime::now(),
+            output,
+            use_colour: is_terminal && !colour_disabled,
+            events: Arc::default(),
+        }
     }
 
-    /// Whether stdout is for programs.
     pub fn is_json(&self) -> bool {
-        self.show == Show::Json
+        self.output == TimelineOutput::Json
     }
 
-    /// Milliseconds from the beginning to a moment.
-    pub fn at(&self, at: At) -> f64 {
-        ms(at.since(self.begun))
+    /// Measured from the start of the timeline. Zero for earlier times.
+    pub fn offset_ms(&self, at: MonotonicTime) -> f64 {
+        fractional_ms(at.duration_since(self.started_at))
     }
 
-    /// Says something now.
-    pub fn say(&self, kind: Kind, text: impl Into<String>) {
+    /// Prints the event with the current time, and keeps it unless `MAX_EVENTS` is reached.
+    pub fn log(&self, kind: EventCategory, text: impl Into<String>) {
         let text = text.into();
-        // One lock for order and output: lines never cross.
+        // Hold the lock while printing, so that lines appear in timestamp order.
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        let event = Event { t_ms: self.at(At::now()), kind, text };
-        let line = self.line(&event);
-        // A reader that left does not end the demo or a drill half way.
-        let _ = match self.show {
-            Show::Text | Show::Json => writeln!(std::io::stdout().lock(), "{line}"),
-            Show::Aside => writeln!(std::io::stderr().lock(), "{line}"),
-            Show::Nothing => Ok(()),
+        let event = Event { offset_ms: self.offset_ms(MonotonicTime::now()), kind, text };
+        let line = self.format_event(&event);
+        // Ignore write errors: a closed pipe must not abort a demo or drill halfway.
+        let _ = match self.output {
+            TimelineOutput::Text | TimelineOutput::Json => {
+                writeln!(std::io::stdout().lock(), "{line}")
+            }
+            TimelineOutput::Stderr => writeln!(std::io::stderr().lock(), "{line}"),
+            TimelineOutput::Silent => Ok(()),
         };
         if events.len() < MAX_EVENTS {
             events.push(event);
         }
     }
 
-    /// Puts text below the timeline, as it is.
-    pub fn print(text: &str) {
+    /// Writes to stdout without a timestamp, and records no event.
+    pub fn print_raw(text: &str) {
         let mut out = std::io::stdout().lock();
         let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     }
 
-    fn line(&self, event: &Event) -> String {
+    fn format_event(&self, event: &Event) -> String {
         if self.is_json() {
             return serde_json::to_string(event).unwrap_or_default();
         }
-        let (seconds, word) = (event.t_ms / 1e3, event.kind.word());
-        let text = plain(&event.text);
-        if self.colour {
-            let colour = event.kind.colour();
-            format!("{seconds:>8.3} s  {colour}{word:<7}  {text}\x1b[0m")
+        let (seconds, label) = (event.offset_ms / 1e3, event.kind.as_str());
+        let text = escape_controls(&event.text);
+        if self.use_colour {
+            let colour = event.kind.ansi_style();
+            format!("{seconds:>8.3} s  {colour}{label:<7}  {text}\x1b[0m")
         } else {
-            format!("{seconds:>8.3} s  {word:<7}  {text}")
+            format!("{seconds:>8.3} s  {label:<7}  {text}")
         }
     }
 
-    /// Everything said so far.
     pub fn events(&self) -> Vec<Event> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -7,19 +7,20 @@ pub mod timeline;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use crate::format::plain;
-use crate::table::Paint;
+use crate::format::escape_controls;
+use crate::table::Tone;
 
-/// The style sheet. Each document embeds exactly this text, so a server can allow it by its digest.
-pub const STYLE: &str = include_str!("style.css");
+/// Each document embeds exactly this text, so that a content security policy can allow it by
+/// digest.
+pub const STYLE_SHEET: &str = include_str!("style.css");
 
 /// Serializes markup. Control characters become visible escapes, as on a terminal.
 pub fn render(markup: &Markup) -> String {
-    plain(&markup.0)
+    escape_controls(&markup.0)
 }
 
-/// Serializes a whole page. `head` has its title, and any other elements that it needs there.
-pub fn document(head: &Markup, body: &Markup) -> String {
+/// Serializes a whole page. `head` supplies the title and any further `<head>` elements.
+pub fn render_document(head: &Markup, body: &Markup) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -27,7 +28,7 @@ pub fn document(head: &Markup, body: &Markup) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width,initial-scale=1";
                 meta name="color-scheme" content="light dark";
-                style { (PreEscaped(STYLE)) }
+                style { (PreEscaped(STYLE_SHEET)) }
                 (PreEscaped(render(head)))
             }
             body { (PreEscaped(render(body))) }
@@ -36,17 +37,16 @@ pub fn document(head: &Markup, body: &Markup) -> String {
     page.into_string() + "\n"
 }
 
-/// The CSS class of a grade.
-pub fn class(grade: Paint) -> &'static str {
-    match grade {
-        Paint::Plain => "plain",
-        Paint::Good => "good",
-        Paint::Warn => "warn",
-        Paint::Bad => "bad",
+pub fn css_class(tone: Tone) -> &'static str {
+    match tone {
+        Tone::Plain => "plain",
+        Tone::Good => "good",
+        Tone::Warn => "warn",
+        Tone::Bad => "bad",
     }
 }
 
-/// A text with the colour and the symbol of its grade.
-pub fn mark(grade: Paint, text: &str) -> Markup {
-    html! { span.mark.(class(grade)) { i aria-hidden="true" { (grade.symbol()) } " " (text) } }
+/// Renders `text` in the colour of `tone`, preceded by its symbol.
+pub fn status_badge(tone: Tone, text: &str) -> Markup {
+    html! { span.mark.(css_class(tone)) { i aria-hidden="true" { (tone.symbol()) } " " (text) } }
 }

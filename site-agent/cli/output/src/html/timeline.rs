@@ -6,16 +6,16 @@ use std::ops::Range;
 
 use maud::{Markup, Render, html};
 
-const TRACK_PIXELS: usize = 18;
-const CHARACTER_PIXELS: f64 = 7.0;
+const TRACK_HEIGHT_PX: usize = 18;
+const CHAR_WIDTH_PX: f64 = 7.0;
 
-/// Tracks above each other. It renders as two cells of a `.lane`: the names and the picture.
+/// A chart of stacked tracks. Renders as two cells of a `.lane`: the track names and the SVG.
 #[derive(Debug)]
 pub struct Timeline {
     /// The text for screen readers.
     pub description: String,
-    /// The smallest width of the picture, in pixels. It decides which labels fit.
-    pub min_pixels: f64,
+    /// Labels are chosen to fit when the chart is this narrow.
+    pub min_width_px: f64,
     /// The rows, from top to bottom.
     pub tracks: Vec<Track>,
     /// Bars that lie across all tracks.
@@ -31,22 +31,20 @@ pub enum Track {
     Captions(Vec<(f64, String)>),
 }
 
-/// The meaning of a bar, which decides its look.
+/// Selects the CSS class of a bar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BarKind {
     /// The site with this index held the ticket.
     Held(usize),
     /// The site with this index may still hold the ticket.
     Unconfirmed(usize),
-    /// The service ran at several sites. The page must contain [`patterns`].
+    /// The service ran at several sites. The page must contain [`overlap_hatch_pattern`].
     Overlap,
-    /// A client got answers.
-    Answered,
-    /// A client got no answer.
+    /// The service responded to a client.
+    Available,
+    /// The service did not respond to a client.
     Outage,
-    /// A phase of a drill that passed.
-    Phase,
-    /// A phase of a drill that failed.
+    PassedPhase,
     FailedPhase,
     /// A drill broke, repaired or moved something.
     Fault,
@@ -59,9 +57,9 @@ impl Render for BarKind {
                 Self::Held(site) => { "s" (site % 4) }
                 Self::Unconfirmed(site) => { "s" (site % 4) " unsure" }
                 Self::Overlap => { "double" }
-                Self::Answered => { "client" }
+                Self::Available => { "client" }
                 Self::Outage => { "outage" }
-                Self::Phase => { "phase" }
+                Self::PassedPhase => { "phase" }
                 Self::FailedPhase => { "failed" }
                 Self::Fault => { "fault" }
             }
@@ -76,7 +74,7 @@ pub struct Bar {
     left: f64,
     width: f64,
     tooltip: String,
-    labels: Vec<String>,
+    label_candidates: Vec<String>,
 }
 
 impl Bar {
@@ -84,25 +82,26 @@ impl Bar {
     pub fn new(kind: BarKind, interval: Range<f64>, min_width: f64, tooltip: String) -> Self {
         let (start, end) = (interval.start.clamp(0.0, 1.0), interval.end.clamp(0.0, 1.0));
         let width = (end - start).max(min_width);
-        Self { kind, left: start.min(1.0 - width), width, tooltip, labels: Vec::new() }
+        Self { kind, left: start.min(1.0 - width), width, tooltip, label_candidates: Vec::new() }
     }
 
-    /// Offers a label. The bar shows the first one that fits into it.
+    /// Adds a candidate label. The bar shows the first candidate that fits.
     #[must_use]
-    pub fn label(mut self, text: String) -> Self {
-        self.labels.push(text);
+    pub fn with_label(mut self, text: String) -> Self {
+        self.label_candidates.push(text);
         self
     }
 
-    fn draw(&self, y: usize, height: usize, picture_pixels: f64) -> Markup {
-        let room = self.width * picture_pixels / CHARACTER_PIXELS - 1.0;
-        let label = self.labels.iter().find(|label| label.chars().count() as f64 <= room);
+    fn draw(&self, y: usize, height: usize, chart_width_px: f64) -> Markup {
+        let max_chars = self.width * chart_width_px / CHAR_WIDTH_PX - 1.0;
+        let label =
+            self.label_candidates.iter().find(|label| label.chars().count() as f64 <= max_chars);
         let fill = (self.kind == BarKind::Overlap).then_some("url(#hatch)");
         html! {
-            rect.(self.kind) fill=[fill] x=(percent(self.left)) y=(y)
-                width=(percent(self.width)) height=(height) rx="3" { title { (self.tooltip) } }
+            rect.(self.kind) fill=[fill] x=(format_percent(self.left)) y=(y)
+                width=(format_percent(self.width)) height=(height) rx="3" { title { (self.tooltip) } }
             @if let Some(label) = label {
-                text x=(percent(self.left)) dx="4" y=(y + height - 3) { (label) }
+                text x=(format_percent(self.left)) dx="4" y=(y + height - 3) { (label) }
             }
         }
     }
@@ -110,7 +109,7 @@ impl Bar {
 
 impl Render for Timeline {
     fn render(&self) -> Markup {
-        let (height, bar_height) = (self.tracks.len() * TRACK_PIXELS, TRACK_PIXELS - 4);
+        let (height, bar_height) = (self.tracks.len() * TRACK_HEIGHT_PX, TRACK_HEIGHT_PX - 4);
         html! {
             ol {
                 @for track in &self.tracks {
@@ -119,28 +118,28 @@ impl Render for Timeline {
             }
             svg role="img" aria-label=(self.description) width="100%" height=(height) {
                 @for (row, track) in self.tracks.iter().enumerate() {
-                    @let y = row * TRACK_PIXELS + 2;
+                    @let y = row * TRACK_HEIGHT_PX + 2;
                     @match track {
                         Track::Bars(_, bars) => {
                             rect.track x="0" y=(y) width="100%" height=(bar_height) rx="3" {}
-                            @for bar in bars { (bar.draw(y, bar_height, self.min_pixels)) }
+                            @for bar in bars { (bar.draw(y, bar_height, self.min_width_px)) }
                         }
                         Track::Captions(captions) => {
                             @for (x, caption) in captions {
-                                text.caption x=(percent(*x)) y=(y + bar_height - 3)
+                                text.caption x=(format_percent(*x)) y=(y + bar_height - 3)
                                     text-anchor="middle" { (caption) }
                             }
                         }
                     }
                 }
-                @for bar in &self.overlays { (bar.draw(0, height, self.min_pixels)) }
+                @for bar in &self.overlays { (bar.draw(0, height, self.min_width_px)) }
             }
         }
     }
 }
 
 /// The hatching of overlaps, which a style sheet cannot define. A page includes it once.
-pub fn patterns() -> Markup {
+pub fn overlap_hatch_pattern() -> Markup {
     html! {
         svg.hatch aria-hidden="true" {
             defs {
@@ -154,7 +153,7 @@ pub fn patterns() -> Markup {
     }
 }
 
-fn percent(fraction: f64) -> String {
+fn format_percent(fraction: f64) -> String {
     format!("{:.2}%", fraction * 100.0)
 }
 
@@ -163,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_at_the_edge_stays_in_the_picture() {
+    fn bar_is_clamped_to_axis() {
         for interval in [-1.0..-0.5, -1.0..0.001, 0.999..1.0, 1.0..8.0, -1.0..8.0] {
             let bar = Bar::new(BarKind::Held(0), interval, 0.004, String::new());
             assert!(bar.left >= 0.0 && bar.width > 0.0, "{bar:?}");
@@ -172,12 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn hostile_names_stay_text() {
+    fn markup_in_names_is_escaped() {
         let name = || "\"><b>&\u{1b}".to_owned();
-        let bar = Bar::new(BarKind::Held(1), 0.0..0.5, 0.0, name()).label(name());
+        let bar = Bar::new(BarKind::Held(1), 0.0..0.5, 0.0, name()).with_label(name());
         let timeline = Timeline {
             description: name(),
-            min_pixels: 900.0,
+            min_width_px: 900.0,
             tracks: vec![Track::Bars(name(), vec![bar]), Track::Captions(vec![(0.5, name())])],
             overlays: vec![Bar::new(BarKind::Overlap, 0.5..0.5, 0.02, name())],
         };

@@ -6,57 +6,58 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
-use tierce_ldap::{Error, MAX_BYTES, Tree};
+use tierce_ldap::{Error, MAX_CIB_BYTES, SiteTree};
 use tierce_remedy::{Remedy, Verb, remedy};
-use tierce_sys::process::{Keep, Runner};
+use tierce_sys::process::{CaptureLimit, Runner};
 
 use crate::failure::Failure;
-use crate::format::{plain, span};
-use crate::{Ctx, codes, pki};
+use crate::format::{escape_controls, format_duration};
+use crate::{CliContext, codes, pki};
 
 /// One run of `ldapmodify` gets this many records. The timeout applies to each run.
-const BATCH: usize = 100;
+const RECORDS_PER_BATCH: usize = 100;
 const MAX_ERROR_BYTES: usize = 4096;
 
 // The result codes of RFC 4511, which both programs exit with.
-const SIZE_LIMIT: i32 = 4;
-const STRONGER_AUTH: i32 = 8;
+const SIZE_LIMIT_EXCEEDED: i32 = 4;
+const STRONGER_AUTH_REQUIRED: i32 = 8;
 const REFERRAL: i32 = 10;
-const NO_SUCH_VALUE: i32 = 16;
-const UNDEFINED_TYPE: i32 = 17;
+const NO_SUCH_ATTRIBUTE: i32 = 16;
+const UNDEFINED_ATTRIBUTE_TYPE: i32 = 17;
 const INVALID_SYNTAX: i32 = 21;
-const NO_SUCH_ENTRY: i32 = 32;
+const NO_SUCH_OBJECT: i32 = 32;
 const INVALID_CREDENTIALS: i32 = 49;
-const NO_ACCESS: i32 = 50;
-const EXISTS: i32 = 68;
+const INSUFFICIENT_ACCESS_RIGHTS: i32 = 50;
+const ENTRY_ALREADY_EXISTS: i32 = 68;
 
 #[derive(Clone, Debug)]
-struct Url {
+struct LdapUrl {
     server: String,
     dn: String,
 }
 
-fn url(text: &str) -> Result<Url, &'static str> {
-    const FORM: &str = "write ldaps://HOST/cn=SITE,BASE, or the same with ldap:// or ldapi://";
-    let (scheme, rest) = text.split_once("://").ok_or(FORM)?;
-    let (host, dn) = rest.split_once('/').ok_or(FORM)?;
+fn parse_url(text: &str) -> Result<LdapUrl, &'static str> {
+    const SYNTAX_HINT: &str =
+        "write ldaps://HOST/cn=SITE,BASE, or the same with ldap:// or ldapi://";
+    let (scheme, rest) = text.split_once("://").ok_or(SYNTAX_HINT)?;
+    let (host, dn) = rest.split_once('/').ok_or(SYNTAX_HINT)?;
     let is_site = dn.to_ascii_lowercase().starts_with("cn=");
     if !["ldap", "ldaps", "ldapi"].contains(&scheme) || host.contains([' ', ',', '@']) || !is_site {
-        return Err(FORM);
+        return Err(SYNTAX_HINT);
     }
     if dn.contains(['?', '%']) {
         return Err("write the entry's name as it is, without a query or percent-encoding");
     }
-    Ok(Url { server: format!("{scheme}://{host}"), dn: dn.to_owned() })
+    Ok(LdapUrl { server: format!("{scheme}://{host}"), dn: dn.to_owned() })
 }
 
-/// Where a site's entries are, and how to log in.
+/// The location of a site's LDAP entries, and the credentials for them.
 #[derive(Clone, Debug, Args)]
-pub(super) struct Directory {
+pub(super) struct LdapDirectory {
     /// The site's entry, such as `ldaps://host/cn=paris,dc=example,dc=org`. The scheme ldap
     /// requires StartTLS, and ldapi is a local socket.
-    #[arg(value_parser = url)]
-    url: Url,
+    #[arg(value_parser = parse_url)]
+    url: LdapUrl,
     /// Log in with this name [default: the Unix user with ldapi, and otherwise anonymous].
     #[arg(long, value_name = "DN", requires = "password_file")]
     bind: Option<String>,
@@ -68,74 +69,82 @@ pub(super) struct Directory {
     ca_file: Option<PathBuf>,
 }
 
-/// A run that has failed, with its exit code if it had one.
-struct Failed(Option<i32>, String);
+/// A failed run of `ldapsearch` or `ldapmodify`.
+struct LdapToolError {
+    /// `None` if the program did not start, timed out or was killed.
+    exit_code: Option<i32>,
+    message: String,
+}
 
-impl Directory {
+impl LdapDirectory {
     pub(super) fn dn(&self) -> &str {
         &self.url.dn
     }
 
     /// The site's entries, or `None` if its entry does not exist.
-    pub(super) fn read(&self, ctx: &Ctx) -> Result<Option<Tree>, Failure> {
+    pub(super) fn read_tree(&self, ctx: &CliContext) -> Result<Option<SiteTree>, Failure> {
         let mut text = String::new();
         for (scope, class) in [("base", "tierceSite"), ("one", "tierceObject")] {
             let filter = format!("(objectClass={class})");
-            let words = ["-LLL", "-a", "never", "-b", self.dn(), "-s", scope, &filter];
-            match pki::block_on(self.run(ctx, "ldapsearch", &words, ""))? {
-                Ok(found) => text += &found,
-                Err(Failed(Some(NO_SUCH_ENTRY), _)) => return Ok(None),
-                Err(failed) => return Err(self.explain(&failed)),
+            let args = ["-LLL", "-a", "never", "-b", self.dn(), "-s", scope, &filter];
+            match pki::block_on(self.run_tool(ctx, "ldapsearch", &args, ""))? {
+                Ok(ldif) => text += &ldif,
+                Err(LdapToolError { exit_code: Some(NO_SUCH_OBJECT), .. }) => return Ok(None),
+                Err(error) => return Err(self.tool_failure(&error)),
             }
         }
-        Tree::parse(&text).map(Some).map_err(|e| self.damaged(&e))
+        SiteTree::from_ldif(&text).map(Some).map_err(|e| self.invalid_tree_failure(&e))
     }
 
     /// Applies the records in order, and stops at the first that fails.
-    pub(super) fn write(&self, ctx: &Ctx, records: &[String]) -> Result<(), Failure> {
-        for (n, batch) in records.chunks(BATCH).enumerate() {
+    pub(super) fn apply_records(
+        &self,
+        ctx: &CliContext,
+        records: &[String],
+    ) -> Result<(), Failure> {
+        for (n, batch) in records.chunks(RECORDS_PER_BATCH).enumerate() {
             if n > 0 {
-                eprintln!("wrote {} of {} entries", n * BATCH, records.len());
+                eprintln!("wrote {} of {} entries", n * RECORDS_PER_BATCH, records.len());
             }
-            let done = pki::block_on(self.run(ctx, "ldapmodify", &[], &batch.concat()))?;
-            done.map_err(|failed| self.explain(&failed))?;
+            let result = pki::block_on(self.run_tool(ctx, "ldapmodify", &[], &batch.concat()))?;
+            result.map_err(|error| self.tool_failure(&error))?;
         }
         Ok(())
     }
 
-    /// The options that both programs need to connect.
-    fn login(&self) -> Vec<&str> {
+    fn connection_args(&self) -> Vec<&str> {
         let server = self.url.server.as_str();
-        let mut words = vec!["-H", server];
-        words.extend(server.starts_with("ldap:").then_some("-ZZ"));
+        let mut args = vec!["-H", server];
+        args.extend(server.starts_with("ldap:").then_some("-ZZ"));
         match (&self.bind, &self.password_file) {
             (Some(dn), Some(file)) => {
-                words.extend(["-x", "-D", dn, "-y", file.to_str().unwrap_or_default()]);
+                args.extend(["-x", "-D", dn, "-y", file.to_str().unwrap_or_default()]);
             }
-            _ if server.starts_with("ldapi:") => words.extend(["-Q", "-Y", "EXTERNAL"]),
-            _ => words.push("-x"),
+            _ if server.starts_with("ldapi:") => args.extend(["-Q", "-Y", "EXTERNAL"]),
+            _ => args.push("-x"),
         }
-        words
+        args
     }
 
-    async fn run(
+    async fn run_tool(
         &self,
-        ctx: &Ctx,
+        ctx: &CliContext,
         program: &str,
-        words: &[&str],
+        args: &[&str],
         input: &str,
-    ) -> Result<String, Failed> {
+    ) -> Result<String, LdapToolError> {
         let mut command = Command::new(program);
-        command.args(self.login()).args(words).env("LDAPTLS_REQCERT", "demand");
+        command.args(self.connection_args()).args(args).env("LDAPTLS_REQCERT", "demand");
         command.envs(self.ca_file.iter().map(|file| ("LDAPTLS_CACERT", file)));
-        let patience: Duration = ctx.globals.timeout.unwrap_or(tierce_output::limits::SILENCE);
+        let timeout: Duration =
+            ctx.globals.timeout.unwrap_or(tierce_output::limits::DEFAULT_IDLE_TIMEOUT);
         let runner = Runner {
             stdin: input.as_bytes(),
-            stdout: Keep::Head(MAX_BYTES),
-            stderr: Keep::Head(MAX_ERROR_BYTES),
-            ..Runner::foreground(patience)
+            stdout: CaptureLimit::Head(MAX_CIB_BYTES),
+            stderr: CaptureLimit::Head(MAX_ERROR_BYTES),
+            ..Runner::foreground(timeout)
         };
-        let (code, why) = match runner.output(&mut command).await {
+        let (code, message) = match runner.output(&mut command).await {
             Ok(out) if out.status.success() => {
                 return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
             }
@@ -148,32 +157,32 @@ impl Directory {
                 (None, format!("{e}; the package ldap-utils or openldap-clients has it"))
             }
             Err(e) if e.kind() == io::ErrorKind::TimedOut => {
-                (None, format!("no answer within {}", span(patience)))
+                (None, format!("no answer within {}", format_duration(timeout)))
             }
             Err(e) => (None, e.to_string()),
         };
-        Err(Failed(code, format!("{program}: {why}")))
+        Err(LdapToolError { exit_code: code, message: format!("{program}: {message}") })
     }
 
-    fn explain(&self, Failed(code, why): &Failed) -> Failure {
-        let (code, next) = match code.unwrap_or_default() {
-            SIZE_LIMIT => {
+    fn tool_failure(&self, error: &LdapToolError) -> Failure {
+        let (code, next) = match error.exit_code.unwrap_or_default() {
+            SIZE_LIMIT_EXCEEDED => {
                 (codes::UNAVAILABLE, remedy!("raise the server's size limit for this account"))
             }
             REFERRAL => {
                 (codes::UNAVAILABLE, remedy!("if you trust the other server, name it in the URL"))
             }
-            NO_SUCH_VALUE | EXISTS => {
+            NO_SUCH_ATTRIBUTE | ENTRY_ALREADY_EXISTS => {
                 (codes::RETRY, remedy!("another export ran; compare, then try again"))
             }
-            UNDEFINED_TYPE | INVALID_SYNTAX => (
+            UNDEFINED_ATTRIBUTE_TYPE | INVALID_SYNTAX => (
                 codes::UNAVAILABLE,
                 remedy!("load /usr/share/tierce/ldap/schema.ldif into the server"),
             ),
-            NO_SUCH_ENTRY => {
-                (codes::NO_SUCH, remedy!("check that the parent entry exists, and try again"))
+            NO_SUCH_OBJECT => {
+                (codes::NOT_FOUND, remedy!("check that the parent entry exists, and try again"))
             }
-            STRONGER_AUTH | INVALID_CREDENTIALS | NO_ACCESS => (
+            STRONGER_AUTH_REQUIRED | INVALID_CREDENTIALS | INSUFFICIENT_ACCESS_RIGHTS => (
                 codes::UNAVAILABLE,
                 remedy!("check --bind, its rights, and that the password has no line break"),
             ),
@@ -181,11 +190,11 @@ impl Directory {
                 (codes::UNAVAILABLE, remedy!("check the URL, the server, --ca-file and --timeout"))
             }
         };
-        self.failure(code, why, next)
+        self.failure(code, &error.message, next)
     }
 
-    pub(super) fn damaged(&self, error: &Error) -> Failure {
-        let next = if let Error::NoSite = error {
+    pub(super) fn invalid_tree_failure(&self, error: &Error) -> Failure {
+        let next = if let Error::NoSiteEntry = error {
             remedy!("check the URL and the rights of the account")
         } else {
             remedy!("wait for a running export or a replica, or repair it: {}", Verb::CibLdapExport)
@@ -193,10 +202,11 @@ impl Directory {
         self.failure(codes::CONFIG, &error.to_string(), next)
     }
 
-    pub(super) fn failure(&self, code: u8, what: &str, next: Remedy) -> Failure {
-        let words = [vec!["ldapsearch"], self.login(), vec!["-b", self.dn(), "tierceId"]].concat();
-        let inspect = remedy!("{}", shlex::try_join(words).unwrap_or_default());
-        let what = plain(&format!("{}: {what}", self.dn()));
-        Failure::new(code, what, "nothing was changed", inspect, next)
+    pub(super) fn failure(&self, code: u8, message: &str, next: Remedy) -> Failure {
+        let args = [vec!["ldapsearch"], self.connection_args(), vec!["-b", self.dn(), "tierceId"]]
+            .concat();
+        let inspect = remedy!("{}", shlex::try_join(args).unwrap_or_default());
+        let message = escape_controls(&format!("{}: {message}", self.dn()));
+        Failure::new(code, message, "nothing was changed", inspect, next)
     }
 }

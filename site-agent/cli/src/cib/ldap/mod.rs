@@ -1,4 +1,5 @@
-//! `tierce cib ldap`: a CIB in a directory. None of these commands changes a site.
+//! `tierce cib ldap`: exports, imports and compares a CIB in an LDAP directory. None of these
+//! commands changes a site.
 
 mod client;
 
@@ -8,21 +9,21 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
-use tierce_ldap::review::{is_older, objections, version, without_status};
-use tierce_ldap::{Tree, secrets};
+use tierce_ldap::review::{cib_version, find_objections, is_config_older, without_status};
+use tierce_ldap::{SiteTree, secrets};
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
 use tierce_trace::is_secret_key;
 
-use self::client::Directory;
-use super::Source;
-use super::change::{changes, check, text_of};
-use crate::Ctx;
+use self::client::LdapDirectory;
+use super::CibSource;
+use super::change::{configuration_diff, ensure_valid, join_escaped_lines};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::escape_controls;
 
-/// The commands for a directory.
+/// The subcommands of `tierce cib ldap`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum LdapCommand {
     /// Stores a CIB in the directory, without its status and its secrets.
@@ -30,23 +31,23 @@ pub(crate) enum LdapCommand {
     /// Checks the directory's CIB against the site's, and writes a file for `tierce cluster push`.
     Import(ImportArgs),
     /// Shows what the directory's CIB would change. Exits with 1 if the two differ.
-    Diff(Both),
+    Diff(CommonArgs),
 }
 
-/// A directory, and the site's own CIB.
+/// The LDAP entry and the local CIB, which every subcommand takes.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Both {
+pub(crate) struct CommonArgs {
     #[command(flatten)]
-    directory: Directory,
+    directory: LdapDirectory,
     #[command(flatten)]
-    source: Source,
+    source: CibSource,
 }
 
-/// What is stored.
+/// The arguments of `tierce cib ldap export`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
-    both: Both,
+    common: CommonArgs,
     /// Store every byte unchecked, including the status and all passwords.
     #[arg(long)]
     verbatim: bool,
@@ -58,11 +59,11 @@ pub(crate) struct ExportArgs {
     force: bool,
 }
 
-/// What is fetched.
+/// The arguments of `tierce cib ldap import`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ImportArgs {
     #[command(flatten)]
-    both: Both,
+    common: CommonArgs,
     /// Write the CIB to this new file, which only you can read.
     #[arg(long, value_name = "PATH")]
     to: PathBuf,
@@ -77,161 +78,188 @@ pub(crate) struct ImportArgs {
     force: bool,
 }
 
-pub(super) fn run(ctx: &Ctx, command: &LdapCommand) -> Result<Exit, Failure> {
+pub(super) fn run(ctx: &CliContext, command: &LdapCommand) -> Result<Exit, Failure> {
     match command {
-        LdapCommand::Export(args) => export(ctx, args),
-        LdapCommand::Import(args) => import(ctx, args),
-        LdapCommand::Diff(both) => diff(ctx, both),
+        LdapCommand::Export(args) => run_export(ctx, args),
+        LdapCommand::Import(args) => run_import(ctx, args),
+        LdapCommand::Diff(common) => run_diff(ctx, common),
     }
 }
 
-/// The directory's CIB, if it is complete and has the expected digest.
-fn fetch(ctx: &Ctx, directory: &Directory, expected: Option<&str>) -> Result<Document, Failure> {
-    let tree = directory.read(ctx)?.ok_or_else(|| {
+/// Fails if the stored CIB is missing or incomplete, or if its digest differs from `expected`.
+fn fetch_cib(
+    ctx: &CliContext,
+    directory: &LdapDirectory,
+    expected: Option<&str>,
+) -> Result<Document, Failure> {
+    let tree = directory.read_tree(ctx)?.ok_or_else(|| {
         let next = remedy!("check the URL and --bind, or create it: {}", Verb::CibLdapExport);
-        directory.failure(codes::NO_SUCH, "the entry does not exist or is hidden", next)
+        directory.failure(codes::NOT_FOUND, "the entry does not exist or is hidden", next)
     })?;
-    let doc = tree.document().map_err(|e| directory.damaged(&e))?;
+    let doc = tree.to_cib().map_err(|e| directory.invalid_tree_failure(&e))?;
     if let Some(expected) = expected.filter(|digest| *digest != tree.digest()) {
-        let what = format!("the CIB has the digest {}, not {expected}", tree.digest());
+        let message = format!("the CIB has the digest {}, not {expected}", tree.digest());
         return Err(directory.failure(
-            codes::NOT_NOW,
-            &what,
+            codes::INVALID_STATE,
+            &message,
             remedy!("compare: {}", Verb::CibLdapDiff),
         ));
     }
     Ok(doc)
 }
 
-fn note(what: &str, names: &[String]) {
+fn print_notice(label: &str, names: &[String]) {
     if !names.is_empty() {
-        eprintln!("{what}: {}", plain(&names.join(", ")));
+        eprintln!("{label}: {}", escape_controls(&names.join(", ")));
     }
 }
 
-fn export(ctx: &Ctx, args: &ExportArgs) -> Result<Exit, Failure> {
-    let Both { directory, source } = &args.both;
-    let (mut doc, mut withheld) = (source.load_as_is(ctx)?.0, Vec::new());
+fn run_export(ctx: &CliContext, args: &ExportArgs) -> Result<Exit, Failure> {
+    let CommonArgs { directory, source } = &args.common;
+    let (mut doc, mut withheld) = (source.load_without_upgrade(ctx)?.0, Vec::new());
     if !args.verbatim {
-        check(source.file.as_deref(), &doc)?;
+        ensure_valid(source.file.as_deref(), &doc)?;
         doc = without_status(doc);
-        withheld = secrets::withhold(&mut doc, is_secret_key);
+        withheld = secrets::redact(&mut doc, is_secret_key);
     }
-    let (old, new, own) = (directory.read(ctx)?, Tree::of(&doc), version(&doc));
-    if let Some(stored) = old.as_ref().and_then(Tree::version)
-        && is_older(own, stored)
+    let (old, new, local_version) =
+        (directory.read_tree(ctx)?, SiteTree::from_cib(&doc), cib_version(&doc));
+    if let Some(stored) = old.as_ref().and_then(SiteTree::version)
+        && is_config_older(local_version, stored)
         && !args.force
     {
-        let what = format!("the directory has version {stored}, which is newer than {own}");
+        let message =
+            format!("the directory has version {stored}, which is newer than {local_version}");
         let next = remedy!("compare: {}; --force replaces it", Verb::CibLdapDiff);
-        return Err(directory.failure(codes::UNSAFE, &what, next));
+        return Err(directory.failure(codes::UNSAFE, &message, next));
     }
-    note("withheld as secret", &withheld);
-    let (records, digest) = (new.changes(old.as_ref(), directory.dn()).records(), new.digest());
+    print_notice("withheld as secret", &withheld);
+    let (records, digest) =
+        (new.changes_from(old.as_ref(), directory.dn()).into_records(), new.digest());
     if !args.dry_run && !records.is_empty() {
-        let written = directory.write(ctx, &records);
-        written.and_then(|()| fetch(ctx, directory, Some(digest))).map_err(|mut failure| {
-            "the export may be incomplete; no import takes a part of it"
+        let written = directory.apply_records(ctx, &records);
+        written.and_then(|()| fetch_cib(ctx, directory, Some(digest))).map_err(|mut failure| {
+            "the export may be incomplete; an import rejects a partial export"
                 .clone_into(&mut failure.view.effect);
             failure
         })?;
     }
     let (count, ldif) = (records.len(), args.dry_run.then(|| records.concat()));
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({
-            "version": own.to_string(), "digest": digest, "changedEntries": count,
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({
+            "version": local_version.to_string(), "digest": digest, "changedEntries": count,
             "withheld": withheld, "ldif": ldif,
         }))?;
     } else if let Some(ldif) = ldif {
-        ctx.out.text(&ldif)?;
+        ctx.out.print(&ldif)?;
     } else {
-        ctx.out.line(&format!("exported version {own}; entries changed: {count}"))?;
-        ctx.out.line(&format!("digest {digest}"))?;
+        ctx.out
+            .print_line(&format!("exported version {local_version}; entries changed: {count}"))?;
+        ctx.out.print_line(&format!("digest {digest}"))?;
     }
     Ok(Exit::Ok)
 }
 
-fn import(ctx: &Ctx, args: &ImportArgs) -> Result<Exit, Failure> {
-    let mut doc = fetch(ctx, &args.both.directory, args.digest.as_deref())?;
-    let (stored, withheld) = (version(&doc), secrets::withheld(&doc));
+fn run_import(ctx: &CliContext, args: &ImportArgs) -> Result<Exit, Failure> {
+    let mut doc = fetch_cib(ctx, &args.common.directory, args.digest.as_deref())?;
+    let (stored, withheld) = (cib_version(&doc), secrets::redacted_ids(&doc));
     if args.verbatim {
-        note(&format!("fill in these values, and delete their {}", secrets::MARK), &withheld);
+        print_notice(
+            &format!("fill in these values, and delete their {}", secrets::REDACTED_ATTR),
+            &withheld,
+        );
     } else {
-        doc = reviewed(doc, &args.both.source.load_as_is(ctx)?.0, args)?;
-        note("these secrets keep the site's values", &withheld);
+        doc = prepare_import(doc, &args.common.source.load_without_upgrade(ctx)?.0, args)?;
+        print_notice("these secrets keep the site's values", &withheld);
     }
     let to = args.to.display().to_string();
-    AtomicWrite::durable().create_new().write(&args.to, doc.write()).map_err(|e| {
-        let (what, next) =
+    AtomicWrite::durable().create_new().write(&args.to, doc.to_xml()).map_err(|e| {
+        let (message, next) =
             (format!("{to} cannot be created: {e}"), remedy!("name a new file with --to"));
-        Failure::new(codes::ERROR, what, "nothing was changed", remedy!("ls -l {to}"), next)
+        Failure::new(codes::ERROR, message, "nothing was changed", remedy!("ls -l {to}"), next)
     })?;
-    if ctx.out.is_json() {
-        ctx.out
-            .json(&json!({ "file": to, "version": stored.to_string(), "withheld": withheld }))?;
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(
+            &json!({ "file": to, "version": stored.to_string(), "withheld": withheld }),
+        )?;
     } else {
         let next = Tierce::ClusterPushDryRun(&to).to_string();
-        ctx.out
-            .line(&plain(&format!("{to} has the directory's version {stored}; next: {next}")))?;
+        ctx.out.print_line(&escape_controls(&format!(
+            "{to} has the directory's version {stored}; next: {next}"
+        )))?;
     }
     Ok(Exit::Ok)
 }
 
-/// The directory's configuration with the site's secrets, unless something speaks against it.
-fn reviewed(stored: Document, current: &Document, args: &ImportArgs) -> Result<Document, Failure> {
-    let (directory, mut doc) = (&args.both.directory, without_status(stored));
+/// Restores the site's secrets into `stored` and validates the result. `--force` overrides the
+/// review's objections, but not missing secrets or an invalid CIB.
+fn prepare_import(
+    stored: Document,
+    current: &Document,
+    args: &ImportArgs,
+) -> Result<Document, Failure> {
+    let (directory, mut doc) = (&args.common.directory, without_status(stored));
     secrets::restore(&mut doc, current);
-    let found: Vec<String> = objections(&doc, current).iter().map(ToString::to_string).collect();
-    if !found.is_empty() && !args.force {
+    let problems: Vec<String> =
+        find_objections(&doc, current).iter().map(ToString::to_string).collect();
+    if !problems.is_empty() && !args.force {
         let next =
             remedy!("compare: {}; then export again, or import with --force", Verb::CibLdapDiff);
-        return Err(directory.failure(codes::UNSAFE, &found.join("; "), next));
+        return Err(directory.failure(codes::UNSAFE, &problems.join("; "), next));
     }
-    note("forced", &found);
-    let missing = secrets::withheld(&doc);
+    print_notice("forced", &problems);
+    let missing = secrets::redacted_ids(&doc);
     if !missing.is_empty() {
-        let what = format!("the site has no value for these secrets: {}", missing.join(", "));
+        let message = format!("the site has no value for these secrets: {}", missing.join(", "));
         let next = remedy!("import with --verbatim, and fill them in");
-        return Err(directory.failure(codes::CONFIG, &what, next));
+        return Err(directory.failure(codes::CONFIG, &message, next));
     }
-    check(None, &doc)?;
-    // With the version that was reviewed, a push notices every later change of the site.
-    Version { num_updates: 0, ..version(current) }.set(&mut doc);
+    ensure_valid(None, &doc)?;
+    // Stamp the site's current version, so that a push detects any change made after this review.
+    Version { num_updates: 0, ..cib_version(current) }.write_to(&mut doc);
     Ok(doc)
 }
 
-/// What a comparison covers: the schema and the configuration, without secrets.
-fn comparable(doc: &Document) -> Document {
-    let mut bare = Document::new("cib");
-    let root = bare.root().node_id();
-    Version::default().set(&mut bare);
-    bare.set(root, "validate-with", doc.root().attr("validate-with").unwrap_or_default());
+/// Keeps only the schema name and the configuration, without secrets.
+fn normalize_for_diff(doc: &Document) -> Document {
+    let mut normalized = Document::new("cib");
+    let root = normalized.root().node_id();
+    Version::default().write_to(&mut normalized);
+    normalized.set_attr(
+        root,
+        "validate-with",
+        doc.root().attr("validate-with").unwrap_or_default(),
+    );
     if let Some(configuration) = doc.root().child("configuration") {
-        bare.copy(root, None, configuration);
+        normalized.insert_copy(root, None, configuration);
     }
-    secrets::withhold(&mut bare, is_secret_key);
-    bare
+    secrets::redact(&mut normalized, is_secret_key);
+    normalized
 }
 
-fn diff(ctx: &Ctx, Both { directory, source }: &Both) -> Result<Exit, Failure> {
-    let (stored, (current, name)) = (fetch(ctx, directory, None)?, source.load_as_is(ctx)?);
-    let (old, new) = (comparable(&current), comparable(&stored));
-    let (lines, withheld) = (changes(&old, &new)?, secrets::withheld(&new));
-    let [stored, current] = [&stored, &current].map(|doc| version(doc).to_string());
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({
+fn run_diff(
+    ctx: &CliContext,
+    CommonArgs { directory, source }: &CommonArgs,
+) -> Result<Exit, Failure> {
+    let (stored, (current, name)) =
+        (fetch_cib(ctx, directory, None)?, source.load_without_upgrade(ctx)?);
+    let (old, new) = (normalize_for_diff(&current), normalize_for_diff(&stored));
+    let (lines, withheld) = (configuration_diff(&old, &new)?, secrets::redacted_ids(&new));
+    let [stored, current] = [&stored, &current].map(|doc| cib_version(doc).to_string());
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({
             "equal": lines.is_empty(), "changes": lines, "withheld": withheld,
             "directoryVersion": stored, "siteVersion": current,
         }))?;
     } else {
-        let name = plain(&name);
+        let name = escape_controls(&name);
         if lines.is_empty() {
             eprintln!("{name} and the directory have the same configuration");
         } else {
             eprintln!("from {name} (version {current}) to the directory (version {stored}):");
         }
-        note("these secrets are not compared", &withheld);
-        ctx.out.text(&text_of(&lines))?;
+        print_notice("these secrets are not compared", &withheld);
+        ctx.out.print(&join_escaped_lines(&lines))?;
     }
-    Ok(if lines.is_empty() { Exit::Ok } else { Exit::Unwell(codes::ERROR) })
+    Ok(if lines.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })
 }

@@ -1,4 +1,4 @@
-//! A folder of drill files: lists them, works out when each is due, and runs them.
+//! A directory of drill files: lists them, works out when each is due, and runs them.
 //!
 //! Due drills run one at a time. A drill moves a ticket unattended only if its file allows that,
 //! because an unexpected move is an outage. An invalid file is reported each time, and does not
@@ -13,238 +13,260 @@ use clap::Args;
 use jiff::{Timestamp, Zoned};
 use tierce_remedy::{Tierce, remedy};
 
-pub(super) use show::{ReportArgs, list, report, schedule};
+pub(super) use show::{ReportArgs, list_drills, print_report, print_schedule};
 
-use super::file::Drill;
-use super::limits::{COMMON, FILES, KEPT, MAX_FILES};
-use super::reports::{Reports, claim, taken};
-use super::schedule::{self as calendar, Next, Past};
-use super::{Way, no_such, perform, perform_check};
-use crate::Ctx;
+use super::limits::{BLOCKED_DAYS_FILE, DEFAULT_DRILLS_DIR, DEFAULT_REPORTS_DIR, MAX_DRILL_FILES};
+use super::reports::{ReportStore, already_running_error, try_lock_dir};
+use super::schedule::{self as calendar, NextRun, RunHistory};
+use super::spec::DrillSpec;
+use super::{OutputOptions, check_readiness, run_drill, unknown_drill_failure};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 
-/// Which folders.
+/// The directories for drill files and reports.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct DrillFolders {
-    /// The folder with the drill files [default: /etc/tierce/drills].
+pub(crate) struct DrillDirs {
+    /// The directory with the drill files [default: /etc/tierce/drills].
     #[arg(long, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
-    /// The folder with the reports [default: /var/lib/tierce/drills].
-    #[arg(long, value_name = "DIR")]
-    pub(super) kept: Option<PathBuf>,
+    /// The directory with the reports [default: /var/lib/tierce/drills].
+    #[arg(long = "kept", value_name = "DIR")]
+    pub(super) reports_dir: Option<PathBuf>,
 }
 
-impl DrillFolders {
-    pub(super) fn is_named(&self) -> bool {
-        self.dir.is_some() || self.kept.is_some()
+impl DrillDirs {
+    pub(super) fn is_any_set(&self) -> bool {
+        self.dir.is_some() || self.reports_dir.is_some()
     }
 }
 
-/// Where reports are kept.
-pub(super) fn kept(dir: Option<PathBuf>) -> Reports {
-    Reports::new(dir.unwrap_or_else(|| KEPT.into()))
+pub(super) fn report_store(dir: Option<PathBuf>) -> ReportStore {
+    ReportStore::new(dir.unwrap_or_else(|| DEFAULT_REPORTS_DIR.into()))
 }
 
-/// One file of the folder.
-struct Entry {
+/// A `.toml` file in the drill directory, with the result of loading it.
+struct DrillFile {
     file: PathBuf,
-    drill: Result<Drill, Failure>,
+    drill: Result<DrillSpec, Failure>,
 }
 
-/// A drill with a schedule.
-struct Planned {
-    drill: Drill,
-    past: Past,
-    next: Next,
-    due: bool,
+struct ScheduledDrill {
+    drill: DrillSpec,
+    history: RunHistory,
+    next_run: NextRun,
+    is_due: bool,
 }
 
-impl Planned {
-    /// Whether a timer may run it.
-    fn by_itself(&self) -> bool {
-        self.drill.unattended || !self.drill.level.moves()
+impl ScheduledDrill {
+    fn can_run_unattended(&self) -> bool {
+        self.drill.unattended || !self.drill.level.moves_ticket()
     }
 }
 
-/// All files of a folder, by their names.
-fn scan(dir: Option<&Path>) -> Result<Vec<Entry>, Failure> {
-    let folder = dir.unwrap_or(Path::new(FILES));
-    let entries = match std::fs::read_dir(folder) {
+/// Sorted by path. An invalid file or a duplicate drill name yields an entry with an error.
+fn load_drill_files(dir: Option<&Path>) -> Result<Vec<DrillFile>, Failure> {
+    let drills_dir = dir.unwrap_or(Path::new(DEFAULT_DRILLS_DIR));
+    let entries = match std::fs::read_dir(drills_dir) {
         Ok(entries) => entries,
-        // Nobody has written one yet.
+        // The default directory need not exist.
         Err(e) if dir.is_none() && e.kind() == std::io::ErrorKind::NotFound => {
             return Ok(Vec::new());
         }
         Err(e) => {
             return Err(Failure::new(
-                codes::NO_SUCH,
-                format!("{} cannot be read: {e}", folder.display()),
+                codes::NOT_FOUND,
+                format!("{} cannot be read: {e}", drills_dir.display()),
                 "nothing was done",
-                remedy!("ls -ld {}", folder.display()),
-                remedy!("name a folder of drill files"),
+                remedy!("ls -ld {}", drills_dir.display()),
+                remedy!("name a directory of drill files"),
             ));
         }
     };
     let files = entries.flatten().map(|e| e.path());
-    let is_drill = |f: &PathBuf| f.extension().is_some_and(|x| x == "toml") && !f.ends_with(COMMON);
-    let mut files: Vec<PathBuf> = files.filter(is_drill).take(MAX_FILES).collect();
+    let is_drill =
+        |f: &PathBuf| f.extension().is_some_and(|x| x == "toml") && !f.ends_with(BLOCKED_DAYS_FILE);
+    let mut files: Vec<PathBuf> = files.filter(is_drill).take(MAX_DRILL_FILES).collect();
     files.sort();
-    let mut all: Vec<Entry> = Vec::new();
+    let mut drill_files: Vec<DrillFile> = Vec::new();
     for file in files {
-        let drill = Drill::load(&file).and_then(|drill| match all.iter().find(|e| e.is(&drill)) {
-            Some(other) => Err(twice(&drill, &other.file)),
-            None => Ok(drill),
+        let drill = DrillSpec::load(&file).and_then(|drill| {
+            match drill_files.iter().find(|e| e.has_same_name(&drill)) {
+                Some(other) => Err(duplicate_name_failure(&drill, &other.file)),
+                None => Ok(drill),
+            }
         });
-        all.push(Entry { file, drill });
+        drill_files.push(DrillFile { file, drill });
     }
-    Ok(all)
+    Ok(drill_files)
 }
 
-impl Entry {
-    fn is(&self, other: &Drill) -> bool {
+impl DrillFile {
+    fn has_same_name(&self, other: &DrillSpec) -> bool {
         self.drill.as_ref().is_ok_and(|d| d.name == other.name)
     }
 }
 
-fn twice(drill: &Drill, other: &Path) -> Failure {
+fn duplicate_name_failure(drill: &DrillSpec, other: &Path) -> Failure {
     let file = drill.path.as_deref().unwrap_or(Path::new("it")).display();
     Failure::new(
         codes::CONFIG,
         format!("{file}: name: {} has the same name, {}", other.display(), drill.name),
         "it is not run: their reports could not be told apart",
         Tierce::Drill,
-        remedy!("give it another name, or none: then it has the file's"),
+        remedy!("give it another name, or omit the name to use the file name"),
     )
 }
 
-/// Files with a schedule, soonest first.
-fn planned(all: Vec<Entry>, kept: &Reports) -> Vec<Planned> {
+/// Returns the valid drills that have a schedule, soonest first.
+fn scheduled_drills(drill_files: Vec<DrillFile>, reports: &ReportStore) -> Vec<ScheduledDrill> {
     let now = Timestamp::now();
-    let drills = all.into_iter().filter_map(|entry| entry.drill.ok());
-    let mut planned: Vec<Planned> = drills.filter_map(|drill| plan(drill, kept, now)).collect();
-    // None is never: behind all others. What was never run has waited longest.
-    planned.sort_by_key(|p| {
-        let at = p.next.at.as_ref().map_or(Timestamp::MAX, Zoned::timestamp);
-        (at, p.past.done, p.drill.name.clone())
+    let drills = drill_files.into_iter().filter_map(|entry| entry.drill.ok());
+    let mut scheduled: Vec<ScheduledDrill> =
+        drills.filter_map(|drill| compute_schedule(drill, reports, now)).collect();
+    // Drills that are never due sort last. On a tie, the least recently run drill comes first.
+    scheduled.sort_by_key(|p| {
+        let at = p.next_run.due_at.as_ref().map_or(Timestamp::MAX, Zoned::timestamp);
+        (at, p.history.last_run_at, p.drill.name.clone())
     });
-    planned
+    scheduled
 }
 
-fn plan(drill: Drill, kept: &Reports, now: Timestamp) -> Option<Planned> {
+fn compute_schedule(
+    drill: DrillSpec,
+    reports: &ReportStore,
+    now: Timestamp,
+) -> Option<ScheduledDrill> {
     let schedule = drill.schedule.as_ref()?;
-    let mut past = kept.past(&drill.name);
-    past.done = past.done.max(site::last(&drill.name));
-    let now = here(&drill, now);
-    let next = calendar::next(schedule, &drill.blocked, past, drill.long(), &now);
+    let mut history = reports.run_history(&drill.name);
+    history.last_run_at = history.last_run_at.max(site::last_started_at(&drill.name));
+    let now = in_drill_time_zone(&drill, now);
+    let next =
+        calendar::next_run(schedule, &drill.blocked_days, history, drill.max_duration(), &now);
     let due = next.is_due(&now);
-    Some(Planned { drill, past, next, due })
+    Some(ScheduledDrill { drill, history, next_run: next, is_due: due })
 }
 
-/// A moment by the drill's own clock; its time zone was found when the file was read.
-fn here(drill: &Drill, at: Timestamp) -> Zoned {
-    at.to_zoned(calendar::zone(drill.schedule.as_ref()).unwrap_or(jiff::tz::TimeZone::UTC))
+/// The zone was validated when the file was loaded, so the fallback to UTC is not expected.
+fn in_drill_time_zone(drill: &DrillSpec, at: Timestamp) -> Zoned {
+    at.to_zoned(
+        calendar::resolve_time_zone(drill.schedule.as_ref()).unwrap_or(jiff::tz::TimeZone::UTC),
+    )
 }
 
-/// A drill by its file, or by its name in the usual folder.
-fn find(file: &Path) -> Result<Drill, Failure> {
+/// A bare name is looked up in the default drill directory.
+fn load_by_path_or_name(file: &Path) -> Result<DrillSpec, Failure> {
     if file.is_file() {
-        return Drill::load(file);
+        return DrillSpec::load(file);
     }
-    let named = Path::new(FILES).join(file).with_added_extension("toml");
+    let named = Path::new(DEFAULT_DRILLS_DIR).join(file).with_added_extension("toml");
     if file.components().count() == 1 && named.is_file() {
-        return Drill::load(&named);
+        return DrillSpec::load(&named);
     }
-    Err(no_such(&file.to_string_lossy()))
+    Err(unknown_drill_failure(&file.to_string_lossy()))
 }
 
-/// `tierce drill run --check FILE`: its words, then the day.
-pub(super) fn check(ctx: &Ctx, file: &Path) -> Result<Exit, Failure> {
-    perform_check(ctx, &find(file)?)
+/// `tierce drill run --check FILE`: validates the file, then checks that the drill could start.
+pub(super) fn check_file(ctx: &CliContext, file: &Path) -> Result<Exit, Failure> {
+    check_readiness(ctx, &load_by_path_or_name(file)?)
 }
 
-/// `tierce drill run FILE`.
-pub(super) fn run(
-    ctx: &Ctx,
+/// `tierce drill run FILE`. On a blocked day, a drill that moves a ticket needs `even_blocked`.
+pub(super) fn run_file(
+    ctx: &CliContext,
     file: &Path,
-    kept: &Reports,
+    reports: &ReportStore,
     even_blocked: bool,
 ) -> Result<Exit, Failure> {
-    let drill = find(file)?;
-    let now = here(&drill, Timestamp::now());
-    let blocked = calendar::blocked(&drill.blocked, &now, drill.long());
-    if let Some(why) = blocked.filter(|_| drill.level.moves() && !even_blocked) {
+    let drill = load_by_path_or_name(file)?;
+    let now = in_drill_time_zone(&drill, Timestamp::now());
+    let blocked = calendar::blocked_reason(&drill.blocked_days, &now, drill.max_duration());
+    if let Some(reason) = blocked.filter(|_| drill.level.moves_ticket() && !even_blocked) {
         return Err(Failure::new(
-            codes::NOT_NOW,
-            format!("its file blocks this day: {why}"),
+            codes::INVALID_STATE,
+            format!("its file blocks this day: {reason}"),
             "nothing was done",
             Tierce::DrillSchedule,
             remedy!("run it on another day; --even-blocked runs it all the same"),
         ));
     }
-    let _alone = alone(kept)?;
-    begin(ctx, &drill, kept)
+    let _lock = acquire_run_lock(reports)?;
+    run_and_record(ctx, &drill, reports)
 }
 
-/// One drill of a file at a time.
-fn alone(kept: &Reports) -> Result<nix::fcntl::Flock<std::fs::File>, Failure> {
-    kept.make()?;
-    let lock = claim(kept.root()).map_err(|e| kept.unwritable(&e))?;
-    lock.ok_or_else(taken)
+/// Ensures that only one drill file runs at a time. Fails if another process holds the lock.
+fn acquire_run_lock(reports: &ReportStore) -> Result<nix::fcntl::Flock<std::fs::File>, Failure> {
+    reports.create_root()?;
+    let lock = try_lock_dir(reports.root()).map_err(|e| reports.write_error(&e))?;
+    lock.ok_or_else(already_running_error)
 }
 
-fn begin(ctx: &Ctx, drill: &Drill, kept: &Reports) -> Result<Exit, Failure> {
-    let folder = kept.begin(&drill.name)?;
-    let way = Way { report: Some(folder.clone()), keep: false };
-    // The date comes first, because another node may begin to act during the drill.
+fn run_and_record(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+    reports: &ReportStore,
+) -> Result<Exit, Failure> {
+    let report_dir = reports.create_run_dir(&drill.name)?;
+    let output = OutputOptions { report_dir: Some(report_dir.clone()), keep_lab_dir: false };
+    // Record the date first, because another node may become the active one during the drill.
     let name = &drill.name;
-    let before = drill.schedule.as_ref().map(|_| (kept.past(name).done, site::last(name)));
+    let before = drill
+        .schedule
+        .as_ref()
+        .map(|_| (reports.run_history(name).last_run_at, site::last_started_at(name)));
     if before.is_some() {
-        site::note(name, Some(Timestamp::now()));
+        site::record_start_time(name, Some(Timestamp::now()));
     }
-    let done = perform(ctx, drill, &way);
+    let result = run_drill(ctx, drill, &output);
     // A drill that was refused stays due.
-    if let Some((_, last)) = before.filter(|(own, _)| *own == kept.past(name).done) {
-        site::note(name, last);
+    if let Some((_, last)) =
+        before.filter(|(local_last, _)| *local_last == reports.run_history(name).last_run_at)
+    {
+        site::record_start_time(name, last);
     }
-    // Only an empty folder can be removed: nothing was begun, so there was no run.
-    let _ = std::fs::remove_dir(&folder);
-    done
+    // This removes the directory only if it is empty, which means that the drill never started.
+    let _ = std::fs::remove_dir(&report_dir);
+    result
 }
 
 /// Shows the drills that are due, or runs the first of them.
-pub(super) fn due(ctx: &Ctx, place: &DrillFolders, run: bool) -> Result<Exit, Failure> {
-    if run && !site::acts() {
+pub(super) fn list_or_run_due(
+    ctx: &CliContext,
+    dirs: &DrillDirs,
+    should_run: bool,
+) -> Result<Exit, Failure> {
+    if should_run && !site::is_active_node() {
         eprintln!("this node does not act for its site; the node that acts runs the drills");
         return Ok(Exit::Ok);
     }
-    let kept = kept(place.kept.clone());
-    // Before it is known what is due: another one may be about to run it.
-    let _alone = if run { Some(alone(&kept)?) } else { None };
-    let all = scan(place.dir.as_deref())?;
-    let refused: Vec<&Failure> = all.iter().filter_map(|e| e.drill.as_ref().err()).collect();
-    for failure in &refused {
-        failure.tell();
+    let reports = report_store(dirs.reports_dir.clone());
+    // Lock before computing the due drills, because another process may be about to run one.
+    let _lock = if should_run { Some(acquire_run_lock(&reports)?) } else { None };
+    let drill_files = load_drill_files(dirs.dir.as_deref())?;
+    let invalid: Vec<&Failure> =
+        drill_files.iter().filter_map(|e| e.drill.as_ref().err()).collect();
+    for failure in &invalid {
+        failure.print_to_stderr();
     }
-    let sound = if refused.is_empty() { Exit::Ok } else { Exit::Unwell(codes::CONFIG) };
-    let planned = planned(all, &kept);
-    if !run {
-        show::due(ctx, &planned)?;
-        return Ok(sound);
+    let load_exit = if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::CONFIG) };
+    let scheduled = scheduled_drills(drill_files, &reports);
+    if !should_run {
+        show::print_due(ctx, &scheduled)?;
+        return Ok(load_exit);
     }
-    let due: Vec<&Planned> = planned.iter().filter(|p| p.due).collect();
-    for p in due.iter().filter(|p| !p.by_itself()) {
+    let due: Vec<&ScheduledDrill> = scheduled.iter().filter(|p| p.is_due).collect();
+    for p in due.iter().filter(|p| !p.can_run_unattended()) {
         let name = &p.drill.name;
         eprintln!("{name} is due and waits for a person: {}", Tierce::DrillRun(name));
     }
-    let mut own = due.into_iter().filter(|p| p.by_itself());
-    let Some(first) = own.next() else { return Ok(sound) };
-    let others: Vec<&str> = own.map(|p| p.drill.name.as_str()).collect();
+    let mut runnable = due.into_iter().filter(|p| p.can_run_unattended());
+    let Some(first) = runnable.next() else { return Ok(load_exit) };
+    let others: Vec<&str> = runnable.map(|p| p.drill.name.as_str()).collect();
     if !others.is_empty() {
         eprintln!("due as well, and run next time: {}", others.join(", "));
     }
-    match begin(ctx, &first.drill, &kept)? {
-        Exit::Ok => Ok(sound),
-        unwell => Ok(unwell),
+    match run_and_record(ctx, &first.drill, &reports)? {
+        Exit::Ok => Ok(load_exit),
+        failed => Ok(failed),
     }
 }

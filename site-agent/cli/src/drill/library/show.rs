@@ -9,261 +9,283 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tierce_remedy::{Tierce, remedy};
 
-use super::super::level::{LEVELS, NO_INJECTION};
-use super::super::limits::{FILES, TREND};
-use super::super::reports::{Reports, Run};
-use super::super::unread;
-use super::{DrillFolders, Entry, Planned, kept, plan, planned, scan};
-use crate::Ctx;
+use super::super::level::{FAULT_INJECTION_REFUSAL, SUPPORTED_LEVELS};
+use super::super::limits::{DEFAULT_DRILLS_DIR, MAX_TREND_RUNS};
+use super::super::reports::{ReportStore, StoredRun};
+use super::super::unreadable_report_failure;
+use super::{
+    DrillDirs, DrillFile, ScheduledDrill, compute_schedule, load_drill_files, report_store,
+    scheduled_drills,
+};
+use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::evidence::report::Report;
 use crate::evidence::{html, junit, text};
 use crate::failure::Failure;
-use crate::format::{moment, plain};
+use crate::format::{escape_controls, format_time_with_age};
 use crate::out::Format;
-use crate::table::{Cell, Paint, Table};
+use crate::table::{Cell, Table, Tone};
 
-/// Which report.
+/// The arguments of `tierce drill report`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// The name of a drill, a report.json, or the folder that contains one [default: the drill that
-    /// ran last].
-    #[arg(value_name = "NAME_OR_PLACE")]
-    what: Option<PathBuf>,
-    /// The folder with the reports [default: /var/lib/tierce/drills].
-    #[arg(long, value_name = "DIR")]
-    kept: Option<PathBuf>,
+    /// The name of a drill, a report.json, or the directory that contains one [default: the drill
+    /// that ran last].
+    #[arg(value_name = "NAME_OR_PATH")]
+    name_or_path: Option<PathBuf>,
+    /// The directory with the reports [default: /var/lib/tierce/drills].
+    #[arg(long = "kept", value_name = "DIR")]
+    reports_dir: Option<PathBuf>,
 }
 
-fn when(at: Timestamp) -> String {
-    moment(SystemTime::from(at), SystemTime::now())
+fn format_run_time(at: Timestamp) -> String {
+    format_time_with_age(SystemTime::from(at), SystemTime::now())
 }
 
-fn paint(verdict: &str) -> Paint {
+fn verdict_tone(verdict: &str) -> Tone {
     match verdict {
-        "passed" => Paint::Good,
-        "refused" => Paint::Warn,
-        _ => Paint::Bad,
+        "passed" => Tone::Good,
+        "refused" => Tone::Warn,
+        _ => Tone::Bad,
     }
 }
 
-// ----- the folder ----------------------------------------------------------------------------
-
-/// `tierce drill`.
-pub(in super::super) fn list(ctx: &Ctx, place: &DrillFolders) -> Result<Exit, Failure> {
-    let (all, kept) = (scan(place.dir.as_deref())?, kept(place.kept.clone()));
-    if ctx.out.is_json() {
-        let files: Vec<Value> = all.into_iter().map(|entry| file_json(entry, &kept)).collect();
-        let levels: Vec<Value> = LEVELS
+/// Prints the drill files, followed by the built-in levels.
+pub(in super::super) fn list_drills(ctx: &CliContext, dirs: &DrillDirs) -> Result<Exit, Failure> {
+    let (entries, reports) =
+        (load_drill_files(dirs.dir.as_deref())?, report_store(dirs.reports_dir.clone()));
+    if ctx.out.is_machine_readable() {
+        let files: Vec<Value> =
+            entries.into_iter().map(|entry| file_json(entry, &reports)).collect();
+        let levels: Vec<Value> = SUPPORTED_LEVELS
             .iter()
             .map(|l| {
                 json!({
-                    "name": l.level.word(), "level": l.level.number(), "does": l.does,
-                    "touches": l.touches, "time": l.time, "risk": l.risk,
+                    "name": l.level.as_str(), "level": l.level.number(), "does": l.description,
+                    "touches": l.affects, "time": l.duration, "risk": l.risk,
                 })
             })
             .collect();
-        ctx.out.json(&json!({ "files": files, "drills": levels }))?;
+        ctx.out.print_serialized(&json!({ "files": files, "drills": levels }))?;
         return Ok(Exit::Ok);
     }
     let mut files = Table::new(&["NAME", "LEVEL", "TICKET", "LAST RUN", "VERDICT", "NEXT DUE"]);
     let mut out = String::new();
-    if all.is_empty() {
-        let folder = place.dir.as_deref().unwrap_or(Path::new(FILES)).display();
-        let _ = writeln!(out, "no drill files in {folder}; how to write one: drills.md");
+    if entries.is_empty() {
+        let dir = dirs.dir.as_deref().unwrap_or(Path::new(DEFAULT_DRILLS_DIR)).display();
+        let _ = writeln!(out, "no drill files in {dir}; how to write one: drills.md");
     }
-    for entry in all {
-        files.row(file_row(entry, &kept));
+    for entry in entries {
+        files.push_row(file_row(entry, &reports));
     }
     let mut levels = Table::new(&["LEVEL", "DRILL", "DOES", "TOUCHES", "TIME", "RISK"]);
-    for l in &LEVELS {
+    for l in &SUPPORTED_LEVELS {
         let number = format!("L{}", l.level.number());
-        let words = [number.as_str(), l.level.word(), l.does, l.touches, l.time, l.risk];
-        levels.row(words.map(Cell::from).into());
+        let cells =
+            [number.as_str(), l.level.as_str(), l.description, l.affects, l.duration, l.risk];
+        levels.push_row(cells.map(Cell::from).into());
     }
-    let colour = ctx.out.colour();
-    let _ = write!(out, "{}\n{}\n{NO_INJECTION}\n", files.text(colour), levels.text(colour));
-    ctx.out.text(&out)?;
+    let colour = ctx.out.uses_colour();
+    let _ = write!(
+        out,
+        "{}\n{}\n{FAULT_INJECTION_REFUSAL}\n",
+        files.render(colour),
+        levels.render(colour)
+    );
+    ctx.out.print(&out)?;
     Ok(Exit::Ok)
 }
 
-fn file_row(entry: Entry, kept: &Reports) -> Vec<Cell> {
+fn file_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
     let drill = match entry.drill {
         Ok(drill) => drill,
         Err(e) => {
             let file = entry.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let mut row: Vec<Cell> = vec![file.into()];
             row.extend(["", "", ""].map(Cell::from));
-            row.push(Cell::painted(&format!("file refused: {}", e.view.error), Paint::Bad));
+            row.push(Cell::with_tone(&format!("file refused: {}", e.view.error), Tone::Bad));
             return row;
         }
     };
-    let last = kept.runs(&drill.name).next();
-    let level = format!("{} (L{})", drill.level.word(), drill.level.number());
+    let last = reports.runs(&drill.name).next();
+    let level = format!("{} (L{})", drill.level.as_str(), drill.level.number());
     let mut row: Vec<Cell> = vec![(&drill.name).into(), level.into(), drill.ticket().into()];
-    row.push(last.as_ref().map(|run| when(run.at)).into());
-    let word = last.as_ref().map_or("", Run::word);
-    row.push(Cell::painted(word, if word.is_empty() { Paint::Plain } else { paint(word) }));
-    row.push(plan(drill, kept, Timestamp::now()).map(|p| due_text(&p)).into());
+    row.push(last.as_ref().map(|run| format_run_time(run.started_at)).into());
+    let verdict = last.as_ref().map_or("", StoredRun::verdict_label);
+    row.push(Cell::with_tone(
+        verdict,
+        if verdict.is_empty() { Tone::Plain } else { verdict_tone(verdict) },
+    ));
+    row.push(
+        compute_schedule(drill, reports, Timestamp::now()).map(|p| format_due_time(&p)).into(),
+    );
     row
 }
 
-fn file_json(entry: Entry, kept: &Reports) -> Value {
+fn file_json(entry: DrillFile, reports: &ReportStore) -> Value {
     let file = entry.file;
     match entry.drill {
         Err(e) => json!({ "file": file, "error": e.view.error }),
         Ok(drill) => {
-            let last = kept.runs(&drill.name).next().map(|run| run_json(&run));
+            let last = reports.runs(&drill.name).next().map(|run| run_to_json(&run));
             let (name, ticket) = (drill.name.clone(), drill.ticket.clone());
-            let (level, word) = (drill.level.number(), drill.level.word());
-            let next = plan(drill, kept, Timestamp::now()).map(|p| planned_json(&p));
+            let (level, level_name) = (drill.level.number(), drill.level.as_str());
+            let next =
+                compute_schedule(drill, reports, Timestamp::now()).map(|p| schedule_json(&p));
             json!({
-                "file": file, "name": name, "level": level, "drill": word, "ticket": ticket,
+                "file": file, "name": name, "level": level, "drill": level_name, "ticket": ticket,
                 "last": last, "next": next,
             })
         }
     }
 }
 
-// ----- the schedule --------------------------------------------------------------------------
-
-fn due_text(p: &Planned) -> String {
-    match &p.next.at {
-        _ if p.due => "now".to_owned(),
-        Some(at) => when(at.timestamp()),
+fn format_due_time(p: &ScheduledDrill) -> String {
+    match &p.next_run.due_at {
+        _ if p.is_due => "now".to_owned(),
+        Some(at) => format_run_time(at.timestamp()),
         None => "never".to_owned(),
     }
 }
 
-fn planned_json(p: &Planned) -> Value {
+fn schedule_json(p: &ScheduledDrill) -> Value {
     json!({
-        "name": p.drill.name, "due": p.due,
-        "at": p.next.at.as_ref().map(|at| at.timestamp().to_string()),
-        "because": p.next.why, "unattended": p.by_itself(),
+        "name": p.drill.name, "due": p.is_due,
+        "at": p.next_run.due_at.as_ref().map(|at| at.timestamp().to_string()),
+        "because": p.next_run.reason, "unattended": p.can_run_unattended(),
     })
 }
 
-fn planned_text(all: &[&Planned], colour: bool) -> String {
+fn format_schedule(scheduled: &[&ScheduledDrill], colour: bool) -> String {
     let mut table = Table::new(&["NAME", "LEVEL", "TICKET", "DUE", "RUN BY", "BECAUSE"]);
-    for p in all {
-        let by = if p.by_itself() { "the timer" } else { "a person" };
+    for p in scheduled {
+        let run_by = if p.can_run_unattended() { "the timer" } else { "a person" };
         let level = format!("L{}", p.drill.level.number());
         let mut row: Vec<Cell> = vec![(&p.drill.name).into(), level.into()];
-        row.extend([p.drill.ticket(), &due_text(p), by, &p.next.why].map(Cell::from));
-        table.row(row);
+        row.extend(
+            [p.drill.ticket(), &format_due_time(p), run_by, &p.next_run.reason].map(Cell::from),
+        );
+        table.push_row(row);
     }
-    table.text(colour)
+    table.render(colour)
 }
 
-/// `tierce drill schedule`.
-pub(in super::super) fn schedule(ctx: &Ctx, place: &DrillFolders) -> Result<Exit, Failure> {
-    let all = scan(place.dir.as_deref())?;
-    let refused: Vec<Failure> = all.iter().filter_map(|e| e.drill.clone().err()).collect();
-    let planned = planned(all, &kept(place.kept.clone()));
-    if ctx.out.is_json() {
-        let rows: Vec<Value> = planned.iter().map(planned_json).collect();
-        ctx.out.json(&json!({ "schedule": rows }))?;
-    } else if planned.is_empty() {
-        ctx.out.line("no drill file has a [schedule]")?;
+/// Invalid drill files are reported on stderr, and make the exit code 78.
+pub(in super::super) fn print_schedule(
+    ctx: &CliContext,
+    dirs: &DrillDirs,
+) -> Result<Exit, Failure> {
+    let entries = load_drill_files(dirs.dir.as_deref())?;
+    let invalid: Vec<Failure> = entries.iter().filter_map(|e| e.drill.clone().err()).collect();
+    let scheduled = scheduled_drills(entries, &report_store(dirs.reports_dir.clone()));
+    if ctx.out.is_machine_readable() {
+        let rows: Vec<Value> = scheduled.iter().map(schedule_json).collect();
+        ctx.out.print_serialized(&json!({ "schedule": rows }))?;
+    } else if scheduled.is_empty() {
+        ctx.out.print_line("no drill file has a [schedule]")?;
     } else {
-        let all: Vec<&Planned> = planned.iter().collect();
-        ctx.out.text(&planned_text(&all, ctx.out.colour()))?;
+        let entries: Vec<&ScheduledDrill> = scheduled.iter().collect();
+        ctx.out.print(&format_schedule(&entries, ctx.out.uses_colour()))?;
     }
-    refused.iter().for_each(Failure::tell);
-    Ok(if refused.is_empty() { Exit::Ok } else { Exit::Unwell(codes::CONFIG) })
+    invalid.iter().for_each(Failure::print_to_stderr);
+    Ok(if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::CONFIG) })
 }
 
-/// What is due now, and nothing else.
-pub(super) fn due(ctx: &Ctx, planned: &[Planned]) -> Result<(), Failure> {
-    let due: Vec<&Planned> = planned.iter().filter(|p| p.due).collect();
-    if ctx.out.is_json() {
-        let rows: Vec<Value> = due.iter().map(|p| planned_json(p)).collect();
-        return ctx.out.json(&json!({ "due": rows }));
+/// If no drill is due, names the next one.
+pub(super) fn print_due(ctx: &CliContext, scheduled: &[ScheduledDrill]) -> Result<(), Failure> {
+    let due: Vec<&ScheduledDrill> = scheduled.iter().filter(|p| p.is_due).collect();
+    if ctx.out.is_machine_readable() {
+        let rows: Vec<Value> = due.iter().map(|p| schedule_json(p)).collect();
+        return ctx.out.print_serialized(&json!({ "due": rows }));
     }
     if due.is_empty() {
-        let next = planned.first().map_or(String::new(), |p| {
-            format!("; next: {}, {}", plain(&p.drill.name), due_text(p))
+        let next = scheduled.first().map_or(String::new(), |p| {
+            format!("; next: {}, {}", escape_controls(&p.drill.name), format_due_time(p))
         });
-        return ctx.out.line(&format!("nothing is due{next}"));
+        return ctx.out.print_line(&format!("nothing is due{next}"));
     }
-    ctx.out.text(&planned_text(&due, ctx.out.colour()))
+    ctx.out.print(&format_schedule(&due, ctx.out.uses_colour()))
 }
 
-// ----- reports -------------------------------------------------------------------------------
-
-/// `tierce drill report`.
-pub(in super::super) fn report(ctx: &Ctx, args: ReportArgs) -> Result<Exit, Failure> {
-    let kept = kept(args.kept);
-    let is_place = |what: &PathBuf| {
-        what.components().count() > 1
-            || what.extension().is_some_and(|x| x == "json")
-            || what.join("report.json").exists()
+/// A report that is selected by drill name, or by default, is followed by the trend of recent runs.
+pub(in super::super) fn print_report(ctx: &CliContext, args: ReportArgs) -> Result<Exit, Failure> {
+    let reports = report_store(args.reports_dir);
+    let is_path = |name_or_path: &PathBuf| {
+        name_or_path.components().count() > 1
+            || name_or_path.extension().is_some_and(|x| x == "json")
+            || name_or_path.join("report.json").exists()
     };
-    let (report, runs) = match args.what {
-        Some(place) if is_place(&place) => {
-            (Report::read(&place).map_err(|(file, why)| unread(&file, &why))?, Vec::new())
-        }
-        what => {
-            let named = what.map(|name| name.to_string_lossy().into_owned());
-            let name = named.clone().or_else(|| kept.latest()).unwrap_or_default();
-            let runs: Vec<Run> = kept.runs(&name).take(TREND).collect();
-            let first = runs.first().ok_or_else(|| none_kept(named.as_deref(), &kept))?;
+    let (report, runs) = match args.name_or_path {
+        Some(path) if is_path(&path) => (
+            Report::read(&path)
+                .map_err(|(file, cause)| unreadable_report_failure(&file, &cause))?,
+            Vec::new(),
+        ),
+        name_or_path => {
+            let named = name_or_path.map(|name| name.to_string_lossy().into_owned());
+            let name = named.clone().or_else(|| reports.latest_drill_name()).unwrap_or_default();
+            let runs: Vec<StoredRun> = reports.runs(&name).take(MAX_TREND_RUNS).collect();
+            let first =
+                runs.first().ok_or_else(|| no_report_failure(named.as_deref(), &reports))?;
             match first.report.clone() {
                 Some(report) => (report, runs),
-                None => return Err(damaged(&name, &kept)),
+                None => return Err(damaged_report_failure(&name, &reports)),
             }
         }
     };
     match ctx.out.format() {
-        Format::Json | Format::Yaml if runs.is_empty() => ctx.out.json(&report)?,
+        Format::Json | Format::Yaml if runs.is_empty() => ctx.out.print_serialized(&report)?,
         Format::Json | Format::Yaml => {
             let mut view = json!(report);
-            view["trend"] = runs.iter().map(run_json).collect();
-            ctx.out.json(&view)?;
+            view["trend"] = runs.iter().map(run_to_json).collect();
+            ctx.out.print_serialized(&view)?;
         }
-        Format::Junit => ctx.out.text(&junit::page(&report))?,
-        Format::Html => ctx.out.text(&html::page(&report))?,
+        Format::Junit => ctx.out.print(&junit::render_junit(&report))?,
+        Format::Html => ctx.out.print(&html::render_html(&report))?,
         Format::Table | Format::Wide => {
-            let colour = ctx.out.colour();
-            ctx.out.text(&(text::whole(&report, colour) + &trend(&runs, colour)))?;
+            let colour = ctx.out.uses_colour();
+            ctx.out.print(
+                &(text::format_full_report(&report, colour) + &format_trend(&runs, colour)),
+            )?;
         }
     }
     Ok(Exit::Ok)
 }
 
-fn none_kept(name: Option<&str>, kept: &Reports) -> Failure {
-    let (of, root) = (name.map_or(String::new(), |n| format!(" of {n}")), kept.root().display());
+fn no_report_failure(name: Option<&str>, reports: &ReportStore) -> Failure {
+    let (of_drill, root) =
+        (name.map_or(String::new(), |n| format!(" of {n}")), reports.root().display());
     Failure::new(
-        codes::NO_SUCH,
-        format!("no report{of} is kept in {root}"),
+        codes::NOT_FOUND,
+        format!("no report{of_drill} is kept in {root}"),
         "nothing is shown",
         remedy!("{}; ls -l {root}", Tierce::Drill),
         remedy!("run the drill first; as root, if it was run as root"),
     )
 }
 
-fn damaged(name: &str, kept: &Reports) -> Failure {
-    let folder = kept.root().join(name);
+fn damaged_report_failure(name: &str, reports: &ReportStore) -> Failure {
+    let dir = reports.root().join(name);
     Failure::new(
         codes::CONFIG,
         format!("the last report of {name} is damaged"),
-        "nothing is shown of it",
-        remedy!("ls -l {}", folder.display()),
-        remedy!("name an older one by its folder, or run the drill again"),
+        "the report is not shown",
+        remedy!("ls -l {}", dir.display()),
+        remedy!("name an older one by its directory, or run the drill again"),
     )
 }
 
-fn run_json(run: &Run) -> Value {
+fn run_to_json(run: &StoredRun) -> Value {
     let report = run.report.as_ref();
     json!({
-        "at": run.at.to_string(), "verdict": run.word(),
+        "at": run.started_at.to_string(), "verdict": run.verdict_label(),
         "score": report.and_then(|r| Some(r.score.as_ref()?.total)),
-        "outage_ms": report.map(Report::outage_ms),
+        "outage_ms": report.map(Report::longest_outage_ms),
     })
 }
 
-/// How the runs went, newest first.
-fn trend(runs: &[Run], colour: bool) -> String {
+/// Tabulates `runs`, which are newest first, and compares the latest with the median of the others.
+fn format_trend(runs: &[StoredRun], colour: bool) -> String {
     if runs.is_empty() {
         return String::new();
     }
@@ -271,27 +293,34 @@ fn trend(runs: &[Run], colour: bool) -> String {
     for run in runs {
         let report = run.report.as_ref();
         let score = report.and_then(|r| r.score.as_ref()).map(|s| s.total);
-        let outage = report.map(|r| format!("{:.0} ms", r.outage_ms()));
-        let verdict = Cell::painted(run.word(), paint(run.word()));
-        table.row(vec![when(run.at).into(), verdict, score.into(), outage.into()]);
+        let outage = report.map(|r| format!("{:.0} ms", r.longest_outage_ms()));
+        let verdict = Cell::with_tone(run.verdict_label(), verdict_tone(run.verdict_label()));
+        table.push_row(vec![
+            format_run_time(run.started_at).into(),
+            verdict,
+            score.into(),
+            outage.into(),
+        ]);
     }
-    // Refused and ended runs have no figures to compare.
-    let whole: Vec<&Report> = runs
+    // Refused and aborted runs have no figures to compare.
+    let completed: Vec<&Report> = runs
         .iter()
         .filter_map(|run| run.report.as_ref())
-        .filter(|r| ["passed", "failed"].contains(&r.verdict.word()))
+        .filter(|r| ["passed", "failed"].contains(&r.verdict.as_str()))
         .collect();
-    let outages: Vec<f64> = whole.iter().map(|r| r.outage_ms()).collect();
+    let outages: Vec<f64> = completed.iter().map(|r| r.longest_outage_ms()).collect();
     let scores: Vec<f64> =
-        whole.iter().filter_map(|r| Some(f64::from(r.score.as_ref()?.total))).collect();
-    let mut out = format!("\n{}", table.text(colour));
-    for (what, values, unit) in [("without service", outages, " ms"), ("score", scores, "")] {
+        completed.iter().filter_map(|r| Some(f64::from(r.score.as_ref()?.total))).collect();
+    let mut out = format!("\n{}", table.render(colour));
+    for (label, values, unit) in [("without service", outages, " ms"), ("score", scores, "")] {
         if let [last, before @ ..] = values.as_slice()
             && !before.is_empty()
         {
-            let (usual, runs) = (median(before), before.len());
-            let _ =
-                writeln!(out, "{what}: {last:.0}{unit}; median of {runs} before: {usual:.0}{unit}");
+            let (typical, runs) = (median(before), before.len());
+            let _ = writeln!(
+                out,
+                "{label}: {last:.0}{unit}; median of {runs} before: {typical:.0}{unit}"
+            );
         }
     }
     out
@@ -312,27 +341,30 @@ fn median(values: &[f64]) -> f64 {
 mod tests {
     use super::*;
     use crate::evidence::phase::PhaseReport;
-    use crate::evidence::report::{DRILL, Verdict};
+    use crate::evidence::report::{DRILL_REPORT_KIND, Verdict};
 
-    fn run(day: &str, rto_ms: f64, verdict: Verdict) -> Run {
+    fn sample_run(day: &str, rto_ms: f64, verdict: Verdict) -> StoredRun {
         let phases = vec![PhaseReport { rto_ms, ..PhaseReport::default() }];
-        let report = Report { verdict, phases, ..Report::begin(DRILL, "switch-over", 4) };
-        Run { at: format!("2026-{day}T10:00:00Z").parse().unwrap(), report: Some(report) }
+        let report = Report { verdict, phases, ..Report::new(DRILL_REPORT_KIND, "switch-over", 4) };
+        StoredRun {
+            started_at: format!("2026-{day}T10:00:00Z").parse().unwrap(),
+            report: Some(report),
+        }
     }
 
     #[test]
-    fn a_trend_compares_the_last_run_with_the_middle_of_those_before() {
+    fn trend_compares_latest_run_with_median_of_earlier_runs() {
         let runs = [
-            run("12-01", 90.0, Verdict::Passed),
-            run("11-15", 0.0, Verdict::Refused),
-            run("11-01", 70.0, Verdict::Passed),
-            run("10-01", 1_000.0, Verdict::Failed),
-            run("09-01", 80.0, Verdict::Passed),
+            sample_run("12-01", 90.0, Verdict::Passed),
+            sample_run("11-15", 0.0, Verdict::Refused),
+            sample_run("11-01", 70.0, Verdict::Passed),
+            sample_run("10-01", 1_000.0, Verdict::Failed),
+            sample_run("09-01", 80.0, Verdict::Passed),
         ];
-        let text = trend(&runs, false);
+        let text = format_trend(&runs, false);
         assert!(text.contains("without service: 90 ms; median of 3 before: 80 ms"), "{text}");
         assert!(text.contains("2026-11-15") && text.lines().count() == 8, "{text}");
-        assert!(!trend(&runs[..1], false).contains("median"));
+        assert!(!format_trend(&runs[..1], false).contains("median"));
         assert!((median(&[1.0, 4.0]) - 2.5).abs() < 1e-9 && median(&[]).abs() < 1e-9);
     }
 }

@@ -1,58 +1,61 @@
-//! A scheduled drill runs once per site: on the node that acts, which notes the date in the CIB.
+//! Makes a scheduled drill run once per site: on the active node, which records the date in the
+//! CIB.
 
 use std::path::PathBuf;
 
 use jiff::Timestamp;
 use tierce_cib::xml::Document;
-use tierce_cluster::commands::{Edit, SOCKET, edit};
-use tierce_cluster::control::{call_node, state};
+use tierce_cluster::commands::{CibEdit, SOCKET_ENV_VAR, submit_edit};
+use tierce_cluster::control::{call_node, query_state};
 use tierce_cluster::request::GetCib;
 use tierce_config::{Config, SiteKind};
 use tierce_remedy::Tierce;
 
-use crate::local::usual_config;
+use crate::local::default_config_path;
 
 fn site_kind() -> SiteKind {
-    let named = std::env::var_os(SOCKET).map(|socket| SiteKind::Nodes(socket.into()));
-    named
-        .or_else(|| Some(Config::load(&usual_config()).ok()?.site_kind()))
+    let from_env = std::env::var_os(SOCKET_ENV_VAR).map(|socket| SiteKind::Nodes(socket.into()));
+    from_env
+        .or_else(|| Some(Config::load(&default_config_path()).ok()?.site_kind()))
         .unwrap_or(SiteKind::Standalone)
 }
 
-fn socket() -> Option<PathBuf> {
+fn node_socket() -> Option<PathBuf> {
     if let SiteKind::Nodes(socket) = site_kind() { Some(socket) } else { None }
 }
 
-fn property(drill: &str) -> String {
+fn last_run_property(drill: &str) -> String {
     format!("tierce-drill-{drill}")
 }
 
-/// Whether this machine runs the site's scheduled drills.
-pub(super) fn acts() -> bool {
+/// Only the active node runs the site's scheduled drills.
+pub(super) fn is_active_node() -> bool {
     match site_kind() {
         SiteKind::Standalone => true,
-        SiteKind::Pacemaker { follows } => !follows,
-        SiteKind::Nodes(socket) => {
-            state(&socket).is_ok_and(|s| s.quorate && s.acting.as_ref() == Some(&s.node))
-        }
+        SiteKind::Pacemaker { is_follower: follows } => !follows,
+        SiteKind::Nodes(socket) => query_state(&socket)
+            .is_ok_and(|s| s.quorate && s.active_agent_node.as_ref() == Some(&s.node)),
     }
 }
 
-/// When any node of the site last began this drill.
-pub(super) fn last(drill: &str) -> Option<Timestamp> {
-    let cib = Document::parse(call_node(&socket()?, GetCib).ok()?).ok()?;
-    let name = property(drill);
+/// Reads the time from the CIB, so it covers runs on any node. `None` if unset or unavailable.
+pub(super) fn last_started_at(drill: &str) -> Option<Timestamp> {
+    let cib = Document::parse(call_node(&node_socket()?, GetCib).ok()?).ok()?;
+    let name = last_run_property(drill);
     let pair = cib.root().descendants().find(|e| e.attr("name") == Some(&name))?;
     pair.attr("value")?.parse().ok()
 }
 
-/// Tells the other nodes when this drill last began.
-pub(super) fn note(drill: &str, at: Option<Timestamp>) {
-    let Some(socket) = socket() else { return };
+/// Stores the time in the CIB for the other nodes. `None` clears it. A failure only prints a
+/// warning.
+pub(super) fn record_start_time(drill: &str, at: Option<Timestamp>) {
+    let Some(socket) = node_socket() else { return };
     let at = at.map(|at| at.to_string());
-    if let Err(why) = edit(&socket, Edit::Property(&property(drill), at.as_deref())) {
+    if let Err(error) =
+        submit_edit(&socket, CibEdit::SetProperty(&last_run_property(drill), at.as_deref()))
+    {
         eprintln!(
-            "the site has not noted the date of {drill}: {why}; see {}",
+            "cannot record the start time of {drill}: {error}; see {}",
             Tierce::DrillSchedule
         );
     }

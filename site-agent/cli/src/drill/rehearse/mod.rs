@@ -1,12 +1,12 @@
 //! `rehearse` (L2): a trial start of a ticket's service at a standby site, on a copy of its data.
 //!
-//! This process stays outside. It starts the trial in a PID namespace, shows its news, and writes
-//! the report. The kernel kills the trial if this process dies.
+//! This process stays outside the sandbox. It starts the trial in a PID namespace, prints its
+//! events, and writes the report. The kernel kills the trial if this process dies.
 
-mod inside;
 mod obstacle;
 mod prepare;
 mod sandbox;
+mod trial_process;
 
 use std::io::{BufRead as _, BufReader, Error};
 use std::os::unix::process::CommandExt as _;
@@ -20,205 +20,233 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use serde_json::json;
-use tierce_api::control::Mode;
+use tierce_api::control::FailoverMode;
 use tierce_config::Config;
 use tierce_remedy::{Tierce, remedy};
 use tokio::sync::mpsc;
 
-use super::file::Drill;
-use super::preflight::{Seen, passed};
-use super::reports::{claim, taken};
-use super::switch::{ask_member, refusal, refuse, say};
-use super::switchover::{again, listen};
-use super::{Way, finish, wrote};
+use super::preflight::{MemberObservation, all_passed};
+use super::reports::{already_running_error, try_lock_dir};
+use super::spec::DrillSpec;
+use super::switch::{finish_refused, log_checks, preflight_error, query_member};
+use super::switchover::{listen_for_signals, wait_for_signal};
+use super::{OutputOptions, print_report, save_report};
 use crate::client::Client;
 use crate::codes::{self, Exit};
-use crate::evidence::clock::ms;
-use crate::evidence::phase::{Layer, PhaseReport};
-use crate::evidence::report::{DRILL, Report, Scope, Verdict};
-use crate::evidence::score::{Part, Score};
+use crate::evidence::clock::fractional_ms;
+use crate::evidence::phase::{Milestone, PhaseReport};
+use crate::evidence::report::{DRILL_REPORT_KIND, DrillScope, Report, Verdict};
+use crate::evidence::score::{Score, ScorePart};
 use crate::evidence::text;
-use crate::evidence::timeline::{Kind, Show, Timeline};
+use crate::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
 use crate::failure::Failure;
-use crate::format::span;
-use crate::{Ctx, local};
+use crate::format::format_duration;
+use crate::{CliContext, local};
 
-use inside::{News, Order};
-pub(crate) use inside::{PROGRAM, main};
-use obstacle::Obstacle;
-use prepare::{Prepared, prepare};
+use obstacle::TrialObstacle;
+use prepare::{PreparedTrial, prepare};
+pub(crate) use trial_process::{TRIAL_PROGRAM_NAME, main};
+use trial_process::{TrialEvent, TrialSpec};
 
-/// Why a trial has ended without a result.
+/// The cause of a trial that ended without a result.
 #[derive(Debug, thiserror::Error)]
-enum Abort {
+enum TrialAbort {
     #[error("{0}")]
     Signal(&'static str),
     #[error("{}", .0.view.error)]
-    Agent(Failure),
+    AgentQueryFailed(Failure),
     #[error(transparent)]
-    Obstacle(#[from] Obstacle),
+    Obstacle(#[from] TrialObstacle),
     #[error("the trial cannot be started: {0}")]
     Io(#[from] Error),
 }
 
-impl Abort {
+impl TrialAbort {
     fn exit_code(&self) -> u8 {
         if matches!(self, Self::Signal(_)) { codes::INTERRUPTED } else { codes::ERROR }
     }
 }
 
-fn look(client: &Client, drill: &Drill) -> Result<(Seen, Prepared), Failure> {
-    let seen = ask_member(client, drill.ticket())?;
-    let path = local::usual_config();
+fn query_and_prepare(
+    client: &Client,
+    drill: &DrillSpec,
+) -> Result<(MemberObservation, PreparedTrial), Failure> {
+    let observation = query_member(client, drill.ticket())?;
+    let path = local::default_config_path();
     let config = Config::load(&path).map_err(|e| {
         let safer = remedy!("type this command as root on the machine of a standby site");
         Failure::new(codes::CONFIG, e.to_string(), "nothing was done", Tierce::ConfigCheck, safer)
     })?;
-    let prepared = prepare(drill, &path, &config, &seen);
-    Ok((seen, prepared))
+    let prepared = prepare(drill, &path, &config, &observation);
+    Ok((observation, prepared))
 }
 
-/// `tierce drill run --check`: whether it could begin now.
-pub(super) fn check(ctx: &Ctx, drill: &Drill) -> Result<Exit, Failure> {
-    let (_, Prepared { checks, not_tried, .. }) = look(&local::client(ctx), drill)?;
-    let (ticket, passed) = (drill.ticket(), passed(&checks));
-    if ctx.out.is_json() {
-        ctx.out.json(&json!({
+/// `tierce drill run --check`: runs the preflight checks without starting the trial.
+pub(super) fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
+    let (_, PreparedTrial { checks, not_tried, .. }) =
+        query_and_prepare(&local::client(ctx), drill)?;
+    let (ticket, passed) = (drill.ticket(), all_passed(&checks));
+    if ctx.out.is_machine_readable() {
+        ctx.out.print_serialized(&json!({
             "ticket": ticket, "passed": passed, "checks": checks, "not_tried": not_tried,
         }))?;
     } else {
         let mut out = String::new();
-        text::checks(&mut out, &format!("rehearse of {ticket}"), &checks, ctx.out.colour());
-        text::not_tried(&mut out, &not_tried);
-        ctx.out.text(&out)?;
+        text::write_checks(
+            &mut out,
+            &format!("rehearse of {ticket}"),
+            &checks,
+            ctx.out.uses_colour(),
+        );
+        text::write_untested(&mut out, &not_tried);
+        ctx.out.print(&out)?;
     }
     if passed {
         return Ok(Exit::Ok);
     }
-    refusal(drill, &checks).tell();
-    Ok(Exit::Unwell(codes::NOT_NOW))
+    preflight_error(drill, &checks).print_to_stderr();
+    Ok(Exit::Unhealthy(codes::INVALID_STATE))
 }
 
-/// Runs it.
-pub(super) fn run(ctx: &Ctx, drill: &Drill, way: &Way) -> Result<Exit, Failure> {
+pub(super) fn run(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+    output: &OutputOptions,
+) -> Result<Exit, Failure> {
     let client = local::client(ctx);
-    let alone = claim(client.socket().parent().unwrap_or(Path::new(".")));
-    if let Ok(None) = alone {
-        return Err(taken());
+    let lock = try_lock_dir(client.socket().parent().unwrap_or(Path::new(".")));
+    if let Ok(None) = lock {
+        return Err(already_running_error());
     }
-    let (seen, prepared) = look(&client, drill)?;
-    let timeline = Timeline::new(if ctx.out.is_json() { Show::Aside } else { Show::Text });
-    let mut report = begin(drill, &seen, &prepared);
-    say(&report.preflight, &timeline);
-    if !passed(&report.preflight) {
-        return refuse(ctx, drill, way, report, &timeline);
+    let (observation, prepared) = query_and_prepare(&client, drill)?;
+    let timeline = Timeline::new(if ctx.out.is_machine_readable() {
+        TimelineOutput::Stderr
+    } else {
+        TimelineOutput::Text
+    });
+    let mut report = initial_report(drill, &observation, &prepared);
+    log_checks(&report.preflight, &timeline);
+    if !all_passed(&report.preflight) {
+        return finish_refused(ctx, drill, output, report, &timeline);
     }
-    if !prepared.hidden.is_empty() {
-        let hidden = prepared.hidden.join(", ");
-        timeline.say(Kind::Drill, format!("these mounts are empty in the trial: {hidden}"));
+    if !prepared.hidden_mounts.is_empty() {
+        let hidden = prepared.hidden_mounts.join(", ");
+        timeline
+            .log(EventCategory::Drill, format!("these mounts are empty in the trial: {hidden}"));
     }
-    wrote(&report, way.report.as_deref())?;
+    save_report(&report, output.report_dir.as_deref())?;
 
-    let (mut steps, mut took, mut done) = (Vec::new(), 0.0, false);
-    let hear = |news| {
-        match news {
-            // A real start that has begun since the preflight could not end the trial.
-            News::Registered => {
-                let now = ask_member(&client, drill.ticket()).map_err(Abort::Agent)?;
-                prepare::standby(&now.status, &now.ticket)?;
+    let (mut steps, mut elapsed_ms, mut done) = (Vec::new(), 0.0, false);
+    let on_event = |event| {
+        match event {
+            // A real start between the preflight and the registration could not have aborted the
+            // trial, so check again.
+            TrialEvent::Registered => {
+                let current =
+                    query_member(&client, drill.ticket()).map_err(TrialAbort::AgentQueryFailed)?;
+                prepare::check_standby(&current.status, &current.ticket)?;
             }
-            News::Progress(words) => timeline.say(Kind::Drill, words),
-            News::Step(check, counted) => {
-                say(std::slice::from_ref(&check), &timeline);
-                if let Some(ms) = counted {
-                    took += ms;
-                    steps.push((took, check.name.clone()));
+            TrialEvent::Progress(message) => timeline.log(EventCategory::Drill, message),
+            TrialEvent::StepFinished { check, recovery_ms: step_ms } => {
+                log_checks(std::slice::from_ref(&check), &timeline);
+                if let Some(ms) = step_ms {
+                    elapsed_ms += ms;
+                    steps.push(RecoveryStep { name: check.name.clone(), end_ms: elapsed_ms });
                 }
                 report.validation.push(check);
             }
-            News::Done => done = true,
+            TrialEvent::Done => done = true,
         }
         Ok(())
     };
-    let stopped = conduct(&prepared.order, hear).err();
-    timeline.say(Kind::Drill, "the trial is thrown away");
+    let abort_reason = supervise_trial(&prepared.spec, on_event).err();
+    timeline.log(EventCategory::Drill, "the trial is thrown away");
 
     let failed = report.validation.iter().find(|check| !check.passed());
-    let (verdict, code, words) = match (stopped, failed) {
+    let (verdict, code, message) = match (abort_reason, failed) {
         (Some(abort), _) => (Verdict::Aborted, abort.exit_code(), abort.to_string()),
         (None, Some(step)) => {
             (Verdict::Failed, codes::ERROR, format!("{}: {}", step.name, step.text()))
         }
         (None, None) if done => {
-            let phase = recovery(&seen, &prepared, &steps);
-            let words = promise(&seen, &prepared, phase.rto_ms, took);
+            let phase = predict_recovery_phase(&observation, &prepared, &steps);
+            let message =
+                format_recovery_estimate(&observation, &prepared, phase.rto_ms, elapsed_ms);
             report.phases.push(phase);
-            (Verdict::Passed, codes::ERROR, words)
+            (Verdict::Passed, codes::ERROR, message)
         }
         (None, None) => {
-            let why =
+            let reason =
                 "the trial was killed, by a real start or stop at this site or for lack of memory";
-            (Verdict::Aborted, codes::ERROR, why.to_owned())
+            (Verdict::Aborted, codes::ERROR, reason.to_owned())
         }
     };
-    (report.verdict, report.summary) = (verdict, format!("{}: {words}", verdict.word()));
-    report.score = (verdict != Verdict::Aborted).then(|| score(report.passed(), &prepared));
-    drill.aim().judge(&mut report);
-    report.close(&timeline);
-    wrote(&report, way.report.as_deref())?;
-    finish(ctx, &report, way.report.as_deref())?;
-    Ok(if report.passed() { Exit::Ok } else { Exit::Unwell(code) })
+    (report.verdict, report.summary) = (verdict, format!("{}: {message}", verdict.as_str()));
+    report.score = (verdict != Verdict::Aborted).then(|| score_trial(report.passed(), &prepared));
+    drill.expectations().apply_to(&mut report);
+    report.record_end(&timeline);
+    save_report(&report, output.report_dir.as_deref())?;
+    print_report(ctx, &report, output.report_dir.as_deref())?;
+    Ok(if report.passed() { Exit::Ok } else { Exit::Unhealthy(code) })
 }
 
-/// The command line that repeats this drill.
-fn command(drill: &Drill) -> String {
+fn rerun_command(drill: &DrillSpec) -> String {
     let probes = drill.probes.iter().map(|probe| ("probe", probe.to_string()));
     let options = [("ticket", drill.ticket().to_owned())]
         .into_iter()
         .chain(probes)
-        .chain(drill.write.clone().map(|write| ("write", write)))
-        .chain(drill.read.clone().map(|read| ("read", read)))
-        .chain(drill.skip.iter().map(|resource| ("skip", resource.clone())))
-        .chain(drill.scratch.iter().map(|folder| ("scratch", folder.display().to_string())));
+        .chain(drill.write_command.clone().map(|write| ("write", write)))
+        .chain(drill.read_command.clone().map(|read| ("read", read)))
+        .chain(drill.skipped_resources.iter().map(|resource| ("skip", resource.clone())))
+        .chain(drill.scratch_dir.iter().map(|dir| ("scratch", dir.display().to_string())));
     options.fold(Tierce::DrillRun(&"rehearse").to_string(), |line, (name, value)| {
         format!("{line} --{name} {}", shlex::try_quote(&value).unwrap_or_default())
     })
 }
 
-/// The report as it stays if this process is killed.
-fn begin(drill: &Drill, seen: &Seen, prepared: &Prepared) -> Report {
-    let (ticket, to) = (drill.ticket().to_owned(), seen.status.member.clone());
-    let from = seen.ticket.site.clone().unwrap_or_else(|| "nobody".to_owned());
+/// Has the verdict "aborted", because this version remains on disk if the process is killed.
+fn initial_report(
+    drill: &DrillSpec,
+    observation: &MemberObservation,
+    prepared: &PreparedTrial,
+) -> Report {
+    let (ticket, to) = (drill.ticket().to_owned(), observation.status.member.clone());
+    let from = observation.ticket.site.clone().unwrap_or_else(|| "nobody".to_owned());
     let hypothesis = format!("hypothesis: the service of {ticket} starts at {to}, and answers");
-    let aim = drill.aim();
+    let expectations = drill.expectations();
     Report {
-        name: aim.name,
-        aim: aim.hypothesis,
+        name: expectations.name,
+        aim: expectations.hypothesis,
         verdict: Verdict::Aborted,
         summary: "aborted: the drill was killed, and its trial with it".to_owned(),
-        again: command(drill),
-        scope: Some(Scope { ticket, from, to, hypothesis }),
+        rerun_command: rerun_command(drill),
+        scope: Some(DrillScope { ticket, from, to, hypothesis }),
         preflight: prepared.checks.clone(),
-        not_tried: prepared.not_tried.clone(),
-        digest: Some(seen.status.digest.clone()),
-        ..Report::begin(DRILL, drill.level.word(), drill.level.number())
+        untested: prepared.not_tried.clone(),
+        config_digest: Some(observation.status.config_digest.clone()),
+        ..Report::new(DRILL_REPORT_KIND, drill.level.as_str(), drill.level.number())
     }
 }
 
-/// Runs the trial until all its processes have ended. A signal or an error of `hear` aborts it.
+/// Runs the trial until all its processes have exited. A signal or an error from `on_event` aborts
+/// it.
 #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
-fn conduct(order: &Order, mut hear: impl FnMut(News) -> Result<(), Abort>) -> Result<(), Abort> {
+fn supervise_trial(
+    spec: &TrialSpec,
+    mut on_event: impl FnMut(TrialEvent) -> Result<(), TrialAbort>,
+) -> Result<(), TrialAbort> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut signals = runtime.block_on(async { listen() })?;
-    let (lines, mut news) = mpsc::unbounded_channel();
-    let (started, first) = std::sync::mpsc::channel();
-    let order = order.clone();
-    // The new namespace is for the children of this thread, and its end kills the trial.
+    let mut signals = runtime.block_on(async { listen_for_signals() })?;
+    let (event_tx, mut events) = mpsc::unbounded_channel();
+    let (pid_tx, pid_rx) = std::sync::mpsc::channel();
+    let spec = spec.clone();
+    // The new PID namespace applies to this thread's children, and the thread's exit kills the
+    // trial.
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWPID)?;
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg0(PROGRAM).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let blocked = inside::signals();
+        command.arg0(TRIAL_PROGRAM_NAME).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let blocked = trial_process::init_signal_set();
         // SAFETY: runs in the child between fork and exec, and only makes two system calls.
         unsafe {
             command.pre_exec(move || {
@@ -228,94 +256,126 @@ fn conduct(order: &Order, mut hear: impl FnMut(News) -> Result<(), Abort>) -> Re
         }
         let mut child = command.spawn()?;
         let pid = Pid::from_raw(child.id().cast_signed());
-        let _ = started.send(pid);
+        let _ = pid_tx.send(pid);
         if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
-            serde_json::to_writer(input, &order)?;
+            serde_json::to_writer(input, &spec)?;
             for line in BufReader::new(output).lines() {
-                let _ = lines.send(serde_json::from_str::<News>(&line?)?);
+                let _ = event_tx.send(serde_json::from_str::<TrialEvent>(&line?)?);
             }
         }
-        drop(lines);
-        // It stays a zombie, so that its number is its own until the last signal is sent.
+        drop(event_tx);
+        // Leave the child a zombie, so that its PID is not reused before the final SIGTERM.
         waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT)?;
         Ok::<_, Error>(child)
     });
-    let stopped = runtime.block_on(async {
+    let abort_reason = runtime.block_on(async {
         loop {
             tokio::select! {
-                name = again(&mut signals) => break Some(Abort::Signal(name)),
-                news = news.recv() => if let Err(why) = hear(news?) {
-                    break Some(why);
+                name = wait_for_signal(&mut signals) => break Some(TrialAbort::Signal(name)),
+                events = events.recv() => if let Err(reason) = on_event(events?) {
+                    break Some(reason);
                 },
             }
         }
     });
-    let _ = first.recv().map(|pid| kill(pid, Signal::SIGTERM));
+    let _ = pid_rx.recv().map(|pid| kill(pid, Signal::SIGTERM));
     thread.join().map_err(|_| Error::other("its thread has failed"))??.wait()?;
-    stopped.map_or(Ok(()), Err)
+    abort_reason.map_or(Ok(()), Err)
 }
 
-/// The recovery that the trial predicts. `steps` has the end of each step, from the first one on.
-fn recovery(seen: &Seen, prepared: &Prepared, steps: &[(f64, String)]) -> PhaseReport {
-    let (site, takeover) = (&seen.status.member, seen.status.worst_takeover_ms as f64);
-    let granted = (0.0, "the ticket is granted (calculated)".to_owned());
-    let layers: Vec<Layer> = [granted]
+/// A step of the trial that a real recovery would also perform.
+struct RecoveryStep {
+    name: String,
+    /// Measured from the start of the first such step.
+    end_ms: f64,
+}
+
+/// Adds the measured `steps` to the calculated worst-case takeover time.
+fn predict_recovery_phase(
+    observation: &MemberObservation,
+    prepared: &PreparedTrial,
+    steps: &[RecoveryStep],
+) -> PhaseReport {
+    let (site, takeover) =
+        (&observation.status.member, observation.status.worst_takeover_ms as f64);
+    let granted =
+        RecoveryStep { name: "the ticket is granted (calculated)".to_owned(), end_ms: 0.0 };
+    let layers: Vec<Milestone> = [granted]
         .iter()
         .chain(steps)
-        .map(|(ms, what)| Layer {
-            after_ms: takeover + ms,
-            place: site.clone(),
-            what: what.clone(),
+        .map(|step| Milestone {
+            after_ms: takeover + step.end_ms,
+            location: site.clone(),
+            description: step.name.clone(),
         })
         .collect();
-    let starts = &seen.ticket.starts;
+    let starts = &observation.ticket.starts;
     let last = starts.get(site).into_iter().chain(starts.values()).find_map(|start| start.took_ms);
-    let probing = if prepared.order.probes.is_empty() { 0.0 } else { ms(prepared.order.patience) };
+    let probing = if prepared.spec.probes.is_empty() {
+        0.0
+    } else {
+        fractional_ms(prepared.spec.probe_timeout)
+    };
     PhaseReport {
         name: "recovery (trial)".to_owned(),
         rto_ms: layers.last().map_or(takeover, |layer| layer.after_ms),
         predicted_ms: takeover + last.unwrap_or(0) as f64,
-        most_ms: takeover + ms(prepared.longest) + probing,
-        prediction: "the longest takeover, and the last real start or the timeouts".to_owned(),
+        bound_ms: takeover + fractional_ms(prepared.total_start_timeout) + probing,
+        bound_basis: "the longest takeover, and the last real start or the timeouts".to_owned(),
         expected_site: site.clone(),
         site: site.clone(),
-        term: prepared.order.term,
+        term: prepared.spec.term,
         passed: true,
-        layers,
+        milestones: layers,
         ..PhaseReport::default()
     }
 }
 
-fn promise(seen: &Seen, prepared: &Prepared, total_ms: f64, start_ms: f64) -> String {
-    let time = |ms: f64| span(Duration::from_millis(ms as u64));
-    let (name, site) = (&seen.ticket.name, &seen.status.member);
-    let mut words = format!(
+fn format_recovery_estimate(
+    observation: &MemberObservation,
+    prepared: &PreparedTrial,
+    total_ms: f64,
+    start_ms: f64,
+) -> String {
+    let time = |ms: f64| format_duration(Duration::from_millis(ms as u64));
+    let (name, site) = (&observation.ticket.name, &observation.status.member);
+    let mut message = format!(
         "{name} would recover at {site} in about {}: {} for the takeover, {} for the start",
         time(total_ms),
         time(total_ms - start_ms),
         time(start_ms)
     );
-    if seen.ticket.policy.mode != Some(Mode::Auto) {
-        words += "; add the time until an operator grants the ticket";
+    if observation.ticket.policy.mode != Some(FailoverMode::Auto) {
+        message += "; add the time until an operator grants the ticket";
     }
-    if prepared.parts.0 < prepared.parts.1 {
-        words += "; add the resources that were not tried";
+    if prepared.tried_parts < prepared.total_parts {
+        message += "; add the resources that were not tried";
     }
-    words
+    message
 }
 
 /// A trial moves nothing, so the parts of the usual score do not apply.
-fn score(passed: bool, prepared: &Prepared) -> Score {
-    let ((tried, all), order) = (prepared.parts, &prepared.order);
-    let asked = !order.probes.is_empty() || order.write_and_read.is_some();
+fn score_trial(passed: bool, prepared: &PreparedTrial) -> Score {
+    let (tried, total, spec) = (prepared.tried_parts, prepared.total_parts, &prepared.spec);
+    let is_probed = !spec.probes.is_empty() || spec.data_commands.is_some();
     let parts = [
         ("start", 50.0, 1.0, "every step must pass".to_owned()),
-        ("coverage", 25.0, tried as f64 / all as f64, format!("{tried} of {all} parts were tried")),
-        ("probes", 25.0, f64::from(asked), "a probe or a write must reach the service".to_owned()),
+        (
+            "coverage",
+            25.0,
+            tried as f64 / total as f64,
+            format!("{tried} of {total} parts were tried"),
+        ),
+        (
+            "probes",
+            25.0,
+            f64::from(is_probed),
+            "a probe or a write must reach the service".to_owned(),
+        ),
     ];
-    let parts = parts.map(|(name, of, share, why)| {
-        let points = if passed { (of * share).floor() } else { 0.0 };
-        Part { name: name.to_owned(), points, of, why }
+    let parts = parts.map(|(name, max_points, share, reason)| {
+        let points = if passed { (max_points * share).floor() } else { 0.0 };
+        ScorePart { name: name.to_owned(), points, max_points, explanation: reason }
     });
     Score { total: parts.iter().map(|part| part.points as u32).sum(), parts: parts.into() }
 }

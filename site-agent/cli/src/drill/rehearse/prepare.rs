@@ -1,4 +1,4 @@
-//! Decides whether a trial can run on this machine, and what it gets. It changes nothing.
+//! Checks whether a trial can run on this machine, and computes its parameters. Changes nothing.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -17,167 +17,214 @@ use tierce_config::{Config, TicketConfig};
 use tierce_sys::process::Runner;
 use tierce_ticket::data::Unit;
 
-use super::super::file::Drill;
-use super::super::limits::{TRIAL_PATIENCE, TRIAL_ROOM, TRIAL_SCRATCH, TRIAL_SPARE};
-use super::super::preflight::Seen;
-use super::super::probe::Target;
-use super::inside::Order;
-use super::obstacle::Obstacle;
+use super::super::limits::{
+    DEFAULT_SCRATCH_DIR, DEFAULT_TRIAL_PROBE_TIMEOUT, TRIAL_MAX_SPARE_BYTES, TRIAL_MIN_SPARE_BYTES,
+};
+use super::super::preflight::MemberObservation;
+use super::super::probe::ProbeTarget;
+use super::super::spec::DrillSpec;
+use super::obstacle::TrialObstacle;
 use super::sandbox;
+use super::trial_process::{DataCommands, TrialSpec};
 
-/// A trial before its start.
+/// The preflight results of a trial. `spec` is usable only if all `checks` passed.
 #[derive(Default)]
-pub(super) struct Prepared {
+pub(super) struct PreparedTrial {
     pub(super) checks: Vec<Check>,
-    pub(super) order: Order,
-    /// How many of the ticket's parts are tried, and how many it has.
-    pub(super) parts: (usize, usize),
+    pub(super) spec: TrialSpec,
+    /// A part is either the ticket's data or one of its resources.
+    pub(super) tried_parts: usize,
+    pub(super) total_parts: usize,
     pub(super) not_tried: Vec<String>,
     /// The mount points that are empty in the trial.
-    pub(super) hidden: Vec<String>,
-    /// The sum of the timeouts of the starts.
-    pub(super) longest: Duration,
+    pub(super) hidden_mounts: Vec<String>,
+    pub(super) total_start_timeout: Duration,
 }
 
-pub(super) fn prepare(drill: &Drill, path: &Path, config: &Config, seen: &Seen) -> Prepared {
-    let check = |name, result: Result<String, Obstacle>| match result {
+pub(super) fn prepare(
+    drill: &DrillSpec,
+    path: &Path,
+    config: &Config,
+    observation: &MemberObservation,
+) -> PreparedTrial {
+    let check = |name, result: Result<String, TrialObstacle>| match result {
         Ok(text) => Check::good(name, text),
         Err(obstacle) => Check::bad(name, obstacle.to_string(), obstacle.remedy(drill.ticket())),
     };
-    let mut p = Prepared::default();
-    p.checks.push(check("machine", machine(config, seen)));
-    p.checks.push(check("standby", standby(&seen.status, &seen.ticket)));
-    if p.checks.iter().any(|check| !check.passed()) {
-        return p;
+    let mut prepared = PreparedTrial::default();
+    prepared.checks.push(check("machine", check_machine(config, observation)));
+    prepared.checks.push(check("standby", check_standby(&observation.status, &observation.ticket)));
+    if prepared.checks.iter().any(|check| !check.passed()) {
+        return prepared;
     }
-    let nothing = TicketConfig::default();
-    let ticket = config.ticket(drill.ticket()).unwrap_or(&nothing);
-    let term = seen.ticket.term.unwrap_or(0) + 1;
-    let trial = Trial::new(config, ticket, term, &drill.skip).map_err(Obstacle::Trial);
+    let empty_ticket = TicketConfig::default();
+    let ticket = config.ticket(drill.ticket()).unwrap_or(&empty_ticket);
+    let term = observation.ticket.term.unwrap_or(0) + 1;
+    let trial =
+        Trial::new(config, ticket, term, &drill.skipped_resources).map_err(TrialObstacle::Trial);
     let parts = trial.and_then(|trial| {
         let data = trial.data.iter().map(|_| "the data");
         let tried: Vec<&str> = data.chain(trial.resources.iter().map(TrialResource::id)).collect();
-        (p.parts, p.longest) =
-            ((tried.len(), tried.len() + trial.not_tried.len()), trial.longest());
-        p.not_tried.clone_from(&trial.not_tried);
-        match (tried.is_empty(), trial.not_tried.is_empty()) {
+        prepared.tried_parts = tried.len();
+        prepared.total_parts = tried.len() + trial.skipped_resources.len();
+        prepared.total_start_timeout = trial.total_start_timeout();
+        prepared.not_tried.clone_from(&trial.skipped_resources);
+        match (tried.is_empty(), trial.skipped_resources.is_empty()) {
             (false, _) => Ok(format!("it starts {}", tried.join(", "))),
-            (true, true) => Err(Obstacle::NoResources(path.to_owned())),
-            (true, false) => Err(Obstacle::AllSkipped(trial.not_tried.clone())),
+            (true, true) => Err(TrialObstacle::NoResources(path.to_owned())),
+            (true, false) => Err(TrialObstacle::AllSkipped(trial.skipped_resources.clone())),
         }
     });
-    p.checks.push(check("parts", parts));
-    p.not_tried.extend(ticket.address.iter().map(|_| "the address on its interface".to_owned()));
-    p.not_tried.extend(ticket.routes().first().map(|_| "the route".to_owned()));
-    p.not_tried.extend(ticket.dns.iter().map(|_| "the DNS update".to_owned()));
+    prepared.checks.push(check("parts", parts));
+    prepared
+        .not_tried
+        .extend(ticket.address.iter().map(|_| "the address on its interface".to_owned()));
+    prepared.not_tried.extend(ticket.routes().first().map(|_| "the route".to_owned()));
+    prepared.not_tried.extend(ticket.dns.iter().map(|_| "the DNS update".to_owned()));
 
-    let scratch = drill.scratch.clone().unwrap_or_else(|| TRIAL_SCRATCH.into());
-    let room = room(&scratch, ticket);
-    let scratch_bytes = room.as_ref().map_or(0, |(bytes, _)| *bytes);
-    p.checks.push(check("disk space", room.map(|(_, words)| words)));
+    let scratch = drill.scratch_dir.clone().unwrap_or_else(|| DEFAULT_SCRATCH_DIR.into());
+    let space = check_scratch_space(&scratch, ticket);
+    let scratch_bytes = space.as_ref().map_or(0, |(bytes, _)| *bytes);
+    prepared.checks.push(check("disk space", space.map(|(_, summary)| summary)));
 
     // An overlay keeps its file system busy, so a resource could not hand that disk over.
     let all = config.tickets.iter().flat_map(|ticket| &ticket.resources);
     let mounting = all.filter(|resource| resource.agent.ends_with(":Filesystem"));
-    let real: Vec<PathBuf> =
+    let resource_mounts: Vec<PathBuf> =
         mounting.filter_map(|r| r.params.get("directory")).map(PathBuf::from).collect();
     let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
     let (mounts, hidden): (Vec<_>, Vec<_>) =
-        sandbox::mounts(&String::from_utf8_lossy(&table), &real).into_iter().partition(|m| m.1);
-    p.hidden = hidden.iter().map(|(point, _)| point.display().to_string()).collect();
+        sandbox::mount_visibility(&String::from_utf8_lossy(&table), &resource_mounts)
+            .into_iter()
+            .partition(|m| m.1);
+    prepared.hidden_mounts = hidden.iter().map(|(point, _)| point.display().to_string()).collect();
 
-    let here = |probe: &&Target| probe.site.as_ref().is_none_or(|site| *site == config.site);
-    let (probes, others): (Vec<_>, Vec<_>) = drill.probes.iter().partition(here);
-    p.not_tried.extend(others.iter().map(|probe| format!("{probe} (it probes another site)")));
-    p.order = Order {
-        config: path.to_owned(),
+    let is_local =
+        |probe: &&ProbeTarget| probe.site.as_ref().is_none_or(|site| *site == config.site);
+    let (probes, others): (Vec<_>, Vec<_>) = drill.probes.iter().partition(is_local);
+    prepared
+        .not_tried
+        .extend(others.iter().map(|probe| format!("{probe} (it probes another site)")));
+    prepared.spec = TrialSpec {
+        config_path: path.to_owned(),
         ticket: ticket.name.clone(),
         term,
-        skip: drill.skip.clone(),
-        scratch: (scratch, scratch_bytes),
+        skipped_resources: drill.skipped_resources.clone(),
+        scratch_dir: scratch,
+        scratch_bytes,
         mounts: mounts.into_iter().map(|(point, _)| point).collect(),
-        addresses: addresses(ticket).into_iter().collect(),
-        hosts: hosts(ticket, probes.iter().filter_map(|probe| probe.host())),
+        addresses: holder_addresses(ticket).into_iter().collect(),
+        hosts_entries: hosts_file_entries(ticket, probes.iter().filter_map(|probe| probe.host())),
         probes: probes.iter().map(ToString::to_string).collect(),
-        write_and_read: drill.write.clone().zip(drill.read.clone()),
-        every: drill.every(),
-        patience: drill.abort.outage.map_or(TRIAL_PATIENCE, Duration::from),
+        data_commands: drill
+            .write_command
+            .clone()
+            .zip(drill.read_command.clone())
+            .map(|(write, read)| DataCommands { write, read }),
+        probe_interval: drill.probe_interval(),
+        probe_timeout: drill.abort.max_outage.map_or(DEFAULT_TRIAL_PROBE_TIMEOUT, Duration::from),
     };
-    p
+    prepared
 }
 
-fn machine(config: &Config, seen: &Seen) -> Result<String, Obstacle> {
-    let (site, agent) = (&config.site, &seen.status.member);
-    let is_roots = |path: PathBuf| path.metadata().is_ok_and(|file| file.uid() == 0);
+fn check_machine(
+    config: &Config,
+    observation: &MemberObservation,
+) -> Result<String, TrialObstacle> {
+    let (site, agent) = (&config.site, &observation.status.member);
+    let is_owned_by_root = |path: PathBuf| path.metadata().is_ok_and(|file| file.uid() == 0);
     if agent != site {
-        Err(Obstacle::RemoteAgent { site: site.clone(), agent: agent.clone() })
+        Err(TrialObstacle::RemoteAgent { site: site.clone(), agent: agent.clone() })
     } else if config.cluster.is_some() {
-        Err(Obstacle::Clustered)
-    } else if !nix::unistd::geteuid().is_root() || !is_roots(config.runtime_dir()) {
-        Err(Obstacle::NotRoot)
+        Err(TrialObstacle::MultiNodeSite)
+    } else if !nix::unistd::geteuid().is_root() || !is_owned_by_root(config.runtime_dir()) {
+        Err(TrialObstacle::NotRoot)
     } else {
         Ok(format!("the trial runs on this machine, at {site}"))
     }
 }
 
-/// Whether the site that answers stands by, and no start is about to come.
-pub(super) fn standby(status: &StatusView, ticket: &TicketView) -> Result<String, Obstacle> {
+/// Succeeds if the queried site is a standby whose copy, if any, is usable, and no real start is
+/// imminent.
+pub(super) fn check_standby(
+    status: &StatusView,
+    ticket: &TicketView,
+) -> Result<String, TrialObstacle> {
     let (site, name) = (&status.member, &ticket.name);
     let copy = ticket.copies.iter().find(|copy| copy.site == *site);
     let usable = [CopyState::Synchronous, CopyState::Standby, CopyState::Lagging];
     let at_rest = [TicketState::Held, TicketState::Hold, TicketState::Free];
     if ticket.site.as_ref() == Some(site) && ticket.state != TicketState::Free {
-        let standbys = ticket.sites.keys().filter(|other| *other != site).cloned().collect();
-        Err(Obstacle::Holder { site: site.clone(), ticket: name.clone(), standbys })
+        let standbys =
+            ticket.grant_blockers.keys().filter(|other| *other != site).cloned().collect();
+        Err(TrialObstacle::SiteIsHolder { site: site.clone(), ticket: name.clone(), standbys })
     } else if !at_rest.contains(&ticket.state) {
-        Err(Obstacle::Unsettled { ticket: name.clone(), state: ticket.state })
+        Err(TrialObstacle::TicketUnsettled { ticket: name.clone(), state: ticket.state })
     } else if let Some(copy) = copy {
         let (state, detail) = (copy.state, copy.detail.clone());
         if usable.contains(&state) {
             Ok(format!("the copy at {site} is {state}: {detail}"))
         } else {
-            Err(Obstacle::UnusableCopy { site: site.clone(), state, detail })
+            Err(TrialObstacle::UnusableCopy { site: site.clone(), state, detail })
         }
     } else {
         Ok(format!("{site} does not hold {name}"))
     }
 }
 
-/// The size of the scratch file system, and the same in words.
-fn room(scratch: &Path, ticket: &TicketConfig) -> Result<(u64, String), Obstacle> {
-    let folder = scratch.to_owned();
+/// Returns the size of the scratch file system in bytes, and the text for the preflight check.
+fn check_scratch_space(
+    scratch: &Path,
+    ticket: &TicketConfig,
+) -> Result<(u64, String), TrialObstacle> {
+    let scratch_dir = scratch.to_owned();
     let disk = statfs(scratch)
-        .map_err(|source| Obstacle::ScratchUnreadable { folder: folder.clone(), source })?;
+        .map_err(|source| TrialObstacle::ScratchUnreadable { dir: scratch_dir.clone(), source })?;
     if disk.filesystem_type() == TMPFS_MAGIC {
-        return Err(Obstacle::ScratchInMemory(folder));
+        return Err(TrialObstacle::ScratchInMemory(scratch_dir));
     }
     let free = disk.blocks_available() * disk.block_size() as u64;
     // Without a directory, only the size of the file system limits the snapshot.
     let data = match &ticket.data {
-        Some(data) => data.params.get("directory").and_then(|directory| size(directory)),
+        Some(data) => {
+            data.params.get("directory").and_then(|directory| disk_usage_bytes(directory))
+        }
         None => Some(0),
     };
     let bytes = Unit::Bytes;
-    match fit(data, free) {
-        Ok(most) => {
-            let folder = folder.display();
-            Ok((most, format!("it may use {} of {} in {folder}", bytes.of(most), bytes.of(free))))
+    match scratch_size(data, free) {
+        Ok(max_bytes) => {
+            let scratch_dir = scratch_dir.display();
+            Ok((
+                max_bytes,
+                format!(
+                    "it may use {} of {} in {scratch_dir}",
+                    bytes.amount(max_bytes),
+                    bytes.amount(free)
+                ),
+            ))
         }
         Err(needed_bytes) => {
-            Err(Obstacle::ScratchTooSmall { folder, needed_bytes, free_bytes: free })
+            Err(TrialObstacle::ScratchTooSmall { dir: scratch_dir, needed_bytes, free_bytes: free })
         }
     }
 }
 
-/// Half of the free space stays for production. The error is the size that does not fit.
-fn fit(data: Option<u64>, free: u64) -> Result<u64, u64> {
-    let least = data.map_or(0, |data| data + data / 8) + TRIAL_SPARE;
-    let wanted = data.map_or(u64::MAX, |data| 2 * data + TRIAL_ROOM);
-    if least > free / 2 { Err(least) } else { Ok(wanted.min(free / 2).min(least.max(1 << 40))) }
+/// Leaves half of the free space for production. The error is the minimum size, if that does not
+/// fit.
+fn scratch_size(data_bytes: Option<u64>, free: u64) -> Result<u64, u64> {
+    let min_bytes =
+        data_bytes.map_or(0, |data_bytes| data_bytes + data_bytes / 8) + TRIAL_MIN_SPARE_BYTES;
+    let wanted = data_bytes.map_or(u64::MAX, |data_bytes| 2 * data_bytes + TRIAL_MAX_SPARE_BYTES);
+    if min_bytes > free / 2 {
+        Err(min_bytes)
+    } else {
+        Ok(wanted.min(free / 2).min(min_bytes.max(1 << 40)))
+    }
 }
 
 /// `du` fails if the store removes a file meanwhile, but it still prints the sum.
-fn size(directory: &str) -> Option<u64> {
+fn disk_usage_bytes(directory: &str) -> Option<u64> {
     let runner = Runner::foreground(Duration::MAX);
     let out = runner.blocking_output(Command::new("du").args(["-skL", "--", directory])).ok()?;
     let kib: u64 = String::from_utf8_lossy(&out.stdout).split('\t').next()?.parse().ok()?;
@@ -185,28 +232,29 @@ fn size(directory: &str) -> Option<u64> {
 }
 
 /// The addresses that this machine would have as the holder.
-fn addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
-    let own = getifaddrs().into_iter().flatten().filter_map(|entry| {
+fn holder_addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
+    let local = getifaddrs().into_iter().flatten().filter_map(|entry| {
         let address = entry.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
         v4.or(address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
     });
     let routed = ticket.routes().into_iter().map(|route| route.prefix().addr());
     let named = ticket.dns.iter().flat_map(|dns| dns.addresses.clone());
-    let all = own.chain(routed).chain(named).chain(ticket.address.iter().map(|a| a.ip));
+    let all = local.chain(routed).chain(named).chain(ticket.address.iter().map(|a| a.ip));
     all.filter(|address| !address.is_loopback()).collect()
 }
 
-/// The ticket's name has this site's addresses. The names of other probes have their present ones.
-fn hosts<'a>(ticket: &TicketConfig, probed: impl Iterator<Item = &'a str>) -> String {
-    let (mut lines, mut own) = (String::new(), "");
+/// Maps the ticket's DNS name to this site's addresses, and other probed names to their current
+/// ones.
+fn hosts_file_entries<'a>(ticket: &TicketConfig, probed: impl Iterator<Item = &'a str>) -> String {
+    let (mut lines, mut ticket_name) = (String::new(), "");
     if let Some(dns) = &ticket.dns {
-        own = dns.name.trim_end_matches('.');
+        ticket_name = dns.name.trim_end_matches('.');
         for address in &dns.addresses {
-            let _ = writeln!(lines, "{address} {own}");
+            let _ = writeln!(lines, "{address} {ticket_name}");
         }
     }
-    for name in probed.filter(|name| *name != own && name.parse::<IpAddr>().is_err()) {
+    for name in probed.filter(|name| *name != ticket_name && name.parse::<IpAddr>().is_err()) {
         for address in (name, 0).to_socket_addrs().into_iter().flatten() {
             let _ = writeln!(lines, "{} {name}", address.ip());
         }
@@ -219,12 +267,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trial_leaves_half_of_the_free_space() {
+    fn scratch_size_leaves_half_of_free_space() {
         const GIB: u64 = 1 << 30;
-        assert_eq!(fit(Some(GIB), 100 * GIB), Ok(2 * GIB + TRIAL_ROOM));
-        assert_eq!(fit(Some(40 * GIB), 100 * GIB), Ok(50 * GIB));
-        assert_eq!(fit(Some(48 * GIB), 100 * GIB), Err(54 * GIB + TRIAL_SPARE));
-        assert_eq!(fit(None, 100 * GIB), Ok(50 * GIB));
-        assert_eq!(fit(Some(0), TRIAL_SPARE), Err(TRIAL_SPARE));
+        assert_eq!(scratch_size(Some(GIB), 100 * GIB), Ok(2 * GIB + TRIAL_MAX_SPARE_BYTES));
+        assert_eq!(scratch_size(Some(40 * GIB), 100 * GIB), Ok(50 * GIB));
+        assert_eq!(scratch_size(Some(48 * GIB), 100 * GIB), Err(54 * GIB + TRIAL_MIN_SPARE_BYTES));
+        assert_eq!(scratch_size(None, 100 * GIB), Ok(50 * GIB));
+        assert_eq!(scratch_size(Some(0), TRIAL_MIN_SPARE_BYTES), Err(TRIAL_MIN_SPARE_BYTES));
     }
 }

@@ -14,534 +14,572 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_api::check::Check;
-use tierce_api::control::{Ask, Done, TicketState, TicketView};
+use tierce_api::control::{CommandSuccess, ControlOp, TicketState, TicketView};
 use tierce_api::query::GetPlan;
 use tierce_remedy::{Tierce, remedy};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::file::Drill;
-use super::limits::{ASK, ASK_LINEAR, AWAY, BACK_EVERY, GUARD_EVERY, SEEN, SETTLE, STEP_GRACE};
-use super::preflight::Scene;
-use super::rollback::{End, Rollback, linear};
-use super::switch::{predict, say};
-use super::watch::{Plan, Watch};
+use super::limits::{
+    ABORT_CHECK_INTERVAL, LINEARIZABLE_QUERY_TIMEOUT, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL,
+    SETTLE_TIME, START_REPORT_TIMEOUT, STEP_GRACE, UNREACHABLE_GRACE,
+};
+use super::preflight::PreflightContext;
+use super::rollback::{Rollback, RollbackOutcome, read_ticket_linearizable};
+use super::spec::DrillSpec;
+use super::switch::{log_checks, predict_outage};
+use super::watcher::{WatchConfig, WatchedMember, Watcher};
 use super::writer::Writer;
 use crate::codes;
-use crate::evidence::ask::{Unanswered, ask};
-use crate::evidence::clock::{At, ms};
-use crate::evidence::phase::{Begun, Found, Prediction, known_start, surest};
+use crate::evidence::clock::{MonotonicTime, fractional_ms};
+use crate::evidence::phase::{
+    ActivePhase, OutagePrediction, PhaseOutcome, known_start_duration, most_reliable_plan,
+};
+use crate::evidence::query::{QueryError, call_daemon};
 use crate::evidence::report::Report;
-use crate::evidence::timeline::{Kind, Timeline};
-use crate::evidence::writes::Writes;
-use crate::format::span;
+use crate::evidence::timeline::{EventCategory, Timeline};
+use crate::evidence::writes::WriteStats;
+use crate::format::format_duration;
 
-/// How it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(super) enum DrillOutcome {
     Passed,
     Failed,
-    /// Before its end, with this exit code.
-    Code(u8),
+    /// Contains the exit code.
+    Aborted(u8),
     /// Nothing was moved: the baseline was not clean.
     Refused,
 }
 
-/// Why it ends before its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Why {
-    text: String,
-    code: u8,
+struct AbortReason {
+    message: String,
+    exit_code: u8,
 }
 
-impl Why {
+impl AbortReason {
     fn new(code: u8, text: impl Into<String>) -> Self {
-        Self { text: text.into(), code }
+        Self { message: text.into(), exit_code: code }
     }
 }
 
-/// The name of the phase in which the ticket moves to `to`.
-fn travel_name(to: &str, home: &str) -> String {
+fn move_phase_name(to: &str, home: &str) -> String {
     if to == home { format!("switch back to {to}") } else { format!("move to {to}") }
 }
 
-/// Signals heard: how many, and which the last.
-type Signals = watch::Receiver<(u32, &'static str)>;
+/// Holds the name of the most recent signal, such as "SIGINT".
+type SignalReceiver = watch::Receiver<&'static str>;
 
-/// A switch-over under way.
 pub(super) struct Switchover<'a> {
-    drill: &'a Drill,
+    drill: &'a DrillSpec,
     timeline: &'a Timeline,
     report: &'a mut Report,
-    watch: Watch,
+    watcher: Watcher,
     writer: Option<Writer>,
-    signals: Signals,
+    signals: SignalReceiver,
     socket: PathBuf,
-    /// Members by their names: the holder is asked for plans, all of them on the way back.
-    planners: Vec<(String, PathBuf)>,
+    /// Member names and their control sockets. The two sites involved are queried for plans, and
+    /// any member during a rollback.
+    member_sockets: Vec<(String, PathBuf)>,
     sites: Vec<String>,
-    home: String,
-    away: String,
-    first: TicketView,
-    budget: Duration,
-    begun: Option<Begun>,
-    note: String,
+    home_site: String,
+    target_site: String,
+    initial_ticket: TicketView,
+    outage_budget: Duration,
+    current_phase: Option<ActivePhase>,
+    history_note: String,
 }
 
 impl<'a> Switchover<'a> {
-    /// Runs it to its end. An error: it could not be begun.
+    /// Blocks until the drill has finished. Fails only during setup, before anything has moved.
     pub(super) fn run(
-        drill: &'a Drill,
-        scene: &Scene,
+        drill: &'a DrillSpec,
+        cluster: &PreflightContext,
         home: &str,
         to: &str,
         report: &'a mut Report,
         timeline: &'a Timeline,
-    ) -> std::io::Result<Ended> {
+    ) -> std::io::Result<DrillOutcome> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let sites = scene.sites();
-        let first = scene.first().ticket.clone();
-        let members = scene
-            .seen
-            .iter()
-            .map(|s| (s.socket.clone(), sites.iter().position(|name| *name == s.status.member)));
-        let watch = Watch::start(Plan {
+        let sites = cluster.site_names();
+        let first = cluster.main_observation().ticket.clone();
+        let members = cluster.observations.iter().map(|s| WatchedMember {
+            socket: s.socket.clone(),
+            site_index: sites.iter().position(|name| *name == s.status.member),
+        });
+        let watch = Watcher::start(WatchConfig {
             ticket: drill.ticket().to_owned(),
             sites: sites.clone(),
             members: members.collect(),
-            probes: drill.targets(),
-            every: drill.every(),
-            first_term: first.term.unwrap_or(0),
+            probes: drill.probe_targets(),
+            probe_interval: drill.probe_interval(),
+            initial_term: first.term.unwrap_or(0),
         })?;
-        let note = format!("{} {} by {}", Tierce::Drill, drill.level.word(), report.operator);
+        let note = format!("{} {} by {}", Tierce::Drill, drill.level.as_str(), report.operator);
         let note = note.chars().filter(|c| !c.is_control()).take(200).collect();
-        let commands = drill.write.as_ref().zip(drill.read.as_ref());
+        let commands = drill.write_command.as_ref().zip(drill.read_command.as_ref());
         runtime.block_on(async {
-            let mut course = Switchover {
+            let mut switchover = Switchover {
                 drill,
                 timeline,
                 report,
-                watch,
-                writer: commands.map(|(write, read)| Writer::start(write, read, drill.every())),
-                signals: listen()?,
-                socket: scene.first().socket.clone(),
-                planners: scene
-                    .seen
+                watcher: watch,
+                writer: commands
+                    .map(|(write, read)| Writer::start(write, read, drill.probe_interval())),
+                signals: listen_for_signals()?,
+                socket: cluster.main_observation().socket.clone(),
+                member_sockets: cluster
+                    .observations
                     .iter()
                     .map(|s| (s.status.member.clone(), s.socket.clone()))
                     .collect(),
                 sites,
-                home: home.to_owned(),
-                away: to.to_owned(),
-                first,
-                budget: drill.budget(Some(Duration::ZERO)),
-                begun: None,
-                note,
+                home_site: home.to_owned(),
+                target_site: to.to_owned(),
+                initial_ticket: first,
+                outage_budget: drill.outage_budget(Some(Duration::ZERO)),
+                current_phase: None,
+                history_note: note,
             };
-            Ok(course.perform(scene).await)
+            Ok(switchover.run_and_evaluate(cluster).await)
         })
     }
 
-    async fn perform(&mut self, scene: &Scene) -> Ended {
-        let names: Vec<String> = scene.seen.iter().map(|s| s.status.member.clone()).collect();
-        let ended = match self.baseline().await {
-            Err(why) if why.code == codes::INTERRUPTED => self.aborted(&why).await,
-            Err(why) => {
-                let next = remedy!("check the probes and the service: {}", Tierce::Status);
-                let check = Check::bad("baseline", why.text, next);
-                say(std::slice::from_ref(&check), self.timeline);
-                self.report.preflight.push(check);
-                Ended::Refused
+    async fn run_and_evaluate(&mut self, cluster: &PreflightContext) -> DrillOutcome {
+        let names: Vec<String> =
+            cluster.observations.iter().map(|s| s.status.member.clone()).collect();
+        let outcome = match self.measure_baseline().await {
+            Err(reason) if reason.exit_code == codes::INTERRUPTED => {
+                self.abort_and_roll_back(&reason).await
             }
-            Ok(()) => match self.there_and_back().await {
-                Ok(()) => Ended::Passed, // if the judge agrees
-                Err(why) => self.aborted(&why).await,
+            Err(reason) => {
+                let next = remedy!("check the probes and the service: {}", Tierce::Status);
+                let check = Check::bad("baseline", reason.message, next);
+                log_checks(std::slice::from_ref(&check), self.timeline);
+                self.report.preflight.push(check);
+                DrillOutcome::Refused
+            }
+            Ok(()) => match self.run_phases().await {
+                Ok(()) => DrillOutcome::Passed, // Provisional until evaluated below.
+                Err(reason) => self.abort_and_roll_back(&reason).await,
             },
         };
-        self.judge(ended, &names)
+        self.evaluate(outcome, &names)
     }
 
-    async fn there_and_back(&mut self) -> Result<(), Why> {
-        let (home, away) = (self.home.clone(), self.away.clone());
-        let hold = self.drill.hold();
-        if !self.drill.level.moves() {
-            self.begin(&format!("watch at {home}"), &home, self.still());
-            self.guarded(sleep(hold)).await?;
-            self.count_and_end(Vec::new()).await?;
-            return self.cleanup().await;
+    async fn run_phases(&mut self) -> Result<(), AbortReason> {
+        let (home, away) = (self.home_site.clone(), self.target_site.clone());
+        let hold = self.drill.hold_duration();
+        if !self.drill.level.moves_ticket() {
+            self.start_phase(&format!("watch at {home}"), &home, self.steady_state_prediction());
+            self.run_abortable(sleep(hold)).await?;
+            self.audit_and_end_phase(Vec::new()).await?;
+            return self.validate_final_state().await;
         }
-        self.travel(&away).await?;
-        self.begin(&format!("hold at {away}"), &away, self.still());
-        self.guarded(sleep(hold)).await?;
-        self.count_and_end(Vec::new()).await?;
-        self.travel(&home).await?;
-        self.cleanup().await
+        self.run_move_phase(&away).await?;
+        self.start_phase(&format!("hold at {away}"), &away, self.steady_state_prediction());
+        self.run_abortable(sleep(hold)).await?;
+        self.audit_and_end_phase(Vec::new()).await?;
+        self.run_move_phase(&home).await?;
+        self.validate_final_state().await
     }
 
-    // ---- steps --------------------------------------------------------------------------------
-
-    /// The service as it is on this day, without anybody's doing.
-    async fn baseline(&mut self) -> Result<(), Why> {
-        let home = self.home.clone();
-        let heard = async {
-            let until = Instant::now() + SEEN;
-            while self.watch.book().last().is_none() && Instant::now() < until {
-                sleep(GUARD_EVERY).await;
+    /// Observes the undisturbed service. Fails if the service is already down or has gaps.
+    async fn measure_baseline(&mut self) -> Result<(), AbortReason> {
+        let home = self.home_site.clone();
+        let first_observation = async {
+            let deadline = Instant::now() + START_REPORT_TIMEOUT;
+            while self.watcher.observations().last_serving_sample().is_none()
+                && Instant::now() < deadline
+            {
+                sleep(ABORT_CHECK_INTERVAL).await;
             }
         };
-        heard.await;
-        if self.watch.book().last().is_none() {
+        first_observation.await;
+        if self.watcher.observations().last_serving_sample().is_none() {
             let text = format!("the service was not seen to run at {home}");
-            return Err(Why::new(codes::NOT_NOW, text));
+            return Err(AbortReason::new(codes::INVALID_STATE, text));
         }
-        self.begin("baseline", &home, self.still());
-        self.guarded(sleep(self.drill.baseline())).await?;
-        self.count_and_end(Vec::new()).await?;
+        self.start_phase("baseline", &home, self.steady_state_prediction());
+        self.run_abortable(sleep(self.drill.baseline_duration())).await?;
+        self.audit_and_end_phase(Vec::new()).await?;
         let last = self.report.phases.last().filter(|p| !p.passed);
-        match last.map(|p| p.wrong.join("; ")) {
-            Some(wrong) => Err(Why::new(codes::NOT_NOW, wrong)),
+        match last.map(|p| p.failures.join("; ")) {
+            Some(problems) => Err(AbortReason::new(codes::INVALID_STATE, problems)),
             None => Ok(()),
         }
     }
 
-    /// One planned move, with its prediction before and its validation after.
-    async fn travel(&mut self, to: &str) -> Result<(), Why> {
+    /// Predicts the outage, moves the ticket, and validates the resulting state.
+    async fn run_move_phase(&mut self, to: &str) -> Result<(), AbortReason> {
         let name = self.drill.ticket().to_owned();
-        let from = if to == self.home { self.away.clone() } else { self.home.clone() };
-        let before = self.ticket().await?;
-        let plan = self.plan(&from, to).await?;
-        let stand_in = before.starts.get(&from).and_then(|s| s.took_ms);
-        let predicted = predict(&plan, stand_in, self.drill.grain());
-        let known = known_start(&plan).is_some() || stand_in.is_some();
-        self.budget = self.drill.budget(known.then_some(predicted.most));
-        let text = predicted.words();
-        self.begin(&travel_name(to, &self.home), to, predicted);
-        self.timeline.say(Kind::Drill, text);
-        self.timeline.say(Kind::Fault, Tierce::TicketsMove(&name, &to).to_string());
-        self.order(&name, &from, to).await?;
-        let wrong = self.arrive(to).await?;
-        self.guarded(sleep(SETTLE + self.drill.grain())).await?;
-        self.count_and_end(wrong).await?;
-        let after = self.ticket().await?;
-        let found = self.validate(&before, &after, &from, to);
-        say(&found, self.timeline);
-        self.report.validation.extend(found);
+        let from =
+            if to == self.home_site { self.target_site.clone() } else { self.home_site.clone() };
+        let before = self.read_ticket().await?;
+        let plan = self.fetch_move_plan(&from, to).await?;
+        let fallback_start_ms = before.starts.get(&from).and_then(|s| s.took_ms);
+        let predicted =
+            predict_outage(&plan, fallback_start_ms, self.drill.measurement_resolution());
+        let known = known_start_duration(&plan).is_some() || fallback_start_ms.is_some();
+        self.outage_budget = self.drill.outage_budget(known.then_some(predicted.max));
+        let text = predicted.describe();
+        self.start_phase(&move_phase_name(to, &self.home_site), to, predicted);
+        self.timeline.log(EventCategory::Drill, text);
+        self.timeline.log(EventCategory::Fault, Tierce::TicketsMove(&name, &to).to_string());
+        self.request_move(&name, &from, to).await?;
+        let problems = self.wait_for_service_at(to).await?;
+        self.run_abortable(sleep(SETTLE_TIME + self.drill.measurement_resolution())).await?;
+        self.audit_and_end_phase(problems).await?;
+        let after = self.read_ticket().await?;
+        let checks = self.validate_move(&before, &after, &from, to);
+        log_checks(&checks, self.timeline);
+        self.report.validation.extend(checks);
         Ok(())
     }
 
-    async fn plan(&self, from: &str, to: &str) -> Result<tierce_api::control::PlanView, Why> {
-        let own = self.planners.iter().filter(|(member, _)| member == from || member == to);
-        let mut sockets: Vec<&PathBuf> = own.map(|(_, socket)| socket).collect();
+    async fn fetch_move_plan(
+        &self,
+        from: &str,
+        to: &str,
+    ) -> Result<tierce_api::control::PlanView, AbortReason> {
+        let involved =
+            self.member_sockets.iter().filter(|(member, _)| member == from || member == to);
+        let mut sockets: Vec<&PathBuf> = involved.map(|(_, socket)| socket).collect();
         if sockets.is_empty() {
             sockets.push(&self.socket);
         }
         let mut plans = Vec::new();
         for socket in sockets {
             let name = self.drill.ticket().to_owned();
-            let question = GetPlan { name, to: Some(to.to_owned()) };
-            let plan = ask(socket, question, ASK).await.map_err(|e| refused("the plan", &e))?;
-            if let Some(why) = &plan.refused {
-                let text = format!("the move to {to} would be refused: {why}");
-                return Err(Why::new(codes::ERROR, text));
+            let request = GetPlan { name, to: Some(to.to_owned()) };
+            let plan = call_daemon(socket, request, QUERY_TIMEOUT)
+                .await
+                .map_err(|e| abort_reason_for("the plan", &e))?;
+            if let Some(reason) = &plan.refusal {
+                let text = format!("the move to {to} would be refused: {reason}");
+                return Err(AbortReason::new(codes::ERROR, text));
             }
             plans.push(plan);
         }
-        surest(plans).ok_or_else(|| Why::new(codes::ERROR, "no member has a plan".to_owned()))
+        most_reliable_plan(plans)
+            .ok_or_else(|| AbortReason::new(codes::ERROR, "no member has a plan".to_owned()))
     }
 
-    /// Asks for the move, and stays until its end is known or its deadline has gone.
-    async fn order(&mut self, name: &str, from: &str, to: &str) -> Result<(), Why> {
-        let deadline = self.drill.deadline();
+    /// Waits until the move completes or times out. Tries to cancel the move if the drill aborts.
+    async fn request_move(&mut self, name: &str, from: &str, to: &str) -> Result<(), AbortReason> {
+        let deadline = self.drill.move_timeout();
         let wait_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
-        let question = Ask::Move {
+        let request = ControlOp::Move {
             name: name.to_owned(),
             to: to.to_owned(),
-            note: self.note.clone(),
+            note: self.history_note.clone(),
             wait_ms,
         };
         let socket = self.socket.clone();
-        let mut asked =
-            tokio::spawn(async move { ask(&socket, question, deadline + STEP_GRACE).await });
-        match self.guarded(&mut asked).await {
-            Ok(Ok(Ok(Done { took_ms, .. }))) => {
-                let text = format!("moved, and it runs: {took_ms} ms after it was asked for");
-                self.timeline.say(Kind::Drill, text);
+        let mut move_task =
+            tokio::spawn(async move { call_daemon(&socket, request, deadline + STEP_GRACE).await });
+        match self.run_abortable(&mut move_task).await {
+            Ok(Ok(Ok(CommandSuccess { took_ms, .. }))) => {
+                let text = format!("moved and running {took_ms} ms after the request");
+                self.timeline.log(EventCategory::Drill, text);
                 Ok(())
             }
-            Ok(Ok(Err(e))) => Err(refused("the move", &e)),
-            Ok(Err(e)) => Err(Why::new(codes::ERROR, format!("the move: {e}"))),
-            Err(why) => {
-                self.call_off(name, from, asked).await;
-                Err(why)
+            Ok(Ok(Err(e))) => Err(abort_reason_for("the move", &e)),
+            Ok(Err(e)) => Err(AbortReason::new(codes::ERROR, format!("the move: {e}"))),
+            Err(reason) => {
+                self.cancel_move(name, from, move_task).await;
+                Err(reason)
             }
         }
     }
 
-    /// The drill ends while a move is under way: it is called off if it still can be. Nobody walks
-    /// away before it is clear whether it was decided, so that the way home begins from a state
-    /// that stays; a decision takes no longer than the bound.
-    async fn call_off(
+    /// Cancels the move if that is still possible. Waits up to `ASK_LINEAR` to learn whether the
+    /// move was committed, so that the rollback starts from a stable state.
+    async fn cancel_move(
         &mut self,
         name: &str,
         from: &str,
-        asked: tokio::task::JoinHandle<Result<Done, Unanswered>>,
+        move_task: tokio::task::JoinHandle<Result<CommandSuccess, QueryError>>,
     ) {
         let mut signals = self.signals.clone();
-        let until = Instant::now() + ASK_LINEAR;
-        while !asked.is_finished() && Instant::now() < until {
-            match linear(&self.socket, name).await {
+        let deadline = Instant::now() + LINEARIZABLE_QUERY_TIMEOUT;
+        while !move_task.is_finished() && Instant::now() < deadline {
+            match read_ticket_linearizable(&self.socket, name).await {
                 Ok(t) if t.state == TicketState::Handover => {
-                    let (name, note) = (name.to_owned(), self.note.clone());
-                    let answer =
-                        ask(&self.socket, Ask::CancelMove { name, note }, ASK_LINEAR).await;
-                    let text = match answer {
-                        Ok(_) => "the handover is called off".to_owned(),
-                        Err(e) => format!("the handover goes on: {e}"),
+                    let (name, note) = (name.to_owned(), self.history_note.clone());
+                    let response = call_daemon(
+                        &self.socket,
+                        ControlOp::CancelMove { name, note },
+                        LINEARIZABLE_QUERY_TIMEOUT,
+                    )
+                    .await;
+                    let text = match response {
+                        Ok(_) => "the handover was cancelled".to_owned(),
+                        Err(e) => format!("cannot cancel the handover: {e}"),
                     };
-                    self.timeline.say(Kind::Drill, text);
+                    self.timeline.log(EventCategory::Drill, text);
                 }
-                Ok(t) if t.site.as_deref() != Some(from) => break, // it was decided
+                Ok(t) if t.site.as_deref() != Some(from) => break, // The move was committed.
                 _ => {}
             }
             tokio::select! {
-                () = sleep(BACK_EVERY) => {}
-                _ = again(&mut signals) => break,
+                () = sleep(ROLLBACK_POLL_INTERVAL) => {}
+                _ = wait_for_signal(&mut signals) => break,
             }
         }
-        asked.abort();
+        move_task.abort();
     }
 
-    /// Waits until it is seen to run there.
-    async fn arrive(&mut self, to: &str) -> Result<Vec<String>, Why> {
-        let place = self.sites.iter().position(|s| s == to);
-        let until = Instant::now() + SEEN;
+    /// A timeout does not abort the drill. It is returned as a problem of the phase.
+    async fn wait_for_service_at(&mut self, to: &str) -> Result<Vec<String>, AbortReason> {
+        let site_index = self.sites.iter().position(|s| s == to);
+        let deadline = Instant::now() + START_REPORT_TIMEOUT;
         loop {
-            if self.watch.book().last().map(|h| h.site) == place {
+            if self.watcher.observations().last_serving_sample().map(|h| h.site) == site_index {
                 return Ok(Vec::new());
             }
-            if Instant::now() >= until {
-                return Ok(vec![format!("it was not seen to run at {to}")]);
+            if Instant::now() >= deadline {
+                return Ok(vec![format!("the service was not seen to run at {to}")]);
             }
-            self.guarded(sleep(GUARD_EVERY)).await?;
+            self.run_abortable(sleep(ABORT_CHECK_INTERVAL)).await?;
         }
     }
 
-    /// The ticket, as new as the ledger.
-    async fn ticket(&self) -> Result<TicketView, Why> {
-        let seen = linear(&self.socket, self.drill.ticket()).await;
-        seen.map_err(|e| refused("the ticket's state", &e))
+    /// The read is linearizable, so it reflects every committed move.
+    async fn read_ticket(&self) -> Result<TicketView, AbortReason> {
+        let observation = read_ticket_linearizable(&self.socket, self.drill.ticket()).await;
+        observation.map_err(|e| abort_reason_for("the ticket's state", &e))
     }
 
-    // ---- what ends it -------------------------------------------------------------------------
-
-    /// A step, and an eye on everything else.
-    async fn guarded<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Why> {
+    /// Awaits `step`, unless an abort condition or a signal comes first.
+    async fn run_abortable<T>(&mut self, step: impl Future<Output = T>) -> Result<T, AbortReason> {
         let mut signals = self.signals.clone();
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            why = self.danger() => Err(why),
-            name = again(&mut signals) => Err(Why::new(codes::INTERRUPTED, name)),
+            reason = self.wait_for_abort_condition() => Err(reason),
+            name = wait_for_signal(&mut signals) => Err(AbortReason::new(codes::INTERRUPTED, name)),
             done = step => Ok(done),
         };
-        // The next signal is another one: it ends the way back.
+        // Mark the signal as consumed, so that only a second one interrupts the rollback.
         self.signals = signals;
-        ended
+        outcome
     }
 
-    async fn danger(&self) -> Why {
+    async fn wait_for_abort_condition(&self) -> AbortReason {
         loop {
-            if let Some(why) = self.found() {
-                return why;
+            if let Some(reason) = self.check_abort_conditions() {
+                return reason;
             }
-            sleep(GUARD_EVERY).await;
+            sleep(ABORT_CHECK_INTERVAL).await;
         }
     }
 
-    fn found(&self) -> Option<Why> {
-        let book = self.watch.book();
-        let silence = book.silence();
-        if silence > self.budget {
-            let (silence, budget) = (span(silence), span(self.budget));
+    fn check_abort_conditions(&self) -> Option<AbortReason> {
+        let observations = self.watcher.observations();
+        let silence = observations.time_since_last_response();
+        if silence > self.outage_budget {
+            let (silence, budget) = (format_duration(silence), format_duration(self.outage_budget));
             let text = format!("no answer for {silence}; {budget} is the budget");
-            return Some(Why::new(codes::ERROR, text));
+            return Some(AbortReason::new(codes::ERROR, text));
         }
-        let errors = book.errors();
-        if let Some(most) = self.drill.abort.errors.filter(|most| errors > *most) {
-            let text =
-                format!("{errors} questions of a probe without an answer; {most} is the budget");
-            return Some(Why::new(codes::ERROR, text));
+        let errors = observations.max_probe_failures();
+        if let Some(max) = self.drill.abort.max_errors.filter(|max| errors > *max) {
+            let text = format!("{errors} probe requests failed; {max} is the budget");
+            return Some(AbortReason::new(codes::ERROR, text));
         }
-        if let Some((_, what)) = book.trouble().filter(|(since, _)| *since > AWAY) {
-            return Some(Why::new(codes::ERROR, format!("a second fault: {what}")));
+        if let Some((_, detail)) =
+            observations.cluster_fault().filter(|(since, _)| *since > UNREACHABLE_GRACE)
+        {
+            return Some(AbortReason::new(codes::ERROR, format!("a second fault: {detail}")));
         }
-        let (overlap, stale) = book.ran_twice();
+        let (overlap, stale) = observations.overlap_and_stale_count();
         if !overlap.is_zero() || stale > 0 {
-            let text = format!("it ran at two sites for {} ms", ms(overlap));
-            return Some(Why::new(codes::ERROR, text));
+            let text = format!("the service ran at two sites for {} ms", fractional_ms(overlap));
+            return Some(AbortReason::new(codes::ERROR, text));
         }
-        let site =
-            book.newest().filter(|t| t.state == TicketState::Held).and_then(|t| t.site.as_ref());
-        let ours = |s: &String| *s == self.home || (self.drill.level.moves() && *s == self.away);
-        if let Some(site) = site.filter(|s| !ours(s)) {
-            return Some(Why::new(codes::ERROR, format!("it went to {site} by itself")));
+        let site = observations
+            .latest_ticket()
+            .filter(|t| t.state == TicketState::Held)
+            .and_then(|t| t.site.as_ref());
+        let is_expected = |s: &String| {
+            *s == self.home_site || (self.drill.level.moves_ticket() && *s == self.target_site)
+        };
+        if let Some(site) = site.filter(|s| !is_expected(s)) {
+            return Some(AbortReason::new(
+                codes::ERROR,
+                format!("the ticket moved to {site} unexpectedly"),
+            ));
         }
-        if book.beyond() > 0 {
-            return Some(Why::new(codes::ERROR, "more answers than can be kept"));
+        if observations.dropped_samples() > 0 {
+            return Some(AbortReason::new(codes::ERROR, "too many responses to record"));
         }
         None
     }
 
-    /// Ends the phase, goes home if that is safe, says what is left.
-    async fn aborted(&mut self, why: &Why) -> Ended {
-        self.timeline.say(Kind::Drill, format!("ABORTED: {}", why.text));
-        self.report.stopped_early = Some(why.text.clone());
-        self.end(vec![format!("aborted: {}", why.text)], None);
-        if !self.drill.level.moves() {
-            // If the ticket has moved, that was no doing of this drill, and is not undone by it.
-            self.report.left = Some("nothing: it was only looked at".to_owned());
-            return Ended::Code(why.code);
+    /// Records in the report anything that the rollback could not restore.
+    async fn abort_and_roll_back(&mut self, reason: &AbortReason) -> DrillOutcome {
+        self.timeline.log(EventCategory::Drill, format!("ABORTED: {}", reason.message));
+        self.report.abort_reason = Some(reason.message.clone());
+        self.end_phase(vec![format!("aborted: {}", reason.message)], None);
+        if !self.drill.level.moves_ticket() {
+            // This level never moves the ticket, so it must not undo a move either.
+            self.report.leftovers = Some("nothing: the drill only observed".to_owned());
+            return DrillOutcome::Aborted(reason.exit_code);
         }
-        let longest = self.report.phases.iter().map(|p| p.most_ms).fold(0.0, f64::max);
-        let most = Duration::from_secs_f64(longest / 1e3);
-        let like = "as it was to get there".to_owned();
-        let predicted = Prediction { usual: most, most, why: like };
-        let home = self.home.clone();
-        self.begin(&format!("way back to {home}"), &home, predicted);
-        let way = Rollback {
-            sockets: self.planners.iter().map(|(_, socket)| socket.clone()).collect(),
+        let longest = self.report.phases.iter().map(|p| p.bound_ms).fold(0.0, f64::max);
+        let max = Duration::from_secs_f64(longest / 1e3);
+        let basis = "the longest prediction of the earlier phases".to_owned();
+        let predicted = OutagePrediction { typical: max, max, basis };
+        let home = self.home_site.clone();
+        self.start_phase(&format!("way back to {home}"), &home, predicted);
+        let rollback = Rollback {
+            sockets: self.member_sockets.iter().map(|(_, socket)| socket.clone()).collect(),
             ticket: self.drill.ticket().to_owned(),
-            home: home.clone(),
-            home_socket: self.planners.iter().find(|(m, _)| *m == home).map(|(_, s)| s.clone()),
-            away: self.away.clone(),
-            step: self.budget.max(SEEN),
-            deadline: self.drill.deadline(),
-            note: self.note.clone(),
+            home_site: home.clone(),
+            home_socket: self
+                .member_sockets
+                .iter()
+                .find(|(m, _)| *m == home)
+                .map(|(_, s)| s.clone()),
+            target_site: self.target_site.clone(),
+            step_timeout: self.outage_budget.max(START_REPORT_TIMEOUT),
+            total_timeout: self.drill.move_timeout(),
+            note: self.history_note.clone(),
             timeline: self.timeline,
         };
         let mut signals = self.signals.clone();
         let end = tokio::select! {
-            end = way.go() => end,
-            _ = again(&mut signals) => {
-                End::Left("it was interrupted once more, and is where it was then".to_owned())
+            end = rollback.run() => end,
+            _ = wait_for_signal(&mut signals) => {
+                RollbackOutcome::NotRestored("a signal interrupted the rollback".to_owned())
             }
         };
-        let (left, code) = match end {
-            End::Home { moved } => {
-                let wrong = self.seen_at_home(&home).await;
+        let (leftovers, code) = match end {
+            RollbackOutcome::AtHome { moved } => {
+                let problems = self.wait_for_service_at_home(&home).await;
                 let how = if moved { "was brought back to" } else { "is at" };
-                let left = match wrong.as_slice() {
+                let leftovers = match problems.as_slice() {
                     [] => format!("nothing: the ticket {how} {home}, and it runs"),
-                    wrong => format!("the ticket {how} {home}, but {}", wrong.join("; ")),
+                    problems => format!("the ticket {how} {home}, but {}", problems.join("; ")),
                 };
-                let (writes, failed) = count(&mut self.writer).await;
-                self.end([wrong, failed].concat(), writes);
-                (left, why.code)
+                let (writes, failed) = audit_writes(&mut self.writer).await;
+                self.end_phase([problems, failed].concat(), writes);
+                (leftovers, reason.exit_code)
             }
-            End::Left(what) => {
-                self.end(vec![what.clone()], None);
-                (format!("the ticket is not at {home}: {what}"), why.code)
+            RollbackOutcome::NotRestored(detail) => {
+                self.end_phase(vec![detail.clone()], None);
+                (format!("the ticket is not at {home}: {detail}"), reason.exit_code)
             }
-            End::Unknown(what) => {
-                self.end(vec![what.clone()], None);
-                (format!("nobody can tell where the ticket is: {what}"), codes::OUTCOME_UNKNOWN)
+            RollbackOutcome::Unknown(detail) => {
+                self.end_phase(vec![detail.clone()], None);
+                (format!("the ticket's location is unknown: {detail}"), codes::OUTCOME_UNKNOWN)
             }
         };
-        self.timeline.say(Kind::Drill, format!("left: {left}"));
-        self.report.left = Some(left);
-        Ended::Code(code)
+        self.timeline.log(EventCategory::Drill, format!("left: {leftovers}"));
+        self.report.leftovers = Some(leftovers);
+        DrillOutcome::Aborted(code)
     }
 
-    /// The ledger has it at home. A handover that was called off may have stopped it already, so
-    /// home is reached when it is seen to run there, from now on.
-    async fn seen_at_home(&self, home: &str) -> Vec<String> {
-        let place = self.sites.iter().position(|s| s == home);
-        let since = At::now();
-        let until = Instant::now() + self.budget.max(SEEN);
-        let runs = || {
-            let last = self.watch.book().last();
-            last.is_some_and(|h| Some(h.site) == place && h.at > since)
+    /// Only observations made after this call count, because a cancelled handover may already have
+    /// stopped the service. Returns a problem on timeout.
+    async fn wait_for_service_at_home(&self, home: &str) -> Vec<String> {
+        let site_index = self.sites.iter().position(|s| s == home);
+        let since = MonotonicTime::now();
+        let deadline = Instant::now() + self.outage_budget.max(START_REPORT_TIMEOUT);
+        let is_running = || {
+            let last = self.watcher.observations().last_serving_sample();
+            last.is_some_and(|h| Some(h.site) == site_index && h.alive_at > since)
         };
-        while !runs() {
-            if Instant::now() >= until {
-                return vec!["it is not seen to run there".to_owned()];
+        while !is_running() {
+            if Instant::now() >= deadline {
+                return vec!["the service was not seen to run there".to_owned()];
             }
-            sleep(GUARD_EVERY).await;
+            sleep(ABORT_CHECK_INTERVAL).await;
         }
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         Vec::new()
     }
 
-    // ---- phases -------------------------------------------------------------------------------
-
-    /// Who serves, as last seen.
-    fn serving(&self) -> (String, u64) {
-        let book = self.watch.book();
-        let seen = book.last().and_then(|h| Some((self.sites.get(h.site)?.clone(), h.term)));
-        let first = || (self.home.clone(), self.first.term.unwrap_or(0));
-        seen.unwrap_or_else(first)
+    /// Falls back to the initial holder until the service has been observed.
+    fn serving_site_and_term(&self) -> (String, u64) {
+        let observations = self.watcher.observations();
+        let observation = observations
+            .last_serving_sample()
+            .and_then(|h| Some((self.sites.get(h.site)?.clone(), h.term)));
+        let first = || (self.home_site.clone(), self.initial_ticket.term.unwrap_or(0));
+        observation.unwrap_or_else(first)
     }
 
-    /// Nothing happens to the service; it may be seen a look or two late.
-    fn still(&self) -> Prediction {
-        let most = self.drill.grain();
-        Prediction { usual: most / 2, most, why: "nothing happens".to_owned() }
+    /// Without an outage, polling alone can produce a gap of up to two intervals.
+    fn steady_state_prediction(&self) -> OutagePrediction {
+        let max = self.drill.measurement_resolution();
+        OutagePrediction { typical: max / 2, max, basis: "nothing happens".to_owned() }
     }
 
-    fn begin(&mut self, name: &str, expected: &str, predicted: Prediction) {
-        let (site, term) = self.serving();
+    fn start_phase(&mut self, name: &str, expected: &str, predicted: OutagePrediction) {
+        let (site, term) = self.serving_site_and_term();
         let number = self.report.phases.len() + 1;
-        self.timeline.say(Kind::Phase, format!("{number} {name} ({site} serves, term {term})"));
-        self.begun = Some(Begun {
+        self.timeline
+            .log(EventCategory::Phase, format!("{number} {name} ({site} serves, term {term})"));
+        self.current_phase = Some(ActivePhase {
             name: name.to_owned(),
-            from: At::now(),
-            site,
-            term,
-            expected: expected.to_owned(),
-            predicted,
+            started_at: MonotonicTime::now(),
+            initial_site: site,
+            initial_term: term,
+            expected_site: expected.to_owned(),
+            prediction: predicted,
             allowance: self.drill.allowance(),
         });
     }
 
     /// The writes are read back after each phase. A later move could bring a lost one back.
-    async fn count_and_end(&mut self, wrong: Vec<String>) -> Result<(), Why> {
+    async fn audit_and_end_phase(&mut self, problems: Vec<String>) -> Result<(), AbortReason> {
         let mut writer = self.writer.take();
-        let counted = self.guarded(count(&mut writer)).await;
+        let counted = self.run_abortable(audit_writes(&mut writer)).await;
         self.writer = writer;
         let (writes, failed) = counted?;
-        self.end([wrong, failed].concat(), writes);
+        self.end_phase([problems, failed].concat(), writes);
         Ok(())
     }
 
-    fn end(&mut self, wrong: Vec<String>, writes: Option<Writes>) {
-        let Some(begun) = self.begun.take() else { return };
-        let to = At::now();
-        let gap = self.watch.book().gap(begun.from, to);
-        let (site, term) = self.serving();
-        let found = Found { to, gap, site, term, wrong, layers: Vec::new(), writes };
-        let report = begun.end(found, self.timeline);
-        report.say(self.timeline);
+    fn end_phase(&mut self, problems: Vec<String>, writes: Option<WriteStats>) {
+        let Some(phase) = self.current_phase.take() else { return };
+        let to = MonotonicTime::now();
+        let gap = self.watcher.observations().longest_outage(phase.started_at, to);
+        let (site, term) = self.serving_site_and_term();
+        let measurement = PhaseOutcome {
+            ended_at: to,
+            longest_outage: gap,
+            site,
+            term,
+            failures: problems,
+            milestones: Vec::new(),
+            writes,
+        };
+        let report = phase.evaluate(measurement, self.timeline);
+        report.log_result(self.timeline);
         self.report.phases.push(report);
     }
 }
 
-async fn count(writer: &mut Option<Writer>) -> (Option<Writes>, Vec<String>) {
+async fn audit_writes(writer: &mut Option<Writer>) -> (Option<WriteStats>, Vec<String>) {
     let Some(writer) = writer else { return (None, Vec::new()) };
-    let (writes, failed) = writer.count().await;
+    let (writes, failed) = writer.audit_phase().await;
     (Some(writes), failed.iter().map(ToString::to_string).collect())
 }
 
-fn refused(what: &str, e: &Unanswered) -> Why {
+fn abort_reason_for(operation: &str, e: &QueryError) -> AbortReason {
     let code = match e {
-        Unanswered::Refused(view) if view.code == codes::TIMEOUT => codes::TIMEOUT,
+        QueryError::Refused(view) if view.exit_code == codes::TIMEOUT => codes::TIMEOUT,
         _ => codes::ERROR,
     };
-    Why::new(code, format!("{what}: {e}"))
+    AbortReason::new(code, format!("{operation}: {e}"))
 }
 
-/// Signals that end a drill, from now on.
-pub(super) fn listen() -> std::io::Result<Signals> {
-    let (tell, heard) = watch::channel((0, ""));
+/// Installs handlers for SIGTERM, SIGINT and SIGHUP. Needs a Tokio runtime.
+pub(super) fn listen_for_signals() -> std::io::Result<SignalReceiver> {
+    let (sender, receiver) = watch::channel("");
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -552,19 +590,16 @@ pub(super) fn listen() -> std::io::Result<Signals> {
                 _ = interrupt.recv() => "SIGINT",
                 _ = hangup.recv() => "SIGHUP",
             };
-            tell.send_modify(|(count, last)| {
-                *count += 1;
-                *last = name;
-            });
+            sender.send_replace(name);
         }
     });
-    Ok(heard)
+    Ok(receiver)
 }
 
-/// The next signal after those that `signals` has seen.
-pub(super) async fn again(signals: &mut Signals) -> &'static str {
+/// Returns the name of the next signal that this receiver has not seen yet.
+pub(super) async fn wait_for_signal(signals: &mut SignalReceiver) -> &'static str {
     if signals.changed().await.is_err() {
-        std::future::pending::<()>().await; // nobody listens any more: no signal will come
+        std::future::pending::<()>().await; // The listener has exited, so no signal can arrive.
     }
-    signals.borrow_and_update().1
+    *signals.borrow_and_update()
 }

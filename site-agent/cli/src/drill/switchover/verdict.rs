@@ -5,139 +5,175 @@ use tierce_api::control::{PolicyView, TicketView};
 use tierce_api::control::{Proof, TicketState};
 use tierce_remedy::Tierce;
 
-use super::super::switch::say;
-use super::{Ended, Switchover, Why};
-use crate::evidence::clock::ms;
+use super::super::switch::log_checks;
+use super::{AbortReason, DrillOutcome, Switchover};
+use crate::evidence::clock::fractional_ms;
 use crate::evidence::report::Verdict;
-use crate::evidence::score::{Grounds, Score};
+use crate::evidence::score::{Score, ScoreInputs};
 
 impl Switchover<'_> {
-    /// What is so after a move.
-    pub(super) fn validate(
+    /// Checks that the service runs at `to` under a higher term, and that `from` stopped it and
+    /// released the ticket first.
+    pub(super) fn validate_move(
         &self,
         before: &TicketView,
         after: &TicketView,
         from: &str,
         to: &str,
     ) -> Vec<Check> {
-        let book = self.watch.book();
-        let place = |name: &str| self.sites.iter().position(|s| s == name);
-        let runs = book.last().map(|h| h.site) == place(to) && after.site.as_deref() == Some(to);
-        let (term, was) = (after.term.unwrap_or(0), before.term.unwrap_or(0));
+        let observations = self.watcher.observations();
+        let site_index = |name: &str| self.sites.iter().position(|s| s == name);
+        let is_running = observations.last_serving_sample().map(|h| h.site) == site_index(to)
+            && after.site.as_deref() == Some(to);
+        let (term, old_term) = (after.term.unwrap_or(0), before.term.unwrap_or(0));
         let proof = after.proof.map_or("unknown", Proof::word);
         let released = after.proof == Some(Proof::Released);
-        let own = place(from).is_some_and(|p| book.is_watched(p));
-        let end = book.lanes().into_iter().rev().find(|l| Some(l.site) == place(from));
-        let start = book.shown().into_iter().rev().find(|l| Some(l.site) == place(to));
-        let stopped = match (own, end, start) {
-            (true, Some(end), Some(start)) => end.to < start.from,
+        let is_watched = site_index(from).is_some_and(|p| observations.is_watched(p));
+        let end = observations
+            .self_reported_lanes()
+            .into_iter()
+            .rev()
+            .find(|l| Some(l.site) == site_index(from));
+        let start =
+            observations.display_lanes().into_iter().rev().find(|l| Some(l.site) == site_index(to));
+        let stopped = match (is_watched, end, start) {
+            (true, Some(end), Some(start)) => end.end < start.start,
             (true, ..) => true,
             (false, ..) => released,
         };
-        let basis = match (own, released) {
-            (true, _) => format!("{from} itself said so before {to} ran"),
-            (false, true) => format!("the ledger has its release by {from}, which means stopped"),
+        let basis = match (is_watched, released) {
+            (true, _) => format!("{from} reported the stop before {to} started"),
+            (false, true) => {
+                format!("the ledger shows that {from} stopped the service and released the ticket")
+            }
             (false, false) => format!("{from} was not watched and has not released it"),
         };
         let show = Tierce::TicketsShow(&after.name);
         vec![
-            Check::require(
+            Check::from_condition(
                 &format!("runs at {to}"),
-                runs,
+                is_running,
                 format!("{} by {to}", after.state),
                 show,
             ),
-            Check::require(&format!("stopped at {from}"), stopped, basis, show),
-            Check::require("term grew", term > was, format!("{was} to {term}"), show),
-            Check::require("proof", released, format!("granted on proof `{proof}`"), show),
+            Check::from_condition(&format!("stopped at {from}"), stopped, basis, show),
+            Check::from_condition(
+                "term grew",
+                term > old_term,
+                format!("{old_term} to {term}"),
+                show,
+            ),
+            Check::from_condition(
+                "proof",
+                released,
+                format!("proof that the previous holder stopped: {proof}"),
+                show,
+            ),
         ]
     }
 
-    /// Nothing is left that was not there before.
-    pub(super) async fn cleanup(&mut self) -> Result<(), Why> {
-        let after = self.ticket().await?;
+    /// Checks that the ticket is back at its home site, not on hold, and has its original policy.
+    pub(super) async fn validate_final_state(&mut self) -> Result<(), AbortReason> {
+        let after = self.read_ticket().await?;
         let state = after.state;
-        let here = after.site.as_deref() == Some(self.home.as_str());
+        let is_at_home = after.site.as_deref() == Some(self.home_site.as_str());
         let same = |a: &PolicyView, b: &PolicyView| a == b;
         let show = Tierce::TicketsShow(&after.name);
-        let found = vec![
-            Check::require(
+        let checks = vec![
+            Check::from_condition(
                 "at home",
-                here && state == TicketState::Held,
+                is_at_home && state == TicketState::Held,
                 format!("{state} by {}", after.site.as_deref().unwrap_or("nobody")),
-                Tierce::TicketsMovePlan(&after.name, &self.home),
+                Tierce::TicketsMovePlan(&after.name, &self.home_site),
             ),
-            Check::require(
+            Check::from_condition(
                 "free to move",
                 !after.held_in_place,
-                after.because.clone(),
+                after.reason.clone(),
                 Tierce::TicketsResume(&after.name),
             ),
-            Check::require(
+            Check::from_condition(
                 "policy",
-                same(&after.policy, &self.first.policy),
-                if same(&after.policy, &self.first.policy) { "as before" } else { "it differs" },
+                same(&after.policy, &self.initial_ticket.policy),
+                if same(&after.policy, &self.initial_ticket.policy) {
+                    "as before"
+                } else {
+                    "it differs"
+                },
                 show,
             ),
         ];
-        say(&found, self.timeline);
-        self.report.validation.extend(found);
+        log_checks(&checks, self.timeline);
+        self.report.validation.extend(checks);
         Ok(())
     }
 
-    pub(super) fn judge(&mut self, ended: Ended, names: &[String]) -> Ended {
-        let book = self.watch.book();
-        let (overlap, stale) = book.ran_twice();
-        let r = &mut *self.report;
-        (r.overlap_ms, r.stale_answers) = (ms(overlap), stale);
-        r.put_lanes(&book.shown(), self.timeline);
-        r.answers_ms = book.answers().into_iter().map(|at| self.timeline.at(at)).collect();
-        let (are, period) = book.answers_are();
-        (r.answers_are, r.period_ms) = (are, ms(period));
-        r.probes = book.tallies(names);
-        if ended == Ended::Refused {
-            return ended;
+    /// Fills in the report's measurements, score and verdict. Downgrades `Passed` to `Failed` if
+    /// the evidence does not support it.
+    pub(super) fn evaluate(
+        &mut self,
+        outcome: DrillOutcome,
+        member_names: &[String],
+    ) -> DrillOutcome {
+        let observations = self.watcher.observations();
+        let (overlap, stale) = observations.overlap_and_stale_count();
+        let report = &mut *self.report;
+        (report.overlap_ms, report.stale_answers) = (fractional_ms(overlap), stale);
+        report.add_instances(&observations.display_lanes(), self.timeline);
+        report.answers_ms = observations
+            .response_times()
+            .into_iter()
+            .map(|at| self.timeline.offset_ms(at))
+            .collect();
+        let (source, period) = observations.describe_response_source();
+        (report.answers_legend, report.period_ms) = (source, fractional_ms(period));
+        report.probes = observations.probe_reports(member_names);
+        if outcome == DrillOutcome::Refused {
+            return outcome;
         }
-        let mut places: Vec<(String, bool)> = (0..self.sites.len())
-            .filter(|i| [&self.home, &self.away].contains(&&self.sites[*i]))
-            .map(|i| (format!("{}'s own agent", self.sites[i]), book.is_watched(i)))
+        let mut observers: Vec<(String, bool)> = (0..self.sites.len())
+            .filter(|i| [&self.home_site, &self.target_site].contains(&&self.sites[*i]))
+            .map(|i| (format!("{}'s own agent", self.sites[i]), observations.is_watched(i)))
             .collect();
         let probed = self.drill.probes.iter().any(|p| p.site.is_none());
-        places.push(("the service itself (--probe)".to_owned(), probed));
-        let back = super::travel_name(&self.home, &self.home);
-        let back = r.phases.iter().find(|p| p.name == back).map(|p| p.passed);
-        let twice = !overlap.is_zero() || stale > 0;
-        let answers = book.evidence();
-        r.score = Some(Score::new(&Grounds {
-            ran_twice: twice,
-            answers,
-            phases: &r.phases,
-            switched_back: self.drill.level.moves().then_some(back == Some(true)),
-            places: &places,
+        observers.push(("the service itself (--probe)".to_owned(), probed));
+        let back = super::move_phase_name(&self.home_site, &self.home_site);
+        let back = report.phases.iter().find(|p| p.name == back).map(|p| p.passed);
+        let ran_twice = !overlap.is_zero() || stale > 0;
+        let answers = observations.evidence_count();
+        report.score = Some(Score::new(&ScoreInputs {
+            ran_twice,
+            response_count: answers,
+            phases: &report.phases,
+            switched_back: self.drill.level.moves_ticket().then_some(back == Some(true)),
+            vantage_points: &observers,
         }));
-        let kept = r.phases.iter().filter(|p| p.passed).count();
-        let sound = r.validation.iter().filter(|c| !c.passed()).count() == 0;
-        let well = ended == Ended::Passed && kept == r.phases.len() && sound && answers > 0;
-        let ended = match ended {
-            Ended::Passed if !well || twice => Ended::Failed,
+        let passed_phases = report.phases.iter().filter(|p| p.passed).count();
+        let is_valid = report.validation.iter().filter(|c| !c.passed()).count() == 0;
+        let has_passed = outcome == DrillOutcome::Passed
+            && passed_phases == report.phases.len()
+            && is_valid
+            && answers > 0;
+        let outcome = match outcome {
+            DrillOutcome::Passed if !has_passed || ran_twice => DrillOutcome::Failed,
             other => other,
         };
-        r.verdict = match ended {
-            Ended::Passed => Verdict::Passed,
-            Ended::Code(_) => Verdict::Aborted,
+        report.verdict = match outcome {
+            DrillOutcome::Passed => Verdict::Passed,
+            DrillOutcome::Aborted(_) => Verdict::Aborted,
             _ => Verdict::Failed,
         };
-        let safety = match (twice, answers) {
-            (true, _) => format!("it ran twice: overlap {} ms", r.overlap_ms),
-            (false, 0) => "no site's own word was heard".to_owned(),
+        let safety = match (ran_twice, answers) {
+            (true, _) => format!("it ran twice: overlap {} ms", report.overlap_ms),
+            (false, 0) => "no site reported on its own resources".to_owned(),
             (false, n) => format!("it never ran twice (overlap 0 ms, {n} answers)"),
         };
-        let phases = r.phases.len();
-        r.summary = format!(
-            "{}: {safety}; {kept} of {phases} phases as predicted{}",
-            r.verdict.word(),
-            if sound { "" } else { "; the validation found something" }
+        let phases = report.phases.len();
+        report.summary = format!(
+            "{}: {safety}; {passed_phases} of {phases} phases as predicted{}",
+            report.verdict.as_str(),
+            if is_valid { "" } else { "; a validation check failed" }
         );
-        ended
+        outcome
     }
 }

@@ -1,18 +1,18 @@
 use std::time::Duration;
 
 use clap::Parser as _;
-use tierce_config::Level;
+use tierce_config::DiagnosticLevel;
 use tierce_tests::fuzz;
 
-use super::super::Made;
-use super::file::{File, Wrong};
-use super::{BoothArgs, make};
+use super::super::Conversion;
+use super::parser::{BoothConf, BoothParseError};
+use super::{BoothArgs, convert};
 use crate::args::{Cli, Command};
 use crate::config::ConfigCommand;
 use crate::import::{ImportCommand, export};
 
-/// A file as people have it, with all that booth knows.
-const FULL: &str = r#"# Geo cluster of the shop.
+/// A realistic file with comments, defaults and most of booth's keys.
+const FULL_BOOTH_CONF: &str = r#"# Geo cluster of the shop.
 # Ask ops before you change it.
 
 # the same on all machines
@@ -50,7 +50,7 @@ ticket="db/1"
 # the end
 "#;
 
-fn args(line: &str) -> BoothArgs {
+fn parse_args(line: &str) -> BoothArgs {
     let line = format!("tierce config import booth {line}");
     match Cli::try_parse_from(line.split(' ')).unwrap().command {
         Command::Config(ConfigCommand::Import(ImportCommand::Booth(args))) => args,
@@ -58,23 +58,24 @@ fn args(line: &str) -> BoothArgs {
     }
 }
 
-fn imported(text: &str, line: &str) -> Made {
-    make(text, &args(line)).unwrap_or_else(|e| panic!("{e:?}"))
+fn import_conf(text: &str, line: &str) -> Conversion {
+    convert(text, &parse_args(line)).unwrap_or_else(|e| panic!("{e:?}"))
 }
 
-fn said(made: &Made, line: usize) -> (&str, Level) {
-    let found = made.findings.iter().find(|f| f.line == Some(line)).expect("a finding");
-    (&found.what, found.level)
+fn note_at_line(conversion: &Conversion, line: usize) -> (&str, DiagnosticLevel) {
+    let found = conversion.notes.iter().find(|f| f.line == Some(line)).expect("a finding");
+    (&found.message, found.level)
 }
 
 #[test]
-fn a_whole_file_becomes_ours_without_comments_on_keys_that_are_gone() {
-    let made = imported(FULL, "/etc/booth/booth.conf --site paris --name 10.0.0.2=rome");
-    insta::assert_snapshot!(made.text, @r#"
+fn full_config_converts_and_drops_old_comments() {
+    let conversion =
+        import_conf(FULL_BOOTH_CONF, "/etc/booth/booth.conf --site paris --name 10.0.0.2=rome");
+    insta::assert_snapshot!(conversion.text, @r#"
     tenant = "booth"
     site = "paris"
     data = "/var/lib/tierce"
-    # Here `tierce init` makes the authority, which renews all certificates.
+    # Here `tierce init` creates the authority, which renews all certificates.
     ca = "/etc/tierce/ca"
     listen = "0.0.0.0:9930"
     profile = "cautious"
@@ -115,71 +116,90 @@ fn a_whole_file_becomes_ours_without_comments_on_keys_that_are_gone() {
     name = "db/1"
     mode = "manual"
     "#);
-    assert!(made.findings.iter().any(|f| f.what.contains("comments are not copied")));
-    let rome = imported(FULL, "booth.conf --site 10.0.0.2").text;
+    assert!(conversion.notes.iter().any(|f| f.message.contains("comments are not copied")));
+    let rome = import_conf(FULL_BOOTH_CONF, "booth.conf --site 10.0.0.2").text;
     assert!(!rome.contains("\nca ="), "one site has the authority: {rome}");
 }
 
 #[test]
-fn a_cut_that_stops_sooner_than_with_booth_is_a_warning() {
+fn reduced_partition_tolerance_warns() {
     let warned = |expire: &str, profile: &str| {
         let text = format!(
             "site=10.0.0.1\nsite=10.0.0.2\narbitrator=10.0.0.3\nticket=a\nexpire={expire}\n\
              timeout=1\nretries=3\n"
         );
-        let made = imported(&text, &format!("b.conf --site site-1 --profile {profile}"));
-        let warned =
-            made.findings.iter().any(|f| f.key == "longest cut" && f.level == Level::Warning);
-        let [ticket] = &made.tickets[..] else { panic!("{made:?}") };
-        assert_eq!(warned, ticket.after.cut < ticket.before.cut, "{made:?}");
+        let conversion = import_conf(&text, &format!("b.conf --site site-1 --profile {profile}"));
+        let warned = conversion
+            .notes
+            .iter()
+            .any(|f| f.key == "longest cut" && f.level == DiagnosticLevel::Warning);
+        let [ticket] = &conversion.tickets[..] else { panic!("{conversion:?}") };
+        assert_eq!(
+            warned,
+            ticket.after.tolerated_partition < ticket.before.tolerated_partition,
+            "{conversion:?}"
+        );
         warned
     };
     assert!(warned("600", "cautious"));
     assert!(!warned("10", "cautious"));
-    let manual = imported(FULL, "booth.conf --site paris");
-    let said = manual.findings.iter().find(|f| f.key == "longest cut").unwrap();
-    assert!(said.what.contains("db/1"), "with booth it never expires: {said:?}");
+    let manual = import_conf(FULL_BOOTH_CONF, "booth.conf --site paris");
+    let note = manual.notes.iter().find(|f| f.key == "longest cut").unwrap();
+    assert!(note.message.contains("db/1"), "with booth it never expires: {note:?}");
 }
 
 #[test]
-fn every_key_has_a_finding_and_what_is_lost_is_a_warning() {
-    let made = imported(FULL, "booth.conf --site 10.0.0.1");
-    let keys = FULL.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
-    let found = made.findings.iter().filter(|f| f.line.is_some()).count();
+fn every_key_gets_a_note_and_lost_settings_warn() {
+    let conversion = import_conf(FULL_BOOTH_CONF, "booth.conf --site 10.0.0.1");
+    let keys =
+        FULL_BOOTH_CONF.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#'));
+    let found = conversion.notes.iter().filter(|f| f.line.is_some()).count();
     assert_eq!(found, keys.count());
-    assert!(made.findings.iter().all(|f| !f.what.is_empty()));
-    let line = |word: &str| 1 + FULL.lines().position(|l| l.contains(word)).expect(word);
-    for (word, level, what) in [
-        ("9929", Level::Info, "listens on 9930"),
-        ("authfile", Level::Info, "tierce pki init"),
-        ("maxtimeskew", Level::Info, "wall clock"),
-        ("arbitrator=", Level::Info, "--name 10.0.0.3=NAME"),
-        ("after = 60", Level::Warning, "booth ignores it in __defaults__"),
-        ("expire = 114", Level::Info, "profile cautious"),
-        ("after = 20", Level::Info, "stop-budget = \"20s\""),
-        ("weights", Level::Info, r#"prefer = ["site-2", "paris"]"#),
-        ("handler", Level::Info, "[[ticket.gate]]"),
-        ("replica", Level::Info, "tierce sites set SITE --attribute replica=yes --ticket web"),
-        ("broken", Level::Warning, "may get the ticket"),
-        ("after = 90", Level::Warning, "is more than the profile"),
-        ("MANUAL", Level::Warning, "never expires"),
+    assert!(conversion.notes.iter().all(|f| !f.message.is_empty()));
+    let line =
+        |needle: &str| 1 + FULL_BOOTH_CONF.lines().position(|l| l.contains(needle)).expect(needle);
+    for (needle, level, expected) in [
+        ("9929", DiagnosticLevel::Info, "listens on 9930"),
+        ("authfile", DiagnosticLevel::Info, "tierce pki init"),
+        ("maxtimeskew", DiagnosticLevel::Info, "wall clock"),
+        ("arbitrator=", DiagnosticLevel::Info, "--name 10.0.0.3=NAME"),
+        ("after = 60", DiagnosticLevel::Warning, "booth ignores it in __defaults__"),
+        ("expire = 114", DiagnosticLevel::Info, "profile cautious"),
+        ("after = 20", DiagnosticLevel::Info, "stop-budget = \"20s\""),
+        ("weights", DiagnosticLevel::Info, r#"prefer = ["site-2", "paris"]"#),
+        ("handler", DiagnosticLevel::Info, "[[ticket.gate]]"),
+        (
+            "replica",
+            DiagnosticLevel::Info,
+            "tierce sites set SITE --attribute replica=yes --ticket web",
+        ),
+        ("broken", DiagnosticLevel::Warning, "may get the ticket"),
+        ("after = 90", DiagnosticLevel::Warning, "is more than the profile"),
+        ("MANUAL", DiagnosticLevel::Warning, "never expires"),
     ] {
-        let (said, at) = said(&made, line(word));
-        assert!(at == level && said.contains(what), "{word}: {at}: {said}");
+        let (message, actual_level) = note_at_line(&conversion, line(needle));
+        assert!(
+            actual_level == level && message.contains(expected),
+            "{needle}: {actual_level}: {message}"
+        );
     }
 }
 
 #[test]
-fn the_profile_is_the_most_cautious_one_that_is_not_slower_than_booth() {
-    let with = |expire: &str, more: &str| {
+fn default_profile_is_most_cautious_not_slower_than_booth() {
+    let import_with = |expire: &str, extra_lines: &str| {
         let text = format!(
             "site=10.0.0.1\nsite=10.0.0.2\narbitrator=10.0.0.3\nticket=a\nexpire={expire}\n\
-             retries=3\n{more}\n"
+             retries=3\n{extra_lines}\n"
         );
-        let made = imported(&text, "b.conf --site site-1");
-        let profile = made.text.lines().find(|l| l.starts_with("profile")).unwrap().to_owned();
-        let slower = made.findings.iter().any(|f| f.key == "profile" && f.level == Level::Warning);
-        (profile, slower, made)
+        let conversion = import_conf(&text, "b.conf --site site-1");
+        let profile =
+            conversion.text.lines().find(|l| l.starts_with("profile")).unwrap().to_owned();
+        let slower = conversion
+            .notes
+            .iter()
+            .any(|f| f.key == "profile" && f.level == DiagnosticLevel::Warning);
+        (profile, slower, conversion)
     };
     for (expire, timeout, profile, slower) in [
         ("600", "timeout=5", "cautious", false),
@@ -189,22 +209,22 @@ fn the_profile_is_the_most_cautious_one_that_is_not_slower_than_booth() {
         ("2", "timeout=200ms", "metro-fast", false),
         ("500ms", "timeout=50ms", "metro-fast", true),
     ] {
-        let (found, said, made) = with(expire, timeout);
-        assert_eq!((found, said), (format!("profile = \"{profile}\""), slower), "{expire}");
-        let [ticket] = &made.tickets[..] else { panic!("{made:?}") };
-        assert_eq!(slower, ticket.after.takeover > ticket.before.takeover);
+        let (found, warned, conversion) = import_with(expire, timeout);
+        assert_eq!((found, warned), (format!("profile = \"{profile}\""), slower), "{expire}");
+        let [ticket] = &conversion.tickets[..] else { panic!("{conversion:?}") };
+        assert_eq!(slower, ticket.after.worst_takeover > ticket.before.worst_takeover);
     }
-    let (_, _, made) = with("600", "timeout=5\nacquire-after=60");
-    let before = made.tickets[0].before;
-    assert_eq!(before.takeover, Some(Duration::from_secs(600 + 60 + 1 + 5)));
-    assert_eq!(before.cut, Some(Duration::from_secs(600 - 300 - 5)));
+    let (_, _, conversion) = import_with("600", "timeout=5\nacquire-after=60");
+    let before = conversion.tickets[0].before;
+    assert_eq!(before.worst_takeover, Some(Duration::from_secs(600 + 60 + 1 + 5)));
+    assert_eq!(before.tolerated_partition, Some(Duration::from_secs(600 - 300 - 5)));
 }
 
 #[test]
-fn without_a_site_or_with_a_wrong_name_the_choices_are_listed() {
-    for (line, word, choice) in [
+fn invalid_site_or_name_option_lists_choices() {
+    for (line, needle, choice) in [
         ("b.conf", "--site is missing", "paris (10.0.0.1), site-2 (10.0.0.2)"),
-        ("b.conf --site lyon", "lyon is no member", "paris (10.0.0.1)"),
+        ("b.conf --site lyon", "lyon is not a member", "paris (10.0.0.1)"),
         ("b.conf --site 10.0.0.3", "is an arbitrator", "tierce-arbitrator"),
         (
             "b.conf --site paris --name 10.0.0.9=a",
@@ -213,14 +233,14 @@ fn without_a_site_or_with_a_wrong_name_the_choices_are_listed() {
         ),
         ("b.conf --site paris --name 10.0.0.2=Rome", "refused", "a-z"),
     ] {
-        let e = make(FULL, &args(line)).expect_err(line).view;
-        assert!(e.error.contains(word) && e.safer.contains(choice), "{line}: {e:?}");
+        let e = convert(FULL_BOOTH_CONF, &parse_args(line)).expect_err(line).view;
+        assert!(e.error.contains(needle) && e.safer_alternative.contains(choice), "{line}: {e:?}");
     }
 }
 
 #[test]
-fn what_booth_refuses_is_refused_with_its_line_and_the_word_that_was_meant() {
-    for (text, line, what) in [
+fn parse_errors_report_line_and_hint() {
+    for (text, line, expected) in [
         ("sites=10.0.0.1\n", 1, "did you mean `site`"),
         ("\n# x\nticket=a\nexpires=600\n", 4, "did you mean `expire`"),
         ("ticket=a\nexpire=600 # ten minutes\n", 2, "needs quotes"),
@@ -234,71 +254,91 @@ fn what_booth_refuses_is_refused_with_its_line_and_the_word_that_was_meant() {
         ("port=x\n", 1, "write a number"),
         ("ticket=\"a\n", 1, "end the value with"),
     ] {
-        let Wrong { line: at, what: said, next } = File::read(text).expect_err(text);
-        assert!(at == line && next.contains(what), "{text:?}: {at}: {said}; {next}");
+        let BoothParseError { line: error_line, message, hint } =
+            BoothConf::parse(text).expect_err(text);
+        assert!(
+            error_line == line && hint.contains(expected),
+            "{text:?}: {error_line}: {message}; {hint}"
+        );
     }
 }
 
-/// What Red Hat's booth has, what the manual shows, and what people write beside a value.
+/// Covers Red Hat's extra key, the manual's address format, and trailing comments.
 #[test]
-fn files_of_other_systems_are_read_as_their_booth_reads_them() {
+fn vendor_syntax_variants_are_accepted() {
     let text = "port = 9929   # opened in the firewall
 authfile = /etc/booth/booth.key
 enable-authfile = yes
 site = '192.0.2.1'  # the\u{a0}first
 site = ::ffff:198.51.100.1
 ticket = web\n";
-    let made = imported(text, "b.conf --site 192.0.2.1");
-    assert!(made.text.contains("0.0.0.0:9930") && made.text.contains("[\"198.51.100.1:9930\"]"));
-    assert_eq!(said(&made, 3).1, Level::Info);
-    let two = made.findings.iter().find(|f| f.key == "arbitrator").expect("it is said");
-    assert!(two.level == Level::Warning && two.what.contains("third place"), "{two:?}");
+    let conversion = import_conf(text, "b.conf --site 192.0.2.1");
+    assert!(
+        conversion.text.contains("0.0.0.0:9930")
+            && conversion.text.contains("[\"198.51.100.1:9930\"]")
+    );
+    assert_eq!(note_at_line(&conversion, 3).1, DiagnosticLevel::Info);
+    let note = conversion
+        .notes
+        .iter()
+        .find(|f| f.key == "arbitrator")
+        .expect("a note about the missing arbitrator");
+    assert!(
+        note.level == DiagnosticLevel::Warning && note.message.contains("third place"),
+        "{note:?}"
+    );
 }
 
 #[test]
-fn manual_tickets_of_two_sites_outlive_a_cut_unless_their_cluster_has_automatic_ones() {
+fn two_site_manual_tickets_freeze_unless_cluster_has_auto_tickets() {
     let pair = "site = 192.0.2.1\nsite = 192.0.2.2\nticket = nfs\nmode = manual\n";
-    for (more, manager, frozen) in [
+    for (extra_lines, manager, frozen) in [
         ("", "pacemaker", true),
         ("ticket = web\n", "none", true),
         ("ticket = web\n", "tierce", false),
     ] {
-        let words = format!("b.conf --site 192.0.2.1 --manager {manager}");
-        let made = imported(&format!("{pair}{more}"), &words);
-        assert_eq!(made.text.contains("loss-policy = \"freeze\""), frozen, "{}", made.text);
-        assert_eq!(made.tickets[0].after.cut.is_none(), frozen);
-        assert!(made.tickets.iter().all(|t| t.after.takeover.is_none()));
-        assert!(made.findings.iter().any(|f| f.what.contains("--force")));
+        let command_line = format!("b.conf --site 192.0.2.1 --manager {manager}");
+        let conversion = import_conf(&format!("{pair}{extra_lines}"), &command_line);
+        assert_eq!(
+            conversion.text.contains("loss-policy = \"freeze\""),
+            frozen,
+            "{}",
+            conversion.text
+        );
+        assert_eq!(conversion.tickets[0].after.tolerated_partition.is_none(), frozen);
+        assert!(conversion.tickets.iter().all(|t| t.after.worst_takeover.is_none()));
+        assert!(conversion.notes.iter().any(|f| f.message.contains("--force")));
     }
 }
 
 #[test]
-fn a_file_goes_to_booth_and_comes_back_the_same_with_every_profile() {
+fn export_and_import_round_trip_for_every_profile() {
     for profile in ["metro-fast", "lan", "wan", "cautious"] {
-        let first =
-            imported(FULL, &format!("/etc/booth/booth.conf --site paris --profile {profile}"));
-        let (booth, left_out) = export::of_text(&first.text).unwrap();
+        let first = import_conf(
+            FULL_BOOTH_CONF,
+            &format!("/etc/booth/booth.conf --site paris --profile {profile}"),
+        );
+        let (booth, left_out) = export::export_from_text(&first.text).unwrap();
         assert!(!left_out, "{booth}");
-        let second = imported(&booth, "/tmp/x.conf --site paris");
+        let second = import_conf(&booth, "/tmp/x.conf --site paris");
         assert_eq!(first.text, second.text, "by way of\n{booth}");
     }
 }
 
-/// Whatever somebody saved as booth.conf: an error with its line, or a sound file that comes back
-/// the same from booth's format.
+/// Any input is either rejected, or yields a valid file that survives export and re-import.
 #[test]
-fn any_text_is_an_error_or_a_file_that_goes_there_and_back() {
-    let files = [FULL.as_bytes().to_vec()];
+fn fuzzed_input_is_rejected_or_round_trips() {
+    let files = [FULL_BOOTH_CONF.as_bytes().to_vec()];
     bolero::check!().for_each(|bytes: &[u8]| {
-        for text in fuzz::inputs(&files, bytes) {
+        for text in fuzz::raw_and_mutated(&files, bytes) {
             let text = String::from_utf8_lossy(&text);
-            let Ok(file) = File::read(&text) else { continue };
+            let Ok(file) = BoothConf::parse(&text) else { continue };
             let Some(site) = file.entries.iter().find(|e| e.key == "site") else { continue };
-            let mut args = args("/etc/booth/booth.conf");
+            let mut args = parse_args("/etc/booth/booth.conf");
             args.site = Some(site.value.clone());
-            let Ok(first) = make(&text, &args) else { continue };
-            let Ok((booth, false)) = export::of_text(&first.text) else { continue };
-            let second = make(&booth, &args).unwrap_or_else(|e| panic!("{booth}\n{e:?}"));
+            let Ok(first) = convert(&text, &args) else { continue };
+            let Ok((booth, false)) = export::export_from_text(&first.text) else { continue };
+            let second = convert(&booth, &args).unwrap_or_else(|e| panic!("{booth}\n{e:?}"));
             assert_eq!(first.text, second.text, "by way of\n{booth}");
         }
     });

@@ -1,93 +1,102 @@
-//! corosync.conf as corosync reads it: sections and keys, whatever else stands on their lines.
+//! Parses corosync.conf into a flat list of keys. Like corosync, it ignores extra text on lines
+//! that open or close a section.
 
-use crate::import::is_comment;
+use crate::import::is_blank_or_comment;
 
-/// `key: value` within its sections.
+/// One `key: value` line.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) line: usize,
-    /// `nodelist.node`.
+    /// A dotted path, such as `nodelist.node`.
     pub(super) section: String,
-    /// How many sections had begun: tells one node from the next.
-    pub(super) part: usize,
-    /// The same of the section around it.
-    pub(super) around: usize,
+    /// Distinguishes sections of the same name. Numbered from 1 in file order; 0 is the top level.
+    pub(super) section_id: usize,
+    pub(super) parent_section_id: usize,
     pub(super) key: String,
     pub(super) value: String,
 }
 
-/// A file.
-pub(super) struct Conf {
+pub(super) struct CorosyncConf {
     pub(super) entries: Vec<Entry>,
 }
 
-/// Why a file cannot be taken over: the line, what is wrong, and what to do.
-pub(super) type Fault = (usize, String, String);
+#[derive(Debug)]
+pub(super) struct ConfError {
+    /// 1-based, or 0 if the error concerns the whole file.
+    pub(super) line: usize,
+    pub(super) message: String,
+    pub(super) hint: String,
+}
 
-impl Conf {
-    /// Reads a file.
-    pub(super) fn read(text: &str) -> Result<Self, Fault> {
+impl ConfError {
+    pub(super) fn new(line: usize, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { line, message: message.into(), hint: hint.into() }
+    }
+}
+
+impl CorosyncConf {
+    pub(super) fn parse(text: &str) -> Result<Self, ConfError> {
         let mut entries = Vec::new();
-        let (mut open, mut begun, mut last) = (Vec::<(String, usize)>::new(), 0, 0);
+        let (mut stack, mut section_count, mut last_line) = (Vec::<(String, usize)>::new(), 0, 0);
         for (line, text) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
-            last = line;
+            last_line = line;
             let text = text.trim();
-            if is_comment(text) {
+            if is_blank_or_comment(text) {
                 continue;
             }
             if let Some((name, _)) = text.split_once('{') {
-                begun += 1;
+                section_count += 1;
                 let name = name.trim_end_matches(|c: char| c == ':' || c.is_whitespace());
-                open.push((name.to_owned(), begun));
+                stack.push((name.to_owned(), section_count));
             } else if let Some((key, value)) = text.split_once(':') {
-                let names: Vec<&str> = open.iter().map(|(name, _)| name.as_str()).collect();
-                let part = |from_end: usize| {
-                    open.len().checked_sub(from_end).map_or(0, |place| open[place].1)
+                let names: Vec<&str> = stack.iter().map(|(name, _)| name.as_str()).collect();
+                let section_id = |from_end: usize| {
+                    stack.len().checked_sub(from_end).map_or(0, |index| stack[index].1)
                 };
                 entries.push(Entry {
                     line,
                     section: names.join("."),
-                    part: part(1),
-                    around: part(2),
+                    section_id: section_id(1),
+                    parent_section_id: section_id(2),
                     key: key.trim().to_owned(),
                     value: value.trim().to_owned(),
                 });
             } else if text.contains('}') {
-                if open.pop().is_none() {
-                    return Err((line, "no section is open".to_owned(), "remove the }".to_owned()));
+                if stack.pop().is_none() {
+                    return Err(ConfError::new(line, "no section is open", "remove the }"));
                 }
             } else {
-                let what = format!("{text:?} is neither a section nor a key");
-                return Err((line, what, "write NAME { or KEY: VALUE".to_owned()));
+                let message = format!("{text:?} is neither a section nor a key");
+                return Err(ConfError::new(line, message, "write NAME { or KEY: VALUE"));
             }
         }
-        if let Some((name, _)) = open.last() {
-            let what = format!("the section `{name}` is not closed");
-            return Err((last, what, "close it with }".to_owned()));
+        if let Some((name, _)) = stack.last() {
+            let message = format!("the section `{name}` is not closed");
+            return Err(ConfError::new(last_line, message, "close it with }"));
         }
         Ok(Self { entries })
     }
 
-    /// The value of a key that is there once.
+    /// The last occurrence of the key wins.
     pub(super) fn get(&self, section: &str, key: &str) -> Option<&str> {
         let found = self.entries.iter().rfind(|e| e.section == section && e.key == key);
         found.map(|e| e.value.as_str())
     }
 
-    /// All entries of the sections of that name, each section by itself.
-    pub(super) fn parts(&self, section: &str) -> Vec<Vec<&Entry>> {
-        let mut parts: Vec<Vec<&Entry>> = Vec::new();
+    /// Returns one list per occurrence of `section`. No list is empty.
+    pub(super) fn entries_by_section(&self, section: &str) -> Vec<Vec<&Entry>> {
+        let mut sections: Vec<Vec<&Entry>> = Vec::new();
         for entry in self.entries.iter().filter(|e| e.section == section) {
-            match parts.last_mut().filter(|part| part[0].part == entry.part) {
-                Some(part) => part.push(entry),
-                None => parts.push(vec![entry]),
+            match sections.last_mut().filter(|group| group[0].section_id == entry.section_id) {
+                Some(group) => group.push(entry),
+                None => sections.push(vec![entry]),
             }
         }
-        parts
+        sections
     }
 
-    /// Whether an option of quorum is on.
-    pub(super) fn is_on(&self, key: &str) -> bool {
+    /// Any value other than "0" counts as set.
+    pub(super) fn is_quorum_option_set(&self, key: &str) -> bool {
         self.get("quorum", key).is_some_and(|value| value != "0")
     }
 }

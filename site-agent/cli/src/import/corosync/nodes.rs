@@ -3,14 +3,12 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
-use super::conf::{Conf, Entry, Fault};
+use super::conf::{ConfError, CorosyncConf, Entry};
 
-/// Where nodes hear each other; corosync has 5405 and on, so both can run side by side.
-const PORT: u16 = 5411;
-/// Networks of a node.
-const LINKS: usize = 8;
+/// corosync uses ports from 5405 up, so both can run side by side.
+const RING_PORT: u16 = 5411;
+const MAX_LINKS: usize = 8;
 
-/// A node of the new file.
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) id: u32,
@@ -18,49 +16,53 @@ pub(super) struct Node {
     pub(super) votes: u32,
 }
 
-/// What counts for all nodes.
-struct Reader<'a> {
-    conf: &'a Conf,
-    /// Names that somebody has given, by address.
-    names: &'a [(String, String)],
+struct NodeResolver<'a> {
+    conf: &'a CorosyncConf,
+    /// The (address, name) pairs from `--name`.
+    name_overrides: &'a [(String, String)],
 }
 
-/// A fault of the file as a whole.
-fn fault<T>(what: impl Into<String>, next: impl Into<String>) -> Result<T, Fault> {
-    Err((0, what.into(), next.into()))
+fn file_error<T>(message: impl Into<String>, hint: impl Into<String>) -> Result<T, ConfError> {
+    Err(ConfError::new(0, message, hint))
 }
 
-/// All nodes, in the order of the file or of the names that were given.
-pub(super) fn nodes(conf: &Conf, names: &[(String, String)]) -> Result<Vec<Node>, Fault> {
-    let reader = Reader { conf, names };
-    let listed = conf.parts("nodelist.node");
+/// Keeps the order of the file, or that of `names` if the file lists no nodes.
+pub(super) fn resolve_nodes(
+    conf: &CorosyncConf,
+    names: &[(String, String)],
+) -> Result<Vec<Node>, ConfError> {
+    let resolver = NodeResolver { conf, name_overrides: names };
+    let listed = conf.entries_by_section("nodelist.node");
     let nodes = if listed.is_empty() {
-        reader.unlisted()?
+        resolver.nodes_without_nodelist()?
     } else {
-        reader.unnamed(&listed)?;
-        listed.iter().map(|entries| reader.listed(entries)).collect::<Result<Vec<_>, _>>()?
+        resolver.ensure_all_named(&listed)?;
+        listed
+            .iter()
+            .map(|entries| resolver.parse_nodelist_node(entries))
+            .collect::<Result<Vec<_>, _>>()?
     };
     for (n, node) in nodes.iter().enumerate() {
         if nodes[..n].iter().any(|known| known.id == node.id || known.name == node.name) {
-            let what = format!("the name {} or the number {} comes twice", node.name, node.id);
-            return Err((
+            let message = format!("the name {} or the id {} appears twice", node.name, node.id);
+            return Err(ConfError::new(
                 listed.get(n).map_or(0, |part| part[0].line),
-                what,
-                "each is one node's".to_owned(),
+                message,
+                "give each node a unique name and id",
             ));
         }
     }
-    let known = |address: &str| nodes.iter().any(|node| node.has(address));
+    let known = |address: &str| nodes.iter().any(|node| node.has_address(address));
     match names
         .iter()
         .find(|(address, name)| !known(address) && nodes.iter().all(|n| n.name != *name))
     {
         Some((address, _)) => {
-            let all: Vec<String> =
+            let addrs: Vec<String> =
                 nodes.iter().flat_map(|n| &n.addresses).map(|a| a.ip().to_string()).collect();
-            fault(
+            file_error(
                 format!("--name: no node has the address {address}"),
-                format!("they are {}", all.join(", ")),
+                format!("the known addresses are {}", addrs.join(", ")),
             )
         }
         None => Ok(nodes),
@@ -68,116 +70,126 @@ pub(super) fn nodes(conf: &Conf, names: &[(String, String)]) -> Result<Vec<Node>
 }
 
 impl Node {
-    fn has(&self, address: &str) -> bool {
-        address.parse().is_ok_and(|ip: IpAddr| self.addresses.iter().any(|own| own.ip() == ip))
+    fn has_address(&self, address: &str) -> bool {
+        address.parse().is_ok_and(|ip: IpAddr| self.addresses.iter().any(|addr| addr.ip() == ip))
     }
 }
 
-/// The addresses of a node, by link.
-fn links<'a>(entries: &[&'a Entry]) -> Vec<&'a Entry> {
+/// The `ringN_addr` entries, ordered by link number.
+fn link_entries<'a>(entries: &[&'a Entry]) -> Vec<&'a Entry> {
     let get = |key: String| entries.iter().copied().rfind(|e| e.key == key);
-    (0..LINKS).filter_map(|n| get(format!("ring{n}_addr"))).collect()
+    (0..MAX_LINKS).filter_map(|n| get(format!("ring{n}_addr"))).collect()
 }
 
-impl Reader<'_> {
-    fn given(&self, address: &str) -> Option<&str> {
-        self.names.iter().find(|(known, _)| known == address).map(|(_, name)| name.as_str())
+impl NodeResolver<'_> {
+    fn name_override(&self, address: &str) -> Option<&str> {
+        self.name_overrides
+            .iter()
+            .find(|(known, _)| known == address)
+            .map(|(_, name)| name.as_str())
     }
 
-    /// Pacemaker takes a name from the nodelist, else the first address if that is a name, else the
-    /// one that the machine has given itself: that is in no file.
-    fn name(&self, entries: &[&Entry]) -> Option<String> {
-        let links = links(entries);
-        let given = links.iter().find_map(|link| self.given(&link.value));
-        let own = || entries.iter().rfind(|e| e.key == "name").map(|e| e.value.as_str());
-        let host = || links.first().map(|e| e.value.as_str()).filter(|host| !is_address(host));
-        given.or_else(own).or_else(host).map(str::to_owned)
+    /// `--name` wins. Otherwise follows Pacemaker: the `name` key, then the first address if it is
+    /// a host name. Pacemaker's last fallback, the machine's own host name, is not in the file.
+    fn node_name(&self, entries: &[&Entry]) -> Option<String> {
+        let links = link_entries(entries);
+        let given = links.iter().find_map(|link| self.name_override(&link.value));
+        let configured = || entries.iter().rfind(|e| e.key == "name").map(|e| e.value.as_str());
+        let host = || links.first().map(|e| e.value.as_str()).filter(|host| !is_ip_address(host));
+        given.or_else(configured).or_else(host).map(str::to_owned)
     }
 
-    /// All that have no name are told at once, as options to be completed.
-    fn unnamed(&self, listed: &[Vec<&Entry>]) -> Result<(), Fault> {
-        let without = listed.iter().filter(|entries| self.name(entries).is_none());
-        let without: Vec<&Entry> =
-            without.filter_map(|entries| links(entries).first().copied()).collect();
-        let Some(first) = without.first() else { return Ok(()) };
+    /// The error lists a `--name` option for every unnamed node, so that one retry is enough.
+    fn ensure_all_named(&self, listed: &[Vec<&Entry>]) -> Result<(), ConfError> {
+        let unnamed = listed.iter().filter(|entries| self.node_name(entries).is_none());
+        let unnamed: Vec<&Entry> =
+            unnamed.filter_map(|entries| link_entries(entries).first().copied()).collect();
+        let Some(first) = unnamed.first() else { return Ok(()) };
         let options: Vec<String> =
-            without.iter().map(|link| format!("--name {}=NAME", link.value)).collect();
-        let what = format!("{} of its nodes have no name", without.len());
-        Err((first.line, what, format!("name them as crm_node -l does: {}", options.join(" "))))
+            unnamed.iter().map(|link| format!("--name {}=NAME", link.value)).collect();
+        let message = format!("{} of its nodes have no name", unnamed.len());
+        Err(ConfError::new(
+            first.line,
+            message,
+            format!("name them as crm_node -l does: {}", options.join(" ")),
+        ))
     }
 
-    fn listed(&self, entries: &[&Entry]) -> Result<Node, Fault> {
+    fn parse_nodelist_node(&self, entries: &[&Entry]) -> Result<Node, ConfError> {
         let line = entries[0].line;
-        let links = links(entries);
-        let missing = || {
-            (
-                line,
-                "the node has no address".to_owned(),
-                "add ring0_addr: with its address".to_owned(),
-            )
-        };
-        let name = self.name(entries).ok_or_else(missing)?;
-        let addresses = links.iter().map(|e| self.address(e)).collect::<Result<Vec<_>, _>>()?;
+        let links = link_entries(entries);
+        let missing =
+            || ConfError::new(line, "the node has no address", "add ring0_addr: with its address");
+        let name = self.node_name(entries).ok_or_else(missing)?;
+        let addresses =
+            links.iter().map(|e| self.resolve_entry(e)).collect::<Result<Vec<_>, _>>()?;
         let first = addresses.first().ok_or_else(missing)?;
         let number = |key: &str| {
             let entry = entries.iter().rfind(|e| e.key == key);
             let read = |e: &&Entry| {
-                let wrong =
-                    |_| (e.line, format!("{key} is {:?}", e.value), "write a number".to_owned());
-                e.value.parse::<u32>().map_err(wrong)
+                let invalid =
+                    |_| ConfError::new(e.line, format!("{key} is {:?}", e.value), "write a number");
+                e.value.parse::<u32>().map_err(invalid)
             };
             entry.map(read).transpose()
         };
         let id = match number("nodeid")? {
             Some(id) => id,
-            None => self.number_of(first.ip()).ok_or_else(|| {
-                let next = "add nodeid: as crm_node -l shows it";
-                (line, "the node has no number".to_owned(), next.to_owned())
+            None => self.derive_node_id(first.ip()).ok_or_else(|| {
+                let hint = "add nodeid: as crm_node -l shows it";
+                ConfError::new(line, "the node has no nodeid", hint)
             })?,
         };
         Ok(Node { name, id, addresses, votes: number("quorum_votes")?.unwrap_or(1) })
     }
 
-    /// Without a number, corosync makes one of an IPv4 address; not so with knet.
-    fn number_of(&self, ip: IpAddr) -> Option<u32> {
+    /// corosync derives a missing `nodeid` from the IPv4 address, except with knet.
+    fn derive_node_id(&self, ip: IpAddr) -> Option<u32> {
         let IpAddr::V4(ip) = ip else { return None };
         if self.conf.get("totem", "transport") == Some("knet") {
             return None;
         }
-        let positive = self.conf.get("totem", "clear_node_high_bit") == Some("yes");
-        Some(u32::from(ip) & if positive { u32::MAX >> 1 } else { u32::MAX })
+        let clears_high_bit = self.conf.get("totem", "clear_node_high_bit") == Some("yes");
+        Some(u32::from(ip) & if clears_high_bit { u32::MAX >> 1 } else { u32::MAX })
     }
 
-    /// Nodes without a nodelist: the members of the interfaces, or whom somebody has named.
-    fn unlisted(&self) -> Result<Vec<Node>, Fault> {
-        let members = self.conf.parts("totem.interface.member");
+    /// Uses the `memberaddr` entries of corosync 1, or else the addresses from `--name`.
+    fn nodes_without_nodelist(&self) -> Result<Vec<Node>, ConfError> {
+        let members = self.conf.entries_by_section("totem.interface.member");
         let members: Vec<&Entry> =
             members.into_iter().flatten().filter(|e| e.key == "memberaddr").collect();
-        let first = members.first().map_or(0, |e| e.around);
+        let first = members.first().map_or(0, |e| e.parent_section_id);
         let addresses: Vec<&str> = if members.is_empty() {
-            self.names.iter().map(|(address, _)| address.as_str()).collect()
+            self.name_overrides.iter().map(|(address, _)| address.as_str()).collect()
         } else {
-            members.iter().filter(|e| e.around == first).map(|e| e.value.as_str()).collect()
+            members
+                .iter()
+                .filter(|e| e.parent_section_id == first)
+                .map(|e| e.value.as_str())
+                .collect()
         };
         if addresses.is_empty() {
-            return fault(
+            return file_error(
                 "the file names no nodes: they find each other by multicast",
                 "name all of them as crm_node -l does: --name ADDRESS=NAME, once for each",
             );
         }
         let missing: Vec<String> = { addresses.iter() }
-            .filter(|address| is_address(address) && self.given(address).is_none())
+            .filter(|address| is_ip_address(address) && self.name_override(address).is_none())
             .map(|address| format!("--name {address}=NAME"))
             .collect();
         if !missing.is_empty() {
-            let next = format!("name them as crm_node -l does: {}", missing.join(" "));
-            return fault(format!("{} of its nodes have no name", missing.len()), next);
+            let hint = format!("name them as crm_node -l does: {}", missing.join(" "));
+            return file_error(format!("{} of its nodes have no name", missing.len()), hint);
         }
-        // The members of each interface stand in the same order.
-        let others = |n: usize| {
+        // Every interface is assumed to list its members in the same order.
+        let other_links = |n: usize| {
             let mut rings: Vec<Vec<&Entry>> = Vec::new();
-            for member in members.iter().filter(|e| e.around != first) {
-                match rings.last_mut().filter(|ring| ring[0].around == member.around) {
+            for member in members.iter().filter(|e| e.parent_section_id != first) {
+                match rings
+                    .last_mut()
+                    .filter(|ring| ring[0].parent_section_id == member.parent_section_id)
+                {
                     Some(ring) => ring.push(member),
                     None => rings.push(vec![member]),
                 }
@@ -185,61 +197,64 @@ impl Reader<'_> {
             rings.into_iter().filter_map(move |ring| ring.get(n).copied())
         };
         let node = |(n, address): (usize, &&str)| {
-            let mut all = vec![self.resolved(address, 0)?];
-            for other in others(n) {
-                all.push(self.address(other)?);
+            let mut addrs = vec![self.resolve_host(address, 0)?];
+            for other in other_links(n) {
+                addrs.push(self.resolve_entry(other)?);
             }
-            let name = self.given(address).unwrap_or(address).to_owned();
-            let Some(id) = self.number_of(all[0].ip()) else {
-                let next = "write a nodelist with a nodeid for each, as crm_node -l shows it";
-                return fault(format!("{name} has no number"), next);
+            let name = self.name_override(address).unwrap_or(address).to_owned();
+            let Some(id) = self.derive_node_id(addrs[0].ip()) else {
+                let hint = "write a nodelist with a nodeid for each, as crm_node -l shows it";
+                return file_error(format!("{name} has no nodeid"), hint);
             };
-            Ok(Node { name, id, addresses: all, votes: 1 })
+            Ok(Node { name, id, addresses: addrs, votes: 1 })
         };
         addresses.iter().enumerate().map(node).collect()
     }
 
-    fn address(&self, entry: &Entry) -> Result<SocketAddr, Fault> {
-        self.resolved(&entry.value, entry.line)
+    fn resolve_entry(&self, entry: &Entry) -> Result<SocketAddr, ConfError> {
+        self.resolve_host(&entry.value, entry.line)
     }
 
-    /// Our file has addresses; a host name is one that was given, or is looked up here and now, as
-    /// corosync does it at each start.
-    fn resolved(&self, host: &str, line: usize) -> Result<SocketAddr, Fault> {
-        let given = self.names.iter().find(|(_, name)| name == host).map(|(address, _)| address);
+    /// agent.toml needs IP addresses. A host name is looked up in `--name`, and otherwise resolved
+    /// now, whereas corosync resolves it at each start.
+    fn resolve_host(&self, host: &str, line: usize) -> Result<SocketAddr, ConfError> {
+        let given =
+            self.name_overrides.iter().find(|(_, name)| name == host).map(|(address, _)| address);
         if let Ok(ip) = given.map_or(host, String::as_str).parse::<IpAddr>() {
-            return Ok(SocketAddr::new(ip, PORT));
+            return Ok(SocketAddr::new(ip, RING_PORT));
         }
         // Debian gives a machine's own name a loopback address.
-        let mut found: Vec<SocketAddr> = (host, PORT).to_socket_addrs().map_or_else(
+        let mut candidates: Vec<SocketAddr> = (host, RING_PORT).to_socket_addrs().map_or_else(
             |_| Vec::new(),
-            |all| all.filter(|found| !found.ip().is_loopback()).collect(),
+            |addrs| addrs.filter(|candidates| !candidates.ip().is_loopback()).collect(),
         );
-        self.prefer(&mut found);
-        found.first().copied().ok_or_else(|| {
-            let what = format!("this machine knows no address of {host} that others could reach");
-            (
+        self.apply_ip_version(&mut candidates);
+        candidates.first().copied().ok_or_else(|| {
+            let message =
+                format!("this machine knows no address of {host} that others could reach");
+            ConfError::new(
                 line,
-                what,
+                message,
                 format!("give it: --name ADDRESS={host}; or write the address instead of the name"),
             )
         })
     }
 
-    /// `ip_version` says which addresses of a name count, and which of them is first.
-    fn prefer(&self, found: &mut Vec<SocketAddr>) {
+    /// Filters or sorts `candidates` by corosync's `ip_version`, so that the preferred one is
+    /// first.
+    fn apply_ip_version(&self, candidates: &mut Vec<SocketAddr>) {
         let multicast = self.conf.get("totem", "transport") == Some("udp");
-        let usual = if multicast { "ipv4" } else { "ipv6-4" };
-        match self.conf.get("totem", "ip_version").unwrap_or(usual) {
-            "ipv4" => found.retain(SocketAddr::is_ipv4),
-            "ipv6" => found.retain(SocketAddr::is_ipv6),
-            "ipv4-6" => found.sort_by_key(SocketAddr::is_ipv6),
-            _ => found.sort_by_key(SocketAddr::is_ipv4),
+        let default_version = if multicast { "ipv4" } else { "ipv6-4" };
+        match self.conf.get("totem", "ip_version").unwrap_or(default_version) {
+            "ipv4" => candidates.retain(SocketAddr::is_ipv4),
+            "ipv6" => candidates.retain(SocketAddr::is_ipv6),
+            "ipv4-6" => candidates.sort_by_key(SocketAddr::is_ipv6),
+            _ => candidates.sort_by_key(SocketAddr::is_ipv4),
         }
     }
 }
 
-fn is_address(text: &str) -> bool {
+fn is_ip_address(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok()
 }
 
@@ -248,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_of_a_name_is_of_the_version_that_corosync_takes() {
+    fn address_preference_follows_ip_version() {
         let both: Vec<SocketAddr> =
             ["[2001:db8::1]:1", "192.0.2.1:1"].map(|a| a.parse().unwrap()).into();
         for (totem, first, count) in [
@@ -258,11 +273,11 @@ mod tests {
             ("ip_version: ipv4-6", "192.0.2.1", 2),
             ("transport: udp", "192.0.2.1", 1),
         ] {
-            let conf = Conf::read(&format!("totem {{\n{totem}\n}}")).unwrap();
-            let mut found = both.clone();
-            Reader { conf: &conf, names: &[] }.prefer(&mut found);
+            let conf = CorosyncConf::parse(&format!("totem {{\n{totem}\n}}")).unwrap();
+            let mut candidates = both.clone();
+            NodeResolver { conf: &conf, name_overrides: &[] }.apply_ip_version(&mut candidates);
             assert_eq!(
-                (found[0].ip().to_string().as_str(), found.len()),
+                (candidates[0].ip().to_string().as_str(), candidates.len()),
                 (first, count),
                 "{totem}"
             );

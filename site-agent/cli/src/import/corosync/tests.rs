@@ -1,7 +1,7 @@
 use super::*;
 use tierce_tests::fuzz;
 
-const TWO: &str = "# the site of Paris
+const TWO_NODE_CONF: &str = "# the site of Paris
 
 totem {
     version: 2
@@ -46,31 +46,36 @@ logging {
 }
 ";
 
-fn args(node: Option<&str>) -> CorosyncArgs {
-    let to = To { to: None };
-    CorosyncArgs { file: "corosync.conf".into(), node: node.map(str::to_owned), names: vec![], to }
+fn args_for_node(node: Option<&str>) -> CorosyncArgs {
+    let to = OutputArgs { to: None };
+    CorosyncArgs {
+        file: "corosync.conf".into(),
+        node: node.map(str::to_owned),
+        names: vec![],
+        output: to,
+    }
 }
 
-/// The file for the node `n1`, with names by address.
-fn named(text: &str, names: &[(&str, &str)]) -> Result<Made, Failure> {
+/// Converts for node `n1`. `names` holds (address, name) pairs.
+fn convert_with_names(text: &str, names: &[(&str, &str)]) -> Result<Conversion, Failure> {
     let names = names.iter().map(|(address, name)| ((*address).to_owned(), (*name).to_owned()));
-    make(text, &CorosyncArgs { names: names.collect(), ..args(Some("n1")) })
+    convert(text, &CorosyncArgs { names: names.collect(), ..args_for_node(Some("n1")) })
 }
 
-/// Name, number and addresses of all nodes.
-fn nodes_of(made: &Made) -> String {
-    let file: File = toml::from_str(&made.text).unwrap();
-    let one = |node: &tierce_cluster::settings::One| {
+/// Formats each node as "NAME ID ADDRESS...".
+fn format_nodes(conversion: &Conversion) -> String {
+    let file: NodeSettings = toml::from_str(&conversion.text).unwrap();
+    let format_node = |node: &tierce_cluster::settings::NodeEntry| {
         let addresses: Vec<String> = node.addresses.iter().map(|a| a.ip().to_string()).collect();
         format!("{} {} {}", node.name, node.id, addresses.join(" "))
     };
-    file.nodes.iter().map(one).collect::<Vec<_>>().join(", ")
+    file.nodes.iter().map(format_node).collect::<Vec<_>>().join(", ")
 }
 
 #[test]
-fn two_nodes_on_two_links_become_ours() {
-    let made = make(TWO, &args(Some("n1"))).unwrap();
-    insta::assert_snapshot!(made.text, @r#"
+fn two_node_two_link_config_converts() {
+    let conversion = convert(TWO_NODE_CONF, &args_for_node(Some("n1"))).unwrap();
+    insta::assert_snapshot!(conversion.text, @r#"
     node = "n1"
     folder = "/var/lib/tierce/site"
     control = "/run/tierce/site.sock"
@@ -92,56 +97,57 @@ fn two_nodes_on_two_links_become_ours() {
 }
 
 #[test]
-fn every_key_has_a_finding_and_what_decides_otherwise_is_a_warning() {
-    let made = make(TWO, &args(Some("n2"))).unwrap();
+fn every_key_gets_a_note_and_quorum_differences_warn() {
+    let conversion = convert(TWO_NODE_CONF, &args_for_node(Some("n2"))).unwrap();
     assert_eq!(
-        made.findings.iter().filter(|f| f.line.is_some()).count(),
-        TWO.matches(": ").count()
+        conversion.notes.iter().filter(|f| f.line.is_some()).count(),
+        TWO_NODE_CONF.matches(": ").count()
     );
     let warned: Vec<&str> =
-        made.findings.iter().filter(|f| f.level == Warning).map(|f| f.key.as_str()).collect();
+        conversion.notes.iter().filter(|f| f.level == Warning).map(|f| f.key.as_str()).collect();
     let device = ["quorum.device.model", "quorum.device.net.host"];
     assert_eq!(warned, [&["quorum.last_man_standing"][..], &device].concat());
 }
 
 #[test]
-fn an_even_number_of_votes_without_anything_that_decides_is_a_warning() {
+fn even_votes_without_tie_breaker_warn() {
     let warned = |text: &str| {
-        let made = make(text, &args(Some("n1"))).unwrap();
-        made.findings
+        let conversion = convert(text, &args_for_node(Some("n1"))).unwrap();
+        conversion
+            .notes
             .iter()
-            .any(|f| f.level == Warning && f.what.contains("[cluster] arbitrator; without"))
+            .any(|f| f.level == Warning && f.message.contains("[cluster] arbitrator; without"))
     };
-    let old = TWO.split("quorum {").next().unwrap();
-    assert!(warned(old), "one of two nodes has no majority");
-    assert!(!warned(TWO));
-    assert!(!warned(&format!("{old}quorum {{\nauto_tie_breaker: 1\n}}\n")));
-    assert!(!warned(&old.replace("nodeid: 2", "nodeid: 2\nquorum_votes: 2")));
+    let without_quorum = TWO_NODE_CONF.split("quorum {").next().unwrap();
+    assert!(warned(without_quorum), "one of two nodes has no majority");
+    assert!(!warned(TWO_NODE_CONF));
+    assert!(!warned(&format!("{without_quorum}quorum {{\nauto_tie_breaker: 1\n}}\n")));
+    assert!(!warned(&without_quorum.replace("nodeid: 2", "nodeid: 2\nquorum_votes: 2")));
 }
 
 #[test]
-fn what_is_missing_is_said_with_the_choices_or_the_line() {
-    for (text, node, what) in [
-        (TWO.to_owned(), None, "one of n1, n2"),
-        (TWO.to_owned(), Some("n3"), "one of n1, n2"),
+fn invalid_input_fails_with_actionable_hint() {
+    for (text, node, hint) in [
+        (TWO_NODE_CONF.to_owned(), None, "one of n1, n2"),
+        (TWO_NODE_CONF.to_owned(), Some("n3"), "one of n1, n2"),
         (
-            TWO.replace("nodeid: 2", "").replace("token:", "transport: knet\ntoken:"),
+            TWO_NODE_CONF.replace("nodeid: 2", "").replace("token:", "transport: knet\ntoken:"),
             Some("n1"),
             "add nodeid:",
         ),
-        (TWO.replace("name: n2", ""), Some("n1"), "--name 10.0.0.2=NAME"),
-        (TWO.replace("nodeid: 2", "nodeid: 1"), Some("n1"), "one node's"),
-        (TWO.replace("10.0.0.2", "localhost"), Some("n1"), "--name ADDRESS=localhost"),
-        (format!("{TWO}}}"), Some("n1"), "remove the }"),
-        (format!("{TWO}x {{"), Some("n1"), "close it"),
+        (TWO_NODE_CONF.replace("name: n2", ""), Some("n1"), "--name 10.0.0.2=NAME"),
+        (TWO_NODE_CONF.replace("nodeid: 2", "nodeid: 1"), Some("n1"), "unique name and id"),
+        (TWO_NODE_CONF.replace("10.0.0.2", "localhost"), Some("n1"), "--name ADDRESS=localhost"),
+        (format!("{TWO_NODE_CONF}}}"), Some("n1"), "remove the }"),
+        (format!("{TWO_NODE_CONF}x {{"), Some("n1"), "close it"),
     ] {
-        let e = make(&text, &args(node)).expect_err(what);
-        assert!(e.view.safer.contains(what), "{e:?}");
+        let e = convert(&text, &args_for_node(node)).expect_err(hint);
+        assert!(e.view.safer_alternative.contains(hint), "{e:?}");
     }
 }
 
 #[test]
-fn nodes_get_their_names_by_address_wherever_the_file_has_them() {
+fn node_names_and_ids_resolve_in_every_config_style() {
     let (a, b) = ("192.0.2.1", "192.0.2.2");
     let list = |one: &str, two: &str| {
         format!(
@@ -157,28 +163,28 @@ fn nodes_get_their_names_by_address_wherever_the_file_has_them() {
     let multicast = "compatibility: whitetank\ntotem {\ninterface {\n\
         bindnetaddr: 192.0.2.0\nmcastaddr: 239.1.1.1\n}\n}\n";
     let names = [(a, "n1"), (b, "n2")];
-    let made_of_address = "n1 3221225985 192.0.2.1, n2 3221225986 192.0.2.2";
+    let derived_ids = "n1 3221225985 192.0.2.1, n2 3221225986 192.0.2.2";
     for (text, names, nodes) in [
-        // Neither names nor numbers.
-        (list(&addressed(a, ""), &addressed(b, "")), &names[..], made_of_address),
+        // The file has neither names nor node ids.
+        (list(&addressed(a, ""), &addressed(b, "")), &names[..], derived_ids),
         (
             list(&addressed(a, "nodeid: 1"), &addressed(b, "nodeid: 2")),
             &names,
             "n1 1 192.0.2.1, n2 2 192.0.2.2",
         ),
-        // Names whose addresses only the cluster knows.
+        // Host names that resolve only inside the cluster.
         (
             list(&addressed("n1", "nodeid: 1"), &addressed("n2", "nodeid: 2")),
             &names,
             "n1 1 192.0.2.1, n2 2 192.0.2.2",
         ),
-        // A name here goes before that of the file.
+        // `--name` overrides the name in the file.
         (
             list(&addressed(a, "nodeid: 1\nname: old"), &addressed(b, "nodeid: 2\nname: n2")),
             &names[..1],
             "n1 1 192.0.2.1, n2 2 192.0.2.2",
         ),
-        (multicast.to_owned(), &names, made_of_address),
+        (multicast.to_owned(), &names, derived_ids),
         (
             multicast.replace("interface", "clear_node_high_bit: yes\ninterface"),
             &names,
@@ -194,11 +200,15 @@ fn nodes_get_their_names_by_address_wherever_the_file_has_them() {
             "n1 3221225985 192.0.2.1 198.51.100.1, n2 3221225986 192.0.2.2 198.51.100.2",
         ),
     ] {
-        let made = named(&text, names).unwrap_or_else(|e| panic!("{text}\n{e:?}"));
-        assert_eq!(nodes_of(&made), nodes, "{text}");
-        assert!(made.findings.iter().all(|f| !f.what.contains("not known here")), "{made:?}");
+        let conversion =
+            convert_with_names(&text, names).unwrap_or_else(|e| panic!("{text}\n{e:?}"));
+        assert_eq!(format_nodes(&conversion), nodes, "{text}");
+        assert!(
+            conversion.notes.iter().all(|f| !f.message.contains("unknown key")),
+            "{conversion:?}"
+        );
     }
-    for (text, names, next) in [
+    for (text, names, hint) in [
         (multicast.to_owned(), &names[..0], "--name ADDRESS=NAME"),
         (
             list(&addressed(a, ""), &addressed(b, "")),
@@ -212,38 +222,42 @@ fn nodes_get_their_names_by_address_wherever_the_file_has_them() {
         ),
         ("UserParameter=corosync,crm status\n".to_owned(), &names[..], "write NAME {"),
     ] {
-        let e = named(&text, names).expect_err(&text);
-        assert!(e.view.safer.contains(next), "{e:?}");
+        let e = convert_with_names(&text, names).expect_err(&text);
+        assert!(e.view.safer_alternative.contains(hint), "{e:?}");
     }
 }
 
 #[test]
-fn the_loss_of_a_node_is_compared_in_time() {
+fn failure_detection_times_are_compared() {
     let times = |text: &str| {
-        let made = make(text, &args(Some("n1"))).unwrap();
-        made.times.iter().map(|t| (t.before.as_millis(), t.after.as_millis())).collect::<Vec<_>>()
+        let conversion = convert(text, &args_for_node(Some("n1"))).unwrap();
+        conversion
+            .timings
+            .iter()
+            .map(|t| (t.before.as_millis(), t.after.as_millis()))
+            .collect::<Vec<_>>()
     };
-    assert_eq!(times(TWO), [(5_000, 5_000), (6_000, 1_000), (11_000, 7_500)]);
-    let usual = TWO.replace("token: 5000", "consensus: 4000");
-    assert_eq!(times(&usual), [(3_000, 600), (4_000, 120), (7_000, 900)]);
+    assert_eq!(times(TWO_NODE_CONF), [(5_000, 5_000), (6_000, 1_000), (11_000, 7_500)]);
+    let default_token = TWO_NODE_CONF.replace("token: 5000", "consensus: 4000");
+    assert_eq!(times(&default_token), [(3_000, 600), (4_000, 120), (7_000, 900)]);
     let third = "node {\nring0_addr: 10.0.0.3\nname: n3\nnodeid: 3\n}\n}\nquorum {";
-    let three = TWO.replace("}\nquorum {", third);
+    let three = TWO_NODE_CONF.replace("}\nquorum {", third);
     assert_eq!(times(&three)[0], (5_650, 5_000));
 }
 
 #[test]
-fn any_text_is_a_file_or_an_error() {
-    let files = [TWO.as_bytes().to_vec()];
+fn fuzzed_input_does_not_panic() {
+    let files = [TWO_NODE_CONF.as_bytes().to_vec()];
     bolero::check!().for_each(|bytes: &[u8]| {
-        for text in fuzz::inputs(&files, bytes) {
-            // A host name would be looked up.
+        for text in fuzz::raw_and_mutated(&files, bytes) {
+            // Disable the address keys, so that the fuzzer causes no DNS lookups.
             let text = String::from_utf8_lossy(&text).replace("_addr", "_x");
-            let _ = make(&text, &args(Some("n1")));
+            let _ = convert(&text, &args_for_node(Some("n1")));
         }
     });
 }
 
-/// The findings, with the node's settings as the text.
-fn make(text: &str, args: &CorosyncArgs) -> Result<Made, Failure> {
-    super::make(text, args).map(|(made, _)| made)
+/// The resulting text is the node's settings file, not yet the keys of agent.toml.
+fn convert(text: &str, args: &CorosyncArgs) -> Result<Conversion, Failure> {
+    super::convert(text, args).map(|(conversion, _)| conversion)
 }

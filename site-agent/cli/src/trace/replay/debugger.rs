@@ -3,182 +3,206 @@
 use std::io::Write as _;
 
 use serde_json::json;
-use tierce_ticket::replay::{Event, Played, Stage};
+use tierce_ticket::replay::{RecordedEvent, ReplayOutcome, Replayer};
 
 use super::ReplayArgs;
-use super::format::{effect_words, input_words, state_words};
-use crate::Ctx;
+use super::format::{format_effect, format_input, format_member_state};
+use crate::CliContext;
 use crate::failure::Failure;
-use crate::format::plain;
+use crate::format::escape_controls;
 
 const HELP: &str = "\
-n [COUNT]   the next event, or so many        c        on to the next breakpoint
-b TEXT      stop where a line has this text   b        lists the breakpoints; b! removes them
-s [MEMBER]  the member's state                S [MEMBER]  all of it, field by field
-m           members that run                  e        the whole event
-q           leave";
+n [COUNT]   step one or COUNT events          c        continue to the next breakpoint
+b TEXT      break at lines that contain TEXT  b        list the breakpoints; b! removes them
+s [MEMBER]  summarize a member's state        S [MEMBER]  print the full state
+m           list the running members          e        print the whole event
+q           quit";
 
-/// Whether to go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
-    /// With the next event.
-    GoOn,
-    /// Not at all.
-    Leave,
+pub(super) enum ReplayControl {
+    Continue,
+    Quit,
 }
 
-/// The reader's side of a replay.
 pub(super) struct Debugger {
     args: ReplayArgs,
-    asks: bool,
-    /// Events until it stops by itself; `None`: at breakpoints only.
-    steps: Option<u64>,
-    /// `--break-at` has not come yet.
-    waits: bool,
+    is_interactive: bool,
+    /// Events until the next pause. With `None`, only breakpoints pause.
+    remaining_steps: Option<u64>,
+    /// Cleared once `--break-at` is reached, so that it pauses only once.
+    is_break_at_pending: bool,
 }
 
 impl Debugger {
-    /// `asks`: somebody is there to answer.
-    pub(super) fn new(args: ReplayArgs, asks: bool) -> Self {
-        let aimless = args.breaks.is_empty() && args.break_at.is_none();
-        // Without a breakpoint somebody at a terminal begins at the first event.
-        let steps = (asks && aimless).then_some(1);
-        Self { waits: args.break_at.is_some(), args, asks, steps }
+    /// Only an interactive debugger prompts for commands at a breakpoint.
+    pub(super) fn new(args: ReplayArgs, is_interactive: bool) -> Self {
+        let has_no_breakpoints = args.breakpoints.is_empty() && args.break_at.is_none();
+        // Without breakpoints, an interactive session pauses at the first event.
+        let remaining_steps = (is_interactive && has_no_breakpoints).then_some(1);
+        Self { is_break_at_pending: args.break_at.is_some(), args, is_interactive, remaining_steps }
     }
 
-    /// Whether the event is after the end that was asked for.
-    pub(super) fn is_past(&self, event: &Event) -> bool {
-        self.args.until.is_some_and(|until| seconds(event) > until)
+    pub(super) fn is_past_end(&self, event: &RecordedEvent) -> bool {
+        self.args.until.is_some_and(|until| event_time_secs(event) > until)
     }
 
-    fn shows(&self, event: &Event) -> bool {
-        let named = self.args.members.is_empty()
+    fn is_visible(&self, event: &RecordedEvent) -> bool {
+        let is_member_selected = self.args.members.is_empty()
             || self.args.members.iter().any(|m| m == event.member.as_str());
-        named && seconds(event) >= self.args.from
+        is_member_selected && event_time_secs(event) >= self.args.from
     }
 
-    /// Before it happens.
-    pub(super) fn announce(&self, ctx: &Ctx, event: &Event) -> Result<(), Failure> {
-        if ctx.out.is_json() || !self.shows(event) || (is_tick(event) && !self.args.all) {
+    pub(super) fn print_input(
+        &self,
+        ctx: &CliContext,
+        event: &RecordedEvent,
+    ) -> Result<(), Failure> {
+        if ctx.out.is_machine_readable()
+            || !self.is_visible(event)
+            || (is_housekeeping_input(event) && !self.args.all)
+        {
             return Ok(());
         }
-        ctx.out.text(&format!("{} <- {}\n", head(event), plain(&input_words(&event.what))))
+        ctx.out.print(&format!(
+            "{} <- {}\n",
+            format_line_prefix(event),
+            escape_controls(&format_input(&event.kind))
+        ))
     }
 
-    /// After it.
-    pub(super) fn show(
+    /// Prints the event's effects. At a breakpoint, also prints the member's state and prompts if
+    /// interactive.
+    pub(super) fn print_effects_and_break(
         &mut self,
-        ctx: &Ctx,
-        stage: &Stage,
-        event: &Event,
-        played: &Played,
-    ) -> Result<Next, Failure> {
-        let mut lines: Vec<String> = played.effects.iter().map(effect_words).collect();
-        if !played.as_recorded {
-            lines.push("(not the recorded effects)".to_owned());
+        ctx: &CliContext,
+        stage: &Replayer,
+        event: &RecordedEvent,
+        outcome: &ReplayOutcome,
+    ) -> Result<ReplayControl, Failure> {
+        let mut lines: Vec<String> = outcome.effects.iter().map(format_effect).collect();
+        if !outcome.matches_recording {
+            lines.push("(the effects differ from the recording)".to_owned());
         }
-        let visible = self.shows(event);
-        if ctx.out.is_json() && visible {
-            let effects: Vec<String> = played.effects.iter().map(|e| format!("{e:?}")).collect();
-            ctx.out.json_line(&json!({
-                "at_s": seconds(event), "member": event.member.as_str(),
-                "what": event.what, "effects": effects, "as_recorded": played.as_recorded,
+        let visible = self.is_visible(event);
+        if ctx.out.is_machine_readable() && visible {
+            let effects: Vec<String> = outcome.effects.iter().map(|e| format!("{e:?}")).collect();
+            ctx.out.print_stream_item(&json!({
+                "at_s": event_time_secs(event), "member": event.member.as_str(),
+                "what": event.kind, "effects": effects, "as_recorded": outcome.matches_recording,
             }))?;
-            return Ok(Next::GoOn);
+            return Ok(ReplayControl::Continue);
         }
         if visible {
-            if is_tick(event) && !self.args.all && !lines.is_empty() {
-                ctx.out.text(&format!("{} <- time passes\n", head(event)))?;
+            if is_housekeeping_input(event) && !self.args.all && !lines.is_empty() {
+                ctx.out.print(&format!("{} <- time passes\n", format_line_prefix(event)))?;
             }
-            for l in &lines {
-                ctx.out.text(&format!("{:>10} {:<12} -> {}\n", "", "", plain(l)))?;
+            for line in &lines {
+                ctx.out.print(&format!("{:>10} {:<12} -> {}\n", "", "", escape_controls(line)))?;
             }
         }
-        if !visible || !self.stops(event, &lines) {
-            return Ok(Next::GoOn);
+        if !visible || !self.should_break(event, &lines) {
+            return Ok(ReplayControl::Continue);
         }
-        ctx.out.text(&format!(
+        ctx.out.print(&format!(
             "*** {}\n",
-            plain(&state_words(stage.member(&event.member), event.now))
+            escape_controls(&format_member_state(stage.member(&event.member), event.now))
         ))?;
-        if self.asks { self.ask(ctx, stage, event) } else { Ok(Next::GoOn) }
+        if self.is_interactive {
+            self.run_prompt(ctx, stage, event)
+        } else {
+            Ok(ReplayControl::Continue)
+        }
     }
 
-    fn stops(&mut self, event: &Event, lines: &[String]) -> bool {
-        if self.waits && self.args.break_at.is_some_and(|at| seconds(event) >= at) {
-            self.waits = false;
+    /// Also counts one step, and consumes `--break-at` once it is reached.
+    fn should_break(&mut self, event: &RecordedEvent, lines: &[String]) -> bool {
+        if self.is_break_at_pending
+            && self.args.break_at.is_some_and(|at| event_time_secs(event) >= at)
+        {
+            self.is_break_at_pending = false;
             return true;
         }
-        if let Some(left) = &mut self.steps {
-            *left = left.saturating_sub(1);
-            if *left == 0 {
+        if let Some(remaining) = &mut self.remaining_steps {
+            *remaining = remaining.saturating_sub(1);
+            if *remaining == 0 {
                 return true;
             }
         }
-        let input = format!("{} {}", event.member, input_words(&event.what));
-        let has = |text: &String| input.contains(text) || lines.iter().any(|l| l.contains(text));
-        self.args.breaks.iter().any(has)
+        let input = format!("{} {}", event.member, format_input(&event.kind));
+        let is_match =
+            |text: &String| input.contains(text) || lines.iter().any(|l| l.contains(text));
+        self.args.breakpoints.iter().any(is_match)
     }
 
-    /// Asks until an answer lets the replay go on.
-    fn ask(&mut self, ctx: &Ctx, stage: &Stage, event: &Event) -> Result<Next, Failure> {
+    /// Executes commands from stdin until one resumes or quits the replay. End of input quits.
+    fn run_prompt(
+        &mut self,
+        ctx: &CliContext,
+        stage: &Replayer,
+        event: &RecordedEvent,
+    ) -> Result<ReplayControl, Failure> {
         loop {
-            ctx.out.text("(n, c, b, s, q, h) ")?;
+            ctx.out.print("(n, c, b, s, q, h) ")?;
             let _ = std::io::stdout().flush();
-            let mut answer = String::new();
-            if !matches!(std::io::stdin().read_line(&mut answer), Ok(n) if n > 0) {
-                return Ok(Next::Leave);
+            let mut input = String::new();
+            if !matches!(std::io::stdin().read_line(&mut input), Ok(n) if n > 0) {
+                return Ok(ReplayControl::Quit);
             }
-            let (word, rest) = answer.trim().split_once(' ').unwrap_or((answer.trim(), ""));
-            let member = if rest.is_empty() {
+            let (command, argument) = input.trim().split_once(' ').unwrap_or((input.trim(), ""));
+            let member = if argument.is_empty() {
                 event.member.clone()
             } else {
-                match rest.parse() {
+                match argument.parse() {
                     Ok(name) => name,
                     Err(_) => event.member.clone(),
                 }
             };
-            match word {
+            match command {
                 "n" | "" => {
-                    self.steps = Some(rest.parse().unwrap_or(1));
-                    return Ok(Next::GoOn);
+                    self.remaining_steps = Some(argument.parse().unwrap_or(1));
+                    return Ok(ReplayControl::Continue);
                 }
                 "c" => {
-                    self.steps = None;
-                    return Ok(Next::GoOn);
+                    self.remaining_steps = None;
+                    return Ok(ReplayControl::Continue);
                 }
-                "b" if rest.is_empty() => ctx.out.text(&format!("{:?}\n", self.args.breaks))?,
-                "b" => self.args.breaks.push(rest.to_owned()),
-                "b!" => self.args.breaks.clear(),
+                "b" if argument.is_empty() => {
+                    ctx.out.print(&format!("{:?}\n", self.args.breakpoints))?
+                }
+                "b" => self.args.breakpoints.push(argument.to_owned()),
+                "b!" => self.args.breakpoints.clear(),
                 "s" => {
-                    let words = state_words(stage.member(&member), event.now);
-                    ctx.out.text(&format!("{member}: {}\n", plain(&words)))?;
+                    let summary = format_member_state(stage.member(&member), event.now);
+                    ctx.out.print(&format!("{member}: {}\n", escape_controls(&summary)))?;
                 }
-                "S" => ctx.out.text(&format!("{:#?}\n", stage.member(&member)))?,
+                "S" => ctx.out.print(&format!("{:#?}\n", stage.member(&member)))?,
                 "m" => {
-                    for (name, m) in stage.members() {
-                        let words = state_words(Some(m), event.now);
-                        ctx.out.text(&format!("{name:<12} {}\n", plain(&words)))?;
+                    for (name, m) in stage.running_members() {
+                        let summary = format_member_state(Some(m), event.now);
+                        ctx.out.print(&format!("{name:<12} {}\n", escape_controls(&summary)))?;
                     }
                 }
-                "e" => ctx.out.text(&format!("{event:#?}\n"))?,
-                "q" => return Ok(Next::Leave),
-                _ => ctx.out.text(&format!("{HELP}\n"))?,
+                "e" => ctx.out.print(&format!("{event:#?}\n"))?,
+                "q" => return Ok(ReplayControl::Quit),
+                _ => ctx.out.print(&format!("{HELP}\n"))?,
             }
         }
     }
 }
 
-fn is_tick(event: &Event) -> bool {
+fn is_housekeeping_input(event: &RecordedEvent) -> bool {
     use tierce_ticket::member::Input;
-    use tierce_ticket::replay::What;
-    matches!(event.what, What::Input(Input::Tick | Input::Able(_) | Input::Persisted(_)))
+    use tierce_ticket::replay::RecordedEventKind;
+    matches!(
+        event.kind,
+        RecordedEventKind::Input(Input::Tick | Input::Healthy(_) | Input::Persisted(_))
+    )
 }
 
-fn seconds(event: &Event) -> f64 {
+fn event_time_secs(event: &RecordedEvent) -> f64 {
     event.at_ns as f64 / 1e9
 }
 
-fn head(event: &Event) -> String {
-    format!("{:>10.3} {:<12}", seconds(event), event.member)
+fn format_line_prefix(event: &RecordedEvent) -> String {
+    format!("{:>10.3} {:<12}", event_time_secs(event), event.member)
 }

@@ -1,88 +1,97 @@
-//! Events, effects and members in one line each.
+//! Formats events, effects and member states as one line each.
 
 use tierce_ticket::holder::Holder;
-use tierce_ticket::member::{Effect, Input, Member, Standing};
+use tierce_ticket::member::{Effect, Input, Member, Participation};
 use tierce_ticket::message::Message;
-use tierce_ticket::replay::What;
-use tierce_ticket::time::Now;
+use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::replay::RecordedEventKind;
+use tierce_ticket::time::ClockReadings;
 
-/// A line is cut there; `e` and `S` show everything.
-const WIDTH: usize = 300;
+/// Longer lines are truncated. The debugger commands `e` and `S` print everything.
+const MAX_LINE_CHARS: usize = 300;
 
-/// What happened.
-pub(super) fn input_words(what: &What) -> String {
-    let words = match what {
-        What::Start { settings, records } => format!(
+pub(super) fn format_input(kind: &RecordedEventKind) -> String {
+    let line = match kind {
+        RecordedEventKind::Start { settings, records } => format!(
             "starts as {} with {} records; {} of its store",
             settings.role,
             records.len(),
-            settings.age
+            settings.store_age
         ),
-        What::End => "ends".to_owned(),
-        What::Input(Input::Received { from, envelope }) => {
-            format!("from {from}: {}", message_words(&envelope.message))
+        RecordedEventKind::Exit => "ends".to_owned(),
+        RecordedEventKind::Input(Input::Received { from, envelope }) => {
+            format!("from {from}: {}", format_message(&envelope.message))
         }
-        What::Input(input) => format!("{input:?}"),
+        RecordedEventKind::Input(input) => format!("{input:?}"),
     };
-    cut(words)
+    truncate_line(line)
 }
 
-/// What followed.
-pub(super) fn effect_words(effect: &Effect) -> String {
-    let words = match effect {
-        Effect::Send { to, envelope, after, .. } => {
-            let waits = after.map(|id| format!(" (after write {id})")).unwrap_or_default();
-            format!("to {to}{waits}: {}", message_words(&envelope.message))
+pub(super) fn format_effect(effect: &Effect) -> String {
+    let line = match effect {
+        Effect::Send { to, envelope, after_persist: after, .. } => {
+            let dependency = after.map(|id| format!(" (after write {id})")).unwrap_or_default();
+            format!("to {to}{dependency}: {}", format_message(&envelope.message))
         }
         Effect::Persist { id, records } => format!("writes {id}: {records:?}"),
         Effect::Checkpoint { id, records } => {
-            format!("writes {id}: everything anew, {} records", records.len())
+            format!("writes {id}: checkpoint, {} records", records.len())
         }
-        Effect::Decided { index, events, .. } => format!("entry {index}: {events:?}"),
+        Effect::EntryApplied { index, events, .. } => format!("entry {index}: {events:?}"),
         Effect::Alarm(a) => format!("ALARM {a}"),
         other => format!("{other:?}"),
     };
-    cut(words)
+    truncate_line(line)
 }
 
-fn message_words(message: &Message) -> String {
+fn format_message(message: &Message) -> String {
     format!("{message:?}")
 }
 
-/// How a member is.
-pub(super) fn state_words(member: Option<&Member>, now: Now) -> String {
-    let Some(m) = member else { return "does not run".to_owned() };
-    let standing = match m.standing() {
-        Standing::Unformed => "no cluster yet".to_owned(),
-        Standing::Confirming => "waits to be confirmed".to_owned(),
-        Standing::TakingPart => "takes part".to_owned(),
-        Standing::Out(why) => format!("OUT: {why}"),
+pub(super) fn format_member_state(member: Option<&Member>, now: ClockReadings) -> String {
+    let Some(m) = member else { return "not running".to_owned() };
+    let standing = match m.participation() {
+        Participation::NoCluster => "no cluster yet".to_owned(),
+        Participation::ConfirmingStore => "waits to be confirmed".to_owned(),
+        Participation::Active => "takes part".to_owned(),
+        Participation::OutOfService(reason) => format!("OUT: {reason}"),
     };
-    let mut words = vec![standing];
-    if let Some(l) = m.ledger() {
-        words.push(format!("{:?} in Raft term {}", l.role(), l.raft_term()));
-        words.push(format!("log to {}, final to {}", l.last_index(), l.commit()));
+    let mut parts = vec![standing];
+    if let Some(ledger) = m.ledger() {
+        parts.push(format!("{:?} in Raft term {}", ledger.role(), ledger.raft_term()));
+        parts.push(format!(
+            "log to {}, committed to {}",
+            ledger.last_index(),
+            ledger.commit_index()
+        ));
     }
     if let Some(d) = m.registry() {
-        words.push(format!("applied to {}", d.applied()));
-        for (id, s) in d.open_sessions() {
-            let left = m.promises().map_or(0, |p| p.remaining(now.voter, id).as_millis());
-            words.push(format!("session {id} of {} promised {left} ms more", s.site));
+        parts.push(format!("applied to {}", d.last_applied()));
+        for (id, session) in d.open_sessions() {
+            let remaining_ms =
+                m.promises().map_or(0, |p| p.remaining_promise(now.voter, id).as_millis());
+            parts.push(format!("session {id} of {} promised {remaining_ms} ms more", session.site));
         }
-        for t in d.tickets() {
-            let holder = t.holder().map(|(_, site, term)| format!("{site}, term {term}"));
-            words.push(format!("{} held by {}", t.name, holder.as_deref().unwrap_or("nobody")));
+        for ticket in d.tickets() {
+            let holder = ticket
+                .holder()
+                .map(|ActiveGrant { site, term, .. }| format!("{site}, term {term}"));
+            parts.push(format!(
+                "{} held by {}",
+                ticket.name,
+                holder.as_deref().unwrap_or("nobody")
+            ));
         }
     }
-    if let Some(d) = m.holder().and_then(Holder::deadline_d) {
-        words.push(format!("D in {} ms", d.since(now.holder).as_millis()));
+    if let Some(d) = m.holder().and_then(Holder::lease_deadline) {
+        parts.push(format!("D in {} ms", d.since(now.holder).as_millis()));
     }
-    words.join("; ")
+    parts.join("; ")
 }
 
-fn cut(words: String) -> String {
-    if words.chars().count() <= WIDTH {
-        return words;
+fn truncate_line(line: String) -> String {
+    if line.chars().count() <= MAX_LINE_CHARS {
+        return line;
     }
-    format!("{} ...", words.chars().take(WIDTH).collect::<String>())
+    format!("{} ...", line.chars().take(MAX_LINE_CHARS).collect::<String>())
 }

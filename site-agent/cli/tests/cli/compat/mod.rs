@@ -10,174 +10,196 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tierce_cib::xml::{Document, Element};
-use tierce_rig::cluster::{Cluster, node_settings};
-use tierce_rig::{Machine, Programs, directory, may_run, pacemaker, until};
+use tierce_rig::cluster::{BmcCluster, node_settings};
+use tierce_rig::{
+    Machine, Programs, create_temp_dir, has_root_and_programs, pacemaker, poll_until,
+};
 
-const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/compat");
+const FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/compat");
 /// Pacemaker's daemons write these properties themselves.
-const OWN: [&str; 5] =
+const IGNORED_PROPERTIES: [&str; 5] =
     ["dc-version", "have-watchdog", "cluster-infrastructure", "cluster-name", "last-lrm-refresh"];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Manager {
+enum ClusterManager {
     Tierce,
     Pacemaker,
 }
 
-/// What a command leaves behind.
+/// The state that must be equal on Tierce and Pacemaker after each command.
 #[derive(Debug, PartialEq)]
-struct State {
+struct ClusterState {
     configuration: Vec<String>,
-    /// The ticket, and the place and the failures of `web`.
+    /// The ticket's state, and the location and failures of the resource `web`.
     status: String,
-    boots: usize,
+    boot_count: usize,
 }
 
-struct Site {
-    cluster: Cluster,
-    boots: Arc<AtomicUsize>,
+struct TestSite {
+    cluster: BmcCluster,
+    boot_count: Arc<AtomicUsize>,
     dir: tempfile::TempDir,
 }
 
-impl Site {
-    fn new(manager: Manager) -> Self {
-        let (dir, boots) = (directory("compat-").unwrap(), Arc::new(AtomicUsize::new(0)));
+impl TestSite {
+    fn new(manager: ClusterManager) -> Self {
+        let (dir, boots) = (create_temp_dir("compat-").unwrap(), Arc::new(AtomicUsize::new(0)));
         let (root, count) = (dir.path().to_owned(), Arc::clone(&boots));
-        pacemaker::configure(&root.join("etc"), 0..3).unwrap();
-        tierce_rig::sites::secret(&root.join("key"), [7; 32]).unwrap();
+        pacemaker::write_corosync_config(&root.join("etc"), 0..3).unwrap();
+        tierce_rig::sites::write_secret_key(&root.join("key"), [7; 32]).unwrap();
         let boot = move |n: usize, machine: &Machine| {
-            let (folder, log) = (root.join(format!("{n}.disk")), root.join(format!("{n}.log")));
-            std::fs::create_dir_all(folder.join("cib")).unwrap();
-            let first = count.fetch_add(1, Ordering::SeqCst) < 3;
-            if manager == Manager::Pacemaker {
-                if first {
-                    write(folder.join("cib/cib.xml"), include_str!("first.xml")).unwrap();
+            let (disk_dir, log) = (root.join(format!("{n}.disk")), root.join(format!("{n}.log")));
+            std::fs::create_dir_all(disk_dir.join("cib")).unwrap();
+            let is_first_boot = count.fetch_add(1, Ordering::SeqCst) < 3;
+            if manager == ClusterManager::Pacemaker {
+                if is_first_boot {
+                    write(disk_dir.join("cib/cib.xml"), include_str!("first.xml")).unwrap();
                 } else {
-                    pacemaker::boot_slowly(&root.join("etc")).unwrap();
+                    pacemaker::enable_boot_delay(&root.join("etc")).unwrap();
                 }
                 return pacemaker::start(machine, &root.join("etc"), &log);
             }
-            let file = folder.join("node.toml");
-            node_settings(n, 0..3, &folder, &root.join("key")).write(&file).unwrap();
-            let program = Programs::folder().unwrap().path("tierce-site-node").unwrap();
+            let file = disk_dir.join("node.toml");
+            node_settings(n, 0..3, &disk_dir, &root.join("key")).write(&file).unwrap();
+            let program = Programs::locate().unwrap().path("tierce-site-node").unwrap();
             let mut node = Command::new(program);
             node.arg("run").arg(file).env("RUNTIME_DIRECTORY", "/run/tierce");
-            // The machine's power ends it.
-            std::mem::forget(machine.start("node", node, &log).unwrap());
+            // The process needs no handle: it ends when the machine is powered off.
+            std::mem::forget(machine.start_process("node", node, &log).unwrap());
         };
-        let site = Self { cluster: Cluster::new(3, boot).unwrap(), boots, dir };
-        let devices = site.cluster.fence_devices("fence_ipmilan");
+        let site = Self { cluster: BmcCluster::new(3, boot).unwrap(), boot_count: boots, dir };
+        let devices = site.cluster.fence_devices_xml("fence_ipmilan");
         write(site.dir.path().join("devices.xml"), format!("<resources>{devices}</resources>"))
             .unwrap();
-        site.must("private_files");
-        if manager == Manager::Tierce {
-            site.must("install_compat");
+        site.run_ok("private_files");
+        if manager == ClusterManager::Tierce {
+            site.run_ok("install_compat");
         }
-        site.must("online 3");
-        site.must(if manager == Manager::Tierce { "begin_tierce" } else { "begin_pacemaker" });
+        site.run_ok("online 3");
+        site.run_ok(if manager == ClusterManager::Tierce {
+            "begin_tierce"
+        } else {
+            "begin_pacemaker"
+        });
         site
     }
 
     /// Runs a line of shell on the first node, and returns its exit code and its output.
-    fn run(&self, line: &str) -> (String, String) {
+    fn run_shell(&self, line: &str) -> (String, String) {
         let script = r#"cd "$0"; . "$HERE/steps.sh"; (set -e; eval "$1") >out 2>&1; printf $?"#;
         let mut shell = Command::new("timeout");
         shell.args(["240", "bash", "-c", script]).arg(self.dir.path()).arg(line);
-        shell.env("HERE", HERE).env("HOME", self.dir.path());
+        shell.env("HERE", FIXTURE_DIR).env("HOME", self.dir.path());
         shell.env("BUILT", Path::new(env!("CARGO_BIN_EXE_tierce")).parent().unwrap());
-        shell.envs((0..3).map(|n| (format!("n{}", n + 1), Cluster::name(n))));
-        let ended = self.cluster.nodes[0].machine().run(shell);
+        shell.envs((0..3).map(|n| (format!("n{}", n + 1), BmcCluster::node_name(n))));
+        let result = self.cluster.nodes[0].lock_machine().run(shell);
         let out = read_to_string(self.dir.path().join("out")).unwrap();
-        let code = ended.unwrap_or_else(|e| panic!("{line}: {e}\n{out}")).stdout;
+        let code = result.unwrap_or_else(|e| panic!("{line}: {e}\n{out}")).stdout;
         (String::from_utf8(code).unwrap(), out)
     }
 
-    fn must(&self, line: &str) -> String {
-        let (code, out) = self.run(line);
+    fn run_ok(&self, line: &str) -> String {
+        let (code, out) = self.run_shell(line);
         assert_eq!(code, "0", "{line}: {out}");
         out
     }
 
-    fn state(&self) -> State {
-        let status = self.must("settled_status");
-        let cib = Document::parse(self.must("cibadmin -Q -o configuration")).unwrap();
+    fn settled_state(&self) -> ClusterState {
+        let status = self.run_ok("settled_status");
+        let cib = Document::parse(self.run_ok("cibadmin -Q -o configuration")).unwrap();
         let mut configuration = Vec::new();
-        flatten(cib.root(), "", &mut configuration);
+        flatten_xml(cib.root(), "", &mut configuration);
         configuration.sort();
-        State { configuration, status, boots: self.boots.load(Ordering::SeqCst) }
+        ClusterState { configuration, status, boot_count: self.boot_count.load(Ordering::SeqCst) }
     }
 }
 
-/// One line for each element, with its parents, and its position where that has a meaning.
-fn flatten(parent: Element<'_>, path: &str, lines: &mut Vec<String>) {
-    let own = |e: &Element<'_>| e.attr("name").is_some_and(|name| OWN.contains(&name));
-    for (at, element) in parent.children().filter(|e| !own(e)).enumerate() {
-        let at = if matches!(parent.name(), "group" | "resource_set") { at } else { 0 };
+/// Appends one line per element, with its path and attributes. Positions count only inside groups
+/// and resource sets.
+fn flatten_xml(parent: Element<'_>, path: &str, lines: &mut Vec<String>) {
+    let is_ignored =
+        |e: &Element<'_>| e.attr("name").is_some_and(|name| IGNORED_PROPERTIES.contains(&name));
+    for (position, element) in parent.children().filter(|e| !is_ignored(e)).enumerate() {
+        let position = if matches!(parent.name(), "group" | "resource_set") { position } else { 0 };
         let path = format!("{path}/{}#{}", element.name(), element.id().unwrap_or_default());
         let mut attributes: Vec<_> = element.attrs().collect();
         attributes.sort_unstable();
-        lines.push(format!("{path} {at} {attributes:?}"));
-        flatten(element, &path, lines);
+        lines.push(format!("{path} {position} {attributes:?}"));
+        flatten_xml(element, &path, lines);
     }
 }
 
-fn both<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 2] {
+fn run_on_both_sites<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 2] {
     std::thread::scope(|scope| {
         let theirs = scope.spawn(|| work(1));
         [work(0), theirs.join().unwrap()]
     })
 }
 
-/// Returns what is wrong with the results of a command. `commands.txt` explains the kinds.
-fn judge(sites: &[Site; 2], kind: &str, command: &str, text: &str) -> Vec<String> {
+/// Runs `command`, then compares exit codes, output and cluster state. `commands.txt` explains the
+/// values of `kind`.
+fn find_mismatches(
+    sites: &[TestSite; 2],
+    kind: &str,
+    command: &str,
+    expected: &str,
+) -> Vec<String> {
     let results = match kind {
-        "refused" | "ours" => vec![sites[0].run(command)],
-        _ => both(|n| sites[n].run(command)).into(),
+        "refused" | "ours" => vec![sites[0].run_shell(command)],
+        _ => run_on_both_sites(|n| sites[n].run_shell(command)).into(),
     };
     let succeeds = matches!(kind, "same" | "ours");
     let unexpected = results.iter().zip(["Tierce", "Pacemaker"]).filter(|((code, out), _)| {
-        (code == "0") != succeeds || *code != results[0].0 || !out.contains(text)
+        (code == "0") != succeeds || *code != results[0].0 || !out.contains(expected)
     });
-    let mut wrong: Vec<_> =
-        unexpected.map(|((code, out), who)| format!("{who}: exit code {code}: {out}")).collect();
+    let mut mismatches: Vec<_> = unexpected
+        .map(|((code, out), manager)| format!("{manager}: exit code {code}: {out}"))
+        .collect();
     // Pacemaker writes attributes and results a moment after the command has ended.
-    let states = || both(|n| sites[n].state());
+    let states = || run_on_both_sites(|n| sites[n].settled_state());
     let agree = || Some(states()).filter(|[ours, theirs]| ours == theirs);
-    if until(Duration::from_secs(10), agree).is_none() {
+    if poll_until(Duration::from_secs(10), agree).is_none() {
         let [ours, theirs] = &states();
-        for (who, one, other) in [("Tierce", ours, theirs), ("Pacemaker", theirs, ours)] {
-            let only = one.configuration.iter().filter(|line| !other.configuration.contains(line));
+        for (manager, state, other) in [("Tierce", ours, theirs), ("Pacemaker", theirs, ours)] {
+            let only =
+                state.configuration.iter().filter(|line| !other.configuration.contains(line));
             let only: Vec<_> = only.collect();
-            wrong.push(format!("{who}: {} boots, {:?}, {only:#?}", one.boots, one.status));
+            mismatches.push(format!(
+                "{manager}: {} boots, {:?}, {only:#?}",
+                state.boot_count, state.status
+            ));
         }
     }
-    wrong
+    mismatches
 }
 
 #[test]
-fn pcs_and_crmsh_do_what_they_do_on_pacemaker() {
+fn pcs_and_crmsh_behave_as_on_pacemaker() {
     let tools = ["/usr/sbin/pcs", "/usr/sbin/crm", "/usr/bin/ipmi_sim", "/usr/sbin/fence_ipmilan"];
-    if !may_run(&[&tools[..], &pacemaker::PROGRAMS, &["/usr/bin/dpkg-deb"]].concat()) {
+    if !has_root_and_programs(
+        &[&tools[..], &pacemaker::REQUIRED_PROGRAMS, &["/usr/bin/dpkg-deb"]].concat(),
+    ) {
         return;
     }
     let all = std::env::var("TIERCE_COMMANDS").is_ok_and(|which| which == "all");
-    let sites = [Manager::Tierce, Manager::Pacemaker].map(Site::new);
-    both(|n| sites[n].state());
+    let sites = [ClusterManager::Tierce, ClusterManager::Pacemaker].map(TestSite::new);
+    run_on_both_sites(|n| sites[n].settled_state());
     let mut failed = Vec::new();
-    let list = read_to_string(format!("{HERE}/commands.txt")).unwrap();
+    let list = read_to_string(format!("{FIXTURE_DIR}/commands.txt")).unwrap();
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (marks, rest) = line.split_once(' ').unwrap();
         let (command, text) = rest.split_once(" => ").unwrap_or((rest, ""));
         if all || marks.contains('*') {
-            let wrong = judge(&sites, marks.trim_end_matches(['*', '+']), command, text);
-            if wrong.is_empty() {
+            let mismatches =
+                find_mismatches(&sites, marks.trim_end_matches(['*', '+']), command, text);
+            if mismatches.is_empty() {
                 eprintln!("ok {line}");
             } else {
-                eprintln!("WRONG {line}\n{}", wrong.join("\n"));
+                eprintln!("WRONG {line}\n{}", mismatches.join("\n"));
                 failed.push(command);
             }
         }
     }
     assert!(failed.is_empty(), "{failed:#?}");
-    sites[0].must("remove_compat");
+    sites[0].run_ok("remove_compat");
 }

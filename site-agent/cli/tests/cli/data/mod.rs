@@ -1,4 +1,4 @@
-//! Real data stores follow the ticket between two sites. This file has what all their tests use.
+//! The shared fixture for tests in which a real data store follows a ticket between two sites.
 
 mod alerts;
 mod clients;
@@ -18,104 +18,118 @@ use std::time::{Duration, Instant};
 
 use tierce_api::control::CopyState::{self, Primary, Standby, Synchronous};
 use tierce_api::control::Health;
-use tierce_rig::data::{PARIS, ROME, Sites, Store};
-use tierce_rig::tierce::{Lease, NAMES, Options};
-use tierce_rig::{may_run, until};
+use tierce_rig::data_store::{PARIS, ROME, ReplicatedSites, StoreScript};
+use tierce_rig::tierce::{LeasePreset, MEMBER_NAMES, TwoSiteOptions};
+use tierce_rig::{has_root_and_programs, poll_until};
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The rig's sites, with an operator who panics when something fails.
-struct Scenario(Sites);
+/// Wraps the rig's sites with helpers that panic with diagnostics on failure.
+struct Scenario(ReplicatedSites);
 
 impl Deref for Scenario {
-    type Target = Sites;
-    fn deref(&self) -> &Sites {
+    type Target = ReplicatedSites;
+    fn deref(&self) -> &ReplicatedSites {
         &self.0
     }
 }
 
 impl DerefMut for Scenario {
-    fn deref_mut(&mut self) -> &mut Sites {
+    fn deref_mut(&mut self) -> &mut ReplicatedSites {
         &mut self.0
     }
 }
 
 impl Scenario {
-    /// Paris has a database and gets the ticket. Rome has no data yet. `None`: the test is skipped.
+    /// Paris has a database and gets the ticket. Rome has no data yet. Returns `None` if the test
+    /// must be skipped.
     fn start(store: &str, settings: &str) -> Option<Self> {
-        // The demo's store takes an empty file for a copy. Patroni copies its database itself.
-        let rome = if ["demo", "patroni"].contains(&store) { Standby } else { CopyState::Empty };
-        let store = Store::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), store);
-        let needs = store.needs().unwrap();
-        may_run(&needs.iter().map(String::as_str).collect::<Vec<_>>()).then_some(())?;
-        let options = Options { lease: Lease::THREE_SECONDS, ..Options::one_ticket("unused", 1) };
-        let mut s = Self(Sites::start(store, settings, options).unwrap());
-        s.wait_for(PARIS, [Standby, rome]);
-        s.must(PARIS, "tickets grant db --to paris");
-        s.write_at(PARIS).unwrap();
-        s.write_at(ROME).unwrap();
-        Some(s)
+        // The demo store treats an empty file as a copy, and Patroni clones its database itself.
+        let rome_state =
+            if ["demo", "patroni"].contains(&store) { Standby } else { CopyState::Empty };
+        let store = StoreScript::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), store);
+        let needs = store.required_programs().unwrap();
+        has_root_and_programs(&needs.iter().map(String::as_str).collect::<Vec<_>>())
+            .then_some(())?;
+        let options = TwoSiteOptions {
+            lease: LeasePreset::THREE_SECONDS,
+            ..TwoSiteOptions::one_ticket("unused", 1)
+        };
+        let mut scenario = Self(ReplicatedSites::start(store, settings, options).unwrap());
+        scenario.wait_for_copies(PARIS, [Standby, rome_state]);
+        scenario.tierce_ok(PARIS, "tickets grant db --to paris");
+        scenario.start_writer(PARIS).unwrap();
+        scenario.start_writer(ROME).unwrap();
+        Some(scenario)
     }
 
     /// Runs a statement in the store's own language.
-    fn run(&self, site: usize, statement: &str) -> String {
-        self.call(site, &["run", statement]).unwrap()
+    fn run_statement(&self, site: usize, statement: &str) -> String {
+        self.run_action(site, &["run", statement]).unwrap()
     }
 
-    /// Types a command. Returns whether it has succeeded, and all that it has printed.
-    fn tierce(&self, site: usize, words: &str) -> (bool, String) {
+    /// Passes `--yes`. Returns whether the command succeeded, and its stdout followed by its
+    /// stderr.
+    fn run_tierce(&self, site: usize, command_line: &str) -> (bool, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
-        command.arg("--socket").arg(self.cluster.socket(site)).arg("--yes").args(words.split(' '));
+        command
+            .arg("--socket")
+            .arg(self.cluster.control_socket(site))
+            .arg("--yes")
+            .args(command_line.split(' '));
         let out = command.output().unwrap();
         (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
     }
 
-    fn must(&self, site: usize, words: &str) -> String {
-        let (done, said) = self.tierce(site, words);
-        assert!(done, "{words}: {said}\n{}", self.story(site));
-        said
+    fn tierce_ok(&self, site: usize, command_line: &str) -> String {
+        let (succeeded, output) = self.run_tierce(site, command_line);
+        assert!(succeeded, "{command_line}: {output}\n{}", self.diagnostics(site));
+        output
     }
 
-    fn story(&self, site: usize) -> String {
-        let history = self.tierce(site, "tickets history db").1;
-        format!("{}\n{history}\n{}", self.tierce(site, "status").1, self.tails())
+    fn diagnostics(&self, site: usize) -> String {
+        let history = self.run_tierce(site, "tickets history db").1;
+        format!("{}\n{history}\n{}", self.run_tierce(site, "status").1, self.log_tails())
     }
 
-    fn wait<T>(&self, site: usize, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        let begun = Instant::now();
-        let found = until(PATIENCE, look).unwrap_or_else(|| panic!("{what}\n{}", self.story(site)));
-        println!("{:.2} s: {what}", begun.elapsed().as_secs_f64());
+    fn wait_until<T>(&self, site: usize, description: &str, poll: impl FnMut() -> Option<T>) -> T {
+        let started_at = Instant::now();
+        let found = poll_until(WAIT_TIMEOUT, poll)
+            .unwrap_or_else(|| panic!("{description}\n{}", self.diagnostics(site)));
+        println!("{:.2} s: {description}", started_at.elapsed().as_secs_f64());
         found
     }
 
     /// Waits until `site` sees the copies of paris and rome in these states. If those are healthy,
     /// the verdict must be "ok", too.
-    fn wait_for(&self, site: usize, states: [CopyState; 2]) {
-        self.wait(site, &format!("the copies are {states:?}"), || {
+    fn wait_for_copies(&self, site: usize, states: [CopyState; 2]) {
+        self.wait_until(site, &format!("the copies are {states:?}"), || {
             let status = self.cluster.status(site)?;
-            let now = status.tickets.first()?.copies.iter().map(|copy| copy.state);
+            let current = status.tickets.first()?.copies.iter().map(|copy| copy.state);
             let healthy = states.contains(&Primary)
                 && states.iter().any(|state| [Standby, Synchronous].contains(state));
-            (now.eq(states) && (!healthy || status.verdict == Health::Ok)).then_some(())
+            (current.eq(states) && (!healthy || status.health == Health::Ok)).then_some(())
         });
     }
 
-    fn wait_for_status(&self, site: usize, words: &str) -> String {
-        self.wait(site, words, || {
-            Some(self.tierce(site, "status").1).filter(|said| said.contains(words))
+    fn wait_for_status(&self, site: usize, expected: &str) -> String {
+        self.wait_until(site, expected, || {
+            Some(self.run_tierce(site, "status").1).filter(|output| output.contains(expected))
         })
     }
 
     fn wait_for_writes(&self, site: usize) {
-        let before = self.acknowledged(site).len();
-        let what = format!("{} acknowledges writes", NAMES[site]);
-        self.wait(site, &what, || (self.acknowledged(site).len() > before + 5).then_some(()));
+        let before = self.acked_writes(site).len();
+        let description = format!("{} acknowledges writes", MEMBER_NAMES[site]);
+        self.wait_until(site, &description, || {
+            (self.acked_writes(site).len() > before + 5).then_some(())
+        });
     }
 
     /// Counts the acknowledged writes that the primary at this site lacks. It also checks that no
     /// copy accepted a write after a later primary had.
-    fn count_lost(&self, primary: usize) -> usize {
-        assert_eq!(self.second_writers(), 0, "two copies accepted writes");
-        self.lost(primary).unwrap().len()
+    fn count_lost_writes(&self, primary: usize) -> usize {
+        assert_eq!(self.count_stale_primary_writes(), 0, "two copies accepted writes");
+        self.lost_writes(primary).unwrap().len()
     }
 }

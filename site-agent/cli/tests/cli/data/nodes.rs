@@ -12,160 +12,194 @@ use tierce_api::control::CopyState::{
     self, Diverged, Empty, Lagging, Primary, Standby, Synchronous,
 };
 use tierce_api::control::Health;
-use tierce_rig::cluster::Cluster;
-use tierce_rig::data::Acknowledged;
-use tierce_rig::sites::{NAMES, NODES, Plan, Sites, THIRD, machines};
-use tierce_rig::{may_run, until};
+use tierce_rig::cluster::BmcCluster;
+use tierce_rig::data_store::AckedWrite;
+use tierce_rig::sites::{
+    ARBITRATOR_INDEX, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+};
+use tierce_rig::{has_root_and_programs, poll_until};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-const COPIES: [usize; 4] = [0, 1, NODES, NODES + 1];
-const ROME: usize = NODES;
+const WORKSPACE_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const COPY_NODES: [usize; 4] = [0, 1, NODES_PER_SITE, NODES_PER_SITE + 1];
+const FIRST_ROME_NODE: usize = NODES_PER_SITE;
 
-/// The sites, and the name of the store's script.
-struct Scenario(Sites, &'static str);
+/// The string names the store's script in `tests/stores`.
+struct MultiNodeScenario(MultiNodeRig, &'static str);
 
-impl Scenario {
+impl MultiNodeScenario {
     /// The first node has a database, and the others have none yet.
     fn start(store: &'static str, settings: &str) -> Self {
-        let plan = Plan { tickets: vec!["db".into()], profile: "lan".into(), ..Plan::default() };
-        let s = Self(Sites::start(&plan).unwrap(), store);
-        fs::set_permissions(s.0.path(""), Permissions::from_mode(0o755)).unwrap();
-        let mut table = format!("[ticket.data]\n{settings}\n{}", s.store(0, &["store"]).unwrap());
+        let plan = MultiNodeOptions {
+            tickets: vec!["db".into()],
+            timing_profile: "lan".into(),
+            ..MultiNodeOptions::default()
+        };
+        let scenario = Self(MultiNodeRig::start(&plan).unwrap(), store);
+        fs::set_permissions(scenario.0.shared_path(""), Permissions::from_mode(0o755)).unwrap();
+        let mut table = format!(
+            "[ticket.data]\n{settings}\n{}",
+            scenario.run_store_script(0, &["store"]).unwrap()
+        );
         for site in 0..2 {
-            s.0.configure(site, "", "").unwrap();
+            scenario.0.configure_cib(site, "", "").unwrap();
         }
-        for n in COPIES {
-            s.0.shell(n, "chmod 755 /run/data/.. && chown postgres /run/data/").unwrap();
-            s.store(n, &["create"]).unwrap();
-            let (site, node) = (NAMES[n / NODES], Cluster::name(n));
+        for n in COPY_NODES {
+            scenario.0.run_shell(n, "chmod 755 /run/data/.. && chown postgres /run/data/").unwrap();
+            scenario.run_store_script(n, &["create"]).unwrap();
+            let (site, node) = (MEMBER_NAMES[n / NODES_PER_SITE], BmcCluster::node_name(n));
             let login = format!("host={node} user=tierce password=sesame");
             let address = if store == "patroni" { &node } else { &login };
             writeln!(table, "sites.{site}.'{node}' = '{address}'").unwrap();
         }
-        for n in 0..THIRD {
-            s.spawn(n, "boot", "boot.log");
+        for n in 0..ARBITRATOR_INDEX {
+            scenario.spawn_store_script(n, "boot", "boot.log");
         }
         if store == "patroni" {
-            // Patroni makes the copies. The agents would race with it.
-            s.wait("Patroni has made all copies", || {
-                COPIES.iter().try_for_each(|n| s.store(*n, &["run", "select 1"]).map(drop))
+            // Let Patroni clone the copies before the agents learn of them, or the two would race.
+            scenario.wait_until("Patroni has made all copies", || {
+                COPY_NODES
+                    .iter()
+                    .try_for_each(|n| scenario.run_store_script(*n, &["run", "select 1"]).map(drop))
             });
         }
-        for n in 0..THIRD {
-            let file = s.0.file(n, "agent.toml");
+        for n in 0..ARBITRATOR_INDEX {
+            let file = scenario.0.machine_path(n, "agent.toml");
             fs::write(&file, fs::read_to_string(&file).unwrap() + &table).unwrap();
-            s.must(n, "config reload");
+            scenario.tierce_ok(n, "config reload");
         }
-        s
+        scenario
     }
 
-    fn script(&self, n: usize, words: &[&str]) -> Command {
-        let mut command = Command::new(format!("{ROOT}/tests/stores/{}.sh", self.1));
-        command.args(words).env("DATA", "/run/data/pg").env("PAUSE", "0.5");
-        command.env("DRIVERS", format!("{ROOT}/site-agent/data/drivers"));
-        command.env("SITE", NAMES[n / NODES]).envs((n > 0).then_some(("EMPTY", "1")));
-        // Each copy waits for the one that it is made from, so the first of a site leads.
-        let source = if n == ROME + 1 || n == 0 { ROME } else { 0 };
-        let nodes = [("ADDRESS", n), ("OTHER_ADDRESS", source), ("ETCD", n / NODES * NODES + 2)];
-        command.envs(nodes.map(|(name, n)| (name, Cluster::name(n))));
+    fn store_command(&self, n: usize, args: &[&str]) -> Command {
+        let mut command = Command::new(format!("{WORKSPACE_ROOT}/tests/stores/{}.sh", self.1));
+        command.args(args).env("DATA", "/run/data/pg").env("PAUSE", "0.5");
+        command.env("DRIVERS", format!("{WORKSPACE_ROOT}/site-agent/data/drivers"));
+        command
+            .env("SITE", MEMBER_NAMES[n / NODES_PER_SITE])
+            .envs((n > 0).then_some(("EMPTY", "1")));
+        // Each copy waits for its clone source, so the first node of each site becomes the leader.
+        let source = if n == FIRST_ROME_NODE + 1 || n == 0 { FIRST_ROME_NODE } else { 0 };
+        let nodes = [
+            ("ADDRESS", n),
+            ("OTHER_ADDRESS", source),
+            ("ETCD", n / NODES_PER_SITE * NODES_PER_SITE + 2),
+        ];
+        command.envs(nodes.map(|(name, n)| (name, BmcCluster::node_name(n))));
         command
     }
 
-    fn store(&self, n: usize, words: &[&str]) -> Option<String> {
-        let out = self.0.node(n).machine().run(self.script(n, words)).ok()?;
+    fn run_store_script(&self, n: usize, args: &[&str]) -> Option<String> {
+        let out = self.0.bmc(n).lock_machine().run(self.store_command(n, args)).ok()?;
         String::from_utf8(out.stdout).ok()
     }
 
-    /// Starts an action of the store's script on a node. It ends with the node's power.
-    fn spawn(&self, n: usize, action: &str, log: &str) {
-        let (command, log) = (self.script(n, &[action]), self.0.file(n, log));
-        std::mem::forget(self.0.node(n).machine().start(action, command, log.as_ref()).unwrap());
+    /// The process runs until it exits or the node is powered off.
+    fn spawn_store_script(&self, n: usize, action: &str, log: &str) {
+        let (command, log) = (self.store_command(n, &[action]), self.0.machine_path(n, log));
+        std::mem::forget(
+            self.0.bmc(n).lock_machine().start_process(action, command, log.as_ref()).unwrap(),
+        );
     }
 
-    fn write_at(&self, n: usize) {
-        self.spawn(n, "write", "acknowledged");
+    fn start_writer(&self, n: usize) {
+        self.spawn_store_script(n, "write", "acknowledged");
     }
 
-    fn acknowledged(&self, n: usize) -> Vec<Acknowledged> {
-        Acknowledged::read(self.0.file(n, "acknowledged").as_ref())
+    fn acknowledged_writes(&self, n: usize) -> Vec<AckedWrite> {
+        AckedWrite::read_log(self.0.machine_path(n, "acknowledged").as_ref())
     }
 
-    fn tierce(&self, n: usize, words: &str) -> (bool, String) {
-        let file = |path| self.0.node(n).machine().file(path).unwrap_or_default();
+    fn run_tierce(&self, n: usize, command_line: &str) -> (bool, String) {
+        let file = |path| self.0.bmc(n).lock_machine().host_path(path).unwrap_or_default();
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
         command.env("TIERCE_SITE_SOCKET", file("/run/tierce/site.sock"));
         command.arg("--socket").arg(file("/run/tierce/agent.sock"));
-        let out = command.arg("--yes").args(words.split(' ')).output().unwrap();
+        let out = command.arg("--yes").args(command_line.split(' ')).output().unwrap();
         (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
     }
 
-    fn must(&self, n: usize, words: &str) -> String {
-        let (done, said) = self.tierce(n, words);
-        assert!(done, "{words}: {said}\n{}", self.story());
-        said
+    fn tierce_ok(&self, n: usize, command_line: &str) -> String {
+        let (succeeded, output) = self.run_tierce(n, command_line);
+        assert!(succeeded, "{command_line}: {output}\n{}", self.diagnostics());
+        output
     }
 
-    fn story(&self) -> String {
-        let said = ["status", "tickets history db"].map(|words| self.tierce(ROME, words).1);
-        let logs =
-            self.0.shell(ROME, &format!("tail -n 25 {}/*/boot.log", self.0.path("").display()));
-        let sites = [self.0.shown(0), self.0.shown(1), self.0.tails(), logs.unwrap_or_default()];
-        said.concat() + &sites.concat()
+    fn diagnostics(&self) -> String {
+        let output = ["status", "tickets history db"]
+            .map(|command_line| self.run_tierce(FIRST_ROME_NODE, command_line).1);
+        let logs = self.0.run_shell(
+            FIRST_ROME_NODE,
+            &format!("tail -n 25 {}/*/boot.log", self.0.shared_path("").display()),
+        );
+        let sites = [
+            self.0.format_diagnostics(0),
+            self.0.format_diagnostics(1),
+            self.0.log_tails(),
+            logs.unwrap_or_default(),
+        ];
+        output.concat() + &sites.concat()
     }
 
-    fn wait<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let begun = Instant::now();
-        let found = until(Duration::from_mins(2), || {
+    fn wait_until<T>(&self, description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+        let started_at = Instant::now();
+        let found = poll_until(Duration::from_mins(2), || {
             std::thread::sleep(Duration::from_millis(100));
-            look()
+            poll()
         });
-        println!("{:.2} s: {what}", begun.elapsed().as_secs_f64());
-        found.unwrap_or_else(|| panic!("{what}\n{}", self.story()))
+        println!("{:.2} s: {description}", started_at.elapsed().as_secs_f64());
+        found.unwrap_or_else(|| panic!("{description}\n{}", self.diagnostics()))
     }
 
-    fn wait_for(&self, states: [CopyState; 4]) {
-        self.wait(&format!("the copies are {states:?}"), || {
-            let copies = self.0.ticket(1, "db")?.copies;
+    fn wait_for_copies(&self, states: [CopyState; 4]) {
+        self.wait_until(&format!("the copies are {states:?}"), || {
+            let copies = self.0.ticket_view(1, "db")?.copies;
             copies.iter().map(|copy| copy.state).eq(states).then_some(())
         });
     }
 
     /// Waits until one of these nodes acknowledges writes, and returns it.
     fn wait_for_writes(&self, nodes: &[usize]) -> usize {
-        let before: Vec<_> = nodes.iter().map(|n| (*n, self.acknowledged(*n).len())).collect();
-        self.wait(&format!("one of {nodes:?} acknowledges writes"), || {
-            before.iter().find(|(n, had)| self.acknowledged(*n).len() > had + 5).map(|(n, _)| *n)
+        let before: Vec<_> =
+            nodes.iter().map(|n| (*n, self.acknowledged_writes(*n).len())).collect();
+        self.wait_until(&format!("one of {nodes:?} acknowledges writes"), || {
+            before
+                .iter()
+                .find(|(n, count)| self.acknowledged_writes(*n).len() > count + 5)
+                .map(|(n, _)| *n)
         })
     }
 
-    fn assert_nothing_is_lost(&self, primary: usize) {
-        let mut all: Vec<_> = COPIES.iter().flat_map(|n| self.acknowledged(*n)).collect();
-        all.sort_by(|a, b| a.at.total_cmp(&b.at));
-        assert!(all.is_sorted_by_key(|write| write.timeline), "two copies accepted writes");
-        let keys = self.store(primary, &["keys"]).unwrap();
+    fn assert_no_writes_lost(&self, primary: usize) {
+        let mut writes: Vec<_> =
+            COPY_NODES.iter().flat_map(|n| self.acknowledged_writes(*n)).collect();
+        writes.sort_by(|a, b| a.acked_at.total_cmp(&b.acked_at));
+        assert!(writes.is_sorted_by_key(|write| write.timeline), "two copies accepted writes");
+        let keys = self.run_store_script(primary, &["keys"]).unwrap();
         let keys: BTreeSet<&str> = keys.lines().collect();
-        assert_eq!(all.iter().find(|write| !keys.contains(write.key.as_str())), None);
+        assert_eq!(writes.iter().find(|write| !keys.contains(write.key.as_str())), None);
     }
 
     /// Adds the resource at both sites, and grants the ticket to paris.
-    fn serve(&self, before: CopyState, after: [CopyState; 3]) {
-        self.wait_for([Standby, before, before, before]);
-        self.wait("status names the missing resource", || {
-            self.tierce(0, "status").1.contains("tierce cluster add primary").then_some(())
+    fn start_primary_at_paris(&self, before: CopyState, after: [CopyState; 3]) {
+        self.wait_for_copies([Standby, before, before, before]);
+        self.wait_until("status names the missing resource", || {
+            self.run_tierce(0, "status").1.contains("tierce cluster add primary").then_some(())
         });
-        for n in [0, ROME] {
-            self.must(n, "cluster add primary --ticket db");
+        for n in [0, FIRST_ROME_NODE] {
+            self.tierce_ok(n, "cluster add primary --ticket db");
         }
-        self.must(2, "tickets grant db --to paris");
-        for n in COPIES {
-            self.write_at(n);
+        self.tierce_ok(2, "tickets grant db --to paris");
+        for n in COPY_NODES {
+            self.start_writer(n);
         }
-        self.wait_for([Primary, after[0], after[1], after[2]]);
-        self.wait("all is well", || (self.0.acting(1)?.1.verdict == Health::Ok).then_some(()));
+        self.wait_for_copies([Primary, after[0], after[1], after[2]]);
+        self.wait_until("all is well", || {
+            (self.0.find_active_agent(1)?.1.health == Health::Ok).then_some(())
+        });
     }
 
-    fn signal(&self, n: usize, programs: &[&str], signal: Signal) {
-        for (pid, name) in self.0.node(n).machine().processes() {
+    fn signal_processes(&self, n: usize, programs: &[&str], signal: Signal) {
+        for (pid, name) in self.0.bmc(n).lock_machine().processes() {
             if programs.iter().any(|program| name.starts_with(program)) {
                 let _ = kill(pid, signal);
             }
@@ -175,190 +209,226 @@ impl Scenario {
 
 #[test]
 #[ignore = "half a minute"]
-fn the_primary_of_a_frozen_node_is_muted() {
-    if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+fn primary_on_frozen_node_is_muted() {
+    if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let s = Scenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
-    s.serve(Empty, [Synchronous; 3]);
-    let answers = |n| s.0.shell(0, &format!("pg_isready -t 2 -h {}", Cluster::name(n))).is_some();
-    assert!(answers(0));
-    // A node that still works would fence the primary's.
-    for n in 0..NODES {
-        s.signal(n, &["tierce-"], Signal::SIGSTOP);
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
+    scenario.start_primary_at_paris(Empty, [Synchronous; 3]);
+    let responds = |n| {
+        scenario
+            .0
+            .run_shell(0, &format!("pg_isready -t 2 -h {}", BmcCluster::node_name(n)))
+            .is_some()
+    };
+    assert!(responds(0));
+    // Freeze all nodes of paris, because a working one would fence the primary's node.
+    for n in 0..NODES_PER_SITE {
+        scenario.signal_processes(n, &["tierce-"], Signal::SIGSTOP);
     }
-    s.wait_for_writes(&[ROME, ROME + 1]);
-    assert_eq!([0, 1].map(answers), [false, true], "only the primary is muted");
-    assert!(s.store(0, &["run", "select 1"]).is_some(), "it answers on its Unix socket");
+    scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
+    assert_eq!([0, 1].map(responds), [false, true], "only the primary is muted");
+    assert!(
+        scenario.run_store_script(0, &["run", "select 1"]).is_some(),
+        "it answers on its Unix socket"
+    );
 }
 
 #[test]
-fn the_primary_fails_over_inside_its_site_first_and_loses_nothing() {
-    if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+fn primary_fails_over_within_site_first_without_loss() {
+    if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let s = Scenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
-    s.serve(Empty, [Synchronous; 3]);
-    let term = s.0.ticket(0, "db").unwrap().term;
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = '0'\nrejoin = 'rewind'");
+    scenario.start_primary_at_paris(Empty, [Synchronous; 3]);
+    let term = scenario.0.ticket_view(0, "db").unwrap().term;
 
-    s.0.node(0).machine().power_off();
-    s.wait_for_writes(&[1]);
-    assert_eq!(s.0.ticket(1, "db").unwrap().term, term, "{}", s.story());
-    s.wait("the node is back", || s.0.power_on(0).ok().filter(|()| s.0.is_whole(0)));
-    s.write_at(0);
-    s.wait_for([Synchronous, Primary, Synchronous, Synchronous]);
+    scenario.0.bmc(0).lock_machine().power_off();
+    scenario.wait_for_writes(&[1]);
+    assert_eq!(scenario.0.ticket_view(1, "db").unwrap().term, term, "{}", scenario.diagnostics());
+    scenario.wait_until("the node is back", || {
+        scenario.0.power_on(0).ok().filter(|()| scenario.0.is_fully_joined(0))
+    });
+    scenario.start_writer(0);
+    scenario.wait_for_copies([Synchronous, Primary, Synchronous, Synchronous]);
 
     // The site is cut off while nothing but the guard works on the node of the primary.
-    s.signal(1, &["tierce-agent", "tierce-site"], Signal::SIGSTOP);
-    s.0.cut(0, true);
-    let primary = s.wait_for_writes(&[ROME, ROME + 1]);
-    s.assert_nothing_is_lost(primary);
+    scenario.signal_processes(1, &["tierce-agent", "tierce-site"], Signal::SIGSTOP);
+    scenario.0.set_site_isolated(0, true);
+    let primary = scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
+    scenario.assert_no_writes_lost(primary);
 
-    // The agent on the primary's node hangs. The acting one must not: the site would be lost.
-    let (acting, _) = s.0.acting(1).unwrap();
-    let other = if primary == ROME { ROME + 1 } else { ROME };
-    s.wait("the other copy at rome is synchronous", || {
-        (s.0.ticket(1, "db")?.copies[2 + other - ROME].state == Synchronous).then_some(())
+    // Hang the agent on the primary's node. That must not be the acting agent, or the whole site
+    // would be lost.
+    let (acting, _) = scenario.0.find_active_agent(1).unwrap();
+    let other = if primary == FIRST_ROME_NODE { FIRST_ROME_NODE + 1 } else { FIRST_ROME_NODE };
+    scenario.wait_until("the other copy at rome is synchronous", || {
+        (scenario.0.ticket_view(1, "db")?.copies[2 + other - FIRST_ROME_NODE].state == Synchronous)
+            .then_some(())
     });
     let (from, to) = if primary == acting { (other, primary) } else { (primary, other) };
     if from != primary {
-        s.must(to, &format!("cluster move primary-db --to {}", Cluster::name(from)));
-        s.wait_for_writes(&[from]);
-        s.must(to, "cluster clear-move primary-db");
-        s.wait("the former primary is synchronous", || {
-            (s.0.ticket(1, "db")?.copies[2 + to - ROME].state == Synchronous).then_some(())
+        scenario.tierce_ok(
+            to,
+            &format!("cluster move primary-db --to {}", BmcCluster::node_name(from)),
+        );
+        scenario.wait_for_writes(&[from]);
+        scenario.tierce_ok(to, "cluster clear-move primary-db");
+        scenario.wait_until("the former primary is synchronous", || {
+            (scenario.0.ticket_view(1, "db")?.copies[2 + to - FIRST_ROME_NODE].state == Synchronous)
+                .then_some(())
         });
     }
-    s.signal(from, &["tierce-agent"], Signal::SIGSTOP);
-    s.wait_for_writes(&[to]);
-    s.assert_nothing_is_lost(to);
+    scenario.signal_processes(from, &["tierce-agent"], Signal::SIGSTOP);
+    scenario.wait_for_writes(&[to]);
+    scenario.assert_no_writes_lost(to);
 }
 
 #[test]
-fn a_planned_move_loses_nothing_and_the_ticket_leaves_with_the_last_copy() {
-    if !may_run(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
+fn node_standby_moves_primary_then_ticket_without_loss() {
+    if !has_root_and_programs(&["/usr/bin/pg_ctlcluster", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let s = Scenario::start("postgresql", "max-loss = '16MiB'");
-    s.serve(Empty, [Standby; 3]);
+    let scenario = MultiNodeScenario::start("postgresql", "max-loss = '16MiB'");
+    scenario.start_primary_at_paris(Empty, [Standby; 3]);
 
-    let file = s.0.file(0, "agent.toml");
-    let good = fs::read_to_string(&file).unwrap();
-    fs::write(&file, good.replace("/run/data/pg", "/run/data/other")).unwrap();
-    let (done, said) = s.tierce(0, "config reload");
-    assert!(!done && said.contains("the primary of db runs on this node"), "{said}");
-    fs::write(&file, good).unwrap();
+    let file = scenario.0.machine_path(0, "agent.toml");
+    let original = fs::read_to_string(&file).unwrap();
+    fs::write(&file, original.replace("/run/data/pg", "/run/data/other")).unwrap();
+    let (succeeded, output) = scenario.run_tierce(0, "config reload");
+    assert!(!succeeded && output.contains("the primary of db runs on this node"), "{output}");
+    fs::write(&file, original).unwrap();
 
-    s.must(2, &format!("nodes standby {}", Cluster::name(0)));
-    s.wait_for_writes(&[1]);
-    s.wait_for([Standby, Primary, Standby, Standby]);
-    let history = s.must(2, "tickets history db");
+    scenario.tierce_ok(2, &format!("nodes standby {}", BmcCluster::node_name(0)));
+    scenario.wait_for_writes(&[1]);
+    scenario.wait_for_copies([Standby, Primary, Standby, Standby]);
+    let history = scenario.tierce_ok(2, "tickets history db");
     let moved = history.lines().find(|line| line.contains("promotes its copy"));
     assert!(moved.is_some_and(|line| line.ends_with("and loses nothing")), "{history}");
 
-    // Somebody promotes a standby by hand. Its own node's agent stops it, and takes the cure.
-    let (acting, _) = s.0.acting(1).unwrap();
-    let other = machines(1).take(2).find(|n| *n != acting).unwrap();
-    s.store(other, &["run", "select pg_promote(false)"]);
-    let states = if other == ROME { [Diverged, Standby] } else { [Standby, Diverged] };
-    s.wait_for([Standby, Primary, states[0], states[1]]);
-    assert!(s.tierce(2, "tickets reseed db").1.contains("has no copy of db"));
-    assert!(s.must(other, "tickets reseed db").contains("is saved in"));
-    s.wait_for([Standby, Primary, Standby, Standby]);
+    // A standby is promoted by hand. The agent on its node stops it, and the reseed must run on
+    // that node.
+    let (acting, _) = scenario.0.find_active_agent(1).unwrap();
+    let other = site_machines(1).take(2).find(|n| *n != acting).unwrap();
+    scenario.run_store_script(other, &["run", "select pg_promote(false)"]);
+    let states = if other == FIRST_ROME_NODE { [Diverged, Standby] } else { [Standby, Diverged] };
+    scenario.wait_for_copies([Standby, Primary, states[0], states[1]]);
+    assert!(scenario.run_tierce(2, "tickets reseed db").1.contains("has no copy of db"));
+    assert!(scenario.tierce_ok(other, "tickets reseed db").contains("is saved in"));
+    scenario.wait_for_copies([Standby, Primary, Standby, Standby]);
 
     // The only node of paris that is left has no copy.
-    s.must(2, &format!("nodes standby {}", Cluster::name(1)));
-    let primary = s.wait_for_writes(&[ROME, ROME + 1]);
-    s.assert_nothing_is_lost(primary);
-    let (done, said) = s.tierce(primary, "tickets move db --to paris");
-    assert!(!done && said.contains("tierce nodes online"), "{said}");
+    scenario.tierce_ok(2, &format!("nodes standby {}", BmcCluster::node_name(1)));
+    let primary = scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
+    scenario.assert_no_writes_lost(primary);
+    let (succeeded, output) = scenario.run_tierce(primary, "tickets move db --to paris");
+    assert!(!succeeded && output.contains("tierce nodes online"), "{output}");
 }
 
 #[test]
-fn the_primary_follows_patronis_election_and_loses_nothing() {
-    if !may_run(&["/usr/bin/patroni", "/usr/bin/etcd", "/usr/sbin/fence_ipmilan"]) {
+fn primary_follows_patroni_election_without_loss() {
+    if !has_root_and_programs(&["/usr/bin/patroni", "/usr/bin/etcd", "/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let s = Scenario::start("patroni", "max-loss = '0'\nrejoin = 'rewind'");
-    s.serve(Standby, [Synchronous, Synchronous, Standby]);
-    let term = s.0.ticket(0, "db").unwrap().term;
+    let scenario = MultiNodeScenario::start("patroni", "max-loss = '0'\nrejoin = 'rewind'");
+    scenario.start_primary_at_paris(Standby, [Synchronous, Synchronous, Standby]);
+    let term = scenario.0.ticket_view(0, "db").unwrap().term;
 
     let switchover = "patronictl -c /run/data/pg.yml switchover --force --candidate";
-    s.0.shell(0, &format!("{switchover} paris.{}", Cluster::name(1)));
-    s.wait_for_writes(&[1]);
-    s.wait_for([Synchronous, Primary, Synchronous, Standby]);
-    s.wait("all is well", || (s.0.acting(0)?.1.verdict == Health::Ok).then_some(()));
+    scenario.0.run_shell(0, &format!("{switchover} paris.{}", BmcCluster::node_name(1)));
+    scenario.wait_for_writes(&[1]);
+    scenario.wait_for_copies([Synchronous, Primary, Synchronous, Standby]);
+    scenario.wait_until("all is well", || {
+        (scenario.0.find_active_agent(0)?.1.health == Health::Ok).then_some(())
+    });
 
     // Patroni fails over to a member that lacks acknowledged writes, so Tierce undoes that.
     let cut = "nft 'add table inet x; add chain inet x o { type filter hook output priority 0; };\
                add rule inet x o tcp dport 5432 ip daddr != 127.0.0.1 drop'";
-    s.0.shell(0, cut).unwrap();
-    s.wait_for([Lagging, Primary, Synchronous, Standby]);
-    s.wait_for_writes(&[1]);
+    scenario.0.run_shell(0, cut).unwrap();
+    scenario.wait_for_copies([Lagging, Primary, Synchronous, Standby]);
+    scenario.wait_for_writes(&[1]);
     let failover = "patronictl -c /run/data/pg.yml failover --force --candidate";
-    s.0.shell(1, &format!("{failover} paris.{}", Cluster::name(0)));
-    s.wait_for_writes(&[1]);
-    s.0.shell(0, "nft delete table inet x").unwrap();
-    s.wait_for([Synchronous, Primary, Synchronous, Standby]);
-    s.wait("all is well", || (s.0.acting(0)?.1.verdict == Health::Ok).then_some(()));
+    scenario.0.run_shell(1, &format!("{failover} paris.{}", BmcCluster::node_name(0)));
+    scenario.wait_for_writes(&[1]);
+    scenario.0.run_shell(0, "nft delete table inet x").unwrap();
+    scenario.wait_for_copies([Synchronous, Primary, Synchronous, Standby]);
+    scenario.wait_until("all is well", || {
+        (scenario.0.find_active_agent(0)?.1.health == Health::Ok).then_some(())
+    });
     // A failure from this step must not keep the primary off a node in the next one.
-    s.must(0, "cluster cleanup");
-    s.wait_for_writes(&[1]);
+    scenario.tierce_ok(0, "cluster cleanup");
+    scenario.wait_for_writes(&[1]);
 
     // Patroni dies and leaves its primary running. Alone, Patroni would promote a second one.
     // Tierce learns of the election late, and the new leader must keep streaming until then.
     let hide = "nft 'add table inet x; add chain inet x o { type filter hook output priority 0; };\
                 add rule inet x o tcp dport 8008 ip daddr 127.0.0.1 reject with tcp reset'";
-    let receiver = || s.store(0, &["run", "select pid from pg_stat_wal_receiver"]);
-    let before = s.wait("the standby streams", || receiver().filter(|pid| !pid.is_empty()));
-    s.0.shell(0, hide).unwrap();
-    s.signal(1, &["patroni"], Signal::SIGKILL);
-    let leads = format!("sleep 0.5; curl -fs --noproxy '*' {}:8008/leader", Cluster::name(0));
-    s.wait("Patroni elects the standby", || s.0.shell(0, &leads));
+    let receiver =
+        || scenario.run_store_script(0, &["run", "select pid from pg_stat_wal_receiver"]);
+    let before =
+        scenario.wait_until("the standby streams", || receiver().filter(|pid| !pid.is_empty()));
+    scenario.0.run_shell(0, hide).unwrap();
+    scenario.signal_processes(1, &["patroni"], Signal::SIGKILL);
+    let leads =
+        format!("sleep 0.5; curl -fs --noproxy '*' {}:8008/leader", BmcCluster::node_name(0));
+    scenario.wait_until("Patroni elects the standby", || scenario.0.run_shell(0, &leads));
     std::thread::sleep(Duration::from_secs(5));
-    assert_eq!(receiver(), Some(before), "{}", s.story());
-    s.0.shell(0, "nft delete table inet x").unwrap();
-    assert_eq!(s.wait_for_writes(&[0, ROME, ROME + 1]), 0, "{}", s.story());
-    assert_eq!(s.0.ticket(0, "db").unwrap().term, term, "{}", s.story());
-    s.spawn(1, "boot", "boot.log");
+    assert_eq!(receiver(), Some(before), "{}", scenario.diagnostics());
+    scenario.0.run_shell(0, "nft delete table inet x").unwrap();
+    assert_eq!(
+        scenario.wait_for_writes(&[0, FIRST_ROME_NODE, FIRST_ROME_NODE + 1]),
+        0,
+        "{}",
+        scenario.diagnostics()
+    );
+    assert_eq!(scenario.0.ticket_view(0, "db").unwrap().term, term, "{}", scenario.diagnostics());
+    scenario.spawn_store_script(1, "boot", "boot.log");
     // If the leader of rome is rewound now, Patroni may elect the other member there.
-    let (leader, other) = s.wait("all copies follow", || {
-        let copies = s.0.ticket(1, "db")?.copies;
+    let (leader, other) = scenario.wait_until("all copies follow", || {
+        let copies = scenario.0.ticket_view(1, "db")?.copies;
         match copies.iter().map(|copy| copy.state).collect::<Vec<_>>()[..] {
-            [Primary, Synchronous, Synchronous, Standby] => Some((ROME, ROME + 1)),
-            [Primary, Synchronous, Standby, Synchronous] => Some((ROME + 1, ROME)),
+            [Primary, Synchronous, Synchronous, Standby] => {
+                Some((FIRST_ROME_NODE, FIRST_ROME_NODE + 1))
+            }
+            [Primary, Synchronous, Standby, Synchronous] => {
+                Some((FIRST_ROME_NODE + 1, FIRST_ROME_NODE))
+            }
             _ => None,
         }
     });
 
-    // Both copies of paris get log that rome lacks, and are rewound at the same time. The last
-    // step has rewound others, if its new primary missed the old one's shutdown checkpoint.
-    let rewinds = || s.must(ROME, "tickets history db").matches("is saved in").count();
+    // Both copies of paris receive WAL that rome lacks, and are rewound at the same time. Count
+    // from here, because the previous step may have caused rewinds too, if its new primary missed
+    // the old one's shutdown checkpoint.
+    let rewinds =
+        || scenario.tierce_ok(FIRST_ROME_NODE, "tickets history db").matches("is saved in").count();
     let before = rewinds();
-    s.0.cut(0, true);
-    assert_eq!(s.wait_for_writes(&[ROME, ROME + 1]), leader);
-    s.0.cut(0, false);
+    scenario.0.set_site_isolated(0, true);
+    assert_eq!(scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]), leader);
+    scenario.0.set_site_isolated(0, false);
     let mut restarted = false;
-    s.wait("paris has rejoined", || {
+    scenario.wait_until("paris has rejoined", || {
         // On a busy machine the stop can miss its budget. The node is then fenced, and boots again.
-        let machine = s.0.node(0).machine();
+        let machine = scenario.0.bmc(0).lock_machine();
         let booted = machine.is_on() && !machine.processes().iter().any(|p| p.1 == "patroni");
         drop(machine);
         if booted && !std::mem::replace(&mut restarted, true) {
-            s.spawn(0, "boot", "boot.log");
+            scenario.spawn_store_script(0, "boot", "boot.log");
         }
-        (s.0.acting(1)?.1.verdict == Health::Ok).then_some(())
+        (scenario.0.find_active_agent(1)?.1.health == Health::Ok).then_some(())
     });
-    assert_eq!(rewinds(), before + 2, "{}", s.story());
+    assert_eq!(rewinds(), before + 2, "{}", scenario.diagnostics());
 
     // The site's cluster chooses the node, and Patroni follows.
-    s.must(ROME, &format!("nodes standby {}", Cluster::name(leader)));
-    s.wait_for_writes(&[other]);
-    s.assert_nothing_is_lost(other);
+    scenario
+        .tierce_ok(FIRST_ROME_NODE, &format!("nodes standby {}", BmcCluster::node_name(leader)));
+    scenario.wait_for_writes(&[other]);
+    scenario.assert_no_writes_lost(other);
 
     // A standby that is promoted by hand would acknowledge nothing.
-    s.wait("the commits of all standbys would wait", || {
-        let waits = |n| s.store(n, &["run", "show synchronous_standby_names"]);
+    scenario.wait_until("the commits of all standbys would wait", || {
+        let waits = |n| scenario.run_store_script(n, &["run", "show synchronous_standby_names"]);
         [0, 1, leader].into_iter().try_for_each(|n| waits(n)?.contains("no-ticket").then_some(()))
     });
 }

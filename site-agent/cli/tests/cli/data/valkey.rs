@@ -1,173 +1,184 @@
-//! The driver of Valkey and Redis.
+//! Tests failover, rewind and reseed with the driver for Valkey and Redis.
 
 use std::fs;
 use std::time::Duration;
 
 use tierce_api::control::CopyState::{Diverged, Lagging, Primary, Standby};
-use tierce_rig::data::{PARIS, ROME};
+use tierce_rig::data_store::{PARIS, ROME};
 
 use super::Scenario;
 
-const CRASH: &str = "kill -9 $(cat $DATA.pid)";
+const KILL_SERVER_COMMAND: &str = "kill -9 $(cat $DATA.pid)";
 
 impl Scenario {
     /// The primary's keys, after its standby has confirmed them. A crash may lose later ones.
-    fn replicated(&self, primary: usize) -> String {
-        let keys = self.call(primary, &["keys"]).unwrap();
-        assert_eq!(self.run(primary, "set confirmed 1\nwait 1 20000"), "OK\n1\n");
+    fn replicated_keys(&self, primary: usize) -> String {
+        let keys = self.run_action(primary, &["keys"]).unwrap();
+        assert_eq!(self.run_statement(primary, "set confirmed 1\nwait 1 20000"), "OK\n1\n");
         keys
     }
 
-    fn assert_has(&self, site: usize, keys: &str) {
-        assert_eq!(self.second_writers(), 0, "two copies accepted writes");
-        let has = self.call(site, &["keys"]).unwrap();
-        assert_eq!(keys.lines().find(|key| !has.contains(key)), None, "a key is lost");
+    fn assert_has_keys(&self, site: usize, keys: &str) {
+        assert_eq!(self.count_stale_primary_writes(), 0, "two copies accepted writes");
+        let stored = self.run_action(site, &["keys"]).unwrap();
+        assert_eq!(keys.lines().find(|key| !stored.contains(key)), None, "a key is lost");
     }
 
-    /// The keys in the snapshot that a rejoin has saved. `said` names its folder.
-    fn saved_keys(&self, site: usize, said: &str) -> String {
-        let folder = said.rsplit_once("is saved in ").unwrap().1.split_whitespace().next().unwrap();
+    /// Lists the keys of the snapshot that a rewind or reseed saved. `output` is that command's
+    /// output, which names the directory.
+    fn saved_keys(&self, site: usize, output: &str) -> String {
+        let dir = output.rsplit_once("is saved in ").unwrap().1.split_whitespace().next().unwrap();
         let options = "--port 6380 --daemonize yes --pidfile $DATA.saved.pid --dir";
         let line = format!(
-            "redis-server {options} {folder}; until redis-cli -p 6380 ping | grep -q PONG; \
+            "redis-server {options} {dir}; until redis-cli -p 6380 ping | grep -q PONG; \
              do sleep 0.02; done; redis-cli -p 6380 keys '*'; redis-cli -p 6380 shutdown nosave"
         );
-        self.sh(site, &format!("timeout 20 sh -c \"{line}\"")).unwrap()
+        self.run_shell(site, &format!("timeout 20 sh -c \"{line}\"")).unwrap()
     }
 }
 
-fn fails_over_and_heals_by_itself(store: &str) {
-    let Some(mut s) = Scenario::start(store, "max-loss = \"1MiB\"\nrejoin = \"reseed\"") else {
+fn assert_failover_and_rejoin(store: &str) {
+    let Some(mut scenario) = Scenario::start(store, "max-loss = \"1MiB\"\nrejoin = \"reseed\"")
+    else {
         return;
     };
-    s.wait_for(PARIS, [Primary, Standby]);
-    s.wait_for_writes(PARIS);
-    println!("{}", s.must(PARIS, "tickets move db --to rome"));
-    s.wait_for(PARIS, [Standby, Primary]);
-    s.wait_for_writes(ROME);
-    assert_eq!(s.count_lost(ROME), 0);
-    assert!(s.run(ROME, "info stats").contains("sync_full:0"), "a move needs no new copy");
+    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_writes(PARIS);
+    println!("{}", scenario.tierce_ok(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_copies(PARIS, [Standby, Primary]);
+    scenario.wait_for_writes(ROME);
+    assert_eq!(scenario.count_lost_writes(ROME), 0);
+    assert!(
+        scenario.run_statement(ROME, "info stats").contains("sync_full:0"),
+        "a move needs no new copy"
+    );
 
     // D3: the old primary starts before its agent does.
-    let keys = s.replicated(ROME);
-    s.cluster.power_off(ROME);
-    s.wait_for_writes(PARIS);
-    s.assert_has(PARIS, &keys);
-    s.boot_without_agent(ROME).unwrap();
-    s.call(ROME, &["serve"]).unwrap();
-    assert!(s.run(ROME, "set early 1").contains("READONLY"));
-    s.cluster.start_daemon(ROME).unwrap();
-    s.wait_for(PARIS, [Primary, Standby]);
+    let keys = scenario.replicated_keys(ROME);
+    scenario.cluster.power_off(ROME);
+    scenario.wait_for_writes(PARIS);
+    scenario.assert_has_keys(PARIS, &keys);
+    scenario.boot_without_agent(ROME).unwrap();
+    scenario.run_action(ROME, &["serve"]).unwrap();
+    assert!(scenario.run_statement(ROME, "set early 1").contains("READONLY"));
+    scenario.cluster.start_daemon(ROME).unwrap();
+    scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
     let cli = "redis-cli --no-auth-warning -a sesame";
     let write = format!("{cli} get hello | grep world && {cli} sadd drill $TIERCE_NUMBER");
-    s.rehearse(&write, &format!("{cli} smembers drill"));
-    assert_eq!(s.run(ROME, "exists drill"), "0\n");
+    scenario.assert_trial_passes(&write, &format!("{cli} smembers drill"));
+    assert_eq!(scenario.run_statement(ROME, "exists drill"), "0\n");
 
     // Only the guard can end the writes of a site whose agent is frozen.
-    s.cluster.freeze_daemon(PARIS, true).unwrap();
-    s.wait_for_writes(ROME);
-    s.cluster.freeze_daemon(PARIS, false).unwrap();
-    s.wait_for(ROME, [Standby, Primary]);
+    scenario.cluster.set_daemon_frozen(PARIS, true).unwrap();
+    scenario.wait_for_writes(ROME);
+    scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
+    scenario.wait_for_copies(ROME, [Standby, Primary]);
 
-    // The primary crashes, and comes back empty and without the boot rule. Its standby reconnects.
-    let keys = s.replicated(ROME);
-    s.cluster.freeze_daemon(ROME, true).unwrap();
+    // The primary crashes, and restarts empty and without its `replicaof` setting. Its standby
+    // reconnects.
+    let keys = scenario.replicated_keys(ROME);
+    scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
     let wipe = "sleep 0.1; rm -r $DATA/*; sed -i s/^replicaof/#replicaof/ $DATA.conf";
-    s.sh(ROME, &format!("{CRASH}; {wipe}")).unwrap();
-    s.call(ROME, &["serve", "--repl-diskless-sync-delay", "0"]).unwrap();
-    s.wait_for_writes(PARIS);
-    s.cluster.freeze_daemon(ROME, false).unwrap();
-    s.wait_for_status(PARIS, "a restart can make it a primary");
-    s.assert_has(PARIS, &keys);
-    println!("{} of {} writes are lost", s.count_lost(PARIS), s.all_acknowledged().len());
+    scenario.run_shell(ROME, &format!("{KILL_SERVER_COMMAND}; {wipe}")).unwrap();
+    scenario.run_action(ROME, &["serve", "--repl-diskless-sync-delay", "0"]).unwrap();
+    scenario.wait_for_writes(PARIS);
+    scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
+    scenario.wait_for_status(PARIS, "a restart can make it a primary");
+    scenario.assert_has_keys(PARIS, &keys);
+    println!(
+        "{} of {} writes are lost",
+        scenario.count_lost_writes(PARIS),
+        scenario.all_acked_writes().len()
+    );
 }
 
 #[test]
 #[ignore = "half a minute; Valkey takes the same steps"]
-fn redis_fails_over_and_heals_by_itself() {
-    fails_over_and_heals_by_itself("redis");
+fn redis_fails_over_and_rejoins_automatically() {
+    assert_failover_and_rejoin("redis");
 }
 
 #[test]
-fn valkey_fails_over_and_heals_by_itself() {
-    fails_over_and_heals_by_itself("valkey");
+fn valkey_fails_over_and_rejoins_automatically() {
+    assert_failover_and_rejoin("valkey");
 }
 
 #[test]
-fn the_status_leads_to_a_primary_after_both_sites_have_lost_their_power() {
-    let Some(mut s) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    s.wait_for(PARIS, [Primary, Standby]);
-    s.run(ROME, "config set replica-read-only no");
-    s.wait_for_status(PARIS, "accepts writes as a standby");
+fn status_advice_restores_primary_after_total_power_loss() {
+    let Some(mut scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.run_statement(ROME, "config set replica-read-only no");
+    scenario.wait_for_status(PARIS, "accepts writes as a standby");
     for site in [PARIS, ROME] {
-        s.sh(site, "echo appendonly yes >>$DATA.conf").unwrap();
-        s.run(site, "config set appendonly yes");
+        scenario.run_shell(site, "echo appendonly yes >>$DATA.conf").unwrap();
+        scenario.run_statement(site, "config set appendonly yes");
     }
-    s.wait_for_writes(PARIS);
-    s.sh(ROME, "sleep 2; sync -f $DATA").unwrap();
-    s.sh(PARIS, "sync -f $DATA").unwrap();
-    s.cluster.power_off(ROME);
-    s.cluster.power_off(PARIS);
-    s.power_on(ROME).unwrap();
-    s.power_on(PARIS).unwrap();
-    let before = s.all_acknowledged().len();
-    s.wait(PARIS, "the first advice of the status brings the writes back", || {
+    scenario.wait_for_writes(PARIS);
+    scenario.run_shell(ROME, "sleep 2; sync -f $DATA").unwrap();
+    scenario.run_shell(PARIS, "sync -f $DATA").unwrap();
+    scenario.cluster.power_off(ROME);
+    scenario.cluster.power_off(PARIS);
+    scenario.power_on(ROME).unwrap();
+    scenario.power_on(PARIS).unwrap();
+    let before = scenario.all_acked_writes().len();
+    scenario.wait_until(PARIS, "the first advice of the status brings the writes back", || {
         std::thread::sleep(Duration::from_millis(500));
-        let status = s.tierce(PARIS, "status").1;
+        let status = scenario.run_tierce(PARIS, "status").1;
         let next = status.lines().find(|line| line.contains("next: "));
         if let Some((_, command)) = next.and_then(|line| line.rsplit_once("tierce tickets ")) {
-            s.tierce(PARIS, &format!("tickets {command}"));
+            scenario.run_tierce(PARIS, &format!("tickets {command}"));
         }
-        (s.all_acknowledged().len() > before + 5).then_some(())
+        (scenario.all_acked_writes().len() > before + 5).then_some(())
     });
 }
 
 #[test]
-fn no_copy_is_overwritten_unseen_or_promoted_with_old_data() {
-    let Some(s) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    s.wait_for(PARIS, [Primary, Standby]);
+fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
+    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
     // D7: the primary is cut off, and its client goes on writing.
-    s.cluster.net().isolate(PARIS);
-    s.wait_for_writes(ROME);
-    s.cluster.net().rejoin(PARIS);
-    s.wait_for(ROME, [Diverged, Primary]);
-    assert!(s.count_lost(ROME) > 5);
-    let saved = s.saved_keys(PARIS, &s.must(PARIS, "tickets rewind db"));
-    assert!(s.lost(ROME).unwrap().iter().all(|write| saved.contains(&write.key)));
-    s.wait_for(ROME, [Standby, Primary]);
+    scenario.cluster.net().isolate(PARIS);
+    scenario.wait_for_writes(ROME);
+    scenario.cluster.net().rejoin(PARIS);
+    scenario.wait_for_copies(ROME, [Diverged, Primary]);
+    assert!(scenario.count_lost_writes(ROME) > 5);
+    let saved = scenario.saved_keys(PARIS, &scenario.tierce_ok(PARIS, "tickets rewind db"));
+    assert!(scenario.lost_writes(ROME).unwrap().iter().all(|write| saved.contains(&write.key)));
+    scenario.wait_for_copies(ROME, [Standby, Primary]);
 
     // The primary's snapshot is within max-loss after its crash, but the standby has more.
-    s.run(ROME, "save");
-    s.wait_for_writes(ROME);
-    let keys = s.replicated(ROME);
-    s.sh(ROME, CRASH).unwrap();
-    s.wait_for_writes(PARIS);
-    s.assert_has(PARIS, &keys);
-    s.wait_for(PARIS, [Primary, Diverged]);
+    scenario.run_statement(ROME, "save");
+    scenario.wait_for_writes(ROME);
+    let keys = scenario.replicated_keys(ROME);
+    scenario.run_shell(ROME, KILL_SERVER_COMMAND).unwrap();
+    scenario.wait_for_writes(PARIS);
+    scenario.assert_has_keys(PARIS, &keys);
+    scenario.wait_for_copies(PARIS, [Primary, Diverged]);
 
     // Rome gets another database, and another password.
-    let password = s.data(ROME).with_extension("password");
-    fs::remove_file(s.data(ROME).join("tierce/primary")).unwrap();
-    s.run(ROME, "config set replica-read-only no\nset foreign 1\nfunction flush");
-    s.run(ROME, "config set requirepass other");
+    let password = scenario.data_dir(ROME).with_extension("password");
+    fs::remove_file(scenario.data_dir(ROME).join("tierce/primary")).unwrap();
+    scenario.run_statement(ROME, "config set replica-read-only no\nset foreign 1\nfunction flush");
+    scenario.run_statement(ROME, "config set requirepass other");
     fs::write(&password, "other").unwrap();
-    s.wait_for_status(PARIS, "another database");
-    let (done, said) = s.tierce(ROME, "tickets reseed db");
-    assert!(!done && said.contains("WRONGPASS"), "{said}");
-    s.sh(ROME, "redis-cli -a other config set requirepass sesame").unwrap();
+    scenario.wait_for_status(PARIS, "another database");
+    let (succeeded, output) = scenario.run_tierce(ROME, "tickets reseed db");
+    assert!(!succeeded && output.contains("WRONGPASS"), "{output}");
+    scenario.run_shell(ROME, "redis-cli -a other config set requirepass sesame").unwrap();
     fs::write(&password, "sesame").unwrap();
-    let said = s.must(ROME, "tickets reseed db");
-    assert!(s.saved_keys(ROME, &said).contains("foreign"));
-    assert_eq!(s.run(ROME, "exists foreign"), "0\n");
-    s.must(ROME, "tickets resume db");
+    let output = scenario.tierce_ok(ROME, "tickets reseed db");
+    assert!(scenario.saved_keys(ROME, &output).contains("foreign"));
+    assert_eq!(scenario.run_statement(ROME, "exists foreign"), "0\n");
+    scenario.tierce_ok(ROME, "tickets resume db");
 
-    // FLUSHALL keeps the identity and the timeline. A standby that misses writes says so.
-    s.run(PARIS, "flushall");
-    s.wait_for_writes(PARIS);
-    s.wait_for(PARIS, [Primary, Standby]);
-    s.cut_replication(6379).unwrap();
-    s.run(PARIS, "eval \"redis.call('set', 'big', string.rep('x', 2^20))\" 0");
-    s.wait_for(PARIS, [Primary, Lagging]);
+    // FLUSHALL keeps the identity and the timeline. A standby that misses writes is reported as
+    // lagging.
+    scenario.run_statement(PARIS, "flushall");
+    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.cut_replication(6379).unwrap();
+    scenario.run_statement(PARIS, "eval \"redis.call('set', 'big', string.rep('x', 2^20))\" 0");
+    scenario.wait_for_copies(PARIS, [Primary, Lagging]);
 }

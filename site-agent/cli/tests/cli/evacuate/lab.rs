@@ -13,12 +13,15 @@ use serde_json::Value;
 use tierce_rig::lab::{Lab, Topology};
 use tierce_tests::wait::wait_for;
 
-use super::{GROUPS, PATIENCE, assert_order, install_agent, is_as_predicted, members};
+use super::{
+    TICKET_GROUPS, WAIT_TIMEOUT, assert_move_order, install_resource_agent, is_within_prediction,
+    ticket_names,
+};
 
 const SITES: [&str; 2] = ["paris", "rome"];
-const STORES: [u16; 5] = [7000, 7001, 7002, 7003, 7004];
+const STORE_PORTS: [u16; 5] = [7000, 7001, 7002, 7003, 7004];
 
-fn tierce(lab: &Lab, site: &str, line: &str) -> Result<Value, String> {
+fn run_tierce_json(lab: &Lab, site: &str, line: &str) -> Result<Value, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
     command.args(["-o", "json"]).args(line.split(' '));
     let output = lab.machine(site).unwrap().run(command).map_err(|e| e.to_string())?;
@@ -30,10 +33,10 @@ fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
     let (path, dir) = (lab.path(site).join("agent.toml"), lab.directory().display());
     let mut file = fs::read_to_string(&path).unwrap();
     // The file ends with the ticket web, so its resource is added first.
-    for (g, group) in GROUPS.into_iter().enumerate().rev() {
-        let after = Vec::from_iter(GROUPS[..g].last().map(|first| format!("all-{first}")));
+    for (g, group) in TICKET_GROUPS.into_iter().enumerate().rev() {
+        let after = Vec::from_iter(TICKET_GROUPS[..g].last().map(|first| format!("all-{first}")));
         let head = format!("[[ticket]]\ngroup = 'all-{group}'\nafter = {after:?}");
-        for (n, name) in members(group, 5).iter().enumerate() {
+        for (n, name) in ticket_names(group, 5).iter().enumerate() {
             if name == "web" {
                 file = file.replace("[[ticket]]", &head);
             } else {
@@ -42,11 +45,11 @@ fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
                     "{head}\nname = '{name}'\nmode = 'auto'\naccept-uncontained = ['*']"
                 );
             }
-            let (takes, port) = (0.6 + 0.1 * (g + n) as f64, STORES[n]);
+            let (duration, port) = (0.6 + 0.1 * (g + n) as f64, STORE_PORTS[n]);
             let _ = writeln!(
                 file,
                 "[[ticket.resource]]\nid = '{name}-slow'\nagent = 'ocf:test:slow'\n\
-                 params = {{ site = '{site}', takes = '{takes:.1}', stop_takes = '0.05' }}"
+                 params = {{ site = '{site}', takes = '{duration:.1}', stop_takes = '0.05' }}"
             );
             if group == "db" {
                 let _ = writeln!(
@@ -59,68 +62,73 @@ fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
         }
     }
     fs::write(path, file).unwrap();
-    tierce(lab, site, "config reload").unwrap();
+    run_tierce_json(lab, site, "config reload").unwrap();
 }
 
-fn ask(store: (Ipv4Addr, u16), request: &str) -> Option<Value> {
+fn query_store(store: (Ipv4Addr, u16), request: &str) -> Option<Value> {
     let (mut stream, mut line) = (TcpStream::connect(store).ok()?, String::new());
     stream.write_all(format!("{request}\n").as_bytes()).ok()?;
     BufReader::new(stream).read_line(&mut line).ok()?;
     serde_json::from_str::<Result<Value, String>>(&line).ok()?.ok()
 }
 
-/// Writes to both sites in turn while `test` lives. Returns the acknowledged numbers.
-fn write(sites: [Ipv4Addr; 2], port: u16, test: &Weak<()>) -> BTreeSet<usize> {
+/// Writes to both sites in turn until the `Arc` behind `keep_alive` is dropped. Returns the
+/// acknowledged numbers.
+fn run_writer(sites: [Ipv4Addr; 2], port: u16, keep_alive: &Weak<()>) -> BTreeSet<usize> {
     let put = |n: &usize| {
         std::thread::sleep(Duration::from_millis(10));
-        ask((sites[n % 2], port), &format!("put {n}")).is_some()
+        query_store((sites[n % 2], port), &format!("put {n}")).is_some()
     };
-    (1..usize::MAX).take_while(|_| test.strong_count() > 0).filter(put).collect()
+    (1..usize::MAX).take_while(|_| keep_alive.strong_count() > 0).filter(put).collect()
 }
 
 #[test]
 #[ignore = "needs root and an idle machine: docs/evidence/evacuate.md"]
 fn twenty_tickets_in_the_lab_meet_their_prediction_and_lose_nothing() {
     let lab = Lab::build(&Topology::built_in().unwrap(), &mut |_| ()).unwrap();
-    install_agent(lab.directory());
+    install_resource_agent(lab.directory());
     let driver = format!("{}-lab", env!("CARGO_BIN_EXE_tierce"));
     std::os::unix::fs::symlink(driver, lab.path("demo-store")).unwrap();
-    let (sites, client) = (SITES.map(|s| lab.place(s).unwrap().ip()), lab.space("client").unwrap());
-    let soon = |site, line: &str| {
-        wait_for(line, PATIENCE, || tierce(&lab, site, line));
+    let (sites, client) =
+        (SITES.map(|s| lab.node_plan(s).unwrap().ip()), lab.namespace("client").unwrap());
+    let retry = |site, line: &str| {
+        wait_for(line, WAIT_TIMEOUT, || run_tierce_json(&lab, site, line));
     };
-    soon("paris", "tickets revoke web");
+    retry("paris", "tickets revoke web");
     for site in SITES {
         add_tickets(&lab, site, sites);
     }
-    for name in GROUPS.into_iter().flat_map(|group| members(group, 5)) {
-        soon("paris", &format!("tickets grant {name} --to paris"));
+    for name in TICKET_GROUPS.into_iter().flat_map(|group| ticket_names(group, 5)) {
+        retry("paris", &format!("tickets grant {name} --to paris"));
     }
-    soon("rome", "sites evacuate paris --plan");
+    retry("rome", "sites evacuate paris --plan");
 
-    let (test, mut misses) = (Arc::new(()), 0);
-    let writers = STORES.map(|port| {
-        let test = Arc::downgrade(&test);
-        client.with(move || std::thread::spawn(move || write(sites, port, &test))).unwrap()
+    let (keep_alive, mut misses) = (Arc::new(()), 0);
+    let writers = STORE_PORTS.map(|port| {
+        let keep_alive = Arc::downgrade(&keep_alive);
+        client
+            .run_inside(move || std::thread::spawn(move || run_writer(sites, port, &keep_alive)))
+            .unwrap()
     });
     for (from, to, verb) in [("paris", "rome", "evacuate"), ("rome", "paris", "failback")].repeat(5)
     {
         fs::write(lab.path("log"), "").unwrap();
-        let report = tierce(&lab, from, &format!("sites {verb} paris"));
-        let report = report.unwrap_or_else(|why| {
+        let report = run_tierce_json(&lab, from, &format!("sites {verb} paris"));
+        let report = report.unwrap_or_else(|reason| {
             let logs = SITES.map(|site| fs::read_to_string(lab.path(site).join("agent.log")));
-            panic!("{}\n{why}", logs.map(Result::unwrap_or_default).concat())
+            panic!("{}\n{reason}", logs.map(Result::unwrap_or_default).concat())
         });
-        assert_order(&fs::read_to_string(lab.path("log")).unwrap(), from, to);
-        misses += usize::from(!is_as_predicted(&report, 0.8, 1.2));
-        wait_for("the route has moved", PATIENCE, || {
-            *lab.probe().unwrap().last().unwrap().site == *to
+        assert_move_order(&fs::read_to_string(lab.path("log")).unwrap(), from, to);
+        misses += usize::from(!is_within_prediction(&report, 0.8, 1.2));
+        wait_for("the route has moved", WAIT_TIMEOUT, || {
+            *lab.probe().unwrap().last_reply().unwrap().site == *to
         });
     }
-    drop(test);
-    for (writer, port) in writers.into_iter().zip(STORES) {
+    drop(keep_alive);
+    for (writer, port) in writers.into_iter().zip(STORE_PORTS) {
         let acknowledged = writer.join().unwrap();
-        let stored = client.with(|| ask((sites[0], port), "numbers")).unwrap().unwrap();
+        let stored =
+            client.run_inside(|| query_store((sites[0], port), "numbers")).unwrap().unwrap();
         let lost = &acknowledged - &serde_json::from_value(stored).unwrap();
         println!("store {port}: {} of {} writes lost", lost.len(), acknowledged.len());
         let has_written = |site| acknowledged.iter().any(|n| n % 2 == site);

@@ -1,19 +1,20 @@
-//! Random edits that no writer completes. Many sites share each call of slapd's clients.
+//! Tests that an import never accepts an incomplete or rolled-back export. Each LDAP call batches
+//! the random edits of many sites.
 
 use std::collections::BTreeMap;
 
 use tierce_cib::xml::Document;
-use tierce_ldap::Tree;
-use tierce_ldap::review::objections;
+use tierce_ldap::SiteTree;
+use tierce_ldap::review::find_objections;
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
 
-use super::{Slapd, cib, count, resource};
+use super::{Slapd, cib_xml, env_number_or, resource_xml};
 
-const SITES: usize = 50;
+const SITE_COUNT: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fault {
+enum EditFault {
     /// The writer stops before its commit, and slapd is killed.
     Torn,
     /// The records arrive in any order, and at least one that matters has not arrived.
@@ -26,101 +27,117 @@ enum Fault {
     Restored,
 }
 
-fn shuffled(rng: &mut Random, mut all: Vec<String>) -> Vec<String> {
-    for n in 1..all.len() {
-        all.swap(n, rng.index(n + 1));
+fn shuffled(rng: &mut Random, mut records: Vec<String>) -> Vec<String> {
+    for n in 1..records.len() {
+        records.swap(n, rng.index(n + 1));
     }
-    all
+    records
 }
 
-/// Moves all resources, changes some, and replaces one.
-fn document(rng: &mut Random, epoch: usize) -> Document {
-    let one = |n| resource(&format!("r{n}"), "state", &rng.index(2).to_string());
-    let mut all: Vec<String> = (0..5).map(one).collect();
-    all.push(resource(&format!("new{epoch}"), "state", "1"));
-    Document::parse(cib(epoch, &shuffled(rng, all).concat())).unwrap()
+/// Between epochs, the resources are reordered, some change their value, and one is replaced.
+fn random_cib(rng: &mut Random, epoch: usize) -> Document {
+    let random_resource = |n| resource_xml(&format!("r{n}"), "state", &rng.index(2).to_string());
+    let mut resources: Vec<String> = (0..5).map(random_resource).collect();
+    resources.push(resource_xml(&format!("new{epoch}"), "state", "1"));
+    Document::parse(cib_xml(epoch, &shuffled(rng, resources).concat())).unwrap()
 }
 
-fn dn(site: usize) -> String {
+fn site_dn(site: usize) -> String {
     format!("cn={site},o=test")
 }
 
-fn trees(slapd: &Slapd) -> Vec<Option<Tree>> {
-    let mut texts = vec![String::new(); SITES];
-    for entry in slapd.dump().split_inclusive("\n\n") {
+fn read_site_trees(slapd: &Slapd) -> Vec<Option<SiteTree>> {
+    let mut texts = vec![String::new(); SITE_COUNT];
+    for entry in slapd.dump_ldif().split_inclusive("\n\n") {
         if let Some((_, name)) = entry.lines().next().unwrap().split_once("cn=") {
             texts[name.trim_end_matches(",o=test").parse::<usize>().unwrap()] += entry;
         }
     }
-    texts.iter().map(|text| Tree::parse(text).ok()).collect()
+    texts.iter().map(|text| SiteTree::from_ldif(text).ok()).collect()
 }
 
 /// Exports the documents on top of whatever is stored, and checks that each is then readable.
-fn complete(slapd: &Slapd, stored: &[Option<Tree>], docs: &[Document]) {
-    let records = |n: usize| Tree::of(&docs[n]).changes(stored[n].as_ref(), &dn(n)).records();
-    assert!(slapd.apply(&[], &(0..SITES).flat_map(records).collect::<String>()));
-    for (tree, doc) in trees(slapd).into_iter().zip(docs) {
-        assert_eq!(tree.unwrap().document().unwrap().write(), doc.write());
+fn export_and_verify(slapd: &Slapd, stored: &[Option<SiteTree>], docs: &[Document]) {
+    let records = |n: usize| {
+        SiteTree::from_cib(&docs[n]).changes_from(stored[n].as_ref(), &site_dn(n)).into_records()
+    };
+    assert!(slapd.apply_ldif(&[], &(0..SITE_COUNT).flat_map(records).collect::<String>()));
+    for (tree, doc) in read_site_trees(slapd).into_iter().zip(docs) {
+        assert_eq!(tree.unwrap().to_cib().unwrap().to_xml(), doc.to_xml());
     }
 }
 
-fn faulty(fault: Fault, rng: &mut Random, old: &Tree, new: &Tree, dn: &str) -> String {
-    let changes = new.changes(Some(old), dn);
+fn faulty_ldif(
+    fault: EditFault,
+    rng: &mut Random,
+    old: &SiteTree,
+    new: &SiteTree,
+    dn: &str,
+) -> String {
+    let changes = new.changes_from(Some(old), dn);
     let needed = changes.prepare.len() + 1;
-    let mut records = changes.records();
+    let mut records = changes.into_records();
     match fault {
-        Fault::Torn => records.truncate(rng.index(needed)),
-        Fault::Reordered => {
+        EditFault::Torn => records.truncate(rng.index(needed)),
+        EditFault::Reordered => {
             let late = records[rng.index(needed)].clone();
             records = shuffled(rng, records).into_iter().take_while(|r| *r != late).collect();
         }
-        Fault::PartlyUndone => {
-            let undo = old.changes(Some(new), dn);
-            let certain = undo.prepare.len() + rng.index(undo.clean.len() + 1);
-            let undo = undo.records().into_iter().enumerate();
+        EditFault::PartlyUndone => {
+            let undo = old.changes_from(Some(new), dn);
+            let certain = undo.prepare.len() + rng.index(undo.cleanup.len() + 1);
+            let undo = undo.into_records().into_iter().enumerate();
             records.extend(undo.filter(|(n, _)| *n == certain || rng.index(2) == 0).map(|r| r.1));
         }
-        Fault::Aborted | Fault::Restored => {}
+        EditFault::Aborted | EditFault::Restored => {}
     }
     records.concat()
 }
 
 #[test]
-fn no_torn_reordered_or_rolled_back_edit_is_taken() {
-    use Fault::{Aborted, PartlyUndone, Reordered, Restored, Torn};
-    if !has_programs(&Slapd::PROGRAMS) {
+fn import_never_accepts_torn_reordered_or_rolled_back_edit() {
+    use EditFault::{Aborted, PartlyUndone, Reordered, Restored, Torn};
+    if !has_programs(&Slapd::REQUIRED_PROGRAMS) {
         return;
     }
-    let (mut slapd, mut rng) = (Slapd::new(), Random::new(count("TIERCE_SEED", 1) as u64));
-    let mut old: Vec<Document> = (0..SITES).map(|_| document(&mut rng, 1)).collect();
-    complete(&slapd, &trees(&slapd), &old);
+    let (mut slapd, mut rng) = (Slapd::new(), Random::new(env_number_or("TIERCE_SEED", 1) as u64));
+    let mut old: Vec<Document> = (0..SITE_COUNT).map(|_| random_cib(&mut rng, 1)).collect();
+    export_and_verify(&slapd, &read_site_trees(&slapd), &old);
     let mut tally = BTreeMap::new();
-    for round in 0..count("TIERCE_EDITS", 500).div_ceil(SITES) {
+    for round in 0..env_number_or("TIERCE_EDITS", 500).div_ceil(SITE_COUNT) {
         let fault = [Torn, Reordered, Aborted, PartlyUndone, Restored][round % 5];
-        let new: Vec<Document> = (0..SITES).map(|_| document(&mut rng, round + 2)).collect();
-        let edit = |n| faulty(fault, &mut rng, &Tree::of(&old[n]), &Tree::of(&new[n]), &dn(n));
-        let ldif: String = (0..SITES).map(edit).collect();
+        let new: Vec<Document> = (0..SITE_COUNT).map(|_| random_cib(&mut rng, round + 2)).collect();
+        let edit = |n| {
+            faulty_ldif(
+                fault,
+                &mut rng,
+                &SiteTree::from_cib(&old[n]),
+                &SiteTree::from_cib(&new[n]),
+                &site_dn(n),
+            )
+        };
+        let ldif: String = (0..SITE_COUNT).map(edit).collect();
         if fault == Restored {
-            slapd.shell("cp data.mdb backup");
+            slapd.run_shell("cp data.mdb backup");
         }
         if fault == Aborted {
-            slapd.abort(&ldif);
+            slapd.send_aborted_transaction(&ldif);
         } else {
-            assert!(slapd.apply(&[], &ldif));
+            assert!(slapd.apply_ldif(&[], &ldif));
         }
         if matches!(fault, Torn | Aborted | Restored) {
             slapd.kill();
-            slapd.shell("[ ! -e backup ] || mv backup data.mdb");
+            slapd.run_shell("[ ! -e backup ] || mv backup data.mdb");
             slapd.start();
         }
         let running = if matches!(fault, PartlyUndone | Restored) { &new } else { &old };
-        let stored = trees(&slapd);
+        let stored = read_site_trees(&slapd);
         for (site, (tree, running)) in stored.iter().zip(running).enumerate() {
-            let (code, outcome) = match tree.as_ref().unwrap().document() {
+            let (code, outcome) = match tree.as_ref().unwrap().to_cib() {
                 Err(_) => (78, "refused as incomplete"),
-                Ok(doc) if !objections(&doc, running).is_empty() => (107, "refused as older"),
+                Ok(doc) if !find_objections(&doc, running).is_empty() => (107, "refused as older"),
                 Ok(doc) => {
-                    assert_eq!(doc.write(), running.write(), "{fault:?} in round {round}");
+                    assert_eq!(doc.to_xml(), running.to_xml(), "{fault:?} in round {round}");
                     (0, "unchanged")
                 }
             };
@@ -132,12 +149,12 @@ fn no_torn_reordered_or_rolled_back_edit_is_taken() {
             };
             assert!(allowed.contains(&code), "{fault:?} in round {round}: {outcome}");
             if site == 0 {
-                let run = slapd.import(&[&slapd.file("running", &running.write())]);
-                assert_eq!(run.as_ref().map_or_else(|run| run.code, |_| 0), code, "{run:?}");
+                let run = slapd.import_cib(&[&slapd.write_file("running", &running.to_xml())]);
+                assert_eq!(run.as_ref().map_or_else(|run| run.exit_code, |_| 0), code, "{run:?}");
             }
             *tally.entry((fault, outcome)).or_insert(0) += 1;
         }
-        complete(&slapd, &stored, &new);
+        export_and_verify(&slapd, &stored, &new);
         old = new;
     }
     eprintln!("{tally:?}");

@@ -2,19 +2,19 @@
 
 use data_encoding::BASE64;
 
-/// The attributes of one entry.
+/// Attribute names and values, in input order. A name repeats for a multi-valued attribute.
 #[derive(Debug, Default)]
 pub(crate) struct Entry(Vec<(String, String)>);
 
 impl Entry {
-    /// The value of an attribute that has exactly one.
-    pub(crate) fn one(&self, name: &str) -> Option<&str> {
-        let mut all = self.0.iter().filter(|(known, _)| known.eq_ignore_ascii_case(name));
-        all.next().filter(|_| all.next().is_none()).map(|(_, value)| value.as_str())
+    /// Returns `None` if the attribute is absent or has several values.
+    pub(crate) fn single_value(&self, name: &str) -> Option<&str> {
+        let mut matches = self.0.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
+        matches.next().filter(|_| matches.next().is_none()).map(|(_, value)| value.as_str())
     }
 }
 
-/// The entries of a text, or `None` if it is not LDIF. A value that names a file is refused.
+/// Returns `None` if the text is not LDIF, or if a value refers to a file (`name:< URL`).
 pub(crate) fn parse(text: &str) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
     let unfolded = text.replace("\n ", "");
@@ -22,8 +22,9 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Entry>> {
         let (name, rest) = line.split_once(':').filter(|(_, rest)| !rest.starts_with('<'))?;
         let value = match rest.strip_prefix(':') {
             // A value that is not UTF-8 fails its digest later, and an export can then replace it.
-            Some(coded) => {
-                String::from_utf8_lossy(&BASE64.decode(coded.trim().as_bytes()).ok()?).into_owned()
+            Some(encoded) => {
+                String::from_utf8_lossy(&BASE64.decode(encoded.trim().as_bytes()).ok()?)
+                    .into_owned()
             }
             None => rest.trim_start_matches(' ').to_owned(),
         };
@@ -35,8 +36,8 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Entry>> {
     Some(entries)
 }
 
-/// One attribute as a line.
-pub(crate) fn line(name: &str, value: &str) -> String {
+/// Uses base64 for a value that LDIF cannot hold literally.
+pub(crate) fn format_attribute(name: &str, value: &str) -> String {
     let printable = value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     if printable && !value.starts_with([' ', ':', '<']) && !value.ends_with(' ') {
         format!("{name}: {value}\n")

@@ -1,4 +1,4 @@
-//! Compares a complete CIB from a directory with the one that a site has.
+//! Compares a CIB from an LDAP directory with the site's current CIB before an import.
 
 use std::collections::BTreeSet;
 
@@ -6,74 +6,75 @@ use tierce_cib::canonical;
 use tierce_cib::version::Version;
 use tierce_cib::xml::{Document, Element};
 
-/// A reason to ask a person before a CIB is imported.
+/// A reason to ask the operator for confirmation before a CIB is imported.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Objection {
+pub enum ImportObjection {
     /// The directory was restored from a backup, or has missed an export.
     #[error("the directory has version {stored}, which is older than {current}")]
-    Older {
-        /// The directory's version.
-        stored: Version,
-        /// The site's version.
-        current: Version,
-    },
+    OlderVersion { stored: Version, current: Version },
     /// A node, a fence device, or more than a fifth of the resources would be removed.
     #[error("the directory lacks these {0}: {1}")]
-    Lacks(&'static str, String),
+    MissingObjects(&'static str, String),
 }
 
-/// Whether the configuration of one version precedes that of another. The status does not count.
-pub fn is_older(one: Version, other: Version) -> bool {
-    (one.admin_epoch, one.epoch) < (other.admin_epoch, other.epoch)
+/// Ignores `num_updates`, which counts status changes.
+pub fn is_config_older(candidate: Version, other: Version) -> bool {
+    (candidate.admin_epoch, candidate.epoch) < (other.admin_epoch, other.epoch)
 }
 
-/// The version of a CIB. A CIB without one is older than all others.
-pub fn version(doc: &Document) -> Version {
-    Version::of(doc.root()).unwrap_or_default()
+/// A CIB without a valid version gets 0.0.0, so it is older than all others.
+pub fn cib_version(doc: &Document) -> Version {
+    Version::from_element(doc.root()).unwrap_or_default()
 }
 
-/// A CIB with an empty status, and without the attributes that change while a site runs.
+/// Also resets `num_updates`, and removes the root attributes that change at run time.
 pub fn without_status(mut doc: Document) -> Document {
     let root = doc.root().node_id();
     while let Some(status) = doc.root().child("status").map(Element::node_id) {
         doc.remove(status);
     }
-    doc.create(root, "status");
-    doc.set(root, "num_updates", "0");
+    doc.append_element(root, "status");
+    doc.set_attr(root, "num_updates", "0");
     for name in ["dc-uuid", "have-quorum", "cib-last-written"] {
-        doc.unset(root, name);
+        doc.remove_attr(root, name);
     }
     doc
 }
 
-type Pick = fn(Element<'_>) -> Option<&str>;
+type NameSelector = fn(Element<'_>) -> Option<&str>;
 
-fn names(doc: &Document, pick: Pick) -> BTreeSet<&str> {
-    let all = doc.root().children_named("configuration").flat_map(Element::descendants);
-    all.filter_map(pick).collect()
+fn collect_names(doc: &Document, select_name: NameSelector) -> BTreeSet<&str> {
+    let elements = doc.root().children_named("configuration").flat_map(Element::descendants);
+    elements.filter_map(select_name).collect()
 }
 
-/// What speaks against replacing `current` with `stored`.
-pub fn objections(stored: &Document, current: &Document) -> Vec<Objection> {
-    let text = |doc: &Document| doc.root().child("configuration").map(canonical::text);
-    let mut found = Vec::new();
-    // A push raises the site's version above that of the CIB which it has just applied.
-    if is_older(version(stored), version(current)) && text(stored) != text(current) {
-        found.push(Objection::Older { stored: version(stored), current: version(current) });
+pub fn find_objections(stored: &Document, current: &Document) -> Vec<ImportObjection> {
+    let config_text = |doc: &Document| doc.root().child("configuration").map(canonical::serialize);
+    let mut objections = Vec::new();
+    // A push raises the site's version above that of the pushed CIB, so an older version with the
+    // same configuration is fine.
+    if is_config_older(cib_version(stored), cib_version(current))
+        && config_text(stored) != config_text(current)
+    {
+        objections.push(ImportObjection::OlderVersion {
+            stored: cib_version(stored),
+            current: cib_version(current),
+        });
     }
-    let kinds: [(_, usize, Pick); 3] = [
+    let kinds: [(_, usize, NameSelector); 3] = [
         ("nodes", 0, |e| e.attr("uname").filter(|_| e.name() == "node")),
         ("fence devices", 0, |e| e.id().filter(|_| e.attr("class") == Some("stonith"))),
         ("resources", 20, |e| e.id().filter(|_| e.name() == "primitive")),
     ];
-    for (kind, percent, pick) in kinds {
-        let before = names(current, pick);
-        let gone: Vec<&str> = before.difference(&names(stored, pick)).copied().collect();
-        if gone.len() * 100 > before.len() * percent {
-            found.push(Objection::Lacks(kind, gone.join(", ")));
+    for (kind, max_removed_percent, select_name) in kinds {
+        let before = collect_names(current, select_name);
+        let removed: Vec<&str> =
+            before.difference(&collect_names(stored, select_name)).copied().collect();
+        if removed.len() * 100 > before.len() * max_removed_percent {
+            objections.push(ImportObjection::MissingObjects(kind, removed.join(", ")));
         }
     }
-    found
+    objections
 }
 
 #[cfg(test)]
@@ -81,15 +82,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_a_fence_device_or_more_than_a_fifth_of_the_resources_need_a_person() {
+    fn objects_to_losing_node_fence_device_or_over_20_percent() {
         let text = "<cib><configuration><node uname='n'/><primitive id='f' class='stonith'/>\
             <primitive id='a'/><primitive id='b'/><primitive id='c'/><primitive id='d'/>\
             </configuration></cib>";
         let without = |part| {
             let stored = Document::parse(text.replace(part, "")).unwrap();
-            objections(&stored, &Document::parse(text).unwrap())
+            find_objections(&stored, &Document::parse(text).unwrap())
         };
-        let lacks = |kind, names: &str| [Objection::Lacks(kind, names.to_owned())];
+        let lacks = |kind, names: &str| [ImportObjection::MissingObjects(kind, names.to_owned())];
         assert_eq!(without("<primitive id='a'/>"), []);
         assert_eq!(without("<primitive id='a'/><primitive id='b'/>"), lacks("resources", "a, b"));
         assert_eq!(without("<node uname='n'/>"), lacks("nodes", "n"));

@@ -1,22 +1,22 @@
-//! Keeps secrets out of a directory, and puts them back from the site's own CIB.
+//! Redacts secrets before a CIB is exported to LDAP, and restores them from the site's CIB on
+//! import.
 
 use std::collections::BTreeMap;
 
 use tierce_cib::xml::{Document, Element, Node};
 
-/// This attribute lists the emptied attributes of its element. No schema allows it, so a site
-/// refuses a CIB whose secrets were not put back.
-pub const MARK: &str = "tierce-withheld";
+/// Lists the attributes of an element whose values were redacted. No schema allows this attribute,
+/// so a site refuses a CIB whose secrets were not restored.
+pub const REDACTED_ATTR: &str = "tierce-withheld";
 
-/// Says whether a setting of this name is a secret.
-pub type IsSecret = fn(&str) -> bool;
+pub type SecretNamePredicate = fn(&str) -> bool;
 
-/// Whether a text has a login, a URL that can carry a token, or a secret option.
-fn has_secret(text: &str, is_secret: IsSecret) -> bool {
-    let in_word = |word: &str| match word.split_once("://") {
+/// Detects credentials, URLs that could carry a token, secret options and private keys.
+fn contains_secret(text: &str, is_secret: SecretNamePredicate) -> bool {
+    let word_has_secret = |word: &str| match word.split_once("://") {
         Some((scheme, rest)) => {
-            let web = scheme.to_ascii_lowercase().contains("http");
-            rest.contains(['@', '?', '#']) || web && rest.trim_end_matches('/').contains('/')
+            let is_http = scheme.to_ascii_lowercase().contains("http");
+            rest.contains(['@', '?', '#']) || is_http && rest.trim_end_matches('/').contains('/')
         }
         None => {
             word.rsplit_once('@').is_some_and(|(user, _)| user.contains([':', '/']))
@@ -27,77 +27,87 @@ fn has_secret(text: &str, is_secret: IsSecret) -> bool {
         let mut words = before.rsplit(|c: char| !c.is_alphanumeric() && !"_-".contains(c));
         words.find(|word| !word.is_empty()).is_some_and(is_secret)
     };
-    text.split_whitespace().any(in_word)
+    text.split_whitespace().any(word_has_secret)
         || text.rsplit(['=', ':']).skip(1).any(ends_with_key)
         || text.contains("PRIVATE KEY")
 }
 
-fn label(element: Element<'_>) -> String {
+fn element_label(element: Element<'_>) -> String {
     element.id().unwrap_or(element.name()).to_owned()
 }
 
-/// Empties each value and drops each comment that looks secret. Returns the elements' ids.
-pub fn withhold(doc: &mut Document, is_secret: IsSecret) -> Vec<String> {
+/// Blanks each value and removes each comment that looks like a secret. Returns labels for the
+/// affected elements.
+pub fn redact(doc: &mut Document, is_secret: SecretNamePredicate) -> Vec<String> {
     // Comments outside the root element cannot be edited, so all of them are dropped.
-    if let Ok(inner) = Document::parse(doc.root().write() + "\n") {
+    if let Ok(inner) = Document::parse(doc.root().to_xml() + "\n") {
         *doc = inner;
     }
-    let (source, mut found) = (doc.clone(), Vec::new());
+    let (source, mut redacted) = (doc.clone(), Vec::new());
     for element in [source.root()].into_iter().chain(source.root().descendants()) {
         let setting = element.attr("name").unwrap_or_default();
-        let secret = |(name, value): &(&str, &str)| match *name {
-            // A host called auth-1 must not hide a change of its plug.
+        let needs_redaction = |(name, value): &(&str, &str)| match *name {
+            // A host name such as auth-1 looks like a secret's key, and redacting the map would
+            // hide plug changes.
             "value" if setting == "pcmk_host_map" => false,
-            "value" => !value.is_empty() && is_secret(setting) || has_secret(value, is_secret),
-            "description" | "options" | "run-command" => has_secret(value, is_secret),
-            _ => value.contains("://") && has_secret(value, is_secret),
+            "value" => !value.is_empty() && is_secret(setting) || contains_secret(value, is_secret),
+            "description" | "options" | "run-command" => contains_secret(value, is_secret),
+            _ => value.contains("://") && contains_secret(value, is_secret),
         };
-        let names: Vec<&str> = element.attrs().filter(secret).map(|(name, _)| name).collect();
+        let names: Vec<&str> =
+            element.attrs().filter(needs_redaction).map(|(name, _)| name).collect();
         for name in &names {
-            doc.set(element.node_id(), name, "");
+            doc.set_attr(element.node_id(), name, "");
         }
         if !names.is_empty() {
-            doc.set(element.node_id(), MARK, &names.join(" "));
-            found.push(label(element));
+            doc.set_attr(element.node_id(), REDACTED_ATTR, &names.join(" "));
+            redacted.push(element_label(element));
         }
-        for node in element.nodes() {
+        for node in element.child_nodes() {
             if let Node::Comment(id, text) = node
-                && (has_secret(text, is_secret) || text.split([' ', '"', '\'']).any(is_secret))
+                && (contains_secret(text, is_secret) || text.split([' ', '"', '\'']).any(is_secret))
             {
                 doc.remove(id);
-                found.push(format!("a comment in {}", label(element)));
+                redacted.push(format!("a comment in {}", element_label(element)));
             }
         }
     }
-    found
+    redacted
 }
 
-/// The ids of the elements that have withheld values.
-pub fn withheld(doc: &Document) -> Vec<String> {
-    doc.root().descendants().filter(|e| e.attr(MARK).is_some()).map(label).collect()
+pub fn redacted_ids(doc: &Document) -> Vec<String> {
+    doc.root()
+        .descendants()
+        .filter(|e| e.attr(REDACTED_ATTR).is_some())
+        .map(element_label)
+        .collect()
 }
 
 /// An id alone is not enough: a password must not become the value of another parameter.
-fn place(element: Element<'_>) -> [Option<&str>; 4] {
+fn element_key(element: Element<'_>) -> [Option<&str>; 4] {
     let owner = element.parent().and_then(Element::id);
     [Some(element.name()), element.id(), element.attr("name"), owner]
 }
 
-/// Copies withheld values from the same places of `current`. The others keep their [`MARK`].
+/// Copies redacted values from the matching elements of `current`. An element without a unique
+/// match keeps its `REDACTED_ATTR`.
 pub fn restore(doc: &mut Document, current: &Document) {
-    let mut known = BTreeMap::new();
-    for element in current.root().descendants().filter(|e| e.attr(MARK).is_none()) {
-        known.entry(place(element)).and_modify(|twin| *twin = None).or_insert(Some(element));
+    let mut by_key = BTreeMap::new();
+    for element in current.root().descendants().filter(|e| e.attr(REDACTED_ATTR).is_none()) {
+        by_key
+            .entry(element_key(element))
+            .and_modify(|ambiguous| *ambiguous = None)
+            .or_insert(Some(element));
     }
     let source = doc.clone();
     for element in source.root().descendants() {
-        let Some(names) = element.attr(MARK) else { continue };
-        let Some(Some(own)) = known.get(&place(element)) else { continue };
-        let values = names.split(' ').map(|name| Some((name, own.attr(name)?)));
+        let Some(names) = element.attr(REDACTED_ATTR) else { continue };
+        let Some(Some(original)) = by_key.get(&element_key(element)) else { continue };
+        let values = names.split(' ').map(|name| Some((name, original.attr(name)?)));
         let Some(values) = values.collect::<Option<Vec<_>>>() else { continue };
         for (name, value) in values {
-            doc.set(element.node_id(), name, value);
+            doc.set_attr(element.node_id(), name, value);
         }
-        doc.unset(element.node_id(), MARK);
+        doc.remove_attr(element.node_id(), REDACTED_ATTR);
     }
 }

@@ -1,177 +1,167 @@
-//! Applying a patch.
+//! Applies a patch, and verifies the versions and the digest that it carries.
 
-use super::Key;
+use super::PathStep;
 use crate::canonical;
-use crate::version::{NoVersion, Version};
-use crate::xml::{Document, Element, Node, NodeId, is_name};
+use crate::version::{InvalidVersion, Version};
+use crate::xml::{Document, Element, Node, NodeId, is_valid_name};
 
-/// Why a patch was not applied. The document is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// The patch is in another format.
     #[error("a patch of format {0} is not supported: make one of format 2 (crm_diff since 2.1)")]
-    Format(String),
-    /// The patch begins at another version.
+    UnsupportedFormat(String),
     #[error("the patch begins at version {expected}, the CIB has {found}: get the whole CIB")]
-    Source {
-        /// Where the patch begins.
-        expected: Version,
-        /// What the CIB has.
-        found: Version,
-    },
-    /// A version is missing.
+    SourceVersionMismatch { expected: Version, found: Version },
     #[error(transparent)]
-    Version(#[from] NoVersion),
-    /// A change is malformed.
-    #[error("line {line}: {what}: the patch was cut or edited")]
+    MissingVersion(#[from] InvalidVersion),
+    #[error("line {line}: {reason}: the patch is truncated or was edited")]
     Malformed {
         /// Line of the change in the patch.
         line: u32,
-        /// What is wrong with it.
-        what: String,
+        reason: String,
     },
-    /// A change names an element that is not there.
     #[error("line {line}: {path} is not in the CIB: the patch is for another CIB")]
-    NotFound {
+    PathNotFound {
         /// Line of the change in the patch.
         line: u32,
-        /// The path.
         path: String,
     },
-    /// The result has another version than the patch says.
     #[error("the result has version {found}, the patch ends at {expected}: get the whole CIB")]
-    Target {
-        /// Where the patch ends.
-        expected: Version,
-        /// What the result has.
-        found: Version,
-    },
-    /// The result has another digest than the patch says.
+    TargetVersionMismatch { expected: Version, found: Version },
     #[error("the result has digest {found}, the patch says {expected}: get the whole CIB")]
-    Digest {
-        /// What the patch says.
-        expected: String,
-        /// What the result has.
-        found: String,
-    },
+    DigestMismatch { expected: String, found: String },
 }
 
-/// The CIB that a patch makes of another.
+/// Returns a patched copy of `doc`.
+///
+/// # Errors
+///
+/// Fails if the patch is malformed or not in format 2, if a path is not in the CIB, if a version is
+/// missing, or if a version or the digest does not match.
 pub fn apply(doc: &Document, patch: &Document) -> Result<Document, ApplyError> {
     let root = patch.root();
     match (root.name(), root.attr("format")) {
         ("diff", Some("2")) => {}
-        ("diff", format) => return Err(ApplyError::Format(format.unwrap_or("1").to_owned())),
-        (name, _) => return Err(malformed(root, format!("<{name}> is no patch"))),
+        ("diff", format) => {
+            return Err(ApplyError::UnsupportedFormat(format.unwrap_or("1").to_owned()));
+        }
+        (name, _) => return Err(malformed_error(root, format!("<{name}> is not a patch"))),
     }
     let version = root.child("version");
     if let Some(source) = version.and_then(|version| version.child("source")) {
-        let (expected, found) = (Version::of(source)?, Version::of(doc.root())?);
+        let (expected, found) =
+            (Version::from_element(source)?, Version::from_element(doc.root())?);
         if expected != found {
-            return Err(ApplyError::Source { expected, found });
+            return Err(ApplyError::SourceVersionMismatch { expected, found });
         }
     }
     let mut result = doc.clone();
-    change_all(&mut result, root)?;
+    apply_changes(&mut result, root)?;
     if let Some(target) = version.and_then(|version| version.child("target")) {
-        let (expected, found) = (Version::of(target)?, Version::of(result.root())?);
+        let (expected, found) =
+            (Version::from_element(target)?, Version::from_element(result.root())?);
         if expected != found {
-            return Err(ApplyError::Target { expected, found });
+            return Err(ApplyError::TargetVersionMismatch { expected, found });
         }
     }
     if let Some(expected) = root.attr("digest") {
         let found = canonical::patch_digest(result.root());
         if expected != found {
-            return Err(ApplyError::Digest { expected: expected.to_owned(), found });
+            return Err(ApplyError::DigestMismatch { expected: expected.to_owned(), found });
         }
     }
     Ok(result)
 }
 
-fn malformed(change: Element<'_>, what: impl Into<String>) -> ApplyError {
-    ApplyError::Malformed { line: change.line(), what: what.into() }
+fn malformed_error(change: Element<'_>, reason: impl Into<String>) -> ApplyError {
+    ApplyError::Malformed { line: change.line(), reason: reason.into() }
 }
 
-/// What is inserted after the deletions and modifications.
-enum Placed<'p> {
+/// A change that is deferred until all deletions and modifications are done.
+enum Insertion<'p> {
     Create { parent: NodeId, node: Node<'p> },
     Move { parent: NodeId, node: NodeId },
 }
 
-fn change_all(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyError> {
-    let mut placed = Vec::new();
+fn apply_changes(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyError> {
+    let mut insertions = Vec::new();
     for change in patch.children_named("change") {
-        let path = change.attr("path").ok_or_else(|| malformed(change, "a change without path"))?;
-        let position = match change.attr("position") {
-            None => None,
-            Some(text) => {
-                let number = text.parse::<usize>();
-                Some(number.map_err(|_| malformed(change, format!("position {text:?}")))?)
-            }
-        };
+        let path =
+            change.attr("path").ok_or_else(|| malformed_error(change, "a change without path"))?;
+        let position =
+            match change.attr("position") {
+                None => None,
+                Some(text) => {
+                    let number = text.parse::<usize>();
+                    Some(number.map_err(|_| {
+                        malformed_error(change, format!("invalid position {text:?}"))
+                    })?)
+                }
+            };
         let operation = change.attr("operation").unwrap_or("");
-        let found = match find(doc, path, position) {
-            Some(found) => found,
-            // Deleting a missing element is no error, as in Pacemaker.
+        let target = match resolve_path(doc, path, position) {
+            Some(target) => target,
+            // As in Pacemaker, deleting a missing element is not an error.
             None if operation == "delete" && path.starts_with('/') => continue,
             None => {
                 let (line, path) = (change.line(), path.to_owned());
-                return Err(ApplyError::NotFound { line, path });
+                return Err(ApplyError::PathNotFound { line, path });
             }
         };
         match operation {
             "delete" => {
-                if found == doc.root().node_id() {
-                    return Err(malformed(change, "it deletes the root"));
+                if target == doc.root().node_id() {
+                    return Err(malformed_error(change, "it deletes the root"));
                 }
-                doc.remove(found);
+                doc.remove(target);
             }
-            "modify" => modify(doc, found, change)?,
+            "modify" => modify_attributes(doc, target, change)?,
             "create" => {
-                let node = change.nodes().next();
-                let node = node.ok_or_else(|| malformed(change, "nothing to create"))?;
-                placed
-                    .push((position.unwrap_or(usize::MAX), Placed::Create { parent: found, node }));
+                let node = change.child_nodes().next();
+                let node = node.ok_or_else(|| malformed_error(change, "nothing to create"))?;
+                insertions.push((
+                    position.unwrap_or(usize::MAX),
+                    Insertion::Create { parent: target, node },
+                ));
             }
             "move" => {
-                let parent = parent_of(doc, found)
-                    .ok_or_else(|| malformed(change, "the root can not move"))?;
+                let parent = parent_of(doc, target)
+                    .ok_or_else(|| malformed_error(change, "it moves the root"))?;
                 let position =
-                    position.ok_or_else(|| malformed(change, "a move without position"))?;
-                placed.push((position, Placed::Move { parent, node: found }));
+                    position.ok_or_else(|| malformed_error(change, "a move without position"))?;
+                insertions.push((position, Insertion::Move { parent, node: target }));
             }
-            other => return Err(malformed(change, format!("operation {other:?}"))),
+            other => return Err(malformed_error(change, format!("unknown operation {other:?}"))),
         }
     }
     // Take out all moved elements before inserting any, because positions refer to the result.
-    for (_, what) in &placed {
-        if let Placed::Move { node, .. } = what {
+    for (_, insertion) in &insertions {
+        if let Insertion::Move { node, .. } = insertion {
             doc.remove(*node);
         }
     }
-    placed.sort_by_key(|(position, _)| *position);
-    for (position, what) in placed {
-        place(doc, position, &what);
+    insertions.sort_by_key(|(position, _)| *position);
+    for (position, insertion) in insertions {
+        insert_at(doc, position, &insertion);
     }
     Ok(())
 }
 
-fn place(doc: &mut Document, position: usize, what: &Placed<'_>) {
-    let at = |doc: &Document, parent: NodeId| {
-        doc.element(parent).nodes().map(Node::node_id).nth(position)
+fn insert_at(doc: &mut Document, position: usize, insertion: &Insertion<'_>) {
+    let node_at_position = |doc: &Document, parent: NodeId| {
+        doc.element(parent).child_nodes().map(Node::node_id).nth(position)
     };
-    match what {
-        Placed::Create { parent, node: Node::Element(element) } => {
-            let before = at(doc, *parent);
-            doc.copy(*parent, before, *element);
+    match insertion {
+        Insertion::Create { parent, node: Node::Element(element) } => {
+            let before = node_at_position(doc, *parent);
+            doc.insert_copy(*parent, before, *element);
         }
-        Placed::Create { parent, node: Node::Comment(_, text) } => {
-            let before = at(doc, *parent);
-            doc.create_comment(*parent, before, text);
+        Insertion::Create { parent, node: Node::Comment(_, text) } => {
+            let before = node_at_position(doc, *parent);
+            doc.insert_comment(*parent, before, text);
         }
-        Placed::Move { parent, node } => {
-            let before = at(doc, *parent);
-            doc.relocate(*node, *parent, before);
+        Insertion::Move { parent, node } => {
+            let before = node_at_position(doc, *parent);
+            doc.move_node(*node, *parent, before);
         }
     }
 }
@@ -180,64 +170,68 @@ fn parent_of(doc: &Document, node: NodeId) -> Option<NodeId> {
     doc.element(node).parent().map(Element::node_id)
 }
 
-/// Gives an element the attributes of the change's result, in that order. If there is no result, it
-/// applies the change's list.
-fn modify(doc: &mut Document, id: NodeId, change: Element<'_>) -> Result<(), ApplyError> {
+/// Prefers `change-result`, which also fixes the order of the attributes. Falls back to
+/// `change-list`.
+fn modify_attributes(
+    doc: &mut Document,
+    id: NodeId,
+    change: Element<'_>,
+) -> Result<(), ApplyError> {
     if let Some(result) = change.child("change-result").and_then(|result| result.children().next())
     {
         let old: Vec<String> = doc.element(id).attrs().map(|(name, _)| name.to_owned()).collect();
         if result.attrs().map(|(name, _)| name).eq(old.iter().map(String::as_str)) {
-            result.attrs().for_each(|(name, value)| doc.set(id, name, value));
+            result.attrs().for_each(|(name, value)| doc.set_attr(id, name, value));
             return Ok(());
         }
         for name in old {
-            doc.unset(id, &name);
+            doc.remove_attr(id, &name);
         }
-        result.attrs().for_each(|(name, value)| doc.set(id, name, value));
+        result.attrs().for_each(|(name, value)| doc.set_attr(id, name, value));
         return Ok(());
     }
     let list = change
         .child("change-list")
-        .ok_or_else(|| malformed(change, "a modification without change-list"))?;
+        .ok_or_else(|| malformed_error(change, "a modification without change-list"))?;
     for attr in list.children_named("change-attr") {
-        let name = attr.attr("name").filter(|name| is_name(name));
-        let name = name.ok_or_else(|| malformed(attr, "a change-attr without a name"))?;
+        let name = attr.attr("name").filter(|name| is_valid_name(name));
+        let name = name.ok_or_else(|| malformed_error(attr, "a change-attr without a name"))?;
         match (attr.attr("operation"), attr.attr("value")) {
-            (Some("set"), Some(value)) => doc.set(id, name, value),
+            (Some("set"), Some(value)) => doc.set_attr(id, name, value),
             (Some("unset"), _) => {
-                doc.unset(id, name);
+                doc.remove_attr(id, name);
             }
-            _ => return Err(malformed(attr, "a change-attr that neither sets nor unsets")),
+            _ => return Err(malformed_error(attr, "a change-attr that neither sets nor unsets")),
         }
     }
     Ok(())
 }
 
-/// The node that a path names; a path that ends in `comment` names the comment at a position.
-fn find(doc: &Document, path: &str, position: Option<usize>) -> Option<NodeId> {
-    let mut steps = steps(path)?;
+/// A path that ends in `/comment` selects the comment at `position`.
+fn resolve_path(doc: &Document, path: &str, position: Option<usize>) -> Option<NodeId> {
+    let mut steps = parse_path(path)?;
     let last = steps.last()?;
-    let comment = last.name == "comment" && last.id.is_none() && position.is_some();
-    if comment {
+    let is_comment = last.name == "comment" && last.id.is_none() && position.is_some();
+    if is_comment {
         steps.pop();
     }
-    let mut at = doc.root();
+    let mut current = doc.root();
     let (first, rest) = steps.split_first()?;
-    if !first.means(at) {
+    if !first.matches(current) {
         return None;
     }
     for step in rest {
-        at = at.children().find(|child| step.means(*child))?;
+        current = current.children().find(|child| step.matches(*child))?;
     }
-    if !comment {
-        return Some(at.node_id());
+    if !is_comment {
+        return Some(current.node_id());
     }
-    let node = at.nodes().nth(position?)?;
+    let node = current.child_nodes().nth(position?)?;
     matches!(node, Node::Comment(..)).then(|| node.node_id())
 }
 
-/// The steps of "/cib/configuration/resources/primitive[@id='a']".
-fn steps(path: &str) -> Option<Vec<Key>> {
+/// Accepts paths such as `/cib/configuration/resources/primitive[@id='a']`.
+fn parse_path(path: &str) -> Option<Vec<PathStep>> {
     let mut steps = Vec::new();
     let mut rest = path;
     while let Some(step) = rest.strip_prefix('/') {
@@ -250,7 +244,7 @@ fn steps(path: &str) -> Option<Vec<Key>> {
             id = Some(quoted[..end].to_owned());
             rest = &quoted[end + "']".len()..];
         }
-        steps.push(Key { name, id });
+        steps.push(PathStep { name, id });
     }
     rest.is_empty().then_some(steps)
 }

@@ -10,38 +10,38 @@
 //!
 //! A path cannot identify one of several elements without an id. To change such an element, the
 //! patch deletes and recreates the nearest ancestor that a path can identify. So
-//! `apply(make(a, b))` gives b, and Pacemaker's `crm_diff` gets the same result from the same
+//! `apply(diff(a, b))` gives b, and Pacemaker's `crm_diff` gets the same result from the same
 //! patch.
 
 mod apply;
-mod make;
+mod diff;
 
 pub use apply::{ApplyError, apply};
-pub use make::{MakeError, make};
+pub use diff::{DiffError, diff};
 
 use crate::xml::Element;
 
-/// How a path names an element within its parent.
+/// Identifies an element among its siblings in a patch path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
+struct PathStep {
     name: String,
     id: Option<String>,
 }
 
-impl Key {
-    fn of(element: Element<'_>) -> Key {
-        Key { name: element.name().to_owned(), id: element.id().map(str::to_owned) }
+impl PathStep {
+    fn from_element(element: Element<'_>) -> PathStep {
+        PathStep { name: element.name().to_owned(), id: element.id().map(str::to_owned) }
     }
 
-    fn step(&self) -> String {
+    fn to_xpath(&self) -> String {
         match &self.id {
             Some(id) => format!("/{}[@id='{id}']", self.name),
             None => format!("/{}", self.name),
         }
     }
 
-    /// Whether this key of a path matches an element. Without an id, it matches any of that name.
-    fn means(&self, element: Element<'_>) -> bool {
+    /// A step without an id matches any element of that name.
+    fn matches(&self, element: Element<'_>) -> bool {
         element.name() == self.name && self.id.as_deref().is_none_or(|id| element.id() == Some(id))
     }
 }

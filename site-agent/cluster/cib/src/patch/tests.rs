@@ -2,23 +2,29 @@ use super::*;
 use crate::canonical;
 use crate::xml::{Document, Element};
 
-fn cib(epoch: u32, inside: &str) -> Document {
-    let text = format!("<cib admin_epoch='0' epoch='{epoch}' num_updates='0'>{inside}</cib>");
+fn build_cib(epoch: u32, content: &str) -> Document {
+    let text = format!("<cib admin_epoch='0' epoch='{epoch}' num_updates='0'>{content}</cib>");
     Document::parse(text).unwrap()
 }
 
-/// Both ways through a patch; the patch.
-fn there(before: &str, after: &str) -> String {
-    let (old, new) = (cib(1, before), cib(2, after));
-    let patch = make(&old, &new).unwrap();
-    let read = Document::parse(patch.write()).unwrap();
-    let result = apply(&old, &read).unwrap_or_else(|error| panic!("{error}\n{}", patch.write()));
-    assert_eq!(canonical::text(result.root()), canonical::text(new.root()), "{}", patch.write());
-    patch.write()
+/// Asserts that the diff turns `before` into `after`, and returns the patch text.
+fn assert_round_trip(before: &str, after: &str) -> String {
+    let (old, new) = (build_cib(1, before), build_cib(2, after));
+    let patch = diff(&old, &new).unwrap();
+    let reparsed = Document::parse(patch.to_xml()).unwrap();
+    let result =
+        apply(&old, &reparsed).unwrap_or_else(|error| panic!("{error}\n{}", patch.to_xml()));
+    assert_eq!(
+        canonical::serialize(result.root()),
+        canonical::serialize(new.root()),
+        "{}",
+        patch.to_xml()
+    );
+    patch.to_xml()
 }
 
 #[test]
-fn a_patch_makes_the_new_of_the_old() {
+fn applying_diff_yields_new_document() {
     for (before, after) in [
         ("<a id='1'/><a id='2'/><a id='3'/>", "<a id='3'/><a id='4'/><a id='1'/>"),
         ("<a><b id='1' x='1' y='2'/></a>", "<a><b id='1' y='3' z='1'/></a>"),
@@ -31,38 +37,42 @@ fn a_patch_makes_the_new_of_the_old() {
         ("<x/>", ""),
         ("", "<x><y/><!--z--></x>"),
     ] {
-        there(before, after);
-        there(after, before);
+        assert_round_trip(before, after);
+        assert_round_trip(after, before);
     }
 }
 
 #[test]
-fn a_patch_says_no_more_than_what_changed() {
-    let patch = there("<a><b id='1' x='1'/><b id='2'/></a>", "<a><b id='1' x='2'/><b id='2'/></a>");
+fn diff_contains_only_changed_elements() {
+    let patch = assert_round_trip(
+        "<a><b id='1' x='1'/><b id='2'/></a>",
+        "<a><b id='1' x='2'/><b id='2'/></a>",
+    );
     assert_eq!(patch.matches("<change ").count(), 2, "the root's epoch and the element: {patch}");
     assert!(patch.contains("path=\"/cib/a/b[@id='1']\""), "{patch}");
     assert!(patch.contains("<change-attr name=\"x\" operation=\"set\" value=\"2\"/>"), "{patch}");
-    let patch = there("<a id='1'/><a id='2'/><a id='3'/>", "<a id='3'/><a id='1'/><a id='2'/>");
+    let patch =
+        assert_round_trip("<a id='1'/><a id='2'/><a id='3'/>", "<a id='3'/><a id='1'/><a id='2'/>");
     assert_eq!(patch.matches("operation=\"move\"").count(), 1, "{patch}");
 }
 
 #[test]
-fn a_patch_for_another_cib_is_refused() {
-    let (old, new) = (cib(1, "<a id='1'/>"), cib(2, "<a id='1' x='1'/>"));
-    let patch = make(&old, &new).unwrap();
-    let other = apply(&cib(3, "<a id='1'/>"), &patch).unwrap_err();
-    assert!(matches!(other, ApplyError::Source { .. }), "{other}");
-    let other = apply(&cib(1, "<a id='2'/>"), &patch).unwrap_err();
-    assert!(matches!(other, ApplyError::NotFound { .. }), "{other}");
-    let other = apply(&cib(1, "<a id='1'/><b/>"), &patch).unwrap_err();
-    assert!(matches!(other, ApplyError::Digest { .. }), "{other}");
+fn patch_for_different_cib_is_refused() {
+    let (old, new) = (build_cib(1, "<a id='1'/>"), build_cib(2, "<a id='1' x='1'/>"));
+    let patch = diff(&old, &new).unwrap();
+    let error = apply(&build_cib(3, "<a id='1'/>"), &patch).unwrap_err();
+    assert!(matches!(error, ApplyError::SourceVersionMismatch { .. }), "{error}");
+    let error = apply(&build_cib(1, "<a id='2'/>"), &patch).unwrap_err();
+    assert!(matches!(error, ApplyError::PathNotFound { .. }), "{error}");
+    let error = apply(&build_cib(1, "<a id='1'/><b/>"), &patch).unwrap_err();
+    assert!(matches!(error, ApplyError::DigestMismatch { .. }), "{error}");
 }
 
 #[test]
 fn malformed_patches_are_refused_with_the_line() {
-    for (text, want) in [
+    for (text, expected) in [
         ("<diff><change/></diff>", "format 1"),
-        ("<x/>", "no patch"),
+        ("<x/>", "not a patch"),
         ("<diff format='2'>\n<change operation='delete'/></diff>", "line 2: a change without path"),
         ("<diff format='2'><change operation='delete' path='/cib'/></diff>", "deletes the root"),
         ("<diff format='2'><change operation='x' path='/cib'/></diff>", "operation \"x\""),
@@ -80,14 +90,14 @@ fn malformed_patches_are_refused_with_the_line() {
         ),
     ] {
         let patch = Document::parse(text).unwrap();
-        let error = apply(&cib(1, "<a id='1'/>"), &patch).unwrap_err().to_string();
-        assert!(error.contains(want), "{text}: {error}");
+        let error = apply(&build_cib(1, "<a id='1'/>"), &patch).unwrap_err().to_string();
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn positions_are_those_at_the_end_whatever_the_way_there() {
-    let moved = |changes: &[(&str, usize)]| {
+fn move_positions_refer_to_final_order() {
+    let order_after_moves = |changes: &[(&str, usize)]| {
         let changes: Vec<String> = changes
             .iter()
             .map(|(id, position)| {
@@ -96,14 +106,14 @@ fn positions_are_those_at_the_end_whatever_the_way_there() {
             })
             .collect();
         let patch = format!("<diff format='2'>{}</diff>", changes.concat());
-        let old = cib(1, "<a id='1'/><a id='2'/><a id='3'/><a id='4'/>");
+        let old = build_cib(1, "<a id='1'/><a id='2'/><a id='3'/><a id='4'/>");
         let result = apply(&old, &Document::parse(patch).unwrap()).unwrap();
         let ids: Vec<_> =
             result.root().children().filter_map(Element::id).map(str::to_owned).collect();
         ids.concat()
     };
-    // As crm_diff does it.
-    assert_eq!(moved(&[("1", 2)]), "2314");
-    assert_eq!(moved(&[("1", 3), ("4", 0)]), "4231");
-    assert_eq!(moved(&[("1", 2), ("2", 2)]), "3421");
+    // The expected orders match those of crm_diff.
+    assert_eq!(order_after_moves(&[("1", 2)]), "2314");
+    assert_eq!(order_after_moves(&[("1", 3), ("4", 0)]), "4231");
+    assert_eq!(order_after_moves(&[("1", 2), ("2", 2)]), "3421");
 }

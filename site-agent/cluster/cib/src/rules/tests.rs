@@ -1,63 +1,66 @@
 use super::*;
 use crate::xml::Document;
 
-fn holds_in(conditions: &str, at: &Situation<'_>) -> bool {
+fn evaluate(conditions: &str, context: &RuleContext<'_>) -> bool {
     let doc = Document::parse(format!("<rule id='r'>{conditions}</rule>")).unwrap();
-    at.holds(doc.root(), &Ids::of(&doc))
+    context.evaluate_rule(doc.root(), &IdIndex::new(&doc))
 }
 
-fn at<'s>(now: &str) -> Situation<'s> {
+fn context_at<'s>(now: &str) -> RuleContext<'s> {
     let zero = Moment::from_epoch(0, 0).unwrap();
-    Situation { now: Moment::parse(now, zero), ..Situation::default() }
+    RuleContext { now: Moment::parse(now, zero), ..RuleContext::default() }
 }
 
-fn date(attributes: &str, inside: &str) -> bool {
-    let text = format!("<date_expression id='d' {attributes}>{inside}</date_expression>");
-    holds_in(&text, &at("2005-01-20 12:30:00Z"))
+fn evaluate_date(attributes: &str, children: &str) -> bool {
+    let text = format!("<date_expression id='d' {attributes}>{children}</date_expression>");
+    evaluate(&text, &context_at("2005-01-20 12:30:00Z"))
 }
 
 #[test]
-fn a_range_includes_its_ends_and_the_others_do_not() {
+fn in_range_is_inclusive_and_gt_lt_are_exclusive() {
     let now = "2005-01-20 12:30:00Z";
-    assert!(!date(&format!("operation='gt' start='{now}'"), ""));
-    assert!(date("operation='gt' start='2005-01-20 12:29:59Z'", ""));
-    assert!(!date(&format!("operation='lt' end='{now}'"), ""));
-    assert!(date("operation='lt' end='2005-01-20 12:30:01Z'", ""));
-    assert!(date(&format!("operation='in_range' start='{now}' end='{now}'"), ""));
-    assert!(date(&format!("start='{now}'"), ""), "in_range is the default");
-    assert!(!date("operation='in_range' start='2005-02-01' end='2005-01-01'", ""));
-    assert!(!date("operation='in_range'", ""));
+    assert!(!evaluate_date(&format!("operation='gt' start='{now}'"), ""));
+    assert!(evaluate_date("operation='gt' start='2005-01-20 12:29:59Z'", ""));
+    assert!(!evaluate_date(&format!("operation='lt' end='{now}'"), ""));
+    assert!(evaluate_date("operation='lt' end='2005-01-20 12:30:01Z'", ""));
+    assert!(evaluate_date(&format!("operation='in_range' start='{now}' end='{now}'"), ""));
+    assert!(evaluate_date(&format!("start='{now}'"), ""), "in_range is the default");
+    assert!(!evaluate_date("operation='in_range' start='2005-02-01' end='2005-01-01'", ""));
+    assert!(!evaluate_date("operation='in_range'", ""));
 }
 
 #[test]
-fn a_malformed_condition_never_holds() {
+fn malformed_condition_is_false() {
     for attributes in [
         "operation='gt' start='foo'",
         "operation='gt' end='2000-001'",
         "operation='in_range' start='foo' end='2006-001'",
         "operation='never' start='2000-001'",
     ] {
-        assert!(!date(attributes, ""), "{attributes}");
+        assert!(!evaluate_date(attributes, ""), "{attributes}");
     }
-    assert!(!date("operation='date_spec'", "<date_spec hours='x'/>"));
-    assert!(!date("operation='date_spec'", "<date_spec hours='-'/>"));
-    assert!(!holds_in("<moon_expression/>", &at("2005-001")));
+    assert!(!evaluate_date("operation='date_spec'", "<date_spec hours='x'/>"));
+    assert!(!evaluate_date("operation='date_spec'", "<date_spec hours='-'/>"));
+    assert!(!evaluate("<moon_expression/>", &context_at("2005-001")));
 }
 
 #[test]
-fn a_duration_ends_a_range_unless_an_end_does() {
-    assert!(date("start='2004-12-20 12:30:00Z'", "<duration months='1'/>"));
-    assert!(!date("start='2004-12-20 12:29:59Z'", "<duration months='1'/>"));
-    assert!(!date("start='2004-12-20' end='2004-12-25'", "<duration years='1'/>"));
-    assert!(!date("start='2004-12-20'", "<duration minutes='x'/>"));
+fn explicit_end_overrides_duration() {
+    assert!(evaluate_date("start='2004-12-20 12:30:00Z'", "<duration months='1'/>"));
+    assert!(!evaluate_date("start='2004-12-20 12:29:59Z'", "<duration months='1'/>"));
+    assert!(!evaluate_date("start='2004-12-20' end='2004-12-25'", "<duration years='1'/>"));
+    assert!(!evaluate_date("start='2004-12-20'", "<duration minutes='x'/>"));
 }
 
 #[test]
-fn a_date_spec_wants_all_its_fields() {
+fn date_spec_requires_all_fields_to_match() {
     let spec = |attributes: &str| {
-        date("operation='date_spec' start='2030-001'", &format!("<date_spec {attributes}/>"))
+        evaluate_date(
+            "operation='date_spec' start='2030-001'",
+            &format!("<date_spec {attributes}/>"),
+        )
     };
-    for yes in [
+    for matching in [
         "",
         "hours='12'",
         "hours='11-12'",
@@ -69,16 +72,17 @@ fn a_date_spec_wants_all_its_fields() {
         "months='1' monthdays='20'",
         "seconds='0'",
     ] {
-        assert!(spec(yes), "{yes}");
+        assert!(spec(matching), "{matching}");
     }
-    for no in ["hours='13'", "hours='13-'", "hours='-11'", "hours='17-9'", "hours='12' months='2'"]
+    for mismatching in
+        ["hours='13'", "hours='13-'", "hours='-11'", "hours='17-9'", "hours='12' months='2'"]
     {
-        assert!(!spec(no), "{no}");
+        assert!(!spec(mismatching), "{mismatching}");
     }
 }
 
 #[test]
-fn the_next_change_of_an_answer_is_noted() {
+fn date_expression_records_next_change() {
     let cases = [
         ("operation='gt' start='2005-01-20 12:30:00Z'", Some(1)),
         ("operation='lt' end='2005-01-20 13:00:00Z'", Some(1800)),
@@ -86,20 +90,25 @@ fn the_next_change_of_an_answer_is_noted() {
         ("start='2005-01-20 12:00:00Z' end='2005-01-20 12:31:00Z'", Some(61)),
         ("operation='gt' start='2005-01-20 12:00:00Z'", None),
     ];
-    for (attributes, want) in cases {
+    for (attributes, expected) in cases {
         let next = Cell::new(None);
-        let situation = Situation { next_change: Some(&next), ..at("2005-01-20 12:30:00Z") };
-        holds_in(&format!("<date_expression id='d' {attributes}/>"), &situation);
-        let base = situation.now.unwrap().epoch();
-        assert_eq!(next.get().map(|at| at - base), want, "{attributes}");
+        let context =
+            RuleContext { next_change: Some(&next), ..context_at("2005-01-20 12:30:00Z") };
+        evaluate(&format!("<date_expression id='d' {attributes}/>"), &context);
+        let base = context.now.unwrap().epoch_seconds();
+        assert_eq!(next.get().map(|change_at| change_at - base), expected, "{attributes}");
     }
 }
 
-fn attribute(value: Option<&'static str>, expression: &str) -> bool {
+fn evaluate_attribute(value: Option<&'static str>, expression: &str) -> bool {
     let node = |name: &str| value.filter(|_| name == "a");
     let meta = |name: &str| (name == "m").then_some("5");
-    let situation = Situation { node: Some(&node), meta: Some(&meta), ..Situation::default() };
-    holds_in(&format!("<expression id='e' attribute='a' {expression}/>"), &situation)
+    let context = RuleContext {
+        node_attributes: Some(&node),
+        meta_attributes: Some(&meta),
+        ..RuleContext::default()
+    };
+    evaluate(&format!("<expression id='e' attribute='a' {expression}/>"), &context)
 }
 
 #[test]
@@ -121,31 +130,31 @@ fn values_are_compared_by_type() {
         ("5", "operation='ne' value='q' value-source='meta'"),
         ("x", "operation='defined'"),
     ] {
-        assert!(attribute(Some(value), expression), "{value} {expression}");
+        assert!(evaluate_attribute(Some(value), expression), "{value} {expression}");
     }
-    assert!(!attribute(Some("5"), "operation='eq'"));
-    assert!(!attribute(Some("5"), "value='5'"), "an operation is needed");
+    assert!(!evaluate_attribute(Some("5"), "operation='eq'"));
+    assert!(!evaluate_attribute(Some("5"), "value='5'"), "an operation is needed");
 }
 
 #[test]
-fn of_a_missing_attribute_only_ne_and_not_defined_hold() {
-    for (holds, operation) in
+fn missing_attribute_matches_only_ne_and_not_defined() {
+    for (expected, operation) in
         [(true, "ne"), (true, "not_defined"), (false, "eq"), (false, "lt"), (false, "gte")]
     {
         let expression = format!("operation='{operation}' value='1'");
-        assert_eq!(attribute(None, &expression), holds, "{operation}");
+        assert_eq!(evaluate_attribute(None, &expression), expected, "{operation}");
     }
     let no_node = "<expression id='e' attribute='a' operation='ne' value='1'/>";
-    assert!(!holds_in(no_node, &Situation::default()), "no node is no node without attributes");
+    assert!(!evaluate(no_node, &RuleContext::default()), "without a node, even ne is false");
 }
 
 #[test]
 fn operations_and_agents_are_matched() {
-    let agent = Agent { class: "ocf", provider: Some("heartbeat"), kind: "IPaddr2" };
+    let agent = Agent { class: "ocf", provider: Some("heartbeat"), agent_type: "IPaddr2" };
     let operation = Operation { name: "monitor", interval_ms: 10_000 };
-    let situation =
-        Situation { agent: Some(agent), operation: Some(operation), ..Situation::default() };
-    for (holds, text) in [
+    let context =
+        RuleContext { agent: Some(agent), operation: Some(operation), ..RuleContext::default() };
+    for (expected, text) in [
         (true, "<op_expression name='monitor'/>"),
         (true, "<op_expression name='monitor' interval='10s'/>"),
         (false, "<op_expression name='monitor' interval='11s'/>"),
@@ -155,16 +164,17 @@ fn operations_and_agents_are_matched() {
         (true, "<rule boolean-op='or'><op_expression name='x'/><rsc_expression/></rule>"),
         (false, "<rule><op_expression name='x'/><rsc_expression/></rule>"),
     ] {
-        assert_eq!(holds_in(text, &situation), holds, "{text}");
+        assert_eq!(evaluate(text, &context), expected, "{text}");
     }
 }
 
 #[test]
-fn what_a_pattern_matched_is_filled_in() {
+fn pattern_captures_expand_in_attribute_names() {
     let node = |name: &str| (name == "place-7").then_some("1");
     let captures = ["web-7", "7"];
-    let situation = Situation { node: Some(&node), captures: &captures, ..Situation::default() };
+    let context =
+        RuleContext { node_attributes: Some(&node), captures: &captures, ..RuleContext::default() };
     let text = "<expression id='e' attribute='place-%1' operation='defined'/>";
-    assert!(holds_in(text, &situation));
-    assert_eq!(situation.expand("%0/%2%x"), "web-7/%x");
+    assert!(evaluate(text, &context));
+    assert_eq!(context.expand_captures("%0/%2%x"), "web-7/%x");
 }

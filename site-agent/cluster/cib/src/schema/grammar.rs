@@ -1,71 +1,77 @@
 //! Parses the rules in `pacemaker.rules` for one version of the schema.
 
-use super::pattern::{ANYTHING, Arena, EMPTY, Id, NEVER, Pattern};
-use super::types::Kind;
+use super::pattern::{
+    ANY_CONTENT, EMPTY, NOT_ALLOWED, Pattern, PatternArena, PatternId, RuleId, ValueTypeId,
+};
+use super::types::ValueType;
 use std::collections::HashMap;
 
-const RULES: &str = include_str!("pacemaker.rules");
+const GRAMMAR_SOURCE: &str = include_str!("pacemaker.rules");
 
-/// The rules of one version.
+/// The compiled rules of one schema version.
 #[derive(Clone, Debug)]
 pub(super) struct Grammar {
-    pub(super) arena: Arena,
-    /// The content of each rule, by the number that a child pattern names.
-    pub(super) rules: Vec<Id>,
-    pub(super) root: u32,
+    pub(super) arena: PatternArena,
+    /// Indexed by `RuleId`.
+    pub(super) rule_patterns: Vec<PatternId>,
+    pub(super) root_rule: RuleId,
 }
 
-/// Reads the rules of a minor version of the 3 series, or of 4.0 as 4000.
+/// `version` is `major * 1000 + minor`.
 ///
 /// # Panics
-/// If the rules are malformed: they are part of the program, and a test reads them all.
-pub(super) fn grammar(version: u32) -> Grammar {
-    let mut reader = Reader {
+///
+/// Panics if the rules are malformed. They are compiled in, and a test parses every version.
+pub(super) fn parse_grammar(version: u32) -> Grammar {
+    let mut parser = GrammarParser {
         version,
-        arena: Arena::new(),
-        kinds: HashMap::new(),
-        sources: HashMap::new(),
-        rules: Vec::new(),
-        names: Vec::new(),
-        numbers: HashMap::new(),
+        arena: PatternArena::new(),
+        value_type_ids: HashMap::new(),
+        tokens_by_definition: HashMap::new(),
+        rule_patterns: Vec::new(),
+        rule_names: Vec::new(),
+        rule_ids: HashMap::new(),
     };
-    for (name, content) in definitions() {
+    for (name, content) in read_definitions() {
         if let Some(name) = name.strip_prefix("type ") {
-            let kind = reader.kind_of(&content);
-            reader.arena.kinds.push(kind);
-            reader.kinds.insert(name.to_owned(), reader.arena.kinds.len() as u32 - 1);
+            let kind = parser.parse_value_type(&content);
+            parser.arena.value_types.push(kind);
+            parser
+                .value_type_ids
+                .insert(name.to_owned(), parser.arena.value_types.len() as u32 - 1);
         } else {
-            reader.sources.insert(name, content);
+            parser.tokens_by_definition.insert(name, content);
         }
     }
-    let root = reader.rule("cib");
-    // Reading a rule may name others, which are then read in their turn.
-    let mut done = 0;
-    while let Some(name) = reader.names.get(done).cloned() {
-        let content = if name == "anything" { ANYTHING } else { reader.content(&name) };
-        reader.rules.push(content);
-        done += 1;
+    let root = parser.intern_rule("cib");
+    // Parsing a rule queues the rules that it refers to.
+    let mut next_rule = 0;
+    while let Some(name) = parser.rule_names.get(next_rule).cloned() {
+        let content = if name == "anything" { ANY_CONTENT } else { parser.parse_definition(&name) };
+        parser.rule_patterns.push(content);
+        next_rule += 1;
     }
-    Grammar { arena: reader.arena, rules: reader.rules, root }
+    Grammar { arena: parser.arena, rule_patterns: parser.rule_patterns, root_rule: root }
 }
 
-/// The definitions with their continuation lines.
-fn definitions() -> Vec<(String, Vec<String>)> {
-    let mut found: Vec<(String, Vec<String>)> = Vec::new();
-    for line in RULES.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
+/// Returns the name and tokens of each definition. An indented line continues the previous
+/// definition.
+fn read_definitions() -> Vec<(String, Vec<String>)> {
+    let mut definitions: Vec<(String, Vec<String>)> = Vec::new();
+    for line in GRAMMAR_SOURCE.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
         if line.starts_with(' ') {
-            let (_, content) = found.last_mut().expect("the first line begins a definition");
-            content.extend(tokens(line));
+            let (_, content) = definitions.last_mut().expect("the first line begins a definition");
+            content.extend(tokenize(line));
         } else {
             let (name, content) = line.split_once('=').expect("a definition has a name");
-            found.push((name.trim().to_owned(), tokens(content)));
+            definitions.push((name.trim().to_owned(), tokenize(content)));
         }
     }
-    found
+    definitions
 }
 
 /// Splits at blanks and around brackets and bars; words in quotes stay together.
-fn tokens(line: &str) -> Vec<String> {
+fn tokenize(line: &str) -> Vec<String> {
     let mut tokens = Vec::new();
     let mut word = String::new();
     let mut quoted = false;
@@ -81,7 +87,7 @@ fn tokens(line: &str) -> Vec<String> {
                     tokens.push(c.to_string());
                 }
             }
-            // What follows a bracket or a word: how often, since when.
+            // Quantifiers and version bounds follow their item without a space.
             '?' | '*' | '+' => {
                 if !word.is_empty() {
                     tokens.push(std::mem::take(&mut word));
@@ -103,72 +109,72 @@ fn tokens(line: &str) -> Vec<String> {
     tokens
 }
 
-struct Reader {
+struct GrammarParser {
     version: u32,
-    arena: Arena,
-    kinds: HashMap<String, u32>,
-    sources: HashMap<String, Vec<String>>,
-    rules: Vec<Id>,
-    names: Vec<String>,
-    numbers: HashMap<String, u32>,
+    arena: PatternArena,
+    value_type_ids: HashMap<String, ValueTypeId>,
+    tokens_by_definition: HashMap<String, Vec<String>>,
+    rule_patterns: Vec<PatternId>,
+    rule_names: Vec<String>,
+    rule_ids: HashMap<String, RuleId>,
 }
 
-/// Where a reader is in the tokens of a definition.
-struct Cursor<'t> {
+struct TokenCursor<'t> {
     tokens: &'t [String],
-    at: usize,
+    position: usize,
 }
 
-impl<'t> Cursor<'t> {
+impl<'t> TokenCursor<'t> {
     fn peek(&self) -> Option<&'t str> {
-        self.tokens.get(self.at).map(String::as_str)
+        self.tokens.get(self.position).map(String::as_str)
     }
 
-    fn take(&mut self) -> Option<&'t str> {
+    fn next_token(&mut self) -> Option<&'t str> {
         let token = self.peek();
-        self.at += 1;
+        self.position += 1;
         token
     }
 }
 
-impl Reader {
-    /// The number of a rule by name.
-    fn rule(&mut self, name: &str) -> u32 {
-        if let Some(known) = self.numbers.get(name) {
+impl GrammarParser {
+    /// A new name is also queued for parsing.
+    fn intern_rule(&mut self, name: &str) -> RuleId {
+        if let Some(known) = self.rule_ids.get(name) {
             return *known;
         }
-        let number = self.names.len() as u32;
-        self.names.push(name.to_owned());
-        self.numbers.insert(name.to_owned(), number);
-        number
+        let rule_id = self.rule_names.len() as u32;
+        self.rule_names.push(name.to_owned());
+        self.rule_ids.insert(name.to_owned(), rule_id);
+        rule_id
     }
 
-    fn content(&mut self, name: &str) -> Id {
-        let tokens = self.sources.get(name).unwrap_or_else(|| panic!("no rule {name}")).clone();
-        let mut cursor = Cursor { tokens: &tokens, at: 0 };
-        let content = self.alternatives(&mut cursor);
-        assert!(cursor.peek().is_none(), "rule {name} ends where it is written to end");
+    fn parse_definition(&mut self, name: &str) -> PatternId {
+        let tokens =
+            self.tokens_by_definition.get(name).unwrap_or_else(|| panic!("no rule {name}")).clone();
+        let mut cursor = TokenCursor { tokens: &tokens, position: 0 };
+        let content = self.parse_alternatives(&mut cursor);
+        assert!(cursor.peek().is_none(), "trailing tokens in rule {name}");
         content
     }
 
-    fn kind_of(&self, tokens: &[String]) -> Kind {
+    fn parse_value_type(&self, tokens: &[String]) -> ValueType {
         let (negative, mut rest) = match tokens.split_first() {
             Some((first, rest)) if first == "not" => (true, rest),
             _ => (false, tokens),
         };
-        let mut words = Vec::new();
+        let mut values = Vec::new();
         while let Some((word, after)) = rest.split_first() {
-            let limited = after.first().is_some_and(|next| next.starts_with(['<', '>']));
-            if !limited || self.in_version(&after[0]) {
-                words.push(word.clone());
+            let has_version_bound = after.first().is_some_and(|next| next.starts_with(['<', '>']));
+            if !has_version_bound || self.satisfies_version_bound(&after[0]) {
+                values.push(word.clone());
             }
-            rest = &after[usize::from(limited)..];
+            rest = &after[usize::from(has_version_bound)..];
         }
-        if negative { Kind::NoneOf(words) } else { Kind::OneOf(words) }
+        if negative { ValueType::NoneOf(values) } else { ValueType::OneOf(values) }
     }
 
-    /// Whether ">=3.2" or "<4.0" holds.
-    fn in_version(&self, limit: &str) -> bool {
+    /// `limit` has the form ">=3.2" or "<4.0".
+    fn satisfies_version_bound(&self, limit: &str) -> bool {
         let number = limit.trim_start_matches(['<', '>', '=']);
         let (major, minor) = number.split_once('.').expect("a version has two numbers");
         let number = |text: &str| text.parse::<u32>().expect("a version is a number");
@@ -176,91 +182,95 @@ impl Reader {
         if limit.starts_with('<') { self.version < bound } else { self.version >= bound }
     }
 
-    fn alternatives(&mut self, cursor: &mut Cursor<'_>) -> Id {
-        let mut all = self.sequence(cursor, false);
+    fn parse_alternatives(&mut self, cursor: &mut TokenCursor<'_>) -> PatternId {
+        let mut pattern = self.parse_sequence(cursor, false);
         while cursor.peek() == Some("|") {
-            cursor.take();
-            let next = self.sequence(cursor, false);
-            all = self.arena.either(all, next);
+            cursor.next_token();
+            let next = self.parse_sequence(cursor, false);
+            pattern = self.arena.choice(pattern, next);
         }
-        all
+        pattern
     }
 
     /// Parses the items up to a bar or bracket, as a sequence or interleaved. Items of other schema
     /// versions are dropped. An alternative is dropped if none of its items remains.
-    fn sequence(&mut self, cursor: &mut Cursor<'_>, mixed: bool) -> Id {
-        let (mut all, mut kept, mut left_out) = (EMPTY, 0, 0);
+    fn parse_sequence(&mut self, cursor: &mut TokenCursor<'_>, is_interleaved: bool) -> PatternId {
+        let (mut pattern, mut kept, mut skipped) = (EMPTY, 0, 0);
         while let Some(token) = cursor.peek() {
             if matches!(token, "|" | ")" | "}") {
                 break;
             }
-            let Some(item) = self.item(cursor) else {
-                left_out += 1;
+            let Some(item) = self.parse_item(cursor) else {
+                skipped += 1;
                 continue;
             };
             kept += 1;
-            all = if mixed { self.arena.mixed(all, item) } else { self.arena.then(all, item) };
+            pattern = if is_interleaved {
+                self.arena.interleave(pattern, item)
+            } else {
+                self.arena.sequence(pattern, item)
+            };
         }
-        if kept == 0 && left_out > 0 { NEVER } else { all }
+        if kept == 0 && skipped > 0 { NOT_ALLOWED } else { pattern }
     }
 
-    /// One item, if it is of this version.
-    fn item(&mut self, cursor: &mut Cursor<'_>) -> Option<Id> {
-        let mut item = match cursor.take()? {
+    /// Returns `None` if the item's version bound excludes this schema version.
+    fn parse_item(&mut self, cursor: &mut TokenCursor<'_>) -> Option<PatternId> {
+        let mut item = match cursor.next_token()? {
             "(" => {
-                let inner = self.alternatives(cursor);
-                cursor.take();
+                let inner = self.parse_alternatives(cursor);
+                cursor.next_token();
                 inner
             }
             "{" => {
-                let inner = self.sequence(cursor, true);
-                cursor.take();
+                let inner = self.parse_sequence(cursor, true);
+                cursor.next_token();
                 inner
             }
-            word => self.word(word),
+            word => self.parse_atom(word),
         };
-        if let Some(times @ ("?" | "*" | "+")) = cursor.peek() {
-            cursor.take();
-            if times != "?" {
+        if let Some(quantifier @ ("?" | "*" | "+")) = cursor.peek() {
+            cursor.next_token();
+            if quantifier != "?" {
                 item = self.arena.one_or_more(item);
             }
-            if times != "+" {
-                item = self.arena.either(item, EMPTY);
+            if quantifier != "+" {
+                item = self.arena.choice(item, EMPTY);
             }
         }
         match cursor.peek().filter(|token| token.starts_with(['<', '>'])) {
             Some(limit) => {
-                cursor.take();
-                self.in_version(limit).then_some(item)
+                cursor.next_token();
+                self.satisfies_version_bound(limit).then_some(item)
             }
             None => Some(item),
         }
     }
 
-    fn word(&mut self, word: &str) -> Id {
-        if let Some(piece) = word.strip_prefix('%') {
-            return self.content(&format!("%{piece}"));
+    fn parse_atom(&mut self, word: &str) -> PatternId {
+        if let Some(fragment) = word.strip_prefix('%') {
+            return self.parse_definition(&format!("%{fragment}"));
         }
         if let Some(attr) = word.strip_prefix('@') {
             let (name, kind) = attr.split_once(':').unwrap_or((attr, "text"));
-            let kind = self.kind(kind);
-            let name = self.arena.name(name);
-            return self.arena.add(Pattern::Attr { name, kind });
+            let kind = self.intern_value_type(kind);
+            let name = self.arena.intern_name(name);
+            return self.arena.intern(Pattern::Attr { name, value_type: kind });
         }
         let (name, rule) = word.split_once(':').unwrap_or((word, word));
-        let rule = self.rule(rule);
-        let name = self.arena.name(name);
-        self.arena.add(Pattern::Child { name, rule })
+        let rule = self.intern_rule(rule);
+        let name = self.arena.intern_name(name);
+        self.arena.intern(Pattern::Child { name, rule })
     }
 
-    fn kind(&mut self, name: &str) -> u32 {
-        if let Some(known) = self.kinds.get(name) {
+    fn intern_value_type(&mut self, name: &str) -> ValueTypeId {
+        if let Some(known) = self.value_type_ids.get(name) {
             return *known;
         }
-        let kind = Kind::built_in(name).unwrap_or_else(|| panic!("no type {name}"));
-        self.arena.kinds.push(kind);
-        let number = self.arena.kinds.len() as u32 - 1;
-        self.kinds.insert(name.to_owned(), number);
-        number
+        let kind = ValueType::from_builtin_name(name).unwrap_or_else(|| panic!("no type {name}"));
+        self.arena.value_types.push(kind);
+        let type_id = self.arena.value_types.len() as u32 - 1;
+        self.value_type_ids.insert(name.to_owned(), type_id);
+        type_id
     }
 }

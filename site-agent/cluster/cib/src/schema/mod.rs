@@ -14,91 +14,81 @@ mod types;
 use crate::format;
 use crate::xml::{Document, Element};
 use grammar::Grammar;
-use pattern::{ANYTHING, Id, NEVER, Pattern};
+use pattern::{ANY_CONTENT, NOT_ALLOWED, NameId, Pattern, PatternId, RuleId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::OnceLock;
 use tierce_remedy::Tierce;
 
-/// A schema that a configuration may declare.
+/// A Pacemaker schema version, as declared in `validate-with`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Schema {
     major: u32,
     minor: u32,
 }
 
-/// Why a document has no schema that we check.
+/// The document does not declare a supported schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemaError {
-    /// The root is another element.
-    #[error("the root element is <{0}>, not <cib>: this is no CIB")]
-    NoCib(String),
-    /// Nothing is declared.
-    #[error("the <cib> has no validate-with: add validate-with=\"{}\"", Schema::NEWEST_3)]
+    #[error("the root element is <{0}>, not <cib>: this is not a CIB")]
+    NotACib(String),
+    #[error("the <cib> has no validate-with: add validate-with=\"{}\"", Schema::NEWEST_V3)]
     Undeclared,
-    /// The check is turned off.
     #[error(
         "validate-with=\"none\" turns the check off: write validate-with=\"{}\"",
-        Schema::NEWEST_3
+        Schema::NEWEST_V3
     )]
-    TurnedOff,
-    /// An old schema.
+    ValidationDisabled,
     #[error(
-        "schema {0} is older than what is checked: upgrade the configuration first ({next})",
+        "schema {0} is too old to validate: upgrade the configuration first ({next})",
         next = Tierce::CibUpgrade
     )]
     TooOld(String),
-    /// A schema that we do not know.
     #[error(
-        "schema {0} is not known: the newest that is read is {newest}",
+        "schema {0} is not known: the newest supported schema is {newest}",
         newest = Schema::NEWEST
     )]
     Unknown(String),
 }
 
-/// How bad a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// The configuration can not be taken.
+    /// The configuration is rejected.
     Error,
-    /// It is accepted, but is probably not what was meant.
+    /// The configuration is accepted, but probably has a mistake.
     Warning,
 }
 
-/// One thing that is wrong in a document.
+/// An error or a warning about one element of a CIB.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// Line of the element, from 1; 0 if it is not from a text.
+    /// Counts from 1. Zero if the element was not parsed from text.
     pub line: u32,
-    /// The element with its id.
+    /// A label such as `<primitive id="db">`.
     pub element: String,
-    /// What is wrong.
-    pub what: String,
-    /// What is allowed there, or what to do.
-    pub allowed: String,
-    /// How bad it is.
+    pub message: String,
+    /// The allowed values or a suggested fix. May be empty.
+    pub hint: String,
     pub severity: Severity,
-    /// What kind of problem it is.
     pub kind: ProblemKind,
 }
 
-/// The kinds of problem that code tells apart.
+/// Lets callers recognize specific problems without matching on the message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
     /// The attribute of this name refers to an element that is missing or of the wrong kind.
-    Reference(String),
+    InvalidReference(String),
     /// Fencing is enabled, and there is no fence device.
     NoFenceDevice,
-    /// Any other.
     Other,
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let warning = if self.severity == Severity::Warning { "warning: " } else { "" };
-        write!(f, "line {}: {warning}{}: {}", self.line, self.element, self.what)?;
-        if !self.allowed.is_empty() {
-            write!(f, " ({})", self.allowed)?;
+        write!(f, "line {}: {warning}{}: {}", self.line, self.element, self.message)?;
+        if !self.hint.is_empty() {
+            write!(f, " ({})", self.hint)?;
         }
         Ok(())
     }
@@ -107,14 +97,14 @@ impl fmt::Display for Problem {
 impl Problem {
     pub(crate) fn new(
         element: Element<'_>,
-        what: impl Into<String>,
-        allowed: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
     ) -> Problem {
         Problem {
             line: element.line(),
-            element: format::name_of(element),
-            what: what.into(),
-            allowed: allowed.into(),
+            element: format::element_label(element),
+            message: message.into(),
+            hint: hint.into(),
             severity: Severity::Error,
             kind: ProblemKind::Other,
         }
@@ -128,15 +118,17 @@ impl fmt::Display for Schema {
 }
 
 impl Schema {
-    /// The oldest that is checked.
+    /// Older schemas must be upgraded before they can be validated.
     pub const OLDEST: Schema = Schema { major: 3, minor: 0 };
-    /// The newest of the 3 series.
-    pub const NEWEST_3: Schema = Schema { major: 3, minor: 10 };
-    /// The newest.
+    pub const NEWEST_V3: Schema = Schema { major: 3, minor: 10 };
     pub const NEWEST: Schema = Schema { major: 4, minor: 0 };
 
-    /// The schema of a name ("pacemaker-3.7").
-    pub fn named(name: &str) -> Result<Schema, SchemaError> {
+    /// Parses a name such as "pacemaker-3.7".
+    ///
+    /// # Errors
+    ///
+    /// Fails if the schema is older than 3.0 or unknown.
+    pub fn from_name(name: &str) -> Result<Schema, SchemaError> {
         if name == "transitional-0.6" {
             return Err(SchemaError::TooOld(name.to_owned()));
         }
@@ -145,8 +137,8 @@ impl Schema {
             .strip_prefix("pacemaker-")
             .and_then(|version| version.split_once('.'))
             .ok_or_else(unknown)?;
-        let number = |text: &str| text.parse::<u32>().map_err(|_| unknown());
-        let schema = Schema { major: number(major)?, minor: number(minor)? };
+        let parse_number = |text: &str| text.parse::<u32>().map_err(|_| unknown());
+        let schema = Schema { major: parse_number(major)?, minor: parse_number(minor)? };
         match (schema.major, schema.minor) {
             (0..=2, _) => Err(SchemaError::TooOld(name.to_owned())),
             (3, 0..=10) | (4, 0) => Ok(schema),
@@ -154,268 +146,327 @@ impl Schema {
         }
     }
 
-    /// All of the 3 series, the oldest first.
-    pub fn of_series_3() -> impl Iterator<Item = Schema> {
-        (Self::OLDEST.minor..=Self::NEWEST_3.minor).map(|minor| Schema { major: 3, minor })
+    /// Yields the oldest schema first.
+    pub fn all_v3() -> impl Iterator<Item = Schema> {
+        (Self::OLDEST.minor..=Self::NEWEST_V3.minor).map(|minor| Schema { major: 3, minor })
     }
 
-    /// The schema that a document declares.
-    pub fn declared(doc: &Document) -> Result<Schema, SchemaError> {
+    /// Reads the root's `validate-with` attribute.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the root is not `cib`, or if the attribute is missing, "none", too old or unknown.
+    pub fn from_document(doc: &Document) -> Result<Schema, SchemaError> {
         let root = doc.root();
         if root.name() != "cib" {
-            return Err(SchemaError::NoCib(root.name().to_owned()));
+            return Err(SchemaError::NotACib(root.name().to_owned()));
         }
         match root.attr("validate-with").map(str::trim) {
             None => Err(SchemaError::Undeclared),
-            Some("none") => Err(SchemaError::TurnedOff),
-            Some(name) => Schema::named(name),
+            Some("none") => Err(SchemaError::ValidationDisabled),
+            Some(name) => Schema::from_name(name),
         }
     }
 
     fn grammar(self) -> Grammar {
-        static READ: OnceLock<std::sync::Mutex<BTreeMap<Schema, Grammar>>> = OnceLock::new();
-        let read = READ.get_or_init(std::sync::Mutex::default);
-        let mut read = read.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let make = || grammar::grammar(self.major * 1000 + self.minor);
-        read.entry(self).or_insert_with(make).clone()
+        static GRAMMAR_CACHE: OnceLock<std::sync::Mutex<BTreeMap<Schema, Grammar>>> =
+            OnceLock::new();
+        let cache = GRAMMAR_CACHE.get_or_init(std::sync::Mutex::default);
+        let mut cache = cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let build = || grammar::parse_grammar(self.major * 1000 + self.minor);
+        cache.entry(self).or_insert_with(build).clone()
     }
 
-    /// All that is wrong in a document by this schema.
-    pub fn check(self, doc: &Document) -> Vec<Problem> {
-        let mut check = Check {
+    /// Returns all violations of this schema, sorted by line.
+    pub fn validate(self, doc: &Document) -> Vec<Problem> {
+        let mut validator = Validator {
             grammar: self.grammar(),
-            ids: BTreeMap::new(),
+            elements_by_id: BTreeMap::new(),
             references: Vec::new(),
             problems: Vec::new(),
         };
         let root = doc.root();
         if root.name() == "cib" {
-            let mut stack = vec![(root, check.grammar.root)];
+            let mut stack = vec![(root, validator.grammar.root_rule)];
             while let Some((element, rule)) = stack.pop() {
-                check.element(element, rule, &mut stack);
+                validator.validate_element(element, rule, &mut stack);
             }
-            check.references();
+            validator.validate_references();
         } else {
-            check.problem(root, "this is no CIB", "the root element is <cib>");
+            validator.add_error(root, "this is not a CIB", "the root element must be <cib>");
         }
-        check.problems.sort();
-        check.problems
+        validator.problems.sort();
+        validator.problems
     }
 }
 
-/// Translates a configuration of a schema before 3.0 to schema 3, or says what prevents that.
+/// Upgrades a configuration older than 3.0 to schema 3, and discards the warnings about dropped
+/// settings.
+///
+/// # Errors
+///
+/// Returns the validation problems if no 3.x schema accepts the result.
 pub fn upgrade(doc: &Document) -> Result<Document, Vec<Problem>> {
     crate::upgrade::upgrade(doc).map(|upgraded| upgraded.doc)
 }
 
-struct Check<'a> {
+struct IdReference<'a> {
+    element: Element<'a>,
+    attribute: NameId,
+    target_id: &'a str,
+}
+
+struct Validator<'a> {
     grammar: Grammar,
-    /// Who has an id.
-    ids: BTreeMap<&'a str, Element<'a>>,
-    /// Which attributes name an id: element, attribute, id.
-    references: Vec<(Element<'a>, u32, &'a str)>,
+    elements_by_id: BTreeMap<&'a str, Element<'a>>,
+    /// Checked after the traversal, when all ids are known.
+    references: Vec<IdReference<'a>>,
     problems: Vec<Problem>,
 }
 
-impl<'a> Check<'a> {
-    fn problem(
+impl<'a> Validator<'a> {
+    fn add_error(
         &mut self,
         element: Element<'_>,
-        what: impl Into<String>,
-        allowed: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
     ) {
-        self.problems.push(Problem::new(element, what, allowed));
+        self.problems.push(Problem::new(element, message, hint));
     }
 
-    /// Checks one element; its children that have rules go on the stack.
-    fn element(&mut self, element: Element<'a>, rule: u32, stack: &mut Vec<(Element<'a>, u32)>) {
-        let whole = self.grammar.rules[rule as usize];
-        if whole == ANYTHING {
+    /// Does not recurse. The children that have a rule are pushed onto `stack`.
+    fn validate_element(
+        &mut self,
+        element: Element<'a>,
+        rule: RuleId,
+        stack: &mut Vec<(Element<'a>, RuleId)>,
+    ) {
+        let full_pattern = self.grammar.rule_patterns[rule as usize];
+        if full_pattern == ANY_CONTENT {
             return;
         }
-        let left = self.attributes(element, whole);
+        let remaining = self.validate_attributes(element, full_pattern);
         if element.has_text() {
-            self.problem(element, "there is text in it", "only elements may be here");
+            self.add_error(element, "unexpected text content", "only elements are allowed");
         }
-        self.children(element, whole, left, stack);
+        self.validate_children(element, full_pattern, remaining, stack);
     }
 
-    /// Checks the attributes; what is left of the content.
-    fn attributes(&mut self, element: Element<'a>, whole: Id) -> Id {
-        let mut left = whole;
+    /// Returns the pattern that the element's children must match.
+    fn validate_attributes(&mut self, element: Element<'a>, full_pattern: PatternId) -> PatternId {
+        let mut remaining = full_pattern;
         for (name, value) in element.attrs() {
-            let Some(number) = self.grammar.arena.find(name) else {
-                self.unknown_attribute(element, name, whole);
+            let Some(name_id) = self.grammar.arena.find_name_id(name) else {
+                self.report_unknown_attribute(element, name, full_pattern);
                 continue;
             };
-            let next = self.grammar.arena.after_attr(left, number, Some(value));
-            if next != NEVER {
-                self.note_id(element, left, number, value);
-                left = next;
+            let next = self.grammar.arena.derive_by_attr(remaining, name_id, Some(value));
+            if next != NOT_ALLOWED {
+                self.record_id_or_reference(element, remaining, name_id, value);
+                remaining = next;
                 continue;
             }
-            let lenient = self.grammar.arena.after_attr(left, number, None);
-            if lenient != NEVER {
-                self.bad_value(element, left, number, value);
-                left = lenient;
-            } else if self.speaks_of_attribute(whole, number) {
-                let what = format!("attribute {name} can not be together with the others here");
-                self.problem(element, what, "remove it, or the others");
+            let lenient = self.grammar.arena.derive_by_attr(remaining, name_id, None);
+            if lenient != NOT_ALLOWED {
+                self.report_invalid_value(element, remaining, name_id, value);
+                remaining = lenient;
+            } else if self.declares_attribute(full_pattern, name_id) {
+                let message = format!("attribute {name} conflicts with other attributes");
+                self.add_error(element, message, "remove it, or the others");
             } else {
-                self.unknown_attribute(element, name, whole);
+                self.report_unknown_attribute(element, name, full_pattern);
             }
         }
-        let done = self.grammar.arena.without_attrs(left, false);
-        if done != NEVER {
-            return done;
+        let content = self.grammar.arena.close_start_tag(remaining, false);
+        if content != NOT_ALLOWED {
+            return content;
         }
-        let attrs = |needed: &String| needed.contains("attribute ");
-        let missing: Vec<String> =
-            self.grammar.arena.needed(left).into_iter().filter(attrs).collect();
-        self.problem(element, format!("{} is missing", missing.join(", ")), "add it");
-        self.grammar.arena.without_attrs(left, true)
+        let is_attribute = |needed: &String| needed.contains("attribute ");
+        let missing: Vec<String> = self
+            .grammar
+            .arena
+            .describe_required(remaining)
+            .into_iter()
+            .filter(is_attribute)
+            .collect();
+        self.add_error(element, format!("{} is missing", missing.join(", ")), "add it");
+        self.grammar.arena.close_start_tag(remaining, true)
     }
 
-    fn speaks_of_attribute(&self, content: Id, number: u32) -> bool {
-        let parts = self.grammar.arena.parts(content);
-        parts.iter().any(|part| matches!(part, Pattern::Attr { name, .. } if *name == number))
+    fn declares_attribute(&self, content: PatternId, name_id: NameId) -> bool {
+        let parts = self.grammar.arena.leaf_patterns(content);
+        parts.iter().any(|part| matches!(part, Pattern::Attr { name, .. } if *name == name_id))
     }
 
-    fn unknown_attribute(&mut self, element: Element<'_>, name: &str, whole: Id) {
+    fn report_unknown_attribute(
+        &mut self,
+        element: Element<'_>,
+        name: &str,
+        full_pattern: PatternId,
+    ) {
         let arena = &self.grammar.arena;
         let mut known: Vec<&str> = Vec::new();
-        for part in arena.parts(whole) {
+        for part in arena.leaf_patterns(full_pattern) {
             if let Pattern::Attr { name, .. } = part
-                && !known.contains(&arena.text(name))
+                && !known.contains(&arena.resolve_name(name))
             {
-                known.push(arena.text(name));
+                known.push(arena.resolve_name(name));
             }
         }
-        let allowed = format::suggest(name, &known)
-            .unwrap_or_else(|| format!("known here: {}", format::list(&known)));
-        self.problem(element, format!("unknown attribute {name}"), allowed);
+        let hint = format::did_you_mean(name, &known)
+            .unwrap_or_else(|| format!("known attributes: {}", format::comma_list(&known)));
+        self.add_error(element, format!("unknown attribute {name}"), hint);
     }
 
-    fn bad_value(&mut self, element: Element<'_>, left: Id, number: u32, value: &str) {
+    fn report_invalid_value(
+        &mut self,
+        element: Element<'_>,
+        remaining: PatternId,
+        name_id: NameId,
+        value: &str,
+    ) {
         let arena = &self.grammar.arena;
-        let mut allowed = Vec::new();
-        for part in arena.parts(left) {
-            if let Pattern::Attr { name, kind } = part
-                && name == number
+        let mut allowed_types = Vec::new();
+        for part in arena.leaf_patterns(remaining) {
+            if let Pattern::Attr { name, value_type: kind } = part
+                && name == name_id
             {
-                let described = arena.kinds[kind as usize].describe();
-                if !allowed.contains(&described) {
-                    allowed.push(described);
+                let described = arena.value_types[kind as usize].describe();
+                if !allowed_types.contains(&described) {
+                    allowed_types.push(described);
                 }
             }
         }
-        let what = format!("{}={value:?} is not allowed", arena.text(number));
-        self.problem(element, what, format!("allowed: {}", allowed.join(", or ")));
+        let message = format!("{}={value:?} is not allowed", arena.resolve_name(name_id));
+        self.add_error(element, message, format!("allowed: {}", allowed_types.join(", or ")));
     }
 
     /// Records an id and reports a duplicate, or records a reference to an id.
-    fn note_id(&mut self, element: Element<'a>, left: Id, number: u32, value: &'a str) {
+    fn record_id_or_reference(
+        &mut self,
+        element: Element<'a>,
+        remaining: PatternId,
+        name_id: NameId,
+        value: &'a str,
+    ) {
         let arena = &self.grammar.arena;
-        let kind = arena.parts(left).into_iter().find_map(|part| match part {
-            Pattern::Attr { name, kind } if name == number => Some(&arena.kinds[kind as usize]),
+        let kind = arena.leaf_patterns(remaining).into_iter().find_map(|part| match part {
+            Pattern::Attr { name, value_type: kind } if name == name_id => {
+                Some(&arena.value_types[kind as usize])
+            }
             _ => None,
         });
         let (is_id, is_reference) =
-            (kind == Some(&types::Kind::Id), kind == Some(&types::Kind::IdRef));
+            (kind == Some(&types::ValueType::Id), kind == Some(&types::ValueType::IdRef));
         if is_reference {
-            self.references.push((element, number, value.trim()));
-        } else if is_id && let Some(other) = self.ids.insert(value.trim(), element) {
-            let (other, line) = (format::name_of(other), other.line());
-            let what = format!("id {value:?} is taken by {other} on line {line}");
-            self.problem(element, what, "give it another id");
+            self.references.push(IdReference {
+                element,
+                attribute: name_id,
+                target_id: value.trim(),
+            });
+        } else if is_id && let Some(other) = self.elements_by_id.insert(value.trim(), element) {
+            let (other, line) = (format::element_label(other), other.line());
+            let message = format!("id {value:?} is taken by {other} on line {line}");
+            self.add_error(element, message, "give it another id");
         }
     }
 
-    /// Says which references name an id that no element has.
-    fn references(&mut self) {
-        for (element, number, value) in std::mem::take(&mut self.references) {
-            if self.ids.contains_key(value) {
+    fn validate_references(&mut self) {
+        let references = std::mem::take(&mut self.references);
+        for IdReference { element, attribute: name_id, target_id: value } in references {
+            if self.elements_by_id.contains_key(value) {
                 continue;
             }
-            let near = format::nearest(value, self.ids.keys().copied());
-            let allowed = near.map_or_else(
+            let suggestion = format::closest_match(value, self.elements_by_id.keys().copied());
+            let hint = suggestion.map_or_else(
                 || "no element has that id".to_owned(),
-                |near| format!("did you mean {near}?"),
+                |suggestion| format!("did you mean {suggestion}?"),
             );
-            let name = self.grammar.arena.text(number);
-            let what = format!("{name}={value:?} names nothing in the configuration");
-            let kind = ProblemKind::Reference(name.to_owned());
-            self.problems.push(Problem { kind, ..Problem::new(element, what, allowed) });
+            let name = self.grammar.arena.resolve_name(name_id);
+            let message = format!("{name}={value:?} is not a known id");
+            let kind = ProblemKind::InvalidReference(name.to_owned());
+            self.problems.push(Problem { kind, ..Problem::new(element, message, hint) });
         }
     }
 
-    fn children(
+    fn validate_children(
         &mut self,
         element: Element<'a>,
-        whole: Id,
-        mut left: Id,
-        stack: &mut Vec<(Element<'a>, u32)>,
+        full_pattern: PatternId,
+        mut remaining: PatternId,
+        stack: &mut Vec<(Element<'a>, RuleId)>,
     ) {
         let first = stack.len();
         for child in element.children() {
-            let number = self.grammar.arena.find(child.name());
-            let next = number.map_or(NEVER, |name| self.grammar.arena.after_child(left, name));
-            if next == NEVER {
-                self.unexpected_child(element, child, whole, left);
+            let name_id = self.grammar.arena.find_name_id(child.name());
+            let next = name_id
+                .map_or(NOT_ALLOWED, |name| self.grammar.arena.derive_by_child(remaining, name));
+            if next == NOT_ALLOWED {
+                self.report_unexpected_child(element, child, full_pattern, remaining);
             } else {
-                left = next;
+                remaining = next;
             }
-            if let Some(rule) = self.rule_of(whole, number) {
+            if let Some(rule) = self.child_rule(full_pattern, name_id) {
                 stack.push((child, rule));
             }
         }
         // Check the first child first, so that the second of two equal ids gets the error.
         stack[first..].reverse();
-        if !self.grammar.arena.nullable(left) {
-            let missing = self.grammar.arena.needed(left).join(", ");
-            self.problem(element, format!("{missing} is missing in it"), "add it");
+        if !self.grammar.arena.is_nullable(remaining) {
+            let missing = self.grammar.arena.describe_required(remaining).join(", ");
+            self.add_error(element, format!("child {missing} is missing"), "add it");
         }
     }
 
-    /// The rule of a child by its name: within one element a name has one rule.
-    fn rule_of(&self, whole: Id, number: Option<u32>) -> Option<u32> {
-        let number = number?;
-        self.grammar.arena.parts(whole).iter().find_map(|part| match part {
-            Pattern::Child { name, rule } if *name == number => Some(*rule),
+    /// Within one parent, a child's name determines its rule.
+    fn child_rule(&self, full_pattern: PatternId, name_id: Option<NameId>) -> Option<RuleId> {
+        let name_id = name_id?;
+        self.grammar.arena.leaf_patterns(full_pattern).iter().find_map(|part| match part {
+            Pattern::Child { name, rule } if *name == name_id => Some(*rule),
             _ => None,
         })
     }
 
-    fn unexpected_child(&mut self, parent: Element<'_>, child: Element<'_>, whole: Id, left: Id) {
+    fn report_unexpected_child(
+        &mut self,
+        parent: Element<'_>,
+        child: Element<'_>,
+        full_pattern: PatternId,
+        remaining: PatternId,
+    ) {
         let arena = &self.grammar.arena;
-        let children = |content: Id| -> Vec<&str> {
+        let children = |content: PatternId| -> Vec<&str> {
             let mut names = Vec::new();
-            for part in arena.parts(content) {
+            for part in arena.leaf_patterns(content) {
                 if let Pattern::Child { name, .. } = part {
-                    names.push(arena.text(name));
+                    names.push(arena.resolve_name(name));
                 }
             }
             names
         };
-        let (ever, now) = (children(whole), children(left));
-        let place = format::name_of(parent);
+        let (declared, still_allowed) = (children(full_pattern), children(remaining));
+        let parent_label = format::element_label(parent);
         let name = child.name();
-        let (what, allowed) = if now.contains(&name) {
-            (format!("it stands too late or too early in {place}"), "check the order".to_owned())
-        } else if ever.contains(&name) {
-            let rest = if now.is_empty() { "nothing more".to_owned() } else { format::list(&now) };
-            (format!("one <{name}> too many in {place}"), format!("allowed yet: {rest}"))
+        let (message, hint) = if still_allowed.contains(&name) {
+            (format!("<{name}> is out of order in {parent_label}"), "check the order".to_owned())
+        } else if declared.contains(&name) {
+            let rest = if still_allowed.is_empty() {
+                "nothing more".to_owned()
+            } else {
+                format::comma_list(&still_allowed)
+            };
+            (format!("one <{name}> too many in {parent_label}"), format!("still allowed: {rest}"))
         } else {
-            let allowed = format::suggest(name, &ever).unwrap_or_else(|| {
-                if ever.is_empty() {
-                    "nothing may be in it".to_owned()
+            let hint = format::did_you_mean(name, &declared).unwrap_or_else(|| {
+                if declared.is_empty() {
+                    "no children are allowed".to_owned()
                 } else {
-                    format!("allowed in it: {}", format::list(&ever))
+                    format!("allowed children: {}", format::comma_list(&declared))
                 }
             });
-            (format!("<{name}> is not allowed in {place}"), allowed)
+            (format!("<{name}> is not allowed in {parent_label}"), hint)
         };
-        self.problem(child, what, allowed);
+        self.add_error(child, message, hint);
     }
 }
 

@@ -5,270 +5,299 @@
 //! matches empty content. Patterns are interned in an arena, so equal ones are stored once, and
 //! each derivative by a child is computed once.
 
-use super::types::Kind;
+use super::types::ValueType;
 use std::collections::HashMap;
 
-/// The number of a pattern in its arena.
-pub(super) type Id = u32;
+/// An index into the arena. Equal patterns have equal ids.
+pub(super) type PatternId = u32;
+/// An interned element or attribute name.
+pub(super) type NameId = u32;
+pub(super) type RuleId = u32;
+pub(super) type ValueTypeId = u32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pattern {
     Empty,
-    /// Nothing matches: what was met is not allowed.
-    Never,
-    /// Whatever it be, unchecked.
-    Anything,
+    /// Matches nothing. This is the derivative by any invalid input.
+    NotAllowed,
+    /// Matches any attributes and children, without validating them.
+    AnyContent,
     Attr {
-        name: u32,
-        kind: u32,
+        name: NameId,
+        value_type: ValueTypeId,
     },
     Child {
-        name: u32,
-        rule: u32,
+        name: NameId,
+        rule: RuleId,
     },
-    Either(Id, Id),
-    Then(Id, Id),
-    /// Both, in any order and mixed.
-    Mixed(Id, Id),
-    OneOrMore(Id),
+    Choice(PatternId, PatternId),
+    Sequence(PatternId, PatternId),
+    /// Matches both patterns, with their items in any order.
+    Interleave(PatternId, PatternId),
+    OneOrMore(PatternId),
 }
 
-pub(super) const EMPTY: Id = 0;
-pub(super) const NEVER: Id = 1;
-pub(super) const ANYTHING: Id = 2;
+pub(super) const EMPTY: PatternId = 0;
+pub(super) const NOT_ALLOWED: PatternId = 1;
+pub(super) const ANY_CONTENT: PatternId = 2;
 
-/// Patterns with the names and types that they use.
+/// Interns patterns, together with the names and value types that they refer to.
 #[derive(Clone, Debug)]
-pub(super) struct Arena {
+pub(super) struct PatternArena {
     patterns: Vec<Pattern>,
     nullable: Vec<bool>,
-    index: HashMap<Pattern, Id>,
+    pattern_ids: HashMap<Pattern, PatternId>,
     names: Vec<String>,
-    by_name: HashMap<String, u32>,
-    pub(super) kinds: Vec<Kind>,
-    by_child: HashMap<(Id, u32), Id>,
+    name_ids: HashMap<String, NameId>,
+    pub(super) value_types: Vec<ValueType>,
+    child_derivative_cache: HashMap<(PatternId, NameId), PatternId>,
 }
 
-impl Arena {
-    pub(super) fn new() -> Arena {
-        let mut arena = Arena {
+impl PatternArena {
+    pub(super) fn new() -> PatternArena {
+        let mut arena = PatternArena {
             patterns: Vec::new(),
             nullable: Vec::new(),
-            index: HashMap::new(),
+            pattern_ids: HashMap::new(),
             names: Vec::new(),
-            by_name: HashMap::new(),
-            kinds: Vec::new(),
-            by_child: HashMap::new(),
+            name_ids: HashMap::new(),
+            value_types: Vec::new(),
+            child_derivative_cache: HashMap::new(),
         };
-        for pattern in [Pattern::Empty, Pattern::Never, Pattern::Anything] {
-            arena.add(pattern);
+        for pattern in [Pattern::Empty, Pattern::NotAllowed, Pattern::AnyContent] {
+            arena.intern(pattern);
         }
         arena
     }
 
-    pub(super) fn name(&mut self, text: &str) -> u32 {
-        if let Some(known) = self.by_name.get(text) {
+    pub(super) fn intern_name(&mut self, text: &str) -> NameId {
+        if let Some(known) = self.name_ids.get(text) {
             return *known;
         }
-        let number = self.names.len() as u32;
+        let name_id = self.names.len() as u32;
         self.names.push(text.to_owned());
-        self.by_name.insert(text.to_owned(), number);
-        number
+        self.name_ids.insert(text.to_owned(), name_id);
+        name_id
     }
 
-    pub(super) fn find(&self, name: &str) -> Option<u32> {
-        self.by_name.get(name).copied()
+    pub(super) fn find_name_id(&self, name: &str) -> Option<NameId> {
+        self.name_ids.get(name).copied()
     }
 
-    pub(super) fn text(&self, name: u32) -> &str {
+    pub(super) fn resolve_name(&self, name: NameId) -> &str {
         &self.names[name as usize]
     }
 
-    pub(super) fn add(&mut self, pattern: Pattern) -> Id {
-        if let Some(known) = self.index.get(&pattern) {
+    pub(super) fn intern(&mut self, pattern: Pattern) -> PatternId {
+        if let Some(known) = self.pattern_ids.get(&pattern) {
             return *known;
         }
         let nullable = match pattern {
-            Pattern::Empty | Pattern::Anything => true,
-            Pattern::Never | Pattern::Attr { .. } | Pattern::Child { .. } => false,
-            Pattern::Either(a, b) => self.nullable(a) || self.nullable(b),
-            Pattern::Then(a, b) | Pattern::Mixed(a, b) => self.nullable(a) && self.nullable(b),
-            Pattern::OneOrMore(a) => self.nullable(a),
+            Pattern::Empty | Pattern::AnyContent => true,
+            Pattern::NotAllowed | Pattern::Attr { .. } | Pattern::Child { .. } => false,
+            Pattern::Choice(a, b) => self.is_nullable(a) || self.is_nullable(b),
+            Pattern::Sequence(a, b) | Pattern::Interleave(a, b) => {
+                self.is_nullable(a) && self.is_nullable(b)
+            }
+            Pattern::OneOrMore(a) => self.is_nullable(a),
         };
-        let id = self.patterns.len() as Id;
+        let id = self.patterns.len() as PatternId;
         self.patterns.push(pattern);
         self.nullable.push(nullable);
-        self.index.insert(pattern, id);
+        self.pattern_ids.insert(pattern, id);
         id
     }
 
-    pub(super) fn get(&self, id: Id) -> Pattern {
+    pub(super) fn get(&self, id: PatternId) -> Pattern {
         self.patterns[id as usize]
     }
 
-    pub(super) fn nullable(&self, id: Id) -> bool {
+    /// A nullable pattern matches empty content.
+    pub(super) fn is_nullable(&self, id: PatternId) -> bool {
         self.nullable[id as usize]
     }
 
-    pub(super) fn either(&mut self, a: Id, b: Id) -> Id {
+    pub(super) fn choice(&mut self, a: PatternId, b: PatternId) -> PatternId {
         match (a, b) {
-            (NEVER, other) | (other, NEVER) => other,
+            (NOT_ALLOWED, other) | (other, NOT_ALLOWED) => other,
             _ if a == b => a,
-            _ => self.add(Pattern::Either(a, b)),
+            _ => self.intern(Pattern::Choice(a, b)),
         }
     }
 
-    pub(super) fn then(&mut self, a: Id, b: Id) -> Id {
+    pub(super) fn sequence(&mut self, a: PatternId, b: PatternId) -> PatternId {
         match (a, b) {
-            (NEVER, _) | (_, NEVER) => NEVER,
+            (NOT_ALLOWED, _) | (_, NOT_ALLOWED) => NOT_ALLOWED,
             (EMPTY, other) | (other, EMPTY) => other,
-            _ => self.add(Pattern::Then(a, b)),
+            _ => self.intern(Pattern::Sequence(a, b)),
         }
     }
 
-    pub(super) fn mixed(&mut self, a: Id, b: Id) -> Id {
+    pub(super) fn interleave(&mut self, a: PatternId, b: PatternId) -> PatternId {
         match (a, b) {
-            (NEVER, _) | (_, NEVER) => NEVER,
+            (NOT_ALLOWED, _) | (_, NOT_ALLOWED) => NOT_ALLOWED,
             (EMPTY, other) | (other, EMPTY) => other,
-            _ => self.add(Pattern::Mixed(a, b)),
+            _ => self.intern(Pattern::Interleave(a, b)),
         }
     }
 
-    pub(super) fn one_or_more(&mut self, a: Id) -> Id {
-        if a == NEVER || a == EMPTY { a } else { self.add(Pattern::OneOrMore(a)) }
+    pub(super) fn one_or_more(&mut self, a: PatternId) -> PatternId {
+        if a == NOT_ALLOWED || a == EMPTY { a } else { self.intern(Pattern::OneOrMore(a)) }
     }
 
     /// The pattern that remains after an attribute. If `value` is `None`, any value matches.
-    pub(super) fn after_attr(&mut self, id: Id, name: u32, value: Option<&str>) -> Id {
+    pub(super) fn derive_by_attr(
+        &mut self,
+        id: PatternId,
+        name: NameId,
+        value: Option<&str>,
+    ) -> PatternId {
         match self.get(id) {
-            Pattern::Attr { name: own, kind } if own == name => {
-                let fits = value.is_none_or(|value| self.kinds[kind as usize].allows(value));
-                if fits { EMPTY } else { NEVER }
+            Pattern::Attr { name: expected, value_type } if expected == name => {
+                let is_valid =
+                    value.is_none_or(|value| self.value_types[value_type as usize].allows(value));
+                if is_valid { EMPTY } else { NOT_ALLOWED }
             }
-            Pattern::Either(a, b) => {
-                let (a, b) = (self.after_attr(a, name, value), self.after_attr(b, name, value));
-                self.either(a, b)
+            Pattern::Choice(a, b) => {
+                let (a, b) =
+                    (self.derive_by_attr(a, name, value), self.derive_by_attr(b, name, value));
+                self.choice(a, b)
             }
-            Pattern::Then(a, b) => {
-                let first = self.after_attr(a, name, value);
-                let first = self.then(first, b);
-                let second = self.after_attr(b, name, value);
-                let second = self.then(a, second);
-                self.either(first, second)
+            Pattern::Sequence(a, b) => {
+                let first = self.derive_by_attr(a, name, value);
+                let first = self.sequence(first, b);
+                let second = self.derive_by_attr(b, name, value);
+                let second = self.sequence(a, second);
+                self.choice(first, second)
             }
-            Pattern::Mixed(a, b) => {
-                let first = self.after_attr(a, name, value);
-                let first = self.mixed(first, b);
-                let second = self.after_attr(b, name, value);
-                let second = self.mixed(a, second);
-                self.either(first, second)
+            Pattern::Interleave(a, b) => {
+                let first = self.derive_by_attr(a, name, value);
+                let first = self.interleave(first, b);
+                let second = self.derive_by_attr(b, name, value);
+                let second = self.interleave(a, second);
+                self.choice(first, second)
             }
             Pattern::OneOrMore(a) => {
-                let first = self.after_attr(a, name, value);
-                let more = self.either(id, EMPTY);
-                self.then(first, more)
+                let first = self.derive_by_attr(a, name, value);
+                let more = self.choice(id, EMPTY);
+                self.sequence(first, more)
             }
-            Pattern::Anything => ANYTHING,
-            _ => NEVER,
+            Pattern::AnyContent => ANY_CONTENT,
+            _ => NOT_ALLOWED,
         }
     }
 
-    /// The pattern that remains after the last attribute. With `forgive`, missing attributes are
-    /// treated as present.
-    pub(super) fn without_attrs(&mut self, id: Id, forgive: bool) -> Id {
+    /// Returns the pattern that remains after the last attribute. With `ignore_missing`, required
+    /// attributes are treated as present.
+    pub(super) fn close_start_tag(&mut self, id: PatternId, ignore_missing: bool) -> PatternId {
         match self.get(id) {
-            Pattern::Attr { .. } if forgive => EMPTY,
-            Pattern::Attr { .. } => NEVER,
-            Pattern::Either(a, b) => {
-                let (a, b) = (self.without_attrs(a, forgive), self.without_attrs(b, forgive));
-                self.either(a, b)
+            Pattern::Attr { .. } if ignore_missing => EMPTY,
+            Pattern::Attr { .. } => NOT_ALLOWED,
+            Pattern::Choice(a, b) => {
+                let (a, b) = (
+                    self.close_start_tag(a, ignore_missing),
+                    self.close_start_tag(b, ignore_missing),
+                );
+                self.choice(a, b)
             }
-            Pattern::Then(a, b) => {
-                let (a, b) = (self.without_attrs(a, forgive), self.without_attrs(b, forgive));
-                self.then(a, b)
+            Pattern::Sequence(a, b) => {
+                let (a, b) = (
+                    self.close_start_tag(a, ignore_missing),
+                    self.close_start_tag(b, ignore_missing),
+                );
+                self.sequence(a, b)
             }
-            Pattern::Mixed(a, b) => {
-                let (a, b) = (self.without_attrs(a, forgive), self.without_attrs(b, forgive));
-                self.mixed(a, b)
+            Pattern::Interleave(a, b) => {
+                let (a, b) = (
+                    self.close_start_tag(a, ignore_missing),
+                    self.close_start_tag(b, ignore_missing),
+                );
+                self.interleave(a, b)
             }
             Pattern::OneOrMore(a) => {
-                let a = self.without_attrs(a, forgive);
+                let a = self.close_start_tag(a, ignore_missing);
                 self.one_or_more(a)
             }
             _ => id,
         }
     }
 
-    /// What is left after a child.
-    pub(super) fn after_child(&mut self, id: Id, name: u32) -> Id {
-        if let Some(known) = self.by_child.get(&(id, name)) {
+    /// Returns the pattern that remains after a child called `name`. Results are cached.
+    pub(super) fn derive_by_child(&mut self, id: PatternId, name: NameId) -> PatternId {
+        if let Some(known) = self.child_derivative_cache.get(&(id, name)) {
             return *known;
         }
-        let left = match self.get(id) {
-            Pattern::Child { name: own, .. } if own == name => EMPTY,
-            Pattern::Either(a, b) => {
-                let (a, b) = (self.after_child(a, name), self.after_child(b, name));
-                self.either(a, b)
+        let derivative = match self.get(id) {
+            Pattern::Child { name: expected, .. } if expected == name => EMPTY,
+            Pattern::Choice(a, b) => {
+                let (a, b) = (self.derive_by_child(a, name), self.derive_by_child(b, name));
+                self.choice(a, b)
             }
-            Pattern::Then(a, b) => {
-                let first = self.after_child(a, name);
-                let first = self.then(first, b);
-                let second = if self.nullable(a) { self.after_child(b, name) } else { NEVER };
-                self.either(first, second)
+            Pattern::Sequence(a, b) => {
+                let first = self.derive_by_child(a, name);
+                let first = self.sequence(first, b);
+                let second =
+                    if self.is_nullable(a) { self.derive_by_child(b, name) } else { NOT_ALLOWED };
+                self.choice(first, second)
             }
-            Pattern::Mixed(a, b) => {
-                let first = self.after_child(a, name);
-                let first = self.mixed(first, b);
-                let second = self.after_child(b, name);
-                let second = self.mixed(a, second);
-                self.either(first, second)
+            Pattern::Interleave(a, b) => {
+                let first = self.derive_by_child(a, name);
+                let first = self.interleave(first, b);
+                let second = self.derive_by_child(b, name);
+                let second = self.interleave(a, second);
+                self.choice(first, second)
             }
             Pattern::OneOrMore(a) => {
-                let first = self.after_child(a, name);
-                let more = self.either(id, EMPTY);
-                self.then(first, more)
+                let first = self.derive_by_child(a, name);
+                let more = self.choice(id, EMPTY);
+                self.sequence(first, more)
             }
-            Pattern::Anything => ANYTHING,
-            _ => NEVER,
+            Pattern::AnyContent => ANY_CONTENT,
+            _ => NOT_ALLOWED,
         };
-        self.by_child.insert((id, name), left);
-        left
+        self.child_derivative_cache.insert((id, name), derivative);
+        derivative
     }
 
-    /// All attributes and children that a pattern speaks of.
-    pub(super) fn parts(&self, id: Id) -> Vec<Pattern> {
-        let (mut found, mut stack) = (Vec::new(), vec![id]);
+    /// Returns the distinct `Attr` and `Child` patterns within `id`.
+    pub(super) fn leaf_patterns(&self, id: PatternId) -> Vec<Pattern> {
+        let (mut leaves, mut stack) = (Vec::new(), vec![id]);
         while let Some(id) = stack.pop() {
             match self.get(id) {
-                Pattern::Either(a, b) | Pattern::Then(a, b) | Pattern::Mixed(a, b) => {
+                Pattern::Choice(a, b) | Pattern::Sequence(a, b) | Pattern::Interleave(a, b) => {
                     stack.extend([b, a]);
                 }
                 Pattern::OneOrMore(a) => stack.push(a),
-                part @ (Pattern::Attr { .. } | Pattern::Child { .. }) if !found.contains(&part) => {
-                    found.push(part);
+                part @ (Pattern::Attr { .. } | Pattern::Child { .. })
+                    if !leaves.contains(&part) =>
+                {
+                    leaves.push(part);
                 }
                 _ => {}
             }
         }
-        found
+        leaves
     }
 
     /// Describes what is still required. Alternatives are joined by "or".
-    pub(super) fn needed(&self, id: Id) -> Vec<String> {
+    pub(super) fn describe_required(&self, id: PatternId) -> Vec<String> {
         match self.get(id) {
-            Pattern::Attr { name, .. } => vec![format!("attribute {}", self.text(name))],
-            Pattern::Child { name, .. } => vec![format!("<{}>", self.text(name))],
-            Pattern::Then(a, b) | Pattern::Mixed(a, b) => {
-                let mut both = self.needed(a);
-                both.extend(self.needed(b));
+            Pattern::Attr { name, .. } => vec![format!("attribute {}", self.resolve_name(name))],
+            Pattern::Child { name, .. } => vec![format!("<{}>", self.resolve_name(name))],
+            Pattern::Sequence(a, b) | Pattern::Interleave(a, b) => {
+                let mut both = self.describe_required(a);
+                both.extend(self.describe_required(b));
                 both.dedup();
                 both
             }
-            Pattern::Either(a, b) if !self.nullable(id) => {
-                let (a, b) = (self.needed(a).join(" and "), self.needed(b).join(" and "));
+            Pattern::Choice(a, b) if !self.is_nullable(id) => {
+                let (a, b) = (
+                    self.describe_required(a).join(" and "),
+                    self.describe_required(b).join(" and "),
+                );
                 vec![if a == b { a } else { format!("{a} or {b}") }]
             }
-            Pattern::OneOrMore(a) => self.needed(a),
+            Pattern::OneOrMore(a) => self.describe_required(a),
             _ => Vec::new(),
         }
     }

@@ -1,103 +1,105 @@
 //! Types of attribute values: XML Schema's simple types, lists of allowed words, and exclusions.
 
-/// What the value of an attribute must be.
+use std::cmp::Ordering;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ValueType {
     Text,
     /// A name that no other element has: letters, digits, `_`, `-`, `.`,
     /// not beginning with a digit.
     Id,
-    /// A name of the same shape.
+    /// The id of another element.
     IdRef,
-    Count,
+    NonNegativeInteger,
     Integer,
-    Positive,
+    PositiveInteger,
     Boolean,
     Score,
     /// Digits and hyphens.
     PortRange,
-    /// Names of fencing devices between commas.
-    Devices,
+    /// Comma-separated names of fence devices.
+    DeviceList,
     OneOf(Vec<String>),
     NoneOf(Vec<String>),
 }
 
-impl Kind {
-    /// The type of a built-in name.
-    pub(super) fn built_in(name: &str) -> Option<Kind> {
+impl ValueType {
+    pub(super) fn from_builtin_name(name: &str) -> Option<ValueType> {
         Some(match name {
-            "text" => Kind::Text,
-            "id" => Kind::Id,
-            "idref" => Kind::IdRef,
-            "count" => Kind::Count,
-            "integer" => Kind::Integer,
-            "positive" => Kind::Positive,
-            "boolean" => Kind::Boolean,
-            "score" => Kind::Score,
-            "port-range" => Kind::PortRange,
-            "devices" => Kind::Devices,
+            "text" => ValueType::Text,
+            "id" => ValueType::Id,
+            "idref" => ValueType::IdRef,
+            "count" => ValueType::NonNegativeInteger,
+            "integer" => ValueType::Integer,
+            "positive" => ValueType::PositiveInteger,
+            "boolean" => ValueType::Boolean,
+            "score" => ValueType::Score,
+            "port-range" => ValueType::PortRange,
+            "devices" => ValueType::DeviceList,
             _ => return None,
         })
     }
 
-    /// Whether a value is of the type.
     pub(super) fn allows(&self, value: &str) -> bool {
-        // Of a typed value, blanks at both ends do not count.
+        // XML Schema ignores surrounding whitespace in typed values.
         let trimmed = value.trim_matches([' ', '\t', '\n', '\r']);
         match self {
-            Kind::Text => true,
-            Kind::Id | Kind::IdRef => is_ncname(trimmed),
-            Kind::Count => integer(trimmed).is_some_and(|(negative, zero)| !negative || zero),
-            Kind::Integer => integer(trimmed).is_some(),
-            Kind::Positive => integer(trimmed).is_some_and(|(negative, zero)| !negative && !zero),
-            Kind::Boolean => matches!(trimmed, "true" | "false" | "1" | "0"),
-            Kind::Score => {
+            ValueType::Text => true,
+            ValueType::Id | ValueType::IdRef => is_ncname(trimmed),
+            ValueType::NonNegativeInteger => integer_sign(trimmed).is_some_and(Ordering::is_ge),
+            ValueType::Integer => integer_sign(trimmed).is_some(),
+            ValueType::PositiveInteger => integer_sign(trimmed).is_some_and(Ordering::is_gt),
+            ValueType::Boolean => matches!(trimmed, "true" | "false" | "1" | "0"),
+            ValueType::Score => {
                 matches!(trimmed, "INFINITY" | "+INFINITY" | "-INFINITY")
-                    || integer(trimmed).is_some()
+                    || integer_sign(trimmed).is_some()
             }
-            Kind::PortRange => {
+            ValueType::PortRange => {
                 !value.is_empty() && value.bytes().all(|b| b.is_ascii_digit() || b == b'-')
             }
-            Kind::Devices => value.split(',').all(|device| {
-                let name = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
-                !device.is_empty() && device.bytes().all(name)
+            ValueType::DeviceList => value.split(',').all(|device| {
+                let is_name_byte =
+                    |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
+                !device.is_empty() && device.bytes().all(is_name_byte)
             }),
-            Kind::OneOf(words) => words.iter().any(|word| word == trimmed),
-            Kind::NoneOf(words) => !words.iter().any(|word| word == value),
+            ValueType::OneOf(choices) => choices.iter().any(|choice| choice == trimmed),
+            ValueType::NoneOf(choices) => !choices.iter().any(|choice| choice == value),
         }
     }
 
-    /// What an operator reads about the type.
+    /// Describes the valid values for an error message.
     pub(super) fn describe(&self) -> String {
         match self {
-            Kind::Text => "any text".to_owned(),
-            Kind::Id | Kind::IdRef => {
+            ValueType::Text => "any text".to_owned(),
+            ValueType::Id | ValueType::IdRef => {
                 "a name (letters, digits, '_', '-' and '.', not beginning with a digit, '-' or '.')"
                     .to_owned()
             }
-            Kind::Count => "a whole number from 0".to_owned(),
-            Kind::Integer => "a whole number".to_owned(),
-            Kind::Positive => "a whole number from 1".to_owned(),
-            Kind::Boolean => "true or false".to_owned(),
-            Kind::Score => "a whole number, INFINITY or -INFINITY".to_owned(),
-            Kind::PortRange => "ports as 80-90".to_owned(),
-            Kind::Devices => "names of devices between commas".to_owned(),
-            Kind::OneOf(words) => words.join(", "),
-            Kind::NoneOf(words) => {
-                format!("none of the names that are no longer used ({})", words.join(", "))
+            ValueType::NonNegativeInteger => "a non-negative integer".to_owned(),
+            ValueType::Integer => "an integer".to_owned(),
+            ValueType::PositiveInteger => "a positive integer".to_owned(),
+            ValueType::Boolean => "true or false".to_owned(),
+            ValueType::Score => "an integer, INFINITY or -INFINITY".to_owned(),
+            ValueType::PortRange => "a port range such as 80-90".to_owned(),
+            ValueType::DeviceList => "comma-separated device names".to_owned(),
+            ValueType::OneOf(choices) => choices.join(", "),
+            ValueType::NoneOf(choices) => {
+                format!("any name except the obsolete ones ({})", choices.join(", "))
             }
         }
     }
 }
 
-/// Whether a number is negative, and whether it is zero. `None` if it is not a number.
-fn integer(text: &str) -> Option<(bool, bool)> {
+/// Compares a decimal integer of any length with zero. Returns `None` if `text` is not an integer.
+fn integer_sign(text: &str) -> Option<Ordering> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    number.then(|| (text.starts_with('-'), digits.bytes().all(|byte| byte == b'0')))
+    let is_integer = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let sign = if text.starts_with('-') { Ordering::Less } else { Ordering::Greater };
+    let is_zero = digits.bytes().all(|byte| byte == b'0');
+    is_integer.then_some(if is_zero { Ordering::Equal } else { sign })
 }
 
-/// A name without colon.
+/// An `NCName` is an XML name without a colon.
 pub(super) fn is_ncname(text: &str) -> bool {
-    crate::xml::is_name(text) && !text.contains(':')
+    crate::xml::is_valid_name(text) && !text.contains(':')
 }

@@ -8,56 +8,61 @@
 //! Whatever schema 3.0 accepts is left unchanged, because its meaning is the same there.
 
 mod acls;
-mod names;
 mod operations;
 mod references;
-mod series4;
+mod schema_v4;
+mod settings;
 
-pub use series4::to_series_4;
+pub use schema_v4::upgrade_to_v4;
 
 use crate::schema::{Problem, Schema, Severity};
 use crate::xml::{Document, Element, NodeId};
 
-/// A configuration of schema 3.
 #[derive(Clone, Debug)]
-pub struct Upgraded {
-    /// The document; its schema is the oldest that accepts it.
+pub struct UpgradedCib {
+    /// After `upgrade`, the document declares the oldest 3.x schema that accepts it.
     pub doc: Document,
     /// Warnings about settings that the translation has dropped.
-    pub lost: Vec<Problem>,
+    pub warnings: Vec<Problem>,
 }
 
-/// Translates a configuration, or lists everything in it that no current schema accepts.
-pub fn upgrade(doc: &Document) -> Result<Upgraded, Vec<Problem>> {
-    let plain = Upgraded { doc: acls::translated(doc), lost: Vec::new() };
-    let named = names::translated(&plain.doc);
-    let mut ways = [plain, named];
-    let mut fewest: Option<Vec<Problem>> = None;
-    // It may use features of a later schema than it declares, if somebody has edited it.
-    for schema in Schema::of_series_3() {
-        for way in 0..ways.len() {
-            let doc = &mut ways[way].doc;
+/// Translates a configuration older than 3.0 to schema 3.
+///
+/// # Errors
+///
+/// If no 3.x schema accepts the result, returns the shortest list of validation problems.
+pub fn upgrade(doc: &Document) -> Result<UpgradedCib, Vec<Problem>> {
+    let acls_only = UpgradedCib { doc: acls::translate_acls(doc), warnings: Vec::new() };
+    let renamed = settings::translate_settings(&acls_only.doc);
+    let mut candidates = [acls_only, renamed];
+    let mut fewest_problems: Option<Vec<Problem>> = None;
+    // A hand-edited file may use features of a later schema than it declares.
+    for schema in Schema::all_v3() {
+        for index in 0..candidates.len() {
+            let doc = &mut candidates[index].doc;
             let root = doc.root().node_id();
-            doc.set(root, "validate-with", &schema.to_string());
-            let problems = schema.check(doc);
+            doc.set_attr(root, "validate-with", &schema.to_string());
+            let problems = schema.validate(doc);
             if problems.is_empty() {
-                let [plain, named] = ways;
-                return Ok(if way == 0 { plain } else { named });
+                let [acls_only, renamed] = candidates;
+                return Ok(if index == 0 { acls_only } else { renamed });
             }
-            if fewest.as_ref().is_none_or(|fewest| problems.len() < fewest.len()) {
-                fewest = Some(problems);
+            if fewest_problems
+                .as_ref()
+                .is_none_or(|fewest_problems| problems.len() < fewest_problems.len())
+            {
+                fewest_problems = Some(problems);
             }
         }
     }
-    Err(fewest.unwrap_or_default())
+    Err(fewest_problems.unwrap_or_default())
 }
 
-/// Something that is not carried over.
-fn lost(element: Element<'_>, what: String, instead: &str) -> Problem {
-    Problem { severity: Severity::Warning, ..Problem::new(element, what, instead) }
+fn dropped_setting_warning(element: Element<'_>, message: String, hint: &str) -> Problem {
+    Problem { severity: Severity::Warning, ..Problem::new(element, message, hint) }
 }
 
-fn configuration(doc: &Document) -> Option<Element<'_>> {
+fn configuration_section(doc: &Document) -> Option<Element<'_>> {
     doc.root().child("configuration")
 }
 
@@ -65,16 +70,15 @@ fn has_rule(set: Element<'_>) -> bool {
     set.child("rule").is_some()
 }
 
-/// Puts a pair into a set.
-fn add_pair(doc: &mut Document, set: NodeId, id: &str, name: &str, value: &str) {
-    let pair = doc.create(set, "nvpair");
+fn add_nvpair(doc: &mut Document, set: NodeId, id: &str, name: &str, value: &str) {
+    let pair = doc.append_element(set, "nvpair");
     for (attribute, value) in [("id", id), ("name", name), ("value", value)] {
-        doc.set(pair, attribute, value);
+        doc.set_attr(pair, attribute, value);
     }
 }
 
-/// Takes sets away that say nothing any more.
-fn sweep(doc: &mut Document, sets: &[NodeId]) {
+/// Keeps a set with an `id-ref`, whose content is elsewhere.
+fn remove_empty_sets(doc: &mut Document, sets: &[NodeId]) {
     for set in sets {
         let element = doc.element(*set);
         let is_empty = element.attr("id-ref").is_none() && element.children().next().is_none();

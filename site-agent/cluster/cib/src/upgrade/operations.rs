@@ -1,97 +1,97 @@
-//! Translates operations. In schema 3, their settings for the cluster are no longer parameters, and
-//! what a resource requires in order to start is set on the resource.
+//! Upgrades operations to schema 3: cluster settings move from parameters to meta-attributes, and
+//! `requires` moves to the resource.
 
-use super::names::nodes;
-use super::{add_pair, has_rule, sweep};
+use super::settings::node_ids;
+use super::{add_nvpair, has_rule, remove_empty_sets};
 use crate::xml::{Document, Element, NodeId};
 
-/// Parameters of an operation that are for the cluster, not for the agent.
-const FOR_THE_CLUSTER: [&str; 7] =
+/// The cluster reads these settings, not the agent, so they move to `meta_attributes`.
+const OP_META_ATTRIBUTES: [&str; 7] =
     ["interval-origin", "start-delay", "enabled", "on-fail", "record-pending", "role", "timeout"];
-/// The operations whose `requires` counted.
-const BEGIN: [&str; 2] = ["start", "promote"];
+/// `requires` had an effect only on these operations.
+const STARTING_OPERATIONS: [&str; 2] = ["start", "promote"];
 
-/// Translates the operations of a resource.
-pub(super) fn translate(doc: &mut Document, resource: Element<'_>) {
+pub(super) fn translate_operations(doc: &mut Document, resource: Element<'_>) {
     let operations = resource.children_named("operations");
-    let ops: Vec<Element<'_>> = operations.flat_map(|all| all.children_named("op")).collect();
-    requires(doc, resource, &ops);
+    let ops: Vec<Element<'_>> =
+        operations.flat_map(|section| section.children_named("op")).collect();
+    move_requires_to_resource(doc, resource, &ops);
     for op in ops {
-        let sets: Vec<Element<'_>> = sets_of(op, "instance_attributes").collect();
+        let sets: Vec<Element<'_>> = unconditional_sets(op, "instance_attributes").collect();
         for (n, set) in sets.iter().enumerate() {
             for pair in set.children_named("nvpair") {
                 let name = pair.attr("name").unwrap_or_default();
-                if !FOR_THE_CLUSTER.contains(&name) {
+                if !OP_META_ATTRIBUTES.contains(&name) {
                     continue;
                 }
-                let again = sets[n + 1..].iter().any(|later| has(*later, name));
-                if again || is_said(resource, name) {
+                let is_overridden = sets[n + 1..].iter().any(|later| has_nvpair(*later, name));
+                if is_overridden || has_meta_attribute(resource, name) {
                     doc.remove(pair.node_id());
                 } else {
-                    let into = meta_of(doc, op);
-                    doc.relocate(pair.node_id(), into, None);
+                    let meta_set = get_or_create_meta_set(doc, op);
+                    doc.move_node(pair.node_id(), meta_set, None);
                 }
             }
         }
         let sets = op.children().filter(|set| set.name().ends_with("_attributes"));
-        sweep(doc, &nodes(&sets.collect::<Vec<_>>()));
+        remove_empty_sets(doc, &node_ids(&sets.collect::<Vec<_>>()));
     }
 }
 
 /// The sets without a rule. A set with a rule cannot be moved, so its errors are just reported.
-fn sets_of<'a>(of: Element<'a>, name: &'a str) -> impl Iterator<Item = Element<'a>> {
-    of.children_named(name).filter(|set| !has_rule(*set))
+fn unconditional_sets<'a>(parent: Element<'a>, name: &'a str) -> impl Iterator<Item = Element<'a>> {
+    parent.children_named(name).filter(|set| !has_rule(*set))
 }
 
-fn has(set: Element<'_>, name: &str) -> bool {
+fn has_nvpair(set: Element<'_>, name: &str) -> bool {
     set.children_named("nvpair").any(|pair| pair.attr("name") == Some(name))
 }
 
-/// Whether the resource itself says it.
-fn is_said(resource: Element<'_>, name: &str) -> bool {
-    sets_of(resource, "meta_attributes").any(|set| has(set, name))
+fn has_meta_attribute(resource: Element<'_>, name: &str) -> bool {
+    unconditional_sets(resource, "meta_attributes").any(|set| has_nvpair(set, name))
 }
 
-/// Where the cluster's attributes of an operation go.
-fn meta_of(doc: &mut Document, op: Element<'_>) -> NodeId {
-    if let Some(set) = sets_of(op, "meta_attributes").next() {
+fn get_or_create_meta_set(doc: &mut Document, op: Element<'_>) -> NodeId {
+    if let Some(set) = unconditional_sets(op, "meta_attributes").next() {
         return set.node_id();
     }
     let name = format!("_2TO3_{}-meta", op.id().unwrap_or_default());
-    let made = doc.element(op.node_id()).children().find(|set| set.id() == Some(&name));
-    if let Some(made) = made.map(Element::node_id) {
-        return made;
+    let existing = doc.element(op.node_id()).children().find(|set| set.id() == Some(&name));
+    if let Some(existing) = existing.map(Element::node_id) {
+        return existing;
     }
-    let set = doc.create(op.node_id(), "meta_attributes");
-    doc.set(set, "id", &name);
+    let set = doc.append_element(op.node_id(), "meta_attributes");
+    doc.set_attr(set, "id", &name);
     set
 }
 
 /// Moves `requires` from the operations to the resource. Of the operations that start it, the last
 /// one counts. An attribute wins over a pair in `meta_attributes`, and that wins over a parameter.
-fn requires(doc: &mut Document, resource: Element<'_>, ops: &[Element<'_>]) {
-    let begins = |op: &Element<'_>| BEGIN.contains(&op.attr("name").unwrap_or_default());
+fn move_requires_to_resource(doc: &mut Document, resource: Element<'_>, ops: &[Element<'_>]) {
+    let is_starting =
+        |op: &Element<'_>| STARTING_OPERATIONS.contains(&op.attr("name").unwrap_or_default());
     let in_sets = |name: &'static str| {
-        let sets = ops.iter().flat_map(move |op| sets_of(*op, name).map(move |set| (*op, set)));
+        let sets =
+            ops.iter().flat_map(move |op| unconditional_sets(*op, name).map(move |set| (*op, set)));
         let pairs = sets
             .flat_map(|(op, set)| set.children_named("nvpair").map(move |pair| (op, set, pair)));
         pairs.filter(|(_, _, pair)| pair.attr("name") == Some("requires")).collect::<Vec<_>>()
     };
     let (meta, parameters) = (in_sets("meta_attributes"), in_sets("instance_attributes"));
-    let mut of_op = ops.iter().rev().filter(|op| begins(op));
-    let of_op = of_op.find_map(|op| Some((op, op.attr("requires")?)));
-    let last = |all: &[(Element<'_>, Element<'_>, Element<'_>)]| {
-        let found = all.iter().rfind(|(op, ..)| begins(op));
+    let mut from_attribute = ops.iter().rev().filter(|op| is_starting(op));
+    let from_attribute = from_attribute.find_map(|op| Some((op, op.attr("requires")?)));
+    let last = |candidates: &[(Element<'_>, Element<'_>, Element<'_>)]| {
+        let found = candidates.iter().rfind(|(op, ..)| is_starting(op));
         found.map(|(_, set, pair)| {
-            let of = |e: &Element<'_>| e.id().unwrap_or_default().to_owned();
+            let id_of = |e: &Element<'_>| e.id().unwrap_or_default().to_owned();
             (
-                format!("_2TO3_{}", of(set)),
-                of(pair),
+                format!("_2TO3_{}", id_of(set)),
+                id_of(pair),
                 pair.attr("value").unwrap_or_default().to_owned(),
             )
         })
     };
-    let found = match of_op {
+    let found = match from_attribute {
         Some((op, value)) => {
             let (id, op) = (resource.id().unwrap_or_default(), op.id().unwrap_or_default());
             let pair = format!("_2TO3_{op}-meta-requires");
@@ -100,14 +100,14 @@ fn requires(doc: &mut Document, resource: Element<'_>, ops: &[Element<'_>]) {
         None => last(&meta).or_else(|| last(&parameters)),
     };
     for op in ops {
-        doc.unset(op.node_id(), "requires");
+        doc.remove_attr(op.node_id(), "requires");
     }
     for (_, _, pair) in meta.iter().chain(&parameters) {
         doc.remove(pair.node_id());
     }
-    if let Some((id, pair, value)) = found.filter(|_| !is_said(resource, "requires")) {
-        let set = doc.create(resource.node_id(), "meta_attributes");
-        doc.set(set, "id", &id);
-        add_pair(doc, set, &pair, "requires", &value);
+    if let Some((id, pair, value)) = found.filter(|_| !has_meta_attribute(resource, "requires")) {
+        let set = doc.append_element(resource.node_id(), "meta_attributes");
+        doc.set_attr(set, "id", &id);
+        add_nvpair(doc, set, &pair, "requires", &value);
     }
 }

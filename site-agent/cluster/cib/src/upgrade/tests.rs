@@ -1,50 +1,55 @@
 use super::*;
 use crate::schema::SchemaError;
 
-fn cib(schema: &str, options: &str, resources: &str, more: &str) -> Document {
+fn build_cib(schema: &str, options: &str, resources: &str, extra_sections: &str) -> Document {
     let text = format!(
         "<cib validate-with='{schema}' admin_epoch='0' epoch='1' num_updates='0'>
 <configuration><crm_config><cluster_property_set \
          id='o'>{options}</cluster_property_set></crm_config>
 <nodes><node id='1' uname='n' \
          type='normal'/></nodes><resources>{resources}</resources><constraints/>
-{more}</configuration><status/></cib>"
+{extra_sections}</configuration><status/></cib>"
     );
     Document::parse(text).unwrap()
 }
 
-fn raised(schema: &str, options: &str, resources: &str, more: &str) -> (String, Vec<String>) {
-    let done = upgrade(&cib(schema, options, resources, more)).unwrap();
-    let lost = done.lost.iter().map(ToString::to_string).collect();
-    (done.doc.write(), lost)
+fn upgrade_to_text(
+    schema: &str,
+    options: &str,
+    resources: &str,
+    extra_sections: &str,
+) -> (String, Vec<String>) {
+    let upgraded = upgrade(&build_cib(schema, options, resources, extra_sections)).unwrap();
+    let warnings = upgraded.warnings.iter().map(ToString::to_string).collect();
+    (upgraded.doc.to_xml(), warnings)
 }
 
 #[test]
-fn every_old_schema_is_read_whatever_it_was_called() {
+fn old_schema_versions_upgrade_to_3_0() {
     for schema in ["pacemaker-0.6", "transitional-0.6", "pacemaker-1.1", "pacemaker-2.10"] {
-        assert!(matches!(Schema::named(schema), Err(SchemaError::TooOld(_))), "{schema}");
-        let (text, lost) = raised(schema, "", "", "");
+        assert!(matches!(Schema::from_name(schema), Err(SchemaError::TooOld(_))), "{schema}");
+        let (text, warnings) = upgrade_to_text(schema, "", "", "");
         assert!(text.contains("pacemaker-3.0") && text.contains("type=\"member\""), "{text}");
-        assert!(lost.is_empty());
+        assert!(warnings.is_empty());
     }
 }
 
 #[test]
-fn old_options_move_to_the_defaults_and_what_is_lost_is_told_by_its_line() {
+fn old_options_move_to_defaults_and_dropped_ones_warn() {
     let options = "<nvpair id='a' name='default-resource-stickiness' value='100'/>
 <nvpair id='b' name='default-migration-threshold' value='3'/>
 <nvpair id='c' name='no_quorum_policy' value='ignore'/>";
-    let (text, lost) = raised("pacemaker-1.2", options, "", "");
+    let (text, warnings) = upgrade_to_text("pacemaker-1.2", options, "", "");
     assert!(text.contains("name=\"no-quorum-policy\" value=\"ignore\""), "{text}");
     let defaults = text.split_once("<rsc_defaults>").unwrap().1;
     assert!(defaults.contains("name=\"resource-stickiness\" value=\"100\""), "{text}");
-    let [lost] = &lost[..] else { panic!("{lost:?}") };
-    assert!(lost.starts_with("line 3: warning: <nvpair id=\"b\">"), "{lost}");
-    assert!(lost.contains("set migration-threshold in rsc_defaults"), "{lost}");
+    let [warnings] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(warnings.starts_with("line 3: warning: <nvpair id=\"b\">"), "{warnings}");
+    assert!(warnings.contains("set migration-threshold in rsc_defaults"), "{warnings}");
 }
 
 #[test]
-fn two_operations_that_share_a_set_get_ids_of_their_own() {
+fn operations_sharing_a_set_each_get_a_copy() {
     let op = |id: &str, set: &str| {
         format!("<operations><op id='{id}' name='start' interval='0'>{set}</op></operations>")
     };
@@ -62,7 +67,7 @@ fn two_operations_that_share_a_set_get_ids_of_their_own() {
         )
     })
     .concat();
-    let (text, _) = raised("pacemaker-2.5", "", &resources, "");
+    let (text, _) = upgrade_to_text("pacemaker-2.5", "", &resources, "");
     assert_eq!(
         text.matches("name=\"timeout\" value=\"7s\"").count()
             + text.matches("name='timeout'").count(),
@@ -72,21 +77,21 @@ fn two_operations_that_share_a_set_get_ids_of_their_own() {
 }
 
 #[test]
-fn who_has_edited_an_old_file_by_a_new_book_is_understood_and_real_mistakes_are_told() {
+fn upgrade_accepts_newer_features_but_reports_real_errors() {
     let podman = "<bundle id='b'><podman image='i'/></bundle>";
-    let (text, _) = raised("pacemaker-2.0", "", podman, "");
+    let (text, _) = upgrade_to_text("pacemaker-2.0", "", podman, "");
     assert!(text.contains("pacemaker-3.2"), "{text}");
-    let wrong = "<primitive id='a' class='ocf' type='x'/>";
-    let problems = upgrade(&cib("pacemaker-1.2", "", wrong, "")).unwrap_err();
+    let invalid = "<primitive id='a' class='ocf' type='x'/>";
+    let problems = upgrade(&build_cib("pacemaker-1.2", "", invalid, "")).unwrap_err();
     let [problem] = &problems[..] else { panic!("{problems:?}") };
-    assert!(problem.what.contains("provider is missing"), "{problem}");
+    assert!(problem.message.contains("provider is missing"), "{problem}");
 }
 
 #[test]
-fn what_schema_4_says_no_more_is_said_in_its_words() {
-    let later = r#"<rule id="now" score="0">
+fn v4_upgrade_translates_removed_features() {
+    let lifetime_rule = r#"<rule id="now" score="0">
         <date_expression id="d" operation="lt" end="2030-01-01"/></rule>"#;
-    let one = |id: &str| {
+    let rule_xml = |id: &str| {
         format!(
             r#"<rule id="{id}" score="5"><expression id="{id}e" attribute="x" operation="defined"/>
                </rule>"#
@@ -100,18 +105,18 @@ fn what_schema_4_says_no_more_is_said_in_its_words() {
 <nvpair id="o3" name="crmd-transition-delay" value="1"/>
 </cluster_property_set></crm_config><nodes><node id="1" uname="n" type="ping"/></nodes><resources>
 <master id="m"><primitive id="a" class="lsb" type="x"/></master></resources><constraints>
-<rsc_location id="l" rsc="m" node="n" score="7"><lifetime>{later}</lifetime></rsc_location>
+<rsc_location id="l" rsc="m" node="n" score="7"><lifetime>{lifetime_rule}</lifetime></rsc_location>
 <rsc_location id="k" rsc="m">{}{}</rsc_location>
 <rsc_order id="o" first="a" then="m"><lifetime><rule id-ref="now"/></lifetime></rsc_order>
 </constraints></configuration><status/></cib>"#,
-        one("r"),
-        one("s")
+        rule_xml("r"),
+        rule_xml("s")
     );
-    let mut done = to_series_4(&Document::parse(text).unwrap());
-    let root = done.doc.root().node_id();
-    done.doc.set(root, "validate-with", "pacemaker-4.0");
-    assert_eq!(Schema::NEWEST.check(&done.doc), [], "{}", done.doc.write());
-    let text = done.doc.write();
+    let mut upgraded = upgrade_to_v4(&Document::parse(text).unwrap());
+    let root = upgraded.doc.root().node_id();
+    upgraded.doc.set_attr(root, "validate-with", "pacemaker-4.0");
+    assert_eq!(Schema::NEWEST.validate(&upgraded.doc), [], "{}", upgraded.doc.to_xml());
+    let text = upgraded.doc.to_xml();
     for part in [
         r#"<clone id="m">"#,
         r#"name="promotable" value="true""#,
@@ -121,5 +126,9 @@ fn what_schema_4_says_no_more_is_said_in_its_words() {
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    assert!(done.lost.len() == 1 && done.lost[0].element.contains("rsc_order"), "{:?}", done.lost);
+    assert!(
+        upgraded.warnings.len() == 1 && upgraded.warnings[0].element.contains("rsc_order"),
+        "{:?}",
+        upgraded.warnings
+    );
 }

@@ -1,121 +1,110 @@
 //! Constraints and tags, and the resources that they apply to.
 
-use crate::ids::Ids;
+use crate::ids::IdIndex;
 use crate::xml::{Document, Element};
 
-/// One constraint.
 #[derive(Clone, Debug)]
 pub struct Constraint<'a> {
-    /// Its element.
     pub element: Element<'a>,
-    /// What it says.
-    pub says: Says<'a>,
+    pub spec: ConstraintSpec<'a>,
 }
 
-/// What a constraint says.
 #[derive(Clone, Debug)]
-pub enum Says<'a> {
-    /// Where resources may run.
+pub enum ConstraintSpec<'a> {
     Location {
-        /// Which ones: by id, by pattern or in sets.
-        of: Subject<'a>,
-        /// The node, unless rules choose.
+        target: ConstraintTarget<'a>,
+        /// `None` if `rules` select the nodes.
         node: Option<&'a str>,
-        /// The score for the node.
+        /// Applies to `node` only. Rules carry their own scores.
         score: Option<&'a str>,
-        /// The rules.
         rules: Vec<Element<'a>>,
     },
-    /// Where resources run together.
     Colocation {
-        /// Who depends, and with whom.
-        of: Pair<'a>,
-        /// How strongly.
+        operands: Operands<'a>,
         score: Option<&'a str>,
     },
-    /// In which order.
     Order {
-        /// Who is first, and who then.
-        of: Pair<'a>,
+        operands: Operands<'a>,
         /// Mandatory, Optional or Serialize.
         kind: Option<&'a str>,
     },
-    /// What a ticket is needed for.
     Ticket {
-        /// Which ones.
-        of: Subject<'a>,
-        /// The ticket.
+        target: ConstraintTarget<'a>,
         ticket: &'a str,
-        /// What happens without it.
+        /// `stop`, `demote`, `fence` or `freeze`.
         loss_policy: Option<&'a str>,
     },
 }
 
-/// What a constraint is about.
+/// The resources that a location or ticket constraint applies to.
 #[derive(Clone, Debug)]
-pub enum Subject<'a> {
-    /// A resource, template or tag, in a role.
-    One(Role<'a>),
-    /// All whose id matches.
+pub enum ConstraintTarget<'a> {
+    /// The id may name a resource, a template or a tag.
+    Single(ResourceRef<'a>),
+    /// A regular expression over resource ids (`rsc-pattern`).
     Pattern(&'a str),
-    /// Sets.
-    Sets(Vec<Set<'a>>),
+    Sets(Vec<ResourceSet<'a>>),
 }
 
-/// Two resources, or sets of them.
+/// The resources that an ordering or colocation relates.
 #[derive(Clone, Debug)]
-pub enum Pair<'a> {
-    /// For an order, first and then; for a colocation, the one that depends and the one it is with.
-    Two(Role<'a>, Role<'a>),
-    /// Sets.
-    Sets(Vec<Set<'a>>),
+pub enum Operands<'a> {
+    /// `first` and `then` of an ordering, or `rsc` and `with-rsc` of a colocation.
+    Pair(ResourceRef<'a>, ResourceRef<'a>),
+    Sets(Vec<ResourceSet<'a>>),
 }
 
-/// A resource with the role or action that is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Role<'a> {
-    /// The resource's id.
+pub struct ResourceRef<'a> {
     pub id: &'a str,
-    /// Its role, or what is done with it.
+    /// In an ordering, this is the action, such as `promote`.
     pub role: Option<&'a str>,
 }
 
-/// A set of resources, its reference resolved.
+/// A `<resource_set>` with its `id-ref` already resolved.
 #[derive(Clone, Debug)]
-pub struct Set<'a> {
-    /// Its element.
+pub struct ResourceSet<'a> {
     pub element: Element<'a>,
-    /// Its resources.
     pub members: Vec<&'a str>,
 }
 
-/// All constraints in the order of the text; what is not well formed is left out.
-pub fn constraints<'a>(doc: &'a Document, ids: &Ids<'a>) -> Vec<Constraint<'a>> {
+/// Returns the constraints in document order, skipping malformed ones.
+pub fn parse_constraints<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> Vec<Constraint<'a>> {
     let section = doc.root().child("configuration").and_then(|part| part.child("constraints"));
     let children = section.into_iter().flat_map(Element::children);
     children
-        .filter_map(|element| says(element, ids).map(|says| Constraint { element, says }))
+        .filter_map(|element| parse_spec(element, ids).map(|spec| Constraint { element, spec }))
         .collect()
 }
 
-fn says<'a>(element: Element<'a>, ids: &Ids<'a>) -> Option<Says<'a>> {
+fn parse_spec<'a>(element: Element<'a>, ids: &IdIndex<'a>) -> Option<ConstraintSpec<'a>> {
     Some(match element.name() {
-        "rsc_location" => Says::Location {
-            of: subject(element, "role", ids)?,
+        "rsc_location" => ConstraintSpec::Location {
+            target: parse_target(element, "role", ids)?,
             node: element.attr("node"),
             score: element.attr("score"),
             rules: element.children_named("rule").collect(),
         },
-        "rsc_colocation" => Says::Colocation {
-            of: pair(element, ("rsc", "rsc-role"), ("with-rsc", "with-rsc-role"), ids)?,
+        "rsc_colocation" => ConstraintSpec::Colocation {
+            operands: parse_operands(
+                element,
+                ("rsc", "rsc-role"),
+                ("with-rsc", "with-rsc-role"),
+                ids,
+            )?,
             score: element.attr("score"),
         },
-        "rsc_order" => Says::Order {
-            of: pair(element, ("first", "first-action"), ("then", "then-action"), ids)?,
+        "rsc_order" => ConstraintSpec::Order {
+            operands: parse_operands(
+                element,
+                ("first", "first-action"),
+                ("then", "then-action"),
+                ids,
+            )?,
             kind: element.attr("kind"),
         },
-        "rsc_ticket" => Says::Ticket {
-            of: subject(element, "rsc-role", ids)?,
+        "rsc_ticket" => ConstraintSpec::Ticket {
+            target: parse_target(element, "rsc-role", ids)?,
             ticket: element.attr("ticket")?,
             loss_policy: element.attr("loss-policy"),
         },
@@ -123,45 +112,50 @@ fn says<'a>(element: Element<'a>, ids: &Ids<'a>) -> Option<Says<'a>> {
     })
 }
 
-fn subject<'a>(element: Element<'a>, role: &str, ids: &Ids<'a>) -> Option<Subject<'a>> {
+fn parse_target<'a>(
+    element: Element<'a>,
+    role_attr: &str,
+    ids: &IdIndex<'a>,
+) -> Option<ConstraintTarget<'a>> {
     if let Some(id) = element.attr("rsc") {
-        return Some(Subject::One(Role { id, role: element.attr(role) }));
+        return Some(ConstraintTarget::Single(ResourceRef { id, role: element.attr(role_attr) }));
     }
     if let Some(pattern) = element.attr("rsc-pattern") {
-        return Some(Subject::Pattern(pattern));
+        return Some(ConstraintTarget::Pattern(pattern));
     }
-    sets(element, ids).map(Subject::Sets)
+    parse_sets(element, ids).map(ConstraintTarget::Sets)
 }
 
-fn pair<'a>(
+fn parse_operands<'a>(
     element: Element<'a>,
-    one: (&str, &str),
-    other: (&str, &str),
-    ids: &Ids<'a>,
-) -> Option<Pair<'a>> {
-    let role =
-        |(id, role): (&str, &str)| element.attr(id).map(|id| Role { id, role: element.attr(role) });
-    match (role(one), role(other)) {
-        (Some(one), Some(other)) => Some(Pair::Two(one, other)),
-        _ => sets(element, ids).map(Pair::Sets),
+    first: (&str, &str),
+    second: (&str, &str),
+    ids: &IdIndex<'a>,
+) -> Option<Operands<'a>> {
+    let resource_ref = |(id, resource_ref): (&str, &str)| {
+        element.attr(id).map(|id| ResourceRef { id, role: element.attr(resource_ref) })
+    };
+    match (resource_ref(first), resource_ref(second)) {
+        (Some(first), Some(second)) => Some(Operands::Pair(first, second)),
+        _ => parse_sets(element, ids).map(Operands::Sets),
     }
 }
 
-fn sets<'a>(element: Element<'a>, ids: &Ids<'a>) -> Option<Vec<Set<'a>>> {
-    let sets: Vec<Set<'a>> = element
+fn parse_sets<'a>(element: Element<'a>, ids: &IdIndex<'a>) -> Option<Vec<ResourceSet<'a>>> {
+    let sets: Vec<ResourceSet<'a>> = element
         .children_named("resource_set")
-        .filter_map(|set| ids.resolve(set))
+        .filter_map(|set| ids.resolve_ref(set))
         .map(|element| {
             let members = element.children_named("resource_ref").filter_map(Element::id).collect();
-            Set { element, members }
+            ResourceSet { element, members }
         })
         .collect();
     (!sets.is_empty()).then_some(sets)
 }
 
-/// What a tag stands for; nothing if there is no such tag.
-pub fn tagged<'a>(tag: &str, ids: &Ids<'a>) -> Option<Vec<&'a str>> {
-    let tag = ids.named("tag", tag)?;
+/// Returns `None` if `tag` is not the id of a tag.
+pub fn tag_members<'a>(tag: &str, ids: &IdIndex<'a>) -> Option<Vec<&'a str>> {
+    let tag = ids.get_by_name_and_id("tag", tag)?;
     Some(tag.children_named("obj_ref").filter_map(Element::id).collect())
 }
 
@@ -170,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn constraints_say_what_they_are_about() {
+    fn parse_resolves_set_references_and_skips_malformed_constraints() {
         let doc = Document::parse(
             "<cib><configuration><constraints>
 <rsc_location id='l' rsc-pattern='a.*' node='n' score='5'/>
@@ -182,17 +176,19 @@ mod tests {
 <tags><tag id='x'><obj_ref id='a'/></tag></tags></configuration></cib>",
         )
         .unwrap();
-        let ids = Ids::of(&doc);
-        let all = constraints(&doc, &ids);
-        assert_eq!(all.len(), 4);
-        let Says::Order { of: Pair::Sets(sets), .. } = &all[2].says else {
-            panic!("{:?}", all[2]);
+        let ids = IdIndex::new(&doc);
+        let parsed = parse_constraints(&doc, &ids);
+        assert_eq!(parsed.len(), 4);
+        let ConstraintSpec::Order { operands: Operands::Sets(sets), .. } = &parsed[2].spec else {
+            panic!("{:?}", parsed[2]);
         };
         assert_eq!(sets[1].members, ["a", "b"]);
-        let Says::Colocation { of: Pair::Two(one, with), .. } = &all[1].says else {
-            panic!("{:?}", all[1]);
+        let ConstraintSpec::Colocation { operands: Operands::Pair(dependent, primary), .. } =
+            &parsed[1].spec
+        else {
+            panic!("{:?}", parsed[1]);
         };
-        assert_eq!((one.id, with.id, with.role), ("a", "b", Some("Promoted")));
-        assert_eq!(tagged("x", &ids), Some(vec!["a"]));
+        assert_eq!((dependent.id, primary.id, primary.role), ("a", "b", Some("Promoted")));
+        assert_eq!(tag_members("x", &ids), Some(vec!["a"]));
     }
 }

@@ -1,110 +1,116 @@
 //! Cluster options: known names, their older names, defaults.
 //!
-//! Pacemaker 3.0.2 renamed stonith-* to fencing-*. Either name is taken here, and the newer one
-//! counts if both are set.
+//! Pacemaker 3.0.2 renamed stonith-* to fencing-*. Both names are accepted, and the newer one takes
+//! precedence.
 
-use crate::ids::Ids;
-use crate::nvset::Pairs;
-use crate::rules::Situation;
+use crate::ids::IdIndex;
+use crate::nvset::NvPairs;
+use crate::rules::RuleContext;
 use crate::xml::Document;
 
-/// What is known of one option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Known {
-    /// Its name.
+pub struct OptionSpec {
     pub name: &'static str,
-    /// The name that it had before (fencing-*: before Pacemaker 3.0.2).
+    /// A deprecated alias. The fencing-* options were renamed in Pacemaker 3.0.2.
     pub old_name: Option<&'static str>,
-    /// Its value if nothing is set; nothing if the cluster decides.
+    /// `None` if the cluster chooses the value.
     pub default: Option<&'static str>,
 }
 
-const fn option(name: &'static str, default: &'static str) -> Known {
-    Known { name, old_name: None, default: Some(default) }
+const fn define_option(name: &'static str, default: &'static str) -> OptionSpec {
+    OptionSpec { name, old_name: None, default: Some(default) }
 }
 
-const fn renamed(name: &'static str, old: &'static str, default: &'static str) -> Known {
-    Known { name, old_name: Some(old), default: Some(default) }
+const fn define_renamed_option(
+    name: &'static str,
+    old: &'static str,
+    default: &'static str,
+) -> OptionSpec {
+    OptionSpec { name, old_name: Some(old), default: Some(default) }
 }
 
-/// All options that we know, by name.
-pub const KNOWN: &[Known] = &[
-    option("batch-limit", "0"),
-    option("cancel-removed-actions", "true"),
-    option("cluster-delay", "60s"),
-    option("cluster-ipc-limit", "500"),
-    option("cluster-recheck-interval", "15min"),
-    option("concurrent-fencing", "true"),
-    option("dc-deadtime", "20s"),
-    option("election-timeout", "2min"),
-    option("enable-acl", "false"),
-    option("enable-startup-probes", "true"),
-    option("fence-remote-without-quorum", "false"),
-    renamed("fencing-action", "stonith-action", "reboot"),
-    renamed("fencing-enabled", "stonith-enabled", "true"),
-    renamed("fencing-max-attempts", "stonith-max-attempts", "10"),
-    renamed("fencing-reaction", "fence-reaction", "stop"),
-    renamed("fencing-timeout", "stonith-timeout", "60s"),
-    renamed("fencing-watchdog-timeout", "stonith-watchdog-timeout", "0"),
-    option("have-watchdog", "false"),
-    renamed("join-finalization-timeout", "crmd-finalization-timeout", "30min"),
-    renamed("join-integration-timeout", "crmd-integration-timeout", "3min"),
-    option("load-threshold", "80%"),
-    option("maintenance-mode", "false"),
-    option("migration-limit", "-1"),
-    option("no-quorum-policy", "stop"),
-    option("node-action-limit", "0"),
-    option("node-health-base", "0"),
-    option("node-health-green", "0"),
-    option("node-health-red", "-INFINITY"),
-    option("node-health-strategy", "none"),
-    option("node-health-yellow", "0"),
-    option("node-pending-timeout", "0"),
-    option("pe-error-series-max", "-1"),
-    option("pe-input-series-max", "4000"),
-    option("pe-warn-series-max", "5000"),
-    option("placement-strategy", "default"),
-    option("priority-fencing-delay", "0"),
-    option("shutdown-escalation", "20min"),
-    option("shutdown-lock", "false"),
-    option("shutdown-lock-limit", "0"),
-    option("start-failure-is-fatal", "true"),
-    option("startup-fencing", "true"),
-    option("stop-all-resources", "false"),
-    renamed("stop-removed-resources", "stop-orphan-resources", "true"),
-    option("symmetric-cluster", "true"),
-    renamed("transition-delay", "crmd-transition-delay", "0s"),
+/// Sorted by name.
+pub const KNOWN_OPTIONS: &[OptionSpec] = &[
+    define_option("batch-limit", "0"),
+    define_option("cancel-removed-actions", "true"),
+    define_option("cluster-delay", "60s"),
+    define_option("cluster-ipc-limit", "500"),
+    define_option("cluster-recheck-interval", "15min"),
+    define_option("concurrent-fencing", "true"),
+    define_option("dc-deadtime", "20s"),
+    define_option("election-timeout", "2min"),
+    define_option("enable-acl", "false"),
+    define_option("enable-startup-probes", "true"),
+    define_option("fence-remote-without-quorum", "false"),
+    define_renamed_option("fencing-action", "stonith-action", "reboot"),
+    define_renamed_option("fencing-enabled", "stonith-enabled", "true"),
+    define_renamed_option("fencing-max-attempts", "stonith-max-attempts", "10"),
+    define_renamed_option("fencing-reaction", "fence-reaction", "stop"),
+    define_renamed_option("fencing-timeout", "stonith-timeout", "60s"),
+    define_renamed_option("fencing-watchdog-timeout", "stonith-watchdog-timeout", "0"),
+    define_option("have-watchdog", "false"),
+    define_renamed_option("join-finalization-timeout", "crmd-finalization-timeout", "30min"),
+    define_renamed_option("join-integration-timeout", "crmd-integration-timeout", "3min"),
+    define_option("load-threshold", "80%"),
+    define_option("maintenance-mode", "false"),
+    define_option("migration-limit", "-1"),
+    define_option("no-quorum-policy", "stop"),
+    define_option("node-action-limit", "0"),
+    define_option("node-health-base", "0"),
+    define_option("node-health-green", "0"),
+    define_option("node-health-red", "-INFINITY"),
+    define_option("node-health-strategy", "none"),
+    define_option("node-health-yellow", "0"),
+    define_option("node-pending-timeout", "0"),
+    define_option("pe-error-series-max", "-1"),
+    define_option("pe-input-series-max", "4000"),
+    define_option("pe-warn-series-max", "5000"),
+    define_option("placement-strategy", "default"),
+    define_option("priority-fencing-delay", "0"),
+    define_option("shutdown-escalation", "20min"),
+    define_option("shutdown-lock", "false"),
+    define_option("shutdown-lock-limit", "0"),
+    define_option("start-failure-is-fatal", "true"),
+    define_option("startup-fencing", "true"),
+    define_option("stop-all-resources", "false"),
+    define_renamed_option("stop-removed-resources", "stop-orphan-resources", "true"),
+    define_option("symmetric-cluster", "true"),
+    define_renamed_option("transition-delay", "crmd-transition-delay", "0s"),
 ];
 
-/// The options that are set in a configuration.
 #[derive(Clone, Debug, Default)]
-pub struct Options<'a> {
-    set: Pairs<'a>,
+pub struct ClusterOptions<'a> {
+    configured: NvPairs<'a>,
 }
 
-impl<'a> Options<'a> {
-    /// The options that count in a situation; node attributes do not play a part.
-    pub fn of(doc: &'a Document, ids: &Ids<'a>, at: &Situation<'_>) -> Options<'a> {
+impl<'a> ClusterOptions<'a> {
+    /// Evaluates the rules of `crm_config` in `context`. Node attributes are irrelevant here.
+    pub fn from_document(
+        doc: &'a Document,
+        ids: &IdIndex<'a>,
+        context: &RuleContext<'_>,
+    ) -> ClusterOptions<'a> {
         let section = doc.root().child("configuration").and_then(|part| part.child("crm_config"));
-        let set = section.map_or_else(Pairs::default, |section| {
-            Pairs::of(section, "cluster_property_set", ids, at)
+        let configured = section.map_or_else(NvPairs::default, |section| {
+            NvPairs::from_element(section, "cluster_property_set", ids, context)
         });
-        Options { set }
+        ClusterOptions { configured }
     }
 
     /// The value of an option under either of its names, or its default.
     pub fn get(&self, name: &str) -> Option<&'a str> {
-        let known = KNOWN.iter().find(|known| known.name == name || known.old_name == Some(name));
-        let Some(known) = known else {
-            return self.set.get(name);
+        let spec =
+            KNOWN_OPTIONS.iter().find(|spec| spec.name == name || spec.old_name == Some(name));
+        let Some(spec) = spec else {
+            return self.configured.get(name);
         };
-        let old = || known.old_name.and_then(|old| self.set.get(old));
-        self.set.get(known.name).or_else(old).or(known.default)
+        let old = || spec.old_name.and_then(|old| self.configured.get(old));
+        self.configured.get(spec.name).or_else(old).or(spec.default)
     }
 
-    /// What is set, as it is written.
-    pub fn set(&self) -> impl Iterator<Item = (&'a str, &'a str)> + '_ {
-        self.set.iter()
+    /// Yields names and values as written, without defaults or alias resolution.
+    pub fn iter_configured(&self) -> impl Iterator<Item = (&'a str, &'a str)> + '_ {
+        self.configured.iter()
     }
 }
 
@@ -113,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn either_name_is_taken_and_the_newer_one_counts() {
+    fn old_option_name_is_accepted_and_new_name_wins() {
         let text = |pairs: &str| {
             format!(
                 "<cib><configuration><crm_config><cluster_property_set id='o'>{pairs}
@@ -122,7 +128,8 @@ mod tests {
         };
         let value = |pairs: &str, name: &str| {
             let doc = Document::parse(text(pairs)).unwrap();
-            let options = Options::of(&doc, &Ids::of(&doc), &Situation::default());
+            let options =
+                ClusterOptions::from_document(&doc, &IdIndex::new(&doc), &RuleContext::default());
             options.get(name).map(str::to_owned)
         };
         let old = "<nvpair id='a' name='stonith-enabled' value='false'/>";
@@ -134,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_sorted_and_no_name_comes_twice() {
-        assert!(KNOWN.windows(2).all(|pair| pair[0].name < pair[1].name));
+    fn known_options_are_sorted_and_unique() {
+        assert!(KNOWN_OPTIONS.windows(2).all(|pair| pair[0].name < pair[1].name));
     }
 }

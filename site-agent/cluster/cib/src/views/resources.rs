@@ -1,71 +1,65 @@
 //! Resources: primitives with their templates, groups, clones, bundles.
 
-use crate::ids::Ids;
+use crate::ids::IdIndex;
 use crate::xml::{Document, Element};
 
-/// What kind of resource an element is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// One agent.
+pub enum ResourceKind {
     Primitive,
     /// Primitives that run in order on one node.
     Group,
-    /// Copies on many nodes.
+    /// Also covers the legacy `<master>` element.
     Clone,
-    /// Containers.
     Bundle,
 }
 
-/// One resource and what is in it.
 #[derive(Clone, Copy, Debug)]
 pub struct Resource<'a> {
-    /// Its element.
     pub element: Element<'a>,
-    /// Its kind.
-    pub kind: Kind,
-    /// The template that its primitive is made of.
+    pub kind: ResourceKind,
+    /// The `<template>` that a primitive references, if that exists.
     pub template: Option<Element<'a>>,
 }
 
-/// The top-level resources in the order of the text.
-pub fn resources<'a>(doc: &'a Document, ids: &Ids<'a>) -> Vec<Resource<'a>> {
+/// Returns the resources in document order. Templates are skipped.
+pub fn top_level_resources<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> Vec<Resource<'a>> {
     let section = doc.root().child("configuration").and_then(|part| part.child("resources"));
     let children = section.into_iter().flat_map(Element::children);
-    children.filter_map(|element| Resource::of(element, ids)).collect()
+    children.filter_map(|element| Resource::from_element(element, ids)).collect()
 }
 
 impl<'a> Resource<'a> {
-    /// The resource that an element is.
-    pub fn of(element: Element<'a>, ids: &Ids<'a>) -> Option<Resource<'a>> {
+    /// Returns `None` if the element is not a resource.
+    pub fn from_element(element: Element<'a>, ids: &IdIndex<'a>) -> Option<Resource<'a>> {
         let kind = match element.name() {
-            "primitive" => Kind::Primitive,
-            "group" => Kind::Group,
-            "clone" | "master" => Kind::Clone,
-            "bundle" => Kind::Bundle,
+            "primitive" => ResourceKind::Primitive,
+            "group" => ResourceKind::Group,
+            "clone" | "master" => ResourceKind::Clone,
+            "bundle" => ResourceKind::Bundle,
             _ => return None,
         };
-        let template = element.attr("template").and_then(|id| ids.named("template", id));
+        let template =
+            element.attr("template").and_then(|id| ids.get_by_name_and_id("template", id));
         Some(Resource { element, kind, template })
     }
 
-    /// Its id.
+    /// Empty if the element has no id.
     pub fn id(&self) -> &'a str {
         self.element.id().unwrap_or("")
     }
 
-    /// The resources in it.
-    pub fn children(&self, ids: &Ids<'a>) -> Vec<Resource<'a>> {
-        self.element.children().filter_map(|child| Resource::of(child, ids)).collect()
+    pub fn children(&self, ids: &IdIndex<'a>) -> Vec<Resource<'a>> {
+        self.element.children().filter_map(|child| Resource::from_element(child, ids)).collect()
     }
 
-    /// An attribute of the primitive or of its template: class, provider, type.
+    /// Falls back to the template, which may supply `class`, `provider` and `type`.
     pub fn attr(&self, name: &str) -> Option<&'a str> {
         let own = self.element.attr(name);
         own.or_else(|| self.template.and_then(|template| template.attr(name)))
     }
 
     /// The agent as it is commonly written: `ocf:heartbeat:IPaddr2`.
-    pub fn agent(&self) -> Option<String> {
+    pub fn agent_spec(&self) -> Option<String> {
         let class = self.attr("class")?;
         let kind = self.attr("type")?;
         Some(match self.attr("provider") {
@@ -74,56 +68,57 @@ impl<'a> Resource<'a> {
         })
     }
 
-    /// The attribute sets of a kind, its template's among them; see [`sets`].
-    pub fn sets(&self, kind: &'a str) -> impl Iterator<Item = Element<'a>> + use<'a> {
-        sets(self.element, self.template, kind)
+    /// Includes the template's sets, which come first. `kind` is an element name such as
+    /// `meta_attributes`.
+    pub fn attribute_sets(&self, kind: &'a str) -> impl Iterator<Item = Element<'a>> + use<'a> {
+        attribute_sets(self.element, self.template, kind)
     }
 
-    /// The operations: its own, and those of its template that are not among them (by name and
-    /// interval).
+    /// Includes the template's operations, unless the resource overrides them with the same name
+    /// and interval.
     pub fn operations(&self) -> Vec<Element<'a>> {
-        let of = |element: Element<'a>| -> Vec<Element<'a>> {
+        let operations_of = |element: Element<'a>| -> Vec<Element<'a>> {
             let lists = element.children_named("operations");
             lists.flat_map(|list| list.children_named("op")).collect()
         };
-        let mut own = of(self.element);
+        let mut operations = operations_of(self.element);
         let same = |a: Element<'a>, b: Element<'a>| {
             let interval = |op: Element<'a>| {
-                op.attr("interval").and_then(crate::values::duration_ms).unwrap_or(0)
+                op.attr("interval").and_then(crate::values::parse_duration_ms).unwrap_or(0)
             };
             a.attr("name") == b.attr("name") && interval(a) == interval(b)
         };
-        for op in self.template.map(of).unwrap_or_default() {
-            if !own.iter().any(|known| same(*known, op)) {
-                own.push(op);
+        for op in self.template.map(operations_of).unwrap_or_default() {
+            if !operations.iter().any(|known| same(*known, op)) {
+                operations.push(op);
             }
         }
-        own
+        operations
     }
 
-    /// Whether a clone is promotable: a meta-attribute, or the older element `master`.
+    /// Recognizes the `promotable` meta-attribute and the legacy `<master>` element.
     pub fn is_promotable(&self) -> bool {
         let meta = self.element.children_named("meta_attributes");
         let mut pairs = meta.flat_map(|set| set.children_named("nvpair"));
         self.element.name() == "master"
             || pairs.any(|pair| {
                 pair.attr("name") == Some("promotable")
-                    && pair.attr("value").and_then(crate::values::boolean) == Some(true)
+                    && pair.attr("value").and_then(crate::values::parse_bool) == Some(true)
             })
     }
 }
 
 /// A resource's attribute sets of one kind, after those of its template.
 ///
-/// They are one list for [`crate::nvset::Pairs::add`]. The highest score wins. With equal scores
-/// the last set wins, which is the resource's own.
-pub fn sets<'a>(
-    own: Element<'a>,
+/// They are one list for [`crate::nvset::NvPairs::merge_sets`]. The highest score wins. With equal
+/// scores the last set wins, which is the resource's own.
+pub fn attribute_sets<'a>(
+    resource: Element<'a>,
     template: Option<Element<'a>>,
     kind: &'a str,
 ) -> impl Iterator<Item = Element<'a>> + use<'a> {
-    let holders = template.into_iter().chain([own]);
-    holders.flat_map(move |holder| holder.children_named(kind))
+    let owners = template.into_iter().chain([resource]);
+    owners.flat_map(move |owner| owner.children_named(kind))
 }
 
 #[cfg(test)]
@@ -131,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_primitive_takes_from_its_template_what_it_does_not_say_itself() {
+    fn primitive_inherits_agent_and_operations_from_template() {
         let doc = Document::parse(
             "<cib><configuration><resources>
 <template id='t' class='ocf' provider='heartbeat' type='IPaddr2'>
@@ -143,14 +138,14 @@ mod tests {
 </operations></primitive></clone></resources></configuration></cib>",
         )
         .unwrap();
-        let ids = Ids::of(&doc);
-        let all = resources(&doc, &ids);
-        assert_eq!(all.len(), 1);
-        assert!(all[0].is_promotable() && all[0].kind == Kind::Clone);
-        let primitive = all[0].children(&ids)[0];
-        assert_eq!(primitive.agent().as_deref(), Some("ocf:heartbeat:IPaddr2"));
+        let ids = IdIndex::new(&doc);
+        let top_level = top_level_resources(&doc, &ids);
+        assert_eq!(top_level.len(), 1);
+        assert!(top_level[0].is_promotable() && top_level[0].kind == ResourceKind::Clone);
+        let primitive = top_level[0].children(&ids)[0];
+        assert_eq!(primitive.agent_spec().as_deref(), Some("ocf:heartbeat:IPaddr2"));
         let operations: Vec<_> = primitive.operations().iter().filter_map(|op| op.id()).collect();
         assert_eq!(operations, ["a1", "t2"]);
-        assert_eq!(primitive.sets("meta_attributes").count(), 1);
+        assert_eq!(primitive.attribute_sets("meta_attributes").count(), 1);
     }
 }

@@ -3,23 +3,22 @@
 //! Each edit marks the node and its ancestors as changed. Marking stops at the first ancestor that
 //! is marked already, so many edits in one place are cheap.
 
-use super::{Attr, Document, Element, IN_EXTRA, NONE, Node, NodeId, Record, flag};
+use super::{Attr, Document, Element, NO_NODE, Node, NodeId, NodeRecord, OWNED_VALUE_BIT, flag};
 
 impl Document {
-    /// A new element as the last child of `parent`.
-    pub fn create(&mut self, parent: NodeId, name: &str) -> NodeId {
-        self.create_before(parent, None, name)
+    pub fn append_element(&mut self, parent: NodeId, name: &str) -> NodeId {
+        self.insert_element(parent, None, name)
     }
 
-    /// A new element as a child of `parent`, before its child `before` or as the last.
-    pub fn create_before(&mut self, parent: NodeId, before: Option<NodeId>, name: &str) -> NodeId {
+    /// Inserts before the child `before`, or appends if that is `None`.
+    pub fn insert_element(&mut self, parent: NodeId, before: Option<NodeId>, name: &str) -> NodeId {
         let name = self.names.intern(name);
-        self.insert(Record::created(name, NONE), parent, before)
+        self.insert_record(NodeRecord::new_created(name, NO_NODE), parent, before)
     }
 
     /// Adds a comment as a child of `parent`. A comment cannot contain two hyphens in a row, so a
     /// space is put between them.
-    pub fn create_comment(&mut self, parent: NodeId, before: Option<NodeId>, text: &str) -> NodeId {
+    pub fn insert_comment(&mut self, parent: NodeId, before: Option<NodeId>, text: &str) -> NodeId {
         let mut text = text.to_owned();
         while text.contains("--") {
             text = text.replace("--", "- -");
@@ -27,165 +26,183 @@ impl Document {
         if text.ends_with('-') {
             text.push(' ');
         }
-        let mut record = Record::created(self.names.intern("#comment"), NONE);
+        let mut record = NodeRecord::new_created(self.names.intern("#comment"), NO_NODE);
         record.flags |= flag::COMMENT;
-        let name = record.name;
-        let id = self.insert(record, parent, before);
-        let value = self.store(name, &text);
+        let name = record.name_id;
+        let id = self.insert_record(record, parent, before);
+        let value = self.store_value(name, &text);
         self.append_attr(id.0, value);
         id
     }
 
-    /// A copy of an element with all that is in it, as a child of `parent`.
-    pub fn copy(&mut self, parent: NodeId, before: Option<NodeId>, what: Element<'_>) -> NodeId {
-        let top = self.copy_tag(parent, before, what);
-        let mut stack = vec![(what, top)];
+    /// Deep-copies the elements and comments of `original`. Character data is not copied.
+    pub fn insert_copy(
+        &mut self,
+        parent: NodeId,
+        before: Option<NodeId>,
+        original: Element<'_>,
+    ) -> NodeId {
+        let root_copy = self.insert_shallow_copy(parent, before, original);
+        let mut stack = vec![(original, root_copy)];
         while let Some((from, to)) = stack.pop() {
-            for node in from.nodes() {
+            for node in from.child_nodes() {
                 match node {
                     Node::Element(child) => {
-                        let copy = self.copy_tag(to, None, child);
+                        let copy = self.insert_shallow_copy(to, None, child);
                         stack.push((child, copy));
                     }
                     Node::Comment(_, text) => {
-                        self.create_comment(to, None, text);
+                        self.insert_comment(to, None, text);
                     }
                 }
             }
         }
-        top
+        root_copy
     }
 
-    fn copy_tag(&mut self, parent: NodeId, before: Option<NodeId>, what: Element<'_>) -> NodeId {
-        let id = self.create_before(parent, before, what.name());
-        for (name, value) in what.attrs() {
+    fn insert_shallow_copy(
+        &mut self,
+        parent: NodeId,
+        before: Option<NodeId>,
+        original: Element<'_>,
+    ) -> NodeId {
+        let id = self.insert_element(parent, before, original.name());
+        for (name, value) in original.attrs() {
             let name = self.names.intern(name);
-            let value = self.store(name, value);
+            let value = self.store_value(name, value);
             self.append_attr(id.0, value);
         }
         id
     }
 
-    /// Sets an attribute: in its place if it is there, else after the others.
-    pub fn set(&mut self, id: NodeId, attribute: &str, value: &str) {
+    /// An existing attribute keeps its position. A new one is appended.
+    pub fn set_attr(&mut self, id: NodeId, attribute: &str, value: &str) {
         let name = self.names.intern(attribute);
         let start = self.record(id.0).attr_start as usize;
-        let place = self.attrs_of(id.0).iter().position(|attr| attr.name & !IN_EXTRA == name);
-        let Some(place) = place else {
-            let attr = self.store(name, value);
+        let index =
+            self.attrs_of(id.0).iter().position(|attr| attr.name_id & !OWNED_VALUE_BIT == name);
+        let Some(index) = index else {
+            let attr = self.store_value(name, value);
             self.append_attr(id.0, attr);
-            return self.touch_attributes(id.0);
+            return self.mark_attributes_changed(id.0);
         };
-        let old = self.attrs[start + place];
+        let old = self.attrs[start + index];
         if self.attr_value(old) == value {
             return;
         }
-        let range = old.start as usize..(old.start + old.len) as usize;
-        if old.name & IN_EXTRA != 0 && old.len as usize == value.len() {
-            self.extra.replace_range(range, value);
+        let range = old.value_start as usize..(old.value_start + old.value_len) as usize;
+        if old.name_id & OWNED_VALUE_BIT != 0 && old.value_len as usize == value.len() {
+            self.owned_values.replace_range(range, value);
         } else {
-            self.attrs[start + place] = self.store(name, value);
+            self.attrs[start + index] = self.store_value(name, value);
         }
-        self.touch_attributes(id.0);
+        self.mark_attributes_changed(id.0);
     }
 
-    /// Takes an attribute away. Whether it was there.
-    pub fn unset(&mut self, id: NodeId, attribute: &str) -> bool {
+    /// Returns true if the attribute existed.
+    pub fn remove_attr(&mut self, id: NodeId, attribute: &str) -> bool {
         let record = self.record(id.0);
         let start = record.attr_start as usize;
         let end = start + usize::from(record.attr_count);
         let found = self.attrs_of(id.0).iter().position(|a| self.attr_name(*a) == attribute);
-        let Some(place) = found else {
+        let Some(index) = found else {
             return false;
         };
-        self.attrs.copy_within(start + place + 1..end, start + place);
+        self.attrs.copy_within(start + index + 1..end, start + index);
         self.record_mut(id.0).attr_count -= 1;
-        self.touch_attributes(id.0);
+        self.mark_attributes_changed(id.0);
         true
     }
 
-    /// Takes a node away with all that is in it.
+    /// Detaches a node and its subtree. Their ids stay valid.
     ///
     /// # Panics
-    /// If it is the root element: a document has one.
+    ///
+    /// Panics if `id` is the root element.
     pub fn remove(&mut self, id: NodeId) {
         assert!(id.0 != self.root, "the root element can not be removed");
         let parent = self.record(id.0).parent;
-        if parent != NONE {
+        if parent != NO_NODE {
             self.unlink(id.0);
-            self.touch(parent);
+            self.mark_dirty(parent);
         }
     }
 
-    /// Puts a node with all that is in it elsewhere: into `parent`,
-    /// before its child `before` or last.
+    /// Moves a subtree into `parent`, before the child `before` or at the end.
     ///
     /// # Panics
-    /// If `parent` is the node itself or stands in it.
-    pub fn relocate(&mut self, id: NodeId, parent: NodeId, before: Option<NodeId>) {
-        let mut up = parent.0;
-        while up != NONE {
-            assert!(up != id.0, "a node can not be put into itself");
-            up = self.record(up).parent;
+    ///
+    /// Panics if `parent` is the node itself or one of its descendants.
+    pub fn move_node(&mut self, id: NodeId, parent: NodeId, before: Option<NodeId>) {
+        let mut ancestor = parent.0;
+        while ancestor != NO_NODE {
+            assert!(ancestor != id.0, "cannot move a node into its own subtree");
+            ancestor = self.record(ancestor).parent;
         }
         if before == Some(id) {
             return;
         }
         self.remove(id);
-        self.link(id.0, parent.0, before.map_or(NONE, |node| node.0));
-        self.touch(parent.0);
+        self.link(id.0, parent.0, before.map_or(NO_NODE, |node| node.0));
+        self.mark_dirty(parent.0);
     }
 
-    fn insert(&mut self, record: Record, parent: NodeId, before: Option<NodeId>) -> NodeId {
+    fn insert_record(
+        &mut self,
+        record: NodeRecord,
+        parent: NodeId,
+        before: Option<NodeId>,
+    ) -> NodeId {
         let node = u32::try_from(self.nodes.len()).expect("a document has fewer than 2^32 nodes");
         self.nodes.push(record);
-        self.link(node, parent.0, before.map_or(NONE, |node| node.0));
-        self.touch(parent.0);
+        self.link(node, parent.0, before.map_or(NO_NODE, |node| node.0));
+        self.mark_dirty(parent.0);
         NodeId(node)
     }
 
     fn link(&mut self, node: u32, parent: u32, before: u32) {
-        let prev = if before == NONE {
-            self.record(parent).last
+        let prev = if before == NO_NODE {
+            self.record(parent).last_child
         } else {
             assert!(self.record(before).parent == parent, "`before` is a child of the parent");
-            self.record(before).prev
+            self.record(before).prev_sibling
         };
         let record = self.record_mut(node);
-        (record.parent, record.prev, record.next) = (parent, prev, before);
-        *if prev == NONE {
-            &mut self.record_mut(parent).first
+        (record.parent, record.prev_sibling, record.next_sibling) = (parent, prev, before);
+        *if prev == NO_NODE {
+            &mut self.record_mut(parent).first_child
         } else {
-            &mut self.record_mut(prev).next
+            &mut self.record_mut(prev).next_sibling
         } = node;
-        *if before == NONE {
-            &mut self.record_mut(parent).last
+        *if before == NO_NODE {
+            &mut self.record_mut(parent).last_child
         } else {
-            &mut self.record_mut(before).prev
+            &mut self.record_mut(before).prev_sibling
         } = node;
     }
 
     fn unlink(&mut self, node: u32) {
-        let Record { parent, prev, next, .. } = *self.record(node);
-        *if prev == NONE {
-            &mut self.record_mut(parent).first
+        let NodeRecord { parent, prev_sibling: prev, next_sibling: next, .. } = *self.record(node);
+        *if prev == NO_NODE {
+            &mut self.record_mut(parent).first_child
         } else {
-            &mut self.record_mut(prev).next
+            &mut self.record_mut(prev).next_sibling
         } = next;
-        *if next == NONE {
-            &mut self.record_mut(parent).last
+        *if next == NO_NODE {
+            &mut self.record_mut(parent).last_child
         } else {
-            &mut self.record_mut(next).prev
+            &mut self.record_mut(next).prev_sibling
         } = prev;
         let record = self.record_mut(node);
-        (record.parent, record.prev, record.next) = (NONE, NONE, NONE);
+        (record.parent, record.prev_sibling, record.next_sibling) = (NO_NODE, NO_NODE, NO_NODE);
     }
 
-    /// Keeps a value that is not in the source.
-    fn store(&mut self, name: u32, value: &str) -> Attr {
-        let start = u32::try_from(self.extra.len()).expect("less than 4 GiB of values are set");
-        self.extra.push_str(value);
-        Attr { name: name | IN_EXTRA, start, len: value.len() as u32 }
+    /// Appends to `owned_values`. The returned attribute is not attached to a node yet.
+    fn store_value(&mut self, name: u32, value: &str) -> Attr {
+        let start =
+            u32::try_from(self.owned_values.len()).expect("less than 4 GiB of values are set");
+        self.owned_values.push_str(value);
+        Attr { name_id: name | OWNED_VALUE_BIT, value_start: start, value_len: value.len() as u32 }
     }
 
     /// Adds an attribute. A node's attributes are contiguous in the arena. If they are not at its
@@ -195,10 +212,10 @@ impl Document {
         let start = record.attr_start as usize;
         let end = start + usize::from(record.attr_count);
         if end != self.attrs.len() {
-            let moved = self.attrs.len();
+            let new_start = self.attrs.len();
             self.attrs.extend_from_within(start..end);
             self.record_mut(node).attr_start =
-                u32::try_from(moved).expect("a document has fewer than 2^32 attributes");
+                u32::try_from(new_start).expect("a document has fewer than 2^32 attributes");
         }
         self.attrs.push(attr);
         let record = self.record_mut(node);
@@ -206,17 +223,17 @@ impl Document {
             record.attr_count.checked_add(1).expect("an element has fewer than 2^16 attributes");
     }
 
-    fn touch_attributes(&mut self, node: u32) {
-        self.record_mut(node).flags |= flag::ATTRIBUTES;
-        self.touch(node);
+    fn mark_attributes_changed(&mut self, node: u32) {
+        self.record_mut(node).flags |= flag::ATTRIBUTES_CHANGED;
+        self.mark_dirty(node);
     }
 
-    fn touch(&mut self, node: u32) {
-        let mut up = node;
-        while up != NONE && !self.record(up).has(flag::DIRTY) {
-            let record = self.record_mut(up);
+    fn mark_dirty(&mut self, node: u32) {
+        let mut ancestor = node;
+        while ancestor != NO_NODE && !self.record(ancestor).has_flag(flag::DIRTY) {
+            let record = self.record_mut(ancestor);
             record.flags |= flag::DIRTY;
-            up = record.parent;
+            ancestor = record.parent;
         }
     }
 }

@@ -1,11 +1,10 @@
 //! The parser's limits.
 
-/// The longest text that is read. The largest CIB that we measure is 72 MiB.
-pub const MAX_BYTES: usize = 1 << 29;
+/// 512 MiB. The largest CIB that we measure has 72 MiB.
+pub const MAX_DOCUMENT_BYTES: usize = 1 << 29;
 
-/// The deepest nesting of elements. A CIB nests about 12 deep; libxml2 stops at 256 as well.
+/// The same limit as libxml2's. A CIB nests about 12 levels deep.
 pub const MAX_DEPTH: usize = 256;
 
-/// The most attributes of one element. An operation in a status has about 25. The check for
-/// duplicates costs the square of it.
+/// Per element. Bounds the quadratic duplicate check. A history entry has about 25 attributes.
 pub const MAX_ATTRIBUTES: usize = 1024;

@@ -27,144 +27,148 @@ mod write;
 use std::sync::{Arc, OnceLock};
 
 pub use element::{Element, Node};
-pub use error::{ParseError, Reason};
-use names::Names;
-pub use parse::is_name;
-pub use write::{escape, escaped};
+pub use error::{ParseError, ParseErrorKind};
+use names::NameInterner;
+pub use parse::is_valid_name;
+pub use write::{escape_into, escaped};
 
-/// No node: the end of every chain of links.
-const NONE: u32 = u32::MAX;
+/// The null value of parent, child and sibling links.
+const NO_NODE: u32 = u32::MAX;
 
-/// Which node of one document. Parsed nodes are numbered in document order.
+/// Valid only within one document. Parsed nodes are numbered in document order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(u32);
 
 impl NodeId {
-    /// The node as an index: all nodes of a document are numbered from 0 without gaps.
+    /// Indices are dense and start at 0, so they can index a side table.
     pub fn index(self) -> usize {
         self.0 as usize
     }
 }
 
-/// What was done to a node since it was parsed, and what kind it is.
+/// Bits of `NodeRecord::flags`.
 mod flag {
-    /// A comment, not an element.
     pub(super) const COMMENT: u16 = 1;
-    /// Made by an edit, so it is not in the source.
+    /// The node was added by an edit and has no source text.
     pub(super) const CREATED: u16 = 2;
-    /// Its attributes are not those of the source.
-    pub(super) const ATTRIBUTES: u16 = 4;
-    /// Something in it or below it is not as in the source.
+    /// The start tag must be regenerated on write.
+    pub(super) const ATTRIBUTES_CHANGED: u16 = 4;
+    /// The node or one of its descendants differs from the source.
     pub(super) const DIRTY: u16 = 8;
-    /// Character data other than white space stands directly in it.
-    pub(super) const TEXT: u16 = 16;
+    /// The element directly contains character data other than whitespace.
+    pub(super) const HAS_TEXT: u16 = 16;
 }
 
-/// One element or comment. All links are indices of the arena,
-/// all places are offsets of the source.
+/// An element or comment. Links are arena indices, and positions are byte offsets in the source.
 #[derive(Clone, Debug)]
-struct Record {
-    name: u32,
+struct NodeRecord {
+    name_id: u32,
     parent: u32,
-    first: u32,
-    last: u32,
-    prev: u32,
-    next: u32,
+    first_child: u32,
+    last_child: u32,
+    prev_sibling: u32,
+    next_sibling: u32,
     attr_start: u32,
     attr_count: u16,
     flags: u16,
-    /// Where the white space or text before the node begins: the end of the previous node.
-    lead: u32,
+    /// Start of the whitespace or text before the node, which is the end of the previous tag.
+    leading_text_start: u32,
     start: u32,
-    /// Where its last child ends and the white space before its end tag begins.
-    tail: u32,
+    /// End of the last child, where the text before the end tag starts.
+    trailing_text_start: u32,
     end: u32,
 }
 
-impl Record {
-    fn has(&self, flag: u16) -> bool {
+impl NodeRecord {
+    fn has_flag(&self, flag: u16) -> bool {
         self.flags & flag != 0
     }
 }
 
-/// One attribute. `name` carries [`IN_EXTRA`] when the value stands in the document's `extra` text.
+/// The value is a range of the source, or of `Document::owned_values` if `name_id` has
+/// `OWNED_VALUE_BIT` set.
 #[derive(Clone, Copy, Debug)]
 struct Attr {
-    name: u32,
-    start: u32,
-    len: u32,
+    name_id: u32,
+    value_start: u32,
+    value_len: u32,
 }
 
-const IN_EXTRA: u32 = 1 << 31;
+const OWNED_VALUE_BIT: u32 = 1 << 31;
 
-/// An XML document: its source text, and what was read of it or edited since.
+/// An editable XML tree that retains its source text.
 #[derive(Clone, Debug)]
 pub struct Document {
     source: Arc<String>,
     /// Values that differ from the source: decoded ones, and those that were set.
-    extra: String,
-    names: Names,
-    nodes: Vec<Record>,
+    owned_values: String,
+    names: NameInterner,
+    nodes: Vec<NodeRecord>,
     attrs: Vec<Attr>,
     root: u32,
-    /// Offsets of the source's line breaks; made when somebody first asks for a line.
-    lines: OnceLock<Vec<u32>>,
+    /// Built lazily on the first request for a line number.
+    newline_offsets: OnceLock<Vec<u32>>,
 }
 
 impl Document {
-    /// A document with one empty element.
+    /// Creates a document with an empty root element.
     pub fn new(root_name: &str) -> Document {
-        let mut names = Names::default();
+        let mut names = NameInterner::default();
         let name = names.intern(root_name);
-        let mut root = Record::created(name, NONE);
+        let mut root = NodeRecord::new_created(name, NO_NODE);
         root.flags |= flag::DIRTY;
         Document {
             source: Arc::default(),
-            extra: String::new(),
+            owned_values: String::new(),
             names,
             nodes: vec![root],
             attrs: Vec::new(),
             root: 0,
-            lines: OnceLock::new(),
+            newline_offsets: OnceLock::new(),
         }
     }
 
-    /// Reads a text with one root element.
+    /// Parses `text` and keeps it as the document's source.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is not well-formed XML, has a DOCTYPE, declares an encoding other than
+    /// UTF-8 or ASCII, or exceeds the [`limits`].
     pub fn parse(text: impl Into<String>) -> Result<Document, ParseError> {
         parse::parse(text.into())
     }
 
-    /// The root element.
     pub fn root(&self) -> Element<'_> {
         self.element(NodeId(self.root))
     }
 
-    /// The element of that number.
+    /// Looks up an element in constant time.
     ///
     /// # Panics
-    /// If the number is not of an element of this document.
+    ///
+    /// Panics if `id` is out of range or refers to a comment.
     pub fn element(&self, id: NodeId) -> Element<'_> {
-        assert!(!self.record(id.0).has(flag::COMMENT), "node {} is a comment", id.0);
-        Element::at(self, id.0)
+        assert!(!self.record(id.0).has_flag(flag::COMMENT), "node {} is a comment", id.0);
+        Element::new(self, id.0)
     }
 
-    /// How many numbers were given to nodes so far, removed ones included.
+    /// Includes removed nodes, so this bounds every `NodeId::index`.
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// What the document takes on the heap, without the source text.
-    pub fn index_bytes(&self) -> usize {
-        self.nodes.capacity() * size_of::<Record>()
+    /// Heap size of the arenas and owned values, excluding the source text.
+    pub fn index_heap_bytes(&self) -> usize {
+        self.nodes.capacity() * size_of::<NodeRecord>()
             + self.attrs.capacity() * size_of::<Attr>()
-            + self.extra.capacity()
+            + self.owned_values.capacity()
     }
 
-    fn record(&self, node: u32) -> &Record {
+    fn record(&self, node: u32) -> &NodeRecord {
         &self.nodes[node as usize]
     }
 
-    fn record_mut(&mut self, node: u32) -> &mut Record {
+    fn record_mut(&mut self, node: u32) -> &mut NodeRecord {
         &mut self.nodes[node as usize]
     }
 
@@ -175,37 +179,46 @@ impl Document {
     }
 
     fn attr_name(&self, attr: Attr) -> &str {
-        self.names.text(attr.name & !IN_EXTRA)
+        self.names.resolve(attr.name_id & !OWNED_VALUE_BIT)
     }
 
     fn attr_value(&self, attr: Attr) -> &str {
-        let range = attr.start as usize..(attr.start + attr.len) as usize;
-        if attr.name & IN_EXTRA == 0 { &self.source[range] } else { &self.extra[range] }
+        let range = attr.value_start as usize..(attr.value_start + attr.value_len) as usize;
+        if attr.name_id & OWNED_VALUE_BIT == 0 {
+            &self.source[range]
+        } else {
+            &self.owned_values[range]
+        }
     }
 
     fn line_at(&self, offset: u32) -> u32 {
-        let lines = self.lines.get_or_init(|| {
-            self.source.bytes().zip(0u32..).filter(|(b, _)| *b == b'\n').map(|(_, at)| at).collect()
+        let lines = self.newline_offsets.get_or_init(|| {
+            self.source
+                .bytes()
+                .zip(0u32..)
+                .filter(|(b, _)| *b == b'\n')
+                .map(|(_, newline)| newline)
+                .collect()
         });
-        lines.partition_point(|at| *at < offset) as u32 + 1
+        lines.partition_point(|newline| *newline < offset) as u32 + 1
     }
 }
 
-impl Record {
-    fn created(name: u32, parent: u32) -> Record {
-        Record {
-            name,
+impl NodeRecord {
+    fn new_created(name: u32, parent: u32) -> NodeRecord {
+        NodeRecord {
+            name_id: name,
             parent,
-            first: NONE,
-            last: NONE,
-            prev: NONE,
-            next: NONE,
+            first_child: NO_NODE,
+            last_child: NO_NODE,
+            prev_sibling: NO_NODE,
+            next_sibling: NO_NODE,
             attr_start: 0,
             attr_count: 0,
             flags: flag::CREATED | flag::DIRTY,
-            lead: 0,
+            leading_text_start: 0,
             start: 0,
-            tail: 0,
+            trailing_text_start: 0,
             end: 0,
         }
     }

@@ -2,70 +2,66 @@
 //!
 //! A CIB has a hundred names and millions of uses. A tree keeps the lookup deterministic and safe
 //! from hash collisions. The parser rarely needs it, because a name is nearly always followed by
-//! the same name as last time ([`Names::follow`]).
+//! the same name as last time ([`NameInterner::lookup_after`]).
 
 use std::collections::BTreeMap;
 
-/// All names of a document.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Names {
-    list: Vec<Box<str>>,
-    index: BTreeMap<Box<str>, u32>,
+pub(super) struct NameInterner {
+    names: Vec<Box<str>>,
+    id_by_name: BTreeMap<Box<str>, u32>,
     /// For each name, the name that followed it last time.
-    after: Vec<u32>,
+    last_successor: Vec<u32>,
 }
 
-impl Names {
-    /// The number of a name, new or known.
+impl NameInterner {
     pub(super) fn intern(&mut self, name: &str) -> u32 {
-        if let Some(known) = self.index.get(name) {
+        if let Some(known) = self.id_by_name.get(name) {
             return *known;
         }
-        let number = self.list.len() as u32;
-        self.list.push(name.into());
-        self.index.insert(name.into(), number);
-        number
+        let id = self.names.len() as u32;
+        self.names.push(name.into());
+        self.id_by_name.insert(name.into(), id);
+        id
     }
 
-    /// The number of a known name that follows the name `before` in a text.
-    pub(super) fn follow(&mut self, before: u32, name: &str) -> Option<u32> {
-        let guess = self.after.get(before as usize).copied();
+    /// Like `lookup`, but first tries the name that followed `previous` last time.
+    pub(super) fn lookup_after(&mut self, previous: u32, name: &str) -> Option<u32> {
+        let guess = self.last_successor.get(previous as usize).copied();
         if let Some(guess) = guess
-            && self.list.get(guess as usize).is_some_and(|known| &**known == name)
+            && self.names.get(guess as usize).is_some_and(|known| &**known == name)
         {
             return Some(guess);
         }
-        let known = self.index.get(name).copied()?;
-        self.remember(before, known);
+        let known = self.id_by_name.get(name).copied()?;
+        self.record_successor(previous, known);
         Some(known)
     }
 
-    /// The number for a new name that follows the name `before` in a text.
-    pub(super) fn learn(&mut self, before: u32, name: &str) -> u32 {
-        let number = self.intern(name);
-        self.remember(before, number);
-        number
+    /// Also records the name as the predicted successor of `previous`.
+    pub(super) fn intern_after(&mut self, previous: u32, name: &str) -> u32 {
+        let id = self.intern(name);
+        self.record_successor(previous, id);
+        id
     }
 
-    fn remember(&mut self, before: u32, number: u32) {
-        if self.after.len() < self.list.len() {
-            self.after.resize(self.list.len(), u32::MAX);
+    fn record_successor(&mut self, previous: u32, id: u32) {
+        if self.last_successor.len() < self.names.len() {
+            self.last_successor.resize(self.names.len(), u32::MAX);
         }
-        self.after[before as usize] = number;
+        self.last_successor[previous as usize] = id;
     }
 
-    /// What only reading needs is let go.
-    pub(super) fn forget_order(&mut self) {
-        self.after = Vec::new();
+    /// Frees the prediction table, which only the parser needs.
+    pub(super) fn clear_successors(&mut self) {
+        self.last_successor = Vec::new();
     }
 
-    /// The name of a number.
-    pub(super) fn text(&self, number: u32) -> &str {
-        &self.list[number as usize]
+    pub(super) fn resolve(&self, id: u32) -> &str {
+        &self.names[id as usize]
     }
 
-    /// The number of a name, if the document has it.
-    pub(super) fn find(&self, name: &str) -> Option<u32> {
-        self.index.get(name).copied()
+    pub(super) fn lookup(&self, name: &str) -> Option<u32> {
+        self.id_by_name.get(name).copied()
     }
 }

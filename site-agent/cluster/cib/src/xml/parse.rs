@@ -1,76 +1,77 @@
-//! Reading a text: one pass over its bytes, no recursion.
+//! A single-pass, non-recursive XML parser.
 
-use super::limits::{MAX_ATTRIBUTES, MAX_BYTES, MAX_DEPTH};
-use super::names::Names;
-use super::{Attr, Document, IN_EXTRA, NONE, ParseError, Reason, Record, flag};
+use super::limits::{MAX_ATTRIBUTES, MAX_DEPTH, MAX_DOCUMENT_BYTES};
+use super::names::NameInterner;
+use super::{
+    Attr, Document, NO_NODE, NodeRecord, OWNED_VALUE_BIT, ParseError, ParseErrorKind, flag,
+};
 use std::sync::{Arc, OnceLock};
 
-/// Reads a document.
 pub(super) fn parse(mut text: String) -> Result<Document, ParseError> {
-    if text.len() > MAX_BYTES {
-        return Err(ParseError { line: 1, column: 1, reason: Reason::TooLong(text.len()) });
+    if text.len() > MAX_DOCUMENT_BYTES {
+        return Err(ParseError { line: 1, column: 1, reason: ParseErrorKind::TooLong(text.len()) });
     }
     text.shrink_to_fit();
     let mut parser = Parser::new(&text);
-    if let Err(reason) = parser.document() {
-        return Err(locate(&text, parser.at, reason));
+    if let Err(reason) = parser.parse_document() {
+        return Err(error_at(&text, parser.pos, reason));
     }
-    let Parser { extra, mut names, mut nodes, mut attrs, root, .. } = parser;
-    names.forget_order();
+    let Parser { owned_values, mut names, mut nodes, mut attrs, root, .. } = parser;
+    names.clear_successors();
     nodes.shrink_to_fit();
     attrs.shrink_to_fit();
-    let (source, lines) = (Arc::new(text), OnceLock::new());
-    Ok(Document { source, extra, names, nodes, attrs, root, lines })
+    let (source, newline_offsets) = (Arc::new(text), OnceLock::new());
+    Ok(Document { source, owned_values, names, nodes, attrs, root, newline_offsets })
 }
 
-/// The error with line and column of a place.
-fn locate(text: &str, at: usize, reason: Reason) -> ParseError {
-    let before = &text[..text.floor_char_boundary(at)];
+/// Converts a byte offset to a line and column.
+fn error_at(text: &str, offset: usize, reason: ParseErrorKind) -> ParseError {
+    let before = &text[..text.floor_char_boundary(offset)];
     let line = before.matches('\n').count() as u32 + 1;
     let column = before.rsplit('\n').next().unwrap_or("").chars().count() as u32 + 1;
     ParseError { line, column, reason }
 }
 
-/// What a byte means in an attribute's value.
-const PLAIN: u8 = 0;
-/// It has to be decoded: `&`, and white space other than the blank.
-const DECODE: u8 = 1;
-/// It ends the value or the document is wrong: quotes, `<`, control characters, and the first byte
-/// of U+FFFE and U+FFFF.
-const LOOK: u8 = 2;
+/// A byte that needs no treatment in an attribute value.
+const CLASS_PLAIN: u8 = 0;
+/// `&`, tab and line breaks, which force a value to be decoded.
+const CLASS_DECODE: u8 = 1;
+/// Bytes that may end a value or be illegal: quotes, `<`, control characters, and the first byte of
+/// U+FFFE and U+FFFF.
+const CLASS_SPECIAL: u8 = 2;
 
-const CLASS: [u8; 256] = {
-    let mut class = [PLAIN; 256];
+const BYTE_CLASSES: [u8; 256] = {
+    let mut class = [CLASS_PLAIN; 256];
     let mut byte = 0;
     while byte < 0x20 {
-        class[byte] = LOOK;
+        class[byte] = CLASS_SPECIAL;
         byte += 1;
     }
-    class[b'\t' as usize] = DECODE;
-    class[b'\n' as usize] = DECODE;
-    class[b'\r' as usize] = DECODE;
-    class[b'&' as usize] = DECODE;
-    class[b'<' as usize] = LOOK;
-    class[b'"' as usize] = LOOK;
-    class[b'\'' as usize] = LOOK;
-    class[0xEF] = LOOK;
+    class[b'\t' as usize] = CLASS_DECODE;
+    class[b'\n' as usize] = CLASS_DECODE;
+    class[b'\r' as usize] = CLASS_DECODE;
+    class[b'&' as usize] = CLASS_DECODE;
+    class[b'<' as usize] = CLASS_SPECIAL;
+    class[b'"' as usize] = CLASS_SPECIAL;
+    class[b'\'' as usize] = CLASS_SPECIAL;
+    class[0xEF] = CLASS_SPECIAL;
     class
 };
 
 struct Parser<'t> {
     text: &'t str,
     bytes: &'t [u8],
-    at: usize,
+    pos: usize,
     /// Where the last node ended. The next node's leading text begins here.
-    lead: usize,
-    /// The element that is open, or none.
-    open: u32,
+    leading_text_start: usize,
+    /// The innermost unclosed element, or `NO_NODE`.
+    open_element: u32,
     depth: usize,
-    /// The name that was read last, to guess the next.
-    previous: u32,
-    extra: String,
-    names: Names,
-    nodes: Vec<Record>,
+    /// Lets the interner predict the next name.
+    previous_name: u32,
+    owned_values: String,
+    names: NameInterner,
+    nodes: Vec<NodeRecord>,
     attrs: Vec<Attr>,
     root: u32,
 }
@@ -89,123 +90,131 @@ impl<'t> Parser<'t> {
         Parser {
             text,
             bytes,
-            at: 0,
-            lead: 0,
-            open: NONE,
+            pos: 0,
+            leading_text_start: 0,
+            open_element: NO_NODE,
             depth: 0,
-            previous: 0,
-            extra: String::new(),
-            names: Names::default(),
+            previous_name: 0,
+            owned_values: String::new(),
+            names: NameInterner::default(),
             nodes: Vec::with_capacity(nodes.min(bytes.len() / 32 + 64)),
             attrs: Vec::with_capacity(attrs.min(bytes.len() / 12 + 64)),
-            root: NONE,
+            root: NO_NODE,
         }
     }
 
-    fn document(&mut self) -> Result<(), Reason> {
+    fn parse_document(&mut self) -> Result<(), ParseErrorKind> {
         if self.bytes.starts_with("\u{feff}".as_bytes()) {
-            self.at = 3;
+            self.pos = 3;
         }
-        self.declaration()?;
-        self.lead = self.at;
-        while self.at < self.bytes.len() {
-            self.characters()?;
-            if self.at == self.bytes.len() {
+        self.parse_declaration()?;
+        self.leading_text_start = self.pos;
+        while self.pos < self.bytes.len() {
+            self.parse_character_data()?;
+            if self.pos == self.bytes.len() {
                 break;
             }
-            let rest = &self.bytes[self.at + 1..];
+            let rest = &self.bytes[self.pos + 1..];
             match rest.first() {
-                Some(b'/') => self.end_tag()?,
-                Some(b'!') if rest.starts_with(b"!--") => self.comment()?,
-                Some(b'!') if rest.starts_with(b"![CDATA[") => self.cdata()?,
-                Some(b'!') if rest.starts_with(b"!DOCTYPE") => return Err(Reason::Doctype),
-                Some(b'!') => return Err(Reason::Expected("an element, a comment or CDATA")),
-                Some(b'?') => self.instruction()?,
-                _ => self.start_tag()?,
+                Some(b'/') => self.parse_end_tag()?,
+                Some(b'!') if rest.starts_with(b"!--") => self.parse_comment()?,
+                Some(b'!') if rest.starts_with(b"![CDATA[") => self.parse_cdata()?,
+                Some(b'!') if rest.starts_with(b"!DOCTYPE") => return Err(ParseErrorKind::Doctype),
+                Some(b'!') => {
+                    return Err(ParseErrorKind::Expected("an element, a comment or CDATA"));
+                }
+                Some(b'?') => self.skip_processing_instruction()?,
+                _ => self.parse_start_tag()?,
             }
         }
-        if self.open != NONE {
-            return Err(Reason::Ended(format!("<{}>", self.name_of(self.open))));
+        if self.open_element != NO_NODE {
+            return Err(ParseErrorKind::UnexpectedEof(format!(
+                "<{}>",
+                self.name_of(self.open_element)
+            )));
         }
-        if self.root == NONE { Err(Reason::Empty) } else { Ok(()) }
+        if self.root == NO_NODE { Err(ParseErrorKind::NoRootElement) } else { Ok(()) }
     }
 
     /// `<?xml …?>`: only its encoding matters.
-    fn declaration(&mut self) -> Result<(), Reason> {
-        let rest = &self.text[self.at..];
+    fn parse_declaration(&mut self) -> Result<(), ParseErrorKind> {
+        let rest = &self.text[self.pos..];
         if !rest.starts_with("<?xml") || !rest[5..].starts_with([' ', '\t', '\r', '\n']) {
             return Ok(());
         }
         let Some(end) = rest.find("?>") else {
-            return Err(Reason::Ended("the XML declaration".to_owned()));
+            return Err(ParseErrorKind::UnexpectedEof("the XML declaration".to_owned()));
         };
         let inside = &rest[5..end];
-        if let Some(at) = inside.find("encoding") {
-            let quoted = inside[at + 8..].trim_start().trim_start_matches('=').trim_start();
+        if let Some(offset) = inside.find("encoding") {
+            let quoted = inside[offset + 8..].trim_start().trim_start_matches('=').trim_start();
             let name: String =
                 quoted.chars().skip(1).take_while(|c| !matches!(c, '"' | '\'')).collect();
             if !["utf-8", "utf8", "us-ascii", "ascii"].contains(&&*name.to_ascii_lowercase()) {
-                return Err(Reason::Encoding(name));
+                return Err(ParseErrorKind::UnsupportedEncoding(name));
             }
         }
-        self.at += end + 2;
+        self.pos += end + 2;
         Ok(())
     }
 
-    /// Character data up to the next `<` or the end.
-    fn characters(&mut self) -> Result<(), Reason> {
-        let start = self.at;
-        let mut text = false;
-        while let Some(byte) = self.bytes.get(self.at) {
+    /// Stops at the next `<` or at the end of input.
+    fn parse_character_data(&mut self) -> Result<(), ParseErrorKind> {
+        let start = self.pos;
+        let mut has_text = false;
+        while let Some(byte) = self.bytes.get(self.pos) {
             match byte {
-                b' ' | b'\n' | b'\t' | b'\r' => self.at += 1,
+                b' ' | b'\n' | b'\t' | b'\r' => self.pos += 1,
                 b'<' => break,
                 b'&' => {
-                    text = true;
-                    self.reference()?;
+                    has_text = true;
+                    self.parse_reference()?;
                 }
-                byte if CLASS[usize::from(*byte)] == PLAIN || matches!(byte, b'"' | b'\'') => {
-                    text = true;
-                    self.at += 1;
+                byte if BYTE_CLASSES[usize::from(*byte)] == CLASS_PLAIN
+                    || matches!(byte, b'"' | b'\'') =>
+                {
+                    has_text = true;
+                    self.pos += 1;
                 }
                 _ => {
-                    text = true;
-                    self.at += self.check_character()?;
+                    has_text = true;
+                    self.pos += self.check_character()?;
                 }
             }
         }
-        if text && self.text[start..self.at].contains("]]>") {
-            return Err(Reason::Expected("no ]]> outside of CDATA"));
+        if has_text && self.text[start..self.pos].contains("]]>") {
+            return Err(ParseErrorKind::Expected("no ]]> outside of CDATA"));
         }
-        self.note_text(text)
+        self.record_text_presence(has_text)
     }
 
-    fn note_text(&mut self, text: bool) -> Result<(), Reason> {
-        match self.nodes.get_mut(self.open as usize) {
-            Some(record) if text => record.flags |= flag::TEXT,
-            None if text => return Err(Reason::OutsideRoot),
+    fn record_text_presence(&mut self, has_text: bool) -> Result<(), ParseErrorKind> {
+        match self.nodes.get_mut(self.open_element as usize) {
+            Some(record) if has_text => record.flags |= flag::HAS_TEXT,
+            None if has_text => return Err(ParseErrorKind::ContentOutsideRoot),
             _ => {}
         }
         Ok(())
     }
 
-    /// The length of the character here, if XML allows it.
-    fn check_character(&self) -> Result<usize, Reason> {
-        let character = self.text[self.at..].chars().next().unwrap_or('\0');
-        let wrong = matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}')
+    /// Returns the byte length of the current character, or an error if XML forbids it.
+    fn check_character(&self) -> Result<usize, ParseErrorKind> {
+        let character = self.text[self.pos..].chars().next().unwrap_or('\0');
+        let is_forbidden = matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}')
             || matches!(character, '\u{fffe}' | '\u{ffff}');
-        if wrong {
-            return Err(Reason::BadCharacter(u32::from(character)));
+        if is_forbidden {
+            return Err(ParseErrorKind::BadCharacter(u32::from(character)));
         }
         Ok(character.len_utf8())
     }
 
     /// Decodes the character reference at the current position, and moves past it.
-    fn reference(&mut self) -> Result<char, Reason> {
-        let rest = &self.text[self.at + 1..];
-        // The longest that means something is "#x10FFFF" with some zeros before the digits.
+    fn parse_reference(&mut self) -> Result<char, ParseErrorKind> {
+        let rest = &self.text[self.pos + 1..];
+        // The longest useful reference is "#x10FFFF". The window leaves room for leading zeros.
         let window = &rest[..rest.floor_char_boundary(rest.len().min(32))];
-        let name = window.split_once(';').map(|(name, _)| name).ok_or(Reason::BareAmpersand)?;
+        let name =
+            window.split_once(';').map(|(name, _)| name).ok_or(ParseErrorKind::BareAmpersand)?;
         let character = match name {
             "lt" => '<',
             "gt" => '>',
@@ -213,162 +222,168 @@ impl<'t> Parser<'t> {
             "quot" => '"',
             "apos" => '\'',
             _ => match name.strip_prefix('#') {
-                Some(number) => numbered(number)
-                    .ok_or_else(|| Reason::BadCharacterReference(number.to_owned()))?,
-                None if is_name(name) => return Err(Reason::UnknownEntity(name.to_owned())),
-                None => return Err(Reason::BareAmpersand),
+                Some(number) => parse_numeric_reference(number)
+                    .ok_or_else(|| ParseErrorKind::BadCharacterReference(number.to_owned()))?,
+                None if is_valid_name(name) => {
+                    return Err(ParseErrorKind::UnknownEntity(name.to_owned()));
+                }
+                None => return Err(ParseErrorKind::BareAmpersand),
             },
         };
-        self.at += name.len() + 2;
+        self.pos += name.len() + 2;
         Ok(character)
     }
 
-    fn comment(&mut self) -> Result<(), Reason> {
-        let start = self.at;
+    fn parse_comment(&mut self) -> Result<(), ParseErrorKind> {
+        let start = self.pos;
         let inside = &self.text[start + 4..];
         let Some(length) = inside.find("--") else {
-            return Err(Reason::Ended("a comment".to_owned()));
+            return Err(ParseErrorKind::UnexpectedEof("a comment".to_owned()));
         };
         if !inside[length..].starts_with("-->") {
-            self.at += 4 + length;
-            return Err(Reason::Expected("no -- within a comment"));
+            self.pos += 4 + length;
+            return Err(ParseErrorKind::Expected("no -- within a comment"));
         }
-        self.check_all(start + 4 + length)?;
-        self.at = start + 4 + length + 3;
-        if self.open == NONE {
+        self.check_characters_until(start + 4 + length)?;
+        self.pos = start + 4 + length + 3;
+        if self.open_element == NO_NODE {
             return Ok(());
         }
         let name = self.names.intern("#comment");
-        let mut record = self.begin(name, start, self.open);
+        let mut record = self.new_record(name, start, self.open_element);
         record.flags |= flag::COMMENT;
-        record.end = self.at as u32;
-        self.push(record);
-        self.lead = self.at;
+        record.end = self.pos as u32;
+        self.append_node(record);
+        self.leading_text_start = self.pos;
         Ok(())
     }
 
-    /// Checks the characters from here to `end` and goes there.
-    fn check_all(&mut self, end: usize) -> Result<(), Reason> {
-        while self.at < end {
-            match CLASS[usize::from(self.bytes[self.at])] {
-                LOOK => self.at += self.check_character()?,
-                _ => self.at += 1,
+    /// Advances the position to `end` on success.
+    fn check_characters_until(&mut self, end: usize) -> Result<(), ParseErrorKind> {
+        while self.pos < end {
+            match BYTE_CLASSES[usize::from(self.bytes[self.pos])] {
+                CLASS_SPECIAL => self.pos += self.check_character()?,
+                _ => self.pos += 1,
             }
         }
         Ok(())
     }
 
-    fn cdata(&mut self) -> Result<(), Reason> {
-        let start = self.at + "<![CDATA[".len();
+    fn parse_cdata(&mut self) -> Result<(), ParseErrorKind> {
+        let start = self.pos + "<![CDATA[".len();
         let Some(length) = self.text[start..].find("]]>") else {
-            return Err(Reason::Ended("CDATA".to_owned()));
+            return Err(ParseErrorKind::UnexpectedEof("CDATA".to_owned()));
         };
-        self.check_all(start + length)?;
-        let text = !self.text[start..start + length].trim().is_empty();
-        self.note_text(text || self.open == NONE)?;
-        self.at = start + length + 3;
+        self.check_characters_until(start + length)?;
+        let has_text = !self.text[start..start + length].trim().is_empty();
+        self.record_text_presence(has_text || self.open_element == NO_NODE)?;
+        self.pos = start + length + 3;
         Ok(())
     }
 
-    /// A processing instruction. It stays in the source, but is otherwise ignored.
-    fn instruction(&mut self) -> Result<(), Reason> {
-        let target = &self.text[self.at + 2..];
+    /// The instruction stays in the source text but gets no node.
+    fn skip_processing_instruction(&mut self) -> Result<(), ParseErrorKind> {
+        let target = &self.text[self.pos + 2..];
         let length = target.bytes().position(|byte| !is_name_byte(byte)).unwrap_or(target.len());
-        if !is_name(&target[..length]) || target[..length].eq_ignore_ascii_case("xml") {
-            return Err(Reason::Expected("the name of an instruction other than xml"));
+        if !is_valid_name(&target[..length]) || target[..length].eq_ignore_ascii_case("xml") {
+            return Err(ParseErrorKind::Expected("the name of an instruction other than xml"));
         }
         let Some(end) = target.find("?>") else {
-            return Err(Reason::Ended("a processing instruction".to_owned()));
+            return Err(ParseErrorKind::UnexpectedEof("a processing instruction".to_owned()));
         };
-        let end = self.at + 2 + end;
-        self.check_all(end)?;
-        self.at = end + 2;
+        let end = self.pos + 2 + end;
+        self.check_characters_until(end)?;
+        self.pos = end + 2;
         Ok(())
     }
 
-    fn start_tag(&mut self) -> Result<(), Reason> {
-        let start = self.at;
-        if self.open == NONE && self.root != NONE {
-            return Err(Reason::OutsideRoot);
+    fn parse_start_tag(&mut self) -> Result<(), ParseErrorKind> {
+        let start = self.pos;
+        if self.open_element == NO_NODE && self.root != NO_NODE {
+            return Err(ParseErrorKind::ContentOutsideRoot);
         }
         if self.depth == MAX_DEPTH {
-            return Err(Reason::TooDeep);
+            return Err(ParseErrorKind::TooDeep);
         }
-        self.at += 1;
-        let name = self.name("the name of an element")?;
-        let mut record = self.begin(name, start, self.open);
-        let empty = self.attributes(&mut record)?;
-        (record.tail, record.end) = (self.at as u32, self.at as u32);
-        self.lead = self.at;
-        let node = self.push(record);
-        if self.root == NONE {
+        self.pos += 1;
+        let name = self.parse_name("the name of an element")?;
+        let mut record = self.new_record(name, start, self.open_element);
+        let empty = self.parse_attributes(&mut record)?;
+        (record.trailing_text_start, record.end) = (self.pos as u32, self.pos as u32);
+        self.leading_text_start = self.pos;
+        let node = self.append_node(record);
+        if self.root == NO_NODE {
             self.root = node;
         }
         if !empty {
-            self.open = node;
+            self.open_element = node;
             self.depth += 1;
         }
         Ok(())
     }
 
-    fn begin(&self, name: u32, start: usize, parent: u32) -> Record {
-        let mut record = Record::created(name, parent);
+    fn new_record(&self, name: u32, start: usize, parent: u32) -> NodeRecord {
+        let mut record = NodeRecord::new_created(name, parent);
         record.flags = 0;
-        (record.lead, record.start) = (self.lead as u32, start as u32);
+        (record.leading_text_start, record.start) = (self.leading_text_start as u32, start as u32);
         record
     }
 
-    fn push(&mut self, mut record: Record) -> u32 {
+    fn append_node(&mut self, mut record: NodeRecord) -> u32 {
         let node = self.nodes.len() as u32;
         if let Some(parent) = self.nodes.get_mut(record.parent as usize) {
-            record.prev = std::mem::replace(&mut parent.last, node);
-            if record.prev == NONE {
-                parent.first = node;
+            record.prev_sibling = std::mem::replace(&mut parent.last_child, node);
+            if record.prev_sibling == NO_NODE {
+                parent.first_child = node;
             }
         }
-        if let Some(prev) = self.nodes.get_mut(record.prev as usize) {
-            prev.next = node;
+        if let Some(prev) = self.nodes.get_mut(record.prev_sibling as usize) {
+            prev.next_sibling = node;
         }
         self.nodes.push(record);
         node
     }
 
-    /// The attributes and the end of a start tag; whether the element is empty (`/>`).
-    fn attributes(&mut self, record: &mut Record) -> Result<bool, Reason> {
+    /// Consumes the rest of a start tag. Returns true if the tag is self-closing.
+    fn parse_attributes(&mut self, record: &mut NodeRecord) -> Result<bool, ParseErrorKind> {
         let first = self.attrs.len();
         record.attr_start = first as u32;
         loop {
-            let spaced = self.space();
-            match self.bytes.get(self.at) {
+            let spaced = self.skip_whitespace();
+            match self.bytes.get(self.pos) {
                 Some(b'>') => {
-                    self.at += 1;
+                    self.pos += 1;
                     return Ok(false);
                 }
-                Some(b'/') if self.bytes.get(self.at + 1) == Some(&b'>') => {
-                    self.at += 2;
+                Some(b'/') if self.bytes.get(self.pos + 1) == Some(&b'>') => {
+                    self.pos += 2;
                     return Ok(true);
                 }
-                None => return Err(self.tag_ended(record)),
-                Some(_) if !spaced => return Err(Reason::Expected("a blank, > or />")),
+                None => return Err(self.eof_in_tag_error(record)),
+                Some(_) if !spaced => return Err(ParseErrorKind::Expected("whitespace, > or />")),
                 Some(_) => {}
             }
-            let begin = self.at;
-            let name = self.name("an attribute, > or />")?;
-            if self.attrs[first..].iter().any(|attr| attr.name & !IN_EXTRA == name) {
-                self.at = begin;
-                return Err(Reason::DuplicateAttribute(self.names.text(name).to_owned()));
+            let name_start = self.pos;
+            let name = self.parse_name("an attribute, > or />")?;
+            if self.attrs[first..].iter().any(|attr| attr.name_id & !OWNED_VALUE_BIT == name) {
+                self.pos = name_start;
+                return Err(ParseErrorKind::DuplicateAttribute(
+                    self.names.resolve(name).to_owned(),
+                ));
             }
             if self.attrs.len() - first == MAX_ATTRIBUTES {
-                return Err(Reason::TooManyAttributes(self.names.text(record.name).to_owned()));
+                return Err(ParseErrorKind::TooManyAttributes(
+                    self.names.resolve(record.name_id).to_owned(),
+                ));
             }
-            self.space();
-            if self.bytes.get(self.at) != Some(&b'=') {
-                return Err(Reason::Expected("= after the name of an attribute"));
+            self.skip_whitespace();
+            if self.bytes.get(self.pos) != Some(&b'=') {
+                return Err(ParseErrorKind::Expected("= after the name of an attribute"));
             }
-            self.at += 1;
-            self.space();
-            let attr = self.value(name).map_err(|reason| match reason {
-                Reason::Ended(_) => self.tag_ended(record),
+            self.pos += 1;
+            self.skip_whitespace();
+            let attr = self.parse_value(name).map_err(|reason| match reason {
+                ParseErrorKind::UnexpectedEof(_) => self.eof_in_tag_error(record),
                 other => other,
             })?;
             self.attrs.push(attr);
@@ -376,140 +391,152 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn tag_ended(&self, record: &Record) -> Reason {
-        Reason::Ended(format!("the tag <{}", self.names.text(record.name)))
+    fn eof_in_tag_error(&self, record: &NodeRecord) -> ParseErrorKind {
+        ParseErrorKind::UnexpectedEof(format!("the tag <{}", self.names.resolve(record.name_id)))
     }
 
-    /// A quoted value; goes on behind it.
-    fn value(&mut self, name: u32) -> Result<Attr, Reason> {
-        let quote = match self.bytes.get(self.at) {
+    fn parse_value(&mut self, name: u32) -> Result<Attr, ParseErrorKind> {
+        let quote = match self.bytes.get(self.pos) {
             Some(quote @ (b'"' | b'\'')) => *quote,
-            Some(_) => return Err(Reason::Expected("a quoted value")),
-            None => return Err(Reason::Ended(String::new())),
+            Some(_) => return Err(ParseErrorKind::Expected("a quoted value")),
+            None => return Err(ParseErrorKind::UnexpectedEof(String::new())),
         };
-        self.at += 1;
-        let start = self.at;
-        let mut decode = false;
+        self.pos += 1;
+        let start = self.pos;
+        let mut needs_decoding = false;
         loop {
-            let Some(byte) = self.bytes.get(self.at) else {
-                return Err(Reason::Ended(String::new()));
+            let Some(byte) = self.bytes.get(self.pos) else {
+                return Err(ParseErrorKind::UnexpectedEof(String::new()));
             };
-            match CLASS[usize::from(*byte)] {
-                PLAIN => self.at += 1,
-                DECODE => {
-                    decode = true;
-                    self.at += 1;
+            match BYTE_CLASSES[usize::from(*byte)] {
+                CLASS_PLAIN => self.pos += 1,
+                CLASS_DECODE => {
+                    needs_decoding = true;
+                    self.pos += 1;
                 }
                 _ if *byte == quote => break,
-                _ if *byte == b'<' => return Err(Reason::Expected("&lt; instead of < in a value")),
-                _ => self.at += self.check_character()?,
+                _ if *byte == b'<' => {
+                    return Err(ParseErrorKind::Expected("&lt; instead of < in a value"));
+                }
+                _ => self.pos += self.check_character()?,
             }
         }
-        let end = self.at;
-        if decode {
-            return self.decode(name, start, end);
+        let end = self.pos;
+        if needs_decoding {
+            return self.decode_value(name, start, end);
         }
-        self.at += 1;
-        Ok(Attr { name, start: start as u32, len: (end - start) as u32 })
+        self.pos += 1;
+        Ok(Attr { name_id: name, value_start: start as u32, value_len: (end - start) as u32 })
     }
 
-    /// Decodes a value with references or line breaks into the extra text, and moves past it.
-    fn decode(&mut self, name: u32, start: usize, end: usize) -> Result<Attr, Reason> {
-        let begin = self.extra.len();
-        self.at = start;
-        while self.at < end {
-            let rest = &self.text[self.at..end];
+    /// Expands references and normalizes whitespace into `owned_values`, then skips the closing
+    /// quote.
+    fn decode_value(
+        &mut self,
+        name: u32,
+        start: usize,
+        end: usize,
+    ) -> Result<Attr, ParseErrorKind> {
+        let value_start = self.owned_values.len();
+        self.pos = start;
+        while self.pos < end {
+            let rest = &self.text[self.pos..end];
             let plain = rest.find(['&', '\t', '\n', '\r']).unwrap_or(rest.len());
-            self.extra.push_str(&rest[..plain]);
-            self.at += plain;
-            match self.bytes[self.at] {
-                _ if self.at == end => {}
+            self.owned_values.push_str(&rest[..plain]);
+            self.pos += plain;
+            match self.bytes[self.pos] {
+                _ if self.pos == end => {}
                 b'&' => {
-                    let character = self.reference()?;
-                    self.extra.push(character);
+                    let character = self.parse_reference()?;
+                    self.owned_values.push(character);
                 }
-                b'\r' if self.bytes[self.at + 1] == b'\n' => self.at += 1,
+                b'\r' if self.bytes[self.pos + 1] == b'\n' => self.pos += 1,
                 _ => {
-                    self.extra.push(' ');
-                    self.at += 1;
+                    self.owned_values.push(' ');
+                    self.pos += 1;
                 }
             }
         }
-        self.at = end + 1;
-        let len = (self.extra.len() - begin) as u32;
-        Ok(Attr { name: name | IN_EXTRA, start: begin as u32, len })
+        self.pos = end + 1;
+        let len = (self.owned_values.len() - value_start) as u32;
+        Ok(Attr {
+            name_id: name | OWNED_VALUE_BIT,
+            value_start: value_start as u32,
+            value_len: len,
+        })
     }
 
-    fn end_tag(&mut self) -> Result<(), Reason> {
-        let start = self.at;
+    fn parse_end_tag(&mut self) -> Result<(), ParseErrorKind> {
+        let start = self.pos;
         let rest = &self.bytes[start + 2..];
-        let Some(record) = self.nodes.get(self.open as usize) else {
-            return Err(Reason::OutsideRoot);
+        let Some(record) = self.nodes.get(self.open_element as usize) else {
+            return Err(ParseErrorKind::ContentOutsideRoot);
         };
-        let (parent, name, begun) = (record.parent, record.name, record.start as usize);
-        let open = self.names.text(name).as_bytes();
+        let (parent, name, tag_start) = (record.parent, record.name_id, record.start as usize);
+        let open = self.names.resolve(name).as_bytes();
         let ends = |byte: &u8| !is_name_byte(*byte);
         if !rest.starts_with(open) || !rest.get(open.len()).is_some_and(ends) {
             let length = rest.iter().position(ends).unwrap_or(rest.len());
-            let line = self.text[..begun].matches('\n').count() as u32 + 1;
-            return Err(Reason::WrongEndTag {
-                open: self.names.text(name).to_owned(),
+            let line = self.text[..tag_start].matches('\n').count() as u32 + 1;
+            return Err(ParseErrorKind::MismatchedEndTag {
+                open: self.names.resolve(name).to_owned(),
                 line,
                 found: String::from_utf8_lossy(&rest[..length]).into_owned(),
             });
         }
-        self.at = start + 2 + open.len();
-        self.space();
-        if self.bytes.get(self.at) != Some(&b'>') {
-            return Err(Reason::Expected("> at the end of a tag"));
+        self.pos = start + 2 + open.len();
+        self.skip_whitespace();
+        if self.bytes.get(self.pos) != Some(&b'>') {
+            return Err(ParseErrorKind::Expected("> at the end of a tag"));
         }
-        self.at += 1;
-        let record = &mut self.nodes[self.open as usize];
-        (record.tail, record.end) = (self.lead as u32, self.at as u32);
-        self.lead = self.at;
-        self.open = parent;
+        self.pos += 1;
+        let record = &mut self.nodes[self.open_element as usize];
+        (record.trailing_text_start, record.end) =
+            (self.leading_text_start as u32, self.pos as u32);
+        self.leading_text_start = self.pos;
+        self.open_element = parent;
         self.depth -= 1;
         Ok(())
     }
 
     fn name_of(&self, node: u32) -> &str {
-        self.names.text(self.nodes[node as usize].name)
+        self.names.resolve(self.nodes[node as usize].name_id)
     }
 
-    /// A name; goes on behind it.
-    fn name(&mut self, what: &'static str) -> Result<u32, Reason> {
-        let start = self.at;
+    /// Returns the interned id. `expected` goes into the error message.
+    fn parse_name(&mut self, expected: &'static str) -> Result<u32, ParseErrorKind> {
+        let start = self.pos;
         let length = self.bytes[start..].iter().position(|byte| !is_name_byte(*byte));
         let end = start + length.unwrap_or(self.bytes.len() - start);
         let name = &self.text[start..end];
-        let number = self.names.follow(self.previous, name);
-        let Some(number) =
-            number.or_else(|| is_name(name).then(|| self.names.learn(self.previous, name)))
-        else {
-            return Err(Reason::Expected(what));
+        let name_id = self.names.lookup_after(self.previous_name, name);
+        let Some(name_id) = name_id.or_else(|| {
+            is_valid_name(name).then(|| self.names.intern_after(self.previous_name, name))
+        }) else {
+            return Err(ParseErrorKind::Expected(expected));
         };
-        self.at = end;
-        self.previous = number;
-        Ok(number)
+        self.pos = end;
+        self.previous_name = name_id;
+        Ok(name_id)
     }
 
-    /// Skips white space; whether there was some.
-    fn space(&mut self) -> bool {
-        let start = self.at;
-        while let Some(b' ' | b'\n' | b'\t' | b'\r') = self.bytes.get(self.at) {
-            self.at += 1;
+    /// Returns true if anything was skipped.
+    fn skip_whitespace(&mut self) -> bool {
+        let start = self.pos;
+        while let Some(b' ' | b'\n' | b'\t' | b'\r') = self.bytes.get(self.pos) {
+            self.pos += 1;
         }
-        self.at > start
+        self.pos > start
     }
 }
 
-/// The character of a number reference ("38", "x26").
-fn numbered(number: &str) -> Option<char> {
+/// `number` is the text between `&#` and `;`, such as "38" or "x26".
+fn parse_numeric_reference(number: &str) -> Option<char> {
     let (digits, radix) = match number.strip_prefix('x') {
         Some(hex) => (hex, 16),
         None => (number, 10),
     };
-    // `from_str_radix` would take a sign.
+    // `from_str_radix` accepts a sign, which XML forbids.
     let all_digits = digits.bytes().all(|digit| char::from(digit).is_digit(radix));
     let value = u32::from_str_radix(digits, radix).ok().filter(|_| all_digits)?;
     let character = char::from_u32(value)?;
@@ -521,26 +548,27 @@ fn numbered(number: &str) -> Option<char> {
     allowed.then_some(character)
 }
 
-/// The bytes that can occur in names. [`is_name`] checks the characters that they form.
-const NAME_BYTE: [bool; 256] = {
+/// The bytes that can occur in names. [`is_valid_name`] checks the characters that they form.
+const IS_NAME_BYTE: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
     while byte < 256 {
-        let is = byte as u8;
-        table[byte] =
-            is.is_ascii_alphanumeric() || matches!(is, b'_' | b'-' | b'.' | b':') || is >= 0x80;
+        let value = byte as u8;
+        table[byte] = value.is_ascii_alphanumeric()
+            || matches!(value, b'_' | b'-' | b'.' | b':')
+            || value >= 0x80;
         byte += 1;
     }
     table
 };
 
 fn is_name_byte(byte: u8) -> bool {
-    NAME_BYTE[usize::from(byte)]
+    IS_NAME_BYTE[usize::from(byte)]
 }
 
-/// Whether a text may be the name of an element or attribute.
-pub fn is_name(text: &str) -> bool {
-    let begins = |c: char| {
+/// Implements the `Name` production of XML 1.0.
+pub fn is_valid_name(text: &str) -> bool {
+    let is_start_char = |c: char| {
         c.is_ascii_alphabetic()
             || matches!(c, '_' | ':')
             || matches!(c, '\u{c0}'..='\u{d6}' | '\u{d8}'..='\u{f6}' | '\u{f8}'..='\u{2ff}')
@@ -549,10 +577,10 @@ pub fn is_name(text: &str) -> bool {
             || matches!(c, '\u{3001}'..='\u{d7ff}' | '\u{f900}'..='\u{fdcf}')
             || matches!(c, '\u{fdf0}'..='\u{fffd}' | '\u{10000}'..='\u{effff}')
     };
-    let goes_on = |c: char| {
-        begins(c)
+    let is_name_char = |c: char| {
+        is_start_char(c)
             || c.is_ascii_digit()
             || matches!(c, '-' | '.' | '\u{b7}' | '\u{300}'..='\u{36f}' | '\u{203f}' | '\u{2040}')
     };
-    text.starts_with(begins) && text.chars().all(goes_on)
+    text.starts_with(is_start_char) && text.chars().all(is_name_char)
 }

@@ -1,6 +1,6 @@
 use super::*;
 
-const CIB: &str = "<?xml version='1.0'?>
+const SAMPLE_CIB: &str = "<?xml version='1.0'?>
 <!-- ours -->
 <cib epoch='3'  admin_epoch=\"0\">
   <configuration>
@@ -14,41 +14,41 @@ const CIB: &str = "<?xml version='1.0'?>
 </cib>
 ";
 
-fn find<'a>(doc: &'a Document, name: &str) -> Element<'a> {
-    doc.root().descendants().find(|element| element.name() == name).expect("it is there")
+fn find_element<'a>(doc: &'a Document, name: &str) -> Element<'a> {
+    doc.root().descendants().find(|element| element.name() == name).expect("element exists")
 }
 
 #[test]
-fn what_is_not_edited_comes_back_byte_for_byte() {
-    assert_eq!(Document::parse(CIB).unwrap().write(), CIB);
+fn unedited_document_round_trips_exactly() {
+    assert_eq!(Document::parse(SAMPLE_CIB).unwrap().to_xml(), SAMPLE_CIB);
 }
 
 #[test]
-fn values_are_decoded_and_lines_known() {
-    let doc = Document::parse(CIB).unwrap();
-    let node = find(&doc, "node");
+fn parse_decodes_values_and_tracks_lines() {
+    let doc = Document::parse(SAMPLE_CIB).unwrap();
+    let node = find_element(&doc, "node");
     assert_eq!(node.attr("uname"), Some("a & b"));
     assert_eq!(node.line(), 7);
     assert_eq!(node.parent().map(Element::name), Some("nodes"));
-    let odd = Document::parse("<a b='x\ty\r\nz&#10;&#x41;'/>").unwrap();
-    assert_eq!(odd.root().attr("b"), Some("x y z\nA"));
+    let with_references = Document::parse("<a b='x\ty\r\nz&#10;&#x41;'/>").unwrap();
+    assert_eq!(with_references.root().attr("b"), Some("x y z\nA"));
 }
 
 #[test]
-fn an_edit_changes_only_its_own_lines() {
-    let mut doc = Document::parse(CIB).unwrap();
+fn edits_preserve_untouched_lines() {
+    let mut doc = Document::parse(SAMPLE_CIB).unwrap();
     let root = doc.root().node_id();
-    doc.set(root, "epoch", "4");
-    let resources = find(&doc, "resources").node_id();
-    let primitive = doc.create(resources, "primitive");
-    doc.set(primitive, "id", "a\"<b");
-    doc.create(primitive, "operations");
-    let nodes = find(&doc, "nodes").node_id();
+    doc.set_attr(root, "epoch", "4");
+    let resources = find_element(&doc, "resources").node_id();
+    let primitive = doc.append_element(resources, "primitive");
+    doc.set_attr(primitive, "id", "a\"<b");
+    doc.append_element(primitive, "operations");
+    let nodes = find_element(&doc, "nodes").node_id();
     let second = doc.root().descendants().find(|e| e.id() == Some("2")).unwrap().node_id();
     doc.remove(second);
-    let third = doc.create(nodes, "node");
-    doc.set(third, "id", "3");
-    let want = CIB
+    let third = doc.append_element(nodes, "node");
+    doc.set_attr(third, "id", "3");
+    let expected = SAMPLE_CIB
         .replace("epoch='3'  admin", "epoch=\"4\" admin")
         .replace("\n      <node id=\"2\" uname=\"two\"   />", "\n      <node id=\"3\"/>")
         .replace(
@@ -59,71 +59,78 @@ fn an_edit_changes_only_its_own_lines() {
       </primitive>
     </resources>",
         );
-    assert_eq!(doc.write(), want);
-    assert_eq!(Document::parse(want).unwrap().root().descendants().count(), 7);
+    assert_eq!(doc.to_xml(), expected);
+    assert_eq!(Document::parse(expected).unwrap().root().descendants().count(), 7);
 }
 
 #[test]
-fn a_new_document_is_indented() {
+fn new_document_is_indented() {
     let mut doc = Document::new("cib");
     let root = doc.root().node_id();
-    let status = doc.create(root, "status");
-    doc.set(status, "a", "1");
-    let first = doc.create(status, "x");
-    doc.create_before(status, Some(first), "y");
-    assert_eq!(doc.write(), "<cib>\n  <status a=\"1\">\n    <y/>\n    <x/>\n  </status>\n</cib>\n");
+    let status = doc.append_element(root, "status");
+    doc.set_attr(status, "a", "1");
+    let first = doc.append_element(status, "x");
+    doc.insert_element(status, Some(first), "y");
+    assert_eq!(
+        doc.to_xml(),
+        "<cib>\n  <status a=\"1\">\n    <y/>\n    <x/>\n  </status>\n</cib>\n"
+    );
     doc.remove(status);
-    assert_eq!(doc.write(), "<cib/>\n");
+    assert_eq!(doc.to_xml(), "<cib/>\n");
 }
 
 #[test]
-fn attributes_are_replaced_taken_away_and_added_in_any_order() {
+fn interleaved_attribute_edits_preserve_order() {
     let mut doc = Document::parse("<a x='1' y='2' z='3'><b q='&lt;'/></a>").unwrap();
-    let (a, b) = (doc.root().node_id(), find(&doc, "b").node_id());
-    doc.set(b, "r", "1");
-    doc.set(a, "w", "4");
-    doc.set(b, "s", "2");
-    assert!(doc.unset(a, "y"));
-    assert!(!doc.unset(a, "y"));
-    doc.set(a, "v", "5");
-    doc.set(a, "w", "6");
-    doc.set(b, "q", "long enough");
+    let (a, b) = (doc.root().node_id(), find_element(&doc, "b").node_id());
+    doc.set_attr(b, "r", "1");
+    doc.set_attr(a, "w", "4");
+    doc.set_attr(b, "s", "2");
+    assert!(doc.remove_attr(a, "y"));
+    assert!(!doc.remove_attr(a, "y"));
+    doc.set_attr(a, "v", "5");
+    doc.set_attr(a, "w", "6");
+    doc.set_attr(b, "q", "long enough");
     assert_eq!(
-        doc.write(),
+        doc.to_xml(),
         "<a x=\"1\" z=\"3\" w=\"6\" v=\"5\"><b q=\"long enough\" r=\"1\" s=\"2\"/></a>"
     );
 }
 
 #[test]
-fn moving_keeps_what_stands_inside() {
+fn move_node_preserves_content() {
     let mut doc = Document::parse("<a>\n <b>\n  <!--x-->\n </b>\n <c/>\n</a>").unwrap();
-    let (a, b, c) = (doc.root().node_id(), find(&doc, "b").node_id(), find(&doc, "c").node_id());
-    doc.relocate(b, a, None);
-    assert_eq!(doc.write(), "<a>\n <c/>\n <b>\n  <!--x-->\n </b>\n</a>");
-    doc.relocate(c, b, None);
-    let again = Document::parse(doc.write()).unwrap();
-    assert_eq!(find(&again, "c").parent().map(Element::name), Some("b"));
+    let (a, b, c) = (
+        doc.root().node_id(),
+        find_element(&doc, "b").node_id(),
+        find_element(&doc, "c").node_id(),
+    );
+    doc.move_node(b, a, None);
+    assert_eq!(doc.to_xml(), "<a>\n <c/>\n <b>\n  <!--x-->\n </b>\n</a>");
+    doc.move_node(c, b, None);
+    let reparsed = Document::parse(doc.to_xml()).unwrap();
+    assert_eq!(find_element(&reparsed, "c").parent().map(Element::name), Some("b"));
 }
 
 #[test]
-fn what_is_wrong_is_said_with_line_and_column() {
+fn parse_errors_report_line_and_column() {
     let cases = [
         ("<a>\n  <b c='1' c='2'/></a>", 2, 12, "attribute c is given twice"),
-        ("<a>\n</b>", 2, 1, "</b> where </a> is needed (it was opened on line 1)"),
+        ("<a>\n</b>", 2, 1, "found </b>, expected </a> (opened on line 1)"),
         ("<a", 1, 3, "the text ends inside the tag <a"),
         ("<a><b>", 1, 7, "the text ends inside <b>"),
         ("<a b=1/>", 1, 6, "expected a quoted value"),
         ("<!DOCTYPE a [<!ENTITY x 'y'>]><a/>", 1, 1, "DOCTYPE"),
         ("<a b='&x;'/>", 1, 7, "unknown entity &x;"),
-        ("<a b='&#0;'/>", 1, 7, "&#0; is no character"),
-        ("<a b='&#+65;'/>", 1, 7, "&#+65; is no character"),
-        ("<a b='x&y'/>", 1, 8, "'&' begins no reference"),
+        ("<a b='&#0;'/>", 1, 7, "&#0; is not a valid XML character"),
+        ("<a b='&#+65;'/>", 1, 7, "&#+65; is not a valid XML character"),
+        ("<a b='x&y'/>", 1, 8, "unescaped '&'"),
         ("<a b='\u{1}'/>", 1, 7, "U+0001"),
         ("<a/><b/>", 1, 5, "outside of the root"),
         ("<a/>x", 1, 6, "outside of the root"),
         ("", 1, 1, "no element"),
         ("<?xml version='1.0' encoding='latin1'?><a/>", 1, 1, "iconv"),
-        ("<a b='1'c='2'/>", 1, 9, "expected a blank"),
+        ("<a b='1'c='2'/>", 1, 9, "expected whitespace"),
         ("<a><!-- -- --></a>", 1, 9, "no -- within"),
         ("<1/>", 1, 2, "expected the name of an element"),
     ];
@@ -135,32 +142,36 @@ fn what_is_wrong_is_said_with_line_and_column() {
 }
 
 #[test]
-fn nesting_and_attributes_are_bounded() {
+fn parse_enforces_depth_and_attribute_limits() {
     let deep = |n: usize| "<a>".repeat(n) + &"</a>".repeat(n);
     assert!(Document::parse(deep(limits::MAX_DEPTH)).is_ok());
     let error = Document::parse(deep(limits::MAX_DEPTH + 1)).unwrap_err();
-    assert_eq!(error.reason, Reason::TooDeep);
+    assert_eq!(error.reason, ParseErrorKind::TooDeep);
     let wide = |n: usize| {
         let attrs: Vec<String> = (0..n).map(|i| format!("a{i}=''")).collect();
         format!("<a {}/>", attrs.join(" "))
     };
     assert!(Document::parse(wide(limits::MAX_ATTRIBUTES)).is_ok());
     let error = Document::parse(wide(limits::MAX_ATTRIBUTES + 1)).unwrap_err();
-    assert_eq!(error.reason, Reason::TooManyAttributes("a".to_owned()));
+    assert_eq!(error.reason, ParseErrorKind::TooManyAttributes("a".to_owned()));
 }
 
 #[test]
-fn character_data_is_kept_and_told() {
+fn character_data_is_detected_and_preserved() {
     let text = "<a> <b>x &amp; y</b><c><![CDATA[<]]></c><?p i?></a>";
     let mut doc = Document::parse(text).unwrap();
-    assert!(!doc.root().has_text() && find(&doc, "b").has_text() && find(&doc, "c").has_text());
-    let b = find(&doc, "b").node_id();
-    doc.set(b, "id", "1");
-    assert_eq!(doc.write(), text.replace("<b>", "<b id=\"1\">"));
+    assert!(
+        !doc.root().has_text()
+            && find_element(&doc, "b").has_text()
+            && find_element(&doc, "c").has_text()
+    );
+    let b = find_element(&doc, "b").node_id();
+    doc.set_attr(b, "id", "1");
+    assert_eq!(doc.to_xml(), text.replace("<b>", "<b id=\"1\">"));
 }
 
 #[test]
-fn no_value_leaves_its_quotes_and_none_has_what_xml_can_not_carry() {
+fn escape_encodes_markup_and_replaces_illegal_characters() {
     let escaped = escaped("a<b>&\"c\n\t\u{1b}\u{0}\u{ffff}ü\u{fffe}x\u{f000}");
     assert_eq!(
         escaped,

@@ -1,71 +1,78 @@
 //! Writes a document. Unchanged parts are copied from the source, and the rest is generated.
 //!
-//! A new element gets its own line. It is indented like its siblings, or two blanks deeper than its
-//! parent. If the text has no line breaks between elements, it gets none either.
+//! A new element gets its own line, indented like its siblings or two spaces deeper than its
+//! parent. If the source has no line breaks between elements, none are added.
 
-use super::{Document, Element, NONE, Node, NodeId, flag};
+use super::{Document, Element, NO_NODE, Node, NodeId, flag};
 
-/// An element whose content is being written.
-struct Frame {
+struct OpenElement {
     node: u32,
-    /// The child to write next.
-    next: u32,
-    /// The text before each new child: a line break and blanks, or nothing.
-    lead: Option<String>,
+    next_child: u32,
+    /// The newline and indentation before each created child. `None` keeps children on one line.
+    child_indent: Option<String>,
 }
 
 impl Document {
-    /// The document as text. If nothing was edited, this is the text that was parsed.
-    pub fn write(&self) -> String {
+    /// An unedited document yields exactly the text that was parsed.
+    pub fn to_xml(&self) -> String {
         let root = self.record(self.root);
-        if !root.has(flag::DIRTY) {
+        if !root.has_flag(flag::DIRTY) {
             return (*self.source).clone();
         }
-        let mut out = String::with_capacity(self.source.len() + self.extra.len() + 64);
-        if root.has(flag::CREATED) {
-            self.write_node(&mut out, self.root, Some(String::from("\n")));
+        let mut out = String::with_capacity(self.source.len() + self.owned_values.len() + 64);
+        if root.has_flag(flag::CREATED) {
+            self.write_subtree(&mut out, self.root, Some(String::from("\n")));
             out.push('\n');
         } else {
             out.push_str(&self.source[..root.start as usize]);
-            self.write_node(&mut out, self.root, Some(String::from("\n")));
+            self.write_subtree(&mut out, self.root, Some(String::from("\n")));
             out.push_str(&self.source[root.end as usize..]);
         }
         out
     }
 
-    /// One node with all that is in it, as it stands in [`Document::write`].
-    pub(crate) fn write_one(&self, id: NodeId) -> String {
+    /// Keeps the indentation that the node has in the whole document.
+    pub(crate) fn subtree_to_xml(&self, id: NodeId) -> String {
         let mut out = String::new();
-        self.write_node(&mut out, id.0, self.indent_of(id.0));
+        self.write_subtree(&mut out, id.0, self.indent_of(id.0));
         out
     }
 
-    fn write_node(&self, out: &mut String, top: u32, lead: Option<String>) {
-        let mut frames: Vec<Frame> = Vec::new();
-        self.open(out, &mut frames, top, lead);
+    fn write_subtree(&self, out: &mut String, root: u32, indent: Option<String>) {
+        let mut frames: Vec<OpenElement> = Vec::new();
+        self.open_node(out, &mut frames, root, indent);
         while let Some(frame) = frames.last_mut() {
-            let child = frame.next;
-            if child == NONE {
-                self.close(out, frame);
+            let child = frame.next_child;
+            if child == NO_NODE {
+                self.write_end_tag(out, frame);
                 frames.pop();
                 continue;
             }
             let record = self.record(child);
-            frame.next = record.next;
-            let lead = frame.lead.clone();
-            if record.has(flag::CREATED) {
-                out.push_str(lead.as_deref().unwrap_or(""));
+            frame.next_child = record.next_sibling;
+            let indent = frame.child_indent.clone();
+            if record.has_flag(flag::CREATED) {
+                out.push_str(indent.as_deref().unwrap_or(""));
             } else {
-                out.push_str(&self.source[record.lead as usize..record.start as usize]);
+                out.push_str(
+                    &self.source[record.leading_text_start as usize..record.start as usize],
+                );
             }
-            self.open(out, &mut frames, child, lead);
+            self.open_node(out, &mut frames, child, indent);
         }
     }
 
-    /// Writes a node, or its start tag and a frame for what is in it.
-    fn open(&self, out: &mut String, frames: &mut Vec<Frame>, node: u32, lead: Option<String>) {
+    /// Writes a comment or an unedited or empty element completely. For any other element, writes
+    /// the start tag and pushes a frame.
+    fn open_node(
+        &self,
+        out: &mut String,
+        frames: &mut Vec<OpenElement>,
+        node: u32,
+        indent: Option<String>,
+    ) {
         let record = self.record(node);
-        if record.has(flag::COMMENT) {
+        if record.has_flag(flag::COMMENT) {
             out.push_str("<!--");
             let Node::Comment(_, text) = self.node(node) else {
                 return;
@@ -74,45 +81,45 @@ impl Document {
             out.push_str("-->");
             return;
         }
-        if !record.has(flag::DIRTY) {
+        if !record.has_flag(flag::DIRTY) {
             out.push_str(&self.source[record.start as usize..record.end as usize]);
             return;
         }
         let tail = self.source_tail(node);
-        let empty = record.first == NONE && tail.is_none();
-        self.start_tag(out, node, empty);
+        let empty = record.first_child == NO_NODE && tail.is_none();
+        self.write_start_tag(out, node, empty);
         if !empty {
-            let lead = self.child_lead(node, lead);
-            frames.push(Frame { node, next: record.first, lead });
+            let indent = self.child_indent(node, indent);
+            frames.push(OpenElement { node, next_child: record.first_child, child_indent: indent });
         }
     }
 
-    fn close(&self, out: &mut String, frame: &Frame) {
+    fn write_end_tag(&self, out: &mut String, frame: &OpenElement) {
         if let Some(tail) = self.source_tail(frame.node) {
             out.push_str(tail);
             return;
         }
-        // The end tag stands under the start tag.
-        if let Some(lead) = &frame.lead {
-            let shorter = lead.strip_suffix("  ").unwrap_or(lead);
+        // Align the end tag with the start tag.
+        if let Some(indent) = &frame.child_indent {
+            let shorter = indent.strip_suffix("  ").unwrap_or(indent);
             out.push_str(shorter);
         }
         out.push_str("</");
-        out.push_str(self.names.text(self.record(frame.node).name));
+        out.push_str(self.names.resolve(self.record(frame.node).name_id));
         out.push('>');
     }
 
     /// From the last child's end to the end of the element, if it has an end tag in the source.
     fn source_tail(&self, node: u32) -> Option<&str> {
         let record = self.record(node);
-        let tail = &self.source[record.tail as usize..record.end as usize];
+        let tail = &self.source[record.trailing_text_start as usize..record.end as usize];
         (!tail.is_empty()).then_some(tail)
     }
 
-    fn start_tag(&self, out: &mut String, node: u32, empty: bool) {
+    fn write_start_tag(&self, out: &mut String, node: u32, empty: bool) {
         let record = self.record(node);
-        if record.flags & (flag::CREATED | flag::ATTRIBUTES) == 0 {
-            let tag = self.source_tag(node);
+        if record.flags & (flag::CREATED | flag::ATTRIBUTES_CHANGED) == 0 {
+            let tag = self.source_start_tag(node);
             match tag.strip_suffix("/>") {
                 Some(open) if !empty => {
                     out.push_str(open.trim_end());
@@ -123,25 +130,25 @@ impl Document {
             return;
         }
         out.push('<');
-        out.push_str(self.names.text(record.name));
+        out.push_str(self.names.resolve(record.name_id));
         for attr in self.attrs_of(node) {
             out.push(' ');
             out.push_str(self.attr_name(*attr));
             out.push_str("=\"");
-            escape(out, self.attr_value(*attr));
+            escape_into(out, self.attr_value(*attr));
             out.push('"');
         }
         out.push_str(if empty { "/>" } else { ">" });
     }
 
     /// The start tag in the source: up to the first `>` outside of quotes.
-    fn source_tag(&self, node: u32) -> &str {
+    fn source_start_tag(&self, node: u32) -> &str {
         let record = self.record(node);
         let text = &self.source[record.start as usize..record.end as usize];
         let mut quote = None;
-        for (at, byte) in text.bytes().enumerate() {
+        for (offset, byte) in text.bytes().enumerate() {
             match (byte, quote) {
-                (b'>', None) => return &text[..=at],
+                (b'>', None) => return &text[..=offset],
                 (b'"' | b'\'', None) => quote = Some(byte),
                 _ if Some(byte) == quote => quote = None,
                 _ => {}
@@ -150,61 +157,63 @@ impl Document {
         text
     }
 
-    /// The text before a new child of `node`, whose own leading text is `lead`.
-    fn child_lead(&self, node: u32, lead: Option<String>) -> Option<String> {
-        let mut child = self.record(node).first;
-        while child != NONE {
+    /// Copies the indentation of the first parsed child, or else goes one level deeper than `node`.
+    fn child_indent(&self, node: u32, indent: Option<String>) -> Option<String> {
+        let mut child = self.record(node).first_child;
+        while child != NO_NODE {
             let record = self.record(child);
-            if !record.has(flag::CREATED) {
-                return break_of(&self.source[record.lead as usize..record.start as usize]);
+            if !record.has_flag(flag::CREATED) {
+                return trailing_indent(
+                    &self.source[record.leading_text_start as usize..record.start as usize],
+                );
             }
-            child = record.next;
+            child = record.next_sibling;
         }
         let record = self.record(node);
-        let own = if record.has(flag::CREATED) || node == self.root {
-            lead
+        let node_indent = if record.has_flag(flag::CREATED) || node == self.root {
+            indent
         } else {
-            break_of(&self.source[record.lead as usize..record.start as usize])
+            trailing_indent(&self.source[record.leading_text_start as usize..record.start as usize])
         };
-        own.map(|own| own + "  ")
+        node_indent.map(|node_indent| node_indent + "  ")
     }
 
-    /// The lead of a node wherever it stands.
+    /// Includes the leading newline. `None` if the surrounding source has no line breaks.
     fn indent_of(&self, node: u32) -> Option<String> {
         let mut path = vec![node];
-        let mut up = self.record(node).parent;
-        while up != NONE {
-            path.push(up);
-            up = self.record(up).parent;
+        let mut ancestor = self.record(node).parent;
+        while ancestor != NO_NODE {
+            path.push(ancestor);
+            ancestor = self.record(ancestor).parent;
         }
-        let mut lead = Some(String::from("\n"));
+        let mut indent = Some(String::from("\n"));
         for node in path.into_iter().skip(1).rev() {
-            lead = self.child_lead(node, lead);
+            indent = self.child_indent(node, indent);
         }
-        lead
+        indent
     }
 }
 
 impl Element<'_> {
-    /// The element as text, as it stands in its document.
-    pub fn write(self) -> String {
-        self.document().write_one(self.node_id())
+    /// Serializes the subtree with the formatting that it has in its document.
+    pub fn to_xml(self) -> String {
+        self.document().subtree_to_xml(self.node_id())
     }
 }
 
-/// The last line break of a gap with the blanks after it, if nothing else is in it.
-fn break_of(gap: &str) -> Option<String> {
-    let at = gap.rfind('\n')?;
-    let blank = gap[at..].bytes().all(|byte| byte.is_ascii_whitespace());
-    blank.then(|| gap[at..].to_owned())
+/// Returns the last newline of `gap` and the text after it, if that is all whitespace.
+fn trailing_indent(gap: &str) -> Option<String> {
+    let offset = gap.rfind('\n')?;
+    let blank = gap[offset..].bytes().all(|byte| byte.is_ascii_whitespace());
+    blank.then(|| gap[offset..].to_owned())
 }
 
 /// Escapes a value for use between double quotes. Characters that XML cannot carry at all are
 /// replaced.
-pub fn escape(out: &mut String, value: &str) {
-    let mut plain = 0;
-    for (at, byte) in value.bytes().enumerate() {
-        let written = match byte {
+pub fn escape_into(out: &mut String, value: &str) {
+    let mut run_start = 0;
+    for (offset, byte) in value.bytes().enumerate() {
+        let replacement = match byte {
             b'&' => "&amp;",
             b'<' => "&lt;",
             b'>' => "&gt;",
@@ -214,19 +223,19 @@ pub fn escape(out: &mut String, value: &str) {
             b'\r' => "&#13;",
             0..=0x1f => "\u{fffd}",
             // U+FFFE and U+FFFF, three bytes each.
-            0xef if value[at..].starts_with(['\u{fffe}', '\u{ffff}']) => "\u{fffd}",
+            0xef if value[offset..].starts_with(['\u{fffe}', '\u{ffff}']) => "\u{fffd}",
             _ => continue,
         };
-        out.push_str(&value[plain..at]);
-        out.push_str(written);
-        plain = at + if byte == 0xef { 3 } else { 1 };
+        out.push_str(&value[run_start..offset]);
+        out.push_str(replacement);
+        run_start = offset + if byte == 0xef { 3 } else { 1 };
     }
-    out.push_str(&value[plain..]);
+    out.push_str(&value[run_start..]);
 }
 
-/// The same as a new text.
+/// Like `escape_into`, but allocates the result.
 pub fn escaped(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
-    escape(&mut out, value);
+    escape_into(&mut out, value);
     out
 }

@@ -1,8 +1,8 @@
-//! Our answers against those of the real tools, on many documents that a seeded mutator makes.
+//! Differential tests against the reference tools, on randomly mutated documents.
 //!
 //! The tools are `xmllint` with Pacemaker's installed schemas, and `crm_diff` and `cibadmin` of
-//! Pacemaker 2.1. A test says so and does nothing where they are not installed. `CIB_ORACLE_SEED`
-//! and `CIB_ORACLE_ROUNDS` choose the seed and the number of documents.
+//! Pacemaker 2.1. A test reports a skip if its tools are missing. `CIB_ORACLE_SEED` and
+//! `CIB_ORACLE_ROUNDS` set the seed and the number of documents.
 
 mod mutator;
 mod patch;
@@ -12,17 +12,17 @@ mod upgrade;
 
 use tierce_tests::scheduler_cases;
 
-fn setting(name: &str, default: u64) -> u64 {
+fn env_u64_or(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Documents to begin with: our own, and the shared scheduler cases where they are.
-fn documents() -> Vec<(String, String)> {
-    let mut found = vec![("rich".to_owned(), include_str!("../data/rich.xml").to_owned())];
-    for path in scheduler_cases::inputs() {
+/// Returns (name, XML) pairs: `rich.xml` first, then the scheduler cases if they are available.
+fn seed_documents() -> Vec<(String, String)> {
+    let mut seeds = vec![("rich".to_owned(), include_str!("../data/rich.xml").to_owned())];
+    for path in scheduler_cases::input_paths() {
         if let Ok(text) = std::fs::read_to_string(&path) {
-            found.push((path.display().to_string(), text));
+            seeds.push((path.display().to_string(), text));
         }
     }
-    found
+    seeds
 }

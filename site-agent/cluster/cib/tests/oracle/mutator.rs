@@ -3,8 +3,8 @@
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_tests::random::Random;
 
-/// Values that are wrong in some places and right in others.
-const VALUES: &[&str] = &[
+/// Each value is valid for some attributes and invalid for others.
+const ATTRIBUTE_VALUES: &[&str] = &[
     "",
     " ",
     "x",
@@ -84,51 +84,59 @@ const VALUES: &[&str] = &[
     "none",
 ];
 
-/// Elements of the document, without the status and what is in it if so wished.
-fn elements(doc: &Document, with_status: bool) -> Vec<NodeId> {
+fn candidate_elements(doc: &Document, with_status: bool) -> Vec<NodeId> {
     let in_status = |element: Element<'_>| {
-        std::iter::successors(Some(element), |at| at.parent()).any(|at| at.name() == "status")
+        std::iter::successors(Some(element), |ancestor| ancestor.parent())
+            .any(|ancestor| ancestor.name() == "status")
     };
-    let all = doc.root().descendants();
-    all.filter(|e| with_status || !in_status(*e)).map(Element::node_id).collect()
+    let candidates = doc.root().descendants();
+    candidates.filter(|e| with_status || !in_status(*e)).map(Element::node_id).collect()
 }
 
-/// Makes one change.
-pub(crate) fn mutate(doc: &mut Document, random: &mut Random, names: &Names, with_status: bool) {
-    let all = elements(doc, with_status);
-    if all.is_empty() {
+pub(crate) fn apply_random_mutation(
+    doc: &mut Document,
+    random: &mut Random,
+    names: &NamePool,
+    with_status: bool,
+) {
+    let candidates = candidate_elements(doc, with_status);
+    if candidates.is_empty() {
         return;
     }
-    let id = random.pick(&all);
+    let id = random.pick(&candidates);
     let attrs: Vec<(String, String)> =
         doc.element(id).attrs().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
     match random.index(9) {
         0 if !attrs.is_empty() => {
-            doc.unset(id, &random.choose(&attrs).expect("not empty").0);
+            doc.remove_attr(id, &random.choose(&attrs).expect("not empty").0);
         }
         1 if !attrs.is_empty() => {
             let (name, value) = random.choose(&attrs).expect("not empty").clone();
-            doc.unset(id, &name);
-            doc.set(id, random.choose(&names.attributes).expect("not empty"), &value);
+            doc.remove_attr(id, &name);
+            doc.set_attr(id, random.choose(&names.attributes).expect("not empty"), &value);
         }
         2 | 3 if !attrs.is_empty() => {
             let name = random.choose(&attrs).expect("not empty").0.clone();
-            doc.set(id, &name, random.pick(VALUES));
+            doc.set_attr(id, &name, random.pick(ATTRIBUTE_VALUES));
         }
-        4 => doc.set(id, random.choose(&names.attributes).expect("not empty"), random.pick(VALUES)),
+        4 => doc.set_attr(
+            id,
+            random.choose(&names.attributes).expect("not empty"),
+            random.pick(ATTRIBUTE_VALUES),
+        ),
         5 => doc.remove(id),
         6 => {
             let copy = doc.clone();
             let parent = copy.element(id).parent().unwrap_or(copy.root());
-            let new = doc.copy(parent.node_id(), Some(id), copy.element(id));
+            let new = doc.insert_copy(parent.node_id(), Some(id), copy.element(id));
             if random.index(2) == 0 {
-                rename_ids(doc, new, random);
+                add_random_id_suffix(doc, new, random);
             }
         }
         7 => {
             let name = random.choose(&names.elements).expect("not empty").to_owned();
-            let new = doc.create(id, &name);
-            doc.set(new, "id", &format!("new-{}", random.index(1000)));
+            let new = doc.append_element(id, &name);
+            doc.set_attr(new, "id", &format!("new-{}", random.index(1000)));
         }
         _ => {
             let siblings: Vec<NodeId> = doc
@@ -138,33 +146,33 @@ pub(crate) fn mutate(doc: &mut Document, random: &mut Random, names: &Names, wit
                 .unwrap_or_default();
             let parent = doc.element(id).parent().map_or(id, Element::node_id);
             if siblings.len() > 1 {
-                doc.relocate(id, parent, Some(random.pick(&siblings)));
+                doc.move_node(id, parent, Some(random.pick(&siblings)));
             }
         }
     }
 }
 
-fn rename_ids(doc: &mut Document, top: NodeId, random: &mut Random) {
-    let number = random.index(100_000);
-    let mut ids = vec![top];
-    ids.extend(doc.element(top).descendants().map(Element::node_id));
+fn add_random_id_suffix(doc: &mut Document, root: NodeId, random: &mut Random) {
+    let suffix = random.index(100_000);
+    let mut ids = vec![root];
+    ids.extend(doc.element(root).descendants().map(Element::node_id));
     for id in ids {
         if let Some(old) = doc.element(id).id().map(str::to_owned) {
-            doc.set(id, "id", &format!("{old}-{number}"));
+            doc.set_attr(id, "id", &format!("{old}-{suffix}"));
         }
     }
 }
 
-/// The names that a document uses.
-pub(crate) struct Names {
+/// The element and attribute names of a document, plus the invalid name `foo`.
+pub(crate) struct NamePool {
     pub(crate) elements: Vec<String>,
     pub(crate) attributes: Vec<String>,
 }
 
-impl Names {
-    pub(crate) fn of(doc: &Document) -> Names {
+impl NamePool {
+    pub(crate) fn from_document(doc: &Document) -> NamePool {
         let mut names =
-            Names { elements: vec!["foo".to_owned()], attributes: vec!["foo".to_owned()] };
+            NamePool { elements: vec!["foo".to_owned()], attributes: vec!["foo".to_owned()] };
         for element in doc.root().descendants() {
             if !names.elements.iter().any(|name| name == element.name()) {
                 names.elements.push(element.name().to_owned());

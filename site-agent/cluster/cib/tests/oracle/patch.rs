@@ -1,26 +1,30 @@
-//! Patches and digests: ours against those of `crm_diff` and `cibadmin`.
+//! Compares patches and digests with those of `crm_diff` and `cibadmin`.
 
-use super::mutator::{Names, mutate};
+use super::mutator::{NamePool, apply_random_mutation};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tierce_cib::version::{Change, Version};
+use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::Document;
 use tierce_cib::{canonical, patch};
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
 
-struct Tools {
-    folder: tempfile::TempDir,
+struct ToolWorkspace {
+    dir: tempfile::TempDir,
 }
 
-impl Tools {
-    fn file(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
-        std::fs::write(&path, text).expect("written");
+impl ToolWorkspace {
+    fn write_file(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.dir.path().join(name);
+        std::fs::write(&path, text).expect("write file");
         path
     }
 
-    fn run(program: &str, arguments: &[&str], files: &[(&str, &Path)]) -> Option<String> {
+    fn run_for_stdout(
+        program: &str,
+        arguments: &[&str],
+        files: &[(&str, &Path)],
+    ) -> Option<String> {
         let mut command = Command::new(program);
         command.args(arguments);
         for (option, path) in files {
@@ -32,121 +36,131 @@ impl Tools {
     }
 }
 
-fn canonical(text: &str) -> String {
+fn canonicalize(text: &str) -> String {
     let doc = Document::parse(text).unwrap_or_else(|error| panic!("{error}\n{text}"));
-    canonical::text(doc.root())
+    canonical::serialize(doc.root())
 }
 
-/// Two CIBs of which the second is a mutation of the first, one configuration later.
-fn pair(random: &mut Random, documents: &[(String, String)]) -> (Document, Document) {
-    let from = if random.index(2) == 0 {
+/// Returns a CIB and a mutated copy with the next epoch.
+fn random_cib_pair(random: &mut Random, documents: &[(String, String)]) -> (Document, Document) {
+    let seed = if random.index(2) == 0 {
         random.choose(documents).expect("not empty")
     } else {
         &documents[0]
     };
-    let mut old = Document::parse(from.1.clone()).expect("a document to begin with");
+    let mut old = Document::parse(seed.1.clone()).expect("well-formed XML");
     let root = old.root().node_id();
-    old.set(root, "validate-with", "pacemaker-3.9");
-    // Newer ones are refused by the tool.
-    old.set(root, "crm_feature_set", "3.16.1");
-    let names = Names::of(&old);
+    old.set_attr(root, "validate-with", "pacemaker-3.9");
+    // The installed tools reject newer feature sets.
+    old.set_attr(root, "crm_feature_set", "3.16.1");
+    let names = NamePool::from_document(&old);
     let mut new = old.clone();
     for _ in 0..=random.index(6) {
-        mutate(&mut new, random, &names, true);
+        apply_random_mutation(&mut new, random, &names, true);
     }
-    let version = Version::of(old.root()).unwrap_or_default();
-    version.set(&mut old);
-    version.bumped(Change::Configuration).set(&mut new);
+    let version = Version::from_element(old.root()).unwrap_or_default();
+    version.write_to(&mut old);
+    version.bumped(ChangeScope::Configuration).write_to(&mut new);
     (old, new)
 }
 
 #[test]
-fn the_real_tools_apply_our_patches_and_we_theirs() {
+fn patches_and_digests_interoperate_with_pacemaker() {
     if !has_programs(&["crm_diff", "cibadmin"]) {
         return;
     }
-    let mut random = Random::new(super::setting("CIB_ORACLE_SEED", 1));
-    let rounds = super::setting("CIB_ORACLE_ROUNDS", 60);
-    let documents = super::documents();
-    let tools = Tools { folder: tempfile::tempdir().expect("a folder") };
-    let (mut nameless, mut theirs_made, mut refused, mut wrong) = (0, 0, 0, Vec::new());
+    let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
+    let rounds = super::env_u64_or("CIB_ORACLE_ROUNDS", 60);
+    let documents = super::seed_documents();
+    let tools = ToolWorkspace { dir: tempfile::tempdir().expect("create temp dir") };
+    let (mut nameless, mut crm_diff_patches, mut refused, mut mismatches) = (0, 0, 0, Vec::new());
     for round in 0..rounds {
-        let (old, new) = pair(&mut random, &documents);
-        let old_file = tools.file("old.xml", &old.write());
-        let new_file = tools.file("new.xml", &new.write());
-        let digest = Tools::run("cibadmin", &["--md5-sum-versioned"], &[("-x", &new_file)]);
+        let (old, new) = random_cib_pair(&mut random, &documents);
+        let old_file = tools.write_file("old.xml", &old.to_xml());
+        let new_file = tools.write_file("new.xml", &new.to_xml());
+        let digest = ToolWorkspace::run_for_stdout(
+            "cibadmin",
+            &["--md5-sum-versioned"],
+            &[("-x", &new_file)],
+        );
         if digest.as_deref().map(str::trim) != Some(&canonical::patch_digest(new.root())) {
-            wrong.push(format!("{round}: patch digest {digest:?}"));
+            mismatches.push(format!("{round}: patch digest {digest:?}"));
         }
-        let digest = Tools::run("cibadmin", &["--md5-sum"], &[("-x", &new_file)]);
+        let digest =
+            ToolWorkspace::run_for_stdout("cibadmin", &["--md5-sum"], &[("-x", &new_file)]);
         if digest.as_deref().map(str::trim) != Some(&canonical::disk_digest(new.root())) {
-            wrong.push(format!("{round}: disk digest {digest:?}"));
+            mismatches.push(format!("{round}: disk digest {digest:?}"));
         }
-        match patch::make(&old, &new) {
-            Err(patch::MakeError::Nameless(_)) => nameless += 1,
-            Err(error) => wrong.push(format!("{round}: {error}")),
+        match patch::diff(&old, &new) {
+            Err(patch::DiffError::UnaddressableChange(_)) => nameless += 1,
+            Err(error) => mismatches.push(format!("{round}: {error}")),
             Ok(ours) => {
-                let result = patch::apply(&old, &ours).map(|doc| canonical::text(doc.root()));
-                if result.as_ref() != Ok(&canonical::text(new.root())) {
-                    wrong.push(format!("{round}: we do not apply our own: {result:?}"));
+                let result = patch::apply(&old, &ours).map(|doc| canonical::serialize(doc.root()));
+                if result.as_ref() != Ok(&canonical::serialize(new.root())) {
+                    mismatches.push(format!("{round}: our patch does not round-trip: {result:?}"));
                 }
-                let file = tools.file("ours.xml", &ours.write());
+                let file = tools.write_file("ours.xml", &ours.to_xml());
                 let files = [("-o", old_file.as_path()), ("-p", file.as_path())];
-                let result = Tools::run("crm_diff", &[], &files);
-                let result = result.map(|text| canonical(&text));
-                if result != Some(canonical::text(new.root())) {
-                    wrong.push(format!("{round}: crm_diff makes another result of ours"));
-                    keep(&tools, round, "ours");
+                let result = ToolWorkspace::run_for_stdout("crm_diff", &[], &files);
+                let result = result.map(|text| canonicalize(&text));
+                if result != Some(canonical::serialize(new.root())) {
+                    mismatches.push(format!("{round}: crm_diff applies our patch differently"));
+                    save_failure_files(&tools, round, "ours");
                 }
             }
         }
-        // Of twins, 2.1.5 makes patches that do not give the new from the old.
-        if has_twins(&old) || has_twins(&new) {
+        // Pacemaker 2.1.5 produces incorrect patches for ambiguous siblings.
+        if has_ambiguous_siblings(&old) || has_ambiguous_siblings(&new) {
             continue;
         }
         let files = [("-o", old_file.as_path()), ("-n", new_file.as_path())];
-        let Some(theirs) = Tools::run("crm_diff", &[], &files) else {
+        let Some(theirs) = ToolWorkspace::run_for_stdout("crm_diff", &[], &files) else {
             continue;
         };
-        theirs_made += 1;
-        let file = tools.file("theirs.xml", &theirs);
+        crm_diff_patches += 1;
+        let file = tools.write_file("theirs.xml", &theirs);
         let files = [("-o", old_file.as_path()), ("-p", file.as_path())];
-        // Where an id was taken away, 2.1.5 makes patches that it does not apply itself.
-        let Some(want) = Tools::run("crm_diff", &[], &files).map(|text| canonical(&text)) else {
+        // If an id was removed, Pacemaker 2.1.5 cannot apply its own patch.
+        let Some(expected) =
+            ToolWorkspace::run_for_stdout("crm_diff", &[], &files).map(|text| canonicalize(&text))
+        else {
             refused += 1;
             continue;
         };
-        let read = Document::parse(theirs).expect("their patch is read");
-        let got = patch::apply(&old, &read).map(|doc| canonical::text(doc.root()));
-        if got.as_ref() != Ok(&want) {
-            wrong.push(format!("{round}: we make another result of theirs: {:?}", got.err()));
-            keep(&tools, round, "theirs");
+        let parsed = Document::parse(theirs).expect("patch parses");
+        let actual = patch::apply(&old, &parsed).map(|doc| canonical::serialize(doc.root()));
+        if actual.as_ref() != Ok(&expected) {
+            mismatches.push(format!(
+                "{round}: we apply crm_diff's patch differently: {:?}",
+                actual.err()
+            ));
+            save_failure_files(&tools, round, "theirs");
         }
     }
     eprintln!(
-        "{rounds} pairs: {nameless} without a patch, {theirs_made} patches of crm_diff of which it \
-         refuses {refused} itself, {} differ",
-        wrong.len()
+        "{rounds} pairs: {nameless} without a patch, {crm_diff_patches} patches of crm_diff of \
+         which it refuses {refused} itself, {} differ",
+        mismatches.len()
     );
-    assert!(nameless * 10 < rounds && theirs_made * 2 > rounds, "most pairs have patches");
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(nameless * 10 < rounds && crm_diff_patches * 2 > rounds, "most pairs have patches");
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
-/// Whether a path can not tell two children of one element apart.
-fn has_twins(doc: &Document) -> bool {
+/// A patch path cannot distinguish siblings with the same name and id.
+fn has_ambiguous_siblings(doc: &Document) -> bool {
     std::iter::once(doc.root()).chain(doc.root().descendants()).any(|parent| {
         let mut seen = std::collections::HashSet::new();
         parent.children().any(|child| !seen.insert((child.name(), child.id())))
     })
 }
 
-/// Keeps the files of a round that went wrong, where `CIB_ORACLE_KEEP` says.
-fn keep(tools: &Tools, round: u64, what: &str) {
-    let Some(folder) = std::env::var_os("CIB_ORACLE_KEEP") else {
+/// Copies to the directory named by `CIB_ORACLE_KEEP`, if that is set.
+fn save_failure_files(tools: &ToolWorkspace, round: u64, patch_name: &str) {
+    let Some(dir) = std::env::var_os("CIB_ORACLE_KEEP") else {
         return;
     };
-    for name in ["old.xml", "new.xml", &format!("{what}.xml")] {
-        let to = Path::new(&folder).join(format!("{round}-{what}-{name}"));
-        std::fs::copy(tools.folder.path().join(name), to).expect("kept");
+    for name in ["old.xml", "new.xml", &format!("{patch_name}.xml")] {
+        let to = Path::new(&dir).join(format!("{round}-{patch_name}-{name}"));
+        std::fs::copy(tools.dir.path().join(name), to).expect("save failing input");
     }
 }

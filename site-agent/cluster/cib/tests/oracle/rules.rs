@@ -1,22 +1,22 @@
-//! Rules, attribute sets and dates: ours against `crm_simulate` and `iso8601` of Pacemaker 2.1.
+//! Compares rules, attribute sets and dates with `crm_simulate` and `iso8601` of Pacemaker 2.1.
 
 use std::fmt::Write as _;
 use std::process::Command;
-use tierce_cib::ids::Ids;
-use tierce_cib::nvset::Pairs;
-use tierce_cib::rules::Situation;
+use tierce_cib::ids::IdIndex;
+use tierce_cib::nvset::NvPairs;
+use tierce_cib::rules::RuleContext;
 use tierce_cib::time::Moment;
 use tierce_cib::values;
 use tierce_cib::xml::Document;
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
 
-const NOW: i64 = 1_106_224_200;
+const NOW_EPOCH_SECS: i64 = 1_106_224_200;
 const NOW_TEXT: &str = "2005-01-20 12:30:00Z";
-const RULES_AT_ONCE: usize = 40;
+const CASES_PER_RUN: usize = 40;
 
-/// Node attributes; no letters, because 2.1.5 never ends comparing versions with some.
-const ATTRIBUTES: &[(&str, &str)] = &[
+/// The values avoid letters, on which Pacemaker 2.1.5's version comparison can loop forever.
+const NODE_ATTRIBUTES: &[(&str, &str)] = &[
     ("one", "1"),
     ("ten", "10"),
     ("nine", "9"),
@@ -28,15 +28,15 @@ const ATTRIBUTES: &[(&str, &str)] = &[
     ("list", "1.5.2"),
 ];
 
-const NUMBERS: &[&str] =
+const COMPARISON_VALUES: &[&str] =
     &["1", "10", "9", "1.25", "1.5", "1.9.0", "-5", "3", "0", "10.0", "2000000"];
 
-fn attribute(random: &mut Random, id: &str) -> String {
-    let names: Vec<&str> = ATTRIBUTES.iter().map(|(name, _)| *name).chain(["none"]).collect();
+fn random_attribute_expression(random: &mut Random, id: &str) -> String {
+    let names: Vec<&str> = NODE_ATTRIBUTES.iter().map(|(name, _)| *name).chain(["none"]).collect();
     let name = random.pick(&names);
     let operations = ["eq", "ne", "lt", "lte", "gt", "gte", "defined", "not_defined"];
     let operation = random.pick(&operations);
-    let value = random.pick(NUMBERS);
+    let value = random.pick(COMPARISON_VALUES);
     let kind =
         random.pick(&["", "type='string'", "type='integer'", "type='number'", "type='version'"]);
     format!(
@@ -44,7 +44,7 @@ fn attribute(random: &mut Random, id: &str) -> String {
     )
 }
 
-fn date(random: &mut Random) -> String {
+fn random_date(random: &mut Random) -> String {
     let dates = [
         "2005-01-20 12:30:00Z",
         "2005-01-20 12:29:59Z",
@@ -64,19 +64,19 @@ fn date(random: &mut Random) -> String {
     random.pick(&dates).to_owned()
 }
 
-fn date_expression(random: &mut Random, id: &str) -> String {
+fn random_date_expression(random: &mut Random, id: &str) -> String {
     match random.index(5) {
-        0 => format!("<date_expression id='{id}' operation='gt' start='{}'/>", date(random)),
-        1 => format!("<date_expression id='{id}' operation='lt' end='{}'/>", date(random)),
+        0 => format!("<date_expression id='{id}' operation='gt' start='{}'/>", random_date(random)),
+        1 => format!("<date_expression id='{id}' operation='lt' end='{}'/>", random_date(random)),
         2 => {
-            let (start, end) = (date(random), date(random));
+            let (start, end) = (random_date(random), random_date(random));
             format!("<date_expression id='{id}' operation='in_range' start='{start}' end='{end}'/>")
         }
         3 => {
             let unit =
                 random.pick(&["seconds", "minutes", "hours", "days", "weeks", "months", "years"]);
             let number = random.index(40);
-            let start = date(random);
+            let start = random_date(random);
             format!(
                 "<date_expression id='{id}' operation='in_range' start='{start}'>\
                  <duration id='{id}-d' {unit}='{number}'/></date_expression>"
@@ -116,27 +116,27 @@ fn date_expression(random: &mut Random, id: &str) -> String {
     }
 }
 
-/// A rule with some conditions, nested now and then.
-fn rule(random: &mut Random, id: &str, depth: usize, head: &str) -> String {
+/// `depth` limits the nesting of sub-rules.
+fn random_rule(random: &mut Random, id: &str, depth: usize, extra_attrs: &str) -> String {
     let op = random.pick(&["", "boolean-op='and'", "boolean-op='or'"]);
     let mut inside = String::new();
     for number in 0..=random.index(3) {
         let id = format!("{id}-{number}");
         inside += &match random.index(5) {
-            0 if depth > 0 => rule(random, &id, depth - 1, ""),
-            0..=2 => attribute(random, &id),
-            _ => date_expression(random, &id),
+            0 if depth > 0 => random_rule(random, &id, depth - 1, ""),
+            0..=2 => random_attribute_expression(random, &id),
+            _ => random_date_expression(random, &id),
         };
     }
-    format!("<rule id='{id}' {head} {op}>{inside}</rule>")
+    format!("<rule id='{id}' {extra_attrs} {op}>{inside}</rule>")
 }
 
-fn simulate(cib: &str, folder: &std::path::Path) -> String {
-    let path = folder.join("cib.xml");
-    std::fs::write(&path, cib).expect("written");
+fn run_crm_simulate(cib: &str, dir: &std::path::Path) -> String {
+    let path = dir.join("cib.xml");
+    std::fs::write(&path, cib).expect("write file");
     let output = Command::new("timeout")
         .args(["20", "crm_simulate", "-s", "-S", "-t", NOW_TEXT, "-G"])
-        .arg(folder.join("graph.xml"))
+        .arg(dir.join("graph.xml"))
         .arg("-x")
         .arg(&path)
         .env("TZ", "UTC")
@@ -146,8 +146,8 @@ fn simulate(cib: &str, folder: &std::path::Path) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn cib(resources: &str, constraints: &str) -> String {
-    let pairs: Vec<String> = ATTRIBUTES
+fn build_cib(resources: &str, constraints: &str) -> String {
+    let pairs: Vec<String> = NODE_ATTRIBUTES
         .iter()
         .map(|(name, value)| format!("<nvpair id='n-{name}' name='{name}' value='{value}'/>"))
         .collect();
@@ -165,68 +165,72 @@ fn cib(resources: &str, constraints: &str) -> String {
     )
 }
 
-/// The situation of the one node, at the one moment.
-fn with_situation<T>(call: impl FnOnce(&Situation<'_>) -> T) -> T {
-    let node =
-        |name: &str| ATTRIBUTES.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
-    let now = Moment::from_epoch(NOW, 0);
-    call(&Situation { now, node: Some(&node), ..Situation::default() })
+/// The context matches the node of `build_cib` and the time passed to `crm_simulate`.
+fn with_rule_context<T>(call: impl FnOnce(&RuleContext<'_>) -> T) -> T {
+    let node = |name: &str| {
+        NODE_ATTRIBUTES.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
+    };
+    let now = Moment::from_epoch(NOW_EPOCH_SECS, 0);
+    call(&RuleContext { now, node_attributes: Some(&node), ..RuleContext::default() })
 }
 
 #[test]
-fn rules_hold_exactly_when_the_real_scheduler_says_so() {
+fn rule_evaluation_matches_crm_simulate() {
     if !has_programs(&["crm_simulate"]) {
         return;
     }
-    let mut random = Random::new(super::setting("CIB_ORACLE_SEED", 1));
-    let folder = tempfile::tempdir().expect("a folder");
-    let (mut held, mut compared, mut wrong) = (0, 0, Vec::new());
-    for _ in 0..super::setting("CIB_ORACLE_ROUNDS", 400).div_ceil(RULES_AT_ONCE as u64) {
+    let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let (mut satisfied, mut compared, mut mismatches) = (0, 0, Vec::new());
+    for _ in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 400).div_ceil(CASES_PER_RUN as u64) {
         let (mut resources, mut constraints) = (String::new(), String::new());
-        for number in 0..RULES_AT_ONCE {
+        for number in 0..CASES_PER_RUN {
             let _ = write!(
                 resources,
                 "<primitive id='r{number}' class='ocf' provider='pacemaker' type='Dummy'/>"
             );
-            let rule = rule(&mut random, &format!("u{number}"), 2, "score='7'");
+            let rule = random_rule(&mut random, &format!("u{number}"), 2, "score='7'");
             let _ = write!(
                 constraints,
                 "<rsc_location id='l{number}' rsc='r{number}'>{rule}</rsc_location>"
             );
         }
-        let text = cib(&resources, &constraints);
-        let told = simulate(&text, folder.path());
-        let doc = Document::parse(text).expect("our own");
-        let ids = Ids::of(&doc);
-        for number in 0..RULES_AT_ONCE {
-            let rule = ids.get(&format!("u{number}")).expect("it is there");
-            let ours = with_situation(|at| at.holds(rule, &ids));
+        let text = build_cib(&resources, &constraints);
+        let stdout = run_crm_simulate(&text, dir.path());
+        let doc = Document::parse(text).expect("fixture parses");
+        let ids = IdIndex::new(&doc);
+        for number in 0..CASES_PER_RUN {
+            let rule = ids.get(&format!("u{number}")).expect("fixture item exists");
+            let ours = with_rule_context(|context| context.evaluate_rule(rule, &ids));
             let line = |score: u32| {
                 format!("pcmk__primitive_assign: r{number} allocation score on n1: {score}\n")
             };
-            assert!(told.contains(&line(7)) || told.contains(&line(0)), "r{number}: {told}");
-            let theirs = told.contains(&line(7));
+            assert!(stdout.contains(&line(7)) || stdout.contains(&line(0)), "r{number}: {stdout}");
+            let theirs = stdout.contains(&line(7));
             compared += 1;
-            held += usize::from(theirs);
+            satisfied += usize::from(theirs);
             if ours != theirs {
-                wrong.push(format!("we say {ours}: {}", rule.write()));
+                mismatches.push(format!("we say {ours}: {}", rule.to_xml()));
             }
         }
     }
-    eprintln!("{compared} rules compared, {held} hold, {} verdicts differ", wrong.len());
-    assert!(held * 10 > compared && held * 10 < compared * 9, "both verdicts are met often");
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    eprintln!("{compared} rules compared, {satisfied} hold, {} verdicts differ", mismatches.len());
+    assert!(
+        satisfied * 10 > compared && satisfied * 10 < compared * 9,
+        "both outcomes must be frequent"
+    );
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 #[test]
-fn attribute_sets_give_the_values_that_the_real_scheduler_starts_with() {
+fn attribute_set_precedence_matches_crm_simulate() {
     if !has_programs(&["crm_simulate"]) {
         return;
     }
-    let mut random = Random::new(super::setting("CIB_ORACLE_SEED", 1));
-    let folder = tempfile::tempdir().expect("a folder");
-    let (mut compared, mut wrong) = (0, Vec::new());
-    for _ in 0..=super::setting("CIB_ORACLE_ROUNDS", 400) / 40 {
+    let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let (mut compared, mut mismatches) = (0, Vec::new());
+    for _ in 0..=super::env_u64_or("CIB_ORACLE_ROUNDS", 400) / 40 {
         let mut resources = String::new();
         for number in 0..10 {
             let _ = write!(
@@ -238,14 +242,14 @@ fn attribute_sets_give_the_values_that_the_real_scheduler_starts_with() {
                 if random.index(6) == 0 && set > 0 {
                     let other = random.index(set);
                     let _ = write!(resources, "<instance_attributes id-ref='s{number}-{other}'/>");
-                    // The id that a reference means has to be there.
+                    // A later `id-ref` may name this id, so it must exist.
                     let _ = write!(resources, "<utilization id='{id}'/>");
                     continue;
                 }
                 let score =
                     random.pick(&["", "score='5'", "score='-5'", "score='INFINITY'", "score='6'"]);
                 let rule = match random.index(3) {
-                    0 => rule(&mut random, &format!("{id}-u"), 1, ""),
+                    0 => random_rule(&mut random, &format!("{id}-u"), 1, ""),
                     _ => String::new(),
                 };
                 let _ = write!(resources, "<instance_attributes id='{id}' {score}>{rule}");
@@ -261,12 +265,12 @@ fn attribute_sets_give_the_values_that_the_real_scheduler_starts_with() {
             }
             resources += "</primitive>";
         }
-        let text = cib(&resources, "");
-        simulate(&text, folder.path());
-        let graph = std::fs::read_to_string(folder.path().join("graph.xml")).expect("a graph");
-        let graph = Document::parse(graph).expect("a graph that is read");
-        let doc = Document::parse(text).expect("our own");
-        let ids = Ids::of(&doc);
+        let text = build_cib(&resources, "");
+        run_crm_simulate(&text, dir.path());
+        let graph = std::fs::read_to_string(dir.path().join("graph.xml")).expect("a graph");
+        let graph = Document::parse(graph).expect("well-formed XML");
+        let doc = Document::parse(text).expect("fixture parses");
+        let ids = IdIndex::new(&doc);
         for number in 0..10 {
             let key = format!("r{number}_start_0");
             let started = graph
@@ -274,36 +278,38 @@ fn attribute_sets_give_the_values_that_the_real_scheduler_starts_with() {
                 .descendants()
                 .find(|op| op.name() == "rsc_op" && op.attr("operation_key") == Some(&key))
                 .and_then(|op| op.child("attributes"))
-                .expect("it is started");
-            let resource = ids.get(&format!("r{number}")).expect("it is there");
-            let ours = with_situation(|at| Pairs::of(resource, "instance_attributes", &ids, at));
+                .expect("graph has a start action");
+            let resource = ids.get(&format!("r{number}")).expect("fixture item exists");
+            let ours = with_rule_context(|context| {
+                NvPairs::from_element(resource, "instance_attributes", &ids, context)
+            });
             for name in ["a", "b", "c"] {
                 compared += 1;
                 if ours.get(name) != started.attr(name) {
                     let theirs = started.attr(name);
-                    wrong.push(format!(
+                    mismatches.push(format!(
                         "{name}: {:?}, {theirs:?}: {}",
                         ours.get(name),
-                        resource.write()
+                        resource.to_xml()
                     ));
                 }
             }
         }
     }
-    eprintln!("{compared} values compared, {} differ", wrong.len());
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    eprintln!("{compared} values compared, {} differ", mismatches.len());
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 #[test]
-fn dates_are_read_as_the_real_tool_reads_them() {
+fn date_parsing_matches_iso8601_tool() {
     if !has_programs(&["iso8601"]) {
         return;
     }
-    let mut random = Random::new(super::setting("CIB_ORACLE_SEED", 1));
-    let now = Moment::from_epoch(NOW, 0).expect("a moment");
-    let (mut compared, mut wrong) = (0, Vec::new());
-    for _ in 0..super::setting("CIB_ORACLE_ROUNDS", 400) {
-        // A day or week 0 is refused here; 2.1.5 takes it if a time follows.
+    let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
+    let now = Moment::from_epoch(NOW_EPOCH_SECS, 0).expect("a moment");
+    let (mut compared, mut mismatches) = (0, Vec::new());
+    for _ in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 400) {
+        // Avoid day 0 and week 0: we reject them, but Pacemaker 2.1.5 accepts them before a time.
         let year = 1970 + random.index(100);
         let (month, day) = (random.index(14), 1 + random.index(32));
         let day_text = match random.index(5) {
@@ -327,33 +333,33 @@ fn dates_are_read_as_the_real_tool_reads_them() {
             .env("TZ", "UTC")
             .output()
             .expect("iso8601 runs");
-        let told = String::from_utf8_lossy(&output.stdout);
-        let theirs = told.trim().strip_prefix("Date: ").and_then(|text| text.parse::<i64>().ok());
-        let ours = Moment::parse(&text, now).map(Moment::epoch);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let theirs = stdout.trim().strip_prefix("Date: ").and_then(|text| text.parse::<i64>().ok());
+        let ours = Moment::parse(&text, now).map(Moment::epoch_seconds);
         compared += 1;
         if ours != theirs {
-            wrong.push(format!("{text}: {ours:?}, {theirs:?}"));
+            mismatches.push(format!("{text}: {ours:?}, {theirs:?}"));
         }
     }
-    eprintln!("{compared} dates compared, {} differ", wrong.len());
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    eprintln!("{compared} dates compared, {} differ", mismatches.len());
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 #[test]
-fn intervals_are_read_as_the_real_scheduler_reads_them() {
+fn interval_parsing_matches_crm_simulate() {
     if !has_programs(&["crm_simulate"]) {
         return;
     }
-    let mut random = Random::new(super::setting("CIB_ORACLE_SEED", 1));
-    let folder = tempfile::tempdir().expect("a folder");
-    let (mut recurring, mut compared, mut wrong) = (0, 0, Vec::new());
-    for _ in 0..=super::setting("CIB_ORACLE_ROUNDS", 400) / 40 {
+    let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let (mut recurring, mut compared, mut mismatches) = (0, 0, Vec::new());
+    for _ in 0..=super::env_u64_or("CIB_ORACLE_ROUNDS", 400) / 40 {
         let mut resources = String::new();
         let mut texts = Vec::new();
-        for number in 0..RULES_AT_ONCE {
+        for number in 0..CASES_PER_RUN {
             let value =
                 random.pick(&["1", "7", "20", "500", "90000", "1.5", "-3", "+4", "x", "", " 8"]);
-            // Days and longer are left out: 2.1.5 counts them from a day 0.
+            // Days and longer units are omitted, because Pacemaker 2.1.5 counts them from day 0.
             let units = [
                 "", "s", " s", "sec", "S", "ms", "msec", "us", "min", "m", "M", "h", "hr", "Hour",
                 "d", "x", "s ", "sx",
@@ -371,24 +377,24 @@ fn intervals_are_read_as_the_real_scheduler_reads_them() {
             );
             texts.push(text);
         }
-        simulate(&cib(&resources, ""), folder.path());
-        let graph = std::fs::read_to_string(folder.path().join("graph.xml")).expect("a graph");
+        run_crm_simulate(&build_cib(&resources, ""), dir.path());
+        let graph = std::fs::read_to_string(dir.path().join("graph.xml")).expect("a graph");
         for (number, text) in texts.iter().enumerate() {
-            let ours = values::duration_ms(text).filter(|ms| *ms > 0);
-            let head = format!("operation_key=\"r{number}_monitor_");
+            let ours = values::parse_duration_ms(text).filter(|ms| *ms > 0);
+            let prefix = format!("operation_key=\"r{number}_monitor_");
             let theirs = graph
-                .match_indices(&head)
-                .filter_map(|(at, _)| {
-                    graph[at + head.len()..].split('"').next()?.parse::<u64>().ok()
+                .match_indices(&prefix)
+                .filter_map(|(offset, _)| {
+                    graph[offset + prefix.len()..].split('"').next()?.parse::<u64>().ok()
                 })
                 .find(|ms| *ms > 0);
             compared += 1;
             recurring += usize::from(theirs.is_some());
             if ours != theirs {
-                wrong.push(format!("{text:?}: {ours:?}, {theirs:?}"));
+                mismatches.push(format!("{text:?}: {ours:?}, {theirs:?}"));
             }
         }
     }
-    eprintln!("{compared} intervals compared, {recurring} recur, {} differ", wrong.len());
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    eprintln!("{compared} intervals compared, {recurring} recur, {} differ", mismatches.len());
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }

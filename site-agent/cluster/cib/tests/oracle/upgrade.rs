@@ -1,6 +1,6 @@
-//! Old configurations: what we make of them, and what `cibadmin --upgrade` does.
+//! Compares schema upgrades with `cibadmin --upgrade`.
 
-use super::mutator::{Names, mutate};
+use super::mutator::{NamePool, apply_random_mutation};
 use std::path::Path;
 use std::process::Command;
 use tierce_cib::canonical;
@@ -9,97 +9,104 @@ use tierce_cib::xml::Document;
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
 
-/// The document as the real tool upgrades it; none: it refuses.
-fn theirs(doc: &Document, file: &Path) -> Option<Document> {
-    std::fs::write(file, doc.write()).expect("written");
+/// Returns `None` if `cibadmin` rejects the document.
+fn upgrade_with_cibadmin(doc: &Document, file: &Path) -> Option<Document> {
+    std::fs::write(file, doc.to_xml()).expect("write file");
     let output = Command::new("cibadmin")
         .args(["--upgrade", "--force"])
         .env("CIB_file", file)
         .output()
         .expect("cibadmin runs");
-    let read = || std::fs::read_to_string(file).expect("it is there");
-    output.status.success().then(|| Document::parse(read()).expect("it is read"))
+    let read = || std::fs::read_to_string(file).expect("fixture item exists");
+    output.status.success().then(|| Document::parse(read()).expect("well-formed XML"))
 }
 
-/// The configuration in one spelling.
-fn part(doc: &Document) -> Option<String> {
-    doc.root().child("configuration").map(canonical::text)
+fn canonical_configuration(doc: &Document) -> Option<String> {
+    doc.root().child("configuration").map(canonical::serialize)
 }
 
 #[test]
-fn what_we_upgrade_cibadmin_upgrades_to_the_same() {
+fn upgrade_of_mutated_documents_matches_cibadmin() {
     if !has_programs(&["cibadmin"]) {
         return;
     }
-    let mut random = Random::new(super::setting("CIB_ORACLE_SEED", 1));
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("cib.xml");
-    let documents = super::documents();
+    let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let file = dir.path().join("cib.xml");
+    let documents = super::seed_documents();
     if documents.len() == 1 {
-        // The scheduler cases are missing, and `documents` has recorded the skip.
+        // The scheduler cases are missing, and `seed_documents` has recorded the skip.
         return;
     }
-    let rich = Document::parse(documents[0].1.clone()).expect("our own document");
-    let names = Names::of(&rich);
-    let (mut both, mut wrong) = (0, Vec::new());
-    for round in 0..super::setting("CIB_ORACLE_ROUNDS", 60) {
+    let rich = Document::parse(documents[0].1.clone()).expect("fixture parses");
+    let names = NamePool::from_document(&rich);
+    let (mut compared, mut mismatches) = (0, Vec::new());
+    for round in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 60) {
         let mut doc = Document::parse(random.choose(&documents).expect("not empty").1.clone())
             .expect("a document");
         let root = doc.root().node_id();
-        doc.set(root, "validate-with", "pacemaker-2.10");
-        doc.set(root, "crm_feature_set", "3.16.1");
+        doc.set_attr(root, "validate-with", "pacemaker-2.10");
+        doc.set_attr(root, "crm_feature_set", "3.16.1");
         for _ in 0..random.index(3) {
-            mutate(&mut doc, &mut random, &names, false);
+            apply_random_mutation(&mut doc, &mut random, &names, false);
         }
         let Ok(ours) = schema::upgrade(&doc) else {
             continue;
         };
-        // It is not valid by 2.10, or 2.1.5 does not like the status.
-        let Some(theirs) = theirs(&doc, &file) else { continue };
-        both += 1;
-        if part(&ours) != part(&theirs) {
-            wrong.push(format!("{round}: {:?} {:?}", part(&ours), part(&theirs)));
+        // `cibadmin` 2.1.5 fails if the document violates schema 2.10 or it rejects the status.
+        let Some(theirs) = upgrade_with_cibadmin(&doc, &file) else { continue };
+        compared += 1;
+        if canonical_configuration(&ours) != canonical_configuration(&theirs) {
+            mismatches.push(format!(
+                "{round}: {:?} {:?}",
+                canonical_configuration(&ours),
+                canonical_configuration(&theirs)
+            ));
         }
     }
-    eprintln!("{both} upgraded by both, {} differ", wrong.len());
-    assert!(both > 5, "some are upgraded");
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    eprintln!("{compared} upgraded by both, {} differ", mismatches.len());
+    assert!(compared > 5, "some are upgraded");
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
-/// A configuration as ten years of editing leave it.
-struct Old {
+/// Generates configurations with the deprecated names that long-lived clusters accumulate.
+struct LegacyCibGenerator {
     random: Random,
-    ids: usize,
+    last_id: usize,
 }
 
-impl Old {
-    fn id(&mut self) -> String {
-        self.ids += 1;
-        format!("i{}", self.ids)
+impl LegacyCibGenerator {
+    fn next_id(&mut self) -> String {
+        self.last_id += 1;
+        format!("i{}", self.last_id)
     }
 
-    fn some(&mut self, most: usize, mut one: impl FnMut(&mut Self) -> String) -> String {
-        (0..self.random.index(most + 1)).map(|_| one(self)).collect()
+    fn repeat_up_to(
+        &mut self,
+        max: usize,
+        mut generate: impl FnMut(&mut Self) -> String,
+    ) -> String {
+        (0..self.random.index(max + 1)).map(|_| generate(self)).collect()
     }
 
-    fn pairs(&mut self, names: &[(&str, &[&str])]) -> String {
-        let mut left: Vec<usize> = (0..names.len()).collect();
-        self.some(4, |old| {
-            if left.is_empty() {
+    fn random_nvpairs(&mut self, names: &[(&str, &[&str])]) -> String {
+        let mut unused: Vec<usize> = (0..names.len()).collect();
+        self.repeat_up_to(4, |generator| {
+            if unused.is_empty() {
                 return String::new();
             }
-            let (name, values) = names[left.remove(old.random.index(left.len()))];
-            let (id, value) = (old.id(), old.random.pick(values));
+            let (name, values) = names[unused.remove(generator.random.index(unused.len()))];
+            let (id, value) = (generator.next_id(), generator.random.pick(values));
             format!("<nvpair id='{id}' name='{name}' value='{value}'/>")
         })
     }
 
-    fn set(&mut self, element: &str, names: &[(&str, &[&str])]) -> String {
-        format!("<{element} id='{}'>{}</{element}>", self.id(), self.pairs(names))
+    fn random_attribute_set(&mut self, element: &str, names: &[(&str, &[&str])]) -> String {
+        format!("<{element} id='{}'>{}</{element}>", self.next_id(), self.random_nvpairs(names))
     }
 
-    fn operation(&mut self, name: &str) -> String {
-        const OF_ALL: &[(&str, &[&str])] = &[
+    fn random_operation(&mut self, name: &str) -> String {
+        const OPERATION_ATTRIBUTES: &[(&str, &[&str])] = &[
             ("timeout", &["7s"]),
             ("requires", &["quorum", "nothing"]),
             ("role", &["Started"]),
@@ -108,13 +115,17 @@ impl Old {
             ("enabled", &["true"]),
         ];
         let requires = self.random.pick(&["", "", "requires='fencing'", "requires='nothing'"]);
-        let meta = self.some(1, |old| old.set("meta_attributes", OF_ALL));
-        let own = self.some(2, |old| old.set("instance_attributes", OF_ALL));
-        let id = self.id();
-        format!("<op id='{id}' name='{name}' interval='0' {requires}>{meta}{own}</op>")
+        let meta = self.repeat_up_to(1, |generator| {
+            generator.random_attribute_set("meta_attributes", OPERATION_ATTRIBUTES)
+        });
+        let params = self.repeat_up_to(2, |generator| {
+            generator.random_attribute_set("instance_attributes", OPERATION_ATTRIBUTES)
+        });
+        let id = self.next_id();
+        format!("<op id='{id}' name='{name}' interval='0' {requires}>{meta}{params}</op>")
     }
 
-    fn resource(&mut self, name: &str) -> String {
+    fn random_primitive(&mut self, name: &str) -> String {
         const META: &[(&str, &[&str])] = &[
             ("resource-failure-stickiness", &["-INFINITY", "5"]),
             ("isolation", &["docker"]),
@@ -123,38 +134,42 @@ impl Old {
             ("requires", &["fencing"]),
             ("priority", &["3"]),
         ];
-        const OWN: &[(&str, &[&str])] = &[
+        const PARAMETERS: &[(&str, &[&str])] = &[
             ("pcmk_arg_map", &["port:uuid", "port:uuid,a:b", "x:y"]),
             ("pcmk_list_cmd", &["l"]),
             ("pcmk_off_cmd", &["o"]),
             ("state", &["/x"]),
         ];
-        let meta = self.some(2, |old| old.set("meta_attributes", META));
-        let own = self.some(1, |old| old.set("instance_attributes", OWN));
+        let meta = self
+            .repeat_up_to(2, |generator| generator.random_attribute_set("meta_attributes", META));
+        let params = self.repeat_up_to(1, |generator| {
+            generator.random_attribute_set("instance_attributes", PARAMETERS)
+        });
         let ops: String = ["start", "promote", "stop"]
-            .map(|name| self.some(1, |old| old.operation(name)))
+            .map(|name| self.repeat_up_to(1, |generator| generator.random_operation(name)))
             .concat();
         format!(
             "<primitive id='{name}' class='ocf' provider='p' \
-             type='t'>{meta}{own}<operations>{ops}</operations></primitive>"
+             type='t'>{meta}{params}<operations>{ops}</operations></primitive>"
         )
     }
 
-    fn rights(&mut self) -> String {
-        self.some(3, |old| {
-            let (id, kind) = (old.id(), old.random.pick(&["read", "write", "deny"]));
-            let of = old.random.pick(&[
+    fn random_acl_permissions(&mut self) -> String {
+        self.repeat_up_to(3, |generator| {
+            let (id, kind) =
+                (generator.next_id(), generator.random.pick(&["read", "write", "deny"]));
+            let target = generator.random.pick(&[
                 "ref='a'",
                 "tag='nodes'",
                 "tag='nodes' attribute='uname'",
                 "xpath='//x'",
                 "xpath='//x' attribute='y'",
             ]);
-            format!("<{kind} id='{id}' {of}/>")
+            format!("<{kind} id='{id}' {target}/>")
         })
     }
 
-    fn document(&mut self) -> Document {
+    fn random_document(&mut self) -> Document {
         const OPTIONS: &[(&str, &[&str])] = &[
             ("default-resource-stickiness", &["100"]),
             ("default_action_timeout", &["60s"]),
@@ -167,19 +182,23 @@ impl Old {
             ("transition_idle_timeout", &["60s"]),
             ("notification-agent", &["/x"]),
         ];
-        let options = self.some(2, |old| old.set("cluster_property_set", OPTIONS));
-        let (a, b) = (self.resource("a"), self.resource("b"));
+        let options = self.repeat_up_to(2, |generator| {
+            generator.random_attribute_set("cluster_property_set", OPTIONS)
+        });
+        let (a, b) = (self.random_primitive("a"), self.random_primitive("b"));
         let defaults = ["rsc_defaults", "op_defaults"].map(|section| {
-            self.some(1, |old| {
+            self.repeat_up_to(1, |generator| {
                 const DEFAULTS: &[(&str, &[&str])] =
                     &[("resource-stickiness", &["7"]), ("timeout", &["9s"]), ("priority", &["1"])];
-                let sets = old.some(2, |old| old.set("meta_attributes", DEFAULTS));
+                let sets = generator.repeat_up_to(2, |generator| {
+                    generator.random_attribute_set("meta_attributes", DEFAULTS)
+                });
                 format!("<{section}>{sets}</{section}>")
             })
         });
         let kind = self.random.pick(&["normal", "normal", "member"]);
         let (schema, acls) = if self.random.index(2) == 0 {
-            let (user, role) = (self.rights(), self.rights());
+            let (user, role) = (self.random_acl_permissions(), self.random_acl_permissions());
             let role = if role.is_empty() { "<read id='r' xpath='/cib'/>" } else { &role };
             let acls = format!(
                 "<acls><acl_user id='u'>{user}</acl_user><acl_user id='v'><role_ref \
@@ -197,34 +216,38 @@ impl Old {
 <resources>{a}{b}</resources><constraints/>{}{acls}</configuration><status/></cib>",
             defaults.concat()
         );
-        Document::parse(text).expect("it is well formed")
+        Document::parse(text).expect("well-formed XML")
     }
 }
 
 #[test]
-fn old_names_and_places_become_what_cibadmin_makes_of_them() {
+fn upgrade_of_deprecated_settings_matches_cibadmin() {
     if !has_programs(&["cibadmin"]) {
         return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("cib.xml");
-    let mut old = Old { random: Random::new(super::setting("CIB_ORACLE_SEED", 1)), ids: 0 };
-    let (mut both, mut wrong) = (0, Vec::new());
-    let rounds = super::setting("CIB_ORACLE_ROUNDS", 8);
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let file = dir.path().join("cib.xml");
+    let mut generator = LegacyCibGenerator {
+        random: Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1)),
+        last_id: 0,
+    };
+    let (mut compared, mut mismatches) = (0, Vec::new());
+    let rounds = super::env_u64_or("CIB_ORACLE_ROUNDS", 8);
     for _ in 0..rounds {
-        old.ids = 0;
-        let doc = old.document();
-        let (ours, theirs) = (schema::upgrade(&doc), theirs(&doc, &file));
+        generator.last_id = 0;
+        let doc = generator.random_document();
+        let (ours, theirs) = (schema::upgrade(&doc), upgrade_with_cibadmin(&doc, &file));
         let Some(theirs) = theirs else { continue };
-        both += 1;
-        let ours = ours.unwrap_or_else(|problems| panic!("{problems:#?}\n{}", doc.write()));
-        assert!(Schema::declared(&ours).is_ok());
-        if part(&ours) != part(&theirs) {
-            let [ours, theirs] = [part(&ours), part(&theirs)].map(Option::unwrap_or_default);
-            wrong.push(format!("{}\nours   {ours}\ntheirs {theirs}\n", doc.write()));
+        compared += 1;
+        let ours = ours.unwrap_or_else(|problems| panic!("{problems:#?}\n{}", doc.to_xml()));
+        assert!(Schema::from_document(&ours).is_ok());
+        if canonical_configuration(&ours) != canonical_configuration(&theirs) {
+            let [ours, theirs] = [canonical_configuration(&ours), canonical_configuration(&theirs)]
+                .map(Option::unwrap_or_default);
+            mismatches.push(format!("{}\nours   {ours}\ntheirs {theirs}\n", doc.to_xml()));
         }
     }
-    eprintln!("{both} of {rounds} upgraded by both, {} differ", wrong.len());
-    assert!(both * 2 > rounds, "most are upgraded");
-    assert!(wrong.is_empty(), "{}", wrong.into_iter().take(3).collect::<String>());
+    eprintln!("{compared} of {rounds} upgraded by both, {} differ", mismatches.len());
+    assert!(compared * 2 > rounds, "most are upgraded");
+    assert!(mismatches.is_empty(), "{}", mismatches.into_iter().take(3).collect::<String>());
 }

@@ -1,458 +1,478 @@
 //! Runs one transition after another, and the releases of lost tickets in parallel to them.
 
 mod release;
-mod slow;
+mod slow_operations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use tierce_scheduler::history::Change;
-use tierce_scheduler::{Families, Job, Operation, Release, Remains, Task, Work};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::{
+    Job, JobKind, Operation, ReleasePlan, RemainingResource, ResourceFamilies, Task,
+};
 
-use crate::graph::Graph;
-use crate::limits::{LEAVING, Limits, SLACK, SLOW};
-use release::Releases;
-use slow::{Busy, Tail, is_owed};
+use crate::graph::JobGraph;
+use crate::limits::{Limits, RESPONSE_GRACE_PERIOD, SHUTDOWN_TIMEOUT, SLOW_OPERATION_THRESHOLD};
+use release::ActiveReleases;
+use slow_operations::{BusyFamily, PlanTail, survives_replan};
 
-/// An order that was given.
+/// Matches a dispatched command to its result. Never reused, even by a later coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// The controller's inputs. Times count from any fixed moment.
 #[derive(Debug)]
 pub enum Input {
-    /// Something has changed that none of our orders caused.
-    Changed {
-        /// What, in words.
-        why: String,
+    /// The cluster changed for a reason other than this controller's commands, which invalidates
+    /// the current plan.
+    ClusterChanged {
+        reason: String,
     },
     /// A ticket is lost. The resources under it are stopped at once.
     TicketLost {
-        /// Its name.
         ticket: String,
     },
-    /// The answer to [`Effect::Plan`].
-    Planned(Planned),
-    /// The answer to an order. The operation's result is already in the CIB.
-    Ended {
-        /// Which order.
+    /// The response to `Effect::RequestPlan`.
+    Planned(TransitionPlan),
+    /// The driver must have written the operation's result to the CIB already.
+    CallFinished {
         call: CallId,
-        /// Whether it was carried out as expected.
-        ok: bool,
+        /// True if the result is the one that the plan expected.
+        succeeded: bool,
     },
-    /// A node is gone: it answers nothing any more.
-    NodeGone {
-        /// Its name.
+    /// The node's pending calls are dropped, because it will never respond.
+    NodeLost {
         node: String,
     },
-    /// A node has joined. A fencing that was ordered before may prove the end of its last boot,
-    /// which says nothing about what it runs now.
-    NodeBack {
-        /// Its name.
+    /// Discards pending fencings of the node. Their proof may concern its previous boot, and says
+    /// nothing about what it runs now.
+    NodeRejoined {
         node: String,
     },
-    /// Time has passed.
     Tick,
 }
 
-/// A plan, as [`tierce_scheduler`] makes it.
+/// The scheduler's output, plus the coordinator's restrictions on fencing.
 #[derive(Debug, Default)]
-pub struct Planned {
-    /// What is to be done.
+pub struct TransitionPlan {
     pub jobs: Vec<Job>,
-    /// The release of each ticket that was asked for.
-    pub releases: Vec<(String, Release)>,
-    /// How much may go on at a time.
+    /// One entry for each lost ticket in the plan request, by ticket name.
+    pub releases: Vec<(String, ReleasePlan)>,
     pub limits: Limits,
-    /// When to plan again at the latest, from now on.
-    pub look_again: Option<Duration>,
+    /// Forces a new plan after this time even without a change, for date-based rules.
+    pub recheck_after: Option<Duration>,
     /// Nodes that are not fenced, whatever the jobs say. Jobs that wait for that keep waiting.
-    pub spared: BTreeSet<String>,
-    /// Which resources can affect each other.
-    pub families: Families,
+    pub exempt_from_fencing: BTreeSet<String>,
+    /// Groups the resources that can affect each other.
+    pub families: ResourceFamilies,
 }
 
-/// What the driver has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Plan from the CIB as it is now, and answer with [`Input::Planned`].
-    Plan {
-        /// Lost tickets whose release is wanted.
-        lost: Vec<String>,
-        /// Why.
-        why: String,
+    /// Run the scheduler on the current CIB, and respond with `Input::Planned`.
+    RequestPlan {
+        /// The plan must include a release for each of these tickets.
+        lost_tickets: Vec<String>,
+        reason: String,
     },
-    /// A node is to carry an operation out.
+    /// Run the operation on `node`, and respond with `Input::CallFinished`.
     Execute {
-        /// The order's number.
         call: CallId,
-        /// Who.
         node: String,
-        /// What.
         operation: Box<Operation>,
     },
-    /// A node is to end a recurring operation.
-    Cancel {
-        /// The order's number.
+    CancelRecurring {
         call: CallId,
-        /// Who.
         node: String,
-        /// The resource's name in the history.
+        /// The resource's id in the operation history.
         rsc: String,
-        /// The operation.
         task: String,
-        /// Its interval, milliseconds.
-        interval: u64,
+        interval_ms: u64,
     },
     /// A running operation blocks a release, so its processes must be killed. It then reports a
     /// failure.
     Interrupt {
-        /// The order that is interrupted.
         call: CallId,
-        /// Who carries it out.
         node: String,
     },
-    /// A node is to be switched off, or let back on.
     Fence {
-        /// The order's number.
         call: CallId,
-        /// Whom.
         node: String,
-        /// `off`, `reboot`, `on`.
+        /// `off`, `reboot`, or `on` for unfencing.
         action: String,
     },
-    /// A node may leave now.
+    /// Permits a node that is shutting down to leave the ring.
     Leave {
-        /// The order's number.
         call: CallId,
-        /// Who.
         node: String,
     },
-    /// This belongs into the CIB.
-    Write(Change),
-    /// Something that others want to know.
-    Tell(Told),
+    WriteStatus(StatusChange),
+    Notify(ControllerEvent),
 }
 
-/// What others want to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum ControllerEvent {
     /// Nothing runs under a lost ticket any more.
-    Released {
-        /// Its name.
+    TicketReleased {
         ticket: String,
     },
-    /// Something under a lost ticket is still active, and we cannot stop it.
-    Remains {
-        /// Its name.
+    /// Resources of a lost ticket are still active, and the controller cannot stop them.
+    ReleaseFailed {
         ticket: String,
-        /// What, and why.
-        remains: Vec<Remains>,
+        still_active: Vec<RemainingResource>,
     },
-    /// An order was not answered in time.
-    Late {
-        /// What it was.
-        what: String,
+    CallTimedOut {
+        description: String,
     },
-    /// Fencing has failed so often that it waits for a change.
-    GaveUp {
-        /// Whom.
+    /// Fencing has reached its attempt limit, and is retried only after the next
+    /// `Input::ClusterChanged`.
+    FencingAbandoned {
         node: String,
-        /// How often it was tried.
         attempts: u32,
     },
-    /// Everything that was planned is done.
-    Settled,
+    TransitionComplete,
 }
 
-/// What goes on.
+impl ControllerEvent {
+    /// Whether an administrator should be warned.
+    pub fn is_failure(&self) -> bool {
+        !matches!(self, Self::TicketReleased { .. } | Self::TransitionComplete)
+    }
+}
+
+impl core::fmt::Display for ControllerEvent {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::TicketReleased { ticket } => {
+                write!(f, "all resources of ticket {ticket} have stopped")
+            }
+            Self::ReleaseFailed { ticket, still_active: remains } => {
+                write!(f, "cannot stop all resources of ticket {ticket}")?;
+                remains.iter().try_for_each(|active| {
+                    write!(f, "; {} on {}: {}", active.resource, active.node, active.reason)
+                })
+            }
+            Self::CallTimedOut { description } => write!(f, "action timed out: {description}"),
+            Self::FencingAbandoned { node, attempts } => {
+                write!(f, "fencing of {node} suspended after {attempts} failed attempts")
+            }
+            Self::TransitionComplete => f.write_str("all planned actions are complete"),
+        }
+    }
+}
+
 #[derive(Debug)]
-enum Run {
+enum Phase {
     Idle,
     Planning,
-    Regular(Graph),
+    Executing(JobGraph),
 }
 
-/// An order that was not answered yet.
 #[derive(Debug)]
-struct Call {
-    /// Its job in the running graph. `None` if its graph has ended.
-    job: Option<usize>,
-    /// The job of the running releases.
-    step: Option<usize>,
-    /// Resources of other families that waited for it in its own plan. Later plans may not know.
-    followers: BTreeSet<String>,
-    /// The ticket whose share of the limits it uses.
+struct PendingOperation {
+    rsc: String,
+    task: Task,
+}
+
+#[derive(Debug)]
+struct PendingFencing {
+    node: String,
+    /// `off`, `reboot`, or `on` for unfencing.
+    action: String,
+}
+
+impl PendingFencing {
+    fn cuts_power(&self) -> bool {
+        self.action != "on"
+    }
+}
+
+/// A dispatched command whose result has not arrived.
+#[derive(Debug)]
+struct PendingCall {
+    /// An index into the running transition's graph. `None` if the call is not part of that graph.
+    transition_job: Option<usize>,
+    /// An index into the graph of the active releases.
+    release_job: Option<usize>,
+    /// Resources of other families that depended on this call in its original plan. Later plans may
+    /// lack that dependency.
+    dependents: BTreeSet<String>,
+    /// The call counts against this ticket's share of the concurrency limits.
     ticket: Option<String>,
-    /// Who carries it out; none: whoever can fence.
+    /// The executing node. `None` for a fencing, which is not tied to one.
     node: Option<String>,
-    /// The resource and what is done to it.
-    subject: Option<(String, Task)>,
-    /// The operation has an interval. Its success says the opposite of a probe's.
-    recurs: bool,
-    what: String,
-    fences: Option<(String, String)>,
-    until: Duration,
-    /// When it begins to count as slow. `None` if it already does.
+    operation: Option<PendingOperation>,
+    /// A recurring monitor cannot stand in for a probe: it succeeds if the resource runs, while a
+    /// probe expects it to be stopped.
+    is_recurring: bool,
+    description: String,
+    fencing: Option<PendingFencing>,
+    deadline: Duration,
+    /// When the call starts to count as slow. `None` if it already does.
     slow_at: Option<Duration>,
-    /// A step of a release waits for its end.
-    is_awaited: bool,
+    /// A release job for the same resource waits for this call to finish.
+    blocks_release: bool,
 }
 
-impl Call {
-    /// Whether it only notifies clone instances. No plan depends on its result, and it may take as
-    /// long as a promotion.
-    fn only_tells(&self) -> bool {
-        self.subject.as_ref().is_some_and(|(_, task)| *task == Task::Notify)
+impl PendingCall {
+    /// No plan depends on the result of a clone notification, which may take as long as a
+    /// promotion.
+    fn is_notification(&self) -> bool {
+        self.operation.as_ref().is_some_and(|op| op.task == Task::Notify)
     }
 
-    /// Whether it takes this node's power.
-    fn ends_node(&self, node: &str) -> bool {
-        self.fences.as_ref().is_some_and(|(of, action)| of == node && action != "on")
+    fn powers_off(&self, node: &str) -> bool {
+        self.fencing.as_ref().is_some_and(|fencing| fencing.node == node && fencing.cuts_power())
     }
 
-    /// Whether the next plan waits for it. No plan waits for a fencing:
-    /// a device may take minutes to fail.
-    fn holds_plan(&self) -> bool {
-        let fences = self.fences.as_ref().is_some_and(|(_, action)| action != "on");
-        let slow = self.subject.is_some() && self.slow_at.is_none();
-        !self.only_tells() && !fences && !slow
+    /// The next plan does not wait for notifications or slow operations. Nor does it wait for a
+    /// fencing, because a device may take minutes to fail.
+    fn blocks_planning(&self) -> bool {
+        let is_fencing = self.fencing.as_ref().is_some_and(PendingFencing::cuts_power);
+        let is_slow = self.operation.is_some() && self.slow_at.is_none();
+        !self.is_notification() && !is_fencing && !is_slow
     }
 }
 
-/// See the crate.
+/// A sans-I/O state machine. Call `step` for each input, then drain `poll_effect`.
 #[derive(Debug)]
 pub struct Controller {
-    run: Run,
+    phase: Phase,
     limits: Limits,
-    calls: BTreeMap<CallId, Call>,
-    last_call: u64,
-    /// Why the plan does not hold any more.
-    stale: Option<String>,
-    /// Lost tickets that are not told as released.
-    lost: BTreeSet<String>,
-    releases: Option<Releases>,
-    /// The releases of the lost tickets have to be planned. Nothing else begins meanwhile.
-    releases_due: bool,
-    /// Nodes that have gone since the plan was made: nobody waits for them.
-    gone: BTreeSet<String>,
-    spared: BTreeSet<String>,
-    look_again: Option<Duration>,
-    /// Fencings that failed, since the last change.
-    failed: BTreeMap<String, u32>,
-    families: Families,
-    /// What the running plan leaves alone.
-    held: BTreeSet<Busy>,
-    tails: Vec<Tail>,
+    pending_calls: BTreeMap<CallId, PendingCall>,
+    last_call_id: u64,
+    /// `Some` if the current plan is outdated. Only the first reason is kept.
+    replan_reason: Option<String>,
+    /// A ticket stays here until the result of its release has been reported.
+    lost_tickets: BTreeSet<String>,
+    releases: Option<ActiveReleases>,
+    /// While this is set, the running transition is abandoned and the releases are planned first.
+    needs_release_plan: bool,
+    /// Nodes lost since the current plan was computed. Their remaining notifications are skipped.
+    lost_nodes: BTreeSet<String>,
+    exempt_from_fencing: BTreeSet<String>,
+    recheck_at: Option<Duration>,
+    /// Failed attempts by target node. `Input::ClusterChanged` resets them.
+    fencing_failures: BTreeMap<String, u32>,
+    families: ResourceFamilies,
+    /// The running plan skips these families, because earlier work on them is still in progress.
+    held_families: BTreeSet<BusyFamily>,
+    plan_tails: Vec<PlanTail>,
     effects: VecDeque<Effect>,
 }
 
 impl Controller {
-    /// A controller that starts by asking for a plan. `first` is the number of its first order, and
-    /// must be greater than any earlier one. `lost` has the tickets that have not yet been reported
-    /// as released.
-    pub fn new(first: u64, lost: BTreeSet<String>) -> Self {
+    /// The first `step` requests a plan. Call ids start after `last_call_id`, which must not be
+    /// below any id of an earlier controller. `lost_tickets` are those whose release has not been
+    /// reported yet.
+    pub fn new(last_call_id: u64, lost_tickets: BTreeSet<String>) -> Self {
         Self {
-            run: Run::Idle,
+            phase: Phase::Idle,
             limits: Limits::default(),
-            calls: BTreeMap::new(),
-            last_call: first,
-            stale: Some("the controller begins".to_owned()),
+            pending_calls: BTreeMap::new(),
+            last_call_id,
+            replan_reason: Some("controller started".to_owned()),
             releases: None,
-            releases_due: !lost.is_empty(),
-            lost,
-            gone: BTreeSet::new(),
-            spared: BTreeSet::new(),
-            look_again: None,
-            failed: BTreeMap::new(),
-            families: Families::default(),
-            held: BTreeSet::new(),
-            tails: Vec::new(),
+            needs_release_plan: !lost_tickets.is_empty(),
+            lost_tickets,
+            lost_nodes: BTreeSet::new(),
+            exempt_from_fencing: BTreeSet::new(),
+            recheck_at: None,
+            fencing_failures: BTreeMap::new(),
+            families: ResourceFamilies::default(),
+            held_families: BTreeSet::new(),
+            plan_tails: Vec::new(),
             effects: VecDeque::new(),
         }
     }
 
-    /// Takes an input.
+    /// `now` is monotonic time since any fixed origin.
     pub fn step(&mut self, now: Duration, input: Input) {
         match input {
-            Input::Changed { why } => {
-                self.failed.clear();
-                self.all_outdated(why);
+            Input::ClusterChanged { reason } => {
+                self.fencing_failures.clear();
+                self.invalidate_all_plans(reason);
             }
             Input::TicketLost { ticket } => {
-                self.lost.insert(ticket.clone());
-                self.all_outdated(format!("{ticket} is lost"));
+                self.lost_tickets.insert(ticket.clone());
+                self.invalidate_all_plans(format!("{ticket} is lost"));
             }
-            Input::Planned(planned) => self.planned(now, planned),
-            Input::Ended { call, ok } => self.ended(call, ok),
-            Input::NodeGone { node } => self.gone(&node),
-            Input::NodeBack { node } => self.back(&node),
+            Input::Planned(plan) => self.handle_plan(now, plan),
+            Input::CallFinished { call, succeeded } => self.handle_call_finished(call, succeeded),
+            Input::NodeLost { node } => self.handle_node_lost(&node),
+            Input::NodeRejoined { node } => self.handle_node_rejoined(&node),
             Input::Tick => {}
         }
-        self.expire(now);
-        self.follow_releases(now);
-        self.follow_slow(now);
+        self.handle_timeouts(now);
+        self.advance_releases(now);
+        self.advance_plan_tails(now);
         self.advance(now);
     }
 
-    /// What there is to do for the driver.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// When to call [`Self::step`] at the latest.
     pub fn poll_deadline(&self) -> Option<Duration> {
-        let next =
-            |call: &Call| call.slow_at.filter(|_| self.stale.is_some()).unwrap_or(call.until);
-        self.calls.values().map(next).chain(self.look_again).min()
+        let next = |call: &PendingCall| {
+            call.slow_at.filter(|_| self.replan_reason.is_some()).unwrap_or(call.deadline)
+        };
+        self.pending_calls.values().map(next).chain(self.recheck_at).min()
     }
 
-    /// Whether nothing goes on and nothing is to be planned.
+    /// True if no call is pending and no plan is running or needed.
     pub fn is_idle(&self) -> bool {
-        matches!(self.run, Run::Idle) && self.stale.is_none() && self.calls.is_empty()
+        matches!(self.phase, Phase::Idle)
+            && self.replan_reason.is_none()
+            && self.pending_calls.is_empty()
     }
 
-    fn outdated(&mut self, why: String) {
-        self.stale.get_or_insert(why);
+    fn invalidate_plan(&mut self, reason: String) {
+        self.replan_reason.get_or_insert(reason);
     }
 
-    /// The plan of the releases does not hold either.
-    fn all_outdated(&mut self, why: String) {
-        self.outdated(why);
+    /// Invalidates the plan of the releases as well as that of the transition.
+    fn invalidate_all_plans(&mut self, reason: String) {
+        self.invalidate_plan(reason);
         self.releases = None;
-        self.releases_due = !self.lost.is_empty();
-        self.calls.values_mut().for_each(|call| call.step = None);
+        self.needs_release_plan = !self.lost_tickets.is_empty();
+        self.pending_calls.values_mut().for_each(|call| call.release_job = None);
     }
 
-    // ---- answers ------------------------------------------------------------------------------
-
-    fn planned(&mut self, now: Duration, planned: Planned) {
-        if !matches!(self.run, Run::Planning) {
+    fn handle_plan(&mut self, now: Duration, plan: TransitionPlan) {
+        if !matches!(self.phase, Phase::Planning) {
             return;
         }
-        self.limits = planned.limits;
-        self.spared = planned.spared;
-        self.families = planned.families;
-        self.gone.clear();
-        self.look_again = planned.look_again.map(|after| now + after);
-        if planned.releases.is_empty() {
-            self.run = Run::Regular(self.hold_back(planned.jobs));
+        self.limits = plan.limits;
+        self.exempt_from_fencing = plan.exempt_from_fencing;
+        self.families = plan.families;
+        self.lost_nodes.clear();
+        self.recheck_at = plan.recheck_after.map(|after| now + after);
+        if plan.releases.is_empty() {
+            self.phase = Phase::Executing(self.build_graph_with_holds(plan.jobs));
             return;
         }
-        self.run = Run::Idle;
-        self.outdated("a ticket was lost".to_owned());
-        if !self.releases_due {
-            self.begin_releases(now, planned.jobs, planned.releases);
+        self.phase = Phase::Idle;
+        self.invalidate_plan("a ticket was lost".to_owned());
+        if !self.needs_release_plan {
+            self.start_releases(now, plan.jobs, plan.releases);
         }
     }
 
-    fn ended(&mut self, id: CallId, ok: bool) {
-        let Some(call) = self.calls.remove(&id) else { return };
-        if let Some((node, action)) = &call.fences {
-            self.fenced(node, action, ok);
+    fn handle_call_finished(&mut self, id: CallId, succeeded: bool) {
+        let Some(call) = self.pending_calls.remove(&id) else { return };
+        if let Some(PendingFencing { node, action }) = &call.fencing {
+            self.handle_fencing_result(node, action, succeeded);
         }
-        if !ok {
-            let why = format!("{} did not end as planned", call.what);
-            let beside_releases =
-                call.job.is_some() && call.step.is_none() && call.fences.is_none();
-            return if beside_releases { self.outdated(why) } else { self.all_outdated(why) };
+        if !succeeded {
+            let reason = format!("{} did not end as planned", call.description);
+            let is_transition_only = call.transition_job.is_some()
+                && call.release_job.is_none()
+                && call.fencing.is_none();
+            return if is_transition_only {
+                self.invalidate_plan(reason);
+            } else {
+                self.invalidate_all_plans(reason);
+            };
         }
-        for tail in &mut self.tails {
-            tail.succeeded(id);
+        for tail in &mut self.plan_tails {
+            tail.complete_call(id);
         }
-        if let (Some(at), Run::Regular(graph)) = (call.job, &mut self.run) {
-            graph.done(at);
+        if let (Some(index), Phase::Executing(graph)) = (call.transition_job, &mut self.phase) {
+            graph.mark_done(index);
         }
         let Some(releases) = &mut self.releases else { return };
-        if let Some(at) = call.step {
-            releases.graph.done(at);
+        if let Some(index) = call.release_job {
+            releases.graph.mark_done(index);
         }
         // A plan that does not know of this fencing would repeat it, or wait for the node.
-        if call.fences.is_some_and(|(_, action)| action != "on") {
-            let why = format!("{} has ended", call.what);
-            if call.step.is_none() {
-                self.all_outdated(why);
-            } else if call.job.is_none() {
-                self.outdated(why);
+        if call.fencing.is_some_and(|fencing| fencing.cuts_power()) {
+            let reason = format!("{} has ended", call.description);
+            if call.release_job.is_none() {
+                self.invalidate_all_plans(reason);
+            } else if call.transition_job.is_none() {
+                self.invalidate_plan(reason);
             }
         }
     }
 
-    fn fenced(&mut self, node: &str, action: &str, ok: bool) {
+    fn handle_fencing_result(&mut self, node: &str, action: &str, succeeded: bool) {
         let node = node.to_owned();
-        if !ok {
-            *self.failed.entry(node).or_insert(0) += 1;
+        if !succeeded {
+            *self.fencing_failures.entry(node).or_insert(0) += 1;
             return;
         }
-        self.failed.remove(&node);
+        self.fencing_failures.remove(&node);
         if action == "on" {
-            return self.effects.push_back(Effect::Write(Change::Unfenced { node }));
+            return self.effects.push_back(Effect::WriteStatus(StatusChange::Unfenced { node }));
         }
         // The node's running operations have ended with it.
-        self.calls.retain(|_, call| call.node.as_ref() != Some(&node));
-        self.effects.push_back(Effect::Write(Change::Fenced { node }));
+        self.pending_calls.retain(|_, call| call.node.as_ref() != Some(&node));
+        self.effects.push_back(Effect::WriteStatus(StatusChange::Fenced { node }));
     }
 
-    fn back(&mut self, node: &str) {
-        if self.calls.values().any(|call| call.ends_node(node)) {
-            self.calls.retain(|_, call| !call.ends_node(node));
-            self.all_outdated(format!("{node} has joined again during its fencing"));
-        }
-    }
-
-    fn gone(&mut self, node: &str) {
-        self.calls.retain(|_, call| call.node.as_deref() != Some(node));
-        self.gone.insert(node.to_owned());
-        for tail in &mut self.tails {
-            tail.gone.insert(node.to_owned());
-        }
-        self.all_outdated(format!("{node} is gone"));
-    }
-
-    fn expire(&mut self, now: Duration) {
-        for call in self.calls.values_mut() {
-            call.slow_at = call.slow_at.filter(|at| now < *at);
-        }
-        let late: Vec<CallId> =
-            self.calls.iter().filter(|(_, call)| call.until <= now).map(|(id, _)| *id).collect();
-        for id in late {
-            let what = self.calls[&id].what.clone();
-            self.effects.push_back(Effect::Tell(Told::Late { what }));
-            self.ended(id, false);
-        }
-        if self.look_again.is_some_and(|at| at <= now) {
-            self.look_again = None;
-            self.all_outdated("a date that a rule names has come".to_owned());
+    fn handle_node_rejoined(&mut self, node: &str) {
+        if self.pending_calls.values().any(|call| call.powers_off(node)) {
+            self.pending_calls.retain(|_, call| !call.powers_off(node));
+            self.invalidate_all_plans(format!("{node} has joined again during its fencing"));
         }
     }
 
-    // ---- going on -----------------------------------------------------------------------------
+    fn handle_node_lost(&mut self, node: &str) {
+        self.pending_calls.retain(|_, call| call.node.as_deref() != Some(node));
+        self.lost_nodes.insert(node.to_owned());
+        for tail in &mut self.plan_tails {
+            tail.lost_nodes.insert(node.to_owned());
+        }
+        self.invalidate_all_plans(format!("{node} is gone"));
+    }
+
+    fn handle_timeouts(&mut self, now: Duration) {
+        for call in self.pending_calls.values_mut() {
+            call.slow_at = call.slow_at.filter(|deadline| now < *deadline);
+        }
+        let timed_out: Vec<CallId> = self
+            .pending_calls
+            .iter()
+            .filter(|(_, call)| call.deadline <= now)
+            .map(|(id, _)| *id)
+            .collect();
+        for id in timed_out {
+            let description = self.pending_calls[&id].description.clone();
+            self.effects.push_back(Effect::Notify(ControllerEvent::CallTimedOut { description }));
+            self.handle_call_finished(id, false);
+        }
+        if self.recheck_at.is_some_and(|deadline| deadline <= now) {
+            self.recheck_at = None;
+            self.invalidate_all_plans("recheck timer expired".to_owned());
+        }
+    }
 
     fn advance(&mut self, now: Duration) {
         loop {
-            match std::mem::replace(&mut self.run, Run::Idle) {
-                Run::Idle => {
-                    // What a lost ticket allowed waits for nobody.
-                    let busy = self.calls.values().any(Call::holds_plan);
-                    if !self.releases_due && (self.stale.is_none() || busy) {
+            match std::mem::replace(&mut self.phase, Phase::Idle) {
+                Phase::Idle => {
+                    // The release of a lost ticket never waits for pending calls.
+                    let busy = self.pending_calls.values().any(PendingCall::blocks_planning);
+                    if !self.needs_release_plan && (self.replan_reason.is_none() || busy) {
                         return;
                     }
-                    let why = self.stale.take().unwrap_or_default();
-                    self.held.clear();
-                    let due = std::mem::take(&mut self.releases_due);
-                    let lost = self.lost.iter().filter(|_| due).cloned().collect();
-                    self.effects.push_back(Effect::Plan { lost, why });
-                    self.run = Run::Planning;
+                    let reason = self.replan_reason.take().unwrap_or_default();
+                    self.held_families.clear();
+                    let due = std::mem::take(&mut self.needs_release_plan);
+                    let lost_tickets = self.lost_tickets.iter().filter(|_| due).cloned().collect();
+                    self.effects.push_back(Effect::RequestPlan { lost_tickets, reason });
+                    self.phase = Phase::Planning;
                     return;
                 }
-                Run::Planning => {
-                    self.run = Run::Planning;
+                Phase::Planning => {
+                    self.phase = Phase::Planning;
                     return;
                 }
-                Run::Regular(graph) => {
-                    if self.releases_due {
-                        self.keep_tail(graph);
-                    } else if !self.regular(now, graph) {
+                Phase::Executing(graph) => {
+                    if self.needs_release_plan {
+                        self.retire_graph(graph);
+                    } else if !self.advance_transition(now, graph) {
                         return;
                     }
                 }
@@ -463,142 +483,167 @@ impl Controller {
     /// Starts the jobs that are ready, and returns whether the graph has ended. An outdated plan
     /// starts only jobs that follow from completed ones: clone instances are notified of a
     /// promotion, whatever has changed since.
-    fn regular(&mut self, now: Duration, mut graph: Graph) -> bool {
-        let (holds, gone) = (self.stale.is_none(), self.gone.clone());
-        let counts = |job: &Job| holds || is_owed(job, &gone);
+    fn advance_transition(&mut self, now: Duration, mut graph: JobGraph) -> bool {
+        let (is_current, lost_nodes) = (self.replan_reason.is_none(), self.lost_nodes.clone());
+        let is_eligible = |job: &Job| is_current || survives_replan(job, &lost_nodes);
         loop {
-            graph.settle(counts);
-            if holds {
-                self.take_fencings_over(&mut graph, |call| &mut call.job);
+            graph.complete_pseudo_jobs(is_eligible);
+            if is_current {
+                self.adopt_pending_fencings(&mut graph, |call| &mut call.transition_job);
             }
-            let may = |at: &usize| counts(graph.job(*at)) && self.may_begin(graph.job(*at));
-            let Some(at) = graph.ready().find(may) else { break };
-            graph.begin(at);
-            if self.order(now, Some(at), graph.job(at)) {
-                graph.done(at);
+            let is_startable = |index: &usize| {
+                is_eligible(graph.job(*index)) && self.may_dispatch(graph.job(*index))
+            };
+            let Some(index) = graph.ready_jobs().find(is_startable) else { break };
+            graph.mark_running(index);
+            if self.dispatch(now, Some(index), graph.job(index)) {
+                graph.mark_done(index);
             }
         }
-        if graph.is_done() && holds && self.held.is_empty() && self.lost.is_empty() {
-            self.effects.push_back(Effect::Tell(Told::Settled));
+        if graph.is_complete()
+            && is_current
+            && self.held_families.is_empty()
+            && self.lost_tickets.is_empty()
+        {
+            self.effects.push_back(Effect::Notify(ControllerEvent::TransitionComplete));
             return true;
         }
         // With nothing running, the graph can make no progress. It waits for a change.
-        if self.calls.is_empty() || !holds && !self.calls.values().any(Call::holds_plan) {
-            self.keep_tail(graph);
+        if self.pending_calls.is_empty()
+            || !is_current && !self.pending_calls.values().any(PendingCall::blocks_planning)
+        {
+            self.retire_graph(graph);
             return true;
         }
-        self.run = Run::Regular(graph);
+        self.phase = Phase::Executing(graph);
         false
     }
 
-    /// This plan adopts a fencing that another plan has started. `slot` holds its job here.
-    fn take_fencings_over(&mut self, graph: &mut Graph, slot: fn(&mut Call) -> &mut Option<usize>) {
-        for call in self.calls.values_mut().filter(|call| call.fences.is_some()) {
-            let same = |at: &usize| match (&graph.job(*at).work, &graph.job(*at).node) {
-                (Work::Fence { action }, Some(node)) => action != "on" && call.ends_node(node),
-                _ => false,
-            };
-            let found = graph.ready().find(same);
-            if let Some(at) = found
+    /// Attaches fencings that an earlier plan started to the matching jobs of `graph`. `slot`
+    /// selects the call's field for the job index.
+    fn adopt_pending_fencings(
+        &mut self,
+        graph: &mut JobGraph,
+        slot: fn(&mut PendingCall) -> &mut Option<usize>,
+    ) {
+        for call in self.pending_calls.values_mut().filter(|call| call.fencing.is_some()) {
+            let is_same_fencing =
+                |index: &usize| match (&graph.job(*index).kind, &graph.job(*index).node) {
+                    (JobKind::Fence { action }, Some(node)) => {
+                        action != "on" && call.powers_off(node)
+                    }
+                    _ => false,
+                };
+            let found = graph.ready_jobs().find(is_same_fencing);
+            if let Some(index) = found
                 && slot(call).is_none()
             {
-                *slot(call) = Some(at);
-                graph.begin(at);
+                *slot(call) = Some(index);
+                graph.mark_running(index);
             }
         }
     }
 
-    fn may_begin(&mut self, job: &Job) -> bool {
-        if job.node.as_ref().is_some_and(|node| self.calls.values().any(|c| c.ends_node(node))) {
-            return false; // it is about to lose its power
+    fn may_dispatch(&mut self, job: &Job) -> bool {
+        if job
+            .node
+            .as_ref()
+            .is_some_and(|node| self.pending_calls.values().any(|c| c.powers_off(node)))
+        {
+            return false; // the node is being fenced
         }
-        if let (Work::Fence { .. }, Some(node)) = (&job.work, &job.node) {
+        if let (JobKind::Fence { .. }, Some(node)) = (&job.kind, &job.node) {
             return self.may_fence(node);
         }
-        let Work::Operation(operation) = &job.work else { return true };
+        let JobKind::Operation(operation) = &job.kind else { return true };
         let (node, rsc) = (&operation.record.node, &operation.record.rsc);
-        let on_node = || self.calls.values().filter(|call| call.node.as_ref() == Some(node));
+        let on_node =
+            || self.pending_calls.values().filter(|call| call.node.as_ref() == Some(node));
         let migrates = |task| matches!(task, Task::MigrateTo | Task::MigrateFrom);
         let migrating = || {
-            let subjects = on_node().filter_map(|call| call.subject.as_ref());
-            subjects.filter(|(_, task)| migrates(*task)).count()
+            let subjects = on_node().filter_map(|call| call.operation.as_ref());
+            subjects.filter(|op| migrates(op.task)).count()
         };
-        let ticket = self.families.ticket(rsc);
-        let shares = if ticket.is_some() { self.limits.shares } else { 1 };
-        let own = |call: &&Call| call.ticket.as_deref() == ticket;
-        self.calls.len() < self.limits.batch * shares
-            && self.calls.values().filter(own).count() < self.limits.batch
-            && on_node().count() < self.limits.per_node * shares
-            && on_node().filter(own).count() < self.limits.per_node
-            && !on_node().any(|call| call.subject.as_ref().is_some_and(|(of, _)| of == rsc))
+        let ticket = self.families.family_ticket(rsc);
+        let shares = if ticket.is_some() { self.limits.ticket_shares } else { 1 };
+        let same_ticket = |call: &&PendingCall| call.ticket.as_deref() == ticket;
+        self.pending_calls.len() < self.limits.max_site_operations * shares
+            && self.pending_calls.values().filter(same_ticket).count()
+                < self.limits.max_site_operations
+            && on_node().count() < self.limits.max_node_operations * shares
+            && on_node().filter(same_ticket).count() < self.limits.max_node_operations
+            && !on_node().any(|call| call.operation.as_ref().is_some_and(|op| op.rsc == *rsc))
             && (!migrates(operation.record.task)
-                || self.limits.migrations.is_none_or(|most| migrating() < most))
+                || self.limits.max_node_migrations.is_none_or(|max| migrating() < max))
     }
 
     fn may_fence(&mut self, node: &str) -> bool {
-        if self.spared.contains(node) {
+        if self.exempt_from_fencing.contains(node) {
             return false;
         }
-        let attempts = self.failed.get(node).copied().unwrap_or(0);
-        if attempts == self.limits.fencings {
-            // Said once; a change begins the count anew.
-            self.failed.insert(node.to_owned(), attempts + 1);
-            let told = Told::GaveUp { node: node.to_owned(), attempts };
-            self.effects.push_back(Effect::Tell(told));
+        let attempts = self.fencing_failures.get(node).copied().unwrap_or(0);
+        if attempts == self.limits.max_fencing_attempts {
+            // Count past the limit, so that the event is emitted only once until the counter is
+            // reset.
+            self.fencing_failures.insert(node.to_owned(), attempts + 1);
+            let event = ControllerEvent::FencingAbandoned { node: node.to_owned(), attempts };
+            self.effects.push_back(Effect::Notify(event));
         }
-        attempts < self.limits.fencings
+        attempts < self.limits.max_fencing_attempts
     }
 
-    /// Sends the order for a job. Returns whether that already completes the job.
-    fn order(&mut self, now: Duration, at: Option<usize>, job: &Job) -> bool {
-        let call = CallId(self.last_call + 1);
+    /// Emits the effect for a job. Returns true if the job is complete without a response.
+    fn dispatch(&mut self, now: Duration, index: Option<usize>, job: &Job) -> bool {
+        let call = CallId(self.last_call_id + 1);
         let node = job.node.clone().unwrap_or_default();
-        let mut order = Call {
-            job: at,
-            step: None,
-            followers: BTreeSet::new(),
+        let mut pending = PendingCall {
+            transition_job: index,
+            release_job: None,
+            dependents: BTreeSet::new(),
             ticket: None,
-            slow_at: Some(now + SLOW),
+            slow_at: Some(now + SLOW_OPERATION_THRESHOLD),
             node: Some(node.clone()),
-            subject: None,
-            recurs: false,
-            what: job.what.clone(),
-            fences: None,
-            until: now + SLACK,
-            is_awaited: false,
+            operation: None,
+            is_recurring: false,
+            description: job.description.clone(),
+            fencing: None,
+            deadline: now + RESPONSE_GRACE_PERIOD,
+            blocks_release: false,
         };
-        let effect = match &job.work {
-            Work::Nothing => return true,
-            Work::Note(change) => {
-                self.effects.push_back(Effect::Write(change.clone()));
+        let effect = match &job.kind {
+            JobKind::Pseudo => return true,
+            JobKind::UpdateStatus(change) => {
+                self.effects.push_back(Effect::WriteStatus(change.clone()));
                 return true;
             }
-            Work::Operation(operation) => {
+            JobKind::Operation(operation) => {
                 let record = &operation.record;
-                order.subject = Some((record.rsc.clone(), record.task));
-                order.recurs = record.interval > 0;
-                order.ticket = self.families.ticket(&record.rsc).map(str::to_owned);
-                order.until += Duration::from_millis(operation.timeout);
+                pending.operation =
+                    Some(PendingOperation { rsc: record.rsc.clone(), task: record.task });
+                pending.is_recurring = record.interval_ms > 0;
+                pending.ticket = self.families.family_ticket(&record.rsc).map(str::to_owned);
+                pending.deadline += Duration::from_millis(operation.timeout);
                 let operation = operation.clone();
                 Effect::Execute { call, node, operation }
             }
-            Work::Cancel { rsc, task, interval } => {
+            JobKind::Cancel { rsc, task, interval } => {
                 let (rsc, task, interval) = (rsc.clone(), task.clone(), *interval);
-                Effect::Cancel { call, node, rsc, task, interval }
+                Effect::CancelRecurring { call, node, rsc, task, interval_ms: interval }
             }
-            Work::Fence { action } => {
-                order.node = None;
-                order.fences = Some((node.clone(), action.clone()));
-                order.until += self.limits.fencing;
+            JobKind::Fence { action } => {
+                pending.node = None;
+                pending.fencing =
+                    Some(PendingFencing { node: node.clone(), action: action.clone() });
+                pending.deadline += self.limits.fencing_timeout;
                 Effect::Fence { call, node, action: action.clone() }
             }
-            Work::Shutdown => {
-                order.until += LEAVING;
+            JobKind::Shutdown => {
+                pending.deadline += SHUTDOWN_TIMEOUT;
                 Effect::Leave { call, node }
             }
         };
-        self.last_call = call.0;
-        self.calls.insert(call, order);
+        self.last_call_id = call.0;
+        self.pending_calls.insert(call, pending);
         self.effects.push_back(effect);
         false
     }

@@ -1,139 +1,142 @@
-//! The jobs of a plan, and which of them may begin.
+//! Tracks the dependencies between a plan's jobs, and which jobs are ready to start.
 
 use std::collections::BTreeSet;
 
-use tierce_scheduler::{Job, Work};
+use tierce_scheduler::{Job, JobKind};
 
-/// How far a job has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Waits,
-    /// It never begins in this graph.
+enum JobState {
+    Waiting,
+    /// The job never starts in this graph.
     Held,
-    Begun,
+    Running,
     Done,
 }
 
-/// Jobs with how far each has come.
+/// All vectors are indexed by the job's position in `jobs`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Graph {
+pub(crate) struct JobGraph {
     jobs: Vec<Job>,
-    state: Vec<State>,
-    /// How many jobs each still waits for.
-    waits: Vec<usize>,
-    /// Who waits for each.
-    then: Vec<Vec<usize>>,
-    /// Those that could begin, the most urgent first.
+    states: Vec<JobState>,
+    unmet_prerequisites: Vec<usize>,
+    /// The direct dependents of each job. A job's list is cleared when it is done.
+    dependents: Vec<Vec<usize>>,
+    /// Jobs without unmet prerequisites, sorted by descending priority and then by index.
     ready: BTreeSet<(std::cmp::Reverse<i32>, usize)>,
-    open: usize,
+    unfinished_count: usize,
 }
 
-impl Graph {
-    /// A graph of all jobs, or of `only` these, which then wait for no others.
-    pub(crate) fn new(jobs: Vec<Job>, only: Option<&BTreeSet<usize>>) -> Self {
-        let wanted = |at: &usize| only.is_none_or(|only| only.contains(at));
+impl JobGraph {
+    /// With `subset`, all other jobs count as done, so dependencies on them are ignored.
+    pub(crate) fn new(jobs: Vec<Job>, subset: Option<&BTreeSet<usize>>) -> Self {
+        let is_included = |index: &usize| subset.is_none_or(|subset| subset.contains(index));
         let mut graph = Self {
-            state: (0..jobs.len())
-                .map(|at| if wanted(&at) { State::Waits } else { State::Done })
+            states: (0..jobs.len())
+                .map(|index| if is_included(&index) { JobState::Waiting } else { JobState::Done })
                 .collect(),
-            waits: vec![0; jobs.len()],
-            then: vec![Vec::new(); jobs.len()],
+            unmet_prerequisites: vec![0; jobs.len()],
+            dependents: vec![Vec::new(); jobs.len()],
             ready: BTreeSet::new(),
-            open: (0..jobs.len()).filter(wanted).count(),
+            unfinished_count: (0..jobs.len()).filter(is_included).count(),
             jobs,
         };
-        for at in (0..graph.jobs.len()).filter(wanted) {
-            for before in graph.jobs[at].after.iter().filter(|b| wanted(b)) {
-                graph.waits[at] += 1;
-                graph.then[*before].push(at);
+        for index in (0..graph.jobs.len()).filter(is_included) {
+            for prerequisite in graph.jobs[index].prerequisites.iter().filter(|b| is_included(b)) {
+                graph.unmet_prerequisites[index] += 1;
+                graph.dependents[*prerequisite].push(index);
             }
-            if graph.waits[at] == 0 {
-                graph.ready.insert(graph.rank(at));
+            if graph.unmet_prerequisites[index] == 0 {
+                graph.ready.insert(graph.priority_key(index));
             }
         }
         graph
     }
 
-    fn rank(&self, at: usize) -> (std::cmp::Reverse<i32>, usize) {
-        (std::cmp::Reverse(self.jobs[at].priority), at)
+    fn priority_key(&self, index: usize) -> (std::cmp::Reverse<i32>, usize) {
+        (std::cmp::Reverse(self.jobs[index].priority), index)
     }
 
-    pub(crate) fn job(&self, at: usize) -> &Job {
-        &self.jobs[at]
+    pub(crate) fn job(&self, index: usize) -> &Job {
+        &self.jobs[index]
     }
 
-    /// Whether everything is done.
-    pub(crate) fn is_done(&self) -> bool {
-        self.open == 0
+    pub(crate) fn is_complete(&self) -> bool {
+        self.unfinished_count == 0
     }
 
-    pub(crate) fn has_done(&self, at: usize) -> bool {
-        self.state[at] == State::Done
+    pub(crate) fn is_job_done(&self, index: usize) -> bool {
+        self.states[index] == JobState::Done
     }
 
-    /// What could begin, the most urgent first.
-    pub(crate) fn ready(&self) -> impl Iterator<Item = usize> + '_ {
-        self.ready.iter().map(|(_, at)| *at)
+    /// Yields job indices, highest priority first.
+    pub(crate) fn ready_jobs(&self) -> impl Iterator<Item = usize> + '_ {
+        self.ready.iter().map(|(_, index)| *index)
     }
 
-    /// Whether any job for which `counts` is true still has to be ordered.
-    pub(crate) fn has_waiting(&self, counts: impl Fn(&Job) -> bool) -> bool {
-        let waits = |(job, state): (&Job, &State)| {
-            *state == State::Waits && !matches!(job.work, Work::Nothing) && counts(job)
+    /// True if a matching job has yet to be dispatched. Ignores held jobs and pseudo jobs.
+    pub(crate) fn has_waiting(&self, predicate: impl Fn(&Job) -> bool) -> bool {
+        let is_waiting = |(job, state): (&Job, &JobState)| {
+            *state == JobState::Waiting && !matches!(job.kind, JobKind::Pseudo) && predicate(job)
         };
-        self.jobs.iter().zip(&self.state).any(waits)
+        self.jobs.iter().zip(&self.states).any(is_waiting)
     }
 
-    /// The jobs that wait for this one, directly or through others.
-    pub(crate) fn behind(&self, at: usize) -> impl Iterator<Item = &Job> {
-        let (mut found, mut open) = (BTreeSet::new(), vec![at]);
-        while let Some(at) = open.pop() {
-            open.extend(self.then[at].iter().filter(|then| found.insert(**then)));
+    pub(crate) fn transitive_dependents(&self, index: usize) -> impl Iterator<Item = &Job> {
+        let (mut found, mut stack) = (BTreeSet::new(), vec![index]);
+        while let Some(index) = stack.pop() {
+            stack.extend(
+                self.dependents[index].iter().filter(|dependent| found.insert(**dependent)),
+            );
         }
-        found.into_iter().map(|at| &self.jobs[at])
+        found.into_iter().map(|index| &self.jobs[index])
     }
 
-    /// These jobs never begin, nor do those that wait for them.
-    pub(crate) fn hold(&mut self, which: impl Fn(&Job) -> bool) {
-        for at in 0..self.jobs.len() {
-            if self.state[at] == State::Waits && which(&self.jobs[at]) {
-                self.state[at] = State::Held;
-                self.waits[at] += 1;
-                let rank = self.rank(at);
+    /// Prevents the matching waiting jobs from ever starting, and thereby their dependents too.
+    pub(crate) fn hold_jobs(&mut self, predicate: impl Fn(&Job) -> bool) {
+        for index in 0..self.jobs.len() {
+            if self.states[index] == JobState::Waiting && predicate(&self.jobs[index]) {
+                self.states[index] = JobState::Held;
+                self.unmet_prerequisites[index] += 1;
+                let rank = self.priority_key(index);
                 self.ready.remove(&rank);
             }
         }
     }
 
-    pub(crate) fn begin(&mut self, at: usize) {
-        assert_eq!((self.state[at], self.waits[at]), (State::Waits, 0), "in-order");
-        self.state[at] = State::Begun;
-        let rank = self.rank(at);
+    pub(crate) fn mark_running(&mut self, index: usize) {
+        assert_eq!(
+            (self.states[index], self.unmet_prerequisites[index]),
+            (JobState::Waiting, 0),
+            "in-order"
+        );
+        self.states[index] = JobState::Running;
+        let rank = self.priority_key(index);
         self.ready.remove(&rank);
     }
 
-    /// A job has succeeded: others may begin.
-    pub(crate) fn done(&mut self, at: usize) {
-        if std::mem::replace(&mut self.state[at], State::Done) == State::Done {
+    /// Unblocks the job's dependents. Does nothing if the job is already done.
+    pub(crate) fn mark_done(&mut self, index: usize) {
+        if std::mem::replace(&mut self.states[index], JobState::Done) == JobState::Done {
             return;
         }
-        let rank = self.rank(at);
+        let rank = self.priority_key(index);
         self.ready.remove(&rank);
-        self.open -= 1;
-        for then in std::mem::take(&mut self.then[at]) {
-            self.waits[then] -= 1;
-            if self.waits[then] == 0 {
-                self.ready.insert(self.rank(then));
+        self.unfinished_count -= 1;
+        for dependent in std::mem::take(&mut self.dependents[index]) {
+            self.unmet_prerequisites[dependent] -= 1;
+            if self.unmet_prerequisites[dependent] == 0 {
+                self.ready.insert(self.priority_key(dependent));
             }
         }
     }
 
-    /// Completes the jobs that exist only for ordering, if they are ready and `counts` is true.
-    pub(crate) fn settle(&mut self, counts: impl Fn(&Job) -> bool) {
-        let nothing = |job: &Job| matches!(job.work, Work::Nothing) && counts(job);
-        let idle = |graph: &Self| graph.ready().find(|at| nothing(&graph.jobs[*at]));
-        while let Some(at) = idle(self) {
-            self.done(at);
+    /// Completes the ready jobs that exist only for ordering and match `predicate`.
+    pub(crate) fn complete_pseudo_jobs(&mut self, predicate: impl Fn(&Job) -> bool) {
+        let is_pseudo = |job: &Job| matches!(job.kind, JobKind::Pseudo) && predicate(job);
+        let next_pseudo =
+            |graph: &Self| graph.ready_jobs().find(|index| is_pseudo(&graph.jobs[*index]));
+        while let Some(index) = next_pseudo(self) {
+            self.mark_done(index);
         }
     }
 }
@@ -143,37 +146,44 @@ mod tests {
     use super::*;
 
     fn job(after: &[usize], priority: i32) -> Job {
-        let work = Work::Shutdown;
+        let work = JobKind::Shutdown;
         let what = String::new();
-        Job { after: after.to_vec(), what, node: None, resource: None, priority, work }
+        Job {
+            prerequisites: after.to_vec(),
+            description: what,
+            node: None,
+            resource: None,
+            priority,
+            kind: work,
+        }
     }
 
     #[test]
-    fn a_job_is_ready_when_all_before_it_are_done_and_the_urgent_come_first() {
+    fn jobs_become_ready_after_prerequisites_in_priority_order() {
         let jobs = vec![job(&[], 0), job(&[], 5), job(&[0, 1], 9)];
-        let mut graph = Graph::new(jobs, None);
-        assert_eq!(graph.ready().collect::<Vec<_>>(), [1, 0]);
-        graph.begin(1);
-        graph.done(1);
-        graph.begin(0);
-        assert_eq!(graph.ready().count(), 0);
-        graph.done(0);
-        assert_eq!(graph.ready().collect::<Vec<_>>(), [2]);
-        assert!(!graph.is_done());
-        graph.begin(2);
-        graph.done(2);
-        assert!(graph.is_done());
+        let mut graph = JobGraph::new(jobs, None);
+        assert_eq!(graph.ready_jobs().collect::<Vec<_>>(), [1, 0]);
+        graph.mark_running(1);
+        graph.mark_done(1);
+        graph.mark_running(0);
+        assert_eq!(graph.ready_jobs().count(), 0);
+        graph.mark_done(0);
+        assert_eq!(graph.ready_jobs().collect::<Vec<_>>(), [2]);
+        assert!(!graph.is_complete());
+        graph.mark_running(2);
+        graph.mark_done(2);
+        assert!(graph.is_complete());
     }
 
     #[test]
-    fn a_part_of_the_jobs_waits_for_nothing_outside_of_it() {
+    fn subset_ignores_prerequisites_outside_it() {
         let jobs = vec![job(&[], 0), job(&[0], 0), job(&[1], 0)];
-        let mut graph = Graph::new(jobs, Some(&BTreeSet::from([1, 2])));
-        assert_eq!(graph.ready().collect::<Vec<_>>(), [1]);
-        graph.begin(1);
-        graph.done(1);
-        graph.begin(2);
-        graph.done(2);
-        assert!(graph.is_done());
+        let mut graph = JobGraph::new(jobs, Some(&BTreeSet::from([1, 2])));
+        assert_eq!(graph.ready_jobs().collect::<Vec<_>>(), [1]);
+        graph.mark_running(1);
+        graph.mark_done(1);
+        graph.mark_running(2);
+        graph.mark_done(2);
+        assert!(graph.is_complete());
     }
 }

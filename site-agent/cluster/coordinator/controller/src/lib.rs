@@ -1,9 +1,9 @@
-//! Carries out a transition graph, without I/O.
+//! Executes transition graphs, without I/O.
 //!
-//! The scheduler says what has to be done, and in which order. This core does it while the cluster
-//! keeps changing. It sends a job to a node as soon as the job's prerequisites are done, within the
-//! limits on parallel jobs. It asks for a new plan when a step fails or something else changes. Its
-//! driver carries orders and results between the nodes, and runs the scheduler on request.
+//! The scheduler computes the jobs and their dependencies. The controller executes them while the
+//! cluster keeps changing. It dispatches a job as soon as the job's prerequisites are done, within
+//! the limits on parallel jobs, and requests a new plan after a failure or an external change. Its
+//! driver transports commands and results between the nodes, and runs the scheduler on request.
 //!
 //! Stopping the resources of a lost ticket never waits. Pacemaker acts on a lost ticket only when
 //! all running operations have ended, even unrelated ones. Here the ticket's *release* starts at
@@ -11,11 +11,11 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `graph` | jobs, and which of them may begin |
-//! | `controller` | one transition after the other |
-//! | `controller::release` | the releases of lost tickets, beside the transitions |
-//! | `controller::slow` | what waits for a slow operation, and what does not |
-//! | `limits` | every bound |
+//! | `graph` | tracks job dependencies and readiness |
+//! | `controller` | runs one transition at a time |
+//! | `controller::release` | releases lost tickets in parallel to the transitions |
+//! | `controller::slow_operations` | lets new plans run alongside slow operations |
+//! | `limits` | concurrency limits and timeouts |
 //!
 //! Invariants:
 //! - `in-order`: a job starts only when all its prerequisites have succeeded.
@@ -30,5 +30,5 @@ mod controller;
 mod graph;
 pub mod limits;
 
-pub use controller::{CallId, Controller, Effect, Input, Planned, Told};
+pub use controller::{CallId, Controller, ControllerEvent, Effect, Input, TransitionPlan};
 pub use limits::Limits;

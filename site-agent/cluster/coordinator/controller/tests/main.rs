@@ -1,6 +1,6 @@
 //! Tests of whole transitions: the shared cases, and scenarios in which something goes wrong.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
-mod cases;
+mod scenarios;
+mod scheduler_corpus;
 mod site;
-mod stories;

@@ -1,220 +1,270 @@
-//! Decides on which node the site's agent acts, and which writes to its journal are durable.
+//! Selects the node whose agent is active, and decides which journal writes are durable.
 //!
-//! *One at a time*: the turn is free when its agent gives it up, or when a quorate ring forms
-//! without that agent's node. An agent's right to act without a write ends when its node's ring
-//! loses quorum, and that happens before any other ring gains it. If quorum does not guarantee that
-//! (`two_node`), the node must be known to be off.
+//! Only one agent is active at a time. The role becomes vacant when that agent resigns, or when a
+//! quorate ring forms without its node. An agent's right to act without a write ends when its
+//! node's ring loses quorum, and that happens before any other ring gains it. If quorum does not
+//! guarantee that (`two_node`), the node must be known to be off.
 
 use tierce_ring::Guarantee;
-use tierce_scheduler::history::{Change, Presence};
+use tierce_scheduler::history::{NodePresence, StatusChange};
 
-use crate::io::{Effect, Refused};
-use crate::journal::{Agency, Journal, Write};
-use crate::limits::PIECE;
+use crate::io::{ChangeError, Effect};
+use crate::journal::{AgentState, Journal, JournalWrite};
+use crate::limits::MAX_CHUNK_BYTES;
 use crate::message::Message;
+use crate::replica::RingState;
 
 use super::Node;
 
 /// A result that arrived while the ring was breaking. Only the next ring can confirm it.
 #[derive(Debug)]
-pub(super) enum Unsure {
-    Answer { number: u64, result: Result<(), Refused> },
-    Written { write: u64, last: u64 },
-    Act { opened: u64 },
+pub(super) enum UnconfirmedResult {
+    Response { request_id: u64, result: Result<(), ChangeError> },
+    JournalWrite { write_id: u64, last_record: u64 },
+    Activation { open_count: u64 },
 }
 
 impl Node {
-    /// An agent is here and waits for its turn, or is gone.
-    pub(super) fn agent(&mut self, store: Option<[u8; 16]>) {
-        (self.agent, self.acts, self.ending) = (store, None, false);
+    /// `Some` if an agent has connected, and `None` if it has exited. Either way the local agent is
+    /// not active afterwards.
+    pub(super) fn handle_agent_presence(&mut self, store_id: Option<[u8; 16]>) {
+        (self.connected_agent, self.agent_activation, self.is_agent_stopping) =
+            (store_id, None, false);
     }
 
-    /// Whether the agent here may act for the site, while its ring is quorate.
-    pub fn acts(&self) -> bool {
-        self.acts.is_some()
+    /// Even an active agent may act only while the ring is quorate.
+    pub fn is_local_agent_active(&self) -> bool {
+        self.agent_activation.is_some()
     }
 
-    /// The node whose agent acts for the site.
-    pub fn acting(&self) -> Option<&str> {
-        self.replica.agency().acting.as_deref()
+    pub fn active_agent_node(&self) -> Option<&str> {
+        self.replica.agent_state().active_node.as_deref()
     }
 
-    /// Requests the turn if it is free and an agent here wants it. Gives it up if that agent is
-    /// gone.
-    pub(super) fn seek(&mut self) {
-        let open = self.seeking.is_none() && self.unsure.is_empty() && !self.ending;
-        if !open || self.acts.is_some() || self.replica.waits() || !self.ring().1 {
+    /// Claims the active role if it is vacant and a local agent is connected. Resigns it if the
+    /// local agent has exited.
+    pub(super) fn claim_or_resign_agent_role(&mut self) {
+        let is_idle =
+            self.pending_claim.is_none() && self.unconfirmed.is_empty() && !self.is_agent_stopping;
+        if !is_idle
+            || self.agent_activation.is_some()
+            || self.replica.is_awaiting_snapshot()
+            || !self.ring_state().is_quorate
+        {
             return;
         }
-        let ours = self.acting() == Some(&self.name);
-        let (node, ring) = (self.name.clone(), self.ring().0);
-        let message = match self.agent {
-            Some(store) if ours || self.is_free(ring) => Message::Acts { node, store, ring },
-            None if ours => Message::Rests { opened: self.journal().head.opened },
+        let is_local = self.active_agent_node() == Some(&self.name);
+        let (node, ring) = (self.name.clone(), self.ring_state().seq);
+        let message = match self.connected_agent {
+            Some(store_id) if is_local || self.is_agent_role_vacant(ring) => {
+                Message::AgentClaim { node, store_id, ring_seq: ring }
+            }
+            None if is_local => {
+                Message::AgentResigned { open_count: self.journal().head.open_count }
+            }
             _ => return,
         };
-        self.seeking = Some(self.submit(&message, Guarantee::Safe));
+        self.pending_claim = Some(self.submit(&message, Guarantee::Safe));
     }
 
-    /// Whether no agent acts, or the acting one's node is outside this ring, the only quorate one.
-    fn is_free(&self, ring: u64) -> bool {
-        let names = self.names();
-        let here = |acting: &str| names.values().any(|name| name == acting);
-        self.acting().is_none_or(|acting| {
-            self.fences.votes.is_exclusive() && self.ring().0 == ring && !here(acting)
+    /// True if no agent is active, or if its node is outside the ring `ring_seq` and no other ring
+    /// can be quorate.
+    fn is_agent_role_vacant(&self, ring_seq: u64) -> bool {
+        let names = self.member_names();
+        let is_member = |acting: &str| names.values().any(|name| name == acting);
+        self.active_agent_node().is_none_or(|acting| {
+            self.fencing.vote_rules.guarantees_single_quorum()
+                && self.ring_state().seq == ring_seq
+                && !is_member(acting)
         })
     }
 
-    /// A message about the agent.
-    pub(super) fn told_of_agent(
+    pub(super) fn apply_agent_message(
         &mut self,
         message: Message,
-        own: Option<u64>,
-        ring: (u64, bool),
-        sure: bool,
+        local_tag: Option<u64>,
+        ring: RingState,
+        is_safe: bool,
     ) {
-        self.replica.goes_on_in(ring);
+        self.replica.record_quorate_ring(ring);
         match message {
-            Message::Acts { node, store, ring } => self.begins(&node, store, ring, sure),
-            Message::Write { opened, bytes, last } if opened == self.journal().head.opened => {
-                self.wrote(&bytes, last, own, sure);
+            Message::AgentClaim { node, store_id, ring_seq: ring } => {
+                self.apply_agent_claim(&node, store_id, ring, is_safe);
             }
-            Message::Whole { opened } => {
-                let journal = &mut self.replica.agency_mut().journal;
-                journal.whole |= journal.head.opened == opened;
+            Message::JournalChunk { open_count, bytes, is_last: last }
+                if open_count == self.journal().head.open_count =>
+            {
+                self.apply_journal_chunk(&bytes, last, local_tag, is_safe);
             }
-            Message::Rests { opened } if opened == self.journal().head.opened => {
-                self.replica.agency_mut().acting = None;
+            Message::JournalComplete { open_count } => {
+                let journal = &mut self.replica.agent_state_mut().journal;
+                journal.is_complete |= journal.head.open_count == open_count;
             }
-            Message::Forget => {
-                *self.replica.agency_mut() = Agency::default();
+            Message::AgentResigned { open_count }
+                if open_count == self.journal().head.open_count =>
+            {
+                self.replica.agent_state_mut().active_node = None;
+            }
+            Message::DiscardJournal => {
+                *self.replica.agent_state_mut() = AgentState::default();
                 let checkpoint = true;
-                self.keep(Write { checkpoint, ..Write::default() });
-                if let Some(number) = own.and_then(|tag| self.asked.remove(&tag)) {
-                    self.when_sure(sure, Unsure::Answer { number, result: Ok(()) });
+                self.persist_journal(JournalWrite {
+                    is_checkpoint: checkpoint,
+                    ..JournalWrite::default()
+                });
+                if let Some(request_id) =
+                    local_tag.and_then(|tag| self.pending_requests.remove(&tag))
+                {
+                    self.emit_or_defer(
+                        is_safe,
+                        UnconfirmedResult::Response { request_id, result: Ok(()) },
+                    );
                 }
             }
             _ => {}
         }
-        self.replica.changed(ring);
+        self.replica.update_stamp(ring);
     }
 
-    /// Somebody's agent begins to act.
-    fn begins(&mut self, node: &str, store: [u8; 16], ring: u64, sure: bool) {
-        if self.acting() != Some(node) && !self.is_free(ring) {
+    /// The claim is ignored if another node's agent still has the role.
+    fn apply_agent_claim(&mut self, node: &str, store_id: [u8; 16], ring_seq: u64, is_safe: bool) {
+        if self.active_agent_node() != Some(node) && !self.is_agent_role_vacant(ring_seq) {
             return;
         }
-        self.replica.agency_mut().act(node, store);
-        self.keep(Write::default());
+        self.replica.agent_state_mut().activate(node, store_id);
+        self.persist_journal(JournalWrite::default());
         if node == self.name {
-            self.when_sure(sure, Unsure::Act { opened: self.journal().head.opened });
+            self.emit_or_defer(
+                is_safe,
+                UnconfirmedResult::Activation { open_count: self.journal().head.open_count },
+            );
         }
     }
 
-    /// The agent writes to its journal.
-    pub(super) fn write(&mut self, number: u64, write: &Write) {
-        let (Some(opened), Ok(bytes)) = (self.acts, postcard::to_allocvec(write)) else { return };
-        let pieces = bytes.chunks(PIECE).count();
-        for (n, piece) in bytes.chunks(PIECE).enumerate() {
-            let last = n + 1 == pieces;
-            let message = Message::Write { opened, bytes: piece.to_vec(), last };
+    /// Drops the write if the local agent is not active.
+    pub(super) fn submit_journal_write(&mut self, write_id: u64, write: &JournalWrite) {
+        let (Some(open_count), Ok(bytes)) = (self.agent_activation, postcard::to_allocvec(write))
+        else {
+            return;
+        };
+        let chunk_count = bytes.chunks(MAX_CHUNK_BYTES).count();
+        for (n, chunk) in bytes.chunks(MAX_CHUNK_BYTES).enumerate() {
+            let last = n + 1 == chunk_count;
+            let message =
+                Message::JournalChunk { open_count, bytes: chunk.to_vec(), is_last: last };
             let tag = self.submit(&message, Guarantee::Safe);
             if last {
-                self.written.insert(tag, number);
+                self.pending_journal_writes.insert(tag, write_id);
             }
         }
     }
 
-    /// Handles a delivered piece of a write. `sure` means that all members of a quorate ring have
-    /// it.
-    fn wrote(&mut self, bytes: &[u8], last: bool, own: Option<u64>, sure: bool) {
-        let number = own.and_then(|tag| self.written.remove(&tag));
-        match self.replica.agency_mut().piece(bytes, last) {
+    /// `is_safe` means that all members of a quorate ring have the chunk.
+    fn apply_journal_chunk(
+        &mut self,
+        bytes: &[u8],
+        last: bool,
+        local_tag: Option<u64>,
+        is_safe: bool,
+    ) {
+        let write_id = local_tag.and_then(|tag| self.pending_journal_writes.remove(&tag));
+        match self.replica.agent_state_mut().push_chunk(bytes, last) {
             None => {}
-            Some(Err(why)) => self.rest(&format!("its journal cannot be kept: {why}")),
+            Some(Err(reason)) => {
+                self.stop_local_agent(&format!("its journal cannot be replicated: {reason}"));
+            }
             Some(Ok(write)) => {
-                self.keep(write);
-                if let Some(write) = number {
-                    let last = self.journal().head.written;
-                    self.when_sure(sure, Unsure::Written { write, last });
+                self.persist_journal(write);
+                if let Some(write) = write_id {
+                    let last = self.journal().head.records_written;
+                    self.emit_or_defer(
+                        is_safe,
+                        UnconfirmedResult::JournalWrite { write_id: write, last_record: last },
+                    );
                 }
             }
         }
     }
 
-    /// Tells it now, or when the next ring has shown that nothing was lost.
-    pub(super) fn when_sure(&mut self, sure: bool, what: Unsure) {
-        if sure {
-            self.certain(what);
+    /// Emits the result now if `is_safe`. Otherwise defers it until the next ring shows that it was
+    /// not lost.
+    pub(super) fn emit_or_defer(&mut self, is_safe: bool, pending: UnconfirmedResult) {
+        if is_safe {
+            self.emit_confirmed(pending);
         } else {
-            self.unsure.push(what);
+            self.unconfirmed.push(pending);
         }
     }
 
-    fn certain(&mut self, what: Unsure) {
-        match what {
-            Unsure::Answer { number, result } => self.answer(number, result),
-            Unsure::Written { write, last } if self.acts.is_some() => {
-                self.effects.push_back(Effect::Written { write, last });
-            }
-            // An agent that has gone meanwhile does not get the turn.
-            Unsure::Act { opened }
-                if self.journal().head.opened == opened && self.agent.is_some() =>
+    fn emit_confirmed(&mut self, pending: UnconfirmedResult) {
+        match pending {
+            UnconfirmedResult::Response { request_id, result } => self.respond(request_id, result),
+            UnconfirmedResult::JournalWrite { write_id: write, last_record: last }
+                if self.agent_activation.is_some() =>
             {
-                self.acts = Some(opened);
+                self.effects
+                    .push_back(Effect::JournalReplicated { write_id: write, last_record: last });
+            }
+            // An agent that has exited in the meantime is not activated.
+            UnconfirmedResult::Activation { open_count }
+                if self.journal().head.open_count == open_count
+                    && self.connected_agent.is_some() =>
+            {
+                self.agent_activation = Some(open_count);
                 let journal = self.journal().clone();
-                self.effects.push_back(Effect::Act(Box::new(journal)));
+                self.effects.push_back(Effect::ActivateAgent(Box::new(journal)));
             }
-            Unsure::Written { .. } | Unsure::Act { .. } => {}
+            UnconfirmedResult::JournalWrite { .. } | UnconfirmedResult::Activation { .. } => {}
         }
     }
 
-    /// Settles unsure results in the next ring. `kept` means that it is quorate and uses our copy.
-    pub(super) fn resolve(&mut self, kept: bool) {
-        for what in std::mem::take(&mut self.unsure) {
-            match what {
-                what if kept => self.certain(what),
-                Unsure::Answer { number, .. } => {
-                    self.answer(number, Err(Refused::OutcomeUnknown));
+    /// Called for each new view. `replica_survived` means that the ring is quorate and continues
+    /// with this node's replica.
+    pub(super) fn resolve_unconfirmed(&mut self, replica_survived: bool) {
+        for pending in std::mem::take(&mut self.unconfirmed) {
+            match pending {
+                pending if replica_survived => self.emit_confirmed(pending),
+                UnconfirmedResult::Response { request_id, .. } => {
+                    self.respond(request_id, Err(ChangeError::OutcomeUnknown));
                 }
-                // An agent waits until the site has gone on, with this node or without it.
-                _ if self.replica.waits() => {}
-                what => self.unsure.push(what),
+                // Results for the agent stay pending until the site continues. They are dropped if
+                // it continues with another replica.
+                _ if self.replica.is_awaiting_snapshot() => {}
+                pending => self.unconfirmed.push(pending),
             }
         }
     }
 
-    /// What is known of nodes that are gone.
-    pub(super) fn off(&mut self, changes: &[Change]) {
-        let off = |change: &Change| match change {
-            Change::Fenced { node } | Change::Node { node, presence: Presence::Left } => {
-                self.acting() == Some(node)
+    /// Vacates the active role if `changes` show that its node was fenced or has left.
+    pub(super) fn deactivate_agent_if_down(&mut self, changes: &[StatusChange]) {
+        let is_active_node_down = |change: &StatusChange| match change {
+            StatusChange::Fenced { node }
+            | StatusChange::NodePresence { node, presence: NodePresence::Left } => {
+                self.active_agent_node() == Some(node)
             }
             _ => false,
         };
-        if changes.iter().any(off) {
-            self.replica.agency_mut().acting = None;
-            self.rest("the others have this node for switched off");
+        if changes.iter().any(is_active_node_down) {
+            self.replica.agent_state_mut().active_node = None;
+            self.stop_local_agent("the other nodes consider this node down");
         }
     }
 
-    /// The agent here must not act any more.
-    pub(super) fn rest(&mut self, why: &str) {
-        if self.acts.take().is_some() {
-            (self.agent, self.ending) = (None, true);
-            self.effects.push_back(Effect::Rest(why.to_owned()));
+    pub(super) fn stop_local_agent(&mut self, reason: &str) {
+        if self.agent_activation.take().is_some() {
+            (self.connected_agent, self.is_agent_stopping) = (None, true);
+            self.effects.push_back(Effect::StopAgent(reason.to_owned()));
         }
     }
 
     /// Writes a change of the journal to disk, together with the last quorate ring. A node that was
     /// off must not take the older copy of a node that was merely cut off.
-    pub(super) fn keep(&mut self, write: Write) {
-        self.replica.note_ring();
-        self.effects.push_back(Effect::Keep(self.journal().head, write));
+    pub(super) fn persist_journal(&mut self, write: JournalWrite) {
+        self.replica.copy_ring_to_journal();
+        self.effects.push_back(Effect::PersistJournal(self.journal().head, write));
     }
 
-    /// The journal as this node has it.
     pub fn journal(&self) -> &Journal {
-        &self.replica.agency().journal
+        &self.replica.agent_state().journal
     }
 }

@@ -1,4 +1,4 @@
-//! How the coordinator runs the scheduler, and which fencings it forbids.
+//! Runs the scheduler on the coordinator, and restricts and records the fencings that it plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,221 +7,254 @@ use tierce_cib::time::Moment;
 use tierce_cib::values::is_true;
 use tierce_cib::xml::{Document, Element};
 use tierce_controller as controller;
-use tierce_controller::{Limits, Planned};
+use tierce_controller::{Limits, TransitionPlan};
 use tierce_remedy::Tierce;
 use tierce_ring::{Guarantee, VoteRules};
-use tierce_scheduler::history::{Change, Presence};
-use tierce_scheduler::simulate::Verb;
-use tierce_scheduler::{Work, schedule};
+use tierce_scheduler::history::{NodePresence, StatusChange};
+use tierce_scheduler::simulate::ChangeKind;
+use tierce_scheduler::{JobKind, schedule};
 
-/// Attribute of a node whose fencing somebody has requested.
-const REQUEST: &str = "terminate";
+/// The node attribute that marks a request to fence that node.
+const TERMINATE_ATTRIBUTE: &str = "terminate";
 
 use super::Node;
-use crate::io::{Clock, Effect, Refused};
-use crate::limits::{BOOT, RECHECK};
+use crate::fencing_policy::{FencingContext, WithheldFencing, WithholdReason, select_withheld};
+use crate::io::{ChangeError, ClockReading, Effect};
+use crate::limits::{BOOT_GRACE_PERIOD, RECHECK_INTERVAL};
 use crate::message::Message;
-use crate::node_list::{NodeList, fits, members, states, was_seen};
-use crate::replica::fencings;
-use crate::spare::{Because, Scene, Spared, spare};
+use crate::node_list::{NodeList, configured_nodes, matches_node_list, node_states, was_seen};
+use crate::replica::fencing_history;
 
-/// The constraints on fencing, and its current state.
 #[derive(Debug)]
-pub(super) struct Fences {
+pub(super) struct FencingState {
     pub(super) node_list: NodeList,
-    pub(super) votes: VoteRules,
-    /// When this node was in a quorate ring for the first time, by both clocks.
-    began: Option<(Duration, i64)>,
-    /// Why nodes are switched off by the last plan.
+    pub(super) vote_rules: VoteRules,
+    /// The start of the boot grace period.
+    first_quorate_at: Option<ClockReading>,
+    /// The last plan's reason for each node that it fences.
     reasons: BTreeMap<String, String>,
-    /// Whom the coordinator spares: all nodes hear of it.
-    pub(super) spared: Vec<Spared>,
+    /// Decided by the coordinator, and broadcast to all nodes.
+    pub(super) withheld: Vec<WithheldFencing>,
 }
 
-impl Fences {
+impl FencingState {
     pub(super) fn new(node_list: NodeList, votes: VoteRules) -> Self {
-        let (reasons, spared) = (BTreeMap::new(), Vec::new());
-        Self { node_list, votes, began: None, reasons, spared }
+        let (reasons, withheld) = (BTreeMap::new(), Vec::new());
+        Self { node_list, vote_rules: votes, first_quorate_at: None, reasons, withheld }
     }
 
-    /// This node is in a quorate ring.
-    pub(super) fn begin(&mut self, clock: Clock) {
-        self.began.get_or_insert((clock.since, clock.moment.epoch()));
+    /// Called for each quorate view. Only the first call has an effect.
+    pub(super) fn start_boot_grace(&mut self, clock: ClockReading) {
+        self.first_quorate_at.get_or_insert(clock);
     }
 
-    /// How much longer machines may take to boot, and when that ends by the calendar.
-    fn boots(&self, now: Duration) -> Option<(Duration, i64)> {
-        let (began, epoch) = self.began?;
-        let left = (began + BOOT).checked_sub(now).filter(|left| !left.is_zero())?;
-        Some((left, epoch + BOOT.as_secs().cast_signed()))
+    /// Returns the remaining time, and its end as Unix time in seconds. `None` outside the grace
+    /// period.
+    fn remaining_boot_grace(&self, now: Duration) -> Option<(Duration, i64)> {
+        let start = self.first_quorate_at?;
+        let remaining = (start.monotonic + BOOT_GRACE_PERIOD)
+            .checked_sub(now)
+            .filter(|remaining| !remaining.is_zero())?;
+        Some((remaining, start.wall.epoch_seconds() + BOOT_GRACE_PERIOD.as_secs().cast_signed()))
     }
 }
 
 /// The plan, and the nodes to switch off with their reasons.
-type Thought = (Planned, BTreeMap<String, String>);
+type SchedulerOutput = (TransitionPlan, BTreeMap<String, String>);
 
-fn think(
+fn run_scheduler(
     mut doc: Document,
     now: Moment,
-    lost: &[String],
-) -> Result<Thought, tierce_scheduler::Error> {
+    lost_tickets: &[String],
+) -> Result<SchedulerOutput, tierce_scheduler::Error> {
     let plan = schedule(&mut doc, now)?;
-    let again = plan.look_again().map(|at| at.saturating_sub(now.epoch()));
-    let again = again.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs);
+    let recheck_after = plan.recheck_at().map(|at| at.saturating_sub(now.epoch_seconds()));
+    let recheck_after = recheck_after.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs);
     let jobs = plan.jobs();
-    let ends = |work: &Work| matches!(work, Work::Fence { action } if action != "on");
-    let fenced = jobs.iter().filter(|job| ends(&job.work)).filter_map(|job| job.node.clone());
+    let cuts_power = |work: &JobKind| matches!(work, JobKind::Fence { action } if action != "on");
+    let fenced = jobs.iter().filter(|job| cuts_power(&job.kind)).filter_map(|job| job.node.clone());
     let fenced: BTreeSet<String> = fenced.collect();
     let changes = if fenced.is_empty() { Vec::new() } else { plan.changes() };
     let reason = |node: String| {
-        let row = changes.iter().find(|c| matches!(c.verb, Verb::Fence(_)) && c.what == node);
-        let why = row.map_or_else(|| "nobody knows what it does".to_owned(), |c| c.why.clone());
-        (node, why)
+        let row =
+            changes.iter().find(|c| matches!(c.kind, ChangeKind::Fence(_)) && c.subject == node);
+        let text = row.map_or_else(|| "its state is unknown".to_owned(), |c| c.reason.clone());
+        (node, text)
     };
-    let planned = Planned {
+    let planned = TransitionPlan {
         jobs,
-        releases: lost.iter().map(|t| (t.clone(), plan.release(t))).collect(),
-        limits: Limits::of(&plan),
-        look_again: Some(again.unwrap_or(RECHECK).min(RECHECK)),
-        spared: BTreeSet::new(),
-        families: plan.families(),
+        releases: lost_tickets.iter().map(|t| (t.clone(), plan.release_plan(t))).collect(),
+        limits: Limits::from_plan(&plan),
+        recheck_after: Some(recheck_after.unwrap_or(RECHECK_INTERVAL).min(RECHECK_INTERVAL)),
+        exempt_from_fencing: BTreeSet::new(),
+        families: plan.resource_families(),
     };
     Ok((planned, fenced.into_iter().map(reason).collect()))
 }
 
-/// The CIB changed so that a lost ticket stops its resources instead of switching nodes off. `None`
-/// if that is already so.
-fn stopping(mut doc: Document) -> Option<Document> {
+/// Replaces `loss-policy=fence` by `stop` in all ticket constraints. Returns `None` if there is
+/// none to replace.
+fn downgrade_loss_policy(mut doc: Document) -> Option<Document> {
     let configuration = doc.root().child("configuration")?;
-    let fences = |e: &Element<'_>| e.attr("loss-policy") == Some("fence");
-    let found = configuration.descendants().filter(|e| e.name() == "rsc_ticket").filter(fences);
-    let found: Vec<_> = found.map(Element::node_id).collect();
-    for constraint in &found {
-        doc.set(*constraint, "loss-policy", "stop");
+    let has_fence_policy = |e: &Element<'_>| e.attr("loss-policy") == Some("fence");
+    let constraints =
+        configuration.descendants().filter(|e| e.name() == "rsc_ticket").filter(has_fence_policy);
+    let constraints: Vec<_> = constraints.map(Element::node_id).collect();
+    for constraint in &constraints {
+        doc.set_attr(*constraint, "loss-policy", "stop");
     }
-    (!found.is_empty()).then_some(doc)
+    (!constraints.is_empty()).then_some(doc)
 }
 
-/// Whether somebody has requested the fencing of this node.
-fn is_requested(state: Element<'_>) -> bool {
-    let mut pairs = state.descendants().filter(|e| e.attr("name") == Some(REQUEST));
+fn is_fencing_requested(state: Element<'_>) -> bool {
+    let mut pairs = state.descendants().filter(|e| e.attr("name") == Some(TERMINATE_ATTRIBUTE));
     pairs.any(|pair| is_true(pair.attr("value")))
 }
 
 impl Node {
-    /// Who is a node of this site.
+    /// The configured nodes. The names that ring members announce take precedence.
     pub(super) fn node_list(&self) -> NodeList {
-        let named = self.names().into_iter().filter(|(_, name)| !name.is_empty());
-        self.fences.node_list.with(named.collect())
+        let named = self.member_names().into_iter().filter(|(_, name)| !name.is_empty());
+        self.fencing.node_list.merged_with(named.collect())
     }
 
-    /// Plans when it was asked for and the CIB has all that the controller has written.
-    pub(super) fn plan_if_due(&mut self, clock: Clock) {
-        while self.writes.is_empty()
-            && let Some(lost) = self.plan.take()
+    /// A requested plan runs only after all of the controller's status writes have reached the CIB.
+    pub(super) fn plan_if_due(&mut self, clock: ClockReading) {
+        while self.controller_writes.is_empty()
+            && let Some(lost_tickets) = self.requested_plan.take()
         {
             let node_list = self.node_list();
-            if !fits(self.replica.doc(), &node_list) {
+            if !matches_node_list(self.replica.cib(), &node_list) {
                 // Do not plan for nodes that do not exist. First correct the nodes in all copies.
-                self.plan = Some(lost);
-                let tag = self.submit(&Message::Nodes(node_list), Guarantee::Agreed);
-                self.writes.insert(tag);
+                self.requested_plan = Some(lost_tickets);
+                let tag = self.submit(&Message::ReconcileNodes(node_list), Guarantee::Agreed);
+                self.controller_writes.insert(tag);
                 return;
             }
-            let planned = self.planned(clock, &lost, &node_list);
-            self.control(clock, controller::Input::Planned(planned));
+            let planned = self.compute_plan(clock, &lost_tickets, &node_list);
+            self.step_controller(clock, controller::Input::Planned(planned));
         }
     }
 
-    fn planned(&mut self, clock: Clock, lost: &[String], node_list: &NodeList) -> Planned {
-        let (mut planned, mut reasons) = match think(self.replica.to_plan(), clock.moment, lost) {
-            Ok(thought) => thought,
-            Err(e) => {
-                self.alarm(format!("nothing can be planned: {e}"));
-                return Planned::default();
-            }
+    fn compute_plan(
+        &mut self,
+        clock: ClockReading,
+        lost_tickets: &[String],
+        node_list: &NodeList,
+    ) -> TransitionPlan {
+        let (mut planned, mut reasons) =
+            match run_scheduler(self.replica.clone_cib(), clock.wall, lost_tickets) {
+                Ok(output) => output,
+                Err(e) => {
+                    self.raise_alarm(format!("the scheduler failed: {e}"));
+                    return TransitionPlan::default();
+                }
+            };
+        let mut withheld = self.withhold_fencings(clock, &reasons, node_list);
+        let costs_quorum = |s: &WithheldFencing| {
+            matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };
-        let mut spared = self.spare(clock, &reasons, node_list);
-        let too_many = |s: &Spared| matches!(s.because, Because::Quorum { .. });
-        if spared.iter().any(too_many)
-            && let Some(doc) = stopping(self.replica.to_plan())
-            && let Ok(instead) = think(doc, clock.moment, lost)
+        if withheld.iter().any(costs_quorum)
+            && let Some(doc) = downgrade_loss_policy(self.replica.clone_cib())
+            && let Ok(fallback) = run_scheduler(doc, clock.wall, lost_tickets)
         {
             // The resources of a lost ticket must still stop.
-            (planned, reasons) = instead;
-            spared = self.spare(clock, &reasons, node_list);
+            (planned, reasons) = fallback;
+            withheld = self.withhold_fencings(clock, &reasons, node_list);
         }
-        planned.spared = spared.iter().map(|spared| spared.node.clone()).collect();
-        if let Some((left, _)) = self.fences.boots(clock.since).filter(|_| !spared.is_empty()) {
-            planned.look_again = planned.look_again.map(|again| again.min(left));
+        planned.exempt_from_fencing =
+            withheld.iter().map(|withheld| withheld.node.clone()).collect();
+        if let Some((remaining, _)) =
+            self.fencing.remaining_boot_grace(clock.monotonic).filter(|_| !withheld.is_empty())
+        {
+            planned.recheck_after =
+                planned.recheck_after.map(|recheck_after| recheck_after.min(remaining));
         }
-        self.fences.reasons = reasons;
-        // Otherwise these requests would take effect later, when nobody expects them.
-        self.drop_requests(|node| spared.iter().any(|s| s.node == node && too_many(s)));
-        if self.fences.spared != spared {
-            for new in spared.iter().filter(|s| too_many(s) && !self.fences.spared.contains(s)) {
+        self.fencing.reasons = reasons;
+        // Cancel requests that would cost quorum. Otherwise they would take effect unexpectedly
+        // later.
+        self.cancel_fencing_requests(|node| {
+            withheld.iter().any(|s| s.node == node && costs_quorum(s))
+        });
+        if self.fencing.withheld != withheld {
+            for new in
+                withheld.iter().filter(|s| costs_quorum(s) && !self.fencing.withheld.contains(s))
+            {
                 self.effects.push_back(Effect::Alarm(new.to_string()));
             }
-            self.submit(&Message::Spares(spared.clone()), Guarantee::Agreed);
-            self.fences.spared = spared;
+            self.submit(&Message::WithheldFencings(withheld.clone()), Guarantee::Agreed);
+            self.fencing.withheld = withheld;
         }
         planned
     }
 
-    fn spare(
+    fn withhold_fencings(
         &self,
-        clock: Clock,
+        clock: ClockReading,
         reasons: &BTreeMap<String, String>,
         node_list: &NodeList,
-    ) -> Vec<Spared> {
+    ) -> Vec<WithheldFencing> {
         let Some(view) = self.view.as_ref().filter(|_| !reasons.is_empty()) else {
             return Vec::new();
         };
-        let (doc, names) = (self.replica.doc(), self.names());
-        let here = |state: Element<'_>| !matches!(state.attr("in_ccm"), None | Some("false" | "0"));
-        let here: BTreeSet<&str> =
-            states(doc).filter(|(_, state)| here(*state)).map(|(name, _)| name).collect();
+        let (doc, names) = (self.replica.cib(), self.member_names());
+        let online =
+            |state: Element<'_>| !matches!(state.attr("in_ccm"), None | Some("false" | "0"));
+        let online: BTreeSet<&str> =
+            node_states(doc).filter(|(_, state)| online(*state)).map(|(name, _)| name).collect();
         let alive = view.members.iter().filter_map(|m| {
             let name = names.get(&m.node.0)?.as_str();
-            here.contains(name).then_some((name, m.votes))
+            online.contains(name).then_some((name, m.votes))
         });
         let seen: BTreeSet<&str> =
-            states(doc).filter(|(_, state)| was_seen(*state)).map(|(name, _)| name).collect();
-        let unseen = members(doc).map(|(name, _)| name).filter(|name| !seen.contains(name));
-        let scene = Scene {
-            votes: &self.fences.votes,
+            node_states(doc).filter(|(_, state)| was_seen(*state)).map(|(name, _)| name).collect();
+        let unseen =
+            configured_nodes(doc).map(|(name, _)| name).filter(|name| !seen.contains(name));
+        let context = FencingContext {
+            vote_rules: &self.fencing.vote_rules,
             quorum: view.quorum,
             node_list,
-            alive: alive.collect(),
-            unseen: unseen.collect(),
-            asked: states(doc).filter(|(_, s)| is_requested(*s)).map(|(name, _)| name).collect(),
-            boots_until: self.fences.boots(clock.since).map(|(_, until)| until),
+            online_votes: alive.collect(),
+            unseen_nodes: unseen.collect(),
+            requested_targets: node_states(doc)
+                .filter(|(_, s)| is_fencing_requested(*s))
+                .map(|(name, _)| name)
+                .collect(),
+            boot_grace_end: self
+                .fencing
+                .remaining_boot_grace(clock.monotonic)
+                .map(|(_, until)| until),
         };
-        spare(&scene, reasons)
+        select_withheld(&context, reasons)
     }
 
-    /// Somebody requests the fencing of a node. Refused where the rest would have no quorum.
-    pub(super) fn request_fencing(&mut self, clock: Clock, number: u64, node: String) {
+    /// Refuses the request if the remaining nodes would lose quorum.
+    pub(super) fn request_fencing(&mut self, clock: ClockReading, request_id: u64, node: String) {
         let reasons = BTreeMap::from([(node.clone(), "fencing was requested".to_owned())]);
-        let spared = self.spare(clock, &reasons, &self.node_list());
-        let too_many = |s: &Spared| matches!(s.because, Because::Quorum { .. });
-        if spared.iter().any(too_many) {
-            return self.answer(number, Err(Refused::NeededForQuorum(node)));
+        let withheld = self.withhold_fencings(clock, &reasons, &self.node_list());
+        let costs_quorum = |s: &WithheldFencing| {
+            matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
+        };
+        if withheld.iter().any(costs_quorum) {
+            return self.respond(request_id, Err(ChangeError::NeededForQuorum(node)));
         }
-        let (name, value) = (REQUEST.to_owned(), Some("true".to_owned()));
-        self.status(number, vec![Change::Attribute { node, name, value }]);
+        let (name, value) = (TERMINATE_ATTRIBUTE.to_owned(), Some("true".to_owned()));
+        self.submit_status(
+            request_id,
+            vec![StatusChange::TransientAttribute { node, name, value }],
+        );
     }
 
     /// Drops fencing requests, and returns whether there were any. It uses one message, because the
     /// remaining requests could take effect between two.
-    fn drop_requests(&mut self, of: impl Fn(&str) -> bool) -> bool {
-        let there =
-            states(self.replica.doc()).filter(|(name, state)| of(name) && is_requested(*state));
-        let drop = |(node, _): (&str, Element<'_>)| {
-            let (node, name) = (node.to_owned(), REQUEST.to_owned());
-            Change::Attribute { node, name, value: None }
+    fn cancel_fencing_requests(&mut self, is_selected: impl Fn(&str) -> bool) -> bool {
+        let requested = node_states(self.replica.cib())
+            .filter(|(name, state)| is_selected(name) && is_fencing_requested(*state));
+        let clear_request = |(node, _): (&str, Element<'_>)| {
+            let (node, name) = (node.to_owned(), TERMINATE_ATTRIBUTE.to_owned());
+            StatusChange::TransientAttribute { node, name, value: None }
         };
-        let changes: Vec<Change> = there.map(drop).collect();
+        let changes: Vec<StatusChange> = requested.map(clear_request).collect();
         let any = !changes.is_empty();
         if any {
             self.submit(&Message::Status(changes), Guarantee::Agreed);
@@ -229,70 +262,84 @@ impl Node {
         any
     }
 
-    /// Handles a node that no device has switched off in any attempt.
-    pub(super) fn not_fenced(&mut self, node: &str, attempts: u32) {
-        let then = if self.drop_requests(|name| name == node) {
-            "it goes on as before".to_owned()
+    /// Cancels any request to fence the node, and raises an alarm.
+    pub(super) fn handle_fencing_abandoned(&mut self, node: &str, attempts: u32) {
+        let effect = if self.cancel_fencing_requests(|name| name == node) {
+            "the fencing request is cancelled".to_owned()
         } else {
             format!(
-                "what it ran does not start elsewhere until it is off; once you have seen that \
-                 it is: {}",
+                "its resources do not start elsewhere until it is off; once you have verified \
+                 that: {}",
                 Tierce::NodesConfirmOff(&node)
             )
         };
-        self.alarm(format!(
-            "{node} was not switched off in {attempts} attempts ({} says why): {then}",
+        self.raise_alarm(format!(
+            "{node} was not switched off in {attempts} attempts ({} says why): {effect}",
             Tierce::FenceHistory
         ));
     }
 
     /// A node has joined, so no fencing from before may mark it as down.
-    pub(super) fn is_back(&mut self, clock: Clock, node: String) {
-        let fenced = Change::Fenced { node: node.clone() };
-        let mut sent =
-            self.writes.iter().filter_map(|tag| self.sent.get(tag).or(self.again.get(tag)));
-        let marks = |message| matches!(message, Ok(Message::Status(all)) if all.contains(&fenced));
-        if sent.any(|(bytes, _)| marks(postcard::from_bytes(bytes))) {
-            // That message cannot be taken back. This one is delivered after it.
-            let back = Change::Node { node: node.clone(), presence: Presence::Member };
-            self.submit(&Message::Status(vec![back]), Guarantee::Agreed);
+    pub(super) fn handle_node_rejoined(&mut self, clock: ClockReading, node: String) {
+        let fenced = StatusChange::Fenced { node: node.clone() };
+        let mut sent = self
+            .controller_writes
+            .iter()
+            .filter_map(|tag| self.undelivered.get(tag).or(self.retry_queue.get(tag)));
+        let marks_fenced =
+            |message| matches!(message, Ok(Message::Status(changes)) if changes.contains(&fenced));
+        if sent.any(|(bytes, _)| marks_fenced(postcard::from_bytes(bytes))) {
+            // A submitted `Fenced` change cannot be withdrawn, so follow it with one that restores
+            // the membership.
+            let rejoined =
+                StatusChange::NodePresence { node: node.clone(), presence: NodePresence::Member };
+            self.submit(&Message::Status(vec![rejoined]), Guarantee::Agreed);
         }
-        self.control(clock, controller::Input::NodeBack { node });
+        self.step_controller(clock, controller::Input::NodeRejoined { node });
     }
 
-    /// Whom the site does not switch off, although the configuration or the status asks for it.
-    pub fn spared(&self) -> &[Spared] {
-        &self.fences.spared
+    /// Lists the planned fencings that the coordinator does not execute. Available on every node.
+    pub fn withheld_fencings(&self) -> &[WithheldFencing] {
+        &self.fencing.withheld
     }
 
-    /// Orders a node to be switched off. All nodes learn of it first, because the node that fences
-    /// may be the next to die.
-    pub(super) fn fence(&mut self, clock: Clock, call: u64, node: String, action: String) {
-        let why = self.fences.reasons.get(&node).cloned();
-        let why = why.unwrap_or_else(|| "the plan asks for it".to_owned());
+    /// Broadcasts a history entry first, because the node that fences may be the next to die.
+    pub(super) fn start_fencing(
+        &mut self,
+        clock: ClockReading,
+        call: u64,
+        node: String,
+        action: String,
+    ) {
+        let reason = self.fencing.reasons.get(&node).cloned();
+        let reason = reason.unwrap_or_else(|| "required by the scheduler".to_owned());
         if action != "on" {
-            let said = [
+            let attributes = [
                 ("call", call.to_string()),
                 ("node", node.clone()),
                 ("by", self.name.clone()),
-                ("ended-at", clock.moment.epoch().to_string()),
+                ("ended-at", clock.wall.epoch_seconds().to_string()),
                 ("dead", "false".to_owned()),
-                ("result", format!("{action} of {node}: {}", crate::io::FENCING_BEGUN)),
-                ("reason", why.clone()),
+                ("result", format!("{action} of {node}: {}", crate::io::FENCING_PENDING_SUFFIX)),
+                ("reason", reason.clone()),
             ];
-            let said = said.map(|(name, value)| (name.to_owned(), value)).into();
-            self.submit(&Message::Status(vec![Change::Fencing(said)]), Guarantee::Agreed);
+            let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).into();
+            self.submit(
+                &Message::Status(vec![StatusChange::FencingHistoryEntry(attributes)]),
+                Guarantee::Agreed,
+            );
         }
-        self.effects.push_back(Effect::Fence { call, node, action, why });
+        self.effects.push_back(Effect::Fence { call, node, action, reason });
     }
 
     /// Resubmits the fencings that this node remembers and that are newer than any in the copy that
     /// it took. After a site-wide power loss, only some nodes may know the last ones.
-    pub(super) fn remind(&mut self, before: &Document) {
-        let at = |(at, _): &(i64, Change)| *at;
-        let last = fencings(self.replica.doc()).iter().map(at).max().unwrap_or(0);
-        let newer = fencings(before).into_iter().filter(|one| at(one) > last);
-        let newer: Vec<Change> = newer.map(|(_, change)| change).collect();
+    pub(super) fn resubmit_missing_fencings(&mut self, previous_cib: &Document) {
+        let ended_at = |(ended_at, _): &(i64, StatusChange)| *ended_at;
+        let last = fencing_history(self.replica.cib()).iter().map(ended_at).max().unwrap_or(0);
+        let newer =
+            fencing_history(previous_cib).into_iter().filter(|entry| ended_at(entry) > last);
+        let newer: Vec<StatusChange> = newer.map(|(_, change)| change).collect();
         if !newer.is_empty() {
             self.submit(&Message::Status(newer), Guarantee::Agreed);
         }

@@ -1,5 +1,5 @@
-//! Timed tickets, which several sites compete for. The site holds one for a limited time, and
-//! releases it only when nothing runs under it (in-time).
+//! Leased tickets, for which several sites compete. The site holds one for a limited time, and
+//! releases it only when nothing runs under it (invariant `in-time`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,308 +8,368 @@ use tierce_cib::values::is_true;
 use tierce_cib::xml::Element;
 use tierce_ring::Guarantee;
 use tierce_scheduler::Operation;
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 
-use crate::io::{Clock, Effect, Held, Refused};
-use crate::limits::{PULL, QUICK_PULL, UNTIMELY};
-use crate::message::{Message, Order};
+use crate::io::{ChangeError, ClockReading, Effect, HeldLease};
+use crate::limits::{LEASE_WAIT_TIMEOUT, MAX_LEASE_PULL_INTERVAL, MIN_LEASE_PULL_INTERVAL};
+use crate::message::{Message, NodeCommand};
+use crate::replica::RingState;
 
-use super::Node;
+use super::{DeferredOperation, Node};
 
-/// Attribute of a ticket that is held for a time.
-const TIMED: &str = "timed";
-/// Attribute of such a ticket: milliseconds from when things begin to stop until its lease ends.
-const REST: &str = "rest";
-/// Attribute of a ticket that is given back, until nothing runs under it.
-const RELEASING: &str = "releasing";
-/// Attribute of a ticket: the last term that was given back. No late renewal revives it (R17).
-const RELEASED: &str = "released";
-/// Attribute of a ticket that is on standby for a planned release.
-const DRAINING: &str = "draining";
+/// Set on a ticket that is granted with a lease.
+const TIMED_ATTRIBUTE: &str = "timed";
+/// Milliseconds from when the ticket's resources start to stop until its lease expires.
+const STOP_WINDOW_ATTRIBUTE: &str = "rest";
+/// Set from the request of a release until nothing runs under the ticket.
+const RELEASING_ATTRIBUTE: &str = "releasing";
+/// The last term that was released. A late renewal cannot revive it (R17).
+const RELEASED_TERM_ATTRIBUTE: &str = "released";
+/// Set while the ticket is on standby for a planned release.
+const DRAINING_ATTRIBUTE: &str = "draining";
 
-fn change(ticket: &str, attribute: &str, value: Option<String>) -> Change {
-    Change::Ticket { ticket: ticket.to_owned(), attribute: attribute.to_owned(), value }
+fn ticket_change(ticket: &str, attribute: &str, value: Option<String>) -> StatusChange {
+    StatusChange::TicketAttribute {
+        ticket: ticket.to_owned(),
+        attribute: attribute.to_owned(),
+        value,
+    }
 }
 
 /// Begins or ends the standby of a planned release.
-fn set_draining(ticket: &str, draining: bool) -> Vec<Change> {
-    let set = |attribute| change(ticket, attribute, draining.then(|| "true".to_owned()));
-    vec![set(DRAINING), set("standby")]
+fn draining_changes(ticket: &str, draining: bool) -> Vec<StatusChange> {
+    let set = |attribute| ticket_change(ticket, attribute, draining.then(|| "true".to_owned()));
+    vec![set(DRAINING_ATTRIBUTE), set("standby")]
 }
 
-fn revocation(ticket: &str) -> Change {
-    change(ticket, "granted", Some("false".to_owned()))
+fn revoke_change(ticket: &str) -> StatusChange {
+    ticket_change(ticket, "granted", Some("false".to_owned()))
 }
 
-fn number(ticket: Element<'_>, attribute: &str) -> Option<u64> {
+fn numeric_attribute(ticket: Element<'_>, attribute: &str) -> Option<u64> {
     ticket.attr(attribute)?.parse().ok()
 }
 
 impl Node {
-    /// What the CIB knows of tickets.
-    fn states(&self) -> impl Iterator<Item = Element<'_>> {
-        let status = self.replica.doc().root().child("status");
+    fn ticket_states(&self) -> impl Iterator<Item = Element<'_>> {
+        let status = self.replica.cib().root().child("status");
         let tickets = status.and_then(|s| s.child("tickets")).into_iter();
         tickets.flat_map(|t| t.children_named("ticket_state"))
     }
 
-    pub(super) fn hold(&mut self, asked: u64, held: &Held) {
-        let Held { ticket, term, rest, .. } = held;
+    pub(super) fn hold_ticket(&mut self, request_id: u64, lease: &HeldLease) {
+        let HeldLease { ticket, term, stop_window, .. } = lease;
         let term = *term;
-        let state = self.states().find(|t| t.id() == Some(ticket));
-        let known = state.and_then(|t| number(t, "term"));
-        let released = state.and_then(|t| number(t, RELEASED));
-        let refused = match (known, released) {
-            _ if self.replica.waits() => Some(Refused::Joining),
-            _ if !self.ring().1 => Some(Refused::NoQuorum),
-            (Some(known), _) if known > term => Some(Refused::OldTerm { term, known }),
-            (_, Some(released)) if released >= term => Some(Refused::Released { term }),
+        let state = self.ticket_states().find(|t| t.id() == Some(ticket));
+        let current_term = state.and_then(|t| numeric_attribute(t, "term"));
+        let released = state.and_then(|t| numeric_attribute(t, RELEASED_TERM_ATTRIBUTE));
+        let refusal = match (current_term, released) {
+            _ if self.replica.is_awaiting_snapshot() => Some(ChangeError::Joining),
+            _ if !self.ring_state().is_quorate => Some(ChangeError::NoQuorum),
+            (Some(current_term), _) if current_term > term => {
+                Some(ChangeError::StaleTerm { term, current_term })
+            }
+            (_, Some(released)) if released >= term => Some(ChangeError::TermReleased { term }),
             _ => None,
         };
-        if let Some(why) = refused {
-            return self.answer(asked, Err(why));
+        if let Some(error) = refusal {
+            return self.respond(request_id, Err(error));
         }
-        self.leases.hold(held.clone());
+        self.leases.insert_local(lease.clone());
         let is_draining = self.is_draining(ticket);
         if self.is_granted(ticket, term) && !is_draining {
-            return self.answer(asked, Ok(()));
+            return self.respond(request_id, Ok(()));
         }
         let mut changes = vec![
-            change(ticket, "term", Some(term.to_string())),
-            change(ticket, REST, Some(rest.as_millis().to_string())),
-            change(ticket, TIMED, Some("true".to_owned())),
-            change(ticket, "granted", Some("true".to_owned())),
+            ticket_change(ticket, "term", Some(term.to_string())),
+            ticket_change(ticket, STOP_WINDOW_ATTRIBUTE, Some(stop_window.as_millis().to_string())),
+            ticket_change(ticket, TIMED_ATTRIBUTE, Some("true".to_owned())),
+            ticket_change(ticket, "granted", Some("true".to_owned())),
         ];
         if is_draining {
-            changes.extend(set_draining(ticket, false));
+            changes.extend(draining_changes(ticket, false));
         }
-        self.status(asked, changes);
+        self.submit_status(request_id, changes);
     }
 
     fn is_granted(&self, ticket: &str, term: u64) -> bool {
-        self.granted.get(ticket) == Some(&Some(term))
+        self.granted_tickets.get(ticket) == Some(&Some(term))
     }
 
     fn is_draining(&self, ticket: &str) -> bool {
-        self.states().any(|t| t.id() == Some(ticket) && is_true(t.attr(DRAINING)))
+        self.ticket_states().any(|t| t.id() == Some(ticket) && is_true(t.attr(DRAINING_ATTRIBUTE)))
     }
 
-    pub(super) fn extend(&mut self, held: Held) {
-        if !self.replica.waits() && self.ring().1 && self.is_granted(&held.ticket, held.term) {
-            self.leases.hold(held);
+    pub(super) fn extend_lease(&mut self, lease: HeldLease) {
+        if !self.replica.is_awaiting_snapshot()
+            && self.ring_state().is_quorate
+            && self.is_granted(&lease.ticket, lease.term)
+        {
+            self.leases.insert_local(lease);
         }
     }
 
-    pub(super) fn drain(&mut self, clock: Clock, request: u64, ticket: String, term: u64) {
+    pub(super) fn drain_ticket(
+        &mut self,
+        clock: ClockReading,
+        request_id: u64,
+        ticket: String,
+        term: u64,
+    ) {
         if !self.is_granted(&ticket, term) {
-            return self.revoke(clock, request, ticket, Some(term));
+            return self.revoke_ticket(clock, request_id, ticket, Some(term));
         }
-        let changes = set_draining(&ticket, true);
-        self.release(clock, request, ticket, Some(term), changes);
+        let changes = draining_changes(&ticket, true);
+        self.start_release(clock, request_id, ticket, Some(term), changes);
     }
 
-    pub(super) fn revoke(&mut self, clock: Clock, request: u64, ticket: String, term: Option<u64>) {
-        let changes = vec![revocation(&ticket)];
-        self.release(clock, request, ticket, term, changes);
+    pub(super) fn revoke_ticket(
+        &mut self,
+        clock: ClockReading,
+        request_id: u64,
+        ticket: String,
+        term: Option<u64>,
+    ) {
+        let changes = vec![revoke_change(&ticket)];
+        self.start_release(clock, request_id, ticket, term, changes);
     }
 
     /// Begins a release. `changes` makes the scheduler stop the ticket's resources.
-    fn release(
+    fn start_release(
         &mut self,
-        clock: Clock,
-        asked: u64,
+        clock: ClockReading,
+        request_id: u64,
         ticket: String,
-        of: Option<u64>,
-        mut changes: Vec<Change>,
+        requested_term: Option<u64>,
+        mut changes: Vec<StatusChange>,
     ) {
-        self.leases.released_at.insert(ticket.clone(), clock.since);
-        if self.replica.waits() {
-            return self.answer(asked, Err(Refused::Joining));
+        self.leases.released_at.insert(ticket.clone(), clock.monotonic);
+        if self.replica.is_awaiting_snapshot() {
+            return self.respond(request_id, Err(ChangeError::Joining));
         }
-        let state = self.states().find(|t| t.id() == Some(&ticket));
-        let term = state.and_then(|t| number(t, "term")).unwrap_or(0);
-        if of.is_some_and(|of| of < term) {
+        let state = self.ticket_states().find(|t| t.id() == Some(&ticket));
+        let term = state.and_then(|t| numeric_attribute(t, "term")).unwrap_or(0);
+        if requested_term.is_some_and(|requested_term| requested_term < term) {
             // Nothing is left of the older term, and the request is not about the newer one.
-            return self.answer(asked, Ok(()));
+            return self.respond(request_id, Ok(()));
         }
-        changes.push(change(&ticket, RELEASED, Some(term.to_string())));
-        changes.push(change(&ticket, RELEASING, Some("true".to_owned())));
+        changes.push(ticket_change(&ticket, RELEASED_TERM_ATTRIBUTE, Some(term.to_string())));
+        changes.push(ticket_change(&ticket, RELEASING_ATTRIBUTE, Some("true".to_owned())));
         self.submit(&Message::Status(changes), Guarantee::Agreed);
-        self.releases.entry(ticket).or_default().push(asked);
+        self.release_waiters.entry(ticket).or_default().push(request_id);
     }
 
-    /// A request that was on its way while the ticket was given back must not undo that (R17).
-    pub(super) fn reopen(&mut self, asked: u64, ticket: &str, at: Duration, now: Duration) {
-        let overtaken = self.leases.released_at.get(ticket).is_some_and(|released| at <= *released);
-        if overtaken || at + UNTIMELY < now || !self.acts() {
-            return self.answer(asked, Err(Refused::StaleReopen));
+    /// A request that was in flight during a release must not undo that release (R17).
+    pub(super) fn reopen_ticket(
+        &mut self,
+        request_id: u64,
+        ticket: &str,
+        requested_at: Duration,
+        now: Duration,
+    ) {
+        let overtaken =
+            self.leases.released_at.get(ticket).is_some_and(|released| requested_at <= *released);
+        if overtaken || requested_at + LEASE_WAIT_TIMEOUT < now || !self.is_local_agent_active() {
+            return self.respond(request_id, Err(ChangeError::StaleReopen));
         }
-        self.status(asked, vec![change(ticket, RELEASED, None)]);
+        self.submit_status(request_id, vec![ticket_change(ticket, RELEASED_TERM_ATTRIBUTE, None)]);
     }
 
-    /// Whether anything may run under a ticket, or still does.
-    pub fn uses(&self, ticket: &str) -> bool {
-        let state = self.states().find(|t| t.id() == Some(ticket));
-        state.is_some_and(|t| is_true(t.attr("granted")) || is_true(t.attr(RELEASING)))
+    /// True while the ticket is granted, or its release has not finished.
+    pub fn is_ticket_in_use(&self, ticket: &str) -> bool {
+        let state = self.ticket_states().find(|t| t.id() == Some(ticket));
+        state.is_some_and(|t| is_true(t.attr("granted")) || is_true(t.attr(RELEASING_ATTRIBUTE)))
     }
 
-    /// Tickets that are held for a time, as far as this node knows how much is left.
-    pub fn held(&self) -> Vec<Held> {
-        let held = |(ticket, term): (&str, u64)| {
+    /// Omits granted tickets whose remaining time this node has not learned yet.
+    pub fn held_leases(&self) -> Vec<HeldLease> {
+        let lookup = |(ticket, term): (&str, u64)| {
             let lease = self.leases.get(ticket, term)?;
-            let state = self.states().find(|t| t.id() == Some(ticket))?;
-            let rest = Duration::from_millis(number(state, REST)?);
-            Some(Held { rest, ..lease })
+            let state = self.ticket_states().find(|t| t.id() == Some(ticket))?;
+            let stop_window =
+                Duration::from_millis(numeric_attribute(state, STOP_WINDOW_ATTRIBUTE)?);
+            Some(HeldLease { stop_window, ..lease })
         };
-        self.timed().filter_map(held).collect()
+        self.timed_tickets().filter_map(lookup).collect()
     }
 
     /// Writes changes to the status, and returns the tickets whose resources must stop.
-    pub(super) fn apply_status(&mut self, changes: &[Change], ring: (u64, bool)) -> Vec<String> {
-        let lost = self.lost(changes);
-        self.replica.status(changes, ring);
-        if changes.iter().any(|change| matches!(change, Change::Ticket { .. })) {
-            self.read_tickets();
+    pub(super) fn apply_status(
+        &mut self,
+        changes: &[StatusChange],
+        ring: RingState,
+    ) -> Vec<String> {
+        let lost = self.tickets_lost_by(changes);
+        self.replica.apply_status(changes, ring);
+        if changes.iter().any(|change| matches!(change, StatusChange::TicketAttribute { .. })) {
+            self.refresh_granted_tickets();
         }
         // Revoked tickets are no longer timed, so that an operator can grant them by hand.
-        let revoked = lost.iter().filter(|ticket| !self.granted.contains_key(*ticket));
-        let untimed: Vec<_> = revoked.map(|ticket| change(ticket, TIMED, None)).collect();
-        self.replica.status(&untimed, ring);
+        let revoked = lost.iter().filter(|ticket| !self.granted_tickets.contains_key(*ticket));
+        let untimed: Vec<_> =
+            revoked.map(|ticket| ticket_change(ticket, TIMED_ATTRIBUTE, None)).collect();
+        self.replica.apply_status(&untimed, ring);
         lost
     }
 
     /// Tickets that are granted without a lease.
     pub fn untimed_tickets(&self) -> impl Iterator<Item = &str> {
-        self.granted.iter().filter(|(_, term)| term.is_none()).map(|(ticket, _)| ticket.as_str())
+        self.granted_tickets
+            .iter()
+            .filter(|(_, term)| term.is_none())
+            .map(|(ticket, _)| ticket.as_str())
     }
 
-    /// What the CIB says of tickets has changed.
-    pub(super) fn read_tickets(&mut self) {
-        let granted = self.states().filter(|t| is_true(t.attr("granted"))).filter_map(|t| {
-            let term = number(t, "term").unwrap_or(0);
-            Some((t.id()?.to_owned(), is_true(t.attr(TIMED)).then_some(term)))
+    /// Rereads the grants from the CIB, and drops the leases of tickets that are no longer granted.
+    pub(super) fn refresh_granted_tickets(&mut self) {
+        let granted = self.ticket_states().filter(|t| is_true(t.attr("granted"))).filter_map(|t| {
+            let term = numeric_attribute(t, "term").unwrap_or(0);
+            Some((t.id()?.to_owned(), is_true(t.attr(TIMED_ATTRIBUTE)).then_some(term)))
         });
         let granted = granted.collect();
-        let before = std::mem::replace(&mut self.granted, granted);
-        for ticket in before.keys().filter(|ticket| !self.granted.contains_key(*ticket)) {
-            self.leases.end(ticket);
+        let before = std::mem::replace(&mut self.granted_tickets, granted);
+        for ticket in before.keys().filter(|ticket| !self.granted_tickets.contains_key(*ticket)) {
+            self.leases.remove(ticket);
         }
     }
 
-    /// Whether an operation may begin here. `None` if that is not known yet.
-    fn may_begin(&self, operation: &Operation, now: Duration) -> Option<bool> {
-        let mut may = Some(true);
-        for ticket in &operation.tickets {
-            match self.granted.get(ticket) {
+    /// Checks the operation's tickets. `None` if one is granted, but this node knows no valid lease
+    /// for it yet.
+    fn may_start(&self, operation: &Operation, now: Duration) -> Option<bool> {
+        let mut allowed = Some(true);
+        for ticket in &operation.required_tickets {
+            match self.granted_tickets.get(ticket) {
                 None => return Some(false),
                 Some(None) => {}
-                // The plan of the release may not know of an order that was on its way.
+                // The plan of the release may not include a command that was still in flight.
                 Some(_) if self.is_draining(ticket) => return Some(false),
                 Some(Some(term))
-                    if self.leases.ends(ticket, *term).is_some_and(|end| now < end) => {}
-                Some(Some(_)) => may = None,
+                    if self.leases.revoke_at(ticket, *term).is_some_and(|end| now < end) => {}
+                Some(Some(_)) => allowed = None,
             }
         }
-        may
+        allowed
     }
 
-    /// Begins an operation, delays it for a while, or drops it.
-    pub(super) fn begin(
+    /// Defers the operation until `deadline` at most while a lease is unknown. Abandons it after
+    /// that, or if its tickets do not allow it.
+    pub(super) fn start_or_defer_operation(
         &mut self,
         call: u64,
         operation: Box<Operation>,
         now: Duration,
-        until: Duration,
+        deadline: Duration,
     ) {
-        match self.may_begin(&operation, now) {
-            None if now < until => self.untimely.push((until, call, operation)),
+        match self.may_start(&operation, now) {
+            None if now < deadline => {
+                self.deferred_operations.push(DeferredOperation { deadline, call, operation });
+            }
             Some(true) => {
-                self.orders.insert(call, operation.clone());
-                let order = Order::Operation(operation);
-                self.effects.push_back(Effect::Order { call, order });
+                self.running_operations.insert(call, operation.clone());
+                let command = NodeCommand::Operation(operation);
+                self.effects.push_back(Effect::Execute { call, command });
             }
             None => {
-                let what = format!("{} of {}", operation.record.task, operation.record.rsc);
-                self.alarm(format!("no {what}: nobody says how much time its ticket has left"));
-                self.let_be(call, &operation);
+                let description = format!("{} of {}", operation.record.task, operation.record.rsc);
+                self.raise_alarm(format!(
+                    "skipped {description}: the remaining lease time of its ticket is unknown"
+                ));
+                self.abandon_operation(call, &operation);
             }
-            Some(false) => self.let_be(call, &operation),
+            Some(false) => self.abandon_operation(call, &operation),
         }
     }
 
-    /// Drops an order that was not begun, and removes it from the history.
-    pub(super) fn let_be(&mut self, call: u64, operation: &Operation) {
+    /// Reports an operation that never started as failed, and clears the resource's history on this
+    /// node.
+    pub(super) fn abandon_operation(&mut self, call: u64, operation: &Operation) {
         let (node, rsc) = (operation.record.node.clone(), operation.record.rsc.clone());
-        let changes = vec![Change::Forget { node, instance: rsc.clone(), rsc }];
-        self.submit(&Message::Answer { call, ok: false, changes }, Guarantee::Agreed);
+        let changes = vec![StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc }];
+        self.submit(&Message::CommandResult { call, succeeded: false, changes }, Guarantee::Agreed);
     }
 
-    /// When to ask again how much time is left. A renewal at the last moment must not be missed.
-    pub(super) fn next_pull(&self) -> Option<Duration> {
+    /// Pulls become more frequent near the end of a lease, so that a last-moment renewal is not
+    /// missed.
+    pub(super) fn next_pull_at(&self) -> Option<Duration> {
         let due = |(ticket, term)| {
-            let Some(asked) = self.leases.asked() else { return Duration::ZERO };
-            let left = self.leases.ends(ticket, term).map(|end| end.saturating_sub(asked));
-            asked + left.map_or(PULL, |left| (left / 3).clamp(QUICK_PULL, PULL))
+            let Some(last_pull_at) = self.leases.last_pull_at() else { return Duration::ZERO };
+            let remaining =
+                self.leases.revoke_at(ticket, term).map(|end| end.saturating_sub(last_pull_at));
+            last_pull_at
+                + remaining.map_or(MAX_LEASE_PULL_INTERVAL, |remaining| {
+                    (remaining / 3).clamp(MIN_LEASE_PULL_INTERVAL, MAX_LEASE_PULL_INTERVAL)
+                })
         };
-        self.timed().map(due).min()
+        self.timed_tickets().map(due).min()
     }
 
-    /// Revokes expired tickets, asks how much time is left, and begins orders that waited for that.
-    pub(super) fn watch(&mut self, now: Duration) {
-        let over = |(ticket, term): &(&str, u64)| {
-            self.leases.ends(ticket, *term).is_some_and(|end| end <= now)
+    /// Revokes expired tickets, sends a pull if one is due, and retries deferred operations.
+    pub(super) fn poll_leases(&mut self, now: Duration) {
+        let expired = |(ticket, term): &(&str, u64)| {
+            self.leases.revoke_at(ticket, *term).is_some_and(|end| end <= now)
         };
-        let over: Vec<String> = self.timed().filter(over).map(|(t, _)| t.to_owned()).collect();
-        for ticket in over {
-            self.leases.end(&ticket);
-            self.alarm(format!("the time of {ticket} is over: what it allowed ends"));
-            let lost = vec![revocation(&ticket)];
-            self.submit(&Message::Status(lost), Guarantee::Agreed);
+        let expired: Vec<String> =
+            self.timed_tickets().filter(expired).map(|(t, _)| t.to_owned()).collect();
+        for ticket in expired {
+            self.leases.remove(&ticket);
+            self.raise_alarm(format!("the lease of {ticket} has expired: stopping its resources"));
+            let changes = vec![revoke_change(&ticket)];
+            self.submit(&Message::Status(changes), Guarantee::Agreed);
         }
-        if self.view.is_some() && self.next_pull().is_some_and(|due| due <= now) {
-            let question = self.leases.ask(now);
-            self.submit(&Message::Pull { node: self.name.clone(), question }, Guarantee::Agreed);
+        if self.view.is_some() && self.next_pull_at().is_some_and(|due| due <= now) {
+            let pull_id = self.leases.start_pull(now);
+            self.submit(
+                &Message::LeasePull { node: self.name.clone(), pull_id },
+                Guarantee::Agreed,
+            );
         }
-        for (until, call, operation) in std::mem::take(&mut self.untimely) {
-            self.begin(call, operation, now, until);
+        for DeferredOperation { deadline, call, operation } in
+            std::mem::take(&mut self.deferred_operations)
+        {
+            self.start_or_defer_operation(call, operation, now, deadline);
         }
     }
 
-    /// A ticket is given back, or can not be.
-    pub(super) fn released(
+    /// Responds to all waiting requests. After a successful drain, it also revokes the ticket.
+    pub(super) fn finish_release(
         &mut self,
         ticket: &str,
-        result: &Result<(), Refused>,
-        ring: (u64, bool),
+        result: &Result<(), ChangeError>,
+        ring: RingState,
     ) {
         if result.is_ok() {
-            let mut changes = vec![change(ticket, RELEASING, None)];
+            let mut changes = vec![ticket_change(ticket, RELEASING_ATTRIBUTE, None)];
             if self.is_draining(ticket) {
-                changes.push(revocation(ticket));
-                changes.extend(set_draining(ticket, false));
+                changes.push(revoke_change(ticket));
+                changes.extend(draining_changes(ticket, false));
             }
             self.apply_status(&changes, ring);
         }
-        for number in self.releases.remove(ticket).unwrap_or_default() {
-            self.answer(number, result.clone());
+        for request_id in self.release_waiters.remove(ticket).unwrap_or_default() {
+            self.respond(request_id, result.clone());
         }
     }
 
     /// Tickets whose release the previous coordinator has not reported.
-    pub(super) fn releasing(&self) -> BTreeSet<String> {
-        let under_way = self.states().filter(|t| is_true(t.attr(RELEASING)));
-        under_way.filter_map(|t| t.id().map(str::to_owned)).collect()
+    pub(super) fn releasing_tickets(&self) -> BTreeSet<String> {
+        let releasing = self.ticket_states().filter(|t| is_true(t.attr(RELEASING_ATTRIBUTE)));
+        releasing.filter_map(|t| t.id().map(str::to_owned)).collect()
     }
 
-    /// Tickets that are granted now and will not be after these changes.
-    fn lost(&self, changes: &[Change]) -> Vec<String> {
-        let granted =
-            |name: &str| self.states().any(|t| t.id() == Some(name) && is_true(t.attr("granted")));
+    /// Returns the tickets that `changes` revoke or start to release. Call it before applying them.
+    fn tickets_lost_by(&self, changes: &[StatusChange]) -> Vec<String> {
+        let granted = |name: &str| {
+            self.ticket_states().any(|t| t.id() == Some(name) && is_true(t.attr("granted")))
+        };
         let lost = changes.iter().filter_map(|change| match change {
-            Change::Ticket { ticket, attribute, value } if attribute == "granted" => {
+            StatusChange::TicketAttribute { ticket, attribute, value }
+                if attribute == "granted" =>
+            {
                 (!is_true(value.as_deref()) && granted(ticket)).then(|| ticket.clone())
             }
-            Change::Ticket { ticket, attribute, value: Some(_) } if attribute == RELEASING => {
+            StatusChange::TicketAttribute { ticket, attribute, value: Some(_) }
+                if attribute == RELEASING_ATTRIBUTE =>
+            {
                 Some(ticket.clone())
             }
             _ => None,
@@ -317,8 +377,8 @@ impl Node {
         lost.collect()
     }
 
-    /// Tickets that are held for a time, with their terms.
-    pub(super) fn timed(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.granted.iter().filter_map(|(ticket, term)| Some((ticket.as_str(), (*term)?)))
+    /// Yields the name and term of each ticket that is granted with a lease.
+    pub(super) fn timed_tickets(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.granted_tickets.iter().filter_map(|(ticket, term)| Some((ticket.as_str(), (*term)?)))
     }
 }

@@ -4,148 +4,188 @@ use std::time::Duration;
 
 use jiff::fmt::strtime;
 use jiff::{Timestamp, tz::TimeZone};
-use tierce_cib::ids::Ids;
-use tierce_cib::nvset::Pairs;
-use tierce_cib::rules::Situation;
-use tierce_cib::values::{boolean, duration_ms};
+use tierce_cib::ids::IdIndex;
+use tierce_cib::nvset::NvPairs;
+use tierce_cib::rules::RuleContext;
+use tierce_cib::values::{parse_bool, parse_duration_ms};
 use tierce_cib::xml::{Document, Element};
-use tierce_hooks::{Hook, MAX_HOOKS, RunAs, TIMEOUT};
+use tierce_hooks::{DEFAULT_HOOK_TIMEOUT, Hook, MAX_HOOKS, RunAs};
 
-use super::notice::{Kind, Notice};
+use super::event::{AlertEvent, EventKind};
 
-const RECIPIENT: [&str; 3] =
+const RECIPIENT_ENV_VARS: [&str; 3] =
     ["CRM_alert_recipient", "CRM_notify_recipient", "TIERCE_ALERT_RECIPIENT"];
-const SELECTORS: [(&str, Kind); 4] = [
-    ("select_nodes", Kind::Node),
-    ("select_fencing", Kind::Fencing),
-    ("select_resources", Kind::Resource),
-    ("select_attributes", Kind::Attribute),
+const SELECTORS: [(&str, EventKind); 4] = [
+    ("select_nodes", EventKind::Node),
+    ("select_fencing", EventKind::Fencing),
+    ("select_resources", EventKind::Resource),
+    ("select_attributes", EventKind::Attribute),
 ];
 
 /// An alert agent with one recipient.
-pub(super) struct Agent {
+pub(super) struct AlertAgent {
     pub(super) hook: Hook,
-    pub(super) kinds: Vec<Kind>,
-    /// The attributes that it selects. Empty: all.
-    attributes: Vec<String>,
-    /// The format of its time stamps.
-    pub(super) format: String,
+    pub(super) selected_kinds: Vec<EventKind>,
+    /// An empty list selects all attributes.
+    selected_attributes: Vec<String>,
+    /// In `strftime` syntax.
+    pub(super) timestamp_format: String,
 }
 
-impl Agent {
-    pub(super) fn wants(&self, notice: &Notice) -> bool {
-        let named = |name| self.attributes.is_empty() || self.attributes.contains(name);
-        self.kinds.contains(&notice.kind) && notice.fields.get("attribute_name").is_none_or(named)
+impl AlertAgent {
+    pub(super) fn is_subscribed_to(&self, event: &AlertEvent) -> bool {
+        let is_selected =
+            |name| self.selected_attributes.is_empty() || self.selected_attributes.contains(name);
+        self.selected_kinds.contains(&event.kind)
+            && event.crm_fields.get("attribute_name").is_none_or(is_selected)
     }
 }
 
-/// The agents that can run, and the names of the others with the reason.
-pub(super) fn of(cib: &Document) -> (Vec<Agent>, Vec<(String, String)>) {
-    let (mut agents, mut refused) = (Vec::new(), Vec::new());
+pub(super) struct RejectedAgent {
+    pub(super) name: String,
+    pub(super) reason: String,
+}
+
+pub(super) fn parse_alert_agents(cib: &Document) -> (Vec<AlertAgent>, Vec<RejectedAgent>) {
+    let (mut agents, mut rejected) = (Vec::new(), Vec::new());
     let section = cib.root().child("configuration").and_then(|all| all.child("alerts"));
-    let Some(section) = section else { return (agents, refused) };
-    let ids = Ids::of(cib);
+    let Some(section) = section else { return (agents, rejected) };
+    let ids = IdIndex::new(cib);
     for alert in section.children_named("alert") {
-        let alone = alert.child("recipient").is_none().then_some(alert);
-        for recipient in alert.children_named("recipient").chain(alone) {
+        let implicit_recipient = alert.child("recipient").is_none().then_some(alert);
+        for recipient in alert.children_named("recipient").chain(implicit_recipient) {
             let name = recipient.id().unwrap_or_default().to_owned();
-            match agent(alert, recipient, &ids) {
+            match parse_alert_agent(alert, recipient, &ids) {
                 Ok(Some(_)) if agents.len() == MAX_HOOKS => {
-                    refused.push((name, format!("the CIB has more than {MAX_HOOKS} recipients")));
+                    let reason = format!("the CIB has more than {MAX_HOOKS} recipients");
+                    rejected.push(RejectedAgent { name, reason });
                 }
                 Ok(agent) => agents.extend(agent),
-                Err(why) => refused.push((name, why.to_owned())),
+                Err(reason) => rejected.push(RejectedAgent { name, reason: reason.to_owned() }),
             }
         }
     }
-    (agents, refused)
+    (agents, rejected)
 }
 
-/// An alert without recipients is its own `recipient`. `None`: it is disabled.
-fn agent<'a>(
+/// For an alert without recipients, pass the alert itself as `recipient`. Returns `None` if the
+/// agent is disabled.
+fn parse_alert_agent<'a>(
     alert: Element<'a>,
     recipient: Element<'a>,
-    ids: &Ids<'a>,
-) -> Result<Option<Agent>, &'static str> {
+    ids: &IdIndex<'a>,
+) -> Result<Option<AlertAgent>, &'static str> {
     let pairs = |kind| {
-        let mut pairs = Pairs::of(recipient, kind, ids, &Situation::default());
-        pairs.add(alert.children_named(kind), ids, &Situation::default());
+        let mut pairs = NvPairs::from_element(recipient, kind, ids, &RuleContext::default());
+        pairs.merge_sets(alert.children_named(kind), ids, &RuleContext::default());
         pairs
     };
-    let mut sets = alert.children().chain(recipient.children()).filter_map(|e| ids.resolve(e));
+    let mut sets = alert.children().chain(recipient.children()).filter_map(|e| ids.resolve_ref(e));
     if sets.any(|set| set.child("rule").is_some()) {
         return Err("rules in alerts are not supported");
     }
     let meta = pairs("meta_attributes");
-    if !meta.get("enabled").map_or(Some(true), boolean).ok_or("enabled is not true or false")? {
+    if !meta.get("enabled").map_or(Some(true), parse_bool).ok_or("enabled is not true or false")? {
         return Ok(None);
     }
-    let timeout = match meta.get("timeout").map(duration_ms) {
-        None | Some(Some(0)) => TIMEOUT,
+    let timeout = match meta.get("timeout").map(parse_duration_ms) {
+        None | Some(Some(0)) => DEFAULT_HOOK_TIMEOUT,
         Some(ms) => Duration::from_millis(ms.ok_or("its timeout is invalid")?),
     };
     let format = meta.get("timestamp-format").unwrap_or("%H:%M:%S.%06N").to_owned();
     strtime::format(&format, &Timestamp::UNIX_EPOCH.to_zoned(TimeZone::UTC))
         .map_err(|_| "its timestamp-format is not supported")?;
     let path = alert.attr("path").filter(|path| path.starts_with('/'));
-    let to = RECIPIENT.map(|name| (name, recipient.attr("value").unwrap_or_default()));
-    let given = pairs("instance_attributes");
+    let recipient_vars =
+        RECIPIENT_ENV_VARS.map(|name| (name, recipient.attr("value").unwrap_or_default()));
+    let params = pairs("instance_attributes");
     let hook = Hook {
         name: recipient.id().unwrap_or_default().to_owned(),
-        program: vec![path.ok_or("its path is not absolute")?.to_owned()],
-        variables: given.iter().chain(to).map(|(n, value)| (n.into(), value.into())).collect(),
+        argv: vec![path.ok_or("its path is not absolute")?.to_owned()],
+        env: params
+            .iter()
+            .chain(recipient_vars)
+            .map(|(n, value)| (n.into(), value.into()))
+            .collect(),
         timeout,
         // Agents that were written for Pacemaker do not expect an event twice.
-        attempts: 1,
-        user: RunAs::Unprivileged,
+        max_attempts: 1,
+        run_as: RunAs::Unprivileged,
     };
     let select = alert.child("select").filter(|select| select.children().next().is_some());
     let selected = |(name, kind)| {
-        select.map_or(kind != Kind::Attribute, |all| all.child(name).is_some()).then_some(kind)
+        select.map_or(kind != EventKind::Attribute, |all| all.child(name).is_some()).then_some(kind)
     };
-    let named = select.into_iter().flat_map(Element::descendants).filter_map(|e| e.attr("name"));
+    let attribute_names =
+        select.into_iter().flat_map(Element::descendants).filter_map(|e| e.attr("name"));
     let kinds = SELECTORS.into_iter().filter_map(selected).collect();
-    Ok(Some(Agent { hook, kinds, attributes: named.map(str::to_owned).collect(), format }))
+    Ok(Some(AlertAgent {
+        hook,
+        selected_kinds: kinds,
+        selected_attributes: attribute_names.map(str::to_owned).collect(),
+        timestamp_format: format,
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(inside: &str) -> (Vec<Agent>, Vec<(String, String)>) {
-        let alerts = format!("<alerts><alert id='a' path='/a'>{inside}</alert></alerts>");
-        of(&Document::parse(format!("<cib><configuration>{alerts}</configuration></cib>")).unwrap())
+    fn parse_alert_with(children: &str) -> (Vec<AlertAgent>, Vec<RejectedAgent>) {
+        let alerts = format!("<alerts><alert id='a' path='/a'>{children}</alert></alerts>");
+        parse_alert_agents(
+            &Document::parse(format!("<cib><configuration>{alerts}</configuration></cib>"))
+                .unwrap(),
+        )
     }
 
-    fn meta(name: &str, value: &str) -> String {
+    fn meta_attribute_xml(name: &str, value: &str) -> String {
         format!("<meta_attributes><nvpair name='{name}' value='{value}'/></meta_attributes>")
     }
 
     #[test]
-    fn a_recipient_overrides_its_alert() {
-        let own = [String::new(), meta("timeout", "7s"), meta("enabled", "false")];
-        let all = own.map(|own| format!("<recipient value='x'>{own}</recipient>")).concat();
-        let (agents, _) = read(&(meta("timeout", "5s") + &all));
+    fn recipient_meta_attributes_override_alert() {
+        let overrides = [
+            String::new(),
+            meta_attribute_xml("timeout", "7s"),
+            meta_attribute_xml("enabled", "false"),
+        ];
+        let recipients = overrides
+            .map(|overrides| format!("<recipient value='x'>{overrides}</recipient>"))
+            .concat();
+        let (agents, _) = parse_alert_with(&(meta_attribute_xml("timeout", "5s") + &recipients));
         assert!(agents.iter().map(|agent| agent.hook.timeout.as_secs()).eq([5, 7]));
-        assert!(!agents[0].wants(&Notice::attribute("n", 1, "x", "1")));
+        assert!(!agents[0].is_subscribed_to(&AlertEvent::for_attribute("n", 1, "x", "1")));
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn invalid_meta_attributes_and_rules_are_rejected() {
         let rule = "<meta_attributes><rule/></meta_attributes>".to_owned();
-        for bad in [meta("timeout", "x"), meta("enabled", "x"), meta("timestamp-format", "%"), rule]
-        {
-            let (agents, refused) = read(&bad);
-            assert_eq!((agents.len(), refused.len()), (0, 1), "{bad}");
+        for bad in [
+            meta_attribute_xml("timeout", "x"),
+            meta_attribute_xml("enabled", "x"),
+            meta_attribute_xml("timestamp-format", "%"),
+            rule,
+        ] {
+            let (agents, rejected) = parse_alert_with(&bad);
+            assert_eq!((agents.len(), rejected.len()), (0, 1), "{bad}");
         }
     }
 
     #[test]
-    fn time_stamps_have_six_digits_as_those_of_pacemaker() {
+    fn timestamps_have_six_fractional_digits() {
         let now = Timestamp::new(61, 15_490_000).unwrap().to_zoned(TimeZone::UTC);
-        let all = Notice::node("n", 1, true).variables("n", 1, &now, &read("").0[0].format);
+        let variables = AlertEvent::for_membership("n", 1, true).to_env_vars(
+            "n",
+            1,
+            &now,
+            &parse_alert_with("").0[0].timestamp_format,
+        );
         for (name, value) in [("timestamp", "00:01:01.015490"), ("timestamp_usec", "015490")] {
-            assert!(all.contains(&(format!("CRM_alert_{name}"), value.to_owned())), "{all:?}");
+            assert!(
+                variables.contains(&(format!("CRM_alert_{name}"), value.to_owned())),
+                "{variables:?}"
+            );
         }
     }
 }

@@ -1,71 +1,79 @@
 //! Runs the alert agents of the CIB with Pacemaker's environment. See docs/alerts.md.
 //!
-//! `agents` reads `<alerts>`, and `notice` has the variables of each kind of event. This file finds
-//! out what is new. Every node reports members and fencings, and its own resources and attributes.
+//! `agents` parses `<alerts>`, and `event` builds the variables of each kind of event. This module
+//! detects the changes. Every node reports membership and fencing events, and changes of its own
+//! resources and attributes.
 
 mod agents;
-mod notice;
+mod event;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Zoned;
 use tierce_cib::xml::Document;
-use tierce_hooks::Hooks;
-use tierce_scheduler::{Ending, Operation, Task};
+use tierce_hooks::HookDispatcher;
+use tierce_scheduler::{Operation, OperationResult, Task};
 
-use crate::concerns::{ALERT_FAULT, BOOT, FAULT, LAST_RESORT, attributes};
-use crate::settings::One;
+use crate::findings::{
+    ALERT_FAULT_PREFIX, BOOT_ATTR, FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, transient_attributes,
+};
+use crate::settings::NodeEntry;
 use crate::view::FencingView;
-use agents::Agent;
-use notice::{Kind, Notice};
+use agents::{AlertAgent, RejectedAgent};
+use event::{AlertEvent, EventKind};
 
-/// The alerts of one node.
 #[derive(Default)]
-pub(crate) struct Alerts {
-    pub(crate) hooks: Hooks,
-    node: String,
-    id: u32,
-    agents: Vec<Agent>,
-    /// The agents that cannot run as they are configured, and why.
-    refused: Vec<(String, String)>,
+pub(crate) struct AlertDispatcher {
+    pub(crate) hooks: HookDispatcher,
+    node_name: String,
+    node_id: u32,
+    agents: Vec<AlertAgent>,
+    rejected_agents: Vec<RejectedAgent>,
     sequence: u64,
-    /// The operations under way, by the number of their order.
-    ordered: BTreeMap<u64, Arc<Operation>>,
+    /// Keyed by call id.
+    pending_operations: BTreeMap<u64, Arc<Operation>>,
     members: BTreeSet<u32>,
-    /// `None`: the next CIB only shows what was there before.
-    fencings: Option<Vec<FencingView>>,
-    attributes: Option<BTreeMap<String, String>>,
+    /// While this is `None`, the next CIB sets the baseline and triggers no alerts.
+    known_fencings: Option<Vec<FencingView>>,
+    known_attributes: Option<BTreeMap<String, String>>,
 }
 
-impl Alerts {
+impl AlertDispatcher {
     pub(crate) fn new(node: &str, id: u32, cib: &Document) -> Self {
-        let mut alerts = Self { node: node.to_owned(), id, ..Self::default() };
-        alerts.stored(cib);
+        let mut alerts = Self { node_name: node.to_owned(), node_id: id, ..Self::default() };
+        alerts.handle_cib_change(cib);
         alerts
     }
 
-    /// The configuration or the list of fencings has changed.
-    pub(crate) fn stored(&mut self, cib: &Document) {
-        (self.agents, self.refused) = agents::of(cib);
+    /// Reloads the alert agents, and reports the fencings that have ended since the last call.
+    pub(crate) fn handle_cib_change(&mut self, cib: &Document) {
+        (self.agents, self.rejected_agents) = agents::parse_alert_agents(cib);
         self.hooks.configure(self.agents.iter().map(|agent| agent.hook.clone()));
-        let all = FencingView::all(cib);
-        if let Some(known) = self.fencings.replace(all.clone()) {
-            for one in all.iter().filter(|one| one.has_ended() && !known.contains(one)) {
-                self.send(&Notice::fencing(one));
+        let fencings = FencingView::read_history(cib);
+        if let Some(known) = self.known_fencings.replace(fencings.clone()) {
+            for fencing in
+                fencings.iter().filter(|fencing| fencing.has_ended() && !known.contains(fencing))
+            {
+                self.send_to_subscribers(&AlertEvent::for_fencing(fencing));
             }
         }
     }
 
-    /// This node takes the CIB of others, who have reported what is in it.
-    pub(crate) fn reset(&mut self) {
-        (self.fencings, self.attributes) = (None, None);
+    /// Called when this node adopts the CIB of other nodes, which have already reported its
+    /// contents.
+    pub(crate) fn reset_baseline(&mut self) {
+        (self.known_fencings, self.known_attributes) = (None, None);
     }
 
-    pub(crate) fn viewed(&mut self, members: BTreeSet<u32>, nodes: &[One]) {
-        for One { name, id, .. } in nodes {
+    pub(crate) fn handle_membership_change(&mut self, members: BTreeSet<u32>, nodes: &[NodeEntry]) {
+        for NodeEntry { name, id, .. } in nodes {
             if members.contains(id) != self.members.contains(id) {
-                self.send(&Notice::node(name, *id, members.contains(id)));
+                self.send_to_subscribers(&AlertEvent::for_membership(
+                    name,
+                    *id,
+                    members.contains(id),
+                ));
             }
         }
         self.members = members;
@@ -73,71 +81,92 @@ impl Alerts {
 
     /// Reports changes of this node's transient attributes. Tierce's own are left out, because a
     /// failing agent sets one.
-    pub(crate) fn look_at_attributes(&mut self, cib: &Document) {
-        if !self.agents.iter().any(|agent| agent.kinds.contains(&Kind::Attribute)) {
-            return self.attributes = None;
+    pub(crate) fn report_attribute_changes(&mut self, cib: &Document) {
+        if !self.agents.iter().any(|agent| agent.selected_kinds.contains(&EventKind::Attribute)) {
+            return self.known_attributes = None;
         }
-        let mut now = attributes(cib, &self.node);
-        now.retain(|name, _| !name.starts_with(FAULT) && ![BOOT, LAST_RESORT].contains(name));
-        let now: BTreeMap<String, String> =
-            now.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        let Some(before) = self.attributes.replace(now.clone()) else { return };
-        let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
-        for name in names.into_iter().filter(|name| before.get(*name) != now.get(*name)) {
-            let value = now.get(name).map_or("", String::as_str);
-            self.send(&Notice::attribute(&self.node, self.id, name, value));
-        }
-    }
-
-    pub(crate) fn ordered(&mut self, call: u64, operation: &Arc<Operation>) {
-        self.ordered.insert(call, operation.clone());
-    }
-
-    /// An order is over. Without an ending, it has never begun.
-    pub(crate) fn ended(&mut self, call: u64, ending: Option<&Ending>) {
-        if let Some((operation, ending)) = self.ordered.remove(&call).zip(ending) {
-            self.ran(&operation, ending);
+        let mut current = transient_attributes(cib, &self.node_name);
+        current.retain(|name, _| {
+            !name.starts_with(FAULT_ATTR_PREFIX) && ![BOOT_ATTR, LAST_RESORT_ATTR].contains(name)
+        });
+        let current: BTreeMap<String, String> =
+            current.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let Some(previous) = self.known_attributes.replace(current.clone()) else { return };
+        let names: BTreeSet<&String> = previous.keys().chain(current.keys()).collect();
+        for name in names.into_iter().filter(|name| previous.get(*name) != current.get(*name)) {
+            let value = current.get(name).map_or("", String::as_str);
+            self.send_to_subscribers(&AlertEvent::for_attribute(
+                &self.node_name,
+                self.node_id,
+                name,
+                value,
+            ));
         }
     }
 
-    /// A probe that finds what was expected is no news.
-    pub(crate) fn ran(&mut self, operation: &Operation, ending: &Ending) {
+    pub(crate) fn track_operation(&mut self, call_id: u64, operation: &Arc<Operation>) {
+        self.pending_operations.insert(call_id, operation.clone());
+    }
+
+    /// `ending` is `None` if the operation never started; no alert is sent then.
+    pub(crate) fn finish_operation(&mut self, call_id: u64, ending: Option<&OperationResult>) {
+        if let Some((operation, ending)) = self.pending_operations.remove(&call_id).zip(ending) {
+            self.report_operation_result(&operation, ending);
+        }
+    }
+
+    /// Skips probes that returned the expected result.
+    pub(crate) fn report_operation_result(
+        &mut self,
+        operation: &Operation,
+        ending: &OperationResult,
+    ) {
         let record = &operation.record;
-        if record.task != Task::Monitor || record.interval > 0 || ending.rc != record.target_rc {
-            self.send(&Notice::resource(operation, ending));
+        if record.task != Task::Monitor || record.interval_ms > 0 || ending.rc != record.target_rc {
+            self.send_to_subscribers(&AlertEvent::for_operation(operation, ending));
         }
     }
 
-    /// Tells every agent something true and harmless: this node is a member.
-    pub(crate) fn test(&mut self) {
-        self.send_if(&Notice::node(&self.node, self.id, true), |_| true);
+    /// Sends every agent a harmless event, regardless of its filter: this node is a member.
+    pub(crate) fn send_test_event(&mut self) {
+        self.send_to_matching(
+            &AlertEvent::for_membership(&self.node_name, self.node_id, true),
+            |_| true,
+        );
     }
 
-    /// The state of each agent, including those that were refused.
-    pub(crate) fn views(&self) -> Vec<tierce_hooks::HookView> {
-        let refused = self.refused.iter().cloned().map(|(name, why)| tierce_hooks::HookView {
-            name,
-            failure: Some(why),
+    /// Includes the agents whose configuration was rejected.
+    pub(crate) fn hook_views(&self) -> Vec<tierce_hooks::AlertHookView> {
+        let rejected = self.rejected_agents.iter().map(|agent| tierce_hooks::AlertHookView {
+            name: agent.name.clone(),
+            last_failure: Some(agent.reason.clone()),
             ..Default::default()
         });
-        self.hooks.views().into_iter().chain(refused).collect()
+        self.hooks.statuses().into_iter().chain(rejected).collect()
     }
 
     /// The node attributes that report failing agents.
-    pub(crate) fn faults(&self) -> impl Iterator<Item = (String, String)> {
-        let all = self.views().into_iter();
-        all.filter_map(|view| Some((format!("{ALERT_FAULT}{}", view.name), view.failure?)))
+    pub(crate) fn fault_attributes(&self) -> impl Iterator<Item = (String, String)> {
+        let views = self.hook_views().into_iter();
+        views.filter_map(|view| {
+            Some((format!("{ALERT_FAULT_PREFIX}{}", view.name), view.last_failure?))
+        })
     }
 
-    fn send(&mut self, notice: &Notice) {
-        self.send_if(notice, |agent| agent.wants(notice));
+    fn send_to_subscribers(&mut self, event: &AlertEvent) {
+        self.send_to_matching(event, |agent| agent.is_subscribed_to(event));
     }
 
-    fn send_if(&mut self, notice: &Notice, wants: impl Fn(&Agent) -> bool) {
-        for agent in self.agents.iter().filter(|agent| wants(agent)) {
+    fn send_to_matching(&mut self, event: &AlertEvent, filter: impl Fn(&AlertAgent) -> bool) {
+        for agent in self.agents.iter().filter(|agent| filter(agent)) {
             self.sequence += 1;
-            let all = notice.variables(&self.node, self.sequence, &Zoned::now(), &agent.format);
-            self.hooks.send(&agent.hook.name, Arc::new(all));
+            let variables = event.to_env_vars(
+                &self.node_name,
+                self.sequence,
+                &Zoned::now(),
+                &agent.timestamp_format,
+            );
+            self.hooks.enqueue_event(&agent.hook.name, Arc::new(variables));
         }
     }
 }

@@ -1,97 +1,103 @@
 //! `crm_attribute`, `crm_master`, `attrd_updater`: node attributes and cluster options.
 
 use clap::{ArgGroup, Parser};
-use tierce_cib::values::{add_scores, score, show_score};
+use tierce_cib::values::{add_scores, format_score, parse_score};
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Diagnosis, remedy};
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 
-use super::pairs::{PairSet, part};
-use super::{CommandError, Said, World, lines, words};
+use super::nvpairs::{NvPairSets, ensure_section};
+use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
 
-/// Reads and changes options of the cluster and attributes of nodes.
+/// Reads and changes cluster options and node attributes.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").args(["query", "update", "delete"]))]
-struct Attribute {
-    /// Its name; a query without one shows all.
+struct CrmAttributeArgs {
+    /// The attribute's name. A query without a name shows all attributes.
     #[arg(short, long, visible_alias = "attr-name")]
     name: Option<String>,
-    /// An attribute of this node, instead of an option of the cluster.
+    /// Use an attribute of this node instead of a cluster option.
     #[arg(short = 'N', long, alias = "uname")]
     node: Option<String>,
-    /// How long an attribute of a node lasts: `reboot` or `forever`.
+    /// The lifetime of a node attribute: `reboot` or `forever`.
     #[arg(short, long)]
     lifetime: Option<String>,
-    /// Part of the configuration: `crm_config`, `rsc_defaults`, `op_defaults`, `nodes`, `status`.
+    /// The CIB section: `crm_config`, `rsc_defaults`, `op_defaults`, `nodes` or `status`.
     #[arg(short = 't', long = "type")]
     section: Option<String>,
-    /// The node's promotion score for this resource, or for the one whose agent calls.
+    /// Use the node's promotion score for this resource. Default: the calling agent's resource.
     #[arg(short, long, num_args = 0..=1, default_missing_value = "")]
     promotion: Option<String>,
-    /// Only in the set with this id.
+    /// Use only the attribute set with this id.
     #[arg(short, long)]
     set_name: Option<String>,
-    /// What the node has of something that resources need.
+    /// Use a utilization attribute, which states a capacity of the node.
     #[arg(short = 'z', long)]
     utilization: bool,
-    /// Show its value (what is done if nothing is said).
+    /// Print the value. This is the default action.
     #[arg(short = 'G', long, alias = "get-value")]
     query: bool,
-    /// Set it.
+    /// Set the attribute to this value.
     #[arg(short = 'v', long, alias = "attr-value", allow_hyphen_values = true)]
     update: Option<String>,
-    /// Take it away.
+    /// Delete the attribute.
     #[arg(short = 'D', long, alias = "delete-attr")]
     delete: bool,
-    /// What a query shows when there is none.
+    /// The value that a query prints if the attribute is not set.
     #[arg(short, long, allow_hyphen_values = true)]
     default: Option<String>,
-    /// Show the value alone.
+    /// Print only the value.
     #[arg(short, long, short_alias = 'Q')]
     quiet: bool,
 }
 
-/// What is asked for.
-enum Wanted {
+enum AttributeAction {
     Query { default: Option<String>, quiet: bool },
     Update(String),
     Delete,
 }
 
-pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
-    let args: Attribute = words("crm_attribute", line)?;
+pub(super) fn crm_attribute(
+    context: &CommandContext,
+    argv: Vec<String>,
+) -> Result<CommandOutput, CommandError> {
+    let args: CrmAttributeArgs = parse_args("crm_attribute", argv)?;
     let name = match args.promotion.as_deref() {
         None => args.name,
         Some("") => {
-            let unknown = || "say for which resource: this is not called by its agent";
-            let resource =
-                world.resource.as_ref().ok_or_else(|| CommandError::failed(unknown().into()))?;
+            let unknown = || "--promotion needs a resource name unless a resource agent calls it";
+            let resource = context
+                .calling_resource
+                .as_ref()
+                .ok_or_else(|| CommandError::failed(unknown().into()))?;
             Some(format!("master-{resource}"))
         }
         Some(resource) => Some(format!("master-{resource}")),
     };
-    let wanted = match (args.update, args.delete) {
-        (Some(value), _) => Wanted::Update(value),
-        (None, true) => Wanted::Delete,
-        (None, false) => Wanted::Query { default: args.default, quiet: args.quiet },
+    let action = match (args.update, args.delete) {
+        (Some(value), _) => AttributeAction::Update(value),
+        (None, true) => AttributeAction::Delete,
+        (None, false) => AttributeAction::Query { default: args.default, quiet: args.quiet },
     };
-    let node = || args.node.clone().unwrap_or_else(|| world.state.node.clone());
-    let lasting = match (args.lifetime.as_deref(), args.promotion.is_some()) {
+    let node = || args.node.clone().unwrap_or_else(|| context.node_state.node.clone());
+    let is_permanent = match (args.lifetime.as_deref(), args.promotion.is_some()) {
         (Some("reboot"), _) | (None, true) => Some(false),
         (Some("forever"), _) => Some(true),
         (None, false) => None,
         (Some(other), _) => {
-            let why = format!("there is no lifetime {other:?}: it is reboot or forever");
-            return Err(CommandError::failed(why));
+            let reason = format!("unknown lifetime {other:?}; use reboot or forever");
+            return Err(CommandError::failed(reason));
         }
     };
-    let of_node = args.node.is_some() || args.utilization || lasting.is_some();
-    let mut doc = world.cib.clone();
-    let (element, set, holder) = match args.section.as_deref() {
-        Some("status") => return transient(world, &node(), name, wanted),
-        None if lasting == Some(false) => return transient(world, &node(), name, wanted),
-        Some("nodes") | None if of_node || args.section.is_some() => {
-            let node = known(&doc, &node())?;
+    let is_node_attribute = args.node.is_some() || args.utilization || is_permanent.is_some();
+    let mut doc = context.cib.clone();
+    let (element, set, parent) = match args.section.as_deref() {
+        Some("status") => return run_transient_action(context, &node(), name, action),
+        None if is_permanent == Some(false) => {
+            return run_transient_action(context, &node(), name, action);
+        }
+        Some("nodes") | None if is_node_attribute || args.section.is_some() => {
+            let node = find_node(&doc, &node())?;
             let id = format!("nodes-{}", node.id().unwrap_or_default());
             if args.utilization {
                 ("utilization", format!("{id}-utilization"), node.node_id())
@@ -100,15 +106,15 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
             }
         }
         None | Some("crm_config") => {
-            let options = part(&mut doc, "crm_config");
+            let options = ensure_section(&mut doc, "crm_config");
             ("cluster_property_set", "cib-bootstrap-options".to_owned(), options)
         }
         Some(section @ ("rsc_defaults" | "op_defaults")) => {
-            ("meta_attributes", format!("{section}-options"), part(&mut doc, section))
+            ("meta_attributes", format!("{section}-options"), ensure_section(&mut doc, section))
         }
         Some(other) => {
-            let why = format!("{other:?} has no attributes that this command knows");
-            return Err(CommandError::failed(why));
+            let reason = format!("the section {other:?} is not supported");
+            return Err(CommandError::failed(reason));
         }
     };
     let section = match element {
@@ -116,181 +122,194 @@ pub(super) fn crm_attribute(world: &World, line: Vec<String>) -> Result<Said, Co
         "meta_attributes" => args.section.as_deref().unwrap_or_default(),
         _ => "nodes",
     };
-    let place = PairSet { holder, element, set, only: args.set_name };
-    let before = name.as_deref().and_then(|name| place.get(&doc, name)).map(str::to_owned);
-    match wanted {
-        Wanted::Query { default, quiet } => {
-            shown(section, name.as_deref(), &place.pairs(&doc), default, quiet)
+    let pair_set =
+        NvPairSets { parent, set_tag: element, default_set_id: set, set_id_filter: args.set_name };
+    let current = name.as_deref().and_then(|name| pair_set.get(&doc, name)).map(str::to_owned);
+    match action {
+        AttributeAction::Query { default, quiet } => {
+            format_query_result(section, name.as_deref(), &pair_set.pairs(&doc), default, quiet)
         }
-        Wanted::Update(value) => {
-            let name = named(name)?;
-            let value = counted(&name, &value, before.as_deref());
-            if before.as_ref() == Some(&value) {
-                return Ok(Said::default());
+        AttributeAction::Update(value) => {
+            let name = require_name(name)?;
+            let value = expand_increment(&name, &value, current.as_deref());
+            if current.as_ref() == Some(&value) {
+                return Ok(CommandOutput::default());
             }
-            place.set(&mut doc, &name, &value);
-            Ok(Said::configuration(doc))
+            pair_set.set(&mut doc, &name, &value);
+            Ok(CommandOutput::from_new_cib(doc))
         }
-        Wanted::Delete => {
-            let there = place.unset(&mut doc, &named(name)?);
-            Ok(if there { Said::configuration(doc) } else { Said::default() })
+        AttributeAction::Delete => {
+            let was_set = pair_set.unset(&mut doc, &require_name(name)?);
+            Ok(if was_set { CommandOutput::from_new_cib(doc) } else { CommandOutput::default() })
         }
     }
 }
 
-fn named(name: Option<String>) -> Result<String, CommandError> {
-    name.ok_or_else(|| CommandError::Failed(Diagnosis::unchanged("say its name: --name NAME")))
+fn require_name(name: Option<String>) -> Result<String, CommandError> {
+    name.ok_or_else(|| CommandError::Failed(Diagnosis::nothing_changed("--name NAME is required")))
 }
 
-fn shown(
+fn format_query_result(
     section: &str,
     name: Option<&str>,
     pairs: &[(&str, &str)],
     default: Option<String>,
     quiet: bool,
-) -> Result<Said, CommandError> {
+) -> Result<CommandOutput, CommandError> {
     let line = |name: &str, value: &str| {
         if quiet { value.to_owned() } else { format!("scope={section}  name={name} value={value}") }
     };
-    let found = pairs.iter().filter(|(known, _)| name.is_none_or(|name| name == *known));
-    let text = lines(found.map(|(name, value)| line(name, value)));
+    let found = pairs.iter().filter(|(key, _)| name.is_none_or(|name| name == *key));
+    let text = join_lines(found.map(|(name, value)| line(name, value)));
     let name = name.unwrap_or_default();
     match (text.is_empty(), default) {
-        (false, _) => Ok(Said::out(text)),
-        (true, Some(default)) => Ok(Said::out(lines([line(name, &default)]))),
-        (true, None) => Err(CommandError::Missing(format!("there is no {name:?} in {section}"))),
+        (false, _) => Ok(CommandOutput::from_stdout(text)),
+        (true, Some(default)) => Ok(CommandOutput::from_stdout(join_lines([line(name, &default)]))),
+        (true, None) => Err(CommandError::NotFound(format!("there is no {name:?} in {section}"))),
     }
 }
 
-/// `NAME++` and `NAME+=N` count from what is there.
-pub(super) fn counted(name: &str, value: &str, before: Option<&str>) -> String {
+/// Evaluates `NAME++` and `NAME+=N` against the current score. Returns other values unchanged.
+pub(super) fn expand_increment(name: &str, value: &str, current: Option<&str>) -> String {
     let add = match value.strip_prefix(name) {
         Some("++") => Some(1),
-        Some(rest) => rest.strip_prefix("+=").and_then(score),
+        Some(rest) => rest.strip_prefix("+=").and_then(parse_score),
         None => None,
     };
-    let before = before.and_then(score).unwrap_or(0);
-    add.map_or_else(|| value.to_owned(), |add| show_score(add_scores(before, add)))
+    let current = current.and_then(parse_score).unwrap_or(0);
+    add.map_or_else(|| value.to_owned(), |add| format_score(add_scores(current, add)))
 }
 
-fn known<'a>(doc: &'a Document, node: &str) -> Result<Element<'a>, CommandError> {
+fn find_node<'a>(doc: &'a Document, node: &str) -> Result<Element<'a>, CommandError> {
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     let mut nodes = nodes.into_iter().flat_map(|n| n.children_named("node"));
     let found = nodes.find(|n| n.attr("uname") == Some(node));
     found.ok_or_else(|| {
-        CommandError::Missing(format!("there is no node {node:?} (see crm_node -l)"))
+        CommandError::NotFound(format!("there is no node {node:?} (see crm_node -l)"))
     })
 }
 
-// ---- attributes that end with a node's membership ----------------------------------------------
-
-/// The transient attributes of a node.
-fn transients<'a>(doc: &'a Document, node: &str) -> Vec<(&'a str, &'a str)> {
+fn transient_attributes<'a>(doc: &'a Document, node: &str) -> Vec<(&'a str, &'a str)> {
     let status = doc.root().child("status");
     let states = status.into_iter().flat_map(|s| s.children_named("node_state"));
     let state = { states }.find(|s| s.attr("uname") == Some(node));
-    let held = state.and_then(|s| s.child("transient_attributes"));
-    let sets = held.into_iter().flat_map(|t| t.children_named("instance_attributes"));
+    let section = state.and_then(|s| s.child("transient_attributes"));
+    let sets = section.into_iter().flat_map(|t| t.children_named("instance_attributes"));
     let pairs = sets.flat_map(|set| set.children_named("nvpair"));
     pairs.filter_map(|pair| Some((pair.attr("name")?, pair.attr("value").unwrap_or("")))).collect()
 }
 
-fn transient(
-    world: &World,
+fn run_transient_action(
+    context: &CommandContext,
     node: &str,
     name: Option<String>,
-    wanted: Wanted,
-) -> Result<Said, CommandError> {
-    let pairs = transients(&world.cib, node);
-    if let Wanted::Query { default, quiet } = wanted {
-        return shown("status", name.as_deref(), &pairs, default, quiet);
+    action: AttributeAction,
+) -> Result<CommandOutput, CommandError> {
+    let pairs = transient_attributes(&context.cib, node);
+    if let AttributeAction::Query { default, quiet } = action {
+        return format_query_result("status", name.as_deref(), &pairs, default, quiet);
     }
-    known(&world.cib, node)?;
-    let name = named(name)?;
-    let before = pairs.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
-    let value = match wanted {
-        Wanted::Update(value) => Some(counted(&name, &value, before)),
+    find_node(&context.cib, node)?;
+    let name = require_name(name)?;
+    let current = pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
+    let value = match action {
+        AttributeAction::Update(value) => Some(expand_increment(&name, &value, current)),
         _ => None,
     };
-    if value.as_deref() == before {
-        return Ok(Said::default()); // nobody has to plan anew for that
+    if value.as_deref() == current {
+        return Ok(CommandOutput::default()); // Avoids a needless scheduler run.
     }
     let node = node.to_owned();
-    Ok(Said::status(vec![Change::Attribute { node, name, value }]))
+    Ok(CommandOutput::from_status_changes(vec![StatusChange::TransientAttribute {
+        node,
+        name,
+        value,
+    }]))
 }
 
 /// `crm_attribute --promotion`, under its older name.
-pub(super) fn crm_master(world: &World, mut line: Vec<String>) -> Result<Said, CommandError> {
-    line.insert(0, "--promotion".to_owned());
-    crm_attribute(world, line)
+pub(super) fn crm_master(
+    context: &CommandContext,
+    mut argv: Vec<String>,
+) -> Result<CommandOutput, CommandError> {
+    argv.insert(0, "--promotion".to_owned());
+    crm_attribute(context, argv)
 }
 
-/// Reads and changes attributes of nodes that end with their membership.
+/// Reads and changes transient node attributes, which are cleared when the node leaves.
 #[derive(Debug, Parser)]
 #[command(
     group = ArgGroup::new("what").required(true).args(["query", "update", "update_both", "delete"])
 )]
-struct Updater {
-    /// Its name.
+struct AttrdUpdaterArgs {
+    /// The attribute's name.
     #[arg(short, long)]
     name: String,
-    /// The node; this one if none is named.
+    /// The node to use. Default: the local node.
     #[arg(short = 'N', long)]
     node: Option<String>,
-    /// Show its value.
+    /// Print the value.
     #[arg(short = 'Q', long)]
     query: bool,
-    /// For all nodes (with --query).
+    /// Query all nodes (with --query).
     #[arg(short = 'A', long, requires = "query")]
     all: bool,
-    /// Set it.
+    /// Set the attribute to this value.
     #[arg(short = 'U', long, short_alias = 'v', allow_hyphen_values = true)]
     update: Option<String>,
-    /// Set it; the delay does not matter here.
+    /// Same as --update, because the delay is ignored.
     #[arg(short = 'B', long, allow_hyphen_values = true)]
     update_both: Option<String>,
-    /// Take it away.
+    /// Delete the attribute.
     #[arg(short = 'D', long)]
     delete: bool,
-    /// Taken and not needed: a change that changes nothing costs nothing here.
+    /// Ignored: an update that changes nothing causes no write.
     #[arg(short, long)]
     delay: Option<String>,
-    /// Taken and not needed: there is one set.
+    /// Ignored: each node has only one attribute set.
     #[arg(short, long, short_alias = 'S')]
     set: Option<String>,
-    /// Taken and not needed: there is one lifetime.
+    /// Ignored: these attributes are always transient.
     #[arg(short, long)]
     lifetime: Option<String>,
-    /// Taken and not needed: here all attributes are in the CIB, which every node has.
+    /// Ignored: all attributes are stored in the CIB.
     #[arg(short, long)]
     private: bool,
-    /// Say nothing that was not asked for.
+    /// Suppress informational output.
     #[arg(short, long)]
     quiet: bool,
 }
 
-pub(super) fn attrd_updater(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
-    let args: Updater = words("attrd_updater", line)?;
-    let node = args.node.unwrap_or_else(|| world.state.node.clone());
+pub(super) fn attrd_updater(
+    context: &CommandContext,
+    argv: Vec<String>,
+) -> Result<CommandOutput, CommandError> {
+    let args: AttrdUpdaterArgs = parse_args("attrd_updater", argv)?;
+    let node = args.node.unwrap_or_else(|| context.node_state.node.clone());
     if let Some(value) = args.update.or(args.update_both) {
         if value == "value++" || value.starts_with("value+=") {
-            let why = Diagnosis::unchanged("increments are not supported");
-            return Err(CommandError::Failed(why.remedy(remedy!("give the new value"))));
+            let reason = Diagnosis::nothing_changed("increments are not supported");
+            return Err(CommandError::Failed(reason.with_remedy(remedy!("give the new value"))));
         }
-        return transient(world, &node, Some(args.name), Wanted::Update(value));
+        return run_transient_action(
+            context,
+            &node,
+            Some(args.name),
+            AttributeAction::Update(value),
+        );
     }
     if args.delete {
-        return transient(world, &node, Some(args.name), Wanted::Delete);
+        return run_transient_action(context, &node, Some(args.name), AttributeAction::Delete);
     }
-    let nodes = if args.all { world.state.members.clone() } else { vec![node] };
+    let nodes = if args.all { context.node_state.members.clone() } else { vec![node] };
     let value = |node: &String| {
-        let pairs = transients(&world.cib, node);
+        let pairs = transient_attributes(&context.cib, node);
         let (name, value) = pairs.into_iter().find(|(name, _)| *name == args.name)?;
         Some(format!("name=\"{name}\" host=\"{node}\" value=\"{value}\""))
     };
-    let text = lines(nodes.iter().filter_map(value));
+    let text = join_lines(nodes.iter().filter_map(value));
     if text.is_empty() {
-        return Err(CommandError::Missing(format!("there is no attribute {:?}", args.name)));
+        return Err(CommandError::NotFound(format!("there is no attribute {:?}", args.name)));
     }
-    Ok(Said::out(text))
+    Ok(CommandOutput::from_stdout(text))
 }

@@ -1,149 +1,169 @@
-//! The changes of a configuration that `tierce cluster` makes.
+//! The configuration changes behind the `tierce cluster` subcommands.
 
 use std::cell::Cell;
 use std::path::Path;
 
-use tierce_cib::views::ties::TICKET;
+use tierce_cib::views::ticket_deps::TICKET_META_ATTRIBUTE;
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_remedy::{Diagnosis, Verb, remedy};
 
-use super::pairs::{PairSet, clean, part};
-use super::resource::{known, whole};
-use super::{CommandError, Said, changed};
-use crate::concerns::is_down;
+use super::nvpairs::{NvPairSets, ensure_section, sanitize_id};
+use super::resource::{find_resource, self_and_descendants};
+use super::{CommandError, CommandOutput, run_with_retry};
+use crate::findings::is_confirmed_down;
 
-/// What goes into maintenance.
 #[derive(Clone, Copy, Debug)]
-pub enum Scope<'a> {
-    /// Everything.
+pub enum MaintenanceScope<'a> {
     Cluster,
-    /// One node.
     Node(&'a str),
-    /// One resource.
     Resource(&'a str),
 }
 
-/// One change.
 #[derive(Clone, Copy, Debug)]
-pub enum Edit<'a> {
-    /// Lets a resource run, also if its group or one of its members is disabled.
-    Enable(&'a str),
-    /// Begins or ends maintenance.
-    Maintenance(Scope<'a>, bool),
-    /// Makes a resource prefer a node, or none.
-    Prefer(&'a str, Option<&'a str>),
-    /// Makes a resource depend on a ticket, or says that it needs none.
-    Tie(&'a str, Option<&'a str>),
+pub enum CibEdit<'a> {
+    /// Clears `target-role=Stopped` from the resource, its ancestors and its members.
+    EnableResource(&'a str),
+    /// `true` starts maintenance, and `false` ends it.
+    SetMaintenance(MaintenanceScope<'a>, bool),
+    /// Resource and node. `None` removes the preference.
+    PreferNode(&'a str, Option<&'a str>),
+    /// Resource and ticket. `None` declares that the resource needs no ticket.
+    SetTicket(&'a str, Option<&'a str>),
     /// Removes a node that is down, with its constraints and its own fence devices.
-    Remove(&'a str),
-    /// Sets a cluster property, or deletes it.
-    Property(&'a str, Option<&'a str>),
+    RemoveNode(&'a str),
+    /// Name and value of a cluster property. `None` deletes it.
+    SetProperty(&'a str, Option<&'a str>),
 }
 
-/// Makes the change at the node with this socket. Returns false if the CIB was so already.
-pub fn edit(socket: &Path, edit: Edit<'_>) -> Result<bool, CommandError> {
-    let differs = Cell::new(false);
-    let made = changed(socket, |world| {
-        let mut doc = world.cib.clone();
-        apply(&mut doc, edit)?;
-        differs.set(doc.write() != world.cib.write());
-        Ok(if differs.get() { Said::configuration(doc) } else { Said::default() })
+/// Applies the edit through the node at `socket`. Returns false if the CIB was already in that
+/// state.
+///
+/// # Errors
+///
+/// Fails if the resource or node does not exist, the edit is not allowed for it, or the node at
+/// `socket` is unreachable or refuses the patch.
+pub fn submit_edit(socket: &Path, edit: CibEdit<'_>) -> Result<bool, CommandError> {
+    let has_changed = Cell::new(false);
+    let result = run_with_retry(socket, |context| {
+        let mut doc = context.cib.clone();
+        apply_edit(&mut doc, edit)?;
+        has_changed.set(doc.to_xml() != context.cib.to_xml());
+        Ok(if has_changed.get() {
+            CommandOutput::from_new_cib(doc)
+        } else {
+            CommandOutput::default()
+        })
     });
-    made.map(|_| differs.get())
+    result.map(|_| has_changed.get())
 }
 
-fn apply(doc: &mut Document, edit: Edit<'_>) -> Result<(), CommandError> {
+fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError> {
     match edit {
-        Edit::Enable(id) => {
-            let rsc = known(doc, id)?;
-            let all = std::iter::successors(rsc.parent(), |e| e.parent()).chain(whole(rsc));
-            for place in all.map(meta).collect::<Vec<_>>() {
-                if place.get(doc, "target-role").is_some_and(|r| r.eq_ignore_ascii_case("stopped"))
+        CibEdit::EnableResource(id) => {
+            let rsc = find_resource(doc, id)?;
+            let related = std::iter::successors(rsc.parent(), |e| e.parent())
+                .chain(self_and_descendants(rsc));
+            for pair_set in related.map(meta_attributes).collect::<Vec<_>>() {
+                if pair_set
+                    .get(doc, "target-role")
+                    .is_some_and(|r| r.eq_ignore_ascii_case("stopped"))
                 {
-                    place.unset(doc, "target-role");
+                    pair_set.unset(doc, "target-role");
                 }
             }
         }
-        Edit::Maintenance(scope, on) => {
-            let (place, name) = match scope {
-                Scope::Cluster => (properties(doc), "maintenance-mode"),
-                Scope::Node(name) => {
-                    let node = node(doc, name)?;
+        CibEdit::SetMaintenance(scope, enable) => {
+            let (pair_set, name) = match scope {
+                MaintenanceScope::Cluster => (cluster_properties(doc), "maintenance-mode"),
+                MaintenanceScope::Node(name) => {
+                    let node = find_node(doc, name)?;
                     let set = format!("nodes-{}", node.id().unwrap_or(name));
-                    (PairSet { element: "instance_attributes", set, ..meta(node) }, "maintenance")
+                    (
+                        NvPairSets {
+                            set_tag: "instance_attributes",
+                            default_set_id: set,
+                            ..meta_attributes(node)
+                        },
+                        "maintenance",
+                    )
                 }
-                Scope::Resource(id) => (meta(known(doc, id)?), "maintenance"),
+                MaintenanceScope::Resource(id) => {
+                    (meta_attributes(find_resource(doc, id)?), "maintenance")
+                }
             };
-            if on {
-                place.set(doc, name, "true");
+            if enable {
+                pair_set.set(doc, name, "true");
             } else {
-                place.unset(doc, name);
+                pair_set.unset(doc, name);
             }
         }
-        Edit::Prefer(id, to) => {
-            let rsc = top(doc, id)?;
-            let mut more = vec![("score", "INFINITY")];
+        CibEdit::PreferNode(id, target) => {
+            let rsc = top_level_resource(doc, id)?;
+            let mut extra_attrs = vec![("score", "INFINITY")];
             if is_promotable(rsc) {
-                more.push(("role", "Promoted"));
+                extra_attrs.push(("role", "Promoted"));
             } else if rsc.name() == "clone" {
-                let why = Diagnosis::new(format!("{id} is a clone and has no single node"))
-                    .remedy(remedy!("use {}", Verb::NodesStandby));
-                return Err(CommandError::Forbidden(why));
+                let reason = Diagnosis::new(format!("{id} is a clone and has no single node"))
+                    .with_remedy(remedy!("use {}", Verb::NodesStandby));
+                return Err(CommandError::Forbidden(reason));
             }
             let rsc = rsc.id().unwrap_or(id).to_owned();
             // Pacemaker's tools use the same id.
             let id = format!("cli-prefer-{rsc}");
-            remove(doc, |e| e.id() == Some(&id));
-            if let Some(to) = to {
-                node(doc, to)?;
-                more.push(("node", to));
-                constrain(doc, "rsc_location", &id, &rsc, &more);
+            remove_matching(doc, |e| e.id() == Some(&id));
+            if let Some(target) = target {
+                find_node(doc, target)?;
+                extra_attrs.push(("node", target));
+                add_constraint(doc, "rsc_location", &id, &rsc, &extra_attrs);
             }
         }
-        Edit::Tie(id, None) => meta(known(doc, id)?).set(doc, TICKET, "none"),
-        Edit::Tie(id, Some(ticket)) => {
-            let rsc = top(doc, id)?;
-            let more: &[_] = if is_promotable(rsc) {
+        CibEdit::SetTicket(id, None) => {
+            meta_attributes(find_resource(doc, id)?).set(doc, TICKET_META_ATTRIBUTE, "none")
+        }
+        CibEdit::SetTicket(id, Some(ticket)) => {
+            let rsc = top_level_resource(doc, id)?;
+            let extra_attrs: &[_] = if is_promotable(rsc) {
                 &[("ticket", ticket), ("rsc-role", "Promoted"), ("loss-policy", "demote")]
             } else {
                 &[("ticket", ticket), ("loss-policy", "stop")]
             };
             let rsc = rsc.id().unwrap_or(id).to_owned();
-            let id = clean(&format!("{rsc}-needs-{ticket}"));
-            if configured(doc).all(|e| e.id() != Some(&id)) {
-                constrain(doc, "rsc_ticket", &id, &rsc, more);
+            let id = sanitize_id(&format!("{rsc}-needs-{ticket}"));
+            if configuration_elements(doc).all(|e| e.id() != Some(&id)) {
+                add_constraint(doc, "rsc_ticket", &id, &rsc, extra_attrs);
             }
         }
-        Edit::Property(name, Some(value)) => properties(doc).set(doc, name, value),
-        Edit::Property(name, None) => {
-            properties(doc).unset(doc, name);
+        CibEdit::SetProperty(name, Some(value)) => cluster_properties(doc).set(doc, name, value),
+        CibEdit::SetProperty(name, None) => {
+            cluster_properties(doc).unset(doc, name);
         }
-        Edit::Remove(name) => remove_node(doc, name)?,
+        CibEdit::RemoveNode(name) => remove_node(doc, name)?,
     }
     Ok(())
 }
 
-fn properties(doc: &mut Document) -> PairSet {
-    let (holder, set) = (part(doc, "crm_config"), "cib-bootstrap-options".to_owned());
-    PairSet { holder, element: "cluster_property_set", set, only: None }
+fn cluster_properties(doc: &mut Document) -> NvPairSets {
+    let (parent, set) = (ensure_section(doc, "crm_config"), "cib-bootstrap-options".to_owned());
+    NvPairSets { parent, set_tag: "cluster_property_set", default_set_id: set, set_id_filter: None }
 }
 
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
-    if node(doc, name).is_ok() && !is_down(doc, name) {
+    if find_node(doc, name).is_ok() && !is_confirmed_down(doc, name) {
         return Err(CommandError::Forbidden(
             Diagnosis::new(format!("{name} may still run resources"))
-                .remedy(remedy!("stop it, or use {}", Verb::NodesConfirmOff)),
+                .with_remedy(remedy!("stop it, or use {}", Verb::NodesConfirmOff)),
         ));
     }
-    let only_its = |pair: Element<'_>| {
+    let fences_only_this_node = |pair: Element<'_>| {
         pair.attr("name") == Some("pcmk_host_list")
             && pair.attr("value").map(str::trim) == Some(name)
     };
-    let devices = configured(doc)
-        .filter(|e| e.attr("class") == Some("stonith") && e.descendants().any(only_its));
+    let devices = configuration_elements(doc).filter(|e| {
+        e.attr("class") == Some("stonith") && e.descendants().any(fences_only_this_node)
+    });
     let devices: Vec<String> = devices.filter_map(|e| e.id().map(str::to_owned)).collect();
     let is_device = |id: Option<&str>| devices.iter().any(|device| Some(device.as_str()) == id);
-    remove(doc, |e| match e.name() {
+    remove_matching(doc, |e| match e.name() {
         "node" => e.attr("uname") == Some(name),
         "fencing-level" => e.attr("target") == Some(name),
         "rsc_location" => e.attr("node") == Some(name) || is_device(e.attr("rsc")),
@@ -153,38 +173,51 @@ fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn configured(doc: &Document) -> impl Iterator<Item = Element<'_>> {
+fn configuration_elements(doc: &Document) -> impl Iterator<Item = Element<'_>> {
     doc.root().child("configuration").into_iter().flat_map(Element::descendants)
 }
 
-fn remove(doc: &mut Document, which: impl Fn(&Element<'_>) -> bool) {
-    let found: Vec<NodeId> = configured(doc).filter(which).map(Element::node_id).collect();
+fn remove_matching(doc: &mut Document, predicate: impl Fn(&Element<'_>) -> bool) {
+    let found: Vec<NodeId> =
+        configuration_elements(doc).filter(predicate).map(Element::node_id).collect();
     for element in found {
         doc.remove(element);
     }
 }
 
-fn constrain(doc: &mut Document, kind: &str, id: &str, rsc: &str, more: &[(&str, &str)]) {
-    let section = part(doc, "constraints");
-    let constraint = doc.create(section, kind);
-    for (name, value) in [("id", id), ("rsc", rsc)].iter().chain(more) {
-        doc.set(constraint, name, value);
+fn add_constraint(
+    doc: &mut Document,
+    kind: &str,
+    id: &str,
+    rsc: &str,
+    extra_attrs: &[(&str, &str)],
+) {
+    let section = ensure_section(doc, "constraints");
+    let constraint = doc.append_element(section, kind);
+    for (name, value) in [("id", id), ("rsc", rsc)].iter().chain(extra_attrs) {
+        doc.set_attr(constraint, name, value);
     }
 }
 
-fn meta(of: Element<'_>) -> PairSet {
-    let set = format!("{}-meta_attributes", of.id().unwrap_or_default());
-    PairSet { holder: of.node_id(), element: "meta_attributes", set, only: None }
+fn meta_attributes(element: Element<'_>) -> NvPairSets {
+    let set = format!("{}-meta_attributes", element.id().unwrap_or_default());
+    NvPairSets {
+        parent: element.node_id(),
+        set_tag: "meta_attributes",
+        default_set_id: set,
+        set_id_filter: None,
+    }
 }
 
-fn node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, CommandError> {
-    let found = configured(doc).find(|e| e.name() == "node" && e.attr("uname") == Some(name));
-    found.ok_or_else(|| CommandError::Missing(format!("there is no node {name:?}")))
+fn find_node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, CommandError> {
+    let found =
+        configuration_elements(doc).find(|e| e.name() == "node" && e.attr("uname") == Some(name));
+    found.ok_or_else(|| CommandError::NotFound(format!("there is no node {name:?}")))
 }
 
 /// The group or clone that a resource belongs to, or else the resource.
-fn top<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
-    let mut rsc = known(doc, id)?;
+fn top_level_resource<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
+    let mut rsc = find_resource(doc, id)?;
     while let Some(parent) = rsc.parent().filter(|parent| parent.name() != "resources") {
         rsc = parent;
     }
@@ -193,7 +226,7 @@ fn top<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
 
 fn is_promotable(rsc: Element<'_>) -> bool {
     rsc.name() == "master"
-        || tierce_cib::values::is_true(meta(rsc).get(rsc.document(), "promotable"))
+        || tierce_cib::values::is_true(meta_attributes(rsc).get(rsc.document(), "promotable"))
 }
 
 #[cfg(test)]
@@ -211,10 +244,10 @@ mod tests {
                        node='n1'/></constraints>
         </configuration><status><node_state uname='n2' expected='down'/></status></cib>";
 
-    fn after(edits: &[Edit<'_>]) -> Result<String, CommandError> {
+    fn attribute_values_after(edits: &[CibEdit<'_>]) -> Result<String, CommandError> {
         let mut doc = Document::parse(CIB).unwrap();
-        edits.iter().try_for_each(|edit| apply(&mut doc, *edit))?;
-        Ok(configured(&doc)
+        edits.iter().try_for_each(|edit| apply_edit(&mut doc, *edit))?;
+        Ok(configuration_elements(&doc)
             .flat_map(Element::attrs)
             .map(|(_, value)| value)
             .collect::<Vec<_>>()
@@ -222,18 +255,34 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_a_member_reaches_its_group_or_clone() {
-        assert!(!after(&[Edit::Enable("web")]).unwrap().contains("Stopped"));
-        assert!(after(&[Edit::Tie("db", Some("t"))]).unwrap().contains("copies t Promoted demote"));
-        let moved = Edit::Prefer("db", Some("n2"));
-        assert!(after(&[moved]).unwrap().contains("copies INFINITY Promoted n2"));
-        assert_eq!(after(&[moved, Edit::Prefer("copies", None)]).unwrap(), after(&[]).unwrap());
+    fn edit_of_member_applies_to_its_group_or_clone() {
+        assert!(
+            !attribute_values_after(&[CibEdit::EnableResource("web")]).unwrap().contains("Stopped")
+        );
+        assert!(
+            attribute_values_after(&[CibEdit::SetTicket("db", Some("t"))])
+                .unwrap()
+                .contains("copies t Promoted demote")
+        );
+        let moved = CibEdit::PreferNode("db", Some("n2"));
+        assert!(attribute_values_after(&[moved]).unwrap().contains("copies INFINITY Promoted n2"));
+        assert_eq!(
+            attribute_values_after(&[moved, CibEdit::PreferNode("copies", None)]).unwrap(),
+            attribute_values_after(&[]).unwrap()
+        );
     }
 
     #[test]
-    fn only_a_node_that_is_down_is_removed_and_nothing_of_it_stays() {
-        assert!(after(&[Edit::Remove("n1")]).is_err());
-        let left = after(&[Edit::Prefer("web", Some("n2")), Edit::Remove("n2")]).unwrap();
-        assert!(left.contains("n1") && !left.contains("n2") && !left.contains("bmc"), "{left}");
+    fn remove_node_requires_down_node_and_drops_its_references() {
+        assert!(attribute_values_after(&[CibEdit::RemoveNode("n1")]).is_err());
+        let remaining = attribute_values_after(&[
+            CibEdit::PreferNode("web", Some("n2")),
+            CibEdit::RemoveNode("n2"),
+        ])
+        .unwrap();
+        assert!(
+            remaining.contains("n1") && !remaining.contains("n2") && !remaining.contains("bmc"),
+            "{remaining}"
+        );
     }
 }

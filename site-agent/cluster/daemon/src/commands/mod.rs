@@ -2,7 +2,7 @@
 //!
 //! A resource agent stores facts about its service in the cluster, such as how current a database
 //! replica is or who was promoted last. Existing agents do that by calling `crm_attribute` and
-//! similar commands. Here these names are links to this program, in a folder that agents find
+//! similar commands. Here these names are links to this program, in a directory that agents find
 //! through `HA_SBIN_DIR` and `PATH`. Output and exit codes match Pacemaker's own commands. An
 //! unsupported option is refused, never ignored.
 //!
@@ -14,14 +14,14 @@
 //! | `attribute` | `crm_attribute`, `crm_master`, `attrd_updater` |
 //! | `resource` | `crm_resource` |
 //! | `ticket` | `crm_ticket` |
-//! | `look` | `crm_mon`, `crm_node`, `cibadmin`, `pacemakerd --version` |
+//! | `query` | `crm_mon`, `crm_node`, `cibadmin`, `pacemakerd --version` |
 //! | `edit` | the changes that `tierce cluster` makes |
-//! | `pairs` | sets of names and values in a configuration |
+//! | `nvpairs` | shared access to `nvpair` sets |
 
 mod attribute;
 mod edit;
-mod look;
-mod pairs;
+mod nvpairs;
+mod query;
 mod resource;
 mod ticket;
 
@@ -30,123 +30,117 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use jiff::Timestamp;
-use tierce_cib::patch::make;
+use tierce_cib::patch::diff;
 use tierce_cib::time::Moment;
-use tierce_cib::version::{Change as Part, Version};
+use tierce_cib::version::{ChangeScope as Part, Version};
 use tierce_cib::xml::Document;
 use tierce_remedy::{Diagnose, Diagnosis};
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Job, schedule};
 
-use crate::control::{ControlError, USUAL_SOCKET, call_node, state};
-use crate::limits::ATTEMPTS;
-use crate::request::State;
+use crate::control::{ControlError, DEFAULT_CONTROL_SOCKET, call_node, query_state};
+use crate::limits::MAX_PATCH_ATTEMPTS;
+use crate::request::NodeState;
 use crate::request::{GetCib, PatchCib, UpdateStatus};
 
-pub use edit::{Edit, Scope, edit};
-pub use resource::clean_up;
+pub use edit::{CibEdit, MaintenanceScope, submit_edit};
+pub use resource::clean_up_resource;
 
-/// Where agents find the node's control socket.
-pub const SOCKET: &str = "TIERCE_SITE_SOCKET";
+/// Passes the path of the node's control socket to the commands.
+pub const SOCKET_ENV_VAR: &str = "TIERCE_SITE_SOCKET";
 
-/// One of the commands.
 #[derive(Clone, Copy, Debug)]
-pub struct Command {
+pub struct PacemakerCommand {
     name: &'static str,
-    run: fn(&World, Vec<String>) -> Result<Said, CommandError>,
+    run: fn(&CommandContext, Vec<String>) -> Result<CommandOutput, CommandError>,
 }
 
-const ALL: [Command; 9] = [
-    Command { name: "crm_attribute", run: attribute::crm_attribute },
-    Command { name: "crm_master", run: attribute::crm_master },
-    Command { name: "attrd_updater", run: attribute::attrd_updater },
-    Command { name: "crm_resource", run: resource::crm_resource },
-    Command { name: "crm_ticket", run: ticket::crm_ticket },
-    Command { name: "crm_mon", run: look::crm_mon },
-    Command { name: "crm_node", run: look::crm_node },
-    Command { name: "cibadmin", run: look::cibadmin },
-    Command { name: "pacemakerd", run: look::pacemakerd },
+const COMMANDS: [PacemakerCommand; 9] = [
+    PacemakerCommand { name: "crm_attribute", run: attribute::crm_attribute },
+    PacemakerCommand { name: "crm_master", run: attribute::crm_master },
+    PacemakerCommand { name: "attrd_updater", run: attribute::attrd_updater },
+    PacemakerCommand { name: "crm_resource", run: resource::crm_resource },
+    PacemakerCommand { name: "crm_ticket", run: ticket::crm_ticket },
+    PacemakerCommand { name: "crm_mon", run: query::crm_mon },
+    PacemakerCommand { name: "crm_node", run: query::crm_node },
+    PacemakerCommand { name: "cibadmin", run: query::cibadmin },
+    PacemakerCommand { name: "pacemakerd", run: query::pacemakerd },
 ];
 
-impl Command {
-    /// The one that a program was called as.
-    pub fn named(program: &str) -> Option<Self> {
+impl PacemakerCommand {
+    /// Matches the last path component of `argv[0]`.
+    pub fn from_program_name(program: &str) -> Option<Self> {
         let name = program.rsplit('/').next()?;
-        ALL.into_iter().find(|command| command.name == name)
+        COMMANDS.into_iter().find(|command| command.name == name)
     }
 }
 
-/// What a command looks at.
+/// A snapshot of the cluster, taken anew for each attempt of a command.
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct CommandContext {
     pub(crate) cib: Document,
-    pub(crate) state: State,
-    /// The resource whose agent has called.
-    pub(crate) resource: Option<String>,
-    /// Seconds since 1970.
-    pub(crate) now: i64,
+    pub(crate) node_state: NodeState,
+    /// From `OCF_RESOURCE_INSTANCE`. `None` unless a resource agent runs the command.
+    pub(crate) calling_resource: Option<String>,
+    pub(crate) now_unix_secs: i64,
 }
 
-impl World {
-    fn moment(&self) -> Result<Moment, CommandError> {
-        let wrong = || CommandError::failed("this node's clock is out of range".to_owned());
-        Moment::from_epoch(self.now, 0).ok_or_else(wrong)
+impl CommandContext {
+    fn current_moment(&self) -> Result<Moment, CommandError> {
+        let out_of_range = || CommandError::failed("this node's clock is out of range".to_owned());
+        Moment::from_epoch(self.now_unix_secs, 0).ok_or_else(out_of_range)
     }
 
-    /// What the site would do now if it had this CIB.
-    fn jobs(&self, mut cib: Document) -> Result<Vec<Job>, CommandError> {
-        let plan = schedule(&mut cib, self.moment()?);
+    /// Runs the scheduler on `cib` without executing the plan.
+    fn plan_jobs(&self, mut cib: Document) -> Result<Vec<Job>, CommandError> {
+        let plan = schedule(&mut cib, self.current_moment()?);
         Ok(plan.map_err(|e| CommandError::Failed(e.diagnose()))?.jobs())
     }
 }
 
-/// What a command prints, and wants changed.
+/// Commands have no side effects; `run_with_retry` submits the changes that they return.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
-    /// For standard output.
-    pub(crate) out: String,
-    /// Changes of the status.
-    pub(crate) status: Vec<Change>,
-    /// Another configuration.
-    pub(crate) configuration: Option<Document>,
+pub(crate) struct CommandOutput {
+    pub(crate) stdout: String,
+    pub(crate) status_changes: Vec<StatusChange>,
+    /// Submitted as a patch against the CIB that the command read.
+    pub(crate) new_cib: Option<Document>,
 }
 
-impl Said {
-    pub(crate) fn out(out: impl Into<String>) -> Self {
-        Self { out: out.into(), ..Self::default() }
+impl CommandOutput {
+    pub(crate) fn from_stdout(stdout: impl Into<String>) -> Self {
+        Self { stdout: stdout.into(), ..Self::default() }
     }
 
-    pub(crate) fn status(status: Vec<Change>) -> Self {
-        Self { status, ..Self::default() }
+    pub(crate) fn from_status_changes(status: Vec<StatusChange>) -> Self {
+        Self { status_changes: status, ..Self::default() }
     }
 
-    pub(crate) fn configuration(doc: Document) -> Self {
-        Self { configuration: Some(doc), ..Self::default() }
+    pub(crate) fn from_new_cib(doc: Document) -> Self {
+        Self { new_cib: Some(doc), ..Self::default() }
     }
 }
 
-/// Each on a line of its own.
-fn lines<S: AsRef<str>>(all: impl IntoIterator<Item = S>) -> String {
+/// Ends every line with a newline, including the last.
+fn join_lines<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> String {
     let mut text = String::new();
-    for line in all {
+    for line in items {
         text.push_str(line.as_ref());
         text.push('\n');
     }
     text
 }
 
-/// Why a command has done nothing. The codes are Pacemaker's, which agents tell apart.
+/// Each variant maps to one of Pacemaker's exit codes, which resource agents distinguish.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum CommandError {
-    /// The words are none that it knows.
+    /// Invalid arguments, or a request for help.
     #[error(transparent)]
     Usage(#[from] clap::Error),
-    /// Something is not there.
-    Missing(String),
-    /// It may not be done this way.
+    NotFound(String),
+    /// The request is well formed, but unsafe or not allowed through this command.
     Forbidden(Diagnosis),
-    /// Anything else.
     Failed(Diagnosis),
 }
 
@@ -154,7 +148,7 @@ impl Diagnose for CommandError {
     fn diagnose(&self) -> Diagnosis {
         match self {
             Self::Usage(error) => Diagnosis::new(error.to_string()),
-            Self::Missing(reason) => Diagnosis::new(reason),
+            Self::NotFound(reason) => Diagnosis::new(reason),
             Self::Forbidden(reason) | Self::Failed(reason) => reason.clone(),
         }
     }
@@ -165,101 +159,114 @@ impl CommandError {
         Self::Failed(Diagnosis::new(cause))
     }
 
-    /// The exit code.
-    pub fn code(&self) -> u8 {
+    /// Matches Pacemaker's `crm_exit_t`.
+    pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(e) if !e.use_stderr() => 0,
             Self::Usage(_) => 64,
-            Self::Missing(_) => 105,
+            Self::NotFound(_) => 105,
             Self::Forbidden(_) => 4,
             Self::Failed(_) => 1,
         }
     }
 }
 
-/// Reads a command's words.
-fn words<P: Parser>(name: &str, words: Vec<String>) -> Result<P, CommandError> {
-    Ok(P::try_parse_from(std::iter::once(name.to_owned()).chain(words))?)
+fn parse_args<P: Parser>(name: &str, argv: Vec<String>) -> Result<P, CommandError> {
+    Ok(P::try_parse_from(std::iter::once(name.to_owned()).chain(argv))?)
 }
 
-/// Runs a command against the node at this socket. Returns its output, or why it did nothing.
-pub fn call(name: &str, words: &[String], socket: &Path) -> Result<String, CommandError> {
-    let command = Command::named(name)
+/// Runs a Pacemaker command against the node at `socket`, and returns its standard output.
+///
+/// # Errors
+///
+/// Fails if the name or the arguments are invalid, the command itself fails, or the node is
+/// unreachable or refuses the change.
+pub fn run_by_name(name: &str, argv: &[String], socket: &Path) -> Result<String, CommandError> {
+    let command = PacemakerCommand::from_program_name(name)
         .ok_or_else(|| CommandError::failed(format!("there is no command {name}")))?;
-    carried_out(command, words, socket)
+    execute_command(command, argv, socket)
 }
 
-/// Runs a command with the words that it was called with.
-pub fn called(command: Command, words: impl Iterator<Item = String>) -> ExitCode {
-    let socket = std::env::var_os(SOCKET).map_or_else(|| USUAL_SOCKET.into(), PathBuf::from);
-    let words: Vec<String> = words.collect();
-    match carried_out(command, &words, &socket) {
+/// Finds the socket in the environment, runs the command, and prints its output or error.
+pub fn run_as_main(command: PacemakerCommand, argv: impl Iterator<Item = String>) -> ExitCode {
+    let socket = std::env::var_os(SOCKET_ENV_VAR)
+        .map_or_else(|| DEFAULT_CONTROL_SOCKET.into(), PathBuf::from);
+    let argv: Vec<String> = argv.collect();
+    match execute_command(command, &argv, &socket) {
         Ok(text) => {
             print!("{text}");
             ExitCode::SUCCESS
         }
         Err(CommandError::Usage(e)) => {
             let _ = e.print();
-            ExitCode::from(CommandError::Usage(e).code())
+            ExitCode::from(CommandError::Usage(e).exit_code())
         }
-        Err(why) => {
-            eprintln!("{}: {why}", command.name);
-            ExitCode::from(why.code())
+        Err(error) => {
+            eprintln!("{}: {error}", command.name);
+            ExitCode::from(error.exit_code())
         }
     }
 }
 
-fn carried_out(command: Command, words: &[String], socket: &Path) -> Result<String, CommandError> {
-    changed(socket, |world| (command.run)(world, words.to_vec()))
+fn execute_command(
+    command: PacemakerCommand,
+    argv: &[String],
+    socket: &Path,
+) -> Result<String, CommandError> {
+    run_with_retry(socket, |context| (command.run)(context, argv.to_vec()))
 }
 
 /// Runs a command, and retries it if a concurrent change of the configuration breaks its patch.
-fn changed(
+fn run_with_retry(
     socket: &Path,
-    run: impl Fn(&World) -> Result<Said, CommandError>,
+    run: impl Fn(&CommandContext) -> Result<CommandOutput, CommandError>,
 ) -> Result<String, CommandError> {
     let failed = |e: ControlError| CommandError::Failed(e.diagnose());
-    let mut refused = Diagnosis::new("");
-    for _ in 0..ATTEMPTS {
-        let world = World {
-            cib: read(call_node(socket, GetCib).map_err(failed)?)?,
-            state: state(socket).map_err(failed)?,
-            resource: std::env::var("OCF_RESOURCE_INSTANCE").ok(),
-            now: Timestamp::now().as_second(),
+    let mut last_refusal = Diagnosis::new("");
+    for _ in 0..MAX_PATCH_ATTEMPTS {
+        let context = CommandContext {
+            cib: parse_cib(call_node(socket, GetCib).map_err(failed)?)?,
+            node_state: query_state(socket).map_err(failed)?,
+            calling_resource: std::env::var("OCF_RESOURCE_INSTANCE").ok(),
+            now_unix_secs: Timestamp::now().as_second(),
         };
-        let said = run(&world)?;
-        if !said.status.is_empty() {
-            call_node(socket, UpdateStatus(said.status)).map_err(failed)?;
+        let output = run(&context)?;
+        if !output.status_changes.is_empty() {
+            call_node(socket, UpdateStatus(output.status_changes)).map_err(failed)?;
         }
-        let Some(new) = said.configuration else { return Ok(said.out) };
-        match call_node(socket, PatchCib(patch(&world.cib, new)?)) {
-            Ok(()) => return Ok(said.out),
-            Err(ControlError::Refused(why)) => refused = why.diagnose(),
+        let Some(new) = output.new_cib else { return Ok(output.stdout) };
+        match call_node(socket, PatchCib(build_patchset(&context.cib, new)?)) {
+            Ok(()) => return Ok(output.stdout),
+            Err(ControlError::Refused(error)) => last_refusal = error.diagnose(),
             Err(e) => return Err(failed(e)),
         }
-        if read(call_node(socket, GetCib).map_err(failed)?)?.write() == world.cib.write() {
-            break; // it was not for the others
+        if parse_cib(call_node(socket, GetCib).map_err(failed)?)?.to_xml() == context.cib.to_xml() {
+            break; // No concurrent change caused the refusal.
         }
     }
-    Err(CommandError::Failed(refused))
+    Err(CommandError::Failed(last_refusal))
 }
 
-fn read(text: String) -> Result<Document, CommandError> {
-    Document::parse(text).map_err(|e| CommandError::failed(format!("the node's CIB: {e}")))
+fn parse_cib(text: String) -> Result<Document, CommandError> {
+    Document::parse(text)
+        .map_err(|e| CommandError::failed(format!("cannot parse the node's CIB: {e}")))
 }
 
-fn patch(old: &Document, mut new: Document) -> Result<String, CommandError> {
-    let version = Version::of(old.root()).map_err(|e| CommandError::failed(e.to_string()))?;
-    version.bumped(Part::Configuration).set(&mut new);
-    Ok(make(old, &new).map_err(|e| CommandError::failed(e.to_string()))?.write())
+fn build_patchset(old: &Document, mut new: Document) -> Result<String, CommandError> {
+    let version =
+        Version::from_element(old.root()).map_err(|e| CommandError::failed(e.to_string()))?;
+    version.bumped(Part::Configuration).write_to(&mut new);
+    Ok(diff(old, &new).map_err(|e| CommandError::failed(e.to_string()))?.to_xml())
 }
 
-/// Makes the links in a folder; what is there under other names stays.
-pub(crate) fn link(folder: &Path) -> std::io::Result<()> {
+/// Links each command name in `dir` to the running executable. Other entries are left alone.
+pub(crate) fn create_command_links(dir: &Path) -> std::io::Result<()> {
     let program = std::env::current_exe()?;
-    std::fs::create_dir_all(folder)?;
-    for name in ALL.iter().map(|command| command.name).chain([tierce_lock::wire::HELPER]) {
-        tierce_sys::fs::replace_symlink(&program, &folder.join(name))?;
+    std::fs::create_dir_all(dir)?;
+    for name in
+        COMMANDS.iter().map(|command| command.name).chain([tierce_lock::wire::CTDB_HELPER_NAME])
+    {
+        tierce_sys::fs::replace_symlink(&program, &dir.join(name))?;
     }
     Ok(())
 }

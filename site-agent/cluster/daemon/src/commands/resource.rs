@@ -1,41 +1,42 @@
-//! `crm_resource`: where resources run, and what they are told.
+//! `crm_resource`: locates resources, edits their parameters and clears their failures.
 
 use std::path::Path;
 
 use clap::{ArgGroup, Parser};
-use tierce_cib::views::ties::ties;
+use tierce_cib::views::ticket_deps::ticket_dependencies;
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Diagnose, Diagnosis};
-use tierce_scheduler::history::Change;
-use tierce_scheduler::simulate::monitor;
-use tierce_scheduler::{Task, Work};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::simulate::crm_mon_xml;
+use tierce_scheduler::{JobKind, Task};
 
-use super::pairs::PairSet;
-use super::{CommandError, Said, World, lines, words};
+use super::nvpairs::NvPairSets;
+use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
 
-/// Shows where a resource runs, reads and changes its parameters, forgets its failures.
+/// Locates a resource, reads and changes its parameters, or clears its failures.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true)
     .args(["locate", "get_parameter", "set_parameter", "delete_parameter", "list_raw"])
     .args(["cleanup", "refresh"]))]
 #[command(group = ArgGroup::new("forget").args(["cleanup", "refresh"]))]
-struct Arguments {
-    /// Its id.
+struct CrmResourceArgs {
+    /// The resource's id.
     #[arg(short, long)]
     resource: Option<String>,
-    /// Show the nodes on which it runs.
+    /// Print the nodes on which the resource runs.
     #[arg(short = 'W', long)]
     locate: bool,
-    /// Show a parameter.
+    /// Print the value of this parameter.
     #[arg(short, long)]
     get_parameter: Option<String>,
-    /// Set a parameter to what --parameter-value says.
+    /// Set this parameter to --parameter-value.
     #[arg(short = 'p', long, requires = "parameter_value")]
     set_parameter: Option<String>,
-    /// Take a parameter away.
+    /// Delete this parameter.
     #[arg(short, long)]
     delete_parameter: Option<String>,
-    /// Forget its failures, and look anew how it is; without --resource, of all.
+    /// Clear the resource's failures and probe it again. Without --resource, applies to all
+    /// resources.
     #[arg(short = 'C', long)]
     cleanup: bool,
     /// Like --cleanup, but also where nothing has failed.
@@ -47,161 +48,191 @@ struct Arguments {
     /// Show the ids of all primitives.
     #[arg(short, long)]
     list_raw: bool,
-    /// The new value.
+    /// The value for --set-parameter.
     #[arg(short = 'v', long, allow_hyphen_values = true)]
     parameter_value: Option<String>,
-    /// A meta-attribute instead of a parameter.
+    /// Use a meta-attribute instead of a parameter.
     #[arg(short, long, conflicts_with = "utilization")]
     meta: bool,
-    /// What it needs of a node, instead of a parameter.
+    /// Use a utilization attribute instead of a parameter.
     #[arg(short = 'z', long)]
     utilization: bool,
     /// Only on this node (with --cleanup or --refresh).
     #[arg(short = 'N', long, requires = "forget")]
     node: Option<String>,
-    /// Show the value alone.
+    /// Print only the value.
     #[arg(short = 'Q', long)]
     quiet: bool,
 }
 
-pub(super) fn crm_resource(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
-    let args: Arguments = words("crm_resource", line)?;
+pub(super) fn crm_resource(
+    context: &CommandContext,
+    argv: Vec<String>,
+) -> Result<CommandOutput, CommandError> {
+    let args: CrmResourceArgs = parse_args("crm_resource", argv)?;
     if args.list_raw {
-        let ids = all(&world.cib).filter(|e| e.name() == "primitive").filter_map(Element::id);
-        return Ok(Said::out(lines(ids)));
+        let ids =
+            all_resources(&context.cib).filter(|e| e.name() == "primitive").filter_map(Element::id);
+        return Ok(CommandOutput::from_stdout(join_lines(ids)));
     }
     if args.cleanup || args.refresh {
-        return cleaned(world, args.resource.as_deref(), args.node.as_deref(), args.refresh);
+        return plan_cleanup(context, args.resource.as_deref(), args.node.as_deref(), args.refresh);
     }
     let Some(id) = args.resource else {
-        return Err(CommandError::Failed(Diagnosis::unchanged("say which: --resource ID")));
+        return Err(CommandError::Failed(Diagnosis::nothing_changed("--resource ID is required")));
     };
     if args.locate {
-        return located(world, &id, args.quiet);
+        return locate_resource(context, &id, args.quiet);
     }
-    let mut doc = world.cib.clone();
+    let mut doc = context.cib.clone();
     let element = match (args.meta, args.utilization) {
         (true, _) => "meta_attributes",
         (_, true) => "utilization",
         _ => "instance_attributes",
     };
-    let holder = known(&doc, &id)?.node_id();
-    let place = PairSet { holder, element, set: format!("{id}-{element}"), only: None };
+    let parent = find_resource(&doc, &id)?.node_id();
+    let pair_set = NvPairSets {
+        parent,
+        set_tag: element,
+        default_set_id: format!("{id}-{element}"),
+        set_id_filter: None,
+    };
     if let Some(name) = args.get_parameter {
-        let value = place.get(&doc, &name).map(|value| format!("{value}\n"));
-        let none = || CommandError::Missing(format!("{id} has no {name:?} among its {element}"));
-        return value.map(Said::out).ok_or_else(none);
+        let value = pair_set.get(&doc, &name).map(|value| format!("{value}\n"));
+        let not_found =
+            || CommandError::NotFound(format!("{id} has no {name:?} among its {element}"));
+        return value.map(CommandOutput::from_stdout).ok_or_else(not_found);
     }
     let changed = match (args.set_parameter, args.parameter_value, args.delete_parameter) {
-        (Some(name), Some(value), _) if place.get(&doc, &name) != Some(&value) => {
-            place.set(&mut doc, &name, &value);
+        (Some(name), Some(value), _) if pair_set.get(&doc, &name) != Some(&value) => {
+            pair_set.set(&mut doc, &name, &value);
             true
         }
-        (_, _, Some(name)) => place.unset(&mut doc, &name),
+        (_, _, Some(name)) => pair_set.unset(&mut doc, &name),
         _ => false,
     };
-    Ok(if changed { Said::configuration(doc) } else { Said::default() })
+    Ok(if changed { CommandOutput::from_new_cib(doc) } else { CommandOutput::default() })
 }
 
-fn all(doc: &Document) -> impl Iterator<Item = Element<'_>> {
+fn all_resources(doc: &Document) -> impl Iterator<Item = Element<'_>> {
     let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
     let kinds = ["primitive", "group", "clone", "master", "bundle", "template"];
-    let all = resources.into_iter().flat_map(Element::descendants);
-    all.filter(move |e| kinds.contains(&e.name()))
+    let elements = resources.into_iter().flat_map(Element::descendants);
+    elements.filter(move |e| kinds.contains(&e.name()))
 }
 
-/// An element and all that is in it.
-pub(super) fn whole(element: Element<'_>) -> impl Iterator<Item = Element<'_>> {
+pub(super) fn self_and_descendants(element: Element<'_>) -> impl Iterator<Item = Element<'_>> {
     std::iter::once(element).chain(element.descendants())
 }
 
-pub(super) fn known<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
-    let missing = || CommandError::Missing(format!("there is no resource {id:?}"));
-    all(doc).find(|e| e.id() == Some(id)).ok_or_else(missing)
+pub(super) fn find_resource<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
+    let missing = || CommandError::NotFound(format!("there is no resource {id:?}"));
+    all_resources(doc).find(|e| e.id() == Some(id)).ok_or_else(missing)
 }
 
-fn located(world: &World, id: &str, quiet: bool) -> Result<Said, CommandError> {
-    known(&world.cib, id)?;
-    let now = world.moment()?;
-    let shown = monitor(world.cib.clone(), now).map_err(|e| CommandError::Failed(e.diagnose()))?;
-    let of = |e: &Element<'_>| e.id() == Some(id) && e.name() != "node";
-    let found = { shown.root().descendants() }.filter(of).flat_map(whole);
-    let mut places = Vec::new();
+fn locate_resource(
+    context: &CommandContext,
+    id: &str,
+    quiet: bool,
+) -> Result<CommandOutput, CommandError> {
+    find_resource(&context.cib, id)?;
+    let now = context.current_moment()?;
+    let report =
+        crm_mon_xml(context.cib.clone(), now).map_err(|e| CommandError::Failed(e.diagnose()))?;
+    let is_target = |e: &Element<'_>| e.id() == Some(id) && e.name() != "node";
+    let found = { report.root().descendants() }.filter(is_target).flat_map(self_and_descendants);
+    let mut locations = Vec::new();
     for resource in found.filter(|e| e.name() == "resource") {
         let promoted = if resource.attr("role") == Some("Promoted") { " Promoted" } else { "" };
         for node in resource.children_named("node").filter_map(|n| n.attr("name")) {
-            places.push(if quiet {
+            locations.push(if quiet {
                 node.to_owned()
             } else {
                 format!("resource {id} is running on: {node}{promoted}")
             });
         }
     }
-    if places.is_empty() && !quiet {
-        places.push(format!("resource {id} is NOT running"));
+    if locations.is_empty() && !quiet {
+        locations.push(format!("resource {id} is NOT running"));
     }
-    Ok(Said::out(lines(places)))
+    Ok(CommandOutput::from_stdout(join_lines(locations)))
 }
 
 /// Clears a resource's failures on all nodes, so that the cluster tries it again. Blocks until the
 /// node at `socket` has the change.
-pub fn clean_up(socket: &Path, resource: &str) -> Result<(), CommandError> {
-    super::changed(socket, |world| cleaned(world, Some(resource), None, false)).map(drop)
+///
+/// # Errors
+///
+/// Fails if the resource does not exist, the scheduler rejects the CIB, or the node is unreachable
+/// or refuses the change.
+pub fn clean_up_resource(socket: &Path, resource: &str) -> Result<(), CommandError> {
+    super::run_with_retry(socket, |context| plan_cleanup(context, Some(resource), None, false))
+        .map(drop)
 }
 
-/// Deletes the resource's history, so that the cluster probes it again.
-fn cleaned(
-    world: &World,
+/// Builds the changes that clear failures and history, so that the cluster probes the resources
+/// again.
+fn plan_cleanup(
+    context: &CommandContext,
     id: Option<&str>,
     node: Option<&str>,
-    all: bool,
-) -> Result<Said, CommandError> {
-    let of = id.map(|id| known(&world.cib, id)).transpose()?;
-    let mut names = world.cib.root().descendants().filter_map(|e| e.attr("uname"));
+    include_healthy: bool,
+) -> Result<CommandOutput, CommandError> {
+    let target = id.map(|id| find_resource(&context.cib, id)).transpose()?;
+    let mut names = context.cib.root().descendants().filter_map(|e| e.attr("uname"));
     if let Some(node) = node.filter(|node| names.all(|name| name != *node)) {
-        return Err(CommandError::Missing(format!("there is no node {node:?}")));
+        return Err(CommandError::NotFound(format!("there is no node {node:?}")));
     }
-    let within = |rsc: &str| {
+    let is_selected = |rsc: &str| {
         let base = rsc.rsplit_once(':').map_or(rsc, |(base, _)| base);
-        let mut parts = of.into_iter().flat_map(whole);
-        of.is_none() || parts.any(|e| e.id().is_some_and(|id| id == rsc || id == base))
+        let mut parts = target.into_iter().flat_map(self_and_descendants);
+        target.is_none() || parts.any(|e| e.id().is_some_and(|id| id == rsc || id == base))
     };
-    let status = world.cib.root().child("status");
+    let status = context.cib.root().child("status");
     let states = status.into_iter().flat_map(|s| s.children_named("node_state"));
     let mut changes = Vec::new();
     for state in states.filter(|s| node.is_none_or(|node| s.attr("uname") == Some(node))) {
         let name = state.attr("uname").unwrap_or_default();
         let histories = state.descendants().filter(|e| e.name() == "lrm_resource");
-        for rsc in histories.filter_map(Element::id).filter(|rsc| within(rsc)) {
-            if !all && !failed(state, rsc) {
+        for rsc in histories.filter_map(Element::id).filter(|rsc| is_selected(rsc)) {
+            if !include_healthy && !has_failure(state, rsc) {
                 continue;
             }
             let (node, rsc) = (name.to_owned(), rsc.to_owned());
-            let failures = Change::ClearFailures { node: node.clone(), rsc: rsc.clone(), op: None };
-            changes.extend([failures, Change::Forget { node, instance: rsc.clone(), rsc }]);
+            let failures =
+                StatusChange::ClearFailures { node: node.clone(), rsc: rsc.clone(), op: None };
+            changes.extend([
+                failures,
+                StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc },
+            ]);
         }
     }
-    keep_unprobed(world, &mut changes)?;
+    keep_unprobed_history(context, &mut changes)?;
     let cleaned = changes.iter().filter_map(|change| match change {
-        Change::Forget { node, rsc, .. } => Some(format!("Cleaned up {rsc} on {node}")),
+        StatusChange::DeleteHistory { node, rsc, .. } => {
+            Some(format!("Cleaned up {rsc} on {node}"))
+        }
         _ => None,
     });
-    Ok(Said { out: lines(cleaned), ..Said::status(changes) })
+    Ok(CommandOutput { stdout: join_lines(cleaned), ..CommandOutput::from_status_changes(changes) })
 }
 
 /// Keeps the history of a resource under a ticket where no probe would restore it, as with
 /// `resource-discovery="never"`. A release would otherwise take that resource for stopped.
-fn keep_unprobed(world: &World, changes: &mut Vec<Change>) -> Result<(), CommandError> {
-    let mut doc = world.cib.clone();
-    tierce_scheduler::history::write(&mut doc, changes);
-    let probes = world.jobs(doc)?.into_iter().filter_map(|job| match job.work {
-        Work::Operation(operation) => Some(operation.record),
+fn keep_unprobed_history(
+    context: &CommandContext,
+    changes: &mut Vec<StatusChange>,
+) -> Result<(), CommandError> {
+    let mut doc = context.cib.clone();
+    tierce_scheduler::history::apply_status_changes(&mut doc, changes);
+    let probes = context.plan_jobs(doc)?.into_iter().filter_map(|job| match job.kind {
+        JobKind::Operation(operation) => Some(operation.record),
         _ => None,
     });
-    let probes: Vec<_> = probes.filter(|r| r.task == Task::Monitor && r.interval == 0).collect();
-    let ties = ties(&world.cib);
+    let probes: Vec<_> = probes.filter(|r| r.task == Task::Monitor && r.interval_ms == 0).collect();
+    let ties = ticket_dependencies(&context.cib);
     changes.retain(|change| {
-        let Change::Forget { node, rsc, .. } = change else { return true };
+        let StatusChange::DeleteHistory { node, rsc, .. } = change else { return true };
         let tied = rsc.split(':').next().and_then(|id| ties.get(id));
         tied.is_none_or(|tied| tied.tickets.is_empty())
             || probes.iter().any(|probe| probe.node == *node && probe.rsc == *rsc)
@@ -209,12 +240,12 @@ fn keep_unprobed(world: &World, changes: &mut Vec<Change>) -> Result<(), Command
     Ok(())
 }
 
-/// Whether something of a resource has failed on a node.
-fn failed(state: Element<'_>, rsc: &str) -> bool {
-    let counts = |e: Element<'_>| {
+/// Looks for a fail count or a last-failure entry of `rsc` in a `node_state` element.
+fn has_failure(state: Element<'_>, rsc: &str) -> bool {
+    let is_fail_count = |e: Element<'_>| {
         let count = e.attr("name").and_then(|name| name.strip_prefix("fail-count-"));
-        count.is_some_and(|of| of.split('#').next() == Some(rsc))
+        count.is_some_and(|suffix| suffix.split('#').next() == Some(rsc))
     };
-    let last = format!("{rsc}_last_failure_0");
-    state.descendants().any(|e| counts(e) || e.id() == Some(&last))
+    let last_failure_id = format!("{rsc}_last_failure_0");
+    state.descendants().any(|e| is_fail_count(e) || e.id() == Some(&last_failure_id))
 }

@@ -1,5 +1,5 @@
-//! The same words to Pacemaker's own commands and to these: both say the same,
-//! and leave the same CIB.
+//! Differential tests: for the same arguments, these commands and Pacemaker's must produce the same
+//! output, exit code and CIB.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command as Program;
@@ -10,7 +10,7 @@ use tierce_tests::skip::has_programs;
 
 use super::*;
 
-fn cib(node: &str) -> String {
+fn sample_cib(node: &str) -> String {
     format!(
         r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="4" num_updates="2"
   have-quorum="1" dc-uuid="1"><configuration>
@@ -42,40 +42,45 @@ fn cib(node: &str) -> String {
     )
 }
 
-/// Elements and attributes; not how they are laid out, nor the CIB's own numbers.
-fn shape(element: Element<'_>, depth: usize, into: &mut Vec<String>) {
+/// Ignores whitespace, attribute order, `last-granted` and the attributes of `<cib>`.
+fn append_normalized(element: Element<'_>, depth: usize, out: &mut Vec<String>) {
     let mut attributes: Vec<(&str, &str)> = element.attrs().collect();
     attributes.retain(|(name, _)| element.name() != "cib" && *name != "last-granted");
     attributes.sort_unstable();
-    into.push(format!("{:depth$}{} {attributes:?}", "", element.name()));
+    out.push(format!("{:depth$}{} {attributes:?}", "", element.name()));
     for child in element.children() {
-        shape(child, depth + 1, into);
+        append_normalized(child, depth + 1, out);
     }
 }
 
-fn shaped(doc: &Document) -> String {
+fn normalize_cib(doc: &Document) -> String {
     let mut found = Vec::new();
-    shape(doc.root(), 0, &mut found);
+    append_normalized(doc.root(), 0, &mut found);
     found.join("\n")
 }
 
-struct Both {
+struct DifferentialFixture {
     node: String,
     dir: tempfile::TempDir,
 }
 
-type Answer = (String, u8, String);
+#[derive(Debug)]
+struct RunResult {
+    stdout: String,
+    exit_code: u8,
+    normalized_cib: String,
+}
 
-impl Both {
-    fn ours(&self, line: &[&str]) -> Answer {
-        self.ours_with(cib(&self.node), line)
+impl DifferentialFixture {
+    fn run_tierce(&self, argv: &[&str]) -> RunResult {
+        self.run_tierce_on_cib(sample_cib(&self.node), argv)
     }
 
-    fn ours_with(&self, cib: String, line: &[&str]) -> Answer {
+    fn run_tierce_on_cib(&self, cib: String, argv: &[&str]) -> RunResult {
         let (node, members) = (self.node.clone(), vec![self.node.clone()]);
-        let mut world = World {
+        let mut context = CommandContext {
             cib: Document::parse(cib).unwrap(),
-            state: State {
+            node_state: NodeState {
                 node,
                 role: crate::view::NodeRole::Coordinator,
                 coordinator: Some(1),
@@ -84,43 +89,48 @@ impl Both {
                 members,
                 settled: None,
                 alarms: Vec::new(),
-                acting: None,
-                spared: Vec::new(),
+                active_agent_node: None,
+                withheld_fencings: Vec::new(),
             },
-            resource: Some("db".to_owned()),
-            now: 1_700_000_000,
+            calling_resource: Some("db".to_owned()),
+            now_unix_secs: 1_700_000_000,
         };
-        let words = line[1..].iter().map(|w| (*w).to_owned()).collect();
-        let (out, code) = match (Command::named(line[0]).unwrap().run)(&world, words) {
-            Ok(said) => {
-                history::write(&mut world.cib, &said.status);
-                world.cib = said.configuration.unwrap_or(world.cib);
-                (said.out, 0)
-            }
-            Err(why) => (String::new(), why.code()),
-        };
-        (out, code, shaped(&world.cib))
+        let args = argv[1..].iter().map(|w| (*w).to_owned()).collect();
+        let (out, code) =
+            match (PacemakerCommand::from_program_name(argv[0]).unwrap().run)(&context, args) {
+                Ok(output) => {
+                    history::apply_status_changes(&mut context.cib, &output.status_changes);
+                    context.cib = output.new_cib.unwrap_or(context.cib);
+                    (output.stdout, 0)
+                }
+                Err(error) => (String::new(), error.exit_code()),
+            };
+        RunResult { stdout: out, exit_code: code, normalized_cib: normalize_cib(&context.cib) }
     }
 
-    fn theirs(&self, line: &[&str]) -> Answer {
+    fn run_pacemaker(&self, argv: &[&str]) -> RunResult {
         let file = self.dir.path().join("cib.xml");
-        std::fs::write(&file, cib(&self.node)).unwrap();
-        let mut program = Program::new(line[0]);
-        program.args(&line[1..]).env("CIB_file", &file).env("OCF_RESOURCE_INSTANCE", "db");
-        let said = program.output().unwrap();
+        std::fs::write(&file, sample_cib(&self.node)).unwrap();
+        let mut program = Program::new(argv[0]);
+        program.args(&argv[1..]).env("CIB_file", &file).env("OCF_RESOURCE_INSTANCE", "db");
+        let output = program.output().unwrap();
         let doc = Document::parse(std::fs::read_to_string(&file).unwrap()).unwrap();
-        let code = u8::try_from(said.status.code().unwrap()).unwrap();
-        (String::from_utf8(said.stdout).unwrap(), code, shaped(&doc))
+        let code = u8::try_from(output.status.code().unwrap()).unwrap();
+        RunResult {
+            stdout: String::from_utf8(output.stdout).unwrap(),
+            exit_code: code,
+            normalized_cib: normalize_cib(&doc),
+        }
     }
 }
 
 #[test]
-fn agents_get_from_these_commands_what_they_get_from_pacemakers() {
+fn output_exit_code_and_cib_match_pacemaker() {
     if !has_programs(&["/usr/sbin/crm_attribute"]) {
         return;
     }
     let node = nix::unistd::gethostname().unwrap().into_string().unwrap();
-    let both = Both { node: node.clone(), dir: tempfile::tempdir().unwrap() };
+    let fixture = DifferentialFixture { node: node.clone(), dir: tempfile::tempdir().unwrap() };
     let lines = [
         "crm_attribute -n cluster-delay -G",
         "crm_attribute -t crm_config -n cluster-delay -G -q",
@@ -168,54 +178,61 @@ fn agents_get_from_these_commands_what_they_get_from_pacemakers() {
         "cibadmin -Q --xpath //nvpair[@name='master-db']",
         "cibadmin -Q --xpath //nothing",
     ];
-    let (mut differ, before) = (Vec::new(), shaped(&Document::parse(cib(&node)).unwrap()));
+    let (mut mismatches, before) =
+        (Vec::new(), normalize_cib(&Document::parse(sample_cib(&node)).unwrap()));
     for line in lines {
         let line = line.replace("NODE", &node);
-        let words: Vec<&str> = line.split(' ').collect();
-        let (ours, theirs) = (both.ours(&words), both.theirs(&words));
-        // Spaces between elements are as they stand in the file.
-        let plain =
+        let args: Vec<&str> = line.split(' ').collect();
+        let (ours, theirs) = (fixture.run_tierce(&args), fixture.run_pacemaker(&args));
+        // Whitespace between elements depends on the input file.
+        let normalize =
             |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").replace("> <", "><");
-        // What they print of a change, or of a refusal, is for people.
-        let answers = theirs.1 == 0 && theirs.2 == before;
-        if answers && plain(&ours.0) != plain(&theirs.0) || ours.1 != theirs.1 || ours.2 != theirs.2
+        // Only the output of queries is compared. That of changes and errors is meant for humans.
+        let is_query = theirs.exit_code == 0 && theirs.normalized_cib == before;
+        if is_query && normalize(&ours.stdout) != normalize(&theirs.stdout)
+            || ours.exit_code != theirs.exit_code
+            || ours.normalized_cib != theirs.normalized_cib
         {
-            differ.push(format!("{line}\n  ours   {ours:?}\n  theirs {theirs:?}"));
+            mismatches.push(format!("{line}\n  ours   {ours:?}\n  theirs {theirs:?}"));
         }
     }
-    assert!(differ.is_empty(), "{}", differ.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]
-fn scores_count_up_and_other_values_stay_as_they_are() {
-    let counted = |value| attribute::counted("good", value, Some("5"));
-    assert_eq!(counted("good++"), "6");
-    assert_eq!(counted("good+=10"), "15");
-    assert_eq!(counted("goodness"), "goodness");
-    assert_eq!(attribute::counted("x", "x++", None), "1");
+fn increments_expand_and_other_values_pass_through() {
+    let expand = |value| attribute::expand_increment("good", value, Some("5"));
+    assert_eq!(expand("good++"), "6");
+    assert_eq!(expand("good+=10"), "15");
+    assert_eq!(expand("goodness"), "goodness");
+    assert_eq!(attribute::expand_increment("x", "x++", None), "1");
 }
 
 #[test]
-fn no_option_of_crm_ticket_writes_what_the_ledger_decides() {
-    let both = Both { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
-    let before = shaped(&Document::parse(cib("n1")).unwrap());
+fn crm_ticket_refuses_to_change_ledger_owned_attributes() {
+    let fixture = DifferentialFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    let before = normalize_cib(&Document::parse(sample_cib("n1")).unwrap());
     for change in ["-g", "-r", "-S granted -v 1", "-D timed", "-S term -v 8", "-S id -v other"] {
         let line = format!("crm_ticket -t T --force {change}");
-        let (_, code, after) = both.ours(&line.split(' ').collect::<Vec<_>>());
-        assert_eq!((code, &after), (4, &before), "{line}");
+        let result = fixture.run_tierce(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!((result.exit_code, &result.normalized_cib), (4, &before), "{line}");
     }
 }
 
 #[test]
-fn a_history_under_a_ticket_is_deleted_only_if_a_probe_follows() {
-    let both = Both { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+fn refresh_deletes_ticket_resource_history_only_if_probe_follows() {
+    let fixture = DifferentialFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
     for (discovery, kept) in [("always", false), ("never", true)] {
         let location = format!(
             "<constraints><rsc_location id='l' rsc='w' node='n1' score='1'
               resource-discovery='{discovery}'/>"
         );
-        let cib = cib("n1").replace("<constraints>", &location);
-        let (_, code, after) = both.ours_with(cib, &["crm_resource", "--refresh", "-r", "w"]);
-        assert_eq!((code, after.contains("w_last_0")), (0, kept), "{discovery}");
+        let cib = sample_cib("n1").replace("<constraints>", &location);
+        let result = fixture.run_tierce_on_cib(cib, &["crm_resource", "--refresh", "-r", "w"]);
+        assert_eq!(
+            (result.exit_code, result.normalized_cib.contains("w_last_0")),
+            (0, kept),
+            "{discovery}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! `crm_ticket`: what this site knows of its tickets.
+//! `crm_ticket`: the ticket state in this site's CIB.
 //!
 //! It only reads tickets and puts them on standby. All other state of a ticket comes from the
 //! ledger: a grant that is written here would have no lease and no guard.
@@ -7,39 +7,39 @@ use clap::{ArgGroup, Parser};
 use tierce_cib::values::is_true;
 use tierce_cib::xml::Element;
 use tierce_remedy::{Diagnosis, Tierce, Verb, remedy};
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 
-use super::{CommandError, Said, World, lines, words};
+use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
 
-/// Reads and changes what this site knows of a ticket.
+/// Shows the state of this site's tickets, or puts a ticket on standby.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("what").required(true).args([
     "info", "raw", "query_xml", "constraints", "get_attr", "set_attr", "delete_attr", "grant",
     "revoke", "standby", "activate",
 ]))]
-struct Arguments {
-    /// Its name.
+struct CrmTicketArgs {
+    /// The ticket's name.
     #[arg(short, long)]
     ticket: Option<String>,
-    /// Show the tickets, a line for each.
+    /// List the tickets with their state.
     #[arg(short = 'l', long)]
     info: bool,
-    /// Show their names.
+    /// List only the ticket names.
     #[arg(short = 'w', long)]
     raw: bool,
-    /// Show its state as XML.
+    /// Print the ticket's state as XML.
     #[arg(short, long)]
     query_xml: bool,
-    /// Show what depends on it, as XML.
+    /// Print the ticket's `rsc_ticket` constraints as XML.
     #[arg(short, long)]
     constraints: bool,
-    /// Show one of its attributes.
+    /// Print this attribute of the ticket.
     #[arg(short = 'G', long)]
     get_attr: Option<String>,
-    /// Set the attribute `standby` to what --attr-value says.
+    /// Set an attribute to --attr-value. Only `standby` is allowed.
     #[arg(short = 'S', long, requires = "attr_value")]
     set_attr: Option<String>,
-    /// Delete the attribute `standby`.
+    /// Delete an attribute. Only `standby` is allowed.
     #[arg(short = 'D', long)]
     delete_attr: Option<String>,
     /// Refused: use `tierce tickets grant`.
@@ -48,53 +48,60 @@ struct Arguments {
     /// Refused: use `tierce tickets revoke`.
     #[arg(short, long)]
     revoke: bool,
-    /// Stop what depends on it in order, and keep it.
+    /// Stop the dependent resources gracefully, but keep the ticket.
     #[arg(short, long)]
     standby: bool,
-    /// End the standby.
+    /// Take the ticket out of standby.
     #[arg(short, long)]
     activate: bool,
-    /// The new value.
+    /// The value for --set-attr.
     #[arg(short = 'v', long, allow_hyphen_values = true)]
     attr_value: Option<String>,
-    /// What --get-attr shows when there is none.
+    /// The value that --get-attr prints if the attribute is not set.
     #[arg(short, long, allow_hyphen_values = true)]
     default: Option<String>,
-    /// Has no effect.
+    /// Accepted for compatibility, and ignored.
     #[arg(short, long)]
     force: bool,
 }
 
-pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, CommandError> {
-    let args: Arguments = words("crm_ticket", line)?;
-    let status = world.cib.root().child("status").and_then(|s| s.child("tickets"));
-    let all = || status.into_iter().flat_map(|t| t.children_named("ticket_state"));
-    let wanted = |id: Option<&str>| args.ticket.as_deref().is_none_or(|name| id == Some(name));
+pub(super) fn crm_ticket(
+    context: &CommandContext,
+    argv: Vec<String>,
+) -> Result<CommandOutput, CommandError> {
+    let args: CrmTicketArgs = parse_args("crm_ticket", argv)?;
+    let status = context.cib.root().child("status").and_then(|s| s.child("tickets"));
+    let states = || status.into_iter().flat_map(|t| t.children_named("ticket_state"));
+    let is_selected = |id: Option<&str>| args.ticket.as_deref().is_none_or(|name| id == Some(name));
     if args.info || args.raw {
-        let tickets = all().filter(|t| wanted(t.id()));
-        let line = |t| if args.raw { id_of(t).to_owned() } else { told(t) };
-        return Ok(Said::out(lines(tickets.map(line))));
+        let tickets = states().filter(|t| is_selected(t.id()));
+        let line = |t| if args.raw { ticket_id(t).to_owned() } else { format_ticket_line(t) };
+        return Ok(CommandOutput::from_stdout(join_lines(tickets.map(line))));
     }
     if args.constraints {
         let constraints =
-            world.cib.root().child("configuration").and_then(|c| c.child("constraints"));
-        let uses = constraints.into_iter().flat_map(|c| c.children_named("rsc_ticket"));
-        let uses = uses.filter(|u| wanted(u.attr("ticket"))).map(Element::write);
-        return Ok(Said::out(format!("Constraints XML:\n\n{}", lines(uses))));
+            context.cib.root().child("configuration").and_then(|c| c.child("constraints"));
+        let matching = constraints.into_iter().flat_map(|c| c.children_named("rsc_ticket"));
+        let matching = matching.filter(|u| is_selected(u.attr("ticket"))).map(Element::to_xml);
+        return Ok(CommandOutput::from_stdout(format!(
+            "Constraints XML:\n\n{}",
+            join_lines(matching)
+        )));
     }
     let Some(ticket) = args.ticket else {
-        return Err(CommandError::Failed(Diagnosis::unchanged("say which: --ticket NAME")));
+        return Err(CommandError::Failed(Diagnosis::nothing_changed("--ticket NAME is required")));
     };
-    let state = all().find(|t| t.id() == Some(&ticket));
-    let missing = || CommandError::Missing(format!("nothing is known here of a ticket {ticket:?}"));
+    let state = states().find(|t| t.id() == Some(&ticket));
+    let missing =
+        || CommandError::NotFound(format!("this site has no state for ticket {ticket:?}"));
     if args.query_xml {
         let state = state.ok_or_else(missing)?;
-        return Ok(Said::out(format!("State XML:\n\n{}\n", state.write())));
+        return Ok(CommandOutput::from_stdout(format!("State XML:\n\n{}\n", state.to_xml())));
     }
     if let Some(name) = args.get_attr {
         let value = state.and_then(|t| t.attr(&name)).map(str::to_owned).or(args.default);
-        let none = || CommandError::Missing(format!("the ticket {ticket:?} has no {name:?}"));
-        return Ok(Said::out(format!("{}\n", value.ok_or_else(none)?)));
+        let not_found = || CommandError::NotFound(format!("the ticket {ticket:?} has no {name:?}"));
+        return Ok(CommandOutput::from_stdout(format!("{}\n", value.ok_or_else(not_found)?)));
     }
     let (attribute, value) = match (args.set_attr, args.delete_attr) {
         (Some(name), _) => (name, args.attr_value),
@@ -106,18 +113,22 @@ pub(super) fn crm_ticket(world: &World, line: Vec<String>) -> Result<Said, Comma
     if attribute != "standby" {
         let cause = "the sites decide together who holds a ticket, so --force does not help";
         let grant = Tierce::TicketsGrant(&ticket, &"SITE");
-        let next = remedy!("use {grant}, {} or {}", Verb::TicketsMove, Verb::TicketsRevoke);
-        return Err(CommandError::Forbidden(Diagnosis::unchanged(cause).remedy(next)));
+        let hint = remedy!("use {grant}, {} or {}", Verb::TicketsMove, Verb::TicketsRevoke);
+        return Err(CommandError::Forbidden(Diagnosis::nothing_changed(cause).with_remedy(hint)));
     }
-    Ok(Said::status(vec![Change::Ticket { ticket, attribute, value }]))
+    Ok(CommandOutput::from_status_changes(vec![StatusChange::TicketAttribute {
+        ticket,
+        attribute,
+        value,
+    }]))
 }
 
-fn id_of(ticket: Element<'_>) -> &str {
+fn ticket_id(ticket: Element<'_>) -> &str {
     ticket.id().unwrap_or_default()
 }
 
-fn told(ticket: Element<'_>) -> String {
+fn format_ticket_line(ticket: Element<'_>) -> String {
     let granted = if is_true(ticket.attr("granted")) { "granted" } else { "revoked" };
     let standby = if is_true(ticket.attr("standby")) { " [standby]" } else { "" };
-    format!("{}\t{granted}{standby}", id_of(ticket))
+    format!("{}\t{granted}{standby}", ticket_id(ticket))
 }

@@ -1,5 +1,6 @@
-//! What a site's CIB says about the services of its tickets. The site's agent acts on this.
+//! Derives the state of each ticket's service from a site's CIB, as input for the site's agent.
 
+pub mod operations;
 pub mod primary;
 pub mod samba;
 pub mod tickets;
@@ -10,124 +11,127 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tierce_api::finding::{Cause, Finding, Severity};
 use tierce_cib::time::Moment;
-use tierce_cib::version::{NoVersion, Version};
+use tierce_cib::version::{InvalidVersion, Version};
 use tierce_cib::xml::Document;
 use tierce_executor::inventory::Inventory;
 use tierce_remedy::{Remedy, remedy};
-use tierce_scheduler::history::{self, Change};
+use tierce_scheduler::history::{self, StatusChange};
 
 use self::tickets::ServiceState;
-use crate::concerns::{self, Manager};
-use crate::inventory::{ends_with_lease, inventories, stop_timeouts};
+use crate::findings::{self, ClusterManager};
+use crate::inventory::{is_stop_guaranteed, ticket_inventories, ticket_stop_timeouts};
 use crate::repairs::{self, RepairEvent};
 
 /// The state of a site's cluster at one moment.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SiteObservation {
-    /// The CIB's version; while it is the same nothing else has changed.
-    pub version: Option<String>,
+    /// The other fields do not change while the CIB's version stays the same.
+    pub cib_version: Option<String>,
     /// The state of each requested ticket, by name.
     pub tickets: BTreeMap<String, ServiceState>,
-    /// The resources of each ticket that has some.
+    /// Keyed by ticket. Tickets without resources have no entry.
     pub inventories: BTreeMap<String, Inventory>,
-    /// What is wrong in the cluster, and what helps.
-    pub concerns: Vec<Finding>,
+    pub findings: Vec<Finding>,
     /// The newest repairs on Tierce's own nodes.
     pub repairs: Vec<RepairEvent>,
     /// The names of all nodes and resources.
-    pub names: Vec<String>,
-    /// How many resources the primary of each ticket has.
-    pub primaries: BTreeMap<String, usize>,
+    pub identifiers: Vec<String>,
+    /// The number of `ocf:tierce:primary` resources for each ticket.
+    pub primary_counts: BTreeMap<String, usize>,
     /// The Samba server of each ticket that has one.
-    pub samba: BTreeMap<String, samba::Server>,
+    pub samba_servers: BTreeMap<String, samba::SambaPaths>,
     /// Tierce's own nodes that are up, and not on standby.
-    pub in_service: Vec<String>,
+    pub nodes_in_service: Vec<String>,
     /// Pacemaker's nodes that are up.
-    pub online: Vec<String>,
+    pub online_nodes: Vec<String>,
+    /// Pacemaker's finished actions. Tierce's own nodes log theirs directly.
+    #[serde(skip)]
+    pub operation_results: BTreeSet<operations::OperationResult>,
     /// Pacemaker's name for this node.
-    pub node: Option<String>,
+    pub local_node: Option<String>,
 }
 
-/// Why a CIB cannot be evaluated.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ObserveError {
     #[error(transparent)]
-    Version(#[from] NoVersion),
+    Version(#[from] InvalidVersion),
     #[error(transparent)]
     Scheduler(#[from] tierce_scheduler::Error),
     #[error("this node's clock is out of range")]
-    Clock,
+    ClockOutOfRange,
 }
 
-/// Where to look if no cure is known.
-pub fn read_node_log() -> Remedy {
+/// The fallback for findings without a specific remedy.
+pub fn node_log_remedy() -> Remedy {
     remedy!("journalctl -u tierce-agent -n 50")
 }
 
 /// Evaluates the CIB of Tierce's own nodes. It blocks while the scheduler runs.
-pub(crate) fn observe(
+pub(crate) fn observe_site(
     mut doc: Document,
     tickets: &[String],
 ) -> Result<SiteObservation, ObserveError> {
-    let now = Moment::from_epoch(Timestamp::now().as_second(), 0).ok_or(ObserveError::Clock)?;
-    let version = Some(Version::of(doc.root())?.to_string());
-    let mut concerns = concerns::of(&doc, Manager::Tierce, tickets);
-    let mut tickets = tickets::runs(&mut doc.clone(), tickets, now)?;
-    let inventories = inventories(&doc, Manager::Tierce);
+    let now =
+        Moment::from_epoch(Timestamp::now().as_second(), 0).ok_or(ObserveError::ClockOutOfRange)?;
+    let version = Some(Version::from_element(doc.root())?.to_string());
+    let mut findings = findings::collect_findings(&doc, ClusterManager::Tierce, tickets);
+    let mut tickets = tickets::native_service_states(&mut doc.clone(), tickets, now)?;
+    let inventories = ticket_inventories(&doc, ClusterManager::Tierce);
     for (name, state) in &mut tickets {
-        state.ends_with_lease = inventories.get(name).is_some_and(|all| ends_with_lease(&doc, all));
+        state.is_stop_guaranteed =
+            inventories.get(name).is_some_and(|inventory| is_stop_guaranteed(&doc, inventory));
     }
-    for (ticket, timeout) in stop_timeouts(&doc) {
+    for (ticket, timeout) in ticket_stop_timeouts(&doc) {
         tickets.entry(ticket).and_modify(|state| state.stop_timeout = timeout);
     }
-    let elsewhere = tickets.iter().filter(|(_, state)| state.has_dependents && !state.granted);
-    let elsewhere: Vec<String> = elsewhere.map(|(name, _)| name.clone()).collect();
-    concerns.extend(could_not_start(&mut doc, &elsewhere, now)?);
-    let (names, primaries) = (concerns::names(&doc), primary::resources(&doc));
-    let in_service = concerns::in_service(&doc).into_iter().map(str::to_owned).collect();
-    let samba = samba::servers(&doc);
+    let ungranted = tickets.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
+    let ungranted: Vec<String> = ungranted.map(|(name, _)| name.clone()).collect();
+    findings.extend(check_takeover_readiness(&mut doc, &ungranted, now)?);
+    let (names, primaries) = (findings::public_identifiers(&doc), primary::count_by_ticket(&doc));
+    let in_service = findings::nodes_in_service(&doc).into_iter().map(str::to_owned).collect();
+    let samba = samba::servers_by_ticket(&doc);
     Ok(SiteObservation {
-        version,
+        cib_version: version,
         tickets,
-        concerns,
-        names,
-        primaries,
-        samba,
-        in_service,
-        repairs: repairs::events(&doc),
+        findings,
+        identifiers: names,
+        primary_counts: primaries,
+        samba_servers: samba,
+        nodes_in_service: in_service,
+        repairs: repairs::read_events(&doc),
         inventories,
         ..SiteObservation::default()
     })
 }
 
-/// What is wrong in a cluster of Tierce's own nodes, by its CIB alone.
-/// Services that are down come first.
+/// Evaluates a cluster of Tierce's nodes from its CIB alone. Services that are down come first.
 pub fn cluster_faults(doc: &Document) -> Vec<Finding> {
     let ties = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
     let tickets: BTreeSet<_> = ties.filter_map(|e| e.attr("ticket")).collect();
     let tickets: Vec<_> = tickets.into_iter().map(str::to_owned).collect();
-    let look = match observe(doc.clone(), &tickets) {
-        Ok(look) => look,
+    let observation = match observe_site(doc.clone(), &tickets) {
+        Ok(observation) => observation,
         Err(e) => {
             return vec![Finding::new(
                 Severity::Unknown,
                 Cause::Site,
                 e.to_string(),
-                read_node_log(),
+                node_log_remedy(),
             )];
         }
     };
-    let down =
-        look.tickets.iter().filter(|(_, state)| state.granted).filter_map(|(name, state)| {
-            let Finding { text, next, .. } =
-                state.idle.clone().or_else(|| state.missing.clone())?;
+    let down = observation.tickets.iter().filter(|(_, state)| state.is_granted).filter_map(
+        |(name, state)| {
+            let Finding { text, remedy: next, .. } =
+                state.idle_finding.clone().or_else(|| state.missing_resource_finding.clone())?;
             Some(Finding::not_running(format!("{name} does not run: {text}"), next))
-        });
-    down.chain(look.concerns).collect()
+        },
+    );
+    down.chain(observation.findings).collect()
 }
 
-/// The tickets under which nothing would start if this site got them.
-fn could_not_start(
+/// Simulates a grant of `tickets` in `doc`, and reports each under which nothing would start.
+fn check_takeover_readiness(
     doc: &mut Document,
     tickets: &[String],
     now: Moment,
@@ -135,20 +139,21 @@ fn could_not_start(
     if tickets.is_empty() {
         return Ok(Vec::new());
     }
-    let grant = |ticket: &String| Change::Ticket {
+    let grant = |ticket: &String| StatusChange::TicketAttribute {
         ticket: ticket.clone(),
         attribute: "granted".to_owned(),
         value: Some("true".to_owned()),
     };
-    history::write(doc, &tickets.iter().map(grant).collect::<Vec<_>>());
-    let states = tickets::runs(doc, tickets, now)?.into_iter();
+    history::apply_status_changes(doc, &tickets.iter().map(grant).collect::<Vec<_>>());
+    let states = tickets::native_service_states(doc, tickets, now)?.into_iter();
     // A grant clears old failures.
-    let idle = states.filter(|(_, state)| state.failed.is_none()).filter_map(|(ticket, state)| {
-        let Finding { text, next, .. } = state.idle?;
-        let text = format!("a takeover of {ticket} would start nothing: {text}");
-        // The plan of a move looks for this cause and ticket.
-        let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, next);
-        Some(Finding { ticket: Some(ticket), ..finding })
-    });
+    let idle =
+        states.filter(|(_, state)| state.failure_reason.is_none()).filter_map(|(ticket, state)| {
+            let Finding { text, remedy: next, .. } = state.idle_finding?;
+            let text = format!("a takeover of {ticket} would start nothing: {text}");
+            // The plan of a move looks for this cause and ticket.
+            let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, next);
+            Some(Finding { ticket: Some(ticket), ..finding })
+        });
     Ok(idle.collect())
 }

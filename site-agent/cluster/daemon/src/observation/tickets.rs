@@ -1,7 +1,7 @@
 //! Derives the state of each ticket's service from a CIB and the scheduler's plan. It does no I/O.
 
-mod down;
-mod whole;
+mod down_reason;
+mod required_resources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,58 +9,66 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_api::finding::Finding;
 use tierce_cib::time::Moment;
-use tierce_cib::values::score;
-use tierce_cib::views::endings::endings;
-use tierce_cib::views::ties::marked;
+use tierce_cib::values::parse_score;
+use tierce_cib::views::teardown::ticket_teardowns;
+use tierce_cib::views::ticket_deps::resources_with_meta;
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::{Error, Explanation, Own, Plan, Why, schedule};
+use tierce_scheduler::{BuiltinScoreRule, Error, Explanation, Plan, ScoreSource, schedule};
 
-use down::Down;
+use down_reason::DownReason;
 
-/// The state of a ticket in this cluster.
+/// The state of one ticket and its dependent resources in the local cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceState {
-    /// The cluster says that it is granted.
-    pub granted: bool,
-    /// It is on standby: nothing may run under it, although it is granted.
-    pub standby: bool,
-    /// Some resource of the cluster depends on it.
+    /// Taken from the CIB's status section, not from the ledger.
+    pub is_granted: bool,
+    /// No resource may run under a ticket on standby, even if it is granted.
+    pub is_standby: bool,
     pub has_dependents: bool,
     /// Dependents may run on this node.
-    pub allowed: bool,
-    /// What runs under it: `web on n1`.
-    pub active: Vec<String>,
-    /// The cluster is starting or stopping some of it, or will.
+    pub may_run_locally: bool,
+    /// Each entry has the form `web on n1`.
+    pub active_resources: Vec<String>,
+    /// A dependent is being started or stopped, or is scheduled to be.
     pub in_transition: bool,
-    /// It has failed, and the cluster does not try again.
-    pub failed: Option<String>,
+    /// Set if the service has failed and the cluster will not retry.
+    pub failure_reason: Option<String>,
     /// Resources that are down because they have failed.
     pub failed_resources: BTreeSet<String>,
     /// The fail counts of the parts that the cluster would restart for ever, summed over all nodes.
     pub fail_counts: BTreeMap<String, u32>,
-    /// Nothing of it runs, and the cluster does not mean to change that.
-    pub idle: Option<Finding>,
-    /// A part that clients need does not run at this moment.
-    pub missing: Option<Finding>,
-    /// That part stays down, although nobody has stopped it and no node is lost.
-    pub stranded: bool,
-    /// A part runs that the cluster would not stop for a move.
-    pub unmanaged: bool,
-    /// On each node, its parts are contained or the guard resets the machine.
-    pub ends_with_lease: bool,
-    /// The sum of the timeouts along its longest chain of stops and demotions.
+    /// Set if no dependent runs and the cluster plans no change.
+    pub idle_finding: Option<Finding>,
+    /// Set if a resource that clients need is not running at the moment.
+    pub missing_resource_finding: Option<Finding>,
+    /// A required resource stays down, although it is not disabled and no node is lost.
+    pub is_stuck_down: bool,
+    /// A resource is running that the cluster would not stop for a move.
+    pub has_unmanaged_resource: bool,
+    /// On every node, the dependents are contained or the guard resets the machine.
+    pub is_stop_guaranteed: bool,
+    /// The sum of the timeouts along the longest chain of stops and demotions.
     pub stop_timeout: Duration,
 }
 
-/// A resource that depends on a ticket; with a role, only in that role.
-type Dependent = (String, Option<String>);
+struct Dependent {
+    resource: String,
+    /// If set, only this role of the resource needs the ticket.
+    role: Option<String>,
+}
 
-/// Resources that depend on a ticket, with the role that does.
-pub fn dependents<'a>(doc: &'a Document, ticket: &str) -> Vec<(&'a str, Option<&'a str>)> {
+struct TicketFlags {
+    is_granted: bool,
+    is_standby: bool,
+}
+
+/// Returns the id of each resource in the ticket's `rsc_ticket` constraints, with its role if one
+/// is given.
+pub fn ticket_dependents<'a>(doc: &'a Document, ticket: &str) -> Vec<(&'a str, Option<&'a str>)> {
     let section = doc.root().child("configuration").and_then(|c| c.child("constraints"));
-    let all = section.into_iter().flat_map(|s| s.children_named("rsc_ticket"));
+    let constraints = section.into_iter().flat_map(|s| s.children_named("rsc_ticket"));
     let mut found = Vec::new();
-    for constraint in all.filter(|c| c.attr("ticket") == Some(ticket)) {
+    for constraint in constraints.filter(|c| c.attr("ticket") == Some(ticket)) {
         found.extend(constraint.attr("rsc").map(|rsc| (rsc, constraint.attr("rsc-role"))));
         for set in constraint.children_named("resource_set") {
             let members = set.children_named("resource_ref").filter_map(Element::id);
@@ -70,90 +78,101 @@ pub fn dependents<'a>(doc: &'a Document, ticket: &str) -> Vec<(&'a str, Option<&
     found
 }
 
-/// The state of these tickets in a cluster of Tierce's own nodes, which are all guarded.
-pub(super) fn runs(
+/// For Tierce's own nodes. All of them are guarded, so `may_run_locally` is always true.
+pub(super) fn native_service_states(
     doc: &mut Document,
     tickets: &[String],
     now: Moment,
 ) -> Result<BTreeMap<String, ServiceState>, Error> {
-    let (_, states) = planned(doc, tickets, now)?;
+    let (_, states) = plan_service_states(doc, tickets, now)?;
     Ok(states
         .into_iter()
-        .map(|(ticket, state)| (ticket, ServiceState { allowed: true, ..state }))
+        .map(|(ticket, state)| (ticket, ServiceState { may_run_locally: true, ..state }))
         .collect())
 }
 
-/// Runs the scheduler, and returns its plan and the state of each of `tickets`, in their order.
-/// It leaves `allowed` false.
-pub fn planned<'a>(
+/// Runs the scheduler, and returns its plan and the state of each of `tickets`, in order. Leaves
+/// `may_run_locally` false.
+///
+/// # Errors
+///
+/// Fails if the scheduler cannot compute a plan from the CIB.
+pub fn plan_service_states<'a>(
     doc: &'a mut Document,
     tickets: &[String],
     now: Moment,
 ) -> Result<(Plan<'a>, Vec<(String, ServiceState)>), Error> {
-    let state = |ticket: &String| (ticket.clone(), granted(doc, ticket), names(doc, ticket));
-    let states: Vec<_> = tickets.iter().map(state).collect();
-    let known = Known {
-        failures: failures(doc),
-        disabled: disabled(doc).into_iter().map(str::to_owned).collect(),
-        pending: pending(doc),
-        online: online(doc).into_iter().collect(),
+    let state = |ticket: &String| {
+        (ticket.clone(), ticket_flags(doc, ticket), owned_dependents(doc, ticket))
     };
-    let needs = whole::Needs::of(doc);
-    let stop_timeouts: BTreeMap<_, _> =
-        endings(doc).into_iter().map(|(ticket, end)| (ticket.to_owned(), end.time)).collect();
+    let states: Vec<_> = tickets.iter().map(state).collect();
+    let facts = CibFacts {
+        fail_counts: total_fail_counts(doc),
+        disabled_resources: disabled_resources(doc).into_iter().map(str::to_owned).collect(),
+        pending_resources: pending_resources(doc),
+        online_nodes: online_nodes(doc).into_iter().collect(),
+    };
+    let required = required_resources::RequiredResources::from_cib(doc);
+    let stop_timeouts: BTreeMap<_, _> = ticket_teardowns(doc)
+        .into_iter()
+        .map(|(ticket, end)| (ticket.to_owned(), end.max_duration))
+        .collect();
     let plan = schedule(doc, now)?;
-    let states = states.into_iter().map(|(ticket, (granted, standby), resources)| {
+    let states = states.into_iter().map(|(ticket, flags, resources)| {
         let has_dependents = !resources.is_empty();
         let mut state = ServiceState {
-            granted,
-            standby,
+            is_granted: flags.is_granted,
+            is_standby: flags.is_standby,
             has_dependents,
             stop_timeout: stop_timeouts.get(&ticket).copied().unwrap_or_default(),
-            ..service_state(&plan, &resources, &known)
+            ..evaluate_dependents(&plan, &resources, &facts)
         };
-        needs.judge(&ticket, &plan, &known, &mut state);
-        state.unmanaged = granted && plan.runs_unmanaged(&ticket);
+        required.update_service_state(&ticket, &plan, &facts, &mut state);
+        state.has_unmanaged_resource =
+            flags.is_granted && plan.has_active_unmanaged_resource(&ticket);
         (ticket, state)
     });
     let states = states.collect();
     Ok((plan, states))
 }
 
-/// Nodes that are up, remote ones too.
-pub fn online(doc: &Document) -> Vec<String> {
+/// Includes Pacemaker Remote nodes.
+pub fn online_nodes(doc: &Document) -> Vec<String> {
     let status = doc.root().child("status");
     let states = status.into_iter().flat_map(|status| status.children_named("node_state"));
-    // Pacemaker 3 has a timestamp here instead of a word.
-    let yes = |state: &Element<'_>, name| {
-        state.attr(name).is_some_and(|said| !matches!(said, "false" | "offline" | "0"))
+    // Pacemaker 3 stores a timestamp in these attributes instead of a keyword.
+    let is_set = |state: &Element<'_>, name| {
+        state.attr(name).is_some_and(|value| !matches!(value, "false" | "offline" | "0"))
     };
     let up = states.filter(|state| {
         let remote = state.attr("remote_node") == Some("true");
-        yes(state, "in_ccm") && (remote || yes(state, "crmd"))
+        is_set(state, "in_ccm") && (remote || is_set(state, "crmd"))
     });
     up.filter_map(|state| state.attr("uname")).map(str::to_owned).collect()
 }
 
-fn names(doc: &Document, ticket: &str) -> Vec<Dependent> {
-    let owned = |(rsc, role): (&str, Option<&str>)| (rsc.to_owned(), role.map(str::to_owned));
-    dependents(doc, ticket).into_iter().map(owned).collect()
+fn owned_dependents(doc: &Document, ticket: &str) -> Vec<Dependent> {
+    let owned = |(rsc, role): (&str, Option<&str>)| Dependent {
+        resource: rsc.to_owned(),
+        role: role.map(str::to_owned),
+    };
+    ticket_dependents(doc, ticket).into_iter().map(owned).collect()
 }
 
-/// Whether a ticket is granted, and whether it is on standby.
-fn granted(doc: &Document, ticket: &str) -> (bool, bool) {
+fn ticket_flags(doc: &Document, ticket: &str) -> TicketFlags {
     let tickets = doc.root().child("status").and_then(|status| status.child("tickets"));
     let state = tickets.and_then(|t| t.children().find(|t| t.id() == Some(ticket)));
-    let is = |name| state.and_then(|state| state.attr(name)) == Some("true");
-    (is("granted"), is("standby"))
+    let is_set = |name| state.and_then(|state| state.attr(name)) == Some("true");
+    TicketFlags { is_granted: is_set("granted"), is_standby: is_set("standby") }
 }
 
-/// The fail counts of the resources that have failed since somebody cleaned up, over all nodes.
-fn failures(doc: &Document) -> BTreeMap<String, u32> {
+/// Sums each resource's fail counts since its last cleanup, over all nodes.
+fn total_fail_counts(doc: &Document) -> BTreeMap<String, u32> {
     let status = doc.root().child("status");
     let pairs = status.into_iter().flat_map(Element::descendants).filter(|e| e.name() == "nvpair");
     let counts = pairs.filter_map(|pair| {
         let resource = pair.attr("name")?.strip_prefix("fail-count-")?.split('#').next()?;
-        Some((resource, pair.attr("value").and_then(score).map_or(1, i32::unsigned_abs)))
+        Some((resource, pair.attr("value").and_then(parse_score).map_or(1, i32::unsigned_abs)))
     });
     let mut totals = BTreeMap::<String, u32>::new();
     for (resource, count) in counts.filter(|(_, count)| *count > 0) {
@@ -164,72 +183,87 @@ fn failures(doc: &Document) -> BTreeMap<String, u32> {
 }
 
 /// Resources with a pending action. The plan treats a pending start as done.
-fn pending(doc: &Document) -> BTreeSet<String> {
+fn pending_resources(doc: &Document) -> BTreeSet<String> {
     let status = doc.root().child("status");
     let resources =
         status.into_iter().flat_map(Element::descendants).filter(|e| e.name() == "lrm_resource");
-    let waits = |e: &Element<'_>| e.children().any(|op| op.attr("op-status") == Some("-1"));
-    let names = resources.filter(waits).filter_map(Element::id);
+    let is_pending = |e: &Element<'_>| e.children().any(|op| op.attr("op-status") == Some("-1"));
+    let names = resources.filter(is_pending).filter_map(Element::id);
     names.map(|id| id.split(':').next().unwrap_or(id).to_owned()).collect()
 }
 
-/// What the status says, beside the plan.
-struct Known {
-    failures: BTreeMap<String, u32>,
-    /// The plan does not name this reason on a node that has another one already.
-    disabled: BTreeSet<String>,
-    pending: BTreeSet<String>,
-    online: BTreeSet<String>,
+/// The facts from the CIB that the scheduler's plan does not expose.
+struct CibFacts {
+    fail_counts: BTreeMap<String, u32>,
+    /// The plan omits `target-role=Stopped` as a reason on a node that is already excluded.
+    disabled_resources: BTreeSet<String>,
+    pending_resources: BTreeSet<String>,
+    online_nodes: BTreeSet<String>,
 }
 
-fn service_state(plan: &Plan<'_>, resources: &[Dependent], known: &Known) -> ServiceState {
+fn evaluate_dependents(plan: &Plan<'_>, resources: &[Dependent], facts: &CibFacts) -> ServiceState {
     let mut state = ServiceState::default();
     let (mut down, mut lost) = (BTreeSet::new(), BTreeSet::new());
-    let mut serves = false;
-    for (rsc, role) in resources {
+    let mut is_serving = false;
+    for Dependent { resource: rsc, role } in resources {
         let promoted = matches!(role.as_deref(), Some("Promoted" | "Master"));
-        for part in plan.parts(rsc) {
-            let Some(why) = plan.explain(&part) else { continue };
+        for part in plan.primitive_ids(rsc) {
+            let Some(explanation) = plan.explain(&part) else { continue };
             let name = part.split(':').next().unwrap_or(&part);
-            if !promoted || why.role == "Promoted" {
-                state.active.extend(why.active_on.iter().map(|node| format!("{part} on {node}")));
-                let (here, away): (Vec<_>, Vec<_>) =
-                    why.active_on.iter().partition(|node| known.online.contains(*node));
-                serves |= !here.is_empty();
+            if !promoted || explanation.role == "Promoted" {
+                state
+                    .active_resources
+                    .extend(explanation.active_on.iter().map(|node| format!("{part} on {node}")));
+                let (on_online, on_lost): (Vec<_>, Vec<_>) = explanation
+                    .active_on
+                    .iter()
+                    .partition(|node| facts.online_nodes.contains(*node));
+                is_serving |= !on_online.is_empty();
                 lost.extend(
-                    away.into_iter()
-                        .map(|node| (Down::Lost { node: node.clone() }, name.to_owned())),
+                    on_lost
+                        .into_iter()
+                        .map(|node| (DownReason::NodeLost { node: node.clone() }, name.to_owned())),
                 );
             }
-            state.in_transition |= why.role != why.next_role || known.pending.contains(name);
-            if why.role != "Stopped" || why.next_role != "Stopped" {
-                if promoted && why.role != "Promoted" {
-                    down.insert((Down::Unpromoted, name.to_owned()));
+            state.in_transition |=
+                explanation.role != explanation.next_role || facts.pending_resources.contains(name);
+            if explanation.role != "Stopped" || explanation.next_role != "Stopped" {
+                if promoted && explanation.role != "Promoted" {
+                    down.insert((DownReason::Unpromoted, name.to_owned()));
                 }
-            } else if known.disabled.contains(name) || is_disabled(&why) {
-                down.insert((Down::Disabled { whole: rsc.clone() }, name.to_owned()));
-            } else if known.failures.contains_key(name) {
-                down.insert((Down::Failed, name.to_owned()));
+            } else if facts.disabled_resources.contains(name) || is_disabled(&explanation) {
+                down.insert((DownReason::Disabled { resource_id: rsc.clone() }, name.to_owned()));
+            } else if facts.fail_counts.contains_key(name) {
+                down.insert((DownReason::Failed, name.to_owned()));
                 state.failed_resources.insert(name.to_owned());
             } else {
-                down.insert((Down::stopped(&why), name.to_owned()));
+                down.insert((DownReason::from_explanation(&explanation), name.to_owned()));
             }
         }
     }
-    // Of a clone some instances may be down while the service is there.
-    let quiet = state.active.is_empty() && !state.in_transition;
-    // What was on a lost node waits for its fencing, perhaps for ever.
-    let waits = lost.first().filter(|_| !serves);
-    state.idle = waits.or(down.first().filter(|_| quiet)).map(|(down, name)| down.told(name));
-    state.failed =
-        state.failed_resources.first().filter(|_| quiet).map(|name| Down::Failed.why(name));
+    // A clone can provide the service while some of its instances are down.
+    let is_idle = state.active_resources.is_empty() && !state.in_transition;
+    // A resource on a lost node waits for that node's fencing, which may never succeed.
+    let awaiting_fencing = lost.first().filter(|_| !is_serving);
+    state.idle_finding = awaiting_fencing
+        .or(down.first().filter(|_| is_idle))
+        .map(|(down, name)| down.to_finding(name));
+    state.failure_reason = state
+        .failed_resources
+        .first()
+        .filter(|_| is_idle)
+        .map(|name| DownReason::Failed.describe(name));
     state
 }
 
-fn disabled(doc: &Document) -> BTreeSet<&str> {
-    marked(doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"))
+fn disabled_resources(doc: &Document) -> BTreeSet<&str> {
+    resources_with_meta(doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"))
 }
 
-fn is_disabled(why: &Explanation) -> bool {
-    why.nodes.iter().flat_map(|node| &node.parts).any(|part| part.why == Why::Own(Own::Stopped))
+fn is_disabled(explanation: &Explanation) -> bool {
+    explanation
+        .nodes
+        .iter()
+        .flat_map(|node| &node.contributions)
+        .any(|part| part.source == ScoreSource::Builtin(BuiltinScoreRule::StopRequested))
 }

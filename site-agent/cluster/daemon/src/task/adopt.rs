@@ -1,7 +1,8 @@
-//! The guard follows the configuration: it adopts what runs already, and forgets what is untied.
+//! Keeps the guard in sync with the configuration: running resources that gain a ticket constraint
+//! are adopted, and those that lose it are dropped.
 //!
-//! The node's own operations tell what runs. The CIB would tell it later, and could bring back a
-//! resource that has just stopped.
+//! The set of running resources comes from this node's own operation results. The CIB lags behind,
+//! and could bring back a resource that has just stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,252 +11,283 @@ use std::time::Duration;
 use tierce_containment::Lease;
 use tierce_coordinator::Role;
 use tierce_executor::ManagedUnit;
-use tierce_executor::record::{Records, ResourceRecord};
-use tierce_scheduler::{Needs, Operation, Prepared, Task as OperationTask};
+use tierce_executor::record::{ResourceRecord, ResourceRecordStore};
+use tierce_scheduler::{Operation, PreparedCluster, Task as OperationTask, TicketRequirements};
 
-use super::{Task, clock};
-use crate::guard::{Guard, kernel_lease};
-use crate::limits::MEND_AGAIN;
+use super::{NodeTask, read_clock};
+use crate::guard::{GuardHandle, kernel_lease};
+use crate::limits::DISK_RETRY_DELAY;
 use crate::ticket_resources::resource_record;
 
-/// What may run on this node, under a ticket or not.
+/// The resources that may be running on this node, with or without a ticket.
 #[derive(Default)]
-pub(super) struct Running {
-    /// By resource, and by whether its promotion is meant. The guard knows their tickets.
-    all: BTreeMap<(String, bool), ResourceRecord>,
-    /// What the configuration asks for; none: it has changed since it was read.
-    pub(super) needs: Option<BTreeMap<String, Needs>>,
-    /// The earliest time for another attempt after a failure.
-    again: Duration,
-    /// The last attempt has failed, so the registry may lack a resource.
-    has_failed: bool,
+pub(super) struct RunningResources {
+    /// Keyed by resource id and `promoted`, because the promoted role has its own record. Each
+    /// record lists the tickets under which the guard knows it.
+    records: BTreeMap<(String, bool), ResourceRecord>,
+    /// Cached from the CIB. `None` after a configuration change.
+    pub(super) ticket_requirements: Option<BTreeMap<String, TicketRequirements>>,
+    /// The earliest retry of a failed adoption, on `CLOCK_BOOTTIME`.
+    retry_at: Duration,
+    /// While this is set, the containment registry may lack a resource.
+    adoption_failed: bool,
 }
 
-impl Running {
-    /// Begins with the records of the process before this one. Probes make up for the others.
-    pub(super) fn read(records: &Records) -> Self {
+impl RunningResources {
+    /// Restores the resources under tickets that the previous node process recorded. Probes find
+    /// the rest.
+    pub(super) fn from_records(records: &ResourceRecordStore) -> Self {
         let under_tickets = records.list().0.into_iter().filter(|r| !r.tickets.is_empty());
         let all = under_tickets.map(|r| ((r.id.clone(), r.promoted), r)).collect();
-        Self { all, ..Self::default() }
+        Self { records: all, ..Self::default() }
     }
 
-    fn add(&mut self, operation: &Operation, promoted: bool) -> &mut ResourceRecord {
-        self.all.entry((operation.record.rsc.clone(), promoted)).or_insert_with(|| ResourceRecord {
-            promoted,
-            tickets: Vec::new(),
-            ..resource_record(operation)
+    fn get_or_insert(&mut self, operation: &Operation, promoted: bool) -> &mut ResourceRecord {
+        self.records.entry((operation.record.rsc.clone(), promoted)).or_insert_with(|| {
+            ResourceRecord { promoted, tickets: Vec::new(), ..resource_record(operation) }
         })
     }
 
-    /// The record of an operation that is ordered, and has not begun.
-    pub(super) fn reservation(&self, operation: &Operation) -> ResourceRecord {
+    /// Builds the record for an operation that is scheduled but has not started.
+    pub(super) fn pending_record(&self, operation: &Operation) -> ResourceRecord {
         let record = resource_record(operation);
         let sequence =
-            self.all.get(&(record.id.clone(), record.promoted)).map_or(0, |r| r.sequence);
-        ResourceRecord { active: record.promoted, sequence, ..record }
+            self.records.get(&(record.id.clone(), record.promoted)).map_or(0, |r| r.start_sequence);
+        ResourceRecord { active: record.promoted, start_sequence: sequence, ..record }
     }
 
-    /// Whether the resource or its promotion runs under a ticket.
+    /// Checks the records of both the resource and its promoted role.
     pub(super) fn has_tickets(&self, rsc: &str) -> bool {
-        let mut records = self.all.range((rsc.to_owned(), false)..=(rsc.to_owned(), true));
+        let mut records = self.records.range((rsc.to_owned(), false)..=(rsc.to_owned(), true));
         records.any(|(_, record)| !record.tickets.is_empty())
     }
 
-    /// An operation is ordered. `noted`: the guard is told of its tickets.
-    pub(super) fn ordered(&mut self, operation: &Operation, noted: bool) {
+    /// Counts a resource as running as soon as its start or promotion is scheduled. Its tickets are
+    /// recorded only if `is_guarded`.
+    pub(super) fn record_scheduled(&mut self, operation: &Operation, is_guarded: bool) {
         let task = operation.record.task;
         if matches!(
             task,
             OperationTask::Start | OperationTask::Promote | OperationTask::MigrateFrom
         ) && !operation.reload
         {
-            let one = self.add(operation, task == OperationTask::Promote);
-            if noted {
-                *one = resource_record(operation);
+            let entry = self.get_or_insert(operation, task == OperationTask::Promote);
+            if is_guarded {
+                *entry = resource_record(operation);
             }
-            one.sequence = clock().since.as_nanos().try_into().unwrap_or(u64::MAX);
+            entry.start_sequence = read_clock().monotonic.as_nanos().try_into().unwrap_or(u64::MAX);
         }
     }
 
-    /// An operation has ended with this OCF code.
-    pub(super) fn ended(&mut self, operation: &Operation, rc: i32) {
+    /// `rc` is the operation's OCF exit code.
+    pub(super) fn record_result(&mut self, operation: &Operation, rc: i32) {
         let rsc = &operation.record.rsc;
         match (operation.record.task, rc) {
-            (OperationTask::Stop, 0) => self.stopped(rsc),
-            (OperationTask::Demote, 0) => drop(self.all.remove(&(rsc.clone(), true))),
-            // Not running. A record stays until a stop has succeeded.
+            (OperationTask::Stop, 0) => self.remove(rsc),
+            (OperationTask::Demote, 0) => drop(self.records.remove(&(rsc.clone(), true))),
+            // Not running. A record with tickets stays until a stop has succeeded.
             (OperationTask::Monitor, 7) => {
-                self.all.retain(|key, one| key.0 != *rsc || !one.tickets.is_empty());
+                self.records.retain(|key, entry| key.0 != *rsc || !entry.tickets.is_empty());
             }
             // Running, or degraded.
-            (OperationTask::Monitor, 0 | 190) => _ = self.add(operation, false),
-            // Promoted: well, failed or degraded.
+            (OperationTask::Monitor, 0 | 190) => _ = self.get_or_insert(operation, false),
+            // Promoted: healthy, failed or degraded.
             (OperationTask::Monitor, 8 | 9 | 191) => {
-                self.add(operation, false);
-                self.add(operation, true);
+                self.get_or_insert(operation, false);
+                self.get_or_insert(operation, true);
             }
             _ => {}
         }
     }
 
-    /// The record of a resource that may run here, or of one of its instances.
-    pub(super) fn record(&self, id: &str) -> Option<&ResourceRecord> {
-        self.all.values().find(|record| record.id.split(':').next() == Some(id))
+    /// Also matches clone instances (`id:N`).
+    pub(super) fn find_record(&self, id: &str) -> Option<&ResourceRecord> {
+        self.records.values().find(|record| record.id.split(':').next() == Some(id))
     }
 
-    /// The resources that may run here.
-    pub(super) fn resources(&self) -> BTreeSet<String> {
-        self.all.keys().map(|(rsc, _)| rsc.clone()).collect()
+    pub(super) fn resource_ids(&self) -> BTreeSet<String> {
+        self.records.keys().map(|(rsc, _)| rsc.clone()).collect()
     }
 
-    pub(super) fn stopped(&mut self, rsc: &str) {
-        self.all.retain(|key, _| key.0 != rsc);
+    pub(super) fn remove(&mut self, rsc: &str) {
+        self.records.retain(|key, _| key.0 != rsc);
     }
 }
 
-/// The tickets to guard a resource under. It keeps the old ones until all new ones are held.
-fn to_guard(old: &[String], wanted: &[String], held: impl Fn(&String) -> bool) -> Vec<String> {
-    if wanted.iter().all(&held) {
+/// A resource keeps its old tickets until the site holds all of the new ones.
+fn tickets_to_guard(
+    old: &[String],
+    wanted: &[String],
+    is_held: impl Fn(&String) -> bool,
+) -> Vec<String> {
+    if wanted.iter().all(&is_held) {
         return wanted.to_vec();
     }
-    old.iter().chain(wanted.iter().filter(|t| held(t) && !old.contains(t))).cloned().collect()
+    old.iter().chain(wanted.iter().filter(|t| is_held(t) && !old.contains(t))).cloned().collect()
 }
 
 #[derive(Debug, thiserror::Error)]
 enum AdoptError {
     #[error("{0}; correct the CIB")]
-    Cib(tierce_scheduler::Error),
+    InvalidCib(tierce_scheduler::Error),
     #[error("{0}; check that /run has free space")]
-    Record(std::io::Error),
+    WriteRecord(std::io::Error),
     #[error(transparent)]
     Registry(tierce_executor::Error),
 }
 
-impl Task {
-    /// Tells the kernel the site's leases. The stops of a revoked ticket have its last lease.
+impl NodeTask {
+    /// Publishes the site's leases to the kernel. A revoked ticket keeps its last lease while its
+    /// resources stop.
     pub(super) fn publish_leases(&mut self) {
-        let held = self.node.held();
+        let held = self.node.held_leases();
         let has_non_members = self.has_unknown_resources();
         let timed = held
             .iter()
-            .map(|held| (&*held.ticket, kernel_lease(&self.file.guard, held, has_non_members)));
+            .map(|held| (&*held.ticket, kernel_lease(&self.settings.guard, held, has_non_members)));
         let untimed = self.node.untimed_tickets().map(|ticket| (ticket, Lease::endless(0)));
         let leases: BTreeMap<_, _> = timed.chain(untimed).collect();
-        self.kernel.retain(|ticket| leases.contains_key(ticket));
+        self.kernel_leases.retain(|ticket| leases.contains_key(ticket));
         for (ticket, lease) in leases {
-            self.kernel.publish(ticket, lease);
+            self.kernel_leases.publish(ticket, lease);
         }
     }
 
-    /// Whether something may run under a ticket without the guard's knowledge.
+    /// True if a resource may be running under a ticket without the guard's knowledge.
     pub(super) fn has_unknown_resources(&self) -> bool {
-        self.running.has_failed || self.guard.as_ref().is_some_and(Guard::has_unreadable_record)
+        self.running.adoption_failed
+            || self.guard.as_ref().is_some_and(GuardHandle::has_unreadable_record)
     }
 
-    /// Tells the guard what runs under which ticket, and until when.
-    pub(super) fn tell_guard(&mut self) {
+    /// Sends the current leases to the guard and the kernel, and adopts resources whose tickets
+    /// have changed.
+    pub(super) fn sync_guard(&mut self) {
         self.publish_leases();
         if let Some(guard) = &mut self.guard {
-            guard.prolong(self.node.held());
+            guard.renew_leases(self.node.held_leases());
         }
-        if let Err(why) = self.adopt() {
-            self.running.has_failed = true;
+        if let Err(error) = self.adopt_resources() {
+            self.running.adoption_failed = true;
             self.publish_leases();
-            self.running.again = clock().since + MEND_AGAIN;
-            self.alarm(format!("the guard may not know all that runs under tickets: {why}"));
+            self.running.retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
+            self.raise_alarm(format!(
+                "the guard may not know all resources that run under tickets: {error}"
+            ));
         }
     }
 
-    /// Tells the reconciler the configured resources. It keeps the old list if the CIB is invalid.
-    pub(super) fn update_units(&mut self) {
+    /// The reconciler keeps its old list if the CIB is invalid.
+    pub(super) fn update_reconciler_units(&mut self) {
         let is_member = self.view.is_some() && self.node.role() != Role::Joining;
-        if !is_member || !std::mem::take(&mut self.units_changed) {
+        if !is_member || !std::mem::take(&mut self.units_stale) {
             return;
         }
-        if self.running.needs.is_none() {
+        if self.running.ticket_requirements.is_none() {
             let mut doc = self.node.cib().clone();
-            self.running.needs = Prepared::read(&mut doc, clock().moment).ok().map(Prepared::needs);
+            self.running.ticket_requirements =
+                PreparedCluster::from_cib(&mut doc, read_clock().wall)
+                    .ok()
+                    .map(PreparedCluster::into_ticket_requirements);
         }
-        let unit = |needs: &Needs| {
-            Some(ManagedUnit { agent: needs.agent.parse().ok()?, tickets: needs.start.clone() })
+        let unit = |needs: &TicketRequirements| {
+            Some(ManagedUnit {
+                agent: needs.agent.parse().ok()?,
+                tickets: needs.start_tickets.clone(),
+            })
         };
-        if let Some(all) = &self.running.needs {
-            self.reconciler.set_units(all.values().filter_map(unit).collect());
+        if let Some(all) = &self.running.ticket_requirements {
+            self.reconciler.set_managed_units(all.values().filter_map(unit).collect());
         }
     }
 
-    /// Writes unreadable records again from memory, and returns the path of one that is left.
+    /// Rewrites unreadable records from memory. Returns the path of one that is still unreadable,
+    /// if any.
     pub(super) fn repair_records(&mut self) -> Option<PathBuf> {
-        let (guard, records) = (self.guard.as_mut()?, self.agents.executor.records());
+        let (guard, records) = (self.guard.as_mut()?, self.resource_agents.executor.records());
         let (_, mut unreadable) = records.list();
         if unreadable.is_empty() && !guard.has_unreadable_record() {
             return None;
         }
         // The tickets of a resource that a probe has found are unknown until its adoption.
-        let needs = |id: &String| self.running.needs.as_ref()?.get(id);
+        let needs = |id: &String| self.running.ticket_requirements.as_ref()?.get(id);
         let is_known = |record: &&ResourceRecord| {
             !record.tickets.is_empty()
-                || !record.promoted && needs(&record.id).is_some_and(|needs| needs.start.is_empty())
+                || !record.promoted
+                    && needs(&record.id).is_some_and(|needs| needs.start_tickets.is_empty())
         };
-        for record in self.running.all.values().filter(is_known) {
+        for record in self.running.records.values().filter(is_known) {
             let path = records.path(&record.id, record.promoted);
             unreadable.retain(|error| error.path != path || records.insert(record).is_err());
         }
-        guard.look();
+        guard.disarm_unused_tickets();
         unreadable.into_iter().map(|error| error.path).min()
     }
 
-    fn adopt(&mut self) -> Result<(), AdoptError> {
-        let (now, records, mut held) = (clock(), self.agents.executor.records(), self.node.held());
-        let Running { all, needs, again, has_failed } = &mut self.running;
-        held.retain(|held| now.since < held.until);
-        if held.is_empty() || now.since < *again || self.node.role() == Role::Joining {
+    fn adopt_resources(&mut self) -> Result<(), AdoptError> {
+        let (now, records, mut held) =
+            (read_clock(), self.resource_agents.executor.records(), self.node.held_leases());
+        let RunningResources {
+            records: entries,
+            ticket_requirements: needs,
+            retry_at,
+            adoption_failed: has_failed,
+        } = &mut self.running;
+        held.retain(|held| now.monotonic < held.stop_at);
+        if held.is_empty() || now.monotonic < *retry_at || self.node.role() == Role::Joining {
             return Ok(());
         }
         let is_retry = std::mem::take(has_failed);
         let (mut changed, mut tickets, mut result) = (false, BTreeSet::new(), Ok(()));
-        for ((rsc, promoted), one) in all {
+        for ((rsc, promoted), entry) in entries {
             if needs.is_none() {
                 let mut doc = self.node.cib().clone();
-                let read = Prepared::read(&mut doc, now.moment);
-                *needs = Some(read.map_err(AdoptError::Cib)?.needs());
+                let prepared = PreparedCluster::from_cib(&mut doc, now.wall);
+                *needs = Some(prepared.map_err(AdoptError::InvalidCib)?.into_ticket_requirements());
             }
             // A resource that was deleted stays guarded until it has stopped.
-            let Some(needs) = needs.as_ref().and_then(|all| all.get(rsc)) else { continue };
-            let wanted = if *promoted { &needs.promote } else { &needs.start };
-            let new = to_guard(&one.tickets, wanted, |t| held.iter().any(|h| h.ticket == *t));
-            // An action that loses its tickets believes that the guard has stopped its resource.
-            // And a stop may have removed the record a moment ago.
+            let Some(needs) = needs.as_ref().and_then(|entries| entries.get(rsc)) else { continue };
+            let wanted = if *promoted { &needs.promote_tickets } else { &needs.start_tickets };
+            let new_tickets =
+                tickets_to_guard(&entry.tickets, wanted, |t| held.iter().any(|h| h.ticket == *t));
+            // Defer while an operation is in flight. If its record lost all tickets, the operation
+            // would conclude that the guard has stopped the resource. A stop may also have just
+            // removed the record.
             let must_wait = || {
-                self.underway.changes(rsc)
-                    && (new.is_empty() || records.get(rsc, false) == Ok(None))
+                self.in_flight.has_non_monitor(rsc)
+                    && (new_tickets.is_empty() || records.get(rsc, false) == Ok(None))
             };
-            if new == one.tickets && !is_retry || must_wait() {
+            if new_tickets == entry.tickets && !is_retry || must_wait() {
                 continue;
             }
-            // Resources that were found count as started in the order of the configuration.
-            let sequence = one.sequence.max(needs.position);
-            let record = ResourceRecord { tickets: new, sequence, ..one.clone() };
-            if record.tickets != one.tickets
-                && let Err(error) = records.assign(&record)
+            // Resources found by a probe count as started in configuration order.
+            let sequence = entry.start_sequence.max(needs.position);
+            let record =
+                ResourceRecord { tickets: new_tickets, start_sequence: sequence, ..entry.clone() };
+            if record.tickets != entry.tickets
+                && let Err(error) = records.assign_tickets(&record)
             {
-                result = Err(AdoptError::Record(error));
+                result = Err(AdoptError::WriteRecord(error));
                 continue;
             }
-            if let Err(error) = self.agents.executor.adopt(&record) {
+            if let Err(error) = self.resource_agents.executor.adopt_resource(&record) {
                 result = Err(AdoptError::Registry(error));
             }
-            tracing::info!(rsc, promoted, tickets = ?record.tickets, "the guard's tickets change");
+            tracing::info!(
+                resource = rsc,
+                promoted,
+                tickets = record.tickets.join(","),
+                "ticket dependencies of a running resource changed"
+            );
             tickets.extend(record.tickets.iter().cloned());
-            (*one, changed) = (record, true);
+            (*entry, changed) = (record, true);
         }
         let Some(guard) = &mut self.guard else { return result };
         for held in held.into_iter().filter(|held| tickets.contains(&held.ticket)) {
-            // Nothing waits for the answer. Each renewal tries again to reach a silent guard.
-            drop(guard.begin(held));
+            // The result is not awaited, because each renewal retries an unresponsive guard.
+            drop(guard.arm_ticket(held));
         }
         if changed {
-            guard.look();
+            guard.disarm_unused_tickets();
         }
         result
     }
@@ -268,7 +300,7 @@ mod tests {
     #[test]
     fn a_resource_keeps_its_old_ticket_until_the_new_one_is_held() {
         let list = |names: &str| names.chars().map(String::from).collect::<Vec<_>>();
-        let after = |old, new| to_guard(&list(old), &list(new), |t| t != "x").concat();
+        let after = |old, new| tickets_to_guard(&list(old), &list(new), |t| t != "x").concat();
         assert_eq!([after("", "a"), after("a", ""), after("a", "b")], ["a", "", "b"]);
         assert_eq!([after("", "x"), after("a", "x"), after("a", "bx")], ["", "a", "ab"]);
     }

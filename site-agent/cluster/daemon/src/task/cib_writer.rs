@@ -1,7 +1,9 @@
-//! Writes the CIB beside the node's task, which must stop resources even if the disk is frozen.
+//! Writes the CIB in the background, because the event loop must stop resources even if the disk
+//! hangs.
 //!
-//! Two kinds of effect wait for the write. One acknowledges a change (`kept-first`). The other
-//! writes the journal, whose ring number vouches for the CIB on disk after a restart.
+//! Two kinds of effect are deferred until the write completes. One acknowledges a change
+//! (`kept-first`). The other writes the journal, whose ring number vouches for the CIB on disk
+//! after a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,90 +11,94 @@ use std::sync::Arc;
 use tierce_coordinator::Effect;
 use tokio::task::JoinSet;
 
-use super::Task;
-use crate::limits::MAX_WRITES;
-use crate::store::{Rule, Store, StoreError};
+use super::NodeTask;
+use crate::limits::MAX_PENDING_WRITES;
+use crate::store::{CibStore, StoreError, VersionPolicy};
 
 pub(super) struct CibWriter {
-    store: Arc<Store>,
-    /// At most one.
-    write: JoinSet<Result<(), StoreError>>,
-    /// The effects that wait for that write.
-    waiting: Vec<Effect>,
-    /// The effects that wait for the next write. `None` if the CIB has not changed again.
-    next: Option<Vec<Effect>>,
-    /// The numbers of the requests whose answers wait. A stop action may wait for any other answer.
+    store: Arc<CibStore>,
+    /// Contains at most one task.
+    current_write: JoinSet<Result<(), StoreError>>,
+    /// Deferred until `current_write` completes.
+    after_current_write: Vec<Effect>,
+    /// `Some` if the CIB has changed during the current write, so that another write must follow.
+    after_next_write: Option<Vec<Effect>>,
+    /// The ids of the requests whose responses wait for the disk. Other responses must not, because
+    /// a stop action may depend on them.
     pub(super) durable_requests: BTreeSet<u64>,
 }
 
 impl CibWriter {
-    pub(super) fn new(store: Store) -> Self {
+    pub(super) fn new(store: CibStore) -> Self {
         Self {
             store: Arc::new(store),
-            write: JoinSet::new(),
-            waiting: Vec::new(),
-            next: None,
+            current_write: JoinSet::new(),
+            after_current_write: Vec::new(),
+            after_next_write: None,
             durable_requests: BTreeSet::new(),
         }
     }
 
     pub(super) fn is_writing(&self) -> bool {
-        !self.write.is_empty()
+        !self.current_write.is_empty()
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.next.as_ref().unwrap_or(&self.waiting).len() >= MAX_WRITES / 2
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.after_next_write.as_ref().unwrap_or(&self.after_current_write).len()
+            >= MAX_PENDING_WRITES / 2
     }
 
     /// Returns the effect, unless it has to wait for a write.
-    pub(super) fn admit(&mut self, effect: Effect) -> Option<Effect> {
+    pub(super) fn pass_or_defer(&mut self, effect: Effect) -> Option<Effect> {
         let needs_disk = match &effect {
-            Effect::Answer { number, .. } => self.durable_requests.remove(number),
-            other => matches!(other, Effect::Keep(..) | Effect::Written { .. }),
+            Effect::Respond { request_id: number, .. } => self.durable_requests.remove(number),
+            other => matches!(other, Effect::PersistJournal(..) | Effect::JournalReplicated { .. }),
         };
         if !needs_disk || !self.is_writing() {
             return Some(effect);
         }
-        self.next.as_mut().unwrap_or(&mut self.waiting).push(effect);
+        self.after_next_write.as_mut().unwrap_or(&mut self.after_current_write).push(effect);
         None
     }
 
-    /// Waits for the result of the write. `None` if none is under way. It is safe to cancel.
-    pub(super) async fn completion(&mut self) -> Option<Result<(), StoreError>> {
-        self.write.join_next().await?.ok()
+    /// Returns `None` if no write is in progress. Cancel safe.
+    pub(super) async fn wait_for_write(&mut self) -> Option<Result<(), StoreError>> {
+        self.current_write.join_next().await?.ok()
     }
 }
 
-impl Task {
-    pub(super) fn write_cib(&mut self) {
+impl NodeTask {
+    pub(super) fn schedule_cib_write(&mut self) {
         let writer = &mut self.cib_writer;
         if writer.is_writing() {
-            writer.next.get_or_insert_default();
+            writer.after_next_write.get_or_insert_default();
         } else {
             let (store, cib) = (Arc::clone(&writer.store), self.node.cib().clone());
-            writer.write.spawn_blocking(move || store.write(&cib, Rule::Any).map(drop));
+            writer
+                .current_write
+                .spawn_blocking(move || store.write(&cib, VersionPolicy::AllowAny).map(drop));
         }
     }
 
-    pub(super) async fn cib_written(&mut self, result: Result<(), StoreError>) {
-        if !std::mem::replace(&mut self.unkept, result.is_err())
+    pub(super) async fn handle_cib_written(&mut self, result: Result<(), StoreError>) {
+        if !std::mem::replace(&mut self.cib_write_failed, result.is_err())
             && let Err(error) = result
         {
-            self.alarm(format!("the CIB is not kept on this node: {error}"));
+            self.raise_alarm(format!("the CIB cannot be saved on this node: {error}"));
         }
-        for effect in std::mem::take(&mut self.cib_writer.waiting) {
-            self.apply(effect).await;
+        for effect in std::mem::take(&mut self.cib_writer.after_current_write) {
+            self.apply_effect(effect).await;
         }
-        if let Some(waiting) = self.cib_writer.next.take() {
-            self.cib_writer.waiting = waiting;
-            self.write_cib();
+        if let Some(waiting) = self.cib_writer.after_next_write.take() {
+            self.cib_writer.after_current_write = waiting;
+            self.schedule_cib_write();
         }
     }
 
     /// Waits until the disk has the newest CIB.
     pub(super) async fn flush_cib(&mut self) {
-        while let Some(result) = self.cib_writer.completion().await {
-            self.cib_written(result).await;
+        while let Some(result) = self.cib_writer.wait_for_write().await {
+            self.handle_cib_written(result).await;
         }
     }
 }

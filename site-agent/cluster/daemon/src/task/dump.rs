@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_fencing::Dump;
+use tierce_fencing::KdumpParameters;
 use tierce_kdump::PublicKey;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UdpSocket;
@@ -15,115 +15,134 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::Task;
-use crate::limits::DUMP_RETRY;
+use super::NodeTask;
+use crate::limits::DUMP_RESTART_DELAY;
 
 /// The key in the crash kernel, or why it has none. `None` until the first attempt has ended.
-type Armed = Option<Result<PublicKey, ArmError>>;
+type ArmStatus = Option<Result<PublicKey, ArmError>>;
 
 #[derive(Clone, Debug, thiserror::Error)]
 enum ArmError {
-    #[error("tierce-dump has ended")]
-    Ended,
-    #[error("tierce-dump does not run: {0}")]
-    NotRunning(Arc<std::io::Error>),
+    #[error("tierce-dump has exited")]
+    HelperExited,
+    #[error("cannot run tierce-dump: {0}")]
+    HelperIo(Arc<std::io::Error>),
     #[error("{0}")]
-    Reported(String),
+    HelperReported(String),
 }
 
-/// Dropping a [`JoinSet`] ends its task.
+/// A supervised `tierce-dump watch` process.
+struct DumpHelper {
+    args: Vec<String>,
+    status: watch::Receiver<ArmStatus>,
+    _supervisor: JoinSet<()>,
+}
+
+/// Each task has its own `JoinSet`, so that dropping the entry aborts the task.
 #[derive(Default)]
-pub(super) struct Dumps {
-    /// The arguments of the running `tierce-dump watch`, and its last report.
-    arming: Option<(Vec<String>, watch::Receiver<Armed>, JoinSet<()>)>,
+pub(super) struct CrashDumpState {
+    helper: Option<DumpHelper>,
     listeners: BTreeMap<SocketAddr, JoinSet<()>>,
 }
 
-impl Task {
-    /// Follows the settings and the boots of the others. Returns what does not work.
-    pub(super) async fn keep_dumps(&mut self) -> Option<String> {
-        let deaf = self.listen_for_dumps().await;
-        let armed = self.arm();
-        let key = armed.clone().and_then(Result::ok);
-        let time = |ms: u32| Duration::from_millis(ms.into());
-        self.boot.dump = key.zip(self.file.dump.as_ref()).map(|(key, settings)| Dump {
-            key,
-            grace: time(settings.grace_ms),
-            drain: time(settings.drain_ms),
-            timeout: time(settings.timeout_ms),
-            nmi: settings.nmi,
-        });
-        armed.and_then(Result::err).map(|e| e.to_string()).or(deaf)
+impl NodeTask {
+    /// Arms the crash kernel and opens the listeners as the settings and the peers require. Returns
+    /// an error message if either fails.
+    pub(super) async fn reconcile_crash_dumps(&mut self) -> Option<String> {
+        let listen_error = self.listen_for_dumps().await;
+        let status = self.arm_crash_kernel();
+        let key = status.clone().and_then(Result::ok);
+        let millis = |ms: u32| Duration::from_millis(ms.into());
+        self.boot.kdump =
+            key.zip(self.settings.dump.as_ref()).map(|(key, settings)| KdumpParameters {
+                public_key: key,
+                grace_period: millis(settings.grace_ms),
+                drain_time: millis(settings.drain_ms),
+                stall_timeout: millis(settings.timeout_ms),
+                send_nmi: settings.nmi,
+            });
+        status.and_then(Result::err).map(|e| e.to_string()).or(listen_error)
     }
 
-    fn arm(&mut self) -> Armed {
-        let wanted = self.file.dump.as_ref().map(|settings| {
-            let others = self.file.nodes.iter().filter(|node| node.name != self.file.node);
+    fn arm_crash_kernel(&mut self) -> ArmStatus {
+        let wanted = self.settings.dump.as_ref().map(|settings| {
+            let others = self.settings.nodes.iter().filter(|node| node.name != self.settings.node);
             let peers = others.flat_map(|node| &node.addresses);
-            let mut words = vec!["watch".to_owned(), self.file.node.clone()];
-            words.extend(peers.map(|ring| tierce_kdump::address(*ring).to_string()));
-            words.push("--".to_owned());
-            words.extend(settings.loader.iter().cloned());
-            words
+            let mut args = vec!["watch".to_owned(), self.settings.node.clone()];
+            args.extend(peers.map(|ring| tierce_kdump::listen_address(*ring).to_string()));
+            args.push("--".to_owned());
+            args.extend(settings.reload_command.iter().cloned());
+            args
         });
-        self.dumps.arming.take_if(|(words, ..)| Some(&*words) != wanted.as_ref());
-        let words = wanted?;
-        let (_, armed, _) = self.dumps.arming.get_or_insert_with(|| {
-            let ((tell, armed), mut task) = (watch::channel(None), JoinSet::new());
-            task.spawn(keep_armed(words.clone(), tell));
-            (words, armed, task)
+        self.crash_dumps.helper.take_if(|helper| Some(&helper.args) != wanted.as_ref());
+        let args = wanted?;
+        let helper = self.crash_dumps.helper.get_or_insert_with(|| {
+            let ((status_tx, status), mut task) = (watch::channel(None), JoinSet::new());
+            task.spawn(supervise_dump_helper(args.clone(), status_tx));
+            DumpHelper { args, status, _supervisor: task }
         });
-        armed.borrow().clone()
+        helper.status.borrow().clone()
     }
 
-    /// Opens the port when the first other node has a key. Returns why it cannot be opened.
+    /// Binds the port as soon as any other node has a crash-kernel key. Returns an error message if
+    /// that fails.
     async fn listen_for_dumps(&mut self) -> Option<String> {
-        let (own, others): (Vec<_>, Vec<_>) =
-            self.file.nodes.iter().partition(|node| node.name == self.file.node);
-        let own = own.iter().flat_map(|node| &node.addresses).copied().map(tierce_kdump::address);
-        let mut missing: Vec<SocketAddr> = own.collect();
-        self.dumps.listeners.retain(|at, _| missing.contains(at));
-        missing.retain(|at| !self.dumps.listeners.contains_key(at));
-        others.iter().find_map(|node| self.members.get(&node.name).dump())?;
+        let (local, others): (Vec<_>, Vec<_>) =
+            self.settings.nodes.iter().partition(|node| node.name == self.settings.node);
+        let local = local
+            .iter()
+            .flat_map(|node| &node.addresses)
+            .copied()
+            .map(tierce_kdump::listen_address);
+        let mut missing: Vec<SocketAddr> = local.collect();
+        self.crash_dumps.listeners.retain(|address, _| missing.contains(address));
+        missing.retain(|address| !self.crash_dumps.listeners.contains_key(address));
+        others.iter().find_map(|node| self.members.get(&node.name).kdump())?;
         let mut failure = None;
-        for at in missing {
-            match UdpSocket::bind(at).await {
+        for address in missing {
+            match UdpSocket::bind(address).await {
                 Ok(socket) => {
-                    let listener = self.dumps.listeners.entry(at).or_default();
-                    listener.spawn(self.members.clone().listen(socket));
+                    let listener = self.crash_dumps.listeners.entry(address).or_default();
+                    listener.spawn(self.members.clone().receive_announcements(socket));
                 }
-                Err(e) => failure = Some(format!("it cannot listen on port {}: {e}", at.port())),
+                Err(e) => failure = Some(format!("cannot listen on port {}: {e}", address.port())),
             }
         }
         failure
     }
 }
 
-async fn keep_armed(words: Vec<String>, tell: watch::Sender<Armed>) {
+async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<ArmStatus>) {
     loop {
-        let why = match follow(&words, &tell).await {
-            Ok(()) => ArmError::Ended,
-            Err(e) => ArmError::NotRunning(Arc::new(e)),
+        let error = match run_dump_helper(&args, &status_tx).await {
+            Ok(()) => ArmError::HelperExited,
+            Err(e) => ArmError::HelperIo(Arc::new(e)),
         };
-        tracing::warn!(%why, "a crash of this node may not be announced");
-        tell.send_replace(Some(Err(why)));
-        sleep(DUMP_RETRY).await;
+        tracing::warn!(
+            reason = %error,
+            "cannot prepare the crash kernel to report a crash of this node"
+        );
+        status_tx.send_replace(Some(Err(error)));
+        sleep(DUMP_RESTART_DELAY).await;
     }
 }
 
-/// Runs `tierce-dump watch`, and passes its reports on. It ends when its input is closed.
+/// Runs `tierce-dump watch` and publishes each report. The helper exits when its stdin is closed.
 #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
-async fn follow(words: &[String], tell: &watch::Sender<Armed>) -> std::io::Result<()> {
+async fn run_dump_helper(
+    args: &[String],
+    status_tx: &watch::Sender<ArmStatus>,
+) -> std::io::Result<()> {
     let mut command = Command::new(std::env::current_exe()?.with_file_name("tierce-dump"));
-    let mut child = command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut child = command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let Some(output) = child.stdout.take() else { return Ok(()) };
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
-        tracing::info!(report = line, "the crash kernel was checked");
+        tracing::info!(report = line, "crash kernel checked");
         let key = line.strip_prefix("key=").and_then(|key| key.parse().ok());
-        tell.send_replace(Some(
-            key.ok_or_else(|| ArmError::Reported(line.trim_start_matches("error=").to_owned())),
-        ));
+        status_tx.send_replace(Some(key.ok_or_else(|| {
+            ArmError::HelperReported(line.trim_start_matches("error=").to_owned())
+        })));
     }
     Ok(())
 }

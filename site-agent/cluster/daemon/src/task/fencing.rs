@@ -1,4 +1,4 @@
-//! Switches other nodes off, and handles confirmations that a node is off.
+//! Fences other nodes, and handles operators' confirmations that a node is off.
 
 use std::time::Duration;
 
@@ -6,49 +6,54 @@ use tierce_fencing::{
     Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict, sbd,
 };
 use tierce_remedy::Diagnose;
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Operation, Task as OperationTask};
 use tokio::sync::oneshot;
 
-use super::{Done, Task};
-use crate::concerns::FAILED_TEST;
+use super::{ConfiguredFencer, NodeTask, TaskOutcome};
 use crate::error::NodeError;
+use crate::findings::FENCE_TEST_FAILED_ATTR;
 use crate::handle::Ack;
-use crate::limits::{BY_HAND, DEVICE_CHECK, FENCING, GLANCE, LOOK, SHORTEST_INTERVAL};
-use crate::view::{FencingView, Trial, TrialSubject};
-use crate::{concerns, devices};
+use crate::limits::{
+    DEFAULT_DEVICE_CHECK_INTERVAL, FENCING_TIMEOUT, MANUAL_DEVICE_TIMEOUT, MIN_RECURRING_INTERVAL,
+    POWER_CHECK_TIMEOUT, QUICK_POWER_CHECK_TIMEOUT,
+};
+use crate::view::{FenceTestResult, FenceTestSubject, FencingView};
+use crate::{devices, findings};
 
-impl Task {
+impl NodeTask {
     /// A fence device is started on the node that monitors it, but every node can use it.
-    pub(super) fn device(&mut self, call: u64, operation: &Operation) {
+    pub(super) fn run_device_operation(&mut self, call: u64, operation: &Operation) {
         let (rsc, task) = (operation.record.rsc.clone(), operation.record.task);
-        let runs = self.started.contains(&rsc);
+        let is_started = self.started_fence_devices.contains(&rsc);
         match task {
-            OperationTask::Start => drop(self.started.insert(rsc.clone())),
-            OperationTask::Stop => drop(self.started.remove(&rsc)),
+            OperationTask::Start => drop(self.started_fence_devices.insert(rsc.clone())),
+            OperationTask::Stop => drop(self.started_fence_devices.remove(&rsc)),
             _ => {}
         }
-        let known = match task {
-            OperationTask::Monitor if !runs => Some(7),
+        let known_rc = match task {
+            OperationTask::Monitor if !is_started => Some(7),
             OperationTask::Start | OperationTask::Monitor => None,
             _ => Some(0),
         };
-        if known.is_none() {
-            let every = match operation.record.interval {
-                0 => DEVICE_CHECK,
-                ms => Duration::from_millis(ms).max(SHORTEST_INTERVAL),
+        if known_rc.is_none() {
+            let interval = match operation.record.interval_ms {
+                0 => DEFAULT_DEVICE_CHECK_INTERVAL,
+                ms => Duration::from_millis(ms).max(MIN_RECURRING_INTERVAL),
             };
-            self.checked(rsc.clone(), every, None);
+            self.handle_device_checked(rsc.clone(), interval, None);
         }
-        let fencer = self.fencer();
-        self.work.spawn(async move {
-            let ending = |rc, reason| crate::actions::ending(rc, None, reason, Duration::ZERO);
+        let fencer = self.refresh_fencer();
+        self.background_tasks.spawn(async move {
+            let ending =
+                |rc, reason| crate::actions::build_result(rc, None, reason, Duration::ZERO);
             let ending = match fencer {
-                _ if known.is_some() => ending(known.unwrap_or(0), String::new()),
-                None => ending(1, "the fence devices are not configured rightly".to_owned()),
+                _ if known_rc.is_some() => ending(known_rc.unwrap_or(0), String::new()),
+                None => ending(1, "the fence device configuration is invalid".to_owned()),
                 Some(fencer) => match fencer.monitor(&rsc).await {
                     Ok(Ok(())) => ending(0, String::new()),
-                    // A fencing needed the device. The next check tells how it is.
+                    // A fencing preempted the monitor. The next periodic check reports the device's
+                    // state.
                     Ok(Err(failure)) if failure.kind == FailureKind::Interrupted => {
                         ending(0, String::new())
                     }
@@ -56,173 +61,205 @@ impl Task {
                     Err(e) => ending(1, e.to_string()),
                 },
             };
-            Done::Ended { call, ending }
+            TaskOutcome::OperationFinished { call, result: ending }
         });
     }
 
-    pub(super) fn fencer(&mut self) -> Option<Fencer> {
-        self.read_boots();
-        if std::mem::take(&mut self.devices_due) {
-            self.read_devices();
+    pub(super) fn refresh_fencer(&mut self) -> Option<Fencer> {
+        self.read_boot_attributes();
+        if std::mem::take(&mut self.fence_devices_stale) {
+            self.reload_fence_devices();
         }
-        self.fencer.as_ref().map(|(fencer, _)| fencer.clone())
+        self.fencer.as_ref().map(|current| current.fencer.clone())
     }
 
-    fn read_devices(&mut self) {
-        if !devices::wanted(self.node.cib()) {
-            self.watchers.follow(&self.fencer_settings(), &[]);
+    fn reload_fence_devices(&mut self) {
+        if !devices::is_fencing_enabled(self.node.cib()) {
+            self.sbd_watchers.set_devices(&self.fencer_settings(), &[]);
             return self.fencer = None;
         }
-        let (found, levels, wrong) = devices::of(self.node.cib());
-        if self.fencer.as_ref().is_some_and(|(_, known)| *known == (found.clone(), levels.clone()))
+        let devices::CibFencing { devices: configured, levels, errors } =
+            devices::parse_fencing(self.node.cib());
+        if self
+            .fencer
+            .as_ref()
+            .is_some_and(|current| current.devices == configured && current.levels == levels)
         {
             return;
         }
-        for what in wrong {
-            self.alarm(what);
+        for message in errors {
+            self.raise_alarm(message);
         }
-        self.watchers.follow(&self.fencer_settings(), &found);
-        self.fencer = match Fencer::new(self.fencer_settings(), found.clone(), levels.clone()) {
-            Ok(fencer) => Some((fencer, (found, levels))),
+        self.sbd_watchers.set_devices(&self.fencer_settings(), &configured);
+        self.fencer = match Fencer::new(self.fencer_settings(), configured.clone(), levels.clone())
+        {
+            Ok(fencer) => Some(ConfiguredFencer { fencer, devices: configured, levels }),
             Err(e) => {
-                self.alarm(e.to_string());
+                self.raise_alarm(e.to_string());
                 None
             }
         };
     }
 
-    /// Whether a device of the site could prove that a node is off.
-    /// Without one its fencing can only fail.
-    pub(super) fn may_prove(&mut self, node: &str) -> Result<(), NodeError> {
-        let fencer = self.fencer().ok_or(NodeError::FencingDisabled)?;
+    /// Fails unless some fence device could prove that the node is off. Without such a device,
+    /// fencing can never succeed.
+    pub(super) fn check_fenceable(&mut self, node: &str) -> Result<(), NodeError> {
+        let fencer = self.refresh_fencer().ok_or(NodeError::FencingDisabled)?;
         let plan = fencer.plan(node);
-        let blocked: Option<Vec<_>> = self.obstacles(node).into_iter().collect();
+        let blocked: Option<Vec<_>> = self.sbd_obstacles(node).into_iter().collect();
         let node = node.to_owned();
         if let Some(&(device, obstacle)) = blocked.unwrap_or_default().first() {
             return Err(NodeError::SbdUnusable { device: device.to_owned(), node, obstacle });
         }
-        if plan.proves {
+        if plan.can_prove {
             return Ok(());
         }
         let devices: Vec<_> = plan.levels.into_iter().flatten().map(|(device, _)| device).collect();
         Err(if devices.is_empty() {
-            NodeError::NoDeviceFor(node)
+            NodeError::NoFenceDevice(node)
         } else {
             NodeError::NoProof { node, devices }
         })
     }
 
     /// An operator's confirmation counts like a device's proof, unless a device contradicts it.
-    pub(super) fn is_down(&mut self, said: Confirmation, tell: Ack) {
-        let refused = if self.file.nodes.iter().all(|node| node.name != said.node) {
-            Some(NodeError::UnknownNode(said.node.clone()))
-        } else if self.state().members.contains(&said.node) {
-            Some(NodeError::InRing(said.node.clone()))
+    pub(super) fn confirm_node_down(&mut self, confirmation: Confirmation, reply: Ack) {
+        let refusal = if self.settings.nodes.iter().all(|node| node.name != confirmation.node) {
+            Some(NodeError::UnknownNode(confirmation.node.clone()))
+        } else if self.state().members.contains(&confirmation.node) {
+            Some(NodeError::StillInRing(confirmation.node.clone()))
         } else {
             None
         };
-        if let Some(why) = refused {
-            return drop(tell.send(Err(why)));
+        if let Some(error) = refusal {
+            return drop(reply.send(Err(error)));
         }
         tracing::warn!(
-            node = %said.node,
-            by = %said.by,
-            note = %said.note,
-            "somebody says that this node is down"
+            node = %confirmation.node,
+            by = %confirmation.operator,
+            note = %confirmation.note,
+            "operator confirmed that the node is down"
         );
-        let fencer = self.fencer();
-        // Devices get only a moment to object, unless one of them has just seen power.
-        let all = FencingView::all(self.node.cib());
-        let its = all.iter().rev().filter(|one| one.node == said.node);
-        let powered = its.take_while(|one| !one.dead).take(2).any(|one| one.powered);
-        let within = if powered { LOOK } else { GLANCE };
-        let word = FencingView::word(&self.file.node, &said);
-        self.work.spawn(async move {
-            let proved = match fencer {
+        let fencer = self.refresh_fencer();
+        // Devices get only a short timeout to object, unless a recent fencing found the node
+        // powered on.
+        let history = FencingView::read_history(self.node.cib());
+        let node_history =
+            history.iter().rev().filter(|fencing| fencing.target == confirmation.node);
+        let powered = node_history
+            .take_while(|fencing| !fencing.is_proven_dead)
+            .take(2)
+            .any(|fencing| fencing.still_powered);
+        let timeout = if powered { POWER_CHECK_TIMEOUT } else { QUICK_POWER_CHECK_TIMEOUT };
+        let record = FencingView::from_confirmation(&self.settings.node, &confirmation);
+        self.background_tasks.spawn(async move {
+            let verdict = match fencer {
                 Some(fencer) => {
-                    let look = Request::new(
-                        &said.node,
+                    let status_request = Request::new(
+                        &confirmation.node,
                         Power::Status,
-                        "a person says that it is down",
-                        within,
+                        "an operator confirmed that the node is down",
+                        timeout,
                     );
-                    fencer.fence(look).await;
+                    fencer.fence(status_request).await;
                     fencer
-                        .confirm(said)
+                        .confirm(confirmation)
                         .await
                         .map(drop)
                         .map_err(|e| NodeError::ConfirmationRejected(e.diagnose()))
                 }
                 None => Ok(()),
             };
-            Done::Looked { word, proved, tell }
+            TaskOutcome::ConfirmationChecked { record, verdict, reply }
         });
     }
 
     fn fencer_settings(&self) -> Settings {
-        let (node, members) = (self.file.node.clone(), self.members.clone());
-        let mut settings = Settings { node, members, ..Settings::default() };
-        if let Some(folder) = &self.file.fence_agents {
-            settings.folders.fence.clone_from(folder);
+        let (node, members) = (self.settings.node.clone(), self.members.clone());
+        let mut settings = Settings { local_node: node, members, ..Settings::default() };
+        if let Some(folder) = &self.settings.fence_agent_dir {
+            settings.agent_dirs.fence_agents.clone_from(folder);
         }
         settings
     }
 
-    /// Ends a fencing after an operator has told another node that the machine is off. Otherwise
-    /// the fencing could hit that machine after its repair.
-    pub(super) fn end_needless_fencings(&self) {
-        let Some((fencer, _)) = &self.fencer else { return };
-        for node in self.fencing.values().filter(|node| concerns::is_down(self.node.cib(), node)) {
-            let last = FencingView::all(self.node.cib()).into_iter().rfind(|one| one.node == *node);
-            if let Some(FencingView { node, by, reason: note, dead: true, .. }) = last {
+    /// Ends a fencing once an operator has confirmed on another node that the target is off.
+    /// Otherwise the fencing could hit that machine after its repair.
+    pub(super) fn cancel_confirmed_fencings(&self) {
+        let Some(ConfiguredFencer { fencer, .. }) = &self.fencer else { return };
+        for node in self
+            .fencing_targets
+            .values()
+            .filter(|node| findings::is_confirmed_down(self.node.cib(), node))
+        {
+            let last = FencingView::read_history(self.node.cib())
+                .into_iter()
+                .rfind(|fencing| fencing.target == *node);
+            if let Some(FencingView {
+                target: node,
+                executed_by: by,
+                reason: note,
+                is_proven_dead: true,
+                ..
+            }) = last
+            {
                 let (fencer, by) = (fencer.clone(), format!("an operator on {by}"));
-                let said = Confirmation { node, by, note, ignore_power_state: true };
-                tokio::spawn(async move { fencer.confirm(said).await });
+                let confirmation =
+                    Confirmation { node, operator: by, note, ignore_power_state: true };
+                tokio::spawn(async move { fencer.confirm(confirmation).await });
             }
         }
     }
 
-    /// Switches a node that is down on, or off and on.
-    pub(super) fn switch(&mut self, node: &str, action: Power, tell: Ack) {
-        // Power that comes back during a fencing would make its proof false.
-        let down = concerns::is_down(self.node.cib(), node);
-        let Some(fencer) = self.fencer().filter(|_| down) else {
-            let why = if down {
+    /// Powers on or reboots a node. Refuses unless the node is known to be down.
+    pub(super) fn switch_power(&mut self, node: &str, action: Power, reply: Ack) {
+        // Restoring power during a fencing would invalidate its proof.
+        let down = findings::is_confirmed_down(self.node.cib(), node);
+        let Some(fencer) = self.refresh_fencer().filter(|_| down) else {
+            let error = if down {
                 NodeError::NoPowerSwitch
             } else {
                 NodeError::NotKnownOff(node.to_owned())
             };
-            return drop(tell.send(Err(why)));
+            return drop(reply.send(Err(error)));
         };
-        let request = Request::new(node, action, "an operator asks for it", BY_HAND);
+        let request = Request::new(node, action, "requested by an operator", MANUAL_DEVICE_TIMEOUT);
         tokio::spawn(async move {
             let outcome = fencer.fence(request).await;
-            tell.send(match (action, &outcome.verdict) {
+            reply.send(match (action, &outcome.verdict) {
                 (Power::On, Verdict::Alive(_)) | (Power::Reboot, Verdict::Dead(_)) => Ok(()),
-                _ => Err(NodeError::NotSwitched(outcome.node)),
+                _ => Err(NodeError::PowerOnFailed(outcome.node)),
             })
         });
     }
 
-    pub(super) fn try_devices(&mut self, tell: oneshot::Sender<Vec<Trial>>) {
+    pub(super) fn start_device_tests(&mut self, reply: oneshot::Sender<Vec<FenceTestResult>>) {
         let members = self.state().members;
-        let nodes =
-            self.file.nodes.iter().map(|node| (node.name.clone(), members.contains(&node.name)));
-        let tried =
-            devices::try_all(self.fencer_settings(), self.node.cib().clone(), nodes.collect());
-        self.work.spawn(async move { Done::Tried { trials: tried.await, tell } });
+        let nodes = self
+            .settings
+            .nodes
+            .iter()
+            .map(|node| (node.name.clone(), members.contains(&node.name)));
+        let tests = devices::test_devices_and_nodes(
+            self.fencer_settings(),
+            self.node.cib().clone(),
+            nodes.collect(),
+        );
+        self.background_tasks
+            .spawn(async move { TaskOutcome::DevicesTested { results: tests.await, reply } });
     }
 
-    /// A device that works again is probed on the node that has reported it, which ends the report.
-    /// A member that has failed the test is marked until it passes.
-    pub(super) fn tried(&mut self, trials: &[Trial]) {
+    /// Clears the fault of each working device by reprobing it on the node that reported the fault.
+    /// A member that fails the test carries the attribute `FAILED_TEST` until it passes.
+    pub(super) fn record_device_tests(&mut self, results: &[FenceTestResult]) {
         let mut changes = Vec::new();
-        for rsc in trials.iter().filter_map(Trial::working_device) {
-            let fault = format!("{}{rsc}", concerns::DEVICE_FAULT);
-            let reports =
-                |node: &&String| concerns::attributes(self.node.cib(), node).contains_key(&*fault);
-            for node in self.file.nodes.iter().map(|node| &node.name).filter(reports) {
-                changes.push(Change::Forget {
+        for rsc in results.iter().filter_map(FenceTestResult::working_device) {
+            let fault = format!("{}{rsc}", findings::DEVICE_FAULT_PREFIX);
+            let reports = |node: &&String| {
+                findings::transient_attributes(self.node.cib(), node).contains_key(&*fault)
+            };
+            for node in self.settings.nodes.iter().map(|node| &node.name).filter(reports) {
+                changes.push(StatusChange::DeleteHistory {
                     node: node.clone(),
                     rsc: rsc.into(),
                     instance: rsc.into(),
@@ -230,12 +267,14 @@ impl Task {
             }
         }
         let members = self.state().members;
-        for trial in trials {
-            let TrialSubject::Node(node) = &trial.of else { continue };
-            let marked = concerns::attributes(self.node.cib(), node).contains_key(FAILED_TEST);
-            if members.contains(node) && marked == trial.works {
-                let (name, value) = (FAILED_TEST.to_owned(), (!marked).then(|| "1".to_owned()));
-                changes.push(Change::Attribute { node: node.clone(), name, value });
+        for result in results {
+            let FenceTestSubject::Node(node) = &result.subject else { continue };
+            let marked = findings::transient_attributes(self.node.cib(), node)
+                .contains_key(FENCE_TEST_FAILED_ATTR);
+            if members.contains(node) && marked == result.passed {
+                let (name, value) =
+                    (FENCE_TEST_FAILED_ATTR.to_owned(), (!marked).then(|| "1".to_owned()));
+                changes.push(StatusChange::TransientAttribute { node: node.clone(), name, value });
             }
         }
         if !changes.is_empty() {
@@ -243,47 +282,59 @@ impl Task {
         }
     }
 
-    /// proof-or-nothing.
-    pub(super) fn fence(&mut self, call: u64, node: String, action: &str, reason: String) {
+    /// A fencing succeeds only with proof that the node has stopped (invariant `proof-or-nothing`).
+    pub(super) fn start_fencing(&mut self, call: u64, node: String, action: &str, reason: String) {
         let action = match action {
             "off" => Power::Off,
             "on" => Power::Unfence,
             _ => Power::Reboot,
         };
-        let Some(fencer) = self.fencer() else {
+        let Some(fencer) = self.refresh_fencer() else {
             if action != Power::Unfence {
-                let said = FencingView::without_device(&self.file.node, node, reason);
-                return drop(
-                    self.work.spawn(async move { Done::Fenced { call, ok: false, said } }),
-                );
+                tracing::error!(node, reason, result = "no fence device", "fencing failed");
+                let record = FencingView::without_device(&self.settings.node, node, reason);
+                return drop(self.background_tasks.spawn(async move {
+                    TaskOutcome::FencingFinished { call, ok: false, record }
+                }));
             }
-            self.fencings.count(false);
-            return self.answer(call, false);
+            self.fencing_counts.record(false);
+            return self.complete_command(call, false);
         };
-        tracing::warn!(%node, ?action, reason, "fencing");
+        tracing::debug!(%node, ?action, reason, "fencing");
         if action != Power::Unfence {
-            self.fencing.insert(call, node.clone());
+            self.fencing_targets.insert(call, node.clone());
         }
-        let by = self.file.node.clone();
+        let local_node = self.settings.node.clone();
         // Each level gets a share of the time, and SBD's share must cover the node's watchdog.
         let watchdog = self.members.get(&node).watchdog();
         let levels = fencer.plan(&node).levels.len() as u32;
-        let within = FENCING.max(2 * levels * watchdog.map(sbd::silent).unwrap_or_default());
-        let dump = self.members.get(&node).dump();
-        let within = within + dump.map_or(Duration::ZERO, |dump| dump.longest_wait());
-        self.work.spawn(async move {
-            let outcome = fencer.fence(Request::new(&node, action, &reason, within)).await;
+        let timeout = FENCING_TIMEOUT
+            .max(2 * levels * watchdog.map(sbd::silent_proof_delay).unwrap_or_default());
+        let dump = self.members.get(&node).kdump();
+        let timeout = timeout + dump.map_or(Duration::ZERO, |dump| dump.max_fencing_delay());
+        self.background_tasks.spawn(async move {
+            let outcome = fencer.fence(Request::new(&node, action, &reason, timeout)).await;
             let ok = match action {
                 Power::Unfence => {
                     outcome.verdict.proof().is_none()
-                        && outcome.tries.iter().all(|t| t.said.is_ok())
+                        && outcome.attempts.iter().all(|t| t.result.is_ok())
                 }
-                _ => outcome.verdict.proof().is_some_and(tierce_fencing::Proof::stops_everything),
+                _ => outcome.verdict.proof().is_some_and(tierce_fencing::Proof::is_machine_stopped),
             };
-            tracing::warn!(%node, ok, verdict = ?outcome.verdict, took = outcome.took_ms, "fenced");
+            tracing::debug!(
+                %node,
+                ok,
+                verdict = ?outcome.verdict,
+                took = outcome.duration_ms,
+                "fenced"
+            );
             match action {
-                Power::Unfence => Done::Answered { call, ok },
-                _ => Done::Fenced { call, ok, said: FencingView::new(&by, &outcome, &reason) },
+                Power::Unfence => TaskOutcome::CommandFinished { call, ok },
+                _ => TaskOutcome::FencingFinished {
+                    call,
+                    ok,
+                    record: FencingView::from_outcome(&local_node, &outcome, &reason),
+                },
             }
         });
     }

@@ -1,186 +1,207 @@
-//! What only this node knows of its agent, links and fence devices. It goes into node attributes.
+//! Publishes faults that only this node can observe (agent, links, fence devices) as node
+//! attributes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tierce_cib::views::endings::TIMEOUT_ATTRIBUTE;
+use tierce_cib::views::teardown::TIMEOUT_ATTRIBUTE_PREFIX;
 use tierce_coordinator::Role;
 use tierce_fencing::FailureKind;
-use tierce_scheduler::history::Change;
+use tierce_scheduler::history::StatusChange;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::protection::ProtectionCache;
-use super::{Done, Task, clock};
-use crate::concerns::{
-    ADDRESS_FAULT, BOOT, DEVICE_FAULT, DUMP_FAULT, FAULT, LAST_RESORT, LINK_FAULT, NO_AGENT,
-    NOTE_FAULT, REPAIR_FAULT, SBD_FAULT, addresses, attributes,
+use super::{NodeTask, RecurringKey, TaskOutcome, read_clock};
+use crate::carrier;
+use crate::findings::{
+    ADDRESS_FAULT_PREFIX, AGENT_MISSING_ATTR, BOOT_ATTR, DEVICE_FAULT_PREFIX, DUMP_FAULT_ATTR,
+    FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, LINK_FAULT_PREFIX, REPAIR_FAULT_ATTR, SBD_FAULT_ATTR,
+    UNREADABLE_RECORD_ATTR, address_resources, transient_attributes,
 };
-use crate::limits::{AGENT_AWAY, LINK_AWAY, SBD_SETTLES};
-use crate::links;
+use crate::limits::{AGENT_MISSING_THRESHOLD, LINK_DOWN_THRESHOLD, SBD_SETTLE_TIME};
 use crate::repairs::{self, RepairEvent};
 use crate::view::{MembershipView, PathCondition};
 
 #[derive(Default)]
-pub(super) struct Health {
-    /// When the agent here last acted for the site.
-    pub(super) acted_at: Option<Duration>,
+pub(super) struct HealthState {
+    pub(super) agent_last_active_at: Option<Duration>,
     pub(super) protection: ProtectionCache,
-    /// The newest repairs on this node.
-    repairs: Vec<RepairEvent>,
+    recent_repairs: Vec<RepairEvent>,
     no_agent_since: Option<Duration>,
     sbd_fault_since: Option<Duration>,
-    /// The fence devices whose last check failed, and how.
-    devices: BTreeMap<String, &'static str>,
-    /// Since when a member of the ring is not reached, by network and name.
-    silent: BTreeMap<(usize, String), Duration>,
-    /// The addresses without a carrier, and the next look at them.
-    unplugged: BTreeMap<IpAddr, String>,
-    looking: Option<JoinHandle<BTreeMap<IpAddr, String>>>,
+    /// Maps each fence device whose last check failed to the kind of failure.
+    device_failures: BTreeMap<String, &'static str>,
+    /// Keyed by network number (from 1) and the name of the ring member.
+    unreachable_since: BTreeMap<(usize, String), Duration>,
+    /// The result of the last completed `carrier_check`.
+    addresses_without_carrier: BTreeMap<IpAddr, String>,
+    carrier_check: Option<JoinHandle<BTreeMap<IpAddr, String>>>,
 }
 
-impl Task {
+impl NodeTask {
     pub(super) fn record_repair(&mut self, mut repair: tierce_reconciler::Repair) {
-        let ticket = repairs::gate_ticket(self.node.cib(), &repair);
+        let ticket = repairs::ticket_for_repaired_gate(self.node.cib(), &repair);
         repair.tickets.extend(ticket);
-        let events = &mut self.health.repairs;
-        events.push(RepairEvent::new(&self.file.node, &repair));
+        let events = &mut self.health.recent_repairs;
+        events.push(RepairEvent::new(&self.settings.node, &repair));
         events.drain(..events.len().saturating_sub(repairs::MAX_EVENTS));
     }
 
-    /// Makes this node's attributes say what is so.
-    pub(super) async fn tell_health(&mut self) {
-        if self.leaving.is_some() || self.view.is_none() || self.node.role() == Role::Joining {
+    /// Submits the differences between the current faults and this node's attributes in the CIB.
+    pub(super) async fn publish_health(&mut self) {
+        if self.shutdown.is_some() || self.view.is_none() || self.node.role() == Role::Joining {
             return;
         }
-        let mut faults = self.dead_links().await;
-        faults.extend(self.dead_addresses().await);
+        let mut faults = self.link_faults().await;
+        faults.extend(self.address_faults().await);
         let unreadable = self.repair_records();
-        faults.extend(unreadable.map(|path| (NOTE_FAULT.to_owned(), path.display().to_string())));
+        faults.extend(
+            unreadable.map(|path| (UNREADABLE_RECORD_ATTR.to_owned(), path.display().to_string())),
+        );
         let unrepaired = self.reconciler.findings().find_map(|f| serde_json::to_string(f).ok());
-        faults.extend(unrepaired.map(|json| (REPAIR_FAULT.to_owned(), json)));
-        if !self.health.repairs.is_empty()
-            && let Ok(json) = serde_json::to_string(&self.health.repairs)
+        faults.extend(unrepaired.map(|json| (REPAIR_FAULT_ATTR.to_owned(), json)));
+        if !self.health.recent_repairs.is_empty()
+            && let Ok(json) = serde_json::to_string(&self.health.recent_repairs)
         {
-            faults.insert(repairs::ATTRIBUTE.to_owned(), json);
+            faults.insert(repairs::REPAIRS_ATTRIBUTE.to_owned(), json);
         }
-        faults.extend(self.alerts.faults());
-        faults.extend(self.protection_faults());
-        faults.extend(self.unit_timeouts());
-        faults.extend(self.keep_dumps().await.map(|why| (DUMP_FAULT.to_owned(), why)));
-        let (now, health) = (clock(), &mut self.health);
-        let lacks = self.agent.is_none() && self.node.acting().is_some();
-        health.no_agent_since = lacks.then(|| health.no_agent_since.unwrap_or(now.since));
-        health.devices.retain(|device, _| self.started.contains(device));
-        let devices =
-            health.devices.iter().map(|(name, how)| (format!("{DEVICE_FAULT}{name}"), *how));
-        faults.extend(devices.map(|(name, how)| (name, how.to_owned())));
-        if health.no_agent_since.is_some_and(|since| since + AGENT_AWAY <= now.since) {
-            faults.insert(NO_AGENT.to_owned(), "missing".to_owned());
+        faults.extend(self.alerts.fault_attributes());
+        faults.extend(self.protection_attributes());
+        faults.extend(self.unit_timeout_attributes());
+        faults.extend(
+            self.reconcile_crash_dumps().await.map(|reason| (DUMP_FAULT_ATTR.to_owned(), reason)),
+        );
+        let (now, health) = (read_clock(), &mut self.health);
+        let lacks_agent = self.agent.is_none() && self.node.active_agent_node().is_some();
+        health.no_agent_since = lacks_agent.then(|| health.no_agent_since.unwrap_or(now.monotonic));
+        health.device_failures.retain(|device, _| self.started_fence_devices.contains(device));
+        let devices = health
+            .device_failures
+            .iter()
+            .map(|(name, value)| (format!("{DEVICE_FAULT_PREFIX}{name}"), *value));
+        faults.extend(devices.map(|(name, value)| (name, value.to_owned())));
+        if health
+            .no_agent_since
+            .is_some_and(|since| since + AGENT_MISSING_THRESHOLD <= now.monotonic)
+        {
+            faults.insert(AGENT_MISSING_ATTR.to_owned(), "missing".to_owned());
         }
-        self.fencer();
+        self.refresh_fencer();
         let (fault, since) = (self.sbd_fault(), &mut self.health.sbd_fault_since);
-        *since = fault.is_some().then(|| since.unwrap_or(now.since));
-        if since.is_some_and(|since| since + SBD_SETTLES <= now.since) {
+        *since = fault.is_some().then(|| since.unwrap_or(now.monotonic));
+        if since.is_some_and(|since| since + SBD_SETTLE_TIME <= now.monotonic) {
             let json = fault.and_then(|fault| serde_json::to_string(&fault).ok());
-            faults.extend(json.map(|json| (SBD_FAULT.to_owned(), json)));
+            faults.extend(json.map(|json| (SBD_FAULT_ATTR.to_owned(), json)));
         }
-        faults.extend(self.own_boot().map(|boot| (BOOT.to_owned(), boot)));
-        let told = attributes(self.node.cib(), &self.file.node);
-        let ours = |name: &str| {
-            name.starts_with(FAULT)
-                || name.starts_with(TIMEOUT_ATTRIBUTE)
-                || [BOOT, LAST_RESORT].contains(&name)
+        faults.extend(self.boot_attribute().map(|boot| (BOOT_ATTR.to_owned(), boot)));
+        let published = transient_attributes(self.node.cib(), &self.settings.node);
+        let is_managed = |name: &str| {
+            name.starts_with(FAULT_ATTR_PREFIX)
+                || name.starts_with(TIMEOUT_ATTRIBUTE_PREFIX)
+                || [BOOT_ATTR, LAST_RESORT_ATTR].contains(&name)
         };
-        let over = told.keys().filter(|name| ours(name) && !faults.contains_key(**name));
-        let new =
-            faults.iter().filter(|(name, how)| told.get(name.as_str()) != Some(&how.as_str()));
-        let new = new.map(|(name, _)| name.as_str());
-        let change = |name: &str| Change::Attribute {
-            node: self.file.node.clone(),
+        let cleared =
+            published.keys().filter(|name| is_managed(name) && !faults.contains_key(**name));
+        let updated = faults
+            .iter()
+            .filter(|(name, value)| published.get(name.as_str()) != Some(&value.as_str()));
+        let updated = updated.map(|(name, _)| name.as_str());
+        let change = |name: &str| StatusChange::TransientAttribute {
+            node: self.settings.node.clone(),
             name: name.to_owned(),
             value: faults.get(name).cloned(),
         };
-        let changes: Vec<Change> = over.copied().chain(new).map(change).collect();
+        let changes: Vec<StatusChange> = cleared.copied().chain(updated).map(change).collect();
         if !changes.is_empty() {
             self.submit_status(changes);
         }
     }
 
-    /// For each network, the members of the ring that this node does not reach on it.
-    async fn dead_links(&mut self) -> BTreeMap<String, String> {
-        let (before, now) = (std::mem::take(&mut self.health.silent), clock().since);
+    /// Returns one attribute for each network with unreachable ring members. Its value lists them.
+    async fn link_faults(&mut self) -> BTreeMap<String, String> {
+        let (previous, now) =
+            (std::mem::take(&mut self.health.unreachable_since), read_clock().monotonic);
         let mut dead: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-        if self.file.nodes.iter().any(|node| node.addresses.len() > 1)
+        if self.settings.nodes.iter().any(|node| node.addresses.len() > 1)
             && let Ok(status) = self.membership.status().await
         {
-            let view = MembershipView::new(&self.file.node, &self.file.nodes, &status);
-            for peer in view.nodes.iter().filter(|peer| peer.absent.is_none()) {
+            let view = MembershipView::new(&self.settings.node, &self.settings.nodes, &status);
+            for peer in view.nodes.iter().filter(|peer| peer.absence_reason.is_none()) {
                 let paths = (1..).zip(&peer.paths);
                 for (network, _) in paths.filter(|(_, p)| {
-                    matches!(p.condition, PathCondition::Down | PathCondition::Deaf)
+                    matches!(p.condition, PathCondition::Down | PathCondition::ReceiveOnly)
                 }) {
                     let key = (network, peer.name.clone());
-                    let since = before.get(&key).copied().unwrap_or(now);
-                    self.health.silent.insert(key, since);
-                    if since + LINK_AWAY <= now {
+                    let since = previous.get(&key).copied().unwrap_or(now);
+                    self.health.unreachable_since.insert(key, since);
+                    if since + LINK_DOWN_THRESHOLD <= now {
                         dead.entry(network).or_default().push(peer.name.clone());
                     }
                 }
             }
         }
-        dead.into_iter().map(|(n, peers)| (format!("{LINK_FAULT}{n}"), peers.join(", "))).collect()
+        dead.into_iter()
+            .map(|(n, peers)| (format!("{LINK_FAULT_PREFIX}{n}"), peers.join(", ")))
+            .collect()
     }
 
-    /// The resources whose address has no carrier here. This never waits for the kernel.
-    async fn dead_addresses(&mut self) -> Vec<(String, String)> {
+    /// Returns one attribute for each resource whose address has no carrier. Uses the last
+    /// background check, so it never blocks on the kernel.
+    async fn address_faults(&mut self) -> Vec<(String, String)> {
         let health = &mut self.health;
-        if let Some(look) = health.looking.take_if(|look| look.is_finished()) {
-            health.unplugged = look.await.unwrap_or_default();
+        if let Some(check) = health.carrier_check.take_if(|check| check.is_finished()) {
+            health.addresses_without_carrier = check.await.unwrap_or_default();
         }
-        health.looking.get_or_insert_with(|| spawn_blocking(links::unplugged));
-        if health.unplugged.is_empty() {
+        health
+            .carrier_check
+            .get_or_insert_with(|| spawn_blocking(carrier::addresses_without_carrier));
+        if health.addresses_without_carrier.is_empty() {
             return Vec::new();
         }
-        let dead =
-            |(id, ip)| Some((format!("{ADDRESS_FAULT}{id}"), health.unplugged.get(&ip)?.clone()));
-        addresses(self.node.cib()).filter_map(dead).collect()
+        let to_fault = |(id, ip)| {
+            Some((
+                format!("{ADDRESS_FAULT_PREFIX}{id}"),
+                health.addresses_without_carrier.get(&ip)?.clone(),
+            ))
+        };
+        address_resources(self.node.cib()).filter_map(to_fault).collect()
     }
 
-    /// Checks a fence device after a pause. The stop of the device ends that.
-    pub(super) fn check_later(&mut self, device: String, every: Duration) {
-        let Some(fencer) = self.fencer() else { return };
-        let key = (device.clone(), "check".to_owned(), 0);
-        let before = self.health.devices.get(&device).copied();
-        let task = self.work.spawn(async move {
-            sleep(every).await;
+    /// The check runs after `interval`. Stopping the device cancels it.
+    pub(super) fn schedule_device_check(&mut self, device: String, interval: Duration) {
+        let Some(fencer) = self.refresh_fencer() else { return };
+        let key = RecurringKey { rsc: device.clone(), task: "check".to_owned(), interval_ms: 0 };
+        let previous = self.health.device_failures.get(&device).copied();
+        let task = self.background_tasks.spawn(async move {
+            sleep(interval).await;
             let failure = match fencer.monitor(&device).await {
                 Ok(Ok(())) => None,
                 Ok(Err(failure)) if failure.kind != FailureKind::Interrupted => {
-                    Some(failure.kind.word())
+                    Some(failure.kind.as_str())
                 }
-                _ => before,
+                _ => previous,
             };
-            Done::Checked { device, every, failure }
+            TaskOutcome::DeviceChecked { device, interval, failure }
         });
-        if let Some(before) = self.recurring.insert(key, task) {
-            before.abort();
+        if let Some(previous) = self.recurring_tasks.insert(key, task) {
+            previous.abort();
         }
     }
 
-    pub(super) fn checked(
+    pub(super) fn handle_device_checked(
         &mut self,
         device: String,
-        every: Duration,
+        interval: Duration,
         failure: Option<&'static str>,
     ) {
         match failure {
-            Some(how) => self.health.devices.insert(device.clone(), how),
-            None => self.health.devices.remove(&device),
+            Some(kind) => self.health.device_failures.insert(device.clone(), kind),
+            None => self.health.device_failures.remove(&device),
         };
-        if self.started.contains(&device) {
-            self.check_later(device, every);
+        if self.started_fence_devices.contains(&device) {
+            self.schedule_device_check(device, interval);
         }
     }
 }

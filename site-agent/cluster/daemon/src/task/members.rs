@@ -1,44 +1,48 @@
-//! Publishes this node's boot, and tells the fencer what the ring knows of the other nodes.
+//! Publishes this node's boot record, and keeps the fencer's view of the other nodes current.
 
 use std::time::Instant;
 
-use tierce_fencing::{Boot, Device};
+use tierce_fencing::{BootInfo, Device};
 use tierce_ring::View;
 
-use super::Task;
-use crate::concerns::{BOOT, attributes};
+use super::NodeTask;
+use crate::findings::{BOOT_ATTR, transient_attributes};
 
-impl Task {
-    /// The value of this node's attribute [`BOOT`]. `None`: no fence device needs it.
-    pub(super) fn own_boot(&self) -> Option<String> {
-        let plain = Boot { id: self.boot.id.clone(), ..Boot::default() };
-        // With an SBD device, the others must also know of a node that runs no SBD.
-        let sbd = self.fencer.iter().flat_map(|(_, (devices, _))| devices).any(Device::is_sbd);
-        ((sbd || self.boot != plain) && !plain.id.is_empty()).then(|| self.boot.to_string())
+impl NodeTask {
+    /// Returns `None` if no fence device needs the attribute.
+    pub(super) fn boot_attribute(&self) -> Option<String> {
+        let id_only = BootInfo { id: self.boot.id.clone(), ..BootInfo::default() };
+        // With an SBD device, peers also need to know that a node does not run SBD.
+        let has_sbd_device =
+            self.fencer.iter().flat_map(|current| &current.devices).any(Device::is_sbd);
+        ((has_sbd_device || self.boot != id_only) && !id_only.id.is_empty())
+            .then(|| self.boot.to_string())
     }
 
-    pub(super) fn members_viewed(&self, view: &View) {
-        for node in &self.file.nodes {
-            let here = view.members.iter().any(|member| member.node.0 == node.id);
-            let stayed = view.together.iter().any(|id| id.0 == node.id);
+    pub(super) fn update_fencer_members(&self, view: &View) {
+        for node in &self.settings.nodes {
+            let is_present = view.members.iter().any(|member| member.node.0 == node.id);
+            let stayed = view.transitional_members.iter().any(|id| id.0 == node.id);
             let new_ring = self.view.as_ref().is_none_or(|before| before.ring != view.ring);
-            self.members.change(&node.name, |member| {
-                let lost = view.quorum.quorate && !here;
-                member.present = here;
-                member.lost = lost.then(|| member.lost.unwrap_or_else(Instant::now));
-                if here && !stayed && new_ring {
-                    (member.joins, member.boot, member.reset) = (member.joins + 1, None, None);
+            self.members.update(&node.name, |member| {
+                let lost = view.quorum.quorate && !is_present;
+                member.is_in_ring = is_present;
+                member.lost_since = lost.then(|| member.lost_since.unwrap_or_else(Instant::now));
+                if is_present && !stayed && new_ring {
+                    (member.join_count, member.boot, member.boot_to_reset) =
+                        (member.join_count + 1, None, None);
                 }
             });
         }
     }
 
-    /// Reads the boots from the CIB. A node's attributes end when it leaves, rejoins or is fenced.
-    pub(super) fn read_boots(&self) {
-        for node in &self.file.nodes {
-            let told = attributes(self.node.cib(), &node.name);
-            let boot = told.get(BOOT).and_then(|text| text.parse().ok());
-            self.members.change(&node.name, |member| member.boot = boot);
+    /// A node's attributes are cleared when it leaves, rejoins or is fenced, which also clears its
+    /// boot record here.
+    pub(super) fn read_boot_attributes(&self) {
+        for node in &self.settings.nodes {
+            let published = transient_attributes(self.node.cib(), &node.name);
+            let boot = published.get(BOOT_ATTR).and_then(|text| text.parse().ok());
+            self.members.update(&node.name, |member| member.boot = boot);
         }
     }
 }

@@ -1,103 +1,136 @@
-//! Checks the resources of the CIB against this node's file and its observations (C5).
+//! Checks the resources of the CIB against this node's settings and observations (C5).
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::Version;
-use tierce_cib::views::endings::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE};
+use tierce_cib::views::teardown::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE_PREFIX};
 use tierce_cib::xml::Document;
 use tierce_containment::Registry;
-use tierce_coordinator::{Consequence, Refused};
-use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::protection::Assessment;
+use tierce_coordinator::{ChangeError, Consequence};
+use tierce_executor::containment::{Containment, UncontainedReason};
+use tierce_executor::protection::ProtectionAssessment;
 use tierce_executor::{Action, ResourceSpec};
 
-use super::Task;
-use crate::concerns::{BPF_FAULT, CHOICE_FAULT, LAST_RESORT, Manager, UNCONTAINED_FAULT};
-use crate::inventory::{assess, contained_resources, units};
+use super::NodeTask;
+use crate::findings::{
+    BPF_FAULT_ATTR, ClusterManager, LAST_RESORT_ATTR, PROTECTION_FAULT_ATTR,
+    UNCONTAINED_FAULT_PREFIX,
+};
+use crate::inventory::{assess_protection, contained_resources, systemd_resources};
 
-/// What follows from one configuration under this node's file.
+/// Derived from the CIB and the node's settings, and recomputed when either changes.
 #[derive(Default)]
 pub(super) struct ProtectionCache {
-    /// The `admin_epoch` and `epoch` of that configuration.
+    /// The `admin_epoch` and `epoch` of the cached configuration.
     epochs: Option<(u64, u64)>,
-    assessments: Vec<Assessment>,
-    contained: Vec<ResourceSpec>,
-    units: Vec<ResourceSpec>,
+    assessments: Vec<ProtectionAssessment>,
+    contained_resources: Vec<ResourceSpec>,
+    systemd_units: Vec<ResourceSpec>,
 }
 
-impl Task {
-    fn assess(&self, cib: &Document) -> Vec<Assessment> {
-        assess(cib, Manager::Tierce, &self.file.tickets)
+impl NodeTask {
+    fn assess_protection(&self, cib: &Document) -> Vec<ProtectionAssessment> {
+        assess_protection(cib, ClusterManager::Tierce, &self.settings.ticket_policies)
     }
 
-    /// What an operator should know about the protection of a new configuration.
+    /// Lists the protection regressions and new warnings of `new`, relative to the live
+    /// configuration.
     pub(super) fn protection_consequences(&self, new: &Document) -> Vec<Consequence> {
-        let mut found = Vec::new();
-        for (old, new) in self.assess(self.node.cib()).iter().zip(self.assess(new)) {
-            found.extend(new.regression_from(old).map(Consequence::Uncontained));
-            found.extend(new.warning().filter(|_| new != *old).map(Consequence::Warning));
+        let mut consequences = Vec::new();
+        for (old, new) in
+            self.assess_protection(self.node.cib()).iter().zip(self.assess_protection(new))
+        {
+            consequences.extend(new.regression_from(old).map(Consequence::Uncontained));
+            consequences.extend(
+                new.most_severe_warning().filter(|_| new != *old).map(Consequence::Warning),
+            );
         }
-        found
+        consequences
     }
 
-    /// Refuses a configuration that leaves another resource unprotected.
-    pub(super) fn check_push(&self, new: &Document) -> Result<(), Refused> {
-        let mut found = self.protection_consequences(new);
-        found.retain(Consequence::refuses_force);
-        if found.is_empty() { Ok(()) } else { Err(Refused::Consequences(found)) }
+    /// Refuses a configuration that leaves an additional resource unprotected, even with `force`.
+    pub(super) fn check_push(&self, new: &Document) -> Result<(), ChangeError> {
+        let mut consequences = self.protection_consequences(new);
+        consequences.retain(Consequence::blocks_forced_push);
+        if consequences.is_empty() {
+            Ok(())
+        } else {
+            Err(ChangeError::BlockingConsequences(consequences))
+        }
     }
 
-    /// The same for a patch. The coordinator refuses one that does not apply.
-    pub(super) fn check_patch(&self, text: &str) -> Result<(), Refused> {
+    /// Runs `check_push` on the patched CIB. A patch that does not apply passes, because the
+    /// coordinator refuses it.
+    pub(super) fn check_patch(&self, text: &str) -> Result<(), ChangeError> {
         let new = Document::parse(text).ok().and_then(|patch| apply(self.node.cib(), &patch).ok());
         new.map_or(Ok(()), |new| self.check_push(&new))
     }
 
     /// The node attributes that tell the scheduler which units need more than its default timeout.
-    pub(super) fn unit_timeouts(&self) -> Vec<(String, String)> {
+    pub(super) fn unit_timeout_attributes(&self) -> Vec<(String, String)> {
         let attribute = |spec: &ResourceSpec, action: Action| {
-            let timeout = self.agents.executor.unit_action_timeout(spec, action)?;
-            let name = format!("{TIMEOUT_ATTRIBUTE}{action}-{}", spec.id);
+            let timeout = self.resource_agents.executor.unit_action_timeout(spec, action)?;
+            let name = format!("{TIMEOUT_ATTRIBUTE_PREFIX}{action}-{}", spec.id);
             (timeout > SERVICE_TIMEOUT).then(|| (name, timeout.as_millis().to_string()))
         };
-        let both = |spec| [attribute(spec, Action::Start), attribute(spec, Action::Stop)];
-        self.health.protection.units.iter().flat_map(both).flatten().collect()
+        let start_and_stop = |spec| [attribute(spec, Action::Start), attribute(spec, Action::Stop)];
+        self.health.protection.systemd_units.iter().flat_map(start_and_stop).flatten().collect()
     }
 
-    /// The node attributes that tell the acting agent what only this node knows.
-    pub(super) fn protection_faults(&mut self) -> Vec<(String, String)> {
+    /// Reports uncontained resources, the guard's last resort and missing BPF support to the active
+    /// agent.
+    pub(super) fn protection_attributes(&mut self) -> Vec<(String, String)> {
         let cib = self.node.cib();
-        let epochs = Version::of(cib.root()).ok().map(|now| (now.admin_epoch, now.epoch));
-        if self.health.protection.epochs != epochs && !self.file.tickets.is_empty() {
-            let (assessments, contained) = (self.assess(cib), contained_resources(cib));
-            self.health.protection =
-                ProtectionCache { epochs, assessments, contained, units: units(cib) };
+        let epochs = Version::from_element(cib.root())
+            .ok()
+            .map(|version| (version.admin_epoch, version.epoch));
+        if self.health.protection.epochs != epochs && !self.settings.ticket_policies.is_empty() {
+            let (assessments, contained) = (self.assess_protection(cib), contained_resources(cib));
+            self.health.protection = ProtectionCache {
+                epochs,
+                assessments,
+                contained_resources: contained,
+                systemd_units: systemd_resources(cib),
+            };
         }
         let cache = &self.health.protection;
-        let registry = Registry::new(&self.agents.executor.settings().owner);
-        // If systemd has not answered after a start, the guard does not share the assumption.
+        let registry = Registry::new(&self.resource_agents.executor.settings().owner);
+        // If systemd did not respond after the start, the guard does not assume that the resource
+        // is contained.
         let is_unverified = |id: &str| {
-            !self.underway.starts(id)
-                && matches!(registry.member(id), Ok(Some(member)) if !member.contained)
+            !self.in_flight.has_activation(id)
+                && matches!(registry.load_member(id), Ok(Some(member)) if !member.is_contained)
         };
-        let escaped = cache.contained.iter().filter_map(|spec| {
-            // The guard knows the declaration with which the resource has started.
-            let started = self.running.record(&spec.id).and_then(|record| record.spec().ok());
-            let observed = self.agents.executor.containment(started.as_ref().unwrap_or(spec));
+        let escaped = cache.contained_resources.iter().filter_map(|spec| {
+            // Prefer the declaration with which the resource started, because the guard uses that
+            // one.
+            let started =
+                self.running.find_record(&spec.id).and_then(|record| record.to_spec().ok());
+            let observed =
+                self.resource_agents.executor.containment(started.as_ref().unwrap_or(spec));
             let reason = match observed {
                 Containment::Uncontained(reason) => reason,
-                Containment::Assumed if is_unverified(&spec.id) => Reason::Adopted,
+                Containment::Assumed if is_unverified(&spec.id) => UncontainedReason::Adopted,
                 _ => return None,
             };
-            Some((format!("{UNCONTAINED_FAULT}{}", spec.id), serde_json::to_string(&reason).ok()?))
+            Some((
+                format!("{UNCONTAINED_FAULT_PREFIX}{}", spec.id),
+                serde_json::to_string(&reason).ok()?,
+            ))
         });
-        let missing = cache.assessments.iter().find_map(Assessment::missing_choice);
+        let missing =
+            cache.assessments.iter().find_map(ProtectionAssessment::missing_safeguard_finding);
         let missing = missing.and_then(|finding| serde_json::to_string(&finding).ok());
         let bpf = tierce_containment::lacks_bpf().then(|| "refused".to_owned());
-        let has_guard =
-            self.guard.is_some() && !self.file.tickets.is_empty() && !self.has_unknown_resources();
-        let last_resort = has_guard.then(|| self.file.guard.last_resort.to_string());
-        let others =
-            [(LAST_RESORT, last_resort), (CHOICE_FAULT, missing), (BPF_FAULT, bpf)].into_iter();
+        let has_guard = self.guard.is_some()
+            && !self.settings.ticket_policies.is_empty()
+            && !self.has_unknown_resources();
+        let last_resort = has_guard.then(|| self.settings.guard.last_resort.to_string());
+        let others = [
+            (LAST_RESORT_ATTR, last_resort),
+            (PROTECTION_FAULT_ATTR, missing),
+            (BPF_FAULT_ATTR, bpf),
+        ]
+        .into_iter();
         escaped.chain(others.filter_map(|(name, value)| Some((name.to_owned(), value?)))).collect()
     }
 }

@@ -1,85 +1,107 @@
-//! Tells the guard whether this node has quorum, passes requests for a reset on, and finds the
-//! nodes that SBD could not fence.
+//! Reports quorum to the guard, publishes reset requests, and finds the nodes that SBD could not
+//! fence.
 
 use tierce_api::finding::Finding;
-use tierce_fencing::sbd::{Obstacle, misses_a_disk};
-use tierce_guard::{BootTime, Ring, boot_now};
+use tierce_fencing::sbd::{SbdObstacle, has_unverified_disk};
+use tierce_guard::{BootTime, SbdRingReport, boottime_now};
 use tierce_remedy::{Tierce, remedy};
-use tierce_ring::Why;
-use tierce_scheduler::history::Change;
+use tierce_ring::QuorumReason;
+use tierce_scheduler::history::StatusChange;
 
-use super::Task;
-use crate::concerns::{RESET, attributes};
+use super::{ConfiguredFencer, NodeTask};
+use crate::findings::{RESET_REQUEST_ATTR, transient_attributes};
 
-impl Task {
-    /// Runs several times a second on a node with SBD. If it stalls, the guard stops petting.
-    pub(super) async fn tell_quorum(&mut self) {
-        let asked = boot_now();
+impl NodeTask {
+    /// Runs several times a second on a node with SBD. If the reports stall, the guard stops
+    /// feeding the watchdog.
+    pub(super) async fn report_quorum_to_guard(&mut self) {
+        let queried_at = boottime_now();
         let view = self.membership.status().await.ok().filter(|status| status.quorate);
-        // Each of two nodes has quorum alone, so that does not show that the other has none.
+        // With `two-node`, each node is quorate alone, so quorum does not prove that the peer has
+        // lost it.
         let exclusive = |view: &tierce_ring::View| {
-            view.quorum.why != Why::TwoNode || view.members.len() == self.file.nodes.len()
+            view.quorum.reason != QuorumReason::TwoNode
+                || view.members.len() == self.settings.nodes.len()
         };
         let quorate = view.and_then(|status| status.ring.view).map(|view| exclusive(&view));
-        let own = attributes(self.node.cib(), &self.file.node);
-        let word = match quorate {
-            _ if own.get(RESET) == Some(&self.boot.id.as_str()) => Some(Ring::Reset),
-            Some(true) => Some(Ring::Quorate(asked)),
-            // The node runs resources all the same, so the guard must not end.
-            Some(false) => Some(Ring::Quorate(BootTime(0))),
+        let local_attributes = transient_attributes(self.node.cib(), &self.settings.node);
+        let report = match quorate {
+            _ if local_attributes.get(RESET_REQUEST_ATTR) == Some(&self.boot.id.as_str()) => {
+                Some(SbdRingReport::ResetRequested)
+            }
+            Some(true) => Some(SbdRingReport::Quorate(queried_at)),
+            // The node still runs resources, so the guard must not exit.
+            Some(false) => Some(SbdRingReport::Quorate(BootTime(0))),
             None => None,
         };
         if let Some(guard) = &self.guard {
-            if let Some(word) = word {
-                guard.tell(word);
+            if let Some(report) = report {
+                guard.report_ring_state(report);
             }
-            self.boot.watchdog = guard.watchdog();
+            self.boot.watchdog = guard.sbd_watchdog();
         }
     }
 
-    /// For each level of a node's fencing: the SBD device that could give no proof, and why.
-    pub(super) fn obstacles(&self, node: &str) -> Vec<Option<(&str, Obstacle)>> {
-        let Some((fencer, (devices, _))) = &self.fencer else { return Vec::new() };
-        let member = self.members.get(node);
-        let of_level = |level: &Vec<(String, String)>| {
-            let mut its = devices.iter().filter(|d| level.iter().any(|(name, _)| name == d.name()));
-            its.find_map(|device| Some((device.name(), Obstacle::of(device, &member)?)))
+    /// Returns one entry for each fencing level: the SBD device that could not prove the fencing,
+    /// with the reason.
+    pub(super) fn sbd_obstacles(&self, node: &str) -> Vec<Option<(&str, SbdObstacle)>> {
+        let Some(ConfiguredFencer { fencer, devices, .. }) = &self.fencer else {
+            return Vec::new();
         };
-        fencer.plan(node).levels.iter().map(of_level).collect()
+        let member = self.members.get(node);
+        let level_obstacle = |level: &Vec<(String, String)>| {
+            let mut level_devices =
+                devices.iter().filter(|d| level.iter().any(|(name, _)| name == d.name()));
+            level_devices
+                .find_map(|device| Some((device.name(), SbdObstacle::detect(device, &member)?)))
+        };
+        fencer.plan(node).levels.iter().map(level_obstacle).collect()
     }
 
-    /// The worst fault of SBD that shows from here.
+    /// Returns the most severe SBD fault that this node can observe.
     pub(super) fn sbd_fault(&self) -> Option<Finding> {
-        let names = self.file.nodes.iter().map(|node| node.name.as_str());
-        let members = names.filter(|node| self.members.get(node).present);
-        let first = |node: &str| self.obstacles(node).into_iter().flatten().next();
-        if let Some((device, why)) = members.clone().find_map(first) {
-            let nodes: Vec<_> = members.filter(|node| first(node) == Some((device, why))).collect();
-            let (nodes, next) = (nodes.join(", "), why.next_step(device));
-            return Some(Finding::site(format!("{device} cannot fence {nodes}: {why}"), next));
+        let names = self.settings.nodes.iter().map(|node| node.name.as_str());
+        let members = names.filter(|node| self.members.get(node).is_in_ring);
+        let first_obstacle = |node: &str| self.sbd_obstacles(node).into_iter().flatten().next();
+        if let Some((device, obstacle)) = members.clone().find_map(first_obstacle) {
+            let nodes: Vec<_> =
+                members.filter(|node| first_obstacle(node) == Some((device, obstacle))).collect();
+            let (nodes, next) = (nodes.join(", "), obstacle.remedy(device));
+            return Some(Finding::site_fault(
+                format!("{device} cannot fence {nodes}: {obstacle}"),
+                next,
+            ));
         }
-        let (_, (devices, _)) = self.fencer.as_ref()?;
+        let devices = &self.fencer.as_ref()?.devices;
         let misses =
-            |node: &&str| devices.iter().any(|d| misses_a_disk(d, &self.members.get(node)));
+            |node: &&str| devices.iter().any(|d| has_unverified_disk(d, &self.members.get(node)));
         let nodes = members.filter(misses).collect::<Vec<_>>().join(", ");
         (!nodes.is_empty()).then(|| {
-            Finding::site(
+            Finding::site_fault(
                 format!("an SBD disk shows no writes of {nodes}"),
                 remedy!("on each node: {}", Tierce::SbdList),
             )
         })
     }
 
-    /// The fencer asks a member without disks to reset itself. The member reads that in the CIB.
-    pub(super) fn pass_resets_on(&mut self) {
-        let wanted = |node: &crate::settings::One| {
-            let boot = self.members.get(&node.name).reset?;
-            let told = attributes(self.node.cib(), &node.name).get(RESET) == Some(&boot.as_str());
-            let (node, name) = (node.name.clone(), RESET.to_owned());
-            let is_fenced = self.fencing.values().any(|fenced| *fenced == node);
-            (is_fenced && !told).then_some(Change::Attribute { node, name, value: Some(boot) })
+    /// With diskless SBD, a member learns from a node attribute that the fencer wants it to reset
+    /// itself.
+    pub(super) fn publish_reset_requests(&mut self) {
+        let reset_request = |node: &crate::settings::NodeEntry| {
+            let boot = self.members.get(&node.name).boot_to_reset?;
+            let is_published = transient_attributes(self.node.cib(), &node.name)
+                .get(RESET_REQUEST_ATTR)
+                == Some(&boot.as_str());
+            let (node, name) = (node.name.clone(), RESET_REQUEST_ATTR.to_owned());
+            let is_fenced = self.fencing_targets.values().any(|fenced| *fenced == node);
+            (is_fenced && !is_published).then_some(StatusChange::TransientAttribute {
+                node,
+                name,
+                value: Some(boot),
+            })
         };
-        let changes: Vec<Change> = self.file.nodes.iter().filter_map(wanted).collect();
+        let changes: Vec<StatusChange> =
+            self.settings.nodes.iter().filter_map(reset_request).collect();
         if !changes.is_empty() {
             self.submit_status(changes);
         }

@@ -1,116 +1,126 @@
-//! Opens what a node needs, and starts its task.
+//! Opens a node's stores, guard and ring membership, and spawns its event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
-use tierce_coordinator::{Kept, Node};
-use tierce_fencing::{Boot, Members};
+use tierce_coordinator::{Node, StoredState};
+use tierce_fencing::{BootInfo, Members};
 use tierce_guard_client::{GuardMode, KernelLeases};
 use tierce_transport::Membership;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{CibWriter, Dumps, Health, Running, Strays, Task, Underway};
-use crate::actions::Agents;
+use super::{
+    CibWriter, CrashDumpState, HealthState, InFlightOperations, NodeTask, RunningResources,
+    StraySearch,
+};
+use crate::actions::ActionExecutor;
 use crate::agent;
-use crate::alerts::Alerts;
-use crate::arbitrator::Arbitrator;
-use crate::error::SiteError;
-use crate::guard::Guard;
-use crate::handle::Site;
-use crate::journal::Disk;
-use crate::limits::{ASKS, MAX_WRITES};
-use crate::locks::{self, Lender};
-use crate::settings::File;
-use crate::store::Store;
-use crate::view::Fencings;
+use crate::alerts::AlertDispatcher;
+use crate::arbitrator::ArbitratorClient;
+use crate::error::NodeRuntimeError;
+use crate::guard::GuardHandle;
+use crate::handle::NodeHandle;
+use crate::journal::JournalStore;
+use crate::limits::{MAX_PENDING_REQUESTS, MAX_PENDING_WRITES};
+use crate::locks::{self, LockServerHandle};
+use crate::settings::NodeSettings;
+use crate::store::CibStore;
+use crate::view::FencingCounts;
 
-impl Site {
-    /// Joins the site. Needs a tokio runtime. A node without a CIB begins with an empty one, and
-    /// takes that of the others.
-    pub async fn start(file: &File) -> Result<Self, SiteError> {
-        let store = Store::open(&file.folder)?;
+impl NodeHandle {
+    /// Joins the site. Needs a tokio runtime. A node without a CIB starts with an empty one, and
+    /// then receives the site's CIB from its peers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings or keys are invalid, the CIB or the journal cannot be opened, or the
+    /// executor, guard, ring or lock service cannot be started.
+    pub async fn start(settings: &NodeSettings) -> Result<Self, NodeRuntimeError> {
+        let store = CibStore::open(&settings.state_dir)?;
         let doc = match store.read()? {
             Some(doc) => doc,
-            None => empty(),
+            None => empty_cib(),
         };
-        let agents = Agents::new(file)?;
+        let agents = ActionExecutor::new(settings)?;
         let kernel = KernelLeases::new(&agents.executor.settings().owner);
-        let mut guard = match &file.guard {
-            settings if settings.last_resort == GuardMode::Off => None,
-            settings => Some(
-                Guard::new(settings.clone(), file, agents.executor.settings().clone())
-                    .map_err(SiteError::Guard)?,
+        let mut guard = match &settings.guard {
+            config if config.last_resort == GuardMode::Off => None,
+            config => Some(
+                GuardHandle::new(config.clone(), settings, agents.executor.settings().clone())
+                    .map_err(NodeRuntimeError::Guard)?,
             ),
         };
         if let Some(guard) = &mut guard {
-            guard.armed(&file.guard).await.map_err(SiteError::Guard)?;
+            guard.wait_for_sbd(&settings.guard).await.map_err(NodeRuntimeError::Guard)?;
         }
-        let watchdog = guard.as_ref().and_then(Guard::watchdog);
-        let (written, writes) = mpsc::channel(MAX_WRITES);
-        let (disk, journal) =
-            Disk::open(&file.folder, &file.node, written).map_err(SiteError::Journal)?;
-        let settings = file.membership()?;
-        agent::wait_for_end(&file.control, settings.ring.timing.bound()).await;
-        locks::outwait(file).await;
-        let belief = settings.ring.timing.bound();
-        let (nodes, votes) = (file.node_list(), settings.ring.votes.clone());
-        let kept = Kept { cib: doc, journal, nodes, votes };
-        let node = Node::new(file.id()?, &file.node, kept);
-        let membership = Arc::new(Membership::start(settings, node.card())?);
+        let watchdog = guard.as_ref().and_then(GuardHandle::sbd_watchdog);
+        let (journal_tx, journal_rx) = mpsc::channel(MAX_PENDING_WRITES);
+        let (disk, journal) = JournalStore::open(&settings.state_dir, &settings.node, journal_tx)
+            .map_err(NodeRuntimeError::Journal)?;
+        let config = settings.membership_settings()?;
+        agent::wait_for_agent_exit(&settings.control_socket, config.ring.timing.vote_binding())
+            .await;
+        locks::wait_for_previous_leases(settings).await;
+        let agent_lease_bound = config.ring.timing.vote_binding();
+        let (nodes, votes) = (settings.node_list(), config.ring.vote_rules.clone());
+        let stored = StoredState { cib: doc, journal, nodes, vote_rules: votes };
+        let node = Node::new(settings.node_id()?, &settings.node, stored);
+        let membership = Arc::new(Membership::start(config, node.encode_card())?);
         let events = membership.subscribe().await?;
-        let lender = Lender::start(file, file.id()?, Arc::clone(&membership)).await;
-        let (asks, asked) = mpsc::channel(ASKS);
-        let task = Task {
-            alerts: Alerts::new(&file.node, file.id()?.0, node.cib()),
+        let lender =
+            LockServerHandle::start(settings, settings.node_id()?, Arc::clone(&membership)).await;
+        let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_REQUESTS);
+        let task = NodeTask {
+            alerts: AlertDispatcher::new(&settings.node, settings.node_id()?.0, node.cib()),
             node,
-            disk,
+            journal_disk: disk,
             agent: None,
             guard,
-            kernel,
-            arbitrator: Arbitrator::new(file.arbitrator.clone()),
-            file: file.clone(),
-            belief,
+            kernel_leases: kernel,
+            arbitrator: ArbitratorClient::new(settings.arbitrator.clone()),
+            settings: settings.clone(),
+            agent_lease_bound,
             membership,
-            lender: lender.map_err(SiteError::Locks)?,
+            lock_lender: lender.map_err(NodeRuntimeError::LockSocket)?,
             cib_writer: CibWriter::new(store),
             reconciler: tierce_reconciler::Reconciler::new(&agents.executor),
-            units_changed: true,
-            running: Running::read(&agents.executor.records()),
-            agents,
+            units_stale: true,
+            running: RunningResources::from_records(&agents.executor.records()),
+            resource_agents: agents,
             fencer: None,
-            devices_due: true,
-            started: BTreeSet::new(),
-            work: JoinSet::new(),
-            recurring: BTreeMap::new(),
-            underway: Underway::default(),
-            strays: Strays::default(),
-            tags: BTreeMap::new(),
-            changes: BTreeMap::new(),
-            last_change: 0,
+            fence_devices_stale: true,
+            started_fence_devices: BTreeSet::new(),
+            background_tasks: JoinSet::new(),
+            recurring_tasks: BTreeMap::new(),
+            in_flight: InFlightOperations::default(),
+            stray_search: StraySearch::default(),
+            submission_tags: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
+            last_request_id: 0,
             view: None,
             alarms: Vec::new(),
-            fencings: Fencings::default(),
-            unkept: false,
-            mend_at: Duration::ZERO,
-            leaving: None,
-            health: Health::default(),
-            dumps: Dumps::default(),
-            fencing: BTreeMap::new(),
-            boot: Boot { id: tierce_sys::boot_id().unwrap_or_default(), dump: None, watchdog },
+            fencing_counts: FencingCounts::default(),
+            cib_write_failed: false,
+            disk_retry_at: Duration::ZERO,
+            shutdown: None,
+            health: HealthState::default(),
+            crash_dumps: CrashDumpState::default(),
+            fencing_targets: BTreeMap::new(),
+            boot: BootInfo { id: tierce_sys::boot_id().unwrap_or_default(), kdump: None, watchdog },
             members: Members::default(),
-            watchers: tierce_fencing::sbd::Watchers::default(),
+            sbd_watchers: tierce_fencing::sbd::DiskWatchers::default(),
         };
-        tokio::spawn(task.run(events, asked, writes));
-        Ok(Self { asks })
+        tokio::spawn(task.run(events, request_rx, journal_rx));
+        Ok(Self { commands: request_tx })
     }
 }
 
-/// An empty CIB, which is older than any other. As in clusters that pcs sets up, running resources
-/// do not move merely for balance.
-fn empty() -> Document {
+/// Version 0.0.0 makes this CIB older than any other. Its default stickiness of 1, as set by pcs,
+/// keeps running resources from moving merely for balance.
+fn empty_cib() -> Document {
     let mut doc = Document::new("cib");
     let root = doc.root().node_id();
     for (name, value) in [
@@ -119,21 +129,21 @@ fn empty() -> Document {
         ("epoch", "0"),
         ("num_updates", "0"),
     ] {
-        doc.set(root, name, value);
+        doc.set_attr(root, name, value);
     }
-    let configuration = doc.create(root, "configuration");
-    for part in ["crm_config", "nodes", "resources", "constraints"] {
-        doc.create(configuration, part);
+    let configuration = doc.append_element(root, "configuration");
+    for section in ["crm_config", "nodes", "resources", "constraints"] {
+        doc.append_element(configuration, section);
     }
-    let defaults = doc.create(configuration, "rsc_defaults");
-    let set = doc.create(defaults, "meta_attributes");
-    doc.set(set, "id", "build-resource-defaults");
-    let stickiness = doc.create(set, "nvpair");
+    let defaults = doc.append_element(configuration, "rsc_defaults");
+    let set = doc.append_element(defaults, "meta_attributes");
+    doc.set_attr(set, "id", "build-resource-defaults");
+    let stickiness = doc.append_element(set, "nvpair");
     for (name, value) in
         [("id", "build-resource-stickiness"), ("name", "resource-stickiness"), ("value", "1")]
     {
-        doc.set(stickiness, name, value);
+        doc.set_attr(stickiness, name, value);
     }
-    doc.create(root, "status");
+    doc.append_element(root, "status");
     doc
 }

@@ -11,78 +11,91 @@ use std::time::{Duration, Instant};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_coordinator::Role;
-use tierce_scheduler::history::Change;
-use tierce_scheduler::{Operation, Prepared, Task as OperationTask, Work};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::{JobKind, Operation, PreparedCluster, Task as OperationTask};
 use tokio::task::{AbortHandle, spawn_blocking};
 
-use super::{Done, Task, clock};
+use super::{NodeTask, TaskOutcome, read_clock};
 use crate::actions;
-use crate::limits::STRAY_SEARCH;
+use crate::limits::STRAY_SCAN_INTERVAL;
 
 /// The OCF codes of a probe that finds its resource: running, promoted, or one of these degraded.
-const RUNS: [i32; 4] = [0, 8, 190, 191];
+const RUNNING_EXIT_CODES: [i32; 4] = [0, 8, 190, 191];
 const NOT_RUNNING: i32 = 7;
 
-/// The state of the search on this node.
 #[derive(Default)]
-pub(super) struct Strays {
-    search: Option<AbortHandle>,
-    next: Duration,
-    /// Found, and not seen stopped since. An agent that always says "running" is reported once.
+pub(super) struct StraySearch {
+    task: Option<AbortHandle>,
+    next_run_at: Duration,
+    /// Strays that have not been seen stopped since their alarm. A resource agent that always
+    /// returns "running" is thus reported only once.
     reported: BTreeSet<String>,
 }
 
-impl Strays {
-    /// The configuration has changed. That may be the end of some work by hand.
-    pub(super) fn search_soon(&mut self) {
-        self.next = Duration::ZERO;
+impl StraySearch {
+    /// Called after a configuration change, which may mark the end of manual maintenance.
+    pub(super) fn schedule_now(&mut self) {
+        self.next_run_at = Duration::ZERO;
     }
 
-    /// Ends the search under way, so that no operation waits behind one of its probes.
-    pub(super) fn give_way(&mut self) {
-        self.search.take().iter().for_each(AbortHandle::abort);
+    /// Called before each operation, so that none waits behind a probe of the search.
+    pub(super) fn abort(&mut self) {
+        self.task.take().iter().for_each(AbortHandle::abort);
     }
 }
 
-impl Task {
-    /// Begins a search if one is due.
-    pub(super) fn search_strays(&mut self) {
-        let now = clock();
-        let absent = self.leaving.is_some() || self.node.role() == Role::Joining;
-        if absent || self.strays.search.is_some() || now.since < self.strays.next {
+impl NodeTask {
+    pub(super) fn start_stray_search_if_due(&mut self) {
+        let now = read_clock();
+        let is_inactive = self.shutdown.is_some() || self.node.role() == Role::Joining;
+        if is_inactive
+            || self.stray_search.task.is_some()
+            || now.monotonic < self.stray_search.next_run_at
+        {
             return;
         }
-        self.strays.next = now.since + STRAY_SEARCH / 5; // in case it has to give way
-        let (doc, node) = (self.node.cib().clone(), self.file.node.clone());
-        let (agents, known) = (self.agents.clone(), self.running.resources());
-        self.strays.search = Some(self.work.spawn(async move {
-            let (begun, mut probed) = (Instant::now(), Vec::new());
-            let probes = spawn_blocking(move || probes(doc, &node, now.moment)).await;
+        self.stray_search.next_run_at = now.monotonic + STRAY_SCAN_INTERVAL / 5; // retry early if aborted
+        let (doc, node) = (self.node.cib().clone(), self.settings.node.clone());
+        let (agents, known) = (self.resource_agents.clone(), self.running.resource_ids());
+        self.stray_search.task = Some(self.background_tasks.spawn(async move {
+            let (started_at, mut probe_results) = (Instant::now(), Vec::new());
+            let probes = spawn_blocking(move || plan_probes(doc, &node, now.wall)).await;
             for probe in probes.ok().flatten().unwrap_or_default() {
                 if !known.contains(&probe.record.rsc) {
-                    probed.push((actions::run(&agents, &probe).await.rc, probe));
+                    probe_results.push((actions::run_operation(&agents, &probe).await.rc, probe));
                 }
             }
-            Done::Searched { probed, took: begun.elapsed() }
+            TaskOutcome::StraySearchFinished { probe_results, elapsed: started_at.elapsed() }
         }));
     }
 
-    pub(super) fn searched(&mut self, probed: Vec<(i32, Operation)>, took: Duration) {
-        // A large site spends a tenth of its time on it at most.
-        self.strays.next = clock().since + STRAY_SEARCH.max(took * 9);
-        self.strays.search = None;
-        let (known, mut changes) = (self.running.resources(), Vec::new());
-        for (rc, Operation { record, .. }) in probed {
+    pub(super) fn handle_stray_results(
+        &mut self,
+        probe_results: Vec<(i32, Operation)>,
+        elapsed: Duration,
+    ) {
+        // Limits the search to a tenth of the time on a large site.
+        self.stray_search.next_run_at =
+            read_clock().monotonic + STRAY_SCAN_INTERVAL.max(elapsed * 9);
+        self.stray_search.task = None;
+        let (known, mut changes) = (self.running.resource_ids(), Vec::new());
+        for (rc, Operation { record, .. }) in probe_results {
             let rsc = record.rsc;
             if rc == NOT_RUNNING {
-                self.strays.reported.remove(&rsc);
-            } else if RUNS.contains(&rc)
+                self.stray_search.reported.remove(&rsc);
+            } else if RUNNING_EXIT_CODES.contains(&rc)
                 && !known.contains(&rsc)
-                && !self.underway.changes(&rsc)
-                && self.strays.reported.insert(rsc.clone())
+                && !self.in_flight.has_non_monitor(&rsc)
+                && self.stray_search.reported.insert(rsc.clone())
             {
-                self.alarm(format!("{rsc} runs on this node, and the cluster has not started it"));
-                changes.push(Change::Forget { node: record.node, rsc, instance: record.instance });
+                self.raise_alarm(format!(
+                    "{rsc} runs on this node, and the cluster has not started it"
+                ));
+                changes.push(StatusChange::DeleteHistory {
+                    node: record.node,
+                    rsc,
+                    instance: record.instance,
+                });
             }
         }
         if !changes.is_empty() {
@@ -92,16 +105,17 @@ impl Task {
 }
 
 /// The probes that a node would get without a history, for the resources that need a ticket.
-fn probes(mut doc: Document, node: &str, now: Moment) -> Option<Vec<Operation>> {
+fn plan_probes(mut doc: Document, node: &str, now: Moment) -> Option<Vec<Operation>> {
     let state = doc.root().child("status")?.children().find(|s| s.attr("uname") == Some(node))?;
     doc.remove(state.child("lrm")?.node_id());
-    let prepared = Prepared::read(&mut doc, now).ok()?;
-    let (jobs, needs) = (prepared.plan().ok()?.jobs(), prepared.needs());
+    let prepared = PreparedCluster::from_cib(&mut doc, now).ok()?;
+    let (jobs, needs) = (prepared.plan().ok()?.jobs(), prepared.into_ticket_requirements());
     let probes = jobs.into_iter().filter_map(|job| {
-        let Work::Operation(operation) = job.work else { return None };
-        let r = &operation.record;
-        let is_probe = r.node == node && r.task == OperationTask::Monitor && r.interval == 0;
-        (is_probe && r.class != "stonith" && !needs.get(&r.rsc)?.start.is_empty())
+        let JobKind::Operation(operation) = job.kind else { return None };
+        let record = &operation.record;
+        let is_probe =
+            record.node == node && record.task == OperationTask::Monitor && record.interval_ms == 0;
+        (is_probe && record.class != "stonith" && !needs.get(&record.rsc)?.start_tickets.is_empty())
             .then_some(*operation)
     });
     Some(probes.collect())

@@ -1,4 +1,5 @@
-//! The guard follows the configuration, and a drill runs once per site.
+//! Tests that the guard tracks configuration changes, and that a scheduled drill runs once per
+//! site.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,15 +8,15 @@ use nix::sys::signal::{Signal, kill};
 use tierce_cluster::control::call_node;
 use tierce_cluster::request::{PushCib, UpdateStatus};
 use tierce_rig::Programs;
-use tierce_rig::cluster::Cluster;
-use tierce_rig::sites::{Manager, NODES, Sites, machines};
+use tierce_rig::cluster::BmcCluster;
+use tierce_rig::sites::{ClusterStack, MultiNodeRig, NODES_PER_SITE, site_machines};
 
-use super::daily::{cib, tierce};
-use super::machines::may_run;
-use super::sites::{plan, serve, served_with, wait};
+use super::harness::has_prerequisites;
+use super::operator_commands::{fetch_cib, run_tierce};
+use super::sites::{configure_and_grant, default_plan, start_serving_with, wait_until};
 
-fn signal(sites: &Sites, n: usize, program: &str, signal: Signal) {
-    for (pid, name) in sites.node(n).machine().processes() {
+fn signal_program(sites: &MultiNodeRig, n: usize, program: &str, signal: Signal) {
+    for (pid, name) in sites.bmc(n).lock_machine().processes() {
         if name.starts_with(program) {
             let _ = kill(pid, signal);
         }
@@ -23,8 +24,8 @@ fn signal(sites: &Sites, n: usize, program: &str, signal: Signal) {
 }
 
 #[test]
-fn the_guard_of_a_frozen_node_stops_what_was_tied_or_found_and_not_what_was_untied() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn frozen_node_guard_stops_only_resources_with_ticket_constraint() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
     let dummy = |id: &str, managed: bool| {
@@ -36,63 +37,65 @@ fn the_guard_of_a_frozen_node_stops_what_was_tied_or_found_and_not_what_was_unti
     };
     let resources = [dummy("tied", true), dummy("untied", true), dummy("found", false)].concat();
     let constraints = r#"<rsc_ticket id="u" rsc="untied" ticket="web" loss-policy="stop"/>"#;
-    let (sites, _) = served_with(&plan(0, Manager::Tierce), &resources, constraints);
-    let typed = |words: &str| tierce(&sites, 0, words).unwrap();
-    let file = |n: usize, path: &str| sites.node(n).machine().file(path).unwrap();
-    let mark = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));
-    let runs = |id: &str| machines(0).find(|n| mark(*n, id).exists());
-    let noted = |n, id| {
-        let path = format!("/run/resource-agents/tierce-records/{}/{id}", Cluster::name(n));
+    let (sites, _) =
+        start_serving_with(&default_plan(0, ClusterStack::Tierce), &resources, constraints);
+    let cli = |args: &str| run_tierce(&sites, 0, args).unwrap();
+    let file = |n: usize, path: &str| sites.bmc(n).lock_machine().host_path(path).unwrap();
+    let state_file = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));
+    let running_on = |id: &str| site_machines(0).find(|n| state_file(*n, id).exists());
+    let is_recorded = |n, id| {
+        let path = format!("/run/resource-agents/tierce-records/{}/{id}", BmcCluster::node_name(n));
         std::fs::read_to_string(file(n, &path)).is_ok_and(|text| text.contains(r#"["web"]"#))
     };
-    let tied = wait(&sites, "it runs without a ticket", || runs("tied"));
-    let untied = wait(&sites, "it runs under the ticket", || runs("untied"));
-    assert!(noted(untied, "untied") && !noted(tied, "tied"));
+    let tied = wait_until(&sites, "it runs without a ticket", || running_on("tied"));
+    let untied = wait_until(&sites, "it runs under the ticket", || running_on("untied"));
+    assert!(is_recorded(untied, "untied") && !is_recorded(tied, "tied"));
 
-    std::fs::write(mark(tied, "tied"), "first life").unwrap();
-    typed("cluster set tied --ticket web");
-    wait(&sites, "the tied one is adopted", || noted(tied, "tied").then_some(()));
+    std::fs::write(state_file(tied, "tied"), "first life").unwrap();
+    cli("cluster set tied --ticket web");
+    wait_until(&sites, "the tied one is adopted", || is_recorded(tied, "tied").then_some(()));
 
-    // Somebody starts a resource by hand, and the cluster probes it.
-    std::fs::write(mark(tied, "found"), "").unwrap();
-    typed("cluster set found --ticket web");
-    let (node, rsc, instance) = (Cluster::name(tied), "found".into(), "found".into());
-    let forget = tierce_scheduler::history::Change::Forget { node, rsc, instance };
+    // Simulate a manual start, and make the cluster probe the resource.
+    std::fs::write(state_file(tied, "found"), "").unwrap();
+    cli("cluster set found --ticket web");
+    let (node, rsc, instance) = (BmcCluster::node_name(tied), "found".into(), "found".into());
+    let forget = tierce_scheduler::history::StatusChange::DeleteHistory { node, rsc, instance };
     let socket = file(0, "/run/tierce/site.sock");
     call_node(&socket, UpdateStatus(vec![forget])).unwrap();
-    wait(&sites, "the found one is adopted", || noted(tied, "found").then_some(()));
+    wait_until(&sites, "the found one is adopted", || is_recorded(tied, "found").then_some(()));
 
-    let mut doc = cib(&sites, 0);
+    let mut doc = fetch_cib(&sites, 0);
     let constraint = doc.root().descendants().find(|e| e.id() == Some("u")).unwrap().node_id();
     doc.remove(constraint);
-    call_node(&socket, PushCib { cib: doc.write(), force: true }).unwrap();
-    wait(&sites, "the untied one is forgotten", || (!noted(untied, "untied")).then_some(()));
-    assert_eq!(std::fs::read_to_string(mark(tied, "tied")).unwrap(), "first life");
-
-    for n in machines(0) {
-        signal(&sites, n, "tierce-site", Signal::SIGSTOP);
-    }
-    wait(&sites, "the other site serves", || {
-        sites.places("web").into_iter().find(|n| machines(1).contains(n))
+    call_node(&socket, PushCib { cib: doc.to_xml(), force: true }).unwrap();
+    wait_until(&sites, "the untied one is forgotten", || {
+        (!is_recorded(untied, "untied")).then_some(())
     });
-    assert_eq!(["tied", "found", "untied"].map(runs), [None, None, Some(untied)]);
+    assert_eq!(std::fs::read_to_string(state_file(tied, "tied")).unwrap(), "first life");
+
+    for n in site_machines(0) {
+        signal_program(&sites, n, "tierce-site", Signal::SIGSTOP);
+    }
+    wait_until(&sites, "the other site serves", || {
+        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
+    });
+    assert_eq!(["tied", "found", "untied"].map(running_on), [None, None, Some(untied)]);
 }
 
 #[test]
-fn timers_on_all_nodes_run_a_drill_once_also_after_a_hand_over() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn scheduled_drill_runs_once_per_site_across_handover() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, _) = served_with(&plan(0, Manager::Tierce), "", "");
+    let (sites, _) = start_serving_with(&default_plan(0, ClusterStack::Tierce), "", "");
     let dir = tempfile::tempdir().unwrap();
-    let put = |name| {
+    let write_drill = |name| {
         std::fs::write(dir.path().join(name), "level = 'plan'\n[schedule]\nevery = '7d'\n")
             .unwrap();
     };
-    // Whether the timer of a machine runs a drill.
-    let timer = |n: usize| {
-        let file = |path| sites.node(n).machine().file(path).unwrap();
-        let mut command = Command::new(Programs::find().unwrap().path("tierce").unwrap());
+    let timer_runs_drill = |n: usize| {
+        let file = |path| sites.bmc(n).lock_machine().host_path(path).unwrap();
+        let mut command = Command::new(Programs::locate_checked().unwrap().path("tierce").unwrap());
         command.args(["--yes", "drill", "run-due", "--dir"]).arg(dir.path());
         command.arg("--kept").arg(dir.path().join(n.to_string()));
         command.env("TIERCE_SITE_SOCKET", file("/run/tierce/site.sock"));
@@ -101,64 +104,79 @@ fn timers_on_all_nodes_run_a_drill_once_also_after_a_hand_over() {
         assert!(out.status.success() || !out.stdout.is_empty(), "{out:?}");
         !out.stdout.is_empty()
     };
-    put("first.toml");
-    let (first, _) = wait(&sites, "an agent acts", || sites.acting(0));
-    assert_eq!([1, 0, 2].map(|n| timer((first + n) % NODES)), [false, true, false]);
-    signal(&sites, first, "tierce-agent", Signal::SIGTERM);
-    let (next, _) = wait(&sites, "another acts", || sites.acting(0).filter(|(n, _)| *n != first));
-    assert!(!timer(next), "the site has run it");
-    put("second.toml");
-    assert!(timer(next));
+    write_drill("first.toml");
+    let (first, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
+    assert_eq!(
+        [1, 0, 2].map(|n| timer_runs_drill((first + n) % NODES_PER_SITE)),
+        [false, true, false]
+    );
+    signal_program(&sites, first, "tierce-agent", Signal::SIGTERM);
+    let (next, _) = wait_until(&sites, "another acts", || {
+        sites.find_active_agent(0).filter(|(n, _)| *n != first)
+    });
+    assert!(!timer_runs_drill(next), "the site has run it");
+    write_drill("second.toml");
+    assert!(timer_runs_drill(next));
 }
 
 #[test]
-fn the_last_resort_kill_ends_a_daemon_of_a_frozen_node() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn kill_last_resort_terminates_daemon_on_frozen_node() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let sites = Sites::start(&plan(0, Manager::Tierce)).unwrap();
+    let sites = MultiNodeRig::start(&default_plan(0, ClusterStack::Tierce)).unwrap();
     let script = "#!/bin/sh\ncase $1 in\n\
                   start) ln -sf /bin/sleep /run/daemon\n\
                   env -i setsid /run/daemon 1h </dev/null >/dev/null 2>&1 & touch /run/on;;\n\
                   stop) exec sleep 1000;;\nstatus) test -e /run/on || exit 3;;\nesac";
-    for n in machines(0).chain(machines(1)) {
+    for n in site_machines(0).chain(site_machines(1)) {
         let line = format!(
             "mount -t tmpfs none /etc/init.d && echo '{script}' >/etc/init.d/d && chmod +x \
              /etc/init.d/d"
         );
-        sites.shell(n, &line).unwrap();
+        sites.run_shell(n, &line).unwrap();
     }
-    let tie = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
-    let (sites, _) = serve(sites, r#"<primitive id="d" class="lsb" type="d"/>"#, tie);
-    let runs =
-        |n: &usize| sites.node(*n).machine().processes().iter().any(|(_, name)| name == "daemon");
-    let place = wait(&sites, "the daemon runs", || machines(0).find(runs));
+    let constraint = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
+    let (sites, _) =
+        configure_and_grant(sites, r#"<primitive id="d" class="lsb" type="d"/>"#, constraint);
+    let runs = |n: &usize| {
+        sites.bmc(*n).lock_machine().processes().iter().any(|(_, name)| name == "daemon")
+    };
+    let host = wait_until(&sites, "the daemon runs", || site_machines(0).find(runs));
     std::thread::sleep(Duration::from_secs(2));
-    for n in machines(0) {
-        signal(&sites, n, "tierce-site", Signal::SIGSTOP);
+    for n in site_machines(0) {
+        signal_program(&sites, n, "tierce-site", Signal::SIGSTOP);
     }
-    wait(&sites, "the other site runs it", || machines(1).find(runs));
-    assert!(!runs(&place), "it runs at both sites");
+    wait_until(&sites, "the other site runs it", || site_machines(1).find(runs));
+    assert!(!runs(&host), "it runs at both sites");
 }
 
 #[test]
-fn a_copy_that_was_started_by_hand_is_stopped_at_the_holder_and_at_the_standby() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn manually_started_resource_is_stopped_at_holder_and_standby() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
     let resource = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy"/>"#;
-    let tie = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
-    let (sites, _) = served_with(&plan(0, Manager::Tierce), resource, tie);
-    let mark =
-        |n: usize| sites.node(n).machine().file("/run/resource-agents/Dummy-d.state").unwrap();
-    let places =
-        || machines(0).chain(machines(1)).filter(|n| mark(*n).exists()).collect::<Vec<_>>();
-    let first = wait(&sites, "it runs", || places().first().copied());
-    wait(&sites, "the standby has probed it", || {
-        cib(&sites, 1).write().contains("d_last_0").then_some(())
+    let constraint = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
+    let (sites, _) =
+        start_serving_with(&default_plan(0, ClusterStack::Tierce), resource, constraint);
+    let state_file = |n: usize| {
+        sites.bmc(n).lock_machine().host_path("/run/resource-agents/Dummy-d.state").unwrap()
+    };
+    let hosts = || {
+        site_machines(0)
+            .chain(site_machines(1))
+            .filter(|n| state_file(*n).exists())
+            .collect::<Vec<_>>()
+    };
+    let first = wait_until(&sites, "it runs", || hosts().first().copied());
+    wait_until(&sites, "the standby has probed it", || {
+        fetch_cib(&sites, 1).to_xml().contains("d_last_0").then_some(())
     });
-    for n in [(first + 1) % NODES, machines(1).start] {
-        std::fs::write(mark(n), "").unwrap();
+    for n in [(first + 1) % NODES_PER_SITE, site_machines(1).start] {
+        std::fs::write(state_file(n), "").unwrap();
     }
-    wait(&sites, "one copy is left", || matches!(places()[..], [n] if n < NODES).then_some(()));
+    wait_until(&sites, "one copy is left", || {
+        matches!(hosts()[..], [n] if n < NODES_PER_SITE).then_some(())
+    });
 }

@@ -4,21 +4,21 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
 
 use tierce_cib::xml::Document;
-use tierce_cluster::concerns::{self, Manager};
-use tierce_cluster::control::alerts;
-use tierce_cluster::settings::File;
-use tierce_rig::cluster::{Cluster as Machines, node_settings};
-use tierce_rig::sites::{self, Plan, Sites, machines};
-use tierce_rig::until;
+use tierce_cluster::control::query_alert_agents;
+use tierce_cluster::findings::{self, ClusterManager};
+use tierce_cluster::settings::NodeSettings;
+use tierce_rig::cluster::{BmcCluster as Machines, node_settings};
+use tierce_rig::poll_until;
+use tierce_rig::sites::{self, MultiNodeOptions, MultiNodeRig, site_machines};
 use tierce_tests::wait::wait_for;
 
-use super::machines::{Cluster, NODES, SOON, may_run};
-use super::sites::{plan, wait};
+use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, has_prerequisites};
+use super::sites::{default_plan, wait_until};
 
-const SAMPLE: &str = "/usr/share/pacemaker/alerts/alert_file.sh.sample";
-const RESOURCE: &str = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy">
+const SAMPLE_ALERT_AGENT: &str = "/usr/share/pacemaker/alerts/alert_file.sh.sample";
+const DUMMY_RESOURCE_XML: &str = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy">
 <operations><op id="m" name="monitor" interval="1s" timeout="60s"/></operations></primitive>"#;
-const ALERTS: &str = r#"<alerts>
+const ALERTS_XML: &str = r#"<alerts>
 <alert id="file" path="SAMPLES/alert_file.sh.sample"><recipient id="f" value="DIR/file"/></alert>
 <alert id="few" path="SAMPLES/alert_file.sh.sample"><recipient id="a" value="DIR/attributes"/>
   <select><select_attributes><attribute id="x" name="colour"/></select_attributes></select></alert>
@@ -30,22 +30,22 @@ const ALERTS: &str = r#"<alerts>
 <alert id="late" path="DIR/late"><select><select_fencing/></select></alert>
 </alerts>"#;
 
-/// A ring that a busy machine does not break.
-fn patient_site() -> Cluster {
-    let cluster = Cluster::with_files(600, |n, folder, key| File {
+/// The long token timeout keeps the ring stable on a loaded test host.
+fn start_with_long_token_timeout() -> TestCluster {
+    let cluster = TestCluster::with_settings(600, |n, dir, key| NodeSettings {
         token_ms: Some(3_000),
-        ..node_settings(n, 0..NODES, folder, key)
+        ..node_settings(n, 0..NODE_COUNT, dir, key)
     });
-    cluster.is_whole();
+    cluster.wait_for_all_nodes();
     cluster
 }
 
 #[test]
-fn pacemakers_agents_hear_of_failures_as_hacluster_while_one_of_them_hangs() {
-    if !may_run(&[SAMPLE]) {
+fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
+    if !has_prerequisites(&[SAMPLE_ALERT_AGENT]) {
         return;
     }
-    let (cluster, dir) = (patient_site(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (start_with_long_token_timeout(), tempfile::tempdir().unwrap());
     let dir = dir.path();
     fs::set_permissions(dir, PermissionsExt::from_mode(0o777)).unwrap();
     let script = |name: &str, line: &str| {
@@ -54,92 +54,103 @@ fn pacemakers_agents_hear_of_failures_as_hacluster_while_one_of_them_hangs() {
     };
     script("hangs", "sleep 3600");
     script("sendmail", "cat >>${0%/*}/mail");
-    let section = ALERTS.replace("SAMPLES", "/usr/share/pacemaker/alerts");
+    let section = ALERTS_XML.replace("SAMPLES", "/usr/share/pacemaker/alerts");
     let section = Document::parse(section.replace("DIR", dir.to_str().unwrap())).unwrap();
     // The wrong user makes the first fencing fail.
-    let devices = cluster.machines.fence_devices("fence_ipmilan").replace("ipmiusr", "stranger");
-    let all = Document::parse(format!("<all>{RESOURCE}{devices}</all>")).unwrap();
-    cluster.change(0, |doc| {
+    let devices =
+        cluster.machines.fence_devices_xml("fence_ipmilan").replace("ipmiusr", "stranger");
+    let elements = Document::parse(format!("<all>{DUMMY_RESOURCE_XML}{devices}</all>")).unwrap();
+    cluster.edit_cib(0, |doc| {
         let configuration = doc.root().child("configuration").unwrap();
         let resources = configuration.child("resources").unwrap().node_id();
-        doc.copy(configuration.node_id(), None, section.root());
-        for one in all.root().children().filter(|e| matches!(e.id(), Some("d" | "power-2"))) {
-            doc.copy(resources, None, one);
+        doc.insert_copy(configuration.node_id(), None, section.root());
+        for element in
+            elements.root().children().filter(|e| matches!(e.id(), Some("d" | "power-2")))
+        {
+            doc.insert_copy(resources, None, element);
         }
     });
     let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap_or_default();
-    let arrives = |name: &str, words: &str, times: usize| {
-        let found = until(SOON, || (read(name).matches(words).count() >= times).then_some(()));
-        assert!(found.is_some(), "no {words} in {}\n{}", read(name), cluster.logs());
+    let wait_for_text = |name: &str, text: &str, times: usize| {
+        let found =
+            poll_until(WAIT_TIMEOUT, || (read(name).matches(text).count() >= times).then_some(()));
+        assert!(found.is_some(), "no {text} in {}\n{}", read(name), cluster.diagnostics());
     };
-    let file = |n: usize, path| cluster.machines.nodes[n].machine().file(path).unwrap();
+    let file = |n: usize, path| cluster.machines.nodes[n].lock_machine().host_path(path).unwrap();
 
-    arrives("file", "Resource operation 'monitor (1000)' for 'd'", 1);
+    wait_for_text("file", "Resource operation 'monitor (1000)' for 'd'", 1);
     let hacluster = nix::unistd::User::from_name("hacluster").unwrap().unwrap();
     assert_eq!(fs::metadata(dir.join("file")).unwrap().uid(), hacluster.uid.as_raw());
-    let breaks =
+    let inject_failure =
         |n: &usize| fs::remove_file(file(*n, "/run/resource-agents/Dummy-d.state")).is_ok();
-    let place =
-        Machines::name(wait_for("a node fails the resource", SOON, || (0..NODES).find(breaks)));
-    arrives("file", &format!("'monitor (1000)' for 'd' on '{place}': not running"), 1);
-    arrives("file", "'start' for 'd'", 2);
-    assert!(!read("file").contains("'monitor' for 'd'"), "a probe is no news");
+    let host = Machines::node_name(wait_for("a node fails the resource", WAIT_TIMEOUT, || {
+        (0..NODE_COUNT).find(inject_failure)
+    }));
+    wait_for_text("file", &format!("'monitor (1000)' for 'd' on '{host}': not running"), 1);
+    wait_for_text("file", "'start' for 'd'", 2);
+    assert!(!read("file").contains("'monitor' for 'd'"), "a probe must not raise an alert");
 
-    cluster.called(1, "attrd_updater", &["-n", "colour", "-U", "red"]).unwrap();
-    arrives("attributes", "was updated to 'red'", 1);
+    cluster.run_helper_command(1, "attrd_updater", &["-n", "colour", "-U", "red"]).unwrap();
+    wait_for_text("attributes", "was updated to 'red'", 1);
     assert_eq!(read("attributes").lines().count(), 1);
 
-    let victim = Machines::name(2);
-    cluster.machines.nodes[2].machine().power_off();
-    arrives("file", &format!("Node '{victim}' is now 'lost'"), 2);
-    arrives("file", &format!("has failed to fence {victim}"), 2);
-    arrives("mail", "CRM_alert_rc=-201", 2);
-    cluster.change(0, |doc| {
+    let victim = Machines::node_name(2);
+    cluster.machines.nodes[2].lock_machine().power_off();
+    wait_for_text("file", &format!("Node '{victim}' is now 'lost'"), 2);
+    wait_for_text("file", &format!("has failed to fence {victim}"), 2);
+    wait_for_text("mail", "CRM_alert_rc=-201", 2);
+    cluster.edit_cib(0, |doc| {
         let user = doc.root().descendants().find(|e| e.id() == Some("power-2-username")).unwrap();
-        doc.set(user.node_id(), "value", tierce_rig::bmc::USER.0);
+        doc.set_attr(user.node_id(), "value", tierce_rig::bmc::CREDENTIALS.0);
     });
-    arrives("file", &format!("has fenced {victim}"), 2);
-    arrives("mail", "CRM_alert_rc=0", 2);
+    wait_for_text("file", &format!("has fenced {victim}"), 2);
+    wait_for_text("mail", "CRM_alert_rc=0", 2);
     assert!(read("mail").contains("To: ops@example.net") && !read("file").contains("begun"));
 
-    // One agent is missing. The site says so until a test has passed on each node.
-    let is_said = |wanted: bool| {
-        let found = until(SOON, || {
-            let cib = Document::parse(cluster.ask(0, &["cib"])?).ok()?;
-            let all = concerns::of(&cib, Manager::Tierce, &[]);
-            (all.iter().any(|finding| finding.text.contains("alert late fails")) == wanted)
+    // The script of the alert `late` is missing. The finding stays until a test has passed on each
+    // node.
+    let wait_for_finding = |wanted: bool| {
+        let found = poll_until(WAIT_TIMEOUT, || {
+            let cib = Document::parse(cluster.request(0, &["cib"])?).ok()?;
+            let elements = findings::collect_findings(&cib, ClusterManager::Tierce, &[]);
+            (elements.iter().any(|finding| finding.text.contains("alert late fails")) == wanted)
                 .then_some(())
         });
-        assert!(found.is_some(), "{}", cluster.logs());
+        assert!(found.is_some(), "{}", cluster.diagnostics());
     };
-    is_said(true);
+    wait_for_finding(true);
     script("late", "true");
     for n in 0..2 {
-        let all = alerts(&file(n, "/run/tierce/site.sock"), true).unwrap();
-        assert!(all.iter().any(|h| h.name == "hangs" && h.sent + h.lost == 0 && h.waiting > 3));
+        let elements = query_alert_agents(&file(n, "/run/tierce/site.sock"), true).unwrap();
+        assert!(
+            elements.iter().any(|h| h.name == "hangs" && h.sent + h.lost == 0 && h.waiting > 3)
+        );
     }
-    is_said(false);
+    wait_for_finding(false);
 }
 
 #[test]
-fn the_next_agent_reports_the_fencing_of_the_node_that_acted() {
-    if !may_run(&[]) {
+fn new_active_agent_alerts_on_fencing_of_previous_active_node() {
+    if !has_prerequisites(&[]) {
         return;
     }
-    let plan = Plan { profile: "wan".into(), ..plan(600, sites::Manager::Tierce) };
-    let sites = Sites::start(&plan).unwrap();
-    sites.configure(0, "", "").unwrap();
-    let (first, _) = wait(&sites, "an agent acts", || sites.acting(0));
-    let log = sites.file(first, "alerts");
+    let plan = MultiNodeOptions {
+        timing_profile: "wan".into(),
+        ..default_plan(600, sites::ClusterStack::Tierce)
+    };
+    let sites = MultiNodeRig::start(&plan).unwrap();
+    sites.configure_cib(0, "", "").unwrap();
+    let (first, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
+    let log = sites.machine_path(first, "alerts");
     let alert = format!(
         "\n[[alert]]\nname = 'log'\non = ['fencing']\n\
          program = ['/bin/sh', '-c', 'echo $TIERCE_ALERT_TEXT >>{log}']\n",
     );
-    for file in machines(0).map(|n| sites.file(n, "agent.toml")) {
+    for file in site_machines(0).map(|n| sites.machine_path(n, "agent.toml")) {
         fs::write(&file, fs::read_to_string(&file).unwrap() + &alert).unwrap();
     }
-    sites.node(first).machine().power_off();
-    let (read, words) =
-        (|| fs::read_to_string(&log), format!("has fenced {}", Machines::name(first)));
-    eprintln!("{}", wait(&sites, &words, || read().ok().filter(|all| all.contains(&words))));
+    sites.bmc(first).lock_machine().power_off();
+    let (read, text) =
+        (|| fs::read_to_string(&log), format!("has fenced {}", Machines::node_name(first)));
+    eprintln!("{}", wait_until(&sites, &text, || read().ok().filter(|all| all.contains(&text))));
 }

@@ -1,117 +1,123 @@
-//! What the guard's stop command does to a running node.
+//! Tests the guard's `stop-ticket` command against a running node.
 
 use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
-use tierce_cluster::settings::File;
+use tierce_cluster::settings::NodeSettings;
 use tierce_rig::cluster::node_settings;
-use tierce_rig::{Disk, Programs, own_mounts};
+use tierce_rig::{Disk, Programs, unshare_mounts};
 use tierce_tests::wait::Wait;
 
-use super::machines::{Cluster, NODES, SOON, may_run, pairs};
-use super::service::{places, runs, under_ticket};
+use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_nvpair_set, has_prerequisites};
+use super::service::{add_service_under_ticket, service_nodes, wait_for_service};
 
 #[test]
-fn a_stop_by_the_guard_leaves_the_commands_of_the_node_alone() {
-    if !may_run(&[]) {
+fn stop_ticket_keeps_node_helper_commands_working() {
+    if !has_prerequisites(&[]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    cluster.is_whole();
-    let name = || cluster.called(0, "crm_node", &["-n"]);
+    let cluster = TestCluster::new(0);
+    cluster.wait_for_all_nodes();
+    let name = || cluster.run_helper_command(0, "crm_node", &["-n"]);
     let before = name().unwrap();
-    let mut stop = Command::new(Programs::find().unwrap().path("tierce-agent").unwrap());
-    stop.args(["stop-ticket", "--ticket", "web", "--node"]).arg(cluster.path("n1/node.toml"));
-    cluster.machines.nodes[0].machine().run(stop).unwrap();
+    let mut stop = Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
+    stop.args(["stop-ticket", "--ticket", "web", "--node"])
+        .arg(cluster.shared_path("n1/node.toml"));
+    cluster.machines.nodes[0].lock_machine().run(stop).unwrap();
     assert_eq!(name(), Some(before));
 }
 
 #[test]
-fn an_unreadable_note_is_rewritten_or_reported_and_never_counts_as_stopped() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    cluster.is_whole();
-    cluster.change(0, |doc| under_ticket(&cluster, doc));
-    cluster.ask(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
-    let (node, _) = runs(&cluster, |_| true);
-    let path = |name: &str| cluster.path(&format!("n{}/{name}", node + 1));
+    let cluster = TestCluster::new(0);
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
+    cluster.request(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
+    let (node, _) = wait_for_service(&cluster, |_| true);
+    let path = |name: &str| cluster.shared_path(&format!("n{}/{name}", node + 1));
     let confirms_stop = || {
-        let mut stop = Command::new(Programs::find().unwrap().path("tierce-agent").unwrap());
+        let mut stop =
+            Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
         stop.args(["stop-ticket", "--ticket", "other", "--node"]).arg(path("node.toml"));
-        cluster.machines.nodes[node].machine().run(stop).is_ok()
+        cluster.machines.nodes[node].lock_machine().run(stop).is_ok()
     };
-    let directory =
-        format!("/run/resource-agents/tierce-records/{}", tierce_rig::cluster::Cluster::name(node));
+    let directory = format!(
+        "/run/resource-agents/tierce-records/{}",
+        tierce_rig::cluster::BmcCluster::node_name(node)
+    );
     let await_report = |expected: bool| {
         let is_reported =
-            || Some(cluster.ask(0, &["cib"])?.contains(&format!("{directory}/unknown")));
-        Wait::new("the report", SOON).until(|| (is_reported()? == expected).then_some(()));
+            || Some(cluster.request(0, &["cib"])?.contains(&format!("{directory}/unknown")));
+        Wait::new("the report", WAIT_TIMEOUT).until(|| (is_reported()? == expected).then_some(()));
     };
 
-    let notes = cluster.machines.nodes[node].machine().file(&directory).unwrap();
-    let unknown = notes.join("unknown");
+    let record_dir = cluster.machines.nodes[node].lock_machine().host_path(&directory).unwrap();
+    let unknown = record_dir.join("unknown");
     std::fs::write(&unknown, "{").unwrap();
-    assert!(!confirms_stop(), "the note may belong to any ticket");
+    assert!(!confirms_stop(), "the record may belong to any ticket");
     await_report(true);
     std::fs::remove_file(unknown).unwrap();
     await_report(false);
 
-    let known = notes.join("web");
+    let known = record_dir.join("web");
     let intact = std::fs::read(&known).unwrap();
     std::fs::write(&known, "{").unwrap();
-    Wait::new("a new note", SOON)
-        .until(|| std::fs::read(&known).ok().filter(|note| *note == intact));
+    Wait::new("the rewritten record", WAIT_TIMEOUT)
+        .until(|| std::fs::read(&known).ok().filter(|record| *record == intact));
     assert!(confirms_stop());
-    assert_eq!(places(&cluster), [node]);
+    assert_eq!(service_nodes(&cluster), [node]);
 }
 
 #[test]
-fn node_and_stop_command_stop_a_resource_while_their_disk_is_frozen() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy", "/sbin/mkfs.ext4"]) {
+fn node_and_stop_ticket_stop_resource_while_disk_hangs() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy", "/sbin/mkfs.ext4"]) {
         return;
     }
-    own_mounts().unwrap();
+    unshare_mounts().unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let folder = |n: usize| directory.path().join(n.to_string());
-    let mut disks: Vec<_> = (0..NODES).map(|n| Disk::new(&folder(n)).unwrap()).collect();
-    let cluster = Cluster::with_files(0, |n, home, key| File {
-        folder: folder(n),
-        ..node_settings(n, 0..NODES, home, key)
+    let state_dir = |n: usize| directory.path().join(n.to_string());
+    let mut disks: Vec<_> = (0..NODE_COUNT).map(|n| Disk::new(&state_dir(n)).unwrap()).collect();
+    let cluster = TestCluster::with_settings(0, |n, home, key| NodeSettings {
+        state_dir: state_dir(n),
+        ..node_settings(n, 0..NODE_COUNT, home, key)
     });
-    cluster.is_whole();
-    cluster.change(0, |doc| under_ticket(&cluster, doc));
-    cluster.ask(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
-    let (node, _) = runs(&cluster, |_| true);
-    let (other, machine) = ((node + 1) % NODES, || cluster.machines.nodes[node].machine());
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
+    cluster.request(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
+    let (node, _) = wait_for_service(&cluster, |_| true);
+    let (other, machine) =
+        ((node + 1) % NODE_COUNT, || cluster.machines.nodes[node].lock_machine());
 
-    // It is dropped before the machines, because a process that waits for it cannot be killed.
+    // The disk must be dropped before the machines, because a process that is blocked on it cannot
+    // be killed.
     let disk = disks.remove(node);
     // The change makes the node write its CIB.
-    disk.hang().unwrap();
-    cluster.change(other, |doc| {
+    disk.freeze().unwrap();
+    cluster.edit_cib(other, |doc| {
         let options =
             doc.root().child("configuration").unwrap().child("crm_config").unwrap().node_id();
-        pairs(doc, options, ("cluster_property_set", "more"), &[("batch-limit", "9")]);
+        add_nvpair_set(doc, options, ("cluster_property_set", "more"), &[("batch-limit", "9")]);
     });
-    cluster.ask(other, &["ticket", "t", "release"]).expect("the node stops the resource");
-    assert!(places(&cluster).is_empty());
+    cluster.request(other, &["ticket", "t", "release"]).expect("the node stops the resource");
+    assert!(service_nodes(&cluster).is_empty());
 
-    cluster.ask(other, &["ticket", "t", "hold", "8", "300000"]).unwrap();
-    runs(&cluster, |place| place == node);
+    cluster.request(other, &["ticket", "t", "hold", "8", "300000"]).unwrap();
+    wait_for_service(&cluster, |host| host == node);
     let (pid, _) = machine()
         .processes()
         .into_iter()
         .find(|(_, name)| name.starts_with("tierce-site"))
         .unwrap();
-    cluster.machines.nodes[node].hang(true).unwrap();
+    cluster.machines.nodes[node].set_hung(true).unwrap();
     kill(pid, Signal::SIGSTOP).unwrap();
-    let mut stop = Command::new(Programs::find().unwrap().path("tierce-agent").unwrap());
+    let mut stop = Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
     stop.args(["stop-ticket", "--ticket", "t", "--node", "/run/tierce/site.d/node.toml"]);
-    let mut stop = machine().start("stop", stop, &cluster.path("stop.log")).unwrap();
-    let status = tierce_tests::wait::until(SOON, || stop.ended());
-    disk.go_on();
+    let mut stop = machine().start_process("stop", stop, &cluster.shared_path("stop.log")).unwrap();
+    let status = tierce_tests::wait::poll_until(WAIT_TIMEOUT, || stop.exit_status());
+    disk.thaw();
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
-    assert!(places(&cluster).is_empty());
+    assert!(service_nodes(&cluster).is_empty());
 }

@@ -1,7 +1,7 @@
 //! Nodes that really crash: guests with a crash kernel, in a ring with nodes on their host.
 //!
-//! The fence agent is a script that notes its orders, and the test carries them out. The tests
-//! print the figures of docs/evidence/crash-dumps.md.
+//! The fence agent is a script that only records the requested actions, and the test performs them.
+//! The tests print the figures of docs/evidence/crash-dumps.md.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,22 +12,24 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tierce_cib::canonical::disk_digest;
 use tierce_cib::xml::Document;
-use tierce_cluster::settings::File;
+use tierce_cluster::settings::NodeSettings;
 use tierce_guard_client::GuardMode;
 use tierce_rig::cluster::node_settings;
-use tierce_rig::guest::{Guest, HANG, Image, KERNEL_ARGUMENTS, Kernel, Lan, Plan};
-use tierce_rig::{Lines, Mono, Programs, until};
+use tierce_rig::guest::{
+    Guest, GuestBuilder, HANG_KERNEL_COMMAND, Image, KERNEL_ARGUMENTS, Kernel, Lan,
+};
+use tierce_rig::{LineFollower, MonoTime, Programs, poll_until};
 
-const NODE: &str = env!("CARGO_BIN_EXE_tierce-site-node");
+const NODE_BINARY: &str = env!("CARGO_BIN_EXE_tierce-site-node");
 const KEXEC: &str = "/sbin/kexec";
 const MAKEDUMPFILE: &str = "/usr/bin/makedumpfile";
 const FENCE_KDUMP: &str = "/usr/sbin/fence_kdump";
-const LONG: Duration = Duration::from_mins(4);
+const GUEST_TIMEOUT: Duration = Duration::from_mins(4);
 /// The crash kernel is slow under emulation, so the grace is long.
-const PATIENT: &str = "grace-ms = 200000";
-const CRASH: &str = "echo c >/proc/sysrq-trigger";
+const LONG_GRACE_SETTING: &str = "grace-ms = 200000";
+const CRASH_COMMAND: &str = "echo c >/proc/sysrq-trigger";
 
-const AGENT: &str = r#"#!/bin/sh
+const FENCE_AGENT_SCRIPT: &str = r#"#!/bin/sh
 cd "${0%/*}" && eval "$(grep -E '^(action|nodename)=')"
 case $action in
 metadata) echo '<resource-agent name="fence_guest"><parameters><parameter name="status_after"/>
@@ -39,7 +41,7 @@ on | diag) touch "$nodename.$action" ;;
 esac
 "#;
 
-const CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="9" num_updates="0">
+const INITIAL_CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="9" num_updates="0">
 <configuration><crm_config><cluster_property_set id="o">
 <nvpair id="o1" name="startup-fencing" value="false"/>
 <nvpair id="o2" name="stonith-timeout" value="10min"/></cluster_property_set></crm_config><nodes/>
@@ -48,204 +50,237 @@ const CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="9
 <meta_attributes id="m"><nvpair id="m1" name="target-role" value="Stopped"/></meta_attributes>
 </primitive></resources><constraints/></configuration><status/></cib>"#;
 
-fn may_run() -> bool {
-    tierce_rig::guest::may_run() && tierce_rig::may_run(&[KEXEC, MAKEDUMPFILE, FENCE_KDUMP])
+fn has_prerequisites() -> bool {
+    tierce_rig::guest::may_run()
+        && tierce_rig::has_root_and_programs(&[KEXEC, MAKEDUMPFILE, FENCE_KDUMP])
 }
 
 fn dump_program() -> PathBuf {
-    Programs::folder().unwrap().path("tierce-dump").unwrap()
+    Programs::locate().unwrap().path("tierce-dump").unwrap()
 }
 
-struct Process(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Process {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The nodes n1 to n`guests` are guests. One more than that run on the host, and keep the quorum.
-struct Site {
-    _hosts: Vec<Process>,
-    guests: u8,
+/// The first `guest_count` nodes are guests. Another `guest_count + 1` nodes run on the host and
+/// keep the quorum.
+struct GuestSite {
+    _host_nodes: Vec<KillOnDrop>,
+    guest_count: u8,
     lan: Lan,
     dir: TempDir,
 }
 
-impl Site {
+impl GuestSite {
     fn new(guests: u8) -> Self {
-        let (lan, dir) = (Lan::new().unwrap(), tierce_rig::directory("dumps").unwrap());
-        let site = Self { _hosts: Vec::new(), guests, lan, dir };
-        tierce_rig::sites::secret(&site.path("key"), [7; 32]).unwrap();
-        fs::write(site.path("fence_guest"), AGENT).unwrap();
+        let (lan, dir) = (Lan::new().unwrap(), tierce_rig::create_temp_dir("dumps").unwrap());
+        let site = Self { _host_nodes: Vec::new(), guest_count: guests, lan, dir };
+        tierce_rig::sites::write_secret_key(&site.path("key"), [7; 32]).unwrap();
+        fs::write(site.path("fence_guest"), FENCE_AGENT_SCRIPT).unwrap();
         fs::set_permissions(site.path("fence_guest"), fs::Permissions::from_mode(0o755)).unwrap();
         let log = fs::File::options().append(true).create(true).open(site.path("log")).unwrap();
         let start = |n: u8| {
-            let (file, folder) = (site.path(&format!("n{n}.toml")), site.path(&format!("n{n}")));
+            let (file, state_dir) = (site.path(&format!("n{n}.toml")), site.path(&format!("n{n}")));
             site.settings(n, site.dir.path()).write(&file).unwrap();
-            fs::create_dir(&folder).unwrap();
-            fs::write(folder.join("cib.xml"), CIB).unwrap();
-            let digest = disk_digest(Document::parse(CIB).unwrap().root());
-            fs::write(folder.join("cib.xml.sig"), digest).unwrap();
-            let mut node = Command::new(NODE);
+            fs::create_dir(&state_dir).unwrap();
+            fs::write(state_dir.join("cib.xml"), INITIAL_CIB).unwrap();
+            let digest = disk_digest(Document::parse(INITIAL_CIB).unwrap().root());
+            fs::write(state_dir.join("cib.xml.sig"), digest).unwrap();
+            let mut node = Command::new(NODE_BINARY);
             node.arg("run").arg(file).stderr(log.try_clone().unwrap());
-            site.lan.space().place(&mut node).unwrap();
-            Process(node.spawn().unwrap())
+            // `wait_for_verdict` reads the verdict from a debug line.
+            node.env("TIERCE_LOG", "info,tierce_cluster::task::fencing=debug");
+            node.env("TIERCE_LOG_FORMAT", "json");
+            site.lan.namespace().enter_on_spawn(&mut node).unwrap();
+            KillOnDrop(node.spawn().unwrap())
         };
         let hosts = (guests + 1..=2 * guests + 1).map(start).collect();
-        Self { _hosts: hosts, ..site }
+        Self { _host_nodes: hosts, ..site }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn settings(&self, n: u8, dir: &Path) -> File {
-        let (name, nodes) = (format!("n{n}"), usize::from(2 * self.guests + 1));
+    fn settings(&self, n: u8, dir: &Path) -> NodeSettings {
+        let (name, nodes) = (format!("n{n}"), usize::from(2 * self.guest_count + 1));
         let mut file = node_settings((n - 1).into(), 0..nodes, &dir.join(&name), &dir.join("key"));
         for (node, id) in file.nodes.iter_mut().zip(1..) {
-            let ip = if id <= self.guests { Lan::address(id) } else { Lan::HOST };
+            let ip =
+                if id <= self.guest_count { Lan::guest_address(id) } else { Lan::HOST_ADDRESS };
             node.name = format!("n{id}");
             node.addresses = vec![format!("{ip}:54{id}1").parse().unwrap()];
         }
-        file.control = dir.join(format!("{name}.sock"));
+        file.control_socket = dir.join(format!("{name}.sock"));
         file.guard.last_resort = GuardMode::Off;
-        File { node: name, fence_agents: Some(dir.to_owned()), token_ms: Some(3_000), ..file }
+        NodeSettings {
+            node: name,
+            fence_agent_dir: Some(dir.to_owned()),
+            token_ms: Some(3_000),
+            ..file
+        }
     }
 
-    /// A guest with the files of its node in `/site`.
-    fn plan(&self, n: u8, image: Image, dump: &str) -> Plan {
+    /// Places the node's settings, key and fence agent in the guest's `/site`.
+    fn guest_plan(&self, n: u8, image: Image, dump: &str) -> GuestBuilder {
         let dump = Some(toml::from_str(&format!("drain-ms = 1000\n{dump}")).unwrap());
         let settings =
-            toml::to_string(&File { dump, ..self.settings(n, Path::new("/site")) }).unwrap();
-        let image = image.file("/site/node.toml", settings).file("/site/fence_guest", AGENT);
+            toml::to_string(&NodeSettings { dump, ..self.settings(n, Path::new("/site")) })
+                .unwrap();
+        let image =
+            image.file("/site/node.toml", settings).file("/site/fence_guest", FENCE_AGENT_SCRIPT);
         let image = image.file("/site/key", fs::read(self.path("key")).unwrap());
-        Plan::new(&format!("n{n}"), image).network(&self.lan, n).argument("unknown_nmi_panic")
+        GuestBuilder::new(&format!("n{n}"), image)
+            .network(&self.lan, n)
+            .kernel_arg("unknown_nmi_panic")
     }
 
     /// Boots a node whose crash kernel has only busybox, and waits until the ring knows its key.
-    fn boot(&self, n: u8, dump: &str) -> Guest {
+    fn boot_guest(&self, n: u8, dump: &str) -> Guest {
         let script = format!(
             "tierce-dump announce & sleep 1
             echo NETWORK; ifconfig eth0 {} netmask 255.255.255.0
             makedumpfile -F -d 31 /proc/vmcore >/dev/null && sleep 5 && echo COMPLETE
             tierce-dump done; sleep 1000",
-            Lan::address(n)
+            Lan::guest_address(n)
         );
         let image = Image::new().program(dump_program()).program(MAKEDUMPFILE);
-        image.module("virtio_pci").module("virtio_net").write(&script, &self.path("img")).unwrap();
+        image
+            .module("virtio_pci")
+            .module("virtio_net")
+            .write_initramfs(&script, &self.path("img"))
+            .unwrap();
         let loader = format!(
             "#!/bin/sh\nkexec -p -u; kexec -p -i /vmlinuz --initrd=/dump.img \
              --append='{KERNEL_ARGUMENTS} nr_cpus=1 reset_devices nokaslr'"
         );
-        let image = (Image::new().program(NODE).program(dump_program()).program(KEXEC))
-            .file("/vmlinuz", fs::read(Kernel::fetch().unwrap().packed()).unwrap())
+        let image = (Image::new().program(NODE_BINARY).program(dump_program()).program(KEXEC))
+            .file("/vmlinuz", fs::read(Kernel::fetch().unwrap().bzimage_path()).unwrap())
             .file("/dump.img", fs::read(self.path("img")).unwrap())
             .file("/usr/local/bin/kdump-config", loader);
-        let plan = self.plan(n, image, dump).memory_mib(512).argument("crashkernel=160M");
+        let plan = self.guest_plan(n, image, dump).memory_mib(512).kernel_arg("crashkernel=160M");
         let guest = plan.boot().unwrap();
         guest.run("chmod 600 /site/key; kdump-config load").unwrap();
         guest.spawn("tierce-site-node run /site/node.toml").unwrap();
-        self.armed(n, &guest, "");
+        self.wait_for_crash_key(n, &guest, "");
         guest
     }
 
-    /// Waits until the ring knows another key of this node than `old`, and returns its attribute.
-    fn armed(&self, n: u8, guest: &Guest, old: &str) -> String {
-        let look = || {
+    /// Waits until the node's `tierce-boot` attribute differs from `old`, and returns the new
+    /// value.
+    fn wait_for_crash_key(&self, n: u8, guest: &Guest, old: &str) -> String {
+        let poll = || {
             std::thread::sleep(Duration::from_millis(500));
-            let mut ask = Command::new(NODE);
-            ask.arg("ask").arg(self.path(&format!("n{}.toml", self.guests + 1))).arg("cib");
-            let cib = Document::parse(String::from_utf8(ask.output().ok()?.stdout).ok()?).ok()?;
-            let told = tierce_cluster::concerns::attributes(&cib, &format!("n{n}"));
-            assert!(!told.contains_key("tierce-fault-dump"), "{told:?} {}", self.logs(guest));
-            told.get("tierce-boot").map(ToString::to_string).filter(|boot| boot != old)
+            let mut query = Command::new(NODE_BINARY);
+            query.arg("ask").arg(self.path(&format!("n{}.toml", self.guest_count + 1))).arg("cib");
+            let cib = Document::parse(String::from_utf8(query.output().ok()?.stdout).ok()?).ok()?;
+            let published = tierce_cluster::findings::transient_attributes(&cib, &format!("n{n}"));
+            assert!(
+                !published.contains_key("tierce-fault-dump"),
+                "{published:?} {}",
+                self.diagnostics(guest)
+            );
+            published.get("tierce-boot").map(ToString::to_string).filter(|boot| boot != old)
         };
-        let boot = until(LONG, look).unwrap_or_else(|| panic!("no key: {}", self.logs(guest)));
+        let boot = poll_until(GUEST_TIMEOUT, poll)
+            .unwrap_or_else(|| panic!("no key: {}", self.diagnostics(guest)));
         std::thread::sleep(Duration::from_secs(2)); // the others open their ports
         boot
     }
 
-    fn log(&self) -> String {
+    fn host_log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap()
     }
 
-    fn logs(&self, guest: &Guest) -> String {
-        let console: Vec<String> = guest.console().into_iter().map(|(_, line)| line).collect();
-        format!("{}\n--- the guest\n{}", self.log(), console.join("\n"))
+    fn diagnostics(&self, guest: &Guest) -> String {
+        let console: Vec<String> =
+            guest.console_lines().into_iter().map(|(_, line)| line).collect();
+        format!("{}\n--- the guest\n{}", self.host_log(), console.join("\n"))
     }
 
-    /// Waits for the verdict on a node, and returns its moment and its line in the log.
-    fn verdict(&self, n: u8, guest: &Guest) -> (Mono, String) {
-        let (mut log, node) = (Lines::of(self.path("log")), format!(r#""node":"n{n}""#));
-        let is_it = |line: &String| line.contains(r#""verdict""#) && line.contains(&node);
-        let line = until(LONG, || log.next_lines().into_iter().find(is_it));
-        (Mono::now(), line.unwrap_or_else(|| panic!("no verdict: {}", self.logs(guest))))
+    /// Returns the time at which the fencing verdict appeared, and its log line.
+    fn wait_for_verdict(&self, n: u8, guest: &Guest) -> (MonoTime, String) {
+        let (mut log, node) =
+            (LineFollower::from_start(self.path("log")), format!(r#""node":"n{n}""#));
+        let is_verdict = |line: &String| line.contains(r#""verdict""#) && line.contains(&node);
+        let line = poll_until(GUEST_TIMEOUT, || log.read_new_lines().into_iter().find(is_verdict));
+        (MonoTime::now(), line.unwrap_or_else(|| panic!("no verdict: {}", self.diagnostics(guest))))
     }
 
-    /// Waits for an order to the BMC of a node.
-    fn ordered(&self, n: u8, order: &str, guest: &Guest) -> Mono {
-        let file = self.path(&format!("n{n}.{order}"));
-        let seen = until(LONG, || file.exists().then(Mono::now));
-        seen.unwrap_or_else(|| panic!("no {order}: {}", self.logs(guest)))
+    /// Returns the time at which the fence agent's marker file appeared.
+    fn wait_for_fence_action(&self, n: u8, action: &str, guest: &Guest) -> MonoTime {
+        let file = self.path(&format!("n{n}.{action}"));
+        let observed_at = poll_until(GUEST_TIMEOUT, || file.exists().then(MonoTime::now));
+        observed_at.unwrap_or_else(|| panic!("no {action}: {}", self.diagnostics(guest)))
     }
 
     /// Checks that the crash is proved, and that the power stays on until the dump is complete.
-    fn is_proved_and_dumped(&self, n: u8, guest: &Guest) {
-        let (proved, line) = self.verdict(n, guest);
-        assert!(line.contains("Crashed"), "{}", self.logs(guest));
-        let off = self.ordered(n, "off", guest);
-        let complete = guest.said("COMPLETE", Duration::ZERO).unwrap().0;
-        assert!(complete < off, "{}", self.logs(guest));
-        self.ordered(n, "on", guest);
-        let network = guest.said("NETWORK", Duration::ZERO).unwrap().0;
-        let (proof, off, cpu) = (proved.ms_since(network), off.ms_since(complete), guest.cpu());
+    fn assert_crash_proved_and_dumped(&self, n: u8, guest: &Guest) {
+        let (proved, line) = self.wait_for_verdict(n, guest);
+        assert!(line.contains("Crashed"), "{}", self.diagnostics(guest));
+        let off = self.wait_for_fence_action(n, "off", guest);
+        let complete = guest.wait_for_console_line("COMPLETE", Duration::ZERO).unwrap().0;
+        assert!(complete < off, "{}", self.diagnostics(guest));
+        self.wait_for_fence_action(n, "on", guest);
+        let network = guest.wait_for_console_line("NETWORK", Duration::ZERO).unwrap().0;
+        let (proof, off, cpu) =
+            (proved.ms_since(network), off.ms_since(complete), guest.cpu_time());
         println!("proof {proof:.0} ms after the network; off {off:.0} ms after its end; {cpu:.0?}");
     }
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn a_crashed_node_proves_it_and_keeps_its_power_until_its_dump_is_complete() {
-    if !may_run() {
+fn crashed_node_is_proved_dead_and_stays_powered_until_dump_ends() {
+    if !has_prerequisites() {
         return;
     }
-    let site = Site::new(1);
-    let guest = site.boot(1, PATIENT);
+    let site = GuestSite::new(1);
+    let guest = site.boot_guest(1, LONG_GRACE_SETTING);
     // The distribution reloads the crash kernel, which loses the key.
-    let first = site.armed(1, &guest, "");
+    let first = site.wait_for_crash_key(1, &guest, "");
     guest.run("kdump-config reload").unwrap();
-    site.armed(1, &guest, &first);
+    site.wait_for_crash_key(1, &guest, &first);
     assert_eq!(guest.run("ls /run/tierce-dump").unwrap(), "", "no copy of the key stays");
-    assert_eq!(guest.status("tierce-dump announce").unwrap().0, 1, "this kernel has not crashed");
+    assert_eq!(
+        guest.run_with_status("tierce-dump announce").unwrap().0,
+        1,
+        "this kernel has not crashed"
+    );
 
     let mut peer = Command::new(FENCE_KDUMP);
-    peer.args(["-o", "off", "-t", "200", "-n", &Lan::address(1).to_string()]).stdout(Stdio::null());
-    site.lan.space().place(&mut peer).unwrap();
-    let mut peer = Process(peer.spawn().unwrap());
-    guest.send(CRASH).unwrap();
-    site.is_proved_and_dumped(1, &guest);
-    assert!(peer.0.wait().unwrap().success(), "fence_kdump has heard it, too");
+    peer.args(["-o", "off", "-t", "200", "-n", &Lan::guest_address(1).to_string()])
+        .stdout(Stdio::null());
+    site.lan.namespace().enter_on_spawn(&mut peer).unwrap();
+    let mut peer = KillOnDrop(peer.spawn().unwrap());
+    guest.run_detached(CRASH_COMMAND).unwrap();
+    site.assert_crash_proved_and_dumped(1, &guest);
+    assert!(peer.0.wait().unwrap().success(), "fence_kdump must also receive the announcement");
 }
 
-/// `TIERCE_ROUNDS` sets how many there are; default 10.
+/// `TIERCE_ROUNDS` overrides the default of 10.
 fn rounds() -> std::ops::Range<u32> {
     0..std::env::var("TIERCE_ROUNDS").map_or(10, |rounds| rounds.parse().unwrap())
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn two_nodes_that_crash_at_once_are_both_proved() {
-    for _ in rounds().step_by(2).filter(|_| may_run()) {
-        let site = Site::new(2);
-        let guests = [1, 2].map(|n| (n, site.boot(n, PATIENT)));
+fn simultaneous_crashes_are_both_proved() {
+    for _ in rounds().step_by(2).filter(|_| has_prerequisites()) {
+        let site = GuestSite::new(2);
+        let guests = [1, 2].map(|n| (n, site.boot_guest(n, LONG_GRACE_SETTING)));
         for (_, guest) in &guests {
-            guest.nmi().unwrap();
+            guest.inject_nmi().unwrap();
         }
         std::thread::scope(|scope| {
             for (n, guest) in &guests {
-                scope.spawn(|| site.is_proved_and_dumped(*n, guest));
+                scope.spawn(|| site.assert_crash_proved_and_dumped(*n, guest));
             }
         });
     }
@@ -253,49 +288,49 @@ fn two_nodes_that_crash_at_once_are_both_proved() {
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn a_node_that_takes_no_interrupts_leaves_a_dump_after_an_nmi() {
-    for _ in rounds().filter(|_| may_run()) {
-        let site = Site::new(1);
-        let guest = site.boot(1, "nmi = true\ngrace-ms = 60000");
-        guest.send(HANG).unwrap();
-        site.ordered(1, "diag", &guest);
-        guest.nmi().unwrap();
-        site.is_proved_and_dumped(1, &guest);
+fn hard_locked_node_dumps_after_nmi() {
+    for _ in rounds().filter(|_| has_prerequisites()) {
+        let site = GuestSite::new(1);
+        let guest = site.boot_guest(1, "nmi = true\ngrace-ms = 60000");
+        guest.run_detached(HANG_KERNEL_COMMAND).unwrap();
+        site.wait_for_fence_action(1, "diag", &guest);
+        guest.inject_nmi().unwrap();
+        site.assert_crash_proved_and_dumped(1, &guest);
     }
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
-fn a_node_without_power_is_fenced_without_the_grace() {
-    if !may_run() {
+fn powered_off_node_is_fenced_without_grace_period() {
+    if !has_prerequisites() {
         return;
     }
-    let site = Site::new(1);
-    let guest = site.boot(1, PATIENT);
+    let site = GuestSite::new(1);
+    let guest = site.boot_guest(1, LONG_GRACE_SETTING);
     fs::write(site.path("n1.off"), "").unwrap();
     guest.power_off().unwrap();
-    let cut = Mono::now();
-    let (proved, line) = site.verdict(1, &guest);
+    let cut = MonoTime::now();
+    let (proved, line) = site.wait_for_verdict(1, &guest);
     println!("{line}");
-    assert!(line.contains("PowerOff") && proved.since(cut) < Duration::from_mins(1));
+    assert!(line.contains("PowerOff") && proved.duration_since(cut) < Duration::from_mins(1));
 }
 
 /// Debian's own loader, initramfs, systemd and dump service, with our unit.
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
-    if !may_run() {
+    if !has_prerequisites() {
         return;
     }
-    let site = Site::new(1);
+    let site = GuestSite::new(1);
     let disk = site.path("disk");
-    let mut make =
+    let mut build_root =
         Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/deploy/kdump-root.sh"));
-    make.arg(&disk).arg(Kernel::fetch().unwrap().folder()).arg(NODE).arg(dump_program());
-    assert!(make.status().unwrap().success());
+    build_root.arg(&disk).arg(Kernel::fetch().unwrap().dir()).arg(NODE_BINARY).arg(dump_program());
+    assert!(build_root.status().unwrap().success());
     let image = Image::new().module("crc32c_generic").module("ext4");
-    let plan = site.plan(1, image, PATIENT).disk(&disk).memory_mib(768);
-    let plan = plan.argument("crashkernel=256M root=/dev/vda net.ifnames=0 fsck.mode=skip");
+    let plan = site.guest_plan(1, image, LONG_GRACE_SETTING).disk(&disk).memory_mib(768);
+    let plan = plan.kernel_arg("crashkernel=256M root=/dev/vda net.ifnames=0 fsck.mode=skip");
     let guest = plan.boot().unwrap();
     guest.run("mkdir /mnt; mount -t ext4 /dev/vda /mnt").unwrap();
     guest.run("for d in dev proc sys; do mount -o bind /$d /mnt/$d; done").unwrap();
@@ -304,17 +339,19 @@ fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
         .unwrap();
     let node = "chroot /mnt /usr/bin/tierce-site-node run /site/node.toml";
     guest.spawn(&format!("PATH=/usr/sbin:/usr/bin:/bin {node}")).unwrap();
-    site.armed(1, &guest, "");
+    site.wait_for_crash_key(1, &guest, "");
     guest.run("sync").unwrap();
-    let crashed = guest.send(CRASH).unwrap();
-    let (proved, line) = site.verdict(1, &guest);
-    assert!(line.contains("Crashed"), "{}", site.logs(&guest));
-    let end = guest.ended(LONG).unwrap_or_else(|| panic!("no reboot: {}", site.logs(&guest)));
-    guest.said("saved vmcore", Duration::ZERO).unwrap();
+    let crashed = guest.run_detached(CRASH_COMMAND).unwrap();
+    let (proved, line) = site.wait_for_verdict(1, &guest);
+    assert!(line.contains("Crashed"), "{}", site.diagnostics(&guest));
+    let end = guest
+        .wait_for_exit(GUEST_TIMEOUT)
+        .unwrap_or_else(|| panic!("no reboot: {}", site.diagnostics(&guest)));
+    guest.wait_for_console_line("saved vmcore", Duration::ZERO).unwrap();
     assert!(!site.path("n1.off").exists());
     println!(
         "proof {:.1?}, reboot {:.1?} after the crash",
-        proved.since(crashed),
-        end.at.since(crashed)
+        proved.duration_since(crashed),
+        end.exited_at.duration_since(crashed)
     );
 }

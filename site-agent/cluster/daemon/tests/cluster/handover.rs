@@ -1,128 +1,150 @@
-//! All daemons of a site restart, node after node, while a client asks a real Redis.
+//! Rolling restart of a site's daemons while a client sends requests to a real Redis.
 //!
-//! `TIERCE_ROUNDS` sets the number of rounds; without it, only the node that acts restarts.
-//! With rounds, `TIERCE_PREVIOUS` may name the programs of an earlier
-//! release, from which the first round upgrades.
+//! `TIERCE_ROUNDS` sets the number of rounds; without it, only the node with the active agent
+//! restarts. With rounds, `TIERCE_PREVIOUS` may name the programs of an earlier release, from which
+//! the first round upgrades.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use tierce_api::control::TicketState;
-use tierce_rig::net::Net;
-use tierce_rig::redis::Redis;
-use tierce_rig::sites::{Manager, NODES, Plan, Sites, THIRD, machines};
+use tierce_rig::net::VirtualNetwork;
+use tierce_rig::redis::RedisClient;
+use tierce_rig::sites::{
+    ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+};
 
-use super::daily::tierce;
-use super::machines::may_run;
-use super::sites::{plan, served_with, wait};
+use super::harness::has_prerequisites;
+use super::operator_commands::run_tierce;
+use super::sites::{default_plan, start_serving_with, wait_until};
 
-const LONGEST: Duration = Duration::from_millis(200);
+const MAX_LATENCY: Duration = Duration::from_millis(200);
 
 /// A Redis under the ticket, on the node of the witness.
-const SERVER: &str = r#"<primitive id="server" class="ocf" provider="heartbeat" type="anything">
+const REDIS_RESOURCE_XML: &str = r#"<primitive id="server" class="ocf" provider="heartbeat" type="anything">
 <instance_attributes id="s"><nvpair id="s1" name="binfile" value="/usr/bin/redis-server"/>
 <nvpair id="s2" name="cmdline_options" value="--protected-mode no --dir /run/tierce"/>
 <nvpair id="s3" name="pidfile" value="/run/tierce/server.pid"/></instance_attributes></primitive>"#;
-const BESIDE: &str = r#"<rsc_ticket id="b0" rsc="server" ticket="web" loss-policy="stop"/>
+const REDIS_CONSTRAINTS_XML: &str = r#"<rsc_ticket id="b0" rsc="server" ticket="web" loss-policy="stop"/>
 <rsc_colocation id="b1" rsc="server" with-rsc="web" score="INFINITY"/>"#;
 
-fn connect() -> Option<(usize, Redis)> {
-    machines(0).find_map(|n| Some((n, Redis::connect(Net::address(n))?)))
+fn connect_to_redis() -> Option<(usize, RedisClient)> {
+    site_machines(0).find_map(|n| Some((n, RedisClient::connect(VirtualNetwork::address(n))?)))
 }
 
 #[derive(Debug, Default)]
-struct Figures {
+struct ClientStats {
     requests: u64,
-    /// The longest wait for an answer, with all retries.
-    longest: Duration,
-    broken: u32,
+    /// Includes all retries of a request.
+    max_latency: Duration,
+    broken_connections: u32,
 }
 
-/// Asks until the other end of the channel is dropped.
-fn client(end: &Receiver<()>) -> Figures {
-    let (mut figures, mut server, mut open) = (Figures::default(), None, None);
-    while end.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
-        let asked = *open.get_or_insert_with(Instant::now);
-        server = server.or_else(connect);
-        if server.as_mut().and_then(|(_, redis)| redis.ask("INCR requests")).is_some() {
-            (open, figures.requests) = (None, figures.requests + 1);
+/// Sends requests until the sender of `stop_rx` is dropped.
+fn run_client(stop_rx: &Receiver<()>) -> ClientStats {
+    let (mut stats, mut server, mut pending_since) = (ClientStats::default(), None, None);
+    while stop_rx.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
+        let sent_at = *pending_since.get_or_insert_with(Instant::now);
+        server = server.or_else(connect_to_redis);
+        if server.as_mut().and_then(|(_, redis)| redis.send_command("INCR requests")).is_some() {
+            (pending_since, stats.requests) = (None, stats.requests + 1);
         } else {
-            figures.broken += u32::from(server.take().is_some());
+            stats.broken_connections += u32::from(server.take().is_some());
         }
-        figures.longest = figures.longest.max(asked.elapsed());
+        stats.max_latency = stats.max_latency.max(sent_at.elapsed());
     }
-    figures
+    stats
 }
 
-/// Waits until the site is whole and serves, and returns the machine that answers.
-fn settled(sites: &Sites) -> usize {
-    wait(sites, "the site is whole and serves", || {
-        sites.ticket(0, "web").filter(|ticket| ticket.state == TicketState::Held)?;
-        machines(0).all(|n| sites.is_whole(n)).then_some(())?;
-        Some(sites.net().space(THIRD).with(connect).ok()??.0)
+/// Waits for full membership and a held ticket too. Returns the machine that runs Redis.
+fn wait_until_serving(sites: &MultiNodeRig) -> usize {
+    wait_until(sites, "the site is whole and serves", || {
+        sites.ticket_view(0, "web").filter(|ticket| ticket.state == TicketState::Held)?;
+        site_machines(0).all(|n| sites.is_fully_joined(n)).then_some(())?;
+        Some(sites.net().namespace(ARBITRATOR_INDEX).run_inside(connect_to_redis).ok()??.0)
     })
 }
 
 #[test]
-fn a_client_does_not_notice_the_restart_of_other_nodes() {
-    if !may_run(&["/usr/bin/redis-server", "/usr/lib/ocf/resource.d/heartbeat/anything"]) {
+fn restart_of_other_nodes_does_not_disrupt_client() {
+    if !has_prerequisites(&["/usr/bin/redis-server", "/usr/lib/ocf/resource.d/heartbeat/anything"])
+    {
         return;
     }
-    // The priority of the systemd units. All that this thread starts inherits it.
+    // Use the same priority as the systemd units. Child processes of this thread inherit it.
     let thread = nix::unistd::gettid().to_string();
     let _ = std::process::Command::new("renice").args(["-10", "-p", &thread]).output();
     let rounds: Option<u32> = std::env::var("TIERCE_ROUNDS").ok().map(|n| n.parse().unwrap());
     let previous = rounds.and(std::env::var_os("TIERCE_PREVIOUS")).map(Into::into);
-    let plan = Plan { previous, ..plan(0, Manager::Tierce) };
-    let (sites, _) = served_with(&plan, SERVER, BESIDE);
-    let (mut requests, mut hand_overs, mut stays, mut moves) = (0, 0, Vec::new(), Vec::new());
-    let mut noticed = Vec::new();
+    let plan = MultiNodeOptions {
+        previous_release_dir: previous,
+        ..default_plan(0, ClusterStack::Tierce)
+    };
+    let (sites, _) = start_serving_with(&plan, REDIS_RESOURCE_XML, REDIS_CONSTRAINTS_XML);
+    let (mut requests, mut hand_overs, mut bystander_latencies, mut move_latencies) =
+        (0, 0, Vec::new(), Vec::new());
+    let mut disruptions = Vec::new();
     for round in 0..rounds.unwrap_or(1) {
-        let mut left: Vec<usize> = machines(0).collect();
-        for _ in 0..if rounds.is_some() { NODES } else { 1 } {
-            let mut place = settled(&sites);
-            let (acting, _) = wait(&sites, "an agent acts", || sites.acting(0));
-            if place == acting && left.len() == NODES {
-                let to = Net::address((place + 1) % NODES).to_string();
-                tierce(&sites, place, &format!("cluster move server --to {to}")).unwrap();
-                tierce(&sites, place, "cluster clear-move server").unwrap();
-                place = settled(&sites);
+        let mut remaining: Vec<usize> = site_machines(0).collect();
+        for _ in 0..if rounds.is_some() { NODES_PER_SITE } else { 1 } {
+            let mut host = wait_until_serving(&sites);
+            let (acting, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
+            if host == acting && remaining.len() == NODES_PER_SITE {
+                let to = VirtualNetwork::address((host + 1) % NODES_PER_SITE).to_string();
+                run_tierce(&sites, host, &format!("cluster move server --to {to}")).unwrap();
+                run_tierce(&sites, host, "cluster clear-move server").unwrap();
+                host = wait_until_serving(&sites);
             }
-            // The hardest case first: the node acts for the site, and the service runs elsewhere.
-            left.sort_by_key(|n| (*n == acting, *n == place));
-            let n = left.pop().unwrap();
-            let (space, (end, ended)) = (Arc::clone(sites.net().space(THIRD)), channel());
-            let asking = std::thread::spawn(move || space.with(move || client(&ended)).unwrap());
-            let begun = Instant::now();
-            sites.upgrade(n).unwrap_or_else(|e| panic!("{e}{}", sites.tails()));
-            if n == acting && n != place {
+            // Hardest case first: the node has the active agent, and the service runs elsewhere.
+            remaining.sort_by_key(|n| (*n == acting, *n == host));
+            let n = remaining.pop().unwrap();
+            let (space, (stop_tx, stop_rx)) =
+                (Arc::clone(sites.net().namespace(ARBITRATOR_INDEX)), channel());
+            let client_thread =
+                std::thread::spawn(move || space.run_inside(move || run_client(&stop_rx)).unwrap());
+            let started_at = Instant::now();
+            sites.upgrade_node(n).unwrap_or_else(|e| panic!("{e}{}", sites.log_tails()));
+            if n == acting && n != host {
                 hand_overs += 1;
-                // By then the last lease of the old agent would have stopped the service.
-                std::thread::sleep(Duration::from_secs(4).saturating_sub(begun.elapsed()));
+                // Without a hand-over, the old agent's last lease would have expired after this
+                // time.
+                std::thread::sleep(Duration::from_secs(4).saturating_sub(started_at.elapsed()));
             }
-            settled(&sites);
-            drop(end);
-            let seen = asking.join().unwrap();
+            wait_until_serving(&sites);
+            drop(stop_tx);
+            let stats = client_thread.join().unwrap();
             eprintln!(
-                "round {round}: restarted {n}, agent on {acting}, service on {place}: {seen:?}"
+                "round {round}: restarted {n}, agent on {acting}, service on {host}: {stats:?}"
             );
-            requests += seen.requests;
-            if n == place {
-                moves.push(seen.longest);
+            requests += stats.requests;
+            if n == host {
+                move_latencies.push(stats.max_latency);
                 continue;
             }
-            stays.push(seen.longest);
-            if seen.broken > 0 || seen.longest > LONGEST {
-                eprintln!("{}", sites.tails());
-                noticed.push((round, n, seen));
+            bystander_latencies.push(stats.max_latency);
+            if stats.broken_connections > 0 || stats.max_latency > MAX_LATENCY {
+                eprintln!("{}", sites.log_tails());
+                disruptions.push((round, n, stats));
             }
         }
     }
-    let longest = |all: &[Duration]| all.iter().copied().max().unwrap_or_default();
+    let longest = |latencies: &[Duration]| latencies.iter().copied().max().unwrap_or_default();
     eprintln!("{requests} requests; {hand_overs} hand-overs while the service ran on another node");
-    eprintln!("{} restarts of other nodes: longest wait {:?}", stays.len(), longest(&stays));
-    eprintln!("{} restarts moved the service: longest wait {:?}", moves.len(), longest(&moves));
-    assert!(requests > 0 && noticed.is_empty(), "{noticed:?}");
-    assert!(sites.twice("web").is_none(), "{:?}", sites.twice("web"));
+    eprintln!(
+        "{} restarts of other nodes: longest wait {:?}",
+        bystander_latencies.len(),
+        longest(&bystander_latencies)
+    );
+    eprintln!(
+        "{} restarts moved the service: longest wait {:?}",
+        move_latencies.len(),
+        longest(&move_latencies)
+    );
+    assert!(requests > 0 && disruptions.is_empty(), "{disruptions:?}");
+    assert!(
+        sites.find_overlapping_runs("web").is_none(),
+        "{:?}",
+        sites.find_overlapping_runs("web")
+    );
 }

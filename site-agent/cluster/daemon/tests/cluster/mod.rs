@@ -2,18 +2,18 @@
 
 mod adopt;
 mod alerts;
-mod cables;
-mod changes;
 mod ctdb;
-mod daily;
 mod guard;
 mod guest_dumps;
 mod handover;
-mod machines;
+mod harness;
+mod link_failures;
+mod operator_commands;
 mod pacemaker;
 mod pair;
-mod planned;
+mod planned_moves;
 mod redis;
+mod reload;
 mod repairs;
 mod sbd;
 mod service;

@@ -3,43 +3,52 @@
 
 use std::time::Duration;
 
-use tierce_api::control::Ask;
-use tierce_rig::sites::{Manager, Plan, machines};
+use tierce_api::control::ControlOp;
+use tierce_rig::sites::{ClusterStack, MultiNodeOptions, site_machines};
 
-use super::machines::may_run;
-use super::sites::{plan, served, wait};
+use super::harness::has_prerequisites;
+use super::sites::{default_plan, start_serving, wait_until};
 
-fn cut_force_and_heal(manager: Manager) {
-    let (sites, place) = served(&Plan { pair: true, ..plan(0, manager) });
-    let starts = sites.witness("web").lives().len();
-    sites.cut(0, true);
-    std::thread::sleep(Duration::from_secs(10)); // beyond every lease
-    assert_eq!(sites.places("web"), [place], "{}", sites.tails());
-    assert_eq!(sites.witness("web").lives().len(), starts, "it was stopped{}", sites.tails());
-    let force = Ask::ForceGrant { name: "web".into(), wait_ms: 30_000 };
+fn partition_force_grant_and_heal(manager: ClusterStack) {
+    let (sites, host) =
+        start_serving(&MultiNodeOptions { omits_arbitrator: true, ..default_plan(0, manager) });
+    let starts = sites.witness("web").run_history().len();
+    sites.set_site_isolated(0, true);
+    std::thread::sleep(Duration::from_secs(10)); // longer than any lease
+    assert_eq!(sites.machines_running_witness("web"), [host], "{}", sites.log_tails());
+    assert_eq!(
+        sites.witness("web").run_history().len(),
+        starts,
+        "it was stopped{}",
+        sites.log_tails()
+    );
+    let force = ControlOp::ForceGrant { name: "web".into(), wait_ms: 30_000 };
     for site in [0, 1] {
-        let done = sites.ask(sites.acting(site).unwrap().0, &force);
-        assert!(matches!(done, Some(Ok(_))), "{done:?}{}", sites.tails());
+        let response = sites.call_agent(sites.find_active_agent(site).unwrap().0, &force);
+        assert!(matches!(response, Some(Ok(_))), "{response:?}{}", sites.log_tails());
     }
-    wait(&sites, "both sites run it", || (sites.places("web").len() == 2).then_some(()));
-    sites.cut(0, false);
-    wait(&sites, "only the greater term runs", || {
-        matches!(sites.places("web")[..], [n] if machines(1).contains(&n)).then_some(())
+    wait_until(&sites, "both sites run it", || {
+        (sites.machines_running_witness("web").len() == 2).then_some(())
+    });
+    sites.set_site_isolated(0, false);
+    wait_until(&sites, "only the greater term runs", || {
+        matches!(sites.machines_running_witness("web")[..], [n] if site_machines(1).contains(&n))
+            .then_some(())
     });
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_pair_of_tierce_clusters_outlives_a_cut() {
-    if may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
-        cut_force_and_heal(Manager::Tierce);
+fn tierce_site_pair_survives_partition() {
+    if has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+        partition_force_grant_and_heal(ClusterStack::Tierce);
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_pair_of_pacemaker_clusters_outlives_a_cut() {
-    if may_run(&tierce_rig::pacemaker::PROGRAMS) {
-        cut_force_and_heal(Manager::Pacemaker);
+fn pacemaker_site_pair_survives_partition() {
+    if has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
+        partition_force_grant_and_heal(ClusterStack::Pacemaker);
     }
 }

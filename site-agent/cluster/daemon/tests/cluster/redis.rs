@@ -1,87 +1,111 @@
-//! A real Redis with two copies, by its unmodified agent: its machine loses power, and a copy takes
-//! over with every write that all copies had acknowledged.
+//! Failover of a real Redis with two replicas, managed by its unmodified resource agent. When the
+//! primary loses power, a replica takes over with every fully replicated write.
 
 use std::time::Instant;
 
 use tierce_cib::xml::Document;
-use tierce_rig::net::Net;
-use tierce_rig::redis::{AGENT, Redis};
-use tierce_rig::until;
+use tierce_rig::net::VirtualNetwork;
+use tierce_rig::poll_until;
+use tierce_rig::redis::{RESOURCE_AGENT_PATH, RedisClient};
 
-use super::machines::{Cluster, NODES, SOON, fence_devices, may_run, pairs, primitive};
+use super::harness::{
+    NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_fence_devices, add_nvpair_set, add_primitive,
+    has_prerequisites,
+};
 
-/// Data lie in each machine's own `/run`, which a loss of power empties.
-const SETTINGS: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/redis\nsave \"\"\n";
+/// The data is stored in each machine's own `/run`, so a power loss erases it.
+const REDIS_CONF: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/redis\nsave \"\"\n";
 
-fn configure(cluster: &Cluster, doc: &mut Document) {
-    let resources = fence_devices(cluster, doc);
-    let clone = doc.create(resources, "clone");
-    doc.set(clone, "id", "store-copies");
-    pairs(
+fn add_redis_clone(cluster: &TestCluster, doc: &mut Document) {
+    let resources = add_fence_devices(cluster, doc);
+    let clone = doc.append_element(resources, "clone");
+    doc.set_attr(clone, "id", "store-copies");
+    add_nvpair_set(
         doc,
         clone,
         ("meta_attributes", "store-copies"),
         &[("promotable", "true"), ("notify", "true")],
     );
-    let file = cluster.path("redis.conf").display().to_string();
+    let file = cluster.shared_path("redis.conf").display().to_string();
     let parameters = [("config", file.as_str()), ("rundir", "/run/redis"), ("user", "root")];
-    let watched: &[_] = &[("interval", "2s"), ("timeout", "20s")];
-    let promoted: &[_] = &[("interval", "1s"), ("timeout", "20s"), ("role", "Promoted")];
+    let replica_monitor: &[_] = &[("interval", "2s"), ("timeout", "20s")];
+    let primary_monitor: &[_] = &[("interval", "1s"), ("timeout", "20s"), ("role", "Promoted")];
     let store = ("store", ["ocf", "heartbeat", "redis"]);
-    primitive(doc, clone, store, &parameters, &[watched, promoted]);
+    add_primitive(doc, clone, store, &parameters, &[replica_monitor, primary_monitor]);
 }
 
-/// A client outside of the cluster.
-fn client(cluster: &Cluster, n: usize) -> Option<Redis> {
-    cluster.machines.outside().with(|| Redis::connect(Net::address(n))).unwrap()
+/// Connects from a network namespace outside the cluster.
+fn connect_client(cluster: &TestCluster, n: usize) -> Option<RedisClient> {
+    cluster
+        .machines
+        .external_namespace()
+        .run_inside(|| RedisClient::connect(VirtualNetwork::address(n)))
+        .unwrap()
 }
 
-/// Whether a write is with all copies.
-fn write(client: &mut Redis, key: u32) -> bool {
-    client.ask(&format!("SET key{key} {key}")).as_deref() == Some("+OK") && client.is_with(2)
+/// Returns true if both replicas have acknowledged the write.
+fn write_replicated(client: &mut RedisClient, key: u32) -> bool {
+    client.send_command(&format!("SET key{key} {key}")).as_deref() == Some("+OK")
+        && client.wait_for_replicas(2)
 }
 
-/// The machine whose Redis takes writes that all copies get.
-fn leader(cluster: &Cluster, not: Option<usize>, key: u32, copies: bool) -> usize {
-    let takes = |n: &usize| {
-        let mut client = client(cluster, *n)?;
-        let taken = if copies {
-            write(&mut client, key)
+/// Returns the first machine, other than `excluded`, that accepts a write of `key`.
+fn wait_for_primary(
+    cluster: &TestCluster,
+    excluded: Option<usize>,
+    key: u32,
+    require_replication: bool,
+) -> usize {
+    let accepts_write = |n: &usize| {
+        let mut client = connect_client(cluster, *n)?;
+        let accepted = if require_replication {
+            write_replicated(&mut client, key)
         } else {
-            client.ask(&format!("SET key{key} {key}")).as_deref() == Some("+OK")
+            client.send_command(&format!("SET key{key} {key}")).as_deref() == Some("+OK")
         };
-        taken.then_some(*n)
+        accepted.then_some(*n)
     };
-    let found = until(SOON, || (0..NODES).filter(|n| Some(*n) != not).find_map(|n| takes(&n)));
-    found.unwrap_or_else(|| panic!("nobody leads\n{}", cluster.logs()))
+    let found = poll_until(WAIT_TIMEOUT, || {
+        (0..NODE_COUNT).filter(|n| Some(*n) != excluded).find_map(|n| accepts_write(&n))
+    });
+    found.unwrap_or_else(|| panic!("no primary\n{}", cluster.diagnostics()))
 }
 
 #[test]
-fn a_copy_of_redis_takes_over_with_all_that_was_acknowledged() {
-    if !may_run(&[AGENT, "/usr/bin/redis-server"]) {
+fn redis_failover_preserves_acknowledged_writes() {
+    if !has_prerequisites(&[RESOURCE_AGENT_PATH, "/usr/bin/redis-server"]) {
         return;
     }
-    // This agent prefers who led last, though it has come back empty:
-    // real machines are not that fast.
-    let cluster = Cluster::new(15);
-    cluster.is_whole();
-    std::fs::write(cluster.path("redis.conf"), SETTINGS).unwrap();
-    cluster.change(0, |doc| configure(&cluster, doc));
-    let first = leader(&cluster, None, 0, true);
-    let mut client = client(&cluster, first).unwrap();
-    let kept: Vec<u32> = (1..500).filter(|key| write(&mut client, *key)).collect();
-    assert!(kept.len() > 400, "{} of 499 writes are with all copies", kept.len());
+    // The resource agent prefers the last primary even if it comes back empty, so the reboot must
+    // be as slow as that of a real machine.
+    let cluster = TestCluster::new(15);
+    cluster.wait_for_all_nodes();
+    std::fs::write(cluster.shared_path("redis.conf"), REDIS_CONF).unwrap();
+    cluster.edit_cib(0, |doc| add_redis_clone(&cluster, doc));
+    let first = wait_for_primary(&cluster, None, 0, true);
+    let mut client = connect_client(&cluster, first).unwrap();
+    let acknowledged: Vec<u32> =
+        (1..500).filter(|key| write_replicated(&mut client, *key)).collect();
+    assert!(acknowledged.len() > 400, "{} of 499 writes reached all replicas", acknowledged.len());
 
-    cluster.machines.nodes[first].machine().power_off();
-    let begun = Instant::now();
-    let second = leader(&cluster, Some(first), 1_000, false);
-    eprintln!("machine {second} takes writes {:?} after {first} lost its power", begun.elapsed());
-    let mut client = self::client(&cluster, second).unwrap();
-    let lost = kept
+    cluster.machines.nodes[first].lock_machine().power_off();
+    let powered_off_at = Instant::now();
+    let second = wait_for_primary(&cluster, Some(first), 1_000, false);
+    eprintln!(
+        "machine {second} takes writes {:?} after {first} lost its power",
+        powered_off_at.elapsed()
+    );
+    let mut client = self::connect_client(&cluster, second).unwrap();
+    let lost = acknowledged
         .iter()
         .filter(|key| client.get(&format!("key{key}")) != Some(key.to_string().into_bytes()));
-    assert_eq!(lost.count(), 0, "{}", cluster.logs());
+    assert_eq!(lost.count(), 0, "{}", cluster.diagnostics());
 
-    // The machine comes back empty, and is a copy again.
-    assert_eq!(leader(&cluster, Some(first), 1_001, true), second, "{}", cluster.logs());
+    // The old primary reboots without data and rejoins as a replica.
+    assert_eq!(
+        wait_for_primary(&cluster, Some(first), 1_001, true),
+        second,
+        "{}",
+        cluster.diagnostics()
+    );
 }

@@ -1,165 +1,180 @@
-//! A service whose machine dies: it is fenced, and the service goes on elsewhere.
+//! Tickets, fencing and recovery of a service within one three-node site.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use tierce_cib::xml::Document;
-use tierce_cluster::concerns::{self, Manager};
-use tierce_cluster::control::{call_node, fencings, try_devices};
+use tierce_cluster::control::{call_node, query_fencings, test_fence_devices};
+use tierce_cluster::findings::{self, ClusterManager};
 use tierce_cluster::request::{ConfirmNodeDown, FenceNode, GetCib, PowerOnNode};
 use tierce_cluster::view::{FencingView, MembershipView};
-use tierce_rig::until;
+use tierce_rig::poll_until;
 use tierce_tests::wait::wait_for;
 
-use super::machines::{Cluster, NODES, SOON, fence_devices, may_run, primitive};
+use super::harness::{
+    NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_fence_devices, add_primitive, has_prerequisites,
+};
 
-/// Where the service's agent has left its mark.
-pub fn places(cluster: &Cluster) -> Vec<usize> {
+/// Detects the service by the state file of its Dummy agent.
+pub fn service_nodes(cluster: &TestCluster) -> Vec<usize> {
     let runs = |n: &usize| {
-        let file =
-            cluster.machines.nodes[*n].machine().file("/run/resource-agents/Dummy-web.state");
+        let file = cluster.machines.nodes[*n]
+            .lock_machine()
+            .host_path("/run/resource-agents/Dummy-web.state");
         file.is_some_and(|file| file.exists())
     };
-    (0..NODES).filter(runs).collect()
+    (0..NODE_COUNT).filter(runs).collect()
 }
 
-/// Waits until the service runs, and at one place at any time; how long that took.
-pub fn runs(cluster: &Cluster, wanted: impl Fn(usize) -> bool) -> (usize, Duration) {
-    let begun = Instant::now();
-    let place = until(SOON, || {
-        let places = places(cluster);
-        assert!(places.len() < 2, "it runs twice: {places:?}\n{}", cluster.logs());
-        places.first().copied().filter(|place| wanted(*place))
+/// Returns the node and the time waited. Panics if the service ever runs on two nodes.
+pub fn wait_for_service(
+    cluster: &TestCluster,
+    accept_node: impl Fn(usize) -> bool,
+) -> (usize, Duration) {
+    let started_at = Instant::now();
+    let host = poll_until(WAIT_TIMEOUT, || {
+        let hosts = service_nodes(cluster);
+        assert!(hosts.len() < 2, "it runs twice: {hosts:?}\n{}", cluster.diagnostics());
+        hosts.first().copied().filter(|host| accept_node(*host))
     });
-    (place.unwrap_or_else(|| panic!("it does not run\n{}", cluster.logs())), begun.elapsed())
+    (
+        host.unwrap_or_else(|| panic!("it does not run\n{}", cluster.diagnostics())),
+        started_at.elapsed(),
+    )
 }
 
-fn configure(cluster: &Cluster, doc: &mut Document) {
-    let resources = fence_devices(cluster, doc);
+fn add_service(cluster: &TestCluster, doc: &mut Document) {
+    let resources = add_fence_devices(cluster, doc);
     let monitor: &[_] = &[("interval", "1s"), ("timeout", "20s")];
-    primitive(doc, resources, ("web", ["ocf", "heartbeat", "Dummy"]), &[], &[monitor]);
+    add_primitive(doc, resources, ("web", ["ocf", "heartbeat", "Dummy"]), &[], &[monitor]);
 }
 
 #[test]
-fn a_service_runs_while_its_ticket_is_held_and_ends_by_itself() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn service_stops_on_ticket_release_and_lease_expiry() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    cluster.is_whole();
-    cluster.change(0, |doc| under_ticket(&cluster, doc));
-    let ticket = |n: usize, words: &[&str]| cluster.ask(n, &[&["ticket", "t"], words].concat());
+    let cluster = TestCluster::new(0);
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
+    let ticket = |n: usize, args: &[&str]| cluster.request(n, &[&["ticket", "t"], args].concat());
     let hold = |n, term| {
         assert_eq!(ticket(n, &["hold", term, "3000"]).as_deref(), Some("done\n"));
     };
     hold(0, "7");
-    let (place, took) = runs(&cluster, |_| true);
-    eprintln!("n{} runs the service {took:?} after the site had its ticket", place + 1);
+    let (host, elapsed) = wait_for_service(&cluster, |_| true);
+    eprintln!("n{} runs the service {elapsed:?} after the site had its ticket", host + 1);
     hold(0, "7");
-    assert_eq!(ticket(1, &["release"]).as_deref(), Some("done\n"), "{}", cluster.logs());
-    assert_eq!(places(&cluster), [0; 0], "given back means stopped");
-    assert_eq!(ticket(0, &["hold", "7", "3000"]), None, "a term that was given back is over");
+    assert_eq!(ticket(1, &["release"]).as_deref(), Some("done\n"), "{}", cluster.diagnostics());
+    assert_eq!(service_nodes(&cluster), [0; 0], "the release must stop the service");
+    assert_eq!(ticket(0, &["hold", "7", "3000"]), None, "a released term cannot be held again");
 
-    // The machine on which somebody held it is gone; its time is not prolonged.
+    // The node that renews the lease loses power, so the lease expires.
     hold(0, "8");
-    let (place, _) = runs(&cluster, |_| true);
-    let holder = (0..NODES).find(|n| *n != place).unwrap();
+    let (host, _) = wait_for_service(&cluster, |_| true);
+    let holder = (0..NODE_COUNT).find(|n| *n != host).unwrap();
     hold(holder, "8");
-    cluster.machines.nodes[holder].machine().power_off();
-    let begun = Instant::now();
-    until(SOON, || places(&cluster).is_empty().then_some(()))
-        .unwrap_or_else(|| panic!("it goes on without time\n{}", cluster.logs()));
-    eprintln!("it has ended {:?} after its holder was gone, which had 3 s left", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(6), "{}", cluster.logs());
+    cluster.machines.nodes[holder].lock_machine().power_off();
+    let started_at = Instant::now();
+    poll_until(WAIT_TIMEOUT, || service_nodes(&cluster).is_empty().then_some(()))
+        .unwrap_or_else(|| panic!("the service outlives its lease\n{}", cluster.diagnostics()));
+    eprintln!(
+        "it has ended {:?} after its holder was gone, which had 3 s left",
+        started_at.elapsed()
+    );
+    assert!(started_at.elapsed() < Duration::from_secs(6), "{}", cluster.diagnostics());
 }
 
-/// The service runs under the ticket `t`.
-pub fn under_ticket(cluster: &Cluster, doc: &mut Document) {
-    configure(cluster, doc);
+/// The ticket is named `t`, and has `loss-policy=stop`.
+pub fn add_service_under_ticket(cluster: &TestCluster, doc: &mut Document) {
+    add_service(cluster, doc);
     let configuration = doc.root().child("configuration").unwrap();
     let constraints = configuration.child("constraints").unwrap().node_id();
-    let ticket = doc.create(constraints, "rsc_ticket");
+    let ticket = doc.append_element(constraints, "rsc_ticket");
     for (name, value) in [("id", "c"), ("rsc", "web"), ("ticket", "t"), ("loss-policy", "stop")] {
-        doc.set(ticket, name, value);
+        doc.set_attr(ticket, name, value);
     }
 }
 
 #[test]
-fn a_frozen_node_that_nobody_can_fence_has_ended_what_its_ticket_allowed_in_time() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn guard_stops_service_on_frozen_unfenceable_node() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    cluster.is_whole();
-    cluster.change(0, |doc| under_ticket(&cluster, doc));
-    assert!(cluster.ask(0, &["ticket", "t", "hold", "7", "4000"]).is_some());
-    let (place, _) = runs(&cluster, |_| true);
-    let holder = (0..NODES).find(|n| *n != place).unwrap();
-    cluster.machines.nodes[place].hang(true).unwrap();
-    for (pid, name) in cluster.machines.nodes[place].machine().processes() {
+    let cluster = TestCluster::new(0);
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
+    assert!(cluster.request(0, &["ticket", "t", "hold", "7", "4000"]).is_some());
+    let (host, _) = wait_for_service(&cluster, |_| true);
+    let holder = (0..NODE_COUNT).find(|n| *n != host).unwrap();
+    cluster.machines.nodes[host].set_hung(true).unwrap();
+    for (pid, name) in cluster.machines.nodes[host].lock_machine().processes() {
         if name.starts_with("tierce-site") {
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGSTOP).unwrap();
         }
     }
     let frozen = Instant::now();
     while frozen.elapsed() < Duration::from_secs(6) {
-        // For the others time goes on; this node does not hear of it.
-        cluster.ask(holder, &["ticket", "t", "hold", "7", "4000"]);
+        // The other nodes receive the renewals, but the frozen node does not.
+        cluster.request(holder, &["ticket", "t", "hold", "7", "4000"]);
         std::thread::sleep(Duration::from_millis(200));
     }
-    assert!(cluster.machines.nodes[place].machine().is_on(), "nobody could switch it off");
-    assert_eq!(places(&cluster), [0; 0], "its guard has ended it{}", cluster.logs());
+    assert!(cluster.machines.nodes[host].lock_machine().is_on(), "nobody could switch it off");
+    assert_eq!(service_nodes(&cluster), [0; 0], "its guard has ended it{}", cluster.diagnostics());
 }
 
 #[test]
-fn a_dead_node_is_fenced_by_its_bmc_and_its_service_runs_on_another_one() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn dead_node_is_fenced_via_bmc_and_service_fails_over() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    cluster.is_whole();
-    cluster.change(0, |doc| configure(&cluster, doc));
-    let (first, took) = runs(&cluster, |_| true);
-    eprintln!("n{} runs the service after {took:?}", first + 1);
+    let cluster = TestCluster::new(0);
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| add_service(&cluster, doc));
+    let (first, elapsed) = wait_for_service(&cluster, |_| true);
+    eprintln!("n{} runs the service after {elapsed:?}", first + 1);
 
-    // Its power goes: whoever fences it finds it off, and gives it power again.
-    cluster.machines.nodes[first].machine().power_off();
-    let (second, took) = runs(&cluster, |place| place != first);
-    eprintln!("n{} runs it {took:?} after the power of n{} was gone", second + 1, first + 1);
-    until(SOON, || cluster.state(first).filter(|s| s["quorate"] == true))
-        .unwrap_or_else(|| panic!("it does not come back\n{}", cluster.logs()));
+    // Cut the power. The fencing finds the node off, and powers it on again.
+    cluster.machines.nodes[first].lock_machine().power_off();
+    let (second, elapsed) = wait_for_service(&cluster, |host| host != first);
+    eprintln!("n{} runs it {elapsed:?} after the power of n{} was gone", second + 1, first + 1);
+    poll_until(WAIT_TIMEOUT, || cluster.node_state(first).filter(|s| s["quorate"] == true))
+        .unwrap_or_else(|| panic!("it does not come back\n{}", cluster.diagnostics()));
 
-    let view = cluster.ask(second, &["membership"]).unwrap();
+    let view = cluster.request(second, &["membership"]).unwrap();
     let view: MembershipView = serde_json::from_str(&view).unwrap();
-    assert!(view.quorate && view.nodes.iter().all(|node| node.absent.is_none()), "{view:?}");
+    assert!(
+        view.quorate && view.nodes.iter().all(|node| node.absence_reason.is_none()),
+        "{view:?}"
+    );
 
-    // A node whose programs stand still is as good as dead, and does not know it.
-    let frozen = cluster.machines.nodes[second].machine().processes();
+    // A node whose processes are all frozen must be treated like a dead one.
+    let frozen = cluster.machines.nodes[second].lock_machine().processes();
     for (pid, _) in &frozen {
         let _ = nix::sys::signal::kill(*pid, nix::sys::signal::Signal::SIGSTOP);
     }
-    let (third, took) = runs(&cluster, |place| place != second);
-    eprintln!("n{} runs it {took:?} after n{} had stood still", third + 1, second + 1);
+    let (third, elapsed) = wait_for_service(&cluster, |host| host != second);
+    eprintln!("n{} runs it {elapsed:?} after n{} had stood still", third + 1, second + 1);
 }
 
 #[test]
-fn a_parameter_that_the_agent_can_take_in_is_changed_without_a_restart() {
-    if !may_run(&["/usr/lib/ocf/resource.d/pacemaker/Dummy"]) {
+fn reloadable_parameter_changes_without_restart() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/pacemaker/Dummy"]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    cluster.is_whole();
-    cluster.change(0, |doc| {
-        let resources = fence_devices(&cluster, doc);
-        let parameters = [("fake", "before"), ("envfile", CALLS)];
+    let cluster = TestCluster::new(0);
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| {
+        let resources = add_fence_devices(&cluster, doc);
+        let parameters = [("fake", "before"), ("envfile", AGENT_CALL_LOG)];
         let monitor: &[_] = &[("interval", "1s"), ("timeout", "20s")];
         let class = ["ocf", "pacemaker", "Dummy"];
-        primitive(doc, resources, ("web", class), &parameters, &[monitor]);
+        add_primitive(doc, resources, ("web", class), &parameters, &[monitor]);
     });
-    // What it was asked since it runs, with the value that it was given.
+    // Lists each call of the resource agent as the action and the value of `fake`.
     let calls = || -> Vec<String> {
-        let machine = |n: usize| cluster.machines.nodes[n].machine();
-        let calls = (0..NODES).filter_map(|n| machine(n).file(CALLS));
+        let machine = |n: usize| cluster.machines.nodes[n].lock_machine();
+        let calls = (0..NODE_COUNT).filter_map(|n| machine(n).host_path(AGENT_CALL_LOG));
         let calls: String = calls.filter_map(|file| std::fs::read_to_string(file).ok()).collect();
         let calls = calls.split("\n###").filter(|call| !call.trim().is_empty());
         let value = |call: &str| {
@@ -174,141 +189,176 @@ fn a_parameter_that_the_agent_can_take_in_is_changed_without_a_restart() {
             .map(|(action, value)| format!("{action} {value}"))
             .collect()
     };
-    let was = |call: &str| calls().iter().any(|c| c == call);
-    let sees = |call: &str| {
-        let seen = until(SOON, || was(call).then_some(()));
-        seen.unwrap_or_else(|| panic!("no {call} in {:?}\n{}", calls(), cluster.logs()));
+    let was_called = |call: &str| calls().iter().any(|c| c == call);
+    let wait_for_call = |call: &str| {
+        let seen = poll_until(WAIT_TIMEOUT, || was_called(call).then_some(()));
+        seen.unwrap_or_else(|| panic!("no {call} in {:?}\n{}", calls(), cluster.diagnostics()));
     };
-    // A probe may have been there before it, and a start that comes later knows the new value.
-    sees("start before");
-    cluster.change(1, |doc| {
+    // Wait for the start, not just a probe: a start after the change would already use the new
+    // value.
+    wait_for_call("start before");
+    cluster.edit_cib(1, |doc| {
         let fake = doc.root().descendants().find(|e| e.id() == Some("web-fake")).unwrap().node_id();
-        doc.set(fake, "value", "after");
+        doc.set_attr(fake, "value", "after");
     });
-    sees("reload-agent after");
-    sees("monitor after");
-    assert!(!was("start after") && !was("stop before") && !was("stop after"), "{:?}", calls());
+    wait_for_call("reload-agent after");
+    wait_for_call("monitor after");
+    assert!(
+        !was_called("start after") && !was_called("stop before") && !was_called("stop after"),
+        "{:?}",
+        calls()
+    );
 }
 
-const CALLS: &str = "/run/resource-agents/web.calls";
+const AGENT_CALL_LOG: &str = "/run/resource-agents/web.calls";
 
 #[test]
-fn people_have_a_node_switched_off_and_say_that_one_is_where_no_device_can() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn operator_can_fence_confirm_down_and_power_on_node() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let cluster = Cluster::new(1);
-    cluster.is_whole();
-    cluster.change(0, |doc| configure(&cluster, doc));
-    let (first, _) = runs(&cluster, |_| true);
-    let socket =
-        |n: usize| cluster.machines.nodes[n].machine().file("/run/tierce/site.sock").unwrap();
-    let name = tierce_rig::cluster::Cluster::name;
+    let cluster = TestCluster::new(1);
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| add_service(&cluster, doc));
+    let (first, _) = wait_for_service(&cluster, |_| true);
+    let socket = |n: usize| {
+        cluster.machines.nodes[n].lock_machine().host_path("/run/tierce/site.sock").unwrap()
+    };
+    let name = tierce_rig::cluster::BmcCluster::node_name;
 
-    // As `tierce nodes fence` asks for it: it goes off once, and is back.
-    call_node(&socket((first + 1) % NODES), FenceNode(name(first))).unwrap();
-    let (second, _) = runs(&cluster, |place| place != first);
+    // Send the request of `tierce nodes fence`. The node must reboot exactly once.
+    call_node(&socket((first + 1) % NODE_COUNT), FenceNode(name(first))).unwrap();
+    let (second, _) = wait_for_service(&cluster, |host| host != first);
     std::thread::sleep(Duration::from_secs(6));
-    cluster.is_whole();
-    for node in 0..NODES {
-        let all = fencings(&socket(node)).unwrap();
-        // A coordinator that has itself switched off says so before;
-        // who comes after it has the proof.
-        let proved = all.iter().filter(|one| one.dead).count();
-        let all_its = all.iter().all(|one| one.node == name(first));
-        assert!(all_its && proved == 1, "as {node} knows: {all:#?}\n{}", cluster.logs());
+    cluster.wait_for_all_nodes();
+    for node in 0..NODE_COUNT {
+        let history = query_fencings(&socket(node)).unwrap();
+        // A coordinator that fences itself records only the start of the fencing. Its successor
+        // records the proof.
+        let proved = history.iter().filter(|fencing| fencing.is_proven_dead).count();
+        let all_for_target = history.iter().all(|fencing| fencing.target == name(first));
+        assert!(
+            all_for_target && proved == 1,
+            "as {node} knows: {history:#?}\n{}",
+            cluster.diagnostics()
+        );
     }
 
-    // Nobody can say whether this one has power, but somebody who stands before it.
-    let third = (0..NODES).find(|n| *n != second).unwrap();
-    let down = || {
+    // With a hung BMC, only an operator can confirm that the node is off.
+    let third = (0..NODE_COUNT).find(|n| *n != second).unwrap();
+    let confirm_down = || {
         let (node, by, note) = (name(second), "ada".to_owned(), "pulled both cords".to_owned());
-        call_node(&socket(third), ConfirmNodeDown { node, by, note, ignore_power_state: false })
+        call_node(
+            &socket(third),
+            ConfirmNodeDown { node, operator: by, note, ignore_power_state: false },
+        )
     };
-    assert!(down().unwrap_err().to_string().contains("is in the ring"));
-    cluster.machines.nodes[second].hang(true).unwrap();
+    assert!(confirm_down().unwrap_err().to_string().contains("is in the ring"));
+    cluster.machines.nodes[second].set_hung(true).unwrap();
     cluster.machines.nodes[second].power_off().unwrap();
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(places(&cluster), [0; 0], "nothing proves that it is off\n{}", cluster.logs());
+    assert_eq!(
+        service_nodes(&cluster),
+        [0; 0],
+        "nothing proves that it is off\n{}",
+        cluster.diagnostics()
+    );
     let power_on = || call_node(&socket(third), PowerOnNode(name(second)));
     assert!(power_on().unwrap_err().to_string().contains("not known to be off"));
-    let typed = Instant::now();
-    down().unwrap_or_else(|e| panic!("{e}\n{}", cluster.logs()));
-    runs(&cluster, |place| place != second);
-    assert!(typed.elapsed() < Duration::from_secs(5), "{:?}\n{}", typed.elapsed(), cluster.logs());
-    // Beside the fencing that had waited for this word.
-    let said = |one: &FencingView| one.node == name(second) && one.reason == "pulled both cords";
-    let all = fencings(&socket(third)).unwrap();
-    assert!(all.iter().any(said), "{all:#?}");
+    let requested_at = Instant::now();
+    confirm_down().unwrap_or_else(|e| panic!("{e}\n{}", cluster.diagnostics()));
+    wait_for_service(&cluster, |host| host != second);
+    assert!(
+        requested_at.elapsed() < Duration::from_secs(5),
+        "{:?}\n{}",
+        requested_at.elapsed(),
+        cluster.diagnostics()
+    );
+    // The confirmation has its own history entry, next to the fencing that was waiting for it.
+    let is_confirmation = |fencing: &FencingView| {
+        fencing.target == name(second) && fencing.reason == "pulled both cords"
+    };
+    let history = query_fencings(&socket(third)).unwrap();
+    assert!(history.iter().any(is_confirmation), "{history:#?}");
 
-    cluster.machines.nodes[second].hang(false).unwrap();
-    power_on().unwrap_or_else(|e| panic!("{e}\n{}", cluster.logs()));
-    cluster.is_whole();
+    cluster.machines.nodes[second].set_hung(false).unwrap();
+    power_on().unwrap_or_else(|e| panic!("{e}\n{}", cluster.diagnostics()));
+    cluster.wait_for_all_nodes();
 
-    // No plan fences a node that has left, but the command does.
-    let processes = || cluster.machines.nodes[second].machine().processes().into_iter();
+    // The scheduler never fences a node that has left cleanly, but an explicit request does.
+    let processes = || cluster.machines.nodes[second].lock_machine().processes().into_iter();
     let daemon = || processes().find(|(_, name)| name.starts_with("tierce-site"));
-    wait_for("the node is a member", SOON, || {
-        cluster.state(second).filter(|state| state["role"] == "member")
+    wait_for("the node is a member", WAIT_TIMEOUT, || {
+        cluster.node_state(second).filter(|state| state["role"] == "member")
     });
     nix::sys::signal::kill(daemon().unwrap().0, nix::sys::signal::Signal::SIGTERM).unwrap();
-    let two = |state: &serde_json::Value| state["members"].as_array().unwrap().len() == 2;
-    wait_for("a ring of two", SOON, || cluster.state(third).filter(two));
-    // No fencing has failed, as at a cold start. A silent device still holds nobody up.
-    cluster.machines.nodes[second].hang(true).unwrap();
-    let typed = Instant::now();
+    let has_two_members =
+        |state: &serde_json::Value| state["members"].as_array().unwrap().len() == 2;
+    wait_for("a ring of two", WAIT_TIMEOUT, || cluster.node_state(third).filter(has_two_members));
+    // Without an earlier failed fencing, as after a cold start, a hung device must not delay the
+    // confirmation either.
+    cluster.machines.nodes[second].set_hung(true).unwrap();
+    let requested_at = Instant::now();
     let (node, by, note) = (name(second), "ada".to_owned(), "it has left".to_owned());
-    call_node(&socket(third), ConfirmNodeDown { node, by, note, ignore_power_state: true })
-        .unwrap();
-    assert!(typed.elapsed() < Duration::from_secs(3), "{:?}", typed.elapsed());
-    cluster.machines.nodes[second].hang(false).unwrap();
+    call_node(
+        &socket(third),
+        ConfirmNodeDown { node, operator: by, note, ignore_power_state: true },
+    )
+    .unwrap();
+    assert!(requested_at.elapsed() < Duration::from_secs(3), "{:?}", requested_at.elapsed());
+    cluster.machines.nodes[second].set_hung(false).unwrap();
     call_node(&socket(third), FenceNode(name(second))).unwrap();
-    cluster.is_whole();
+    cluster.wait_for_all_nodes();
 }
 
 #[test]
-fn a_fence_device_that_breaks_later_is_reported_until_it_works_again() {
-    if !may_run(&[]) {
+fn failing_fence_device_is_reported_until_it_recovers() {
+    if !has_prerequisites(&[]) {
         return;
     }
-    let cluster = Cluster::new(0);
-    let (script, password) = (cluster.path("script"), cluster.path("password"));
+    let cluster = TestCluster::new(0);
+    let (script, password) = (cluster.shared_path("script"), cluster.shared_path("password"));
     std::fs::write(&script, format!("#!/bin/sh\ncat {}\n", password.display())).unwrap();
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).unwrap();
-    std::fs::write(&password, tierce_rig::bmc::USER.1).unwrap();
-    cluster.is_whole();
-    cluster.change(0, |doc| {
-        fence_devices(&cluster, doc);
+    std::fs::write(&password, tierce_rig::bmc::CREDENTIALS.1).unwrap();
+    cluster.wait_for_all_nodes();
+    cluster.edit_cib(0, |doc| {
+        add_fence_devices(&cluster, doc);
         for (id, name, value) in [
             ("power-0-password", "name", "password_script"),
             ("power-0-password", "value", script.to_str().unwrap()),
             ("power-0-monitor", "interval", "300ms"),
         ] {
             let element = doc.root().descendants().find(|e| e.id() == Some(id)).unwrap().node_id();
-            doc.set(element, name, value);
+            doc.set_attr(element, name, value);
         }
     });
-    let socket = cluster.machines.nodes[0].machine().file("/run/tierce/site.sock").unwrap();
-    let comes = |wanted: &dyn Fn(&Document) -> bool| {
+    let socket =
+        cluster.machines.nodes[0].lock_machine().host_path("/run/tierce/site.sock").unwrap();
+    let wait_for_cib = |wanted: &dyn Fn(&Document) -> bool| {
         let cib = || Document::parse(call_node(&socket, GetCib).ok()?).ok().filter(wanted);
-        assert!(until(SOON, cib).is_some(), "{}", cluster.logs());
+        assert!(poll_until(WAIT_TIMEOUT, cib).is_some(), "{}", cluster.diagnostics());
     };
-    let said = |cib: &Document| concerns::of(cib, Manager::Tierce, &[]);
-    comes(&|cib| {
+    let findings = |cib: &Document| findings::collect_findings(cib, ClusterManager::Tierce, &[]);
+    wait_for_cib(&|cib| {
         cib.root()
             .descendants()
             .any(|op| op.id() == Some("power-0_monitor_300") && op.attr("rc-code") == Some("0"))
     });
     std::fs::write(&password, "wrong").unwrap();
-    comes(&|cib| said(cib).iter().any(|finding| finding.text.contains("power-0 does not work")));
-    let trials = try_devices(&socket).unwrap();
-    let bad: Vec<_> = trials.iter().filter(|trial| !trial.works).collect();
-    assert!(bad.len() == 2 && bad[0].of.to_string() == "device power-0", "{trials:#?}");
-    std::fs::write(&password, tierce_rig::bmc::USER.1).unwrap();
-    // A monitor does not check the plug, so only another test clears a failed one.
-    comes(&|cib| matches!(&said(cib)[..], [only] if only.text.contains("the last test")));
-    wait_for("all fence devices work", SOON, || {
-        try_devices(&socket).ok().filter(|all| all.iter().all(|t| t.works))
+    wait_for_cib(&|cib| {
+        findings(cib).iter().any(|finding| finding.text.contains("power-0 does not work"))
     });
-    comes(&|cib| said(cib).is_empty());
+    let trials = test_fence_devices(&socket).unwrap();
+    let failed: Vec<_> = trials.iter().filter(|trial| !trial.passed).collect();
+    assert!(failed.len() == 2 && failed[0].subject.to_string() == "device power-0", "{trials:#?}");
+    std::fs::write(&password, tierce_rig::bmc::CREDENTIALS.1).unwrap();
+    // A monitor does not check the plug, so only another test clears a failed one.
+    wait_for_cib(
+        &|cib| matches!(&findings(cib)[..], [only] if only.text.contains("the last test")),
+    );
+    wait_for("all fence devices work", WAIT_TIMEOUT, || {
+        test_fence_devices(&socket).ok().filter(|all| all.iter().all(|t| t.passed))
+    });
+    wait_for_cib(&|cib| findings(cib).is_empty());
 }

@@ -1,271 +1,374 @@
-//! Two sites of three machines: a ticket stays with its site while a node is left of it, and goes
-//! to the other one then.
+//! Two three-node sites: a ticket stays at its site when single nodes fail, and moves when the
+//! whole site fails.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use tierce_api::control::{Ask, TicketState};
-use tierce_rig::sites::{Manager, NAMES, NODES, Plan, Sites, machines};
-use tierce_rig::until;
+use tierce_api::control::{ControlOp, TicketState};
+use tierce_rig::poll_until;
+use tierce_rig::sites::{
+    ClusterStack, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+};
 
-use super::machines::{SOON, may_run};
+use super::harness::{WAIT_TIMEOUT, has_prerequisites};
 
-pub fn wait<T>(sites: &Sites, what: &str, look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    let found = until(SOON, look).unwrap_or_else(|| panic!("{what}: not so{}", sites.tails()));
-    eprintln!("{what}: {:?}", begun.elapsed());
+pub fn wait_until<T>(
+    sites: &MultiNodeRig,
+    description: &str,
+    poll: impl FnMut() -> Option<T>,
+) -> T {
+    let started_at = Instant::now();
+    let found = poll_until(WAIT_TIMEOUT, poll)
+        .unwrap_or_else(|| panic!("{description}: timed out{}", sites.log_tails()));
+    eprintln!("{description}: {:?}", started_at.elapsed());
     found
 }
 
-pub fn plan(boot: u32, manager: Manager) -> Plan {
+pub fn default_plan(reboot_secs: u32, manager: ClusterStack) -> MultiNodeOptions {
     let (tickets, profile) = (vec!["web".into()], "lan".into());
-    Plan { tickets, profile, boot, seed: 1, manager, ..Plan::default() }
+    MultiNodeOptions {
+        tickets,
+        timing_profile: profile,
+        boot_delay_secs: reboot_secs,
+        network_seed: 1,
+        manager,
+        ..MultiNodeOptions::default()
+    }
 }
 
-/// Both sites are there, the first one has the ticket, and the service runs on this machine.
-pub fn served(plan: &Plan) -> (Sites, usize) {
-    served_with(plan, "", "")
+/// Starts both sites and grants the ticket to the first. Also returns the machine that runs the
+/// service.
+pub fn start_serving(plan: &MultiNodeOptions) -> (MultiNodeRig, usize) {
+    start_serving_with(plan, "", "")
 }
 
-/// The same with more resources and constraints.
-pub fn served_with(plan: &Plan, resources: &str, constraints: &str) -> (Sites, usize) {
-    serve(Sites::start(plan).unwrap(), resources, constraints)
+/// Like `start_serving`, with additional resources and constraints as XML.
+pub fn start_serving_with(
+    plan: &MultiNodeOptions,
+    resources: &str,
+    constraints: &str,
+) -> (MultiNodeRig, usize) {
+    configure_and_grant(MultiNodeRig::start(plan).unwrap(), resources, constraints)
 }
 
-/// The same with machines that run already.
-pub fn serve(sites: Sites, resources: &str, constraints: &str) -> (Sites, usize) {
-    let (resource, constraint) = sites.witnessed("web");
+/// Like `start_serving_with`, for sites that are already running.
+pub fn configure_and_grant(
+    sites: MultiNodeRig,
+    resources: &str,
+    constraints: &str,
+) -> (MultiNodeRig, usize) {
+    let (resource, constraint) = sites.witness_xml("web");
     let (resource, constraint) = (resource + resources, constraint + constraints);
     for site in 0..2 {
-        sites.configure(site, &resource, &constraint).unwrap();
+        sites.configure_cib(site, &resource, &constraint).unwrap();
     }
-    let ask = Ask::Grant { name: "web".into(), to: NAMES[0].into(), wait_ms: 20_000 };
-    wait(&sites, "the first site has the ticket", || {
-        let (acting, _) = sites.acting(0)?;
-        // It may have no session yet.
-        sites.ask(acting, &ask)?.is_ok().then_some(())
+    let request =
+        ControlOp::Grant { name: "web".into(), to: MEMBER_NAMES[0].into(), wait_ms: 20_000 };
+    wait_until(&sites, "the first site has the ticket", || {
+        let (acting, _) = sites.find_active_agent(0)?;
+        // The grant fails until the site has a session.
+        sites.call_agent(acting, &request)?.is_ok().then_some(())
     });
-    let place = wait(&sites, "the service runs", || sites.places("web").first().copied());
-    (sites, place)
+    let host = wait_until(&sites, "the service runs", || {
+        sites.machines_running_witness("web").first().copied()
+    });
+    (sites, host)
 }
 
 #[test]
-fn a_ticket_outlives_the_nodes_of_its_site_and_leaves_with_the_last_one() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn ticket_survives_node_loss_and_moves_on_site_loss() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let plan = plan(5, Manager::Tierce);
-    let (sites, place) = served(&plan);
-    let term = sites.ticket(0, "web").unwrap().term;
-    let (first, _) = sites.acting(0).unwrap();
+    let plan = default_plan(5, ClusterStack::Tierce);
+    let (sites, host) = start_serving(&plan);
+    let term = sites.ticket_view(0, "web").unwrap().term;
+    let (first, _) = sites.find_active_agent(0).unwrap();
 
     // The node whose agent acts for the site loses its power.
-    sites.node(first).machine().power_off();
-    wait(&sites, "another agent acts", || sites.acting(0).filter(|(n, _)| *n != first));
-    wait(&sites, "the ticket is still held", || {
-        let ticket = sites.ticket(0, "web")?;
+    sites.bmc(first).lock_machine().power_off();
+    wait_until(&sites, "another agent acts", || {
+        sites.find_active_agent(0).filter(|(n, _)| *n != first)
+    });
+    wait_until(&sites, "the ticket is still held", || {
+        let ticket = sites.ticket_view(0, "web")?;
         let known = (ticket.site.as_deref(), ticket.term);
-        assert_eq!(known, (Some(NAMES[0]), term), "{}", sites.tails());
+        assert_eq!(known, (Some(MEMBER_NAMES[0]), term), "{}", sites.log_tails());
         (ticket.state == TicketState::Held).then_some(())
     });
-    std::thread::sleep(Duration::from_secs(8)); // beyond every lease
-    wait(&sites, "the service runs on", || sites.places("web").first().copied());
-    assert_eq!(sites.ticket(0, "web").unwrap().term, term, "{}", sites.tails());
-    if place != first {
-        assert_eq!(sites.witness("web").lives().len(), 1, "it was not stopped{}", sites.tails());
+    std::thread::sleep(Duration::from_secs(8)); // longer than any lease
+    wait_until(&sites, "the service runs on", || {
+        sites.machines_running_witness("web").first().copied()
+    });
+    assert_eq!(sites.ticket_view(0, "web").unwrap().term, term, "{}", sites.log_tails());
+    if host != first {
+        assert_eq!(
+            sites.witness("web").run_history().len(),
+            1,
+            "it was not stopped{}",
+            sites.log_tails()
+        );
     }
 
-    // And then all of them do.
-    for n in machines(0) {
-        sites.node(n).machine().power_off();
+    // The whole site loses power.
+    for n in site_machines(0) {
+        sites.bmc(n).lock_machine().power_off();
     }
-    wait(&sites, "the other site has it", || {
-        sites.places("web").into_iter().find(|n| machines(1).contains(n))
+    wait_until(&sites, "the other site has it", || {
+        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
     });
-    assert!(sites.twice("web").is_none(), "{:?}{}", sites.twice("web"), sites.tails());
+    assert!(
+        sites.find_overlapping_runs("web").is_none(),
+        "{:?}{}",
+        sites.find_overlapping_runs("web"),
+        sites.log_tails()
+    );
 }
 
 #[test]
-fn what_a_site_does_not_run_is_said_and_what_it_cannot_start_moves_and_may_come_back() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn stopped_service_is_reported_and_failed_start_moves_ticket() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, place) = served(&plan(5, Manager::Tierce));
-    let set = |words: &[&str]| {
-        let socket = sites.node(place).machine().file("/run/tierce/site.sock").unwrap();
-        let words: Vec<String> =
-            ["--resource", "web"].iter().chain(words).map(|w| (*w).to_owned()).collect();
-        tierce_cluster::commands::call("crm_resource", &words, &socket).unwrap();
+    let (sites, host) = start_serving(&default_plan(5, ClusterStack::Tierce));
+    let set = |args: &[&str]| {
+        let socket = sites.bmc(host).lock_machine().host_path("/run/tierce/site.sock").unwrap();
+        let args: Vec<String> =
+            ["--resource", "web"].iter().chain(args).map(|w| (*w).to_owned()).collect();
+        tierce_cluster::commands::run_by_name("crm_resource", &args, &socket).unwrap();
     };
-    let ticket = || sites.ticket(0, "web");
+    let ticket = || sites.ticket_view(0, "web");
     set(&["--meta", "--set-parameter", "target-role", "--parameter-value", "Stopped"]);
-    wait(&sites, "status says that nothing runs, and why", || {
-        ticket().filter(|t| t.state == TicketState::Blocked && t.because.contains("target-role"))
+    wait_until(&sites, "status says that nothing runs, and why", || {
+        ticket().filter(|t| t.state == TicketState::Blocked && t.reason.contains("target-role"))
     });
     set(&["--meta", "--delete-parameter", "target-role"]);
-    wait(&sites, "it runs again", || {
-        ticket().filter(|t| t.state == TicketState::Held && !sites.places("web").is_empty())
+    wait_until(&sites, "it runs again", || {
+        ticket().filter(|t| {
+            t.state == TicketState::Held && !sites.machines_running_witness("web").is_empty()
+        })
     });
 
-    // A file that no machine of this site can write: each start fails.
-    let log = sites.witness("web").log().display().to_string();
+    // An unwritable log path makes every start at this site fail.
+    let log = sites.witness("web").log_path().display().to_string();
     set(&["--set-parameter", "log", "--parameter-value", "/nowhere/log"]);
-    wait(&sites, "the other site runs it", || {
-        sites.places("web").into_iter().find(|n| machines(1).contains(n))
+    wait_until(&sites, "the other site runs it", || {
+        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
     });
     set(&["--set-parameter", "log", "--parameter-value", &log]);
-    let (name, to, note) = ("web".into(), NAMES[0].into(), "it is repaired".into());
-    let ask = Ask::Move { name, to, note, wait_ms: 20_000 };
-    wait(&sites, "the repaired site takes it back", || {
-        let (acting, _) = sites.acting(0)?;
-        let _ = sites.ask(acting, &Ask::Resume { name: "web".into() });
-        let _ = sites.ask(acting, &ask);
-        sites.places("web").into_iter().find(|n| machines(0).contains(n))
+    let (name, to, note) = ("web".into(), MEMBER_NAMES[0].into(), "it is repaired".into());
+    let request = ControlOp::Move { name, to, note, wait_ms: 20_000 };
+    wait_until(&sites, "the repaired site takes it back", || {
+        let (acting, _) = sites.find_active_agent(0)?;
+        let _ = sites.call_agent(acting, &ControlOp::Resume { name: "web".into() });
+        let _ = sites.call_agent(acting, &request);
+        sites.machines_running_witness("web").into_iter().find(|n| site_machines(0).contains(n))
     });
-    assert!(sites.twice("web").is_none(), "{:?}{}", sites.twice("web"), sites.tails());
+    assert!(
+        sites.find_overlapping_runs("web").is_none(),
+        "{:?}{}",
+        sites.find_overlapping_runs("web"),
+        sites.log_tails()
+    );
 }
 
 #[test]
-fn a_site_that_is_cut_off_is_switched_off_where_its_ticket_needs_a_proof() {
-    if !may_run(&["/usr/sbin/fence_ipmilan"]) {
+fn partitioned_site_is_fenced_when_ticket_requires_proof() {
+    if !has_prerequisites(&["/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let (sites, place) = served(&Plan { proof: true, ..plan(1, Manager::Tierce) });
-    sites.cut(0, true);
-    wait(&sites, "a machine of the other site runs it", || {
-        sites.places("web").into_iter().find(|n| machines(1).contains(n))
+    let (sites, host) = start_serving(&MultiNodeOptions {
+        requires_fencing: true,
+        ..default_plan(1, ClusterStack::Tierce)
     });
-    let off = |n: usize| sites.node(n).machine().processes().is_empty();
-    eprintln!("machines without power: {:?}", machines(0).filter(|n| off(*n)).collect::<Vec<_>>());
-    sites.cut(0, false);
-    wait(&sites, "the first site has its power back", || {
-        machines(0).all(|n| sites.is_whole(n)).then_some(())
+    sites.set_site_isolated(0, true);
+    wait_until(&sites, "a machine of the other site runs it", || {
+        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
     });
-    let lives = sites.witness("web").lives();
-    assert!(sites.twice("web").is_none(), "{lives:?} first at {place}{}", sites.tails());
-    let ticket = sites.ticket(1, "web").unwrap();
-    assert!(ticket.because.contains("fence"), "{ticket:?}{}", sites.tails());
+    let off = |n: usize| sites.bmc(n).lock_machine().processes().is_empty();
+    eprintln!(
+        "machines without power: {:?}",
+        site_machines(0).filter(|n| off(*n)).collect::<Vec<_>>()
+    );
+    sites.set_site_isolated(0, false);
+    wait_until(&sites, "the first site has its power back", || {
+        site_machines(0).all(|n| sites.is_fully_joined(n)).then_some(())
+    });
+    let incarnations = sites.witness("web").run_history();
+    assert!(
+        sites.find_overlapping_runs("web").is_none(),
+        "{incarnations:?} first at {host}{}",
+        sites.log_tails()
+    );
+    let ticket = sites.ticket_view(1, "web").unwrap();
+    assert!(ticket.reason.contains("fence"), "{ticket:?}{}", sites.log_tails());
 }
 
 #[test]
-fn nodes_are_upgraded_one_after_the_other_and_no_ticket_moves() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn rolling_upgrade_does_not_move_ticket() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    // The programs of an earlier release, if there are some: `tests/run upgrade`.
+    // `tests/run upgrade` sets this variable to the programs of an earlier release.
     let previous: Option<PathBuf> = std::env::var_os("TIERCE_PREVIOUS").map(Into::into);
-    // A lease that outlasts a hand-over on a busy machine, too.
-    let plan = Plan { previous, profile: "wan".into(), ..plan(0, Manager::Tierce) };
-    let (mut sites, _) = served(&plan);
-    let term = sites.ticket(0, "web").unwrap().term;
-    // More often by hand: docs/evidence/site.md.
+    // The `wan` lease outlasts a hand-over even on a loaded test host.
+    let plan = MultiNodeOptions {
+        previous_release_dir: previous,
+        timing_profile: "wan".into(),
+        ..default_plan(0, ClusterStack::Tierce)
+    };
+    let (mut sites, _) = start_serving(&plan);
+    let term = sites.ticket_view(0, "web").unwrap().term;
+    // docs/evidence/site.md reports manual runs with more rounds.
     let rounds = std::env::var("TIERCE_ROUNDS").map_or(1, |n| n.parse().unwrap());
-    for n in (0..rounds).flat_map(|_| machines(0)) {
-        let served = |before: usize| sites.witness("web").lives().len() - before;
-        let (place, lives) = (sites.places("web").first().copied(), served(0));
-        sites.upgrade(n).unwrap_or_else(|e| panic!("{e}{}", sites.tails()));
-        wait(&sites, &format!("machine {n} is back, and the ticket is where it was"), || {
-            let members =
-                sites.run(n, "tierce-site-node", &["ask", &sites.node_file(n), "state"])?;
+    for n in (0..rounds).flat_map(|_| site_machines(0)) {
+        let starts_since = |before: usize| sites.witness("web").run_history().len() - before;
+        let (host, start_count) =
+            (sites.machines_running_witness("web").first().copied(), starts_since(0));
+        sites.upgrade_node(n).unwrap_or_else(|e| panic!("{e}{}", sites.log_tails()));
+        wait_until(&sites, &format!("machine {n} is back, and the ticket is where it was"), || {
+            let members = sites.run_program(
+                n,
+                "tierce-site-node",
+                &["ask", &sites.node_config_path(n), "state"],
+            )?;
             let state: serde_json::Value = serde_json::from_str(&members).ok()?;
-            let ticket = sites.ticket(0, "web")?;
-            assert_eq!(ticket.term, term, "{}", sites.tails());
-            let whole = state["members"].as_array()?.len() == machines(0).len();
-            (whole && ticket.state == TicketState::Held && !sites.places("web").is_empty())
-                .then_some(())
+            let ticket = sites.ticket_view(0, "web")?;
+            assert_eq!(ticket.term, term, "{}", sites.log_tails());
+            let all_joined = state["members"].as_array()?.len() == site_machines(0).len();
+            (all_joined
+                && ticket.state == TicketState::Held
+                && !sites.machines_running_witness("web").is_empty())
+            .then_some(())
         });
-        // It moves once from the machine itself, and no other one's upgrade interrupts it.
-        let moves = usize::from(place == Some(n));
-        let all = sites.witness("web").lives();
-        assert_eq!(served(lives), moves, "of {place:?}, by {n}: {all:?}{}", sites.tails());
+        // The service restarts once if its own node is upgraded, and never for another node's
+        // upgrade.
+        let moves = usize::from(host == Some(n));
+        let incarnations = sites.witness("web").run_history();
+        assert_eq!(
+            starts_since(start_count),
+            moves,
+            "of {host:?}, by {n}: {incarnations:?}{}",
+            sites.log_tails()
+        );
     }
     sites.upgrade_arbitrator().unwrap();
-    wait(&sites, "the arbitrator votes again", || {
-        let (_, status) = sites.acting(0)?;
-        let arbitrator = status.members.into_iter().find(|member| member.name == NAMES[2])?;
-        arbitrator.promise_left_ms.filter(|left| arbitrator.connected && *left > 0)
+    wait_until(&sites, "the arbitrator votes again", || {
+        let (_, status) = sites.find_active_agent(0)?;
+        let arbitrator =
+            status.members.into_iter().find(|member| member.name == MEMBER_NAMES[2])?;
+        arbitrator.promise_left_ms.filter(|remaining| arbitrator.connected && *remaining > 0)
     });
-    for n in machines(1) {
-        sites.upgrade(n).unwrap();
-        wait(&sites, &format!("machine {n} is back"), || sites.is_whole(n).then_some(()));
+    for n in site_machines(1) {
+        sites.upgrade_node(n).unwrap();
+        wait_until(&sites, &format!("machine {n} is back"), || {
+            sites.is_fully_joined(n).then_some(())
+        });
     }
-    let ticket = wait(&sites, "the site's agent answers", || sites.ticket(0, "web"));
-    assert_eq!(ticket.term, term, "{}", sites.tails());
+    let ticket = wait_until(&sites, "the site's agent answers", || sites.ticket_view(0, "web"));
+    assert_eq!(ticket.term, term, "{}", sites.log_tails());
 
-    // The releases have understood each other.
-    for n in 0..2 * NODES {
-        let log = |name| std::fs::read_to_string(sites.file(n, name)).unwrap();
+    // No node may have failed to decode a message from the other release.
+    for n in 0..2 * NODES_PER_SITE {
+        let log = |name| std::fs::read_to_string(sites.machine_path(n, name)).unwrap();
         let log = log("node.log") + &log("agent.log");
-        let odd: Vec<&str> = log.lines().filter(|line| line.contains("talks oddly")).collect();
-        assert!(odd.is_empty(), "{odd:#?}");
+        let decode_errors: Vec<&str> = log
+            .lines()
+            .filter(|line| {
+                line.contains("talks oddly") || line.contains("sent an undecodable message")
+            })
+            .collect();
+        assert!(decode_errors.is_empty(), "{decode_errors:#?}");
     }
 
-    // What was upgraded still takes over.
-    for n in machines(0) {
-        sites.node(n).machine().power_off();
+    // A takeover must still work after the upgrade.
+    for n in site_machines(0) {
+        sites.bmc(n).lock_machine().power_off();
     }
-    wait(&sites, "the other site has it", || {
-        sites.places("web").into_iter().find(|n| machines(1).contains(n))
+    wait_until(&sites, "the other site has it", || {
+        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
     });
-    assert!(sites.twice("web").is_none(), "{:?}{}", sites.twice("web"), sites.tails());
+    assert!(
+        sites.find_overlapping_runs("web").is_none(),
+        "{:?}{}",
+        sites.find_overlapping_runs("web"),
+        sites.log_tails()
+    );
 }
 
 #[test]
-fn of_two_halves_of_a_site_the_arbitrator_lets_one_go_on() {
-    if !may_run(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
+fn arbitrator_gives_quorum_to_one_half_of_split_site() {
+    if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, _) = served(&Plan { halves: true, ..plan(5, Manager::Tierce) });
-    let term = sites.ticket(0, "web").unwrap().term;
+    let (sites, _) = start_serving(&MultiNodeOptions {
+        allows_even_split: true,
+        ..default_plan(5, ClusterStack::Tierce)
+    });
+    let term = sites.ticket_view(0, "web").unwrap().term;
     let quorate = |n: usize| {
-        let file = sites.node_file(n);
-        let said = sites.run(n, "tierce-site-node", &["ask", &file, "membership"]);
-        let said: Option<serde_json::Value> =
-            said.and_then(|text| serde_json::from_str(&text).ok());
-        said.is_some_and(|said| said["quorate"] == true)
+        let file = sites.node_config_path(n);
+        let membership = sites.run_program(n, "tierce-site-node", &["ask", &file, "membership"]);
+        let membership: Option<serde_json::Value> =
+            membership.and_then(|text| serde_json::from_str(&text).ok());
+        membership.is_some_and(|membership| membership["quorate"] == true)
     };
-    let first = machines(0).start;
-    // The halves do not hear each other; both hear everybody else.
+    let first = site_machines(0).start;
+    // Partition the two halves from each other, but not from the other members.
     let cut = |cut: bool| {
-        sites.net().switch().change(|from, to, rule| {
-            let inside = machines(0).contains(&from) && machines(0).contains(&to);
+        sites.net().switch().update_rules(|from, to, rule| {
+            let inside = site_machines(0).contains(&from) && site_machines(0).contains(&to);
             if inside && (from == first) != (to == first) {
-                rule.cut = cut;
+                rule.is_cut = cut;
             }
         });
     };
-    // A verdict can come sooner than a question is answered, so the logs are the witness.
-    let log = |n: usize| std::fs::read_to_string(sites.file(n, "agent.log")).unwrap();
+    // Polling could miss the short time without quorum before the verdict, so read the logs.
+    let log = |n: usize| std::fs::read_to_string(sites.machine_path(n, "agent.log")).unwrap();
     let before = [first, first + 1].map(|n| (n, log(n).len()));
     cut(true);
     let sides = || [quorate(first), quorate(first + 1) && quorate(first + 2)];
-    // Each line begins with its time.
-    let (lost, regained) = wait(&sites, "both halves wait, and one gets a verdict", || {
+    // Log lines start with a timestamp, so they compare chronologically.
+    let (lost, regained) = wait_until(&sites, "both halves wait, and one gets a verdict", || {
         let [a, b] = before.map(|(n, from)| log(n).split_off(from));
         let views = |quorate: bool| {
-            let word = format!(r#""quorate":{quorate}"#);
-            [&a, &b].map(|log| log.lines().find(|line| line.contains(&word)).map(str::to_owned))
+            let needle = format!("quorate={quorate}");
+            [&a, &b].map(|log| log.lines().find(|line| line.contains(&needle)).map(str::to_owned))
         };
         let [a, b] = views(false);
         Some((a?.max(b?), views(true).into_iter().flatten().min()?))
     });
-    assert!(lost < regained, "a half went on while the other had quorum{}", sites.tails());
-    wait(&sites, "one half goes on", || (sides()[0] != sides()[1]).then_some(()));
-    wait(&sites, "with the service", || sites.places("web").first().copied());
-    cut(false);
-    wait(&sites, "the site is whole again", || {
-        machines(0).all(|n| sites.is_whole(n)).then_some(())
+    assert!(lost < regained, "a half went on while the other had quorum{}", sites.log_tails());
+    wait_until(&sites, "one half goes on", || (sides()[0] != sides()[1]).then_some(()));
+    wait_until(&sites, "with the service", || {
+        sites.machines_running_witness("web").first().copied()
     });
-    assert_eq!(sites.ticket(0, "web").map(|ticket| ticket.term), Some(term), "{}", sites.tails());
+    cut(false);
+    wait_until(&sites, "the site is whole again", || {
+        site_machines(0).all(|n| sites.is_fully_joined(n)).then_some(())
+    });
+    assert_eq!(
+        sites.ticket_view(0, "web").map(|ticket| ticket.term),
+        Some(term),
+        "{}",
+        sites.log_tails()
+    );
 
-    // Half of it loses its power.
-    sites.node(first).machine().power_off();
-    wait(&sites, "the other half goes on", || {
-        let file = sites.node_file(first + 1);
-        let state = sites.run(first + 1, "tierce-site-node", &["ask", &file, "state"])?;
+    // One half of the site loses power.
+    sites.bmc(first).lock_machine().power_off();
+    wait_until(&sites, "the other half goes on", || {
+        let file = sites.node_config_path(first + 1);
+        let state = sites.run_program(first + 1, "tierce-site-node", &["ask", &file, "state"])?;
         let state: serde_json::Value = serde_json::from_str(&state).ok()?;
         (state["quorate"] == true && state["members"].as_array()?.len() == 2).then_some(())
     });
-    wait(&sites, "with the service", || sites.places("web").into_iter().find(|n| *n != first));
-    assert!(sites.twice("web").is_none(), "{:?}{}", sites.twice("web"), sites.tails());
+    wait_until(&sites, "with the service", || {
+        sites.machines_running_witness("web").into_iter().find(|n| *n != first)
+    });
+    assert!(
+        sites.find_overlapping_runs("web").is_none(),
+        "{:?}{}",
+        sites.find_overlapping_runs("web"),
+        sites.log_tails()
+    );
 }

@@ -8,41 +8,38 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The name of CTDB's helper, a link to the node's program.
-pub const HELPER: &str = "tierce-ctdb-lock";
-/// The longest line.
-pub const MAX_LINE: usize = 4096;
-/// The longest name of a lock.
-const MAX_NAME: usize = 100;
+/// The helper is installed as a link to the node's binary.
+pub const CTDB_HELPER_NAME: &str = "tierce-ctdb-lock";
+pub const MAX_LINE_BYTES: usize = 4096;
+const MAX_NAME_BYTES: usize = 100;
 
-/// The lock socket of the node with this control socket.
-pub fn socket(control: &Path) -> PathBuf {
-    control.with_extension("lend")
+pub fn lock_socket_path(control_socket: &Path) -> PathBuf {
+    control_socket.with_extension("lend")
 }
 
-/// The name of a lock.
+/// 1 to 100 ASCII letters, digits, `.`, `_` or `-`, not starting with `-`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Name(String);
+pub struct LockName(String);
 
-/// A text that cannot name a lock.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} cannot name a lock: use 1 to {MAX_NAME} letters, digits, . _ or -")]
+#[error("{0:?} cannot name a lock: use 1 to {MAX_NAME_BYTES} letters, digits, . _ or -")]
 pub struct InvalidName(String);
 
-impl TryFrom<String> for Name {
+impl TryFrom<String> for LockName {
     type Error = InvalidName;
 
     fn try_from(name: String) -> Result<Self, InvalidName> {
-        let plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-        if plain && !name.starts_with('-') && (1..=MAX_NAME).contains(&name.len()) {
+        let has_valid_chars =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        if has_valid_chars && !name.starts_with('-') && (1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Ok(Self(name));
         }
         Err(InvalidName(name))
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for LockName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -50,55 +47,53 @@ impl fmt::Display for Name {
 
 tierce_rpc_protocol::protocol! {
     /// A request of a process to its node.
-    pub enum Request: error = Denied, max_reply_bytes = MAX_LINE;
+    pub enum Request: error = Denied, max_reply_bytes = MAX_LINE_BYTES;
     Acquire => Duration,
-    GetStanding => Standing,
+    GetLockStatus => LockStatus,
 }
 
 /// Takes the lock, or renews it. The response is the end of the lease. Hanging up releases it.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Acquire(pub Name);
+pub struct Acquire(pub LockName);
 
 /// Reads the state of a resource and its lock. It is never denied.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct GetStanding {
+pub struct GetLockStatus {
     /// The name of both the resource and the lock.
-    pub name: Name,
+    pub name: LockName,
     /// The number by which the lock's users know this node. It lasts until the client hangs up.
     pub publish: Option<u32>,
 }
 
-/// The reason why a client does not get the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Denied {
     /// Another process holds the lock, or may hold it.
     #[error("another process holds the lock")]
     Contended,
-    /// This node has no quorum.
     #[error("this node has no quorum")]
     NoQuorum,
 }
 
-/// The response to [`GetStanding`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct LockStatus {
     /// No ring without this node is quorate before then. `None`: this node has no quorum.
-    pub quorum: Option<Duration>,
-    /// When the first of the resource's tickets ends. `None`: it needs no ticket.
-    pub ticket: Option<Duration>,
-    /// Who has the lock.
-    pub holder: Option<Holder>,
-    /// The ring's token timeout.
-    pub token: Duration,
+    #[serde(rename = "quorum")]
+    pub quorum_deadline: Option<Duration>,
+    /// The earliest expiry among the resource's tickets. `None` if the resource needs no ticket.
+    #[serde(rename = "ticket")]
+    pub ticket_deadline: Option<Duration>,
+    pub holder: Option<LockHolder>,
+    #[serde(rename = "token")]
+    pub token_timeout: Duration,
 }
 
-/// Who has a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
-    /// Its node in the ring.
+pub struct LockHolder {
     pub node: u32,
-    /// Tells the claims of one node apart.
-    pub claim: u32,
-    /// The number that was published for that node.
-    pub number: Option<u32>,
+    /// Unique only among the claims of one node.
+    #[serde(rename = "claim")]
+    pub claim_id: u32,
+    /// The number by which the lock's users know the holder's node, if a client has published one.
+    #[serde(rename = "number")]
+    pub published_number: Option<u32>,
 }

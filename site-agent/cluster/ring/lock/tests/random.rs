@@ -4,167 +4,194 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use tierce_lock::{Claim, Locks};
-use tierce_ring::{Effect, GroupView, Input, NodeId, Ring, Settings, Time, Timing, To};
+use tierce_lock::{ClaimId, LockTable};
+use tierce_ring::{Effect, GroupView, Input, NodeId, Recipients, Ring, Settings, Time, Timing};
 use tierce_tests::random::Random;
 
-const TIMING: Timing = Timing { token: Duration::from_millis(200) };
-/// Milliseconds with faults, and milliseconds in all.
-const FAULTS: u64 = 8_000;
-const END: u64 = 12_000;
+const TIMING: Timing = Timing { token_timeout: Duration::from_millis(200) };
+const FAULT_PHASE_MS: u64 = 8_000;
+const RUN_DURATION_MS: u64 = 12_000;
 
-struct Node {
+struct SimNode {
     ring: Ring,
-    locks: Locks,
+    locks: LockTable,
     inbox: Vec<Input>,
-    views: VecDeque<GroupView>,
-    reached: BTreeSet<usize>,
-    kept: u64,
-    /// The whole node stands still until then.
-    frozen: u64,
-    /// Its locks stand still until then, while its ring turns.
-    slow: u64,
-    claim: Option<Claim>,
+    pending_views: VecDeque<GroupView>,
+    reachable: BTreeSet<usize>,
+    persisted_seq: u64,
+    frozen_until_ms: u64,
+    /// Only the lock table stalls. The ring keeps running.
+    locks_stalled_until_ms: u64,
+    claim: Option<ClaimId>,
 }
 
-fn id(n: usize) -> NodeId {
+fn node_id(n: usize) -> NodeId {
     NodeId(n as u32 + 1)
 }
 
-fn time(ms: u64) -> Time {
-    Time::from_nanos(ms * 1_000_000)
+fn time_from_ms(now_ms: u64) -> Time {
+    Time::from_nanos(now_ms * 1_000_000)
 }
 
-fn boot(n: usize, count: usize, kept: u64, at: u64) -> Node {
-    let settings = Settings { timing: TIMING, ..Settings::new(id(n), (0..count).map(id)) };
-    let (ring, locks) = (Ring::new(settings, kept, time(at)).unwrap(), Locks::new(id(n)));
+fn boot_node(n: usize, count: usize, persisted_seq: u64, at: u64) -> SimNode {
+    let settings =
+        Settings { timing: TIMING, ..Settings::new(node_id(n), (0..count).map(node_id)) };
+    let (ring, locks) =
+        (Ring::new(settings, persisted_seq, time_from_ms(at)).unwrap(), LockTable::new(node_id(n)));
     let (inbox, views, reached) = Default::default();
-    Node { ring, locks, inbox, views, reached, kept, frozen: at, slow: 0, claim: None }
+    SimNode {
+        ring,
+        locks,
+        inbox,
+        pending_views: views,
+        reachable: reached,
+        persisted_seq,
+        frozen_until_ms: at,
+        locks_stalled_until_ms: 0,
+        claim: None,
+    }
 }
 
-struct World {
+struct Simulation {
     rng: Random,
-    nodes: Vec<Node>,
-    cuts: BTreeSet<(usize, usize)>,
-    /// Until when each node's client relies on the lock. It outlives the node's process.
-    leases: Vec<Duration>,
-    grants: Vec<u64>,
+    nodes: Vec<SimNode>,
+    cut_links: BTreeSet<(usize, usize)>,
+    /// One for each node's client. A client keeps relying on its lease when the node restarts.
+    lease_deadlines: Vec<Duration>,
+    grant_times_ms: Vec<u64>,
 }
 
-impl World {
-    fn fault(&mut self, ms: u64) {
+impl Simulation {
+    fn inject_random_fault(&mut self, now_ms: u64) {
         let count = self.nodes.len();
         let [any, other] = [0; 2].map(|_| self.rng.below(count as u64) as usize);
-        let claims = self.nodes.iter().position(|node| node.claim.is_some());
-        let n = claims.filter(|_| self.rng.below(2) == 0).unwrap_or(any);
+        let claimant = self.nodes.iter().position(|node| node.claim.is_some());
+        let n = claimant.filter(|_| self.rng.below(2) == 0).unwrap_or(any);
         match self.rng.below(8) {
-            0 | 1 => self.cuts.extend((0..count).flat_map(|m| [(n, m), (m, n)])),
-            2 => self.cuts.extend([(n, other), (other, n)]),
-            3 => self.nodes[n].frozen = self.nodes[n].frozen.max(ms + self.rng.below(700)),
-            4 => {
-                let start = ms + TIMING.bound().as_millis() as u64;
-                self.nodes[n] = boot(n, count, self.nodes[n].kept, start);
+            0 | 1 => self.cut_links.extend((0..count).flat_map(|m| [(n, m), (m, n)])),
+            2 => self.cut_links.extend([(n, other), (other, n)]),
+            3 => {
+                self.nodes[n].frozen_until_ms =
+                    self.nodes[n].frozen_until_ms.max(now_ms + self.rng.below(700))
             }
-            _ => self.cuts.clear(),
+            4 => {
+                let start = now_ms + TIMING.vote_binding().as_millis() as u64;
+                self.nodes[n] = boot_node(n, count, self.nodes[n].persisted_seq, start);
+            }
+            _ => self.cut_links.clear(),
         }
     }
 
-    fn turn_ring(&mut self, n: usize, ms: u64) {
+    fn step_ring(&mut self, n: usize, now_ms: u64) {
         let (count, node) = (self.nodes.len(), &mut self.nodes[n]);
         for m in (0..count).filter(|m| *m != n) {
-            let both_ways = !self.cuts.contains(&(n, m));
-            if both_ways != node.reached.contains(&m) && self.rng.below(20) == 0 {
-                node.reached = &node.reached ^ &BTreeSet::from([m]);
-                node.inbox.push(Input::Reach { node: id(m), both_ways });
+            let is_reachable = !self.cut_links.contains(&(n, m));
+            if is_reachable != node.reachable.contains(&m) && self.rng.below(20) == 0 {
+                node.reachable = &node.reachable ^ &BTreeSet::from([m]);
+                node.inbox.push(Input::Reachability { node: node_id(m), is_reachable });
             }
         }
         for input in node.inbox.drain(..) {
-            node.ring.step(time(ms), input);
+            node.ring.step(time_from_ms(now_ms), input);
         }
-        if node.ring.poll_deadline().is_some_and(|at| at <= time(ms)) {
-            node.ring.step(time(ms), Input::Tick);
+        if node.ring.poll_deadline().is_some_and(|at| at <= time_from_ms(now_ms)) {
+            node.ring.step(time_from_ms(now_ms), Input::Tick);
         }
         while let Some(effect) = self.nodes[n].ring.poll_effect() {
             match effect {
                 Effect::Send { to, bytes } => {
                     let to = match to {
-                        To::One(one) => vec![one],
-                        To::Many(many) => many.to_vec(),
+                        Recipients::One(one) => vec![one],
+                        Recipients::Many(many) => many.to_vec(),
                     };
                     for m in to.iter().map(|node| node.0 as usize - 1) {
-                        if n == m || (!self.cuts.contains(&(n, m)) && self.rng.below(50) > 0) {
-                            let packet = Input::Received { from: id(n), bytes: bytes.clone() };
+                        if n == m || (!self.cut_links.contains(&(n, m)) && self.rng.below(50) > 0) {
+                            let packet = Input::Received { from: node_id(n), bytes: bytes.clone() };
                             self.nodes[m].inbox.push(packet);
                         }
                     }
                 }
                 Effect::Persist { seq } => {
-                    self.nodes[n].kept = seq;
+                    self.nodes[n].persisted_seq = seq;
                     self.nodes[n].inbox.push(Input::Persisted { seq });
                 }
-                Effect::GroupView(view) => self.nodes[n].views.push_back(view),
+                Effect::GroupView(view) => self.nodes[n].pending_views.push_back(view),
                 _ => {}
             }
         }
     }
 
-    fn use_lock(&mut self, n: usize, ms: u64) {
+    fn step_lock_client(&mut self, n: usize, now_ms: u64) {
         let node = &mut self.nodes[n];
-        node.views.drain(..).for_each(|view| node.locks.viewed(&view));
+        node.pending_views.drain(..).for_each(|view| node.locks.handle_group_view(&view));
         match node.claim {
-            None => node.claim = node.locks.claim(&"a".to_owned().try_into().unwrap()),
+            None => node.claim = node.locks.try_claim(&"a".to_owned().try_into().unwrap()),
             Some(claim) if node.locks.is_pending(claim) => {}
             Some(claim) => {
-                let now = Duration::from_millis(ms);
-                let lent = node.ring.lend(time(ms)).map(|(ring, end)| (ring, end.since(time(0))));
+                let now = Duration::from_millis(now_ms);
+                let lent = node
+                    .ring
+                    .lend_lease(time_from_ms(now_ms))
+                    .map(|(ring, end)| (ring, end.duration_since(time_from_ms(0))));
                 let until = node.locks.renew(claim, now, lent).filter(|_| self.rng.below(40) > 0);
-                self.grants.extend((until.is_some() && self.leases[n] <= now).then_some(ms));
-                self.leases[n] = until.unwrap_or_default();
+                self.grant_times_ms
+                    .extend((until.is_some() && self.lease_deadlines[n] <= now).then_some(now_ms));
+                self.lease_deadlines[n] = until.unwrap_or_default();
                 if until.is_none() {
                     node.locks.release(claim);
                     node.claim = None;
                 }
             }
         }
-        node.inbox.extend(std::iter::from_fn(|| node.locks.poll_effect()));
-        let long = ms < FAULTS && self.rng.below(30) == 0;
-        node.slow = ms + self.rng.below(if long { 1000 } else { 20 });
+        node.inbox.extend(std::iter::from_fn(|| node.locks.poll_ring_input()));
+        let is_long_stall = now_ms < FAULT_PHASE_MS && self.rng.below(30) == 0;
+        node.locks_stalled_until_ms =
+            now_ms + self.rng.below(if is_long_stall { 1000 } else { 20 });
     }
 }
 
 #[test]
-fn two_nodes_never_hold_a_lock_at_once_and_a_healed_ring_grants_it() {
+fn lock_is_exclusive_under_faults_and_granted_after_healing() {
     let seeds = std::env::var("TIERCE_LOCK_SEEDS").map_or(15, |seeds| seeds.parse().unwrap());
     let mut grants = 0;
     for seed in 0..seeds {
         let count = 3 + seed as usize % 3;
-        let mut world = World {
+        let mut world = Simulation {
             rng: Random::new(seed),
-            nodes: (0..count).map(|n| boot(n, count, 0, 1)).collect(),
-            cuts: BTreeSet::new(),
-            leases: vec![Duration::ZERO; count],
-            grants: Vec::new(),
+            nodes: (0..count).map(|n| boot_node(n, count, 0, 1)).collect(),
+            cut_links: BTreeSet::new(),
+            lease_deadlines: vec![Duration::ZERO; count],
+            grant_times_ms: Vec::new(),
         };
-        for ms in 1..END {
-            if ms >= FAULTS {
-                world.cuts.clear();
+        for now_ms in 1..RUN_DURATION_MS {
+            if now_ms >= FAULT_PHASE_MS {
+                world.cut_links.clear();
             } else if world.rng.below(250) == 0 {
-                world.fault(ms);
+                world.inject_random_fault(now_ms);
             }
             for n in 0..count {
-                if ms >= world.nodes[n].frozen {
-                    world.turn_ring(n, ms);
-                    if ms >= world.nodes[n].slow {
-                        world.use_lock(n, ms);
+                if now_ms >= world.nodes[n].frozen_until_ms {
+                    world.step_ring(n, now_ms);
+                    if now_ms >= world.nodes[n].locks_stalled_until_ms {
+                        world.step_lock_client(n, now_ms);
                     }
                 }
             }
-            let holders = world.leases.iter().filter(|end| Duration::from_millis(ms) < **end);
-            assert!(holders.count() <= 1, "seed {seed}, at {ms} ms: {:?}", world.leases);
+            let holders =
+                world.lease_deadlines.iter().filter(|end| Duration::from_millis(now_ms) < **end);
+            assert!(
+                holders.count() <= 1,
+                "seed {seed}, at {now_ms} ms: {:?}",
+                world.lease_deadlines
+            );
         }
-        let held = world.leases.iter().any(|end| Duration::from_millis(END) < *end);
-        assert!(held || world.grants.last() > Some(&FAULTS), "seed {seed}: nobody gets the lock");
-        grants += world.grants.len();
+        let held =
+            world.lease_deadlines.iter().any(|end| Duration::from_millis(RUN_DURATION_MS) < *end);
+        assert!(
+            held || world.grant_times_ms.last() > Some(&FAULT_PHASE_MS),
+            "seed {seed}: nobody gets the lock"
+        );
+        grants += world.grant_times_ms.len();
     }
     eprintln!("{seeds} runs, {grants} grants");
 }

@@ -1,410 +1,480 @@
-//! Finds the nodes with which to form a ring.
+//! The gather phase: agreeing on the members of the next ring.
 //!
-//! Nodes send *calls*. A call says which nodes the sender hears and which ring it proposes. It also
-//! passes on what the sender knows of the others, so a lost packet or a missing path hides nobody.
-//! All nodes compute the same proposal from the calls (`clique`). When all members of a proposal
-//! agree on it, the one with the lowest number starts the ring.
+//! Nodes broadcast *join* messages. A join reports which nodes the sender reaches and which ring it
+//! proposes. It also relays the other nodes' reports, so a lost packet or a missing path hides no
+//! node. All nodes compute the same proposal from the reports (`clique`). When all members of a
+//! proposal agree on it, the one with the lowest id starts the ring.
 //!
-//! A node hears the nodes that its links report, except those that stay silent while everybody else
-//! calls. A process can hang although its links work. Nodes in a working ring also send calls while
-//! they can reach a node that is not a member. That is how rings find each other, and how an
-//! outsider learns why it has to wait.
+//! A node reports the peers that its links reach, except those that send no joins while gathering,
+//! because a process can hang although its links work. Members of an operational ring also send
+//! joins while they reach a non-member. That is how rings merge, and how an excluded node learns
+//! why it has to wait.
 
 use std::collections::BTreeMap;
 
 use super::Ring;
-use super::circle::Circle;
+use super::state::RingState;
 use crate::clique;
 use crate::ids::{NodeId, NodeSet, RingId, Time};
-use crate::io::{Alarm, Effect, Phase, To, Why};
-use crate::limits::{MAX_SEQ, MAX_SEQ_AHEAD, SEQ_STRIDE};
+use crate::io::{Alarm, Effect, Phase, QuorumReason, Recipients};
+use crate::limits::{MAX_SEQ, MAX_SEQ_AHEAD, SEQ_RESERVATION_SIZE};
 use crate::votes::Voter;
-use crate::wire::{Call, Packet, Row};
+use crate::wire::{Join, NodeReport, Packet, ReportVersion};
 
-/// Attempts in a row after which somebody should look.
-const MANY_ATTEMPTS: u32 = 10;
+const ATTEMPTS_PER_ALARM: u32 = 10;
 
-/// What is known of who hears whom.
 #[derive(Debug, Default)]
-pub(super) struct Paths {
-    pub(super) rows: BTreeMap<NodeId, Row>,
-    /// Whom the links reach.
-    pub(super) reach: NodeSet,
-    /// Of them, those whose ring was not heard since.
-    pub(super) mute: NodeSet,
-    /// The nodes that belong together with this one, and since when the rows say so.
-    pub(super) part: NodeSet,
-    pub(super) since: Time,
-    /// When they began to say something new, and visits of the token since the last change.
-    pub(super) first: Time,
-    pub(super) visits: u32,
-    /// Since when the token goes round without a pause, and its last visit.
-    pub(super) steady: Time,
-    pub(super) visited: Time,
-    /// Calls: the next one, the last one, and how often to repeat it.
-    pub(super) call_at: Option<Time>,
-    pub(super) called: Time,
-    pub(super) repeats: u8,
+pub(super) struct Connectivity {
+    pub(super) reports: BTreeMap<NodeId, NodeReport>,
+    /// As reported by the links.
+    pub(super) reachable: NodeSet,
+    /// Nodes that have sent no ring packet since their link changed or a consensus timeout passed.
+    pub(super) unresponsive: NodeSet,
+    /// The membership that this node would propose, computed from `reports`.
+    pub(super) clique: NodeSet,
+    pub(super) clique_changed_at: Time,
+    /// When `clique` began to differ from the current ring's members.
+    pub(super) diverged_at: Time,
+    pub(super) visits_since_change: u32,
+    /// The end of the last pause in the token's circulation.
+    pub(super) token_steady_since: Time,
+    pub(super) last_visit_at: Time,
+    pub(super) next_join_at: Option<Time>,
+    pub(super) last_join_at: Time,
+    pub(super) join_repeats_remaining: u8,
 }
 
-/// While a ring is looked for.
 #[derive(Debug, Default)]
-pub(super) struct Search {
-    /// The stamps of all rows when the search began. A node with a newer stamp is calling too.
-    began: BTreeMap<NodeId, (u64, u64)>,
-    /// The same for the current wait for silent nodes, and the end of that wait.
-    waited: BTreeMap<NodeId, (u64, u64)>,
-    pub(super) until: Time,
-    /// Since the last ring that worked.
+pub(super) struct GatherState {
+    /// A node whose report is newer than this has sent a join since gathering started.
+    versions_at_start: BTreeMap<NodeId, ReportVersion>,
+    /// A node whose report is no newer than this at `consensus_deadline` counts as unresponsive.
+    versions_at_last_timeout: BTreeMap<NodeId, ReportVersion>,
+    pub(super) consensus_deadline: Time,
+    /// Counted since the last operational ring.
     pub(super) attempts: u32,
 }
 
 impl Ring {
     /// Gives up the current or forming ring, and looks for the next one.
-    pub(super) fn gather(&mut self, now: Time, why: &'static str) {
+    pub(super) fn start_gathering(&mut self, now: Time, reason: &'static str) {
         if self.phase == Phase::Operational {
-            self.outbox.rewind();
-            self.search.attempts = 0;
+            self.outbox.restart_partial_message();
+            self.gather.attempts = 0;
         }
-        self.home.rests = None;
-        self.home.copy = None;
-        self.home.lost_at = None;
-        self.next = None;
-        self.recovery = crate::outbox::Outbox::default();
+        self.current.held_token = None;
+        self.current.unacked_token = None;
+        self.current.token_deadline = None;
+        self.forming = None;
+        self.recovery_outbox = crate::outbox::Outbox::default();
         self.phase = Phase::Gathering;
-        self.search.attempts += 1;
-        if self.search.attempts.is_multiple_of(MANY_ATTEMPTS) {
-            let attempts = self.search.attempts;
-            self.effects.push_back(Effect::Alarm(Alarm::NoRing { attempts, why }));
+        self.gather.attempts += 1;
+        if self.gather.attempts.is_multiple_of(ATTEMPTS_PER_ALARM) {
+            let attempts = self.gather.attempts;
+            self.effects.push_back(Effect::Alarm(Alarm::FormationFailed { attempts, reason }));
         }
-        let stamps: BTreeMap<_, _> = self.paths.rows.iter().map(|(n, r)| (*n, r.stamp)).collect();
-        self.search.began.clone_from(&stamps);
-        self.search.waited = stamps;
-        self.search.until = now + self.settings.timing.consensus();
-        self.paths.since = now;
-        self.regraph(now);
-        self.call(now);
+        let versions: BTreeMap<_, _> =
+            self.connectivity.reports.iter().map(|(n, r)| (*n, r.version)).collect();
+        self.gather.versions_at_start.clone_from(&versions);
+        self.gather.versions_at_last_timeout = versions;
+        self.gather.consensus_deadline = now + self.settings.timing.consensus_timeout();
+        self.connectivity.clique_changed_at = now;
+        self.recompute_clique(now);
+        self.broadcast_join(now);
     }
 
-    /// Whom this node hears.
-    fn hears(&self) -> NodeSet {
-        let heard = self.paths.reach.difference(&self.paths.mute).copied();
-        heard.filter(|n| self.nodes.contains(n)).chain([self.me()]).collect()
+    fn responsive_nodes(&self) -> NodeSet {
+        let responsive =
+            self.connectivity.reachable.difference(&self.connectivity.unresponsive).copied();
+        responsive.filter(|n| self.configured_nodes.contains(n)).chain([self.local_id()]).collect()
     }
 
-    fn own_row(&mut self) -> Row {
-        self.calls += 1;
-        let forming = self.next.as_ref().map(|n| n.id.seq);
+    fn report_version(&self) -> ReportVersion {
+        ReportVersion { incarnation: self.incarnation, counter: self.report_counter }
+    }
+
+    fn next_local_report(&mut self) -> NodeReport {
+        self.report_counter += 1;
+        let forming = self.forming.as_ref().map(|n| n.id.seq);
         // This node's quorum lease is for the ring that it was last in; see `quorum_lease`.
-        let free = if self.quorum_lease.until().is_some() || self.phase == Phase::Operational {
-            self.home.id.seq.saturating_sub(1)
-        } else {
-            forming.map_or(self.floor, |seq| seq.saturating_sub(1))
-        };
-        let lent = self.lent.filter(|(until, _)| self.now < *until);
-        let free = lent.map_or(free, |(_, ring)| free.min(ring.saturating_sub(1)));
-        Row {
-            node: self.me(),
-            stamp: (self.boot, self.calls),
-            hears: self.hears(),
-            proposal: (self.phase == Phase::Gathering).then(|| self.paths.part.clone()),
-            ring: self.home.id,
-            seq: self.floor,
-            free,
-            votes: self.settings.votes_of(self.me()),
-            expected: self.expected(),
-            left: self.phase == Phase::Left,
+        let released_up_to =
+            if self.quorum_lease.deadline().is_some() || self.phase == Phase::Operational {
+                self.current.id.seq.saturating_sub(1)
+            } else {
+                forming.map_or(self.highest_ring_seq, |seq| seq.saturating_sub(1))
+            };
+        let lent = self.lent_lease.filter(|lease| self.now < lease.expires_at);
+        let released_up_to = lent
+            .map_or(released_up_to, |lease| released_up_to.min(lease.ring_seq.saturating_sub(1)));
+        NodeReport {
+            node: self.local_id(),
+            version: self.report_version(),
+            reachable: self.responsive_nodes(),
+            proposal: (self.phase == Phase::Gathering).then(|| self.connectivity.clique.clone()),
+            ring: self.current.id,
+            highest_ring_seq: self.highest_ring_seq,
+            lease_released_up_to: released_up_to,
+            votes: self.settings.votes_of(self.local_id()),
+            expected_votes: self.expected_votes(),
+            has_left: self.phase == Phase::Left,
         }
     }
 
-    /// Computes anew who belongs together.
-    pub(super) fn regraph(&mut self, now: Time) {
-        let row = self.own_row();
-        self.paths.rows.insert(self.me(), row);
-        let part = clique::part(&self.paths.rows, self.me());
-        if part != self.paths.part {
-            if self.paths.part.iter().eq(&self.home.members) {
-                self.paths.first = now;
+    pub(super) fn recompute_clique(&mut self, now: Time) {
+        let report = self.next_local_report();
+        self.connectivity.reports.insert(self.local_id(), report);
+        let clique = clique::local_clique(&self.connectivity.reports, self.local_id());
+        if clique != self.connectivity.clique {
+            if self.connectivity.clique.iter().eq(&self.current.members) {
+                self.connectivity.diverged_at = now;
             }
-            self.paths.part = part;
-            self.paths.since = now;
-            self.paths.visits = 0;
-            self.want_call(now);
+            self.connectivity.clique = clique;
+            self.connectivity.clique_changed_at = now;
+            self.connectivity.visits_since_change = 0;
+            self.schedule_join(now);
         }
     }
 
-    /// Schedules a call soon, but no more often than packets can arrive.
-    pub(super) fn want_call(&mut self, now: Time) {
-        let at = now.max(self.paths.called + self.settings.timing.call() / 8);
-        self.paths.call_at = Some(self.paths.call_at.map_or(at, |c| c.min(at)));
+    /// Rate-limited to eight joins per join interval.
+    pub(super) fn schedule_join(&mut self, now: Time) {
+        let at = now.max(self.connectivity.last_join_at + self.settings.timing.join_interval() / 8);
+        self.connectivity.next_join_at =
+            Some(self.connectivity.next_join_at.map_or(at, |c| c.min(at)));
     }
 
-    /// Tells everybody in reach what this node knows.
-    pub(super) fn call(&mut self, now: Time) {
-        let own = self.own_row();
-        self.paths.rows.insert(own.node, own.clone());
-        let rest = self.paths.rows.values().filter(|r| r.node != own.node);
-        let packet = Packet::Call(Call::new([&own].into_iter().chain(rest)));
-        let to: std::sync::Arc<[NodeId]> = self.paths.reach.iter().copied().collect();
-        self.paths.called = now;
+    /// Sends all known reports to every reachable node, and schedules the next join if one is
+    /// needed.
+    pub(super) fn broadcast_join(&mut self, now: Time) {
+        let local = self.next_local_report();
+        self.connectivity.reports.insert(local.node, local.clone());
+        let relayed = self.connectivity.reports.values().filter(|r| r.node != local.node);
+        let packet = Packet::Join(Join::new([&local].into_iter().chain(relayed)));
+        let to: std::sync::Arc<[NodeId]> = self.connectivity.reachable.iter().copied().collect();
+        self.connectivity.last_join_at = now;
         let timing = self.settings.timing;
-        let members = &self.home.members;
-        let strangers = self.paths.reach.iter().any(|n| !members.contains(n));
-        self.paths.call_at = if self.phase == Phase::Gathering {
-            Some(now + timing.call())
-        } else if self.paths.repeats > 0 {
-            self.paths.repeats -= 1;
-            Some(now + timing.call())
+        let members = &self.current.members;
+        let reaches_non_member = self.connectivity.reachable.iter().any(|n| !members.contains(n));
+        self.connectivity.next_join_at = if self.phase == Phase::Gathering {
+            Some(now + timing.join_interval())
+        } else if self.connectivity.join_repeats_remaining > 0 {
+            self.connectivity.join_repeats_remaining -= 1;
+            Some(now + timing.join_interval())
         } else {
-            strangers.then(|| now + timing.token / 3)
+            reaches_non_member.then(|| now + timing.token_timeout / 3)
         };
         if !to.is_empty() {
-            self.effects.push_back(Effect::Send { to: To::Many(to), bytes: packet.encode() });
+            self.effects
+                .push_back(Effect::Send { to: Recipients::Many(to), bytes: packet.encode() });
         }
     }
 
-    /// The links' evidence changed.
-    pub(super) fn reached(&mut self, now: Time, node: NodeId, both_ways: bool) {
-        if node == self.me() {
+    pub(super) fn handle_reachability(&mut self, now: Time, node: NodeId, is_reachable: bool) {
+        if node == self.local_id() {
             return;
         }
-        if both_ways {
-            self.paths.reach.insert(node);
+        if is_reachable {
+            self.connectivity.reachable.insert(node);
         } else {
-            self.paths.reach.remove(&node);
+            self.connectivity.reachable.remove(&node);
         }
-        // It has to speak before it counts.
-        self.paths.mute.insert(node);
+        // A working link is not enough: the node counts only after its next ring packet.
+        self.connectivity.unresponsive.insert(node);
         if !matches!(self.phase, Phase::Starting | Phase::Left) {
-            self.paths.repeats = 3;
-            self.regraph(now);
-            self.want_call(now);
+            self.connectivity.join_repeats_remaining = 3;
+            self.recompute_clique(now);
+            self.schedule_join(now);
         }
     }
 
-    /// A node in reach spoke, whatever it said.
-    pub(super) fn spoke(&mut self, now: Time, from: NodeId) {
-        if self.paths.mute.remove(&from) && self.paths.reach.contains(&from) {
-            self.regraph(now);
+    /// Any packet counts, even a malformed one.
+    pub(super) fn mark_responsive(&mut self, now: Time, from: NodeId) {
+        if self.connectivity.unresponsive.remove(&from)
+            && self.connectivity.reachable.contains(&from)
+        {
+            self.recompute_clique(now);
         }
     }
 
-    /// A call of another node.
-    pub(super) fn called(&mut self, now: Time, from: NodeId, call: &Call) {
-        if call.said.first().is_none_or(|r| r.node != from) {
-            return self.unreadable(from, "its first row is another node's");
+    pub(super) fn handle_join(&mut self, now: Time, from: NodeId, join: &Join) {
+        if join.reports.first().is_none_or(|r| r.node != from) {
+            return self.report_malformed_packet(
+                from,
+                "join message does not start with the sender's report",
+            );
         }
-        let mut news = false;
-        let mut newer = NodeSet::new();
-        for said in &call.said {
-            if said.node == self.me() && said.stamp > (self.boot, self.calls) {
-                // This node sent that row before it lost its disk. Others would ignore older
-                // stamps.
-                (self.boot, self.calls) = said.stamp;
-                self.want_call(now);
+        let mut graph_changed = false;
+        let mut updated = NodeSet::new();
+        for packed in &join.reports {
+            if packed.node == self.local_id() && packed.version > self.report_version() {
+                // This node sent that report before it lost its disk. Continue from that version,
+                // because the others ignore older ones.
+                self.incarnation = packed.version.incarnation;
+                self.report_counter = packed.version.counter;
+                self.schedule_join(now);
             }
-            let known = self.paths.rows.get(&said.node).is_some_and(|r| r.stamp >= said.stamp);
-            if !known && self.nodes.contains(&said.node) && said.node != self.me() {
-                let changed = self.merge(call.row(said, &self.nodes));
-                news |= changed == Some(true);
-                newer.extend(changed.map(|_| said.node));
+            let known = self
+                .connectivity
+                .reports
+                .get(&packed.node)
+                .is_some_and(|r| r.version >= packed.version);
+            if !known
+                && self.configured_nodes.contains(&packed.node)
+                && packed.node != self.local_id()
+            {
+                let changed = self.merge_report(join.unpack_report(packed, &self.configured_nodes));
+                graph_changed |= changed == Some(true);
+                updated.extend(changed.map(|_| packed.node));
             }
         }
-        self.reserve();
-        let heard = self.paths.rows.get(&from).is_some_and(|r| r.hears.contains(&self.me()));
-        if !heard {
-            // It waits for a word of this node.
-            self.want_call(now);
+        self.reserve_ring_seqs();
+        let sender_reaches_us = self
+            .connectivity
+            .reports
+            .get(&from)
+            .is_some_and(|r| r.reachable.contains(&self.local_id()));
+        if !sender_reaches_us {
+            // The sender does not count this node until it receives a packet from here.
+            self.schedule_join(now);
         }
-        if news {
-            self.regraph(now);
-            self.paths.repeats = self.paths.repeats.max(1);
+        if graph_changed {
+            self.recompute_clique(now);
+            self.connectivity.join_repeats_remaining =
+                self.connectivity.join_repeats_remaining.max(1);
         }
-        let seeks = newer.contains(&from) && self.paths.rows[&from].proposal.is_some();
+        let sender_is_gathering =
+            updated.contains(&from) && self.connectivity.reports[&from].proposal.is_some();
         match self.phase {
             Phase::Operational => {
-                let members = &self.home.members;
-                let left =
-                    newer.iter().any(|n| members.contains(n) && self.has_left(self.home.id, *n));
-                let better = !self.paths.part.iter().eq(members) && self.paths.part.contains(&from);
-                if left || (seeks && better) {
-                    self.gather(now, "a member looks for another ring");
-                } else if seeks {
-                    self.want_call(now);
+                let members = &self.current.members;
+                let member_left = updated
+                    .iter()
+                    .any(|n| members.contains(n) && self.has_left(self.current.id, *n));
+                let has_better_clique = !self.connectivity.clique.iter().eq(members)
+                    && self.connectivity.clique.contains(&from);
+                if member_left || (sender_is_gathering && has_better_clique) {
+                    self.start_gathering(now, "a node left or proposed another ring");
+                } else if sender_is_gathering {
+                    self.schedule_join(now);
                 }
             }
             Phase::Forming => {
-                let Some(next) = &self.next else { return };
-                let (id, members) = (next.id, next.members.clone());
+                let Some(forming) = &self.forming else { return };
+                let (id, members) = (forming.id, forming.members.clone());
                 let refuses = |n: &NodeId| {
-                    let row = &self.paths.rows[n];
-                    let other = row.proposal.as_ref().is_some_and(|p| !p.iter().eq(&members));
-                    self.has_left(id, *n) || (id.representative == self.me() && other)
+                    let report = &self.connectivity.reports[n];
+                    let proposes_other =
+                        report.proposal.as_ref().is_some_and(|p| !p.iter().eq(&members));
+                    self.has_left(id, *n)
+                        || (id.representative == self.local_id() && proposes_other)
                 };
-                if newer.iter().any(|n| members.contains(n) && refuses(n)) {
-                    self.gather(now, "a member did not come along");
-                } else if seeks {
-                    self.want_call(now);
+                if updated.iter().any(|n| members.contains(n) && refuses(n)) {
+                    self.start_gathering(now, "a member abandoned the forming ring");
+                } else if sender_is_gathering {
+                    self.schedule_join(now);
                 }
             }
             _ => {}
         }
     }
 
-    /// The token is here.
-    pub(super) fn visited(&mut self, now: Time) {
-        let paths = &mut self.paths;
-        paths.visits = paths.visits.saturating_add(1);
-        if now >= paths.visited + self.settings.timing.token / 4 {
-            paths.steady = now;
+    pub(super) fn record_token_visit(&mut self, now: Time) {
+        let connectivity = &mut self.connectivity;
+        connectivity.visits_since_change = connectivity.visits_since_change.saturating_add(1);
+        if now >= connectivity.last_visit_at + self.settings.timing.token_timeout / 4 {
+            connectivity.token_steady_since = now;
         }
-        paths.visited = now;
+        connectivity.last_visit_at = now;
     }
 
-    /// In a working ring: whether a better ring can be formed. The paths must have shown that for a
-    /// moment, and the token must have circulated for longer. The reason: if a member only pauses,
-    /// its links look cut until shortly after it resumes. Only the token timeout should give it up.
-    pub(super) fn better_ring(&self, now: Time) -> bool {
-        let (paths, settle) = (&self.paths, self.settings.timing.settle());
-        let settled = (now >= paths.since + settle || now >= paths.first + settle * 4)
-            && now >= paths.steady + self.settings.timing.token / 3;
-        !paths.part.iter().eq(&self.home.members) && paths.visits >= 2 && settled
+    /// True if the clique differs from the operational ring and has settled. The token must also
+    /// have circulated steadily, because the links of a paused member look cut until shortly after
+    /// it resumes, and only the token timeout should exclude that member.
+    pub(super) fn should_reform(&self, now: Time) -> bool {
+        let (connectivity, settle) = (&self.connectivity, self.settings.timing.settle_time());
+        let settled = (now >= connectivity.clique_changed_at + settle
+            || now >= connectivity.diverged_at + settle * 4)
+            && now >= connectivity.token_steady_since + self.settings.timing.token_timeout / 3;
+        !connectivity.clique.iter().eq(&self.current.members)
+            && connectivity.visits_since_change >= 2
+            && settled
     }
 
-    /// Whether a member has left the ring: it has started a later one, or is looking for one.
+    /// A member also counts as having left if it has entered a later ring or is gathering.
     fn has_left(&self, ring: RingId, node: NodeId) -> bool {
-        self.paths.rows.get(&node).is_some_and(|r| {
-            r.left || r.seq > ring.seq || (r.seq == ring.seq && r.proposal.is_some())
+        self.connectivity.reports.get(&node).is_some_and(|r| {
+            r.has_left
+                || r.highest_ring_seq > ring.seq
+                || (r.highest_ring_seq == ring.seq && r.proposal.is_some())
         })
     }
 
-    /// Stores a row unless it is outdated. Returns whether that changes which nodes belong
-    /// together.
-    fn merge(&mut self, row: Row) -> Option<bool> {
-        let node = row.node;
-        // Sent before the ring was formed, and late.
-        let here = self.phase == Phase::Operational && self.home.members.contains(&node);
-        if (here && row.seq < self.home.id.seq) || row.seq > self.floor + MAX_SEQ_AHEAD {
+    /// Returns `None` if the report is outdated or implausible. Otherwise stores it, and returns
+    /// whether the clique must be recomputed.
+    fn merge_report(&mut self, report: NodeReport) -> Option<bool> {
+        let node = report.node;
+        // Ignore a member's delayed report from before this ring was formed.
+        let is_member = self.phase == Phase::Operational && self.current.members.contains(&node);
+        if (is_member && report.highest_ring_seq < self.current.id.seq)
+            || report.highest_ring_seq > self.highest_ring_seq + MAX_SEQ_AHEAD
+        {
             return None;
         }
-        let graph = |r: &Row| (r.ring, r.votes, r.expected, r.left);
-        let same = |old: &Row| graph(old) == graph(&row) && old.hears == row.hears;
-        let changed = !self.paths.rows.get(&node).is_some_and(same);
-        self.paths.rows.insert(node, row);
+        let graph = |r: &NodeReport| (r.ring, r.votes, r.expected_votes, r.has_left);
+        let same =
+            |old: &NodeReport| graph(old) == graph(&report) && old.reachable == report.reachable;
+        let changed = !self.connectivity.reports.get(&node).is_some_and(same);
+        self.connectivity.reports.insert(node, report);
         Some(changed)
     }
 
-    /// Numbers of rings are made durable long before they are needed.
-    pub(super) fn reserve(&mut self) {
-        let seen = self.paths.rows.values().map(|r| r.seq).max().unwrap_or(0).max(self.floor);
-        if seen + SEQ_STRIDE / 2 > self.asked && self.asked < MAX_SEQ - SEQ_STRIDE {
-            self.asked = seen.max(self.asked) + SEQ_STRIDE;
-            self.effects.push_back(Effect::Persist { seq: self.asked });
+    /// Persists a new range when half of the last one is used, so that no ring waits for the disk.
+    pub(super) fn reserve_ring_seqs(&mut self) {
+        let highest_seq = self
+            .connectivity
+            .reports
+            .values()
+            .map(|r| r.highest_ring_seq)
+            .max()
+            .unwrap_or(0)
+            .max(self.highest_ring_seq);
+        if highest_seq + SEQ_RESERVATION_SIZE / 2 > self.requested_seq
+            && self.requested_seq < MAX_SEQ - SEQ_RESERVATION_SIZE
+        {
+            self.requested_seq = highest_seq.max(self.requested_seq) + SEQ_RESERVATION_SIZE;
+            self.effects.push_back(Effect::Persist { seq: self.requested_seq });
         }
     }
 
-    /// While looking for a ring: gives up silent nodes, or starts the ring, when it is time.
-    pub(super) fn search(&mut self, now: Time) {
-        if now >= self.search.until {
+    /// Excludes unresponsive nodes at the consensus timeout, and starts the ring once all agree.
+    pub(super) fn advance_gathering(&mut self, now: Time) {
+        if now >= self.gather.consensus_deadline {
             let silent = |n: &NodeId| {
-                let stamp = self.paths.rows.get(n).map(|r| r.stamp);
-                *n != self.me() && stamp <= self.search.waited.get(n).copied()
+                let version = self.connectivity.reports.get(n).map(|r| r.version);
+                *n != self.local_id()
+                    && version <= self.gather.versions_at_last_timeout.get(n).copied()
             };
-            let silent: NodeSet = self.hears().into_iter().filter(silent).collect();
-            self.search.waited = self.paths.rows.iter().map(|(n, r)| (*n, r.stamp)).collect();
-            self.search.until = now + self.settings.timing.consensus();
+            let silent: NodeSet = self.responsive_nodes().into_iter().filter(silent).collect();
+            self.gather.versions_at_last_timeout =
+                self.connectivity.reports.iter().map(|(n, r)| (*n, r.version)).collect();
+            self.gather.consensus_deadline = now + self.settings.timing.consensus_timeout();
             if !silent.is_empty() {
-                self.paths.mute.extend(silent);
-                self.regraph(now);
+                self.connectivity.unresponsive.extend(silent);
+                self.recompute_clique(now);
             }
         }
-        let settled = now >= self.paths.since + self.settings.timing.settle() / 2;
+        let settled =
+            now >= self.connectivity.clique_changed_at + self.settings.timing.settle_time() / 2;
         if settled
-            && self.quorum_lease.until().is_some()
-            && !self.would_be_quorate(&self.paths.part)
+            && self.quorum_lease.deadline().is_some()
+            && !self.would_be_quorate(&self.connectivity.clique)
         {
             // The others need not wait for this lease to expire.
-            self.lose_quorum(Why::TooFewVotes);
-            self.want_call(now);
+            self.lose_quorum(QuorumReason::TooFewVotes);
+            self.schedule_join(now);
         }
-        if self.paths.part.first() == Some(&self.me()) && self.may_begin(now) {
-            self.begin(now);
+        if self.connectivity.clique.first() == Some(&self.local_id()) && self.can_start_ring(now) {
+            self.start_ring(now);
         }
     }
 
-    /// When to look again, if nothing is heard until then.
-    pub(super) fn search_again(&self) -> Time {
-        let (timing, since) = (self.settings.timing, self.paths.since);
+    pub(super) fn gather_deadline(&self) -> Time {
+        let (timing, since) = (self.settings.timing, self.connectivity.clique_changed_at);
         let times = [
-            since + timing.settle() / 2,
-            since + timing.settle(),
-            self.started + timing.token,
-            self.search.until,
+            since + timing.settle_time() / 2,
+            since + timing.settle_time(),
+            self.started_at + timing.token_timeout,
+            self.gather.consensus_deadline,
         ];
-        times.into_iter().filter(|at| *at > self.now).min().unwrap_or(self.search.until)
+        times
+            .into_iter()
+            .filter(|at| *at > self.now)
+            .min()
+            .unwrap_or(self.gather.consensus_deadline)
     }
 
-    fn heard(&self, node: NodeId) -> bool {
-        let stamp = self.paths.rows.get(&node).map(|r| r.stamp);
-        node == self.me() || stamp > self.search.began.get(&node).copied()
+    fn has_fresh_report(&self, node: NodeId) -> bool {
+        let version = self.connectivity.reports.get(&node).map(|r| r.version);
+        node == self.local_id() || version > self.gather.versions_at_start.get(&node).copied()
     }
 
-    fn may_begin(&self, now: Time) -> bool {
-        let (part, rows) = (&self.paths.part, &self.paths.rows);
+    fn can_start_ring(&self, now: Time) -> bool {
+        let (clique, reports) = (&self.connectivity.clique, &self.connectivity.reports);
         let timing = self.settings.timing;
         let agrees = |n: &NodeId| {
-            *n == self.me() || (self.heard(*n) && rows[n].proposal.as_ref() == Some(part))
+            *n == self.local_id()
+                || (self.has_fresh_report(*n) && reports[n].proposal.as_ref() == Some(clique))
         };
-        if !part.iter().all(agrees) || !self.hears().into_iter().all(|n| self.heard(n)) {
+        if !clique.iter().all(agrees)
+            || !self.responsive_nodes().into_iter().all(|n| self.has_fresh_report(n))
+        {
             return false;
         }
-        // A reachable node is left out. Perhaps some nodes have not yet said whom they hear.
-        let near = |a: &Row, b: &Row| a.hears.contains(&b.node) && b.hears.contains(&a.node);
-        let leaves_out = part.iter().any(|n| {
-            rows.values().any(|r| !r.left && !part.contains(&r.node) && near(&rows[n], r))
+        // Wait before excluding a reachable node, because some reports may still be missing.
+        let is_connected = |a: &NodeReport, b: &NodeReport| {
+            a.reachable.contains(&b.node) && b.reachable.contains(&a.node)
+        };
+        let excludes_reachable = clique.iter().any(|n| {
+            reports
+                .values()
+                .any(|r| !r.has_left && !clique.contains(&r.node) && is_connected(&reports[n], r))
         });
-        if leaves_out && now < self.paths.since + timing.settle() {
+        if excludes_reachable && now < self.connectivity.clique_changed_at + timing.settle_time() {
             return false;
         }
         // When a site starts, the links need a moment. Do not form a ring with half of it.
-        let new = part.iter().all(|n| rows[n].ring.seq == rows[n].stamp.0);
-        !new || part.len() == self.nodes.len() || now >= self.started + timing.token
+        let is_cold_start =
+            clique.iter().all(|n| reports[n].ring.seq == reports[n].version.incarnation);
+        !is_cold_start
+            || clique.len() == self.configured_nodes.len()
+            || now >= self.started_at + timing.token_timeout
     }
 
-    fn begin(&mut self, now: Time) {
-        let part = self.paths.part.clone();
-        let seen = part.iter().filter_map(|n| self.paths.rows.get(n)).map(|r| r.seq).max();
-        let seq = seen.unwrap_or(0).max(self.floor) + 1;
-        if seq > self.reserved {
-            return self.reserve();
+    fn start_ring(&mut self, now: Time) {
+        let clique = self.connectivity.clique.clone();
+        let highest_seq = clique
+            .iter()
+            .filter_map(|n| self.connectivity.reports.get(n))
+            .map(|r| r.highest_ring_seq)
+            .max();
+        let seq = highest_seq.unwrap_or(0).max(self.highest_ring_seq) + 1;
+        if seq > self.reserved_seq {
+            return self.reserve_ring_seqs();
         }
-        self.enter(now, RingId { seq, representative: self.me() }, &part);
-        if let Some(next) = &self.next {
-            let token = next.first_token();
-            self.accept(now, token);
+        self.enter_forming(now, RingId { seq, representative: self.local_id() }, &clique);
+        if let Some(forming) = &self.forming {
+            let token = forming.initial_token();
+            self.accept_token(now, token);
         }
     }
 
-    /// Takes part in forming a ring.
-    pub(super) fn enter(&mut self, now: Time, id: RingId, members: &NodeSet) {
-        assert!(id.seq > self.floor && id.seq <= self.reserved, "a ring's number is used once");
-        self.floor = id.seq;
-        let mut next = Circle::new(id, members, self.me());
-        next.carries = self.would_be_quorate(members);
-        next.lost_at = Some(now + self.settings.timing.token / 2);
-        self.next = Some(next);
+    pub(super) fn enter_forming(&mut self, now: Time, id: RingId, members: &NodeSet) {
+        assert!(
+            id.seq > self.highest_ring_seq && id.seq <= self.reserved_seq,
+            "ring seq must be unused and reserved"
+        );
+        self.highest_ring_seq = id.seq;
+        let mut forming = RingState::new(id, members, self.local_id());
+        forming.would_be_quorate = self.would_be_quorate(members);
+        forming.token_deadline = Some(now + self.settings.timing.token_timeout / 2);
+        self.forming = Some(forming);
         self.phase = Phase::Forming;
-        self.counters.begun += 1;
+        self.counters.rings_attempted += 1;
     }
 
-    /// Whether these nodes would have quorum, according to their calls.
+    /// Uses the votes from the nodes' reports, and assumes that no vote is bound.
     fn would_be_quorate(&self, members: &NodeSet) -> bool {
         let voter = |n: &NodeId| {
-            let row = self.paths.rows.get(n)?;
-            let (votes, expected) = (row.votes, row.expected);
-            Some(Voter { node: *n, votes, expected, waiting: false, free: true })
+            let report = self.connectivity.reports.get(n)?;
+            let (votes, expected) = (report.votes, report.expected_votes);
+            Some(Voter {
+                node: *n,
+                votes,
+                expected_votes: expected,
+                is_waiting_for_all: false,
+                is_vote_free: true,
+            })
         };
         let voters: Vec<Voter> = members.iter().filter_map(voter).collect();
-        self.judge_voters(&voters, &self.last, None).quorate
+        self.evaluate_voters(&voters, &self.last_quorate_members, None).quorate
     }
 }

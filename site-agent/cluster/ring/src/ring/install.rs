@@ -16,297 +16,336 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Ring;
-use super::circle::Circle;
+use super::state::RingState;
 use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::io::{
-    Absence, Alarm, Delivery, Effect, GroupName, Guarantee, Member, Phase, Quorum, Seat, View, Why,
+    AbsenceReason, Alarm, Delivery, Effect, GroupMember, GroupName, Guarantee, Member, Phase,
+    Quorum, QuorumReason, View,
 };
-use crate::retransmit::Joiner;
-use crate::votes::{Scene, Voter, judge};
-use crate::wire::body::Body;
-use crate::wire::{Frame, Mark, Stage, Token};
+use crate::retransmit::Reassembler;
+use crate::votes::{QuorumContext, Voter, evaluate_quorum};
+use crate::wire::body::MessageBody;
+use crate::wire::{Frame, MemberProgress, Stage, Token};
 
 impl Ring {
-    /// The ring stands: everybody has everything.
-    pub(super) fn install(&mut self, now: Time, marks: &[Mark]) {
-        let Some(mut next) = self.next.take() else { return };
-        let old = self.home.id;
-        let together = next.together(old);
-        let stable = together.iter().map(|n| next.states[n].stable).max().unwrap_or(0);
-        self.deliver_rest(stable, &next.obliged(old));
+    /// Makes the forming ring the current one: delivers the rest of the old ring, and emits the new
+    /// views. Recovery must be complete.
+    pub(super) fn install_ring(&mut self, now: Time, progress: &[MemberProgress]) {
+        let Some(mut forming) = self.forming.take() else { return };
+        let old_ring = self.current.id;
+        let transitional = forming.members_from(old_ring);
+        let stable =
+            transitional.iter().map(|n| forming.member_states[n].stable_up_to).max().unwrap_or(0);
+        self.deliver_old_ring_frames(stable, &forming.obligation_set(old_ring));
 
-        next.stage = Stage::Open;
-        next.joiner = Joiner::default();
-        next.marks = marks.to_vec();
-        let before: NodeSet = self.home.members.iter().copied().collect();
-        self.home = next;
+        forming.stage = Stage::Open;
+        forming.reassembler = Reassembler::default();
+        forming.member_progress = progress.to_vec();
+        let before: NodeSet = self.current.members.iter().copied().collect();
+        self.current = forming;
         self.phase = Phase::Operational;
-        self.search.attempts = 0;
-        self.obliged = NodeSet::from([self.me()]);
-        self.counters.installed += 1;
-        self.know_members();
-        self.regraph(now);
-        self.paths.visits = 0;
-        self.want_call(now);
+        self.gather.attempts = 0;
+        self.obligation_set = NodeSet::from([self.local_id()]);
+        self.counters.rings_installed += 1;
+        self.refresh_member_reports();
+        self.recompute_clique(now);
+        self.connectivity.visits_since_change = 0;
+        self.schedule_join(now);
 
-        let members = self.home.members.iter().copied().collect::<NodeSet>();
-        self.last = self.home.states.values().flat_map(|s| s.last.iter().copied()).collect();
-        self.quorum = self.judge();
-        self.settle_quorum(now);
+        let members = self.current.members.iter().copied().collect::<NodeSet>();
+        self.last_quorate_members = self
+            .current
+            .member_states
+            .values()
+            .flat_map(|s| s.last_quorate_members.iter().copied())
+            .collect();
+        self.quorum = self.evaluate_current_quorum();
+        self.apply_quorum(now);
         let view = View {
-            ring: self.home.id,
-            members: self.members(),
+            ring: self.current.id,
+            members: self.view_members(),
             joined: members.difference(&before).copied().collect(),
             left: before.difference(&members).copied().collect(),
-            together: together.into_iter().collect(),
+            transitional_members: transitional.into_iter().collect(),
             quorum: self.quorum,
-            absent: self.absent(),
+            absent: self.absent_nodes(),
         };
         self.view = Some(view.clone());
         self.effects.push_back(Effect::View(view));
-        self.seat_everybody();
-        self.complain();
+        self.rebuild_groups();
+        self.report_votes_mismatch();
     }
 
-    /// The members' earlier calls are outdated, because they are in this ring now.
-    fn know_members(&mut self) {
-        for n in &self.home.members {
-            if let Some(row) = self.paths.rows.get_mut(n) {
-                row.proposal = None;
-                row.ring = self.home.id;
-                row.seq = row.seq.max(self.home.id.seq);
+    /// The members' earlier reports are outdated, because the members are in this ring now.
+    fn refresh_member_reports(&mut self) {
+        for n in &self.current.members {
+            if let Some(report) = self.connectivity.reports.get_mut(n) {
+                report.proposal = None;
+                report.ring = self.current.id;
+                report.highest_ring_seq = report.highest_ring_seq.max(self.current.id.seq);
             }
         }
     }
 
-    fn seat_everybody(&mut self) {
-        let mut all: BTreeMap<GroupName, BTreeSet<Seat>> = BTreeMap::new();
-        for (node, state) in &self.home.states {
-            for (group, processes) in &state.seats {
-                let seats = processes.iter().map(|p| Seat { node: *node, process: *p });
-                all.entry(group.clone()).or_default().extend(seats);
+    fn rebuild_groups(&mut self) {
+        let mut announced: BTreeMap<GroupName, BTreeSet<GroupMember>> = BTreeMap::new();
+        for (node, state) in &self.current.member_states {
+            for (group, processes) in &state.group_memberships {
+                let members = processes.iter().map(|p| GroupMember { node: *node, process: *p });
+                announced.entry(group.clone()).or_default().extend(members);
             }
         }
-        let views = self.groups.replace(self.home.id, &all);
+        let views = self.groups.replace_all(self.current.id, &announced);
         self.effects.extend(views.into_iter().map(Effect::GroupView));
     }
 
-    fn complain(&mut self) {
-        let ours = self.expected();
-        let differs = self.home.states.iter().find(|(_, s)| s.expected != ours);
-        if let Some((node, state)) = differs.filter(|_| self.lowered.is_none()) {
-            let alarm = Alarm::Expected { node: *node, theirs: state.expected, ours };
-            if self.complained.as_ref() != Some(&alarm) {
-                self.complained = Some(alarm.clone());
+    fn report_votes_mismatch(&mut self) {
+        let ours = self.expected_votes();
+        let mismatch = self.current.member_states.iter().find(|(_, s)| s.expected_votes != ours);
+        if let Some((node, state)) = mismatch.filter(|_| self.lowered_expected_votes.is_none()) {
+            let alarm =
+                Alarm::ExpectedVotesMismatch { node: *node, theirs: state.expected_votes, ours };
+            if self.last_mismatch_alarm.as_ref() != Some(&alarm) {
+                self.last_mismatch_alarm = Some(alarm.clone());
                 self.effects.push_back(Effect::Alarm(alarm));
             }
         }
     }
 
-    fn members(&self) -> Vec<Member> {
-        let member = |(node, s): (&NodeId, &crate::wire::body::State)| Member {
+    fn view_members(&self) -> Vec<Member> {
+        let member = |(node, s): (&NodeId, &crate::wire::body::MemberState)| Member {
             node: *node,
             votes: s.votes,
-            from: s.ring,
-            card: s.card.clone(),
+            previous_ring: s.previous_ring,
+            app_state: s.app_state.clone(),
         };
-        self.home.states.iter().map(member).collect()
+        self.current.member_states.iter().map(member).collect()
     }
 
     // ----- messages ----------------------------------------------------------------------
 
-    /// Delivers what may be delivered in a ring that works.
-    pub(super) fn deliver(&mut self) {
-        let ring = self.home.id;
+    /// Stops at the first gap, or at the first safe frame that some member may still lack.
+    pub(super) fn deliver_ready_frames(&mut self) {
+        let ring = self.current.id;
         loop {
-            let buffer = &mut self.home.buffer;
-            let Some(frame) = buffer.get(buffer.used + 1) else { break };
-            if frame.safe && frame.seq > buffer.stable() {
+            let buffer = &mut self.current.buffer;
+            let Some(frame) = buffer.get(buffer.processed_up_to + 1) else { break };
+            if frame.is_safe && frame.seq > buffer.stable_up_to() {
                 break;
             }
             let frame = frame.clone();
-            buffer.used += 1;
-            self.use_frame(ring, &frame, false);
+            buffer.processed_up_to += 1;
+            self.deliver_frame(ring, &frame, false);
         }
     }
 
-    /// Delivers the rest of the old ring.
-    fn deliver_rest(&mut self, stable: u64, obliged: &NodeSet) {
-        let ring = self.home.id;
+    /// Implements steps 1 to 3 of the module documentation.
+    fn deliver_old_ring_frames(&mut self, stable: u64, obligation_set: &NodeSet) {
+        let ring = self.current.id;
         let (mut transitional, mut lost) = (false, false);
-        for seq in self.home.buffer.used + 1..=self.home.buffer.highest() {
-            let Some(frame) = self.home.buffer.get(seq).cloned() else {
+        for seq in self.current.buffer.processed_up_to + 1..=self.current.buffer.highest_seq() {
+            let Some(frame) = self.current.buffer.get(seq).cloned() else {
                 (transitional, lost) = (true, true);
                 continue;
             };
-            transitional |= frame.safe && seq > stable;
-            if !lost || obliged.contains(&frame.sender) {
-                self.use_frame(ring, &frame, transitional);
+            transitional |= frame.is_safe && seq > stable;
+            if !lost || obligation_set.contains(&frame.sender) {
+                self.deliver_frame(ring, &frame, transitional);
             }
         }
     }
 
-    fn use_frame(&mut self, ring: RingId, frame: &Frame, transitional: bool) {
-        let Some(bytes) = self.home.joiner.push(frame) else { return };
+    fn deliver_frame(&mut self, ring: RingId, frame: &Frame, transitional: bool) {
+        let Some(bytes) = self.current.reassembler.push(frame) else { return };
         let sender = frame.sender;
-        match Body::decode(bytes) {
-            Ok(Body::App { tag, group, payload }) => {
-                if group.as_ref().is_some_and(|g| !self.groups.concerns(g, self.me())) {
+        match MessageBody::decode(bytes) {
+            Ok(MessageBody::App { tag, group, payload }) => {
+                if group.as_ref().is_some_and(|g| !self.groups.has_member_on(g, self.local_id())) {
                     return;
                 }
-                self.counters.delivered += 1;
+                self.counters.messages_delivered += 1;
                 self.effects.push_back(Effect::Deliver(Delivery {
                     ring,
                     seq: frame.seq,
                     sender,
                     group,
                     payload,
-                    guarantee: if frame.safe { Guarantee::Safe } else { Guarantee::Agreed },
+                    guarantee: if frame.is_safe { Guarantee::Safe } else { Guarantee::Agreed },
                     transitional,
-                    own: (sender == self.me()).then_some(tag),
+                    local_tag: (sender == self.local_id()).then_some(tag),
                 }));
             }
-            Ok(Body::Seat { group, process, joins }) => {
-                let seat = Seat { node: sender, process };
-                let view = self.groups.change(ring, group, seat, joins);
+            Ok(MessageBody::GroupChange { group, process, is_join }) => {
+                let member = GroupMember { node: sender, process };
+                let view = self.groups.apply_change(ring, group, member, is_join);
                 self.effects.extend(view.map(Effect::GroupView));
             }
-            Ok(Body::Votes { votes, expected }) => {
-                if let Some(state) = self.home.states.get_mut(&sender) {
-                    (state.votes, state.expected) = (votes, expected);
+            Ok(MessageBody::VotesChanged { votes, expected_votes: expected }) => {
+                if let Some(state) = self.current.member_states.get_mut(&sender) {
+                    (state.votes, state.expected_votes) = (votes, expected);
                 }
             }
-            Ok(Body::State(_)) => {}
-            Err(why) => self.unreadable(sender, why),
+            Ok(MessageBody::State(_)) => {}
+            Err(reason) => self.report_malformed_packet(sender, reason),
         }
     }
 
     // ----- quorum ------------------------------------------------------------------------
 
-    pub(super) fn judge_voters(
+    pub(super) fn evaluate_voters(
         &self,
         voters: &[Voter],
-        last: &NodeSet,
-        verdict: Option<Time>,
+        last_quorate: &NodeSet,
+        arbitrator_vote_deadline: Option<Time>,
     ) -> Quorum {
-        let rules = &self.settings.votes;
-        judge(&Scene { rules, nodes: &self.nodes, last, verdict }, voters)
+        let rules = &self.settings.vote_rules;
+        evaluate_quorum(
+            &QuorumContext {
+                rules,
+                configured_nodes: &self.configured_nodes,
+                last_quorate_members: last_quorate,
+                arbitrator_vote_deadline,
+            },
+            voters,
+        )
     }
 
-    fn voters(ring: &Circle, marks: &[Mark]) -> Vec<Voter> {
-        let voter = |(node, s): (&NodeId, &crate::wire::body::State)| Voter {
+    fn voters(ring: &RingState, progress: &[MemberProgress]) -> Vec<Voter> {
+        let voter = |(node, s): (&NodeId, &crate::wire::body::MemberState)| Voter {
             node: *node,
             votes: s.votes,
-            expected: s.expected,
-            waiting: s.waiting,
-            free: marks.iter().any(|m| m.free && m.node == *node),
+            expected_votes: s.expected_votes,
+            is_waiting_for_all: s.is_waiting_for_all,
+            is_vote_free: progress.iter().any(|m| m.is_vote_free && m.node == *node),
         };
-        ring.states.iter().map(voter).collect()
+        ring.member_states.iter().map(voter).collect()
     }
 
-    fn judge(&self) -> Quorum {
-        let home = &self.home;
-        self.judge_voters(&Self::voters(home, &home.marks), &self.last, home.verdict)
+    fn evaluate_current_quorum(&self) -> Quorum {
+        let current = &self.current;
+        self.evaluate_voters(
+            &Self::voters(current, &current.member_progress),
+            &self.last_quorate_members,
+            current.arbitrator_vote_deadline,
+        )
     }
 
-    /// Whether an almost formed ring should wait until its votes are free. It would then be
-    /// quorate, and its members would not see a view without quorum first.
-    pub(super) fn waits_for_votes(&self, token: &Token) -> bool {
-        let Some(next) = self.next.as_ref().filter(|_| token.stage == Stage::Closing) else {
+    /// An almost formed ring waits if it will be quorate once its votes are free. That spares its
+    /// members an inquorate view in between.
+    pub(super) fn should_wait_for_bound_votes(&self, token: &Token) -> bool {
+        let Some(forming) = self.forming.as_ref().filter(|_| token.stage == Stage::Closing) else {
             return false;
         };
-        let last = next.states.values().flat_map(|s| s.last.iter().copied()).collect();
-        self.judge_voters(&Self::voters(next, &token.marks), &last, None).why == Why::VotesBound
+        let last_quorate = forming
+            .member_states
+            .values()
+            .flat_map(|s| s.last_quorate_members.iter().copied())
+            .collect();
+        self.evaluate_voters(&Self::voters(forming, &token.progress), &last_quorate, None).reason
+            == QuorumReason::VotesBound
     }
 
-    /// After each visit: what the token said may have changed whether the ring is quorate.
-    pub(super) fn review(&mut self, now: Time) {
-        let last = self.quorum;
-        self.quorum = self.judge();
-        let kind = std::mem::discriminant::<Why>;
-        if last.quorate == self.quorum.quorate && kind(&last.why) == kind(&self.quorum.why) {
+    /// Emits a view if the quorum or the kind of its reason has changed.
+    pub(super) fn reevaluate_quorum(&mut self, now: Time) {
+        let previous = self.quorum;
+        self.quorum = self.evaluate_current_quorum();
+        let kind = std::mem::discriminant::<QuorumReason>;
+        if previous.quorate == self.quorum.quorate
+            && kind(&previous.reason) == kind(&self.quorum.reason)
+        {
             return;
         }
-        self.settle_quorum(now);
-        if last.quorate || self.quorum.quorate || kind(&last.why) != kind(&self.quorum.why) {
-            self.tell_quorum();
+        self.apply_quorum(now);
+        if previous.quorate
+            || self.quorum.quorate
+            || kind(&previous.reason) != kind(&self.quorum.reason)
+        {
+            self.emit_quorum_view();
         }
     }
 
-    /// What follows from a verdict on the ring.
-    fn settle_quorum(&mut self, now: Time) {
+    /// Updates the lease and the `wait_for_all` and `last_man_standing` state to match
+    /// `self.quorum`.
+    fn apply_quorum(&mut self, now: Time) {
         let timing = self.settings.timing;
-        let proven = self.home.proven.unwrap_or(now);
-        if self.quorum.quorate && !self.quorum_lease.believe(now, proven, timing) {
+        let confirmed_at = self.current.confirmed_at.unwrap_or(now);
+        if self.quorum.quorate && !self.quorum_lease.acquire(now, confirmed_at, timing) {
             // The token was away for so long that others may have gone on without this node.
-            self.quorum = Quorum { quorate: false, why: Why::NoRing, ..self.quorum };
+            self.quorum = Quorum { quorate: false, reason: QuorumReason::NoRing, ..self.quorum };
         }
         if self.quorum.quorate {
-            self.last = self.home.members.iter().copied().collect();
-            self.waiting = false;
+            self.last_quorate_members = self.current.members.iter().copied().collect();
+            self.is_waiting_for_all = false;
             // It is enough that one member has seen all nodes.
-            self.home.states.values_mut().for_each(|s| s.waiting = false);
-            self.shrink_at = self.settings.votes.last_man_standing.map(|window| now + window);
+            self.current.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
+            self.lower_votes_at =
+                self.settings.vote_rules.last_man_standing.map(|window| now + window);
         } else {
-            self.quorum_lease.disbelieve();
-            self.shrink_at = None;
-            let lost = matches!(self.quorum.why, Why::TooFewVotes | Why::AskArbitrator);
-            self.waiting |= lost && self.settings.votes.waits_for_all();
+            self.quorum_lease.release();
+            self.lower_votes_at = None;
+            let lost = matches!(
+                self.quorum.reason,
+                QuorumReason::TooFewVotes | QuorumReason::NeedsArbitrator
+            );
+            self.is_waiting_for_all |= lost && self.settings.vote_rules.waits_for_all();
         }
     }
 
     /// `last_man_standing`: lowers the expected votes to those that are present.
-    pub(super) fn shrink(&mut self, now: Time) {
-        if self.shrink_at.take_if(|at| *at <= now).is_none() || self.phase != Phase::Operational {
+    pub(super) fn lower_expected_votes_if_due(&mut self, now: Time) {
+        if self.lower_votes_at.take_if(|at| *at <= now).is_none()
+            || self.phase != Phase::Operational
+        {
             return;
         }
-        let least = if self.settings.votes.tie_breaker.is_some() { 1 } else { 2 };
-        let votes: u32 = self.home.states.values().map(|s| s.votes).sum();
-        let expected = votes.max(least);
-        self.lowered = Some(expected);
-        self.home.states.values_mut().for_each(|s| s.expected = expected);
-        self.review(now);
+        let min_votes = if self.settings.vote_rules.tie_breaker.is_some() { 1 } else { 2 };
+        let votes: u32 = self.current.member_states.values().map(|s| s.votes).sum();
+        let expected = votes.max(min_votes);
+        self.lowered_expected_votes = Some(expected);
+        self.current.member_states.values_mut().for_each(|s| s.expected_votes = expected);
+        self.reevaluate_quorum(now);
     }
 
-    /// Ends what this node believes in, and says so.
-    pub(super) fn lose_quorum(&mut self, why: Why) {
-        if self.quorum_lease.disbelieve() {
-            self.quorum = Quorum { quorate: false, why, ..self.quorum };
-            self.tell_quorum();
+    /// Releases the quorum lease and emits an inquorate view. Does nothing if no lease is held.
+    pub(super) fn lose_quorum(&mut self, reason: QuorumReason) {
+        if self.quorum_lease.release() {
+            self.quorum = Quorum { quorate: false, reason, ..self.quorum };
+            self.emit_quorum_view();
         }
     }
 
-    fn tell_quorum(&mut self) {
-        let (quorum, absent) = (self.quorum, self.absent());
+    fn emit_quorum_view(&mut self) {
+        let (quorum, absent) = (self.quorum, self.absent_nodes());
         if let Some(view) = &mut self.view {
             view.quorum = quorum;
             view.absent = absent;
             (view.joined, view.left) = (Vec::new(), Vec::new());
-            view.together = view.members.iter().map(|m| m.node).collect();
+            view.transitional_members = view.members.iter().map(|m| m.node).collect();
             self.effects.push_back(Effect::View(view.clone()));
         }
     }
 
-    /// Why configured nodes are not in the ring.
-    pub(super) fn absent(&self) -> Vec<(NodeId, Absence)> {
-        let rows = &self.paths.rows;
-        let hears = |a: &NodeId, b: &NodeId| rows.get(a).is_some_and(|r| r.hears.contains(b));
-        let members = &self.home.members;
-        let why = |n: &NodeId| {
-            if rows.get(n).is_some_and(|r| r.left) {
-                return Absence::Left;
+    pub(super) fn absent_nodes(&self) -> Vec<(NodeId, AbsenceReason)> {
+        let reports = &self.connectivity.reports;
+        let reaches =
+            |a: &NodeId, b: &NodeId| reports.get(a).is_some_and(|r| r.reachable.contains(b));
+        let members = &self.current.members;
+        let reason = |n: &NodeId| {
+            if reports.get(n).is_some_and(|r| r.has_left) {
+                return AbsenceReason::Left;
             }
-            if self.paths.reach.contains(n) && self.paths.mute.contains(n) {
-                return Absence::Mute;
+            if self.connectivity.reachable.contains(n) && self.connectivity.unresponsive.contains(n)
+            {
+                return AbsenceReason::Unresponsive;
             }
-            if !members.iter().any(|m| hears(m, n)) {
-                return Absence::Silent;
+            if !members.iter().any(|m| reaches(m, n)) {
+                return AbsenceReason::Unreachable;
             }
-            let cut = members.iter().filter(|m| !(hears(m, n) && hears(n, m)));
+            let cut = members.iter().filter(|m| !(reaches(m, n) && reaches(n, m)));
             let cut: Vec<NodeId> = cut.copied().collect();
-            if cut.is_empty() { Absence::Joining } else { Absence::NoPath(cut) }
+            if cut.is_empty() { AbsenceReason::Joining } else { AbsenceReason::NoPath(cut) }
         };
-        let outside = self.nodes.iter().filter(|n| !members.contains(n));
-        outside.map(|n| (*n, why(n))).collect()
+        let outside = self.configured_nodes.iter().filter(|n| !members.contains(n));
+        outside.map(|n| (*n, reason(n))).collect()
     }
 }

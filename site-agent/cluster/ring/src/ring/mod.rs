@@ -1,7 +1,7 @@
 //! One node of the ring: its state, its inputs and its effects.
 //!
-//! A node without a ring looks for one (`gather`). In a ring, it passes the token on (`turn`).
-//! Messages and quorum carry over from one ring to the next (`install`). `circle` has the state of
+//! A node without a ring looks for one (`gather`). In a ring, it forwards the token (`token`).
+//! Messages and quorum carry over from one ring to the next (`install`). `state` has the state of
 //! one ring.
 //!
 //! Invariants, which `tests/simulator.rs` checks after every event:
@@ -17,229 +17,267 @@
 //! Further reading: Amir, Moser, Melliar-Smith, Agarwal, Ciarfella, "The Totem single-ring ordering
 //! and membership protocol", ACM TOCS 13(4), 1995.
 
-mod circle;
 mod gather;
 mod install;
-mod turn;
+mod state;
+mod token;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::circle::Circle;
-use self::gather::{Paths, Search};
-use crate::groups::Groups;
+use self::gather::{Connectivity, GatherState};
+use self::state::RingState;
+use crate::groups::ProcessGroups;
 use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::io::{
-    Alarm, Counters, Effect, GroupName, Guarantee, Input, Phase, Quorum, Refusal, Status, View, Why,
+    Alarm, Counters, Effect, GroupName, Guarantee, Input, Phase, Quorum, QuorumReason, Status,
+    SubmitRefusal, View,
 };
-use crate::limits::{CARD_BYTES, MAX_PAYLOAD_BYTES, MAX_QUEUE, MAX_QUEUE_BYTES, MAX_SEQ};
+use crate::limits::{
+    MAX_APP_STATE_BYTES, MAX_PAYLOAD_BYTES, MAX_QUEUE_BYTES, MAX_QUEUED_MESSAGES, MAX_SEQ,
+};
 use crate::outbox::Outbox;
 use crate::quorum_lease::QuorumLease;
 use crate::settings::{Settings, SettingsError};
-use crate::wire::body::Body;
-use crate::wire::{Mark, Packet, Stage};
+use crate::wire::body::MessageBody;
+use crate::wire::{MemberProgress, Packet, Stage};
 
-/// One node of the ring; see the crate's page.
+/// The protocol state machine of one node. The crate documentation shows how to drive it.
 #[derive(Debug)]
 pub struct Ring {
     settings: Settings,
-    nodes: NodeSet,
+    configured_nodes: NodeSet,
     phase: Phase,
-    started: Time,
-    /// Number of this start, unique and growing; calls sent since.
-    boot: u64,
-    calls: u64,
-    /// The highest ring number that this node has used, the durable one, and the requested one.
-    floor: u64,
-    reserved: u64,
-    asked: u64,
-    paths: Paths,
-    search: Search,
-    /// The ring this node is in, or was in last; the one being formed.
-    home: Circle,
-    next: Option<Circle>,
-    /// Submissions; and what is sent again while a ring is being formed.
+    started_at: Time,
+    /// Identifies this run of the node. Grows with every restart.
+    incarnation: u64,
+    report_counter: u64,
+    /// The highest ring sequence number that this node has used.
+    highest_ring_seq: u64,
+    /// Ring sequence numbers up to this one are reserved on disk, and may be used.
+    reserved_seq: u64,
+    /// The number in the last `Effect::Persist`, which may not be durable yet.
+    requested_seq: u64,
+    connectivity: Connectivity,
+    gather: GatherState,
+    /// The last installed ring. It is kept while the next one is gathered and formed.
+    current: RingState,
+    forming: Option<RingState>,
     outbox: Outbox,
-    recovery: Outbox,
-    /// The senders whose messages in `home` must be delivered even after a gap (`install`).
-    obliged: NodeSet,
-    groups: Groups,
-    card: Bytes,
+    /// This node's state and the old ring's frames, to be sent while a ring is forming.
+    recovery_outbox: Outbox,
+    /// The senders whose messages in `current` must be delivered even after a gap (`install`).
+    obligation_set: NodeSet,
+    groups: ProcessGroups,
+    app_state: Bytes,
     quorum_lease: QuorumLease,
-    /// The end of the quorum lease that this node has lent, and the number of its ring.
-    lent: Option<(Time, u64)>,
+    lent_lease: Option<LentLease>,
     quorum: Quorum,
     view: Option<View>,
-    /// Members of the last quorate ring.
-    last: NodeSet,
+    last_quorate_members: NodeSet,
     /// Not all nodes were seen yet (`wait_for_all`).
-    waiting: bool,
-    /// What `last_man_standing` made of the expected votes, and when it acts next.
-    lowered: Option<u32>,
-    shrink_at: Option<Time>,
-    leaving: Option<Time>,
-    complained: Option<Alarm>,
-    /// The last deadline that we gave. A step long after it means that the process was paused.
-    due: Option<Time>,
+    is_waiting_for_all: bool,
+    /// Set by `last_man_standing`. Overrides the configured expected votes.
+    lowered_expected_votes: Option<u32>,
+    lower_votes_at: Option<Time>,
+    leave_deadline: Option<Time>,
+    /// Prevents the same alarm from being raised for every new ring.
+    last_mismatch_alarm: Option<Alarm>,
+    /// The result of `poll_deadline` after the last step. A much later step reveals a process
+    /// pause.
+    last_deadline: Option<Time>,
     now: Time,
     counters: Counters,
     effects: VecDeque<Effect>,
 }
 
+/// A quorum lease that another process relies on, and that therefore cannot be released early.
+#[derive(Clone, Copy, Debug)]
+struct LentLease {
+    ring_seq: u64,
+    expires_at: Time,
+}
+
 impl Ring {
-    /// A node that starts. `kept` is the number of the last [`Effect::Persist`] that became durable
-    /// in any earlier run; zero when there was none.
-    pub fn new(settings: Settings, kept: u64, now: Time) -> Result<Self, SettingsError> {
-        settings.check()?;
-        let (me, nodes) = (settings.me, settings.ids());
-        let kept = kept.min(MAX_SEQ / 2);
-        let boot = kept + 1;
-        let alone = NodeSet::from([me]);
-        // Its own past, which it shares with nobody.
-        let home = Circle::new(RingId { seq: boot, representative: me }, &alone, me);
-        let quorum =
-            Quorum { quorate: false, votes: 0, expected: 0, needed: 0, why: Why::TooFewVotes };
+    /// `persisted_seq` is the number of the last `Effect::Persist` that became durable in any
+    /// earlier run, or zero if there was none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `Settings::validate` rejects `settings`.
+    pub fn new(settings: Settings, persisted_seq: u64, now: Time) -> Result<Self, SettingsError> {
+        settings.validate()?;
+        let (local_id, nodes) = (settings.local_id, settings.node_ids());
+        let persisted_seq = persisted_seq.min(MAX_SEQ / 2);
+        let incarnation = persisted_seq + 1;
+        let alone = NodeSet::from([local_id]);
+        // Start from a singleton ring, so that this node shares its previous ring with no other.
+        let current =
+            RingState::new(RingId { seq: incarnation, representative: local_id }, &alone, local_id);
+        let quorum = Quorum {
+            quorate: false,
+            votes: 0,
+            expected_votes: 0,
+            needed_votes: 0,
+            reason: QuorumReason::TooFewVotes,
+        };
         let mut ring = Self {
             phase: Phase::Starting,
-            started: now,
-            boot,
-            calls: 0,
-            floor: boot,
-            reserved: kept,
-            asked: kept,
-            paths: Paths { part: alone.clone(), ..Paths::default() },
-            search: Search::default(),
-            home,
-            next: None,
+            started_at: now,
+            incarnation,
+            report_counter: 0,
+            highest_ring_seq: incarnation,
+            reserved_seq: persisted_seq,
+            requested_seq: persisted_seq,
+            connectivity: Connectivity { clique: alone.clone(), ..Connectivity::default() },
+            gather: GatherState::default(),
+            current,
+            forming: None,
             outbox: Outbox::default(),
-            recovery: Outbox::default(),
-            obliged: alone,
-            groups: Groups::default(),
-            card: Bytes::new(),
-            quorum_lease: QuorumLease::new(&nodes, kept, now, settings.timing),
-            lent: None,
+            recovery_outbox: Outbox::default(),
+            obligation_set: alone,
+            groups: ProcessGroups::default(),
+            app_state: Bytes::new(),
+            quorum_lease: QuorumLease::new(&nodes, persisted_seq, now, settings.timing),
+            lent_lease: None,
             quorum,
             view: None,
-            last: NodeSet::new(),
-            waiting: settings.votes.waits_for_all(),
-            lowered: None,
-            shrink_at: None,
-            leaving: None,
-            complained: None,
-            due: None,
+            last_quorate_members: NodeSet::new(),
+            is_waiting_for_all: settings.vote_rules.waits_for_all(),
+            lowered_expected_votes: None,
+            lower_votes_at: None,
+            leave_deadline: None,
+            last_mismatch_alarm: None,
+            last_deadline: None,
             now,
             counters: Counters::default(),
             effects: VecDeque::new(),
-            nodes,
+            configured_nodes: nodes,
             settings,
         };
-        ring.reserve();
+        ring.reserve_ring_seqs();
         Ok(ring)
     }
 
-    fn me(&self) -> NodeId {
-        self.settings.me
+    fn local_id(&self) -> NodeId {
+        self.settings.local_id
     }
 
-    /// The total votes of the site, as this node counts them.
-    fn expected(&self) -> u32 {
-        let all = || self.settings.nodes.iter().map(|n| n.1).sum::<u32>();
-        let rules = &self.settings.votes;
-        self.lowered.or(rules.expected).unwrap_or_else(|| all() + rules.arbitrator)
+    /// Defaults to the sum of the votes of all configured nodes and the arbitrator.
+    fn expected_votes(&self) -> u32 {
+        let node_votes = || self.settings.nodes.iter().map(|n| n.1).sum::<u32>();
+        let rules = &self.settings.vote_rules;
+        self.lowered_expected_votes
+            .or(rules.expected_votes)
+            .unwrap_or_else(|| node_votes() + rules.arbitrator_votes)
     }
 
-    // ----- step --------------------------------------------------------------------------
-
-    /// Takes in one input.
+    /// Processes one input. Afterwards the caller must drain `poll_effect`.
     pub fn step(&mut self, now: Time, input: Input) {
         if self.phase == Phase::Left {
             return;
         }
         self.now = now;
-        let late = self.due.take().map_or(Duration::ZERO, |due| now.since(due));
-        if late > self.settings.timing.token / 2 {
-            self.effects.push_back(Effect::Alarm(Alarm::Paused(late)));
+        let overdue =
+            self.last_deadline.take().map_or(Duration::ZERO, |due| now.duration_since(due));
+        if overdue > self.settings.timing.token_timeout / 2 {
+            self.effects.push_back(Effect::Alarm(Alarm::Paused(overdue)));
         }
         // Do this first: a node that was paused must not act on an expired lease.
-        if self.believes_until().is_some_and(|until| until <= now) {
-            self.lose_quorum(Why::NoRing);
+        if self.lease_deadline().is_some_and(|until| until <= now) {
+            self.lose_quorum(QuorumReason::NoRing);
         }
-        self.take(now, input);
+        self.handle_input(now, input);
         match self.phase {
             Phase::Starting | Phase::Left => {}
-            Phase::Gathering => self.search(now),
-            Phase::Operational | Phase::Forming => self.rested(now),
+            Phase::Gathering => self.advance_gathering(now),
+            Phase::Operational | Phase::Forming => self.release_held_token_if_due(now),
         }
-        if self.paths.call_at.is_some_and(|at| at <= now) {
-            self.call(now);
+        if self.connectivity.next_join_at.is_some_and(|at| at <= now) {
+            self.broadcast_join(now);
         }
-        self.leave_when_done(now);
-        self.due = self.poll_deadline();
+        self.leave_if_flushed(now);
+        self.last_deadline = self.poll_deadline();
     }
 
-    fn take(&mut self, now: Time, input: Input) {
+    fn handle_input(&mut self, now: Time, input: Input) {
         match input {
             Input::Tick => {
-                self.watch(now);
-                self.shrink(now);
+                self.check_token_timeouts(now);
+                self.lower_expected_votes_if_due(now);
             }
-            Input::Received { from, bytes } => self.received(now, from, bytes),
-            Input::Reach { node, both_ways } => self.reached(now, node, both_ways),
+            Input::Received { from, bytes } => self.handle_packet(now, from, bytes),
+            Input::Reachability { node, is_reachable } => {
+                self.handle_reachability(now, node, is_reachable);
+            }
             Input::Submit { tag, group, payload, guarantee } => {
                 match self.submit(tag, group, payload, guarantee) {
-                    Ok(()) => self.want_token(now),
-                    Err(why) => self.effects.push_back(Effect::Refused { tag, why }),
+                    Ok(()) => self.request_token(now),
+                    Err(reason) => self.effects.push_back(Effect::Refused { tag, reason }),
                 }
             }
-            Input::JoinGroup { group, process } => self.seat(now, group, process, true),
-            Input::LeaveGroup { group, process } => self.seat(now, group, process, false),
-            Input::Persisted { seq } => self.persisted(now, seq),
-            Input::Verdict { ring, until } => {
-                if ring == self.home.id && self.phase == Phase::Operational {
-                    let longest = self.home.verdict.map_or(until, |v| v.max(until));
-                    self.home.verdict = Some(longest).filter(|until| *until > now);
-                    self.review(now);
-                    self.want_token(now);
+            Input::JoinGroup { group, process } => {
+                self.submit_group_change(now, group, process, true);
+            }
+            Input::LeaveGroup { group, process } => {
+                self.submit_group_change(now, group, process, false);
+            }
+            Input::Persisted { seq } => self.handle_persisted(now, seq),
+            Input::ArbitratorVote { ring, expires_at: until } => {
+                if ring == self.current.id && self.phase == Phase::Operational {
+                    let latest =
+                        self.current.arbitrator_vote_deadline.map_or(until, |v| v.max(until));
+                    self.current.arbitrator_vote_deadline =
+                        Some(latest).filter(|until| *until > now);
+                    self.reevaluate_quorum(now);
+                    self.request_token(now);
                 }
             }
-            Input::Card(card) => self.card = card.slice(..card.len().min(CARD_BYTES)),
-            Input::Settings(settings) => self.configure(now, settings),
+            Input::SetAppState(app_state) => {
+                self.app_state = app_state.slice(..app_state.len().min(MAX_APP_STATE_BYTES));
+            }
+            Input::Reconfigure(settings) => self.reconfigure(now, settings),
             Input::StopWaitingForAll => {
-                self.waiting = false;
-                self.home.states.values_mut().for_each(|s| s.waiting = false);
+                self.is_waiting_for_all = false;
+                self.current.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
                 if self.phase == Phase::Operational {
-                    // The next ring tells the other nodes.
-                    self.gather(now, "an operator ended the waiting for all");
+                    // Form a new ring, because the other nodes learn of the change from the state
+                    // exchange.
+                    self.start_gathering(now, "an operator cancelled wait_for_all");
                 }
             }
             Input::Leave => {
-                self.leaving = self.leaving.or(Some(now + self.settings.timing.token));
-                self.want_token(now);
+                self.leave_deadline =
+                    self.leave_deadline.or(Some(now + self.settings.timing.token_timeout));
+                self.request_token(now);
             }
         }
     }
 
-    fn received(&mut self, now: Time, from: NodeId, bytes: Bytes) {
-        if self.phase == Phase::Starting || !self.nodes.contains(&from) || from == self.me() {
+    fn handle_packet(&mut self, now: Time, from: NodeId, bytes: Bytes) {
+        if self.phase == Phase::Starting
+            || !self.configured_nodes.contains(&from)
+            || from == self.local_id()
+        {
             return;
         }
-        self.spoke(now, from);
+        self.mark_responsive(now, from);
         match Packet::decode(bytes) {
-            Ok(Packet::Call(call)) => self.called(now, from, &call),
-            Ok(Packet::Token(token)) => self.token(now, token),
-            Ok(Packet::Data(data)) => self.data(data),
-            Ok(Packet::Wake(ring)) => self.wake(now, ring),
-            Err(why) => self.unreadable(from, why),
+            Ok(Packet::Join(join)) => self.handle_join(now, from, &join),
+            Ok(Packet::Token(token)) => self.handle_token(now, token),
+            Ok(Packet::Data(data)) => self.handle_data(data),
+            Ok(Packet::Wake(ring)) => self.handle_wake(now, ring),
+            Err(reason) => self.report_malformed_packet(from, reason),
         }
     }
 
-    fn unreadable(&mut self, from: NodeId, why: &'static str) {
-        self.counters.unreadable += 1;
-        // The first of many says it all.
-        if self.counters.unreadable.is_power_of_two() {
-            self.effects.push_back(Effect::Alarm(Alarm::Unreadable { from, why }));
+    fn report_malformed_packet(&mut self, from: NodeId, reason: &'static str) {
+        self.counters.malformed_packets += 1;
+        // Back off exponentially, so that a faulty peer cannot flood the log.
+        if self.counters.malformed_packets.is_power_of_two() {
+            self.effects.push_back(Effect::Alarm(Alarm::MalformedPacket { from, reason }));
         }
     }
 
@@ -249,146 +287,154 @@ impl Ring {
         group: Option<GroupName>,
         payload: Bytes,
         guarantee: Guarantee,
-    ) -> Result<(), Refusal> {
-        if self.leaving.is_some() {
-            return Err(Refusal::Leaving);
+    ) -> Result<(), SubmitRefusal> {
+        if self.leave_deadline.is_some() {
+            return Err(SubmitRefusal::Leaving);
         }
         if payload.len() > MAX_PAYLOAD_BYTES {
-            return Err(Refusal::TooLong);
+            return Err(SubmitRefusal::PayloadTooLong);
         }
-        let bytes = self.outbox.bytes() + payload.len();
-        if self.outbox.len() >= MAX_QUEUE || bytes > MAX_QUEUE_BYTES {
-            return Err(Refusal::Full);
+        let bytes = self.outbox.unsent_bytes() + payload.len();
+        if self.outbox.len() >= MAX_QUEUED_MESSAGES || bytes > MAX_QUEUE_BYTES {
+            return Err(SubmitRefusal::QueueFull);
         }
-        let body = Body::App { tag, group, payload };
+        let body = MessageBody::App { tag, group, payload };
         self.outbox.push(body.encode(), guarantee == Guarantee::Safe);
         Ok(())
     }
 
-    fn seat(&mut self, now: Time, group: GroupName, process: u32, joins: bool) {
-        if self.groups.ask(&group, process, joins) {
-            self.outbox.push(Body::Seat { group, process, joins }.encode(), false);
-            self.want_token(now);
+    fn submit_group_change(&mut self, now: Time, group: GroupName, process: u32, is_join: bool) {
+        if self.groups.record_local_change(&group, process, is_join) {
+            self.outbox.push(MessageBody::GroupChange { group, process, is_join }.encode(), false);
+            self.request_token(now);
         }
     }
 
-    fn persisted(&mut self, now: Time, seq: u64) {
-        self.reserved = self.reserved.max(seq.min(self.asked));
-        if self.phase == Phase::Starting && self.reserved > self.boot {
-            self.gather(now, "the node starts");
+    fn handle_persisted(&mut self, now: Time, seq: u64) {
+        self.reserved_seq = self.reserved_seq.max(seq.min(self.requested_seq));
+        if self.phase == Phase::Starting && self.reserved_seq > self.incarnation {
+            self.start_gathering(now, "node startup");
         }
     }
 
-    fn configure(&mut self, now: Time, settings: Settings) {
-        let wrong = settings.check().err();
-        let other = (settings.me != self.me()).then_some(SettingsError::Me);
-        if let Some(e) = wrong.or(other) {
-            return self.effects.push_back(Effect::Alarm(Alarm::Settings(e)));
+    fn reconfigure(&mut self, now: Time, settings: Settings) {
+        let invalid = settings.validate().err();
+        let id_changed =
+            (settings.local_id != self.local_id()).then_some(SettingsError::LocalIdChanged);
+        if let Some(e) = invalid.or(id_changed) {
+            return self.effects.push_back(Effect::Alarm(Alarm::SettingsRejected(e)));
         }
         self.settings = settings;
-        self.nodes = self.settings.ids();
-        self.lowered = None;
-        let nodes = &self.nodes;
-        self.paths.rows.retain(|n, _| nodes.contains(n));
-        self.paths.reach.retain(|n| nodes.contains(n));
+        self.configured_nodes = self.settings.node_ids();
+        self.lowered_expected_votes = None;
+        let nodes = &self.configured_nodes;
+        self.connectivity.reports.retain(|n, _| nodes.contains(n));
+        self.connectivity.reachable.retain(|n| nodes.contains(n));
         if self.phase != Phase::Starting {
-            let votes = self.settings.votes_of(self.me());
-            let body = Body::Votes { votes, expected: self.expected() };
+            let votes = self.settings.votes_of(self.local_id());
+            let body = MessageBody::VotesChanged { votes, expected_votes: self.expected_votes() };
             self.outbox.push(body.encode(), false);
-            self.want_token(now);
-            self.paths.repeats = 3;
-            self.regraph(now);
-            self.want_call(now);
+            self.request_token(now);
+            self.connectivity.join_repeats_remaining = 3;
+            self.recompute_clique(now);
+            self.schedule_join(now);
         }
     }
 
-    /// Leaves once the sent messages have arrived, or the time for that is up.
-    fn leave_when_done(&mut self, now: Time) {
-        let Some(until) = self.leaving else { return };
-        let told = self.outbox.is_empty() && self.home.buffer.stable() >= self.home.mine;
-        if self.phase != Phase::Operational || told || until <= now {
-            self.lose_quorum(Why::Left);
+    /// Completes a requested leave once all members have this node's messages, or at the deadline.
+    fn leave_if_flushed(&mut self, now: Time) {
+        let Some(until) = self.leave_deadline else { return };
+        let is_flushed = self.outbox.is_empty()
+            && self.current.buffer.stable_up_to() >= self.current.last_sent_seq;
+        if self.phase != Phase::Operational || is_flushed || until <= now {
+            self.lose_quorum(QuorumReason::Left);
             self.phase = Phase::Left;
-            self.next = None;
-            // Send three, in case some are lost. Without any, the others would wait for the token.
-            (0..3).for_each(|_| self.call(now));
+            self.forming = None;
+            // Announce three times in case of loss. Otherwise the others wait for the token
+            // timeout.
+            (0..3).for_each(|_| self.broadcast_join(now));
             self.effects.push_back(Effect::Left);
         }
     }
 
-    /// The token is here. That extends this node's quorum lease, and binds its vote.
-    fn bind(&mut self, now: Time) {
+    /// Called on every token visit; implements BELIEF and BOUND of `quorum_lease`.
+    fn renew_lease_and_bind_vote(&mut self, now: Time) {
         let timing = self.settings.timing;
-        let quorate = self.next.as_ref().map_or(self.quorum.quorate, |next| next.carries);
-        let circle = self.next.as_mut().unwrap_or(&mut self.home);
-        circle.proven = circle.passed;
-        self.quorum_lease.visit(
+        let quorate =
+            self.forming.as_ref().map_or(self.quorum.quorate, |forming| forming.would_be_quorate);
+        let ring = self.forming.as_mut().unwrap_or(&mut self.current);
+        ring.confirmed_at = ring.forwarded_at;
+        self.quorum_lease.handle_token_visit(
             now,
-            (circle.id.seq, &circle.members),
-            circle.proven,
+            (ring.id.seq, &ring.members),
+            ring.confirmed_at,
             quorate,
             timing,
         );
     }
 
-    fn believes_until(&self) -> Option<Time> {
-        let until = self.quorum_lease.until()?;
-        Some(if let Why::Arbitrator(end) = self.quorum.why { until.min(end) } else { until })
+    fn lease_deadline(&self) -> Option<Time> {
+        let until = self.quorum_lease.deadline()?;
+        Some(if let QuorumReason::Arbitrator(end) = self.quorum.reason {
+            until.min(end)
+        } else {
+            until
+        })
     }
 
     /// Lends the quorum lease to a process that would not hear if it ended early. Returns the ring
     /// and the end of the lease. The other nodes wait for that time, as they do for this node's own
     /// lease.
-    pub fn lend(&mut self, now: Time) -> Option<(RingId, Time)> {
+    pub fn lend_lease(&mut self, now: Time) -> Option<(RingId, Time)> {
         let until = self.quorate_until(now)?;
-        self.lent = Some((until, self.home.id.seq));
-        Some((self.home.id, until))
+        self.lent_lease = Some(LentLease { ring_seq: self.current.id.seq, expires_at: until });
+        Some((self.current.id, until))
     }
 
-    /// Nobody goes by what was lent any more.
-    pub fn redeem(&mut self) {
-        self.lent = None;
+    /// Call only when no process relies on the lease from `lend_lease` any more.
+    pub fn reclaim_lease(&mut self) {
+        self.lent_lease = None;
     }
 
-    // ----- what others may look at -------------------------------------------------------
-
-    /// Next effect, in order.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// When to call `step(Tick)` at the latest; `None`: nothing to wait for.
+    /// The latest time for the next `Input::Tick`, or `None` if no timer is pending.
     pub fn poll_deadline(&self) -> Option<Time> {
         if self.phase == Phase::Left {
             return None;
         }
-        let circle = self.next.as_ref().unwrap_or(&self.home);
-        let mut all = vec![self.believes_until(), self.leaving, self.shrink_at, self.paths.call_at];
+        let ring = self.forming.as_ref().unwrap_or(&self.current);
+        let mut deadlines = vec![
+            self.lease_deadline(),
+            self.leave_deadline,
+            self.lower_votes_at,
+            self.connectivity.next_join_at,
+        ];
         match self.phase {
-            Phase::Operational | Phase::Forming => all.extend([
-                circle.lost_at,
-                circle.copy.as_ref().map(|c| c.0),
-                circle.rests.as_ref().map(|r| r.0),
+            Phase::Operational | Phase::Forming => deadlines.extend([
+                ring.token_deadline,
+                ring.unacked_token.as_ref().map(|sent| sent.resend_at),
+                ring.held_token.as_ref().map(|held| held.release_at),
             ]),
-            Phase::Gathering => all.push(Some(self.search_again())),
+            Phase::Gathering => deadlines.push(Some(self.gather_deadline())),
             Phase::Starting | Phase::Left => {}
         }
-        all.into_iter().flatten().min()
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Whether this node is in a quorate ring right now: the last view said so, and the news from
-    /// the other members is recent enough.
-    pub fn quorate(&self, now: Time) -> bool {
+    /// True if the last view was quorate and the quorum lease has not expired.
+    pub fn is_quorate(&self, now: Time) -> bool {
         self.quorate_until(now).is_some()
     }
 
-    /// Until when it may, if nothing more comes.
+    /// The end of the quorum lease, or `None` if this node is not quorate at `now`.
     pub fn quorate_until(&self, now: Time) -> Option<Time> {
-        self.believes_until().filter(|until| *until > now)
+        self.lease_deadline().filter(|until| *until > now)
     }
 
-    /// Submissions that wait for the token.
-    pub fn waiting(&self) -> usize {
+    pub fn queued_messages(&self) -> usize {
         self.outbox.len()
     }
 
@@ -397,20 +443,28 @@ impl Ring {
         self.view.as_ref()
     }
 
-    /// All that people may want to know.
     pub fn status(&self, now: Time) -> Status {
-        let view = self.view.clone().map(|view| View { absent: self.absent(), ..view });
-        let home = &self.home;
-        let sent = home.buffer.has();
-        let open = self.phase == Phase::Operational && home.stage == Stage::Open;
-        let behind = |m: &Mark| (m.node, sent.saturating_sub(m.has));
+        let view = self.view.clone().map(|view| View { absent: self.absent_nodes(), ..view });
+        let current = &self.current;
+        let sent = current.buffer.received_up_to();
+        let is_open = self.phase == Phase::Operational && current.stage == Stage::Open;
+        let unacked = |m: &MemberProgress| (m.node, sent.saturating_sub(m.received_up_to));
         Status {
             phase: self.phase,
             view,
             quorate_until: self.quorate_until(now),
-            hears: self.paths.rows.iter().map(|(n, r)| (*n, r.hears.clone())).collect(),
-            behind: if open { home.marks.iter().map(behind).collect() } else { BTreeMap::new() },
-            waiting: self.outbox.len(),
+            connectivity: self
+                .connectivity
+                .reports
+                .iter()
+                .map(|(n, r)| (*n, r.reachable.clone()))
+                .collect(),
+            unacked_frames: if is_open {
+                current.member_progress.iter().map(unacked).collect()
+            } else {
+                BTreeMap::new()
+            },
+            queued_messages: self.outbox.len(),
             counters: self.counters,
         }
     }

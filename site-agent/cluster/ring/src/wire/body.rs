@@ -4,47 +4,44 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 
-use super::reader::{Reader, Wrong};
+use super::reader::{DecodeError, Reader};
 use crate::ids::{NodeId, NodeSet, RingId};
 use crate::io::GroupName;
-use crate::limits::{CARD_BYTES, MAX_LOCAL_SEATS, MAX_NODES, MAX_VOTES};
+use crate::limits::{MAX_APP_STATE_BYTES, MAX_LOCAL_GROUP_MEMBERS, MAX_NODES, MAX_VOTES_PER_NODE};
 
-/// A message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Body {
-    /// A submission, with its submitter's number.
+pub(crate) enum MessageBody {
+    /// The contents of an `Input::Submit`.
     App { tag: u64, group: Option<GroupName>, payload: Bytes },
     /// A process joins a group or leaves it.
-    Seat { group: GroupName, process: u32, joins: bool },
+    GroupChange { group: GroupName, process: u32, is_join: bool },
     /// The configuration of a member changed.
-    Votes { votes: u32, expected: u32 },
-    /// What everybody tells everybody once in each ring.
-    State(State),
+    VotesChanged { votes: u32, expected_votes: u32 },
+    /// Sent once by every member while a ring is forming.
+    State(MemberState),
 }
 
-/// What a member brings into a new ring.
+/// The input from which all members of a new ring derive the same recovery, groups and quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct State {
-    /// The ring it was in.
-    pub(crate) ring: RingId,
-    /// It has all frames of that ring up to this one,
-    pub(crate) has: u64,
-    /// and knows that every member there has them up to this one.
-    pub(crate) stable: u64,
-    /// The senders whose messages it must deliver even after a gap (see `install`).
-    pub(crate) obliged: NodeSet,
+pub(crate) struct MemberState {
+    pub(crate) previous_ring: RingId,
+    /// The member has all frames of `previous_ring` up to this number.
+    pub(crate) received_up_to: u64,
+    /// Every member of `previous_ring` is known to have all frames up to this number.
+    pub(crate) stable_up_to: u64,
+    /// The senders whose messages the member must deliver even after a gap (see `install`).
+    pub(crate) obligation_set: NodeSet,
     pub(crate) votes: u32,
-    pub(crate) expected: u32,
-    /// It has not seen all nodes yet (`wait_for_all`).
-    pub(crate) waiting: bool,
-    /// Members of the last quorate ring it was in.
-    pub(crate) last: NodeSet,
-    pub(crate) card: Bytes,
-    /// Its processes in groups.
-    pub(crate) seats: BTreeMap<GroupName, Vec<u32>>,
+    pub(crate) expected_votes: u32,
+    /// The member has not seen all nodes yet (`wait_for_all`).
+    pub(crate) is_waiting_for_all: bool,
+    pub(crate) last_quorate_members: NodeSet,
+    pub(crate) app_state: Bytes,
+    /// The member's local process numbers in each group.
+    pub(crate) group_memberships: BTreeMap<GroupName, Vec<u32>>,
 }
 
-impl Body {
+impl MessageBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
@@ -52,67 +49,71 @@ impl Body {
                 out.reserve(16 + payload.len());
                 out.put_u8(1);
                 out.put_u64(*tag);
-                put_name(&mut out, group.as_ref());
+                put_group_name(&mut out, group.as_ref());
                 out.put_slice(payload);
             }
-            Self::Seat { group, process, joins } => {
+            Self::GroupChange { group, process, is_join } => {
                 out.put_u8(2);
-                out.put_u8(u8::from(*joins));
+                out.put_u8(u8::from(*is_join));
                 out.put_u32(*process);
-                put_name(&mut out, Some(group));
+                put_group_name(&mut out, Some(group));
             }
             Self::State(s) => {
                 out.put_u8(3);
                 put_state(&mut out, s);
             }
-            Self::Votes { votes, expected } => {
+            Self::VotesChanged { votes, expected_votes } => {
                 out.put_u8(4);
                 out.put_u32(*votes);
-                out.put_u32(*expected);
+                out.put_u32(*expected_votes);
             }
         }
         out.into()
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, Wrong> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader(bytes);
-        match r.u8()? {
-            1 => Ok(Self::App { tag: r.u64()?, group: name(&mut r)?, payload: r.0 }),
+        match r.read_u8()? {
+            1 => Ok(Self::App {
+                tag: r.read_u64()?,
+                group: decode_group_name(&mut r)?,
+                payload: r.0,
+            }),
             2 => {
-                let (joins, process) = (r.u8()? == 1, r.u32()?);
-                let group = name(&mut r)?.ok_or("a group has no name")?;
-                r.end()?;
-                Ok(Self::Seat { group, process, joins })
+                let (is_join, process) = (r.read_u8()? == 1, r.read_u32()?);
+                let group = decode_group_name(&mut r)?.ok_or("empty group name")?;
+                r.expect_end()?;
+                Ok(Self::GroupChange { group, process, is_join })
             }
             3 => {
-                let state = state(&mut r)?;
-                r.end()?;
+                let state = decode_state(&mut r)?;
+                r.expect_end()?;
                 Ok(Self::State(state))
             }
             4 => {
-                let (votes, expected) = (r.u32()?, r.u32()?);
-                r.end()?;
-                votes_in_range(votes, expected)?;
-                Ok(Self::Votes { votes, expected })
+                let (votes, expected_votes) = (r.read_u32()?, r.read_u32()?);
+                r.expect_end()?;
+                validate_votes(votes, expected_votes)?;
+                Ok(Self::VotesChanged { votes, expected_votes })
             }
-            _ => Err("a message is of no known kind"),
+            _ => Err("unknown message type"),
         }
     }
 }
 
-fn put_name(out: &mut Vec<u8>, name: Option<&GroupName>) {
+fn put_group_name(out: &mut Vec<u8>, name: Option<&GroupName>) {
     let name = name.map_or("", GroupName::as_str);
     out.put_u8(name.len() as u8);
     out.put_slice(name.as_bytes());
 }
 
-fn name(r: &mut Reader) -> Result<Option<GroupName>, Wrong> {
-    let n = usize::from(r.u8()?);
-    let bytes = r.bytes(n)?;
+fn decode_group_name(r: &mut Reader) -> Result<Option<GroupName>, DecodeError> {
+    let n = usize::from(r.read_u8()?);
+    let bytes = r.read_bytes(n)?;
     if n == 0 {
         return Ok(None);
     }
-    let text = str::from_utf8(&bytes).map_err(|_| "a group's name is no text")?;
+    let text = str::from_utf8(&bytes).map_err(|_| "group name is not UTF-8")?;
     GroupName::new(text).map(Some).ok_or("a group's name is too long")
 }
 
@@ -123,27 +124,27 @@ fn put_nodes(out: &mut Vec<u8>, nodes: &NodeSet) {
     }
 }
 
-fn nodes(r: &mut Reader) -> Result<NodeSet, Wrong> {
+fn decode_nodes(r: &mut Reader) -> Result<NodeSet, DecodeError> {
     // Old members may have left the configuration meanwhile, so there may be more than fit a ring.
-    let n = r.count(4, 4 * MAX_NODES)?;
-    (0..n).map(|_| r.u32().map(NodeId)).collect()
+    let n = r.read_count(4, 4 * MAX_NODES)?;
+    (0..n).map(|_| r.read_u32().map(NodeId)).collect()
 }
 
-fn put_state(out: &mut Vec<u8>, s: &State) {
-    out.put_u64(s.ring.seq);
-    out.put_u32(s.ring.representative.0);
-    out.put_u64(s.has);
-    out.put_u64(s.stable);
-    put_nodes(out, &s.obliged);
+fn put_state(out: &mut Vec<u8>, s: &MemberState) {
+    out.put_u64(s.previous_ring.seq);
+    out.put_u32(s.previous_ring.representative.0);
+    out.put_u64(s.received_up_to);
+    out.put_u64(s.stable_up_to);
+    put_nodes(out, &s.obligation_set);
     out.put_u32(s.votes);
-    out.put_u32(s.expected);
-    out.put_u8(u8::from(s.waiting));
-    put_nodes(out, &s.last);
-    out.put_u16(s.card.len() as u16);
-    out.put_slice(&s.card);
-    out.put_u16(s.seats.len() as u16);
-    for (group, processes) in &s.seats {
-        put_name(out, Some(group));
+    out.put_u32(s.expected_votes);
+    out.put_u8(u8::from(s.is_waiting_for_all));
+    put_nodes(out, &s.last_quorate_members);
+    out.put_u16(s.app_state.len() as u16);
+    out.put_slice(&s.app_state);
+    out.put_u16(s.group_memberships.len() as u16);
+    for (group, processes) in &s.group_memberships {
+        put_group_name(out, Some(group));
         out.put_u16(processes.len() as u16);
         for p in processes {
             out.put_u32(*p);
@@ -151,28 +152,45 @@ fn put_state(out: &mut Vec<u8>, s: &State) {
     }
 }
 
-fn state(r: &mut Reader) -> Result<State, Wrong> {
-    let (ring, has, stable, obliged) = (r.ring()?, r.seq()?, r.seq()?, nodes(r)?);
-    let (votes, expected, waiting, last) = (r.u32()?, r.u32()?, r.u8()? == 1, nodes(r)?);
-    votes_in_range(votes, expected)?;
-    if stable > has {
-        return Err("a member says that all have what it has not");
+fn decode_state(r: &mut Reader) -> Result<MemberState, DecodeError> {
+    let (previous_ring, received_up_to, stable_up_to, obligation_set) =
+        (r.read_ring_id()?, r.read_seq()?, r.read_seq()?, decode_nodes(r)?);
+    let (votes, expected_votes, is_waiting_for_all, last_quorate_members) =
+        (r.read_u32()?, r.read_u32()?, r.read_u8()? == 1, decode_nodes(r)?);
+    validate_votes(votes, expected_votes)?;
+    if stable_up_to > received_up_to {
+        return Err("stable sequence number exceeds the received one");
     }
-    let n = r.count(1, CARD_BYTES)?;
-    let card = r.bytes(n)?;
-    let groups = r.count(3, MAX_LOCAL_SEATS)?;
-    let mut seats = BTreeMap::new();
+    let n = r.read_count(1, MAX_APP_STATE_BYTES)?;
+    let app_state = r.read_bytes(n)?;
+    let groups = r.read_count(3, MAX_LOCAL_GROUP_MEMBERS)?;
+    let mut group_memberships = BTreeMap::new();
     for _ in 0..groups {
-        let group = name(r)?.ok_or("a group has no name")?;
-        let n = r.count(4, MAX_LOCAL_SEATS)?;
-        let processes = (0..n).map(|_| r.u32()).collect::<Result<Vec<_>, _>>()?;
-        seats.insert(group, processes);
+        let group = decode_group_name(r)?.ok_or("empty group name")?;
+        let n = r.read_count(4, MAX_LOCAL_GROUP_MEMBERS)?;
+        let processes = (0..n).map(|_| r.read_u32()).collect::<Result<Vec<_>, _>>()?;
+        group_memberships.insert(group, processes);
     }
-    Ok(State { ring, has, stable, obliged, votes, expected, waiting, last, card, seats })
+    Ok(MemberState {
+        previous_ring,
+        received_up_to,
+        stable_up_to,
+        obligation_set,
+        votes,
+        expected_votes,
+        is_waiting_for_all,
+        last_quorate_members,
+        app_state,
+        group_memberships,
+    })
 }
 
-/// So that no sum of votes overflows.
-pub(super) fn votes_in_range(votes: u32, expected: u32) -> Result<(), Wrong> {
-    let most = 2 * MAX_VOTES * MAX_NODES as u32;
-    if votes > MAX_VOTES || expected > most { Err("votes are out of range") } else { Ok(()) }
+/// Bounds both values so that no sum of votes can overflow.
+pub(super) fn validate_votes(votes: u32, expected_votes: u32) -> Result<(), DecodeError> {
+    let max_expected = 2 * MAX_VOTES_PER_NODE * MAX_NODES as u32;
+    if votes > MAX_VOTES_PER_NODE || expected_votes > max_expected {
+        Err("votes are out of range")
+    } else {
+        Ok(())
+    }
 }

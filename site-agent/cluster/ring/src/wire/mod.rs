@@ -1,6 +1,6 @@
 //! The packets that nodes send each other.
 //!
-//! - A *call* says which nodes hear each other, and proposes a ring.
+//! - A *join* reports which nodes reach each other, and proposes a ring.
 //! - The *token* goes round the members.
 //! - *Data* carries fragments of messages.
 //! - A *wake* asks for a token that is being held.
@@ -15,144 +15,144 @@ mod tests;
 
 use bytes::{BufMut, Bytes};
 
-use self::reader::{Reader, Wrong};
+use self::reader::{DecodeError, Reader};
 use crate::ids::{NodeId, NodeSet, RingId};
-use crate::limits::{MAX_HOLES, MAX_NODES, MAX_PACKET_BYTES};
+use crate::limits::{MAX_NODES, MAX_PACKET_BYTES, MAX_RETRANSMIT_REQUESTS};
 
-/// First byte of every packet: the version.
-const VERSION: u8 = 1;
-/// Bytes of a frame beside its piece: number, sender, flags, length, and the old place at most.
-pub(crate) const FRAME_BYTES: usize = 8 + 4 + 1 + 4 + 24;
-/// Bytes of a data packet beside its frames.
-pub(crate) const DATA_BYTES: usize = 2 + 12 + 8 + 2;
+/// The first byte of every packet.
+const PROTOCOL_VERSION: u8 = 1;
+/// Sequence number, sender, flags, length, and the optional `FrameOrigin`.
+pub(crate) const MAX_FRAME_HEADER_BYTES: usize = 8 + 4 + 1 + 4 + 24;
+/// Version and packet type, ring id, hop count, and frame count.
+pub(crate) const DATA_HEADER_BYTES: usize = 2 + 12 + 8 + 2;
 
-/// A packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Packet {
-    Call(Call),
+    Join(Join),
     Token(Token),
-    Data(Data),
-    /// To the representative: somebody wants to send.
+    Data(DataPacket),
+    /// Asks the representative to release the held token.
     Wake(RingId),
 }
 
-/// Which nodes hear each other. The sender's own row is first. Sets of nodes stay as bits here,
-/// because most incoming rows are already known and never need decoding.
+/// The sender's own report comes first. Node sets stay packed as bit masks, because most incoming
+/// reports are already known and never need unpacking.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Call {
-    /// Which bit is whose.
-    table: Vec<NodeId>,
-    pub(crate) said: Vec<Said>,
+pub(crate) struct Join {
+    /// Maps bit positions to node ids, in ascending order.
+    node_table: Vec<NodeId>,
+    pub(crate) reports: Vec<PackedReport>,
 }
 
-/// A row in a call.
+/// A `NodeReport` whose node sets are bit masks over `Join::node_table`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct PackedReport {
     pub(crate) node: NodeId,
-    pub(crate) stamp: (u64, u64),
-    hears: u32,
-    proposal: u32,
+    pub(crate) version: ReportVersion,
+    reachable_mask: u32,
+    proposal_mask: u32,
     ring: RingId,
-    seq: u64,
-    free: u64,
+    highest_ring_seq: u64,
+    lease_released_up_to: u64,
     votes: u32,
-    expected: u32,
-    left: bool,
+    expected_votes: u32,
+    has_left: bool,
 }
 
-/// What one node says of itself; others pass it on.
+/// Orders the reports of one node. A report replaces any with a lower version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ReportVersion {
+    pub(crate) incarnation: u64,
+    pub(crate) counter: u64,
+}
+
+/// A node's description of its own connectivity and state. Other nodes relay it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct NodeReport {
     pub(crate) node: NodeId,
-    /// Start of the node and number of the call: a newer row replaces an older one.
-    pub(crate) stamp: (u64, u64),
-    /// Whom it hears, and is heard by, as far as it knows. Itself included.
-    pub(crate) hears: NodeSet,
-    /// The ring it wants to form; none while it is in one that works.
+    pub(crate) version: ReportVersion,
+    /// The responsive nodes with a path in both directions, including `node` itself.
+    pub(crate) reachable: NodeSet,
+    /// The proposed members of the next ring. `None` unless the node is gathering.
     pub(crate) proposal: Option<NodeSet>,
-    /// The ring it was in last, or is in.
+    /// The node's last installed ring.
     pub(crate) ring: RingId,
-    /// The highest number of a ring that it has begun to form.
-    pub(crate) seq: u64,
-    /// It has no quorum lease on any ring up to this number, and never will again.
-    pub(crate) free: u64,
+    /// Includes rings that the node entered but never installed.
+    pub(crate) highest_ring_seq: u64,
+    /// The node has no quorum lease on any ring up to this sequence number, and never will again.
+    pub(crate) lease_released_up_to: u64,
     pub(crate) votes: u32,
-    pub(crate) expected: u32,
-    pub(crate) left: bool,
+    pub(crate) expected_votes: u32,
+    pub(crate) has_left: bool,
 }
 
-/// Where a ring is on its way into being.
+/// The stages of forming a ring, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// The first round: everybody comes in, nobody sends.
+    /// The first rotation: members enter the ring, and send no frames.
     Entering,
     /// Every node sends its state, and then the frames of old rings that others lack.
     Exchange,
-    /// Nothing more is sent; everybody confirms to have all.
+    /// No new frames are sent. Each member confirms that it has received all frames.
     Closing,
-    /// Whoever sees this installs the ring.
+    /// A member that sees this stage installs the ring.
     Open,
 }
 
-/// The token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) ring: RingId,
-    /// Visits so far: an older token is a copy.
+    /// Incremented whenever the token is forwarded, so that duplicates can be detected.
     pub(crate) hop: u64,
     pub(crate) stage: Stage,
     /// The last number given to a frame.
     pub(crate) seq: u64,
-    /// Visits without anything new.
-    pub(crate) quiet: u16,
-    /// For how many milliseconds the arbitrator's verdict holds, from when this was written.
-    pub(crate) verdict: u32,
-    /// One mark for each member, in the order of their numbers.
-    pub(crate) marks: Vec<Mark>,
-    /// Frames that somebody lacks.
-    pub(crate) holes: Vec<u64>,
+    /// Consecutive visits that left the token unchanged.
+    pub(crate) idle_visits: u16,
+    /// The remaining validity of the arbitrator's vote when the token was written. Zero if there is
+    /// no vote.
+    pub(crate) arbitrator_vote_ms: u32,
+    /// One entry for each member, sorted by node id.
+    pub(crate) progress: Vec<MemberProgress>,
+    /// Sequence numbers of frames that some member lacks.
+    pub(crate) retransmit_requests: Vec<u64>,
 }
 
-/// What the token says of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct MemberProgress {
     pub(crate) node: NodeId,
-    /// It has all frames up to this one.
-    pub(crate) has: u64,
-    /// It is through with this stage.
-    pub(crate) done: bool,
-    /// It had to leave messages for the next visit.
-    pub(crate) hungry: bool,
-    /// Its vote is not bound to somebody outside.
-    pub(crate) free: bool,
+    /// The member has all frames up to this number (Totem's `aru`).
+    pub(crate) received_up_to: u64,
+    pub(crate) is_stage_done: bool,
+    /// The member still had queued messages after its last visit.
+    pub(crate) has_backlog: bool,
+    /// The member's vote is not bound to any node outside this ring.
+    pub(crate) is_vote_free: bool,
 }
 
-/// Some frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Data {
+pub(crate) struct DataPacket {
     pub(crate) ring: RingId,
-    /// The token's visit during which it was sent.
+    /// The token's hop count at the time of sending. Implicitly acknowledges the token.
     pub(crate) hop: u64,
     pub(crate) frames: Vec<Frame>,
 }
 
-/// A piece of a message with its place in the order of the ring.
+/// A message fragment with its position in the ring's total order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) seq: u64,
     pub(crate) sender: NodeId,
-    pub(crate) safe: bool,
-    /// The message begins here, and ends here.
-    pub(crate) first: bool,
-    pub(crate) last: bool,
-    /// It is a frame of an old ring, for those who lack it there.
-    pub(crate) old: Option<Old>,
-    pub(crate) piece: Bytes,
+    pub(crate) is_safe: bool,
+    pub(crate) is_first: bool,
+    pub(crate) is_last: bool,
+    /// Set if this frame retransmits a frame of an old ring during recovery.
+    pub(crate) origin: Option<FrameOrigin>,
+    pub(crate) fragment: Bytes,
 }
 
-/// Where a frame belongs in an old ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Old {
+pub(crate) struct FrameOrigin {
     pub(crate) ring: RingId,
     pub(crate) seq: u64,
     pub(crate) sender: NodeId,
@@ -160,51 +160,51 @@ pub(crate) struct Old {
 
 impl Token {
     pub(crate) fn members(&self) -> NodeSet {
-        self.marks.iter().map(|m| m.node).collect()
+        self.progress.iter().map(|m| m.node).collect()
     }
 }
 
-impl Call {
-    pub(crate) fn new<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Self {
+impl Join {
+    pub(crate) fn new<'a>(reports: impl Iterator<Item = &'a NodeReport> + Clone) -> Self {
         let mut named = NodeSet::new();
-        for r in rows.clone() {
-            named.extend(r.hears.iter().chain(r.proposal.iter().flatten()));
+        for r in reports.clone() {
+            named.extend(r.reachable.iter().chain(r.proposal.iter().flatten()));
         }
-        let table: Vec<NodeId> = named.into_iter().take(MAX_NODES).collect();
-        let bit = |n: &NodeId| table.binary_search(n).map_or(0, |i| 1u32 << i);
+        let node_table: Vec<NodeId> = named.into_iter().take(MAX_NODES).collect();
+        let bit = |n: &NodeId| node_table.binary_search(n).map_or(0, |i| 1u32 << i);
         let bits = |set: &NodeSet| set.iter().map(bit).sum();
-        let said = |r: &Row| Said {
+        let pack = |r: &NodeReport| PackedReport {
             node: r.node,
-            stamp: r.stamp,
-            hears: bits(&r.hears),
-            proposal: r.proposal.as_ref().map_or(0, bits),
+            version: r.version,
+            reachable_mask: bits(&r.reachable),
+            proposal_mask: r.proposal.as_ref().map_or(0, bits),
             ring: r.ring,
-            seq: r.seq,
-            free: r.free,
+            highest_ring_seq: r.highest_ring_seq,
+            lease_released_up_to: r.lease_released_up_to,
             votes: r.votes,
-            expected: r.expected,
-            left: r.left,
+            expected_votes: r.expected_votes,
+            has_left: r.has_left,
         };
-        Self { said: rows.take(MAX_NODES).map(said).collect(), table }
+        Self { reports: reports.take(MAX_NODES).map(pack).collect(), node_table }
     }
 
-    /// A row, written out; of these nodes only.
-    pub(crate) fn row(&self, said: &Said, nodes: &NodeSet) -> Row {
+    /// Nodes that are not in `nodes` are dropped from the report's sets.
+    pub(crate) fn unpack_report(&self, packed: &PackedReport, nodes: &NodeSet) -> NodeReport {
         let set = |bits: u32| -> NodeSet {
-            let named = self.table.iter().enumerate().filter(|(i, _)| bits >> i & 1 == 1);
+            let named = self.node_table.iter().enumerate().filter(|(i, _)| bits >> i & 1 == 1);
             named.map(|(_, n)| *n).filter(|n| nodes.contains(n)).collect()
         };
-        Row {
-            node: said.node,
-            stamp: said.stamp,
-            hears: set(said.hears),
-            proposal: (said.proposal != 0).then(|| set(said.proposal)),
-            ring: said.ring,
-            seq: said.seq,
-            free: said.free,
-            votes: said.votes,
-            expected: said.expected,
-            left: said.left,
+        NodeReport {
+            node: packed.node,
+            version: packed.version,
+            reachable: set(packed.reachable_mask),
+            proposal: (packed.proposal_mask != 0).then(|| set(packed.proposal_mask)),
+            ring: packed.ring,
+            highest_ring_seq: packed.highest_ring_seq,
+            lease_released_up_to: packed.lease_released_up_to,
+            votes: packed.votes,
+            expected_votes: packed.expected_votes,
+            has_left: packed.has_left,
         }
     }
 }
@@ -212,14 +212,13 @@ impl Call {
 // ----- writing ---------------------------------------------------------------------------
 
 impl Packet {
-    /// As bytes.
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.room());
-        out.put_u8(VERSION);
+        let mut out = Vec::with_capacity(self.encoded_size_hint());
+        out.put_u8(PROTOCOL_VERSION);
         match self {
-            Self::Call(call) => {
+            Self::Join(join) => {
                 out.put_u8(1);
-                put_call(&mut out, call);
+                put_join(&mut out, join);
             }
             Self::Token(t) => {
                 out.put_u8(2);
@@ -227,187 +226,227 @@ impl Packet {
             }
             Self::Data(d) => {
                 out.put_u8(3);
-                put_ring(&mut out, d.ring);
+                put_ring_id(&mut out, d.ring);
                 out.put_u64(d.hop);
                 out.put_u16(d.frames.len() as u16);
                 d.frames.iter().for_each(|f| put_frame(&mut out, f));
             }
             Self::Wake(ring) => {
                 out.put_u8(4);
-                put_ring(&mut out, *ring);
+                put_ring_id(&mut out, *ring);
             }
         }
         out.into()
     }
 
-    fn room(&self) -> usize {
+    fn encoded_size_hint(&self) -> usize {
         match self {
             Self::Data(d) => {
-                DATA_BYTES + d.frames.iter().map(|f| FRAME_BYTES + f.piece.len()).sum::<usize>()
+                DATA_HEADER_BYTES
+                    + d.frames
+                        .iter()
+                        .map(|f| MAX_FRAME_HEADER_BYTES + f.fragment.len())
+                        .sum::<usize>()
             }
-            Self::Call(call) => 200 + call.said.len() * ROW_BYTES,
-            Self::Token(t) => 64 + t.marks.len() * 13 + t.holes.len() * 8,
+            Self::Join(join) => 200 + join.reports.len() * REPORT_BYTES,
+            Self::Token(t) => 64 + t.progress.len() * 13 + t.retransmit_requests.len() * 8,
             Self::Wake(_) => 16,
         }
     }
 }
 
-fn put_ring(out: &mut Vec<u8>, ring: RingId) {
+fn put_ring_id(out: &mut Vec<u8>, ring: RingId) {
     out.put_u64(ring.seq);
     out.put_u32(ring.representative.0);
 }
 
-fn put_call(out: &mut Vec<u8>, call: &Call) {
-    out.put_u16(call.table.len() as u16);
-    for n in &call.table {
+fn put_join(out: &mut Vec<u8>, join: &Join) {
+    out.put_u16(join.node_table.len() as u16);
+    for n in &join.node_table {
         out.put_u32(n.0);
     }
-    out.put_u16(call.said.len() as u16);
-    for r in &call.said {
+    out.put_u16(join.reports.len() as u16);
+    for r in &join.reports {
         out.put_u32(r.node.0);
-        out.put_u64(r.stamp.0);
-        out.put_u64(r.stamp.1);
-        out.put_u32(r.hears);
-        out.put_u32(r.proposal);
-        put_ring(out, r.ring);
-        out.put_u64(r.seq);
-        out.put_u64(r.free);
+        out.put_u64(r.version.incarnation);
+        out.put_u64(r.version.counter);
+        out.put_u32(r.reachable_mask);
+        out.put_u32(r.proposal_mask);
+        put_ring_id(out, r.ring);
+        out.put_u64(r.highest_ring_seq);
+        out.put_u64(r.lease_released_up_to);
         out.put_u32(r.votes);
-        out.put_u32(r.expected);
-        out.put_u8(u8::from(r.left));
+        out.put_u32(r.expected_votes);
+        out.put_u8(u8::from(r.has_left));
     }
 }
-const ROW_BYTES: usize = 4 + 16 + 8 + 12 + 16 + 8 + 1;
+const REPORT_BYTES: usize = 4 + 16 + 8 + 12 + 16 + 8 + 1;
 
 fn put_token(out: &mut Vec<u8>, t: &Token) {
-    put_ring(out, t.ring);
+    put_ring_id(out, t.ring);
     out.put_u64(t.hop);
     out.put_u8(t.stage as u8);
     out.put_u64(t.seq);
-    out.put_u16(t.quiet);
-    out.put_u32(t.verdict);
-    out.put_u16(t.marks.len() as u16);
-    for m in &t.marks {
+    out.put_u16(t.idle_visits);
+    out.put_u32(t.arbitrator_vote_ms);
+    out.put_u16(t.progress.len() as u16);
+    for m in &t.progress {
         out.put_u32(m.node.0);
-        out.put_u64(m.has);
-        out.put_u8(u8::from(m.done) | u8::from(m.hungry) << 1 | u8::from(m.free) << 2);
+        out.put_u64(m.received_up_to);
+        out.put_u8(
+            u8::from(m.is_stage_done)
+                | u8::from(m.has_backlog) << 1
+                | u8::from(m.is_vote_free) << 2,
+        );
     }
-    out.put_u16(t.holes.len() as u16);
-    t.holes.iter().for_each(|h| out.put_u64(*h));
+    out.put_u16(t.retransmit_requests.len() as u16);
+    t.retransmit_requests.iter().for_each(|h| out.put_u64(*h));
 }
 
 fn put_frame(out: &mut Vec<u8>, f: &Frame) {
     out.put_u64(f.seq);
     out.put_u32(f.sender.0);
-    let flags = [f.safe, f.first, f.last, f.old.is_some()];
+    let flags = [f.is_safe, f.is_first, f.is_last, f.origin.is_some()];
     out.put_u8(flags.iter().enumerate().map(|(i, on)| u8::from(*on) << i).sum());
-    if let Some(old) = f.old {
-        put_ring(out, old.ring);
-        out.put_u64(old.seq);
-        out.put_u32(old.sender.0);
+    if let Some(origin) = f.origin {
+        put_ring_id(out, origin.ring);
+        out.put_u64(origin.seq);
+        out.put_u32(origin.sender.0);
     }
-    out.put_u32(f.piece.len() as u32);
-    out.put_slice(&f.piece);
+    out.put_u32(f.fragment.len() as u32);
+    out.put_slice(&f.fragment);
 }
 
 // ----- reading ---------------------------------------------------------------------------
 
 impl Packet {
-    /// From bytes of anybody.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, Wrong> {
+    /// Safe to call on untrusted input.
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.len() > MAX_PACKET_BYTES {
-            return Err("it is too long");
+            return Err("packet too long");
         }
         let mut r = Reader(bytes);
-        if r.u8()? != VERSION {
-            return Err("it is of another version");
+        if r.read_u8()? != PROTOCOL_VERSION {
+            return Err("unsupported protocol version");
         }
-        let packet = match r.u8()? {
-            1 => Self::Call(call(&mut r)?),
-            2 => Self::Token(token(&mut r)?),
+        let packet = match r.read_u8()? {
+            1 => Self::Join(decode_join(&mut r)?),
+            2 => Self::Token(decode_token(&mut r)?),
             3 => {
-                let (ring, hop) = (r.ring()?, r.seq()?);
-                let n = r.count(17, usize::from(u16::MAX))?;
-                let frames = (0..n).map(|_| frame(&mut r)).collect::<Result<_, _>>()?;
-                Self::Data(Data { ring, hop, frames })
+                let (ring, hop) = (r.read_ring_id()?, r.read_seq()?);
+                let n = r.read_count(17, usize::from(u16::MAX))?;
+                let frames = (0..n).map(|_| decode_frame(&mut r)).collect::<Result<_, _>>()?;
+                Self::Data(DataPacket { ring, hop, frames })
             }
-            4 => Self::Wake(r.ring()?),
-            _ => return Err("it is of no known kind"),
+            4 => Self::Wake(r.read_ring_id()?),
+            _ => return Err("unknown packet type"),
         };
-        r.end()?;
+        r.expect_end()?;
         Ok(packet)
     }
 }
 
-fn call(r: &mut Reader) -> Result<Call, Wrong> {
-    let n = r.count(4, MAX_NODES)?;
-    let table = (0..n).map(|_| r.node()).collect::<Result<Vec<_>, _>>()?;
-    if !table.is_sorted_by(|a, b| a < b) {
-        return Err("its nodes are not in order");
+fn decode_join(r: &mut Reader) -> Result<Join, DecodeError> {
+    let n = r.read_count(4, MAX_NODES)?;
+    let node_table = (0..n).map(|_| r.read_node_id()).collect::<Result<Vec<_>, _>>()?;
+    if !node_table.is_sorted_by(|a, b| a < b) {
+        return Err("node table is not sorted");
     }
-    let rows = r.count(ROW_BYTES, MAX_NODES)?;
-    let mut said = Vec::with_capacity(rows);
-    for _ in 0..rows {
-        let node = r.node()?;
-        let stamp = (r.seq()?, r.seq()?);
-        let (hears, proposal) = (r.u32()?, r.u32()?);
-        let (ring, seq, free) = (r.ring()?, r.seq()?, r.seq()?);
-        let (votes, expected, left) = (r.u32()?, r.u32()?, r.u8()? == 1);
-        body::votes_in_range(votes, expected)?;
-        if u64::from(hears | proposal) >> n != 0 {
-            return Err("it names a node that it does not list");
+    let count = r.read_count(REPORT_BYTES, MAX_NODES)?;
+    let mut reports = Vec::with_capacity(count);
+    for _ in 0..count {
+        let node = r.read_node_id()?;
+        let version = ReportVersion { incarnation: r.read_seq()?, counter: r.read_seq()? };
+        let (reachable_mask, proposal_mask) = (r.read_u32()?, r.read_u32()?);
+        let (ring, highest_ring_seq, lease_released_up_to) =
+            (r.read_ring_id()?, r.read_seq()?, r.read_seq()?);
+        let (votes, expected_votes, has_left) = (r.read_u32()?, r.read_u32()?, r.read_u8()? == 1);
+        body::validate_votes(votes, expected_votes)?;
+        if u64::from(reachable_mask | proposal_mask) >> n != 0 {
+            return Err("report refers to a node outside the node table");
         }
-        said.push(Said { node, stamp, hears, proposal, ring, seq, free, votes, expected, left });
+        reports.push(PackedReport {
+            node,
+            version,
+            reachable_mask,
+            proposal_mask,
+            ring,
+            highest_ring_seq,
+            lease_released_up_to,
+            votes,
+            expected_votes,
+            has_left,
+        });
     }
-    if said.is_empty() { Err("nobody speaks") } else { Ok(Call { table, said }) }
+    if reports.is_empty() {
+        Err("join message has no reports")
+    } else {
+        Ok(Join { node_table, reports })
+    }
 }
 
-fn token(r: &mut Reader) -> Result<Token, Wrong> {
-    let (ring, hop) = (r.ring()?, r.seq()?);
-    let stage = match r.u8()? {
+fn decode_token(r: &mut Reader) -> Result<Token, DecodeError> {
+    let (ring, hop) = (r.read_ring_id()?, r.read_seq()?);
+    let stage = match r.read_u8()? {
         0 => Stage::Entering,
         1 => Stage::Exchange,
         2 => Stage::Closing,
         3 => Stage::Open,
-        _ => return Err("its stage is unknown"),
+        _ => return Err("unknown token stage"),
     };
-    let (seq, quiet, verdict) = (r.seq()?, r.u16()?, r.u32()?);
-    let n = r.count(13, MAX_NODES)?;
-    let mut marks = Vec::with_capacity(n);
+    let (seq, idle_visits, arbitrator_vote_ms) = (r.read_seq()?, r.read_u16()?, r.read_u32()?);
+    let n = r.read_count(13, MAX_NODES)?;
+    let mut progress = Vec::with_capacity(n);
     for _ in 0..n {
-        let (node, has, flags) = (r.node()?, r.seq()?, r.u8()?);
-        if has > seq || flags > 7 {
-            return Err("a member has more than there is");
+        let (node, received_up_to, flags) = (r.read_node_id()?, r.read_seq()?, r.read_u8()?);
+        if received_up_to > seq || flags > 7 {
+            return Err("invalid member progress in token");
         }
-        let [done, hungry, free] = [0, 1, 2].map(|i| flags >> i & 1 == 1);
-        marks.push(Mark { node, has, done, hungry, free });
+        let [is_stage_done, has_backlog, is_vote_free] = [0, 1, 2].map(|i| flags >> i & 1 == 1);
+        progress.push(MemberProgress {
+            node,
+            received_up_to,
+            is_stage_done,
+            has_backlog,
+            is_vote_free,
+        });
     }
-    let holes = r.count(8, MAX_HOLES)?;
-    let holes = (0..holes).map(|_| r.seq()).collect::<Result<Vec<_>, _>>()?;
-    if !marks.is_sorted_by(|a, b| a.node < b.node)
-        || marks.first().is_none_or(|m| m.node != ring.representative)
-        || holes.iter().any(|h| *h == 0 || *h > seq)
+    let retransmit_requests = r.read_count(8, MAX_RETRANSMIT_REQUESTS)?;
+    let retransmit_requests =
+        (0..retransmit_requests).map(|_| r.read_seq()).collect::<Result<Vec<_>, _>>()?;
+    if !progress.is_sorted_by(|a, b| a.node < b.node)
+        || progress.first().is_none_or(|m| m.node != ring.representative)
+        || retransmit_requests.iter().any(|h| *h == 0 || *h > seq)
     {
-        return Err("it contradicts itself");
+        return Err("invalid member list or retransmit request in token");
     }
-    Ok(Token { ring, hop, stage, seq, quiet, verdict, marks, holes })
+    Ok(Token {
+        ring,
+        hop,
+        stage,
+        seq,
+        idle_visits,
+        arbitrator_vote_ms,
+        progress,
+        retransmit_requests,
+    })
 }
 
-fn frame(r: &mut Reader) -> Result<Frame, Wrong> {
-    let (seq, sender, flags) = (r.seq()?, r.node()?, r.u8()?);
+fn decode_frame(r: &mut Reader) -> Result<Frame, DecodeError> {
+    let (seq, sender, flags) = (r.read_seq()?, r.read_node_id()?, r.read_u8()?);
     if seq == 0 || flags > 15 {
-        return Err("a frame contradicts itself");
+        return Err("invalid frame sequence number or flags");
     }
-    let [safe, first, last, is_old] = [0, 1, 2, 3].map(|i| flags >> i & 1 == 1);
-    let old = if is_old {
-        let (ring, seq, sender) = (r.ring()?, r.seq()?, r.node()?);
+    let [is_safe, is_first, is_last, has_origin] = [0, 1, 2, 3].map(|i| flags >> i & 1 == 1);
+    let origin = if has_origin {
+        let (ring, seq, sender) = (r.read_ring_id()?, r.read_seq()?, r.read_node_id()?);
         if seq == 0 {
-            return Err("an old frame has no place");
+            return Err("recovered frame has sequence number zero");
         }
-        Some(Old { ring, seq, sender })
+        Some(FrameOrigin { ring, seq, sender })
     } else {
         None
     };
-    let n = r.u32()? as usize;
-    Ok(Frame { seq, sender, safe, first, last, old, piece: r.bytes(n)? })
+    let n = r.read_u32()? as usize;
+    Ok(Frame { seq, sender, is_safe, is_first, is_last, origin, fragment: r.read_bytes(n)? })
 }

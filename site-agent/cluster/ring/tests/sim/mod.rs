@@ -1,4 +1,5 @@
-//! Whole rings on virtual time: one seed, one run.
+//! A deterministic simulation of whole rings on virtual time. Times are in nanoseconds unless
+//! stated otherwise.
 
 pub(crate) mod oracle;
 
@@ -8,57 +9,52 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tierce_ring::{
-    Alarm, Effect, GroupName, GroupView, Guarantee, Input, NodeId, Phase, Refusal, Ring, RingId,
-    Seat, Settings, Time, To, View, VoteRules, Why,
+    Alarm, Effect, GroupMember, GroupName, GroupView, Guarantee, Input, NodeId, Phase,
+    QuorumReason, Recipients, Ring, RingId, Settings, SubmitRefusal, Time, View, VoteRules,
 };
 use tierce_tests::random::Random;
 
-use self::oracle::{Message, Oracle, is_safe};
+use self::oracle::{MessageId, Oracle, is_safe};
 
 pub(crate) const MS: u64 = 1_000_000;
-/// How often links try, and after how many tries they change their mind.
-const PING: u64 = 40 * MS;
-const PINGS_UP: u8 = 2;
-/// Where a packet says what it is: 2 is a token, 3 are messages.
-pub(crate) const KIND: usize = 1;
-/// The arbitrator's lease.
-const LEASE: u64 = 1_000 * MS;
+const PING_INTERVAL: u64 = 40 * MS;
+const PINGS_UNTIL_UP: u8 = 2;
+/// The byte at this offset is 2 for a token and 3 for data.
+pub(crate) const PACKET_TYPE_OFFSET: usize = 1;
+const ARBITRATOR_LEASE: u64 = 1_000 * MS;
 
-/// The world of one run.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct SimConfig {
     pub(crate) seed: u64,
-    pub(crate) nodes: u32,
-    pub(crate) token_ms: u64,
-    pub(crate) votes: VoteRules,
-    pub(crate) datagram: usize,
-    /// Microseconds that a packet takes, at least and at most.
-    pub(crate) latency: (u64, u64),
-    /// Packets in a thousand that are lost, come twice, or come very late.
-    pub(crate) loss: u64,
-    pub(crate) twice: u64,
-    pub(crate) late: u64,
+    pub(crate) node_count: u32,
+    pub(crate) token_timeout_ms: u64,
+    pub(crate) vote_rules: VoteRules,
+    pub(crate) datagram_bytes: usize,
+    /// One way; both bounds are inclusive.
+    pub(crate) latency_range_us: (u64, u64),
+    pub(crate) loss_per_mille: u64,
+    pub(crate) duplicate_per_mille: u64,
+    /// Affected packets arrive up to 400 ms late.
+    pub(crate) delay_per_mille: u64,
     /// Clocks run up to half a percent fast or slow.
-    pub(crate) drift: bool,
-    /// Pings without an answer after which links say that nothing passes.
-    pub(crate) pings: u8,
+    pub(crate) has_clock_drift: bool,
+    pub(crate) pings_until_down: u8,
 }
 
-impl Plan {
-    /// A quiet site.
-    pub(crate) fn quiet(nodes: u32) -> Self {
+impl SimConfig {
+    pub(crate) fn fault_free(nodes: u32) -> Self {
         Self {
             seed: 1,
-            nodes,
-            token_ms: 600,
-            votes: VoteRules::default(),
-            datagram: 1_350,
-            latency: (50, 150),
-            loss: 0,
-            twice: 0,
-            late: 0,
-            drift: false,
-            pings: 5,
+            node_count: nodes,
+            token_timeout_ms: 600,
+            vote_rules: VoteRules::default(),
+            datagram_bytes: 1_350,
+            latency_range_us: (50, 150),
+            loss_per_mille: 0,
+            duplicate_per_mille: 0,
+            delay_per_mille: 0,
+            has_clock_drift: false,
+            pings_until_down: 5,
         }
     }
 }
@@ -67,534 +63,563 @@ enum Event {
     Packet { from: NodeId, to: NodeId, bytes: Bytes },
     Tick(NodeId),
     Ping(NodeId),
-    Persisted { node: NodeId, run: u64, seq: u64 },
-    Configure(NodeId),
+    Persisted { node: NodeId, incarnation: u64, seq: u64 },
+    Reconfigure(NodeId),
     Resume(NodeId, u64),
-    Ask { node: NodeId, ring: RingId, asked: u64 },
-    Verdict { node: NodeId, ring: RingId, asked: u64 },
+    VoteRequest { node: NodeId, ring: RingId, requested_at: u64 },
+    VoteGranted { node: NodeId, ring: RingId, requested_at: u64 },
 }
 
-pub(crate) struct Node {
+#[derive(Default)]
+struct LinkState {
+    is_up: bool,
+    /// Consecutive pings whose result disagreed with `is_up`.
+    contrary_pings: u8,
+}
+
+pub(crate) struct SimNode {
     pub(crate) ring: Option<Ring>,
-    /// What is on its disk.
-    kept: u64,
-    /// A belief that somebody has of it, until when on its clock.
-    lent: Option<(Time, View)>,
-    run: u64,
-    submitted: u64,
-    pub(crate) leaving: bool,
+    persisted_seq: u64,
+    /// The lease's end on this node's clock, and the view that the borrower relies on.
+    lent_lease: Option<(Time, View)>,
+    incarnation: u64,
+    submitted_count: u64,
+    pub(crate) is_leaving: bool,
     paused_at: u64,
     paused_until: u64,
-    held: VecDeque<Input>,
+    deferred_inputs: VecDeque<Input>,
     tick_at: Option<u64>,
-    /// Clock: start and parts per million.
-    offset: u64,
-    ppm: i64,
-    links: BTreeMap<NodeId, (bool, u8)>,
-    /// Slow disk.
-    pub(crate) disk: u64,
+    clock_offset: u64,
+    clock_drift_ppm: i64,
+    links: BTreeMap<NodeId, LinkState>,
+    pub(crate) max_disk_latency: u64,
     pub(crate) views: Vec<(u64, View)>,
-    pub(crate) groups: BTreeMap<GroupName, Vec<Seat>>,
+    pub(crate) groups: BTreeMap<GroupName, Vec<GroupMember>>,
     pub(crate) alarms: Vec<Alarm>,
-    /// Time from submission to delivery here, of the last one.
-    pub(crate) took: u64,
-    sent_at: BTreeMap<u64, u64>,
+    /// From submission to local delivery.
+    pub(crate) last_delivery_latency: u64,
+    submitted_at: BTreeMap<u64, u64>,
 }
 
-pub(crate) struct World {
+pub(crate) struct Simulation {
     pub(crate) now: u64,
-    pub(crate) plan: Plan,
+    pub(crate) config: SimConfig,
     pub(crate) rng: Random,
-    pub(crate) nodes: BTreeMap<NodeId, Node>,
-    /// Who is in the configuration.
-    pub(crate) site: BTreeSet<NodeId>,
-    /// Directions in which nothing passes.
-    pub(crate) cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Packets that get lost, beside the random ones.
-    pub(crate) lose: Option<fn(NodeId, &[u8]) -> bool>,
-    /// Messages of the first node reach only the second one, and only after this time.
-    pub(crate) slow: Option<(NodeId, NodeId, u64)>,
+    pub(crate) nodes: BTreeMap<NodeId, SimNode>,
+    pub(crate) configured_nodes: BTreeSet<NodeId>,
+    /// Directed: (sender, receiver).
+    pub(crate) cut_links: BTreeSet<(NodeId, NodeId)>,
+    /// Gets the sender and the packet, and returns true to drop it. Applies on top of random loss.
+    pub(crate) drop_filter: Option<fn(NodeId, &[u8]) -> bool>,
+    /// (sender, receiver, delay): the sender's data packets reach only this receiver, after the
+    /// delay.
+    pub(crate) delayed_data_path: Option<(NodeId, NodeId, u64)>,
     pub(crate) oracle: Oracle,
-    pub(crate) sends: u64,
+    pub(crate) packets_sent: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, Event>,
-    order: u64,
-    granted: Option<(RingId, u64)>,
-    trace: bool,
+    last_event_id: u64,
+    arbitrator_grant: Option<(RingId, u64)>,
+    is_tracing: bool,
 }
 
-impl World {
-    pub(crate) fn new(plan: Plan) -> Self {
+impl Simulation {
+    pub(crate) fn new(config: SimConfig) -> Self {
         let mut world = Self {
             now: MS,
-            rng: Random::new(plan.seed),
+            rng: Random::new(config.seed),
             nodes: BTreeMap::new(),
-            site: (1..=plan.nodes).map(NodeId).collect(),
-            cuts: BTreeSet::new(),
-            lose: None,
-            slow: None,
+            configured_nodes: (1..=config.node_count).map(NodeId).collect(),
+            cut_links: BTreeSet::new(),
+            drop_filter: None,
+            delayed_data_path: None,
             oracle: Oracle::default(),
-            sends: 0,
+            packets_sent: 0,
             queue: BinaryHeap::new(),
             events: BTreeMap::new(),
-            order: 0,
-            granted: None,
-            trace: std::env::var_os("RING_TRACE").is_some(),
-            plan,
+            last_event_id: 0,
+            arbitrator_grant: None,
+            is_tracing: std::env::var_os("RING_TRACE").is_some(),
+            config,
         };
-        for n in world.site.clone() {
-            world.start(n);
+        for n in world.configured_nodes.clone() {
+            world.start_node(n);
         }
         world
     }
 
-    pub(crate) fn settings(&self, me: NodeId) -> Settings {
-        let mut s = Settings::new(me, self.site.iter().copied());
-        s.timing.token = Duration::from_millis(self.plan.token_ms);
-        s.votes = self.plan.votes.clone();
-        s.datagram = self.plan.datagram;
+    pub(crate) fn settings(&self, local_id: NodeId) -> Settings {
+        let mut s = Settings::new(local_id, self.configured_nodes.iter().copied());
+        s.timing.token_timeout = Duration::from_millis(self.config.token_timeout_ms);
+        s.vote_rules = self.config.vote_rules.clone();
+        s.datagram_bytes = self.config.datagram_bytes;
         s
     }
 
-    fn at(&mut self, at: u64, event: Event) {
-        self.order += 1;
-        self.queue.push(Reverse((at, self.order)));
-        self.events.insert(self.order, event);
+    fn schedule(&mut self, at: u64, event: Event) {
+        self.last_event_id += 1;
+        self.queue.push(Reverse((at, self.last_event_id)));
+        self.events.insert(self.last_event_id, event);
     }
 
-    fn local(&self, node: NodeId, at: u64) -> Time {
+    fn local_time(&self, node: NodeId, at: u64) -> Time {
         let n = &self.nodes[&node];
-        let skew = i128::from(at) * i128::from(n.ppm) / 1_000_000;
-        Time::from_nanos((i128::from(at) + skew + i128::from(n.offset)) as u64)
+        let skew = i128::from(at) * i128::from(n.clock_drift_ppm) / 1_000_000;
+        Time::from_nanos((i128::from(at) + skew + i128::from(n.clock_offset)) as u64)
     }
 
-    // ----- what may happen -----------------------------------------------------------------
+    // ----- faults and inputs ---------------------------------------------------------------
 
-    /// Starts a node, or starts it again with what is on its disk.
-    pub(crate) fn start(&mut self, id: NodeId) {
-        let (offset, ppm) = if self.plan.drift {
+    /// A restarted node keeps only its persisted ring sequence number.
+    pub(crate) fn start_node(&mut self, id: NodeId) {
+        let (offset, ppm) = if self.config.has_clock_drift {
             (self.rng.range(0, 1 << 40), self.rng.range(0, 10_000).cast_signed() - 5_000)
         } else {
             (0, 0)
         };
         let old = self.nodes.remove(&id);
         assert!(old.as_ref().is_none_or(|o| o.ring.is_none()), "{id} runs already");
-        let (kept, run) = old.map_or((0, 1), |o| (o.kept, o.run + 1));
-        let node = Node {
+        let (persisted_seq, incarnation) =
+            old.map_or((0, 1), |o| (o.persisted_seq, o.incarnation + 1));
+        let node = SimNode {
             ring: None,
-            kept,
-            lent: None,
-            run,
-            submitted: 0,
-            leaving: false,
+            persisted_seq,
+            lent_lease: None,
+            incarnation,
+            submitted_count: 0,
+            is_leaving: false,
             paused_at: 0,
             paused_until: 0,
-            held: VecDeque::new(),
+            deferred_inputs: VecDeque::new(),
             tick_at: None,
-            offset,
-            ppm,
+            clock_offset: offset,
+            clock_drift_ppm: ppm,
             links: BTreeMap::new(),
-            disk: 5 * MS,
+            max_disk_latency: 5 * MS,
             views: Vec::new(),
             groups: BTreeMap::new(),
             alarms: Vec::new(),
-            took: 0,
-            sent_at: BTreeMap::new(),
+            last_delivery_latency: 0,
+            submitted_at: BTreeMap::new(),
         };
         self.nodes.insert(id, node);
         let settings = self.settings(id);
-        let now = self.local(id, self.now);
-        let ring = Ring::new(settings, kept, now).expect("the settings are good");
-        self.node(id).ring = Some(ring);
-        self.oracle.started(id, run, self.now);
-        self.log(id, &format!("starts with {kept}"));
-        let first = self.now + self.rng.range(0, PING);
-        self.at(first, Event::Ping(id));
-        self.drain(id);
+        let now = self.local_time(id, self.now);
+        let ring = Ring::new(settings, persisted_seq, now).expect("the settings are good");
+        self.node_mut(id).ring = Some(ring);
+        self.oracle.record_start(id, incarnation, self.now);
+        self.log(id, &format!("starts with {persisted_seq}"));
+        let first = self.now + self.rng.range(0, PING_INTERVAL);
+        self.schedule(first, Event::Ping(id));
+        self.drain_effects(id);
     }
 
     pub(crate) fn crash(&mut self, id: NodeId) {
         self.log(id, "crashes");
-        let node = self.node(id);
+        let node = self.node_mut(id);
         node.ring = None;
-        node.held.clear();
+        node.deferred_inputs.clear();
         node.paused_until = 0;
     }
 
-    /// The process stands still; packets wait in its sockets.
-    pub(crate) fn pause(&mut self, id: NodeId, time: u64) {
-        self.log(id, &format!("pauses for {} ms", time / MS));
-        let until = self.now + time;
-        self.node(id).paused_until = until;
-        self.node(id).paused_at = self.now;
-        self.at(until, Event::Resume(id, until));
+    /// Inputs are queued during the pause, as packets would be in a socket.
+    pub(crate) fn pause(&mut self, id: NodeId, duration: u64) {
+        self.log(id, &format!("pauses for {} ms", duration / MS));
+        let until = self.now + duration;
+        self.node_mut(id).paused_until = until;
+        self.node_mut(id).paused_at = self.now;
+        self.schedule(until, Event::Resume(id, until));
     }
 
-    pub(crate) fn cut(&mut self, a: NodeId, b: NodeId) {
-        self.cuts.extend([(a, b), (b, a)]);
+    pub(crate) fn cut_link(&mut self, a: NodeId, b: NodeId) {
+        self.cut_links.extend([(a, b), (b, a)]);
     }
 
-    pub(crate) fn split(&mut self, side: &[NodeId]) {
+    pub(crate) fn partition(&mut self, side: &[NodeId]) {
         for a in self.nodes.keys().copied().collect::<Vec<_>>() {
             for b in side {
                 if !side.contains(&a) {
-                    self.cut(a, *b);
+                    self.cut_link(a, *b);
                 }
             }
         }
     }
 
-    /// All nodes read a changed configuration, each at its own time.
+    /// Each node reloads its settings at a random time within 300 ms.
     pub(crate) fn reconfigure(&mut self) {
-        for n in self.site.clone() {
+        for n in self.configured_nodes.clone() {
             let at = self.now + self.rng.range(0, 300 * MS);
-            self.at(at, Event::Configure(n));
+            self.schedule(at, Event::Reconfigure(n));
         }
     }
 
     pub(crate) fn submit(&mut self, id: NodeId, bytes: usize) {
         let now = self.now;
-        let node = self.node(id);
+        let node = self.node_mut(id);
         if node.ring.is_none() || node.paused_until > now {
             return;
         }
-        node.submitted += 1;
-        node.sent_at.insert(node.submitted, now);
-        let m = (id, node.run, node.submitted);
+        node.submitted_count += 1;
+        node.submitted_at.insert(node.submitted_count, now);
+        let m = (id, node.incarnation, node.submitted_count);
         let mut payload = Vec::with_capacity(bytes.max(20));
         payload.extend(m.0.0.to_be_bytes());
         payload.extend(m.1.to_be_bytes());
         payload.extend(m.2.to_be_bytes());
         payload.resize(bytes.max(20), m.2 as u8);
         let guarantee = if is_safe(m.2) { Guarantee::Safe } else { Guarantee::Agreed };
-        self.oracle.submitted(m);
-        self.step(id, Input::Submit { tag: m.2, group: None, payload: payload.into(), guarantee });
+        self.oracle.record_submission(m);
+        self.step_node(
+            id,
+            Input::Submit { tag: m.2, group: None, payload: payload.into(), guarantee },
+        );
     }
 
-    pub(crate) fn input(&mut self, id: NodeId, input: Input) {
+    pub(crate) fn send_input(&mut self, id: NodeId, input: Input) {
         if matches!(input, Input::Leave) {
-            // Whoever went by this node's word has ended before.
-            let node = self.node(id);
-            (node.leaving, node.lent) = (true, None);
-            node.ring.iter_mut().for_each(Ring::redeem);
+            // The borrower of the lease stops before its node leaves.
+            let node = self.node_mut(id);
+            (node.is_leaving, node.lent_lease) = (true, None);
+            node.ring.iter_mut().for_each(Ring::reclaim_lease);
         }
-        self.step(id, input);
+        self.step_node(id, input);
     }
 
     // ----- time ----------------------------------------------------------------------------
 
-    pub(crate) fn run_for(&mut self, time: u64) {
-        self.run_until(self.now + time, |_| false);
+    pub(crate) fn run_for(&mut self, duration: u64) {
+        self.run_until(self.now + duration, |_| false);
     }
 
-    /// Runs until the condition holds or the time has come; says when it held.
+    /// Returns the time at which `done` became true, or `None` if `end` came first.
     pub(crate) fn run_until(&mut self, end: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         loop {
             if done(self) {
                 return Some(self.now);
             }
-            let Some(Reverse((at, order))) = self.queue.peek().copied() else { break };
+            let Some(Reverse((at, event_id))) = self.queue.peek().copied() else { break };
             if at > end {
                 break;
             }
             self.queue.pop();
             self.now = at;
-            let event = self.events.remove(&order).expect("each event happens once");
-            self.happen(event);
+            let event = self.events.remove(&event_id).expect("each event happens once");
+            self.handle_event(event);
         }
         self.now = end;
         None
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Packet { from, to, bytes } => {
-                if !self.cuts.contains(&(from, to)) {
-                    self.step(to, Input::Received { from, bytes });
+                if !self.cut_links.contains(&(from, to)) {
+                    self.step_node(to, Input::Received { from, bytes });
                 }
             }
             Event::Tick(id) => {
                 if self.nodes[&id].tick_at == Some(self.now) {
-                    self.node(id).tick_at = None;
-                    self.step(id, Input::Tick);
+                    self.node_mut(id).tick_at = None;
+                    self.step_node(id, Input::Tick);
                 }
             }
-            Event::Ping(id) => self.ping(id),
-            Event::Persisted { node, run, seq } => {
-                let n = self.node(node);
-                if n.run == run && n.ring.is_some() {
-                    n.kept = n.kept.max(seq);
-                    self.step(node, Input::Persisted { seq });
+            Event::Ping(id) => self.probe_links(id),
+            Event::Persisted { node, incarnation, seq } => {
+                let n = self.node_mut(node);
+                if n.incarnation == incarnation && n.ring.is_some() {
+                    n.persisted_seq = n.persisted_seq.max(seq);
+                    self.step_node(node, Input::Persisted { seq });
                 }
             }
-            Event::Configure(id) => {
+            Event::Reconfigure(id) => {
                 let settings = self.settings(id);
-                self.step(id, Input::Settings(settings));
+                self.step_node(id, Input::Reconfigure(settings));
             }
             Event::Resume(id, until) => {
-                if self.node(id).paused_until == until {
-                    self.node(id).paused_until = 0;
-                    while let Some(input) = self.node(id).held.pop_front() {
-                        self.step(id, input);
+                if self.node_mut(id).paused_until == until {
+                    self.node_mut(id).paused_until = 0;
+                    while let Some(input) = self.node_mut(id).deferred_inputs.pop_front() {
+                        self.step_node(id, input);
                     }
-                    // Its links have heard nobody for so long either.
-                    if self.now - self.nodes[&id].paused_at >= PING * u64::from(self.plan.pings) {
-                        for other in self.site.clone().into_iter().filter(|n| *n != id) {
-                            self.node(id).links.insert(other, (false, 0));
-                            self.step(id, Input::Reach { node: other, both_ways: false });
+                    // After a long pause, the node's own links time out as well.
+                    if self.now - self.nodes[&id].paused_at
+                        >= PING_INTERVAL * u64::from(self.config.pings_until_down)
+                    {
+                        for other in self.configured_nodes.clone().into_iter().filter(|n| *n != id)
+                        {
+                            self.node_mut(id).links.insert(other, LinkState::default());
+                            self.step_node(
+                                id,
+                                Input::Reachability { node: other, is_reachable: false },
+                            );
                         }
                     }
-                    self.step(id, Input::Tick);
+                    self.step_node(id, Input::Tick);
                 }
             }
-            Event::Ask { node, ring, asked } => {
+            Event::VoteRequest { node, ring, requested_at } => {
                 let now = self.now;
-                let other = self.granted.is_some_and(|(r, until)| r != ring && until > now);
+                let other =
+                    self.arbitrator_grant.is_some_and(|(r, until)| r != ring && until > now);
                 if !other {
-                    self.granted = Some((ring, now + LEASE));
-                    self.at(now + 2 * MS, Event::Verdict { node, ring, asked });
+                    self.arbitrator_grant = Some((ring, now + ARBITRATOR_LEASE));
+                    self.schedule(now + 2 * MS, Event::VoteGranted { node, ring, requested_at });
                 } else if self.nodes[&node].views.last().is_some_and(|v| v.1.ring == ring) {
-                    self.at(now + 50 * MS, Event::Ask { node, ring, asked: now + 48 * MS });
+                    self.schedule(
+                        now + 50 * MS,
+                        Event::VoteRequest { node, ring, requested_at: now + 48 * MS },
+                    );
                 }
             }
-            Event::Verdict { node, ring, asked } => {
-                // A percent less, for the clocks.
-                let until = self.local(node, asked) + Duration::from_nanos(LEASE / 100 * 99);
-                self.step(node, Input::Verdict { ring, until });
+            Event::VoteGranted { node, ring, requested_at } => {
+                // Subtract one percent to allow for clock drift.
+                let until = self.local_time(node, requested_at)
+                    + Duration::from_nanos(ARBITRATOR_LEASE / 100 * 99);
+                self.step_node(node, Input::ArbitratorVote { ring, expires_at: until });
                 let view = self.nodes[&node].views.last();
                 if view.is_some_and(|v| v.1.ring == ring) && self.nodes[&node].ring.is_some() {
-                    let next = self.now + LEASE / 3;
-                    self.at(next, Event::Ask { node, ring, asked: next - 2 * MS });
+                    let next = self.now + ARBITRATOR_LEASE / 3;
+                    self.schedule(
+                        next,
+                        Event::VoteRequest { node, ring, requested_at: next - 2 * MS },
+                    );
                 }
             }
         }
     }
 
-    /// The links of a node: they notice what passes, some pings later.
-    fn ping(&mut self, id: NodeId) {
-        if self.node(id).ring.is_none() {
+    /// A link reports a change only after several consecutive pings agree on it.
+    fn probe_links(&mut self, id: NodeId) {
+        if self.node_mut(id).ring.is_none() {
             return;
         }
-        let answers = |w: &Self, n: &NodeId| {
+        let is_responsive = |w: &Self, n: &NodeId| {
             w.nodes.get(n).is_some_and(|n| n.ring.is_some() && n.paused_until <= w.now)
         };
-        if answers(self, &id) {
-            for other in self.site.clone().into_iter().filter(|n| *n != id) {
-                let cut = self.cuts.contains(&(id, other)) || self.cuts.contains(&(other, id));
-                let up = answers(self, &other) && !cut;
-                let enough = if up { PINGS_UP } else { self.plan.pings };
-                let link = self.node(id).links.entry(other).or_default();
-                link.1 = if up == link.0 { 0 } else { link.1 + 1 };
-                if link.1 >= enough {
-                    *link = (up, 0);
-                    self.step(id, Input::Reach { node: other, both_ways: up });
+        if is_responsive(self, &id) {
+            for other in self.configured_nodes.clone().into_iter().filter(|n| *n != id) {
+                let cut =
+                    self.cut_links.contains(&(id, other)) || self.cut_links.contains(&(other, id));
+                let up = is_responsive(self, &other) && !cut;
+                let threshold = if up { PINGS_UNTIL_UP } else { self.config.pings_until_down };
+                let link = self.node_mut(id).links.entry(other).or_default();
+                link.contrary_pings = if up == link.is_up { 0 } else { link.contrary_pings + 1 };
+                if link.contrary_pings >= threshold {
+                    *link = LinkState { is_up: up, contrary_pings: 0 };
+                    self.step_node(id, Input::Reachability { node: other, is_reachable: up });
                 }
             }
         }
-        let next = self.now + PING;
-        self.at(next, Event::Ping(id));
+        let next = self.now + PING_INTERVAL;
+        self.schedule(next, Event::Ping(id));
     }
 
-    pub(crate) fn node(&mut self, id: NodeId) -> &mut Node {
+    pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut SimNode {
         self.nodes.get_mut(&id).expect("the node exists")
     }
 
-    fn step(&mut self, id: NodeId, input: Input) {
+    fn step_node(&mut self, id: NodeId, input: Input) {
         let now = self.now;
-        let local = self.local(id, now);
-        let node = self.node(id);
+        let local = self.local_time(id, now);
+        let node = self.node_mut(id);
         if node.paused_until > now {
-            if !matches!(input, Input::Tick) && node.held.len() < 5_000 {
-                node.held.push_back(input);
+            if !matches!(input, Input::Tick) && node.deferred_inputs.len() < 5_000 {
+                node.deferred_inputs.push_back(input);
             }
             return;
         }
         let Some(ring) = &mut node.ring else { return };
         ring.step(local, input);
-        self.drain(id);
+        self.drain_effects(id);
     }
 
-    fn drain(&mut self, id: NodeId) {
-        while let Some(effect) = self.node(id).ring.as_mut().and_then(Ring::poll_effect) {
-            self.carry_out(id, effect);
+    fn drain_effects(&mut self, id: NodeId) {
+        while let Some(effect) = self.node_mut(id).ring.as_mut().and_then(Ring::poll_effect) {
+            self.execute_effect(id, effect);
         }
         let node = &self.nodes[&id];
         let Some(at) = node.ring.as_ref().and_then(Ring::poll_deadline) else { return };
-        let wait = i64::try_from(at.since(self.local(id, self.now)).as_nanos()).unwrap_or(i64::MAX);
-        let ppm = node.ppm;
-        // A little late rather than early, as timers are.
+        let wait = i64::try_from(at.duration_since(self.local_time(id, self.now)).as_nanos())
+            .unwrap_or(i64::MAX);
+        let ppm = node.clock_drift_ppm;
+        // Fire slightly late, never early, like a real timer.
         let at = self.now + (wait - wait / 1_000 * ppm / 1_000).cast_unsigned() + 1_000;
         if self.nodes[&id].tick_at != Some(at) {
-            self.node(id).tick_at = Some(at);
-            self.at(at, Event::Tick(id));
+            self.node_mut(id).tick_at = Some(at);
+            self.schedule(at, Event::Tick(id));
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: Effect) {
+    fn execute_effect(&mut self, id: NodeId, effect: Effect) {
         match effect {
-            Effect::Send { to: To::One(to), bytes } => self.send(id, to, &bytes),
-            Effect::Send { to: To::Many(to), bytes } => {
-                to.iter().for_each(|to| self.send(id, *to, &bytes));
+            Effect::Send { to: Recipients::One(to), bytes } => self.send_packet(id, to, &bytes),
+            Effect::Send { to: Recipients::Many(to), bytes } => {
+                to.iter().for_each(|to| self.send_packet(id, *to, &bytes));
             }
             Effect::Persist { seq } => {
-                let node = self.node(id);
-                let (run, disk) = (node.run, node.disk);
+                let node = self.node_mut(id);
+                let (incarnation, disk) = (node.incarnation, node.max_disk_latency);
                 let at = self.now + self.rng.range(disk / 5, disk);
-                self.at(at, Event::Persisted { node: id, run, seq });
+                self.schedule(at, Event::Persisted { node: id, incarnation, seq });
             }
             Effect::Deliver(d) => {
-                let part = |a, b| d.payload[a..b].try_into().expect("as it was written");
-                let m: Message = (
+                let part = |a, b| d.payload[a..b].try_into().expect("eight bytes");
+                let m: MessageId = (
                     NodeId(u32::from_be_bytes(d.payload[..4].try_into().expect("four"))),
                     u64::from_be_bytes(part(4, 12)),
                     u64::from_be_bytes(part(12, 20)),
                 );
-                if d.own == Some(m.2) && m.1 == self.nodes[&id].run {
+                if d.local_tag == Some(m.2) && m.1 == self.nodes[&id].incarnation {
                     let now = self.now;
-                    let node = self.node(id);
-                    node.took = node.sent_at.remove(&m.2).map_or(0, |at| now - at);
+                    let node = self.node_mut(id);
+                    node.last_delivery_latency =
+                        node.submitted_at.remove(&m.2).map_or(0, |at| now - at);
                 }
-                self.oracle.delivered(id, m, &d);
-                self.lend(id);
+                self.oracle.check_delivery(id, m, &d);
+                self.lend_lease(id);
             }
-            Effect::View(view) => self.view(id, view),
+            Effect::View(view) => self.handle_view(id, view),
             Effect::GroupView(GroupView { group, members, .. }) => {
-                self.node(id).groups.insert(group, members);
+                self.node_mut(id).groups.insert(group, members);
             }
             Effect::Alarm(alarm) => {
                 self.log(id, &format!("{alarm:?}"));
-                self.node(id).alarms.push(alarm);
+                self.node_mut(id).alarms.push(alarm);
             }
-            Effect::Refused { tag, why } => {
-                assert_eq!(why, Refusal::Leaving, "{id}: submission {tag}");
-                let run = self.nodes[&id].run;
-                self.oracle.refused((id, run, tag));
+            Effect::Refused { tag, reason } => {
+                assert_eq!(reason, SubmitRefusal::Leaving, "{id}: submission {tag}");
+                let incarnation = self.nodes[&id].incarnation;
+                self.oracle.record_refusal((id, incarnation, tag));
             }
             Effect::Left => self.crash(id),
         }
     }
 
-    fn view(&mut self, id: NodeId, view: View) {
+    fn handle_view(&mut self, id: NodeId, view: View) {
         let members: Vec<u32> = view.members.iter().map(|m| m.node.0).collect();
         let q = view.quorum;
-        self.log(id, &format!("view {} {members:?} {} {:?}", view.ring, q.quorate, q.why));
-        self.oracle.viewed(id, &view, self.now);
-        if view.quorum.why == Why::AskArbitrator {
-            let (ring, asked) = (view.ring, self.now);
-            self.at(self.now + 2 * MS, Event::Ask { node: id, ring, asked });
+        self.log(id, &format!("view {} {members:?} {} {:?}", view.ring, q.quorate, q.reason));
+        self.oracle.check_view(id, &view, self.now);
+        if view.quorum.reason == QuorumReason::NeedsArbitrator {
+            let (ring, requested_at) = (view.ring, self.now);
+            self.schedule(self.now + 2 * MS, Event::VoteRequest { node: id, ring, requested_at });
         }
         let quorate = view.quorum.quorate;
         let now = self.now;
-        self.node(id).views.push((now, view));
-        self.lend(id);
-        let lone = &self.plan.votes;
-        if quorate && !lone.two_node && lone.last_man_standing.is_none() {
-            self.one_quorum();
+        self.node_mut(id).views.push((now, view));
+        self.lend_lease(id);
+        let rules = &self.config.vote_rules;
+        if quorate && !rules.two_node && rules.last_man_standing.is_none() {
+            self.assert_single_quorum();
         }
     }
 
-    /// Every other node has somebody who goes by what it told him last.
-    fn lend(&mut self, id: NodeId) {
-        let local = self.local(id, self.now);
-        let node = self.node(id);
-        let lends = id.0.is_multiple_of(2) && !node.leaving;
-        let lent = node.ring.as_mut().filter(|_| lends).and_then(|r| r.lend(local));
+    /// Only nodes with an even id lend their lease, so that runs cover both cases.
+    fn lend_lease(&mut self, id: NodeId) {
+        let local = self.local_time(id, self.now);
+        let node = self.node_mut(id);
+        let lends = id.0.is_multiple_of(2) && !node.is_leaving;
+        let lent = node.ring.as_mut().filter(|_| lends).and_then(|r| r.lend_lease(local));
         if let (Some((ring, until)), Some((_, view))) = (lent, node.views.last())
             && ring == view.ring
         {
-            node.lent = Some((until, view.clone()));
+            node.lent_lease = Some((until, view.clone()));
         }
     }
 
-    /// Who believes in an older ring than another one does, is a member of the newer one.
-    fn one_quorum(&self) {
-        let believes = |(id, n): (&NodeId, &Node)| {
-            let quorate = n.ring.as_ref()?.quorate(self.local(*id, self.now));
-            quorate.then(|| (*id, n.views.last().expect("it believes in one").1.clone()))
+    /// A node with a valid lease on an older ring must be a member of every newer quorate ring.
+    fn assert_single_quorum(&self) {
+        let quorate_view = |(id, n): (&NodeId, &SimNode)| {
+            let quorate = n.ring.as_ref()?.is_quorate(self.local_time(*id, self.now));
+            quorate.then(|| (*id, n.views.last().expect("a quorate node has a view").1.clone()))
         };
-        let lent = |(id, n): (&NodeId, &Node)| {
-            let (until, view) = n.ring.as_ref().and(n.lent.clone())?;
-            (self.local(*id, self.now) < until).then_some((*id, view))
+        let lent = |(id, n): (&NodeId, &SimNode)| {
+            let (until, view) = n.ring.as_ref().and(n.lent_lease.clone())?;
+            (self.local_time(*id, self.now) < until).then_some((*id, view))
         };
-        let all: Vec<(NodeId, View)> = self
+        let leases: Vec<(NodeId, View)> = self
             .nodes
             .iter()
-            .filter_map(believes)
+            .filter_map(quorate_view)
             .chain(self.nodes.iter().filter_map(lent))
             .collect();
-        for (old, a) in &all {
-            for (new, b) in &all {
-                let fine = a.ring >= b.ring || b.ids().contains(old);
+        for (old, a) in &leases {
+            for (new, b) in &leases {
+                let is_exclusive = a.ring >= b.ring || b.member_ids().contains(old);
                 assert!(
-                    fine,
-                    "{old} believes in {}, while {new} is in {} without it",
+                    is_exclusive,
+                    "{old} has a lease on {}, while {new} is in {} without it",
                     a.ring, b.ring
                 );
             }
         }
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, bytes: &Bytes) {
+    fn send_packet(&mut self, from: NodeId, to: NodeId, bytes: &Bytes) {
         assert_ne!(from, to, "nobody sends to itself");
-        self.sends += 1;
-        if self.lose.is_some_and(|lose| lose(from, bytes)) {
+        self.packets_sent += 1;
+        if self.drop_filter.is_some_and(|lose| lose(from, bytes)) {
             return;
         }
-        if let Some((_, only, time)) = self.slow.filter(|s| s.0 == from && bytes[KIND] == 3) {
-            if to == only {
-                self.at(self.now + time, Event::Packet { from, to, bytes: bytes.clone() });
+        if let Some((_, receiver, duration)) =
+            self.delayed_data_path.filter(|s| s.0 == from && bytes[PACKET_TYPE_OFFSET] == 3)
+        {
+            if to == receiver {
+                self.schedule(
+                    self.now + duration,
+                    Event::Packet { from, to, bytes: bytes.clone() },
+                );
             }
             return;
         }
-        if !self.nodes.contains_key(&to) || self.rng.per_mille(self.plan.loss) {
+        if !self.nodes.contains_key(&to) || self.rng.chance_per_mille(self.config.loss_per_mille) {
             return;
         }
-        let copies = 1 + u64::from(self.rng.per_mille(self.plan.twice));
+        let copies = 1 + u64::from(self.rng.chance_per_mille(self.config.duplicate_per_mille));
         for _ in 0..copies {
-            let (least, most) = self.plan.latency;
-            let mut takes = self.rng.range(least, most + 1) * 1_000;
-            if self.rng.per_mille(self.plan.late) {
-                takes += self.rng.range(0, 400 * MS);
+            let (min, max) = self.config.latency_range_us;
+            let mut latency = self.rng.range(min, max + 1) * 1_000;
+            if self.rng.chance_per_mille(self.config.delay_per_mille) {
+                latency += self.rng.range(0, 400 * MS);
             }
-            let at = self.now + takes;
-            self.at(at, Event::Packet { from, to, bytes: bytes.clone() });
+            let at = self.now + latency;
+            self.schedule(at, Event::Packet { from, to, bytes: bytes.clone() });
         }
     }
 
-    pub(crate) fn log(&self, id: NodeId, what: &str) {
-        if self.trace {
-            eprintln!("{:>10.3} {id:>3} {what}", self.now as f64 / MS as f64);
+    pub(crate) fn log(&self, id: NodeId, message: &str) {
+        if self.is_tracing {
+            eprintln!("{:>10.3} {id:>3} {message}", self.now as f64 / MS as f64);
         }
     }
 
-    // ----- questions -------------------------------------------------------------------------
+    // ----- queries -------------------------------------------------------------------------
 
-    /// Whether these nodes, and no others, are in one ring, all of them knowing.
-    pub(crate) fn together(&self, ids: &[NodeId]) -> bool {
+    /// True if exactly these nodes are operational in one ring, and agree on its quorum.
+    pub(crate) fn is_ring_formed(&self, ids: &[NodeId]) -> bool {
         let ring = |n: &NodeId| {
             let node = self.nodes.get(n)?;
             let ring = node.ring.as_ref()?;
             let phase = ring.status(Time::default()).phase;
             let view = &node.views.last().filter(|_| phase == Phase::Operational)?.1;
-            view.ids().iter().eq(ids).then_some((view.ring, view.quorum.quorate))
+            view.member_ids().iter().eq(ids).then_some((view.ring, view.quorum.quorate))
         };
         let first = ids.first().and_then(ring);
         first.is_some() && ids.iter().all(|n| ring(n) == first)
     }
 
-    pub(crate) fn all(&self) -> Vec<NodeId> {
-        self.site.iter().copied().collect()
+    pub(crate) fn node_ids(&self) -> Vec<NodeId> {
+        self.configured_nodes.iter().copied().collect()
     }
 }
 
-impl World {
-    /// For a failure: who is where.
-    pub(crate) fn parts(&self) -> Vec<(NodeId, String)> {
-        let of = |(n, node): (&NodeId, &Node)| {
+impl Simulation {
+    pub(crate) fn describe_nodes(&self) -> Vec<(NodeId, String)> {
+        let describe = |(n, node): (&NodeId, &SimNode)| {
             let phase = node.ring.as_ref().map(|r| r.status(Time::default()).phase);
             let ring = node.views.last().map(|v| (v.1.ring.to_string(), v.1.members.len()));
             (*n, format!("{phase:?} {ring:?}"))
         };
-        self.nodes.iter().map(of).collect()
+        self.nodes.iter().map(describe).collect()
     }
 }

@@ -1,171 +1,184 @@
-//! What must hold after every event, whatever happens: the clauses of extended virtual synchrony,
-//! and that no two rings are quorate at one time.
+//! Checks the guarantees of extended virtual synchrony on every delivery and view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tierce_ring::{Delivery, Guarantee, NodeId, NodeSet, RingId, View};
 
-/// A message: who submitted it, in which of its runs, and its number.
-pub(crate) type Message = (NodeId, u64, u64);
+/// (sender, sender's incarnation, message number).
+pub(crate) type MessageId = (NodeId, u64, u64);
 
-/// Every third message of a node asks to be safe.
+/// Every third message of a node is submitted with `Guarantee::Safe`.
 pub(crate) fn is_safe(number: u64) -> bool {
     number.is_multiple_of(3)
 }
 
-/// What one run of a node delivered in one ring.
+/// The deliveries of one incarnation in one ring, each with its sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Heard {
-    regular: Vec<(u64, Message)>,
-    transitional: Vec<(u64, Message)>,
+struct DeliveryLog {
+    regular: Vec<(u64, MessageId)>,
+    transitional: Vec<(u64, MessageId)>,
 }
 
-impl Heard {
-    fn has(&self, m: &Message) -> bool {
+impl DeliveryLog {
+    fn contains(&self, m: &MessageId) -> bool {
         self.regular.iter().chain(&self.transitional).any(|(_, h)| h == m)
     }
 }
 
-/// One run of a node, from start to crash.
+/// One run of a node, from its start to its crash.
 #[derive(Debug, Default)]
-struct Run {
+struct Incarnation {
     number: u64,
-    started: u64,
+    started_at: u64,
     ring: Option<RingId>,
-    delivered: BTreeSet<Message>,
-    /// The last number delivered of each run of each sender.
-    last: BTreeMap<(NodeId, u64), u64>,
-    rings: BTreeMap<RingId, Heard>,
+    delivered: BTreeSet<MessageId>,
+    /// Keyed by sender and sender's incarnation. Used to check FIFO order.
+    last_delivered: BTreeMap<(NodeId, u64), u64>,
+    logs_by_ring: BTreeMap<RingId, DeliveryLog>,
 }
 
-/// The judge.
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
-    submitted: BTreeSet<Message>,
-    /// What its sender had delivered of its ring when it was submitted: how many, and the last one.
-    causes: BTreeMap<Message, (RingId, usize, u64)>,
-    /// Where each message was delivered, and each place's message: equal at all nodes.
-    places: BTreeMap<Message, (RingId, u64)>,
-    messages: BTreeMap<(RingId, u64), Message>,
-    members: BTreeMap<RingId, (NodeSet, u64)>,
-    /// What nodes that went from one ring to another delivered in the first.
-    moves: BTreeMap<(RingId, RingId), (Heard, NodeSet)>,
+    submitted: BTreeSet<MessageId>,
+    /// The sender's ring, delivery count and last delivered sequence number at submission. Used to
+    /// check causal order.
+    causal_predecessors: BTreeMap<MessageId, (RingId, usize, u64)>,
+    /// `positions` and its inverse `messages_by_position` must be the same on all nodes.
+    positions: BTreeMap<MessageId, (RingId, u64)>,
+    messages_by_position: BTreeMap<(RingId, u64), MessageId>,
+    ring_members: BTreeMap<RingId, (NodeSet, u64)>,
+    /// Keyed by (old ring, new ring). All nodes that make the same transition must agree on the old
+    /// ring's deliveries and on the transitional members.
+    transitions: BTreeMap<(RingId, RingId), (DeliveryLog, NodeSet)>,
     /// Safe messages that a node must deliver if it ever leaves the ring.
-    owed: BTreeMap<(NodeId, RingId), BTreeSet<Message>>,
-    runs: BTreeMap<NodeId, Run>,
-    pub(crate) deliveries: u64,
-    pub(crate) views: u64,
-    pub(crate) transitional: u64,
+    required_deliveries: BTreeMap<(NodeId, RingId), BTreeSet<MessageId>>,
+    incarnations: BTreeMap<NodeId, Incarnation>,
+    pub(crate) delivery_count: u64,
+    pub(crate) view_count: u64,
+    pub(crate) transitional_count: u64,
 }
 
 impl Oracle {
-    pub(crate) fn started(&mut self, node: NodeId, number: u64, now: u64) {
-        self.runs.insert(node, Run { number, started: now, ..Run::default() });
-        self.owed.retain(|(n, _), _| *n != node);
+    pub(crate) fn record_start(&mut self, node: NodeId, number: u64, now: u64) {
+        self.incarnations
+            .insert(node, Incarnation { number, started_at: now, ..Incarnation::default() });
+        self.required_deliveries.retain(|(n, _), _| *n != node);
     }
 
-    pub(crate) fn submitted(&mut self, m: Message) {
+    pub(crate) fn record_submission(&mut self, m: MessageId) {
         self.submitted.insert(m);
-        if let Some((ring, heard)) = self.runs.get(&m.0).and_then(|r| Some((r.ring?, &r.rings)))
-            && let Some(last) = heard[&ring].regular.last()
+        if let Some((ring, log)) =
+            self.incarnations.get(&m.0).and_then(|r| Some((r.ring?, &r.logs_by_ring)))
+            && let Some(last) = log[&ring].regular.last()
         {
-            self.causes.insert(m, (ring, heard[&ring].regular.len(), last.0));
+            self.causal_predecessors.insert(m, (ring, log[&ring].regular.len(), last.0));
         }
     }
 
-    pub(crate) fn refused(&mut self, m: Message) {
+    pub(crate) fn record_refusal(&mut self, m: MessageId) {
         self.submitted.remove(&m);
     }
 
-    /// Messages of living nodes that they have not delivered to themselves.
-    pub(crate) fn undelivered(&self) -> Vec<Message> {
-        let lives = |m: &&Message| self.runs.get(&m.0).is_some_and(|r| r.number == m.1);
-        let own = |m: &&Message| !self.runs[&m.0].delivered.contains(*m);
-        self.submitted.iter().filter(lives).filter(own).copied().collect()
+    /// Messages that the sender's latest incarnation submitted but has not delivered to itself.
+    pub(crate) fn undelivered(&self) -> Vec<MessageId> {
+        let is_current =
+            |m: &&MessageId| self.incarnations.get(&m.0).is_some_and(|r| r.number == m.1);
+        let is_undelivered = |m: &&MessageId| !self.incarnations[&m.0].delivered.contains(*m);
+        self.submitted.iter().filter(is_current).filter(is_undelivered).copied().collect()
     }
 
-    pub(crate) fn delivered(&mut self, node: NodeId, m: Message, d: &Delivery) {
-        self.deliveries += 1;
-        self.transitional += u64::from(d.transitional);
+    pub(crate) fn check_delivery(&mut self, node: NodeId, m: MessageId, delivery: &Delivery) {
+        self.delivery_count += 1;
+        self.transitional_count += u64::from(delivery.transitional);
         assert!(self.submitted.contains(&m), "{node} delivers {m:?}, which nobody submitted");
-        assert_eq!(d.sender, m.0, "{node}: the sender of {m:?}");
-        let place = (d.ring, d.seq);
-        let there = *self.places.entry(m).or_insert(place);
-        assert_eq!(there, place, "{node} delivers {m:?} elsewhere than others");
-        let other = *self.messages.entry(place).or_insert(m);
-        assert_eq!(other, m, "{node}: two messages at {place:?}");
+        assert_eq!(delivery.sender, m.0, "{node}: the sender of {m:?}");
+        let position = (delivery.ring, delivery.seq);
+        let known_position = *self.positions.entry(m).or_insert(position);
+        assert_eq!(known_position, position, "{node} delivers {m:?} elsewhere than others");
+        let other = *self.messages_by_position.entry(position).or_insert(m);
+        assert_eq!(other, m, "{node}: two messages at {position:?}");
 
-        let run = self.runs.get_mut(&node).expect("it runs");
-        assert!(run.delivered.insert(m), "{node} delivers {m:?} twice");
-        assert_eq!(run.ring, Some(d.ring), "{node} delivers {m:?} of another ring");
-        let last = run.last.insert((m.0, m.1), m.2);
+        let incarnation = self.incarnations.get_mut(&node).expect("the node was started");
+        assert!(incarnation.delivered.insert(m), "{node} delivers {m:?} twice");
+        assert_eq!(incarnation.ring, Some(delivery.ring), "{node} delivers {m:?} of another ring");
+        let last = incarnation.last_delivered.insert((m.0, m.1), m.2);
         assert!(last.is_none_or(|l| l < m.2), "{node}: {m:?} after {last:?} of the same sender");
-        let heard = run.rings.entry(d.ring).or_default();
-        let before = heard.regular.last().max(heard.transitional.last()).map_or(0, |l| l.0);
-        assert!(before < d.seq, "{node} delivers {place:?} after {before}");
-        if let Some((ring, count, last)) = self.causes.get(&m)
-            && *ring == d.ring
+        let log = incarnation.logs_by_ring.entry(delivery.ring).or_default();
+        let before = log.regular.last().max(log.transitional.last()).map_or(0, |l| l.0);
+        assert!(before < delivery.seq, "{node} delivers {position:?} after {before}");
+        if let Some((ring, count, last)) = self.causal_predecessors.get(&m)
+            && *ring == delivery.ring
         {
-            let cause = heard.regular.iter().chain(&heard.transitional).nth(count - 1);
+            let cause = log.regular.iter().chain(&log.transitional).nth(count - 1);
             let cause = cause.map(|h| h.0);
-            assert_eq!(cause, Some(*last), "{node} delivers {m:?} without what it may rest on");
+            assert_eq!(cause, Some(*last), "{node} delivers {m:?} before its causal predecessors");
         }
-        if d.transitional {
-            heard.transitional.push((d.seq, m));
+        if delivery.transitional {
+            log.transitional.push((delivery.seq, m));
         } else {
-            assert!(heard.transitional.is_empty(), "{node}: a regular message in the transition");
-            heard.regular.push((d.seq, m));
-            if d.guarantee == Guarantee::Safe {
-                let (members, since) = self.members[&d.ring].clone();
-                self.owe(&members, since, d.ring, m);
+            assert!(log.transitional.is_empty(), "{node}: a regular message in the transition");
+            log.regular.push((delivery.seq, m));
+            if delivery.guarantee == Guarantee::Safe {
+                let (members, since) = self.ring_members[&delivery.ring].clone();
+                self.require_delivery(&members, since, delivery.ring, m);
             }
         }
     }
 
-    /// All of these have the message: they deliver it, or have, or die.
-    fn owe(&mut self, nodes: &NodeSet, since: u64, ring: RingId, m: Message) {
+    /// Each of `nodes` must deliver the safe message before it leaves `ring`, unless it crashes.
+    fn require_delivery(&mut self, nodes: &NodeSet, since: u64, ring: RingId, m: MessageId) {
         for n in nodes {
-            let Some(run) = self.runs.get(n).filter(|r| r.started <= since) else { continue };
-            let heard = run.rings.get(&ring);
-            assert!(heard.is_some(), "{m:?} was safe in {ring}, which {n} never was in");
-            if run.ring == Some(ring) {
-                self.owed.entry((*n, ring)).or_default().insert(m);
+            let Some(incarnation) = self.incarnations.get(n).filter(|r| r.started_at <= since)
+            else {
+                continue;
+            };
+            let log = incarnation.logs_by_ring.get(&ring);
+            assert!(log.is_some(), "{m:?} was safe in {ring}, which {n} never was in");
+            if incarnation.ring == Some(ring) {
+                self.required_deliveries.entry((*n, ring)).or_default().insert(m);
             } else {
-                let has = heard.is_some_and(|h| h.has(&m));
-                assert!(has, "{n} left {ring} without {m:?}, which is safe there");
+                let was_delivered = log.is_some_and(|h| h.contains(&m));
+                assert!(was_delivered, "{n} left {ring} without {m:?}, which is safe there");
             }
         }
     }
 
-    /// A view with another ring than before.
-    pub(crate) fn viewed(&mut self, node: NodeId, view: &View, now: u64) {
-        let run = self.runs.get_mut(&node).expect("it runs");
-        if run.ring == Some(view.ring) {
+    /// Ignores views that change only the quorum.
+    pub(crate) fn check_view(&mut self, node: NodeId, view: &View, now: u64) {
+        let incarnation = self.incarnations.get_mut(&node).expect("the node was started");
+        if incarnation.ring == Some(view.ring) {
             return;
         }
-        self.views += 1;
-        let (members, _) = self.members.entry(view.ring).or_insert((view.ids(), now)).clone();
-        assert_eq!(members, view.ids(), "{node}: members of {}", view.ring);
+        self.view_count += 1;
+        let (members, _) =
+            self.ring_members.entry(view.ring).or_insert((view.member_ids(), now)).clone();
+        assert_eq!(members, view.member_ids(), "{node}: members of {}", view.ring);
         assert!(members.contains(&node), "{node} is in a ring without it");
-        let old = run.ring.replace(view.ring);
+        let old = incarnation.ring.replace(view.ring);
         assert!(old < Some(view.ring), "{node} goes from {old:?} back to {}", view.ring);
-        run.rings.entry(view.ring).or_default();
-        let together: NodeSet = view.together.iter().copied().collect();
+        incarnation.logs_by_ring.entry(view.ring).or_default();
+        let transitional: NodeSet = view.transitional_members.iter().copied().collect();
         let Some(old) = old else {
-            assert_eq!(together, NodeSet::from([node]), "{node} comes from nowhere with others");
+            assert_eq!(transitional, NodeSet::from([node]), "{node} shares its initial ring");
             return;
         };
-        let heard = run.rings[&old].clone();
-        for m in self.owed.remove(&(node, old)).unwrap_or_default() {
-            assert!(heard.has(&m), "{node} leaves {old} without {m:?}, which is safe there");
+        let log = incarnation.logs_by_ring[&old].clone();
+        for m in self.required_deliveries.remove(&(node, old)).unwrap_or_default() {
+            assert!(log.contains(&m), "{node} leaves {old} without {m:?}, which is safe there");
         }
-        let (other, with) =
-            self.moves.entry((old, view.ring)).or_insert_with(|| (heard.clone(), together.clone()));
-        assert_eq!(other, &heard, "{node}: came from {old} to {} with others", view.ring);
-        assert_eq!(with, &together, "{node}: who came from {old} to {}", view.ring);
-        let since = self.members[&old].1;
-        for (_, m) in heard.transitional.iter().filter(|h| is_safe(h.1.2)) {
-            self.owe(&together, since, old, *m);
+        let (other, known_members) = self
+            .transitions
+            .entry((old, view.ring))
+            .or_insert_with(|| (log.clone(), transitional.clone()));
+        assert_eq!(other, &log, "{node}: deliveries differ from {old} to {}", view.ring);
+        assert_eq!(
+            known_members, &transitional,
+            "{node}: transitional members differ from {old} to {}",
+            view.ring
+        );
+        let since = self.ring_members[&old].1;
+        for (_, m) in log.transitional.iter().filter(|h| is_safe(h.1.2)) {
+            self.require_delivery(&transitional, since, old, *m);
         }
     }
 }

@@ -1,93 +1,96 @@
-//! Fencing and shutdown of nodes, and what of a resource must wait for them.
+//! Node fencing and shutdown actions, and their orderings with resource actions.
 
 use crate::action::{Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::{Kind, NodeKind, Requires};
+use crate::model::{NodeKind, Requires, ResourceKind};
 
 impl Transition<'_> {
-    /// Fences and shuts down what must be.
+    /// Schedules fencing for unclean nodes and shutdown for nodes that requested it.
     pub(crate) fn create_node_actions(&mut self) {
         self.fence_actions = vec![None; self.nodes.len()];
         let mut fences: Vec<ActIx> = Vec::new();
         let (mut dc_fence, mut dc_shutdown) = (None, None);
         let mut shutdowns = Vec::new();
         let mut previous: Option<ActIx> = None;
-        let managed = self.anything_managed();
+        let managed = self.has_managed_resources();
         for node in self.nodes.keys() {
             let n = &self.nodes[node];
             if n.kind == NodeKind::Guest {
-                if self.status[node].remote_reset && managed && self.status.can_fence(self, node) {
-                    self.fence_guest(node);
+                if self.status[node].requires_remote_reset
+                    && managed
+                    && self.status.can_fence(self, node)
+                {
+                    self.schedule_guest_fencing(node);
                 }
                 continue;
             }
             if self.status[node].unclean && managed && self.status.can_fence(self, node) {
-                let fence = self.fence_action(node);
-                self.order_fence(fence, node);
-                if n_is_dc(self, node) {
+                let fence = self.ensure_fence_action(node);
+                self.order_resources_after_fencing(fence, node);
+                if is_coordinator(self, node) {
                     dc_fence = Some(fence);
                 } else {
                     if !self.options.concurrent_fencing
                         && let Some(before) = previous
                     {
-                        self.link(before, fence, flag::ORDERED);
+                        self.add_edge(before, fence, flag::ORDERED);
                     }
                     previous = Some(fence);
                     fences.push(fence);
                 }
             } else if self.status[node].online && self.status[node].shutdown && !n.is_remote() {
-                let down = self.shutdown_action(node);
-                if n_is_dc(self, node) {
-                    dc_shutdown = Some(down);
+                let shutdown = self.create_shutdown_action(node);
+                if is_coordinator(self, node) {
+                    dc_shutdown = Some(shutdown);
                 } else {
-                    shutdowns.push(down);
+                    shutdowns.push(shutdown);
                 }
             }
         }
-        if let Some(down) = dc_shutdown {
+        if let Some(shutdown) = dc_shutdown {
             for other in &shutdowns {
-                self.link(*other, down, flag::ORDERED);
+                self.add_edge(*other, shutdown, flag::ORDERED);
             }
             for fence in &fences {
-                self.link(*fence, down, flag::ORDERED);
+                self.add_edge(*fence, shutdown, flag::ORDERED);
             }
         }
         if let Some(fence) = dc_fence {
-            // Whoever coordinates goes last.
+            // The coordinator is fenced last.
             if self.options.concurrent_fencing {
                 for other in &fences {
-                    self.link(*other, fence, flag::ORDERED);
+                    self.add_edge(*other, fence, flag::ORDERED);
                 }
             } else if let Some(last) = fences.last() {
-                self.link(*last, fence, flag::ORDERED);
+                self.add_edge(*last, fence, flag::ORDERED);
             }
-            if let Some(down) = dc_shutdown {
-                self.link(fence, down, flag::ORDERED);
+            if let Some(shutdown) = dc_shutdown {
+                self.add_edge(fence, shutdown, flag::ORDERED);
             }
         }
     }
 
-    /// While nobody manages any resource no node is fenced for them: whoever maintains them may be
-    /// at work there. A clone or group counts by itself, whatever its members are.
-    fn anything_managed(&self) -> bool {
-        self.placement.order.iter().any(|r| self.status[*r].managed)
+    /// No node is fenced while all resources are unmanaged, because an administrator may be working
+    /// there. Only top-level resources count, regardless of their members.
+    fn has_managed_resources(&self) -> bool {
+        self.placement.assignment_order.iter().any(|r| self.status[*r].managed)
     }
 
-    fn fence_action(&mut self, node: NodeIx) -> ActIx {
+    fn ensure_fence_action(&mut self, node: NodeIx) -> ActIx {
         if let Some(ix) = self.fence_actions[node.0 as usize] {
             return ix;
         }
         let op = if self.options.fencing_action == "off" { "off" } else { "reboot" };
         let mut action =
-            Self::blank(format!("stonith-{}-{op}", self.nodes[node].name), Task::Fence);
+            Self::new_action(format!("stonith-{}-{op}", self.nodes[node].name), Task::Fence);
         action.node = Some(node);
         action.meta.push(("stonith_action".into(), op.to_owned()));
         let reason =
             self.status[node].fence_reason.clone().unwrap_or_else(|| "node is unclean".into());
         action.reason = Some(reason);
-        if self.options.priority_fencing_delay > 0 && self.nodes[node].fence_priority_delay {
-            let delay = self.priority_delay(node);
+        if self.options.priority_fencing_delay_ms > 0 && self.nodes[node].fence_priority_delay {
+            let delay = self.priority_fencing_delay_secs(node);
             if delay > 0 {
                 action.meta.push(("priority_fencing_delay".into(), delay.to_string()));
             }
@@ -97,8 +100,8 @@ impl Transition<'_> {
         ix
     }
 
-    /// Seconds that fencing of the more important half waits.
-    fn priority_delay(&self, node: NodeIx) -> u64 {
+    /// In an even split, fencing of the highest-priority node is delayed so that it wins the race.
+    fn priority_fencing_delay_secs(&self, node: NodeIx) -> u64 {
         let members: Vec<NodeIx> =
             self.nodes.keys().filter(|n| self.nodes[*n].kind == NodeKind::Member).collect();
         let online = members.iter().filter(|n| self.status[**n].online).count();
@@ -113,11 +116,12 @@ impl Transition<'_> {
         if low == high || self.nodes[node].priority < high {
             return 0;
         }
-        self.options.priority_fencing_delay / 1000
+        self.options.priority_fencing_delay_ms / 1000
     }
 
-    fn fence_guest(&mut self, node: NodeIx) {
-        let mut action = Self::blank(format!("stonith-{}-off", self.nodes[node].name), Task::Fence);
+    fn schedule_guest_fencing(&mut self, node: NodeIx) {
+        let mut action =
+            Self::new_action(format!("stonith-{}-off", self.nodes[node].name), Task::Fence);
         action.node = Some(node);
         action.pseudo = true;
         let connection = self.nodes[node].connection;
@@ -125,10 +129,10 @@ impl Transition<'_> {
         let stop = container.and_then(|c| {
             self.find_actions(c, Task::Stop, 0).into_iter().find(|a| !self.actions[*a].optional)
         });
-        let comes_up = container.is_some_and(|c| {
+        let will_start = container.is_some_and(|c| {
             self.find_actions(c, Task::Start, 0).iter().any(|a| self.actions[*a].node.is_some())
         });
-        let op = if comes_up { "reboot" } else { "off" };
+        let op = if will_start { "reboot" } else { "off" };
         action.key = format!("stonith-{}-{op}", self.nodes[node].name).into();
         action.meta.push(("stonith_action".into(), op.to_owned()));
         action.reason = Some("guest is unclean".into());
@@ -137,22 +141,22 @@ impl Transition<'_> {
         let host = container.and_then(|c| self.rscs[c].running_on.first().copied());
         let host = host.filter(|h| self.status[*h].unclean && self.status.can_fence(self, *h));
         if let Some(host) = host {
-            // The end of the host is the end of the guest.
-            let fence = self.fence_action(host);
-            self.link(fence, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS);
+            // Fencing the host also fences its guest.
+            let fence = self.ensure_fence_action(host);
+            self.add_edge(fence, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS);
         } else if let Some(stop) = stop {
-            self.link(stop, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS);
+            self.add_edge(stop, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS);
         } else if let Some(stop) = connection.and_then(|c| self.find_action(c, Task::Stop, None)) {
-            self.link(stop, ix, flag::ORDERED);
+            self.add_edge(stop, ix, flag::ORDERED);
         }
-        self.order_fence(ix, node);
+        self.order_resources_after_fencing(ix, node);
     }
 
-    fn shutdown_action(&mut self, node: NodeIx) -> ActIx {
+    fn create_shutdown_action(&mut self, node: NodeIx) -> ActIx {
         let mut action =
-            Self::blank(format!("do_shutdown-{}", self.nodes[node].name), Task::Shutdown);
+            Self::new_action(format!("do_shutdown-{}", self.nodes[node].name), Task::Shutdown);
         action.node = Some(node);
-        let down = self.actions.push(action);
+        let shutdown = self.actions.push(action);
         for ix in self.actions.keys() {
             let a = &self.actions[ix];
             let Some(rsc) = a.rsc else { continue };
@@ -164,56 +168,59 @@ impl Transition<'_> {
                 continue;
             }
             if !self.status[rsc].managed && !self.status[rsc].blocked {
-                // The shutdown does not wait for what nobody is going to stop.
+                // An unmanaged resource will not be stopped, so the shutdown must not wait for it.
                 continue;
             }
-            self.link(ix, down, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
+            self.add_edge(ix, shutdown, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
         }
-        down
+        shutdown
     }
 
-    fn order_fence(&mut self, fence: ActIx, target: NodeIx) {
+    fn order_resources_after_fencing(&mut self, fence: ActIx, target: NodeIx) {
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
-            if r.kind != Kind::Primitive || !self.status[rsc].managed {
+            if r.kind != ResourceKind::Primitive || !self.status[rsc].managed {
                 continue;
             }
-            self.order_starts_after(rsc, fence, target);
-            self.order_stops_after(rsc, fence, target);
+            self.order_starts_after_fencing(rsc, fence, target);
+            self.imply_stops_by_fencing(rsc, fence, target);
         }
     }
 
-    fn order_starts_after(&mut self, rsc: RscIx, fence: ActIx, target: NodeIx) {
+    fn order_starts_after_fencing(&mut self, rsc: RscIx, fence: ActIx, target: NodeIx) {
         let actions: Vec<ActIx> = self.rsc_actions[rsc.0 as usize].clone();
         for ix in actions {
             let task = self.actions[ix].task;
-            match self.needs(rsc, task) {
+            match self.task_prerequisite(rsc, task) {
                 Requires::Nothing => {}
-                Requires::Fencing | Requires::Unfencing => self.link(fence, ix, flag::ORDERED),
+                Requires::Fencing | Requires::Unfencing => self.add_edge(fence, ix, flag::ORDERED),
                 Requires::Quorum => {
-                    let holds = self.nodes[target]
+                    let hosts_target = self.nodes[target]
                         .connection
                         .is_some_and(|c| self.rscs[c].container == Some(rsc));
-                    let listed = !holds
-                        && !self.nodes[target].bundled
-                        && self.placement[rsc].allowed[target.0 as usize].listed;
-                    if task == Task::Start && listed && !self.known_enough(rsc, target) {
-                        self.link(fence, ix, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
+                    let listed = !hosts_target
+                        && !self.nodes[target].is_bundle_node
+                        && self.placement[rsc].scores[target.0 as usize].is_allowed;
+                    if task == Task::Start
+                        && listed
+                        && !self.is_state_known_for_fencing(rsc, target)
+                    {
+                        self.add_edge(fence, ix, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
                     }
                 }
             }
         }
     }
 
-    /// Whether it is known if a resource runs on a node. Of a cloned one any instance tells, of a
-    /// member of a cloned group each has to tell itself.
-    fn known_enough(&self, rsc: RscIx, node: NodeIx) -> bool {
+    /// History of any instance suffices for a directly cloned anonymous primitive. A member of a
+    /// cloned group needs its own history.
+    fn is_state_known_for_fencing(&self, rsc: RscIx, node: NodeIx) -> bool {
         let parent = self.rscs[rsc].parent;
-        let cloned = parent.is_some_and(|p| self.rscs[p].kind == Kind::Clone);
-        self.rscs[rsc].known_on.contains(&node) || cloned && self.known_on_node(rsc, node)
+        let cloned = parent.is_some_and(|p| self.rscs[p].kind == ResourceKind::Clone);
+        self.rscs[rsc].known_on.contains(&node) || cloned && self.is_state_known_on(rsc, node)
     }
 
-    fn order_stops_after(&mut self, rsc: RscIx, fence: ActIx, target: NodeIx) {
+    fn imply_stops_by_fencing(&mut self, rsc: RscIx, fence: ActIx, target: NodeIx) {
         let r = &self.rscs[rsc];
         let guest = self.nodes[target].kind == NodeKind::Guest;
         let implicit = r.requires >= Requires::Fencing || guest;
@@ -229,20 +236,21 @@ impl Transition<'_> {
             a.pseudo = true;
             a.runnable = true;
             if implicit {
-                a.by_fencing = true;
-                if self.replica_of(rsc).is_none_or(|r| r.child != Some(rsc)) {
-                    // Inside of a bundle the stop of the clone is what waits.
-                    self.link(fence, stop, flag::ORDERED | flag::PRESERVE);
+                a.implied_by_fencing = true;
+                if self.replica_of(rsc).is_none_or(|r| r.inner_instance != Some(rsc)) {
+                    // For a bundled instance, only the clone's stop waits for the fencing.
+                    self.add_edge(fence, stop, flag::ORDERED | flag::PRESERVE);
                 }
-                // The whole is down only after the fencing. Of a resource that is in nothing the
-                // last of its stops is taken for that.
-                let top = self.top_of(rsc);
-                let whole = self.rsc_actions[top.0 as usize].iter().rev().copied().find(|a| {
-                    self.actions[*a].task == Task::Stop
-                        && (top == rsc || self.actions[*a].node.is_none())
-                });
-                if let Some(whole) = whole {
-                    self.link(fence, whole, flag::PRESERVE);
+                // The top-level resource also stops only after the fencing. For a standalone
+                // primitive, its last stop action plays that part.
+                let top = self.top_level_of(rsc);
+                let top_level_stop =
+                    self.rsc_actions[top.0 as usize].iter().rev().copied().find(|a| {
+                        self.actions[*a].task == Task::Stop
+                            && (top == rsc || self.actions[*a].node.is_none())
+                    });
+                if let Some(top_level_stop) = top_level_stop {
+                    self.add_edge(fence, top_level_stop, flag::PRESERVE);
                 }
             }
             if self.rscs[rsc].notify {
@@ -256,14 +264,14 @@ impl Transition<'_> {
                 let a = &mut self.actions[demote];
                 a.pseudo = true;
                 a.runnable = true;
-                if implicit && self.replica_of(rsc).is_none_or(|r| r.child != Some(rsc)) {
-                    self.link(fence, demote, flag::ORDERED | flag::PRESERVE);
+                if implicit && self.replica_of(rsc).is_none_or(|r| r.inner_instance != Some(rsc)) {
+                    self.add_edge(fence, demote, flag::ORDERED | flag::PRESERVE);
                 }
             }
         }
     }
 }
 
-fn n_is_dc(cluster: &Transition<'_>, node: NodeIx) -> bool {
-    cluster.nodes[node].is_dc
+fn is_coordinator(transition: &Transition<'_>, node: NodeIx) -> bool {
+    transition.nodes[node].is_dc
 }

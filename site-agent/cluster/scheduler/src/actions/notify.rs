@@ -1,254 +1,278 @@
-//! Notifications: instances of a clone are told before and after others of it start, stop, are
-//! promoted or demoted.
+//! Clone notifications before and after instances start, stop, promote or demote.
 //!
-//! Around each operation of the clone stand four pseudo actions: before, before confirmed, after,
-//! after confirmed. They are made with the clone's actions and take part in the orderings. Who is
-//! told is known only when all is decided; these actions are added at the end and change nothing
-//! else.
+//! Four pseudo actions surround each clone operation: pre, confirmed-pre, post and confirmed-post.
+//! They are created with the clone's actions and take part in ordering. The recipients are known
+//! only after ordering, so the real notify actions are added last and affect no other decision.
 
 use tierce_cib::values::INFINITY;
 
 use crate::action::{Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::{Kind, Role};
+use crate::model::{ResourceKind, Role};
 
-/// The pseudo actions around one operation.
+/// The pseudo actions that open and close the notifications around one clone operation.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Notices {
-    /// Of which clone (or instance, after fencing).
+pub(crate) struct NotifyBarriers {
+    /// The clone, or the instance if its stop is implied by fencing.
     pub rsc: RscIx,
-    /// Around what.
     pub task: Task,
-    /// Before.
+    /// `None` for a stop implied by fencing, which cannot be announced in advance.
     pub pre: Option<ActIx>,
-    /// Before, confirmed.
-    pub pre_done: Option<ActIx>,
-    /// After.
+    pub pre_confirmed: Option<ActIx>,
     pub post: ActIx,
-    /// After, confirmed.
-    pub post_done: ActIx,
+    pub post_confirmed: ActIx,
 }
 
 impl Transition<'_> {
-    /// Makes the pseudo actions for all operations of a clone.
-    pub(super) fn create_clone_notifications(&mut self, clone: RscIx) {
+    /// Does nothing unless the clone has `notify=true`.
+    pub(super) fn create_clone_notify_barriers(&mut self, clone: RscIx) {
         if !self.rscs[clone].notify {
             return;
         }
-        let start = self.notices_around(clone, Task::Start);
-        let stop = self.notices_around(clone, Task::Stop);
+        let start = self.create_notify_barriers(clone, Task::Start);
+        let stop = self.create_notify_barriers(clone, Task::Stop);
         if let (Some(start), Some(stop)) = (start, stop) {
-            self.after_notices(stop, start);
+            self.order_notify_barriers(stop, start);
         }
         if !self.rscs[clone].promotable {
             return;
         }
-        let promote = self.notices_around(clone, Task::Promote);
-        let demote = self.notices_around(clone, Task::Demote);
+        let promote = self.create_notify_barriers(clone, Task::Promote);
+        let demote = self.create_notify_barriers(clone, Task::Demote);
         for (first, then) in
             [(start, promote), (stop, promote), (demote, promote), (demote, start), (demote, stop)]
         {
             if let (Some(first), Some(then)) = (first, then) {
-                self.after_notices(first, then);
+                self.order_notify_barriers(first, then);
             }
         }
     }
 
-    fn after_notices(&mut self, first: Notices, then: Notices) {
+    fn order_notify_barriers(&mut self, first: NotifyBarriers, then: NotifyBarriers) {
         if let Some(pre) = then.pre {
-            self.link(first.post_done, pre, flag::ORDERED);
+            self.add_edge(first.post_confirmed, pre, flag::ORDERED);
         }
     }
 
-    fn notices_around(&mut self, clone: RscIx, task: Task) -> Option<Notices> {
+    fn create_notify_barriers(&mut self, clone: RscIx, task: Task) -> Option<NotifyBarriers> {
         let action = self.find_action(clone, task, None)?;
-        let complete = self.find_action(clone, task.completion(), None)?;
-        let pre = self.notice(clone, action, "pre", Task::Notify);
-        let pre_done = self.notice(clone, action, "confirmed-pre", Task::Notified);
-        let post = self.notice(clone, complete, "post", Task::Notify);
-        let post_done = self.notice(clone, complete, "confirmed-post", Task::Notified);
-        self.describe(pre, "pre", task);
-        self.describe(post, "post", task);
-        // What was done is told even if the rest of the plan does not hold any more.
+        let complete = self.find_action(clone, task.completion_task(), None)?;
+        let pre = self.create_notify_pseudo_action(clone, action, "pre", Task::Notify);
+        let pre_confirmed =
+            self.create_notify_pseudo_action(clone, action, "confirmed-pre", Task::Notified);
+        let post = self.create_notify_pseudo_action(clone, complete, "post", Task::Notify);
+        let post_confirmed =
+            self.create_notify_pseudo_action(clone, complete, "confirmed-post", Task::Notified);
+        self.add_notify_meta(pre, "pre", task);
+        self.add_notify_meta(post, "post", task);
+        // Post-notifications must run even if the rest of the transition is aborted.
         self.actions[post].priority = INFINITY;
-        self.actions[post_done].priority = INFINITY;
+        self.actions[post_confirmed].priority = INFINITY;
         // An operation that becomes required later is announced, too.
         let announce = flag::ORDERED | flag::THEN_IMPLIES_FIRST;
-        self.link(pre, pre_done, announce);
-        self.link(pre_done, action, announce);
+        self.add_edge(pre, pre_confirmed, announce);
+        self.add_edge(pre_confirmed, action, announce);
         let report = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
-        self.link(complete, post, report);
-        self.link(post, post_done, report);
-        self.link(pre_done, post, flag::ORDERED);
-        let notices =
-            Notices { rsc: clone, task, pre: Some(pre), pre_done: Some(pre_done), post, post_done };
-        self.notices.push(notices);
-        Some(notices)
+        self.add_edge(complete, post, report);
+        self.add_edge(post, post_confirmed, report);
+        self.add_edge(pre_confirmed, post, flag::ORDERED);
+        let barriers = NotifyBarriers {
+            rsc: clone,
+            task,
+            pre: Some(pre),
+            pre_confirmed: Some(pre_confirmed),
+            post,
+            post_confirmed,
+        };
+        self.notification_barriers.push(barriers);
+        Some(barriers)
     }
 
-    fn notice(&mut self, rsc: RscIx, around: ActIx, kind: &str, task: Task) -> ActIx {
-        let word = self.actions[around].task.word();
-        let key = format!("{}_{kind}_notify_{word}_0", self.rscs[rsc].id);
-        let mut action = Self::blank(key, task);
+    fn create_notify_pseudo_action(
+        &mut self,
+        rsc: RscIx,
+        around: ActIx,
+        kind: &str,
+        task: Task,
+    ) -> ActIx {
+        let task_name = self.actions[around].task.as_str();
+        let key = format!("{}_{kind}_notify_{task_name}_0", self.rscs[rsc].id);
+        let mut action = Self::new_action(key, task);
         action.rsc = Some(rsc);
         action.pseudo = true;
         action.optional = self.actions[around].optional;
         action.meta.push(("notify_key_type".into(), kind.to_owned()));
-        action.meta.push(("notify_key_operation".into(), word.to_owned()));
+        action.meta.push(("notify_key_operation".into(), task_name.to_owned()));
         let ix = self.actions.push(action);
         self.rsc_actions[rsc.0 as usize].push(ix);
         ix
     }
 
-    fn describe(&mut self, ix: ActIx, kind: &str, task: Task) {
+    fn add_notify_meta(&mut self, ix: ActIx, kind: &str, task: Task) {
         let meta = &mut self.actions[ix].meta;
         meta.push(("notify_type".into(), kind.to_owned()));
-        meta.push(("notify_operation".into(), task.word().to_owned()));
+        meta.push(("notify_operation".into(), task.as_str().to_owned()));
     }
 
-    /// The confirmation that all were told of an operation's end.
-    pub(crate) fn told_after(&self, clone: RscIx, task: Task) -> Option<ActIx> {
-        self.notices
+    /// The pseudo action that completes once all instances have been notified that `task` finished.
+    pub(crate) fn post_notify_confirmation(&self, clone: RscIx, task: Task) -> Option<ActIx> {
+        self.notification_barriers
             .iter()
             .find(|n| n.rsc == clone && n.task == task && n.pre.is_some())
-            .map(|n| n.post_done)
+            .map(|n| n.post_confirmed)
     }
 
-    /// A stop that fencing did: the others are told after the fencing.
+    /// The surviving instances get only a post-stop notification, after the fencing.
     pub(super) fn notify_of_fenced_stop(&mut self, rsc: RscIx, fence: ActIx) {
-        let post = self.notice(rsc, fence, "post", Task::Notify);
-        let post_done = self.notice(rsc, fence, "confirmed-post", Task::Notified);
-        self.describe(post, "post", Task::Stop);
-        self.link(fence, post, flag::FIRST_IMPLIES_THEN);
-        self.link(post, post_done, flag::FIRST_IMPLIES_THEN);
-        let notices = Notices { rsc, task: Task::Stop, pre: None, pre_done: None, post, post_done };
-        let top = self.top_of(rsc);
-        self.tell_all(top, &notices);
+        let post = self.create_notify_pseudo_action(rsc, fence, "post", Task::Notify);
+        let post_confirmed =
+            self.create_notify_pseudo_action(rsc, fence, "confirmed-post", Task::Notified);
+        self.add_notify_meta(post, "post", Task::Stop);
+        self.add_edge(fence, post, flag::FIRST_IMPLIES_THEN);
+        self.add_edge(post, post_confirmed, flag::FIRST_IMPLIES_THEN);
+        let barriers = NotifyBarriers {
+            rsc,
+            task: Task::Stop,
+            pre: None,
+            pre_confirmed: None,
+            post,
+            post_confirmed,
+        };
+        let top = self.top_level_of(rsc);
+        self.notify_instances(top, &barriers);
     }
 
-    /// Adds the actions that tell the instances.
+    /// Adds the per-instance notify actions. Must run after the orderings have been applied.
     pub(crate) fn create_notifications(&mut self) {
-        for notices in self.notices.clone() {
-            let mut parts = Vec::new();
-            self.primitives(notices.rsc, &mut parts);
-            let happens = parts.iter().any(|p| {
-                self.find_actions(*p, notices.task, 0)
+        for barriers in self.notification_barriers.clone() {
+            let mut primitives = Vec::new();
+            self.collect_primitives(barriers.rsc, &mut primitives);
+            let is_scheduled = primitives.iter().any(|p| {
+                self.find_actions(*p, barriers.task, 0)
                     .iter()
                     .map(|a| &self.actions[*a])
                     .any(|a| !a.optional && a.runnable && a.node.is_some())
             });
-            if notices.task != Task::Stop && !happens {
+            if barriers.task != Task::Stop && !is_scheduled {
                 continue;
             }
-            self.tell_all(notices.rsc, &notices);
+            self.notify_instances(barriers.rsc, &barriers);
         }
     }
 
-    fn tell_all(&mut self, rsc: RscIx, notices: &Notices) {
-        if self.rscs[rsc].kind != Kind::Primitive {
+    fn notify_instances(&mut self, rsc: RscIx, barriers: &NotifyBarriers) {
+        if self.rscs[rsc].kind != ResourceKind::Primitive {
             for child in self.rscs[rsc].children.clone() {
-                self.tell_all(child, notices);
+                self.notify_instances(child, barriers);
             }
             return;
         }
-        match notices.task {
-            Task::Stop | Task::Demote => self.tell_down(rsc, notices),
-            _ => self.tell_up(rsc, notices),
+        match barriers.task {
+            Task::Stop | Task::Demote => self.notify_of_stop_or_demote(rsc, barriers),
+            _ => self.notify_of_start_or_promote(rsc, barriers),
         }
     }
 
-    fn tell_down(&mut self, rsc: RscIx, notices: &Notices) {
+    fn notify_of_stop_or_demote(&mut self, rsc: RscIx, barriers: &NotifyBarriers) {
         if self.rscs[rsc].role <= Role::Stopped {
             return;
         }
         let stop = self.find_action(rsc, Task::Stop, None);
         for node in self.rscs[rsc].running_on.clone() {
             let n = &self.status[node];
-            let ended =
-                stop.is_some_and(|s| self.actions[s].pseudo) && (n.unclean || n.remote_reset);
-            if ended || self.host_lost(node) {
+            let fenced = stop.is_some_and(|s| self.actions[s].pseudo)
+                && (n.unclean || n.requires_remote_reset);
+            if fenced || self.is_guest_host_offline(node) {
                 continue;
             }
-            self.tell(rsc, node, notices.pre, notices.pre_done, notices);
-            if notices.task == Task::Demote || stop.is_none_or(|s| self.actions[s].optional) {
-                self.tell_after(rsc, node, notices);
+            self.schedule_notify(rsc, node, barriers.pre, barriers.pre_confirmed, barriers);
+            if barriers.task == Task::Demote || stop.is_none_or(|s| self.actions[s].optional) {
+                self.schedule_post_notify(rsc, node, barriers);
             }
         }
     }
 
-    fn tell_up(&mut self, rsc: RscIx, notices: &Notices) {
+    fn notify_of_start_or_promote(&mut self, rsc: RscIx, barriers: &NotifyBarriers) {
         if self.placement[rsc].next_role <= Role::Stopped {
             return;
         }
-        let Some(node) = self.placement[rsc].assigned.filter(|n| self.stays_up(*n)) else { return };
+        let Some(node) = self.placement[rsc].assigned_node.filter(|n| self.keeps_its_container(*n))
+        else {
+            return;
+        };
         let start = self.find_action(rsc, Task::Start, None);
-        if notices.task != Task::Start || start.is_none_or(|s| self.actions[s].optional) {
-            self.tell(rsc, node, notices.pre, notices.pre_done, notices);
+        if barriers.task != Task::Start || start.is_none_or(|s| self.actions[s].optional) {
+            self.schedule_notify(rsc, node, barriers.pre, barriers.pre_confirmed, barriers);
         }
-        self.tell_after(rsc, node, notices);
+        self.schedule_post_notify(rsc, node, barriers);
     }
 
-    fn tell_after(&mut self, rsc: RscIx, node: NodeIx, notices: &Notices) {
-        self.tell(rsc, node, Some(notices.post), Some(notices.post_done), notices);
+    fn schedule_post_notify(&mut self, rsc: RscIx, node: NodeIx, barriers: &NotifyBarriers) {
+        self.schedule_notify(
+            rsc,
+            node,
+            Some(barriers.post),
+            Some(barriers.post_confirmed),
+            barriers,
+        );
         for ix in self.rsc_actions[rsc.0 as usize].clone() {
             let a = &self.actions[ix];
-            if a.interval > 0 && a.task != Task::Cancel {
-                self.link(notices.post_done, ix, flag::ORDERED);
+            if a.interval_ms > 0 && a.task != Task::Cancel {
+                self.add_edge(barriers.post_confirmed, ix, flag::ORDERED);
             }
         }
     }
 
-    /// Whether what hosts a guest is lost.
-    fn host_lost(&self, node: NodeIx) -> bool {
+    fn is_guest_host_offline(&self, node: NodeIx) -> bool {
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
         let hosts = container.map(|c| self.rscs[c].running_on.as_slice()).unwrap_or_default();
         hosts.iter().any(|h| !self.status[*h].online)
     }
 
-    /// Whether a guest is not about to lose its container.
-    fn stays_up(&self, node: NodeIx) -> bool {
+    /// False only for a guest node whose container has not been assigned.
+    fn keeps_its_container(&self, node: NodeIx) -> bool {
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
-        container.is_none_or(|c| self.placement[c].assigned.is_some())
+        container.is_none_or(|c| self.placement[c].assigned_node.is_some())
     }
 
-    /// One instance is told.
-    fn tell(
+    /// Orders one instance's notify action between the `trigger` and `confirmation` barriers.
+    fn schedule_notify(
         &mut self,
         rsc: RscIx,
         node: NodeIx,
-        head: Option<ActIx>,
-        done: Option<ActIx>,
-        notices: &Notices,
+        trigger: Option<ActIx>,
+        confirmation: Option<ActIx>,
+        barriers: &NotifyBarriers,
     ) {
-        let (Some(head), Some(done)) = (head, done) else { return };
-        if !self.status[node].online || !self.actions[head].runnable {
+        let (Some(trigger), Some(confirmation)) = (trigger, confirmation) else { return };
+        if !self.status[node].online || !self.actions[trigger].runnable {
             return;
         }
-        let kind = if Some(head) == notices.pre { "pre" } else { "post" };
-        let key = format!("{}_{kind}_notify_{}_0", self.rscs[rsc].id, notices.task.word());
-        let found = self.rsc_actions[rsc.0 as usize].iter().copied().find(|a| {
-            let x = &self.actions[*a];
-            x.task == Task::Notify && x.node == Some(node) && x.key == key
+        let kind = if Some(trigger) == barriers.pre { "pre" } else { "post" };
+        let key = format!("{}_{kind}_notify_{}_0", self.rscs[rsc].id, barriers.task.as_str());
+        let existing = self.rsc_actions[rsc.0 as usize].iter().copied().find(|a| {
+            let candidate = &self.actions[*a];
+            candidate.task == Task::Notify && candidate.node == Some(node) && candidate.key == key
         });
-        let ix = if let Some(ix) = found {
+        let ix = if let Some(ix) = existing {
             ix
         } else {
-            let mut action = Self::blank(key, Task::Notify);
+            let mut action = Self::new_action(key, Task::Notify);
             action.rsc = Some(rsc);
             action.node = Some(node);
             action.optional = true;
             action.runnable = !self.nodes[node].pending;
             let ix = self.actions.push(action);
             self.rsc_actions[rsc.0 as usize].push(ix);
-            self.describe(ix, kind, notices.task);
+            self.add_notify_meta(ix, kind, barriers.task);
             ix
         };
-        self.actions[ix].priority = self.actions[head].priority;
-        if !self.actions[head].optional {
+        self.actions[ix].priority = self.actions[trigger].priority;
+        if !self.actions[trigger].optional {
             self.actions[ix].optional = false;
         }
-        self.link(head, ix, flag::ORDERED);
-        self.link(ix, done, flag::ORDERED);
+        self.add_edge(trigger, ix, flag::ORDERED);
+        self.add_edge(ix, confirmation, flag::ORDERED);
     }
 }

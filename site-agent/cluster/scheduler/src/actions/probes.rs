@@ -1,85 +1,90 @@
-//! Probes: finding out what runs where, before anything is started.
+//! Probes: one-time monitors that discover a resource's state on a node before any start.
 
-use crate::action::{End, Task, flag};
+use crate::action::{OrderEndpoint, Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::{Discover, Kind, NodeKind, Role};
+use crate::model::{NodeKind, ResourceDiscovery, ResourceKind, Role};
 
 impl Transition<'_> {
-    /// Makes probes for what is not known.
+    /// Covers each clean online node with resource discovery enabled.
     pub(crate) fn create_probes(&mut self) {
         if !self.options.startup_probes {
             return;
         }
-        let top = self.placement.order.clone();
+        let top = self.placement.assignment_order.clone();
         for node in self.nodes.keys() {
-            if !self.status[node].online && self.unrecoverable(node) {
+            if !self.status[node].online && self.is_connection_unrecoverable(node) {
                 self.mark_for_fencing(node, "the connection is unrecoverable");
             }
             let n = &self.nodes[node];
-            if !self.status.sound(node) || !n.discovery {
+            if !self.status.is_online_and_clean(node) || !n.discovery_enabled {
                 continue;
             }
             for rsc in &top {
-                self.probe(*rsc, node);
+                self.schedule_probes(*rsc, node);
             }
         }
     }
 
-    pub(crate) fn probe(&mut self, rsc: RscIx, node: NodeIx) -> bool {
-        let r = &self.rscs[rsc];
-        match r.kind {
-            Kind::Group => {
-                let mut any = false;
-                for child in r.children.clone() {
-                    any |= self.probe(child, node);
+    /// Returns true if any probe was scheduled.
+    pub(crate) fn schedule_probes(&mut self, rsc: RscIx, node: NodeIx) -> bool {
+        let resource = &self.rscs[rsc];
+        match resource.kind {
+            ResourceKind::Group => {
+                let mut scheduled = false;
+                for child in resource.children.clone() {
+                    scheduled |= self.schedule_probes(child, node);
                 }
-                any
+                scheduled
             }
-            Kind::Clone => self.probe_clone(rsc, node),
-            Kind::Bundle => self.probe_bundle(rsc, node),
-            Kind::Primitive => self.probe_primitive(rsc, node),
+            ResourceKind::Clone => self.schedule_clone_probes(rsc, node),
+            ResourceKind::Bundle => self.schedule_bundle_probes(rsc, node),
+            ResourceKind::Primitive => self.schedule_primitive_probe(rsc, node),
         }
     }
 
-    fn probe_clone(&mut self, clone: RscIx, node: NodeIx) -> bool {
-        let r = &self.rscs[clone];
+    fn schedule_clone_probes(&mut self, clone: RscIx, node: NodeIx) -> bool {
+        let resource = &self.rscs[clone];
         if self.constraints[clone].exclusive_discover
-            && self.placement[clone].allowed[node.0 as usize].discover != Discover::Exclusive
+            && self.placement[clone].scores[node.0 as usize].discovery
+                != ResourceDiscovery::Exclusive
         {
-            self.unlist_instances(clone, node);
+            self.disallow_instances_on_node(clone, node);
             return false;
         }
-        let children = r.children.clone();
-        if r.unique {
-            let mut any = false;
+        let children = resource.children.clone();
+        if resource.unique {
+            let mut scheduled = false;
             for child in children {
-                any |= self.probe(child, node);
+                scheduled |= self.schedule_probes(child, node);
             }
-            return any;
+            return scheduled;
         }
-        // Where an instance runs, was looked for before or is going to run, that one probes; else
-        // the first that is to stay.
-        let here = children.iter().copied().find(|c| self.running_nodes(*c).contains(&node));
-        let here = here.or_else(|| children.iter().copied().find(|c| self.partly_known(*c, node)));
-        let planned = children.iter().copied().find(|c| self.placement[*c].assigned == Some(node));
+        // One anonymous instance probes for all. Prefer one that is active on the node, then one
+        // with history there, then the assigned one, then any non-orphan.
+        let local = children.iter().copied().find(|c| self.running_nodes(*c).contains(&node));
+        let local =
+            local.or_else(|| children.iter().copied().find(|c| self.has_any_history_on(*c, node)));
+        let planned =
+            children.iter().copied().find(|c| self.placement[*c].assigned_node == Some(node));
         let stays = || children.iter().copied().find(|c| !self.status[*c].removed);
-        let chosen = here.or(planned).or_else(stays);
-        chosen.is_some_and(|c| self.probe(c, node))
+        let chosen = local.or(planned).or_else(stays);
+        chosen.is_some_and(|c| self.schedule_probes(c, node))
     }
 
-    fn partly_known(&self, instance: RscIx, node: NodeIx) -> bool {
-        let r = &self.rscs[instance];
-        r.known_on.contains(&node) || r.children.iter().any(|m| self.partly_known(*m, node))
+    fn has_any_history_on(&self, instance: RscIx, node: NodeIx) -> bool {
+        let resource = &self.rscs[instance];
+        resource.known_on.contains(&node)
+            || resource.children.iter().any(|m| self.has_any_history_on(*m, node))
     }
 
-    /// Whether it is known of a resource, or of another instance of it, whether it runs on a node.
-    pub(super) fn known_on_node(&self, rsc: RscIx, node: NodeIx) -> bool {
+    /// For an anonymous clone, the history of any instance counts.
+    pub(super) fn is_state_known_on(&self, rsc: RscIx, node: NodeIx) -> bool {
         if self.rscs[rsc].known_on.contains(&node) {
             return true;
         }
-        if self.anonymous(rsc)
-            && let Some(clone) = self.clone_above(rsc)
+        if self.is_in_anonymous_clone(rsc)
+            && let Some(clone) = self.enclosing_clone(rsc)
         {
             return self
                 .sibling_primitives(clone, rsc)
@@ -89,83 +94,85 @@ impl Transition<'_> {
         false
     }
 
-    /// Whether a resource could run on a node, and no history says if it does.
-    pub(crate) fn may_probe(&self, rsc: RscIx, node: NodeIx) -> bool {
-        let r = &self.rscs[rsc];
+    /// True if the resource could be active on the node and no history gives its state.
+    pub(crate) fn needs_probe(&self, rsc: RscIx, node: NodeIx) -> bool {
+        let resource = &self.rscs[rsc];
         let n = &self.nodes[node];
         if self.status[rsc].removed {
             return false;
         }
-        if n.is_remote() && (r.fence_device || r.remote_node.is_some()) {
+        if n.is_remote() && (resource.is_fence_device || resource.remote_node.is_some()) {
             return false;
         }
-        if r.container.is_some() && r.remote_node.is_none() {
-            // It can be where its container is, and nowhere else.
+        if resource.container.is_some() && resource.remote_node.is_none() {
+            // A resource inside a container can only be where the container is.
             return false;
         }
-        let holds_node = self.replica_of(rsc).is_some_and(|x| x.remote.is_some());
-        if n.kind == NodeKind::Guest && holds_node {
-            let child = self.replica_of(rsc).and_then(|x| x.child);
+        let has_guest_node =
+            self.replica_of(rsc).is_some_and(|replica| replica.connection.is_some());
+        if n.kind == NodeKind::Guest && has_guest_node {
+            let child = self.replica_of(rsc).and_then(|replica| replica.inner_instance);
             if child != Some(rsc) {
                 return false;
             }
         }
-        if n.is_remote() && self.guest_of(rsc).is_some() {
+        if n.is_remote() && self.guest_node_of(rsc).is_some() {
             // Guests are not nested.
             return false;
         }
-        if n.kind == NodeKind::Guest && self.starts_blank(node) {
+        if n.kind == NodeKind::Guest && self.is_guest_down_or_restarting(node) {
             return false;
         }
-        if self.known_on_node(rsc, node) {
+        if self.is_state_known_on(rsc, node) {
             return false;
         }
-        let discover = self.placement[rsc].allowed[node.0 as usize].discover;
+        let discover = self.placement[rsc].scores[node.0 as usize].discovery;
         let exclusive = self.constraints[rsc].exclusive_discover
-            || self.constraints[self.top_of(rsc)].exclusive_discover;
-        if exclusive && discover != Discover::Exclusive {
+            || self.constraints[self.top_level_of(rsc)].exclusive_discover;
+        if exclusive && discover != ResourceDiscovery::Exclusive {
             return false;
         }
-        discover != Discover::Never
+        discover != ResourceDiscovery::Never
     }
 
-    /// Whether a guest comes up anew, so that nothing can run there.
-    fn starts_blank(&self, guest: NodeIx) -> bool {
+    /// No resource survives in such a guest, so probing it is pointless.
+    fn is_guest_down_or_restarting(&self, guest: NodeIx) -> bool {
         let container = self.nodes[guest].connection.and_then(|c| self.rscs[c].container);
         container.is_none_or(|c| {
             let (now, next) = (&self.rscs[c], &self.placement[c]);
-            let stays = next.assigned.is_some_and(|n| now.running_on.contains(&n));
+            let stays = next.assigned_node.is_some_and(|n| now.running_on.contains(&n));
             let stopped = now.role == Role::Stopped || next.next_role == Role::Stopped;
             stopped || self.status[c].failed || !stays
         })
     }
 
-    fn probe_primitive(&mut self, rsc: RscIx, node: NodeIx) -> bool {
-        if !self.may_probe(rsc, node) {
+    fn schedule_primitive_probe(&mut self, rsc: RscIx, node: NodeIx) -> bool {
+        if !self.needs_probe(rsc, node) {
             return false;
         }
-        let probe = self.op(rsc, Task::Monitor, 0, Some(node), false);
-        let r = &self.rscs[rsc];
-        let target = if !r.running_on.contains(&node) {
+        let probe = self.ensure_op(rsc, Task::Monitor, 0, Some(node), false);
+        let resource = &self.rscs[rsc];
+        let target_rc = if !resource.running_on.contains(&node) {
             Some(7)
-        } else if r.role == Role::Promoted {
+        } else if resource.role == Role::Promoted {
             Some(8)
         } else {
             None
         };
-        self.actions[probe].target_rc = target;
-        self.after_unfencing(probe, flag::ORDERED);
-        self.order_probe(rsc, probe);
+        self.actions[probe].target_rc = target_rc;
+        self.order_after_unfencing(probe, flag::ORDERED);
+        self.order_starts_after_probe(rsc, probe);
         true
     }
 
     /// A start waits for all probes of the resource; those of a clone for all probes of all
     /// instances.
-    fn order_probe(&mut self, rsc: RscIx, probe: ActIx) {
-        let top = self.clone_above(rsc).unwrap_or(rsc);
+    fn order_starts_after_probe(&mut self, rsc: RscIx, probe: ActIx) {
+        let top = self.enclosing_clone(rsc).unwrap_or(rsc);
         let mut flags = flag::ORDERED;
         if !self.actions[probe].runnable {
-            // What does not run must not start before it is known; what runs is left alone.
+            // An unrunnable probe blocks the start of inactive resources, but leaves active ones
+            // alone.
             let blocks = flag::ORDERED | flag::UNRUNNABLE_BLOCKS;
             if top == rsc {
                 if self.rscs[rsc].running_on.is_empty() {
@@ -176,11 +183,23 @@ impl Transition<'_> {
                     if !self.running_nodes(instance).is_empty() {
                         continue;
                     }
-                    self.order(End::Action(probe), End::Op(instance, Task::Start, 0), blocks);
+                    self.add_order(
+                        OrderEndpoint::Action(probe),
+                        OrderEndpoint::Operation(instance, Task::Start, 0),
+                        blocks,
+                    );
                 }
             }
         }
-        self.order(End::Action(probe), End::Op(top, Task::Start, 0), flags);
-        self.order(End::Action(probe), End::Op(rsc, Task::Reload, 0), flag::ORDERED);
+        self.add_order(
+            OrderEndpoint::Action(probe),
+            OrderEndpoint::Operation(top, Task::Start, 0),
+            flags,
+        );
+        self.add_order(
+            OrderEndpoint::Action(probe),
+            OrderEndpoint::Operation(rsc, Task::Reload, 0),
+            flag::ORDERED,
+        );
     }
 }

@@ -1,13 +1,12 @@
-//! Recurring operations: those that begin, and those that end because a role or the configuration
-//! changed.
+//! Starts and cancels recurring monitors to match each resource's next role and node.
 
-use crate::action::{End, Task, flag};
+use crate::action::{OrderEndpoint, Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::{OpConfig, Role};
 
 impl<'a> Transition<'a> {
-    pub(super) fn create_recurring(&mut self, rsc: RscIx) {
+    pub(super) fn create_recurring_ops(&mut self, rsc: RscIx) {
         let ops: Vec<OpConfig<'a>> = self.rscs[rsc]
             .ops
             .iter()
@@ -18,18 +17,19 @@ impl<'a> Transition<'a> {
             })
             .cloned()
             .collect();
-        // The same name and interval twice means neither.
-        let twice = |o: &OpConfig<'a>| {
+        // Operations that share a name and interval are all ignored.
+        let is_duplicate = |o: &OpConfig<'a>| {
             ops.iter().filter(|p| p.name == o.name && p.interval == o.interval).count() > 1
         };
-        let ops: Vec<OpConfig<'a>> = ops.iter().filter(|o| !twice(o)).cloned().collect();
+        let ops: Vec<OpConfig<'a>> = ops.iter().filter(|o| !is_duplicate(o)).cloned().collect();
         if ops.is_empty() {
             return;
         }
-        let r = &self.rscs[rsc];
+        let resource = &self.rscs[rsc];
         let blocked = self.status[rsc].blocked;
-        let maintained = r.maintenance || (!self.status[rsc].managed && self.options.maintenance);
-        let node = self.placement[rsc].assigned;
+        let maintained =
+            resource.maintenance || (!self.status[rsc].managed && self.options.maintenance_mode);
+        let node = self.placement[rsc].assigned_node;
         let in_maintenance = node.is_some_and(|n| self.nodes[n].maintenance);
         if blocked {
             return;
@@ -37,38 +37,38 @@ impl<'a> Transition<'a> {
         for op in &ops {
             if op.role == Some(Role::Stopped) {
                 if !maintained && !in_maintenance {
-                    self.recurring_stopped(rsc, op);
+                    self.schedule_stopped_role_monitors(rsc, op);
                 }
             } else if !maintained
                 && !in_maintenance
                 && self.placement[rsc].next_role != Role::Stopped
             {
-                self.recurring_active(rsc, op);
+                self.schedule_active_role_monitor(rsc, op);
             }
         }
     }
 
-    fn running_op(&self, rsc: RscIx, node: NodeIx, op: &OpConfig<'a>) -> bool {
+    fn is_monitor_active(&self, rsc: RscIx, node: NodeIx, op: &OpConfig<'a>) -> bool {
         self.rsc_actions[rsc.0 as usize].iter().any(|a| {
             let action = &self.actions[*a];
-            action.interval == op.interval
+            action.interval_ms == op.interval
                 && action.node == Some(node)
                 && action.task == Task::Monitor
                 && !action.reschedule
         })
     }
 
-    fn recurring_active(&mut self, rsc: RscIx, op: &OpConfig<'a>) {
-        let r = &self.rscs[rsc];
+    fn schedule_active_role_monitor(&mut self, rsc: RscIx, op: &OpConfig<'a>) {
+        let resource = &self.rscs[rsc];
         let (node, next, role) =
-            (self.placement[rsc].assigned, self.placement[rsc].next_role, r.role);
-        let runs = node.is_some_and(|n| self.running_op(rsc, n, op));
-        let fits = match op.role {
+            (self.placement[rsc].assigned_node, self.placement[rsc].next_role, resource.role);
+        let already_active = node.is_some_and(|n| self.is_monitor_active(rsc, n, op));
+        let role_matches = match op.role {
             None => next != Role::Promoted,
             Some(wanted) => wanted == next,
         };
-        if !fits {
-            if runs {
+        if !role_matches {
+            if already_active {
                 let then = match role {
                     Role::Promoted => Some(Task::Demote),
                     Role::Unpromoted | Role::Started if next == Role::Promoted => {
@@ -78,49 +78,57 @@ impl<'a> Transition<'a> {
                     _ => None,
                 };
                 if let Some(node) = node {
-                    self.cancel(rsc, node, Task::Monitor.word(), op.interval, then);
+                    self.schedule_cancel(rsc, node, Task::Monitor.as_str(), op.interval, then);
                 }
             }
             return;
         }
         let start = node.and_then(|n| self.find_action(rsc, Task::Start, Some(n)));
-        let mon = self.op(rsc, Task::Monitor, op.interval, node, runs);
+        let monitor = self.ensure_op(rsc, Task::Monitor, op.interval, node, already_active);
         if start.is_some_and(|s| !self.actions[s].runnable)
-            || node.is_none_or(|n| !self.status.sound(n))
+            || node.is_none_or(|n| !self.status.is_online_and_clean(n))
         {
-            self.actions[mon].runnable = false;
+            self.actions[monitor].runnable = false;
         }
         if next == Role::Promoted {
-            self.actions[mon].target_rc = Some(8);
+            self.actions[monitor].target_rc = Some(8);
         }
-        self.order_recurring(rsc, mon);
+        self.add_monitor_orderings(rsc, monitor);
     }
 
-    fn order_recurring(&mut self, rsc: RscIx, mon: ActIx) {
+    fn add_monitor_orderings(&mut self, rsc: RscIx, monitor: ActIx) {
         if !self.status[rsc].managed {
             return;
         }
         let (next, role) = (self.placement[rsc].next_role, self.rscs[rsc].role);
-        let firm = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
-        self.order(End::Op(rsc, Task::Start, 0), End::Action(mon), firm);
-        self.order(End::Op(rsc, Task::Reload, 0), End::Action(mon), firm);
+        let mandatory = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+        self.add_order(
+            OrderEndpoint::Operation(rsc, Task::Start, 0),
+            OrderEndpoint::Action(monitor),
+            mandatory,
+        );
+        self.add_order(
+            OrderEndpoint::Operation(rsc, Task::Reload, 0),
+            OrderEndpoint::Action(monitor),
+            mandatory,
+        );
         if next == Role::Promoted {
-            self.order(
-                End::Op(rsc, Task::Promote, 0),
-                End::Action(mon),
+            self.add_order(
+                OrderEndpoint::Operation(rsc, Task::Promote, 0),
+                OrderEndpoint::Action(monitor),
                 flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
             );
         } else if role == Role::Promoted {
-            self.order(
-                End::Op(rsc, Task::Demote, 0),
-                End::Action(mon),
+            self.add_order(
+                OrderEndpoint::Operation(rsc, Task::Demote, 0),
+                OrderEndpoint::Action(monitor),
                 flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
             );
         }
     }
 
-    /// Ends a recurring operation.
-    pub(crate) fn cancel(
+    /// If `then` is given, that operation of the resource waits for the cancellation.
+    pub(crate) fn schedule_cancel(
         &mut self,
         rsc: RscIx,
         node: NodeIx,
@@ -129,17 +137,17 @@ impl<'a> Transition<'a> {
         then: Option<Task>,
     ) -> ActIx {
         let key = format!("{}_{task}_{interval}", self.rscs[rsc].id);
-        let found = self.rsc_actions[rsc.0 as usize].iter().copied().find(|a| {
-            let x = &self.actions[*a];
-            x.task == Task::Cancel && x.node == Some(node) && x.key == key
+        let existing = self.rsc_actions[rsc.0 as usize].iter().copied().find(|a| {
+            let candidate = &self.actions[*a];
+            candidate.task == Task::Cancel && candidate.node == Some(node) && candidate.key == key
         });
-        let ix = if let Some(ix) = found {
+        let ix = if let Some(ix) = existing {
             ix
         } else {
-            let mut action = Self::blank(key, Task::Cancel);
+            let mut action = Self::new_action(key, Task::Cancel);
             action.rsc = Some(rsc);
             action.node = Some(node);
-            action.runnable = self.status.sound(node);
+            action.runnable = self.status.is_online_and_clean(node);
             action.meta.push(("interval".into(), interval.to_string()));
             action.meta.push(("operation".into(), task.to_owned()));
             let ix = self.actions.push(action);
@@ -147,9 +155,9 @@ impl<'a> Transition<'a> {
             ix
         };
         if let Some(then) = then {
-            self.order(
-                End::Action(ix),
-                End::Op(rsc, then, 0),
+            self.add_order(
+                OrderEndpoint::Action(ix),
+                OrderEndpoint::Operation(rsc, then, 0),
                 flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
             );
         }
@@ -157,32 +165,36 @@ impl<'a> Transition<'a> {
     }
 
     /// Operations with `role=Stopped` run where the resource does not.
-    fn recurring_stopped(&mut self, rsc: RscIx, op: &OpConfig<'a>) {
-        let unique = !self.anonymous(rsc);
+    fn schedule_stopped_role_monitors(&mut self, rsc: RscIx, op: &OpConfig<'a>) {
+        let unique = !self.is_in_anonymous_clone(rsc);
         if !unique {
             return;
         }
-        let next =
-            self.placement[rsc].assigned.filter(|_| self.placement[rsc].next_role != Role::Stopped);
+        let next = self.placement[rsc]
+            .assigned_node
+            .filter(|_| self.placement[rsc].next_role != Role::Stopped);
         if let Some(node) = next
-            && self.running_op(rsc, node, op)
+            && self.is_monitor_active(rsc, node, op)
         {
-            let then = self.placement[rsc].next_role.active().then_some(Task::Start);
-            self.cancel(rsc, node, Task::Monitor.word(), op.interval, then);
+            let then = self.placement[rsc].next_role.is_active().then_some(Task::Start);
+            self.schedule_cancel(rsc, node, Task::Monitor.as_str(), op.interval, then);
         }
         for node in self.nodes.keys() {
             if Some(node) == next {
                 continue;
             }
             let n = &self.nodes[node];
-            let rests = n.maintenance && self.rscs[rsc].running_on.contains(&node);
-            if (!self.status.sound(node) || rests || n.pending) && !self.running_op(rsc, node, op) {
+            let in_maintenance = n.maintenance && self.rscs[rsc].running_on.contains(&node);
+            if (!self.status.is_online_and_clean(node) || in_maintenance || n.pending)
+                && !self.is_monitor_active(rsc, node, op)
+            {
                 continue;
             }
-            let runs = self.running_op(rsc, node, op);
-            let mon = self.op(rsc, Task::Monitor, op.interval, Some(node), runs);
-            self.actions[mon].target_rc = Some(7);
-            self.actions[mon].meta.push(("role".into(), "Stopped".into()));
+            let already_active = self.is_monitor_active(rsc, node, op);
+            let monitor =
+                self.ensure_op(rsc, Task::Monitor, op.interval, Some(node), already_active);
+            self.actions[monitor].target_rc = Some(7);
+            self.actions[monitor].meta.push(("role".into(), "Stopped".into()));
             let stops = self.find_actions(rsc, Task::Stop, 0);
             let probes: Vec<ActIx> = self
                 .find_actions(rsc, Task::Monitor, 0)
@@ -191,23 +203,27 @@ impl<'a> Transition<'a> {
                 .collect();
             let managed = self.status[rsc].managed;
             for probe in probes.into_iter().filter(|_| managed) {
-                self.order(
-                    End::Action(probe),
-                    End::Action(mon),
+                self.add_order(
+                    OrderEndpoint::Action(probe),
+                    OrderEndpoint::Action(monitor),
                     flag::UNRUNNABLE_BLOCKS | flag::ORDERED,
                 );
             }
             for stop in stops {
                 if !self.actions[stop].runnable && self.actions[stop].node == Some(node) {
-                    self.actions[mon].runnable = false;
+                    self.actions[monitor].runnable = false;
                 }
                 if self.actions[stop].node == Some(node) && self.status[rsc].managed {
-                    let firm = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
-                    self.order(End::Action(stop), End::Action(mon), firm);
+                    let mandatory = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+                    self.add_order(
+                        OrderEndpoint::Action(stop),
+                        OrderEndpoint::Action(monitor),
+                        mandatory,
+                    );
                 }
             }
-            if !self.status.sound(node) {
-                self.actions[mon].runnable = false;
+            if !self.status.is_online_and_clean(node) {
+                self.actions[monitor].runnable = false;
             }
         }
     }

@@ -1,31 +1,39 @@
-//! Unfencing: a node must be let in again (say, to a shared disk) before anything that needs it may
-//! run there.
+//! Unfencing restores a node's access, for example to a shared disk, before resources that require
+//! it run there.
 //!
-//! A device with `provides=unfencing` turns it on for the whole cluster, if fencing is on.
-//! A node that was let in says so in the attribute `#node-unfenced`, and with which definitions of
-//! devices in `#digests-all`. Where it never was, or a device has changed since, it is let in
-//! (again), and what runs there is stopped before and started after.
+//! If fencing is enabled, a device with `provides=unfencing` enables it for the whole cluster. The
+//! node attribute `#node-unfenced` records that a node was unfenced, and `#digests-all` records the
+//! device definitions used. A node is unfenced if it never was or if a device has changed. Its
+//! affected resources stop before that and start afterwards.
 
 use std::fmt::Write as _;
 
-use crate::action::{End, Task, flag};
+use crate::action::{OrderEndpoint, Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::{Kind, Requires};
+use crate::model::{Requires, ResourceKind};
 use crate::params::{Params, digest};
 
+struct DeviceDigests {
+    /// Comma-terminated `id:agent:digest` entries, in the format of `#digests-all`.
+    all: String,
+    /// The first device whose definition has changed since the node was unfenced.
+    changed_device: Option<String>,
+}
+
 impl Transition<'_> {
-    /// The action that lets a node in. It is optional until something requires it.
-    fn unfence_action(&mut self, node: NodeIx) -> ActIx {
+    /// The action starts out optional, unless a device definition has changed.
+    fn ensure_unfence_action(&mut self, node: NodeIx) -> ActIx {
         if let Some(ix) = self.unfence_actions.get(&node) {
             return *ix;
         }
-        let mut action = Self::blank(format!("stonith-{}-on", self.nodes[node].name), Task::Fence);
+        let mut action =
+            Self::new_action(format!("stonith-{}-on", self.nodes[node].name), Task::Fence);
         action.node = Some(node);
         action.optional = true;
         action.meta.push(("stonith_action".into(), "on".to_owned()));
-        let (all, changed) = self.device_digests(node);
-        if let Some(device) = changed {
+        let DeviceDigests { all, changed_device } = self.device_digests(node);
+        if let Some(device) = changed_device {
             action.optional = false;
             action.reason = Some(format!("definition of {device} changed"));
         }
@@ -35,36 +43,42 @@ impl Transition<'_> {
         ix
     }
 
-    /// The digests of the devices that let a node in, and the first of them that is not what it was
-    /// when it did so.
-    fn device_digests(&self, node: NodeIx) -> (String, Option<String>) {
-        let known = self.node_attribute(node, "#digests-all");
-        let open = self.node_attribute(node, "#digests-secure");
+    /// Covers only the configured devices that provide unfencing.
+    fn device_digests(&self, node: NodeIx) -> DeviceDigests {
+        let recorded = self.node_attribute(node, "#digests-all");
+        let recorded_secure = self.node_attribute(node, "#digests-secure");
         let (mut all, mut changed) = (String::new(), None);
         for rsc in self.rscs.keys() {
-            let r = &self.rscs[rsc];
-            if !self.unfences(rsc) || self.status[rsc].removed {
+            let resource = &self.rscs[rsc];
+            if !self.provides_unfencing(rsc) || self.status[rsc].removed {
                 continue;
             }
-            let now = digest(&self.digest_parameters(rsc, node, "monitor", 0));
-            let entry = format!("{}:{}:{now}", r.id, r.agent);
+            let current = digest(&self.digest_parameters(rsc, node, "monitor", 0));
+            let entry = format!("{}:{}:{current}", resource.id, resource.agent);
             let _ = write!(all, "{entry},");
-            let secure =
-                format!("{}:{}:{}", r.id, r.agent, digest(&self.open_parameters(rsc, node)));
-            let lists = |list: Option<&str>, entry: &str| {
+            let secure = format!(
+                "{}:{}:{}",
+                resource.id,
+                resource.agent,
+                digest(&self.non_secret_parameters(rsc, node))
+            );
+            let contains_entry = |list: Option<&str>, entry: &str| {
                 list.is_some_and(|l| l.split(',').any(|e| e == entry))
             };
             // A copy of a CIB often has its secrets removed.
-            if known.is_some() && !lists(known, &entry) && !lists(open, &secure) {
-                changed.get_or_insert_with(|| r.id.clone());
+            if recorded.is_some()
+                && !contains_entry(recorded, &entry)
+                && !contains_entry(recorded_secure, &secure)
+            {
+                changed.get_or_insert_with(|| resource.id.clone());
             }
         }
-        (all, changed)
+        DeviceDigests { all, changed_device: changed }
     }
 
-    /// What is no secret of a device: neither what its agent calls so in a history, nor words to
-    /// the fencer itself.
-    fn open_parameters(&self, device: RscIx, node: NodeIx) -> Params {
+    /// Omits the parameters that the history lists in `op-secure-params`, and the fencer's `pcmk_*`
+    /// options.
+    fn non_secret_parameters(&self, device: RscIx, node: NodeIx) -> Params {
         let secret: Vec<&str> = self.rscs[device]
             .history
             .iter()
@@ -72,94 +86,98 @@ impl Transition<'_> {
             .filter_map(|op| op.attr("op-secure-params"))
             .flat_map(str::split_whitespace)
             .collect();
-        let mut open = self.digest_parameters(device, node, "monitor", 0);
-        open.retain(|name, _| !secret.contains(&name.as_str()) && !name.starts_with("pcmk_"));
-        open
+        let mut params = self.digest_parameters(device, node, "monitor", 0);
+        params.retain(|name, _| !secret.contains(&name.as_str()) && !name.starts_with("pcmk_"));
+        params
     }
 
-    /// Whether a resource is a device that lets nodes in.
-    fn unfences(&self, rsc: RscIx) -> bool {
-        let r = &self.rscs[rsc];
-        self.unfencing && r.fence_device && r.meta.get("provides").is_some_and(|w| w == "unfencing")
+    fn provides_unfencing(&self, rsc: RscIx) -> bool {
+        let resource = &self.rscs[rsc];
+        self.unfencing_enabled
+            && resource.is_fence_device
+            && resource.meta.get("provides").is_some_and(|value| value == "unfencing")
     }
 
-    fn unfenced(&self, node: NodeIx) -> bool {
-        self.node_attribute(node, "#node-unfenced").is_some_and(|w| !w.is_empty() && w != "0")
+    fn is_unfenced(&self, node: NodeIx) -> bool {
+        self.node_attribute(node, "#node-unfenced")
+            .is_some_and(|value| !value.is_empty() && value != "0")
     }
 
-    /// A start or probe of what needs its node unfenced waits for that. The devices need it, too:
-    /// many know nothing of a disk that they have no access to.
-    pub(crate) fn after_unfencing(&mut self, action: ActIx, flags: u32) {
+    /// Applies to starts and probes of resources that require unfencing. It also applies to the
+    /// devices themselves, because many cannot query a disk without access to it.
+    pub(crate) fn order_after_unfencing(&mut self, action: ActIx, flags: u32) {
         let (Some(rsc), Some(node)) = (self.actions[action].rsc, self.actions[action].node) else {
             return;
         };
-        if self.rscs[rsc].requires != Requires::Unfencing && !self.unfences(rsc) {
+        if self.rscs[rsc].requires != Requires::Unfencing && !self.provides_unfencing(rsc) {
             return;
         }
-        let unfence = self.unfence_action(node);
-        self.link(unfence, action, flags);
-        if self.unfenced(node) {
+        let unfence = self.ensure_unfence_action(node);
+        self.add_edge(unfence, action, flags);
+        if self.is_unfenced(node) {
             return;
         }
-        // Whatever runs there was let in by nobody: it begins anew.
+        // The node has never been unfenced, so unfencing is required and restarts its resources.
         let reason =
-            format!("required by {} {}", self.rscs[rsc].id, self.actions[action].task.word());
+            format!("required by {} {}", self.rscs[rsc].id, self.actions[action].task.as_str());
         let a = &mut self.actions[unfence];
         a.optional = false;
         a.reason.get_or_insert(reason);
     }
 
-    /// Unfencing stops what needs it.
-    pub(super) fn stop_before_unfencing(&mut self, stop: ActIx) {
+    /// Required unfencing forces the stop of a resource with `requires=unfencing`.
+    pub(super) fn order_stop_before_unfencing(&mut self, stop: ActIx) {
         let (Some(rsc), Some(node)) = (self.actions[stop].rsc, self.actions[stop].node) else {
             return;
         };
         if self.rscs[rsc].requires == Requires::Unfencing {
-            let unfence = self.unfence_action(node);
-            self.link(stop, unfence, flag::THEN_IMPLIES_FIRST);
+            let unfence = self.ensure_unfence_action(node);
+            self.add_edge(stop, unfence, flag::THEN_IMPLIES_FIRST);
         }
     }
 
-    /// Orders what needs unfencing around it, wherever it may go.
-    pub(super) fn order_with_unfencing(&mut self, rsc: RscIx) {
-        if self.rscs[rsc].requires != Requires::Unfencing || self.rscs[rsc].kind != Kind::Primitive
+    /// Orders stop, unfencing and start on every node that the resource is allowed on.
+    pub(super) fn add_unfencing_orderings(&mut self, rsc: RscIx) {
+        if self.rscs[rsc].requires != Requires::Unfencing
+            || self.rscs[rsc].kind != ResourceKind::Primitive
         {
             return;
         }
         for node in self.nodes.keys() {
-            if !self.placement[rsc].allowed[node.0 as usize].listed {
+            if !self.placement[rsc].scores[node.0 as usize].is_allowed {
                 continue;
             }
-            let unfence = self.unfence_action(node);
-            self.order(
-                End::Op(rsc, Task::Stop, 0),
-                End::Action(unfence),
+            let unfence = self.ensure_unfence_action(node);
+            self.add_order(
+                OrderEndpoint::Operation(rsc, Task::Stop, 0),
+                OrderEndpoint::Action(unfence),
                 flag::ORDERED | flag::SAME_NODE,
             );
-            self.order(
-                End::Action(unfence),
-                End::Op(rsc, Task::Start, 0),
+            self.add_order(
+                OrderEndpoint::Action(unfence),
+                OrderEndpoint::Operation(rsc, Task::Start, 0),
                 flag::FIRST_IMPLIES_SAME_NODE_THEN | flag::SAME_NODE,
             );
         }
     }
 
-    /// A device that changed lets nodes in again: the one where it ran, or all.
-    pub(super) fn unfence_again(&mut self, device: RscIx, node: Option<NodeIx>, why: &str) {
-        if !self.unfencing || !self.rscs[device].fence_device {
+    /// Called when a fence device has changed. A `node` of `None` means all of the device's allowed
+    /// nodes.
+    pub(super) fn require_unfencing(&mut self, device: RscIx, node: Option<NodeIx>, reason: &str) {
+        if !self.unfencing_enabled || !self.rscs[device].is_fence_device {
             return;
         }
-        for at in self.nodes.keys() {
-            let n = &self.status[at];
-            let listed = self.constraints[device].allowed[at.0 as usize].listed;
-            let meant = node.map_or(listed, |only| only == at);
-            if !meant || !n.online || n.unclean || n.shutdown {
+        for candidate in self.nodes.keys() {
+            let n = &self.status[candidate];
+            let listed = self.constraints[device].node_scores[candidate.0 as usize].is_allowed;
+            let is_affected = node.map_or(listed, |only| only == candidate);
+            if !is_affected || !n.online || n.unclean || n.shutdown {
                 continue;
             }
-            let unfence = self.unfence_action(at);
+            let unfence = self.ensure_unfence_action(candidate);
             let a = &mut self.actions[unfence];
             a.optional = false;
-            a.reason.get_or_insert_with(|| why.to_owned());
+            a.reason.get_or_insert_with(|| reason.to_owned());
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Assigning a clone: its instances, one after the other, and then which of them are promoted.
+//! Assigns a clone's instances to nodes, then chooses the ones to promote.
 
 use crate::arena::RscIx;
 use crate::assign::Placer;
-use crate::row::Cause;
+use crate::score_row::ScoreCause;
 use tierce_cib::values::INFINITY;
 
-use super::colocation::Select;
+use super::colocation::MergeOptions;
 
 impl Placer<'_, '_> {
     pub(super) fn assign_clone(&mut self, clone: RscIx) {
@@ -16,26 +16,37 @@ impl Placer<'_, '_> {
         if self.rscs[clone].promotable {
             self.add_promotion_scores(clone);
         }
-        for ix in self.this_with(clone) {
+        for ix in self.colocations_as_dependent(clone) {
             let primary = self.constraints.colocations[ix].primary;
-            self.assign(primary, None, true);
+            self.assign_resource(primary, None, true);
         }
-        for ix in self.with_this(clone) {
+        for ix in self.colocations_as_primary(clone) {
             let col = self.constraints.colocations[ix].clone();
             if !self.has_influence(&col) {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
-            let mut row = self.placement[clone].allowed.clone();
-            let select = Select { active: true, positive: true, ..Select::default() };
-            self.add_wishes(col.dependent, clone, &mut row, Some(ix), factor, select);
-            self.placement[clone].allowed = row;
-            self.placement[clone].allowed.tell(Cause::Wanted(ix));
+            let mut scores = self.placement[clone].scores.clone();
+            let options = MergeOptions {
+                keep_runnable: true,
+                keep_non_negative: true,
+                ..MergeOptions::default()
+            };
+            self.merge_colocated_scores(
+                col.dependent,
+                clone,
+                &mut scores,
+                Some(ix),
+                factor,
+                options,
+            );
+            self.placement[clone].scores = scores;
+            self.placement[clone].scores.record_changes(ScoreCause::ColocationDependent(ix));
         }
         let (max, per_node) = (self.rscs[clone].clone_max, self.rscs[clone].clone_node_max);
         self.assign_instances(clone, max, per_node);
         if self.rscs[clone].promotable {
-            self.choose_promoted(clone);
+            self.choose_promoted_instances(clone);
         }
         self.placement[clone].provisional = false;
         self.placement[clone].assigning = false;

@@ -1,131 +1,134 @@
-//! Colocation in numbers: what one resource's place means for another's scores.
+//! Applies colocation constraints to node scores and promotion priorities.
 
 use tierce_cib::values::{INFINITY, add_scores};
 
 use crate::arena::{ColIx, NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{Colocation, Kind, Place, Role, Row};
-use crate::row::Cause;
+use crate::model::{Colocation, NodeScore, ResourceKind, Role, ScoreRow};
+use crate::score_row::ScoreCause;
 
-/// A node that was wanted and that a wish speaks against: it counts as not available until all are
-/// heard, then as the least that is still wanted.
-const BARRED: i32 = -100 * INFINITY;
+/// Marks a node whose positive score a merge would turn negative. The node counts as unavailable
+/// during the merge and gets a score of 1 afterwards.
+const TEMPORARY_BAN_SCORE: i32 = -100 * INFINITY;
 
-/// How another's wishes are taken over.
+/// Controls `merge_colocated_scores`.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Select {
-    /// Follow what the other is with, instead of what is with it.
-    pub this_with: bool,
-    /// Only wishes for, not against.
-    pub positive: bool,
-    /// Not if nothing would be left.
-    pub active: bool,
+pub(crate) struct MergeOptions {
+    /// Recurse into the source's primaries instead of its dependents.
+    pub follow_primaries: bool,
+    /// The merge may lower a non-negative score, but not below zero.
+    pub keep_non_negative: bool,
+    /// Discard the merge if it would leave no node available.
+    pub keep_runnable: bool,
 }
 
-/// What a colocation changes at this point.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Affects {
+pub(crate) enum ColocationEffect {
     Nothing,
     Location,
     Role,
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// The value by which nodes are compared in a colocation;
-    /// a guest by where its container runs, if asked.
-    pub(crate) fn colocation_value(&self, node: NodeIx, col: &Colocation<'a>) -> Option<&str> {
-        let node = self.host_or(node);
-        if col.attribute == "#uname" {
+    /// The value of the colocation's `node-attribute`. A bundle node uses its container's host.
+    pub(crate) fn colocation_attribute_value(
+        &self,
+        node: NodeIx,
+        col: &Colocation<'a>,
+    ) -> Option<&str> {
+        let node = self.bundle_host_or_node(node);
+        if col.node_attribute == "#uname" {
             return Some(self.nodes[node].name.as_ref());
         }
-        self.node_attribute(node, col.attribute)
+        self.node_attribute(node, col.node_attribute)
     }
 
-    /// Inside of a bundle it is the host that counts.
-    fn host_or(&self, node: NodeIx) -> NodeIx {
+    /// Maps a bundle node to its container's assigned host, and any other node to itself.
+    fn bundle_host_or_node(&self, node: NodeIx) -> NodeIx {
         let host =
-            self.replica_inside(node).and_then(|(_, r)| self.placement[r.container].assigned);
+            self.replica_of_node(node).and_then(|(_, r)| self.placement[r.container].assigned_node);
         host.unwrap_or(node)
     }
 
-    /// Colocations in which a resource is the dependent, its own and those that it has from its
-    /// collective.
-    pub(crate) fn this_with(&self, rsc: RscIx) -> Vec<ColIx> {
-        let mut list = self.constraints[rsc].this_with.clone();
-        let mut at = rsc;
-        while let Some(parent) = self.rscs[at].parent {
+    /// Includes colocations inherited from enclosing collectives, sorted in application order.
+    pub(crate) fn colocations_as_dependent(&self, rsc: RscIx) -> Vec<ColIx> {
+        let mut colocations = self.constraints[rsc].colocations_as_dependent.clone();
+        let mut current = rsc;
+        while let Some(parent) = self.rscs[current].parent {
             match self.rscs[parent].kind {
-                Kind::Group => {
-                    // The first member leads, unless it is itself led by nobody; in a cloned group
-                    // it leads all the same.
+                ResourceKind::Group => {
+                    // Only the first member inherits the group's colocations. If it is unmanaged
+                    // and the group is not cloned, the other members do too.
                     let first = self.rscs[parent].children.first().copied();
                     let cloned = self.rscs[parent].parent.is_some();
-                    let led = cloned || first.is_none_or(|f| self.status[f].managed);
-                    if first != Some(at) && led {
+                    let first_decides = cloned || first.is_none_or(|f| self.status[f].managed);
+                    if first != Some(current) && first_decides {
                         break;
                     }
-                    list.extend(&self.constraints[parent].this_with);
-                    // The first member decides for all: what any of them must be with binds it.
-                    for other in self.rscs[parent].children.iter().filter(|m| **m != at) {
-                        list.extend(self.constraints[*other].this_with.iter().filter(|ix| {
-                            let c = &self.constraints.colocations[**ix];
-                            c.score >= INFINITY && self.rscs[c.primary].parent != Some(parent)
-                        }));
+                    colocations.extend(&self.constraints[parent].colocations_as_dependent);
+                    // This member places the whole group, so it must satisfy the other members'
+                    // mandatory colocations.
+                    for other in self.rscs[parent].children.iter().filter(|m| **m != current) {
+                        colocations.extend(
+                            self.constraints[*other].colocations_as_dependent.iter().filter(|ix| {
+                                let c = &self.constraints.colocations[**ix];
+                                c.score >= INFINITY && self.rscs[c.primary].parent != Some(parent)
+                            }),
+                        );
                     }
                 }
-                Kind::Bundle if !self.speaks_for_bundle(parent, rsc) => break,
-                _ => list.extend(&self.constraints[parent].this_with),
+                ResourceKind::Bundle if !self.inherits_bundle_colocations(parent, rsc) => break,
+                _ => colocations.extend(&self.constraints[parent].colocations_as_dependent),
             }
-            at = parent;
+            current = parent;
         }
-        self.sort_colocations(&mut list, true);
-        list
+        self.sort_colocations(&mut colocations, true);
+        colocations
     }
 
-    /// Colocations in which a resource is the primary.
-    pub(crate) fn with_this(&self, rsc: RscIx) -> Vec<ColIx> {
-        let mut list = self.constraints[rsc].with_this.clone();
-        let mut at = rsc;
-        while let Some(parent) = self.rscs[at].parent {
+    /// Includes inherited colocations. In a group, only the last member inherits them.
+    pub(crate) fn colocations_as_primary(&self, rsc: RscIx) -> Vec<ColIx> {
+        let mut colocations = self.constraints[rsc].colocations_as_primary.clone();
+        let mut current = rsc;
+        while let Some(parent) = self.rscs[current].parent {
             match self.rscs[parent].kind {
-                Kind::Group => {
-                    if self.rscs[parent].children.last() != Some(&at) {
+                ResourceKind::Group => {
+                    if self.rscs[parent].children.last() != Some(&current) {
                         break;
                     }
-                    list.extend(&self.constraints[parent].with_this);
+                    colocations.extend(&self.constraints[parent].colocations_as_primary);
                 }
-                Kind::Bundle if !self.speaks_for_bundle(parent, rsc) => break,
-                _ => list.extend(&self.constraints[parent].with_this),
+                ResourceKind::Bundle if !self.inherits_bundle_colocations(parent, rsc) => break,
+                _ => colocations.extend(&self.constraints[parent].colocations_as_primary),
             }
-            at = parent;
+            current = parent;
         }
-        self.sort_colocations(&mut list, false);
-        list
+        self.sort_colocations(&mut colocations, false);
+        colocations
     }
 
-    /// Whether the colocations of a bundle are those of a part of it: its containers have them, and
-    /// what runs inside once roles are chosen.
-    fn speaks_for_bundle(&self, bundle: RscIx, part: RscIx) -> bool {
+    /// Containers always inherit them. A promotable inner clone inherits them for choosing roles.
+    fn inherits_bundle_colocations(&self, bundle: RscIx, part: RscIx) -> bool {
         let r = &self.rscs[bundle];
         if r.replicas.iter().any(|replica| replica.container == part) {
             return true;
         }
-        let inside = r.inner.is_some_and(|c| c == part || self.rscs[part].parent == Some(c));
-        inside && r.promotable && (Some(part) == r.inner || !self.placement[part].provisional)
+        let inside = r.inner_clone.is_some_and(|c| c == part || self.rscs[part].parent == Some(c));
+        inside && r.promotable && (Some(part) == r.inner_clone || !self.placement[part].provisional)
     }
 
-    fn sort_colocations(&self, list: &mut [ColIx], primary: bool) {
+    fn sort_colocations(&self, colocations: &mut [ColIx], by_primary: bool) {
         let other = |c: ColIx| {
             let col = &self.constraints.colocations[c];
-            if primary { col.primary } else { col.dependent }
+            if by_primary { col.primary } else { col.dependent }
         };
         let kind_rank = |r: RscIx| match self.rscs[r].kind {
-            Kind::Clone => 0,
-            Kind::Bundle => 1,
-            Kind::Group => 2,
-            Kind::Primitive => 3,
+            ResourceKind::Clone => 0,
+            ResourceKind::Bundle => 1,
+            ResourceKind::Group => 2,
+            ResourceKind::Primitive => 3,
         };
-        list.sort_by(|a, b| {
+        colocations.sort_by(|a, b| {
             let (x, y) = (other(*a), other(*b));
             let (p, q) = (&self.rscs[x], &self.rscs[y]);
             self.placement[y]
@@ -140,75 +143,78 @@ impl<'a> Placer<'_, 'a> {
     fn is_promotable_instance(&self, rsc: RscIx) -> bool {
         self.rscs[rsc]
             .parent
-            .is_some_and(|p| self.rscs[p].kind == Kind::Clone && self.rscs[p].promotable)
+            .is_some_and(|p| self.rscs[p].kind == ResourceKind::Clone && self.rscs[p].promotable)
     }
 
-    /// What a colocation means for a dependent now.
-    pub(crate) fn affects(
+    /// With `preview`, an unassigned primary or an assigned dependent does not rule out an effect
+    /// on location.
+    pub(crate) fn colocation_effect(
         &self,
         dependent: RscIx,
         primary: RscIx,
         col: &Colocation<'a>,
         preview: bool,
-    ) -> Affects {
+    ) -> ColocationEffect {
         if !preview && self.placement[primary].provisional {
-            return Affects::Nothing;
+            return ColocationEffect::Nothing;
         }
         let promotable_instance = self.is_promotable_instance(dependent);
         if col.dependent_role >= Some(Role::Unpromoted)
             && promotable_instance
             && !self.placement[dependent].provisional
         {
-            return Affects::Role;
+            return ColocationEffect::Role;
         }
         if !preview && !self.placement[dependent].provisional {
-            return Affects::Nothing;
+            return ColocationEffect::Nothing;
         }
         if let Some(role) = col.dependent_role
-            && role != self.view().next_role_of(dependent)
+            && role != self.placement_view().next_role_of(dependent)
         {
-            return Affects::Nothing;
+            return ColocationEffect::Nothing;
         }
         if let Some(role) = col.primary_role
-            && role != self.view().next_role_of(primary)
+            && role != self.placement_view().next_role_of(primary)
         {
-            return Affects::Nothing;
+            return ColocationEffect::Nothing;
         }
-        Affects::Location
+        ColocationEffect::Location
     }
 
-    /// Gives a dependent the scores that follow from where its primary is.
+    /// Adjusts the dependent's node scores or promotion priority to the primary's assignment.
     pub(crate) fn apply_colocation(&mut self, dependent: RscIx, primary: RscIx, ix: ColIx) {
         let kind = self.rscs[dependent].kind;
         match kind {
-            Kind::Primitive => {}
-            Kind::Group
+            ResourceKind::Primitive => {}
+            ResourceKind::Group
                 if self.is_promotable_instance(dependent)
                     && !self.placement[dependent].provisional => {}
-            Kind::Group => {
-                // Members follow the first, so it alone is told.
+            ResourceKind::Group => {
+                // The other members follow the first, so only its scores need to change.
                 if let Some(first) = self.rscs[dependent].children.first().copied() {
                     self.apply_colocation(first, primary, ix);
                 }
                 return;
             }
-            Kind::Clone | Kind::Bundle => return,
+            ResourceKind::Clone | ResourceKind::Bundle => return,
         }
         match self.rscs[primary].kind {
-            Kind::Primitive => self.apply_to_primitive(dependent, primary, ix),
-            Kind::Group => self.apply_with_group(dependent, primary, ix),
-            Kind::Clone | Kind::Bundle => self.apply_with_clone(dependent, primary, ix),
+            ResourceKind::Primitive => self.colocate_with_primitive(dependent, primary, ix),
+            ResourceKind::Group => self.colocate_with_group(dependent, primary, ix),
+            ResourceKind::Clone | ResourceKind::Bundle => {
+                self.colocate_with_clone(dependent, primary, ix);
+            }
         }
-        self.placement[dependent].allowed.tell(Cause::With(ix));
+        self.placement[dependent].scores.record_changes(ScoreCause::ColocationPrimary(ix));
     }
 
-    fn apply_with_group(&mut self, dependent: RscIx, group: RscIx, ix: ColIx) {
+    fn colocate_with_group(&mut self, dependent: RscIx, group: RscIx, ix: ColIx) {
         if self.placement[group].provisional {
             return;
         }
         let children = &self.rscs[group].children;
         let member = if self.constraints.colocations[ix].score >= INFINITY {
-            // All of it must be up: the last member that is configured tells.
+            // A mandatory colocation needs the whole group active, which the last member implies.
             children.last().copied()
         } else {
             children.first().copied()
@@ -218,59 +224,74 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    fn apply_to_primitive(&mut self, dependent: RscIx, primary: RscIx, ix: ColIx) {
+    fn colocate_with_primitive(&mut self, dependent: RscIx, primary: RscIx, ix: ColIx) {
         let col = self.constraints.colocations[ix].clone();
-        match self.affects(dependent, primary, &col, false) {
-            Affects::Location => self.shift_scores(dependent, primary, &col),
-            Affects::Role => self.shift_priority(dependent, primary, &col),
-            Affects::Nothing => {}
+        match self.colocation_effect(dependent, primary, &col, false) {
+            ColocationEffect::Location => self.apply_colocation_to_scores(dependent, primary, &col),
+            ColocationEffect::Role => self.apply_colocation_to_priority(dependent, primary, &col),
+            ColocationEffect::Nothing => {}
         }
     }
 
-    fn shift_scores(&mut self, dependent: RscIx, primary: RscIx, col: &Colocation<'a>) {
-        let place = self.placement[primary].assigned;
-        if place.is_none() && col.score < 0 {
+    fn apply_colocation_to_scores(
+        &mut self,
+        dependent: RscIx,
+        primary: RscIx,
+        col: &Colocation<'a>,
+    ) {
+        let primary_node = self.placement[primary].assigned_node;
+        if primary_node.is_none() && col.score < 0 {
             return;
         }
-        let value = place.and_then(|n| self.colocation_value(n, col)).map(str::to_owned);
-        let mut row = self.placement[dependent].allowed.clone();
+        let value =
+            primary_node.and_then(|n| self.colocation_attribute_value(n, col)).map(str::to_owned);
+        let mut scores = self.placement[dependent].scores.clone();
         for node in self.nodes.keys() {
-            let at = &mut row[node.0 as usize];
-            if !at.listed {
+            let entry = &mut scores[node.0 as usize];
+            if !entry.is_allowed {
                 continue;
             }
-            if place.is_none() {
-                at.score = add_scores(at.score, -col.score);
-            } else if self.colocation_value(node, col).map(str::to_owned) == value {
+            if primary_node.is_none() {
+                entry.score = add_scores(entry.score, -col.score);
+            } else if self.colocation_attribute_value(node, col).map(str::to_owned) == value {
                 if col.score < INFINITY {
-                    at.score = add_scores(at.score, col.score);
+                    entry.score = add_scores(entry.score, col.score);
                 }
             } else if col.score >= INFINITY {
-                at.score = add_scores(at.score, -col.score);
+                entry.score = add_scores(entry.score, -col.score);
             }
         }
-        if col.score <= -INFINITY || col.score >= INFINITY || self.view().any_available(&row) {
-            self.placement[dependent].allowed = row;
+        if col.score <= -INFINITY
+            || col.score >= INFINITY
+            || self.placement_view().has_available_node(&scores)
+        {
+            self.placement[dependent].scores = scores;
         }
     }
 
-    /// A colocation with a promoted role changes how much an instance wants to be promoted.
-    fn shift_priority(&mut self, dependent: RscIx, primary: RscIx, col: &Colocation<'a>) {
-        let (Some(dependent_node), true) = (self.placement[dependent].assigned, true) else {
+    /// For an assigned instance, a role colocation changes the promotion priority instead of node
+    /// scores.
+    fn apply_colocation_to_priority(
+        &mut self,
+        dependent: RscIx,
+        primary: RscIx,
+        col: &Colocation<'a>,
+    ) {
+        let Some(dependent_node) = self.placement[dependent].assigned_node else {
             return;
         };
         let mut score = col.score;
-        let Some(primary_node) = self.placement[primary].assigned else {
+        let Some(primary_node) = self.placement[primary].assigned_node else {
             if col.primary_role.is_some() || col.score > 0 {
-                let r = &mut self.placement[dependent];
+                let placement = &mut self.placement[dependent];
                 if col.score >= 0 {
-                    r.priority = add_scores(r.priority, -col.score);
+                    placement.priority = add_scores(placement.priority, -col.score);
                 }
             }
             return;
         };
-        let same =
-            self.colocation_value(primary_node, col) == self.colocation_value(dependent_node, col);
+        let same = self.colocation_attribute_value(primary_node, col)
+            == self.colocation_attribute_value(dependent_node, col);
         if !same {
             if score >= INFINITY && col.dependent_role == Some(Role::Promoted) {
                 self.placement[dependent].priority = -INFINITY;
@@ -285,66 +306,75 @@ impl<'a> Placer<'_, 'a> {
         if col.dependent_role == Some(Role::Unpromoted) {
             score = -score;
         }
-        let r = &mut self.placement[dependent];
-        r.priority = add_scores(r.priority, score);
+        let placement = &mut self.placement[dependent];
+        placement.priority = add_scores(placement.priority, score);
     }
 
-    /// The best score that a row has on nodes with a value.
-    fn best_matching(&self, row: &Row, col: &Colocation<'a>, value: Option<&str>) -> i32 {
+    fn best_score_with_attribute(
+        &self,
+        scores: &ScoreRow,
+        col: &Colocation<'a>,
+        value: Option<&str>,
+    ) -> i32 {
         let mut best = -INFINITY;
         for node in self.nodes.keys() {
-            let place = row[node.0 as usize];
-            if place.listed
-                && place.score > best
-                && self.usable(node)
-                && self.colocation_value(node, col) == value
+            let entry = scores[node.0 as usize];
+            if entry.is_allowed
+                && entry.score > best
+                && self.is_node_usable(node)
+                && self.colocation_attribute_value(node, col) == value
             {
-                best = place.score;
+                best = entry.score;
             }
         }
         best
     }
 
-    /// Whether a dependent has one place only, and what it avoids may leave that place to it. A
-    /// group has one place if the group says so, whatever is the matter with its members.
-    fn needs_the_place(&self, col: &Colocation<'a>) -> bool {
-        let places = &self.placement[col.dependent].allowed;
-        let one = places.iter().filter(|place| place.listed && place.score >= 0).count() == 1;
-        one && self.rscs[col.primary].stickiness < INFINITY
+    /// True if the dependent has only one allowed node and the primary's stickiness is finite. For
+    /// a group, its own scores count, not its members'.
+    fn can_displace_primary(&self, col: &Colocation<'a>) -> bool {
+        let scores = &self.placement[col.dependent].scores;
+        let has_single_node =
+            scores.iter().filter(|entry| entry.is_allowed && entry.score >= 0).count() == 1;
+        has_single_node && self.rscs[col.primary].stickiness < INFINITY
     }
 
-    fn add_matching(
+    fn add_weighted_scores(
         &self,
         source: RscIx,
-        target: &mut Row,
+        target: &mut ScoreRow,
         col: &Colocation<'a>,
         factor: f64,
-        positive: bool,
+        keep_non_negative: bool,
     ) {
-        let lone = self.needs_the_place(col);
-        let source = &self.placement[source].allowed;
+        let can_displace = self.can_displace_primary(col);
+        let source = &self.placement[source].scores;
         for node in self.nodes.keys() {
-            if !target[node.0 as usize].listed {
+            if !target[node.0 as usize].is_allowed {
                 continue;
             }
-            let score = if col.attribute == "#uname" {
-                let at = self.host_or(node);
-                let place = source[at.0 as usize];
-                if place.listed && self.usable(at) { place.score } else { -INFINITY }
+            let score = if col.node_attribute == "#uname" {
+                let at = self.bundle_host_or_node(node);
+                let entry = source[at.0 as usize];
+                if entry.is_allowed && self.is_node_usable(at) { entry.score } else { -INFINITY }
             } else {
-                self.best_matching(source, col, self.colocation_value(node, col))
+                self.best_score_with_attribute(
+                    source,
+                    col,
+                    self.colocation_attribute_value(node, col),
+                )
             };
-            if factor < 0.0 && score < 0 && !lone {
-                // A wish against, turned around, is no wish for;
-                // but who has one place is to have it alone.
+            if factor < 0.0 && score < 0 && !can_displace {
+                // A negative score times a negative factor must not become a preference, unless the
+                // dependent needs the primary to vacate its only node.
                 continue;
             }
-            let at: &mut Place = &mut target[node.0 as usize];
-            if at.score == BARRED {
+            let at: &mut NodeScore = &mut target[node.0 as usize];
+            if at.score == TEMPORARY_BAN_SCORE {
                 continue;
             }
-            let shifted = f64::from(score) * factor;
-            let mut delta = (if shifted < 0.0 { shifted - 0.5 } else { shifted + 0.5 }) as i64;
+            let weighted = f64::from(score) * factor;
+            let mut delta = (if weighted < 0.0 { weighted - 0.5 } else { weighted + 0.5 }) as i64;
             if delta == 0 && score != 0 {
                 if factor > 0.0 {
                     delta = 1;
@@ -354,73 +384,85 @@ impl<'a> Placer<'_, 'a> {
             }
             let delta = delta.clamp(i64::from(-INFINITY), i64::from(INFINITY)) as i32;
             let new = add_scores(delta, at.score);
-            if positive && new < 0 && at.score > 0 {
-                at.score = BARRED;
+            if keep_non_negative && new < 0 && at.score > 0 {
+                at.score = TEMPORARY_BAN_SCORE;
                 continue;
             }
-            if positive && new < 0 && at.score == 0 {
+            if keep_non_negative && new < 0 && at.score == 0 {
                 continue;
             }
             at.score = new;
         }
     }
 
-    /// Adds to a row what a resource, and what hangs on it, thinks of the nodes.
-    pub(crate) fn add_wishes(
+    /// Adds the node scores of `source`, weighted by `factor`, to `scores`. Recurses along
+    /// colocations and stops at cycles.
+    pub(crate) fn merge_colocated_scores(
         &mut self,
         source: RscIx,
         target: RscIx,
-        row: &mut Row,
+        scores: &mut ScoreRow,
         col: Option<ColIx>,
         factor: f64,
-        select: Select,
+        options: MergeOptions,
     ) {
-        if self.placement[source].merging {
+        if self.placement[source].merging_scores {
             return;
         }
         match self.rscs[source].kind {
-            // A clone has wishes of its own; where its instances happen to be is none.
-            Kind::Primitive | Kind::Clone => {}
-            Kind::Group => return self.add_group_wishes(source, target, row, col, factor, select),
-            Kind::Bundle => {
+            // A clone contributes its own scores, not the locations of its instances.
+            ResourceKind::Primitive | ResourceKind::Clone => {}
+            ResourceKind::Group => {
+                return self.merge_group_scores(source, target, scores, col, factor, options);
+            }
+            ResourceKind::Bundle => {
                 if let Some(first) = self.instances(source).first().copied() {
-                    self.add_wishes(first, target, row, col, factor, select);
+                    self.merge_colocated_scores(first, target, scores, col, factor, options);
                 }
                 return;
             }
         }
-        self.placement[source].merging = true;
-        let mut work = row.clone();
-        let plain;
+        self.placement[source].merging_scores = true;
+        let mut merged = scores.clone();
+        let implicit;
         let constraint = if let Some(ix) = col {
             &self.constraints.colocations[ix]
         } else {
-            plain = Colocation {
+            implicit = Colocation {
                 id: "".into(),
                 dependent: source,
                 primary: target,
                 dependent_role: None,
                 primary_role: None,
-                attribute: "#uname",
+                node_attribute: "#uname",
                 score: 0,
                 influence: true,
             };
-            &plain
+            &implicit
         };
-        let skip_plain = col.is_none() && source == target;
-        if !skip_plain {
-            self.add_matching(source, &mut work, constraint, factor, select.positive);
+        let is_own_scores = col.is_none() && source == target;
+        if !is_own_scores {
+            self.add_weighted_scores(
+                source,
+                &mut merged,
+                constraint,
+                factor,
+                options.keep_non_negative,
+            );
         }
-        if select.active && !self.view().any_available(&work) {
-            self.placement[source].merging = false;
+        if options.keep_runnable && !self.placement_view().has_available_node(&merged) {
+            self.placement[source].merging_scores = false;
             return;
         }
-        if self.view().any_available(&work) {
-            let list =
-                if select.this_with { self.this_with(source) } else { self.with_this(source) };
-            for ix in list {
+        if self.placement_view().has_available_node(&merged) {
+            let colocations = if options.follow_primaries {
+                self.colocations_as_dependent(source)
+            } else {
+                self.colocations_as_primary(source)
+            };
+            for ix in colocations {
                 let c = self.constraints.colocations[ix].clone();
-                let (other, next_factor) = if select.this_with {
+                let (other, next_factor) = if options.follow_primaries {
                     (c.primary, factor * f64::from(c.score) / f64::from(INFINITY))
                 } else {
                     if !self.has_influence(&c) {
@@ -428,65 +470,67 @@ impl<'a> Placer<'_, 'a> {
                     }
                     (c.dependent, factor * f64::from(c.score) / f64::from(INFINITY))
                 };
-                if select.this_with && c.primary_role == Some(Role::Promoted) {
+                if options.follow_primaries && c.primary_role == Some(Role::Promoted) {
                     continue;
                 }
-                self.add_wishes(
+                self.merge_colocated_scores(
                     other,
                     target,
-                    &mut work,
+                    &mut merged,
                     Some(ix),
                     next_factor,
-                    Select { active: true, ..select },
+                    MergeOptions { keep_runnable: true, ..options },
                 );
             }
         }
-        if select.positive {
-            for place in &mut work {
-                if place.score == BARRED {
-                    place.score = 1;
+        if options.keep_non_negative {
+            for entry in &mut merged {
+                if entry.score == TEMPORARY_BAN_SCORE {
+                    entry.score = 1;
                 }
             }
         }
-        *row = work;
-        self.placement[source].merging = false;
+        *scores = merged;
+        self.placement[source].merging_scores = false;
     }
 
-    /// Whether the wishes of a dependent count for its primary. One without influence never makes a
-    /// primary move; where a primary is to begin it has a say.
+    /// True if the dependent's preferences affect the primary. With `influence=false`, they do so
+    /// only while the primary is inactive.
     pub(crate) fn has_influence(&self, col: &Colocation<'a>) -> bool {
-        // To connect from elsewhere costs nothing; to move a container that is well costs the
-        // service.
+        // A bundle's connection must not move a healthy container: connecting from another node is
+        // free, but a move interrupts the service.
         let primary = &self.rscs[col.primary];
-        let well = !self.status[col.primary].failed && primary.running_on.len() == 1;
-        if well && self.replica_of(col.dependent).is_some_and(|r| r.remote == Some(col.dependent)) {
+        let is_healthy = !self.status[col.primary].failed && primary.running_on.len() == 1;
+        if is_healthy
+            && self.replica_of(col.dependent).is_some_and(|r| r.connection == Some(col.dependent))
+        {
             return false;
         }
         col.influence || self.running_nodes(col.primary).is_empty()
     }
 
-    fn add_group_wishes(
+    fn merge_group_scores(
         &mut self,
         group: RscIx,
         target: RscIx,
-        row: &mut Row,
+        scores: &mut ScoreRow,
         col: Option<ColIx>,
         factor: f64,
-        select: Select,
+        options: MergeOptions,
     ) {
         let children = self.rscs[group].children.clone();
-        // The first member's scores stand for the group;
-        // its colocations are those of first and last.
+        // Start at the end of the group from which the internal colocations reach all other
+        // members.
         let (Some(first), Some(last)) = (children.first().copied(), children.last().copied())
         else {
             return;
         };
-        self.placement[group].merging = true;
-        if select.this_with {
-            self.add_wishes(last, target, row, col, factor, select);
+        self.placement[group].merging_scores = true;
+        if options.follow_primaries {
+            self.merge_colocated_scores(last, target, scores, col, factor, options);
         } else {
-            self.add_wishes(first, target, row, col, factor, select);
+            self.merge_colocated_scores(first, target, scores, col, factor, options);
         }
-        self.placement[group].merging = false;
+        self.placement[group].merging_scores = false;
     }
 }

@@ -1,4 +1,4 @@
-//! Assigning a group: its members in order.
+//! Assigns a group's members in order. The group gets the node of its first assigned member.
 
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
@@ -13,34 +13,34 @@ impl Placer<'_, '_> {
         if let Some(parent) = self.rscs[group].parent
             && !self.placement[parent].assigning
         {
-            self.assign(parent, prefer, stop_if_fail);
+            self.assign_resource(parent, prefer, stop_if_fail);
         }
         if !self.placement[group].provisional {
-            return self.placement[group].assigned;
+            return self.placement[group].assigned_node;
         }
         if self.placement[group].assigning {
             return None;
         }
         self.placement[group].assigning = true;
         let members = self.rscs[group].children.clone();
-        let mut first = None;
+        let mut first_node = None;
         for member in &members {
-            let node = self.assign(*member, prefer, stop_if_fail);
-            if first.is_none() {
-                first = node;
+            let node = self.assign_resource(*member, prefer, stop_if_fail);
+            if first_node.is_none() {
+                first_node = node;
             }
             if let Some(node) = node
-                && !self.placement[group].assigned_all.contains(&node)
+                && !self.placement[group].member_nodes.contains(&node)
             {
-                self.placement[group].assigned_all.push(node);
+                self.placement[group].member_nodes.push(node);
             }
         }
-        let next = members.first().map(|m| self.placement[*m].next_role);
-        let r = &mut self.placement[group];
-        r.next_role = next.unwrap_or(r.next_role);
-        r.assigned = first;
-        r.assigning = false;
-        r.provisional = false;
-        first
+        let next_role = members.first().map(|m| self.placement[*m].next_role);
+        let placement = &mut self.placement[group];
+        placement.next_role = next_role.unwrap_or(placement.next_role);
+        placement.assigned_node = first_node;
+        placement.assigning = false;
+        placement.provisional = false;
+        first_node
     }
 }

@@ -1,14 +1,14 @@
-//! The third stage: it decides the `Placement`.
+//! The third stage, which computes the `Placement`.
 //!
-//! The outermost resources are taken by priority. A resource first asks those that it must be with
-//! to be assigned, takes over what they and those that want to be with it think of the nodes, and
-//! takes the best node that is left.
+//! Top-level resources are assigned in priority order. For each resource, its colocation primaries
+//! are assigned first. Their locations and its dependents' preferences are merged into its node
+//! scores, and the best remaining node is chosen.
 
-mod choose;
 mod clone;
 mod colocation;
 mod group;
 mod instances;
+mod node_selection;
 mod primitive;
 mod promotable;
 mod utilization;
@@ -19,28 +19,28 @@ use crate::arena::{NodeIx, RscIx};
 use crate::constraints::Constraints;
 use crate::facts::Facts;
 use crate::feedback::Sealed;
-use crate::model::{Kind, Role};
-use crate::options::Strategy;
+use crate::model::{ResourceKind, Role};
+use crate::options::PlacementStrategy;
 use crate::placement::{Placement, PlacementView};
 use crate::status::Status;
 
 /// Chooses a node and a next role for every resource.
-pub(crate) fn place<'a>(
+pub(crate) fn place_resources<'a>(
     facts: &Facts<'a>,
     constraints: &mut Sealed<Constraints<'a>>,
     status: &mut Sealed<Status>,
 ) -> Sealed<Placement<'a>> {
     let mut placement = Placement::unassigned(facts);
     for rsc in facts.rscs.keys() {
-        placement[rsc].allowed = constraints[rsc].allowed.clone();
+        placement[rsc].scores = constraints[rsc].node_scores.clone();
     }
-    let mut stage = Placer { facts, constraints, status, placement };
-    stage.assign_all();
-    stage.settle_next_roles();
-    Sealed::new(stage.placement)
+    let mut placer = Placer { facts, constraints, status, placement };
+    placer.assign_all();
+    placer.set_default_next_roles();
+    Sealed::new(placer.placement)
 }
 
-/// This stage at work. Only this type can write the placement.
+/// Working state of the placement stage. Only this type can write the placement.
 pub(crate) struct Placer<'s, 'a> {
     pub facts: &'s Facts<'a>,
     pub constraints: &'s mut Sealed<Constraints<'a>>,
@@ -57,58 +57,62 @@ impl<'a> Deref for Placer<'_, 'a> {
 }
 
 impl<'a> Placer<'_, 'a> {
-    fn view(&self) -> PlacementView<'_, 'a> {
+    fn placement_view(&self) -> PlacementView<'_, 'a> {
         PlacementView { facts: self.facts, status: self.status, placement: &self.placement }
     }
 
-    fn usable(&self, node: NodeIx) -> bool {
-        self.status.usable(self.facts, node)
+    fn is_node_usable(&self, node: NodeIx) -> bool {
+        self.status.is_usable(self.facts, node)
     }
 
-    /// Gives a next role to each primitive that has none yet.
-    fn settle_next_roles(&mut self) {
+    /// A primitive without a next role becomes `Started` if assigned, and `Stopped` otherwise.
+    fn set_default_next_roles(&mut self) {
         for rsc in self.rscs.keys() {
-            let r = &mut self.placement[rsc];
-            if r.next_role == Role::Unknown && self.facts.rscs[rsc].kind == Kind::Primitive {
-                r.next_role = if r.assigned.is_some() { Role::Started } else { Role::Stopped };
+            let placement = &mut self.placement[rsc];
+            if placement.next_role == Role::Unknown
+                && self.facts.rscs[rsc].kind == ResourceKind::Primitive
+            {
+                placement.next_role =
+                    if placement.assigned_node.is_some() { Role::Started } else { Role::Stopped };
             }
         }
     }
 
-    /// Assigns every resource.
+    /// Connections go first, because they determine which remote nodes are online.
     fn assign_all(&mut self) {
-        if self.options.placement != Strategy::Default {
+        if self.options.placement_strategy != PlacementStrategy::Default {
             self.sort_for_utilization();
         }
-        let top = self.placement.order.clone();
-        for rsc in top {
+        let top_level = self.placement.assignment_order.clone();
+        for rsc in top_level {
             if self.rscs[rsc].remote_node.is_some() {
-                // A connection that is on its way goes on.
-                let prefer = self.status[rsc].partial.map(|p| p.target);
-                self.assign(rsc, prefer, true);
+                // A partially migrated connection prefers its migration target.
+                let prefer = self.status[rsc].partial_migration.map(|p| p.target);
+                self.assign_resource(rsc, prefer, true);
             }
         }
-        let top = self.placement.order.clone();
-        for rsc in top {
-            self.assign(rsc, None, true);
+        let top_level = self.placement.assignment_order.clone();
+        for rsc in top_level {
+            self.assign_resource(rsc, None, true);
         }
     }
 
-    /// Assigns one resource, after those that it depends on.
-    pub(crate) fn assign(
+    /// Assigns colocation primaries first. If no node fits and `stop_if_fail` is false, the
+    /// resource stays provisional. Clones and bundles always return `None`.
+    pub(crate) fn assign_resource(
         &mut self,
         rsc: RscIx,
         prefer: Option<NodeIx>,
         stop_if_fail: bool,
     ) -> Option<NodeIx> {
         match self.rscs[rsc].kind {
-            Kind::Primitive => self.assign_primitive(rsc, prefer, stop_if_fail),
-            Kind::Group => self.assign_group(rsc, prefer, stop_if_fail),
-            Kind::Clone => {
+            ResourceKind::Primitive => self.assign_primitive(rsc, prefer, stop_if_fail),
+            ResourceKind::Group => self.assign_group(rsc, prefer, stop_if_fail),
+            ResourceKind::Clone => {
                 self.assign_clone(rsc);
                 None
             }
-            Kind::Bundle => {
+            ResourceKind::Bundle => {
                 self.assign_bundle(rsc);
                 None
             }

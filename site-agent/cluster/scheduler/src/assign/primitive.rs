@@ -1,12 +1,12 @@
-//! Assigning a primitive.
+//! Assigns a primitive to a node after applying its colocations.
 
 use tierce_cib::values::INFINITY;
 
-use super::colocation::Select;
+use super::colocation::MergeOptions;
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{Kind, Role};
-use crate::row::{Cause, Choice, Own, Verdict};
+use crate::model::{ResourceKind, Role};
+use crate::score_row::{BuiltinScoreRule, ChoiceReason, NodeChoice, ScoreCause};
 
 impl Placer<'_, '_> {
     pub(super) fn assign_primitive(
@@ -18,64 +18,65 @@ impl Placer<'_, '_> {
         if let Some(parent) = self.rscs[rsc].parent
             && !self.placement[parent].assigning
         {
-            self.assign(parent, prefer, stop_if_fail);
+            self.assign_resource(parent, prefer, stop_if_fail);
         }
         if !self.placement[rsc].provisional {
-            return self.placement[rsc].assigned;
+            return self.placement[rsc].assigned_node;
         }
         if self.placement[rsc].assigning {
             return None;
         }
         self.placement[rsc].assigning = true;
-        // What must be comes before what is only wished, so that as much as possible of it can be.
+        // Mandatory colocations go first, so that as many optional ones as possible can still be
+        // met.
         for mandatory in [true, false] {
-            self.follow_primaries(rsc, mandatory);
-            self.hear_dependents(rsc, mandatory);
+            self.apply_primary_locations(rsc, mandatory);
+            self.merge_dependent_scores(rsc, mandatory);
         }
         if self.placement[rsc].next_role == Role::Stopped {
-            self.close(rsc, Own::Stopped);
+            self.ban_from_all_nodes(rsc, BuiltinScoreRule::StopRequested);
         }
-        self.decide(rsc, prefer, stop_if_fail);
-        self.connection_assigned(rsc);
+        self.finalize_assignment(rsc, prefer, stop_if_fail);
+        self.update_remote_node_status(rsc);
         self.placement[rsc].assigning = false;
-        self.placement[rsc].assigned
+        self.placement[rsc].assigned_node
     }
 
-    /// Nothing may take it.
-    pub(crate) fn close(&mut self, rsc: RscIx, why: Own) {
-        let row = &mut self.placement[rsc].allowed;
-        for place in &mut *row {
-            if place.listed {
-                place.score = -INFINITY;
+    pub(crate) fn ban_from_all_nodes(&mut self, rsc: RscIx, reason: BuiltinScoreRule) {
+        let scores = &mut self.placement[rsc].scores;
+        for entry in &mut *scores {
+            if entry.is_allowed {
+                entry.score = -INFINITY;
             }
         }
-        row.tell(why);
+        scores.record_changes(reason);
     }
 
-    /// Those that it must be with are assigned first, and tell where it can be.
-    fn follow_primaries(&mut self, rsc: RscIx, mandatory: bool) {
-        for ix in self.this_with(rsc) {
+    /// Assigns each primary first. `mandatory` selects the infinite or the finite colocations.
+    fn apply_primary_locations(&mut self, rsc: RscIx, mandatory: bool) {
+        for ix in self.colocations_as_dependent(rsc) {
             let col = self.constraints.colocations[ix].clone();
             if (col.score.abs() >= INFINITY) != mandatory {
                 continue;
             }
-            let along = col.primary_role.is_none() && self.goes_along(rsc, col.primary, col.score);
-            let fallible = col.dependent_role >= Some(Role::Promoted) && !along
+            let interleaved = col.primary_role.is_none()
+                && self.is_interleaved_colocation(rsc, col.primary, col.score);
+            let may_revert = col.dependent_role >= Some(Role::Promoted) && !interleaved
                 || (col.score < 0 && col.score > -INFINITY);
-            let saved = fallible.then(|| self.placement[rsc].allowed.clone());
-            self.assign(col.primary, None, true);
+            let saved = may_revert.then(|| self.placement[rsc].scores.clone());
+            self.assign_resource(col.primary, None, true);
             self.apply_colocation(rsc, col.primary, ix);
             if let Some(saved) = saved
-                && !self.view().any_available(&self.placement[rsc].allowed)
+                && !self.placement_view().has_available_node(&self.placement[rsc].scores)
             {
-                self.placement[rsc].allowed = saved;
+                self.placement[rsc].scores = saved;
             }
         }
     }
 
-    /// Those that want to be with it say where.
-    fn hear_dependents(&mut self, rsc: RscIx, mandatory: bool) {
-        for ix in self.with_this(rsc) {
+    /// Weights each dependent's preferences by its colocation score.
+    fn merge_dependent_scores(&mut self, rsc: RscIx, mandatory: bool) {
+        for ix in self.colocations_as_primary(rsc) {
             let col = self.constraints.colocations[ix].clone();
             if (col.score.abs() >= INFINITY) != mandatory {
                 continue;
@@ -84,28 +85,28 @@ impl Placer<'_, '_> {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
-            let mut row = std::mem::take(&mut self.placement[rsc].allowed);
-            let select = Select { active: true, ..Select::default() };
-            self.placement[rsc].allowed.clone_from(&row);
-            // A member of a group goes where the group goes.
-            let group = self.rscs[col.dependent]
-                .parent
-                .filter(|p| self.rscs[*p].kind == Kind::Group && self.rscs[rsc].parent != Some(*p));
+            let mut scores = std::mem::take(&mut self.placement[rsc].scores);
+            let options = MergeOptions { keep_runnable: true, ..MergeOptions::default() };
+            self.placement[rsc].scores.clone_from(&scores);
+            // A member of another group contributes that whole group's preferences.
+            let group = self.rscs[col.dependent].parent.filter(|p| {
+                self.rscs[*p].kind == ResourceKind::Group && self.rscs[rsc].parent != Some(*p)
+            });
             let source = group.unwrap_or(col.dependent);
-            self.add_wishes(source, rsc, &mut row, Some(ix), factor, select);
-            self.placement[rsc].allowed = row;
-            self.placement[rsc].allowed.tell(Cause::Wanted(ix));
+            self.merge_colocated_scores(source, rsc, &mut scores, Some(ix), factor, options);
+            self.placement[rsc].scores = scores;
+            self.placement[rsc].scores.record_changes(ScoreCause::ColocationDependent(ix));
         }
     }
 
-    fn decide(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
-        let r = &self.rscs[rsc];
+    fn finalize_assignment(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
+        let resource = &self.rscs[rsc];
         if !self.status[rsc].managed {
-            // One instance more than the clone may have runs on, and is nobody's.
-            let surplus = self.status[rsc].removed && r.parent.is_some();
-            let running = r.running_on.first().copied().filter(|_| !surplus);
+            // An unmanaged surplus instance keeps running but gets no assignment.
+            let surplus = self.status[rsc].removed && resource.parent.is_some();
+            let running = resource.running_on.first().copied().filter(|_| !surplus);
             let node = running.or_else(|| {
-                let partial = self.status[rsc].partial?;
+                let partial = self.status[rsc].partial_migration?;
                 Some(partial.target)
             });
             self.placement[rsc].next_role = self.rscs[rsc].role;
@@ -116,20 +117,20 @@ impl Placer<'_, '_> {
             self.set_assignment(rsc, node, true, true);
             self.placement[rsc].next_role = role;
             self.placement[rsc].choice =
-                Some(Choice { verdict: Verdict::Unmanaged, lost: Vec::new() });
+                Some(NodeChoice { reason: ChoiceReason::Unmanaged, outranked_nodes: Vec::new() });
             return;
         }
         if self.options.stop_all {
             self.set_assignment(rsc, None, true, true);
             self.placement[rsc].choice =
-                Some(Choice { verdict: Verdict::StopAll, lost: Vec::new() });
+                Some(NodeChoice { reason: ChoiceReason::StopAll, outranked_nodes: Vec::new() });
             return;
         }
-        self.choose_or_fail(rsc, prefer, stop_if_fail);
+        self.try_assign_best_node(rsc, prefer, stop_if_fail);
     }
 
-    fn choose_or_fail(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
-        if self.choose_node(rsc, prefer).is_none() && !stop_if_fail {
+    fn try_assign_best_node(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
+        if self.assign_best_node(rsc, prefer).is_none() && !stop_if_fail {
             self.placement[rsc].provisional = true;
             if self.placement[rsc].next_role == Role::Stopped {
                 self.placement[rsc].next_role = self.rscs[rsc].target_role;

@@ -1,32 +1,40 @@
-//! Promotion: which instances of a promotable clone are promoted.
+//! Chooses the instances to promote, and applies colocations whose primary is a clone.
 //!
-//! Each instance has a promotion score, from the attribute that its agent sets on its node.
-//! Location and colocation constraints for the promoted role add to it; the best become promoted.
+//! An instance's promotion score comes from a node attribute that its agent sets. Location and
+//! colocation constraints on the promoted role adjust it, and the highest scores win.
 
 use tierce_cib::values::{self, INFINITY, add_scores};
 
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{Colocation, Kind, Resource, Role, Row};
-use crate::options::NoQuorum;
-use crate::row::{Own, Promotion};
+use crate::model::{Colocation, Resource, ResourceKind, Role, ScoreRow};
+use crate::options::NoQuorumPolicy;
+use crate::score_row::{BuiltinScoreRule, PromotionDecision};
 
 impl<'a> Placer<'_, 'a> {
-    /// Adds promotion scores to what instances think of nodes, so that instances go where they
+    /// Adds positive promotion scores to node scores, so that instances prefer nodes where they
     /// could be promoted.
     pub(super) fn add_promotion_scores(&mut self, clone: RscIx) {
         for instance in self.rscs[clone].children.clone() {
             for node in self.nodes.keys() {
-                let place = self.placement[instance].allowed[node.0 as usize];
-                if !place.listed || place.score < 0 {
+                let entry = self.placement[instance].scores[node.0 as usize];
+                if !entry.is_allowed || entry.score < 0 {
                     continue;
                 }
                 if let Some(score) = self.promotion_score(instance, node).filter(|s| *s > 0) {
-                    self.placement[instance].allowed.add(node, score, Own::Promotion);
+                    self.placement[instance].scores.add_score(
+                        node,
+                        score,
+                        BuiltinScoreRule::Promotion,
+                    );
                     if let Some(first) = self.rscs[instance].children.first().copied() {
-                        self.placement[first].allowed.add(node, score, Own::Promotion);
+                        self.placement[first].scores.add_score(
+                            node,
+                            score,
+                            BuiltinScoreRule::Promotion,
+                        );
                     }
-                    // The instance that is best to promote gets its node first.
+                    // The best promotion candidate is assigned first.
                     let r = &mut self.placement[instance];
                     r.priority = r.priority.max(score);
                 }
@@ -34,9 +42,9 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// The promotion score of an instance on a node; `None` where there is none.
+    /// Reads the `master-<id>` node attribute. A group has the sum of its members' scores.
     pub(crate) fn promotion_score(&self, instance: RscIx, node: NodeIx) -> Option<i32> {
-        if self.rscs[instance].kind == Kind::Group {
+        if self.rscs[instance].kind == ResourceKind::Group {
             let mut sum = None;
             for member in &self.rscs[instance].children {
                 if let Some(s) = self.promotion_score(*member, node) {
@@ -45,43 +53,43 @@ impl<'a> Placer<'_, 'a> {
             }
             return sum;
         }
-        // A score counts where the instance runs, or where nothing of it is known to run and it was
-        // probed.
-        if !self.score_applies(instance, node) {
+        if !self.promotion_score_applies(instance, node) {
             return None;
         }
         let r = &self.rscs[instance];
-        let node = self.attributes_from(instance, node);
-        // The agent sets the attribute under the name by which it knows itself.
-        let own = format!("master-{}", r.history_name.unwrap_or(&r.id));
-        let word = self.node_attribute(node, &own);
-        let word = if word.is_none() && self.anonymous(instance) {
-            self.node_attribute(node, &format!("master-{}", r.base))
+        let node = self.attribute_source_node(instance, node);
+        // The agent names the attribute after the resource id in its history.
+        let attribute = format!("master-{}", r.history_name.unwrap_or(&r.id));
+        let value = self.node_attribute(node, &attribute);
+        let value = if value.is_none() && self.is_in_anonymous_clone(instance) {
+            self.node_attribute(node, &format!("master-{}", r.base_id))
         } else {
-            word
+            value
         };
-        // A word that is no number is a score of 0: there is one all the same.
-        word.map(|word| values::score(word).unwrap_or(0))
+        // An unparsable value counts as 0, not as a missing score.
+        value.map(|value| values::parse_score(value).unwrap_or(0))
     }
 
-    /// The node whose attributes count for what runs inside of a bundle: its own, or by
-    /// configuration that of its host.
-    fn attributes_from(&self, instance: RscIx, node: NodeIx) -> NodeIx {
+    /// A bundled instance uses its host's attributes if `container-attribute-target` is `host`.
+    fn attribute_source_node(&self, instance: RscIx, node: NodeIx) -> NodeIx {
         let on_host =
             self.rscs[instance].meta.get("container-attribute-target").is_some_and(|w| w == "host");
         let container = self.replica_of(instance).filter(|_| on_host).map(|r| r.container);
         container
-            .and_then(|c| self.placement[c].assigned.or(self.rscs[c].running_on.first().copied()))
+            .and_then(|c| {
+                self.placement[c].assigned_node.or(self.rscs[c].running_on.first().copied())
+            })
             .unwrap_or(node)
     }
 
-    /// Whether a node's score is that of this instance: it runs there, or none does and the node
-    /// was probed, or nothing is known of this instance anywhere.
-    fn score_applies(&self, instance: RscIx, node: NodeIx) -> bool {
-        if !self.anonymous(instance) {
+    /// Anonymous instances share one attribute. It applies to the instance that is active or was
+    /// probed on the node, and to one without any history. If no instance is active there, any
+    /// instance's probe suffices.
+    fn promotion_score_applies(&self, instance: RscIx, node: NodeIx) -> bool {
+        if !self.is_in_anonymous_clone(instance) {
             return true;
         }
-        let Some(clone) = self.clone_above(instance) else { return false };
+        let Some(clone) = self.enclosing_clone(instance) else { return false };
         let siblings = self.sibling_primitives(clone, instance);
         let active = siblings.iter().find(|s| self.rscs[**s].running_on.contains(&node));
         if active == Some(&instance) {
@@ -93,115 +101,119 @@ impl<'a> Placer<'_, 'a> {
         if !(fresh || probed(&instance) || active.is_none() && siblings.iter().any(probed)) {
             return false;
         }
-        // What is said of the inside of a container that is down is of the one before.
+        // The attributes of a stopped bundle node are left over from its previous container.
         let n = &self.nodes[node];
-        !n.bundled || n.connection.is_none_or(|c| self.rscs[c].role == Role::Started)
+        !n.is_bundle_node || n.connection.is_none_or(|c| self.rscs[c].role == Role::Started)
     }
 
-    /// Decides the next role of each instance.
-    pub(super) fn choose_promoted(&mut self, clone: RscIx) {
+    pub(super) fn choose_promoted_instances(&mut self, clone: RscIx) {
         for instance in self.rscs[clone].children.clone() {
-            self.rate(clone, instance);
+            self.set_promotion_priority(clone, instance);
         }
-        let order = self.sorted_for_promotion(clone);
+        let order = self.rank_for_promotion(clone);
         let mut max = self.rscs[clone].promoted_max;
-        if !self.quorate && self.options.no_quorum == NoQuorum::Demote {
+        if !self.quorate && self.options.no_quorum_policy == NoQuorumPolicy::Demote {
             max = 0;
         }
-        for place in &mut self.placement[clone].allowed {
-            place.count = 0;
+        for entry in &mut self.placement[clone].scores {
+            entry.instance_count = 0;
         }
         let mut promoted = 0;
         for instance in order {
             let node = if promoted < max {
-                self.may_promote(clone, instance)
+                self.check_promotion(clone, instance)
             } else {
-                Err(if max == 0 { Promotion::NoneAllowed } else { Promotion::Enough })
+                Err(if max == 0 {
+                    PromotionDecision::NoneAllowed
+                } else {
+                    PromotionDecision::LimitReached
+                })
             };
-            self.placement[instance].promotion = Some(node.err().unwrap_or(Promotion::Chosen));
+            self.placement[instance].promotion =
+                Some(node.err().unwrap_or(PromotionDecision::Promoted));
             let role = if node.is_ok() { Role::Promoted } else { Role::Unpromoted };
-            let held = self.held_promoted(instance);
-            self.set_role(instance, role);
-            if node.is_ok() || held {
+            let pinned = self.is_promoted_and_unmanaged(instance);
+            self.set_instance_next_role(instance, role);
+            if node.is_ok() || pinned {
                 promoted += 1;
             }
-            let stays = self.running_nodes(instance).first().copied().filter(|_| held);
+            let stays = self.running_nodes(instance).first().copied().filter(|_| pinned);
             if let Some(node) = node.ok().or(stays) {
-                self.placement[clone].allowed[node.0 as usize].count += 1;
+                self.placement[clone].scores[node.0 as usize].instance_count += 1;
             }
         }
     }
 
-    /// Whether an instance is promoted, and nobody may demote all of it.
-    fn held_promoted(&self, instance: RscIx) -> bool {
-        self.parts(instance).into_iter().any(|part| {
+    /// The cluster cannot demote such an instance, so it counts against `promoted-max`.
+    fn is_promoted_and_unmanaged(&self, instance: RscIx) -> bool {
+        self.primitives_in(instance).into_iter().any(|part| {
             let r = &self.rscs[part];
             r.role == Role::Promoted && !self.status[part].managed && !r.running_on.is_empty()
         })
     }
 
-    fn set_role(&mut self, instance: RscIx, role: Role) {
+    fn set_instance_next_role(&mut self, instance: RscIx, role: Role) {
         for child in self.rscs[instance].children.clone() {
-            self.set_role(child, role);
+            self.set_instance_next_role(child, role);
         }
         let r = &self.rscs[instance];
-        let role = if self.placement[instance].assigned.is_none() { Role::Stopped } else { role };
+        let role =
+            if self.placement[instance].assigned_node.is_none() { Role::Stopped } else { role };
         if role == Role::Promoted || self.placement[instance].next_role != Role::Stopped {
-            let unmanaged = r.kind == Kind::Primitive && !self.status[instance].managed;
+            let unmanaged = r.kind == ResourceKind::Primitive && !self.status[instance].managed;
             if !unmanaged {
                 self.placement[instance].next_role = role;
             }
         }
     }
 
-    /// The priority with which an instance is promoted.
-    fn rate(&mut self, clone: RscIx, instance: RscIx) {
-        let node = self.placement[instance].assigned;
+    fn set_promotion_priority(&mut self, clone: RscIx, instance: RscIx) {
+        let node = self.placement[instance].assigned_node;
         let mut score = -1;
         if let Some(node) = node {
             score = self.promotion_score(instance, node).unwrap_or(-1);
-            if self.rscs[instance].kind == Kind::Group
+            if self.rscs[instance].kind == ResourceKind::Group
                 && self.promotion_score(instance, node).is_none()
             {
                 score = -1;
             }
         }
         self.placement[instance].priority = score;
-        let promoted_target = self.view().next_role_of(instance);
-        match promoted_target {
+        let next_role = self.placement_view().next_role_of(instance);
+        match next_role {
             Role::Stopped => {
-                self.placement[instance].sort_weight = -INFINITY;
+                self.placement[instance].promotion_score = -INFINITY;
             }
             Role::Unpromoted => {
-                // `target-role=Unpromoted`: never.
+                // `target-role=Unpromoted` forbids promotion.
                 self.placement[instance].priority = -INFINITY;
             }
             _ => {}
         }
         if let Some(node) = node {
-            let shift = self.promoted_location(clone, instance, node);
+            let location_score = self.promoted_location_score(clone, instance, node);
             let r = &mut self.placement[instance];
-            r.priority = add_scores(r.priority, shift);
+            r.priority = add_scores(r.priority, location_score);
         }
-        for ix in self.this_with(instance) {
+        for ix in self.colocations_as_dependent(instance) {
             let col = self.constraints.colocations[ix].clone();
             if col.dependent_role.is_some() {
-                self.assign(col.primary, None, true);
+                self.assign_resource(col.primary, None, true);
                 self.apply_colocation(instance, col.primary, ix);
             }
         }
-        self.placement[instance].sort_weight = self.placement[instance].priority;
+        self.placement[instance].promotion_score = self.placement[instance].priority;
     }
 
-    /// Scores of location constraints for the promoted role.
-    fn promoted_location(&self, clone: RscIx, instance: RscIx, node: NodeIx) -> i32 {
+    /// Sums the promoted-role location scores of the instance, its clone and its bundle.
+    fn promoted_location_score(&self, clone: RscIx, instance: RscIx, node: NodeIx) -> i32 {
         let mut sum = 0;
         let bundle = self.rscs[clone].parent;
         for rsc in [bundle, Some(clone), Some(instance)].into_iter().flatten() {
             for ix in &self.constraints[rsc].locations {
                 let location = &self.constraints.locations[*ix];
                 if location.role == Some(Role::Promoted) {
-                    for (n, score) in &location.nodes {
+                    for (n, score) in &location.node_scores {
                         if *n == node {
                             sum = add_scores(sum, *score);
                         }
@@ -212,100 +224,107 @@ impl<'a> Placer<'_, 'a> {
         sum
     }
 
-    fn sorted_for_promotion(&mut self, clone: RscIx) -> Vec<RscIx> {
-        let mut row: Row = self.placement[clone].allowed.clone();
+    fn rank_for_promotion(&mut self, clone: RscIx) -> Vec<RscIx> {
+        let mut scores: ScoreRow = self.placement[clone].scores.clone();
         for instance in self.rscs[clone].children.clone() {
-            if let Some(node) = self.placement[instance].assigned {
-                let weight = self.placement[instance].sort_weight;
+            if let Some(node) = self.placement[instance].assigned_node {
+                let weight = self.placement[instance].promotion_score;
                 if weight >= 0 {
-                    let at = &mut row[node.0 as usize];
-                    at.score = add_scores(at.score, weight);
+                    let entry = &mut scores[node.0 as usize];
+                    entry.score = add_scores(entry.score, weight);
                 }
             }
         }
-        self.hear_promoted_dependents(clone, &mut row);
+        self.merge_promoted_dependent_scores(clone, &mut scores);
         for instance in self.rscs[clone].children.clone() {
-            if let Some(node) = self.placement[instance].assigned {
-                let stopped = self.view().next_role_of(instance) == Role::Stopped;
-                let own = self.placement[instance].sort_weight;
-                let weight = if self.held_promoted(instance) {
+            if let Some(node) = self.placement[instance].assigned_node {
+                let stopped = self.placement_view().next_role_of(instance) == Role::Stopped;
+                let instance_weight = self.placement[instance].promotion_score;
+                let weight = if self.is_promoted_and_unmanaged(instance) {
                     INFINITY
                 } else if stopped {
                     -INFINITY
-                } else if own < 0 {
-                    own
+                } else if instance_weight < 0 {
+                    instance_weight
                 } else {
-                    row[node.0 as usize].score
+                    scores[node.0 as usize].score
                 };
-                self.placement[instance].sort_weight = weight;
+                self.placement[instance].promotion_score = weight;
             } else {
-                self.placement[instance].sort_weight = -INFINITY;
+                self.placement[instance].promotion_score = -INFINITY;
             }
         }
-        let mut list = self.rscs[clone].children.clone();
-        let mut order = self.sorted_instances(clone);
-        order.retain(|i| list.contains(i));
-        list = order;
-        list.sort_by(|a, b| {
+        let mut instances = self.rscs[clone].children.clone();
+        let mut order = self.instances_in_assignment_order(clone);
+        order.retain(|i| instances.contains(i));
+        instances = order;
+        instances.sort_by(|a, b| {
             let (x, y) = (&self.placement[*a], &self.placement[*b]);
-            y.sort_weight.cmp(&x.sort_weight).then_with(|| self.role_of(*b).cmp(&self.role_of(*a)))
+            y.promotion_score
+                .cmp(&x.promotion_score)
+                .then_with(|| self.current_role_of(*b).cmp(&self.current_role_of(*a)))
         });
-        // What stays promoted whatever is decided comes first: it takes a place from the others.
-        list.sort_by_key(|instance| !self.held_promoted(*instance));
-        list
+        // Unmanaged promoted instances sort first, because they use up a promotion regardless.
+        instances.sort_by_key(|instance| !self.is_promoted_and_unmanaged(*instance));
+        instances
     }
 
-    /// Those that want to be with the promoted instance say where.
-    fn hear_promoted_dependents(&mut self, clone: RscIx, row: &mut Row) {
-        for ix in self.with_this(clone) {
+    /// Only colocations with the promoted role count.
+    fn merge_promoted_dependent_scores(&mut self, clone: RscIx, scores: &mut ScoreRow) {
+        for ix in self.colocations_as_primary(clone) {
             let col = self.constraints.colocations[ix].clone();
             if col.primary_role != Some(Role::Promoted) || !self.has_influence(&col) {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
-            let select =
-                super::colocation::Select { active: true, positive: true, ..Default::default() };
-            self.add_wishes(col.dependent, clone, row, Some(ix), factor, select);
+            let options = super::colocation::MergeOptions {
+                keep_runnable: true,
+                keep_non_negative: true,
+                ..Default::default()
+            };
+            self.merge_colocated_scores(col.dependent, clone, scores, Some(ix), factor, options);
         }
     }
 
-    /// The node on which an instance may be promoted.
-    fn may_promote(&self, clone: RscIx, instance: RscIx) -> Result<NodeIx, Promotion> {
+    /// Returns the instance's node, or the reason why it cannot be promoted.
+    fn check_promotion(&self, clone: RscIx, instance: RscIx) -> Result<NodeIx, PromotionDecision> {
         let r = &self.rscs[instance];
-        let node = self.placement[instance].assigned.ok_or(Promotion::NoNode)?;
-        if r.kind == Kind::Group {
-            let blocked = r.children.iter().any(|c| self.placement[*c].assigned.is_none());
+        let node = self.placement[instance].assigned_node.ok_or(PromotionDecision::NoNode)?;
+        if r.kind == ResourceKind::Group {
+            let blocked = r.children.iter().any(|c| self.placement[*c].assigned_node.is_none());
             if blocked {
-                return Err(Promotion::NoNode);
+                return Err(PromotionDecision::NoNode);
             }
         }
-        let mut parts = Vec::new();
-        self.primitives(instance, &mut parts);
-        let managed = parts.iter().all(|p| self.status[*p].managed);
+        let mut primitives = Vec::new();
+        self.collect_primitives(instance, &mut primitives);
+        let managed = primitives.iter().all(|p| self.status[*p].managed);
         if !managed {
-            let promoted = self.role_of(instance) == Role::Promoted;
-            return if promoted { Ok(node) } else { Err(Promotion::Unmanaged) };
+            let promoted = self.current_role_of(instance) == Role::Promoted;
+            return if promoted { Ok(node) } else { Err(PromotionDecision::Unmanaged) };
         }
         if self.placement[instance].priority < 0 {
-            return Err(Promotion::Score);
+            return Err(PromotionDecision::NegativeScore);
         }
-        if self.ticket_denies(instance) {
-            return Err(Promotion::Ticket);
+        if self.lacks_required_ticket(instance) {
+            return Err(PromotionDecision::TicketMissing);
         }
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
-        if !self.usable(node) || container.is_some_and(|c| self.placement[c].assigned.is_none()) {
-            return Err(Promotion::Node);
+        if !self.is_node_usable(node)
+            || container.is_some_and(|c| self.placement[c].assigned_node.is_none())
+        {
+            return Err(PromotionDecision::NodeUnusable);
         }
-        let place = self.placement[clone].allowed[node.0 as usize];
-        if place.count >= self.rscs[clone].promoted_node_max {
-            return Err(Promotion::Full);
+        let entry = self.placement[clone].scores[node.0 as usize];
+        if entry.instance_count >= self.rscs[clone].promoted_node_max {
+            return Err(PromotionDecision::NodeLimitReached);
         }
         Ok(node)
     }
 
-    /// Colocation of something with a clone: with the instance on the same node,
-    /// or with the nodes of all.
-    pub(super) fn apply_with_clone(
+    /// An interleaved dependent is paired with one instance. Any other dependent is scored against
+    /// all instances.
+    pub(super) fn colocate_with_clone(
         &mut self,
         dependent: RscIx,
         clone: RscIx,
@@ -321,165 +340,196 @@ impl<'a> Placer<'_, 'a> {
             && col.dependent_role == Some(Role::Promoted)
             && !self.placement[dependent].provisional
         {
-            self.promoted_with_promoted(dependent, clone, &col);
+            self.colocate_promotion_with_role(dependent, clone, &col);
             return;
         }
-        if self.goes_along(dependent, clone, col.score) && self.placement[dependent].provisional {
+        if self.is_interleaved_colocation(dependent, clone, col.score)
+            && self.placement[dependent].provisional
+        {
             let instances: Vec<(RscIx, NodeIx)> = self
                 .instances(clone)
                 .into_iter()
-                .filter_map(|i| self.placement[i].assigned.map(|n| (i, n)))
-                .filter(|(i, _)| self.role_fits(*i, col.primary_role))
+                .filter_map(|i| self.placement[i].assigned_node.map(|n| (i, n)))
+                .filter(|(i, _)| self.next_role_matches(*i, col.primary_role))
                 .collect();
-            // It goes along with one of them: that on the node which is best as things stand.
-            let row = &self.placement[dependent].allowed;
-            let along = self
-                .view()
-                .sorted_nodes(row, None)
+            // Pair with the instance on the dependent's best node.
+            let scores = &self.placement[dependent].scores;
+            let partner_node = self
+                .placement_view()
+                .sorted_nodes(scores, None)
                 .into_iter()
-                .find_map(|node| instances.iter().find(|(_, at)| *at == node))
-                // A group is where its last member is: nowhere, if one before it cannot start.
-                .and_then(|(i, at)| match self.rscs[*i].children.last() {
-                    Some(last) => self.placement[*last].assigned,
-                    None => Some(*at),
+                .find_map(|node| instances.iter().find(|(_, instance_node)| *instance_node == node))
+                // Use a group's last member, which is unassigned if any earlier member cannot
+                // start.
+                .and_then(|(i, instance_node)| match self.rscs[*i].children.last() {
+                    Some(last) => self.placement[*last].assigned_node,
+                    None => Some(*instance_node),
                 });
-            for node in self.nodes.keys().filter(|node| Some(*node) != along) {
-                let place = &mut self.placement[dependent].allowed[node.0 as usize];
-                if place.listed {
-                    place.score = -INFINITY;
+            for node in self.nodes.keys().filter(|node| Some(*node) != partner_node) {
+                let entry = &mut self.placement[dependent].scores[node.0 as usize];
+                if entry.is_allowed {
+                    entry.score = -INFINITY;
                 }
             }
             return;
         }
         if !self.placement[dependent].provisional {
-            self.promoted_with_instances(dependent, clone, &col);
+            self.colocate_promotion_with_clone(dependent, clone, &col);
             return;
         }
         if let Some(role) = col.dependent_role
-            && role != self.view().next_role_of(dependent)
+            && role != self.placement_view().next_role_of(dependent)
         {
             return;
         }
         let mut instances = self.instances(clone);
-        instances
-            .retain(|i| self.role_fits(*i, col.primary_role) && !self.out_of_reach(*i, col.score));
-        let mut hosts: Vec<_> = instances.into_iter().map(|i| self.placement[i].assigned).collect();
+        instances.retain(|i| {
+            self.next_role_matches(*i, col.primary_role) && !self.is_blocked_primary(*i, col.score)
+        });
+        let mut hosts: Vec<_> =
+            instances.into_iter().map(|i| self.placement[i].assigned_node).collect();
         if col.score >= INFINITY {
             let hosts: Vec<NodeIx> = hosts.into_iter().flatten().collect();
-            self.only_with(dependent, &hosts, &col);
+            self.restrict_to_hosts(dependent, &hosts, &col);
         } else {
-            // One after the other, as they got their places:
-            // what would leave no place at all is not counted.
-            let order = &self.placement[clone].assigned_all;
-            let turn = |host: &NodeIx| order.iter().position(|n| n == host);
-            hosts.sort_by_key(|host| host.as_ref().and_then(turn).unwrap_or(order.len()));
+            // Apply the instances in assignment order. A finite score that would leave no node
+            // available is skipped.
+            let order = &self.placement[clone].member_nodes;
+            let assignment_index = |host: &NodeIx| order.iter().position(|n| n == host);
+            hosts.sort_by_key(|host| {
+                host.as_ref().and_then(assignment_index).unwrap_or(order.len())
+            });
             for host in hosts {
-                self.with_one_instance(dependent, host, &col);
+                self.add_instance_colocation_score(dependent, host, &col);
             }
         }
     }
 
-    /// Whether it is an instance of an interleaved clone that must be with one instance of another
-    /// clone.
-    pub(super) fn goes_along(&self, rsc: RscIx, clone: RscIx, score: i32) -> bool {
-        let (other, own) = (&self.rscs[clone], self.rscs[rsc].parent.map(|p| &self.rscs[p]));
-        let interleaved = |own: &Resource<'_>| {
-            own.kind == Kind::Clone && own.interleave && own.clone_node_max == other.clone_node_max
+    /// Interleaving needs a mandatory colocation and the same `clone-node-max` on both sides.
+    pub(super) fn is_interleaved_colocation(&self, rsc: RscIx, clone: RscIx, score: i32) -> bool {
+        let (primary, parent) = (&self.rscs[clone], self.rscs[rsc].parent.map(|p| &self.rscs[p]));
+        let interleaved = |parent: &Resource<'_>| {
+            parent.kind == ResourceKind::Clone
+                && parent.interleave
+                && parent.clone_node_max == primary.clone_node_max
         };
-        let several = matches!(other.kind, Kind::Clone | Kind::Bundle);
-        score >= INFINITY && several && own.is_some_and(interleaved)
+        let has_instances = matches!(primary.kind, ResourceKind::Clone | ResourceKind::Bundle);
+        score >= INFINITY && has_instances && parent.is_some_and(interleaved)
     }
 
-    /// Whether an instance is held where its end failed, so that nothing can count on being with
-    /// it. To keep away from it is another matter.
-    fn out_of_reach(&self, rsc: RscIx, score: i32) -> bool {
+    /// A failed and blocked instance cannot satisfy a positive colocation, but still counts for an
+    /// anti-colocation.
+    fn is_blocked_primary(&self, rsc: RscIx, score: i32) -> bool {
         let r = &self.rscs[rsc];
-        let inside = score >= INFINITY && r.children.iter().any(|c| self.out_of_reach(*c, score));
+        let inside =
+            score >= INFINITY && r.children.iter().any(|c| self.is_blocked_primary(*c, score));
         score > 0 && (self.status[rsc].blocked && self.status[rsc].failed || inside)
     }
 
-    /// A mandatory colocation leaves the places of the instances and no others.
-    fn only_with(&mut self, dependent: RscIx, hosts: &[NodeIx], col: &Colocation<'a>) {
-        let values: Vec<Option<String>> =
-            hosts.iter().map(|n| self.colocation_value(*n, col).map(str::to_owned)).collect();
+    /// Bans every node whose colocation attribute matches none of `hosts`.
+    fn restrict_to_hosts(&mut self, dependent: RscIx, hosts: &[NodeIx], col: &Colocation<'a>) {
+        let values: Vec<Option<String>> = hosts
+            .iter()
+            .map(|n| self.colocation_attribute_value(*n, col).map(str::to_owned))
+            .collect();
         for node in self.nodes.keys() {
-            let with = values.contains(&self.colocation_value(node, col).map(str::to_owned));
-            let at = &mut self.placement[dependent].allowed[node.0 as usize];
-            if at.listed && !with {
-                at.score = -INFINITY;
+            let is_colocated =
+                values.contains(&self.colocation_attribute_value(node, col).map(str::to_owned));
+            let entry = &mut self.placement[dependent].scores[node.0 as usize];
+            if entry.is_allowed && !is_colocated {
+                entry.score = -INFINITY;
             }
         }
     }
 
-    /// An instance that has no place is missed everywhere.
-    fn with_one_instance(&mut self, dependent: RscIx, host: Option<NodeIx>, col: &Colocation<'a>) {
-        let mut row = self.placement[dependent].allowed.clone();
+    /// If the instance is unassigned, a positive colocation lowers the score of every node.
+    fn add_instance_colocation_score(
+        &mut self,
+        dependent: RscIx,
+        host: Option<NodeIx>,
+        col: &Colocation<'a>,
+    ) {
+        let mut scores = self.placement[dependent].scores.clone();
         for node in self.nodes.keys() {
             let score = match host {
                 None => (-col.score).min(0),
                 Some(host) => {
-                    let with = self.colocation_value(node, col) == self.colocation_value(host, col);
-                    if with { col.score } else { 0 }
+                    let is_colocated = self.colocation_attribute_value(node, col)
+                        == self.colocation_attribute_value(host, col);
+                    if is_colocated { col.score } else { 0 }
                 }
             };
-            let at = &mut row[node.0 as usize];
-            if at.listed {
-                at.score = add_scores(at.score, score);
+            let entry = &mut scores[node.0 as usize];
+            if entry.is_allowed {
+                entry.score = add_scores(entry.score, score);
             }
         }
-        if col.score <= -INFINITY || self.view().any_available(&row) {
-            self.placement[dependent].allowed = row;
+        if col.score <= -INFINITY || self.placement_view().has_available_node(&scores) {
+            self.placement[dependent].scores = scores;
         }
     }
 
-    fn role_fits(&self, instance: RscIx, role: Option<Role>) -> bool {
-        // A container has the role of what is inside.
-        let inside = self.replica_of(instance).and_then(|r| r.child);
-        role.is_none_or(|r| self.view().next_role_of(inside.unwrap_or(instance)) == r)
+    fn next_role_matches(&self, instance: RscIx, role: Option<Role>) -> bool {
+        // A bundle's container takes the role of the instance inside it.
+        let inside = self.replica_of(instance).and_then(|r| r.inner_instance);
+        role.is_none_or(|r| self.placement_view().next_role_of(inside.unwrap_or(instance)) == r)
     }
 
-    /// What is placed already and wants to be promoted where a clone is gains by each instance that
-    /// is there.
-    fn promoted_with_instances(&mut self, dependent: RscIx, clone: RscIx, col: &Colocation<'a>) {
-        let Some(node) = self.placement[dependent].assigned else { return };
-        let firm = col.score >= INFINITY && !self.goes_along(dependent, clone, col.score);
-        if col.dependent_role != Some(Role::Promoted) || firm {
+    /// Adds the colocation score to an assigned dependent's promotion priority, once for each
+    /// colocated instance of `clone`.
+    fn colocate_promotion_with_clone(
+        &mut self,
+        dependent: RscIx,
+        clone: RscIx,
+        col: &Colocation<'a>,
+    ) {
+        let Some(node) = self.placement[dependent].assigned_node else { return };
+        let mandatory =
+            col.score >= INFINITY && !self.is_interleaved_colocation(dependent, clone, col.score);
+        if col.dependent_role != Some(Role::Promoted) || mandatory {
             return;
         }
         for instance in self.instances(clone) {
-            let there = self.placement[instance]
-                .assigned
-                .is_some_and(|n| self.colocation_value(n, col) == self.colocation_value(node, col));
-            if there && self.role_fits(instance, col.primary_role) {
+            let is_colocated = self.placement[instance].assigned_node.is_some_and(|n| {
+                self.colocation_attribute_value(n, col)
+                    == self.colocation_attribute_value(node, col)
+            });
+            if is_colocated && self.next_role_matches(instance, col.primary_role) {
                 let r = &mut self.placement[dependent];
                 r.priority = add_scores(r.priority, col.score);
             }
         }
     }
 
-    fn promoted_with_promoted(&mut self, dependent: RscIx, clone: RscIx, col: &Colocation<'a>) {
-        let Some(node) = self.placement[dependent].assigned else { return };
-        let with = self.instances(clone).iter().any(|i| {
-            self.role_fits(*i, col.primary_role)
-                && self.placement[*i].assigned.is_some_and(|n| {
-                    self.colocation_value(n, col) == self.colocation_value(node, col)
+    fn colocate_promotion_with_role(
+        &mut self,
+        dependent: RscIx,
+        clone: RscIx,
+        col: &Colocation<'a>,
+    ) {
+        let Some(node) = self.placement[dependent].assigned_node else { return };
+        let is_colocated = self.instances(clone).iter().any(|i| {
+            self.next_role_matches(*i, col.primary_role)
+                && self.placement[*i].assigned_node.is_some_and(|n| {
+                    self.colocation_attribute_value(n, col)
+                        == self.colocation_attribute_value(node, col)
                 })
         });
         let r = &mut self.placement[dependent];
-        if with {
+        if is_colocated {
             r.priority = add_scores(r.priority, col.score);
         } else if col.score >= INFINITY {
             r.priority = -INFINITY;
         }
     }
 
-    /// Whether a resource needs a ticket that is missing or aside.
-    fn ticket_denies(&self, mut rsc: RscIx) -> bool {
+    /// Includes the tickets of enclosing collectives. A ticket on standby counts as missing.
+    fn lacks_required_ticket(&self, mut rsc: RscIx) -> bool {
         loop {
             let denied = self.constraints[rsc].tickets.iter().any(|t| {
                 let state = self
                     .tickets
-                    .get(self.constraints.ticket_uses[*t].ticket)
+                    .get(self.constraints.ticket_constraints[*t].ticket)
                     .cloned()
                     .unwrap_or_default();
                 !state.granted || state.standby

@@ -4,7 +4,7 @@
 use crate::arena::RscIx;
 use crate::assign::Placer;
 use crate::model::Replica;
-use crate::row::Own;
+use crate::score_row::BuiltinScoreRule;
 use tierce_cib::values::INFINITY;
 
 impl Placer<'_, '_> {
@@ -14,53 +14,54 @@ impl Placer<'_, '_> {
         }
         self.placement[bundle].assigning = true;
         let replicas = self.rscs[bundle].replicas.clone();
-        let per_host = self.per_host(bundle);
+        let per_host = self.max_replicas_per_host(bundle);
         self.assign_instances(bundle, replicas.len() as u32, per_host);
-        if let Some(clone) = self.rscs[bundle].inner {
+        if let Some(clone) = self.rscs[bundle].inner_clone {
             self.placement[clone].assigning = true;
         }
         for replica in &replicas {
             self.assign_replica(replica);
         }
-        if let Some(clone) = self.rscs[bundle].inner {
-            // What runs inside may run in each container, whatever failed there before.
+        if let Some(clone) = self.rscs[bundle].inner_clone {
+            // Allow the clone on all of its bundle nodes, regardless of past failures.
             for node in self.nodes.keys() {
-                let inside = replicas.iter().any(|r| r.node == Some(node));
-                self.placement[clone].allowed[node.0 as usize].score =
+                let inside = replicas.iter().any(|r| r.guest_node == Some(node));
+                self.placement[clone].scores[node.0 as usize].score =
                     if inside { 0 } else { -INFINITY };
             }
-            self.placement[clone].allowed.tell(Own::Inside);
+            self.placement[clone].scores.record_changes(BuiltinScoreRule::PinnedToContainer);
             self.placement[clone].assigning = false;
-            self.assign(clone, None, true);
+            self.assign_resource(clone, None, true);
         }
         self.placement[bundle].provisional = false;
         self.placement[bundle].assigning = false;
     }
 
     fn assign_replica(&mut self, replica: &Replica) {
-        let host = self.placement[replica.container].assigned;
+        let host = self.placement[replica.container].assigned_node;
         if let Some(ip) = replica.ip {
-            self.assign(ip, host, true);
+            self.assign_resource(ip, host, true);
         }
-        if let Some(remote) = replica.remote {
-            if let Some(outer) = host.and_then(|h| self.nodes[h].connection) {
-                self.colocate_connections(remote, outer);
+        if let Some(remote) = replica.connection {
+            if let Some(host_connection) = host.and_then(|h| self.nodes[h].connection) {
+                self.colocate_connections(remote, host_connection);
             }
-            self.assign(remote, None, true);
+            self.assign_resource(remote, None, true);
         }
-        if let Some(child) = replica.child {
+        if let Some(child) = replica.inner_instance {
             for node in self.nodes.keys() {
-                let at_home = replica.node == Some(node);
-                let over = at_home && self.threshold_reached(child, node).is_some();
-                let place = &mut self.placement[child].allowed[node.0 as usize];
-                if !at_home {
-                    place.score = -INFINITY;
-                } else if !over {
-                    place.score = INFINITY;
+                let is_own_node = replica.guest_node == Some(node);
+                let threshold_reached =
+                    is_own_node && self.threshold_ban_target(child, node).is_some();
+                let entry = &mut self.placement[child].scores[node.0 as usize];
+                if !is_own_node {
+                    entry.score = -INFINITY;
+                } else if !threshold_reached {
+                    entry.score = INFINITY;
                 }
             }
-            self.placement[child].allowed.tell(Own::Inside);
-            self.assign(child, replica.node, true);
+            self.placement[child].scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+            self.assign_resource(child, replica.guest_node, true);
         }
     }
 }

@@ -3,117 +3,119 @@
 use tierce_cib::values::INFINITY;
 
 use crate::arena::RscIx;
-use crate::constraints::Constrainer;
-use crate::model::{Colocation, Discover, Kind};
-use crate::row::Own;
+use crate::constraints::ConstraintBuilder;
+use crate::model::{Colocation, ResourceDiscovery, ResourceKind};
+use crate::score_row::BuiltinScoreRule;
 
-/// How much an instance prefers its own replica.
-const AT_HOME: i32 = 500;
+const OWN_REPLICA_SCORE: i32 = 500;
 
-impl Constrainer<'_, '_> {
+impl ConstraintBuilder<'_, '_> {
     /// Limits the clone of each bundle to the nodes inside, and each instance to its own replica.
     pub(crate) fn confine_to_replicas(&mut self) {
         let rscs = &self.facts.rscs;
         for bundle in rscs.keys() {
-            let Some(clone) = rscs[bundle].inner else { continue };
-            for place in &mut self.constraints[clone].allowed {
-                place.listed = false;
+            let Some(clone) = rscs[bundle].inner_clone else { continue };
+            for entry in &mut self.constraints[clone].node_scores {
+                entry.is_allowed = false;
             }
             for replica in &rscs[bundle].replicas {
-                let (Some(node), Some(child)) = (replica.node, replica.child) else { continue };
-                for place in &mut self.constraints[child].allowed {
-                    place.listed = false;
+                let (Some(node), Some(child)) = (replica.guest_node, replica.inner_instance) else {
+                    continue;
+                };
+                for entry in &mut self.constraints[child].node_scores {
+                    entry.is_allowed = false;
                 }
-                for (rsc, score) in [(child, AT_HOME), (clone, 0)] {
-                    let row = &mut self.constraints[rsc].allowed;
-                    let place = &mut row[node.0 as usize];
-                    place.listed = true;
-                    place.score = score;
-                    place.discover = Discover::Exclusive;
-                    row.tell(Own::Inside);
+                for (rsc, score) in [(child, OWN_REPLICA_SCORE), (clone, 0)] {
+                    let scores = &mut self.constraints[rsc].node_scores;
+                    let entry = &mut scores[node.0 as usize];
+                    entry.is_allowed = true;
+                    entry.score = score;
+                    entry.discovery = ResourceDiscovery::Exclusive;
+                    scores.record_changes(BuiltinScoreRule::PinnedToContainer);
                 }
             }
         }
     }
 
-    /// What is in a container, or is its connection, goes where the container goes;
-    /// and nodes do not nest.
-    pub(crate) fn relate_containers(&mut self) {
+    /// Colocates addresses, connections and inner resources with their container, and keeps remote
+    /// nodes from nesting.
+    pub(crate) fn add_container_constraints(&mut self) {
         for rsc in self.rscs.keys() {
-            if self.rscs[rsc].kind != Kind::Primitive {
+            if self.rscs[rsc].kind != ResourceKind::Primitive {
                 continue;
             }
-            let connection = self.rscs[rsc].is_connection();
-            if connection || self.rscs[rsc].fence_device {
-                self.avoid_remote_nodes(rsc);
+            let connection = self.rscs[rsc].is_remote_connection();
+            if connection || self.rscs[rsc].is_fence_device {
+                self.ban_from_remote_nodes(rsc);
             }
             if let Some(replica) = self.replica_of(rsc).filter(|r| r.ip == Some(rsc)) {
-                // The address of a replica is where its container is.
-                self.push_colocation(Colocation {
+                self.add_colocation_with_orders(Colocation {
                     id: "#address-with-container".into(),
                     dependent: rsc,
                     primary: replica.container,
                     dependent_role: None,
                     primary_role: None,
-                    attribute: "#uname",
+                    node_attribute: "#uname",
                     score: INFINITY,
                     influence: true,
                 });
             }
             let Some(container) = self.rscs[rsc].container else { continue };
-            if self.replica_of(rsc).is_some_and(|r| r.child == Some(rsc)) {
+            if self.replica_of(rsc).is_some_and(|r| r.inner_instance == Some(rsc)) {
                 continue;
             }
             let bundled = self.replica_of(rsc).is_some();
-            if connection && !self.options.symmetric {
-                self.follow_container(rsc, container);
+            if connection && !self.options.symmetric_cluster {
+                self.inherit_container_nodes(rsc, container);
             }
             if connection && !bundled {
-                self.avoid_remote_nodes(container);
+                self.ban_from_remote_nodes(container);
             }
-            let guest = self.guest_of(container).filter(|_| !connection);
+            let guest = self.guest_node_of(container).filter(|_| !connection);
             if let Some(node) = guest {
-                // It runs on the node that the container is.
-                for (n, place) in self.constraints[rsc].allowed.iter_mut().enumerate() {
+                // The resource may run only on its container's guest node.
+                for (n, entry) in self.constraints[rsc].node_scores.iter_mut().enumerate() {
                     if n != node.0 as usize {
-                        place.score = -INFINITY;
+                        entry.score = -INFINITY;
                     }
                 }
-                self.constraints[rsc].allowed.tell(Own::Inside);
+                self.constraints[rsc]
+                    .node_scores
+                    .record_changes(BuiltinScoreRule::PinnedToContainer);
                 continue;
             }
-            self.push_colocation(Colocation {
+            self.add_colocation_with_orders(Colocation {
                 id: "#resource-with-container".into(),
                 dependent: rsc,
                 primary: container,
                 dependent_role: None,
                 primary_role: None,
-                attribute: "#uname",
+                node_attribute: "#uname",
                 score: if bundled { 10_000 } else { INFINITY },
                 influence: true,
             });
         }
     }
 
-    /// Where every node must be asked for, a connection may go where its container may.
-    fn follow_container(&mut self, rsc: RscIx, container: RscIx) {
+    /// In an opt-in cluster, a connection is allowed wherever its container is.
+    fn inherit_container_nodes(&mut self, rsc: RscIx, container: RscIx) {
         for node in self.nodes.keys() {
-            let listed = self.constraints[container].allowed[node.0 as usize].listed;
-            let place = &mut self.constraints[rsc].allowed[node.0 as usize];
-            if listed && !place.listed {
-                place.listed = true;
-                place.score = if self.facts.nodes[node].is_remote() { -INFINITY } else { 0 };
+            let listed = self.constraints[container].node_scores[node.0 as usize].is_allowed;
+            let entry = &mut self.constraints[rsc].node_scores[node.0 as usize];
+            if listed && !entry.is_allowed {
+                entry.is_allowed = true;
+                entry.score = if self.facts.nodes[node].is_remote() { -INFINITY } else { 0 };
             }
         }
-        self.constraints[rsc].allowed.tell(Own::Inside);
+        self.constraints[rsc].node_scores.record_changes(BuiltinScoreRule::PinnedToContainer);
     }
 
-    fn avoid_remote_nodes(&mut self, rsc: RscIx) {
+    fn ban_from_remote_nodes(&mut self, rsc: RscIx) {
         for node in self.nodes.keys() {
             if self.nodes[node].is_remote() {
-                self.constraints[rsc].allowed[node.0 as usize].score = -INFINITY;
+                self.constraints[rsc].node_scores[node.0 as usize].score = -INFINITY;
             }
         }
-        self.constraints[rsc].allowed.tell(Own::Inside);
+        self.constraints[rsc].node_scores.record_changes(BuiltinScoreRule::PinnedToContainer);
     }
 }

@@ -1,9 +1,8 @@
-//! Bundles: replicas of a container, and a clone of what runs inside of them.
+//! Bundles: container replicas, and a clone of the resource that runs inside them.
 //!
-//! `implied` has written the parts of a bundle into the document. Here they become one resource:
-//! its children are the addresses, containers and connections of all replicas and then the clone;
-//! the instance of the clone with a replica's number runs on the node inside of that replica,
-//! and nowhere else.
+//! `implied` has already written a bundle's parts into the document. The bundle's children are the
+//! addresses, containers and connections of all replicas, followed by the clone. Instance N of the
+//! clone runs only on the guest node of replica N.
 
 mod actions;
 mod assign;
@@ -12,66 +11,68 @@ mod unpack;
 
 use crate::arena::{NodeIx, RscIx};
 use crate::facts::Facts;
-use crate::model::{Kind, Replica};
+use crate::model::{Replica, ResourceKind};
 
 impl Facts<'_> {
-    /// The bundle and replica that a node is inside of.
-    pub(crate) fn replica_inside(&self, node: NodeIx) -> Option<(RscIx, Replica)> {
-        if !self.nodes[node].bundled {
+    /// Returns the bundle and the replica that provide a bundle node.
+    pub(crate) fn replica_of_node(&self, node: NodeIx) -> Option<(RscIx, Replica)> {
+        if !self.nodes[node].is_bundle_node {
             return None;
         }
         let bundle = self.rscs[self.nodes[node].connection?].parent?;
-        let replica = self.rscs[bundle].replicas.iter().find(|r| r.node == Some(node))?;
+        let replica = self.rscs[bundle].replicas.iter().find(|r| r.guest_node == Some(node))?;
         Some((bundle, *replica))
     }
 
-    /// The replica of a bundle that a resource is a part of.
+    /// `rsc` may be the replica's container, address, connection or inner instance.
     pub(crate) fn replica_of(&self, rsc: RscIx) -> Option<Replica> {
-        let mut at = self.rscs[rsc].parent;
-        while let Some(above) = at {
-            if self.rscs[above].kind == Kind::Bundle {
-                return self.rscs[above].replicas.iter().copied().find(|r| {
+        let mut parent = self.rscs[rsc].parent;
+        while let Some(ancestor) = parent {
+            if self.rscs[ancestor].kind == ResourceKind::Bundle {
+                return self.rscs[ancestor].replicas.iter().copied().find(|r| {
                     r.container == rsc
-                        || [r.ip, r.remote, r.child].into_iter().flatten().any(|part| part == rsc)
+                        || [r.ip, r.connection, r.inner_instance]
+                            .into_iter()
+                            .flatten()
+                            .any(|part| part == rsc)
                 });
             }
-            at = self.rscs[above].parent;
+            parent = self.rscs[ancestor].parent;
         }
         None
     }
 
-    /// Whether what runs inside of a bundle is told of changes.
-    pub(crate) fn notifies_inside(&self, bundle: RscIx) -> bool {
-        self.rscs[bundle].inner.is_some_and(|c| self.rscs[c].notify)
+    pub(crate) fn inner_clone_notifies(&self, bundle: RscIx) -> bool {
+        self.rscs[bundle].inner_clone.is_some_and(|c| self.rscs[c].notify)
     }
 
-    /// What a collective has several of: instances of a clone, containers of a bundle.
+    /// For a bundle, the containers count as its instances.
     pub(crate) fn instances(&self, rsc: RscIx) -> Vec<RscIx> {
         match self.rscs[rsc].kind {
-            Kind::Bundle => self.rscs[rsc].replicas.iter().map(|r| r.container).collect(),
+            ResourceKind::Bundle => self.rscs[rsc].replicas.iter().map(|r| r.container).collect(),
             _ => self.rscs[rsc].children.clone(),
         }
     }
 
-    /// How many replicas one node may have.
-    pub(crate) fn per_host(&self, bundle: RscIx) -> u32 {
-        self.rscs[bundle].inner.map_or_else(
-            || self.wished_per_host(bundle),
+    /// The inner clone's `clone-node-max` takes precedence over `replicas-per-host`.
+    pub(crate) fn max_replicas_per_host(&self, bundle: RscIx) -> u32 {
+        self.rscs[bundle].inner_clone.map_or_else(
+            || self.configured_replicas_per_host(bundle),
             |clone| self.rscs[clone].clone_node_max.max(1),
         )
     }
 
-    /// How many replicas one node may have by the bundle's own words.
-    pub(crate) fn wished_per_host(&self, bundle: RscIx) -> u32 {
+    /// Defaults to 1.
+    pub(crate) fn configured_replicas_per_host(&self, bundle: RscIx) -> u32 {
         let engine = self.rscs[bundle].xml.children().find(|c| c.attr("image").is_some());
-        let word = engine.and_then(|e| e.attr("replicas-per-host"));
-        word.and_then(|w| w.parse().ok()).unwrap_or(1)
+        let value = engine.and_then(|e| e.attr("replicas-per-host"));
+        value.and_then(|w| w.parse().ok()).unwrap_or(1)
     }
 
-    /// The node that a container is.
-    pub(crate) fn guest_of(&self, container: RscIx) -> Option<NodeIx> {
+    /// Returns `None` for a bundle's container.
+    pub(crate) fn guest_node_of(&self, container: RscIx) -> Option<NodeIx> {
         self.rscs[container]
-            .fillers
+            .hosted_resources
             .iter()
             .filter(|f| self.replica_of(**f).is_none())
             .find_map(|f| self.rscs[*f].remote_node)

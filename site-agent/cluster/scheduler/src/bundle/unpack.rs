@@ -1,4 +1,4 @@
-//! The parts of a bundle from its element.
+//! Unpacks a bundle's replicas and inner clone from its XML element.
 
 use std::collections::HashMap;
 
@@ -6,23 +6,23 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::RscIx;
-use crate::implied::{REPLICA, is_implied};
+use crate::implied::{REPLICA_ELEMENT, is_implied};
 use crate::model::Replica;
-use crate::unpack::Cluster;
+use crate::unpack::UnpackedCluster;
 
-impl<'a> Cluster<'a> {
-    /// Makes the replicas and the clone.
-    pub(crate) fn make_replicas(
+impl<'a> UnpackedCluster<'a> {
+    /// Also unpacks the inner clone, and pairs its instances with the replicas by position.
+    pub(crate) fn unpack_replicas(
         &mut self,
         bundle: RscIx,
         templates: &HashMap<&'a str, Element<'a>>,
     ) -> Result<(), Error> {
         let xml = self.rscs[bundle].xml;
-        for holder in xml.children_named(REPLICA) {
+        for replica_xml in xml.children_named(REPLICA_ELEMENT) {
             let (mut ip, mut container, mut remote) = (None, None, None);
-            for part in holder.children_named("primitive") {
-                let ix = self.make(part, Some(bundle), None, templates)?;
-                if self.rscs[ix].is_connection() {
+            for part in replica_xml.children_named("primitive") {
+                let ix = self.unpack_resource(part, Some(bundle), None, templates)?;
+                if self.rscs[ix].is_remote_connection() {
                     remote = Some(ix);
                 } else if self.rscs[ix].agent == "IPaddr2" {
                     ip = Some(ix);
@@ -31,36 +31,43 @@ impl<'a> Cluster<'a> {
                 }
             }
             if let Some(container) = container {
-                let replica = Replica { ip, container, remote, child: None, node: None };
+                let replica = Replica {
+                    ip,
+                    container,
+                    connection: remote,
+                    inner_instance: None,
+                    guest_node: None,
+                };
                 self.rscs[bundle].replicas.push(replica);
             }
         }
         let inner = xml.children_named("clone").find(|c| is_implied(*c));
         if let Some(clone) = inner {
-            let clone = self.make(clone, Some(bundle), None, templates)?;
-            self.rscs[bundle].inner = Some(clone);
+            let clone = self.unpack_resource(clone, Some(bundle), None, templates)?;
+            self.rscs[bundle].inner_clone = Some(clone);
             let (interleave, promotable) =
                 (self.rscs[clone].interleave, self.rscs[clone].promotable);
             let r = &mut self.rscs[bundle];
             (r.interleave, r.promotable) = (interleave, promotable);
-            for (n, instance) in self.rscs[clone].children.clone().into_iter().enumerate() {
-                let Some(replica) = self.rscs[bundle].replicas.get_mut(n) else { continue };
-                replica.child = Some(instance);
-                // What runs inside takes of the host, as its container.
-                let (container, needs) =
+            for (index, instance) in self.rscs[clone].children.clone().into_iter().enumerate() {
+                let Some(replica) = self.rscs[bundle].replicas.get_mut(index) else { continue };
+                replica.inner_instance = Some(instance);
+                // The instance consumes the host's capacity, so its container is charged for it.
+                let (container, utilization) =
                     (replica.container, std::mem::take(&mut self.rscs[instance].utilization));
-                self.rscs[container].utilization = needs;
+                self.rscs[container].utilization = utilization;
             }
         }
         Ok(())
     }
 
-    /// Ties each replica to the node inside of it.
-    pub(crate) fn link_replicas(&mut self) {
+    /// Must run after the connections have been linked to their guest nodes.
+    pub(crate) fn link_replicas_to_nodes(&mut self) {
         for bundle in self.rscs.keys() {
-            for n in 0..self.rscs[bundle].replicas.len() {
-                let remote = self.rscs[bundle].replicas[n].remote;
-                self.rscs[bundle].replicas[n].node = remote.and_then(|r| self.rscs[r].remote_node);
+            for index in 0..self.rscs[bundle].replicas.len() {
+                let remote = self.rscs[bundle].replicas[index].connection;
+                self.rscs[bundle].replicas[index].guest_node =
+                    remote.and_then(|r| self.rscs[r].remote_node);
             }
         }
     }

@@ -1,31 +1,35 @@
-//! Scores that no constraint asks for: bans by the status and by tickets.
+//! Implicit location constraints that follow from cluster status and tickets.
 
 use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::constraints::Constrainer;
-use crate::model::{Location, Origin};
+use crate::constraints::ConstraintBuilder;
+use crate::model::{Location, LocationOrigin};
 
-impl<'a> Constrainer<'_, 'a> {
-    /// Bans a resource from a node.
-    pub(crate) fn ban(&mut self, rsc: RscIx, node: NodeIx, why: &'a str) {
-        self.locate(rsc, node, -INFINITY, why);
+impl<'a> ConstraintBuilder<'_, 'a> {
+    pub(crate) fn ban_from_node(&mut self, rsc: RscIx, node: NodeIx, reason: &'a str) {
+        self.add_status_score(rsc, node, -INFINITY, reason);
     }
 
-    /// Bans a resource from all nodes, because its ticket is missing or on standby. `used` is the
-    /// position in `ticket_uses`.
-    pub(crate) fn ban_for_ticket(&mut self, rsc: RscIx, used: usize, why: &'a str) {
+    /// Bans a resource from all nodes because its ticket is missing or on standby.
+    /// `constraint_index` refers to `ticket_constraints`.
+    pub(crate) fn ban_for_ticket(&mut self, rsc: RscIx, constraint_index: usize, reason: &'a str) {
         let nodes = self.nodes.keys().map(|n| (n, -INFINITY)).collect();
-        let origin = Origin::Ticket(used);
-        self.add_location(rsc, Location { origin, ..Location::of_status(why, nodes) });
+        let origin = LocationOrigin::Ticket(constraint_index);
+        self.add_location(rsc, Location { origin, ..Location::from_status(reason, nodes) });
     }
 
-    /// Adds a score for one node.
-    pub(crate) fn locate(&mut self, rsc: RscIx, node: NodeIx, score: i32, why: &'a str) {
-        self.add_location(rsc, Location::of_status(why, vec![(node, score)]));
+    /// `reason` becomes the id of the implicit location.
+    pub(crate) fn add_status_score(
+        &mut self,
+        rsc: RscIx,
+        node: NodeIx,
+        score: i32,
+        reason: &'a str,
+    ) {
+        self.add_location(rsc, Location::from_status(reason, vec![(node, score)]));
     }
 
-    /// Adds a location to a resource.
     pub(super) fn add_location(&mut self, rsc: RscIx, location: Location<'a>) {
         let ix = self.constraints.locations.push(location);
         self.constraints[rsc].locations.push(ix);

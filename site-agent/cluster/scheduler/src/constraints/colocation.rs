@@ -1,39 +1,41 @@
-//! Colocation: pairs, and sets of resources.
+//! Unpacks `rsc_colocation` constraints and adds the implicit colocations of groups.
 
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
 use super::constraint_id;
-use crate::action::{End, Task, flag};
+use crate::action::{OrderEndpoint, Task, flag};
 use crate::arena::RscIx;
-use crate::constraints::Constrainer;
-use crate::model::{Colocation, Kind, Role};
+use crate::constraints::ConstraintBuilder;
+use crate::model::{Colocation, ResourceKind, Role};
 
-impl<'a> Constrainer<'_, 'a> {
+impl<'a> ConstraintBuilder<'_, 'a> {
     pub(super) fn unpack_colocation(&mut self, xml: Element<'a>) {
-        let influence = xml.attr("influence").and_then(values::boolean);
+        let influence = xml.attr("influence").and_then(values::parse_bool);
         let sets: Vec<Element<'a>> =
-            xml.children_named("resource_set").filter_map(|s| self.ids.resolve(s)).collect();
-        let score = xml.attr("score").and_then(values::score).unwrap_or(0);
+            xml.children_named("resource_set").filter_map(|s| self.ids.resolve_ref(s)).collect();
+        let score = xml.attr("score").and_then(values::parse_score).unwrap_or(0);
         if !sets.is_empty() {
             for set in &sets {
-                self.colocate_within(xml, *set, score, influence);
+                self.colocate_within_set(xml, *set, score, influence);
             }
             for pair in sets.windows(2) {
                 self.colocate_sets(xml, pair[0], pair[1], score, influence);
             }
             return;
         }
-        let (Some(one), Some(other)) = (xml.attr("rsc"), xml.attr("with-rsc")) else { return };
-        let dependents = self.constraint_resources(one);
-        let primaries = self.constraint_resources(other);
+        let (Some(dependent_id), Some(primary_id)) = (xml.attr("rsc"), xml.attr("with-rsc")) else {
+            return;
+        };
+        let dependents = self.expand_resource_id(dependent_id);
+        let primaries = self.expand_resource_id(primary_id);
         let role = |name: &str| xml.attr(name).and_then(Role::parse);
-        for d in &dependents {
-            for p in &primaries {
-                self.colocate(
+        for dependent in &dependents {
+            for primary in &primaries {
+                self.add_configured_colocation(
                     xml,
-                    *d,
-                    *p,
+                    *dependent,
+                    *primary,
                     role("rsc-role"),
                     role("with-rsc-role"),
                     score,
@@ -44,7 +46,7 @@ impl<'a> Constrainer<'_, 'a> {
     }
 
     #[expect(clippy::too_many_arguments, reason = "these are the parts of a colocation")]
-    pub(crate) fn colocate(
+    pub(crate) fn add_configured_colocation(
         &mut self,
         xml: Element<'a>,
         dependent: RscIx,
@@ -59,95 +61,114 @@ impl<'a> Constrainer<'_, 'a> {
         }
         let attribute = xml.attr("node-attribute").unwrap_or("#uname");
         let influence = influence.unwrap_or(self.rscs[dependent].critical);
-        let real = |r: Option<Role>| r.filter(|r| *r != Role::Started && *r != Role::Unknown);
-        let (dependent_role, primary_role) = (real(dependent_role), real(primary_role));
+        let specific_role =
+            |r: Option<Role>| r.filter(|r| *r != Role::Started && *r != Role::Unknown);
+        let (dependent_role, primary_role) =
+            (specific_role(dependent_role), specific_role(primary_role));
         let col = Colocation {
             id: constraint_id(xml).into(),
             dependent,
             primary,
             dependent_role,
             primary_role,
-            attribute,
+            node_attribute: attribute,
             score,
             influence,
         };
-        self.push_colocation(col);
+        self.add_colocation_with_orders(col);
     }
 
-    /// Adds a colocation.
-    pub(crate) fn push_colocation(&mut self, col: Colocation<'a>) {
+    /// Only a mandatory anti-colocation implies orderings.
+    pub(crate) fn add_colocation_with_orders(&mut self, col: Colocation<'a>) {
         let (dependent, primary) = (col.dependent, col.primary);
         if col.score <= -values::INFINITY {
-            // On one node the one must be gone before the other comes.
-            self.order_apart((dependent, col.dependent_role), (primary, col.primary_role));
-            self.order_apart((primary, col.primary_role), (dependent, col.dependent_role));
+            // Either resource must leave a node before the other arrives there.
+            self.add_anti_colocation_orders(
+                (dependent, col.dependent_role),
+                (primary, col.primary_role),
+            );
+            self.add_anti_colocation_orders(
+                (primary, col.primary_role),
+                (dependent, col.dependent_role),
+            );
         }
         self.constraints.add_colocation(col);
     }
 
-    fn order_apart(&mut self, first: (RscIx, Option<Role>), then: (RscIx, Option<Role>)) {
-        let leaves: &[Task] = match first.1 {
+    fn add_anti_colocation_orders(
+        &mut self,
+        first: (RscIx, Option<Role>),
+        then: (RscIx, Option<Role>),
+    ) {
+        let leave_tasks: &[Task] = match first.1 {
             Some(Role::Promoted) => &[Task::Demote],
             Some(Role::Unpromoted) => &[Task::Stop, Task::Promote],
             _ => &[Task::Stop],
         };
-        let comes: &[Task] = match then.1 {
+        let enter_tasks: &[Task] = match then.1 {
             Some(Role::Promoted) => &[Task::Promote],
             Some(Role::Unpromoted) => &[Task::Start, Task::Demote],
             _ => &[Task::Start],
         };
-        for a in leaves {
-            for b in comes {
-                self.order(End::Op(first.0, *a, 0), End::Op(then.0, *b, 0), flag::SAME_NODE);
+        for leave in leave_tasks {
+            for enter in enter_tasks {
+                self.add_order(
+                    OrderEndpoint::Operation(first.0, *leave, 0),
+                    OrderEndpoint::Operation(then.0, *enter, 0),
+                    flag::SAME_NODE,
+                );
             }
         }
     }
 
-    fn set_members(&self, set: Element<'a>) -> Vec<RscIx> {
+    fn resource_set_members(&self, set: Element<'a>) -> Vec<RscIx> {
         set.children_named("resource_ref")
             .filter_map(tierce_cib::xml::Element::id)
-            .flat_map(|id| self.constraint_resources(id))
+            .flat_map(|id| self.expand_resource_id(id))
             .collect()
     }
 
-    fn colocate_within(
+    fn colocate_within_set(
         &mut self,
         xml: Element<'a>,
         set: Element<'a>,
-        default: i32,
+        default_score: i32,
         influence: Option<bool>,
     ) {
-        let score = set.attr("score").and_then(values::score).unwrap_or(default);
+        let score = set.attr("score").and_then(values::parse_score).unwrap_or(default_score);
         if score == 0 {
             return;
         }
         let role = set.attr("role").and_then(Role::parse);
-        let members = self.set_members(set);
-        let sequential = set.attr("sequential").and_then(values::boolean) != Some(false);
+        let members = self.resource_set_members(set);
+        let sequential = set.attr("sequential").and_then(values::parse_bool) != Some(false);
         if !sequential {
             return;
         }
         if score > 0 {
-            // Each member goes along with the one before it.
+            // Each member depends on its predecessor.
             for pair in members.windows(2) {
-                self.colocate(xml, pair[1], pair[0], role, role, score, influence);
+                self.add_configured_colocation(xml, pair[1], pair[0], role, role, score, influence);
             }
             return;
         }
-        // Anti-colocation: each stays away from every one before it.
+        // Anti-colocation is not transitive, so each member avoids all earlier members.
         for (i, dependent) in members.iter().enumerate() {
             for primary in &members[..i] {
-                self.colocate(xml, *dependent, *primary, role, role, score, influence);
+                self.add_configured_colocation(
+                    xml, *dependent, *primary, role, role, score, influence,
+                );
             }
         }
     }
 
-    /// All of one set go along with the other set.
+    /// A sequential set is represented by one member, because its internal colocations bind the
+    /// rest.
     fn colocate_sets(
         &mut self,
         xml: Element<'a>,
-        one: Element<'a>,
-        other: Element<'a>,
+        dependent_set: Element<'a>,
+        primary_set: Element<'a>,
         score: i32,
         influence: Option<bool>,
     ) {
@@ -155,53 +176,85 @@ impl<'a> Constrainer<'_, 'a> {
             return;
         }
         let sequential =
-            |s: Element<'a>| s.attr("sequential").and_then(values::boolean) != Some(false);
+            |s: Element<'a>| s.attr("sequential").and_then(values::parse_bool) != Some(false);
         let role = |s: Element<'a>| s.attr("role").and_then(Role::parse);
-        let dependents = self.set_members(one);
-        let primaries = self.set_members(other);
-        let (role1, role2) = (role(one), role(other));
-        match (sequential(one), sequential(other)) {
+        let dependents = self.resource_set_members(dependent_set);
+        let primaries = self.resource_set_members(primary_set);
+        let (dependent_role, primary_role) = (role(dependent_set), role(primary_set));
+        match (sequential(dependent_set), sequential(primary_set)) {
             // The first of the dependent set with the last of the primary set.
             (true, true) => {
-                if let (Some(d), Some(p)) = (dependents.first(), primaries.last()) {
-                    self.colocate(xml, *d, *p, role1, role2, score, influence);
+                if let (Some(dependent), Some(primary)) = (dependents.first(), primaries.last()) {
+                    self.add_configured_colocation(
+                        xml,
+                        *dependent,
+                        *primary,
+                        dependent_role,
+                        primary_role,
+                        score,
+                        influence,
+                    );
                 }
             }
             (true, false) => {
-                if let Some(d) = dependents.first() {
-                    for p in &primaries {
-                        self.colocate(xml, *d, *p, role1, role2, score, influence);
+                if let Some(dependent) = dependents.first() {
+                    for primary in &primaries {
+                        self.add_configured_colocation(
+                            xml,
+                            *dependent,
+                            *primary,
+                            dependent_role,
+                            primary_role,
+                            score,
+                            influence,
+                        );
                     }
                 }
             }
             (false, true) => {
-                if let Some(p) = primaries.last() {
-                    for d in &dependents {
-                        self.colocate(xml, *d, *p, role1, role2, score, influence);
+                if let Some(primary) = primaries.last() {
+                    for dependent in &dependents {
+                        self.add_configured_colocation(
+                            xml,
+                            *dependent,
+                            *primary,
+                            dependent_role,
+                            primary_role,
+                            score,
+                            influence,
+                        );
                     }
                 }
             }
             (false, false) => {
-                for d in &dependents {
-                    for p in &primaries {
-                        self.colocate(xml, *d, *p, role1, role2, score, influence);
+                for dependent in &dependents {
+                    for primary in &primaries {
+                        self.add_configured_colocation(
+                            xml,
+                            *dependent,
+                            *primary,
+                            dependent_role,
+                            primary_role,
+                            score,
+                            influence,
+                        );
                     }
                 }
             }
         }
     }
 
-    /// Members of a group run together: each with the one before it.
+    /// Each member depends on its predecessor, unless the group has `collocated=false`.
     pub(crate) fn colocate_group_members(&mut self) {
         for group in self.rscs.keys() {
-            if self.rscs[group].kind != Kind::Group {
+            if self.rscs[group].kind != ResourceKind::Group {
                 continue;
             }
             let children = self.rscs[group].children.clone();
             let colocated = self.rscs[group]
                 .meta
                 .get("collocated")
-                .is_none_or(|w| values::boolean(w) != Some(false));
+                .is_none_or(|w| values::parse_bool(w) != Some(false));
             if !colocated {
                 continue;
             }
@@ -213,11 +266,11 @@ impl<'a> Constrainer<'_, 'a> {
                     primary: pair[0],
                     dependent_role: None,
                     primary_role: None,
-                    attribute: "#uname",
+                    node_attribute: "#uname",
                     score: values::INFINITY,
                     influence,
                 };
-                self.push_colocation(col);
+                self.add_colocation_with_orders(col);
             }
         }
     }

@@ -1,14 +1,13 @@
-//! Node health: attributes whose names begin with `#health` keep resources off a node, by the
-//! strategy chosen.
+//! Turns `#health*` node attributes into location scores, according to `node-health-strategy`.
 
 use tierce_cib::values::{self, add_scores};
 
 use crate::arena::NodeIx;
-use crate::constraints::Constrainer;
+use crate::constraints::ConstraintBuilder;
 
-impl Constrainer<'_, '_> {
-    /// Gives all resources the scores that follow, but for those that may be on unhealthy nodes.
-    pub(crate) fn apply_health(&mut self) {
+impl ConstraintBuilder<'_, '_> {
+    /// Resources with `allow-unhealthy-nodes` are exempt.
+    pub(crate) fn apply_node_health(&mut self) {
         let Some(scores) = self.health_scores() else { return };
         let nodes: Vec<(NodeIx, i32)> = self
             .nodes
@@ -23,7 +22,7 @@ impl Constrainer<'_, '_> {
                                 "red" => scores.red,
                                 "yellow" => scores.yellow,
                                 "green" => scores.green,
-                                number => values::score(number).unwrap_or(0),
+                                number => values::parse_score(number).unwrap_or(0),
                             },
                         );
                     }
@@ -32,12 +31,12 @@ impl Constrainer<'_, '_> {
             })
             .filter(|(_, sum)| *sum != 0)
             .collect();
-        for rsc in self.top.clone() {
+        for rsc in self.top_level.clone() {
             if values::is_true(self.rscs[rsc].meta.get("allow-unhealthy-nodes")) {
                 continue;
             }
             for (node, sum) in &nodes {
-                self.locate(rsc, *node, *sum, "node-health");
+                self.add_status_score(rsc, *node, *sum, "node-health");
             }
         }
     }

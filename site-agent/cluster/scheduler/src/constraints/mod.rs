@@ -1,17 +1,17 @@
-//! The second stage: where each resource may run, with what, after what, and under which ticket.
+//! The second stage, which evaluates location, colocation, ordering and ticket constraints.
 //!
-//! Each kind has a module. A constraint that names nothing known is left out, as Pacemaker does;
-//! `tierce cib verify` is where such mistakes are errors.
+//! As in Pacemaker, a constraint that names an unknown resource is ignored. `tierce cib verify`
+//! reports such mistakes as errors.
 
 mod ban;
 mod colocation;
 mod health;
-mod hold;
 mod location;
-mod locks;
+mod no_fence_device;
+mod order_sets;
 mod ordering;
 mod preferences;
-mod sets;
+mod shutdown_locks;
 mod ticket;
 
 use std::collections::HashMap;
@@ -19,11 +19,11 @@ use std::ops::Deref;
 
 use tierce_cib::xml::Element;
 
-use crate::action::{Order, Task};
+use crate::action::{PendingOrder, Task};
 use crate::arena::{Arena, ColIx, GateIx, LocIx, NodeIx, OrdIx, RscIx, index_by};
 use crate::facts::Facts;
 use crate::feedback::Sealed;
-use crate::model::{Colocation, Location, Role, Row, TicketUse};
+use crate::model::{Colocation, Location, Role, ScoreRow, TicketConstraint};
 use crate::status::Status;
 
 /// All constraints, both configured and implied. `constraints[rsc]` gives those of a resource.
@@ -32,16 +32,12 @@ pub(crate) struct Constraints<'a> {
     rscs: Arena<RscIx, RscConstraints>,
     /// Locations, with their rules evaluated.
     pub locations: Arena<LocIx, Location<'a>>,
-    /// Colocations.
     pub colocations: Arena<ColIx, Colocation<'a>>,
-    /// Ticket constraints.
-    pub ticket_uses: Vec<TicketUse<'a>>,
-    /// Orderings.
-    pub orders: Vec<Order<GateIx>>,
+    pub ticket_constraints: Vec<TicketConstraint<'a>>,
+    pub orders: Vec<PendingOrder<GateIx>>,
     /// The `rsc_order` elements that the orderings come from.
     pub order_xml: Arena<OrdIx, Element<'a>>,
-    /// The gates that the orderings name.
-    pub gates: Arena<GateIx, Gate>,
+    pub gates: Arena<GateIx, OrderGate>,
 }
 
 index_by!(Constraints<'_>, rscs, RscIx, RscConstraints);
@@ -49,28 +45,25 @@ index_by!(Constraints<'_>, rscs, RscIx, RscConstraints);
 /// The constraints of one resource.
 #[derive(Default)]
 pub(crate) struct RscConstraints {
-    /// Its scores from locations, stickiness and failures. Placement starts from a copy.
-    pub allowed: Row,
-    /// Its locations.
+    /// Scores from locations, stickiness and failures. Placement starts from a copy.
+    pub node_scores: ScoreRow,
     pub locations: Vec<LocIx>,
-    /// Colocations in which it is the dependent.
-    pub this_with: Vec<ColIx>,
-    /// Colocations in which it is the primary.
-    pub with_this: Vec<ColIx>,
-    /// Positions in `ticket_uses`.
+    pub colocations_as_dependent: Vec<ColIx>,
+    pub colocations_as_primary: Vec<ColIx>,
+    /// Indices into `Constraints::ticket_constraints`.
     pub tickets: Vec<usize>,
-    /// It is probed only where a location says so.
+    /// The resource is probed only on nodes with `resource-discovery="exclusive"`.
     pub exclusive_discover: bool,
     /// The shutdown lock that applies: the node, and seconds since 1970.
-    pub lock: Option<(NodeIx, i64)>,
+    pub shutdown_lock: Option<(NodeIx, i64)>,
 }
 
 /// A pseudo action that waits for some of several actions (`clone-min`, `require-all=false`).
-pub(crate) struct Gate {
-    /// Its key in the graph.
+pub(crate) struct OrderGate {
+    /// The pseudo action's key in the graph.
     pub name: String,
-    /// How many of the actions before it must be able to run.
-    pub minimum: u32,
+    /// The gate is runnable once this many of its predecessors are.
+    pub min_runnable: u32,
 }
 
 impl<'a> Constraints<'a> {
@@ -78,81 +71,84 @@ impl<'a> Constraints<'a> {
     pub(crate) fn add_colocation(&mut self, col: Colocation<'a>) {
         let (dependent, primary) = (col.dependent, col.primary);
         let ix = self.colocations.push(col);
-        self[dependent].this_with.push(ix);
-        self[primary].with_this.push(ix);
+        self[dependent].colocations_as_dependent.push(ix);
+        self[primary].colocations_as_primary.push(ix);
     }
 
-    /// The tickets without which a task must not begin.
-    pub(crate) fn tickets_for(
+    /// Includes indirect dependencies. Empty unless `task` is a start, promotion or `migrate_from`.
+    pub(crate) fn tickets_required_for(
         &self,
         facts: &Facts<'_>,
         rsc: Option<RscIx>,
         task: Task,
     ) -> Vec<String> {
         let mut tickets = Vec::new();
-        let mut at =
+        let mut current =
             rsc.filter(|_| matches!(task, Task::Start | Task::Promote | Task::MigrateFrom));
-        if let Some(rsc) = at.filter(|_| !self.ticket_uses.is_empty()) {
+        if let Some(rsc) = current.filter(|_| !self.ticket_constraints.is_empty()) {
             let needed = facts.needed_tickets(rsc);
             let needed = needed.filter(|(_, promoted)| !promoted || task == Task::Promote);
             tickets.extend(needed.map(|(ticket, _)| ticket.to_owned()));
         }
-        while let Some(rsc) = at {
+        while let Some(rsc) = current {
             for position in &self[rsc].tickets {
-                let used = &self.ticket_uses[*position];
-                let counts = used.role != Some(Role::Promoted) || task == Task::Promote;
-                if counts && !tickets.iter().any(|known| known == used.ticket) {
-                    tickets.push(used.ticket.to_owned());
+                let constraint = &self.ticket_constraints[*position];
+                let applies = constraint.role != Some(Role::Promoted) || task == Task::Promote;
+                if applies && !tickets.iter().any(|known| known == constraint.ticket) {
+                    tickets.push(constraint.ticket.to_owned());
                 }
             }
-            at = facts.rscs[rsc].parent;
+            current = facts.rscs[rsc].parent;
         }
         tickets
     }
 }
 
-/// Works out the constraints.
-pub(crate) fn evaluate<'a>(
+pub(crate) fn evaluate_constraints<'a>(
     facts: &Facts<'a>,
     status: &mut Sealed<Status>,
 ) -> Sealed<Constraints<'a>> {
-    let mut stage = Constrainer {
+    let mut builder = ConstraintBuilder {
         facts,
         status,
         constraints: Constraints::default(),
-        origin: None,
+        current_constraint: None,
         gate_by_name: HashMap::new(),
     };
-    let row = stage.empty_row();
+    let scores = builder.initial_node_scores();
     for rsc in facts.rscs.keys() {
-        let (allowed, lock) = (row.clone(), facts.rscs[rsc].recorded_lock);
-        stage.constraints.rscs.push(RscConstraints { allowed, lock, ..RscConstraints::default() });
+        let (allowed, lock) = (scores.clone(), facts.rscs[rsc].recorded_lock);
+        builder.constraints.rscs.push(RscConstraints {
+            node_scores: allowed,
+            shutdown_lock: lock,
+            ..RscConstraints::default()
+        });
     }
     for (rsc, location) in &facts.history_scores {
-        stage.add_location(*rsc, location.clone());
+        builder.add_location(*rsc, location.clone());
     }
-    stage.confine_to_replicas();
-    stage.apply_health();
-    stage.unpack_constraints();
-    stage.hold_without_fencing();
-    stage.colocate_group_members();
-    stage.apply_locks();
-    stage.apply_node_criteria();
-    stage.relate_containers();
-    Sealed::new(stage.constraints)
+    builder.confine_to_replicas();
+    builder.apply_node_health();
+    builder.unpack_constraints();
+    builder.hold_resources_without_fence_device();
+    builder.colocate_group_members();
+    builder.apply_shutdown_locks();
+    builder.apply_node_criteria();
+    builder.add_container_constraints();
+    Sealed::new(builder.constraints)
 }
 
-/// This stage at work. Only this type can write the constraints.
-pub(crate) struct Constrainer<'s, 'a> {
+/// Working state of the constraint stage. Only this type can write the constraints.
+pub(crate) struct ConstraintBuilder<'s, 'a> {
     pub facts: &'s Facts<'a>,
     pub status: &'s mut Sealed<Status>,
     pub constraints: Constraints<'a>,
     /// The `rsc_order` that is being read.
-    origin: Option<OrdIx>,
+    current_constraint: Option<OrdIx>,
     gate_by_name: HashMap<String, GateIx>,
 }
 
-impl<'a> Deref for Constrainer<'_, 'a> {
+impl<'a> Deref for ConstraintBuilder<'_, 'a> {
     type Target = Facts<'a>;
 
     fn deref(&self) -> &Facts<'a> {
@@ -160,20 +156,19 @@ impl<'a> Deref for Constrainer<'_, 'a> {
     }
 }
 
-impl<'a> Constrainer<'_, 'a> {
-    /// Reads all constraints.
+impl<'a> ConstraintBuilder<'_, 'a> {
     fn unpack_constraints(&mut self) {
         let section = self.doc.root().child("configuration").and_then(|c| c.child("constraints"));
         let Some(section) = section else { return };
         for xml in section.children() {
             match xml.name() {
-                _ if !self.is_alive(xml) => {}
+                _ if !self.is_within_lifetime(xml) => {}
                 "rsc_location" => self.unpack_location(xml),
                 "rsc_colocation" => self.unpack_colocation(xml),
                 "rsc_order" => {
-                    self.origin = Some(self.constraints.order_xml.push(xml));
+                    self.current_constraint = Some(self.constraints.order_xml.push(xml));
                     self.unpack_order(xml);
-                    self.origin = None;
+                    self.current_constraint = None;
                 }
                 "rsc_ticket" => self.unpack_ticket(xml),
                 _ => {}
@@ -181,16 +176,16 @@ impl<'a> Constrainer<'_, 'a> {
         }
     }
 
-    /// Whether the lifetime of a constraint, if it has one, is now.
-    fn is_alive(&self, constraint: Element<'a>) -> bool {
+    /// A constraint without a `<lifetime>` always applies.
+    fn is_within_lifetime(&self, constraint: Element<'a>) -> bool {
         let Some(lifetime) = constraint.child("lifetime") else { return true };
-        let now = self.situation();
-        lifetime.children().any(|rule| now.holds(rule, &self.ids))
+        let context = self.rule_context();
+        lifetime.children().any(|rule| context.evaluate_rule(rule, &self.ids))
     }
 
-    /// The resource that a constraint names: something inside a clone means the clone.
-    pub(crate) fn constraint_resource(&self, id: &str) -> Option<RscIx> {
-        if let Some(clone) = self.clone_of.get(id) {
+    /// An id inside a clone resolves to the clone. Orphaned resources resolve to `None`.
+    pub(crate) fn resolve_resource(&self, id: &str) -> Option<RscIx> {
+        if let Some(clone) = self.clone_by_member_id.get(id) {
             return Some(*clone);
         }
         let rsc = self.rsc_by_id.get(id).copied()?;
@@ -200,33 +195,32 @@ impl<'a> Constrainer<'_, 'a> {
         Some(rsc)
     }
 
-    /// All resources that a name in a constraint stands for: a resource,
-    /// or what a template or a tag gathers.
-    pub(crate) fn constraint_resources(&self, id: &str) -> Vec<RscIx> {
-        if let Some(rsc) = self.constraint_resource(id) {
+    /// Expands a template or tag to its resources, without duplicates.
+    pub(crate) fn expand_resource_id(&self, id: &str) -> Vec<RscIx> {
+        if let Some(rsc) = self.resolve_resource(id) {
             return vec![rsc];
         }
-        let names = self.templates.get(id).or_else(|| self.tags.get(id));
-        let mut found = Vec::new();
+        let names = self.template_users.get(id).or_else(|| self.tag_members.get(id));
+        let mut resources = Vec::new();
         for name in names.into_iter().flatten() {
-            let more = match self.constraint_resource(name) {
+            let expanded = match self.resolve_resource(name) {
                 Some(rsc) => vec![rsc],
-                None if *name != id && self.templates.contains_key(name) => {
-                    self.constraint_resources(name)
+                None if *name != id && self.template_users.contains_key(name) => {
+                    self.expand_resource_id(name)
                 }
                 None => Vec::new(),
             };
-            for rsc in more {
-                if !found.contains(&rsc) {
-                    found.push(rsc);
+            for rsc in expanded {
+                if !resources.contains(&rsc) {
+                    resources.push(rsc);
                 }
             }
         }
-        found
+        resources
     }
 }
 
-/// The id of a constraint, for reasons.
+/// Empty if the element has no id.
 pub(crate) fn constraint_id(xml: Element<'_>) -> &str {
     xml.id().unwrap_or("")
 }

@@ -1,80 +1,88 @@
-//! Orderings from the configuration: pairs, in both directions where they are symmetrical.
+//! Unpacks `rsc_order` constraints, adding the reverse ordering for symmetrical ones.
 
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
-use super::{Gate, constraint_id};
-use crate::action::{End, Order, Task, flag};
+use super::{OrderGate, constraint_id};
+use crate::action::{OrderEndpoint, PendingOrder, Task, flag};
 use crate::arena::{GateIx, RscIx};
-use crate::constraints::Constrainer;
-use crate::model::Kind;
+use crate::constraints::ConstraintBuilder;
+use crate::model::ResourceKind;
 
-/// How strict an ordering is.
+/// The `kind` attribute of an `rsc_order`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Strictness {
+pub(crate) enum OrderKind {
     Optional,
     Mandatory,
     Serialize,
 }
 
-/// In which directions an ordering holds.
+/// A symmetrical constraint yields a `Forward` ordering and a `Backward` one with inverse tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Symmetry {
-    OneWay,
+    Asymmetric,
     Forward,
     Backward,
 }
 
-/// The flags of an ordering from the configuration.
-pub(crate) fn flags(kind: Strictness, first: Task, symmetry: Symmetry) -> u32 {
-    let up = matches!(first, Task::Start | Task::Promote);
+/// One side of an `rsc_order`.
+#[derive(Clone, Copy)]
+struct ResourceTask {
+    rsc: RscIx,
+    task: Task,
+}
+
+pub(crate) fn order_flags(kind: OrderKind, first: Task, symmetry: Symmetry) -> u32 {
+    let activates = matches!(first, Task::Start | Task::Promote);
     match (kind, symmetry) {
-        (Strictness::Optional, _) => flag::ORDERED,
-        (Strictness::Serialize, _) => flag::SERIALIZE,
-        (Strictness::Mandatory, Symmetry::OneWay) => flag::ORDERED | flag::ASYMMETRIC,
-        (Strictness::Mandatory, Symmetry::Forward) if up => {
+        (OrderKind::Optional, _) => flag::ORDERED,
+        (OrderKind::Serialize, _) => flag::SERIALIZE,
+        (OrderKind::Mandatory, Symmetry::Asymmetric) => flag::ORDERED | flag::ASYMMETRIC,
+        (OrderKind::Mandatory, Symmetry::Forward) if activates => {
             flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS
         }
-        (Strictness::Mandatory, Symmetry::Forward) => flag::ORDERED | flag::FIRST_IMPLIES_THEN,
-        (Strictness::Mandatory, Symmetry::Backward) => flag::ORDERED | flag::THEN_IMPLIES_FIRST,
+        (OrderKind::Mandatory, Symmetry::Forward) => flag::ORDERED | flag::FIRST_IMPLIES_THEN,
+        (OrderKind::Mandatory, Symmetry::Backward) => flag::ORDERED | flag::THEN_IMPLIES_FIRST,
     }
 }
 
-pub(crate) fn strictness(xml: Element<'_>) -> Strictness {
+pub(crate) fn parse_order_kind(xml: Element<'_>) -> OrderKind {
     match xml.attr("kind") {
-        Some(k) if k.eq_ignore_ascii_case("optional") => Strictness::Optional,
-        Some(k) if k.eq_ignore_ascii_case("serialize") => Strictness::Serialize,
-        Some(_) => Strictness::Mandatory,
-        None => match xml.attr("score").and_then(values::score) {
-            Some(0) => Strictness::Optional,
-            _ => Strictness::Mandatory,
+        Some(k) if k.eq_ignore_ascii_case("optional") => OrderKind::Optional,
+        Some(k) if k.eq_ignore_ascii_case("serialize") => OrderKind::Serialize,
+        Some(_) => OrderKind::Mandatory,
+        None => match xml.attr("score").and_then(values::parse_score) {
+            Some(0) => OrderKind::Optional,
+            _ => OrderKind::Mandatory,
         },
     }
 }
 
-impl<'a> Constrainer<'_, 'a> {
+impl<'a> ConstraintBuilder<'_, 'a> {
     pub(super) fn unpack_order(&mut self, xml: Element<'a>) {
-        let kind = strictness(xml);
-        let symmetrical = match xml.attr("symmetrical").and_then(values::boolean) {
-            Some(word) => word && kind != Strictness::Serialize,
-            None => kind != Strictness::Serialize,
+        let kind = parse_order_kind(xml);
+        let symmetrical = match xml.attr("symmetrical").and_then(values::parse_bool) {
+            Some(configured) => configured && kind != OrderKind::Serialize,
+            None => kind != OrderKind::Serialize,
         };
         let sets: Vec<Element<'a>> =
-            xml.children_named("resource_set").filter_map(|s| self.ids.resolve(s)).collect();
+            xml.children_named("resource_set").filter_map(|s| self.ids.resolve_ref(s)).collect();
         if !sets.is_empty() {
             self.unpack_order_sets(xml, &sets, kind, symmetrical);
             return;
         }
         let (Some(first), Some(then)) = (xml.attr("first"), xml.attr("then")) else { return };
-        let first_task = xml.attr("first-action").and_then(Task::parse).unwrap_or(Task::Start);
-        let then_task = xml.attr("then-action").and_then(Task::parse).unwrap_or(first_task);
-        let require_all = xml.attr("require-all").and_then(values::boolean) != Some(false);
-        for f in self.constraint_resources(first) {
-            for t in self.constraint_resources(then) {
-                self.order_pair(
+        let first_task =
+            xml.attr("first-action").and_then(Task::from_constraint_action).unwrap_or(Task::Start);
+        let then_task =
+            xml.attr("then-action").and_then(Task::from_constraint_action).unwrap_or(first_task);
+        let require_all = xml.attr("require-all").and_then(values::parse_bool) != Some(false);
+        for first_rsc in self.expand_resource_id(first) {
+            for then_rsc in self.expand_resource_id(then) {
+                self.add_pair_orderings(
                     xml,
-                    (f, first_task),
-                    (t, then_task),
+                    ResourceTask { rsc: first_rsc, task: first_task },
+                    ResourceTask { rsc: then_rsc, task: then_task },
                     kind,
                     symmetrical,
                     require_all,
@@ -83,88 +91,100 @@ impl<'a> Constrainer<'_, 'a> {
         }
     }
 
-    fn order_pair(
+    fn add_pair_orderings(
         &mut self,
         xml: Element<'a>,
-        (first, first_task): (RscIx, Task),
-        (then, then_task): (RscIx, Task),
-        kind: Strictness,
+        first: ResourceTask,
+        then: ResourceTask,
+        kind: OrderKind,
         symmetrical: bool,
         require_all: bool,
     ) {
-        let symmetry = if symmetrical { Symmetry::Forward } else { Symmetry::OneWay };
-        let forward = flags(kind, first_task, symmetry);
-        let r = &self.rscs[first];
-        let minimum = if r.kind != Kind::Clone {
+        let symmetry = if symmetrical { Symmetry::Forward } else { Symmetry::Asymmetric };
+        let forward = order_flags(kind, first.task, symmetry);
+        let resource = &self.rscs[first.rsc];
+        let minimum = if resource.kind != ResourceKind::Clone {
             0
-        } else if r.clone_min > 0 {
-            r.clone_min
+        } else if resource.clone_min > 0 {
+            resource.clone_min
         } else {
             u32::from(!require_all)
         };
-        if minimum > 0 && matches!(first_task, Task::Start | Task::Promote) {
-            self.order_enough(
-                constraint_id(xml),
-                (first, first_task),
-                (then, then_task),
-                forward,
-                minimum,
-            );
+        if minimum > 0 && matches!(first.task, Task::Start | Task::Promote) {
+            self.order_after_min_instances(constraint_id(xml), first, then, forward, minimum);
         } else {
-            self.order(End::Op(first, first_task, 0), End::Op(then, then_task, 0), forward);
+            self.add_order(
+                OrderEndpoint::Operation(first.rsc, first.task, 0),
+                OrderEndpoint::Operation(then.rsc, then.task, 0),
+                forward,
+            );
         }
         if !symmetrical {
             return;
         }
-        if let (Some(undo_first), Some(undo_then)) = (first_task.inverse(), then_task.inverse()) {
-            let mut backward = flags(kind, undo_then, Symmetry::Backward);
-            let up = matches!(undo_first, Task::Start | Task::Promote);
-            if minimum > 0 || up {
-                // While enough instances run, none of those that follow has to go down for one of
-                // them; and what comes up asks nothing to go down for it.
+        if let (Some(inverse_first), Some(inverse_then)) =
+            (first.task.inverse(), then.task.inverse())
+        {
+            let mut backward = order_flags(kind, inverse_then, Symmetry::Backward);
+            let activates = matches!(inverse_first, Task::Start | Task::Promote);
+            if minimum > 0 || activates {
+                // Stopping one instance must not stop dependents while enough others run. Likewise,
+                // a start or promotion must not force the action before it.
                 backward &= flag::ORDERED;
             }
-            self.order(End::Op(then, undo_then, 0), End::Op(first, undo_first, 0), backward);
+            self.add_order(
+                OrderEndpoint::Operation(then.rsc, inverse_then, 0),
+                OrderEndpoint::Operation(first.rsc, inverse_first, 0),
+                backward,
+            );
         }
     }
 
-    /// Then waits until enough instances of first can run: a pseudo action stands between.
-    fn order_enough(
+    /// Inserts a gate, so that `then` needs only `minimum` instances of `first` to be runnable.
+    fn order_after_min_instances(
         &mut self,
         id: &str,
-        (first, first_task): (RscIx, Task),
-        (then, then_task): (RscIx, Task),
+        first: ResourceTask,
+        then: ResourceTask,
         forward: u32,
         minimum: u32,
     ) {
-        let gate = self.gate(format!("clone-one-or-more:{id}"), minimum);
-        for instance in self.rscs[first].children.clone() {
-            self.order(
-                End::Op(instance, first_task, 0),
-                End::Action(gate),
+        let gate = self.ensure_gate(format!("clone-one-or-more:{id}"), minimum);
+        for instance in self.rscs[first.rsc].children.clone() {
+            self.add_order(
+                OrderEndpoint::Operation(instance, first.task, 0),
+                OrderEndpoint::Action(gate),
                 flag::MIN_RUNNABLE | flag::FIRST_IMPLIES_THEN & forward,
             );
         }
-        self.order(
-            End::Action(gate),
-            End::Op(then, then_task, 0),
+        self.add_order(
+            OrderEndpoint::Action(gate),
+            OrderEndpoint::Operation(then.rsc, then.task, 0),
             flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
         );
     }
 
-    /// Adds an ordering.
-    pub(super) fn order(&mut self, first: End<GateIx>, then: End<GateIx>, flags: u32) {
-        self.constraints.orders.push(Order { first, then, flags, origin: self.origin });
+    pub(super) fn add_order(
+        &mut self,
+        first: OrderEndpoint<GateIx>,
+        then: OrderEndpoint<GateIx>,
+        flags: u32,
+    ) {
+        self.constraints.orders.push(PendingOrder {
+            first,
+            then,
+            flags,
+            constraint: self.current_constraint,
+        });
     }
 
-    /// The gate of that name. It opens when `minimum` of the actions before it can run.
-    pub(super) fn gate(&mut self, name: String, minimum: u32) -> GateIx {
+    /// Finds or creates the gate, which is runnable once `minimum` of its predecessors are.
+    pub(super) fn ensure_gate(&mut self, name: String, minimum: u32) -> GateIx {
         let gates = &mut self.constraints.gates;
-        let ix = *self
-            .gate_by_name
-            .entry(name)
-            .or_insert_with_key(|name| gates.push(Gate { name: name.clone(), minimum }));
-        gates[ix].minimum = minimum;
+        let ix = *self.gate_by_name.entry(name).or_insert_with_key(|name| {
+            gates.push(OrderGate { name: name.clone(), min_runnable: minimum })
+        });
+        gates[ix].min_runnable = minimum;
         ix
     }
 }

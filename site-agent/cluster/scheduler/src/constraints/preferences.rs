@@ -3,52 +3,53 @@
 use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::constraints::Constrainer;
-use crate::model::{Discover, Kind, Place, Row};
-use crate::row::Own;
+use crate::constraints::ConstraintBuilder;
+use crate::model::{NodeScore, ResourceDiscovery, ResourceKind, ScoreRow};
+use crate::score_row::BuiltinScoreRule;
 
-impl Constrainer<'_, '_> {
-    /// The initial scores. A symmetric cluster allows every node, and an opt-in cluster none.
-    pub(super) fn empty_row(&self) -> Row {
-        let mut row = Row::of(Place::new(self.options.symmetric), self.nodes.len());
+impl ConstraintBuilder<'_, '_> {
+    /// A symmetric cluster allows every node, and an opt-in cluster none.
+    pub(super) fn initial_node_scores(&self) -> ScoreRow {
+        let mut scores =
+            ScoreRow::filled(NodeScore::new(self.options.symmetric_cluster), self.nodes.len());
         for node in self.nodes.keys().filter(|n| self.nodes[*n].removed) {
-            row[node.0 as usize].listed = false;
+            scores[node.0 as usize].is_allowed = false;
         }
-        for node in self.nodes.keys().filter(|n| self.nodes[*n].bundled) {
-            // Only what a bundle brings runs inside of it.
-            row[node.0 as usize].score = -INFINITY;
-            row[node.0 as usize].discover = Discover::Never;
+        for node in self.nodes.keys().filter(|n| self.nodes[*n].is_bundle_node) {
+            // A bundle node runs only its own bundle's instance.
+            scores[node.0 as usize].score = -INFINITY;
+            scores[node.0 as usize].discovery = ResourceDiscovery::Never;
         }
-        row.tell(Own::Inside);
-        row
+        scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+        scores
     }
 
     /// Applies locations, stickiness and `migration-threshold`.
     pub(crate) fn apply_node_criteria(&mut self) {
         self.apply_locations();
         for rsc in self.rscs.keys() {
-            if self.rscs[rsc].kind != Kind::Primitive {
+            if self.rscs[rsc].kind != ResourceKind::Primitive {
                 continue;
             }
             self.apply_exclusive_discovery(rsc);
             self.apply_stickiness(rsc);
-            self.apply_thresholds(rsc);
+            self.apply_migration_threshold(rsc);
         }
     }
 
     /// `resource-discovery="exclusive"` on some nodes bans the resource from all others.
     fn apply_exclusive_discovery(&mut self, rsc: RscIx) {
         if !self.constraints[rsc].exclusive_discover
-            && !self.constraints[self.top_of(rsc)].exclusive_discover
+            && !self.constraints[self.top_level_of(rsc)].exclusive_discover
         {
             return;
         }
-        for place in &mut self.constraints[rsc].allowed {
-            if place.discover != Discover::Exclusive {
-                place.score = -INFINITY;
+        for entry in &mut self.constraints[rsc].node_scores {
+            if entry.discovery != ResourceDiscovery::Exclusive {
+                entry.score = -INFINITY;
             }
         }
-        self.constraints[rsc].allowed.tell(Own::Discovery);
+        self.constraints[rsc].node_scores.record_changes(BuiltinScoreRule::ExclusiveDiscovery);
     }
 
     fn apply_stickiness(&mut self, rsc: RscIx) {
@@ -57,30 +58,39 @@ impl Constrainer<'_, '_> {
             return;
         }
         let node = r.running_on[0];
-        let place = &mut self.constraints[rsc].allowed[node.0 as usize];
-        if place.listed || self.facts.options.symmetric {
-            place.listed = true;
+        let entry = &mut self.constraints[rsc].node_scores[node.0 as usize];
+        if entry.is_allowed || self.facts.options.symmetric_cluster {
+            entry.is_allowed = true;
             let stickiness = self.rscs[rsc].stickiness;
-            self.constraints[rsc].allowed.add(node, stickiness, Own::Stickiness);
+            self.constraints[rsc].node_scores.add_score(
+                node,
+                stickiness,
+                BuiltinScoreRule::Stickiness,
+            );
         }
     }
 
-    fn apply_thresholds(&mut self, rsc: RscIx) {
+    fn apply_migration_threshold(&mut self, rsc: RscIx) {
         for node in self.nodes.keys() {
-            let cleared = self.clear_failures.iter().any(|(r, n, _)| *r == rsc && *n == node);
-            if !cleared && let Some(banned) = self.threshold_reached(rsc, node) {
-                self.forbid(banned, node);
+            let cleared =
+                self.fail_count_resets.iter().any(|reset| reset.rsc == rsc && reset.node == node);
+            if !cleared && let Some(banned) = self.threshold_ban_target(rsc, node) {
+                self.ban_for_threshold(banned, node);
             }
         }
     }
 
-    /// Takes a node away from a resource and all that is in it.
-    fn forbid(&mut self, rsc: RscIx, node: NodeIx) {
-        if self.constraints[rsc].allowed[node.0 as usize].listed {
-            self.constraints[rsc].allowed.add(node, -INFINITY, Own::Threshold);
+    /// Also bans all members of a collective.
+    fn ban_for_threshold(&mut self, rsc: RscIx, node: NodeIx) {
+        if self.constraints[rsc].node_scores[node.0 as usize].is_allowed {
+            self.constraints[rsc].node_scores.add_score(
+                node,
+                -INFINITY,
+                BuiltinScoreRule::MigrationThreshold,
+            );
         }
         for child in self.rscs[rsc].children.clone() {
-            self.forbid(child, node);
+            self.ban_for_threshold(child, node);
         }
     }
 }

@@ -1,152 +1,154 @@
-//! The transition graph: which actions are in it, and what each waits for.
+//! Builds the transition graph from the required, runnable actions and their edges.
 
-pub(crate) mod loops;
-pub(crate) mod picture;
+pub(crate) mod cycles;
+pub(crate) mod render;
 pub(crate) mod xml;
 
 use crate::action::{Task, flag};
 use crate::actions::Transition;
-use crate::arena::{ActIx, Key, NodeIx};
+use crate::arena::{ActIx, ArenaKey, NodeIx};
 use crate::model::NodeKind;
 
-/// One action with what it waits for.
+/// Pacemaker's term for an action together with the actions that must complete before it.
 #[derive(Debug, Clone)]
 pub(crate) struct Synapse {
-    /// The action.
     pub action: ActIx,
-    /// What must be done before.
+    /// Sorted and free of duplicates.
     pub inputs: Vec<ActIx>,
 }
 
-/// The graph.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Graph {
-    /// Synapses, with the first that can run first.
+pub(crate) struct TransitionGraph {
+    /// In the order in which the actions were created, not in execution order.
     pub synapses: Vec<Synapse>,
 }
 
 impl Transition<'_> {
-    /// Whether an action belongs into the graph.
-    pub(crate) fn in_graph(&self, ix: ActIx) -> bool {
-        let a = &self.actions[ix];
-        if !a.runnable || (a.optional && !a.shown) {
+    pub(crate) fn is_in_graph(&self, ix: ActIx) -> bool {
+        let action = &self.actions[ix];
+        if !action.runnable || (action.optional && !action.always_in_graph) {
             return false;
         }
-        if let Some(rsc) = a.rsc {
-            let r = &self.rscs[rsc];
-            let watches = matches!(a.task, Task::Monitor | Task::Cancel);
-            if !self.status[rsc].managed && r.children.is_empty() && !watches {
+        if let Some(rsc) = action.rsc {
+            let resource = &self.rscs[rsc];
+            let is_monitoring = matches!(action.task, Task::Monitor | Task::Cancel);
+            if !self.status[rsc].managed && resource.children.is_empty() && !is_monitoring {
                 return false;
             }
         }
-        if a.pseudo || matches!(a.task, Task::Fence | Task::Shutdown | Task::ForgetHistory) {
+        if action.pseudo
+            || matches!(action.task, Task::Fence | Task::Shutdown | Task::ForgetHistory)
+        {
             return true;
         }
-        let Some(node) = a.node else { return false };
+        let Some(node) = action.node else { return false };
         let n = &self.nodes[node];
-        if n.kind == NodeKind::Guest && !self.status[node].remote_reset
-            || a.task == Task::ClearFailcount
+        if n.kind == NodeKind::Guest && !self.status[node].requires_remote_reset
+            || action.task == Task::ClearFailcount
         {
             return true;
         }
         self.status[node].online
     }
 
-    /// Whether an edge counts in the graph.
-    fn edge_counts(&self, first: ActIx, then: ActIx, flags: u32) -> bool {
-        if flags == 0 || !self.in_graph(first) {
+    fn is_edge_in_graph(&self, first: ActIx, then: ActIx, flags: u32) -> bool {
+        if flags == 0 || !self.is_in_graph(first) {
             return false;
         }
-        let (f, t) = (&self.actions[first], &self.actions[then]);
-        if flags & flag::SAME_NODE != 0 && f.node.is_some() && t.node.is_some() && f.node != t.node
+        let (first_action, then_action) = (&self.actions[first], &self.actions[then]);
+        if flags & flag::SAME_NODE != 0
+            && first_action.node.is_some()
+            && then_action.node.is_some()
+            && first_action.node != then_action.node
         {
             return false;
         }
-        if flags & flag::FIRST_NOT_MIGRATABLE != 0 && f.migratable {
+        if flags & flag::FIRST_NOT_MIGRATABLE != 0 && first_action.migratable {
             return false;
         }
-        if flags == flag::ORDERED && f.task == Task::Stop && f.migratable {
-            // What moves away without stopping is not waited for.
+        if flags == flag::ORDERED && first_action.task == Task::Stop && first_action.migratable {
+            // A migrating resource stays active, so an optional ordering does not wait for its
+            // stop.
             return false;
         }
-        if flags & flag::LOAD != 0 {
-            let wanted = if t.task == Task::MigrateTo {
-                t.rsc.and_then(|r| self.placement[r].assigned)
+        if flags & flag::WAIT_FOR_CAPACITY != 0 {
+            let target_node = if then_action.task == Task::MigrateTo {
+                then_action.rsc.and_then(|resource| self.placement[resource].assigned_node)
             } else {
-                t.node
+                then_action.node
             };
-            if f.node != wanted || f.optional || wanted.is_none() {
+            if first_action.node != target_node || first_action.optional || target_node.is_none() {
                 return false;
             }
         }
         true
     }
 
-    /// Makes the graph.
-    pub(crate) fn make_graph(&self) -> Graph {
-        let mut graph = Graph::default();
+    pub(crate) fn build_graph(&self) -> TransitionGraph {
+        let mut graph = TransitionGraph::default();
         for ix in self.actions.keys() {
-            if !self.in_graph(ix) {
+            if !self.is_in_graph(ix) {
                 continue;
             }
             let mut inputs: Vec<ActIx> = self.actions[ix]
-                .before
+                .predecessors
                 .iter()
-                .filter(|e| self.edge_counts(e.other, ix, e.flags))
-                .map(|e| e.other)
+                .filter(|e| self.is_edge_in_graph(e.first, ix, e.flags))
+                .map(|e| e.first)
                 .collect();
             inputs.sort_unstable();
             inputs.dedup();
             graph.synapses.push(Synapse { action: ix, inputs });
         }
-        self.break_loops(&mut graph);
+        self.break_soft_cycles(&mut graph);
         graph
     }
 
-    /// Orders that are only for comfort (capacity that gets free, not two at once) go where they
-    /// would close a loop: a loop would never run. The later resource yields: it does not wait for
-    /// capacity, but others wait for what it frees.
-    fn break_loops(&self, graph: &mut Graph) {
-        let soft = flag::SERIALIZE | flag::LOAD;
-        let serial = |first: ActIx, then: ActIx| {
-            self.actions[then].before.iter().any(|e| e.other == first && e.flags & soft != 0)
+    /// Drops capacity and serialization edges that close a cycle, which would deadlock. The later
+    /// resource yields: it stops waiting for capacity, but others still wait for the capacity that
+    /// it frees.
+    fn break_soft_cycles(&self, graph: &mut TransitionGraph) {
+        let soft = flag::SERIALIZE | flag::WAIT_FOR_CAPACITY;
+        let is_soft = |first: ActIx, then: ActIx| {
+            self.actions[then].predecessors.iter().any(|e| e.first == first && e.flags & soft != 0)
         };
-        let mut place = vec![usize::MAX; self.actions.len()];
+        let mut synapse_index = vec![usize::MAX; self.actions.len()];
         for (i, s) in graph.synapses.iter().enumerate() {
-            place[s.action.position()] = i;
+            synapse_index[s.action.position()] = i;
         }
-        let (own, shared): (Vec<usize>, Vec<usize>) = (0..graph.synapses.len())
-            .rev()
-            .partition(|i| self.actions[graph.synapses[*i].action].rsc.is_some());
-        for i in own.into_iter().chain(shared) {
+        let (resource_synapses, cluster_synapses): (Vec<usize>, Vec<usize>) =
+            (0..graph.synapses.len())
+                .rev()
+                .partition(|i| self.actions[graph.synapses[*i].action].rsc.is_some());
+        for i in resource_synapses.into_iter().chain(cluster_synapses) {
             let then = graph.synapses[i].action;
             for input in graph.synapses[i].inputs.clone() {
-                if !serial(input, then) {
+                if !is_soft(input, then) {
                     continue;
                 }
-                if reaches(graph, &place, then, input) {
+                if has_path(graph, &synapse_index, then, input) {
                     graph.synapses[i].inputs.retain(|x| *x != input);
                 }
             }
         }
     }
 
-    /// The name of an action's node.
+    /// Empty for `None`.
     pub(crate) fn node_name(&self, node: Option<NodeIx>) -> &str {
         node.map_or("", |n| self.nodes[n].name.as_ref())
     }
 }
 
-/// Whether `to` waits, at however many steps, for `from`.
-fn reaches(graph: &Graph, place: &[usize], from: ActIx, to: ActIx) -> bool {
+/// True if `to` waits for `from`, directly or transitively.
+fn has_path(graph: &TransitionGraph, synapse_index: &[usize], from: ActIx, to: ActIx) -> bool {
     let mut stack = vec![to];
-    let mut seen = std::collections::HashSet::new();
-    while let Some(at) = stack.pop() {
-        if at == from {
+    let mut visited = std::collections::HashSet::new();
+    while let Some(current) = stack.pop() {
+        if current == from {
             return true;
         }
-        if seen.insert(at) && place[at.position()] != usize::MAX {
-            stack.extend(&graph.synapses[place[at.position()]].inputs);
+        if visited.insert(current) && synapse_index[current.position()] != usize::MAX {
+            stack.extend(&graph.synapses[synapse_index[current.position()]].inputs);
         }
     }
     false

@@ -1,35 +1,35 @@
-//! The graph as XML, as the controller reads it.
+//! Serializes the transition graph in Pacemaker's XML format.
 
 use std::fmt::Write as _;
 
-use tierce_cib::xml::{escaped, is_name};
+use tierce_cib::xml::{escaped, is_valid_name};
 
-use super::Graph;
+use super::TransitionGraph;
 use crate::action::{Action, Task};
 use crate::actions::Transition;
-use crate::arena::{ActIx, Key};
-use crate::model::{Kind, NodeKind};
+use crate::arena::{ActIx, ArenaKey};
+use crate::model::{NodeKind, ResourceKind};
 
 impl<'a> Transition<'a> {
-    /// The whole graph.
-    pub(crate) fn graph_xml(&self, graph: &Graph) -> String {
+    pub(crate) fn render_graph_xml(&self, graph: &TransitionGraph) -> String {
         let mut out = String::new();
         let delay = self.options.raw.get("cluster-delay").unwrap_or("60s");
-        let fencing = self
+        let fencing_timeout = self
             .options
             .raw
             .get("fencing-timeout")
             .or_else(|| self.options.raw.get("stonith-timeout"))
             .unwrap_or("60s");
-        let start = if self.options.start_failure_fatal { "INFINITY" } else { "1" };
+        let failed_start_offset = if self.options.start_failure_fatal { "INFINITY" } else { "1" };
         let _ = write!(
             out,
             "<transition_graph cluster-delay=\"{}\" fencing-timeout=\"{}\" \
-             failed-stop-offset=\"INFINITY\" failed-start-offset=\"{start}\" transition_id=\"1\"",
+             failed-stop-offset=\"INFINITY\" failed-start-offset=\"{failed_start_offset}\" \
+             transition_id=\"1\"",
             escaped(delay),
-            escaped(fencing)
+            escaped(fencing_timeout)
         );
-        if let Some(next) = self.next_change.get() {
+        if let Some(next) = self.recheck_at.get() {
             let _ = write!(out, " recheck-by=\"{next}\"");
         }
         out.push_str(">\n");
@@ -54,11 +54,11 @@ impl<'a> Transition<'a> {
         out
     }
 
-    fn element_name(a: &Action<'a>) -> &'static str {
-        if a.pseudo {
+    fn element_name(action: &Action<'a>) -> &'static str {
+        if action.pseudo {
             "pseudo_event"
         } else {
-            match a.task {
+            match action.task {
                 Task::Fence | Task::Shutdown | Task::ClearFailcount | Task::ForgetHistory => {
                     "crm_event"
                 }
@@ -67,13 +67,13 @@ impl<'a> Transition<'a> {
         }
     }
 
-    fn write_action(&self, out: &mut String, ix: ActIx, full: bool) {
-        let a = &self.actions[ix];
-        let name = Self::element_name(a);
-        let key = self.history_key(a);
-        let task = match a.task {
-            Task::Pseudo => a.key.as_ref(),
-            other => other.word(),
+    fn write_action(&self, out: &mut String, ix: ActIx, with_details: bool) {
+        let action = &self.actions[ix];
+        let name = Self::element_name(action);
+        let key = self.history_key(action);
+        let task = match action.task {
+            Task::Pseudo => action.key.as_ref(),
+            other => other.as_str(),
         };
         let _ = write!(
             out,
@@ -82,20 +82,21 @@ impl<'a> Transition<'a> {
             escaped(task),
             escaped(&key)
         );
-        if a.task == Task::ForgetHistory {
+        if action.task == Task::ForgetHistory {
             out.push_str(" mode=\"cib\"");
         }
-        if let Some((home, since)) = a.rsc.and_then(|r| self.constraints[r].lock)
-            && a.task == Task::Stop
-            && a.node == Some(home)
+        if let Some((locked_node, since)) =
+            action.rsc.and_then(|resource| self.constraints[resource].shutdown_lock)
+            && action.task == Task::Stop
+            && action.node == Some(locked_node)
         {
             let _ = write!(out, " shutdown-lock=\"{since}\"");
         }
-        if key != a.key {
-            let _ = write!(out, " internal_operation_key=\"{}\"", escaped(&a.key));
+        if key != action.key {
+            let _ = write!(out, " internal_operation_key=\"{}\"", escaped(&action.key));
         }
-        let place = !a.pseudo || a.task == Task::Fence;
-        if place && let Some(node) = a.node {
+        let has_node = !action.pseudo || action.task == Task::Fence;
+        if has_node && let Some(node) = action.node {
             let n = &self.nodes[node];
             let _ = write!(
                 out,
@@ -104,84 +105,92 @@ impl<'a> Transition<'a> {
                 escaped(&n.id)
             );
             if n.is_remote()
-                && let Some(router) = self.router(ix)
+                && let Some(router) = self.router_node(ix)
             {
                 let _ = write!(out, " router_node=\"{}\"", escaped(&self.nodes[router].name));
             }
         }
-        if !full {
+        if !with_details {
             out.push_str("/>\n");
             return;
         }
         out.push_str(">\n");
-        self.write_primitive(out, a);
-        self.write_attributes(out, a);
-        self.write_downed(out, a);
+        self.write_primitive(out, action);
+        self.write_attributes(out, action);
+        self.write_downed_nodes(out, action);
         let _ = writeln!(out, "        </{name}>");
     }
 
-    /// The key by which an operation goes into the history:
-    /// without the number of an anonymous instance.
-    fn history_key(&self, a: &Action<'a>) -> String {
-        let Some(rsc) = a.rsc else { return a.key.to_string() };
-        let r = &self.rscs[rsc];
-        if a.pseudo || r.kind != Kind::Primitive || !self.anonymous(rsc) || a.task == Task::Notify {
-            return a.key.to_string();
+    /// History omits the instance number of an anonymous clone from the operation key.
+    fn history_key(&self, action: &Action<'a>) -> String {
+        let Some(rsc) = action.rsc else { return action.key.to_string() };
+        let resource = &self.rscs[rsc];
+        if action.pseudo
+            || resource.kind != ResourceKind::Primitive
+            || !self.is_in_anonymous_clone(rsc)
+            || action.task == Task::Notify
+        {
+            return action.key.to_string();
         }
-        match a.key.strip_prefix(r.id.as_str()) {
-            Some(rest) => format!("{}{rest}", r.base),
-            None => a.key.to_string(),
+        match action.key.strip_prefix(resource.id.as_str()) {
+            Some(rest) => format!("{}{rest}", resource.base_id),
+            None => action.key.to_string(),
         }
     }
 
-    /// Through which member an action on a remote node goes.
-    fn router(&self, ix: ActIx) -> Option<crate::arena::NodeIx> {
+    /// The cluster member that relays an action to a remote node.
+    fn router_node(&self, ix: ActIx) -> Option<crate::arena::NodeIx> {
         let connection = self.nodes[self.actions[ix].node?].connection?;
         let c = &self.rscs[connection];
-        self.placement[connection].assigned.or(c.running_on.first().copied())
+        self.placement[connection].assigned_node.or(c.running_on.first().copied())
     }
 
-    fn write_primitive(&self, out: &mut String, a: &Action<'a>) {
-        let Some(rsc) = a.rsc else { return };
-        let r = &self.rscs[rsc];
-        if a.pseudo || r.kind != Kind::Primitive {
+    fn write_primitive(&self, out: &mut String, action: &Action<'a>) {
+        let Some(rsc) = action.rsc else { return };
+        let resource = &self.rscs[rsc];
+        if action.pseudo || resource.kind != ResourceKind::Primitive {
             return;
         }
         let _ = write!(out, "          <primitive");
-        if self.anonymous(rsc) {
-            let _ = write!(out, " id=\"{}\" long-id=\"{}\"", escaped(r.base), escaped(&r.id));
+        if self.is_in_anonymous_clone(rsc) {
+            let _ = write!(
+                out,
+                " id=\"{}\" long-id=\"{}\"",
+                escaped(resource.base_id),
+                escaped(&resource.id)
+            );
         } else {
-            let _ = write!(out, " id=\"{}\"", escaped(&r.id));
+            let _ = write!(out, " id=\"{}\"", escaped(&resource.id));
         }
-        let _ = write!(out, " class=\"{}\"", escaped(r.class));
-        if !r.provider.is_empty() {
-            let _ = write!(out, " provider=\"{}\"", escaped(r.provider));
+        let _ = write!(out, " class=\"{}\"", escaped(resource.class));
+        if !resource.provider.is_empty() {
+            let _ = write!(out, " provider=\"{}\"", escaped(resource.provider));
         }
-        let _ = writeln!(out, " type=\"{}\"/>", escaped(r.agent));
+        let _ = writeln!(out, " type=\"{}\"/>", escaped(resource.agent));
     }
 
-    /// What an action is given along: parameters, and what is said of it.
-    pub(crate) fn attributes(&self, a: &Action<'a>) -> Vec<(String, String)> {
-        let mut list: Vec<(String, String)> = Vec::new();
-        let mut add = |k: &str, v: String| list.push((format!("CRM_meta_{k}"), v));
-        if (!a.pseudo || a.task == Task::Fence)
-            && let Some(node) = a.node
+    /// Returns the agent parameters and `CRM_meta_*` attributes, sorted by name.
+    pub(crate) fn action_attributes(&self, action: &Action<'a>) -> Vec<(String, String)> {
+        let mut attrs: Vec<(String, String)> = Vec::new();
+        let mut add = |k: &str, v: String| attrs.push((format!("CRM_meta_{k}"), v));
+        if (!action.pseudo || action.task == Task::Fence)
+            && let Some(node) = action.node
         {
             add("on_node", self.nodes[node].name.to_string());
             add("on_node_uuid", self.nodes[node].id.to_string());
         }
-        for (k, v) in &a.meta {
+        for (k, v) in &action.meta {
             add(k, v.clone());
         }
-        if let Some(rc) = a.target_rc {
+        if let Some(rc) = action.target_rc {
             add("op_target_rc", rc.to_string());
         }
-        if let Some(rsc) = a.rsc {
-            if a.interval > 0 {
-                add("interval", a.interval.to_string());
+        if let Some(rsc) = action.rsc {
+            if action.interval_ms > 0 {
+                add("interval", action.interval_ms.to_string());
             }
             if let Some(clone) =
-                self.clone_above(rsc).filter(|_| self.rscs[rsc].kind != Kind::Group)
+                self.enclosing_clone(rsc).filter(|_| self.rscs[rsc].kind != ResourceKind::Group)
             {
                 let c = &self.rscs[clone];
                 if let Some(n) = self.rscs[rsc].instance {
@@ -192,58 +201,60 @@ impl<'a> Transition<'a> {
                 add("globally_unique", c.unique.to_string());
                 add("notify", c.notify.to_string());
                 if c.promotable {
-                    for word in ["promoted", "master"] {
-                        add(&format!("{word}_max"), c.promoted_max.to_string());
-                        add(&format!("{word}_node_max"), c.promoted_node_max.to_string());
+                    for prefix in ["promoted", "master"] {
+                        add(&format!("{prefix}_max"), c.promoted_max.to_string());
+                        add(&format!("{prefix}_node_max"), c.promoted_node_max.to_string());
                     }
                 }
             }
-            if let Some(options) = self.options_of(a) {
+            if let Some(options) = self.action_op_options(action) {
                 add("timeout", options.timeout.to_string());
                 if options.xml.is_some() {
-                    add("name", a.task.word().to_owned());
+                    add("name", action.task.as_str().to_owned());
                 }
             }
         }
-        if let Some(rsc) = a.rsc
-            && !a.pseudo
-            && self.rscs[rsc].kind == Kind::Primitive
-            && !matches!(a.task, Task::ClearFailcount | Task::ForgetHistory)
+        if let Some(rsc) = action.rsc
+            && !action.pseudo
+            && self.rscs[rsc].kind == ResourceKind::Primitive
+            && !matches!(action.task, Task::ClearFailcount | Task::ForgetHistory)
         {
-            list.extend(self.parameters(rsc, a.node));
-            list.extend(self.op_parameters(rsc, a.task.word(), a.interval));
+            attrs.extend(self.parameters(rsc, action.node));
+            attrs.extend(self.op_parameters(rsc, action.task.as_str(), action.interval_ms));
         }
-        // A parameter whose name can not stand in XML can not be handed on.
-        list.retain(|(name, _)| is_name(name));
-        list.sort();
-        list.dedup_by(|x, y| x.0 == y.0);
-        list
+        // Parameters become XML attributes, so those with invalid names must be dropped.
+        attrs.retain(|(name, _)| is_valid_name(name));
+        attrs.sort();
+        attrs.dedup_by(|x, y| x.0 == y.0);
+        attrs
     }
 
-    fn write_attributes(&self, out: &mut String, a: &Action<'a>) {
-        let list = self.attributes(a);
+    fn write_attributes(&self, out: &mut String, action: &Action<'a>) {
+        let attrs = self.action_attributes(action);
         out.push_str("          <attributes");
-        for (k, v) in list {
+        for (k, v) in attrs {
             let _ = write!(out, " {k}=\"{}\"", escaped(&v));
         }
         out.push_str("/>\n");
     }
 
-    fn write_downed(&self, out: &mut String, a: &Action<'a>) {
-        let Some(node) = a.node else { return };
+    fn write_downed_nodes(&self, out: &mut String, action: &Action<'a>) {
+        let Some(node) = action.node else { return };
         let n = &self.nodes[node];
-        let off = a.task == Task::Fence
-            && !a.meta.iter().any(|(k, v)| k == "stonith_action" && v == "on");
-        let stops_remote = a.task == Task::Stop
-            && a.rsc.is_some_and(|r| self.rscs[r].remote_node.is_some())
-            && !a.pseudo;
-        if off && n.kind != NodeKind::Guest || a.task == Task::Shutdown {
+        let off = action.task == Task::Fence
+            && !action.meta.iter().any(|(k, v)| k == "stonith_action" && v == "on");
+        let stops_remote = action.task == Task::Stop
+            && action.rsc.is_some_and(|resource| self.rscs[resource].remote_node.is_some())
+            && !action.pseudo;
+        if off && n.kind != NodeKind::Guest || action.task == Task::Shutdown {
             let _ = writeln!(
                 out,
                 "          <downed>\n            <node id=\"{}\"/>\n          </downed>",
                 escaped(&n.id)
             );
-        } else if stops_remote && let Some(remote) = a.rsc.and_then(|r| self.rscs[r].remote_node) {
+        } else if stops_remote
+            && let Some(remote) = action.rsc.and_then(|resource| self.rscs[resource].remote_node)
+        {
             let _ = writeln!(
                 out,
                 "          <downed>\n            <node id=\"{}\"/>\n          </downed>",

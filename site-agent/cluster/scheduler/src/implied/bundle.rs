@@ -1,144 +1,144 @@
-//! Bundles: replicas of a container, each with an address and a connection as far as it needs them,
-//! and a clone of what runs inside.
+//! Expands a bundle into its replicas (a container, and an address and a connection if needed) and
+//! a clone of its inner resource.
 
 use core::net::Ipv4Addr;
 
 use tierce_cib::values;
 use tierce_cib::xml::{Document, Element, NodeId};
 
-use super::container::{Container, Replica};
-use super::{MARK, REPLICA, write_pairs};
+use super::container::{ContainerConfig, ReplicaIdentity};
+use super::{IMPLIED_ATTRIBUTE, REPLICA_ELEMENT, append_nvset};
 use crate::Error;
 
-/// More replicas than this are refused: each is a node of its own,
-/// and what nodes cost grows with their square.
+/// Each replica is a node, and the cost of scheduling is quadratic in the number of nodes.
 const MAX_REPLICAS: u32 = 256;
 
-/// A bundle as it is configured.
-pub(super) struct Bundle {
+pub(super) struct BundleConfig {
     element: NodeId,
     id: String,
-    container: Container,
-    replicas: u32,
-    per_host: u32,
+    container: ContainerConfig,
+    replica_count: u32,
+    replicas_per_host: u32,
     promoted_max: Option<u32>,
-    /// Whether anything runs inside.
-    inner: bool,
+    has_primitive: bool,
     interface: Option<String>,
     netmask: Option<String>,
     first_address: Option<Ipv4Addr>,
 }
 
-/// All bundles.
-pub(super) fn find(resources: Element<'_>) -> Result<Vec<Bundle>, Error> {
-    resources.children_named("bundle").map(Bundle::read).collect()
+pub(super) fn parse_bundles(resources: Element<'_>) -> Result<Vec<BundleConfig>, Error> {
+    resources.children_named("bundle").map(BundleConfig::from_xml).collect()
 }
 
-impl Bundle {
-    fn read(e: Element<'_>) -> Result<Self, Error> {
-        let id = e.id().unwrap_or("").to_owned();
-        let invalid = |what: &str| {
-            Err(Error::Invalid { what: what.to_owned(), place: format!("bundle id={id}") })
+impl BundleConfig {
+    fn from_xml(element: Element<'_>) -> Result<Self, Error> {
+        let id = element.id().unwrap_or("").to_owned();
+        let invalid = |problem: &str| {
+            Err(Error::InvalidConfig {
+                reason: problem.to_owned(),
+                location: format!("bundle id={id}"),
+            })
         };
-        let Some(engine) = e.children().find(|c| matches!(c.name(), "docker" | "podman")) else {
-            if e.child("rkt").is_some() {
+        let Some(engine) = element.children().find(|c| matches!(c.name(), "docker" | "podman"))
+        else {
+            if element.child("rkt").is_some() {
                 return Err(Error::Unsupported {
-                    what: "rkt containers",
-                    place: format!("bundle id={id}"),
+                    feature: "rkt containers",
+                    location: format!("bundle id={id}"),
                 });
             }
-            return invalid("a bundle names no container");
+            return invalid("a bundle needs a docker or podman element");
         };
         let number = |name: &str| engine.attr(name).and_then(|w| w.parse::<u32>().ok());
         let promoted_max = number("promoted-max").or_else(|| number("masters")).filter(|n| *n > 0);
         let replicas = number("replicas").filter(|n| *n > 0).or(promoted_max).unwrap_or(1);
         if replicas > MAX_REPLICAS {
-            return invalid("more replicas than make sense");
+            return invalid(&format!("a bundle can have at most {MAX_REPLICAS} replicas"));
         }
-        let inner = e.child("primitive").is_some();
-        let network = e.child("network");
+        let has_primitive = element.child("primitive").is_some();
+        let network = element.child("network");
         let from_network = |name: &str| network.and_then(|n| n.attr(name)).map(str::to_owned);
-        let first = from_network("ip-range-start");
+        let range_start = from_network("ip-range-start");
         let control_port = from_network("control-port");
-        if inner && first.is_none() && control_port.is_none() {
+        if has_primitive && range_start.is_none() && control_port.is_none() {
             return invalid("a bundle with a resource inside needs ip-range-start or control-port");
         }
-        let first_address = match &first {
+        let first_address = match &range_start {
             None => None,
-            Some(word) => match word.parse() {
+            Some(text) => match text.parse() {
                 Ok(address) => Some(address),
                 Err(_) => {
                     return Err(Error::Unsupported {
-                        what: "an ip-range-start that is no IPv4 address",
-                        place: format!("bundle id={id}"),
+                        feature: "an ip-range-start that is not an IPv4 address",
+                        location: format!("bundle id={id}"),
                     });
                 }
             },
         };
-        // Without addresses of their own, two on a host would listen on the same control port.
-        let may_share = !inner || first.is_some();
+        // Without separate addresses, two replicas on a host would listen on the same control port.
+        let may_share = !has_primitive || range_start.is_some();
         let per_host = number("replicas-per-host").filter(|n| *n > 0 && may_share).unwrap_or(1);
         Ok(Self {
-            element: e.node_id(),
-            container: Container::read(e, engine, control_port, inner),
+            element: element.node_id(),
+            container: ContainerConfig::from_xml(element, engine, control_port, has_primitive),
             id,
-            replicas,
-            per_host,
+            replica_count: replicas,
+            replicas_per_host: per_host,
             promoted_max,
-            inner,
+            has_primitive,
             interface: from_network("host-interface"),
             netmask: from_network("host-netmask"),
             first_address,
         })
     }
 
-    fn address(&self, number: u32) -> Option<String> {
+    fn replica_address(&self, number: u32) -> Option<String> {
         let first = u32::from(self.first_address?);
         Some(Ipv4Addr::from(first.wrapping_add(number)).to_string())
     }
 
-    /// Writes the replicas and the clone into the bundle.
-    pub(super) fn write(&self, doc: &mut Document) {
-        let hosts: Vec<(String, String)> = (0..self.replicas)
-            .filter_map(|n| Some((format!("{}-{n}", self.id), self.address(n)?)))
+    pub(super) fn expand(&self, doc: &mut Document) {
+        let hosts: Vec<(String, String)> = (0..self.replica_count)
+            .filter_map(|n| Some((format!("{}-{n}", self.id), self.replica_address(n)?)))
             .collect();
-        for number in 0..self.replicas {
+        for number in 0..self.replica_count {
             let name = format!("{}-{number}", self.id);
-            let replica = Replica {
-                bundle: &self.id,
+            let replica = ReplicaIdentity {
+                bundle_id: &self.id,
                 number,
                 name: &name,
-                address: self.address(number),
-                hosts: &hosts,
+                address: self.replica_address(number),
+                host_entries: &hosts,
             };
-            let holder = doc.create(self.element, REPLICA);
-            doc.set(holder, "id", &name);
-            doc.set(holder, MARK, "true");
+            let replica_element = doc.append_element(self.element, REPLICA_ELEMENT);
+            doc.set_attr(replica_element, "id", &name);
+            doc.set_attr(replica_element, IMPLIED_ATTRIBUTE, "true");
             if let Some(address) = &replica.address {
                 let (interface, netmask) = (self.interface.as_deref(), self.netmask.as_deref());
-                Container::address(&self.id, address, interface, netmask).write(doc, holder);
+                ContainerConfig::ip_primitive(&self.id, address, interface, netmask)
+                    .append_to(doc, replica_element);
             }
-            self.container.primitive(&replica).write(doc, holder);
-            if self.inner {
-                self.container.connection(&replica).write(doc, holder);
+            self.container.container_primitive(&replica).append_to(doc, replica_element);
+            if self.has_primitive {
+                self.container.connection_primitive(&replica).append_to(doc, replica_element);
             }
         }
-        if self.inner {
-            self.write_clone(doc);
+        if self.has_primitive {
+            self.append_inner_clone(doc);
         }
     }
 
-    fn write_clone(&self, doc: &mut Document) {
+    fn append_inner_clone(&self, doc: &mut Document) {
         let kind = if self.promoted_max.is_some() { "master" } else { "clone" };
         let id = format!("{}-{kind}", self.id);
-        let clone = doc.create(self.element, "clone");
-        doc.set(clone, "id", &id);
-        doc.set(clone, MARK, "true");
+        let clone = doc.append_element(self.element, "clone");
+        doc.set_attr(clone, "id", &id);
+        doc.set_attr(clone, IMPLIED_ATTRIBUTE, "true");
         let mut meta = vec![
             ("ordered", "true".to_owned()),
-            ("clone-max", self.replicas.to_string()),
-            ("clone-node-max", self.per_host.to_string()),
-            ("globally-unique", (self.per_host > 1).to_string()),
+            ("clone-max", self.replica_count.to_string()),
+            ("clone-node-max", self.replicas_per_host.to_string()),
+            ("globally-unique", (self.replicas_per_host > 1).to_string()),
         ];
         if let Some(max) = self.promoted_max {
             meta.push(("promotable", "true".to_owned()));
@@ -149,12 +149,12 @@ impl Bundle {
         let sets = inner.iter().flat_map(|i| i.children_named("meta_attributes"));
         let mut pairs = sets.flat_map(Element::children);
         if pairs.any(|p| p.attr("name") == Some("notify") && values::is_true(p.attr("value"))) {
-            // What wants to be told says so itself, for nobody else can say it of the clone.
+            // The generated clone cannot be configured, so it takes `notify` from the primitive.
             meta.push(("notify", "true".to_owned()));
         }
-        write_pairs(doc, clone, "meta_attributes", &id, &meta);
+        append_nvset(doc, clone, "meta_attributes", &id, &meta);
         if let Some(inner) = inner {
-            doc.copy(clone, None, inner);
+            doc.insert_copy(clone, None, inner);
         }
     }
 }

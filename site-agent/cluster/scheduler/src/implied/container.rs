@@ -1,29 +1,25 @@
-//! The container of a replica: its parameters are the command line of docker or podman.
+//! Builds the primitives of a bundle replica, including the docker or podman command line.
 
 use tierce_cib::xml::Element;
 
-use super::Implied;
+use super::{ImpliedOperation, ImpliedPrimitive};
 
-/// Where the remote executor in a container listens, if nothing else is said.
-const PORT: &str = "3121";
-/// What runs in a container with a resource inside, if nothing else is said.
-const REMOTE_EXECUTOR: &str = "/usr/sbin/pacemaker-remoted";
-/// The key by which a connection is authenticated.
-const KEY: &str = "/etc/pacemaker/authkey";
-/// The folder with the logs of containers.
-const LOGS: &str = "/var/log/pacemaker/bundles";
+const DEFAULT_CONTROL_PORT: &str = "3121";
+/// The default `run-command` of a bundle with an inner resource.
+const REMOTE_EXECUTOR_PATH: &str = "/usr/sbin/pacemaker-remoted";
+const AUTHKEY_PATH: &str = "/etc/pacemaker/authkey";
+const BUNDLE_LOG_DIR: &str = "/var/log/pacemaker/bundles";
 
-/// A folder or file that the container sees.
 struct Mount {
     source: String,
-    /// The source is a folder with a part for each replica.
+    /// Each replica mounts a subdirectory of `source` (`source-dir-root`).
     per_replica: bool,
     target: String,
     options: Option<String>,
 }
 
-/// What is the same for all replicas.
-pub(super) struct Container {
+/// The container settings that all replicas of a bundle share.
+pub(super) struct ContainerConfig {
     engine: String,
     image: String,
     network: Option<String>,
@@ -32,72 +28,76 @@ pub(super) struct Container {
     control_port: Option<String>,
     add_host: bool,
     mounts: Vec<Mount>,
-    /// Outside, inside.
-    ports: Vec<(String, String)>,
+    ports: Vec<PortMapping>,
 }
 
-/// One replica.
-pub(super) struct Replica<'r> {
-    pub bundle: &'r str,
+/// Each side is a single port or a range.
+struct PortMapping {
+    host: String,
+    container: String,
+}
+
+pub(super) struct ReplicaIdentity<'r> {
+    pub bundle_id: &'r str,
     pub number: u32,
     pub name: &'r str,
     pub address: Option<String>,
-    /// Names and addresses of all.
-    pub hosts: &'r [(String, String)],
+    /// The name and address of every replica of the bundle, for `--add-host`.
+    pub host_entries: &'r [(String, String)],
 }
 
-impl Container {
-    pub(super) fn read(
+impl ContainerConfig {
+    pub(super) fn from_xml(
         bundle: Element<'_>,
         engine: Element<'_>,
         control_port: Option<String>,
-        inner: bool,
+        has_primitive: bool,
     ) -> Self {
-        let word = |name: &str| engine.attr(name).map(str::to_owned);
-        let own = |e: Element<'_>, name: &str| e.attr(name).map(str::to_owned);
+        let engine_attr = |name: &str| engine.attr(name).map(str::to_owned);
+        let attr = |e: Element<'_>, name: &str| e.attr(name).map(str::to_owned);
         let mut mounts: Vec<Mount> = bundle
             .children_named("storage")
             .flat_map(|s| s.children_named("storage-mapping"))
             .map(|m| Mount {
                 per_replica: m.attr("source-dir").is_none(),
-                source: own(m, "source-dir")
-                    .or_else(|| own(m, "source-dir-root"))
+                source: attr(m, "source-dir")
+                    .or_else(|| attr(m, "source-dir-root"))
                     .unwrap_or_default(),
-                target: own(m, "target-dir").unwrap_or_default(),
-                options: own(m, "options"),
+                target: attr(m, "target-dir").unwrap_or_default(),
+                options: attr(m, "options"),
             })
             .collect();
         let network = bundle.child("network");
-        let mut ports: Vec<(String, String)> = network
+        let mut ports: Vec<PortMapping> = network
             .iter()
             .flat_map(|n| n.children_named("port-mapping"))
             .filter_map(|m| {
-                let outside = own(m, "port").or_else(|| own(m, "range"))?;
-                let inside = own(m, "internal-port").unwrap_or_else(|| outside.clone());
-                Some((outside, inside))
+                let host_port = attr(m, "port").or_else(|| attr(m, "range"))?;
+                let container_port = attr(m, "internal-port").unwrap_or_else(|| host_port.clone());
+                Some(PortMapping { host: host_port, container: container_port })
             })
             .collect();
-        if inner {
+        if has_primitive {
             let mount = |source: &str, per_replica: bool, target: &str| Mount {
                 source: source.to_owned(),
                 per_replica,
                 target: target.to_owned(),
                 options: None,
             };
-            mounts.push(mount(KEY, false, KEY));
-            mounts.push(mount(LOGS, true, "/var/log"));
-            let port = control_port.clone().unwrap_or_else(|| PORT.to_owned());
-            ports.push((port.clone(), port));
+            mounts.push(mount(AUTHKEY_PATH, false, AUTHKEY_PATH));
+            mounts.push(mount(BUNDLE_LOG_DIR, true, "/var/log"));
+            let port = control_port.clone().unwrap_or_else(|| DEFAULT_CONTROL_PORT.to_owned());
+            ports.push(PortMapping { host: port.clone(), container: port });
         }
-        let default_command = inner.then(|| REMOTE_EXECUTOR.to_owned());
+        let default_command = has_primitive.then(|| REMOTE_EXECUTOR_PATH.to_owned());
         let add_host =
-            network.and_then(|n| n.attr("add-host")).and_then(tierce_cib::values::boolean);
+            network.and_then(|n| n.attr("add-host")).and_then(tierce_cib::values::parse_bool);
         Self {
             engine: engine.name().to_owned(),
-            image: word("image").unwrap_or_default(),
-            network: word("network"),
-            options: word("options"),
-            command: word("run-command").or(default_command),
+            image: engine_attr("image").unwrap_or_default(),
+            network: engine_attr("network"),
+            options: engine_attr("options"),
+            command: engine_attr("run-command").or(default_command),
             control_port,
             add_host: add_host != Some(false),
             mounts,
@@ -105,13 +105,12 @@ impl Container {
         }
     }
 
-    fn port(&self) -> &str {
-        self.control_port.as_deref().unwrap_or(PORT)
+    fn effective_control_port(&self) -> &str {
+        self.control_port.as_deref().unwrap_or(DEFAULT_CONTROL_PORT)
     }
 
-    /// The resource that is the container.
-    pub(super) fn primitive(&self, replica: &Replica<'_>) -> Implied {
-        let (options, mount_points) = self.command_line(replica);
+    pub(super) fn container_primitive(&self, replica: &ReplicaIdentity<'_>) -> ImpliedPrimitive {
+        let (options, mount_points) = self.run_options_and_mount_points(replica);
         let mut parameters = vec![
             ("image", self.image.clone()),
             ("allow_pull", "true".to_owned()),
@@ -122,17 +121,17 @@ impl Container {
             ("monitor_cmd", "/bin/true".to_owned()),
         ];
         parameters.extend(self.command.clone().map(|c| ("run_cmd", c)));
-        Implied {
-            id: format!("{}-{}-{}", replica.bundle, self.engine, replica.number),
+        ImpliedPrimitive {
+            id: format!("{}-{}-{}", replica.bundle_id, self.engine, replica.number),
             provider: "heartbeat",
             agent: self.engine.clone(),
             parameters,
             meta: Vec::new(),
-            operations: vec![("monitor", "60s".to_owned(), None)],
+            operations: vec![ImpliedOperation { name: "monitor", interval: "60s", timeout: None }],
         }
     }
 
-    fn command_line(&self, replica: &Replica<'_>) -> (String, String) {
+    fn run_options_and_mount_points(&self, replica: &ReplicaIdentity<'_>) -> (String, String) {
         let on_host_network = self.network.as_deref() == Some("host");
         let mut line = String::new();
         let mut add = |part: String| {
@@ -149,7 +148,7 @@ impl Container {
         if let Some(network) = &self.network {
             add(format!("--net={network}"));
         }
-        add(format!("-e PCMK_remote_port={}", self.port()));
+        add(format!("-e PCMK_remote_port={}", self.effective_control_port()));
         let mut mount_points = Vec::new();
         for mount in &self.mounts {
             let source = if mount.per_replica {
@@ -162,10 +161,10 @@ impl Container {
             let options = mount.options.as_ref().map_or(String::new(), |o| format!(":{o}"));
             add(format!("-v {source}:{}{options}", mount.target));
         }
-        for (outside, inside) in &self.ports {
+        for PortMapping { host: host_port, container: container_port } in &self.ports {
             match &replica.address {
-                Some(address) => add(format!("-p {address}:{outside}:{inside}")),
-                None if !on_host_network => add(format!("-p {outside}:{inside}")),
+                Some(address) => add(format!("-p {address}:{host_port}:{container_port}")),
+                None if !on_host_network => add(format!("-p {host_port}:{container_port}")),
                 None => {}
             }
         }
@@ -174,41 +173,40 @@ impl Container {
         }
         add(String::new());
         if self.add_host {
-            for (name, address) in replica.hosts {
+            for (name, address) in replica.host_entries {
                 add(format!("--add-host={name}:{address}"));
             }
         }
         (line, mount_points.join(","))
     }
 
-    /// The address of a replica.
-    pub(super) fn address(
+    pub(super) fn ip_primitive(
         bundle: &str,
         address: &str,
         interface: Option<&str>,
         netmask: Option<&str>,
-    ) -> Implied {
+    ) -> ImpliedPrimitive {
         let mut parameters = vec![("ip", address.to_owned())];
         parameters.extend(interface.map(|i| ("nic", i.to_owned())));
         parameters.push(("cidr_netmask", netmask.unwrap_or("32").to_owned()));
-        Implied {
+        ImpliedPrimitive {
             id: format!("{bundle}-ip-{address}"),
             provider: "heartbeat",
             agent: "IPaddr2".to_owned(),
             parameters,
             meta: Vec::new(),
-            operations: vec![("monitor", "60s".to_owned(), None)],
+            operations: vec![ImpliedOperation { name: "monitor", interval: "60s", timeout: None }],
         }
     }
 
-    /// The connection to the remote executor of a replica. Without an address of its own it is
-    /// where the container runs.
-    pub(super) fn connection(&self, replica: &Replica<'_>) -> Implied {
-        let container = format!("{}-{}-{}", replica.bundle, self.engine, replica.number);
-        let mut connection = Implied::connection(replica.name, &container);
+    /// A replica without an IP address gets `addr=#uname`, which later resolves to the container's
+    /// host.
+    pub(super) fn connection_primitive(&self, replica: &ReplicaIdentity<'_>) -> ImpliedPrimitive {
+        let container = format!("{}-{}-{}", replica.bundle_id, self.engine, replica.number);
+        let mut connection = ImpliedPrimitive::remote_connection(replica.name, &container);
         let address = replica.address.clone().unwrap_or_else(|| "#uname".to_owned());
         connection.parameters.push(("addr", address));
-        connection.parameters.push(("port", self.port().to_owned()));
+        connection.parameters.push(("port", self.effective_control_port().to_owned()));
         connection
     }
 }

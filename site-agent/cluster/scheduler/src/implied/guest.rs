@@ -3,59 +3,69 @@
 
 use tierce_cib::xml::{Document, Element, NodeId};
 
-use super::{Implied, own_meta};
+use super::{ImpliedOperation, ImpliedPrimitive, direct_meta_attribute};
 
-/// A guest node that a configuration asks for.
-pub(super) struct Guest {
-    node: String,
-    container: String,
-    /// Where to connect to, as parameters.
-    parameters: Vec<(&'static str, String)>,
-    /// What the connection has from the resource.
+pub(super) struct GuestConfig {
+    node_name: String,
+    container_id: String,
+    connection_parameters: Vec<(&'static str, String)>,
+    /// Meta-attributes that the connection inherits from the container resource.
     meta: Vec<(&'static str, String)>,
     connect_timeout: Option<String>,
 }
 
-/// All guest nodes, in the order of the configuration. One that has the name of a resource is none.
-pub(super) fn find(resources: Element<'_>) -> Vec<Guest> {
-    let ids: std::collections::HashSet<&str> =
-        resources.descendants().filter(|e| is_resource(*e)).filter_map(Element::id).collect();
-    let mut found: Vec<Guest> = Vec::new();
-    for e in resources.descendants().filter(|e| e.name() == "primitive") {
-        let (Some(node), Some(container)) = (own_meta(e, "remote-node"), e.id()) else { continue };
-        if ids.contains(node) || found.iter().any(|g| g.node == node) {
+/// Returns the guest nodes in configuration order. Skips duplicates, and names that collide with a
+/// resource id.
+pub(super) fn parse_guests(resources: Element<'_>) -> Vec<GuestConfig> {
+    let ids: std::collections::HashSet<&str> = resources
+        .descendants()
+        .filter(|element| is_resource(*element))
+        .filter_map(Element::id)
+        .collect();
+    let mut guests: Vec<GuestConfig> = Vec::new();
+    for element in resources.descendants().filter(|element| element.name() == "primitive") {
+        let (Some(node), Some(container)) =
+            (direct_meta_attribute(element, "remote-node"), element.id())
+        else {
+            continue;
+        };
+        if ids.contains(node) || guests.iter().any(|g| g.node_name == node) {
             continue;
         }
-        let word = |name: &str| own_meta(e, name).map(str::to_owned);
-        let mut guest = Guest {
-            node: node.to_owned(),
-            container: container.to_owned(),
-            parameters: Vec::new(),
+        let meta_value = |name: &str| direct_meta_attribute(element, name).map(str::to_owned);
+        let mut guest = GuestConfig {
+            node_name: node.to_owned(),
+            container_id: container.to_owned(),
+            connection_parameters: Vec::new(),
             meta: Vec::new(),
-            connect_timeout: word("remote-connect-timeout"),
+            connect_timeout: meta_value("remote-connect-timeout"),
         };
-        guest.parameters.extend(word("remote-addr").map(|v| ("addr", v)));
-        guest.parameters.extend(word("remote-port").map(|v| ("port", v)));
-        guest.meta.extend(word("remote-allow-migrate").map(|v| ("allow-migrate", v)));
-        guest.meta.extend(word("is-managed").map(|v| ("is-managed", v)));
-        found.push(guest);
+        guest.connection_parameters.extend(meta_value("remote-addr").map(|v| ("addr", v)));
+        guest.connection_parameters.extend(meta_value("remote-port").map(|v| ("port", v)));
+        guest.meta.extend(meta_value("remote-allow-migrate").map(|v| ("allow-migrate", v)));
+        guest.meta.extend(meta_value("is-managed").map(|v| ("is-managed", v)));
+        guests.push(guest);
     }
-    found
+    guests
 }
 
-fn is_resource(e: Element<'_>) -> bool {
-    matches!(e.name(), "primitive" | "group" | "clone" | "master" | "bundle" | "template")
+fn is_resource(element: Element<'_>) -> bool {
+    matches!(element.name(), "primitive" | "group" | "clone" | "master" | "bundle" | "template")
 }
 
-impl Guest {
-    /// The connection, as the last of the resources.
-    pub(super) fn write(&self, doc: &mut Document, resources: NodeId) {
-        let mut connection = Implied::connection(&self.node, &self.container);
-        connection.parameters.clone_from(&self.parameters);
+impl GuestConfig {
+    pub(super) fn append_connection(&self, doc: &mut Document, resources: NodeId) {
+        let mut connection =
+            ImpliedPrimitive::remote_connection(&self.node_name, &self.container_id);
+        connection.parameters.clone_from(&self.connection_parameters);
         connection.meta.extend(self.meta.iter().cloned());
         if let Some(timeout) = &self.connect_timeout {
-            connection.operations.push(("start", "0".to_owned(), Some(timeout.clone())));
+            connection.operations.push(ImpliedOperation {
+                name: "start",
+                interval: "0",
+                timeout: Some(timeout.clone()),
+            });
         }
-        connection.write(doc, resources);
+        connection.append_to(doc, resources);
     }
 }

@@ -1,9 +1,9 @@
-//! What a configuration implies: resources that it asks for without writing them down.
+//! Expansion of the resources that a configuration implies but does not list.
 //!
-//! A guest node has a connection, a bundle has containers, addresses, connections and a clone of
-//! what runs inside. They are written out in the document before it is read, marked as implied, so
-//! that everything after knows resources of one kind only; and they are taken out again before the
-//! document leaves the house.
+//! A guest node implies a connection. A bundle implies containers, addresses, connections and a
+//! clone of its inner resource. These are added to the document before unpacking, so that later
+//! stages treat them as ordinary resources. A marker attribute allows removing them again before
+//! the document is saved.
 
 mod bundle;
 mod container;
@@ -13,46 +13,43 @@ use tierce_cib::xml::{Document, Element, NodeId};
 
 use crate::Error;
 
-/// The attribute of what is implied.
-const MARK: &str = "implied";
+/// Set on each generated element, and on the root of an expanded document.
+const IMPLIED_ATTRIBUTE: &str = "implied";
 
-/// The element with the resources of one replica of a bundle.
-pub(crate) const REPLICA: &str = "replica";
+pub(crate) const REPLICA_ELEMENT: &str = "replica";
 
-/// Whether an element was written by this module.
-pub(crate) fn is_implied(e: Element<'_>) -> bool {
-    e.attr(MARK).is_some()
+pub(crate) fn is_implied(element: Element<'_>) -> bool {
+    element.attr(IMPLIED_ATTRIBUTE).is_some()
 }
 
-/// Writes out what is implied. Doing it twice changes nothing.
-pub(crate) fn write_out(doc: &mut Document) -> Result<(), Error> {
-    if doc.root().attr(MARK).is_some() {
+/// Adds the resources that guest nodes and bundles imply. Idempotent.
+pub(crate) fn add_resources(doc: &mut Document) -> Result<(), Error> {
+    if doc.root().attr(IMPLIED_ATTRIBUTE).is_some() {
         return Ok(());
     }
-    let Some(resources) = resources(doc) else { return Ok(()) };
-    let found = guest::find(doc.element(resources));
-    let bundles = bundle::find(doc.element(resources))?;
-    if found.is_empty() && bundles.is_empty() {
+    let Some(resources) = resources_section(doc) else { return Ok(()) };
+    let guests = guest::parse_guests(doc.element(resources));
+    let bundles = bundle::parse_bundles(doc.element(resources))?;
+    if guests.is_empty() && bundles.is_empty() {
         return Ok(());
     }
-    for one in &found {
-        one.write(doc, resources);
+    for definition in &guests {
+        definition.append_connection(doc, resources);
     }
-    for one in &bundles {
-        one.write(doc);
+    for definition in &bundles {
+        definition.expand(doc);
     }
     let root = doc.root().node_id();
-    doc.set(root, MARK, "true");
+    doc.set_attr(root, IMPLIED_ATTRIBUTE, "true");
     Ok(())
 }
 
-/// Takes out what is implied.
-pub(crate) fn take_out(doc: &mut Document) {
+pub(crate) fn remove_resources(doc: &mut Document) {
     let root = doc.root().node_id();
-    if !doc.unset(root, MARK) {
+    if !doc.remove_attr(root, IMPLIED_ATTRIBUTE) {
         return;
     }
-    let Some(resources) = resources(doc) else { return };
+    let Some(resources) = resources_section(doc) else { return };
     let marked: Vec<NodeId> = doc
         .element(resources)
         .children()
@@ -65,58 +62,65 @@ pub(crate) fn take_out(doc: &mut Document) {
     }
 }
 
-fn resources(doc: &Document) -> Option<NodeId> {
+fn resources_section(doc: &Document) -> Option<NodeId> {
     Some(doc.root().child("configuration")?.child("resources")?.node_id())
 }
 
-/// A primitive that is going to be written.
-struct Implied {
+struct ImpliedPrimitive {
     id: String,
     provider: &'static str,
     agent: String,
     parameters: Vec<(&'static str, String)>,
     meta: Vec<(&'static str, String)>,
-    /// Name, interval, timeout.
-    operations: Vec<(&'static str, String, Option<String>)>,
+    operations: Vec<ImpliedOperation>,
 }
 
-impl Implied {
-    fn write(&self, doc: &mut Document, parent: NodeId) -> NodeId {
-        let e = doc.create(parent, "primitive");
-        doc.set(e, "id", &self.id);
-        doc.set(e, "class", "ocf");
-        doc.set(e, "provider", self.provider);
-        doc.set(e, "type", &self.agent);
-        doc.set(e, MARK, "true");
-        write_pairs(doc, e, "meta_attributes", &self.id, &self.meta);
-        write_pairs(doc, e, "instance_attributes", &self.id, &self.parameters);
-        let list = doc.create(e, "operations");
-        for (name, interval, timeout) in &self.operations {
-            let op = doc.create(list, "op");
-            doc.set(op, "id", &format!("{}-{name}-interval-{interval}", self.id));
-            doc.set(op, "name", name);
-            doc.set(op, "interval", interval);
+struct ImpliedOperation {
+    name: &'static str,
+    interval: &'static str,
+    timeout: Option<String>,
+}
+
+impl ImpliedPrimitive {
+    fn append_to(&self, doc: &mut Document, parent: NodeId) -> NodeId {
+        let primitive = doc.append_element(parent, "primitive");
+        doc.set_attr(primitive, "id", &self.id);
+        doc.set_attr(primitive, "class", "ocf");
+        doc.set_attr(primitive, "provider", self.provider);
+        doc.set_attr(primitive, "type", &self.agent);
+        doc.set_attr(primitive, IMPLIED_ATTRIBUTE, "true");
+        append_nvset(doc, primitive, "meta_attributes", &self.id, &self.meta);
+        append_nvset(doc, primitive, "instance_attributes", &self.id, &self.parameters);
+        let list = doc.append_element(primitive, "operations");
+        for ImpliedOperation { name, interval, timeout } in &self.operations {
+            let op = doc.append_element(list, "op");
+            doc.set_attr(op, "id", &format!("{}-{name}-interval-{interval}", self.id));
+            doc.set_attr(op, "name", name);
+            doc.set_attr(op, "interval", interval);
             if let Some(timeout) = timeout {
-                doc.set(op, "timeout", timeout);
+                doc.set_attr(op, "timeout", timeout);
             }
         }
-        e
+        primitive
     }
 
-    /// A connection to a remote executor in a container.
-    fn connection(node: &str, container: &str) -> Self {
+    fn remote_connection(node: &str, container: &str) -> Self {
         Self {
             id: node.to_owned(),
             provider: "pacemaker",
             agent: "remote".to_owned(),
             parameters: Vec::new(),
             meta: vec![("container", container.to_owned())],
-            operations: vec![("monitor", "30s".to_owned(), Some("30s".to_owned()))],
+            operations: vec![ImpliedOperation {
+                name: "monitor",
+                interval: "30s",
+                timeout: Some("30s".to_owned()),
+            }],
         }
     }
 }
 
-fn write_pairs(
+fn append_nvset(
     doc: &mut Document,
     parent: NodeId,
     element: &str,
@@ -126,19 +130,20 @@ fn write_pairs(
     if pairs.is_empty() {
         return;
     }
-    let set = doc.create(parent, element);
-    doc.set(set, "id", &format!("{id}-{element}"));
+    let set = doc.append_element(parent, element);
+    doc.set_attr(set, "id", &format!("{id}-{element}"));
     for (name, value) in pairs {
-        let pair = doc.create(set, "nvpair");
-        doc.set(pair, "id", &format!("{id}-{element}-{name}"));
-        doc.set(pair, "name", name);
-        doc.set(pair, "value", value);
+        let pair = doc.append_element(set, "nvpair");
+        doc.set_attr(pair, "id", &format!("{id}-{element}-{name}"));
+        doc.set_attr(pair, "name", name);
+        doc.set_attr(pair, "value", value);
     }
 }
 
-/// A word of the meta-attributes that an element has itself.
-pub(crate) fn own_meta<'a>(e: Element<'a>, name: &str) -> Option<&'a str> {
-    e.children_named("meta_attributes")
+/// Ignores rules, templates, parents and defaults, so it can be used before unpacking.
+pub(crate) fn direct_meta_attribute<'a>(element: Element<'a>, name: &str) -> Option<&'a str> {
+    element
+        .children_named("meta_attributes")
         .flat_map(|set| set.children_named("nvpair"))
         .find(|pair| pair.attr("name") == Some(name))
         .and_then(|pair| pair.attr("value"))

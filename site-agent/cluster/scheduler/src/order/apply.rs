@@ -1,62 +1,66 @@
-//! From orderings of operations to edges between actions.
+//! Resolves orderings between operations into edges between actions.
 
 use crate::Error;
-use crate::action::{End, Order, Task, flag};
+use crate::action::{OrderEndpoint, PendingOrder, Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, RscIx};
-use crate::model::{Kind, Role};
+use crate::model::{ResourceKind, Role};
 
 impl Transition<'_> {
-    /// Makes edges of all orderings and follows them.
-    pub(crate) fn apply_orders(&mut self) -> Result<(), Error> {
-        let orders = self.expand_for_migration();
+    /// Creates the edges of all orderings and propagates flags until they are stable.
+    pub(crate) fn apply_orderings(&mut self) -> Result<(), Error> {
+        let orders = self.take_orderings_with_migrations();
         for order in &orders {
-            self.resolve(order);
+            self.create_ordering_edges(order);
         }
-        self.origin = None;
-        self.order_probes_as_stops(&orders);
-        self.follow_orders()?;
+        self.current_constraint = None;
+        self.copy_stop_orderings_to_probes(&orders);
+        self.propagate_flags()?;
         self.block_surplus_promotions()?;
         self.order_probes_before_restarts();
         Ok(())
     }
 
-    fn resolve(&mut self, order: &Order) {
-        self.origin = order.origin;
+    fn create_ordering_edges(&mut self, order: &PendingOrder) {
+        self.current_constraint = order.constraint;
         let firsts = match order.first {
-            End::Action(ix) => vec![ix],
-            End::Op(rsc, Task::Stop, _)
+            OrderEndpoint::Action(ix) => vec![ix],
+            OrderEndpoint::Operation(rsc, Task::Stop, _)
                 if order.flags == flag::ORDERED
-                    && self.rscs[rsc].kind == Kind::Bundle
-                    && self.notifies_inside(rsc)
-                    && self.outside(rsc, order.then) =>
+                    && self.rscs[rsc].kind == ResourceKind::Bundle
+                    && self.inner_clone_notifies(rsc)
+                    && self.is_end_outside(rsc, order.then) =>
             {
-                // That is no order for a bundle, see `completed`.
+                // An advisory ordering does not apply to the stop of a notifying bundle. See
+                // `task_to_wait_for`.
                 return;
             }
-            // What is counted is waited for until it begins, as in Pacemaker.
-            End::Op(rsc, task, interval)
+            // As in Pacemaker, a counted ordering waits for a collective's action to begin, not to
+            // complete.
+            OrderEndpoint::Operation(rsc, task, interval)
                 if order.flags & flag::MIN_RUNNABLE != 0
-                    && self.rscs[rsc].kind != Kind::Primitive =>
+                    && self.rscs[rsc].kind != ResourceKind::Primitive =>
             {
                 self.find_actions(rsc, task, interval)
             }
-            End::Op(rsc, task, interval) => self.firsts(rsc, task, interval, order.then),
+            OrderEndpoint::Operation(rsc, task, interval) => {
+                self.resolve_first_actions(rsc, task, interval, order.then)
+            }
         };
         for first in firsts {
             match order.then {
-                End::Action(then) => self.link_unless_nested(first, then, order.flags),
-                End::Op(rsc, task, interval) => {
+                OrderEndpoint::Action(then) => self.link_unless_nested(first, then, order.flags),
+                OrderEndpoint::Operation(rsc, task, interval) => {
                     let mut flags = order.flags;
-                    // What was left behind by a migration is stopped without a start to follow.
+                    // The stop that cleans up a dangling migration does not imply a start.
                     let a = &self.actions[first];
                     if a.rsc == Some(rsc)
-                        && a.node.is_some_and(|n| self.rscs[rsc].dangling.contains(&n))
+                        && a.node.is_some_and(|n| self.rscs[rsc].dangling_migrations.contains(&n))
                     {
                         flags &= !flag::FIRST_IMPLIES_THEN;
                     }
                     for then in self.find_actions(rsc, task, interval) {
-                        if !self.actions[then].phantom {
+                        if !self.actions[then].is_placeholder {
                             self.link_unless_nested(first, then, flags);
                         }
                     }
@@ -65,119 +69,139 @@ impl Transition<'_> {
         }
     }
 
-    /// What is inside of a guest is not ordered before the guest's own container, unless we do it:
-    /// the end of the container is the end of it all.
+    /// Skips an edge from an action on a guest to that guest's container unless it has `PRESERVE`:
+    /// stopping the container stops everything in it.
     fn link_unless_nested(&mut self, first: ActIx, then: ActIx, flags: u32) {
         let guest = self.actions[first].node.and_then(|n| self.nodes[n].connection);
         let container = guest.and_then(|c| self.rscs[c].container);
         let nested = container.is_some() && container == self.actions[then].rsc;
         if !nested || flags & flag::PRESERVE != 0 {
-            self.link(first, then, flags);
+            self.add_edge(first, then, flags);
         }
     }
 
-    /// The actions that come first. A collective is waited for until it is done,
-    /// unless by what is in it.
-    fn firsts(&mut self, rsc: RscIx, task: Task, interval: u64, then: End) -> Vec<ActIx> {
-        let task = self.completed(rsc, task, then);
-        if task.beginning() != task
-            && self.outside(rsc, then)
-            && let Some(told) = self.told_after(rsc, task.beginning())
+    /// Outside resources wait for a collective's completion, and its members wait only for its
+    /// beginning. Creates a placeholder if a start, stop, promotion or demotion is missing.
+    fn resolve_first_actions(
+        &mut self,
+        rsc: RscIx,
+        task: Task,
+        interval: u64,
+        then: OrderEndpoint,
+    ) -> Vec<ActIx> {
+        let task = self.task_to_wait_for(rsc, task, then);
+        if task.initiating_task() != task
+            && self.is_end_outside(rsc, then)
+            && let Some(notified) = self.post_notify_confirmation(rsc, task.initiating_task())
         {
-            return vec![told];
+            return vec![notified];
         }
         let found = self.find_actions(rsc, task, interval);
         if !found.is_empty() {
             return found;
         }
-        let role = self.role_of(rsc);
-        match task.beginning() {
+        let role = self.current_role_of(rsc);
+        match task.initiating_task() {
             Task::Stop if role <= Role::Stopped => return Vec::new(),
             Task::Demote if role < Role::Promoted => return Vec::new(),
             Task::Start | Task::Stop | Task::Promote | Task::Demote => {}
             _ => return Vec::new(),
         }
-        if self.rscs[rsc].kind == Kind::Primitive {
-            // It is not going to happen, so nothing can wait for it to be done.
-            let ix = self.op(rsc, task, interval, None, true);
-            self.actions[ix].phantom = true;
+        if self.rscs[rsc].kind == ResourceKind::Primitive {
+            // The action will not run. The placeholder blocks the actions that require it.
+            let ix = self.ensure_op(rsc, task, interval, None, true);
+            self.actions[ix].is_placeholder = true;
             vec![ix]
         } else {
-            vec![self.pseudo_op(rsc, task, true)]
+            vec![self.ensure_pseudo_op(rsc, task, true)]
         }
     }
 
-    fn completed(&self, rsc: RscIx, task: Task, then: End) -> Task {
+    fn task_to_wait_for(&self, rsc: RscIx, task: Task, then: OrderEndpoint) -> Task {
         let r = &self.rscs[rsc];
-        if r.kind == Kind::Primitive || r.kind == Kind::Bundle && self.notifies_inside(rsc) {
-            // That all inside were told is known to the clone inside, not to the bundle.
+        if r.kind == ResourceKind::Primitive
+            || r.kind == ResourceKind::Bundle && self.inner_clone_notifies(rsc)
+        {
+            // Notifications complete on the inner clone, not on the bundle.
             return task;
         }
-        if self.outside(rsc, then) { task.completion() } else { task }
+        if self.is_end_outside(rsc, then) { task.completion_task() } else { task }
     }
 
-    /// Whether an end is about something that is not inside of a resource.
-    fn outside(&self, rsc: RscIx, end: End) -> bool {
+    fn is_end_outside(&self, rsc: RscIx, end: OrderEndpoint) -> bool {
         let other = match end {
-            End::Action(ix) => self.actions[ix].rsc,
-            End::Op(rsc, ..) => Some(rsc),
+            OrderEndpoint::Action(ix) => self.actions[ix].rsc,
+            OrderEndpoint::Operation(rsc, ..) => Some(rsc),
         };
         other.is_none_or(|o| !self.is_within(o, rsc))
     }
 
-    /// Orderings with resources that migrate hold for the parts of the migration as well.
-    fn expand_for_migration(&mut self) -> Vec<Order> {
-        let orders = std::mem::take(&mut self.orders);
-        let mut all = Vec::with_capacity(orders.len());
+    /// Takes all orderings and adds equivalent ones for the `migrate_to` and `migrate_from` of
+    /// migratable resources.
+    fn take_orderings_with_migrations(&mut self) -> Vec<PendingOrder> {
+        let orders = std::mem::take(&mut self.pending_orders);
+        let mut expanded = Vec::with_capacity(orders.len());
         for order in orders {
-            if let (End::Op(first, a, _), End::Op(then, b, _)) = (order.first, order.then)
+            if let (
+                OrderEndpoint::Operation(first, first_task, _),
+                OrderEndpoint::Operation(then, then_task, _),
+            ) = (order.first, order.then)
                 && !self.is_within(first, then)
                 && !self.is_within(then, first)
             {
-                self.migration_equivalents((first, a), (then, b), &order, &mut all);
+                self.push_migration_orderings(
+                    (first, first_task),
+                    (then, then_task),
+                    &order,
+                    &mut expanded,
+                );
             }
-            all.push(order);
+            expanded.push(order);
         }
-        all
+        expanded
     }
 
-    fn migration_equivalents(
+    fn push_migration_orderings(
         &self,
-        (first, a): (RscIx, Task),
-        (then, b): (RscIx, Task),
-        order: &Order,
-        all: &mut Vec<Order>,
+        (first, first_task): (RscIx, Task),
+        (then, then_task): (RscIx, Task),
+        order: &PendingOrder,
+        expanded: &mut Vec<PendingOrder>,
     ) {
-        let (flags, origin) = (order.flags, order.origin);
-        let moves = |r: RscIx| self.rscs[r].kind == Kind::Primitive && self.status[r].allow_migrate;
+        let (flags, origin) = (order.flags, order.constraint);
+        let can_migrate =
+            |r: RscIx| self.rscs[r].kind == ResourceKind::Primitive && self.status[r].allow_migrate;
         let mut add = |x: (RscIx, Task), y: (RscIx, Task), flags: u32| {
-            let (first, then) = (End::Op(x.0, x.1, 0), End::Op(y.0, y.1, 0));
-            all.push(Order { first, then, flags, origin });
+            let (first, then) =
+                (OrderEndpoint::Operation(x.0, x.1, 0), OrderEndpoint::Operation(y.0, y.1, 0));
+            expanded.push(PendingOrder { first, then, flags, constraint: origin });
         };
-        match (a, b) {
+        match (first_task, then_task) {
             (Task::Start, Task::Start) => {
-                if moves(first) && moves(then) {
+                if can_migrate(first) && can_migrate(then) {
                     add((first, Task::MigrateFrom), (then, Task::MigrateTo), flags);
                 }
-                if moves(then) {
+                if can_migrate(then) {
                     let flags =
-                        if moves(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
+                        if can_migrate(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
                     add((first, Task::Start), (then, Task::MigrateTo), flags);
                 }
             }
-            (Task::Stop, Task::Start) if moves(then) => {
-                let flags = if moves(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
+            (Task::Stop, Task::Start) if can_migrate(then) => {
+                let flags =
+                    if can_migrate(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
                 add((first, Task::Stop), (then, Task::MigrateTo), flags);
             }
-            (Task::Stop, Task::Stop) if moves(then) => {
-                let flags = if moves(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
+            (Task::Stop, Task::Stop) if can_migrate(then) => {
+                let flags =
+                    if can_migrate(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
                 add((first, Task::Stop), (then, Task::MigrateTo), flags);
                 add((first, Task::Stop), (then, Task::MigrateFrom), flags);
             }
-            (Task::Promote, Task::Start) if moves(then) => {
+            (Task::Promote, Task::Start) if can_migrate(then) => {
                 add((first, Task::Promote), (then, Task::MigrateTo), flags);
             }
-            (Task::Demote, Task::Stop) if moves(then) => {
+            (Task::Demote, Task::Stop) if can_migrate(then) => {
                 add((first, Task::Demote), (then, Task::MigrateTo), flags);
                 add((first, Task::Demote), (then, Task::MigrateFrom), flags);
             }
@@ -185,14 +209,14 @@ impl Transition<'_> {
         }
     }
 
-    /// Whether a resource is, or is in, another.
-    pub(super) fn is_within(&self, rsc: RscIx, other: RscIx) -> bool {
-        let mut at = Some(rsc);
-        while let Some(r) = at {
-            if r == other {
+    /// Returns true if `rsc` is `ancestor` or one of its descendants.
+    pub(super) fn is_within(&self, rsc: RscIx, ancestor: RscIx) -> bool {
+        let mut current = Some(rsc);
+        while let Some(r) = current {
+            if r == ancestor {
                 return true;
             }
-            at = self.rscs[r].parent;
+            current = self.rscs[r].parent;
         }
         false
     }

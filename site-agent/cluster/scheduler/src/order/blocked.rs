@@ -1,47 +1,52 @@
-//! What can not begin for want of what it must be with.
+//! Blocks starts and promotions whose mandatory colocation cannot be satisfied.
 
 use tierce_cib::values::INFINITY;
 
-use super::update::Work;
-use crate::action::{Because, Bond, Task};
+use super::update::Worklist;
+use crate::action::{ActionCause, ConstraintRef, Task};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::{Colocation, Kind, Role};
+use crate::model::{Colocation, ResourceKind, Role};
 
 impl Colocation<'_> {
-    /// What a dependent does not do without what it must be with.
-    fn wanted(&self) -> Task {
+    fn dependent_task(&self) -> Task {
         if self.dependent_role == Some(Role::Promoted) { Task::Promote } else { Task::Start }
     }
 }
 
 impl Transition<'_> {
-    /// What is held where it is within a collective keeps that from being whole: what must be with
-    /// the collective does not begin beside it.
-    pub(super) fn block_with_held(&mut self, work: &mut Work) {
+    /// A blocked member leaves its collective incomplete. Resources with a mandatory colocation
+    /// with the collective therefore cannot start on that member's node.
+    pub(super) fn block_colocated_with_blocked_members(&mut self, worklist: &mut Worklist) {
         for rsc in self.rscs.keys() {
-            let held = self.rscs[rsc].kind == Kind::Primitive && self.status[rsc].blocked;
-            let Some(node) = self.rscs[rsc].running_on.first().copied().filter(|_| held) else {
+            let is_blocked =
+                self.rscs[rsc].kind == ResourceKind::Primitive && self.status[rsc].blocked;
+            let Some(node) = self.rscs[rsc].running_on.first().copied().filter(|_| is_blocked)
+            else {
                 continue;
             };
-            let mut above = self.rscs[rsc].parent;
-            while let Some(collective) = above {
-                for col in self.constraints[collective].with_this.clone() {
-                    let c = &self.constraints.colocations[col];
-                    if c.score >= INFINITY && c.primary_role.is_none() {
-                        let (dependent, wanted) = (c.dependent, c.wanted());
-                        let by = self.op(rsc, Task::Start, 0, Some(node), true);
-                        let why = Because { by, constraint: Some(Bond::Colocation(col)) };
-                        self.block_tree(dependent, wanted, Some(node), why, work);
+            let mut ancestor = self.rscs[rsc].parent;
+            while let Some(collective) = ancestor {
+                for col in self.constraints[collective].colocations_as_primary.clone() {
+                    let colocation = &self.constraints.colocations[col];
+                    if colocation.score >= INFINITY && colocation.primary_role.is_none() {
+                        let (dependent, task) = (colocation.dependent, colocation.dependent_task());
+                        let by = self.ensure_op(rsc, Task::Start, 0, Some(node), true);
+                        let cause = ActionCause {
+                            action: by,
+                            constraint: Some(ConstraintRef::Colocation(col)),
+                        };
+                        self.block_task_recursively(dependent, task, Some(node), cause, worklist);
                     }
                 }
-                above = self.rscs[collective].parent;
+                ancestor = self.rscs[collective].parent;
             }
         }
     }
 
-    /// A start that became impossible: those that must be with its resource can not start either.
-    pub(super) fn block_dependents(&mut self, ix: ActIx, work: &mut Work) {
+    /// Does nothing unless `ix` is an unrunnable start or promotion. Only mandatory colocations
+    /// count.
+    pub(super) fn block_colocated_dependents(&mut self, ix: ActIx, worklist: &mut Worklist) {
         let a = &self.actions[ix];
         let Some(rsc) = a.rsc else { return };
         let promote = match a.task {
@@ -53,56 +58,58 @@ impl Transition<'_> {
             return;
         }
         let mut top = rsc;
-        // A member of a group stands for the group only if it is not an instance.
+        // Colocations with the enclosing group count too, but not those with an enclosing clone.
         if let Some(parent) = self.rscs[rsc].parent
-            && self.rscs[parent].kind == Kind::Group
+            && self.rscs[parent].kind == ResourceKind::Group
         {
             top = parent;
         }
         for source in [Some(rsc), Some(top).filter(|t| *t != rsc)].into_iter().flatten() {
-            for col in self.constraints[source].with_this.clone() {
-                let c = &self.constraints.colocations[col];
-                if c.score < INFINITY {
+            for col in self.constraints[source].colocations_as_primary.clone() {
+                let colocation = &self.constraints.colocations[col];
+                if colocation.score < INFINITY {
                     continue;
                 }
-                if promote != (c.primary_role == Some(Role::Promoted)) {
+                if promote != (colocation.primary_role == Some(Role::Promoted)) {
                     continue;
                 }
-                let (dependent, wanted) = (c.dependent, c.wanted());
-                let because = Because { by: ix, constraint: Some(Bond::Colocation(col)) };
-                self.block_tree(dependent, wanted, None, because, work);
+                let (dependent, task) = (colocation.dependent, colocation.dependent_task());
+                let cause =
+                    ActionCause { action: ix, constraint: Some(ConstraintRef::Colocation(col)) };
+                self.block_task_recursively(dependent, task, None, cause, worklist);
             }
         }
     }
 
-    /// Keeps all that is in a resource from beginning, on one node or anywhere.
-    fn block_tree(
+    /// Makes `task` unrunnable for every primitive in `rsc`, on `node` or, for `None`, on all
+    /// nodes.
+    fn block_task_recursively(
         &mut self,
         rsc: RscIx,
         task: Task,
         node: Option<NodeIx>,
-        why: Because,
-        work: &mut Work,
+        cause: ActionCause,
+        worklist: &mut Worklist,
     ) {
-        if self.rscs[rsc].kind != Kind::Primitive {
+        if self.rscs[rsc].kind != ResourceKind::Primitive {
             for child in self.rscs[rsc].children.clone() {
-                self.block_tree(child, task, node, why, work);
+                self.block_task_recursively(child, task, node, cause, worklist);
             }
             return;
         }
         for action in self.find_actions(rsc, task, 0) {
-            let here = node.is_none() || self.actions[action].node == node;
-            if self.actions[action].runnable && here {
-                let reason = self.name_for_reason(why.by);
+            let on_node = node.is_none() || self.actions[action].node == node;
+            if self.actions[action].runnable && on_node {
+                let reason = self.format_resource_and_task(cause.action);
                 let a = &mut self.actions[action];
                 a.runnable = false;
                 if a.reason.is_none() {
                     a.reason = Some(format!("colocation with {reason}"));
-                    a.because = Some(why);
+                    a.cause = Some(cause);
                 }
-                work.push(action);
-                self.push_after(action, work);
-                self.block_dependents(action, work);
+                worklist.push(action);
+                self.enqueue_successors(action, worklist);
+                self.block_colocated_dependents(action, worklist);
             }
         }
     }

@@ -1,120 +1,144 @@
-//! Flags of collectives: what the members' actions add up to.
+//! Derives the flags of a group's, clone's or bundle's action from the actions of its members.
 
 use crate::action::Task;
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::Kind;
+use crate::model::ResourceKind;
 
-/// What an ordering sees of an action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Seen {
+pub(super) struct ActionFlags {
     pub optional: bool,
     pub runnable: bool,
     pub migratable: bool,
 }
 
 impl Transition<'_> {
-    /// The flags of an action; for a collective those of all members, on one node if one is given.
-    pub(super) fn seen(&mut self, ix: ActIx, node: Option<NodeIx>) -> Seen {
+    /// Aggregates a collective's flags over its members, restricted to `node` if given. Also
+    /// updates the collective's own action to match.
+    pub(super) fn effective_flags(&mut self, ix: ActIx, node: Option<NodeIx>) -> ActionFlags {
         let a = &self.actions[ix];
-        let own = Seen { optional: a.optional, runnable: a.runnable, migratable: a.migratable };
-        let Some(rsc) = a.rsc else { return own };
-        if matches!(a.task, Task::Notify | Task::Notified) && self.rscs[rsc].kind == Kind::Clone {
-            let around = self.notices.iter().find(|n| {
-                n.post_done == ix || n.post == ix || n.pre == Some(ix) || n.pre_done == Some(ix)
+        let own_flags =
+            ActionFlags { optional: a.optional, runnable: a.runnable, migratable: a.migratable };
+        let Some(rsc) = a.rsc else { return own_flags };
+        if matches!(a.task, Task::Notify | Task::Notified)
+            && self.rscs[rsc].kind == ResourceKind::Clone
+        {
+            let notification = self.notification_barriers.iter().find(|n| {
+                n.post_confirmed == ix
+                    || n.post == ix
+                    || n.pre == Some(ix)
+                    || n.pre_confirmed == Some(ix)
             });
-            let Some(task) = around.map(|n| n.task) else { return own };
-            let seen = self.seen_instances(ix, rsc, task, node);
-            return Seen { runnable: seen.runnable && own.runnable, ..seen };
+            let Some(task) = notification.map(|n| n.task) else { return own_flags };
+            let flags = self.aggregate_instance_flags(ix, rsc, task, node);
+            return ActionFlags { runnable: flags.runnable && own_flags.runnable, ..flags };
         }
-        if !matches!(a.task.beginning(), Task::Start | Task::Stop | Task::Promote | Task::Demote) {
-            return own;
+        if !matches!(
+            a.task.initiating_task(),
+            Task::Start | Task::Stop | Task::Promote | Task::Demote
+        ) {
+            return own_flags;
         }
         match self.rscs[rsc].kind {
-            Kind::Primitive => own,
-            Kind::Group => self.seen_group(ix, rsc, node),
-            Kind::Clone | Kind::Bundle => {
+            ResourceKind::Primitive => own_flags,
+            ResourceKind::Group => self.aggregate_group_flags(ix, rsc, node),
+            ResourceKind::Clone | ResourceKind::Bundle => {
                 let task = self.actions[ix].task;
-                self.seen_instances(ix, rsc, task, node)
+                self.aggregate_instance_flags(ix, rsc, task, node)
             }
         }
     }
 
-    fn seen_group(&mut self, ix: ActIx, group: RscIx, node: Option<NodeIx>) -> Seen {
-        let task = self.actions[ix].task.beginning();
-        // A group has begun with its first member; it is done only with all of them.
-        let begins = self.actions[ix].task == Task::Start;
-        let mut any = false;
-        let mut sum = Seen { optional: true, runnable: true, migratable: false };
+    fn aggregate_group_flags(
+        &mut self,
+        ix: ActIx,
+        group: RscIx,
+        node: Option<NodeIx>,
+    ) -> ActionFlags {
+        let task = self.actions[ix].task.initiating_task();
+        // One runnable member is enough for a group's start. Its completion needs all members.
+        let is_start = self.actions[ix].task == Task::Start;
+        let mut any_runnable = false;
+        let mut combined = ActionFlags { optional: true, runnable: true, migratable: false };
         for member in self.rscs[group].children.clone() {
             if let Some(action) = self.find_action(member, task, node) {
-                let seen = self.seen(action, node);
-                if !seen.optional {
-                    sum.optional = false;
+                let flags = self.effective_flags(action, node);
+                if !flags.optional {
+                    combined.optional = false;
                     self.actions[ix].optional = false;
                 }
-                any |= seen.runnable;
-                if !seen.runnable && !begins && self.actions[ix].task != Task::Stop {
-                    sum.runnable = false;
+                any_runnable |= flags.runnable;
+                if !flags.runnable && !is_start && self.actions[ix].task != Task::Stop {
+                    combined.runnable = false;
                     self.actions[ix].runnable = false;
                 }
-            } else if !begins && task != Task::Stop && task != Task::Demote {
-                sum.runnable = false;
+            } else if !is_start && task != Task::Stop && task != Task::Demote {
+                combined.runnable = false;
             }
         }
-        if begins && !any {
-            sum.runnable = false;
+        if is_start && !any_runnable {
+            combined.runnable = false;
             if node.is_none() {
                 self.actions[ix].runnable = false;
             }
         }
-        sum
+        combined
     }
 
-    /// Those in a collective that do a task: of a bundle its containers,
-    /// and what runs inside where they can not.
-    pub(super) fn actors(&self, rsc: RscIx, task: Task) -> Vec<RscIx> {
-        let inside = !matches!(task.beginning(), Task::Start | Task::Stop);
-        match self.rscs[rsc].inner.filter(|_| inside) {
+    /// In a bundle, the containers start and stop, and the inner instances perform all other tasks.
+    pub(super) fn instances_for_task(&self, rsc: RscIx, task: Task) -> Vec<RscIx> {
+        let inside = !matches!(task.initiating_task(), Task::Start | Task::Stop);
+        match self.rscs[rsc].inner_clone.filter(|_| inside) {
             Some(clone) => self.rscs[clone].children.clone(),
             None => self.instances(rsc),
         }
     }
 
-    fn seen_instances(&mut self, ix: ActIx, clone: RscIx, own: Task, node: Option<NodeIx>) -> Seen {
-        let mut sum = Seen { optional: true, runnable: true, migratable: false };
-        let mut any = false;
-        for instance in self.actors(clone, own) {
-            let plain = self.rscs[instance].kind == Kind::Primitive;
-            let (at, task) = if plain { (node, own.beginning()) } else { (None, own) };
-            let Some(action) = self.find_action(instance, task, at) else { continue };
-            let seen = self.seen(action, node);
-            if !seen.optional {
-                sum.optional = false;
+    fn aggregate_instance_flags(
+        &mut self,
+        ix: ActIx,
+        clone: RscIx,
+        collective_task: Task,
+        node: Option<NodeIx>,
+    ) -> ActionFlags {
+        let mut combined = ActionFlags { optional: true, runnable: true, migratable: false };
+        let mut any_runnable = false;
+        for instance in self.instances_for_task(clone, collective_task) {
+            let is_primitive = self.rscs[instance].kind == ResourceKind::Primitive;
+            let (node_filter, task) = if is_primitive {
+                (node, collective_task.initiating_task())
+            } else {
+                (None, collective_task)
+            };
+            let Some(action) = self.find_action(instance, task, node_filter) else { continue };
+            let flags = self.effective_flags(action, node);
+            if !flags.optional {
+                combined.optional = false;
                 self.actions[ix].optional = false;
             }
-            any |= seen.runnable;
+            any_runnable |= flags.runnable;
         }
-        if !any {
-            sum.runnable = false;
+        if !any_runnable {
+            combined.runnable = false;
             if node.is_none() {
                 self.actions[ix].runnable = false;
             }
         }
-        sum
+        combined
     }
 
-    /// What a `then` on a node sees of a first: of a clone, what happens on that node.
-    pub(super) fn seen_by(&mut self, ix: ActIx, node: Option<NodeIx>) -> Seen {
-        let all = self.seen(ix, None);
-        let clone = self.actions[ix].rsc.is_some_and(|r| self.rscs[r].kind == Kind::Clone);
+    /// For a clone, only the instances on `node` decide whether the action is optional, but an
+    /// instance on any node makes it runnable.
+    pub(super) fn flags_for_ordering(&mut self, ix: ActIx, node: Option<NodeIx>) -> ActionFlags {
+        let overall = self.effective_flags(ix, None);
+        let clone = self.actions[ix].rsc.is_some_and(|r| self.rscs[r].kind == ResourceKind::Clone);
         if node.is_none() || !clone {
-            return all;
+            return overall;
         }
-        let mut here = self.seen(ix, node);
-        if all.runnable {
-            here.runnable = true;
+        let mut on_node = self.effective_flags(ix, node);
+        if overall.runnable {
+            on_node.runnable = true;
         }
-        here
+        on_node
     }
 }

@@ -1,36 +1,41 @@
-//! What happens on a remote or guest node goes over a connection: it waits for the connection to
-//! come up, and is done before the connection goes down. Where the connection can not be recovered,
-//! what runs behind it can only be stopped by fencing.
+//! Orders actions on remote and guest nodes after the start of the node's connection and before its
+//! stop.
+//!
+//! If the connection cannot be recovered, only fencing can stop the node's resources.
 
-use crate::action::{End, Task, flag};
+use crate::action::{OrderEndpoint, Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::{NodeKind, Role};
 
-/// What can be said of a remote node now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
-    /// Nothing, but the connection is going to be tried.
+enum ConnectionState {
+    /// The connection is down, but will be attempted.
     Unknown,
-    /// The connection is up and stays.
+    /// The connection is active on a healthy member and is not being shut down.
     Alive,
-    /// The connection is on its way to another member.
-    Resting,
-    /// The connection goes down in good order, or is down.
+    /// The connection is migrating, or is being recovered from a lost member.
+    Moving,
+    /// The connection is stopped or is stopping cleanly.
     Stopped,
-    /// The connection is lost and does not come back.
+    /// The connection is lost and cannot be recovered.
     Failed,
 }
 
 impl Transition<'_> {
-    /// Orders all that happens behind connections. It may find nodes that have to be fenced.
-    pub(crate) fn order_connections(&mut self) {
+    /// Also marks a node for fencing if its container has failed or its connection is
+    /// unrecoverable.
+    pub(crate) fn order_remote_node_actions(&mut self) {
         for ix in self.actions.keys() {
             let a = &self.actions[ix];
             let (Some(rsc), Some(node)) = (a.rsc, a.node) else { continue };
             if a.task == Task::ClearFailcount && self.rscs[rsc].remote_node.is_some() {
-                // Failures of a connection are forgotten before it is tried again.
-                self.order(End::Action(ix), End::Op(rsc, Task::Start, 0), flag::ORDERED);
+                // Clear a connection's failures before retrying it.
+                self.add_order(
+                    OrderEndpoint::Action(ix),
+                    OrderEndpoint::Operation(rsc, Task::Start, 0),
+                    flag::ORDERED,
+                );
                 continue;
             }
             let Some(connection) = self.nodes[node].connection.filter(|c| *c != rsc) else {
@@ -39,22 +44,21 @@ impl Transition<'_> {
             if a.pseudo && a.task != Task::Stop && a.task != Task::Start && a.task != Task::Demote {
                 continue;
             }
-            if a.interval > 0 && (self.status[rsc].removed || self.is_cancelled(rsc, ix)) {
-                // It is not begun again.
+            if a.interval_ms > 0 && (self.status[rsc].removed || self.is_cancelled(rsc, ix)) {
+                // This recurring operation will not be restarted.
                 continue;
             }
             if a.task == Task::Start {
-                self.stay_until_connected(rsc, node, connection);
+                self.delay_stops_until_connected(rsc, node, connection);
             }
             if self.nodes[node].kind == NodeKind::Guest {
-                self.order_on_guest(ix, connection);
+                self.order_guest_action(ix, connection);
             } else {
-                self.order_on_remote(ix, connection);
+                self.order_remote_action(ix, connection);
             }
         }
     }
 
-    /// Whether a recurring operation is ended.
     fn is_cancelled(&self, rsc: RscIx, recurring: ActIx) -> bool {
         let r = &self.actions[recurring];
         self.rsc_actions[rsc.0 as usize].iter().any(|a| {
@@ -63,135 +67,161 @@ impl Transition<'_> {
         })
     }
 
-    /// What moves to a remote node stays where it is until that can be reached.
-    fn stay_until_connected(&mut self, rsc: RscIx, target: NodeIx, connection: RscIx) {
+    /// Keeps a resource that moves to a remote node running at its source until the target is
+    /// connected.
+    fn delay_stops_until_connected(&mut self, rsc: RscIx, target: NodeIx, connection: RscIx) {
         for stop in self.find_actions(rsc, Task::Stop, 0) {
             if self.actions[stop].node.is_some_and(|n| n != target) {
-                self.order(End::Op(connection, Task::Start, 0), End::Action(stop), flag::ORDERED);
+                self.add_order(
+                    OrderEndpoint::Operation(connection, Task::Start, 0),
+                    OrderEndpoint::Action(stop),
+                    flag::ORDERED,
+                );
             }
         }
     }
 
-    fn after_start(&mut self, of: RscIx, action: ActIx, flags: u32) {
+    fn order_after_start_of(&mut self, rsc: RscIx, action: ActIx, flags: u32) {
         let flags = flags | flag::PRESERVE | flag::UNRUNNABLE_BLOCKS;
-        self.order(End::Op(of, Task::Start, 0), End::Action(action), flags);
+        self.add_order(
+            OrderEndpoint::Operation(rsc, Task::Start, 0),
+            OrderEndpoint::Action(action),
+            flags,
+        );
     }
 
-    fn before_stop(&mut self, action: ActIx, of: RscIx, flags: u32) {
-        self.order(End::Action(action), End::Op(of, Task::Stop, 0), flags | flag::PRESERVE);
+    fn order_before_stop_of(&mut self, action: ActIx, rsc: RscIx, flags: u32) {
+        self.add_order(
+            OrderEndpoint::Action(action),
+            OrderEndpoint::Operation(rsc, Task::Stop, 0),
+            flags | flag::PRESERVE,
+        );
     }
 
-    /// A new connection knows of no recurring operation. Those of what stays there begin anew.
-    fn begins_anew(&self, ix: ActIx) -> u32 {
+    /// A new connection has no recurring operations, so its start must restart those of resources
+    /// that stay on the node.
+    fn recurring_restart_flags(&self, ix: ActIx) -> u32 {
         let action = &self.actions[ix];
         let stays = action.rsc.is_some_and(|r| {
             let next = &self.placement[r];
             !self.status[r].managed
-                || next.next_role != Role::Stopped && next.assigned == action.node
+                || next.next_role != Role::Stopped && next.assigned_node == action.node
         });
         if stays { flag::FIRST_IMPLIES_THEN } else { 0 }
     }
 
-    fn order_on_guest(&mut self, ix: ActIx, connection: RscIx) {
+    fn order_guest_action(&mut self, ix: ActIx, connection: RscIx) {
         let Some(container) = self.rscs[connection].container else { return };
         let failed = self.status[container].failed;
         if failed && let Some(node) = self.actions[ix].node {
             self.mark_for_fencing(node, "container failed");
         }
-        let recurring = self.actions[ix].interval > 0;
+        let recurring = self.actions[ix].interval_ms > 0;
         match self.actions[ix].task {
             Task::Start | Task::Promote => {
-                // What runs in a container that is recovered is recovered with it.
-                self.after_start(container, ix, flag::FIRST_IMPLIES_THEN);
-                self.after_start(connection, ix, 0);
+                // Recovering a container restarts the resources in it.
+                self.order_after_start_of(container, ix, flag::FIRST_IMPLIES_THEN);
+                self.order_after_start_of(connection, ix, 0);
             }
-            // The stop of a failed container does it all.
+            // Stopping the failed container implies these actions.
             Task::Stop | Task::Demote if failed => {}
-            // What goes down has its watch ended first, over the connection that there is.
+            // Monitors are cancelled before the stop, over the existing connection.
             Task::Cancel => {}
-            Task::Stop | Task::Demote => self.before_stop(ix, connection, 0),
-            _ if recurring => self.after_start(connection, ix, self.begins_anew(ix)),
-            _ => self.after_start(connection, ix, 0),
+            Task::Stop | Task::Demote => self.order_before_stop_of(ix, connection, 0),
+            _ if recurring => {
+                self.order_after_start_of(connection, ix, self.recurring_restart_flags(ix));
+            }
+            _ => self.order_after_start_of(connection, ix, 0),
         }
     }
 
-    fn order_on_remote(&mut self, ix: ActIx, connection: RscIx) {
+    fn order_remote_action(&mut self, ix: ActIx, connection: RscIx) {
         let Some(node) = self.actions[ix].node else { return };
-        let state = self.remote_state(node, connection);
-        let recurring = self.actions[ix].interval > 0;
+        let state = self.connection_state(node, connection);
+        let recurring = self.actions[ix].interval_ms > 0;
         match self.actions[ix].task {
             Task::Start | Task::Promote => {
-                let must = if state == State::Failed { flag::FIRST_IMPLIES_THEN } else { 0 };
-                self.after_start(connection, ix, must);
+                let implied_flags =
+                    if state == ConnectionState::Failed { flag::FIRST_IMPLIES_THEN } else { 0 };
+                self.order_after_start_of(connection, ix, implied_flags);
             }
-            Task::Stop if state == State::Failed => {
+            Task::Stop if state == ConnectionState::Failed => {
                 self.mark_for_fencing(node, "resources are active but connection is unrecoverable");
             }
             Task::Stop
-                if state == State::Alive
+                if state == ConnectionState::Alive
                     || self.placement[connection].next_role == Role::Stopped =>
             {
-                // A connection that is only made anew ends nothing behind it.
-                let ends = self.placement[connection].next_role == Role::Stopped;
-                let flags = if ends { flag::THEN_IMPLIES_FIRST } else { 0 };
-                self.before_stop(ix, connection, flags);
+                // Restarting a connection does not stop the resources on its node.
+                let stays_stopped = self.placement[connection].next_role == Role::Stopped;
+                let flags = if stays_stopped { flag::THEN_IMPLIES_FIRST } else { 0 };
+                self.order_before_stop_of(ix, connection, flags);
             }
-            // What leaves is out before the connection is closed.
-            Task::MigrateTo if state == State::Alive => self.before_stop(ix, connection, 0),
-            // While the connection goes down it can not be waited for.
-            Task::Demote if !matches!(state, State::Resting | State::Unknown) => {}
-            Task::Stop | Task::Demote => self.after_start(connection, ix, 0),
-            _ if recurring => self.after_start(connection, ix, self.begins_anew(ix)),
+            // Migrate away before the connection closes.
+            Task::MigrateTo if state == ConnectionState::Alive => {
+                self.order_before_stop_of(ix, connection, 0);
+            }
+            // Wait for the connection's start only if it is being re-established.
+            Task::Demote
+                if !matches!(state, ConnectionState::Moving | ConnectionState::Unknown) => {}
+            Task::Stop | Task::Demote => self.order_after_start_of(connection, ix, 0),
+            _ if recurring => {
+                self.order_after_start_of(connection, ix, self.recurring_restart_flags(ix));
+            }
             task => {
-                if task == Task::Monitor && state == State::Failed {
+                if task == Task::Monitor && state == ConnectionState::Failed {
                     self.mark_for_fencing(
                         node,
                         "resources are in unknown state and connection is unrecoverable",
                     );
                 }
                 let up = !self.rscs[connection].running_on.is_empty();
-                if up && state == State::Stopped {
-                    // It is asked before the connection goes.
-                    self.before_stop(ix, connection, flag::UNRUNNABLE_BLOCKS);
+                if up && state == ConnectionState::Stopped {
+                    // Run the action while the connection is still up.
+                    self.order_before_stop_of(ix, connection, flag::UNRUNNABLE_BLOCKS);
                 } else {
-                    self.after_start(connection, ix, 0);
+                    self.order_after_start_of(connection, ix, 0);
                 }
             }
         }
     }
 
-    /// Whether a remote node is lost for good unless it is fenced.
-    pub(crate) fn unrecoverable(&self, node: NodeIx) -> bool {
+    /// Returns true if only fencing can recover this remote node.
+    pub(crate) fn is_connection_unrecoverable(&self, node: NodeIx) -> bool {
         let n = &self.nodes[node];
         n.kind == NodeKind::Remote
-            && n.connection.is_some_and(|c| self.remote_state(node, c) == State::Failed)
+            && n.connection
+                .is_some_and(|c| self.connection_state(node, c) == ConnectionState::Failed)
     }
 
-    fn remote_state(&self, node: NodeIx, connection: RscIx) -> State {
+    fn connection_state(&self, node: NodeIx, connection: RscIx) -> ConnectionState {
         let c = &self.rscs[connection];
         let member = c.running_on.first().copied();
         let lost = |n: NodeIx| self.status[n].unclean || !self.status[n].online;
         if self.placement[connection].next_role == Role::Stopped
-            || self.placement[connection].assigned.is_none()
+            || self.placement[connection].assigned_node.is_none()
         {
             if member.is_some_and(|m| self.status[m].unclean) {
-                return State::Failed;
+                return ConnectionState::Failed;
             }
             if !self.status[connection].failed {
-                return State::Stopped;
+                return ConnectionState::Stopped;
             }
             let reconnects = self.placement[connection].next_role == Role::Stopped
                 && self.nodes[node].was_fenced
-                && c.reconnects;
-            return if reconnects { State::Unknown } else { State::Failed };
+                && c.has_reconnect_interval;
+            return if reconnects { ConnectionState::Unknown } else { ConnectionState::Failed };
         }
         match member {
-            None => State::Unknown,
-            Some(member) if lost(member) => State::Resting,
-            Some(_) if c.running_on.len() > 1 && self.status[connection].partial.is_some() => {
-                State::Resting
+            None => ConnectionState::Unknown,
+            Some(member) if lost(member) => ConnectionState::Moving,
+            Some(_)
+                if c.running_on.len() > 1
+                    && self.status[connection].partial_migration.is_some() =>
+            {
+                ConnectionState::Moving
             }
-            Some(_) => State::Alive,
+            Some(_) => ConnectionState::Alive,
         }
     }
 }

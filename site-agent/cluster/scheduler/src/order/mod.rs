@@ -1,7 +1,9 @@
-//! The second half of the last stage: orderings become edges, and flags travel along the edges.
+//! The second half of the last stage: turns orderings into edges and propagates action flags along
+//! them.
 //!
-//! An edge can make an action required or unrunnable. A work list follows the edges until nothing
-//! changes. Flags move in one direction, except for gates and for reloads that a stop replaces.
+//! An edge can make an action required or unrunnable. A worklist revisits actions until nothing
+//! changes. Flags change monotonically, except for actions that need a minimum of runnable inputs
+//! and for reloads that a stop replaces.
 
 mod apply;
 mod blocked;

@@ -25,52 +25,59 @@ impl Transition<'_> {
                 action.runnable = false;
                 action.reason = Some("another instance stays promoted".into());
             }
-            self.follow_orders()?;
+            self.propagate_flags()?;
         }
     }
 
     fn promotable_clones(&self) -> impl Iterator<Item = RscIx> {
         self.rscs.keys().filter(|rsc| {
             let r = &self.rscs[*rsc];
-            r.kind == crate::model::Kind::Clone && r.promotable
+            r.kind == crate::model::ResourceKind::Clone && r.promotable
         })
     }
 
-    /// Promotions beyond `promoted-max`, those that are wanted least.
+    /// Returns the promotions that exceed `promoted-max`. Instances with the lowest promotion
+    /// scores lose.
     fn surplus_promotions(&self, clone: RscIx) -> Vec<ActIx> {
         let mut staying = 0;
-        let mut rising = Vec::new();
+        let mut candidates = Vec::new();
         for instance in &self.rscs[clone].children {
-            let mut parts = Vec::new();
-            self.primitives(*instance, &mut parts);
-            let promotions: Vec<ActIx> = parts
+            let mut primitives = Vec::new();
+            self.collect_primitives(*instance, &mut primitives);
+            let promotions: Vec<ActIx> = primitives
                 .iter()
-                .flat_map(|part| self.find_actions(*part, Task::Promote, 0))
-                .filter(|promotion| self.in_graph(*promotion))
+                .flat_map(|primitive| self.find_actions(*primitive, Task::Promote, 0))
+                .filter(|promotion| self.is_in_graph(*promotion))
                 .collect();
-            let goes_to = promotions.first().and_then(|promotion| self.actions[*promotion].node);
-            let places = self.stays_promoted(&parts);
-            staying += places.iter().filter(|place| Some(**place) != goes_to).count();
+            let target_node =
+                promotions.first().and_then(|promotion| self.actions[*promotion].node);
+            let nodes = self.nodes_remaining_promoted(&primitives);
+            staying += nodes.iter().filter(|place| Some(**place) != target_node).count();
             if !promotions.is_empty() {
-                rising.push((*instance, promotions));
+                candidates.push((*instance, promotions));
             }
         }
-        let free = (self.rscs[clone].promoted_max as usize).saturating_sub(staying);
-        rising
-            .sort_by_key(|(instance, _)| std::cmp::Reverse(self.placement[*instance].sort_weight));
-        rising.into_iter().skip(free).flat_map(|(_, promotions)| promotions).collect()
+        let free_slots = (self.rscs[clone].promoted_max as usize).saturating_sub(staying);
+        candidates.sort_by_key(|(instance, _)| {
+            std::cmp::Reverse(self.placement[*instance].promotion_score)
+        });
+        candidates.into_iter().skip(free_slots).flat_map(|(_, promotions)| promotions).collect()
     }
 
-    /// Nodes on which something promoted is neither demoted nor fenced.
-    fn stays_promoted(&self, parts: &[RscIx]) -> Vec<NodeIx> {
-        let mut places = Vec::new();
-        for part in parts.iter().filter(|part| self.rscs[**part].role == Role::Promoted) {
-            for node in &self.rscs[*part].running_on {
-                if !places.contains(node) && self.end(*part, *node, true).is_err() {
-                    places.push(*node);
+    /// Returns the nodes on which the graph neither demotes nor fences a promoted primitive.
+    fn nodes_remaining_promoted(&self, primitives: &[RscIx]) -> Vec<NodeIx> {
+        let mut nodes = Vec::new();
+        for primitive in
+            primitives.iter().filter(|primitive| self.rscs[**primitive].role == Role::Promoted)
+        {
+            for node in &self.rscs[*primitive].running_on {
+                if !nodes.contains(node)
+                    && self.find_stopping_action(*primitive, *node, true).is_err()
+                {
+                    nodes.push(*node);
                 }
             }
         }
-        places
+        nodes
     }
 }

@@ -1,55 +1,56 @@
-//! Following the edges: the fix-point.
+//! Propagates the `optional`, `runnable` and `migratable` flags along ordering edges until a fixed
+//! point is reached.
 
 use std::collections::VecDeque;
 
-use super::collective::Seen;
+use super::collective::ActionFlags;
 use crate::Error;
-use crate::action::{Because, Bond, Edge, Task, flag};
+use crate::action::{ActionCause, ConstraintRef, Edge, Task, flag};
 use crate::actions::Transition;
-use crate::arena::{ActIx, ColIx, Key, NodeIx, RscIx};
-use crate::model::{Kind, Role};
+use crate::arena::{ActIx, ArenaKey, ColIx, NodeIx, RscIx};
+use crate::model::{ResourceKind, Role};
 
-/// Which of the two ends changed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct Changed {
+pub(super) struct ChangedEnds {
     pub first: bool,
     pub then: bool,
 }
 
-impl Changed {
-    pub(super) fn add(&mut self, other: Self) {
+impl ChangedEnds {
+    pub(super) fn merge(&mut self, other: Self) {
         self.first |= other.first;
         self.then |= other.then;
     }
 }
 
-/// Which flags an update may touch.
+/// Selects the action flags that a propagation step may change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Filter {
+pub(super) enum FlagFilter {
     Optional,
     Runnable,
     Both,
 }
 
-impl Filter {
-    pub(super) fn optional(self) -> bool {
+impl FlagFilter {
+    pub(super) fn includes_optional(self) -> bool {
         self != Self::Runnable
     }
-    pub(super) fn runnable(self) -> bool {
+    pub(super) fn includes_runnable(self) -> bool {
         self != Self::Optional
     }
 }
 
-/// How often an action may be looked at, on average, before this is taken for a mistake.
-const LOOKS_PER_ACTION: usize = 800;
+/// Bounds the average number of visits, so that a propagation bug gives an error instead of an
+/// endless loop.
+const MAX_VISITS_PER_ACTION: usize = 800;
 
-/// Actions that are to be looked at again.
-pub(super) struct Work {
+/// A FIFO queue of actions to revisit. An action is queued at most once at a time.
+pub(super) struct Worklist {
     queue: VecDeque<ActIx>,
     queued: Vec<bool>,
 }
 
-impl Work {
+impl Worklist {
     pub(super) fn push(&mut self, ix: ActIx) {
         if self.queued.len() <= ix.position() {
             self.queued.resize(ix.position() + 1, false);
@@ -68,139 +69,139 @@ impl Work {
 }
 
 impl Transition<'_> {
-    /// Follows all edges until nothing changes. What does not come to rest would be a mistake in
-    /// here, and no plan.
-    pub(super) fn follow_orders(&mut self) -> Result<(), Error> {
-        let mut work = Work { queue: VecDeque::new(), queued: vec![false; self.actions.len()] };
+    /// Runs until no flag changes. Fails if the flags do not converge, which indicates a scheduler
+    /// bug.
+    pub(super) fn propagate_flags(&mut self) -> Result<(), Error> {
+        let mut worklist =
+            Worklist { queue: VecDeque::new(), queued: vec![false; self.actions.len()] };
         for ix in self.actions.keys() {
-            work.push(ix);
+            worklist.push(ix);
         }
         for ix in self.actions.keys() {
-            // Some could never run, and nothing changes that.
-            self.block_dependents(ix, &mut work);
+            // Actions that are unrunnable from the outset never trigger the change detection below.
+            self.block_colocated_dependents(ix, &mut worklist);
         }
-        self.block_with_held(&mut work);
+        self.block_colocated_with_blocked_members(&mut worklist);
         // Flags change at most a few times each.
-        let mut budget = LOOKS_PER_ACTION * (self.actions.len() + 10);
-        while let Some(then) = work.pop() {
-            self.update_then(then, &mut work);
+        let mut budget = MAX_VISITS_PER_ACTION * (self.actions.len() + 10);
+        while let Some(then) = worklist.pop() {
+            self.propagate_incoming_edges(then, &mut worklist);
             budget -= 1;
             if budget == 0 {
-                return Err(Error::Unsettled { action: self.actions[then].key.to_string() });
+                return Err(Error::NoConvergence { action: self.actions[then].key.to_string() });
             }
         }
         Ok(())
     }
 
-    fn update_then(&mut self, then: ActIx, work: &mut Work) {
-        let before = (self.actions[then].optional, self.actions[then].runnable);
-        let any = self.actions[then].requires_any;
+    fn propagate_incoming_edges(&mut self, then: ActIx, worklist: &mut Worklist) {
+        let old_then = (self.actions[then].optional, self.actions[then].runnable);
+        let requires_any = self.actions[then].is_gate;
         let mut changed_then = false;
-        let edges: Vec<Edge> = self.actions[then].before.clone();
-        if any {
-            let enough = self.enough_before(then, &edges);
+        let edges: Vec<Edge> = self.actions[then].predecessors.clone();
+        if requires_any {
+            let enough = self.has_enough_runnable_inputs(then, &edges);
             if self.actions[then].runnable != enough {
                 self.actions[then].runnable = enough;
             }
         }
         for (i, edge) in edges.into_iter().enumerate() {
-            let first = edge.other;
-            self.origin = edge.origin;
-            // The start of a group has no node of its own: what must be away first is waited for on
-            // all nodes.
-            let apart = self.actions[first].node.zip(self.actions[then].node);
-            if edge.flags & flag::SAME_NODE != 0 && apart.is_some_and(|(a, b)| a != b) {
-                self.actions[then].before[i].flags = 0;
+            let first = edge.first;
+            self.current_constraint = edge.constraint;
+            // A group's start has no node, so its `SAME_NODE` edges stay in force for all nodes.
+            let nodes = self.actions[first].node.zip(self.actions[then].node);
+            if edge.flags & flag::SAME_NODE != 0 && nodes.is_some_and(|(a, b)| a != b) {
+                self.actions[then].predecessors[i].flags = 0;
                 continue;
             }
             if edge.flags & flag::THEN_CANCELS_FIRST != 0 && !self.actions[then].optional {
                 self.actions[first].optional = true;
             }
             let old_first = (self.actions[first].optional, self.actions[first].runnable);
-            let seen = self.seen_by(first, self.place_of(then));
-            let mut changed = self.update_pair(first, then, seen, edge.flags, work);
+            let first_flags = self.flags_for_ordering(first, self.effective_action_node(then));
+            let mut changed = self.propagate_edge(first, then, first_flags, edge.flags, worklist);
             if (self.actions[first].optional, self.actions[first].runnable) != old_first {
                 changed.first = true;
             }
-            if old_first.1 && !self.actions[first].runnable && !self.of_cloned_group(first) {
-                self.block_dependents(first, work);
+            if old_first.1 && !self.actions[first].runnable && !self.is_cloned_group_action(first) {
+                self.block_colocated_dependents(first, worklist);
             }
-            let waits = edge.flags & flag::UNRUNNABLE_BLOCKS != 0 && !seen.runnable;
-            let constraint = edge.origin.is_some() && !self.must_be_with(first, then);
-            if waits && constraint && self.of_cloned_group(then) {
-                self.block_dependents(then, work);
+            let waits = edge.flags & flag::UNRUNNABLE_BLOCKS != 0 && !first_flags.runnable;
+            let constraint =
+                edge.constraint.is_some() && !self.are_resources_colocated(first, then);
+            if waits && constraint && self.is_cloned_group_action(then) {
+                self.block_colocated_dependents(then, worklist);
             }
             if changed.first {
-                for after in self.actions[first].after.clone() {
-                    work.push(after);
+                for after in self.actions[first].successors.clone() {
+                    worklist.push(after);
                 }
-                work.push(first);
+                worklist.push(first);
             }
             changed_then |= changed.then;
         }
-        self.origin = None;
-        let now = (self.actions[then].optional, self.actions[then].runnable);
-        if changed_then || now != before {
-            if before.1 && !now.1 {
-                self.block_dependents(then, work);
+        self.current_constraint = None;
+        let new_then = (self.actions[then].optional, self.actions[then].runnable);
+        if changed_then || new_then != old_then {
+            if old_then.1 && !new_then.1 {
+                self.block_colocated_dependents(then, worklist);
             }
-            self.push_after(then, work);
-            work.push(then);
+            self.enqueue_successors(then, worklist);
+            worklist.push(then);
         }
     }
 
-    pub(super) fn push_after(&self, ix: ActIx, work: &mut Work) {
-        for after in &self.actions[ix].after {
-            work.push(*after);
+    pub(super) fn enqueue_successors(&self, ix: ActIx, worklist: &mut Worklist) {
+        for after in &self.actions[ix].successors {
+            worklist.push(*after);
         }
-        // What it is inside of sums it up.
-        let mut at = self.actions[ix].rsc.and_then(|r| self.rscs[r].parent);
+        // The actions of enclosing collectives aggregate this action's flags.
+        let mut ancestor = self.actions[ix].rsc.and_then(|r| self.rscs[r].parent);
         let task = self.actions[ix].task;
-        while let Some(parent) = at {
-            for t in [task.beginning(), task.beginning().completion()] {
-                if let Some(above) = self.find_action(parent, t, None) {
-                    work.push(above);
-                    for after in &self.actions[above].after {
-                        work.push(*after);
+        while let Some(parent) = ancestor {
+            for t in [task.initiating_task(), task.initiating_task().completion_task()] {
+                if let Some(parent_action) = self.find_action(parent, t, None) {
+                    worklist.push(parent_action);
+                    for after in &self.actions[parent_action].successors {
+                        worklist.push(*after);
                     }
                 }
             }
-            at = self.rscs[parent].parent;
+            ancestor = self.rscs[parent].parent;
         }
     }
 
-    fn enough_before(&mut self, then: ActIx, edges: &[Edge]) -> bool {
+    fn has_enough_runnable_inputs(&mut self, then: ActIx, edges: &[Edge]) -> bool {
         let mut count = 0;
         for edge in edges {
             if edge.flags & flag::MIN_RUNNABLE != 0 {
-                let rsc = self.actions[edge.other].rsc;
-                // A group counts whatever its members do, as in Pacemaker.
-                let counts = rsc.is_some_and(|r| self.rscs[r].kind == Kind::Group)
-                    || self.seen(edge.other, None).runnable;
+                let rsc = self.actions[edge.first].rsc;
+                // As in Pacemaker, a group counts as runnable regardless of its members.
+                let counts = rsc.is_some_and(|r| self.rscs[r].kind == ResourceKind::Group)
+                    || self.effective_flags(edge.first, None).runnable;
                 count += u32::from(counts);
             }
         }
-        count >= self.actions[then].required_before.max(1)
+        count >= self.actions[then].min_runnable_inputs.max(1)
     }
 
-    /// Where an action happens; a group's start where the group goes.
-    fn place_of(&self, ix: ActIx) -> Option<NodeIx> {
+    /// A group's start has no node of its own and uses the group's assigned node.
+    fn effective_action_node(&self, ix: ActIx) -> Option<NodeIx> {
         let a = &self.actions[ix];
-        let group = a.rsc.filter(|r| self.rscs[*r].kind == Kind::Group);
-        let begins = matches!(a.task, Task::Start | Task::Running);
-        a.node.or_else(|| group.filter(|_| begins).and_then(|g| self.placement[g].assigned))
+        let group = a.rsc.filter(|r| self.rscs[*r].kind == ResourceKind::Group);
+        let is_start = matches!(a.task, Task::Start | Task::Running);
+        a.node.or_else(|| group.filter(|_| is_start).and_then(|g| self.placement[g].assigned_node))
     }
 
-    /// One edge, flag by flag.
-    fn update_pair(
+    fn propagate_edge(
         &mut self,
         first: ActIx,
         then: ActIx,
-        seen: Seen,
+        first_flags: ActionFlags,
         flags: u32,
-        work: &mut Work,
-    ) -> Changed {
-        let mut changed = Changed::default();
+        worklist: &mut Worklist,
+    ) -> ChangedEnds {
+        let mut changed = ChangedEnds::default();
         let mut node = self.actions[then].node;
         let mut flags = flags;
         if flags & flag::FIRST_IMPLIES_SAME_NODE_THEN != 0 {
@@ -210,15 +211,15 @@ impl Transition<'_> {
             }
         }
         for (bit, filter) in [
-            (flag::FIRST_IMPLIES_THEN, Filter::Optional),
-            (flag::RESTART, Filter::Both),
-            (flag::THEN_IMPLIES_FIRST, Filter::Optional),
-            (flag::PROMOTED_IMPLIES_FIRST, Filter::Optional),
-            (flag::UNRUNNABLE_BLOCKS, Filter::Runnable),
-            (flag::NESTED_PROBE, Filter::Runnable),
-            (flag::UNMIGRATABLE_BLOCKS, Filter::Both),
-            (flag::PSEUDO_LEFT, Filter::Both),
-            (flag::ASYMMETRIC, Filter::Runnable),
+            (flag::FIRST_IMPLIES_THEN, FlagFilter::Optional),
+            (flag::RESTART, FlagFilter::Both),
+            (flag::THEN_IMPLIES_FIRST, FlagFilter::Optional),
+            (flag::PROMOTED_IMPLIES_FIRST, FlagFilter::Optional),
+            (flag::UNRUNNABLE_BLOCKS, FlagFilter::Runnable),
+            (flag::NESTED_PROBE, FlagFilter::Runnable),
+            (flag::UNMIGRATABLE_BLOCKS, FlagFilter::Both),
+            (flag::MIGRATION_FALLBACK, FlagFilter::Both),
+            (flag::ASYMMETRIC, FlagFilter::Runnable),
         ] {
             if flags & bit == 0 {
                 continue;
@@ -231,12 +232,14 @@ impl Transition<'_> {
                 }
             }
             if bit == flag::THEN_IMPLIES_FIRST && self.is_clone_action(then) {
-                // Of a clone only what it does on the node of the first counts. An instance that
-                // only ends there ends nothing else: as long as the clone can begin anywhere it is
-                // there to be counted on.
-                let place = self.actions[first].node;
-                let ends = self.actions[then].task.beginning() == Task::Stop;
-                if place.is_some() && (ends || self.seen_by(then, place).optional) {
+                // Only the clone's actions on the node of `first` count. Stopping one instance does
+                // not stop dependents, because the clone remains available while it can run on any
+                // node.
+                let first_node = self.actions[first].node;
+                let then_stops = self.actions[then].task.initiating_task() == Task::Stop;
+                if first_node.is_some()
+                    && (then_stops || self.flags_for_ordering(then, first_node).optional)
+                {
                     let clone_stops =
                         !self.actions[then].optional && !self.actions[then].migratable;
                     if clone_stops && self.actions[first].migratable {
@@ -246,127 +249,165 @@ impl Transition<'_> {
                     continue;
                 }
             }
-            if bit == flag::THEN_IMPLIES_FIRST && self.is_down_already(first) {
+            if bit == flag::THEN_IMPLIES_FIRST && self.is_noop_group_stop(first) {
                 continue;
             }
             if bit == flag::THEN_IMPLIES_FIRST
                 && self.is_primitive_action(first)
                 && self.actions[then].rsc.is_some()
             {
-                changed.add(self.update_primitive(first, then, seen, filter, bit, work));
+                changed.merge(self.propagate_between_actions(
+                    first,
+                    then,
+                    first_flags,
+                    filter,
+                    bit,
+                    worklist,
+                ));
                 continue;
             }
             let owner = if bit == flag::THEN_IMPLIES_FIRST { first } else { then };
             if self.actions[owner].rsc.is_none() {
-                changed.add(self.update_plain(first, then, seen, bit));
+                changed.merge(self.propagate_without_resource(first, then, first_flags, bit));
             } else {
                 let bit = if bit == flag::NESTED_PROBE { flag::UNRUNNABLE_BLOCKS } else { bit };
-                changed.add(self.update_ordered(first, then, node, seen, filter, bit, work));
+                changed.merge(self.propagate_ordering_flag(
+                    first,
+                    then,
+                    node,
+                    first_flags,
+                    filter,
+                    bit,
+                    worklist,
+                ));
             }
         }
-        if flags & flag::ORDERED != 0 && self.interleaves(first, then) {
-            changed.add(self.update_ordered(
+        if flags & flag::ORDERED != 0 && self.is_interleaved(first, then) {
+            changed.merge(self.propagate_ordering_flag(
                 first,
                 then,
                 node,
-                seen,
-                Filter::Runnable,
+                first_flags,
+                FlagFilter::Runnable,
                 flag::ORDERED,
-                work,
+                worklist,
             ));
         }
-        changed.add(self.hold_after_stop(first, then, flags));
-        if flags & flag::SHOWS_THEN != 0 && !seen.optional {
-            self.actions[then].shown = true;
+        changed.merge(self.block_after_unrunnable_stop(first, then, flags));
+        if flags & flag::FIRST_IMPLIES_THEN_GRAPHED != 0 && !first_flags.optional {
+            self.actions[then].always_in_graph = true;
         }
-        if flags & flag::SHOWS_FIRST != 0 && !self.actions[then].optional {
-            self.actions[first].shown = true;
+        if flags & flag::THEN_IMPLIES_FIRST_GRAPHED != 0 && !self.actions[then].optional {
+            self.actions[first].always_in_graph = true;
         }
         changed
     }
 
-    /// What must be down first and can not go down holds what would go down, or come up, after it.
-    fn hold_after_stop(&mut self, first: ActIx, then: ActIx, flags: u32) -> Changed {
-        let firm = flags & (flag::FIRST_IMPLIES_THEN | flag::THEN_IMPLIES_FIRST) != 0;
-        let (f, t) = (&self.actions[first], &self.actions[then]);
-        let apart =
-            f.rsc.zip(t.rsc).is_some_and(|(a, b)| !self.is_within(b, a) && !self.is_within(a, b));
-        let waits =
-            t.task == Task::Stop || t.task == Task::Start && flags & flag::FIRST_IMPLIES_THEN != 0;
-        let both = f.task == Task::Stop && waits && apart;
-        let mut changed = Changed::default();
-        // What nobody manages holds nothing, and what fencing ends is held only by what is blocked.
-        let blocked = f.rsc.is_some_and(|r| self.status[r].blocked);
-        let unmanaged = f.rsc.is_some_and(|r| !self.status[r].managed);
-        let held = t.runnable && (blocked || !t.by_fencing && !unmanaged);
-        if firm && both && !f.optional && !f.runnable && !t.optional && held {
-            let reason = format!("unrunnable {}", self.name_for_reason(first));
-            let because = self.because(first);
-            let t = &mut self.actions[then];
-            t.runnable = false;
-            if t.reason.is_none() {
-                t.reason = Some(reason);
-                t.because = Some(because);
+    /// A required stop that cannot run blocks the stops and starts that have a mandatory ordering
+    /// after it.
+    fn block_after_unrunnable_stop(
+        &mut self,
+        first: ActIx,
+        then: ActIx,
+        flags: u32,
+    ) -> ChangedEnds {
+        let mandatory = flags & (flag::FIRST_IMPLIES_THEN | flag::THEN_IMPLIES_FIRST) != 0;
+        let (first_action, then_action) = (&self.actions[first], &self.actions[then]);
+        let unrelated = first_action
+            .rsc
+            .zip(then_action.rsc)
+            .is_some_and(|(a, b)| !self.is_within(b, a) && !self.is_within(a, b));
+        let waits = then_action.task == Task::Stop
+            || then_action.task == Task::Start && flags & flag::FIRST_IMPLIES_THEN != 0;
+        let follows_stop = first_action.task == Task::Stop && waits && unrelated;
+        let mut changed = ChangedEnds::default();
+        // An unmanaged resource delays nothing, and a stop by fencing is never delayed, unless the
+        // first resource is blocked.
+        let blocked = first_action.rsc.is_some_and(|r| self.status[r].blocked);
+        let unmanaged = first_action.rsc.is_some_and(|r| !self.status[r].managed);
+        let blockable =
+            then_action.runnable && (blocked || !then_action.implied_by_fencing && !unmanaged);
+        if mandatory
+            && follows_stop
+            && !first_action.optional
+            && !first_action.runnable
+            && !then_action.optional
+            && blockable
+        {
+            let reason = format!("unrunnable {}", self.format_resource_and_task(first));
+            let cause = self.ordering_cause(first);
+            let then_action = &mut self.actions[then];
+            then_action.runnable = false;
+            if then_action.reason.is_none() {
+                then_action.reason = Some(reason);
+                then_action.cause = Some(cause);
             }
             changed.then = true;
         }
         changed
     }
 
-    /// Whether it is the stop of what failed and has to stay: nobody manages it,
-    /// so nothing need stop for it.
-    fn stays_unmanaged(&self, stop: ActIx) -> bool {
+    /// Such a stop never runs, so it must not force other resources to stop.
+    fn is_stop_of_failed_unmanaged(&self, stop: ActIx) -> bool {
         let a = &self.actions[stop];
         a.task == Task::Stop
             && a.rsc.is_some_and(|r| {
                 let s = &self.status[r];
-                s.failed && !s.managed && !s.blocked && self.rscs[r].kind == Kind::Primitive
+                s.failed && !s.managed && !s.blocked && self.rscs[r].kind == ResourceKind::Primitive
             })
     }
 
-    /// Whether the resource of one action must be with that of another. Then it can not be held for
-    /// want of it and hold it as well.
-    fn must_be_with(&self, dependent: ActIx, primary: ActIx) -> bool {
+    /// Used to keep two colocated resources from blocking each other.
+    fn are_resources_colocated(&self, dependent: ActIx, primary: ActIx) -> bool {
         let (dependent, primary) = (self.actions[dependent].rsc, self.actions[primary].rsc);
         let with = |c: &ColIx| Some(self.constraints.colocations[*c].dependent) == dependent;
-        primary.is_some_and(|p| self.constraints[p].with_this.iter().any(with))
+        primary.is_some_and(|p| self.constraints[p].colocations_as_primary.iter().any(with))
     }
 
-    /// Whether it is an action of a cloned group. What must be with one does not ask whether any
-    /// instance can begin, only whether the clone may.
-    fn of_cloned_group(&self, ix: ActIx) -> bool {
+    /// Resources colocated with a cloned group depend only on whether the clone may start, not on
+    /// whether any instance can.
+    fn is_cloned_group_action(&self, ix: ActIx) -> bool {
         let instance = |r: RscIx| self.rscs[r].children.first().map(|i| self.rscs[*i].kind);
-        self.is_clone_action(ix) && self.actions[ix].rsc.and_then(instance) == Some(Kind::Group)
+        self.is_clone_action(ix)
+            && self.actions[ix].rsc.and_then(instance) == Some(ResourceKind::Group)
     }
 
     fn is_clone_action(&self, ix: ActIx) -> bool {
-        self.actions[ix].rsc.is_some_and(|r| self.rscs[r].kind == Kind::Clone)
+        self.actions[ix].rsc.is_some_and(|r| self.rscs[r].kind == ResourceKind::Clone)
     }
 
-    /// Whether it is the end of a group's stop, and nothing of the group has to stop.
-    fn is_down_already(&self, ix: ActIx) -> bool {
+    /// Returns true for the `stopped` action of a group in which no member has to stop.
+    fn is_noop_group_stop(&self, ix: ActIx) -> bool {
         let a = &self.actions[ix];
-        let Some(group) = a.rsc.filter(|r| self.rscs[*r].kind == Kind::Group) else { return false };
+        let Some(group) = a.rsc.filter(|r| self.rscs[*r].kind == ResourceKind::Group) else {
+            return false;
+        };
         a.task == Task::Stopped
-            && !self.rscs[group].children.iter().any(|m| self.any_required(*m, Task::Stop))
+            && !self.rscs[group].children.iter().any(|m| self.has_required_action(*m, Task::Stop))
     }
 
-    fn any_required(&self, rsc: RscIx, task: Task) -> bool {
+    fn has_required_action(&self, rsc: RscIx, task: Task) -> bool {
         self.find_actions(rsc, task, 0).iter().any(|a| !self.actions[*a].optional)
     }
 
     fn is_primitive_action(&self, ix: ActIx) -> bool {
-        self.actions[ix].rsc.is_some_and(|r| self.rscs[r].kind == Kind::Primitive)
+        self.actions[ix].rsc.is_some_and(|r| self.rscs[r].kind == ResourceKind::Primitive)
     }
 
-    fn update_plain(&mut self, first: ActIx, then: ActIx, seen: Seen, bit: u32) -> Changed {
-        let mut changed = Changed::default();
+    fn propagate_without_resource(
+        &mut self,
+        first: ActIx,
+        then: ActIx,
+        first_flags: ActionFlags,
+        bit: u32,
+    ) -> ChangedEnds {
+        let mut changed = ChangedEnds::default();
         match bit {
-            flag::FIRST_IMPLIES_THEN if !seen.optional && self.actions[then].optional => {
+            flag::FIRST_IMPLIES_THEN if !first_flags.optional && self.actions[then].optional => {
                 self.actions[then].optional = false;
                 changed.then = true;
             }
-            flag::UNRUNNABLE_BLOCKS if !seen.runnable && self.actions[then].runnable => {
+            flag::UNRUNNABLE_BLOCKS if !first_flags.runnable && self.actions[then].runnable => {
                 self.actions[then].runnable = false;
                 changed.then = true;
             }
@@ -381,94 +422,123 @@ impl Transition<'_> {
         changed
     }
 
-    /// One flag of an edge, for whatever `then` is an action of.
+    /// Applies the ordering flag `bit` to `then`, and recursively to its members if it belongs to a
+    /// collective.
     #[expect(clippy::too_many_arguments, reason = "an edge has this many parts")]
-    pub(super) fn update_ordered(
+    pub(super) fn propagate_ordering_flag(
         &mut self,
         first: ActIx,
         then: ActIx,
         node: Option<NodeIx>,
-        seen: Seen,
-        filter: Filter,
+        first_flags: ActionFlags,
+        filter: FlagFilter,
         bit: u32,
-        work: &mut Work,
-    ) -> Changed {
+        worklist: &mut Worklist,
+    ) -> ChangedEnds {
         let Some(rsc) = self.actions[then].rsc else {
-            return self.update_plain(first, then, seen, bit);
+            return self.propagate_without_resource(first, then, first_flags, bit);
         };
         match self.rscs[rsc].kind {
-            Kind::Primitive => self.update_primitive(first, then, seen, filter, bit, work),
-            Kind::Group => {
-                let mut changed = self.update_primitive(first, then, seen, filter, bit, work);
+            ResourceKind::Primitive => {
+                self.propagate_between_actions(first, then, first_flags, filter, bit, worklist)
+            }
+            ResourceKind::Group => {
+                let mut changed =
+                    self.propagate_between_actions(first, then, first_flags, filter, bit, worklist);
                 let task = self.actions[then].task;
                 for member in self.rscs[rsc].children.clone() {
                     if let Some(action) = self.find_action(member, task, node) {
-                        let c = self.update_ordered(first, action, node, seen, filter, bit, work);
-                        self.queue_changes(first, action, c, work);
-                        changed.add(c);
+                        let c = self.propagate_ordering_flag(
+                            first,
+                            action,
+                            node,
+                            first_flags,
+                            filter,
+                            bit,
+                            worklist,
+                        );
+                        self.enqueue_changed_ends(first, action, c, worklist);
+                        changed.merge(c);
                     }
                 }
                 changed
             }
-            Kind::Clone | Kind::Bundle => {
-                if self.interleaves(first, then) {
-                    return self.update_interleaved(first, then, node, filter, bit, work);
+            ResourceKind::Clone | ResourceKind::Bundle => {
+                if self.is_interleaved(first, then) {
+                    return self.propagate_interleaved(first, then, node, filter, bit, worklist);
                 }
-                let mut changed = self.update_primitive(first, then, seen, filter, bit, work);
+                let mut changed =
+                    self.propagate_between_actions(first, then, first_flags, filter, bit, worklist);
                 let task = self.actions[then].task;
                 if matches!(task, Task::Notify | Task::Notified) {
-                    // What instances have of these is about something else: the end that fencing
-                    // was to one of them.
+                    // An instance's own notify actions are unrelated: they report a stop by
+                    // fencing.
                     return changed;
                 }
-                for instance in self.actors(rsc, task) {
-                    let at = if self.rscs[instance].kind == Kind::Primitive { node } else { None };
+                for instance in self.instances_for_task(rsc, task) {
+                    let at = if self.rscs[instance].kind == ResourceKind::Primitive {
+                        node
+                    } else {
+                        None
+                    };
                     let Some(action) = self.find_action(instance, task, at) else { continue };
-                    if !self.seen(action, node).runnable {
+                    if !self.effective_flags(action, node).runnable {
                         continue;
                     }
-                    let c = self.update_ordered(first, action, node, seen, filter, bit, work);
-                    self.queue_changes(first, action, c, work);
-                    changed.add(c);
+                    let c = self.propagate_ordering_flag(
+                        first,
+                        action,
+                        node,
+                        first_flags,
+                        filter,
+                        bit,
+                        worklist,
+                    );
+                    self.enqueue_changed_ends(first, action, c, worklist);
+                    changed.merge(c);
                 }
                 changed
             }
         }
     }
 
-    pub(super) fn queue_changes(
+    pub(super) fn enqueue_changed_ends(
         &self,
         first: ActIx,
         then: ActIx,
-        changed: Changed,
-        work: &mut Work,
+        changed: ChangedEnds,
+        worklist: &mut Worklist,
     ) {
         if changed.then {
-            work.push(then);
-            self.push_after(then, work);
+            worklist.push(then);
+            self.enqueue_successors(then, worklist);
         }
         if changed.first {
-            work.push(first);
-            self.push_after(first, work);
+            worklist.push(first);
+            self.enqueue_successors(first, worklist);
         }
     }
 
-    fn update_primitive(
+    fn propagate_between_actions(
         &mut self,
         first: ActIx,
         then: ActIx,
-        seen: Seen,
-        filter: Filter,
+        first_flags: ActionFlags,
+        filter: FlagFilter,
         bit: u32,
-        work: &mut Work,
-    ) -> Changed {
-        let old_first = self.flags_of(first);
-        let old_then = self.flags_of(then);
+        worklist: &mut Worklist,
+    ) -> ChangedEnds {
+        let old_first = self.raw_action_flags(first);
+        let old_then = self.raw_action_flags(then);
         match bit {
-            flag::ASYMMETRIC => self.update_asymmetric(first, then),
+            flag::ASYMMETRIC => self.propagate_asymmetric(first, then),
             flag::THEN_IMPLIES_FIRST => {
-                let moves_live = self.actions[then].migration && self.actions[then].migratable;
-                if !self.actions[then].optional && !moves_live && !self.stays_unmanaged(then) {
+                let moves_live =
+                    self.actions[then].is_migration_step && self.actions[then].migratable;
+                if !self.actions[then].optional
+                    && !moves_live
+                    && !self.is_stop_of_failed_unmanaged(then)
+                {
                     self.actions[first].optional = false;
                     if self.actions[first].migratable && !self.actions[then].migratable {
                         self.actions[first].migratable = false;
@@ -488,60 +558,64 @@ impl Transition<'_> {
                     self.actions[first].runnable = false;
                 }
             }
-            flag::PSEUDO_LEFT if !self.actions[first].runnable => {
+            flag::MIGRATION_FALLBACK if !self.actions[first].runnable => {
                 self.actions[then].migratable = false;
                 self.actions[then].pseudo = false;
             }
             flag::UNRUNNABLE_BLOCKS
-                if filter.runnable() && self.actions[then].runnable && !seen.runnable =>
+                if filter.includes_runnable()
+                    && self.actions[then].runnable
+                    && !first_flags.runnable =>
             {
                 self.actions[then].runnable = false;
                 self.actions[then].migratable = false;
             }
             flag::FIRST_IMPLIES_THEN
-                if filter.optional() && !seen.optional && !self.actions[first].migratable =>
+                if filter.includes_optional()
+                    && !first_flags.optional
+                    && !self.actions[first].migratable =>
             {
                 self.actions[then].optional = false;
             }
-            flag::RESTART => self.update_restart(first, then),
+            flag::RESTART => self.propagate_restart(first, then),
             _ => {}
         }
-        let changed = Changed {
-            first: old_first != self.flags_of(first),
-            then: old_then != self.flags_of(then),
+        let changed = ChangedEnds {
+            first: old_first != self.raw_action_flags(first),
+            then: old_then != self.raw_action_flags(then),
         };
         if changed.then {
-            self.explain(first, then, bit);
-            self.push_after(then, work);
+            self.record_then_reason(first, then, bit);
+            self.enqueue_successors(then, worklist);
         }
         if changed.first {
-            self.explain_first(first, then, bit);
-            self.push_after(first, work);
+            self.record_first_reason(first, then, bit);
+            self.enqueue_successors(first, worklist);
         }
         changed
     }
 
-    fn flags_of(&self, ix: ActIx) -> (bool, bool, bool) {
+    fn raw_action_flags(&self, ix: ActIx) -> ActionFlags {
         let a = &self.actions[ix];
-        (a.optional, a.runnable, a.migratable)
+        ActionFlags { optional: a.optional, runnable: a.runnable, migratable: a.migratable }
     }
 
-    fn update_asymmetric(&mut self, first: ActIx, then: ActIx) {
+    fn propagate_asymmetric(&mut self, first: ActIx, then: ActIx) {
         if self.actions[first].runnable {
             return;
         }
         let Some(rsc) = self.actions[then].rsc else { return };
         if self.actions[then].optional {
-            let role = self.role_of(rsc);
+            let role = self.current_role_of(rsc);
             let task = self.actions[then].task;
             if role == Role::Stopped && task == Task::Stop {
                 return;
             }
             if role >= Role::Started && task == Task::Start {
-                let here = self.actions[then].node;
+                let node = self.actions[then].node;
                 let running = &self.rscs[rsc].running_on;
-                if self.rscs[rsc].kind != Kind::Primitive
-                    || running.len() == 1 && running.first().copied() == here
+                if self.rscs[rsc].kind != ResourceKind::Primitive
+                    || running.len() == 1 && running.first().copied() == node
                 {
                     return;
                 }
@@ -551,13 +625,14 @@ impl Transition<'_> {
         self.actions[then].runnable = false;
     }
 
-    /// A stop and the start after it: what asks for one asks for the other.
-    fn update_restart(&mut self, stop: ActIx, start: ActIx) {
+    /// A required or unrunnable start makes the stop required. A required stop that cannot run
+    /// blocks the start.
+    fn propagate_restart(&mut self, stop: ActIx, start: ActIx) {
         let s = &self.actions[start];
-        let same = s.rsc.is_some() && s.rsc == self.actions[stop].rsc;
+        let same_resource = s.rsc.is_some() && s.rsc == self.actions[stop].rsc;
         let managed = s.rsc.is_some_and(|r| self.status[r].managed);
         let needed = !s.optional;
-        let impossible = !s.runnable && managed && same;
+        let impossible = !s.runnable && managed && same_resource;
         if !needed && !impossible {
             return;
         }
@@ -575,37 +650,41 @@ impl Transition<'_> {
         }
     }
 
-    fn explain(&mut self, first: ActIx, then: ActIx, bit: u32) {
+    fn record_then_reason(&mut self, first: ActIx, then: ActIx, bit: u32) {
         let text = match bit {
-            flag::UNRUNNABLE_BLOCKS => format!("unrunnable {}", self.name_for_reason(first)),
-            flag::FIRST_IMPLIES_THEN => format!("required {}", self.name_for_reason(first)),
+            flag::UNRUNNABLE_BLOCKS => {
+                format!("unrunnable {}", self.format_resource_and_task(first))
+            }
+            flag::FIRST_IMPLIES_THEN => {
+                format!("required {}", self.format_resource_and_task(first))
+            }
             _ => return,
         };
-        let same = self.actions[first].rsc == self.actions[then].rsc;
-        if !same && self.actions[then].reason.is_none() {
+        let same_resource = self.actions[first].rsc == self.actions[then].rsc;
+        if !same_resource && self.actions[then].reason.is_none() {
             self.actions[then].reason = Some(text);
-            self.actions[then].because = Some(self.because(first));
+            self.actions[then].cause = Some(self.ordering_cause(first));
         }
     }
 
-    fn explain_first(&mut self, first: ActIx, then: ActIx, bit: u32) {
+    fn record_first_reason(&mut self, first: ActIx, then: ActIx, bit: u32) {
         if bit == flag::THEN_IMPLIES_FIRST && self.actions[first].reason.is_none() {
-            let text = format!("required {}", self.name_for_reason(then));
+            let text = format!("required {}", self.format_resource_and_task(then));
             if self.actions[first].rsc != self.actions[then].rsc {
                 self.actions[first].reason = Some(text);
-                self.actions[first].because = Some(self.because(then));
+                self.actions[first].cause = Some(self.ordering_cause(then));
             }
         }
     }
 
-    fn because(&self, by: ActIx) -> Because {
-        Because { by, constraint: self.origin.map(Bond::Order) }
+    fn ordering_cause(&self, by: ActIx) -> ActionCause {
+        ActionCause { action: by, constraint: self.current_constraint.map(ConstraintRef::Order) }
     }
 
-    pub(super) fn name_for_reason(&self, ix: ActIx) -> String {
+    pub(super) fn format_resource_and_task(&self, ix: ActIx) -> String {
         let a = &self.actions[ix];
         match a.rsc {
-            Some(rsc) => format!("{} {}", self.rscs[rsc].id, a.task.word()),
+            Some(rsc) => format!("{} {}", self.rscs[rsc].id, a.task.as_str()),
             None => a.key.to_string(),
         }
     }

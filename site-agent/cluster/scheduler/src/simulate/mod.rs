@@ -1,16 +1,15 @@
-//! Simulation: what a cluster would do, and what would be then.
+//! Simulation of a transition and of the resulting cluster state.
 //!
-//! `run` takes the text of a CIB and gives the texts that `crm_simulate` would print and write. The
-//! graph is played in waves against the document itself: every action writes its result into the
-//! status, and at the end the status is read again.
+//! `run` takes a CIB and produces the output of `crm_simulate`. The graph is executed in waves, the
+//! results are written into the status section, and the CIB is then unpacked again.
 
-mod extras;
+mod crm_mon;
+mod execute;
 pub mod inject;
-mod monitor;
+mod optional_sections;
 pub mod options;
-mod play;
 mod resources;
-mod situation;
+mod snapshot;
 mod status;
 pub(crate) mod summary;
 
@@ -19,198 +18,234 @@ use tierce_cib::values;
 use tierce_cib::xml::{Document, NodeId};
 
 use crate::Error;
-use crate::plan::{decide, make_ready};
-use crate::reasons::ActionReason;
+use crate::plan::{compute_plan, normalize_cib};
+use crate::reasons::ActionExplanation;
 use crate::steps::Step;
-pub use monitor::monitor;
-pub use options::{Request, Usage};
-pub use situation::{Located, Situation};
-pub use summary::{Change, Verb};
+pub use crm_mon::crm_mon_xml;
+pub use options::{SimulationRequest, UsageError};
+pub use snapshot::{ClusterSnapshot, ResourceSnapshot};
+pub use summary::{ChangeKind, PlannedChange};
 
-/// What a simulation gives: texts to print and to write.
 #[derive(Debug, Default, Clone)]
-pub struct Outcome {
-    /// For standard output.
-    pub text: String,
-    /// The graph as XML, if a file was named for it.
-    pub graph: String,
-    /// The graph as dot, if a file was named for it.
-    pub dot: String,
+pub struct SimulationOutput {
+    pub stdout: String,
+    /// Empty unless `graph_file` is set in the request.
+    pub graph_xml: String,
+    /// Empty unless `dot_file` is set in the request.
+    pub graph_dot: String,
     /// The CIB after injections, before the transition.
-    pub input: String,
+    pub input_cib: String,
     /// The CIB after the transition.
-    pub output: String,
+    pub output_cib: String,
     /// A transition stopped because an action failed.
     pub failed: bool,
-    /// Failures that were asked for (`Request::op_fail`) of operations that the plan does not have.
-    pub unmet: Vec<String>,
-    /// The graph as SVG, if it was asked for.
-    pub svg: String,
-    /// The events that were put in, in a sentence each.
-    /// This and all that follows only if details were asked for.
-    pub events: Vec<String>,
-    /// What happens to nodes and resources.
-    pub changes: Vec<Change>,
-    /// What is done, in an order in which it can be done.
+    /// The requested operation failures that did not occur in the simulated transition.
+    pub unmatched_failures: Vec<String>,
+    /// Empty unless `render_svg` is set in the request.
+    pub graph_svg: String,
+    /// One sentence per event. This and the following fields are filled only if `details` is set in
+    /// the request.
+    pub injected_events: Vec<String>,
+    pub changes: Vec<PlannedChange>,
+    /// In topological order.
     pub steps: Vec<Step>,
-    /// What should be done and can not.
-    pub blocked: Vec<ActionReason>,
-    /// When to plan again at the latest, seconds since 1970.
-    pub look_again: Option<i64>,
-    /// What is where before the plan.
-    pub before: Situation,
-    /// What is where after it, if it was played.
-    pub after: Situation,
+    pub blocked_actions: Vec<ActionExplanation>,
+    /// The latest time for the next scheduler run, in seconds since the Unix epoch.
+    pub recheck_at: Option<i64>,
+    pub state_before: ClusterSnapshot,
+    /// Empty unless `simulate` is set in the request.
+    pub state_after: ClusterSnapshot,
 }
 
-/// Reads a text and simulates; see [`run_document`].
-pub fn run(text: String, request: &Request, clock: Moment) -> Result<Outcome, Error> {
-    let doc = Document::parse(text).map_err(|e| Error::Xml(e.to_string()))?;
+/// Parses `text` as a CIB and passes it to `run_document`.
+///
+/// # Errors
+///
+/// Fails if `text` is not well-formed XML, or if `run_document` fails.
+pub fn run(
+    text: String,
+    request: &SimulationRequest,
+    clock: Moment,
+) -> Result<SimulationOutput, Error> {
+    let doc = Document::parse(text).map_err(|e| Error::MalformedXml(e.to_string()))?;
     run_document(doc, request, clock)
 }
 
-/// Runs a simulation as a request asks. `clock` is the wall clock, for a CIB that names no time of
-/// its own; dates without an offset are in its local time.
-pub fn run_document(mut doc: Document, request: &Request, clock: Moment) -> Result<Outcome, Error> {
+/// Runs a simulation. `clock` is used if neither the request nor the CIB sets a time. Dates without
+/// an offset use its local time.
+///
+/// # Errors
+///
+/// Fails if the requested date or an injected event is invalid, or if the CIB cannot be scheduled
+/// (see `schedule`).
+pub fn run_document(
+    mut doc: Document,
+    request: &SimulationRequest,
+    clock: Moment,
+) -> Result<SimulationOutput, Error> {
     if doc.root().name() != "cib" {
         return Err(Error::NotACib(doc.root().name().to_owned()));
     }
-    let mut out = Outcome::default();
-    let now = moment(&doc, request.date.as_deref(), clock)?;
-    let heading = heading(&doc, request, clock);
+    let mut out = SimulationOutput::default();
+    let now = effective_time(&doc, request.date.as_deref(), clock)?;
+    let heading = format_time_heading(&doc, request, clock);
     if !request.quiet {
-        out.text.push_str(&heading);
+        out.stdout.push_str(&heading);
     }
-    let injected = inject::apply(&mut doc, request)?;
+    let injected = inject::apply_events(&mut doc, request)?;
     let modified = !injected.is_empty();
     if request.save_input {
-        out.input = doc.write();
+        out.input_cib = doc.to_xml();
     }
-    make_ready(&mut doc)?;
-    let changes;
+    normalize_cib(&mut doc)?;
+    let simulated;
     {
         let cluster = crate::unpack::unpack(&doc, now)?;
         let current = status::render(&cluster, "Current cluster status:", request);
-        let capacity = request
-            .utilization
-            .then(|| extras::capacity(&cluster, "Original", |n| &cluster.nodes[n].utilization));
+        let capacity = request.show_utilization.then(|| {
+            optional_sections::format_capacity(&cluster, "Original", |n| {
+                &cluster.nodes[n].utilization
+            })
+        });
         if request.details {
-            // Deciding marks guests online that are only about to be.
-            out.before = situation::of(&cluster);
+            // Take the snapshot first: planning marks guests as online that are only about to
+            // start.
+            out.state_before = snapshot::capture(&cluster);
         }
-        let plan = decide(cluster)?;
+        let plan = compute_plan(cluster)?;
         if !request.quiet {
-            out.text.push_str(&current);
+            out.stdout.push_str(&current);
         }
         if modified && !request.quiet {
-            out.text.push_str("\nPerforming Requested Modifications:\n");
-            out.text.push_str(&injected);
+            out.stdout.push_str("\nPerforming Requested Modifications:\n");
+            out.stdout.push_str(&injected);
         }
-        if request.scores {
+        if request.show_scores {
             if !request.quiet {
-                out.text.push_str("\nAssignment Scores:\n");
+                out.stdout.push_str("\nAssignment Scores:\n");
             }
-            out.text.push_str(&plan.scores());
+            out.stdout.push_str(&plan.format_scores());
         }
         if let Some(capacity) = capacity {
             if !request.quiet {
-                out.text.push_str("\nUtilization Information:\n");
+                out.stdout.push_str("\nUtilization Information:\n");
             }
-            out.text.push_str(&capacity);
+            out.stdout.push_str(&capacity);
             let t = &plan.transition;
-            out.text.push_str(&extras::capacity(t, "Remaining", |n| &t.placement[n].free));
+            out.stdout.push_str(&optional_sections::format_capacity(t, "Remaining", |n| {
+                &t.placement[n].free_capacity
+            }));
         }
-        if !request.quiet && (request.run || request.simulate) {
-            out.text.push_str(&summary::render(&plan));
+        if !request.quiet && (request.show_transition || request.simulate) {
+            out.stdout.push_str(&summary::render(&plan));
         }
         if request.graph_file.is_some() {
-            out.graph = plan.graph_xml();
+            out.graph_xml = plan.graph_xml();
         }
-        if request.svg {
-            out.svg = plan.graph_svg();
+        if request.render_svg {
+            out.graph_svg = plan.graph_svg();
         }
         if request.details {
-            out.events =
+            out.injected_events =
                 injected.lines().map(|l| l.trim_start_matches([' ', '*']).to_owned()).collect();
             out.changes = plan.changes();
             out.steps = plan.steps();
-            out.blocked = plan.blocked();
-            out.look_again = plan.look_again();
+            out.blocked_actions = plan.blocked_actions();
+            out.recheck_at = plan.recheck_at();
         }
         if request.dot_file.is_some() {
-            out.dot = plan.graph_dot(request.all_actions);
+            out.graph_dot = plan.graph_dot(request.all_actions);
         }
-        changes = request.simulate.then(|| play::play(&plan, request));
+        simulated = request.simulate.then(|| execute::execute_graph(&plan, request));
     }
-    let Some(played) = changes else { return Ok(out) };
+    let Some(execution) = simulated else { return Ok(out) };
     if !request.quiet {
-        out.text.push_str("\nExecuting Cluster Transition:\n");
-        out.text.push_str(&played.text);
+        out.stdout.push_str("\nExecuting Cluster Transition:\n");
+        out.stdout.push_str(&execution.log);
         if request.date.is_some() {
-            out.text.push_str(&heading);
+            out.stdout.push_str(&heading);
         }
     }
-    out.failed = played.failed;
-    let unmet = request.op_fail.iter().filter(|spec| !played.met.contains(spec));
-    out.unmet = unmet.cloned().collect();
-    let fenced = if request.details { Vec::new() } else { fencing_noted(&doc) };
-    played.write_into(&mut doc);
-    for (state, noted) in fenced.into_iter().filter(|(_, noted)| noted != "1") {
-        doc.set(state, "node_fenced", &noted);
+    apply_execution(doc, &execution, request, now, &mut out)?;
+    Ok(out)
+}
+
+/// Writes the simulated results into the CIB and adds the revised cluster state to `out`.
+fn apply_execution(
+    mut doc: Document,
+    execution: &execute::SimulatedExecution,
+    request: &SimulationRequest,
+    now: Moment,
+    out: &mut SimulationOutput,
+) -> Result<(), Error> {
+    out.failed = execution.failed;
+    let unmet =
+        request.failing_operations.iter().filter(|spec| !execution.matched_failures.contains(spec));
+    out.unmatched_failures = unmet.cloned().collect();
+    let fenced = if request.details { Vec::new() } else { node_fenced_attributes(&doc) };
+    execution.write_status(&mut doc);
+    for (state, value) in fenced.into_iter().filter(|(_, value)| value != "1") {
+        doc.set_attr(state, "node_fenced", &value);
     }
     if request.save_output {
         let mut output = doc.clone();
-        crate::implied::take_out(&mut output);
-        out.output = output.write();
+        crate::implied::remove_resources(&mut output);
+        out.output_cib = output.to_xml();
     }
     if !request.quiet || request.details {
         let mut after = crate::unpack::unpack(&doc, now)?;
         for rsc in after.rscs.keys() {
-            // A transition that is over has left nothing in flight.
-            after.rscs[rsc].pending = None;
+            // No operation is pending after a completed transition.
+            after.rscs[rsc].pending_label = None;
         }
         if !request.quiet {
-            out.text.push_str(&status::render(&after, "\nRevised Cluster Status:", request));
+            out.stdout.push_str(&status::render(&after, "\nRevised Cluster Status:", request));
         }
         if request.details {
-            out.after = situation::of(&after);
+            out.state_after = snapshot::capture(&after);
         }
     }
-    Ok(out)
+    Ok(())
 }
 
-/// What the status says of whether remote nodes were fenced. A cluster notes a new fencing there,
-/// and crm_simulate does not: its final status shows such a node as unclean for as long as the
-/// connection waits (`reconnect_interval`). Who asks for details gets what a cluster would say.
-fn fencing_noted(doc: &Document) -> Vec<(NodeId, String)> {
+/// Saves `node_fenced` of each remote node so that it can be restored.
+///
+/// Unlike a real cluster, crm_simulate does not record a new fencing there, so it shows the node as
+/// unclean during `reconnect_interval`. Requests with `details` get the real cluster's behaviour.
+fn node_fenced_attributes(doc: &Document) -> Vec<(NodeId, String)> {
     let status = doc.root().child("status");
     let states = status.iter().flat_map(|s| s.children_named("node_state"));
     let remote = states.filter(|s| s.attr("remote_node").is_some());
     remote.map(|s| (s.node_id(), s.attr("node_fenced").unwrap_or("0").to_owned())).collect()
 }
 
-/// The moment that counts as now: one that is asked for, else the one that the CIB names,
-/// else the clock's.
-pub fn moment(doc: &Document, date: Option<&str>, clock: Moment) -> Result<Moment, Error> {
+/// Returns `date` if given, else the CIB's `execution-date`, else `clock`.
+///
+/// # Errors
+///
+/// Fails if `date` is not an ISO 8601 time.
+pub fn effective_time(doc: &Document, date: Option<&str>, clock: Moment) -> Result<Moment, Error> {
     if let Some(date) = date {
-        return Moment::parse(date, clock).ok_or_else(|| Error::Invalid {
-            what: "not a time in ISO 8601".into(),
-            place: format!("set-datetime {date}"),
+        return Moment::parse(date, clock).ok_or_else(|| Error::InvalidConfig {
+            reason: "not a time in ISO 8601".into(),
+            location: format!("set-datetime {date}"),
         });
     }
-    Ok(recorded(doc, clock).unwrap_or(clock))
+    Ok(execution_date(doc, clock).unwrap_or(clock))
 }
 
-/// The moment for which the CIB was made, in the local time of `clock`.
-fn recorded(doc: &Document, clock: Moment) -> Option<Moment> {
-    clock.at(doc.root().attr("execution-date").and_then(values::leading_integer)?)
+/// The result uses the local time of `clock`.
+fn execution_date(doc: &Document, clock: Moment) -> Option<Moment> {
+    clock.with_epoch_seconds(
+        doc.root().attr("execution-date").and_then(values::parse_leading_integer)?,
+    )
 }
 
-fn heading(doc: &Document, request: &Request, clock: Moment) -> String {
+fn format_time_heading(doc: &Document, request: &SimulationRequest, clock: Moment) -> String {
     if let Some(date) = &request.date {
         return format!("Setting effective cluster time: {date}\n");
     }
-    recorded(doc, clock).map_or_else(String::new, |moment| {
-        format!("Using the original execution date of: {}\n", moment.utc())
+    execution_date(doc, clock).map_or_else(String::new, |moment| {
+        format!("Using the original execution date of: {}\n", moment.to_utc())
     })
 }

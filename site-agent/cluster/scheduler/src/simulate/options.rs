@@ -1,118 +1,93 @@
-//! The command line, as `crm_simulate` has it.
+//! Parsing of the `crm_simulate` command line.
 
 use tierce_remedy::{Diagnose, Diagnosis, remedy};
 
-/// What a simulation is asked for.
 #[derive(Debug, Default, Clone)]
-pub struct Request {
-    /// Where the CIB is read from; `-` is standard input.
-    pub input: Option<String>,
-    /// Show what would be done.
-    pub run: bool,
-    /// Show it and what would be then.
+pub struct SimulationRequest {
+    /// `-` means standard input.
+    pub cib_file: Option<String>,
+    /// Print the transition summary (`--run`).
+    pub show_transition: bool,
+    /// Also execute the transition and print the resulting status.
     pub simulate: bool,
     /// Write the result back to the input.
     pub in_place: bool,
-    /// Only what was asked for.
+    /// Omit the cluster status, the transition and the headings.
     pub quiet: bool,
-    /// Show scores.
-    pub scores: bool,
-    /// Show fail counts.
-    pub fail_counts: bool,
-    /// Without an input: read the CIB of this node.
-    pub live: bool,
-    /// Show node attributes.
-    pub attributes: bool,
-    /// Show utilization.
-    pub utilization: bool,
-    /// Optional actions in the dot file as well.
+    pub show_scores: bool,
+    pub show_fail_counts: bool,
+    /// Read the local node's CIB if no file is given.
+    pub use_live_cib: bool,
+    pub show_attributes: bool,
+    pub show_utilization: bool,
+    /// Include optional actions in the dot file.
     pub all_actions: bool,
-    /// The moment that counts as now.
+    /// Overrides the current time. ISO 8601.
     pub date: Option<String>,
-    /// Where the graph is written.
     pub graph_file: Option<String>,
-    /// Where the dot text is written.
     pub dot_file: Option<String>,
-    /// Where the modified input is written.
-    pub input_file: Option<String>,
-    /// Where the result is written.
-    pub output_file: Option<String>,
-    /// Keep the modified input.
+    pub save_input_file: Option<String>,
+    pub save_output_file: Option<String>,
+    /// Fill `input_cib` in the output.
     pub save_input: bool,
-    /// Keep the result.
+    /// Fill `output_cib` in the output.
     pub save_output: bool,
-    /// Give the plan as data as well: steps, changes, what is where. No option asks for it:
-    /// it is for programs.
+    /// Also return the plan as structured data. This has no command-line option.
     pub details: bool,
-    /// Draw the graph as SVG.
-    pub svg: bool,
-    /// Nodes to bring up.
-    pub up: Vec<String>,
-    /// Nodes to take down.
-    pub down: Vec<String>,
-    /// Nodes to let fail.
-    pub fail: Vec<String>,
-    /// Results to inject.
-    pub inject: Vec<String>,
-    /// Operations that fail when they run.
-    pub op_fail: Vec<String>,
-    /// Quorum.
+    pub render_svg: bool,
+    pub nodes_up: Vec<String>,
+    pub nodes_down: Vec<String>,
+    pub nodes_to_fail: Vec<String>,
+    /// Each has the form `RSC_TASK_INTERVAL@NODE=RC`.
+    pub injected_results: Vec<String>,
+    /// Operations that fail when executed, each as `RSC_TASK_INTERVAL@NODE=RC`.
+    pub failing_operations: Vec<String>,
+    /// Overrides `have-quorum`.
     pub quorum: Option<String>,
-    /// Watchdog.
+    /// Overrides `have-watchdog`.
     pub watchdog: Option<String>,
-    /// Tickets to grant.
-    pub grant: Vec<String>,
-    /// Tickets to revoke.
-    pub revoke: Vec<String>,
-    /// Tickets to put aside.
-    pub standby: Vec<String>,
-    /// Tickets to take back into use.
-    pub activate: Vec<String>,
+    pub tickets_to_grant: Vec<String>,
+    pub tickets_to_revoke: Vec<String>,
+    pub tickets_to_standby: Vec<String>,
+    pub tickets_to_activate: Vec<String>,
 }
 
-/// Why a command line was not understood.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
-pub enum Usage {
-    /// Help was asked for.
-    Help,
-    /// Not an option.
-    Unknown(String),
-    /// An option without its value.
-    Value(String),
-    /// An option that this program does not do.
-    Refused(&'static str),
-    /// Nothing to read.
+pub enum UsageError {
+    HelpRequested,
+    UnknownOption(String),
+    MissingValue(String),
+    UnsupportedOption(&'static str),
     NoInput,
 }
 
-impl Diagnose for Usage {
+impl Diagnose for UsageError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Help => Diagnosis::new(HELP),
-            Self::Unknown(option) => {
-                Diagnosis::new(format!("unknown option {option}")).remedy(remedy!("see --help"))
-            }
-            Self::Value(option) => Diagnosis::new(format!("option {option} needs a value"))
-                .remedy(remedy!("see --help")),
-            Self::Refused(option) => Diagnosis::new(format!("{option} is not supported here"))
-                .remedy(remedy!(
+            Self::HelpRequested => Diagnosis::new(HELP),
+            Self::UnknownOption(option) => Diagnosis::new(format!("unknown option {option}"))
+                .with_remedy(remedy!("see --help")),
+            Self::MissingValue(option) => Diagnosis::new(format!("option {option} needs a value"))
+                .with_remedy(remedy!("see --help")),
+            Self::UnsupportedOption(option) => {
+                Diagnosis::new(format!("{option} is not supported here")).with_remedy(remedy!(
                     "read the CIB from a file with --xml-file, or from standard input with \
                      --xml-pipe"
-                )),
+                ))
+            }
             Self::NoInput => Diagnosis::new("no input")
-                .remedy(remedy!("give --xml-file FILE, --xml-pipe or --live-check")),
+                .with_remedy(remedy!("give --xml-file FILE, --xml-pipe or --live-check")),
         }
     }
 }
 
-/// What `--help` prints.
 pub const HELP: &str = "\
 Simulate what a cluster would do, from its CIB.
 
 Operations:
   -R, --run                  Show what would be done
-  -S, --simulate             Show it, play it, and show the result
+  -S, --simulate             As --run, then simulate the actions and show the result
   -X, --in-place             As --simulate, and write the result to the input
   -A, --show-attrs           Show node attributes
   -c, --show-failcounts      Show fail counts
@@ -125,32 +100,32 @@ Synthetic events:
   -f, --node-fail=NODE       Let a node fail
   -i, --op-inject=OPSPEC     Inject a result: RSC_TASK_INTERVAL@NODE=RC
   -F, --op-fail=OPSPEC       Let an operation fail when it runs
-  -t, --set-datetime=TIME    The moment that counts as now
-  -q, --quorum=BOOL          Quorum
-  -w, --watchdog=BOOL        A watchdog
+  -t, --set-datetime=TIME    Use this as the current time (ISO 8601)
+  -q, --quorum=BOOL          Set whether the cluster has quorum
+  -w, --watchdog=BOOL        Set whether the cluster has a watchdog
   -g, --ticket-grant=TICKET  Grant a ticket
   -r, --ticket-revoke=TICKET Revoke a ticket
   -b, --ticket-standby=TICKET
-                             Put a ticket aside
+                             Put a ticket in standby
   -e, --ticket-activate=TICKET
-                             Take a ticket back into use
+                             Take a ticket out of standby
 
 Artifacts:
   -I, --save-input=FILE      Write the modified input
   -O, --save-output=FILE     Write the result
   -G, --save-graph=FILE      Write the graph as XML
   -D, --save-dotfile=FILE    Write the graph as dot
-  -a, --all-actions          Optional actions in the dot file as well
+  -a, --all-actions          Include optional actions in the dot file
 
 Source:
   -x, --xml-file=FILE        Read the CIB from a file (- is standard input)
   -p, --xml-pipe             Read the CIB from standard input
   -L, --live-check           Read this node's CIB, or the file that CIB_file names
 
-  -Q, --quiet                Only what was asked for
-  -h, --help                 This text";
+  -Q, --quiet                Omit the cluster status and the transition
+  -h, --help                 Show this help";
 
-const NAMES: &[(char, &str)] = &[
+const OPTION_NAMES: &[(char, &str)] = &[
     ('h', "help"),
     ('R', "run"),
     ('S', "simulate"),
@@ -185,12 +160,16 @@ const NAMES: &[(char, &str)] = &[
     ('N', "repeat"),
 ];
 
-/// Options without a value.
-const FLAGS: &str = "hRSXAcsUQVapL";
+const VALUELESS_OPTIONS: &str = "hRSXAcsUQVapL";
 
-impl Request {
-    /// Reads a command line, without the program's name.
-    pub fn parse<I: IntoIterator<Item = String>>(args: I) -> Result<Self, Usage> {
+impl SimulationRequest {
+    /// Parses `args`, which must not include the program name.
+    ///
+    /// # Errors
+    ///
+    /// Fails for `--help`, an unknown or unsupported option, a missing value, or if no CIB source
+    /// is given.
+    pub fn parse<I: IntoIterator<Item = String>>(args: I) -> Result<Self, UsageError> {
         let mut request = Self::default();
         let mut args = args.into_iter();
         while let Some(arg) = args.next() {
@@ -199,94 +178,94 @@ impl Request {
                     Some((name, value)) => (name, Some(value.to_owned())),
                     None => (long, None),
                 };
-                let Some((short, _)) = NAMES.iter().find(|(_, n)| *n == name) else {
-                    return Err(Usage::Unknown(arg));
+                let Some((short, _)) = OPTION_NAMES.iter().find(|(_, n)| *n == name) else {
+                    return Err(UsageError::UnknownOption(arg));
                 };
-                request.option(*short, value, &mut args)?;
+                request.apply_option(*short, value, &mut args)?;
             } else if let Some(shorts) = arg.strip_prefix('-').filter(|s| !s.is_empty()) {
-                request.shorts(shorts, &mut args)?;
+                request.parse_short_options(shorts, &mut args)?;
             }
-            // A word that belongs to no option is left out, as `crm_simulate` does.
+            // Positional arguments are ignored, as in `crm_simulate`.
         }
-        if request.input.is_none() && !request.live {
-            return Err(Usage::NoInput);
+        if request.cib_file.is_none() && !request.use_live_cib {
+            return Err(UsageError::NoInput);
         }
         request.simulate |= request.in_place;
-        request.save_input = request.input_file.is_some();
-        request.save_output = request.output_file.is_some() || request.in_place;
+        request.save_input = request.save_input_file.is_some();
+        request.save_output = request.save_output_file.is_some() || request.in_place;
         Ok(request)
     }
 
-    fn shorts(
+    fn parse_short_options(
         &mut self,
         shorts: &str,
         args: &mut dyn Iterator<Item = String>,
-    ) -> Result<(), Usage> {
+    ) -> Result<(), UsageError> {
         let mut rest = shorts;
         while let Some(c) = rest.chars().next() {
             rest = &rest[c.len_utf8()..];
-            if !NAMES.iter().any(|(s, _)| *s == c) {
-                return Err(Usage::Unknown(format!("-{c}")));
+            if !OPTION_NAMES.iter().any(|(s, _)| *s == c) {
+                return Err(UsageError::UnknownOption(format!("-{c}")));
             }
-            if FLAGS.contains(c) {
-                self.option(c, None, args)?;
+            if VALUELESS_OPTIONS.contains(c) {
+                self.apply_option(c, None, args)?;
             } else {
                 let value = (!rest.is_empty()).then(|| rest.to_owned());
-                return self.option(c, value, args);
+                return self.apply_option(c, value, args);
             }
         }
         Ok(())
     }
 
-    fn option(
+    fn apply_option(
         &mut self,
         short: char,
         value: Option<String>,
         args: &mut dyn Iterator<Item = String>,
-    ) -> Result<(), Usage> {
+    ) -> Result<(), UsageError> {
         match short {
-            'h' => return Err(Usage::Help),
-            'R' => self.run = true,
+            'h' => return Err(UsageError::HelpRequested),
+            'R' => self.show_transition = true,
             'S' => self.simulate = true,
             'X' => self.in_place = true,
-            'A' => self.attributes = true,
-            'c' => self.fail_counts = true,
-            's' => self.scores = true,
-            'U' => self.utilization = true,
+            'A' => self.show_attributes = true,
+            'c' => self.show_fail_counts = true,
+            's' => self.show_scores = true,
+            'U' => self.show_utilization = true,
             'Q' => self.quiet = true,
             'a' => self.all_actions = true,
-            'p' => self.input = Some("-".to_owned()),
+            'p' => self.cib_file = Some("-".to_owned()),
             'V' => {}
-            'L' => self.live = true,
-            'P' => return Err(Usage::Refused("--profile")),
-            'N' => return Err(Usage::Refused("--repeat")),
+            'L' => self.use_live_cib = true,
+            'P' => return Err(UsageError::UnsupportedOption("--profile")),
+            'N' => return Err(UsageError::UnsupportedOption("--repeat")),
             _ => {
                 let value = value
                     .or_else(|| args.next())
-                    .ok_or_else(|| Usage::Value(format!("-{short}")))?;
-                self.valued(short, value);
+                    .ok_or_else(|| UsageError::MissingValue(format!("-{short}")))?;
+                self.set_option_value(short, value);
             }
         }
         Ok(())
     }
 
-    fn valued(&mut self, short: char, value: String) {
+    fn set_option_value(&mut self, short: char, value: String) {
         match short {
-            'x' => self.input = Some(value),
-            'u' => self.up.push(value),
-            'd' => self.down.push(value),
-            'f' => self.fail.push(value),
-            'i' => self.inject.push(value),
-            'F' => self.op_fail.push(value),
+            'x' => self.cib_file = Some(value),
+            'u' => self.nodes_up.push(value),
+            'd' => self.nodes_down.push(value),
+            'f' => self.nodes_to_fail.push(value),
+            'i' => self.injected_results.push(value),
+            'F' => self.failing_operations.push(value),
             't' => self.date = Some(value),
             'q' => self.quorum = Some(value),
             'w' => self.watchdog = Some(value),
-            'g' => self.grant.push(value),
-            'r' => self.revoke.push(value),
-            'b' => self.standby.push(value),
-            'e' => self.activate.push(value),
-            'I' => self.input_file = Some(value),
-            'O' => self.output_file = Some(value),
+            'g' => self.tickets_to_grant.push(value),
+            'r' => self.tickets_to_revoke.push(value),
+            'b' => self.tickets_to_standby.push(value),
+            'e' => self.tickets_to_activate.push(value),
+            'I' => self.save_input_file = Some(value),
+            'O' => self.save_output_file = Some(value),
             'G' => self.graph_file = Some(value),
             _ => self.dot_file = Some(value),
         }

@@ -1,5 +1,5 @@
-//! Resources as text: one line each, and short lists for the instances of clones that are like each
-//! other.
+//! The resource list of `crm_simulate`: one line per resource, with clone instances in the same
+//! state collapsed into node lists.
 
 mod bundle;
 
@@ -8,72 +8,76 @@ use std::fmt::Write as _;
 use tierce_cib::values;
 
 use crate::arena::{NodeIx, RscIx};
-use crate::model::{Kind, Role};
-use crate::unpack::Cluster;
-use crate::unpack::nodes::natural;
+use crate::model::{ResourceKind, Role};
+use crate::unpack::UnpackedCluster;
+use crate::unpack::nodes::natural_cmp;
 
-/// Whether `target-role` keeps a resource from its full role.
-pub(crate) fn disabled(c: &Cluster<'_>, rsc: RscIx) -> bool {
-    let r = &c.rscs[rsc];
-    match r.meta.get("target-role").and_then(Role::parse) {
+/// Returns true if `target-role` stops the resource or forbids its promotion.
+pub(crate) fn is_disabled(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
+    let resource = &cluster.rscs[rsc];
+    match resource.meta.get("target-role").and_then(Role::parse) {
         Some(Role::Stopped) => true,
-        Some(Role::Unpromoted) => c.promotable(rsc),
+        Some(Role::Unpromoted) => cluster.is_in_promotable_clone(rsc),
         _ => false,
     }
 }
 
-/// Whether all that runs of a collective is unmanaged and on nodes that are away. crm_simulate does
-/// not show such a one. People are told by `Situation`, which has it.
-fn out_of_sight(c: &Cluster<'_>, collective: RscIx) -> bool {
-    let mut parts = Vec::new();
-    c.primitives(collective, &mut parts);
-    let mut places =
-        parts.iter().flat_map(|p| c.rscs[*p].running_on.iter().map(move |n| (*p, *n))).peekable();
+/// crm_simulate omits a collective whose active members are all unmanaged and on offline nodes.
+/// `ClusterSnapshot` still reports them.
+fn is_hidden_collective(cluster: &UnpackedCluster<'_>, collective: RscIx) -> bool {
+    let mut primitives = Vec::new();
+    cluster.collect_primitives(collective, &mut primitives);
+    let mut places = primitives
+        .iter()
+        .flat_map(|p| cluster.rscs[*p].running_on.iter().map(move |n| (*p, *n)))
+        .peekable();
     places.peek().is_some()
-        && places.all(|(p, n)| !c.status[p].managed && !c.status[p].blocked && !c.status[n].online)
+        && places.all(|(p, n)| {
+            !cluster.status[p].managed && !cluster.status[p].blocked && !cluster.status[n].online
+        })
 }
 
-/// Whether any of it runs somewhere for certain, or may. What a node ran that is away and needs no
-/// fencing is over; of what nobody manages that is not known.
-fn counts_as_active(c: &Cluster<'_>, instance: RscIx) -> bool {
-    let mut parts = Vec::new();
-    c.primitives(instance, &mut parts);
-    parts.iter().any(|p| {
-        let r = &c.rscs[*p];
-        r.running_on
-            .iter()
-            .any(|n| c.status[*n].online || c.status[*n].unclean || !c.status[*p].managed)
+/// A resource on a cleanly offline node counts as stopped, unless it is unmanaged.
+fn may_be_active(cluster: &UnpackedCluster<'_>, instance: RscIx) -> bool {
+    let mut primitives = Vec::new();
+    cluster.collect_primitives(instance, &mut primitives);
+    primitives.iter().any(|p| {
+        let resource = &cluster.rscs[*p];
+        resource.running_on.iter().any(|n| {
+            cluster.status[*n].online || cluster.status[*n].unclean || !cluster.status[*p].managed
+        })
     })
 }
 
-/// Writes a resource, indented.
-pub(crate) fn render(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
-    let r = &c.rscs[rsc];
-    if r.kind != Kind::Primitive && out_of_sight(c, rsc) {
+pub(crate) fn render(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
+    let resource = &cluster.rscs[rsc];
+    if resource.kind != ResourceKind::Primitive && is_hidden_collective(cluster, rsc) {
         return;
     }
-    match r.kind {
-        Kind::Primitive => {
-            let gone = c.status[rsc].removed && r.running_on.is_empty() && r.role <= Role::Stopped;
-            if gone || crate::implied::is_implied(r.xml) && !c.status[rsc].removed {
+    match resource.kind {
+        ResourceKind::Primitive => {
+            let gone = cluster.status[rsc].removed
+                && resource.running_on.is_empty()
+                && resource.role <= Role::Stopped;
+            if gone || crate::implied::is_implied(resource.xml) && !cluster.status[rsc].removed {
                 return;
             }
-            line(c, rsc, depth, out);
+            write_primitive_line(cluster, rsc, depth, out);
         }
-        Kind::Group => {
-            let words = flags(&[
-                (disabled(c, rsc), "disabled"),
-                (!c.status[rsc].managed && !r.maintenance, "unmanaged"),
-                (r.maintenance, "maintenance"),
+        ResourceKind::Group => {
+            let suffix = format_flags(&[
+                (is_disabled(cluster, rsc), "disabled"),
+                (!cluster.status[rsc].managed && !resource.maintenance, "unmanaged"),
+                (resource.maintenance, "maintenance"),
             ]);
-            let _ = writeln!(out, "{}* Resource Group: {}{words}:", indent(depth), r.id);
-            // All of it is shown, what was removed and is stopped as well.
-            for child in &r.children {
-                line(c, *child, depth + 1, out);
+            let _ = writeln!(out, "{}* Resource Group: {}{suffix}:", indent(depth), resource.id);
+            // A group lists all members, even those that are removed and stopped.
+            for child in &resource.children {
+                write_primitive_line(cluster, *child, depth + 1, out);
             }
         }
-        Kind::Clone => clone(c, rsc, depth, out),
-        Kind::Bundle => bundle::render(c, rsc, depth, out),
+        ResourceKind::Clone => render_clone(cluster, rsc, depth, out),
+        ResourceKind::Bundle => bundle::render(cluster, rsc, depth, out),
     }
 }
 
@@ -81,107 +85,110 @@ fn indent(depth: usize) -> String {
     "  ".repeat(depth)
 }
 
-fn flags(list: &[(bool, &str)]) -> String {
+fn format_flags(list: &[(bool, &str)]) -> String {
     let on: Vec<&str> = list.iter().filter(|(set, _)| *set).map(|(_, w)| *w).collect();
     if on.is_empty() { String::new() } else { format!(" ({})", on.join(", ")) }
 }
 
-fn agent(c: &Cluster<'_>, rsc: RscIx) -> String {
-    let r = &c.rscs[rsc];
-    if r.provider.is_empty() {
-        format!("{}:{}", r.class, r.agent)
+fn format_agent(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> String {
+    let resource = &cluster.rscs[rsc];
+    if resource.provider.is_empty() {
+        format!("{}:{}", resource.class, resource.agent)
     } else {
-        format!("{}:{}:{}", r.class, r.provider, r.agent)
+        format!("{}:{}:{}", resource.class, resource.provider, resource.agent)
     }
 }
 
-/// The role to show.
-pub(super) fn shown_role(c: &Cluster<'_>, rsc: RscIx) -> &'static str {
-    let r = &c.rscs[rsc];
-    match r.role {
-        Role::Started if c.promotable(rsc) => "Unpromoted",
+pub(super) fn display_role(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> &'static str {
+    let resource = &cluster.rscs[rsc];
+    match resource.role {
+        Role::Started if cluster.is_in_promotable_clone(rsc) => "Unpromoted",
         Role::Unknown => "Stopped",
-        other => other.word(),
+        other => other.as_str(),
     }
 }
 
-fn line(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
-    let r = &c.rscs[rsc];
-    let name = if c.anonymous(rsc) { r.base } else { r.id.as_str() };
-    let place = match r.running_on.as_slice() {
-        [] => r.recorded_lock.map(|(n, _)| n),
-        [one] => Some(*one),
+fn write_primitive_line(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
+    let resource = &cluster.rscs[rsc];
+    let name =
+        if cluster.is_in_anonymous_clone(rsc) { resource.base_id } else { resource.id.as_str() };
+    let node = match resource.running_on.as_slice() {
+        [] => resource.recorded_lock.map(|(n, _)| n),
+        [only] => Some(*only),
         _ => None,
     };
-    line_at(c, rsc, name, place, depth, out);
+    write_resource_line(cluster, rsc, name, node, depth, out);
 }
 
-/// The line of a resource under a name and at a node.
-fn line_at(
-    c: &Cluster<'_>,
+fn write_resource_line(
+    cluster: &UnpackedCluster<'_>,
     rsc: RscIx,
     name: &str,
-    place: Option<NodeIx>,
+    location: Option<NodeIx>,
     depth: usize,
     out: &mut String,
 ) {
-    let r = &c.rscs[rsc];
-    let _ = write!(out, "{}* {name}\t({}):\t ", indent(depth), agent(c, rsc));
-    let mut words = String::new();
-    if c.status[rsc].removed {
-        words.push_str("ORPHANED ");
+    let resource = &cluster.rscs[rsc];
+    let _ = write!(out, "{}* {name}\t({}):\t ", indent(depth), format_agent(cluster, rsc));
+    let mut state = String::new();
+    if cluster.status[rsc].removed {
+        state.push_str("ORPHANED ");
     }
-    if c.status[rsc].failed && r.role > Role::Unpromoted {
-        let _ = write!(words, "FAILED {}", shown_role(c, rsc));
-    } else if c.status[rsc].failed {
-        words.push_str("FAILED");
-    } else if let Some(pending) = shown_pending(c, rsc) {
+    if cluster.status[rsc].failed && resource.role > Role::Unpromoted {
+        let _ = write!(state, "FAILED {}", display_role(cluster, rsc));
+    } else if cluster.status[rsc].failed {
+        state.push_str("FAILED");
+    } else if let Some(pending) = display_pending_label(cluster, rsc) {
         if pending == "Monitoring" {
-            words.push_str(shown_role(c, rsc));
+            state.push_str(display_role(cluster, rsc));
         } else {
-            words.push_str(pending);
+            state.push_str(pending);
         }
     } else {
-        words.push_str(shown_role(c, rsc));
-        if r.role <= Role::Stopped
-            && let Some(rc) = failed_probe(c, rsc)
+        state.push_str(display_role(cluster, rsc));
+        if resource.role <= Role::Stopped
+            && let Some(rc) = probe_failure_reason(cluster, rsc)
         {
-            let _ = write!(words, " ({rc}) ");
+            let _ = write!(state, " ({rc}) ");
         }
     }
-    if let Some(node) = place {
-        let _ = write!(words, " {}", c.nodes[node].name);
+    if let Some(node) = location {
+        let _ = write!(state, " {}", cluster.nodes[node].name);
     }
-    out.push_str(&words);
-    let unclean = place.is_some_and(|n| !c.status[n].online && c.status[n].unclean);
-    let monitoring = shown_pending(c, rsc) == Some("Monitoring") && !c.status[rsc].failed;
-    let limited = disabled(c, rsc);
-    let list = flags(&[
+    out.push_str(&state);
+    let unclean = location.is_some_and(|n| !cluster.status[n].online && cluster.status[n].unclean);
+    let monitoring =
+        display_pending_label(cluster, rsc) == Some("Monitoring") && !cluster.status[rsc].failed;
+    let disabled = is_disabled(cluster, rsc);
+    let list = format_flags(&[
         (unclean, "UNCLEAN"),
         (monitoring, "Monitoring"),
-        (r.recorded_lock.is_some() && r.running_on.is_empty(), "LOCKED"),
-        (limited, "disabled"),
-        (c.status[rsc].blocked, "blocked"),
-        (!c.status[rsc].managed && !c.status[rsc].blocked && !r.maintenance, "unmanaged"),
-        (r.maintenance && !c.status[rsc].blocked, "maintenance"),
-        (r.failure_ignored && !c.status[rsc].failed, "failure ignored"),
+        (resource.recorded_lock.is_some() && resource.running_on.is_empty(), "LOCKED"),
+        (disabled, "disabled"),
+        (cluster.status[rsc].blocked, "blocked"),
+        (
+            !cluster.status[rsc].managed && !cluster.status[rsc].blocked && !resource.maintenance,
+            "unmanaged",
+        ),
+        (resource.maintenance && !cluster.status[rsc].blocked, "maintenance"),
+        (resource.failure_ignored && !cluster.status[rsc].failed, "failure ignored"),
     ]);
     out.push_str(&list);
-    if r.running_on.len() > 1 {
-        let names: Vec<&str> = r.running_on.iter().map(|n| c.nodes[*n].name.as_ref()).collect();
+    if resource.running_on.len() > 1 {
+        let names: Vec<&str> =
+            resource.running_on.iter().map(|n| cluster.nodes[*n].name.as_ref()).collect();
         let _ = write!(out, " [ {} ]", names.join(" "));
     }
     out.push('\n');
 }
 
-/// Why a probe of a resource failed.
-fn failed_probe(c: &Cluster<'_>, rsc: RscIx) -> Option<&'static str> {
-    let (_, _, op) = c.failed_ops.iter().rfind(|(_, r, op)| {
-        *r == rsc
+fn probe_failure_reason(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> Option<&'static str> {
+    let (_, _, op) = cluster.failed_ops.iter().rfind(|(_, resource, op)| {
+        *resource == rsc
             && op.attr("operation") == Some("monitor")
             && matches!(op.attr("interval"), None | Some("0"))
     })?;
-    Some(match op.attr("rc-code").and_then(values::leading_integer)? {
+    Some(match op.attr("rc-code").and_then(values::parse_leading_integer)? {
         1 => "Error",
         2 => "Invalid parameter",
         3 => "Unimplemented",
@@ -193,131 +200,143 @@ fn failed_probe(c: &Cluster<'_>, rsc: RscIx) -> Option<&'static str> {
     })
 }
 
-/// An operation in flight is shown only where the configuration asks that it is recorded.
-pub(super) fn shown_pending(c: &Cluster<'_>, rsc: RscIx) -> Option<&'static str> {
-    c.rscs[rsc].pending.filter(|p| *p != "Checking")
+/// Pending probes are not displayed.
+pub(super) fn display_pending_label(
+    cluster: &UnpackedCluster<'_>,
+    rsc: RscIx,
+) -> Option<&'static str> {
+    cluster.rscs[rsc].pending_label.filter(|p| *p != "Checking")
 }
 
-/// Whether an instance is plain enough to go into a list.
-fn plain(c: &Cluster<'_>, rsc: RscIx) -> bool {
-    let r = &c.rscs[rsc];
-    if r.kind != Kind::Primitive {
-        let nodes = c.running_nodes(rsc);
+/// Returns true if the instance can appear in a node list instead of on a line of its own.
+fn is_collapsible(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
+    let resource = &cluster.rscs[rsc];
+    if resource.kind != ResourceKind::Primitive {
+        let nodes = cluster.running_nodes(rsc);
         return nodes.len() <= 1
-            && r.children.iter().all(|m| plain(c, *m))
-            && (r.children.iter().all(|m| c.rscs[*m].role.active())
-                || r.children.iter().all(|m| !c.rscs[*m].role.active()));
+            && resource.children.iter().all(|m| is_collapsible(cluster, *m))
+            && (resource.children.iter().all(|m| cluster.rscs[*m].role.is_active())
+                || resource.children.iter().all(|m| !cluster.rscs[*m].role.is_active()));
     }
-    let pending = shown_pending(c, rsc).is_some();
-    let away = r.running_on.iter().any(|n| !c.status[*n].online);
-    !c.status[rsc].failed && !c.status[rsc].removed && !pending && !away && r.running_on.len() <= 1
+    let pending = display_pending_label(cluster, rsc).is_some();
+    let on_offline_node = resource.running_on.iter().any(|n| !cluster.status[*n].online);
+    !cluster.status[rsc].failed
+        && !cluster.status[rsc].removed
+        && !pending
+        && !on_offline_node
+        && resource.running_on.len() <= 1
 }
 
-fn blocked_or_unmanaged(c: &Cluster<'_>, rsc: RscIx) -> bool {
-    let r = &c.rscs[rsc];
-    if r.kind == Kind::Primitive {
-        return c.status[rsc].blocked || !c.status[rsc].managed;
+fn is_blocked_or_unmanaged(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
+    let resource = &cluster.rscs[rsc];
+    if resource.kind == ResourceKind::Primitive {
+        return cluster.status[rsc].blocked || !cluster.status[rsc].managed;
     }
-    r.children.iter().any(|m| blocked_or_unmanaged(c, *m))
+    resource.children.iter().any(|m| is_blocked_or_unmanaged(cluster, *m))
 }
 
-fn clone(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
-    let r = &c.rscs[rsc];
-    let inner = r.children.first().map_or("", |i| c.rscs[*i].base);
-    let words = flags(&[
-        (r.promotable, "promotable"),
-        (r.unique, "unique"),
-        (disabled(c, rsc), "disabled"),
-        (!c.status[rsc].managed && !r.maintenance, "unmanaged"),
-        (r.maintenance, "maintenance"),
+fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
+    let resource = &cluster.rscs[rsc];
+    let inner = resource.children.first().map_or("", |i| cluster.rscs[*i].base_id);
+    let suffix = format_flags(&[
+        (resource.promotable, "promotable"),
+        (resource.unique, "unique"),
+        (is_disabled(cluster, rsc), "disabled"),
+        (!cluster.status[rsc].managed && !resource.maintenance, "unmanaged"),
+        (resource.maintenance, "maintenance"),
     ]);
-    let _ = writeln!(out, "{}* Clone Set: {} [{inner}]{words}:", indent(depth), r.id);
+    let _ = writeln!(out, "{}* Clone Set: {} [{inner}]{suffix}:", indent(depth), resource.id);
     let (mut promoted, mut started): (Vec<NodeIx>, Vec<NodeIx>) = (Vec::new(), Vec::new());
-    for instance in &r.children {
-        let i = &c.status[*instance];
-        let nodes = c.running_nodes(*instance);
-        let active = counts_as_active(c, *instance);
-        let failed = nodes.is_empty() && part_failed(c, *instance);
-        let full = r.unique || !plain(c, *instance) && (active || failed);
+    for instance in &resource.children {
+        let i = &cluster.status[*instance];
+        let nodes = cluster.running_nodes(*instance);
+        let active = may_be_active(cluster, *instance);
+        let failed = nodes.is_empty() && has_failed_primitive(cluster, *instance);
+        let needs_own_line =
+            resource.unique || !is_collapsible(cluster, *instance) && (active || failed);
         if i.removed && !active {
             continue;
         }
-        if full || (active && blocked_or_unmanaged(c, *instance)) {
-            render_instance(c, *instance, depth + 1, out);
+        if needs_own_line || (active && is_blocked_or_unmanaged(cluster, *instance)) {
+            render_instance(cluster, *instance, depth + 1, out);
         } else if let Some(node) = nodes.first().filter(|_| active) {
-            if c.role_of(*instance) == Role::Promoted {
+            if cluster.current_role_of(*instance) == Role::Promoted {
                 promoted.push(*node);
             } else {
                 started.push(*node);
             }
         }
     }
-    let list = |word: &str, mut nodes: Vec<NodeIx>, out: &mut String| {
+    let list = |label: &str, mut nodes: Vec<NodeIx>, out: &mut String| {
         if nodes.is_empty() {
             return;
         }
-        nodes.sort_by(|a, b| natural(&c.nodes[*a].name, &c.nodes[*b].name));
+        nodes.sort_by(|a, b| natural_cmp(&cluster.nodes[*a].name, &cluster.nodes[*b].name));
         nodes.dedup();
-        let names: Vec<&str> = nodes.iter().map(|n| c.nodes[*n].name.as_ref()).collect();
-        let _ = writeln!(out, "{}* {word}: [ {} ]", indent(depth + 1), names.join(" "));
+        let names: Vec<&str> = nodes.iter().map(|n| cluster.nodes[*n].name.as_ref()).collect();
+        let _ = writeln!(out, "{}* {label}: [ {} ]", indent(depth + 1), names.join(" "));
     };
     let listed = promoted.len() + started.len();
     list("Promoted", promoted, out);
-    let active = if r.promotable { "Unpromoted" } else { "Started" };
+    let active = if resource.promotable { "Unpromoted" } else { "Started" };
     list(active, started, out);
-    if !r.unique {
+    if !resource.unique {
         let mut running = Vec::new();
-        certain(c, rsc, &mut running);
-        // Where nothing may run unless it is said so, a node counts once it was heard of it: that
-        // the clone can not be there, if that is said of any node, else anything.
-        let scores: Vec<_> = c.history_scores.iter().filter(|(of, _)| *of == rsc).collect();
-        let bars = |n: NodeIx| scores.iter().any(|(_, l)| l.nodes.iter().any(|(at, _)| *at == n));
-        let told = |n: NodeIx| if scores.is_empty() { heard(c, rsc, n) } else { bars(n) };
-        let counts = |n: NodeIx| c.options.symmetric || told(n);
-        let stopped: Vec<NodeIx> = c
+        collect_active_nodes(cluster, rsc, &mut running);
+        // In an asymmetric cluster, list only the nodes with a score from the history or, if there
+        // are none, the nodes on which the clone's state is known.
+        let scores: Vec<_> = cluster.history_scores.iter().filter(|(of, _)| *of == rsc).collect();
+        let has_score =
+            |n: NodeIx| scores.iter().any(|(_, l)| l.node_scores.iter().any(|(at, _)| *at == n));
+        let is_known = |n: NodeIx| {
+            if scores.is_empty() { is_state_known_on(cluster, rsc, n) } else { has_score(n) }
+        };
+        let is_listed = |n: NodeIx| cluster.options.symmetric_cluster || is_known(n);
+        let stopped: Vec<NodeIx> = cluster
             .nodes
             .keys()
-            .filter(|n| !running.contains(n) && !c.nodes[*n].removed)
-            // The nodes inside of a bundle come with the bundle, if nobody named them before.
-            .filter(|n| !c.nodes[*n].bundled || c.nodes[*n].configured)
-            .filter(|n| counts(*n))
+            .filter(|n| !running.contains(n) && !cluster.nodes[*n].removed)
+            // Bundle nodes are listed only if the `nodes` section names them.
+            .filter(|n| !cluster.nodes[*n].is_bundle_node || cluster.nodes[*n].configured)
+            .filter(|n| is_listed(*n))
             .collect();
-        // What the clone says itself counts before what is in it.
-        let says = r.meta.get("target-role").and_then(Role::parse).is_some();
-        let off =
-            disabled(c, rsc) || !says && r.children.iter().any(|instance| disabled(c, *instance));
-        let word = if off { "Stopped (disabled)" } else { "Stopped" };
-        if r.clone_max as usize > listed {
-            list(word, stopped, out);
+        // The clone's own `target-role` overrides that of its instances.
+        let has_target_role = resource.meta.get("target-role").and_then(Role::parse).is_some();
+        let disabled = is_disabled(cluster, rsc)
+            || !has_target_role
+                && resource.children.iter().any(|instance| is_disabled(cluster, *instance));
+        let label = if disabled { "Stopped (disabled)" } else { "Stopped" };
+        if resource.clone_max as usize > listed {
+            list(label, stopped, out);
         }
     }
 }
 
-/// Nodes where a clone runs; of what nobody manages nothing is certain on a node that is away.
-fn certain(c: &Cluster<'_>, rsc: RscIx, nodes: &mut Vec<NodeIx>) {
-    let r = &c.rscs[rsc];
-    let told = c.status[rsc].managed || c.status[rsc].blocked;
-    let there = |n: &NodeIx| c.status[*n].online || c.nodes[*n].member;
-    nodes.extend(r.running_on.iter().filter(|n| told || there(n)));
-    for child in &r.children {
-        certain(c, *child, nodes);
+/// Skips unmanaged resources on nodes that have left, because their state is unknown.
+fn collect_active_nodes(cluster: &UnpackedCluster<'_>, rsc: RscIx, nodes: &mut Vec<NodeIx>) {
+    let resource = &cluster.rscs[rsc];
+    let state_is_known = cluster.status[rsc].managed || cluster.status[rsc].blocked;
+    let is_present = |n: &NodeIx| cluster.status[*n].online || cluster.nodes[*n].in_membership;
+    nodes.extend(resource.running_on.iter().filter(|n| state_is_known || is_present(n)));
+    for child in &resource.children {
+        collect_active_nodes(cluster, *child, nodes);
     }
 }
 
-/// Whether a node's history tells of a resource or something in it.
-fn heard(c: &Cluster<'_>, rsc: RscIx, node: NodeIx) -> bool {
-    let r = &c.rscs[rsc];
-    r.known_on.contains(&node) || r.children.iter().any(|i| heard(c, *i, node))
+fn is_state_known_on(cluster: &UnpackedCluster<'_>, rsc: RscIx, node: NodeIx) -> bool {
+    let resource = &cluster.rscs[rsc];
+    resource.known_on.contains(&node)
+        || resource.children.iter().any(|i| is_state_known_on(cluster, *i, node))
 }
 
-fn part_failed(c: &Cluster<'_>, rsc: RscIx) -> bool {
-    let r = &c.rscs[rsc];
-    if r.kind == Kind::Primitive {
-        return c.status[rsc].failed;
+fn has_failed_primitive(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
+    let resource = &cluster.rscs[rsc];
+    if resource.kind == ResourceKind::Primitive {
+        return cluster.status[rsc].failed;
     }
-    r.children.iter().any(|m| part_failed(c, *m))
+    resource.children.iter().any(|m| has_failed_primitive(cluster, *m))
 }
 
-fn render_instance(c: &Cluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
-    render(c, rsc, depth, out);
+fn render_instance(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
+    render(cluster, rsc, depth, out);
 }

@@ -1,17 +1,21 @@
-//! The status as text: nodes, then resources.
+//! The cluster status section of `crm_simulate` output.
 
 use std::fmt::Write as _;
 
-use super::options::Request;
-use super::{extras, resources};
+use super::options::SimulationRequest;
+use super::{optional_sections, resources};
 use crate::arena::NodeIx;
-use crate::model::{Health, Kind, NodeKind};
-use crate::unpack::Cluster;
+use crate::model::{Health, NodeKind, ResourceKind};
+use crate::unpack::UnpackedCluster;
 
-/// The whole block under a heading.
-pub(crate) fn render(c: &Cluster<'_>, title: &str, request: &Request) -> String {
+/// A `title` that starts with a newline suppresses the count of disabled and blocked resources.
+pub(crate) fn render(
+    cluster: &UnpackedCluster<'_>,
+    title: &str,
+    request: &SimulationRequest,
+) -> String {
     let mut out = String::new();
-    let (total, disabled, blocked) = counts(c);
+    let ResourceCounts { total, disabled, blocked } = count_primitives(cluster);
     if !title.starts_with('\n') && (disabled > 0 || blocked > 0) {
         let _ = writeln!(
             out,
@@ -20,61 +24,67 @@ pub(crate) fn render(c: &Cluster<'_>, title: &str, request: &Request) -> String 
         );
     }
     let _ = writeln!(out, "{title}\n  * Node List:");
-    nodes(c, &mut out);
+    write_node_list(cluster, &mut out);
     out.push_str("\n  * Full List of Resources:\n");
-    for rsc in &c.top {
-        resources::render(c, *rsc, 2, &mut out);
+    for rsc in &cluster.top_level {
+        resources::render(cluster, *rsc, 2, &mut out);
     }
-    extras::render(c, request, &mut out);
+    optional_sections::render(cluster, request, &mut out);
     out
 }
 
-fn counts(c: &Cluster<'_>) -> (usize, usize, usize) {
+struct ResourceCounts {
+    total: usize,
+    disabled: usize,
+    blocked: usize,
+}
+
+fn count_primitives(cluster: &UnpackedCluster<'_>) -> ResourceCounts {
     let (mut total, mut disabled, mut blocked) = (0, 0, 0);
-    for rsc in c.rscs.keys() {
-        let r = &c.rscs[rsc];
-        if r.kind != Kind::Primitive {
+    for rsc in cluster.rscs.keys() {
+        let r = &cluster.rscs[rsc];
+        if r.kind != ResourceKind::Primitive {
             continue;
         }
         total += 1;
-        if resources::disabled(c, rsc) {
+        if resources::is_disabled(cluster, rsc) {
             disabled += 1;
         }
-        if c.status[rsc].blocked {
+        if cluster.status[rsc].blocked {
             blocked += 1;
         }
     }
-    (total, disabled, blocked)
+    ResourceCounts { total, disabled, blocked }
 }
 
-fn nodes(c: &Cluster<'_>, out: &mut String) {
+fn write_node_list(cluster: &UnpackedCluster<'_>, out: &mut String) {
     let (mut online, mut offline) = (Vec::new(), Vec::new());
     let (mut remote_on, mut remote_off, mut guest_on) = (Vec::new(), Vec::new(), Vec::new());
     let mut special = String::new();
-    for node in c.nodes.keys() {
-        let n = &c.nodes[node];
-        let word = state(c, node);
+    for node in cluster.nodes.keys() {
+        let n = &cluster.nodes[node];
+        let label = format_node_state(cluster, node);
         let name = n.name.as_ref();
-        match (word.as_str(), n.kind) {
+        match (label.as_str(), n.kind) {
             ("online", NodeKind::Member) => online.push(name),
             ("online", NodeKind::Remote) => remote_on.push(name),
             ("online", NodeKind::Guest) => guest_on.push(name),
             ("OFFLINE", NodeKind::Member) => offline.push(name),
             ("OFFLINE", NodeKind::Remote) => remote_off.push(name),
             ("OFFLINE", NodeKind::Guest) => {}
-            (word, NodeKind::Member) => {
-                let _ = writeln!(special, "    * Node {name}: {word}");
+            (label, NodeKind::Member) => {
+                let _ = writeln!(special, "    * Node {name}: {label}");
             }
-            (word, NodeKind::Remote) => {
-                let _ = writeln!(special, "    * RemoteNode {name}: {word}");
+            (label, NodeKind::Remote) => {
+                let _ = writeln!(special, "    * RemoteNode {name}: {label}");
             }
-            (word, NodeKind::Guest) => {
-                let _ = writeln!(special, "    * GuestNode {name}: {word}");
+            (label, NodeKind::Guest) => {
+                let _ = writeln!(special, "    * GuestNode {name}: {label}");
             }
         }
     }
     out.push_str(&special);
-    for (word, list) in [
+    for (label, list) in [
         ("Online", online),
         ("OFFLINE", offline),
         ("RemoteOnline", remote_on),
@@ -82,16 +92,16 @@ fn nodes(c: &Cluster<'_>, out: &mut String) {
         ("GuestOnline", guest_on),
     ] {
         if !list.is_empty() {
-            let _ = writeln!(out, "    * {word}: [ {} ]", list.join(" "));
+            let _ = writeln!(out, "    * {label}: [ {} ]", list.join(" "));
         }
     }
 }
 
-pub(super) fn state(c: &Cluster<'_>, node: NodeIx) -> String {
-    let n = &c.nodes[node];
-    let active = !n.running.is_empty();
-    let base = if c.status[node].unclean {
-        if c.status[node].online {
+pub(super) fn format_node_state(cluster: &UnpackedCluster<'_>, node: NodeIx) -> String {
+    let n = &cluster.nodes[node];
+    let active = !n.active_resources.is_empty();
+    let base = if cluster.status[node].unclean {
+        if cluster.status[node].online {
             "UNCLEAN (online)"
         } else if n.pending {
             "UNCLEAN (pending)"
@@ -100,17 +110,17 @@ pub(super) fn state(c: &Cluster<'_>, node: NodeIx) -> String {
         }
     } else if n.pending {
         "pending"
-    } else if n.standby_on_fail && c.status[node].online {
+    } else if n.standby_on_fail && cluster.status[node].online {
         "standby (on-fail)"
     } else if n.standby {
-        match (c.status[node].online, active) {
+        match (cluster.status[node].online, active) {
             (true, true) => "standby (with active resources)",
             (true, false) => "standby",
             (false, _) => "OFFLINE (standby)",
         }
     } else if n.maintenance {
-        if c.status[node].online { "maintenance" } else { "OFFLINE (maintenance)" }
-    } else if c.status[node].online {
+        if cluster.status[node].online { "maintenance" } else { "OFFLINE (maintenance)" }
+    } else if cluster.status[node].online {
         "online"
     } else {
         "OFFLINE"

@@ -1,19 +1,18 @@
-//! The transition in a few lines: fencing first, then what happens to each resource and why.
+//! The transition summary: one line per fenced node, then one per changed resource.
 
 use std::fmt::{self, Write as _};
 
 use tierce_cib::values;
 
-use crate::action::{NOWHERE, Task};
+use crate::action::{NO_NODE_REASON, Task};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
-use crate::model::{Kind, Role};
+use crate::model::{ResourceKind, Role};
 use crate::plan::Plan;
 
 /// The kind of a change. It is displayed as `crm_simulate` prints it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs)] // the names are Pacemaker's
-pub enum Verb {
+pub enum ChangeKind {
     /// With the action of the device, such as `reboot` or `off`.
     Fence(String),
     Unfence,
@@ -29,9 +28,9 @@ pub enum Verb {
     Demote,
 }
 
-impl Verb {
+impl ChangeKind {
     /// The verb alone, without the action of a fence device.
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Self::Fence(_) | Self::Unfence => "Fence",
             Self::Start => "Start",
@@ -48,300 +47,362 @@ impl Verb {
     }
 }
 
-impl fmt::Display for Verb {
+impl fmt::Display for ChangeKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fence(action) => f.pad(&format!("Fence ({action})")),
             Self::Unfence => f.pad("Fence (on)"),
-            other => f.pad(other.word()),
+            other => f.pad(other.as_str()),
         }
     }
 }
 
-/// What happens to one resource or node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
-    /// What happens.
-    pub verb: Verb,
+pub struct PlannedChange {
+    pub kind: ChangeKind,
     /// The resource, or the node that is fenced.
-    pub what: String,
-    /// From where, with a role where there is one; empty where there is nothing to say.
+    pub subject: String,
+    /// The old role or node, including the trailing arrow, or the container of a fenced guest. May
+    /// be empty.
     pub from: String,
-    /// To where, or where.
+    /// The new role and node. For a stop, the current ones.
     pub to: String,
-    /// The node on which the resource runs now, if any.
-    pub node: Option<String>,
-    /// Why; empty where there is nothing to say.
-    pub why: String,
+    pub current_node: Option<String>,
+    /// Empty if no reason was recorded.
+    pub reason: String,
 }
 
-type Row = Change;
+type SummaryRow = PlannedChange;
 
-/// Nodes that are fenced.
-fn fences(plan: &Plan<'_>) -> Vec<Change> {
-    let c = &plan.transition;
-    let mut found = Vec::new();
-    let fences = c.nodes.keys().map(|n| c.fence_actions.get(n.0 as usize).copied().flatten());
-    let unfences = c.nodes.keys().map(|n| c.unfence_actions.get(&n).copied());
-    for ix in fences.chain(unfences).flatten().filter(|ix| c.in_graph(*ix)) {
-        let a = &c.actions[ix];
+fn fencing_changes(plan: &Plan<'_>) -> Vec<PlannedChange> {
+    let transition = &plan.transition;
+    let mut changes = Vec::new();
+    let fences = transition
+        .nodes
+        .keys()
+        .map(|n| transition.fence_actions.get(n.0 as usize).copied().flatten());
+    let unfences = transition.nodes.keys().map(|n| transition.unfence_actions.get(&n).copied());
+    for ix in fences.chain(unfences).flatten().filter(|ix| transition.is_in_graph(*ix)) {
+        let a = &transition.actions[ix];
         let Some(node) = a.node else { continue };
         let op = a.meta.iter().find(|(k, _)| k == "stonith_action").map_or("reboot", |(_, v)| v);
-        let container = c.nodes[node].connection.and_then(|x| c.rscs[x].container);
-        found.push(Change {
-            verb: if op == "on" { Verb::Unfence } else { Verb::Fence(op.to_owned()) },
-            node: None,
-            what: c.nodes[node].name.to_string(),
-            from: container.map_or(String::new(), |x| format!("resource: {}", c.rscs[x].id)),
+        let container =
+            transition.nodes[node].connection.and_then(|x| transition.rscs[x].container);
+        changes.push(PlannedChange {
+            kind: if op == "on" { ChangeKind::Unfence } else { ChangeKind::Fence(op.to_owned()) },
+            current_node: None,
+            subject: transition.nodes[node].name.to_string(),
+            from: container
+                .map_or(String::new(), |x| format!("resource: {}", transition.rscs[x].id)),
             to: String::new(),
-            why: a.reason.as_deref().unwrap_or("node is unclean").to_owned(),
+            reason: a.reason.as_deref().unwrap_or("node is unclean").to_owned(),
         });
     }
-    found
+    changes
 }
 
-/// How the reason reads if no node can run a resource.
+/// Selects the reason text for a resource that no node can run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wording {
+enum ReasonStyle {
     /// "node availability", as in `crm_simulate`.
     Pacemaker,
-    /// The ticket that is missing, if that is the cause.
-    Ours,
+    /// Names the missing ticket, if that is the cause.
+    Tierce,
 }
 
-/// What happens to resources.
-fn moves(plan: &Plan<'_>, wording: Wording) -> Vec<Change> {
+fn resource_changes(plan: &Plan<'_>, wording: ReasonStyle) -> Vec<PlannedChange> {
     let mut rows = Vec::new();
-    for rsc in &plan.transition.placement.order {
-        collect(&plan.transition, *rsc, wording, &mut rows);
+    for rsc in &plan.transition.placement.assignment_order {
+        collect_rows(&plan.transition, *rsc, wording, &mut rows);
     }
     rows
 }
 
-/// All that happens: fencing first.
-pub(crate) fn changes(plan: &Plan<'_>) -> Vec<Change> {
-    let mut all = fences(plan);
-    all.extend(moves(plan, Wording::Ours));
-    all
+/// Fencing comes first, then resources in assignment order.
+pub(crate) fn planned_changes(plan: &Plan<'_>) -> Vec<PlannedChange> {
+    let mut changes = fencing_changes(plan);
+    changes.extend(resource_changes(plan, ReasonStyle::Tierce));
+    changes
 }
 
-/// The block `Transition Summary`.
+/// Renders the `Transition Summary` section of `crm_simulate`.
 pub(crate) fn render(plan: &Plan<'_>) -> String {
     let mut out = String::from("\nTransition Summary:\n");
-    for fence in fences(plan) {
-        let _ = write!(out, "  * {} {}", fence.verb, fence.what);
+    for fence in fencing_changes(plan) {
+        let _ = write!(out, "  * {} {}", fence.kind, fence.subject);
         if !fence.from.is_empty() {
             let _ = write!(out, " ({})", fence.from);
         }
-        let _ = writeln!(out, " '{}'", fence.why);
+        let _ = writeln!(out, " '{}'", fence.reason);
     }
-    let rows = moves(plan, Wording::Pacemaker);
-    let name_width = rows.iter().map(|r| r.what.len()).max().unwrap_or(0).max(5);
+    let rows = resource_changes(plan, ReasonStyle::Pacemaker);
+    let name_width = rows.iter().map(|r| r.subject.len()).max().unwrap_or(0).max(5);
     let width = rows.iter().map(|r| r.to.len() + r.from.len()).max().unwrap_or(0);
     for row in rows {
-        let place = format!("{}{}", row.from, row.to);
-        let _ = write!(out, "  * {:<10} {:<name_width$}   ( {place:>width$} )", row.verb, row.what);
-        if !row.why.is_empty() {
-            let _ = write!(out, "  {}", row.why);
+        let location = format!("{}{}", row.from, row.to);
+        let _ = write!(
+            out,
+            "  * {:<10} {:<name_width$}   ( {location:>width$} )",
+            row.kind, row.subject
+        );
+        if !row.reason.is_empty() {
+            let _ = write!(out, "  {}", row.reason);
         }
         out.push('\n');
     }
     out
 }
 
-fn collect(c: &Transition<'_>, rsc: RscIx, wording: Wording, rows: &mut Vec<Row>) {
-    let r = &c.rscs[rsc];
-    if r.kind == Kind::Primitive {
-        rows.extend(row(c, rsc, wording));
+fn collect_rows(
+    transition: &Transition<'_>,
+    rsc: RscIx,
+    wording: ReasonStyle,
+    rows: &mut Vec<SummaryRow>,
+) {
+    let r = &transition.rscs[rsc];
+    if r.kind == ResourceKind::Primitive {
+        rows.extend(summarize_primitive(transition, rsc, wording));
         return;
     }
     for replica in &r.replicas {
-        let parts = [replica.ip, Some(replica.container), replica.remote, replica.child];
+        let parts =
+            [replica.ip, Some(replica.container), replica.connection, replica.inner_instance];
         for part in parts.into_iter().flatten() {
-            collect(c, part, wording, rows);
+            collect_rows(transition, part, wording, rows);
         }
     }
-    if r.kind != Kind::Bundle {
+    if r.kind != ResourceKind::Bundle {
         for child in &r.children {
-            collect(c, *child, wording, rows);
+            collect_rows(transition, *child, wording, rows);
         }
     }
 }
 
-fn wanted(c: &Transition<'_>, rsc: RscIx, task: Task) -> Option<ActIx> {
-    c.find_actions(rsc, task, 0).into_iter().find(|a| !c.actions[*a].optional)
+fn find_required_action(transition: &Transition<'_>, rsc: RscIx, task: Task) -> Option<ActIx> {
+    transition.find_actions(rsc, task, 0).into_iter().find(|a| !transition.actions[*a].optional)
 }
 
-fn row(c: &Transition<'_>, rsc: RscIx, wording: Wording) -> Option<Row> {
-    let r = &c.rscs[rsc];
-    if !c.status[rsc].managed && c.placement[rsc].next_role == r.role {
+fn summarize_primitive(
+    transition: &Transition<'_>,
+    rsc: RscIx,
+    wording: ReasonStyle,
+) -> Option<SummaryRow> {
+    let (role, next_role) = (transition.rscs[rsc].role, transition.placement[rsc].next_role);
+    if !transition.status[rsc].managed && next_role == role {
         return None;
     }
-    let name = |n: Option<NodeIx>| n.map_or(String::new(), |n| c.nodes[n].name.to_string());
-    let current = c.view().current_node(rsc);
-    let next = c.placement[rsc].assigned.filter(|_| c.placement[rsc].next_role.active());
-    let (start, stop) = (wanted(c, rsc, Task::Start), wanted(c, rsc, Task::Stop));
-    let (promote, demote) = (wanted(c, rsc, Task::Promote), wanted(c, rsc, Task::Demote));
-    let migrate = wanted(c, rsc, Task::MigrateFrom).filter(|m| c.actions[*m].runnable);
-    let role = |role: Role| {
-        if c.promotable(rsc) {
-            if role == Role::Started {
-                "Unpromoted ".to_owned()
-            } else {
-                format!("{} ", role.word())
-            }
-        } else {
-            String::new()
+    let summarizer = ResourceSummarizer {
+        transition,
+        rsc,
+        wording,
+        role,
+        next_role,
+        node: transition.placement_view().current_node(rsc),
+        next_node: transition.placement[rsc].assigned_node.filter(|_| next_role.is_active()),
+    };
+    summarizer.summarize()
+}
+
+/// Condenses the actions of one primitive into at most one summary row.
+struct ResourceSummarizer<'t, 'a> {
+    transition: &'t Transition<'a>,
+    rsc: RscIx,
+    wording: ReasonStyle,
+    role: Role,
+    next_role: Role,
+    node: Option<NodeIx>,
+    /// `None` if the resource will not be active.
+    next_node: Option<NodeIx>,
+}
+
+impl ResourceSummarizer<'_, '_> {
+    fn summarize(&self) -> Option<SummaryRow> {
+        let stop = self.required_action(Task::Stop);
+        if !self.role.is_active() && self.next_node.is_some() {
+            return self.start_row();
         }
-    };
-    let make = |verb: Verb, from: String, to: String, why: String| {
-        let node = current.map(|n| c.nodes[n].name.to_string());
-        Some(Row { verb, what: r.id.clone(), from, to, node, why })
-    };
-    let due_to = |reason: &str| {
-        let named = wording == Wording::Ours && reason == NOWHERE;
-        match named.then(|| c.lacks_ticket(rsc)).flatten() {
-            Some(ticket) => format!("due to {ticket}"),
-            None => format!("due to {reason}"),
+        if self.role.is_active() && self.next_node.is_none() {
+            let reason = self.format_reason(Some(stop?));
+            let reason = if reason.is_empty() { self.format_cause(NO_NODE_REASON) } else { reason };
+            return Some(self.stop_row(reason));
         }
-    };
-    let cause = |ix: Option<ActIx>| c.actions[ix?].reason.as_deref();
-    let blocked = |ix: Option<ActIx>| ix.is_some_and(|ix| !c.actions[ix].runnable);
-    let reason_of = |ix: Option<ActIx>| match (cause(ix), blocked(ix)) {
-        (Some(reason), true) => format!("{} (blocked)", due_to(reason)),
-        (Some(reason), false) => due_to(reason),
-        (None, true) => "blocked".to_owned(),
-        (None, false) => String::new(),
-    };
-    let (now, then) = (r.role, c.placement[rsc].next_role);
-    let stop_reason =
-        c.find_actions(rsc, Task::Stop, 0).into_iter().find(|a| !c.actions[*a].optional);
-    if !now.active() && then.active() && next.is_some() {
-        start?;
-        if then == Role::Promoted {
-            return make(
-                Verb::Promote,
-                "Stopped -> ".into(),
-                format!("Promoted {}", name(next)),
-                reason_of(start),
-            );
+        if self.node.zip(self.next_node).is_some_and(|(from, to)| from != to) {
+            return Some(self.move_row());
         }
-        return make(Verb::Start, String::new(), name(next), reason_of(start));
+        if let Some(stop) = stop {
+            return Some(self.restart_row(stop));
+        }
+        if let Some(reload) = self.runnable_action(Task::Reload) {
+            let to = self.format_location(self.role, self.next_node);
+            let reason = self.format_reason(Some(reload));
+            return Some(self.build_row(ChangeKind::Reload, String::new(), to, reason));
+        }
+        self.role_change_row()
     }
-    if now.active() && next.is_none() {
-        if stop.is_none() && c.status[rsc].managed {
+
+    fn start_row(&self) -> Option<SummaryRow> {
+        let reason = self.format_reason(Some(self.required_action(Task::Start)?));
+        let node = self.format_node(self.next_node);
+        Some(if self.next_role == Role::Promoted {
+            self.build_row(
+                ChangeKind::Promote,
+                "Stopped -> ".into(),
+                format!("Promoted {node}"),
+                reason,
+            )
+        } else {
+            self.build_row(ChangeKind::Start, String::new(), node, reason)
+        })
+    }
+
+    fn stop_row(&self, reason: String) -> SummaryRow {
+        let location = self.format_location(self.role, self.node);
+        self.build_row(ChangeKind::Stop, String::new(), location, reason)
+    }
+
+    /// A move whose start is blocked is reported as a stop.
+    fn move_row(&self) -> SummaryRow {
+        let start = self.required_action(Task::Start);
+        if self.is_blocked(start) {
+            let reason = self
+                .recorded_cause(start)
+                .map_or_else(|| "blocked".to_owned(), |cause| self.format_cause(cause));
+            return self.stop_row(reason);
+        }
+        let kind = if self.runnable_action(Task::MigrateFrom).is_some() {
+            ChangeKind::Migrate
+        } else if self.transition.status[self.rsc].failed {
+            ChangeKind::Recover
+        } else {
+            ChangeKind::Move
+        };
+        let from = format!("{} -> ", self.format_location(self.role, self.node));
+        let to = if self.role == self.next_role {
+            self.format_node(self.next_node)
+        } else {
+            self.format_location(self.next_role, self.next_node)
+        };
+        self.build_row(kind, from, to, self.format_reason(start))
+    }
+
+    /// A restart whose start is missing or blocked is reported as a stop.
+    fn restart_row(&self, stop: ActIx) -> SummaryRow {
+        let transition = self.transition;
+        let start = self.required_action(Task::Start);
+        if start.is_none() || self.is_blocked(start) || self.next_node.is_none() {
+            let start = start.or_else(|| {
+                let starts = transition.find_actions(self.rsc, Task::Start, 0);
+                starts.into_iter().find(|ix| self.is_blocked(Some(*ix)))
+            });
+            let cause = self.recorded_cause(start);
+            let mut reason = cause.map_or_else(String::new, |cause| self.format_cause(cause));
+            if self.is_blocked(Some(stop)) {
+                reason.push_str(" (blocked)");
+            }
+            return self.stop_row(reason);
+        }
+        let failed = transition.status[self.rsc].failed;
+        let kind = if failed { ChangeKind::Recover } else { ChangeKind::Restart };
+        let from = if self.role == self.next_role || !transition.is_in_promotable_clone(self.rsc) {
+            String::new()
+        } else {
+            format!("{}-> ", self.role_prefix(self.role))
+        };
+        let reason = if failed {
+            String::new()
+        } else if let Some(cause) = transition.redefinitions[self.rsc].restart_reason {
+            if cause.is_empty() { String::new() } else { self.format_cause(cause) }
+        } else {
+            self.format_reason(start)
+        };
+        self.build_row(kind, from, self.format_location(self.next_role, self.next_node), reason)
+    }
+
+    fn role_change_row(&self) -> Option<SummaryRow> {
+        let promote = self.required_action(Task::Promote);
+        let demote = self.required_action(Task::Demote).filter(|_| self.role == Role::Promoted);
+        if promote.is_none() && demote.is_none() {
             return None;
         }
-        let stop_ix = stop?;
-        let mut tail = reason_of(Some(stop_ix));
-        if tail.is_empty() {
-            tail = due_to(NOWHERE);
+        let to = self.format_location(self.next_role, self.next_node);
+        if demote.is_some() && promote.is_some() {
+            return Some(self.build_row(ChangeKind::Repromote, String::new(), to, String::new()));
         }
-        return make(Verb::Stop, String::new(), format!("{}{}", role(now), name(current)), tail);
-    }
-    if let (Some(from), Some(to)) = (current, next)
-        && from != to
-    {
-        let start_reason = start.filter(|s| !c.actions[*s].runnable);
-        if let Some(s) = start_reason {
-            return make(
-                Verb::Stop,
-                String::new(),
-                format!("{}{}", role(now), name(current)),
-                cause(Some(s)).map_or_else(|| "blocked".to_owned(), due_to),
-            );
+        let from = format!("{}-> ", self.role_prefix(self.role));
+        if demote.is_some() && self.next_role != Role::Promoted {
+            let reason = match (self.recorded_cause(demote), self.is_blocked(demote)) {
+                (Some(NO_NODE_REASON), true) => " (blocked)".to_owned(),
+                (Some(NO_NODE_REASON), false) => String::new(),
+                _ => self.format_reason(demote),
+            };
+            return Some(self.build_row(ChangeKind::Demote, from, to, reason));
         }
-        let verb = if migrate.is_some() {
-            Verb::Migrate
-        } else if c.status[rsc].failed {
-            Verb::Recover
-        } else {
-            Verb::Move
-        };
-        let (a, b) = if now == then || !c.promotable(rsc) {
-            (format!("{} -> ", name(current)), format!("{}{}", name(next), ""))
-        } else {
-            (format!("{}{} -> ", role(now), name(current)), format!("{}{}", role(then), name(next)))
-        };
-        let a = if c.promotable(rsc) && now == then { format!("{}{a}", role(now)) } else { a };
-        return make(verb, a, b, reason_of(start.filter(|s| c.actions[*s].reason.is_some())));
+        (promote.is_some() && self.next_role == Role::Promoted)
+            .then(|| self.build_row(ChangeKind::Promote, from, to, self.format_reason(promote)))
     }
-    if let Some(reload) = wanted(c, rsc, Task::Reload).filter(|x| c.actions[*x].runnable)
-        && stop.is_none()
-    {
-        return make(
-            Verb::Reload,
-            String::new(),
-            format!("{}{}", role(now), name(next)),
-            reason_of(Some(reload)),
-        );
+
+    fn build_row(&self, kind: ChangeKind, from: String, to: String, reason: String) -> SummaryRow {
+        let subject = self.transition.rscs[self.rsc].id.clone();
+        let node = self.node.map(|node| self.transition.nodes[node].name.to_string());
+        SummaryRow { kind, subject, from, to, current_node: node, reason }
     }
-    if let Some(ix) = stop.or(stop_reason) {
-        let start_blocked = start.is_none_or(|s| !c.actions[s].runnable) || next.is_none();
-        if start_blocked {
-            let why = start.or_else(|| {
-                c.find_actions(rsc, Task::Start, 0).into_iter().find(|s| !c.actions[*s].runnable)
-            });
-            let mut tail = cause(why).map(due_to).unwrap_or_default();
-            if !c.actions[ix].runnable {
-                tail.push_str(" (blocked)");
-            }
-            return make(
-                Verb::Stop,
-                String::new(),
-                format!("{}{}", role(now), name(current)),
-                tail,
-            );
+
+    fn required_action(&self, task: Task) -> Option<ActIx> {
+        find_required_action(self.transition, self.rsc, task)
+    }
+
+    fn runnable_action(&self, task: Task) -> Option<ActIx> {
+        self.required_action(task).filter(|ix| self.transition.actions[*ix].runnable)
+    }
+
+    fn is_blocked(&self, action: Option<ActIx>) -> bool {
+        action.is_some_and(|ix| !self.transition.actions[ix].runnable)
+    }
+
+    fn recorded_cause(&self, action: Option<ActIx>) -> Option<&str> {
+        self.transition.actions[action?].reason.as_deref()
+    }
+
+    fn format_reason(&self, action: Option<ActIx>) -> String {
+        match (self.recorded_cause(action), self.is_blocked(action)) {
+            (Some(cause), true) => format!("{} (blocked)", self.format_cause(cause)),
+            (Some(cause), false) => self.format_cause(cause),
+            (None, true) => "blocked".to_owned(),
+            (None, false) => String::new(),
         }
-        let verb = if c.status[rsc].failed { Verb::Recover } else { Verb::Restart };
-        let place = if now == then || !c.promotable(rsc) {
-            (String::new(), format!("{}{}", role(then), name(next)))
-        } else {
-            (format!("{}-> ", role(now)), format!("{}{}", role(then), name(next)))
-        };
-        let tail = if c.status[rsc].failed {
+    }
+
+    fn format_cause(&self, cause: &str) -> String {
+        let name_ticket = self.wording == ReasonStyle::Tierce && cause == NO_NODE_REASON;
+        match name_ticket.then(|| self.transition.find_ticket_ban(self.rsc)).flatten() {
+            Some(ticket) => format!("due to {ticket}"),
+            None => format!("due to {cause}"),
+        }
+    }
+
+    fn format_location(&self, role: Role, node: Option<NodeIx>) -> String {
+        format!("{}{}", self.role_prefix(role), self.format_node(node))
+    }
+
+    fn format_node(&self, node: Option<NodeIx>) -> String {
+        node.map_or(String::new(), |node| self.transition.nodes[node].name.to_string())
+    }
+
+    /// Includes a trailing space. Empty unless the resource is promotable.
+    fn role_prefix(&self, role: Role) -> String {
+        if !self.transition.is_in_promotable_clone(self.rsc) {
             String::new()
-        } else if let Some(why) = c.changes[rsc].restart {
-            if why.is_empty() { String::new() } else { due_to(why) }
+        } else if role == Role::Started {
+            "Unpromoted ".to_owned()
         } else {
-            reason_of(start.or(Some(ix)))
-        };
-        return make(verb, place.0, place.1, tail);
+            format!("{} ", role.as_str())
+        }
     }
-    if demote.is_some() && promote.is_some() && now == Role::Promoted {
-        return make(
-            Verb::Repromote,
-            String::new(),
-            format!("{}{}", role(then), name(next)),
-            String::new(),
-        );
-    }
-    if demote.is_some() && now == Role::Promoted && then != Role::Promoted {
-        return make(
-            Verb::Demote,
-            format!("{}-> ", role(now)),
-            format!("{}{}", role(then), name(next)),
-            match (cause(demote), blocked(demote)) {
-                (Some(NOWHERE), true) => " (blocked)".to_owned(),
-                (Some(NOWHERE), false) => String::new(),
-                _ => reason_of(demote),
-            },
-        );
-    }
-    if promote.is_some() && then == Role::Promoted {
-        return make(
-            Verb::Promote,
-            format!("{}-> ", role(now)),
-            format!("{}{}", role(then), name(next)),
-            reason_of(promote),
-        );
-    }
-    None
 }
 
 impl Transition<'_> {
-    /// Scores by resource and node.
-    pub(crate) fn scores(&self) -> String {
+    /// Uses the format of `crm_simulate --show-scores`.
+    pub(crate) fn format_scores(&self) -> String {
         let mut out = String::new();
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
@@ -349,14 +410,14 @@ impl Transition<'_> {
                 continue;
             }
             let stage = match r.kind {
-                Kind::Primitive => "pcmk__primitive_assign",
-                Kind::Group => "pcmk__group_assign",
+                ResourceKind::Primitive => "pcmk__primitive_assign",
+                ResourceKind::Group => "pcmk__group_assign",
                 _ => "pcmk__clone_assign",
             };
             for node in self.nodes.keys() {
-                let place = self.placement[rsc].allowed[node.0 as usize];
-                if place.listed {
-                    let score = values::show_score(place.score);
+                let entry = self.placement[rsc].scores[node.0 as usize];
+                if entry.is_allowed {
+                    let score = values::format_score(entry.score);
                     let _ = writeln!(
                         out,
                         "{stage}: {} allocation score on {}: {score}",
@@ -367,14 +428,14 @@ impl Transition<'_> {
         }
         for rsc in self.rscs.keys() {
             let r = &self.rscs[rsc];
-            if r.kind == Kind::Clone && r.promotable {
+            if r.kind == ResourceKind::Clone && r.promotable {
                 for instance in &r.children {
                     let i = &self.rscs[*instance];
-                    let at = self.placement[*instance]
-                        .assigned
+                    let node_name = self.placement[*instance]
+                        .assigned_node
                         .map_or("none", |n| self.nodes[n].name.as_ref());
-                    let score = values::show_score(self.placement[*instance].sort_weight);
-                    let _ = writeln!(out, "{} promotion score on {at}: {score}", i.id);
+                    let score = values::format_score(self.placement[*instance].promotion_score);
+                    let _ = writeln!(out, "{} promotion score on {node_name}: {score}", i.id);
                 }
             }
         }

@@ -1,26 +1,30 @@
-//! What a history adds up to: whether a resource is active on a node,
-//! and what its failures ask for.
+//! Applies the result of a history replay: where a resource is active, and which recovery its
+//! failures require.
 
 use tierce_cib::values::INFINITY;
 
-use super::history::Replay;
+use super::history::ReplayState;
 use crate::arena::{NodeIx, RscIx};
-use crate::model::{Kind, MultipleActive, NodeKind, OnFail, Role};
-use crate::unpack::Cluster;
+use crate::model::{MultipleActive, NodeKind, OnFail, ResourceKind, Role};
+use crate::unpack::UnpackedCluster;
 
-impl<'a> Cluster<'a> {
-    /// What follows once all of a history was replayed.
-    pub(super) fn settle(&mut self, rsc: RscIx, node: NodeIx, replay: &Replay<'a>) {
+impl<'a> UnpackedCluster<'a> {
+    pub(super) fn apply_replay_result(
+        &mut self,
+        rsc: RscIx,
+        node: NodeIx,
+        replay: &ReplayState<'a>,
+    ) {
         let mut on_fail = replay.on_fail;
-        let lost = self.status[node].unclean;
+        let was_unclean = self.status[node].unclean;
         if self.rscs[rsc].role == Role::Unknown {
             self.rscs[rsc].role = Role::Stopped;
         } else {
-            self.known(rsc, node);
+            self.mark_state_known(rsc, node);
         }
         let n = &self.nodes[node];
         let r = &self.rscs[rsc];
-        if r.role.active()
+        if r.role.is_active()
             && !self.status[node].online
             && !n.maintenance
             && self.status[rsc].managed
@@ -30,27 +34,28 @@ impl<'a> Cluster<'a> {
                     self.status[rsc].failed = true;
                     true
                 }
-                NodeKind::Remote if self.fencing() => {
+                NodeKind::Remote if self.is_fencing_enabled() => {
                     if n.connection.is_some_and(|c| !self.status[c].failed) {
                         self.nodes[node].unseen = true;
                     }
                     true
                 }
-                _ => self.fencing(),
+                _ => self.is_fencing_enabled(),
             };
             if should_fence {
                 let reason = format!("{} is thought to be active there", self.rscs[rsc].id);
                 self.mark_for_fencing(node, &reason);
             }
         }
-        if replay.stop_hopeless
+        if replay.stop_failed_hard
             && !self.nodes[node].is_remote()
             && !self.status.can_fence(self, node)
         {
-            // Nothing can be done about it. Of a node that was lost before it says nothing more.
+            // Neither another stop nor fencing can recover the resource. On a node that was already
+            // unclean, no further recovery applies.
             let r = &mut self.status[rsc];
             (r.managed, r.blocked) = (false, true);
-            on_fail = if lost { OnFail::Ignore } else { on_fail.max(OnFail::Block) };
+            on_fail = if was_unclean { OnFail::Ignore } else { on_fail.max(OnFail::Block) };
         } else if self.status[node].unclean {
             on_fail = OnFail::Ignore;
         }
@@ -70,25 +75,25 @@ impl<'a> Cluster<'a> {
                 self.status[rsc].managed = false;
                 self.status[rsc].blocked = true;
             }
-            OnFail::Ban => self.ban(rsc, node, "__action_migration_auto__"),
+            OnFail::Ban => self.ban_from_node(rsc, node, "__action_migration_auto__"),
             OnFail::Stop => {
                 self.rscs[rsc].requested_role = Role::Stopped;
             }
             OnFail::Restart => {
-                if self.rscs[rsc].role.active() {
+                if self.rscs[rsc].role.is_active() {
                     self.status[rsc].failed = true;
                 }
             }
-            OnFail::RestartContainer => self.restart_container_of(rsc, node),
-            OnFail::ResetRemote => self.reset_remote(rsc),
+            OnFail::RestartContainer => self.request_container_restart(rsc, node),
+            OnFail::ResetRemote => self.handle_connection_failure(rsc),
         }
-        self.fence_behind_failed_connection(rsc);
-        if self.rscs[rsc].role.active() {
-            self.add_running(rsc, node);
+        self.fence_remote_if_state_unknown(rsc);
+        if self.rscs[rsc].role.is_active() {
+            self.mark_active_on(rsc, node);
             if on_fail != OnFail::Ignore {
                 self.status[rsc].failed = true;
             }
-        } else if let Some(partial) = self.status[rsc].partial
+        } else if let Some(partial) = self.status[rsc].partial_migration
             && partial.source == node
             && self.rscs[rsc].running_on.contains(&partial.target)
         {
@@ -96,28 +101,29 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// A connection that failed says nothing of the node behind it. If nothing else does, the node
-    /// is fenced, even if the connection is tried anew.
-    fn fence_behind_failed_connection(&mut self, rsc: RscIx) {
+    /// A failed connection leaves the remote node's state unknown. An unclean or unseen node is
+    /// therefore fenced, even if the connection is retried.
+    fn fence_remote_if_state_unknown(&mut self, rsc: RscIx) {
         let Some(node) = self.rscs[rsc].remote_node.filter(|_| self.status[rsc].failed) else {
             return;
         };
         let n = &self.nodes[node];
-        let never_seen = n.unseen && self.options.startup_fencing && self.fencing();
+        let never_seen = n.unseen && self.options.startup_fencing && self.is_fencing_enabled();
         if n.kind == NodeKind::Remote && (self.status[node].unclean || never_seen) {
             self.nodes[node].unseen = false;
-            self.mark_for_fencing(node, "its connection failed, and nothing else is known of it");
+            self.mark_for_fencing(node, "its connection failed and its state is unknown");
         }
     }
 
-    /// A remote connection that failed: the node behind it must be fenced, if it can be.
-    fn reset_remote(&mut self, rsc: RscIx) {
+    /// Marks the connection as failed, and its remote node for fencing unless that is disabled or
+    /// already done.
+    fn handle_connection_failure(&mut self, rsc: RscIx) {
         self.status[rsc].failed = true;
-        if self.rscs[rsc].reconnects {
-            // Not before its time has passed, and the failure with it.
+        if self.rscs[rsc].has_reconnect_interval {
+            // Stay stopped until the failure expires after `reconnect_interval`.
             self.rscs[rsc].requested_role = Role::Stopped;
         }
-        if !self.fencing() {
+        if !self.is_fencing_enabled() {
             return;
         }
         let Some(node) = self.rscs[rsc].remote_node else { return };
@@ -131,19 +137,19 @@ impl<'a> Cluster<'a> {
         self.mark_for_fencing(node, reason);
     }
 
-    /// Notes that a resource is active on a node, and what follows if it is active on several.
-    pub(super) fn add_running(&mut self, rsc: RscIx, node: NodeIx) {
+    /// Also applies node maintenance and the `multiple-active` policy.
+    pub(super) fn mark_active_on(&mut self, rsc: RscIx, node: NodeIx) {
         if self.rscs[rsc].running_on.contains(&node) {
             return;
         }
         self.rscs[rsc].running_on.push(node);
-        self.nodes[node].running.push(rsc);
+        self.nodes[node].active_resources.push(rsc);
         if self.nodes[node].maintenance {
             self.status[rsc].managed = false;
             self.rscs[rsc].maintenance = true;
         }
         if !self.status[rsc].managed {
-            self.locate(rsc, node, INFINITY, "not_managed_default");
+            self.add_location_score(rsc, node, INFINITY, "not_managed_default");
             return;
         }
         if self.rscs[rsc].running_on.len() > 1 {
@@ -152,7 +158,7 @@ impl<'a> Cluster<'a> {
                 MultipleActive::Block => {
                     let mut block = vec![rsc];
                     if let Some(p) = self.rscs[rsc].parent
-                        && self.rscs[p].kind == Kind::Group
+                        && self.rscs[p].kind == ResourceKind::Group
                         && self.rscs[p].multiple_active == MultipleActive::Block
                     {
                         block.clone_from(&self.rscs[p].children);

@@ -1,46 +1,51 @@
-//! Remote and guest nodes in the status: a remote node is up while its connection is, a guest while
-//! its container is, too.
+//! The state of remote and guest nodes. A remote node is online while its connection runs. A guest
+//! also needs its container.
 //!
-//! So histories have an order: those of members tell which connections are up, then those of the
-//! nodes behind them can be read, and so on for what runs inside of those.
+//! Histories are therefore unpacked in dependency order. Those of members show which connections
+//! are up, which allows unpacking those of the connected nodes, and so on for nested nodes.
 
 use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
-use crate::facts::Stray;
+use crate::facts::StrayContainer;
 use crate::model::{NodeKind, Role};
-use crate::unpack::Cluster;
+use crate::unpack::UnpackedCluster;
 
-impl<'a> Cluster<'a> {
-    /// Reads the histories of all nodes.
-    pub(super) fn read_histories(&mut self, known: &[(NodeIx, Element<'a>)]) -> Result<(), Error> {
-        let mut left: Vec<(NodeIx, Element<'a>)> = known.to_vec();
-        let mut judged = Vec::new();
+impl<'a> UnpackedCluster<'a> {
+    pub(super) fn unpack_all_histories(
+        &mut self,
+        node_states: &[(NodeIx, Element<'a>)],
+    ) -> Result<(), Error> {
+        let mut remaining: Vec<(NodeIx, Element<'a>)> = node_states.to_vec();
+        let mut evaluated = Vec::new();
         loop {
-            self.link_removed();
-            let Some(next) = left.iter().position(|(node, _)| self.readable(*node)) else { break };
-            let (node, xml) = left.remove(next);
+            self.link_removed_connections();
+            let Some(next) = remaining.iter().position(|(node, _)| self.can_unpack_history(*node))
+            else {
+                break;
+            };
+            let (node, xml) = remaining.remove(next);
             if self.nodes[node].is_remote() {
-                self.rest_with_connection(node);
-                self.judge_remote(node);
-                judged.push(node);
-                self.status[node].shutdown |= self.asked_to_shut_down(node);
+                self.inherit_connection_maintenance(node);
+                self.evaluate_remote_state(node);
+                evaluated.push(node);
+                self.status[node].shutdown |= self.is_shutdown_requested(node);
             }
-            self.unpack_histories(node, xml)?;
+            self.unpack_node_history(node, xml)?;
         }
-        if self.fencing() {
-            // What cannot be asked may still run things.
-            for (node, xml) in left {
+        if self.is_fencing_enabled() {
+            // Unreachable nodes may still be running resources.
+            for (node, xml) in remaining {
                 if self.nodes[node].is_remote() {
-                    self.rest_with_connection(node);
-                    self.judge_remote(node);
-                    judged.push(node);
+                    self.inherit_connection_maintenance(node);
+                    self.evaluate_remote_state(node);
+                    evaluated.push(node);
                 }
-                self.unpack_histories(node, xml)?;
+                self.unpack_node_history(node, xml)?;
             }
         }
-        self.stop_containers_of_failed();
+        self.mark_containers_for_recovery();
         for node in self.nodes.keys() {
             let n = &self.nodes[node];
             if !n.is_remote() {
@@ -51,27 +56,27 @@ impl<'a> Cluster<'a> {
             {
                 self.rscs[connection].requested_role = Role::Stopped;
             }
-            if !judged.contains(&node) {
-                self.judge_remote(node);
+            if !evaluated.contains(&node) {
+                self.evaluate_remote_state(node);
             }
         }
         Ok(())
     }
 
-    /// A node whose connection nobody manages is in maintenance: nobody could connect anew, should
-    /// something be done there and fail.
-    fn rest_with_connection(&mut self, node: NodeIx) {
+    /// An unmanaged connection could not be re-established after a failure, so its node is treated
+    /// as in maintenance.
+    fn inherit_connection_maintenance(&mut self, node: NodeIx) {
         let connection = self.nodes[node].connection;
         self.nodes[node].maintenance |= connection.is_some_and(|c| !self.status[c].managed);
     }
 
-    /// Whether it is known by now what a node's history is worth.
-    fn readable(&self, node: NodeIx) -> bool {
+    /// The history of a remote or guest node depends on the state of its connection and container.
+    fn can_unpack_history(&self, node: NodeIx) -> bool {
         let n = &self.nodes[node];
         let connected = n.connection.is_some_and(|c| self.rscs[c].role == Role::Started);
         match n.kind {
             NodeKind::Member => {
-                self.status[node].online || self.fencing() || self.options.shutdown_lock
+                self.status[node].online || self.is_fencing_enabled() || self.options.shutdown_lock
             }
             NodeKind::Remote => connected || self.options.shutdown_lock && n.connection.is_some(),
             NodeKind::Guest => {
@@ -81,8 +86,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Ties connections that only the history knows to their nodes and containers.
-    fn link_removed(&mut self) {
+    /// Links connections that exist only in the history to their nodes and containers.
+    fn link_removed_connections(&mut self) {
         for node in self.nodes.keys() {
             if !self.nodes[node].removed {
                 continue;
@@ -95,13 +100,12 @@ impl<'a> Cluster<'a> {
             let container = container.and_then(|c| self.rsc_by_id.get(c).copied());
             if let Some(container) = container.filter(|_| self.rscs[rsc].container.is_none()) {
                 self.rscs[rsc].container = Some(container);
-                self.rscs[container].fillers.push(rsc);
+                self.rscs[container].hosted_resources.push(rsc);
             }
         }
     }
 
-    /// Decides whether a remote or guest node is online.
-    fn judge_remote(&mut self, node: NodeIx) {
+    fn evaluate_remote_state(&mut self, node: NodeIx) {
         let Some(connection) = self.nodes[node].connection else {
             self.status[node].online = false;
             return;
@@ -111,14 +115,14 @@ impl<'a> Cluster<'a> {
         if c.role == Role::Started && c.requested_role == Role::Stopped {
             self.status[node].shutdown = true;
         }
-        // A guest is reached from where its connection is,
-        // which need not be where its container runs.
+        // A guest is reached from the node that runs its connection, which may differ from its
+        // container's node.
         let host = match c.running_on.as_slice() {
-            [one] if container.is_some() => Some(*one),
+            [only] if container.is_some() => Some(*only),
             _ => None,
         };
         let container_is = |role: Role| container.is_some_and(|x| self.rscs[x].role == role);
-        let lost = host.is_some_and(|h| !self.status[h].online && self.status[h].unclean);
+        let host_lost = host.is_some_and(|h| !self.status[h].online && self.status[h].unclean);
         let c = &self.rscs[connection];
         let (online, reset) = if container.is_some_and(|x| self.status[x].failed) {
             (false, Some(true))
@@ -126,49 +130,48 @@ impl<'a> Cluster<'a> {
             (false, None)
         } else if c.role == Role::Stopped || container_is(Role::Stopped) {
             (false, Some(false))
-        } else if lost {
+        } else if host_lost {
             (false, Some(true))
         } else {
             (c.role == Role::Started, None)
         };
         let n = &mut self.status[node];
         n.online = online;
-        n.remote_reset = reset.unwrap_or(n.remote_reset);
+        n.requires_remote_reset = reset.unwrap_or(n.requires_remote_reset);
     }
 
-    /// A failure inside of a container restarts it, wherever it turned out to run. A guest is
-    /// stopped where its connection failed, too, if it was there and is no more:
-    /// it may have been left behind.
-    fn stop_containers_of_failed(&mut self) {
-        for (container, node) in std::mem::take(&mut self.stop_needed) {
+    /// Restarts each container with an inner failure. If a guest's container is not recorded as
+    /// active on the node of the failure, it is stopped there in case it was left behind.
+    fn mark_containers_for_recovery(&mut self) {
+        for (container, node) in std::mem::take(&mut self.containers_to_stop) {
             let guest = self.replica_of(container).is_none();
             if guest && !self.rscs[container].running_on.contains(&node) {
-                self.note_stray(container, node);
+                self.record_stray_container(container, node);
             } else {
-                self.rscs[container].failed_inside = true;
+                self.rscs[container].has_inner_failure = true;
             }
         }
     }
 
-    fn note_stray(&mut self, container: RscIx, node: NodeIx) {
-        if self.strays.iter().any(|s| (s.container, s.node) == (container, node)) {
+    fn record_stray_container(&mut self, container: RscIx, node: NodeIx) {
+        if self.stray_containers.iter().any(|s| (s.container, s.node) == (container, node)) {
             return;
         }
-        let can_stop = if self.status.reachable(self, node) {
+        let can_stop = if self.status.is_reachable(self, node) {
             let n = &self.nodes[node];
             !n.pending && (n.kind != NodeKind::Guest || self.status.can_fence(self, node))
         } else {
             self.status.stop_by_fencing(&self.facts, container, node);
             false
         };
-        self.strays.push(Stray { container, node, can_stop });
+        self.stray_containers.push(StrayContainer { container, node, can_stop });
     }
 
-    /// Notes what a failure inside of a container asks for.
-    pub(super) fn restart_container_of(&mut self, rsc: RscIx, node: NodeIx) {
+    /// The restart is deferred until all histories are unpacked and the container's node is known.
+    pub(super) fn request_container_restart(&mut self, rsc: RscIx, node: NodeIx) {
         self.status[rsc].failed = true;
         if let Some(container) = self.rscs[rsc].container {
-            self.stop_needed.push((container, node));
+            self.containers_to_stop.push((container, node));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One entry of a history, and which of two came later.
+//! Operation history entries and their chronological order.
 
 use std::cmp::Ordering;
 
@@ -7,95 +7,102 @@ use tierce_cib::xml::Element;
 
 use crate::action::Task;
 
-/// One entry of a history.
+/// A parsed `lrm_rsc_op` element.
 #[derive(Clone, Copy)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct HistoryEntry<'a> {
     pub xml: Element<'a>,
-    /// The operation's name. It tells apart the operations of [`Task::Other`].
+    /// Distinguishes operations that share `Task::Other`.
     pub name: &'a str,
     pub task: Task,
     pub interval: u64,
-    pub call: i64,
+    pub call_id: i64,
     pub rc: i64,
-    pub status: i64,
+    pub op_status: i64,
     pub target_rc: Option<i64>,
-    pub transition: i64,
-    pub changed: i64,
+    pub transition_id: i64,
+    /// Seconds since the Unix epoch, or 0 if unknown.
+    pub last_rc_change: i64,
 }
 
-impl<'a> Entry<'a> {
-    pub(crate) fn read(xml: Element<'a>) -> Option<Self> {
-        let number = |name: &str| xml.attr(name).and_then(values::leading_integer);
+impl<'a> HistoryEntry<'a> {
+    pub(crate) fn from_xml(xml: Element<'a>) -> Option<Self> {
+        let number = |name: &str| xml.attr(name).and_then(values::parse_leading_integer);
         let key = xml.attr("transition-key").or_else(|| {
             xml.attr("transition-magic").and_then(|m| m.split_once(';')).map(|(_, key)| key)
         });
         let mut parts = key.unwrap_or("").split(':');
         let _action = parts.next();
-        let transition = parts.next().and_then(values::leading_integer).unwrap_or(-1);
-        let target_rc = parts.next().and_then(values::leading_integer);
+        let transition_id = parts.next().and_then(values::parse_leading_integer).unwrap_or(-1);
+        let target_rc = parts.next().and_then(values::parse_leading_integer);
         let name = xml.attr("operation")?;
         Some(Self {
             xml,
             name,
-            task: Task::of_operation(name),
+            task: Task::from_operation_name(name),
             interval: number("interval").unwrap_or(0).max(0) as u64,
-            call: number("call-id").unwrap_or(0),
+            call_id: number("call-id").unwrap_or(0),
             rc: number("rc-code").unwrap_or(193),
-            status: number("op-status").unwrap_or(-1),
+            op_status: number("op-status").unwrap_or(-1),
             target_rc,
-            transition,
-            changed: number("last-rc-change").unwrap_or(0),
+            transition_id,
+            last_rc_change: number("last-rc-change").unwrap_or(0),
         })
     }
 
-    pub(crate) fn probe(&self) -> bool {
+    pub(crate) fn is_probe(&self) -> bool {
         self.task == Task::Monitor && self.interval == 0
     }
 
-    /// Whether a probe found that the agent, or what its parameters name, is not on that node.
-    pub(crate) fn not_there(&self) -> bool {
-        self.probe() && (matches!(self.rc, 2 | 5) || self.status == 7)
+    /// Returns true if a probe found the agent not installed, or its parameters invalid, on this
+    /// node.
+    pub(crate) fn is_unavailable_probe_result(&self) -> bool {
+        self.is_probe() && (matches!(self.rc, 2 | 5) || self.op_status == 7)
     }
 
-    /// The order in which entries of one node came to be.
-    pub(crate) fn order(&self, other: &Self) -> Ordering {
-        if self.call >= 0 && other.call >= 0 && self.call != other.call {
-            return self.call.cmp(&other.call);
+    /// Valid only for entries of the same node, because call ids are per node.
+    pub(crate) fn cmp_chronological(&self, other: &Self) -> Ordering {
+        if self.call_id >= 0 && other.call_id >= 0 && self.call_id != other.call_id {
+            return self.call_id.cmp(&other.call_id);
         }
-        if self.call == other.call && self.call >= 0 {
-            return self.changed.cmp(&other.changed);
+        if self.call_id == other.call_id && self.call_id >= 0 {
+            return self.last_rc_change.cmp(&other.last_rc_change);
         }
         // An operation in flight has no call id: it is newer, unless its transition is older.
-        match (self.call < 0, other.call < 0) {
-            (true, false) if self.transition >= other.transition => Ordering::Greater,
+        match (self.call_id < 0, other.call_id < 0) {
+            (true, false) if self.transition_id >= other.transition_id => Ordering::Greater,
             (true, false) => Ordering::Less,
-            (false, true) if other.transition >= self.transition => Ordering::Less,
+            (false, true) if other.transition_id >= self.transition_id => Ordering::Less,
             (false, true) => Ordering::Greater,
-            _ => self.transition.cmp(&other.transition),
+            _ => self.transition_id.cmp(&other.transition_id),
         }
     }
 
-    /// Whether this one is newer than one of another node.
-    pub(super) fn newer_than(&self, other: &Self) -> bool {
-        if self.changed > 0 && other.changed > 0 && self.changed != other.changed {
-            return self.changed > other.changed;
+    /// Compares entries of different nodes: by timestamp, then transition, then call id.
+    pub(super) fn is_newer_than(&self, other: &Self) -> bool {
+        if self.last_rc_change > 0
+            && other.last_rc_change > 0
+            && self.last_rc_change != other.last_rc_change
+        {
+            return self.last_rc_change > other.last_rc_change;
         }
-        if self.transition >= 0 && other.transition >= 0 && self.transition != other.transition {
-            return self.transition > other.transition;
+        if self.transition_id >= 0
+            && other.transition_id >= 0
+            && self.transition_id != other.transition_id
+        {
+            return self.transition_id > other.transition_id;
         }
-        self.call > other.call
+        self.call_id > other.call_id
     }
 }
 
-/// From which entry on a history tells of what is there now; nothing if all of it has ended. Where
-/// no start is recorded any more, a role that was changed or a monitor that found it running stands
-/// for that.
-pub(crate) fn current(entries: &[Entry<'_>]) -> Option<usize> {
+/// Returns the index at which the resource's current run begins, or `None` if it has stopped since.
+/// If no start is recorded, a role change or a successful monitor implies one.
+pub(crate) fn current_run_start(entries: &[HistoryEntry<'_>]) -> Option<usize> {
     let (mut start, mut stop, mut implied) = (None, None, None);
     for (i, e) in entries.iter().enumerate() {
         match e.task {
-            // One that did not come to its end ended nothing.
-            Task::Stop if e.status == 0 => stop = Some(i),
+            // A stop that did not complete does not end the run.
+            Task::Stop if e.op_status == 0 => stop = Some(i),
             Task::Start | Task::MigrateFrom => start = Some(i),
             Task::Monitor if start <= stop && implied <= stop && (e.rc == 0 || e.rc == 8) => {
                 implied = Some(i);

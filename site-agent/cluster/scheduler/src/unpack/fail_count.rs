@@ -9,10 +9,9 @@ use tierce_cib::values::{self, INFINITY, add_scores};
 
 use crate::arena::{NodeIx, RscIx};
 use crate::facts::Facts;
-use crate::model::{FailCount, Kind};
+use crate::model::{FailCount, ResourceKind};
 
-/// Strips an instance number.
-pub(crate) fn base_name(name: &str) -> &str {
+pub(crate) fn strip_instance_number(name: &str) -> &str {
     match name.rsplit_once(':') {
         Some((base, digits))
             if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) =>
@@ -23,20 +22,19 @@ pub(crate) fn base_name(name: &str) -> &str {
     }
 }
 
-/// Takes an attribute's name apart into resource and operation.
-fn split<'a>(name: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
+/// Splits `PREFIXRSC#OP_INTERVAL` into the resource and the operation.
+fn parse_failure_attribute<'a>(name: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
     name.strip_prefix(prefix)?.split_once('#')
 }
 
 impl<'a> Facts<'a> {
-    /// Reads the counts of a node from its attributes.
-    pub(super) fn index_fail_counts(&mut self, node: NodeIx) {
+    pub(super) fn unpack_fail_counts(&mut self, node: NodeIx) {
         let attributes = &self.nodes[node].attributes;
         let mut counts: Vec<FailCount<'a>> = attributes
             .iter()
             .filter_map(|(name, value)| {
-                let (resource, operation) = split(name, "fail-count-")?;
-                let count = values::score(value)?;
+                let (resource, operation) = parse_failure_attribute(name, "fail-count-")?;
+                let count = values::parse_score(value)?;
                 Some(FailCount { resource, operation, count })
             })
             .collect();
@@ -44,11 +42,11 @@ impl<'a> Facts<'a> {
         self.nodes[node].fail_counts = counts;
     }
 
-    /// Whether a count's resource name means this resource.
-    fn counts_for(&self, rsc: RscIx, name: &str) -> bool {
+    /// All instances of an anonymous clone share their fail counts.
+    fn matches_fail_count_name(&self, rsc: RscIx, name: &str) -> bool {
         let r = &self.rscs[rsc];
-        if r.instance.is_some() && self.anonymous(rsc) {
-            base_name(name) == r.base
+        if r.instance.is_some() && self.is_in_anonymous_clone(rsc) {
+            strip_instance_number(name) == r.base_id
         } else {
             name == r.id
         }
@@ -58,64 +56,67 @@ impl<'a> Facts<'a> {
     pub(crate) fn raw_fail_count(&self, rsc: RscIx, node: NodeIx) -> i32 {
         let mut sum = 0;
         for fc in &self.nodes[node].fail_counts {
-            if fc.count != 0 && self.counts_for(rsc, fc.resource) {
+            if fc.count != 0 && self.matches_fail_count_name(rsc, fc.resource) {
                 sum = add_scores(sum, fc.count);
             }
         }
         sum
     }
 
-    /// When the last failure of a primitive on a node was.
-    pub(crate) fn last_failure(&self, rsc: RscIx, node: NodeIx) -> i64 {
+    /// Seconds since the Unix epoch, or 0 if no failure is recorded.
+    pub(crate) fn last_failure_time(&self, rsc: RscIx, node: NodeIx) -> i64 {
         self.nodes[node]
             .attributes
             .iter()
             .filter_map(|(name, value)| {
-                let (resource, _) = split(name, "last-failure-")?;
-                self.counts_for(rsc, resource).then(|| values::leading_integer(value).unwrap_or(0))
+                let (resource, _) = parse_failure_attribute(name, "last-failure-")?;
+                self.matches_fail_count_name(rsc, resource)
+                    .then(|| values::parse_leading_integer(value).unwrap_or(0))
             })
             .max()
             .unwrap_or(0)
     }
 
-    /// Failures that count now. Those of a resource inside count for its container.
-    pub(crate) fn fail_count(&self, rsc: RscIx, node: NodeIx, expiring: bool) -> i32 {
+    /// Includes the failures of resources inside a container. `apply_timeout` excludes expired
+    /// failures.
+    pub(crate) fn fail_count(&self, rsc: RscIx, node: NodeIx, apply_timeout: bool) -> i32 {
         if self.nodes[node].fail_counts.is_empty() {
             return 0;
         }
         let mut count = self.raw_fail_count(rsc, node);
         let r = &self.rscs[rsc];
-        if expiring && count > 0 && r.failure_timeout > 0 {
-            let last = self.last_failure(rsc, node);
+        if apply_timeout && count > 0 && r.failure_timeout > 0 {
+            let last = self.last_failure_time(rsc, node);
             let blocked = self.blocking_failures.contains(&(rsc, node));
             if !blocked && last > 0 {
-                if self.now.epoch() > last + r.failure_timeout {
+                if self.now.epoch_seconds() > last + r.failure_timeout {
                     count = 0;
                 } else {
-                    // The failed operation may be in no history any more: a stop has taken the
-                    // place of a start.
-                    self.look_again(last + r.failure_timeout + 1);
+                    // Schedule the recheck here too: a later stop may have replaced the failed
+                    // start in the history.
+                    self.request_recheck(last + r.failure_timeout + 1);
                 }
             }
         }
-        // That nobody could connect to a bundle's container from here is no failure of the
-        // container.
-        let connects =
-            |f: RscIx| self.replica_of(f).is_some_and(|replica| replica.remote == Some(f));
-        for filler in r.fillers.iter().filter(|f| !connects(**f)) {
-            count = add_scores(count, self.fail_count(*filler, node, expiring));
+        // A failed connection to a bundle's container does not count against the container.
+        let is_bundle_connection =
+            |f: RscIx| self.replica_of(f).is_some_and(|replica| replica.connection == Some(f));
+        for hosted in r.hosted_resources.iter().filter(|f| !is_bundle_connection(**f)) {
+            count = add_scores(count, self.fail_count(*hosted, node, apply_timeout));
         }
         count
     }
 
-    /// Whether a primitive has failed too often on a node; then also what must not run there.
-    pub(crate) fn threshold_reached(&self, rsc: RscIx, node: NodeIx) -> Option<RscIx> {
-        if self.nodes[node].fail_counts.is_empty() || self.rscs[rsc].kind != Kind::Primitive {
+    /// If the primitive has reached `migration-threshold` on `node`, returns the resource to ban:
+    /// the whole clone for an anonymous instance.
+    pub(crate) fn threshold_ban_target(&self, rsc: RscIx, node: NodeIx) -> Option<RscIx> {
+        if self.nodes[node].fail_counts.is_empty() || self.rscs[rsc].kind != ResourceKind::Primitive
+        {
             return None;
         }
         let r = &self.rscs[rsc];
         if r.failure_ignored {
-            // To ignore a failure is not to count it either.
+            // Ignored failures do not count towards the threshold.
             return None;
         }
         let count = self.fail_count(rsc, node, true);
@@ -129,7 +130,7 @@ impl<'a> Facts<'a> {
         if count >= INFINITY && threshold == 0 {
             return None;
         }
-        let above = self.anonymous(rsc).then(|| self.top_of(rsc));
-        Some(above.unwrap_or(rsc))
+        let clone = self.is_in_anonymous_clone(rsc).then(|| self.top_level_of(rsc));
+        Some(clone.unwrap_or(rsc))
     }
 }

@@ -5,8 +5,7 @@ use tierce_cib::values::{self, INFINITY};
 use crate::facts::Facts;
 use crate::model::Health;
 
-/// Scores of the three colours and of a node as such.
-pub(crate) struct Scores {
+pub(crate) struct HealthScores {
     pub base: i32,
     pub green: i32,
     pub yellow: i32,
@@ -14,16 +13,16 @@ pub(crate) struct Scores {
 }
 
 impl Facts<'_> {
-    /// The scores of `node-health-strategy`. `None` if health does not count.
-    pub(crate) fn health_scores(&self) -> Option<Scores> {
+    /// Returns `None` if `node-health-strategy` is `none` or unknown.
+    pub(crate) fn health_scores(&self) -> Option<HealthScores> {
         let option = |name: &str, default: i32| {
-            self.options.raw.get(name).and_then(values::score).unwrap_or(default)
+            self.options.raw.get(name).and_then(values::parse_score).unwrap_or(default)
         };
         let strategy = self.options.raw.get("node-health-strategy").unwrap_or("none");
         Some(match strategy {
-            "migrate-on-red" => Scores { base: 0, green: 0, yellow: 0, red: -INFINITY },
-            "only-green" => Scores { base: 0, green: 0, yellow: -INFINITY, red: -INFINITY },
-            "progressive" | "custom" => Scores {
+            "migrate-on-red" => HealthScores { base: 0, green: 0, yellow: 0, red: -INFINITY },
+            "only-green" => HealthScores { base: 0, green: 0, yellow: -INFINITY, red: -INFINITY },
+            "progressive" | "custom" => HealthScores {
                 base: option("node-health-base", 0),
                 green: option("node-health-green", 0),
                 yellow: option("node-health-yellow", 0),
@@ -33,8 +32,8 @@ impl Facts<'_> {
         })
     }
 
-    /// Notes the health of each node.
-    pub(super) fn judge_health(&mut self) {
+    /// Each node gets the worst value among its health attributes.
+    pub(super) fn evaluate_node_health(&mut self) {
         if self.health_scores().is_none() {
             return;
         }
@@ -44,17 +43,17 @@ impl Facts<'_> {
                 if !name.starts_with("#health") {
                     continue;
                 }
-                let seen = match value.as_ref() {
+                let health = match value.as_ref() {
                     "red" => Health::Red,
                     "yellow" => Health::Yellow,
                     "green" => Health::Green,
-                    number => match values::score(number) {
+                    number => match values::parse_score(number) {
                         Some(n) if n <= -INFINITY => Health::Red,
                         Some(_) => Health::Green,
                         None => Health::Yellow,
                     },
                 };
-                worst = worst.min(seen);
+                worst = worst.min(health);
             }
             self.nodes[node].health = worst;
         }

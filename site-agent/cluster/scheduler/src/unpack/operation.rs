@@ -1,7 +1,7 @@
-//! What the configuration says of one operation: its timeout, and what follows from its failure.
+//! Resolves an operation's timeout and `on-fail` policy from the configuration.
 
-use tierce_cib::nvset::Pairs;
-use tierce_cib::rules::{Operation, Situation};
+use tierce_cib::nvset::NvPairs;
+use tierce_cib::rules::{Operation, RuleContext};
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
@@ -10,38 +10,37 @@ use crate::arena::RscIx;
 use crate::facts::Facts;
 use crate::model::{OnFail, OpConfig, Role};
 
-/// Options of one operation after precedence.
+/// The effective options of an operation, with `op_defaults` applied.
 #[derive(Debug, Clone)]
 pub(crate) struct OpOptions<'a> {
-    /// What follows from a failure.
     pub on_fail: OnFail,
     /// Milliseconds.
     pub timeout: u64,
     /// The operation or its defaults set a timeout.
     pub has_timeout: bool,
-    /// The element, if it is configured.
+    /// The `op` element, if the operation is configured.
     pub xml: Option<Element<'a>>,
 }
 
 impl<'a> Facts<'a> {
-    /// The configured operation of a name and interval; a disabled one counts only if asked for.
     pub(crate) fn op_config(
         &self,
         rsc: RscIx,
         name: &str,
         interval: u64,
-        disabled: bool,
+        include_disabled: bool,
     ) -> Option<&OpConfig<'a>> {
         self.rscs[rsc]
             .ops
             .iter()
-            .find(|o| o.name == name && o.interval == interval && (disabled || o.enabled))
+            .find(|o| o.name == name && o.interval == interval && (include_disabled || o.enabled))
     }
 
-    /// The options of an operation.
+    /// The timeout defaults to 20 s. A probe without its own `op` falls back to the timeout of the
+    /// most frequent monitor.
     pub(crate) fn op_options(&self, rsc: RscIx, name: &str, interval: u64) -> OpOptions<'a> {
         let config = self.op_config(rsc, name, interval, true);
-        let task = Task::of_operation(name);
+        let task = Task::from_operation_name(name);
         let probe = task == Task::Monitor && interval == 0;
         let xml = config.map(|c| c.xml).or_else(|| {
             let ops = &self.rscs[rsc].ops;
@@ -50,14 +49,14 @@ impl<'a> Facts<'a> {
             if probe { monitors.min_by_key(|o| o.interval).map(|o| o.xml) } else { None }
         });
         let meta = self.op_meta(rsc, name, interval, if probe { None } else { xml });
-        let mut timeout = meta.get("timeout").and_then(values::duration_ms).unwrap_or(20_000);
+        let mut timeout = meta.get("timeout").and_then(values::parse_duration_ms).unwrap_or(20_000);
         if probe
             && meta.get("timeout").is_none()
-            && let Some(word) = xml.and_then(|x| x.attr("timeout"))
+            && let Some(value) = xml.and_then(|x| x.attr("timeout"))
         {
-            timeout = values::duration_ms(word).unwrap_or(20_000);
+            timeout = values::parse_duration_ms(value).unwrap_or(20_000);
         }
-        let on_fail = self.on_fail(rsc, task, interval, &meta);
+        let on_fail = self.resolve_on_fail(rsc, task, interval, &meta);
         OpOptions {
             on_fail,
             timeout,
@@ -72,46 +71,45 @@ impl<'a> Facts<'a> {
         name: &str,
         interval: u64,
         xml: Option<Element<'a>>,
-    ) -> Pairs<'a> {
-        let mut meta = Pairs::default();
-        let at = Situation {
-            agent: Some(self.rscs[rsc].agent()),
+    ) -> NvPairs<'a> {
+        let mut meta = NvPairs::default();
+        let context = RuleContext {
+            agent: Some(self.rscs[rsc].agent_spec()),
             operation: Some(Operation { name, interval_ms: interval }),
-            ..self.situation()
+            ..self.rule_context()
         };
         if let Some(op) = xml {
             for (name, value) in op.attrs() {
-                meta.add_one(name, value);
+                meta.insert_if_absent(name, value);
             }
-            meta.add(op.children_named("meta_attributes"), &self.ids, &at);
+            meta.merge_sets(op.children_named("meta_attributes"), &self.ids, &context);
         }
         if let Some(defaults) = self.op_defaults {
-            meta.add(defaults.children_named("meta_attributes"), &self.ids, &at);
+            meta.merge_sets(defaults.children_named("meta_attributes"), &self.ids, &context);
         }
         meta
     }
 
-    /// Whether a failure of an operation blocks because somebody wrote so: that is for people to
-    /// end, and never expires.
-    pub(super) fn told_to_block(&self, rsc: RscIx, name: &str, interval: u64) -> bool {
+    /// A failure with an explicit `on-fail=block` never expires. An administrator must clear it.
+    pub(super) fn has_explicit_on_fail_block(&self, rsc: RscIx, name: &str, interval: u64) -> bool {
         let config = self.op_config(rsc, name, interval, true);
         config.is_some_and(|op| op.xml.attr("on-fail") == Some("block"))
     }
 
-    fn on_fail(&self, rsc: RscIx, task: Task, interval: u64, meta: &Pairs<'a>) -> OnFail {
+    fn resolve_on_fail(&self, rsc: RscIx, task: Task, interval: u64, meta: &NvPairs<'a>) -> OnFail {
         let r = &self.rscs[rsc];
-        let written = meta.get("on-fail").or_else(|| meta.get("on_fail"));
+        let configured = meta.get("on-fail").or_else(|| meta.get("on_fail"));
         let remote = r.remote_node.is_some() && r.agent == "remote";
-        let word = match (task, written) {
+        let value = match (task, configured) {
             (Task::Demote, None) => self.promoted_monitor_on_fail(rsc),
-            (_, Some("demote")) if !self.demotable(rsc, task, meta) => None,
-            // What can not be meant counts as not written.
+            (_, Some("demote")) if !self.allows_on_fail_demote(rsc, task, meta) => None,
+            // A value that is invalid for this operation falls back to the default.
             (Task::Stop, Some("stop" | "standby")) => None,
             (_, Some("restart-container")) if r.container.is_none() => None,
-            (_, word) => word,
+            (_, value) => value,
         };
-        match word {
-            Some("fence") if self.fencing() => return OnFail::Fence,
+        match value {
+            Some("fence") if self.is_fencing_enabled() => return OnFail::Fence,
             Some("fence" | "stop") => return OnFail::Stop,
             Some("block") => return OnFail::Block,
             Some("standby") => return OnFail::Standby,
@@ -127,21 +125,21 @@ impl<'a> Facts<'a> {
         }
         match task {
             _ if r.container.is_some() => OnFail::RestartContainer,
-            Task::Stop if self.fencing() => OnFail::Fence,
+            Task::Stop if self.is_fencing_enabled() => OnFail::Fence,
             Task::Stop => OnFail::Block,
             _ => OnFail::Restart,
         }
     }
 
     /// `on-fail="demote"` is for promote, and for recurring monitors of the promoted role.
-    fn demotable(&self, rsc: RscIx, task: Task, meta: &Pairs<'a>) -> bool {
-        if !self.promotable(rsc) {
+    fn allows_on_fail_demote(&self, rsc: RscIx, task: Task, meta: &NvPairs<'a>) -> bool {
+        if !self.is_in_promotable_clone(rsc) {
             return false;
         }
         task == Task::Promote
             || (task == Task::Monitor
                 && meta.get("role").and_then(Role::parse) == Some(Role::Promoted)
-                && meta.get("interval").and_then(values::duration_ms).unwrap_or(0) > 0)
+                && meta.get("interval").and_then(values::parse_duration_ms).unwrap_or(0) > 0)
     }
 
     fn promoted_monitor_on_fail(&self, rsc: RscIx) -> Option<&'a str> {
@@ -154,7 +152,7 @@ impl<'a> Facts<'a> {
                     && o.interval > 0
                     && o.role == Some(Role::Promoted)
             })
-            .find_map(|o| super::resources::op_word(self, o.xml, "on-fail"))
+            .find_map(|o| super::resources::op_attribute(self, o.xml, "on-fail"))
             .filter(|w| *w != "demote")
     }
 }

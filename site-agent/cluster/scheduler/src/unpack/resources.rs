@@ -1,31 +1,30 @@
-//! Resources: the tree of primitives, groups, clones with their instances, templates applied.
+//! Builds the resource tree of primitives, groups, clones and bundles, with templates applied.
 //!
-//! Meta-attributes are taken in this order: the resource's own with its template's, what its
-//! collectives say themselves, `rsc_defaults`, and last what its collective has by default.
-//! Instances of a clone are resources of their own that share the element they are made of.
+//! Meta-attributes take precedence in this order: the resource's own and its template's, those set
+//! on its ancestors, `rsc_defaults`, and the parent's defaults. Clone instances are separate
+//! resources that share one XML element.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use tierce_cib::nvset::Pairs;
-use tierce_cib::rules::{Agent, Situation};
+use tierce_cib::nvset::NvPairs;
+use tierce_cib::rules::{Agent, RuleContext};
 use tierce_cib::values::{self, INFINITY};
-use tierce_cib::views::resources::sets;
+use tierce_cib::views::resources::attribute_sets;
 use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::action::Task;
 use crate::arena::RscIx;
 use crate::facts::Facts;
-use crate::model::{Kind, MultipleActive, OpConfig, Requires, Resource, Role};
+use crate::model::{MultipleActive, OpConfig, Requires, Resource, ResourceKind, Role};
 use crate::status::RscStatus;
-use crate::unpack::Cluster;
+use crate::unpack::UnpackedCluster;
 
-/// More instances than this are refused: each costs memory, and a typing error must not take all of
-/// it.
-const MAX_INSTANCES: i64 = 10_000;
+/// Keeps a typo in `clone-max` from exhausting memory.
+const MAX_CLONE_INSTANCES: i64 = 10_000;
 
-impl<'a> Cluster<'a> {
+impl<'a> UnpackedCluster<'a> {
     pub(super) fn unpack_resources(
         &mut self,
         configuration: Option<Element<'a>>,
@@ -33,12 +32,13 @@ impl<'a> Cluster<'a> {
         let Some(section) = configuration.and_then(|c| c.child("resources")) else { return Ok(()) };
         let unfences = |e: Element<'a>| {
             e.attr("class") == Some("stonith")
-                && crate::implied::own_meta(e, "provides") == Some("unfencing")
+                && crate::implied::direct_meta_attribute(e, "provides") == Some("unfencing")
         };
-        self.unfencing = self.options.fencing_enabled && section.descendants().any(unfences);
+        self.unfencing_enabled =
+            self.options.fencing_enabled && section.descendants().any(unfences);
         for t in section.children_named("template") {
             if let Some(id) = t.id() {
-                self.templates.entry(id).or_default();
+                self.template_users.entry(id).or_default();
             }
         }
         let templates: HashMap<&'a str, Element<'a>> =
@@ -46,20 +46,20 @@ impl<'a> Cluster<'a> {
         for xml in section.children() {
             match xml.name() {
                 "primitive" | "group" | "clone" | "master" | "bundle" => {
-                    let rsc = self.make(xml, None, None, &templates)?;
-                    self.top.push(rsc);
+                    let rsc = self.unpack_resource(xml, None, None, &templates)?;
+                    self.top_level.push(rsc);
                 }
                 _ => {}
             }
         }
         let rscs = &self.facts.rscs;
-        self.facts.top.sort_by_key(|r| Reverse(rscs[*r].priority));
-        self.link_remotes();
+        self.facts.top_level.sort_by_key(|r| Reverse(rscs[*r].priority));
+        self.link_containers_and_connections();
         Ok(())
     }
 
-    /// Makes a resource and all that is in it.
-    pub(crate) fn make(
+    /// Also unpacks the resource's members, instances or replicas.
+    pub(crate) fn unpack_resource(
         &mut self,
         xml: Element<'a>,
         parent: Option<RscIx>,
@@ -68,19 +68,19 @@ impl<'a> Cluster<'a> {
     ) -> Result<RscIx, Error> {
         let base = xml.id().unwrap_or("");
         let kind = match xml.name() {
-            "group" => Kind::Group,
-            "clone" | "master" => Kind::Clone,
-            "bundle" => Kind::Bundle,
-            _ => Kind::Primitive,
+            "group" => ResourceKind::Group,
+            "clone" | "master" => ResourceKind::Clone,
+            "bundle" => ResourceKind::Bundle,
+            _ => ResourceKind::Primitive,
         };
         let template = xml.attr("template").and_then(|t| templates.get(t).copied());
         if let Some(name) = xml.attr("template")
             && parent.is_none_or(|p| {
-                self.rscs[p].children.is_empty() || self.rscs[p].kind == Kind::Group
+                self.rscs[p].children.is_empty() || self.rscs[p].kind == ResourceKind::Group
             })
             && instance.is_none_or(|i| i == 0)
         {
-            self.templates.entry(name).or_default().push(base);
+            self.template_users.entry(name).or_default().push(base);
         }
         let attr = |name: &str| {
             xml.attr(name).or_else(|| template.and_then(|t| t.attr(name))).unwrap_or("")
@@ -93,16 +93,20 @@ impl<'a> Cluster<'a> {
         if let Some(n) = instance {
             rsc.id = format!("{base}:{n}");
         }
-        self.meta(&mut rsc);
-        let status = self.interpret(&mut rsc, xml.name() == "master");
-        self.operations(&mut rsc);
-        if kind == Kind::Primitive {
-            let mut needs = Pairs::default();
-            needs.add(sets(xml, template, "utilization"), &self.ids, &self.situation());
+        self.resolve_meta_attributes(&mut rsc);
+        let status = self.apply_meta_attributes(&mut rsc, xml.name() == "master");
+        self.unpack_operations(&mut rsc);
+        if kind == ResourceKind::Primitive {
+            let mut needs = NvPairs::default();
+            needs.merge_sets(
+                attribute_sets(xml, template, "utilization"),
+                &self.ids,
+                &self.rule_context(),
+            );
             for (name, value) in needs.iter() {
-                rsc.utilization.insert(name, values::leading_integer(value).unwrap_or(0));
+                rsc.utilization.insert(name, values::parse_leading_integer(value).unwrap_or(0));
             }
-            self.has_fencing |= rsc.fence_device;
+            self.has_fence_device |= rsc.is_fence_device;
         }
         let id = rsc.id.clone();
         let ix = self.rscs.push(rsc);
@@ -112,36 +116,38 @@ impl<'a> Cluster<'a> {
             self.rscs[p].children.push(ix);
         }
         match kind {
-            Kind::Group => {
+            ResourceKind::Group => {
                 for child in xml.children_named("primitive") {
-                    self.make(child, Some(ix), instance, templates)?;
+                    self.unpack_resource(child, Some(ix), instance, templates)?;
                 }
             }
-            Kind::Clone => self.make_instances(ix, templates)?,
-            Kind::Bundle => self.make_replicas(ix, templates)?,
-            Kind::Primitive => {}
+            ResourceKind::Clone => self.create_clone_instances(ix, templates)?,
+            ResourceKind::Bundle => self.unpack_replicas(ix, templates)?,
+            ResourceKind::Primitive => {}
         }
         Ok(ix)
     }
 
-    fn make_instances(
+    fn create_clone_instances(
         &mut self,
         clone: RscIx,
         templates: &HashMap<&'a str, Element<'a>>,
     ) -> Result<(), Error> {
         let xml = self.rscs[clone].xml;
         let Some(inner) = xml.children().find(|c| matches!(c.name(), "primitive" | "group")) else {
-            return Err(Error::Invalid {
-                what: "a clone has nothing inside".into(),
-                place: format!("clone id={}", xml.id().unwrap_or("")),
+            return Err(Error::InvalidConfig {
+                reason: "a clone must contain a primitive or a group".into(),
+                location: format!("clone id={}", xml.id().unwrap_or("")),
             });
         };
-        let plain = |e: Element<'a>| {
+        let is_system_service = |e: Element<'a>| {
             matches!(e.attr("class"), Some("lsb" | "systemd" | "service" | "upstart"))
         };
-        if self.rscs[clone].unique && (plain(inner) || inner.children_named("primitive").any(plain))
+        if self.rscs[clone].unique
+            && (is_system_service(inner)
+                || inner.children_named("primitive").any(is_system_service))
         {
-            // Such agents can not tell instances apart.
+            // Agents of these classes cannot distinguish instances, so the clone must be anonymous.
             let nodes = self.nodes.len() as u32;
             let r = &mut self.rscs[clone];
             r.unique = false;
@@ -149,42 +155,43 @@ impl<'a> Cluster<'a> {
             r.clone_max = r.clone_max.min(nodes);
         }
         let max = self.rscs[clone].clone_max;
-        if i64::from(max) > MAX_INSTANCES {
-            return Err(Error::Invalid {
-                what: format!("clone-max is more than {MAX_INSTANCES}"),
-                place: format!("clone id={}", xml.id().unwrap_or("")),
+        if i64::from(max) > MAX_CLONE_INSTANCES {
+            return Err(Error::InvalidConfig {
+                reason: format!("clone-max is more than {MAX_CLONE_INSTANCES}"),
+                location: format!("clone id={}", xml.id().unwrap_or("")),
             });
         }
         for n in 0..max.max(1) {
-            let instance = self.make(inner, Some(clone), Some(n), templates)?;
+            let instance = self.unpack_resource(inner, Some(clone), Some(n), templates)?;
             if max == 0 {
-                // It is there only so that what still runs has a place.
-                let mut all = vec![instance];
-                all.extend(self.rscs[instance].children.clone());
-                for r in all {
+                // With `clone-max=0`, this instance exists only to represent one that is still
+                // running.
+                let mut resources = vec![instance];
+                resources.extend(self.rscs[instance].children.clone());
+                for r in resources {
                     self.status[r].removed = true;
                 }
             }
         }
-        let top = self.top_of(clone);
+        let top = self.top_level_of(clone);
         for e in std::iter::once(inner).chain(inner.children_named("primitive")) {
             if let Some(id) = e.id() {
-                self.clone_of.insert(id, top);
+                self.clone_by_member_id.insert(id, top);
             }
         }
         Ok(())
     }
 
-    /// One more instance of a clone, for a history that has no other place.
-    pub(super) fn extra_instance(&mut self, clone: RscIx) -> Result<RscIx, Error> {
+    /// Used for history that fits no configured instance. The new instance is marked as removed.
+    pub(super) fn create_surplus_instance(&mut self, clone: RscIx) -> Result<RscIx, Error> {
         let number = self.rscs[clone].children.len() as u32;
         let first = self.rscs[clone].children[0];
         let xml = self.rscs[first].xml;
         let templates = self.template_elements();
-        let ix = self.make(xml, Some(clone), Some(number), &templates)?;
-        let mut all = vec![ix];
-        all.extend(self.rscs[ix].children.clone());
-        for r in all {
+        let ix = self.unpack_resource(xml, Some(clone), Some(number), &templates)?;
+        let mut resources = vec![ix];
+        resources.extend(self.rscs[ix].children.clone());
+        for r in resources {
             self.status[r].removed = true;
         }
         Ok(ix)
@@ -201,51 +208,56 @@ impl<'a> Cluster<'a> {
             .collect()
     }
 
-    fn meta(&self, rsc: &mut Resource<'a>) {
-        let mut meta = Pairs::default();
-        let at = Situation {
-            agent: (rsc.kind == Kind::Primitive).then(|| rsc.agent()),
-            ..self.situation()
+    fn resolve_meta_attributes(&self, rsc: &mut Resource<'a>) {
+        let mut meta = NvPairs::default();
+        let context = RuleContext {
+            agent: (rsc.kind == ResourceKind::Primitive).then(|| rsc.agent_spec()),
+            ..self.rule_context()
         };
-        meta.add(sets(rsc.xml, rsc.template, "meta_attributes"), &self.ids, &at);
-        let mut above = rsc.parent;
-        while let Some(parent) = above.map(|p| &self.rscs[p]) {
-            meta.add(parent.xml.children_named("meta_attributes"), &self.ids, &at);
-            above = parent.parent;
+        meta.merge_sets(
+            attribute_sets(rsc.xml, rsc.template, "meta_attributes"),
+            &self.ids,
+            &context,
+        );
+        let mut ancestor = rsc.parent;
+        while let Some(parent) = ancestor.map(|p| &self.rscs[p]) {
+            meta.merge_sets(parent.xml.children_named("meta_attributes"), &self.ids, &context);
+            ancestor = parent.parent;
         }
-        // A default can be for this agent alone: it has a word before the collective's defaults.
+        // A default can be specific to this agent, so it overrides the defaults inherited from the
+        // parent.
         if let Some(defaults) = self.rsc_defaults {
-            meta.add(defaults.children_named("meta_attributes"), &self.ids, &at);
+            meta.merge_sets(defaults.children_named("meta_attributes"), &self.ids, &context);
         }
         if let Some(parent) = rsc.parent {
             for (name, value) in self.rscs[parent].meta.iter() {
-                meta.add_one(name, value);
+                meta.insert_if_absent(name, value);
             }
         }
-        if rsc.kind == Kind::Clone {
-            meta.add_one("resource-stickiness", "1");
+        if rsc.kind == ResourceKind::Clone {
+            meta.insert_if_absent("resource-stickiness", "1");
         }
         rsc.meta = meta;
     }
 
-    fn interpret(&self, rsc: &mut Resource<'a>, master: bool) -> RscStatus {
+    fn apply_meta_attributes(&self, rsc: &mut Resource<'a>, is_legacy_master: bool) -> RscStatus {
         let meta = std::mem::take(&mut rsc.meta);
         let get = |name: &str| meta.get(name);
-        // A word that is no boolean is no "true".
+        // An invalid boolean counts as false, not as the default.
         let flag = |name: &str, default: bool| {
-            get(name).map_or(default, |word| values::boolean(word) == Some(true))
+            get(name).map_or(default, |value| values::parse_bool(value) == Some(true))
         };
-        rsc.maintenance = flag("maintenance", false) || self.options.maintenance;
+        rsc.maintenance = flag("maintenance", false) || self.options.maintenance_mode;
         let managed = flag("is-managed", true) && !rsc.maintenance;
         rsc.critical = flag("critical", true);
-        rsc.priority = get("priority").and_then(values::score).unwrap_or(0);
-        rsc.stickiness = get("resource-stickiness").and_then(values::score).unwrap_or(0);
-        rsc.migration_threshold = match get("migration-threshold").and_then(values::score) {
+        rsc.priority = get("priority").and_then(values::parse_score).unwrap_or(0);
+        rsc.stickiness = get("resource-stickiness").and_then(values::parse_score).unwrap_or(0);
+        rsc.migration_threshold = match get("migration-threshold").and_then(values::parse_score) {
             Some(n) if n >= 0 => n,
             _ => INFINITY,
         };
         rsc.failure_timeout = get("failure-timeout")
-            .and_then(values::duration_ms)
+            .and_then(values::parse_duration_ms)
             .map_or(0, |ms| (ms / 1000).cast_signed());
         rsc.multiple_active = match get("multiple-active").map(str::to_ascii_lowercase).as_deref() {
             Some("stop_only") => MultipleActive::StopOnly,
@@ -254,27 +266,27 @@ impl<'a> Cluster<'a> {
             _ => MultipleActive::StopStart,
         };
         rsc.stop_unexpected = rsc.multiple_active == MultipleActive::StopUnexpected;
-        // A connection to a remote node moves without a stop of all that runs there; that of a
-        // guest goes with the guest.
-        let remote = rsc.is_connection();
+        // A remote node's connection can move without stopping the node's resources. A guest's
+        // connection moves with its container.
+        let remote = rsc.is_remote_connection();
         let allow_migrate = flag("allow-migrate", remote && get("container").is_none());
-        rsc.fence_device = rsc.class == "stonith";
-        rsc.requires = self.requires(rsc, get("requires"));
-        if rsc.kind == Kind::Clone {
+        rsc.is_fence_device = rsc.class == "stonith";
+        rsc.requires = self.resolve_requires(rsc, get("requires"));
+        if rsc.kind == ResourceKind::Clone {
             let number = |name: &str, legacy: &str| {
                 get(name)
                     .or_else(|| get(legacy))
-                    .and_then(values::leading_integer)
-                    .map(|n| n.clamp(0, MAX_INSTANCES + 1) as u32)
+                    .and_then(values::parse_leading_integer)
+                    .map(|n| n.clamp(0, MAX_CLONE_INSTANCES + 1) as u32)
             };
             rsc.clone_node_max = number("clone-node-max", "clone_node_max").unwrap_or(1);
             rsc.clone_max = number("clone-max", "clone_max").unwrap_or_else(|| {
                 let known = self.nodes.keys().filter(|n| {
                     let n = &self.nodes[*n];
-                    // The nodes inside of a bundle come with the bundle,
-                    // if nobody named them before.
-                    let here = n.configured || self.rsc_by_id.contains_key(n.name.as_ref());
-                    !n.removed && (!n.bundled || here)
+                    // A bundle node counts only if the `nodes` section lists it or its bundle is
+                    // already unpacked.
+                    let declared = n.configured || self.rsc_by_id.contains_key(n.name.as_ref());
+                    !n.removed && (!n.is_bundle_node || declared)
                 });
                 known.count().max(1) as u32
             });
@@ -286,7 +298,7 @@ impl<'a> Cluster<'a> {
             rsc.notify = flag("notify", false);
             rsc.ordered = flag("ordered", false);
             rsc.interleave = flag("interleave", false);
-            rsc.promotable = flag("promotable", master);
+            rsc.promotable = flag("promotable", is_legacy_master);
             rsc.promoted_max = number("promoted-max", "master-max").unwrap_or(1);
             rsc.promoted_node_max = number("promoted-node-max", "master-node-max").unwrap_or(1);
         } else if let Some(p) = rsc.parent {
@@ -294,55 +306,55 @@ impl<'a> Cluster<'a> {
             rsc.notify = parent.notify;
             rsc.promotable = parent.promotable;
         }
-        rsc.target_role = get("target-role").map_or(Role::Unknown, |w| target_role(rsc, w));
+        rsc.target_role = get("target-role").map_or(Role::Unknown, |w| parse_target_role(rsc, w));
         rsc.requested_role = rsc.target_role;
         rsc.meta = meta;
         RscStatus { managed, allow_migrate, ..RscStatus::default() }
     }
 
-    fn requires(&self, rsc: &Resource<'a>, word: Option<&str>) -> Requires {
+    fn resolve_requires(&self, rsc: &Resource<'a>, value: Option<&str>) -> Requires {
         let fencing = self.options.fencing_enabled;
-        let default = if rsc.fence_device || rsc.is_connection() {
+        let default = if rsc.is_fence_device || rsc.is_remote_connection() {
             Requires::Quorum
-        } else if fencing && self.unfencing {
+        } else if fencing && self.unfencing_enabled {
             Requires::Unfencing
         } else if fencing {
             Requires::Fencing
         } else {
             Requires::Quorum
         };
-        match word.map(str::to_ascii_lowercase).as_deref() {
+        match value.map(str::to_ascii_lowercase).as_deref() {
             Some("nothing") => Requires::Nothing,
-            Some("fencing") if fencing && !rsc.fence_device => Requires::Fencing,
-            Some("unfencing") if fencing && !rsc.fence_device => Requires::Unfencing,
+            Some("fencing") if fencing && !rsc.is_fence_device => Requires::Fencing,
+            Some("unfencing") if fencing && !rsc.is_fence_device => Requires::Unfencing,
             Some("quorum" | "fencing" | "unfencing") => Requires::Quorum,
             _ => default,
         }
     }
 
-    fn operations(&self, rsc: &mut Resource<'a>) {
+    fn unpack_operations(&self, rsc: &mut Resource<'a>) {
         let mut ops: Vec<OpConfig<'a>> = Vec::new();
-        for holder in [Some(rsc.xml), rsc.template].into_iter().flatten() {
-            let block = holder.child("operations").and_then(|o| self.ids.resolve(o));
+        for owner in [Some(rsc.xml), rsc.template].into_iter().flatten() {
+            let block = owner.child("operations").and_then(|o| self.ids.resolve_ref(o));
             for raw in block.iter().flat_map(|b| b.children_named("op")) {
-                let Some(op) = self.ids.resolve(raw) else { continue };
+                let Some(op) = self.ids.resolve_ref(raw) else { continue };
                 let Some(name) = op.attr("name") else { continue };
-                let meta = |key: &str| op_word(self, op, key);
-                let interval = meta("interval").and_then(values::duration_ms).unwrap_or(0);
+                let meta = |key: &str| op_attribute(self, op, key);
+                let interval = meta("interval").and_then(values::parse_duration_ms).unwrap_or(0);
                 let role = meta("role").and_then(Role::parse);
-                let enabled = meta("enabled").is_none_or(|w| values::boolean(w) != Some(false));
-                // An own operation takes the place of its template's of that name,
-                // for the same kind of role.
+                let enabled = meta("enabled").is_none_or(|w| values::parse_bool(w) != Some(false));
+                // The resource's own operation overrides a template operation with the same name
+                // and an equivalent role.
                 let kind =
                     |r: Option<Role>| r.filter(|r| !matches!(r, Role::Started | Role::Unpromoted));
                 let same = |o: &OpConfig<'a>| o.name == name && kind(o.role) == kind(role);
-                if holder != rsc.xml && ops.iter().any(same) {
+                if owner != rsc.xml && ops.iter().any(same) {
                     continue;
                 }
                 ops.push(OpConfig {
                     xml: op,
                     name,
-                    task: Task::of_operation(name),
+                    task: Task::from_operation_name(name),
                     interval,
                     role,
                     enabled,
@@ -352,64 +364,63 @@ impl<'a> Cluster<'a> {
         rsc.ops = ops;
     }
 
-    fn link_remotes(&mut self) {
-        let all: Vec<RscIx> = self.rscs.keys().collect();
-        for ix in all {
+    fn link_containers_and_connections(&mut self) {
+        let resources: Vec<RscIx> = self.rscs.keys().collect();
+        for ix in resources {
             let r = &self.rscs[ix];
-            if r.kind != Kind::Primitive || r.instance.is_some_and(|n| n > 0) {
+            if r.kind != ResourceKind::Primitive || r.instance.is_some_and(|n| n > 0) {
                 continue;
             }
             let container = r.meta.get("container").and_then(|c| self.rsc_by_id.get(c));
             if let Some(container) = container.copied().filter(|c| *c != ix) {
                 self.rscs[ix].container = Some(container);
-                self.rscs[container].fillers.push(ix);
+                self.rscs[container].hosted_resources.push(ix);
             }
             let r = &self.rscs[ix];
-            if r.is_connection()
-                && let Some(node) = self.node_by_name.get(r.base).copied()
+            if r.is_remote_connection()
+                && let Some(node) = self.node_by_name.get(r.base_id).copied()
             {
                 self.rscs[ix].remote_node = Some(node);
                 let remote = self.rscs[ix].container.is_none();
                 let interval = self.parameters(ix, None, None);
                 let interval =
-                    interval.get("reconnect_interval").and_then(|i| values::duration_ms(i));
+                    interval.get("reconnect_interval").and_then(|i| values::parse_duration_ms(i));
                 if let Some(ms) = interval.filter(|ms| *ms > 0) {
                     let r = &mut self.rscs[ix];
-                    (r.reconnects, r.failure_timeout) = (true, (ms / 1000).cast_signed());
+                    (r.has_reconnect_interval, r.failure_timeout) =
+                        (true, (ms / 1000).cast_signed());
                 }
                 self.nodes[node].connection = Some(ix);
-                // A remote node of which nothing was ever heard is no better than such a member.
+                // Startup fencing applies to unseen remote nodes as it does to members.
                 self.status[node].unclean |=
                     remote && self.options.fencing_enabled && self.options.startup_fencing;
             }
         }
-        self.link_replicas();
+        self.link_replicas_to_nodes();
     }
 }
 
-/// A word of an operation: an attribute, or a meta-attribute of it.
-pub(super) fn op_word<'a>(facts: &Facts<'a>, op: Element<'a>, key: &str) -> Option<&'a str> {
-    op.attr(key)
-        .or_else(|| Pairs::of(op, "meta_attributes", &facts.ids, &facts.situation()).get(key))
+/// An XML attribute of the `op` element overrides a meta-attribute of the same name.
+pub(super) fn op_attribute<'a>(facts: &Facts<'a>, op: Element<'a>, key: &str) -> Option<&'a str> {
+    op.attr(key).or_else(|| {
+        NvPairs::from_element(op, "meta_attributes", &facts.ids, &facts.rule_context()).get(key)
+    })
 }
 
 impl<'a> Resource<'a> {
-    /// Its agent, for rules.
-    pub(crate) fn agent(&self) -> Agent<'a> {
+    pub(crate) fn agent_spec(&self) -> Agent<'a> {
         let provider = (!self.provider.is_empty()).then_some(self.provider);
-        Agent { class: self.class, provider, kind: self.agent }
+        Agent { class: self.class, provider, agent_type: self.agent }
     }
 
-    /// Whether it is the connection to a remote executor.
-    pub(crate) fn is_connection(&self) -> bool {
+    pub(crate) fn is_remote_connection(&self) -> bool {
         self.class == "ocf" && self.provider == "pacemaker" && self.agent == "remote"
     }
 
-    /// A resource before its meta-attributes are known.
-    pub(super) fn new(base: &'a str, xml: Element<'a>, kind: Kind) -> Self {
+    pub(super) fn new(base: &'a str, xml: Element<'a>, kind: ResourceKind) -> Self {
         Self {
             id: base.to_owned(),
-            base,
+            base_id: base,
             xml,
             template: None,
             kind,
@@ -419,15 +430,15 @@ impl<'a> Resource<'a> {
             class: "",
             provider: "",
             agent: "",
-            meta: Pairs::default(),
+            meta: NvPairs::default(),
             ops: Vec::new(),
             maintenance: false,
             failure_ignored: false,
             demote_only: false,
             stop_failed: false,
             start_pending: false,
-            pending: None,
-            failed_inside: false,
+            pending_label: None,
+            has_inner_failure: false,
             stop_unexpected: false,
             critical: true,
             unique: false,
@@ -435,13 +446,13 @@ impl<'a> Resource<'a> {
             ordered: false,
             interleave: false,
             promotable: false,
-            fence_device: false,
+            is_fence_device: false,
             requires: Requires::Nothing,
             priority: 0,
             stickiness: 0,
             migration_threshold: INFINITY,
             failure_timeout: 0,
-            reconnects: false,
+            has_reconnect_interval: false,
             multiple_active: MultipleActive::StopStart,
             clone_max: 0,
             clone_node_max: 1,
@@ -450,26 +461,26 @@ impl<'a> Resource<'a> {
             promoted_node_max: 0,
             utilization: HashMap::new(),
             container: None,
-            fillers: Vec::new(),
+            hosted_resources: Vec::new(),
             remote_node: None,
             replicas: Vec::new(),
-            inner: None,
+            inner_clone: None,
             recorded_lock: None,
             role: Role::Stopped,
             requested_role: Role::Unknown,
             target_role: Role::Unknown,
             running_on: Vec::new(),
             known_on: Vec::new(),
-            dangling: Vec::new(),
+            dangling_migrations: Vec::new(),
             history: Vec::new(),
             history_name: None,
         }
     }
 }
 
-/// The role that `target-role` limits a resource to; `Unknown` if it does not limit.
-fn target_role(rsc: &Resource<'_>, word: &str) -> Role {
-    match Role::parse(word) {
+/// Returns `Unknown` if the value imposes no limit.
+fn parse_target_role(rsc: &Resource<'_>, value: &str) -> Role {
+    match Role::parse(value) {
         None | Some(Role::Started) => Role::Unknown,
         Some(role) if role >= Role::Unpromoted && !rsc.promotable => Role::Unknown,
         Some(role) => role,

@@ -1,24 +1,24 @@
-//! Status: tickets, the state of each node, and then the histories.
+//! Unpacks the status section: tickets, node states, then operation histories.
 //!
-//! With fencing a node that can not be trusted is *unclean*: what it ran counts as running until it
-//! is fenced. Without fencing an absent node is simply off. Histories of members come before those
-//! of remote nodes, for only then it is known whether the connections are up.
+//! With fencing, a node in an unknown state is *unclean*: its resources count as active until it is
+//! fenced. Without fencing, an absent node is offline. The histories of members come first, because
+//! they show which remote connections are up.
 
 use std::borrow::Cow;
 
-use tierce_cib::nvset::Pairs;
+use tierce_cib::nvset::NvPairs;
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
 use crate::model::{NodeKind, Role, Ticket};
-use crate::options::NoQuorum;
-use crate::unpack::Cluster;
+use crate::options::NoQuorumPolicy;
+use crate::unpack::UnpackedCluster;
 
-/// What a node's membership words say.
+/// The `join` attribute of `node_state`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Join {
+enum JoinState {
     Member,
     Pending,
     Down,
@@ -26,27 +26,27 @@ enum Join {
     Other,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> UnpackedCluster<'a> {
     pub(super) fn unpack_status(&mut self, status: Option<Element<'a>>) -> Result<(), Error> {
         let Some(status) = status else { return Ok(()) };
         self.unpack_tickets(status);
         let states: Vec<_> = status.children_named("node_state").collect();
-        let mut known = Vec::new();
+        let mut node_states = Vec::new();
         for xml in states {
             let by_id = xml.id().and_then(|id| self.node_by_id.get(id).copied());
             let by_name = xml.attr("uname").and_then(|name| self.node_by_name.get(name).copied());
             let Some(node) = by_name.or(by_id) else { continue };
-            self.node_attributes(node, xml);
+            self.unpack_transient_attributes(node, xml);
             if self.nodes[node].kind == NodeKind::Member {
-                self.judge(node, xml);
+                self.evaluate_member_state(node, xml);
             }
             self.nodes[node].was_fenced = values::is_true(xml.attr("node_fenced"));
-            known.push((node, xml));
+            node_states.push((node, xml));
         }
-        self.mark_quorum_losers();
-        self.judge_health();
-        self.read_histories(&known)?;
-        self.after_histories();
+        self.fence_inquorate_partition();
+        self.evaluate_node_health();
+        self.unpack_all_histories(&node_states)?;
+        self.unmanage_blocked_resources();
         Ok(())
     }
 
@@ -62,20 +62,24 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    fn node_attributes(&mut self, node: NodeIx, xml: Element<'a>) {
-        let mut found = Pairs::default();
-        for holder in xml.children_named("transient_attributes") {
-            let sets = holder.children_named("instance_attributes");
-            found.add(sets, &self.ids, &self.situation());
-            // What the node tells of its capacity fills in what is not configured.
-            let mut capacity = Pairs::default();
-            capacity.add(holder.children_named("utilization"), &self.ids, &self.situation());
+    fn unpack_transient_attributes(&mut self, node: NodeIx, xml: Element<'a>) {
+        let mut attributes = NvPairs::default();
+        for section in xml.children_named("transient_attributes") {
+            let sets = section.children_named("instance_attributes");
+            attributes.merge_sets(sets, &self.ids, &self.rule_context());
+            // Configured utilization overrides the values that the node reports.
+            let mut capacity = NvPairs::default();
+            capacity.merge_sets(
+                section.children_named("utilization"),
+                &self.ids,
+                &self.rule_context(),
+            );
             for (name, value) in capacity.iter() {
-                let free = values::leading_integer(value).unwrap_or(0);
+                let free = values::parse_leading_integer(value).unwrap_or(0);
                 self.nodes[node].utilization.entry(name).or_insert(free);
             }
         }
-        for (name, value) in found.iter() {
+        for (name, value) in attributes.iter() {
             self.nodes[node].attributes.insert(name, Cow::Borrowed(value));
         }
         let n = &self.nodes[node];
@@ -83,53 +87,54 @@ impl<'a> Cluster<'a> {
             self.nodes[node].unseen = false;
             self.status[node].unclean = false;
         }
-        self.index_fail_counts(node);
-        if self.node_flag(node, "standby") {
+        self.unpack_fail_counts(node);
+        if self.is_node_attribute_true(node, "standby") {
             self.nodes[node].standby = true;
         }
-        if self.node_flag(node, "maintenance") {
+        if self.is_node_attribute_true(node, "maintenance") {
             self.nodes[node].maintenance = true;
         }
-        if let Some(word) = self.node_attribute(node, "resource-discovery-enabled")
-            && values::boolean(word) == Some(false)
+        if let Some(setting) = self.node_attribute(node, "resource-discovery-enabled")
+            && values::parse_bool(setting) == Some(false)
             && self.nodes[node].is_remote()
         {
-            self.nodes[node].discovery = false;
+            self.nodes[node].discovery_enabled = false;
         }
     }
 
-    /// Decides whether a member is online, pending, off or unclean.
-    fn judge(&mut self, node: NodeIx, xml: Element<'a>) {
-        let since = |word: Option<&str>, yes: &str| {
-            word.is_some_and(|w| {
-                w.eq_ignore_ascii_case(yes)
-                    || values::boolean(w) == Some(true)
-                    || values::leading_integer(w).is_some_and(|n| n > 0)
+    /// Decides whether a member is online, pending, offline or unclean.
+    fn evaluate_member_state(&mut self, node: NodeIx, xml: Element<'a>) {
+        let is_set = |value: Option<&str>, keyword: &str| {
+            value.is_some_and(|w| {
+                w.eq_ignore_ascii_case(keyword)
+                    || values::parse_bool(w) == Some(true)
+                    || values::parse_leading_integer(w).is_some_and(|n| n > 0)
             })
         };
-        let seen = xml.attr("in_ccm");
-        let in_cluster = since(seen, "true");
-        let process = since(xml.attr("crmd"), "online");
+        let in_ccm = xml.attr("in_ccm");
+        let in_cluster = is_set(in_ccm, "true");
+        let controller_online = is_set(xml.attr("crmd"), "online");
         let join = match xml.attr("join") {
-            Some("member") => Join::Member,
-            Some("pending") => Join::Pending,
-            Some("down") | None => Join::Down,
-            Some("banned") => Join::Banned,
-            Some(_) => Join::Other,
+            Some("member") => JoinState::Member,
+            Some("pending") => JoinState::Pending,
+            Some("down") | None => JoinState::Down,
+            Some("banned") => JoinState::Banned,
+            Some(_) => JoinState::Other,
         };
         let expected_up = xml.attr("expected") == Some("member");
         let terminate = self.node_attribute(node, "terminate").is_some_and(|w| {
-            values::boolean(w).unwrap_or_else(|| values::leading_integer(w).is_some_and(|n| n > 0))
+            values::parse_bool(w)
+                .unwrap_or_else(|| values::parse_leading_integer(w).is_some_and(|n| n > 0))
         });
-        let shutdown = self.asked_to_shut_down(node);
+        let shutdown = self.is_shutdown_requested(node);
         let n = &mut self.facts.nodes[node];
         let status = &mut self.status[node];
-        n.member = in_cluster;
+        n.in_membership = in_cluster;
         n.expected_up = expected_up;
         status.shutdown = shutdown;
         if !self.facts.options.fencing_enabled {
-            status.online = in_cluster && process && join == Join::Member;
-            if in_cluster && !process && expected_up && !shutdown {
+            status.online = in_cluster && controller_online && join == JoinState::Member;
+            if in_cluster && !controller_online && expected_up && !shutdown {
                 self.mark_for_fencing(node, "peer is unexpectedly down");
             }
             let n = &mut self.nodes[node];
@@ -140,41 +145,41 @@ impl<'a> Cluster<'a> {
         }
         status.online = in_cluster;
         let pending_too_long =
-            self.facts.options.node_pending_timeout > 0 && in_cluster && !process && {
-                let joined = seen.and_then(values::leading_integer).unwrap_or(0);
+            self.facts.options.node_pending_timeout_ms > 0 && in_cluster && !controller_online && {
+                let joined = in_ccm.and_then(values::parse_leading_integer).unwrap_or(0);
                 joined > 1
-                    && self.facts.now.epoch() - joined
-                        >= (self.facts.options.node_pending_timeout / 1000).cast_signed()
+                    && self.facts.now.epoch_seconds() - joined
+                        >= (self.facts.options.node_pending_timeout_ms / 1000).cast_signed()
             };
         let reason = if shutdown {
-            status.online = process;
+            status.online = controller_online;
             n.expected_up = false;
             None
-        } else if seen.is_none() {
+        } else if in_ccm.is_none() {
             Some("peer has not been seen by the cluster")
-        } else if join == Join::Banned {
+        } else if join == JoinState::Banned {
             Some("peer failed Pacemaker membership criteria")
         } else if !terminate && !expected_up && pending_too_long {
             Some("peer pending timed out on joining the process group")
         } else if !terminate && !expected_up {
-            if in_cluster || process {
+            if in_cluster || controller_online {
                 n.standby = true;
                 n.pending = true;
             }
             None
-        } else if terminate && join == Join::Down && !in_cluster && !process {
+        } else if terminate && join == JoinState::Down && !in_cluster && !controller_online {
             status.online = false;
             None
         } else if !in_cluster {
             n.fence_priority_delay = true;
             Some("peer is no longer part of the cluster")
-        } else if !process {
+        } else if !controller_online {
             Some("peer process is no longer available")
         } else if terminate {
             Some("fencing was requested")
-        } else if join == Join::Member {
+        } else if join == JoinState::Member {
             None
-        } else if matches!(join, Join::Pending | Join::Down) {
+        } else if matches!(join, JoinState::Pending | JoinState::Down) {
             n.standby = true;
             n.pending = true;
             None
@@ -186,33 +191,32 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether a node is asked to shut down.
-    pub(super) fn asked_to_shut_down(&self, node: NodeIx) -> bool {
+    pub(super) fn is_shutdown_requested(&self, node: NodeIx) -> bool {
         self.node_attribute(node, "shutdown").is_some_and(|w| {
-            values::leading_integer(w).map_or(values::boolean(w) == Some(true), |n| n != 0)
+            values::parse_leading_integer(w).map_or(values::parse_bool(w) == Some(true), |n| n != 0)
         })
     }
 
-    /// `no-quorum-policy=fence`: all members of this partition are to be fenced,
-    /// if there ever was quorum.
-    fn mark_quorum_losers(&mut self) {
-        if self.quorate || self.options.no_quorum != NoQuorum::Fence {
+    /// With `no-quorum-policy=fence`, marks all nodes of an inquorate partition for fencing, but
+    /// only if it once had quorum.
+    fn fence_inquorate_partition(&mut self) {
+        if self.quorate || self.options.no_quorum_policy != NoQuorumPolicy::Fence {
             return;
         }
         let panic = values::is_true(self.doc.root().attr("no-quorum-panic"));
-        if !panic || !self.has_fencing {
+        if !panic || !self.has_fence_device {
             return;
         }
         for node in self.nodes.keys() {
-            if self.status.sound(node) {
+            if self.status.is_online_and_clean(node) {
                 self.mark_for_fencing(node, "cluster does not have quorum");
             }
         }
     }
 
-    fn after_histories(&mut self) {
-        let all: Vec<RscIx> = self.rscs.keys().collect();
-        for rsc in all {
+    fn unmanage_blocked_resources(&mut self) {
+        let resources: Vec<RscIx> = self.rscs.keys().collect();
+        for rsc in resources {
             let r = &self.rscs[rsc];
             if self.status[rsc].blocked && r.requested_role != Role::Stopped {
                 self.status[rsc].managed = false;

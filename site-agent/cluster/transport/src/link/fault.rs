@@ -1,4 +1,4 @@
-//! LinkFaults for an operator: invalid datagrams, grouped by their cause.
+//! Link faults that an operator should fix, and their deduplication.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,75 +6,60 @@ use std::net::SocketAddr;
 use tierce_ring::Time;
 
 use super::keys::KeyId;
-use crate::limits::{FINDING_KEPT, MAX_FINDINGS};
+use crate::limits::{FAULT_RETENTION, MAX_RECENT_FAULTS};
 use tierce_ring::NodeId;
 
-/// Something that keeps nodes apart. Printed as what, effect, next step.
+/// A misconfiguration or network problem. `Display` gives the cause, the effect and the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkFault {
-    /// Another version of these datagrams.
-    Version {
-        /// Who sent it.
+    VersionMismatch {
         source: SocketAddr,
-        /// Its version.
         version: u8,
     },
-    /// Sealed with a key that is not here.
-    OtherKey {
-        /// Who sent it.
+    /// A ping was sealed with a key that this node does not have.
+    UnknownKey {
         source: SocketAddr,
-        /// The node that it says to be.
+        /// Claimed by the header, and not authenticated.
         node: NodeId,
-        /// Its key.
         key: KeyId,
     },
-    /// The right key's name, and not its proof.
-    Forged {
-        /// Who sent it.
+    /// A ping names a known key, but its authentication tag is wrong.
+    AuthenticationFailed {
         source: SocketAddr,
-        /// The node that it says to be.
+        /// Claimed by the header, and not authenticated.
         node: NodeId,
     },
-    /// Another node has our number.
-    OurNumber {
-        /// Its address.
+    /// Another process uses this node's id.
+    DuplicateLocalId {
         source: SocketAddr,
     },
-    /// Two processes say to be the same node.
-    Double {
-        /// The node.
+    /// Two live processes use the same peer id.
+    DuplicatePeerId {
         node: NodeId,
-        /// Where the second one is.
+        /// The address of the second process, which is ignored.
         source: SocketAddr,
     },
-    /// A node that is not in the settings.
-    Unknown {
-        /// Its number.
+    /// The sender has the site's key, but is not in the settings.
+    UnknownNode {
         node: NodeId,
-        /// Its address.
         source: SocketAddr,
     },
-    /// A datagram for another node came here.
+    /// A ping for another node arrived here.
     Misaddressed {
-        /// Who sent it.
+        /// The sender.
         node: NodeId,
     },
-    /// A peer's path ends at another one of ours.
-    Crossed {
-        /// The peer.
+    /// The peer lists the networks in a different order.
+    CrossedPaths {
         node: NodeId,
-        /// Its path.
-        theirs: usize,
-        /// Ours.
-        ours: usize,
+        remote_path: usize,
+        local_path: usize,
     },
-    /// Small datagrams arrive, large ones no longer.
-    BlackHole {
-        /// The peer.
+    /// Small datagrams still arrive, but a size that used to work no longer does.
+    MtuBlackHole {
         node: NodeId,
-        /// The path.
         path: usize,
-        /// Octets that do not arrive.
+        /// The datagram length in bytes that is being lost.
         size: usize,
     },
 }
@@ -82,77 +67,81 @@ pub enum LinkFault {
 impl fmt::Display for LinkFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Version { source, version } => write!(
+            Self::VersionMismatch { source, version } => write!(
                 f,
-                "{source} speaks version {version} of the membership, and this node version 1; \
-                 they do not join; upgrade the older one"
+                "{source} uses version {version} of the membership protocol, and this node version \
+                 1; they cannot form a ring; upgrade the older one"
             ),
-            Self::OtherKey { source, node, key } => write!(
+            Self::UnknownKey { source, node, key } => write!(
                 f,
-                "{source} (node {node}) uses the site key {key}, which is not here; it does not \
-                 join; give all nodes the same key file"
+                "{source} (node {node}) uses the site key {key}, which this node does not have; it \
+                 cannot join; give all nodes the same key file"
             ),
-            Self::Forged { source, node } => write!(
+            Self::AuthenticationFailed { source, node } => write!(
                 f,
-                "datagrams from {source} say to be of node {node} and are not authentic; they are \
-                 dropped; look for whoever sends them, or for a network that damages packets"
+                "datagrams from {source} claim to be from node {node} but fail authentication; \
+                 they are dropped; look for whoever sends them, or for a network that damages \
+                 packets"
             ),
-            Self::OurNumber { source } => write!(
+            Self::DuplicateLocalId { source } => write!(
                 f,
-                "{source} has this node's number; it is not heard; give each node a number of its \
-                 own"
+                "{source} has this node's number; its packets are ignored; give each node a number \
+                 of its own"
             ),
-            Self::Double { node, source } => write!(
+            Self::DuplicatePeerId { node, source } => write!(
                 f,
-                "two processes say to be node {node}, the second one at {source}; only the first \
-                 is heard; stop one of them, or give it a number of its own"
+                "two processes claim to be node {node}; the second one, at {source}, is ignored; \
+                 stop one of them, or give it a number of its own"
             ),
-            Self::Unknown { node, source } => write!(
+            Self::UnknownNode { node, source } => write!(
                 f,
                 "node {node} at {source} has the site's key and is not in this node's settings; it \
                  does not join; add it here, or stop it there"
             ),
             Self::Misaddressed { node } => write!(
                 f,
-                "node {node} takes this node for another; they do not join; compare numbers and \
-                 addresses in the settings of both"
+                "node {node} has this node's address under another node number; they cannot form a \
+                 ring; compare numbers and addresses in the settings of both"
             ),
-            Self::Crossed { node, theirs, ours } => write!(
+            Self::CrossedPaths { node, remote_path, local_path } => write!(
                 f,
-                "path {theirs} of node {node} ends at this node's path {ours}; it is not used; \
-                 list the addresses of all nodes in the same order of networks"
+                "path {remote_path} of node {node} ends at this node's path {local_path}; it is \
+                 not used; list the addresses of all nodes in the same order of networks"
             ),
-            Self::BlackHole { node, path, size } => write!(
+            Self::MtuBlackHole { node, path, size } => write!(
                 f,
-                "on path {path} to node {node} datagrams of {size} octets vanish, small ones \
-                 arrive; messages are cut smaller, which costs speed; compare the MTU of every \
-                 interface and switch on the way"
+                "on path {path} to node {node} datagrams of {size} bytes are lost while small ones \
+                 arrive; smaller datagrams are used, which reduces throughput; compare the MTU of \
+                 every interface and switch on the way"
             ),
         }
     }
 }
 
-/// The findings of the last minute.
 #[derive(Debug, Default)]
-pub(crate) struct LinkFaults(Vec<(LinkFault, Time)>);
+pub(crate) struct RecentFaults(Vec<(LinkFault, Time)>);
 
-impl LinkFaults {
-    /// Notes one; whether it is new.
-    pub(crate) fn note(&mut self, now: Time, finding: &LinkFault) -> bool {
-        self.0.retain(|(_, at)| now.since(*at) < FINDING_KEPT);
-        if let Some((_, at)) = self.0.iter_mut().find(|(known, _)| known == finding) {
-            *at = now;
+impl RecentFaults {
+    /// Returns true if the fault was not observed within `FAULT_RETENTION`.
+    pub(crate) fn record(&mut self, now: Time, fault: &LinkFault) -> bool {
+        self.0.retain(|(_, seen_at)| now.duration_since(*seen_at) < FAULT_RETENTION);
+        if let Some((_, seen_at)) = self.0.iter_mut().find(|(known, _)| known == fault) {
+            *seen_at = now;
             return false;
         }
-        if self.0.len() >= MAX_FINDINGS {
+        if self.0.len() >= MAX_RECENT_FAULTS {
             self.0.remove(0);
         }
-        self.0.push((finding.clone(), now));
+        self.0.push((fault.clone(), now));
         true
     }
 
-    pub(crate) fn now(&self, now: Time) -> Vec<LinkFault> {
-        let recent = |at: &Time| now.since(*at) < FINDING_KEPT;
-        self.0.iter().filter(|(_, at)| recent(at)).map(|(finding, _)| finding.clone()).collect()
+    pub(crate) fn unexpired(&self, now: Time) -> Vec<LinkFault> {
+        let recent = |seen_at: &Time| now.duration_since(*seen_at) < FAULT_RETENTION;
+        self.0
+            .iter()
+            .filter(|(_, seen_at)| recent(seen_at))
+            .map(|(fault, _)| fault.clone())
+            .collect()
     }
 }

@@ -1,10 +1,10 @@
 //! The site's keys, and encryption and decryption with them.
 //!
-//! All nodes of a site share one secret. Each *life* of a node, from a start to the next, derives
-//! its own key from that secret. It uses HKDF over the node's number and 64 random bits that it
-//! chose at its start. So a counter that starts at 1 gives nonces that never repeat, even across
-//! restarts, and needs no disk. Two lives of a node share a key only if they drew the same bits.
-//! With a million restarts under one secret, that chance is one in 40 million.
+//! All nodes of a site share one secret. Each *incarnation* of a node, from one start to the next,
+//! derives its own key from that secret, using HKDF over the node id and 64 random bits chosen at
+//! startup. So a counter that starts at 1 gives nonces that never repeat, even across restarts, and
+//! needs no disk. Two incarnations share a key only if they drew the same bits. With a million
+//! restarts under one secret, that chance is one in 40 million.
 //!
 //! Every node can derive every other node's key, so a datagram for all nodes is encrypted only
 //! once. It also means that the nodes of a site must trust each other about who sent a datagram.
@@ -14,9 +14,9 @@ use std::fmt;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
 
-use super::wire::{HEADER, Header, Stream};
+use super::wire::{HEADER_BYTES, Header, Stream};
 use crate::error::MembershipError;
-use crate::limits::SECRET;
+use crate::limits::SECRET_LEN_RANGE;
 use tierce_ring::NodeId;
 
 /// Part of the wire format: nodes with different salts cannot read each other's datagrams.
@@ -32,11 +32,11 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// A secret of the site.
+/// The shared secret from which all senders' keys are derived. `Debug` prints only its id.
 #[derive(Clone)]
 pub struct SiteKey {
     id: KeyId,
-    root: Prk,
+    prk: Prk,
 }
 
 impl fmt::Debug for SiteKey {
@@ -45,117 +45,130 @@ impl fmt::Debug for SiteKey {
     }
 }
 
-struct Four;
+struct KeyIdLen;
 
-impl KeyType for Four {
+impl KeyType for KeyIdLen {
     fn len(&self) -> usize {
         4
     }
 }
 
 impl SiteKey {
-    /// From random octets that all nodes of the site have.
+    /// `secret` must be random, and the same on all nodes of the site.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `secret` is not 32 to 4,096 bytes long.
     pub fn new(secret: &[u8]) -> Result<Self, MembershipError> {
-        let refused = MembershipError::Secret { octets: secret.len() };
-        if !SECRET.contains(&secret.len()) {
-            return Err(refused);
+        let error = MembershipError::InvalidKeyLength { len: secret.len() };
+        if !SECRET_LEN_RANGE.contains(&secret.len()) {
+            return Err(error);
         }
-        let root = Salt::new(HKDF_SHA256, SALT).extract(secret);
-        let mut name = [0; 4];
-        let made = root.expand(&[b"name"], Four).and_then(|okm| okm.fill(&mut name));
-        made.map_err(|_| refused)?;
-        Ok(Self { id: KeyId(u32::from_be_bytes(name)), root })
+        let prk = Salt::new(HKDF_SHA256, SALT).extract(secret);
+        let mut id = [0; 4];
+        let derived = prk.expand(&[b"name"], KeyIdLen).and_then(|okm| okm.fill(&mut id));
+        derived.map_err(|_| error)?;
+        Ok(Self { id: KeyId(u32::from_be_bytes(id)), prk })
     }
 
-    /// Its name, which is no secret.
+    /// The id is public: it appears in every datagram's header.
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// The key of one life of a node.
-    fn of(&self, node: NodeId, instance: u64) -> Option<LifeKey> {
-        let (node, instance) = (node.0.to_be_bytes(), instance.to_be_bytes());
-        let info = [b"sender".as_slice(), &node, &instance];
-        let okm = self.root.expand(&info, &AES_256_GCM).ok()?;
-        Some(LifeKey(LessSafeKey::new(UnboundKey::from(okm))))
+    fn derive_sender_key(&self, node: NodeId, incarnation: u64) -> Option<SenderKey> {
+        let (node, incarnation) = (node.0.to_be_bytes(), incarnation.to_be_bytes());
+        let info = [b"sender".as_slice(), &node, &incarnation];
+        let okm = self.prk.expand(&info, &AES_256_GCM).ok()?;
+        Some(SenderKey(LessSafeKey::new(UnboundKey::from(okm))))
     }
 }
 
-/// What one life of a node seals with.
+/// The AES-256-GCM key of one incarnation of one node.
 #[derive(Debug)]
-struct LifeKey(LessSafeKey);
+struct SenderKey(LessSafeKey);
 
-fn nonce(counter: u64) -> Nonce {
-    let mut octets = [0; 12];
-    octets[4..].copy_from_slice(&counter.to_be_bytes());
-    Nonce::assume_unique_for_key(octets)
+fn nonce_from_counter(counter: u64) -> Nonce {
+    let mut bytes = [0; 12];
+    bytes[4..].copy_from_slice(&counter.to_be_bytes());
+    Nonce::assume_unique_for_key(bytes)
 }
 
-/// Seals what this node sends.
+/// Encrypts and authenticates outgoing datagrams, and owns the nonce counter.
 #[derive(Debug)]
 pub(crate) struct Sealer {
     node: NodeId,
-    pub(crate) instance: u64,
-    counter: u64,
-    keys: Vec<(KeyId, LifeKey)>,
+    pub(crate) incarnation: u64,
+    nonce_counter: u64,
+    keys: Vec<(KeyId, SenderKey)>,
 }
 
 impl Sealer {
-    pub(crate) fn new(node: NodeId, instance: u64) -> Self {
-        Self { node, instance, counter: 0, keys: Vec::new() }
+    pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
+        Self { node, incarnation, nonce_counter: 0, keys: Vec::new() }
     }
 
-    /// The site's keys from now on.
-    pub(crate) fn take(&mut self, keys: &[SiteKey]) {
-        let made = keys.iter().filter_map(|key| Some((key.id, key.of(self.node, self.instance)?)));
-        self.keys = made.collect();
+    pub(crate) fn set_keys(&mut self, keys: &[SiteKey]) {
+        let derived = keys
+            .iter()
+            .filter_map(|key| Some((key.id, key.derive_sender_key(self.node, self.incarnation)?)));
+        self.keys = derived.collect();
     }
 
     /// Seals the datagram that begins at `start`, which has room for a header. Returns false if the
     /// key no longer exists.
     pub(crate) fn seal(
         &mut self,
-        (key, stream, to): (KeyId, Stream, Option<NodeId>),
+        key: KeyId,
+        stream: Stream,
+        to: Option<NodeId>,
         buffer: &mut Vec<u8>,
         start: usize,
     ) -> bool {
-        let Some((_, life)) = self.keys.iter().find(|(id, _)| *id == key) else { return false };
-        // Never used twice, whatever becomes of this datagram.
-        self.counter += 1;
-        let (from, instance, counter) = (self.node, self.instance, self.counter);
-        let header = Header { stream, key, from, to, instance, counter }.encode();
-        buffer[start..start + HEADER].copy_from_slice(&header);
-        let sealed = &mut buffer[start + HEADER..];
-        let tag = life.0.seal_in_place_separate_tag(nonce(counter), Aad::from(header), sealed);
+        let Some((_, sender_key)) = self.keys.iter().find(|(id, _)| *id == key) else {
+            return false;
+        };
+        // Increment first, so that the nonce is never reused even if sealing fails.
+        self.nonce_counter += 1;
+        let (from, incarnation, counter) = (self.node, self.incarnation, self.nonce_counter);
+        let header = Header { stream, key, from, to, incarnation, counter }.encode();
+        buffer[start..start + HEADER_BYTES].copy_from_slice(&header);
+        let sealed = &mut buffer[start + HEADER_BYTES..];
+        let tag = sender_key.0.seal_in_place_separate_tag(
+            nonce_from_counter(counter),
+            Aad::from(header),
+            sealed,
+        );
         let Ok(tag) = tag else { return false };
         buffer.extend_from_slice(tag.as_ref());
         true
     }
 }
 
-/// Opens what one life of a node has sealed.
+/// Authenticates and decrypts the datagrams of one incarnation of a peer.
 #[derive(Debug)]
 pub(crate) struct Opener {
-    pub(crate) instance: u64,
-    keys: Vec<(KeyId, LifeKey)>,
+    pub(crate) incarnation: u64,
+    keys: Vec<(KeyId, SenderKey)>,
 }
 
 impl Opener {
-    pub(crate) fn new(keys: &[SiteKey], node: NodeId, instance: u64) -> Self {
-        let made = keys.iter().filter_map(|key| Some((key.id, key.of(node, instance)?)));
-        Self { instance, keys: made.collect() }
+    pub(crate) fn new(keys: &[SiteKey], node: NodeId, incarnation: u64) -> Self {
+        let derived =
+            keys.iter().filter_map(|key| Some((key.id, key.derive_sender_key(node, incarnation)?)));
+        Self { incarnation, keys: derived.collect() }
     }
 
-    /// The same for one datagram of somebody unknown.
-    pub(crate) fn for_one(key: &SiteKey, header: &Header) -> Self {
-        Self::new(std::slice::from_ref(key), header.from, header.instance)
+    /// Derives only the one key needed for a datagram from a sender without a session.
+    pub(crate) fn for_datagram(key: &SiteKey, header: &Header) -> Self {
+        Self::new(std::slice::from_ref(key), header.from, header.incarnation)
     }
 
-    /// What was sealed, if it is authentic.
+    /// Decrypts in place. Returns `None` if the key is unknown or authentication fails.
     pub(crate) fn open<'a>(&self, header: &Header, datagram: &'a mut [u8]) -> Option<&'a mut [u8]> {
-        let (_, life) = self.keys.iter().find(|(id, _)| *id == header.key)?;
-        let (clear, sealed) = datagram.split_at_mut_checked(HEADER)?;
-        life.0.open_in_place(nonce(header.counter), Aad::from(clear), sealed).ok()
+        let (_, sender_key) = self.keys.iter().find(|(id, _)| *id == header.key)?;
+        let (aad, sealed) = datagram.split_at_mut_checked(HEADER_BYTES)?;
+        sender_key.0.open_in_place(nonce_from_counter(header.counter), Aad::from(aad), sealed).ok()
     }
 }
 
@@ -164,58 +177,64 @@ impl Opener {
 mod tests {
     use super::*;
 
-    const TO: Option<NodeId> = Some(NodeId(2));
+    const RECIPIENT: Option<NodeId> = Some(NodeId(2));
 
-    fn sealed(sealer: &mut Sealer, key: &SiteKey) -> Vec<u8> {
-        let mut out = vec![0; HEADER];
+    fn seal_sample(sealer: &mut Sealer, key: &SiteKey) -> Vec<u8> {
+        let mut out = vec![0; HEADER_BYTES];
         out.extend(b"hello");
-        assert!(sealer.seal((key.id(), Stream::Messages, TO), &mut out, 0));
+        assert!(sealer.seal(key.id(), Stream::Messages, RECIPIENT, &mut out, 0));
         out
     }
 
     #[test]
-    fn no_octet_of_a_datagram_can_be_changed() {
+    fn flipped_bit_in_any_byte_fails_authentication() {
         let key = SiteKey::new(&[7; 32]).unwrap();
         let mut sealer = Sealer::new(NodeId(1), 99);
-        sealer.take(std::slice::from_ref(&key));
-        let datagram = sealed(&mut sealer, &key);
+        sealer.set_keys(std::slice::from_ref(&key));
+        let datagram = seal_sample(&mut sealer, &key);
         let opener = Opener::new(std::slice::from_ref(&key), NodeId(1), 99);
-        let open = |mut octets: Vec<u8>| {
-            let header = Header::decode(&octets).ok()?;
-            opener.open(&header, &mut octets).map(|plain| plain.to_vec())
+        let open = |mut bytes: Vec<u8>| {
+            let header = Header::decode(&bytes).ok()?;
+            opener.open(&header, &mut bytes).map(|plain| plain.to_vec())
         };
         assert_eq!(open(datagram.clone()), Some(b"hello".to_vec()));
-        for at in 0..datagram.len() {
+        for index in 0..datagram.len() {
             let mut forged = datagram.clone();
-            forged[at] ^= 1;
-            assert_eq!(open(forged), None, "octet {at}");
+            forged[index] ^= 1;
+            assert_eq!(open(forged), None, "octet {index}");
         }
     }
 
     #[test]
-    fn another_life_or_secret_has_another_key_and_two_datagrams_never_the_same_nonce() {
+    fn keys_differ_per_sender_and_nonces_per_datagram() {
         let [ours, other] = [7, 8].map(|n| SiteKey::new(&[n; 32]).unwrap());
         assert_ne!(ours.id(), other.id());
         let mut sealer = Sealer::new(NodeId(1), 99);
-        sealer.take(&[ours.clone(), other.clone()]);
-        let (one, two) = (sealed(&mut sealer, &ours), sealed(&mut sealer, &ours));
-        assert_ne!(one[HEADER..], two[HEADER..]);
-        let header = Header::decode(&one).unwrap();
-        for (key, node, life) in [(&other, 1, 99), (&ours, 2, 99), (&ours, 1, 98)] {
-            let opener = Opener::new(std::slice::from_ref(key), NodeId(node), life);
-            assert!(opener.open(&header, &mut one.clone()).is_none());
+        sealer.set_keys(&[ours.clone(), other.clone()]);
+        let (first, second) = (seal_sample(&mut sealer, &ours), seal_sample(&mut sealer, &ours));
+        assert_ne!(first[HEADER_BYTES..], second[HEADER_BYTES..]);
+        let header = Header::decode(&first).unwrap();
+        for (key, node, incarnation) in [(&other, 1, 99), (&ours, 2, 99), (&ours, 1, 98)] {
+            let opener = Opener::new(std::slice::from_ref(key), NodeId(node), incarnation);
+            assert!(opener.open(&header, &mut first.clone()).is_none());
         }
-        sealer.take(&[other]);
-        assert!(!sealer.seal((ours.id(), Stream::Messages, TO), &mut vec![0; HEADER], 0));
+        sealer.set_keys(&[other]);
+        assert!(!sealer.seal(
+            ours.id(),
+            Stream::Messages,
+            RECIPIENT,
+            &mut vec![0; HEADER_BYTES],
+            0
+        ));
     }
 
     #[test]
-    fn a_secret_gives_its_golden_key() {
+    fn key_id_matches_golden_value() {
         assert_eq!(SiteKey::new(&[7; 32]).unwrap().id().to_string(), "5960f1ae");
     }
 
     #[test]
-    fn a_short_secret_is_refused_and_none_is_ever_printed() {
+    fn short_secret_is_rejected_and_debug_hides_secret() {
         assert!(SiteKey::new(b"password").is_err());
         let key = SiteKey::new(&[1; 32]).unwrap();
         assert_eq!(format!("{key:?}"), format!("SiteKey({})", key.id()));

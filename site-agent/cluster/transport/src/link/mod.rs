@@ -8,8 +8,8 @@
 //! directions. Pings also provide round-trip times, failover between networks, and each path's MTU.
 //!
 //! The links also prevent two problems:
-//! - *Replays.* A node's messages are accepted only after one of its pings, from the same life, has
-//!   named a ping that we just sent. From then on, each datagram counts once (`replay`).
+//! - *Replays.* A node's messages are accepted only after a ping of the same incarnation has echoed
+//!   a recent ping of ours. From then on, each datagram counts once (`replay`).
 //! - *Unexplained silence.* There is a [`LinkFault`] for a wrong key, a second node with the same
 //!   number, crossed networks, another version, and large packets that vanish.
 //!
@@ -19,16 +19,16 @@
 //! - `read-before-judged` (kept by the driver): the sockets are drained before time advances here.
 //!
 //! It has no I/O and no clock: see [`Links::step`], [`Links::poll_effect`] and
-//! [`Links::poll_deadline`]. Reading order: `wire` → `keys`, `replay` → `path`, `size` → `peer` →
+//! [`Links::poll_deadline`]. Reading order: `wire` → `keys`, `replay` → `path`, `mtu` → `peer` →
 //! this file. `pack` stands alone.
 
 mod fault;
 mod keys;
+mod mtu;
 mod pack;
 mod path;
 mod peer;
 mod replay;
-mod size;
 pub mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -36,274 +36,257 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tierce_ring::{NodeId, Time, To};
+use tierce_ring::{NodeId, Recipients, Time};
 
-use crate::limits::{QUICK_ANSWERS, SAFE_DATAGRAM, STRANGERS, UNPROVED};
+use crate::limits::{
+    DUPLICATE_NODE_THRESHOLD, MAX_IMMEDIATE_REPLIES, MAX_UNVERIFIED_PINGS, SAFE_DATAGRAM_BYTES,
+};
 pub use fault::LinkFault;
-use fault::LinkFaults;
+use fault::RecentFaults;
 pub use keys::{KeyId, SiteKey};
 use keys::{Opener, Sealer};
 use pack::Packer;
-use path::Heard;
-pub use path::{Condition, Timing};
+use path::ReceivedPing;
+pub use path::{LinkTiming, PathHealth};
 use peer::Peer;
-pub use peer::Reach;
-use wire::{Echo, HEADER, Header, Malformed, Piece, Pieces, Ping, Stream, TAG};
+pub use peer::Reachability;
+use wire::{Chunk, ChunkIter, DecodeError, Echo, HEADER_BYTES, Header, Ping, Stream, TAG_BYTES};
 
-/// The links' settings. All but `me` may change while they run.
+/// All fields except `local_id` may change at run time.
 #[derive(Clone, Debug)]
 pub struct LinkSettings {
-    /// This node.
-    pub me: NodeId,
+    pub local_id: NodeId,
     /// The other nodes with their addresses, one for each network, in the same order everywhere.
     pub peers: Vec<(NodeId, Vec<SocketAddr>)>,
     /// The site's keys; the last one is used as soon as all nodes that can be reached know it.
     pub keys: Vec<SiteKey>,
-    /// How long silence may last.
-    pub timing: Timing,
+    pub timing: LinkTiming,
 }
 
-/// What can happen.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A datagram came. It is opened in place.
+    /// A received datagram, which is decrypted in place.
     Datagram {
-        /// On which of our networks.
+        /// The index of the local network on which the datagram arrived.
         path: usize,
-        /// From where.
         source: SocketAddr,
-        /// The datagram.
-        octets: &'a mut [u8],
+        bytes: &'a mut [u8],
     },
-    /// A message is to be sent; it waits for others until [`Input::Flush`].
-    Send {
-        /// To whom.
-        to: &'a To,
-        /// The message.
-        message: &'a [u8],
-    },
-    /// Whatever waits leaves.
+    /// Buffers a message until `Input::Flush`, so that small messages can share a datagram.
+    Send { to: &'a Recipients, message: &'a [u8] },
+    /// Seals and transmits all buffered messages.
     Flush,
-    /// A datagram was refused by our own interface as too large for it.
+    /// The local interface rejected a datagram with `EMSGSIZE`.
     TooLarge {
-        /// The network.
         path: usize,
-        /// Whom it was for.
         remote: SocketAddr,
-        /// Its octets.
+        /// The datagram's length in bytes.
         size: usize,
     },
-    /// Time has passed.
+    /// The time from `Links::poll_deadline` has been reached.
     Tick,
     /// This node is leaving on purpose. The others need not wait for it to time out.
     Leave,
 }
 
-/// What is to be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Datagrams are to be sent.
     Transmit(Transmit),
-    /// A message has come.
     Message {
-        /// From this node.
         from: NodeId,
-        /// The message.
         message: Bytes,
     },
-    /// What is known of the ways to a node has changed.
-    Reach {
-        /// The node.
+    ReachabilityChanged {
         node: NodeId,
-        /// What is known.
-        reach: Reach,
+        reachability: Reachability,
     },
-    /// Something that an operator should know.
-    Found(LinkFault),
+    /// Emitted only for a fault that was not observed within the last minute.
+    FaultDetected(LinkFault),
 }
 
-/// Datagrams to one address.
+/// A batch of datagrams to one address, laid out for UDP segmentation offload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transmit {
-    /// From our socket in this network.
+    /// The index of the local socket to send from.
     pub path: usize,
-    /// To this address.
     pub remote: SocketAddr,
-    /// Length of each but the last.
-    pub segment: usize,
-    /// One behind another.
-    pub octets: Bytes,
+    /// The length of every datagram except the last, which may be shorter.
+    pub segment_size: usize,
+    /// The datagrams, concatenated.
+    pub bytes: Bytes,
 }
 
-/// Datagrams that were dropped, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Dropped {
-    /// Not authentic, not for us, or not readable.
-    pub strange: u64,
-    /// Of a node that has not yet proved to be alive.
-    pub early: u64,
-    /// Come again, or very late.
-    pub again: u64,
+pub struct DropCounters {
+    /// Malformed, not authentic, or addressed to another node.
+    pub invalid: u64,
+    /// From a sender that has not yet proved its freshness.
+    pub unverified: u64,
+    /// Duplicated, or older than the replay window.
+    pub replayed: u64,
 }
 
-/// A peer as it is now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The peer.
     pub node: NodeId,
-    /// What is known of the ways to it.
-    pub reach: Reach,
-    /// Each path.
+    pub reachability: Reachability,
     pub paths: Vec<PathStatus>,
-    /// Keys that it knows.
-    pub keys: Vec<KeyId>,
+    pub key_ids: Vec<KeyId>,
 }
 
-/// A path as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PathStatus {
-    /// Where it leads.
     pub remote: SocketAddr,
-    /// What it is worth.
-    pub condition: Condition,
-    /// Whether messages take it.
+    pub condition: PathHealth,
+    /// Ring messages are currently sent on this path. Pings use all paths.
     pub in_use: bool,
-    /// Round trip, averaged.
+    /// Smoothed. `None` until the first measurement.
     pub round_trip: Option<Duration>,
-    /// The largest datagram that is sent there.
-    pub datagram: usize,
+    /// The largest UDP payload that probing has confirmed for this path.
+    pub max_datagram_bytes: usize,
 }
 
-/// See the module.
+/// The state machine for the links from this node to all its peers.
 #[derive(Debug)]
 pub struct Links {
-    me: NodeId,
-    timing: Timing,
+    local_id: NodeId,
+    timing: LinkTiming,
     keys: Vec<SiteKey>,
     sealer: Sealer,
     peers: BTreeMap<NodeId, Peer>,
     packer: Packer,
     effects: VecDeque<Effect>,
-    findings: LinkFaults,
-    dropped: Dropped,
-    next_ping: Time,
-    /// Pings of unproved senders since the last regular ones.
-    unproved: u16,
-    /// The newest key that all know, and the largest datagram that all can have.
-    seals_with: KeyId,
-    largest: usize,
+    faults: RecentFaults,
+    dropped: DropCounters,
+    next_ping_at: Time,
+    /// Reset at every periodic ping; bounded by `MAX_UNVERIFIED_PINGS`.
+    unverified_pings: u16,
+    /// The newest key that all reachable peers have.
+    active_key: KeyId,
+    /// The largest datagram that the paths to all reachable peers carry.
+    max_multicast_bytes: usize,
 }
 
 impl Links {
-    /// The links of a node that has just started. `instance` is 64 fresh random bits.
-    pub fn new(settings: &LinkSettings, instance: u64, now: Time) -> Self {
+    /// `incarnation` must be 64 fresh random bits, because the uniqueness of nonces depends on it.
+    pub fn new(settings: &LinkSettings, incarnation: u64, now: Time) -> Self {
         let mut links = Self {
-            me: settings.me,
+            local_id: settings.local_id,
             timing: settings.timing,
             keys: Vec::new(),
-            sealer: Sealer::new(settings.me, instance),
+            sealer: Sealer::new(settings.local_id, incarnation),
             peers: BTreeMap::new(),
             packer: Packer::default(),
             effects: VecDeque::new(),
-            findings: LinkFaults::default(),
-            dropped: Dropped::default(),
-            next_ping: now,
-            unproved: 0,
-            seals_with: KeyId(0),
-            largest: SAFE_DATAGRAM,
+            faults: RecentFaults::default(),
+            dropped: DropCounters::default(),
+            next_ping_at: now,
+            unverified_pings: 0,
+            active_key: KeyId(0),
+            max_multicast_bytes: SAFE_DATAGRAM_BYTES,
         };
-        links.change(now, settings);
+        links.reconfigure(now, settings);
         links
     }
 
-    /// Nodes, paths, keys or times have changed. What stays is not disturbed.
-    pub fn change(&mut self, now: Time, settings: &LinkSettings) {
+    /// Sessions and paths that the new settings keep are not interrupted.
+    pub fn reconfigure(&mut self, now: Time, settings: &LinkSettings) {
         self.timing = settings.timing;
         self.keys.clone_from(&settings.keys);
-        self.sealer.take(&self.keys);
+        self.sealer.set_keys(&self.keys);
         let listed = |node: &NodeId| settings.peers.iter().any(|(id, _)| id == node);
         self.peers.retain(|node, _| listed(node));
         for (node, addresses) in &settings.peers {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer::new(*node));
-            peer.change(addresses);
+            peer.set_addresses(addresses);
             if let Some(session) = &mut peer.session {
-                session.opener = Opener::new(&self.keys, *node, session.opener.instance);
+                session.opener = Opener::new(&self.keys, *node, session.opener.incarnation);
             }
         }
-        self.next_ping = now;
-        self.review(now);
+        self.next_ping_at = now;
+        self.refresh_peers(now);
     }
 
-    /// Something happened.
+    /// Processes one input. Afterwards the caller must drain `poll_effect`.
     pub fn step(&mut self, now: Time, input: Input<'_>) {
         match input {
-            Input::Datagram { path, source, octets } => self.datagram(now, path, source, octets),
-            Input::Send { to, message } => self.send(to, message),
+            Input::Datagram { path, source, bytes } => {
+                self.handle_datagram(now, path, source, bytes);
+            }
+            Input::Send { to, message } => self.queue_message(to, message),
             Input::Flush => {
-                self.ping_along(now);
+                self.piggyback_pings(now);
                 self.flush();
             }
-            Input::TooLarge { path, remote, size } => self.too_large(now, path, remote, size),
+            Input::TooLarge { path, remote, size } => {
+                self.handle_too_large(now, path, remote, size);
+            }
             Input::Tick => self.tick(now),
             Input::Leave => self.ping_all(now, true),
         }
     }
 
-    /// What is to be done next.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// When time matters next.
+    /// The latest time for the next `Input::Tick`.
     pub fn poll_deadline(&self) -> Time {
-        let ends = self.peers.values().filter_map(|peer| peer.ends(&self.timing)).min();
-        ends.map_or(self.next_ping, |ends| ends.min(self.next_ping))
+        let expires_at =
+            self.peers.values().filter_map(|peer| peer.reachable_until(&self.timing)).min();
+        expires_at.map_or(self.next_ping_at, |expires_at| expires_at.min(self.next_ping_at))
     }
 
-    /// All peers.
-    pub fn peers(&self, now: Time) -> Vec<PeerStatus> {
+    pub fn peer_statuses(&self, now: Time) -> Vec<PeerStatus> {
         self.peers.values().map(|peer| peer.status(now, &self.timing)).collect()
     }
 
-    /// What keeps nodes apart, as seen within the last minute.
-    pub fn findings(&self, now: Time) -> Vec<LinkFault> {
-        self.findings.now(now)
+    /// Returns the faults observed within the last minute.
+    pub fn recent_faults(&self, now: Time) -> Vec<LinkFault> {
+        self.faults.unexpired(now)
     }
 
-    /// What was not taken since the beginning.
-    pub fn dropped(&self) -> Dropped {
+    /// Totals since the links were created.
+    pub fn drop_counters(&self) -> DropCounters {
         self.dropped
     }
 
-    /// The key in use.
-    pub fn seals_with(&self) -> KeyId {
-        self.seals_with
+    pub fn active_key(&self) -> KeyId {
+        self.active_key
     }
 
-    // ---- out ------------------------------------------------------------------------------------
+    // ---- sending ----
 
-    fn send(&mut self, to: &To, message: &[u8]) {
-        let largest = match to {
-            To::Many(_) => self.largest,
-            To::One(node) => self.peers.get(node).map_or(SAFE_DATAGRAM, Peer::largest),
+    fn queue_message(&mut self, to: &Recipients, message: &[u8]) {
+        let max_datagram = match to {
+            Recipients::Many(_) => self.max_multicast_bytes,
+            Recipients::One(node) => {
+                self.peers.get(node).map_or(SAFE_DATAGRAM_BYTES, Peer::max_datagram_bytes)
+            }
         };
-        self.packer.add(to, message, largest, &mut sealing(&mut self.sealer, self.seals_with));
+        self.packer.push_message(
+            to,
+            message,
+            max_datagram,
+            &mut message_seal_fn(&mut self.sealer, self.active_key),
+        );
     }
 
     fn flush(&mut self) {
-        self.packer.close(&mut sealing(&mut self.sealer, self.seals_with));
-        while let Some(batch) = self.packer.next() {
-            let octets = Bytes::from(batch.octets);
+        self.packer.seal_open_datagram(&mut message_seal_fn(&mut self.sealer, self.active_key));
+        while let Some(batch) = self.packer.pop_batch() {
+            let bytes = Bytes::from(batch.bytes);
             let nodes = match &batch.to {
-                To::One(node) => std::slice::from_ref(node),
-                To::Many(nodes) => nodes,
+                Recipients::One(node) => std::slice::from_ref(node),
+                Recipients::Many(nodes) => nodes,
             };
             for node in nodes {
                 let Some(peer) = self.peers.get_mut(node) else { continue };
-                for path in &peer.uses {
-                    peer.paths[*path].size.sends(batch.segment);
-                    let (remote, octets) = (peer.paths[*path].remote, octets.clone());
-                    let transmit = Transmit { path: *path, remote, segment: batch.segment, octets };
+                for path in &peer.active_paths {
+                    peer.paths[*path].mtu.record_sent(batch.segment_size);
+                    let (remote, bytes) = (peer.paths[*path].remote, bytes.clone());
+                    let transmit =
+                        Transmit { path: *path, remote, segment_size: batch.segment_size, bytes };
                     self.effects.push_back(Effect::Transmit(transmit));
                 }
             }
@@ -311,121 +294,132 @@ impl Links {
     }
 
     fn tick(&mut self, now: Time) {
-        if now >= self.next_ping {
-            self.ping_regularly(now);
+        if now >= self.next_ping_at {
+            self.send_periodic_pings(now);
         }
-        self.review(now);
+        self.refresh_peers(now);
     }
 
     /// Sends pings that are almost due together with the messages, so that neither side has to wake
     /// up just for them. The token of an idle ring comes a little more often than pings.
-    fn ping_along(&mut self, now: Time) {
-        if now + self.timing.ping / 4 >= self.next_ping {
-            self.ping_regularly(now);
+    fn piggyback_pings(&mut self, now: Time) {
+        if now + self.timing.ping_interval / 4 >= self.next_ping_at {
+            self.send_periodic_pings(now);
         }
     }
 
-    fn ping_regularly(&mut self, now: Time) {
-        // After a pause of this process one round is enough.
-        self.next_ping = now + self.timing.ping;
-        self.unproved = 0;
+    fn send_periodic_pings(&mut self, now: Time) {
+        // Schedule from `now`, so that a process pause does not cause a burst of pings.
+        self.next_ping_at = now + self.timing.ping_interval;
+        self.unverified_pings = 0;
         self.ping_all(now, false);
     }
 
     fn ping_all(&mut self, now: Time, leaving: bool) {
-        let mut lost = Vec::new();
+        let mut faults = Vec::new();
         for peer in self.peers.values_mut() {
             for path in 0..peer.paths.len() {
-                let condition = peer.paths[path].condition(now, &self.timing);
-                let up = condition == Condition::Up;
-                peer.paths[path].quick = 0;
-                let mut ping = Pinging { path, about: None, size: 0, leaving };
-                // Twice where something is overdue, so that a few losses in a row are no failure.
-                for _ in 0..if condition == Condition::Late { 2 } else { 1 } {
-                    let sealer = (&mut self.sealer, &self.keys[..], self.seals_with);
-                    self.effects.extend(peer.ping(now, sealer, ping));
+                let condition = peer.paths[path].health(now, &self.timing);
+                let up = condition == PathHealth::Up;
+                peer.paths[path].immediate_replies = 0;
+                let mut params = PingParams { path, echo_override: None, min_bytes: 0, leaving };
+                // Ping a late path twice, so that a few consecutive losses do not bring it down.
+                for _ in 0..if condition == PathHealth::Late { 2 } else { 1 } {
+                    let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
+                    self.effects.extend(peer.build_ping(now, sealer, params));
                 }
-                let next = peer.paths[path].next();
-                let (ask, gone) =
-                    if up { peer.paths[path].size.ask(now, next) } else { (None, None) };
+                let next = peer.paths[path].next_ping_seq();
+                let mtu::MtuPoll { probe_size, black_hole_size } = if up {
+                    peer.paths[path].mtu.poll_probe(now, next)
+                } else {
+                    mtu::MtuPoll::default()
+                };
                 let (node, path) = (peer.id, path);
-                lost.extend(gone.map(|size| LinkFault::BlackHole { node, path, size }));
-                if let Some(size) = ask.filter(|_| !leaving) {
-                    ping.size = size;
-                    let sealer = (&mut self.sealer, &self.keys[..], self.seals_with);
-                    self.effects.extend(peer.ping(now, sealer, ping));
+                faults.extend(black_hole_size.map(|size| LinkFault::MtuBlackHole {
+                    node,
+                    path,
+                    size,
+                }));
+                if let Some(size) = probe_size.filter(|_| !leaving) {
+                    params.min_bytes = size;
+                    let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
+                    self.effects.extend(peer.build_ping(now, sealer, params));
                 }
             }
         }
-        for finding in lost {
-            self.found(now, finding);
+        for fault in faults {
+            self.report_fault(now, fault);
         }
     }
 
-    fn too_large(&mut self, now: Time, path: usize, remote: SocketAddr, size: usize) {
-        let meant = |peer: &&mut Peer| peer.paths.get(path).is_some_and(|p| p.remote == remote);
-        if let Some(peer) = self.peers.values_mut().find(meant)
-            && size <= peer.paths[path].size.now()
+    fn handle_too_large(&mut self, now: Time, path: usize, remote: SocketAddr, size: usize) {
+        let is_addressee =
+            |peer: &&mut Peer| peer.paths.get(path).is_some_and(|p| p.remote == remote);
+        if let Some(peer) = self.peers.values_mut().find(is_addressee)
+            && size <= peer.paths[path].mtu.current_size()
         {
-            peer.paths[path].size.shrink();
-            self.review(now);
+            peer.paths[path].mtu.reset_to_safe_size();
+            self.refresh_peers(now);
         }
     }
 
-    // ---- in -------------------------------------------------------------------------------------
+    // ---- receiving ----
 
-    fn datagram(&mut self, now: Time, path: usize, source: SocketAddr, octets: &mut [u8]) {
-        let header = match Header::decode(octets) {
+    fn handle_datagram(&mut self, now: Time, path: usize, source: SocketAddr, bytes: &mut [u8]) {
+        let header = match Header::decode(bytes) {
             Ok(header) => header,
-            Err(why) => {
-                self.dropped.strange += 1;
-                if let Malformed::Version(version) = why {
-                    self.found(now, LinkFault::Version { source, version });
+            Err(error) => {
+                self.dropped.invalid += 1;
+                if let DecodeError::UnsupportedVersion(version) = error {
+                    self.report_fault(now, LinkFault::VersionMismatch { source, version });
                 }
                 return;
             }
         };
         match header.stream {
-            Stream::Messages => self.messages(now, path, &header, octets),
-            Stream::Pings(theirs) => {
-                let at = LinkPlace { path, source, theirs: usize::from(theirs) };
-                self.pinged(now, at, &header, octets);
+            Stream::Messages => self.handle_messages(now, path, &header, bytes),
+            Stream::Pings(sender_path) => {
+                let origin = PingOrigin { path, source, sender_path: usize::from(sender_path) };
+                self.handle_ping(now, origin, &header, bytes);
             }
         }
     }
 
-    fn messages(&mut self, now: Time, path: usize, header: &Header, octets: &mut [u8]) {
-        let known = self.peers.get_mut(&header.from).filter(|peer| peer.knows(header.instance));
+    fn handle_messages(&mut self, now: Time, path: usize, header: &Header, bytes: &mut [u8]) {
+        let known = self
+            .peers
+            .get_mut(&header.from)
+            .filter(|peer| peer.has_session_with(header.incarnation));
         let Some(peer) = known else {
-            self.dropped.early += 1;
+            self.dropped.unverified += 1;
             return;
         };
         let Some(session) = &mut peer.session else { return };
-        if !session.messages.is_new(header.counter) {
-            self.dropped.again += 1;
+        if !session.replay_window.is_new(header.counter) {
+            self.dropped.replayed += 1;
             return;
         }
-        let plain = session
+        let plaintext = session
             .opener
-            .open(header, octets)
-            .filter(|_| header.to.is_none_or(|to| to == self.me));
-        let Some(plain) = plain else {
-            self.dropped.strange += 1;
+            .open(header, bytes)
+            .filter(|_| header.to.is_none_or(|to| to == self.local_id));
+        let Some(plaintext) = plaintext else {
+            self.dropped.invalid += 1;
             return;
         };
-        session.messages.note(header.counter);
+        session.replay_window.mark_seen(header.counter);
         if let Some(path) = peer.paths.get_mut(path) {
-            path.heard = Some(now);
+            path.last_received_at = Some(now);
         }
-        let plain = Bytes::copy_from_slice(plain);
-        for piece in Pieces(&plain) {
-            let message = match piece {
-                Ok(Piece::Whole(octets)) => Some(plain.slice_ref(octets)),
-                Ok(Piece::Part { message, at, total, octets }) => {
-                    peer.unfinished.add((message, at, total), octets).map(Bytes::from)
+        let plaintext = Bytes::copy_from_slice(plaintext);
+        for chunk in ChunkIter(&plaintext) {
+            let message = match chunk {
+                Ok(Chunk::Whole(bytes)) => Some(plaintext.slice_ref(bytes)),
+                Ok(Chunk::Fragment { message_id: message, offset, total_len: total, bytes }) => {
+                    peer.reassembler.add_fragment(message, offset, total, bytes).map(Bytes::from)
                 }
                 Err(_) => {
-                    self.dropped.strange += 1;
+                    self.dropped.invalid += 1;
                     None
                 }
             };
@@ -434,199 +428,228 @@ impl Links {
         }
     }
 
-    /// A ping, or what says to be one.
-    fn pinged(&mut self, now: Time, at: LinkPlace, header: &Header, octets: &mut [u8]) {
-        let known = self.peers.get(&header.from).is_some_and(|peer| peer.knows(header.instance));
-        self.unproved = self.unproved.saturating_add(u16::from(!known));
-        if !known && self.unproved > UNPROVED {
-            self.dropped.early += 1;
+    fn handle_ping(&mut self, now: Time, origin: PingOrigin, header: &Header, bytes: &mut [u8]) {
+        let known = self
+            .peers
+            .get(&header.from)
+            .is_some_and(|peer| peer.has_session_with(header.incarnation));
+        self.unverified_pings = self.unverified_pings.saturating_add(u16::from(!known));
+        if !known && self.unverified_pings > MAX_UNVERIFIED_PINGS {
+            self.dropped.unverified += 1;
             return;
         }
-        let large = octets.len() > SAFE_DATAGRAM;
-        let ping = match self.authentic(&at, header, octets) {
+        let large = bytes.len() > SAFE_DATAGRAM_BYTES;
+        let ping = match self.authenticate_ping(&origin, header, bytes) {
             Ok(ping) => ping,
-            Err(finding) => {
-                self.dropped.strange += u64::from(finding.is_some());
-                if let Some(finding) = finding {
-                    self.found(now, finding);
+            Err(fault) => {
+                self.dropped.invalid += u64::from(fault.is_some());
+                if let Some(fault) = fault {
+                    self.report_fault(now, fault);
                 }
                 return;
             }
         };
-        let mine = self.sealer.instance;
+        let local_incarnation = self.sealer.incarnation;
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
-        let Some(way) = peer.paths.get(at.path) else { return };
+        let Some(path_state) = peer.paths.get(origin.path) else { return };
         // If the path was not working in both directions, tell the peer at once that this has
         // changed.
-        let worked = way.condition(now, &self.timing) == Condition::Up;
-        let number = ping.number;
+        let was_up = path_state.health(now, &self.timing) == PathHealth::Up;
+        let number = ping.seq;
         let large = if large { number } else { 0 };
-        let heard = Heard { instance: header.instance, number, at: now, large };
-        peer.speaks = Some(header.key);
-        let mut about = None;
-        if !known && way.proves_life(mine, &ping.echo) {
-            peer.adopt(&self.keys, header);
+        let received = ReceivedPing {
+            incarnation: header.incarnation,
+            seq: number,
+            received_at: now,
+            last_probe_seq: large,
+        };
+        peer.last_used_key = Some(header.key);
+        let mut echo_override = None;
+        if !known && path_state.is_echo_fresh(local_incarnation, &ping.echo) {
+            peer.start_session(&self.keys, header);
         } else if !known {
-            // This is either a new life or a replay. We tell it what we have heard, so it can prove
-            // itself with its next ping.
-            about = Some(heard);
-            peer.strangers = peer.strangers.saturating_add(1);
-            if peer.strangers >= STRANGERS && peer.reach == Reach::Both {
-                let finding = LinkFault::Double { node: peer.id, source: at.source };
-                self.found(now, finding);
+            // This is a new incarnation or a replay. Echo its ping, so that both sides can prove
+            // their freshness.
+            echo_override = Some(received);
+            peer.unverified_pings = peer.unverified_pings.saturating_add(1);
+            if peer.unverified_pings >= DUPLICATE_NODE_THRESHOLD
+                && peer.reachability == Reachability::Bidirectional
+            {
+                let fault = LinkFault::DuplicatePeerId { node: peer.id, source: origin.source };
+                self.report_fault(now, fault);
             }
         }
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
-        if about.is_none() {
-            peer.learn(now, (mine, at.path), header.counter, &ping, heard);
-            if ping.leaving {
-                peer.forget();
-                return self.review(now);
+        if echo_override.is_none() {
+            peer.handle_ping(now, local_incarnation, origin.path, header.counter, &ping, received);
+            if ping.is_leaving {
+                peer.end_session();
+                return self.refresh_peers(now);
             }
         }
-        if !(known && ping.settled && worked) && peer.paths[at.path].quick < QUICK_ANSWERS {
-            peer.paths[at.path].quick += 1;
-            let ping = Pinging { path: at.path, about, size: 0, leaving: false };
-            let sealer = (&mut self.sealer, &self.keys[..], self.seals_with);
-            self.effects.extend(peer.ping(now, sealer, ping));
+        if !(known && ping.has_session && was_up)
+            && peer.paths[origin.path].immediate_replies < MAX_IMMEDIATE_REPLIES
+        {
+            peer.paths[origin.path].immediate_replies += 1;
+            let ping =
+                PingParams { path: origin.path, echo_override, min_bytes: 0, leaving: false };
+            let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
+            self.effects.extend(peer.build_ping(now, sealer, ping));
         }
-        self.review(now);
+        self.refresh_peers(now);
     }
 
     /// Returns the ping if it is authentic, new and addressed to this node. Otherwise returns the
     /// problem, if it is worth reporting.
-    fn authentic(
+    fn authenticate_ping(
         &self,
-        at: &LinkPlace,
+        origin: &PingOrigin,
         header: &Header,
-        octets: &mut [u8],
+        bytes: &mut [u8],
     ) -> Result<Ping, Option<LinkFault>> {
-        let (source, node, key) = (at.source, header.from, header.key);
-        if node == self.me && header.instance == self.sealer.instance {
+        let (source, node, key) = (origin.source, header.from, header.key);
+        if node == self.local_id && header.incarnation == self.sealer.incarnation {
             return Err(None);
         }
         let Some(site_key) = self.keys.iter().find(|ours| ours.id() == key) else {
-            return Err(Some(LinkFault::OtherKey { source, node, key }));
+            return Err(Some(LinkFault::UnknownKey { source, node, key }));
         };
         let peer = self.peers.get(&node);
         let session = peer.and_then(|peer| peer.session.as_ref());
-        let plain = match session.filter(|s| s.opener.instance == header.instance) {
-            Some(session) if session.pings[at.theirs] >= header.counter => return Err(None),
-            Some(session) => session.opener.open(header, octets),
-            None => Opener::for_one(site_key, header).open(header, octets),
+        let plaintext = match session.filter(|s| s.opener.incarnation == header.incarnation) {
+            Some(session) if session.ping_counters[origin.sender_path] >= header.counter => {
+                return Err(None);
+            }
+            Some(session) => session.opener.open(header, bytes),
+            None => Opener::for_datagram(site_key, header).open(header, bytes),
         };
-        let Some(plain) = plain else { return Err(Some(LinkFault::Forged { source, node })) };
-        if node == self.me {
-            return Err(Some(LinkFault::OurNumber { source }));
+        let Some(plaintext) = plaintext else {
+            return Err(Some(LinkFault::AuthenticationFailed { source, node }));
+        };
+        if node == self.local_id {
+            return Err(Some(LinkFault::DuplicateLocalId { source }));
         }
         if peer.is_none() {
-            return Err(Some(LinkFault::Unknown { node, source }));
+            return Err(Some(LinkFault::UnknownNode { node, source }));
         }
-        if header.to.is_some_and(|to| to != self.me) {
+        if header.to.is_some_and(|to| to != self.local_id) {
             return Err(Some(LinkFault::Misaddressed { node }));
         }
-        if at.theirs != at.path {
-            return Err(Some(LinkFault::Crossed { node, theirs: at.theirs, ours: at.path }));
+        if origin.sender_path != origin.path {
+            return Err(Some(LinkFault::CrossedPaths {
+                node,
+                remote_path: origin.sender_path,
+                local_path: origin.path,
+            }));
         }
-        Ping::decode(plain).map_err(|_| None)
+        Ping::decode(plaintext).map_err(|_| None)
     }
 
-    fn found(&mut self, now: Time, finding: LinkFault) {
-        if self.findings.note(now, &finding) {
-            self.effects.push_back(Effect::Found(finding));
+    fn report_fault(&mut self, now: Time, fault: LinkFault) {
+        if self.faults.record(now, &fault) {
+            self.effects.push_back(Effect::FaultDetected(fault));
         }
     }
 
-    /// Updates paths, reachability, key and size from what was or was not heard.
-    fn review(&mut self, now: Time) {
+    /// Recomputes the active paths, reachability, the active key and the multicast datagram size.
+    fn refresh_peers(&mut self, now: Time) {
         for peer in self.peers.values_mut() {
-            let reach = peer.review(now, &self.timing);
-            if std::mem::replace(&mut peer.reach, reach) != reach {
-                self.effects.push_back(Effect::Reach { node: peer.id, reach });
+            let reachability = peer.select_paths(now, &self.timing);
+            if std::mem::replace(&mut peer.reachability, reachability) != reachability {
+                self.effects.push_back(Effect::ReachabilityChanged { node: peer.id, reachability });
             }
         }
-        let reached = || self.peers.values().filter(|peer| peer.reach == Reach::Both);
-        let known = |key: &&SiteKey| reached().all(|peer| peer.keys.contains(&key.id()));
+        let reachable =
+            || self.peers.values().filter(|peer| peer.reachability == Reachability::Bidirectional);
+        let known = |key: &&SiteKey| reachable().all(|peer| peer.key_ids.contains(&key.id()));
         let newest = self.keys.iter().rev().find(known).or(self.keys.last());
-        self.seals_with = newest.map_or(KeyId(0), SiteKey::id);
-        self.largest = reached().map(Peer::largest).min().unwrap_or(SAFE_DATAGRAM);
+        self.active_key = newest.map_or(KeyId(0), SiteKey::id);
+        self.max_multicast_bytes =
+            reachable().map(Peer::max_datagram_bytes).min().unwrap_or(SAFE_DATAGRAM_BYTES);
     }
 }
 
-/// Seals messages.
-fn sealing(sealer: &mut Sealer, key: KeyId) -> impl pack::Seal {
-    move |to: &To, octets: &mut Vec<u8>, start| {
+fn message_seal_fn(sealer: &mut Sealer, key: KeyId) -> impl pack::SealFn {
+    move |to: &Recipients, bytes: &mut Vec<u8>, start| {
         let to = match to {
-            To::One(node) => Some(*node),
-            To::Many(_) => None,
+            Recipients::One(node) => Some(*node),
+            Recipients::Many(_) => None,
         };
-        sealer.seal((key, Stream::Messages, to), octets, start)
+        sealer.seal(key, Stream::Messages, to, bytes, start)
     }
 }
 
-/// Where a ping came in: our path, its source, the path that it names.
 #[derive(Clone, Copy, Debug)]
-struct LinkPlace {
+struct PingOrigin {
     path: usize,
     source: SocketAddr,
-    theirs: usize,
+    /// The path index in the ping's header. It differs from `path` if the networks are crossed.
+    sender_path: usize,
 }
 
-/// A ping that is to be sent.
 #[derive(Clone, Copy, Debug)]
-struct Pinging {
+struct PingParams {
     path: usize,
-    /// For an unproven life, what we have heard from it. Otherwise the known life is meant.
-    about: Option<Heard>,
-    /// Octets that the datagram should have at least.
-    size: usize,
+    /// The ping of an unverified incarnation. If `None`, the session's last ping is echoed.
+    echo_override: Option<ReceivedPing>,
+    /// The ping is padded to this length, for MTU probing.
+    min_bytes: usize,
     leaving: bool,
 }
 
 impl Peer {
-    fn ping(
+    fn build_ping(
         &mut self,
         now: Time,
         (sealer, keys, newest): (&mut Sealer, &[SiteKey], KeyId),
-        ping: Pinging,
+        params: PingParams,
     ) -> Option<Effect> {
-        let way = &mut self.paths[ping.path];
-        let number = way.leaves(now);
-        let heard = ping.about.or(way.last);
-        let echo = heard.map_or(Echo::default(), |heard| Echo {
-            instance: heard.instance,
-            number: heard.number,
-            age_us: u32::try_from(now.since(heard.at).as_micros()).unwrap_or(u32::MAX),
-            large: heard.large,
+        let path_state = &mut self.paths[params.path];
+        let number = path_state.record_ping_sent(now);
+        let received = params.echo_override.or(path_state.last_received_ping);
+        let echo = received.map_or(Echo::default(), |received| Echo {
+            incarnation: received.incarnation,
+            seq: received.seq,
+            age_us: u32::try_from(now.duration_since(received.received_at).as_micros())
+                .unwrap_or(u32::MAX),
+            last_probe_seq: received.last_probe_seq,
         });
-        let remote = way.remote;
-        // For a peer that has not spoken yet, try each key in turn.
-        let speaks = self.speaks.filter(|key| keys.iter().any(|ours| ours.id() == *key));
-        let any = || keys.get(number as usize % keys.len().max(1)).map(SiteKey::id);
-        let key = if self.keys.contains(&newest) { newest } else { speaks.or_else(any)? };
-        let settled = heard.is_some_and(|heard| self.knows(heard.instance));
+        let remote = path_state.remote;
+        // Until the peer's keys are known, try each key in turn.
+        let peer_key = self.last_used_key.filter(|key| keys.iter().any(|ours| ours.id() == *key));
+        let next_key = || keys.get(number as usize % keys.len().max(1)).map(SiteKey::id);
+        let key =
+            if self.key_ids.contains(&newest) { newest } else { peer_key.or_else(next_key)? };
+        let has_session =
+            received.is_some_and(|received| self.has_session_with(received.incarnation));
         let keys = keys.iter().map(SiteKey::id).collect();
-        let mut octets = vec![0; HEADER];
-        Ping { number, settled, leaving: ping.leaving, echo, keys }.encode(&mut octets);
-        if octets.len() + TAG < ping.size {
-            octets.resize(ping.size - TAG, 0);
+        let mut bytes = vec![0; HEADER_BYTES];
+        Ping { seq: number, has_session, is_leaving: params.leaving, echo, key_ids: keys }
+            .encode(&mut bytes);
+        if bytes.len() + TAG_BYTES < params.min_bytes {
+            bytes.resize(params.min_bytes - TAG_BYTES, 0);
         }
-        let stream = Stream::Pings(ping.path as u8);
-        sealer.seal((key, stream, Some(self.id)), &mut octets, 0).then(|| {
-            let (segment, octets) = (octets.len(), Bytes::from(octets));
-            Effect::Transmit(Transmit { path: ping.path, remote, segment, octets })
+        let stream = Stream::Pings(params.path as u8);
+        sealer.seal(key, stream, Some(self.id), &mut bytes, 0).then(|| {
+            let (segment_size, bytes) = (bytes.len(), Bytes::from(bytes));
+            Effect::Transmit(Transmit { path: params.path, remote, segment_size, bytes })
         })
     }
 
-    fn status(&self, now: Time, timing: &Timing) -> PeerStatus {
-        let path = |(n, path): (usize, &path::Path)| PathStatus {
+    fn status(&self, now: Time, timing: &LinkTiming) -> PeerStatus {
+        let path = |(n, path): (usize, &path::NetworkPath)| PathStatus {
             remote: path.remote,
-            condition: path.condition(now, timing),
-            in_use: self.uses.contains(&n),
+            condition: path.health(now, timing),
+            in_use: self.active_paths.contains(&n),
             round_trip: path.rtt,
-            datagram: path.size.now(),
+            max_datagram_bytes: path.mtu.current_size(),
         };
         let paths = self.paths.iter().enumerate().map(path).collect();
-        PeerStatus { node: self.id, reach: self.reach, paths, keys: self.keys.clone() }
+        PeerStatus {
+            node: self.id,
+            reachability: self.reachability,
+            paths,
+            key_ids: self.key_ids.clone(),
+        }
     }
 }

@@ -6,101 +6,119 @@
 
 use std::collections::VecDeque;
 
-use tierce_ring::To;
+use tierce_ring::Recipients;
 
-use super::wire::{HEADER, PART_HEADER, Piece, TAG};
-use crate::limits::{MAX_BATCH, MAX_MESSAGE, MAX_SEGMENTS, MAX_UNFINISHED};
+use super::wire::{Chunk, FRAGMENT_HEADER_BYTES, HEADER_BYTES, TAG_BYTES};
+use crate::limits::{MAX_BATCH_BYTES, MAX_GSO_SEGMENTS, MAX_MESSAGE_BYTES, MAX_PARTIAL_MESSAGES};
 
-/// Datagrams to the same nodes.
+/// Concatenated datagrams with the same recipients.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    pub(crate) to: To,
-    pub(crate) octets: Vec<u8>,
-    /// Length of all but the last.
-    pub(crate) segment: usize,
-    full: bool,
+    pub(crate) to: Recipients,
+    pub(crate) bytes: Vec<u8>,
+    /// The length of every datagram except the last.
+    pub(crate) segment_size: usize,
+    is_full: bool,
 }
 
-/// Seals the datagram that begins at the given offset. Returns whether it could.
-pub(crate) trait Seal: FnMut(&To, &mut Vec<u8>, usize) -> bool {}
-impl<F: FnMut(&To, &mut Vec<u8>, usize) -> bool> Seal for F {}
+/// Seals the datagram that starts at the given offset. Returns false on failure.
+pub(crate) trait SealFn: FnMut(&Recipients, &mut Vec<u8>, usize) -> bool {}
+impl<F: FnMut(&Recipients, &mut Vec<u8>, usize) -> bool> SealFn for F {}
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Packer {
     batches: VecDeque<Batch>,
     /// The offset of the datagram in the last batch that still has room.
-    open: Option<usize>,
-    /// Number of the last message in parts.
-    message: u32,
+    open_datagram_start: Option<usize>,
+    last_message_id: u32,
 }
 
 impl Packer {
-    /// Adds a message to a datagram of at most this size, or to several.
-    pub(crate) fn add(&mut self, to: &To, message: &[u8], largest: usize, seal: &mut impl Seal) {
-        let room = largest - HEADER - TAG;
-        if 2 + message.len() <= room {
-            return self.piece(to, Piece::Whole(message), 2 + message.len(), largest, seal);
+    /// Fragments the message if it does not fit a datagram of `max_datagram` bytes.
+    pub(crate) fn push_message(
+        &mut self,
+        to: &Recipients,
+        message: &[u8],
+        max_datagram: usize,
+        seal: &mut impl SealFn,
+    ) {
+        let capacity = max_datagram - HEADER_BYTES - TAG_BYTES;
+        if 2 + message.len() <= capacity {
+            return self.push_chunk(
+                to,
+                Chunk::Whole(message),
+                2 + message.len(),
+                max_datagram,
+                seal,
+            );
         }
-        self.message = self.message.wrapping_add(1);
-        let (step, total) = (room - PART_HEADER, message.len());
-        for (n, octets) in message.chunks(step).enumerate() {
-            let part = Piece::Part { message: self.message, at: n * step, total, octets };
-            self.piece(to, part, PART_HEADER + octets.len(), largest, seal);
+        self.last_message_id = self.last_message_id.wrapping_add(1);
+        let (step, total) = (capacity - FRAGMENT_HEADER_BYTES, message.len());
+        for (n, bytes) in message.chunks(step).enumerate() {
+            let fragment = Chunk::Fragment {
+                message_id: self.last_message_id,
+                offset: n * step,
+                total_len: total,
+                bytes,
+            };
+            self.push_chunk(to, fragment, FRAGMENT_HEADER_BYTES + bytes.len(), max_datagram, seal);
         }
     }
 
-    fn piece(
+    fn push_chunk(
         &mut self,
-        to: &To,
-        piece: Piece<'_>,
+        to: &Recipients,
+        chunk: Chunk<'_>,
         length: usize,
-        largest: usize,
-        seal: &mut impl Seal,
+        max_datagram: usize,
+        seal: &mut impl SealFn,
     ) {
-        if let (Some(start), Some(batch)) = (self.open, self.batches.back())
-            && (batch.to != *to || batch.octets.len() - start + length + TAG > largest)
+        if let (Some(start), Some(batch)) = (self.open_datagram_start, self.batches.back())
+            && (batch.to != *to || batch.bytes.len() - start + length + TAG_BYTES > max_datagram)
         {
-            self.close(seal);
+            self.seal_open_datagram(seal);
         }
-        if self.open.is_none() {
-            let room = |b: &Batch| b.to == *to && !b.full && b.octets.len() + largest <= MAX_BATCH;
-            if !self.batches.back().is_some_and(room) {
-                let octets = Vec::with_capacity(largest);
+        if self.open_datagram_start.is_none() {
+            let has_room = |b: &Batch| {
+                b.to == *to && !b.is_full && b.bytes.len() + max_datagram <= MAX_BATCH_BYTES
+            };
+            if !self.batches.back().is_some_and(has_room) {
+                let bytes = Vec::with_capacity(max_datagram);
                 let to = to.clone();
-                self.batches.push_back(Batch { to, octets, segment: 0, full: false });
+                self.batches.push_back(Batch { to, bytes, segment_size: 0, is_full: false });
             }
         }
         let Some(batch) = self.batches.back_mut() else { return };
-        if self.open.is_none() {
-            self.open = Some(batch.octets.len());
-            batch.octets.extend([0; HEADER]);
+        if self.open_datagram_start.is_none() {
+            self.open_datagram_start = Some(batch.bytes.len());
+            batch.bytes.extend([0; HEADER_BYTES]);
         }
-        piece.encode(&mut batch.octets);
+        chunk.encode(&mut batch.bytes);
     }
 
-    /// Ends the datagram that takes more.
-    pub(crate) fn close(&mut self, seal: &mut impl Seal) {
-        let (Some(start), Some(batch)) = (self.open.take(), self.batches.back_mut()) else {
+    pub(crate) fn seal_open_datagram(&mut self, seal: &mut impl SealFn) {
+        let (Some(start), Some(batch)) = (self.open_datagram_start.take(), self.batches.back_mut())
+        else {
             return;
         };
-        if !seal(&batch.to, &mut batch.octets, start) {
-            return batch.octets.truncate(start);
+        if !seal(&batch.to, &mut batch.bytes, start) {
+            return batch.bytes.truncate(start);
         }
-        let length = batch.octets.len() - start;
+        let length = batch.bytes.len() - start;
         if start == 0 {
-            batch.segment = length;
+            batch.segment_size = length;
         }
-        batch.full = length != batch.segment || start / batch.segment + 2 > MAX_SEGMENTS;
-        if length > batch.segment {
-            let (to, octets) = (batch.to.clone(), batch.octets.split_off(start));
-            self.batches.push_back(Batch { to, octets, segment: length, full: false });
+        batch.is_full =
+            length != batch.segment_size || start / batch.segment_size + 2 > MAX_GSO_SEGMENTS;
+        if length > batch.segment_size {
+            let (to, bytes) = (batch.to.clone(), batch.bytes.split_off(start));
+            self.batches.push_back(Batch { to, bytes, segment_size: length, is_full: false });
         }
     }
 
-    /// What is ready to leave, in order.
-    pub(crate) fn next(&mut self) -> Option<Batch> {
-        if self.open.is_some() && self.batches.len() == 1 {
+    /// A batch is withheld while it contains the open datagram.
+    pub(crate) fn pop_batch(&mut self) -> Option<Batch> {
+        if self.open_datagram_start.is_some() && self.batches.len() == 1 {
             return None;
         }
         self.batches.pop_front()
@@ -108,39 +126,40 @@ impl Packer {
 }
 
 #[derive(Debug)]
-struct Message {
-    number: u32,
-    missing: usize,
-    octets: Vec<u8>,
+struct PartialMessage {
+    id: u32,
+    missing_bytes: usize,
+    bytes: Vec<u8>,
 }
 
-/// Messages of one peer that wait for parts.
 #[derive(Debug, Default)]
-pub(crate) struct Unfinished(VecDeque<Message>);
+pub(crate) struct Reassembler(VecDeque<PartialMessage>);
 
-impl Unfinished {
+impl Reassembler {
     /// Adds a fragment, and returns the message if it is complete. Replays were filtered earlier.
-    pub(crate) fn add(
+    pub(crate) fn add_fragment(
         &mut self,
-        (number, at, total): (u32, usize, usize),
-        part: &[u8],
+        id: u32,
+        offset: usize,
+        total: usize,
+        fragment: &[u8],
     ) -> Option<Vec<u8>> {
-        let same = |m: &Message| m.number == number && m.octets.len() == total;
-        let place = self.0.iter().position(same).unwrap_or_else(|| {
-            if self.0.len() >= MAX_UNFINISHED {
+        let same = |m: &PartialMessage| m.id == id && m.bytes.len() == total;
+        let index = self.0.iter().position(same).unwrap_or_else(|| {
+            if self.0.len() >= MAX_PARTIAL_MESSAGES {
                 self.0.pop_front();
             }
-            let octets = vec![0; total.min(MAX_MESSAGE)];
-            self.0.push_back(Message { number, missing: total, octets });
+            let bytes = vec![0; total.min(MAX_MESSAGE_BYTES)];
+            self.0.push_back(PartialMessage { id, missing_bytes: total, bytes });
             self.0.len() - 1
         });
-        let message = self.0.get_mut(place)?;
-        message.octets.get_mut(at..at + part.len())?.copy_from_slice(part);
-        message.missing = message.missing.saturating_sub(part.len());
-        if message.missing > 0 {
+        let message = self.0.get_mut(index)?;
+        message.bytes.get_mut(offset..offset + fragment.len())?.copy_from_slice(fragment);
+        message.missing_bytes = message.missing_bytes.saturating_sub(fragment.len());
+        if message.missing_bytes > 0 {
             return None;
         }
-        self.0.remove(place).map(|message| message.octets)
+        self.0.remove(index).map(|message| message.bytes)
     }
 }
 
@@ -148,82 +167,89 @@ impl Unfinished {
 mod tests {
     use tierce_ring::NodeId;
 
-    use super::super::wire::Pieces;
+    use super::super::wire::ChunkIter;
     use super::*;
 
-    /// Sealing that proves nothing, and what arrives of messages of these lengths.
-    fn carried(lengths: &[usize], largest: usize) -> (Vec<Batch>, Vec<Vec<u8>>) {
+    /// Packs messages of the given lengths without encryption. Returns the batches and the
+    /// reassembled messages.
+    fn pack_and_unpack(lengths: &[usize], max_datagram: usize) -> (Vec<Batch>, Vec<Vec<u8>>) {
         let mut packer = Packer::default();
-        let mut seal = |_: &To, octets: &mut Vec<u8>, _: usize| {
-            octets.extend([0; TAG]);
+        let mut seal = |_: &Recipients, bytes: &mut Vec<u8>, _: usize| {
+            bytes.extend([0; TAG_BYTES]);
             true
         };
         for (n, length) in lengths.iter().enumerate() {
-            packer.add(&To::One(NodeId(2)), &vec![n as u8; *length], largest, &mut seal);
+            packer.push_message(
+                &Recipients::One(NodeId(2)),
+                &vec![n as u8; *length],
+                max_datagram,
+                &mut seal,
+            );
         }
-        packer.close(&mut seal);
-        let batches: Vec<_> = std::iter::from_fn(|| packer.next()).collect();
-        let (mut unfinished, mut all) = (Unfinished::default(), Vec::new());
-        for datagram in batches.iter().flat_map(|b| b.octets.chunks(b.segment)) {
-            assert!(datagram.len() <= largest);
-            for piece in Pieces(&datagram[HEADER..datagram.len() - TAG]) {
-                match piece.expect("well-formed") {
-                    Piece::Whole(octets) => all.push(octets.to_vec()),
-                    Piece::Part { message, at, total, octets } => {
-                        all.extend(unfinished.add((message, at, total), octets));
+        packer.seal_open_datagram(&mut seal);
+        let batches: Vec<_> = std::iter::from_fn(|| packer.pop_batch()).collect();
+        let (mut reassembler, mut messages) = (Reassembler::default(), Vec::new());
+        for datagram in batches.iter().flat_map(|b| b.bytes.chunks(b.segment_size)) {
+            assert!(datagram.len() <= max_datagram);
+            for chunk in ChunkIter(&datagram[HEADER_BYTES..datagram.len() - TAG_BYTES]) {
+                match chunk.expect("well-formed") {
+                    Chunk::Whole(bytes) => messages.push(bytes.to_vec()),
+                    Chunk::Fragment { message_id: message, offset, total_len: total, bytes } => {
+                        messages.extend(reassembler.add_fragment(message, offset, total, bytes));
                     }
                 }
             }
         }
-        (batches, all)
+        (batches, messages)
     }
 
     #[test]
-    fn messages_of_any_length_arrive_whole_and_in_order() {
+    fn messages_of_any_length_round_trip_in_order() {
         bolero::check!().with_type::<Vec<u16>>().for_each(|lengths| {
             let lengths: Vec<_> =
                 lengths.iter().take(40).map(|n| usize::from(*n) % 5_000).collect();
-            let (_, all) = carried(&lengths, 1_452);
-            let want = lengths.iter().enumerate().map(|(n, len)| vec![n as u8; *len]);
-            assert_eq!(all, want.collect::<Vec<_>>());
+            let (_, messages) = pack_and_unpack(&lengths, 1_452);
+            let expected = lengths.iter().enumerate().map(|(n, len)| vec![n as u8; *len]);
+            assert_eq!(messages, expected.collect::<Vec<_>>());
         });
     }
 
     #[test]
-    fn a_flood_of_one_size_leaves_in_few_system_calls() {
-        let (batches, all) = carried(&[1_024; 100], 1_452);
-        assert_eq!(all.len(), 100);
+    fn equal_sized_messages_share_few_batches() {
+        let (batches, messages) = pack_and_unpack(&[1_024; 100], 1_452);
+        assert_eq!(messages.len(), 100);
         assert!(batches.len() <= 3, "{}", batches.len());
-        let (batches, _) = carried(&[50; 20], 1_452);
+        let (batches, _) = pack_and_unpack(&[50; 20], 1_452);
         assert_eq!(batches.len(), 1);
-        assert_eq!(batches[0].octets.len(), HEADER + 20 * 52 + TAG);
+        assert_eq!(batches[0].bytes.len(), HEADER_BYTES + 20 * 52 + TAG_BYTES);
     }
 
     #[test]
-    fn another_receiver_never_gets_what_was_not_for_it() {
+    fn messages_to_different_recipients_never_share_a_batch() {
         let mut packer = Packer::default();
-        let mut seal = |_: &To, octets: &mut Vec<u8>, _: usize| {
-            octets.extend([0; TAG]);
+        let mut seal = |_: &Recipients, bytes: &mut Vec<u8>, _: usize| {
+            bytes.extend([0; TAG_BYTES]);
             true
         };
-        let all = || To::Many([2, 3].map(NodeId).into());
-        let to = [all(), To::One(NodeId(2)), To::One(NodeId(3)), all()];
+        let multicast = || Recipients::Many([2, 3].map(NodeId).into());
+        let to = [multicast(), Recipients::One(NodeId(2)), Recipients::One(NodeId(3)), multicast()];
         for to in &to {
-            packer.add(to, b"x", 1_452, &mut seal);
+            packer.push_message(to, b"x", 1_452, &mut seal);
         }
-        packer.close(&mut seal);
-        let left: Vec<_> = std::iter::from_fn(|| packer.next()).map(|batch| batch.to).collect();
-        assert_eq!(left, to);
+        packer.seal_open_datagram(&mut seal);
+        let recipients: Vec<_> =
+            std::iter::from_fn(|| packer.pop_batch()).map(|batch| batch.to).collect();
+        assert_eq!(recipients, to);
     }
 
     #[test]
-    fn lost_parts_hold_no_more_than_their_bound() {
-        let mut unfinished = Unfinished::default();
-        for number in 0..100 {
-            assert!(unfinished.add((number, 0, 11), b"part").is_none());
-            assert!(unfinished.0.len() <= MAX_UNFINISHED);
+    fn reassembler_evicts_oldest_partial_message() {
+        let mut reassembler = Reassembler::default();
+        for id in 0..100 {
+            assert!(reassembler.add_fragment(id, 0, 11, b"part").is_none());
+            assert!(reassembler.0.len() <= MAX_PARTIAL_MESSAGES);
         }
-        assert_eq!(unfinished.add((99, 4, 11), b"s of it"), Some(b"parts of it".to_vec()));
-        assert!(unfinished.add((0, 4, 11), b"s of it").is_none());
+        assert_eq!(reassembler.add_fragment(99, 4, 11, b"s of it"), Some(b"parts of it".to_vec()));
+        assert!(reassembler.add_fragment(0, 4, 11, b"s of it").is_none());
     }
 }

@@ -1,9 +1,9 @@
-//! One path to a peer: whether we hear the peer, and whether it hears us.
+//! The liveness of one network path to a peer, in each direction.
 //!
-//! Pings are not requests and replies, but two steady streams. Each ping says what its sender has
-//! heard of the other stream, and how long ago. That gives the round-trip time, and distinguishes
-//! "it does not hear us" from silence. It also tolerates loss, because any ping that arrives has
-//! the latest news of both directions.
+//! Pings are not requests and replies, but two steady streams. Each ping echoes the last ping of
+//! the other stream, with its age. That gives the round-trip time, and distinguishes a one-way path
+//! from a dead one. It also tolerates loss, because any ping that arrives describes both
+//! directions.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,155 +11,163 @@ use std::time::Duration;
 
 use tierce_ring::Time;
 
-use super::size::Size;
+use super::mtu::MtuDiscovery;
 use super::wire::{Echo, Ping};
-use crate::limits::PINGS_REMEMBERED;
+use crate::limits::PING_HISTORY_LEN;
 
-/// How long silence may last. It is derived from the ring's token timeout, so that the ring already
-/// knows which node is unreachable when it misses the token.
+/// Derived from the ring's token timeout, so that the ring already knows which node is unreachable
+/// when it misses the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Between two pings.
-    pub ping: Duration,
-    /// After this another path is used.
-    pub late: Duration,
-    /// After this the path is down.
-    pub dead: Duration,
+pub struct LinkTiming {
+    pub ping_interval: Duration,
+    /// After this much silence, traffic moves to another path.
+    pub late_after: Duration,
+    pub down_after: Duration,
 }
 
-impl Timing {
+impl LinkTiming {
     /// Six pings in a token timeout, of which two may be missing before another path is tried, and
     /// four before the path is down.
-    pub fn of_token(token: Duration) -> Self {
-        Self { ping: token / 6, late: token * 5 / 12, dead: token * 5 / 6 }
+    pub fn from_token_timeout(token_timeout: Duration) -> Self {
+        Self {
+            ping_interval: token_timeout / 6,
+            late_after: token_timeout * 5 / 12,
+            down_after: token_timeout * 5 / 6,
+        }
     }
 }
 
-/// What a path is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
-    /// Both ways, just now.
+pub enum PathHealth {
+    /// Both directions were confirmed within `late_after`.
     Up,
-    /// Both ways, but something is overdue.
+    /// Both directions were confirmed within `down_after`, but pings are overdue.
     Late,
-    /// We hear the peer there; it does not hear us.
-    Deaf,
-    /// Nothing is heard.
+    /// The peer's datagrams arrive, but the peer does not confirm ours.
+    ReceiveOnly,
+    /// No datagram has arrived within `down_after`.
     Down,
 }
 
-/// A ping as it came.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Heard {
-    pub(crate) instance: u64,
-    pub(crate) number: u32,
-    pub(crate) at: Time,
-    pub(crate) large: u32,
+pub(crate) struct ReceivedPing {
+    pub(crate) incarnation: u64,
+    pub(crate) seq: u32,
+    pub(crate) received_at: Time,
+    pub(crate) last_probe_seq: u32,
 }
 
-/// See the module.
 #[derive(Debug)]
-pub(crate) struct Path {
+pub(crate) struct NetworkPath {
     pub(crate) remote: SocketAddr,
-    /// Our last ping, and when the last ones left.
-    number: u32,
-    sent: VecDeque<(u32, Time)>,
-    /// When something authentic came last, and what the peer heard last of us.
-    pub(crate) heard: Option<Time>,
-    hears_us: Option<Time>,
-    pub(crate) last: Option<Heard>,
+    last_ping_seq: u32,
+    sent_pings: VecDeque<(u32, Time)>,
+    /// Only authenticated datagrams count.
+    pub(crate) last_received_at: Option<Time>,
+    /// When the peer last received a ping of ours, estimated from its echo.
+    last_acked_at: Option<Time>,
+    pub(crate) last_received_ping: Option<ReceivedPing>,
     pub(crate) rtt: Option<Duration>,
     pub(crate) up_since: Option<Time>,
-    /// Answers at once since the last regular ping.
-    pub(crate) quick: u8,
-    pub(crate) size: Size,
+    /// Reset at every periodic ping; bounded by `MAX_IMMEDIATE_REPLIES`.
+    pub(crate) immediate_replies: u8,
+    pub(crate) mtu: MtuDiscovery,
 }
 
-impl Path {
+impl NetworkPath {
     pub(crate) fn new(remote: SocketAddr) -> Self {
         Self {
             remote,
-            number: 0,
-            sent: VecDeque::new(),
-            heard: None,
-            hears_us: None,
-            last: None,
+            last_ping_seq: 0,
+            sent_pings: VecDeque::new(),
+            last_received_at: None,
+            last_acked_at: None,
+            last_received_ping: None,
             rtt: None,
             up_since: None,
-            quick: 0,
-            size: Size::default(),
+            immediate_replies: 0,
+            mtu: MtuDiscovery::default(),
         }
     }
 
-    /// The number that the next ping will have.
-    pub(crate) fn next(&self) -> u32 {
-        self.number + 1
+    pub(crate) fn next_ping_seq(&self) -> u32 {
+        self.last_ping_seq + 1
     }
 
-    /// A ping leaves; its number.
-    pub(crate) fn leaves(&mut self, now: Time) -> u32 {
-        self.number += 1;
-        if self.sent.len() >= PINGS_REMEMBERED {
-            self.sent.pop_front();
+    /// Returns the ping's sequence number.
+    pub(crate) fn record_ping_sent(&mut self, now: Time) -> u32 {
+        self.last_ping_seq += 1;
+        if self.sent_pings.len() >= PING_HISTORY_LEN {
+            self.sent_pings.pop_front();
         }
-        self.sent.push_back((self.number, now));
-        self.number
+        self.sent_pings.push_back((self.last_ping_seq, now));
+        self.last_ping_seq
     }
 
-    /// Whether the sender has recently heard our current life. That proves that it is no replay.
-    pub(crate) fn proves_life(&self, mine: u64, echo: &Echo) -> bool {
-        let behind = self.number.checked_sub(echo.number);
-        let recent = behind.is_some_and(|n| (n as usize) < PINGS_REMEMBERED);
-        echo.instance == mine && echo.number > 0 && recent
+    /// An echo of a recent ping of our current incarnation proves that its sender is not a replay.
+    pub(crate) fn is_echo_fresh(&self, local_incarnation: u64, echo: &Echo) -> bool {
+        let behind = self.last_ping_seq.checked_sub(echo.seq);
+        let recent = behind.is_some_and(|n| (n as usize) < PING_HISTORY_LEN);
+        echo.incarnation == local_incarnation && echo.seq > 0 && recent
     }
 
-    /// Processes a ping from the life whose messages we accept.
-    pub(crate) fn learn(&mut self, now: Time, mine: u64, ping: &Ping, mut heard: Heard) {
-        let before = self.last.filter(|last| last.instance == heard.instance);
-        heard.large = heard.large.max(before.map_or(0, |last| last.large));
-        self.last = Some(heard);
-        self.heard = Some(now);
-        if !self.proves_life(mine, &ping.echo) {
+    /// The ping must come from the peer's verified incarnation.
+    pub(crate) fn handle_ping(
+        &mut self,
+        now: Time,
+        local_incarnation: u64,
+        ping: &Ping,
+        mut received: ReceivedPing,
+    ) {
+        let previous =
+            self.last_received_ping.filter(|last| last.incarnation == received.incarnation);
+        received.last_probe_seq =
+            received.last_probe_seq.max(previous.map_or(0, |last| last.last_probe_seq));
+        self.last_received_ping = Some(received);
+        self.last_received_at = Some(now);
+        if !self.is_echo_fresh(local_incarnation, &ping.echo) {
             return;
         }
         let age = Duration::from_micros(ping.echo.age_us.into());
-        self.hears_us = self.hears_us.max(Some(earlier(now, age)));
-        self.size.answered(ping.echo.large);
-        // Each ping gives one round trip; its number may come back several times.
-        if let Some(place) = self.sent.iter().position(|(n, _)| *n == ping.echo.number) {
-            let (_, left) = self.sent[place];
-            self.sent.drain(..=place);
-            let trip = now.since(left).saturating_sub(age);
-            self.rtt = Some(self.rtt.map_or(trip, |rtt| (rtt * 7 + trip) / 8));
+        self.last_acked_at = self.last_acked_at.max(Some(subtract_saturating(now, age)));
+        self.mtu.handle_probe_ack(ping.echo.last_probe_seq);
+        // Take only one sample for each ping, although it may be echoed several times.
+        if let Some(index) = self.sent_pings.iter().position(|(n, _)| *n == ping.echo.seq) {
+            let (_, sent_at) = self.sent_pings[index];
+            self.sent_pings.drain(..=index);
+            let sample = now.duration_since(sent_at).saturating_sub(age);
+            self.rtt = Some(self.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
         }
     }
 
-    /// The peer's life has ended or another has begun.
-    pub(crate) fn forget(&mut self) {
-        (self.heard, self.hears_us, self.last, self.up_since) = (None, None, None, None);
+    /// Called when the peer leaves or restarts. The round-trip time and the MTU are kept.
+    pub(crate) fn reset_liveness(&mut self) {
+        (self.last_received_at, self.last_acked_at, self.last_received_ping, self.up_since) =
+            (None, None, None, None);
     }
 
-    pub(crate) fn condition(&self, now: Time, timing: &Timing) -> Condition {
-        let within = |at: Option<Time>, limit| at.is_some_and(|at| now.since(at) < limit);
-        let both = |limit| within(self.heard, limit) && within(self.hears_us, limit);
-        if both(timing.late) {
-            Condition::Up
-        } else if both(timing.dead) {
-            Condition::Late
-        } else if within(self.heard, timing.dead) {
-            Condition::Deaf
+    pub(crate) fn health(&self, now: Time, timing: &LinkTiming) -> PathHealth {
+        let within = |at: Option<Time>, limit| at.is_some_and(|at| now.duration_since(at) < limit);
+        let both =
+            |limit| within(self.last_received_at, limit) && within(self.last_acked_at, limit);
+        if both(timing.late_after) {
+            PathHealth::Up
+        } else if both(timing.down_after) {
+            PathHealth::Late
+        } else if within(self.last_received_at, timing.down_after) {
+            PathHealth::ReceiveOnly
         } else {
-            Condition::Down
+            PathHealth::Down
         }
     }
 
     /// When the path stops counting as working in both directions, if nothing more arrives.
-    pub(crate) fn ends(&self, timing: &Timing) -> Option<Time> {
-        Some(self.heard?.min(self.hears_us?) + timing.dead)
+    pub(crate) fn expires_at(&self, timing: &LinkTiming) -> Option<Time> {
+        Some(self.last_received_at?.min(self.last_acked_at?) + timing.down_after)
     }
 }
 
-fn earlier(now: Time, by: Duration) -> Time {
-    let by = u64::try_from(by.as_nanos()).unwrap_or(u64::MAX);
-    Time::from_nanos(now.as_nanos().saturating_sub(by))
+fn subtract_saturating(now: Time, duration: Duration) -> Time {
+    let duration = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+    Time::from_nanos(now.as_nanos().saturating_sub(duration))
 }

@@ -1,53 +1,61 @@
-//! What a node knows about a peer: its current life, the paths to it, and the path in use.
+//! The state of one peer: its session, its paths, and the choice of the path in use.
 
 use std::net::SocketAddr;
 
 use tierce_ring::Time;
 
 use super::keys::{KeyId, Opener, SiteKey};
-use super::pack::Unfinished;
-use super::path::{Condition, Heard, Path, Timing};
-use super::replay::Seen;
+use super::pack::Reassembler;
+use super::path::{LinkTiming, NetworkPath, PathHealth, ReceivedPing};
+use super::replay::ReplayWindow;
 use super::wire::{Header, Ping};
-use crate::limits::{MAX_PATHS, PATH_BACK, SAFE_DATAGRAM};
+use crate::limits::{MAX_PATHS, PATH_FAILBACK_DELAY, SAFE_DATAGRAM_BYTES};
 use tierce_ring::NodeId;
 
-/// What is known of the ways between this node and another.
+/// The best state among all paths to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reach {
-    /// Nothing of it is heard.
+pub enum Reachability {
     #[default]
-    Silent,
-    /// It is heard, and does not hear us.
-    Deaf,
-    /// Both hear each other.
-    Both,
+    Unreachable,
+    /// The peer's datagrams arrive, but the peer does not receive ours.
+    ReceiveOnly,
+    Bidirectional,
 }
 
-/// The peer's life whose messages we accept. It has proved that it is not a replay.
+impl Reachability {
+    /// The spelling in logs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unreachable => "down",
+            Self::ReceiveOnly => "receive-only",
+            Self::Bidirectional => "up",
+        }
+    }
+}
+
+/// The peer's incarnation whose messages are accepted, because it has proved not to be a replay.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) opener: Opener,
-    pub(crate) messages: Seen,
-    /// The last ping of each path.
-    pub(crate) pings: [u64; MAX_PATHS],
+    pub(crate) replay_window: ReplayWindow,
+    /// The highest datagram counter for each path. Pings at or below it are replays.
+    pub(crate) ping_counters: [u64; MAX_PATHS],
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
-    pub(crate) paths: Vec<Path>,
+    pub(crate) paths: Vec<NetworkPath>,
     pub(crate) session: Option<Session>,
-    pub(crate) unfinished: Unfinished,
-    /// Keys that it knows, and the one that it used last.
-    pub(crate) keys: Vec<KeyId>,
-    pub(crate) speaks: Option<KeyId>,
-    /// Paths that messages take: one that is up, or all that might work.
-    pub(crate) uses: Vec<usize>,
-    pub(crate) reach: Reach,
-    /// Pings of other lives since this one began.
-    pub(crate) strangers: u8,
+    pub(crate) reassembler: Reassembler,
+    /// As advertised in the peer's last ping.
+    pub(crate) key_ids: Vec<KeyId>,
+    pub(crate) last_used_key: Option<KeyId>,
+    /// Indices into `paths`: one path that is up, or else all paths that are not down.
+    pub(crate) active_paths: Vec<usize>,
+    pub(crate) reachability: Reachability,
+    /// Pings from other incarnations since the session started. Used to detect a duplicate node.
+    pub(crate) unverified_pings: u8,
 }
 
 impl Peer {
@@ -56,107 +64,110 @@ impl Peer {
             id,
             paths: Vec::new(),
             session: None,
-            unfinished: Unfinished::default(),
-            keys: Vec::new(),
-            speaks: None,
-            uses: Vec::new(),
-            reach: Reach::Silent,
-            strangers: 0,
+            reassembler: Reassembler::default(),
+            key_ids: Vec::new(),
+            last_used_key: None,
+            active_paths: Vec::new(),
+            reachability: Reachability::Unreachable,
+            unverified_pings: 0,
         }
     }
 
-    /// Sets its addresses. A path whose address has changed starts from scratch.
-    pub(crate) fn change(&mut self, addresses: &[SocketAddr]) {
+    /// A path whose address has changed starts from scratch.
+    pub(crate) fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let mut old = std::mem::take(&mut self.paths).into_iter();
         let path = |remote: &SocketAddr| {
-            old.next().filter(|path| path.remote == *remote).unwrap_or_else(|| Path::new(*remote))
+            old.next()
+                .filter(|path| path.remote == *remote)
+                .unwrap_or_else(|| NetworkPath::new(*remote))
         };
         self.paths = addresses.iter().take(MAX_PATHS).map(path).collect();
-        self.uses.clear();
+        self.active_paths.clear();
     }
 
-    /// Whether this life's messages are taken.
-    pub(crate) fn knows(&self, instance: u64) -> bool {
-        self.session.as_ref().is_some_and(|session| session.opener.instance == instance)
+    pub(crate) fn has_session_with(&self, incarnation: u64) -> bool {
+        self.session.as_ref().is_some_and(|session| session.opener.incarnation == incarnation)
     }
 
-    /// A life has proved itself with this datagram. Its earlier datagrams may be replays.
-    pub(crate) fn adopt(&mut self, keys: &[SiteKey], header: &Header) {
-        self.forget();
+    /// `header` is from the datagram that proved freshness. Earlier counters are treated as
+    /// replays.
+    pub(crate) fn start_session(&mut self, keys: &[SiteKey], header: &Header) {
+        self.end_session();
         self.session = Some(Session {
-            opener: Opener::new(keys, header.from, header.instance),
-            messages: Seen::up_to(header.counter),
-            pings: [header.counter; MAX_PATHS],
+            opener: Opener::new(keys, header.from, header.incarnation),
+            replay_window: ReplayWindow::starting_after(header.counter),
+            ping_counters: [header.counter; MAX_PATHS],
         });
     }
 
-    /// Its life has ended.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn end_session(&mut self) {
         self.session = None;
-        self.unfinished = Unfinished::default();
-        self.strangers = 0;
-        self.paths.iter_mut().for_each(Path::forget);
+        self.reassembler = Reassembler::default();
+        self.unverified_pings = 0;
+        self.paths.iter_mut().for_each(NetworkPath::reset_liveness);
     }
 
-    /// A ping of the life that we know.
-    pub(crate) fn learn(
+    pub(crate) fn handle_ping(
         &mut self,
         now: Time,
-        (mine, path): (u64, usize),
+        local_incarnation: u64,
+        path: usize,
         counter: u64,
         ping: &Ping,
-        heard: Heard,
+        received: ReceivedPing,
     ) {
         if let Some(session) = &mut self.session {
-            session.pings[path] = session.pings[path].max(counter);
+            session.ping_counters[path] = session.ping_counters[path].max(counter);
         }
-        self.keys.clone_from(&ping.keys);
-        self.paths[path].learn(now, mine, ping, heard);
+        self.key_ids.clone_from(&ping.key_ids);
+        self.paths[path].handle_ping(now, local_incarnation, ping, received);
     }
 
-    /// Chooses paths, and says what the peer's reach is.
-    pub(crate) fn review(&mut self, now: Time, timing: &Timing) -> Reach {
-        let conditions: Vec<_> =
-            self.paths.iter().map(|path| path.condition(now, timing)).collect();
+    /// Prefers the lowest path that is up, but fails back only after `PATH_FAILBACK_DELAY`.
+    pub(crate) fn select_paths(&mut self, now: Time, timing: &LinkTiming) -> Reachability {
+        let conditions: Vec<_> = self.paths.iter().map(|path| path.health(now, timing)).collect();
         for (path, condition) in self.paths.iter_mut().zip(&conditions) {
-            let up = *condition == Condition::Up;
-            path.up_since = up.then(|| path.up_since.unwrap_or(now));
+            let is_up = *condition == PathHealth::Up;
+            path.up_since = is_up.then(|| path.up_since.unwrap_or(now));
         }
-        let up = |path: &usize| conditions[*path] == Condition::Up;
-        let steady =
-            |path: &usize| self.paths[*path].up_since.is_some_and(|since| now >= since + PATH_BACK);
-        let all = 0..conditions.len();
-        let in_use = match *self.uses {
-            [path] if path < conditions.len() && up(&path) => Some(path),
+        let is_up = |path: &usize| conditions[*path] == PathHealth::Up;
+        let is_stable = |path: &usize| {
+            self.paths[*path].up_since.is_some_and(|since| now >= since + PATH_FAILBACK_DELAY)
+        };
+        let indices = 0..conditions.len();
+        let in_use = match *self.active_paths {
+            [path] if path < conditions.len() && is_up(&path) => Some(path),
             _ => None,
         };
         let preferred = match in_use {
-            Some(path) => (0..path).find(|better| up(better) && steady(better)).or(Some(path)),
-            None => all.clone().find(up),
+            Some(path) => {
+                (0..path).find(|better| is_up(better) && is_stable(better)).or(Some(path))
+            }
+            None => indices.clone().find(is_up),
         };
-        self.uses = match preferred {
+        self.active_paths = match preferred {
             Some(path) => vec![path],
             // A late path may be broken or just slow. Duplicates do no harm, so use all of them.
-            None => all.filter(|path| conditions[*path] != Condition::Down).collect(),
+            None => indices.filter(|path| conditions[*path] != PathHealth::Down).collect(),
         };
-        if conditions.iter().any(|c| matches!(c, Condition::Up | Condition::Late)) {
-            Reach::Both
-        } else if conditions.contains(&Condition::Deaf) {
-            Reach::Deaf
+        if conditions.iter().any(|c| matches!(c, PathHealth::Up | PathHealth::Late)) {
+            Reachability::Bidirectional
+        } else if conditions.contains(&PathHealth::ReceiveOnly) {
+            Reachability::ReceiveOnly
         } else {
-            Reach::Silent
+            Reachability::Unreachable
         }
     }
 
     /// The largest datagram that all paths in use carry.
-    pub(crate) fn largest(&self) -> usize {
-        let sizes = self.uses.iter().map(|path| self.paths[*path].size.now());
-        sizes.min().unwrap_or(SAFE_DATAGRAM)
+    pub(crate) fn max_datagram_bytes(&self) -> usize {
+        let sizes = self.active_paths.iter().map(|path| self.paths[*path].mtu.current_size());
+        sizes.min().unwrap_or(SAFE_DATAGRAM_BYTES)
     }
 
-    /// When it can no longer be reached, if nothing more is heard.
-    pub(crate) fn ends(&self, timing: &Timing) -> Option<Time> {
-        let ends = self.paths.iter().filter_map(|path| path.ends(timing)).max();
-        ends.filter(|_| self.reach == Reach::Both)
+    /// When the peer becomes unreachable if nothing more arrives. `None` if it already is.
+    pub(crate) fn reachable_until(&self, timing: &LinkTiming) -> Option<Time> {
+        let expires_at = self.paths.iter().filter_map(|path| path.expires_at(timing)).max();
+        expires_at.filter(|_| self.reachability == Reachability::Bidirectional)
     }
 }

@@ -5,48 +5,65 @@ use std::sync::Arc;
 use tierce_ticket::command::Command;
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::member::Input;
-use tierce_ticket::registry::Release;
+use tierce_ticket::registry::ReleaseCondition;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::limits::{CATCH_UP, COPY_POLL_SOON, LAST_REPORT, LOOK_AROUND};
-use crate::shared::Shared;
+use crate::limits::{
+    CATCH_UP_TIMEOUT, COPY_FAST_POLL_INTERVAL, FINAL_REPORT_TIMEOUT, TICK_INTERVAL,
+};
+use crate::shared::AgentContext;
 
-/// Tells the member that the ticket has stopped, as soon as it may be released.
-pub(in crate::agent) async fn drain(shared: Arc<Shared>, ticket: TicketId, term: Term) {
-    let (begun, mut changed) = (Instant::now(), shared.changed.subscribe());
-    // A site whose service has failed cannot serve again, so it hands over what there is.
-    let failed = shared.state().blocked.contains_key(&ticket);
+/// Reports the ticket as stopped once it may be released. Cancels a move whose target is lost or
+/// does not catch up in time.
+pub(in crate::agent) async fn release_after_catch_up(
+    shared: Arc<AgentContext>,
+    ticket: TicketId,
+    term: Term,
+) {
+    let (started_at, mut changed) = (Instant::now(), shared.change_counter.subscribe());
+    // A site whose service has failed cannot resume it, so the move is never cancelled.
+    let failed = shared.state().ticket_failures.contains_key(&ticket);
     loop {
         changed.borrow_and_update();
-        let leaving = shared.state().leaving;
-        let read = shared.member.read(move |m, _| {
-            let (registry, me) = (m.registry()?, &m.settings().name);
+        let leaving = shared.state().is_leaving;
+        let read = shared.member.inspect(move |member, _| {
+            let (registry, local_site) = (member.registry()?, &member.settings().name);
             let t = registry.ticket(ticket)?;
             // A copy that has lost its history cannot tell where its log ended.
-            let own =
-                t.data.as_ref().and_then(|data| data.copies.get(me.as_str())?.report.position);
-            let lost = failed && own.is_some_and(|at| at.timeline == 0);
-            let release = if lost { Release::Now } else { t.release(me, term, leaving) };
-            let lives = |site| registry.session_of(site).is_some();
-            let alive = matches!(&release, Release::AfterSuccessor(to) if lives(to));
-            Some((release, t.name.clone(), alive))
+            let local_position = t
+                .data
+                .as_ref()
+                .and_then(|data| data.copies.get(local_site.as_str())?.report.position);
+            let has_lost_history =
+                failed && local_position.is_some_and(|position| position.timeline == 0);
+            let release = if has_lost_history {
+                ReleaseCondition::Immediate
+            } else {
+                t.release_condition(local_site, term, leaving)
+            };
+            let has_session = |site| registry.newest_open_session(site).is_some();
+            let is_successor_alive =
+                matches!(&release, ReleaseCondition::AfterSuccessor(to) if has_session(to));
+            Some((release, t.name.clone(), is_successor_alive))
         });
         match read.await.flatten() {
-            None | Some((Release::Now, ..)) => break,
-            Some((Release::AfterSuccessor(to), name, alive)) if !failed && !leaving => {
-                if !alive || begun.elapsed() >= CATCH_UP {
+            None | Some((ReleaseCondition::Immediate, ..)) => break,
+            Some((ReleaseCondition::AfterSuccessor(to), name, is_successor_alive))
+                if !failed && !leaving =>
+            {
+                if !is_successor_alive || started_at.elapsed() >= CATCH_UP_TIMEOUT {
                     let note = format!("the copy at {to} has not received all the data");
-                    shared.alarm(format!("the move of {name} is called off: {note}"));
-                    shared.member.command(Command::CancelMove { name, note }).await;
+                    shared.raise_alarm(format!("the move of {name} was cancelled: {note}"));
+                    shared.member.execute_command(Command::CancelMove { name, note }).await;
                 }
             }
-            Some(_) if begun.elapsed() >= LAST_REPORT => break,
+            Some(_) if started_at.elapsed() >= FINAL_REPORT_TIMEOUT => break,
             Some(_) => {}
         }
-        let _ = timeout(LOOK_AROUND, changed.changed()).await;
-        sleep(COPY_POLL_SOON / 4).await; // a refused command must not spin
+        let _ = timeout(TICK_INTERVAL, changed.changed()).await;
+        sleep(COPY_FAST_POLL_INTERVAL / 4).await; // a refused command must not spin
     }
-    while shared.member.input(Input::Stopped { ticket, term }).is_err() {
-        sleep(COPY_POLL_SOON).await;
+    while shared.member.try_send_input(Input::Stopped { ticket, term }).is_err() {
+        sleep(COPY_FAST_POLL_INTERVAL).await;
     }
 }

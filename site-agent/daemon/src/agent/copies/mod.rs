@@ -2,13 +2,13 @@
 //!
 //! - This file keeps `max-loss` and the list of copies in the ledger equal to the files.
 //! - `task` drives one copy by the steps that the core's `CopyManager` chooses.
-//! - `link` connects a task with the ledger and with what runs on its machine.
+//! - `host` connects a task with the ledger and with what runs on its machine.
 //! - `node` runs the tasks on each node of a site with many nodes.
 //! - `progress` derives the primary's ceiling and floor from its recent positions.
 //! - `drain` holds a release back until the successor has all the data.
 
 mod drain;
-mod link;
+mod host;
 pub(super) mod node;
 mod progress;
 mod task;
@@ -18,123 +18,154 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::data::{CopyRole, DataOp, MaxLoss, Report};
+use tierce_ticket::data::{CopyReport, CopyRole, DataOp, MaxLoss};
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::Registry;
 use tokio::time::sleep;
 
-pub(super) use drain::drain;
-use link::Link;
+pub(super) use drain::release_after_catch_up;
+use host::CopyHost;
 
-use super::tickets::equal_files;
+use super::config_sync::all_site_configs_match;
 use crate::backend::AgentRole;
-use crate::data::driver::Copies;
-use crate::limits::{COPY_POLL_SOON, LOOK_AROUND, NODE_UNHEARD};
-use crate::shared::Shared;
+use crate::data::driver::CopyTasks;
+use crate::limits::{COPY_FAST_POLL_INTERVAL, NODE_HEARTBEAT_TIMEOUT, TICK_INTERVAL};
+use crate::shared::AgentContext;
 
 /// Runs until the member has ended.
-pub(super) async fn supervise(shared: Arc<Shared>) {
-    // The file and the ledger agreed at this index. Most rounds need not look at any ticket.
-    let mut agreed = None;
-    let (mut config, begun) = (shared.config(), Instant::now());
+pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
+    // The log index at which the ledger matched the configuration. It lets most iterations skip the
+    // comparison.
+    let mut synced_index = None;
+    let (mut config, started_at) = (shared.config(), Instant::now());
     loop {
         if !Arc::ptr_eq(&config, &shared.config()) {
-            (config, agreed) = (shared.config(), None);
+            (config, synced_index) = (shared.config(), None);
         }
-        let with_data = config.tickets.iter().filter_map(|t| Some((&t.name, t.data.as_ref()?)));
-        let wanted: Wanted = with_data
-            .map(|(name, d)| (name.clone(), (d.max_loss(), d.copies_at(&config, &config.site))))
+        let with_data =
+            config.tickets.iter().filter_map(|ticket| Some((&ticket.name, ticket.data.as_ref()?)));
+        let configured: DataConfigByTicket = with_data
+            .map(|(name, data)| {
+                let copies = data.copies_at_site(&config, &config.site);
+                (name.clone(), SiteDataConfig { max_loss: data.max_loss(), copies })
+            })
             .collect();
         let backend = shared.runner.backend();
         if !backend.is_clustered() {
-            start_tasks(&Link::Site(shared.clone()), shared.runner.copies());
+            spawn_copy_tasks(&CopyHost::Standalone(shared.clone()), shared.runner.copy_queues());
         } else if let AgentRole::Elected(socket) = backend.agent_role()
-            && !wanted.is_empty()
+            && !configured.is_empty()
         {
-            report_silent_nodes(&shared, node::members(socket).await, begun).await;
+            report_unresponsive_nodes(&shared, node::query_ring_members(socket).await, started_at)
+                .await;
         }
-        let read = shared.member.read(move |m, _| {
-            let applied = m.registry()?.applied();
-            let changes = if agreed == Some(applied) { Vec::new() } else { changes(m, &wanted) };
-            let may = equal_files(m, m.registry()?);
-            Some((changes.is_empty().then_some(applied), if may { changes } else { Vec::new() }))
+        let read = shared.member.inspect(move |member, _| {
+            let applied = member.registry()?.last_applied();
+            let changes = if synced_index == Some(applied) {
+                Vec::new()
+            } else {
+                data_config_commands(member, &configured)
+            };
+            let configs_match = all_site_configs_match(member, member.registry()?);
+            Some((
+                changes.is_empty().then_some(applied),
+                if configs_match { changes } else { Vec::new() },
+            ))
         });
         let Some(found) = read.await else { return };
         let changes;
-        (agreed, changes) = found.unwrap_or_default();
-        let mut done = false;
+        (synced_index, changes) = found.unwrap_or_default();
+        let mut any_committed = false;
         for command in changes {
-            let outcome = shared.member.command(command).await;
-            tracing::info!(?outcome, "the data is set up as the files say");
-            done |= matches!(outcome, Outcome::Done { .. });
+            let outcome = shared.member.execute_command(command).await;
+            tracing::info!(%outcome, "submitted the configured replication settings");
+            any_committed |= matches!(outcome, Outcome::Done { .. });
         }
-        sleep(if done { COPY_POLL_SOON } else { LOOK_AROUND }).await;
+        sleep(if any_committed { COPY_FAST_POLL_INTERVAL } else { TICK_INTERVAL }).await;
     }
 }
 
-/// For each ticket with data, its `max-loss` and the copies at this site.
-type Wanted = BTreeMap<String, (MaxLoss, Vec<CopyName>)>;
+/// The data settings of one ticket that this site writes to the ledger.
+struct SiteDataConfig {
+    max_loss: MaxLoss,
+    copies: Vec<CopyName>,
+}
+
+type DataConfigByTicket = BTreeMap<String, SiteDataConfig>;
 
 /// Starts a task for each copy on this machine that has none.
-fn start_tasks(link: &Link, copies: &Copies) {
-    let config = link.config();
-    for t in &config.tickets {
-        if let Some(me) = t.data.as_ref().and_then(|data| data.own_copy(&config))
-            && let Some(requests) = copies.open(&t.name)
+fn spawn_copy_tasks(host: &CopyHost, copies: &CopyTasks) {
+    let config = host.config();
+    for ticket in &config.tickets {
+        if let Some(local_copy) = ticket.data.as_ref().and_then(|data| data.local_copy(&config))
+            && let Some(requests) = copies.register(&ticket.name)
         {
-            tokio::spawn(task::run(link.clone(), t.name.clone(), me, requests));
+            tokio::spawn(task::run(host.clone(), ticket.name.clone(), local_copy, requests));
         }
     }
 }
 
-/// The site's session outlives a node. So the ledger must hear that the node's copies are gone.
-async fn report_silent_nodes(shared: &Shared, members: Option<Vec<String>>, begun: Instant) {
-    let (config, heard) = (shared.config(), shared.state().nodes_heard.clone());
-    let silent = config.own_nodes().iter().map(|node| node.name.clone()).filter(|node| {
+/// Reports the copies of lost nodes as unknown. The site's session outlives a node, so the ledger
+/// would not notice the loss otherwise.
+async fn report_unresponsive_nodes(
+    shared: &AgentContext,
+    members: Option<Vec<String>>,
+    started_at: Instant,
+) {
+    let (config, last_contact) = (shared.config(), shared.state().node_last_seen.clone());
+    let silent = config.local_site_nodes().iter().map(|node| node.name.clone()).filter(|node| {
         members.as_ref().is_some_and(|members| !members.contains(node))
-            || heard.get(node).unwrap_or(&begun).elapsed() >= NODE_UNHEARD
+            || last_contact.get(node).unwrap_or(&started_at).elapsed() >= NODE_HEARTBEAT_TIMEOUT
     });
     let silent: BTreeSet<String> = silent.collect();
-    let read = shared.member.read(move |m, _| {
-        let (me, session) = (&m.settings().name, m.holder()?.session()?);
+    let read = shared.member.inspect(move |member, _| {
+        let (local_site, session) = (&member.settings().name, member.holder()?.session()?);
         let mut commands = Vec::new();
-        for (t, data) in m.registry()?.tickets().filter_map(|t| Some((t, t.data.as_ref()?))) {
-            for (name, copy) in data.copies.iter().filter(|(name, _)| name.is_at(me)) {
+        for (ticket, data) in
+            member.registry()?.tickets().filter_map(|ticket| Some((ticket, ticket.data.as_ref()?)))
+        {
+            for (name, copy) in data.copies.iter().filter(|(name, _)| name.is_at(local_site)) {
                 let is_silent = name.node().is_some_and(|node| silent.contains(node));
                 if is_silent && copy.report.role != CopyRole::Unknown {
-                    let report = Report { session, ..Report::default() };
-                    let op = DataOp::Report { copy: name.clone(), after: copy.revision, report };
-                    commands.push(Command::Data { name: t.name.clone(), op: Box::new(op) });
+                    let report = CopyReport { session, ..CopyReport::default() };
+                    let op = DataOp::Report { copy: name.clone(), revision: copy.revision, report };
+                    commands.push(Command::Data { name: ticket.name.clone(), op: Box::new(op) });
                 }
             }
         }
         Some(commands)
     });
     for command in read.await.flatten().unwrap_or_default() {
-        shared.member.command(command).await;
+        shared.member.execute_command(command).await;
     }
 }
 
-/// The commands that give the ledger what the file says of each ticket's data.
-fn changes(member: &Member, wanted: &Wanted) -> Vec<Command> {
+/// Returns the commands that make the ledger's data settings match the configuration.
+fn data_config_commands(member: &Member, configured: &DataConfigByTicket) -> Vec<Command> {
     let site = &member.settings().name;
-    let change = member.registry().into_iter().flat_map(Registry::tickets).filter_map(|t| {
-        let op = match (t.data.as_deref(), wanted.get(t.name.as_str())) {
+    let change = member.registry().into_iter().flat_map(Registry::tickets).filter_map(|ticket| {
+        let op = match (ticket.data.as_deref(), configured.get(ticket.name.as_str())) {
             (None, None) => return None,
-            (Some(data), Some((max_loss, copies))) if data.max_loss == *max_loss => {
-                // The node of the primary refuses a file without its copy, and goes on serving.
+            (Some(data), Some(SiteDataConfig { max_loss, copies }))
+                if data.max_loss == *max_loss =>
+            {
+                // Keep the primary's copy declared: its node rejects a configuration without that
+                // copy, and continues to serve.
                 let known = data.copies_at([site]);
-                let primary = data.head().map(|head| &head.copy).filter(|_| !data.ended);
+                let primary =
+                    data.latest_fork().map(|head| &head.copy).filter(|_| !data.primary_demoted);
                 let kept = primary.filter(|copy| copy.node().is_some() && known.contains(copy));
                 let copies: BTreeSet<_> = copies.iter().chain(kept).cloned().collect();
                 let copies = Vec::from_iter(copies);
                 let same = known == copies || copies.is_empty() && known == [site.into()];
-                (!same).then(|| DataOp::Declare { site: site.clone(), copies })?
+                (!same).then(|| DataOp::DeclareCopies { site: site.clone(), copies })?
             }
-            (_, wanted) => DataOp::Configure { max_loss: wanted.map(|(max_loss, _)| *max_loss) },
+            (_, configured) => {
+                DataOp::Configure { max_loss: configured.map(|settings| settings.max_loss) }
+            }
         };
-        Some(Command::Data { name: t.name.clone(), op: Box::new(op) })
+        Some(Command::Data { name: ticket.name.clone(), op: Box::new(op) })
     });
     change.collect()
 }

@@ -14,142 +14,148 @@ use tierce_api::control::CopyFacts;
 use tierce_api::query::{CommitCopy, ControlCall, GetCopies};
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
-use tierce_cluster::concerns::attributes;
 use tierce_cluster::control::call_node_async;
+use tierce_cluster::findings::transient_attributes;
 use tierce_cluster::request::{GetChangedCib, GetState, UpdateStatus};
 use tierce_rpc::{CallError, Connection, Server};
-use tierce_scheduler::history::Change;
-use tierce_ticket::data::{CopyRole, DataOp, Rank};
+use tierce_scheduler::history::StatusChange;
+use tierce_ticket::data::{CopyRole, DataOp, PromotionRank};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::link::Link;
-use super::start_tasks;
+use super::host::CopyHost;
+use super::spawn_copy_tasks;
 use crate::agent::StartError;
 use crate::control;
 use crate::data::CopyError;
-use crate::data::driver::{Copies, CopyRequest, Driver, Permit};
-use crate::data::primary::request::{Refusal, RejoinCopy, Request, socket_of};
+use crate::data::driver::{CopyRequest, CopyTasks, DataDriver, PromotionPermit};
+use crate::data::primary::request::{Refusal, RejoinCopy, Request, copy_socket_path};
 use crate::data::primary::{self, Promotion};
-use crate::limits::{COPY_COMMIT, COPY_POLL, RANK_EVERY, TURN_RETRY};
-use crate::shared::InForce;
+use crate::limits::{COPY_COMMIT_TIMEOUT, COPY_POLL_INTERVAL, RANK_SYNC_INTERVAL, RECONNECT_DELAY};
+use crate::shared::SharedConfig;
 
-/// What the tasks of a node share.
-pub(super) struct Node {
-    pub(super) config: InForce,
+/// State shared by the copy tasks of one node.
+pub(super) struct NodeCopyHost {
+    pub(super) config: SharedConfig,
     /// The socket of the node process.
     pub(super) socket: PathBuf,
-    pub(super) changed: watch::Sender<u64>,
-    copies: Copies,
+    pub(super) facts_changed: watch::Sender<u64>,
+    copies: CopyTasks,
     rank_changed: Notify,
-    state: Mutex<State>,
+    state: Mutex<HostState>,
 }
 
 #[derive(Default)]
-struct State {
+struct HostState {
     facts: BTreeMap<String, CopyFacts>,
-    ranks: BTreeMap<String, Rank>,
+    ranks: BTreeMap<String, PromotionRank>,
     /// The tickets that have more than one resource for their primary.
-    doubled: Vec<String>,
+    multi_primary_tickets: Vec<String>,
 }
 
 /// Starts the tasks that last as long as this process.
-pub(in crate::agent) fn start(config: &InForce, socket: &Path) -> Result<(), StartError> {
-    let path = socket_of(socket);
-    let server = Server::bind(&path, control::LIMITS)
+pub(in crate::agent) fn start_copy_host(
+    config: &SharedConfig,
+    socket: &Path,
+) -> Result<(), StartError> {
+    let path = copy_socket_path(socket);
+    let server = Server::bind(&path, control::SOCKET_LIMITS)
         .map_err(StartError::io(format!("binding {}", path.display())))?;
-    let node = Arc::new(Node {
+    let node = Arc::new(NodeCopyHost {
         config: config.clone(),
         socket: socket.to_owned(),
-        changed: watch::Sender::new(0),
-        copies: Copies::default(),
+        facts_changed: watch::Sender::new(0),
+        copies: CopyTasks::default(),
         rank_changed: Notify::new(),
         state: Mutex::default(),
     });
-    tokio::spawn(node.clone().follow_ledger());
+    tokio::spawn(node.clone().poll_ledger());
     tokio::spawn(node.clone().publish_ranks());
-    tokio::spawn(server.serve(move |connection| node.clone().serve(connection)));
+    tokio::spawn(server.serve(move |connection| node.clone().handle_connection(connection)));
     Ok(())
 }
 
-/// The nodes in this node's ring. `None`: it does not answer, or has no quorum.
-pub(super) async fn members(socket: &Path) -> Option<Vec<String>> {
-    let state = call_node_async(socket, GetState, COPY_POLL).await.ok()?;
+/// Returns `None` if the node process does not respond or has no quorum.
+pub(super) async fn query_ring_members(socket: &Path) -> Option<Vec<String>> {
+    let state = call_node_async(socket, GetState, COPY_POLL_INTERVAL).await.ok()?;
     state.quorate.then_some(state.members)
 }
 
-impl Node {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl NodeCopyHost {
+    fn lock_state(&self) -> MutexGuard<'_, HostState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     // ----- the ledger ----------------------------------------------------------------------
 
-    /// The last facts that this node has heard.
-    pub(super) fn facts(&self, ticket: &str) -> Option<CopyFacts> {
-        self.state().facts.get(ticket).cloned()
+    pub(super) fn cached_facts(&self, ticket: &str) -> Option<CopyFacts> {
+        self.lock_state().facts.get(ticket).cloned()
     }
 
-    pub(super) async fn commit(&self, name: String, op: Box<DataOp>) -> Result<(), CopyError> {
-        let done = self.ask_site(CommitCopy { name, op }).await.map(drop);
-        if done.is_err() {
+    pub(super) async fn commit_data_op(
+        &self,
+        name: String,
+        op: Box<DataOp>,
+    ) -> Result<(), CopyError> {
+        let result = self.call_active_agent(CommitCopy { name, op }).await.map(drop);
+        if result.is_err() {
             // The next try needs the revision that the ledger has now.
-            let _ = self.ask_copies(Vec::new()).await;
+            let _ = self.fetch_copy_facts(Vec::new()).await;
         }
-        done
+        result
     }
 
-    /// The question also tells the acting agent that this one lives.
-    async fn follow_ledger(self: Arc<Self>) {
-        let mut unless = Vec::new();
+    /// Each request is also this node's heartbeat to the active agent.
+    async fn poll_ledger(self: Arc<Self>) {
+        let mut known_hashes = Vec::new();
         loop {
-            start_tasks(&Link::Node(self.clone()), &self.copies);
-            if !self.config.get().tickets.iter().any(|t| self.copies.has(&t.name)) {
-                sleep(RANK_EVERY).await;
+            spawn_copy_tasks(&CopyHost::Node(self.clone()), &self.copies);
+            if !self.config.get().tickets.iter().any(|t| self.copies.has_task(&t.name)) {
+                sleep(RANK_SYNC_INTERVAL).await;
                 continue;
             }
-            let asked = self.ask_copies(std::mem::take(&mut unless));
-            match timeout(COPY_POLL + COPY_COMMIT, asked).await {
-                Ok(Ok(situations)) => unless = situations,
-                _ => sleep(TURN_RETRY).await,
+            let request = self.fetch_copy_facts(std::mem::take(&mut known_hashes));
+            match timeout(COPY_POLL_INTERVAL + COPY_COMMIT_TIMEOUT, request).await {
+                Ok(Ok(hashes)) => known_hashes = hashes,
+                _ => sleep(RECONNECT_DELAY).await,
             }
         }
     }
 
-    async fn ask_copies(&self, unless: Vec<u64>) -> Result<Vec<u64>, CopyError> {
+    async fn fetch_copy_facts(&self, known_hashes: Vec<u64>) -> Result<Vec<u64>, CopyError> {
         let node = self.config.get().node.clone().unwrap_or_default();
-        self.ask_site(GetCopies { node, unless }).await
+        self.call_active_agent(GetCopies { node, unless: known_hashes }).await
     }
 
-    /// Keeps the facts in the answer, and returns their situations.
-    async fn ask_site(
+    /// Caches the facts in the response, and returns their state hashes.
+    async fn call_active_agent(
         &self,
         call: impl ControlCall<Response = BTreeMap<String, CopyFacts>>,
     ) -> Result<Vec<u64>, CopyError> {
-        let socket = self.config.get().control_path();
+        let socket = self.config.get().control_socket();
         // Each caller has its own time limit.
         let tickets = match tierce_rpc::call(&socket, call, Duration::MAX).await {
             Ok(tickets) => tickets,
             Err(CallError::Refused(refused)) => return Err(CopyError::NotCommitted(refused.error)),
             Err(e) => return Err(CopyError::SiteUnreachable(e.into())),
         };
-        let situations = tickets.values().map(|facts| facts.situation).collect();
-        let known = &mut self.state().facts;
+        let hashes = tickets.values().map(|facts| facts.state_hash).collect();
+        let cached = &mut self.lock_state().facts;
         for (name, facts) in tickets {
-            // Answers overtake each other, and an agent that has just begun to act may be behind.
-            if known.get(&name).is_none_or(|old| old.applied <= facts.applied) {
-                known.insert(name, facts);
+            // Responses can arrive out of order, and a newly activated agent may be behind.
+            if cached.get(&name).is_none_or(|old| old.applied_index <= facts.applied_index) {
+                cached.insert(name, facts);
             }
         }
-        self.changed.send_modify(|n| *n += 1);
-        Ok(situations)
+        self.facts_changed.send_modify(|n| *n += 1);
+        Ok(hashes)
     }
 
     // ----- the site's cluster --------------------------------------------------------------
 
-    pub(super) fn rank(&self, ticket: &str, rank: Rank) {
-        if self.state().ranks.insert(ticket.to_owned(), rank) != Some(rank) {
+    pub(super) fn set_rank(&self, ticket: &str, rank: PromotionRank) {
+        if self.lock_state().ranks.insert(ticket.to_owned(), rank) != Some(rank) {
             self.rank_changed.notify_one();
         }
     }
@@ -159,56 +165,66 @@ impl Node {
         let node = self.config.get().node.clone().unwrap_or_default();
         let (mut version, mut published) = (None, BTreeMap::new());
         loop {
-            let _ = timeout(RANK_EVERY, self.rank_changed.notified()).await;
-            let scores = self.scores();
+            let _ = timeout(RANK_SYNC_INTERVAL, self.rank_changed.notified()).await;
+            let scores = self.location_scores();
             if scores.is_empty() {
                 continue;
             }
             let request = GetChangedCib(version.clone());
-            let Ok(changed) = call_node_async(&self.socket, request, COPY_COMMIT).await else {
+            let Ok(changed) = call_node_async(&self.socket, request, COPY_COMMIT_TIMEOUT).await
+            else {
                 continue;
             };
             if let Some(text) = changed {
                 let node = node.clone();
-                let Ok(Some(read)) = spawn_blocking(move || read(text, &node)).await else {
+                let Ok(Some(summary)) =
+                    spawn_blocking(move || parse_cib_summary(text, &node)).await
+                else {
                     continue;
                 };
-                let (current, attributes, doubled) = read;
-                (version, published, self.state().doubled) = (Some(current), attributes, doubled);
+                version = Some(summary.version);
+                published = summary.node_attributes;
+                self.lock_state().multi_primary_tickets = summary.multi_primary_tickets;
             }
             let changes = scores.into_iter().filter_map(|(name, score)| {
                 let value = Some(score.to_owned());
                 let differs = published.get(&name) != value.as_ref();
-                differs.then(|| Change::Attribute { node: node.clone(), name, value })
+                differs.then(|| StatusChange::TransientAttribute {
+                    node: node.clone(),
+                    name,
+                    value,
+                })
             });
             let changes: Vec<_> = changes.collect();
             if !changes.is_empty() {
-                let _ = call_node_async(&self.socket, UpdateStatus(changes), COPY_COMMIT).await;
+                let _ =
+                    call_node_async(&self.socket, UpdateStatus(changes), COPY_COMMIT_TIMEOUT).await;
             }
         }
     }
 
-    /// The attributes of this node, with the location scores of the primaries.
-    fn scores(&self) -> Vec<(String, &'static str)> {
-        let (config, state) = (self.config.get(), self.state());
+    /// Returns the node attributes, as name and value, that hold the primaries' location scores.
+    fn location_scores(&self) -> Vec<(String, &'static str)> {
+        let (config, state) = (self.config.get(), self.lock_state());
         let scores = config.tickets.iter().filter_map(|t| {
-            let score = match (t.data.as_ref()?.own_copy(&config), state.ranks.get(&t.name)) {
+            let score = match (t.data.as_ref()?.local_copy(&config), state.ranks.get(&t.name)) {
                 (None, _) => "-INFINITY",
-                (_, None | Some(Rank::Unfit)) => "1",
-                (_, Some(Rank::Behind)) => "50",
-                (_, Some(Rank::Newest)) => "100",
-                (_, Some(Rank::Primary)) => "1000",
-                // It outweighs the stickiness, so the primary follows the store's own failover.
-                (_, Some(Rank::Elected)) => "500000",
+                (_, None | Some(PromotionRank::Ineligible)) => "1",
+                (_, Some(PromotionRank::Behind)) => "50",
+                (_, Some(PromotionRank::Newest)) => "100",
+                (_, Some(PromotionRank::Primary)) => "1000",
+                // This score outweighs the stickiness, so the primary follows the store's own
+                // failover.
+                (_, Some(PromotionRank::Elected)) => "500000",
             };
-            Some((primary::attribute(&t.name), score))
+            Some((primary::copy_score_attribute(&t.name), score))
         });
         scores.collect()
     }
 
     // ----- programs on this node -----------------------------------------------------------
 
-    async fn serve(self: Arc<Self>, mut connection: Connection) -> std::io::Result<()> {
+    async fn handle_connection(self: Arc<Self>, mut connection: Connection) -> std::io::Result<()> {
         let Ok(request) = connection.receive().await else { return Ok(()) };
         match request {
             Request::Ping(call) => connection.respond(call, |_| ready(Ok(()))).await,
@@ -217,17 +233,19 @@ impl Node {
                 connection.respond(call, |_| ready(Ok(()))).await
             }
             Request::RejoinCopy(call) => {
-                let RejoinCopy { ticket, how } = &call;
-                let rejoin = self.copies.ask(ticket, |tell| CopyRequest::Rejoin(*how, tell));
-                let Some(result) = connection.while_open(rejoin).await else { return Ok(()) };
+                let RejoinCopy { ticket, method } = &call;
+                let rejoin =
+                    self.copies.send_request(ticket, |reply| CopyRequest::Rejoin(*method, reply));
+                let Some(result) = connection.run_until_closed(rejoin).await else { return Ok(()) };
                 connection.respond(call, |_| ready(result.map_err(Refusal::from))).await
             }
             Request::Promote(call) => {
-                let (result, _permit) = match connection.while_open(self.prepare(&call.0)).await {
-                    Some(Ok((promotion, permit))) => (Ok(promotion), Some(permit)),
-                    Some(Err(refusal)) => (Err(refusal), None),
-                    None => return Ok(()),
-                };
+                let (result, _permit) =
+                    match connection.run_until_closed(self.prepare_promotion(&call.0)).await {
+                        Some(Ok((promotion, permit))) => (Ok(promotion), Some(permit)),
+                        Some(Err(refusal)) => (Err(refusal), None),
+                        None => return Ok(()),
+                    };
                 connection.respond(call, |_| ready(result)).await?;
                 // The permit keeps the copy's task waiting while the client promotes.
                 connection.closed().await;
@@ -236,38 +254,54 @@ impl Node {
         }
     }
 
-    async fn prepare(&self, ticket: &str) -> Result<(Promotion, Permit), Refusal> {
+    async fn prepare_promotion(
+        &self,
+        ticket: &str,
+    ) -> Result<(Promotion, PromotionPermit), Refusal> {
         let config = self.config.get();
         let missing = || Refusal::NoCopy(ticket.to_owned());
         let t = config.ticket(ticket).ok_or_else(missing)?;
         let data = t.data.as_ref().ok_or_else(missing)?;
-        let me = data.own_copy(&config).ok_or_else(missing)?;
-        if self.state().doubled.iter().any(|name| name == ticket) {
+        let local_copy = data.local_copy(&config).ok_or_else(missing)?;
+        if self.lock_state().multi_primary_tickets.iter().any(|name| name == ticket) {
             return Err(Refusal::SeveralPrimaries(ticket.to_owned()));
         }
-        // The task takes no request before a seed has ended.
-        let role = self.facts(ticket).and_then(|f| Some(f.data.copies.get(&me)?.report.role));
+        // Fail early: the copy task handles no request until the seed has finished.
+        let role = self
+            .cached_facts(ticket)
+            .and_then(|f| Some(f.data.copies.get(&local_copy)?.report.role));
         if role == Some(CopyRole::Seeding) {
             return Err(Refusal::Seeding);
         }
-        let permit = self.copies.ask(ticket, CopyRequest::Promote).await.map_err(Refusal::from)?;
-        let most = config.timing().stop_budget;
+        let permit =
+            self.copies.send_request(ticket, CopyRequest::Promote).await.map_err(Refusal::from)?;
+        let max_stop_budget = config.timing().stop_budget;
         let promotion = Promotion {
             timeline: permit.timeline,
-            elected: permit.elected,
-            driver: Driver::new(&config, ticket, data),
-            stop_budget: t.stop_budget.map_or(most, Duration::from).min(most),
+            elected: permit.is_elected,
+            driver: DataDriver::new(&config, ticket, data),
+            stop_budget: t.stop_budget.map_or(max_stop_budget, Duration::from).min(max_stop_budget),
             stop_timeout: data.demote_timeout(),
         };
         Ok((promotion, permit))
     }
 }
 
-/// The version of a CIB, a node's attributes, and the tickets with several primaries.
-fn read(text: String, node: &str) -> Option<(String, BTreeMap<String, String>, Vec<String>)> {
+/// The parts of the CIB that the copy tasks of one node need.
+struct CibSummary {
+    version: String,
+    node_attributes: BTreeMap<String, String>,
+    multi_primary_tickets: Vec<String>,
+}
+
+fn parse_cib_summary(text: String, node: &str) -> Option<CibSummary> {
     let doc = Document::parse(text).ok()?;
-    let own = attributes(&doc, node).into_iter().map(|(k, v)| (k.to_owned(), v.to_owned()));
-    let doubled = primary::resources(&doc).into_iter().filter(|(_, count)| *count > 1);
-    let doubled = doubled.map(|(ticket, _)| ticket).collect();
-    Some((Version::of(doc.root()).ok()?.to_string(), own.collect(), doubled))
+    let node_attributes =
+        transient_attributes(&doc, node).into_iter().map(|(k, v)| (k.to_owned(), v.to_owned()));
+    let multi_primary = primary::count_by_ticket(&doc).into_iter().filter(|(_, count)| *count > 1);
+    Some(CibSummary {
+        version: Version::from_element(doc.root()).ok()?.to_string(),
+        node_attributes: node_attributes.collect(),
+        multi_primary_tickets: multi_primary.map(|(ticket, _)| ticket).collect(),
+    })
 }

@@ -1,4 +1,4 @@
-//! The recent positions of a primary, and what follows from them for its reports (D1, D2).
+//! Derives the ceiling and floor that a primary reports from its recent log positions (D1, D2).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,49 +6,69 @@ use std::time::Duration;
 use tierce_ticket::data::{MaxLoss, Unit};
 use tokio::time::Instant;
 
-use crate::limits::{COPY_POLL, LEAST_RESERVE_BYTES, LEAST_RESERVE_TRANSACTIONS, RATE_SAMPLES};
+use crate::limits::{
+    COPY_POLL_INTERVAL, MIN_HEADROOM_BYTES, MIN_HEADROOM_TRANSACTIONS, WRITE_RATE_SAMPLES,
+};
 
-/// The end of the log at the last polls, oldest first.
+#[derive(Debug)]
+struct Sample {
+    taken_at: Instant,
+    log_end: u64,
+}
+
+/// The end of the primary's log at recent polls, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Progress(VecDeque<(Instant, u64)>);
+pub(super) struct WriteProgress(VecDeque<Sample>);
 
-impl Progress {
+impl WriteProgress {
     /// Adds a sample, and forgets those that `max_loss` no longer needs.
-    pub(super) fn note(&mut self, now: Instant, end: u64, max_loss: MaxLoss) {
-        if self.0.back().is_none_or(|(at, _)| now - *at >= COPY_POLL / 2) {
-            self.0.push_back((now, end));
+    pub(super) fn record_sample(&mut self, now: Instant, end: u64, max_loss: MaxLoss) {
+        if self.0.back().is_none_or(|last| now - last.taken_at >= COPY_POLL_INTERVAL / 2) {
+            self.0.push_back(Sample { taken_at: now, log_end: end });
         }
-        let needed = if let MaxLoss::Time(time, _) = max_loss { time } else { Duration::ZERO };
-        while self.0.len() > RATE_SAMPLES && now - self.0[0].0 > needed {
+        let retention = if let MaxLoss::Time(time, _) = max_loss { time } else { Duration::ZERO };
+        while self.0.len() > WRITE_RATE_SAMPLES && now - self.0[0].taken_at > retention {
             self.0.pop_front();
         }
     }
 
-    /// The room below the ceiling. An estimate covers what a primary that is cut off writes until
-    /// its lease ends, at the second greatest recent rate. The greatest may be a single jump, as
-    /// when a backup begins a new segment of the log.
-    pub(super) fn reserve(&self, max_loss: MaxLoss, lease: Duration, enforced: bool) -> u64 {
-        let least = match (max_loss, max_loss.unit()) {
-            (MaxLoss::Log(most), _) if most.count > 0 && enforced => return most.count.div_ceil(2),
-            (MaxLoss::Log(most), _) if most.count > 0 => most.count / 4,
-            (_, Unit::Bytes) => LEAST_RESERVE_BYTES,
-            (_, Unit::Transactions) => LEAST_RESERVE_TRANSACTIONS,
+    /// Returns the distance from the end of the log to the ceiling. Where it is estimated, it
+    /// covers the writes of a partitioned primary until its lease ends, at the second highest
+    /// recent rate. The highest may be a single jump, as when a backup starts a new log segment.
+    pub(super) fn ceiling_headroom(
+        &self,
+        max_loss: MaxLoss,
+        lease: Duration,
+        enforced: bool,
+    ) -> u64 {
+        let min_headroom = match (max_loss, max_loss.unit()) {
+            (MaxLoss::Log(max), _) if max.count > 0 && enforced => return max.count.div_ceil(2),
+            (MaxLoss::Log(max), _) if max.count > 0 => max.count / 4,
+            (_, Unit::Bytes) => MIN_HEADROOM_BYTES,
+            (_, Unit::Transactions) => MIN_HEADROOM_TRANSACTIONS,
         };
-        let pairs = self.0.iter().zip(self.0.iter().skip(1)).rev().take(RATE_SAMPLES - 1);
-        let rates = pairs.map(|(a, b)| b.1.saturating_sub(a.1) as f64 / (b.0 - a.0).as_secs_f64());
+        let pairs = self.0.iter().zip(self.0.iter().skip(1)).rev().take(WRITE_RATE_SAMPLES - 1);
+        let rates = pairs.map(|(a, b)| {
+            b.log_end.saturating_sub(a.log_end) as f64 / (b.taken_at - a.taken_at).as_secs_f64()
+        });
         let mut rates: Vec<f64> = rates.collect();
         rates.sort_by(|a, b| b.total_cmp(a));
-        let written = rates.get(1).unwrap_or(&0.0) * (lease + COPY_POLL).as_secs_f64();
-        (written as u64).max(least)
+        let written = rates.get(1).unwrap_or(&0.0) * (lease + COPY_POLL_INTERVAL).as_secs_f64();
+        (written as u64).max(min_headroom)
     }
 
     /// The offset that a standby needs for a `max-loss` in time. A primary that is cut off before
     /// its next report writes for one more lease, and that time counts too.
-    pub(super) fn floor(&self, now: Instant, max_loss: MaxLoss, lease: Duration) -> u64 {
+    pub(super) fn min_standby_offset(
+        &self,
+        now: Instant,
+        max_loss: MaxLoss,
+        lease: Duration,
+    ) -> u64 {
         let MaxLoss::Time(time, _) = max_loss else { return 0 };
-        let age = time.saturating_sub(lease + COPY_POLL);
-        let oldest = self.0.iter().find(|(at, _)| now - *at <= age);
-        oldest.or(self.0.back()).map_or(0, |(_, end)| *end)
+        let age = time.saturating_sub(lease + COPY_POLL_INTERVAL);
+        let oldest = self.0.iter().find(|sample| now - sample.taken_at <= age);
+        oldest.or(self.0.back()).map_or(0, |sample| sample.log_end)
     }
 }
 
@@ -57,18 +77,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_floor_leaves_room_for_the_writes_of_a_primary_that_is_cut_off() {
+    fn floor_accounts_for_writes_of_partitioned_primary() {
         let seconds = Duration::from_secs;
-        let (begun, max_loss) = (Instant::now(), MaxLoss::Time(seconds(30), Unit::Transactions));
-        let mut progress = Progress::default();
+        let (start, max_loss) = (Instant::now(), MaxLoss::Time(seconds(30), Unit::Transactions));
+        let mut progress = WriteProgress::default();
         for n in 0..=100 {
-            progress.note(begun + seconds(n), n * 1_000, max_loss);
+            progress.record_sample(start + seconds(n), n * 1_000, max_loss);
             if n == 3 {
-                assert_eq!(progress.floor(begun + seconds(n), max_loss, seconds(9)), 0);
+                assert_eq!(
+                    progress.min_standby_offset(start + seconds(n), max_loss, seconds(9)),
+                    0
+                );
             }
         }
-        assert_eq!(progress.floor(begun + seconds(100), max_loss, seconds(9)), 80_000);
-        assert_eq!(progress.reserve(max_loss, seconds(9), false), 10_000);
+        assert_eq!(progress.min_standby_offset(start + seconds(100), max_loss, seconds(9)), 80_000);
+        assert_eq!(progress.ceiling_headroom(max_loss, seconds(9), false), 10_000);
         assert_eq!(progress.0.len(), 31);
     }
 }

@@ -8,483 +8,595 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tierce_executor::containment::{Containment, Reason};
-use tierce_executor::inventory::{Inventory, PRIMARY, Resource};
-use tierce_executor::protection::Assessment;
+use tierce_executor::containment::{Containment, UncontainedReason};
+use tierce_executor::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
+use tierce_executor::protection::ProtectionAssessment;
 use tierce_ticket::data::{
-    CopyManager, CopyRole, CopyScene, CopyStep, Duty, Lineage, MaxLoss, Observation, Rank, Rejoin,
+    CopyContext, CopyManager, CopyRole, CopyStep, Lineage, MaxLoss, PromotionRank, RejoinPolicy,
+    ServiceIntent, StoreObservation,
 };
 use tierce_ticket::ids::{CopyName, TicketName};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::link::{Known, Link};
-use super::progress::Progress;
+use super::host::{CopyHost, CopySnapshot};
+use super::progress::WriteProgress;
 use crate::data::CopyError;
-use crate::data::driver::{CopyRequest, Driver, Permit};
+use crate::data::driver::{CopyRequest, DataDriver, PromotionPermit};
 use crate::limits::{
-    CATCH_UP, COMMIT_TRIES, COPY_ACTION, COPY_POLL, COPY_POLL_SOON, COPY_STEPS, ELECTION_GRACE,
-    LAST_REPORT, REJOIN_AGAIN, REJOIN_LONGEST,
+    CATCH_UP_TIMEOUT, COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT,
+    ELECTION_GRACE, FINAL_REPORT_TIMEOUT, MAX_COMMIT_RETRIES, MAX_COPY_STEPS_PER_POLL,
+    MAX_REJOIN_RETRY_DELAY, REJOIN_TIMEOUT,
 };
-use crate::report::redactor;
+use crate::report::build_redactor;
 use crate::runner::RunPhase;
-use crate::shared::note;
+use crate::shared::format_bounded_note;
 
-const OUTSIDE_CGROUP: &str = "it runs outside its cgroup, and may outlast the lease; move the \
-                              ticket, stop this server, and let Tierce or a unit start it";
+const OUTSIDE_CGROUP_MESSAGE: &str = "it runs outside its cgroup, and may outlast the lease; \
+     move the ticket, stop this server, and let Tierce or a unit start it";
 
-/// Runs until the file has no such copy on this machine any more.
+/// Runs until the copy is removed from this machine's configuration.
 pub(super) async fn run(
-    link: Link,
+    host: CopyHost,
     name: String,
-    me: CopyName,
-    mut queue: mpsc::Receiver<CopyRequest>,
+    local_copy: CopyName,
+    mut requests: mpsc::Receiver<CopyRequest>,
 ) {
     let Ok(name) = name.parse() else { return };
-    let mut task = Task {
-        link,
-        name,
-        me,
+    let mut task = CopyTask {
+        host,
+        ticket: name,
+        local_copy,
         manager: CopyManager::default(),
-        progress: Progress::default(),
-        rejoin_failed: None,
-        situation: None,
-        changed_at: Instant::now(),
-        last_round: (Instant::now(), u64::MAX),
-        pace: COPY_POLL,
-        last_elected: None,
+        progress: WriteProgress::default(),
+        rejoin_failure: None,
+        last_state: None,
+        state_changed_at: Instant::now(),
+        last_poll: PollSample { started_at: Instant::now(), log_end: u64::MAX },
+        max_poll_interval: COPY_POLL_INTERVAL,
+        last_elected_at: None,
     };
-    while let Some(driver) = task.driver() {
+    while let Some(driver) = task.load_driver() {
         let request = tokio::select! {
             biased;
-            Some(request) = queue.recv() => Ok(request),
-            long = task.watch(&driver) => Err(long),
+            Some(request) = requests.recv() => Ok(request),
+            rejoin_step = task.reconcile_and_wait(&driver) => Err(rejoin_step),
         };
         match request {
-            Ok(CopyRequest::Promote(tell)) => task.promote(&driver, tell).await,
-            Ok(CopyRequest::Look) => task.changed_at = Instant::now(),
-            Ok(CopyRequest::Rejoin(how, tell)) => {
-                let _ = tell.send(task.rejoin_now(&driver, how).await);
+            Ok(CopyRequest::Promote(reply)) => task.handle_promote_request(&driver, reply).await,
+            Ok(CopyRequest::Observe) => task.state_changed_at = Instant::now(),
+            Ok(CopyRequest::Rejoin(method, reply)) => {
+                let _ = reply.send(task.handle_rejoin_request(&driver, method).await);
             }
-            Err(Some(step)) => drop(task.rejoin(&driver, &step).await),
+            Err(Some(step)) => drop(task.execute_rejoin(&driver, &step).await),
             Err(None) => {}
         }
     }
 }
 
-struct Task {
-    link: Link,
-    name: TicketName,
-    me: CopyName,
+struct CopyTask {
+    host: CopyHost,
+    ticket: TicketName,
+    local_copy: CopyName,
     manager: CopyManager,
-    progress: Progress,
-    /// When a rewind or a seed has failed, the pause until the next try, and the reason.
-    rejoin_failed: Option<(Instant, Duration, String)>,
-    /// If this changes, the copy is observed at once, and often for a while.
-    situation: Option<(u64, RunPhase)>,
-    changed_at: Instant,
-    /// When the last round began, and the end of the log then.
-    last_round: (Instant, u64),
-    /// The longest pause between two rounds.
-    pace: Duration,
-    last_elected: Option<Instant>,
+    progress: WriteProgress,
+    rejoin_failure: Option<RejoinFailure>,
+    /// The hash of the ledger's facts, and the run phase. After a change, the copy is polled at
+    /// once and then at a shorter interval.
+    last_state: Option<(u64, RunPhase)>,
+    state_changed_at: Instant,
+    last_poll: PollSample,
+    max_poll_interval: Duration,
+    last_elected_at: Option<Instant>,
 }
 
-/// What a driver prints after a rewind or a seed.
+struct RejoinFailure {
+    failed_at: Instant,
+    retry_delay: Duration,
+    reason: String,
+}
+
+struct PollSample {
+    started_at: Instant,
+    log_end: u64,
+}
+
+struct PreparedPromotion {
+    timeline: u32,
+    /// The store's own cluster has elected this copy.
+    is_elected: bool,
+}
+
+/// The JSON that a driver prints after a rewind or a seed.
 #[derive(Default, Deserialize)]
-struct Saved {
-    saved: Option<String>,
+struct RejoinOutput {
+    #[serde(rename = "saved")]
+    backup_path: Option<String>,
     transactions: Option<u64>,
 }
 
-impl Task {
-    /// The driver as the file has it now.
-    fn driver(&mut self) -> Option<Driver> {
-        let config = self.link.config();
-        let data = config.ticket(self.name.as_str())?.data.as_ref();
-        let data = data.filter(|data| data.own_copy(&config).as_ref() == Some(&self.me))?;
-        (self.manager.when_alone, self.manager.rejoin) = (data.when_alone, data.rejoin);
-        Some(Driver::new(&config, self.name.as_str(), data))
+impl CopyTask {
+    /// Builds the driver from the current configuration, and updates the manager's settings.
+    /// Returns `None` if the copy is no longer configured.
+    fn load_driver(&mut self) -> Option<DataDriver> {
+        let config = self.host.config();
+        let data = config.ticket(self.ticket.as_str())?.data.as_ref();
+        let data =
+            data.filter(|data| data.local_copy(&config).as_ref() == Some(&self.local_copy))?;
+        (self.manager.no_standby_policy, self.manager.rejoin_policy) =
+            (data.when_alone, data.rejoin);
+        Some(DataDriver::new(&config, self.ticket.as_str(), data))
     }
 
     fn max_loss(&self) -> Option<MaxLoss> {
-        Some(self.link.config().ticket(self.name.as_str())?.data.as_ref()?.max_loss())
+        Some(self.host.config().ticket(self.ticket.as_str())?.data.as_ref()?.max_loss())
     }
 
-    async fn known(&self) -> Option<Known> {
-        self.link.known(&self.name).await
+    async fn ticket_snapshot(&self) -> Option<CopySnapshot> {
+        self.host.ticket_snapshot(&self.ticket).await
     }
 
-    /// Asks the manager a question about the present.
-    fn ask<T>(
+    /// Calls `query` with the manager and a context built from `snapshot` and `observation`.
+    fn with_manager<T>(
         &mut self,
-        known: &Known,
-        seen: &Observation,
-        question: impl FnOnce(&mut CopyManager, &CopyScene<'_>) -> T,
+        snapshot: &CopySnapshot,
+        observation: &StoreObservation,
+        query: impl FnOnce(&mut CopyManager, &CopyContext<'_>) -> T,
     ) -> T {
-        let Known { facts: known, phase } = known;
+        let CopySnapshot { facts: snapshot, phase } = snapshot;
         let others = |all: &[CopyName]| -> Vec<CopyName> {
-            all.iter().filter(|copy| **copy != self.me).cloned().collect()
+            all.iter().filter(|copy| **copy != self.local_copy).cloned().collect()
         };
-        let scene = CopyScene {
-            me: &self.me,
-            session: known.session,
-            duty: match phase {
-                RunPhase::Looking => Duty::Undecided,
-                RunPhase::Stopped => Duty::StandBy,
-                _ => Duty::Serve,
+        let context = CopyContext {
+            local_copy: &self.local_copy,
+            session: snapshot.session,
+            intent: match phase {
+                RunPhase::Probing => ServiceIntent::Undecided,
+                RunPhase::Stopped => ServiceIntent::StandBy,
+                _ => ServiceIntent::Serve,
             },
-            others: &others(&known.copies),
-            alive: &others(&known.alive),
-            data: &known.data,
-            seen,
-            reserve: self.progress.reserve(known.data.max_loss, known.lease, seen.limit.is_some()),
-            floor: self.progress.floor(Instant::now(), known.data.max_loss, known.lease),
+            other_copies: &others(&snapshot.copies),
+            live_copies: &others(&snapshot.live_copies),
+            data: &snapshot.data,
+            observation,
+            ceiling_headroom: self.progress.ceiling_headroom(
+                snapshot.data.max_loss,
+                snapshot.lease,
+                observation.write_limit.is_some(),
+            ),
+            floor: self.progress.min_standby_offset(
+                Instant::now(),
+                snapshot.data.max_loss,
+                snapshot.lease,
+            ),
         };
-        question(&mut self.manager, &scene)
+        query(&mut self.manager, &context)
     }
 
-    // ----- without a request ---------------------------------------------------------------
+    // ----- periodic polling - ---------------------------------------------------------------
 
-    /// One round, and the pause after it. Returns early with a rewind or a seed that is due.
-    async fn watch(&mut self, driver: &Driver) -> Option<CopyStep> {
-        let mut changed = self.link.changes();
-        if let Some(long) = self.round(driver).await {
-            return Some(long);
+    /// Reconciles once, then waits for a change or the next poll. Returns early with a rewind or a
+    /// seed that is due.
+    async fn reconcile_and_wait(&mut self, driver: &DataDriver) -> Option<CopyStep> {
+        let mut changed = self.host.subscribe();
+        if let Some(rejoin_step) = self.reconcile(driver).await {
+            return Some(rejoin_step);
         }
-        let until = Instant::now() + self.changed_at.elapsed().clamp(COPY_POLL_SOON, self.pace);
+        let until = Instant::now()
+            + self
+                .state_changed_at
+                .elapsed()
+                .clamp(COPY_FAST_POLL_INTERVAL, self.max_poll_interval);
         loop {
-            let now = self.known().await.map(|known| (known.facts.situation, known.phase));
-            if now != self.situation {
-                (self.situation, self.changed_at) = (now, Instant::now());
+            let state = self
+                .ticket_snapshot()
+                .await
+                .map(|snapshot| (snapshot.facts.state_hash, snapshot.phase));
+            if state != self.last_state {
+                (self.last_state, self.state_changed_at) = (state, Instant::now());
                 return None;
             }
             timeout_at(until, changed.changed()).await.ok()?.ok()?;
         }
     }
 
-    /// Does each kind of action at most once.
-    async fn round(&mut self, driver: &Driver) -> Option<CopyStep> {
-        // The runner is demoting the store, which answers nothing useful meanwhile.
-        let known = self.known().await.filter(|known| known.phase != RunPhase::Stopping)?;
-        let (mut seen, mut failed) = self.observe(driver).await;
-        self.set_pace(&known, &seen);
-        let phase = self.known().await?.phase;
-        if let Some(problem) = self.reconcile_containment(driver, phase, seen.role)
+    /// Runs each kind of driver action at most once. A rewind or seed is returned instead of run.
+    async fn reconcile(&mut self, driver: &DataDriver) -> Option<CopyStep> {
+        // The store gives no useful response while the runner demotes it.
+        let snapshot =
+            self.ticket_snapshot().await.filter(|snapshot| snapshot.phase != RunPhase::Stopping)?;
+        let (mut observation, mut failed) = self.observe_store(driver).await;
+        self.update_poll_interval(&snapshot, &observation);
+        let phase = self.ticket_snapshot().await?.phase;
+        if let Some(problem) = self.reconcile_containment(driver, phase, observation.role)
             && !failed
         {
-            self.note_trouble(&problem);
+            self.record_fault(&problem);
             failed = true;
         }
         let mut tried = Vec::new();
-        for _ in 0..COPY_STEPS {
-            let known = self.known().await?;
-            self.update_rank(&known, &seen);
-            let mut step = self.ask(&known, &seen, CopyManager::next);
+        for _ in 0..MAX_COPY_STEPS_PER_POLL {
+            let snapshot = self.ticket_snapshot().await?;
+            self.update_rank(&snapshot, &observation);
+            let mut step = self.with_manager(&snapshot, &observation, CopyManager::next_step);
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
-                let failure = self.rejoin_failed.as_ref();
-                let Some((.., why)) = failure.filter(|(at, pause, _)| at.elapsed() < *pause) else {
+                let failure = self.rejoin_failure.as_ref();
+                let Some(failure) = failure.filter(|f| f.failed_at.elapsed() < f.retry_delay)
+                else {
                     return step;
                 };
-                (self.manager.trouble, failed, step) = (Some(why.clone()), true, None);
+                (self.manager.driver_error, failed, step) =
+                    (Some(failure.reason.clone()), true, None);
             }
             // In a move the stream ends because the primary stops. `follow` would wait for it, and
             // delay the report that the move waits for.
-            let follows = seen.upstream.clone().map(CopyStep::Follow);
-            step = step.filter(|step| !known.facts.moves || follows.as_ref() != Some(step));
+            let follows = observation.upstream.clone().map(CopyStep::Follow);
+            step = step.filter(|step| !snapshot.facts.is_moving || follows.as_ref() != Some(step));
             step = step.filter(|step| !tried.contains(&discriminant(step)));
-            if step.is_none() && seen.role != CopyRole::Primary {
-                step = self.ask(&known, &seen, |manager, scene| manager.report(scene));
+            if step.is_none() && observation.role != CopyRole::Primary {
+                step = self.with_manager(&snapshot, &observation, |manager, context| {
+                    manager.standby_report_step(context)
+                });
             }
             match step {
-                None if !failed && self.manager.trouble.take().is_some() => {}
+                None if !failed && self.manager.driver_error.take().is_some() => {}
                 None => break,
-                Some(step @ CopyStep::Commit(_)) => self.carry_out(driver, &step).await.ok()?,
+                Some(step @ CopyStep::Commit(_)) => self.execute_step(driver, &step).await.ok()?,
                 Some(step) => {
                     tried.push(discriminant(&step));
-                    let done = self.carry_out(driver, &step).await;
-                    let unseen;
-                    (seen, unseen) = self.observe(driver).await;
-                    failed |= unseen || done.inspect_err(|why| self.note_trouble(why)).is_err();
+                    let result = self.execute_step(driver, &step).await;
+                    let observation_failed;
+                    (observation, observation_failed) = self.observe_store(driver).await;
+                    failed |= observation_failed
+                        || result.inspect_err(|error| self.record_fault(error)).is_err();
                 }
             }
         }
         None
     }
 
-    /// Lifts the rule of a primary that has ended without a demotion. Returns what to report.
+    /// Disarms the containment rule of a primary that ended without a demotion. Returns a fault to
+    /// report, if any.
     fn reconcile_containment(
         &self,
-        driver: &Driver,
+        driver: &DataDriver,
         phase: RunPhase,
         role: CopyRole,
     ) -> Option<String> {
         let replica = driver.replica()?;
-        let member = replica.member()?;
+        let member = replica.load_member()?;
         if phase == RunPhase::Stopped && !matches!(role, CopyRole::Primary | CopyRole::Unknown) {
-            return replica.disarm().err().map(|error| format!("it cannot send: {error}"));
+            return replica
+                .lift_enforcement()
+                .err()
+                .map(|error| format!("cannot unblock its outgoing traffic: {error}"));
         }
-        // Doctor reports a machine without cgroups.
+        // A machine without cgroups is reported by `tierce doctor` instead.
         let is_outside = member.cgroup.is_none() && replica.cgroup().is_ok();
         (role == CopyRole::Primary && is_outside && !replica.has_socket_rule()).then_some(())?;
-        let config = self.link.config();
-        let policy = config.protection_policy(config.ticket(self.name.as_str())?);
-        let resources = vec![Resource::new(PRIMARY, Containment::Uncontained(Reason::Adopted))];
+        let config = self.host.config();
+        let policy = config.protection_policy(config.ticket(self.ticket.as_str())?);
+        let resources = vec![Resource::new(
+            DATA_STORE_RESOURCE_ID,
+            Containment::Uncontained(UncontainedReason::Adopted),
+        )];
         let inventory = Inventory { resources, ..Inventory::default() };
-        Assessment { policy, inventory }.missing_choice().map(|_| OUTSIDE_CGROUP.to_owned())
+        ProtectionAssessment { policy, inventory }
+            .missing_safeguard_finding()
+            .map(|_| OUTSIDE_CGROUP_MESSAGE.to_owned())
     }
 
     /// An elected copy keeps its rank for a while if its state is unknown. A switchover restarts
     /// the new leader, and a lower rank at that moment would make the site undo the switchover.
-    fn update_rank(&mut self, known: &Known, observation: &Observation) {
-        let (rank, is_unknown) =
-            self.ask(known, observation, |_, scene| (scene.rank(), scene.is_election_unknown()));
-        if rank == Rank::Elected
+    fn update_rank(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
+        let (rank, is_unknown) = self.with_manager(snapshot, observation, |_, context| {
+            (context.promotion_rank(), context.is_election_unknown())
+        });
+        if rank == PromotionRank::Elected
             || !is_unknown
-            || self.last_elected.is_none_or(|at| at.elapsed() >= ELECTION_GRACE)
+            || self.last_elected_at.is_none_or(|at| at.elapsed() >= ELECTION_GRACE)
         {
             self.set_rank(rank);
         }
     }
 
-    fn set_rank(&mut self, rank: Rank) {
-        self.last_elected = (rank == Rank::Elected).then(Instant::now);
-        self.link.rank(&self.name, rank);
+    fn set_rank(&mut self, rank: PromotionRank) {
+        self.last_elected_at = (rank == PromotionRank::Elected).then(Instant::now);
+        self.host.set_rank(&self.ticket, rank);
     }
 
     /// A store with a limit is observed whenever it has used about a quarter of the reserve.
     /// Otherwise a busy primary stalls at its limit, and its standby seems to lag.
-    fn set_pace(&mut self, known: &Known, seen: &Observation) {
-        let (at, offset) = std::mem::replace(&mut self.last_round, (Instant::now(), seen.end()));
-        let written = seen.limit.map_or(0, |_| seen.end().saturating_sub(offset));
-        let rate = written as f64 / at.elapsed().as_secs_f64();
-        let reserve = self.progress.reserve(known.facts.data.max_loss, known.facts.lease, true);
-        let pace = Duration::try_from_secs_f64(reserve as f64 / 4.0 / rate);
-        self.pace = pace.unwrap_or(COPY_POLL).clamp(COPY_POLL_SOON, COPY_POLL);
+    fn update_poll_interval(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
+        let sample = PollSample { started_at: Instant::now(), log_end: observation.end_offset() };
+        let previous = std::mem::replace(&mut self.last_poll, sample);
+        let written = observation
+            .write_limit
+            .map_or(0, |_| observation.end_offset().saturating_sub(previous.log_end));
+        let rate = written as f64 / previous.started_at.elapsed().as_secs_f64();
+        let reserve = self.progress.ceiling_headroom(
+            snapshot.facts.data.max_loss,
+            snapshot.facts.lease,
+            true,
+        );
+        let interval = Duration::try_from_secs_f64(reserve as f64 / 4.0 / rate);
+        self.max_poll_interval = interval
+            .unwrap_or(COPY_POLL_INTERVAL)
+            .clamp(COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL);
     }
 
-    /// The store, and whether its driver has failed.
-    async fn observe(&mut self, driver: &Driver) -> (Observation, bool) {
-        let seen = driver.position(COPY_ACTION).await.inspect_err(|why| self.note_trouble(why));
-        let (mut failed, seen) = (seen.is_err(), seen.unwrap_or_default());
-        if let Some(problem) = &seen.problem {
-            self.note_trouble(problem);
+    /// The flag is true if the driver failed or reported a problem.
+    async fn observe_store(&mut self, driver: &DataDriver) -> (StoreObservation, bool) {
+        let observation = driver
+            .observe_store(DRIVER_ACTION_TIMEOUT)
+            .await
+            .inspect_err(|error| self.record_fault(error));
+        let (mut failed, observation) = (observation.is_err(), observation.unwrap_or_default());
+        if let Some(problem) = &observation.problem {
+            self.record_fault(problem);
             failed = true;
         }
         match self.max_loss() {
-            Some(limit) if seen.role == CopyRole::Primary => {
-                self.progress.note(Instant::now(), seen.end(), limit);
+            Some(limit) if observation.role == CopyRole::Primary => {
+                self.progress.record_sample(Instant::now(), observation.end_offset(), limit);
             }
-            _ => self.progress = Progress::default(),
+            _ => self.progress = WriteProgress::default(),
         }
-        (seen, failed)
+        (observation, failed)
     }
 
-    fn note_trouble(&mut self, why: &impl Display) {
-        let told = self.for_others(why);
-        if self.manager.trouble.replace(told.clone()) != Some(told) {
-            tracing::warn!(ticket = %self.name, "the data driver: {why}");
+    fn record_fault(&mut self, error: &impl Display) {
+        let redacted = self.redact_for_ledger(error);
+        if self.manager.driver_error.replace(redacted.clone()) != Some(redacted) {
+            tracing::warn!(ticket = %self.ticket, "data driver failed: {error}");
         }
     }
 
     /// Programs repeat passwords in their errors, and the arbitrator may be shared.
-    fn for_others(&self, text: &impl Display) -> String {
-        note("", &redactor(&self.link.config()).text(&text.to_string()), "")
+    fn redact_for_ledger(&self, text: &impl Display) -> String {
+        format_bounded_note(
+            "",
+            &build_redactor(&self.host.config()).redact_text(&text.to_string()),
+            "",
+        )
     }
 
-    async fn carry_out(&mut self, driver: &Driver, step: &CopyStep) -> Result<(), CopyError> {
-        self.manager.begin(step);
+    async fn execute_step(
+        &mut self,
+        driver: &DataDriver,
+        step: &CopyStep,
+    ) -> Result<(), CopyError> {
+        self.manager.on_step_started(step);
         match step {
-            CopyStep::Commit(op) => self.link.commit(&self.name, op.clone()).await?,
+            CopyStep::Commit(op) => self.host.commit_data_op(&self.ticket, op.clone()).await?,
             CopyStep::Demote => {
-                let name = &self.name;
-                self.link.alarm(format!("{name} accepts writes here without the ticket: it stops"));
-                driver.run(step, COPY_ACTION).await?;
+                let name = &self.ticket;
+                self.host.raise_alarm(format!(
+                    "{name} accepts writes here without the ticket: demoting it"
+                ));
+                driver.run_step(step, DRIVER_ACTION_TIMEOUT).await?;
             }
             _ => {
-                tracing::debug!(ticket = %self.name, ?step, "the data driver runs");
-                let _turn = self.link.turn(&self.name, step).await;
-                driver.run(step, COPY_ACTION).await?;
+                tracing::debug!(ticket = %self.ticket, ?step, "the data driver runs");
+                let _lock = self.host.lock_for_start(&self.ticket, step).await;
+                driver.run_step(step, DRIVER_ACTION_TIMEOUT).await?;
             }
         }
-        self.manager.succeeded(step);
+        self.manager.on_step_succeeded(step);
         Ok(())
     }
 
     // ----- promotion -----------------------------------------------------------------------
 
-    async fn promote(
+    async fn handle_promote_request(
         &mut self,
-        driver: &Driver,
-        mut tell: oneshot::Sender<Result<Permit, CopyError>>,
+        driver: &DataDriver,
+        mut reply: oneshot::Sender<Result<PromotionPermit, CopyError>>,
     ) {
         let prepared = tokio::select! {
-            () = tell.closed() => return,
-            prepared = self.prepare(driver) => prepared,
+            () = reply.closed() => return,
+            prepared = self.prepare_promotion(driver) => prepared,
         };
         let (held, released) = oneshot::channel();
-        let permit = prepared.map(|(timeline, elected)| Permit { timeline, elected, _held: held });
-        let _ = tell.send(permit);
+        let permit = prepared.map(|PreparedPromotion { timeline, is_elected }| PromotionPermit {
+            timeline,
+            is_elected,
+            _release_on_drop: held,
+        });
+        let _ = reply.send(permit);
         let _ = released.await; // the runner promotes meanwhile
     }
 
     /// D4 inside a site: the last primary is on another node that is up. Waits for its final
     /// position, and until this copy has reached it.
-    async fn await_neighbour(&mut self, driver: &Driver) -> Option<()> {
-        let begun = Instant::now();
+    async fn catch_up_with_previous_primary(&mut self, driver: &DataDriver) -> Option<()> {
+        let started_at = Instant::now();
         loop {
-            let known = self.known().await?;
-            let data = &known.facts.data;
-            let last = &data.head()?.copy;
-            let node = last.node().filter(|_| last.site() == self.me.site() && *last != self.me)?;
-            let reports = data.copies.get(last)?.report.role != CopyRole::Unknown;
-            let limit = if data.ended { CATCH_UP } else { LAST_REPORT };
-            let waits = !data.has_all(&self.me) && begun.elapsed() < limit;
-            (waits && reports && self.link.is_up(node).await).then_some(())?;
-            let (seen, _) = self.observe(driver).await;
-            match self.ask(&known, &seen, |manager, scene| manager.report(scene)) {
-                Some(report) => drop(self.carry_out(driver, &report).await),
-                None => sleep(COPY_POLL_SOON).await,
+            let snapshot = self.ticket_snapshot().await?;
+            let data = &snapshot.facts.data;
+            let last = &data.latest_fork()?.copy;
+            let node = last
+                .node()
+                .filter(|_| last.site() == self.local_copy.site() && *last != self.local_copy)?;
+            let is_reporting = data.copies.get(last)?.report.role != CopyRole::Unknown;
+            let limit = if data.primary_demoted { CATCH_UP_TIMEOUT } else { FINAL_REPORT_TIMEOUT };
+            let should_wait =
+                !data.has_all_writes(&self.local_copy) && started_at.elapsed() < limit;
+            (should_wait && is_reporting && self.host.is_node_up(node).await).then_some(())?;
+            let (observation, _) = self.observe_store(driver).await;
+            match self.with_manager(&snapshot, &observation, |manager, context| {
+                manager.standby_report_step(context)
+            }) {
+                Some(report) => drop(self.execute_step(driver, &report).await),
+                None => sleep(COPY_FAST_POLL_INTERVAL).await,
             }
         }
     }
 
-    /// D5: cuts the old stream, and commits the fork. Returns the new timeline, and whether the
-    /// store's own cluster has elected this copy.
-    async fn prepare(&mut self, driver: &Driver) -> Result<(u32, bool), CopyError> {
-        self.await_neighbour(driver).await;
-        let mut tries = 0;
+    /// Detaches from the old replication stream and commits the fork (D5).
+    async fn prepare_promotion(
+        &mut self,
+        driver: &DataDriver,
+    ) -> Result<PreparedPromotion, CopyError> {
+        self.catch_up_with_previous_primary(driver).await;
+        let mut retries = 0;
         loop {
             // The replay may take long. The runner's start timeout ends the wait.
-            let detached = driver.run(&CopyStep::Detach, REJOIN_LONGEST).await;
+            let detached = driver.run_step(&CopyStep::Detach, REJOIN_TIMEOUT).await;
             // Only a leader can detach. An election between the two calls must not hide that.
-            let said = detached.as_deref().ok().and_then(|said| serde_json::from_str(said).ok());
-            let was_led = said.is_some_and(|said: Observation| said.elected == Some(false));
-            let done = match (driver.position(COPY_ACTION).await, detached) {
-                (Ok(seen), _) if seen.role == CopyRole::Stopped => {
-                    self.carry_out(driver, &CopyStep::Start).await?;
+            let output =
+                detached.as_deref().ok().and_then(|output| serde_json::from_str(output).ok());
+            let had_other_leader =
+                output.is_some_and(|output: StoreObservation| output.elected == Some(false));
+            let result = match (driver.observe_store(DRIVER_ACTION_TIMEOUT).await, detached) {
+                (Ok(observation), _) if observation.role == CopyRole::Stopped => {
+                    self.execute_step(driver, &CopyStep::Start).await?;
                     continue;
                 }
-                (Ok(seen), _) if seen.role == CopyRole::Starting => {
-                    sleep(COPY_POLL_SOON).await;
+                (Ok(observation), _) if observation.role == CopyRole::Starting => {
+                    sleep(COPY_FAST_POLL_INTERVAL).await;
                     continue;
                 }
-                (Ok(seen), _) if seen.role == CopyRole::Empty => {
+                (Ok(observation), _) if observation.role == CopyRole::Empty => {
                     return Err(CopyError::Empty);
                 }
-                (Ok(seen), _) if was_led || seen.elected == Some(false) => {
-                    driver.elect(REJOIN_LONGEST).await?;
-                    self.set_rank(Rank::Elected);
-                    sleep(COPY_POLL_SOON).await;
+                (Ok(observation), _) if had_other_leader || observation.elected == Some(false) => {
+                    driver.elect_as_leader(REJOIN_TIMEOUT).await?;
+                    self.set_rank(PromotionRank::Elected);
+                    sleep(COPY_FAST_POLL_INTERVAL).await;
                     continue;
                 }
                 // This copy's history is unknown, so a retry would only delay the failover.
-                (Ok(seen), Ok(_)) if seen.position.is_some_and(|at| at.timeline == 0) => {
-                    return self.fork(driver, &seen).await;
+                (Ok(observation), Ok(_))
+                    if observation.position.is_some_and(|position| position.timeline == 0) =>
+                {
+                    return self.commit_fork(driver, &observation).await;
                 }
-                (Ok(seen), Ok(_)) => self.fork(driver, &seen).await,
-                (_, Err(why)) | (Err(why), _) => Err(why.into()),
+                (Ok(observation), Ok(_)) => self.commit_fork(driver, &observation).await,
+                (_, Err(error)) | (Err(error), _) => Err(error.into()),
             };
-            if done.is_ok() || tries == COMMIT_TRIES {
-                return done;
+            if result.is_ok() || retries == MAX_COMMIT_RETRIES {
+                return result;
             }
             // The store may have been starting. An earlier report may have overtaken the
             // operation, or the leader may be new.
-            sleep(COPY_POLL_SOON * (1 << tries)).await;
-            tries += 1;
+            sleep(COPY_FAST_POLL_INTERVAL * (1 << retries)).await;
+            retries += 1;
         }
     }
 
-    async fn fork(
+    async fn commit_fork(
         &mut self,
-        driver: &Driver,
-        seen: &Observation,
-    ) -> Result<(u32, bool), CopyError> {
-        let known = self.known().await.ok_or(CopyError::NotInLedger)?;
-        let steps = self.ask(&known, seen, |manager, scene| manager.promotion(scene));
+        driver: &DataDriver,
+        observation: &StoreObservation,
+    ) -> Result<PreparedPromotion, CopyError> {
+        let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
+        let steps = self.with_manager(&snapshot, observation, |manager, context| {
+            manager.promotion_steps(context)
+        });
         for step in steps.unwrap_or_default() {
             if let CopyStep::Promote(timeline) = step {
-                self.manager.begin(&step);
-                self.manager.trouble = None; // it was a standby's
-                return Ok((timeline, seen.elected.is_some()));
+                self.manager.on_step_started(&step);
+                self.manager.driver_error = None; // faults of the standby role no longer apply
+                return Ok(PreparedPromotion {
+                    timeline,
+                    is_elected: observation.elected.is_some(),
+                });
             }
-            self.carry_out(driver, &step).await?;
+            self.execute_step(driver, &step).await?;
         }
-        Err(CopyError::NotPromotable(seen.role))
+        Err(CopyError::NotPromotable(observation.role))
     }
 
     // ----- rejoining -----------------------------------------------------------------------
 
-    /// An operator asks for it.
-    async fn rejoin_now(&mut self, driver: &Driver, how: Rejoin) -> Result<String, CopyError> {
-        if let Some(said) = &self.manager.rejoined {
-            return Ok(said.clone()); // it has happened while the request was waiting
+    async fn handle_rejoin_request(
+        &mut self,
+        driver: &DataDriver,
+        method: RejoinPolicy,
+    ) -> Result<String, CopyError> {
+        if let Some(summary) = &self.manager.rejoin_note {
+            return Ok(summary.clone()); // the copy rejoined while the request was queued
         }
-        let (seen, _) = self.observe(driver).await;
-        let known = self.known().await.ok_or(CopyError::NotInLedger)?;
-        let step = self.ask(&known, &seen, |_, scene| {
-            if seen.role == CopyRole::Primary {
+        let (observation, _) = self.observe_store(driver).await;
+        let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
+        let step = self.with_manager(&snapshot, &observation, |_, context| {
+            if observation.role == CopyRole::Primary {
                 return Err(CopyError::IsPrimary);
             }
-            scene.source().ok_or(CopyError::NoSource)?;
-            let within = matches!(scene.data.lineage(scene.me), Some(Lineage::Within { .. }));
-            if scene.duty != Duty::StandBy || within && seen.streaming {
+            context.live_primary().ok_or(CopyError::NoSource)?;
+            let within =
+                matches!(context.data.lineage(context.local_copy), Some(Lineage::Prefix { .. }));
+            if context.intent != ServiceIntent::StandBy || within && observation.streaming {
                 return Err(CopyError::InUse);
             }
-            scene.rejoin(how).ok_or(CopyError::NoFork)
+            context.rejoin_step(method).ok_or(CopyError::NoFork)
         })?;
-        self.rejoin(driver, &step).await
+        self.execute_rejoin(driver, &step).await
     }
 
     /// The ledger must stop counting on this copy before it changes.
-    async fn report_seeding(&mut self, driver: &Driver) -> Result<(), CopyError> {
-        let seeding = Observation { role: CopyRole::Seeding, ..Observation::default() };
-        self.manager.trouble = None;
-        let mut tries = 0;
+    async fn report_seeding(&mut self, driver: &DataDriver) -> Result<(), CopyError> {
+        let seeding = StoreObservation { role: CopyRole::Seeding, ..StoreObservation::default() };
+        self.manager.driver_error = None;
+        let mut retries = 0;
         loop {
-            let known = self.known().await.ok_or(CopyError::NotInLedger)?;
-            let done = match self.ask(&known, &seeding, |manager, scene| manager.report(scene)) {
-                Some(report) => self.carry_out(driver, &report).await,
+            let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
+            let result = match self.with_manager(&snapshot, &seeding, |manager, context| {
+                manager.standby_report_step(context)
+            }) {
+                Some(report) => self.execute_step(driver, &report).await,
                 None => Ok(()),
             };
-            if done.is_ok() || tries == COMMIT_TRIES {
-                return done;
+            if result.is_ok() || retries == MAX_COMMIT_RETRIES {
+                return result;
             }
             // This machine may not have seen the result of its last report yet.
-            sleep(COPY_POLL_SOON * (1 << tries)).await;
-            tries += 1;
+            sleep(COPY_FAST_POLL_INTERVAL * (1 << retries)).await;
+            retries += 1;
         }
     }
 
-    async fn rejoin(&mut self, driver: &Driver, step: &CopyStep) -> Result<String, CopyError> {
-        let known = self.known().await.ok_or(CopyError::NotInLedger)?;
-        let own = match known.facts.data.lineage(&self.me) {
-            Some(Lineage::Diverged { own, .. }) => {
-                format!("{} of its own log", known.facts.data.amount(own))
+    async fn execute_rejoin(
+        &mut self,
+        driver: &DataDriver,
+        step: &CopyStep,
+    ) -> Result<String, CopyError> {
+        let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
+        let discarded = match snapshot.facts.data.lineage(&self.local_copy) {
+            Some(Lineage::Diverged { extra_writes: discarded, .. }) => {
+                format!("{} of its own log", snapshot.facts.data.amount(discarded))
             }
             _ => "its old copy".to_owned(),
         };
-        self.report_seeding(driver).await.inspect_err(|why| self.pause_rejoin(why))?;
-        let printed = driver.run(step, REJOIN_LONGEST).await.inspect_err(|why| {
-            self.link.alarm(format!("the copy of {} has not rejoined: {why}", self.name));
-            self.note_trouble(why);
-            self.pause_rejoin(why);
+        self.report_seeding(driver).await.inspect_err(|error| self.back_off_rejoin(error))?;
+        let output = driver.run_step(step, REJOIN_TIMEOUT).await.inspect_err(|error| {
+            self.host.raise_alarm(format!("the copy of {} has not rejoined: {error}", self.ticket));
+            self.record_fault(error);
+            self.back_off_rejoin(error);
         })?;
-        let Saved { saved, transactions } = serde_json::from_str(&printed).unwrap_or_default();
-        let how = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
-        let count = transactions.filter(|_| !own.contains("transaction"));
+        let RejoinOutput { backup_path: saved, transactions } =
+            serde_json::from_str(&output).unwrap_or_default();
+        let method = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
+        let count = transactions.filter(|_| !discarded.contains("transaction"));
         let count = count.map(|n| format!(" with {n} transactions")).unwrap_or_default();
-        let saved = saved.map(|place| format!("; {own}{count} is saved in {place}"));
-        let said = format!("{how}{}", saved.unwrap_or_default());
-        self.link.alarm(format!("the copy of {} was {said}", self.name));
-        (self.manager.rejoined, self.rejoin_failed) = (Some(note("", &said, "")), None);
-        self.changed_at = Instant::now();
-        Ok(said)
+        let saved = saved.map(|path| format!("; {discarded}{count} is saved in {path}"));
+        let summary = format!("{method}{}", saved.unwrap_or_default());
+        self.host.raise_alarm(format!("the copy of {} was {summary}", self.ticket));
+        (self.manager.rejoin_note, self.rejoin_failure) =
+            (Some(format_bounded_note("", &summary, "")), None);
+        self.state_changed_at = Instant::now();
+        Ok(summary)
     }
 
-    /// The first pauses are short, because the cause is often a primary that was away for a moment.
-    fn pause_rejoin(&mut self, why: &impl Display) {
-        let pause = self.rejoin_failed.as_ref().map_or(COPY_POLL, |(_, pause, _)| *pause * 2);
-        self.rejoin_failed = Some((Instant::now(), pause.min(REJOIN_AGAIN), self.for_others(why)));
+    /// The first delays are short, because the cause is often a briefly unavailable primary.
+    fn back_off_rejoin(&mut self, error: &impl Display) {
+        let delay =
+            self.rejoin_failure.as_ref().map_or(COPY_POLL_INTERVAL, |last| last.retry_delay * 2);
+        self.rejoin_failure = Some(RejoinFailure {
+            failed_at: Instant::now(),
+            retry_delay: delay.min(MAX_REJOIN_RETRY_DELAY),
+            reason: self.redact_for_ledger(error),
+        });
     }
 }

@@ -1,5 +1,5 @@
-//! A ticket at a site of many nodes. Their cluster runs the dependents, and the runner tells it
-//! until when it may.
+//! The backend for a site of Tierce's own nodes. The cluster runs the dependents, and the runner
+//! passes it the lease deadlines.
 
 pub(crate) mod node_process;
 
@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::Serialize;
-use tierce_cluster::commands::clean_up;
+use tierce_cluster::commands::clean_up_resource;
 use tierce_cluster::control::{
-    CALL_TIMEOUT, ControlError, Held, NodeError, call_node, call_node_async,
+    CALL_TIMEOUT, ControlError, HeldLease, NodeError, call_node, call_node_async,
 };
 use tierce_cluster::request::{
     DrainTicket, ExtendLeases, GetCib, GetFencings, GetMembership, GetState, GetTicketUse,
@@ -18,21 +18,22 @@ use tierce_cluster::request::{
 };
 use tierce_cluster::view::FencingView;
 use tierce_config::Config;
-use tierce_ticket::data::Rejoin;
-use tierce_trace::Parcel;
+use tierce_ticket::data::RejoinPolicy;
+use tierce_trace::ReportArchive;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Activity, AgentRole, BackendError, Correction, Drained, ReloadError, ServiceState, SiteBackend,
-    SiteObservation, UnusedTicket,
+    Activity, AgentRole, BackendError, Correction, DrainOutcome, ReloadError, ServiceState,
+    SiteBackend, SiteObservation, UnusedTicketPolicy,
 };
-use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK};
+use crate::backend::limits::{
+    CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT,
+};
 use crate::data::CopyError;
-use crate::data::driver::Copies;
+use crate::data::driver::CopyTasks;
 use crate::data::primary::request::{RejoinCopy, call_agent};
 
-/// The backend of a site of Tierce's own nodes.
 #[derive(Debug)]
 pub(super) struct NativeCluster {
     /// The socket of the local node process.
@@ -40,8 +41,8 @@ pub(super) struct NativeCluster {
 }
 
 impl NativeCluster {
-    async fn hold(&self, leases: Vec<Held>) -> Result<(), BackendError> {
-        Ok(call_node_async(&self.socket, HoldTickets(leases), CLUSTER_ANSWER).await?)
+    async fn hold_tickets(&self, leases: Vec<HeldLease>) -> Result<(), BackendError> {
+        Ok(call_node_async(&self.socket, HoldTickets(leases), CLUSTER_REQUEST_TIMEOUT).await?)
     }
 }
 
@@ -63,34 +64,40 @@ impl SiteBackend for NativeCluster {
         true
     }
 
-    async fn start(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
-        let until = Instant::now() + timeout;
+    async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
+        let deadline = Instant::now() + timeout;
         let now = Duration::from_nanos(crate::clock::now().as_nanos());
-        if let Err(refusal) = self.hold(vec![lease.clone()]).await {
-            // After a short cut the service was stopped, and the site still has the ticket in the
-            // same term.
+        if let Err(refusal) = self.hold_tickets(vec![lease.clone()]).await {
+            // After a short partition the service has been stopped, but the site still holds the
+            // ticket in the same term.
             let reopen = ReopenTicket { ticket: lease.ticket.clone(), requested_at: now };
-            call_node_async(&self.socket, reopen, CLUSTER_ANSWER).await.map_err(|_| refusal)?;
-            self.hold(vec![lease.clone()]).await?;
+            call_node_async(&self.socket, reopen, CLUSTER_REQUEST_TIMEOUT)
+                .await
+                .map_err(|_| refusal)?;
+            self.hold_tickets(vec![lease.clone()]).await?;
         }
-        await_start(&self.socket, &lease.ticket, until).await
+        wait_for_start(&self.socket, &lease.ticket, deadline).await
     }
 
-    async fn drain(&self, lease: &Held, timeout: Duration) -> Result<Drained, BackendError> {
-        let until = Instant::now() + timeout;
+    async fn drain_ticket(
+        &self,
+        lease: &HeldLease,
+        timeout: Duration,
+    ) -> Result<DrainOutcome, BackendError> {
+        let deadline = Instant::now() + timeout;
         loop {
             let request = DrainTicket { ticket: lease.ticket.clone(), term: lease.term };
             match call_node_async(&self.socket, request, CALL_TIMEOUT).await {
-                Ok(()) => return Ok(Drained::Released),
-                // The node limits the time of each request, but its release goes on.
-                Err(ControlError::Refused(NodeError::TimedOut)) if Instant::now() < until => {}
+                Ok(()) => return Ok(DrainOutcome::Released),
+                // The node times each request out, but continues the release.
+                Err(ControlError::Refused(NodeError::TimedOut)) if Instant::now() < deadline => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    async fn stop(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
-        // One that nobody has ordered from this agent may run under any term.
+    async fn stop_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
+        // Term 0: this agent never started the ticket, so it may run under any term.
         let term = Some(lease.term).filter(|term| *term > 0);
         let release = ReleaseTicket { ticket: lease.ticket.clone(), term };
         Ok(call_node_async(&self.socket, release, timeout).await?)
@@ -101,66 +108,75 @@ impl SiteBackend for NativeCluster {
         Ok(call_node_async(&self.socket, release, timeout).await?)
     }
 
-    async fn activity(&self, ticket: &str, timeout: Duration) -> Result<Activity, BackendError> {
+    async fn probe_activity(
+        &self,
+        ticket: &str,
+        timeout: Duration,
+    ) -> Result<Activity, BackendError> {
         let usage = call_node_async(&self.socket, GetTicketUse(ticket.to_owned()), timeout).await?;
         Ok(if usage == TicketUse::Active { Activity::Allowed } else { Activity::Stopped })
     }
 
-    async fn observe(
+    async fn observe_site(
         &self,
         tickets: &[String],
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError> {
-        observe(&self.socket, tickets, previous).await
+        observe_tickets(&self.socket, tickets, previous).await
     }
 
-    async fn extend(&self, running: Vec<Held>, draining: Vec<Held>) -> Result<(), BackendError> {
+    async fn extend_leases(
+        &self,
+        running: Vec<HeldLease>,
+        draining: Vec<HeldLease>,
+    ) -> Result<(), BackendError> {
         if !draining.is_empty() {
-            call_node_async(&self.socket, ExtendLeases(draining), CLUSTER_ANSWER).await?;
+            call_node_async(&self.socket, ExtendLeases(draining), CLUSTER_REQUEST_TIMEOUT).await?;
         }
-        self.hold(running).await
+        self.hold_tickets(running).await
     }
 
     /// Nobody can grant or revoke by hand, because the nodes take tickets from this agent alone.
-    fn check_running(&self, state: &ServiceState) -> Option<Correction> {
-        let stranded = (state.granted && state.stranded).then_some(Correction::GiveUpIfBlocked);
-        state.failed.clone().map(Correction::GiveUp).or(stranded)
+    fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<Correction> {
+        let stranded =
+            (state.is_granted && state.is_stuck_down).then_some(Correction::GiveUpIfBlocked);
+        state.failure_reason.clone().map(Correction::GiveUp).or(stranded)
     }
 
-    fn unused_ticket_policy(&self) -> UnusedTicket {
-        UnusedTicket::Report
+    fn unused_ticket_policy(&self) -> UnusedTicketPolicy {
+        UnusedTicketPolicy::Report
     }
 
-    async fn reload(
+    async fn reload_config(
         &self,
         old: &Config,
         new: &Config,
         _active: &[String],
     ) -> Result<(), ReloadError> {
-        node_process::reload(&self.socket, old, new).await
+        node_process::reload_node_settings(&self.socket, old, new).await
     }
 
     async fn rejoin_copy(
         &self,
-        _: Option<&Copies>,
+        _: Option<&CopyTasks>,
         ticket: &str,
-        how: Rejoin,
+        method: RejoinPolicy,
     ) -> Result<String, CopyError> {
-        Ok(call_agent(&self.socket, RejoinCopy { ticket: ticket.to_owned(), how }).await?.0)
+        Ok(call_agent(&self.socket, RejoinCopy { ticket: ticket.to_owned(), method }).await?.0)
     }
 
-    async fn fencings(&self, timeout: Duration) -> Option<Vec<FencingView>> {
+    async fn fencing_history(&self, timeout: Duration) -> Option<Vec<FencingView>> {
         call_node_async(&self.socket, GetFencings, timeout).await.ok()
     }
 
     fn add_diagnostics(
         &self,
-        parcel: &mut Parcel,
+        parcel: &mut ReportArchive,
         _run: fn(&[&str]) -> Vec<u8>,
     ) -> Option<Vec<u8>> {
-        parcel.add("state.json", json_or_error(call_node(&self.socket, GetState)));
-        parcel.add("membership.json", json_or_error(call_node(&self.socket, GetMembership)));
-        parcel.add("fencings.json", json_or_error(call_node(&self.socket, GetFencings)));
+        parcel.add_file("state.json", json_or_error(call_node(&self.socket, GetState)));
+        parcel.add_file("membership.json", json_or_error(call_node(&self.socket, GetMembership)));
+        parcel.add_file("fencings.json", json_or_error(call_node(&self.socket, GetFencings)));
         Some(call_node(&self.socket, GetCib).unwrap_or_else(|e| e.to_string()).into_bytes())
     }
 
@@ -168,9 +184,10 @@ impl SiteBackend for NativeCluster {
         Some(self.socket.display().to_string())
     }
 
-    async fn runs_unmanaged(&self, ticket: &str) -> bool {
-        let observation = self.observe(&[ticket.to_owned()], SiteObservation::default()).await;
-        observation.is_ok_and(|site| site.tickets.values().any(|state| state.unmanaged))
+    async fn has_running_unmanaged_resource(&self, ticket: &str) -> bool {
+        let observation = self.observe_site(&[ticket.to_owned()], SiteObservation::default()).await;
+        observation
+            .is_ok_and(|site| site.tickets.values().any(|state| state.has_unmanaged_resource))
     }
 }
 
@@ -178,77 +195,90 @@ fn json_or_error(response: Result<impl Serialize, ControlError>) -> String {
     response.map_or_else(|e| e.to_string(), |view| serde_json::to_string(&view).unwrap_or_default())
 }
 
-/// Returns when all that depends on the ticket runs, or cannot.
-async fn await_start(socket: &Path, ticket: &str, until: Instant) -> Result<(), BackendError> {
+/// Waits until all dependents of the ticket run. Fails if they cannot start, or at `deadline`.
+async fn wait_for_start(
+    socket: &Path,
+    ticket: &str,
+    deadline: Instant,
+) -> Result<(), BackendError> {
     let tickets = [ticket.to_owned()];
     let (mut last, mut cleanup_attempted, mut idle_since) =
         (SiteObservation::default(), false, None);
     loop {
-        let looked = observe(socket, &tickets, last.clone()).await;
-        let state = looked.map(|look| {
-            last = look;
+        let observed = observe_tickets(socket, &tickets, last.clone()).await;
+        let state = observed.map(|observation| {
+            last = observation;
             last.tickets.get(&tickets[0]).cloned().unwrap_or_default()
         });
-        let why = match state {
-            // What failed under an earlier term is tried again: somebody may have repaired it.
-            Ok(ServiceState { failed: Some(why), failed_resources, .. }) if !cleanup_attempted => {
+        let reason = match state {
+            // Retry resources that failed in an earlier term, because they may have been repaired.
+            Ok(ServiceState { failure_reason: Some(reason), failed_resources, .. })
+                if !cleanup_attempted =>
+            {
                 cleanup_attempted = true;
                 let socket = socket.to_owned();
-                // It waits for the site, which the runner's loop must not.
-                let forgotten = spawn_blocking(move || {
+                // The cleanup blocks, which the runner's loop must not.
+                let cleanup = spawn_blocking(move || {
                     failed_resources
                         .iter()
-                        .try_for_each(|rsc| clean_up(&socket, rsc))
+                        .try_for_each(|rsc| clean_up_resource(&socket, rsc))
                         .map_err(|e| e.to_string())
                 });
-                BackendError::ServiceDown(forgotten.await?.err().unwrap_or(why))
+                BackendError::ServiceDown(cleanup.await?.err().unwrap_or(reason))
             }
-            Ok(ServiceState { failed: Some(why), .. }) => {
-                return Err(BackendError::Unstartable(why));
+            Ok(ServiceState { failure_reason: Some(reason), .. }) => {
+                return Err(BackendError::Unstartable(reason));
             }
-            Ok(ServiceState { granted: true, in_transition: false, idle: None, .. }) => {
+            Ok(ServiceState {
+                is_granted: true, in_transition: false, idle_finding: None, ..
+            }) => {
                 return Ok(());
             }
             // For a moment nothing may run anywhere: a node was lost, and the others regroup.
-            Ok(ServiceState { granted: true, in_transition: false, idle: Some(idle), .. }) => {
-                let why = idle.to_string();
-                if idle_since.get_or_insert_with(Instant::now).elapsed() >= CLUSTER_IDLE {
-                    return Err(BackendError::Unstartable(why));
+            Ok(ServiceState {
+                is_granted: true,
+                in_transition: false,
+                idle_finding: Some(idle),
+                ..
+            }) => {
+                let reason = idle.to_string();
+                if idle_since.get_or_insert_with(Instant::now).elapsed() >= CLUSTER_IDLE_TIMEOUT {
+                    return Err(BackendError::Unstartable(reason));
                 }
-                BackendError::ServiceDown(why)
+                BackendError::ServiceDown(reason)
             }
             Ok(_) => BackendError::StillStarting("the cluster"),
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        if Instant::now() + CLUSTER_LOOK > until {
-            return Err(why);
+        if Instant::now() + CLUSTER_POLL_INTERVAL > deadline {
+            return Err(reason);
         }
-        sleep(CLUSTER_LOOK).await;
+        sleep(CLUSTER_POLL_INTERVAL).await;
     }
 }
 
-/// Reads the state of these tickets in the cluster, if anything has changed.
-async fn observe(
+/// Returns `last` if the cluster's version has not changed.
+async fn observe_tickets(
     socket: &Path,
     tickets: &[String],
     last: SiteObservation,
 ) -> Result<SiteObservation, BackendError> {
     let request =
-        ObserveTickets { tickets: tickets.to_vec(), unless_version: last.version.clone() };
+        ObserveTickets { tickets: tickets.to_vec(), unless_version: last.cib_version.clone() };
     // Planning may take long, but a node that hangs must not hold the caller up for that time.
     let changed = tokio::select! {
         biased;
         changed = call_node_async(socket, request, CALL_TIMEOUT) => changed,
-        error = await_silence(socket) => Err(error),
+        error = wait_until_unresponsive(socket) => Err(error),
     };
     Ok(changed?.unwrap_or(last))
 }
 
 /// Returns when the node fails to answer a cheap request in time.
-async fn await_silence(socket: &Path) -> ControlError {
+async fn wait_until_unresponsive(socket: &Path) -> ControlError {
     loop {
-        sleep(CLUSTER_ANSWER / 4).await;
-        if let Err(error) = call_node_async(socket, GetState, CLUSTER_ANSWER).await {
+        sleep(CLUSTER_REQUEST_TIMEOUT / 4).await;
+        if let Err(error) = call_node_async(socket, GetState, CLUSTER_REQUEST_TIMEOUT).await {
             return error;
         }
     }
@@ -259,11 +289,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_frozen_node_does_not_get_the_time_for_planning() {
+    async fn observe_times_out_early_when_node_is_frozen() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("site.sock");
         let _frozen = tierce_rpc::Listener::bind(&socket).unwrap();
-        let error = observe(&socket, &[], SiteObservation::default()).await.unwrap_err();
-        assert_eq!(error.to_string(), ControlError::TimedOut(CLUSTER_ANSWER).to_string());
+        let error = observe_tickets(&socket, &[], SiteObservation::default()).await.unwrap_err();
+        assert_eq!(error.to_string(), ControlError::TimedOut(CLUSTER_REQUEST_TIMEOUT).to_string());
     }
 }

@@ -21,154 +21,166 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tierce_cluster::control::{ControlError, call_node_async};
 use tierce_cluster::request::ReloadSettings;
-use tierce_cluster::settings::{FILE_NAME, File};
+use tierce_cluster::settings::{FILE_NAME, NodeSettings};
 use tierce_config::{Config, SiteKind};
 
 use crate::backend::ReloadError;
 use crate::data::primary;
 
-const PROGRAM: &str = "tierce-site-node";
-/// The first pause before a new start. It doubles while the node ends right after its start.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// A node that ran for this long has started successfully.
-const STARTED: Duration = Duration::from_secs(2);
-/// How long the agent waits for the node to take new settings.
-const RELOAD: Duration = Duration::from_secs(2);
+const NODE_PROGRAM: &str = "tierce-site-node";
+/// The delay doubles each time the node exits right after its start.
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(200);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
+/// A node that ran for this long resets the restart delay.
+const MIN_STABLE_UPTIME: Duration = Duration::from_secs(2);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the node running. Dropping it leaves the node alone.
-pub(crate) struct NodeProcess {
-    state: Arc<(Mutex<State>, Condvar)>,
+pub(crate) struct NodeSupervisor {
+    state: Arc<(Mutex<SupervisorState>, Condvar)>,
     thread: JoinHandle<()>,
 }
 
 #[derive(Default)]
-struct State {
-    running: Option<Pid>,
-    stopping: bool,
+struct SupervisorState {
+    node_pid: Option<Pid>,
+    is_stopping: bool,
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock_state(state: &Mutex<SupervisorState>) -> MutexGuard<'_, SupervisorState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl NodeProcess {
-    /// Starts or adopts the node. `None`: the file at `path` describes no node.
-    pub(crate) fn supervise(config: &Config, path: &Path) -> io::Result<Option<Self>> {
+impl NodeSupervisor {
+    /// Starts or adopts the node. Returns `None` if the configuration has no node for this machine.
+    pub(crate) fn start(config: &Config, path: &Path) -> io::Result<Option<Self>> {
         let SiteKind::Nodes(socket) = config.site_kind() else { return Ok(None) };
-        if config.own_nodes().is_empty() {
+        if config.local_site_nodes().is_empty() {
             return Ok(None);
         }
-        // An agent that replaces its program keeps its children, including those that have ended.
+        // After an `exec`, the agent still has its previous children, including zombies.
         let reap = || waitpid(None, Some(WaitPidFlag::WNOHANG));
         while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
-        let state: Arc<(Mutex<State>, Condvar)> = Arc::default();
+        let state: Arc<(Mutex<SupervisorState>, Condvar)> = Arc::default();
         let (shared, config, path) = (state.clone(), config.clone(), path.to_owned());
-        let watch = move || watch(&shared.0, &shared.1, &config, &path, &socket);
+        let watch = move || supervise_node(&shared.0, &shared.1, &config, &path, &socket);
         let thread = std::thread::Builder::new().name("node".to_owned()).spawn(watch)?;
         Ok(Some(Self { state, thread }))
     }
 
     /// Tells the node to hand its resources over, and waits until it has left the site.
     pub(crate) fn stop(self) {
-        tracing::info!("the node hands its resources over, and then leaves the site");
-        let mut state = lock(&self.state.0);
-        state.stopping = true;
-        let _ = state.running.map(|pid| kill(pid, Signal::SIGTERM));
+        tracing::info!("moving resources off this node before it leaves the cluster");
+        let mut state = lock_state(&self.state.0);
+        state.is_stopping = true;
+        let _ = state.node_pid.map(|pid| kill(pid, Signal::SIGTERM));
         drop(state);
         self.state.1.notify_all();
         let _ = self.thread.join();
     }
 }
 
-fn watch(state: &Mutex<State>, stop: &Condvar, config: &Config, path: &Path, socket: &Path) {
-    let mut pause = FIRST_PAUSE;
+fn supervise_node(
+    state: &Mutex<SupervisorState>,
+    stop: &Condvar,
+    config: &Config,
+    path: &Path,
+    socket: &Path,
+) {
+    let mut restart_delay = MIN_RESTART_DELAY;
     loop {
-        let (adopted, begun) = (listener(socket), Instant::now());
-        let mut now = lock(state);
-        now.running = match adopted {
-            Some(pid) if now.stopping => kill(pid, Signal::SIGTERM).ok().and(adopted),
+        let (adopted, started_at) = (listener_pid(socket), Instant::now());
+        let mut guard = lock_state(state);
+        guard.node_pid = match adopted {
+            Some(pid) if guard.is_stopping => kill(pid, Signal::SIGTERM).ok().and(adopted),
             Some(_) => adopted,
-            None if now.stopping => None,
-            None => spawn(config, path)
-                .inspect_err(|e| tracing::error!("{PROGRAM} was not started: {e}"))
+            None if guard.is_stopping => None,
+            None => spawn_node(config, path)
+                .inspect_err(|e| tracing::error!("cannot start {NODE_PROGRAM}: {e}"))
                 .ok(),
         };
-        let running = now.running;
-        if running.is_none() && now.stopping {
+        let node_pid = guard.node_pid;
+        if node_pid.is_none() && guard.is_stopping {
             return;
         }
-        drop(now);
+        drop(guard);
         // Only a child can be waited for. The node of an earlier agent is watched at its socket.
-        let ended = running.and_then(|pid| waitpid(pid, None).ok());
-        while running.is_some() && ended.is_none() && listener(socket) == running {
-            std::thread::sleep(FIRST_PAUSE);
+        let exit_status = node_pid.and_then(|pid| waitpid(pid, None).ok());
+        while node_pid.is_some() && exit_status.is_none() && listener_pid(socket) == node_pid {
+            std::thread::sleep(MIN_RESTART_DELAY);
         }
-        let mut now = lock(state);
-        now.running = None;
-        if begun.elapsed() >= STARTED {
-            pause = FIRST_PAUSE;
+        let mut guard = lock_state(state);
+        guard.node_pid = None;
+        if started_at.elapsed() >= MIN_STABLE_UPTIME {
+            restart_delay = MIN_RESTART_DELAY;
         }
-        if !now.stopping {
-            tracing::error!(?ended, "{PROGRAM} has ended; it starts again in {pause:?}");
+        if !guard.is_stopping {
+            tracing::error!(
+                reason = describe_exit(exit_status),
+                delay_ms = restart_delay.as_millis() as u64,
+                "{NODE_PROGRAM} exited unexpectedly; restarting it"
+            );
         }
-        drop(stop.wait_timeout_while(now, pause, |now| !now.stopping));
-        pause = LONGEST_PAUSE.min(pause * 2);
+        drop(stop.wait_timeout_while(guard, restart_delay, |guard| !guard.is_stopping));
+        restart_delay = MAX_RESTART_DELAY.min(restart_delay * 2);
     }
 }
 
-/// Stops the node that a dead agent has left, and waits for its end. Returns whether one ran.
-pub(crate) fn stop_orphan(config: &Config) -> nix::Result<bool> {
+/// Stops the node that a dead agent has left, and waits for its exit. Returns false if none was
+/// running.
+pub(crate) fn stop_orphaned_node(config: &Config) -> nix::Result<bool> {
     let SiteKind::Nodes(socket) = config.site_kind() else { return Ok(false) };
-    let Some(node) = listener(&socket) else { return Ok(false) };
+    let Some(node) = listener_pid(&socket) else { return Ok(false) };
     kill(node, Signal::SIGTERM)?;
     eprintln!("the node hands its resources over, and then leaves the site");
-    while listener(&socket) == Some(node) {
-        std::thread::sleep(FIRST_PAUSE);
+    while listener_pid(&socket) == Some(node) {
+        std::thread::sleep(MIN_RESTART_DELAY);
     }
     Ok(true)
 }
 
-/// The process that listens at the node's socket.
-fn listener(socket: &Path) -> Option<Pid> {
+fn listener_pid(socket: &Path) -> Option<Pid> {
     let peer = getsockopt(&UnixStream::connect(socket).ok()?, PeerCredentials).ok()?;
     // The kernel reports 0 for a process in another namespace.
     (peer.pid() > 0).then(|| Pid::from_raw(peer.pid()))
 }
 
-/// Starts the node with the agent's file as it is now, as a service manager would.
+/// Rereads the configuration first, as a service manager would. Falls back to `config` if the file
+/// is invalid or incompatible.
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
-fn spawn(config: &Config, path: &Path) -> io::Result<Pid> {
-    let same = |new: &Config| new.site_kind() == config.site_kind() && new.data == config.data;
-    let config = Config::load(path).ok().filter(same).unwrap_or_else(|| config.clone());
+fn spawn_node(config: &Config, path: &Path) -> io::Result<Pid> {
+    let is_compatible =
+        |new: &Config| new.site_kind() == config.site_kind() && new.data == config.data;
+    let config = Config::load(path).ok().filter(is_compatible).unwrap_or_else(|| config.clone());
     let settings = config.node_settings().ok_or(io::ErrorKind::NotFound)?;
-    let file = write(&settings, &config.data.join(FILE_NAME))?;
-    let mut command = Command::new(std::env::current_exe()?.with_file_name(PROGRAM));
-    // In a group of its own, it does not get the Ctrl-C that is meant for the agent.
+    let file = write_node_settings(&settings, &config.data.join(FILE_NAME))?;
+    let mut command = Command::new(std::env::current_exe()?.with_file_name(NODE_PROGRAM));
+    // A separate process group shields the node from a Ctrl-C meant for the agent.
     command.arg("run").arg(file).stdin(Stdio::null()).process_group(0);
-    for only_for_the_agent in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
-        command.env_remove(only_for_the_agent);
+    for agent_only_var in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
+        command.env_remove(agent_only_var);
     }
     Ok(Pid::from_raw(command.spawn()?.id().cast_signed()))
 }
 
-/// Creates the node's directories, and writes its settings.
-fn write(settings: &File, path: &Path) -> io::Result<PathBuf> {
-    for folder in [Some(&*settings.folder), settings.control.parent()].into_iter().flatten() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+/// Also creates the node's directories.
+fn write_node_settings(settings: &NodeSettings, path: &Path) -> io::Result<PathBuf> {
+    for dir in [Some(&*settings.state_dir), settings.control_socket.parent()].into_iter().flatten()
+    {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
     settings.write(path)?;
     Ok(path.to_owned())
 }
 
-/// Gives the node the settings of a file that was read again. `Err` says why it keeps the old ones.
+/// Stages the new settings, and makes them permanent only if the node accepts them or is down.
 #[expect(clippy::disallowed_methods, reason = "the node must accept the staged file first")]
-pub(super) async fn reload(
+pub(super) async fn reload_node_settings(
     socket: &Path,
     old: &Config,
     config: &Config,
 ) -> Result<(), ReloadError> {
-    if let Some(ticket) = primary::changed_primary(old, config, socket) {
+    if let Some(ticket) = primary::find_reconfigured_primary(old, config, socket) {
         return Err(ReloadError::PrimaryChanged {
             ticket,
             node: old.node.clone().unwrap_or_default(),
@@ -176,16 +188,24 @@ pub(super) async fn reload(
     }
     let in_use = config.data.join(FILE_NAME);
     let staged = in_use.with_extension("new");
-    let unwritten = |e: io::Error| ReloadError::Write(in_use.clone(), e);
+    let write_error = |e: io::Error| ReloadError::Write(in_use.clone(), e);
     let Some(settings) = config.node_settings() else { return Ok(()) };
-    let file = write(&settings, &staged).map_err(unwritten)?;
-    match call_node_async(socket, ReloadSettings(file), RELOAD).await {
+    let file = write_node_settings(&settings, &staged).map_err(write_error)?;
+    match call_node_async(socket, ReloadSettings(file), RELOAD_TIMEOUT).await {
         // A node that is down reads the file at its next start.
-        Ok(()) | Err(ControlError::Nobody { .. }) => {}
-        Err(ControlError::Refused(why)) => {
-            return Err(ReloadError::NodeRefused(why));
+        Ok(()) | Err(ControlError::Unreachable { .. }) => {}
+        Err(ControlError::Refused(refusal)) => {
+            return Err(ReloadError::NodeRefused(refusal));
         }
         Err(error) => return Err(ReloadError::Node(error)),
     }
-    std::fs::rename(staged, &in_use).map_err(unwritten)
+    std::fs::rename(staged, &in_use).map_err(write_error)
+}
+
+fn describe_exit(status: Option<WaitStatus>) -> String {
+    match status {
+        Some(WaitStatus::Exited(_, code)) => format!("exit status {code}"),
+        Some(WaitStatus::Signaled(_, signal, _)) => format!("killed by {signal}"),
+        _ => "unknown".to_owned(),
+    }
 }

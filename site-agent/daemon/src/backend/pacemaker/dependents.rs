@@ -1,7 +1,7 @@
 //! The resources that Pacemaker may start under tickets on this node.
 //!
-//! They are recorded before they may start, in case Pacemaker does not answer later. Their units
-//! are always bound to the tickets, and have permits while this node has *opened* those tickets.
+//! They are recorded before they may start, in case Pacemaker does not respond later. Their units
+//! are always bound to the tickets, and have permits only while this node allows those tickets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,20 +10,22 @@ use std::{fs, io};
 
 use tierce_api::finding::Finding;
 use tierce_cib::xml::Document;
-use tierce_cluster::concerns::{UNCONTAINED_FAULT, reported};
+use tierce_cluster::findings::{UNCONTAINED_FAULT_PREFIX, node_reports};
 use tierce_config::Config;
 use tierce_executor::containment::Containment;
-use tierce_executor::record::{Records, ResourceRecord, UnreadableRecord};
-use tierce_executor::{Action, Context, Executor, ManagedUnit, Settings, Status};
-use tierce_reconciler::{DropIns, Gates, Reconciler, Report, Target};
+use tierce_executor::record::{ResourceRecord, ResourceRecordStore, UnreadableRecord};
+use tierce_executor::{Action, ActionContext, Executor, ManagedUnit, Settings, Status};
+use tierce_reconciler::{
+    DropInRepairTarget, GateRepairTarget, ReconcileReport, Reconciler, RepairTarget,
+};
 use tierce_remedy::Tierce;
-use tierce_scheduler::{End, Prepared};
+use tierce_scheduler::{PreparedCluster, StopOperation};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::{BackendError, call, moment};
-use crate::backend::limits::{CLUSTER_ANSWER, UNIT_CHECK};
+use super::{BackendError, current_moment, run_pacemaker_command};
+use crate::backend::limits::{CLUSTER_REQUEST_TIMEOUT, UNIT_CHECK_INTERVAL};
 use crate::processes::executor_settings;
 
 #[derive(Debug)]
@@ -31,34 +33,39 @@ pub(super) struct Dependents {
     settings: Settings,
     executor: OnceLock<Executor>,
     /// The resources of agent.toml, which share the guard's registry with these.
-    file_records: Records,
-    /// It has an empty file for each ticket whose dependents were ever listed.
-    listed_dir: PathBuf,
+    config_records: ResourceRecordStore,
+    /// Contains an empty file for each ticket whose dependents were ever listed.
+    listed_tickets_dir: PathBuf,
     runtime_dir: PathBuf,
-    /// When the CIB of the last update was requested.
+    /// The request time of the last applied CIB, used to discard older ones.
     updated_at: Mutex<Option<Instant>>,
-    listing: watch::Sender<Listing>,
+    listing: watch::Sender<DependentListing>,
     units: watch::Sender<Option<Vec<ManagedUnit>>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Listing {
+struct DependentListing {
     tickets: BTreeSet<String>,
     records: Vec<ResourceRecord>,
-    /// The values of this node's attributes [`UNCONTAINED_FAULT`], by resource.
-    reports: BTreeMap<String, String>,
+    /// The values of this node's attributes [`UNCONTAINED_FAULT_PREFIX`], by resource.
+    uncontained_reports: BTreeMap<String, String>,
 }
 
 impl Dependents {
     pub(super) fn new(config: &Config) -> Self {
         let agent = executor_settings(config);
-        let Settings { node, rsctmp, .. } =
+        let Settings { node_name: node, agent_state_dir: rsctmp, .. } =
             Settings::new(format!("{}-{}", config.tenant, config.site));
         Self {
-            file_records: Records::new(&agent),
-            settings: Settings { node, rsctmp, is_foreign: true, ..agent },
+            config_records: ResourceRecordStore::new(&agent),
+            settings: Settings {
+                node_name: node,
+                agent_state_dir: rsctmp,
+                is_pacemaker_managed: true,
+                ..agent
+            },
             executor: OnceLock::new(),
-            listed_dir: config.data.join("pacemaker"),
+            listed_tickets_dir: config.data.join("pacemaker"),
             runtime_dir: config.runtime_dir(),
             updated_at: Mutex::default(),
             listing: watch::Sender::default(),
@@ -74,132 +81,158 @@ impl Dependents {
         Ok(self.executor.get_or_init(|| executor))
     }
 
-    pub(super) fn add_targets(self: &Arc<Self>, reconciler: &mut Reconciler) {
-        reconciler.add(Gates::new(&self.settings.rsctmp));
-        // Each observation reports this error.
+    pub(super) fn add_reconciler_targets(self: &Arc<Self>, reconciler: &mut Reconciler) {
+        reconciler.spawn_target(GateRepairTarget::new(&self.settings.agent_state_dir));
+        // The error can be ignored here, because each observation reports it.
         if let Ok(executor) = self.executor().cloned() {
-            reconciler.add(DropIns { executor, wanted: self.units.subscribe() });
-            reconciler
-                .add(Supervisor { dependents: self.clone(), listing: self.listing.subscribe() });
+            reconciler.spawn_target(DropInRepairTarget {
+                executor,
+                managed_units: self.units.subscribe(),
+            });
+            reconciler.spawn_target(UnitSupervisor {
+                dependents: self.clone(),
+                listing: self.listing.subscribe(),
+            });
         }
     }
 
-    /// The tickets of the last update and `ticket`. `None` before the first update.
-    pub(super) fn tickets_with(&self, ticket: &str) -> Option<Vec<String>> {
+    /// Returns `None` before the first update from the CIB.
+    pub(super) fn known_tickets_including(&self, ticket: &str) -> Option<Vec<String>> {
         self.units.borrow().as_ref()?;
         let mut tickets = self.listing.borrow().tickets.clone();
         tickets.insert(ticket.to_owned());
         Some(tickets.into_iter().collect())
     }
 
-    /// Records the dependents of all tickets, unless a later CIB has overtaken `doc`. It blocks.
-    pub(super) fn update(
+    /// Records the dependents of all tickets, unless a newer CIB has been applied already. Blocks.
+    pub(super) fn update_from_cib(
         &self,
         doc: &mut Document,
         node: &str,
-        ends: &BTreeMap<String, Vec<End>>,
+        stops: &BTreeMap<String, Vec<StopOperation>>,
         requested_at: Instant,
     ) -> Result<(), BackendError> {
-        let configured = Prepared::read(doc, moment()?).map_err(BackendError::cib)?.needs();
+        let configured = PreparedCluster::from_cib(doc, current_moment()?)
+            .map_err(BackendError::invalid_cib)?
+            .into_ticket_requirements();
         let mut updated_at = self.updated_at.lock().unwrap_or_else(PoisonError::into_inner);
         if *updated_at > Some(requested_at) {
             return Ok(());
         }
         *updated_at = Some(requested_at);
-        let (executor, records) = (self.executor()?, to_records(ends));
+        let (executor, records) = (self.executor()?, to_resource_records(stops));
         let store = executor.records();
         for record in &records {
             store.insert(record).map_err(BackendError::RecordNotWritten)?;
             // A new unit needs its permit before its drop-in, because Pacemaker may be starting it.
             if self.may_start(record) {
-                executor.permit_unit(record)?;
+                executor.permit_unit_start(record)?;
             }
         }
         for old in store.list().0 {
             // The supervisor waits for the stop of a deleted unit.
-            let is_deleted = executor.is_unit(&old) && !configured.contains_key(&old.id);
-            if !is_deleted && !records.iter().any(|new| is_same_role(new, &old)) {
-                executor.adopt(&ResourceRecord { tickets: Vec::new(), ..old.clone() })?;
+            let is_deleted = executor.is_systemd_unit(&old) && !configured.contains_key(&old.id);
+            if !is_deleted && !records.iter().any(|new| is_same_resource_and_role(new, &old)) {
+                executor.adopt_resource(&ResourceRecord { tickets: Vec::new(), ..old.clone() })?;
                 store.remove(&old.id, old.promoted);
             }
         }
         // The entries with tickets come last, and replace the others.
-        let free = configured.values().map(|needs| (&needs.agent, Vec::new()));
+        let unbound = configured.values().map(|needs| (&needs.agent, Vec::new()));
         let units =
-            free.chain(records.iter().map(|record| (&record.agent, record.tickets.clone())));
+            unbound.chain(records.iter().map(|record| (&record.agent, record.tickets.clone())));
         let units = units.collect::<BTreeMap<_, _>>().into_iter();
         let units = units.filter_map(|(agent, tickets)| {
             Some(ManagedUnit { agent: agent.parse().ok()?, tickets })
         });
-        let reports = reported(doc, UNCONTAINED_FAULT).into_iter().filter(|[at, ..]| *at == node);
-        let reports = reports.map(|[_, id, json]| (id.to_owned(), json.to_owned())).collect();
-        let listing =
-            Listing { tickets: ends.keys().cloned().collect(), records: records.clone(), reports };
+        let reports = node_reports(doc, UNCONTAINED_FAULT_PREFIX)
+            .into_iter()
+            .filter(|report| report.node == node);
+        let reports =
+            reports.map(|report| (report.suffix.to_owned(), report.value.to_owned())).collect();
+        let listing = DependentListing {
+            tickets: stops.keys().cloned().collect(),
+            records: records.clone(),
+            uncontained_reports: reports,
+        };
         self.listing.send_if_modified(|old| std::mem::replace(old, listing) != *old);
         self.units.send_replace(Some(units.collect()));
         drop(updated_at);
-        let mut missing =
-            ends.keys().map(|ticket| self.listed_path(ticket)).filter(|path| !path.exists());
+        let mut missing = stops
+            .keys()
+            .map(|ticket| self.listed_marker_path(ticket))
+            .filter(|path| !path.exists());
         missing
             .try_for_each(|path| {
-                fs::create_dir_all(&self.listed_dir).and_then(|()| fs::write(path, ""))
+                fs::create_dir_all(&self.listed_tickets_dir).and_then(|()| fs::write(path, ""))
             })
             .map_err(BackendError::RecordNotWritten)
     }
 
-    /// The records of a ticket, and those that may belong to it.
-    pub(super) fn recorded(&self, ticket: &str) -> (Vec<ResourceRecord>, Vec<UnreadableRecord>) {
-        let (mut records, unreadable) = Records::new(&self.settings).list();
+    /// Also returns all unreadable records, because they may belong to the ticket.
+    pub(super) fn records_for_ticket(
+        &self,
+        ticket: &str,
+    ) -> (Vec<ResourceRecord>, Vec<UnreadableRecord>) {
+        let (mut records, unreadable) = ResourceRecordStore::new(&self.settings).list();
         records.retain(|record| record.has_ticket(ticket));
         (records, unreadable)
     }
 
-    /// Otherwise a lack of records proves nothing: Pacemaker may have run resources before Tierce.
+    /// If false, a lack of records proves nothing: Pacemaker may have run resources before Tierce.
     pub(super) fn was_ever_listed(&self, ticket: &str) -> bool {
-        self.listed_path(ticket).exists()
+        self.listed_marker_path(ticket).exists()
     }
 
-    fn listed_path(&self, ticket: &str) -> PathBuf {
-        self.listed_dir.join(ticket.replace('/', "%"))
+    fn listed_marker_path(&self, ticket: &str) -> PathBuf {
+        self.listed_tickets_dir.join(ticket.replace('/', "%"))
     }
 
-    /// A file on tmpfs through which the agent and the guard's stop command share a fact.
-    pub(super) fn marker(&self, ticket: &str, fact: &str) -> PathBuf {
-        self.runtime_dir.join(format!("tierce-{}.{fact}", ticket.replace('/', "%")))
+    /// Markers are files on tmpfs through which the agent and the guard's stop command share state.
+    pub(super) fn runtime_marker_path(&self, ticket: &str, suffix: &str) -> PathBuf {
+        self.runtime_dir.join(format!("tierce-{}.{suffix}", ticket.replace('/', "%")))
     }
 
-    /// Prepares the starts of the ticket's units. Its lease must be published.
-    pub(super) async fn open(self: &Arc<Self>, ticket: &str) -> Result<(), BackendError> {
-        let (records, _) = self.recorded(ticket);
+    /// The ticket's lease must be published before this call.
+    pub(super) async fn permit_starts(self: &Arc<Self>, ticket: &str) -> Result<(), BackendError> {
+        let (records, _) = self.records_for_ticket(ticket);
         let executor = self.executor()?;
         let is_duplicate = |record: &&ResourceRecord| {
-            executor.is_unit(record) && self.file_records.is_under_ticket(&record.id)
+            executor.is_systemd_unit(record) && self.config_records.is_under_ticket(&record.id)
         };
         if let Some(record) = records.iter().find(is_duplicate) {
             return Err(BackendError::DuplicateId(record.id.clone()));
         }
-        fs::write(self.marker(ticket, "open"), "").map_err(BackendError::RecordNotWritten)?;
-        self.supervise(records).await
+        fs::write(self.runtime_marker_path(ticket, "open"), "")
+            .map_err(BackendError::RecordNotWritten)?;
+        self.supervise_units(records).await
     }
 
     /// Ends the renewal of the permits. The stop of each unit then removes its permit.
-    pub(super) fn close(&self, ticket: &str) {
-        if let Err(error) = fs::remove_file(self.marker(ticket, "open"))
+    pub(super) fn withdraw_start_permission(&self, ticket: &str) {
+        if let Err(error) = fs::remove_file(self.runtime_marker_path(ticket, "open"))
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(ticket, %error, "its units can start until its lease ends");
+            tracing::warn!(
+                ticket,
+                %error,
+                "cannot revoke the start permit; units can start until the lease expires"
+            );
         }
     }
 
-    pub(super) fn is_open(&self, ticket: &str) -> bool {
-        self.marker(ticket, "open").exists()
+    pub(super) fn are_starts_permitted(&self, ticket: &str) -> bool {
+        self.runtime_marker_path(ticket, "open").exists()
     }
 
     fn may_start(&self, record: &ResourceRecord) -> bool {
-        record.tickets.iter().all(|ticket| self.is_open(ticket))
+        record.tickets.iter().all(|ticket| self.are_starts_permitted(ticket))
     }
 
-    async fn supervise(self: &Arc<Self>, records: Vec<ResourceRecord>) -> Result<(), BackendError> {
+    async fn supervise_units(
+        self: &Arc<Self>,
+        records: Vec<ResourceRecord>,
+    ) -> Result<(), BackendError> {
         let mut tasks = JoinSet::new();
         for record in records {
             let (this, executor) = (self.clone(), self.executor()?.clone());
@@ -216,26 +249,28 @@ impl Dependents {
     }
 }
 
-fn is_same_role(a: &ResourceRecord, b: &ResourceRecord) -> bool {
+fn is_same_resource_and_role(a: &ResourceRecord, b: &ResourceRecord) -> bool {
     (&a.id, a.promoted) == (&b.id, b.promoted)
 }
 
 /// The variable that tells a resource agent the name of its node.
-pub(super) const ON_NODE: &str = "CRM_meta_on_node";
+pub(super) const ON_NODE_PARAM: &str = "CRM_meta_on_node";
 
 /// Merges the lists of several tickets. Each list is in the order of its stops.
-pub(super) fn to_records(ends: &BTreeMap<String, Vec<End>>) -> Vec<ResourceRecord> {
+pub(super) fn to_resource_records(
+    stops: &BTreeMap<String, Vec<StopOperation>>,
+) -> Vec<ResourceRecord> {
     let mut records = Vec::<ResourceRecord>::new();
-    for (ticket, ends) in ends {
-        for End { active, operation } in ends {
+    for (ticket, stops) in stops {
+        for StopOperation { active, operation } in stops {
             let mut record = ResourceRecord {
                 active: *active,
-                sequence: u64::MAX - records.len() as u64,
+                start_sequence: u64::MAX - records.len() as u64,
                 tickets: vec![ticket.clone()],
                 ..tierce_cluster::resource_record(operation)
             };
-            record.params.insert(ON_NODE.to_owned(), operation.record.node.clone());
-            match records.iter_mut().find(|known| is_same_role(known, &record)) {
+            record.params.insert(ON_NODE_PARAM.to_owned(), operation.record.node.clone());
+            match records.iter_mut().find(|known| is_same_resource_and_role(known, &record)) {
                 Some(known) => known.tickets.push(ticket.clone()),
                 None => records.push(record),
             }
@@ -244,53 +279,60 @@ pub(super) fn to_records(ends: &BTreeMap<String, Vec<End>>) -> Vec<ResourceRecor
     records
 }
 
-/// Observes the units after each start or stop, and tells the acting agent of uncontained ones.
-struct Supervisor {
+/// Observes the units after each start or stop, and reports uncontained ones to the active agent.
+struct UnitSupervisor {
     dependents: Arc<Dependents>,
-    listing: watch::Receiver<Listing>,
+    listing: watch::Receiver<DependentListing>,
 }
 
-impl Target for Supervisor {
+impl RepairTarget for UnitSupervisor {
     const KIND: &'static str = "cgroup";
 
-    async fn reconcile(&mut self) -> Report {
-        let _ = timeout(UNIT_CHECK, self.listing.changed()).await;
+    async fn reconcile(&mut self) -> ReconcileReport {
+        let _ = timeout(UNIT_CHECK_INTERVAL, self.listing.changed()).await;
         let listing = self.listing.borrow_and_update().clone();
-        let fault = self.check(listing).await.err().map(|error| {
-            Finding::site(format!("cannot contain the units of Pacemaker: {error}"), Tierce::Doctor)
+        let fault = self.check_units(listing).await.err().map(|error| {
+            Finding::site_fault(
+                format!("cannot contain the units of Pacemaker: {error}"),
+                Tierce::Doctor,
+            )
         });
-        Report { repairs: Vec::new(), faults: fault.into_iter().collect() }
+        ReconcileReport { repairs: Vec::new(), faults: fault.into_iter().collect() }
     }
 }
 
-impl Supervisor {
-    async fn check(&self, listing: Listing) -> Result<(), BackendError> {
-        let Listing { tickets, records, mut reports } = listing;
+impl UnitSupervisor {
+    async fn check_units(&self, listing: DependentListing) -> Result<(), BackendError> {
+        let DependentListing { tickets, records, uncontained_reports: mut reports } = listing;
         if tickets.is_empty() {
             return Ok(());
         }
         let executor = self.dependents.executor()?;
-        self.dependents.supervise(records.clone()).await?;
+        self.dependents.supervise_units(records.clone()).await?;
         for record in &records {
-            if executor.is_unit(record)
-                && let Containment::Uncontained(reason) = executor.containment(&record.spec()?)
+            if executor.is_systemd_unit(record)
+                && let Containment::Uncontained(reason) = executor.containment(&record.to_spec()?)
                 && let id = record.id.split(':').next().unwrap_or_default()
                 && let json = serde_json::to_string(&reason).unwrap_or_default()
                 && reports.remove(id).as_ref() != Some(&json)
             {
-                report(id, &["--update", &json]).await;
+                update_uncontained_attribute(id, &["--update", &json]).await;
             }
         }
         for id in reports.keys() {
-            report(id, &["--delete"]).await;
+            update_uncontained_attribute(id, &["--delete"]).await;
         }
         for old in executor.records().list().0 {
             let is_deleted = || self.listing.borrow().records.iter().all(|new| new.id != old.id);
             // With tickets, a probe that finds nothing ends the membership.
-            let probe = Context { probe: true, tickets: old.tickets.clone(), ..Context::default() };
-            if executor.is_unit(&old)
+            let probe = ActionContext {
+                is_probe: true,
+                tickets: old.tickets.clone(),
+                ..ActionContext::default()
+            };
+            if executor.is_systemd_unit(&old)
                 && is_deleted()
-                && let outcome = executor.run(&old.spec()?, Action::Monitor, &probe).await
+                && let outcome = executor.run(&old.to_spec()?, Action::Monitor, &probe).await
                 && matches!(outcome.status, Status::NotRunning | Status::NotInstalled)
                 && is_deleted()
             {
@@ -301,9 +343,14 @@ impl Supervisor {
     }
 }
 
-/// The next check repeats a report that has failed.
-async fn report(resource: &str, change: &[&str]) {
-    let name = format!("{UNCONTAINED_FAULT}{resource}");
+/// Ignores errors, because the next check repeats a failed update.
+async fn update_uncontained_attribute(resource: &str, change: &[&str]) {
+    let name = format!("{UNCONTAINED_FAULT_PREFIX}{resource}");
     let arguments = [&["--name", &name], change].concat();
-    let _ = call("attrd_updater", &arguments, Instant::now() + CLUSTER_ANSWER).await;
+    let _ = run_pacemaker_command(
+        "attrd_updater",
+        &arguments,
+        Instant::now() + CLUSTER_REQUEST_TIMEOUT,
+    )
+    .await;
 }

@@ -1,9 +1,9 @@
-//! The questions and answers between the acting node of a site and the nodes that follow it.
+//! The lease protocol between the active node of a Pacemaker site and its followers.
 //!
-//! The acting node never pushes time, so a message that waited in a queue cannot extend a lease. A
-//! follower keeps asking how much time is left, and counts from when it asked (R16 of the
-//! protocol). The acting node remembers until when each follower may run something. It reports a
-//! ticket as free only after that time, or after the followers have confirmed it.
+//! The active node never pushes time, so a message that waited in a queue cannot extend a lease. A
+//! follower polls for the remaining time, and counts from when it sent the request (R16). The
+//! active node tracks each follower's deadlines. It reports a ticket as free only after they have
+//! passed, or after the followers have confirmed the stop.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,133 +13,157 @@ use serde::{Deserialize, Serialize};
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 
-use crate::backend::limits::NODE_SILENT;
+use crate::backend::limits::FOLLOWER_SILENCE_TIMEOUT;
 use crate::clock;
 
-/// What a node asks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Question {
-    /// Its name in the cluster.
+pub(crate) struct LeaseRequest {
+    /// The follower's node name in Pacemaker.
     pub(crate) node: String,
-    /// Tickets under which something may run there.
-    pub(crate) allows: Vec<String>,
-    /// Why it has no guard, if so.
-    pub(crate) no_guard: Option<String>,
+    /// Tickets whose dependents may still be running on the follower.
+    pub(crate) active_tickets: Vec<String>,
+    /// Set while the follower has no guard.
+    pub(crate) guard_error: Option<String>,
 }
 
-/// What it is told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct LeaseResponse {
     /// Time until the site's lease ends.
-    pub(crate) left: Duration,
+    pub(crate) remaining: Duration,
     /// The largest clock drift that the ledger allows for, in parts per million.
     pub(crate) rho_ppm: u32,
     /// The tickets that this site holds.
-    pub(crate) tickets: Vec<Leased>,
+    pub(crate) tickets: Vec<LeasedTicket>,
 }
 
-/// One ticket that dependents may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Leased {
-    /// Its number.
+pub(crate) struct LeasedTicket {
     pub(crate) id: u32,
-    /// Its name.
     pub(crate) name: String,
-    /// Its term.
     pub(crate) term: u64,
-    /// Time until its own lease ends, while it is being revoked by force.
-    pub(crate) own: Option<Duration>,
+    /// Replaces the site's remaining lease time while the ticket is being revoked by force.
+    pub(crate) remaining_override: Option<Duration>,
 }
 
-/// What the runner says: until when, and what.
+#[derive(Clone, Debug)]
+pub(crate) struct PublishedTicket {
+    pub(crate) id: TicketId,
+    pub(crate) name: String,
+    pub(crate) term: Term,
+    /// Replaces the site's deadline while the ticket is being revoked by force.
+    pub(crate) deadline_override: Option<HolderTime>,
+}
+
 #[derive(Clone, Debug, Default)]
-struct Shown {
+struct PublishedLease {
     deadline: HolderTime,
     rho_ppm: u32,
-    tickets: Vec<(TicketId, String, Term, Option<HolderTime>)>,
+    tickets: Vec<PublishedTicket>,
 }
 
-/// A node, as it was heard last.
 #[derive(Clone, Debug, Default)]
-struct Heard {
-    at: HolderTime,
-    no_guard: Option<String>,
-    /// Until when it may let something run, by ticket.
-    until: BTreeMap<String, HolderTime>,
+struct FollowerState {
+    last_request_at: HolderTime,
+    guard_error: Option<String>,
+    ticket_deadlines: BTreeMap<String, HolderTime>,
 }
 
-/// See the module. Shared by the runner and the link.
+/// The active node's side of the protocol, shared by the runner and the link.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Followers(Arc<Mutex<All>>);
+pub(crate) struct Followers(Arc<Mutex<LeaseTable>>);
 
 #[derive(Debug, Default)]
-struct All {
-    shown: Shown,
-    others: BTreeMap<String, Heard>,
+struct LeaseTable {
+    published: PublishedLease,
+    followers: BTreeMap<String, FollowerState>,
 }
 
 impl Followers {
-    /// What may run from now on.
-    pub(crate) fn show(
+    /// Replaces the lease that later requests receive.
+    pub(crate) fn publish_lease(
         &self,
         deadline: HolderTime,
         rho_ppm: u32,
-        tickets: Vec<(TicketId, String, Term, Option<HolderTime>)>,
+        tickets: Vec<PublishedTicket>,
     ) {
-        self.all().shown = Shown { deadline, rho_ppm, tickets };
+        self.lock_table().published = PublishedLease { deadline, rho_ppm, tickets };
     }
 
-    fn all(&self) -> MutexGuard<'_, All> {
+    fn lock_table(&self) -> MutexGuard<'_, LeaseTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers a node. An empty answer allows nothing.
-    pub(crate) fn answer(&self, question: &[u8]) -> Vec<u8> {
-        let Ok(question) = serde_json::from_slice(question) else { return Vec::new() };
-        serde_json::to_vec(&self.tell(question, clock::now())).unwrap_or_default()
+    /// A malformed request gets an empty response, which allows nothing.
+    pub(crate) fn handle_encoded_request(&self, request: &[u8]) -> Vec<u8> {
+        let Ok(request) = serde_json::from_slice(request) else { return Vec::new() };
+        serde_json::to_vec(&self.handle_request(request, clock::now())).unwrap_or_default()
     }
 
-    fn tell(&self, question: Question, now: HolderTime) -> Answer {
-        let mut all = self.all();
-        let All { shown, others } = &mut *all;
-        let heard = others.entry(question.node).or_default();
-        heard.at = now;
-        heard.no_guard = question.no_guard;
-        heard.until.retain(|ticket, until| question.allows.contains(ticket) && now < *until);
+    fn handle_request(&self, request: LeaseRequest, now: HolderTime) -> LeaseResponse {
+        let mut table = self.lock_table();
+        let LeaseTable { published, followers } = &mut *table;
+        let follower = followers.entry(request.node).or_default();
+        follower.last_request_at = now;
+        follower.guard_error = request.guard_error;
+        follower
+            .ticket_deadlines
+            .retain(|ticket, deadline| request.active_tickets.contains(ticket) && now < *deadline);
         let mut tickets = Vec::new();
-        for (id, name, term, own) in &shown.tickets {
-            let until = own.unwrap_or(shown.deadline);
-            if until > now {
-                heard.until.insert(name.clone(), until);
-                let own = own.map(|own| own.since(now));
-                tickets.push(Leased { id: id.0, name: name.clone(), term: term.0, own });
+        for PublishedTicket { id, name, term, deadline_override: ticket_deadline } in
+            &published.tickets
+        {
+            let deadline = ticket_deadline.unwrap_or(published.deadline);
+            if deadline > now {
+                follower.ticket_deadlines.insert(name.clone(), deadline);
+                let ticket_deadline =
+                    ticket_deadline.map(|ticket_deadline| ticket_deadline.since(now));
+                tickets.push(LeasedTicket {
+                    id: id.0,
+                    name: name.clone(),
+                    term: term.0,
+                    remaining_override: ticket_deadline,
+                });
             }
         }
-        Answer { left: shown.deadline.since(now), rho_ppm: shown.rho_ppm, tickets }
+        LeaseResponse {
+            remaining: published.deadline.since(now),
+            rho_ppm: published.rho_ppm,
+            tickets,
+        }
     }
 
-    /// Nodes that may still let something run under this ticket.
-    pub(crate) fn allowing(&self, ticket: &str, now: HolderTime) -> Vec<String> {
-        let all = self.all();
-        let may = |heard: &Heard| heard.until.get(ticket).is_some_and(|until| now < *until);
-        all.others.iter().filter(|(_, heard)| may(heard)).map(|(node, _)| node.clone()).collect()
+    /// A node is listed until it has confirmed the stop or its deadline has passed.
+    pub(crate) fn nodes_allowing_ticket(&self, ticket: &str, now: HolderTime) -> Vec<String> {
+        let table = self.lock_table();
+        let is_allowed = |follower: &FollowerState| {
+            follower.ticket_deadlines.get(ticket).is_some_and(|deadline| now < *deadline)
+        };
+        table
+            .followers
+            .iter()
+            .filter(|(_, follower)| is_allowed(follower))
+            .map(|(node, _)| node.clone())
+            .collect()
     }
 
-    /// Nodes that follow now, and have a guard.
-    pub(crate) fn guarded(&self, now: HolderTime) -> Vec<String> {
-        let heard = self.heard(NODE_SILENT, now).into_iter();
-        heard.filter(|(_, no_guard)| no_guard.is_none()).map(|(node, _)| node).collect()
+    /// Lists only followers that have sent a request recently.
+    pub(crate) fn guarded_nodes(&self, now: HolderTime) -> Vec<String> {
+        let recent = self.recent_guard_status(FOLLOWER_SILENCE_TIMEOUT, now).into_iter();
+        recent.filter(|(_, guard_error)| guard_error.is_none()).map(|(node, _)| node).collect()
     }
 
-    /// Nodes that have been heard within this time, and why one has no guard.
-    pub(crate) fn heard(
+    /// Maps each follower with a request within `max_age` to its guard error, if any.
+    pub(crate) fn recent_guard_status(
         &self,
-        within: Duration,
+        max_age: Duration,
         now: HolderTime,
     ) -> BTreeMap<String, Option<String>> {
-        let all = self.all();
-        let fresh = all.others.iter().filter(|(_, heard)| now.since(heard.at) < within);
-        fresh.map(|(node, heard)| (node.clone(), heard.no_guard.clone())).collect()
+        let table = self.lock_table();
+        let fresh = table
+            .followers
+            .iter()
+            .filter(|(_, follower)| now.since(follower.last_request_at) < max_age);
+        fresh.map(|(node, follower)| (node.clone(), follower.guard_error.clone())).collect()
     }
 }
 
@@ -147,40 +171,50 @@ impl Followers {
 mod tests {
     use super::*;
 
-    const fn at(ms: u64) -> HolderTime {
+    const fn at_ms(ms: u64) -> HolderTime {
         HolderTime::from_nanos(ms * 1_000_000)
     }
 
-    fn question(allows: &[&str]) -> Question {
-        let allows = allows.iter().map(|name| (*name).to_owned()).collect();
-        Question { node: "n2".to_owned(), allows, no_guard: None }
+    fn lease_request(active_tickets: &[&str]) -> LeaseRequest {
+        let active_tickets = active_tickets.iter().map(|name| (*name).to_owned()).collect();
+        LeaseRequest { node: "n2".to_owned(), active_tickets, guard_error: None }
     }
 
     #[test]
-    fn a_ticket_is_free_when_each_node_has_confirmed_it_or_its_time_is_over() {
+    fn ticket_is_free_after_follower_confirms_or_deadline_passes() {
         let nodes = Followers::default();
-        let held = || vec![(TicketId(1), "web".to_owned(), Term(7), None)];
-        nodes.show(at(1_000), 0, held());
-        let told = nodes.tell(question(&[]), at(400));
-        assert_eq!((told.left, told.tickets.len()), (Duration::from_millis(600), 1));
-        nodes.show(at(1_000), 0, Vec::new());
-        assert_eq!(nodes.allowing("web", at(500)), ["n2"], "it has not heard of it yet");
-        // It has, and is still stopping.
-        assert_eq!(nodes.tell(question(&["web"]), at(500)).tickets, []);
-        assert_eq!(nodes.allowing("web", at(600)), ["n2"]);
-        nodes.tell(question(&[]), at(700));
-        assert!(nodes.allowing("web", at(700)).is_empty());
+        let held = || {
+            vec![PublishedTicket {
+                id: TicketId(1),
+                name: "web".to_owned(),
+                term: Term(7),
+                deadline_override: None,
+            }]
+        };
+        nodes.publish_lease(at_ms(1_000), 0, held());
+        let response = nodes.handle_request(lease_request(&[]), at_ms(400));
+        assert_eq!((response.remaining, response.tickets.len()), (Duration::from_millis(600), 1));
+        nodes.publish_lease(at_ms(1_000), 0, Vec::new());
+        assert_eq!(nodes.nodes_allowing_ticket("web", at_ms(500)), ["n2"], "n2 has not polled yet");
+        // n2 learns of the release, and is still stopping.
+        assert_eq!(nodes.handle_request(lease_request(&["web"]), at_ms(500)).tickets, []);
+        assert_eq!(nodes.nodes_allowing_ticket("web", at_ms(600)), ["n2"]);
+        nodes.handle_request(lease_request(&[]), at_ms(700));
+        assert!(nodes.nodes_allowing_ticket("web", at_ms(700)).is_empty());
 
-        nodes.show(at(2_000), 0, held());
-        nodes.tell(question(&[]), at(800));
-        nodes.show(at(2_000), 0, Vec::new());
-        assert_eq!(nodes.allowing("web", at(1_999)), ["n2"], "it may be cut off");
-        assert!(nodes.allowing("web", at(2_000)).is_empty(), "its guard has ended it");
-        assert!(nodes.heard(Duration::from_secs(1), at(1_900)).is_empty());
+        nodes.publish_lease(at_ms(2_000), 0, held());
+        nodes.handle_request(lease_request(&[]), at_ms(800));
+        nodes.publish_lease(at_ms(2_000), 0, Vec::new());
+        assert_eq!(nodes.nodes_allowing_ticket("web", at_ms(1_999)), ["n2"], "it may be cut off");
+        assert!(
+            nodes.nodes_allowing_ticket("web", at_ms(2_000)).is_empty(),
+            "its guard has ended it"
+        );
+        assert!(nodes.recent_guard_status(Duration::from_secs(1), at_ms(1_900)).is_empty());
     }
 
     #[test]
-    fn who_asks_nonsense_is_told_nothing() {
-        assert!(Followers::default().answer(b"{").is_empty());
+    fn malformed_request_gets_empty_response() {
+        assert!(Followers::default().handle_encoded_request(b"{").is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! A ticket at a site that runs Pacemaker.
+//! The backend for a site that runs Pacemaker.
 //!
 //! Pacemaker has tickets but no leases. A ticket stays granted for ever if its writer stops, and
 //! dependents start on nodes where nobody watches a lease. So every node of the cluster runs an
@@ -24,15 +24,16 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_cluster::concerns::{self, Manager};
-use tierce_cluster::control::Held;
-use tierce_cluster::inventory::inventories;
-use tierce_cluster::observation::tickets::online;
+use tierce_cluster::control::HeldLease;
+use tierce_cluster::findings::{self, ClusterManager};
+use tierce_cluster::inventory::ticket_inventories;
+use tierce_cluster::observation::operations::{carry_over_results, read_operation_results};
+use tierce_cluster::observation::tickets::online_nodes;
 use tierce_config::Config;
 use tierce_remedy::Verb;
-use tierce_scheduler::{End, schedule};
+use tierce_scheduler::{StopOperation, schedule};
 use tierce_sys::process::Runner;
-use tierce_trace::Parcel;
+use tierce_trace::ReportArchive;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -41,10 +42,13 @@ use local_node::StopDeadlines;
 use self::dependents::Dependents;
 use self::followers::Followers;
 use super::{
-    Activity, AgentRole, BackendError, Correction, Drained, ServiceState, SiteBackend,
-    SiteObservation, UnusedTicket,
+    Activity, AgentRole, BackendError, Correction, DrainOutcome, ServiceState, SiteBackend,
+    SiteObservation, UnusedTicketPolicy,
 };
-use crate::backend::limits::{CLUSTER_ANSWER, CLUSTER_IDLE, CLUSTER_LOOK, NODES_JOIN, UNIT_UNBIND};
+use crate::backend::limits::{
+    CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT, FOLLOWER_JOIN_TIMEOUT,
+    UNIT_UNBIND_DELAY,
+};
 use crate::clock;
 
 /// The backend of one node of a Pacemaker cluster.
@@ -68,53 +72,58 @@ impl SiteBackend for Pacemaker {
     }
 
     fn agent_role(&self) -> AgentRole<'_> {
-        if self.acts_for_site() { AgentRole::Permanent } else { AgentRole::Follower }
+        if self.is_active_agent() { AgentRole::Permanent } else { AgentRole::Follower }
     }
 
     fn enforces_leases(&self) -> bool {
         false
     }
 
-    async fn start(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
-        let until = Instant::now() + timeout;
+    async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
+        let deadline = Instant::now() + timeout;
         match &self.followers {
-            Some(followers) => self.grant(lease, followers, until).await,
-            None => local_node::allow(&self.dependents, &lease.ticket, until).await,
+            Some(followers) => self.grant_and_wait(lease, followers, deadline).await,
+            None => local_node::allow_dependents(&self.dependents, &lease.ticket, deadline).await,
         }
     }
 
-    async fn drain(&self, lease: &Held, timeout: Duration) -> Result<Drained, BackendError> {
-        let until = Instant::now() + timeout;
-        // Without Pacemaker, the stop that follows ends the resources directly.
-        if self.acts_for_site()
-            && let Err(error) = stand_by(lease, until).await
-            && local_node::pacemaker_is_running()
+    async fn drain_ticket(
+        &self,
+        lease: &HeldLease,
+        timeout: Duration,
+    ) -> Result<DrainOutcome, BackendError> {
+        let deadline = Instant::now() + timeout;
+        // If Pacemaker is down, the subsequent stop runs the resource agents directly.
+        if self.is_active_agent()
+            && let Err(error) = put_ticket_on_standby(lease, deadline).await
+            && local_node::is_pacemaker_running()
         {
             return Err(error);
         }
-        Ok(Drained::NeedsStop)
+        Ok(DrainOutcome::NeedsStop)
     }
 
-    async fn stop(&self, lease: &Held, timeout: Duration) -> Result<(), BackendError> {
-        let until = Instant::now() + timeout;
+    async fn stop_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
+        let deadline = Instant::now() + timeout;
         match &self.followers {
-            Some(followers) => self.release(lease, followers, until).await,
-            None => self.end(lease, until).await,
+            Some(followers) => self.release_and_wait(lease, followers, deadline).await,
+            None => self.stop_local_dependents(lease, deadline).await,
         }
     }
 
     async fn emergency_stop(&self, name: &str, timeout: Duration) -> Result<(), BackendError> {
-        let until = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         let revoke_by = Instant::now() + timeout / 4;
-        // Other nodes end it sooner when they hear of it. Their own guards do not need that, so
-        // the revocation must not use up the time in which this node's guard needs its answer.
+        // The revocation only makes other nodes stop sooner, and their guards do not depend on it.
+        // So it must not use up the time in which this node's guard needs the result.
         let mut revocation = std::pin::pin!(async {
-            if self.acts_for_site() {
-                let _ = ticket(name, &REVOKE, until).await;
+            if self.is_active_agent() {
+                let _ = run_crm_ticket(name, &REVOKE_ARGS, deadline).await;
             }
         });
-        let deadlines = StopDeadlines { by: Instant::now(), until };
-        let mut local_stop = Box::pin(local_node::end(&self.dependents, name, deadlines));
+        let deadlines = StopDeadlines { lease_stop_at: Instant::now(), give_up_at: deadline };
+        let mut local_stop =
+            Box::pin(local_node::stop_dependents(&self.dependents, name, deadlines));
         tokio::select! {
             () = &mut revocation => local_stop.await,
             result = &mut local_stop => {
@@ -124,46 +133,54 @@ impl SiteBackend for Pacemaker {
         }
     }
 
-    async fn activity(&self, name: &str, timeout: Duration) -> Result<Activity, BackendError> {
-        let until = Instant::now() + timeout;
-        let activity = if self.acts_for_site() {
-            let (name, node) = (name.to_owned(), node(until).await?);
-            with_cib(until, move |doc| cib::site_activity(doc, &name, &node, moment()?)).await
-        } else if local_node::is_allowed(name, until).await? {
+    async fn probe_activity(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Activity, BackendError> {
+        let deadline = Instant::now() + timeout;
+        let activity = if self.is_active_agent() {
+            let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
+            with_cib(deadline, move |doc| cib::site_activity(doc, &name, &node, current_moment()?))
+                .await
+        } else if local_node::are_dependents_allowed(name, deadline).await? {
             Ok(Activity::Allowed)
-        } else if ends(name, until).await?.iter().any(|end| end.active) {
+        } else if local_stop_operations(name, deadline).await?.iter().any(|stop| stop.active) {
             Ok(Activity::Lingering)
         } else {
             Ok(Activity::Stopped)
         };
         // Only a start or a stop brings the attribute and the units' permits into line.
-        Ok(match (activity?, self.dependents.is_open(name)) {
+        Ok(match (activity?, self.dependents.are_starts_permitted(name)) {
             (Activity::Allowed, false) | (Activity::Stopped, true) => Activity::Lingering,
             (activity, _) => activity,
         })
     }
 
-    async fn observe(
+    async fn observe_site(
         &self,
         tickets: &[String],
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError> {
         let observation =
-            observe(&self.dependents, tickets, self.acts_for_site(), previous).await?;
-        self.node_name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&observation.node);
+            observe_and_repair(&self.dependents, tickets, self.is_active_agent(), previous).await?;
+        self.node_name
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&observation.local_node);
         Ok(observation)
     }
 
-    fn add_targets(&self, reconciler: &mut tierce_reconciler::Reconciler) {
-        self.dependents.add_targets(reconciler);
+    fn add_reconciler_targets(&self, reconciler: &mut tierce_reconciler::Reconciler) {
+        self.dependents.add_reconciler_targets(reconciler);
     }
 
-    fn check_running(&self, state: &ServiceState) -> Option<Correction> {
-        if self.acts_for_site() {
-            if let Some(reason) = &state.failed {
+    fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<Correction> {
+        if self.is_active_agent() {
+            if let Some(reason) = &state.failure_reason {
                 return Some(Correction::GiveUp(reason.clone()));
             }
-            if !state.granted || state.standby {
+            if !state.is_granted || state.is_standby {
                 return Some(Correction::Reprobe(Some(format!(
                     "somebody has revoked the ticket in Pacemaker by hand: it is granted again; \
                      `{}` stops the service at this site",
@@ -171,34 +188,38 @@ impl SiteBackend for Pacemaker {
                 ))));
             }
         }
-        (!state.allowed).then_some(Correction::Reprobe(None))
+        (!state.may_run_locally).then_some(Correction::Reprobe(None))
     }
 
     fn has_manual_grant(&self, state: &ServiceState) -> bool {
-        self.acts_for_site() && state.granted
+        self.is_active_agent() && state.is_granted
     }
 
     async fn revoke_manual_grant(&self, name: &str) -> Result<(), BackendError> {
-        ticket(name, &REVOKE, Instant::now() + CLUSTER_ANSWER).await
+        run_crm_ticket(name, &REVOKE_ARGS, Instant::now() + CLUSTER_REQUEST_TIMEOUT).await
     }
 
-    fn unused_ticket_policy(&self) -> UnusedTicket {
-        if self.acts_for_site() { UnusedTicket::Block } else { UnusedTicket::Ignore }
+    fn unused_ticket_policy(&self) -> UnusedTicketPolicy {
+        if self.is_active_agent() { UnusedTicketPolicy::Block } else { UnusedTicketPolicy::Ignore }
     }
 
     fn not_ready_reason(&self, error: &BackendError) -> Option<String> {
         Some(format!("Pacemaker does not answer: {error}"))
     }
 
-    fn add_diagnostics(&self, parcel: &mut Parcel, run: fn(&[&str]) -> Vec<u8>) -> Option<Vec<u8>> {
-        parcel.add("cluster.txt", run(&["crm_mon", "-1rnf"]));
+    fn add_diagnostics(
+        &self,
+        parcel: &mut ReportArchive,
+        run: fn(&[&str]) -> Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        parcel.add_file("cluster.txt", run(&["crm_mon", "-1rnf"]));
         Some(run(&["cibadmin", "--query"]))
     }
 
-    async fn runs_unmanaged(&self, name: &str) -> bool {
-        service_state(name, Instant::now() + CLUSTER_ANSWER)
+    async fn has_running_unmanaged_resource(&self, name: &str) -> bool {
+        query_service_state(name, Instant::now() + CLUSTER_REQUEST_TIMEOUT)
             .await
-            .is_ok_and(|state| state.unmanaged)
+            .is_ok_and(|state| state.has_unmanaged_resource)
     }
 
     fn followers(&self) -> Option<&Followers> {
@@ -219,172 +240,215 @@ impl Pacemaker {
         }
     }
 
-    fn acts_for_site(&self) -> bool {
+    fn is_active_agent(&self) -> bool {
         self.followers.is_some()
     }
 
-    /// Ends what runs on this node. When the lease ends, that does not wait for Pacemaker.
-    async fn end(&self, held: &Held, until: Instant) -> Result<(), BackendError> {
+    /// Stops the resources directly if Pacemaker has not done so as the lease runs out.
+    async fn stop_local_dependents(
+        &self,
+        lease: &HeldLease,
+        deadline: Instant,
+    ) -> Result<(), BackendError> {
         let now = Duration::from_nanos(clock::now().as_nanos());
-        let deadlines =
-            StopDeadlines { by: Instant::now() + held.until.saturating_sub(now), until };
-        Box::pin(local_node::end(&self.dependents, &held.ticket, deadlines)).await
+        let deadlines = StopDeadlines {
+            lease_stop_at: Instant::now() + lease.stop_at.saturating_sub(now),
+            give_up_at: deadline,
+        };
+        Box::pin(local_node::stop_dependents(&self.dependents, &lease.ticket, deadlines)).await
     }
 
-    /// Returns when all that depends on the ticket runs, or cannot.
-    async fn grant(
+    /// Waits until all dependents of the ticket run. Fails if one has failed, or at `deadline`.
+    async fn grant_and_wait(
         &self,
-        held: &Held,
-        nodes: &Followers,
-        until: Instant,
+        lease: &HeldLease,
+        followers: &Followers,
+        deadline: Instant,
     ) -> Result<(), BackendError> {
-        let name = held.ticket.as_str();
-        repair(&[name.to_owned()], false, until).await?;
-        local_node::allow(&self.dependents, name, until).await?;
+        let name = lease.ticket.as_str();
+        repair_constraints(&[name.to_owned()], false, deadline).await?;
+        local_node::allow_dependents(&self.dependents, name, deadline).await?;
         // Otherwise the service would start here, and move at once to the node that it prefers.
-        let joined = Instant::now() + NODES_JOIN;
-        while Instant::now() < joined {
+        let join_deadline = Instant::now() + FOLLOWER_JOIN_TIMEOUT;
+        while Instant::now() < join_deadline {
             let name = name.to_owned();
-            let allow = with_cib(until, move |doc| Ok(cib::allowing(doc, &name))).await?;
-            if nodes.guarded(clock::now()).iter().all(|node| allow.contains(node)) {
+            let allowing_nodes =
+                with_cib(deadline, move |doc| Ok(cib::nodes_allowing_ticket(doc, &name))).await?;
+            if followers
+                .guarded_nodes(clock::now())
+                .iter()
+                .all(|node| allowing_nodes.contains(node))
+            {
                 break;
             }
-            sleep(CLUSTER_LOOK).await;
+            sleep(CLUSTER_POLL_INTERVAL).await;
         }
-        let term = held.term.to_string();
-        let words =
+        let term = lease.term.to_string();
+        let args =
             ["--grant", "--force", "-S", "term", "-v", &term, "-S", "standby", "-v", "false"];
-        ticket(name, &words, until).await?;
+        run_crm_ticket(name, &args, deadline).await?;
         loop {
-            match service_state(name, until).await? {
-                ServiceState { failed: Some(why), .. } => {
-                    return Err(BackendError::ServiceDown(why));
+            match query_service_state(name, deadline).await? {
+                ServiceState { failure_reason: Some(reason), .. } => {
+                    return Err(BackendError::ServiceDown(reason));
                 }
-                ServiceState { granted: true, standby: false, in_transition: false, .. } => {
+                ServiceState {
+                    is_granted: true, is_standby: false, in_transition: false, ..
+                } => {
                     return Ok(());
                 }
-                _ if Instant::now() + CLUSTER_LOOK > until => {
+                _ if Instant::now() + CLUSTER_POLL_INTERVAL > deadline => {
                     return Err(BackendError::StillStarting("Pacemaker"));
                 }
-                _ => sleep(CLUSTER_LOOK).await,
+                _ => sleep(CLUSTER_POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Returns when nothing runs under the ticket, and no node lets anything run.
-    async fn release(
+    /// `Ok` means that nothing runs under the ticket, and that no follower still allows it.
+    async fn release_and_wait(
         &self,
-        held: &Held,
-        nodes: &Followers,
-        until: Instant,
+        lease: &HeldLease,
+        followers: &Followers,
+        deadline: Instant,
     ) -> Result<(), BackendError> {
-        let name = held.ticket.as_str();
-        let (revoked, ended) = tokio::join!(revoke(held, until), self.end(held, until));
-        revoked.and(ended)?;
+        let name = lease.ticket.as_str();
+        let (revoked, stopped) = tokio::join!(
+            revoke_ticket(lease, deadline),
+            self.stop_local_dependents(lease, deadline)
+        );
+        revoked.and(stopped)?;
         loop {
-            let allow = nodes.allowing(name, clock::now());
-            if allow.is_empty() {
+            let allowing_nodes = followers.nodes_allowing_ticket(name, clock::now());
+            if allowing_nodes.is_empty() {
                 return Ok(());
             }
-            if Instant::now() + CLUSTER_LOOK > until {
-                return Err(BackendError::SilentFollowers(allow));
+            if Instant::now() + CLUSTER_POLL_INTERVAL > deadline {
+                return Err(BackendError::UnresponsiveFollowers(allowing_nodes));
             }
-            sleep(CLUSTER_LOOK).await;
+            sleep(CLUSTER_POLL_INTERVAL).await;
         }
     }
 }
 
 /// Also clears standby, so that the next grant (by booth, for example) takes effect.
-const REVOKE: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "false"];
+const REVOKE_ARGS: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "false"];
 
-const STANDBY: [&str; 5] = ["--force", "-S", "standby", "-v", "true"];
+const STANDBY_ARGS: [&str; 5] = ["--force", "-S", "standby", "-v", "true"];
 
-/// Only a term that is known to be newer excuses a stop. An unreadable one must not delay it.
-async fn is_superseded(held: &Held, until: Instant) -> bool {
-    let output = call("crm_ticket", &["--ticket", &held.ticket, "--get-attr", "term"], until).await;
+/// A stop is skipped only if Pacemaker's term is known to be newer. An unreadable term must not
+/// delay it.
+async fn is_superseded(lease: &HeldLease, deadline: Instant) -> bool {
+    let output = run_pacemaker_command(
+        "crm_ticket",
+        &["--ticket", &lease.ticket, "--get-attr", "term"],
+        deadline,
+    )
+    .await;
     let granted_term = output.ok().and_then(|term| term.trim().parse::<u64>().ok());
-    held.term > 0 && granted_term.is_some_and(|term| term > held.term)
+    lease.term > 0 && granted_term.is_some_and(|term| term > lease.term)
 }
 
 /// Puts a granted ticket on standby, and waits until Pacemaker has stopped its resources.
-async fn stand_by(held: &Held, until: Instant) -> Result<(), BackendError> {
-    let name = held.ticket.as_str();
-    if is_superseded(held, until).await {
+async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
+    let name = lease.ticket.as_str();
+    if is_superseded(lease, deadline).await {
         return Ok(());
     }
-    if let Err(error) = ticket(name, &STANDBY, until).await {
-        return if service_state(name, until).await?.granted { Err(error) } else { Ok(()) };
+    if let Err(error) = run_crm_ticket(name, &STANDBY_ARGS, deadline).await {
+        return if query_service_state(name, deadline).await?.is_granted {
+            Err(error)
+        } else {
+            Ok(())
+        };
     }
-    while let Err(error) = ends_everywhere(name, Instant::now() + CLUSTER_IDLE).await {
+    while let Err(error) =
+        wait_until_stopped_everywhere(name, Instant::now() + CLUSTER_IDLE_TIMEOUT).await
+    {
         // A failed stop may have blocked a resource, and then waiting does not help.
-        if Instant::now() >= until || service_state(name, until).await?.unmanaged {
+        if Instant::now() >= deadline
+            || query_service_state(name, deadline).await?.has_unmanaged_resource
+        {
             return Err(error);
         }
-        sleep(CLUSTER_LOOK).await;
+        sleep(CLUSTER_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Tries a clean stop first. What still runs after that ends as its constraint says
-/// (`loss-policy`).
-async fn revoke(held: &Held, until: Instant) -> Result<(), BackendError> {
-    let name = held.ticket.as_str();
-    if is_superseded(held, until).await {
+/// Tries a clean stop for half of the time. After that, the `loss-policy` of each constraint
+/// applies.
+async fn revoke_ticket(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
+    let name = lease.ticket.as_str();
+    if is_superseded(lease, deadline).await {
         return Ok(());
     }
-    let gently = Instant::now() + (until - Instant::now()) / 2;
+    let graceful_deadline = Instant::now() + (deadline - Instant::now()) / 2;
     // A ticket that was never granted cannot be put on standby.
-    let standby = ticket(name, &STANDBY, until).await;
-    if standby.is_ok() && ends_everywhere(name, gently).await.is_ok() {
-        return ticket(name, &REVOKE, until).await;
+    let standby = run_crm_ticket(name, &STANDBY_ARGS, deadline).await;
+    if standby.is_ok() && wait_until_stopped_everywhere(name, graceful_deadline).await.is_ok() {
+        return run_crm_ticket(name, &REVOKE_ARGS, deadline).await;
     }
-    ticket(name, &REVOKE, until).await?;
-    ends_everywhere(name, until).await
+    run_crm_ticket(name, &REVOKE_ARGS, deadline).await?;
+    wait_until_stopped_everywhere(name, deadline).await
 }
 
-async fn ticket(name: &str, words: &[&str], until: Instant) -> Result<(), BackendError> {
-    call("crm_ticket", &[&["--ticket", name], words].concat(), until).await?;
+async fn run_crm_ticket(name: &str, args: &[&str], deadline: Instant) -> Result<(), BackendError> {
+    run_pacemaker_command("crm_ticket", &[&["--ticket", name], args].concat(), deadline).await?;
     Ok(())
 }
 
-/// Waits until nothing runs under a ticket.
-async fn ends_everywhere(name: &str, until: Instant) -> Result<(), BackendError> {
+async fn wait_until_stopped_everywhere(name: &str, deadline: Instant) -> Result<(), BackendError> {
     loop {
         let name = name.to_owned();
-        let remains = with_cib(until, move |doc| cib::remains(doc, &name, moment()?)).await?;
-        if remains.is_empty() {
+        let remaining =
+            with_cib(deadline, move |doc| cib::pending_after_revoke(doc, &name, current_moment()?))
+                .await?;
+        if remaining.is_empty() {
             return Ok(());
         }
-        if Instant::now() + CLUSTER_LOOK > until {
-            return Err(BackendError::StillActive(remains));
+        if Instant::now() + CLUSTER_POLL_INTERVAL > deadline {
+            return Err(BackendError::StillActive(remaining));
         }
-        sleep(CLUSTER_LOOK).await;
+        sleep(CLUSTER_POLL_INTERVAL).await;
     }
 }
 
-async fn service_state(name: &str, until: Instant) -> Result<ServiceState, BackendError> {
-    let (name, node) = (name.to_owned(), node(until).await?);
-    let found = with_cib(until, move |doc| cib::look(doc, &[name], &node, moment()?)).await?;
+async fn query_service_state(name: &str, deadline: Instant) -> Result<ServiceState, BackendError> {
+    let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
+    let found = with_cib(deadline, move |doc| {
+        cib::evaluate_tickets(doc, &[name], &node, current_moment()?)
+    })
+    .await?;
     Ok(found.into_values().next().unwrap_or_default().0)
 }
 
-/// How everything under a ticket ends on this node, and whether it is active.
-async fn ends(name: &str, until: Instant) -> Result<Vec<End>, BackendError> {
-    let (name, node) = (name.to_owned(), node(until).await?);
-    with_cib(until, move |doc| {
-        Ok(schedule(doc, moment()?).map_err(BackendError::cib)?.ends(&name, &node))
+/// Lists all dependents of the ticket on this node, including inactive ones.
+async fn local_stop_operations(
+    name: &str,
+    deadline: Instant,
+) -> Result<Vec<StopOperation>, BackendError> {
+    let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
+    with_cib(deadline, move |doc| {
+        Ok(schedule(doc, current_moment()?)
+            .map_err(BackendError::invalid_cib)?
+            .stop_operations(&name, &node))
     })
     .await
 }
 
-/// Adds the constraints that keep these tickets' dependents on guarded nodes. A start and the
-/// periodic check may both find a constraint missing. The slower one fails to create it, checks
-/// again and finds it there. Returns whether other constraints of Tierce exist, and deletes them
-/// if `prunes`.
-async fn repair(tickets: &[String], prunes: bool, until: Instant) -> Result<bool, BackendError> {
+/// Adds the constraints that keep these tickets' dependents on guarded nodes. Returns true if
+/// obsolete Tierce constraints were found, and deletes them if `prune` is set.
+///
+/// Retries, because a start and the periodic check may race to create the same constraint.
+async fn repair_constraints(
+    tickets: &[String],
+    prune: bool,
+    deadline: Instant,
+) -> Result<bool, BackendError> {
     let mut last = Ok(false);
     for _ in 0..3 {
-        last = repair_once(tickets, prunes, until).await;
+        last = try_repair_constraints(tickets, prune, deadline).await;
         if last.is_ok() {
             break;
         }
@@ -392,67 +456,89 @@ async fn repair(tickets: &[String], prunes: bool, until: Instant) -> Result<bool
     last
 }
 
-async fn repair_once(
+async fn try_repair_constraints(
     tickets: &[String],
-    prunes: bool,
-    until: Instant,
+    prune: bool,
+    deadline: Instant,
 ) -> Result<bool, BackendError> {
     let tickets = tickets.to_vec();
-    let repairs = with_cib(until, move |doc| Ok(cib::repairs(doc, &tickets))).await?;
+    let repairs =
+        with_cib(deadline, move |doc| Ok(cib::plan_constraint_repairs(doc, &tickets))).await?;
     for repair in &repairs {
-        if prunes || !repair.is_deletion() {
-            let words = [repair.option, "--scope", "constraints", "--xml-text", &repair.xml];
-            call("cibadmin", &words, until).await?;
+        if prune || !repair.is_deletion() {
+            let args =
+                [repair.cibadmin_option, "--scope", "constraints", "--xml-text", &repair.xml];
+            run_pacemaker_command("cibadmin", &args, deadline).await?;
         }
     }
-    Ok(repairs.iter().any(cib::Repair::is_deletion))
+    Ok(repairs.iter().any(cib::ConstraintRepair::is_deletion))
 }
 
-/// Looks whether the cluster is as it should be for these tickets, and mends the constraints.
-async fn observe(
+/// Returns `last` without any repair if the CIB version has not changed.
+async fn observe_and_repair(
     dependents: &Arc<Dependents>,
     tickets: &[String],
-    acts: bool,
+    is_active_agent: bool,
     last: SiteObservation,
 ) -> Result<SiteObservation, BackendError> {
-    let until = Instant::now() + CLUSTER_ANSWER * 5;
-    let version = Some(call("cibadmin", &["--query", "--no-children"], until).await?);
-    if version == last.version {
+    let deadline = Instant::now() + CLUSTER_REQUEST_TIMEOUT * 5;
+    let version =
+        Some(run_pacemaker_command("cibadmin", &["--query", "--no-children"], deadline).await?);
+    if version == last.cib_version {
         return Ok(last);
     }
-    let has_leftovers = acts && repair(tickets, false, until).await?;
-    let observation = read_cluster(dependents, tickets.to_vec(), until).await?;
+    let has_leftovers = is_active_agent && repair_constraints(tickets, false, deadline).await?;
+    let mut observation =
+        read_cluster_and_record_dependents(dependents, tickets.to_vec(), deadline).await?;
     if has_leftovers {
         // Pacemaker starts the resource at once, and systemd would skip a unit that is still bound.
-        sleep(UNIT_UNBIND).await;
-        repair(tickets, true, until + UNIT_UNBIND).await?;
+        sleep(UNIT_UNBIND_DELAY).await;
+        repair_constraints(tickets, true, deadline + UNIT_UNBIND_DELAY).await?;
     }
-    Ok(SiteObservation { version, ..observation })
+    // The first observation has only actions from before this agent started.
+    if is_active_agent && last.local_node.is_some() {
+        log_changes(&last, &observation);
+    }
+    carry_over_results(last.operation_results, &mut observation.operation_results);
+    Ok(SiteObservation { cib_version: version, ..observation })
 }
 
-/// Reads the state of all `tickets`, and records their dependents.
-async fn read_cluster(
+fn log_changes(previous: &SiteObservation, current: &SiteObservation) {
+    for node in previous.online_nodes.iter().filter(|node| !current.online_nodes.contains(node)) {
+        tracing::warn!(node, "node left the Pacemaker cluster");
+    }
+    for node in current.online_nodes.iter().filter(|node| !previous.online_nodes.contains(node)) {
+        tracing::info!(node, "node joined the Pacemaker cluster");
+    }
+    for result in current.operation_results.difference(&previous.operation_results) {
+        result.log();
+    }
+}
+
+async fn read_cluster_and_record_dependents(
     dependents: &Arc<Dependents>,
     tickets: Vec<String>,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<SiteObservation, BackendError> {
-    let (node, dependents) = (node(until).await?, dependents.clone());
+    let (node, dependents) = (local_node_name(deadline).await?, dependents.clone());
     let requested_at = Instant::now();
-    with_cib(until, move |doc| {
-        let online = online(doc);
-        let concerns = concerns::of(doc, Manager::Pacemaker, &tickets);
-        let (states, ends) = cib::look(doc, &tickets, &node, moment()?)?
+    with_cib(deadline, move |doc| {
+        let online = online_nodes(doc);
+        let operation_results = read_operation_results(doc);
+        let concerns = findings::collect_findings(doc, ClusterManager::Pacemaker, &tickets);
+        let (states, stops) = cib::evaluate_tickets(doc, &tickets, &node, current_moment()?)?
             .into_iter()
-            .map(|(ticket, (state, ends))| ((ticket.clone(), state), (ticket, ends)))
+            .map(|(ticket, (state, stops))| ((ticket.clone(), state), (ticket, stops)))
             .unzip();
-        dependents.update(doc, &node, &ends, requested_at)?;
+        dependents.update_from_cib(doc, &node, &stops, requested_at)?;
         Ok(SiteObservation {
             tickets: states,
-            inventories: inventories(doc, Manager::Pacemaker),
-            concerns,
-            names: concerns::names(doc),
-            online,
-            node: Some(node),
+            inventories: ticket_inventories(doc, ClusterManager::Pacemaker),
+            findings: concerns,
+            identifiers: findings::public_identifiers(doc),
+            online_nodes: online,
+            operation_results,
+            local_node: Some(node),
             ..SiteObservation::default()
         })
     })
@@ -461,42 +547,42 @@ async fn read_cluster(
 
 /// Reads the CIB, and evaluates it on another thread. Planning must not delay lease renewals.
 async fn with_cib<T: Send + 'static>(
-    until: Instant,
+    deadline: Instant,
     evaluate: impl FnOnce(&mut Document) -> Result<T, BackendError> + Send + 'static,
 ) -> Result<T, BackendError> {
-    let text = call("cibadmin", &["--query"], until).await?;
+    let text = run_pacemaker_command("cibadmin", &["--query"], deadline).await?;
     spawn_blocking(move || {
-        let mut doc = Document::parse(text).map_err(BackendError::cib)?;
-        cib::await_pending_ends(&mut doc);
+        let mut doc = Document::parse(text).map_err(BackendError::invalid_cib)?;
+        cib::treat_pending_stops_as_active(&mut doc);
         evaluate(&mut doc)
     })
     .await?
 }
 
-/// What the cluster calls this node.
-async fn node(until: Instant) -> Result<String, BackendError> {
-    Ok(call("crm_node", &["--name"], until).await?.trim().to_owned())
+async fn local_node_name(deadline: Instant) -> Result<String, BackendError> {
+    Ok(run_pacemaker_command("crm_node", &["--name"], deadline).await?.trim().to_owned())
 }
 
-fn moment() -> Result<Moment, BackendError> {
+fn current_moment() -> Result<Moment, BackendError> {
     let now = Moment::from_epoch(Timestamp::now().as_second(), 0);
-    now.ok_or(BackendError::Clock)
+    now.ok_or(BackendError::ClockOutOfRange)
 }
 
-async fn call(
+async fn run_pacemaker_command(
     program: &'static str,
-    words: &[&str],
-    until: Instant,
+    args: &[&str],
+    deadline: Instant,
 ) -> Result<String, BackendError> {
-    let timeout = until.saturating_duration_since(Instant::now()).min(CLUSTER_ANSWER * 5);
-    let out = Runner::foreground(timeout).output(Command::new(program).args(words)).await;
-    let out = out.map_err(|e| match e.kind() {
+    let timeout =
+        deadline.saturating_duration_since(Instant::now()).min(CLUSTER_REQUEST_TIMEOUT * 5);
+    let output = Runner::foreground(timeout).output(Command::new(program).args(args)).await;
+    let output = output.map_err(|e| match e.kind() {
         ErrorKind::TimedOut => BackendError::CommandTimeout(program),
         _ => BackendError::CommandNotStarted(program, e),
     })?;
-    if out.status.success() {
-        return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let stderr = String::from_utf8_lossy(&out.stderr).trim().to_owned();
-    Err(BackendError::CommandFailed { program, code: out.status.code(), stderr })
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(BackendError::CommandFailed { program, code: output.status.code(), stderr })
 }

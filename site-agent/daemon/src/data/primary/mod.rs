@@ -3,9 +3,9 @@
 //! It is this program under the name `primary`. A start promotes the node's copy, and a stop
 //! demotes it. The node's agent runs the copy as a standby at all other times.
 //!
-//! A start needs that agent, because the ledger must allow the promotion. A stop needs nobody: the
-//! start has left all that it needs in a file. The monitor fails if the agent stays away, because
-//! commits would wait for ever for a standby that is lost.
+//! A start needs that agent, because the ledger must allow the promotion. A stop needs only the
+//! file that the start has written. The monitor fails if the agent stays unreachable, because
+//! commits would wait for ever for a lost standby.
 
 pub(crate) mod request;
 
@@ -14,20 +14,21 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_cluster::commands::SOCKET;
+use tierce_cluster::commands::SOCKET_ENV_VAR;
 use tierce_config::Config;
-use tierce_executor::turn;
+use tierce_executor::file_lock;
 use tierce_sys::fs::AtomicWrite;
 use tierce_ticket::data::CopyRole;
 use tokio::time::timeout;
 
 use self::request::{Ping, Promote, ReportDemoted, call_agent};
-use super::driver::Driver;
+use super::driver::DataDriver;
 use crate::clock;
 use crate::limits::{
-    AGENT_AWAY, AGENT_PING, AGENT_RETURNS, COPY_ACTION, COPY_POLL_SOON, DEMOTE_WAIT, STORE_ELECTS,
+    AGENT_PING_TIMEOUT, AGENT_RESTART_TIMEOUT, AGENT_UNRESPONSIVE_TIMEOUT, COPY_FAST_POLL_INTERVAL,
+    DEMOTE_LOCK_TIMEOUT, DRIVER_ACTION_TIMEOUT, STORE_ELECTION_TIMEOUT,
 };
-pub use tierce_cluster::observation::primary::{NAME, attribute, resources};
+pub use tierce_cluster::observation::primary::{AGENT_TYPE, copy_score_attribute, count_by_ticket};
 
 const META_DATA: &str = r#"<?xml version="1.0"?>
 <resource-agent name="primary" version="1.0">
@@ -55,10 +56,9 @@ A ticket with [ticket.data] in agent.toml. The resource must depend on it by an 
 </resource-agent>
 "#;
 
-/// Why an action of the resource agent has failed.
 #[derive(Debug, thiserror::Error)]
 enum PrimaryError {
-    #[error("no runtime: {0}")]
+    #[error("cannot start the runtime: {0}")]
     Runtime(std::io::Error),
     #[error("it needs the parameter ticket, and a site of Tierce's own nodes")]
     NoTicket,
@@ -67,7 +67,7 @@ enum PrimaryError {
     #[error("there is no action {0}")]
     UnknownAction(String),
     #[error("tierce-agent does not answer on this node; restart it")]
-    NoAgent,
+    AgentUnresponsive,
     #[error("{0}: {1}")]
     File(PathBuf, std::io::Error),
     #[error(transparent)]
@@ -76,232 +76,251 @@ enum PrimaryError {
     Driver(#[from] super::DriverError),
 }
 
-/// The exit codes of OCF.
-const FAILED: u8 = 1;
-const UNIMPLEMENTED: u8 = 3;
-const NOT_CONFIGURED: u8 = 6;
-const NOT_RUNNING: u8 = 7;
+const OCF_ERR_GENERIC: u8 = 1;
+const OCF_ERR_UNIMPLEMENTED: u8 = 3;
+const OCF_ERR_CONFIGURED: u8 = 6;
+const OCF_NOT_RUNNING: u8 = 7;
 
-/// The agent's leave to promote a copy.
+/// The agent's permission to promote a copy, with all that the later demotion needs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Promotion {
     pub(crate) timeline: u32,
     /// The store has a cluster of its own, which can elect another copy.
     #[serde(default)]
     pub(crate) elected: bool,
-    pub(crate) driver: Driver,
+    pub(crate) driver: DataDriver,
     pub(crate) stop_budget: Duration,
     /// The time for a demotion while the lease is renewed.
     pub(crate) stop_timeout: Duration,
 }
 
-/// The files of one ticket. They lie beside the node's socket.
-pub(crate) struct Files {
-    /// The [`Promotion`], from before it begins until the copy is demoted.
+/// The state files of one ticket, stored next to the node's socket.
+pub(crate) struct PrimaryFiles {
+    /// Holds the `Promotion`, from before the store is promoted until it is demoted.
     promotion: PathBuf,
-    /// Since when the agent has not answered the monitor.
-    unanswered: Since,
-    /// Since when the store's own cluster seems to elect another copy.
-    election: Since,
-    /// It is locked during a demotion, and during a start of the store.
+    agent_unresponsive_timer: FileTimer,
+    /// Runs while the store's own cluster seems to be electing another copy.
+    election_timer: FileTimer,
+    /// Locked during a demotion, and during a start of the store.
     pub(crate) lock: PathBuf,
 }
 
-/// A file that says since when a condition holds, in nanoseconds since the boot.
-struct Since(PathBuf);
+/// A timer that outlives the process. The file holds its start time in nanoseconds since boot.
+struct FileTimer(PathBuf);
 
-impl Since {
-    /// How long the condition has held. The first call begins the count.
-    fn elapsed(&self) -> Duration {
+impl FileTimer {
+    fn elapsed_or_start(&self) -> Duration {
         let now = clock::now().as_nanos();
         let since = std::fs::read_to_string(&self.0).ok().and_then(|text| text.parse().ok());
         match since {
             Some(since) => Duration::from_nanos(now.saturating_sub(since)),
-            // A count that cannot be kept must not excuse a fault for ever.
+            // A timer that cannot be stored counts as expired, so that it cannot hide a fault for
+            // ever.
             None if std::fs::write(&self.0, now.to_string()).is_err() => Duration::MAX,
             None => Duration::ZERO,
         }
     }
 
-    fn end(&self) {
+    fn reset(&self) {
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-impl Files {
-    pub(crate) fn of(socket: &Path, ticket: &str) -> Self {
-        let file = |end| socket.with_extension(format!("{}.{end}", ticket.replace('/', "%")));
-        // No primary survives a reboot, but the folder may.
+impl PrimaryFiles {
+    pub(crate) fn new(socket: &Path, ticket: &str) -> Self {
+        let file = |suffix| socket.with_extension(format!("{}.{suffix}", ticket.replace('/', "%")));
+        // The boot id is part of the names, because the directory may survive a reboot and a
+        // primary does not.
         let boot = tierce_sys::boot_id().unwrap_or_default();
-        let of_boot = |end| file(format!("{boot}.{end}"));
+        let per_boot_file = |suffix| file(format!("{boot}.{suffix}"));
         Self {
-            promotion: of_boot("primary"),
-            unanswered: Since(of_boot("unanswered")),
-            election: Since(of_boot("election")),
+            promotion: per_boot_file("primary"),
+            agent_unresponsive_timer: FileTimer(per_boot_file("unanswered")),
+            election_timer: FileTimer(per_boot_file("election")),
             lock: file("lock".to_owned()),
         }
     }
 
-    /// Whether the cluster runs the primary on this node.
+    /// Also true while a promotion or a demotion is in progress.
     pub(crate) fn is_promoted(&self) -> bool {
         self.promotion.exists()
     }
 
-    fn read(&self) -> Result<Option<Promotion>, PrimaryError> {
-        let unreadable = |error| PrimaryError::File(self.promotion.clone(), error);
+    fn read_promotion(&self) -> Result<Option<Promotion>, PrimaryError> {
+        let read_error = |error| PrimaryError::File(self.promotion.clone(), error);
         match std::fs::read(&self.promotion) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|e| unreadable(e.into())),
+            Ok(text) => serde_json::from_slice(&text).map_err(|e| read_error(e.into())),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(unreadable(e)),
+            Err(e) => Err(read_error(e)),
         }
     }
 }
 
-/// A ticket whose primary runs here, and whose copy the `new` file removes or makes another store.
-pub(crate) fn changed_primary(old: &Config, new: &Config, socket: &Path) -> Option<String> {
-    let copy = |c, name| {
-        let data = Config::ticket(c, name)?.data.as_ref()?;
-        Some((data.own_copy(c), data.store()))
+/// Finds a ticket whose primary runs here, and whose copy `new` removes or points to another store.
+pub(crate) fn find_reconfigured_primary(
+    old: &Config,
+    new: &Config,
+    socket: &Path,
+) -> Option<String> {
+    let copy = |config, name| {
+        let data = Config::ticket(config, name)?.data.as_ref()?;
+        Some((data.local_copy(config), data.store_identity()))
     };
     let mut changed = old.tickets.iter().filter(|t| copy(old, &t.name) != copy(new, &t.name));
-    changed.find(|t| Files::of(socket, &t.name).is_promoted()).map(|t| t.name.clone())
+    changed.find(|t| PrimaryFiles::new(socket, &t.name).is_promoted()).map(|t| t.name.clone())
 }
 
-/// Carries out one action of OCF.
+/// Runs one OCF action and returns its OCF exit code.
 pub fn run(action: &str) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let done = runtime.map_err(PrimaryError::Runtime);
-    done.and_then(|runtime| runtime.block_on(act(action))).map_or_else(
-        |why| {
-            eprintln!("ocf-exit-reason:{why}");
-            ExitCode::from(match why {
-                PrimaryError::NoTicket | PrimaryError::NotUnderTicket(_) => NOT_CONFIGURED,
-                PrimaryError::UnknownAction(_) => UNIMPLEMENTED,
-                _ => FAILED,
+    let built = runtime.map_err(PrimaryError::Runtime);
+    built.and_then(|runtime| runtime.block_on(run_action(action))).map_or_else(
+        |error| {
+            eprintln!("ocf-exit-reason:{error}");
+            ExitCode::from(match error {
+                PrimaryError::NoTicket | PrimaryError::NotUnderTicket(_) => OCF_ERR_CONFIGURED,
+                PrimaryError::UnknownAction(_) => OCF_ERR_UNIMPLEMENTED,
+                _ => OCF_ERR_GENERIC,
             })
         },
         ExitCode::from,
     )
 }
 
-fn variable(name: &str) -> Option<String> {
+fn non_empty_env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-async fn act(action: &str) -> Result<u8, PrimaryError> {
+async fn run_action(action: &str) -> Result<u8, PrimaryError> {
     if action == "meta-data" {
         print!("{META_DATA}");
         return Ok(0);
     }
-    let (Some(socket), Some(ticket)) = (variable(SOCKET), variable("OCF_RESKEY_ticket")) else {
+    let (Some(socket), Some(ticket)) =
+        (non_empty_env_var(SOCKET_ENV_VAR), non_empty_env_var("OCF_RESKEY_ticket"))
+    else {
         return match action {
             "stop" => Ok(0),
-            "monitor" => Ok(NOT_RUNNING),
+            "monitor" => Ok(OCF_NOT_RUNNING),
             _ => Err(PrimaryError::NoTicket),
         };
     };
     let socket = Path::new(&socket);
-    let files = Files::of(socket, &ticket);
-    let time = variable("OCF_RESKEY_CRM_meta_timeout").and_then(|ms| ms.parse().ok());
-    let time = time.map_or(COPY_ACTION, Duration::from_millis);
+    let files = PrimaryFiles::new(socket, &ticket);
+    let time_limit =
+        non_empty_env_var("OCF_RESKEY_CRM_meta_timeout").and_then(|ms| ms.parse().ok());
+    let time_limit = time_limit.map_or(DRIVER_ACTION_TIMEOUT, Duration::from_millis);
     match action {
-        "monitor" if !is_well(&files, time).await? => Ok(NOT_RUNNING),
+        "monitor" if !monitor_store(&files, time_limit).await? => Ok(OCF_NOT_RUNNING),
         "monitor" => check_agent(socket, &files).await.map(|()| 0),
-        "stop" => stop(socket, &ticket, &files, time).await.map(|()| 0),
+        "stop" => stop_primary(socket, &ticket, &files, time_limit).await.map(|()| 0),
         "start" => {
             // Only the cluster sets the term, and only for what it starts under the ticket.
-            let is_tied = variable("TIERCE_TICKET").as_ref() == Some(&ticket);
-            let is_alone = variable("OCF_RESKEY_CRM_meta_clone_max").is_none();
-            let Some(term) = variable("TIERCE_TERM").filter(|_| is_tied && is_alone) else {
+            let is_under_ticket = non_empty_env_var("TIERCE_TICKET").as_ref() == Some(&ticket);
+            let is_not_clone = non_empty_env_var("OCF_RESKEY_CRM_meta_clone_max").is_none();
+            let Some(term) =
+                non_empty_env_var("TIERCE_TERM").filter(|_| is_under_ticket && is_not_clone)
+            else {
                 return Err(PrimaryError::NotUnderTicket(ticket));
             };
-            start(socket, &ticket, &term, &files, time).await.map(|()| 0)
+            start_primary(socket, &ticket, &term, &files, time_limit).await.map(|()| 0)
         }
         _ => Err(PrimaryError::UnknownAction(action.to_owned())),
     }
 }
 
 /// A copy that somebody has promoted by hand does not count. The node's agent demotes it (D3).
-async fn runs(files: &Files, time: Duration) -> Result<bool, PrimaryError> {
-    let Some(promotion) = files.read()? else { return Ok(false) };
-    Ok(promotion.driver.position(time).await?.role == CopyRole::Primary)
+async fn is_running_as_primary(
+    files: &PrimaryFiles,
+    time_limit: Duration,
+) -> Result<bool, PrimaryError> {
+    let Some(promotion) = files.read_promotion()? else { return Ok(false) };
+    Ok(promotion.driver.observe_store(time_limit).await?.role == CopyRole::Primary)
 }
 
-/// The store's own cluster stops the primary before it elects another copy. That is no failure:
-/// the site's cluster moves the resource when the new leader has published its rank.
-async fn is_well(files: &Files, time: Duration) -> Result<bool, PrimaryError> {
-    let Some(promotion) = files.read()? else { return Ok(false) };
-    let seen = promotion.driver.position(time).await;
-    match seen.map(|seen| (seen.role, seen.elected)) {
+/// Returns true if the store is the primary, or its own cluster may be electing another copy. An
+/// election stops the primary, but is no failure: the site's cluster moves the resource when the
+/// new leader has published its rank.
+async fn monitor_store(files: &PrimaryFiles, time_limit: Duration) -> Result<bool, PrimaryError> {
+    let Some(promotion) = files.read_promotion()? else { return Ok(false) };
+    let observation = promotion.driver.observe_store(time_limit).await;
+    match observation.map(|observation| (observation.role, observation.elected)) {
         Ok((CopyRole::Primary, _)) => {
-            files.election.end();
-            promotion.driver.rearm(time).await;
+            files.election_timer.reset();
+            promotion.driver.rearm_egress_rule(time_limit).await;
             Ok(true)
         }
         Ok((CopyRole::Standby, Some(true))) => Ok(false),
-        _ if promotion.elected && files.election.elapsed() < STORE_ELECTS => Ok(true),
+        _ if promotion.elected
+            && files.election_timer.elapsed_or_start() < STORE_ELECTION_TIMEOUT =>
+        {
+            Ok(true)
+        }
         other => Ok(other.map(|_| false)?),
     }
 }
 
-async fn ping(socket: &Path, files: &Files, time: Duration) -> bool {
-    let answers = matches!(timeout(time, call_agent(socket, Ping)).await, Ok(Ok(_)));
-    if answers {
-        files.unanswered.end();
+async fn ping_agent(socket: &Path, files: &PrimaryFiles, time_limit: Duration) -> bool {
+    let responded = matches!(timeout(time_limit, call_agent(socket, Ping)).await, Ok(Ok(_)));
+    if responded {
+        files.agent_unresponsive_timer.reset();
     }
-    answers
+    responded
 }
 
 /// One monitor waits only briefly, because a stop may be waiting for it.
-async fn check_agent(socket: &Path, files: &Files) -> Result<(), PrimaryError> {
-    let answers = ping(socket, files, AGENT_PING).await;
-    if answers || files.unanswered.elapsed() < AGENT_AWAY {
+async fn check_agent(socket: &Path, files: &PrimaryFiles) -> Result<(), PrimaryError> {
+    let responded = ping_agent(socket, files, AGENT_PING_TIMEOUT).await;
+    if responded || files.agent_unresponsive_timer.elapsed_or_start() < AGENT_UNRESPONSIVE_TIMEOUT {
         Ok(())
     } else {
-        Err(PrimaryError::NoAgent)
+        Err(PrimaryError::AgentUnresponsive)
     }
 }
 
-async fn start(
+async fn start_primary(
     socket: &Path,
     ticket: &str,
     term: &str,
-    files: &Files,
-    time: Duration,
+    files: &PrimaryFiles,
+    time_limit: Duration,
 ) -> Result<(), PrimaryError> {
-    if runs(files, time).await? {
+    if is_running_as_primary(files, time_limit).await? {
         return Ok(());
     }
-    if !ping(socket, files, AGENT_RETURNS).await {
-        return Err(PrimaryError::NoAgent);
+    if !ping_agent(socket, files, AGENT_RESTART_TIMEOUT).await {
+        return Err(PrimaryError::AgentUnresponsive);
     }
     let (promotion, _permit) = call_agent(socket, Promote(ticket.to_owned())).await?;
-    files.election.end();
-    let unwritten = |error| PrimaryError::File(files.promotion.clone(), error);
-    let text = serde_json::to_vec(&promotion).map_err(|e| unwritten(e.into()))?;
+    files.election_timer.reset();
+    let write_error = |error| PrimaryError::File(files.promotion.clone(), error);
+    let text = serde_json::to_vec(&promotion).map_err(|e| write_error(e.into()))?;
     let written = AtomicWrite::durable().write(&files.promotion, &text);
-    written.map_err(unwritten)?;
-    let driver = promotion.driver.with([("TIERCE_TERM".to_owned(), term.to_owned())].into());
-    driver.promote(promotion.timeline, time).await?;
+    written.map_err(write_error)?;
+    let driver = promotion.driver.with_env([("TIERCE_TERM".to_owned(), term.to_owned())].into());
+    driver.promote(promotion.timeline, time_limit).await?;
     Ok(())
 }
 
-async fn stop(
+async fn stop_primary(
     socket: &Path,
     ticket: &str,
-    files: &Files,
-    time: Duration,
+    files: &PrimaryFiles,
+    time_limit: Duration,
 ) -> Result<(), PrimaryError> {
-    let Some(promotion) = files.read()? else { return Ok(()) };
-    let lock = turn(&files.lock, DEMOTE_WAIT.min(promotion.stop_budget / 4)).await;
+    let Some(promotion) = files.read_promotion()? else { return Ok(()) };
+    let lock =
+        lock_with_timeout(&files.lock, DEMOTE_LOCK_TIMEOUT.min(promotion.stop_budget / 4)).await;
     let Promotion { driver, stop_budget, stop_timeout, .. } = promotion;
-    let has_lease = driver.replica().is_some_and(|r| r.member().is_some() && !r.is_muted());
-    // The driver's last measure must come before the operation's timeout, which fences the node.
-    let time = if has_lease { stop_timeout.min(time * 9 / 10) } else { stop_budget.min(time) };
-    driver.demote(time, stop_budget).await?;
+    let has_lease = driver.replica().is_some_and(|r| r.load_member().is_some() && !r.is_muted());
+    // The driver's last resort must come before the operation's timeout, which fences the node.
+    let time_limit =
+        if has_lease { stop_timeout.min(time_limit * 9 / 10) } else { stop_budget.min(time_limit) };
+    driver.demote(time_limit, stop_budget).await?;
     let _ = std::fs::remove_file(&files.promotion); // the guard's stop may have come first
     drop(lock);
     // The next primary waits for the final position.
-    let _ = timeout(COPY_POLL_SOON, call_agent(socket, ReportDemoted(ticket.to_owned()))).await;
+    let _ = timeout(COPY_FAST_POLL_INTERVAL, call_agent(socket, ReportDemoted(ticket.to_owned())))
+        .await;
     Ok(())
 }

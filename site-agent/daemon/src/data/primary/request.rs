@@ -1,16 +1,16 @@
-//! The requests with which a program on a node asks that node's agent about its copies.
+//! The RPC protocol between local programs and the copy tasks of a node's agent.
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_rpc::{Call, CallError, Client};
-use tierce_ticket::data::Rejoin;
+use tierce_ticket::data::RejoinPolicy;
 use tokio::time::{Instant, sleep};
 
 use super::Promotion;
 use crate::data::CopyError;
-use crate::limits::{AGENT_RETURNS, TURN_RETRY};
+use crate::limits::{AGENT_RESTART_TIMEOUT, RECONNECT_DELAY};
 
 tierce_rpc::protocol! {
     pub(crate) enum Request: error = Refusal, max_reply_bytes = 16 << 20;
@@ -24,7 +24,6 @@ tierce_rpc::protocol! {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Promote(pub(crate) String);
 
-/// Checks that the agent lives.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Ping;
 
@@ -36,7 +35,7 @@ pub(crate) struct ReportDemoted(pub(crate) String);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RejoinCopy {
     pub(crate) ticket: String,
-    pub(crate) how: Rejoin,
+    pub(crate) method: RejoinPolicy,
 }
 
 /// An error that the agent sends to its client.
@@ -50,16 +49,15 @@ pub(crate) enum Refusal {
     Seeding,
     /// The copy's task has refused, or its driver has failed.
     #[error("{0}")]
-    Task(String),
+    TaskFailed(String),
 }
 
 impl From<CopyError> for Refusal {
     fn from(error: CopyError) -> Self {
-        Self::Task(error.to_string())
+        Self::TaskFailed(error.to_string())
     }
 }
 
-/// The reason why [`call_agent`] has no response.
 #[derive(Debug, Error)]
 pub(crate) enum AgentError {
     #[error("the agent of this node does not answer: {0}")]
@@ -68,8 +66,8 @@ pub(crate) enum AgentError {
     Refused(Refusal),
 }
 
-/// The socket for these requests lies beside that of the node process.
-pub(crate) fn socket_of(socket: &Path) -> PathBuf {
+/// `socket` is the socket of the node process.
+pub(crate) fn copy_socket_path(socket: &Path) -> PathBuf {
     socket.with_extension("copies")
 }
 
@@ -79,11 +77,11 @@ pub(crate) async fn call_agent<C: Call<Error = Refusal>>(
     socket: &Path,
     call: C,
 ) -> Result<(C::Response, Client), AgentError> {
-    let until = Instant::now() + AGENT_RETURNS;
+    let deadline = Instant::now() + AGENT_RESTART_TIMEOUT;
     let mut client = loop {
-        match Client::connect(&socket_of(socket)).await {
+        match Client::connect(&copy_socket_path(socket)).await {
             Ok(client) => break client,
-            Err(_) if Instant::now() < until => sleep(TURN_RETRY).await,
+            Err(_) if Instant::now() < deadline => sleep(RECONNECT_DELAY).await,
             Err(e) => return Err(AgentError::Unreachable(CallError::NotSent(e))),
         }
     };

@@ -1,7 +1,7 @@
 //! The disk format. Decoding never panics or allocates.
 //!
 //! Sector 0 is the header. Slot *n* is sector 2*n* + 1, and its mailbox is the next one. sbd uses
-//! the first 65 octets of both. Tierce's additions begin at octet 128 with `TIERCE01`, and end with
+//! the first 65 bytes of both. Tierce's extension starts at byte 128 with `TIERCE01`, and ends with
 //! a CRC-32C. All numbers are big-endian.
 
 use std::fmt;
@@ -12,25 +12,23 @@ use thiserror::Error;
 use tierce_remedy::Tierce;
 
 use super::MAX_DISKS;
-use super::times::Times;
+use super::timeouts::SbdTimeouts;
 
-/// The octets of a sector that mean something. The rest of a larger sector is zero.
+/// Only the first 512 bytes of a sector are used. The rest of a larger sector is zero.
 pub type Sector = [u8; 512];
 
-/// The slots of a disk.
-pub const SLOTS: usize = 255;
-/// The sectors that header, slots and mailboxes fill.
-pub const SECTORS: usize = 1 + 2 * SLOTS;
+pub const MAX_SLOTS: usize = 255;
+/// One header, plus a slot and a mailbox for each node.
+pub const TOTAL_SECTORS: usize = 1 + 2 * MAX_SLOTS;
 
-const MAGIC: &[u8; 8] = b"SBD_SBD_";
-const OURS: &[u8; 8] = b"TIERCE01";
-const NAME: usize = 64;
-/// Where our additions begin, and where their checksum is.
-const FREE: usize = 128;
-const CRC: usize = 252;
+const HEADER_MAGIC: &[u8; 8] = b"SBD_SBD_";
+const EXTENSION_MAGIC: &[u8; 8] = b"TIERCE01";
+const NAME_FIELD_BYTES: usize = 64;
+const EXTENSION_OFFSET: usize = 128;
+const CRC_OFFSET: usize = 252;
 
-/// Where common formats have their magic number.
-const SIGNATURES: &[(usize, &[u8], &str)] = &[
+/// The byte offset, magic number and description of common formats that must not be overwritten.
+const FOREIGN_SIGNATURES: &[(usize, &[u8], &str)] = &[
     (0, b"XFSB", "an XFS file system"),
     (0, b"LUKS\xba\xbe", "an encrypted LUKS volume"),
     (512, b"LABELONE", "an LVM volume"),
@@ -44,76 +42,77 @@ const SIGNATURES: &[(usize, &[u8], &str)] = &[
     (510, b"\x55\xaa", "a partition table or a boot sector"),
 ];
 
-/// Names the other format that the first octets of a disk show: "an XFS file system".
-fn other_data(octets: &[u8]) -> Option<&'static str> {
-    let has = |at: usize, magic| octets.get(at..).is_some_and(|rest| rest.starts_with(magic));
-    SIGNATURES.iter().find(|(at, magic, _)| has(*at, *magic)).map(|(.., what)| *what)
+/// Returns a description such as "an XFS file system". `bytes` must start at the disk's first
+/// sector.
+fn detect_foreign_format(bytes: &[u8]) -> Option<&'static str> {
+    let has_magic =
+        |offset: usize, magic| bytes.get(offset..).is_some_and(|rest| rest.starts_with(magic));
+    FOREIGN_SIGNATURES
+        .iter()
+        .find(|(offset, magic, _)| has_magic(*offset, *magic))
+        .map(|(.., description)| *description)
 }
 
-/// Why a disk cannot be used for a node.
+/// The reason why a node cannot use a disk. The message is meant to follow the disk's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Fault {
-    /// The first sector is no header.
+pub enum DiskFault {
     #[error("it has no SBD header; check the path, or create one: {}", Tierce::SbdCreate)]
     NoHeader,
     /// The disk has another format. Some formats leave an old SBD header in place.
     #[error("it has {0}, so it may be the wrong disk; check the path")]
-    OtherData(&'static str),
-    /// The header has a version that we do not read, or no UUID.
+    ForeignData(&'static str),
+    /// Includes headers of version 2.0, which have no UUID.
     #[error("its SBD header is not of version 2.1; create it again: {}", Tierce::SbdCreate)]
-    Version,
-    /// The header was written for another sector size.
-    #[error("its SBD header is for sectors of {0} octets, and the disk has others")]
-    SectorSize(u32),
-    /// The header gives a node that runs sbd too short a wait for this node.
+    UnsupportedVersion,
+    #[error("its SBD header is for sectors of {0} bytes, but the disk has another sector size")]
+    SectorSizeMismatch(u32),
+    /// A peer that runs sbd would treat this node as dead before its watchdog is certain to have
+    /// fired.
     #[error(
         "its msgwait is {} s, and this node's watchdog needs {:.1} s; \
          create it again with a longer time: {}",
-        .has.as_secs(), .needs.as_secs_f32(), Tierce::SbdCreateWatchdog(&"TIME")
+        .configured.as_secs(), .required.as_secs_f32(), Tierce::SbdCreateWatchdog(&"TIME")
     )]
-    Msgwait {
+    MsgwaitTooShort {
         /// From the header.
-        has: Duration,
-        /// [`Times::silent`] of the node.
-        needs: Duration,
+        configured: Duration,
+        /// The node's `silent_wait`.
+        required: Duration,
     },
-    /// A read or a write has failed.
+    /// Holds the `errno` of the failed read or write.
     #[error("it cannot be read or written: {}", nix::errno::Errno::from_raw(*.0).desc())]
     Io(i32),
-    /// No read has ended yet.
+    /// No read has completed yet.
     #[error("it does not answer")]
-    Silent,
-    /// The node has no slot.
+    Unresponsive,
     #[error("it has no slot for this node")]
     NoSlot,
-    /// Two slots have the node's name.
     #[error("it has two slots for this node; create it again: {}", Tierce::SbdCreate)]
-    TwoSlots,
-    /// Another boot writes to the node's slot.
+    DuplicateSlot,
+    /// The slot has a recent heartbeat from another boot.
     #[error("another machine uses this node's slot; give each site disks of its own")]
-    InUse,
+    SlotInUse,
     /// A slot names another site.
     #[error("another site has used it; give each site disks of its own: {}", Tierce::SbdCreate)]
-    OtherSite,
+    UsedByOtherSite,
     /// The sender cannot tell the disk from a copy, or from a disk of another site.
     #[error("the node was not seen writing to it, so it may be a copy or the wrong disk")]
     Unverified,
-    /// No slot is free.
     #[error("all its slots are in use; create it again: {}", Tierce::SbdCreate)]
-    Full,
+    NoFreeSlot,
     /// The mailbox has a pill from before the receiver started.
     #[error("its mailbox has an old message that cannot be cleared")]
-    Stale,
+    StaleMessage,
     /// Another path of the list leads to the same disk, or to a copy of it.
     #[error("it has the same UUID as another disk of the list; name each disk once")]
-    Twice,
+    DuplicateUuid,
 }
 
-/// 16 octets that are written like a UUID: the id of a boot, of a disk, or of a pill.
+/// Identifies a boot, a disk or a pill. Displayed like a UUID, but any 128 bits are valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Id(pub u128);
+pub struct Uuid(pub u128);
 
-impl FromStr for Id {
+impl FromStr for Uuid {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -121,7 +120,7 @@ impl FromStr for Id {
     }
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let part = |shift: u32, bits: u32| (self.0 >> shift) & ((1 << bits) - 1);
         write!(f, "{:08x}-{:04x}-{:04x}", part(96, 32), part(80, 16), part(64, 16))?;
@@ -129,36 +128,37 @@ impl fmt::Display for Id {
     }
 }
 
-/// The name of a node: 1 to 63 octets. Names that differ only in case are equal.
+/// A node name of 1 to 63 bytes. Comparison ignores ASCII case.
 #[derive(Clone, Copy, Debug)]
-pub struct Name([u8; NAME]);
+pub struct SlotName([u8; NAME_FIELD_BYTES]);
 
-impl Name {
+impl SlotName {
     /// `None` if the text is empty, too long, or has a control character.
     pub fn new(text: &str) -> Option<Self> {
-        let fits = (1..NAME).contains(&text.len()) && !text.contains(char::is_control);
-        fits.then(|| Self::read(text.as_bytes()))
+        let is_valid =
+            (1..NAME_FIELD_BYTES).contains(&text.len()) && !text.contains(char::is_control);
+        is_valid.then(|| Self::decode(text.as_bytes()))
     }
 
-    fn read(field: &[u8]) -> Self {
-        let mut name = [0; NAME];
-        let text = field.iter().take(NAME - 1).take_while(|octet| **octet != 0);
+    fn decode(field: &[u8]) -> Self {
+        let mut name = [0; NAME_FIELD_BYTES];
+        let text = field.iter().take(NAME_FIELD_BYTES - 1).take_while(|byte| **byte != 0);
         name.iter_mut().zip(text).for_each(|(to, from)| *to = *from);
         Self(name)
     }
 }
 
-impl PartialEq for Name {
+impl PartialEq for SlotName {
     fn eq(&self, other: &Self) -> bool {
         self.0.eq_ignore_ascii_case(&other.0)
     }
 }
 
-impl Eq for Name {}
+impl Eq for SlotName {}
 
-impl fmt::Display for Name {
+impl fmt::Display for SlotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let end = self.0.iter().position(|octet| *octet == 0).unwrap_or(NAME);
+        let end = self.0.iter().position(|byte| *byte == 0).unwrap_or(NAME_FIELD_BYTES);
         for chunk in self.0[..end].utf8_chunks() {
             write!(f, "{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii())?;
         }
@@ -166,191 +166,208 @@ impl fmt::Display for Name {
     }
 }
 
-/// A checksum of the name of a site. The default stands for a receiver that knows no site.
+/// The CRC-32C of a site's name. The default, zero, means that the site is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Site(u32);
+pub struct SiteHash(u32);
 
-impl Site {
+impl SiteHash {
     /// An empty name gives the default.
-    pub fn named(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         Self(crc32c::crc32c(name.as_bytes()))
     }
 
-    /// Whether both are known, and differ.
-    fn excludes(self, other: Self) -> bool {
+    /// An unknown site conflicts with no other.
+    fn conflicts_with(self, other: Self) -> bool {
         self.0 != 0 && other.0 != 0 && self != other
     }
 }
 
-/// The first sector of a disk. It keeps its times in whole seconds.
+/// The first sector of a disk. Durations are stored in whole seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Tells the disk from others.
-    pub uuid: Id,
-    /// How many slots follow.
-    pub slots: u8,
-    /// The octets of one sector.
+    pub uuid: Uuid,
+    pub slot_count: u8,
+    /// In bytes.
     pub sector_size: u32,
     /// The watchdog's timeout on nodes that run sbd.
-    pub watchdog: Duration,
+    pub watchdog_timeout: Duration,
     /// A node waits this long before it trusts a slot that it has claimed.
-    pub allocate: Duration,
+    pub allocate_timeout: Duration,
     /// sbd reads its mailbox this often.
-    pub poll: Duration,
+    pub poll_interval: Duration,
     /// sbd's sender treats a node as dead this long after the pill.
     pub msgwait: Duration,
 }
 
 impl Header {
-    fn read(sector: &Sector) -> Result<Self, Fault> {
-        if !sector.starts_with(MAGIC) {
-            return Err(Fault::NoHeader);
+    fn decode(sector: &Sector) -> Result<Self, DiskFault> {
+        if !sector.starts_with(HEADER_MAGIC) {
+            return Err(DiskFault::NoHeader);
         }
         if sector[8] != 2 || sector[32] == 0 {
-            return Err(Fault::Version);
+            return Err(DiskFault::UnsupportedVersion);
         }
-        let seconds = |at| Duration::from_secs(u32::from_be_bytes(field(sector, at)).into());
+        let seconds =
+            |offset| Duration::from_secs(u32::from_be_bytes(read_array(sector, offset)).into());
         Ok(Self {
-            uuid: id(sector, 33),
-            slots: sector[9],
-            sector_size: u32::from_be_bytes(field(sector, 12)),
-            watchdog: seconds(16),
-            allocate: seconds(20),
-            poll: seconds(24),
+            uuid: read_uuid(sector, 33),
+            slot_count: sector[9],
+            sector_size: u32::from_be_bytes(read_array(sector, 12)),
+            watchdog_timeout: seconds(16),
+            allocate_timeout: seconds(20),
+            poll_interval: seconds(24),
             msgwait: seconds(28),
         })
     }
 
-    /// Whether a node with these times may use the disk. A node that runs sbd treats it as dead
-    /// after `msgwait`.
-    pub fn suits(&self, times: Times) -> Result<(), Fault> {
-        let (has, needs) = (self.msgwait, times.silent());
-        if has < needs { Err(Fault::Msgwait { has, needs }) } else { Ok(()) }
+    /// A peer that runs sbd treats this node as dead after `msgwait`, so `msgwait` must cover the
+    /// node's worst case.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MsgwaitTooShort` if `msgwait` is less than the node's `silent_wait`.
+    pub fn check_msgwait(&self, timeouts: SbdTimeouts) -> Result<(), DiskFault> {
+        let (configured, required) = (self.msgwait, timeouts.silent_wait());
+        if configured < required {
+            Err(DiskFault::MsgwaitTooShort { configured, required })
+        } else {
+            Ok(())
+        }
     }
 
-    /// As it is on the disk.
-    pub fn sector(&self) -> Sector {
+    pub fn encode(&self) -> Sector {
         let mut sector = [0; 512];
-        put(&mut sector, 0, MAGIC);
-        (sector[8], sector[9], sector[32]) = (2, self.slots, 1);
-        put(&mut sector, 12, &self.sector_size.to_be_bytes());
-        let times = [self.watchdog, self.allocate, self.poll, self.msgwait];
-        for (at, time) in (16..).step_by(4).zip(times) {
-            put(&mut sector, at, &(time.as_secs() as u32).to_be_bytes());
+        write_bytes(&mut sector, 0, HEADER_MAGIC);
+        (sector[8], sector[9], sector[32]) = (2, self.slot_count, 1);
+        write_bytes(&mut sector, 12, &self.sector_size.to_be_bytes());
+        let times =
+            [self.watchdog_timeout, self.allocate_timeout, self.poll_interval, self.msgwait];
+        for (offset, time) in (16..).step_by(4).zip(times) {
+            write_bytes(&mut sector, offset, &(time.as_secs() as u32).to_be_bytes());
         }
-        put(&mut sector, 33, &self.uuid.0.to_be_bytes());
+        write_bytes(&mut sector, 33, &self.uuid.0.to_be_bytes());
         sector
     }
 }
 
-/// What a receiver of Tierce says about its watchdog.
+/// Published in each heartbeat, so that a sender knows whether it can rely on the watchdog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
+pub enum WatchdogState {
     /// The watchdog does not run yet.
     #[default]
     Starting,
-    /// The watchdog runs. It stops only after most disks say [`State::Clean`].
+    /// The watchdog runs. It is disabled only after a read quorum of the disks shows `Stopped`.
     Armed,
     /// The watchdog runs, and nobody will pet it again.
-    Ending,
-    /// The receiver ends in order. The machine goes on.
-    Clean,
+    Resetting,
+    /// The receiver shuts down cleanly, and the machine keeps running.
+    Stopped,
 }
 
-impl State {
-    const ALL: [Self; 4] = [Self::Starting, Self::Armed, Self::Ending, Self::Clean];
+impl WatchdogState {
+    const ALL: [Self; 4] = [Self::Starting, Self::Armed, Self::Resetting, Self::Stopped];
 
-    /// One word for people and scripts.
-    pub const fn word(self) -> &'static str {
+    /// The name used in text and JSON output.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Starting => "starting",
             Self::Armed => "armed",
-            Self::Ending => "ending",
-            Self::Clean => "stopped",
+            Self::Resetting => "ending",
+            Self::Stopped => "stopped",
         }
     }
 }
 
-/// What a receiver of Tierce writes into its slot, several times a second.
+/// A Tierce receiver writes this record into its slot several times a second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Beat {
-    /// The machine's boot.
-    pub boot: Id,
-    /// The boot that had this slot before. It has ended.
-    pub before: Id,
-    /// Nanoseconds since the boot, so that no two beats are equal.
-    pub count: u64,
-    /// The state of the watchdog.
-    pub state: State,
-    /// The node's times.
-    pub times: Times,
-    /// How many disks the node reads.
-    pub disks: u8,
-    /// The node also pets while its ring has quorum.
-    pub ring: bool,
-    /// The watchdog is hardware, in a physical machine.
-    pub hardware: bool,
-    /// The node's site.
-    pub site: Site,
+pub struct Heartbeat {
+    pub boot_id: Uuid,
+    /// The boot that used this slot before. A sender takes it as evidence that this earlier boot
+    /// has ended.
+    pub previous_boot_id: Uuid,
+    /// Makes successive heartbeats differ.
+    pub uptime_ns: u64,
+    pub state: WatchdogState,
+    pub timeouts: SbdTimeouts,
+    /// The number of disks configured at the node, from 1 to `MAX_DISKS`.
+    pub disk_count: u8,
+    /// The node keeps petting its watchdog without disks, as long as its ring has quorum.
+    pub pets_on_quorum: bool,
+    /// False for a software watchdog, and for any watchdog in a virtual machine.
+    pub has_hardware_watchdog: bool,
+    pub site: SiteHash,
 }
 
-/// A slot that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Whose it is.
-    pub name: Name,
+    pub name: SlotName,
     /// `None`: the node runs sbd, or has never started.
-    pub beat: Option<Beat>,
+    pub heartbeat: Option<Heartbeat>,
 }
 
 impl Slot {
-    fn read(sector: &Sector) -> Option<Self> {
-        let millis = |at| Duration::from_millis(u32::from_be_bytes(field(sector, at)).into());
-        let beat = || {
-            Some(Beat {
-                boot: id(sector, 136),
-                before: id(sector, 152),
-                count: u64::from_be_bytes(field(sector, 168)),
-                times: Times { watchdog: millis(176), grace: millis(180) },
-                state: *State::ALL.get(usize::from(sector[184]))?,
-                disks: Some(sector[185]).filter(|n| (1..=MAX_DISKS).contains(&usize::from(*n)))?,
-                ring: sector[186] != 0,
-                hardware: sector[187] != 0,
-                site: Site(u32::from_be_bytes(field(sector, 188))),
+    fn decode(sector: &Sector) -> Option<Self> {
+        let millis =
+            |offset| Duration::from_millis(u32::from_be_bytes(read_array(sector, offset)).into());
+        let heartbeat = || {
+            Some(Heartbeat {
+                boot_id: read_uuid(sector, 136),
+                previous_boot_id: read_uuid(sector, 152),
+                uptime_ns: u64::from_be_bytes(read_array(sector, 168)),
+                timeouts: SbdTimeouts { watchdog: millis(176), grace: millis(180) },
+                state: *WatchdogState::ALL.get(usize::from(sector[184]))?,
+                disk_count: Some(sector[185])
+                    .filter(|n| (1..=MAX_DISKS).contains(&usize::from(*n)))?,
+                pets_on_quorum: sector[186] != 0,
+                has_hardware_watchdog: sector[187] != 0,
+                site: SiteHash(u32::from_be_bytes(read_array(sector, 188))),
             })
         };
-        let name = Name::read(&sector[1..]);
-        (sector[0] != 0).then(|| Self { name, beat: is_ours(sector).then(beat).flatten() })
+        let name = SlotName::decode(&sector[1..]);
+        (sector[0] != 0).then(|| Self {
+            name,
+            heartbeat: has_valid_extension(sector).then(heartbeat).flatten(),
+        })
     }
 
-    /// As it is on the disk.
-    pub fn sector(&self) -> Sector {
+    pub fn encode(&self) -> Sector {
         let mut sector = [0; 512];
         sector[0] = 1;
-        put(&mut sector, 1, &self.name.0);
-        if let Some(beat) = &self.beat {
-            put(&mut sector, 136, &beat.boot.0.to_be_bytes());
-            put(&mut sector, 152, &beat.before.0.to_be_bytes());
-            put(&mut sector, 168, &beat.count.to_be_bytes());
-            put(&mut sector, 176, &(beat.times.watchdog.as_millis() as u32).to_be_bytes());
-            put(&mut sector, 180, &(beat.times.grace.as_millis() as u32).to_be_bytes());
-            let (ring, hardware) = (beat.ring.into(), beat.hardware.into());
-            put(&mut sector, 184, &[beat.state as u8, beat.disks, ring, hardware]);
-            put(&mut sector, 188, &beat.site.0.to_be_bytes());
-            seal(&mut sector);
+        write_bytes(&mut sector, 1, &self.name.0);
+        if let Some(heartbeat) = &self.heartbeat {
+            write_bytes(&mut sector, 136, &heartbeat.boot_id.0.to_be_bytes());
+            write_bytes(&mut sector, 152, &heartbeat.previous_boot_id.0.to_be_bytes());
+            write_bytes(&mut sector, 168, &heartbeat.uptime_ns.to_be_bytes());
+            write_bytes(
+                &mut sector,
+                176,
+                &(heartbeat.timeouts.watchdog.as_millis() as u32).to_be_bytes(),
+            );
+            write_bytes(
+                &mut sector,
+                180,
+                &(heartbeat.timeouts.grace.as_millis() as u32).to_be_bytes(),
+            );
+            let (ring, hardware) =
+                (heartbeat.pets_on_quorum.into(), heartbeat.has_hardware_watchdog.into());
+            write_bytes(
+                &mut sector,
+                184,
+                &[heartbeat.state as u8, heartbeat.disk_count, ring, hardware],
+            );
+            write_bytes(&mut sector, 188, &heartbeat.site.0.to_be_bytes());
+            seal_extension(&mut sector);
         }
         sector
     }
 }
 
-/// What a message asks for. The numbers are sbd's.
+/// The discriminants are sbd's on-disk values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum MailboxCommand {
     /// Clear this message, to show that the receiver runs.
     Test = 1,
-    /// Reset the machine.
     Reset = 2,
-    /// Switch the machine off.
     Off = 3,
     /// End the receiver, and stop the watchdog.
     Exit = 4,
@@ -358,11 +375,11 @@ pub enum Command {
     Crashdump = 5,
 }
 
-impl Command {
+impl MailboxCommand {
     const ALL: [Self; 5] = [Self::Test, Self::Reset, Self::Off, Self::Exit, Self::Crashdump];
 
-    /// sbd's word for it.
-    pub const fn word(self) -> &'static str {
+    /// The spelling is that of sbd's command line.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Test => "test",
             Self::Reset => "reset",
@@ -372,7 +389,7 @@ impl Command {
         }
     }
 
-    /// Whether it ends the machine.
+    /// A poison pill is a command that takes the machine down.
     pub const fn is_pill(self) -> bool {
         matches!(self, Self::Reset | Self::Off | Self::Crashdump)
     }
@@ -381,136 +398,154 @@ impl Command {
 /// The message in a mailbox. A mailbox holds one, and the last writer wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// What it asks for.
-    pub command: Command,
-    /// The sender's name.
-    pub from: Name,
+    pub command: MailboxCommand,
+    pub from: SlotName,
     /// Differs for each write, so an equal message was never replaced in between. sbd writes none.
-    pub number: Option<Id>,
-    /// It is only for this boot of the node. `None`: for any.
-    pub boot: Option<Id>,
+    pub nonce: Option<Uuid>,
+    /// Other boots of the node ignore the message. `None` addresses any boot.
+    pub target_boot_id: Option<Uuid>,
 }
 
 impl Message {
-    fn read(sector: &Sector) -> Option<Self> {
-        let command = *Command::ALL.get(usize::from(sector[0]).checked_sub(1)?)?;
-        let ours = |at| Some(id(sector, at)).filter(|id| id.0 != 0 && is_ours(sector));
-        Some(Self { command, from: Name::read(&sector[1..]), number: ours(136), boot: ours(152) })
+    fn decode(sector: &Sector) -> Option<Self> {
+        let command = *MailboxCommand::ALL.get(usize::from(sector[0]).checked_sub(1)?)?;
+        let extension_id = |offset| {
+            Some(read_uuid(sector, offset)).filter(|id| id.0 != 0 && has_valid_extension(sector))
+        };
+        Some(Self {
+            command,
+            from: SlotName::decode(&sector[1..]),
+            nonce: extension_id(136),
+            target_boot_id: extension_id(152),
+        })
     }
 
-    /// As it is on the disk.
-    pub fn sector(&self) -> Sector {
+    pub fn encode(&self) -> Sector {
         let mut sector = [0; 512];
         sector[0] = self.command as u8;
-        put(&mut sector, 1, &self.from.0);
-        put(&mut sector, 136, &self.number.unwrap_or_default().0.to_be_bytes());
-        put(&mut sector, 152, &self.boot.unwrap_or_default().0.to_be_bytes());
-        seal(&mut sector);
+        write_bytes(&mut sector, 1, &self.from.0);
+        write_bytes(&mut sector, 136, &self.nonce.unwrap_or_default().0.to_be_bytes());
+        write_bytes(&mut sector, 152, &self.target_boot_id.unwrap_or_default().0.to_be_bytes());
+        seal_extension(&mut sector);
         sector
     }
 }
 
-/// One sector to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Write {
-    /// Its number.
-    pub at: usize,
-    /// Its octets.
-    pub sector: Sector,
+pub struct SectorWrite {
+    pub sector_index: usize,
+    pub data: Sector,
 }
 
-impl Write {
-    /// Writes slot `index`.
-    pub fn slot(index: usize, slot: &Slot) -> Self {
-        Self { at: 1 + 2 * index, sector: slot.sector() }
+impl SectorWrite {
+    pub fn for_slot(index: usize, slot: &Slot) -> Self {
+        Self { sector_index: 1 + 2 * index, data: slot.encode() }
     }
 
-    /// Writes the mailbox of slot `index`. `None` clears it.
-    pub fn mailbox(index: usize, message: Option<&Message>) -> Self {
-        Self { at: 2 + 2 * index, sector: message.map_or([0; 512], Message::sector) }
+    /// A `message` of `None` clears the mailbox.
+    pub fn for_mailbox(index: usize, message: Option<&Message>) -> Self {
+        Self { sector_index: 2 + 2 * index, data: message.map_or([0; 512], Message::encode) }
     }
 }
 
-/// How many sectors reach up to the mailbox of this slot. Without a slot: all.
-pub fn sectors_for(index: Option<usize>) -> usize {
-    index.map_or(SECTORS, |index| 3 + 2 * index)
+/// Counts from the start of the disk. For an unknown slot, returns `TOTAL_SECTORS`.
+pub fn sectors_through_mailbox(index: Option<usize>) -> usize {
+    index.map_or(TOTAL_SECTORS, |index| 3 + 2 * index)
 }
 
 /// The first sectors of a disk, from one read.
 #[derive(Clone, Copy, Debug)]
-pub struct Image<'a> {
-    /// Its header.
+pub struct DiskImage<'a> {
     pub header: Header,
-    octets: &'a [u8],
+    bytes: &'a [u8],
 }
 
-impl<'a> Image<'a> {
-    /// `sector_size`: that of the disk, at least 512.
-    pub fn new(octets: &'a [u8], sector_size: usize) -> Result<Self, Fault> {
-        if let Some(what) = other_data(octets) {
-            return Err(Fault::OtherData(what));
+impl<'a> DiskImage<'a> {
+    /// `sector_size` is the device's sector size in bytes, at least 512.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes show a foreign format, have no SBD header of version 2.1, or the header
+    /// names another sector size.
+    pub fn parse(bytes: &'a [u8], sector_size: usize) -> Result<Self, DiskFault> {
+        if let Some(description) = detect_foreign_format(bytes) {
+            return Err(DiskFault::ForeignData(description));
         }
-        let header = Header::read(octets.first_chunk().ok_or(Fault::NoHeader)?)?;
+        let header = Header::decode(bytes.first_chunk().ok_or(DiskFault::NoHeader)?)?;
         if header.sector_size as usize != sector_size {
-            return Err(Fault::SectorSize(header.sector_size));
+            return Err(DiskFault::SectorSizeMismatch(header.sector_size));
         }
-        Ok(Self { header, octets })
+        Ok(Self { header, bytes })
     }
 
-    fn sector(&self, at: usize) -> Option<&'a Sector> {
-        self.octets.get(at * self.header.sector_size as usize..)?.first_chunk()
+    fn sector(&self, index: usize) -> Option<&'a Sector> {
+        self.bytes.get(index * self.header.sector_size as usize..)?.first_chunk()
     }
 
-    /// Each slot that was read with its mailbox, by index. `None`: it is free.
+    /// Yields `None` for a free slot. Stops at the first slot whose mailbox lies beyond the image.
     pub fn slots(&self) -> impl Iterator<Item = (usize, Option<Slot>)> + use<'a> {
         let image = *self;
-        (0..usize::from(self.header.slots)).map_while(move |index| {
+        (0..usize::from(self.header.slot_count)).map_while(move |index| {
             image.sector(2 + 2 * index)?;
-            Some((index, Slot::read(image.sector(1 + 2 * index)?)))
+            Some((index, Slot::decode(image.sector(1 + 2 * index)?)))
         })
     }
 
-    /// Whether a node of this site may use the disk.
-    pub fn admits(&self, site: Site) -> Result<(), Fault> {
-        let mut beats = self.slots().filter_map(|(_, slot)| slot?.beat);
-        if beats.any(|beat| beat.site.excludes(site)) { Err(Fault::OtherSite) } else { Ok(()) }
+    /// Checks that a node of `site` may use the disk.
+    ///
+    /// # Errors
+    ///
+    /// Returns `UsedByOtherSite` if a heartbeat in the image names another site.
+    pub fn check_site(&self, site: SiteHash) -> Result<(), DiskFault> {
+        let mut heartbeats = self.slots().filter_map(|(_, slot)| slot?.heartbeat);
+        if heartbeats.any(|heartbeat| heartbeat.site.conflicts_with(site)) {
+            Err(DiskFault::UsedByOtherSite)
+        } else {
+            Ok(())
+        }
     }
 
-    /// The slot of a node, and its index.
-    pub fn find(&self, name: Name) -> Result<(usize, Slot), Fault> {
-        let its =
+    /// Returns the index and the content of the node's slot.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoSlot` or `DuplicateSlot` unless exactly one slot has this name.
+    pub fn find_slot(&self, name: SlotName) -> Result<(usize, Slot), DiskFault> {
+        let matching =
             |(index, slot): (_, Option<Slot>)| Some((index, slot.filter(|s| s.name == name)?));
-        let mut found = self.slots().filter_map(its);
-        let first = found.next().ok_or(Fault::NoSlot)?;
-        if found.next().is_some() { Err(Fault::TwoSlots) } else { Ok(first) }
+        let mut found = self.slots().filter_map(matching);
+        let first = found.next().ok_or(DiskFault::NoSlot)?;
+        if found.next().is_some() { Err(DiskFault::DuplicateSlot) } else { Ok(first) }
     }
 
-    /// The message for a slot. A command that sbd does not define counts as none.
-    pub fn mailbox(&self, index: usize) -> Option<Message> {
-        Message::read(self.sector(2 + 2 * index)?)
+    /// Returns `None` for an empty mailbox, and for a command that sbd does not define.
+    pub fn mailbox_message(&self, index: usize) -> Option<Message> {
+        Message::decode(self.sector(2 + 2 * index)?)
     }
 }
 
-fn field<const N: usize>(sector: &Sector, at: usize) -> [u8; N] {
-    std::array::from_fn(|offset| sector[at + offset])
+fn read_array<const N: usize>(sector: &Sector, start: usize) -> [u8; N] {
+    std::array::from_fn(|offset| sector[start + offset])
 }
 
-fn id(sector: &Sector, at: usize) -> Id {
-    Id(u128::from_be_bytes(field(sector, at)))
+fn read_uuid(sector: &Sector, offset: usize) -> Uuid {
+    Uuid(u128::from_be_bytes(read_array(sector, offset)))
 }
 
-fn put(sector: &mut Sector, at: usize, octets: &[u8]) {
-    sector[at..at + octets.len()].copy_from_slice(octets);
+fn write_bytes(sector: &mut Sector, offset: usize, bytes: &[u8]) {
+    sector[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 
-/// The checksum covers sbd's octets too. So our additions end when sbd changes its part.
-fn seal(sector: &mut Sector) {
-    put(sector, FREE, OURS);
-    let checksum = crc32c::crc32c(&sector[..CRC]);
-    put(sector, CRC, &checksum.to_be_bytes());
+/// Writes the extension's magic and checksum. The checksum also covers sbd's bytes, so a change by
+/// sbd invalidates the extension.
+fn seal_extension(sector: &mut Sector) {
+    write_bytes(sector, EXTENSION_OFFSET, EXTENSION_MAGIC);
+    let checksum = crc32c::crc32c(&sector[..CRC_OFFSET]);
+    write_bytes(sector, CRC_OFFSET, &checksum.to_be_bytes());
 }
 
-fn is_ours(sector: &Sector) -> bool {
-    sector[FREE..].starts_with(OURS)
-        && crc32c::crc32c(&sector[..CRC]) == u32::from_be_bytes(field(sector, CRC))
+fn has_valid_extension(sector: &Sector) -> bool {
+    sector[EXTENSION_OFFSET..].starts_with(EXTENSION_MAGIC)
+        && crc32c::crc32c(&sector[..CRC_OFFSET])
+            == u32::from_be_bytes(read_array(sector, CRC_OFFSET))
 }

@@ -1,138 +1,189 @@
-//! One node on one disk: it finds or claims its slot, reads its mailbox, and writes its beat.
+//! The receiver of one node on one disk: finds or claims the slot, reads the mailbox, and writes
+//! the heartbeat.
 //!
-//! The driver repeats these steps: read [`Receiver::sectors`], call [`Receiver::read`], tell the
-//! keeper, then write [`Turn::write`] and [`Receiver::beat`].
+//! The driver repeats these steps: read `sectors_to_read` sectors, call `handle_read`, pass the
+//! outcome to the `WatchdogPolicy`, then write the outcome's `write` and the result of
+//! `prepare_heartbeat`.
 
 use std::time::Duration;
 
-use super::format::{Beat, Fault, Id, Image, Message, Name, Site, Slot, State, Write, sectors_for};
-use super::times::ABANDONED;
+use super::format::{
+    DiskFault, DiskImage, Heartbeat, Message, SectorWrite, SiteHash, Slot, SlotName, Uuid,
+    WatchdogState, sectors_through_mailbox,
+};
+use super::timeouts::SLOT_TAKEOVER_DELAY;
 
-/// What one read has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
+pub struct ReadOutcome {
     /// The disk's UUID, if the mailbox was read and had no pill for this boot.
-    pub health: Result<Id, Fault>,
-    /// A message for this boot.
+    pub health: Result<Uuid, DiskFault>,
+    /// Messages that address another boot, or may do so, are filtered out.
     pub message: Option<Message>,
     /// Claims a slot, or clears the mailbox.
-    pub write: Option<Write>,
+    pub write: Option<SectorWrite>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ObservedHeartbeat {
+    heartbeat: Heartbeat,
+    unchanged_since: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum SlotLocation {
     Unknown,
-    /// Two nodes may have claimed one slot. The last write wins, so each looks again later.
+    /// Two nodes may have claimed the same slot. The last write wins, so each checks again later.
     Claimed {
-        until: Duration,
+        recheck_at: Duration,
     },
     Found {
-        uuid: Id,
+        uuid: Uuid,
         index: usize,
     },
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
-pub struct Receiver {
-    name: Name,
-    site: Site,
-    boot: Id,
-    before: Id,
-    place: Place,
-    /// The beat of another boot in the node's slot, and since when it has not changed.
-    other: Option<(Beat, Duration)>,
-    /// The mailbox was seen empty. Every message since then is new.
-    emptied: bool,
-    /// The last read has shown our slot. Without that, a write could hit somebody else's data.
-    may_write: bool,
+pub struct MailboxReceiver {
+    name: SlotName,
+    site: SiteHash,
+    boot_id: Uuid,
+    previous_boot_id: Uuid,
+    location: SlotLocation,
+    /// Set while the node's slot holds the heartbeat of another boot that did not stop cleanly.
+    foreign_heartbeat: Option<ObservedHeartbeat>,
+    /// Once set, a message without a boot id cannot be left over from an earlier boot.
+    has_seen_empty_mailbox: bool,
+    /// The last read showed this node's slot. Without that, a write could destroy foreign data.
+    is_slot_confirmed: bool,
 }
 
-impl Receiver {
-    /// For this node in this boot.
-    pub fn new(name: Name, site: Site, boot: Id) -> Self {
-        let (place, before) = (Place::Unknown, Id::default());
-        Self { name, site, boot, before, place, other: None, emptied: false, may_write: false }
-    }
-
-    /// How many sectors the next read needs.
-    pub fn sectors(&self) -> usize {
-        sectors_for(self.index())
-    }
-
-    fn index(&self) -> Option<usize> {
-        match self.place {
-            Place::Found { index, .. } => Some(index),
-            Place::Unknown | Place::Claimed { .. } => None,
+impl MailboxReceiver {
+    pub fn new(name: SlotName, site: SiteHash, boot_id: Uuid) -> Self {
+        let (location, previous_boot_id) = (SlotLocation::Unknown, Uuid::default());
+        Self {
+            name,
+            site,
+            boot_id,
+            previous_boot_id,
+            location,
+            foreign_heartbeat: None,
+            has_seen_empty_mailbox: false,
+            is_slot_confirmed: false,
         }
     }
 
-    /// Takes the result of a read that has just ended.
-    pub fn read(&mut self, now: Duration, image: Result<Image<'_>, Fault>) -> Turn {
-        self.may_write = false;
-        let failed = |fault| Turn { health: Err(fault), message: None, write: None };
-        let image = match (image, self.place) {
+    /// Once the slot is known, reads stop at its mailbox.
+    pub fn sectors_to_read(&self) -> usize {
+        sectors_through_mailbox(self.slot_index())
+    }
+
+    fn slot_index(&self) -> Option<usize> {
+        match self.location {
+            SlotLocation::Found { index, .. } => Some(index),
+            SlotLocation::Unknown | SlotLocation::Claimed { .. } => None,
+        }
+    }
+
+    pub fn handle_read(
+        &mut self,
+        now: Duration,
+        image: Result<DiskImage<'_>, DiskFault>,
+    ) -> ReadOutcome {
+        self.is_slot_confirmed = false;
+        let failed = |fault| ReadOutcome { health: Err(fault), message: None, write: None };
+        let image = match (image, self.location) {
             (Err(fault), _) => return failed(fault),
-            (_, Place::Claimed { until }) if now < until => return failed(Fault::NoSlot),
+            (_, SlotLocation::Claimed { recheck_at }) if now < recheck_at => {
+                return failed(DiskFault::NoSlot);
+            }
             (Ok(image), _) => image,
         };
-        match image.admits(self.site).and(image.find(self.name)) {
-            Ok((_, slot)) if self.is_in_use(now, &slot) => failed(Fault::InUse),
-            Ok((index, slot)) => self.found(&image, index, &slot),
-            // That read was short. The next one shows whether the node has another slot.
-            Err(fault) if self.index().is_some() => {
-                self.place = Place::Unknown;
+        match image.check_site(self.site).and(image.find_slot(self.name)) {
+            Ok((_, slot)) if self.detect_slot_conflict(now, &slot) => failed(DiskFault::SlotInUse),
+            Ok((index, slot)) => self.process_mailbox(&image, index, &slot),
+            // This read ended at the known slot. The next one covers all slots, in case the node
+            // has another.
+            Err(fault) if self.slot_index().is_some() => {
+                self.location = SlotLocation::Unknown;
                 failed(fault)
             }
-            Err(Fault::NoSlot) => match image.slots().find(|(_, slot)| slot.is_none()) {
+            Err(DiskFault::NoSlot) => match image.slots().find(|(_, slot)| slot.is_none()) {
                 Some((index, _)) => {
-                    self.place = Place::Claimed { until: now + image.header.allocate };
-                    let write = Some(Write::slot(index, &Slot { name: self.name, beat: None }));
-                    Turn { write, ..failed(Fault::NoSlot) }
+                    self.location =
+                        SlotLocation::Claimed { recheck_at: now + image.header.allocate_timeout };
+                    let write = Some(SectorWrite::for_slot(
+                        index,
+                        &Slot { name: self.name, heartbeat: None },
+                    ));
+                    ReadOutcome { write, ..failed(DiskFault::NoSlot) }
                 }
-                None => failed(Fault::Full),
+                None => failed(DiskFault::NoFreeSlot),
             },
             Err(fault) => failed(fault),
         }
     }
 
-    /// Whether another machine with this name may still write to the slot. To take it would tell
-    /// every sender that the boot of that machine has ended.
-    fn is_in_use(&mut self, now: Duration, slot: &Slot) -> bool {
-        let beat = slot.beat.filter(|beat| beat.boot != self.boot && beat.state != State::Clean);
-        let same = self.other.filter(|(last, _)| Some(*last) == beat);
-        self.other = same.or(beat.map(|beat| (beat, now)));
-        self.other.is_some_and(|(_, since)| now < since + ABANDONED)
+    /// Returns `true` if another machine with this name may still write to the slot. Taking the
+    /// slot would tell every sender that the other machine's boot has ended.
+    fn detect_slot_conflict(&mut self, now: Duration, slot: &Slot) -> bool {
+        let heartbeat = slot.heartbeat.filter(|heartbeat| {
+            heartbeat.boot_id != self.boot_id && heartbeat.state != WatchdogState::Stopped
+        });
+        let unchanged = self.foreign_heartbeat.filter(|last| Some(last.heartbeat) == heartbeat);
+        self.foreign_heartbeat = unchanged
+            .or(heartbeat.map(|heartbeat| ObservedHeartbeat { heartbeat, unchanged_since: now }));
+        self.foreign_heartbeat.is_some_and(|last| now < last.unchanged_since + SLOT_TAKEOVER_DELAY)
     }
 
-    fn found(&mut self, image: &Image<'_>, index: usize, slot: &Slot) -> Turn {
+    fn process_mailbox(&mut self, image: &DiskImage<'_>, index: usize, slot: &Slot) -> ReadOutcome {
         let uuid = image.header.uuid;
-        let place = Place::Found { uuid, index };
-        self.emptied &= std::mem::replace(&mut self.place, place) == place;
-        self.may_write = true;
-        if let Some(beat) = &slot.beat {
-            self.before = if beat.boot == self.boot { beat.before } else { beat.boot };
+        let location = SlotLocation::Found { uuid, index };
+        self.has_seen_empty_mailbox &= std::mem::replace(&mut self.location, location) == location;
+        self.is_slot_confirmed = true;
+        if let Some(heartbeat) = &slot.heartbeat {
+            self.previous_boot_id = if heartbeat.boot_id == self.boot_id {
+                heartbeat.previous_boot_id
+            } else {
+                heartbeat.boot_id
+            };
         }
-        let Some(message) = image.mailbox(index) else {
-            self.emptied = true;
-            return Turn { health: Ok(uuid), message: None, write: None };
+        let Some(message) = image.mailbox_message(index) else {
+            self.has_seen_empty_mailbox = true;
+            return ReadOutcome { health: Ok(uuid), message: None, write: None };
         };
-        let is_ours = message.boot.map_or(self.emptied, |boot| boot == self.boot);
-        let clear = Some(Write::mailbox(index, None));
-        if is_ours && message.command.is_pill() {
-            Turn { health: Err(Fault::Stale), message: Some(message), write: None }
-        } else if is_ours || message.boot.is_some() {
-            Turn { health: Ok(uuid), message: is_ours.then_some(message), write: clear }
+        let is_for_this_boot = message
+            .target_boot_id
+            .map_or(self.has_seen_empty_mailbox, |boot_id| boot_id == self.boot_id);
+        let clear = Some(SectorWrite::for_mailbox(index, None));
+        if is_for_this_boot && message.command.is_pill() {
+            ReadOutcome {
+                health: Err(DiskFault::StaleMessage),
+                message: Some(message),
+                write: None,
+            }
+        } else if is_for_this_boot || message.target_boot_id.is_some() {
+            ReadOutcome {
+                health: Ok(uuid),
+                message: is_for_this_boot.then_some(message),
+                write: clear,
+            }
         } else {
-            // It may be the last boot's pill, or a new one. So this read allows no pet.
-            Turn { health: Err(Fault::Stale), message: None, write: clear }
+            // The message may be a pill for the previous boot or for this one, so this read allows
+            // no pet.
+            ReadOutcome { health: Err(DiskFault::StaleMessage), message: None, write: clear }
         }
     }
 
-    /// The write that shows this beat. `None` if the last read has not shown the node's slot.
-    pub fn beat(&self, beat: Beat) -> Option<Write> {
-        let beat = Some(Beat { boot: self.boot, before: self.before, site: self.site, ..beat });
-        let index = self.index().filter(|_| self.may_write)?;
-        Some(Write::slot(index, &Slot { name: self.name, beat }))
+    /// Fills in the boot ids and the site. Returns `None` unless the last read confirmed the node's
+    /// slot.
+    pub fn prepare_heartbeat(&self, heartbeat: Heartbeat) -> Option<SectorWrite> {
+        let heartbeat = Some(Heartbeat {
+            boot_id: self.boot_id,
+            previous_boot_id: self.previous_boot_id,
+            site: self.site,
+            ..heartbeat
+        });
+        let index = self.slot_index().filter(|_| self.is_slot_confirmed)?;
+        Some(SectorWrite::for_slot(index, &Slot { name: self.name, heartbeat }))
     }
 }

@@ -1,322 +1,387 @@
-//! One fencing: writes a pill to all disks, and watches them until the victim's boot has ended.
+//! One fencing operation: writes a pill to all disks, and watches them until the victim's boot has
+//! ended.
 //!
-//! The sender believes no write, only what it reads back. Each disk has its own driver, which
-//! repeats these steps: read [`Sender::sectors`], call [`Sender::read`], write what that returns.
+//! The sender trusts only what it reads back, never the success of a write. Each disk has its own
+//! driver, which repeats these steps: read `sectors_to_read` sectors, call `handle_read`, and write
+//! the sector that it returns.
 
 use std::time::Duration;
 
 use thiserror::Error;
 
 use super::format::{
-    Beat, Command, Fault, Header, Id, Image, Message, Name, Slot, State, Write, sectors_for,
+    DiskFault, DiskImage, Header, Heartbeat, MailboxCommand, Message, SectorWrite, Slot, SlotName,
+    Uuid, WatchdogState, sectors_through_mailbox,
 };
-use super::times::Times;
-use super::{MAX_DISKS, to_send};
+use super::timeouts::SbdTimeouts;
+use super::{MAX_DISKS, write_quorum};
 
-/// What to send to whom, and what the sender's ring knows of the victim.
+/// The pill to send, and the facts about the victim that the proof may rely on.
 #[derive(Clone, Copy, Debug)]
-pub struct Order {
-    /// The node to end.
-    pub victim: Name,
-    /// The sender.
-    pub from: Name,
-    /// A pill.
-    pub command: Command,
-    /// The boot that has to end. `None`: the one that the disks show.
-    pub boot: Option<Id>,
+pub struct PillRequest {
+    pub victim: SlotName,
+    pub from: SlotName,
+    /// Must satisfy `is_pill`.
+    pub command: MailboxCommand,
+    /// The victim's boot that has to end. `None` accepts whichever boot the disks show.
+    pub boot_id: Option<Uuid>,
     /// The victim stays outside the sender's quorate ring for as long as the sender runs.
-    pub isolated: bool,
+    pub is_isolated: bool,
     /// The operator guarantees that the victim has a watchdog which fires in time.
     pub assume_watchdog: bool,
-    /// For each disk: it may be a copy, on which a running node looks silent.
-    pub unverified: [bool; MAX_DISKS],
+    /// Marks each disk that may be a copy, on which a running node would appear silent.
+    pub unverified_disks: [bool; MAX_DISKS],
 }
 
 /// How the sender knows that the victim's boot has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
-    /// The victim has answered the pill, and its watchdog's timeout has passed since.
-    Answered,
-    /// The victim was armed, and the pill lay in its mailbox for longer than it can live.
-    Silent,
+pub enum PillEvidence {
+    /// The victim has acknowledged the pill, and its watchdog timeout has passed since.
+    Acknowledged,
+    /// The victim was armed, and the pill stayed in its mailbox for longer than the victim can
+    /// survive without reading it.
+    SilenceElapsed,
     /// A later boot has the victim's slot.
     Rebooted,
-    /// The victim runs sbd, and the pill lay in its mailbox for `msgwait`.
-    Msgwait,
+    /// The victim runs sbd, and the pill stayed in its mailbox for `msgwait`.
+    MsgwaitElapsed,
 }
 
-/// Why there is no proof. Each case but the last three is found before a pill is written.
+/// All cases but the last three are detected before a pill is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Doubt {
-    /// Too few disks show a receiver.
+pub enum NoProofReason {
     #[error("too few disks have a usable slot for the node")]
-    Disks,
-    /// The receiver has ended in order, or has not started its watchdog.
-    #[error("the node's receiver is {}, so no watchdog would reset the node", .0.word())]
-    Unarmed(State),
-    /// The disks show another boot than the ring knows.
+    TooFewDisks,
+    /// The receiver has shut down cleanly, or has not started its watchdog yet.
+    #[error("the node's receiver is {}, so no watchdog would reset the node", .0.as_str())]
+    Unarmed(WatchdogState),
     #[error("the disks show an earlier boot of the node; it does not use these disks now")]
-    OtherBoot,
-    /// The slot has none of our additions.
+    BootMismatch,
+    /// The slot lacks Tierce's extension.
     #[error(
         "the node's slot does not say whether a receiver runs; if the node runs sbd with a \
          watchdog, set assume_watchdog=1"
     )]
-    Foreign,
+    NoHeartbeat,
     /// The watchdog might not fire.
     #[error(
         "the node has a software watchdog or is a virtual machine, so it could pause and go on; \
          if you rule that out, set assume_watchdog=1"
     )]
-    Software,
-    /// The header allows sbd less time than it needs.
+    UntrustedWatchdog,
     #[error(
         "the disks have a msgwait of {} s, and sbd needs twice the watchdog's {} s",
         .msgwait.as_secs(), .watchdog.as_secs()
     )]
-    Msgwait {
-        /// From the header.
+    MsgwaitTooShort {
+        /// The largest value among the disks' headers.
         msgwait: Duration,
-        /// From the header.
+        /// The largest value among the disks' headers.
         watchdog: Duration,
     },
-    /// The pill is not on enough disks.
-    #[error("the pill does not stay on enough disks")]
+    #[error("the poison pill could not be read back from enough disks")]
     Undelivered,
     /// The victim is silent only on disks that may be copies.
     #[error("the node is silent, but it was not seen writing to these disks while it was a member")]
-    Unverified,
+    UnverifiedDisks,
     /// The victim neither answers nor is known to have lost its quorum.
     #[error("the node has not answered the pill, and it may still be running")]
-    Unanswered,
+    Unacknowledged,
 }
 
 /// The victim's receiver, once enough disks agree on it.
 #[derive(Clone, Copy, Debug)]
-enum Target {
-    Ours(Beat),
-    Foreign { msgwait: Duration },
+enum VictimReceiver {
+    Tierce(Heartbeat),
+    UpstreamSbd { msgwait: Duration },
 }
 
-/// What a disk has shown without a change.
+/// The victim's slot and mailbox on one disk, and the period in which they were seen unchanged.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct DiskObservation {
     header: Header,
-    verified: bool,
-    index: usize,
+    is_verified: bool,
+    slot_index: usize,
     slot: Slot,
     message: Option<Message>,
-    /// When the first read that showed it ended.
-    since: Duration,
-    /// When the last read that showed it began.
-    until: Duration,
+    /// The end of the first read that showed this content.
+    unchanged_since: Duration,
+    /// The start of the latest read that showed this content.
+    unchanged_until: Duration,
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
-pub struct Sender {
-    order: Order,
-    looks: Vec<Option<Look>>,
-    faults: Vec<Option<Fault>>,
-    target: Option<Target>,
-    /// When the victim's last beat was seen, if it said "ending".
-    answered: Option<Duration>,
-    rebooted: bool,
-    number: Id,
+pub struct PillSender {
+    request: PillRequest,
+    observations: Vec<Option<DiskObservation>>,
+    faults: Vec<Option<DiskFault>>,
+    target: Option<VictimReceiver>,
+    /// Set when a heartbeat shows `Resetting`, and advanced by each later heartbeat of that boot.
+    acknowledged_at: Option<Duration>,
+    has_rebooted: bool,
+    last_nonce: Uuid,
 }
 
-impl Sender {
-    /// `random` begins the numbers of the pills.
-    pub fn new(order: Order, disks: usize, random: Id) -> Self {
-        assert!(order.command.is_pill(), "other messages prove nothing");
-        let (looks, faults) = (vec![None; disks], vec![Some(Fault::Silent); disks]);
-        Self { order, looks, faults, target: None, answered: None, rebooted: false, number: random }
+impl PillSender {
+    /// The pills' nonces count up from `nonce_seed`, which must be random.
+    pub fn new(request: PillRequest, disk_count: usize, nonce_seed: Uuid) -> Self {
+        assert!(request.command.is_pill(), "other messages prove nothing");
+        let (observations, faults) =
+            (vec![None; disk_count], vec![Some(DiskFault::Unresponsive); disk_count]);
+        Self {
+            request,
+            observations,
+            faults,
+            target: None,
+            acknowledged_at: None,
+            has_rebooted: false,
+            last_nonce: nonce_seed,
+        }
     }
 
-    /// How many sectors the next read of a disk needs.
-    pub fn sectors(&self, disk: usize) -> usize {
-        sectors_for(self.looks[disk].map(|look| look.index))
+    /// Once the victim's slot is known, reads stop at its mailbox.
+    pub fn sectors_to_read(&self, disk: usize) -> usize {
+        sectors_through_mailbox(self.observations[disk].map(|observation| observation.slot_index))
     }
 
-    /// Why the last read or write of each disk was of no use.
-    pub fn faults(&self) -> &[Option<Fault>] {
+    /// One entry per disk: the error of its last read or write, if any.
+    pub fn disk_faults(&self) -> &[Option<DiskFault>] {
         &self.faults
     }
 
-    /// A write to a disk has failed. That only serves the explanation.
-    pub fn failed(&mut self, disk: usize, fault: Fault) {
+    /// The fault only appears in error messages, and does not affect the proof.
+    pub fn record_write_fault(&mut self, disk: usize, fault: DiskFault) {
         self.faults[disk] = Some(fault);
     }
 
-    /// Takes a read that began at `begun` and has ended at `now`. Returns a pill to write.
-    pub fn read(
+    /// Processes a read that lasted from `started_at` to `now`. Returns a pill if the disk needs
+    /// one.
+    pub fn handle_read(
         &mut self,
         disk: usize,
-        (begun, now): (Duration, Duration),
-        image: Result<Image<'_>, Fault>,
-    ) -> Option<Write> {
-        let look = image.and_then(|image| self.look(disk, (begun, now), &image));
-        self.faults[disk] = look.err();
-        self.looks[disk] = look.ok();
-        let look = look.ok()?;
+        started_at: Duration,
+        now: Duration,
+        image: Result<DiskImage<'_>, DiskFault>,
+    ) -> Option<SectorWrite> {
+        let observation = image.and_then(|image| self.observe_disk(disk, started_at, now, &image));
+        self.faults[disk] = observation.err();
+        self.observations[disk] = observation.ok();
+        let observation = observation.ok()?;
         if self.target.is_none() {
-            self.target = self.choose().ok();
+            self.target = self.identify_target().ok();
         }
-        if let (Some(beat), Some(boot)) = (look.slot.beat, self.boot()) {
-            // A member of the ring runs, whatever another machine with its name says.
-            self.rebooted |= beat.before == boot && (self.order.isolated || !beat.ring);
-            // A machine that still writes has not ended, whatever it has said before.
-            if beat.boot == boot && (beat.state == State::Ending || self.answered.is_some()) {
-                self.answered = self.answered.max(Some(look.since));
+        if let (Some(heartbeat), Some(boot_id)) =
+            (observation.slot.heartbeat, self.victim_boot_id())
+        {
+            // A victim that is still in the ring is running, even if another machine with its name
+            // has taken the slot.
+            self.has_rebooted |= heartbeat.previous_boot_id == boot_id
+                && (self.request.is_isolated || !heartbeat.pets_on_quorum);
+            // A machine that still writes has not been reset, so each new heartbeat restarts the
+            // wait.
+            if heartbeat.boot_id == boot_id
+                && (heartbeat.state == WatchdogState::Resetting || self.acknowledged_at.is_some())
+            {
+                self.acknowledged_at = self.acknowledged_at.max(Some(observation.unchanged_since));
             }
         }
-        let done = self.rebooted || self.answered.is_some() || self.has_pill(&look);
-        if done || !self.is_target(&look) {
+        let needs_no_pill =
+            self.has_rebooted || self.acknowledged_at.is_some() || self.has_pill(&observation);
+        if needs_no_pill || !self.is_target(&observation) {
             return None;
         }
-        self.number.0 = self.number.0.wrapping_add(1).max(1);
-        let boot = look.slot.beat.map(|beat| beat.boot);
-        let Order { command, from, .. } = self.order;
-        let pill = Message { command, from, number: Some(self.number), boot };
-        Some(Write::mailbox(look.index, Some(&pill)))
+        self.last_nonce.0 = self.last_nonce.0.wrapping_add(1).max(1);
+        let boot_id = observation.slot.heartbeat.map(|heartbeat| heartbeat.boot_id);
+        let PillRequest { command, from, .. } = self.request;
+        let pill = Message { command, from, nonce: Some(self.last_nonce), target_boot_id: boot_id };
+        Some(SectorWrite::for_mailbox(observation.slot_index, Some(&pill)))
     }
 
-    fn look(
+    fn observe_disk(
         &self,
         disk: usize,
-        (begun, now): (Duration, Duration),
-        image: &Image<'_>,
-    ) -> Result<Look, Fault> {
+        started_at: Duration,
+        now: Duration,
+        image: &DiskImage<'_>,
+    ) -> Result<DiskObservation, DiskFault> {
         let header = image.header;
-        let same_disk = |look: &Option<Look>| look.is_some_and(|l| l.header.uuid == header.uuid);
-        if self.looks.iter().position(same_disk).is_some_and(|other| other != disk) {
-            return Err(Fault::Twice);
+        let same_disk = |observation: &Option<DiskObservation>| {
+            observation.is_some_and(|previous| previous.header.uuid == header.uuid)
+        };
+        if self.observations.iter().position(same_disk).is_some_and(|other| other != disk) {
+            return Err(DiskFault::DuplicateUuid);
         }
-        // Without a boot, a pill on the wrong disk would reset another machine of that name.
-        let verified = !self.order.unverified[disk];
-        if !verified && self.order.boot.is_none() {
-            return Err(Fault::Unverified);
+        // Without a boot id, a pill on the wrong disk would reset another machine of that name.
+        let is_verified = !self.request.unverified_disks[disk];
+        if !is_verified && self.request.boot_id.is_none() {
+            return Err(DiskFault::Unverified);
         }
-        let (index, slot) = image.find(self.order.victim)?;
-        let message = image.mailbox(index);
-        let same =
-            |l: &Look| (l.header, l.index, l.slot, l.message) == (header, index, slot, message);
-        let since = self.looks[disk].filter(same).map_or(now, |look| look.since);
-        Ok(Look { header, verified, index, slot, message, since, until: begun })
+        let (index, slot) = image.find_slot(self.request.victim)?;
+        let message = image.mailbox_message(index);
+        let is_unchanged = |previous: &DiskObservation| {
+            (previous.header, previous.slot_index, previous.slot, previous.message)
+                == (header, index, slot, message)
+        };
+        let since = self.observations[disk]
+            .filter(is_unchanged)
+            .map_or(now, |observation| observation.unchanged_since);
+        Ok(DiskObservation {
+            header,
+            is_verified,
+            slot_index: index,
+            slot,
+            message,
+            unchanged_since: since,
+            unchanged_until: started_at,
+        })
     }
 
-    fn boot(&self) -> Option<Id> {
+    fn victim_boot_id(&self) -> Option<Uuid> {
         match self.target {
-            Some(Target::Ours(beat)) => Some(beat.boot),
-            _ => self.order.boot,
+            Some(VictimReceiver::Tierce(heartbeat)) => Some(heartbeat.boot_id),
+            _ => self.request.boot_id,
         }
     }
 
-    fn looks(&self) -> impl Iterator<Item = &Look> {
-        self.looks.iter().flatten()
+    fn observations(&self) -> impl Iterator<Item = &DiskObservation> {
+        self.observations.iter().flatten()
     }
 
     /// Finds the receiver that enough disks show, and checks that it can give a proof.
-    fn choose(&self) -> Result<Target, Doubt> {
-        let beats = || self.looks().filter_map(|look| look.slot.beat);
-        let wanted = |beat: &Beat| self.order.boot.is_none_or(|boot| boot == beat.boot);
-        let agreed = |beat: &Beat| {
-            let same = beats().filter(|other| is_armed(other) && other.boot == beat.boot);
-            is_armed(beat) && same.count() >= to_send(beat.disks.into())
+    fn identify_target(&self) -> Result<VictimReceiver, NoProofReason> {
+        let heartbeats =
+            || self.observations().filter_map(|observation| observation.slot.heartbeat);
+        let is_requested_boot = |heartbeat: &Heartbeat| {
+            self.request.boot_id.is_none_or(|boot_id| boot_id == heartbeat.boot_id)
         };
-        if let Some(beat) = beats().filter(wanted).find(agreed) {
-            let trusted = beat.hardware || self.order.assume_watchdog;
-            return if trusted { Ok(Target::Ours(beat)) } else { Err(Doubt::Software) };
+        let has_quorum = |heartbeat: &Heartbeat| {
+            let same =
+                heartbeats().filter(|other| is_armed(other) && other.boot_id == heartbeat.boot_id);
+            is_armed(heartbeat) && same.count() >= write_quorum(heartbeat.disk_count.into())
+        };
+        if let Some(heartbeat) = heartbeats().filter(is_requested_boot).find(has_quorum) {
+            let trusted = heartbeat.has_hardware_watchdog || self.request.assume_watchdog;
+            return if trusted {
+                Ok(VictimReceiver::Tierce(heartbeat))
+            } else {
+                Err(NoProofReason::UntrustedWatchdog)
+            };
         }
-        if let Some(beat) = beats().find(|beat| !is_armed(beat)) {
-            return Err(Doubt::Unarmed(beat.state));
+        if let Some(heartbeat) = heartbeats().find(|heartbeat| !is_armed(heartbeat)) {
+            return Err(NoProofReason::Unarmed(heartbeat.state));
         }
-        if beats().any(|beat| !wanted(&beat)) {
-            return Err(Doubt::OtherBoot);
+        if heartbeats().any(|heartbeat| !is_requested_boot(&heartbeat)) {
+            return Err(NoProofReason::BootMismatch);
         }
-        if beats().next().is_some() || self.looks().count() < to_send(self.looks.len()) {
-            return Err(Doubt::Disks);
+        if heartbeats().next().is_some()
+            || self.observations().count() < write_quorum(self.observations.len())
+        {
+            return Err(NoProofReason::TooFewDisks);
         }
         let longest = |time: fn(&Header) -> Duration| {
-            self.looks().map(|look| time(&look.header)).max().unwrap_or_default()
+            self.observations()
+                .map(|observation| time(&observation.header))
+                .max()
+                .unwrap_or_default()
         };
-        let (msgwait, watchdog) = (longest(|h| h.msgwait), longest(|h| h.watchdog));
-        if !self.order.assume_watchdog || self.order.boot.is_some() {
-            Err(Doubt::Foreign)
+        let (msgwait, watchdog) = (longest(|h| h.msgwait), longest(|h| h.watchdog_timeout));
+        if !self.request.assume_watchdog || self.request.boot_id.is_some() {
+            Err(NoProofReason::NoHeartbeat)
         } else if msgwait < 2 * watchdog || watchdog.is_zero() {
-            Err(Doubt::Msgwait { msgwait, watchdog })
+            Err(NoProofReason::MsgwaitTooShort { msgwait, watchdog })
         } else {
-            Ok(Target::Foreign { msgwait })
+            Ok(VictimReceiver::UpstreamSbd { msgwait })
         }
     }
 
-    fn is_target(&self, look: &Look) -> bool {
-        match (self.target, look.slot.beat) {
-            (Some(Target::Ours(ours)), Some(beat)) => beat.boot == ours.boot && is_armed(&beat),
-            (Some(Target::Foreign { .. }), None) => true,
+    fn is_target(&self, observation: &DiskObservation) -> bool {
+        match (self.target, observation.slot.heartbeat) {
+            (Some(VictimReceiver::Tierce(target)), Some(heartbeat)) => {
+                heartbeat.boot_id == target.boot_id && is_armed(&heartbeat)
+            }
+            (Some(VictimReceiver::UpstreamSbd { .. }), None) => true,
             _ => false,
         }
     }
 
     /// Another sender's pill counts too. Otherwise two senders would overwrite each other for ever.
-    fn has_pill(&self, look: &Look) -> bool {
-        let boot = look.slot.beat.map(|beat| beat.boot);
-        let counts = |m: Message| m.command.is_pill() && m.number.is_some() && m.boot == boot;
-        self.is_target(look) && look.message.is_some_and(counts)
+    fn has_pill(&self, observation: &DiskObservation) -> bool {
+        let boot_id = observation.slot.heartbeat.map(|heartbeat| heartbeat.boot_id);
+        let counts =
+            |m: Message| m.command.is_pill() && m.nonce.is_some() && m.target_boot_id == boot_id;
+        self.is_target(observation) && observation.message.is_some_and(counts)
     }
 
-    /// Whether enough disks have shown a pill and an unchanged slot for one and the same period.
-    fn has_lain(&self, disks: usize, period: Duration) -> bool {
-        let pills = || self.looks().filter(|look| look.verified && self.has_pill(look));
+    /// True if a write quorum of verified disks showed a pill and an unchanged slot throughout one
+    /// common `period`.
+    fn has_pill_persisted(&self, disk_count: usize, period: Duration) -> bool {
+        let pills = || {
+            self.observations()
+                .filter(|observation| observation.is_verified && self.has_pill(observation))
+        };
         pills().any(|last| {
-            let covers =
-                |look: &&Look| look.since <= last.since && look.until >= last.since + period;
-            pills().filter(covers).count() >= to_send(disks)
+            let covers = |observation: &&DiskObservation| {
+                observation.unchanged_since <= last.unchanged_since
+                    && observation.unchanged_until >= last.unchanged_since + period
+            };
+            pills().filter(covers).count() >= write_quorum(disk_count)
         })
     }
 
-    /// The proof, once there is one.
-    pub fn proof(&self, now: Duration) -> Option<Evidence> {
-        if self.rebooted {
-            return Some(Evidence::Rebooted);
+    /// Returns `None` until the victim's boot has certainly ended.
+    pub fn proof(&self, now: Duration) -> Option<PillEvidence> {
+        if self.has_rebooted {
+            return Some(PillEvidence::Rebooted);
         }
         match self.target? {
-            Target::Ours(beat) => match self.answered {
-                Some(at) => (now >= at + beat.times.answered()).then_some(Evidence::Answered),
+            VictimReceiver::Tierce(heartbeat) => match self.acknowledged_at {
+                Some(at) => (now >= at + heartbeat.timeouts.acknowledged_wait())
+                    .then_some(PillEvidence::Acknowledged),
                 // A node with quorum pets its watchdog even if it cannot read its disks.
-                None if beat.ring && !self.order.isolated => None,
+                None if heartbeat.pets_on_quorum && !self.request.is_isolated => None,
                 None => {
-                    let silent = self.has_lain(beat.disks.into(), beat.times.silent());
-                    silent.then_some(Evidence::Silent)
+                    let silent = self.has_pill_persisted(
+                        heartbeat.disk_count.into(),
+                        heartbeat.timeouts.silent_wait(),
+                    );
+                    silent.then_some(PillEvidence::SilenceElapsed)
                 }
             },
-            Target::Foreign { msgwait } => {
-                self.has_lain(self.looks.len(), msgwait).then_some(Evidence::Msgwait)
-            }
+            VictimReceiver::UpstreamSbd { msgwait } => self
+                .has_pill_persisted(self.observations.len(), msgwait)
+                .then_some(PillEvidence::MsgwaitElapsed),
         }
     }
 
-    /// The victim's times, if it can give a proof. A node that runs sbd has those of the header.
-    pub fn victim(&self) -> Result<Times, Doubt> {
-        Ok(match self.target.map_or_else(|| self.choose(), Ok)? {
-            Target::Ours(beat) => beat.times,
-            Target::Foreign { msgwait } => Times { watchdog: msgwait / 2, grace: msgwait / 2 },
+    /// For a victim that runs sbd, the timeouts are derived from the header's `msgwait`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disks read so far show no receiver whose reset could be proved.
+    pub fn victim_timeouts(&self) -> Result<SbdTimeouts, NoProofReason> {
+        Ok(match self.target.map_or_else(|| self.identify_target(), Ok)? {
+            VictimReceiver::Tierce(heartbeat) => heartbeat.timeouts,
+            VictimReceiver::UpstreamSbd { msgwait } => {
+                SbdTimeouts { watchdog: msgwait / 2, grace: msgwait / 2 }
+            }
         })
     }
 
-    /// Why there is no proof so far.
-    pub fn doubt(&self) -> Doubt {
-        let pills = self.looks().filter(|look| self.has_pill(look)).count();
-        let verified = self.looks().filter(|look| look.verified).count();
-        match self.victim() {
-            Err(doubt) => doubt,
-            Ok(_) if pills < to_send(self.looks.len()) => Doubt::Undelivered,
-            Ok(_) if verified < to_send(self.looks.len()) => Doubt::Unverified,
-            Ok(_) => Doubt::Unanswered,
+    /// Meaningful only while `proof` returns `None`.
+    pub fn no_proof_reason(&self) -> NoProofReason {
+        let pills = self.observations().filter(|observation| self.has_pill(observation)).count();
+        let verified = self.observations().filter(|observation| observation.is_verified).count();
+        match self.victim_timeouts() {
+            Err(reason) => reason,
+            Ok(_) if pills < write_quorum(self.observations.len()) => NoProofReason::Undelivered,
+            Ok(_) if verified < write_quorum(self.observations.len()) => {
+                NoProofReason::UnverifiedDisks
+            }
+            Ok(_) => NoProofReason::Unacknowledged,
         }
     }
 }
 
-fn is_armed(beat: &Beat) -> bool {
-    matches!(beat.state, State::Armed | State::Ending)
+fn is_armed(heartbeat: &Heartbeat) -> bool {
+    matches!(heartbeat.state, WatchdogState::Armed | WatchdogState::Resetting)
 }

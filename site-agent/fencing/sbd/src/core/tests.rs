@@ -1,161 +1,207 @@
 //! Receivers and senders on virtual time, with disks that fail and processes that freeze.
 
-mod world;
+mod simulation;
 
 use std::time::Duration;
 
 use tierce_tests::fuzz;
 use tierce_tests::random::Random;
 
-use super::format::{Beat, Command, Fault, Header, Id, Image, Message, Name, Site, Slot, State};
-use super::receiver::Receiver;
-use super::sender::Evidence;
-use super::times::Times;
-use world::{Bug, Faults, World, blank};
+use super::format::{
+    DiskFault, DiskImage, Header, Heartbeat, MailboxCommand, Message, SiteHash, Slot, SlotName,
+    Uuid, WatchdogState,
+};
+use super::receiver::MailboxReceiver;
+use super::sender::PillEvidence;
+use super::timeouts::SbdTimeouts;
+use simulation::{FaultMode, InjectedBug, Simulation, formatted_disk};
 
-fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
+fn slot_name(text: &str) -> SlotName {
+    SlotName::new(text).unwrap()
 }
 
 /// `TIERCE_SBD_RUNS=1000000` gives the long run of docs/evidence/sbd.md.
 #[test]
-fn no_order_of_faults_gives_a_false_proof() {
+fn random_faults_never_yield_false_proof() {
     let runs = std::env::var("TIERCE_SBD_RUNS").map_or(3_000, |runs| runs.parse().unwrap());
     let mut counts = [0; 4];
     for seed in 0..runs {
-        match World::new(seed, Faults::Random, None).run() {
+        match Simulation::new(seed, FaultMode::Random, None).run() {
             Ok(proof) => counts[proof.map_or(3, |(evidence, _)| evidence as usize)] += 1,
-            Err(evidence) => panic!("seed {seed}: {evidence:?}, and the boot goes on"),
+            Err(evidence) => panic!("seed {seed}: {evidence:?}, but the victim still runs"),
         }
     }
     println!("answered, silent, rebooted, no proof: {counts:?}");
-    assert!(counts.iter().all(|count| *count > runs / 100), "each end is reached: {counts:?}");
+    assert!(counts.iter().all(|count| *count > runs / 100), "each outcome must occur: {counts:?}");
 }
 
 #[test]
-fn the_simulation_finds_each_broken_rule() {
+fn simulation_detects_each_injected_bug() {
     for bug in [
-        Bug::NotIsolated,
-        Bug::ReadCountsFromItsEnd,
-        Bug::StopsAtOnce,
-        Bug::SlowWatchdog,
-        Bug::TrustsCopies,
+        InjectedBug::AssumesIsolation,
+        InjectedBug::FreshnessFromReadEnd,
+        InjectedBug::DisarmsEarly,
+        InjectedBug::SlowWatchdog,
+        InjectedBug::TrustsCopies,
     ] {
-        let fails = |seed| World::new(seed, Faults::Random, Some(bug)).run().is_err();
+        let fails = |seed| Simulation::new(seed, FaultMode::Random, Some(bug)).run().is_err();
         assert!((0..200_000).any(fails), "{bug:?}");
     }
 }
 
 #[test]
-fn a_proof_takes_the_watchdogs_time_and_a_little_more() {
+fn proof_arrives_shortly_after_watchdog_timeout() {
     for seed in 0..30 {
-        let (evidence, took) = World::new(seed, Faults::None, None).run().unwrap().unwrap();
-        assert_eq!(evidence, Evidence::Answered);
-        assert!(took < Duration::from_secs(6), "{took:?}");
-        let (evidence, took) = World::new(seed, Faults::Frozen, None).run().unwrap().unwrap();
-        assert_eq!(evidence, Evidence::Silent);
-        assert!(took < Duration::from_secs(8), "{took:?}");
+        let (evidence, elapsed) =
+            Simulation::new(seed, FaultMode::None, None).run().unwrap().unwrap();
+        assert_eq!(evidence, PillEvidence::Acknowledged);
+        assert!(elapsed < Duration::from_secs(6), "{elapsed:?}");
+        let (evidence, elapsed) =
+            Simulation::new(seed, FaultMode::VictimFrozen, None).run().unwrap().unwrap();
+        assert_eq!(evidence, PillEvidence::SilenceElapsed);
+        assert!(elapsed < Duration::from_secs(8), "{elapsed:?}");
     }
 }
 
 #[test]
-fn eight_nodes_that_race_for_slots_get_one_each() {
+fn racing_nodes_each_claim_distinct_slot() {
     for seed in 0..100 {
-        let (mut random, mut disk) = (Random::new(seed), blank(1, 10));
+        let (mut random, mut disk) = (Random::new(seed), formatted_disk(1, 10));
         let node = |n: u8| {
-            (Receiver::new(name(&format!("n{n}")), Site::default(), Id(n.into())), Vec::new())
+            (
+                MailboxReceiver::new(
+                    slot_name(&format!("n{n}")),
+                    SiteHash::default(),
+                    Uuid(n.into()),
+                ),
+                Vec::new(),
+            )
         };
         let mut nodes: Vec<_> = (1..=8).map(node).collect();
-        // A write lands up to seconds after its read, which is later than the header allows.
+        // A write may be applied seconds after its read, which exceeds the header's
+        // `allocate_timeout`.
         for step in 0..3_000 {
             let (receiver, writes) = &mut nodes[random.below(8) as usize];
             if writes.is_empty() {
                 let now = Duration::from_millis(step * 100);
-                let image = Image::new(&disk[..disk.len().min(receiver.sectors() * 512)], 512);
-                writes.extend(receiver.read(now, image).write);
-                writes.extend(receiver.beat(Beat { disks: 1, ..Beat::default() }));
+                let image = DiskImage::parse(
+                    &disk[..disk.len().min(receiver.sectors_to_read() * 512)],
+                    512,
+                );
+                writes.extend(receiver.handle_read(now, image).write);
+                writes.extend(
+                    receiver.prepare_heartbeat(Heartbeat { disk_count: 1, ..Heartbeat::default() }),
+                );
             } else {
-                world::land(&mut disk, &writes.remove(0));
+                simulation::apply_write(&mut disk, &writes.remove(0));
             }
         }
-        let image = Image::new(&disk, 512).unwrap();
+        let image = DiskImage::parse(&disk, 512).unwrap();
         for n in 1..=8_u8 {
-            let (_, slot) = image.find(name(&format!("N{n}"))).unwrap();
-            assert_eq!(slot.beat.unwrap().boot, Id(n.into()), "seed {seed}");
+            let (_, slot) = image.find_slot(slot_name(&format!("N{n}"))).unwrap();
+            assert_eq!(slot.heartbeat.unwrap().boot_id, Uuid(n.into()), "seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_receiver_obeys_only_pills_for_its_own_boot() {
-    let pill = |boot| Message { command: Command::Reset, from: name("n2"), number: None, boot };
-    let obeys = |receiver: &mut Receiver, message: Option<Message>| {
-        let mut disk = blank(1, 1);
-        disk[512..1024].copy_from_slice(&Slot { name: name("n1"), beat: None }.sector());
-        disk[1024..].copy_from_slice(&message.map_or([0; 512], |message| message.sector()));
-        let turn = receiver.read(Duration::ZERO, Image::new(&disk, 512));
-        (turn.message.is_some(), turn.health.is_ok(), turn.write.is_some())
+fn receiver_obeys_only_pills_for_current_boot() {
+    let pill = |boot| Message {
+        command: MailboxCommand::Reset,
+        from: slot_name("n2"),
+        nonce: None,
+        target_boot_id: boot,
     };
-    let mut receiver = Receiver::new(name("n1"), Site::default(), Id(7));
-    assert_eq!(obeys(&mut receiver, Some(pill(Some(Id(7))))), (true, false, false));
-    assert_eq!(obeys(&mut receiver, Some(pill(Some(Id(6))))), (false, true, true));
+    let obeys = |receiver: &mut MailboxReceiver, message: Option<Message>| {
+        let mut disk = formatted_disk(1, 1);
+        disk[512..1024].copy_from_slice(&Slot { name: slot_name("n1"), heartbeat: None }.encode());
+        disk[1024..].copy_from_slice(&message.map_or([0; 512], |message| message.encode()));
+        let outcome = receiver.handle_read(Duration::ZERO, DiskImage::parse(&disk, 512));
+        (outcome.message.is_some(), outcome.health.is_ok(), outcome.write.is_some())
+    };
+    let mut receiver = MailboxReceiver::new(slot_name("n1"), SiteHash::default(), Uuid(7));
+    assert_eq!(obeys(&mut receiver, Some(pill(Some(Uuid(7))))), (true, false, false));
+    assert_eq!(obeys(&mut receiver, Some(pill(Some(Uuid(6))))), (false, true, true));
     assert_eq!(obeys(&mut receiver, Some(pill(None))), (false, false, true), "it may be old");
     assert_eq!(obeys(&mut receiver, None), (false, true, false));
     assert_eq!(obeys(&mut receiver, Some(pill(None))), (true, false, false));
-    let turn = receiver.read(Duration::ZERO, Image::new(&[0; 1536], 512));
-    assert_eq!(turn.health, Err(Fault::NoHeader));
-    assert_eq!(receiver.beat(Beat::default()), None, "the disk may have other data now");
+    let outcome = receiver.handle_read(Duration::ZERO, DiskImage::parse(&[0; 1536], 512));
+    assert_eq!(outcome.health, Err(DiskFault::NoHeader));
+    assert_eq!(
+        receiver.prepare_heartbeat(Heartbeat::default()),
+        None,
+        "the disk may have other data now"
+    );
 }
 
 #[test]
-fn a_receiver_takes_no_slot_that_another_machine_still_writes() {
-    let mut receiver = Receiver::new(name("n1"), Site::default(), Id(7));
+fn receiver_takes_slot_only_after_foreign_heartbeat_stops() {
+    let mut receiver = MailboxReceiver::new(slot_name("n1"), SiteHash::default(), Uuid(7));
     let mut takes = |step: u64, count| {
-        let beat = Beat { boot: Id(6), count, state: State::Armed, disks: 1, ..Beat::default() };
-        let mut disk = blank(1, 1);
-        disk[512..1024].copy_from_slice(&Slot { name: name("N1"), beat: Some(beat) }.sector());
-        let turn = receiver.read(Duration::from_millis(200 * step), Image::new(&disk, 512));
-        assert_eq!(turn.health.is_ok(), receiver.beat(beat).is_some());
-        turn.health.is_ok()
+        let heartbeat = Heartbeat {
+            boot_id: Uuid(6),
+            uptime_ns: count,
+            state: WatchdogState::Armed,
+            disk_count: 1,
+            ..Heartbeat::default()
+        };
+        let mut disk = formatted_disk(1, 1);
+        disk[512..1024]
+            .copy_from_slice(&Slot { name: slot_name("N1"), heartbeat: Some(heartbeat) }.encode());
+        let outcome =
+            receiver.handle_read(Duration::from_millis(200 * step), DiskImage::parse(&disk, 512));
+        assert_eq!(outcome.health.is_ok(), receiver.prepare_heartbeat(heartbeat).is_some());
+        outcome.health.is_ok()
     };
     assert!(!(0..50).any(|step| takes(step, step)));
     assert!((50..70).any(|step| takes(step, 49)), "that boot has ended");
 }
 
 #[test]
-fn a_receiver_writes_to_no_disk_of_another_site_or_with_other_data() {
+fn receiver_never_writes_to_foreign_disk() {
     let fault = |site, disk: &[u8]| {
-        let mut receiver = Receiver::new(name("n1"), Site::named(site), Id(7));
-        let turn = receiver.read(Duration::ZERO, Image::new(disk, 512));
-        turn.health.err().filter(|_| turn.write.is_none())
+        let mut receiver =
+            MailboxReceiver::new(slot_name("n1"), SiteHash::from_name(site), Uuid(7));
+        let outcome = receiver.handle_read(Duration::ZERO, DiskImage::parse(disk, 512));
+        outcome.health.err().filter(|_| outcome.write.is_none())
     };
-    let beat = Some(Beat { site: Site::named("paris"), disks: 1, ..Beat::default() });
-    let mut disk = blank(1, 4);
-    disk[512..1024].copy_from_slice(&Slot { name: name("n2"), beat }.sector());
+    let heartbeat = Some(Heartbeat {
+        site: SiteHash::from_name("paris"),
+        disk_count: 1,
+        ..Heartbeat::default()
+    });
+    let mut disk = formatted_disk(1, 4);
+    disk[512..1024].copy_from_slice(&Slot { name: slot_name("n2"), heartbeat }.encode());
     assert_eq!((fault("paris", &disk), fault("", &disk)), (None, None));
-    assert_eq!(fault("rome", &disk), Some(Fault::OtherSite));
+    assert_eq!(fault("rome", &disk), Some(DiskFault::UsedByOtherSite));
     disk[4086..4096].copy_from_slice(b"SWAPSPACE2");
-    assert_eq!(fault("paris", &disk), Some(Fault::OtherData("swap space")));
+    assert_eq!(fault("paris", &disk), Some(DiskFault::ForeignData("swap space")));
 }
 
 #[test]
-fn any_octets_are_a_disk_or_a_fault() {
-    let times = Times::new(Duration::from_secs(5), Duration::ZERO);
-    let beat = Beat { boot: Id(3), state: State::Armed, times, disks: 1, ..Beat::default() };
-    let slot = Slot { name: name("n1"), beat: Some(beat) };
-    let mut disk = blank(1, 1);
-    disk[512..1024].copy_from_slice(&slot.sector());
-    assert_eq!(Image::new(&disk, 512).unwrap().find(slot.name), Ok((0, slot)));
+fn parse_handles_arbitrary_bytes() {
+    let timeouts = SbdTimeouts::new(Duration::from_secs(5), Duration::ZERO);
+    let heartbeat = Heartbeat {
+        boot_id: Uuid(3),
+        state: WatchdogState::Armed,
+        timeouts,
+        disk_count: 1,
+        ..Heartbeat::default()
+    };
+    let slot = Slot { name: slot_name("n1"), heartbeat: Some(heartbeat) };
+    let mut disk = formatted_disk(1, 1);
+    disk[512..1024].copy_from_slice(&slot.encode());
+    assert_eq!(DiskImage::parse(&disk, 512).unwrap().find_slot(slot.name), Ok((0, slot)));
     let seeds = [disk];
     bolero::check!().for_each(|bytes: &[u8]| {
-        for disk in fuzz::inputs(&seeds, bytes) {
-            let Ok(image) = Image::new(&disk, 512) else { continue };
-            let again: Header = Image::new(&image.header.sector(), 512).unwrap().header;
-            assert_eq!(again, image.header);
+        for disk in fuzz::raw_and_mutated(&seeds, bytes) {
+            let Ok(image) = DiskImage::parse(&disk, 512) else { continue };
+            let reparsed: Header = DiskImage::parse(&image.header.encode(), 512).unwrap().header;
+            assert_eq!(reparsed, image.header);
             for (index, slot) in image.slots() {
-                let from = image.mailbox(index).map(|message| message.from);
+                let from = image.mailbox_message(index).map(|message| message.from);
                 let names = slot.map(|slot| slot.name).into_iter().chain(from);
-                assert!(names.flat_map(|n| n.to_string().into_bytes()).all(|octet| octet >= b' '));
+                assert!(names.flat_map(|n| n.to_string().into_bytes()).all(|byte| byte >= b' '));
             }
         }
     });

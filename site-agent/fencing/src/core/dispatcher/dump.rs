@@ -1,68 +1,80 @@
 //! After [`Proof::Crashed`], the power devices wait until the dump has ended.
 //!
-//! The node then gets the fencing that was asked for. A node that has come back by itself gets
-//! none. Neither does a node that may have come back while this one had no quorum.
+//! The requested off or reboot runs afterwards. It is dropped if the node has rejoined, or may have
+//! rejoined while the local node had no quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::Dispatcher;
-use crate::core::job::Job;
-use crate::dump::Crash;
-use crate::limits::ORDER_TIME;
+use crate::core::job::FencingJob;
+use crate::dump::CrashState;
+use crate::limits::DEFAULT_ACTION_TIMEOUT;
 use crate::members::Member;
 use crate::request::{Action, Delay, Request};
 use crate::verdict::{Proof, Verdict};
 
 /// A fencing whose "off" waits for a dump.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct DeferredFencing {
     node: Arc<str>,
     action: Action,
-    /// [`Member::lost`] at the proof. It changes when the node rejoins, or this one loses quorum.
-    lost: Option<Instant>,
+    /// `Member::lost_since` at the time of the proof. That value changes when the node rejoins or
+    /// the local node loses quorum.
+    lost_since: Option<Instant>,
 }
 
 impl Dispatcher {
-    /// What the ring knows of the nodes has changed.
-    pub(crate) fn see(&mut self, now: Instant, members: BTreeMap<String, Member>) {
+    pub(crate) fn update_members(&mut self, now: Instant, members: BTreeMap<String, Member>) {
         self.members = members;
         self.tick(now);
     }
 
-    /// Notes what the end of a job means for a dump.
-    pub(super) fn hold(&mut self, turn: &Arc<str>, job: &Job) {
+    /// Defers the power-off if the finished job proved a crash.
+    pub(super) fn update_deferred_fencing(&mut self, key: &Arc<str>, job: &FencingJob) {
         match &job.verdict {
             Some(Verdict::Dead(Proof::Crashed { .. })) => {
-                let (node, action, lost) = (Arc::clone(&job.node), job.action, job.member.lost);
-                self.held.insert(Arc::clone(turn), Held { node, action, lost });
+                let (node, action, lost_since) =
+                    (Arc::clone(&job.node), job.action, job.member.lost_since);
+                self.deferred_fencings
+                    .insert(Arc::clone(key), DeferredFencing { node, action, lost_since });
             }
-            // Somebody else has taken its power, and decides when it comes back.
-            Some(Verdict::Dead(_)) => drop(self.held.remove(turn)),
+            // Another job has cut the power and decides whether to restore it.
+            Some(Verdict::Dead(_)) => drop(self.deferred_fencings.remove(key)),
             _ => {}
         }
     }
 
-    /// When a held fencing goes on. `None`: never.
-    fn due_at(&self, held: &Held) -> Option<Instant> {
-        let member = self.members.get(&*held.node).filter(|member| member.lost == held.lost)?;
-        member.crash.as_ref().map(Crash::over_at)
+    /// Returns `None` if the fencing is obsolete, for example because the node has rejoined.
+    fn resume_time(&self, deferred: &DeferredFencing) -> Option<Instant> {
+        let member = self
+            .members
+            .get(&*deferred.node)
+            .filter(|member| member.lost_since == deferred.lost_since)?;
+        member.crash.as_ref().map(CrashState::power_off_at)
     }
 
-    pub(super) fn held_until(&self) -> Option<Instant> {
-        self.held.values().filter_map(|held| self.due_at(held)).min()
+    pub(super) fn next_resume_time(&self) -> Option<Instant> {
+        self.deferred_fencings.values().filter_map(|deferred| self.resume_time(deferred)).min()
     }
 
-    /// Starts the fencings whose dump has ended, and forgets those that are no longer wanted.
-    pub(super) fn release(&mut self, now: Instant) {
-        for (turn, held) in std::mem::take(&mut self.held) {
-            match self.due_at(&held) {
-                Some(at) if at > now => drop(self.held.insert(turn, held)),
+    /// Starts the fencings whose dump has ended or stalled, and drops obsolete ones.
+    pub(super) fn resume_deferred_fencings(&mut self, now: Instant) {
+        for (key, deferred) in std::mem::take(&mut self.deferred_fencings) {
+            match self.resume_time(&deferred) {
+                Some(resume_at) if resume_at > now => {
+                    drop(self.deferred_fencings.insert(key, deferred));
+                }
                 Some(_) => {
                     let reason = "its crash dump has ended, or makes no progress";
-                    let request = Request::new(&held.node, held.action, reason, ORDER_TIME);
-                    self.admit(now, Request { delay: Delay::None, ..request }, true);
+                    let request = Request::new(
+                        &deferred.node,
+                        deferred.action,
+                        reason,
+                        DEFAULT_ACTION_TIMEOUT,
+                    );
+                    self.admit_request(now, Request { delay: Delay::None, ..request }, true);
                 }
                 None => {}
             }

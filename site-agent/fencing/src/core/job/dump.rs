@@ -1,90 +1,112 @@
 //! Before the first level, a fencing gives a crash kernel the time to announce itself.
 //!
-//! Cutting the power would destroy the dump. So the job first only asks the first level for the
-//! power state. It goes on to the levels at once if there is no power, and else after `grace`.
+//! Cutting the power would destroy the dump, so the job first only queries the first level for the
+//! power state. The levels start at once if the power is off, and otherwise after the grace period.
 //!
-//! An NMI follows only after a silent `grace`, because it could stop a crash kernel that is still
-//! starting. A node that is in the ring has not crashed, so it gets its NMI at once.
+//! An NMI is sent only after a grace period without announcement, because it could stop a crash
+//! kernel that is still starting. A node in the ring has not crashed, so it gets its NMI at once.
 
 use std::time::Instant;
 
-use super::{Described, Job, Phase, works};
-use crate::core::work::{End, Goal, Work};
-use crate::dump::Dump;
-use crate::limits::AFTER_GRACE;
+use super::{FencingJob, MetadataCache, Phase, create_tasks};
+use crate::core::outlet_task::{Goal, OutletTask, TaskResult};
+use crate::dump::KdumpParameters;
+use crate::limits::TIME_RESERVED_AFTER_GRACE;
 use crate::request::Action;
-use crate::verdict::{Proof, Verdict, Why};
+use crate::verdict::{Proof, UnknownReason, Verdict};
 
-/// What a job waits for, and what the ring knew when it began to wait.
+/// Includes the node's membership at the start of the wait, so that a ring change can be detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Wait {
-    dump: Dump,
-    /// The devices have been asked for an NMI.
-    nmi: bool,
-    joins: u32,
-    lost: Option<Instant>,
+pub(super) struct CrashKernelWait {
+    kdump: KdumpParameters,
+    nmi_requested: bool,
+    join_count: u32,
+    lost_since: Option<Instant>,
 }
 
-impl Job {
-    /// The delay is over.
-    pub(super) fn begin(&mut self, now: Instant, described: &Described) {
-        match self.member.dump().filter(|_| self.spares_a_dump()) {
-            Some(dump) if self.member.lost.is_some() => self.listen(now, dump, false, described),
-            Some(dump) if dump.nmi => self.listen(now, dump, true, described),
-            _ => self.enter(now, 0, described),
+impl FencingJob {
+    pub(super) fn start_after_delay(&mut self, now: Instant, metadata: &MetadataCache) {
+        match self.member.kdump().filter(|_| self.must_preserve_dump()) {
+            Some(kdump) if self.member.lost_since.is_some() => {
+                self.start_crash_wait(now, kdump, false, metadata);
+            }
+            Some(kdump) if kdump.send_nmi => self.start_crash_wait(now, kdump, true, metadata),
+            _ => self.start_level(now, 0, metadata),
         }
     }
 
-    fn spares_a_dump(&self) -> bool {
-        matches!(self.action, Action::Off | Action::Reboot) && !self.after_dump
+    fn must_preserve_dump(&self) -> bool {
+        matches!(self.action, Action::Off | Action::Reboot) && !self.is_after_dump
     }
 
-    /// Whether the node's crash kernel has proved that its old kernel writes no more.
-    pub(super) fn has_crashed(&self) -> bool {
-        let drained = self.member.crashed().is_some_and(|crash| crash.uptime >= crash.dump.drain);
-        drained && self.spares_a_dump()
+    /// A crash counts only after the drain time, when no write of the old kernel can still arrive.
+    pub(super) fn has_crash_proof(&self) -> bool {
+        let drained =
+            self.member.current_crash().is_some_and(|crash| crash.uptime >= crash.kdump.drain_time);
+        drained && self.must_preserve_dump()
     }
 
-    pub(super) fn conclude_crashed(&mut self, now: Instant, described: &Described) {
+    pub(super) fn conclude_crashed(&mut self, now: Instant, metadata: &MetadataCache) {
         let boot = self.member.boot.as_ref().map(|boot| boot.id.clone()).unwrap_or_default();
-        let after_ms = now.saturating_duration_since(self.begun).as_millis() as u64;
-        self.conclude(Verdict::Dead(Proof::Crashed { boot, after_ms }), described, now);
+        let after_ms = now.saturating_duration_since(self.requested_at).as_millis() as u64;
+        self.conclude(
+            Verdict::Dead(Proof::Crashed { boot_id: boot, elapsed_ms: after_ms }),
+            metadata,
+            now,
+        );
     }
 
-    fn listen(&mut self, now: Instant, dump: Dump, nmi: bool, described: &Described) {
-        let (joins, lost) = (self.member.joins, self.member.lost);
-        self.clear(Phase::Dump(Wait { dump, nmi, joins, lost }));
-        let left = self.deadline.saturating_duration_since(now);
-        self.until = now + dump.grace.min(left.saturating_sub(AFTER_GRACE.min(left / 2)));
-        let goal = if nmi { Goal::Interrupt } else { Goal::Look };
-        self.works = works(self.levels[0].clone(), goal, described);
-    }
-
-    /// Leaves [`Phase::Dump`] if no announcement is to be expected. Returns whether it has left.
-    pub(super) fn stop_listening(
+    fn start_crash_wait(
         &mut self,
         now: Instant,
-        Wait { dump, nmi, joins, lost }: Wait,
-        described: &Described,
+        kdump: KdumpParameters,
+        nmi_requested: bool,
+        metadata: &MetadataCache,
+    ) {
+        let (join_count, lost_since) = (self.member.join_count, self.member.lost_since);
+        self.enter_phase(Phase::AwaitingCrashKernel(CrashKernelWait {
+            kdump,
+            nmi_requested,
+            join_count,
+            lost_since,
+        }));
+        let remaining = self.deadline.saturating_duration_since(now);
+        self.phase_deadline = now
+            + kdump
+                .grace_period
+                .min(remaining.saturating_sub(TIME_RESERVED_AFTER_GRACE.min(remaining / 2)));
+        let goal = if nmi_requested { Goal::SendNmi } else { Goal::ReadStatus };
+        self.tasks = create_tasks(self.levels[0].clone(), goal, metadata);
+    }
+
+    /// Ends the current wait if it has expired or no announcement can arrive any more. Returns
+    /// `true` if the phase changed.
+    pub(super) fn try_end_crash_wait(
+        &mut self,
+        now: Instant,
+        CrashKernelWait { kdump, nmi_requested, join_count, lost_since }: CrashKernelWait,
+        metadata: &MetadataCache,
     ) -> bool {
-        let devices = || self.works.iter().filter(|work| work.proves());
-        let in_vain = |work: &Work| match &work.end {
-            Some(End::Off | End::Unproven(_)) => true,
-            Some(End::Failed(_)) => nmi && !work.may_have_obeyed(),
+        let devices = || self.tasks.iter().filter(|task| task.can_prove());
+        let rules_out_dump = |task: &OutletTask| match &task.result {
+            Some(TaskResult::ConfirmedOff | TaskResult::Unproven(_)) => true,
+            Some(TaskResult::Failed(_)) => nmi_requested && !task.may_have_taken_effect(),
             _ => false,
         };
-        let hopeless = devices().next().is_some() && devices().all(in_vain);
-        if self.member.joins != joins || lost.is_some_and(|_| self.member.lost != lost) {
+        let no_dump_expected = devices().next().is_some() && devices().all(rules_out_dump);
+        if self.member.join_count != join_count
+            || lost_since.is_some_and(|_| self.member.lost_since != lost_since)
+        {
             // The node may be running resources again by now.
-            self.conclude(Verdict::Unknown(Why::RingChanged), described, now);
-        } else if hopeless || self.member.dump() != Some(dump) {
-            self.enter(now, 0, described);
-        } else if now < self.until {
+            self.conclude(Verdict::Unknown(UnknownReason::RingChanged), metadata, now);
+        } else if no_dump_expected || self.member.kdump() != Some(kdump) {
+            self.start_level(now, 0, metadata);
+        } else if now < self.phase_deadline {
             return false;
-        } else if dump.nmi && !nmi && self.member.crashed().is_none() {
-            self.listen(now, dump, true, described);
+        } else if kdump.send_nmi && !nmi_requested && self.member.current_crash().is_none() {
+            self.start_crash_wait(now, kdump, true, metadata);
         } else {
-            self.enter(now, 0, described);
+            self.start_level(now, 0, metadata);
         }
         true
     }

@@ -1,226 +1,254 @@
 //! Fencings of a node whose crash kernel announces itself.
 
-use tierce_kdump::{Message, SecretKey, Stage};
+use tierce_kdump::{CrashAnnouncement, DumpStage, SecretKey};
 use tierce_tests::random::Random;
 
 use super::*;
-use crate::{Boot, Dump, Member, Members};
+use crate::{BootInfo, KdumpParameters, Member, Members};
 
 const KEY: SecretKey = SecretKey([1; 32]);
-const WITHIN: Duration = Duration::from_secs(110);
-const GRACE: Duration = Duration::from_secs(30);
-const TIMEOUT: Duration = Duration::from_mins(10);
-const DUMPING: Message<'_> =
-    Message { node: "n1", boot: "a", stage: Stage::Dumping, uptime: ms(5_000), written: 0 };
+const FENCE_TIMEOUT: Duration = Duration::from_secs(110);
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+const DUMPING_MESSAGE: CrashAnnouncement<'_> = CrashAnnouncement {
+    node: "n1",
+    boot_id: "a",
+    stage: DumpStage::Dumping,
+    uptime: ms(5_000),
+    bytes_written: 0,
+};
 
-fn boot(id: &str, key: &SecretKey, nmi: bool) -> Boot {
-    let dump = Dump { key: key.public(), grace: GRACE, drain: ms(5_000), timeout: TIMEOUT, nmi };
-    Boot { id: id.to_owned(), dump: Some(dump), ..Boot::default() }
+fn boot_with_kdump(id: &str, key: &SecretKey, nmi: bool) -> BootInfo {
+    let dump = KdumpParameters {
+        public_key: key.public_key(),
+        grace_period: GRACE_PERIOD,
+        drain_time: ms(5_000),
+        stall_timeout: STALL_TIMEOUT,
+        send_nmi: nmi,
+    };
+    BootInfo { id: id.to_owned(), kdump: Some(dump), ..BootInfo::default() }
 }
 
 /// A ring that has lost n1.
-struct Site {
-    room: Room,
+struct LostNodeFixture {
+    sim: Simulation,
     members: Members,
 }
 
-impl Site {
-    fn new(kind: Kind, nmi: bool) -> Self {
-        let mut site = Self { room: Room::simple(kind), members: Members::default() };
-        let now = site.room.now;
-        site.change(|n1| (n1.boot, n1.lost) = (Some(boot("a", &KEY, nmi)), Some(now)));
-        site
+impl LostNodeFixture {
+    fn new(behavior: DeviceBehavior, nmi: bool) -> Self {
+        let mut fixture =
+            Self { sim: Simulation::with_single_outlet(behavior), members: Members::default() };
+        let now = fixture.sim.now;
+        fixture.update_member(|n1| {
+            (n1.boot, n1.lost_since) = (Some(boot_with_kdump("a", &KEY, nmi)), Some(now))
+        });
+        fixture
     }
 
-    fn change(&mut self, change: impl FnOnce(&mut Member)) {
-        self.members.change("n1", change);
-        self.room.dispatcher.see(self.room.now, self.members.all());
-        self.room.carry_out();
+    fn update_member(&mut self, change: impl FnOnce(&mut Member)) {
+        self.members.update("n1", change);
+        self.sim.dispatcher.update_members(self.sim.now, self.members.snapshot());
+        self.sim.apply_effects();
     }
 
-    fn hear(&mut self, message: Message<'_>) {
-        self.members.hear(self.room.now, &message.sign(&KEY));
-        self.change(|_| {});
+    fn receive_announcement(&mut self, message: CrashAnnouncement<'_>) {
+        self.members.handle_announcement(self.sim.now, &message.sign(&KEY));
+        self.update_member(|_| {});
     }
 
-    /// Asks for a reboot, and lets the crash kernel speak after ten seconds.
-    fn crash(&mut self) {
-        let id = self.room.ask("n1", Action::Reboot, WITHIN);
-        self.room.pass(ms(10_000));
-        self.hear(DUMPING);
-        assert!(self.is_crashed(id));
-        self.change(|n1| n1.boot = None);
+    /// Requests a reboot, and delivers the crash kernel's announcement ten seconds later.
+    fn fence_with_crash_proof(&mut self) {
+        let id = self.sim.submit("n1", Action::Reboot, FENCE_TIMEOUT);
+        self.sim.run_for(ms(10_000));
+        self.receive_announcement(DUMPING_MESSAGE);
+        assert!(self.has_crash_proof(id));
+        self.update_member(|n1| n1.boot = None);
     }
 
-    fn is_crashed(&self, id: Id) -> bool {
-        let proof = self.room.verdicts.get(&id).and_then(|(_, outcome)| outcome.verdict.proof());
+    fn has_crash_proof(&self, id: OperationId) -> bool {
+        let proof = self.sim.verdicts.get(&id).and_then(|(_, outcome)| outcome.verdict.proof());
         matches!(proof, Some(Proof::Crashed { .. }))
     }
 
-    /// Asks for "off", and returns how long the proof of a power device took.
-    fn switched_off_after(&mut self) -> Duration {
-        let id = self.room.ask("n1", Action::Off, WITHIN);
-        self.room.pass(WITHIN);
-        let outcome = &self.room.verdicts[&id].1;
+    /// Requests "off" and returns the time until the `PowerOff` proof.
+    fn measure_power_off(&mut self) -> Duration {
+        let id = self.sim.submit("n1", Action::Off, FENCE_TIMEOUT);
+        self.sim.run_for(FENCE_TIMEOUT);
+        let outcome = &self.sim.verdicts[&id].1;
         assert!(matches!(outcome.verdict, Verdict::Dead(Proof::PowerOff { .. })), "{outcome:?}");
-        ms(outcome.took_ms)
+        ms(outcome.duration_ms)
     }
 
-    fn count(&self, verb: &str) -> usize {
-        self.room.orders.iter().filter(|order| **order == format!("a {verb} 1")).count()
+    fn command_count(&self, action: &str) -> usize {
+        self.sim.command_log.iter().filter(|command| **command == format!("a {action} 1")).count()
     }
 }
 
 #[test]
-fn the_proof_comes_at_once_and_the_power_waits_for_the_end_of_the_dump() {
-    let mut site = Site::new(Kind::Honest, true);
-    site.crash();
+fn crash_proof_is_immediate_and_power_off_waits_for_dump() {
+    let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, true);
+    fixture.fence_with_crash_proof();
     for written in 1..5 {
-        site.room.pass(TIMEOUT.saturating_sub(ms(1)));
-        site.hear(Message { written, ..DUMPING });
+        fixture.sim.run_for(STALL_TIMEOUT.saturating_sub(ms(1)));
+        fixture
+            .receive_announcement(CrashAnnouncement { bytes_written: written, ..DUMPING_MESSAGE });
     }
-    assert_eq!((site.count("off"), site.count("diag")), (0, 0));
-    site.hear(Message { stage: Stage::Ended, ..DUMPING });
-    site.room.pass(ms(2_000));
-    assert_eq!((site.count("off"), site.count("on")), (1, 1));
-    assert!(site.room.dispatcher.is_idle());
+    assert_eq!((fixture.command_count("off"), fixture.command_count("diag")), (0, 0));
+    fixture.receive_announcement(CrashAnnouncement { stage: DumpStage::Ended, ..DUMPING_MESSAGE });
+    fixture.sim.run_for(ms(2_000));
+    assert_eq!((fixture.command_count("off"), fixture.command_count("on")), (1, 1));
+    assert!(fixture.sim.dispatcher.is_idle());
 }
 
 #[test]
-fn a_dump_that_has_ended_while_the_ring_still_knows_the_boot_is_switched_off_once() {
-    let mut site = Site::new(Kind::Honest, false);
-    site.hear(Message { stage: Stage::Ended, ..DUMPING });
-    let id = site.room.ask("n1", Action::Off, WITHIN);
-    assert!(site.is_crashed(id), "an announcement from before the request counts");
-    site.room.pass(TIMEOUT * 2);
-    assert_eq!((site.count("off"), site.count("on")), (1, 0));
+fn dump_finished_before_request_causes_one_power_off() {
+    let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+    fixture.receive_announcement(CrashAnnouncement { stage: DumpStage::Ended, ..DUMPING_MESSAGE });
+    let id = fixture.sim.submit("n1", Action::Off, FENCE_TIMEOUT);
+    assert!(fixture.has_crash_proof(id), "an announcement from before the request counts");
+    fixture.sim.run_for(STALL_TIMEOUT * 2);
+    assert_eq!((fixture.command_count("off"), fixture.command_count("on")), (1, 0));
 }
 
 #[test]
-fn replays_are_no_progress() {
-    let mut site = Site::new(Kind::Honest, false);
-    site.crash();
+fn replayed_announcements_do_not_extend_stall_timeout() {
+    let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+    fixture.fence_with_crash_proof();
     for _ in 0..11 {
-        assert_eq!(site.count("off"), 0);
-        site.hear(DUMPING);
-        site.room.pass(ms(56_000));
+        assert_eq!(fixture.command_count("off"), 0);
+        fixture.receive_announcement(DUMPING_MESSAGE);
+        fixture.sim.run_for(ms(56_000));
     }
-    assert_eq!(site.count("off"), 1);
+    assert_eq!(fixture.command_count("off"), 1);
 }
 
 #[test]
-fn a_node_that_may_be_back_or_under_repair_is_not_switched() {
-    let rejoins: fn(&mut Site) = |site| site.change(|n1| (n1.joins, n1.lost) = (1, None));
-    let quorum_was_lost: fn(&mut Site) = |site| {
-        let now = site.room.now;
-        site.change(|n1| n1.lost = Some(now));
+fn rejoin_quorum_loss_or_confirmation_cancels_deferred_off() {
+    let rejoins: fn(&mut LostNodeFixture) =
+        |fixture| fixture.update_member(|n1| (n1.join_count, n1.lost_since) = (1, None));
+    let quorum_was_lost: fn(&mut LostNodeFixture) = |fixture| {
+        let now = fixture.sim.now;
+        fixture.update_member(|n1| n1.lost_since = Some(now));
     };
-    let confirmed: fn(&mut Site) = |site| {
+    let confirmed: fn(&mut LostNodeFixture) = |fixture| {
         let [node, by, note] = ["n1", "ann", "pulled the cord"].map(str::to_owned);
-        let said = Confirmation { node, by, note, ignore_power_state: true };
-        site.room.dispatcher.confirm(site.room.now, &said).unwrap();
+        let confirmation = Confirmation { node, operator: by, note, ignore_power_state: true };
+        fixture.sim.dispatcher.confirm(fixture.sim.now, &confirmation).unwrap();
     };
     for event in [rejoins, quorum_was_lost, confirmed] {
-        let mut site = Site::new(Kind::Honest, false);
-        site.crash();
-        event(&mut site);
-        site.room.pass(TIMEOUT * 2);
-        assert!(site.count("off") + site.count("on") == 0 && site.room.dispatcher.is_idle());
+        let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+        fixture.fence_with_crash_proof();
+        event(&mut fixture);
+        fixture.sim.run_for(STALL_TIMEOUT * 2);
+        assert!(
+            fixture.command_count("off") + fixture.command_count("on") == 0
+                && fixture.sim.dispatcher.is_idle()
+        );
     }
 }
 
 #[test]
-fn a_node_that_may_have_come_back_during_the_grace_is_not_switched() {
-    let changes: [fn(&mut Member); 2] = [|n1| (n1.joins, n1.boot) = (1, None), |n1| n1.lost = None];
+fn ring_change_during_grace_period_aborts_fencing() {
+    let changes: [fn(&mut Member); 2] =
+        [|n1| (n1.join_count, n1.boot) = (1, None), |n1| n1.lost_since = None];
     for change in changes {
-        let mut site = Site::new(Kind::Honest, false);
-        let id = site.room.ask("n1", Action::Reboot, WITHIN);
-        site.room.pass(ms(10_000));
-        site.change(change);
-        site.room.pass(WITHIN);
-        assert_eq!(site.room.verdicts[&id].1.verdict, Verdict::Unknown(Why::RingChanged));
-        assert_eq!(site.count("off"), 0);
+        let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+        let id = fixture.sim.submit("n1", Action::Reboot, FENCE_TIMEOUT);
+        fixture.sim.run_for(ms(10_000));
+        fixture.update_member(change);
+        fixture.sim.run_for(FENCE_TIMEOUT);
+        assert_eq!(
+            fixture.sim.verdicts[&id].1.verdict,
+            Verdict::Unknown(UnknownReason::RingChanged)
+        );
+        assert_eq!(fixture.command_count("off"), 0);
     }
 }
 
 #[test]
-fn the_proof_waits_for_the_storage_to_drain() {
-    let mut site = Site::new(Kind::Honest, false);
-    let id = site.room.ask("n1", Action::Off, WITHIN);
-    site.hear(Message { uptime: ms(4_999), ..DUMPING });
-    assert!(site.room.verdicts.is_empty());
-    site.hear(DUMPING);
-    assert!(site.is_crashed(id));
+fn crash_proof_waits_for_drain_time() {
+    let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+    let id = fixture.sim.submit("n1", Action::Off, FENCE_TIMEOUT);
+    fixture.receive_announcement(CrashAnnouncement { uptime: ms(4_999), ..DUMPING_MESSAGE });
+    assert!(fixture.sim.verdicts.is_empty());
+    fixture.receive_announcement(DUMPING_MESSAGE);
+    assert!(fixture.has_crash_proof(id));
 }
 
 #[test]
-fn a_machine_without_power_costs_one_status_check_and_a_silent_one_costs_the_grace() {
-    let after = |change: fn(&mut Site)| {
-        let mut site = Site::new(Kind::Honest, false);
-        change(&mut site);
-        site.switched_off_after()
+fn grace_period_applies_only_to_lost_node_with_power() {
+    let measure = |change: fn(&mut LostNodeFixture)| {
+        let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+        change(&mut fixture);
+        fixture.measure_power_off()
     };
-    let usual = after(|site| site.change(|n1| n1.boot = None));
-    assert_eq!(after(|site| site.change(|n1| n1.lost = None)), usual, "it is in the ring");
-    let dark = after(|site| site.room.plugs.values_mut().for_each(|(_, on)| *on = false));
-    assert_eq!(dark, usual + ms(200), "the status, and the list of plugs");
-    assert!((GRACE..GRACE + usual).contains(&after(|_| {})));
+    let baseline = measure(|fixture| fixture.update_member(|n1| n1.boot = None));
+    assert_eq!(
+        measure(|fixture| fixture.update_member(|n1| n1.lost_since = None)),
+        baseline,
+        "it is in the ring"
+    );
+    let unpowered =
+        measure(|fixture| fixture.sim.plugs.values_mut().for_each(|(_, on)| *on = false));
+    assert_eq!(unpowered, baseline + ms(200), "the status, and the list of plugs");
+    assert!((GRACE_PERIOD..GRACE_PERIOD + baseline).contains(&measure(|_| {})));
 }
 
 #[test]
-fn the_grace_leaves_the_devices_their_time() {
-    let mut site = Site::new(Kind::Honest, true);
-    site.room.ask("n1", Action::Off, ms(10_000));
-    site.room.pass(ms(10_000));
-    assert!(!site.room.has_power("n1"));
+fn short_timeout_shortens_grace_period() {
+    let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, true);
+    fixture.sim.submit("n1", Action::Off, ms(10_000));
+    fixture.sim.run_for(ms(10_000));
+    assert!(!fixture.sim.has_power("n1"));
 }
 
 #[test]
-fn a_silent_node_gets_one_nmi_after_the_grace() {
-    let mut site = Site::new(Kind::Interrupts, true);
-    let id = site.room.ask("n1", Action::Reboot, WITHIN);
-    site.room.pass(GRACE.saturating_sub(ms(1)));
-    assert_eq!(site.count("diag"), 0);
-    site.room.pass(GRACE);
-    site.hear(DUMPING);
-    assert!(site.is_crashed(id));
-    assert_eq!((site.count("diag"), site.count("off")), (1, 0));
+fn silent_node_gets_one_nmi_after_grace_period() {
+    let mut fixture = LostNodeFixture::new(DeviceBehavior::SupportsNmi, true);
+    let id = fixture.sim.submit("n1", Action::Reboot, FENCE_TIMEOUT);
+    fixture.sim.run_for(GRACE_PERIOD.saturating_sub(ms(1)));
+    assert_eq!(fixture.command_count("diag"), 0);
+    fixture.sim.run_for(GRACE_PERIOD);
+    fixture.receive_announcement(DUMPING_MESSAGE);
+    assert!(fixture.has_crash_proof(id));
+    assert_eq!((fixture.command_count("diag"), fixture.command_count("off")), (1, 0));
 
-    let waits = |kind| Site::new(kind, true).switched_off_after().as_secs();
-    assert_eq!((waits(Kind::Interrupts), waits(Kind::Honest)), (60, 30));
+    let waits = |behavior| LostNodeFixture::new(behavior, true).measure_power_off().as_secs();
+    assert_eq!((waits(DeviceBehavior::SupportsNmi), waits(DeviceBehavior::Honest)), (60, 30));
 }
 
 #[test]
-fn the_crash_of_one_boot_proves_nothing_about_the_next() {
+fn crash_of_previous_boot_is_no_proof() {
     let next: [fn(&mut Member); 4] = [
-        |n1| n1.boot = Some(boot("b", &SecretKey([2; 32]), false)),
+        |n1| n1.boot = Some(boot_with_kdump("b", &SecretKey([2; 32]), false)),
         |n1| n1.boot = None,
-        // The ring has seen it again, and the CIB still has its old boot.
-        |n1| n1.joins += 1,
-        |n1| n1.lost = None,
+        // The node has rejoined, but the CIB still has its old boot.
+        |n1| n1.join_count += 1,
+        |n1| n1.lost_since = None,
     ];
     for next in next {
-        let mut site = Site::new(Kind::Honest, false);
-        site.hear(DUMPING);
-        site.change(next);
-        site.hear(Message { uptime: ms(9_000), ..DUMPING });
-        site.switched_off_after();
+        let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
+        fixture.receive_announcement(DUMPING_MESSAGE);
+        fixture.update_member(next);
+        fixture.receive_announcement(CrashAnnouncement { uptime: ms(9_000), ..DUMPING_MESSAGE });
+        fixture.measure_power_off();
     }
 }
 
-/// `TIERCE_FORGERIES` sets how many there are.
+/// `TIERCE_FORGERIES` sets the number of rounds.
 #[test]
-fn no_forged_datagram_is_believed() {
+fn forged_announcements_are_rejected() {
     let (members, now, other) = (Members::default(), Instant::now(), SecretKey([2; 32]));
-    members.change("n1", |n1| n1.boot = Some(boot("a", &KEY, false)));
-    members.change("n2", |n2| n2.boot = Some(boot("b", &other, false)));
-    let genuine = DUMPING.sign(&KEY);
+    members.update("n1", |n1| n1.boot = Some(boot_with_kdump("a", &KEY, false)));
+    members.update("n2", |n2| n2.boot = Some(boot_with_kdump("b", &other, false)));
+    let genuine = DUMPING_MESSAGE.sign(&KEY);
     let forged = [
-        DUMPING.sign(&other),
-        Message { boot: "b", ..DUMPING }.sign(&other),
-        Message { boot: "earlier", ..DUMPING }.sign(&KEY),
-        Message { node: "n2", ..DUMPING }.sign(&KEY),
-        Message { node: "n9", ..DUMPING }.sign(&KEY),
+        DUMPING_MESSAGE.sign(&other),
+        CrashAnnouncement { boot_id: "b", ..DUMPING_MESSAGE }.sign(&other),
+        CrashAnnouncement { boot_id: "earlier", ..DUMPING_MESSAGE }.sign(&KEY),
+        CrashAnnouncement { node: "n2", ..DUMPING_MESSAGE }.sign(&KEY),
+        CrashAnnouncement { node: "n9", ..DUMPING_MESSAGE }.sign(&KEY),
         [0x1B30_2A40_u32, 1].map(u32::to_ne_bytes).concat(),
     ];
     let count = std::env::var("TIERCE_FORGERIES").map_or(3_000, |n| n.parse().unwrap());
@@ -229,15 +257,21 @@ fn no_forged_datagram_is_believed() {
         let mut datagram = forged.get(round % 12).unwrap_or(&genuine).clone();
         // The first rounds send the forgeries as they are.
         for _ in 0..if round < forged.len() { 0 } else { 1 + round % 3 } {
-            let (at, with) = (rng.index(datagram.len()), rng.next_u64() as u8);
+            let (offset, byte) = (rng.index(datagram.len()), rng.next_u64() as u8);
             match rng.below(4) {
-                0 => datagram.truncate(at + 1),
-                1 => datagram.insert(at, with),
-                _ => datagram[at] = with,
+                0 => datagram.truncate(offset + 1),
+                1 => datagram.insert(offset, byte),
+                _ => datagram[offset] = byte,
             }
         }
-        assert!(datagram == genuine || !members.hear(now, &datagram), "{datagram:?}");
+        assert!(
+            datagram == genuine || !members.handle_announcement(now, &datagram),
+            "{datagram:?}"
+        );
     }
-    assert!(members.all().len() == 2 && members.all().values().all(|one| one.crash.is_none()));
-    assert!(members.hear(now, &genuine));
+    assert!(
+        members.snapshot().len() == 2
+            && members.snapshot().values().all(|member| member.crash.is_none())
+    );
+    assert!(members.handle_announcement(now, &genuine));
 }

@@ -1,59 +1,55 @@
-//! What may happen: every action that is possible in a state (`possible`),
-//! and what it does (`happen`).
+//! The actions of the ticket model: `enabled` lists them for a state, and `apply` executes one.
 
-mod happen;
-mod possible;
+mod apply;
+mod enabled;
 
 use tierce_ticket::entry::FenceTarget;
 
-pub use happen::{failover_at, happen};
-pub use possible::possible;
+pub use apply::{apply_action, run_failover_controller};
+pub use enabled::collect_enabled_actions;
 
-/// One thing that happens.
+/// A `usize` is a member index unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs)] // the words say it
-pub enum Act {
-    /// Real time moves by one tick.
+pub enum Action {
+    /// Advances real time by one tick, and each clock by its rate.
     Tick,
-    /// The message at this place of the net arrives.
+    /// The field is an index into `World::in_flight`.
     Deliver(usize),
-    /// A member applies its next entry.
-    Apply(usize),
-    /// A voter is asked for its vote, and gives it: durable, and on its way to whoever leads. It
-    /// may be asked at any time, so no request is kept and the question needs no message.
-    Vote(usize, FenceTarget, bool),
-    /// A member that could lead decides what the failover controller would decide on its log view.
-    Decide(usize),
-    /// A holder's command is decided by this leader.
-    Command(usize, usize),
-    /// What was told to stop has stopped, and the holder is told.
-    Stopped(usize),
+    ApplyEntry(usize),
+    /// A voter durably votes to fence the target. The flag is set if a fence device gave the proof.
+    /// No request is modelled, because a voter may be asked at any time.
+    VoteToFence(usize, FenceTarget, bool),
+    /// A potential leader runs the failover controller on its own view of the log.
+    RunFailover(usize),
+    /// The fields are the index of the holder's in-flight command, and the leader that decides it.
+    DecideCommand(usize, usize),
+    /// The runner confirms a pending stop to the holder.
+    ConfirmStopped(usize),
     Pause(usize),
     Resume(usize),
     Crash(usize),
-    /// From a snapshot, or from the log.
+    /// Restores from a snapshot if the flag is set, and replays the log otherwise.
     Restart(usize, bool),
     Handover,
     CancelHandover,
     ForcedRevoke,
     /// An operator grants the free ticket to the second site.
     Grant,
-    /// T and with it H change.
+    /// Changes the promise T, and with it the holder time H.
     SetTiming,
-    /// All nodes of the site are powered off, and a device says so.
+    /// A fence device powers off all nodes of the site, and provides proof.
     PowerOff(usize),
-    /// A voter's disk is lost.
-    Wipe(usize),
+    WipeDisk(usize),
     /// A voter comes back with an older copy of its disk.
-    OldDisk(usize),
-    /// The next step of the plan of voter changes; these have it at once and make it final.
-    Change(usize, u8),
-    /// The node asks its coordinator.
-    Ask,
-    /// The coordinator answers the question at this place of the net.
-    Answer(usize),
-    /// With ledgers: a member campaigns, another hears it.
+    RestoreOldDisk(usize),
+    /// A leader commits the next planned voter change. The bit mask is the majority that applies it
+    /// at once.
+    ChangeVoters(usize, u8),
+    RequestDelegatedLease,
+    /// The coordinator responds to the in-flight lease request with this index.
+    AnswerLeaseRequest(usize),
+    /// Only with real ledgers: the first member campaigns, and reaches only the second.
     Elect(usize, usize),
-    /// With ledgers: a leader and a follower talk.
-    Exchange(usize, usize),
+    /// Only with real ledgers: a leader replicates to one follower.
+    Replicate(usize, usize),
 }

@@ -1,123 +1,125 @@
-//! What may happen: every action that is possible in a state, and what it does.
+//! The actions and state transitions of the ledger model.
 
 use std::sync::Arc;
 
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::entry::Payload;
 use tierce_ticket::ids::{LogIndex, MemberId};
-use tierce_ticket::ledger::{ChangeRefused, LedgerMessage, LedgerRole};
+use tierce_ticket::ledger::{LedgerMessage, LedgerRole, ReconfigureError};
 
-use super::node::{HEARTBEAT, SILENCE_MAX, SILENCE_MIN};
-use super::past::{Breach, Sign};
-use super::scope::{CHANGE_WAIT, Fault, Scope};
+use super::history::{CoverageEvent, Violation};
+use super::node::{HEARTBEAT_INTERVAL, MAX_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT};
+use super::scope::{BudgetedAction, Scope, VOTER_CHANGE_WAIT};
 use super::state::Cluster;
 use crate::mutant::Mutant;
-use crate::scope::ScopeStep;
+use crate::scope::VoterChange;
 
-/// One thing that happens.
+/// A `usize` is a node index unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(missing_docs)] // the words say it
-pub enum Act {
-    /// The message at this place of the net arrives; perhaps after the shortest silence, so that
-    /// the one that hears it does not think of its leader as alive.
+pub enum Action {
+    /// Delivers the in-flight message at `index`. With `after_timeout`, the minimum election
+    /// timeout passes first, so the receiver no longer considers its leader alive.
     Deliver {
-        at: usize,
-        quiet: bool,
+        index: usize,
+        after_timeout: bool,
     },
-    /// It arrives, and may arrive again.
+    /// Delivers the in-flight message with this index, and leaves a copy in flight.
     Duplicate(usize),
-    /// The longest silence passes: one that follows campaigns, one that leads steps down.
-    Silence(usize),
-    /// A leader speaks.
-    Beat(usize),
-    /// The oldest record written becomes durable.
-    Sync(usize),
-    /// It crashes when this many of the records written have landed, and starts again. That it
-    /// stays down is the same as that nothing reaches it.
+    /// A follower campaigns, and a leader steps down.
+    ElectionTimeout(usize),
+    Heartbeat(usize),
+    /// The oldest unsynced record becomes durable.
+    SyncRecord(usize),
+    /// Crashes and restarts a node. The second field is the number of unsynced records that
+    /// survive.
     Crash(usize, usize),
     Propose(usize),
     Read(usize),
     Compact(usize),
     /// A leader takes the next step of the plan, after R11's wait.
-    Change(usize),
+    ChangeVoters(usize),
 }
 
-/// All that can happen.
-pub fn possible(scope: &Scope, c: &Cluster, acts: &mut Vec<Act>) {
-    if c.broken.is_some() {
+/// Adds nothing after a violation.
+pub fn collect_enabled_actions(scope: &Scope, cluster: &Cluster, actions: &mut Vec<Action>) {
+    if cluster.violation.is_some() {
         return;
     }
-    let may = |f: Fault| c.budget[f as usize] > 0;
-    for (at, m) in c.net.iter().enumerate() {
-        acts.push(Act::Deliver { at, quiet: false });
-        let to = &c.nodes[m.to.0 as usize - 1].ledger;
-        let asks = matches!(
+    let is_allowed = |f: BudgetedAction| cluster.remaining_budget[f as usize] > 0;
+    for (index, m) in cluster.in_flight.iter().enumerate() {
+        actions.push(Action::Deliver { index, after_timeout: false });
+        let to = &cluster.nodes[m.to.0 as usize - 1].ledger;
+        let is_vote_request = matches!(
             m.message,
-            LedgerMessage::PreVote { .. } | LedgerMessage::Vote { transfer: false, .. }
+            LedgerMessage::PreVote { .. } | LedgerMessage::RequestVote { is_transfer: false, .. }
         );
-        // Only to these questions does it matter when a leader was heard last.
-        if asks && to.role() == LedgerRole::Follower && to.leader().is_some() {
-            acts.push(Act::Deliver { at, quiet: true });
+        // Recent contact with a leader affects only vote requests.
+        if is_vote_request && to.role() == LedgerRole::Follower && to.leader().is_some() {
+            actions.push(Action::Deliver { index, after_timeout: true });
         }
-        if may(Fault::Duplicate) {
-            acts.push(Act::Duplicate(at));
+        if is_allowed(BudgetedAction::Duplicate) {
+            actions.push(Action::Duplicate(index));
         }
     }
-    for (i, n) in c.nodes.iter().enumerate() {
-        if !n.unsynced.is_empty() {
-            acts.push(Act::Sync(i));
+    for (i, node) in cluster.nodes.iter().enumerate() {
+        if !node.unsynced_records.is_empty() {
+            actions.push(Action::SyncRecord(i));
         }
-        if scope.active.contains(&i) {
-            strikes(scope, c, i, acts);
+        if scope.active_nodes.contains(&i) {
+            push_node_actions(scope, cluster, i, actions);
         }
     }
 }
 
-fn strikes(scope: &Scope, c: &Cluster, i: usize, acts: &mut Vec<Act>) {
-    let n = &c.nodes[i];
-    let may = |f: Fault| c.budget[f as usize] > 0;
-    if may(Fault::Silence) {
-        acts.push(Act::Silence(i));
+fn push_node_actions(scope: &Scope, cluster: &Cluster, i: usize, actions: &mut Vec<Action>) {
+    let node = &cluster.nodes[i];
+    let is_allowed = |f: BudgetedAction| cluster.remaining_budget[f as usize] > 0;
+    if is_allowed(BudgetedAction::ElectionTimeout) {
+        actions.push(Action::ElectionTimeout(i));
     }
-    if may(Fault::Crash) {
-        acts.extend((0..=n.unsynced.len()).map(|landed| Act::Crash(i, landed)));
+    if is_allowed(BudgetedAction::Crash) {
+        actions
+            .extend((0..=node.unsynced_records.len()).map(|surviving| Action::Crash(i, surviving)));
     }
-    let covered = n.ledger.snapshot().map_or(LogIndex(0), |s| s.last_index);
-    if may(Fault::Compact) && n.ledger.commit() > covered.max(LogIndex(1)) {
-        acts.push(Act::Compact(i));
+    let covered = node.ledger.snapshot().map_or(LogIndex(0), |s| s.last_index);
+    if is_allowed(BudgetedAction::Compact) && node.ledger.commit_index() > covered.max(LogIndex(1))
+    {
+        actions.push(Action::Compact(i));
     }
-    if n.ledger.role() != LedgerRole::Leader {
+    if node.ledger.role() != LedgerRole::Leader {
         return;
     }
-    if may(Fault::Beat) {
-        acts.push(Act::Beat(i));
+    if is_allowed(BudgetedAction::Heartbeat) {
+        actions.push(Action::Heartbeat(i));
     }
-    if may(Fault::Propose) {
-        acts.push(Act::Propose(i));
+    if is_allowed(BudgetedAction::Propose) {
+        actions.push(Action::Propose(i));
     }
-    if may(Fault::Read) {
-        acts.push(Act::Read(i));
+    if is_allowed(BudgetedAction::Read) {
+        actions.push(Action::Read(i));
     }
-    if usize::from(c.changes) <= scope.plan.len() && planned(scope, c, i).is_some() {
-        acts.push(Act::Change(i));
+    if usize::from(cluster.voter_change_count) <= scope.voter_changes.len()
+        && next_planned_configuration(scope, cluster, i).is_some()
+    {
+        actions.push(Action::ChangeVoters(i));
     }
 }
 
-/// The configuration after the next step of the plan, as this member sees it.
-fn planned(scope: &Scope, c: &Cluster, i: usize) -> Option<Configuration> {
-    let present = c.nodes[i].ledger.configuration().0;
-    let mut at: std::collections::BTreeSet<MemberId> = (1..=3).map(MemberId).collect();
-    for step in scope.plan {
-        let found = present.voter_ids() == at;
-        let mut next = present.clone();
+/// Derives the next step from the voters that node `i` knows. Returns `None` if no step is left.
+fn next_planned_configuration(scope: &Scope, cluster: &Cluster, i: usize) -> Option<Configuration> {
+    let current = cluster.nodes[i].ledger.configuration().0;
+    let mut voters: std::collections::BTreeSet<MemberId> = (1..=3).map(MemberId).collect();
+    for step in scope.voter_changes {
+        let found = current.voter_ids() == voters;
+        let mut next = current.clone();
         match *step {
-            ScopeStep::Add(id) => {
-                at.insert(MemberId(id));
-                next.voters.insert(MemberId(id), Scope::info(MemberId(id)));
-                next.next_member = MemberId(next.next_member.0.max(id + 1));
+            VoterChange::Add(id) => {
+                voters.insert(MemberId(id));
+                next.voters.insert(MemberId(id), Scope::member_info(MemberId(id)));
+                next.next_member_id = MemberId(next.next_member_id.0.max(id + 1));
             }
-            ScopeStep::Remove(id) => {
-                at.remove(&MemberId(id));
+            VoterChange::Remove(id) => {
+                voters.remove(&MemberId(id));
                 next.voters.remove(&MemberId(id));
             }
         }
@@ -128,176 +130,201 @@ fn planned(scope: &Scope, c: &Cluster, i: usize) -> Option<Configuration> {
     None
 }
 
-/// What happens; `None` when it changes nothing.
-pub fn happen(
+/// Returns the successor state, or `None` if the action has no effect.
+pub fn apply_action(
     scope: &Scope,
     before: &Cluster,
-    act: &Act,
+    action: &Action,
     mutant: Option<Mutant>,
 ) -> Option<Cluster> {
-    let mut c = before.clone();
-    c.signs = 0;
-    match *act {
-        Act::Deliver { at, quiet } => return deliver(scope, &c, at, quiet, mutant),
-        Act::Duplicate(at) => {
-            c.budget[Fault::Duplicate as usize] -= 1;
-            let mail = Arc::clone(&c.net[at]);
-            return deliver(scope, &c, at, false, mutant).map(|mut c| {
-                c.net.push(mail);
-                c
+    let mut cluster = before.clone();
+    cluster.coverage_bits = 0;
+    match *action {
+        Action::Deliver { index, after_timeout } => {
+            return deliver_message(scope, &cluster, index, after_timeout, mutant);
+        }
+        Action::Duplicate(index) => {
+            cluster.remaining_budget[BudgetedAction::Duplicate as usize] -= 1;
+            let envelope = Arc::clone(&cluster.in_flight[index]);
+            return deliver_message(scope, &cluster, index, false, mutant).map(|mut cluster| {
+                cluster.in_flight.push(envelope);
+                cluster
             });
         }
-        Act::Sync(i) => {
-            // Once the ledger is told, what waits for the record leaves in the same step.
-            c.sync(i);
-            c.act(scope, i, mutant, |_| {});
+        Action::SyncRecord(i) => {
+            // Messages that waited for the record are sent in the same step.
+            cluster.sync_oldest_record(i);
+            cluster.step_node(scope, i, mutant, |_| {});
         }
-        Act::Silence(i) => {
-            c.spend(Fault::Silence);
-            c.act(scope, i, mutant, |n| {
-                n.pass(SILENCE_MAX * 2);
-                n.ledger.tick(n.clock);
+        Action::ElectionTimeout(i) => {
+            cluster.spend_budget(BudgetedAction::ElectionTimeout);
+            cluster.step_node(scope, i, mutant, |node| {
+                node.advance_clock(MAX_ELECTION_TIMEOUT * 2);
+                node.ledger.tick(node.clock);
             });
         }
-        Act::Beat(i) => {
-            c.spend(Fault::Beat);
-            c.act(scope, i, mutant, |n| {
-                n.pass(HEARTBEAT);
-                n.ledger.tick(n.clock);
+        Action::Heartbeat(i) => {
+            cluster.spend_budget(BudgetedAction::Heartbeat);
+            cluster.step_node(scope, i, mutant, |node| {
+                node.advance_clock(HEARTBEAT_INTERVAL);
+                node.ledger.tick(node.clock);
             });
         }
-        Act::Crash(i, landed) => crash(scope, &mut c, i, landed, mutant),
-        Act::Propose(i) => {
-            let mark = u64::from(c.budget[Fault::Propose as usize]);
-            c.budget[Fault::Propose as usize] -= 1;
-            let mut taken = false;
-            c.act(scope, i, mutant, |n| {
-                taken = n.ledger.propose(n.clock, mark, vec![]).is_ok();
+        Action::Crash(i, surviving) => crash_and_restart(scope, &mut cluster, i, surviving, mutant),
+        Action::Propose(i) => {
+            let mark = u64::from(cluster.remaining_budget[BudgetedAction::Propose as usize]);
+            cluster.remaining_budget[BudgetedAction::Propose as usize] -= 1;
+            let mut accepted = false;
+            cluster.step_node(scope, i, mutant, |node| {
+                accepted = node.ledger.propose(node.clock, mark, vec![]).is_ok();
             });
-            taken.then_some(())?;
+            accepted.then_some(())?;
         }
-        Act::Read(i) => {
-            let context = u64::from(c.budget[Fault::Read as usize]);
-            c.budget[Fault::Read as usize] -= 1;
-            let floor = LogIndex(c.past.finals.len() as u64);
-            Arc::make_mut(&mut c.past).reads.insert(context, floor);
-            c.act(scope, i, mutant, |n| {
-                n.rounds += 1;
-                let asked = n.ledger.read(n.clock, context);
-                debug_assert!(asked.is_ok(), "only leaders are asked");
+        Action::Read(i) => {
+            let context = u64::from(cluster.remaining_budget[BudgetedAction::Read as usize]);
+            cluster.remaining_budget[BudgetedAction::Read as usize] -= 1;
+            let floor = LogIndex(cluster.history.committed.len() as u64);
+            Arc::make_mut(&mut cluster.history).pending_reads.insert(context, floor);
+            cluster.step_node(scope, i, mutant, |node| {
+                node.read_round += 1;
+                let result = node.ledger.request_read(node.clock, context);
+                debug_assert!(result.is_ok(), "only leaders are asked");
             });
         }
-        Act::Compact(i) => compact(scope, &mut c, i, mutant)?,
-        Act::Change(i) => change(scope, &mut c, i, mutant)?,
+        Action::Compact(i) => compact_log(scope, &mut cluster, i, mutant)?,
+        Action::ChangeVoters(i) => propose_voter_change(scope, &mut cluster, i, mutant)?,
     }
-    overwritten(before, &mut c);
-    if finals_of_voters(&c) >= 3 {
-        c.sign(Sign::VotersChangedTwice);
+    mark_if_overwritten(before, &mut cluster);
+    if count_committed_configurations(&cluster) >= 3 {
+        cluster.mark_coverage(CoverageEvent::VotersChangedTwice);
     }
-    Some(c)
+    Some(cluster)
 }
 
-/// `None` when it has no effect: then that it is lost is what the state without it would show, and
-/// all that can happen without a message can happen with it on its way.
-fn deliver(
+/// Returns `None` if the message has no effect. Such a delivery equals a loss, and keeping the
+/// message in flight rules out no behaviour.
+fn deliver_message(
     scope: &Scope,
     before: &Cluster,
-    at: usize,
-    quiet: bool,
+    index: usize,
+    after_timeout: bool,
     mutant: Option<Mutant>,
 ) -> Option<Cluster> {
-    let mut c = before.clone();
-    let mail = c.net.swap_remove(at);
-    let to = mail.to.0 as usize - 1;
-    c.act(scope, to, mutant, |n| {
-        if quiet {
-            n.pass(SILENCE_MIN);
+    let mut cluster = before.clone();
+    let envelope = cluster.in_flight.swap_remove(index);
+    let to = envelope.to.0 as usize - 1;
+    cluster.step_node(scope, to, mutant, |node| {
+        if after_timeout {
+            node.advance_clock(MIN_ELECTION_TIMEOUT);
         }
-        let message = mail.arriving(n, mutant);
-        n.ledger.receive(n.clock, mail.from, message);
+        let message = envelope.delivered_message(node, mutant);
+        node.ledger.receive(node.clock, envelope.from, message);
     });
-    let same = c.nodes[to].digest() == before.nodes[to].digest()
-        && c.broken == before.broken
-        && c.net.len() < before.net.len()
-        && c.net.iter().all(|m| before.net.iter().any(|b| Arc::ptr_eq(m, b)));
-    if same {
+    let is_unchanged = cluster.nodes[to].digest() == before.nodes[to].digest()
+        && cluster.violation == before.violation
+        && cluster.in_flight.len() < before.in_flight.len()
+        && cluster.in_flight.iter().all(|m| before.in_flight.iter().any(|b| Arc::ptr_eq(m, b)));
+    if is_unchanged {
         return None;
     }
-    overwritten(before, &mut c);
-    if finals_of_voters(&c) >= 3 {
-        c.sign(Sign::VotersChangedTwice);
+    mark_if_overwritten(before, &mut cluster);
+    if count_committed_configurations(&cluster) >= 3 {
+        cluster.mark_coverage(CoverageEvent::VotersChangedTwice);
     }
-    Some(c)
+    Some(cluster)
 }
 
-fn crash(scope: &Scope, c: &mut Cluster, i: usize, landed: usize, mutant: Option<Mutant>) {
-    c.budget[Fault::Crash as usize] -= 1;
-    if landed < c.nodes[i].unsynced.len() {
-        c.sign(Sign::LostUnsynced);
+fn crash_and_restart(
+    scope: &Scope,
+    cluster: &mut Cluster,
+    i: usize,
+    surviving: usize,
+    mutant: Option<Mutant>,
+) {
+    cluster.remaining_budget[BudgetedAction::Crash as usize] -= 1;
+    if surviving < cluster.nodes[i].unsynced_records.len() {
+        cluster.mark_coverage(CoverageEvent::UnsyncedRecordsLost);
     }
-    match c.nodes[i].restarted(landed, mutant) {
-        Some(n) => {
-            c.act(scope, i, mutant, |old| *old = n);
-            // After the last crash nothing is lost any more: the others' records land now.
-            for k in 0..c.nodes.len() {
-                if !c.may_crash(scope, k) && !c.nodes[k].unsynced.is_empty() && c.broken.is_none() {
-                    c.act(scope, k, mutant, |_| {});
+    match cluster.nodes[i].recover_from_crash(surviving, mutant) {
+        Some(node) => {
+            cluster.step_node(scope, i, mutant, |old| *old = node);
+            // Nodes that can no longer crash cannot lose records, so sync theirs now.
+            for k in 0..cluster.nodes.len() {
+                if !cluster.may_crash(scope, k)
+                    && !cluster.nodes[k].unsynced_records.is_empty()
+                    && cluster.violation.is_none()
+                {
+                    cluster.step_node(scope, k, mutant, |_| {});
                 }
             }
         }
-        None => c.broken = Some(Breach::NoReplay),
+        None => cluster.violation = Some(Violation::JournalReplayFailed),
     }
 }
 
-fn compact(scope: &Scope, c: &mut Cluster, i: usize, mutant: Option<Mutant>) -> Option<()> {
-    c.budget[Fault::Compact as usize] -= 1;
-    let upto = c.nodes[i].applied;
-    let mut of = upto;
-    if mutant == Some(Mutant::SnapshotOfLess) {
-        of = of.prev();
+fn compact_log(
+    scope: &Scope,
+    cluster: &mut Cluster,
+    i: usize,
+    mutant: Option<Mutant>,
+) -> Option<()> {
+    cluster.remaining_budget[BudgetedAction::Compact as usize] -= 1;
+    let upto = cluster.nodes[i].applied_index;
+    let mut state_index = upto;
+    if mutant == Some(Mutant::SnapshotMissesLastEntry) {
+        state_index = state_index.prev();
     }
-    let state = c.past.finals.get(of.0 as usize - 1)?.state();
-    c.act(scope, i, mutant, |n| n.ledger.compact(upto, state));
-    c.sign(Sign::Compacted);
+    let state = cluster.history.committed.get(state_index.0 as usize - 1)?.snapshot_state();
+    cluster.step_node(scope, i, mutant, |node| node.ledger.compact(upto, state));
+    cluster.mark_coverage(CoverageEvent::Compacted);
     Some(())
 }
 
-fn change(scope: &Scope, c: &mut Cluster, i: usize, mutant: Option<Mutant>) -> Option<()> {
-    let next = planned(scope, c, i)?;
-    c.changes += 1;
-    let wall = u64::from(c.changes);
-    let (mut taken, mut held) = (false, false);
-    c.act(scope, i, mutant, |n| {
-        let first = n.ledger.propose_configuration(n.clock, wall, next.clone());
-        held = matches!(first, Err(ChangeRefused::TooSoon { .. }));
-        taken = first.is_ok();
-        if held {
-            n.pass(CHANGE_WAIT);
-            taken = n.ledger.propose_configuration(n.clock, wall, next).is_ok();
+fn propose_voter_change(
+    scope: &Scope,
+    cluster: &mut Cluster,
+    i: usize,
+    mutant: Option<Mutant>,
+) -> Option<()> {
+    let next = next_planned_configuration(scope, cluster, i)?;
+    cluster.voter_change_count += 1;
+    let wall_ms = u64::from(cluster.voter_change_count);
+    let (mut accepted, mut was_too_soon) = (false, false);
+    cluster.step_node(scope, i, mutant, |node| {
+        let first = node.ledger.propose_configuration(node.clock, wall_ms, next.clone());
+        was_too_soon = matches!(first, Err(ReconfigureError::TooSoon { .. }));
+        accepted = first.is_ok();
+        if was_too_soon {
+            node.advance_clock(VOTER_CHANGE_WAIT);
+            accepted = node.ledger.propose_configuration(node.clock, wall_ms, next).is_ok();
         }
     });
-    if held {
-        c.sign(Sign::HeldByWait);
+    if was_too_soon {
+        cluster.mark_coverage(CoverageEvent::VoterChangeDelayed);
     }
-    taken.then_some(())
+    accepted.then_some(())
 }
 
-/// Whether an entry that a member had is another one now.
-fn overwritten(before: &Cluster, c: &mut Cluster) {
-    let replaced = before.nodes.iter().zip(&c.nodes).any(|(b, n)| {
-        let (was, is) = (&b.ledger, &n.ledger);
-        !Arc::ptr_eq(b, n)
-            && (1..=was.last_index().0.min(is.last_index().0)).map(LogIndex).any(|x| {
-                was.raft_term_at(x).zip(is.raft_term_at(x)).is_some_and(|(old, new)| old < new)
-            })
+/// Detects entries that were replaced by entries of a later Raft term.
+fn mark_if_overwritten(before: &Cluster, cluster: &mut Cluster) {
+    let replaced = before.nodes.iter().zip(&cluster.nodes).any(|(b, node)| {
+        let (old_ledger, new_ledger) = (&b.ledger, &node.ledger);
+        !Arc::ptr_eq(b, node)
+            && (1..=old_ledger.last_index().0.min(new_ledger.last_index().0)).map(LogIndex).any(
+                |x| {
+                    old_ledger
+                        .raft_term_at(x)
+                        .zip(new_ledger.raft_term_at(x))
+                        .is_some_and(|(old, new)| old < new)
+                },
+            )
     });
     if replaced {
-        c.sign(Sign::Overwritten);
+        cluster.mark_coverage(CoverageEvent::EntryOverwritten);
     }
 }
 
-/// Configurations that are final.
-fn finals_of_voters(c: &Cluster) -> usize {
-    let is = |p: &Payload| p.configuration().is_some();
-    c.past.finals.iter().filter(|f| is(&f.entry.payload)).count()
+fn count_committed_configurations(cluster: &Cluster) -> usize {
+    let is_configuration = |p: &Payload| p.configuration().is_some();
+    cluster.history.committed.iter().filter(|f| is_configuration(&f.entry.payload)).count()
 }

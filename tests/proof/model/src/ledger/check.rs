@@ -1,92 +1,101 @@
-//! The properties of the ledger, and the run of one of its scopes.
+//! The properties of the ledger model.
 
 use stateright::{Model, Property};
 
-use super::action::{self, Act};
-use super::past::{Breach, Sign};
+use super::action::{self, Action};
+use super::history::{CoverageEvent, Violation};
 use super::scope::Scope;
 use super::state::Cluster;
-use super::{heal, story};
-use crate::check::{Effort, Report, explore};
+use super::{liveness, trace};
+use crate::check::{CheckReport, SearchOptions, explore};
 use crate::mutant::Mutant;
 
-/// Of so many states one is healed to see that a leader is found.
-const HEAL_ONE_OF: u64 = 97;
+/// Liveness is expensive to check, so only one state in this many is tested.
+const LIVENESS_SAMPLE_INTERVAL: u64 = 97;
 
-/// A scope under the checker.
 #[derive(Clone, Debug)]
-pub struct Checked {
-    /// Which.
+pub struct LedgerModel {
     pub scope: Scope,
-    /// With which mutant.
     pub mutant: Option<Mutant>,
 }
 
-macro_rules! always_each {
+macro_rules! safety_properties {
     ($($variant:ident),+) => {
-        vec![$(Property::<Checked>::always(
-            Breach::$variant.words(),
-            |_, c| c.broken != Some(Breach::$variant),
+        vec![$(Property::<LedgerModel>::always(
+            Violation::$variant.property_name(),
+            |_, c| c.violation != Some(Violation::$variant),
         ),)+]
     };
 }
 
-macro_rules! sometimes_each {
+macro_rules! match_coverage_property {
     ($sign:expr, $($variant:ident),+) => {
         match $sign {
-            $(Sign::$variant => Property::<Checked>::sometimes(
-                Sign::$variant.words(),
-                |_, c| c.has(Sign::$variant),
+            $(CoverageEvent::$variant => Property::<LedgerModel>::sometimes(
+                CoverageEvent::$variant.property_name(),
+                |_, c| c.has_coverage(CoverageEvent::$variant),
             ),)+
         }
     };
 }
 
-/// A function pointer cannot carry the sign with it, so each has its own.
-fn sometimes(sign: Sign) -> Property<Checked> {
-    sometimes_each!(
-        sign,
-        SecondLeader,
-        TwoLead,
-        Overwritten,
-        LostUnsynced,
+/// Properties are function pointers and cannot capture `event`, so a macro generates one per
+/// variant.
+fn coverage_property(event: CoverageEvent) -> Property<LedgerModel> {
+    match_coverage_property!(
+        event,
+        SecondLeaderElected,
+        ConcurrentLeaders,
+        EntryOverwritten,
+        UnsyncedRecordsLost,
         ReadAnswered,
         ReadFailed,
         Compacted,
         SnapshotInstalled,
         VotersChangedTwice,
-        HeldByWait
+        VoterChangeDelayed
     )
 }
 
-impl Model for Checked {
+impl Model for LedgerModel {
     type State = Cluster;
-    type Action = Act;
+    type Action = Action;
 
     fn init_states(&self) -> Vec<Cluster> {
-        vec![self.scope.begin()]
+        vec![self.scope.initial_state()]
     }
-    fn actions(&self, c: &Cluster, acts: &mut Vec<Act>) {
-        action::possible(&self.scope, c, acts);
+    fn actions(&self, cluster: &Cluster, actions: &mut Vec<Action>) {
+        action::collect_enabled_actions(&self.scope, cluster, actions);
     }
-    fn next_state(&self, c: &Cluster, act: Act) -> Option<Cluster> {
-        action::happen(&self.scope, c, &act, self.mutant)
+    fn next_state(&self, cluster: &Cluster, action: Action) -> Option<Cluster> {
+        action::apply_action(&self.scope, cluster, &action, self.mutant)
     }
     fn properties(&self) -> Vec<Property<Self>> {
-        let mut all =
-            always_each!(History, TwoLeaders, Incomplete, Backward, OldRead, Alarm, NoReplay);
+        let mut properties = safety_properties!(
+            DivergentHistory,
+            TwoLeadersInTerm,
+            LeaderLacksCommittedEntry,
+            CommitIndexRegressed,
+            StaleRead,
+            AlarmRaised,
+            JournalReplayFailed
+        );
         if self.mutant.is_none() {
-            all.push(Property::<Self>::always("LIVE: it finds a leader again", |m, c| {
-                !c.digest().is_multiple_of(HEAL_ONE_OF) || heal::finds_a_leader(&m.scope, c)
-            }));
-            all.extend(self.scope.sometimes.iter().map(|s| sometimes(*s)));
+            properties.push(Property::<Self>::always(
+                "LIVE: it finds a leader again",
+                |model, cluster| {
+                    !cluster.digest().is_multiple_of(LIVENESS_SAMPLE_INTERVAL)
+                        || liveness::can_regain_leader(&model.scope, cluster)
+                },
+            ));
+            properties.extend(self.scope.required_coverage.iter().map(|s| coverage_property(*s)));
         }
-        all
+        properties
     }
 }
 
-/// Explores one scope completely, or until it is broken.
-pub fn run(scope: &Scope, mutant: Option<Mutant>, effort: Effort) -> Report {
-    let model = Checked { scope: scope.clone(), mutant };
-    explore(scope.name, model, effort, story::tell)
+/// Stops at the first violation.
+pub fn check_scope(scope: &Scope, mutant: Option<Mutant>, options: SearchOptions) -> CheckReport {
+    let model = LedgerModel { scope: scope.clone(), mutant };
+    explore(scope.name, model, options, trace::format_trace)
 }

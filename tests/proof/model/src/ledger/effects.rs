@@ -1,4 +1,4 @@
-//! What ledgers want done is done: the driver's part, as its contract has it.
+//! Executes the ledgers' effects, following the contract of the real driver.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,176 +6,182 @@ use std::sync::Arc;
 use tierce_ticket::ids::MemberId;
 use tierce_ticket::ledger::{LedgerEffect, LedgerMessage};
 
-use super::mail::{Mail, in_small_parts, is_useful};
-use super::node::{Node, SILENCE_MIN};
-use super::past::{Breach, Sign};
-use super::scope::{Fault, Scope};
+use super::envelope::{Envelope, can_have_effect, truncate_snapshot_part};
+use super::history::{CoverageEvent, Violation};
+use super::node::{HeldMessage, MIN_ELECTION_TIMEOUT, Node};
+use super::scope::{BudgetedAction, Scope};
 use super::state::Cluster;
 use crate::mutant::Mutant;
 
 impl Cluster {
-    /// Carries out what a member's ledger wants. Messages that the scope does not let travel by
-    /// themselves are put into `at_once`.
-    pub(super) fn absorb(
+    /// Messages that are ready to send go to `outbox`. With `sync_now`, all writes become durable.
+    pub(super) fn drain_effects(
         &mut self,
         i: usize,
-        syncs: bool,
+        sync_now: bool,
         mutant: Option<Mutant>,
-        at_once: &mut VecDeque<Mail>,
+        outbox: &mut VecDeque<Envelope>,
     ) {
         loop {
-            while let Some(effect) = self.node(i).ledger.poll_effect() {
-                self.carry_out(i, effect, mutant);
-                if self.broken.is_some() {
+            while let Some(effect) = self.node_mut(i).ledger.poll_effect() {
+                self.execute_effect(i, effect, mutant);
+                if self.violation.is_some() {
                     return;
                 }
             }
-            self.release(i, mutant, at_once);
-            let early = mutant == Some(Mutant::WrittenIsDurable);
-            let n = self.node(i);
-            if early {
-                n.ledger.persisted(n.clock, n.written());
+            self.release_held_messages(i, mutant, outbox);
+            let reports_early = mutant == Some(Mutant::WrittenIsDurable);
+            let node = self.node_mut(i);
+            if reports_early {
+                node.ledger.on_persisted(node.clock, node.written_count());
             }
-            if syncs && !n.unsynced.is_empty() {
-                self.sync(i);
+            if sync_now && !node.unsynced_records.is_empty() {
+                self.sync_oldest_record(i);
             } else if !self.nodes[i].ledger.has_effects() {
                 return;
             }
         }
     }
 
-    /// The oldest record is durable, and the ledger is told.
-    pub fn sync(&mut self, i: usize) {
-        let n = self.node(i);
-        let fine = n.land();
-        n.ledger.persisted(n.clock, n.synced);
-        if !fine {
-            self.broken = Some(Breach::NoReplay);
+    /// Also notifies the ledger, and records a violation if the record does not replay.
+    pub fn sync_oldest_record(&mut self, i: usize) {
+        let node = self.node_mut(i);
+        let replayed = node.sync_oldest_record();
+        node.ledger.on_persisted(node.clock, node.synced_count);
+        if !replayed {
+            self.violation = Some(Violation::JournalReplayFailed);
         }
     }
 
-    fn carry_out(&mut self, i: usize, effect: LedgerEffect, mutant: Option<Mutant>) {
+    fn execute_effect(&mut self, i: usize, effect: LedgerEffect, mutant: Option<Mutant>) {
         match effect {
-            LedgerEffect::Persist(record) => self.node(i).unsynced.push_back(record),
+            LedgerEffect::Persist(record) => self.node_mut(i).unsynced_records.push_back(record),
             LedgerEffect::Send { to, message, needs_persist } => {
-                let mutants = match message {
-                    LedgerMessage::VoteReply { .. } => Mutant::RaftTermVoteHeardFirst,
-                    _ => Mutant::AppendAnsweredFirst,
+                let early_send_mutant = match message {
+                    LedgerMessage::VoteReply { .. } => Mutant::VoteSentBeforeSync,
+                    _ => Mutant::AppendAckedBeforeSync,
                 };
-                let n = self.node(i);
-                let waits = needs_persist && mutant != Some(mutants);
-                let after = if waits { n.written() } else { 0 };
-                n.held.push_back((after, to, message));
+                let node = self.node_mut(i);
+                let waits = needs_persist && mutant != Some(early_send_mutant);
+                let required_records = if waits { node.written_count() } else { 0 };
+                node.held_messages.push_back(HeldMessage { required_records, to, message });
             }
-            LedgerEffect::Commit { upto } => self.committed(i, upto),
-            LedgerEffect::InstallSnapshot(snapshot) => self.installed(i, &snapshot),
-            LedgerEffect::Led { raft_term } => {
-                let (id, past) = (self.nodes[i].id, Arc::make_mut(&mut self.past));
-                if past.leaders.insert(raft_term, id).is_some() {
-                    self.broken = Some(Breach::TwoLeaders);
-                } else if past.leaders.len() > 1 {
-                    self.sign(Sign::SecondLeader);
+            LedgerEffect::Commit { up_to: upto } => self.handle_commit(i, upto),
+            LedgerEffect::InstallSnapshot(snapshot) => self.handle_snapshot_install(i, &snapshot),
+            LedgerEffect::BecameLeader { raft_term } => {
+                let (id, history) = (self.nodes[i].id, Arc::make_mut(&mut self.history));
+                if history.leaders_by_term.insert(raft_term, id).is_some() {
+                    self.violation = Some(Violation::TwoLeadersInTerm);
+                } else if history.leaders_by_term.len() > 1 {
+                    self.mark_coverage(CoverageEvent::SecondLeaderElected);
                 }
-                self.node(i).rounds = 0;
+                self.node_mut(i).read_round = 0;
             }
             LedgerEffect::ReadReady { context, index } => {
-                let asked = Arc::make_mut(&mut self.past).reads.remove(&context);
-                self.sign(Sign::ReadAnswered);
-                if asked.is_some_and(|floor| index < floor) {
-                    self.broken = Some(Breach::OldRead);
+                let min_index = Arc::make_mut(&mut self.history).pending_reads.remove(&context);
+                self.mark_coverage(CoverageEvent::ReadAnswered);
+                if min_index.is_some_and(|floor| index < floor) {
+                    self.violation = Some(Violation::StaleRead);
                 }
             }
             LedgerEffect::ReadFailed { context } => {
-                Arc::make_mut(&mut self.past).reads.remove(&context);
-                self.sign(Sign::ReadFailed);
+                Arc::make_mut(&mut self.history).pending_reads.remove(&context);
+                self.mark_coverage(CoverageEvent::ReadFailed);
             }
-            LedgerEffect::Alarm(_) => self.broken = Some(Breach::Alarm),
-            LedgerEffect::Followed { .. } => {}
+            LedgerEffect::Alarm(_) => self.violation = Some(Violation::AlarmRaised),
+            LedgerEffect::BecameFollower { .. } => {}
         }
     }
 
-    /// Lets go of messages whose records are durable.
-    fn release(&mut self, i: usize, mutant: Option<Mutant>, at_once: &mut VecDeque<Mail>) {
-        let n = self.node(i);
-        let (from, synced) = (n.id, n.synced);
-        let synced = if mutant == Some(Mutant::WrittenIsDurable) { n.written() } else { synced };
-        let (free, held) = std::mem::take(&mut n.held).into_iter().partition(|h| h.0 <= synced);
-        n.held = held;
-        let free: VecDeque<(u64, MemberId, LedgerMessage)> = free;
-        at_once.extend(free.into_iter().map(|(_, to, m)| Mail::new(from, to, in_small_parts(m))));
+    /// Moves messages to `outbox` once the records that they depend on are durable.
+    fn release_held_messages(
+        &mut self,
+        i: usize,
+        mutant: Option<Mutant>,
+        outbox: &mut VecDeque<Envelope>,
+    ) {
+        let node = self.node_mut(i);
+        let (from, synced) = (node.id, node.synced_count);
+        let synced =
+            if mutant == Some(Mutant::WrittenIsDurable) { node.written_count() } else { synced };
+        let (ready, held): (VecDeque<_>, _) = std::mem::take(&mut node.held_messages)
+            .into_iter()
+            .partition(|m| m.required_records <= synced);
+        node.held_messages = held;
+        outbox.extend(
+            ready.into_iter().map(|m| Envelope::new(from, m.to, truncate_snapshot_part(m.message))),
+        );
     }
 
-    /// Does something to one member, and all that follows from it in the same step.
-    pub fn act(
+    /// Applies `input` to node `i`, executes the resulting effects and checks the invariants.
+    pub fn step_node(
         &mut self,
         scope: &Scope,
         i: usize,
         mutant: Option<Mutant>,
-        what: impl FnOnce(&mut Node),
+        input: impl FnOnce(&mut Node),
     ) {
-        what(self.node(i));
-        let mut at_once = VecDeque::new();
-        self.after(scope, i, mutant, &mut at_once);
-        while let Some(mail) = at_once.pop_front()
-            && self.broken.is_none()
+        input(self.node_mut(i));
+        let mut outbox = VecDeque::new();
+        self.finish_node_step(scope, i, mutant, &mut outbox);
+        while let Some(envelope) = outbox.pop_front()
+            && self.violation.is_none()
         {
-            let asks = matches!(mail.message, LedgerMessage::PreVote { .. });
-            let answers = matches!(mail.message, LedgerMessage::PreVoteReply { .. });
-            if scope.pre_votes_travel || !(asks || answers) {
-                self.post(scope, mail);
+            let is_pre_vote = matches!(envelope.message, LedgerMessage::PreVote { .. });
+            let is_pre_vote_reply = matches!(envelope.message, LedgerMessage::PreVoteReply { .. });
+            if scope.async_pre_votes || !(is_pre_vote || is_pre_vote_reply) {
+                self.enqueue_message(scope, envelope);
                 continue;
             }
-            let to = mail.to.0 as usize - 1;
-            let Mail { from, message, .. } = mail;
-            let n = self.node(to);
-            if asks {
-                n.pass(SILENCE_MIN);
+            let to = envelope.to.0 as usize - 1;
+            let Envelope { from, message, .. } = envelope;
+            let node = self.node_mut(to);
+            if is_pre_vote {
+                node.advance_clock(MIN_ELECTION_TIMEOUT);
             }
-            n.ledger.receive(n.clock, from, message);
-            self.after(scope, to, mutant, &mut at_once);
+            node.ledger.receive(node.clock, from, message);
+            self.finish_node_step(scope, to, mutant, &mut outbox);
         }
-        self.purge();
-        self.judge_leaders();
+        self.drop_obsolete_messages();
+        self.check_leader_completeness();
     }
 
-    fn after(
+    fn finish_node_step(
         &mut self,
         scope: &Scope,
         i: usize,
         mutant: Option<Mutant>,
-        at_once: &mut VecDeque<Mail>,
+        outbox: &mut VecDeque<Envelope>,
     ) {
-        let syncs = scope.syncs_at_once || !self.may_crash(scope, i);
-        self.absorb(i, syncs, mutant, at_once);
-        if self.broken.is_some() {
+        let sync_now = scope.syncs_immediately || !self.may_crash(scope, i);
+        self.drain_effects(i, sync_now, mutant, outbox);
+        if self.violation.is_some() {
             return;
         }
         if mutant.is_none() {
-            self.nodes[i].ledger.invariants();
+            self.nodes[i].ledger.assert_invariants();
         }
-        self.node(i).settle();
+        self.node_mut(i).update_digest();
     }
 
-    /// Whether what its journal does not hold yet could still be lost.
     pub fn may_crash(&self, scope: &Scope, i: usize) -> bool {
-        self.budget[Fault::Crash as usize] > 0 && scope.active.contains(&i)
+        self.remaining_budget[BudgetedAction::Crash as usize] > 0 && scope.active_nodes.contains(&i)
     }
 
-    fn post(&mut self, scope: &Scope, mail: Mail) {
-        if scope.newest_only {
-            self.net.retain(|old| !mail.says_all_of(old));
+    fn enqueue_message(&mut self, scope: &Scope, envelope: Envelope) {
+        if scope.drops_superseded_messages {
+            self.in_flight.retain(|old| !envelope.supersedes(old));
         }
-        if !self.net.iter().any(|m| m.digest == mail.digest) {
-            self.net.push(Arc::new(mail));
+        if !self.in_flight.iter().any(|m| m.digest == envelope.digest) {
+            self.in_flight.push(Arc::new(envelope));
         }
     }
 
-    /// Drops messages that can have no effect any more.
-    fn purge(&mut self) {
+    fn drop_obsolete_messages(&mut self) {
         let nodes = &self.nodes;
-        self.net.retain(|m| {
-            let at = |id: MemberId| &nodes[id.0 as usize - 1];
-            is_useful(m, at(m.from), at(m.to))
+        self.in_flight.retain(|m| {
+            let node_by_id = |id: MemberId| &nodes[id.0 as usize - 1];
+            can_have_effect(m, node_by_id(m.from), node_by_id(m.to))
         });
     }
 }

@@ -1,36 +1,35 @@
-//! The real ledger under the model checker: three or four real `Ledger`s in the state, each with
-//! its journal, and messages between them. Only network, journals and clocks are the model's.
+//! Model checking of three or four real `Ledger`s. Only network, journals and clocks are modelled.
 //!
-//! What is explored: every order of every action in [`action`], within the budgets of each
-//! [`scope`]. What holds in all states: what is final stays final and is the same everywhere,
-//! across crashes; one leader in a Raft term, and it has all that earlier Raft terms made final; no
-//! read is older than its question; nothing that a journal holds fails to replay; no alarm; and
-//! what `Ledger::invariants` asserts.
+//! The checker explores every order of the actions in `action`, within the budgets of a `scope`.
+//! The invariants are:
+//! - Committed entries are the same everywhere, and survive crashes.
+//! - A Raft term has at most one leader, which has all entries committed in earlier Raft terms.
+//! - No read is stale, every journal replays, and no alarm is raised.
+//! - The ledger's own assertions hold.
 //!
-//! What keeps it finite (and why that hides nothing):
-//! - time is not in the state but as what a call would see of it: whether a leader was heard
-//!   lately, R11's wait, an overdue part of a snapshot. Silences end whenever they like (`Silence`,
-//!   within a budget), so CheckQuorum may end any leadership at any moment, and a campaign begin;
-//! - that the shortest silence has passed matters to a voter only when it is asked for its vote: it
-//!   passes then, or not (`Deliver`, `quiet`);
-//! - messages are a set: a second copy is a message that arrives twice, which has a budget;
-//! - one that can have no effect any more, by Raft terms and roles, is dropped; one whose arrival
-//!   would change nothing at this moment does not arrive:
-//!   all that can happen without it can happen with it;
-//! - a crash and the start after it are one step: one that is down is one that nothing reaches;
-//! - in some scopes records are durable at once (nobody crashes there: slow writes are slow
-//!   messages), and a campaign's `PreVote`s are asked and answered in the step that begins it;
-//! - where voters change, a sign of life or an answer that says no more than a newer one on the
-//!   same way is lost: what old ones do when they come late, the other scopes show;
-//! - members that stand alike at the beginning do not all campaign.
+//! These reductions keep the state space finite without hiding violations:
+//! - The state includes only the visible effects of time: recent contact with a leader, R11's wait,
+//!   and an overdue snapshot part. An election timeout may fire at any moment, within a budget, so
+//!   CheckQuorum can end any leadership and any campaign can start.
+//! - The minimum election timeout matters only when a vote request arrives, so each such delivery
+//!   is tried with and without it.
+//! - Messages in flight form a set. Duplicate delivery is an action with a budget.
+//! - A message that Raft terms and roles have made obsolete is dropped. A message that has no
+//!   effect now stays in flight, which rules out no behaviour.
+//! - A crash and the restart are one step, because downtime is equivalent to message loss.
+//! - In some scopes, writes are durable at once. Without crashes, slow writes are equivalent to
+//!   slow messages. In some, a pre-vote round completes in the step that starts it.
+//! - In scopes with voter changes, a newer heartbeat or response replaces an older one on the same
+//!   link. The other scopes cover late arrivals.
+//! - Only some of the initially symmetric members campaign.
 pub mod action;
+pub mod atomic_steps;
 pub mod check;
-pub mod collapsed;
 pub mod effects;
-pub mod heal;
-pub mod mail;
+pub mod envelope;
+pub mod history;
+pub mod liveness;
 pub mod node;
-pub mod past;
 pub mod scope;
 pub mod state;
-pub mod story;
+pub mod trace;

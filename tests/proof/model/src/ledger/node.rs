@@ -1,7 +1,7 @@
-//! One member: the real ledger, and its journal as the driver's contract has it.
+//! A member of the ledger model: the real ledger and a simulated journal.
 //!
-//! A record is first written, then durable; what speaks for it waits until then. A crash loses what
-//! is not durable, but for any number of first records that landed all the same.
+//! A record is first written and later synced. Messages that depend on it wait for the sync. A
+//! crash keeps an arbitrary prefix of the unsynced records.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -9,164 +9,171 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_ticket::ids::{LogIndex, MemberId};
-use tierce_ticket::ledger::{Ledger, LedgerDurable, LedgerMessage, LedgerRecord, LedgerSettings};
+use tierce_ticket::ledger::{DurableLedger, Ledger, LedgerMessage, LedgerRecord, LedgerSettings};
 use tierce_ticket::time::VoterTime;
 
-use super::mail::digest_of_message;
-use super::scope::CHANGE_WAIT;
-use crate::digest::digester;
+use super::envelope::message_digest;
+use super::scope::VOTER_CHANGE_WAIT;
+use crate::digest::new_hasher;
 use crate::mutant::Mutant;
 
-/// A leader heard within this is alive.
-pub const SILENCE_MIN: Duration = Duration::from_secs(1);
-/// After this every silence has lasted too long. So far apart that steps of the others between
-/// them never add up to it.
-pub const SILENCE_MAX: Duration = Duration::from_secs(100_000);
-/// How often a leader speaks: too short to count against the others.
-pub const HEARTBEAT: Duration = Duration::from_micros(1);
+/// A leader counts as alive for this long after its last message.
+pub const MIN_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// So large that the clock advances of other actions never add up to it.
+pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(100_000);
+/// So short that heartbeats never add up to an election timeout.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_micros(1);
 
-/// One member.
+/// A message that waits for a journal sync.
 #[derive(Clone, Debug)]
-pub struct Node {
-    /// Its number.
-    pub id: MemberId,
-    /// What its clock shows.
-    pub clock: VoterTime,
-    /// The real ledger.
-    pub ledger: Ledger,
-    /// What the journal holds durably.
-    pub disk: Arc<LedgerDurable>,
-    /// Records written and not yet durable, in order.
-    pub unsynced: VecDeque<LedgerRecord>,
-    /// Records durable since the start.
-    pub synced: u64,
-    /// Messages that wait for so many records.
-    pub held: VecDeque<(u64, MemberId, LedgerMessage)>,
-    /// Entries applied.
-    pub applied: LogIndex,
-    /// Reads asked in this life: the newest round of a leader.
-    pub rounds: u64,
-    /// See `digest`.
-    known: u64,
+pub struct HeldMessage {
+    /// The message is sent once the node has synced this many records.
+    pub required_records: u64,
+    pub to: MemberId,
+    pub message: LedgerMessage,
 }
 
-fn settings(id: MemberId) -> LedgerSettings {
+#[derive(Clone, Debug)]
+pub struct Node {
+    pub id: MemberId,
+    pub clock: VoterTime,
+    pub ledger: Ledger,
+    pub durable_state: Arc<DurableLedger>,
+    /// Oldest first.
+    pub unsynced_records: VecDeque<LedgerRecord>,
+    /// Counts from the last restart.
+    pub synced_count: u64,
+    pub held_messages: VecDeque<HeldMessage>,
+    pub applied_index: LogIndex,
+    /// Reads requested since this node became leader, which equals its newest round.
+    pub read_round: u64,
+    cached_digest: u64,
+}
+
+fn ledger_settings(id: MemberId) -> LedgerSettings {
     LedgerSettings {
-        me: id,
-        election_min: SILENCE_MIN,
-        election_max: SILENCE_MAX,
-        heartbeat: HEARTBEAT,
+        local_id: id,
+        min_election_timeout: MIN_ELECTION_TIMEOUT,
+        max_election_timeout: MAX_ELECTION_TIMEOUT,
+        heartbeat_interval: HEARTBEAT_INTERVAL,
         seed: 1,
-        change_wait: CHANGE_WAIT,
+        voter_change_delay: VOTER_CHANGE_WAIT,
         may_lead: true,
     }
 }
 
 impl Node {
-    /// A member that starts with this journal. Its effects are still to be drained.
-    pub fn new(id: MemberId, clock: VoterTime, disk: Arc<LedgerDurable>) -> Self {
+    /// The caller must drain the ledger's initial effects.
+    pub fn new(id: MemberId, clock: VoterTime, disk: Arc<DurableLedger>) -> Self {
         Self {
             id,
             clock,
-            ledger: Ledger::new(settings(id), (*disk).clone(), clock),
-            disk,
-            unsynced: VecDeque::new(),
-            synced: 0,
-            held: VecDeque::new(),
-            applied: LogIndex(0),
-            rounds: 0,
-            known: 0,
+            ledger: Ledger::new(ledger_settings(id), (*disk).clone(), clock),
+            durable_state: disk,
+            unsynced_records: VecDeque::new(),
+            synced_count: 0,
+            held_messages: VecDeque::new(),
+            applied_index: LogIndex(0),
+            read_round: 0,
+            cached_digest: 0,
         }
     }
 
-    /// Its clock goes on.
-    pub fn pass(&mut self, time: Duration) {
-        self.clock = self.clock + time;
+    pub fn advance_clock(&mut self, elapsed: Duration) {
+        self.clock = self.clock + elapsed;
     }
 
-    /// Records handed out since the start.
-    pub fn written(&self) -> u64 {
-        self.synced + self.unsynced.len() as u64
+    /// Counts synced and unsynced records since the last restart.
+    pub fn written_count(&self) -> u64 {
+        self.synced_count + self.unsynced_records.len() as u64
     }
 
-    /// The oldest record that is not durable becomes so; false when the journal does not replay.
-    pub fn land(&mut self) -> bool {
-        let Some(record) = self.unsynced.pop_front() else { return true };
-        self.synced += 1;
-        land_on(&mut self.disk, record)
+    /// Returns `false` if the record does not replay.
+    pub fn sync_oldest_record(&mut self) -> bool {
+        let Some(record) = self.unsynced_records.pop_front() else { return true };
+        self.synced_count += 1;
+        persist_record(&mut self.durable_state, record)
     }
 
-    /// It crashes when the first `landed` of the records written are on the disk, and starts again.
-    /// `None`: the journal does not replay.
+    /// The first `surviving` unsynced records reach the disk. Returns `None` if the journal does
+    /// not replay.
     #[must_use]
-    pub fn restarted(&self, landed: usize, mutant: Option<Mutant>) -> Option<Self> {
-        let mut disk = Arc::clone(&self.disk);
+    pub fn recover_from_crash(&self, surviving: usize, mutant: Option<Mutant>) -> Option<Self> {
+        let mut disk = Arc::clone(&self.durable_state);
         let records: Vec<&LedgerRecord> = match mutant {
-            Some(Mutant::JournalReordered) => self.unsynced.iter().rev().take(landed).collect(),
-            _ => self.unsynced.iter().take(landed).collect(),
+            Some(Mutant::JournalReordered) => {
+                self.unsynced_records.iter().rev().take(surviving).collect()
+            }
+            _ => self.unsynced_records.iter().take(surviving).collect(),
         };
-        if !records.into_iter().all(|r| land_on(&mut disk, r.clone())) || disk.check().is_err() {
+        if !records.into_iter().all(|r| persist_record(&mut disk, r.clone()))
+            || disk.validate().is_err()
+        {
             return None;
         }
         if mutant == Some(Mutant::RaftTermVoteForgotten) {
-            Arc::make_mut(&mut disk).hard.voted_for = None;
+            Arc::make_mut(&mut disk).hard_state.voted_for = None;
         }
         Some(Self::new(self.id, self.clock, disk))
     }
 
-    /// Remembers what stands for it in comparisons; to be called when it has changed.
-    pub fn settle(&mut self) {
-        let mut h = digester();
-        self.ledger.digest(self.clock, &mut h);
-        (self.applied, self.unsynced.len(), self.rounds).hash(&mut h);
-        for r in &self.unsynced {
-            digest_of_record(r, &mut h);
+    /// Must be called after every change to the node.
+    pub fn update_digest(&mut self) {
+        let mut hasher = new_hasher();
+        self.ledger.hash_state(self.clock, &mut hasher);
+        (self.applied_index, self.unsynced_records.len(), self.read_round).hash(&mut hasher);
+        for r in &self.unsynced_records {
+            hash_record(r, &mut hasher);
         }
-        for (n, to, m) in &self.held {
-            (n - self.synced, to, digest_of_message(m)).hash(&mut h);
+        for HeldMessage { required_records, to, message } in &self.held_messages {
+            (required_records - self.synced_count, to, message_digest(message)).hash(&mut hasher);
         }
-        if !self.unsynced.is_empty() {
-            // With all records durable the disk says what the ledger says.
-            let hard = self.disk.hard;
-            (hard.raft_term, hard.voted_for, hard.commit).hash(&mut h);
-            self.disk.snapshot.as_ref().map(|s| s.last_index).hash(&mut h);
-            self.disk.entries.iter().for_each(|e| (e.index, e.raft_term, e.wall_ms).hash(&mut h));
+        if !self.unsynced_records.is_empty() {
+            // Without unsynced records, the ledger's digest already covers the disk.
+            let hard = self.durable_state.hard_state;
+            (hard.raft_term, hard.voted_for, hard.commit_hint).hash(&mut hasher);
+            self.durable_state.snapshot.as_ref().map(|s| s.last_index).hash(&mut hasher);
+            self.durable_state
+                .entries
+                .iter()
+                .for_each(|e| (e.index, e.raft_term, e.wall_ms).hash(&mut hasher));
         }
-        // A fresh journal has no tail before the snapshot: what a restart will have kept.
-        self.disk.entries.first().map(|e| e.index).hash(&mut h);
-        self.disk.hard.commit.hash(&mut h);
-        self.known = h.finish();
+        // These determine the state after a restart: a rewritten journal has no entries before the
+        // snapshot.
+        self.durable_state.entries.first().map(|e| e.index).hash(&mut hasher);
+        self.durable_state.hard_state.commit_hint.hash(&mut hasher);
+        self.cached_digest = hasher.finish();
     }
 
-    /// Stands for everything on which its future depends.
+    /// Covers everything that affects future behaviour, as of the last `update_digest`.
     pub fn digest(&self) -> u64 {
-        self.known
+        self.cached_digest
     }
 }
 
-fn land_on(disk: &mut Arc<LedgerDurable>, record: LedgerRecord) -> bool {
-    let fresh = matches!(record, LedgerRecord::Snapshot(_));
-    let d = Arc::make_mut(disk);
-    if d.replay(record).is_err() {
+fn persist_record(disk: &mut Arc<DurableLedger>, record: LedgerRecord) -> bool {
+    let is_snapshot = matches!(record, LedgerRecord::Snapshot(_));
+    let durable = Arc::make_mut(disk);
+    if durable.replay(record).is_err() {
         return false;
     }
-    if fresh {
-        // The journal begins anew with the snapshot.
-        let records = d.records();
-        *d = LedgerDurable::default();
-        return records.into_iter().all(|r| d.replay(r).is_ok());
+    if is_snapshot {
+        // A snapshot rewrites the journal.
+        let records = durable.to_records();
+        *durable = DurableLedger::default();
+        return records.into_iter().all(|r| durable.replay(r).is_ok());
     }
     true
 }
 
-fn digest_of_record(record: &LedgerRecord, h: &mut impl Hasher) {
+fn hash_record(record: &LedgerRecord, hasher: &mut impl Hasher) {
     match record {
-        LedgerRecord::HardState(s) => (0_u8, s.raft_term, s.voted_for, s.commit).hash(h),
-        LedgerRecord::Entries(all) => {
-            for e in all {
-                (1_u8, e.index, e.raft_term, e.wall_ms).hash(h);
+        LedgerRecord::HardState(s) => (0_u8, s.raft_term, s.voted_for, s.commit_hint).hash(hasher),
+        LedgerRecord::Entries(entries) => {
+            for e in entries {
+                (1_u8, e.index, e.raft_term, e.wall_ms).hash(hasher);
             }
         }
-        LedgerRecord::Snapshot(s) => (2_u8, s.last_index, s.last_raft_term).hash(h),
+        LedgerRecord::Snapshot(s) => (2_u8, s.last_index, s.last_raft_term).hash(hasher),
     }
 }

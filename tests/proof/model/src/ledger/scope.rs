@@ -9,20 +9,17 @@ use tierce_ticket::entry::{Entry, Payload};
 use tierce_ticket::ids::{
     ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTerm, StoreId,
 };
-use tierce_ticket::ledger::{HardState, LedgerDurable, Snapshot};
+use tierce_ticket::ledger::{DurableLedger, HardState, Snapshot};
 use tierce_ticket::timing::Profile;
 
-use super::past::{Final, Sign};
+use super::history::{CommittedEntry, CoverageEvent};
 use super::state::Cluster;
-use crate::scope::{ScopeStep, name};
+use crate::scope::{VoterChange, member_name};
 
-/// Kinds of things that a scope allows a number of times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // named as the actions are
-pub enum Fault {
-    /// The longest silence passes at a member: a follower campaigns, a leader steps down.
-    Silence,
-    Beat,
+pub enum BudgetedAction {
+    ElectionTimeout,
+    Heartbeat,
     Duplicate,
     Crash,
     Propose,
@@ -30,243 +27,293 @@ pub enum Fault {
     Compact,
 }
 
-impl Fault {
-    /// How many kinds there are.
+impl BudgetedAction {
     pub const COUNT: usize = 7;
 }
 
-/// How a scope begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beginning {
-    /// Founding: all have entry 1 alone.
+pub enum InitialCondition {
+    /// All members have only the founding entry.
     Founding,
-    /// After a power cut of all: one leader has been, its first entry is final.
-    Rested,
-    /// Member 1 leads, all that it has is final.
-    Led,
-    /// The first two have only a snapshot; the third has an entry of a leader that it once was,
-    /// where the others' is another.
-    Behind,
+    /// All members have restarted after one leader committed its first entry.
+    AllRestarted,
+    /// Member 1 leads, and has committed its whole log.
+    LeaderElected,
+    /// Members 1 and 2 have only a snapshot. Member 3 has a conflicting entry from its own time as
+    /// leader.
+    FollowerNeedsSnapshot,
 }
 
-/// One scope.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// Its name.
     pub name: &'static str,
-    /// What it is for.
-    pub words: &'static str,
-    /// Members that are no voters at first.
-    pub spare: u32,
-    /// How it begins.
-    pub begins: Beginning,
-    /// Writes are durable in the step that asks for them. Where nobody crashes a slow write is no
-    /// more than slow messages.
-    pub syncs_at_once: bool,
-    /// `PreVote` and its answer are messages of their own. Where not, a campaign asks and hears
-    /// everybody in the step in which it begins: an answer changes nothing at the one asked, so an
-    /// earlier one could only begin a campaign that could begin anyway, or one in vain.
-    pub pre_votes_travel: bool,
-    /// Signs of life and answers that say no more than a newer one on the same way are lost: what
-    /// they do when they come late, the other scopes show.
-    pub newest_only: bool,
-    /// What may happen how often.
-    pub budget: &'static [(Fault, u8)],
-    /// Who may fall silent, crash and so on, as places; the others only take part. Members that
-    /// stand alike at the beginning need not all do the same things.
-    pub active: &'static [usize],
-    /// Changes of voters, in order.
-    pub plan: &'static [ScopeStep],
-    /// What it must have seen.
-    pub sometimes: &'static [Sign],
+    pub description: &'static str,
+    /// Members that start as non-voters.
+    pub spare_members: u32,
+    pub initial_condition: InitialCondition,
+    /// Without crashes, a slow write is equivalent to slow messages, so nothing is lost by this.
+    pub syncs_immediately: bool,
+    /// If false, a pre-vote round completes in the step that starts it. A pre-vote does not change
+    /// its receiver, so a delayed one could only start a campaign that is possible anyway, or
+    /// futile.
+    pub async_pre_votes: bool,
+    /// A newer heartbeat or response replaces an older one on the same link. The other scopes cover
+    /// late arrivals.
+    pub drops_superseded_messages: bool,
+    /// The maximum count of each action on a path. Unlisted actions are disabled.
+    pub budget: &'static [(BudgetedAction, u8)],
+    /// Indices of the nodes that may time out, crash, propose and so on. The others only respond,
+    /// which avoids exploring symmetric cases.
+    pub active_nodes: &'static [usize],
+    /// Applied in this order.
+    pub voter_changes: &'static [VoterChange],
+    /// The scope fails unless each of these events occurs on some path.
+    pub required_coverage: &'static [CoverageEvent],
 }
 
-/// Each small enough for every run.
-pub fn small() -> Vec<Scope> {
-    vec![elections(), entries(), votes(), crash(), read(), snapshot(), voters(), fourth()]
+/// Fast enough for every run.
+pub fn small_scopes() -> Vec<Scope> {
+    vec![
+        election_scope(),
+        replication_scope(),
+        vote_durability_scope(),
+        crash_scope(),
+        read_scope(),
+        snapshot_scope(),
+        replace_leader_scope(),
+        add_voter_scope(),
+    ]
 }
 
-/// The same with more of everything: for hours.
-pub fn large() -> Vec<Scope> {
-    let budget = |name: &str| -> &'static [(Fault, u8)] {
-        use Fault::{Beat, Compact, Crash, Duplicate, Propose, Read, Silence};
+/// The small scopes with larger budgets. Exploring them takes hours.
+pub fn large_scopes() -> Vec<Scope> {
+    let budget = |name: &str| -> &'static [(BudgetedAction, u8)] {
+        use BudgetedAction::{
+            Compact, Crash, Duplicate, ElectionTimeout, Heartbeat, Propose, Read,
+        };
         match name {
-            "ledger-elections" => &[(Silence, 5), (Propose, 2), (Beat, 2), (Duplicate, 2)],
-            "ledger-entries" => &[(Silence, 4), (Propose, 3), (Beat, 1), (Duplicate, 2)],
-            "ledger-votes" => &[(Silence, 4), (Crash, 3), (Propose, 1), (Beat, 1)],
-            "ledger-crash" => &[(Silence, 4), (Crash, 3), (Propose, 2), (Beat, 1), (Duplicate, 1)],
-            "ledger-read" => &[(Silence, 3), (Read, 3), (Propose, 2), (Beat, 2), (Duplicate, 2)],
-            "ledger-snapshot" => {
-                &[(Silence, 3), (Crash, 2), (Propose, 2), (Compact, 2), (Beat, 3), (Duplicate, 1)]
+            "ledger-elections" => {
+                &[(ElectionTimeout, 5), (Propose, 2), (Heartbeat, 2), (Duplicate, 2)]
             }
-            _ => &[(Silence, 4), (Propose, 1), (Beat, 4), (Crash, 1), (Duplicate, 1)],
+            "ledger-entries" => {
+                &[(ElectionTimeout, 4), (Propose, 3), (Heartbeat, 1), (Duplicate, 2)]
+            }
+            "ledger-votes" => &[(ElectionTimeout, 4), (Crash, 3), (Propose, 1), (Heartbeat, 1)],
+            "ledger-crash" => {
+                &[(ElectionTimeout, 4), (Crash, 3), (Propose, 2), (Heartbeat, 1), (Duplicate, 1)]
+            }
+            "ledger-read" => {
+                &[(ElectionTimeout, 3), (Read, 3), (Propose, 2), (Heartbeat, 2), (Duplicate, 2)]
+            }
+            "ledger-snapshot" => &[
+                (ElectionTimeout, 3),
+                (Crash, 2),
+                (Propose, 2),
+                (Compact, 2),
+                (Heartbeat, 3),
+                (Duplicate, 1),
+            ],
+            _ => &[(ElectionTimeout, 4), (Propose, 1), (Heartbeat, 4), (Crash, 1), (Duplicate, 1)],
         }
     };
-    let more = |s: Scope| Scope { budget: budget(s.name), active: &[0, 1, 2, 3], ..s };
-    small().into_iter().map(more).collect()
+    let enlarge = |s: Scope| Scope { budget: budget(s.name), active_nodes: &[0, 1, 2, 3], ..s };
+    small_scopes().into_iter().map(enlarge).collect()
 }
 
-fn elections() -> Scope {
+fn election_scope() -> Scope {
     Scope {
         name: "ledger-elections",
-        words: "from the founding on: leaders come and go, every message by itself",
-        spare: 0,
-        begins: Beginning::Founding,
-        syncs_at_once: true,
-        pre_votes_travel: true,
-        newest_only: false,
-        budget: &[(Fault::Silence, 3)],
-        active: &[0, 1],
-        plan: &[],
-        sometimes: &[Sign::SecondLeader, Sign::Overwritten, Sign::TwoLead],
+        description: "from the founding on: leaders come and go, every message by itself",
+        spare_members: 0,
+        initial_condition: InitialCondition::Founding,
+        syncs_immediately: true,
+        async_pre_votes: true,
+        drops_superseded_messages: false,
+        budget: &[(BudgetedAction::ElectionTimeout, 3)],
+        active_nodes: &[0, 1],
+        voter_changes: &[],
+        required_coverage: &[
+            CoverageEvent::SecondLeaderElected,
+            CoverageEvent::EntryOverwritten,
+            CoverageEvent::ConcurrentLeaders,
+        ],
     }
 }
 
-fn entries() -> Scope {
+fn replication_scope() -> Scope {
     Scope {
         name: "ledger-entries",
-        words: "leaders propose, and others replace what was not final",
-        begins: Beginning::Led,
-        pre_votes_travel: false,
-        budget: &[(Fault::Silence, 2), (Fault::Propose, 1)],
-        ..elections()
+        description: "leaders propose, and others replace what was not final",
+        initial_condition: InitialCondition::LeaderElected,
+        async_pre_votes: false,
+        budget: &[(BudgetedAction::ElectionTimeout, 2), (BudgetedAction::Propose, 1)],
+        ..election_scope()
     }
 }
 
-fn votes() -> Scope {
+fn vote_durability_scope() -> Scope {
     Scope {
         name: "ledger-votes",
-        words: "after a power cut of all: journals lag, and a voter crashes between two candidates",
-        begins: Beginning::Rested,
-        syncs_at_once: false,
-        pre_votes_travel: false,
-        budget: &[(Fault::Silence, 2), (Fault::Crash, 1)],
-        active: &[0, 1, 2],
-        sometimes: &[Sign::SecondLeader, Sign::Overwritten, Sign::LostUnsynced],
-        ..elections()
+        description: "after a power cut of all: journals lag, and a voter crashes between two \
+             candidates",
+        initial_condition: InitialCondition::AllRestarted,
+        syncs_immediately: false,
+        async_pre_votes: false,
+        budget: &[(BudgetedAction::ElectionTimeout, 2), (BudgetedAction::Crash, 1)],
+        active_nodes: &[0, 1, 2],
+        required_coverage: &[
+            CoverageEvent::SecondLeaderElected,
+            CoverageEvent::EntryOverwritten,
+            CoverageEvent::UnsyncedRecordsLost,
+        ],
+        ..election_scope()
     }
 }
 
-fn crash() -> Scope {
+fn crash_scope() -> Scope {
     Scope {
         name: "ledger-crash",
-        words: "journals lag; leader and followers crash and lose what was not durable",
-        begins: Beginning::Led,
-        syncs_at_once: false,
-        pre_votes_travel: false,
-        budget: &[(Fault::Silence, 1), (Fault::Crash, 2), (Fault::Propose, 1)],
-        active: &[0, 1],
-        sometimes: &[Sign::SecondLeader, Sign::Overwritten, Sign::LostUnsynced],
-        ..elections()
+        description: "journals lag; leader and followers crash and lose what was not durable",
+        initial_condition: InitialCondition::LeaderElected,
+        syncs_immediately: false,
+        async_pre_votes: false,
+        budget: &[
+            (BudgetedAction::ElectionTimeout, 1),
+            (BudgetedAction::Crash, 2),
+            (BudgetedAction::Propose, 1),
+        ],
+        active_nodes: &[0, 1],
+        required_coverage: &[
+            CoverageEvent::SecondLeaderElected,
+            CoverageEvent::EntryOverwritten,
+            CoverageEvent::UnsyncedRecordsLost,
+        ],
+        ..election_scope()
     }
 }
 
-fn read() -> Scope {
+fn read_scope() -> Scope {
     Scope {
         name: "ledger-read",
-        words: "reads at leaders, also at one that another has replaced",
-        begins: Beginning::Led,
-        pre_votes_travel: false,
-        budget: &[(Fault::Silence, 1), (Fault::Read, 2)],
-        active: &[0, 1],
-        sometimes: &[Sign::SecondLeader, Sign::TwoLead, Sign::ReadAnswered, Sign::ReadFailed],
-        ..elections()
+        description: "reads at leaders, also at one that another has replaced",
+        initial_condition: InitialCondition::LeaderElected,
+        async_pre_votes: false,
+        budget: &[(BudgetedAction::ElectionTimeout, 1), (BudgetedAction::Read, 2)],
+        active_nodes: &[0, 1],
+        required_coverage: &[
+            CoverageEvent::SecondLeaderElected,
+            CoverageEvent::ConcurrentLeaders,
+            CoverageEvent::ReadAnswered,
+            CoverageEvent::ReadFailed,
+        ],
+        ..election_scope()
     }
 }
 
-fn snapshot() -> Scope {
+fn snapshot_scope() -> Scope {
     Scope {
         name: "ledger-snapshot",
-        words: "one that is far behind gets the snapshot in parts, while more is compacted",
-        begins: Beginning::Behind,
-        pre_votes_travel: false,
-        budget: &[(Fault::Silence, 1), (Fault::Compact, 1), (Fault::Crash, 1)],
-        active: &[0, 1, 2],
-        sometimes: &[Sign::SnapshotInstalled, Sign::Compacted],
-        ..elections()
+        description: "one that is far behind gets the snapshot in parts, while more is compacted",
+        initial_condition: InitialCondition::FollowerNeedsSnapshot,
+        async_pre_votes: false,
+        budget: &[
+            (BudgetedAction::ElectionTimeout, 1),
+            (BudgetedAction::Compact, 1),
+            (BudgetedAction::Crash, 1),
+        ],
+        active_nodes: &[0, 1, 2],
+        required_coverage: &[CoverageEvent::SnapshotInstalled, CoverageEvent::Compacted],
+        ..election_scope()
     }
 }
 
-fn voters() -> Scope {
+fn replace_leader_scope() -> Scope {
     Scope {
         name: "ledger-voters",
-        words: "3 voters, 4, then 3 without the leader, which hands over; with R11's wait",
-        spare: 1,
-        begins: Beginning::Led,
-        pre_votes_travel: false,
-        newest_only: true,
+        description: "3 voters, 4, then 3 without the leader, which hands over; with R11's wait",
+        spare_members: 1,
+        initial_condition: InitialCondition::LeaderElected,
+        async_pre_votes: false,
+        drops_superseded_messages: true,
         budget: &[],
-        plan: &[ScopeStep::Add(4), ScopeStep::Remove(1)],
-        sometimes: &[Sign::VotersChangedTwice, Sign::SecondLeader, Sign::HeldByWait],
-        ..elections()
+        voter_changes: &[VoterChange::Add(4), VoterChange::Remove(1)],
+        required_coverage: &[
+            CoverageEvent::VotersChangedTwice,
+            CoverageEvent::SecondLeaderElected,
+            CoverageEvent::VoterChangeDelayed,
+        ],
+        ..election_scope()
     }
 }
 
-fn fourth() -> Scope {
+fn add_voter_scope() -> Scope {
     Scope {
         name: "ledger-fourth",
-        words: "a fourth voter comes, and another leads before that is final",
-        budget: &[(Fault::Silence, 1)],
-        plan: &[ScopeStep::Add(4)],
-        sometimes: &[Sign::SecondLeader, Sign::Overwritten, Sign::TwoLead],
-        ..voters()
+        description: "a fourth voter comes, and another leads before that is final",
+        budget: &[(BudgetedAction::ElectionTimeout, 1)],
+        voter_changes: &[VoterChange::Add(4)],
+        required_coverage: &[
+            CoverageEvent::SecondLeaderElected,
+            CoverageEvent::EntryOverwritten,
+            CoverageEvent::ConcurrentLeaders,
+        ],
+        ..replace_leader_scope()
     }
 }
 
 impl Scope {
-    /// Nothing goes wrong, for want of a budget.
+    /// Has no budget, so no faults occur.
     pub const EMPTY: Self = Self {
         name: "",
-        words: "",
-        spare: 0,
-        begins: Beginning::Founding,
-        syncs_at_once: true,
-        pre_votes_travel: false,
-        newest_only: false,
+        description: "",
+        spare_members: 0,
+        initial_condition: InitialCondition::Founding,
+        syncs_immediately: true,
+        async_pre_votes: false,
+        drops_superseded_messages: false,
         budget: &[],
-        active: &[],
-        plan: &[],
-        sometimes: &[],
+        active_nodes: &[],
+        voter_changes: &[],
+        required_coverage: &[],
     };
 
-    /// The scope of this name, in its small size.
-    pub fn named(name: &str) -> Option<Self> {
-        small().into_iter().find(|s| s.name == name)
+    /// Searches only the small scopes.
+    pub fn find_by_name(name: &str) -> Option<Self> {
+        small_scopes().into_iter().find(|s| s.name == name)
     }
 
-    /// What a configuration says of a member.
-    pub fn info(id: MemberId) -> MemberInfo {
+    pub fn member_info(id: MemberId) -> MemberInfo {
         MemberInfo {
-            name: name(id.0 as usize - 1),
+            name: member_name(id.0 as usize - 1),
             role: Role::Arbitrator,
             store: StoreId([id.0 as u8; 16]),
             addresses: vec![],
         }
     }
 
-    fn founding() -> Configuration {
+    fn founding_configuration() -> Configuration {
         Configuration {
             cluster: ClusterId([1; 16]),
             generation: Generation(0),
-            voters: (1..=3).map(|id| (MemberId(id), Self::info(MemberId(id)))).collect(),
+            voters: (1..=3).map(|id| (MemberId(id), Self::member_info(MemberId(id)))).collect(),
             learners: BTreeMap::new(),
-            next_member: MemberId(4),
+            next_member_id: MemberId(4),
             timing: Profile::Lan.timing(),
             digest: [0; 16],
         }
     }
 
-    fn budgets(&self) -> [u8; Fault::COUNT] {
-        let mut all = [0; Fault::COUNT];
+    fn initial_budget(&self) -> [u8; BudgetedAction::COUNT] {
+        let mut budget = [0; BudgetedAction::COUNT];
         for (fault, times) in self.budget {
-            all[*fault as usize] = *times;
+            budget[*fault as usize] = *times;
         }
-        all
+        budget
     }
 
-    /// The state to begin with.
-    pub fn begin(&self) -> Cluster {
-        let durable = LedgerDurable::founding(Self::founding().with_simulated_keys());
+    pub fn initial_state(&self) -> Cluster {
+        let durable =
+            DurableLedger::from_founding(Self::founding_configuration().with_simulated_keys());
         let entry = |index, raft_term| Entry {
             index: LogIndex(index),
             raft_term: RaftTerm(raft_term),
@@ -276,58 +323,61 @@ impl Scope {
         let hard = |raft_term, vote, commit| HardState {
             raft_term: RaftTerm(raft_term),
             voted_for: Some(MemberId(vote)),
-            commit: LogIndex(commit),
+            commit_hint: LogIndex(commit),
         };
-        let mut all = vec![entry(2, 1)];
-        let rested = LedgerDurable {
-            hard: hard(1, 1, 2),
-            entries: [durable.entries.clone(), all.clone()].concat(),
-            ..LedgerDurable::default()
+        let mut later_entries = vec![entry(2, 1)];
+        let restarted = DurableLedger {
+            hard_state: hard(1, 1, 2),
+            entries: [durable.entries.clone(), later_entries.clone()].concat(),
+            ..DurableLedger::default()
         };
-        let mut disks = match self.begins {
-            Beginning::Founding => {
-                all.clear();
+        let mut disks = match self.initial_condition {
+            InitialCondition::Founding => {
+                later_entries.clear();
                 vec![durable.clone(); 3]
             }
-            Beginning::Rested | Beginning::Led => vec![rested; 3],
-            Beginning::Behind => {
-                all.extend([entry(3, 3), entry(4, 3)]);
-                let left = LedgerDurable {
-                    hard: hard(2, 3, 2),
-                    entries: [rested.entries, vec![entry(3, 2)]].concat(),
-                    ..LedgerDurable::default()
+            InitialCondition::AllRestarted | InitialCondition::LeaderElected => vec![restarted; 3],
+            InitialCondition::FollowerNeedsSnapshot => {
+                later_entries.extend([entry(3, 3), entry(4, 3)]);
+                let lagging = DurableLedger {
+                    hard_state: hard(2, 3, 2),
+                    entries: [restarted.entries, vec![entry(3, 2)]].concat(),
+                    ..DurableLedger::default()
                 };
-                vec![LedgerDurable::default(), LedgerDurable::default(), left]
+                vec![DurableLedger::default(), DurableLedger::default(), lagging]
             }
         };
-        let finals: Vec<Final> = durable.entries.iter().chain(&all).fold(Vec::new(), |mut f, e| {
-            f.push(Final::after(f.last(), e, e.raft_term));
-            f
-        });
-        if let (Beginning::Behind, Some(last)) = (self.begins, finals.last()) {
+        let committed: Vec<CommittedEntry> =
+            durable.entries.iter().chain(&later_entries).fold(Vec::new(), |mut f, e| {
+                f.push(CommittedEntry::new(f.last(), e, e.raft_term));
+                f
+            });
+        if let (InitialCondition::FollowerNeedsSnapshot, Some(last)) =
+            (self.initial_condition, committed.last())
+        {
             let snapshot = Snapshot {
                 last_index: LogIndex(4),
                 last_raft_term: RaftTerm(3),
-                configuration: Self::founding(),
+                configuration: Self::founding_configuration(),
                 config_index: ConfigIndex(1),
-                state: last.state(),
+                state: last.snapshot_state(),
             };
-            for d in &mut disks[..2] {
-                (d.hard, d.snapshot) = (hard(3, 1, 4), Some(snapshot.clone()));
+            for disk in &mut disks[..2] {
+                (disk.hard_state, disk.snapshot) = (hard(3, 1, 4), Some(snapshot.clone()));
             }
         }
-        disks.extend((0..self.spare).map(|_| LedgerDurable::default()));
-        let mut c = Cluster::new(disks, finals);
-        for (raft_term, leader) in all.iter().map(|e| (e.raft_term, MemberId(1))) {
-            Arc::make_mut(&mut c.past).leaders.insert(raft_term, leader);
+        disks.extend((0..self.spare_members).map(|_| DurableLedger::default()));
+        let mut cluster = Cluster::new(disks, committed);
+        for (raft_term, leader) in later_entries.iter().map(|e| (e.raft_term, MemberId(1))) {
+            Arc::make_mut(&mut cluster.history).leaders_by_term.insert(raft_term, leader);
         }
-        if self.begins == Beginning::Led {
-            c = super::heal::led_by_first(self, c);
+        if self.initial_condition == InitialCondition::LeaderElected {
+            cluster = super::liveness::elect_first_node(self, cluster);
         }
-        c.budget = self.budgets();
-        c
+        cluster.remaining_budget = self.initial_budget();
+        cluster
     }
 }
 
-/// R11's wait in this model.
-pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
+/// R11's minimum time between two voter changes.
+pub const VOTER_CHANGE_WAIT: Duration = Duration::from_secs(10);

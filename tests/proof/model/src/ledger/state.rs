@@ -1,4 +1,4 @@
-//! The state: members, messages on their way, what was seen, and what may still go wrong.
+//! The state of the ledger model: nodes, messages in flight, history and remaining budgets.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -6,93 +6,89 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::ids::MemberId;
-use tierce_ticket::ledger::{LedgerDurable, LedgerRole};
+use tierce_ticket::ledger::{DurableLedger, LedgerRole};
 use tierce_ticket::time::VoterTime;
 
-use crate::digest::digester;
+use crate::digest::new_hasher;
 
-use super::mail::Mail;
+use super::envelope::Envelope;
+use super::history::{CommittedEntry, CoverageEvent, History, Violation};
 use super::node::Node;
-use super::past::{Breach, Final, Past, Sign};
-use super::scope::Fault;
+use super::scope::BudgetedAction;
 
-/// The state.
 #[derive(Clone)]
 pub struct Cluster {
-    /// All members.
     pub nodes: Vec<Arc<Node>>,
-    /// A set: the same message twice is one that may arrive twice (`Duplicate`).
-    pub net: Vec<Arc<Mail>>,
-    /// What was seen.
-    pub past: Arc<Past>,
-    /// What may still go wrong, by kind.
-    pub budget: [u8; Fault::COUNT],
-    /// Steps of the plan that are done.
-    pub changes: u8,
-    /// Signs of the last step; not compared.
-    pub signs: u32,
-    /// A rule that was seen broken.
-    pub broken: Option<Breach>,
+    /// A set. Duplicates are modelled by the `Duplicate` action.
+    pub in_flight: Vec<Arc<Envelope>>,
+    pub history: Arc<History>,
+    /// Indexed by `BudgetedAction`.
+    pub remaining_budget: [u8; BudgetedAction::COUNT],
+    pub voter_change_count: u8,
+    /// One bit per `CoverageEvent` of the last step. Not part of the digest.
+    pub coverage_bits: u32,
+    pub violation: Option<Violation>,
 }
 
 impl Cluster {
-    /// All members start with these journals.
-    pub fn new(disks: Vec<LedgerDurable>, finals: Vec<Final>) -> Self {
+    /// Starts one node from each journal, with ids from 1.
+    pub fn new(disks: Vec<DurableLedger>, committed: Vec<CommittedEntry>) -> Self {
         let clock = VoterTime::from_nanos(1_000_000_000_000);
-        let mut c = Self {
+        let mut cluster = Self {
             nodes: Vec::new(),
-            net: Vec::new(),
-            past: Arc::new(Past { finals, ..Past::default() }),
-            budget: [0; Fault::COUNT],
-            changes: 0,
-            signs: 0,
-            broken: None,
+            in_flight: Vec::new(),
+            history: Arc::new(History { committed, ..History::default() }),
+            remaining_budget: [0; BudgetedAction::COUNT],
+            voter_change_count: 0,
+            coverage_bits: 0,
+            violation: None,
         };
         for (disk, id) in disks.into_iter().zip(1..) {
-            c.nodes.push(Arc::new(Node::new(MemberId(id), clock, Arc::new(disk))));
+            cluster.nodes.push(Arc::new(Node::new(MemberId(id), clock, Arc::new(disk))));
         }
-        for i in 0..c.nodes.len() {
-            // Nothing leaves a member that only starts, so the scope plays no part.
-            c.absorb(i, true, None, &mut VecDeque::new());
-            c.node(i).settle();
+        for i in 0..cluster.nodes.len() {
+            // A starting node sends nothing, so no scope is needed.
+            cluster.drain_effects(i, true, None, &mut VecDeque::new());
+            cluster.node_mut(i).update_digest();
         }
-        c
+        cluster
     }
 
-    /// A member, to change it.
-    pub fn node(&mut self, i: usize) -> &mut Node {
+    /// Clones the node if other states share it.
+    pub fn node_mut(&mut self, i: usize) -> &mut Node {
         Arc::make_mut(&mut self.nodes[i])
     }
-    /// Marks that something happened.
-    pub fn sign(&mut self, sign: Sign) {
-        self.signs |= 1 << sign as u32;
+    pub fn mark_coverage(&mut self, event: CoverageEvent) {
+        self.coverage_bits |= 1 << event as u32;
     }
-    /// Whether it happened in the last step.
-    pub fn has(&self, sign: Sign) -> bool {
-        self.signs & (1 << sign as u32) != 0
+    /// Considers only the last step.
+    pub fn has_coverage(&self, event: CoverageEvent) -> bool {
+        self.coverage_bits & (1 << event as u32) != 0
     }
-    /// One fault of this kind less may follow. While a cluster heals, nobody counts: it ends at 0.
-    pub(super) fn spend(&mut self, fault: Fault) {
-        let left = &mut self.budget[fault as usize];
-        *left = left.saturating_sub(1);
+    /// Saturates at 0, because the liveness check ignores budgets.
+    pub(super) fn spend_budget(&mut self, fault: BudgetedAction) {
+        let remaining = &mut self.remaining_budget[fault as usize];
+        *remaining = remaining.saturating_sub(1);
     }
 
-    /// Whether this member leads.
-    pub fn leads(&self, i: usize) -> bool {
+    pub fn is_leader(&self, i: usize) -> bool {
         self.nodes[i].ledger.role() == LedgerRole::Leader
     }
 
-    /// What makes two states the same.
+    /// States with equal digests are treated as identical.
     pub fn digest(&self) -> u64 {
-        let mut h = digester();
-        for n in &self.nodes {
-            n.digest().hash(&mut h);
+        let mut hasher = new_hasher();
+        for node in &self.nodes {
+            node.digest().hash(&mut hasher);
         }
-        self.net.iter().fold(0_u64, |s, m| s.wrapping_add(m.digest)).hash(&mut h);
-        self.past.finals.iter().for_each(|f| (f.prefix, f.raft_term).hash(&mut h));
-        (&self.past.leaders, &self.past.reads).hash(&mut h);
-        (self.budget, self.changes, self.broken).hash(&mut h);
-        h.finish()
+        self.in_flight.iter().fold(0_u64, |s, m| s.wrapping_add(m.digest)).hash(&mut hasher);
+        self.history
+            .committed
+            .iter()
+            .for_each(|f| (f.prefix_digest, f.commit_term).hash(&mut hasher));
+        (&self.history.leaders_by_term, &self.history.pending_reads).hash(&mut hasher);
+        (self.remaining_budget, self.voter_change_count, self.violation).hash(&mut hasher);
+        hasher.finish()
     }
 }
 
@@ -108,6 +104,6 @@ impl PartialEq for Cluster {
 }
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&super::story::picture(self))
+        f.write_str(&super::trace::format_state(self))
     }
 }

@@ -1,31 +1,32 @@
-//! The agent's process around the runner's real core: the holder, and the link to the guard.
+//! A simulated agent: the real runner core, with models of the holder and the guard connection.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tierce_enforcement::lease::Lease;
-use tierce_enforcement::limits::STOP_TIMEOUT;
+use tierce_enforcement::limits::DEFAULT_STOP_TIMEOUT;
 use tierce_enforcement::runner::{
-    Effect, Input, Machine, PartPlan, Plan, RunPhase, Telling, Verdict,
+    Effect, Input, LifecycleEvent, ResourceActionResult, ResourceRunPlan, RunPhase, TicketRunPlan,
+    TicketStateMachine,
 };
 use tierce_guard::core as guard;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::executor::Job;
-use super::guard::{Reply, Socket, TICKET, boot_time};
+use super::guard::{GuardReply, GuardSocket, TICKET, boot_time};
 use super::host::Host;
-use super::{Case, Ledger, TICK, ms};
+use super::{Case, LedgerModel, TICK, ms};
 
-const REARM: Duration = ms(100);
+const ARM_RETRY_INTERVAL: Duration = ms(100);
 
 fn holder_time(instant: Duration) -> HolderTime {
     HolderTime::from_nanos(instant.as_nanos() as u64)
 }
 
-/// What the holder has last ordered or heard.
+/// The state of the services according to the holder's last command or the runner's last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Holding {
+enum HolderPhase {
     Inherited,
     Running,
     Stopping,
@@ -34,8 +35,8 @@ enum Holding {
 
 #[derive(Debug, Default)]
 struct GuardLink {
-    /// [`Socket::opened_at`] of the connected guard.
-    peer: Option<Duration>,
+    /// Identifies the connected guard process. A change means that the guard died or restarted.
+    guard_opened_at: Option<Duration>,
     wanted_term: Option<guard::Term>,
     is_armed: bool,
     arm_at: Option<Duration>,
@@ -43,89 +44,89 @@ struct GuardLink {
 }
 
 pub(super) struct Agent {
-    machine: Machine,
+    runner: TicketStateMachine,
     /// The actions under way, with their serial numbers.
     jobs: Vec<(u64, Job)>,
     link: GuardLink,
-    ticket: Option<(Term, Holding)>,
+    ticket: Option<(Term, HolderPhase)>,
     deadline: Option<Duration>,
     renew_at: Duration,
-    last_turn: Duration,
+    last_tick_at: Duration,
 }
 
 impl Agent {
     pub(super) fn new(host: &Host) -> Self {
-        let part = |index: usize| PartPlan {
+        let part = |index: usize| ResourceRunPlan {
             name: index.to_string(),
             start_timeout: ms(20_000),
-            stop_timeout: STOP_TIMEOUT,
+            stop_timeout: DEFAULT_STOP_TIMEOUT,
             monitor_timeout: ms(20_000),
             monitor_interval: Some(ms(2_000)),
-            restarts: 3,
+            max_restarts: 3,
             is_cluster: false,
         };
-        let plan = Plan {
-            parts: (0..host.resources.len()).map(part).collect(),
-            guarded: true,
+        let plan = TicketRunPlan {
+            resources: (0..host.resources.len()).map(part).collect(),
+            requires_guard: true,
             stop_budget: host.timing.stop_budget,
-            ..Plan::default()
+            ..TicketRunPlan::default()
         };
         let grace = host.stop_at.unwrap_or(host.now + host.timing.promise).max(host.now);
         Self {
-            machine: Machine::new(plan, holder_time(host.now), holder_time(grace)),
+            runner: TicketStateMachine::new(plan, holder_time(host.now), holder_time(grace)),
             jobs: Vec::new(),
             link: GuardLink::default(),
             ticket: None,
             deadline: None,
             renew_at: host.now + ms(200),
-            last_turn: host.now,
+            last_tick_at: host.now,
         }
     }
 
-    pub(super) fn has_started(&self) -> bool {
-        self.machine.phase() == RunPhase::Running
+    pub(super) fn has_started_services(&self) -> bool {
+        self.runner.phase() == RunPhase::Running
     }
 
-    pub(super) fn is_acting(&self) -> bool {
+    pub(super) fn has_running_jobs(&self) -> bool {
         !self.jobs.is_empty()
     }
 
     /// `ledger` is `None` during a cut, and `socket` while there is no guard.
-    pub(super) fn turn(
+    pub(super) fn tick(
         &mut self,
         host: &mut Host,
-        ledger: Option<&mut Ledger>,
-        socket: Option<&mut Socket>,
+        ledger: Option<&mut LedgerModel>,
+        socket: Option<&mut GuardSocket>,
     ) {
-        if host.now > std::mem::replace(&mut self.last_turn, host.now) + TICK {
-            if self.machine.phase() == RunPhase::Starting && Some(host.now) > self.deadline {
-                host.cover(Case::ThawDuringStart);
+        if host.now > std::mem::replace(&mut self.last_tick_at, host.now) + TICK {
+            if self.runner.phase() == RunPhase::Starting && Some(host.now) > self.deadline {
+                host.record_coverage(Case::ThawDuringStart);
             }
             // After a freeze, the runner's tasks may run before the holder's.
             self.run_jobs(host);
         }
         self.run_jobs(host);
         if let Some(ledger) = ledger.filter(|_| host.now >= self.renew_at) {
-            self.renew(host, ledger);
+            self.renew_lease(host, ledger);
         }
-        if let Some((term, Holding::Running)) = self.ticket
+        if let Some((term, HolderPhase::Running)) = self.ticket
             && host.now >= self.stop_at(host)
         {
-            self.ticket = Some((term, Holding::Stopping));
-            self.step(host, Input::Stop { term, by: holder_time(self.stop_at(host)) });
+            self.ticket = Some((term, HolderPhase::Stopping));
+            self.step_runner(host, Input::Stop { term, stop_at: holder_time(self.stop_at(host)) });
         }
-        if self.machine.poll_deadline().is_some_and(|at| at <= holder_time(host.now)) {
-            let was_planned = self.machine.needs_lease();
-            self.step(host, Input::Tick);
-            if was_planned && !self.machine.needs_lease() {
-                host.cover(Case::LapseDuringMove);
+        if self.runner.poll_deadline().is_some_and(|at| at <= holder_time(host.now)) {
+            let was_planned = self.runner.needs_renewals();
+            self.step_runner(host, Input::Tick);
+            if was_planned && !self.runner.needs_renewals() {
+                host.record_coverage(Case::LapseDuringMove);
             }
         }
-        self.talk_to_guard(host, socket);
+        self.exchange_guard_messages(host, socket);
     }
 
     fn stop_at(&self, host: &Host) -> Duration {
-        let reserve = host.timing.watchdog_stretched() + host.timing.stop_budget;
+        let reserve = host.timing.watchdog_with_drift() + host.timing.stop_budget;
         self.deadline.unwrap_or_default().saturating_sub(reserve)
     }
 
@@ -138,86 +139,99 @@ impl Agent {
         let mut results = Vec::new();
         self.jobs.retain_mut(|(serial, job)| {
             let Some(verdict) = job.poll(host) else { return true };
-            results.push(Input::Acted { part: job.index, serial: *serial, verdict });
+            results.push(Input::ActionFinished {
+                resource_index: job.resource_index,
+                serial: *serial,
+                result: verdict,
+            });
             false
         });
         for result in results {
-            self.step(host, result);
+            self.step_runner(host, result);
         }
-        self.carry_out(host);
+        self.execute_effects(host);
     }
 
-    fn renew(&mut self, host: &mut Host, ledger: &mut Ledger) {
-        self.renew_at = host.now + host.timing.renew_every;
-        let is_lost = |(term, _): &mut (Term, _)| !ledger.is_ours || term.0 != ledger.term;
-        if let Some((term, holding)) = self.ticket.take_if(is_lost) {
-            if holding != Holding::Stopped {
-                self.step(host, Input::Stop { term, by: holder_time(self.stop_at(host)) });
+    fn renew_lease(&mut self, host: &mut Host, ledger: &mut LedgerModel) {
+        self.renew_at = host.now + host.timing.renew_interval;
+        let is_lost = |(term, _): &mut (Term, _)| !ledger.is_held_locally || term.0 != ledger.term;
+        if let Some((term, phase)) = self.ticket.take_if(is_lost) {
+            if phase != HolderPhase::Stopped {
+                self.step_runner(
+                    host,
+                    Input::Stop { term, stop_at: holder_time(self.stop_at(host)) },
+                );
             }
-            self.step(host, Input::Forget(term));
+            self.step_runner(host, Input::TicketLost(term));
         }
-        if !ledger.is_ours {
+        if !ledger.is_held_locally {
             return;
         }
-        ledger.deadline = host.now + host.timing.holder_time();
+        ledger.deadline = host.now + host.timing.usable_lease();
         self.deadline = Some(ledger.deadline);
         host.stop_at = Some(self.stop_at(host));
         if let (Some(_), Some(lease)) = (self.link.wanted_term, self.guard_lease(host)) {
-            self.link.outbox.push_back(guard::Input::ArmAll { lease });
+            self.link.outbox.push_back(guard::Input::RenewAll { lease });
             self.link.arm_at = (!self.link.is_armed).then_some(host.now);
         }
-        if self.machine.awaits_renewal(holder_time(host.now)) {
-            self.step(host, Input::Tick);
+        if self.runner.awaits_renewal(holder_time(host.now)) {
+            self.step_runner(host, Input::Tick);
         }
         self.publish_lease(host);
 
-        let (term, holding) = self.ticket.unwrap_or((Term(ledger.term), Holding::Inherited));
-        match (holding, ledger.is_moving) {
-            (Holding::Inherited | Holding::Stopped, false) => {
-                self.ticket = Some((term, Holding::Running));
-                self.step(host, Input::Run(term));
+        let (term, phase) = self.ticket.unwrap_or((Term(ledger.term), HolderPhase::Inherited));
+        match (phase, ledger.is_moving) {
+            (HolderPhase::Inherited | HolderPhase::Stopped, false) => {
+                self.ticket = Some((term, HolderPhase::Running));
+                self.step_runner(host, Input::Run(term));
             }
-            (Holding::Inherited | Holding::Running, true) => {
-                self.ticket = Some((term, Holding::Stopping));
-                self.step(host, Input::PlannedStop { term, by: holder_time(self.stop_at(host)) });
+            (HolderPhase::Inherited | HolderPhase::Running, true) => {
+                self.ticket = Some((term, HolderPhase::Stopping));
+                self.step_runner(
+                    host,
+                    Input::PlannedStop { term, stop_at: holder_time(self.stop_at(host)) },
+                );
             }
-            (Holding::Stopped, true) => {
+            (HolderPhase::Stopped, true) => {
                 host.log(format_args!("released"));
-                ledger.is_ours = false;
+                ledger.is_held_locally = false;
             }
-            (Holding::Running, false) => {
-                ledger.is_moving = self.machine.phase() == RunPhase::Failed;
+            (HolderPhase::Running, false) => {
+                ledger.is_moving = self.runner.phase() == RunPhase::Failed;
             }
-            (Holding::Stopping, _) => {}
+            (HolderPhase::Stopping, _) => {}
         }
     }
 
-    fn talk_to_guard(&mut self, host: &mut Host, mut socket: Option<&mut Socket>) {
+    fn exchange_guard_messages(&mut self, host: &mut Host, mut socket: Option<&mut GuardSocket>) {
         let peer = socket.as_ref().map(|socket| socket.opened_at);
-        if peer != self.link.peer {
+        if peer != self.link.guard_opened_at {
             if let Some(socket) = &mut socket {
                 socket.replies.clear();
             }
-            if std::mem::replace(&mut self.link.peer, peer).is_some() {
-                self.step(host, Input::GuardLost);
+            if std::mem::replace(&mut self.link.guard_opened_at, peer).is_some() {
+                self.step_runner(host, Input::GuardLost);
             }
             (self.link.is_armed, self.link.arm_at) = (false, Some(host.now));
         }
         let Some(socket) = socket else { return };
         while let Some(reply) = socket.replies.pop_front() {
             match reply {
-                Reply::Event => {
+                GuardReply::StopEvent => {
                     self.link.is_armed = false;
-                    self.step(host, Input::Disturbed);
+                    self.step_runner(host, Input::ExternalChange);
                 }
-                Reply::Arming(term, guard::Verdict::Done)
+                GuardReply::ArmResult(term, guard::InputOutcome::Accepted)
                     if self.link.wanted_term == Some(term) =>
                 {
                     self.link.is_armed = true;
-                    self.step(host, Input::Armed(Term(term.0)));
+                    self.step_runner(host, Input::GuardArmed(Term(term.0)));
                 }
-                Reply::Arming(_, guard::Verdict::Done | guard::Verdict::BadTimes) => {}
-                Reply::Arming(..) => self.link.arm_at = Some(host.now + REARM),
+                GuardReply::ArmResult(
+                    _,
+                    guard::InputOutcome::Accepted | guard::InputOutcome::InvalidLease,
+                ) => {}
+                GuardReply::ArmResult(..) => self.link.arm_at = Some(host.now + ARM_RETRY_INTERVAL),
             }
         }
         socket.requests.append(&mut self.link.outbox);
@@ -228,60 +242,76 @@ impl Agent {
         }
     }
 
-    fn step(&mut self, host: &mut Host, input: Input) {
+    fn step_runner(&mut self, host: &mut Host, input: Input) {
         if !matches!(input, Input::Tick) {
             host.log(format_args!("runner: {input:?}"));
         }
-        self.machine.set_lease(holder_time(self.stop_at(host)));
-        self.machine.step(holder_time(host.now), input);
+        self.runner.set_lease_stop_at(holder_time(self.stop_at(host)));
+        self.runner.handle_input(holder_time(host.now), input);
         self.publish_lease(host);
-        self.carry_out(host);
+        self.execute_effects(host);
     }
 
     fn publish_lease(&self, host: &mut Host) {
         let (now, stop_at) = (host.now, self.stop_at(host));
-        if self.machine.needs_lease() {
-            let (term, cut_at) = (self.machine.term().0, stop_at + host.timing.stop_budget);
-            host.publish(Lease { term, stop_at, cut_at, has_non_members: false });
-        } else if self.machine.phase() == RunPhase::Stopped {
+        if self.runner.needs_renewals() {
+            let (term, cut_at) = (self.runner.term().0, stop_at + host.timing.stop_budget);
+            host.publish_lease(Lease {
+                term,
+                stop_at,
+                egress_cutoff_at: cut_at,
+                has_unenrolled_dependents: false,
+            });
+        } else if self.runner.phase() == RunPhase::Stopped {
             host.guarded_term = None;
-            if let Some(lease) = host.lease_file.filter(|lease| lease.cut_at > now) {
-                host.publish(Lease { stop_at: now, cut_at: now, ..lease });
+            if let Some(lease) = host.lease_file.filter(|lease| lease.egress_cutoff_at > now) {
+                host.publish_lease(Lease { stop_at: now, egress_cutoff_at: now, ..lease });
             }
         }
     }
 
-    fn carry_out(&mut self, host: &mut Host) {
-        while let Some(effect) = self.machine.poll_effect() {
+    fn execute_effects(&mut self, host: &mut Host) {
+        while let Some(effect) = self.runner.poll_effect() {
             host.log(format_args!("runner: {effect:?}"));
             match effect {
-                Effect::Act { part, serial, action, timeout, .. } => {
+                Effect::RunAction { resource_index: part, serial, action, timeout, .. } => {
                     self.jobs.push((serial, Job::new(part, action, timeout)));
                 }
-                Effect::Cancel { part } => {
-                    if let Some(at) = self.jobs.iter().position(|(_, job)| job.index == part) {
-                        let (serial, _) = self.jobs.remove(at);
-                        self.step(host, Input::Acted { part, serial, verdict: Verdict::Cancelled });
+                Effect::CancelAction { resource_index: part } => {
+                    if let Some(position) =
+                        self.jobs.iter().position(|(_, job)| job.resource_index == part)
+                    {
+                        let (serial, _) = self.jobs.remove(position);
+                        self.step_runner(
+                            host,
+                            Input::ActionFinished {
+                                resource_index: part,
+                                serial,
+                                result: ResourceActionResult::Cancelled,
+                            },
+                        );
                     }
                 }
-                Effect::Arm(term) => {
+                Effect::ArmGuard(term) => {
                     host.guarded_term = Some(term.0);
                     self.link.wanted_term = Some(guard::Term(term.0));
                     (self.link.is_armed, self.link.arm_at) = (false, Some(host.now));
                 }
-                Effect::Disarm(term) if self.link.wanted_term.take().is_some() => {
+                Effect::DisarmGuard(term) if self.link.wanted_term.take().is_some() => {
                     let term = guard::Term(term.0);
                     self.link.outbox.push_back(guard::Input::Disarm { ticket: TICKET, term });
                 }
-                Effect::Tell(Telling::Started { .. }) if host.now < self.stop_at(host) => {
+                Effect::NotifyAgent(LifecycleEvent::Started { .. })
+                    if host.now < self.stop_at(host) =>
+                {
                     host.lapsed_at = None;
                 }
-                Effect::Tell(Telling::Stopped { term, took })
-                    if self.ticket == Some((term, Holding::Stopping)) =>
+                Effect::NotifyAgent(LifecycleEvent::Stopped { term, elapsed: took })
+                    if self.ticket == Some((term, HolderPhase::Stopping)) =>
                 {
-                    self.ticket = Some((term, Holding::Stopped));
+                    self.ticket = Some((term, HolderPhase::Stopped));
                     if took > host.timing.promise && host.lapsed_at.is_none() {
-                        host.cover(Case::SlowMove);
+                        host.record_coverage(Case::SlowMove);
                     }
                 }
                 _ => {}

@@ -1,184 +1,210 @@
-//! The executor's actions, in the agent and in the guard's command.
+//! Models the executor's resource actions, as run by the agent and by the guard's stop command.
 
 use std::time::Duration;
 
 use tierce_enforcement::lease::permits_start;
-use tierce_enforcement::runner::{Action, Verdict};
-use tierce_enforcement::stop::{Attempt, FollowUp, trusts_probe, yields_to_kill};
+use tierce_enforcement::runner::{Action, ResourceActionResult};
+use tierce_enforcement::stop::{
+    StopAttemptResult, StopEscalation, is_preempted_by_kill, is_probe_trustworthy,
+};
 
-use super::host::{Host, Kind, Phase, Records, StopBehavior};
+use super::host::{ExecutorRecords, Host, ServiceKind, ServicePhase, StopBehavior};
 use super::{Case, ms};
 
-const KILL_WAIT: Duration = ms(5_000);
+const KILL_TIMEOUT: Duration = ms(5_000);
 const SIGTERM_LATENCY: Duration = ms(50);
 
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum JobStage {
     Queued,
     Starting,
-    Stopping { yields: bool, is_premature: bool },
+    Stopping { yields_to_kill: bool, is_premature: bool },
     Terminating { repeats_action: bool },
     Killing { repeats_action: bool },
-    Repeating,
+    RepeatingStop,
 }
 
 /// One action on one resource. It makes progress only while its process runs.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub(super) index: usize,
+    pub(super) resource_index: usize,
     pub(super) action: Action,
     timeout: Duration,
-    stage: Stage,
+    stage: JobStage,
     expires_at: Duration,
 }
 
-fn failure(reason: &str) -> Verdict {
-    Verdict::Failed { why: reason.to_owned(), fatal: false }
+fn failed_verdict(reason: &str) -> ResourceActionResult {
+    ResourceActionResult::Failed { reason: reason.to_owned(), is_fatal: false }
 }
 
 impl Job {
     pub(super) fn new(index: usize, action: Action, timeout: Duration) -> Self {
-        Self { index, action, timeout, stage: Stage::Queued, expires_at: Duration::MAX }
+        Self {
+            resource_index: index,
+            action,
+            timeout,
+            stage: JobStage::Queued,
+            expires_at: Duration::MAX,
+        }
     }
 
     /// Returns the result once the action has ended.
-    pub(super) fn poll(&mut self, host: &mut Host) -> Option<Verdict> {
-        let (index, now) = (self.index, host.now);
+    pub(super) fn poll(&mut self, host: &mut Host) -> Option<ResourceActionResult> {
+        let (index, now) = (self.resource_index, host.now);
         let is_kill_due = host.lease_file.is_some_and(|lease| now >= lease.kill_at());
-        if is_kill_due && matches!(self.stage, Stage::Stopping { .. } | Stage::Terminating { .. }) {
+        if is_kill_due
+            && matches!(self.stage, JobStage::Stopping { .. } | JobStage::Terminating { .. })
+        {
             host.kill_contained(Case::KillByExecutor);
         }
         let resource = &mut host.resources[index];
         match self.stage {
-            Stage::Queued => return self.begin(host),
-            Stage::Starting if resource.phase == Phase::Up => {
+            JobStage::Queued => return self.start(host),
+            JobStage::Starting if resource.phase == ServicePhase::Up => {
                 resource.records.has_pending_stop = false;
                 resource.records.has_unfinished_start = false;
-                return Some(Verdict::Ok);
+                return Some(ResourceActionResult::Ok);
             }
-            Stage::Starting if resource.is_starting() && now < self.expires_at => {}
-            Stage::Starting => return Some(failure("it has not come up")),
-            Stage::Stopping { yields, is_premature } => {
-                let is_contained = resource.cgroup().is_contained;
+            JobStage::Starting if resource.is_starting() && now < self.expires_at => {}
+            JobStage::Starting => return Some(failed_verdict("start failed")),
+            JobStage::Stopping { yields_to_kill: yields, is_premature } => {
+                let is_contained = resource.cgroup_state().is_contained;
                 let attempt = if yields && is_kill_due {
-                    Attempt::Overtaken
+                    StopAttemptResult::PreemptedByKill
                 } else {
-                    match self.stop_action(host)? {
-                        Attempt::Succeeded if is_premature => Attempt::Premature,
+                    match self.poll_stop_action(host)? {
+                        StopAttemptResult::Succeeded if is_premature => {
+                            StopAttemptResult::RacedWithStart
+                        }
                         attempt => attempt,
                     }
                 };
-                match attempt.follow_up(is_contained) {
-                    FollowUp::Return if attempt == Attempt::Succeeded => {
-                        return Some(self.withdraw(host));
+                match attempt.escalation(is_contained) {
+                    StopEscalation::ReturnResult if attempt == StopAttemptResult::Succeeded => {
+                        return Some(self.finish_stop(host));
                     }
-                    FollowUp::Return => return Some(failure("the action has failed")),
-                    FollowUp::Terminate => self.terminate(host, false),
-                    FollowUp::TerminateAndRepeat => self.terminate(host, true),
-                    FollowUp::KillAndRepeat => self.kill(host, true),
-                    FollowUp::Kill => self.kill(host, false),
+                    StopEscalation::ReturnResult => {
+                        return Some(failed_verdict("the action has failed"));
+                    }
+                    StopEscalation::Terminate => self.terminate(host, false),
+                    StopEscalation::TerminateAndRepeat => self.terminate(host, true),
+                    StopEscalation::KillAndRepeat => self.kill(host, true),
+                    StopEscalation::Kill => self.kill(host, false),
                 }
             }
-            Stage::Terminating { repeats_action } => {
+            JobStage::Terminating { repeats_action } => {
                 if !resource.has_processes || is_kill_due || now >= self.expires_at {
                     self.kill(host, repeats_action);
                 }
             }
-            Stage::Killing { .. } if resource.has_processes => {
-                return (now >= self.expires_at).then(|| failure("a process survives"));
+            JobStage::Killing { .. } if resource.has_processes => {
+                return (now >= self.expires_at).then(|| failed_verdict("a process survives"));
             }
-            Stage::Killing { repeats_action: true } => {
-                (self.stage, self.expires_at) = (Stage::Repeating, now + self.timeout);
+            JobStage::Killing { repeats_action: true } => {
+                (self.stage, self.expires_at) = (JobStage::RepeatingStop, now + self.timeout);
             }
-            Stage::Killing { .. } => return Some(self.withdraw(host)),
-            Stage::Repeating => match self.stop_action(host)? {
-                Attempt::Succeeded => self.kill(host, false),
-                _ => return Some(failure("the action has failed again")),
+            JobStage::Killing { .. } => return Some(self.finish_stop(host)),
+            JobStage::RepeatingStop => match self.poll_stop_action(host)? {
+                StopAttemptResult::Succeeded => self.kill(host, false),
+                _ => return Some(failed_verdict("the action has failed again")),
             },
         }
         None
     }
 
-    fn begin(&mut self, host: &mut Host) -> Option<Verdict> {
+    fn start(&mut self, host: &mut Host) -> Option<ResourceActionResult> {
         self.expires_at = host.now + self.timeout;
-        let resource = &mut host.resources[self.index];
+        let resource = &mut host.resources[self.resource_index];
         match self.action {
             Action::Probe | Action::Monitor => Some(self.probe(host)),
             Action::Start => {
-                (resource.records.is_member, resource.records.has_permit) = (true, true);
-                self.stage = Stage::Starting;
+                (resource.records.is_lease_member, resource.records.has_permit) = (true, true);
+                self.stage = JobStage::Starting;
                 resource.records.has_unfinished_start = true;
-                let has_begun = permits_start(host.lease_file, host.now) && host.start(self.index);
-                (!has_begun).then(|| failure("it has no lease"))
+                let has_started = permits_start(host.lease_file, host.now)
+                    && host.start_resource(self.resource_index);
+                (!has_started).then(|| failed_verdict("no lease"))
             }
             Action::Stop | Action::Drain => {
                 (resource.records.has_permit, resource.records.has_pending_stop) = (false, true);
-                let yields = yields_to_kill(resource.cgroup(), resource.service.kind == Kind::Unit);
+                let yields = is_preempted_by_kill(
+                    resource.cgroup_state(),
+                    resource.service.kind == ServiceKind::SystemdUnit,
+                );
                 let is_premature = resource.records.has_unfinished_start;
-                self.stage = Stage::Stopping { yields, is_premature };
+                self.stage = JobStage::Stopping { yields_to_kill: yields, is_premature };
                 None
             }
         }
     }
 
-    fn probe(&self, host: &mut Host) -> Verdict {
-        let resource = &host.resources[self.index];
+    fn probe(&self, host: &mut Host) -> ResourceActionResult {
+        let resource = &host.resources[self.resource_index];
         match resource.phase {
-            Phase::Stopping { .. } if resource.service.lies_in_probes => {
-                host.cover(Case::ProbeLies);
+            ServicePhase::Stopping { .. } if resource.service.lies_in_probes => {
+                host.record_coverage(Case::ProbeLies);
             }
-            Phase::Up | Phase::Stopping { .. } => return Verdict::Ok,
-            Phase::Down | Phase::Starting { .. } => {}
+            ServicePhase::Up | ServicePhase::Stopping { .. } => return ResourceActionResult::Ok,
+            ServicePhase::Down | ServicePhase::Starting { .. } => {}
         }
-        let resource = &host.resources[self.index];
-        if resource.has_processes || !trusts_probe(Some(resource.records.has_pending_stop)) {
-            return failure("it may still run");
+        let resource = &host.resources[self.resource_index];
+        if resource.has_processes || !is_probe_trustworthy(Some(resource.records.has_pending_stop))
+        {
+            return failed_verdict("the service may still be running");
         }
-        Verdict::NotRunning
+        ResourceActionResult::NotRunning
     }
 
     /// The service's own stop action. It does not notice a start that is under way.
-    fn stop_action(&self, host: &mut Host) -> Option<Attempt> {
-        let resource = &mut host.resources[self.index];
+    fn poll_stop_action(&self, host: &mut Host) -> Option<StopAttemptResult> {
+        let resource = &mut host.resources[self.resource_index];
         match (resource.phase, resource.service.stop) {
-            (Phase::Down | Phase::Starting { .. }, _) => return Some(Attempt::Succeeded),
-            (Phase::Up, StopBehavior::LeavesProcess) => resource.phase = Phase::Down,
-            (Phase::Up, StopBehavior::Takes(time)) => {
-                resource.phase = Phase::Stopping { until: host.now + time };
+            (ServicePhase::Down | ServicePhase::Starting { .. }, _) => {
+                return Some(StopAttemptResult::Succeeded);
             }
-            (Phase::Up, _) => resource.phase = Phase::Stopping { until: Duration::MAX },
-            (Phase::Stopping { .. }, StopBehavior::Fails) => return Some(Attempt::Failed),
-            (Phase::Stopping { .. }, _) => {}
+            (ServicePhase::Up, StopBehavior::LeavesProcess) => resource.phase = ServicePhase::Down,
+            (ServicePhase::Up, StopBehavior::Takes(time)) => {
+                resource.phase = ServicePhase::Stopping { until: host.now + time };
+            }
+            (ServicePhase::Up, _) => {
+                resource.phase = ServicePhase::Stopping { until: Duration::MAX }
+            }
+            (ServicePhase::Stopping { .. }, StopBehavior::Fails) => {
+                return Some(StopAttemptResult::Failed);
+            }
+            (ServicePhase::Stopping { .. }, _) => {}
         }
-        (host.now >= self.expires_at).then_some(Attempt::Failed)
+        (host.now >= self.expires_at).then_some(StopAttemptResult::Failed)
     }
 
     fn terminate(&mut self, host: &mut Host, repeats_action: bool) {
-        self.stage = Stage::Terminating { repeats_action };
-        let resource = &mut host.resources[self.index];
+        self.stage = JobStage::Terminating { repeats_action };
+        let resource = &mut host.resources[self.resource_index];
         if resource.is_starting() {
             resource.dies_at.get_or_insert(host.now + SIGTERM_LATENCY);
         } else if resource.has_processes {
-            host.cover(Case::Leftover);
+            host.record_coverage(Case::Leftover);
         }
     }
 
     fn kill(&mut self, host: &mut Host, repeats_action: bool) {
-        host.kill(self.index, Case::KillByExecutor);
-        (self.stage, self.expires_at) = (Stage::Killing { repeats_action }, host.now + KILL_WAIT);
+        host.kill_resource(self.resource_index, Case::KillByExecutor);
+        (self.stage, self.expires_at) =
+            (JobStage::Killing { repeats_action }, host.now + KILL_TIMEOUT);
     }
 
-    fn withdraw(&self, host: &mut Host) -> Verdict {
-        host.resources[self.index].records = Records::default();
-        Verdict::Ok
+    fn finish_stop(&self, host: &mut Host) -> ResourceActionResult {
+        host.resources[self.resource_index].records = ExecutorRecords::default();
+        ResourceActionResult::Ok
     }
 }
 
 /// The guard's stop command: all stops in reverse order, and then all probes.
 #[derive(Debug)]
 pub(super) struct StopCommand {
-    begins_at: Duration,
-    /// The last one runs first.
+    starts_at: Duration,
+    /// A stack: the last job runs first.
     jobs: Vec<Job>,
     has_failed: bool,
 }
@@ -186,19 +212,25 @@ pub(super) struct StopCommand {
 impl StopCommand {
     pub(super) fn new(host: &Host, delay: Duration) -> Self {
         let (count, budget) = (host.resources.len(), host.timing.stop_budget);
-        let all = |action| (0..count).map(move |index| Job::new(index, action, budget));
-        let jobs = all(Action::Probe).chain(all(Action::Stop)).collect();
-        Self { begins_at: host.now + delay, jobs, has_failed: false }
+        let jobs_for = |action| (0..count).map(move |index| Job::new(index, action, budget));
+        let jobs = jobs_for(Action::Probe).chain(jobs_for(Action::Stop)).collect();
+        Self { starts_at: host.now + delay, jobs, has_failed: false }
     }
 
     pub(super) fn advance(&mut self, host: &mut Host) {
-        if host.now >= self.begins_at
+        if host.now >= self.starts_at
             && let Some(job) = self.jobs.last_mut()
             && let Some(verdict) = job.poll(host)
         {
-            host.log(format_args!("command: {} of {}: {verdict:?}", job.action, job.index));
-            let expected =
-                if job.action == Action::Stop { Verdict::Ok } else { Verdict::NotRunning };
+            host.log(format_args!(
+                "command: {} of {}: {verdict:?}",
+                job.action, job.resource_index
+            ));
+            let expected = if job.action == Action::Stop {
+                ResourceActionResult::Ok
+            } else {
+                ResourceActionResult::NotRunning
+            };
             self.has_failed |= verdict != expected;
             self.jobs.pop();
         }
@@ -209,8 +241,8 @@ impl StopCommand {
         self.has_failed = true;
     }
 
-    /// Whether it has confirmed the stop, once it has ended.
-    pub(super) fn result(&self) -> Option<bool> {
+    /// Returns `None` while the command is still running.
+    pub(super) fn succeeded(&self) -> Option<bool> {
         self.jobs.is_empty().then_some(!self.has_failed)
     }
 }

@@ -1,56 +1,56 @@
-//! The guard's process around its real core.
+//! A simulated guard process that drives the real guard core.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tierce_containment::TicketDirectory;
-use tierce_guard::core::{BootTime, Effect, Guard, Input, Report, Term, Ticket, Verdict};
+use tierce_guard::core::{BootTime, Effect, Guard, Input, InputOutcome, Report, Term, Ticket};
 
 use super::executor::StopCommand;
 use super::host::{Host, LastResort};
 use super::{Case, ms};
 
 pub(super) const TICKET: Ticket = Ticket(1);
-/// How long the command waits for an action of the agent.
+/// The delay of the stop command if the agent is running an action on the ticket.
 const LOCK_WAIT: Duration = ms(500);
 
 pub(super) fn boot_time(instant: Duration) -> BootTime {
-    BootTime(0).after(instant)
+    BootTime(0).saturating_add(instant)
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Reply {
-    Arming(Term, Verdict),
+pub(super) enum GuardReply {
+    ArmResult(Term, InputOutcome),
     /// The guard has begun or ended a stop.
-    Event,
+    StopEvent,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Socket {
-    /// It tells one guard from the next.
+pub(super) struct GuardSocket {
+    /// Lets the agent distinguish a restarted guard from its predecessor.
     pub(super) opened_at: Duration,
     pub(super) requests: VecDeque<Input>,
-    pub(super) replies: VecDeque<Reply>,
+    pub(super) replies: VecDeque<GuardReply>,
 }
 
 pub(super) struct GuardProcess {
     core: Guard,
-    pub(super) socket: Socket,
-    command: Option<(Term, StopCommand)>,
+    pub(super) socket: GuardSocket,
+    stop_command: Option<(Term, StopCommand)>,
     is_command_overdue: bool,
 }
 
 impl GuardProcess {
     pub(super) fn new(host: &mut Host) -> Self {
-        let watchdog = (host.resort == LastResort::Watchdog).then_some(host.timing.watchdog);
-        // Opening the device pets it.
+        let watchdog = (host.last_resort == LastResort::Watchdog).then_some(host.timing.watchdog);
+        // Opening the watchdog device restarts its timeout.
         host.watchdog_fires_at = watchdog.map(|timeout| host.now + timeout);
         let mut core = Guard::new(1, watchdog);
-        assert!(core.set_margin(host.timing.watchdog));
-        core.admit(TICKET);
-        core.set_directory(TICKET, Some(TicketDirectory { owner: 0, ticket: 0 }));
+        assert!(core.set_watchdog_margin(host.timing.watchdog));
+        core.allocate_slot(TICKET);
+        core.set_ticket_dir(TICKET, Some(TicketDirectory { owner_hash: 0, ticket_hash: 0 }));
         if let Some(term) = host.guarded_term
-            && core.inherit(
+            && core.inherit_ticket(
                 boot_time(host.now),
                 (TICKET, Term(term)),
                 host.lease_file,
@@ -58,35 +58,39 @@ impl GuardProcess {
                 host.have_members_ended(),
             )
         {
-            host.cover(Case::GuardInherits);
+            host.record_coverage(Case::GuardInherits);
         }
-        let socket = Socket { opened_at: host.now, ..Socket::default() };
-        Self { core, socket, command: None, is_command_overdue: false }
+        let socket = GuardSocket { opened_at: host.now, ..GuardSocket::default() };
+        Self { core, socket, stop_command: None, is_command_overdue: false }
     }
 
     /// The command is a process of its own, so it runs while the guard is frozen.
-    pub(super) fn run_command(&mut self, host: &mut Host) {
-        if let Some((_, command)) = &mut self.command {
+    pub(super) fn advance_stop_command(&mut self, host: &mut Host) {
+        if let Some((_, command)) = &mut self.stop_command {
             command.advance(host);
         }
     }
 
-    /// `is_locked` says that the agent is acting on the ticket.
-    pub(super) fn turn(&mut self, host: &mut Host, is_locked: bool) {
+    /// `is_locked` is true while the agent runs an action on the ticket.
+    pub(super) fn tick(&mut self, host: &mut Host, is_locked: bool) {
         let now = boot_time(host.now);
-        if let Some((term, command)) = &self.command
-            && let Some(ok) = command.result()
+        if let Some((term, command)) = &self.stop_command
+            && let Some(ok) = command.succeeded()
         {
-            self.core.step(now, Input::StopDone { ticket: TICKET, term: *term, ok });
-            (self.command, self.is_command_overdue) = (None, false);
+            self.core.handle_input(
+                now,
+                Input::StopCommandExited { ticket: TICKET, term: *term, succeeded: ok },
+            );
+            (self.stop_command, self.is_command_overdue) = (None, false);
         }
         while let Some(request) = self.socket.requests.pop_front() {
-            self.carry_out(host, is_locked);
-            let verdict = self.core.step(now, request);
+            self.execute_effects(host, is_locked);
+            let verdict = self.core.handle_input(now, request);
             host.log(format_args!("guard: {request:?}: {verdict:?}"));
             let Input::Arm { term, lease, .. } = request else { continue };
-            self.socket.replies.push_back(Reply::Arming(term, verdict));
-            if let (Verdict::Stopping, Some((_, command))) = (verdict, &mut self.command)
+            self.socket.replies.push_back(GuardReply::ArmResult(term, verdict));
+            if let (InputOutcome::StopInProgress, Some((_, command))) =
+                (verdict, &mut self.stop_command)
                 && self.is_command_overdue
                 && now < lease.stop_at
             {
@@ -94,46 +98,49 @@ impl GuardProcess {
             }
         }
         if now >= self.core.poll_deadline() {
-            self.core.step(now, Input::Tick);
+            self.core.handle_input(now, Input::Tick);
         }
-        self.carry_out(host, is_locked);
+        self.execute_effects(host, is_locked);
     }
 
-    fn carry_out(&mut self, host: &mut Host, is_locked: bool) {
+    fn execute_effects(&mut self, host: &mut Host, is_locked: bool) {
         while let Some(effect) = self.core.poll_effect().filter(|_| !host.was_reset) {
-            if !matches!(effect, Effect::PetWatchdog | Effect::Kill(_)) {
+            if !matches!(effect, Effect::PetWatchdog | Effect::KillContainedCgroups(_)) {
                 host.log(format_args!("guard: {effect:?}"));
-                self.socket.replies.push_back(Reply::Event);
+                self.socket.replies.push_back(GuardReply::StopEvent);
             }
             match effect {
                 Effect::PetWatchdog => {
                     host.watchdog_fires_at = Some(host.now + host.timing.watchdog);
                 }
-                Effect::Kill(_) => host.kill_contained(Case::KillByGuard),
-                Effect::RunStop { term, .. } => {
+                Effect::KillContainedCgroups(_) => host.kill_contained(Case::KillByGuard),
+                Effect::RunStopCommand { term, .. } => {
                     let delay = if is_locked { LOCK_WAIT } else { ms(50) };
-                    // The program is on the disk.
+                    // The command cannot be loaded while the disk hangs.
                     let delay = delay + host.disk_hangs_until.saturating_sub(host.now);
-                    self.command = Some((term, StopCommand::new(host, delay)));
+                    self.stop_command = Some((term, StopCommand::new(host, delay)));
                 }
-                Effect::Reset { term, .. } => self.end_lease(host, term),
-                Effect::Report(Report::Stopped { .. }) => host.cover(Case::StopByGuard),
+                Effect::Reset { term, .. } => self.apply_last_resort(host, term),
+                Effect::Report(Report::Stopped { .. }) => host.record_coverage(Case::StopByGuard),
                 Effect::Report(_) => {}
             }
         }
     }
 
-    fn end_lease(&mut self, host: &mut Host, term: Term) {
-        let is_complete = host.lease_file.is_some_and(|lease| lease.ends_with_members(term.0));
+    fn apply_last_resort(&mut self, host: &mut Host, term: Term) {
+        let is_complete = host.lease_file.is_some_and(|lease| lease.covers_only_members(term.0));
         if is_complete && host.have_members_ended() {
-            host.cover(Case::ProofByCgroups);
-        } else if host.resort == LastResort::Kill {
+            host.record_coverage(Case::ProofByCgroups);
+        } else if host.last_resort == LastResort::Kill {
             host.kill_contained(Case::KillByGuard);
         } else {
             return host.reset(Case::ResetByGuard);
         }
-        let command_runs = self.command.is_some();
+        let command_runs = self.stop_command.is_some();
         self.is_command_overdue = command_runs;
-        self.core.step(boot_time(host.now), Input::Killed { ticket: TICKET, term, command_runs });
+        self.core.handle_input(
+            boot_time(host.now),
+            Input::DependentsKilled { ticket: TICKET, term, is_command_running: command_runs },
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The kernel, the files on tmpfs and the services. The invariants are checked here.
+//! Models the kernel, the files on tmpfs and the services, and asserts the invariants.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,13 +20,13 @@ pub(super) enum LastResort {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Unit,
+pub(super) enum ServiceKind {
+    SystemdUnit,
     /// An OCF agent that is declared to be contained.
-    Script,
-    /// It has processes, and an effect outside its cgroup.
+    ContainedScript,
+    /// Has an effect outside its cgroup, which killing its processes does not end.
     EscapingDaemon,
-    /// It has a process only during its start.
+    /// Has a process only while it starts. The mount itself outlives that process.
     Mount,
 }
 
@@ -41,18 +41,18 @@ pub(super) enum StopBehavior {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Service {
-    pub(super) kind: Kind,
+    pub(super) kind: ServiceKind,
     pub(super) start_time: Duration,
     pub(super) stop: StopBehavior,
-    /// Its probe says "not running" as soon as a stop has begun.
+    /// The probe reports "not running" as soon as a stop has begun.
     pub(super) lies_in_probes: bool,
-    /// A socket or a timer starts it, if it is a unit.
+    /// Models socket or timer activation. Applies only to systemd units.
     pub(super) starts_itself: bool,
 }
 
 impl Service {
     fn is_contained(&self) -> bool {
-        matches!(self.kind, Kind::Unit | Kind::Script)
+        matches!(self.kind, ServiceKind::SystemdUnit | ServiceKind::ContainedScript)
     }
 
     pub(super) fn can_stop(&self) -> bool {
@@ -61,7 +61,7 @@ impl Service {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ServicePhase {
     #[default]
     Down,
     Starting {
@@ -73,10 +73,9 @@ pub(super) enum Phase {
     },
 }
 
-/// What the executor has recorded of a resource.
 #[derive(Debug, Default)]
-pub(super) struct Records {
-    pub(super) is_member: bool,
+pub(super) struct ExecutorRecords {
+    pub(super) is_lease_member: bool,
     pub(super) has_permit: bool,
     pub(super) has_unfinished_start: bool,
     pub(super) has_pending_stop: bool,
@@ -85,56 +84,57 @@ pub(super) struct Records {
 #[derive(Debug)]
 pub(super) struct Resource {
     pub(super) service: Service,
-    pub(super) phase: Phase,
+    pub(super) phase: ServicePhase,
     pub(super) has_processes: bool,
-    /// A fatal signal takes effect then.
+    /// The time at which a pending fatal signal takes effect.
     pub(super) dies_at: Option<Duration>,
-    pub(super) records: Records,
+    pub(super) records: ExecutorRecords,
 }
 
 impl Resource {
     fn new(service: Service) -> Self {
-        let records = Records::default();
-        Self { service, phase: Phase::Down, has_processes: false, dies_at: None, records }
+        let records = ExecutorRecords::default();
+        Self { service, phase: ServicePhase::Down, has_processes: false, dies_at: None, records }
     }
 
-    pub(super) fn cgroup(&self) -> CgroupState {
-        let is_contained = self.records.is_member && self.service.is_contained();
+    pub(super) fn cgroup_state(&self) -> CgroupState {
+        let is_contained = self.records.is_lease_member && self.service.is_contained();
         CgroupState { is_contained, is_populated: Some(self.has_processes) }
     }
 
     pub(super) fn is_starting(&self) -> bool {
-        matches!(self.phase, Phase::Starting { .. })
+        matches!(self.phase, ServicePhase::Starting { .. })
     }
 
     pub(super) fn end_processes(&mut self) {
         (self.has_processes, self.dies_at) = (false, None);
         if !self.has_outside_effect() {
-            self.phase = Phase::Down;
+            self.phase = ServicePhase::Down;
         }
     }
 
     fn has_outside_effect(&self) -> bool {
-        !self.service.is_contained() && matches!(self.phase, Phase::Up | Phase::Stopping { .. })
+        !self.service.is_contained()
+            && matches!(self.phase, ServicePhase::Up | ServicePhase::Stopping { .. })
     }
 }
 
 pub(super) struct Host {
     pub(super) now: Duration,
     pub(super) timing: Timing,
-    pub(super) resort: LastResort,
+    pub(super) last_resort: LastResort,
     pub(super) resources: Vec<Resource>,
     pub(super) lease_file: Option<Lease>,
-    /// The egress rule drops the members' packets from then on.
-    cut_at: Duration,
+    /// From this time on, the egress rule drops the services' packets.
+    egress_cut_at: Duration,
     /// The term of the ticket that a new guard must take over.
     pub(super) guarded_term: Option<u64>,
     /// D − W − B of the last renewal in this boot.
     pub(super) stop_at: Option<Duration>,
-    /// The first such instant that has passed since the services last started.
+    /// The first `stop_at` that has passed since the services last started.
     pub(super) lapsed_at: Option<Duration>,
     pub(super) watchdog_fires_at: Option<Duration>,
-    /// No process ends until then.
+    /// No process can exit while the disk hangs.
     pub(super) disk_hangs_until: Duration,
     /// The last instant at which the guard was dead or frozen.
     pub(super) guard_absent_at: Duration,
@@ -146,20 +146,20 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn new(
         timing: Timing,
-        resort: LastResort,
+        last_resort: LastResort,
         services: Vec<Service>,
         is_verbose: bool,
     ) -> Self {
         if is_verbose {
-            println!("{resort:?}: {services:?}");
+            println!("{last_resort:?}: {services:?}");
         }
         Self {
             now: ms(100_000),
             timing,
-            resort,
+            last_resort,
             resources: services.into_iter().map(Resource::new).collect(),
             lease_file: None,
-            cut_at: Duration::ZERO,
+            egress_cut_at: Duration::ZERO,
             guarded_term: None,
             stop_at: None,
             lapsed_at: None,
@@ -178,7 +178,7 @@ impl Host {
         }
     }
 
-    pub(super) fn cover(&mut self, case: Case) {
+    pub(super) fn record_coverage(&mut self, case: Case) {
         if case != Case::Muted {
             self.log(format_args!("{case:?}"));
         }
@@ -191,18 +191,19 @@ impl Host {
 
     pub(super) fn is_serving(&self) -> bool {
         // A new agent adopts a service that has ignored its stop.
-        let runs =
-            |r: &Resource| matches!(r.phase, Phase::Up | Phase::Stopping { until: Duration::MAX });
-        self.now < self.cut_at && self.resources.iter().all(runs)
+        let is_running = |r: &Resource| {
+            matches!(r.phase, ServicePhase::Up | ServicePhase::Stopping { until: Duration::MAX })
+        };
+        self.now < self.egress_cut_at && self.resources.iter().all(is_running)
     }
 
-    pub(super) fn publish(&mut self, lease: Lease) {
-        (self.lease_file, self.cut_at) = (Some(lease), lease.cut_at);
+    pub(super) fn publish_lease(&mut self, lease: Lease) {
+        (self.lease_file, self.egress_cut_at) = (Some(lease), lease.egress_cutoff_at);
     }
 
-    /// Whether the cgroup of each member proves its stop.
+    /// True only if the cgroup of every resource under the lease proves that it has stopped.
     pub(super) fn have_members_ended(&self) -> bool {
-        self.resources.iter().all(|r| !r.records.is_member || r.cgroup().proves_stop())
+        self.resources.iter().all(|r| !r.records.is_lease_member || r.cgroup_state().proves_stop())
     }
 
     pub(super) fn tick(&mut self, random: &mut Random) {
@@ -220,18 +221,20 @@ impl Host {
             let Service { kind, starts_itself, .. } = resource.service;
             match resource.phase {
                 // A signal does not undo a system call that is under way.
-                Phase::Starting { until } if now >= until => {
-                    resource.phase = Phase::Up;
-                    if kind == Kind::Mount {
+                ServicePhase::Starting { until } if now >= until => {
+                    resource.phase = ServicePhase::Up;
+                    if kind == ServiceKind::Mount {
                         resource.end_processes();
                     }
                 }
-                Phase::Stopping { until } if now >= until => {
-                    resource.phase = Phase::Down;
+                ServicePhase::Stopping { until } if now >= until => {
+                    resource.phase = ServicePhase::Down;
                     resource.end_processes();
                 }
                 _ if resource.dies_at.is_some_and(|at| now >= at) => resource.end_processes(),
-                Phase::Down if kind == Kind::Unit && starts_itself && random.one_in(20) => {
+                ServicePhase::Down
+                    if kind == ServiceKind::SystemdUnit && starts_itself && random.one_in(20) =>
+                {
                     self.activate_unit(index);
                 }
                 _ => {}
@@ -241,29 +244,30 @@ impl Host {
 
     fn activate_unit(&mut self, index: usize) {
         let had_permit = self.resources[index].records.has_permit;
-        if self.start(index) {
-            self.cover(Case::SelfStart);
+        if self.start_resource(index) {
+            self.record_coverage(Case::SelfStart);
         } else if had_permit {
-            self.cover(Case::ExpiredPermit);
+            self.record_coverage(Case::ExpiredPermit);
         }
     }
 
     /// Returns `false` if systemd skips the start.
-    pub(super) fn start(&mut self, index: usize) -> bool {
+    pub(super) fn start_resource(&mut self, index: usize) -> bool {
         let resource = &mut self.resources[index];
         resource.records.has_permit &= permits_start(self.lease_file, self.now);
-        if resource.service.kind == Kind::Unit && !resource.records.has_permit {
+        if resource.service.kind == ServiceKind::SystemdUnit && !resource.records.has_permit {
             return false;
         }
         assert!(self.stop_at.is_some_and(|at| self.now < at), "PERMIT: a start without a lease");
-        if resource.phase == Phase::Down {
-            resource.phase = Phase::Starting { until: self.now + resource.service.start_time };
+        if resource.phase == ServicePhase::Down {
+            resource.phase =
+                ServicePhase::Starting { until: self.now + resource.service.start_time };
             resource.has_processes = true;
         }
         true
     }
 
-    pub(super) fn kill(&mut self, index: usize, case: Case) {
+    pub(super) fn kill_resource(&mut self, index: usize, case: Case) {
         let resource = &mut self.resources[index];
         if !resource.has_processes || resource.dies_at.is_some() {
             return;
@@ -274,19 +278,19 @@ impl Host {
             "PATIENCE: a service is killed before its time"
         );
         resource.dies_at = Some(self.now + KILL_LATENCY);
-        self.cover(case);
+        self.record_coverage(case);
     }
 
     pub(super) fn kill_contained(&mut self, case: Case) {
         for index in 0..self.resources.len() {
-            if self.resources[index].cgroup().is_contained {
-                self.kill(index, case);
+            if self.resources[index].cgroup_state().is_contained {
+                self.kill_resource(index, case);
             }
         }
     }
 
     pub(super) fn reset(&mut self, case: Case) {
-        self.cover(case);
+        self.record_coverage(case);
         let is_recent = |at: Duration| self.now <= at + KILL_LATENCY + 2 * TICK;
         let is_guard_late = is_recent(self.guard_absent_at);
         assert!(
@@ -305,17 +309,18 @@ impl Host {
         (self.stop_at, self.was_reset) = (None, true);
     }
 
-    /// A process can write to a shared disk, so the egress rule is enough only where nothing else
-    /// is promised: without a watchdog, until a guard is back and has had its stop budget.
+    /// EXCL. A surviving process can still write to a shared disk. So the egress rule excuses it
+    /// only on a machine without a watchdog, and only until a guard has been back for one stop
+    /// budget.
     pub(super) fn assert_no_effect(&mut self) {
-        let is_muted = self.resort != LastResort::Watchdog
+        let is_muted = self.last_resort != LastResort::Watchdog
             && self.now <= self.guard_absent_at + self.timing.stop_budget + TICK
-            && self.now >= self.cut_at;
+            && self.now >= self.egress_cut_at;
         for Resource { service: Service { kind, .. }, has_processes, records, .. } in
             &self.resources
         {
             assert!(
-                !has_processes || (is_muted && records.is_member),
+                !has_processes || (is_muted && records.is_lease_member),
                 "EXCL: a process ({kind:?}) runs after the takeover"
             );
         }
@@ -324,7 +329,7 @@ impl Host {
             "EXCL: an effect outside the cgroups outlasts the takeover"
         );
         if self.resources.iter().any(|resource| resource.has_processes) {
-            self.cover(Case::Muted);
+            self.record_coverage(Case::Muted);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One machine with difficult services, under the real cores of runner and guard.
+//! Simulates one machine with misbehaving services, using the real runner and guard cores.
 //!
 //! The cores are [`tierce_enforcement`] and [`tierce_guard::core`]. The kernel, the services and
 //! the drivers around the cores are models. The ledger is reduced to its worst case: another site
@@ -27,10 +27,10 @@ use tierce_ticket::timing::Profile;
 
 use agent::Agent;
 use guard::GuardProcess;
-use host::{Host, Kind, LastResort, Service, StopBehavior};
+use host::{Host, LastResort, Service, ServiceKind, StopBehavior};
 
 const TICK: Duration = ms(10);
-const EPISODES: usize = 4;
+const EPISODES_PER_SEED: usize = 4;
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -43,7 +43,6 @@ macro_rules! cases {
         pub enum Case { $($(#[$doc])+ $name,)+ }
 
         impl Case {
-            /// All cases.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
         }
     };
@@ -70,15 +69,15 @@ cases! {
     ResetByGuard,
     /// The watchdog has reset the machine.
     ResetByWatchdog,
-    /// Only the egress rule has held a process back.
+    /// Only the egress rule has kept a surviving process from having an effect.
     Muted,
-    /// A probe has called a running service stopped.
+    /// A probe has reported a running service as stopped.
     ProbeLies,
     /// A successful stop action has left a process.
     Leftover,
     /// A unit has started by itself under the lease.
     SelfStart,
-    /// A unit has tried that with a permit whose lease was over.
+    /// A unit has tried to start by itself with a permit whose lease had expired.
     ExpiredPermit,
     /// An agent has woken in the middle of a start, after the takeover.
     ThawDuringStart,
@@ -91,70 +90,75 @@ pub type Coverage = BTreeMap<Case, u64>;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    Cut,
-    Move,
+    Partition,
+    MoveTicket,
     KillAgent,
     FreezeAgent,
     KillGuard,
     FreezeGuard,
-    KillBoth,
-    FreezeBoth,
+    KillAgentAndGuard,
+    FreezeAgentAndGuard,
     CrashService,
     HangDisk,
-    DeleteLease,
+    DeleteLeaseFile,
 }
 
 /// The ticket, as the voters see it.
 #[derive(Debug, Default)]
-struct Ledger {
+struct LedgerModel {
     term: u64,
-    /// Otherwise the other site runs.
-    is_ours: bool,
+    /// While this is false, the other site is assumed to run the services.
+    is_held_locally: bool,
     is_moving: bool,
     deadline: Duration,
 }
 
-struct Site {
+struct SiteSim {
     random: Random,
     host: Host,
-    ledger: Ledger,
+    ledger: LedgerModel,
     agent: Option<Agent>,
     guard: Option<GuardProcess>,
     /// A new guard needs the lease file, so a run loses either that file or its guard.
     loses_lease_file: bool,
-    cut_until: Duration,
-    /// The process is frozen until then, or dead if it is `None`.
+    partitioned_until: Duration,
+    /// Until this time the agent is frozen, or dead if `agent` is `None`.
     agent_resumes_at: Duration,
     guard_resumes_at: Duration,
 }
 
-/// Runs one seed, and prints each event if `is_verbose`. It panics if an invariant breaks.
-pub fn run(seed: u64, is_verbose: bool) -> Coverage {
-    let mut site = Site::new(seed, is_verbose);
-    for _ in 0..EPISODES {
-        site.grant();
-        for _ in 0..site.random.between(1, 4) {
-            let longest = site.random.pick(&[ms(300), ms(2_000), ms(6_000)]);
-            let pause = site.random.up_to(longest);
+/// Panics if an invariant is violated. `is_verbose` prints each event.
+pub fn run_seed(seed: u64, is_verbose: bool) -> Coverage {
+    let mut site = SiteSim::new(seed, is_verbose);
+    for _ in 0..EPISODES_PER_SEED {
+        site.grant_if_reachable();
+        for _ in 0..site.random.range_inclusive(1, 4) {
+            let max_duration = site.random.pick(&[ms(300), ms(2_000), ms(6_000)]);
+            let pause = site.random.duration_up_to(max_duration);
             site.advance(pause);
-            site.inject();
+            site.inject_random_fault();
         }
-        let rest = site.random.pick(&[ms(4_000), ms(14_000), ms(25_000)]);
-        site.advance(rest);
+        let idle = site.random.pick(&[ms(4_000), ms(14_000), ms(25_000)]);
+        site.advance(idle);
     }
-    site.recover();
+    site.assert_recovery();
     site.host.coverage
 }
 
-impl Site {
+impl SiteSim {
     fn new(seed: u64, is_verbose: bool) -> Self {
         use StopBehavior::{Fails, Hangs, LeavesProcess, Takes};
         let mut random = Random::new(seed);
-        let resort = random.pick(&[LastResort::Kill, LastResort::Sysrq, LastResort::Watchdog]);
-        let kinds = [Kind::Unit, Kind::Script, Kind::EscapingDaemon, Kind::Mount];
-        // C5 demands a reset for the last two.
-        let kinds = if resort == LastResort::Kill { &kinds[..2] } else { &kinds };
-        let services = (0..random.between(1, 3)).map(|_| {
+        let last_resort = random.pick(&[LastResort::Kill, LastResort::Sysrq, LastResort::Watchdog]);
+        let kinds = [
+            ServiceKind::SystemdUnit,
+            ServiceKind::ContainedScript,
+            ServiceKind::EscapingDaemon,
+            ServiceKind::Mount,
+        ];
+        // C5 requires a reset as the last resort for uncontained services.
+        let kinds = if last_resort == LastResort::Kill { &kinds[..2] } else { &kinds };
+        let services = (0..random.range_inclusive(1, 3)).map(|_| {
             let slow = Takes(random.pick(&[ms(700), ms(1_500), ms(9_000), ms(60_000)]));
             Service {
                 kind: random.pick(kinds),
@@ -165,55 +169,56 @@ impl Site {
             }
         });
         Self {
-            host: Host::new(Profile::Lan.timing(), resort, services.collect(), is_verbose),
+            host: Host::new(Profile::Lan.timing(), last_resort, services.collect(), is_verbose),
             loses_lease_file: random.one_in(5),
             random,
-            ledger: Ledger::default(),
+            ledger: LedgerModel::default(),
             agent: None,
             guard: None,
-            cut_until: Duration::ZERO,
+            partitioned_until: Duration::ZERO,
             agent_resumes_at: Duration::ZERO,
             guard_resumes_at: Duration::ZERO,
         }
     }
 
-    /// Brings the ticket back, if the site can be reached.
-    fn grant(&mut self) {
+    fn grant_if_reachable(&mut self) {
         let now = self.host.now;
-        if !self.ledger.is_ours && now >= self.cut_until.max(self.agent_resumes_at) {
-            let (term, deadline) = (self.ledger.term + 2, now + self.host.timing.holder_time());
-            self.ledger = Ledger { term, is_ours: true, is_moving: false, deadline };
+        if !self.ledger.is_held_locally && now >= self.partitioned_until.max(self.agent_resumes_at)
+        {
+            let (term, deadline) = (self.ledger.term + 2, now + self.host.timing.usable_lease());
+            self.ledger = LedgerModel { term, is_held_locally: true, is_moving: false, deadline };
             self.host.log(format_args!("granted under term {term}"));
         }
     }
 
-    fn inject(&mut self) {
-        let fault = self.random.weighted(&[
-            (4, Fault::Cut),
-            (4, Fault::Move),
+    fn inject_random_fault(&mut self) {
+        let fault = self.random.pick_weighted(&[
+            (4, Fault::Partition),
+            (4, Fault::MoveTicket),
             (3, Fault::KillAgent),
             (3, Fault::FreezeAgent),
             (2, Fault::KillGuard),
             (1, Fault::FreezeGuard),
-            (1, Fault::KillBoth),
-            (2, Fault::FreezeBoth),
+            (1, Fault::KillAgentAndGuard),
+            (2, Fault::FreezeAgentAndGuard),
             (2, Fault::CrashService),
             (1, Fault::HangDisk),
-            (if self.loses_lease_file { 6 } else { 0 }, Fault::DeleteLease),
+            (if self.loses_lease_file { 6 } else { 0 }, Fault::DeleteLeaseFile),
         ]);
-        let longest = self.random.pick(&[ms(2_000), ms(7_000), ms(20_000)]);
-        let until = self.host.now + self.random.up_to(longest);
+        let max_duration = self.random.pick(&[ms(2_000), ms(7_000), ms(20_000)]);
+        let until = self.host.now + self.random.duration_up_to(max_duration);
         self.host.log(format_args!("{fault:?} until {until:.2?}"));
-        self.apply(fault, until);
+        self.apply_fault(fault, until);
     }
 
-    fn apply(&mut self, fault: Fault, until: Duration) {
+    fn apply_fault(&mut self, fault: Fault, until: Duration) {
         let host = &mut self.host;
         let index = self.random.index(host.resources.len());
-        let tolerates_absent_guard = host.resort == LastResort::Watchdog || host.is_all_contained();
+        let tolerates_absent_guard =
+            host.last_resort == LastResort::Watchdog || host.is_all_contained();
         match fault {
-            Fault::Cut => self.cut_until = until,
-            Fault::Move => self.ledger.is_moving = true,
+            Fault::Partition => self.partitioned_until = until,
+            Fault::MoveTicket => self.ledger.is_moving = true,
             Fault::KillAgent => (self.agent, self.agent_resumes_at) = (None, until),
             Fault::FreezeAgent => self.agent_resumes_at = until,
             Fault::KillGuard if !self.loses_lease_file && self.guard.take().is_some() => {
@@ -221,17 +226,19 @@ impl Site {
                 self.guard_resumes_at = if is_late { until } else { host.now + ms(300) };
             }
             Fault::FreezeGuard if tolerates_absent_guard => self.guard_resumes_at = until,
-            Fault::KillBoth => {
-                self.apply(Fault::KillAgent, until);
-                self.apply(Fault::KillGuard, until);
+            Fault::KillAgentAndGuard => {
+                self.apply_fault(Fault::KillAgent, until);
+                self.apply_fault(Fault::KillGuard, until);
             }
-            Fault::FreezeBoth => {
-                self.apply(Fault::FreezeAgent, until);
-                self.apply(Fault::FreezeGuard, until);
+            Fault::FreezeAgentAndGuard => {
+                self.apply_fault(Fault::FreezeAgent, until);
+                self.apply_fault(Fault::FreezeGuard, until);
             }
             Fault::CrashService => host.resources[index].end_processes(),
-            Fault::HangDisk if host.resort != LastResort::Kill => host.disk_hangs_until = until,
-            Fault::DeleteLease => host.lease_file = None,
+            Fault::HangDisk if host.last_resort != LastResort::Kill => {
+                host.disk_hangs_until = until;
+            }
+            Fault::DeleteLeaseFile => host.lease_file = None,
             Fault::KillGuard | Fault::FreezeGuard | Fault::HangDisk => {}
         }
     }
@@ -258,11 +265,11 @@ impl Site {
             let booted_at = host.now + ms(3_000);
             (self.agent_resumes_at, self.guard_resumes_at) = (booted_at, booted_at);
         }
-        if self.ledger.is_ours && host.now >= self.ledger.deadline {
-            self.ledger.is_ours = false;
-            host.cover(Case::Takeover);
+        if self.ledger.is_held_locally && host.now >= self.ledger.deadline {
+            self.ledger.is_held_locally = false;
+            host.record_coverage(Case::Takeover);
         }
-        if !self.ledger.is_ours {
+        if !self.ledger.is_held_locally {
             host.assert_no_effect();
         }
     }
@@ -271,38 +278,38 @@ impl Site {
         let host = &mut self.host;
         if host.now >= self.agent_resumes_at {
             let agent = self.agent.get_or_insert_with(|| Agent::new(host));
-            let ledger = (host.now >= self.cut_until).then_some(&mut self.ledger);
-            agent.turn(host, ledger, self.guard.as_mut().map(|guard| &mut guard.socket));
+            let ledger = (host.now >= self.partitioned_until).then_some(&mut self.ledger);
+            agent.tick(host, ledger, self.guard.as_mut().map(|guard| &mut guard.socket));
         }
     }
 
     fn run_guard(&mut self) {
         let host = &mut self.host;
         if host.now >= self.guard_resumes_at {
-            let is_locked = self.agent.as_ref().is_some_and(Agent::is_acting);
-            self.guard.get_or_insert_with(|| GuardProcess::new(host)).turn(host, is_locked);
+            let is_locked = self.agent.as_ref().is_some_and(Agent::has_running_jobs);
+            self.guard.get_or_insert_with(|| GuardProcess::new(host)).tick(host, is_locked);
         } else {
             host.guard_absent_at = host.now;
         }
         if let Some(guard) = &mut self.guard {
-            guard.run_command(host);
+            guard.advance_stop_command(host);
         }
     }
 
-    fn recover(&mut self) {
+    fn assert_recovery(&mut self) {
         if !self.host.resources.iter().all(|resource| resource.service.can_stop()) {
             return;
         }
         for _ in 0..600 {
-            self.grant();
+            self.grant_if_reachable();
             self.advance(ms(1_000));
-            let has_started = self.agent.as_ref().is_some_and(Agent::has_started);
+            let has_started = self.agent.as_ref().is_some_and(Agent::has_started_services);
             if has_started
                 && self.host.is_serving()
-                && self.ledger.is_ours
+                && self.ledger.is_held_locally
                 && !self.ledger.is_moving
             {
-                return self.host.cover(Case::Recovery);
+                return self.host.record_coverage(Case::Recovery);
             }
         }
         panic!("RECOVERY: the services stay down");

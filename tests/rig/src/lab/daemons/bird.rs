@@ -1,26 +1,27 @@
-//! BIRD 2, with MED compared between all neighbours (the term is in it) and no graceful restart.
+//! Configures BIRD 2. MED carries the term, so it is compared across all neighbours. Graceful
+//! restart is off.
 //!
-//! A router of the lab that stands for a site as people have it today finds the service as the
-//! static protocol `service`, disabled: `birdc enable service` announces it.
+//! A router can stand in for a site without Tierce: `birdc enable service` enables a static
+//! protocol that announces the service address.
 
 use std::fmt::Write as _;
 
-use super::{Duties, Program, Ready, Site};
+use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
 use crate::error::Result;
 
-pub(super) const PROGRAM: &str = "/usr/sbin/bird";
+pub(super) const BIRD: &str = "/usr/sbin/bird";
 
-pub(super) fn prepare(site: &Site<'_>) -> Result<Duties> {
-    let file = site.write("bird.conf", &text(site))?;
-    let bird = Program::new("bird", PROGRAM, &["-f", "-c", &file]);
-    let bird = bird.ready(Ready::Socket("/run/bird/bird.ctl"));
-    Ok(Duties { before: "mkdir -p /run/bird", ..Duties::of(bird) })
+pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
+    let file = context.write_config("bird.conf", &render_config(context))?;
+    let bird = DaemonSpec::new("bird", BIRD, &["-f", "-c", &file]);
+    let bird = bird.with_readiness_check(ReadinessCheck::UnixSocket("/run/bird/bird.ctl"));
+    Ok(BootSteps { setup_script: "mkdir -p /run/bird", ..BootSteps::single_daemon(bird) })
 }
 
-fn text(site: &Site<'_>) -> String {
-    let (place, asn) = (site.place(), site.place().asn.unwrap_or_default());
-    let hold = site.plan.hold_time.as_secs();
-    let mut text = format!(
+fn render_config(context: &NodeContext<'_>) -> String {
+    let (place, asn) = (context.planned_node(), context.planned_node().asn.unwrap_or_default());
+    let hold_secs = context.plan.hold_time.as_secs();
+    let mut config = format!(
         "log stderr all;\nrouter id {};\n\
          protocol device {{ scan time 1; }}\n\
          protocol direct {{ ipv4; interface \"-lo\", \"*\"; }}\n\
@@ -28,41 +29,43 @@ fn text(site: &Site<'_>) -> String {
          export where source != RTS_DEVICE && source != RTS_STATIC;\n}}; }}\n\
          protocol static service {{ disabled; ipv4; route {}/32 blackhole; }}\n",
         place.ip(),
-        site.plan.service.address,
+        context.plan.service.address,
     );
-    let bfd = place.node.bfd.as_millis();
-    if bfd > 0 {
+    let bfd_ms = place.config.bfd_interval.as_millis();
+    if bfd_ms > 0 {
         let _ = writeln!(
-            text,
-            "protocol bfd {{ interface \"*\" {{ interval {bfd} ms; multiplier 3; }}; }}"
+            config,
+            "protocol bfd {{ interface \"*\" {{ interval {bfd_ms} ms; multiplier 3; }}; }}"
         );
     }
-    let liveness = if bfd > 0 { "on" } else { "off" };
-    for (number, (peer, peer_as, router)) in site.speakers().into_iter().enumerate() {
-        let (passive, export) = if router {
+    let bfd_switch = if bfd_ms > 0 { "on" } else { "off" };
+    for (index, BgpNeighbor { address: peer, asn: peer_as, is_router }) in
+        context.bgp_neighbors().into_iter().enumerate()
+    {
+        let (passive, export) = if is_router {
             ("off", "export where source = RTS_STATIC || source = RTS_BGP; next hop self")
         } else {
             ("on", "export none")
         };
         let _ = write!(
-            text,
-            "protocol bgp peer{number} {{\n  local as {asn};\n  neighbor {peer} as {peer_as};\n  \
+            config,
+            "protocol bgp peer{index} {{\n  local as {asn};\n  neighbor {peer} as {peer_as};\n  \
              direct; passive {passive}; med metric on; graceful restart off; \
-             bfd {liveness};\n  \
-             hold time {hold}; connect delay time 1; connect retry time 1; error wait time \
+             bfd {bfd_switch};\n  \
+             hold time {hold_secs}; connect delay time 1; connect retry time 1; error wait time \
              1, 2;\n  \
              ipv4 {{ import all; {export}; }};\n}}\n"
         );
     }
-    let ports: Vec<String> = site.ospf_ports().iter().map(|p| format!("\"{p}\"")).collect();
+    let ports: Vec<String> = context.ospf_interfaces().iter().map(|p| format!("\"{p}\"")).collect();
     if !ports.is_empty() {
         let _ = write!(
-            text,
+            config,
             "protocol ospf v2 {{\n  tick 1;\n  ipv4 {{ import all; export none; }};\n  area \
              0 {{\n    \
              interface {} {{ type ptp; hello 1; dead 4; }};\n  }};\n}}\n",
             ports.join(", ")
         );
     }
-    text
+    config
 }

@@ -1,151 +1,163 @@
-//! The programs of a lab's nodes: their files, how they are started, and by what one sees that they
-//! are there.
+//! Config files, command lines and readiness checks for the daemons on lab nodes.
 //!
-//! Everything generated is plain text in the lab's directory, one folder a node, so that an
-//! operator can read what a real router or name server would need.
+//! The generated files are plain text, in one directory per node, so that an operator can see how
+//! to configure a real router or name server.
 
 mod bird;
+mod dns;
 mod frr;
-mod names;
 mod tierce;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
-pub(super) use tierce::{certificates, grant};
+pub(super) use tierce::{grant_ticket, provision_cluster};
 
-use super::plan::{LabPlace, Plan};
-use super::topology::{Daemon, Kind};
-use crate::build::Programs;
+use super::plan::{NetworkPlan, PlannedNode};
+use super::topology::{DaemonKind, LabNodeKind};
 use crate::error::{Result, RigError};
+use crate::programs::Programs;
 
-/// By what one sees that a program is there.
 #[derive(Clone, Debug)]
-pub(super) enum Ready {
-    /// Somebody listens at this socket of the machine's own.
-    Socket(&'static str),
-    /// Somebody listens there (TCP).
-    Port(SocketAddrV4),
+pub(super) enum ReadinessCheck {
+    /// The path is resolved in the machine's mount namespace.
+    UnixSocket(&'static str),
+    TcpPort(SocketAddrV4),
 }
 
-/// A program to be started on a node, in order.
 #[derive(Clone, Debug)]
-pub(super) struct Program {
+pub(super) struct DaemonSpec {
     pub(super) name: &'static str,
-    pub(super) words: Vec<String>,
+    pub(super) argv: Vec<String>,
     pub(super) env: Vec<(&'static str, String)>,
-    pub(super) ready: Option<Ready>,
+    pub(super) readiness_check: Option<ReadinessCheck>,
 }
 
-impl Program {
-    fn new(name: &'static str, path: &str, words: &[&str]) -> Self {
-        let words = std::iter::once(path).chain(words.iter().copied()).map(str::to_owned).collect();
-        Self { name, words, env: Vec::new(), ready: None }
+impl DaemonSpec {
+    fn new(name: &'static str, path: &str, args: &[&str]) -> Self {
+        let args = std::iter::once(path).chain(args.iter().copied()).map(str::to_owned).collect();
+        Self { name, argv: args, env: Vec::new(), readiness_check: None }
     }
 
-    fn ready(mut self, ready: Ready) -> Self {
-        self.ready = Some(ready);
+    fn with_readiness_check(mut self, ready: ReadinessCheck) -> Self {
+        self.readiness_check = Some(ready);
         self
     }
 }
 
-/// What a node runs: a line of shell before its programs, those that stay, and commands after them.
+/// The steps that start a node, in the order of the fields.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Duties {
-    pub(super) before: &'static str,
-    pub(super) programs: Vec<Program>,
-    pub(super) then: Vec<Vec<String>>,
+pub(super) struct BootSteps {
+    pub(super) setup_script: &'static str,
+    pub(super) daemons: Vec<DaemonSpec>,
+    pub(super) post_start_commands: Vec<Vec<String>>,
 }
 
-impl Duties {
-    fn of(program: Program) -> Self {
-        Self { programs: vec![program], ..Self::default() }
+impl BootSteps {
+    fn single_daemon(program: DaemonSpec) -> Self {
+        Self { daemons: vec![program], ..Self::default() }
     }
 }
 
-/// A node's own folder, and what else its files need to know.
+struct BgpNeighbor {
+    address: Ipv4Addr,
+    asn: u32,
+    is_router: bool,
+}
+
+/// The inputs for generating the config files of one node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Site<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) number: usize,
-    /// The lab's directory.
-    pub(super) lab: &'a Path,
+pub(super) struct NodeContext<'a> {
+    pub(super) plan: &'a NetworkPlan,
+    pub(super) node_index: usize,
+    pub(super) lab_dir: &'a Path,
     pub(super) programs: &'a Programs,
 }
 
-impl<'a> Site<'a> {
-    fn place(&self) -> &'a LabPlace {
-        &self.plan.places[self.number]
+impl<'a> NodeContext<'a> {
+    fn planned_node(&self) -> &'a PlannedNode {
+        &self.plan.nodes[self.node_index]
     }
 
-    fn folder(&self) -> PathBuf {
-        self.lab.join(&self.place().name)
+    fn node_dir(&self) -> PathBuf {
+        self.lab_dir.join(&self.planned_node().name)
     }
 
-    fn path(&self, file: &str) -> String {
-        self.folder().join(file).display().to_string()
+    fn file_path(&self, file: &str) -> String {
+        self.node_dir().join(file).display().to_string()
     }
 
-    /// Writes a generated file, unless the node brings its own; which one it is.
-    fn write(&self, file: &str, text: &str) -> Result<String> {
-        if let Some(own) = &self.place().node.startup_config {
-            return Ok(own.display().to_string());
+    /// Returns the path to load. If the node has a `startup-config`, returns that and writes
+    /// nothing.
+    fn write_config(&self, file: &str, text: &str) -> Result<String> {
+        if let Some(custom_config) = &self.planned_node().config.startup_config {
+            return Ok(custom_config.display().to_string());
         }
-        let path = self.path(file);
-        std::fs::write(&path, text).map_err(RigError::system(format!("writing {path}")))?;
+        let path = self.file_path(file);
+        std::fs::write(&path, text).map_err(RigError::io(format!("writing {path}")))?;
         Ok(path)
     }
 
-    /// Neighbours to speak BGP with: address there, their number, whether they are routers.
-    fn speakers(&self) -> Vec<(Ipv4Addr, u32, bool)> {
-        let ports = self.place().ports.iter();
-        let speaker = |port: &super::plan::Port| {
-            let peer = &self.plan.places[port.peer];
-            Some((port.peer_ip, peer.asn?, peer.node.kind == Kind::Router))
+    /// Every directly linked node that has an AS number is a neighbour.
+    fn bgp_neighbors(&self) -> Vec<BgpNeighbor> {
+        let ports = self.planned_node().interfaces.iter();
+        let to_neighbor = |port: &super::plan::LabInterface| {
+            let peer = &self.plan.nodes[port.peer_index];
+            Some(BgpNeighbor {
+                address: port.peer_ip,
+                asn: peer.asn?,
+                is_router: peer.config.kind == LabNodeKind::Router,
+            })
         };
-        ports.filter_map(speaker).collect()
+        ports.filter_map(to_neighbor).collect()
     }
 
-    /// Interfaces with OSPF: those on which somebody could speak it.
-    fn ospf_ports(&self) -> Vec<&'a str> {
-        let may = |k: Kind| matches!(k, Kind::Router | Kind::Site | Kind::Linux);
-        let ports = self.place().ports.iter().filter(|_| self.place().node.ospf);
-        ports.filter(|p| may(self.plan.places[p.peer].node.kind)).map(|p| p.name.as_str()).collect()
-    }
-}
-
-/// Writes a node's files and says what it runs.
-pub(super) fn prepare(site: &Site<'_>) -> Result<Duties> {
-    match (site.place().node.kind, site.place().node.program()) {
-        (Kind::Router, Some(Daemon::Bird)) => bird::prepare(site),
-        (Kind::Router, _) => frr::prepare(site),
-        (Kind::Authority, Some(Daemon::Knot)) => names::knot(site),
-        (Kind::Authority, _) => names::bind(site),
-        (Kind::Resolver, _) => names::unbound(site),
-        (Kind::Site, _) => tierce::site(site),
-        (Kind::Arbitrator, _) => tierce::arbitrator(site),
-        (Kind::Client | Kind::Linux, _) => Ok(Duties::default()),
+    /// Skips links to nodes that cannot speak OSPF. Empty unless this node has `ospf` set.
+    fn ospf_interfaces(&self) -> Vec<&'a str> {
+        let can_speak_ospf = |k: LabNodeKind| {
+            matches!(k, LabNodeKind::Router | LabNodeKind::Site | LabNodeKind::Linux)
+        };
+        let ports =
+            self.planned_node().interfaces.iter().filter(|_| self.planned_node().config.ospf);
+        ports
+            .filter(|p| can_speak_ospf(self.plan.nodes[p.peer_index].config.kind))
+            .map(|p| p.name.as_str())
+            .collect()
     }
 }
 
-/// Programs of this host that a lab needs, with the Debian packages that have them.
-fn needs(place: &LabPlace) -> &'static [(&'static str, &'static str)] {
-    match (place.node.kind, place.node.program()) {
-        (Kind::Router, Some(Daemon::Bird)) => &[(bird::PROGRAM, "bird2")],
-        (Kind::Router, _) => &[(frr::BGPD, "frr"), (frr::SHELL, "frr")],
-        (Kind::Authority, Some(Daemon::Knot)) => &[(names::KNOTD, "knot")],
-        (Kind::Authority, _) => &[(names::NAMED, "bind9")],
-        (Kind::Resolver, _) => &[(names::UNBOUND, "unbound")],
+/// Writes the node's config files to its directory, but starts nothing.
+pub(super) fn configure_node(context: &NodeContext<'_>) -> Result<BootSteps> {
+    match (context.planned_node().config.kind, context.planned_node().config.daemon_or_default()) {
+        (LabNodeKind::Router, Some(DaemonKind::Bird)) => bird::configure(context),
+        (LabNodeKind::Router, _) => frr::configure(context),
+        (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => dns::configure_knot(context),
+        (LabNodeKind::NameServer, _) => dns::configure_bind(context),
+        (LabNodeKind::Resolver, _) => dns::configure_unbound(context),
+        (LabNodeKind::Site, _) => tierce::configure_site(context),
+        (LabNodeKind::Arbitrator, _) => tierce::configure_arbitrator(context),
+        (LabNodeKind::Client | LabNodeKind::Linux, _) => Ok(BootSteps::default()),
+    }
+}
+
+/// Returns pairs of an executable's path and the Debian package that provides it.
+fn required_programs(place: &PlannedNode) -> &'static [(&'static str, &'static str)] {
+    match (place.config.kind, place.config.daemon_or_default()) {
+        (LabNodeKind::Router, Some(DaemonKind::Bird)) => &[(bird::BIRD, "bird2")],
+        (LabNodeKind::Router, _) => &[(frr::BGPD, "frr"), (frr::VTYSH, "frr")],
+        (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => &[(dns::KNOTD, "knot")],
+        (LabNodeKind::NameServer, _) => &[(dns::NAMED, "bind9")],
+        (LabNodeKind::Resolver, _) => &[(dns::UNBOUND, "unbound")],
         _ => &[],
     }
 }
 
-/// Finds out beforehand that something is missing, and in which package it is.
-pub(super) fn all_installed(plan: &Plan) -> Result<()> {
-    let all = plan.places.iter().flat_map(needs);
-    let missing = { all }.find(|(program, _)| !Path::new(program).is_file());
+/// The error names the package to install for the first missing program.
+pub(super) fn check_programs_installed(plan: &NetworkPlan) -> Result<()> {
+    let required = plan.nodes.iter().flat_map(required_programs);
+    let missing = { required }.find(|(program, _)| !Path::new(program).is_file());
     missing.map_or(Ok(()), |(program, package)| {
-        let next = format!("apt-get install {package}");
-        Err(RigError::Missing { path: program.into(), next })
+        let remedy = format!("apt-get install {package}");
+        Err(RigError::ProgramMissing { path: program.into(), remedy })
     })
 }

@@ -1,123 +1,144 @@
-//! Tierce itself: the agents of the sites and the arbitrator, with certificates, files and a ticket
-//! whose endpoints are the lab's service address, its route and its name.
+//! Configures Tierce's agents and arbitrator in a lab, with one ticket whose endpoints are the
+//! service address, its BGP route and its DNS name.
 
 use std::fmt::Write as _;
 use std::net::SocketAddrV4;
 use std::path::Path;
 use std::process::Command;
 
-use tierce_tests::wait::until;
+use tierce_tests::wait::poll_until;
 
-use super::names::ZONE;
-use super::{Duties, LabPlace, Program, Ready, Site};
-use crate::build::Programs;
+use super::dns::ZONE;
+use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeContext, PlannedNode, ReadinessCheck};
 use crate::builder::{ClusterBuilder, MemberKind, PORT, Placement, Ticket};
 use crate::error::{Result, RigError};
-use crate::lab::plan::Plan;
-use crate::lab::topology::{Kind, ServiceStore};
-use crate::limits::FORM;
+use crate::lab::plan::NetworkPlan;
+use crate::lab::topology::{LabNodeKind, ServiceStore};
+use crate::limits::CLUSTER_FORMATION_TIMEOUT;
 use crate::machine::Machine;
+use crate::programs::Programs;
 
-/// The agent's usual place: `tierce status` on a site finds it by itself.
-const CONTROL: &str = "/run/tierce/control.sock";
+/// The default path, so that `tierce status` works on a site without options.
+const CONTROL_SOCKET: &str = "/run/tierce/control.sock";
 
-/// The members' certificates, and the service as a resource agent.
-pub(in crate::lab) fn certificates(plan: &Plan, lab: &Path, programs: &Programs) -> Result<()> {
-    if plan.of_kind(Kind::Arbitrator).next().is_none() {
+/// Issues the member certificates and links the resource agents and the data driver. Does nothing
+/// in a lab without an arbitrator.
+pub(in crate::lab) fn provision_cluster(
+    plan: &NetworkPlan,
+    lab_dir: &Path,
+    programs: &Programs,
+) -> Result<()> {
+    if plan.nodes_of_kind(LabNodeKind::Arbitrator).next().is_none() {
         return Ok(());
     }
-    builder(plan, lab).enroll(programs)?;
+    cluster_builder(plan, lab_dir).enroll(programs)?;
     if let Some(store) = plan.service.store {
-        let made = std::os::unix::fs::symlink(programs.path("tierce-lab")?, lab.join(store.driver));
-        made.map_err(RigError::system("the data driver"))?;
+        let linked =
+            std::os::unix::fs::symlink(programs.path("tierce-lab")?, lab_dir.join(store.driver));
+        linked.map_err(RigError::io("linking the data driver"))?;
     }
-    programs.link_resource_agents(lab)
+    programs.link_resource_agents(lab_dir)
 }
 
-fn builder(plan: &Plan, lab: &Path) -> ClusterBuilder {
-    let mut builder = ClusterBuilder::new("lab", "metro-fast").placement(Placement::Machines, lab);
-    for place in plan.of_kind(Kind::Site).chain(plan.of_kind(Kind::Arbitrator)) {
-        let is_site = place.node.kind == Kind::Site;
-        let kind = if is_site { MemberKind::Single } else { MemberKind::Arbitrator };
+fn cluster_builder(plan: &NetworkPlan, lab_dir: &Path) -> ClusterBuilder {
+    let mut builder =
+        ClusterBuilder::new("lab", "metro-fast").placement(Placement::Machines, lab_dir);
+    for place in
+        plan.nodes_of_kind(LabNodeKind::Site).chain(plan.nodes_of_kind(LabNodeKind::Arbitrator))
+    {
+        let is_site = place.config.kind == LabNodeKind::Site;
+        let kind = if is_site { MemberKind::SingleMachine } else { MemberKind::Arbitrator };
         builder = builder.member(&place.name, kind, &[SocketAddrV4::new(place.ip(), PORT)]);
     }
-    builder.private_ocf_root().set("control", CONTROL).set("metrics", "127.0.0.1:9931")
+    builder.private_ocf_root().set("control", CONTROL_SOCKET).set("metrics", "127.0.0.1:9931")
 }
 
-pub(super) fn arbitrator(site: &Site<'_>) -> Result<Duties> {
-    let command = builder(site.plan, site.lab).command(site.programs, &site.place().name)?;
-    let program = site.programs.path("tierce-arbitrator")?.display().to_string();
-    let mut daemon = Program::new("arbitrator", &program, &[]);
-    daemon.words.extend(command.get_args().map(|argument| argument.display().to_string()));
+pub(super) fn configure_arbitrator(context: &NodeContext<'_>) -> Result<BootSteps> {
+    let command = cluster_builder(context.plan, context.lab_dir)
+        .daemon_command(context.programs, &context.planned_node().name)?;
+    let program = context.programs.path("tierce-arbitrator")?.display().to_string();
+    let mut daemon = DaemonSpec::new("arbitrator", &program, &[]);
+    daemon.argv.extend(command.get_args().map(|argument| argument.display().to_string()));
     daemon.env.push(("RUNTIME_DIRECTORY", "/run/tierce".to_owned()));
-    Ok(Duties::of(daemon))
+    Ok(BootSteps::single_daemon(daemon))
 }
 
-pub(super) fn site(site: &Site<'_>) -> Result<Duties> {
-    let path = |name| site.programs.path(name).map(|path| path.display().to_string());
-    let place = site.place();
-    let builder = builder(site.plan, site.lab).guard("kill", &[&path("tierce-guard")?]);
-    let file =
-        site.write("agent.toml", &builder.append(&ticket(site, place)).render(&place.name))?;
-    let agent = Program::new("agent", &path("tierce-agent")?, &["run", "--config", &file]);
-    Ok(Duties::of(agent.ready(Ready::Socket(CONTROL))))
+pub(super) fn configure_site(context: &NodeContext<'_>) -> Result<BootSteps> {
+    let path = |name| context.programs.path(name).map(|path| path.display().to_string());
+    let place = context.planned_node();
+    let builder =
+        cluster_builder(context.plan, context.lab_dir).guard("kill", &[&path("tierce-guard")?]);
+    let file = context.write_config(
+        "agent.toml",
+        &builder.append_toml(&render_ticket_config(context, place)).render(&place.name),
+    )?;
+    let agent = DaemonSpec::new("agent", &path("tierce-agent")?, &["run", "--config", &file]);
+    Ok(BootSteps::single_daemon(
+        agent.with_readiness_check(ReadinessCheck::UnixSocket(CONTROL_SOCKET)),
+    ))
 }
 
-fn ticket(site: &Site<'_>, place: &LabPlace) -> String {
-    let service = &site.plan.service;
+fn render_ticket_config(context: &NodeContext<'_>, place: &PlannedNode) -> String {
+    let service = &context.plan.service;
     let (ticket, address, ip) = (&service.ticket, service.address, place.ip());
-    let interface = place.ports.first().map_or("lo", |p| &p.name);
-    let (log, answer) = (site.path("service"), format!("{address}:{}", service.port));
-    let params = [("log", &*log), ("site", &place.name), ("answer", &answer)];
+    let interface = place.interfaces.first().map_or("lo", |p| &p.name);
+    let (log, listen_address) =
+        (context.file_path("service"), format!("{address}:{}", service.port));
+    let params = [("log", &*log), ("site", &place.name), ("answer", &listen_address)];
     let mut text = format!(
         "{}\n[ticket.address]\nip = \"{address}\"\ninterface = \"{interface}\"\n\
          gate = \"preferred\"\n",
         Ticket::automatic(ticket).resource(ticket, "ocf:rig:witness", &params)
     );
-    if let Some(ServiceStore { driver, port, max_loss }) = service.store {
+    if let Some(ServiceStore { driver, port, max_loss_bytes: max_loss }) = service.store {
         let _ = write!(
             text,
             "\n[ticket.data]\ndriver = \"{}\"\nmax-loss = \"{max_loss}B\"\nrejoin = \"rewind\"\n\
              params = {{ file = \"{}\", listen = \"0.0.0.0:{port}\" }}\n",
-            site.lab.join(driver).display(),
-            site.path("records")
+            context.lab_dir.join(driver).display(),
+            context.file_path("records")
         );
-        for other in site.plan.of_kind(Kind::Site) {
+        for other in context.plan.nodes_of_kind(LabNodeKind::Site) {
             let _ = writeln!(text, "sites.\"{}\" = \"{}:{port}\"", other.name, other.ip());
         }
     }
-    if let Some(primary) = site.authorities().first() {
+    if let Some(primary) = context.name_server_ips().first() {
         let _ = write!(
             text,
             "\n[ticket.dns]\nserver = \"{primary}:53\"\nzone = \"{ZONE}.\"\n\
              name = \"{ticket}.{ZONE}.\"\naddresses = [\"{address}\"]\nttl = 1\n"
         );
     }
-    let router = site.speakers().into_iter().find(|(_, _, router)| *router);
-    if let Some(((peer, peer_as, _), own)) = router.zip(place.asn) {
+    let router = context.bgp_neighbors().into_iter().find(|neighbor| neighbor.is_router);
+    if let Some((BgpNeighbor { address: peer, asn: peer_as, .. }, local_as)) = router.zip(place.asn)
+    {
         let _ = write!(
             text,
-            "\n[ticket.bgp]\nlocal-as = {own}\nrouter-id = \"{ip}\"\n\
+            "\n[ticket.bgp]\nlocal-as = {local_as}\nrouter-id = \"{ip}\"\n\
              prefix = \"{address}/32\"\nnext-hop = \"{ip}\"\nhold-time = \"{}s\"\n\
              [[ticket.bgp.peer]]\naddress = \"{peer}:179\"\nas = {peer_as}\n",
-            site.plan.hold_time.as_secs()
+            context.plan.hold_time.as_secs()
         );
     }
     text
 }
 
-/// Waits until the cluster has formed and has given the ticket to the first site.
-pub(in crate::lab) fn grant(plan: &Plan, machine: &Machine, programs: &Programs) -> Result<()> {
+/// Grants the ticket to the site on `machine`, retrying until the cluster has formed.
+pub(in crate::lab) fn grant_ticket(
+    plan: &NetworkPlan,
+    machine: &Machine,
+    programs: &Programs,
+) -> Result<()> {
     let (ticket, tierce) = (&plan.service.ticket, programs.path("tierce")?);
-    let mut last = None;
-    let granted = until(FORM, || {
+    let mut last_error = None;
+    let granted = poll_until(CLUSTER_FORMATION_TIMEOUT, || {
         let mut grant = Command::new(&tierce);
         grant.args(["tickets", "grant", ticket, "--to", machine.name(), "--yes"]);
-        machine.run(grant).map_err(|e| last = Some(e)).ok()
+        machine.run(grant).map_err(|e| last_error = Some(e)).ok()
     });
-    match (granted, last) {
+    match (granted, last_error) {
         (Some(_), _) => Ok(()),
         (None, Some(e)) => Err(e),
-        (None, None) => Err(RigError::Off(machine.name().to_owned())),
+        (None, None) => Err(RigError::MachineOff(machine.name().to_owned())),
     }
 }

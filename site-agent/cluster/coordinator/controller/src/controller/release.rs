@@ -1,133 +1,155 @@
-//! The releases of lost tickets. They have a graph of their own, which waits for no other work.
+//! Stops the resources of lost tickets. These releases have their own graph, which waits for no
+//! other work.
 //!
-//! Regular plans run beside it and leave its families alone, as they do for a slow operation.
+//! Regular transitions run in parallel and skip the affected families, as they do for a slow
+//! operation.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tierce_scheduler::{Job, Release, Remains, Task, Work};
+use tierce_scheduler::{Job, JobKind, ReleasePlan, RemainingResource, Task};
 
-use super::slow::Busy;
-use super::{Call, CallId, Controller, Effect, Told};
-use crate::graph::Graph;
-use crate::limits::SLOW;
+use super::slow_operations::BusyFamily;
+use super::{CallId, Controller, ControllerEvent, Effect, PendingCall};
+use crate::graph::JobGraph;
+use crate::limits::SLOW_OPERATION_THRESHOLD;
 
-/// The releases under way.
 #[derive(Debug)]
-pub(super) struct Releases {
-    pub(super) graph: Graph,
-    tickets: Vec<Lost>,
-    /// Regular plans wait until then, so that planning takes no time from a quick release.
+pub(super) struct ActiveReleases {
+    pub(super) graph: JobGraph,
+    tickets: Vec<TicketRelease>,
+    /// Regular planning waits until this time, so that it does not delay a quick release.
     slow_at: Duration,
 }
 
-/// A ticket whose release is not over.
 #[derive(Debug)]
-struct Lost {
+struct TicketRelease {
     ticket: String,
-    steps: Vec<usize>,
-    remains: Vec<Remains>,
-    busy: BTreeSet<Busy>,
+    job_indices: Vec<usize>,
+    unstoppable: Vec<RemainingResource>,
+    busy_families: BTreeSet<BusyFamily>,
 }
 
-impl Releases {
-    pub(super) fn busy(&self) -> impl Iterator<Item = Busy> {
-        self.tickets.iter().flat_map(|lost| &lost.busy).copied()
+impl ActiveReleases {
+    pub(super) fn busy_families(&self) -> impl Iterator<Item = BusyFamily> {
+        self.tickets.iter().flat_map(|release| &release.busy_families).copied()
     }
 }
 
 impl Controller {
-    pub(super) fn begin_releases(
+    pub(super) fn start_releases(
         &mut self,
         now: Duration,
         jobs: Vec<Job>,
-        releases: Vec<(String, Release)>,
+        releases: Vec<(String, ReleasePlan)>,
     ) {
-        let lost = |(ticket, release): (String, Release)| {
-            let steps: Vec<usize> = release.steps.iter().map(|number| number - 1).collect();
-            let busy = steps.iter().filter_map(|at| Busy::of_job(&self.families, &jobs[*at]));
-            Lost { ticket, busy: busy.collect(), steps, remains: release.remains }
+        let entry = |(ticket, release): (String, ReleasePlan)| {
+            let steps: Vec<usize> = release.step_numbers.iter().map(|number| number - 1).collect();
+            let busy =
+                steps.iter().filter_map(|index| BusyFamily::for_job(&self.families, &jobs[*index]));
+            TicketRelease {
+                ticket,
+                busy_families: busy.collect(),
+                job_indices: steps,
+                unstoppable: release.remaining,
+            }
         };
-        let tickets: Vec<Lost> = releases.into_iter().map(lost).collect();
-        let steps = tickets.iter().flat_map(|lost| &lost.steps).copied().collect();
-        let graph = Graph::new(jobs, Some(&steps));
-        let releases = Releases { graph, tickets, slow_at: now + SLOW };
-        self.cut_tails(&releases.busy().map(|busy| busy.family).collect());
+        let tickets: Vec<TicketRelease> = releases.into_iter().map(entry).collect();
+        let steps = tickets.iter().flat_map(|entry| &entry.job_indices).copied().collect();
+        let graph = JobGraph::new(jobs, Some(&steps));
+        let releases = ActiveReleases { graph, tickets, slow_at: now + SLOW_OPERATION_THRESHOLD };
+        self.cancel_tail_notifications(&releases.busy_families().map(|busy| busy.family).collect());
         self.releases = Some(releases);
     }
 
-    /// Begins the steps that are ready, and reports each ticket whose own steps are over.
-    pub(super) fn follow_releases(&mut self, now: Duration) {
+    /// Dispatches the jobs that are ready, and reports each ticket whose jobs have finished or are
+    /// stuck.
+    pub(super) fn advance_releases(&mut self, now: Duration) {
         let Some(mut releases) = self.releases.take() else { return };
-        while self.begin_steps(now, &mut releases) {}
-        let stuck = self.calls.values().all(|call| call.step.is_none() && !call.is_awaited);
-        let done = |lost: &Lost| lost.steps.iter().rev().all(|at| releases.graph.has_done(*at));
-        for lost in releases.tickets.extract_if(.., |lost| stuck || done(lost)) {
-            self.lost.remove(&lost.ticket);
-            let told = if lost.remains.is_empty() && done(&lost) {
-                Told::Released { ticket: lost.ticket }
+        while self.dispatch_release_jobs(now, &mut releases) {}
+        let stuck = self
+            .pending_calls
+            .values()
+            .all(|call| call.release_job.is_none() && !call.blocks_release);
+        let done = |release: &TicketRelease| {
+            release.job_indices.iter().rev().all(|index| releases.graph.is_job_done(*index))
+        };
+        for release in releases.tickets.extract_if(.., |release| stuck || done(release)) {
+            self.lost_tickets.remove(&release.ticket);
+            let event = if release.unstoppable.is_empty() && done(&release) {
+                ControllerEvent::TicketReleased { ticket: release.ticket }
             } else {
-                Told::Remains { ticket: lost.ticket, remains: lost.remains }
+                ControllerEvent::ReleaseFailed {
+                    ticket: release.ticket,
+                    still_active: release.unstoppable,
+                }
             };
-            self.effects.push_back(Effect::Tell(told));
+            self.effects.push_back(Effect::Notify(event));
             // The other consequences of the loss are not part of the release, and wait for a plan.
-            self.outdated("a ticket was lost".to_owned());
+            self.invalidate_plan("a ticket was lost".to_owned());
         }
         if !releases.tickets.is_empty() {
             self.releases = Some(releases);
         }
     }
 
-    /// Steps ignore the limits. Returns whether one completed at once, so that more may be ready.
-    fn begin_steps(&mut self, now: Duration, releases: &mut Releases) -> bool {
+    /// Release jobs ignore the concurrency limits. Returns true if one completed immediately, so
+    /// that more may be ready.
+    fn dispatch_release_jobs(&mut self, now: Duration, releases: &mut ActiveReleases) -> bool {
         let graph = &mut releases.graph;
-        graph.settle(|_| true);
-        self.take_fencings_over(graph, |call| &mut call.step);
-        let ready: Vec<usize> = graph.ready().collect();
-        for &at in &ready {
-            let job = graph.job(at).clone();
-            if self.in_the_way(at, &job, graph) {
+        graph.complete_pseudo_jobs(|_| true);
+        self.adopt_pending_fencings(graph, |call| &mut call.release_job);
+        let ready: Vec<usize> = graph.ready_jobs().collect();
+        for &index in &ready {
+            let job = graph.job(index).clone();
+            if self.resolve_conflict(index, &job, graph) {
                 continue;
             }
-            if let (Work::Fence { .. }, Some(node)) = (&job.work, &job.node)
-                && (self.calls.values().any(|c| c.ends_node(node)) || !self.may_fence(node))
+            if let (JobKind::Fence { .. }, Some(node)) = (&job.kind, &job.node)
+                && (self.pending_calls.values().any(|c| c.powers_off(node))
+                    || !self.may_fence(node))
             {
                 continue;
             }
-            graph.begin(at);
-            if self.order(now, None, &job) {
-                graph.done(at);
-            } else if let Some(call) = self.calls.get_mut(&CallId(self.last_call)) {
-                call.step = Some(at);
-                call.slow_at = Some(releases.slow_at).filter(|at| now < *at);
+            graph.mark_running(index);
+            if self.dispatch(now, None, &job) {
+                graph.mark_done(index);
+            } else if let Some(call) = self.pending_calls.get_mut(&CallId(self.last_call_id)) {
+                call.release_job = Some(index);
+                call.slow_at = Some(releases.slow_at).filter(|slow_at| now < *slow_at);
             }
         }
-        ready.iter().any(|at| graph.has_done(*at))
+        ready.iter().any(|index| graph.is_job_done(*index))
     }
 
-    /// Whether another operation of the job's resource is running on that node. If it is the same
-    /// operation, the job adopts it. It waits for a stop, and interrupts any other.
-    fn in_the_way(&mut self, at: usize, job: &Job, graph: &mut Graph) -> bool {
-        let Work::Operation(operation) = &job.work else { return false };
+    /// Returns true if another operation of the job's resource is running on that node, so the job
+    /// must not be dispatched. The job adopts an identical operation, waits for a stop, and
+    /// interrupts anything else.
+    fn resolve_conflict(&mut self, index: usize, job: &Job, graph: &mut JobGraph) -> bool {
+        let JobKind::Operation(operation) = &job.kind else { return false };
         let record = &operation.record;
-        let same = |call: &Call| {
+        let same_resource = |call: &PendingCall| {
             call.node.as_ref() == Some(&record.node)
-                && call.subject.as_ref().is_some_and(|(rsc, _)| *rsc == record.rsc)
+                && call.operation.as_ref().is_some_and(|op| op.rsc == record.rsc)
         };
-        let Some((id, call)) = self.calls.iter_mut().find(|(_, call)| same(call)) else {
+        let Some((id, call)) = self.pending_calls.iter_mut().find(|(_, call)| same_resource(call))
+        else {
             return false;
         };
-        let task = call.subject.as_ref().map(|(_, task)| *task);
+        let task = call.operation.as_ref().map(|op| op.task);
         if record.task == Task::Notify && matches!(task, Some(Task::Stop | Task::Demote)) {
-            graph.done(at); // an earlier plan has announced it; an interrupted stop costs the node
-        } else if task == Some(record.task) && !call.recurs {
-            if call.step.is_none() {
-                call.step = Some(at);
-                graph.begin(at);
+            // An earlier plan has sent this notification. Interrupting a stop would get the node
+            // fenced.
+            graph.mark_done(index);
+        } else if task == Some(record.task) && !call.is_recurring {
+            if call.release_job.is_none() {
+                call.release_job = Some(index);
+                graph.mark_running(index);
             }
-        } else if !call.is_awaited {
-            call.is_awaited = true;
-            // A probe meets a stop if the guard or a cleanup has erased the resource's history.
+        } else if !call.blocks_release {
+            call.blocks_release = true;
+            // A probe can conflict with a stop if the guard or a cleanup has erased the resource's
+            // history.
             if task != Some(Task::Stop) {
                 let (call, node) = (*id, record.node.clone());
                 self.effects.push_back(Effect::Interrupt { call, node });

@@ -1,48 +1,49 @@
-//! A site whose nodes do what they are told, in an order and with results that the test chooses.
+//! A simulated site in which the test chooses the order and the results of the nodes' responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
-use tierce_controller::{CallId, Controller, Effect, Input, Limits, Planned, Told};
-use tierce_scheduler::history::{self, Change, Ended};
-use tierce_scheduler::{Ending, Operation, schedule};
+use tierce_controller::{
+    CallId, Controller, ControllerEvent, Effect, Input, Limits, TransitionPlan,
+};
+use tierce_scheduler::history::{self, OpStatus, StatusChange};
+use tierce_scheduler::{Operation, OperationResult, schedule};
 use tierce_tests::random::Random;
 
-/// An order on its way through a node.
 #[derive(Debug, Clone)]
-pub enum Order {
+pub enum PendingCommand {
     Operation(Box<Operation>),
     Cancel { node: String, rsc: String, task: String, interval: u64 },
     Fence { node: String },
     Leave,
 }
 
-pub struct Site {
-    pub doc: Document,
-    pub moment: Moment,
+pub struct SimulatedSite {
+    pub cib: Document,
+    pub wall_time: Moment,
     pub now: Duration,
     pub controller: Controller,
-    pub orders: BTreeMap<CallId, Order>,
-    /// Orders in words, as they were given.
-    pub log: Vec<String>,
-    pub told: Vec<Told>,
-    /// What every fencing and every operation of these names (`start web`) comes to.
-    pub fails: Vec<String>,
+    pub pending: BTreeMap<CallId, PendingCommand>,
+    /// Lines such as `start web on n1`, in dispatch order.
+    pub command_log: Vec<String>,
+    pub events: Vec<ControllerEvent>,
+    /// Entries such as `start web` or `fence n1`. Matching commands always fail.
+    pub failing_commands: Vec<String>,
 }
 
-impl Site {
+impl SimulatedSite {
     pub fn new(doc: Document, moment: Moment) -> Self {
         let mut site = Self {
-            doc,
-            moment,
+            cib: doc,
+            wall_time: moment,
             now: Duration::ZERO,
             controller: Controller::new(0, BTreeSet::new()),
-            orders: BTreeMap::new(),
-            log: Vec::new(),
-            told: Vec::new(),
-            fails: Vec::new(),
+            pending: BTreeMap::new(),
+            command_log: Vec::new(),
+            events: Vec::new(),
+            failing_commands: Vec::new(),
         };
         site.step(Input::Tick);
         site
@@ -51,109 +52,135 @@ impl Site {
     pub fn step(&mut self, input: Input) {
         self.controller.step(self.now, input);
         while let Some(effect) = self.controller.poll_effect() {
-            self.effect(effect);
+            self.apply_effect(effect);
         }
     }
 
-    fn effect(&mut self, effect: Effect) {
+    fn apply_effect(&mut self, effect: Effect) {
         match effect {
-            Effect::Plan { lost, .. } => {
-                // It writes out what the configuration implies; the status is not for that.
-                let mut doc = self.doc.clone();
-                let plan = schedule(&mut doc, self.moment).unwrap();
-                let releases = lost.into_iter().map(|t| (t.clone(), plan.release(&t))).collect();
-                let limits = Limits::of(&plan);
+            Effect::RequestPlan { lost_tickets: lost, .. } => {
+                // Plan on a clone, because the scheduler writes implied configuration into the
+                // document.
+                let mut doc = self.cib.clone();
+                let plan = schedule(&mut doc, self.wall_time).unwrap();
+                let releases =
+                    lost.into_iter().map(|t| (t.clone(), plan.release_plan(&t))).collect();
+                let limits = Limits::from_plan(&plan);
                 let jobs = plan.jobs();
-                let families = plan.families();
-                let planned = Planned { jobs, families, releases, limits, ..Planned::default() };
+                let families = plan.resource_families();
+                let planned = TransitionPlan {
+                    jobs,
+                    families,
+                    releases,
+                    limits,
+                    ..TransitionPlan::default()
+                };
                 self.controller.step(self.now, Input::Planned(planned));
             }
             Effect::Execute { call, node, operation } => {
                 let r = &operation.record;
-                self.log.push(format!("{} {} on {node}", r.task, r.rsc));
-                self.write(operation.pending(self.moment.epoch()).as_slice());
-                self.orders.insert(call, Order::Operation(operation));
+                self.command_log.push(format!("{} {} on {node}", r.task, r.rsc));
+                self.write_status(
+                    operation.pending_change(self.wall_time.epoch_seconds()).as_slice(),
+                );
+                self.pending.insert(call, PendingCommand::Operation(operation));
             }
-            Effect::Cancel { call, node, rsc, task, interval } => {
-                self.orders.insert(call, Order::Cancel { node, rsc, task, interval });
+            Effect::CancelRecurring { call, node, rsc, task, interval_ms: interval } => {
+                self.pending.insert(call, PendingCommand::Cancel { node, rsc, task, interval });
             }
             Effect::Interrupt { call, node } => {
-                self.log.push(format!("interrupt on {node}"));
-                self.end(call, 1, Some(Ended::Failed));
+                self.command_log.push(format!("interrupt on {node}"));
+                self.finish_operation(call, 1, Some(OpStatus::Failed));
             }
             Effect::Fence { call, node, action } => {
-                self.log.push(format!("{action} {node}"));
-                self.orders.insert(call, Order::Fence { node });
+                self.command_log.push(format!("{action} {node}"));
+                self.pending.insert(call, PendingCommand::Fence { node });
             }
             Effect::Leave { call, .. } => {
-                self.orders.insert(call, Order::Leave);
+                self.pending.insert(call, PendingCommand::Leave);
             }
-            Effect::Write(change) => self.write(&[change]),
-            Effect::Tell(told) => self.told.push(told),
+            Effect::WriteStatus(change) => self.write_status(&[change]),
+            Effect::Notify(event) => self.events.push(event),
         }
     }
 
-    pub fn write(&mut self, changes: &[Change]) {
-        history::write(&mut self.doc, changes);
+    pub fn write_status(&mut self, changes: &[StatusChange]) {
+        history::apply_status_changes(&mut self.cib, changes);
     }
 
-    /// An operation ends with this code.
-    pub fn end(&mut self, call: CallId, rc: i32, ended: Option<Ended>) {
-        let Some(Order::Operation(operation)) = self.orders.remove(&call) else { return };
-        let (reason, now) = (String::new(), self.moment.epoch());
-        let ending =
-            Ending { rc, ended, reason, took: 5, now, noted: Vec::new(), blameless: false };
-        self.write(&operation.ended(&ending));
-        self.step(Input::Ended { call, ok: operation.succeeded(&ending) });
+    /// Records the OCF exit code `rc` in the CIB, then informs the controller.
+    pub fn finish_operation(&mut self, call: CallId, rc: i32, ended: Option<OpStatus>) {
+        let Some(PendingCommand::Operation(operation)) = self.pending.remove(&call) else { return };
+        let (reason, now) = (String::new(), self.wall_time.epoch_seconds());
+        let ending = OperationResult {
+            rc,
+            execution_status: ended,
+            exit_reason: reason,
+            duration_ms: 5,
+            finished_at: now,
+            extra_attributes: Vec::new(),
+            exempt_from_fail_count: false,
+        };
+        self.write_status(&operation.completion_changes(&ending));
+        self.step(Input::CallFinished { call, succeeded: operation.succeeded(&ending) });
     }
 
-    /// An order ends as it should, or as `fails` says.
-    pub fn answer(&mut self, call: CallId) {
-        match self.orders[&call].clone() {
-            Order::Operation(operation) => {
+    /// The command succeeds unless it is listed in `failing_commands`.
+    pub fn complete_command(&mut self, call: CallId) {
+        match self.pending[&call].clone() {
+            PendingCommand::Operation(operation) => {
                 let r = &operation.record;
-                let fails = self.fails.contains(&format!("{} {}", r.task, r.rsc));
-                self.end(call, if fails { 1 } else { r.target_rc }, None);
+                let fails = self.failing_commands.contains(&format!("{} {}", r.task, r.rsc));
+                self.finish_operation(call, if fails { 1 } else { r.target_rc }, None);
             }
-            Order::Cancel { node, rsc, task, interval } => {
-                self.orders.remove(&call);
-                self.write(&[Change::Cancelled { node, rsc, task, interval }]);
-                self.step(Input::Ended { call, ok: true });
+            PendingCommand::Cancel { node, rsc, task, interval } => {
+                self.pending.remove(&call);
+                self.write_status(&[StatusChange::Cancelled {
+                    node,
+                    rsc,
+                    task,
+                    interval_ms: interval,
+                }]);
+                self.step(Input::CallFinished { call, succeeded: true });
             }
-            Order::Fence { node } => {
-                self.orders.remove(&call);
-                let ok = !self.fails.contains(&format!("fence {node}"));
-                self.step(Input::Ended { call, ok });
+            PendingCommand::Fence { node } => {
+                self.pending.remove(&call);
+                let ok = !self.failing_commands.contains(&format!("fence {node}"));
+                self.step(Input::CallFinished { call, succeeded: ok });
             }
-            Order::Leave => {
-                self.orders.remove(&call);
-                self.step(Input::Ended { call, ok: true });
+            PendingCommand::Leave => {
+                self.pending.remove(&call);
+                self.step(Input::CallFinished { call, succeeded: true });
             }
         }
     }
 
-    /// Answers orders until there are none, each time the one that `choose` picks of so many.
-    pub fn run(&mut self, mut choose: impl FnMut(usize) -> usize) {
+    /// `choose` receives the number of pending commands, and returns the index of the next one to
+    /// complete.
+    pub fn run_until_settled(&mut self, mut choose: impl FnMut(usize) -> usize) {
         for _ in 0..100_000 {
-            if self.orders.is_empty() || self.told.contains(&Told::Settled) {
+            if self.pending.is_empty() || self.events.contains(&ControllerEvent::TransitionComplete)
+            {
                 return;
             }
-            let which = choose(self.orders.len());
-            let call = *self.orders.keys().nth(which).unwrap();
-            self.answer(call);
+            let index = choose(self.pending.len());
+            let call = *self.pending.keys().nth(index).unwrap();
+            self.complete_command(call);
         }
-        panic!("it never ends: {:?}", self.log.iter().rev().take(20).collect::<Vec<_>>());
+        panic!(
+            "the site never settles: {:?}",
+            self.command_log.iter().rev().take(20).collect::<Vec<_>>()
+        );
     }
 
-    /// The order with this resource's operation.
-    pub fn order_of(&self, rsc: &str) -> CallId {
-        let of = |order: &Order| matches!(order, Order::Operation(o) if o.record.rsc == rsc);
-        *self.orders.iter().find(|(_, order)| of(order)).expect(rsc).0
+    pub fn pending_call_for(&self, rsc: &str) -> CallId {
+        let is_for_resource = |command: &PendingCommand| matches!(command, PendingCommand::Operation(o) if o.record.rsc == rsc);
+        *self.pending.iter().find(|(_, command)| is_for_resource(command)).expect(rsc).0
     }
 }
 
-/// Picks one of so many, again and again.
-pub fn random(seed: u64) -> impl FnMut(usize) -> usize {
+/// The returned function maps a length to a random index below it.
+pub fn random_chooser(seed: u64) -> impl FnMut(usize) -> usize {
     let mut rng = Random::new(seed);
     move |len| rng.index(len)
 }

@@ -1,30 +1,36 @@
-//! A bundle as text: one line for each replica, of what runs inside and where its container is.
+//! A bundle in `crm_simulate` output: one line per replica, with the inner resource's state and the
+//! container's host.
 
 use std::fmt::Write as _;
 
-use super::{flags, indent, line_at};
+use super::{format_flags, indent, write_resource_line};
 use crate::arena::RscIx;
-use crate::unpack::Cluster;
+use crate::unpack::UnpackedCluster;
 
-pub(super) fn render(c: &Cluster<'_>, bundle: RscIx, depth: usize, out: &mut String) {
-    let r = &c.rscs[bundle];
-    let image = r.xml.children().find_map(|e| e.attr("image")).unwrap_or("");
-    let set = if r.replicas.len() > 1 { " set" } else { "" };
-    let words = flags(&[
-        (c.wished_per_host(bundle) > 1, "unique"),
-        (r.maintenance, "maintenance"),
-        (!c.status[bundle].managed && !r.maintenance, "unmanaged"),
+pub(super) fn render(cluster: &UnpackedCluster<'_>, bundle: RscIx, depth: usize, out: &mut String) {
+    let resource = &cluster.rscs[bundle];
+    let image = resource.xml.children().find_map(|e| e.attr("image")).unwrap_or("");
+    let set = if resource.replicas.len() > 1 { " set" } else { "" };
+    let suffix = format_flags(&[
+        (cluster.configured_replicas_per_host(bundle) > 1, "unique"),
+        (resource.maintenance, "maintenance"),
+        (!cluster.status[bundle].managed && !resource.maintenance, "unmanaged"),
     ]);
-    let _ = writeln!(out, "{}* Container bundle{set}: {} [{image}]{words}:", indent(depth), r.id);
-    for replica in &r.replicas {
-        let shown = replica.child.unwrap_or(replica.container);
-        let mut name = c.rscs[replica.remote.unwrap_or(replica.container)].id.clone();
+    let _ = writeln!(
+        out,
+        "{}* Container bundle{set}: {} [{image}]{suffix}:",
+        indent(depth),
+        resource.id
+    );
+    for replica in &resource.replicas {
+        let displayed = replica.inner_instance.unwrap_or(replica.container);
+        let mut name = cluster.rscs[replica.connection.unwrap_or(replica.container)].id.clone();
         if let Some(ip) = replica.ip
-            && let Some(address) = c.parameters(ip, None, None).get("ip")
+            && let Some(address) = cluster.parameters(ip, None, None).get("ip")
         {
             let _ = write!(name, " ({address})");
         }
-        let host = c.rscs[replica.container].running_on.first().copied();
-        line_at(c, shown, &name, host, depth + 1, out);
+        let host = cluster.rscs[replica.container].running_on.first().copied();
+        write_resource_line(cluster, displayed, &name, host, depth + 1, out);
     }
 }

@@ -1,0 +1,77 @@
+//! Health checks that status, doctor, drills and `pki` share.
+
+use std::time::Duration;
+
+use tierce_remedy::{Tierce, remedy};
+
+use crate::control::{MemberView, Role, VotingStatus};
+use crate::finding::{Cause, Finding, Severity};
+
+/// A certificate that expires within this time is a fault. Renewal starts 30 days before expiry, so
+/// it has been failing for 16 days.
+pub const CERTIFICATE_EXPIRY_MARGIN: Duration = Duration::from_hours(14 * 24);
+
+pub fn check_certificate_expiry(days_left: f64) -> Option<Finding> {
+    (days_left * 86_400.0 < CERTIFICATE_EXPIRY_MARGIN.as_secs_f64()).then(|| {
+        Finding::site_fault("the certificate expires within two weeks", Tierce::PkiRotateHelp)
+    })
+}
+
+/// Reports a member that is not connected, has no vote, or does not renew the leases.
+pub fn check_member(member: &MemberView) -> Option<Finding> {
+    let name = &member.name;
+    if !member.connected {
+        let daemon = if member.role == Role::Site { "agent" } else { "arbitrator" };
+        let text = format!("{name} cannot be reached; another loss may stop the services");
+        let next_step = remedy!("check the link; at {name}: systemctl status tierce-{daemon}");
+        return Some(Finding::new(Severity::Degraded, Cause::MemberLost, text, next_step));
+    }
+    if member.voting_status != VotingStatus::Voter {
+        let text = format!("{name} has no vote: its store is new or empty");
+        let next_step = Tierce::SitesAdmit(name);
+        return Some(Finding::new(Severity::Degraded, Cause::NoVote, text, next_step));
+    }
+    (member.promise_left_ms == Some(0)).then(|| {
+        let text = format!("{name} is connected, but does not renew the leases");
+        let next_step = remedy!("at {name}: {}", Tierce::Status);
+        Finding::new(Severity::Degraded, Cause::NoVote, text, next_step)
+    })
+}
+
+pub fn distrusted_clock_finding(reason: &str) -> Finding {
+    Finding::site_fault(reason, remedy!("repair the clock, then: systemctl restart tierce-agent"))
+}
+
+/// Names `site` in one of its own findings, so that the finding reads the same at every site.
+pub fn prefix_with_site(site: &str, finding: &Finding) -> Finding {
+    Finding::site_fault(
+        format!("{site}: {}", finding.text),
+        remedy!("at {site}: {}", finding.remedy),
+    )
+}
+
+/// Reports a site whose file differs from that of `observer`, the site that made the view.
+pub fn check_config_matches(member: &MemberView, observer: &str) -> Option<Finding> {
+    (member.same_config == Some(false)).then(|| {
+        // Both sites report the same sentence.
+        let mut pair = [member.name.as_str(), observer];
+        pair.sort_unstable();
+        let text = format!("the files of {} differ in shared settings", pair.join(" and "));
+        Finding::new(Severity::Degraded, Cause::Config, text, Tierce::ConfigDiff)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prometheus_alert_uses_same_certificate_margin() {
+        assert!(
+            check_certificate_expiry(13.9).is_some() && check_certificate_expiry(14.0).is_none()
+        );
+        let days = CERTIFICATE_EXPIRY_MARGIN.as_secs() / 86_400;
+        let alert = format!("tierce_cert_expiry_timestamp_seconds - time() < {days} * 86400");
+        assert!(include_str!("../../../deploy/prometheus/tierce.rules.yml").contains(&alert));
+    }
+}

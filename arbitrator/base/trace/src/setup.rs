@@ -1,0 +1,240 @@
+//! Sets up the log and the flight recorder of a process.
+//!
+//! The log goes to the journal if stderr is connected to it, and otherwise to stderr as text with
+//! UTC times. `TIERCE_LOG_FORMAT` overrides that with `text` or `json`. `TIERCE_LOG` filters the
+//! log, but not the recorder: `info,tierce_link=debug`. `NO_COLOR` is respected.
+
+use std::fmt;
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::{FmtSpan, FormatEvent, FormatFields, JsonFields, Writer};
+use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::fmt::{FmtContext, FormattedFields};
+use tracing_subscriber::layer::{Layer, SubscriberExt as _};
+use tracing_subscriber::registry::{LookupSpan, Registry};
+
+use crate::clock::Clock;
+use crate::entry::format_utc;
+use crate::journald::JournalLayer;
+use crate::layer::RecorderLayer;
+use crate::limits::DEFAULT_RECORDER_BYTES;
+use crate::log_queue::{QueuedStderr, flush_log};
+use crate::panic_handling::install_panic_hook;
+use crate::paths::default_recorder_dir;
+use crate::recorder::{Recorder, RecorderOptions};
+use crate::{Error, Result};
+
+const FILTER_ENV_VAR: &str = "TIERCE_LOG";
+const FORMAT_VARIABLE: &str = "TIERCE_LOG_FORMAT";
+const DEFAULT_FILTER: &str = "info";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RecorderLocation {
+    /// For commands that only send queries.
+    Off,
+    /// Chosen by `default_recorder_dir`.
+    DefaultDir,
+    /// The directory should be on tmpfs.
+    Dir(PathBuf),
+}
+
+#[derive(Debug, Clone)]
+pub struct TraceOptions {
+    /// The name in log lines and recordings, such as "agent@paris".
+    pub process: String,
+    /// Passed on as `RecorderOptions::owner`.
+    pub owner: String,
+    /// Forces JSON lines or text on stderr. `None` leaves the choice to the environment.
+    pub json: Option<bool>,
+    /// Defaults to `TIERCE_LOG`, or to `info` if that is unset.
+    pub filter: Option<String>,
+    pub recorder: RecorderLocation,
+    pub recorder_bytes: usize,
+    /// Where panics and violations leave their dump. The default is `dumps` beside the ring.
+    pub dump_dir: Option<PathBuf>,
+}
+
+impl TraceOptions {
+    /// Enables the log, and a recorder in the default directory.
+    pub fn for_daemon(process: impl Into<String>) -> Self {
+        Self {
+            process: process.into(),
+            owner: String::new(),
+            json: None,
+            filter: None,
+            recorder: RecorderLocation::DefaultDir,
+            recorder_bytes: DEFAULT_RECORDER_BYTES,
+            dump_dir: None,
+        }
+    }
+
+    /// Enables the log only.
+    pub fn for_command(process: impl Into<String>) -> Self {
+        Self { recorder: RecorderLocation::Off, ..Self::for_daemon(process) }
+    }
+}
+
+/// Keeps the log and the recorder running. Dropping it records a clean shutdown.
+#[derive(Debug)]
+#[must_use = "dropping it records the end of the process"]
+pub struct TraceGuard {
+    recorder: Option<&'static Recorder>,
+}
+
+impl TraceGuard {
+    pub fn recorder(&self) -> Option<&'static Recorder> {
+        self.recorder
+    }
+}
+
+impl Drop for TraceGuard {
+    fn drop(&mut self) {
+        if let Some(recorder) = self.recorder {
+            recorder.record("stop", &[]);
+        }
+        flush_log();
+    }
+}
+
+/// Installs the global subscriber, the recorder and the panic hook.
+///
+/// # Errors
+///
+/// Fails if the filter is invalid, logging was already started, or the recorder cannot be created.
+pub fn init(options: TraceOptions) -> Result<TraceGuard> {
+    let filter = resolve_filter(options.filter)?;
+    if crate::global_recorder().is_some() || tracing::dispatcher::has_been_set() {
+        return Err(Error::AlreadyStarted);
+    }
+    let dir = match options.recorder {
+        RecorderLocation::Off => None,
+        RecorderLocation::DefaultDir => Some(default_recorder_dir()?),
+        RecorderLocation::Dir(dir) => Some(dir),
+    };
+    let recorder = match dir {
+        None => None,
+        Some(dir) => Some(
+            Recorder::create(RecorderOptions {
+                process: options.process.clone(),
+                owner: options.owner,
+                dir,
+                ring_bytes: options.recorder_bytes,
+                dump_dir: options.dump_dir,
+                clock: Clock::system(),
+            })?
+            .install_global()?,
+        ),
+    };
+    let format = std::env::var(FORMAT_VARIABLE).unwrap_or_default();
+    let requested_json = match format.as_str() {
+        "json" => Some(true),
+        "text" => Some(false),
+        _ => None,
+    };
+    let json = options.json.or(requested_json);
+    let subscriber = Registry::default()
+        .with(recorder.map(RecorderLayer::filtered))
+        .with(log_layer(json, options.process).with_filter(filter));
+    tracing::subscriber::set_global_default(subscriber).map_err(|_| Error::AlreadyStarted)?;
+    install_panic_hook();
+    // A typing error here must not keep a site from starting.
+    if requested_json.is_none() && !format.is_empty() {
+        tracing::warn!("ignoring {FORMAT_VARIABLE}={format}: expected text or json");
+    }
+    if let Some(recorder) = recorder {
+        let version = env!("CARGO_PKG_VERSION");
+        recorder
+            .record("start", &[("pid", std::process::id().into()), ("version", version.into())]);
+    }
+    Ok(TraceGuard { recorder })
+}
+
+fn resolve_filter(given: Option<String>) -> Result<Targets> {
+    let text = given
+        .or_else(|| std::env::var(FILTER_ENV_VAR).ok().filter(|t| !t.is_empty()))
+        .unwrap_or_else(|| DEFAULT_FILTER.to_owned());
+    text.parse::<Targets>()
+        .map_err(|e| Error::InvalidFilter { filter: text, reason: e.to_string() })
+}
+
+fn log_layer<S>(json: Option<bool>, process: String) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'s> LookupSpan<'s> + Send + Sync,
+{
+    if json.is_none() && tierce_sys::journald::is_stderr_connected() {
+        return JournalLayer.boxed();
+    }
+    let base = tracing_subscriber::fmt::layer()
+        .with_writer(|| QueuedStderr)
+        .with_span_events(FmtSpan::NONE);
+    if json == Some(true) {
+        return base
+            .fmt_fields(JsonFields::new())
+            .event_format(JsonLineFormatter { process })
+            .boxed();
+    }
+    let color = std::io::stderr().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+    base.with_timer(UtcTime).with_target(false).with_ansi(color).boxed()
+}
+
+struct UtcTime;
+
+impl FormatTime for UtcTime {
+    fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
+        w.write_str(&format_utc(Clock::system().wall_ns()))
+    }
+}
+
+/// One event as one JSON object, with the process's name: the lines of several processes are
+/// often read from one place.
+struct JsonLineFormatter {
+    process: String,
+}
+
+impl<S, N> FormatEvent<S, N> for JsonLineFormatter
+where
+    S: Subscriber + for<'s> LookupSpan<'s>,
+    N: for<'w> FormatFields<'w> + 'static,
+{
+    fn format_event(
+        &self,
+        ctx: &FmtContext<'_, S, N>,
+        mut w: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let metadata = event.metadata();
+        write!(
+            w,
+            r#"{{"time":"{}","level":"{}","process":{},"target":{},"fields":"#,
+            format_utc(Clock::system().wall_ns()),
+            metadata.level(),
+            json_quote(&self.process),
+            json_quote(metadata.target()),
+        )?;
+        ctx.field_format().format_fields(w.by_ref(), event)?;
+        if let Some(scope) = ctx.event_scope() {
+            w.write_str(r#","spans":["#)?;
+            for (i, span) in scope.from_root().enumerate() {
+                let comma = if i > 0 { "," } else { "" };
+                write!(w, r#"{comma}{{"name":{}"#, json_quote(span.name()))?;
+                let extensions = span.extensions();
+                if let Some(fields) = extensions.get::<FormattedFields<N>>()
+                    && !fields.is_empty()
+                {
+                    write!(w, r#","fields":{}"#, fields.fields)?;
+                }
+                w.write_char('}')?;
+            }
+            w.write_char(']')?;
+        }
+        w.write_str("}\n")
+    }
+}
+
+fn json_quote(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}

@@ -1,0 +1,102 @@
+//! Propagates the certificate revocation list (CRL) from member to member.
+//!
+//! When a dial fails because either side has revoked the other, the dialler connects once more and
+//! the two swap their lists. The dialler shows no certificate and accepts a revoked one. That is
+//! safe because the authority's signature makes a list valid, whoever delivers it. Sites dial all
+//! members, so the list reaches every member that can talk to one that has it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::state::LinkState;
+use super::{LinkEvent, transport};
+use crate::alpn::CRL_EXCHANGE_ALPN;
+use crate::error::{Refusal, RefusedBy};
+use crate::identity::Tenant;
+use crate::limits::MAX_JOIN_MESSAGE_BYTES;
+use crate::pki::{Fingerprint, store_crl_if_newer};
+use crate::tls::{self, ServerTrust, TenantTls};
+
+/// Applies per peer, and only after a successful exchange.
+pub(super) const MIN_EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
+
+fn local_crl_der(tls: &TenantTls) -> Vec<u8> {
+    tls.crl.as_ref().map(|crl| crl.der.to_vec()).unwrap_or_default()
+}
+
+/// Returns `None` if the exchange fails or times out.
+pub(super) async fn exchange_with_peer(
+    inner: &LinkState,
+    tenant: &Tenant,
+    remote: SocketAddr,
+) -> Option<()> {
+    let tls = inner.tenants.get(tenant)?;
+    let trust = ServerTrust::PinnedCa { tenant: tenant.clone(), ca: Fingerprint::compute(&tls.ca) };
+    let (config, _) = tls::client_config(trust, None, vec![CRL_EXCHANGE_ALPN.to_vec()]).ok()?;
+    let config = transport::client_config(config, inner.dial_transport.clone()).ok()?;
+    // Use the link's own socket, because firewalls may block other source ports.
+    let exchange = async {
+        let conn = inner.endpoint.connect_with(config, remote, &tenant.sni()).ok()?.await.ok()?;
+        let (mut send, mut recv) = conn.open_bi().await.ok()?;
+        send.write_all(&local_crl_der(&tls)).await.ok()?;
+        send.finish().ok()?;
+        recv.read_to_end(MAX_JOIN_MESSAGE_BYTES).await.ok()
+    };
+    let peer_crl = timeout(inner.settings.dial_timeout * 2, exchange).await.ok()??;
+    apply_peer_crl(inner, tls, peer_crl).await;
+    Some(())
+}
+
+/// The client is unauthenticated; its CRL is trusted only because of the authority's signature.
+pub(super) async fn serve_connection(
+    inner: &LinkState,
+    conn: quinn::Connection,
+    tls: Arc<TenantTls>,
+) {
+    let exchange = async {
+        let (mut send, mut recv) = conn.accept_bi().await.ok()?;
+        let peer_crl = recv.read_to_end(MAX_JOIN_MESSAGE_BYTES).await.ok()?;
+        send.write_all(&local_crl_der(&tls)).await.ok()?;
+        send.finish().ok().map(|()| peer_crl)
+    };
+    let handshake_timeout = inner.settings.handshake_timeout;
+    if let Ok(Some(peer_crl)) = timeout(handshake_timeout, exchange).await {
+        apply_peer_crl(inner, tls, peer_crl).await;
+        let _ = timeout(handshake_timeout, conn.closed()).await;
+    }
+    conn.close(Refusal::ProtocolViolation.close_code(), b"this connection carries one request");
+}
+
+/// Stores and enforces a list, if the authority has signed it and it is newer.
+async fn apply_peer_crl(inner: &LinkState, tls: Arc<TenantTls>, peer_crl: Vec<u8>) {
+    if peer_crl.is_empty() || peer_crl == local_crl_der(&tls) {
+        return;
+    }
+    let stored = spawn_blocking(move || {
+        store_crl_if_newer(&tls.pki_dir, &tls.ca, Some(&peer_crl))?;
+        tls.reload()
+    });
+    let reloaded = match stored.await {
+        Ok(Ok(reloaded)) => Arc::new(reloaded),
+        Ok(Err(error)) => return tracing::debug!("rejected a peer's revocation list: {error}"),
+        Err(_) => return,
+    };
+    let local_identity = &reloaded.local_cert.identity;
+    if inner
+        .tenants
+        .get(&local_identity.tenant)
+        .is_none_or(|old| old.local_cert.identity != *local_identity)
+    {
+        return;
+    }
+    inner.tenants.insert(reloaded.clone());
+    inner.close_revoked_connections(&reloaded);
+    if reloaded.revokes(&reloaded.local_cert) {
+        let (peer, reason, by) = (Some(local_identity.clone()), Refusal::Revoked, RefusedBy::Peer);
+        inner.emit_refusal(LinkEvent::Refused { remote: None, peer, reason, by });
+    }
+}

@@ -1,0 +1,400 @@
+//! The state that all tasks of a link share, including the table of connected peers.
+//!
+//! A change that the daemon must learn of is made together with its event. The code first reserves
+//! room in the queue. It then changes the table and queues the event under one lock. So events
+//! arrive in the order of the changes, and a `Down` never refers to a connection that has been
+//! replaced.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use quinn::TransportConfig;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::task::AbortHandle;
+
+use super::accept::peer_certificate_der;
+use super::conn::PeerConnection;
+use super::hello::{
+    AcceptedDial, DialSeq, Hello, IncarnationId, KeepConnection, choose_connection,
+};
+use super::{ConnId, LinkEvent, transport};
+use crate::counters::Counters;
+use crate::error::{DownReason, Refusal};
+use crate::identity::{Identity, Name, Tenant};
+use crate::join::server::JoinQueue;
+use crate::lease::LeaseQueryHandler;
+use crate::limits::{
+    MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICTS, MAX_FOLLOWERS, Settings,
+};
+use crate::pki::{Ca, is_signed_by};
+use crate::report::ReportProvider;
+use crate::sync::lock;
+use crate::tls::{TenantTable, TenantTls};
+use crate::verdict::TieBreaker;
+
+pub(super) struct LinkState {
+    pub(super) endpoint: quinn::Endpoint,
+    pub(super) settings: Settings,
+    pub(super) tenants: Arc<TenantTable>,
+    pub(super) events: mpsc::Sender<LinkEvent>,
+    pub(super) counters: Arc<Counters>,
+    pub(super) incarnation: IncarnationId,
+    pub(super) authorities: Mutex<HashMap<Tenant, Arc<Ca>>>,
+    /// Members that the ledger of each tenant has removed.
+    pub(super) removed_members: Mutex<HashMap<Tenant, Vec<Name>>>,
+    /// Separate from `renewal_queue`, so that unauthenticated clients cannot block renewals.
+    pub(super) join_queue: JoinQueue,
+    pub(super) renewal_queue: JoinQueue,
+    pub(super) tie_breaker: Mutex<TieBreaker>,
+    pub(super) verdict_permits: Semaphore,
+    pub(super) report_provider: OnceLock<ReportProvider>,
+    pub(super) report_permits: Semaphore,
+    pub(super) lease_handler: OnceLock<LeaseQueryHandler>,
+    /// The control socket that the other nodes of this site may use.
+    pub(super) relay_socket_path: OnceLock<std::path::PathBuf>,
+    pub(super) invitations_dir: OnceLock<std::path::PathBuf>,
+    pub(super) follower_permits: Semaphore,
+    pub(super) dial_permits: Semaphore,
+    pub(super) open_handshakes: Arc<AtomicUsize>,
+    pub(super) dial_transport: Arc<TransportConfig>,
+    pub(super) background_tasks: Mutex<Vec<AbortHandle>>,
+    /// The runtime that the link was bound in; diallers run there, whoever registers them.
+    pub(super) runtime: Handle,
+    peers: Mutex<HashMap<Tenant, HashMap<Name, PeerEntry>>>,
+    next_conn_id: AtomicU64,
+    is_stopped: AtomicBool,
+}
+
+/// Exists while the peer is connected or registered for dialling.
+struct PeerEntry {
+    identity: Identity,
+    dialler: Option<AbortHandle>,
+    connection: Option<Arc<PeerConnection>>,
+    last_dial: DialSeq,
+    last_accepted: AcceptedDial,
+    connection_changed: Arc<Notify>,
+}
+
+impl PeerEntry {
+    fn new(identity: Identity) -> Self {
+        Self {
+            identity,
+            dialler: None,
+            connection: None,
+            last_dial: DialSeq(0),
+            last_accepted: AcceptedDial { incarnation: IncarnationId(0), dial_seq: DialSeq(0) },
+            connection_changed: Arc::new(Notify::new()),
+        }
+    }
+
+    fn close(self, reason: DownReason, refusal: Refusal) {
+        if let Some(dialler) = self.dialler {
+            dialler.abort();
+        }
+        if let Some(conn) = self.connection {
+            conn.close(reason, refusal);
+        }
+    }
+}
+
+impl LinkState {
+    pub(super) fn new(
+        endpoint: quinn::Endpoint,
+        settings: Settings,
+        counters: Arc<Counters>,
+        tenants: Arc<TenantTable>,
+        events: mpsc::Sender<LinkEvent>,
+        incarnation: [u8; 8],
+    ) -> Self {
+        Self {
+            endpoint,
+            dial_transport: transport::transport_config(&settings, true),
+            settings,
+            tenants,
+            events,
+            counters,
+            // Zero means "none" in a hello.
+            incarnation: IncarnationId(u64::from_be_bytes(incarnation).max(1)),
+            authorities: Mutex::default(),
+            removed_members: Mutex::default(),
+            join_queue: JoinQueue::default(),
+            renewal_queue: JoinQueue::default(),
+            tie_breaker: Mutex::new(TieBreaker::new(Instant::now())),
+            verdict_permits: Semaphore::new(MAX_CONCURRENT_VERDICTS),
+            report_provider: OnceLock::new(),
+            report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
+            lease_handler: OnceLock::new(),
+            relay_socket_path: OnceLock::new(),
+            invitations_dir: OnceLock::new(),
+            follower_permits: Semaphore::new(MAX_FOLLOWERS),
+            dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
+            open_handshakes: Arc::default(),
+            background_tasks: Mutex::default(),
+            runtime: Handle::current(),
+            peers: Mutex::default(),
+            next_conn_id: AtomicU64::new(1),
+            is_stopped: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn allocate_conn_id(&self) -> ConnId {
+        ConnId(self.next_conn_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Never waits: the event is dropped and counted if the queue is nearly full.
+    pub(super) fn emit_refusal(&self, event: LinkEvent) {
+        if self.is_event_queue_nearly_full() || self.events.try_send(event).is_err() {
+            Counters::increment(&self.counters.refusals_unreported);
+        }
+    }
+
+    /// The last quarter of the queue is reserved for frames and `Up`/`Down` events, which must not
+    /// be lost.
+    pub(super) fn is_event_queue_nearly_full(&self) -> bool {
+        self.events.capacity() * 4 < self.events.max_capacity()
+    }
+}
+
+// --- connection lifecycle --- ----------------------------------------------------------------
+
+impl LinkState {
+    /// Makes `conn` the peer's current connection and emits `Up`, unless revocation, the quota or a
+    /// better connection prevents it.
+    pub(super) async fn adopt_connection(
+        &self,
+        local_name: &Name,
+        conn: &Arc<PeerConnection>,
+    ) -> Result<(), Refusal> {
+        let event_permit = self.events.reserve().await.map_err(|_| Refusal::Shutdown)?;
+        let peer = &conn.peer_cert.identity;
+        let mut peers = lock(&self.peers);
+        // The handshake may have begun before a revocation. `close_revoked_connections` takes the
+        // same lock.
+        let tenant_tls = self.tenants.get(&peer.tenant).ok_or(Refusal::UnknownTenant)?;
+        if tenant_tls.revokes(&conn.peer_cert) {
+            return Err(Refusal::Revoked);
+        }
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return Err(Refusal::Shutdown);
+        }
+        let tenant = peers.entry(peer.tenant.clone()).or_default();
+        if !tenant.contains_key(&peer.name) && tenant.len() >= tenant_tls.quota.max_connections {
+            Counters::increment(&tenant_tls.budget.counters.connections_refused);
+            return Err(Refusal::TooManyConnections);
+        }
+        let entry = tenant.entry(peer.name.clone()).or_insert_with(|| PeerEntry::new(peer.clone()));
+        if entry.identity != *peer {
+            return Err(Refusal::NameMismatch);
+        }
+        if let Some(current) = &entry.connection
+            && choose_connection(local_name, &peer.name, &current.origin, &conn.origin)
+                == KeepConnection::Current
+        {
+            return Err(Refusal::DuplicateConnection);
+        }
+        if !conn.origin.dialled_locally {
+            entry.last_accepted = AcceptedDial {
+                incarnation: conn.origin.peer_incarnation,
+                dial_seq: conn.origin.dial_seq,
+            };
+        }
+        if let Some(old) = entry.connection.replace(conn.clone()) {
+            // When two dials cross, the peer uses the old connection until it gets our answer on
+            // the new one. Closing the old one now would leave it briefly without any.
+            let crossed = !conn.origin.dialled_locally
+                && old.origin.dialled_locally
+                && old.origin.peer_incarnation == conn.origin.peer_incarnation;
+            old.close_superseded(if crossed { self.settings.dial_timeout } else { Duration::ZERO });
+        }
+        entry.connection_changed.notify_one();
+        Counters::increment(&self.counters.connections_up);
+        event_permit.send(LinkEvent::Up {
+            peer: peer.clone(),
+            conn: conn.id,
+            rtt: conn.quic.rtt(),
+            alpn: conn.alpn.clone(),
+            remote: conn.quic.remote_address(),
+        });
+        Ok(())
+    }
+
+    /// Removes a closed connection and emits `Down`. Does nothing if the connection has been
+    /// replaced.
+    pub(super) async fn release_connection(&self, conn: &PeerConnection, reason: DownReason) {
+        // The table must be updated even if the event receiver is gone.
+        let event_permit = self.events.reserve().await.ok();
+        let peer = &conn.peer_cert.identity;
+        let mut peers = lock(&self.peers);
+        let Some(tenant) = peers.get_mut(&peer.tenant) else { return };
+        let Some(entry) = tenant.get_mut(&peer.name) else { return };
+        if entry.connection.as_ref().is_none_or(|current| current.id != conn.id) {
+            return;
+        }
+        entry.connection = None;
+        entry.connection_changed.notify_one();
+        if entry.dialler.is_none() {
+            tenant.remove(&peer.name);
+            if tenant.is_empty() {
+                peers.remove(&peer.tenant);
+            }
+        }
+        Counters::increment(&self.counters.connections_down);
+        if let Some(event_permit) = event_permit {
+            event_permit.send(LinkEvent::Down { peer: peer.clone(), conn: conn.id, reason });
+        }
+    }
+
+    pub(super) fn connection_to(
+        &self,
+        tenant: &Tenant,
+        name: &Name,
+    ) -> Option<Arc<PeerConnection>> {
+        lock(&self.peers).get(tenant)?.get(name)?.connection.clone()
+    }
+
+    pub(super) fn connections(&self) -> Vec<Arc<PeerConnection>> {
+        let peers = lock(&self.peers);
+        peers
+            .values()
+            .flat_map(HashMap::values)
+            .filter_map(|entry| entry.connection.clone())
+            .collect()
+    }
+}
+
+// --- diallers -------------------------------------------------------------------------------
+
+impl LinkState {
+    /// `spawn` starts the dialler. Its argument is notified whenever the peer connects or
+    /// disconnects.
+    pub(super) fn register_dialler(
+        &self,
+        identity: &Identity,
+        max_peers: usize,
+        spawn: impl FnOnce(Arc<Notify>) -> AbortHandle,
+    ) -> Result<(), ()> {
+        let mut peers = lock(&self.peers);
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return Err(());
+        }
+        let tenant = peers.entry(identity.tenant.clone()).or_default();
+        if !tenant.contains_key(&identity.name) && tenant.len() >= max_peers {
+            return Err(());
+        }
+        let entry =
+            tenant.entry(identity.name.clone()).or_insert_with(|| PeerEntry::new(identity.clone()));
+        if entry.identity != *identity {
+            // The same name with another role is a different member.
+            let old = std::mem::replace(entry, PeerEntry::new(identity.clone()));
+            old.close(DownReason::Removed, Refusal::NameMismatch);
+        }
+        if let Some(old) = entry.dialler.take() {
+            old.abort();
+        }
+        // Use a new `Notify`, because the aborted dialler may still be waiting on the old one.
+        entry.connection_changed = Arc::new(Notify::new());
+        entry.dialler = Some(spawn(entry.connection_changed.clone()));
+        Ok(())
+    }
+
+    /// Fails if the peer has connected meanwhile, because a hello declares that all connections
+    /// accepted earlier have been dropped.
+    pub(super) fn next_dial_hello(&self, peer: &Identity) -> Result<Hello, Refusal> {
+        let mut peers = lock(&self.peers);
+        let entry = peers.get_mut(&peer.tenant).and_then(|entries| entries.get_mut(&peer.name));
+        let entry = entry.ok_or(Refusal::Shutdown)?;
+        if entry.connection.is_some() {
+            return Err(Refusal::DuplicateConnection);
+        }
+        entry.last_dial = DialSeq(entry.last_dial.0 + 1);
+        Ok(Hello {
+            incarnation: self.incarnation,
+            dial_seq: entry.last_dial,
+            last_accepted: entry.last_accepted,
+        })
+    }
+}
+
+// --- teardown -------------------------------------------------------------------------------
+
+impl LinkState {
+    pub(super) fn disconnect_tenant(&self, tenant: &Tenant) {
+        // Connected entries stay until `release_connection` removes them and emits `Down`.
+        let mut peers = lock(&self.peers);
+        let Some(entries) = peers.get_mut(tenant) else { return };
+        entries.retain(|_, entry| entry.disconnect(DownReason::Removed, Refusal::UnknownTenant));
+        if entries.is_empty() {
+            peers.remove(tenant);
+        }
+    }
+
+    pub(super) fn disconnect_peer(&self, tenant: &Tenant, name: &Name) {
+        let mut peers = lock(&self.peers);
+        let Some(entries) = peers.get_mut(tenant) else { return };
+        if entries
+            .get_mut(name)
+            .is_some_and(|s| !s.disconnect(DownReason::Removed, Refusal::Shutdown))
+        {
+            entries.remove(name);
+        }
+        if entries.is_empty() {
+            peers.remove(tenant);
+        }
+    }
+
+    pub(super) fn close_revoked_connections(&self, tls: &TenantTls) {
+        let peers = lock(&self.peers);
+        let Some(entries) = peers.get(&tls.local_cert.identity.tenant) else { return };
+        for conn in entries.values().filter_map(|entry| entry.connection.as_ref()) {
+            if tls.revokes(&conn.peer_cert) {
+                conn.close(DownReason::Revoked, Refusal::Revoked);
+            }
+        }
+    }
+
+    pub(super) fn close_untrusted_connections(&self, tenant: &Tenant) {
+        let Some(tls) = self.tenants.get(tenant) else { return };
+        let peers = lock(&self.peers);
+        let entries = peers.get(tenant).into_iter().flat_map(HashMap::values);
+        for conn in entries.filter_map(|entry| entry.connection.as_ref()) {
+            if !peer_certificate_der(&conn.quic).is_some_and(|cert| is_signed_by(&cert, &tls.ca)) {
+                conn.close(DownReason::Removed, Refusal::WrongCa);
+            }
+        }
+    }
+
+    pub(super) fn stop(&self, reason: &str) {
+        if self.is_stopped.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        for task in lock(&self.background_tasks).drain(..) {
+            task.abort();
+        }
+        let mut peers = lock(&self.peers);
+        for entry in peers.values_mut().flat_map(HashMap::values_mut) {
+            entry.disconnect(DownReason::Shutdown, Refusal::Shutdown);
+        }
+        drop(peers);
+        // A closing endpoint would answer new clients as if it had no free connections. Without an
+        // answer, they retry until the next owner of the port answers.
+        self.endpoint.set_server_config(None);
+        self.endpoint.close(Refusal::Shutdown.close_code(), reason.as_bytes());
+    }
+}
+
+impl PeerEntry {
+    /// Also aborts the dialler. Returns true if the entry must be kept until its connection is
+    /// released.
+    fn disconnect(&mut self, reason: DownReason, refusal: Refusal) -> bool {
+        if let Some(dialler) = self.dialler.take() {
+            dialler.abort();
+        }
+        if let Some(conn) = &self.connection {
+            conn.close(reason, refusal);
+        }
+        self.connection.is_some()
+    }
+}

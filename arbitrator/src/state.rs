@@ -1,0 +1,65 @@
+//! The state that the main loop, the control socket, the metrics and the reports share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+
+use tokio::sync::Notify;
+
+use crate::fault_isolation::ArbitratorError;
+use crate::hardening::{HardeningStep, ProcStatus};
+use crate::limits::HEARTBEAT_INTERVAL;
+use crate::stats::StatsCache;
+use crate::supervisor::TenantSupervisor;
+use crate::{maintenance, notify};
+
+pub(crate) struct DaemonState {
+    pub(crate) tenants: Arc<TenantSupervisor>,
+    pub(crate) stats: StatsCache,
+    pub(crate) hardening: Vec<HardeningStep>,
+    pub(crate) proc_status: ProcStatus,
+    pub(crate) heartbeat: Heartbeat,
+    pub(crate) stop_requested: Notify,
+    pub(crate) ready: AtomicBool,
+}
+
+impl DaemonState {
+    pub(crate) fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Relaxed)
+    }
+
+    /// Rereads the tenant list, quotas and certificates from the data directory.
+    pub(crate) async fn reload(&self) -> Result<(), ArbitratorError> {
+        notify::send_reloading();
+        let result = self.tenants.reconcile_all().await;
+        maintenance::scan_tenants(&self.tenants, true).await;
+        notify::send_ready(&self.tenants.status_line());
+        result
+    }
+}
+
+/// Lets the watchdog and `/healthz` detect a stuck main loop.
+pub(crate) struct Heartbeat {
+    started_at: Instant,
+    last_tick_ms: AtomicU64,
+}
+
+impl Heartbeat {
+    pub(crate) fn new() -> Self {
+        Self { started_at: Instant::now(), last_tick_ms: AtomicU64::new(0) }
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn tick(&self) {
+        self.last_tick_ms.store(self.elapsed_ms(), Ordering::Relaxed);
+    }
+
+    /// The main loop counts as stuck after eight missed ticks.
+    pub(crate) fn is_alive(&self) -> bool {
+        let age = self.elapsed_ms().saturating_sub(self.last_tick_ms.load(Ordering::Relaxed));
+        u128::from(age) < 8 * HEARTBEAT_INTERVAL.as_millis()
+    }
+}

@@ -1,0 +1,493 @@
+//! The tenants in service. Each has one member, and fails independently of the others.
+//!
+//! Adding a tenant reads its directory, opens its store and starts its member. The daemon then
+//! watches the member's events until the tenant is removed. A tenant's failure is recorded in its
+//! own entry. Changes happen one at a time, and reads never wait for a change.
+//!
+//! The *generation* tells a member that failed from one that the daemon stopped. Late reports from
+//! an older generation are ignored.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use tierce_link::memory::MemoryAccount;
+use tierce_link::{CertInfo, LinkError, PkiError};
+use tierce_member::{
+    Host, HostError, MemberEvent, MemberHandle, MemberOptions, store_rollback_advice,
+};
+use tierce_store::StoreError;
+use tierce_ticket::configuration::Role;
+use tierce_ticket::durable::InconsistentJournal;
+use tierce_ticket::member::Alarm;
+use tierce_trace::contain_panic;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::admin::format_removal;
+use crate::data_dir::{DataDir, Quota, TenantDir};
+use crate::fault_isolation::ArbitratorError;
+use crate::limits::{
+    CRL_FETCH_DELAY_AFTER_RECONFIG, MEMBER_START_ATTEMPTS, MEMBER_START_RETRY_INTERVAL,
+    MEMBER_STOP_TIMEOUT, STOP_ALL_TIMEOUT,
+};
+use crate::tenant::{PkiStamp, RunState, STORE_LOCKED_HINT, StopCause, TenantState};
+use crate::time_format;
+
+pub(crate) struct TenantSupervisor {
+    pub(crate) host: Host,
+    pub(crate) data_dir: DataDir,
+    entries: Mutex<BTreeMap<String, TenantState>>,
+    /// Serializes starting, stopping and removing tenants.
+    change_lock: tokio::sync::Mutex<()>,
+    next_generation: AtomicU64,
+    is_shutting_down: AtomicBool,
+}
+
+impl TenantSupervisor {
+    pub(crate) fn new(host: Host, data: DataDir) -> Arc<Self> {
+        Arc::new(Self {
+            host,
+            data_dir: data,
+            entries: Mutex::default(),
+            change_lock: tokio::sync::Mutex::default(),
+            next_generation: AtomicU64::new(1),
+            is_shutting_down: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<String, TenantState>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns `None` if the tenant is unknown.
+    pub(crate) fn with_entry<T>(
+        &self,
+        name: &str,
+        f: impl FnOnce(&mut TenantState) -> T,
+    ) -> Option<T> {
+        self.lock_entries().get_mut(name).map(f)
+    }
+
+    pub(crate) fn status_line(&self) -> String {
+        let entries = self.lock_entries();
+        let serving = entries.values().filter(|e| matches!(e.run_state, RunState::Serving)).count();
+        let stopped = entries.len() - serving;
+        format!("{} tenants: {serving} served, {stopped} stopped", entries.len())
+    }
+
+    /// Successive values of `round` cycle through the running members.
+    pub(crate) fn pick_running_member(&self, round: usize) -> Option<MemberHandle> {
+        let entries = self.lock_entries();
+        let running: Vec<_> = entries.values().filter_map(|e| e.member.as_ref()).collect();
+        running.get(round % running.len().max(1)).map(|m| (*m).clone())
+    }
+}
+
+struct StartedMember {
+    member: MemberHandle,
+    events: mpsc::Receiver<MemberEvent>,
+    certificate: CertInfo,
+}
+
+impl TenantSupervisor {
+    /// Reads the directory. Adds new tenants, removes missing ones, retries stopped ones and
+    /// applies new quotas. One tenant's failure does not affect the others.
+    pub(crate) async fn reconcile_all(self: &Arc<Self>) -> Result<(), ArbitratorError> {
+        let (names, invalid) = self.data_dir.list_tenants()?;
+        for name in invalid {
+            tracing::warn!(name, "ignoring an entry of tenants/ with an invalid name");
+        }
+        let known: Vec<String> = self.lock_entries().keys().cloned().collect();
+        for missing in known.iter().filter(|k| !names.contains(k)) {
+            let _guard = self.change_lock.lock().await;
+            self.stop_member(missing, MEMBER_STOP_TIMEOUT).await;
+            self.lock_entries().remove(missing);
+            tracing::info!(tenant = missing, "tenant unloaded: its directory was removed");
+        }
+        for name in names {
+            if self.is_shutting_down.load(Ordering::Relaxed) {
+                break;
+            }
+            let _guard = self.change_lock.lock().await;
+            self.reconcile_tenant(&name).await;
+        }
+        Ok(())
+    }
+
+    /// Starts a stopped tenant. A running one is restarted only if its link quota has changed.
+    async fn reconcile_tenant(self: &Arc<Self>, name: &str) {
+        let serving = self.with_entry(name, |e| matches!(e.run_state, RunState::Serving));
+        if serving == Some(true) {
+            match self.data_dir.tenant_dir(name).read_quota() {
+                Ok(quota) if self.with_entry(name, |e| e.quota) == Some(quota) => return,
+                Ok(quota) => {
+                    let link_quota_unchanged =
+                        self.with_entry(name, |e| e.quota.link_quota() == quota.link_quota());
+                    if link_quota_unchanged == Some(true) {
+                        self.set_quota(name, quota);
+                        return;
+                    }
+                    tracing::info!(tenant = name, "restarting the tenant to apply new quotas");
+                }
+                Err(e) => {
+                    tracing::error!(tenant = name, "keeping the previous quotas: {e}");
+                    return;
+                }
+            }
+        }
+        let _ = self.start_tenant(name).await;
+    }
+
+    fn set_quota(&self, name: &str, quota: Quota) {
+        MemoryAccount::for_tenant(name).set_budget(quota.memory_bytes);
+        self.with_entry(name, |e| e.quota = quota);
+    }
+
+    /// The tenant's directory must already have been committed.
+    pub(crate) async fn add(self: &Arc<Self>, name: &str) -> Result<(), ArbitratorError> {
+        if !self.data_dir.tenant_dir(name).exists() {
+            return Err(ArbitratorError::TenantNotFound(name.to_owned()));
+        }
+        let _guard = self.change_lock.lock().await;
+        if self.with_entry(name, |e| matches!(e.run_state, RunState::Serving)) == Some(true) {
+            return Err(ArbitratorError::TenantExists(name.to_owned()));
+        }
+        self.start_tenant(name).await
+    }
+
+    pub(crate) async fn restart_if_stopped(self: &Arc<Self>, name: &str) {
+        let _guard = self.change_lock.lock().await;
+        if self.with_entry(name, |e| matches!(e.run_state, RunState::Stopped { .. })) == Some(true)
+        {
+            let _ = self.start_tenant(name).await;
+        }
+    }
+
+    /// Stops the tenant's current member first, if any. The caller must hold `change_lock`.
+    async fn start_tenant(self: &Arc<Self>, name: &str) -> Result<(), ArbitratorError> {
+        self.lock_entries().entry(name.to_owned()).or_insert_with(TenantState::new);
+        self.stop_member(name, MEMBER_STOP_TIMEOUT).await;
+        if self.is_shutting_down.load(Ordering::Relaxed) {
+            return Err(ArbitratorError::TenantNotFound(name.to_owned()));
+        }
+        let dir = self.data_dir.tenant_dir(name);
+        let pki_stamp = PkiStamp::read(&dir.pki_dir());
+        let started = match dir.read_quota() {
+            Ok(quota) => {
+                self.set_quota(name, quota);
+                self.start_member(name, &dir, quota).await
+            }
+            Err(e) => Err(e),
+        };
+        let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
+        let result = match started {
+            Ok(started) => {
+                let events = started.events;
+                self.with_entry(name, |e| {
+                    e.generation = generation;
+                    e.run_state = RunState::Serving;
+                    e.member = Some(started.member);
+                    e.not_admitted_reason = None;
+                    e.certificate = Some(started.certificate);
+                    e.retry_at = None;
+                    e.served_since = Some(Instant::now());
+                });
+                tracing::info!(tenant = name, "tenant started");
+                tierce_trace::record("tenant-served", &[("tenant", name.into())]);
+                tokio::spawn(handle_member_events(
+                    self.clone(),
+                    name.to_owned(),
+                    generation,
+                    events,
+                ));
+                Ok(())
+            }
+            Err(error) => {
+                let certificate = dir.load_certificate(name).ok();
+                self.with_entry(name, |e| e.certificate = certificate);
+                if is_locked_by_this_process(&error) {
+                    self.with_entry(name, TenantState::mark_store_locked);
+                    tracing::error!(tenant = name, "cannot reopen the tenant: {STORE_LOCKED_HINT}");
+                    return Err(error);
+                }
+                let reason = format_with_advice(&error);
+                self.with_entry(name, |e| e.mark_stopped(classify_stop_cause(&error), &reason));
+                self.report_stop(name, &reason);
+                Err(error)
+            }
+        };
+        self.with_entry(name, |e| {
+            e.pki_stamp = pki_stamp;
+            e.next_cert_renewal_at = None;
+        });
+        result
+    }
+
+    /// Opens the store on a blocking thread, so that other members keep running. Retries while the
+    /// previous member's task still holds the store or the tenant's slot.
+    async fn start_member(
+        &self,
+        name: &str,
+        dir: &TenantDir,
+        quota: Quota,
+    ) -> Result<StartedMember, ArbitratorError> {
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let (host, dir, tenant) = (self.host.clone(), dir.clone(), name.to_owned());
+            let account = MemoryAccount::for_tenant(name);
+            let start = move || start_member_blocking(&host, &dir, &tenant, quota);
+            let work = move || contain_panic(|| account.charge_allocations(start));
+            let result = match tokio::task::spawn_blocking(work).await {
+                Ok(Ok(result)) => result,
+                Ok(Err(panic)) => {
+                    let message = format!("its records break an invariant: {panic}");
+                    Err(ArbitratorError::Host(InconsistentJournal(message).into()))
+                }
+                Err(e) => Err(ArbitratorError::Host(HostError::InvalidName(format!(
+                    "starting failed: {e}"
+                )))),
+            };
+            let is_busy = matches!(
+                &result,
+                Err(ArbitratorError::Host(
+                    HostError::DuplicateTenant(_)
+                        | HostError::Link(LinkError::TenantExists(_))
+                        | HostError::Store(StoreError::Locked { .. })
+                ))
+            );
+            if !is_busy || attempt >= MEMBER_START_ATTEMPTS {
+                return result;
+            }
+            tokio::time::sleep(MEMBER_START_RETRY_INTERVAL).await;
+        }
+    }
+
+    fn report_stop(&self, name: &str, reason: &str) {
+        tracing::error!(tenant = name, "tenant stopped: {reason}");
+        self.raise_alarm(name, &format!("stopped: {reason}"));
+    }
+
+    /// Also dumps the flight recorder, at most once per `MIN_DUMP_INTERVAL` and tenant.
+    pub(crate) fn raise_alarm(&self, name: &str, text: &str) {
+        let should_dump = self.with_entry(name, |e| e.record_alarm(text));
+        tierce_trace::record("alarm", &[("tenant", name.into()), ("text", text.into())]);
+        if should_dump != Some(true) {
+            return;
+        }
+        let (reason, dir) = (format!("alarm-{name}"), self.data_dir.dumps_dir());
+        tokio::task::spawn_blocking(move || match tierce_trace::dump(&reason, &dir) {
+            Ok(path) => tracing::info!(path = %path.display(), "flight recording saved"),
+            Err(e) => tracing::debug!("no recording kept: {e}"),
+        });
+    }
+}
+
+fn start_member_blocking(
+    host: &Host,
+    dir: &TenantDir,
+    tenant: &str,
+    quota: Quota,
+) -> Result<StartedMember, ArbitratorError> {
+    let certificate = dir.load_certificate(tenant)?;
+    if certificate.not_after <= SystemTime::now() {
+        let expired_at = time_format::format_utc(certificate.not_after);
+        return Err(ArbitratorError::CertificateExpired { tenant: tenant.to_owned(), expired_at });
+    }
+    let name = certificate.identity.name.as_str();
+    let name = name
+        .parse()
+        .map_err(|_| HostError::InvalidName(format!("{name} is not a member's name")))?;
+    let (member, events) = host.add_member(MemberOptions {
+        tenant: tenant.to_owned(),
+        name,
+        role: Role::Arbitrator,
+        store_dir: dir.store_dir(),
+        pki_dir: dir.pki_dir(),
+        settings_digest: [0; 16],
+        founding_plan: None,
+        peers: Vec::new(),
+        quota: quota.link_quota(),
+    })?;
+    Ok(StartedMember { member, events, certificate })
+}
+
+fn is_locked_by_this_process(error: &ArbitratorError) -> bool {
+    let local_pid = Some(std::process::id());
+    matches!(error, ArbitratorError::Host(HostError::Store(StoreError::Locked { pid })) if *pid == local_pid)
+}
+
+fn classify_stop_cause(error: &ArbitratorError) -> StopCause {
+    match error {
+        ArbitratorError::Host(
+            HostError::Store(
+                StoreError::Full { .. }
+                | StoreError::InsufficientSpace { .. }
+                | StoreError::Io { .. },
+            )
+            | HostError::Io { .. },
+        ) => StopCause::Disk,
+        ArbitratorError::WrongIdentity { .. }
+        | ArbitratorError::CertificateExpired { .. }
+        | ArbitratorError::Pki(PkiError::Io { .. } | PkiError::InvalidFile { .. })
+        | ArbitratorError::Host(
+            HostError::CertificateMismatch { .. }
+            | HostError::InsecureKeyFile(_)
+            | HostError::Link(_),
+        ) => StopCause::PkiFiles,
+        _ => StopCause::Other,
+    }
+}
+
+/// Appends the effect and the next step, which the `Display` of store errors omits.
+fn format_with_advice(error: &ArbitratorError) -> String {
+    match error {
+        ArbitratorError::Host(HostError::Store(e)) => {
+            format!("{e}; {}; {}", e.effect(), e.next_step())
+        }
+        ArbitratorError::Host(HostError::InconsistentRecords(e)) => {
+            format!(
+                "{e}; this store can no longer vote (R5a); move it away and re-admit the member"
+            )
+        }
+        ArbitratorError::Host(e @ HostError::StoreRolledBack { .. }) => {
+            let (effect, next) = store_rollback_advice();
+            format!("{e}; {effect}; {next}")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Runs until the member exits. Never awaits the member, so that the two cannot block each other.
+async fn handle_member_events(
+    tenants: Arc<TenantSupervisor>,
+    name: String,
+    generation: u64,
+    mut events: mpsc::Receiver<MemberEvent>,
+) {
+    let mut fatal = None;
+    while let Some(event) = events.recv().await {
+        match event {
+            MemberEvent::Alarm(alarm) => {
+                let text = alarm.to_string();
+                if matches!(alarm, Alarm::NotAdmitted { .. }) {
+                    tenants.with_entry(&name, |e| e.not_admitted_reason = Some(text.clone()));
+                }
+                tenants.raise_alarm(&name, &text);
+            }
+            MemberEvent::Fatal(reason) => fatal = Some(reason),
+            MemberEvent::EntryApplied { index, events, .. } => {
+                for event in events {
+                    let text = format!("{event:?}");
+                    tracing::debug!(tenant = name, index = index.0, "decided: {text}");
+                }
+            }
+            // An arbitrator has no holder, so an order would be a bug in the core.
+            MemberEvent::HolderCommand(order) => {
+                tenants.raise_alarm(&name, &format!("an arbitrator was given an order: {order:?}"));
+            }
+            MemberEvent::LeaderChanged(leader) => {
+                let leader = leader.map_or("none".to_owned(), |l| l.to_string());
+                tracing::debug!(tenant = name, leader, "leader");
+            }
+            MemberEvent::PeerUp { name: peer, .. } => {
+                tracing::debug!(tenant = name, %peer, "peer up");
+            }
+            MemberEvent::PeerDown { name: peer, reason } => {
+                tracing::debug!(tenant = name, %peer, reason, "peer down");
+            }
+            // These events do not apply: an arbitrator has no fence devices, and dials no peer that
+            // could refuse it.
+            MemberEvent::RegistryReplaced
+            | MemberEvent::FenceSite { .. }
+            | MemberEvent::RevocationReported => {}
+            MemberEvent::Reconfigured => {
+                let fetch_at = Instant::now() + CRL_FETCH_DELAY_AFTER_RECONFIG;
+                tenants.with_entry(&name, |e| e.next_crl_fetch_at = Some(fetch_at));
+            }
+        }
+    }
+    tenants.handle_member_exit(&name, generation, fatal);
+}
+
+impl TenantSupervisor {
+    /// An exit of the current generation is a failure, because a deliberate stop advances the
+    /// generation first.
+    fn handle_member_exit(&self, name: &str, generation: u64, fatal: Option<String>) {
+        let reason =
+            fatal.unwrap_or_else(|| "its member exited unexpectedly: see the log".to_owned());
+        let current = self.with_entry(name, |e| {
+            let current = e.generation == generation;
+            if current {
+                e.take_member();
+                e.mark_stopped(StopCause::Disk, &reason);
+            }
+            current
+        });
+        if current == Some(true) {
+            self.report_stop(name, &reason);
+        }
+    }
+}
+
+impl TenantSupervisor {
+    /// Waits up to `stop_timeout` for the member's last journal write.
+    async fn stop_member(&self, name: &str, stop_timeout: Duration) {
+        let member = self.with_entry(name, TenantState::take_member).flatten();
+        if let Some(member) = member
+            && timeout(stop_timeout, member.shutdown()).await.is_err()
+        {
+            tracing::error!(
+                tenant = name,
+                timeout_ms = stop_timeout.as_millis() as u64,
+                "tenant shutdown timed out"
+            );
+        }
+    }
+
+    pub(crate) async fn stop_with_alarm(&self, name: &str, cause: StopCause, reason: &str) {
+        let _guard = self.change_lock.lock().await;
+        self.stop_member(name, MEMBER_STOP_TIMEOUT).await;
+        self.with_entry(name, |e| e.mark_stopped(cause, reason));
+        self.report_stop(name, reason);
+    }
+
+    /// Stops the tenant and archives or purges its data. Returns the message for the operator.
+    pub(crate) async fn remove(&self, name: &str, purge: bool) -> Result<String, ArbitratorError> {
+        let _guard = self.change_lock.lock().await;
+        self.stop_member(name, MEMBER_STOP_TIMEOUT).await;
+        self.lock_entries().remove(name);
+        let (data, tenant) = (self.data_dir.clone(), name.to_owned());
+        let removal = tokio::task::spawn_blocking(move || data.remove_tenant(&tenant, purge)).await;
+        let archive_path = removal.map_err(|e| {
+            ArbitratorError::Host(HostError::InvalidName(format!(
+                "removing tenant {name} failed: {e}"
+            )))
+        })??;
+        tracing::info!(tenant = name, purge, "tenant removed");
+        Ok(format_removal(name, archive_path.as_deref()))
+    }
+
+    /// Stops the members concurrently, and waits at most `STOP_ALL_TIMEOUT`.
+    pub(crate) async fn stop_all(self: &Arc<Self>) {
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+        let mut members: Vec<MemberHandle> = Vec::new();
+        for entry in self.lock_entries().values_mut() {
+            members.extend(entry.take_member());
+        }
+        let all = async {
+            let tasks: Vec<_> = members
+                .into_iter()
+                .map(|m| tokio::spawn(async move { m.shutdown().await }))
+                .collect();
+            for task in tasks {
+                let _ = task.await;
+            }
+        };
+        if timeout(STOP_ALL_TIMEOUT, all).await.is_err() {
+            tracing::warn!("shutdown of some tenants timed out; acknowledged writes are on disk");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Digests of the state that determines a holder's future. The model checker compares them.
+//!
+//! Instants are relative to now, and all past instants are equal. Two holders with the same digest
+//! behave the same from here on. The code lists every field, so that a new field must either be
+//! hashed or be marked as irrelevant.
+
+use std::hash::{Hash, Hasher};
+
+use super::{HeldTicket, Holder, ServicePhase, VoterLease};
+use crate::ids::MemberId;
+use crate::time::HolderTime;
+
+impl Holder {
+    /// Hashes all state except what belongs to a single voter.
+    pub fn hash_state(&self, now: HolderTime, hasher: &mut impl Hasher) {
+        let Self {
+            site: _,
+            incarnation,
+            timing,
+            voters,
+            config_index,
+            newest_known_config,
+            applied_index: _, // covered by the ledger's digest
+            committed_config,
+            session,
+            session_to_supersede,
+            inherited_deadline,
+            lease_deadline,
+            announced_deadline,
+            leases: _, // covered by `hash_voter_state`
+            tickets,
+            prepared_tickets,
+            locally_revoked,
+            next_seq: _, // only its order counts
+            next_renewal_at,
+            next_session_request_at,
+            last_healthy_at: _, // the model refreshes it before each tick
+            audit: _,           // needs clock readings, which a model without audit does not give
+            distrust_reason,
+            is_leaving,
+            has_left,
+            awake_tickets: _, // follows from each ticket's `parked_until`
+            parked_by_stop_budget: _,
+            release_retries: _,
+            commands: _, // drained after each call
+            requests: _,
+            clock_deviations: _,
+        } = self;
+        let remaining = |t: Option<HolderTime>| t.map(|t| t.since(now));
+        (incarnation, voters.len(), timing.promise, config_index).hash(hasher);
+        newest_known_config.max(committed_config).hash(hasher);
+        (session, session_to_supersede, remaining(*inherited_deadline), remaining(*lease_deadline))
+            .hash(hasher);
+        (
+            lease_deadline == announced_deadline,
+            prepared_tickets,
+            locally_revoked,
+            distrust_reason.is_some(),
+            is_leaving,
+            has_left,
+        )
+            .hash(hasher);
+        (next_renewal_at.since(now), next_session_request_at.since(now)).hash(hasher);
+        for (id, ticket) in tickets {
+            let HeldTicket {
+                term,
+                stop_budget,
+                runs_without_lease,
+                phase,
+                frozen_leases,
+                final_deadline,
+                release_requested_at,
+                announced_deadline: ticket_deadline,
+                parked_until,
+            } = ticket;
+            let phase = match phase {
+                ServicePhase::Inherited => 0_u8,
+                ServicePhase::Stopped => 1,
+                ServicePhase::Running => 2,
+                ServicePhase::Stopping => 3,
+            };
+            (
+                id,
+                term,
+                stop_budget,
+                runs_without_lease,
+                phase,
+                frozen_leases.len(),
+                remaining(*final_deadline),
+            )
+                .hash(hasher);
+            let retry_interval = self.timing.renew_interval * 2;
+            release_requested_at.map(|t| now.since(t).min(retry_interval)).hash(hasher);
+            (*ticket_deadline == self.ticket_deadline(ticket), parked_until.is_some()).hash(hasher);
+        }
+    }
+
+    /// Hashes the state of one voter: its lease, and the tickets' frozen leases from it.
+    pub fn hash_voter_state(&self, now: HolderTime, voter: MemberId, hasher: &mut impl Hasher) {
+        let remaining = |t: Option<HolderTime>| t.map(|t| t.since(now));
+        self.voters.contains(&voter).hash(hasher);
+        if let Some(VoterLease {
+            pending_renewals: _,
+            expires_at,
+            rtt: _,
+            last_refusal,
+            renewals: _,
+        }) = self.leases.get(&voter)
+        {
+            // Open renewals belong to the messages in flight, which the caller compares.
+            (remaining(*expires_at), last_refusal.map(|r| r as u8)).hash(hasher);
+        }
+        for (id, ticket) in &self.tickets {
+            if let Some(expires_at) = ticket.frozen_leases.get(&voter) {
+                (id, remaining(*expires_at)).hash(hasher);
+            }
+        }
+    }
+}

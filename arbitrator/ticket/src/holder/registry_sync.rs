@@ -1,0 +1,158 @@
+//! Updates the holder's session, held tickets and incoming moves from the registry (R13).
+
+use std::collections::BTreeMap;
+
+use super::{HeldTicket, Holder, HolderCommand, ServicePhase, StopReason};
+use crate::entry::{FailoverMode, LossPolicy};
+use crate::ids::TicketId;
+use crate::registry::{ActiveGrant, Ownership, Registry, Ticket, TouchedTickets};
+use crate::rules;
+use crate::time::HolderTime;
+
+impl Holder {
+    /// Reads the registry after entries were applied (R13: only this member's own log counts).
+    /// `touched` has the tickets that the entries may have changed.
+    pub fn on_registry_changed(
+        &mut self,
+        now: HolderTime,
+        registry: &Registry,
+        touched: &TouchedTickets,
+    ) {
+        self.update_committed_config(registry);
+        let session_changed = self.sync_session(now, registry);
+        if !touched.all && !session_changed {
+            for id in &touched.tickets {
+                self.sync_ticket(*id, registry);
+            }
+            return;
+        }
+        let known: Vec<TicketId> = self.tickets.keys().copied().collect();
+        for id in known {
+            self.sync_ticket(id, registry);
+        }
+        for t in registry.tickets() {
+            if !self.tickets.contains_key(&t.id) {
+                self.sync_ticket(t.id, registry);
+            }
+        }
+        let exists = |id: &TicketId| registry.ticket(*id).is_some();
+        self.prepared_tickets.retain(exists);
+    }
+
+    fn sync_ticket(&mut self, id: TicketId, registry: &Registry) {
+        let ticket = registry.ticket(id);
+        let local_grant = ticket.and_then(|t| {
+            let ActiveGrant { session, term, .. } = t.holder()?;
+            (Some(session) == self.session).then_some((t, term, session))
+        });
+        if ticket.and_then(Ticket::holder).is_none_or(|grant| *grant.site != self.site) {
+            self.locally_revoked.remove(&id);
+        }
+        // A forced grant gives all tickets new terms. Running services are adopted, not restarted.
+        let known = self.tickets.get(&id).zip(local_grant);
+        let adopted =
+            known.is_some_and(|(h, (_, term, _))| term.generation() > h.term.generation());
+        if adopted {
+            self.wake_ticket(id);
+            self.tickets.remove(&id);
+        }
+        if let Some(h) = self.tickets.get(&id)
+            && local_grant.is_none_or(|(_, term, _)| term != h.term)
+        {
+            self.drop_lost_ticket(id);
+        }
+        if let Some((t, term, session)) = local_grant {
+            let runs_without_lease =
+                t.policy.on_loss == LossPolicy::Freeze && t.policy.mode == FailoverMode::Manual;
+            let inherited = adopted || term.index().0 < session.0;
+            self.wake_ticket(id);
+            let held = self.tickets.entry(id).or_insert(HeldTicket {
+                term,
+                stop_budget: t.policy.stop_budget,
+                runs_without_lease,
+                phase: if inherited { ServicePhase::Inherited } else { ServicePhase::Stopped },
+                frozen_leases: BTreeMap::new(),
+                final_deadline: None,
+                release_requested_at: None,
+                announced_deadline: None,
+                parked_until: None,
+            });
+            (held.stop_budget, held.runs_without_lease) =
+                (t.policy.stop_budget, runs_without_lease);
+            self.awake_tickets.insert(id);
+        }
+        if self.session.is_some() {
+            self.prepare_if_successor(id, ticket);
+        }
+    }
+
+    /// Gives up a ticket that the log no longer shows as ours under the known term.
+    fn drop_lost_ticket(&mut self, ticket: TicketId) {
+        self.wake_ticket(ticket);
+        self.awake_tickets.remove(&ticket);
+        let Some(held) = self.tickets.remove(&ticket) else { return };
+        let term = held.term;
+        if held.phase != ServicePhase::Stopped {
+            let deadline = self.latest_stop_start(held.stop_budget, self.ticket_deadline(&held));
+            let reason = StopReason::NoLongerHeld;
+            self.commands.push_back(HolderCommand::Stop { ticket, term, reason, deadline });
+        }
+        self.commands.push_back(HolderCommand::Forget { ticket, term });
+    }
+
+    fn prepare_if_successor(&mut self, id: TicketId, ticket: Option<&Ticket>) {
+        let is_successor = ticket.is_some_and(|t| {
+            matches!(&t.ownership, Ownership::Held { handover: Some(h), .. }
+                if h.to.as_ref() == Some(&self.site))
+        });
+        if !is_successor {
+            self.prepared_tickets.remove(&id);
+        } else if self.prepared_tickets.insert(id) {
+            self.commands.extend(rules::r13_successor_commands(id, ticket.map(|t| t.last_term)));
+        }
+    }
+
+    /// Finds this holder's session in the registry. Returns true if it has changed.
+    fn sync_session(&mut self, now: HolderTime, registry: &Registry) -> bool {
+        let current_session = registry
+            .open_sessions()
+            .filter(|(_, s)| s.site == self.site && s.incarnation == self.incarnation)
+            .map(|(id, _)| id)
+            .last();
+        if current_session == self.session {
+            return false;
+        }
+        if current_session.is_some() {
+            // The old session's deadline stays valid. The voters count the new session as promised
+            // from its opening, and none of them extends the old one any more.
+            let is_rollover = self.session.is_some() && self.session_to_supersede == self.session;
+            self.cap_revoked_deadlines();
+            self.inherited_deadline = if is_rollover { self.lease_deadline } else { None };
+            self.next_renewal_at = now;
+        } else {
+            self.inherited_deadline = None;
+            self.has_left |= self.is_leaving;
+        }
+        self.session_to_supersede = None;
+        self.session = current_session;
+        self.leases.clear();
+        self.recompute_deadline();
+        self.wake_all_tickets();
+        true
+    }
+
+    /// Fixes the deadlines of tickets under a forced revoke. The deadline that a new session
+    /// inherits must not apply to them.
+    pub(super) fn cap_revoked_deadlines(&mut self) {
+        let capped = |(id, held): (&TicketId, &HeldTicket)| {
+            let frozen = !held.frozen_leases.is_empty() && held.final_deadline.is_none();
+            frozen.then(|| (*id, self.ticket_deadline(held).unwrap_or_default()))
+        };
+        let caps: Vec<(TicketId, HolderTime)> = self.tickets.iter().filter_map(capped).collect();
+        for (id, cap) in caps {
+            if let Some(held) = self.tickets.get_mut(&id) {
+                held.final_deadline = Some(cap);
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Authorization of peers' messages (R20). The handlers behind this check trust the sender's
+//! claims.
+//!
+//! The certificate names the sender. The member number and every site or session in the message are
+//! only claims, and must match that name.
+
+use tierce_remedy::remedy;
+
+use super::commands::build_refusal;
+use super::{JoinedState, Member};
+use crate::command::{Command, Refusal, RefusalCode};
+use crate::configuration::Role;
+use crate::entry::Proof;
+use crate::ids::{MemberId, MemberName, SessionId};
+use crate::message::Message;
+use crate::rules;
+use crate::signature::Statement;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Authorization {
+    Allowed,
+    /// No correct member sends such a message, so it gets no response.
+    Dropped,
+    /// The sender may be a new member. Another member must confirm that the configuration changed.
+    UnknownSender,
+    /// The sender may not submit this command, and gets the refusal as its outcome.
+    Refused(Refusal),
+}
+
+impl Member {
+    /// `from` is authenticated by the certificate, whereas `id` is only the sender's claim.
+    pub(super) fn authorize_message(
+        &self,
+        from: &MemberName,
+        id: MemberId,
+        message: &Message,
+    ) -> Authorization {
+        let Some(joined) = &self.joined else { return Authorization::Dropped };
+        match joined.authorize_message(from, id, message) {
+            Authorization::UnknownSender if self.may_be_newly_admitted(joined, from) => {
+                Authorization::Allowed
+            }
+            authorization => authorization,
+        }
+    }
+
+    /// A removed member still gets a reply to its hello, but its claims are ignored.
+    pub(super) fn was_removed(&self, name: &MemberName) -> bool {
+        self.joined.as_ref().is_some_and(|joined| {
+            joined.ledger.configuration().0.member_id(name).is_none()
+                && joined.registry.former_members().any(|former| former == name)
+        })
+    }
+
+    /// Only a member, or a peer that may have become one, is trusted to report this member's
+    /// removal.
+    pub(super) fn may_report_removal(&self, from: &MemberName) -> bool {
+        rules::r20_may_reject_peer(self.joined.as_ref().is_some_and(|joined| {
+            joined.ledger.configuration().0.member_id(from).is_some()
+                || self.may_be_newly_admitted(joined, from)
+        }))
+    }
+
+    fn may_be_newly_admitted(&self, joined: &JoinedState, from: &MemberName) -> bool {
+        let (configuration, index) = joined.ledger.configuration();
+        let mut others = self.peers.keys().filter(|name| *name != from && !self.was_removed(name));
+        let newer = |name| self.peer_hello(name).is_some_and(|hello| hello.config_index > index);
+        // A known leader would report the change. Without one, `from` may be the only member left.
+        let has_leader =
+            joined.ledger.leader().is_some_and(|leader| configuration.is_voter(leader));
+        rules::r20_may_be_new_member(others.any(newer), has_leader, self.was_removed(from))
+    }
+}
+
+impl JoinedState {
+    fn authorize_message(
+        &self,
+        from: &MemberName,
+        id: MemberId,
+        message: &Message,
+    ) -> Authorization {
+        let allow_if =
+            |allowed| if allowed { Authorization::Allowed } else { Authorization::Dropped };
+        let Some(member) = self.ledger.configuration().0.member(id) else {
+            if !matches!(message, Message::Ledger(_)) {
+                return Authorization::Dropped;
+            }
+            let (committed, _) = self.ledger.committed_configuration();
+            // Numbers only grow, so a missing one below `next_member_id` belongs to a removed
+            // member.
+            let removed = id < committed.next_member_id;
+            return if removed {
+                allow_if(rules::r20_accepts_removed_sender())
+            } else {
+                Authorization::UnknownSender
+            };
+        };
+        if member.name != *from {
+            return Authorization::Dropped;
+        }
+        let is_site = member.role == Role::Site;
+        match message {
+            Message::Renew(renew) => {
+                allow_if(is_site && self.owns_session(from, renew.session).unwrap_or(true))
+            }
+            Message::Readiness(_) => allow_if(is_site),
+            Message::Signed(signed) => allow_if(match signed.statement {
+                Statement::Vote(vote) => vote.voter == id && signed.signer == id,
+                // The leader passes on what a site has signed.
+                Statement::ConfirmDown { proof: Proof::Fenced, .. } => {
+                    rules::r21_accepts_power_off(self.registry.may_attest(signed.signer))
+                }
+                _ => false,
+            }),
+            Message::Command { command, .. } => authorize_command(from, is_site, command)
+                .map_or_else(Authorization::Refused, |()| Authorization::Allowed),
+            Message::Ledger(_)
+            | Message::RenewResponse(_)
+            | Message::FenceRequest { .. }
+            | Message::FencePending { .. }
+            | Message::Key(_)
+            | Message::CommandResult { .. }
+            | Message::Hello(_)
+            | Message::Founding(_)
+            | Message::Admitted { .. } => Authorization::Allowed,
+        }
+    }
+
+    /// Returns `None` if the session is not in the local registry.
+    fn owns_session(&self, site: &MemberName, session: SessionId) -> Option<bool> {
+        let opened = self.registry.session(session)?;
+        Some(rules::r20_may_act_for(site, &opened.site))
+    }
+}
+
+/// An arbitrator may not ask for a decision, and a site reports only its own copies. Signatures
+/// protect sessions and releases (R21).
+fn authorize_command(from: &MemberName, site: bool, command: &Command) -> Result<(), Refusal> {
+    let action = match command {
+        Command::Read => return Ok(()),
+        _ if !site => "ask for a decision",
+        Command::Data { op, .. } if op.origin_site().is_some_and(|site| site != from.as_str()) => {
+            "report another site's copy"
+        }
+        _ => return Ok(()),
+    };
+    let remedy = remedy!("each site's agent speaks for its own site");
+    Err(build_refusal(RefusalCode::Invalid, format!("{from} may not {action}"), remedy))
+}

@@ -1,0 +1,279 @@
+//! The fenced update: read the fence record, decide, compare-and-set, and read back if in doubt.
+//!
+//! ```text
+//! read fence ──► newer term?  ──► Superseded / TermConflict
+//!      ▲          ours? ────────► Applied (the answer of an earlier attempt was lost)
+//!      │          older, absent
+//!      │               │ one message: "fence is still exactly this" + new fence + new addresses
+//!      │               ▼
+//!      ├── race lost (NXRRSET, YXRRSET)       NOERROR ──► Applied
+//!      └── answer lost
+//! ```
+//! Connecting, reading and building the message need no term, so they happen before the grant
+//! ([`PreparedUpdate::connect`]). After the grant, the term is filled in, the message is signed,
+//! and one round trip remains. If the fence record has changed in between, the prerequisite fails
+//! and the update continues with the current record. So preparing makes it faster and no less safe.
+//!
+//! The loop is the same for Route 53. Only the read and the compare-and-set differ.
+//!
+//! All attempts of one update carry the same nonce. So if a delayed attempt arrives late, it simply
+//! counts as our success. If it arrives after a later update, the server refuses it, because the
+//! value of a fence record never repeats.
+//!
+//! There is one exception. The first update has the prerequisite "does not exist", which would hold
+//! again if somebody deleted the fence record by hand. This crate never deletes one.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::error::DnsError;
+use crate::fence::{DnsTerm, FenceRecord, Nonce, SwapOutcome, WriteDecision, decide_write};
+use crate::limits::{INITIAL_READ_BACK_DELAY, MAX_READ_BACK_DELAY, MAX_UPDATE_ATTEMPTS};
+use crate::propagation::{ServedRecords, query_server};
+use crate::settings::{Primary, Settings, UpdateNames};
+use crate::transport::ExchangeError;
+use crate::{rfc2136, route53};
+
+/// The primary has the update. Secondaries may still lag.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AppliedUpdate {
+    /// The fence record that was replaced. `None` for the first update, or if the answer was lost
+    /// and we found our record by reading back.
+    pub previous_fence: Option<FenceRecord>,
+    pub attempts: u8,
+    /// Set if the response was lost and a later read found this update's nonce.
+    pub confirmed_by_read_back: bool,
+    pub elapsed: Duration,
+}
+
+/// Keeps the connection, the fence record and the message ready, so that a write takes one round
+/// trip.
+#[derive(Debug)]
+pub struct PreparedUpdate {
+    settings: Settings,
+    names: UpdateNames,
+    session: Session,
+    cached_read: Option<CachedRead>,
+}
+
+#[derive(Debug)]
+enum Session {
+    Server(Box<rfc2136::Session>),
+    Route53(Box<route53::Session>),
+}
+
+/// Valid only until the session sends its next update.
+#[derive(Debug)]
+struct CachedRead {
+    fence: Option<FenceRecord>,
+}
+
+enum AttemptOutcome {
+    Written(Option<FenceRecord>),
+    AlreadyApplied,
+    RaceLost,
+    UpdateResponseLost,
+    ReadResponseLost,
+}
+
+impl PreparedUpdate {
+    /// Does no network I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the settings are invalid.
+    pub fn new(settings: Settings) -> Result<Self, DnsError> {
+        settings.validate()?;
+        let names = settings.validated_names()?;
+        let session = match settings.primary.clone() {
+            Primary::Server(server) => Session::Server(Box::new(rfc2136::Session::new(server))),
+            Primary::Route53(zone) => Session::Route53(Box::new(route53::Session::new(zone))),
+        };
+        Ok(Self { settings, names, session, cached_read: None })
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Opens the connection if necessary, and reads the fence record. Name servers close idle
+    /// connections after 5 s or more. The update notices that, and then needs another round trip.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the primary is unreachable, refuses the query or misses the deadline, or if the
+    /// fence record is invalid.
+    pub async fn connect(&mut self, deadline: Instant) -> Result<Option<FenceRecord>, DnsError> {
+        self.cached_read = None;
+        // An idle connection may have died silently. If so, retry with a fresh one.
+        for _ in 0..2 {
+            match self.read_fence(deadline).await {
+                Ok(current) => {
+                    self.cached_read = Some(CachedRead { fence: current.clone() });
+                    return Ok(current);
+                }
+                Err(ExchangeError::ResponseLost) if Instant::now() >= deadline => break,
+                Err(ExchangeError::ResponseLost) => {}
+                Err(ExchangeError::Failed(error)) => return Err(error),
+            }
+        }
+        Err(DnsError::NoResponse { server: self.settings.primary.peer() })
+    }
+
+    /// Atomically replaces the addresses and the fence record, and retries until `deadline`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Superseded` or `TermConflict` if the fence record forbids the write. Also fails if
+    /// the primary refuses it or does not respond, or if every attempt loses a race. After
+    /// `OutcomeUnknown` it is safe to repeat the call.
+    pub async fn write(
+        &mut self,
+        term: DnsTerm,
+        deadline: Instant,
+    ) -> Result<AppliedUpdate, DnsError> {
+        self.write_with_nonce(term, Nonce::random()?, deadline).await
+    }
+
+    pub(crate) async fn write_with_nonce(
+        &mut self,
+        term: DnsTerm,
+        nonce: Nonce,
+        deadline: Instant,
+    ) -> Result<AppliedUpdate, DnsError> {
+        let fence = FenceRecord { term, site: self.settings.site.clone(), nonce };
+        let server = self.settings.primary.peer();
+        let started = Instant::now();
+        let mut in_doubt = false;
+        let mut delay = INITIAL_READ_BACK_DELAY;
+        for attempts in 1..=MAX_UPDATE_ATTEMPTS {
+            let applied = |previous_fence, read_back| {
+                Ok(AppliedUpdate {
+                    previous_fence,
+                    attempts,
+                    confirmed_by_read_back: read_back,
+                    elapsed: started.elapsed(),
+                })
+            };
+            let outcome = self.attempt_write(&fence, deadline).await;
+            tracing::debug!(name = %self.names.name, %term, attempts, in_doubt, "dns update");
+            match outcome {
+                Ok(AttemptOutcome::Written(previous_fence)) => {
+                    return applied(previous_fence, false);
+                }
+                Ok(AttemptOutcome::AlreadyApplied) => return applied(None, true),
+                Ok(AttemptOutcome::RaceLost) => {}
+                Ok(AttemptOutcome::UpdateResponseLost) => in_doubt = true,
+                // Another writer's fence record decides the outcome, even if our update is in
+                // doubt.
+                Err(error) if !in_doubt || is_conclusive(&error) => return Err(error),
+                // The server vanished before it answered our message. Only its zone can show what
+                // happened, so we wait for it to return. While it starts, it may refuse everything.
+                Ok(AttemptOutcome::ReadResponseLost) | Err(_) if in_doubt => {
+                    sleep_until(deadline.min(Instant::now() + delay)).await;
+                    delay = (delay * 2).min(MAX_READ_BACK_DELAY);
+                }
+                Ok(AttemptOutcome::ReadResponseLost)
+                    if Instant::now() < deadline && attempts < MAX_UPDATE_ATTEMPTS => {}
+                Ok(AttemptOutcome::ReadResponseLost) | Err(_) => {
+                    return Err(DnsError::NoResponse { server });
+                }
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        match in_doubt {
+            true => Err(DnsError::OutcomeUnknown { server }),
+            false if Instant::now() >= deadline => Err(DnsError::NoResponse { server }),
+            false => Err(DnsError::Contended { attempts: MAX_UPDATE_ATTEMPTS }),
+        }
+    }
+
+    async fn attempt_write(
+        &mut self,
+        fence: &FenceRecord,
+        deadline: Instant,
+    ) -> Result<AttemptOutcome, DnsError> {
+        let writable = |cached: &CachedRead| {
+            decide_write(cached.fence.as_ref(), fence) == WriteDecision::Write
+        };
+        let current = match self.cached_read.take().filter(writable) {
+            Some(cached) => cached.fence,
+            // Refuse only on the basis of a fence record that we have just read.
+            None => match self.read_fence(deadline).await {
+                Ok(current) => current,
+                Err(ExchangeError::ResponseLost) => return Ok(AttemptOutcome::ReadResponseLost),
+                Err(ExchangeError::Failed(error)) => return Err(error),
+            },
+        };
+        if let Some(FenceRecord { term, site, .. }) = current.clone() {
+            match decide_write(current.as_ref(), fence) {
+                WriteDecision::Write => {}
+                WriteDecision::AlreadyApplied => return Ok(AttemptOutcome::AlreadyApplied),
+                WriteDecision::Superseded => return Err(DnsError::Superseded { term, site }),
+                WriteDecision::TermConflict => return Err(DnsError::TermConflict { term, site }),
+            }
+        }
+        let Self { settings, names, session, .. } = self;
+        let swap = match session {
+            Session::Server(session) => {
+                session.compare_and_swap(settings, names, fence, deadline).await?
+            }
+            Session::Route53(session) => {
+                session.compare_and_swap(settings, names, fence, deadline).await?
+            }
+        };
+        Ok(match swap {
+            SwapOutcome::Written => AttemptOutcome::Written(current),
+            SwapOutcome::RaceLost => AttemptOutcome::RaceLost,
+            SwapOutcome::ResponseLost => AttemptOutcome::UpdateResponseLost,
+        })
+    }
+
+    async fn read_fence(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<Option<FenceRecord>, ExchangeError> {
+        match &mut self.session {
+            Session::Server(session) => {
+                session.read_and_prepare(&self.settings, &self.names, deadline).await
+            }
+            Session::Route53(session) => {
+                Ok(session.read_records(&self.names, deadline).await?.fence)
+            }
+        }
+    }
+}
+
+/// Asks the primary for the fence record and the addresses.
+///
+/// # Errors
+///
+/// Fails if the names or the fence record are invalid, or if the primary gives no authoritative
+/// response in time.
+pub async fn query_primary(
+    settings: &Settings,
+    deadline: Instant,
+) -> Result<ServedRecords, DnsError> {
+    match &settings.primary {
+        Primary::Server(server) => query_server(server.address, settings, deadline).await,
+        Primary::Route53(zone) => {
+            let read = route53::Session::new(zone.clone())
+                .read_records(&settings.validated_names()?, deadline)
+                .await;
+            read.map_err(|failure| failure.into_query_error(settings.primary.peer()))
+        }
+    }
+}
+
+/// These errors come from a successful read of the fence record, so retrying cannot help.
+fn is_conclusive(error: &DnsError) -> bool {
+    matches!(
+        error,
+        DnsError::Superseded { .. }
+            | DnsError::TermConflict { .. }
+            | DnsError::FenceUnreadable { .. }
+    )
+}

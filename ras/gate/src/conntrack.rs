@@ -1,0 +1,168 @@
+//! Deletes the connection tracking entries of an address.
+//!
+//! An entry can outlive the grant under which it was made. Suppose that the ticket comes back and a
+//! client reuses its port. Its packets would be translated to a backend that is gone, or be treated
+//! as part of an old connection. So the entries are deleted when the gate closes. No new ones
+//! appear while it is closed, because the gate comes before connection tracking.
+//!
+//! Attribute numbers are those of `linux/netfilter/nfnetlink_conntrack.h`.
+
+use crate::gate::GateError;
+use crate::limits::MAX_ELEMENTS;
+use crate::netlink::{
+    MessageBuilder, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket, find_attr,
+    parse_attrs,
+};
+use nix::errno::Errno;
+use std::net::IpAddr;
+use std::path::Path;
+
+const CTNETLINK_SUBSYSTEM: u16 = 1 << 8;
+const IPCTNL_MSG_CT_GET: u16 = 1;
+const IPCTNL_MSG_CT_DELETE: u16 = 2;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_ZONE: u16 = 18;
+const CTA_FILTER: u16 = 25;
+/// Exists only if connection tracking is available in the network namespace.
+const CONNTRACK_COUNT_PATH: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
+
+/// The values are the offsets from the source address's attribute type and filter bit.
+#[derive(Clone, Copy)]
+enum FlowEnd {
+    Source = 0,
+    Destination = 1,
+}
+
+/// The raw attributes by which the kernel identifies a tracked connection.
+struct ConntrackEntry {
+    original_tuple: Vec<u8>,
+    zone: Option<Vec<u8>>,
+}
+
+/// Deletes all tracked connections from and to a service address, and returns their number.
+///
+/// Uses a separate socket, so that a long dump cannot delay the gate. If the dump exceeds the
+/// limit, the remaining entries are left to time out.
+///
+/// # Errors
+///
+/// Fails without `CAP_NET_ADMIN`, or if a netlink request fails.
+pub fn flush_conntrack(address: IpAddr) -> Result<usize, GateError> {
+    if !Path::new(CONNTRACK_COUNT_PATH).exists() {
+        return Ok(0);
+    }
+    let mut count = 0;
+    for end in [FlowEnd::Source, FlowEnd::Destination] {
+        let entries = list_entries(address, end).map_err(error_from_errno)?;
+        let mut socket = NetlinkSocket::open(NetlinkFamily::Netfilter).map_err(error_from_errno)?;
+        for chunk in entries.chunks(MAX_ELEMENTS) {
+            delete_entries(&mut socket, address, chunk).map_err(error_from_errno)?;
+        }
+        count += entries.len();
+    }
+    Ok(count)
+}
+
+fn error_from_errno(errno: Errno) -> GateError {
+    match errno {
+        Errno::EPERM | Errno::EACCES => GateError::NotPermitted,
+        errno => GateError::Kernel { operation: "delete conntrack entries", errno },
+    }
+}
+
+fn netfilter_header(address: IpAddr) -> [u8; 4] {
+    [if address.is_ipv4() { 2 } else { 10 }, 0, 0, 0]
+}
+
+/// Returns `CTA_IP_V4_SRC`, `CTA_IP_V4_DST`, or the IPv6 equivalent.
+fn address_attr_type(address: IpAddr, end: FlowEnd) -> u16 {
+    (if address.is_ipv4() { 1 } else { 3 }) + end as u16
+}
+
+fn list_entries(address: IpAddr, end: FlowEnd) -> Result<Vec<ConntrackEntry>, Errno> {
+    let mut socket = NetlinkSocket::open(NetlinkFamily::Netfilter)?;
+    let seq = socket.next_seq();
+    let out = &mut socket.requests;
+    out.clear();
+    out.start_message(
+        CTNETLINK_SUBSYSTEM | IPCTNL_MSG_CT_GET,
+        NLM_F_REQUEST | NLM_F_DUMP,
+        seq,
+        &netfilter_header(address),
+    );
+    // Kernels before 5.8 ignore the filter and send everything. For IPv6, newer kernels send the
+    // entries that do NOT match (seen on 6.18). So for IPv6 we ask for everything.
+    if let IpAddr::V4(ip) = address {
+        out.put_nested(CTA_TUPLE_ORIG, |out| {
+            out.put_nested(CTA_TUPLE_IP, |out| {
+                out.put_attr(address_attr_type(address, end), &ip.octets());
+            });
+        });
+        out.put_nested(CTA_FILTER, |out| {
+            out.put_attr(1, &(1_u32 << (end as u32)).to_ne_bytes());
+            out.put_attr(2, &0u32.to_ne_bytes());
+        });
+    }
+    let mut entries = Vec::new();
+    let result = socket.dump(seq, |message| {
+        entries.extend(
+            message.body.get(4..).and_then(|body| parse_matching_entry(body, address, end)),
+        );
+    });
+    match result {
+        Err(Errno::EBADMSG) | Ok(()) => Ok(entries),
+        Err(errno) => Err(errno),
+    }
+}
+
+fn parse_matching_entry(body: &[u8], address: IpAddr, end: FlowEnd) -> Option<ConntrackEntry> {
+    let tuple = find_attr(body, CTA_TUPLE_ORIG)?;
+    let ip = find_attr(find_attr(tuple, CTA_TUPLE_IP)?, address_attr_type(address, end))?;
+    let is_match = match address {
+        IpAddr::V4(address) => ip == address.octets(),
+        IpAddr::V6(address) => ip == address.octets(),
+    };
+    is_match.then(|| ConntrackEntry {
+        original_tuple: tuple.to_vec(),
+        zone: find_attr(body, CTA_ZONE).map(<[u8]>::to_vec),
+    })
+}
+
+fn delete_entries(
+    socket: &mut NetlinkSocket,
+    address: IpAddr,
+    entries: &[ConntrackEntry],
+) -> Result<(), Errno> {
+    let envelope_seq = socket.next_seq();
+    let mut seq = envelope_seq;
+    socket.requests.clear();
+    for ConntrackEntry { original_tuple, zone } in entries {
+        seq = seq.wrapping_add(1);
+        socket.requests.start_message(
+            CTNETLINK_SUBSYSTEM | IPCTNL_MSG_CT_DELETE,
+            NLM_F_REQUEST | NLM_F_ACK,
+            seq,
+            &netfilter_header(address),
+        );
+        socket.requests.put_nested(CTA_TUPLE_ORIG, |out| put_tuple(out, original_tuple));
+        if let Some(zone) = zone {
+            socket.requests.put_attr(CTA_ZONE, zone);
+        }
+    }
+    socket.set_last_seq(seq);
+    match socket.send_and_await_acks(envelope_seq, envelope_seq.wrapping_add(1), seq) {
+        // An entry has expired since the dump.
+        Err(Errno::ENOENT) => Ok(()),
+        result => result,
+    }
+}
+
+/// Re-encodes the tuple, because the kernel requires `NLA_F_NESTED` on its nested attributes.
+fn put_tuple(out: &mut MessageBuilder, tuple: &[u8]) {
+    for (kind, parts) in parse_attrs(tuple) {
+        out.put_nested(kind, |out| {
+            parse_attrs(parts).for_each(|(kind, value)| out.put_attr(kind, value));
+        });
+    }
+}

@@ -1,0 +1,95 @@
+//! Fuzz target: no sequence of datagrams and pauses makes a session panic, send without a pause, or
+//! exceed its limits.
+
+use std::time::{Duration, Instant};
+
+use tierce_bfd::limits::MAX_ANOMALIES;
+use tierce_bfd::session::Input;
+use tierce_bfd::{BfdConfig, Packet, Session, State};
+use tierce_tests::fuzz;
+
+/// Decodes `step` into one input, applies it, and asserts the session's invariants.
+fn apply_fuzz_step(session: &mut Session, now: Instant, step: &[u8]) {
+    let [opcode, data @ ..] = step else { return };
+    let before = session.status();
+    // Half of the packets are well-formed and drive the state machine. The others are raw fuzz
+    // data.
+    let byte_at = |index: usize| data.get(index).copied().unwrap_or(0);
+    let micros = |index: usize| {
+        Duration::from_micros(u64::from(byte_at(index)) << (byte_at(index + 1) % 25))
+    };
+    let mut octets = Packet {
+        state: [State::AdminDown, State::Down, State::Init, State::Up][usize::from(byte_at(0) % 4)],
+        is_poll: byte_at(1) & 1 != 0,
+        is_final: byte_at(1) & 2 != 0,
+        demand_mode: byte_at(1) & 4 != 0,
+        detect_multiplier: byte_at(2),
+        my_discriminator: 7,
+        // The discriminator as a peer would have learnt it.
+        your_discriminator: if byte_at(1) & 8 == 0 {
+            LOCAL_DISCRIMINATOR
+        } else {
+            byte_at(3).into()
+        },
+        desired_min_tx: micros(4),
+        required_min_rx: micros(6),
+        ..Packet::default()
+    }
+    .encode()
+    .to_vec();
+    if opcode & 0x10 != 0 {
+        octets = data.to_vec();
+    }
+    let ttl = if opcode & 0x20 == 0 { 255 } else { byte_at(8) };
+    let input = match opcode % 16 {
+        0 => Input::PathDown,
+        1 => Input::PathUp,
+        2 | 3 => Input::Tick,
+        _ => Input::Received { octets: &octets, ttl },
+    };
+    session.handle_input(now, input);
+    let mut sent = 0;
+    while let Some(packet) = session.poll_transmit() {
+        assert_eq!(Packet::decode(&packet.encode()).map(|decoded| decoded.state), Ok(packet.state));
+        assert_ne!(packet.state, State::AdminDown);
+        sent += 1;
+    }
+    assert!(sent <= 1, "one input must produce at most one packet");
+    let status = session.status();
+    assert!(status.anomalies.len() <= MAX_ANOMALIES);
+    assert!(status.loss_count >= before.loss_count);
+}
+
+const SEED: u64 = 0x0123_4567_89ab_cdef;
+const LOCAL_DISCRIMINATOR: u32 = (SEED >> 32) as u32 | 1;
+
+#[test]
+fn fuzzed_input_never_causes_panic_or_send_loop() {
+    bolero::check!().for_each(|bytes: &[u8]| {
+        let mut now = Instant::now();
+        let config = BfdConfig::new("198.51.100.1".parse().unwrap());
+        let mut session = Session::new(config, SEED, now).unwrap();
+        for step in bytes.chunks(12) {
+            now += Duration::from_millis(u64::from(step[0]) * 7);
+            apply_fuzz_step(&mut session, now, step);
+            // After a tick, the next deadline must be in the future, or the driver would spin.
+            session.handle_input(now, Input::Tick);
+            let _ = session.poll_transmit();
+            assert!(session.poll_deadline() > Some(now), "the deadline did not advance");
+        }
+    });
+}
+
+#[test]
+fn fuzzed_packet_round_trips_if_it_decodes() {
+    let samples = [Packet { detect_multiplier: 3, my_discriminator: 1, ..Packet::default() }
+        .encode()
+        .to_vec()];
+    bolero::check!().for_each(|bytes: &[u8]| {
+        for octets in fuzz::raw_and_mutated(&samples, bytes) {
+            if let Ok(packet) = Packet::decode(&octets) {
+                assert_eq!(Packet::decode(&packet.encode()), Ok(packet));
+            }
+        }
+    });
+}

@@ -1,0 +1,194 @@
+//! One to eight peers behind one handle, so that a site's prefix goes to all of its edge routers.
+//!
+//! Each peer has its own speaker, and none waits for another. A request is checked against all
+//! speakers first, so either all of them get it or none does.
+
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Instant;
+
+use ipnet::IpNet;
+use tokio::time::timeout_at;
+
+use crate::config::SpeakerConfig;
+use crate::driver::{SpeakerHandle, SpeakerStatus};
+use crate::error::BgpError;
+use crate::limits::MAX_SPEAKERS;
+use crate::med::BgpTerm;
+use crate::offer::Role;
+use crate::speaker::Speaker;
+
+/// Running speakers, one for each peer. Dropping them shuts them down cleanly.
+#[derive(Debug)]
+pub struct SpeakerGroup(Vec<SpeakerHandle>);
+
+/// Counts the peers to which a prefix is currently advertised, by role.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PrefixCoverage {
+    /// Includes peers without an established session.
+    pub total_peers: usize,
+    /// Includes draining routes.
+    pub as_holder: usize,
+    pub as_standby: usize,
+}
+
+impl SpeakerGroup {
+    /// Starts a speaker for each peer on the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no peer or more than `MAX_SPEAKERS`, a peer appears twice, or
+    /// `Speaker::spawn` fails.
+    pub fn spawn(configs: Vec<SpeakerConfig>) -> Result<Self, BgpError> {
+        let invalid = |reason: String| Err(BgpError::InvalidConfig { reason });
+        if !(1..=MAX_SPEAKERS).contains(&configs.len()) {
+            return invalid(format!(
+                "{} peers are configured, but 1 to {MAX_SPEAKERS} are required",
+                configs.len()
+            ));
+        }
+        for (index, config) in configs.iter().enumerate() {
+            config.validate()?;
+            // Two sessions between the same addresses would keep replacing each other.
+            if configs[..index].iter().any(|earlier| earlier.peer == config.peer) {
+                return invalid(format!("{} is configured twice as a peer", config.peer));
+            }
+        }
+        configs.into_iter().map(Speaker::spawn).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Announces a prefix with a term to all peers; see [`SpeakerHandle::announce`].
+    ///
+    /// # Errors
+    ///
+    /// Fails without announcing anything if the prefix or term is invalid for any peer. Also fails
+    /// if a speaker is busy or has stopped.
+    pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
+        self.validate_announcement(prefix, Some(term))?;
+        self.send_to_all(|speaker| speaker.announce(prefix, term))
+    }
+
+    /// Withdraws a prefix from all peers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a speaker is busy or has stopped. The other speakers still get the command.
+    pub fn withdraw(&self, prefix: IpNet) -> Result<(), BgpError> {
+        self.send_to_all(|speaker| speaker.withdraw(prefix))
+    }
+
+    /// Marks a prefix with GRACEFUL_SHUTDOWN at all peers; see `SpeakerHandle::drain`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a speaker is busy or has stopped. The other speakers still get the command.
+    pub fn drain(&self, prefix: IpNet) -> Result<(), BgpError> {
+        self.send_to_all(|speaker| speaker.drain(prefix))
+    }
+
+    /// Announces a prefix as a standby; see [`SpeakerHandle::announce_standby`].
+    ///
+    /// # Errors
+    ///
+    /// Fails without announcing anything if the prefix is invalid for any peer. Also fails if a
+    /// speaker is busy or has stopped.
+    pub fn announce_standby(&self, prefix: IpNet) -> Result<(), BgpError> {
+        self.validate_announcement(prefix, None)?;
+        self.send_to_all(|speaker| speaker.announce_standby(prefix))
+    }
+
+    /// Takes all routes away from all peers; see [`SpeakerHandle::set_path_down`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a speaker is busy or has stopped. The other speakers still get the command.
+    pub fn set_path_down(&self) -> Result<(), BgpError> {
+        self.send_to_all(SpeakerHandle::set_path_down)
+    }
+
+    pub fn status_by_peer(&self) -> Vec<(SocketAddr, SpeakerStatus)> {
+        let peer_status = |speaker: &SpeakerHandle| {
+            (speaker.config().peer, speaker.watch_status().borrow().clone())
+        };
+        self.0.iter().map(peer_status).collect()
+    }
+
+    pub fn coverage(&self, prefix: IpNet) -> PrefixCoverage {
+        let mut coverage =
+            PrefixCoverage { total_peers: self.0.len(), ..PrefixCoverage::default() };
+        for speaker in &self.0 {
+            match speaker.watch_status().borrow().advertised.get(&prefix).map(|offer| offer.role) {
+                Some(Role::Holder | Role::Draining) => coverage.as_holder += 1,
+                Some(Role::Standby) => coverage.as_standby += 1,
+                None => {}
+            }
+        }
+        coverage
+    }
+
+    /// Returns the coverage once `predicate` holds, or the current coverage at `deadline`.
+    pub async fn wait_for_coverage(
+        &self,
+        prefix: IpNet,
+        deadline: Instant,
+        predicate: impl Fn(PrefixCoverage) -> bool,
+    ) -> PrefixCoverage {
+        let mut watches: Vec<_> = self.0.iter().map(SpeakerHandle::watch_status).collect();
+        loop {
+            // Mark each status as seen before reading the coverage, so that no change is missed.
+            for watch in &mut watches {
+                drop(watch.borrow_and_update());
+            }
+            let coverage = self.coverage(prefix);
+            if predicate(coverage) {
+                return coverage;
+            }
+            let mut changes: Vec<Pin<Box<dyn Future<Output = ()> + Send>>> = Vec::new();
+            for watch in &mut watches {
+                changes.push(Box::pin(async {
+                    if watch.changed().await.is_err() {
+                        std::future::pending::<()>().await; // A stopped speaker never changes.
+                    }
+                }));
+            }
+            let any_change = poll_fn(|context| {
+                let has_changed =
+                    changes.iter_mut().any(|change| change.as_mut().poll(context).is_ready());
+                if has_changed { Poll::Ready(()) } else { Poll::Pending }
+            });
+            if timeout_at(deadline.into(), any_change).await.is_err() {
+                return self.coverage(prefix);
+            }
+        }
+    }
+
+    /// Ends all sessions with a text for the routers' operators.
+    pub async fn shutdown(self, text: &str) {
+        let mut shutdowns: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> = Vec::new();
+        for speaker in self.0 {
+            shutdowns.push(Box::pin(speaker.shutdown(text)));
+        }
+        // In parallel, so that a peer that reads nothing cannot delay the others.
+        poll_fn(|context| {
+            shutdowns.retain_mut(|shutdown| shutdown.as_mut().poll(context).is_pending());
+            if shutdowns.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    fn validate_announcement(&self, prefix: IpNet, term: Option<BgpTerm>) -> Result<(), BgpError> {
+        self.0.iter().map(SpeakerHandle::config).try_for_each(|config| {
+            config.checked_med(prefix, term.unwrap_or(config.med_base.0)).map(drop)
+        })
+    }
+
+    /// Continues after a failure, and returns the first error.
+    fn send_to_all(
+        &self,
+        send: impl Fn(&SpeakerHandle) -> Result<(), BgpError>,
+    ) -> Result<(), BgpError> {
+        self.0.iter().map(send).fold(Ok(()), Result::and)
+    }
+}

@@ -1,0 +1,143 @@
+//! Parses the JSON output of FRR's `show` commands. A value of an unexpected type counts as absent.
+
+use ipnet::IpNet;
+use serde_json::Value;
+
+use crate::route::Peer;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Neighbour {
+    /// Address or interface.
+    pub name: String,
+    pub is_established: bool,
+    /// Our side asks the neighbour to keep our routes if we die.
+    pub requests_graceful_restart: bool,
+    /// The queried address family is activated for this neighbour.
+    pub has_address_family: bool,
+    /// bgpd sends nothing because there is no policy (RFC 8212).
+    pub lacks_outbound_policy: bool,
+}
+
+/// Expects the output of `show bgp neighbors json`.
+pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    let section = format!("{family}Unicast");
+    let parse_entry = |(name, neighbour): (&String, &Value)| {
+        let state = neighbour.get("bgpState")?.as_str()?;
+        let family_info = &neighbour["addressFamilyInfo"][section.as_str()];
+        let mode = neighbour["gracefulRestartInfo"]["localGrMode"].as_str().unwrap_or_default();
+        Some(Neighbour {
+            name: name.clone(),
+            is_established: state == "Established",
+            requests_graceful_restart: mode.starts_with("Restart"),
+            has_address_family: !family_info.is_null(),
+            lacks_outbound_policy: !family_info["outboundEbgpRequiresPolicy"].is_null(),
+        })
+    };
+    value.as_object().into_iter().flatten().filter_map(parse_entry).collect()
+}
+
+/// `show bgp … neighbors … advertised-routes json`: the metric after all policies.
+pub fn parse_advertised_metric(json: &str, prefix: IpNet) -> Option<u32> {
+    let value: Value = serde_json::from_str(json).ok()?;
+    let route = value.get("advertisedRoutes")?.get(prefix.to_string())?;
+    // The neighbour treats a missing MED as 0, the best value.
+    let metric = route.get("metric").and_then(Value::as_u64).unwrap_or(0);
+    u32::try_from(metric).ok()
+}
+
+/// Expects the output of `show ip ospf neighbor json`. A peer is up if its adjacency is Full.
+pub fn parse_ospf_neighbours(json: &str) -> Vec<Peer> {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    let neighbours = value.get("neighbors").unwrap_or(&value).as_object().into_iter().flatten();
+    let mut peers = Vec::new();
+    for (name, links) in neighbours {
+        for link in links.as_array().into_iter().flatten() {
+            let state = link.get("nbrState").or_else(|| link.get("state")).and_then(Value::as_str);
+            let up = state.is_some_and(|state| state.starts_with("Full"));
+            peers.push(Peer { name: name.clone(), is_up: up, advertised_metric: None });
+        }
+    }
+    peers
+}
+
+/// `show ip ospf database external … json`: the metric of the prefix's own LSA. The JSON around the
+/// LSAs differs between versions, so we search for them at any depth.
+pub fn parse_external_metric(json: &str, prefix: IpNet) -> Option<u32> {
+    let value: Value = serde_json::from_str(json).ok()?;
+    let (network, length) = (prefix.network().to_string(), u64::from(prefix.prefix_len()));
+    let matches_prefix = |lsa: &Value| {
+        lsa["linkStateId"] == network.as_str()
+            && lsa["networkMask"] == length
+            // An LSA at MaxAge is being flushed.
+            && lsa["lsaAge"].as_u64().is_some_and(|age| age < 3_600)
+    };
+    let lsa = find_object(&value, &matches_prefix)?;
+    u32::try_from(lsa.get("metric")?.as_u64()?).ok()
+}
+
+/// `show ip ospf database router self-originate json`: the prefix is also announced as a stub link,
+/// which every router prefers to an external route.
+pub fn has_stub_link(json: &str, prefix: IpNet) -> bool {
+    let value: Value = serde_json::from_str(json).unwrap_or_default();
+    let (network, mask) = (prefix.network().to_string(), prefix.netmask().to_string());
+    let matches_prefix = |link: &Value| {
+        link["networkAddress"] == network.as_str() && link["networkMask"] == mask.as_str()
+    };
+    find_object(&value, &matches_prefix).is_some()
+}
+
+/// The recursion is bounded by the nesting limit of `serde_json`.
+fn find_object<'a>(value: &'a Value, predicate: &impl Fn(&Value) -> bool) -> Option<&'a Value> {
+    if value.is_object() && predicate(value) {
+        return Some(value);
+    }
+    match value {
+        Value::Object(fields) => fields.values().find_map(|field| find_object(field, predicate)),
+        Value::Array(items) => items.iter().find_map(|item| find_object(item, predicate)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prefix() -> IpNet {
+        "192.0.2.10/32".parse().unwrap()
+    }
+
+    #[test]
+    fn external_metric_reads_both_layouts_and_skips_flushed_lsa() {
+        let lsa = |age| {
+            format!(r#"{{"lsaAge":{age},"linkStateId":"192.0.2.10","networkMask":32,"metric":77}}"#)
+        };
+        let list = format!(r#"{{"asExternalLinkStates":[{}]}}"#, lsa(6));
+        let map = format!(r#"{{"AS External Link States":{{"192.0.2.10":{}}}}}"#, lsa(6));
+        assert_eq!(parse_external_metric(&list, prefix()), Some(77));
+        assert_eq!(parse_external_metric(&map, prefix()), Some(77));
+        assert_eq!(parse_external_metric(&map.replace(":32", ":31"), prefix()), None);
+        assert_eq!(
+            parse_external_metric(&list.replace("lsaAge\":6", "lsaAge\":3600"), prefix()),
+            None
+        );
+    }
+
+    #[test]
+    fn detects_missing_policy_and_graceful_restart() {
+        let json = r#"{"10.9.0.2":{"bgpState":"Established",
+            "gracefulRestartInfo":{"localGrMode":"Restart*"},
+            "addressFamilyInfo":{"ipv4Unicast":{"outboundEbgpRequiresPolicy":"discarded"}}},
+            "warning":1}"#;
+        let neighbours = parse_bgp_neighbours(json, "ipv4");
+        assert_eq!(neighbours.len(), 1);
+        assert!(
+            neighbours[0].is_established
+                && neighbours[0].requests_graceful_restart
+                && neighbours[0].has_address_family
+                && neighbours[0].lacks_outbound_policy
+        );
+        assert!(!parse_bgp_neighbours(json, "ipv6")[0].has_address_family);
+        assert_eq!(parse_bgp_neighbours("% none", "ipv4"), vec![]);
+    }
+}

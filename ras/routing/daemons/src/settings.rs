@@ -1,0 +1,224 @@
+//! Connection settings of each supported routing daemon, and the configuration that it requires.
+
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+
+use crate::error::RouterError;
+use crate::limits::MAX_NAME_LEN;
+use crate::{bird, exabgp, frr, gobgp};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Daemon {
+    /// BIRD 2.
+    Bird(BirdSettings),
+    Frr(FrrSettings),
+    /// GoBGP 3.
+    GoBgp(GoBgpSettings),
+    /// ExaBGP 4.2.
+    ExaBgp(ExaBgpSettings),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum RoutingProtocol {
+    /// The term is encoded in the MED.
+    Bgp,
+    /// The term is encoded in the metric of a type 2 external route.
+    Ospf,
+}
+
+impl RoutingProtocol {
+    /// A newer term gets a lower, and thus better, metric. `base` is the term with the worst
+    /// metric.
+    ///
+    /// # Errors
+    ///
+    /// Returns `RouterError::Invalid` if `term` is below `base` or too far above it. The metric
+    /// never wraps around.
+    pub fn metric_for_term(self, base: u64, term: u64) -> Result<u32, RouterError> {
+        let invalid = |message: String| RouterError::Invalid { reason: message };
+        match self {
+            Self::Bgp => {
+                let med = tierce_bgp::MedBase(tierce_bgp::BgpTerm(base))
+                    .med_for_term(tierce_bgp::BgpTerm(term));
+                med.map(|med| med.0).map_err(|e| invalid(e.to_string()))
+            }
+            Self::Ospf => {
+                let (base, worst) =
+                    (tierce_ospf::OspfTerm(base), tierce_ospf::Metric::WORST_EXTERNAL);
+                let scale = tierce_ospf::metric::MetricScale { base, worst, step: 1 };
+                let metric = scale.metric_for_term(tierce_ospf::OspfTerm(term));
+                metric.map(|metric| metric.0).map_err(|e| invalid(e.to_string()))
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BirdSettings {
+    /// Control socket; a restricted one is enough.
+    pub socket: PathBuf,
+    pub protocol: RoutingProtocol,
+    /// The BIRD protocol instances that face the neighbours. Empty selects all instances of
+    /// `protocol`.
+    pub protocol_names: Vec<String>,
+    /// Must hold no other routes, and no policy routing rule may refer to it.
+    pub kernel_table: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FrrSettings {
+    /// Contains `bgpd.vty` and `ospfd.vty`.
+    pub socket_dir: PathBuf,
+    pub protocol: RoutingProtocol,
+    /// OSPF only: the route map of `redistribute connected`. Entries that Tierce did not create are
+    /// preserved.
+    pub route_map: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GoBgpSettings {
+    /// `http://127.0.0.1:50051`, or `unix:///run/gobgp.sock`.
+    pub api_url: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExaBgpSettings {
+    /// Path of both pipes without `.in` and `.out`.
+    pub pipe_path_prefix: PathBuf,
+}
+
+impl Default for BirdSettings {
+    fn default() -> Self {
+        let socket = "/run/bird/bird.ctl".into();
+        Self {
+            socket,
+            protocol: RoutingProtocol::Bgp,
+            protocol_names: Vec::new(),
+            kernel_table: 7_411,
+        }
+    }
+}
+
+impl Default for FrrSettings {
+    fn default() -> Self {
+        Self {
+            socket_dir: "/run/frr".into(),
+            protocol: RoutingProtocol::Bgp,
+            route_map: "tierce".to_owned(),
+        }
+    }
+}
+
+impl Default for GoBgpSettings {
+    fn default() -> Self {
+        Self { api_url: "http://127.0.0.1:50051".to_owned() }
+    }
+}
+
+impl Default for ExaBgpSettings {
+    fn default() -> Self {
+        Self { pipe_path_prefix: "/run/exabgp/exabgp".into() }
+    }
+}
+
+impl Daemon {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Bird(_) => bird::DAEMON_NAME,
+            Self::Frr(_) => frr::DAEMON_NAME,
+            Self::GoBgp(_) => gobgp::DAEMON_NAME,
+            Self::ExaBgp(_) => exabgp::DAEMON_NAME,
+        }
+    }
+
+    /// The operator must add these lines to the daemon's configuration once, before any
+    /// switch-over.
+    pub fn required_config(&self, prefix: IpNet) -> String {
+        match self {
+            Self::Bird(settings) => bird::required_config(settings, prefix),
+            Self::Frr(settings) => frr::required_config(settings, prefix),
+            Self::GoBgp(_) => gobgp::required_config(prefix),
+            Self::ExaBgp(settings) => exabgp::required_config(settings, prefix),
+        }
+    }
+
+    /// Removes from the kernel what the daemon would announce again at its next start. Use it to
+    /// withdraw a route while the daemon is down. It matters only for BIRD; the others forget their
+    /// routes anyway.
+    ///
+    /// # Errors
+    ///
+    /// Returns `RouterError::Kernel` if the netlink request fails.
+    pub fn remove_kernel_route(&self, prefix: IpNet) -> Result<(), RouterError> {
+        match self {
+            Self::Bird(settings) => bird::remove_kernel_route(settings, prefix),
+            Self::Frr(_) | Self::GoBgp(_) | Self::ExaBgp(_) => Ok(()),
+        }
+    }
+
+    /// Names are inserted into commands, so each must be a single word.
+    pub(crate) fn validate(&self) -> Result<(), RouterError> {
+        if let Self::Bird(BirdSettings { kernel_table: table @ (0 | 253..=255), .. }) = self {
+            let message = format!("kernel table {table} is reserved for the system");
+            return Err(RouterError::Invalid { reason: message });
+        }
+        let names: Vec<&str> = match self {
+            Self::Bird(settings) => settings.protocol_names.iter().map(String::as_str).collect(),
+            Self::Frr(settings) => vec![&settings.route_map],
+            Self::GoBgp(_) | Self::ExaBgp(_) => Vec::new(),
+        };
+        let is_valid_name = |name: &str| {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+            !name.is_empty() && name.len() <= MAX_NAME_LEN && name.chars().all(is_allowed)
+        };
+        match names.into_iter().find(|name| !is_valid_name(name)) {
+            None => Ok(()),
+            Some(name) => {
+                let message = format!("{name:?} is not a valid protocol or route map name");
+                Err(RouterError::Invalid { reason: message })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validate_rejects_unsafe_names_and_reserved_tables() {
+        let frr = |map: &str| {
+            Daemon::Frr(FrrSettings { route_map: map.to_owned(), ..FrrSettings::default() })
+        };
+        assert_eq!(frr("tierce").validate(), Ok(()));
+        assert!(frr("a\0no router bgp").validate().is_err());
+        assert!(frr("a b").validate().is_err());
+        assert!(frr("").validate().is_err());
+        let protocols = vec!["up\nconfigure".to_owned()];
+        assert!(
+            Daemon::Bird(BirdSettings { protocol_names: protocols, ..BirdSettings::default() })
+                .validate()
+                .is_err()
+        );
+        assert!(
+            Daemon::Bird(BirdSettings { kernel_table: 254, ..BirdSettings::default() })
+                .validate()
+                .is_err()
+        );
+    }
+
+    #[test]
+    fn newer_term_has_lower_metric_in_bgp_and_ospf() {
+        for protocol in [RoutingProtocol::Bgp, RoutingProtocol::Ospf] {
+            assert!(
+                protocol.metric_for_term(100, 108).unwrap()
+                    < protocol.metric_for_term(100, 107).unwrap()
+            );
+            assert!(
+                protocol.metric_for_term(100, 99).is_err()
+                    && protocol.metric_for_term(100, u64::MAX).is_err()
+            );
+        }
+    }
+}

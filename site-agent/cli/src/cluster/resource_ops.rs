@@ -1,0 +1,164 @@
+//! Restarts or moves a resource, and waits for the result.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tierce_cluster::commands::{CibEdit, submit_edit};
+use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_scheduler::{Explanation, schedule};
+
+use crate::codes;
+use crate::failure::Failure;
+use crate::format::escape_controls;
+use crate::node::{self, refusal_failure, run_pacemaker_command};
+
+/// Pacemaker's name for the state that an operator wants a resource in.
+pub(super) const TARGET_ROLE: &str = "target-role";
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Moves a resource, and returns the command that ends its preference for the node.
+pub(super) fn move_resource(
+    socket: &Path,
+    id: &str,
+    to: &str,
+    timeout: Duration,
+) -> Result<String, Failure> {
+    submit_edit(socket, CibEdit::PreferNode(id, Some(to)))
+        .map_err(|reason| refusal_failure(&reason))?;
+    let runs_on_target = |part: &Explanation| {
+        part.active_on.iter().any(|node| node == to) && part.role != "Unpromoted"
+    };
+    let undo = Remedy::from(Tierce::ClusterClearMove(&id));
+    if wait_until_settled(socket, id, timeout, |parts| parts.iter().any(runs_on_target))? {
+        return Ok(undo.into());
+    }
+    Err(incomplete_failure(
+        id,
+        &format!("does not run on {to}"),
+        "it moves as soon as it can",
+        &undo,
+    ))
+}
+
+/// Refuses a resource that the CIB lacks, or that the cluster would neither start nor stop.
+pub(crate) fn ensure_managed(socket: &Path, id: &str) -> Result<(), Failure> {
+    let refuse = |code, message: String, next| {
+        Err(Failure::new(code, message, "nothing was changed", Tierce::Cluster, next))
+    };
+    let parts = inspect_resource(socket, id)?.parts;
+    if parts.is_empty() {
+        let next = remedy!("for the names: {}", Tierce::CibShowResources);
+        refuse(codes::NOT_FOUND, format!("this site has no resource {id}"), next)
+    } else if parts.iter().all(|part| !part.managed) {
+        let message =
+            format!("{id} is in maintenance or unmanaged, or the site has no fence device");
+        refuse(
+            codes::INVALID_STATE,
+            message,
+            remedy!("the cluster neither starts nor stops it until that is fixed"),
+        )
+    } else {
+        Ok(())
+    }
+}
+
+fn run_crm_resource(socket: &Path, id: &str, args: &[&str]) -> Result<String, Failure> {
+    run_pacemaker_command(socket, "crm_resource", &[&["-r", id], args].concat())
+}
+
+pub(crate) fn restart(socket: &Path, id: &str, timeout: Duration) -> Result<(), Failure> {
+    let active_before = ensure_running(socket, id)?;
+    let role = run_crm_resource(socket, id, &["--meta", "-g", TARGET_ROLE]).ok();
+    eprintln!(
+        "{0} stops; if you interrupt this, type: {1}",
+        escape_controls(id),
+        Tierce::ClusterStart(&escape_controls(id))
+    );
+    run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE, "-v", "Stopped"])?;
+    let stopped = wait_until_settled(socket, id, timeout, |parts| count_active(parts) == 0);
+    match role {
+        Some(role) => {
+            run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE, "-v", role.trim()])?
+        }
+        None => run_crm_resource(socket, id, &["--meta", "-d", TARGET_ROLE])?,
+    };
+    let message = if !stopped? {
+        "has not stopped"
+    } else if !wait_until_settled(socket, id, timeout, |parts| {
+        count_active(parts) >= active_before
+    })? {
+        "has not started again"
+    } else {
+        return Ok(());
+    };
+    Err(incomplete_failure(
+        id,
+        message,
+        "it is enabled, as before",
+        &remedy!("remove the cause, then {}", Tierce::ClusterCleanupAll),
+    ))
+}
+
+fn incomplete_failure(id: &str, message: &str, effect: &str, next: &Remedy) -> Failure {
+    Failure::new(
+        codes::ERROR,
+        escape_controls(&format!("{id} {message}")),
+        effect,
+        Tierce::Cluster,
+        remedy!("{}", escape_controls(next)),
+    )
+}
+
+fn count_active(parts: &[Explanation]) -> usize {
+    parts.iter().filter(|part| !part.active_on.is_empty()).count()
+}
+
+/// Returns the number of active instances or members of the resource, and fails if there is none.
+pub(super) fn ensure_running(socket: &Path, id: &str) -> Result<usize, Failure> {
+    match count_active(&inspect_resource(socket, id)?.parts) {
+        0 => Err(refusal_failure(&format!("no resource {id} runs at this site"))),
+        parts => Ok(parts),
+    }
+}
+
+/// Waits until no operation is pending for the resource. Returns false on timeout, or if the final
+/// state fails `is_desired`.
+fn wait_until_settled(
+    socket: &Path,
+    id: &str,
+    timeout: Duration,
+    is_desired: impl Fn(&[Explanation]) -> bool,
+) -> Result<bool, Failure> {
+    let started = Instant::now();
+    loop {
+        let ResourceActivity { parts, has_pending_operations: busy } =
+            inspect_resource(socket, id)?;
+        if !busy || started.elapsed() >= timeout {
+            return Ok(!busy && is_desired(&parts));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+struct ResourceActivity {
+    /// The resource itself, or its instances or members. Empty for an unknown id.
+    parts: Vec<Explanation>,
+    /// Covers both running operations and those that the scheduler would start next.
+    has_pending_operations: bool,
+}
+
+fn inspect_resource(socket: &Path, id: &str) -> Result<ResourceActivity, Failure> {
+    let mut doc = node::fetch_cib(socket)?;
+    let pending = doc.root().descendants().filter(|op| op.attr("op-status") == Some("-1"));
+    let mut busy: Vec<String> =
+        pending.filter_map(|op| Some(op.parent()?.id()?.to_owned())).collect();
+    let plan = schedule(&mut doc, crate::simulate::current_time()?)
+        .map_err(|e| refusal_failure(&e.to_string()))?;
+    busy.extend(plan.jobs().into_iter().filter_map(|job| job.resource));
+    let parts = plan.primitive_ids(id);
+    let busy = parts
+        .iter()
+        .any(|part| busy.iter().any(|rsc| rsc.split(':').next() == part.split(':').next()));
+    let parts = parts.iter().filter_map(|part| plan.explain(part)).collect();
+    Ok(ResourceActivity { parts, has_pending_operations: busy })
+}

@@ -1,0 +1,126 @@
+//! Collects the facts for `tierce doctor`, without evaluating them.
+
+use std::io::Write as _;
+use std::net::ToSocketAddrs as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tierce_config::Config;
+use tierce_fencing::{Fencer, Settings};
+use tierce_remedy::remedy;
+use tierce_sys::process::Runner;
+
+use crate::codes;
+use crate::failure::Failure;
+
+/// Enough to catch the outliers of a shared disk, and done within a second on most disks.
+const SAMPLE_WRITES: usize = 50;
+/// The size of a typical journal write.
+const WRITE_BYTES: usize = 4_096;
+
+/// Times synced writes to a temporary file in `data_dir`. The result is sorted in ascending order.
+pub(super) fn write_latencies(data_dir: &Path) -> std::io::Result<Vec<Duration>> {
+    let mut file = tempfile::tempfile_in(data_dir)?;
+    let mut latencies = Vec::with_capacity(SAMPLE_WRITES);
+    for _ in 0..SAMPLE_WRITES {
+        let started_at = Instant::now();
+        file.write_all(&[0; WRITE_BYTES])?;
+        file.sync_data()?;
+        latencies.push(started_at.elapsed());
+    }
+    latencies.sort();
+    Ok(latencies)
+}
+
+/// The start of the kernel's route to another member.
+pub(super) struct FirstHop {
+    pub(super) member: String,
+    /// The interface and any gateway, such as `eth0 via 10.0.0.1`.
+    pub(super) via: String,
+}
+
+/// Runs `ip route get` for each other member. Members without an address or route are omitted.
+pub(super) fn first_hops(config: &Config) -> Vec<FirstHop> {
+    let others = config.members.iter().filter(|m| m.name != config.site);
+    let first_hop = |addresses: &[String]| {
+        let address = addresses.iter().find_map(|a| a.to_socket_addrs().ok()?.next())?.ip();
+        let mut ip = Command::new("ip");
+        ip.args(["-j", "route", "get", &address.to_string()]);
+        let output = Runner::foreground(tierce_output::limits::DEFAULT_IDLE_TIMEOUT)
+            .blocking_output(&mut ip);
+        let routes: Value = serde_json::from_slice(&output.ok()?.stdout).ok()?;
+        let interface = routes[0]["dev"].as_str()?;
+        Some(match routes[0]["gateway"].as_str() {
+            Some(gateway) => format!("{interface} via {gateway}"),
+            None => interface.to_owned(),
+        })
+    };
+    others
+        .filter_map(|m| Some(FirstHop { member: m.name.clone(), via: first_hop(&m.addresses)? }))
+        .collect()
+}
+
+/// A fence device cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DeviceError {
+    #[error(transparent)]
+    Setup(#[from] tierce_fencing::FencingError),
+    #[error("{0}")]
+    Monitor(tierce_fencing::Failure),
+}
+
+/// The outcome of a fence device's `monitor` action.
+pub(super) struct DeviceResult {
+    pub(super) site: String,
+    pub(super) device: String,
+    pub(super) result: Result<(), DeviceError>,
+}
+
+/// Covers the devices in agent.toml, which fence other sites.
+pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<DeviceResult>, Failure> {
+    if config.fences.is_empty() {
+        return Ok(Vec::new());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|e| {
+        let message = format!("no runtime: {e}");
+        Failure::new(
+            codes::ERROR,
+            message,
+            "fence devices were not checked",
+            remedy!("ulimit -a"),
+            remedy!("try again"),
+        )
+    })?;
+    Ok(runtime.block_on(async {
+        let mut results = Vec::new();
+        for fence in &config.fences {
+            let site = &fence.site;
+            let setup = fence.build_topology().and_then(|(devices, levels)| {
+                let names: Vec<_> = devices.iter().map(|d| d.name().to_owned()).collect();
+                let settings = Settings { local_node: config.site.clone(), ..Settings::default() };
+                Ok((names, Fencer::new(settings, devices, levels)?))
+            });
+            match setup {
+                Ok((names, fencer)) => {
+                    for name in names {
+                        let result = match fencer.monitor(&name).await {
+                            Ok(Ok(())) => Ok(()),
+                            Ok(Err(failure)) => Err(DeviceError::Monitor(failure)),
+                            Err(e) => Err(e.into()),
+                        };
+                        results.push(DeviceResult { site: site.clone(), device: name, result });
+                    }
+                }
+                Err(e) => results.push(DeviceResult {
+                    site: site.clone(),
+                    device: "a device".to_owned(),
+                    result: Err(e.into()),
+                }),
+            }
+        }
+        results
+    }))
+}

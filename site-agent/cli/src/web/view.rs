@@ -1,0 +1,110 @@
+//! The viewer's choices, encoded as the query string of the page's URL.
+//!
+//! Because every choice is in the URL, the page works without a script, a view can be bookmarked,
+//! and the event stream takes the same query as the page.
+
+use form_urlencoded::{Serializer, parse};
+
+use crate::dashboard::{SortKey, TicketSelection};
+
+pub(super) const TICKETS_PER_PAGE: usize = 50;
+/// Leaves ample room for a name, which has at most 64 characters.
+const MAX_FILTER_CHARS: usize = 200;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ViewOptions {
+    pub(super) selection: TicketSelection,
+    /// Index of the page's first ticket in the filtered and sorted list.
+    pub(super) offset: usize,
+    /// `None` hides the details section.
+    pub(super) detail_ticket: Option<String>,
+}
+
+impl ViewOptions {
+    /// Ignores unknown parameters, and uses the default for invalid values.
+    pub(super) fn from_query(query: &str) -> Self {
+        let mut view = Self::default();
+        for (name, value) in parse(query.as_bytes()) {
+            match name.as_ref() {
+                "q" => view.selection.filter = value.chars().take(MAX_FILTER_CHARS).collect(),
+                "sort" => view.selection.sort_key = SortKey::parse_or_default(&value),
+                "down" => view.selection.is_reversed = true,
+                "from" => view.offset = value.parse().unwrap_or(0),
+                "ticket" if !value.is_empty() => view.detail_ticket = Some(value.into_owned()),
+                _ => {}
+            }
+        }
+        view
+    }
+
+    /// The result starts with `?`, and omits parameters that have their default value.
+    pub(super) fn to_query(&self) -> String {
+        let mut query = Serializer::for_suffix("?".to_owned(), 1);
+        if !self.selection.filter.is_empty() {
+            query.append_pair("q", &self.selection.filter);
+        }
+        if self.selection.sort_key != SortKey::default() {
+            query.append_pair("sort", self.selection.sort_key.as_str());
+        }
+        if self.selection.is_reversed {
+            query.append_pair("down", "1");
+        }
+        if self.offset > 0 {
+            query.append_pair("from", &self.offset.to_string());
+        }
+        if let Some(ticket) = &self.detail_ticket {
+            query.append_pair("ticket", ticket);
+        }
+        query.finish()
+    }
+
+    /// Also returns to the first page and closes the details.
+    pub(super) fn with_filter(&self, filter: &str) -> Self {
+        let selection = TicketSelection { filter: filter.to_owned(), ..self.selection.clone() };
+        Self { selection, offset: 0, detail_ticket: None }
+    }
+
+    /// Choosing the current order again reverses its direction. Returns to the first page.
+    pub(super) fn with_order(&self, order: SortKey) -> Self {
+        let descending = self.selection.sort_key == order && !self.selection.is_reversed;
+        let selection =
+            TicketSelection { sort_key: order, is_reversed: descending, ..self.selection.clone() };
+        Self { selection, offset: 0, detail_ticket: self.detail_ticket.clone() }
+    }
+
+    pub(super) fn with_offset(&self, offset: usize) -> Self {
+        Self { offset, ..self.clone() }
+    }
+
+    pub(super) fn with_detail_ticket(&self, ticket: Option<&str>) -> Self {
+        Self { detail_ticket: ticket.map(str::to_owned), ..self.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_round_trips_special_characters() {
+        let special = "a&b=c\" <é> +%";
+        let view = ViewOptions::default()
+            .with_filter(special)
+            .with_order(SortKey::LastChange)
+            .with_offset(50)
+            .with_detail_ticket(Some(special));
+        let query = view.to_query();
+        assert!(!query.contains(['"', '<', ' ']), "{query}");
+        assert_eq!(ViewOptions::from_query(&query[1..]), view);
+        let reversed = view.with_order(SortKey::LastChange);
+        assert!(reversed.selection.is_reversed && reversed.offset == 0);
+        assert!(!reversed.with_order(SortKey::LastChange).selection.is_reversed);
+    }
+
+    #[test]
+    fn from_query_ignores_invalid_parameters() {
+        let view = ViewOptions::from_query("sort=x&from=-1&ticket=&=&&%ff&what=ever");
+        assert_eq!(view, ViewOptions::default());
+        assert_eq!(view.to_query(), "?");
+    }
+}

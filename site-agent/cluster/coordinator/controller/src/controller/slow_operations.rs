@@ -1,0 +1,167 @@
+//! Slow operations of an outdated plan. The next plan runs in parallel to them.
+//!
+//! That plan cannot know how they will end. So it leaves their families alone, and another plan
+//! follows when all operations of a family have ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tierce_cib::values::INFINITY;
+use tierce_scheduler::{FamilyId, Job, JobKind, ResourceFamilies};
+
+use super::{ActiveReleases, CallId, Controller, PendingOperation};
+use crate::graph::JobGraph;
+
+/// A resource family with work in progress that a new plan does not control.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BusyFamily {
+    pub(super) family: FamilyId,
+    /// On a remote node, the family of that node's connection resource. Otherwise equal to
+    /// `family`.
+    connection_family: FamilyId,
+}
+
+impl BusyFamily {
+    fn for_resource(families: &ResourceFamilies, resource: &str, node: Option<&str>) -> Self {
+        let family = families.family_of(resource);
+        Self {
+            family,
+            connection_family: node.and_then(|n| families.connection_family(n)).unwrap_or(family),
+        }
+    }
+
+    pub(super) fn for_job(families: &ResourceFamilies, job: &Job) -> Option<Self> {
+        Some(Self::for_resource(families, job.resource.as_ref()?, job.node.as_deref()))
+    }
+}
+
+/// The remainder of an outdated plan: the notifications that must follow its slow operations.
+#[derive(Debug)]
+pub(super) struct PlanTail {
+    graph: JobGraph,
+    job_by_call: BTreeMap<CallId, usize>,
+    pub(super) lost_nodes: BTreeSet<String>,
+}
+
+impl PlanTail {
+    pub(super) fn complete_call(&mut self, call: CallId) {
+        if let Some(index) = self.job_by_call.remove(&call) {
+            self.graph.mark_done(index);
+        }
+    }
+}
+
+/// Jobs with infinite priority run even if their plan is outdated, unless their node is lost.
+pub(super) fn survives_replan(job: &Job, lost_nodes: &BTreeSet<String>) -> bool {
+    job.priority >= INFINITY && job.node.as_ref().is_none_or(|node| !lost_nodes.contains(node))
+}
+
+impl Controller {
+    /// Ends an outdated graph, except for the notifications that it still has to send.
+    pub(super) fn retire_graph(&mut self, graph: JobGraph) {
+        let operations = self.pending_calls.iter().filter(|(_, call)| call.operation.is_some());
+        let calls: BTreeMap<_, _> =
+            operations.filter_map(|(id, call)| Some((*id, call.transition_job?))).collect();
+        for call in self.pending_calls.values_mut() {
+            if let (Some(index), Some(PendingOperation { rsc, .. })) =
+                (call.transition_job.take(), &call.operation)
+            {
+                let mut seen = BTreeSet::from([self.families.family_of(rsc), None]);
+                let dependents = graph
+                    .transitive_dependents(index)
+                    .filter(|job| !matches!(job.kind, JobKind::Pseudo));
+                let dependents = dependents.filter_map(|job| job.resource.as_ref());
+                let others = dependents.filter(|rsc| seen.insert(self.families.family_of(rsc)));
+                call.dependents = others.cloned().collect();
+            }
+        }
+        if !calls.is_empty() && graph.has_waiting(|job| survives_replan(job, &self.lost_nodes)) {
+            self.plan_tails.push(PlanTail {
+                graph,
+                job_by_call: calls,
+                lost_nodes: self.lost_nodes.clone(),
+            });
+        }
+    }
+
+    /// Drops the pending notifications of these families, because they could block the release.
+    pub(super) fn cancel_tail_notifications(&mut self, released: &BTreeSet<FamilyId>) {
+        let family = |job: &Job| self.families.family_of(job.resource.as_ref()?);
+        for tail in &mut self.plan_tails {
+            tail.graph.hold_jobs(|job| released.contains(&family(job)));
+        }
+    }
+
+    /// Sends the notifications that are due, and asks for a plan when a family has become idle.
+    pub(super) fn advance_plan_tails(&mut self, now: Duration) {
+        if !self.lost_tickets.is_empty() && self.releases.is_none() {
+            return; // the release is not planned yet, so any notification might block it
+        }
+        for PlanTail { mut graph, job_by_call: mut calls, lost_nodes } in
+            std::mem::take(&mut self.plan_tails)
+        {
+            let is_required = |job: &Job| survives_replan(job, &lost_nodes);
+            loop {
+                graph.complete_pseudo_jobs(is_required);
+                let is_startable = |index: &usize| {
+                    is_required(graph.job(*index)) && self.may_dispatch(graph.job(*index))
+                };
+                let Some(index) = graph.ready_jobs().find(is_startable) else { break };
+                graph.mark_running(index);
+                if self.dispatch(now, None, graph.job(index)) {
+                    graph.mark_done(index);
+                } else {
+                    calls.insert(CallId(self.last_call_id), index);
+                }
+            }
+            calls.retain(|id, _| self.pending_calls.contains_key(id));
+            let queued = !self.pending_calls.is_empty()
+                && graph.ready_jobs().any(|index| is_required(graph.job(index)));
+            if queued || !calls.is_empty() && graph.has_waiting(is_required) {
+                self.plan_tails.push(PlanTail { graph, job_by_call: calls, lost_nodes });
+            }
+        }
+        if !self.held_families.is_empty() && !self.held_families.is_subset(&self.busy_families()) {
+            self.held_families.clear();
+            self.invalidate_plan("a slow operation has ended".to_owned());
+        }
+    }
+
+    /// Collects the families on which a release or an earlier plan is still working.
+    fn busy_families(&self) -> BTreeSet<BusyFamily> {
+        let in_tail = |id| self.plan_tails.iter().any(|tail| tail.job_by_call.contains_key(id));
+        let earlier = self.pending_calls.iter().filter(|(_, call)| call.transition_job.is_none());
+        let earlier = earlier.filter(|(id, call)| !call.is_notification() || in_tail(*id));
+        let earlier = earlier.flat_map(|(_, call)| {
+            let target = call.operation.iter().map(|op| (&op.rsc, call.node.as_deref()));
+            let affected = target.chain(call.dependents.iter().map(|rsc| (rsc, None)));
+            affected.map(|(rsc, node)| BusyFamily::for_resource(&self.families, rsc, node))
+        });
+        earlier.chain(self.releases.iter().flat_map(ActiveReleases::busy_families)).collect()
+    }
+
+    /// Holds every job that depends on the outcome of work that is still in progress.
+    pub(super) fn build_graph_with_holds(&mut self, jobs: Vec<Job>) -> JobGraph {
+        self.held_families = self.busy_families();
+        if self.held_families.is_empty() {
+            return JobGraph::new(jobs, None);
+        }
+        let busy: BTreeSet<FamilyId> = self.held_families.iter().map(|busy| busy.family).collect();
+        // If one job is on a remote node with a busy connection, hold its whole family, which may
+        // be moving to that node.
+        let planned = jobs.iter().filter_map(|job| BusyFamily::for_job(&self.families, job));
+        let behind =
+            planned.filter(|job| job.family.is_some() && busy.contains(&job.connection_family));
+        let mut held: BTreeSet<FamilyId> = behind.map(|job| job.family).collect();
+        held.extend(
+            self.held_families.iter().flat_map(|busy| [busy.family, busy.connection_family]),
+        );
+        let mut graph = JobGraph::new(jobs, None);
+        graph.hold_jobs(|job| {
+            let family = job.resource.as_ref().and_then(|rsc| self.families.family_of(rsc));
+            !matches!(job.kind, JobKind::Pseudo | JobKind::Fence { .. })
+                && (family.is_none() || held.contains(&None) || held.contains(&family))
+        });
+        graph
+    }
+}

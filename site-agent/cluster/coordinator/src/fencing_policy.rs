@@ -1,0 +1,222 @@
+//! Decides which nodes are not switched off, whatever the configuration and the plan say.
+//!
+//! A site that switches off its own majority has no service left to protect. A plan that asks for
+//! that is nearly always a mistake, such as a wrong file or parameter. So a plan may switch off
+//! live members only while the rest keeps quorum. Also, a machine that nobody has seen since the
+//! site started is probably still booting, as the others just were.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tierce_remedy::Tierce;
+use tierce_ring::{Quorum, TieBreaker, VoteRules};
+
+use crate::node_list::NodeList;
+
+/// A fencing that the plan calls for, but that the coordinator does not execute.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithheldFencing {
+    pub node: String,
+    pub fencing_reason: String,
+    pub withhold_reason: WithholdReason,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WithholdReason {
+    /// The node has not been seen since the site started, and the boot grace period is still
+    /// running.
+    MayBeBooting {
+        /// The end of the grace period, as Unix time in seconds.
+        until: i64,
+    },
+    /// Switching off all the requested nodes would leave the rest without quorum.
+    WouldLoseQuorum {
+        /// All online nodes that the plan would fence.
+        targets: Vec<String>,
+    },
+}
+
+impl fmt::Display for WithheldFencing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, fencing_reason: reason, withhold_reason } = self;
+        match withhold_reason {
+            WithholdReason::MayBeBooting { until } => {
+                let seconds_of_day = until.rem_euclid(24 * 3600);
+                let (hour, minute, second) =
+                    (seconds_of_day / 3600, seconds_of_day / 60 % 60, seconds_of_day % 60);
+                write!(
+                    f,
+                    "{node} was not seen since the site began and may be booting: the site waits \
+                     until {hour:02}:{minute:02}:{second:02} UTC, then fences it; if you know that \
+                     it is off: {}",
+                    Tierce::NodesConfirmOff(&node)
+                )
+            }
+            WithholdReason::WouldLoseQuorum { targets: all } => write!(
+                f,
+                "{node} is not switched off ({reason}): without {} the site would have no quorum; \
+                 check whether the last configuration change was intended",
+                all.join(", ")
+            ),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct FencingContext<'a> {
+    pub(crate) vote_rules: &'a VoteRules,
+    pub(crate) quorum: Quorum,
+    pub(crate) node_list: &'a NodeList,
+    /// The votes of each online member, by name.
+    pub(crate) online_votes: BTreeMap<&'a str, u32>,
+    /// Nodes that have not been in the ring since the site started.
+    pub(crate) unseen_nodes: BTreeSet<&'a str>,
+    /// Nodes whose fencing was requested explicitly, through the `terminate` attribute.
+    pub(crate) requested_targets: BTreeSet<&'a str>,
+    /// Unix time in seconds. `None` outside the grace period.
+    pub(crate) boot_grace_end: Option<i64>,
+}
+
+impl FencingContext<'_> {
+    /// Assumes that the arbitrator, if any, votes for the remaining nodes.
+    fn has_quorum_without(&self, excluded: &[&str]) -> bool {
+        let remaining = self.online_votes.iter().filter(|(name, _)| !excluded.contains(name));
+        let remaining: BTreeMap<&str, u32> =
+            remaining.map(|(name, votes)| (*name, *votes)).collect();
+        let votes: u32 = remaining.values().sum();
+        let remains = |name: &&str| remaining.contains_key(name);
+        let mut names = self.node_list.names();
+        let breaks_tie = match &self.vote_rules.tie_breaker {
+            None => false,
+            Some(TieBreaker::LowestId) => names.next().is_some_and(|name| remains(&name)),
+            Some(TieBreaker::HighestId) => names.next_back().is_some_and(|name| remains(&name)),
+            Some(TieBreaker::List(list)) => names.any(|n| {
+                remains(&n) && list.iter().any(|id| self.node_list.id_of(n) == Some(id.0))
+            }),
+        };
+        let wins_tie = votes * 2 == self.quorum.expected_votes && breaks_tie;
+        votes > 0
+            && (wins_tie || votes + self.vote_rules.arbitrator_votes >= self.quorum.needed_votes)
+    }
+}
+
+/// `planned` maps each node that the plan would fence to the reason.
+pub(crate) fn select_withheld(
+    context: &FencingContext<'_>,
+    planned: &BTreeMap<String, String>,
+) -> Vec<WithheldFencing> {
+    let online =
+        planned.keys().map(String::as_str).filter(|name| context.online_votes.contains_key(name));
+    let online: Vec<&str> = online.collect();
+    let requested = online.iter().copied().filter(|name| context.requested_targets.contains(name));
+    let requested: Vec<&str> = requested.collect();
+    // An operator's request covers only the named nodes, and must leave quorum too.
+    let allowed: &[&str] = match () {
+        () if online.is_empty() || context.has_quorum_without(&online) => &online,
+        () if !requested.is_empty() && context.has_quorum_without(&requested) => &requested,
+        () => &[],
+    };
+    let withhold_reason = |name: &str| {
+        if online.contains(&name) {
+            let all_targets = || online.iter().map(|name| (*name).to_owned()).collect();
+            return (!allowed.contains(&name))
+                .then(|| WithholdReason::WouldLoseQuorum { targets: all_targets() });
+        }
+        let may_be_booting =
+            context.unseen_nodes.contains(name) && !context.requested_targets.contains(name);
+        context
+            .boot_grace_end
+            .filter(|_| may_be_booting)
+            .map(|until| WithholdReason::MayBeBooting { until })
+    };
+    let withheld = |(node, reason): (&String, &String)| {
+        let (node, reason) = (node.clone(), reason.clone());
+        withhold_reason(&node).map(|withhold_reason| WithheldFencing {
+            node,
+            fencing_reason: reason,
+            withhold_reason,
+        })
+    };
+    planned.iter().filter_map(withheld).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_ring::QuorumReason;
+
+    use super::*;
+
+    /// Each node has one vote, and n9 counts as not seen yet.
+    fn withheld_nodes(
+        rules: &VoteRules,
+        node_count: u32,
+        alive: &[u32],
+        planned: &[u32],
+    ) -> Vec<String> {
+        let name = |n: &u32| format!("n{n}");
+        let node_list: NodeList = (1..=node_count).map(|n| (n, name(&n))).collect();
+        let expected = node_count + rules.arbitrator_votes;
+        let needed = if rules.two_node { 1 } else { expected / 2 + 1 };
+        let quorum = Quorum {
+            quorate: true,
+            votes: 0,
+            expected_votes: expected,
+            needed_votes: needed,
+            reason: QuorumReason::Majority,
+        };
+        let names: Vec<String> = alive.iter().map(name).collect();
+        let context = FencingContext {
+            vote_rules: rules,
+            quorum,
+            node_list: &node_list,
+            online_votes: names.iter().map(|name| (name.as_str(), 1)).collect(),
+            unseen_nodes: BTreeSet::from(["n9"]),
+            requested_targets: BTreeSet::new(),
+            boot_grace_end: Some(100),
+        };
+        let planned = planned.iter().map(|n| (name(n), "why".to_owned())).collect();
+        select_withheld(&context, &planned).into_iter().map(|withheld| withheld.node).collect()
+    }
+
+    #[test]
+    fn fencing_is_withheld_if_remaining_nodes_would_lose_quorum() {
+        let rules = VoteRules::default();
+        assert_eq!(withheld_nodes(&rules, 3, &[1, 2, 3], &[2]), [""; 0]);
+        assert_eq!(withheld_nodes(&rules, 3, &[1, 2, 3], &[1, 2]), ["n1", "n2"]);
+        assert_eq!(withheld_nodes(&rules, 3, &[1, 2], &[2, 3]), ["n2"], "3 is dead already");
+        assert_eq!(withheld_nodes(&rules, 5, &[1, 2, 3, 4, 5], &[1, 5]), [""; 0]);
+        assert_eq!(withheld_nodes(&rules, 1, &[1], &[1]), ["n1"]);
+    }
+
+    #[test]
+    fn half_may_be_fenced_only_if_vote_rules_keep_other_half_quorate() {
+        let (all, plain) = ([1, 2], VoteRules::default());
+        assert_eq!(
+            withheld_nodes(&plain, 2, &all, &[2]),
+            ["n2"],
+            "1 would have no quorum without it"
+        );
+        let two_node = VoteRules { two_node: true, ..plain.clone() };
+        let arbitrator = VoteRules { arbitrator_votes: 1, ..plain.clone() };
+        for rules in [two_node, arbitrator] {
+            assert_eq!(withheld_nodes(&rules, 2, &all, &[2]), [""; 0]);
+            assert_eq!(withheld_nodes(&rules, 2, &all, &all), ["n1", "n2"]);
+        }
+        let lowest = VoteRules { tie_breaker: Some(TieBreaker::LowestId), ..plain };
+        assert_eq!(withheld_nodes(&lowest, 2, &all, &[2]), [""; 0]);
+        assert_eq!(withheld_nodes(&lowest, 2, &all, &[1]), ["n1"]);
+    }
+
+    #[test]
+    fn unseen_node_is_not_fenced_during_boot_grace() {
+        let rules = VoteRules::default();
+        assert_eq!(withheld_nodes(&rules, 9, &[1, 2, 3, 4, 5], &[8, 9]), ["n9"]);
+        let withheld = WithheldFencing {
+            node: "n9".to_owned(),
+            fencing_reason: String::new(),
+            withhold_reason: WithholdReason::MayBeBooting { until: 1_700_000_000 },
+        };
+        assert!(withheld.to_string().contains("until 22:13:20 UTC"), "{withheld}");
+    }
+}

@@ -1,0 +1,158 @@
+//! Validates and submits requests that change the CIB or discard the journal.
+
+use tierce_cib::patch::{apply, diff};
+use tierce_cib::time::Moment;
+use tierce_cib::version::{ChangeScope as Part, Version};
+use tierce_cib::xml::Document;
+use tierce_ring::Guarantee;
+use tierce_scheduler::history::StatusChange;
+
+use super::Node;
+use super::agent::UnconfirmedResult;
+use crate::compare::{Consequence, merge_configuration, patch_consequences, predict_consequences};
+use crate::io::{ChangeError, ClockReading};
+use crate::message::Message;
+
+/// A request to replace the whole configuration, kept until its patch is delivered.
+#[derive(Debug)]
+pub(super) struct PendingPush {
+    pub(super) request_id: u64,
+    pub(super) cib: Box<Document>,
+    pub(super) force: bool,
+    pub(super) retries_remaining: u32,
+    /// The `admin_epoch` and `epoch` against which the consequences were checked. A retry skips the
+    /// check if they are unchanged.
+    pub(super) checked_epochs: Option<(u64, u64)>,
+}
+
+fn reject_blocking(mut consequences: Vec<Consequence>) -> Result<(), ChangeError> {
+    consequences.retain(Consequence::is_blocking);
+    if consequences.is_empty() {
+        Ok(())
+    } else {
+        Err(ChangeError::BlockingConsequences(consequences))
+    }
+}
+
+/// The parts of a CIB that only the site itself may write: quorum, tickets and histories.
+fn protected_state(doc: &Document) -> (Option<&str>, Vec<String>) {
+    let status = doc.root().children_named("status").map(tierce_cib::canonical::serialize);
+    (doc.root().attr("have-quorum"), status.collect())
+}
+
+impl Node {
+    fn ensure_writable(&self) -> Result<(), ChangeError> {
+        match &self.view {
+            _ if self.replica.is_awaiting_snapshot() => Err(ChangeError::Joining),
+            Some(view) if view.quorum.quorate => Ok(()),
+            _ => Err(ChangeError::NoQuorum),
+        }
+    }
+
+    /// Compares `new` with the live CIB, without changing anything.
+    pub fn predict_consequences(&self, new: &Document, now: Moment) -> Vec<Consequence> {
+        predict_consequences(self.replica.cib(), new, &self.node_list(), now)
+    }
+
+    /// A patch applies only to the version of this replica, so the checks made here hold for all
+    /// replicas.
+    pub(super) fn submit_patch(&mut self, request_id: u64, patchset: String) {
+        let live = self.replica.cib();
+        let changed =
+            Document::parse(patchset.as_str()).ok().and_then(|patch| apply(live, &patch).ok());
+        if changed.as_ref().is_some_and(|new| protected_state(new) != protected_state(live)) {
+            return self.respond(request_id, Err(ChangeError::PatchTouchesStatus));
+        }
+        let consequences = changed.map(|new| patch_consequences(live, &new, &self.node_list()));
+        // If the patch does not apply, every node refuses it later with the exact reason.
+        if let Err(error) =
+            self.ensure_writable().and_then(|()| reject_blocking(consequences.unwrap_or_default()))
+        {
+            return self.respond(request_id, Err(error));
+        }
+        let tag = self.submit(&Message::Patch(patchset), Guarantee::Safe);
+        self.pending_requests.insert(tag, request_id);
+    }
+
+    pub(super) fn submit_push(&mut self, clock: ClockReading, push: PendingPush) {
+        match self.build_push_patch(clock, &push) {
+            Err(error) => self.respond(push.request_id, Err(error)),
+            Ok((checked_epochs, patchset)) => {
+                let tag = self.submit(&Message::Patch(patchset), Guarantee::Safe);
+                self.pending_requests.insert(tag, push.request_id);
+                let checked_epochs = Some(checked_epochs);
+                self.pending_pushes.insert(tag, PendingPush { checked_epochs, ..push });
+            }
+        }
+    }
+
+    /// Returns the epochs of the live CIB, and the patchset that turns it into the pushed
+    /// configuration.
+    fn build_push_patch(
+        &self,
+        clock: ClockReading,
+        push: &PendingPush,
+    ) -> Result<((u64, u64), String), ChangeError> {
+        self.ensure_writable()?;
+        let live = self.replica.cib();
+        let version = Version::from_element(live.root())
+            .map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
+        let epochs = (version.admin_epoch, version.epoch);
+        if !push.force && push.checked_epochs != Some(epochs) {
+            reject_blocking(self.predict_consequences(&push.cib, clock.wall))?;
+        }
+        let mut new = merge_configuration(live, &push.cib, &self.node_list());
+        version.bumped(Part::Configuration).write_to(&mut new);
+        let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
+        Ok((epochs, patch.to_xml()))
+    }
+
+    /// Responds to the request if this node submitted the patch, or retries a push that did not
+    /// apply.
+    pub(super) fn handle_patch_delivered(
+        &mut self,
+        clock: ClockReading,
+        local_tag: Option<u64>,
+        is_safe: bool,
+        result: Result<(), ChangeError>,
+    ) {
+        let Some(tag) = local_tag else { return };
+        let Some(request_id) = self.pending_requests.remove(&tag) else { return };
+        match self.pending_pushes.remove(&tag) {
+            // The status has changed meanwhile, so build the patch again.
+            Some(push) if result.is_err() && push.retries_remaining > 0 => {
+                self.submit_push(
+                    clock,
+                    PendingPush { retries_remaining: push.retries_remaining - 1, ..push },
+                );
+            }
+            _ => self.emit_or_defer(
+                is_safe || result.is_err(),
+                UnconfirmedResult::Response { request_id, result },
+            ),
+        }
+    }
+
+    pub(super) fn discard_journal(&mut self, request_id: u64) {
+        let refusal = match self.active_agent_node() {
+            _ if self.replica.is_awaiting_snapshot() => Some(ChangeError::Joining),
+            _ if !self.ring_state().is_quorate => Some(ChangeError::NoQuorum),
+            Some(node) => Some(ChangeError::JournalInUse { node: node.to_owned() }),
+            None => None,
+        };
+        if let Some(error) = refusal {
+            return self.respond(request_id, Err(error));
+        }
+        let tag = self.submit(&Message::DiscardJournal, Guarantee::Safe);
+        self.pending_requests.insert(tag, request_id);
+    }
+
+    /// Submits status changes. They record facts, so they need no quorum, only a copy of the CIB.
+    pub(super) fn submit_status(&mut self, request_id: u64, changes: Vec<StatusChange>) {
+        if self.replica.is_awaiting_snapshot() {
+            return self.respond(request_id, Err(ChangeError::Joining));
+        }
+        let tag = self.submit(&Message::Status(changes), Guarantee::Agreed);
+        self.pending_requests.insert(tag, request_id);
+    }
+}

@@ -1,0 +1,240 @@
+//! Safeguards against needless or harmful fencing, which apply to every configuration.
+
+use tierce_cib::xml::Document;
+use tierce_coordinator::{Input, limits::BOOT_GRACE_PERIOD};
+use tierce_scheduler::history::StatusChange;
+
+use super::sim::{SimSite, cib_xml, patch_editing_config};
+
+const NO_FENCINGS: [&str; 0] = [];
+
+fn terminate_attribute(node: &str, value: Option<&str>) -> StatusChange {
+    let (node, name) = (node.to_owned(), "terminate".to_owned());
+    StatusChange::TransientAttribute { node, name, value: value.map(str::to_owned) }
+}
+
+fn ticket_granted_input(granted: &str) -> Input {
+    let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
+    let change =
+        StatusChange::TicketAttribute { ticket, attribute, value: Some(granted.to_owned()) };
+    Input::UpdateStatus { request_id: 8, changes: vec![change] }
+}
+
+#[test]
+fn wrong_node_list_in_cib_causes_no_fencing_or_moves() {
+    for (from, to) in [
+        // Another site's configuration: the same node ids with different names.
+        (r#"uname="n"#, r#"uname="x"#),
+        (r#"uname="n2""#, r#"uname="n22""#),
+        (r#"<node id="2" uname="n2"/>"#, ""),
+        (r#"<node id="2" uname="n2"/>"#, r#"<node id="2" uname="n2"/><node id="9" uname="x9"/>"#),
+        (
+            r#"id="1" uname="n1"/><node id="2" uname="n2""#,
+            r#"id="2" uname="n1"/><node id="1" uname="n2""#,
+        ),
+    ] {
+        let mut site = SimSite::new(3, 6);
+        site.run_until_settled(20_000);
+        let placements: Vec<_> = (1..=6).map(|n| site.resource_host(&format!("r{n}"))).collect();
+        let (log_start, original) = (site.log.len(), site.cib_text(0));
+        let file = original.split_once("<status").unwrap().0.replace(from, to) + "</cib>";
+        let new = Box::new(Document::parse(file).unwrap());
+        site.send_input(0, Input::Push { request_id: 1, cib: new, force: true });
+        site.run_for(500);
+        site.skip_time(4_500);
+        let original = original.split_once("<status").unwrap().0.to_owned();
+        let corrected = patch_editing_config(&site.cib_text(0), |_| original.clone());
+        site.send_input(0, Input::Patch { request_id: 2, patchset: corrected });
+        // Long enough for any action sent to a nonexistent node to time out.
+        (0..6).for_each(|_| site.skip_time(10_000));
+        assert_eq!(
+            site.fencings_since(log_start),
+            NO_FENCINGS,
+            "{to}: {:#?}",
+            &site.log[log_start..]
+        );
+        let placements_after: Vec<_> =
+            (1..=6).map(|n| site.resource_host(&format!("r{n}"))).collect();
+        assert_eq!(placements_after, placements, "{to}: {:#?}", &site.log[log_start..]);
+        let text = site.cib_text(0);
+        assert!(!text.contains(r#""x"#) && !text.contains("n22"), "{to}: {text}");
+        site.run_until_settled(1_000);
+    }
+}
+
+#[test]
+fn late_booting_node_is_fenced_only_after_grace_period() {
+    let seconds = BOOT_GRACE_PERIOD.as_secs();
+    for boot_delay in [seconds / 2, 2 * seconds] {
+        let mut site = SimSite::new(3, 3);
+        site.run_until_settled(20_000);
+        (0..3).for_each(|n| site.power_off(n));
+        let log_start = site.log.len();
+        (0..2).for_each(|n| site.power_on(n));
+        site.run_for(2_000);
+        site.skip_time(1_000 * (seconds / 2 - 2));
+        assert_eq!(site.fencings_since(log_start), NO_FENCINGS, "{:#?}", &site.log[log_start..]);
+        let reasons = [site.deferred_fencing_reasons(0), site.deferred_fencing_reasons(1)]
+            .map(|all| all.join(" "));
+        assert!(
+            reasons[0].starts_with("n3 was not seen") && reasons[0] == reasons[1],
+            "{reasons:?}"
+        );
+        if boot_delay > seconds {
+            site.skip_time(1_000 * (boot_delay - seconds / 2));
+            site.run_until_settled(20_000);
+            assert_eq!(site.fencings_since(log_start).len(), 1, "{:#?}", &site.log[log_start..]);
+        } else {
+            site.power_on(2);
+            site.run_until_settled(20_000);
+            assert_eq!(
+                site.fencings_since(log_start),
+                NO_FENCINGS,
+                "{:#?}",
+                &site.log[log_start..]
+            );
+        }
+        let placements = (1..=3).map(|n| site.resource_host(&format!("r{n}")));
+        assert!(placements.into_iter().all(|host| host.is_some()), "{:#?}", &site.log[log_start..]);
+        assert_eq!(site.deferred_fencing_reasons(0), [""; 0]);
+    }
+}
+
+#[test]
+fn fencing_requests_for_a_majority_are_not_executed() {
+    let mut site = SimSite::new(3, 3);
+    site.run_until_settled(20_000);
+    let log_start = site.log.len();
+    let changes = ["n1", "n2", "n3"].map(|node| terminate_attribute(node, Some("true"))).to_vec();
+    site.send_input(1, Input::UpdateStatus { request_id: 1, changes });
+    site.run_for(500);
+    assert_eq!(site.fencings_since(log_start), NO_FENCINGS, "{:#?}", &site.log[log_start..]);
+    assert!(site.alarms.join(" ").contains("would have no quorum"), "{:?}", site.alarms);
+    let target = (site.coordinator().unwrap() + 1) % 3;
+    site.send_input(1, Input::RequestFencing { request_id: 2, node: format!("n{}", target + 1) });
+    site.run_for(1_000);
+    let [fenced] = site.fencings_since(log_start)[..] else {
+        panic!("{:#?}", &site.log[log_start..])
+    };
+    let expected = format!("fences n{}, because: fencing was requested", target + 1);
+    assert!(fenced.contains(&expected), "{fenced}");
+    site.run_until_settled(20_000);
+}
+
+#[test]
+fn ticket_loss_stops_resource_if_fencing_would_lose_quorum() {
+    let constraints = r#"<rsc_ticket id="c" rsc="r1" ticket="t" loss-policy="fence"/>"#;
+    let constraints = format!("<constraints>{constraints}</constraints>");
+    let mut site = SimSite::with_cib(3, &cib_xml(3, 2).replace("<constraints/>", &constraints));
+    site.run_until_settled(20_000);
+    site.send_input(0, ticket_granted_input("true"));
+    site.run_until_settled(20_000);
+    let host = site.resource_host("r1").unwrap();
+    let other = (0..3).find(|n| *n != host && Some(*n) != site.coordinator()).unwrap();
+    site.power_off(other);
+    site.run_for(1_500);
+    let log_start = site.log.len();
+    site.send_input(host, ticket_granted_input("false"));
+    site.run_for(1_000);
+    assert_eq!(site.fencings_since(log_start), NO_FENCINGS, "{:#?}", site.log);
+    assert_eq!(site.resource_host("r1"), None, "{:#?}", &site.log[log_start..]);
+    site.run_until_settled(20_000);
+}
+
+#[test]
+fn fencing_reason_survives_site_wide_power_loss() {
+    let mut site = SimSite::new(3, 3);
+    site.run_until_settled(20_000);
+    let victim = (site.coordinator().unwrap() + 1) % 3;
+    site.power_off(victim);
+    site.run_for(1_200);
+    // Lose all nodes, including the coordinator, before the fencing result is reported.
+    (0..3).for_each(|n| site.power_off(n));
+    (0..3).for_each(|n| site.power_on(n));
+    site.run_until_settled(20_000);
+    let text = site.cib_text(0);
+    assert!(text.contains("peer is no longer part of the cluster"), "{text}\n{:#?}", site.log);
+}
+
+#[test]
+fn site_starts_with_cib_that_lists_foreign_nodes() {
+    let foreign = cib_xml(3, 3).replace(r#"uname="n"#, r#"uname="x"#);
+    let mut site = SimSite::with_cib(3, &foreign);
+    site.run_until_settled(20_000);
+    (0..4).for_each(|_| site.skip_time(60_000));
+    assert_eq!(site.fencings_since(0), NO_FENCINGS, "{:#?}", site.log);
+    assert!((1..=3).all(|n| site.resource_host(&format!("r{n}")).is_some()), "{:#?}", site.log);
+    let (node, name) = ("x9".to_owned(), "load".to_owned());
+    let unknown = StatusChange::TransientAttribute { node, name, value: Some("1".to_owned()) };
+    site.send_input(0, Input::UpdateStatus { request_id: 1, changes: vec![unknown] });
+    site.run_until_settled(20_000);
+    assert!(!site.cib_text(1).contains(r#""x"#), "{}", site.cib_text(1));
+}
+
+/// Returns the site, the index of its coordinator, and the indices of two other machines.
+fn settled_site(nodes: usize, resources: usize) -> (SimSite, usize, [usize; 2]) {
+    let mut site = SimSite::new(nodes, resources);
+    site.run_until_settled(20_000);
+    let leader = site.coordinator().unwrap();
+    (site, leader, [1, 2].map(|next| (leader + next) % nodes))
+}
+
+#[test]
+fn failing_fence_request_is_dropped_and_does_not_block_recovery() {
+    let (mut site, _, [target, other]) = settled_site(5, 10);
+    site.unfenceable.insert(target);
+    let node = format!("n{}", target + 1);
+    site.send_input(0, Input::RequestFencing { request_id: 1, node: node.clone() });
+    site.run_for(500);
+    let log_start = site.log.len();
+    site.power_off(other);
+    site.run_until_settled(60_000);
+    let placements: Vec<_> = (1..=10).map(|n| site.resource_host(&format!("r{n}"))).collect();
+    assert!(placements.iter().all(Option::is_some), "{placements:?} {:#?}", &site.log[log_start..]);
+    assert!(!site.cib_text(0).contains("terminate"), "{}", site.cib_text(0));
+    let expected_alarm = format!("{node} was not switched off in 10 attempts");
+    assert!(site.alarms.iter().any(|alarm| alarm.contains(&expected_alarm)), "{:?}", site.alarms);
+}
+
+#[test]
+fn fence_request_that_would_lose_quorum_is_refused_for_good() {
+    let (mut site, leader, [target, other]) = settled_site(3, 3);
+    site.power_off(other);
+    site.run_for(1_500);
+    let node = format!("n{}", target + 1);
+    site.send_input(leader, Input::RequestFencing { request_id: 1, node: node.clone() });
+    site.run_for(100);
+    assert!(
+        site.responses[&1].as_ref().unwrap_err().to_string().contains("no quorum"),
+        "{:?}",
+        site.responses
+    );
+    // Setting the `terminate` attribute directly must not bypass the check.
+    site.send_input(
+        leader,
+        Input::UpdateStatus {
+            request_id: 2,
+            changes: vec![terminate_attribute(&node, Some("true"))],
+        },
+    );
+    site.run_until_settled(20_000);
+    site.power_on(other);
+    site.run_until_settled(20_000);
+    let fenced = format!("fences {node},");
+    assert!(!site.log.iter().any(|line| line.contains(&fenced)), "{:#?}", site.log);
+}
+
+#[test]
+fn node_that_rejoins_before_fence_confirmation_stays_online() {
+    for ms in (0..60).map(|step| step * step).chain([10_000]) {
+        let mut site = SimSite::new(3, 3);
+        site.run_until_settled(20_000);
+        site.fence_confirmation_delay_ms = Some(ms);
+        site.power_off((site.coordinator().unwrap() + 1) % 3);
+        site.run_for(ms + 3_000);
+        site.run_until_settled(20_000);
+        assert_eq!(site.fence_confirmation_delay_ms, None, "the node must have been fenced");
+        let members = site.cib_text(0).matches(r#"crmd="online""#).count();
+        assert_eq!(members, 3, "a proof after {ms} ms: {:#?}", site.log);
+    }
+}

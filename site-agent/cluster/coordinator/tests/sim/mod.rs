@@ -1,0 +1,733 @@
+//! Simulates a site on virtual time. Rings, CIB replicas and the scheduler are real; machines, the
+//! network and agents are fake. Times are in nanoseconds unless a name says otherwise.
+//!
+//! The simulation panics if a resource runs on two machines at once, if two site agents are active
+//! at once, or if an agent starts without a write that was reported as durable.
+#![allow(clippy::unwrap_used, unreachable_pub, dead_code)] // all of it is test code
+
+mod agent;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tierce_cib::time::Moment;
+use tierce_cib::xml::Document;
+use tierce_controller::ControllerEvent;
+use tierce_coordinator::{
+    ClockReading, Effect, Input, Journal, Node, NodeCommand, Role, StoredState,
+    strip_transient_status,
+};
+use tierce_ring::{self as ring, NodeId, Recipients, Ring, Settings, Time, VoteRules};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::{OperationResult, Task};
+
+const MS: u64 = 1_000_000;
+const ONE_WAY_LATENCY: u64 = MS / 4;
+/// Time from a cut until the links report the peer as unreachable.
+const LINK_DOWN_DELAY: u64 = 250 * MS;
+const ACTION_DURATION: u64 = 20 * MS;
+const FENCING_DURATION: u64 = 300 * MS;
+/// Time from fencing until the machine is powered on again.
+const REBOOT_DELAY: u64 = 3_000 * MS;
+const AGENT_START_DELAY: u64 = 50 * MS;
+const AGENT_TICK_INTERVAL: u64 = 60 * MS;
+/// Responses to requests with this id are not recorded.
+const IGNORED_REQUEST_ID: u64 = u64::MAX;
+const START_UNIX_SECS: i64 = 1_700_000_000;
+
+#[derive(Debug)]
+enum Event {
+    Tick,
+    Packet { from: usize, bytes: Bytes },
+    Reachability { peer: usize, is_reachable: bool },
+    Persisted { seq: u64 },
+    ActionFinished { call_id: u64 },
+    ExecuteFencing { call_id: u64, target: usize },
+    FencingConfirmed { call_id: u64 },
+    PowerOn,
+    AgentStarted,
+    AgentTick,
+    AgentExit,
+}
+
+#[derive(Debug, Default)]
+struct FakeSiteAgent {
+    is_running: bool,
+    /// The end of the quorum lease that the node has lent to the agent.
+    lease_deadline: u64,
+    /// Ids of the journal writes that the agent has replayed or issued.
+    known_writes: BTreeSet<u64>,
+    is_active: bool,
+}
+
+struct Machine {
+    is_on: bool,
+    /// Incremented at every power change. Events queued for an earlier incarnation are dropped.
+    incarnation: u32,
+    ring: Ring,
+    node: Node,
+    persisted_ring_seq: u64,
+    stored_cib: String,
+    journal: Journal,
+    agent: FakeSiteAgent,
+    pending_actions: BTreeMap<u64, NodeCommand>,
+    running_resources: BTreeSet<String>,
+    next_tick_at: u64,
+}
+
+pub struct SimSite {
+    pub now: u64,
+    /// How far the coordinators' clocks are ahead of the rings' clocks; see `skip_time`.
+    node_clock_offset: u64,
+    machines: Vec<Machine>,
+    event_queue: BTreeMap<(u64, u64), (usize, u32, Event)>,
+    last_event_id: u64,
+    cut_links: BTreeSet<(usize, usize)>,
+    pub responses: BTreeMap<u64, Result<(), tierce_coordinator::ChangeError>>,
+    pub notifications: Vec<(u64, ControllerEvent)>,
+    pub log: Vec<String>,
+    pub alarms: Vec<String>,
+    recent_deliveries: Vec<ring::Delivery>,
+    /// Ids of the journal writes that were acknowledged to an agent.
+    durable_writes: BTreeSet<u64>,
+    pub agent_activations: u32,
+    /// Machines that no fence device can switch off.
+    pub unfenceable: BTreeSet<usize>,
+    /// If set, the next fenced machine reboots at once, and the confirmation arrives this much
+    /// later.
+    pub fence_confirmation_delay_ms: Option<u64>,
+    pub extra_action_delay_ms: u64,
+    last_write_id: u64,
+}
+
+/// Nodes are named `n1`, `n2`, ... and resources `r1`, `r2`, ... The fence device is `power`.
+pub fn cib_xml(nodes: usize, resources: usize) -> String {
+    let mut text = String::from(
+        r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="1" num_updates="0">
+<configuration>
+<crm_config><cluster_property_set id="o"><nvpair id="o1" name="stonith-enabled" value="true"/>
+</cluster_property_set></crm_config><nodes>"#,
+    );
+    for n in 1..=nodes {
+        let _ = write!(text, r#"<node id="{n}" uname="n{n}"/>"#);
+    }
+    text += r#"</nodes><resources><primitive id="power" class="stonith" type="fence_dummy"/>"#;
+    for r in 1..=resources {
+        let _ =
+            write!(text, r#"<primitive id="r{r}" class="ocf" provider="pacemaker" type="Dummy"/>"#);
+    }
+    text + "</resources><constraints/></configuration><status/></cib>"
+}
+
+impl SimSite {
+    pub fn new(nodes: usize, resources: usize) -> Self {
+        Self::with_cib(nodes, &cib_xml(nodes, resources))
+    }
+
+    /// Powers on all machines, each with the given CIB on its disk.
+    pub fn with_cib(nodes: usize, disk: &str) -> Self {
+        let machine = |i: usize| Machine {
+            is_on: false,
+            incarnation: 0,
+            ring: Ring::new(ring_settings(i, nodes), 0, Time::from_nanos(MS)).unwrap(),
+            node: Node::new(
+                node_id(i),
+                &node_name(i),
+                stored_state(disk, Journal::default(), nodes),
+            ),
+            journal: Journal::default(),
+            agent: FakeSiteAgent::default(),
+            persisted_ring_seq: 0,
+            stored_cib: disk.to_owned(),
+            pending_actions: BTreeMap::new(),
+            running_resources: BTreeSet::new(),
+            next_tick_at: 0,
+        };
+        let mut world = Self {
+            now: MS,
+            node_clock_offset: 0,
+            machines: (0..nodes).map(machine).collect(),
+            event_queue: BTreeMap::new(),
+            last_event_id: 0,
+            cut_links: BTreeSet::new(),
+            responses: BTreeMap::new(),
+            notifications: Vec::new(),
+            log: Vec::new(),
+            alarms: Vec::new(),
+            recent_deliveries: Vec::new(),
+            durable_writes: BTreeSet::new(),
+            agent_activations: 0,
+            unfenceable: BTreeSet::new(),
+            fence_confirmation_delay_ms: None,
+            extra_action_delay_ms: 0,
+            last_write_id: 0,
+        };
+        (0..nodes).for_each(|i| world.power_on(i));
+        world
+    }
+
+    fn schedule(&mut self, delay: u64, machine: usize, event: Event) {
+        self.last_event_id += 1;
+        let incarnation = self.machines[machine].incarnation;
+        self.event_queue
+            .insert((self.now + delay, self.last_event_id), (machine, incarnation, event));
+    }
+
+    fn clock(&self) -> ClockReading {
+        let since = Duration::from_nanos(self.now + self.node_clock_offset);
+        ClockReading { monotonic: since, wall: wall_time_after(since) }
+    }
+
+    fn is_connected(&self, a: usize, b: usize) -> bool {
+        self.machines[a].is_on
+            && self.machines[b].is_on
+            && !self.cut_links.contains(&(a.min(b), a.max(b)))
+    }
+
+    pub fn power_on(&mut self, i: usize) {
+        if self.machines[i].is_on {
+            return;
+        }
+        let (count, now) = (self.machines.len(), Time::from_nanos(self.now));
+        let m = &mut self.machines[i];
+        (m.is_on, m.incarnation) = (true, m.incarnation + 1);
+        m.ring = Ring::new(ring_settings(i, count), m.persisted_ring_seq, now).unwrap();
+        m.node = Node::new(
+            node_id(i),
+            &node_name(i),
+            stored_state(&m.stored_cib, m.journal.clone(), count),
+        );
+        m.agent = FakeSiteAgent::default();
+        self.log.push(format!("{} ms: {} is on", self.now / MS, node_name(i)));
+        self.schedule_link_updates(i);
+        self.schedule(0, i, Event::Tick);
+        self.schedule(AGENT_START_DELAY, i, Event::AgentStarted);
+    }
+
+    pub fn power_off(&mut self, i: usize) {
+        let m = &mut self.machines[i];
+        m.is_on = false;
+        m.incarnation += 1;
+        m.running_resources.clear();
+        m.pending_actions.clear();
+        self.log.push(format!("{} ms: {} is off", self.now / MS, node_name(i)));
+        self.schedule_link_updates(i);
+    }
+
+    /// Requests a shutdown, waits until the node has left, and boots it again 300 ms later.
+    pub fn restart_gracefully(&mut self, i: usize) {
+        self.set_node_attribute(i, "shutdown", "1");
+        let until = self.now + 10_000 * MS;
+        while !self.machines[i].node.has_left() {
+            assert!(self.now < until, "{} does not leave: {:#?}", node_name(i), self.log);
+            self.run_for(10);
+        }
+        self.power_off(i);
+        self.run_for(300);
+        self.power_on(i);
+    }
+
+    /// Replays recent deliveries on machine `i` alone, until its CIB differs from the others.
+    pub fn corrupt_cib(&mut self, i: usize) {
+        let (clock, before) = (self.clock(), self.cib_text(i));
+        for delivery in self.recent_deliveries.clone() {
+            self.machines[i].node.step(clock, Input::Delivered(delivery));
+            if self.cib_text(i) != before {
+                return;
+            }
+        }
+        panic!("no recent delivery changes the CIB");
+    }
+
+    /// Cuts or restores all links between `side` and the other machines.
+    pub fn set_partitioned(&mut self, side: &[usize], is_cut: bool) {
+        for a in side {
+            for b in (0..self.machines.len()).filter(|b| !side.contains(b)) {
+                let pair = (*a.min(&b), *a.max(&b));
+                if is_cut {
+                    self.cut_links.insert(pair)
+                } else {
+                    self.cut_links.remove(&pair)
+                };
+            }
+        }
+        self.log.push(format!(
+            "{} ms: {side:?} {}",
+            self.now / MS,
+            if is_cut { "cut" } else { "healed" }
+        ));
+        for machine in side {
+            self.schedule_link_updates(*machine);
+        }
+    }
+
+    /// Both ends of each link of machine `i` learn its state after the detection delay.
+    fn schedule_link_updates(&mut self, i: usize) {
+        for other in (0..self.machines.len()).filter(|other| *other != i) {
+            let is_reachable = self.is_connected(i, other);
+            let delay = if is_reachable { 5 * MS } else { LINK_DOWN_DELAY };
+            self.schedule(delay, i, Event::Reachability { peer: other, is_reachable });
+            self.schedule(delay, other, Event::Reachability { peer: i, is_reachable });
+        }
+    }
+
+    pub fn send_input(&mut self, i: usize, input: Input) {
+        let clock = self.clock();
+        self.machines[i].node.step(clock, input);
+        self.drain_effects(i);
+    }
+
+    /// Advances only the coordinators' clocks by `ms`, and then runs for 500 ms. Simulating minutes
+    /// of token rotation would be too slow.
+    pub fn skip_time(&mut self, ms: u64) {
+        self.node_clock_offset += ms * MS;
+        for i in 0..self.machines.len() {
+            if self.machines[i].is_on {
+                self.send_input(i, Input::Tick);
+            }
+        }
+        self.run_for(500);
+    }
+
+    /// Acts like a manual grant or revoke, which has no lease.
+    pub fn set_ticket_granted(&mut self, ticket: &str, granted: bool) {
+        let (ticket, attribute) = (ticket.to_owned(), "granted".to_owned());
+        let change =
+            StatusChange::TicketAttribute { ticket, attribute, value: Some(granted.to_string()) };
+        let machine = self.coordinator().unwrap();
+        self.send_input(
+            machine,
+            Input::UpdateStatus { request_id: IGNORED_REQUEST_ID, changes: vec![change] },
+        );
+    }
+
+    pub fn set_node_attribute(&mut self, i: usize, name: &str, value: &str) {
+        let (node, value) = (self::node_name(i), Some(value.to_owned()));
+        let change = StatusChange::TransientAttribute { node, name: name.to_owned(), value };
+        self.send_input(
+            i,
+            Input::UpdateStatus { request_id: IGNORED_REQUEST_ID, changes: vec![change] },
+        );
+    }
+
+    pub fn run_for(&mut self, ms: u64) {
+        let end = self.now + ms * MS;
+        while let Some(((at, _), (i, incarnation, event))) = self.event_queue.pop_first() {
+            if at > end {
+                self.last_event_id += 1;
+                self.event_queue.insert((at, self.last_event_id), (i, incarnation, event));
+                break;
+            }
+            self.now = at;
+            let alive = self.machines[i].incarnation == incarnation;
+            if alive && (self.machines[i].is_on || matches!(event, Event::PowerOn)) {
+                self.handle_event(i, event);
+            }
+            self.check_invariants();
+        }
+        self.now = end;
+    }
+
+    fn handle_event(&mut self, i: usize, event: Event) {
+        let now = Time::from_nanos(self.now);
+        match event {
+            Event::Tick => {
+                self.machines[i].next_tick_at = 0;
+                self.machines[i].ring.step(now, ring::Input::Tick);
+                let clock = self.clock();
+                self.machines[i].node.step(clock, Input::Tick);
+            }
+            Event::Packet { from, bytes } => {
+                if self.is_connected(i, from) {
+                    let from = node_id(from);
+                    self.machines[i].ring.step(now, ring::Input::Received { from, bytes });
+                }
+            }
+            Event::Reachability { peer: other, is_reachable } => {
+                if self.is_connected(i, other) == is_reachable {
+                    let node = node_id(other);
+                    self.machines[i]
+                        .ring
+                        .step(now, ring::Input::Reachability { node, is_reachable });
+                }
+            }
+            Event::Persisted { seq } => {
+                self.machines[i].persisted_ring_seq = seq;
+                self.machines[i].ring.step(now, ring::Input::Persisted { seq });
+            }
+            Event::ActionFinished { call_id } => self.finish_action(i, call_id),
+            Event::ExecuteFencing { call_id, target } if self.unfenceable.contains(&target) => {
+                let clock = self.clock();
+                self.machines[i]
+                    .node
+                    .step(clock, Input::CommandFinished { call: call_id, succeeded: false });
+            }
+            Event::ExecuteFencing { call_id, target }
+                if let Some(ms) = self.fence_confirmation_delay_ms.take() =>
+            {
+                self.power_off(target);
+                self.power_on(target);
+                self.schedule(ms * MS, i, Event::FencingConfirmed { call_id });
+            }
+            Event::FencingConfirmed { call_id } => {
+                let clock = self.clock();
+                self.machines[i]
+                    .node
+                    .step(clock, Input::CommandFinished { call: call_id, succeeded: true });
+            }
+            Event::ExecuteFencing { call_id, target } => {
+                self.power_off(target);
+                self.schedule(REBOOT_DELAY, target, Event::PowerOn);
+                let clock = self.clock();
+                // Like the real driver, record the fencing in the status before reporting
+                // completion.
+                let change =
+                    StatusChange::FencingHistoryEntry(vec![("node".to_owned(), node_name(target))]);
+                let report =
+                    Input::UpdateStatus { request_id: IGNORED_REQUEST_ID, changes: vec![change] };
+                self.machines[i].node.step(clock, report);
+                self.machines[i]
+                    .node
+                    .step(clock, Input::CommandFinished { call: call_id, succeeded: true });
+            }
+            Event::PowerOn => self.power_on(i),
+            Event::AgentStarted => {
+                self.machines[i].agent.is_running = true;
+                let store = [i as u8 + 1; 16];
+                let clock = self.clock();
+                self.machines[i].node.step(clock, Input::AgentPresence(Some(store)));
+                self.schedule(AGENT_TICK_INTERVAL, i, Event::AgentTick);
+            }
+            Event::AgentTick => self.tick_agent(i),
+            Event::AgentExit => self.restart_agent(i),
+        }
+        self.drain_effects(i);
+    }
+
+    fn finish_action(&mut self, i: usize, call_id: u64) {
+        let Some(order) = self.machines[i].pending_actions.remove(&call_id) else { return };
+        let clock = self.clock();
+        let m = &mut self.machines[i];
+        let NodeCommand::Operation(operation) = order else {
+            m.node.step(clock, Input::CommandFinished { call: call_id, succeeded: true });
+            if matches!(order, NodeCommand::Leave) {
+                m.node.step(clock, Input::Leave);
+            }
+            return;
+        };
+        let (rsc, task) = (operation.record.rsc.clone(), operation.record.task);
+        let rc = match task {
+            Task::Start => {
+                m.running_resources.insert(rsc.clone());
+                0
+            }
+            Task::Stop => {
+                m.running_resources.remove(&rsc);
+                0
+            }
+            _ if m.running_resources.contains(&rsc) => 0,
+            _ => 7,
+        };
+        self.log.push(format!("{} ms: {task} {rsc} on {} = {rc}", self.now / MS, node_name(i)));
+        let ending = OperationResult {
+            rc,
+            execution_status: None,
+            exit_reason: String::new(),
+            duration_ms: 20,
+            finished_at: clock.wall.epoch_seconds(),
+            extra_attributes: Vec::new(),
+            exempt_from_fail_count: false,
+        };
+        self.machines[i]
+            .node
+            .step(clock, Input::OperationFinished { call: call_id, result: ending });
+    }
+
+    /// Executes the effects of the machine's ring and node, and schedules their next tick.
+    fn drain_effects(&mut self, i: usize) {
+        loop {
+            let now = Time::from_nanos(self.now);
+            let clock = self.clock();
+            if let Some(effect) = self.machines[i].ring.poll_effect() {
+                match effect {
+                    ring::Effect::Send { to, bytes } => self.send_packet(i, &to, &bytes),
+                    ring::Effect::Persist { seq } => {
+                        self.schedule(2 * MS, i, Event::Persisted { seq })
+                    }
+                    ring::Effect::Deliver(next) => {
+                        if next.local_tag.is_none() {
+                            self.recent_deliveries.truncate(100);
+                            self.recent_deliveries.insert(0, next.clone());
+                        }
+                        self.machines[i].node.step(clock, Input::Delivered(next));
+                    }
+                    ring::Effect::View(view) => {
+                        let from = |m: &ring::Member| format!("{} of {}", m.node, m.previous_ring);
+                        let members: Vec<String> = view.members.iter().map(from).collect();
+                        let root = self.machines[i].node.cib().root();
+                        let version = tierce_cib::version::Version::from_element(root).unwrap();
+                        let role = self.machines[i].node.role();
+                        let message = format!("{} {members:?} with {version}, {role:?}", view.ring);
+                        self.log.push(format!(
+                            "{} ms: {} sees {message}",
+                            self.now / MS,
+                            node_name(i)
+                        ));
+                        self.machines[i].node.step(clock, Input::ViewChanged(view));
+                    }
+                    ring::Effect::Refused { tag, reason } => {
+                        self.machines[i].node.step(clock, Input::SubmitRefused { tag, reason });
+                    }
+                    _ => {}
+                }
+            } else if let Some(effect) = self.machines[i].node.poll_effect() {
+                match effect {
+                    Effect::Submit { tag, payload, guarantee } => {
+                        let submit = ring::Input::Submit { tag, group: None, payload, guarantee };
+                        self.machines[i].ring.step(now, submit);
+                    }
+                    Effect::SetCard(card) => {
+                        self.machines[i].ring.step(now, ring::Input::SetAppState(card))
+                    }
+                    Effect::Execute { call: call_id, command: order } => {
+                        self.machines[i].pending_actions.insert(call_id, order);
+                        self.schedule(
+                            ACTION_DURATION + self.extra_action_delay_ms * MS,
+                            i,
+                            Event::ActionFinished { call_id },
+                        );
+                    }
+                    Effect::Fence { call: call_id, node, reason, .. } => {
+                        let message = format!("{} fences {node}, because: {reason}", node_name(i));
+                        self.log.push(format!("{} ms: {message}", self.now / MS));
+                        let target =
+                            (0..self.machines.len()).find(|t| node_name(*t) == node).unwrap();
+                        self.schedule(
+                            FENCING_DURATION,
+                            i,
+                            Event::ExecuteFencing { call_id, target },
+                        );
+                    }
+                    Effect::PersistCib => {
+                        self.machines[i].stored_cib =
+                            strip_transient_status(self.machines[i].node.cib()).to_xml();
+                    }
+                    Effect::Respond { request_id: IGNORED_REQUEST_ID, .. }
+                    | Effect::CancelOperations
+                    | Effect::RoleChanged(_) => {}
+                    Effect::Respond { request_id: number, result } => {
+                        let message = format!("change {number} by {}: {result:?}", node_name(i));
+                        self.log.push(format!("{} ms: {message}", self.now / MS));
+                        self.responses.insert(number, result);
+                    }
+                    Effect::ControllerEvent(report) => {
+                        self.notifications.push((self.now / MS, report))
+                    }
+                    Effect::Alarm(message) => {
+                        self.alarms.push(format!("{}: {message}", node_name(i)))
+                    }
+                    Effect::ActivateAgent(journal) => self.activate_agent(i, &journal),
+                    Effect::StopAgent(reason) => {
+                        self.log.push(format!(
+                            "{} ms: {}'s agent ends: {reason}",
+                            self.now / MS,
+                            node_name(i)
+                        ));
+                        self.schedule(5 * MS, i, Event::AgentExit);
+                    }
+                    Effect::PersistJournal(head, write) => {
+                        let disk = &mut self.machines[i].journal;
+                        disk.head = head;
+                        if write.is_checkpoint {
+                            disk.records.clear();
+                        }
+                        disk.records.extend(write.records);
+                    }
+                    Effect::JournalReplicated { write_id: write, .. } => {
+                        drop(self.durable_writes.insert(write))
+                    }
+                }
+            } else {
+                break;
+            }
+        }
+        let ring = self.machines[i].ring.poll_deadline().map(Time::as_nanos);
+        let node = self.machines[i].node.poll_deadline();
+        let node = node.map(|next| (next.as_nanos() as u64).saturating_sub(self.node_clock_offset));
+        if let Some(at) = ring.into_iter().chain(node).min()
+            && (self.machines[i].next_tick_at == 0 || at < self.machines[i].next_tick_at)
+        {
+            self.machines[i].next_tick_at = at;
+            self.schedule(at.saturating_sub(self.now).max(1), i, Event::Tick);
+        }
+    }
+
+    fn send_packet(&mut self, i: usize, to: &Recipients, bytes: &Bytes) {
+        let to: Vec<NodeId> = match to {
+            Recipients::One(node) => vec![*node],
+            Recipients::Many(nodes) => nodes.to_vec(),
+        };
+        for node in to {
+            let other = node.0 as usize - 1;
+            if self.is_connected(i, other) {
+                self.schedule(
+                    ONE_WAY_LATENCY,
+                    other,
+                    Event::Packet { from: i, bytes: bytes.clone() },
+                );
+            }
+        }
+    }
+
+    fn log_tail(&self) -> String {
+        self.log.iter().rev().take(60).rev().cloned().collect::<Vec<_>>().join("\n")
+    }
+
+    fn check_invariants(&self) {
+        let acting = self.active_agents();
+        assert!(acting.len() < 2, "{acting:?} act for the site\n{}", self.log_tail());
+        let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
+        for (i, m) in self.machines.iter().enumerate().filter(|(_, m)| m.is_on) {
+            // A fence device may run on several nodes at once.
+            for rsc in m.running_resources.iter().filter(|rsc| *rsc != "power") {
+                if let Some(other) = hosts.insert(rsc, i) {
+                    panic!(
+                        "{rsc} runs on {} and {}\n{}",
+                        node_name(other),
+                        node_name(i),
+                        self.log_tail()
+                    );
+                }
+            }
+        }
+    }
+
+    pub fn resource_host(&self, rsc: &str) -> Option<usize> {
+        self.machines.iter().position(|m| m.is_on && m.running_resources.contains(rsc))
+    }
+
+    pub fn ring_view(&self, i: usize) -> ring::View {
+        self.machines[i].ring.view().cloned().unwrap()
+    }
+
+    pub fn coordinator(&self) -> Option<usize> {
+        let coordinates = |m: &Machine| m.is_on && m.node.role() == Role::Coordinator;
+        self.machines.iter().position(coordinates)
+    }
+
+    /// True if all running machines have the same CIB and there is exactly one, idle, coordinator.
+    pub fn is_settled(&self) -> bool {
+        let running: Vec<&Machine> = self.machines.iter().filter(|m| m.is_on).collect();
+        let text = |m: &Machine| tierce_cib::canonical::serialize(m.node.cib().root());
+        let same = |m: &&Machine| text(m) == text(running[0]);
+        running.iter().filter(|m| m.node.role() == Role::Coordinator).count() == 1
+            && running.iter().any(|m| m.node.is_settled())
+            && running.iter().all(same)
+    }
+
+    /// Returns the elapsed time in ms. Panics on timeout.
+    pub fn run_until_settled(&mut self, timeout_ms: u64) -> u64 {
+        let from = self.now;
+        while (self.now - from) / MS < timeout_ms {
+            self.run_for(50);
+            if self.is_settled() {
+                return (self.now - from) / MS;
+            }
+        }
+        let roles: Vec<_> =
+            self.machines.iter().map(|m| (m.is_on, m.node.role(), m.node.is_settled())).collect();
+        let log = self.log.iter().rev().take(400).rev().cloned().collect::<Vec<_>>();
+        let texts: BTreeSet<String> =
+            self.machines.iter().filter(|m| m.is_on).map(|m| m.node.cib().to_xml()).collect();
+        for m in self.machines.iter().filter(|m| m.is_on) {
+            let version = tierce_cib::version::Version::from_element(m.node.cib().root()).unwrap();
+            eprintln!("{} {version}", m.node.cib().to_xml().len());
+        }
+        let texts: Vec<&String> = texts.iter().collect();
+        if let [a, b, ..] = texts[..] {
+            let offset = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
+            let excerpt = |t: &str| {
+                t.get(offset.saturating_sub(200)..(offset + 200).min(t.len())).map(str::to_owned)
+            };
+            eprintln!("copies differ:\n{:?}\n{:?}", excerpt(a), excerpt(b));
+        }
+        panic!(
+            "not settled within {timeout_ms} ms: {roles:?} {:?}\n{}",
+            self.alarms,
+            log.join("\n")
+        );
+    }
+
+    pub fn cib_text(&self, i: usize) -> String {
+        self.machines[i].node.cib().to_xml()
+    }
+
+    pub fn deferred_fencing_reasons(&self, i: usize) -> Vec<String> {
+        self.machines[i].node.withheld_fencings().iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns the log lines about fencing, starting at line index `since`.
+    pub fn fencings_since(&self, since: usize) -> Vec<&str> {
+        let fences = |line: &&String| line.contains(" fences ");
+        self.log[since..].iter().filter(fences).map(String::as_str).collect()
+    }
+}
+
+fn stored_state(cib: &str, journal: Journal, count: usize) -> StoredState {
+    let nodes = (0..count).map(|i| (node_id(i).0, node_name(i))).collect();
+    let cib = Document::parse(cib.to_owned()).unwrap();
+    StoredState { cib, journal, nodes, vote_rules: VoteRules::default() }
+}
+
+fn node_id(i: usize) -> NodeId {
+    NodeId(u32::try_from(i + 1).unwrap())
+}
+
+fn node_name(i: usize) -> String {
+    format!("n{}", i + 1)
+}
+
+fn ring_settings(i: usize, count: usize) -> Settings {
+    Settings::new(node_id(i), (0..count).map(node_id))
+}
+
+pub fn wall_time_after(since: Duration) -> Moment {
+    Moment::from_epoch(START_UNIX_SECS + i64::try_from(since.as_secs()).unwrap(), 0).unwrap()
+}
+
+pub fn patch_replacing_text(text: &str, from: &str, to: &str) -> String {
+    assert!(text.contains(from), "{text}");
+    let old = Document::parse(text.to_owned()).unwrap();
+    let mut new = Document::parse(text.replace(from, to)).unwrap();
+    let version = tierce_cib::version::Version::from_element(old.root()).unwrap();
+    version.bumped(tierce_cib::version::ChangeScope::Configuration).write_to(&mut new);
+    tierce_cib::patch::diff(&old, &new).unwrap().to_xml()
+}
+
+/// `edit` receives the CIB's text up to the status section.
+pub fn patch_editing_config(text: &str, edit: impl FnOnce(String) -> String) -> String {
+    let (configuration, status) = text.split_once("<status").unwrap();
+    let old = Document::parse(text.to_owned()).unwrap();
+    let mut new = Document::parse(edit(configuration.to_owned()) + "<status" + status).unwrap();
+    let version = tierce_cib::version::Version::from_element(old.root()).unwrap();
+    version.bumped(tierce_cib::version::ChangeScope::Configuration).write_to(&mut new);
+    tierce_cib::patch::diff(&old, &new).unwrap().to_xml()
+}
+
+pub fn patch_adding_resource(text: &str, rsc: &str) -> String {
+    let old = Document::parse(text.to_owned()).unwrap();
+    let mut new = old.clone();
+    let resources =
+        new.root().child("configuration").unwrap().child("resources").unwrap().node_id();
+    let primitive = new.append_element(resources, "primitive");
+    for (key, value) in
+        [("id", rsc), ("class", "ocf"), ("provider", "pacemaker"), ("type", "Dummy")]
+    {
+        new.set_attr(primitive, key, value);
+    }
+    let version = tierce_cib::version::Version::from_element(old.root()).unwrap();
+    version.bumped(tierce_cib::version::ChangeScope::Configuration).write_to(&mut new);
+    tierce_cib::patch::diff(&old, &new).unwrap().to_xml()
+}

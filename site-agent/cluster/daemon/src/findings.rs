@@ -1,0 +1,621 @@
+//! Derives health findings for `tierce status` from a site's CIB. Nodes report local faults through
+//! the transient attributes that are defined here.
+
+mod fencing;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use tierce_api::finding::Finding;
+use tierce_cib::ids::IdIndex;
+use tierce_cib::rules::RuleContext;
+use tierce_cib::values::{INFINITY, is_true, parse_score};
+use tierce_cib::views::options::ClusterOptions;
+use tierce_cib::views::ticket_deps::{
+    TICKET_META_ATTRIBUTE, resources_with_meta, resources_without_ticket,
+};
+use tierce_cib::xml::{Document, Element};
+use tierce_remedy::{Remedy, Tierce, remedy};
+
+use crate::devices;
+use crate::view::FencingView;
+
+/// The attribute in which a node describes its boot: [`tierce_fencing::Boot`].
+pub(crate) const BOOT_ATTR: &str = "tierce-boot";
+/// Absent if the node's guard is off, or may not know of every running resource.
+pub(crate) const LAST_RESORT_ATTR: &str = "tierce-last-resort";
+/// The attribute that asks a node to reset itself. Its value is the id of the boot.
+pub(crate) const RESET_REQUEST_ATTR: &str = "tierce-reset";
+pub(crate) const FAULT_ATTR_PREFIX: &str = "tierce-fault-";
+/// Set while no site agent is attached to the node.
+pub(crate) const AGENT_MISSING_ATTR: &str = "tierce-fault-agent";
+/// Followed by the id of a fence device that has failed its last check.
+pub(crate) const DEVICE_FAULT_PREFIX: &str = "tierce-fault-device-";
+/// The value explains why the node cannot send or receive crash announcements.
+pub(crate) const DUMP_FAULT_ATTR: &str = "tierce-fault-dump";
+/// The value is the path of a resource record that the node cannot read.
+pub(crate) const UNREADABLE_RECORD_ATTR: &str = "tierce-fault-note";
+/// The value is the first [`Finding`] of this node's reconciler, as JSON.
+pub(crate) const REPAIR_FAULT_ATTR: &str = "tierce-fault-repair";
+/// The value is this node's worst [`Finding`] about SBD, as JSON.
+pub(crate) const SBD_FAULT_ATTR: &str = "tierce-fault-sbd";
+/// Followed by the id of a resource that should be contained. The value says why not, as JSON.
+pub const UNCONTAINED_FAULT_PREFIX: &str = "tierce-fault-uncontained-";
+/// The value is a [`Finding`] as JSON: this node's own file leaves a resource unprotected.
+pub(crate) const PROTECTION_FAULT_ATTR: &str = "tierce-fault-choice";
+/// The node contains its resources without the egress rule.
+pub(crate) const BPF_FAULT_ATTR: &str = "tierce-fault-bpf";
+/// The node has failed the last `tierce fence test`. The testing node sets it.
+pub(crate) const FENCE_TEST_FAILED_ATTR: &str = "tierce-fence-test-failed";
+/// Followed by the id of an alert or of its recipient. The value says how its agent fails.
+pub(crate) const ALERT_FAULT_PREFIX: &str = "tierce-fault-alert-";
+/// Followed by the number of a ring network. The value lists the nodes that are not reached on it.
+pub(crate) const LINK_FAULT_PREFIX: &str = "tierce-fault-link-";
+/// Followed by the id of a resource whose address has no carrier. The value is the interface.
+pub(crate) const ADDRESS_FAULT_PREFIX: &str = "tierce-fault-address-";
+
+/// Selects the commands that a finding suggests as its remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterManager {
+    /// `tierce-site-node` runs the nodes.
+    Tierce,
+    Pacemaker,
+}
+
+/// Returns the cluster's faults with their remedies, worst first. `tickets` are the site's
+/// configured tickets.
+pub fn collect_findings(
+    doc: &Document,
+    manager: ClusterManager,
+    tickets: &[String],
+) -> Vec<Finding> {
+    let mut collector =
+        FindingCollector { doc, manager, nodes: member_node_names(doc), findings: Vec::new() };
+    collector.check_resources_without_ticket(tickets);
+    collector.check_unknown_tickets(tickets);
+    for NodeReport { node, value: path, .. } in node_reports(doc, UNREADABLE_RECORD_ATTR) {
+        collector.findings.push(Finding::site_fault(
+            format!("node {node} cannot read {path}, so its guard can confirm no stop"),
+            remedy!("on {node}: stop that resource, then delete the file"),
+        ));
+    }
+    collector.findings.extend(node_reports(doc, PROTECTION_FAULT_ATTR).into_iter().find_map(
+        |report| {
+            let finding: Finding = serde_json::from_str(report.value).ok()?;
+            Some(Finding { remedy: remedy!("on {}: {}", report.node, finding.remedy), ..finding })
+        },
+    ));
+    for NodeReport { node, value: json, .. } in node_reports(doc, REPAIR_FAULT_ATTR) {
+        let finding = serde_json::from_str::<Finding>(json).ok();
+        collector
+            .findings
+            .extend(finding.map(|f| Finding { text: format!("node {node}: {}", f.text), ..f }));
+    }
+    collector.check_ring_links();
+    collector.check_nodes();
+    collector.check_fencing();
+    collector.check_resource_failures();
+    collector.check_degraded_resources();
+    collector.check_maintenance();
+    collector.check_crash_dumps();
+    collector.check_alerts();
+    collector.findings
+}
+
+pub(crate) fn member_node_names(doc: &Document) -> Vec<&str> {
+    let nodes = section_elements(doc, "nodes").filter(|e| e.name() == "node");
+    let nodes = nodes.filter(|node| matches!(node.attr("type"), None | Some("member" | "normal")));
+    nodes.filter_map(|node| node.attr("uname")).collect()
+}
+
+/// Returns the identifiers that a finding may mention. None of them is secret.
+pub fn public_identifiers(doc: &Document) -> Vec<String> {
+    let elements = section_elements(doc, "resources")
+        .chain(section_elements(doc, "constraints"))
+        .chain(section_elements(doc, "alerts"));
+    let named = elements.filter(|e| {
+        matches!(e.name(), "primitive" | "group" | "clone" | "bundle" | "alert" | "recipient")
+            || e.name().starts_with("rsc_")
+    });
+    let interfaces = addresses_without_carrier(doc).into_iter().map(|report| report.value);
+    let nodes = section_elements(doc, "nodes").filter_map(|node| node.attr("uname"));
+    let named = named.flat_map(|e| [e.id(), e.attr("ticket")]).flatten();
+    named.chain(nodes).chain(interfaces).map(str::to_owned).collect()
+}
+
+/// Returns the id and address of each `IPaddr` or `IPaddr2` resource.
+pub(crate) fn address_resources(doc: &Document) -> impl Iterator<Item = (&str, IpAddr)> {
+    let resources = section_elements(doc, "resources")
+        .filter(|e| matches!(e.attr("type"), Some("IPaddr" | "IPaddr2")));
+    resources.flat_map(|rsc| {
+        let pairs = rsc.descendants().filter(|pair| pair.attr("name") == Some("ip"));
+        pairs.filter_map(move |pair| Some((rsc.id()?, pair.attr("value")?.parse().ok()?)))
+    })
+}
+
+/// In each report, `suffix` is the resource and `value` is the interface.
+pub fn addresses_without_carrier(doc: &Document) -> Vec<NodeReport<'_>> {
+    node_reports(doc, ADDRESS_FAULT_PREFIX)
+}
+
+/// A transient node attribute that was selected by the prefix of its name.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeReport<'a> {
+    pub node: &'a str,
+    /// The attribute's name without the prefix, such as a resource id.
+    pub suffix: &'a str,
+    pub value: &'a str,
+}
+
+/// Returns the transient attributes whose names start with `prefix`, from the nodes that are up.
+pub fn node_reports<'a>(doc: &'a Document, prefix: &str) -> Vec<NodeReport<'a>> {
+    let reports_of = |node| {
+        let pairs = transient_attributes(doc, node).into_iter();
+        pairs.filter_map(move |(name, value)| {
+            Some(NodeReport { node, suffix: name.strip_prefix(prefix)?, value })
+        })
+    };
+    member_node_names(doc)
+        .into_iter()
+        .filter(|node| is_node_online(doc, node))
+        .flat_map(reports_of)
+        .collect()
+}
+
+/// Returns true if the node is up and does not report a missing agent.
+pub fn has_agent(doc: &Document, node: &str) -> bool {
+    is_node_online(doc, node) && !transient_attributes(doc, node).contains_key(AGENT_MISSING_ATTR)
+}
+
+/// The nodes that are up, and neither on standby nor in maintenance.
+pub fn usable_nodes(doc: &Document) -> Vec<&str> {
+    online_nodes_without_flags(doc, &["standby", "maintenance"])
+}
+
+/// The nodes that are up, and not on standby.
+pub fn nodes_in_service(doc: &Document) -> Vec<&str> {
+    online_nodes_without_flags(doc, &["standby"])
+}
+
+fn online_nodes_without_flags<'a>(doc: &'a Document, flags: &[&str]) -> Vec<&'a str> {
+    let is_flag_set = |e: &Element<'_>| {
+        e.attr("name").is_some_and(|name| flags.contains(&name)) && is_true(e.attr("value"))
+    };
+    let flagged = section_elements(doc, "nodes").filter(is_flag_set);
+    let flagged: Vec<_> = flagged.filter_map(|e| e.parent()?.parent()?.attr("uname")).collect();
+    let mut names = member_node_names(doc);
+    names.retain(|node| is_node_online(doc, node) && !flagged.contains(node));
+    names.retain(|node| !is_true(transient_attributes(doc, node).get("standby").copied()));
+    names
+}
+
+fn section_elements<'a>(
+    doc: &'a Document,
+    name: &str,
+) -> impl Iterator<Item = Element<'a>> + use<'a> {
+    let section = doc.root().child("configuration").and_then(|c| c.child(name));
+    section.into_iter().flat_map(Element::descendants)
+}
+
+fn last_failure_reason<'a>(doc: &'a Document, node: &str, resource: &str) -> Option<&'a str> {
+    let id = format!("{resource}_last_failure_0");
+    let failure = find_node_state(doc, node)?.descendants().find(|e| e.id() == Some(&id))?;
+    failure.attr("exit-reason").filter(|reason| !reason.is_empty())
+}
+
+fn find_node_state<'a>(doc: &'a Document, node: &str) -> Option<Element<'a>> {
+    doc.root().child("status")?.children().find(|state| state.attr("uname") == Some(node))
+}
+
+pub(crate) fn is_node_online(doc: &Document, node: &str) -> bool {
+    let attr = |name| find_node_state(doc, node)?.attr(name);
+    ["in_ccm", "crmd"]
+        .into_iter()
+        .all(|name| !matches!(attr(name), None | Some("false" | "offline" | "0")))
+}
+
+/// Returns true after a clean shutdown or a fencing. A lost node is neither up nor down.
+pub(crate) fn is_confirmed_down(doc: &Document, node: &str) -> bool {
+    !is_node_online(doc, node)
+        && find_node_state(doc, node).is_some_and(|s| s.attr("expected") == Some("down"))
+}
+
+pub fn transient_attributes<'a>(doc: &'a Document, node: &str) -> BTreeMap<&'a str, &'a str> {
+    let sets = find_node_state(doc, node).and_then(|state| state.child("transient_attributes"));
+    let pairs = sets.into_iter().flat_map(Element::descendants);
+    pairs.filter_map(|pair| Some((pair.attr("name")?, pair.attr("value")?))).collect()
+}
+
+struct FindingCollector<'a> {
+    doc: &'a Document,
+    manager: ClusterManager,
+    nodes: Vec<&'a str>,
+    findings: Vec<Finding>,
+}
+
+impl FindingCollector<'_> {
+    fn add_finding(&mut self, message: String, tierce: impl Into<Remedy>, pacemaker: Remedy) {
+        let hint = if self.manager == ClusterManager::Tierce { tierce.into() } else { pacemaker };
+        self.findings.push(Finding::site_fault(message, hint));
+    }
+
+    fn is_option_enabled(&self, option: &str) -> bool {
+        is_true(
+            ClusterOptions::from_document(
+                self.doc,
+                &IdIndex::new(self.doc),
+                &RuleContext::default(),
+            )
+            .get(option),
+        )
+    }
+
+    fn check_resources_without_ticket(&mut self, tickets: &[String]) {
+        let ticket = match tickets {
+            [] => return,
+            [only] => only,
+            _ => "TICKET",
+        };
+        let disabled = resources_with_meta(self.doc, "target-role", |role| {
+            role.eq_ignore_ascii_case("stopped")
+        });
+        for id in &resources_without_ticket(self.doc) - &disabled {
+            self.add_finding(
+                format!("{id} runs under no ticket, so it may run at two sites"),
+                remedy!(
+                    "{} (or --no-ticket, if that is meant)",
+                    Tierce::ClusterSetTicket(&id, &ticket)
+                ),
+                remedy!(
+                    "pcs constraint ticket add {ticket} {id}, \
+                    or pcs resource meta {id} {TICKET_META_ATTRIBUTE}=none"
+                ),
+            );
+        }
+    }
+
+    /// Pacemaker may get other tickets from booth. Tierce's own nodes get them only from the agent.
+    fn check_unknown_tickets(&mut self, tickets: &[String]) {
+        if self.manager == ClusterManager::Pacemaker || tickets.is_empty() {
+            return;
+        }
+        let named = section_elements(self.doc, "constraints");
+        let named = named.filter_map(|e| Some((e.attr("ticket")?, e.id()?)));
+        for (ticket, id) in named.collect::<BTreeMap<_, _>>() {
+            if !tickets.iter().any(|known| known == ticket) {
+                self.findings.push(Finding::site_fault(
+                    format!("{id} names the unknown ticket {ticket}, so its resources never start"),
+                    remedy!(
+                        "add the ticket to agent.toml; or correct the output of {}, and apply it \
+                         with {}",
+                        Tierce::CibShow,
+                        Tierce::ClusterPushForce(&"FILE")
+                    ),
+                ));
+            }
+        }
+    }
+
+    /// Both ends report a dead link. The node that misses the most others has the bad cable.
+    fn check_ring_links(&mut self) {
+        let mut reports = node_reports(self.doc, LINK_FAULT_PREFIX);
+        reports.sort_by_key(|report| {
+            (report.suffix, std::cmp::Reverse(report.value.split(',').count()))
+        });
+        reports.dedup_by_key(|report| report.suffix);
+        for NodeReport { node, suffix: network, value: peers } in reports {
+            self.findings.push(Finding::site_fault(
+                format!("node {node} does not reach {peers} on ring network {network}"),
+                remedy!("check the cable and the switch; on {node}: {}", Tierce::Nodes),
+            ));
+        }
+    }
+
+    /// Reports each failing alert once, however many nodes are affected.
+    fn check_alerts(&mut self) {
+        let mut reports = node_reports(self.doc, ALERT_FAULT_PREFIX);
+        reports.sort_by_key(|report| report.suffix);
+        reports.dedup_by_key(|report| report.suffix);
+        for NodeReport { node, suffix: id, value: failure } in reports {
+            self.findings.push(Finding::site_fault(
+                format!("the alert {id} fails on {node}: {failure}"),
+                remedy!("repair it; then, on {node}: {}", Tierce::AlertsTest),
+            ));
+        }
+    }
+
+    /// Reports resources that have failed on several nodes, or have reached `migration-threshold`
+    /// on one.
+    fn check_resource_failures(&mut self) {
+        let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
+        for NodeReport { node, suffix: name, value: count } in node_reports(self.doc, "fail-count-")
+        {
+            if let (Some(id), Some(count @ 1..)) =
+                (name.split(['#', ':']).next(), parse_score(count))
+            {
+                *failed.entry(id).or_default().entry(node).or_default() += count;
+            }
+        }
+        for rsc in
+            section_elements(self.doc, "resources").filter(|e| e.attr("class") != Some("stonith"))
+        {
+            let Some((id, nodes)) = rsc.id().and_then(|id| failed.get_key_value(id)) else {
+                continue;
+            };
+            let sets = std::iter::successors(Some(rsc), |e| e.parent())
+                .flat_map(|e| e.children_named("meta_attributes"));
+            let mut pairs =
+                sets.flat_map(Element::children).chain(section_elements(self.doc, "rsc_defaults"));
+            let limit = pairs.find(|pair| pair.attr("name") == Some("migration-threshold"));
+            let limit = limit.and_then(|pair| parse_score(pair.attr("value")?)).filter(|n| *n > 0);
+            if nodes.len() > 1 || nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
+                let nodes: Vec<_> = nodes.keys().copied().collect();
+                let reason = nodes.iter().find_map(|node| last_failure_reason(self.doc, node, id));
+                let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+                self.add_finding(
+                    format!("{id} has failed on {}{reason}", nodes.join(", ")),
+                    remedy!("repair it, then: {}", Tierce::ClusterCleanup(&id)),
+                    remedy!("repair it, then: crm_resource --cleanup --resource {id}"),
+                );
+            }
+        }
+    }
+
+    /// Reports resources whose latest result on some node is OCF code 190 or 191 (degraded).
+    fn check_degraded_resources(&mut self) {
+        let mut degraded: BTreeMap<&str, (Vec<&str>, Option<&str>)> = BTreeMap::new();
+        for node in self.nodes.iter().filter(|node| is_node_online(self.doc, node)) {
+            let histories =
+                find_node_state(self.doc, node).into_iter().flat_map(Element::descendants);
+            for history in histories.filter(|e| e.name() == "lrm_resource") {
+                let call = |op: &Element<'_>| op.attr("call-id")?.parse::<i64>().ok();
+                if let (Some(id), Some(op)) = (history.id(), history.children().max_by_key(call))
+                    && matches!(op.attr("rc-code"), Some("190" | "191"))
+                {
+                    degraded.entry(id).or_insert((Vec::new(), op.attr("exit-reason"))).0.push(node);
+                }
+            }
+        }
+        for (id, (nodes, reason)) in degraded {
+            let reason =
+                reason.filter(|reason| !reason.is_empty()).unwrap_or("its agent gives no reason");
+            let message = format!("{id} is degraded on {}: {reason}", nodes.join(", "));
+            self.findings.push(Finding::site_fault(
+                message,
+                remedy!("repair it on {}; no cleanup is needed", nodes[0]),
+            ));
+        }
+    }
+
+    fn check_nodes(&mut self) {
+        for node in self.nodes.clone() {
+            if is_node_online(self.doc, node) {
+                if !has_agent(self.doc, node) {
+                    let hint = remedy!(
+                        "on {node}: ip link; {}; systemctl restart tierce-agent",
+                        Tierce::ConfigCheck
+                    );
+                    self.findings.push(Finding::site_fault(
+                        format!("node {node} has no agent running"),
+                        hint,
+                    ));
+                }
+            } else if !is_confirmed_down(self.doc, node) && devices::is_fencing_enabled(self.doc) {
+                self.add_finding(
+                    format!("node {node} is lost and not known to be off"),
+                    remedy!(
+                        "wait for its fencing; if that fails, and you see that it is off: {}",
+                        Tierce::NodesConfirmOff(&node)
+                    ),
+                    remedy!("if you see that it is off: stonith_admin --confirm {node}"),
+                );
+            } else {
+                // The node may have booted without its services, so each remedy also suggests
+                // starting them.
+                let start = remedy!("on {node}: systemctl start tierce-agent");
+                let fencing = FencingView::latest_in_effect(self.doc, node);
+                let (message, hint) = if fencing.as_ref().is_some_and(|view| view.crashed) {
+                    (
+                        format!("node {node} has crashed, and may still be writing its dump"),
+                        remedy!("wait for its reboot; if it stays away after that, {start}"),
+                    )
+                } else if fencing.is_some() && self.has_only_sbd_devices() {
+                    (
+                        format!("node {node} was fenced and has not come back"),
+                        remedy!("check its console and its power; if it runs, {start}"),
+                    )
+                } else if fencing.is_some() {
+                    (
+                        format!("node {node} was fenced and has not come back; it may be off"),
+                        remedy!("{}, or {start}", Tierce::NodesPowerOn(&node)),
+                    )
+                } else {
+                    (
+                        format!("node {node} is down"),
+                        remedy!("{start}, or {} if it runs", Tierce::Doctor),
+                    )
+                };
+                self.add_finding(message, hint, remedy!("on {node}: systemctl start pacemaker"));
+            }
+        }
+    }
+
+    fn check_maintenance(&mut self) {
+        let message = |subject: &str| {
+            format!("{subject} is in maintenance: the service is not monitored or recovered")
+        };
+        if self.is_option_enabled("maintenance-mode") {
+            self.add_finding(
+                message("the cluster"),
+                Tierce::ClusterEndMaintenance,
+                remedy!("pcs property set maintenance-mode=false"),
+            );
+        }
+        let pairs =
+            section_elements(self.doc, "nodes").chain(section_elements(self.doc, "resources"));
+        let pairs =
+            pairs.filter(|e| e.attr("name") == Some("maintenance") && is_true(e.attr("value")));
+        for owner in pairs.filter_map(|pair| pair.parent()?.parent()) {
+            if let Some(node) = owner.attr("uname") {
+                self.add_finding(
+                    message(&format!("node {node}")),
+                    Tierce::ClusterEndNodeMaintenance(&node),
+                    remedy!("pcs node unmaintenance {node}"),
+                );
+            } else if let Some(id) = owner.id() {
+                self.add_finding(
+                    message(id),
+                    Tierce::ClusterEndResourceMaintenance(&id),
+                    remedy!("pcs resource meta {id} maintenance="),
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEALTHY_CIB: &str =
+        "<cib><configuration><crm_config><cluster_property_set id='o'><!--o-->
+        </cluster_property_set></crm_config><nodes><node id='1' uname='n1'><!--n--></node>
+        <node id='2' uname='n2'/></nodes><resources><primitive id='web' class='ocf'/>
+        <primitive id='ping' class='ocf'><meta_attributes><nvpair name='tierce-ticket' \
+                        value='none'/>
+        </meta_attributes></primitive><primitive id='pdu' class='stonith' type='fence_apc'>
+        <instance_attributes id='p'><nvpair id='h' name='pcmk_host_list' value='n1 n2'/>
+        </instance_attributes></primitive></resources><constraints>
+        <rsc_ticket id='c' rsc='web' ticket='t'/></constraints></configuration><status>
+        <node_state uname='n1' in_ccm='true' crmd='online'><transient_attributes><!--a-->
+        </transient_attributes></node_state><node_state uname='n2' crmd='online' in_ccm='true'/>
+        </status></cib>";
+
+    #[test]
+    fn each_fault_yields_one_finding_with_remedy() {
+        let findings_for = |text: String, manager| {
+            collect_findings(&Document::parse(text).unwrap(), manager, &["t".to_owned()])
+        };
+        assert_eq!(findings_for(HEALTHY_CIB.to_owned(), ClusterManager::Tierce), []);
+        assert_eq!(findings_for(HEALTHY_CIB.to_owned(), ClusterManager::Pacemaker), []);
+        let pair =
+            |name: &str, value: &str| format!("<nvpair id='x' name='{name}' value='{value}'/>");
+        let recovered = HEALTHY_CIB.replace("<!--a-->", &pair("fail-count-web#monitor_1000", "1"));
+        assert_eq!(findings_for(recovered.clone(), ClusterManager::Tierce), []);
+        let strict =
+            format!("<rsc_defaults>{}</rsc_defaults><nodes>", pair("migration-threshold", "1"));
+        assert_eq!(
+            findings_for(recovered.replace("<nodes>", &strict), ClusterManager::Tierce).len(),
+            1
+        );
+        let up = "in_ccm='true'/>";
+        let fenced = "expected='down'/><fencings><fencing node='n2' dead='true'/></fencings>";
+        let maintenance =
+            format!("<instance_attributes>{}</instance_attributes>", pair("maintenance", "on"));
+        for (old, new, message, hint) in [
+            ("rsc='web'", "rsc='ping'", "web runs under no ticket", "set web --ticket t"),
+            ("n1 n2", "n1", "no fence device covers n2", "add fence AGENT n2:"),
+            (up, "expected='member'/>", "n2 is lost", "nodes confirm-off n2"),
+            (up, "expected='down'/>", "n2 is down", "systemctl start"),
+            (up, fenced, "fenced", "power-on n2"),
+            (up, &fenced.replace("dead=", "crashed='true' dead="), "its dump", "wait"),
+            ("<!--a-->", &pair(AGENT_MISSING_ATTR, "missing"), "n1 has no agent", "config check"),
+            (
+                "<!--a-->",
+                &pair("fail-count-pdu#start_0", "INFINITY"),
+                "pdu has failed",
+                "fence test",
+            ),
+            (
+                "<!--a-->",
+                &pair("tierce-fault-device-pdu", "refused"),
+                "pdu does not work",
+                "fence test",
+            ),
+            ("<!--o-->", &pair("stonith-enabled", "false"), "fencing is off", "push"),
+            ("<!--o-->", &pair("maintenance-mode", "true"), "the cluster is in", "maintenance off"),
+            (
+                "<!--a-->",
+                &pair("fail-count-web#start_0", "INFINITY"),
+                "failed on n1",
+                "cleanup web",
+            ),
+            (
+                "<!--a-->",
+                &(pair("fail-count-web#start_0", "INFINITY")
+                    + "<lrm_rsc_op id='web_last_failure_0' exit-reason='no disk'/>"),
+                "failed on n1: no disk",
+                "cleanup web",
+            ),
+            ("<!--n-->", &maintenance, "n1 is in maintenance", "off --node n1"),
+        ] {
+            let findings = findings_for(HEALTHY_CIB.replace(old, new), ClusterManager::Tierce);
+            assert!(
+                findings.len() == 1
+                    && findings[0].text.contains(message)
+                    && findings[0].remedy.contains(hint),
+                "{message}: {findings:?}"
+            );
+            let findings = findings_for(HEALTHY_CIB.replace(old, new), ClusterManager::Pacemaker);
+            let is_ours =
+                ["tierce cluster", "tierce nodes"].map(|own| findings[0].remedy.contains(own));
+            assert!(findings.len() == 1 && is_ours == [false; 2], "{message}: {findings:?}");
+        }
+        let dummy =
+            findings_for(HEALTHY_CIB.replace("fence_apc", "fence_dummy"), ClusterManager::Tierce);
+        assert!(dummy[0].text.contains("needs a BMC"), "{dummy:?}");
+        let mistyped = HEALTHY_CIB.replace("ticket='t'", "ticket='tt'");
+        assert_eq!(findings_for(mistyped.clone(), ClusterManager::Pacemaker), []);
+        assert!(
+            findings_for(mistyped, ClusterManager::Tierce)[0]
+                .text
+                .contains("c names the unknown ticket tt")
+        );
+        // Only Tierce's own nodes report their links.
+        let bare =
+            HEALTHY_CIB.replace("<!--a-->", &pair(DUMP_FAULT_ATTR, "no crash kernel is loaded"));
+        let findings = findings_for(bare, ClusterManager::Tierce);
+        assert!(
+            findings.len() == 1 && findings[0].text.contains("n1: no crash kernel"),
+            "{findings:?}"
+        );
+        let fault = Finding::site_fault("d cannot fence node n2: why", remedy!("cure"));
+        let fault = serde_json::to_string(&fault).unwrap();
+        for (name, value, message, hint) in [
+            (FENCE_TEST_FAILED_ATTR, "1", "failed for n1", "fence test"),
+            (SBD_FAULT_ATTR, fault.as_str(), "n2: why (seen from n1)", "cure"),
+        ] {
+            let findings = findings_for(
+                HEALTHY_CIB.replace("<!--a-->", &pair(name, value)),
+                ClusterManager::Tierce,
+            );
+            assert!(
+                findings.len() == 1
+                    && findings[0].text.contains(message)
+                    && findings[0].remedy.contains(hint),
+                "{findings:?}"
+            );
+        }
+        let sbd = HEALTHY_CIB.replace("fence_apc", "fence_tierce_sbd").replace(up, fenced);
+        assert!(
+            findings_for(sbd, ClusterManager::Tierce)[0].remedy.contains("its console"),
+            "SBD cannot power on"
+        );
+        let cut = HEALTHY_CIB.replace("<!--a-->", &pair("tierce-fault-link-2", "n2"));
+        let findings = findings_for(cut, ClusterManager::Tierce);
+        assert!(
+            findings.len() == 1 && findings[0].text.contains("n1 does not reach n2"),
+            "{findings:?}"
+        );
+    }
+
+    #[test]
+    fn standby_node_is_not_usable() {
+        let standby =
+            "<instance_attributes><nvpair name='standby' value='on'/></instance_attributes>";
+        assert_eq!(
+            usable_nodes(&Document::parse(HEALTHY_CIB.replace("<!--n-->", standby)).unwrap()),
+            ["n2"]
+        );
+    }
+}

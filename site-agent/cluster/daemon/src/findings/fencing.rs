@@ -1,0 +1,130 @@
+//! Findings about faults that would prevent the site from fencing a node or saving its crash dump.
+
+use std::collections::BTreeMap;
+
+use tierce_api::finding::Finding;
+use tierce_cib::xml::Element;
+use tierce_fencing::Device;
+use tierce_remedy::{Remedy, Tierce, remedy};
+
+use super::{
+    ClusterManager, DEVICE_FAULT_PREFIX, DUMP_FAULT_ATTR, FENCE_TEST_FAILED_ATTR, FindingCollector,
+    NodeReport, SBD_FAULT_ATTR, node_reports, section_elements, transient_attributes,
+};
+use crate::devices::{self, CibFencing};
+
+impl FindingCollector<'_> {
+    pub(super) fn check_fencing(&mut self) {
+        let edit = |message: &str| {
+            remedy!("{} > cib.xml; {message}; {}", Tierce::CibShow, Tierce::ClusterPush(&"cib.xml"))
+        };
+        if !devices::is_fencing_enabled(self.doc) {
+            if self.nodes.len() > 1 {
+                let message = "fencing is off, so two nodes may run the same resource".to_owned();
+                self.add_finding(
+                    message,
+                    edit("set stonith-enabled=true"),
+                    remedy!("pcs property set stonith-enabled=true"),
+                );
+            }
+            return;
+        }
+        let initial_count = self.findings.len();
+        let primitives =
+            section_elements(self.doc, "resources").filter(|e| e.attr("class") == Some("stonith"));
+        for id in primitives.filter_map(Element::id) {
+            self.check_fence_device(id);
+        }
+        let CibFencing { devices, levels, mut errors } = devices::parse_fencing(self.doc);
+        let plans = tierce_fencing::plan_fencings(devices, levels, &self.nodes);
+        errors.extend(plans.as_ref().err().map(ToString::to_string));
+        let is_native = self.manager == ClusterManager::Tierce;
+        // Pacemaker supports fencing methods that this code cannot evaluate.
+        if !is_native && (!errors.is_empty() || self.is_option_enabled("have-watchdog")) {
+            return;
+        }
+        if !errors.is_empty() {
+            let message = "the configuration of fencing has an error".to_owned();
+            self.findings.push(Finding::site_fault(message, Tierce::FenceTest));
+        }
+        let plans = self.nodes.iter().zip(plans.unwrap_or_default());
+        let uncovered = plans
+            .filter(|(_, plan)| if is_native { !plan.can_prove } else { plan.levels.is_empty() });
+        let (uncovered, has_device): (Vec<&str>, Vec<bool>) =
+            uncovered.map(|(node, plan)| (*node, !plan.levels.is_empty())).unzip();
+        if !uncovered.is_empty() {
+            let mut message = format!("no fence device covers {}", uncovered.join(", "));
+            if has_device.contains(&true) {
+                message += " with a proof; that needs a BMC, a power switch or SBD";
+            }
+            let add = Remedy::from(Tierce::ClusterAddFence(&uncovered[0]));
+            self.add_finding(message, add, remedy!("pcs stonith create --help"));
+        }
+        self.check_sbd();
+        // Report a failed test only if no more specific finding explains it.
+        let failed: Vec<_> = node_reports(self.doc, FENCE_TEST_FAILED_ATTR)
+            .iter()
+            .map(|report| report.node)
+            .collect();
+        if self.findings.len() == initial_count && !failed.is_empty() {
+            let message = format!("the last test of fencing has failed for {}", failed.join(", "));
+            self.findings.push(Finding::site_fault(message, Tierce::FenceTest));
+        }
+    }
+
+    fn check_fence_device(&mut self, id: &str) {
+        let (fault, count) =
+            (format!("{DEVICE_FAULT_PREFIX}{id}"), format!("fail-count-{id}#start_0"));
+        let node_attrs: Vec<_> =
+            self.nodes.iter().map(|node| transient_attributes(self.doc, node)).collect();
+        let message =
+            if let Some(failure) = node_attrs.iter().find_map(|attrs| attrs.get(fault.as_str())) {
+                format!("fence device {id} does not work ({failure})")
+            } else if node_attrs
+                .iter()
+                .any(|attrs| attrs.get(count.as_str()).is_some_and(|n| *n != "0"))
+            {
+                format!("fence device {id} has failed to start")
+            } else {
+                return;
+            };
+        self.add_finding(
+            message,
+            Tierce::FenceTest,
+            remedy!("repair it, then crm_resource --cleanup --resource {id}"),
+        );
+    }
+
+    fn check_sbd(&mut self) {
+        let mut nodes_by_finding: BTreeMap<Finding, Vec<_>> = BTreeMap::new();
+        for NodeReport { node, value: fault, .. } in node_reports(self.doc, SBD_FAULT_ATTR) {
+            let unreadable =
+                |_| Finding::site_fault("a report on SBD cannot be read", Tierce::SbdList);
+            nodes_by_finding
+                .entry(serde_json::from_str(fault).unwrap_or_else(unreadable))
+                .or_default()
+                .push(node);
+        }
+        for (finding, nodes) in nodes_by_finding {
+            let text = format!("{} (seen from {})", finding.text, nodes.join(", "));
+            self.findings.push(Finding { text, ..finding });
+        }
+    }
+
+    /// SBD devices cannot power a node back on.
+    pub(super) fn has_only_sbd_devices(&self) -> bool {
+        let configured = devices::fence_devices(self.doc);
+        !configured.is_empty() && configured.iter().all(Device::is_sbd)
+    }
+
+    pub(super) fn check_crash_dumps(&mut self) {
+        for NodeReport { node, value: reason, .. } in node_reports(self.doc, DUMP_FAULT_ATTR) {
+            self.findings.push(Finding::site_fault(
+                format!("a fencing may destroy a crash dump, because of node {node}: {reason}"),
+                remedy!(
+                    "on {node}: kdump-config status (package kdump-tools); see docs/crash-dumps.md"
+                ),
+            ));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Reads finished actions from a CIB. Pacemaker runs them itself, so the agent can log them only by
+//! comparing two observations.
+
+use std::collections::BTreeSet;
+
+use tierce_cib::xml::{Document, Element};
+use tierce_executor::ActionLogEntry;
+
+/// A finished action. The order of the fields sorts results chronologically.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OperationResult {
+    unix_time: u64,
+    call_id: u64,
+    node: String,
+    resource: String,
+    action: String,
+    exit_code: i32,
+    expected_code: i32,
+    exit_reason: String,
+    duration_ms: u64,
+}
+
+impl OperationResult {
+    /// Returns `None` for a probe, and for a pending action, whose call id is -1.
+    fn parse(operation: Element<'_>) -> Option<Self> {
+        let number = |name: &str| operation.attr(name)?.parse::<u64>().ok();
+        let action = operation.attr("operation")?;
+        if action == "monitor" && number("interval") == Some(0) {
+            return None;
+        }
+        Some(Self {
+            unix_time: number("last-rc-change").unwrap_or(0),
+            call_id: number("call-id")?,
+            node: operation.attr("on_node")?.to_owned(),
+            resource: operation.parent()?.attr("id")?.to_owned(),
+            action: action.to_owned(),
+            exit_code: operation.attr("rc-code")?.parse().ok()?,
+            expected_code: operation.attr("transition-key")?.split(':').nth(2)?.parse().ok()?,
+            exit_reason: operation.attr("exit-reason").unwrap_or_default().to_owned(),
+            duration_ms: number("exec-time").unwrap_or(0),
+        })
+    }
+
+    /// Logs a failure or a change of state, and nothing for a successful monitor.
+    pub fn log(&self) {
+        let Self { action, resource, node, duration_ms, .. } = self;
+        let entry =
+            ActionLogEntry { action, resource, node, ticket: None, duration_ms: *duration_ms };
+        if self.exit_code == self.expected_code {
+            entry.log_success("scheduled by Pacemaker");
+        } else {
+            entry.log_exit_code(self.exit_code, &self.exit_reason);
+        }
+    }
+}
+
+/// Returns each result once, although Pacemaker records a failure twice.
+pub fn read_operation_results(cib: &Document) -> BTreeSet<OperationResult> {
+    let operations = cib.root().descendants().filter(|element| element.name() == "lrm_rsc_op");
+    operations.filter_map(OperationResult::parse).collect()
+}
+
+/// Keeps the `previous` results of nodes that have none in `current`. Pacemaker can erase a node's
+/// history and restore it at the next join, and the restored results must not look new.
+pub fn carry_over_results(
+    previous: BTreeSet<OperationResult>,
+    current: &mut BTreeSet<OperationResult>,
+) {
+    let nodes: BTreeSet<_> = current.iter().map(|result| result.node.clone()).collect();
+    current.extend(previous.into_iter().filter(|result| !nodes.contains(&result.node)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_pending_actions_and_duplicates_are_skipped() {
+        let operations = [("monitor", 1), ("start", 2), ("start", 2), ("stop", -1)];
+        let operations = operations.map(|(action, call)| {
+            format!(
+                r#"<lrm_rsc_op operation="{action}" call-id="{call}" on_node="n1" interval="0"
+                   rc-code="1" transition-key="4:2:0:x" exec-time="30"/>"#
+            )
+        });
+        let xml = format!(r#"<lrm_resource id="web">{}</lrm_resource>"#, operations.concat());
+        let results = read_operation_results(&Document::parse(xml).unwrap());
+        let actions: Vec<_> = results.iter().map(|r| (&*r.resource, &*r.action)).collect();
+        assert_eq!(actions, [("web", "start")]);
+    }
+}

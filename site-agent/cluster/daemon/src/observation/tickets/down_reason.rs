@@ -1,0 +1,88 @@
+//! The reasons why a resource is down, with their messages and remedies.
+
+use std::collections::BTreeSet;
+
+use tierce_api::finding::Finding;
+use tierce_cib::values::INFINITY;
+use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_scheduler::{Explanation, NodeExplanation, NodeOutcome, UnusableReason};
+
+/// Causes sort before their effects, and only the first reason is reported.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DownReason {
+    NodeLost { node: String },
+    NoCarrier { node: String, interface: String },
+    Disabled { resource_id: String },
+    Failed,
+    AwaitingRecovery,
+    InTransition,
+    Unpromoted,
+    NodeOnStandby { node: String },
+    NoEligibleNode { causes: String },
+}
+
+impl DownReason {
+    /// Derives from the scheduler's explanation why no node can run a stopped resource.
+    pub(super) fn from_explanation(explanation: &Explanation) -> Self {
+        let is_standby = |node: &&NodeExplanation| {
+            matches!(node.outcome, NodeOutcome::Unusable(UnusableReason::Standby))
+        };
+        if let Some(node) = explanation.nodes.iter().find(is_standby) {
+            return Self::NodeOnStandby { node: node.node.clone() };
+        }
+        let reason = |node: &NodeExplanation| match node.outcome {
+            NodeOutcome::NotConsidered => explanation.placement_reason.to_owned(),
+            NodeOutcome::Unusable(cause) => cause.to_string(),
+            fate => {
+                let ban = node.contributions.iter().rev().find(|part| part.score <= -INFINITY);
+                ban.map_or_else(|| fate.to_string(), |part| part.source.to_string())
+            }
+        };
+        let reasons: BTreeSet<String> = explanation.nodes.iter().map(reason).collect();
+        Self::NoEligibleNode { causes: reasons.into_iter().collect::<Vec<_>>().join("; ") }
+    }
+
+    pub(super) fn describe(&self, name: &str) -> String {
+        match self {
+            Self::NodeLost { node } => {
+                format!("{name} was on {node}, which is lost and not known to be off")
+            }
+            Self::NoCarrier { node, interface } => {
+                format!("{name} is on {interface} of {node}, which has no carrier")
+            }
+            Self::Disabled { .. } => format!("{name} is disabled (target-role)"),
+            Self::Failed => format!("{name} has failed, and its cluster does not start it again"),
+            Self::AwaitingRecovery => format!("{name} has failed and is not recovered yet"),
+            Self::InTransition => format!("{name} is being started or stopped"),
+            Self::Unpromoted => format!("no copy of {name} is promoted"),
+            Self::NodeOnStandby { node } => {
+                format!("{name} has no node to run on, and {node} is on standby")
+            }
+            Self::NoEligibleNode { causes } => format!("{name} is stopped: {causes}"),
+        }
+    }
+
+    pub(super) fn to_finding(&self, name: &str) -> Finding {
+        let hint = match self {
+            Self::NodeLost { node } => {
+                remedy!(
+                    "wait for its fencing; if that fails, and you see that it is off: {}",
+                    Tierce::NodesConfirmOff(&node)
+                )
+            }
+            Self::NoCarrier { node, .. } => {
+                remedy!("check the cable, or: {}", Tierce::NodesStandby(&node))
+            }
+            Self::Disabled { resource_id } => Remedy::from(Tierce::ClusterStart(&resource_id)),
+            Self::Failed | Self::AwaitingRecovery => {
+                remedy!("repair it, then: {}", Tierce::ClusterCleanup(&name))
+            }
+            Self::InTransition => remedy!("wait: {}", Tierce::StatusWatch),
+            Self::NodeOnStandby { node } => Remedy::from(Tierce::NodesOnline(&node)),
+            Self::Unpromoted | Self::NoEligibleNode { .. } => {
+                remedy!("{} > cib.xml; {}", Tierce::CibShow, Tierce::CibExplain(&name, &"cib.xml"))
+            }
+        };
+        Finding::not_running(self.describe(name), hint)
+    }
+}

@@ -1,0 +1,173 @@
+//! Checks that all required resources of a ticket are running.
+//!
+//! A resource is required if it cannot run without the ticket, unless it has `critical=false`. For
+//! a clone, one instance is enough.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tierce_cib::values::is_true;
+use tierce_cib::views::ticket_deps::{LossEffect, resources_with_meta, ticket_dependencies};
+use tierce_cib::xml::{Document, Element};
+use tierce_scheduler::{Explanation, Plan};
+
+use super::{CibFacts, DownReason, ServiceState, is_disabled, ticket_flags};
+use crate::findings;
+
+#[derive(Clone)]
+struct AddressWithoutCarrier {
+    node: String,
+    resource: String,
+    interface: String,
+}
+
+pub(super) struct RequiredResources {
+    by_ticket: BTreeMap<String, Vec<(String, LossEffect)>>,
+    /// Resource and node of each pending start, stop, promotion or demotion.
+    pending_role_changes: BTreeSet<(String, String)>,
+    without_carrier: Vec<AddressWithoutCarrier>,
+    /// The fail counts of these resources are not reported, because the operator has set a rule for
+    /// them.
+    with_failure_policy: BTreeSet<String>,
+}
+
+/// The resources with a `migration-threshold`, or with an operation whose failures are ignored.
+fn resources_with_failure_policy(doc: &Document) -> BTreeSet<String> {
+    let is_policy = |e: &Element<'_>| match e.attr("name") {
+        Some("migration-threshold") => true,
+        Some("on-fail") => e.attr("value") == Some("ignore"),
+        _ => e.attr("on-fail") == Some("ignore"),
+    };
+    let Some(configuration) = doc.root().child("configuration") else { return BTreeSet::new() };
+    // A rule in a template or among the defaults counts for all resources.
+    let scopes = configuration.descendants().filter(is_policy).map(|rule| {
+        std::iter::successors(Some(rule), |e| e.parent())
+            .find(|e| matches!(e.name(), "primitive" | "group" | "clone" | "bundle"))
+            .unwrap_or(configuration)
+    });
+    let elements = scopes.flat_map(|scope| scope.descendants().chain([scope]));
+    elements
+        .filter(|e| e.name() == "primitive")
+        .filter_map(Element::id)
+        .map(str::to_owned)
+        .collect()
+}
+
+impl RequiredResources {
+    pub(super) fn from_cib(doc: &Document) -> Self {
+        let non_critical = resources_with_meta(doc, "critical", |value| !is_true(Some(value)));
+        let mut by_ticket: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for (id, tied) in ticket_dependencies(doc) {
+            // A resource that also needs a ticket that this site lacks is not expected to run here.
+            if !non_critical.contains(id)
+                && tied.tickets.keys().all(|ticket| ticket_flags(doc, ticket).is_granted)
+            {
+                for (ticket, hold) in tied.tickets {
+                    by_ticket.entry(ticket.to_owned()).or_default().push((id.to_owned(), hold));
+                }
+            }
+        }
+        let is_role_change = |op: &Element<'_>| {
+            op.attr("op-status") == Some("-1")
+                && matches!(op.attr("operation"), Some("start" | "stop" | "promote" | "demote"))
+        };
+        let pending = doc.root().descendants().filter(is_role_change).filter_map(|op| {
+            let rsc = op.parent()?.id()?.split(':').next()?;
+            let node =
+                std::iter::successors(Some(op), |e| e.parent()).find_map(|e| e.attr("uname"))?;
+            Some((rsc.to_owned(), node.to_owned()))
+        });
+        let unplugged = findings::addresses_without_carrier(doc).into_iter().map(|report| {
+            AddressWithoutCarrier {
+                node: report.node.to_owned(),
+                resource: report.suffix.to_owned(),
+                interface: report.value.to_owned(),
+            }
+        });
+        Self {
+            by_ticket,
+            pending_role_changes: pending.collect(),
+            without_carrier: unplugged.collect(),
+            with_failure_policy: resources_with_failure_policy(doc),
+        }
+    }
+
+    /// Records in `state` which of the ticket's required resources are down, and why.
+    pub(super) fn update_service_state(
+        &self,
+        ticket: &str,
+        plan: &Plan<'_>,
+        facts: &CibFacts,
+        state: &mut ServiceState,
+    ) {
+        let (mut missing, mut failed_resources, mut is_explained) = (Vec::new(), Vec::new(), false);
+        for (name, hold) in self.by_ticket.get(ticket).into_iter().flatten() {
+            let instances: Vec<_> =
+                plan.primitive_ids(name).iter().filter_map(|p| plan.explain(p)).collect();
+            // The other instances of a clone serve while one of them fails.
+            if instances.len() == 1 && !self.with_failure_policy.contains(name) {
+                let count = facts.fail_counts.get(name).copied().unwrap_or(0);
+                state.fail_counts.insert(name.clone(), count);
+            }
+            let has_required_role = |role| {
+                if *hold == LossEffect::Demote { role == "Promoted" } else { role != "Stopped" }
+            };
+            let is_stable = |node: &String| {
+                facts.online_nodes.contains(node)
+                    && !self.pending_role_changes.contains(&(name.clone(), node.clone()))
+            };
+            let is_serving = |c: &Explanation| {
+                has_required_role(c.role) && !c.failed && c.active_on.iter().any(is_stable)
+            };
+            let unplugged = |node: &String| {
+                self.without_carrier.iter().find(|a| a.node == *node && a.resource == *name)
+            };
+            let dead_addresses: Option<Vec<_>> =
+                instances.iter().flat_map(|c| &c.active_on).map(unplugged).collect();
+            if let Some(AddressWithoutCarrier { node, interface, .. }) =
+                dead_addresses.and_then(|mut all| all.pop()).cloned()
+            {
+                missing.push((DownReason::NoCarrier { node, interface }, name));
+            }
+            let Some(first) = instances.first().filter(|_| !instances.iter().any(is_serving))
+            else {
+                continue;
+            };
+            let mut active_nodes = instances.iter().flat_map(|instance| &instance.active_on);
+            let reason = if let Some(node) =
+                active_nodes.find(|node| !facts.online_nodes.contains(*node))
+            {
+                is_explained = true;
+                DownReason::NodeLost { node: node.clone() }
+            } else if facts.disabled_resources.contains(name) || instances.iter().any(is_disabled) {
+                is_explained = true;
+                DownReason::Disabled { resource_id: name.clone() }
+            } else if facts.pending_resources.contains(name)
+                || instances.iter().any(|c| c.role != c.next_role)
+            {
+                state.in_transition = true;
+                DownReason::InTransition
+            } else if instances.iter().any(|instance| instance.failed) {
+                is_explained = true;
+                DownReason::AwaitingRecovery
+            } else if instances.iter().any(|instance| instance.role != "Stopped") {
+                DownReason::Unpromoted
+            } else if facts.fail_counts.contains_key(name) {
+                failed_resources.push(name.clone());
+                DownReason::Failed
+            } else {
+                DownReason::from_explanation(first)
+            };
+            missing.push((reason, name));
+        }
+        state.missing_resource_finding =
+            missing.iter().min().map(|(down, name)| down.to_finding(name));
+        state.is_stuck_down = !missing.is_empty() && !is_explained && !state.in_transition;
+        if !failed_resources.is_empty() && state.is_stuck_down {
+            state.failure_reason = state
+                .failure_reason
+                .take()
+                .or_else(|| failed_resources.first().map(|name| DownReason::Failed.describe(name)));
+            state.failed_resources.extend(failed_resources);
+        }
+    }
+}

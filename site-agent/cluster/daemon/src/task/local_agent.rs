@@ -1,0 +1,126 @@
+//! Activates and stops the site's agent on this node, and persists the agent's journal.
+
+use tierce_coordinator::{Input, Journal};
+use tierce_store::Completion;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{AgentConnection, NodeTask, read_clock};
+use crate::agent::NodeToAgent;
+use crate::journal::JournalStoreError;
+use crate::limits::DISK_RETRY_DELAY;
+
+impl NodeTask {
+    pub(super) fn send_to_agent(&mut self, message: NodeToAgent) {
+        // An agent that does not drain its channel is disconnected, which makes it restart.
+        if self.agent.as_ref().is_some_and(|agent| agent.sender.try_send(message).is_err()) {
+            self.agent = None;
+        }
+    }
+
+    pub(super) fn activate_agent(&mut self, journal: Box<Journal>) {
+        tracing::info!(
+            journal_opened = journal.head.open_count,
+            journal_written = journal.head.records_written,
+            "this node's agent is now the active agent of the site"
+        );
+        self.send_to_agent(NodeToAgent::Activate(journal));
+    }
+
+    /// Closes the connection. Another agent can become active only after the process has exited
+    /// too.
+    pub(super) fn stop_agent(&mut self, reason: &str) {
+        tracing::info!(reason = reason, "deactivating this node's agent");
+        self.send_to_agent(NodeToAgent::Terminate(reason.to_owned()));
+        self.agent = None;
+    }
+
+    /// Sends the agent the time until which it may stay active. The extension must come from the
+    /// ring in the current view, because another ring may have another active agent.
+    pub(super) async fn extend_agent_lease(&mut self) {
+        self.health.agent_last_active_at = Some(read_clock().monotonic);
+        if let Ok(Some((ring, until))) = self.membership.lend_lease().await
+            && self.view.as_ref().is_some_and(|view| view.ring == ring)
+        {
+            self.send_to_agent(NodeToAgent::ActiveUntil(until));
+        }
+    }
+
+    /// A new connection implies that the previous agent process is dead.
+    pub(super) async fn handle_agent_connected(
+        &mut self,
+        sender: mpsc::Sender<NodeToAgent>,
+        id_reply: oneshot::Sender<u64>,
+    ) {
+        let connection = self.register_request(None);
+        self.agent = Some(AgentConnection { sender, id: connection });
+        let _ = id_reply.send(connection);
+        if self.shutdown.is_some() {
+            // The previous agent is dead, so another node's agent can take over.
+            self.stop_agent("this node leaves the site");
+            return self.handle_agent_exited(connection).await;
+        }
+        if self.journal_disk.is_broken() {
+            return self.stop_agent("the journal cannot be written to this node's disk");
+        }
+        self.lock_lender.reclaim_quorum_lease(&self.membership).await;
+        match tierce_store::StoreUuid::random() {
+            Ok(id) => self.node.step(read_clock(), Input::AgentPresence(Some(id.0))),
+            Err(e) => self.stop_agent(&format!("cannot generate a journal id: {e}")),
+        }
+    }
+
+    pub(super) async fn handle_agent_exited(&mut self, connection_id: u64) {
+        if self.agent.is_none() {
+            tracing::info!(connection = connection_id, "this node's agent has exited");
+            self.lock_lender.reclaim_quorum_lease(&self.membership).await;
+            self.node.step(read_clock(), Input::AgentPresence(None));
+        }
+    }
+
+    pub(super) fn handle_journal_written(&mut self, completion: &Completion) {
+        if let Err(error) = self.journal_disk.handle_completion(completion) {
+            return self.handle_journal_error(&error);
+        }
+        self.acknowledge_journal_writes();
+    }
+
+    pub(super) fn acknowledge_journal_writes(&mut self) {
+        while let Some(ack) = self.journal_disk.poll_ack() {
+            self.send_to_agent(NodeToAgent::WriteDurable {
+                write_id: ack.write_id,
+                last_record: ack.last_record,
+            });
+        }
+    }
+
+    /// Stops the local agent. Other nodes still have the journal, but this agent could no longer
+    /// know which writes are durable (R6).
+    pub(super) fn handle_journal_error(&mut self, error: &JournalStoreError) {
+        self.journal_disk.close_after_failure();
+        self.disk_retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
+        self.raise_alarm(format!(
+            "the journal of the site's agent cannot be saved on this node: {error}"
+        ));
+        self.stop_agent(&error.to_string());
+    }
+
+    /// Rewrites the journal and the CIB after a failure, so that the node recovers once a full disk
+    /// has free space.
+    pub(super) fn retry_failed_writes(&mut self) {
+        // Rewriting the journal now would duplicate the records that are queued behind the CIB
+        // write.
+        if self.cib_writer.is_writing()
+            || !(self.journal_disk.is_broken() || self.cib_write_failed)
+            || read_clock().monotonic < self.disk_retry_at
+        {
+            return;
+        }
+        self.disk_retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
+        if self.journal_disk.is_broken() && self.journal_disk.repair(self.node.journal()).is_ok() {
+            tracing::info!("local copy of the site's journal repaired");
+        }
+        if self.cib_write_failed {
+            self.handle_cib_change();
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Handles the results of the node's background tasks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tierce_coordinator::Input;
+use tierce_executor::{ActionLogEntry, Status};
+use tierce_scheduler::history::StatusChange;
+use tierce_scheduler::{Operation, OperationResult, Task as OperationTask};
+use tokio::sync::oneshot;
+
+use super::{NodeTask, RecurringKey, read_clock};
+use crate::error::NodeError;
+use crate::guard::GuardHandle;
+use crate::handle::Ack;
+use crate::view::{FenceTestResult, FencingView};
+
+pub(super) enum TaskOutcome {
+    ResourceAgentRan {
+        call: u64,
+        operation: Arc<Operation>,
+        result: OperationResult,
+    },
+    OperationFinished {
+        call: u64,
+        result: OperationResult,
+    },
+    CommandFinished {
+        call: u64,
+        ok: bool,
+    },
+    FencingFinished {
+        call: u64,
+        ok: bool,
+        record: FencingView,
+    },
+    MonitorChanged {
+        key: RecurringKey,
+        operation: Arc<Operation>,
+        result: OperationResult,
+    },
+    DeviceChecked {
+        device: String,
+        interval: Duration,
+        failure: Option<&'static str>,
+    },
+    DevicesTested {
+        results: Vec<FenceTestResult>,
+        reply: oneshot::Sender<Vec<FenceTestResult>>,
+    },
+    /// Each probe comes with its OCF exit code.
+    StraySearchFinished {
+        probe_results: Vec<(i32, Operation)>,
+        elapsed: Duration,
+    },
+    AgentExited {
+        connection_id: u64,
+    },
+    /// The fence devices have had their chance to contradict an operator's confirmation that a node
+    /// is down.
+    ConfirmationChecked {
+        record: FencingView,
+        verdict: Result<(), NodeError>,
+        reply: Ack,
+    },
+}
+
+impl NodeTask {
+    fn action_log_entry<'a>(
+        &'a self,
+        resource: &'a str,
+        action: &'a str,
+        result: &OperationResult,
+    ) -> ActionLogEntry<'a> {
+        let node = &self.settings.node;
+        ActionLogEntry { action, resource, node, ticket: None, duration_ms: result.duration_ms }
+    }
+
+    fn log_monitor_change(&self, operation: &Operation, result: &OperationResult) {
+        let (record, status) = (&operation.record, Status::from_ocf_code(result.rc));
+        let is_probe = record.interval_ms == 0;
+        let action = if is_probe { "probe" } else { "monitor" };
+        let entry = self.action_log_entry(&record.rsc, action, result);
+        // A probe only discovers the state, so any definite answer is a success.
+        let is_definite =
+            status.is_running() || matches!(status, Status::NotRunning | Status::NotInstalled);
+        if result.rc == record.target_rc || (is_probe && is_definite) {
+            let ActionLogEntry { resource, node, .. } = entry;
+            tracing::info!(resource, node, %status, "resource {action} found a new state");
+        } else {
+            entry.log_exit_code(result.rc, &result.exit_reason);
+        }
+    }
+
+    pub(super) fn handle_task_outcome(&mut self, outcome: TaskOutcome) {
+        let input = match outcome {
+            TaskOutcome::ResourceAgentRan { call, operation, result } => {
+                let (rsc, task) = (&operation.record.rsc, operation.record.task);
+                if task == OperationTask::Monitor && result.rc != operation.record.target_rc {
+                    self.log_monitor_change(&operation, &result);
+                }
+                let has_tickets = self.running.has_tickets(rsc);
+                self.running.record_result(&operation, result.rc);
+                if has_tickets && result.rc == 0 {
+                    if matches!(task, OperationTask::Stop | OperationTask::Demote) {
+                        self.resource_agents.executor.records().remove(rsc, true);
+                    }
+                    self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
+                }
+                return self.handle_task_outcome(TaskOutcome::OperationFinished { call, result });
+            }
+            TaskOutcome::OperationFinished { call, result } => {
+                self.alerts.finish_operation(call, Some(&result));
+                let ended = self.in_flight.remove(call);
+                if let Some((rsc, task)) = &ended {
+                    let entry = self.action_log_entry(rsc, task.as_str(), &result);
+                    if result.rc == 0 {
+                        entry.log_success("scheduled by the coordinator");
+                    } else if *task != OperationTask::Monitor {
+                        entry.log_exit_code(result.rc, &result.exit_reason);
+                    }
+                }
+                Input::OperationFinished { call, result }
+            }
+            TaskOutcome::CommandFinished { call, ok } => {
+                self.alerts.finish_operation(call, None);
+                self.in_flight.remove(call);
+                Input::CommandFinished { call, succeeded: ok }
+            }
+            TaskOutcome::FencingFinished { call, ok, record } => {
+                self.fencing_targets.remove(&call);
+                self.fencing_counts.record(ok);
+                self.submit_status(vec![record.to_change(Some(call))]);
+                Input::CommandFinished { call, succeeded: ok }
+            }
+            TaskOutcome::DeviceChecked { device, interval, failure } => {
+                return self.handle_device_checked(device, interval, failure);
+            }
+            TaskOutcome::DevicesTested { results, reply } => {
+                self.record_device_tests(&results);
+                return drop(reply.send(results));
+            }
+            TaskOutcome::StraySearchFinished { probe_results, elapsed: took } => {
+                return self.handle_stray_results(probe_results, took);
+            }
+            TaskOutcome::AgentExited { .. } => return, // handled by the event loop
+            TaskOutcome::ConfirmationChecked { record: confirmation, verdict, reply } => {
+                if let Err(error) = verdict {
+                    return drop(reply.send(Err(error)));
+                }
+                let request_id = self.register_request(Some(reply));
+                self.cib_writer.durable_requests.insert(request_id);
+                let changes = vec![
+                    confirmation.to_change(None),
+                    StatusChange::Fenced { node: confirmation.target },
+                ];
+                Input::UpdateStatus { request_id, changes }
+            }
+            TaskOutcome::MonitorChanged { key, operation, result } => {
+                self.log_monitor_change(&operation, &result);
+                self.running.record_result(&operation, result.rc);
+                self.alerts.report_operation_result(&operation, &result);
+                // Keep monitoring, because the result may change again.
+                self.spawn_recurring(key, &operation, result.rc);
+                Input::MonitorChanged { operation: Box::new((*operation).clone()), result }
+            }
+        };
+        self.node.step(read_clock(), input);
+    }
+}

@@ -1,0 +1,189 @@
+//! Handles the requests that arrive through the node's handle.
+
+use tierce_cib::version::Version;
+use tierce_cib::xml::Document;
+use tierce_coordinator::{Input, Role};
+use tierce_fencing::Action as Power;
+
+use super::{NodeTask, TaskOutcome, read_clock};
+use crate::agent::{self, AgentToNode};
+use crate::handle::{Ack, NodeCommand};
+use crate::request::{NodeState, TicketUse};
+use crate::view::FencingView;
+use crate::view::NodeRole;
+
+impl NodeTask {
+    pub(super) fn request(&mut self, ask: NodeCommand) {
+        // Send errors are ignored: they only mean that the caller has stopped waiting.
+        match ask {
+            // The event loop handles these requests itself, because they are asynchronous.
+            NodeCommand::GetMembership(_)
+            | NodeCommand::AgentConnected(..)
+            | NodeCommand::ReloadSettings(..) => {}
+            NodeCommand::GetCib(reply) => drop(reply.send(self.node.cib().to_xml())),
+            NodeCommand::GetCibIfChanged(known_version, reply) => {
+                let cib = self.node.cib();
+                let is_unchanged = Version::from_element(cib.root())
+                    .is_ok_and(|version| Some(version.to_string()) == known_version);
+                let _ = reply.send((!is_unchanged).then(|| cib.clone()));
+            }
+            NodeCommand::GetState(reply) => drop(reply.send(self.state())),
+            NodeCommand::GetMetricsData(reply) => {
+                let repairs = self.reconciler.repair_counts();
+                let _ = reply.send((self.node.cib().clone(), self.fencing_counts, repairs));
+            }
+            NodeCommand::PatchCib(text, reply) => self.patch_cib(text, reply),
+            NodeCommand::CompareCib(new, reply) => {
+                let mut consequences = self.node.predict_consequences(&new, read_clock().wall);
+                consequences.extend(self.protection_consequences(&new));
+                let _ = reply.send(consequences);
+            }
+            NodeCommand::PushCib(new, force, reply) => self.push_cib(new, force, reply),
+            NodeCommand::UpdateStatus(changes, reply) => {
+                self.submit_request(reply, |id| Input::UpdateStatus { request_id: id, changes });
+            }
+            NodeCommand::HoldTicket(held, reply) => {
+                self.submit_request(reply, |id| Input::HoldTicket { request_id: id, lease: held })
+            }
+            NodeCommand::ExtendLeases(leases) => {
+                for lease in leases {
+                    self.node.step(read_clock(), Input::ExtendLease(lease));
+                }
+            }
+            NodeCommand::DrainTicket(ticket, term, reply) => {
+                self.submit_request(reply, |id| Input::DrainTicket {
+                    request_id: id,
+                    ticket,
+                    term,
+                });
+            }
+            NodeCommand::GetTicketUse(ticket, reply) => {
+                let active = self.node.is_ticket_in_use(&ticket);
+                let _ = reply.send(if active { TicketUse::Active } else { TicketUse::Idle });
+            }
+            NodeCommand::ReleaseTicket(ticket, term, reply) => {
+                self.submit_request(reply, |id| Input::ReleaseTicket {
+                    request_id: id,
+                    ticket,
+                    term,
+                });
+            }
+            NodeCommand::ReopenTicket(ticket, requested_at, reply) => {
+                self.submit_request(reply, |id| Input::ReopenTicket {
+                    request_id: id,
+                    ticket,
+                    requested_at,
+                });
+            }
+            NodeCommand::AgentMessage(id, message) => {
+                if self.agent.as_ref().is_some_and(|agent| agent.id == id) {
+                    let input = match message {
+                        AgentToNode::WriteJournal { write_id: id, write } => {
+                            Input::WriteJournal { write_id: id, write }
+                        }
+                        AgentToNode::JournalConfirmed => Input::JournalComplete,
+                    };
+                    self.node.step(read_clock(), input);
+                }
+            }
+            NodeCommand::AgentDisconnected(id) => {
+                // The next agent has already connected, which proves that this one is dead.
+                if self.agent.as_ref().is_some_and(|agent| agent.id != id) {
+                    return;
+                }
+                self.agent = None;
+                let (socket, lease_bound) =
+                    (self.settings.control_socket.clone(), self.agent_lease_bound);
+                self.background_tasks.spawn(async move {
+                    agent::wait_for_agent_exit(&socket, lease_bound).await;
+                    TaskOutcome::AgentExited { connection_id: id }
+                });
+            }
+            NodeCommand::FenceNode(node, reply) => {
+                if let Err(error) = self.check_fenceable(&node) {
+                    return drop(reply.send(Err(error)));
+                }
+                // The scheduler never fences a node that is already down, so power-cycle it
+                // directly.
+                if crate::findings::is_confirmed_down(self.node.cib(), &node) {
+                    return self.switch_power(&node, Power::Reboot, reply);
+                }
+                self.submit_request(reply, |id| Input::RequestFencing { request_id: id, node });
+            }
+            NodeCommand::GetAlertAgents(test, reply) => {
+                if test {
+                    self.alerts.send_test_event();
+                }
+                let _ = reply.send(self.alerts.hook_views());
+            }
+            NodeCommand::GetFencings(reply) => {
+                let _ = reply.send(FencingView::read_history(self.node.cib()));
+            }
+            NodeCommand::ConfirmNodeDown(message, reply) => self.confirm_node_down(message, reply),
+            NodeCommand::DiscardJournal(reply) => {
+                let id = self.register_request(Some(reply));
+                self.cib_writer.durable_requests.insert(id);
+                self.node.step(read_clock(), Input::DiscardJournal { request_id: id });
+            }
+            NodeCommand::Leave(reply) => self.start_shutdown(reply),
+            NodeCommand::PowerOnNode(node, reply) => self.switch_power(&node, Power::On, reply),
+            NodeCommand::TestFenceDevices(reply) => self.start_device_tests(reply),
+            NodeCommand::ReportStopped(resources) => self.handle_stopped_by_guard(resources),
+        }
+    }
+
+    /// Builds the input with a new request id. The node's response goes to `reply`.
+    fn submit_request(&mut self, reply: Ack, input: impl FnOnce(u64) -> Input) {
+        let request_id = self.register_request(Some(reply));
+        self.node.step(read_clock(), input(request_id));
+    }
+
+    fn patch_cib(&mut self, text: String, reply: Ack) {
+        if let Err(refusal) = self.check_patch(&text) {
+            return drop(reply.send(Err(refusal.into())));
+        }
+        let request_id = self.register_request(Some(reply));
+        self.cib_writer.durable_requests.insert(request_id);
+        self.node.step(read_clock(), Input::Patch { request_id, patchset: text });
+    }
+
+    fn push_cib(&mut self, new: Box<Document>, force: bool, reply: Ack) {
+        if let Err(refusal) = self.check_push(&new) {
+            return drop(reply.send(Err(refusal.into())));
+        }
+        let request_id = self.register_request(Some(reply));
+        self.cib_writer.durable_requests.insert(request_id);
+        self.node.step(read_clock(), Input::Push { request_id, cib: new, force });
+    }
+
+    pub(super) fn state(&self) -> NodeState {
+        let name = |id: u32| {
+            let node = self.settings.nodes.iter().find(|node| node.id == id);
+            node.map_or_else(|| id.to_string(), |node| node.name.clone())
+        };
+        let view = self.view.as_ref();
+        let role = self.node.role();
+        NodeState {
+            node: self.settings.node.clone(),
+            role: match role {
+                Role::Joining => NodeRole::Joining,
+                Role::Member => NodeRole::Member,
+                Role::Coordinator => NodeRole::Coordinator,
+            },
+            coordinator: self.node.coordinator().map(|id| id.0),
+            quorate: view.is_some_and(|view| view.quorum.quorate),
+            ring: view.map(|view| view.ring.to_string()),
+            members: view
+                .map_or_else(Vec::new, |v| v.members.iter().map(|m| name(m.node.0)).collect()),
+            settled: (role == Role::Coordinator).then(|| self.node.is_settled()),
+            alarms: self.alarms.clone(),
+            active_agent_node: self.node.active_agent_node().map(str::to_owned),
+            withheld_fencings: self
+                .node
+                .withheld_fencings()
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! A node leaves in two steps: it hands the site's agent over, then it stops its resources.
+//!
+//! A ring delivers nothing while it changes. If both steps ran at once, the next agent would wait
+//! for the new ring while the lease runs out.
+
+use std::time::Duration;
+
+use tierce_coordinator::HeldLease;
+use tierce_scheduler::history::StatusChange;
+use tokio::sync::oneshot;
+
+use super::{NodeTask, read_clock};
+use crate::limits::{FINAL_RENEWAL_TIMEOUT, HANDOVER_TIMEOUT};
+use crate::view::FencingView;
+
+pub(super) struct ShutdownState {
+    /// Dropped when the node has left.
+    _notify_on_drop: oneshot::Sender<()>,
+    /// `None` once the hand-over has completed or timed out.
+    handover_deadline: Option<Duration>,
+    /// Compared with the current leases to detect the first renewal by another node's agent.
+    leases_before_handover: Vec<HeldLease>,
+}
+
+impl NodeTask {
+    pub(super) fn start_shutdown(&mut self, notify: oneshot::Sender<()>) {
+        if let Some(fencing) = FencingView::latest_in_effect(self.node.cib(), &self.settings.node) {
+            self.submit_status(vec![fencing.into_rejoin_marker()]);
+        }
+        let now = read_clock().monotonic;
+        // A service manager stops the agent first, so the hand-over may already be in progress.
+        let needs_handover = self.node.is_local_agent_active()
+            || self.health.agent_last_active_at.is_some_and(|at| now < at + HANDOVER_TIMEOUT);
+        let handover_deadline = Some(if needs_handover { now + HANDOVER_TIMEOUT } else { now });
+        self.shutdown = Some(ShutdownState {
+            _notify_on_drop: notify,
+            handover_deadline,
+            leases_before_handover: self.node.held_leases(),
+        });
+    }
+
+    /// Stops the local agent. Then sets the `shutdown` attribute once another agent has renewed the
+    /// leases, or the deadline has passed.
+    pub(super) fn advance_shutdown(&mut self) {
+        let Some(shutdown) = &mut self.shutdown else { return };
+        let Some(deadline) = shutdown.handover_deadline else { return };
+        let (now, leases) = (read_clock(), self.node.held_leases());
+        // Stopping right after a renewal gives the next agent the most time to take over.
+        let just_renewed = leases.is_empty() || leases != shutdown.leases_before_handover;
+        let should_stop_agent = just_renewed
+            || !self.node.is_local_agent_active()
+            || now.monotonic + HANDOVER_TIMEOUT >= deadline + FINAL_RENEWAL_TIMEOUT;
+        let other_agent_active =
+            self.node.active_agent_node().is_some_and(|node| node != self.settings.node);
+        let renewed = other_agent_active
+            && !leases.iter().any(|lease| shutdown.leases_before_handover.contains(lease));
+        if !other_agent_active {
+            shutdown.leases_before_handover = leases;
+        }
+        if renewed || now.monotonic >= deadline {
+            shutdown.handover_deadline = None;
+            let (node, name) = (self.settings.node.clone(), "shutdown".to_owned());
+            let value = Some(now.wall.epoch_seconds().to_string());
+            self.submit_status(vec![StatusChange::TransientAttribute { node, name, value }]);
+        }
+        if should_stop_agent && self.agent.is_some() {
+            self.stop_agent("this node leaves the site");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Planned moves and crash loops, with the same scenario for Tierce's nodes and for Pacemaker.
+
+use std::time::{Duration, Instant};
+
+use tierce_api::control::ControlOp;
+use tierce_rig::cluster::BmcCluster;
+use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machines};
+
+use super::harness::has_prerequisites;
+use super::sites::{default_plan, start_serving_with, wait_until};
+
+/// Longer than the whole lease of the profile `lan`.
+const STOP_SECONDS: u64 = 7;
+
+/// The slow resource runs on the second node, which under Pacemaker is a follower.
+pub fn move_slow_service(manager: ClusterStack) -> MultiNodeRig {
+    let resource = format!(
+        r#"<primitive id="slow" class="ocf" provider="heartbeat" type="Delay">
+<instance_attributes id="slow-p"><nvpair id="slow-1" name="startdelay" value="0"/>
+<nvpair id="slow-2" name="mondelay" value="0"/>
+<nvpair id="slow-3" name="stopdelay" value="{STOP_SECONDS}"/></instance_attributes></primitive>"#
+    );
+    let constraints = format!(
+        r##"<rsc_ticket id="slow-t" rsc="slow" ticket="web" loss-policy="fence"/>
+<rsc_location id="slow-l" rsc="slow"><rule id="slow-r" score="INFINITY">
+<expression id="slow-e" attribute="#uname" operation="eq" value="{}"/></rule></rsc_location>"##,
+        BmcCluster::node_name(1)
+    );
+    let (sites, _) = start_serving_with(&default_plan(0, manager), &resource, &constraints);
+    let agents = || -> Vec<_> {
+        let processes =
+            manager.node_indices(0).flat_map(|n| sites.bmc(n).lock_machine().processes());
+        processes.filter(|(_, name)| name.starts_with("tierce-agent")).collect()
+    };
+    let agents_before = agents();
+    let (name, to) = ("web".into(), MEMBER_NAMES[1].into());
+    let request = ControlOp::Move { name, to, note: String::new(), wait_ms: 50_000 };
+    let started_at = Instant::now();
+    wait_until(&sites, "the move", || match sites.call_agent(0, &request)? {
+        Ok(_) => Some(()),
+        Err(error) if error.exit_code == 113 => None,
+        Err(error) => panic!("{error:?}{}", sites.log_tails()),
+    });
+    assert!(started_at.elapsed() >= Duration::from_secs(STOP_SECONDS), "{}", sites.log_tails());
+    assert_eq!(agents(), agents_before, "a node has lost its power{}", sites.log_tails());
+    assert!(
+        sites.machines_running_witness("web").iter().any(|n| site_machines(1).contains(n)),
+        "{}",
+        sites.log_tails()
+    );
+    assert!(sites.find_overlapping_runs("web").is_none(), "{}", sites.log_tails());
+    sites
+}
+
+/// Kills the service at the second site after each start, until the ticket has left.
+pub fn crash_until_handover(sites: &MultiNodeRig) {
+    wait_until(sites, "the crash loop moves the ticket", || {
+        let host = *sites.machines_running_witness("web").first()?;
+        if site_machines(1).contains(&host) {
+            // A kill before the first monitor could count as a failed start.
+            std::thread::sleep(Duration::from_millis(300));
+            sites.run_shell(host, "kill -KILL $(cat /run/resource-agents/witness*.pid)");
+        }
+        site_machines(0).contains(&host).then_some(())
+    });
+}
+
+#[test]
+fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
+    if has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Delay"]) {
+        crash_until_handover(&move_slow_service(ClusterStack::Tierce));
+    }
+}

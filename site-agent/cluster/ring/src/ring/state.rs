@@ -1,0 +1,251 @@
+//! A member's state of one ring: either the current ring, or the one that is forming.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::ids::{NodeId, NodeSet, RingId, Time};
+use crate::limits::{MAX_FRAMES_IN_FLIGHT, MAX_RETRANSMIT_REQUESTS};
+use crate::outbox::Outbox;
+use crate::retransmit::{Reassembler, RetransmitBuffer};
+use crate::wire::body::MemberState;
+use crate::wire::{Frame, MAX_FRAME_HEADER_BYTES, MemberProgress, Stage, Token};
+
+#[derive(Debug)]
+pub(super) struct RingState {
+    pub(super) id: RingId,
+    /// In the order in which the token visits them.
+    pub(super) members: Vec<NodeId>,
+    pub(super) peers: Arc<[NodeId]>,
+    pub(super) buffer: RetransmitBuffer,
+    pub(super) reassembler: Reassembler,
+    pub(super) member_states: BTreeMap<NodeId, MemberState>,
+    pub(super) stage: Stage,
+    /// The last frame of the state exchange. Known from `Stage::Closing` on.
+    pub(super) last_recovery_seq: Option<u64>,
+    pub(super) has_sent_state: bool,
+    pub(super) has_queued_old_frames: bool,
+    pub(super) oldest_gap: Option<Gap>,
+    /// Frames of this node's old ring that were sent again in this one.
+    pub(super) recovered_seqs: BTreeSet<u64>,
+    /// The hop count of the token that was last accepted or forwarded. Used to detect duplicates.
+    pub(super) token_hop: u64,
+    pub(super) last_token_seq: u64,
+    pub(super) idle_visits: u16,
+    pub(super) forwarded_at: Option<Time>,
+    /// The start of the token's last complete rotation. All members were present at that time.
+    pub(super) confirmed_at: Option<Time>,
+    pub(super) last_sent_seq: u64,
+    /// Kept for retransmission until a later token or data packet shows that the token arrived.
+    pub(super) unacked_token: Option<UnackedToken>,
+    /// The token was resent ahead of its timer, because the predecessor retransmitted its own.
+    pub(super) has_resent_early: bool,
+    /// Measured only on rotations during which the token was not held.
+    pub(super) rotation_time: Duration,
+    /// The ring is considered broken if the token has not returned by this time.
+    pub(super) token_deadline: Option<Time>,
+    pub(super) held_token: Option<HeldToken>,
+    /// A node wants to send, so the token is not held next time.
+    pub(super) is_token_wanted: bool,
+    /// Copied from the token at its last visit.
+    pub(super) member_progress: Vec<MemberProgress>,
+    pub(super) arbitrator_vote_deadline: Option<Time>,
+    /// If true, the quorum lease of the old ring continues while this ring forms (`quorum_lease`).
+    pub(super) would_be_quorate: bool,
+}
+
+/// The frame that follows `after_seq` is missing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Gap {
+    after_seq: u64,
+    noticed_at: Time,
+}
+
+#[derive(Debug)]
+pub(super) struct UnackedToken {
+    pub(super) packet: Bytes,
+    pub(super) successor: NodeId,
+    pub(super) resend_at: Time,
+}
+
+/// A token that this node keeps because the ring is idle or has no other member.
+#[derive(Debug)]
+pub(super) struct HeldToken {
+    pub(super) token: Token,
+    pub(super) release_at: Time,
+}
+
+impl RingState {
+    pub(super) fn new(id: RingId, members: &NodeSet, local_id: NodeId) -> Self {
+        Self {
+            id,
+            members: members.iter().copied().collect(),
+            peers: members.iter().copied().filter(|n| *n != local_id).collect(),
+            buffer: RetransmitBuffer::default(),
+            reassembler: Reassembler::default(),
+            member_states: BTreeMap::new(),
+            stage: Stage::Entering,
+            last_recovery_seq: None,
+            has_sent_state: false,
+            has_queued_old_frames: false,
+            oldest_gap: None,
+            recovered_seqs: BTreeSet::new(),
+            token_hop: 0,
+            last_token_seq: 0,
+            idle_visits: 0,
+            forwarded_at: None,
+            confirmed_at: None,
+            last_sent_seq: 0,
+            unacked_token: None,
+            has_resent_early: false,
+            rotation_time: Duration::ZERO,
+            token_deadline: None,
+            held_token: None,
+            is_token_wanted: false,
+            member_progress: Vec::new(),
+            arbitrator_vote_deadline: None,
+            would_be_quorate: false,
+        }
+    }
+
+    pub(super) fn initial_token(&self) -> Token {
+        let progress = |n: &NodeId| MemberProgress {
+            node: *n,
+            received_up_to: 0,
+            is_stage_done: false,
+            has_backlog: false,
+            is_vote_free: false,
+        };
+        Token {
+            ring: self.id,
+            hop: 1,
+            stage: Stage::Entering,
+            seq: 0,
+            idle_visits: 0,
+            arbitrator_vote_ms: 0,
+            progress: self.members.iter().map(progress).collect(),
+            retransmit_requests: Vec::new(),
+        }
+    }
+
+    /// The token travels in ascending order of node ids, and wraps around.
+    pub(super) fn successor(&self, local_id: NodeId) -> NodeId {
+        let next = self.members.iter().find(|n| **n > local_id).or(self.members.first());
+        next.copied().unwrap_or(local_id)
+    }
+
+    /// True if the token has values that are impossible when all nodes follow the protocol.
+    pub(super) fn is_token_inconsistent(&self, token: &Token, local_id: NodeId) -> bool {
+        let received_up_to = self.buffer.received_up_to();
+        let acked =
+            token.progress.iter().find(|m| m.node == local_id).map_or(0, |m| m.received_up_to);
+        token.seq > received_up_to + MAX_FRAMES_IN_FLIGHT
+            || token.seq < received_up_to
+            || acked > received_up_to
+    }
+
+    /// Returns how long the first missing frame has been missing. A long time means that no member
+    /// has it.
+    pub(super) fn update_gap_age(&mut self, now: Time) -> Duration {
+        let received_up_to = self.buffer.received_up_to();
+        if self.last_token_seq <= received_up_to {
+            self.oldest_gap = None;
+        } else if self.oldest_gap.is_none_or(|gap| gap.after_seq != received_up_to) {
+            self.oldest_gap = Some(Gap { after_seq: received_up_to, noticed_at: now });
+        }
+        self.oldest_gap.map_or(Duration::ZERO, |gap| now.duration_since(gap.noticed_at))
+    }
+
+    /// True once every member's state and all recovered frames have been processed.
+    pub(super) fn is_recovery_complete(&self) -> bool {
+        self.last_recovery_seq == Some(self.buffer.processed_up_to)
+            && self.member_states.len() == self.members.len()
+    }
+
+    pub(super) fn members_from(&self, old_ring: RingId) -> NodeSet {
+        self.member_states
+            .iter()
+            .filter(|(_, s)| s.previous_ring == old_ring)
+            .map(|(n, _)| *n)
+            .collect()
+    }
+
+    /// The senders whose messages of the old ring must be delivered after a gap: see `install`.
+    pub(super) fn obligation_set(&self, old_ring: RingId) -> NodeSet {
+        let transitional = self.members_from(old_ring);
+        let states = transitional.iter().filter_map(|n| self.member_states.get(n));
+        states
+            .flat_map(|s| s.obligation_set.iter().copied())
+            .chain(transitional.iter().copied())
+            .collect()
+    }
+
+    /// Returns the requested frames that this node has, and removes the requests from the token.
+    pub(super) fn serve_retransmit_requests(
+        &self,
+        token: &mut Token,
+        budget: &mut usize,
+    ) -> Vec<Frame> {
+        let mut frames = Vec::new();
+        token.retransmit_requests.retain(|seq| match self.buffer.get(*seq) {
+            Some(frame) if *budget > 0 => {
+                *budget = budget.saturating_sub(frame.fragment.len() + MAX_FRAME_HEADER_BYTES);
+                frames.push(frame.clone());
+                false
+            }
+            _ => true,
+        });
+        frames
+    }
+
+    /// Takes frames from `outbox` and numbers them from the token, as far as the byte budget and
+    /// `MAX_FRAMES_IN_FLIGHT` allow. Returns the frames to send.
+    pub(super) fn sequence_frames(
+        &mut self,
+        outbox: &mut Outbox,
+        local_id: NodeId,
+        token: &mut Token,
+        (max_fragment, budget): (usize, &mut usize),
+    ) -> Vec<Frame> {
+        let stable_seq = token.progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
+        let mut frames = Vec::new();
+        while *budget > 0 && token.seq < stable_seq + MAX_FRAMES_IN_FLIGHT {
+            let Some(frame) = outbox.next_frame(token.seq + 1, local_id, max_fragment) else {
+                break;
+            };
+            token.seq += 1;
+            self.last_sent_seq = token.seq;
+            *budget = budget.saturating_sub(frame.fragment.len() + MAX_FRAME_HEADER_BYTES);
+            self.buffer.insert(frame.clone());
+            frames.push(frame);
+        }
+        frames
+    }
+
+    /// Requests the missing frames that were sent before the last visit. Newer ones may still be on
+    /// their way.
+    pub(super) fn request_retransmits(&self, token: &mut Token) {
+        let free_slots = MAX_RETRANSMIT_REQUESTS.saturating_sub(token.retransmit_requests.len());
+        let requested = &token.retransmit_requests;
+        let missing =
+            self.buffer.missing_seqs(self.last_token_seq).filter(|h| !requested.contains(h));
+        let missing: Vec<u64> = missing.take(free_slots).collect();
+        token.retransmit_requests.extend(missing);
+    }
+
+    /// The token carries the vote's remaining time, written after this node last forwarded the
+    /// token. Counting from `forwarded_at` therefore never overestimates the deadline.
+    pub(super) fn sync_arbitrator_vote(&mut self, now: Time, token: &mut Token) {
+        if let Some(forwarded_at) = self.forwarded_at.filter(|_| token.arbitrator_vote_ms > 0) {
+            let until = forwarded_at + Duration::from_millis(token.arbitrator_vote_ms.into());
+            self.arbitrator_vote_deadline =
+                Some(self.arbitrator_vote_deadline.map_or(until, |v| v.max(until)));
+        }
+        self.arbitrator_vote_deadline = self.arbitrator_vote_deadline.filter(|until| *until > now);
+        let remaining_ms =
+            self.arbitrator_vote_deadline.map_or(0, |until| until.duration_since(now).as_millis());
+        token.arbitrator_vote_ms = u32::try_from(remaining_ms).unwrap_or(u32::MAX);
+    }
+}

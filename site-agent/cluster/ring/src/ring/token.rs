@@ -1,0 +1,471 @@
+//! Token handling.
+//!
+//! On each visit, a node retransmits the frames that others lack, and numbers and sends its queued
+//! messages. It records its progress and its missing frames in the token, and forwards the token
+//! before it delivers anything. After two idle rotations, the representative holds the token
+//! briefly. A node that wants to send requests it with a wake packet.
+//!
+//! For each member, the token records the frame up to which that member has everything. The minimum
+//! is what all members have. Safe delivery needs nothing more.
+//!
+//! The same token forms a ring, in stages:
+//! 1. Every node enters.
+//! 2. Every node sends its state, and then the frames of old rings that others lack.
+//! 3. Every node confirms that it has everything.
+//! 4. A node that then sees the ring open installs it (`install`).
+//!
+//! A loss at any stage leads back to `gather`, and leaves the old ring unchanged.
+
+use core::time::Duration;
+
+use super::Ring;
+use super::state::{HeldToken, RingState, UnackedToken};
+use crate::ids::{NodeId, Time};
+use crate::io::{Effect, Phase, Recipients};
+use crate::limits::MAX_PACKET_BYTES;
+use crate::wire::body::{MemberState, MessageBody};
+use crate::wire::{
+    DATA_HEADER_BYTES, DataPacket, Frame, MAX_FRAME_HEADER_BYTES, Packet, Stage, Token,
+};
+
+/// Bounds the work of one step in a singleton ring, whose member passes the token to itself.
+const MAX_VISITS_PER_STEP: usize = 64;
+
+impl Ring {
+    /// The forming ring if there is one, otherwise the current ring.
+    pub(super) fn active_ring_mut(&mut self) -> &mut RingState {
+        self.forming.as_mut().unwrap_or(&mut self.current)
+    }
+
+    pub(super) fn handle_token(&mut self, now: Time, token: Token) {
+        let has_token = matches!(self.phase, Phase::Operational | Phase::Forming);
+        let state = self.active_ring_mut();
+        if has_token && token.ring == state.id {
+            let same_members = token.progress.iter().map(|m| &m.node).eq(&state.members);
+            if token.hop > state.token_hop && same_members {
+                self.accept_token(now, token);
+            } else if token.hop + 1 == state.token_hop
+                && !state.has_resent_early
+                && let Some(unacked) = &mut state.unacked_token
+            {
+                // The predecessor retransmitted, so the token may have been lost after this node.
+                unacked.resend_at = now;
+                state.has_resent_early = true;
+                self.check_token_timeouts(now);
+            }
+            return;
+        }
+        let can_enter = matches!(self.phase, Phase::Gathering | Phase::Forming);
+        let members = token.members();
+        let matches_clique =
+            members == self.connectivity.clique && members.contains(&self.local_id());
+        if !can_enter
+            || !matches_clique
+            || token.stage != Stage::Entering
+            || token.ring.seq <= self.highest_ring_seq
+        {
+            return;
+        }
+        if token.ring.seq > self.reserved_seq {
+            // The token will be retransmitted, and by then the reservation should be durable.
+            return self.reserve_ring_seqs();
+        }
+        if self.phase == Phase::Forming {
+            self.start_gathering(now, "a member started another ring");
+        }
+        self.enter_forming(now, token.ring, &members);
+        self.accept_token(now, token);
+    }
+
+    pub(super) fn accept_token(&mut self, now: Time, token: Token) {
+        let (local_id, token_timeout) = (self.local_id(), self.settings.timing.token_timeout);
+        let state = self.active_ring_mut();
+        if state.is_token_inconsistent(&token, local_id) {
+            return self.start_gathering(now, "the token is inconsistent with the local state");
+        }
+        if state.update_gap_age(now) > token_timeout {
+            return self.start_gathering(now, "no member retransmitted a missing frame");
+        }
+        let was_held = usize::from(state.idle_visits) >= state.members.len()
+            && state.id.representative != local_id;
+        if let Some(forwarded_at) = state.forwarded_at.filter(|_| !was_held) {
+            state.rotation_time = now.duration_since(forwarded_at);
+        }
+        state.token_hop = token.hop;
+        state.unacked_token = None;
+        state.held_token = None;
+        self.process_token(now, token);
+    }
+
+    fn process_token(&mut self, now: Time, mut token: Token) {
+        self.counters.token_visits += 1;
+        self.record_token_visit(now);
+        self.renew_lease_and_bind_vote(now);
+        let before = token.clone();
+        let backlogged = token
+            .progress
+            .iter()
+            .filter(|m| m.has_backlog && m.node != self.settings.local_id)
+            .count();
+        let mut budget = self.settings.window_bytes / (1 + backlogged);
+        let state = self.active_ring_mut();
+        state.sync_arbitrator_vote(now, &mut token);
+        let mut frames = state.serve_retransmit_requests(&mut token, &mut budget);
+        self.counters.frames_resent += frames.len() as u64;
+        while token.stage != Stage::Open {
+            let done = self.run_forming_stage(&mut token, &mut frames, &mut budget);
+            self.record_progress(now, &mut token, done);
+            if !token.progress.iter().all(|m| m.is_stage_done)
+                || self.should_wait_for_bound_votes(&token)
+            {
+                break;
+            }
+            token.stage = match token.stage {
+                Stage::Entering => Stage::Exchange,
+                Stage::Exchange => Stage::Closing,
+                Stage::Closing | Stage::Open => Stage::Open,
+            };
+            token.progress.iter_mut().for_each(|m| m.is_stage_done = false);
+        }
+        if token.stage == Stage::Open {
+            if self.forming.as_ref().is_some_and(|forming| !forming.is_recovery_complete()) {
+                return self
+                    .start_gathering(now, "the ring was opened before recovery was complete");
+            }
+            if self.phase == Phase::Forming {
+                self.install_ring(now, &token.progress);
+            }
+            let (local_id, max_fragment) = (self.local_id(), self.max_fragment_bytes());
+            let limits = (max_fragment, &mut budget);
+            let new = self.current.sequence_frames(&mut self.outbox, local_id, &mut token, limits);
+            self.counters.messages_sent += new.iter().filter(|f| f.is_last).count() as u64;
+            frames.extend(new);
+            self.record_progress(now, &mut token, false);
+        }
+        let state = self.active_ring_mut();
+        state.request_retransmits(&mut token);
+        let stable_seq = token.progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
+        state.buffer.advance_stable(stable_seq);
+        state.last_token_seq = token.seq;
+        let has_changed = before.seq != token.seq
+            || before.stage != token.stage
+            || before.progress != token.progress
+            || !(before.retransmit_requests.is_empty() && token.retransmit_requests.is_empty());
+        token.idle_visits = if has_changed { 0 } else { token.idle_visits.saturating_add(1) };
+        state.idle_visits = token.idle_visits;
+        if token.stage == Stage::Exchange
+            && usize::from(token.idle_visits) > 2 * token.progress.len()
+        {
+            return self.start_gathering(now, "a member's state is missing after the exchange");
+        }
+        self.broadcast_frames(&frames);
+        self.forward_or_hold_token(now, token);
+        if self.phase == Phase::Operational {
+            self.deliver_ready_frames();
+            self.reevaluate_quorum(now);
+            if self.should_reform(now) {
+                self.start_gathering(now, "connectivity between the nodes changed");
+            }
+        }
+    }
+
+    /// Returns whether this node has finished the token's current stage.
+    fn run_forming_stage(
+        &mut self,
+        token: &mut Token,
+        frames: &mut Vec<Frame>,
+        budget: &mut usize,
+    ) -> bool {
+        match token.stage {
+            Stage::Entering => true,
+            Stage::Exchange => {
+                if self.forming.as_ref().is_some_and(|n| !n.has_sent_state) {
+                    let state = MessageBody::State(self.local_member_state());
+                    self.recovery_outbox.push(state.encode(), false);
+                }
+                self.sequence_recovery_frames(token, frames, budget);
+                let Some(forming) = &mut self.forming else { return false };
+                forming.has_sent_state = true;
+                if forming.member_states.len() == forming.members.len()
+                    && !forming.has_queued_old_frames
+                {
+                    forming.has_queued_old_frames = true;
+                    self.queue_old_ring_frames();
+                    self.sequence_recovery_frames(token, frames, budget);
+                }
+                self.forming.as_ref().is_some_and(|n| n.has_queued_old_frames)
+                    && self.recovery_outbox.is_empty()
+            }
+            Stage::Closing | Stage::Open => {
+                let Some(forming) = &mut self.forming else { return false };
+                forming.last_recovery_seq = Some(token.seq);
+                let has_all_frames = forming.buffer.received_up_to() == token.seq;
+                self.process_recovery_frames();
+                if let Some(forming) = self.forming.as_ref().filter(|_| has_all_frames) {
+                    // From now on other members may install the ring, and deliver messages on the
+                    // assumption that this node will deliver them too.
+                    self.obligation_set.extend(forming.obligation_set(self.current.id));
+                }
+                has_all_frames
+            }
+        }
+    }
+
+    fn sequence_recovery_frames(
+        &mut self,
+        token: &mut Token,
+        frames: &mut Vec<Frame>,
+        budget: &mut usize,
+    ) {
+        let (local_id, max_fragment) = (self.local_id(), self.max_fragment_bytes());
+        if let Some(forming) = &mut self.forming {
+            frames.extend(forming.sequence_frames(
+                &mut self.recovery_outbox,
+                local_id,
+                token,
+                (max_fragment, budget),
+            ));
+        }
+        self.process_recovery_frames();
+    }
+
+    fn local_member_state(&self) -> MemberState {
+        MemberState {
+            previous_ring: self.current.id,
+            received_up_to: self.current.buffer.received_up_to(),
+            stable_up_to: self.current.buffer.stable_up_to(),
+            obligation_set: self.obligation_set.clone(),
+            votes: self.settings.votes_of(self.local_id()),
+            expected_votes: self.expected_votes(),
+            is_waiting_for_all: self.is_waiting_for_all,
+            last_quorate_members: self.last_quorate_members.clone(),
+            app_state: self.app_state.clone(),
+            group_memberships: self.groups.local_memberships(),
+        }
+    }
+
+    /// Queues the frames of the old ring that some member may lack. One member sends the frames up
+    /// to its first gap. Frames after a gap are sent by every member that has them.
+    fn queue_old_ring_frames(&mut self) {
+        let Some(forming) = &self.forming else { return };
+        let old = self.current.id;
+        let transitional = forming.members_from(old);
+        let received_up_to =
+            |n: &NodeId| forming.member_states.get(n).map_or(0, |s| s.received_up_to);
+        let min_received = transitional.iter().map(received_up_to).min().unwrap_or(0);
+        let max_received = transitional.iter().map(received_up_to).max().unwrap_or(0);
+        let retransmitter =
+            transitional.iter().find(|n| received_up_to(n) == max_received).copied();
+        for seq in self.current.buffer.lowest_seq().max(min_received + 1)
+            ..=self.current.buffer.highest_seq()
+        {
+            if (seq > max_received || retransmitter == Some(self.local_id()))
+                && !forming.recovered_seqs.contains(&seq)
+                && let Some(frame) = self.current.buffer.get(seq)
+            {
+                self.recovery_outbox.push_recovered(old, frame);
+            }
+        }
+    }
+
+    /// Collects the members' states, and moves recovered frames into the old ring's buffer.
+    pub(super) fn process_recovery_frames(&mut self) {
+        let Some(forming) = &mut self.forming else { return };
+        while forming.last_recovery_seq.is_none_or(|close| forming.buffer.processed_up_to < close) {
+            let Some(frame) = forming.buffer.get(forming.buffer.processed_up_to + 1).cloned()
+            else {
+                break;
+            };
+            forming.buffer.processed_up_to += 1;
+            if let Some(old) = frame.origin {
+                if old.ring == self.current.id {
+                    let (seq, sender) = (old.seq, old.sender);
+                    forming.recovered_seqs.insert(seq);
+                    self.current.buffer.insert(Frame { seq, sender, origin: None, ..frame });
+                }
+            } else if let Some(bytes) = forming.reassembler.push(&frame)
+                && let Ok(MessageBody::State(state)) = MessageBody::decode(bytes)
+            {
+                forming.member_states.insert(frame.sender, state);
+            }
+        }
+    }
+
+    fn record_progress(&mut self, now: Time, token: &mut Token, done: bool) {
+        let local_id = self.local_id();
+        let forming = self.forming.is_some();
+        let outbox = if forming { &self.recovery_outbox } else { &self.outbox };
+        let backlogged = !outbox.is_empty();
+        let state = self.forming.as_mut().unwrap_or(&mut self.current);
+        let is_vote_free =
+            self.quorum_lease.is_vote_free(now, &state.members, &self.connectivity.reports);
+        if let Some(progress) = token.progress.iter_mut().find(|m| m.node == local_id) {
+            progress.received_up_to = state.buffer.received_up_to().min(token.seq);
+            progress.is_stage_done |= done;
+            progress.has_backlog = backlogged;
+            progress.is_vote_free = is_vote_free;
+        }
+        state.member_progress.clone_from(&token.progress);
+    }
+
+    fn max_fragment_bytes(&self) -> usize {
+        self.settings.datagram_bytes - DATA_HEADER_BYTES - MAX_FRAME_HEADER_BYTES
+    }
+
+    /// Packs as many frames into each datagram as fit.
+    fn broadcast_frames(&mut self, frames: &[Frame]) {
+        let max_bytes = self.settings.datagram_bytes;
+        let state = self.forming.as_ref().unwrap_or(&self.current);
+        if state.peers.is_empty() {
+            return;
+        }
+        let mut rest = frames;
+        while !rest.is_empty() {
+            let mut bytes = DATA_HEADER_BYTES;
+            let fits = |f: &&Frame| {
+                bytes += MAX_FRAME_HEADER_BYTES + f.fragment.len();
+                bytes <= max_bytes
+            };
+            let n = rest.iter().take_while(fits).count().max(1);
+            let (batch, later) = rest.split_at(n);
+            rest = later;
+            let data = DataPacket { ring: state.id, hop: state.token_hop, frames: batch.to_vec() };
+            let bytes = Packet::Data(data).encode();
+            assert!(bytes.len() <= MAX_PACKET_BYTES, "a frame fits a packet");
+            self.effects
+                .push_back(Effect::Send { to: Recipients::Many(state.peers.clone()), bytes });
+        }
+    }
+
+    /// Only the representative holds the token, and only while the ring is idle or a singleton.
+    fn forward_or_hold_token(&mut self, now: Time, mut token: Token) {
+        let (local_id, timing) = (self.local_id(), self.settings.timing);
+        let forming = self.forming.is_some();
+        let state = self.active_ring_mut();
+        let member_count = state.members.len();
+        let idle_visits = usize::from(token.idle_visits);
+        let hold_time = match token.stage {
+            Stage::Open if idle_visits >= 2 * member_count => timing.token_hold_time(),
+            // The ring only waits for the quorum leases of absent nodes to expire.
+            Stage::Closing if idle_visits >= member_count => timing.settle_time() / 4,
+            _ => Duration::ZERO,
+        };
+        let successor = state.successor(local_id);
+        let should_hold =
+            state.id.representative == local_id && !hold_time.is_zero() && !state.is_token_wanted;
+        state.is_token_wanted = false;
+        if successor == local_id || should_hold {
+            if successor == local_id {
+                state.forwarded_at = Some(now);
+            }
+            state.token_deadline = None;
+            state.held_token = Some(HeldToken { token, release_at: now + hold_time });
+            return;
+        }
+        token.hop += 1;
+        state.token_hop = token.hop;
+        state.forwarded_at = Some(now);
+        let timeout = if forming { timing.token_timeout / 2 } else { timing.token_loss_timeout() };
+        state.token_deadline = Some(now + timeout);
+        // Other members cannot tell whether the representative holds the token, so they resend
+        // later.
+        let may_be_held = idle_visits >= member_count && state.id.representative != local_id;
+        let max_delay = timing.token_hold_time() * 2;
+        let resend_delay = if may_be_held {
+            max_delay
+        } else {
+            timing.token_resend_interval().max(state.rotation_time * 2).min(max_delay)
+        };
+        state.has_resent_early = false;
+        let bytes = Packet::Token(token).encode();
+        state.unacked_token =
+            Some(UnackedToken { packet: bytes.clone(), successor, resend_at: now + resend_delay });
+        self.effects.push_back(Effect::Send { to: Recipients::One(successor), bytes });
+    }
+
+    pub(super) fn handle_data(&mut self, data: DataPacket) {
+        let has_token = matches!(self.phase, Phase::Operational | Phase::Forming);
+        let state = self.active_ring_mut();
+        if has_token && data.ring == state.id {
+            if data.hop >= state.token_hop {
+                state.unacked_token = None;
+            }
+            for frame in data.frames {
+                if state.members.contains(&frame.sender) {
+                    state.buffer.insert(frame);
+                }
+            }
+            if self.phase == Phase::Forming {
+                self.process_recovery_frames();
+            } else {
+                self.deliver_ready_frames();
+            }
+        } else if self.phase == Phase::Gathering && data.ring == self.current.id {
+            // Late frames still count, because this node has not sent its state to the next ring
+            // yet.
+            let members = &self.current.members;
+            let known = data.frames.into_iter().filter(|f| members.contains(&f.sender));
+            known.for_each(|f| self.current.buffer.insert(f));
+        }
+    }
+
+    /// Releases the token if it is held here. Otherwise wakes the representative of an idle ring.
+    pub(super) fn request_token(&mut self, now: Time) {
+        if self.phase != Phase::Operational {
+            return;
+        }
+        let state = &mut self.current;
+        if let Some(held) = &mut state.held_token {
+            held.release_at = now;
+        } else if usize::from(state.idle_visits) >= state.members.len() && !state.is_token_wanted {
+            state.is_token_wanted = true;
+            let (id, to) = (state.id, state.id.representative);
+            if to != self.settings.local_id {
+                let bytes = Packet::Wake(id).encode();
+                self.effects.push_back(Effect::Send { to: Recipients::One(to), bytes });
+            }
+        }
+    }
+
+    pub(super) fn handle_wake(&mut self, now: Time, ring: crate::ids::RingId) {
+        if self.phase == Phase::Operational && ring == self.current.id {
+            self.current.is_token_wanted = true;
+            if let Some(held) = &mut self.current.held_token {
+                held.release_at = now;
+            }
+        }
+    }
+
+    pub(super) fn release_held_token_if_due(&mut self, now: Time) {
+        for _ in 0..MAX_VISITS_PER_STEP {
+            let state = self.active_ring_mut();
+            let Some(held) = state.held_token.take_if(|held| held.release_at <= now) else {
+                return;
+            };
+            state.is_token_wanted = true;
+            self.process_token(now, held.token);
+        }
+    }
+
+    /// Retransmits an unacknowledged token, and starts gathering once the token counts as lost.
+    pub(super) fn check_token_timeouts(&mut self, now: Time) {
+        if !matches!(self.phase, Phase::Operational | Phase::Forming) {
+            return;
+        }
+        let resend = self.settings.timing.token_resend_interval();
+        let state = self.active_ring_mut();
+        if state.token_deadline.is_some_and(|at| at <= now) {
+            self.counters.tokens_lost += 1;
+            return self.start_gathering(now, "the token was lost");
+        }
+        let retransmission =
+            state.unacked_token.as_mut().filter(|sent| sent.resend_at <= now).map(|sent| {
+                sent.resend_at = now + resend;
+                (sent.packet.clone(), sent.successor)
+            });
+        if let Some((bytes, to)) = retransmission {
+            self.counters.tokens_resent += 1;
+            self.effects.push_back(Effect::Send { to: Recipients::One(to), bytes });
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! Scripted scenarios: how long membership changes take, and which disturbances cause none.
+//!
+//! Times are virtual, so they are exact: packets take 50 to 150 µs, and links detect a cut after
+//! 200 ms and a repair after 80 ms.
+
+use crate::sim::{MS, PACKET_TYPE_OFFSET, SimConfig, Simulation};
+use tierce_ring::{
+    AbsenceReason, GroupMember, GroupName, Input, NodeId, Phase, QuorumReason, VoteRules,
+};
+
+fn node_ids(numbers: &[u32]) -> Vec<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
+}
+
+fn form_ring(config: SimConfig) -> Simulation {
+    let mut sim = Simulation::new(config);
+    let all = sim.node_ids();
+    let formed = sim.run_until(3_000 * MS, |sim| sim.is_ring_formed(&all));
+    assert!(formed.is_some(), "{} nodes form a ring within three seconds", all.len());
+    sim.run_for(500 * MS);
+    sim
+}
+
+/// Returns the elapsed time in ms. Panics after five seconds.
+fn run_until_formed(sim: &mut Simulation, ids: &[NodeId]) -> u64 {
+    let start = sim.now;
+    let done = sim.run_until(start + 5_000 * MS, |sim| sim.is_ring_formed(ids));
+    (done.expect("the nodes form a ring") - start) / MS
+}
+
+fn is_quorate(sim: &Simulation, id: u32) -> bool {
+    sim.nodes[&NodeId(id)].views.last().is_some_and(|v| v.1.quorum.quorate)
+}
+
+fn total_views(sim: &Simulation) -> usize {
+    sim.nodes.values().map(|n| n.views.len()).sum()
+}
+
+#[test]
+fn crash_yields_one_view_within_900_ms_at_any_ring_size() {
+    for n in [3, 5, 16, 32] {
+        let mut sim = form_ring(SimConfig::fault_free(n));
+        sim.crash(NodeId(2));
+        let survivors: Vec<NodeId> =
+            sim.node_ids().into_iter().filter(|n| *n != NodeId(2)).collect();
+        let before = sim.nodes[&NodeId(1)].views.len();
+        let elapsed = run_until_formed(&mut sim, &survivors);
+        eprintln!("{n} nodes: {elapsed} ms");
+        assert!(elapsed <= 900 && is_quorate(&sim, 1), "{n} nodes: {elapsed} ms");
+        assert_eq!(sim.nodes[&NodeId(1)].views.len(), before + 1, "no inquorate view in between");
+    }
+}
+
+#[test]
+fn short_token_timeout_detects_crash_within_300_ms() {
+    let mut sim = form_ring(SimConfig { token_timeout_ms: 180, ..SimConfig::fault_free(3) });
+    sim.crash(NodeId(1));
+    let elapsed = run_until_formed(&mut sim, &node_ids(&[2, 3]));
+    eprintln!("{elapsed} ms");
+    assert!(elapsed <= 300 && is_quorate(&sim, 2), "{elapsed} ms");
+}
+
+#[test]
+fn healed_partition_merges_within_500_ms() {
+    let mut sim = form_ring(SimConfig::fault_free(5));
+    sim.partition(&node_ids(&[4, 5]));
+    sim.run_for(3_000 * MS);
+    assert!(sim.is_ring_formed(&node_ids(&[1, 2, 3])) && sim.is_ring_formed(&node_ids(&[4, 5])));
+    assert!(is_quorate(&sim, 1) && !is_quorate(&sim, 4));
+    sim.cut_links.clear();
+    let elapsed = run_until_formed(&mut sim, &node_ids(&[1, 2, 3, 4, 5]));
+    eprintln!("{elapsed} ms");
+    assert!(elapsed <= 500 && is_quorate(&sim, 4), "{elapsed} ms");
+}
+
+#[test]
+fn pause_below_90_percent_of_token_timeout_keeps_view() {
+    let mut sim = form_ring(SimConfig { loss_per_mille: 5, ..SimConfig::fault_free(5) });
+    let before = total_views(&sim);
+    for round in 0..200 {
+        let node = NodeId(1 + round % 5);
+        let time = sim.rng.range(10, 540) * MS;
+        sim.pause(node, time);
+        sim.submit(NodeId(1 + (round + 1) % 5), 100);
+        sim.run_for(time + 300 * MS);
+    }
+    assert_eq!(total_views(&sim), before, "a pause caused a view change");
+    assert!(sim.oracle.undelivered().is_empty());
+}
+
+#[test]
+fn cut_link_excludes_one_node_and_reports_missing_path() {
+    let mut sim = form_ring(SimConfig::fault_free(3));
+    sim.cut_link(NodeId(1), NodeId(2));
+    let elapsed = run_until_formed(&mut sim, &node_ids(&[1, 3]));
+    eprintln!("{elapsed} ms");
+    // The token cannot pass from 1 to 2, so detection takes the token timeout.
+    assert!(elapsed <= 750 && is_quorate(&sim, 1) && is_quorate(&sim, 3), "{elapsed} ms");
+    sim.run_for(500 * MS);
+    let view = sim.nodes[&NodeId(2)].views.last().expect("a view").1.clone();
+    assert_eq!((view.member_ids().len(), view.quorum.reason), (1, QuorumReason::TooFewVotes));
+    let status = sim.nodes[&NodeId(1)].ring.as_ref().expect("it runs");
+    let absent = status.status(tierce_ring::Time::default()).view.expect("a view").absent;
+    assert_eq!(absent, [(NodeId(2), AbsenceReason::NoPath(node_ids(&[1])))]);
+    let before = total_views(&sim);
+    sim.submit(NodeId(3), 100);
+    sim.run_for(10_000 * MS);
+    assert!(sim.oracle.undelivered().is_empty(), "the others go on");
+    assert_eq!(total_views(&sim), before, "the excluded node disturbed the ring");
+    sim.cut_links.clear();
+    assert!(run_until_formed(&mut sim, &node_ids(&[1, 2, 3])) <= 500);
+}
+
+#[test]
+fn cut_link_off_the_token_path_is_detected_within_500_ms() {
+    let mut sim = form_ring(SimConfig::fault_free(5));
+    sim.cut_link(NodeId(1), NodeId(3));
+    let elapsed = run_until_formed(&mut sim, &node_ids(&[1, 2, 4, 5]));
+    eprintln!("{elapsed} ms");
+    assert!(elapsed <= 500 && is_quorate(&sim, 1), "{elapsed} ms");
+}
+
+#[test]
+fn graceful_leave_reforms_ring_within_100_ms() {
+    let mut sim = form_ring(SimConfig::fault_free(3));
+    sim.submit(NodeId(3), 500);
+    sim.send_input(NodeId(3), Input::Leave);
+    let elapsed = run_until_formed(&mut sim, &node_ids(&[1, 2]));
+    eprintln!("{elapsed} ms");
+    assert!(elapsed <= 100 && is_quorate(&sim, 1), "{elapsed} ms");
+    let view = &sim.nodes[&NodeId(1)].views.last().expect("a view").1;
+    assert_eq!(view.absent, [(NodeId(3), AbsenceReason::Left)]);
+}
+
+#[test]
+fn submission_in_idle_ring_wakes_held_token() {
+    let mut sim = form_ring(SimConfig::fault_free(3));
+    for node in [1, 2, 3] {
+        for safe in [false, false, true] {
+            sim.submit(NodeId(node), 64);
+            sim.run_for(400 * MS);
+            let elapsed = sim.nodes[&NodeId(node)].last_delivery_latency / 1_000;
+            eprintln!("node {node}, safe {safe}: {elapsed} µs");
+            assert!(elapsed <= if safe { 1_500 } else { 500 }, "node {node}: {elapsed} µs");
+        }
+    }
+}
+
+#[test]
+fn arbitrator_keeps_exactly_one_half_quorate() {
+    let votes = VoteRules { arbitrator_votes: 1, ..VoteRules::default() };
+    let mut sim = form_ring(SimConfig { vote_rules: votes, ..SimConfig::fault_free(4) });
+    sim.partition(&node_ids(&[1, 2]));
+    let start = sim.now;
+    let has_one_winner = |sim: &Simulation| {
+        let sides = [[1, 2], [3, 4]].map(|s| s.iter().all(|n| is_quorate(sim, *n)));
+        sim.is_ring_formed(&node_ids(&[1, 2]))
+            && sim.is_ring_formed(&node_ids(&[3, 4]))
+            && sides[0] != sides[1]
+    };
+    let done = sim.run_until(start + 5_000 * MS, has_one_winner).expect("one side goes on");
+    eprintln!("{} ms", (done - start) / MS);
+    assert!((done - start) / MS <= 2_000);
+    let (won, lost) = if is_quorate(&sim, 1) { ([1, 2], [3, 4]) } else { ([3, 4], [1, 2]) };
+    sim.run_for(5_000 * MS);
+    assert!(won.iter().all(|n| is_quorate(&sim, *n)), "the verdict is renewed");
+    assert!(!lost.iter().any(|n| is_quorate(&sim, *n)));
+}
+
+#[test]
+fn group_membership_is_consistent_and_drops_crashed_node() {
+    let mut sim = form_ring(SimConfig::fault_free(3));
+    let group = GroupName::new("cib").expect("a name");
+    for n in 1..=3 {
+        sim.send_input(NodeId(n), Input::JoinGroup { group: group.clone(), process: 7 });
+    }
+    sim.run_for(200 * MS);
+    let member = |n| GroupMember { node: NodeId(n), process: 7 };
+    for n in sim.node_ids() {
+        assert_eq!(sim.nodes[&n].groups[&group], [member(1), member(2), member(3)]);
+    }
+    sim.crash(NodeId(1));
+    run_until_formed(&mut sim, &node_ids(&[2, 3]));
+    sim.start_node(NodeId(1));
+    run_until_formed(&mut sim, &node_ids(&[1, 2, 3]));
+    for n in sim.node_ids() {
+        assert_eq!(sim.nodes[&n].groups[&group], [member(2), member(3)], "at node {n}");
+    }
+}
+
+#[test]
+fn last_man_standing_keeps_quorum_down_to_two_nodes() {
+    let votes = VoteRules {
+        last_man_standing: Some(std::time::Duration::from_secs(2)),
+        ..VoteRules::default()
+    };
+    let mut sim = form_ring(SimConfig { vote_rules: votes, ..SimConfig::fault_free(5) });
+    for dead in [5, 4, 3] {
+        sim.run_for(3_000 * MS);
+        sim.crash(NodeId(dead));
+        let survivors: Vec<NodeId> = (1..dead).map(NodeId).collect();
+        run_until_formed(&mut sim, &survivors);
+        assert!(is_quorate(&sim, 1), "{} of 5 are quorate", survivors.len());
+    }
+    sim.crash(NodeId(2));
+    run_until_formed(&mut sim, &node_ids(&[1]));
+    assert!(!is_quorate(&sim, 1), "the last one needs a tie breaker");
+}
+
+#[test]
+fn wait_for_all_blocks_quorum_until_operator_cancels() {
+    let votes = VoteRules { wait_for_all: true, ..VoteRules::default() };
+    let mut sim = Simulation::new(SimConfig { vote_rules: votes, ..SimConfig::fault_free(3) });
+    sim.crash(NodeId(3));
+    run_until_formed(&mut sim, &node_ids(&[1, 2]));
+    sim.run_for(2_000 * MS);
+    assert_eq!(
+        sim.nodes[&NodeId(1)].views.last().expect("a view").1.quorum.reason,
+        QuorumReason::WaitingForAll
+    );
+    sim.send_input(NodeId(2), Input::StopWaitingForAll);
+    sim.run_for(1_500 * MS);
+    assert!(is_quorate(&sim, 1) && is_quorate(&sim, 2));
+}
+
+/// Node 3 sends a message that no node receives, and crashes, so later messages of nodes 1 and 2
+/// follow a gap. Only one of the two installs the next ring and delivers those messages. The other
+/// must deliver them too.
+#[test]
+fn messages_after_gap_are_delivered_despite_aborted_install() {
+    const TOKEN_STAGE_OFFSET: usize = 22;
+    let mut sim = form_ring(SimConfig::fault_free(3));
+    for n in [1, 1, 2, 2] {
+        sim.submit(NodeId(n), 50);
+        sim.run_for(100 * MS);
+    }
+    sim.drop_filter = Some(|start, bytes| start == NodeId(3) && bytes[PACKET_TYPE_OFFSET] == 3);
+    sim.submit(NodeId(3), 50);
+    let sent = |sim: &Simulation| {
+        let ring = sim.nodes[&NodeId(3)].ring.as_ref();
+        ring.is_some_and(|r| r.status(tierce_ring::Time::default()).counters.messages_sent == 1)
+    };
+    let end = sim.now + 100 * MS;
+    sim.run_until(end, sent).expect("node 3 sends its message");
+    sim.submit(NodeId(1), 50); // each node's third message is safe
+    sim.submit(NodeId(2), 50);
+    sim.run_for(20 * MS);
+    sim.crash(NodeId(3));
+    sim.drop_filter =
+        Some(|_, bytes| bytes[PACKET_TYPE_OFFSET] == 2 && bytes[TOKEN_STAGE_OFFSET] == 3);
+    let installed = |sim: &Simulation| (1..=2).any(|n| sim.nodes[&NodeId(n)].views.len() == 2);
+    let end = sim.now + 2_000 * MS;
+    sim.run_until(end, installed).expect("one of them installs the ring");
+    assert!(sim.oracle.transitional_count >= 2, "one node delivers past the gap");
+    sim.cut_link(NodeId(1), NodeId(2));
+    sim.drop_filter = None;
+    sim.run_for(3_000 * MS);
+    assert!(sim.is_ring_formed(&node_ids(&[1])) && sim.is_ring_formed(&node_ids(&[2])));
+    assert!(sim.oracle.transitional_count >= 4, "both nodes deliver past the gap");
+}
+
+/// Node 3 sends a message and crashes. The message reaches only node 1, after node 1 has sent its
+/// state. Delivering it would give nodes 1 and 2 different histories.
+#[test]
+fn frame_arriving_after_state_exchange_is_not_delivered() {
+    let mut sim = form_ring(SimConfig::fault_free(3));
+    sim.submit(NodeId(2), 50);
+    sim.run_for(100 * MS);
+    sim.delayed_data_path = Some((NodeId(3), NodeId(1), 740 * MS));
+    sim.submit(NodeId(3), 50);
+    sim.run_for(2 * MS);
+    sim.crash(NodeId(3));
+    sim.run_for(730 * MS);
+    let ring = sim.nodes[&NodeId(1)].ring.as_ref().expect("it runs");
+    let phase = ring.status(tierce_ring::Time::default()).phase;
+    assert_eq!(phase, Phase::Forming, "the next ring waits for the lease of node 3 to expire");
+    run_until_formed(&mut sim, &node_ids(&[1, 2]));
+    assert_eq!(
+        sim.oracle.delivery_count,
+        3 + 1,
+        "the first one three times, the second by its sender"
+    );
+}
+
+#[test]
+fn simulation_is_deterministic() {
+    let run = || {
+        let config = SimConfig {
+            seed: 5,
+            loss_per_mille: 50,
+            delay_per_mille: 20,
+            has_clock_drift: true,
+            ..SimConfig::fault_free(5)
+        };
+        let mut sim = Simulation::new(config);
+        for n in 0..40 {
+            sim.submit(NodeId(1 + n % 5), 300);
+            sim.run_for(50 * MS);
+        }
+        (sim.packets_sent, sim.oracle.delivery_count, total_views(&sim))
+    };
+    assert_eq!(run(), run());
+}
+
+#[test]
+fn infiniband_doc_matches_simulated_latencies() {
+    let row = |latency: (u64, u64)| {
+        let mut times = [const { Vec::new() }; 3];
+        for seed in 1..=21 {
+            let mut sim = form_ring(SimConfig {
+                seed,
+                latency_range_us: latency,
+                ..SimConfig::fault_free(3)
+            });
+            let node = NodeId(1 + seed as u32 % 3);
+            // Every third message is safe.
+            for column in [0, 0, 1] {
+                sim.submit(node, 100);
+                sim.run_for(400 * MS);
+                times[column].push(sim.nodes[&node].last_delivery_latency / 1_000);
+            }
+            sim.crash(NodeId(2));
+            times[2].push(run_until_formed(&mut sim, &node_ids(&[1, 3])));
+        }
+        let [agreed, safe, death] = times.map(|times| times.into_iter().max().unwrap_or(0));
+        format!("| {} to {} µs | {agreed} µs | {safe} µs | {death} ms |\n", latency.0, latency.1)
+    };
+    let table = [(1, 3), (10, 30), (50, 150)].map(row).concat();
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/evidence/infiniband.md");
+    let page = std::fs::read_to_string(page).unwrap_or_default();
+    assert!(page.contains(&table), "docs/evidence/infiniband.md must have these rows:\n{table}");
+}

@@ -1,0 +1,363 @@
+//! Changed definitions: the configured parameters differ from those in the history.
+//!
+//! A changed parameter restarts a resource, or reloads it if the agent supports that. A recurring
+//! operation is cancelled if it is no longer configured, and restarted if it has changed.
+
+use tierce_cib::xml::Element;
+
+use crate::action::{OrderEndpoint, Task, flag};
+use crate::actions::Transition;
+use crate::arena::{ActIx, NodeIx, RscIx};
+use crate::facts::{ExpiredMonitorFailure, FailCountReset};
+use crate::model::{ResourceKind, Role};
+use crate::params::{Params, digest};
+use crate::unpack::entry::{HistoryEntry, current_run_start};
+use crate::unpack::history::PARAMETERS_CHANGED_REASON;
+
+/// Sanitized copies of a CIB have their secrets masked, which must not count as a change.
+fn only_secrets_differ(entry: &HistoryEntry<'_>, params: &Params) -> bool {
+    let (Some(name_list), Some(recorded)) =
+        (entry.xml.attr("op-secure-params"), entry.xml.attr("op-secure-digest"))
+    else {
+        return false;
+    };
+    let names: Vec<&str> = name_list.split_whitespace().collect();
+    let mut public = params.clone();
+    // `pcmk_*` parameters configure the fencer, not the agent.
+    public.retain(|name, _| {
+        !names.contains(&name.as_str()) && name != "CRM_meta_timeout" && !name.starts_with("pcmk_")
+    });
+    digest(&public) == recorded
+}
+
+impl<'a> Transition<'a> {
+    /// Compares operation history with the configuration. Also registers the active recurring
+    /// monitors as optional actions.
+    pub(crate) fn check_definition_changes(&mut self) {
+        for op in self.active_recurring_ops.clone() {
+            if op.task == Task::Monitor {
+                self.ensure_op(op.rsc, Task::Monitor, op.interval_ms, Some(op.node), true);
+            }
+        }
+        for ExpiredMonitorFailure { rsc, node, interval_ms, .. } in
+            self.expired_monitor_failures.clone()
+        {
+            for action in self.find_actions(rsc, Task::Monitor, interval_ms) {
+                if self.actions[action].node == Some(node) {
+                    self.actions[action].reschedule = true;
+                }
+            }
+        }
+        for rsc in self.rscs.keys() {
+            if self.rscs[rsc].kind != ResourceKind::Primitive {
+                continue;
+            }
+            // Skip nodes that cannot run resources, except those in maintenance.
+            for (node, xml) in self.rscs[rsc].history.clone() {
+                if self.nodes[node].maintenance || self.status.is_usable(self, node) {
+                    self.check_definitions_on_node(rsc, node, xml);
+                }
+            }
+        }
+        for FailCountReset { rsc, node, reason } in self.fail_count_resets.clone() {
+            // A node that is offline or about to be fenced starts with a clean state anyway.
+            let n = &self.nodes[node];
+            if self.status.is_online_and_clean(node)
+                || reason != PARAMETERS_CHANGED_REASON
+                    && (self.status[node].online || n.is_remote())
+            {
+                self.schedule_clear_failcount(rsc, node, reason);
+            }
+        }
+    }
+
+    fn check_definitions_on_node(&mut self, rsc: RscIx, node: NodeIx, xml: Element<'a>) {
+        let resource = &self.rscs[rsc];
+        if self.status[rsc].removed {
+            // An id such as `db:1` refers to that instance, even if the history was attributed to
+            // another one.
+            let named = xml.id().and_then(|id| self.rsc_by_id.get(id).copied());
+            if let Some(named) = named.filter(|n| *n != rsc && !self.status[*n].removed)
+                && self.has_agent_changed(named, xml)
+            {
+                self.schedule_resource_delete(named, node, false);
+            }
+            return;
+        }
+        if !resource.running_on.contains(&node) {
+            if self.has_agent_changed(rsc, xml) {
+                self.schedule_resource_delete(rsc, node, false);
+            }
+            return;
+        }
+        if self.has_agent_changed(rsc, xml) {
+            self.schedule_resource_delete(rsc, node, false);
+            self.require_unfencing(rsc, Some(node), "Device definition changed");
+            for n in self.rscs[rsc].running_on.clone() {
+                self.ensure_op(rsc, Task::Stop, 0, Some(n), false);
+            }
+            return;
+        }
+        let node_in_maintenance = self.nodes[node].maintenance;
+        if !node_in_maintenance && !self.status[node].online && !self.is_fencing_enabled() {
+            return;
+        }
+        let resource = &self.rscs[rsc];
+        let monitoring_paused = node_in_maintenance
+            || resource.maintenance
+            || !self.status[rsc].managed && self.options.maintenance_mode;
+        let mut entries: Vec<HistoryEntry<'a>> =
+            xml.children_named("lrm_rsc_op").filter_map(HistoryEntry::from_xml).collect();
+        entries.sort_by(HistoryEntry::cmp_chronological);
+        let Some(first_current) = current_run_start(&entries) else { return };
+        for entry in &entries[first_current..] {
+            if monitoring_paused && entry.interval > 0 {
+                // Maintenance mode suspends recurring operations.
+                self.cancel_recorded_op(rsc, node, entry);
+                continue;
+            }
+            if node_in_maintenance {
+                continue;
+            }
+            if entry.interval > 0 {
+                let configured = self.op_config(rsc, entry.name, entry.interval, false).is_some();
+                if !configured {
+                    if self.options.cancel_removed_actions {
+                        self.cancel_orphaned_op(rsc, node, entry);
+                    }
+                    continue;
+                }
+                self.check_op_digest(rsc, node, entry);
+            } else if entry.is_probe()
+                || matches!(entry.task, Task::Start | Task::Promote | Task::MigrateFrom)
+            {
+                self.check_op_digest(rsc, node, entry);
+            }
+        }
+    }
+
+    fn has_agent_changed(&self, rsc: RscIx, xml: Element<'a>) -> bool {
+        let resource = &self.rscs[rsc];
+        let differs = |name: &str, configured: &str| {
+            xml.attr(name).is_some_and(|recorded| recorded != configured)
+        };
+        differs("class", resource.class)
+            || differs("type", resource.agent)
+            || differs("provider", resource.provider)
+    }
+
+    fn cancel_orphaned_op(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) {
+        if self.fail_count(rsc, node, true) > 0 {
+            self.schedule_clear_failcount(rsc, node, "action definition changed");
+        }
+        let cancel = self.cancel_recorded_op(rsc, node, entry);
+        self.actions[cancel].reason = Some("orphan".into());
+        self.orphan_cancels.push(cancel);
+        self.add_order(
+            OrderEndpoint::Operation(rsc, Task::Stop, 0),
+            OrderEndpoint::Action(cancel),
+            flag::ORDERED,
+        );
+    }
+
+    /// Stopping an unassigned resource cancels its orphaned operations implicitly. Members of a
+    /// cloned group that are explicitly stopped keep their separate cancellations.
+    pub(crate) fn drop_cancels_implied_by_stop(&mut self) {
+        for cancel in std::mem::take(&mut self.orphan_cancels) {
+            let Some(rsc) = self.actions[cancel].rsc else { continue };
+            let resource = &self.rscs[rsc];
+            let group = resource.parent.filter(|g| self.rscs[*g].kind == ResourceKind::Group);
+            let cloned = group.is_some_and(|g| self.rscs[g].parent.is_some());
+            let stop_requested = self.options.stop_all || resource.target_role == Role::Stopped;
+            if self.status[rsc].managed
+                && self.placement[rsc].assigned_node.is_none()
+                && !(cloned && stop_requested)
+            {
+                self.actions[cancel].optional = true;
+            }
+        }
+    }
+
+    fn cancel_recorded_op(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) -> ActIx {
+        let cancel = self.schedule_cancel(rsc, node, entry.name, entry.interval, None);
+        self.actions[cancel].meta.push(("call_id".into(), entry.call_id.to_string()));
+        // Simulated history also records cancellations. Such an entry must not invalidate the
+        // monitor again.
+        let monitors = self.find_actions(rsc, Task::Monitor, entry.interval);
+        for action in monitors.into_iter().filter(|_| entry.task == Task::Monitor) {
+            if self.actions[action].node == Some(node) && self.actions[action].optional {
+                self.actions[action].reschedule = true;
+            }
+        }
+        cancel
+    }
+
+    fn check_op_digest(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) {
+        let Some(recorded) = entry.xml.attr("op-digest") else { return };
+        let task = if entry.interval == 0 && (entry.task == Task::MigrateFrom || entry.is_probe()) {
+            Task::Start.as_str()
+        } else {
+            entry.name
+        };
+        let params = self.digest_parameters(rsc, node, task, entry.interval);
+        let restart_list = entry
+            .xml
+            .attr("op-force-restart")
+            .or_else(|| entry.xml.attr("op-restart-digest").map(|_| ""));
+        if digest(&params) == recorded || only_secrets_differ(entry, &params) {
+            return;
+        }
+        if let (Some(name_list), Some(recorded_restart)) =
+            (restart_list, entry.xml.attr("op-restart-digest"))
+        {
+            let names: Vec<&str> = name_list.split_whitespace().collect();
+            let mut restart = params.clone();
+            let has_restart_list = entry.xml.attr("op-force-restart").is_some();
+            if has_restart_list {
+                // A reload cannot apply operation-specific parameters.
+                let op_params = self.op_parameters(rsc, task, entry.interval);
+                restart.retain(|name, _| {
+                    names.contains(&name.as_str()) || op_params.contains_key(name)
+                });
+            }
+            restart.remove("CRM_meta_timeout");
+            if digest(&restart) != recorded_restart {
+                return self.handle_parameter_change(rsc, node, entry, false);
+            }
+            return self.handle_parameter_change(rsc, node, entry, true);
+        }
+        self.handle_parameter_change(rsc, node, entry, false);
+    }
+
+    fn handle_parameter_change(
+        &mut self,
+        rsc: RscIx,
+        node: NodeIx,
+        entry: &HistoryEntry<'a>,
+        reloadable: bool,
+    ) {
+        if self.fail_count(rsc, node, true) > 0 {
+            self.schedule_clear_failcount(rsc, node, "action definition changed");
+        }
+        let managed = self.status[rsc].managed;
+        if entry.interval > 0 {
+            for action in self.find_actions(rsc, Task::Monitor, entry.interval) {
+                if self.actions[action].node == Some(node) {
+                    self.actions[action].reschedule = true;
+                }
+            }
+            // If the change needs a restart, the digest of the start operation shows it too.
+            return;
+        }
+        if !managed {
+            return;
+        }
+        if entry.op_status == -1 {
+            self.redefinitions[rsc].restart_reason = Some("");
+            return;
+        }
+        self.require_unfencing(rsc, None, "Device parameters changed");
+        if reloadable && !self.rscs[rsc].is_fence_device {
+            self.request_reload(rsc, node);
+            return;
+        }
+        self.require_restart(rsc);
+    }
+
+    fn require_restart(&mut self, rsc: RscIx) {
+        self.redefinitions[rsc].restart_reason = Some("resource definition change");
+    }
+
+    fn request_reload(&mut self, rsc: RscIx, node: NodeIx) {
+        self.redefinitions[rsc].reload_on = Some(node);
+    }
+
+    /// Must run after placement, because a move or restart supersedes the reload.
+    pub(crate) fn create_reloads(&mut self) {
+        for rsc in self.rscs.keys() {
+            let Some(node) = self.redefinitions[rsc].reload_on else { continue };
+            let superseded = self.placement[rsc].assigned_node != Some(node)
+                || self.status[rsc].failed
+                || self.redefinitions[rsc].restart_reason.is_some()
+                || !self.status[rsc].managed;
+            if superseded
+                || self
+                    .find_actions(rsc, Task::Start, 0)
+                    .iter()
+                    .any(|action| !self.actions[*action].optional)
+            {
+                continue;
+            }
+            let reload = self.ensure_op(rsc, Task::Reload, 0, Some(node), false);
+            let cancels = flag::ORDERED | flag::THEN_CANCELS_FIRST;
+            self.add_order(
+                OrderEndpoint::Action(reload),
+                OrderEndpoint::Operation(rsc, Task::Stop, 0),
+                cancels,
+            );
+            self.add_order(
+                OrderEndpoint::Action(reload),
+                OrderEndpoint::Operation(rsc, Task::Demote, 0),
+                cancels,
+            );
+        }
+    }
+
+    /// Does nothing if this is already scheduled for the resource and node.
+    pub(crate) fn schedule_clear_failcount(
+        &mut self,
+        rsc: RscIx,
+        node: NodeIx,
+        reason: &'static str,
+    ) {
+        let name = &self.rscs[rsc].id;
+        let key = format!("{name}_clear_failcount_0");
+        if self.find_action(rsc, Task::ClearFailcount, Some(node)).is_some() {
+            return;
+        }
+        let mut action = Self::new_action(key, Task::ClearFailcount);
+        action.rsc = Some(rsc);
+        action.node = Some(node);
+        action.reason = Some(reason.to_owned());
+        action.meta.push(("op_no_wait".into(), "true".into()));
+        action.runnable = self.status[node].online || !self.nodes[node].is_remote();
+        let ix = self.actions.push(action);
+        self.rsc_actions[rsc.0 as usize].push(ix);
+        if self.status[rsc].removed {
+            self.add_order(
+                OrderEndpoint::Action(ix),
+                OrderEndpoint::Operation(rsc, Task::Stop, 0),
+                flag::ORDERED,
+            );
+        }
+    }
+
+    /// Schedules the deletion of history and fail counts for resources that are no longer
+    /// configured.
+    pub(crate) fn clean_up_orphans(&mut self) {
+        for rsc in self.rscs.keys() {
+            let resource = &self.rscs[rsc];
+            if !self.status[rsc].removed
+                || resource.kind != ResourceKind::Primitive
+                || resource.instance.is_some()
+            {
+                continue;
+            }
+            for node in self.nodes.keys() {
+                let counts = &self.nodes[node].fail_counts;
+                let failed = counts.iter().any(|f| f.resource == self.rscs[rsc].id && f.count != 0);
+                if failed && self.status[rsc].managed && self.status[node].online {
+                    self.schedule_clear_failcount(rsc, node, "it is orphaned");
+                }
+            }
+            if !self.status[rsc].managed {
+                continue;
+            }
+            for (node, _) in self.rscs[rsc].history.clone() {
+                if self.nodes[node].maintenance || self.status.is_usable(self, node) {
+                    self.schedule_resource_delete(rsc, node, false);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Selects the best node for a primitive and records the assignment.
+
+use crate::arena::{NodeIx, RscIx};
+use crate::assign::Placer;
+use crate::model::{Role, ScoreRow};
+use crate::score_row::{ChoiceReason, NodeChoice};
+
+impl Placer<'_, '_> {
+    /// `prefer` wins if it is usable and scores no less than the best node.
+    pub(crate) fn assign_best_node(
+        &mut self,
+        rsc: RscIx,
+        prefer: Option<NodeIx>,
+    ) -> Option<NodeIx> {
+        let mut scores = self.placement[rsc].scores.clone();
+        let most_capacity = self.ban_nodes_without_capacity(rsc, &mut scores);
+        let prefer = prefer.or(most_capacity);
+        let active = self.placement_view().current_node(rsc);
+        let nodes = self.placement_view().sorted_nodes(&scores, active);
+        let score = |n: NodeIx| scores[n.0 as usize].score;
+        if let (Some(preferred), Some(best)) = (prefer, nodes.first().copied()) {
+            let listed = scores[preferred.0 as usize].is_allowed;
+            if listed
+                && score(preferred) >= 0
+                && score(preferred) >= score(best)
+                && self.is_node_usable(preferred)
+            {
+                self.record_choice(rsc, &scores, active, &nodes, ChoiceReason::InstanceKept);
+                self.set_assignment(rsc, Some(preferred), false, true);
+                return self.placement[rsc].assigned_node;
+            }
+        }
+        let mut chosen = nodes.first().copied();
+        let mut verdict = ChoiceReason::BestRanked;
+        if let (Some(best), Some(running)) = (chosen, active) {
+            // The current node wins a tie between positive scores, except for instances of a unique
+            // clone, which spread out.
+            let spread = self.rscs[rsc].parent.is_some_and(|p| self.rscs[p].unique);
+            if !spread
+                && score(best) > 0
+                && self.is_node_usable(best)
+                && self.is_node_usable(running)
+                && scores[running.0 as usize].is_allowed
+                && score(running) == score(best)
+            {
+                chosen = Some(running);
+                verdict = ChoiceReason::CurrentNode;
+            }
+        }
+        self.record_choice(rsc, &scores, active, &nodes, verdict);
+        self.set_assignment(rsc, chosen, false, true);
+        self.placement[rsc].assigned_node
+    }
+
+    /// Saves the comparison results for explanations now, because later assignments change the load
+    /// and capacity that nodes are compared by.
+    fn record_choice(
+        &mut self,
+        rsc: RscIx,
+        scores: &ScoreRow,
+        active: Option<NodeIx>,
+        nodes: &[NodeIx],
+        verdict: ChoiceReason,
+    ) {
+        let Some((best, others)) = nodes.split_first() else {
+            self.placement[rsc].choice = Some(NodeChoice {
+                reason: ChoiceReason::NoNodeAvailable,
+                outranked_nodes: Vec::new(),
+            });
+            return;
+        };
+        let lost = others
+            .iter()
+            .map(|other| {
+                (*other, self.placement_view().compare_nodes(scores, active, *best, *other).1)
+            })
+            .collect();
+        let verdict = if self.placement_view().is_node_available(scores, *best) {
+            verdict
+        } else {
+            ChoiceReason::NoNodeAvailable
+        };
+        self.placement[rsc].choice = Some(NodeChoice { reason: verdict, outranked_nodes: lost });
+    }
+
+    /// An unusable or banned node is treated as `None` unless `force` is set.
+    pub(crate) fn set_assignment(
+        &mut self,
+        rsc: RscIx,
+        node: Option<NodeIx>,
+        force: bool,
+        stop_if_fail: bool,
+    ) {
+        let eligible = node.filter(|n| {
+            let entry = self.placement[rsc].scores[n.0 as usize];
+            force || (self.is_node_usable(*n) && entry.is_allowed && entry.score >= 0)
+        });
+        if eligible.is_none() && !stop_if_fail {
+            return;
+        }
+        self.unassign_keeping_role(rsc);
+        let placement = &mut self.placement[rsc];
+        placement.provisional = false;
+        let Some(node) = eligible else {
+            placement.next_role = Role::Stopped;
+            placement.role_set_by_assignment = false;
+            return;
+        };
+        self.placement.assign(self.facts, rsc, node);
+    }
+
+    fn unassign_keeping_role(&mut self, rsc: RscIx) {
+        if self.placement[rsc].assigned_node.is_some() {
+            let role = self.placement[rsc].next_role;
+            self.placement.unassign(self.facts, rsc);
+            self.placement[rsc].next_role = role;
+        }
+    }
+}

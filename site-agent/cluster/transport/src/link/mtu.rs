@@ -1,0 +1,162 @@
+//! Path MTU discovery by probing.
+//!
+//! The sockets forbid IP fragmentation, so a datagram that is too large is dropped. If no router
+//! reports that, or the report is lost, small packets still arrive. This is a *black hole*: the
+//! ring would see a healthy neighbour that never answers.
+//!
+//! Small pings alone decide whether a path is up. In addition, we send pings of the next larger
+//! size, to see whether it arrives. Now and then we also send one of the current size, to see
+//! whether that still works.
+
+use tierce_ring::Time;
+
+use crate::limits::{
+    MAX_MTU_PROBE_ATTEMPTS, MTU_PROBE_RETRY_DELAY, MTU_PROBE_SIZES, PINGS_PER_MTU_CHECK,
+    SAFE_DATAGRAM_BYTES,
+};
+
+#[derive(Clone, Copy, Debug)]
+struct MtuProbe {
+    size: usize,
+    /// The sequence number of the probe's first ping. An echo of it or of a later one confirms the
+    /// size.
+    first_seq: u32,
+    attempts: u8,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct MtuPoll {
+    /// The caller should send an extra ping that is padded to this many bytes.
+    pub(crate) probe_size: Option<usize>,
+    /// A size that used to work, and has just been abandoned.
+    pub(crate) black_hole_size: Option<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct MtuDiscovery {
+    /// The largest UDP payload that is believed to arrive.
+    current_size: usize,
+    probe: Option<MtuProbe>,
+    pings_since_ack: u8,
+    has_sent_large: bool,
+    /// After a failed probe, no larger size is tried before this time.
+    retry_at: Option<Time>,
+}
+
+impl Default for MtuDiscovery {
+    fn default() -> Self {
+        Self {
+            current_size: SAFE_DATAGRAM_BYTES,
+            probe: None,
+            pings_since_ack: 0,
+            has_sent_large: false,
+            retry_at: None,
+        }
+    }
+}
+
+impl MtuDiscovery {
+    pub(crate) fn current_size(&self) -> usize {
+        self.current_size
+    }
+
+    /// Call with each periodic ping of a path that is up. `next_seq` is the sequence number that a
+    /// probe would get.
+    pub(crate) fn poll_probe(&mut self, now: Time, next_seq: u32) -> MtuPoll {
+        self.pings_since_ack = self.pings_since_ack.saturating_add(1);
+        let mut black_hole_size = None;
+        if let Some(probe) = self.probe.filter(|q| q.attempts >= MAX_MTU_PROBE_ATTEMPTS) {
+            black_hole_size = (probe.size <= self.current_size).then(|| self.reset_to_safe_size());
+            self.probe = None;
+            self.retry_at = Some(now + MTU_PROBE_RETRY_DELAY);
+        }
+        if self.probe.is_none() {
+            let larger = MTU_PROBE_SIZES.into_iter().find(|size| *size > self.current_size);
+            let larger = larger.filter(|_| self.retry_at.is_none_or(|at| now >= at));
+            let due = self.has_sent_large || self.pings_since_ack >= PINGS_PER_MTU_CHECK;
+            let check =
+                (self.current_size > SAFE_DATAGRAM_BYTES && due).then_some(self.current_size);
+            let size = larger.or(check);
+            self.probe = size.map(|size| MtuProbe { size, first_seq: next_seq, attempts: 0 });
+        }
+        let probe = self.probe.as_mut().map(|probe| {
+            probe.attempts += 1;
+            probe.size
+        });
+        MtuPoll { probe_size: probe, black_hole_size }
+    }
+
+    /// Sending more than the safe size triggers a check of the current size at the next poll.
+    pub(crate) fn record_sent(&mut self, size: usize) {
+        self.has_sent_large |= size > SAFE_DATAGRAM_BYTES;
+    }
+
+    /// `seq` is the last probe that the peer has received.
+    pub(crate) fn handle_probe_ack(&mut self, seq: u32) {
+        if let Some(probe) = self.probe.filter(|probe| seq >= probe.first_seq) {
+            self.current_size = self.current_size.max(probe.size);
+            self.probe = None;
+            (self.pings_since_ack, self.has_sent_large) = (0, false);
+        }
+    }
+
+    /// Falls back to the size that every path carries. Returns the size that is given up.
+    pub(crate) fn reset_to_safe_size(&mut self) -> usize {
+        std::mem::replace(&mut self.current_size, SAFE_DATAGRAM_BYTES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates `pings` intervals on a path that carries `path_mtu` bytes. Returns the abandoned
+    /// sizes.
+    fn run_probes(
+        mtu: &mut MtuDiscovery,
+        path_mtu: usize,
+        pings: u32,
+        seq: &mut u32,
+    ) -> Vec<usize> {
+        let now = Time::from_nanos(1);
+        let mut abandoned = Vec::new();
+        for _ in 0..pings {
+            *seq += 1;
+            let MtuPoll { probe_size, black_hole_size } = mtu.poll_probe(now, *seq);
+            abandoned.extend(black_hole_size);
+            if probe_size.is_some_and(|probe_size| probe_size <= path_mtu) {
+                mtu.handle_probe_ack(*seq);
+            }
+        }
+        abandoned
+    }
+
+    #[test]
+    fn black_hole_on_busy_path_is_reported_once() {
+        let (mut mtu, mut seq) = (MtuDiscovery::default(), 0);
+        assert!(run_probes(&mut mtu, 1_472, 10, &mut seq).is_empty());
+        assert_eq!(mtu.current_size(), 1_452);
+        assert!(run_probes(&mut mtu, 1_472, 100, &mut seq).is_empty());
+        // Sending a large datagram triggers the check at once.
+        mtu.record_sent(1_452);
+        let max_pings = u32::from(MAX_MTU_PROBE_ATTEMPTS + 1);
+        assert_eq!(run_probes(&mut mtu, 1_300, max_pings, &mut seq), [1_452]);
+        assert_eq!(mtu.current_size(), SAFE_DATAGRAM_BYTES);
+        assert!(run_probes(&mut mtu, 1_300, 100, &mut seq).is_empty());
+    }
+
+    #[test]
+    fn black_hole_on_idle_path_is_found_by_periodic_check() {
+        let (mut mtu, mut seq) = (MtuDiscovery::default(), 0);
+        run_probes(&mut mtu, 1_472, 10, &mut seq);
+        let max_pings = u32::from(PINGS_PER_MTU_CHECK + MAX_MTU_PROBE_ATTEMPTS + 1);
+        assert_eq!(run_probes(&mut mtu, 1_300, max_pings, &mut seq), [1_452]);
+    }
+
+    #[test]
+    fn jumbo_frames_are_discovered() {
+        let (mut mtu, mut seq) = (MtuDiscovery::default(), 0);
+        run_probes(&mut mtu, 9_000, 3, &mut seq);
+        assert_eq!(mtu.current_size(), 8_952);
+    }
+}

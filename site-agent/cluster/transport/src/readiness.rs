@@ -1,0 +1,36 @@
+//! Waits until a descriptor is readable, without other wake-ups.
+//!
+//! Tokio's own sockets also wake up whenever a packet has been sent, which happens with every
+//! token. Its timers wake up several times before they expire. An idle node would do that all day.
+
+#![allow(unsafe_code)]
+
+use std::io;
+use std::net::UdpSocket;
+use std::os::fd::{AsFd as _, AsRawFd, RawFd};
+
+use nix::sys::timerfd::TimerFd;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+/// Adds the `AsRawFd` implementation that `AsyncFd` requires.
+pub(crate) struct Timer(pub(crate) TimerFd);
+
+impl AsRawFd for Timer {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_fd().as_raw_fd()
+    }
+}
+
+/// A type that owns its descriptor, never changes it, and closes it only when it is dropped.
+pub(crate) trait FdOwner: AsRawFd {}
+impl FdOwner for Timer {}
+impl FdOwner for UdpSocket {}
+
+/// Must be called inside a Tokio runtime.
+pub(crate) fn register_readable<T: FdOwner>(owner: T) -> io::Result<AsyncFd<T>> {
+    // SAFETY: an owner's descriptor stays open and the same until it is dropped, which is after
+    // `AsyncFd` has taken it off the runtime's list.
+    let registered = unsafe { AsyncFd::register_with_interest(owner, Interest::READABLE) };
+    registered.map_err(io::Error::from)
+}

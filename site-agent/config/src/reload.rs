@@ -1,0 +1,127 @@
+//! Compares two configurations to decide which changes a reload may apply.
+//!
+//! Members, lease times and the tenant belong to the whole cluster. Changing them in one file would
+//! make this member disagree with the others. So a reload refuses such a change, and names the
+//! command that makes it for all members. A member's addresses may change; this member then tries
+//! the new ones too. Paths and sockets cannot change, because they are in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tierce_remedy::Verb;
+
+use crate::types::Config;
+
+impl Config {
+    /// Describes each change in `new` that a running agent cannot apply, and how to make it
+    /// instead.
+    pub fn non_reloadable_changes(&self, new: &Config) -> Vec<String> {
+        let mut refused = Vec::new();
+        let mut require_unchanged = |is_unchanged: bool, setting: &str, hint: &str| {
+            if !is_unchanged {
+                refused.push(format!("{setting} may not change while the agent runs; {hint}"));
+            }
+        };
+        let restart = "restart the agent";
+        require_unchanged(self.tenant == new.tenant, "tenant", "set up a new cluster instead");
+        require_unchanged(
+            self.site == new.site,
+            "site",
+            "a member keeps its name: join as a new member",
+        );
+        require_unchanged(self.data == new.data, "data", restart);
+        require_unchanged(self.pki_dir() == new.pki_dir(), "pki", restart);
+        require_unchanged(self.ca_dir == new.ca_dir, "ca", restart);
+        require_unchanged(self.listen == new.listen, "listen", restart);
+        require_unchanged(self.control_socket() == new.control_socket(), "control", restart);
+        require_unchanged(self.metrics_address == new.metrics_address, "metrics", restart);
+        require_unchanged(self.recorder_dir == new.recorder_dir, "recorder", restart);
+        require_unchanged(self.ocf_root == new.ocf_root, "ocf-root", restart);
+        require_unchanged(self.guard == new.guard, "guard", restart);
+        let root = |c: &Config| c.root_ticket().map(|ticket| ticket.name.clone());
+        require_unchanged(root(self) == root(new), "the root ticket", "reboot the machine");
+        // The node process validates changes to its own settings.
+        require_unchanged(self.site_kind() == new.site_kind(), "cluster", restart);
+        require_unchanged(self.node == new.node, "node", restart);
+        require_unchanged(
+            self.timing() == new.timing(),
+            "the lease times (profile, timing)",
+            "change them in the files of all sites, then restart one agent after the other",
+        );
+        let names = |c: &Config| -> Vec<_> {
+            c.founding_plan().members.into_iter().map(|m| (m.name, m.role)).collect()
+        };
+        require_unchanged(
+            names(self) == names(new),
+            "the members",
+            &format!(
+                "they change one at a time (R11): {} or {}",
+                Verb::SitesAdmit,
+                Verb::SitesRemove
+            ),
+        );
+        refused
+    }
+
+    /// Maps each resource that `new` assigns to another ticket to its current ticket.
+    pub fn reassigned_resources(&self, new: &Config) -> BTreeMap<String, String> {
+        let assignments = |config: &Config| -> BTreeMap<_, _> {
+            let tickets = config.tickets.iter();
+            tickets
+                .flat_map(|t| t.resources.iter().map(|r| (r.id.clone(), t.name.clone())))
+                .collect()
+        };
+        let (old, new) = (assignments(self).into_iter(), assignments(new));
+        old.filter(|(id, ticket)| new.get(id).is_some_and(|other| other != ticket)).collect()
+    }
+
+    pub fn freeze_policy_tickets(&self) -> BTreeSet<String> {
+        self.tickets.iter().filter(|t| t.has_freeze_policy()).map(|t| t.name.clone()).collect()
+    }
+
+    /// Includes added and removed tickets. Used only for the response to a reload.
+    pub fn changed_tickets(&self, new: &Config) -> Vec<String> {
+        let mut names: Vec<String> =
+            self.tickets.iter().chain(&new.tickets).map(|t| t.name.clone()).collect();
+        names.sort();
+        names.dedup();
+        names.retain(|n| self.ticket(n) != new.ticket(n));
+        names
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::{config_with_edit, valid_config};
+
+    #[test]
+    fn cluster_wide_and_in_use_settings_are_not_reloadable() {
+        let current = config_with_edit("tenant", "tenant");
+        for (from, to, expected) in [
+            ("profile = \"metro-fast\"", "profile = \"lan\"", "lease times"),
+            ("name = \"rome\"", "name = \"lyon\"", "R11"),
+            ("\"0.0.0.0:7800\"", "\"0.0.0.0:7802\"", "listen may not change"),
+            ("\"/var/lib/tierce\"", "\"/srv\"", "data may not change"),
+            ("profile", "cluster = {}\nprofile", "cluster may not change"),
+            ("profile", "ca = \"/etc/tierce/ca\"\nprofile", "ca may not change"),
+        ] {
+            let refused = current.non_reloadable_changes(&config_with_edit(from, to));
+            assert!(refused.iter().any(|r| r.contains(expected)), "{to}: {refused:?}");
+        }
+    }
+
+    #[test]
+    fn resources_policy_and_member_addresses_are_reloadable() {
+        let current = valid_config();
+        for (from, to) in [
+            ("id = \"dummy\"", "id = \"d2\""),
+            ("mode = \"auto\"", "mode = \"manual\""),
+            ("zurich.example", "192.0.2.7"),
+        ] {
+            assert!(current.non_reloadable_changes(&config_with_edit(from, to)).is_empty(), "{to}");
+        }
+        let other = config_with_edit("id = \"dummy\"", "id = \"d2\"");
+        assert_eq!(current.changed_tickets(&other), ["web"]);
+        assert_eq!(current.changed_tickets(&config_with_edit("300ms", "200ms")), ["web"]);
+        assert!(current.changed_tickets(&valid_config()).is_empty());
+    }
+}

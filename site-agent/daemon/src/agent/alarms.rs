@@ -1,0 +1,133 @@
+//! Raises alarms, dumps the flight recorder, and publishes the results of starts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::ids::{TicketId, TicketName};
+use tierce_ticket::member::Alarm;
+use tierce_ticket::report::{Fault, StartReport, TicketUpdate};
+use tokio::sync::mpsc;
+
+use super::Agent;
+use crate::limits::{
+    MAX_PENDING_DUMPS, MAX_START_REPORT_ATTEMPTS, MEMBER_LIVENESS_TIMEOUT, MIN_FREE_BYTES_FOR_DUMP,
+};
+
+/// Dumps the flight recorder, one dump at a time. Failures come in bursts, and a thread for each
+/// would use more memory than the rest of the agent.
+pub(super) fn spawn_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
+    let (request_tx, mut request_rx) = mpsc::channel::<String>(MAX_PENDING_DUMPS);
+    tokio::spawn(async move {
+        while let Some(reason) = request_rx.recv().await {
+            // The ledger needs the last free space more than a dump does.
+            let disk = dir.parent().and_then(|data| nix::sys::statvfs::statvfs(data).ok());
+            let free = disk.filter(|disk| disk.blocks() > 0);
+            if free
+                .is_some_and(|d| d.blocks_available() * d.fragment_size() < MIN_FREE_BYTES_FOR_DUMP)
+            {
+                tracing::warn!(reason, "flight recording not saved: the disk is nearly full");
+                continue;
+            }
+            let dir = dir.clone();
+            let dump = tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
+            match dump.await {
+                Ok(Ok(path)) => {
+                    tracing::info!(path = %path.display(), "flight recording saved");
+                }
+                Ok(Err(e)) => tracing::debug!("the flight recorder was not copied: {e}"),
+                Err(e) => tracing::debug!("the flight recorder was not copied: {e}"),
+            }
+        }
+    });
+    request_tx
+}
+
+impl Agent {
+    /// `reason` becomes part of the dump's file name.
+    pub(super) fn raise_alarm_with_dump(&self, reason: &str, text: String) {
+        tracing::warn!("{text}");
+        self.record_incident(reason, text);
+    }
+
+    /// Raises an alarm and saves the flight recording, for a fault that is already in the log.
+    pub(super) fn record_incident(&self, reason: &str, text: String) {
+        self.shared.record_alarm(text);
+        if self.dump_requests.try_send(reason.to_owned()).is_err() {
+            tracing::debug!("the flight recorder was not copied: copies wait already");
+        }
+    }
+
+    pub(super) fn handle_member_alarm(&self, alarm: &Alarm) {
+        let reason = match alarm {
+            Alarm::TicketsMoved { tickets, more, .. } => match &tickets[..] {
+                [ticket] if *more == 0 => format!("moved-{ticket}"),
+                _ => "moved-several".to_owned(),
+            },
+            Alarm::WallClockSkew { .. } | Alarm::ConfigMismatch { .. } => {
+                return self.shared.record_alarm(alarm.to_string());
+            }
+            Alarm::VoterClockDrift { .. } | Alarm::LocalClockDistrusted(_) => "clock".to_owned(),
+            _ => "member".to_owned(),
+        };
+        self.record_incident(&reason, alarm.to_string());
+    }
+
+    // ----- start results ------------------------- -----------------------------------------------
+
+    /// Records the result locally. Writes it to the ledger if the start failed or an operator may
+    /// be waiting for it.
+    pub(super) fn publish_start_result(&mut self, ticket: TicketId, report: &StartReport) {
+        self.shared.state().start_reports.insert(ticket, report.clone());
+        // Always report a failure, because other sites show it.
+        if self.unreported_grants.get(&ticket) != Some(&report.term) && report.result.is_ok() {
+            return;
+        }
+        self.unreported_grants.remove(&ticket);
+        let Ok(name) = self.shared.ticket_name(ticket).parse::<TicketName>() else { return };
+        let result = TicketUpdate::Start(Some(report.clone()));
+        let (shared, permits) = (self.shared.clone(), self.ledger_command_permits.clone());
+        let mut secrets = self.redactor.clone();
+        tokio::spawn(async move {
+            let Ok(_permit) = permits.acquire_owned().await else { return };
+            // Publish the fault first. A waiting command must not see "running" before
+            // "unreachable".
+            let unreachable =
+                shared.local_fault(name.as_str()).await.filter(Fault::cuts_off_clients);
+            let unreachable = unreachable
+                .map(|f| f.for_ledger(|reason| Arc::make_mut(&mut secrets).redact_text(reason)));
+            let unreachable = unreachable.map(|fault| TicketUpdate::Fault(Some(fault)));
+            for update in unreachable.into_iter().chain([result]) {
+                let command = Command::record_ticket(&name, &shared.member_name, update);
+                for _ in 0..MAX_START_REPORT_ATTEMPTS {
+                    let outcome = shared.member.execute_command(command.clone()).await;
+                    if matches!(outcome, Outcome::Done { .. }) {
+                        break;
+                    }
+                    tracing::warn!(
+                        ticket = %name,
+                        reason = %outcome,
+                        "cannot report the start result to the other sites"
+                    );
+                }
+            }
+        });
+    }
+
+    // ----- the service manager's watchdog --------------------------------------------------------
+
+    /// Feeds the watchdog only after the member has answered, so a stuck member counts as a hang.
+    pub(super) fn feed_watchdog(&self) {
+        if sd_notify::watchdog_enabled().is_none() {
+            return;
+        }
+        let member = self.shared.member.clone();
+        tokio::spawn(async move {
+            let response =
+                tokio::time::timeout(MEMBER_LIVENESS_TIMEOUT, member.inspect(|_, _| ())).await;
+            if matches!(response, Ok(Some(()))) {
+                super::startup::notify_systemd(&[sd_notify::NotifyState::Watchdog]);
+            }
+        });
+    }
+}

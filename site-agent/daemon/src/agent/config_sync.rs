@@ -1,0 +1,313 @@
+//! Keeps the tickets in the ledger in line with those in the file.
+//!
+//! Only the first site by name creates tickets that are in the file but not in the ledger. So two
+//! files that differ do not overwrite each other in turn. A policy that differs only raises an
+//! alarm. The ledger's policy applies until a command or a reload changes it.
+//!
+//! The lease times follow the files as well, once all sites have the same ones.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tierce_api::finding::Finding;
+use tierce_config::{Config, TicketConfig};
+use tierce_executor::protection::ProtectionAssessment;
+use tierce_remedy::{Tierce, Verb, remedy};
+use tierce_ticket::command::{Command, Outcome, RefusalCode};
+use tierce_ticket::entry::Policy;
+use tierce_ticket::ids::{MemberName, TicketName};
+use tierce_ticket::member::{Input, Member, MemberSettings as Settings, Participation};
+use tierce_ticket::registry::Registry;
+use tierce_ticket::timing::Timing;
+use tokio::task::JoinSet;
+
+use super::Agent;
+use super::startup::peer_addresses;
+use crate::authority::parse_tenant;
+use crate::backend::ReloadError;
+use crate::limits::MAX_COMMANDS_IN_FLIGHT;
+use crate::report::build_redactor;
+use crate::runner::LocalTicketStatus;
+use crate::shared::AgentContext;
+
+/// Settings of the configuration file that are missing or different in the ledger.
+struct ConfigDiff {
+    missing_tickets: Vec<(TicketName, Policy)>,
+    mismatched_policies: Vec<TicketName>,
+    /// Set only if all sites are configured with this timing and the ledger has another.
+    new_timing: Option<Timing>,
+}
+
+fn diff_tickets(registry: &Registry, configured: Vec<(TicketName, Policy)>) -> ConfigDiff {
+    let mut diff = ConfigDiff {
+        missing_tickets: Vec::new(),
+        mismatched_policies: Vec::new(),
+        new_timing: None,
+    };
+    for (name, policy) in configured {
+        match registry.ticket_by_name(&name) {
+            None => diff.missing_tickets.push((name, policy)),
+            Some(t) if t.policy != policy => diff.mismatched_policies.push(name),
+            Some(_) => {}
+        }
+    }
+    diff
+}
+
+impl Agent {
+    /// Compares the file with the ledger. Creates missing tickets if that is this site's job.
+    pub(super) fn sync_tickets(&mut self) {
+        if self.is_ticket_sync_running.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.is_ticket_sync_due = false;
+        let (shared, syncing) = (self.shared.clone(), self.is_ticket_sync_running.clone());
+        let (reported, needs_retry) =
+            (self.reported_policy_mismatches.clone(), self.needs_ticket_sync_retry.clone());
+        tokio::spawn(async move {
+            if let Some(diff) = diff_against_ledger(&shared).await {
+                for name in &diff.mismatched_policies {
+                    let is_new = reported
+                        .lock()
+                        .unwrap_or_else(std::sync::PoisonError::into_inner)
+                        .insert(name.to_string());
+                    if is_new {
+                        shared.raise_alarm(format!(
+                            "the policy of {name} in the ledger differs from this site's file; \
+                             reload after a change, or {}",
+                            Tierce::TicketsSet(&name)
+                        ));
+                    }
+                }
+                let timing_settled = match diff.new_timing {
+                    Some(timing) => commit_timing(&shared, timing).await,
+                    None => true,
+                };
+                if !commit_policies(&shared, diff.missing_tickets).await || !timing_settled {
+                    needs_retry.store(true, Ordering::Release);
+                }
+            }
+            syncing.store(false, Ordering::Release);
+        });
+    }
+
+    /// Applies the configuration file and returns a summary for the operator.
+    pub(super) async fn reload_config(&mut self) -> Result<String, ReloadError> {
+        let new = Config::load(&self.shared.config_path).map_err(Box::new)?;
+        let old = self.shared.config();
+        let refused = old.non_reloadable_changes(&new);
+        if !refused.is_empty() {
+            return Err(ReloadError::UnsupportedChanges(refused));
+        }
+        let tenant = parse_tenant(&new)?;
+        let runs = self.shared.runner.view().await.tickets;
+        let is_removed = |(name, run): &(&String, &LocalTicketStatus)| {
+            run.is_active() && new.ticket(name).is_none()
+        };
+        if let Some((name, _)) = runs.iter().find(is_removed) {
+            return Err(ReloadError::TicketRemoved(name.clone()));
+        }
+        for (resource, name) in old.reassigned_resources(&new) {
+            let ticket = name.parse().ok();
+            let may_run = self.shared.member.inspect(move |member, _| {
+                let ticket =
+                    member.registry().and_then(|registry| registry.ticket_by_name(&ticket?));
+                ticket.is_some_and(|t| t.holder().is_some() || t.missing_proof().is_some())
+            });
+            if may_run.await != Some(false)
+                || runs.get(&name).is_some_and(LocalTicketStatus::is_active)
+            {
+                return Err(ReloadError::ResourceReassigned { resource, ticket: name });
+            }
+        }
+        self.check_freeze_changes(&new, &runs).await?;
+        let regression =
+            |t: &TicketConfig| find_protection_regression(&old, &new, t, runs.get(&t.name));
+        if let Some(finding) = new.tickets.iter().find_map(regression) {
+            return Err(ReloadError::Unprotected(finding));
+        }
+        let active = runs.iter().filter(|(_, run)| run.is_active());
+        let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
+        self.shared.runner.backend().reload_config(&old, &new, &active).await?;
+        crate::authority::withdraw_stale_invitations(&new);
+        let sent = self.shared.member.try_send_input(Input::ConfigReloaded(new.digest()));
+        sent.map_err(|_| ReloadError::MemberBusy)?;
+        let mut messages = Vec::new();
+        if peer_addresses(&old) != peer_addresses(&new) {
+            let sent = self.shared.member.set_peer_addresses(peer_addresses(&new));
+            sent.map_err(|_| ReloadError::AddressesNotApplied)?;
+            let next = remedy!(
+                "only if you cannot change the file of some site: {}",
+                Tierce::SitesAdmit(&"NAME")
+            );
+            messages.push(format!("this site uses the new addresses; {next}"));
+        }
+        self.shared.runner.reconfigure(new.tickets.clone(), self.timing);
+        // The runner handles commands first, so without this wait a start could overtake the
+        // settings.
+        self.shared.runner.view().await;
+        self.freeze_policy_tickets = new.freeze_policy_tickets();
+        let changed = old.changed_tickets(&new);
+        if !changed.is_empty() {
+            messages.push(format!("settings of {} apply at their next start", changed.join(", ")));
+        }
+        let before = old.ticket_policies();
+        let mut policies = new.ticket_policies();
+        policies.retain(|p| before.iter().any(|b| b.0 == p.0) && !before.contains(p));
+        if !policies.is_empty() {
+            let names: Vec<&str> = policies.iter().map(|(n, _)| n.as_str()).collect();
+            messages
+                .push(format!("the policy of {} is being written to the ledger", names.join(", ")));
+        }
+        if old.digest() != new.digest() {
+            messages.push("the other sites' files must match: reload them too".to_owned());
+        }
+        match self.shared.host.link().reload_tenant(&tenant) {
+            Ok(_) => messages.push("the certificate was reloaded".to_owned()),
+            Err(e) => messages.push(format!("the certificate was not reloaded: {e}")),
+        }
+        self.retry_blocked_tickets(|_, _| true);
+        if let Err(e) = new.save_in_use_copy() {
+            tracing::warn!("cannot save the active configuration: {e}");
+        }
+        self.redactor = Arc::new(build_redactor(&new));
+        self.shared.set_config(new);
+        crate::alerts::configure_hooks(&self.shared);
+        self.load_fence_devices();
+        self.reported_policy_mismatches
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+            .clear();
+        self.report_readiness();
+        self.is_ticket_sync_due = true;
+        let shared = self.shared.clone();
+        tokio::spawn(async move {
+            if !commit_policies(&shared, policies).await {
+                shared.raise_alarm(format!(
+                    "the ledger has not confirmed the policies of the reloaded file; once \
+                     this site has a majority: {}",
+                    Verb::TicketsSet
+                ));
+            }
+        });
+        Ok(format!("the configuration was reloaded; {}", messages.join("; ")))
+    }
+}
+
+/// Reports the resources that `ticket` of the `new` file would leave unprotected (C5).
+fn find_protection_regression(
+    old: &Config,
+    new: &Config,
+    ticket: &TicketConfig,
+    run: Option<&LocalTicketStatus>,
+) -> Option<Finding> {
+    let mut planned = new.assess_protection(ticket);
+    let Some((run, before)) = run.and_then(|run| Some((run, old.ticket(&ticket.name)?))) else {
+        return planned.regression_from(&ProtectionAssessment::default());
+    };
+    let (current, timing) = (&run.assessment, new.timing());
+    // Only a policy that the file changes goes to the ledger.
+    if before.policy(&timing) == ticket.policy(&timing) {
+        (planned.policy.mode, planned.policy.regrant) =
+            (current.policy.mode, current.policy.regrant);
+    }
+    let in_file = planned.regression_from(current);
+    // Running resources keep their settings until their next start, and a cluster's resources are
+    // not in the file.
+    let keeps_inventory =
+        run.is_active() || (before.resources == ticket.resources && !before.has_freeze_policy());
+    planned.inventory.clone_from(&current.inventory);
+    in_file.or_else(|| planned.regression_from(current).filter(|_| keeps_inventory))
+}
+
+/// The changes that this site must make. `None` if that is another site's job or there is no
+/// majority.
+async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
+    let (config, local_site) = (shared.config(), shared.member_name.clone());
+    let (configured, timing) = (config.ticket_policies(), config.timing());
+    let is_responsible = shared.member.inspect(move |member, _| {
+        let first = member
+            .registry()
+            .is_some_and(|registry| registry.site_names().first() == Some(&local_site));
+        first && *member.participation() == Participation::Active && member.leader().is_some()
+    });
+    if is_responsible.await != Some(true) {
+        return None;
+    }
+    // An old registry could lack existing tickets, whose policy would then be reset.
+    if !matches!(shared.member.execute_command(Command::Read).await, Outcome::Done { .. }) {
+        return None;
+    }
+    let compared = shared.member.inspect(move |member, _| {
+        let registry = member.registry()?;
+        let ledger_timing = member.ledger()?.configuration().0.timing;
+        let timing = Some(timing)
+            .filter(|timing| *timing != ledger_timing && all_site_configs_match(member, registry));
+        Some(ConfigDiff { new_timing: timing, ..diff_tickets(registry, configured) })
+    });
+    compared.await.flatten()
+}
+
+/// Compares configuration digests. A site whose digest is unknown counts as a mismatch.
+pub(super) fn all_site_configs_match(member: &Member, registry: &Registry) -> bool {
+    let Settings { name, config_digest: digest, .. } = member.settings();
+    let same =
+        |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.config_digest == *digest);
+    registry.site_names().iter().all(|site| site == name || same(site))
+}
+
+/// Returns false if the outcome is unknown and must be checked again.
+async fn commit_timing(shared: &Arc<AgentContext>, timing: Timing) -> bool {
+    match shared.member.execute_command(Command::SetTiming(timing)).await {
+        Outcome::Done { .. } => {
+            tracing::info!(
+                promise_ms = timing.promise.as_millis() as u64,
+                "new lease timing applied"
+            );
+            true
+        }
+        Outcome::Refused(refusal) if refusal.code == RefusalCode::Unsafe => {
+            shared.raise_alarm(format!("the lease times of the files are not in force: {refusal}"));
+            true
+        }
+        outcome => {
+            tracing::info!(reason = %outcome, "new lease timing not applied yet; will retry");
+            false
+        }
+    }
+}
+
+/// Commits with bounded concurrency. Returns false if a retry is needed, because there was no
+/// quorum or an outcome is unknown.
+async fn commit_policies(shared: &Arc<AgentContext>, policies: Vec<(TicketName, Policy)>) -> bool {
+    let (mut in_flight, mut all_settled) = (JoinSet::new(), true);
+    for (name, policy) in policies {
+        while in_flight.len() >= MAX_COMMANDS_IN_FLIGHT {
+            all_settled &= matches!(in_flight.join_next().await, Some(Ok(true)));
+        }
+        let shared = shared.clone();
+        in_flight.spawn(async move {
+            let command = Command::SetTicket { name: name.clone(), policy };
+            match shared.member.execute_command(command).await {
+                Outcome::Done { .. } => tracing::debug!(ticket = %name, "ticket configured"),
+                Outcome::Refused(refusal) if refusal.code == RefusalCode::NoQuorum => return false,
+                Outcome::Refused(refusal) => {
+                    shared.raise_alarm(format!("ticket {name} was not set: {refusal}"))
+                }
+                Outcome::Unknown { reason } => {
+                    tracing::info!(
+                        ticket = %name,
+                        reason = reason,
+                        "ticket not configured yet; will retry"
+                    );
+                    return false;
+                }
+            }
+            true
+        });
+    }
+    while let Some(result) = in_flight.join_next().await {
+        all_settled &= matches!(result, Ok(true));
+    }
+    all_settled
+}

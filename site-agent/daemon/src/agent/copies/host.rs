@@ -1,0 +1,136 @@
+//! Connects the task of a copy with the ledger, and with what runs on its machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tierce_api::control::CopyFacts;
+use tierce_config::Config;
+use tierce_executor::file_lock;
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::data::{CopyStep, DataOp, PromotionRank};
+use tierce_ticket::ids::TicketName;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::node::{NodeCopyHost, query_ring_members};
+use crate::copy_facts::read_copy_facts;
+use crate::data::CopyError;
+use crate::data::primary::PrimaryFiles;
+use crate::limits::{COPY_COMMIT_TIMEOUT, DRIVER_ACTION_TIMEOUT};
+use crate::runner::RunPhase;
+use crate::shared::AgentContext;
+
+/// The environment through which a copy task reaches the ledger.
+#[derive(Clone)]
+pub(super) enum CopyHost {
+    /// A single-machine site, where the member and the runner are in this process.
+    Standalone(Arc<AgentContext>),
+    /// A node of a multi-node site. The member may run in another node's agent.
+    Node(Arc<NodeCopyHost>),
+}
+
+pub(super) struct CopySnapshot {
+    pub(super) facts: CopyFacts,
+    /// The state of the primary on this machine.
+    pub(super) phase: RunPhase,
+}
+
+impl CopyHost {
+    pub(super) fn config(&self) -> Arc<Config> {
+        match self {
+            Self::Standalone(shared) => shared.config(),
+            Self::Node(node) => node.config.get(),
+        }
+    }
+
+    /// The receiver is notified whenever `ticket_snapshot` may have changed.
+    pub(super) fn subscribe(&self) -> watch::Receiver<u64> {
+        match self {
+            Self::Standalone(shared) => shared.change_counter.subscribe(),
+            Self::Node(node) => node.facts_changed.subscribe(),
+        }
+    }
+
+    pub(super) async fn ticket_snapshot(&self, ticket: &TicketName) -> Option<CopySnapshot> {
+        let ticket = ticket.as_str();
+        match self {
+            Self::Standalone(shared) => {
+                let phase = shared.runner.ticket_status(ticket).await?.phase;
+                let facts =
+                    read_copy_facts(shared, vec![ticket.to_owned()]).await.remove(ticket)?;
+                Some(CopySnapshot { facts, phase })
+            }
+            Self::Node(node) => {
+                let files = PrimaryFiles::new(&node.socket, ticket);
+                let phase = if !files.is_promoted() {
+                    RunPhase::Stopped
+                } else if lock_with_timeout(&files.lock, Duration::ZERO).await.is_some() {
+                    RunPhase::Running
+                } else {
+                    RunPhase::Stopping
+                };
+                Some(CopySnapshot { facts: node.cached_facts(ticket)?, phase })
+            }
+        }
+    }
+
+    pub(super) async fn commit_data_op(
+        &self,
+        ticket: &TicketName,
+        op: DataOp,
+    ) -> Result<(), CopyError> {
+        let committed = async {
+            let (name, op) = (ticket.clone(), Box::new(op));
+            match self {
+                Self::Node(node) => node.commit_data_op(name.into(), op).await,
+                Self::Standalone(shared) => {
+                    match shared.member.execute_command(Command::Data { name, op }).await {
+                        Outcome::Done { .. } => Ok(()),
+                        Outcome::Refused(refusal) => Err(CopyError::NotCommitted(refusal.reason)),
+                        Outcome::Unknown { reason } => Err(CopyError::NotCommitted(reason)),
+                    }
+                }
+            }
+        };
+        timeout(COPY_COMMIT_TIMEOUT, committed).await.unwrap_or(Err(CopyError::LedgerTimeout))
+    }
+
+    /// On a node the alarm is only logged. The copy's report carries it to the other members.
+    pub(super) fn raise_alarm(&self, text: String) {
+        match self {
+            Self::Standalone(shared) => shared.raise_alarm(text),
+            Self::Node(_) => tracing::warn!("{text}"),
+        }
+    }
+
+    /// Serializes a start of the store with a demotion by the cluster. The demotion would fail if a
+    /// new server appeared, and the node would be fenced.
+    pub(super) async fn lock_for_start(
+        &self,
+        ticket: &TicketName,
+        step: &CopyStep,
+    ) -> Option<impl Sized + use<>> {
+        let (Self::Node(node), CopyStep::Start) = (self, step) else { return None };
+        lock_with_timeout(
+            &PrimaryFiles::new(&node.socket, ticket.as_str()).lock,
+            DRIVER_ACTION_TIMEOUT,
+        )
+        .await
+    }
+
+    /// The site's cluster places the primary by rank. Does nothing at a single-machine site.
+    pub(super) fn set_rank(&self, ticket: &TicketName, rank: PromotionRank) {
+        if let Self::Node(node) = self {
+            node.set_rank(ticket.as_str(), rank);
+        }
+    }
+
+    /// Returns true if the node is in the ring, or if the ring is unknown. Always false at a
+    /// single-machine site.
+    pub(super) async fn is_node_up(&self, node_name: &str) -> bool {
+        let Self::Node(node) = self else { return false };
+        query_ring_members(&node.socket)
+            .await
+            .is_none_or(|ring| ring.iter().any(|member| member == node_name))
+    }
+}

@@ -1,0 +1,401 @@
+//! The agent of a node in a Pacemaker cluster where another node's agent acts for the site.
+//!
+//! This agent polls the active agent for the tickets that may run and the remaining lease time. Its
+//! own guard watches that deadline, and until then Pacemaker may run dependents here. If the
+//! responses stop, all dependents stop on this node before the lease ends.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tierce_config::{Config, TicketConfig};
+use tierce_link::lease::LeaseClient;
+use tierce_ticket::delegation::DelegatedLease;
+use tierce_ticket::holder::StopReason;
+use tierce_ticket::ids::{Term, TicketId};
+use tierce_ticket::time::HolderTime;
+use tierce_ticket::timing::Timing;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::standby::StandbyServices;
+use super::startup::StartError;
+use super::{ExitAction, SignalAction, Signals};
+use crate::backend::SiteBackend;
+use crate::backend::limits::MAX_FOLLOWER_POLL_INTERVAL;
+use crate::backend::pacemaker::followers::{LeaseRequest, LeaseResponse};
+use crate::limits::FOLLOWER_RECONNECT_DELAY;
+use crate::runner::{Runner, RunnerCommand, RunnerEvent, RunnerOptions, now};
+
+struct TimedResponse {
+    /// The lease counts from this time, because the response may have been delayed.
+    requested_at: HolderTime,
+    response: LeaseResponse,
+}
+
+pub(super) async fn run(
+    backend: Arc<dyn SiteBackend>,
+    config: Config,
+    path: PathBuf,
+    stop_command: Option<Vec<String>>,
+    mut signals: Signals,
+) -> Result<ExitAction, StartError> {
+    let standby =
+        StandbyServices::start(backend.clone(), &config, "crm_mon -1".to_owned(), None).await?;
+    let mut lease = FollowerLease::new(config.timing(), &config.tickets);
+    let mut options = RunnerOptions::with_backend(backend, config.clone(), path);
+    options.stop_command = stop_command;
+    // Only the acting node handles addresses, routes and names.
+    options.config.tickets = config.tickets.iter().map(lease_only_config).collect();
+    let (runner, mut events) = Runner::spawn(options)?;
+    let (request_tx, request_rx) = watch::channel(LeaseRequest::default());
+    let (response_tx, mut response_rx) = mpsc::channel(1);
+    let poller = tokio::spawn(poll_active_agent(config, request_rx, response_tx));
+    loop {
+        let stop_time =
+            lease.next_stop_time().map_or_else(far_future, |at| Instant::now() + at.since(now()));
+        let commands = tokio::select! {
+                    biased;
+                    action = signals.recv() => match action {
+                        SignalAction::Terminate => break,
+                        SignalAction::Reload => {
+                            tracing::warn!("reload ignored: restart the agent on a follower node \
+                                 instead");
+                            continue;
+                        }
+                    },
+                    () = sleep_until(stop_time) => lease.stop_expired_tickets(now()),
+        Some(timed) = response_rx.recv() => lease.handle_response(timed.requested_at, timed.response),
+                    Some(event) = events.recv() => {
+                        lease.handle_runner_event(&event);
+                        Vec::new()
+                    }
+                };
+        for command in commands {
+            runner.send_command(command);
+        }
+        // A follower needs its lease even before Pacemaker has told it its name.
+        let node = runner.backend().follower_name().unwrap_or_default();
+        request_tx.send_replace(LeaseRequest { node, ..lease.build_request() });
+    }
+    poller.abort();
+    // Leave running services to the guard while the lease lasts, so an upgrade interrupts nothing.
+    runner.shutdown().await;
+    standby.stop().await;
+    Ok(ExitAction::Exit(ExitCode::SUCCESS))
+}
+
+fn far_future() -> Instant {
+    Instant::now() + Duration::from_hours(1)
+}
+
+fn lease_only_config(ticket: &TicketConfig) -> TicketConfig {
+    TicketConfig {
+        name: ticket.name.clone(),
+        stop_budget: ticket.stop_budget,
+        loss_policy: ticket.loss_policy,
+        ..TicketConfig::default()
+    }
+}
+
+/// Runs until the receiver of the responses is dropped.
+async fn poll_active_agent(
+    config: Config,
+    request_rx: watch::Receiver<LeaseRequest>,
+    response_tx: mpsc::Sender<TimedResponse>,
+) {
+    let local_member = config.members.iter().filter(|member| member.name == config.site);
+    let addresses: Vec<String> = local_member.flat_map(|member| member.addresses.clone()).collect();
+    let interval = config.timing().renew_interval.min(MAX_FOLLOWER_POLL_INTERVAL);
+    let mut last_error = String::new();
+    loop {
+        // Reopen after each failure, because the certificate may have been replaced.
+        let reason = match LeaseClient::new(&config.pki_dir(), addresses.clone()) {
+            Err(e) => e.to_string(),
+            Ok(mut follower) => loop {
+                let requested_at = now();
+                let payload = serde_json::to_vec(&*request_rx.borrow()).unwrap_or_default();
+                let response = follower.query(&payload).await.map_err(|e| e.to_string());
+                let response = response.and_then(|text| {
+                    serde_json::from_slice(&text).map_err(|e| format!("invalid response: {e}"))
+                });
+                match response {
+                    Ok(response) => {
+                        if !std::mem::take(&mut last_error).is_empty() {
+                            tracing::info!("connected to the active agent of {}", config.site);
+                        }
+                        if response_tx.send(TimedResponse { requested_at, response }).await.is_err()
+                        {
+                            return;
+                        }
+                        sleep(interval.saturating_sub(now().since(requested_at))).await;
+                    }
+                    Err(reason) => break reason,
+                }
+            },
+        };
+        if reason != last_error {
+            tracing::warn!("cannot reach the active agent of {}: {reason}", config.site);
+            last_error = reason;
+        }
+        sleep(FOLLOWER_RECONNECT_DELAY).await;
+    }
+}
+
+/// The tickets whose dependents may run on this node, and their deadlines.
+struct FollowerLease {
+    timing: Timing,
+    stop_budgets: BTreeMap<String, Duration>,
+    deadline: HolderTime,
+    tickets: BTreeMap<TicketId, FollowedTicket>,
+    guard_error: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+struct FollowedTicket {
+    name: String,
+    term: Term,
+    deadline_override: Option<HolderTime>,
+    state: DependentsState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DependentsState {
+    Allowed,
+    Stopping,
+    Stopped,
+}
+
+impl FollowerLease {
+    fn new(timing: Timing, tickets: &[TicketConfig]) -> Self {
+        let budget = |ticket: &TicketConfig| {
+            let configured = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
+            (ticket.name.clone(), configured.min(timing.stop_budget))
+        };
+        let budgets = tickets.iter().map(budget).collect();
+        let deadline = HolderTime::default();
+        Self {
+            timing,
+            stop_budgets: budgets,
+            deadline,
+            tickets: BTreeMap::new(),
+            guard_error: None,
+        }
+    }
+
+    /// The time at which the ticket's dependents must begin to stop (R14).
+    fn stop_time(&self, ticket: &FollowedTicket) -> HolderTime {
+        let budget =
+            self.stop_budgets.get(&ticket.name).copied().unwrap_or(self.timing.stop_budget);
+        let deadline = ticket.deadline_override.unwrap_or(self.deadline);
+        deadline.minus(self.timing.watchdog_with_drift()).minus(budget)
+    }
+
+    fn next_stop_time(&self) -> Option<HolderTime> {
+        let running =
+            self.tickets.values().filter(|ticket| ticket.state == DependentsState::Allowed);
+        running.map(|ticket| self.stop_time(ticket)).min()
+    }
+
+    fn stop_expired_tickets(&mut self, now: HolderTime) -> Vec<RunnerCommand> {
+        let running =
+            self.tickets.iter().filter(|(_, ticket)| ticket.state == DependentsState::Allowed);
+        let due = running.filter(|(_, ticket)| self.stop_time(ticket) <= now);
+        let due: Vec<TicketId> = due.map(|(id, _)| *id).collect();
+        due.into_iter().filter_map(|id| self.stop_ticket(id, StopReason::LeaseEnding)).collect()
+    }
+
+    fn stop_ticket(&mut self, id: TicketId, reason: StopReason) -> Option<RunnerCommand> {
+        let by = self.stop_time(self.tickets.get(&id)?);
+        let ticket =
+            self.tickets.get_mut(&id).filter(|ticket| ticket.state == DependentsState::Allowed)?;
+        ticket.state = DependentsState::Stopping;
+        Some(RunnerCommand::Stop {
+            ticket: id,
+            name: ticket.name.clone(),
+            term: ticket.term,
+            reason,
+            deadline: by,
+        })
+    }
+
+    fn handle_response(
+        &mut self,
+        requested_at: HolderTime,
+        response: LeaseResponse,
+    ) -> Vec<RunnerCommand> {
+        // Each response replaces the previous one: a new session may have a shorter lease, and has
+        // no term.
+        let deadline_after = |remaining| {
+            let mut delegated = DelegatedLease::default();
+            delegated.extend(requested_at, Term::default(), remaining, response.rho_ppm);
+            delegated.latest_grant().map_or(requested_at, |(_, deadline)| deadline)
+        };
+        let mut removed = self.tickets.clone();
+        self.deadline = deadline_after(response.remaining);
+        let mut commands = vec![RunnerCommand::RenewLease { deadline: self.deadline }];
+        for leased in response.tickets {
+            let (id, term, deadline_override) = (
+                TicketId(leased.id),
+                Term(leased.term),
+                leased.remaining_override.map(deadline_after),
+            );
+            removed.remove(&id);
+            let known = self.tickets.get(&id).filter(|known| known.term == term);
+            let state = known.map_or(DependentsState::Stopped, |known| known.state);
+            let ticket =
+                FollowedTicket { name: leased.name.clone(), term, deadline_override, state };
+            if let Some(deadline) = deadline_override {
+                let name = leased.name.clone();
+                commands.push(RunnerCommand::PinTicketDeadline { ticket: id, name, deadline });
+            }
+            // Do not start a ticket whose lease is about to expire.
+            let should_start = state != DependentsState::Allowed && self.stop_time(&ticket) > now();
+            if should_start {
+                commands.push(RunnerCommand::Run { ticket: id, name: leased.name, term });
+            }
+            let state = if should_start { DependentsState::Allowed } else { state };
+            self.tickets.insert(id, FollowedTicket { state, ..ticket });
+        }
+        for (id, ticket) in removed {
+            commands.extend(self.stop_ticket(id, StopReason::NoLongerHeld));
+            if ticket.state == DependentsState::Stopped {
+                self.tickets.remove(&id);
+            }
+        }
+        commands
+    }
+
+    fn handle_runner_event(&mut self, event: &RunnerEvent) {
+        match event {
+            RunnerEvent::Stopped { ticket, term, .. } => {
+                let ticket = self.tickets.get_mut(ticket).filter(|t| t.term == *term);
+                if let Some(ticket) = ticket.filter(|t| t.state == DependentsState::Stopping) {
+                    ticket.state = DependentsState::Stopped;
+                }
+            }
+            // The next response retries the start.
+            RunnerEvent::StartFailed { ticket, reason, .. } => {
+                tracing::debug!(ticket = ticket.0, "start will be retried: {reason}");
+                if let Some(ticket) = self.tickets.get_mut(ticket) {
+                    ticket.state = DependentsState::Stopped;
+                }
+            }
+            RunnerEvent::GuardLost(reason) => self.guard_error = Some(reason.clone()),
+            RunnerEvent::GuardRestored => self.guard_error = None,
+            _ => {}
+        }
+    }
+
+    fn build_request(&self) -> LeaseRequest {
+        let active =
+            self.tickets.values().filter(|ticket| ticket.state != DependentsState::Stopped);
+        let allows = active.map(|ticket| ticket.name.clone()).collect();
+        LeaseRequest {
+            node: String::new(),
+            active_tickets: allows,
+            guard_error: self.guard_error.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_ticket::timing::Profile;
+
+    use super::*;
+    use crate::backend::pacemaker::followers::LeasedTicket;
+
+    const TICKET_ID: TicketId = TicketId(1);
+
+    fn lease_response(remaining: Duration, held: bool) -> LeaseResponse {
+        let ticket =
+            LeasedTicket { id: 1, name: "web".to_owned(), term: 7, remaining_override: None };
+        LeaseResponse {
+            remaining,
+            rho_ppm: 10_000,
+            tickets: Vec::from_iter(held.then_some(ticket)),
+        }
+    }
+
+    fn new_lease() -> FollowerLease {
+        let ticket = TicketConfig { name: "web".to_owned(), ..TicketConfig::default() };
+        FollowerLease::new(Profile::Lan.timing(), &[ticket])
+    }
+
+    fn contains_run_command(commands: &[RunnerCommand]) -> bool {
+        commands.iter().any(|command| matches!(command, RunnerCommand::Run { .. }))
+    }
+
+    #[test]
+    fn dependents_stop_before_lease_expiry_without_responses() {
+        let mut lease = new_lease();
+        let (requested_at, remaining) = (now(), lease.timing.promise);
+        assert!(contains_run_command(
+            &lease.handle_response(requested_at, lease_response(remaining, true))
+        ));
+        assert!(
+            !contains_run_command(
+                &lease.handle_response(requested_at, lease_response(remaining, true))
+            ),
+            "the start is not repeated"
+        );
+        assert!(lease.deadline < requested_at + remaining, "clocks may differ");
+        let stop_time = lease.next_stop_time().unwrap();
+        assert!(
+            stop_time < lease.deadline
+                && lease.stop_expired_tickets(stop_time.minus(Duration::from_nanos(1))).is_empty()
+        );
+        let [RunnerCommand::Stop { reason: StopReason::LeaseEnding, deadline: by, .. }] =
+            &lease.stop_expired_tickets(stop_time)[..]
+        else {
+            panic!("expected one stop command")
+        };
+        assert_eq!((*by, lease.next_stop_time()), (stop_time, None));
+        assert_eq!(lease.build_request().active_tickets, ["web"], "it may still run");
+        lease.handle_runner_event(&RunnerEvent::Stopped {
+            ticket: TICKET_ID,
+            term: Term(7),
+            elapsed: Duration::ZERO,
+        });
+        assert!(lease.build_request().active_tickets.is_empty());
+        assert!(
+            contains_run_command(&lease.handle_response(now(), lease_response(remaining, true))),
+            "a renewal restarts the ticket"
+        );
+    }
+
+    #[test]
+    fn ticket_missing_from_response_is_stopped_and_removed() {
+        let mut lease = new_lease();
+        let remaining = lease.timing.promise;
+        lease.handle_response(now(), lease_response(remaining, true));
+        let commands = lease.handle_response(now(), lease_response(remaining, false));
+        assert!(commands.iter().any(|command| matches!(command, RunnerCommand::Stop { .. })));
+        assert_eq!(lease.build_request().active_tickets, ["web"]);
+        lease.handle_runner_event(&RunnerEvent::Stopped {
+            ticket: TICKET_ID,
+            term: Term(7),
+            elapsed: Duration::ZERO,
+        });
+        lease.handle_response(now(), lease_response(remaining, false));
+        assert!(lease.tickets.is_empty());
+        // A response that arrives after its lease has expired starts nothing.
+        assert!(!contains_run_command(
+            &lease.handle_response(now().minus(remaining), lease_response(remaining, true))
+        ));
+    }
+
+    #[test]
+    fn deadline_uses_clock_drift_bound_of_active_agent() {
+        let mut lease = new_lease();
+        let sent = now();
+        lease.handle_response(
+            sent,
+            LeaseResponse { rho_ppm: 100_000, ..lease_response(Duration::from_secs(11), true) },
+        );
+        assert_eq!(lease.deadline, sent + Duration::from_secs(9));
+    }
+}

@@ -1,0 +1,204 @@
+//! Keeps this site's faults in the ledger up to date (see [`crate::health`]).
+//!
+//! Each iteration compares the local state with the ledger and writes the difference, so a lost
+//! write, a restart or a new leader needs no special handling.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tierce_gate::vip::VipManager;
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
+use tierce_ticket::registry::Registry;
+use tierce_ticket::report::{
+    Fault, SambaReport, SiteReport, SiteUpdate, StartReport, TicketUpdate,
+};
+use tierce_trace::Redactor;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::capabilities;
+use crate::health::{self};
+use crate::limits::{MAX_COMMANDS_IN_FLIGHT, MIN_PUBLISH_INTERVAL, TICK_INTERVAL};
+use crate::report::{build_redactor, redact_fault};
+use crate::samba;
+use crate::shared::AgentContext;
+use crate::snapshot::MemberSnapshot;
+use crate::view::AgentSnapshot;
+
+/// The reports that the ledger should have from this site. The maps are keyed by ticket name.
+#[derive(Clone, Debug, PartialEq)]
+struct HealthReports {
+    faults: BTreeMap<String, Fault>,
+    samba: BTreeMap<String, SambaReport>,
+    site: SiteReport,
+}
+
+/// Runs until the member has ended.
+pub(super) async fn publish_health(shared: Arc<AgentContext>) {
+    let mut config = shared.config();
+    let mut secrets = build_redactor(&config);
+    let mut reader = samba::DigestReader::default();
+    // While the log index and the reports equal this pair, the tickets need not be compared again.
+    let mut last_synced: Option<(LogIndex, HealthReports)> = None;
+    loop {
+        sleep(MIN_PUBLISH_INTERVAL).await;
+        let _ = timeout(TICK_INTERVAL, shared.health_changed.notified()).await;
+        let read = shared.member.inspect(|member, now| {
+            (
+                MemberSnapshot::capture_without_tickets(member, now),
+                member.registry().map(Registry::last_applied),
+            )
+        });
+        let Some((facts, applied)) = read.await else { return };
+        let Some(applied) = applied.filter(|_| facts.is_quorate()) else { continue };
+        let observed_at = Instant::now();
+        let context = AgentSnapshot::capture_with_facts(&shared, facts).await;
+        confirm_reachable_starts(&shared, &context, observed_at);
+        if !Arc::ptr_eq(&config, &context.config) {
+            (config, secrets) = (context.config.clone(), build_redactor(&context.config));
+        }
+        shared.state().cluster_object_names.clone_from(&context.local.runner.cluster_object_names);
+        let samba = reader.poll(&context.local.runner.samba_servers, &config.data).await;
+        let now = (
+            applied,
+            build_health_reports(&context, shared.runner.backend().is_clustered(), &secrets, samba),
+        );
+        if last_synced.as_ref() == Some(&now) {
+            continue;
+        }
+        let (reports, agent) = (now.1.clone(), shared.clone());
+        let read = shared.member.inspect(move |member, _| {
+            let start_report = |id| agent.state().start_reports.get(&id).cloned();
+            Some(ledger_update_commands(
+                member.registry()?,
+                &agent.member_name,
+                &reports,
+                start_report,
+            ))
+        });
+        let Some(Some(changes)) = read.await else { continue };
+        last_synced = changes.is_empty().then_some(now);
+        for command in changes {
+            let outcome = shared.member.execute_command(command).await;
+            if !matches!(outcome, Outcome::Done { .. }) {
+                tracing::debug!(?outcome, "the health of this site was not published");
+            }
+        }
+    }
+}
+
+/// A start is complete as soon as clients can reach the service.
+fn confirm_reachable_starts(shared: &AgentContext, context: &AgentSnapshot, observed_at: Instant) {
+    let state = &mut *shared.state();
+    let fault = |id: &TicketId| context.local.faults.get(state.ticket_names.get(id)?);
+    state.unreachable_services.retain(|id, u| {
+        observed_at < u.started_at || fault(id).is_some_and(Fault::cuts_off_clients)
+    });
+}
+
+fn build_health_reports(
+    context: &AgentSnapshot,
+    is_clustered: bool,
+    base_redactor: &Redactor,
+    samba: BTreeMap<String, SambaReport>,
+) -> HealthReports {
+    // Clone lazily: the redactor is large with many tickets, and a healthy site does not need it.
+    let mut secrets = LazyCell::new(|| {
+        let mut secrets = base_redactor.clone();
+        context.local.runner.cluster_object_names.iter().for_each(|name| secrets.allow_name(name));
+        secrets
+    });
+    let mut redact = |text: &str| redact_fault(&mut secrets, text);
+    let faults = context.local.faults.iter();
+    let faults = faults.map(|(name, f)| (name.clone(), f.for_ledger(&mut redact))).collect();
+    let findings =
+        context.local_site_findings().iter().map(|f| f.for_ledger(&mut redact)).collect();
+    let runner = &context.local.runner;
+    let site = capabilities::build_site_report(
+        &context.config,
+        is_clustered,
+        &runner.unused_tickets,
+        &runner.unmanaged_tickets,
+        findings,
+    );
+    HealthReports { faults, samba, site }
+}
+
+fn ledger_update_commands(
+    registry: &Registry,
+    local_site: &MemberName,
+    reports: &HealthReports,
+    start_report: impl Fn(TicketId) -> Option<StartReport>,
+) -> Vec<Command> {
+    let mut changes = Vec::new();
+    for ticket in registry.tickets() {
+        let mut update =
+            |update| changes.push(Command::record_ticket(&ticket.name, local_site, update));
+        let (record, name) = (ticket.records.get(local_site), ticket.name.as_str());
+        let (fault, samba) = (reports.faults.get(name), reports.samba.get(name));
+        if record.and_then(|record| record.fault.as_ref()) != fault {
+            update(TicketUpdate::Fault(fault.cloned()));
+        }
+        if record.and_then(|record| record.samba.as_ref()) != samba {
+            update(TicketUpdate::Samba(samba.cloned()));
+        }
+        // A successful start replaces the record of a failed one.
+        if ticket.start_report(local_site).is_some_and(|start| start.result.is_err())
+            && let Some(start) = start_report(ticket.id).filter(|start| start.result.is_ok())
+        {
+            update(TicketUpdate::Start(Some(start)));
+        }
+        if changes.len() >= MAX_COMMANDS_IN_FLIGHT {
+            break;
+        }
+    }
+    // The site report comes last, because a grant takes the first one as a sign that all faults are
+    // published. A new ledger may still lack the ticket of such a fault.
+    let awaits_ticket = |(name, fault): (&String, &Fault)| {
+        health::may_run_without_ticket(fault)
+            && !registry.tickets().any(|ticket| ticket.name.as_str() == name.as_str())
+    };
+    let is_due = match registry.site_report(local_site) {
+        Some(report) => *report != reports.site,
+        None => !reports.faults.iter().any(awaits_ticket),
+    };
+    if is_due {
+        let update = Box::new(SiteUpdate::Report(reports.site.clone()));
+        changes.push(Command::RecordSite { site: local_site.clone(), update });
+    }
+    changes
+}
+
+/// Checks the free disk space and each ticket's prerequisites once a second.
+pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
+    let mut links = None;
+    loop {
+        let mut conflicts = Vec::new();
+        for name in shared.config().freeze_policy_tickets() {
+            conflicts.extend(
+                super::freeze::loss_policy_conflict(&shared, &name)
+                    .await
+                    .map(|reason| (name, reason)),
+            );
+        }
+        let agent = shared.clone();
+        let check = spawn_blocking(move || {
+            let config = agent.config();
+            let has_addresses = config.tickets.iter().any(|ticket| ticket.address.is_some());
+            let mut links = links.or_else(|| has_addresses.then(VipManager::open)?.ok());
+            let mut missing = health::find_missing_prerequisites(&config, links.as_mut());
+            for (name, reason) in conflicts {
+                missing.entry(name).or_default().policy_conflict = Some(reason);
+            }
+            let disk_full = tierce_store::check_free_space(&config.data).is_err();
+            let mut state = agent.state();
+            (state.missing_prerequisites, state.is_disk_full) = (missing, disk_full);
+            links
+        });
+        links = check.await.unwrap_or_default();
+        sleep(TICK_INTERVAL).await;
+    }
+}

@@ -1,0 +1,326 @@
+//! Forwards the holder's commands to the runner, and the runner's results to the member.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tierce_remedy::Tierce;
+use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand, StopReason};
+use tierce_ticket::ids::{Term, TicketId};
+use tierce_ticket::member::Input;
+use tierce_ticket::report::StartReport;
+use tierce_ticket::time::HolderTime;
+
+use super::{Agent, copies, freeze};
+use crate::handover::HandoverCause;
+use crate::limits::BATCH_DELAY;
+use crate::runner::{RunnerCommand, RunnerEvent, TakeoverPolicy, now};
+use crate::shared::{TicketFailure, UnreachableService, collect_ticket_names};
+
+impl Agent {
+    pub(super) async fn handle_holder_command(&mut self, command: HolderCommand) {
+        if let HolderCommand::Run { ticket, .. }
+        | HolderCommand::Stop { ticket, .. }
+        | HolderCommand::Forget { ticket, .. } = &command
+        {
+            self.refused_starts.remove(ticket);
+        }
+        let command = match command {
+            HolderCommand::Run { ticket, term } => {
+                self.clear_stale_failure(ticket, term);
+                let name = self.resolve_ticket_name(ticket).await;
+                if self.freeze_policy_tickets.contains(&name)
+                    && let Some(reason) = freeze::loss_policy_conflict(&self.shared, &name).await
+                {
+                    self.refused_starts.insert(ticket, term);
+                    return self.handle_start_failure(ticket, term, &reason);
+                }
+                // The flight recorder needs the moment at which this site was allowed to run the
+                // ticket.
+                tracing::info!(ticket = name, ticket_id = ticket.0, %term, "starting service");
+                RunnerCommand::Run { ticket, name, term }
+            }
+            HolderCommand::Stop { ticket, term, reason, deadline: by } => {
+                let name = self.resolve_ticket_name(ticket).await;
+                self.record_stop_reason(&name, reason.clone());
+                // A frozen ticket's lease may have ended long ago, so its stop budget counts from
+                // now.
+                let by =
+                    if self.freeze_policy_tickets.contains(&name) { by.max(now()) } else { by };
+                RunnerCommand::Stop { ticket, name, term, reason, deadline: by }
+            }
+            // A new agent's log may not show the newest grant yet. If this site has really lost the
+            // ticket, its services stop when the previous agent's lease ends.
+            HolderCommand::Forget { .. } if !self.has_opened_session => return,
+            HolderCommand::Forget { ticket, term } => {
+                let name = self.resolve_ticket_name(ticket).await;
+                RunnerCommand::Forget { ticket, name, term }
+            }
+            HolderCommand::Prepare { ticket } => {
+                RunnerCommand::Prepare { ticket, name: self.resolve_ticket_name(ticket).await }
+            }
+            HolderCommand::SetSessionDeadline { deadline } => {
+                let deadline = self.self_granted_deadline().unwrap_or(deadline);
+                self.lease_deadline = deadline;
+                if let Some(role) = &mut self.active_role {
+                    role.handle_lease_renewal();
+                }
+                RunnerCommand::RenewLease { deadline }
+            }
+            HolderCommand::SetTicketDeadline { ticket, deadline } => {
+                let name = self.resolve_ticket_name(ticket).await;
+                RunnerCommand::PinTicketDeadline { ticket, name, deadline }
+            }
+        };
+        self.shared.runner.send_command(command);
+    }
+
+    /// The nodes of a cluster run nothing without a lease. If all tickets have loss policy freeze,
+    /// this agent gives them a lease as long as it runs, regardless of the voters.
+    fn self_granted_deadline(&self) -> Option<HolderTime> {
+        let config = self.shared.config();
+        let frozen = self.shared.runner.backend().is_clustered() && config.all_tickets_freeze();
+        (frozen && self.has_opened_session).then(|| now() + self.timing.usable_lease())
+    }
+
+    /// Passes the ledger's lease times to the runner and the node guard. They may differ from the
+    /// file's, and they determine the length of the leases.
+    pub(super) async fn apply_ledger_timing(&mut self) {
+        let read = self.shared.member.inspect(|member, _| {
+            member
+                .ledger()
+                .map(|ledger| (ledger.configuration().0.timing, member.last_index_at_start()))
+        });
+        let Some((timing, known)) = read.await.flatten() else { return };
+        self.startup_log_index = known;
+        if timing != self.timing {
+            self.timing = timing;
+            self.shared.runner.reconfigure(self.shared.config().tickets.clone(), timing);
+        }
+    }
+
+    /// Queries the member if the name is not cached. Returns a placeholder for an unknown ticket.
+    pub(super) async fn resolve_ticket_name(&self, ticket: TicketId) -> String {
+        if let Some(name) = self.shared.state().ticket_names.get(&ticket) {
+            return name.clone();
+        }
+        let read = self.shared.member.inspect(move |member, _| {
+            member
+                .registry()
+                .and_then(|registry| registry.ticket(ticket))
+                .map(|t| t.name.to_string())
+        });
+        match read.await.flatten() {
+            Some(name) => {
+                self.shared.insert_ticket_name(ticket, name.clone());
+                name
+            }
+            None => format!("number-{ticket}"),
+        }
+    }
+
+    /// A failure in an earlier term does not block a new grant.
+    fn clear_stale_failure(&self, ticket: TicketId, term: Term) {
+        let mut state = self.shared.state();
+        if state.ticket_failures.get(&ticket).is_some_and(|b| b.term < term) {
+            state.ticket_failures.remove(&ticket);
+        }
+    }
+
+    fn record_stop_reason(&mut self, name: &str, why: StopReason) {
+        let reason = match &why {
+            StopReason::LeaseEnding => "the lease was not renewed in time",
+            StopReason::Distrusted(fault) => fault.as_str(),
+            StopReason::NoLongerHeld => "this site no longer holds the ticket",
+            StopReason::Handover => "the ticket is being moved or revoked",
+            StopReason::RevokedByForce => "the ticket is being revoked by force",
+            StopReason::Leaving => "the agent is shutting down",
+        };
+        tracing::info!(ticket = name, reason, "stopping service");
+        let loss_reason = match why {
+            StopReason::LeaseEnding => "the lease ends and was not renewed".to_owned(),
+            StopReason::Distrusted(why) => why,
+            StopReason::NoLongerHeld => {
+                "the ledger no longer lists this site as the holder".to_owned()
+            }
+            StopReason::Handover | StopReason::RevokedByForce | StopReason::Leaving => return,
+        };
+        self.shared.state().lease_losses += 1;
+        self.pending_losses.add(loss_reason, name);
+        self.next_loss_report.get_or_insert_with(|| tokio::time::Instant::now() + BATCH_DELAY);
+    }
+
+    /// Raises one alarm for all tickets that were lost for the same reason.
+    pub(super) fn raise_loss_alarms(&mut self) {
+        self.next_loss_report = None;
+        for (reason, text) in self.pending_losses.take_alarms() {
+            self.raise_alarm_with_dump(&reason, text);
+        }
+    }
+
+    // ----- runner events ------- ----------------------------------------------------------------
+
+    pub(super) fn handle_runner_event(&mut self, event: RunnerEvent) {
+        match event {
+            RunnerEvent::Alive => {
+                // If a full queue drops this, the runner does not count as alive (R15).
+                let _ = self.shared.member.try_send_input(Input::Healthy(HealthSignal::Runner));
+                if let Some(deadline) = self.self_granted_deadline() {
+                    self.lease_deadline = deadline;
+                    self.shared.runner.send_command(RunnerCommand::RenewLease { deadline });
+                }
+                return;
+            }
+            RunnerEvent::Started { ticket, term, elapsed: duration } => {
+                let mut state = self.shared.state();
+                state.start_count += 1;
+                let measured = state.action_stats.entry(ticket).or_default();
+                (measured.last_start_duration, measured.failed_starts) = (Some(duration), 0);
+                let (started, from) = (Instant::now(), self.move_sources.remove(&ticket));
+                state.unreachable_services.insert(
+                    ticket,
+                    UnreachableService { term, started_at: started, moved_from: from },
+                );
+                let unblocked = state.ticket_failures.remove(&ticket).is_some();
+                drop(state);
+                if unblocked {
+                    self.report_readiness();
+                }
+                self.publish_start_result(ticket, &StartReport { term, result: Ok(duration) });
+            }
+            RunnerEvent::StartFailed { ticket, term, reason } => {
+                self.handle_start_failure(ticket, term, &reason)
+            }
+            RunnerEvent::Stopped { ticket, term, elapsed: duration } => {
+                self.shared.state().action_stats.entry(ticket).or_default().last_stop_duration =
+                    Some(duration);
+                let name = self.shared.ticket_name(ticket);
+                if self.shared.config().ticket(&name).is_some_and(|t| t.data.is_some()) {
+                    tokio::spawn(copies::release_after_catch_up(self.shared.clone(), ticket, term));
+                } else {
+                    self.send_to_member(Input::Stopped { ticket, term });
+                }
+                self.clear_stop_failure(ticket);
+            }
+            RunnerEvent::StopRecovered { ticket } => self.clear_stop_failure(ticket),
+            RunnerEvent::StopFailed { ticket, term, reason } => {
+                self.handle_stop_failure(ticket, term, &reason)
+            }
+            RunnerEvent::Readiness(mut report) => {
+                let mut redactor = self.redactor.clone();
+                for reason in
+                    report.tickets.iter_mut().filter_map(|(_, t)| t.blocked_reason.as_mut())
+                {
+                    *reason = Arc::make_mut(&mut redactor).redact_text(reason);
+                }
+                self.shared.state().readiness = Some(report);
+                self.report_readiness();
+            }
+            RunnerEvent::GuardLost(reason) => {
+                let text = format!("the node guard is lost: {reason}; nothing new is started here");
+                self.record_incident("guard-lost", text);
+            }
+            RunnerEvent::GuardRestored => self.shared.raise_alarm("the node guard is back"),
+            RunnerEvent::Reconciled(repairs) => {
+                for repair in repairs {
+                    self.shared.history.record_repair(repair);
+                }
+            }
+            // The runner has logged it.
+            RunnerEvent::HistoryLine { .. } => {}
+        }
+        self.shared.health_changed.notify_one();
+        self.shared.notify_changed();
+    }
+
+    /// Sends the member the runner's readiness, merged with the tickets that are blocked here.
+    pub(super) fn report_readiness(&mut self) {
+        if let Some(merged) = self.shared.merged_readiness() {
+            self.send_to_member(Input::Readiness(merged));
+        }
+    }
+
+    /// Redacts a resource agent's output for other members. One of them may be a shared arbitrator,
+    /// and programs repeat passwords in their errors.
+    pub(super) fn redact_for_ledger(&self, reason: &str) -> String {
+        let mut redactor = (*self.redactor).clone();
+        for name in &self.shared.state().cluster_object_names {
+            redactor.allow_name(name);
+        }
+        crate::report::redact_fault(&mut redactor, reason)
+    }
+
+    fn clear_stop_failure(&mut self, ticket: TicketId) {
+        let mut state = self.shared.state();
+        if state.ticket_failures.get(&ticket).is_some_and(TicketFailure::is_stop_failure) {
+            state.ticket_failures.remove(&ticket);
+            drop(state);
+            self.report_readiness();
+        }
+    }
+
+    fn handle_stop_failure(&mut self, ticket: TicketId, term: Term, reason: &str) {
+        let (name, redacted) = (self.shared.ticket_name(ticket), self.redact_for_ledger(reason));
+        let mut state = self.shared.state();
+        state.stop_failures += 1;
+        let is_repeat = state
+            .ticket_failures
+            .get(&ticket)
+            .is_some_and(|b| b.is_stop_failure() && b.term == term);
+        let (cause, offered) = (HandoverCause::StopFailed, Some(Instant::now()));
+        state.ticket_failures.insert(
+            ticket,
+            TicketFailure {
+                term,
+                cause,
+                reason: redacted,
+                retry_at: None,
+                handover_considered_at: offered,
+            },
+        );
+        drop(state);
+        if !is_repeat {
+            self.report_readiness();
+            let text = format!(
+                "resources of {name} did not stop here (term {term}): {reason}; retrying; next: {}",
+                Tierce::Status
+            );
+            self.record_incident(&format!("stop-failed-{name}"), text);
+        }
+    }
+
+    // ----- ledger state for the runner --------- -----------------------------------------------
+
+    /// Sends the runner the ledger's policies, and the ticket names and session if they have
+    /// changed.
+    pub(super) async fn refresh_runner(&mut self) {
+        self.next_runner_refresh = None;
+        let started_at = Instant::now();
+        let read = self.shared.member.inspect(|member, _| {
+            let tickets = member.registry().map(|registry| {
+                let policies = registry.tickets().map(|t| {
+                    (t.id, TakeoverPolicy { mode: t.policy.mode, regrant: t.policy.regrant })
+                });
+                (collect_ticket_names(registry), RunnerCommand::SetPolicies(policies.collect()))
+            });
+            (tickets, member.holder().and_then(Holder::session))
+        });
+        let Some((tickets, session)) = read.await else { return };
+        if let Some((names, policies)) = tickets {
+            self.shared.runner.send_command(policies);
+            let known = names.iter().map(|(id, n)| (*id, n.clone())).collect();
+            if self.shared.replace_ticket_names(names) {
+                self.shared.runner.send_command(RunnerCommand::SetKnownTickets(known));
+            }
+        }
+        let mut state = self.shared.state();
+        let new_session = session.filter(|s| state.session != Some(*s));
+        state.session = session;
+        drop(state);
+        if let Some(session) = new_session {
+            tracing::info!(%session, "lease session opened");
+            self.has_opened_session = true;
+            self.shared.runner.send_command(RunnerCommand::SetSession(session));
+        }
+        self.last_refresh_duration = started_at.elapsed();
+    }
+}

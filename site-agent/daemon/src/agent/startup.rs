@@ -1,0 +1,349 @@
+//! Starts the agent's parts in order, each after those that it depends on.
+//!
+//! The order is: lock → disk space → history → link and member (store, certificate) → runner →
+//! control socket → metrics. The lock on the data directory proves that the previous agent on this
+//! node has exited. That allows this agent to take over its session.
+//!
+//! An agent exits when its disk is full (R6), and its service manager restarts it. If the disk is
+//! still full, it would take part briefly and fail at its next decision. After a few such rounds,
+//! the service manager would give up. So the agent waits here for free space.
+
+use std::fs::{DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+use sd_notify::NotifyState;
+use tierce_config::{Config, DiagnosticLevel, check};
+use tierce_link::pki::{CERT_FILE, MemberCredentials};
+use tierce_link::{Settings, TenantQuota};
+use tierce_member::{
+    Host, HostError, HostOptions, MemberOptions, PeerAddress, store_rollback_advice,
+};
+use tierce_remedy::{Remedy, Tierce, Verb, remedy};
+use tierce_store::{check_free_space, secret};
+use tierce_ticket::configuration::Role;
+use tierce_ticket::ids::NameError;
+use tierce_ticket::member::PlannedMember;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::standby::Activation;
+use super::{Agent, SignalAction, Signals};
+use crate::authority::configure_authority;
+use crate::backend::SiteBackend;
+use crate::control::response::{error_view, exit_code};
+use crate::history::{History, HistoryError};
+use crate::limits::{DISK_SPACE_POLL_INTERVAL, MAX_PENDING_LOOP_REQUESTS, START_TIMEOUT_EXTENSION};
+use crate::runner::{Runner, RunnerError, RunnerOptions};
+use crate::shared::{AgentContext, SharedConfig};
+use crate::stores::{history_dir, store_dir};
+use crate::{control, metrics, report};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("another agent uses {}: two of them must never run; stop it first", .0.display())]
+    DataDirLocked(PathBuf),
+    /// Starting would found a second cluster beside the old one.
+    #[error("the store is empty, and the file leaves out {0}, a site of this site's cluster")]
+    SecondCluster(String),
+    #[error("this node has no certificate of its site: {0}")]
+    NoSiteCertificate(String),
+    #[error("{operation}: {source}; nothing was started; check the path, its owner and the disk")]
+    Io { operation: String, source: std::io::Error },
+    /// Names are validated when the configuration is loaded, so this indicates a bug.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error(transparent)]
+    Runner(#[from] RunnerError),
+    #[error(transparent)]
+    History(#[from] HistoryError),
+}
+
+impl StartError {
+    /// Returns the effect of the error, the place to inspect, and the next step.
+    pub(crate) fn advice(&self) -> (String, Remedy, Remedy) {
+        let effect = "the agent was not started".to_owned();
+        match self {
+            Self::Host(HostError::Store(e)) => (
+                format!("{effect}; {}", e.effect()),
+                remedy!("the files under `data`/store"),
+                remedy!("{}", e.next_step()),
+            ),
+            Self::Host(HostError::InconsistentRecords(_)) => (
+                format!("{effect}; this store can no longer vote (R5a)"),
+                remedy!("the files under `data`/store"),
+                remedy!(
+                    "keep the directory for inspection, then have the member re-admitted with an \
+                     empty one"
+                ),
+            ),
+            Self::Host(HostError::StoreRolledBack { .. }) => {
+                let (consequence, next) = store_rollback_advice();
+                (format!("{effect}; {consequence}"), remedy!("the files under `data`/store"), next)
+            }
+            Self::SecondCluster(site) => (
+                format!(
+                    "{effect}: a new cluster would run the services beside {site}, if it returns"
+                ),
+                remedy!("docs/disaster.md"),
+                remedy!(
+                    "put the store and the file back, then: {}; if that site was \
+                     removed or its disks are wiped, delete `data`/known-sites",
+                    Tierce::SitesGoAlone
+                ),
+            ),
+            Self::NoSiteCertificate(_) => (
+                format!("{effect}: it could not act for its site if the other nodes were lost"),
+                Tierce::ConfigCheck.into(),
+                remedy!(
+                    "on a node that has joined: {}; then here: {}",
+                    Tierce::Invite(&"NODE"),
+                    Verb::Join
+                ),
+            ),
+            _ => (effect, Tierce::ConfigCheck.into(), remedy!("remove the cause, then try again")),
+        }
+    }
+
+    /// Returns an adapter for `map_err`.
+    pub(super) fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
+        let operation = operation.into();
+        move |source| Self::Io { operation, source }
+    }
+}
+
+/// Held until the process exits.
+pub(crate) type DataDirLock = Flock<File>;
+
+/// Creates and locks the data directory. This comes first, because everything else is in it.
+pub(crate) fn lock_data_dir(data: &Path) -> Result<DataDirLock, StartError> {
+    let mut dir = DirBuilder::new();
+    dir.recursive(true).mode(0o700);
+    dir.create(data).map_err(StartError::io(format!("creating {}", data.display())))?;
+    let path = data.join("agent.lock");
+    let mut file = secret::open_lock_file(&path)
+        .map_err(StartError::io(format!("opening {}", path.display())))?;
+    // An agent that was killed just now holds the lock for some more milliseconds.
+    for _ in 0..50 {
+        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((unlocked, Errno::EAGAIN)) => file = unlocked,
+            Err((_, e)) => {
+                let operation = format!("locking {}", path.display());
+                return Err(StartError::Io { operation, source: e.into() });
+            }
+        }
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    Err(StartError::DataDirLocked(data.to_owned()))
+}
+
+/// Refuses control requests while waiting. Returns false if a termination signal arrives first.
+pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut Signals) -> bool {
+    let Err(e) = check_free_space(&store_dir(config)) else { return true };
+    let inspect = remedy!("df {}", config.data.display());
+    tracing::error!("{e}; {}; inspect: {inspect}; {}", e.effect(), e.next_step());
+    let message = format!("the agent of {} waits for disk space: {e}", config.site);
+    let effect = "this site does not vote and starts nothing; ask another site about the services";
+    let refusal =
+        error_view(exit_code::NOT_NOW, message, effect, inspect, remedy!("{}", e.next_step()));
+    let mut refuse_requests = pin!(async {
+        match control::bind(&config.control_socket()) {
+            Ok(listener) => control::refuse_all_requests(listener, refusal).await,
+            Err(e) => tracing::warn!("cannot bind the control socket: {e}"),
+        }
+        std::future::pending::<()>().await;
+    });
+    while let Err(e) = check_free_space(&store_dir(config)) {
+        let status = format!("waiting for disk space: {e}");
+        let extension_us = START_TIMEOUT_EXTENSION.as_micros() as u32;
+        notify_systemd(&[
+            NotifyState::ExtendTimeoutUsec(extension_us),
+            NotifyState::Status(&status),
+        ]);
+        tokio::select! {
+            action = timeout(DISK_SPACE_POLL_INTERVAL, signals.recv()) => if let Ok(SignalAction::Terminate) = action {
+                return false;
+            },
+            () = &mut refuse_requests => {}
+        }
+    }
+    tracing::info!("disk space is available again; starting the agent");
+    notify_systemd(&[NotifyState::Status("")]);
+    true
+}
+
+/// Checks now that this node has the certificate to act for its site. Otherwise the problem would
+/// show only when the other nodes are lost.
+pub(super) fn check_site_certificate(config: &Config) -> Result<(), StartError> {
+    let file = config.pki_dir().join(CERT_FILE);
+    let reason = match MemberCredentials::load(&config.pki_dir()).map(|dir| dir.info.identity) {
+        Ok(identity)
+            if identity.name.as_str() == config.site
+                && identity.tenant.as_str() == config.tenant =>
+        {
+            return Ok(());
+        }
+        Ok(identity) => format!("{} belongs to {identity}", file.display()),
+        Err(_) if !file.exists() => format!("{} is missing", file.display()),
+        Err(e) => e.to_string(),
+    };
+    Err(StartError::NoSiteCertificate(reason))
+}
+
+/// Rereads the file, because an agent may have stood by for months. If the new file cannot be used,
+/// logs why and keeps the old settings.
+pub(super) fn reload_or_keep_config(config: Config, path: &Path) -> Config {
+    let log_fallback =
+        |reason: &str| tracing::error!("keeping the previous configuration: {reason}");
+    match Config::load(path) {
+        Ok(new) => match &config.non_reloadable_changes(&new)[..] {
+            [] => return new,
+            refused => log_fallback(&refused.join("; ")),
+        },
+        Err(e) => log_fallback(&e.to_string()),
+    }
+    config
+}
+
+/// The caller must hold the lock on the data directory.
+pub(super) async fn start_agent(
+    backend: Arc<dyn SiteBackend>,
+    active_config: SharedConfig,
+    path: PathBuf,
+    stop_command: Option<Vec<String>>,
+    activation: Option<Activation>,
+) -> Result<Agent, StartError> {
+    let config = active_config.get();
+    for finding in check_config(&config).iter().filter(|f| f.level == DiagnosticLevel::Warning) {
+        tracing::warn!("configuration {finding}");
+    }
+    // At a multi-node site the nodes keep the journal, and the local store is always empty.
+    if activation.is_none() {
+        super::known_sites::reject_second_cluster(&config)?;
+    }
+    let name = config.site.parse()?;
+    let history = History::open(&history_dir(&config))?;
+
+    let timing = config.timing();
+    let link = Settings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
+    let marks = tierce_trace::default_volatile_dir();
+    let host = Host::start_single_member(HostOptions {
+        listen_addr: config.listen,
+        link_settings: link,
+        boot_marker_dir: marks,
+    })?;
+    let mut active_role = None;
+    let (member, member_events) = if let Some(activation) = activation {
+        let (journal, bridge) = activation.split();
+        let (member, events) =
+            host.add_member_with_site_journal(&member_options(&config)?, journal)?;
+        active_role = Some(bridge.spawn(member.clone()));
+        (member, events)
+    } else {
+        host.add_member(member_options(&config)?)?
+    };
+    configure_authority(&host, &member, &config, backend.is_clustered());
+
+    let mut options =
+        RunnerOptions::with_backend(backend.clone(), Config::clone(&config), path.clone());
+    options.stop_command = stop_command;
+    let (runner, runner_events) = Runner::spawn(options)?;
+
+    let socket = config.control_socket();
+    let listener =
+        control::bind(&socket).map_err(StartError::io(format!("binding {}", socket.display())))?;
+    let metrics_listener = bind_metrics(&config).await?;
+    let (requests, request_rx) = mpsc::channel(MAX_PENDING_LOOP_REQUESTS);
+    let site = config.site.clone();
+    let shared = Arc::new(AgentContext::new(
+        active_config,
+        path,
+        name,
+        host,
+        member,
+        runner,
+        history,
+        requests,
+    ));
+    crate::alerts::configure_hooks(&shared);
+    tokio::spawn(crate::alerts::watch_for_changes(shared.clone()));
+    tokio::spawn(control::serve(listener, shared.clone()));
+    tokio::spawn(super::health_publisher::publish_health(shared.clone()));
+    tokio::spawn(super::copies::supervise_copies(shared.clone()));
+    tokio::spawn(super::boot_status::report_boot_status(shared.clone()));
+    tokio::spawn(crate::heap::trim_periodically());
+    tokio::spawn(super::health_publisher::monitor_prerequisites(shared.clone()));
+    let weak_shared = Arc::downgrade(&shared);
+    shared.host.link().serve_reports(Arc::new(move |_| {
+        weak_shared
+            .upgrade()
+            .map(|shared| report::collect_archive(&shared.config()))
+            .unwrap_or_default()
+    }));
+    if backend.is_clustered() {
+        shared.host.link().serve_control_relay(&socket);
+    }
+    if let Some(nodes) = backend.followers().cloned() {
+        shared
+            .host
+            .link()
+            .serve_lease_queries(Arc::new(move |request| nodes.handle_encoded_request(request)));
+    }
+    if let Some(listener) = metrics_listener {
+        tokio::spawn(metrics::serve(listener, shared.clone()));
+    }
+    tracing::info!(
+        site,
+        version = env!("CARGO_PKG_VERSION"),
+        control = %socket.display(),
+        "agent started"
+    );
+    let mut agent = Agent::new(shared, member_events, runner_events, request_rx);
+    agent.active_role = active_role;
+    agent.load_fence_devices();
+    Ok(agent)
+}
+
+/// Returns `None` if metrics are not configured.
+pub(super) async fn bind_metrics(config: &Config) -> Result<Option<TcpListener>, StartError> {
+    let Some(address) = config.metrics_address else { return Ok(None) };
+    let bound = TcpListener::bind(address).await;
+    bound.map(Some).map_err(StartError::io(format!("listening on {address} for metrics")))
+}
+
+pub(super) fn peer_addresses(config: &Config) -> Vec<PeerAddress> {
+    let others =
+        config.founding_plan().members.into_iter().filter(|m| m.name.as_str() != config.site);
+    let peer =
+        |m: PlannedMember| PeerAddress { name: m.name, role: m.role, addresses: m.addresses };
+    others.map(peer).collect()
+}
+
+fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
+    Ok(MemberOptions {
+        tenant: config.tenant.clone(),
+        name: config.site.parse()?,
+        role: Role::Site,
+        store_dir: store_dir(config),
+        pki_dir: config.pki_dir(),
+        settings_digest: config.digest(),
+        peers: peer_addresses(config),
+        founding_plan: Some(config.founding_plan()),
+        quota: TenantQuota::default(),
+    })
+}
+
+/// Does nothing without a service manager. A failure is only logged.
+pub(super) fn notify_systemd(state: &[NotifyState<'_>]) {
+    if let Err(e) = sd_notify::notify(state) {
+        tracing::debug!("the service manager was not told: {e}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Publishes what a site can do, for the other sites.
+//!
+//! Each site has its own resources and fence devices, so the sites' files may differ there. Each
+//! site publishes lists of names, and status compares them. They do not affect a takeover.
+
+use tierce_api::finding::Finding;
+use tierce_config::Config;
+use tierce_remedy::{Tierce, remedy};
+use tierce_ticket::entry::{FailoverMode, RegrantCondition};
+use tierce_ticket::ids::MemberName;
+use tierce_ticket::registry::{Registry, Ticket};
+use tierce_ticket::report::SiteReport;
+
+/// Builds this site's report. `unused` lists the tickets that no resource of its cluster needs, and
+/// `unmanaged` those whose resources the cluster would not stop.
+pub(crate) fn build_site_report(
+    config: &Config,
+    is_clustered: bool,
+    unused: &[String],
+    unmanaged: &[String],
+    findings: Vec<Finding>,
+) -> SiteReport {
+    let serves = config.tickets.iter().filter(|ticket| {
+        let in_cluster = is_clustered && !unused.contains(&ticket.name);
+        let has_data = ticket.data.is_some() && !is_clustered;
+        in_cluster
+            || has_data
+            || ticket.is_root()
+            || !ticket.resources.is_empty()
+            || ticket.has_endpoint()
+    });
+    SiteReport {
+        findings,
+        served_tickets: serves.filter_map(|ticket| ticket.name.parse().ok()).collect(),
+        fenceable_sites: config.fences.iter().filter_map(|fence| fence.site.parse().ok()).collect(),
+        unmanaged_tickets: unmanaged.iter().filter_map(|name| name.parse().ok()).collect(),
+    }
+}
+
+/// Returns true if `site` would leave a resource of the ticket running, or if its published list is
+/// too long to tell.
+pub(crate) fn has_unmanaged_resources(
+    registry: &Registry,
+    ticket: &Ticket,
+    site: &MemberName,
+) -> bool {
+    registry
+        .site_report(site)
+        .is_some_and(|report| report.unmanaged_tickets.contains(&ticket.name) != Some(false))
+}
+
+/// The reason for refusing a move away from a site that would not stop the service.
+pub(crate) fn unmanaged_resource_finding(site: &MemberName) -> Finding {
+    let text = format!("{site} would not stop it: a resource is in maintenance or unmanaged");
+    Finding::site_fault(text, remedy!("at {site}: {}", Tierce::Cluster))
+}
+
+/// Returns a reason if a grant to `site` would end the service, because `site` has no resource for
+/// the ticket while another site has one.
+pub(crate) fn missing_resource_reason(
+    registry: &Registry,
+    ticket: &Ticket,
+    site: &MemberName,
+) -> Option<String> {
+    let serves =
+        |site: &MemberName| registry.site_report(site)?.served_tickets.contains(&ticket.name);
+    serves(site).filter(|serves| !serves)?;
+    let other = registry.site_names().into_iter().find(|other| serves(other) == Some(true))?;
+    Some(format!("it has no resource for this ticket, although {other} has"))
+}
+
+/// Returns true if an automatic takeover requires fencing `holder`, but no other site has a fence
+/// device for it.
+pub(crate) fn lacks_fence_device(
+    registry: &Registry,
+    ticket: &Ticket,
+    holder: &MemberName,
+) -> bool {
+    let lacks = |site: &MemberName| {
+        registry.site_report(site).and_then(|report| report.fenceable_sites.contains(holder))
+            == Some(false)
+    };
+    (ticket.policy.mode, ticket.policy.regrant) == (FailoverMode::Auto, RegrantCondition::Fenced)
+        && registry.site_names().iter().filter(|site| *site != holder).all(lacks)
+}

@@ -1,0 +1,799 @@
+//! The handlers of control requests. Names from clients are validated here.
+
+mod agent;
+mod authority;
+pub(super) mod data;
+mod protection;
+mod remove_member;
+mod without_quorum;
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tierce_api::control::{
+    AlertHookView, CommandSuccess, ControlOp, CopyFacts, DecisionView, PlanView, PolicyView, Reply,
+    StatusView, TicketView,
+};
+use tierce_api::query::{
+    CommitCopy, GetAlerts, GetCopies, GetHistory, GetPlan, GetStatus, GetTicket, Handler, dispatch,
+};
+use tierce_config::TicketConfig;
+use tierce_remedy::{Tierce, remedy};
+use tierce_ticket::command::{AttributeScope, Command, Outcome};
+use tierce_ticket::configuration::Role;
+use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
+use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
+use tierce_ticket::registry::Ownership;
+use tierce_ticket::report::{SiteUpdate, TicketUpdate};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::response::{
+    self, RequestError, error_view, exit_code, inspect_hint, outcome_to_error, usage_error,
+};
+use super::wait::{Goal, wait_for_goal};
+use crate::capabilities;
+use crate::format::saturating_millis;
+use crate::limits::{MAX_HISTORY_RESULTS, PROGRESS_INTERVAL, TICKET_CREATION_TIMEOUT};
+use crate::limits::{MIN_PUBLISH_INTERVAL, REPORT_REFRESH_TIMEOUT, TICK_INTERVAL};
+use crate::shared::AgentContext;
+use crate::snapshot::{EligibilityScope, MemberSnapshot};
+use crate::view::AgentSnapshot;
+
+type HandlerResult<T = CommandSuccess> = Result<T, RequestError>;
+
+pub(super) async fn handle_request(
+    shared: &Arc<AgentContext>,
+    request: ControlOp,
+    progress: mpsc::Sender<Reply>,
+) -> Reply {
+    let context = RequestContext { shared, progress, started_at: Instant::now() };
+    response::into_reply(dispatch(&context, request).await)
+}
+
+struct RequestContext<'a> {
+    shared: &'a Arc<AgentContext>,
+    progress: mpsc::Sender<Reply>,
+    started_at: Instant,
+}
+
+fn parse_name<T: FromStr<Err = NameError>>(text: &str) -> Result<T, RequestError> {
+    text.parse().map_err(|e: NameError| usage_error(e.to_string()))
+}
+
+impl Handler for RequestContext<'_> {
+    type Error = RequestError;
+
+    fn unsupported() -> RequestError {
+        usage_error("tenants belong to an arbitrator; this is a site's agent")
+    }
+
+    async fn execute(&self, request: ControlOp) -> HandlerResult {
+        match request {
+            ControlOp::SetTicket { name: ticket, policy } => {
+                self.set_ticket(parse_name(&ticket)?, &policy).await
+            }
+            ControlOp::RemoveTicket { name: ticket } => {
+                self.remove_ticket(parse_name(&ticket)?).await
+            }
+            ControlOp::Grant { name: ticket, to, wait_ms } => {
+                self.wait_for_ticket_in_ledger(parse_name(&ticket)?).await?;
+                self.grant_ticket(parse_name(&ticket)?, parse_name(&to)?, wait_ms).await
+            }
+            ControlOp::Revoke { name: ticket, note, wait_ms } => {
+                let ticket: TicketName = parse_name(&ticket)?;
+                self.check_handover(&ticket, None, wait_ms).await?;
+                let command = Command::Revoke { name: ticket.clone(), note };
+                self.revoke_and_wait(command, ticket, wait_ms).await
+            }
+            ControlOp::ForcedRevoke { name: ticket, note, wait_ms } => {
+                let ticket: TicketName = parse_name(&ticket)?;
+                let command = Command::ForcedRevoke { name: ticket.clone(), note };
+                self.revoke_and_wait(command, ticket, wait_ms).await
+            }
+            ControlOp::Move { name: ticket, to, note, wait_ms } => {
+                let (ticket, to) = (parse_name(&ticket)?, parse_name(&to)?);
+                self.check_handover(&ticket, Some(&to), wait_ms).await?;
+                self.move_ticket(ticket, to, note, wait_ms).await
+            }
+            ControlOp::ForceMove { name: ticket, to, note, wait_ms } => {
+                self.move_ticket(parse_name(&ticket)?, parse_name(&to)?, note, wait_ms).await
+            }
+            ControlOp::CancelMove { name: ticket, note } => self.cancel_move(&ticket, note).await,
+            ControlOp::Hold { name: ticket, note } => self.hold_in_place(&ticket, note).await,
+            ControlOp::AcceptLoss { name: ticket, to, amount } => {
+                self.accept_loss(parse_name(&ticket)?, parse_name(&to)?, amount).await
+            }
+            ControlOp::Rejoin { name: ticket, how: method } => {
+                self.handle_rejoin(parse_name(&ticket)?, method).await
+            }
+            ControlOp::Resume { name: ticket } => self.resume_ticket(parse_name(&ticket)?).await,
+            ControlOp::SetAttribute { site, ticket, name: attribute, value } => {
+                self.set_attribute(&site, ticket.as_deref(), &attribute, value).await
+            }
+            ControlOp::RecordDrill { name, site, at } => {
+                self.record_ticket_update(&name, &site, TicketUpdate::DrilledAt(at)).await
+            }
+            ControlOp::RecordEvacuated { name, site, evacuated } => {
+                self.record_ticket_update(&name, &site, TicketUpdate::Evacuated(evacuated)).await
+            }
+            ControlOp::SetEvacuationLock { site, id, note } => {
+                let text =
+                    if note.is_some() { "the lock is taken" } else { "the lock is released" };
+                let update = Box::new(SiteUpdate::EvacuationLock { id, note });
+                let command = Command::RecordSite { site: parse_name(&site)?, update };
+                self.submit_and_reply(command, None, text.to_owned()).await
+            }
+            ControlOp::DeclareSite { site, state, note } => {
+                self.declare_site_state(&site, state, note).await
+            }
+            ControlOp::ConfirmDown { site, note } => self.confirm_site_down(&site, note).await,
+            ControlOp::Admit { member } => self.admit_member(&member).await,
+            ControlOp::NewAuthority => self.handle_new_authority().await,
+            ControlOp::RemoveMember { member } => self.remove_member(&member).await,
+            ControlOp::GoAlone { unsigned } => self.go_alone(unsigned).await,
+            ControlOp::ForceGrant { name: ticket, wait_ms } => {
+                self.force_grant(parse_name(&ticket)?, wait_ms).await
+            }
+            ControlOp::LocalRevoke { name: ticket, wait_ms } => {
+                self.local_revoke(parse_name(&ticket)?, wait_ms).await
+            }
+            ControlOp::Dump { reason } => self.dump_flight_recorder(reason).await,
+            ControlOp::Reload => self.reload_config().await,
+            ControlOp::Stop { release } => self.stop_agent(release).await,
+            // `dispatch` passes no query here. The list keeps the match exhaustive.
+            ControlOp::Status { .. }
+            | ControlOp::Ticket { .. }
+            | ControlOp::Plan { .. }
+            | ControlOp::History { .. }
+            | ControlOp::Copies { .. }
+            | ControlOp::CommitCopy { .. }
+            | ControlOp::Alerts { .. }
+            | ControlOp::TenantList { .. }
+            | ControlOp::TenantAdd { .. }
+            | ControlOp::TenantRemove { .. } => Err(Self::unsupported()),
+        }
+    }
+
+    async fn get_status(&self, query: GetStatus) -> HandlerResult<StatusView> {
+        if query.linear {
+            self.submit_command(Command::Read, None).await?;
+        }
+        let state = self.capture_state(EligibilityScope::All).await?;
+        self.run_blocking(move || state.status_view()).await
+    }
+
+    async fn get_ticket(&self, query: GetTicket) -> HandlerResult<TicketView> {
+        let name = query.name.as_str();
+        let state = self.capture_state(EligibilityScope::Ticket(parse_name(name)?)).await?;
+        match state.facts.ticket(name) {
+            Some(t) => Ok(state.ticket_view(t)),
+            None => Err(ticket_not_found_error(&state, name)),
+        }
+    }
+
+    async fn get_plan(&self, query: GetPlan) -> HandlerResult<PlanView> {
+        let name = query.name.as_str();
+        self.wait_for_ticket_in_ledger(parse_name(name)?).await?;
+        let to: Option<MemberName> = query.to.as_deref().map(parse_name).transpose()?;
+        let state = self.capture_state(EligibilityScope::Ticket(parse_name(name)?)).await?;
+        match state.facts.ticket(name) {
+            Some(t) => Ok(state.plan_view(t, to.as_ref())),
+            None => Err(ticket_not_found_error(&state, name)),
+        }
+    }
+
+    async fn get_history(&self, query: GetHistory) -> HandlerResult<Vec<DecisionView>> {
+        let limit = query.limit.min(MAX_HISTORY_RESULTS) as usize;
+        let reader = self.shared.history.reader();
+        let found = self
+            .run_blocking(move || reader.newest_decisions(query.name.as_deref(), limit))
+            .await?;
+        found.map_err(|cause| {
+            let effect = "decisions are taken and kept in the ledger nevertheless";
+            let safer = remedy!("restart the agent: a damaged index is set aside and rebuilt");
+            RequestError::from(error_view(
+                exit_code::ERROR,
+                cause.to_string(),
+                effect,
+                remedy!("the agent's log"),
+                safer,
+            ))
+        })
+    }
+
+    async fn get_alerts(&self, query: GetAlerts) -> HandlerResult<Vec<AlertHookView>> {
+        if query.test {
+            crate::alerts::send_test_event(self.shared);
+        }
+        Ok(self.shared.hooks.statuses())
+    }
+
+    async fn get_copies(&self, query: GetCopies) -> HandlerResult<BTreeMap<String, CopyFacts>> {
+        Ok(self.long_poll_copy_facts(query.node, &query.unless).await)
+    }
+
+    async fn commit_copy(&self, query: CommitCopy) -> HandlerResult<BTreeMap<String, CopyFacts>> {
+        self.commit_data_op(parse_name(&query.name)?, query.op).await
+    }
+}
+
+impl RequestContext<'_> {
+    // ----- queries -------------------------------------------------------------------------
+
+    async fn capture_state(&self, scope: EligibilityScope) -> Result<AgentSnapshot, RequestError> {
+        AgentSnapshot::capture(self.shared, scope).await.ok_or_else(response::member_stopped_error)
+    }
+
+    /// Waits briefly for a configured ticket that the ledger still lacks, as in a newly formed
+    /// cluster.
+    async fn wait_for_ticket_in_ledger(&self, name: TicketName) -> Result<(), RequestError> {
+        if self.shared.config().ticket(name.as_str()).is_none() {
+            return Ok(());
+        }
+        loop {
+            let wanted = name.clone();
+            let missing = self.shared.member.inspect(move |m, _| {
+                let missing =
+                    m.registry().is_none_or(|registry| registry.ticket_by_name(&wanted).is_none());
+                missing.then(|| m.leader().is_some())
+            });
+            let Some(has_leader) = missing.await.flatten() else { return Ok(()) };
+            let timed_out = self.started_at.elapsed() >= TICKET_CREATION_TIMEOUT;
+            if timed_out && !has_leader {
+                return Ok(()); // the command itself reports the missing majority
+            }
+            if timed_out {
+                return Err(RequestError::from(error_view(
+                    exit_code::NOT_FOUND,
+                    format!("there is no ticket {name} in the ledger, although agent.toml has it"),
+                    "nothing has changed",
+                    Tierce::Sites,
+                    remedy!(
+                        "just after a join, try again; otherwise connect the site that is first \
+                         in the alphabet, and put the ticket into its file: that site creates \
+                         tickets"
+                    ),
+                )));
+            }
+            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+
+    /// Keeps slow work, such as a view of thousands of tickets, off the thread that renews leases.
+    async fn run_blocking<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, RequestError> {
+        tokio::task::spawn_blocking(work).await.map_err(|_| response::member_stopped_error())
+    }
+
+    // ----- commands ------------------------------------------------------------------------
+
+    /// Waits for the ledger's decision, and sends the client a progress message each second.
+    async fn submit_command(
+        &self,
+        command: Command,
+        ticket: Option<&str>,
+    ) -> Result<(LogIndex, Option<Term>), RequestError> {
+        let outcome = self.shared.member.execute_command(command);
+        tokio::pin!(outcome);
+        let mut ticker =
+            tokio::time::interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        let outcome = loop {
+            tokio::select! {
+                done = &mut outcome => break done,
+                _ = ticker.tick() => {
+                    let text = format!(
+                        "waiting for the ledger's decision, for up to {}",
+                        crate::format::format_duration(tierce_ticket::limits::COMMAND_TIMEOUT)
+                    );
+                    let _ = self.progress.send(Reply::Progress { text }).await;
+                }
+            }
+        };
+        match (outcome_to_error(&outcome, ticket), outcome) {
+            (None, Outcome::Done { index, term }) => Ok((index, term)),
+            (Some(e), _) => Err(e.into()),
+            (None, _) => Err(response::member_stopped_error()),
+        }
+    }
+
+    fn done_reply(&self, text: String, index: LogIndex, term: Option<Term>) -> CommandSuccess {
+        let took_ms = saturating_millis(self.started_at.elapsed());
+        CommandSuccess { text, term: term.map(|t| t.0), index: Some(index.0), took_ms }
+    }
+
+    /// For commands that are complete as soon as the ledger has committed them.
+    async fn submit_and_reply(
+        &self,
+        command: Command,
+        ticket: Option<&str>,
+        text: String,
+    ) -> HandlerResult {
+        let (index, term) = self.submit_command(command, ticket).await?;
+        Ok(self.done_reply(text, index, term))
+    }
+
+    async fn grant_ticket(&self, name: TicketName, to: MemberName, wait_ms: u64) -> HandlerResult {
+        self.wait_for_copy_reports(&name, &to).await;
+        self.ensure_site_has_resources(&name, &to).await?;
+        self.wait_for_strays_to_stop(&name, &to, wait_ms).await?;
+        let risk = self.describe_grant_risk(&name, &to).await;
+        let command = Command::Grant { name: name.clone(), to: to.clone() };
+        let index = match self.submit_command(command, Some(name.as_str())).await {
+            Ok((index, _)) => index,
+            // The site may hold the ticket already, even through this command: a retry after a
+            // leader change can run into its own result.
+            Err(refused) => match self.current_holder(&name).await {
+                Some((site, term)) if site == to => term.index(),
+                _ => return Err(refused),
+            },
+        };
+        let mut done =
+            self.wait_for_goal(&name, Goal::Running { site: to, index }, wait_ms).await?;
+        done.text.extend(risk.map(|risk| format!("; {risk}")));
+        Ok(done)
+    }
+
+    /// Refuses a site that would hold the ticket and run nothing.
+    async fn ensure_site_has_resources(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+    ) -> Result<(), RequestError> {
+        loop {
+            let (lookup_name, site) = (name.clone(), to.clone());
+            let read = self.shared.member.inspect(move |m, _| {
+                capabilities::missing_resource_reason(
+                    m.registry()?,
+                    m.registry()?.ticket_by_name(&lookup_name)?,
+                    &site,
+                )
+            });
+            let Some(reason) = read.await.flatten() else { return Ok(()) };
+            // The site may have just received its resources, and not have published them yet.
+            if self.started_at.elapsed() >= 2 * TICK_INTERVAL {
+                let (message, inspect) = (
+                    format!("{to} cannot run {name}: {reason}"),
+                    response::inspect_hint(Some(name.as_str())),
+                );
+                let next = remedy!("at {to}: add the resources to agent.toml, or to the CIB");
+                return Err(response::error_view(
+                    exit_code::NOT_NOW,
+                    message,
+                    "nothing has changed",
+                    inspect,
+                    next,
+                )
+                .into());
+            }
+            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+
+    /// Refuses a move or a revoke that would stop the service in vain. A site's report may be older
+    /// than its repair, so this waits for the next one first.
+    async fn check_handover(
+        &self,
+        name: &TicketName,
+        to: Option<&MemberName>,
+        wait_ms: u64,
+    ) -> Result<(), RequestError> {
+        let timeout = REPORT_REFRESH_TIMEOUT.min(Duration::from_millis(wait_ms));
+        let mut announced = false;
+        loop {
+            let state = self.capture_state(EligibilityScope::None).await?;
+            let ticket = state.facts.ticket(name.as_str());
+            if let Some(Ownership::Held { site, handover: Some(_), .. }) =
+                ticket.map(|t| &t.ownership)
+                && to == Some(site)
+            {
+                let (message, hint) =
+                    (format!("{site} is still stopping {name}"), inspect_hint(Some(name.as_str())));
+                let next = remedy!("use cancel-move: {site} then starts it again after that stop");
+                return Err(error_view(
+                    exit_code::NOT_NOW,
+                    message,
+                    "nothing has changed",
+                    hint,
+                    next,
+                )
+                .into());
+            }
+            let mut obstacle = ticket.and_then(|t| state.handover_obstacle(t, to));
+            // This site's published report may not show a maintenance that has just started.
+            if obstacle.is_none()
+                && to != Some(&self.shared.member_name)
+                && self.shared.runner.backend().has_running_unmanaged_resource(name.as_str()).await
+            {
+                obstacle = Some(capabilities::unmanaged_resource_finding(&self.shared.member_name));
+            }
+            let Some(reason) = obstacle else {
+                return Ok(());
+            };
+            if self.started_at.elapsed() >= timeout {
+                let next = match to {
+                    Some(to) => format!("or: {}", Tierce::TicketsMoveForce(&name, &to)),
+                    None => format!("or at the holder: {}", Tierce::TicketsRevokeForce(&name)),
+                };
+                let (hint, next) = (
+                    inspect_hint(Some(name.as_str())),
+                    remedy!("remove the cause ({}), {next}", reason.remedy),
+                );
+                return Err(error_view(
+                    exit_code::NOT_NOW,
+                    reason.text,
+                    "nothing has changed",
+                    hint,
+                    next,
+                )
+                .into());
+            }
+            if !std::mem::replace(&mut announced, true) {
+                let limit = crate::format::format_duration(timeout);
+                let text = format!("waiting up to {limit} for a newer report: {}", reason.text);
+                let _ = self.progress.send(Reply::Progress { text }).await;
+            }
+            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+
+    async fn current_holder(&self, name: &TicketName) -> Option<(MemberName, Term)> {
+        let lookup_name = name.clone();
+        let read = self.shared.member.inspect(move |m, _| {
+            let t = m.registry().and_then(|registry| registry.ticket_by_name(&lookup_name));
+            t.and_then(Ticket::holder).map(|grant| (grant.site.clone(), grant.term))
+        });
+        read.await.flatten()
+    }
+
+    async fn move_ticket(
+        &self,
+        name: TicketName,
+        to: MemberName,
+        note: String,
+        wait_ms: u64,
+    ) -> HandlerResult {
+        let move_started_at = Instant::now();
+        let command = Command::Move { name: name.clone(), to: to.clone(), note };
+        let from = self.current_holder(&name).await;
+        let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
+        let done =
+            self.wait_for_goal(&name, Goal::Running { site: to.clone(), index }, wait_ms).await?;
+        // Stored in the ledger, the duration survives a restart, and every site can plan with it.
+        if let Some((from, _)) = from {
+            let moved =
+                TicketUpdate::Moved { to, took_ms: saturating_millis(move_started_at.elapsed()) };
+            let record = Command::record_ticket(&name, &from, moved);
+            let member = self.shared.member.clone();
+            tokio::spawn(async move { member.execute_command(record).await });
+        }
+        Ok(done)
+    }
+
+    async fn revoke_and_wait(
+        &self,
+        command: Command,
+        name: TicketName,
+        wait_ms: u64,
+    ) -> HandlerResult {
+        let term = self.current_holder(&name).await.map(|(_, term)| term);
+        let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
+        self.wait_for_goal(&name, Goal::Released { term, index }, wait_ms).await
+    }
+
+    async fn wait_for_goal(&self, name: &TicketName, goal: Goal, wait_ms: u64) -> HandlerResult {
+        wait_for_goal(self.shared, name, goal, self.started_at, wait_ms, &self.progress).await
+    }
+
+    async fn cancel_move(&self, ticket: &str, note: String) -> HandlerResult {
+        let command = Command::CancelMove { name: parse_name(ticket)?, note };
+        self.submit_and_reply(
+            command,
+            Some(ticket),
+            format!("the handover of {ticket} is cancelled"),
+        )
+        .await
+    }
+
+    async fn hold_in_place(&self, ticket: &str, note: String) -> HandlerResult {
+        let command = Command::Hold { name: parse_name(ticket)?, note };
+        self.submit_and_reply(
+            command,
+            Some(ticket),
+            format!("{ticket} does not move by itself any more"),
+        )
+        .await
+    }
+
+    async fn confirm_site_down(&self, site: &str, note: String) -> HandlerResult {
+        let command =
+            Command::ConfirmDown { site: parse_name(site)?, proof: Proof::Operator, note };
+        let text = format!("{site} is confirmed to be down; its tickets may be granted");
+        self.submit_and_reply(command, None, text).await
+    }
+
+    /// Ends a hold, and clears the failed starts of all sites.
+    async fn resume_ticket(&self, name: TicketName) -> HandlerResult {
+        let state = self.capture_state(EligibilityScope::None).await?;
+        let Some(t) = state.facts.ticket(name.as_str()) else {
+            return Err(ticket_not_found_error(&state, name.as_str()));
+        };
+        let mut steps = Vec::new();
+        for site in &state.facts.voting_sites() {
+            if t.start_report(site).is_some_and(|report| report.result.is_err()) {
+                let command = Command::record_ticket(&name, site, TicketUpdate::Start(None));
+                steps.push((command, format!("{site} may start {name} again")));
+            }
+        }
+        if let Some(site) = t.diverged_site() {
+            let command = Command::record_ticket(&name, site, TicketUpdate::Diverged(false));
+            steps.push((command, format!("the data of {name} is marked as checked")));
+        }
+        if steps.is_empty() || t.hold.is_some() {
+            steps.push((
+                Command::Resume { name: name.clone() },
+                format!("{name} may move by itself again"),
+            ));
+        }
+        let (mut index, mut messages) = (LogIndex(0), Vec::new());
+        for (command, text) in steps {
+            (index, _) = self.submit_command(command, Some(name.as_str())).await?;
+            messages.push(text);
+        }
+        Ok(self.done_reply(messages.join("; "), index, None))
+    }
+
+    async fn set_ticket(&self, name: TicketName, view: &PolicyView) -> HandlerResult {
+        let lookup_name = name.clone();
+        let read = self.shared.member.inspect(move |m, _| {
+            let registry = m.registry();
+            let old = registry
+                .and_then(|registry| registry.ticket_by_name(&lookup_name))
+                .map(|t| t.policy.clone());
+            (old, registry.map(|registry| registry.configuration().timing))
+        });
+        let (old, timing) = read.await.ok_or_else(response::member_stopped_error)?;
+        let timing = timing.unwrap_or_else(|| self.shared.config().timing());
+        let is_new = old.is_none();
+        let default = default_ticket_config(name.as_str()).policy(&timing);
+        let policy = merge_policy(view, old.unwrap_or(default))?;
+        let config = self.shared.config();
+        if policy.on_loss != LossPolicy::Freeze
+            && config.ticket(name.as_str()).is_some_and(TicketConfig::has_freeze_policy)
+        {
+            let message =
+                format!("agent.toml says loss policy freeze, so no guard would stop {name}");
+            let next = remedy!("change the file at each site, then: {}", Tierce::ConfigReload);
+            return Err(error_view(
+                exit_code::UNSAFE,
+                message,
+                "nothing has changed",
+                Tierce::ConfigCheck,
+                next,
+            )
+            .into());
+        }
+        self.check_protection(&name, &policy).await?;
+        let text = format!("{name} is {}", if is_new { "created" } else { "changed" });
+        self.submit_and_reply(
+            Command::SetTicket { name: name.clone(), policy },
+            Some(name.as_str()),
+            text,
+        )
+        .await
+    }
+
+    async fn remove_ticket(&self, name: TicketName) -> HandlerResult {
+        if self.shared.config().ticket(name.as_str()).is_some() {
+            return Err(RequestError::from(error_view(
+                exit_code::NOT_NOW,
+                format!("{name} is named in this site's file: it would be created again"),
+                "nothing has changed",
+                Tierce::ConfigCheck,
+                remedy!("take it out of the sites' files, reload them, then remove it"),
+            )));
+        }
+        let text = format!("{name} is removed");
+        self.submit_and_reply(
+            Command::RemoveTicket { name: name.clone() },
+            Some(name.as_str()),
+            text,
+        )
+        .await
+    }
+
+    async fn set_attribute(
+        &self,
+        site: &str,
+        ticket: Option<&str>,
+        attribute: &str,
+        value: Option<String>,
+    ) -> HandlerResult {
+        let site: MemberName = parse_name(site)?;
+        let text = match &value {
+            Some(v) => format!("{attribute} at {site} is {v:?}"),
+            None => format!("{attribute} at {site} is removed"),
+        };
+        let scope = match ticket {
+            Some(t) => AttributeScope::TicketAt(parse_name(t)?, site),
+            None => AttributeScope::Site(site),
+        };
+        let command = Command::SetAttribute { scope, name: parse_name(attribute)?, value };
+        self.submit_and_reply(command, ticket, text).await
+    }
+
+    async fn record_ticket_update(
+        &self,
+        ticket: &str,
+        site: &str,
+        update: TicketUpdate,
+    ) -> HandlerResult {
+        let command = Command::record_ticket(&parse_name(ticket)?, &parse_name(site)?, update);
+        self.submit_and_reply(
+            command,
+            Some(ticket),
+            format!("the record of {ticket} at {site} is set"),
+        )
+        .await
+    }
+
+    async fn declare_site_state(
+        &self,
+        site: &str,
+        state: SiteState,
+        note: String,
+    ) -> HandlerResult {
+        let command = Command::DeclareSite { site: parse_name(site)?, state, note };
+        self.submit_and_reply(command, None, format!("{site} is declared {state}")).await
+    }
+
+    async fn admit_member(&self, member: &str) -> HandlerResult {
+        let name: MemberName = parse_name(member)?;
+        let planned =
+            self.shared.config().founding_plan().members.into_iter().find(|m| m.name == name);
+        let known = name.clone();
+        let read = self.shared.member.inspect(move |m, _| {
+            let configuration = m.ledger().map(|l| l.configuration().0);
+            configuration.and_then(|configuration| {
+                configuration
+                    .members()
+                    .find(|(_, m)| m.name == known)
+                    .map(|(_, m)| m.addresses.clone())
+            })
+        });
+        let addresses = match (planned, read.await.flatten()) {
+            (Some(p), _) => p.addresses,
+            (None, Some(known)) => known,
+            (None, None) => Vec::new(),
+        };
+        // With the default store id, the leader uses the store and role that the member presents.
+        let store = StoreId::default();
+        let command = Command::Admit { name: name.clone(), role: Role::Site, store, addresses };
+        let (index, _) = self.submit_command(command, None).await?;
+        if !self.wait_for_vote(&name).await? {
+            return Err(RequestError::from(error_view(
+                exit_code::NOT_NOW,
+                format!("{member} is a member, but it does not answer this site's renewals"),
+                "its vote is still missing",
+                remedy!("at {member}: {}", Tierce::Status),
+                remedy!(
+                    "if its store is an old copy: move the store away, restart it, and admit it \
+                     again"
+                ),
+            )));
+        }
+        Ok(self.done_reply(format!("{member} is admitted and votes"), index, None))
+    }
+
+    /// Returns false if the member gives no promise within two lease periods.
+    async fn wait_for_vote(&self, member: &MemberName) -> Result<bool, RequestError> {
+        let timing = self.shared.config().timing();
+        let deadline = Instant::now() + timing.promise * 2;
+        loop {
+            let facts = self
+                .shared
+                .member
+                .inspect(MemberSnapshot::capture_without_tickets)
+                .await
+                .ok_or_else(response::member_stopped_error)?;
+            let promised = facts
+                .voter(member)
+                .and_then(|v| v.expires_at)
+                .is_some_and(|at| at > facts.now.holder);
+            if promised || Instant::now() >= deadline {
+                return Ok(promised);
+            }
+            let text = format!("waiting for the first vote of {member}");
+            let _ = self.progress.send(Reply::Progress { text }).await;
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+        }
+    }
+}
+
+fn busy_error() -> RequestError {
+    let safer = remedy!("try again in a moment");
+    RequestError::from(error_view(
+        exit_code::RETRY,
+        "the agent is busy",
+        "nothing has changed",
+        inspect_hint(None),
+        safer,
+    ))
+}
+
+fn ticket_not_found_error(state: &AgentSnapshot, name: &str) -> RequestError {
+    let (quorate, known) = (state.facts.is_quorate(), state.facts.registry.is_some());
+    if !quorate && !known {
+        let reason = state.facts.no_quorum_reason();
+        let safer = remedy!("ask a member that reaches a majority");
+        return RequestError::from(error_view(
+            exit_code::NO_QUORUM,
+            reason,
+            "nothing is known",
+            inspect_hint(None),
+            safer,
+        ));
+    }
+    let safer = remedy!("for the names: {}", Tierce::Tickets);
+    RequestError::from(error_view(
+        exit_code::NOT_FOUND,
+        format!("there is no ticket {name}"),
+        "nothing has changed",
+        inspect_hint(None),
+        safer,
+    ))
+}
+
+fn default_ticket_config(name: &str) -> TicketConfig {
+    TicketConfig { name: name.to_owned(), ..TicketConfig::default() }
+}
+
+/// Fields that `view` omits keep their value from `old`.
+fn merge_policy(view: &PolicyView, old: Policy) -> Result<Policy, RequestError> {
+    let mut policy = old;
+    policy.mode = view.mode.unwrap_or(policy.mode);
+    policy.regrant = view.regrant.unwrap_or(policy.regrant);
+    policy.on_loss = view.loss.unwrap_or(policy.on_loss);
+    if let Some(sites) = &view.preferred_sites {
+        policy.preferred_sites = sites.iter().map(|s| parse_name(s)).collect::<Result<_, _>>()?;
+    }
+    policy.min_move_interval =
+        view.min_move_interval.map_or(policy.min_move_interval, Duration::from);
+    if let Some(r) = &view.required_attributes {
+        policy.required_attributes = r
+            .iter()
+            .map(|(k, v)| Ok((parse_name(k)?, v.clone())))
+            .collect::<Result<_, RequestError>>()?;
+    }
+    policy.stop_budget = view.stop_budget.map_or(policy.stop_budget, Duration::from);
+    Ok(policy)
+}
+
+#[cfg(test)]
+mod tests {
+    use tierce_ticket::entry::FailoverMode;
+    use tierce_ticket::timing::Profile;
+
+    use super::*;
+
+    #[test]
+    fn merge_policy_changes_only_given_fields() {
+        let timing = Profile::Lan.timing();
+        let old = default_ticket_config("web").policy(&timing);
+        let view = PolicyView {
+            mode: Some(FailoverMode::Auto),
+            min_move_interval: Some("5s".parse().unwrap()),
+            ..PolicyView::default()
+        };
+        let new = merge_policy(&view, old).unwrap();
+        assert_eq!((new.mode, new.on_loss), (FailoverMode::Auto, LossPolicy::Stop));
+        assert_eq!(new.min_move_interval, Duration::from_secs(5));
+        assert_eq!(new.stop_budget, timing.stop_budget);
+        let e = serde_json::from_str::<PolicyView>(r#"{"stop-budget":"soon"}"#).unwrap_err();
+        assert!(e.to_string().contains("not a duration"), "{e}");
+    }
+}

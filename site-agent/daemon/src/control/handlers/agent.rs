@@ -1,0 +1,80 @@
+//! The requests that concern this agent's process.
+
+use tierce_api::control::CommandSuccess;
+use tierce_remedy::{Tierce, remedy};
+use tokio::sync::oneshot;
+
+use super::{HandlerResult, RequestContext, busy_error};
+use crate::control::response::{self, RequestError, error_view, exit_code};
+use crate::format::saturating_millis;
+use crate::shared::LoopRequest;
+
+impl RequestContext<'_> {
+    pub(super) async fn dump_flight_recorder(&self, reason: String) -> HandlerResult {
+        let dir = self.shared.config().data.join("dumps");
+        let dumped = self.run_blocking(move || tierce_trace::dump(&reason, &dir)).await?;
+        match dumped {
+            Ok(path) => Ok(CommandSuccess {
+                text: path.display().to_string(),
+                term: None,
+                index: None,
+                took_ms: saturating_millis(self.started_at.elapsed()),
+            }),
+            Err(e) => Err(RequestError::from(error_view(
+                exit_code::ERROR,
+                e.to_string(),
+                "the recording goes on",
+                remedy!("the agent's log"),
+                remedy!("read the flight recorder directly: {}", Tierce::Trace),
+            ))),
+        }
+    }
+
+    pub(super) async fn reload_config(&self) -> HandlerResult {
+        let (reply, result) = oneshot::channel();
+        if self.shared.loop_requests.try_send(LoopRequest::ReloadConfig(reply)).is_err() {
+            return Err(busy_error());
+        }
+        match result.await {
+            Ok(Ok(text)) => {
+                self.wait_for_stray_reports().await;
+                let took_ms = saturating_millis(self.started_at.elapsed());
+                Ok(CommandSuccess { text, term: None, index: None, took_ms })
+            }
+            Ok(Err(cause)) => Err(RequestError::from(error_view(
+                exit_code::CONFIG,
+                cause.to_string(),
+                "the old configuration stays in force",
+                Tierce::ConfigCheck,
+                remedy!("correct the file, then reload"),
+            ))),
+            Err(_) => Err(response::member_stopped_error()),
+        }
+    }
+
+    pub(super) async fn stop_agent(&self, release: bool) -> HandlerResult {
+        let (reply, acknowledged) = oneshot::channel();
+        if self
+            .shared
+            .loop_requests
+            .try_send(LoopRequest::Shutdown { release_tickets: release, reply })
+            .is_err()
+        {
+            return Err(busy_error());
+        }
+        acknowledged.await.map_err(|_| response::member_stopped_error())?;
+        let text = if self.shared.config().root_ticket().is_some() {
+            "the agent is stopping; the agent of the initramfs keeps the root ticket".to_owned()
+        } else if release {
+            "the agent is releasing its tickets and stopping".to_owned()
+        } else {
+            "the agent is stopping; the guard stops running services when the lease ends".to_owned()
+        };
+        Ok(CommandSuccess {
+            text,
+            term: None,
+            index: None,
+            took_ms: saturating_millis(self.started_at.elapsed()),
+        })
+    }
+}

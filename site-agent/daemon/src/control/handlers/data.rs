@@ -1,0 +1,242 @@
+//! Requests about a ticket's data, from operators and from the nodes that host its copies.
+
+use std::collections::BTreeMap;
+
+use tierce_api::control::{CommandSuccess, CopyFacts, Reply};
+use tierce_config::Config;
+use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_ticket::command::Command;
+use tierce_ticket::data::{ANY_LOSS, Amount, CopyRole, DataOp, PromotionBlocker, RejoinPolicy};
+use tierce_ticket::ids::{MemberName, TicketName};
+use tierce_ticket::registry::ActiveGrant;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, interval_at, sleep, timeout_at};
+
+use super::{HandlerResult, RequestContext, ticket_not_found_error};
+use crate::backend::SiteBackend;
+use crate::control::response::{RequestError, error_view, exit_code, inspect_hint, usage_error};
+use crate::copy_facts::read_copy_facts;
+use crate::data::driver::CopyTasks;
+use crate::format::saturating_millis;
+use crate::limits::{
+    COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT, MIN_PUBLISH_INTERVAL,
+    PROGRESS_INTERVAL,
+};
+use crate::snapshot::EligibilityScope;
+
+fn refusal_error(
+    code: u8,
+    name: &TicketName,
+    message: String,
+    next: impl Into<Remedy>,
+) -> RequestError {
+    error_view(code, message, "nothing has changed", inspect_hint(Some(name.as_str())), next).into()
+}
+
+impl RequestContext<'_> {
+    /// Records that a takeover by `to` may lose `amount`, if that is both necessary and sufficient.
+    pub(super) async fn accept_loss(
+        &self,
+        name: TicketName,
+        to: MemberName,
+        amount: Option<Amount>,
+    ) -> HandlerResult {
+        let (index, _) = self.submit_command(Command::Read, None).await?;
+        let state = self.capture_state(EligibilityScope::None).await?;
+        let ticket = state
+            .facts
+            .ticket(name.as_str())
+            .ok_or_else(|| ticket_not_found_error(&state, name.as_str()))?;
+        let grant = Tierce::TicketsGrant(&name, &to);
+        let Some(data) = &ticket.data else {
+            return Err(refusal_error(
+                exit_code::NOT_NOW,
+                &name,
+                format!("{name} has no [ticket.data]"),
+                grant,
+            ));
+        };
+        let amount = amount.unwrap_or(data.amount(ANY_LOSS));
+        if let Some(ActiveGrant { site: holder, .. }) =
+            ticket.holder().filter(|grant| *grant.site != to)
+        {
+            let next = remedy!("a move loses nothing: {}", Tierce::TicketsMove(&name, &to));
+            return Err(refusal_error(
+                exit_code::NOT_NOW,
+                &name,
+                format!("{holder} holds {name}"),
+                next,
+            ));
+        }
+        let sites = state.facts.voting_sites();
+        let Err(reason) = ticket.takeover_loss_at_site(&to, &sites) else {
+            return Ok(self.done_reply(
+                format!("{to} may take {name} over without accepting a loss"),
+                index,
+                None,
+            ));
+        };
+        let message = format!("{to} may not take {name} over: {reason}");
+        match reason.loss_to_accept().filter(|_| state.facts.live_site_findings.contains_key(&to)) {
+            None => Err(refusal_error(
+                exit_code::NOT_NOW,
+                &name,
+                message,
+                remedy!("repair {to}, then: {grant}"),
+            )),
+            Some(loss) if loss > amount.count || amount.unit != data.max_loss.unit() => {
+                let message = format!("{message}; {amount} does not cover that");
+                Err(refusal_error(
+                    exit_code::UNSAFE,
+                    &name,
+                    message,
+                    ticket.accept_loss_remedy(&to, loss),
+                ))
+            }
+            Some(_) => {
+                let text = format!("the loss is accepted for {to}");
+                let op = Box::new(DataOp::AcceptLoss { site: to, count: amount.count });
+                self.submit_and_reply(
+                    Command::Data { name: name.clone(), op },
+                    Some(name.as_str()),
+                    text,
+                )
+                .await
+            }
+        }
+    }
+
+    /// Waits briefly for the first reports, as after a reload that has added the data section.
+    pub(super) async fn wait_for_copy_reports(&self, name: &TicketName, to: &MemberName) {
+        let has_data =
+            self.shared.config().ticket(name.as_str()).is_some_and(|ticket| ticket.data.is_some());
+        let (mut progress_due, mut timeout) = (PROGRESS_INTERVAL, DRIVER_ACTION_TIMEOUT);
+        while has_data && self.started_at.elapsed() < timeout {
+            if self.started_at.elapsed() >= progress_due {
+                progress_due += PROGRESS_INTERVAL;
+                let text =
+                    format!("waiting until the copies of {name} show that {to} has the newest");
+                let _ = self.progress.send(Reply::Progress { text }).await;
+            }
+            let (name, to) = (name.clone(), to.clone());
+            let obstacle = self.shared.member.inspect(move |m, _| {
+                let (ticket, sites) =
+                    (m.registry()?.ticket_by_name(&name)?, m.registry()?.site_names());
+                let Some(data) = &ticket.data else { return Some(PromotionBlocker::NoReport) };
+                ticket
+                    .takeover_loss_at_site(&to, &sites)
+                    .err()
+                    .filter(|_| data.latest_fork().is_none())
+            });
+            match obstacle.await.flatten() {
+                None => return,
+                Some(PromotionBlocker::NotRunning(CopyRole::Starting)) => {
+                    timeout = COPY_STARTUP_TIMEOUT
+                }
+                Some(_) => {}
+            }
+            sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+
+    /// Responds once the state hashes differ from `known_hashes`, or after one poll interval. The
+    /// request also counts as the node's heartbeat.
+    pub(super) async fn long_poll_copy_facts(
+        &self,
+        node: String,
+        known_hashes: &[u64],
+    ) -> BTreeMap<String, CopyFacts> {
+        let config = self.shared.config();
+        if config.local_site_nodes().iter().any(|known| known.name == node) {
+            self.shared.state().node_last_seen.insert(node, std::time::Instant::now());
+        }
+        let with_data = config.tickets.iter().filter(|ticket| ticket.data.is_some());
+        let names: Vec<String> = with_data.map(|ticket| ticket.name.clone()).collect();
+        let mut changed = self.shared.change_counter.subscribe();
+        loop {
+            let tickets = read_copy_facts(self.shared, names.clone()).await;
+            let is_unchanged = tickets.values().map(|facts| &facts.state_hash).eq(known_hashes);
+            if !is_unchanged
+                || timeout_at(self.started_at + COPY_POLL_INTERVAL, changed.changed())
+                    .await
+                    .is_err()
+            {
+                return tickets;
+            }
+        }
+    }
+
+    /// Refuses operations about copies at other sites.
+    pub(super) async fn commit_data_op(
+        &self,
+        name: TicketName,
+        op: Box<DataOp>,
+    ) -> HandlerResult<BTreeMap<String, CopyFacts>> {
+        if op.origin_site() != Some(self.shared.member_name.as_str()) {
+            return Err(usage_error("the operation is not about a copy at this site"));
+        }
+        self.submit_command(Command::Data { name: name.clone(), op }, Some(name.as_str())).await?;
+        Ok(read_copy_facts(self.shared, vec![name.to_string()]).await)
+    }
+
+    pub(super) async fn handle_rejoin(
+        &self,
+        name: TicketName,
+        method: RejoinPolicy,
+    ) -> HandlerResult {
+        let copies = self.shared.runner.copy_queues();
+        rejoin_local_copy(
+            self.shared.runner.backend(),
+            &self.shared.config(),
+            Some(copies),
+            name.as_str(),
+            method,
+            &self.progress,
+        )
+        .await
+    }
+}
+
+/// Rewinds or reseeds this machine's copy. `copies` are the tasks at a site of one machine.
+pub(in crate::control) async fn rejoin_local_copy(
+    backend: &dyn SiteBackend,
+    config: &Config,
+    copies: Option<&CopyTasks>,
+    name: &str,
+    method: RejoinPolicy,
+    progress: &mpsc::Sender<Reply>,
+) -> HandlerResult {
+    let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());
+    if data.is_none_or(|data| data.local_copy(config).is_none()) {
+        let message = format!("this machine has no copy of {name}");
+        let next = remedy!("type it on the machine whose copy needs it: {}", Tierce::Status);
+        return Err(error_view(
+            exit_code::NOT_FOUND,
+            message,
+            "nothing has changed",
+            inspect_hint(Some(name)),
+            next,
+        )
+        .into());
+    }
+    let mut done = backend.rejoin_copy(copies, name, method);
+    let started_at = Instant::now();
+    let mut ticker = interval_at(started_at + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+    let done = loop {
+        tokio::select! {
+            done = &mut done => break done,
+            _ = ticker.tick() => {
+                let text = format!("the {method} of {name} is under way");
+                let _ = progress.send(Reply::Progress { text }).await;
+            }
+        }
+    };
+    let summary = done.map_err(|reason| {
+        let effect = "the copy has not rejoined";
+        let next = remedy!("check the state of the copies: {}", Tierce::Status);
+        error_view(exit_code::ERROR, reason.to_string(), effect, inspect_hint(Some(name)), next)
+    })?;
+    let (text, took_ms) =
+        (format!("the copy of {name} was {summary}"), saturating_millis(started_at.elapsed()));
+    Ok(CommandSuccess { text, term: None, index: None, took_ms })
+}

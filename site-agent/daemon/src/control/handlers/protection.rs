@@ -1,0 +1,141 @@
+//! Checks that keep commands safe when resources are uncontained (C5).
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tierce_api::control::Reply;
+use tierce_api::finding::Cause;
+use tierce_remedy::{Tierce, remedy};
+use tierce_ticket::entry::Policy;
+use tierce_ticket::ids::{MemberName, TicketName};
+
+use super::RequestContext;
+use crate::control::response::{RequestError, error_view, exit_code};
+use crate::health::{local_ticket_fault, may_run_without_ticket};
+use crate::limits::{MIN_PUBLISH_INTERVAL, PROGRESS_INTERVAL, TICK_INTERVAL};
+use crate::view::plan::lapsed_holder;
+
+impl RequestContext<'_> {
+    /// Refuses a policy that would leave a resource of this site unprotected.
+    pub(super) async fn check_protection(
+        &self,
+        name: &TicketName,
+        policy: &Policy,
+    ) -> Result<(), RequestError> {
+        let Some(run) = self.shared.runner.ticket_status(name.as_str()).await else {
+            return Ok(());
+        };
+        let mut new = run.assessment.clone();
+        (new.policy.mode, new.policy.regrant) = (policy.mode, policy.regrant);
+        let Some(finding) = new.regression_from(&run.assessment) else { return Ok(()) };
+        let inspect = Tierce::TicketsShow(&name);
+        Err(error_view(
+            exit_code::UNSAFE,
+            finding.text,
+            "nothing has changed",
+            inspect,
+            finding.remedy,
+        )
+        .into())
+    }
+
+    /// Waits briefly until the ledger shows what the probes after a reload have found, so that the
+    /// next grant sees it. The ledger shows a slower probe as a fault, too.
+    pub(super) async fn wait_for_stray_reports(&self) {
+        let deadline = Instant::now() + 3 * TICK_INTERVAL;
+        while Instant::now() < deadline {
+            let (mut strays, mut is_probing) = (BTreeSet::new(), false);
+            for (name, run) in self.shared.runner.view().await.tickets {
+                if let Some(fault) = local_ticket_fault(&run, None).filter(may_run_without_ticket) {
+                    is_probing |= fault.cause == Cause::Starting;
+                    strays.insert(name);
+                }
+            }
+            let site = self.shared.member_name.clone();
+            let is_reported = self.shared.member.inspect(move |member, _| {
+                let tickets = member.registry()?.tickets();
+                let reported = tickets.filter(|t| {
+                    t.reported_fault(&site).as_ref().is_some_and(may_run_without_ticket)
+                });
+                Some(reported.map(|t| t.name.to_string()).collect::<BTreeSet<_>>() == strays)
+            });
+            if is_reported.await.flatten() != Some(false) && !is_probing {
+                return;
+            }
+            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+
+    /// Waits while a site other than `to` may run a resource without the free ticket, as after
+    /// the installation of its package. Refuses after `wait_ms`.
+    pub(super) async fn wait_for_strays_to_stop(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+        wait_ms: u64,
+    ) -> Result<(), RequestError> {
+        let reports_due = Instant::now() + 3 * TICK_INTERVAL;
+        let mut announced_at: Option<Instant> = None;
+        loop {
+            let (ticket, to) = (name.clone(), to.clone());
+            let is_early = Instant::now() < reports_due;
+            // After a wait, `to` can no longer adopt its own stray resource, and is unfit while
+            // stopping it.
+            let has_waited = announced_at.is_some();
+            let read = self.shared.member.inspect(move |member, _| {
+                let registry = member.registry()?;
+                let ticket = registry.ticket_by_name(&ticket).filter(|t| t.holder().is_none())?;
+                registry.site_names().into_iter().find(|site| {
+                    (*site != to || has_waited)
+                        && registry.newest_open_session(site).is_some()
+                        && (ticket
+                            .reported_fault(site)
+                            .as_ref()
+                            .is_some_and(may_run_without_ticket)
+                            || is_early && registry.site_report(site).is_none())
+                })
+            });
+            let Some(site) = read.await.flatten() else { return Ok(()) };
+            let message = format!("{name} may run at {site} without the ticket");
+            if !is_early && self.started_at.elapsed() >= Duration::from_millis(wait_ms) {
+                let next =
+                    remedy!("at {site}: stop it by hand; if it does not run, stop that agent");
+                return Err(error_view(
+                    exit_code::NOT_NOW,
+                    message,
+                    "nothing has changed",
+                    Tierce::Status,
+                    next,
+                )
+                .into());
+            }
+            // Send progress, because a client times out on a silent daemon.
+            if !is_early && announced_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
+                announced_at = Some(Instant::now());
+                let text = format!("{message}; waiting for its stop");
+                let _ = self.progress.send(Reply::Progress { text }).await;
+            }
+            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+        }
+    }
+
+    /// Describes the resources that may still run at the previous holder if `to` gets the ticket
+    /// now.
+    pub(super) async fn describe_grant_risk(
+        &self,
+        name: &TicketName,
+        to: &MemberName,
+    ) -> Option<String> {
+        let (ticket, to) = (name.clone(), to.clone());
+        let read = self.shared.member.inspect(move |member, _| {
+            lapsed_holder(member.registry()?.ticket_by_name(&ticket)?, Some(&to)).cloned()
+        });
+        let site = read.await??;
+        self.shared
+            .runner
+            .ticket_status(name.as_str())
+            .await?
+            .assessment
+            .describe_overlap_risk(site.as_str())
+    }
+}

@@ -1,0 +1,206 @@
+//! Promotes and demotes any kind of store under the kernel's lease (C3, C4, C7).
+
+use std::future::pending;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::{Pid, getpgid};
+use serde::{Deserialize, Serialize};
+use tierce_containment::{Lease, Registry, Replica, find_cgroup_root, lacks_bpf};
+use tierce_executor::limits::{CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL};
+use tierce_sys::clock::boottime;
+use tierce_ticket::data::CopyStep;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::DriverError;
+use super::driver::DataDriver;
+
+/// A store's place in the registry of the agent or node that holds its lease.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct RegistryKey {
+    pub(super) owner: String,
+    pub(super) ticket: String,
+}
+
+impl RegistryKey {
+    pub(super) fn replica(&self) -> Replica {
+        Replica::for_ticket_store(Registry::new(&self.owner), &self.ticket)
+    }
+
+    /// Returns `InvalidDuration::MAX_DURATION` if there is no lease.
+    fn time_until(&self, instant: fn(Lease) -> Duration) -> Duration {
+        let lease = Registry::new(&self.owner).ticket_dir(&self.ticket).read_lease();
+        lease.map_or(Duration::MAX, |lease| instant(lease).saturating_sub(boottime()))
+    }
+
+    async fn wait_until_stop_due(&self) {
+        loop {
+            match self.time_until(|lease| lease.stop_at) {
+                Duration::ZERO => break,
+                remaining => sleep(remaining.min(LEASE_POLL_INTERVAL)).await,
+            }
+        }
+    }
+}
+
+impl DataDriver {
+    /// Returns `None` for a trial, or without root privileges.
+    pub(crate) fn replica(&self) -> Option<Replica> {
+        self.registry_key.as_ref().map(RegistryKey::replica)
+    }
+
+    /// Arms the egress rule, and promotes the store.
+    pub(crate) async fn promote(
+        &self,
+        timeline: u32,
+        timeout: Duration,
+    ) -> Result<(), DriverError> {
+        self.arm_egress_rule(timeout).await?;
+        self.run_step(&CopyStep::Promote(timeline), timeout).await.map(drop)
+    }
+
+    /// Arms the rule for a primary that somebody else has restarted or promoted.
+    pub(crate) async fn rearm_egress_rule(&self, timeout: Duration) {
+        let is_armed =
+            self.replica().and_then(|replica| replica.load_member()).is_some_and(|member| {
+                match member.cgroup {
+                    Some(cgroup) => cgroup.is_populated().unwrap_or(true),
+                    // Nothing shows whether the server has new listeners.
+                    None => !supports_egress_rules(),
+                }
+            });
+        if !is_armed && let Err(error) = self.arm_egress_rule(timeout).await {
+            tracing::warn!(
+                %error,
+                "cannot confine the primary; it may send packets after the lease expires"
+            );
+        }
+    }
+
+    async fn arm_egress_rule(&self, timeout: Duration) -> Result<(), DriverError> {
+        let Some(key) = &self.registry_key else { return Ok(()) };
+        let (replica, ticket) = (key.replica(), &key.ticket);
+        let pids = self.server_pids(timeout).await;
+        let cgroup = replica.find_server_cgroup(&pids);
+        let needs_socket_rule = cgroup.is_none() && supports_egress_rules();
+        if let Some(error) =
+            replica.enforce_lease(std::slice::from_ref(ticket), cgroup)?.egress_rule_error
+        {
+            tracing::warn!(
+                ticket,
+                %error,
+                "cannot confine the primary; it may send packets after the lease expires"
+            );
+        }
+        if needs_socket_rule && arm_socket_rules(replica.clone(), pids).await {
+            // A connection accepted just before the rule was armed may belong to a new process.
+            arm_socket_rules(replica, self.server_pids(timeout).await).await;
+        }
+        Ok(())
+    }
+
+    /// Demotes the store and disarms the egress rule. The driver gets `timeout` while the lease is
+    /// renewed, and otherwise the rest of the stop `budget`. `Ok` proves that the store accepts no
+    /// writes.
+    pub(crate) async fn demote(
+        &self,
+        timeout: Duration,
+        budget: Duration,
+    ) -> Result<(), DriverError> {
+        let Some(key) = &self.registry_key else { return self.run_demote(timeout).await };
+        let replica = key.replica();
+        kill_running_promotions(&replica);
+        let until_stop = || key.time_until(|lease| lease.stop_at);
+        let remaining_budget =
+            || key.time_until(|lease| lease.egress_cutoff_at).max(budget / 4).min(timeout);
+        if replica.load_member().is_none() {
+            self.run_demote(timeout).await?;
+        } else if replica.is_muted() {
+            self.demote_or_kill(&replica, timeout).await?;
+        } else if until_stop() <= budget / 8 {
+            self.demote_or_kill(&replica, remaining_budget()).await?;
+        } else {
+            tokio::select! {
+                result = self.run_demote(timeout) => result?,
+                () = key.wait_until_stop_due() => self.demote_or_kill(&replica, remaining_budget()).await?,
+            }
+            let (replica, drain_timeout) =
+                (replica.clone(), until_stop().min(CONNECTION_DRAIN_TIMEOUT));
+            let _ = spawn_blocking(move || replica.drain_closed_connections(drain_timeout)).await;
+        }
+        Ok(replica.lift_enforcement()?)
+    }
+
+    /// The driver must also confirm a kill, because another server may run outside the cgroup.
+    async fn demote_or_kill(
+        &self,
+        replica: &Replica,
+        timeout: Duration,
+    ) -> Result<(), DriverError> {
+        let kill_when_overdue = async {
+            sleep(timeout * 7 / 8).await;
+            if !kill_primary(replica) {
+                pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = self.run_demote(timeout) => if result.is_ok() || !kill_primary(replica) {
+                return result;
+            },
+            () = kill_when_overdue => {}
+        }
+        let cgroup = replica.cgroup()?;
+        let _ = spawn_blocking(move || cgroup.wait_until_empty(timeout)).await;
+        self.run_demote(timeout).await
+    }
+
+    async fn run_demote(&self, timeout: Duration) -> Result<(), DriverError> {
+        self.run_step(&CopyStep::Demote, timeout).await.map(drop)
+    }
+}
+
+fn supports_egress_rules() -> bool {
+    find_cgroup_root().is_ok() && !lacks_bpf()
+}
+
+/// Returns true if a new socket was found. The copy's task reports failures.
+async fn arm_socket_rules(replica: Replica, pids: Vec<i32>) -> bool {
+    let result = spawn_blocking(move || replica.enforce_lease_on_sockets(&pids)).await;
+    if let Ok(Err(error)) = &result {
+        tracing::debug!(%error, "the primary's sockets get no rule");
+    }
+    matches!(result, Ok(Ok(true)))
+}
+
+/// Returns true if it killed the store's cgroup. A server in a service's cgroup is spared, because
+/// it may have a supervisor.
+fn kill_primary(replica: &Replica) -> bool {
+    let armed = replica.load_member().and_then(|member| member.cgroup);
+    let store_cgroup =
+        replica.cgroup().ok().filter(|store_cgroup| armed.as_ref() == Some(store_cgroup));
+    store_cgroup.filter(|store_cgroup| store_cgroup.is_populated().unwrap_or(true)).is_some_and(
+        |store_cgroup| {
+            tracing::warn!(
+                store = replica.id(),
+                "demotion not confirmed; killing the primary's cgroup"
+            );
+            store_cgroup.kill().is_ok()
+        },
+    )
+}
+
+/// The promotion of a frozen or dead agent must not overtake a demotion.
+fn kill_running_promotions(replica: &Replica) {
+    let Ok(Ok(pids)) = replica.control_cgroup().map(|cgroup| cgroup.list_pids()) else { return };
+    for pid in pids {
+        // The cgroup also has other actions, and any daemon that a promotion has left.
+        let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let is_promotion =
+            arguments.split(|byte| *byte == 0).any(|argument| argument == b"promote");
+        if is_promotion && let Ok(group) = getpgid(Some(Pid::from_raw(pid))) {
+            let _ = killpg(group, Signal::SIGKILL); // it may have ended
+        }
+    }
+}

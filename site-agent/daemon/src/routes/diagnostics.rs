@@ -1,0 +1,137 @@
+//! Builds route views for operators, and runs the preflight checks of routes and the kernel gate.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use tierce_api::check::{Check, CheckOutcome};
+use tierce_api::control::{RoutePeer, RouteView};
+use tierce_api::finding::{Cause, Finding, Severity};
+use tierce_config::RouteConfig;
+use tierce_config::limits::DEFAULT_BGP_HOLD_TIME;
+use tierce_config::speakers::RouteConfigError;
+use tierce_gate::GateError;
+use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_routing::{Diagnostic, Grade, RouteStatus, Subject, preflight};
+use tierce_routing_daemons::RoutingProtocol;
+use tokio::time::Instant;
+
+fn describe_speaker(route: &RouteConfig) -> String {
+    match route {
+        RouteConfig::Bgp(bgp) => format!("BGP, AS{}", bgp.local_as),
+        RouteConfig::Ospf(ospf) => format!("OSPF, {}", ospf.interface),
+        RouteConfig::Router(router) => {
+            let protocol = if router.speaks == RoutingProtocol::Bgp { "BGP" } else { "OSPF" };
+            format!("{protocol} by {}", router.daemon)
+        }
+    }
+}
+
+fn retest_remedy() -> Remedy {
+    remedy!("repair it, then: {}", Tierce::RouteTest)
+}
+
+fn route_finding(text: String) -> Finding {
+    Finding::new(Severity::Degraded, Cause::PathLost, text, retest_remedy())
+}
+
+fn to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
+    let name = match &subject {
+        Subject::Backend => "speaker",
+        Subject::Peer(peer) => peer,
+        Subject::Daemon(_) => "routing daemon",
+    };
+    match grade {
+        Grade::Good => Check::good(name, text),
+        Grade::Weak => Check::new(name, CheckOutcome::Weak(route_finding(text))),
+        Grade::Bad => Check::new(name, CheckOutcome::Bad(route_finding(text))),
+    }
+}
+
+/// Tests, in a private network, whether this kernel shuts a gate by itself when its lease ends.
+pub fn check_gate_expiry() -> Check {
+    /// The bound that switchover.md specifies, counted from the end of the lease.
+    const MAX_SHUT_DELAY: Duration = Duration::from_millis(20);
+    match tierce_gate::test_expiry() {
+        Ok(trial) if trial.shut_delay <= MAX_SHUT_DELAY => {
+            let text = format!(
+                "the kernel shuts a gate by itself ({:?} after its lease)",
+                trial.shut_delay
+            );
+            Check::good("gate", text)
+        }
+        Ok(trial) => Check::weak(
+            "gate",
+            format!("the kernel shut a gate {:?} after its lease", trial.shut_delay),
+            remedy!("when the machine is less busy: {}", Tierce::RouteTest),
+        ),
+        Err(GateError::NotPermitted) => Check::weak(
+            "gate",
+            "no permission to test whether the kernel shuts a gate",
+            remedy!("run it as root"),
+        ),
+        Err(error) => Check::bad("gate", error.to_string(), retest_remedy()),
+    }
+}
+
+pub(super) fn route_view(route: &RouteConfig, status: RouteStatus) -> RouteView {
+    let peers = status.peers.into_iter().map(|peer| RoutePeer {
+        up: peer.is_up(),
+        metric: peer.metric,
+        state: peer.session.to_string(),
+        name: peer.name,
+    });
+    RouteView {
+        prefix: route.prefix().to_string(),
+        announcer: describe_speaker(route),
+        peers: peers.collect(),
+        checks: status.diagnostics.into_iter().map(to_check).collect(),
+    }
+}
+
+pub(super) fn failed_route_view(route: &RouteConfig, error: impl Display) -> RouteView {
+    let check = Check::new("speaker", CheckOutcome::Bad(route_finding(error.to_string())));
+    RouteView { checks: vec![check], ..route_view(route, RouteStatus::default()) }
+}
+
+/// Describes the protection that an announced route provides. Routers drop the route when the node
+/// goes silent (L3), and prefer a newer term (L4).
+pub(super) fn protection_lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
+    let announced_peers = view.peers.iter().filter(|peer| peer.up && peer.metric.is_some()).count();
+    if announced_peers == 0 {
+        let reason = view.checks.iter().find_map(Check::failure);
+        let reason = reason.map_or("not announced to any router", |finding| &finding.text);
+        return vec![format!("no L4 route ({}): {reason}", view.announcer)];
+    }
+    let hold_time = match route {
+        RouteConfig::Bgp(bgp) => bgp.hold_time.map_or(DEFAULT_BGP_HOLD_TIME, Duration::from),
+        RouteConfig::Ospf(ospf) => {
+            ospf.dead_interval.map_or(tierce_ospf::limits::DEFAULT_DEAD_INTERVAL, Duration::from)
+        }
+        // There is no L3 here, because the routing daemon keeps announcing after this agent dies.
+        RouteConfig::Router(_) => return vec![format!("L4 newer term wins ({})", view.announcer)],
+    };
+    vec![
+        format!("L3 routers drop a silent node after {hold_time:?}"),
+        format!("L4 newer term wins ({})", view.announcer),
+    ]
+}
+
+/// Opens sessions with the route's real settings, but announces nothing. Call this only while no
+/// agent runs on this machine, because a router accepts one session per host.
+pub async fn preflight_route(route: &RouteConfig, timeout: Duration) -> RouteView {
+    let backend = match route.load_backend() {
+        Ok(backend) => backend,
+        Err(error) => return failed_route_view(route, error),
+    };
+    match preflight(&backend, route.prefix(), Instant::now() + timeout).await {
+        Ok(status) => route_view(route, status),
+        Err(error) => failed_route_view(route, error),
+    }
+}
+
+/// Returns the lines that an operator must add once to the routing daemon's configuration, or
+/// `None` if the route uses a built-in speaker.
+pub fn required_daemon_config(route: &RouteConfig) -> Option<Result<String, RouteConfigError>> {
+    let RouteConfig::Router(router) = route else { return None };
+    Some(router.to_daemon_config().map(|config| config.daemon.required_config(router.prefix)))
+}

@@ -1,0 +1,684 @@
+//! The runner's event loop. It feeds commands, task results and time into each ticket's state
+//! machine, and executes the effects.
+//!
+//! The loop is one task. Slow work (actions, handlers, name servers, process scans) runs in other
+//! tasks and returns a `TaskResult`. System calls that take microseconds (gate, address, guard) run
+//! inline. The loop reads all queued commands before it acts, so a `Stop` that is immediately
+//! followed by a `Run` stops nothing.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tierce_config::TicketConfig;
+use tierce_dns::{PreparedUpdate, PropagationResult};
+use tierce_enforcement::runner::{Input, ResourceActionResult, TicketStateMachine};
+use tierce_executor::Executor;
+use tierce_guard_client::{GuardLink, GuardLinkEvent, KernelLeases};
+use tierce_reconciler::{Reconciler, Repair};
+use tierce_ticket::holder::StopReason;
+use tierce_ticket::ids::{SessionId, Term, TicketId};
+use tierce_ticket::message::Readiness;
+use tierce_ticket::time::HolderTime;
+use tierce_ticket::timing::Timing;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+
+use super::clock;
+use super::endpoints::{EndpointError, Endpoints};
+use super::guard;
+use super::last_lease::{LeaseFile, grace_deadline};
+use super::limits::{MAX_CONCURRENT_HANDLERS, MAX_CONCURRENT_STOPS};
+use super::protection::ProtectionInputs;
+use super::readiness::ReadinessChecks;
+use super::settings::{PartSpec, TicketSettings};
+use super::site_monitor::SiteMonitor;
+use super::{Mailbox, RunnerCommand, RunnerEvent, RunnerOptions, RunnerRequest};
+use crate::backend::{BackendError, SiteBackend, SiteObservation};
+use crate::early;
+use crate::handler::HandlerError;
+use crate::processes::Process;
+
+/// A ticket with resources, handlers or endpoints at this site, in contrast to a `BareTicket`.
+pub(super) struct ManagedTicket {
+    pub(super) settings: TicketSettings,
+    /// The settings without local additions such as endpoint errors. A reload compares against
+    /// these.
+    pub(super) configured_settings: TicketSettings,
+    /// Reloaded settings, which take effect once the ticket's resources have stopped.
+    pub(super) pending_settings: Option<TicketSettings>,
+    pub(super) id: Option<TicketId>,
+    pub(super) machine: TicketStateMachine,
+    /// Overrides the session's deadline D during a forced revoke.
+    pub(super) pinned_deadline: Option<HolderTime>,
+    pub(super) readiness_checks: ReadinessChecks,
+    /// One slot per part. Dropping a sender cancels that part's action.
+    pub(super) cancel_senders: Vec<Option<oneshot::Sender<()>>>,
+    pub(super) reannounce_times: Vec<HolderTime>,
+    pub(super) dns: DnsUpdate,
+    /// The key of this ticket's entry in `RunnerTask::timers`.
+    pub(super) timer_at: Option<HolderTime>,
+    /// The completion time of the last action. Cluster observations that began earlier are stale.
+    pub(super) last_action_at: HolderTime,
+}
+
+impl ManagedTicket {
+    /// Returns true if the root file system may be mounted under this ticket, and no forced revoke
+    /// is in progress.
+    fn has_leased_root_mount(&self) -> bool {
+        self.settings.part_specs.contains(&PartSpec::RootFs)
+            && self.pinned_deadline.is_none()
+            && early::is_root_mount_allowed()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct DnsUpdate {
+    /// Connects to the name server while the resources start.
+    pub(super) preconnect_task: Option<JoinHandle<PreparedUpdate>>,
+    pub(super) update_task: Option<AbortHandle>,
+    pub(super) term: Term,
+    /// Identifies the `Open` effect that completes after the first update attempt.
+    pub(super) pending_open_serial: Option<u64>,
+    pub(super) retry_at: Option<HolderTime>,
+    pub(super) last_error: Option<String>,
+    /// For each name server, true if it had this site's records at the last update or query.
+    pub(super) in_sync: BTreeMap<tierce_dns::Peer, bool>,
+}
+
+/// A ticket with nothing to run at this site. It needs no state machine, and starts and stops
+/// instantly.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BareTicket {
+    pub(super) term: Term,
+    pub(super) is_held: bool,
+}
+
+pub(super) enum TaskResult {
+    ActionFinished {
+        ticket_index: usize,
+        part_index: usize,
+        serial: u64,
+        verdict: ResourceActionResult,
+    },
+    HandlerFinished {
+        ticket_index: usize,
+        check_index: usize,
+        result: Result<String, HandlerError>,
+    },
+    DnsUpdated {
+        ticket_index: usize,
+        term: Term,
+        outcome: Result<(), EndpointError>,
+    },
+    DnsVerified {
+        ticket_index: usize,
+        term: Term,
+        observations: Vec<PropagationResult>,
+    },
+    /// Newly started daemons have had time to move to their own process groups.
+    RescanDue {
+        ticket_index: usize,
+    },
+    ProcessesScanned(BTreeMap<String, Vec<Process>>),
+    LivenessProbed,
+    LeasesExtended(Result<(), BackendError>),
+    SiteObserved(Box<Result<SiteObservation, BackendError>>),
+    ManualGrantRevoked {
+        ticket_index: usize,
+        result: Result<(), BackendError>,
+    },
+}
+
+enum Wakeup {
+    /// `None` if the task was aborted.
+    TaskFinished(Option<TaskResult>),
+    GuardReadable,
+    Reconciled(Vec<Repair>),
+    /// Carries false if the agent has closed the channel.
+    EventChannelReady(bool),
+    MailboxOrTimer,
+}
+
+pub(super) struct RunnerTask {
+    pub(super) timing: Timing,
+    pub(super) site: String,
+    pub(super) options: RunnerOptions,
+    /// A saved copy of the configuration for the guard's stop command, which must work even if the
+    /// original has been edited.
+    pub(super) stop_config_path: PathBuf,
+    pub(super) executor: Executor,
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) event_tx: mpsc::Sender<RunnerEvent>,
+    pub(super) outbox: VecDeque<RunnerEvent>,
+    pub(super) queued_history_lines: usize,
+    pub(super) tasks: JoinSet<TaskResult>,
+    pub(super) stop_permits: Arc<Semaphore>,
+    pub(super) handler_permits: Arc<Semaphore>,
+    /// Entries are never removed, so the indices in timers and task results stay valid.
+    pub(super) tickets: Vec<ManagedTicket>,
+    pub(super) index_by_name: HashMap<String, usize>,
+    pub(super) index_by_id: HashMap<TicketId, usize>,
+    pub(super) bare_tickets: BTreeMap<TicketId, BareTicket>,
+    pub(super) timers: BTreeSet<(HolderTime, usize)>,
+    /// Indices of the tickets whose state machines may have pending effects.
+    pub(super) dirty_tickets: BTreeSet<usize>,
+    pub(super) guard: GuardLink,
+    pub(super) kernel_leases: KernelLeases,
+    pub(super) endpoints: Endpoints,
+    pub(super) reconciler: Reconciler,
+    /// Set when new settings take effect, and cleared once the reconciler has received their units.
+    pub(super) units_changed: bool,
+    pub(super) lease_file: LeaseFile,
+    pub(super) lease_deadline: Option<HolderTime>,
+    pub(super) session: SessionId,
+    pub(super) reported_readiness: Option<Readiness>,
+    pub(super) next_liveness_probe_at: HolderTime,
+    pub(super) is_probing_liveness: bool,
+    pub(super) is_extending_leases: bool,
+    pub(super) is_scanning_processes: bool,
+    pub(super) tickets_to_scan: BTreeSet<String>,
+    /// Resources found running at startup may continue without a command until this time.
+    pub(super) grace_deadline: HolderTime,
+    pub(super) backend: Arc<dyn SiteBackend>,
+    pub(super) site_monitor: SiteMonitor,
+    pub(super) protection_inputs: ProtectionInputs,
+}
+
+impl RunnerTask {
+    pub(super) fn new(
+        options: RunnerOptions,
+        executor: Executor,
+        mailbox: Arc<Mailbox>,
+        events: mpsc::Sender<RunnerEvent>,
+    ) -> Self {
+        let (config, timing) = (&options.config, options.timing);
+        let (lease_file, previous_deadline) = LeaseFile::open(&config.runtime_dir());
+        let now = clock::now();
+        let backend = options.backend.clone();
+        let grace = grace_deadline(backend.agent_role(), &timing, now, previous_deadline);
+        let monitor = SiteMonitor::new(config, backend.clone());
+        Self {
+            reconciler: super::reconcile::build_reconciler(&executor, &*backend),
+            units_changed: true,
+            backend,
+            site_monitor: monitor,
+            protection_inputs: ProtectionInputs::default(),
+            timing,
+            site: config.site.clone(),
+            stop_config_path: options.config_path.clone(),
+            guard: guard::build_link(config, &timing),
+            kernel_leases: KernelLeases::new(&executor.settings().owner),
+            endpoints: Endpoints::new(config),
+            executor,
+            mailbox,
+            event_tx: events,
+            outbox: VecDeque::new(),
+            queued_history_lines: 0,
+            tasks: JoinSet::new(),
+            stop_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_STOPS)),
+            handler_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HANDLERS)),
+            tickets: Vec::new(),
+            index_by_name: HashMap::new(),
+            index_by_id: HashMap::new(),
+            bare_tickets: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            dirty_tickets: BTreeSet::new(),
+            lease_file,
+            lease_deadline: None,
+            session: SessionId(0),
+            reported_readiness: None,
+            next_liveness_probe_at: now,
+            is_probing_liveness: false,
+            is_extending_leases: false,
+            is_scanning_processes: false,
+            tickets_to_scan: BTreeSet::new(),
+            grace_deadline: grace,
+            options,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        // Free the ticket configurations after use, because each ticket keeps its own settings.
+        let tickets = std::mem::take(&mut self.options.config.tickets);
+        self.load_settings(&tickets);
+        drop(tickets);
+        self.stop_removed_resources().await;
+        loop {
+            let now = clock::now();
+            let shutdown_reply = self.process_mailbox(now);
+            self.guard.tick(guard::to_boot_time(now));
+            self.run_due_work(now);
+            self.execute_pending_effects(now);
+            self.sync_reconciler_units();
+            if let Some(reply) = shutdown_reply {
+                self.shutdown().await;
+                let _ = reply.send(());
+                return;
+            }
+            self.wait_for_event().await;
+        }
+    }
+
+    /// Waits for the next event. Stops have priority over renewals, and renewals over reports.
+    async fn wait_for_event(&mut self) {
+        let timeout = self.next_timeout();
+        let wakeup = tokio::select! {
+            biased;
+            () = self.mailbox.wakeup.notified() => Wakeup::MailboxOrTimer,
+            Some(result) = self.tasks.join_next(), if !self.tasks.is_empty() => {
+                Wakeup::TaskFinished(result.ok())
+            }
+            () = self.guard.readable() => Wakeup::GuardReadable,
+            permit = self.event_tx.reserve(), if !self.outbox.is_empty() => Wakeup::EventChannelReady(permit.is_ok()),
+            repairs = self.reconciler.wait_for_repairs() => Wakeup::Reconciled(repairs),
+            () = tokio::time::sleep(timeout) => Wakeup::MailboxOrTimer,
+        };
+        match wakeup {
+            Wakeup::TaskFinished(result) => {
+                let mut next = result;
+                // Handle all other finished tasks in the same iteration.
+                loop {
+                    if let Some(result) = next {
+                        self.handle_task_result(result);
+                    }
+                    match self.tasks.try_join_next() {
+                        Some(result) => next = result.ok(),
+                        None => break,
+                    }
+                }
+            }
+            Wakeup::GuardReadable => self.guard.receive_replies(guard::to_boot_time(clock::now())),
+            Wakeup::EventChannelReady(is_open) => self.flush_outbox(is_open),
+            Wakeup::Reconciled(repairs) => self.report_repairs(repairs),
+            Wakeup::MailboxOrTimer => {}
+        }
+        while let Some(event) = self.guard.poll_event() {
+            self.handle_guard_event(event);
+        }
+    }
+
+    /// Sends as many events as the channel can take. Discards the rest if the channel is closed.
+    fn flush_outbox(&mut self, is_open: bool) {
+        while self.event_tx.capacity() > 0
+            && let Some(event) = self.pop_event()
+        {
+            let _ = self.event_tx.try_send(event); // cannot be full: this is the only sender
+        }
+        if !is_open {
+            self.outbox.clear();
+            self.queued_history_lines = 0;
+        }
+    }
+
+    /// The time until the next timer. It is at most one renewal period, because the sleep uses a
+    /// different clock than the deadlines.
+    fn next_timeout(&self) -> std::time::Duration {
+        let now = clock::now();
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let guard = self.guard.poll_deadline().map(|at| HolderTime::from_nanos(at.0));
+        let next = [timer, guard, Some(self.next_liveness_probe_at)];
+        let next = next.into_iter().flatten().min().unwrap_or(self.next_liveness_probe_at);
+        next.since(now).min(self.timing.renew_interval)
+    }
+
+    // ---- commands -----------------------------------------------------------------------------
+
+    /// Handles all queued commands and requests. Returns the reply channel of a shutdown request,
+    /// if there is one.
+    fn process_mailbox(&mut self, now: HolderTime) -> Option<oneshot::Sender<()>> {
+        let (commands, requests) = self.mailbox.with_inbox(|inbox| {
+            (std::mem::take(&mut inbox.commands), std::mem::take(&mut inbox.requests))
+        });
+        // A ticket under a forced revoke must get its own deadline before the common one moves.
+        let (pins, rest): (Vec<_>, Vec<_>) = commands
+            .into_iter()
+            .partition(|o| matches!(o, RunnerCommand::PinTicketDeadline { .. }));
+        for command in pins.into_iter().chain(rest) {
+            self.handle_command(now, command);
+        }
+        let mut shutdown_reply = None;
+        for request in requests {
+            match request {
+                RunnerRequest::View(reply) => {
+                    let _ = reply.send(self.view()); // the client may be gone
+                }
+                RunnerRequest::TicketStatus(name, reply) => {
+                    let _ = reply.send(
+                        self.index_by_name.get(&name).map(|index| self.ticket_status(*index)),
+                    );
+                }
+                RunnerRequest::Reconfigure(tickets, timing) => {
+                    self.timing = timing;
+                    self.guard.set_timing(guard::to_guard_times(&timing));
+                    self.load_settings(&tickets);
+                    self.refresh_readiness();
+                }
+                RunnerRequest::Shutdown(reply) => shutdown_reply = Some(reply),
+            }
+        }
+        shutdown_reply
+    }
+
+    fn handle_command(&mut self, now: HolderTime, command: RunnerCommand) {
+        match command {
+            RunnerCommand::Run { ticket, name, term } => match self.bind_ticket_id(ticket, &name) {
+                Some(index) if self.tickets[index].pending_settings.is_some() => {
+                    self.step_machine(now, index, Input::RunReconfigured(term));
+                }
+                Some(index) => self.step_machine(now, index, Input::Run(term)),
+                None => self.start_bare_ticket(ticket, term),
+            },
+            RunnerCommand::Stop { ticket, name, term, deadline: stop_deadline, reason } => {
+                match self.bind_ticket_id(ticket, &name) {
+                    // Keep running, because the guard needs renewals until the reboot, even from a
+                    // restarted agent.
+                    Some(index)
+                        if reason == StopReason::Handover
+                            && self.tickets[index].has_leased_root_mount() =>
+                    {
+                        early::request_reboot();
+                        self.step_machine(now, index, Input::Run(term));
+                    }
+                    // A cluster never stops resources in maintenance, so they get no planned stop.
+                    // Only the lease's expiry ends them.
+                    Some(index)
+                        if matches!(reason, StopReason::Handover | StopReason::Leaving)
+                            && !self.site_monitor.is_unmanaged(&name) =>
+                    {
+                        self.step_machine(
+                            now,
+                            index,
+                            Input::PlannedStop { term, stop_at: stop_deadline },
+                        );
+                    }
+                    Some(index) => {
+                        self.step_machine(now, index, Input::Stop { term, stop_at: stop_deadline })
+                    }
+                    None => self.stop_bare_ticket(ticket, term),
+                }
+            }
+            RunnerCommand::Forget { ticket, name, term } => {
+                match self.bind_ticket_id(ticket, &name) {
+                    Some(index) => {
+                        self.tickets[index].pinned_deadline = None;
+                        self.step_machine(now, index, Input::TicketLost(term));
+                    }
+                    None => {
+                        self.bare_tickets.remove(&ticket);
+                    }
+                }
+            }
+            RunnerCommand::Prepare { ticket, name } => {
+                if let Some(index) = self.bind_ticket_id(ticket, &name) {
+                    self.tickets[index].readiness_checks.schedule_all_now(now);
+                    self.step_machine(now, index, Input::PrepareTakeover);
+                }
+            }
+            RunnerCommand::RetryStart { ticket } => {
+                if let Some(index) = self.index_by_id.get(&ticket).copied() {
+                    let input = match self.tickets[index].pending_settings {
+                        Some(_) => Input::Reconfigure,
+                        None => Input::Retry,
+                    };
+                    self.step_machine(now, index, input);
+                }
+            }
+            RunnerCommand::RenewLease { deadline } => self.handle_lease_renewal(deadline),
+            RunnerCommand::PinTicketDeadline { ticket, name, deadline } => {
+                if let Some(index) = self.bind_ticket_id(ticket, &name) {
+                    self.tickets[index].pinned_deadline = Some(deadline);
+                    self.publish_kernel_lease(index);
+                    self.guard.pin_deadline(
+                        guard::to_guard_ticket(ticket),
+                        guard::to_boot_time(deadline),
+                    );
+                    self.renew_endpoints();
+                }
+            }
+            RunnerCommand::SetSession(session) => {
+                self.session = session;
+                self.reported_readiness = None;
+                self.report_readiness();
+            }
+            RunnerCommand::SetPolicies(policies) => {
+                self.protection_inputs.ledger_policies = policies;
+                self.refresh_readiness();
+            }
+            RunnerCommand::SetKnownTickets(tickets) => {
+                for (ticket, name) in &tickets {
+                    self.bind_ticket_id(*ticket, name);
+                }
+                let known: BTreeSet<TicketId> = tickets.into_iter().map(|(id, _)| id).collect();
+                self.bare_tickets.retain(|id, b| b.is_held || known.contains(id));
+                self.report_readiness();
+            }
+        }
+    }
+
+    /// Associates `id` with the ticket called `name`, and returns its index. Returns `None` for a
+    /// bare ticket.
+    fn bind_ticket_id(&mut self, id: TicketId, name: &str) -> Option<usize> {
+        if let Some(index) = self.index_by_id.get(&id) {
+            return Some(*index);
+        }
+        let index = *self.index_by_name.get(name)?;
+        if let Some(old) = self.tickets[index].id.replace(id) {
+            self.index_by_id.remove(&old); // the ticket was recreated under the same name
+        }
+        self.index_by_id.insert(id, index);
+        Some(index)
+    }
+
+    fn start_bare_ticket(&mut self, ticket: TicketId, term: Term) {
+        let bare = self.bare_tickets.entry(ticket).or_default();
+        if term < bare.term || (bare.is_held && term == bare.term) {
+            return;
+        }
+        *bare = BareTicket { term, is_held: true };
+        self.queue_event(RunnerEvent::Started { ticket, term, elapsed: std::time::Duration::ZERO });
+    }
+
+    fn stop_bare_ticket(&mut self, ticket: TicketId, term: Term) {
+        let bare = self.bare_tickets.entry(ticket).or_default();
+        if term < bare.term {
+            return;
+        }
+        *bare = BareTicket { term, is_held: false };
+        self.queue_event(RunnerEvent::Stopped { ticket, term, elapsed: std::time::Duration::ZERO });
+    }
+
+    // ---- machines -----------------------------------------------------------------------------
+
+    pub(super) fn step_machine(&mut self, now: HolderTime, index: usize, input: Input) {
+        let stop_at = self.begin_stop_at(index);
+        self.tickets[index].machine.set_lease_stop_at(stop_at);
+        self.tickets[index].machine.handle_input(now, input);
+        self.dirty_tickets.insert(index);
+    }
+
+    fn handle_task_result(&mut self, result: TaskResult) {
+        let now = clock::now();
+        match result {
+            TaskResult::ActionFinished { ticket_index, part_index, serial, verdict } => {
+                self.handle_action_result(now, ticket_index, part_index, serial, verdict);
+                if self.refresh_containment(ticket_index) {
+                    self.refresh_readiness();
+                }
+            }
+            TaskResult::HandlerFinished { ticket_index, check_index, result: response } => {
+                self.tickets[ticket_index].readiness_checks.record_result(
+                    now,
+                    check_index,
+                    response,
+                );
+                self.dirty_tickets.insert(ticket_index);
+                self.report_readiness();
+            }
+            TaskResult::DnsUpdated { ticket_index, term, outcome } => {
+                self.handle_dns_update_result(now, ticket_index, term, outcome)
+            }
+            TaskResult::DnsVerified { ticket_index, term, observations } => {
+                self.handle_dns_verification(ticket_index, term, &observations)
+            }
+            TaskResult::RescanDue { ticket_index } => {
+                self.tickets_to_scan.insert(self.tickets[ticket_index].settings.name.clone());
+            }
+            TaskResult::ProcessesScanned(found) => self.handle_process_scan(&found),
+            TaskResult::LivenessProbed => self.report_alive(),
+            TaskResult::LeasesExtended(response) => self.handle_lease_extension_result(response),
+            TaskResult::SiteObserved(found) => self.handle_observation(now, *found),
+            TaskResult::ManualGrantRevoked { ticket_index, result } => {
+                self.handle_manual_grant_revoked(ticket_index, result)
+            }
+        }
+    }
+
+    fn handle_guard_event(&mut self, event: GuardLinkEvent) {
+        let now = clock::now();
+        match event {
+            GuardLinkEvent::Armed { ticket, term } => {
+                if let Some(index) = self.index_by_id.get(&TicketId(ticket.0)) {
+                    self.step_machine(now, *index, Input::GuardArmed(Term(term.0)));
+                }
+            }
+            GuardLinkEvent::ArmRefused { ticket, reason } => {
+                if let Some(index) = self.index_by_id.get(&TicketId(ticket.0)) {
+                    self.step_machine(now, *index, Input::AbandonStart(reason));
+                }
+            }
+            GuardLinkEvent::Intervened { ticket, description: message } => {
+                if let Some(index) = self.index_by_id.get(&TicketId(ticket.0)).copied() {
+                    self.report_warning(index, message);
+                    self.step_machine(now, index, Input::ExternalChange);
+                }
+            }
+            GuardLinkEvent::GuardLost(reason) => {
+                self.queue_event(RunnerEvent::GuardLost(reason));
+                for index in 0..self.tickets.len() {
+                    self.step_machine(now, index, Input::GuardLost);
+                }
+                self.report_readiness();
+            }
+            GuardLinkEvent::GuardRestored => {
+                self.queue_event(RunnerEvent::GuardRestored);
+                self.report_readiness();
+            }
+        }
+    }
+
+    // ---- settings -----------------------------------------------------------------------------
+
+    /// New tickets are added and probed at once. Existing tickets get their new settings after
+    /// their resources have stopped.
+    fn load_settings(&mut self, tickets: &[TicketConfig]) {
+        let now = clock::now();
+        let has_guard = self.guard.is_enabled();
+        let mut configured_names = BTreeSet::new();
+        let is_clustered = self.backend.is_clustered();
+        let has_work = |t: &&TicketConfig| is_clustered || TicketSettings::has_work(t);
+        self.protection_inputs.ticket_configs.clear();
+        for ticket in tickets.iter().filter(has_work) {
+            self.protection_inputs.ticket_configs.insert(ticket.name.clone(), ticket.clone());
+            let settings = TicketSettings::new(ticket, &self.timing, has_guard, &*self.backend);
+            configured_names.insert(settings.name.clone());
+            match self.index_by_name.get(&settings.name).copied() {
+                Some(index) => {
+                    let is_unchanged = settings == self.tickets[index].configured_settings;
+                    self.tickets[index].pending_settings = (!is_unchanged).then_some(settings);
+                    self.dirty_tickets.insert(index);
+                }
+                None => self.add_ticket(now, settings),
+            }
+        }
+        for index in 0..self.tickets.len() {
+            if !configured_names.contains(&self.tickets[index].settings.name) {
+                let empty = TicketSettings::empty(&self.tickets[index].settings.name);
+                self.tickets[index].pending_settings = Some(empty); // no longer configured
+                self.dirty_tickets.insert(index);
+            }
+        }
+        // Log only at trace level, because the hash allows guessing the passwords among the
+        // parameters.
+        tracing::trace!(
+            "the settings have the fingerprint {:016x}",
+            self.settings_fingerprint(&configured_names)
+        );
+    }
+
+    /// A hash of all settings with which these tickets would start next.
+    fn settings_fingerprint(&self, tickets: &BTreeSet<String>) -> u64 {
+        let tickets = tickets.iter().map(|name| &self.tickets[self.index_by_name[name]]);
+        let settings: Vec<_> = tickets
+            .map(|t| t.pending_settings.as_ref().unwrap_or(&t.configured_settings))
+            .collect();
+        let mut hasher = DefaultHasher::new();
+        format!("{:?}", (settings, self.executor.settings(), self.timing)).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    pub(super) fn add_ticket(&mut self, now: HolderTime, mut settings: TicketSettings) {
+        let configured = settings.clone();
+        let start_blocker = self.endpoints.prepare(&settings);
+        settings.plan.start_refusal = settings.plan.start_refusal.take().or(start_blocker);
+        self.units_changed = true;
+        let index = self.tickets.len();
+        let grace = self.grace_deadline.max(now);
+        self.tickets.push(ManagedTicket {
+            machine: TicketStateMachine::new(settings.plan.clone(), now, grace),
+            readiness_checks: ReadinessChecks::new(&settings, now),
+            cancel_senders: settings.part_specs.iter().map(|_| None).collect(),
+            pending_settings: None,
+            id: None,
+            pinned_deadline: None,
+            reannounce_times: Vec::new(),
+            dns: DnsUpdate::default(),
+            timer_at: None,
+            last_action_at: now,
+            settings,
+            configured_settings: configured,
+        });
+        self.index_by_name.insert(self.tickets[index].settings.name.clone(), index);
+        self.refresh_containment(index);
+        self.dirty_tickets.insert(index);
+    }
+
+    /// Does nothing while the ticket has running resources or actions.
+    pub(super) fn apply_pending_settings(&mut self, now: HolderTime, index: usize) {
+        let entry = &mut self.tickets[index];
+        if !entry.machine.is_stopped_and_idle() {
+            return;
+        }
+        let Some(mut settings) = entry.pending_settings.take() else {
+            return entry.machine.resume_after_reconfigure(now);
+        };
+        entry.configured_settings = settings.clone();
+        let old_routes = std::mem::take(&mut entry.settings.routes);
+        let address = entry.settings.address.take().map(|address| address.ip);
+        self.cancel_dns_update(index); // a preconnected client has the old settings
+        let others = self.tickets.iter().flat_map(|entry| &entry.settings.routes);
+        self.endpoints
+            .remove_unused_routes(&old_routes, &others.chain(&settings.routes).collect::<Vec<_>>());
+        let others = self.tickets.iter().filter_map(|entry| entry.settings.address.as_ref());
+        let used = others.chain(&settings.address).any(|used| Some(used.ip) == address);
+        if let Some(address) = address.filter(|_| !used) {
+            self.endpoints.remove_from_gate(address);
+        }
+        let start_blocker = self.endpoints.prepare(&settings);
+        settings.plan.start_refusal = settings.plan.start_refusal.take().or(start_blocker);
+        let entry = &mut self.tickets[index];
+        entry.machine.replace_plan(settings.plan.clone());
+        entry.readiness_checks = ReadinessChecks::new(&settings, now);
+        entry.cancel_senders = settings.part_specs.iter().map(|_| None).collect();
+        entry.settings = settings;
+        entry.machine.resume_after_reconfigure(now);
+        // A new resource may run already, and a standby never probes one that has no monitor.
+        self.step_machine(now, index, Input::PrepareTakeover);
+        self.refresh_containment(index);
+        self.units_changed = true;
+        tracing::info!(ticket = self.tickets[index].settings.name, "new settings applied");
+        self.record_history(index, None, "new settings are in force");
+        self.report_readiness();
+    }
+}

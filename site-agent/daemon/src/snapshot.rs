@@ -1,0 +1,294 @@
+//! A copy of the member's state at one moment, as plain data.
+//!
+//! The member's task must renew leases, so nothing may occupy it for long. One short read copies
+//! what is needed. Views are then built from the copy, outside that task.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tierce_api::finding::Finding;
+use tierce_ticket::configuration::{Configuration, Role};
+use tierce_ticket::entry::FenceTarget;
+use tierce_ticket::failover::NotEligible;
+use tierce_ticket::holder::{Holder, VoterLeaseStatus};
+use tierce_ticket::ids::{
+    ClusterId, MemberId, MemberName, SessionId, StoreId, Term, TicketId, TicketName,
+};
+use tierce_ticket::member::{Member, Participation};
+use tierce_ticket::quorum;
+use tierce_ticket::registry::{Registry, Ticket};
+use tierce_ticket::time::{ClockReadings, HolderTime};
+
+use crate::limits::MAX_ELIGIBILITY_TICKETS;
+
+/// The tickets for which to check each site's eligibility.
+#[derive(Clone, Debug)]
+pub(crate) enum EligibilityScope {
+    /// Limited to the first `MAX_ELIGIBILITY_TICKETS` tickets.
+    All,
+    Ticket(TicketName),
+    None,
+}
+
+/// The values from a connected peer's hello message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PeerSnapshot {
+    pub(crate) store: StoreId,
+    pub(crate) config_digest: [u8; 16],
+    pub(crate) wall_ms: u64,
+    pub(crate) has_cluster: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct MemberSnapshot {
+    pub(crate) now: ClockReadings,
+    pub(crate) local_name: MemberName,
+    pub(crate) config_digest: [u8; 16],
+    pub(crate) standing: Participation,
+    pub(crate) identity: Option<(ClusterId, MemberId)>,
+    pub(crate) leader: Option<MemberName>,
+    pub(crate) is_leader: bool,
+    pub(crate) registry: Option<Registry>,
+    /// The newest configuration in the log.
+    pub(crate) configuration: Option<Configuration>,
+    /// This site's session.
+    pub(crate) session: Option<SessionId>,
+    pub(crate) lease_deadline: Option<HolderTime>,
+    pub(crate) clock_distrust_reason: Option<String>,
+    pub(crate) voters: Vec<VoterLeaseStatus>,
+    pub(crate) peers: BTreeMap<MemberName, PeerSnapshot>,
+    /// Empty unless this member is the leader.
+    pub(crate) fence_suspects: BTreeSet<FenceTarget>,
+    /// Covers only the promises that this member has given as a voter.
+    pub(crate) promise_remaining: BTreeMap<SessionId, Duration>,
+    /// `Ok` holds the session to which the ticket could be granted.
+    pub(crate) eligibility:
+        BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, NotEligible>>>,
+    /// Has an entry for each site with an open session, even without findings.
+    pub(crate) live_site_findings: BTreeMap<MemberName, Vec<Finding>>,
+    pub(crate) fence_votes_cast: u64,
+}
+
+impl MemberSnapshot {
+    /// Runs on the member's task, and clones the whole registry.
+    pub(crate) fn capture(member: &Member, now: ClockReadings, scope: &EligibilityScope) -> Self {
+        Self {
+            registry: member.registry().cloned(),
+            eligibility: evaluate_eligibility(member, now, scope),
+            ..Self::capture_without_tickets(member, now)
+        }
+    }
+
+    /// Omits the registry and the eligibility, so the cost does not depend on the number of
+    /// tickets.
+    pub(crate) fn capture_without_tickets(member: &Member, now: ClockReadings) -> Self {
+        let registry = member.registry();
+        let holder = member.holder();
+        let configuration = member.ledger().map(|l| l.configuration().0.clone());
+        let names = configuration.iter().flat_map(|c| c.members().map(|(_, m)| m.name.clone()));
+        let planned =
+            member.settings().founding_plan.iter().flat_map(|p| &p.members).map(|m| m.name.clone());
+        let peers = names.chain(planned).filter_map(|name| {
+            let hello = member.peer_hello(&name)?;
+            let (store, digest, wall_ms) = (hello.store, hello.config_digest, hello.wall_ms);
+            Some((
+                name,
+                PeerSnapshot {
+                    store,
+                    config_digest: digest,
+                    wall_ms,
+                    has_cluster: hello.config_index.0 > 0,
+                },
+            ))
+        });
+        let promises =
+            registry.into_iter().flat_map(Registry::open_sessions).filter_map(|(id, _)| {
+                member.promises().map(|p| (id, p.remaining_promise(now.voter, id)))
+            });
+        Self {
+            now,
+            local_name: member.settings().name.clone(),
+            config_digest: member.settings().config_digest,
+            standing: member.participation().clone(),
+            identity: member.identity(),
+            leader: member.leader().cloned(),
+            is_leader: member.is_ready_leader(),
+            session: holder.and_then(Holder::session),
+            lease_deadline: holder.and_then(Holder::lease_deadline),
+            // A member that is out of service has another reason, which its standing gives.
+            clock_distrust_reason: holder
+                .and_then(Holder::distrust_reason)
+                .filter(|_| *member.participation() == Participation::Active)
+                .map(ToOwned::to_owned),
+            voters: holder.map(|h| h.voter_leases().collect()).unwrap_or_default(),
+            peers: peers.collect(),
+            fence_suspects: member
+                .failover()
+                .map(|s| s.fence_targets().collect())
+                .unwrap_or_default(),
+            promise_remaining: promises.collect(),
+            eligibility: BTreeMap::new(),
+            live_site_findings: registry.map(live_site_findings).unwrap_or_default(),
+            fence_votes_cast: member.promises().map_or(0, |p| p.votes().count() as u64),
+            registry: None,
+            configuration,
+        }
+    }
+
+    /// Returns true if this member takes part, knows a leader, and is connected to a majority.
+    pub(crate) fn is_quorate(&self) -> bool {
+        self.standing == Participation::Active && self.leader.is_some() && self.reaches_majority()
+    }
+
+    /// Counts this member and the connected voters. A leader is not required.
+    pub(crate) fn reaches_majority(&self) -> bool {
+        let reached = |name: &MemberName| *name == self.local_name || self.peers.contains_key(name);
+        self.configuration.as_ref().is_some_and(|c| c.is_majority(reached))
+    }
+
+    pub(crate) fn no_quorum_reason(&self) -> String {
+        match &self.standing {
+            Participation::NoCluster if self.is_awaiting_admission() => {
+                "the cluster does not know this member's store".to_owned()
+            }
+            Participation::NoCluster => "this member has no cluster yet".to_owned(),
+            Participation::ConfirmingStore if self.peers.is_empty() => {
+                "no other member has answered since the restart".to_owned()
+            }
+            Participation::ConfirmingStore => {
+                "after a restart, it waits up to one lease for all members to answer".to_owned()
+            }
+            Participation::OutOfService(alarm) => alarm.to_string(),
+            Participation::Active => {
+                let missing = self.disconnected_voters().join(", ");
+                let all_connected = missing.is_empty();
+                if all_connected {
+                    "no leader is known".to_owned()
+                } else {
+                    format!("{missing} cannot be reached")
+                }
+            }
+        }
+    }
+
+    /// Returns true if a voter is connected with a store other than the admitted one. It then has
+    /// no vote (R5a).
+    pub(crate) fn has_unknown_store(&self, name: &MemberName) -> bool {
+        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+        let known = voters.filter(|m| m.name == *name).map(|m| m.store).next();
+        let presented = self.peers.get(name).map(|p| p.store);
+        known.zip(presented).is_some_and(|(known, presented)| known != presented)
+    }
+
+    /// Returns true if this member has no cluster while a peer has one.
+    pub(crate) fn is_awaiting_admission(&self) -> bool {
+        self.standing == Participation::NoCluster
+            && self.peers.values().any(|peer| peer.has_cluster)
+    }
+
+    pub(crate) fn disconnected_voters(&self) -> Vec<String> {
+        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+        voters
+            .filter(|m| m.name != self.local_name && !self.peers.contains_key(&m.name))
+            .map(|m| m.name.to_string())
+            .collect()
+    }
+
+    /// The other site of a pair, if it has not rejoined since this one forced a grant.
+    pub(crate) fn left_behind_site(&self) -> Option<&MemberName> {
+        let (_, other) = self.configuration.as_ref()?.site_behind_forced_grant()?;
+        Some(&other.name).filter(|name| **name != self.local_name)
+    }
+
+    pub(crate) fn voting_sites(&self) -> Vec<MemberName> {
+        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+        voters.filter(|m| m.role == Role::Site).map(|m| m.name.clone()).collect()
+    }
+
+    /// The ledger's lease timing, which may differ from the configuration file.
+    pub(crate) fn timing(&self) -> Option<tierce_ticket::timing::Timing> {
+        self.configuration.as_ref().map(|c| c.timing)
+    }
+
+    pub(crate) fn ticket(&self, name: &str) -> Option<&Ticket> {
+        self.registry
+            .as_ref()
+            .and_then(|registry| registry.tickets().find(|t| t.name.as_str() == name))
+    }
+
+    pub(crate) fn voter(&self, name: &MemberName) -> Option<&VoterLeaseStatus> {
+        let id = self.configuration.as_ref()?.member_id(name)?;
+        self.voters.iter().find(|v| v.voter == id)
+    }
+
+    /// The round-trip time to the slowest voter that a majority needs. This member counts as zero.
+    pub(crate) fn majority_rtt(&self) -> Option<Duration> {
+        let c = self.configuration.as_ref()?;
+        let mut rtts: Vec<Duration> = self.voters.iter().filter_map(|v| v.rtt).collect();
+        rtts.sort_unstable();
+        rtts.get(quorum::majority_size(c.voters.len()) - 1).copied()
+    }
+}
+
+pub(crate) fn evaluate_eligibility(
+    member: &Member,
+    now: ClockReadings,
+    scope: &EligibilityScope,
+) -> BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, NotEligible>>> {
+    let Some(registry) = member.registry() else { return BTreeMap::new() };
+    let tickets: Vec<TicketId> = match scope {
+        EligibilityScope::None => Vec::new(),
+        EligibilityScope::Ticket(name) => {
+            registry.ticket_by_name(name).map(|t| t.id).into_iter().collect()
+        }
+        EligibilityScope::All => {
+            registry.tickets().take(MAX_ELIGIBILITY_TICKETS).map(|t| t.id).collect()
+        }
+    };
+    let sites = registry.site_names();
+    let by_site = |id: TicketId| {
+        sites
+            .iter()
+            .map(|s| (s.clone(), member.check_eligibility(now, id, s)))
+            .collect::<BTreeMap<_, _>>()
+    };
+    tickets.into_iter().map(|id| (id, by_site(id))).collect()
+}
+
+/// Has an entry for each site with an open session, even without findings.
+pub(crate) fn live_site_findings(registry: &Registry) -> BTreeMap<MemberName, Vec<Finding>> {
+    let findings = |site: &MemberName| {
+        registry.site_report(site).map(|report| report.findings.clone()).unwrap_or_default()
+    };
+    registry.open_sessions().map(|(_, s)| (s.site.clone(), findings(&s.site))).collect()
+}
+
+/// A cheap snapshot of one ticket, for a client that waits for a command to complete.
+#[derive(Clone, Debug)]
+pub(crate) struct TicketSnapshot {
+    pub(crate) ticket: Option<Ticket>,
+    pub(crate) is_quorate: bool,
+    pub(crate) no_quorum_reason: String,
+}
+
+impl TicketSnapshot {
+    /// Runs on the member's task.
+    pub(crate) fn capture(member: &Member, name: &TicketName) -> Self {
+        let is_quorate =
+            member.leader().is_some() && *member.participation() == Participation::Active;
+        Self {
+            ticket: member.registry().and_then(|registry| registry.ticket_by_name(name)).cloned(),
+            is_quorate,
+            no_quorum_reason: if is_quorate {
+                String::new()
+            } else {
+                "no majority is reached".to_owned()
+            },
+        }
+    }
+
+    pub(crate) fn holder(&self) -> Option<(MemberName, Term)> {
+        let t = self.ticket.as_ref()?;
+        t.holder().map(|grant| (grant.site.clone(), grant.term))
+    }
+}

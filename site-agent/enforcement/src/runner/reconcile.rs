@@ -1,0 +1,229 @@
+//! Chooses the next step after every input, by comparing the actual state with the goal.
+
+use tierce_ticket::ids::Term;
+use tierce_ticket::time::HolderTime;
+
+use super::{
+    Action, Effect, EndpointState, Goal, GuardState, LifecycleEvent, ResourceRunState,
+    StopFailureLevel, TicketStateMachine, TrackedResource,
+};
+
+impl TicketStateMachine {
+    pub(super) fn reconcile(&mut self, now: HolderTime) {
+        self.enforce_stop_deadline(now);
+        match self.goal.clone() {
+            Goal::Unknown { adopt_until } => self.reconcile_unknown(now, adopt_until),
+            Goal::Up => self.reconcile_up(now),
+            Goal::Down { reset_at, is_requested } => {
+                self.reconcile_down(now, reset_at, is_requested);
+            }
+        }
+    }
+
+    fn reconcile_unknown(&mut self, now: HolderTime, adopt_until: HolderTime) {
+        self.probe_unknown_resources(now);
+        let is_stopped =
+            |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
+        if now >= adopt_until {
+            self.begin_urgent_stop(now, now, false);
+            self.reconcile(now);
+        } else if self.endpoint_state == EndpointState::Closed
+            && self.resources.iter().all(is_stopped)
+        {
+            self.goal = Goal::Down { reset_at: now, is_requested: false };
+            self.is_goal_reached = true;
+        }
+    }
+
+    fn reconcile_up(&mut self, now: HolderTime) {
+        if self.start_error.is_some() {
+            return;
+        }
+        if let Some(reason) = self.plan.start_refusal.clone() {
+            return self.abandon_start(reason);
+        }
+        let term = self.term;
+        if self.plan.requires_guard
+            && self.guard_state != GuardState::ArmRequested(term)
+            && !self.is_guard_armed()
+        {
+            self.guard_state = GuardState::ArmRequested(term);
+            self.effects.push_back(Effect::ArmGuard(term));
+        }
+        self.run_due_monitors(now);
+        if !self.ensure_resources_running(now)
+            || !self.ensure_endpoints_open(term)
+            || self.is_goal_reached
+        {
+            return;
+        }
+        self.is_goal_reached = true;
+        self.notify_agent(LifecycleEvent::Started { term, elapsed: now.since(self.goal_set_at) });
+    }
+
+    /// Starts or restarts the resources one at a time. Returns `true` once all are running and the
+    /// endpoints may be opened.
+    fn ensure_resources_running(&mut self, now: HolderTime) -> bool {
+        // First stop what a failure has marked for a restart, in reverse order.
+        if let Some(index) =
+            (0..self.resources.len()).rev().find(|i| self.resources[*i].needs_restart)
+        {
+            match self.resources[index].in_flight.as_ref().map(|pending| pending.action) {
+                Some(Action::Stop | Action::Drain) => {}
+                Some(_) => self.cancel_action(index),
+                None => self.dispatch_action(now, index, Action::Stop),
+            }
+            return false;
+        }
+        self.probe_unknown_resources(now);
+        let may_start = !self.plan.requires_guard || self.is_guard_armed();
+        for index in 0..self.resources.len() {
+            let resource = &self.resources[index];
+            match resource.state {
+                ResourceRunState::Running => {}
+                _ if resource.in_flight.is_some() => return false,
+                ResourceRunState::Stopped | ResourceRunState::PartiallyRunning
+                    if may_start && !self.has_lease_expired(now) =>
+                {
+                    self.dispatch_action(now, index, Action::Start);
+                    return false;
+                }
+                ResourceRunState::Failed => {
+                    // A resource that failed under an earlier command must be stopped before it is
+                    // started.
+                    self.resources[index].needs_restart = true;
+                    return self.ensure_resources_running(now);
+                }
+                ResourceRunState::Stopped
+                | ResourceRunState::PartiallyRunning
+                | ResourceRunState::Unknown => return false,
+            }
+        }
+        // Resources that the guard does not know may keep running, but get no new endpoints.
+        may_start || matches!(self.endpoint_state, EndpointState::Open { .. })
+    }
+
+    fn ensure_endpoints_open(&mut self, term: Term) -> bool {
+        match self.endpoint_state {
+            _ if !self.plan.has_endpoints => true,
+            EndpointState::Open { term: open_term } if open_term == term => true,
+            EndpointState::Opening { .. } | EndpointState::Closing { .. } => false,
+            EndpointState::Open { .. }
+            | EndpointState::Unknown
+            | EndpointState::Closed
+            | EndpointState::CloseFailed { .. } => {
+                let serial = self.next_serial();
+                self.endpoint_state = EndpointState::Opening { serial, term };
+                self.effects.push_back(Effect::OpenEndpoints { serial, term });
+                false
+            }
+        }
+    }
+
+    fn reconcile_down(&mut self, now: HolderTime, reset_at: HolderTime, is_requested: bool) {
+        if self.is_goal_reached {
+            return self.run_due_standby_probes(now);
+        }
+        for index in 0..self.resources.len() {
+            if self.resources[index]
+                .in_flight
+                .as_ref()
+                .is_some_and(|pending| !pending.action.is_stop())
+            {
+                self.cancel_action(index);
+            }
+        }
+        self.close_endpoints_if_due(now);
+        if matches!(self.endpoint_state, EndpointState::Closing { .. })
+            && self.reported_stop_failure == StopFailureLevel::None
+        {
+            return; // close the gate first, but do not wait again after a failure
+        }
+        for index in (0..self.resources.len()).rev() {
+            let resource = &self.resources[index];
+            if resource.state != ResourceRunState::Stopped
+                && resource.stop_retry_at.is_none_or(|at| now >= at)
+            {
+                self.dispatch_action(now, index, self.next_stop_action(index));
+            }
+            let resource = &self.resources[index];
+            let is_settled =
+                resource.state == ResourceRunState::Stopped && resource.in_flight.is_none();
+            if !is_settled && !resource.has_stop_failed {
+                break; // keep the reverse order, but skip a resource whose stop has failed
+            }
+        }
+        let is_stopped =
+            |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
+        if self.endpoint_state == EndpointState::Closed && self.resources.iter().all(is_stopped) {
+            self.complete_stop(now, is_requested);
+        } else if now >= reset_at && self.reported_stop_failure == StopFailureLevel::Failed {
+            self.reported_stop_failure = StopFailureLevel::Overdue;
+            let reason = "the last resort is due and a resource may still be running".to_owned();
+            self.notify_agent(LifecycleEvent::StopFailed { term: self.term, reason });
+        }
+    }
+
+    fn complete_stop(&mut self, now: HolderTime, is_requested: bool) {
+        let term = self.term;
+        self.is_goal_reached = true;
+        if self.plan.has_endpoints {
+            self.effects.push_back(Effect::WithdrawRoute);
+        }
+        if self.plan.requires_guard {
+            self.guard_state = GuardState::Disarmed;
+            self.effects.push_back(Effect::DisarmGuard(term));
+        }
+        if is_requested {
+            self.notify_agent(LifecycleEvent::Stopped {
+                term,
+                elapsed: now.since(self.goal_set_at),
+            });
+        } else if self.reported_stop_failure != StopFailureLevel::None {
+            self.notify_agent(LifecycleEvent::StopRecovered);
+        }
+    }
+
+    fn close_endpoints_if_due(&mut self, now: HolderTime) {
+        let due = match self.endpoint_state {
+            EndpointState::Closed | EndpointState::Closing { .. } => false,
+            EndpointState::CloseFailed { retry_at } => now >= retry_at,
+            EndpointState::Unknown | EndpointState::Opening { .. } | EndpointState::Open { .. } => {
+                true
+            }
+        };
+        if due {
+            let serial = self.next_serial();
+            self.endpoint_state = EndpointState::Closing { serial };
+            self.effects.push_back(Effect::CloseEndpoints { serial });
+        }
+    }
+
+    fn probe_unknown_resources(&mut self, now: HolderTime) {
+        for index in 0..self.resources.len() {
+            if self.resources[index].state == ResourceRunState::Unknown {
+                self.dispatch_action(now, index, Action::Probe);
+            }
+        }
+    }
+
+    fn run_due_standby_probes(&mut self, now: HolderTime) {
+        for index in 0..self.resources.len() {
+            if self.resources[index]
+                .next_standby_probe_at(&self.plan.resources[index])
+                .is_some_and(|at| now >= at)
+            {
+                self.dispatch_action(now, index, Action::Probe);
+            }
+        }
+    }
+
+    fn run_due_monitors(&mut self, now: HolderTime) {
+        for index in 0..self.resources.len() {
+            let due = self.resources[index].next_monitor_at(&self.plan.resources[index]);
+            if due.is_some_and(|at| now >= at) {
+                self.dispatch_action(now, index, Action::Monitor);
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The settings, observed state and pending action of one of a ticket's resources.
+
+use std::fmt;
+use std::time::Duration;
+
+use tierce_ticket::time::HolderTime;
+
+use crate::limits::{FAILURE_EXPIRY, MIN_STANDBY_PROBE_INTERVAL};
+
+/// Settings of one resource, with defaults filled in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResourceRunPlan {
+    pub name: String,
+    pub start_timeout: Duration,
+    /// Applies to planned stops. An urgent stop is also limited by the ticket's stop budget.
+    pub stop_timeout: Duration,
+    /// Also applies to probes.
+    pub monitor_timeout: Duration,
+    /// `None` disables recurring monitors.
+    pub monitor_interval: Option<Duration>,
+    /// One more failure than this abandons the start.
+    pub max_restarts: u32,
+    /// The resource represents the site's whole cluster, so a planned stop drains it first.
+    pub is_cluster: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// A one-off monitor (interval zero) that detects whether the resource is running.
+    Probe,
+    Start,
+    /// Lets a cluster stop its resources while its nodes keep the lease. A stop follows, unless the
+    /// result is `NotRunning`.
+    Drain,
+    Stop,
+    /// The recurring health check of a running resource.
+    Monitor,
+}
+
+impl Action {
+    pub(crate) fn is_stop(self) -> bool {
+        matches!(self, Self::Stop | Self::Drain)
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Action::Probe => "probe",
+            Action::Start => "start",
+            Action::Stop | Action::Drain => "stop",
+            Action::Monitor => "monitor",
+        })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ResourceActionResult {
+    /// For a monitor or probe, this means that the resource is running.
+    Ok,
+    /// The resource is cleanly stopped.
+    NotRunning,
+    /// Probes only: the resource has not failed, but parts of it may be running.
+    PartiallyRunning,
+    /// Probes and stops only: the resource has not run since boot, and its agent could not start
+    /// it.
+    Unusable(String),
+    /// Includes timeouts. `is_fatal` means that a retry cannot help (not installed, not configured,
+    /// not permitted) or would take too long (a start that timed out).
+    Failed { reason: String, is_fatal: bool },
+    /// The action was killed on request, and says nothing about the resource.
+    Cancelled,
+}
+
+impl ResourceActionResult {
+    pub(crate) fn format_summary(&self, action: Action) -> String {
+        match self {
+            ResourceActionResult::Ok => format!("{action}: ok"),
+            ResourceActionResult::NotRunning => format!("{action}: not running"),
+            ResourceActionResult::PartiallyRunning => format!("{action}: not stopped yet"),
+            ResourceActionResult::Unusable(reason)
+            | ResourceActionResult::Failed { reason, .. } => format!("{action}: {reason}"),
+            ResourceActionResult::Cancelled => format!("{action}: cancelled"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ResourceRunState {
+    /// Not probed yet, or invalidated by a start, a stop or an external change.
+    #[default]
+    Unknown,
+    Stopped,
+    Running,
+    /// Needs a start to count as running, and a stop to count as stopped.
+    PartiallyRunning,
+    /// A failed resource may still be running, so it needs a stop.
+    Failed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct InFlightAction {
+    pub(crate) action: Action,
+    pub(crate) serial: u64,
+    /// The action's timeout may exceed the current lease.
+    pub(crate) relies_on_lease_renewal: bool,
+    pub(crate) is_cancelled: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct TrackedResource {
+    pub state: ResourceRunState,
+    pub(crate) in_flight: Option<InFlightAction>,
+    /// Reset by a new `Run`, or `FAILURE_EXPIRY` after the last failure.
+    pub(crate) restart_count: u32,
+    /// Reset whenever the resource is observed running.
+    pub failure_count: u32,
+    pub(crate) failed_at: Option<HolderTime>,
+    pub(crate) observed_at: HolderTime,
+    /// The resource must be stopped before anything else is started.
+    pub(crate) needs_restart: bool,
+    /// The stop is being retried, and the other resources do not wait for it.
+    pub(crate) has_stop_failed: bool,
+    /// Cleared at the start of each stop of the ticket.
+    pub(crate) is_drained: bool,
+    pub(crate) stop_retry_at: Option<HolderTime>,
+    /// Set if the last probe failed, or found the resource running at a standby.
+    pub(crate) unfit_reason: Option<String>,
+    /// Display text, such as `monitor: ok`.
+    pub last_result: String,
+}
+
+impl TrackedResource {
+    pub(crate) fn mark_running(&mut self, now: HolderTime) {
+        self.state = ResourceRunState::Running;
+        self.observed_at = now;
+        self.failure_count = 0;
+        if self.failed_at.is_some_and(|at| now.since(at) >= FAILURE_EXPIRY) {
+            self.failed_at = None;
+            self.restart_count = 0;
+        }
+    }
+
+    pub(crate) fn mark_stopped(&mut self, now: HolderTime) {
+        self.state = ResourceRunState::Stopped;
+        self.observed_at = now;
+        self.needs_restart = false;
+        self.has_stop_failed = false;
+    }
+
+    /// Clears old failures, and forces a new probe if the last one is stale or has failed.
+    pub(crate) fn reset_for_start(&mut self, now: HolderTime, max_probe_age: Duration) {
+        self.restart_count = 0;
+        self.failed_at = None;
+        self.needs_restart = false;
+        self.has_stop_failed = false;
+        self.stop_retry_at = None;
+        let needs_probe =
+            self.unfit_reason.take().is_some() || now.since(self.observed_at) >= max_probe_age;
+        if self.state == ResourceRunState::Stopped && needs_probe {
+            self.state = ResourceRunState::Unknown;
+        }
+    }
+
+    /// Keeps the `Failed` state, because a failed resource still needs its stop.
+    pub(crate) fn invalidate_state(&mut self) {
+        if self.state != ResourceRunState::Failed {
+            self.state = ResourceRunState::Unknown;
+        }
+    }
+
+    /// Returns `None` unless the resource is monitored, running and idle.
+    pub(crate) fn next_monitor_at(&self, plan: &ResourceRunPlan) -> Option<HolderTime> {
+        let interval = plan.monitor_interval?;
+        let idle = self.state == ResourceRunState::Running
+            && self.in_flight.is_none()
+            && !self.needs_restart;
+        idle.then(|| self.observed_at + interval)
+    }
+
+    /// A standby keeps probing, because an operator may have started or broken the resource.
+    pub(crate) fn next_standby_probe_at(&self, plan: &ResourceRunPlan) -> Option<HolderTime> {
+        // Only a probe clears `unfit_reason`, so an unfit resource needs one even without a
+        // monitor.
+        let recheck = self.unfit_reason.is_some().then_some(MIN_STANDBY_PROBE_INTERVAL);
+        let interval = plan.monitor_interval.or(recheck)?.max(MIN_STANDBY_PROBE_INTERVAL);
+        self.in_flight.is_none().then(|| self.observed_at + interval)
+    }
+
+    pub fn current_action(&self) -> Option<Action> {
+        self.in_flight.as_ref().map(|pending| pending.action)
+    }
+}

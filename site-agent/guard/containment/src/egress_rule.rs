@@ -1,0 +1,245 @@
+//! The egress rule (C7). A cgroup has one for each of its tickets.
+//!
+//! ```text
+//! pass if the receiver is a local TCP socket in cgroup.exempt
+//! generation = ticket.generation + cgroup.generation
+//! if the packet belongs to a connection:
+//!     its first packet stamps the socket with the generation
+//!     drop if the stamp differs from the generation
+//! drop if now >= ticket.deadline
+//! ```
+//!
+//! A killed process leaves queued writes in the kernel, which would send them under the next lease.
+//! Such a socket cannot be destroyed if its network namespace has no processes, but the stamp still
+//! mutes it.
+//!
+//! A server that shares its cgroup gets a *socket rule* instead. That rule is on the root cgroup,
+//! and applies only to selected sockets and to the connections that they accept.
+
+use std::fs::{self, File};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use tierce_sys::clock::boottime;
+
+use crate::bpf::{self, EgressProgram, SharedVariables};
+use crate::bytecode::{assemble_blocklist, assemble_egress_rule};
+use crate::{Cgroup, Error, find_cgroup_root, ignore_not_found, process_sockets, sock_diag};
+
+const CGROUP_RULE_NAME: &str = "tierce_lease";
+const SOCKET_RULE_NAME: &str = "tierce_sockets";
+const VARIABLES_MAP_NAME: &str = "tierce_cgroup";
+const BLOCKLIST_NAME: &str = "tierce_blocked";
+/// The kernel allows 64 programs per cgroup. By the time the oldest blocklist is evicted, TCP has
+/// stopped retransmitting its data.
+const MAX_BLOCKLISTS: usize = 32;
+
+/// A ticket's deadline and generation in the kernel.
+#[derive(Debug)]
+pub(crate) struct LeaseMap {
+    variables: SharedVariables<3>,
+    /// The lead of this process's time namespace over the clock that BPF programs read.
+    clock_offset_nanos: i64,
+}
+
+impl LeaseMap {
+    /// The new map starts with an expired deadline.
+    pub(crate) fn create(ticket_hash: u64) -> Result<Self, Error> {
+        Self::new(SharedVariables::create(&Self::map_name(ticket_hash))?)
+    }
+
+    /// Returns `None` if the kernel has freed the map because its last user is gone.
+    pub(crate) fn open(id: u32, ticket_hash: u64) -> Result<Option<Self>, Error> {
+        match bpf::open_map(id)
+            .and_then(|fd| SharedVariables::from_fd(fd, &Self::map_name(ticket_hash)))
+        {
+            Err(Errno::ENOENT) => Ok(None),
+            variables => Self::new(variables?).map(Some),
+        }
+    }
+
+    fn new(variables: SharedVariables<3>) -> Result<Self, Error> {
+        let path = "/proc/self/timens_offsets";
+        let offsets =
+            ignore_not_found(fs::read_to_string(path)).map_err(Error::with_path(path.as_ref()))?;
+        Ok(Self { variables, clock_offset_nanos: parse_clock_offset(&offsets.unwrap_or_default()) })
+    }
+
+    fn map_name(ticket_hash: u64) -> String {
+        format!("tierce_{:08x}", ticket_hash as u32)
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.variables.id
+    }
+
+    pub(crate) fn set_lease(&self, term: u64, deadline: Duration) -> Result<(), Error> {
+        let [old_deadline, mut generation, old_term] = self.variables.get()?;
+        // Another site may have served in between. The generation must change before the deadline.
+        if term != old_term && old_deadline <= self.to_kernel_nanos(boottime()) {
+            generation += 1;
+            self.variables.set([old_deadline, generation, term])?;
+        }
+        Ok(self.variables.set([self.to_kernel_nanos(deadline), generation, term])?)
+    }
+
+    fn to_kernel_nanos(&self, instant: Duration) -> u64 {
+        crate::lease::saturating_nanos(instant).saturating_sub_signed(self.clock_offset_nanos)
+    }
+}
+
+fn parse_clock_offset(offsets: &str) -> i64 {
+    let line = offsets.lines().find_map(|line| line.strip_prefix("boottime")).unwrap_or_default();
+    let numbers = line.split_whitespace().flat_map(str::parse::<i64>);
+    numbers.zip([1_000_000_000, 1]).map(|(number, unit)| number * unit).sum()
+}
+
+pub(crate) struct EgressRule {
+    cgroup: Cgroup,
+    program: EgressProgram,
+    lease_map_id: u32,
+    /// The generation, and the id of the exempt cgroup or zero.
+    variables: SharedVariables<2>,
+    stamp_map: OwnedFd,
+    /// The map that lists the sockets of a socket rule. Zero for a cgroup rule.
+    selection_map_id: u32,
+}
+
+impl EgressRule {
+    pub(crate) fn attached_to(cgroup: &Cgroup) -> Result<Vec<Self>, Error> {
+        Self::list_by_name(cgroup, CGROUP_RULE_NAME)
+    }
+
+    pub(crate) fn list_socket_rules(lease_map_id: u32) -> Result<Vec<Self>, Error> {
+        let Ok(root) = find_cgroup_root() else { return Ok(Vec::new()) };
+        let mut rules = Self::list_by_name(&Cgroup::new(root), SOCKET_RULE_NAME)?;
+        rules.retain(|rule| rule.lease_map_id == lease_map_id);
+        Ok(rules)
+    }
+
+    fn list_by_name(cgroup: &Cgroup, name: &str) -> Result<Vec<Self>, Error> {
+        let directory =
+            ignore_not_found(File::open(cgroup.path())).map_err(Error::with_path(cgroup.path()))?;
+        let programs = match directory.map(|dir| EgressProgram::list_attached(&dir, name)) {
+            // Where BPF is missing or forbidden, we have attached nothing.
+            None | Some(Err(Errno::ENOSYS | Errno::EPERM | Errno::EINVAL | Errno::ENOENT)) => {
+                Vec::new()
+            }
+            Some(programs) => programs?,
+        };
+        let open = |(program, [lease_map_id, variables, stamps, selection_map_id]): (
+            EgressProgram,
+            [u32; 4],
+        )| {
+            let variables =
+                SharedVariables::from_fd(bpf::open_map(variables)?, VARIABLES_MAP_NAME)?;
+            let stamps = bpf::open_map(stamps)?;
+            Ok(Self {
+                cgroup: cgroup.clone(),
+                program,
+                lease_map_id,
+                variables,
+                stamp_map: stamps,
+                selection_map_id,
+            })
+        };
+        programs.into_iter().map(open).collect()
+    }
+
+    pub(crate) fn stamp_map(&self) -> BorrowedFd<'_> {
+        self.stamp_map.as_fd()
+    }
+
+    /// Advances the generation, so that no connection that has sent before can send again.
+    pub(crate) fn mute_connections(&self) -> Result<(), Error> {
+        let [generation, exempt] = self.variables.get()?;
+        Ok(self.variables.set([generation + 1, exempt])?)
+    }
+
+    pub(crate) fn detach(&self) -> Result<(), Error> {
+        // Detaching discards the stamps, which would unmute the orphans. A running service keeps
+        // its live connections.
+        let _ = sock_diag::destroy_orphans(self.stamp_map());
+        match self.program.detach(&open_directory(&self.cgroup)?) {
+            Err(Errno::ENOENT) => Ok(()), // already detached by another process
+            result => Ok(result?),
+        }
+    }
+
+    /// If the kernel cannot reset the stamped connections, a blocklist program keeps them muted
+    /// after this rule is detached.
+    pub(crate) fn reset_or_block_connections(&self) -> Result<(), Error> {
+        if sock_diag::close_stamped(self.stamp_map(), Duration::ZERO).is_ok() {
+            return Ok(());
+        }
+        let directory = open_directory(&self.cgroup)?;
+        let blocklists = EgressProgram::list_attached::<1>(&directory, BLOCKLIST_NAME)?;
+        for (program, _) in blocklists.iter().rev().skip(MAX_BLOCKLISTS - 1) {
+            let _ = program.detach(&directory); // may race with another process
+        }
+        let code = assemble_blocklist(&self.stamp_map);
+        Ok(EgressProgram::load(BLOCKLIST_NAME, &code)?.attach(&directory)?)
+    }
+
+    /// Lets packets reach the local TCP sockets of the cgroup with this id, also after the lease.
+    pub(crate) fn exempt_peers_in(&self, cgroup_id: u64) -> Result<(), Error> {
+        let [generation, _] = self.variables.get()?;
+        Ok(self.variables.set([generation, cgroup_id])?)
+    }
+}
+
+fn open_directory(cgroup: &Cgroup) -> Result<File, Error> {
+    File::open(cgroup.path()).map_err(Error::with_path(cgroup.path()))
+}
+
+/// Attaches one rule per lease and detaches all others. Returns whether anything changed.
+pub(crate) fn sync_cgroup_rules(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<bool, Error> {
+    let directory = open_directory(cgroup)?;
+    let rules = EgressRule::attached_to(cgroup)?;
+    let mut has_changed = false;
+    for lease in leases.iter().filter(|lease| rules.iter().all(|r| r.lease_map_id != lease.id())) {
+        load_program(lease, None)?.attach(&directory)?;
+        has_changed = true;
+    }
+    for rule in rules.iter().filter(|rule| leases.iter().all(|l| l.id() != rule.lease_map_id)) {
+        rule.detach()?;
+        has_changed = true;
+    }
+    Ok(has_changed)
+}
+
+/// Adds the sockets of `pids` to the socket rule of `lease`, and returns whether any was new. No
+/// rule is attached on error.
+pub(crate) fn apply_to_sockets(pids: &[i32], lease: &LeaseMap) -> Result<bool, Error> {
+    let rule = EgressRule::list_socket_rules(lease.id())?.pop();
+    let selection = match &rule {
+        Some(rule) => bpf::open_map(rule.selection_map_id)?,
+        None => bpf::create_socket_storage("tierce_selected", bpf::F_CLONE)?,
+    };
+    let mut has_new = false;
+    let mut select = |socket: &OwnedFd| {
+        // SAFETY: this function has created the map, now or for the existing rule.
+        has_new |= unsafe { bpf::insert_socket(&selection, socket) }?;
+        Ok(())
+    };
+    pids.iter().try_for_each(|pid| process_sockets::for_each_socket(*pid, &mut select))?;
+    if rule.is_none() {
+        load_program(lease, Some(&selection))?
+            .attach(&open_directory(&Cgroup::new(find_cgroup_root()?))?)?;
+    }
+    Ok(has_new)
+}
+
+pub(crate) fn load_program(
+    lease: &LeaseMap,
+    selection: Option<&OwnedFd>,
+) -> Result<EgressProgram, Error> {
+    let variables = SharedVariables::<2>::create(VARIABLES_MAP_NAME)?;
+    let stamps = bpf::create_socket_storage("tierce_stamps", 0)?;
+    let name = if selection.is_some() { SOCKET_RULE_NAME } else { CGROUP_RULE_NAME };
+    Ok(EgressProgram::load(
+        name,
+        &assemble_egress_rule(&lease.variables.fd, &variables.fd, &stamps, selection),
+    )?)
+}

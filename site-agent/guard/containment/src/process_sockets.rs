@@ -1,0 +1,55 @@
+//! Borrows the sockets of another process, through `pidfd_getfd(2)`.
+
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use nix::errno::Errno;
+
+use crate::Error;
+
+/// Passes a duplicate of each socket to `visit`. A process that exits or a socket that closes
+/// during the scan is not an error.
+pub(crate) fn for_each_socket(
+    pid: i32,
+    mut visit: impl FnMut(&OwnedFd) -> nix::Result<()>,
+) -> Result<(), Error> {
+    let directory = PathBuf::from(format!("/proc/{pid}/fd"));
+    let mut visit_all = || -> io::Result<()> {
+        let process = pidfd_open(pid)?;
+        for entry in fs::read_dir(&directory)? {
+            let Some(target_fd) = socket_fd_from_link(&entry?.path()) else { continue };
+            match pidfd_getfd(&process, target_fd).and_then(|socket| visit(&socket)) {
+                Err(Errno::EBADF | Errno::ENOTSOCK) => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    };
+    match visit_all() {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ESRCH | libc::ENOENT)) => Ok(()),
+        result => result.map_err(Error::with_path(&directory)),
+    }
+}
+
+/// Uses `readlink` instead of `stat`, which could block on a file whose disk hangs.
+fn socket_fd_from_link(link: &Path) -> Option<RawFd> {
+    fs::read_link(link).ok()?.to_str()?.strip_prefix("socket:")?;
+    link.file_name()?.to_str()?.parse().ok()
+}
+
+fn pidfd_open(pid: i32) -> nix::Result<OwnedFd> {
+    // SAFETY: the call takes no pointer, and returns a new descriptor.
+    unsafe {
+        let fd = Errno::result(libc::syscall(libc::SYS_pidfd_open, pid, 0))?;
+        Ok(OwnedFd::from_raw_fd(fd as RawFd))
+    }
+}
+
+fn pidfd_getfd(process: &OwnedFd, target_fd: RawFd) -> nix::Result<OwnedFd> {
+    // SAFETY: the call takes no pointer, and returns a new descriptor.
+    unsafe {
+        let fd = libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), target_fd, 0);
+        Ok(OwnedFd::from_raw_fd(Errno::result(fd)? as RawFd))
+    }
+}

@@ -1,0 +1,194 @@
+//! Finds and destroys the TCP connections that a rule has stamped, through `sock_diag(7)`.
+//!
+//! The stamp also identifies orphans whose cgroup is gone. Only our network namespace is searched.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::time::Duration;
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+
+use crate::cgroup::poll_until;
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const SOCK_DESTROY: u16 = 21;
+const NLA_F_NESTED: u16 = 0x8000;
+const INET_DIAG_REQ_SK_BPF_STORAGES: u16 = NLA_F_NESTED | 2;
+const SK_DIAG_BPF_STORAGE_REQ_MAP_FD: u16 = 1;
+const INET_DIAG_SK_BPF_STORAGES: u16 = NLA_F_NESTED | 0x14;
+const INET_DIAG_CGROUP_ID: u16 = 0x15;
+/// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`. In these states the queue ends with a FIN.
+const CLOSING_STATES: u32 = (1 << 4) | (1 << 9) | (1 << 11);
+/// The closing states plus `ESTABLISHED`, `SYN_SENT` and `CLOSE_WAIT`. No other state has data to
+/// send.
+const SENDING_STATES: u32 = CLOSING_STATES | (1 << 1) | (1 << 2) | (1 << 8);
+const NLMSG_HEADER_SIZE: usize = 16;
+const INET_DIAG_MSG_SIZE: usize = 72;
+
+struct Connection {
+    family: u8,
+    /// `inet_diag_sockid`. Its cookie distinguishes a later connection with the same ports.
+    id: [u8; 48],
+    is_closing: bool,
+    has_queued_data: bool,
+    is_orphan: bool,
+    is_stamped: bool,
+    cgroup_id: Option<u64>,
+}
+
+/// Waits up to `drain_timeout` for acknowledgements, then resets connections that have not closed
+/// cleanly.
+pub(crate) fn close_stamped(stamps: BorrowedFd<'_>, drain_timeout: Duration) -> io::Result<()> {
+    drain_and_reset(drain_timeout, |netlink| netlink.list_stamped(stamps))
+}
+
+/// Like `close_stamped`, but selects orphans by the cgroup in which they were created.
+pub(crate) fn close_orphans(cgroup_ids: &[u64], drain_timeout: Duration) -> io::Result<()> {
+    drain_and_reset(drain_timeout, |netlink| {
+        netlink.dump_connections(&[], |c| {
+            c.is_orphan && c.cgroup_id.is_some_and(|id| cgroup_ids.contains(&id))
+        })
+    })
+}
+
+fn drain_and_reset(
+    drain_timeout: Duration,
+    list: impl Fn(&mut SockDiagClient) -> io::Result<Vec<Connection>>,
+) -> io::Result<()> {
+    let (mut netlink, mut connections) = (SockDiagClient::open()?, Vec::new());
+    poll_until(drain_timeout, || {
+        connections = list(&mut netlink)?;
+        Ok(connections.iter().all(|connection| !connection.has_queued_data))
+    })?;
+    // A reset can make the peer discard a response that it has not read yet.
+    connections.retain(|c| drain_timeout.is_zero() || c.has_queued_data || !c.is_closing);
+    connections.iter().try_for_each(|connection| netlink.destroy_connection(connection))
+}
+
+/// Returns `false` if an orphan still has queued data after `timeout`.
+pub(crate) fn drain_orphans(stamps: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool> {
+    let mut netlink = SockDiagClient::open()?;
+    poll_until(timeout, || {
+        Ok(!netlink.list_stamped(stamps)?.iter().any(|c| c.is_orphan && c.has_queued_data))
+    })
+}
+
+/// Resets the connections that no process has open.
+pub(crate) fn destroy_orphans(stamps: BorrowedFd<'_>) -> io::Result<()> {
+    let mut netlink = SockDiagClient::open()?;
+    netlink
+        .list_stamped(stamps)?
+        .iter()
+        .filter(|c| c.is_orphan)
+        .try_for_each(|c| netlink.destroy_connection(c))
+}
+
+struct SockDiagClient {
+    socket: File,
+    buffer: Vec<u8>,
+}
+
+impl SockDiagClient {
+    fn open() -> io::Result<Self> {
+        // The kernel responds within the system call, so a read never has to block.
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let protocol = SockProtocol::NetlinkSockDiag;
+        let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?.into();
+        Ok(Self { socket, buffer: vec![0; 32 * 1024] })
+    }
+
+    fn list_stamped(&mut self, stamps: BorrowedFd<'_>) -> io::Result<Vec<Connection>> {
+        let mut storages = [12, INET_DIAG_REQ_SK_BPF_STORAGES, 8, SK_DIAG_BPF_STORAGE_REQ_MAP_FD]
+            .map(u16::to_ne_bytes)
+            .concat();
+        storages.extend(stamps.as_raw_fd().to_ne_bytes());
+        self.dump_connections(&storages, |connection| connection.is_stamped)
+    }
+
+    fn dump_connections(
+        &mut self,
+        attributes: &[u8],
+        is_selected: impl Fn(&Connection) -> bool,
+    ) -> io::Result<Vec<Connection>> {
+        let mut connections = Vec::new();
+        for family in [libc::AF_INET, libc::AF_INET6] {
+            let mut body = encode_request(family as u8, &[0; 48]);
+            body.extend(attributes);
+            connections.extend(self.request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)?);
+        }
+        connections.retain(is_selected);
+        Ok(connections)
+    }
+
+    fn destroy_connection(&mut self, connection: &Connection) -> io::Result<()> {
+        let body = encode_request(connection.family, &connection.id);
+        match self.request(SOCK_DESTROY, libc::NLM_F_ACK, &body) {
+            Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    fn request(&mut self, kind: u16, flags: i32, body: &[u8]) -> io::Result<Vec<Connection>> {
+        let length = ((NLMSG_HEADER_SIZE + body.len()) as u32).to_ne_bytes();
+        let flags = ((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes();
+        self.socket
+            .write_all(&[&length[..], &kind.to_ne_bytes(), &flags, &[0; 8], body].concat())?;
+        let mut connections = Vec::new();
+        loop {
+            let size = self.socket.read(&mut self.buffer)?;
+            let mut messages = &self.buffer[..size];
+            while let Some(length) = bytes_at(messages, 0).map(|n| u32::from_ne_bytes(n) as usize) {
+                let payload =
+                    messages.get(NLMSG_HEADER_SIZE..length).ok_or(io::ErrorKind::InvalidData)?;
+                if bytes_at(messages, 4) != Some(SOCK_DIAG_BY_FAMILY.to_ne_bytes()) {
+                    // `NLMSG_DONE` and `NLMSG_ERROR` both begin with a negative errno or zero.
+                    return match bytes_at(payload, 0).map_or(0, i32::from_ne_bytes) {
+                        0 => Ok(connections),
+                        error => Err(io::Error::from_raw_os_error(-error)),
+                    };
+                }
+                connections.extend(parse_connection(payload));
+                messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
+            }
+        }
+    }
+}
+
+/// The layout is `struct inet_diag_req_v2`.
+fn encode_request(family: u8, id: &[u8; 48]) -> Vec<u8> {
+    [&[family, libc::IPPROTO_TCP as u8, 0, 0][..], &SENDING_STATES.to_ne_bytes(), id].concat()
+}
+
+/// The payload of an attribute that follows `inet_diag_msg`.
+fn find_attribute(message: &[u8], kind: u16) -> Option<&[u8]> {
+    let mut offset = INET_DIAG_MSG_SIZE;
+    loop {
+        let length = usize::from(u16::from_ne_bytes(bytes_at(message, offset)?));
+        if bytes_at(message, offset + 2)? == kind.to_ne_bytes() && length > 4 {
+            return message.get(offset + 4..offset + length);
+        }
+        offset += length.max(4).next_multiple_of(4);
+    }
+}
+
+/// Parses `inet_diag_msg` and its attributes.
+fn parse_connection(message: &[u8]) -> Option<Connection> {
+    let [family, state] = bytes_at(message, 0)?;
+    let is_closing = CLOSING_STATES & (1 << state) != 0;
+    Some(Connection {
+        family,
+        id: bytes_at(message, 4)?,
+        is_closing,
+        has_queued_data: u32::from_ne_bytes(bytes_at(message, 60)?) > u32::from(is_closing),
+        is_orphan: u32::from_ne_bytes(bytes_at(message, 68)?) == 0,
+        is_stamped: find_attribute(message, INET_DIAG_SK_BPF_STORAGES).is_some(),
+        cgroup_id: find_attribute(message, INET_DIAG_CGROUP_ID)
+            .and_then(|id| bytes_at(id, 0))
+            .map(u64::from_ne_bytes),
+    })
+}
+
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
+}

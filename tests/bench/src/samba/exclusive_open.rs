@@ -1,0 +1,133 @@
+//! Detects two simultaneous exclusive opens of one file.
+//!
+//! A holder opens a file through one node and keeps writing a counter to it. When that node
+//! freezes, a rival tries to open the file through another node. Once the rival succeeds, the
+//! content must not change. This also catches a write that was queued in the frozen node and never
+//! acknowledged.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use tierce_rig::MonoTime;
+use tierce_rig::samba::{AddressPinger, FileServers, NODES_PER_SITE, SmbClient, public_address};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Each client outlasts the other by this time, which is longer than any freeze.
+const LINGER_TIME: Duration = Duration::from_secs(10);
+/// Two seconds after the first write, smbd records the time in CTDB. Later writes need no ctdbd.
+const WARM_UP_TIME: Duration = Duration::from_secs(3);
+
+/// A file that the rival has opened, with its content at that moment.
+pub(super) struct FileSnapshot {
+    path: PathBuf,
+    content: Option<Vec<u8>>,
+}
+
+impl FileSnapshot {
+    /// A change means that the previous holder wrote after losing its exclusive open.
+    pub(super) fn has_changed(&self) -> bool {
+        std::fs::read(&self.path).ok() != self.content
+    }
+}
+
+/// State shared by the holder and the rival that test one node.
+#[derive(Default)]
+pub(super) struct ExclusiveOpenProbe {
+    /// Monotonic nanoseconds. Only writes after the warm-up count.
+    last_write_at: AtomicU64,
+    /// Holds the rival back until the freeze. Earlier attempts would migrate CTDB's record away
+    /// from the holder's node, and the holder would then block on the frozen ctdbd instead of
+    /// writing.
+    pub(super) is_rival_enabled: AtomicBool,
+}
+
+impl ExclusiveOpenProbe {
+    pub(super) fn is_holder_writing(&self) -> bool {
+        MonoTime::now().duration_since(MonoTime(self.last_write_at.load(SeqCst)))
+            < POLL_INTERVAL * 4
+    }
+
+    /// Contends for one new file after another until `finished` is set. Must run in the client
+    /// network namespace of `node`.
+    pub(super) fn run(
+        &self,
+        (heads, node): (&FileServers, usize),
+        finished: &AtomicBool,
+        snapshots: &Sender<FileSnapshot>,
+    ) -> tierce_rig::Result<()> {
+        let echo = AddressPinger::new(heads, NODES_PER_SITE)?;
+        let should_continue = |other_ended: &OnceLock<Instant>| {
+            sleep(POLL_INTERVAL);
+            !finished.load(SeqCst) && other_ended.get().is_none_or(|at| at.elapsed() < LINGER_TIME)
+        };
+        scope(|threads| {
+            while !finished.load(SeqCst) {
+                sleep(POLL_INTERVAL * 4);
+                let name = format!("{node}-{}", MonoTime::now().0);
+                let held = echo
+                    .find_holders()
+                    .iter()
+                    .position(|responders| responders.contains(&node))
+                    .and_then(|a| {
+                        let mut holder = SmbClient::connect(public_address(a), LINGER_TIME)
+                            .ok()?
+                            .log_in()
+                            .ok()?;
+                        Some((a, holder.open_exclusive(&name).ok()?, holder))
+                    });
+                let Some((address, file, mut holder)) = held else { continue };
+                let ended = Arc::new(OnceLock::new());
+                let (shared, opened) = (Arc::clone(&ended), Instant::now());
+                threads.spawn(move || {
+                    let mut write = || holder.write(&file, &MonoTime::now().0.to_le_bytes());
+                    while should_continue(&shared) && write().is_ok() {
+                        if opened.elapsed() > WARM_UP_TIME && shared.get().is_none() {
+                            self.last_write_at.store(MonoTime::now().0, SeqCst);
+                        }
+                    }
+                    shared.get_or_init(Instant::now);
+                });
+                let wait_for_turn = || {
+                    let must_wait = || !self.is_rival_enabled.load(SeqCst) && ended.get().is_none();
+                    // Watch the address too: if it moves, the holder notices only through its
+                    // timeout.
+                    while must_wait()
+                        && !finished.load(SeqCst)
+                        && echo.find_holders()[address].contains(&node)
+                    {
+                        sleep(POLL_INTERVAL);
+                    }
+                    should_continue(&ended)
+                };
+                if retry_exclusive_open((node + 1) % NODES_PER_SITE, &name, wait_for_turn) {
+                    let path = heads.shared_dir().join("data").join(name);
+                    let content = std::fs::read(&path).ok();
+                    let _ = snapshots.send(FileSnapshot { path, content });
+                }
+                ended.get_or_init(Instant::now);
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Returns `true` once an open succeeds, or `false` when `should_continue` ends the attempts.
+fn retry_exclusive_open(node: usize, name: &str, should_continue: impl Fn() -> bool) -> bool {
+    let mut client = None;
+    while should_continue() {
+        client = client.or_else(|| {
+            SmbClient::connect(FileServers::fixed_address(node), WARM_UP_TIME).ok()?.log_in().ok()
+        });
+        match client.as_mut().map(|client| client.open_exclusive(name)) {
+            Some(Ok(_)) => return true,
+            Some(Err(e)) if e.kind() == ErrorKind::ResourceBusy => {}
+            _ => client = None,
+        }
+    }
+    false
+}

@@ -1,0 +1,581 @@
+//! The demo's cluster: its directory, certificates, configuration files and processes.
+//!
+//! Each daemon is this binary (`tierce-lab agent …`) in its own process group. The guards and the
+//! service are not children of the demo. Cleanup finds them by a path in the demo's directory among
+//! their arguments.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::{Pid, geteuid};
+use tierce_containment::{Registry, Replica};
+use tierce_link::pki::MemberCredentials;
+use tierce_link::{Ca, Name, Role, Tenant};
+use tierce_ticket::timing::Profile;
+
+use super::limits::{OWNER_POLL_INTERVAL, SHUTDOWN_TIMEOUT};
+use super::relay::MEMBER_COUNT;
+use super::service::is_alive;
+use super::stores::SiteStores;
+
+pub(super) const SITES: [&str; 2] = ["paris", "rome"];
+pub(super) const ARBITRATOR_NAME: &str = "zurich";
+/// Indexed by member: the sites first, then the arbitrator.
+pub(super) const MEMBER_NAMES: [&str; MEMBER_COUNT] = [SITES[0], SITES[1], ARBITRATOR_NAME];
+pub(super) const ARBITRATOR_INDEX: usize = 2;
+/// The demo appends its PID. Processes are found by ticket and site name, so the name must not
+/// match a production ticket.
+const TICKET_PREFIX: &str = "web";
+pub(super) const SERVICE_NAME: &str = "web.demo.test.";
+pub(super) const DNS_ZONE: &str = "demo.test.";
+/// From the documentation range of RFC 5737.
+pub(super) const ROUTE_PREFIX: &str = "192.0.2.10/32";
+pub(super) const COLLECTOR_AS: u32 = 64_512;
+/// First arguments that identify the demo's processes. `serve` is the built-in store.
+const PROCESS_ROLES: [&str; 5] = ["agent", "arbitrator", "guard", "demo-service", "serve"];
+/// The name of the marker path tells the reaper whether to remove the directory.
+const REMOVE_MARKER: &str = "tidy";
+const KEEP_MARKER: &str = "keep";
+/// The longest Unix socket path, minus the longest socket name below the directory.
+const MAX_DIR_PATH_BYTES: usize = 107 - "/paris/control.sock".len();
+
+#[derive(Debug)]
+pub(super) struct DemoError(pub(super) String);
+
+impl std::fmt::Display for DemoError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub(super) fn error_context<E: std::fmt::Display>(context: &str) -> impl FnOnce(E) -> DemoError {
+    move |e| DemoError(format!("{context}: {e}"))
+}
+
+pub(super) fn toml_quote(path: &Path) -> String {
+    toml::Value::from(path.to_string_lossy().as_ref()).to_string()
+}
+
+pub(super) struct ClusterConfig {
+    pub(super) member_relay_addrs: [SocketAddr; MEMBER_COUNT],
+    pub(super) store_relay_addrs: [SocketAddr; 2],
+    pub(super) dns_addr: SocketAddr,
+    pub(super) collector_addr: SocketAddr,
+    pub(super) profile: Profile,
+}
+
+pub(super) struct DemoCluster {
+    dir: PathBuf,
+    keep_dir: bool,
+    exe: PathBuf,
+    tenant: String,
+    pub(super) ticket: String,
+    pub(super) listen_addrs: [SocketAddr; MEMBER_COUNT],
+    pub(super) service_addrs: [SocketAddr; 2],
+    children: BTreeMap<&'static str, Child>,
+    reaper: Option<Child>,
+}
+
+impl DemoCluster {
+    /// Creates the directory, picks free ports and spawns the reaper. Starts no member.
+    pub(super) fn new(keep_dir: bool) -> Result<Self, DemoError> {
+        let exe =
+            std::env::current_exe().map_err(error_context("cannot locate this executable"))?;
+        let pid = std::process::id();
+        let (tenant, ticket) = (format!("demo-{pid}"), format!("{TICKET_PREFIX}-{pid}"));
+        let ports =
+            find_free_ports().map_err(error_context("cannot find free ports on 127.0.0.1"))?;
+        let service_addrs = find_free_service_addrs()
+            .map_err(error_context("cannot find a free port on 127.0.0.2 and 127.0.0.3"))?;
+        let dir = create_private_dir(pid)
+            .map_err(error_context("cannot create a temporary directory"))?;
+        let listen_addrs = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let children = BTreeMap::new();
+        let mut cluster = Self {
+            dir,
+            keep_dir,
+            exe,
+            tenant,
+            ticket,
+            listen_addrs,
+            service_addrs,
+            children,
+            reaper: None,
+        };
+        let reaper = cluster
+            .self_command(&["demo-service", "tidy", "--listen", "127.0.0.1:0", "--owner"])
+            .arg(pid.to_string())
+            .arg("--pidfile")
+            .arg(cluster.path(if keep_dir { KEEP_MARKER } else { REMOVE_MARKER }))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
+        cluster.reaper = Some(reaper.map_err(error_context("cannot start the cleanup process"))?);
+        Ok(cluster)
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub(super) fn control_socket(&self, site: usize) -> PathBuf {
+        self.dir.join(SITES[site]).join("control.sock")
+    }
+
+    /// Writes the certificates, the resource agent, the site configurations and the arbitrator's
+    /// tenant.
+    pub(super) fn write_files(
+        &self,
+        config: &ClusterConfig,
+        data: &SiteStores,
+    ) -> Result<(), DemoError> {
+        let tenant = Tenant::new(&self.tenant).map_err(error_context("invalid tenant name"))?;
+        Ca::init(&self.ca_dir(0), &tenant).map_err(error_context("cannot create the authority"))?;
+        for member in 0..MEMBER_COUNT {
+            self.issue_certificate(member, 0)?;
+        }
+        self.copy_ca_dir(0, 1).map_err(error_context("cannot copy the authority"))?;
+        self.write_resource_agent().map_err(error_context("cannot write the resource agent"))?;
+        for (site, name) in SITES.iter().enumerate() {
+            let path = self.path(&format!("{name}.toml"));
+            fs::write(&path, self.render_site_config(site, config, data))
+                .map_err(error_context("cannot write a site's configuration"))?;
+        }
+        Ok(())
+    }
+
+    /// Each site has a copy of the CA directory, so that either can be the sole survivor.
+    fn ca_dir(&self, site: usize) -> PathBuf {
+        self.path(&format!("ca-{}", SITES[site]))
+    }
+
+    fn copy_ca_dir(&self, from: usize, to: usize) -> std::io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(self.ca_dir(to))?;
+        for file in fs::read_dir(self.ca_dir(from))? {
+            let file = file?;
+            fs::copy(file.path(), self.ca_dir(to).join(file.file_name()))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the revocation list that the member itself has stored.
+    pub(super) fn knows_own_revocation(&self, member: usize) -> bool {
+        let mut dir = self.path(MEMBER_NAMES[member]);
+        if member == ARBITRATOR_INDEX {
+            dir = dir.join("tenants").join(&self.tenant);
+        }
+        MemberCredentials::load(&dir.join("pki")).is_ok_and(|member| member.is_revoked())
+    }
+
+    /// The member must be down. The CA at site `ca_site` issues it a new certificate.
+    pub(super) fn wipe_member(&self, member: usize, ca_site: usize) -> Result<(), DemoError> {
+        let data = self.path(MEMBER_NAMES[member]);
+        if member == ARBITRATOR_INDEX {
+            fs::remove_dir_all(data)
+                .map_err(error_context("cannot remove the arbitrator's old data"))?;
+            return self.issue_certificate(member, ca_site);
+        }
+        for dir in ["store", "index", "pki"] {
+            fs::remove_dir_all(data.join(dir))
+                .map_err(error_context("cannot remove a site's old data"))?;
+        }
+        self.issue_certificate(member, ca_site)?;
+        self.copy_ca_dir(ca_site, member).map_err(error_context("cannot copy the authority"))
+    }
+
+    fn issue_certificate(&self, member: usize, ca_site: usize) -> Result<(), DemoError> {
+        let ca =
+            Ca::open(&self.ca_dir(ca_site)).map_err(error_context("cannot open the authority"))?;
+        let name = Name::new(MEMBER_NAMES[member]).map_err(error_context("invalid member name"))?;
+        let issue = |role, dir: PathBuf| {
+            ca.issue_to_dir(role, &name, &dir).map_err(error_context("cannot issue a certificate"))
+        };
+        if member != ARBITRATOR_INDEX {
+            return issue(Role::Site, self.path(MEMBER_NAMES[member]).join("pki")).map(drop);
+        }
+        issue(Role::Arbitrator, self.path("arbitrator-pki"))?;
+        // An existing directory keeps its owner. `tenant add` would create it for the user tierce,
+        // who cannot enter the parent directory.
+        fs::create_dir(self.path(ARBITRATOR_NAME))
+            .map_err(error_context("cannot create the arbitrator's directory"))?;
+        let output = self
+            .self_command(&["arbitrator", "tenant", "add", &self.tenant])
+            .arg("--data")
+            .arg(self.path(ARBITRATOR_NAME))
+            .arg("--member-dir")
+            .arg(self.path("arbitrator-pki"))
+            .output()
+            .map_err(error_context("tierce-arbitrator tenant add"))?;
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(DemoError(format!("tierce-arbitrator tenant add: {}", stderr.trim())));
+        }
+        Ok(())
+    }
+
+    fn write_resource_agent(&self) -> std::io::Result<()> {
+        let dir = self.path("ocf/resource.d/tierce");
+        fs::create_dir_all(&dir)?;
+        let path = dir.join("demo-service");
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o755).open(path)?;
+        file.write_all(
+            b"#!/bin/sh\n# OCF resource agent of tierce demo: the program is its own agent.\n\
+              exec \"$OCF_RESKEY_program\" demo-service \"$1\"\n",
+        )
+    }
+
+    fn render_site_config(&self, site: usize, config: &ClusterConfig, data: &SiteStores) -> String {
+        let name = SITES[site];
+        let mut text = format!(
+            "# Written by tierce demo.\n\
+             tenant = \"{tenant}\"\nsite = \"{name}\"\ndata = {data}\nlisten = \"{listen}\"\n\
+             profile = \"{profile}\"\nca = {ca}\nocf-root = {ocf}\nrecorder = {recorder}\n\n\
+             [guard]\nlast-resort = \"kill\"\nprogram = [{exe}, \"guard\"]\n",
+            tenant = self.tenant,
+            data = toml_quote(&self.path(name)),
+            listen = self.listen_addrs[site],
+            profile = config.profile,
+            ca = toml_quote(&self.ca_dir(site)),
+            ocf = toml_quote(&self.path("ocf")),
+            recorder = toml_quote(&self.path(&format!("recorder-{name}"))),
+            exe = toml_quote(&self.exe),
+        );
+        for (member, front) in MEMBER_NAMES.iter().zip(config.member_relay_addrs) {
+            let role = if *member == ARBITRATOR_NAME { "arbitrator" } else { "site" };
+            let member = format!(
+                "\n[[member]]\nname = \"{member}\"\nrole = \"{role}\"\naddresses = [\"{front}\"]\n"
+            );
+            text.push_str(&member);
+        }
+        let (service, database) = (self.service_addrs[site], data.endpoint(site));
+        let postgresql =
+            database.postgresql_dir.map(|path| format!("postgresql = {}\n", toml_quote(&path)));
+        let ticket = format!(
+            "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\n\
+             accept-uncontained = [\"*\"]\n\n\
+             [[ticket.resource]]\nid = \"{TICKET_PREFIX}\"\nagent = \"ocf:tierce:demo-service\"\n\
+             monitor-interval = \"1s\"\n\n\
+             [ticket.resource.params]\nprogram = {exe}\nlisten = \"{service}\"\n\
+             pidfile = {pidfile}\nowner = \"{owner}\"\nstore = \"{store}\"\n{postgresql}\n\
+             [ticket.dns]\nserver = \"{dns}\"\nzone = \"{DNS_ZONE}\"\nname = \"{SERVICE_NAME}\"\n\
+             addresses = [\"{ip}\"]\nttl = 1\n\n\
+             [ticket.bgp]\nlocal-as = {own_as}\nrouter-id = \"10.0.0.{number}\"\n\
+             prefix = \"{ROUTE_PREFIX}\"\n\
+             next-hop = \"{ip}\"\nhold-time = \"3s\"\n\
+             [[ticket.bgp.peer]]\naddress = \"{bgp}\"\nas = {COLLECTOR_AS}\n",
+            exe = toml_quote(&self.exe),
+            pidfile = toml_quote(&self.path(&format!("{name}.pid"))),
+            owner = std::process::id(),
+            store = database.address,
+            postgresql = postgresql.unwrap_or_default(),
+            dns = config.dns_addr,
+            ip = service.ip(),
+            own_as = 64_513 + site,
+            number = site + 1,
+            bgp = config.collector_addr,
+            ticket = self.ticket,
+        );
+        text + &ticket + &data.render_config_table(site, config.store_relay_addrs[1 - site])
+    }
+
+    fn self_command(&self, args: &[&str]) -> Command {
+        let mut command = detached_command(&self.exe);
+        command.args(args);
+        command
+    }
+
+    pub(super) fn start_member(&mut self, member: usize) -> Result<(), DemoError> {
+        let name = MEMBER_NAMES[member];
+        let log =
+            OpenOptions::new().create(true).append(true).open(self.path(&format!("{name}.log")));
+        let log: File = log.map_err(error_context("cannot open a log"))?;
+        let mut command;
+        if member == ARBITRATOR_INDEX {
+            command = self.self_command(&["arbitrator", "run", "--listen"]);
+            command.arg(self.listen_addrs[member].to_string());
+            command.arg("--data").arg(self.path(name));
+            // By default the arbitrator switches to the user tierce, who cannot read this
+            // directory.
+            if geteuid().is_root() {
+                command.args(["--user", "root"]);
+            }
+            let recorder = self.path(&format!("recorder-{name}"));
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&recorder)
+                .map_err(error_context("cannot create the recorder directory"))?;
+            command.env("RUNTIME_DIRECTORY", recorder);
+        } else {
+            command = self.self_command(&["agent", "run", "--config"]);
+            command.arg(self.path(&format!("{name}.toml")));
+        }
+        set_parent_death_signal(&mut command);
+        let child = command.stdout(Stdio::null()).stderr(log).spawn();
+        let child = child.map_err(error_context("cannot start a member"))?;
+        self.children.insert(name, child);
+        Ok(())
+    }
+
+    /// Starts `tierce web` on both sites' control sockets, and returns its URL.
+    pub(super) fn start_web_ui(&mut self) -> Result<String, DemoError> {
+        let [paris, rome] = [0, 1].map(|site| self.control_socket(site));
+        let tierce = self.exe.with_file_name("tierce");
+        if !tierce.is_file() {
+            let path = tierce.display();
+            return Err(DemoError(format!(
+                "{path} is missing, and --web needs it; build it (cargo build --bin tierce), or \
+                 leave --web out"
+            )));
+        }
+        let mut command = detached_command(&tierce);
+        command.args(["web", "--listen", "127.0.0.1:0", "--socket"]);
+        command.arg(paris).arg("--observer").arg(rome);
+        set_parent_death_signal(&mut command);
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let mut child = child.map_err(error_context("cannot start tierce web"))?;
+        let mut url = String::new();
+        if let Some(stdout) = child.stdout.take() {
+            BufReader::new(stdout)
+                .read_line(&mut url)
+                .map_err(error_context("cannot read the web page's URL"))?;
+        }
+        self.children.insert("the page", child);
+        if url.trim().is_empty() {
+            return Err(DemoError(
+                "the web page did not start; run tierce web to see the error".to_owned(),
+            ));
+        }
+        Ok(url.trim().to_owned())
+    }
+
+    fn signal_member(&self, member: usize, signal: Signal) -> Result<(), DemoError> {
+        let name = MEMBER_NAMES[member];
+        let child =
+            self.children.get(name).ok_or_else(|| DemoError(format!("{name} is not up")))?;
+        kill(child_pid(child), signal).map_err(error_context(&format!("{signal} to {name}")))
+    }
+
+    /// Sends SIGKILL to the member only. Its guard and its service keep running.
+    pub(super) fn kill_member(&mut self, member: usize) -> Result<(), DemoError> {
+        self.signal_member(member, Signal::SIGKILL)?;
+        if let Some(mut child) = self.children.remove(MEMBER_NAMES[member]) {
+            let _ = child.wait();
+        }
+        Ok(())
+    }
+
+    /// Sends SIGSTOP or SIGCONT.
+    pub(super) fn set_frozen(&self, member: usize, frozen: bool) -> Result<(), DemoError> {
+        self.signal_member(member, if frozen { Signal::SIGSTOP } else { Signal::SIGCONT })
+    }
+
+    /// Any result is an unexpected exit, because `kill_member` forgets the members that it kills.
+    pub(super) fn find_exited_child(&mut self) -> Option<(&'static str, ExitStatus)> {
+        self.children.iter_mut().find_map(|(name, c)| Some((*name, c.try_wait().ok()??)))
+    }
+
+    pub(super) fn log_tail(&self, member: &str, lines: usize) -> String {
+        let text = fs::read_to_string(self.path(&format!("{member}.log"))).unwrap_or_default();
+        let all_lines: Vec<&str> = text.lines().collect();
+        all_lines[all_lines.len().saturating_sub(lines)..].join("\n")
+    }
+
+    /// Returns `None` if the directory is removed on drop.
+    pub(super) fn kept_dir(&self) -> Option<&Path> {
+        self.keep_dir.then_some(self.dir.as_path())
+    }
+
+    /// Prevents the removal on drop, so that a failure can be investigated.
+    pub(super) fn preserve_dir(&mut self) {
+        self.keep_dir = true;
+    }
+
+    fn have_all_exited(&mut self) -> bool {
+        self.children.values_mut().all(|c| matches!(c.try_wait(), Ok(Some(_)) | Err(_)))
+    }
+
+    /// Sends SIGTERM, then SIGKILL after `SHUTDOWN_TIMEOUT`.
+    fn shut_down(&mut self) {
+        for child in self.children.values() {
+            let _ = kill(child_pid(child), Signal::SIGCONT);
+            let _ = kill(child_pid(child), Signal::SIGTERM);
+        }
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        while !self.have_all_exited() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        for child in self.children.values_mut() {
+            let _ = killpg(child_pid(child), Signal::SIGKILL);
+            let _ = child.wait();
+        }
+        self.children.clear();
+        // By design, guards and services outlive a killed agent.
+        kill_demo_processes(&self.dir);
+    }
+}
+
+impl Drop for DemoCluster {
+    fn drop(&mut self) {
+        self.shut_down();
+        if let Some(mut reaper) = self.reaper.take() {
+            let _ = reaper.kill();
+            let _ = reaper.wait();
+        }
+        if geteuid().is_root() {
+            // Under root, resource agents keep state in /run. The tenant name is unique to this
+            // run.
+            for site in SITES {
+                let _ = fs::remove_dir_all(format!("/run/tierce/{}-{site}", self.tenant));
+            }
+        }
+        if !self.keep_dir {
+            let _ = fs::remove_dir_all(&self.dir);
+        }
+    }
+}
+
+/// The child gets SIGTERM even if the demo dies of SIGKILL, and can then stop its services and its
+/// guard cleanly.
+fn set_parent_death_signal(command: &mut Command) {
+    // SAFETY: runs in the child between fork and exec; it is one system call, which neither
+    // allocates nor takes a lock.
+    unsafe {
+        command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?));
+    }
+}
+
+/// The process gets its own process group, and none of systemd's notification variables.
+fn detached_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.stdin(Stdio::null()).process_group(0);
+    command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC").env_remove("WATCHDOG_PID");
+    command
+}
+
+fn child_pid(child: &Child) -> Pid {
+    Pid::from_raw(child.id().cast_signed())
+}
+
+/// Waits for the demo to exit, and cleans up in case it was killed. `marker` is a path in the
+/// demo's directory.
+pub(super) fn run_reaper(owner: i32, marker: &Path) {
+    while is_alive(Pid::from_raw(owner)) {
+        std::thread::sleep(OWNER_POLL_INTERVAL);
+    }
+    let Some(dir) = marker.parent() else { return };
+    // The members have received the parent-death signal. Give them time to stop cleanly.
+    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    while !find_demo_processes(dir).is_empty() && Instant::now() < deadline {
+        std::thread::sleep(OWNER_POLL_INTERVAL);
+    }
+    kill_demo_processes(dir);
+    if marker.ends_with(REMOVE_MARKER) {
+        let _ = fs::remove_dir_all(dir);
+    }
+}
+
+/// Retries for at most one second, then removes the sites' cgroups.
+fn kill_demo_processes(dir: &Path) {
+    let deadline = Instant::now() + Duration::from_secs(1);
+    loop {
+        let remaining = find_demo_processes(dir);
+        if remaining.is_empty() || Instant::now() >= deadline {
+            break;
+        }
+        for pid in remaining {
+            // After SIGKILL, PostgreSQL would leave a segment of shared memory behind.
+            let signal = if is_postgres(pid, dir) { Signal::SIGQUIT } else { Signal::SIGKILL };
+            let _ = kill(pid, signal);
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    for site in SITES {
+        let registry = Registry::new(&dir.join(site).to_string_lossy());
+        let _ = registry.purge(); // the registry exists only under root
+        Replica::for_ticket_store(registry, TICKET_PREFIX).remove_cgroups();
+    }
+}
+
+/// PostgreSQL processes are recognized by their working directory, which is the data directory.
+fn is_postgres(pid: Pid, dir: &Path) -> bool {
+    fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir))
+        && fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"postgres\n")
+}
+
+/// Finds the demo's PostgreSQL, and the daemons that have a path below `dir` among their arguments.
+/// Excludes the reaper and the calling process.
+fn find_demo_processes(dir: &Path) -> Vec<Pid> {
+    let mut prefix = dir.as_os_str().as_encoded_bytes().to_vec();
+    prefix.push(b'/');
+    let own_pid = std::process::id().cast_signed();
+    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
+    let pids = entries.flatten().filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok());
+    let is_demo_process = |pid: &i32| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let args: Vec<&[u8]> = line.split(|b| *b == 0).collect();
+        let is_role = |arg: &&[u8]| PROCESS_ROLES.iter().any(|role| role.as_bytes() == *arg);
+        args.get(1).is_some_and(is_role)
+            && args.get(2) != Some(&&b"tidy"[..])
+            && args.iter().any(|arg| arg.starts_with(&prefix))
+    };
+    pids.filter(|pid| {
+        *pid != own_pid && (is_demo_process(pid) || is_postgres(Pid::from_raw(*pid), dir))
+    })
+    .map(Pid::from_raw)
+    .filter(|pid| is_alive(*pid))
+    .collect()
+}
+
+/// The directory is always new, and has mode 0700.
+fn create_private_dir(pid: u32) -> std::io::Result<PathBuf> {
+    let temp_dir = std::env::temp_dir();
+    // The length of Unix socket paths is limited.
+    let base = if temp_dir.as_os_str().len() + 32 > MAX_DIR_PATH_BYTES {
+        PathBuf::from("/tmp")
+    } else {
+        temp_dir
+    };
+    for n in 0..1_000 {
+        let dir = base.join(format!("tierce-demo-{pid}-{n}"));
+        match DirBuilder::new().mode(0o700).create(&dir) {
+            Ok(()) => return dir.canonicalize(),
+            Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {}
+            Err(e) => return Err(e),
+        }
+    }
+    Err(std::io::ErrorKind::AlreadyExists.into())
+}
+
+/// Another program could take a port before it is used, but that is unlikely on loopback.
+fn find_free_ports() -> std::io::Result<[u16; MEMBER_COUNT]> {
+    let mut ports = [0; MEMBER_COUNT];
+    let mut held = Vec::new();
+    for port in &mut ports {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        *port = socket.local_addr()?.port();
+        held.push(socket);
+    }
+    Ok(ports)
+}
+
+/// Returns one loopback address per site, both with the same port.
+fn find_free_service_addrs() -> std::io::Result<[SocketAddr; 2]> {
+    let ips = [Ipv4Addr::new(127, 0, 0, 2), Ipv4Addr::new(127, 0, 0, 3)];
+    for _ in 0..100 {
+        let first = UdpSocket::bind((ips[0], 0))?;
+        let port = first.local_addr()?.port();
+        if UdpSocket::bind((ips[1], port)).is_ok() {
+            return Ok(ips.map(|ip| SocketAddr::from((ip, port))));
+        }
+    }
+    Err(std::io::ErrorKind::AddrInUse.into())
+}

@@ -1,0 +1,91 @@
+//! Assigns a detector to each protocol mutant. If several detect it, we pick the one whose failure
+//! best shows what the rule prevents: an overlap, a lost decision or an outage.
+
+use tierce_ticket::mutants::Bug;
+
+use crate::detector::Detector;
+
+pub(crate) fn detector_for(bug: Bug) -> Detector {
+    use Detector::{ModelScope, RandomFaults, ScriptedTest};
+    match bug {
+        Bug::PromiseNotKept
+        | Bug::VotesEarly
+        | Bug::PromiseAfterVote
+        | Bug::OneVoteExpires
+        | Bug::OneAnswerIsEnough
+        | Bug::RunsPastLease
+        | Bug::GuardToldLate
+        | Bug::HolderTimeUnscaled => ModelScope("lapse"),
+        Bug::LimitBeforeCeiling
+        | Bug::LossUnchecked
+        | Bug::MoveBeforeEnd
+        | Bug::ForkIgnored
+        | Bug::DivergedFollows
+        | Bug::DivergedPromoted => ModelScope("data-async"),
+        Bug::WaitEndsFirst | Bug::JoinsWhileBehind | Bug::LateReportCounts => {
+            ModelScope("data-sync")
+        }
+        Bug::StrayPrimaryStays => ModelScope("data-by-hand"),
+        Bug::PromisedBeforeDurable => ScriptedTest("a larger T is durable before it is promised"),
+        Bug::VoteSentBeforeDurable => ScriptedTest("a sent fence vote survives a crash"),
+        Bug::VoteWithoutRegistry => {
+            ScriptedTest("a restarted voter knows the registry of its vote")
+        }
+        Bug::NoQuarantine => ModelScope("restart"),
+        Bug::AdmittedStoreUntracked => ScriptedTest("a rollback after admission is detected"),
+        Bug::StaleStoreAgeCounts => ScriptedTest("a late message from a wiped store is harmless"),
+        Bug::AcceptedWithoutHello => ScriptedTest("a lost hello is requested again"),
+        Bug::RollbackForgotten => ScriptedTest("a detected rollback is persisted"),
+        Bug::OlderStoreTakesPart => ScriptedTest("a rolled-back store stays excluded"),
+        Bug::WriteErrorIgnored => ScriptedTest("a failed write ends the member"),
+        Bug::TwoVotesInARaftTerm | Bug::ShortLogElected | Bug::LeaderAloneCommits => {
+            ModelScope("ledger-elections")
+        }
+        Bug::OlderRaftTermCounted => ScriptedTest("an old entry is not committed by replica count"),
+        Bug::GapAppended => ModelScope("ledger-fourth"),
+        Bug::TwoChangesOpen => ScriptedTest("a second change waits for the first"),
+        Bug::RunsWithWrongTerm | Bug::LapseIsProof => RandomFaults,
+        Bug::ReadAtOnce => ModelScope("ledger-read"),
+        Bug::IsolatedLeaderStays => ScriptedTest("a leader that receives nothing steps down"),
+        Bug::NoPreVote => ScriptedTest("a rejoining member causes no election"),
+        Bug::FoundedByAMajority => ScriptedTest("founding requires all members"),
+        Bug::ExpiryAlone => ScriptedTest("expiry and regrants share one entry"),
+        Bug::VotersChangeAtOnce => ScriptedTest("voters change one at a time, T apart"),
+        Bug::NewerVotersIgnored => ModelScope("voters"),
+        Bug::OvertakenAwaited => ScriptedTest("an overwritten entry causes no outage"),
+        Bug::CountedFromReceipt => ModelScope("network"),
+        Bug::SuccessorRunsEarly | Bug::ReleasedRunning => ModelScope("planned-move"),
+        Bug::AnswersTwice => ScriptedTest("a relocated member ignores renewals on its old node"),
+        Bug::SpeaksForOthers => ScriptedTest("a member cannot act for another site"),
+        Bug::RemovedSenderAccepted
+        | Bug::UnknownSenderAccepted
+        | Bug::RemovedMemberTrusted
+        | Bug::ReportsForeignStoreAge => {
+            ScriptedTest("a removed member cannot disrupt the cluster")
+        }
+        Bug::UnsignedRelease
+        | Bug::UnsignedClosing
+        | Bug::UnsignedOpening
+        | Bug::UnsignedVote
+        | Bug::AnySignatureCounts
+        | Bug::KeyReplaced
+        | Bug::GrantedWhileHeld => ScriptedTest("a forged entry has no effect"),
+        Bug::UnsignedDown | Bug::UnsignedRequest | Bug::AnyBasisCounts => {
+            ScriptedTest("only a site proves a power-off")
+        }
+        Bug::OpeningReplayed => ScriptedTest("a signature counts once"),
+        Bug::NamesakeInherits | Bug::UnvouchedKey => ScriptedTest("a namesake inherits nothing"),
+        Bug::WrongKeyIgnored => ScriptedTest("a member refuses a wrong key"),
+        Bug::SnapshotDropsKeys => ScriptedTest("a snapshot keeps the keys"),
+        Bug::RenewsWhileUnableToStop => ScriptedTest("a hung runner causes a takeover"),
+        Bug::DelegatedUnscaled => ScriptedTest("a node's lease ends before its coordinator's"),
+        Bug::ReleasedRunsAgain => ModelScope("called-off"),
+        Bug::RevokeForgotten | Bug::StartedDuringRevoke => ModelScope("revoke-unseen"),
+        Bug::ForcedRevokeNotNamed | Bug::ForcedRevokeAtOnce => ModelScope("forced-revoke"),
+        Bug::OpeningNotPromised => ModelScope("coordinator"),
+        Bug::AuditBlind => ScriptedTest("a paused guest distrusts its clock"),
+        Bug::StopDoesNotFit => ScriptedTest("an accepted configuration lets a site stop"),
+        Bug::LossesDoNotFit => ScriptedTest("an accepted configuration tolerates k losses"),
+        Bug::ElectionDoesNotFit => ScriptedTest("an accepted configuration takes over within T"),
+    }
+}

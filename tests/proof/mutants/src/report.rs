@@ -1,0 +1,47 @@
+//! Generates the table of mutation results in docs/safety.md.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+
+use crate::AnyMutant;
+use crate::detector::Detection;
+
+const BEGIN_MARKER: &str =
+    "<!-- mutants: begin; written by tests/run mutants --page docs/safety.md -->\n";
+const END_MARKER: &str = "<!-- mutants: end -->\n";
+
+/// Fails if the file lacks either marker. Text outside the markers is preserved.
+pub(crate) fn update_result_table(
+    path: &Path,
+    rows: &[(AnyMutant, Option<Detection>)],
+) -> Result<()> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("{}", path.display()))?;
+    let marked = text.split_once(BEGIN_MARKER).and_then(|(before, rest)| {
+        let (_, after) = rest.split_once(END_MARKER)?;
+        Some((before, after))
+    });
+    let (before, after) = marked.with_context(|| format!("{} has no markers", path.display()))?;
+    let mut table =
+        String::from("| rule | mutant | found by | as | after |\n|---|---|---|---|---|\n");
+    for (mutant, detection) in rows {
+        let (detector_name, violation, after) = match detection {
+            Some(f) => (
+                f.detector_name.clone(),
+                f.violation.replace('|', "/"),
+                format!("{}, {:.1} s", f.search_effort, f.elapsed.as_secs_f64()),
+            ),
+            None => ("nobody".to_owned(), String::new(), String::new()),
+        };
+        let description = mutant.description().trim_end_matches('.');
+        let _ = writeln!(
+            table,
+            "| {} | {description} (`{}`) | {detector_name} | {violation} | {after} |",
+            mutant.broken_rules(),
+            mutant.name()
+        );
+    }
+    std::fs::write(path, format!("{before}{BEGIN_MARKER}{table}{END_MARKER}{after}"))
+        .with_context(|| format!("{}", path.display()))
+}

@@ -1,0 +1,145 @@
+//! Simulates each node's runner and guard, and asserts the invariants EXCL and EPOCH.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tierce_ticket::holder::HolderCommand;
+use tierce_ticket::ids::{MemberName, TicketId};
+use tierce_ticket::member::Member;
+use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::time::HolderTime;
+
+use crate::helpers::log_tail;
+use crate::node::{RunningService, StopDuration};
+use crate::world::{SimEvent, World, sim_log};
+
+impl World {
+    pub(crate) fn execute_runner_command(
+        &mut self,
+        i: usize,
+        incarnation: u64,
+        command: &HolderCommand,
+    ) {
+        if !matches!(command, HolderCommand::SetSessionDeadline { .. }) {
+            sim_log!(self, "{:<6} {command:?}", self.nodes[i].name);
+        }
+        match command {
+            HolderCommand::Run { ticket, term } => {
+                let n = &mut self.nodes[i];
+                n.services.insert(*ticket, RunningService { term: *term });
+                n.guard_deadlines.insert(*ticket, n.session_deadline);
+                n.pinned_tickets.remove(ticket);
+            }
+            HolderCommand::Stop { ticket, term, .. } => {
+                let budget = self.timing.stop_budget.as_nanos() as u64;
+                let duration_ns = match self.nodes[i].stop_duration {
+                    StopDuration::WithinBudget => self.rng.below(budget),
+                    StopDuration::AtBudget => budget,
+                    StopDuration::OverBudget => 10 * budget,
+                    StopDuration::UntilReset if self.nodes[i].services.contains_key(ticket) => {
+                        return;
+                    }
+                    StopDuration::UntilReset => 0,
+                };
+                self.schedule(
+                    self.now + duration_ns,
+                    SimEvent::StopDone { node: i, incarnation, ticket: *ticket, term: *term },
+                );
+            }
+            HolderCommand::Forget { .. } | HolderCommand::Prepare { .. } => {}
+            HolderCommand::SetSessionDeadline { deadline } => {
+                let n = &mut self.nodes[i];
+                n.session_deadline = *deadline;
+                for (ticket, d) in &mut n.guard_deadlines {
+                    if !n.pinned_tickets.contains(ticket) {
+                        *d = *deadline;
+                    }
+                }
+                self.arm_guard(i, *deadline);
+            }
+            HolderCommand::SetTicketDeadline { ticket, deadline } => {
+                let d = self.nodes[i].guard_deadlines.entry(*ticket).or_default();
+                *d = (*d).max(*deadline); // the guard never shortens a deadline
+                self.nodes[i].pinned_tickets.insert(*ticket);
+                self.arm_guard(i, *deadline);
+            }
+        }
+        if let HolderCommand::Run { .. } = command {
+            let d = self.nodes[i].session_deadline;
+            self.arm_guard(i, d);
+        }
+    }
+
+    /// Schedules a check at D − W on the node's clock, which kills any service that is still
+    /// running.
+    pub(crate) fn arm_guard(&mut self, i: usize, deadline: HolderTime) {
+        let at = self.nodes[i].clock.sim_time_at(deadline.minus(self.timing.watchdog).as_nanos());
+        self.schedule(at, SimEvent::GuardCheck { node: i });
+    }
+
+    /// Needed after a pause or a rate change, which invalidates the scheduled times.
+    pub(crate) fn rearm_guard(&mut self, i: usize) {
+        let deadlines: BTreeSet<HolderTime> =
+            self.nodes[i].guard_deadlines.values().copied().collect();
+        for d in deadlines {
+            self.arm_guard(i, d);
+        }
+    }
+
+    pub(crate) fn enforce_guard_deadlines(&mut self, i: usize) {
+        if self.nodes[i].is_paused {
+            return; // `resume_guest` schedules the check again
+        }
+        let now = self.local_time(i).holder;
+        let expired: Vec<TicketId> = self.nodes[i]
+            .services
+            .keys()
+            .copied()
+            .filter(|t| {
+                let d = self.nodes[i].guard_deadlines.get(t).copied().unwrap_or_default();
+                now >= d.minus(self.timing.watchdog) && !self.unguarded_tickets.contains(t)
+            })
+            .collect();
+        for t in expired {
+            sim_log!(self, "{:<6} guard kills ticket {t}", self.nodes[i].name);
+            self.nodes[i].services.remove(&t);
+            if matches!(self.nodes[i].stop_duration, StopDuration::UntilReset) {
+                return self.power_off(i);
+            }
+        }
+    }
+
+    /// EXCL: at most one site runs anything under one ticket.
+    pub(crate) fn assert_mutual_exclusion(&mut self) {
+        let mut holders: BTreeMap<TicketId, &MemberName> = BTreeMap::new();
+        // A paused guest has no external effects until it resumes.
+        for n in self.nodes.iter().filter(|n| !n.is_paused) {
+            for t in n.services.keys().filter(|t| !self.overlap_allowed.contains(t)) {
+                if let Some(other) = holders.insert(*t, &n.name) {
+                    panic!(
+                        "EXCL: ticket {t} runs at {other} and at {}\n{}",
+                        n.name,
+                        log_tail(&self.log)
+                    );
+                }
+            }
+        }
+    }
+
+    /// EPOCH: a ticket's term never decreases at a member, and all members agree on each term's
+    /// holder.
+    pub(crate) fn assert_terms_consistent(&mut self, i: usize) {
+        let n = &self.nodes[i];
+        let Some(registry) = n.member.as_ref().and_then(Member::registry) else { return };
+        for t in registry.tickets() {
+            let observed = self.observed_terms.entry((i, n.incarnation, t.id)).or_default();
+            assert!(*observed <= t.last_term, "EPOCH: ticket {} went back at {}", t.id, n.name);
+            *observed = t.last_term;
+            let newest = self.latest_terms.entry(t.id).or_default();
+            *newest = (*newest).max(t.last_term);
+            if let Some(ActiveGrant { site, term, .. }) = t.holder() {
+                let holder = self.term_holders.entry((t.id, term)).or_insert_with(|| site.clone());
+                assert_eq!(holder, site, "EPOCH: term {term} of ticket {} has two holders", t.id);
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Helpers with which scripted tests submit commands and inspect the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::configuration::Role;
+use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::ids::{MemberName, RequestId, Term, TicketId, TicketName};
+use tierce_ticket::member::{Input, Member, Participation};
+use tierce_ticket::registry::Ownership;
+use tierce_ticket::timing::Profile;
+
+use crate::world::{World, sim_log};
+
+pub fn member_name(s: &str) -> MemberName {
+    s.parse().expect("valid name")
+}
+
+pub fn ticket_name(s: &str) -> TicketName {
+    s.parse().expect("valid name")
+}
+
+/// Regrants after a lapse, and does not limit the rate of moves.
+pub fn test_policy(mode: FailoverMode) -> Policy {
+    Policy {
+        mode,
+        regrant: RegrantCondition::Lapse,
+        on_loss: LossPolicy::Stop,
+        preferred_sites: vec![],
+        min_move_interval: Duration::ZERO,
+        required_attributes: BTreeMap::new(),
+        stop_budget: Profile::MetroFast.timing().stop_budget,
+    }
+}
+
+pub fn log_tail(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(80)..].join("\n")
+}
+
+impl World {
+    pub fn submit(&mut self, node: usize, command: Command) -> RequestId {
+        let request = self.allocate_request_id();
+        sim_log!(self, "{:<6} asked   {} {command:?}", self.nodes[node].name, request.0);
+        self.history.record_request(self.now, request, &command);
+        self.step(node, Input::Command { request, command });
+        request
+    }
+
+    /// Submits the command at `node`, and runs the simulation until its outcome arrives.
+    ///
+    /// # Panics
+    /// If there is no outcome within 15 s plus 6 T.
+    pub fn execute(&mut self, node: usize, command: Command) -> Outcome {
+        let request = self.submit(node, command);
+        // An admission waits out T several times (R11).
+        let timeout_ms = 15_000 + 6 * self.timing.promise.as_millis() as u64;
+        let has_outcome =
+            self.run_until(timeout_ms, |w| w.nodes[node].outcomes.contains_key(&request));
+        assert!(has_outcome, "the command timed out\n{}", log_tail(&self.log));
+        self.nodes[node].outcomes[&request].clone()
+    }
+
+    /// Like `execute`, but panics unless the command succeeds.
+    pub fn execute_ok(&mut self, node: usize, command: Command) -> Option<Term> {
+        match self.execute(node, command) {
+            Outcome::Done { term, .. } => term,
+            other => panic!("expected done, got {other:?}\n{}", log_tail(&self.log)),
+        }
+    }
+
+    /// The site whose services actually run, which may differ from the holder in the registry.
+    pub fn running_site(&self, ticket_id: TicketId) -> Option<&str> {
+        self.nodes.iter().find(|n| n.services.contains_key(&ticket_id)).map(|n| n.name.as_str())
+    }
+
+    /// Returns `None` if the ticket is free, or if node `i` is down or has no registry.
+    pub fn holder_seen_by(&self, i: usize, ticket_id: TicketId) -> Option<String> {
+        let registry = self.nodes[i].member.as_ref()?.registry()?;
+        match &registry.ticket(ticket_id)?.ownership {
+            Ownership::Held { site, .. } => Some(site.to_string()),
+            Ownership::Free { .. } => None,
+        }
+    }
+
+    /// Also requires that every site has a session.
+    pub fn all_members_active(&self) -> bool {
+        self.nodes.iter().all(|n| {
+            n.member.as_ref().is_some_and(|m| {
+                *m.participation() == Participation::Active
+                    && (n.role == Role::Arbitrator
+                        || m.holder().is_some_and(|h| h.session().is_some()))
+            })
+        })
+    }
+
+    /// The first node that considers itself the leader. During a partition there may be several.
+    pub fn leader(&self) -> Option<usize> {
+        self.nodes.iter().position(|n| n.member.as_ref().is_some_and(Member::is_ready_leader))
+    }
+
+    /// Founds a cluster, and waits until ticket `web` (ID 1) runs at site a.
+    pub fn with_ticket(seed: u64, sites: usize, arbitrators: usize, mode: FailoverMode) -> Self {
+        let mut w = Self::new(seed, sites, arbitrators);
+        assert!(
+            w.run_until(10_000, World::all_members_active),
+            "the cluster forms\n{}",
+            log_tail(&w.log)
+        );
+        w.run_for(500);
+        w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: test_policy(mode) });
+        let term =
+            w.execute_ok(0, Command::Grant { name: ticket_name("web"), to: member_name("a") });
+        assert!(term.is_some());
+        assert!(
+            w.run_until(1_000, |w| w.running_site(TicketId(1)) == Some("a")),
+            "{}",
+            log_tail(&w.log)
+        );
+        w
+    }
+}

@@ -1,0 +1,458 @@
+//! Checks the data rules D1 to D8 under random faults.
+//!
+//! The model checker reduces the ledger to one variable. Here real members carry the operations, so
+//! leaders change, commands get lost, and agents lose their state. Each site has an in-memory
+//! store, driven by the real `CopyManager`. A client writes to every store that accepts writes.
+//!
+//! Asserted after every step:
+//! - WRITER: a primary has every acknowledged write that no promotion has discarded;
+//! - LOSS: a promotion loses at most `max-loss`, and at most the bound recorded in the ledger.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::data::{
+    Certainty, CopyContext, CopyManager, CopyRole, CopyStep, DataOp, Fork, MaxLoss, Position,
+    RejoinPolicy, ReplicationState, ServiceIntent, StoreObservation, Unit,
+};
+use tierce_ticket::entry::FailoverMode;
+use tierce_ticket::holder::Holder;
+use tierce_ticket::ids::{CopyName, RequestId, Term, TicketId};
+use tierce_ticket::member::Member;
+use tierce_ticket::registry::{ActiveGrant, Registry, ReleaseCondition};
+
+use crate::helpers::{log_tail, test_policy, ticket_name};
+use crate::plan::{Fault, FaultInjector, SimConfig, TICKET_NAMES};
+use crate::world::sim_log;
+use crate::{MS, World};
+
+const TICKET: TicketId = TicketId(1);
+const STEP_INTERVAL_MS: u64 = 20;
+/// The probability, per step, that an idle agent inspects its store.
+const IDLE_POLL_PERCENT: u64 = 10;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplicationStats {
+    /// Excludes the initial promotion.
+    pub promotions: u64,
+    /// Acknowledged writes that were lost within the limit.
+    pub lost_writes: u64,
+    /// Copies that had diverged, and were seeded again.
+    pub rejoins: u64,
+}
+
+/// A store, and the part of the agent that drives it.
+#[derive(Debug, Default)]
+struct SiteStore {
+    /// The timeline of each write. A timeline has one writer, so offset and timeline identify a
+    /// write.
+    log: Vec<u32>,
+    timeline: u32,
+    /// `None` on a standby.
+    primary_term: Option<Term>,
+    upstream: Option<usize>,
+    sync_standbys: BTreeSet<CopyName>,
+    write_ceiling: u64,
+    manager: CopyManager,
+    agent_incarnation: u64,
+    /// The term of the promotion in progress, and its remaining steps.
+    pending_promotion: Option<(Term, VecDeque<CopyStep>)>,
+    pending_commit: Option<PendingCommit>,
+}
+
+#[derive(Debug)]
+struct PendingCommit {
+    request: RequestId,
+    step: CopyStep,
+    deadline_ns: u64,
+}
+
+struct ReplicationSim {
+    world: World,
+    sites: Vec<SiteStore>,
+    max_loss: u64,
+    /// Truncated when a promotion discards writes.
+    acked_writes: Vec<u32>,
+    stats: ReplicationStats,
+}
+
+/// Odd seeds replicate synchronously, even seeds asynchronously.
+///
+/// # Panics
+/// If an invariant is violated, or no primary accepts writes after the faults have ended.
+pub fn run_fault_rounds(seed: u64, rounds: usize) -> ReplicationStats {
+    let (mut sim, config) = ReplicationSim::new(seed);
+    for _ in 0..rounds {
+        sim.run_fault_round(&config);
+    }
+    sim.run_for(5_000);
+    sim.run_until_write_acked();
+    sim.stats
+}
+
+/// Cuts the primary off from the other sites, but not from the arbitrators.
+pub fn assert_primary_survives_site_partition(seed: u64) {
+    let (mut sim, config) = ReplicationSim::new(seed);
+    sim.run_for(6_000);
+    let others = 1..config.site_count;
+    sim.world.network.blocked_links.extend(others.flat_map(|site| [(0, site), (site, 0)]));
+    sim.run_for(4_000);
+    sim.run_until_write_acked();
+    assert!(
+        sim.sites[0].primary_term.is_some(),
+        "the ticket has moved\n{}",
+        log_tail(&sim.world.log)
+    );
+}
+
+impl ReplicationSim {
+    fn new(seed: u64) -> (Self, SimConfig) {
+        let config =
+            SimConfig { is_wan: false, has_untrusted_clocks: false, ..SimConfig::from_seed(seed) };
+        let w = World::new_stopped(
+            seed,
+            config.site_count,
+            config.arbitrator_count,
+            config.timing(),
+            config.healthy_network(),
+        );
+        let sites = (0..config.site_count)
+            .map(|_| SiteStore { timeline: 1, ..SiteStore::default() })
+            .collect();
+        let max_loss = if seed % 2 == 1 { 0 } else { 100 };
+        let mut sim = Self {
+            world: w,
+            sites,
+            max_loss,
+            acked_writes: Vec::new(),
+            stats: ReplicationStats::default(),
+        };
+        sim.bootstrap();
+        (sim, config)
+    }
+
+    fn bootstrap(&mut self) {
+        let w = &mut self.world;
+        w.logging = true;
+        w.start_all();
+        assert!(w.run_until(20_000, World::all_members_active), "the cluster does not form");
+        let name = ticket_name(TICKET_NAMES[0]);
+        w.execute_ok(
+            0,
+            Command::SetTicket { name: name.clone(), policy: test_policy(FailoverMode::Auto) },
+        );
+        let max_loss = Some(MaxLoss::Log(Unit::Transactions.amount(self.max_loss)));
+        let op = Box::new(DataOp::Configure { max_loss });
+        w.execute_ok(0, Command::Data { name: name.clone(), op });
+        self.run_for(2_000);
+        let to = self.world.nodes[0].name.clone();
+        self.world.execute_ok(0, Command::Grant { name, to });
+        self.run_until_write_acked();
+        self.stats = ReplicationStats::default();
+    }
+
+    /// Injects one or two faults, mostly at the primary, then repairs them and idles for up to 4 s.
+    fn run_fault_round(&mut self, config: &SimConfig) {
+        let primary = self.sites.iter().position(|site| site.primary_term.is_some());
+        let (node_count, mut injector) = (self.world.nodes.len() as u64, FaultInjector::default());
+        let mut repairs = vec![
+            Fault::HealNetwork,
+            Fault::SetNetworkQuality {
+                loss_percent: 0,
+                duplicate_percent: 0,
+                late_percent: 0,
+                latency_factor: 1,
+            },
+        ];
+        for _ in 0..=self.world.rng.below(3) / 2 {
+            let rng = &mut self.world.rng;
+            let (random_node, to) =
+                (rng.below(node_count) as usize, rng.below(config.site_count as u64) as usize);
+            let n = primary.filter(|_| rng.chance_percent(60)).unwrap_or(random_node);
+            let (fault, repair) = match rng.below(9) {
+                0 => (Fault::Crash(n), Fault::Start(n)),
+                1 | 2 => (Fault::PowerOff(n), Fault::Start(n)),
+                3 => (Fault::Freeze(n), Fault::Thaw(n)),
+                4 => (Fault::Isolate(n), Fault::HealNetwork),
+                5 => (Fault::CutBothWays(n, (n + 1) % node_count as usize), Fault::HealNetwork),
+                6 => (Fault::SlowDisk(n), Fault::RepairDisk(n)),
+                7 => (
+                    Fault::SetNetworkQuality {
+                        loss_percent: 20,
+                        duplicate_percent: 10,
+                        late_percent: 3,
+                        latency_factor: 3,
+                    },
+                    Fault::HealNetwork,
+                ),
+                _ => (Fault::Move { via: random_node, ticket: 0, to }, Fault::HealNetwork),
+            };
+            sim_log!(self.world, "world  {fault:?}");
+            injector.inject(&mut self.world, config, &fault);
+            repairs.push(repair);
+            let duration_ms = self.world.rng.below(3_000);
+            self.run_for(duration_ms);
+        }
+        sim_log!(self.world, "world  the faults end");
+        for repair in repairs {
+            injector.inject(&mut self.world, config, &repair);
+        }
+        let idle_ms = self.world.rng.below(4_000);
+        self.run_for(idle_ms);
+    }
+
+    fn run_for(&mut self, ms: u64) {
+        (0..ms / STEP_INTERVAL_MS).for_each(|_| self.step());
+    }
+
+    /// Panics after 30 s of virtual time. Recovery must not need an operator to accept a loss.
+    fn run_until_write_acked(&mut self) {
+        for _ in 0..1_500 {
+            let before = self.acked_writes.len();
+            self.step();
+            if self.acked_writes.len() > before {
+                return;
+            }
+        }
+        panic!(
+            "nobody acknowledges writes: {:?}\n{}",
+            self.ticket_data(0),
+            log_tail(&self.world.log)
+        );
+    }
+
+    fn step(&mut self) {
+        self.world.run_for(STEP_INTERVAL_MS);
+        for i in 0..self.sites.len() {
+            // The runner or the guard demotes a store that has lost its term.
+            let term = self.world.nodes[i].services.get(&TICKET).map(|running| running.term);
+            let site = &mut self.sites[i];
+            site.primary_term.take_if(|store_term| Some(*store_term) != term);
+            site.pending_promotion.take_if(|(store_term, _)| Some(*store_term) != term);
+        }
+        for i in 0..self.sites.len() {
+            self.assert_promotion_loss_bounded();
+            self.replicate(i);
+            self.write_if_primary(i);
+            if self.world.nodes[i].is_responsive() {
+                self.step_copy_manager(i);
+            }
+        }
+    }
+
+    // ----- the stores ------------------------------------------------------------------------
+
+    /// Streaming needs both stores up, a link in both directions, and a standby that has not
+    /// diverged.
+    fn is_streaming(&self, from: usize, to: usize) -> bool {
+        let cut = |a, b| self.world.network.blocked_links.contains(&(a, b));
+        let up =
+            |i: usize| self.world.nodes[i].member.is_some() || self.sites[i].primary_term.is_some();
+        let linked = !cut(from, to) && !cut(to, from) && up(from) && up(to);
+        let (source, standby) = (&self.sites[from], &self.sites[to]);
+        linked && standby.upstream == Some(from) && source.log.starts_with(&standby.log)
+    }
+
+    fn replicate(&mut self, i: usize) {
+        let Some(from) = self.sites[i].upstream.filter(|from| self.is_streaming(*from, i)) else {
+            return;
+        };
+        let (source, replicated) = (&self.sites[from], self.sites[i].log.len());
+        let end = source.log.len().min(replicated + self.world.rng.below(6) as usize);
+        let timeline = source.log.get(end).copied().unwrap_or(source.timeline);
+        let received = source.log[replicated..end].to_vec();
+        self.sites[i].log.extend(received);
+        self.sites[i].timeline = timeline;
+    }
+
+    fn write_if_primary(&mut self, i: usize) {
+        let site = &mut self.sites[i];
+        if site.primary_term.is_none() {
+            return;
+        }
+        if self.max_loss == 0 || (site.log.len() as u64) < site.write_ceiling {
+            site.log.push(site.timeline);
+        }
+        let site = &self.sites[i];
+        let standbys = site.sync_standbys.iter().map(|name| self.world.node_index(name.as_str()));
+        let replicated =
+            standbys.map(|to| if self.is_streaming(i, to) { self.sites[to].log.len() } else { 0 });
+        let end = replicated.min().unwrap_or(site.log.len());
+        let has_acked_writes = site.log.starts_with(&self.acked_writes);
+        assert!(
+            has_acked_writes,
+            "WRITER: the primary at {i} lacks writes\n{}",
+            log_tail(&self.world.log)
+        );
+        let acked_len = self.acked_writes.len();
+        self.acked_writes.extend(site.log.get(acked_len..end).unwrap_or_default());
+    }
+
+    fn observe_store(&self, i: usize) -> StoreObservation {
+        let (site, name) = (&self.sites[i], |n: usize| CopyName::from(&self.world.nodes[n].name));
+        let replicas = (0..self.sites.len()).filter(|to| self.is_streaming(i, *to));
+        StoreObservation {
+            role: if site.primary_term.is_some() { CopyRole::Primary } else { CopyRole::Standby },
+            system_id: "db".to_owned(),
+            position: Some(Position { timeline: site.timeline, offset: site.log.len() as u64 }),
+            replicas: replicas.map(|to| (name(to), self.sites[to].log.len() as u64)).collect(),
+            synchronous: site.sync_standbys.clone(),
+            write_limit: (self.max_loss > 0).then_some(site.write_ceiling),
+            upstream: site.upstream.map(name),
+            streaming: site.upstream.is_some_and(|from| self.is_streaming(from, i)),
+            ..StoreObservation::default()
+        }
+    }
+
+    // ----- the agents ------------------------------------------------------------------------
+
+    fn registry(&self, i: usize) -> Option<&Registry> {
+        self.world.nodes[i].member.as_ref().and_then(Member::registry)
+    }
+
+    fn ticket_data(&self, i: usize) -> Option<&ReplicationState> {
+        self.registry(i)?.ticket(TICKET)?.data.as_deref()
+    }
+
+    fn step_copy_manager(&mut self, i: usize) -> Option<()> {
+        let (now, node, site) = (self.world.now, &mut self.world.nodes[i], &mut self.sites[i]);
+        if std::mem::replace(&mut site.agent_incarnation, node.incarnation) != node.incarnation {
+            (site.manager, site.pending_commit, site.pending_promotion) = Default::default();
+        }
+        site.manager.rejoin_policy = RejoinPolicy::Reseed;
+        if let Some(commit) = site.pending_commit.take() {
+            match node.outcomes.remove(&commit.request) {
+                Some(Outcome::Done { .. }) => site.manager.on_step_succeeded(&commit.step),
+                None if now < commit.deadline_ns => site.pending_commit = Some(commit),
+                _ => site.pending_promotion = None,
+            }
+            site.pending_commit.is_none().then_some(())?;
+        }
+        self.resolve_stalled_move(i);
+        (self.sites[i].pending_promotion.is_some()
+            || self.world.rng.chance_percent(IDLE_POLL_PERCENT))
+        .then_some(())?;
+        let step = self.next_copy_step(i)?;
+        self.execute_copy_step(i, step);
+        Some(())
+    }
+
+    /// Cancels a move whose successor does not catch up. Moves the ticket back to the last primary
+    /// if the holder has not promoted its copy. Acts in 1 % of the calls, in place of a timeout.
+    fn resolve_stalled_move(&mut self, i: usize) -> Option<()> {
+        self.world.rng.chance_percent(1).then_some(())?;
+        let (t, local_site) = (self.registry(i)?.ticket(TICKET)?, &self.world.nodes[i].name);
+        let ActiveGrant { term, .. } = t.holder().filter(|grant| grant.site == local_site)?;
+        let (name, note) = (t.name.clone(), String::new());
+        let command = match t.release_condition(local_site, term, false) {
+            ReleaseCondition::AfterSuccessor(_) => Command::CancelMove { name, note },
+            _ if self.sites[i].primary_term.is_some() => return None,
+            _ => Command::Move {
+                name,
+                to: t.data.as_ref()?.latest_fork()?.copy.site().parse().ok()?,
+                note,
+            },
+        };
+        self.world.submit(i, command);
+        Some(())
+    }
+
+    fn next_copy_step(&mut self, i: usize) -> Option<CopyStep> {
+        let serving_term = self.world.nodes[i].services.get(&TICKET).map(|running| running.term);
+        let site = &mut self.sites[i];
+        if let Some((_, steps)) = &mut site.pending_promotion {
+            let step = steps.pop_front();
+            site.pending_promotion.take_if(|_| step.is_none());
+            return step;
+        }
+        let promotion_term = serving_term.filter(|_| site.primary_term.is_none());
+        site.upstream.take_if(|_| promotion_term.is_some());
+        let (observation, registry, local_site) =
+            (self.observe_store(i), self.registry(i)?, &self.world.nodes[i].name);
+        let others: Vec<_> =
+            registry.site_names().into_iter().filter(|s| s != local_site).collect();
+        let alive = others.iter().filter(|s| registry.newest_open_session(s).is_some());
+        let alive: Vec<_> = alive.map(CopyName::from).collect();
+        let others: Vec<_> = others.iter().map(CopyName::from).collect();
+        let context = CopyContext {
+            local_copy: &local_site.into(),
+            session: self.world.nodes[i].member.as_ref()?.holder().and_then(Holder::session)?,
+            intent: if serving_term.is_some() {
+                ServiceIntent::Serve
+            } else {
+                ServiceIntent::StandBy
+            },
+            other_copies: &others,
+            live_copies: &alive,
+            data: self.ticket_data(i)?,
+            observation: &observation,
+            ceiling_headroom: 50,
+            floor: 0,
+        };
+        let mut manager = self.sites[i].manager.clone();
+        let promotion =
+            promotion_term.and_then(|term| Some((term, manager.promotion_steps(&context)?.into())));
+        let step = if promotion.is_some() { None } else { manager.next_step(&context) };
+        (self.sites[i].manager, self.sites[i].pending_promotion) = (manager, promotion);
+        step
+    }
+
+    fn execute_copy_step(&mut self, i: usize, step: CopyStep) {
+        self.sites[i].manager.on_step_started(&step);
+        match &step {
+            CopyStep::Commit(op) => {
+                let command =
+                    Command::Data { name: ticket_name(TICKET_NAMES[0]), op: Box::new(op.clone()) };
+                let request = self.world.submit(i, command);
+                let deadline_ns = self.world.now + 2_000 * MS;
+                self.sites[i].pending_commit = Some(PendingCommit { request, step, deadline_ns });
+                return;
+            }
+            CopyStep::Start => {}
+            CopyStep::Follow(site) => {
+                self.sites[i].upstream = Some(self.world.node_index(site.as_str()));
+            }
+            CopyStep::Detach => self.sites[i].upstream = None,
+            CopyStep::SetSynchronous(standbys) => self.sites[i].sync_standbys.clone_from(standbys),
+            CopyStep::SetWriteLimit(offset) => self.sites[i].write_ceiling = *offset,
+            CopyStep::Demote => self.sites[i].primary_term = None,
+            CopyStep::Promote(timeline) => self.promote(i, *timeline),
+            CopyStep::Rewind { from, .. } | CopyStep::Seed(from) => {
+                let from = self.world.node_index(from.as_str());
+                let (log, timeline) = (self.sites[from].log.clone(), self.sites[from].timeline);
+                let site = &mut self.sites[i];
+                (site.log, site.timeline, site.upstream) = (log, timeline, Some(from));
+                site.manager.rejoin_note = Some(String::new());
+                self.stats.rejoins += 1;
+            }
+        }
+        self.sites[i].manager.on_step_succeeded(&step);
+    }
+
+    fn promote(&mut self, i: usize, timeline: u32) {
+        let site = &mut self.sites[i];
+        (site.primary_term, site.timeline) =
+            (site.pending_promotion.take().map(|(term, _)| term), timeline);
+        self.stats.promotions += 1;
+    }
+
+    /// Also removes the writes that each newly promoted copy lacks from `acked_writes`.
+    fn assert_promotion_loss_bounded(&mut self) {
+        while let Some((Fork { copy: site, from, .. }, loss)) =
+            self.world.history.unchecked_promotions.pop_front()
+        {
+            let log = &self.sites[self.world.node_index(site.as_str())].log[..from.offset as usize];
+            let kept = log.iter().zip(&self.acked_writes).take_while(|(a, b)| a == b).count();
+            let lost = (self.acked_writes.len() - kept) as u64;
+            let recorded_loss = loss.filter(|loss| loss.certainty == Certainty::Bound);
+            let allowed = recorded_loss.map_or(0, |loss| loss.amount.count).min(self.max_loss);
+            assert!(
+                lost <= allowed,
+                "LOSS: {site} loses {lost} writes, the bound is {allowed}\n{}",
+                log_tail(&self.world.log)
+            );
+            self.acked_writes.truncate(kept);
+            self.stats.lost_writes += lost;
+        }
+    }
+}

@@ -1,0 +1,803 @@
+//! Scripted tests for rules that random faults cover poorly: a violation needs a rare situation, or
+//! causes an outage rather than an overlap. Each test panics on failure, and `tests/proof/mutants`
+//! uses them to detect mutants.
+
+mod ledger;
+mod signatures;
+mod trust;
+
+use tierce_ticket::command::Command;
+use tierce_ticket::configuration::Role;
+use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
+use tierce_ticket::durable::StoreAge;
+use tierce_ticket::entry::{FailoverMode, FenceTarget};
+use tierce_ticket::ids::{SessionId, StoreId, Term, TicketId};
+use tierce_ticket::limits;
+use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
+use tierce_ticket::message::{Envelope, Message};
+use tierce_ticket::registry::Registry;
+use tierce_ticket::time::HolderTime;
+use tierce_ticket::timing::{Profile, Timing};
+
+use crate::disk::DiskHealth;
+use crate::network::Network;
+use crate::node::StopDuration;
+use crate::{MS, World, log_tail, member_name, test_policy, ticket_name};
+
+const WEB: TicketId = TicketId(1);
+
+#[derive(Clone, Copy, Debug)]
+pub struct RuleTest {
+    /// The key by which `tests/proof/mutants` assigns mutants to this test.
+    pub name: &'static str,
+    /// Usually a rule number from docs/protocol.md, such as "R5b".
+    pub rule: &'static str,
+    /// Panics if the rule is violated.
+    pub run: fn(),
+}
+
+pub const RULE_TESTS: &[RuleTest] = &[
+    RuleTest {
+        name: "a larger T is durable before it is promised",
+        rule: "R1",
+        run: longer_promise_is_persisted_before_use,
+    },
+    RuleTest {
+        name: "a sent fence vote survives a crash",
+        rule: "R2",
+        run: sent_fence_vote_survives_crash,
+    },
+    RuleTest {
+        name: "a restarted voter knows the registry of its vote",
+        rule: "R3",
+        run: restarted_voter_restores_registry_of_its_vote,
+    },
+    RuleTest {
+        name: "a holder that missed a forced revoke stays stopped",
+        rule: "R3",
+        run: holder_that_missed_forced_revoke_stays_stopped,
+    },
+    RuleTest {
+        name: "a session ends after too many forced revokes",
+        rule: "R3",
+        run: session_is_replaced_after_max_forced_revokes,
+    },
+    RuleTest {
+        name: "a rolled-back store stays excluded",
+        rule: "R5c",
+        run: rolled_back_store_stays_excluded_across_restarts,
+    },
+    RuleTest {
+        name: "a rollback after admission is detected",
+        rule: "R5b",
+        run: rollback_of_newly_admitted_store_is_detected,
+    },
+    RuleTest {
+        name: "a detected rollback is persisted",
+        rule: "R5d",
+        run: detected_rollback_is_persisted,
+    },
+    RuleTest {
+        name: "a late message from a wiped store is harmless",
+        rule: "R5b",
+        run: late_message_from_wiped_store_causes_no_exclusion,
+    },
+    RuleTest {
+        name: "a lost hello is requested again",
+        rule: "R5b",
+        run: rollback_is_detected_after_lost_hello,
+    },
+    RuleTest {
+        name: "a failed write ends the member",
+        rule: "R6",
+        run: write_failure_terminates_member,
+    },
+    RuleTest {
+        name: "a leader that receives nothing steps down",
+        rule: "R7",
+        run: leader_without_inbound_traffic_steps_down,
+    },
+    RuleTest {
+        name: "a rejoining member causes no election",
+        rule: "R7",
+        run: rejoining_member_does_not_disrupt_leader,
+    },
+    RuleTest {
+        name: "an old entry is not committed by replica count",
+        rule: "R7",
+        run: ledger::old_term_entry_is_not_committed_by_replica_count,
+    },
+    RuleTest {
+        name: "a second change waits for the first",
+        rule: "R11",
+        run: ledger::concurrent_voter_change_is_rejected,
+    },
+    RuleTest {
+        name: "founding requires all members",
+        rule: "R7",
+        run: founding_requires_all_members,
+    },
+    RuleTest {
+        name: "expiry and regrants share one entry",
+        rule: "R10",
+        run: session_expiry_and_regrants_share_one_entry,
+    },
+    RuleTest {
+        name: "voters change one at a time, T apart",
+        rule: "R11",
+        run: voter_changes_are_one_promise_apart,
+    },
+    RuleTest {
+        name: "an overwritten entry causes no outage",
+        rule: "R12",
+        run: overwritten_timing_entry_causes_no_outage,
+    },
+    RuleTest {
+        name: "a hung runner causes a takeover",
+        rule: "R15",
+        run: hung_runner_causes_takeover,
+    },
+    RuleTest {
+        name: "a node's lease ends before its coordinator's",
+        rule: "R16",
+        run: delegated_lease_expires_before_coordinator_lease,
+    },
+    RuleTest {
+        name: "a relocated member ignores renewals on its old node",
+        rule: "R19",
+        run: relocated_member_ignores_renewals_on_old_node,
+    },
+    RuleTest {
+        name: "a member cannot act for another site",
+        rule: "R20",
+        run: trust::member_cannot_act_for_another_site,
+    },
+    RuleTest {
+        name: "a removed member cannot disrupt the cluster",
+        rule: "R20",
+        run: trust::removed_member_cannot_disrupt_cluster,
+    },
+    RuleTest {
+        name: "a forged entry has no effect",
+        rule: "R21",
+        run: signatures::forged_entry_raises_alarm_and_has_no_effect,
+    },
+    RuleTest {
+        name: "only a site proves a power-off",
+        rule: "R21",
+        run: signatures::power_off_proof_requires_site_signature,
+    },
+    RuleTest {
+        name: "a signature counts once",
+        rule: "R21",
+        run: signatures::replayed_signature_is_rejected,
+    },
+    RuleTest {
+        name: "a namesake inherits nothing",
+        rule: "R21",
+        run: signatures::new_member_with_same_name_inherits_no_session,
+    },
+    RuleTest {
+        name: "a member refuses a wrong key",
+        rule: "R21",
+        run: signatures::member_refuses_founding_with_wrong_key,
+    },
+    RuleTest {
+        name: "a snapshot keeps the keys",
+        rule: "R21",
+        run: signatures::snapshot_without_keys_is_rejected,
+    },
+    RuleTest {
+        name: "a restarted member learns its peers' readiness",
+        rule: "readiness",
+        run: restarted_member_learns_peer_readiness,
+    },
+    RuleTest {
+        name: "a paused guest distrusts its clock",
+        rule: "clock audit",
+        run: paused_guest_raises_clock_alarm,
+    },
+    RuleTest {
+        name: "an accepted configuration lets a site stop",
+        rule: "I2",
+        run: valid_timing_leaves_time_to_stop,
+    },
+    RuleTest {
+        name: "an accepted configuration tolerates k losses",
+        rule: "I3",
+        run: valid_timing_tolerates_lost_renewals,
+    },
+    RuleTest {
+        name: "an accepted configuration takes over within T",
+        rule: "I5",
+        run: valid_timing_bounds_takeover_time,
+    },
+];
+
+/// Two voters crash before a larger T reaches their disks, while the holder is cut off and slow to
+/// stop. Had they promised the larger T, the takeover would overlap with the holder.
+fn longer_promise_is_persisted_before_use() {
+    for seed in 0..200 {
+        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let promise = w.timing.promise * 2;
+        w.nodes[0].stop_duration = StopDuration::OverBudget;
+        for voter in [1, 2] {
+            w.nodes[voter].disk.max_latency_ns = 2_000 * MS;
+        }
+        w.submit(0, Command::SetTiming(Timing { promise, ..w.timing }));
+        w.run_for(200);
+        for voter in [1, 2] {
+            w.crash(voter);
+        }
+        w.isolate(0);
+        for voter in [1, 2] {
+            (w.nodes[voter].disk.max_latency_ns, w.nodes[voter].disk.busy_until) = (MS, 0);
+            w.start(voter);
+        }
+        w.run_for(6_000);
+        assert_eq!(w.running_site(WEB), Some("b"), "{}", log_tail(&w.log));
+    }
+}
+
+/// A voter and the leader crash before a fence vote is durable, and the fenced site returns. The
+/// voter must either not have sent the vote, or remember it.
+fn sent_fence_vote_survives_crash() {
+    for seed in 0..20 {
+        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Manual);
+        w.isolate(0);
+        // Long enough for an election, but too short for the promises to site a to expire.
+        w.run_for(800);
+        w.nodes[2].disk.max_latency_ns = 2_000 * MS;
+        w.run_for(250);
+        w.crash(1);
+        w.crash(2);
+        (w.nodes[2].disk.max_latency_ns, w.nodes[2].disk.busy_until) = (MS, 0);
+        w.start(2);
+        w.heal_network();
+        w.run_for(3_000);
+    }
+}
+
+/// The holder leads, appends new lease times and is cut off, so the next leader overwrites that
+/// entry. After the partition, the holder must not keep waiting for the entry to commit.
+fn overwritten_timing_entry_causes_no_outage() {
+    let mut tested_seeds = 0;
+    for seed in 0..20 {
+        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        if w.leader() != Some(0) || w.running_site(WEB) != Some("a") {
+            continue;
+        }
+        tested_seeds += 1;
+        let promise = w.timing.promise.mul_f64(1.25);
+        w.submit(0, Command::SetTiming(Timing { promise, ..w.timing }));
+        w.isolate(0);
+        w.run_for(500);
+        w.heal_network();
+        w.run_for(5_000);
+        assert!(
+            w.running_site(WEB).is_some(),
+            "seed {seed}: the ticket runs nowhere\n{}",
+            log_tail(&w.log)
+        );
+    }
+    assert!(tested_seeds > 3, "the holder leads in only {tested_seeds} of 20 seeds");
+}
+
+/// A session is superseded, and its successor is fenced. A voter that then restarts in isolation
+/// must not consider the old session open, because it has no vote against that one.
+fn restarted_voter_restores_registry_of_its_vote() {
+    let mut w = World::with_ticket(23, 2, 1, FailoverMode::Manual);
+    let session = |w: &World, i: usize| {
+        let registry = w.nodes[i].member.as_ref().and_then(Member::registry);
+        registry.and_then(|d| d.newest_open_session(&member_name("a")))
+    };
+    let applied = |w: &World| {
+        w.nodes[2].member.as_ref().and_then(Member::registry).map(Registry::last_applied)
+    };
+    let old = session(&w, 2).expect("a has a session");
+    w.crash(0);
+    w.start(0);
+    assert!(
+        w.run_until(3_000, |w| session(w, 2).is_some_and(|s| s != old)),
+        "{}",
+        log_tail(&w.log)
+    );
+    let new = session(&w, 2).expect("checked above");
+    w.power_off(0);
+    let has_voted = |w: &World| {
+        let promises = w.nodes[2].member.as_ref().and_then(Member::promises);
+        promises.is_some_and(|p| p.vote_on(FenceTarget::Session(new)).is_some())
+    };
+    assert!(w.run_until(3_000, has_voted), "{}", log_tail(&w.log));
+    let applied_at_vote = applied(&w);
+    w.run_for(5);
+    w.isolate(2);
+    w.crash(2);
+    w.start(2);
+    assert!(has_voted(&w), "a vote is remembered\n{}", log_tail(&w.log));
+    assert!(
+        applied(&w) >= applied_at_vote,
+        "the registry is older than the vote\n{}",
+        log_tail(&w.log)
+    );
+    assert_ne!(session(&w, 2), Some(old), "the old session is open again\n{}", log_tail(&w.log));
+}
+
+/// The holder misses both a forced revoke and the following grant to the other site. When it
+/// reconnects, the voters' responses must stop it from running under the old term.
+fn holder_that_missed_forced_revoke_stays_stopped() {
+    for seed in 0..20 {
+        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Manual);
+        force_revoke_behind_one_way_cut(&mut w);
+        w.execute_ok(1, Command::Grant { name: ticket_name("web"), to: member_name("b") });
+        assert!(w.run_until(1_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
+        w.heal_network();
+        w.run_for(3_000);
+        assert_eq!(w.running_site(WEB), Some("b"), "{}", log_tail(&w.log));
+    }
+}
+
+/// Site a can send but not receive, so its session stays alive and it misses the revoke.
+fn force_revoke_behind_one_way_cut(w: &mut World) {
+    w.network.blocked_links.extend([(1, 0), (2, 0)]);
+    assert!(w.run_until(5_000, |w| matches!(w.leader(), Some(1 | 2))), "{}", log_tail(&w.log));
+    w.run_for(500);
+    w.execute_ok(1, Command::ForcedRevoke { name: ticket_name("web"), note: "x".to_owned() });
+    assert!(w.run_until(5_000, |w| w.holder_seen_by(1, WEB).is_none()), "{}", log_tail(&w.log));
+}
+
+/// Every renewal response lists the session's revoked tickets, so that list must be bounded.
+fn session_is_replaced_after_max_forced_revokes() {
+    let mut w = World::with_ticket(31, 2, 1, FailoverMode::Manual);
+    let session = |w: &World| {
+        let registry = w.nodes[1].member.as_ref().and_then(Member::registry)?;
+        let id = registry.newest_open_session(&member_name("a"))?;
+        Some((id, registry.session(id)?.revoked_grants.len()))
+    };
+    let first = session(&w).expect("a has a session").0;
+    for n in 1..=limits::REVOKES_BEFORE_NEW_SESSION {
+        force_revoke_behind_one_way_cut(&mut w);
+        assert_eq!(session(&w), Some((first, n)), "{}", log_tail(&w.log));
+        w.heal_network();
+        w.run_for(1_000);
+        if n < limits::REVOKES_BEFORE_NEW_SESSION {
+            w.execute_ok(1, Command::Grant { name: ticket_name("web"), to: member_name("a") });
+            assert!(
+                w.run_until(1_000, |w| w.running_site(WEB) == Some("a")),
+                "{}",
+                log_tail(&w.log)
+            );
+        }
+    }
+    let (now, taken) = session(&w).expect("a has a session");
+    assert!(
+        now != first && taken == 0,
+        "session {now} lists {taken} revokes\n{}",
+        log_tail(&w.log)
+    );
+}
+
+/// Restores a backup while the voter is powered off, so only its peers can detect the rollback.
+fn rolled_back_store_stays_excluded_across_restarts() {
+    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    w.run_for(100);
+    let backup = w.backup_store(2);
+    w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for(2_000);
+    w.power_off(2);
+    w.restore_store(2, backup);
+    for n in 0..6 {
+        w.start(2);
+        w.run_for(1_500);
+        let standing = w.nodes[2].member.as_ref().map(Member::participation);
+        assert!(
+            matches!(standing, Some(Participation::OutOfService(_))),
+            "start {n}\n{}",
+            log_tail(&w.log)
+        );
+        w.crash(2);
+        // Recording a peer's restart would make the rolled-back store grow, and hide the rollback.
+        w.crash(n % 2);
+        w.start(n % 2);
+    }
+}
+
+/// The only peer that can detect the rollback reports it, and is down at the voter's next start.
+fn detected_rollback_is_persisted() {
+    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
+    w.run_for(100);
+    let backup = w.backup_store(2);
+    // With site a down, only site b observes the store's later writes.
+    w.power_off(0);
+    w.run_for(3_000);
+    w.execute_ok(1, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.power_off(2);
+    w.restore_store(2, backup);
+    w.start(2);
+    let is_excluded = |w: &World| {
+        let standing = w.nodes[2].member.as_ref().map(Member::participation);
+        matches!(standing, Some(Participation::OutOfService(Alarm::StoreRolledBack { .. })))
+    };
+    assert!(w.run_until(3_000, is_excluded), "{}", log_tail(&w.log));
+    w.run_for(100);
+    // Restart the voter without site b.
+    w.power_off(2);
+    w.power_off(1);
+    w.start(0);
+    w.start(2);
+    w.run_for(3 * w.timing.promise.as_millis() as u64);
+    assert!(is_excluded(&w), "the rolled-back voter is active again\n{}", log_tail(&w.log));
+}
+
+/// Calls `after_event` after each simulation event while the admission is pending.
+fn wipe_and_readmit_arbitrator(w: &mut World, mut after_event: impl FnMut(&mut World)) {
+    let identity = |w: &World| w.nodes[2].member.as_ref().and_then(Member::identity);
+    let old = identity(w).expect("the member is a voter");
+    w.crash(2);
+    w.wipe_store(2);
+    w.start(2);
+    w.run_for(1_000);
+    let admit = Command::Admit {
+        name: member_name("y"),
+        role: Role::Arbitrator,
+        store: StoreId::default(),
+        addresses: vec!["y:1".to_owned()],
+    };
+    let request = w.submit(0, admit);
+    while !w.nodes[0].outcomes.contains_key(&request) {
+        assert!(w.run_next_event(w.now + 20_000_000_000), "{}", log_tail(&w.log));
+        after_event(w);
+    }
+    w.run_for(2_000);
+    assert!(identity(w).is_some_and(|new| new.1 > old.1), "{}", log_tail(&w.log));
+}
+
+/// The hello that announces the new membership is lost. The peers must still track the age of the
+/// admitted store.
+fn rollback_of_newly_admitted_store_is_detected() {
+    let mut w = World::with_ticket(33, 2, 1, FailoverMode::Auto);
+    wipe_and_readmit_arbitrator(&mut w, |w| {
+        for site in [0, 1] {
+            w.intercept_messages((2, site), |m| matches!(m, Message::Hello(_)));
+        }
+    });
+    let backup = w.backup_store(2);
+    w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for(100);
+    w.power_off(2);
+    w.restore_store(2, backup);
+    w.start(2);
+    w.run_for(3_000);
+    let standing = w.nodes[2].member.as_ref().map(Member::participation);
+    assert!(
+        matches!(standing, Some(Participation::OutOfService(_))),
+        "{standing:?}\n{}",
+        log_tail(&w.log)
+    );
+}
+
+/// A delayed message from a voter's previous store carries a high age. Peers must not conclude that
+/// the replacement store was rolled back.
+fn late_message_from_wiped_store_causes_no_exclusion() {
+    let mut w = World::with_ticket(20, 2, 1, FailoverMode::Auto);
+    let identity = w.nodes[2].member.as_ref().and_then(Member::identity);
+    let (cluster, old) = identity.expect("the member is a voter");
+    wipe_and_readmit_arbitrator(&mut w, |_| {});
+    let target = FenceTarget::Session(SessionId(1));
+    let message = Message::FencePending { target, remaining: ms(0) };
+    for i in [0, 1] {
+        let message = message.clone();
+        let envelope = Envelope {
+            cluster,
+            from: old,
+            age: StoreAge { open_count: 1, record_count: 1_000_000 },
+            message,
+        };
+        w.step(i, Input::Received { from: member_name("y"), envelope });
+    }
+    w.crash(2);
+    w.start(2);
+    assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
+}
+
+/// All hellos from a voter to site b are lost for a second. Site b must request another, or it
+/// would act on the voter's messages without tracking the age of its store.
+fn rollback_is_detected_after_lost_hello() {
+    let mut w = World::with_ticket(34, 2, 1, FailoverMode::Auto);
+    w.crash(1);
+    w.start(1);
+    let deadline = w.now + 1_000 * MS;
+    while w.now < deadline {
+        w.intercept_messages((2, 1), |m| matches!(m, Message::Hello(_)));
+        w.run_next_event(deadline);
+    }
+    let backup = w.backup_store(2);
+    w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for(1_000);
+    // Leave site b as the only member that can know the store's age.
+    w.power_off(0);
+    w.power_off(2);
+    w.restore_store(2, backup);
+    w.start(2);
+    w.run_for(3 * w.timing.promise.as_millis() as u64);
+    let standing = w.nodes[2].member.as_ref().map(Member::participation);
+    assert!(
+        matches!(standing, Some(Participation::OutOfService(_))),
+        "{standing:?}\n{}",
+        log_tail(&w.log)
+    );
+}
+
+/// A voter must not acknowledge an entry that it failed to write, and must rejoin after a repair.
+fn write_failure_terminates_member() {
+    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
+    w.nodes[2].disk.health = DiskHealth::Failing;
+    w.crash(1);
+    let request = w.submit(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for(500);
+    assert!(
+        !w.nodes[0].outcomes.contains_key(&request),
+        "committed although only the leader wrote it"
+    );
+    assert!(w.nodes[2].member.is_none(), "the member is gone");
+    w.nodes[2].disk.health = DiskHealth::Healthy;
+    w.start(1);
+    w.start(2);
+    assert!(w.run_until(8_000, World::all_members_active), "{}", log_tail(&w.log));
+}
+
+/// The leader's heartbeats still arrive, so the followers would never start an election themselves.
+fn leader_without_inbound_traffic_steps_down() {
+    let mut w = World::with_ticket(7, 3, 2, FailoverMode::Auto);
+    w.run_for(1_000);
+    let leader = w.leader().expect("a leader exists");
+    for i in (0..w.nodes.len()).filter(|i| *i != leader) {
+        w.network.blocked_links.insert((i, leader));
+    }
+    let has_new_leader = |w: &World| w.leader().is_some_and(|l| l != leader);
+    assert!(w.run_until(3_000, has_new_leader), "nobody else leads\n{}", log_tail(&w.log));
+}
+
+/// Pre-vote must keep the isolated member from raising its Raft term.
+fn rejoining_member_does_not_disrupt_leader() {
+    let mut w = World::with_ticket(8, 3, 2, FailoverMode::Auto);
+    w.run_for(1_000);
+    let leader = w.leader().expect("a leader exists");
+    let raft_term = |w: &World| {
+        let ledger = w.nodes[leader].member.as_ref().and_then(Member::ledger);
+        ledger.map(tierce_ticket::ledger::Ledger::raft_term)
+    };
+    let before = raft_term(&w);
+    let isolated = (0..w.nodes.len()).rev().find(|i| *i != leader).expect("a follower exists");
+    w.isolate(isolated);
+    w.run_for(5_000);
+    w.heal_network();
+    w.run_for(2_000);
+    assert_eq!((w.leader(), raft_term(&w)), (Some(leader), before), "{}", log_tail(&w.log));
+}
+
+fn founding_requires_all_members() {
+    let mut w = World::new(1, 2, 1);
+    w.crash(2);
+    w.run_for(3_000);
+    assert!(w.nodes.iter().all(|n| n.member.as_ref().is_none_or(|m| m.registry().is_none())));
+    w.start(2);
+    // Crash a founder after the hellos, while the founding configuration is still in flight.
+    let is_founded = |w: &World| w.nodes[0].member.as_ref().is_some_and(|m| m.registry().is_some());
+    assert!(w.run_until(5_000, is_founded), "{}", log_tail(&w.log));
+    w.crash(2);
+    w.run_for(3_000);
+    assert_eq!(w.leader(), None, "a leader was elected without all founders\n{}", log_tail(&w.log));
+    w.start(2);
+    assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
+    let false_alarm = |a: &Alarm| matches!(a, Alarm::NotAdmitted { .. });
+    assert!(!w.nodes.iter().any(|n| n.alarms.iter().any(false_alarm)), "{}", log_tail(&w.log));
+}
+
+fn session_expiry_and_regrants_share_one_entry() {
+    let mut w = World::with_ticket(21, 2, 1, FailoverMode::Auto);
+    for i in 0..300 {
+        let n = ticket_name(&format!("t{i}"));
+        let request = w.submit(
+            0,
+            Command::SetTicket { name: n.clone(), policy: test_policy(FailoverMode::Auto) },
+        );
+        assert!(w.run_until(2_000, |w| w.nodes[0].outcomes.contains_key(&request)));
+        w.submit(0, Command::Grant { name: n, to: member_name("a") });
+    }
+    let last = TicketId(301);
+    assert!(w.run_until(3_000, |w| w.running_site(last) == Some("a")), "{}", log_tail(&w.log));
+    w.run_for(500);
+    let registry = |w: &World| w.nodes[1].member.as_ref().and_then(Member::registry).cloned();
+    let before = registry(&w).expect("the member is active");
+    let session = before.newest_open_session(&member_name("a")).expect("a has a session");
+    w.power_off(0);
+    let expired = |w: &World| {
+        let d = registry(w).expect("the member is active");
+        let ended = d.open_sessions().all(|(id, _)| id != session);
+        ended.then_some(d)
+    };
+    assert!(w.run_until(4_000, |w| expired(w).is_some()), "{}", log_tail(&w.log));
+    let after = expired(&w).expect("checked above");
+    let entries = after.last_applied().0 - before.last_applied().0;
+    assert!(entries <= 4, "a no-op of the new leader and the batch: {entries}");
+    let moved = after.tickets().all(|t| t.holder().is_some_and(|grant| grant.site.as_str() == "b"));
+    assert!(moved, "the expiry entry must contain the grants");
+    assert!(w.run_until(500, |w| w.nodes[1].services.len() == 301), "{}", log_tail(&w.log));
+}
+
+/// The second removal must wait until leases counted over the original voters have expired.
+fn voter_changes_are_one_promise_apart() {
+    let mut w = World::with_ticket(22, 3, 2, FailoverMode::Auto);
+    w.run_for(2_000);
+    w.execute_ok(0, Command::Remove { name: member_name("y") });
+    let first = w.now;
+    w.execute_ok(0, Command::Remove { name: member_name("z") });
+    let gap_ms = (w.now - first) / MS;
+    // Allow for a clock that runs fast by the drift bound.
+    assert!(gap_ms >= w.timing.promise.as_millis() as u64 * 98 / 100, "{gap_ms} ms apart");
+}
+
+/// The site must stop renewing, so that its guard kills the services and the other site takes over.
+fn hung_runner_causes_takeover() {
+    let mut w = World::with_ticket(9, 2, 1, FailoverMode::Auto);
+    w.nodes[0].is_runner_hung = true;
+    let t = w.timing.promise.as_millis() as u64;
+    assert!(w.run_until(4 * t, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
+}
+
+/// Readiness is sent only on a change or a new connection, so it can arrive before the restarted
+/// member is active.
+fn restarted_member_learns_peer_readiness() {
+    for seed in 0..20 {
+        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        w.crash(0);
+        w.start(0);
+        w.run_for(3_000);
+        let (now, other) = (w.local_time(0), member_name("b"));
+        let eligibility = w.nodes[0].member.as_ref().map(|m| m.check_eligibility(now, WEB, &other));
+        assert!(matches!(eligibility, Some(Ok(_))), "seed {seed}: {eligibility:?}");
+    }
+}
+
+/// The member of a multi-node site moves to another node. The old instance is still alive and
+/// unaware of the move.
+fn relocated_member_ignores_renewals_on_old_node() {
+    let mut w = World::with_ticket(1, 2, 1, FailoverMode::Auto);
+    let deadline = w.local_time(1).holder + ms(300);
+    w.step(1, Input::ActiveUntil(deadline));
+    w.run_for(250);
+    let mut first = w.nodes[1].member.take().expect("the member is running");
+    w.run_for(100);
+    w.start(1);
+    let is_renewal = |m: &Message| matches!(m, Message::Renew(_));
+    let renewal = (0..1_000).find_map(|_| {
+        w.run_for(1);
+        w.intercept_messages((0, 1), is_renewal).pop()
+    });
+    let envelope = renewal.expect("a renews its lease");
+    first.step(w.local_time(1), Input::Received { from: member_name("a"), envelope });
+    let is_response = |effect: &Effect| {
+        matches!(
+            effect,
+            Effect::Send { envelope: Envelope { message: Message::RenewResponse(_), .. }, .. }
+        )
+    };
+    assert!(
+        !std::iter::from_fn(|| first.poll_effect()).any(|e| is_response(&e)),
+        "b promises twice"
+    );
+}
+
+/// The guest is paused for longer than T, and its clocks do not advance meanwhile.
+fn paused_guest_raises_clock_alarm() {
+    let mut w = World::with_ticket(10, 2, 1, FailoverMode::Auto);
+    w.run_for(2_000);
+    w.pause_guest(0);
+    w.run_for(5_000);
+    // Deployments that may pause guests rely on fencing. Clearing the services stands in for that.
+    w.nodes[0].services.clear();
+    w.resume_guest(0);
+    let alarmed =
+        |w: &World| w.nodes[0].alarms.iter().any(|a| matches!(a, Alarm::LocalClockDistrusted(_)));
+    assert!(w.run_until(3_000, alarmed), "{}", log_tail(&w.log));
+}
+
+/// Starts a cluster with the ticket running at site a. Returns `None` if `timing` is invalid.
+fn cluster_with_timing(timing: Timing, seed: u64) -> Option<World> {
+    timing.validate().ok()?;
+    let mut w = World::new_stopped(seed, 2, 1, timing, Network::healthy((1, 3)));
+    w.logging = true;
+    w.start_all();
+    assert!(w.run_until(20_000, World::all_members_active), "{}", log_tail(&w.log));
+    w.run_for(1_000);
+    let stop_budget = timing.stop_budget;
+    let policy = tierce_ticket::entry::Policy { stop_budget, ..test_policy(FailoverMode::Auto) };
+    w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy });
+    w.execute_ok(0, Command::Grant { name: ticket_name("web"), to: member_name("a") });
+    let is_running = w.run_until(2_000, |w| w.running_site(WEB) == Some("a"));
+    assert!(is_running, "the ticket must run with valid timing\n{}", log_tail(&w.log));
+    Some(w)
+}
+
+fn ms(n: u64) -> std::time::Duration {
+    std::time::Duration::from_millis(n)
+}
+
+/// Even if timers fire as late as the configuration allows, an isolated site must stop its services
+/// before the guard has to kill them.
+fn valid_timing_leaves_time_to_stop() {
+    let base = Profile::MetroFast.timing();
+    let (renew_every, rtt_max) = (ms(10), ms(5));
+    let timing = Timing {
+        stop_budget: ms(700),
+        wake_up_latency: ms(150),
+        renew_interval: renew_every,
+        rtt_max,
+        ..base
+    };
+    for seed in 0..100 {
+        let Some(mut w) = cluster_with_timing(timing, seed) else { return };
+        w.nodes[0].stop_duration = StopDuration::AtBudget;
+        w.max_timer_delay_ns = timing.wake_up_latency.as_nanos() as u64;
+        w.isolate(0);
+        w.run_for(3_000);
+        assert!(
+            !w.log.contains("guard kills"),
+            "the guard had to kill the service\n{}",
+            log_tail(&w.log)
+        );
+    }
+}
+
+/// The worst case: the node's clock is slow by ρ, and the coordinator's clock is fast by ρ.
+fn delegated_lease_expires_before_coordinator_lease() {
+    let timing = Profile::MetroFast.timing();
+    let rho = f64::from(timing.rho_ppm) / 1e6;
+    let remaining = ms(800);
+    let mut node = DelegatedLease::default();
+    let requested_at = HolderTime::from_nanos(5_000 * MS);
+    let seq = node.start_request(requested_at, WEB).seq;
+    node.handle_response(&timing, DelegationResponse { seq, term: Term(7), remaining });
+    let (_, until) = node.unexpired_grant(requested_at).expect("time is left");
+    let node_ends = until.since(requested_at).as_secs_f64() / (1.0 - rho);
+    let coordinator_ends = remaining.as_secs_f64() / (1.0 + rho);
+    assert!(node_ends <= coordinator_ends, "{node_ends} s, D is after {coordinator_ends} s");
+}
+
+fn valid_timing_tolerates_lost_renewals() {
+    let timing = Timing { renew_interval: ms(300), ..Profile::MetroFast.timing() };
+    let Some(mut w) = cluster_with_timing(timing, 12) else { return };
+    let term = w.latest_terms[&WEB];
+    // The renewals of k periods are lost, whatever their phase.
+    for phase in 0..10 {
+        w.run_for(2_000 + phase * 30);
+        w.isolate(0);
+        w.run_for(u64::from(timing.tolerated_losses) * 300 - 10);
+        w.heal_network();
+        w.run_for(2_000);
+    }
+    assert_eq!(
+        (w.running_site(WEB), w.latest_terms[&WEB]),
+        (Some("a"), term),
+        "{}",
+        log_tail(&w.log)
+    );
+}
+
+fn valid_timing_bounds_takeover_time() {
+    let timing = Timing { election_timeout: ms(3_000), ..Profile::MetroFast.timing() };
+    for seed in 13..18 {
+        let Some(mut w) = cluster_with_timing(timing, seed) else { return };
+        let failed_at = w.now;
+        w.power_off(0);
+        if let Some(l) = w.leader() {
+            w.crash(l);
+            w.start(l);
+        }
+        assert!(w.run_until(10_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
+        // T on the slowest clock, plus a margin for messages, writes and timers.
+        let elapsed_ms = (w.now - failed_at) / MS;
+        assert!(elapsed_ms <= 1_010 + 150, "takeover took {elapsed_ms} ms\n{}", log_tail(&w.log));
+    }
+}

@@ -1,0 +1,139 @@
+//! Rule tests for misbehaving or removed members that hold a valid certificate (R20).
+
+use tierce_ticket::registry::Ticket;
+use tierce_ticket::command::Command;
+use tierce_ticket::durable::StoreAge;
+use tierce_ticket::entry::FailoverMode;
+use tierce_ticket::ids::{
+    Incarnation, LogIndex, MemberId, RaftTerm, RenewalSeq, RequestId, SessionId, TicketId,
+};
+use tierce_ticket::ledger::{AppendEntries, Ledger, LedgerMessage, ReadRound};
+use tierce_ticket::member::{Input, Member, Participation};
+use tierce_ticket::message::{Envelope, Message, RenewRequest, StoreVerdict};
+use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::signature::Statement;
+
+use crate::{World, log_tail, member_name};
+
+const WEB: TicketId = TicketId(1);
+
+/// Delivers directly to all other running members, on the connection of node `from`. `claimed_id`
+/// need not be that node's real ID.
+pub(super) fn inject_broadcast(
+    w: &mut World,
+    from: usize,
+    claimed_id: MemberId,
+    message: &Message,
+) {
+    let identity = w.nodes[0].member.as_ref().and_then(Member::identity);
+    let (cluster, _) = identity.expect("the member is a voter");
+    let sender = w.nodes[from].name.clone();
+    let age = StoreAge { open_count: 1, record_count: 1_000 };
+    for i in (0..w.nodes.len()).filter(|i| *i != from) {
+        if w.nodes[i].member.is_some() {
+            let envelope = Envelope { cluster, from: claimed_id, age, message: message.clone() };
+            w.step(i, Input::Received { from: sender.clone(), envelope });
+        }
+    }
+}
+
+/// The other members try to close the session of site a and release its ticket. Then site b tries
+/// to renew that session while site a is cut off.
+pub(super) fn member_cannot_act_for_another_site() {
+    let mut w = World::with_ticket(61, 2, 1, FailoverMode::Auto);
+    let current_grant = |w: &World| {
+        let registry =
+            w.nodes[0].member.as_ref().and_then(Member::registry).expect("the cluster is founded");
+        let ActiveGrant { session, term, .. } =
+            registry.ticket(WEB).and_then(Ticket::holder).expect("site a holds the ticket");
+        (session, term)
+    };
+    let (session, term) = current_grant(&w);
+    for from in [1, 2] {
+        let (_, member_id) = w.nodes[from]
+            .member
+            .as_ref()
+            .and_then(Member::identity)
+            .expect("the member is running");
+        for statement in [
+            Statement::Release { session, tickets: vec![(WEB, term)] },
+            Statement::Close(session),
+            Statement::Close(SessionId(session.0 + 1_000)),
+        ] {
+            let statements = vec![w.sign_as(from, member_id, statement)];
+            let command = Command::Signed { statements, note: String::new() };
+            let message = Message::Command { request: RequestId(7), command };
+            inject_broadcast(&mut w, from, member_id, &message);
+            w.run_for(500);
+        }
+    }
+    w.run_for(3_000);
+    assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
+    assert_eq!(current_grant(&w), (session, term), "session and term must be unchanged");
+
+    w.isolate(0);
+    for seq in (1_000..1_050).map(RenewalSeq) {
+        inject_broadcast(&mut w, 1, MemberId(2), &Message::Renew(RenewRequest { session, seq }));
+        w.run_for(100);
+    }
+    assert!(
+        w.holder_seen_by(1, WEB).is_some_and(|site| site == "b"),
+        "R20: b keeps the session of a alive"
+    );
+}
+
+/// A site that was removed still has its certificate.
+pub(super) fn removed_member_cannot_disrupt_cluster() {
+    let mut w = World::with_ticket(62, 3, 1, FailoverMode::Auto);
+    let (_, member_id) =
+        w.nodes[2].member.as_ref().and_then(Member::identity).expect("the member is running");
+    w.execute_ok(0, Command::Remove { name: member_name("c") });
+    w.run_for(3_000);
+    let append = Message::Ledger(LedgerMessage::Append(AppendEntries {
+        raft_term: RaftTerm(1_000),
+        prev_index: LogIndex(0),
+        prev_raft_term: RaftTerm(0),
+        entries: Vec::new(),
+        commit_index: LogIndex(0),
+        round: ReadRound(1),
+    }));
+    inject_broadcast(&mut w, 2, member_id, &append);
+    inject_broadcast(&mut w, 2, MemberId(99), &append);
+    w.run_for(3_000);
+    let raft_term = w.nodes[0].member.as_ref().and_then(Member::ledger).map(Ledger::raft_term);
+    assert!(
+        raft_term < Some(RaftTerm(1_000)),
+        "the removed member raised the Raft term: {raft_term:?}"
+    );
+
+    // The removed site claims that the others have rolled-back stores, or are not members.
+    let hello_of = |w: &World, site| {
+        let received = w.nodes[3].member.as_ref().and_then(|m| m.peer_hello(&member_name(site)));
+        received.expect("the peer has sent a hello").clone()
+    };
+    let claimed_age = StoreAge { open_count: 99, record_count: 1_000_000 };
+    for reply in [StoreVerdict::Outdated { newest_age: claimed_age }, StoreVerdict::Unknown] {
+        for site in ["a", "b"] {
+            let mut hello = hello_of(&w, site);
+            hello.reply = Some((hello.incarnation, reply));
+            hello.incarnation = Incarnation([9; 16]);
+            hello.config_index.0 += 1_000;
+            inject_broadcast(&mut w, 2, member_id, &Message::Hello(hello));
+        }
+    }
+
+    // The removed site replays b's hello with a higher age, to make b look rolled back after a
+    // restart.
+    let (_, b_id) =
+        w.nodes[1].member.as_ref().and_then(Member::identity).expect("the member is running");
+    let hello = Message::Hello(hello_of(&w, "b"));
+    inject_broadcast(&mut w, 2, b_id, &hello);
+    inject_broadcast(&mut w, 2, b_id, &hello);
+    w.crash(1);
+    w.start(1);
+    w.run_for(3_000);
+    assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
+    for node in &w.nodes[..2] {
+        assert_eq!(node.member.as_ref().map(Member::participation), Some(&Participation::Active));
+    }
+}

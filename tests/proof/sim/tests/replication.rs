@@ -1,0 +1,25 @@
+//! Data replication under random faults. `TIERCE_SEEDS` sets the number of seeds.
+
+use tierce_sim::replication::{assert_primary_survives_site_partition, run_fault_rounds};
+
+#[test]
+fn promotion_loss_stays_within_recorded_bound() {
+    let seeds = std::env::var("TIERCE_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
+    let (mut promotions, mut lost, mut rejoins) = (0, 0, 0);
+    for seed in 1..=seeds {
+        print!("seed {seed}: ");
+        let stats = run_fault_rounds(seed, 10);
+        println!("{stats:?}");
+        promotions += stats.promotions;
+        lost += stats.lost_writes;
+        rejoins += stats.rejoins;
+    }
+    println!("{promotions} promotions, {lost} writes lost within the bound, {rejoins} rejoins");
+    assert!(promotions > seeds && lost > 0 && rejoins > 0, "the faults are too mild");
+}
+
+/// The standby's site wins the first election in some of these seeds.
+#[test]
+fn primary_survives_partition_between_sites() {
+    (1..=8).for_each(assert_primary_survives_site_partition);
+}

@@ -1,0 +1,132 @@
+//! Configures DNS: BIND or Knot as authoritative servers for the lab's zone, and unbound as
+//! resolver.
+//!
+//! The server whose name sorts first is the primary and accepts updates from any node. The others
+//! follow by NOTIFY and zone transfer. The TTL is one second, so that clients notice a move.
+
+use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use super::{BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
+use crate::error::Result;
+use crate::lab::topology::LabNodeKind;
+
+pub(super) const NAMED: &str = "/usr/sbin/named";
+pub(super) const KNOTD: &str = "/usr/sbin/knotd";
+pub(super) const UNBOUND: &str = "/usr/sbin/unbound";
+/// Has no trailing dot.
+pub(super) const ZONE: &str = "lab.test";
+
+impl NodeContext<'_> {
+    /// The primary comes first.
+    pub(super) fn name_server_ips(&self) -> Vec<Ipv4Addr> {
+        self.plan.nodes_of_kind(LabNodeKind::NameServer).map(super::PlannedNode::ip).collect()
+    }
+
+    fn dns_readiness_check(&self) -> ReadinessCheck {
+        ReadinessCheck::TcpPort(SocketAddrV4::new(self.planned_node().ip(), 53))
+    }
+
+    /// Returns `None` if this node is the primary itself.
+    fn dns_primary_ip(&self) -> Option<Ipv4Addr> {
+        self.name_server_ips().first().copied().filter(|ip| *ip != self.planned_node().ip())
+    }
+
+    fn write_zone_file(&self) -> Result<String> {
+        let authorities: Vec<&str> =
+            self.plan.nodes_of_kind(LabNodeKind::NameServer).map(|p| p.name.as_str()).collect();
+        let primary = authorities.first().copied().unwrap_or_default();
+        let mut text = format!("$TTL 1\n@ IN SOA {primary}.{ZONE}. root.{ZONE}. 1 60 10 600 1\n");
+        for name in authorities {
+            let _ = writeln!(text, "@ IN NS {name}.{ZONE}.");
+        }
+        for place in &self.plan.nodes {
+            let _ = writeln!(text, "{} IN A {}", place.name, place.ip());
+        }
+        let path = self.file_path("zone");
+        let written = std::fs::write(&path, text);
+        written.map_err(super::RigError::io(format!("writing {path}")))?;
+        Ok(path)
+    }
+}
+
+fn format_address_list(addresses: &[Ipv4Addr], terminator: &str) -> String {
+    addresses.iter().fold(String::new(), |list, ip| list + &format!("{ip}{terminator}"))
+}
+
+pub(super) fn configure_bind(context: &NodeContext<'_>) -> Result<BootSteps> {
+    let dir = context.node_dir().display().to_string();
+    let role = match context.dns_primary_ip() {
+        None => {
+            let secondaries = format_address_list(&context.name_server_ips()[1..], "; ");
+            let zone = context.write_zone_file()?;
+            format!(
+                "type primary; file \"{zone}\"; allow-update {{ any; }}; notify explicit; \
+                 also-notify {{ {secondaries}}};"
+            )
+        }
+        Some(primary) => format!(
+            "type secondary; file \"{dir}/copy\"; masterfile-format text; \
+             primaries {{ {primary}; }};"
+        ),
+    };
+    let text = format!(
+        "options {{\n  directory \"{dir}\";\n  pid-file none;\n  \
+         session-keyfile \"{dir}/session.key\";\n  listen-on {{ any; }};\n  \
+         listen-on-v6 {{ none; }};\n  recursion no;\n  allow-query {{ any; }};\n  \
+         allow-transfer {{ any; }};\n  notify-delay 0;\n}};\ncontrols {{ }};\n\
+         zone \"{ZONE}\" {{ {role} }};\n"
+    );
+    let file = context.write_config("named.conf", &text)?;
+    let named = DaemonSpec::new("named", NAMED, &["-g", "-c", &file])
+        .with_readiness_check(context.dns_readiness_check());
+    Ok(BootSteps::single_daemon(named))
+}
+
+pub(super) fn configure_knot(context: &NodeContext<'_>) -> Result<BootSteps> {
+    let dir = context.node_dir().display().to_string();
+    let mut remotes = String::new();
+    let role = match context.dns_primary_ip() {
+        None => {
+            context.write_zone_file()?;
+            let secondaries = context.name_server_ips().split_off(1);
+            let names: Vec<String> = (0..secondaries.len()).map(|n| format!("other{n}")).collect();
+            for (name, ip) in names.iter().zip(secondaries) {
+                let _ = write!(remotes, "  - id: {name}\n    address: {ip}@53\n");
+            }
+            format!("    file: zone\n    notify: [{}]\n", names.join(", "))
+        }
+        Some(primary) => {
+            let _ = write!(remotes, "  - id: primary\n    address: {primary}@53\n");
+            "    file: copy\n    master: primary\n".to_owned()
+        }
+    };
+    let remotes = if remotes.is_empty() { remotes } else { format!("remote:\n{remotes}") };
+    let text = format!(
+        "server:\n    listen: 0.0.0.0@53\n    rundir: {dir}\n\
+         log:\n  - target: stderr\n    any: info\n\
+         database:\n    storage: {dir}\n\
+         acl:\n  - id: lab\n    address: 0.0.0.0/0\n    action: [update, transfer, notify]\n\
+         {remotes}zone:\n  - domain: {ZONE}\n    storage: {dir}\n    acl: lab\n{role}"
+    );
+    let file = context.write_config("knot.conf", &text)?;
+    let knotd = DaemonSpec::new("knotd", KNOTD, &["-c", &file])
+        .with_readiness_check(context.dns_readiness_check());
+    Ok(BootSteps::single_daemon(knotd))
+}
+
+pub(super) fn configure_unbound(context: &NodeContext<'_>) -> Result<BootSteps> {
+    let mut text = format!(
+        "server:\n  interface: 0.0.0.0\n  access-control: 0.0.0.0/0 allow\n  do-ip6: no\n  \
+         username: \"\"\n  chroot: \"\"\n  directory: \"{}\"\n  pidfile: \"\"\n  use-syslog: no\n  \
+         module-config: \"iterator\"\n  local-zone: \"test.\" nodefault\n\
+         remote-control:\n  control-enable: no\nstub-zone:\n  name: \"{ZONE}\"\n",
+        context.node_dir().display()
+    );
+    for ip in context.name_server_ips() {
+        let _ = writeln!(text, "  stub-addr: {ip}");
+    }
+    let file = context.write_config("unbound.conf", &text)?;
+    let unbound = DaemonSpec::new("unbound", UNBOUND, &["-d", "-p", "-c", &file]);
+    Ok(BootSteps::single_daemon(unbound.with_readiness_check(context.dns_readiness_check())))
+}
